@@ -10,8 +10,8 @@
 //   - A container is a network namespace at the other end of one of the host's veth interfaces, or with a macvlan or
 //     ipvlan interface whose parent belongs to the host. Only root can create such an interface, so a local user cannot
 //     pose as a mail server.
-//   - The helper runs nothing from a container. It reads main.cf, master.cf and the tables of domains as regular files of
-//     limited size, and resolves their paths inside the container's root.
+//   - The helper runs nothing from a container. It reads main.cf, master.cf and the tables of domains as regular files
+//     of limited size, and resolves their paths inside the container's root.
 //
 // # Files
 //

@@ -48,11 +48,13 @@ func (m *gatewayMonitor) addGuess(e *maillog.Event) {
 	if e.Time.Before(m.since.Add(-time.Second)) { // many logs have only whole seconds
 		return
 	}
+
 	if m.rejectedAt == nil {
 		m.rejectedAt = map[uint64]time.Time{}
 	}
 	maps.DeleteFunc(m.rejectedAt, func(_ uint64, t time.Time) bool { return e.Time.Sub(t) > attackWindow })
 	m.rejectedAt[e.User] = e.Time
+
 	if len(m.rejectedAt) >= minAttackNames {
 		m.gateway = e.Source
 		m.lastAttack = e.Time
@@ -65,6 +67,7 @@ func (t *Tracker) ObserveEvent(e *maillog.Event) {
 	if t == nil || !isNameGuess(e) {
 		return
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, c := range t.tracked {
@@ -79,13 +82,14 @@ func (t *Tracker) addGatewayWarning(warnings map[string]string, now time.Time) {
 	if t == nil {
 		return
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, c := range t.tracked {
 		if now.Sub(c.monitor.lastAttack) < gatewayWarningTime {
-			warnings["container gateway"] = fmt.Sprintf("attackers are hidden behind the container network's gateway %s "+
-				"and cannot be blocked; if they connect over IPv6, enable IPv6 on that network or publish the mail ports "+
-				"for IPv4 only; see `mxshieldctl manual containers`", c.monitor.gateway)
+			warnings["container gateway"] = fmt.Sprintf("attackers are hidden behind the container network's "+
+				"gateway %s and cannot be blocked; if they connect over IPv6, enable IPv6 on that network "+
+				"or publish the mail ports for IPv4 only; see `mxshieldctl manual containers`", c.monitor.gateway)
 		}
 	}
 }

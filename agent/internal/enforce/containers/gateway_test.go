@@ -13,7 +13,11 @@ func TestGatewayWarningNeedsHiddenAttack(t *testing.T) {
 	gateway := netip.MustParseAddr("172.18.0.1")
 	neighbor := netip.MustParseAddr("172.18.0.3")
 	guess := event{Kind: maillog.UnknownRecipient, Source: gateway}
-	for _, c := range []struct {
+	smtpLogin := event{Kind: maillog.AuthFailure, Source: gateway, Submission: true}
+	webmailLogin := event{Kind: maillog.AuthFailure, Source: gateway, MTA: maillog.Dovecot}
+	webmailRecipient := event{Kind: maillog.UnknownRecipient, Source: gateway, Submission: true}
+
+	for _, tt := range []struct {
 		name     string
 		event    event
 		names    uint64
@@ -22,13 +26,13 @@ func TestGatewayWarningNeedsHiddenAttack(t *testing.T) {
 	}{
 		{"dictionary attack", guess, 10, time.Minute, true},
 		{"relay probes", event{Kind: maillog.RelayDenied, Source: gateway}, 10, time.Minute, true},
-		{"SMTP brute force", event{Kind: maillog.AuthFailure, Source: gateway, Submission: true}, 10, time.Minute, true},
+		{"SMTP brute force", smtpLogin, 10, time.Minute, true},
 		{"repeated mistakes", guess, 9, time.Second, false},
 		{"occasional mistakes", guess, 50, 10 * time.Minute, false},
 		{"log of an earlier container", guess, 50, -time.Minute, false},
 		{"health check", event{Kind: maillog.Pregreet, Source: gateway}, 50, time.Second, false},
-		{"webmail logins", event{Kind: maillog.AuthFailure, Source: gateway, MTA: maillog.Dovecot}, 50, time.Second, false},
-		{"webmail recipients", event{Kind: maillog.UnknownRecipient, Source: gateway, Submission: true}, 50, time.Second, false},
+		{"webmail logins", webmailLogin, 50, time.Second, false},
+		{"webmail recipients", webmailRecipient, 50, time.Second, false},
 		{"another container", event{Kind: maillog.UnknownRecipient, Source: neighbor}, 50, time.Second, false},
 	} {
 		now := time.Date(2026, 3, 2, 10, 0, 0, 0, time.UTC)
@@ -37,21 +41,24 @@ func TestGatewayWarningNeedsHiddenAttack(t *testing.T) {
 			tracked:  []*trackedContainer{{Container: server, monitor: gatewayMonitor{since: now}}},
 			selected: selection{serving: []*Container{server}},
 		}
+
 		for i := range uint64(50) {
-			now = now.Add(c.interval)
-			c.event.User = i % c.names
-			c.event.Time = now
-			tracker.ObserveEvent(&c.event)
+			now = now.Add(tt.interval)
+			tt.event.User = i % tt.names
+			tt.event.Time = now
+			tracker.ObserveEvent(&tt.event)
 		}
+
 		warnings := map[string]string{}
 		tracker.addGatewayWarning(warnings, now)
-		if got := len(warnings) > 0; got != c.want {
-			t.Errorf("%s: has a warning = %t, want %t", c.name, got, c.want)
+		if got := len(warnings) > 0; got != tt.want {
+			t.Errorf("%s: has a warning = %t, want %t", tt.name, got, tt.want)
 		}
+
 		clear(warnings)
 		tracker.addGatewayWarning(warnings, now.Add(gatewayWarningTime))
 		if len(warnings) > 0 {
-			t.Errorf("%s: got %q a day later, want no warning", c.name, warnings)
+			t.Errorf("%s: got %q a day later, want no warning", tt.name, warnings)
 		}
 	}
 }

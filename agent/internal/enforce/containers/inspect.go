@@ -22,7 +22,7 @@ const (
 	// maxContainers keeps the files within the 253 that one message can pass (SCM_MAX_FD in unix(7)).
 	maxContainers = 40
 
-	// inspectTimeout limits a whole inspection. It is less than the 15 seconds that the agent waits for the root helper.
+	// inspectTimeout limits a whole inspection. The agent waits longer, 15 seconds, for the root helper.
 	inspectTimeout = 10 * time.Second
 	// searchTimeout is the part of it for finding containers. The rest is for their processes and files.
 	searchTimeout = 8 * time.Second
@@ -33,6 +33,7 @@ type Report struct {
 	Containers []Container // containers that listen on a mail port
 	Attached   int         // number of network namespaces that are attached to the host
 	Visible    int         // number of those in which a process could be seen
+
 	// HostServes reports whether a mail server, rather than a container runtime, listens on an MX port of the host.
 	HostServes bool
 	// HostForwards reports whether a container runtime listens there, so that some container has published the port.
@@ -41,9 +42,11 @@ type Report struct {
 	PodmanForwards bool
 	// Confined reports whether the caller is itself in a container and cannot see the host's processes.
 	Confined bool
-	// HostPostfix is the configuration of that server if it is Postfix, which may be in a container with host networking.
+	// HostPostfix is the configuration of the host's server if it is Postfix, which may be in a container with host
+	// networking.
 	HostPostfix   *mtaconf.Snapshot
 	HostReadError string // why that configuration is unreadable
+
 	// Unprotected maps the address of a container to its SMTP ports that the config does not list. The zero address
 	// stands for the host.
 	Unprotected map[netip.Addr][]uint16
@@ -62,6 +65,7 @@ type Container struct {
 	IsProxy bool       // whether nginx or HAProxy holds one of its listening sockets
 	Addr    netip.Addr // first global address
 	Ports   []uint16   // mail ports on which it listens, before translation
+
 	// Gateways holds the gateways in the container's routing tables.
 	Gateways []netip.Addr
 	// Forwarded maps a port in the container to the protected port from which a connection was recently forwarded.
@@ -72,47 +76,53 @@ type Container struct {
 
 // Inspect finds the containers that listen on a mail port. It returns filesPerContainer open files for each. It needs
 // CAP_SYS_ADMIN and CAP_SYS_PTRACE. After inspectTimeout, or when ctx is done, it returns what it has found so far.
-func Inspect(ctx context.Context, protected config.Ports) (r Report, files []*os.File, err error) {
+func Inspect(ctx context.Context, protected config.Ports) (report Report, files []*os.File, err error) {
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 	defer cancel()
 	searchCtx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
+
 	host, others, err := listProcesses()
 	if err != nil {
-		return r, nil, err
+		return report, nil, err
 	}
 	all, err := sessions.Listeners()
 	if err != nil {
-		return r, nil, err
+		return report, nil, err
 	}
+
 	listeners := onPorts(all, protected.MX)
-	r.HostForwards = host.hasOwner(searchCtx, portForwarders, listeners)
-	r.PodmanForwards = r.HostForwards && host.hasOwner(searchCtx, podmanForwarders, listeners)
-	r.HostServes, r.Confined = len(listeners) > 0 && !r.HostForwards, isConfined()
-	found, err := r.search(searchCtx, others, host.dockerPorts(searchCtx, all), protected)
+	report.HostForwards = host.hasOwner(searchCtx, portForwarders, listeners)
+	report.PodmanForwards = report.HostForwards && host.hasOwner(searchCtx, podmanForwarders, listeners)
+	report.HostServes = len(listeners) > 0 && !report.HostForwards
+	report.Confined = isConfined()
+
+	published := host.dockerPorts(searchCtx, all)
+	found, err := report.search(searchCtx, others, published, protected)
 	if err != nil {
 		return Report{}, nil, err
 	}
-	r.TimedOut = searchCtx.Err() != nil
-	r.limitContainers(found, protected)
+	report.TimedOut = searchCtx.Err() != nil
+	report.limitContainers(found, protected)
 
 	// A container with hung storage or with countless processes must not use up the time of the others.
 	var workers sync.WaitGroup
 	workers.Go(func() {
-		r.HostPostfix, r.HostReadError = host.readPostfixConfig(ctx, listeners)
-		r.addUnprotected(netip.Addr{}, host.unprotectedSMTPPorts(ctx, all, protected))
+		report.HostPostfix, report.HostReadError = host.readPostfixConfig(ctx, listeners)
+		report.addUnprotected(netip.Addr{}, host.unprotectedSMTPPorts(ctx, all, protected))
 	})
 	for _, c := range found {
 		workers.Go(func() { c.inspectProcesses(ctx, protected) })
 	}
 	workers.Wait()
-	r.TimedOut = r.TimedOut || ctx.Err() != nil
+	report.TimedOut = report.TimedOut || ctx.Err() != nil
 
 	for _, c := range found {
-		r.addUnprotectedOf(c, protected)
+		report.addUnprotectedOf(c, protected)
 		if !c.isReported {
 			continue
 		}
+
 		more, err := c.openFiles()
 		if isGone(err) {
 			continue
@@ -121,10 +131,10 @@ func Inspect(ctx context.Context, protected config.Ports) (r Report, files []*os
 			closeFiles(files)
 			return Report{}, nil, err
 		}
-		r.Containers = append(r.Containers, c.Container)
+		report.Containers = append(report.Containers, c.Container)
 		files = append(files, more...)
 	}
-	return r, files, nil
+	return report, files, nil
 }
 
 // An inspectedContainer is a Container with the details that only Inspect needs.
@@ -155,6 +165,7 @@ func (r *Report) limitContainers(found []*inspectedContainer, protected config.P
 		}
 		return 3
 	}
+
 	servers := slices.DeleteFunc(slices.Clone(found), func(c *inspectedContainer) bool { return len(c.Ports) == 0 })
 	slices.SortStableFunc(servers, func(a, b *inspectedContainer) int { return priority(a) - priority(b) })
 	for i, c := range servers {
@@ -171,7 +182,8 @@ func (c *inspectedContainer) inspectProcesses(ctx context.Context, protected con
 		listeners := onPorts(c.listeners, c.Ports)
 		c.Postfix, c.ReadError = c.group.readPostfixConfig(ctx, listeners)
 		c.IsProxy = c.group.hasOwner(ctx, []string{"nginx", "haproxy"}, listeners)
-		if ctx.Err() != nil && c.Postfix == nil { // it may be a proxy, so the Tracker must keep the settings that it has
+		// The container may be a proxy, so the Tracker must keep the settings that it has.
+		if ctx.Err() != nil && c.Postfix == nil {
 			c.ReadError = errReadTimeout.Error()
 		}
 	}
@@ -187,6 +199,7 @@ func (c *inspectedContainer) openFiles() (files []*os.File, err error) {
 		return nil, err
 	}
 	defer namespace.Close()
+
 	err = runInNamespace(namespace, func() (err error) {
 		files, err = sessions.OpenNamespaceFiles()
 		return err

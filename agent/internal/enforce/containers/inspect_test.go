@@ -9,12 +9,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"reflect"
 	"slices"
 	"strings"
 	"syscall"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
@@ -42,10 +42,14 @@ type testNamespace struct {
 func idleCommand(t *testing.T, name string, args ...string) *exec.Cmd {
 	t.Helper()
 	self, err := os.Executable()
-	path := filepath.Join(t.TempDir(), name)
-	if err = errors.Join(err, os.Symlink(self, path)); err != nil {
+	if err != nil {
 		t.Fatal(err)
 	}
+	path := filepath.Join(t.TempDir(), name)
+	if err := os.Symlink(self, path); err != nil {
+		t.Fatal(err)
+	}
+
 	cmd := exec.CommandContext(t.Context(), path, args...)
 	cmd.Env = append(os.Environ(), idleEnv+"=1")
 	if _, err := cmd.StdinPipe(); err != nil {
@@ -58,16 +62,19 @@ func idleCommand(t *testing.T, name string, args ...string) *exec.Cmd {
 func newTestNamespace(t *testing.T) *testNamespace {
 	t.Helper()
 	testenv.Require(t, testenv.Kernel)
+
 	cmd := idleCommand(t, "init")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNET}
 	if err := cmd.Start(); err != nil {
 		t.Fatal("cannot create a network namespace: ", err)
 	}
+
 	file, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", cmd.Process.Pid))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { file.Close() })
+
 	n := &testNamespace{t, file}
 	n.configure("lo")
 	return n
@@ -116,13 +123,14 @@ func (n *testNamespace) configure(name string, prefixes ...string) {
 // addContainer returns a namespace that is attached to n by an interface of the given kind. A veth has no parent.
 func (n *testNamespace) addContainer(kind, parent, prefix string) *testNamespace {
 	n.t.Helper()
-	c := newTestNamespace(n.t)
+	container := newTestNamespace(n.t)
 	n.do(func() error {
-		inside := netlink.NsFd(c.file.Fd())
+		inside := netlink.NsFd(container.file.Fd())
 		if kind == "veth" {
-			name := fmt.Sprint("veth", c.file.Fd())
-			return netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: name}, PeerName: "net0", PeerNamespace: inside})
+			attrs := netlink.LinkAttrs{Name: fmt.Sprint("veth", container.file.Fd())}
+			return netlink.LinkAdd(&netlink.Veth{LinkAttrs: attrs, PeerName: "net0", PeerNamespace: inside})
 		}
+
 		link, err := netlink.LinkByName(parent)
 		if err != nil {
 			return err
@@ -133,8 +141,8 @@ func (n *testNamespace) addContainer(kind, parent, prefix string) *testNamespace
 		}
 		return netlink.LinkAdd(&netlink.Macvlan{LinkAttrs: attrs})
 	})
-	c.configure("net0", prefix)
-	return c
+	container.configure("net0", prefix)
+	return container
 }
 
 // serve starts a process that listens on the addresses. The first word of command is its name.
@@ -142,6 +150,7 @@ func (n *testNamespace) serve(command string, addrs ...string) {
 	n.t.Helper()
 	words := strings.Fields(command)
 	cmd := idleCommand(n.t, words[0], words[1:]...)
+
 	n.do(func() error {
 		for _, addr := range addrs {
 			l, err := net.Listen("tcp", addr)
@@ -166,6 +175,7 @@ func (n *testNamespace) find() (t *Tracker, notes string) {
 	n.t.Setenv("PATH", "") // hide the machine's postconf
 	o := defaultOptions()
 	o.Interfaces = []string{"eth0"}
+
 	n.do(func() error {
 		t = Find(n.t.Context(), o)
 		notes = strings.Join(t.Notes(), "\n")
@@ -175,10 +185,23 @@ func (n *testNamespace) find() (t *Tracker, notes string) {
 	return t, notes
 }
 
+// multicastLists returns the result of readMulticastLists in n.
+func (n *testNamespace) multicastLists() (lists string) {
+	n.t.Helper()
+	n.do(func() error {
+		lists = readMulticastLists()
+		return nil
+	})
+	return lists
+}
+
 func TestFindsContainerByItsParent(t *testing.T) {
-	const unprotectedParent, second = "parent eth1 is not protected", "is a second mail server"
+	const (
+		unprotectedParent = "parent eth1 is not protected"
+		second            = "is a second mail server"
+	)
 	for _, kind := range []string{"macvlan", "ipvlan"} {
-		for _, c := range []struct {
+		for _, tc := range []struct {
 			name, parent, prefix, hostListener string
 			serving                            bool
 			note                               string
@@ -188,32 +211,26 @@ func TestFindsContainerByItsParent(t *testing.T) {
 			{"unprotected parent", "eth1", "198.51.100.30/24", "127.0.0.1:25", true, unprotectedParent},
 			{"mail server on the host", "eth0", "192.0.2.30/24", ":25", false, second},
 		} {
-			t.Run(kind+"/"+c.name, func(t *testing.T) {
+			t.Run(kind+"/"+tc.name, func(t *testing.T) {
 				host := newTestHost(t)
-				host.serve("exim4", c.hostListener)
-				var before, after string
-				host.do(func() error {
-					before = readMulticastLists()
-					return nil
-				})
-				host.addContainer(kind, c.parent, c.prefix).serve("maddy", ":25")
-				host.do(func() error {
-					after = readMulticastLists()
-					return nil
-				})
-				if before == after {
+				host.serve("exim4", tc.hostListener)
+
+				before := host.multicastLists()
+				host.addContainer(kind, tc.parent, tc.prefix).serve("maddy", ":25")
+				if host.multicastLists() == before {
 					t.Error("the start of the container left the multicast lists unchanged, want a change")
 				}
+
 				tracker, notes := host.find()
-				addr := netip.MustParsePrefix(c.prefix).Addr()
+				addr := netip.MustParsePrefix(tc.prefix).Addr()
 				if len(tracker.tracked) != 1 || tracker.tracked[0].Addr != addr {
 					t.Fatalf("Find tracks %d containers, want one at %s", len(tracker.tracked), addr)
 				}
-				if id := tracker.ServerNetnsID(); id >= 0 != c.serving {
-					t.Errorf("ServerNetnsID returned %d; want a container: %t", id, c.serving)
+				if id := tracker.ServerNetnsID(); (id >= 0) != tc.serving {
+					t.Errorf("ServerNetnsID returned %d; want a container: %t", id, tc.serving)
 				}
 				for _, note := range []string{unprotectedParent, second} {
-					if want := note == c.note; strings.Contains(notes, note) != want {
+					if want := note == tc.note; strings.Contains(notes, note) != want {
 						t.Errorf("the notes are %q; want %q in them: %t", notes, note, want)
 					}
 				}
@@ -244,8 +261,8 @@ func TestFindsUnprotectedSMTPPorts(t *testing.T) {
 
 	tracker, notes := host.find()
 	want := map[netip.Addr][]uint16{{}: {26, 2526, 8025}, netip.MustParseAddr("10.0.0.30"): {2525}}
-	if got := tracker.lastReport.Unprotected; !reflect.DeepEqual(got, want) {
-		t.Errorf("Find reports the unprotected ports %v, want %v", got, want)
+	if diff := cmp.Diff(want, tracker.lastReport.Unprotected); diff != "" {
+		t.Errorf("unprotected ports of Find mismatch (-want +got):\n%s", diff)
 	}
 	if want := "container 10.0.0.30 accepts SMTP on unprotected port 2525"; !strings.Contains(notes, want) {
 		t.Errorf("the notes are %q, want %q in them", notes, want)
@@ -262,10 +279,12 @@ func TestPassesFilterFollowsStackedInterfaces(t *testing.T) {
 		&netlink.Vlan{LinkAttrs: attrs("bond0.7", 3, 2, 0)},
 		&netlink.Macvlan{LinkAttrs: attrs("shim", 4, 3, 0)},
 	}
+
 	protecting := []string{"eth0", "bond0", "bond0.7"}
 	for _, l := range links {
 		name := l.Attrs().Name
-		if got, want := passesFilter(links[2], links, []string{name}), slices.Contains(protecting, name); got != want {
+		got := passesFilter(links[2], links, []string{name})
+		if want := slices.Contains(protecting, name); got != want {
 			t.Errorf("with the filter on %s, passesFilter(bond0.7) = %t, want %t", name, got, want)
 		}
 	}

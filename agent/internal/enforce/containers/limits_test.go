@@ -33,6 +33,7 @@ func (n *testNamespace) servePostfix() string {
 	if err != nil {
 		n.t.Fatal(err)
 	}
+
 	n.serve("master -c "+dir, ":25")
 	return mainCF
 }
@@ -55,17 +56,26 @@ func TestHungStorageAffectsOnlyItsContainer(t *testing.T) {
 	const hung = int(inspectTimeout/readTimeout) + 1
 	host := newTestHost(t)
 	for i := range hung {
-		blockOpen(t, host.addContainer("veth", "", fmt.Sprintf("172.17.1.%d/16", i+1)).servePostfix())
+		container := host.addContainer("veth", "", fmt.Sprintf("172.17.1.%d/16", i+1))
+		blockOpen(t, container.servePostfix())
 	}
 	host.addContainer("veth", "", "172.17.0.2/16").servePostfix()
+
 	tracker, notes := host.find()
-	if len(tracker.tracked) != hung+1 || tracker.lastReport.TimedOut {
+	if tracker.lastReport.TimedOut {
+		t.Fatalf("Find timed out with the notes %q, want a complete inspection", notes)
+	}
+	if len(tracker.tracked) != hung+1 {
 		t.Fatalf("Find tracks %d containers with the notes %q, want %d", len(tracker.tracked), notes, hung+1)
 	}
+
 	for _, c := range tracker.tracked {
 		wantTimeout := c.Addr != netip.MustParseAddr("172.17.0.2")
-		if timedOut := c.ReadError == errReadTimeout.Error(); timedOut != wantTimeout || timedOut != (c.Postfix == nil) {
-			t.Errorf("container %s has the settings %v and the error %q; want a timeout: %t", c.Addr, c.Postfix, c.ReadError, wantTimeout)
+		if timedOut := c.ReadError == errReadTimeout.Error(); timedOut != wantTimeout {
+			t.Errorf("container %s has the error %q; want a timeout: %t", c.Addr, c.ReadError, wantTimeout)
+		}
+		if (c.Postfix == nil) != wantTimeout {
+			t.Errorf("container %s has the settings %v; want none: %t", c.Addr, c.Postfix, wantTimeout)
 		}
 	}
 	if got := tracker.nextDelay(maxInspectDelay); got != calmInspectDelay {
@@ -77,18 +87,25 @@ func TestTimeoutCausesNote(t *testing.T) {
 	host := newTestHost(t)
 	host.addContainer("veth", "", "172.17.0.2/16").servePostfix()
 	t.Setenv("PATH", "")
+
 	expired, cancel := context.WithCancel(t.Context())
 	cancel()
 	tracker := newTracker(defaultOptions())
 	defer tracker.Close()
+
 	for _, ctx := range []context.Context{expired, t.Context()} {
 		host.do(func() error {
 			tracker.inspect(ctx)
 			return tracker.lastErr
 		})
-		notes := strings.Join(tracker.Notes(), "\n")
-		if want := ctx.Err() != nil; strings.Contains(notes, "timed out") != want || want && len(tracker.Notes()) != 1 {
-			t.Errorf("the notes are %q; want only one about a timeout: %t", notes, want)
+
+		notes := tracker.Notes()
+		wantTimeout := ctx.Err() != nil
+		if strings.Contains(strings.Join(notes, "\n"), "timed out") != wantTimeout {
+			t.Errorf("the notes are %q; want one about a timeout: %t", notes, wantTimeout)
+		}
+		if wantTimeout && len(notes) != 1 {
+			t.Errorf("after a timeout the notes are %q, want only one", notes)
 		}
 	}
 }
@@ -99,6 +116,7 @@ func TestPlainHostHasNoNotes(t *testing.T) {
 	host.serve("nginx", ":80", ":443")
 	newTestNamespace(t).serve("exim4", ":25", ":2525") // a sandbox without a network
 	host.addContainer("veth", "", "172.17.0.2/16").serve("nginx", ":80")
+
 	if tracker, notes := host.find(); len(tracker.tracked) > 0 || notes != "" {
 		t.Errorf("Find tracks %d containers with the notes %q, want none", len(tracker.tracked), notes)
 	}
@@ -113,8 +131,10 @@ func TestTooManyContainers(t *testing.T) {
 	found[0].Ports = nil
 	found[maxContainers+1].Forwarded = map[uint16]uint16{25: 25}
 	found[maxContainers+2].published = []publishedPort{{sessions.Listener{Port: 25}, 25}}
+
 	tracker := &Tracker{opts: defaultOptions()}
 	tracker.lastReport.limitContainers(found, tracker.opts.Ports)
+
 	const want = "stay open in 172.17.0.40, 172.17.0.41;"
 	if notes := strings.Join(tracker.Notes(), "\n"); !strings.Contains(notes, want) {
 		t.Errorf("the notes are %q, want %q in them", notes, want)
@@ -129,11 +149,13 @@ func TestStartDoesNotWaitForSlowInspection(t *testing.T) {
 			return Report{}, nil, os.ErrDeadlineExceeded
 		}
 		t.Setenv("PATH", "")
+
 		begin := time.Now()
 		tracker.start(t.Context())
 		if got := time.Since(begin); got != startTimeout {
 			t.Errorf("start returned after %s, want %s", got, startTimeout)
 		}
+
 		tracker.Close()
 		if notes := strings.Join(tracker.Notes(), "\n"); !strings.Contains(notes, "timed out") {
 			t.Errorf("after the inspection the notes are %q, want one about the timeout", notes)
@@ -143,9 +165,12 @@ func TestStartDoesNotWaitForSlowInspection(t *testing.T) {
 
 func TestRunReportsLateResult(t *testing.T) {
 	tracker := newTracker(defaultOptions())
-	tracker.inspectAsRoot = func(context.Context, config.Ports) (Report, []*os.File, error) { return Report{}, nil, nil }
+	tracker.inspectAsRoot = func(context.Context, config.Ports) (Report, []*os.File, error) {
+		return Report{}, nil, nil
+	}
 	tracker.lateResult = make(chan struct{})
 	close(tracker.lateResult)
+
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	tracker.Run(ctx, slog.New(slog.DiscardHandler), cancel)
@@ -180,6 +205,7 @@ func BenchmarkHolders(b *testing.B) {
 		defer l.Close()
 	}
 	group := &processGroup{pids: slices.Repeat([]int{os.Getpid()}, 20)}
+
 	for _, n := range []int{1, 2000} {
 		listeners := make([]sessions.Listener, n)
 		for i := range listeners {

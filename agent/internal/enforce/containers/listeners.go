@@ -46,8 +46,7 @@ func portsOf(listeners []sessions.Listener) (ports []uint16) {
 func unprotectedListeners(all []sessions.Listener, protected config.Ports) []sessions.Listener {
 	candidates := protected.Candidates()
 	return slices.DeleteFunc(slices.Clone(all), func(l sessions.Listener) bool {
-		isExempt := protected.IsExempt(l.Addr)
-		return isExempt || slices.Contains(candidates, l.Port)
+		return protected.IsExempt(l.Addr) || slices.Contains(candidates, l.Port)
 	})
 }
 
@@ -64,23 +63,32 @@ func postfixPorts(ctx context.Context, listeners []sessions.Listener, snapshot *
 
 // unprotectedSMTPPorts returns the ports that are not protected although the group accepts SMTP on them. The argument
 // all holds the listeners of the group's namespace. The result may contain duplicates.
-func (g *processGroup) unprotectedSMTPPorts(ctx context.Context, all []sessions.Listener, protected config.Ports) []uint16 {
+func (g *processGroup) unprotectedSMTPPorts(
+	ctx context.Context, all []sessions.Listener, protected config.Ports,
+) []uint16 {
 	unprotected := unprotectedListeners(all, protected)
 	ports := portsOf(onPorts(unprotected, standardSMTPPorts))
+
 	if snapshot, _ := g.readPostfixConfig(ctx, unprotected); snapshot != nil {
 		ports = append(ports, postfixPorts(ctx, unprotected, snapshot)...)
 	}
+
 	isSMTP := map[uint16]bool{} // a set, because each of many processes may hold the same sockets
 	for h := range g.holders(ctx, smtpOnlyServers, unprotected) {
 		for _, l := range h.listeners {
 			isSMTP[l.Port] = true
 		}
 	}
-	if alternatives := onPorts(unprotected, alternativeSMTPPorts); len(alternatives) > 0 {
+
+	// An alternative port counts if its process also listens on a known SMTP port.
+	alternatives := onPorts(unprotected, alternativeSMTPPorts)
+	if len(alternatives) > 0 {
 		knownPorts := slices.Concat(protected.MX, protected.Submission, standardSMTPPorts)
-		for h := range g.holders(ctx, nil, slices.Concat(alternatives, onPorts(all, knownPorts))) {
+		candidates := slices.Concat(alternatives, onPorts(all, knownPorts))
+		for h := range g.holders(ctx, nil, candidates) {
 			if len(onPorts(h.listeners, knownPorts)) > 0 {
-				ports = append(ports, portsOf(onPorts(unprotectedListeners(h.listeners, protected), alternativeSMTPPorts))...)
+				held := onPorts(unprotectedListeners(h.listeners, protected), alternativeSMTPPorts)
+				ports = append(ports, portsOf(held)...)
 			}
 		}
 	}
@@ -105,10 +113,12 @@ func (g *processGroup) dockerPorts(ctx context.Context, listeners []sessions.Lis
 			}
 			return ""
 		}
+
 		target, err := netip.ParseAddrPort(net.JoinHostPort(option("-container-ip"), option("-container-port")))
 		if err != nil {
 			continue
 		}
+
 		for _, l := range h.listeners {
 			published[target.Addr()] = append(published[target.Addr()], publishedPort{l, target.Port()})
 		}
@@ -131,6 +141,7 @@ func (r *Report) addUnprotectedOf(c *inspectedContainer, protected config.Ports)
 	if c.hasOwnAddress() {
 		r.addUnprotected(c.Addr, c.otherSMTPPorts)
 	}
+
 	smtpPorts := slices.Concat(protected.MX, standardSMTPPorts, c.otherSMTPPorts)
 	var onHost []sessions.Listener
 	for _, p := range c.published {
@@ -146,6 +157,7 @@ func (r *Report) addUnprotected(container netip.Addr, ports []uint16) {
 	if len(ports) == 0 {
 		return
 	}
+
 	if r.Unprotected == nil {
 		r.Unprotected = map[netip.Addr][]uint16{}
 	}

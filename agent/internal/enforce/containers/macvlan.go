@@ -24,6 +24,7 @@ func findParents(namespace *os.File) (parents []int) {
 		return nil
 	}
 	defer host.Close()
+
 	_ = runInNamespace(namespace, func() error {
 		// Listing the interfaces makes the kernel assign an ID to the namespace of each parent, so it must come first.
 		links, _ := netlink.LinkList()
@@ -31,13 +32,16 @@ func findParents(namespace *os.File) (parents []int) {
 		if err != nil || hostID < 0 {
 			return err
 		}
+
 		for _, l := range links {
-			if (l.Type() == "macvlan" || l.Type() == "ipvlan") && l.Attrs().NetNsID == hostID {
+			isStacked := l.Type() == "macvlan" || l.Type() == "ipvlan"
+			if isStacked && l.Attrs().NetNsID == hostID {
 				parents = append(parents, l.Attrs().ParentIndex)
 			}
 		}
 		return nil
 	})
+
 	slices.Sort(parents)
 	return slices.Compact(parents)
 }
@@ -65,13 +69,13 @@ func unprotectedInterfaces(indexes []int, patterns []string) (names []string) {
 // passesFilter reports whether dev, or an interface from which it gets its packets, is one of the protected interfaces.
 // A VLAN device gets them from its parent, and a bond or bridge from its ports.
 func passesFilter(dev netlink.Link, links []netlink.Link, protected []string) bool {
-	a := dev.Attrs()
-	if slices.Contains(protected, a.Name) {
+	attrs := dev.Attrs()
+	if slices.Contains(protected, attrs.Name) {
 		return true
 	}
 	return slices.ContainsFunc(links, func(lower netlink.Link) bool {
-		isParent := dev.Type() == "vlan" && a.NetNsID < 0 && lower.Attrs().Index == a.ParentIndex
-		isPort := lower.Attrs().MasterIndex == a.Index
+		isParent := dev.Type() == "vlan" && attrs.NetNsID < 0 && lower.Attrs().Index == attrs.ParentIndex
+		isPort := lower.Attrs().MasterIndex == attrs.Index
 		return (isParent || isPort) && passesFilter(lower, links, protected)
 	})
 }

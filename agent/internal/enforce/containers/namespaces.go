@@ -32,6 +32,7 @@ func (r *Report) search(
 		return nil, err
 	}
 	r.Attached = len(bridgesByID)
+
 	targets := sync.OnceValue(func() map[netip.AddrPort]uint16 {
 		// Without conntrack, selectServers draws conclusions from the listeners.
 		targets, _ := sessions.ForwardingTargets(protected.Candidates())
@@ -48,13 +49,16 @@ func (r *Report) search(
 		if err != nil {
 			return nil, err
 		}
+
 		r.Visible++
 		if _, hasVeth := bridgesByID[c.NetnsID]; !hasVeth {
 			r.Attached++
 		}
+
 		if len(c.listeners) == 0 {
 			continue
 		}
+
 		for target, public := range targets() {
 			if slices.Contains(c.addrs, target.Addr()) {
 				c.Forwarded[target.Port()] = public
@@ -63,7 +67,8 @@ func (r *Report) search(
 		for _, addr := range c.addrs {
 			c.published = append(c.published, published[addr]...)
 		}
-		c.Ports = portsOf(onPorts(c.listeners, slices.AppendSeq(protected.Candidates(), maps.Keys(c.Forwarded))))
+		mailPorts := slices.AppendSeq(protected.Candidates(), maps.Keys(c.Forwarded))
+		c.Ports = portsOf(onPorts(c.listeners, mailPorts))
 		if len(c.Ports) > 0 || c.isReachable() {
 			found = append(found, c)
 		}
@@ -80,10 +85,12 @@ func vethsFirst(ctx context.Context, groups []*processGroup, bridgesByID map[int
 			return false
 		}
 		defer namespace.Close()
+
 		id, err := netlink.GetNetNsIdByFd(int(namespace.Fd()))
 		_, found := bridgesByID[id]
 		return err == nil && found
 	}
+
 	var first, rest []*processGroup
 	for _, g := range groups {
 		if len(first) < len(bridgesByID) && ctx.Err() == nil && hasVeth(g) {
@@ -101,7 +108,8 @@ func listVeths() ([]netlink.Link, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot list the interfaces: %w", err)
 	}
-	return slices.DeleteFunc(links, func(l netlink.Link) bool { return l.Type() != "veth" || l.Attrs().NetNsID < 0 }), nil
+	isIrrelevant := func(l netlink.Link) bool { return l.Type() != "veth" || l.Attrs().NetNsID < 0 }
+	return slices.DeleteFunc(links, isIrrelevant), nil
 }
 
 // attachedNamespaces returns the IDs of the network namespaces behind this host, each with the indexes of its bridges.
@@ -115,11 +123,14 @@ func attachedNamespaces() (map[int][]int, error) {
 			uplinks = append(uplinks, r.LinkIndex)
 		}
 	}
+
 	veths, err := listVeths()
 	bridgesByID := map[int][]int{}
 	for _, l := range veths {
-		if a := l.Attrs(); !slices.Contains(uplinks, a.Index) && (a.MasterIndex == 0 || !slices.Contains(uplinks, a.MasterIndex)) {
-			bridgesByID[a.NetNsID] = append(bridgesByID[a.NetNsID], a.MasterIndex)
+		attrs := l.Attrs()
+		isOnUplinkBridge := attrs.MasterIndex != 0 && slices.Contains(uplinks, attrs.MasterIndex)
+		if !slices.Contains(uplinks, attrs.Index) && !isOnUplinkBridge {
+			bridgesByID[attrs.NetNsID] = append(bridgesByID[attrs.NetNsID], attrs.MasterIndex)
 		}
 	}
 	return bridgesByID, err
@@ -134,6 +145,7 @@ func inspectNamespace(group *processGroup, bridgesByID map[int][]int) (*inspecte
 		return nil, err
 	}
 	defer namespace.Close()
+
 	c := &inspectedContainer{group: group}
 	c.Container = Container{
 		Inode:     group.namespaceInode,
@@ -145,12 +157,15 @@ func inspectNamespace(group *processGroup, bridgesByID map[int][]int) (*inspecte
 		// value -1 lets the kernel choose. The call fails if the namespace already has an ID.
 		_ = netlink.SetNetNsIdByFd(int(namespace.Fd()), -1)
 	}
+
 	c.NetnsID, err = netlink.GetNetNsIdByFd(int(namespace.Fd()))
 	bridges, hasVeth := bridgesByID[c.NetnsID]
-	if err != nil || !hasVeth && !c.hasParent() {
+	isAttached := hasVeth || c.hasParent()
+	if err != nil || !isAttached {
 		return nil, errNotAttached
 	}
 	c.Bridges = slices.DeleteFunc(bridges, func(index int) bool { return index == 0 })
+
 	err = runInNamespace(namespace, func() (err error) {
 		c.addrs = globalAddrs()
 		c.Gateways, _ = bpf.Gateways() // only a warning depends on them
@@ -166,10 +181,10 @@ func inspectNamespace(group *processGroup, bridgesByID map[int][]int) (*inspecte
 // globalAddrs returns the global addresses of the calling thread's network namespace.
 func globalAddrs() (list []netip.Addr) {
 	addrs, _ := netlink.AddrList(nil, netlink.FAMILY_ALL) // an interrupted dump is repeated by the next inspection
-	for _, x := range addrs {
-		a, _ := netip.AddrFromSlice(x.IP)
-		if a.IsGlobalUnicast() {
-			list = append(list, a.Unmap())
+	for _, addr := range addrs {
+		ip, _ := netip.AddrFromSlice(addr.IP)
+		if ip.IsGlobalUnicast() {
+			list = append(list, ip.Unmap())
 		}
 	}
 	return list
@@ -186,12 +201,15 @@ func runInNamespace(namespace *os.File, f func() error) error {
 			return
 		}
 		defer home.Close()
+
 		if err = unix.Setns(int(namespace.Fd()), unix.CLONE_NEWNET); err != nil {
 			runtime.UnlockOSThread()
 			done <- fmt.Errorf("cannot enter the network namespace of a container: %w", err)
 			return
 		}
-		if err = f(); unix.Setns(int(home.Fd()), unix.CLONE_NEWNET) == nil {
+
+		err = f()
+		if unix.Setns(int(home.Fd()), unix.CLONE_NEWNET) == nil {
 			runtime.UnlockOSThread()
 		}
 		done <- err

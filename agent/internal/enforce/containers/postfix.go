@@ -24,7 +24,11 @@ const (
 	readTimeout = time.Second // time limit for each file, because a container's file system can hang
 )
 
-var errReadTimeout = errors.New("reading Postfix's configuration timed out")
+var (
+	errReadTimeout = errors.New("reading Postfix's configuration timed out")
+	errNotRegular  = errors.New("not a regular file")
+	errTooLarge    = errors.New("larger than 1 MiB")
+)
 
 // hungReads holds the PID of each master process for which a read has timed out and not yet returned. No further read
 // is started for it, because each one would block another thread.
@@ -45,6 +49,7 @@ func (g *processGroup) readPostfixConfig(
 		}
 		return snapshot, ""
 	}
+
 	if ctx.Err() != nil && len(listeners) > 0 { // the search for the master process is incomplete
 		return nil, errReadTimeout.Error()
 	}
@@ -63,14 +68,17 @@ func copyWithTimeout(ctx context.Context, master holder) (*mtaconf.Snapshot, err
 	if _, isHung := hungReads.Load(master.pid); isHung {
 		return nil, errReadTimeout
 	}
+
 	procDir, err := openAt(master.procDir, ".", unix.O_DIRECTORY) // the goroutine may outlive master.procDir
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	timer := time.AfterFunc(readTimeout, cancel)
 	defer timer.Stop()
+
 	var snapshot *mtaconf.Snapshot
 	done := make(chan error, 1)
 	go func() {
@@ -82,6 +90,7 @@ func copyWithTimeout(ctx context.Context, master holder) (*mtaconf.Snapshot, err
 		})
 		done <- err
 	}()
+
 	select {
 	case err := <-done:
 		if ctx.Err() != nil { // a table may be missing from the snapshot
@@ -106,26 +115,29 @@ func copyPostfixConfig(procDir *os.File, beforeRead func() error) (*mtaconf.Snap
 		return nil, err
 	}
 	defer root.Close()
+
 	snapshot, err := mtaconf.ReadSnapshot(configDirectory(procDir), func(path string) ([]byte, error) {
 		if err := beforeRead(); err != nil {
 			return nil, err
 		}
 		return readInRoot(root, path)
 	})
+
 	if encoded, _ := json.Marshal(snapshot); len(encoded) > maxFileSize {
 		return nil, fmt.Errorf("the configuration of its Postfix is %w", errTooLarge)
 	}
 	return snapshot, err
 }
 
-// configDirectory returns the configuration directory of a master process. The postfix command passes it in MAIL_CONFIG,
-// and the option -c takes precedence (see master(8)).
+// configDirectory returns the configuration directory of a master process. The postfix command passes it in
+// MAIL_CONFIG, and the option -c takes precedence (see master(8)).
 func configDirectory(procDir *os.File) string {
 	read := func(name string) []string { return strings.Split(readProcFile(procDir, name), "\x00") }
 	args := read("cmdline")
 	if i := slices.Index(args, "-c"); i >= 0 && i+1 < len(args) && path.IsAbs(args[i+1]) {
 		return args[i+1]
 	}
+
 	for _, variable := range read("environ") {
 		if dir, ok := strings.CutPrefix(variable, "MAIL_CONFIG="); ok && path.IsAbs(dir) {
 			return dir
@@ -134,10 +146,11 @@ func configDirectory(procDir *os.File) string {
 	return "/etc/postfix"
 }
 
-// readInRoot reads a regular file as a process with the given root directory would. Neither ".." nor a symbolic link can
-// lead out of that directory.
+// readInRoot reads a regular file as a process with the given root directory would. Neither ".." nor a symbolic link
+// can lead out of that directory.
 func readInRoot(root *os.File, path string) ([]byte, error) {
 	fail := func(err error) ([]byte, error) { return nil, fmt.Errorf("cannot read %.100q: %w", path, err) }
+
 	// O_PATH does not open the file itself, which for a device or FIFO could have side effects or block.
 	fd, err := unix.Openat2(int(root.Fd()), path, &unix.OpenHow{
 		Flags:   unix.O_PATH | unix.O_CLOEXEC,
@@ -147,17 +160,16 @@ func readInRoot(root *os.File, path string) ([]byte, error) {
 		return fail(err)
 	}
 	defer unix.Close(fd)
-	var st unix.Stat_t
-	var fs unix.Statfs_t
-	// The kernel's own file systems have no blocks. Their files look regular, but root can read secrets from them.
-	if unix.Fstat(fd, &st) != nil || unix.Fstatfs(fd, &fs) != nil || st.Mode&unix.S_IFMT != unix.S_IFREG || fs.Blocks == 0 && fs.Type != unix.TMPFS_MAGIC {
+	if !isRegularFile(fd) {
 		return fail(errNotRegular)
 	}
+
 	f, err := os.Open(fmt.Sprintf("/proc/self/fd/%d", fd))
 	if err != nil {
 		return fail(err)
 	}
 	defer f.Close()
+
 	b, err := io.ReadAll(io.LimitReader(f, maxFileSize+1))
 	if err == nil && len(b) > maxFileSize {
 		err = errTooLarge
@@ -168,7 +180,14 @@ func readInRoot(root *os.File, path string) ([]byte, error) {
 	return b, nil
 }
 
-var (
-	errNotRegular = errors.New("not a regular file")
-	errTooLarge   = errors.New("larger than 1 MiB")
-)
+// isRegularFile reports whether fd refers to a regular file that is not in one of the kernel's own file systems. Their
+// files look regular, but root can read secrets from them.
+func isRegularFile(fd int) bool {
+	var stat unix.Stat_t
+	var fs unix.Statfs_t
+	if unix.Fstat(fd, &stat) != nil || unix.Fstatfs(fd, &fs) != nil {
+		return false
+	}
+	belongsToKernel := fs.Blocks == 0 && fs.Type != unix.TMPFS_MAGIC
+	return stat.Mode&unix.S_IFMT == unix.S_IFREG && !belongsToKernel
+}

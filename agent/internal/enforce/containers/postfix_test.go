@@ -12,7 +12,7 @@ import (
 func TestReadInRootStaysInsideContainer(t *testing.T) {
 	outside := t.TempDir()
 	dir := filepath.Join(outside, "root")
-	if err := errors.Join(
+	err := errors.Join(
 		os.Mkdir(dir, 0o755),
 		os.WriteFile(filepath.Join(outside, "file"), []byte("host"), 0o600),
 		os.WriteFile(filepath.Join(dir, "file"), []byte("container"), 0o600),
@@ -21,9 +21,11 @@ func TestReadInRootStaysInsideContainer(t *testing.T) {
 		os.Symlink("../file", filepath.Join(dir, "relative")),
 		os.Symlink(filepath.Join(outside, "file"), filepath.Join(dir, "host-path")),
 		unix.Mkfifo(filepath.Join(dir, "fifo"), 0o600),
-	); err != nil {
+	)
+	if err != nil {
 		t.Fatal(err)
 	}
+
 	open := func(dir string) *os.File {
 		f, err := os.Open(dir)
 		if err != nil {
@@ -32,20 +34,33 @@ func TestReadInRootStaysInsideContainer(t *testing.T) {
 		t.Cleanup(func() { f.Close() })
 		return f
 	}
+
 	root := open(dir)
 	for _, path := range []string{"/file", "/../file", "/absolute", "/relative"} {
-		if got, err := readInRoot(root, path); string(got) != "container" {
-			t.Errorf("%s: got %q, %v", path, got, err)
+		got, err := readInRoot(root, path)
+		if err != nil {
+			t.Errorf("readInRoot(%q): %v", path, err)
+		} else if string(got) != "container" {
+			t.Errorf("readInRoot(%q) = %q, want %q", path, got, "container")
 		}
 	}
-	for path, want := range map[string]error{"/host-path": os.ErrNotExist, "/fifo": errNotRegular, "/": errNotRegular, "/large": errTooLarge} {
-		if _, err := readInRoot(root, path); !errors.Is(err, want) {
-			t.Errorf("%s: got %v, want %v", path, err, want)
-		}
-	}
-	for path, want := range map[string]error{"/proc/version": errNotRegular, "/dev/null": errNotRegular, "/proc/self/root" + dir + "/file": unix.ELOOP} {
-		if _, err := readInRoot(open("/"), path); !errors.Is(err, want) {
-			t.Errorf("%s: got %v, want %v", path, err, want)
+
+	hostRoot := open("/")
+	for _, tt := range []struct {
+		root *os.File
+		path string
+		want error
+	}{
+		{root, "/host-path", os.ErrNotExist},
+		{root, "/fifo", errNotRegular},
+		{root, "/", errNotRegular},
+		{root, "/large", errTooLarge},
+		{hostRoot, "/proc/version", errNotRegular},
+		{hostRoot, "/dev/null", errNotRegular},
+		{hostRoot, "/proc/self/root" + dir + "/file", unix.ELOOP},
+	} {
+		if _, err := readInRoot(tt.root, tt.path); !errors.Is(err, tt.want) {
+			t.Errorf("readInRoot(%s, %q) returned the error %v, want %v", tt.root.Name(), tt.path, err, tt.want)
 		}
 	}
 }

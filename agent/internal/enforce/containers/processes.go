@@ -34,7 +34,8 @@ type process struct {
 	startTime uint64 // in clock ticks since boot
 }
 
-func (p *process) path(name string) string { return fmt.Sprintf("/proc/%d/%s", p.pid, name) }
+// procPath returns the path of a file in the /proc directory of a process.
+func procPath(pid int, name string) string { return fmt.Sprintf("/proc/%d/%s", pid, name) }
 
 func inodeOf(fi os.FileInfo) uint64 { return fi.Sys().(*syscall.Stat_t).Ino }
 
@@ -48,22 +49,25 @@ func listProcesses() (own *processGroup, others []*processGroup, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
+
 	own = &processGroup{namespaceInode: inodeOf(fi)}
 	groups := map[uint64]*processGroup{own.namespaceInode: own}
 	for _, e := range entries {
-		var p process
-		if p.pid, err = strconv.Atoi(e.Name()); err != nil {
+		pid, err := strconv.Atoi(e.Name())
+		if err != nil {
 			continue
 		}
-		if fi, err = os.Stat(p.path("ns/net")); err != nil {
+		fi, err := os.Stat(procPath(pid, "ns/net"))
+		if err != nil {
 			continue // the process has exited, or is hidden from the caller
 		}
 		inode := inodeOf(fi)
 		if groups[inode] == nil {
 			groups[inode] = &processGroup{namespaceInode: inode}
 		}
-		groups[inode].pids = append(groups[inode].pids, p.pid)
+		groups[inode].pids = append(groups[inode].pids, pid)
 	}
+
 	for _, inode := range slices.Sorted(maps.Keys(groups)) {
 		if g := groups[inode]; g != own {
 			others = append(others, g)
@@ -78,8 +82,10 @@ func (g *processGroup) processes() []process {
 	if g.described != nil {
 		return g.described
 	}
+
 	for _, pid := range g.pids {
-		if p := (process{pid: pid}); p.readStat() {
+		p := process{pid: pid}
+		if p.readStat() {
 			g.described = append(g.described, p)
 		}
 	}
@@ -89,15 +95,20 @@ func (g *processGroup) processes() []process {
 
 // readStat sets the name and start time from fields 2 and 22 of /proc/PID/stat (see proc_pid_stat(5)).
 func (p *process) readStat() bool {
-	b, err := os.ReadFile(p.path("stat"))
-	stat := string(b)
-	begin, end := strings.IndexByte(stat, '('), strings.LastIndexByte(stat, ')') // the name can contain parentheses
-	if err != nil || begin < 0 || end < begin {
+	b, err := os.ReadFile(procPath(p.pid, "stat"))
+	if err != nil {
 		return false
 	}
-	const startTimeField = 22 - 3
-	fields := strings.Fields(stat[end+1:])
+
+	stat := string(b)
+	begin, end := strings.IndexByte(stat, '('), strings.LastIndexByte(stat, ')') // the name can contain parentheses
+	if begin < 0 || end < begin {
+		return false
+	}
 	p.name = stat[begin+1 : end]
+
+	const startTimeField = 22 - 3 // field 3 is the first after the name
+	fields := strings.Fields(stat[end+1:])
 	p.startTime = math.MaxUint64
 	if len(fields) > startTimeField {
 		p.startTime, _ = strconv.ParseUint(fields[startTimeField], 10, 64)
@@ -108,7 +119,7 @@ func (p *process) readStat() bool {
 // openNamespace opens the network namespace through any process that is still in it.
 func (g *processGroup) openNamespace() (*os.File, error) {
 	for _, pid := range g.pids {
-		namespace, err := os.Open((&process{pid: pid}).path("ns/net"))
+		namespace, err := os.Open(procPath(pid, "ns/net"))
 		if err != nil {
 			continue
 		}
@@ -126,25 +137,22 @@ func (g *processGroup) openOldest() (namespace, pidfd *os.File, err error) {
 	if len(g.processes()) == 0 {
 		return nil, nil, unix.ESRCH
 	}
+
 	pid := g.processes()[0].pid
 	fd, err := unix.PidfdOpen(pid, 0)
 	if err != nil {
 		return nil, nil, os.NewSyscallError("pidfd_open", err)
 	}
 	pidfd = os.NewFile(uintptr(fd), "pidfd")
+
 	// Opening the namespace through the same PID shows that the PID had not been reused by another container.
 	oldest := processGroup{namespaceInode: g.namespaceInode, pids: []int{pid}}
-	if namespace, err = oldest.openNamespace(); err != nil {
+	namespace, err = oldest.openNamespace()
+	if err != nil {
 		pidfd.Close()
 		return nil, nil, err
 	}
 	return namespace, pidfd, nil
-}
-
-// hasExited reports whether the process of a pidfd has exited.
-func hasExited(pidfd *os.File) bool {
-	n, _ := unix.Poll([]unix.PollFd{{Fd: int32(pidfd.Fd()), Events: unix.POLLIN}}, 0)
-	return n > 0
 }
 
 // maxSearchedFiles limits the open files of a process that are searched for listening sockets.
@@ -157,10 +165,12 @@ func (g *processGroup) holders(ctx context.Context, names []string, listeners []
 		if len(listeners) == 0 {
 			return
 		}
+
 		byLink := make(map[string]sessions.Listener, len(listeners))
 		for _, l := range listeners {
 			byLink[fmt.Sprintf("socket:[%d]", l.Inode)] = l
 		}
+
 		for _, p := range g.processes() {
 			if ctx.Err() != nil {
 				return
@@ -168,7 +178,8 @@ func (g *processGroup) holders(ctx context.Context, names []string, listeners []
 			if names != nil && !slices.Contains(names, p.name) {
 				continue
 			}
-			dir, err := os.Open(p.path(""))
+
+			dir, err := os.Open(procPath(p.pid, ""))
 			if err != nil {
 				continue
 			}
@@ -208,9 +219,11 @@ func (g *processGroup) isPrivileged(procDir *os.File) bool {
 		uid, _, _ := strings.Cut(rest, "\t")
 		return uid
 	}
-	oldest, _ := os.ReadFile(g.processes()[0].path("status"))
+
+	oldest, _ := os.ReadFile(procPath(g.processes()[0].pid, "status"))
 	uid := realUID(readProcFile(procDir, "status"))
-	return uid == "0" || uid != "" && uid == realUID(string(oldest))
+	sharesOldestUser := uid != "" && uid == realUID(string(oldest))
+	return uid == "0" || sharesOldestUser
 }
 
 // readProcFile returns the start of a file in a process's /proc directory, or "" if the process has exited.
@@ -229,8 +242,11 @@ func readProcFile(procDir *os.File, name string) string {
 func isConfined() bool {
 	const initialPIDNamespace = 0xeffffffc // PROC_PID_INIT_INO in linux/proc_ns.h
 	fi, err := os.Stat("/proc/self/ns/pid")
-	name, _ := os.ReadFile("/proc/1/comm")
-	return err == nil && inodeOf(fi) != initialPIDNamespace && string(name) != "systemd\n" && string(name) != "init\n"
+	if err != nil || inodeOf(fi) == initialPIDNamespace {
+		return false
+	}
+	initName, _ := os.ReadFile("/proc/1/comm")
+	return string(initName) != "systemd\n" && string(initName) != "init\n"
 }
 
 // listenersIn returns the listening sockets that are open in the process with the given /proc directory. The keys of
@@ -241,6 +257,7 @@ func listenersIn(procDir *os.File, byLink map[string]sessions.Listener) (held []
 		return nil
 	}
 	defer fds.Close()
+
 	names, _ := fds.Readdirnames(maxSearchedFiles)
 	target := make([]byte, 64)
 	for _, name := range names {

@@ -44,6 +44,7 @@ func (t *Tracker) nextDelay(last time.Duration) time.Duration {
 	known := t.knowsServer()
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	hasContainers := t.lastErr != nil || t.lastReport.Attached > 0
 	delay := min(2*last, maxInspectDelay)
 	switch {
@@ -52,6 +53,7 @@ func (t *Tracker) nextDelay(last time.Duration) time.Duration {
 	case !known && hasContainers:
 		delay = min(last*3/2, maxSearchDelay)
 	}
+
 	if t.timeouts > 0 { // the cause may be temporary
 		delay = min(delay, calmInspectDelay<<min(t.timeouts-1, 10))
 	}

@@ -6,8 +6,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 )
 
-// A selection identifies the containers that run the host's mail server. Other containers can listen on a mail port too,
-// such as the outgoing relay of a web application.
+// A selection identifies the containers that run the host's mail server. Other containers can listen on a mail port
+// too, such as the outgoing relay of a web application.
 type selection struct {
 	serving []*Container // containers that receive the connections to the protected SMTP ports
 	// server is the serving container whose settings apply. It is nil if there is none, or if there are several
@@ -23,6 +23,7 @@ func selectServers(all []*Container, mayAssume func(*Container) bool, protected 
 		return slices.DeleteFunc(slices.Clone(list), func(c *Container) bool { return !keep(c) })
 	}
 	listensOnMX := func(c *Container) bool { return overlap(c.Ports, protected.MX) }
+
 	candidates := filter(all, func(c *Container) bool { return c.receivesAny(protected.MX) })
 	s.proven = len(candidates) > 0
 	if !s.proven {
@@ -33,14 +34,18 @@ func selectServers(all []*Container, mayAssume func(*Container) bool, protected 
 			candidates = direct
 		}
 	}
+
 	if len(candidates) == 1 && candidates[0].IsProxy {
 		// The mail server is behind the proxy on a common network, as in Mailu.
 		proxy := candidates[0]
-		candidates = append(candidates, filter(all, func(c *Container) bool {
+		backends := filter(all, func(c *Container) bool {
 			return c != proxy && listensOnMX(c) && overlap(c.Bridges, proxy.Bridges)
-		})...)
+		})
+		candidates = append(candidates, backends...)
 	}
-	if servers := filter(candidates, func(c *Container) bool { return !c.IsProxy }); len(servers) == 1 {
+
+	servers := filter(candidates, func(c *Container) bool { return !c.IsProxy })
+	if len(servers) == 1 {
 		s.server = servers[0]
 	}
 	s.serving = filter(all, func(c *Container) bool {
@@ -49,6 +54,7 @@ func selectServers(all []*Container, mayAssume func(*Container) bool, protected 
 	return s
 }
 
+// overlap reports whether a and b have an element in common.
 func overlap[T comparable](a, b []T) bool {
 	return slices.ContainsFunc(a, func(x T) bool { return slices.Contains(b, x) })
 }

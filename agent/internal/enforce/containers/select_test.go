@@ -21,8 +21,9 @@ func TestSelectServersFindsPublishedContainer(t *testing.T) {
 		imap      = &Container{Bridges: []int{1}, Ports: []uint16{143}, Forwarded: map[uint16]uint16{143: 143}}
 		submitter = &Container{Bridges: []int{1}, Ports: []uint16{587}, Forwarded: map[uint16]uint16{587: 587}}
 	)
+
 	type list = []*Container
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name       string
 		all        list
 		hostServes bool
@@ -40,8 +41,14 @@ func TestSelectServersFindsPublishedContainer(t *testing.T) {
 		{"another server and a relay on its network", list{highPort, appRelay}, false, highPort, list{highPort}},
 		{"separate submission server", list{published, submitter}, false, published, list{published, submitter}},
 	} {
-		if got := selectServers(c.all, func(*Container) bool { return !c.hostServes }, config.Default().Ports); got.server != c.server || !slices.Equal(got.serving, c.serving) {
-			t.Errorf("%s: got server %+v and %d serving containers", c.name, got.server, len(got.serving))
+		mayAssume := func(*Container) bool { return !tt.hostServes }
+		got := selectServers(tt.all, mayAssume, config.Default().Ports)
+
+		if got.server != tt.server {
+			t.Errorf("%s: selectServers chose the server %+v, want %+v", tt.name, got.server, tt.server)
+		}
+		if !slices.Equal(got.serving, tt.serving) {
+			t.Errorf("%s: selectServers found the serving containers %v, want %v", tt.name, got.serving, tt.serving)
 		}
 	}
 }

@@ -17,7 +17,8 @@ import (
 // Status adds the containers that serve the protected ports to the status, with notes about what is unknown.
 func (t *Tracker) Status(to *control.Status, warnings map[string]string) {
 	t.addGatewayWarning(warnings, time.Now())
-	to.Containers, to.Notes = t.List(), append(to.Notes, t.Notes()...)
+	to.Containers = t.List()
+	to.Notes = append(to.Notes, t.Notes()...)
 }
 
 // List returns the containers that serve the protected SMTP ports.
@@ -25,10 +26,15 @@ func (t *Tracker) List() (list []control.Container) {
 	if t == nil {
 		return nil
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, c := range t.selected.serving {
-		list = append(list, control.Container{Address: c.Addr, Ports: slices.Clone(c.Ports), Settings: c == t.selected.server && c.Postfix != nil})
+		list = append(list, control.Container{
+			Address:  c.Addr,
+			Ports:    slices.Clone(c.Ports),
+			Settings: c == t.selected.server && c.Postfix != nil,
+		})
 	}
 	return list
 }
@@ -41,8 +47,6 @@ func (t *Tracker) describe() string {
 	return strings.Join(texts, "; ")
 }
 
-const unknownSettings = "so the mail server's trusted networks, domains, process limit and DNSBLs are unknown; set `allow`, `own_domains` and `dns.lists` in the config"
-
 // Notes describes what is not protected and what cannot be known about a mail server, and what to do about it.
 func (t *Tracker) Notes() []string {
 	if t == nil {
@@ -51,7 +55,7 @@ func (t *Tracker) Notes() []string {
 	return slices.Concat(t.Unprotected(), t.secondServerNotes(), t.settingsNotes(), t.limitNotes(), t.podmanNotes())
 }
 
-// podmanNotes asks for a `logs` setting if the mail server runs in Podman, whose containers log discovery cannot select.
+// podmanNotes asks for a `logs` setting if the mail server runs in Podman, whose logs cannot be discovered.
 func (t *Tracker) podmanNotes() []string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -67,6 +71,7 @@ func (t *Tracker) Unprotected() (notes []string) {
 	if t == nil {
 		return nil
 	}
+
 	t.mu.Lock()
 	unprotected := t.lastReport.Unprotected
 	var direct []*Container
@@ -76,6 +81,7 @@ func (t *Tracker) Unprotected() (notes []string) {
 		}
 	}
 	t.mu.Unlock()
+
 	for _, addr := range slices.SortedFunc(maps.Keys(unprotected), netip.Addr.Compare) {
 		server := "the mail server"
 		if addr.IsValid() {
@@ -84,10 +90,12 @@ func (t *Tracker) Unprotected() (notes []string) {
 		notes = append(notes, fmt.Sprintf("%s accepts SMTP on unprotected %s, which blocked clients can still reach; "+
 			"extend `ports.mx` or `ports.submission` in the config", server, control.PortList(unprotected[addr])))
 	}
+
 	for _, c := range direct {
 		for _, name := range unprotectedInterfaces(c.Parents, t.opts.Interfaces) {
-			notes = append(notes, fmt.Sprintf("container %s is on a macvlan or ipvlan network whose parent %s is not "+
-				"protected, so blocked clients can still reach it; add %[2]s to `interfaces` in the config", c.Addr, name))
+			notes = append(notes, fmt.Sprintf("container %s is on a macvlan or ipvlan network whose parent %s "+
+				"is not protected, so blocked clients can still reach it; "+
+				"add %[2]s to `interfaces` in the config", c.Addr, name))
 		}
 	}
 	return notes
@@ -113,9 +121,10 @@ func (t *Tracker) limitNotes() (notes []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.lastReport.TimedOut {
-		notes = append(notes, "the inspection of containers timed out and will be repeated; a mail server in a container "+
-			"may be missing or lack its settings; see `mxshieldctl manual containers`")
+		notes = append(notes, "the inspection of containers timed out and will be repeated; "+
+			"a mail server in a container may be missing or lack its settings; see `mxshieldctl manual containers`")
 	}
+
 	const maxNamed = 5
 	omitted := t.lastReport.Omitted
 	var names []string
@@ -127,37 +136,68 @@ func (t *Tracker) limitNotes() (notes []string) {
 	if unnamed := len(omitted) - len(names); unnamed > 0 {
 		names = append(names, hint.Count(unnamed, "other container", "other containers"))
 	}
+
 	if len(names) > 0 {
-		notes = append(notes, fmt.Sprintf("more than %d containers listen on a mail port, so the connections of blocked "+
-			"clients stay open in %s; see `mxshieldctl manual containers`", maxContainers, hint.List(names)))
+		notes = append(notes, fmt.Sprintf("more than %d containers listen on a mail port, "+
+			"so the connections of blocked clients stay open in %s; see `mxshieldctl manual containers`",
+			maxContainers, hint.List(names)))
 	}
 	return notes
 }
 
+// The consequences with which the notes of settingsNotes end.
+const (
+	unknownContainers = "; if the mail server runs in one, the connections of blocked clients stay open, " +
+		"floods are not detected, and its settings are unknown; see `mxshieldctl manual containers`"
+	unknownSettings = "so the mail server's trusted networks, domains, process limit and DNSBLs are unknown; " +
+		"set `allow`, `own_domains` and `dns.lists` in the config"
+)
+
 // settingsNotes explains why the mail server's settings are unknown.
 func (t *Tracker) settingsNotes() []string {
-	const effect = "; if the mail server runs in one, the connections of blocked clients stay open, floods are not detected, and its settings are unknown; see `mxshieldctl manual containers`"
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	switch server, r := t.selected.server, &t.lastReport; {
-	case server == nil && r.TimedOut: // see limitNotes
-	case server == nil && t.lastErr != nil && !t.localPostfix:
-		return []string{"cannot inspect containers (" + hint.OneLine(t.lastErr) + ")" + effect}
-	case server == nil && r.Attached > 0 && r.Visible == 0 && (r.Confined || !r.HostServes) && !t.localPostfix:
-		return []string{"the processes of containers are not visible to the agent" + effect}
-	case server == nil && !r.HostServes && len(t.selected.serving) > 0 && t.mta.Container == nil:
-		return []string{"cannot tell which container runs the mail server, " + unknownSettings}
-	case server == nil && r.HostServes && !t.localPostfix && r.HostReadError != "":
-		return []string{control.Printable(r.HostReadError) + ", " + unknownSettings}
-	case server == nil && r.HostServes && !t.localPostfix && r.Confined && r.HostPostfix == nil:
-		return []string{"the agent runs in a container that cannot see the host's processes, " + unknownSettings}
-	case server != nil && server.ReadError != "":
-		return []string{fmt.Sprintf("container %s: %s, %s", server.Addr, control.Printable(server.ReadError), unknownSettings)}
-	case server != nil && server.Postfix == nil:
+
+	server := t.selected.server
+	switch {
+	case server == nil && t.lastReport.TimedOut:
+		return nil // see limitNotes
+	case server == nil:
+		if note := t.noServerNoteLocked(); note != "" {
+			return []string{note}
+		}
+	case server.ReadError != "":
+		readError := control.Printable(server.ReadError)
+		return []string{fmt.Sprintf("container %s: %s, %s", server.Addr, readError, unknownSettings)}
+	case server.Postfix == nil:
 		return []string{fmt.Sprintf("container %s does not run Postfix, %s", server.Addr, unknownSettings)}
-	case t.mta.Container != nil && !t.hasOwnDomains.Load():
-		_, notes, _ := mtaconf.MailDomains(context.Background(), t.mta)
-		return notes[:min(len(notes), 1)] // the remedy is the same for every table
 	}
-	return nil
+
+	if t.mta.Container == nil || t.hasOwnDomains.Load() {
+		return nil
+	}
+	_, notes, _ := mtaconf.MailDomains(context.Background(), t.mta)
+	return notes[:min(len(notes), 1)] // the remedy is the same for every table
+}
+
+// noServerNoteLocked returns the note, if any, for the case that no container is known to be the mail server.
+func (t *Tracker) noServerNoteLocked() string {
+	report := &t.lastReport
+	areHidden := report.Attached > 0 && report.Visible == 0
+	mayBeInContainer := report.Confined || !report.HostServes
+	needsHostPostfix := report.HostServes && !t.localPostfix
+
+	switch {
+	case t.lastErr != nil && !t.localPostfix:
+		return "cannot inspect containers (" + hint.OneLine(t.lastErr) + ")" + unknownContainers
+	case areHidden && mayBeInContainer && !t.localPostfix:
+		return "the processes of containers are not visible to the agent" + unknownContainers
+	case !report.HostServes && len(t.selected.serving) > 0 && t.mta.Container == nil:
+		return "cannot tell which container runs the mail server, " + unknownSettings
+	case needsHostPostfix && report.HostReadError != "":
+		return control.Printable(report.HostReadError) + ", " + unknownSettings
+	case needsHostPostfix && report.Confined && report.HostPostfix == nil:
+		return "the agent runs in a container that cannot see the host's processes, " + unknownSettings
+	}
+	return ""
 }

@@ -15,6 +15,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
@@ -67,6 +69,12 @@ type trackedContainer struct {
 	monitor   gatewayMonitor
 }
 
+// hasExited reports whether the container's oldest process has exited.
+func (c *trackedContainer) hasExited() bool {
+	n, _ := unix.Poll([]unix.PollFd{{Fd: int32(c.pidfd.Fd()), Events: unix.POLLIN}}, 0)
+	return n > 0
+}
+
 // Find returns a Tracker with the containers that are running now. The caller must close it.
 func Find(ctx context.Context, o Options) *Tracker {
 	t := newTracker(o)
@@ -83,7 +91,11 @@ func Start(ctx context.Context, o Options) *Tracker {
 }
 
 func newTracker(o Options) *Tracker {
-	t := &Tracker{opts: o, inspectAsRoot: inspectAsRoot, mta: mtaconf.DiscoverOptions{NotFoundYet: !hasLocalPostfix()}}
+	t := &Tracker{
+		opts:          o,
+		inspectAsRoot: inspectAsRoot,
+		mta:           mtaconf.DiscoverOptions{NotFoundYet: !hasLocalPostfix()},
+	}
 	t.SetOwnDomains(o.OwnDomains)
 	return t
 }
@@ -95,6 +107,7 @@ func (t *Tracker) start(ctx context.Context) {
 		defer close(done)
 		t.inspect(ctx)
 	}()
+
 	select {
 	case <-done:
 	case <-time.After(startTimeout):
@@ -114,6 +127,7 @@ func (t *Tracker) Close() {
 	if t == nil {
 		return
 	}
+
 	if t.cancelStart != nil {
 		t.cancelStart()
 	}
@@ -160,6 +174,7 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
 	watcher.Go(func() { bpf.Watch(ctx, log, linksChanged.Notify) })
+
 	if t.lateResult != nil {
 		select {
 		case <-ctx.Done():
@@ -168,11 +183,13 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 			onChange()
 		}
 	}
+
 	var limiter rateLimiter
 	delay := minInspectDelay
 	next := time.NewTimer(delay)
 	due := time.Now().Add(delay)
 	defer next.Stop()
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -184,6 +201,7 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 				}
 				onChange()
 			}
+
 			limiter.take(time.Now())
 			delay = t.nextDelay(delay)
 			due = limiter.earliest(time.Now().Add(delay))
@@ -192,27 +210,35 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 		case <-linksChanged:
 		case <-task.NextTick(pollInterval):
 		}
-		stopped := t.update(func(c *trackedContainer) bool { return hasExited(c.pidfd) }, nil)
+
+		// Something may have changed. If so, the next inspection is moved forward.
+		stopped := t.update((*trackedContainer).hasExited, nil)
 		if stopped {
 			onChange()
 		}
+
 		host, _ := t.observeHost()
 		before := t.swapObserved(host)
 		if host == before && !stopped {
 			continue
 		}
+
 		delay = minInspectDelay
-		if !stopped && t.knowsServer() && (host.listensOnMX || t.ServerNetnsID() >= 0) {
+		isUnaffected := !stopped && t.knowsServer() && (host.listensOnMX || t.ServerNetnsID() >= 0)
+		if isUnaffected {
 			delay = calmInspectDelay
 		}
 		wait := delay
 		if host.listeners != before.listeners { // the notes about unprotected ports must follow promptly
 			wait = minInspectDelay
 		}
-		if stopped || host.mxListeners != before.mxListeners { // other changes must not delay the mail server's restart
+
+		// Other changes must not delay the inspection after a restart of the mail server.
+		if stopped || host.mxListeners != before.mxListeners {
 			limiter = rateLimiter{}
 		}
-		if soon := limiter.earliest(time.Now().Add(wait)); soon.Before(due) {
+		soon := limiter.earliest(time.Now().Add(wait))
+		if soon.Before(due) {
 			due = soon
 			next.Reset(time.Until(due))
 		}
@@ -243,19 +269,23 @@ const firstEphemeralPort = 32768
 func (t *Tracker) observeHost() (hostState, []sessions.Listener) {
 	veths, _ := listVeths() // Inspect reports these errors
 	listeners, _ := sessions.Listeners()
+
 	indexes := make([]int, len(veths))
 	for i, l := range veths {
 		indexes[i] = l.Attrs().Index
 	}
+
 	mx := onPorts(listeners, t.opts.Ports.MX)
 	ports := slices.DeleteFunc(portsOf(listeners), func(p uint16) bool { return p >= firstEphemeralPort })
-	return hostState{
+
+	state := hostState{
 		interfaces:  fmt.Sprint(indexes, readMulticastLists()),
 		listeners:   fmt.Sprint(mx, ports),
 		mxListeners: fmt.Sprint(mx),
 		hasVeths:    len(veths) > 0,
 		listensOnMX: len(mx) > 0,
-	}, listeners
+	}
+	return state, listeners
 }
 
 // swapObserved stores a result of observeHost and returns the previous one.
@@ -277,6 +307,7 @@ func (t *Tracker) inspect(ctx context.Context) (changed bool) {
 	host, listeners := t.observeHost()
 	localPostfix := hasLocalPostfix()
 	t.swapObserved(host)
+
 	report, files, err := t.inspectAsRoot(ctx, t.opts.Ports)
 	timedOut := report.TimedOut || errors.Is(err, os.ErrDeadlineExceeded)
 	if !host.hasVeths { // no port can be forwarded to a container, so a listener is the mail server
@@ -284,8 +315,10 @@ func (t *Tracker) inspect(ctx context.Context) (changed bool) {
 		err = nil
 	}
 	if localPostfix { // postconf also works if the root helper is unavailable or cannot see the host's processes
-		report.addUnprotected(netip.Addr{}, postfixPorts(ctx, unprotectedListeners(listeners, t.opts.Ports), nil))
+		unprotected := unprotectedListeners(listeners, t.opts.Ports)
+		report.addUnprotected(netip.Addr{}, postfixPorts(ctx, unprotected, nil))
 	}
+
 	var found []*trackedContainer
 	for i := range report.Containers {
 		own := files[i*filesPerContainer:][:filesPerContainer]
@@ -296,20 +329,24 @@ func (t *Tracker) inspect(ctx context.Context) (changed bool) {
 			monitor:   gatewayMonitor{since: time.Now()},
 		})
 	}
+
 	t.mu.Lock()
 	t.localPostfix = localPostfix
 	t.lastErr = err
 	if err == nil {
-		t.lastReport, t.lastReport.Containers = report, nil
+		t.lastReport = report
+		t.lastReport.Containers = nil
 	}
-	t.lastReport.Unprotected, t.lastReport.TimedOut = report.Unprotected, timedOut
+	t.lastReport.Unprotected = report.Unprotected
+	t.lastReport.TimedOut = timedOut
 	if timedOut || report.hasReadTimeout() {
 		t.timeouts++
 	} else {
 		t.timeouts = 0
 	}
 	t.mu.Unlock()
-	return t.update(func(c *trackedContainer) bool { return hasExited(c.pidfd) }, found)
+
+	return t.update((*trackedContainer).hasExited, found)
 }
 
 // inspectAsRoot calls Inspect, through the root helper unless this process is root.
@@ -317,7 +354,9 @@ func inspectAsRoot(ctx context.Context, protected config.Ports) (r Report, files
 	if os.Geteuid() == 0 {
 		return Inspect(ctx, protected)
 	}
-	if files, err = privsep.InspectContainers(ctx, &r); err == nil && len(files) != len(r.Containers)*filesPerContainer {
+
+	files, err = privsep.InspectContainers(ctx, &r)
+	if err == nil && len(files) != len(r.Containers)*filesPerContainer {
 		err = errors.New("the hook service passed the wrong number of files")
 	}
 	if err != nil {
@@ -340,6 +379,7 @@ func (t *Tracker) update(remove func(*trackedContainer) bool, found []*trackedCo
 		changed = true
 		return true
 	})
+
 	for _, c := range found {
 		i := slices.IndexFunc(t.tracked, func(old *trackedContainer) bool { return old.Inode == c.Inode })
 		if i < 0 {
@@ -347,6 +387,7 @@ func (t *Tracker) update(remove func(*trackedContainer) bool, found []*trackedCo
 			changed = true
 			continue
 		}
+
 		old := t.tracked[i]
 		for inner, public := range old.Forwarded { // conntrack forgets a connection after a few minutes
 			if _, ok := c.Forwarded[inner]; !ok {
@@ -357,8 +398,10 @@ func (t *Tracker) update(remove func(*trackedContainer) bool, found []*trackedCo
 		old.Container = c.Container
 		unused = append(unused, c)
 	}
+
 	changed = t.selectLocked() || changed
 	t.mu.Unlock()
+
 	for _, c := range unused {
 		c.namespace.Close()
 		c.pidfd.Close()
@@ -369,15 +412,16 @@ func (t *Tracker) update(remove func(*trackedContainer) bool, found []*trackedCo
 // mayAssumeLocked reports whether a container may be taken for the mail server before a connection has proven it. The
 // outgoing relay of another application must not take the place of a mail server that is restarting.
 func (t *Tracker) mayAssumeLocked(c *Container) bool {
-	switch r := &t.lastReport; {
-	case r.HostServes:
+	switch {
+	case t.lastReport.HostServes:
 		return false
-	case c.hasParent() && !r.HostForwards: // no forwarded connection can prove it later
+	case c.hasParent() && !t.lastReport.HostForwards: // no forwarded connection can prove it later
 		return true
 	case t.provenAddr.IsValid():
 		return c.Addr == t.provenAddr
 	default:
-		return r.HostForwards || !t.hostHasServed && !t.localPostfix
+		hostHasServer := t.hostHasServed || t.localPostfix
+		return t.lastReport.HostForwards || !hostHasServer
 	}
 }
 
@@ -392,6 +436,7 @@ func (t *Tracker) selectLocked() (changed bool) {
 	if t.selected.proven && t.selected.server != nil {
 		t.provenAddr = t.selected.server.Addr
 	}
+
 	members := make([]sessions.Container, len(all))
 	for i, c := range t.tracked {
 		translated := maps.Clone(c.Forwarded)
@@ -406,8 +451,10 @@ func (t *Tracker) selectLocked() (changed bool) {
 		}
 	}
 	t.sessions.Replace(members)
+
 	before := t.mta
-	switch server := t.selected.server; {
+	server := t.selected.server
+	switch {
 	case server != nil && server.Postfix != nil:
 		t.mta = mtaconf.DiscoverOptions{Container: server.Postfix}
 	case server != nil && server.ReadError == "":

@@ -23,12 +23,14 @@ func TestSettingsFollowOnlyTheMailServer(t *testing.T) {
 			Postfix:   &mtaconf.Snapshot{},
 		}
 	}
+
 	server := postfix("172.18.0.2", map[uint16]uint16{25: 25})
 	recreated := postfix("172.18.0.2", nil)
 	relay := postfix("172.19.0.2", nil)
 	unreadable := &Container{Addr: server.Addr, Ports: server.Ports, ReadError: "timeout"}
 	macvlan := postfix("192.0.2.30", nil)
 	macvlan.Parents = []int{2}
+
 	tracker := &Tracker{opts: defaultOptions(), localPostfix: true}
 	for _, step := range []struct {
 		name       string
@@ -51,9 +53,10 @@ func TestSettingsFollowOnlyTheMailServer(t *testing.T) {
 		for _, c := range step.running {
 			tracker.tracked = append(tracker.tracked, &trackedContainer{Container: c})
 		}
+
 		tracker.selectLocked()
-		if tracker.MTA().Container != step.want {
-			t.Errorf("%s: the wrong settings are in use", step.name)
+		if got := tracker.MTA().Container; got != step.want {
+			t.Errorf("%s: the settings at %p are in use, want those at %p", step.name, got, step.want)
 		}
 	}
 }
@@ -63,6 +66,7 @@ func TestPodmanNoteAsksForLogs(t *testing.T) {
 	if notes := tracker.Notes(); len(notes) != 1 {
 		t.Errorf("without `logs`: got notes %q, want one", notes)
 	}
+
 	tracker.opts.DiscoversLogs = false
 	if notes := tracker.Notes(); len(notes) != 0 {
 		t.Errorf("with `logs`: got notes %q, want none", notes)
