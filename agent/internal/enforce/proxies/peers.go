@@ -130,7 +130,8 @@ func (ps *peers) countMisuse(addr netip.Addr, n int, now time.Time) (endsExempti
 	ps.setActivity(addr, a)
 
 	p, isProxy := ps.proxies[addr]
-	hidesUsers := p.Relayed && p.HasLogins // the offences are those of other clients, and a block would lock out the users
+	// The offences of such a proxy are those of other clients, and a block would lock out the users.
+	hidesUsers := p.Relayed && p.HasLogins
 	if !isProxy || p.Suspended || p.Allowlisted || hidesUsers {
 		return false
 	}
@@ -159,7 +160,8 @@ func (ps *peers) setStanding(addr netip.Addr, s standing) {
 // update learns and forgets proxies. The observations are compared with now, and the stored times with trustedNow.
 func (ps *peers) update(now, trustedNow time.Time) {
 	maps.DeleteFunc(ps.proxies, func(_ netip.Addr, p proxy) bool {
-		return trustedNow.Sub(p.LastSeen) > retention || p.Suspended && p.blockedManually
+		isConfirmedAttacker := p.Suspended && p.blockedManually
+		return trustedNow.Sub(p.LastSeen) > retention || isConfirmedAttacker
 	})
 	maps.DeleteFunc(ps.connections, func(_ netip.Addr, c connection) bool { return now.Sub(c.ended) > matchWindow })
 	if trustedNow.Sub(ps.allowlistedSeen) > retention {
@@ -171,35 +173,42 @@ func (ps *peers) update(now, trustedNow time.Time) {
 		if c.peer.Allowlisted {
 			ps.allowlistedSeen = seen
 		}
-		p, isProxy := ps.proxies[addr]
-		p.LastSeen = seen
-		if isProxy {
-			ps.proxies[addr] = p
-		} else {
-			p.standing = c.peer
-		}
+		ps.learn(addr, c, seen, now)
+	}
+}
 
-		a := ps.recent[addr]
-		isClient := now.Sub(a.lastMisuse) < misuseWindow || c.peer.blockedManually || c.peer.blockedForOffence
-		// The log does not name the TCP peer, so a message is attributed to every other peer that may have carried it.
-		relayed := c.hadMessage && c.ended.Sub(ps.lastAccepted).Abs() <= matchWindow && ps.lastClient != addr
-		// A proxy puts its own address into the header of a health check.
-		ranHealthCheck := c.ended.Sub(a.lastLogged).Abs() <= matchWindow
-		switch {
-		case p.Relayed, isClient:
-		case relayed:
-			p.Relayed = true
-			ps.add(addr, p, now)
-		case ranHealthCheck && !isProxy:
-			ps.add(addr, p, now)
-		}
+// learn decides from the recent connections of addr whether it is a proxy, and of which kind.
+func (ps *peers) learn(addr netip.Addr, c connection, seen, now time.Time) {
+	p, isProxy := ps.proxies[addr]
+	p.LastSeen = seen
+	if isProxy {
+		ps.proxies[addr] = p
+	} else {
+		p.standing = c.peer
+	}
+
+	recent := ps.recent[addr]
+	isClient := now.Sub(recent.lastMisuse) < misuseWindow || c.peer.blockedManually || c.peer.blockedForOffence
+	// The log does not name the TCP peer, so a message is attributed to every other peer that may have carried it.
+	relayed := c.hadMessage && c.ended.Sub(ps.lastAccepted).Abs() <= matchWindow && ps.lastClient != addr
+	// A proxy puts its own address into the header of a health check.
+	ranHealthCheck := c.ended.Sub(recent.lastLogged).Abs() <= matchWindow
+
+	switch {
+	case p.Relayed, isClient:
+	case relayed:
+		p.Relayed = true
+		ps.add(addr, p, now)
+	case ranHealthCheck && !isProxy:
+		ps.add(addr, p, now)
 	}
 }
 
 // add stores a proxy unless there are already maxProxies of its kind.
 func (ps *peers) add(addr netip.Addr, p proxy, now time.Time) {
+	sameKind := ps.list(func(other proxy) bool { return other.Relayed == p.Relayed })
 	switch {
-	case len(ps.list(func(other proxy) bool { return other.Relayed == p.Relayed })) < maxProxies:
+	case len(sameKind) < maxProxies:
 		ps.proxies[addr] = p
 	case !p.Allowlisted:
 		ps.excess = addr

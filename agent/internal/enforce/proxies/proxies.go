@@ -2,13 +2,14 @@
 // clients' addresses and their health checks under their own, so they earn points and no credit. Blocking one stops all
 // mail.
 //
-// Where the mail server has a list of trusted proxies, that list is exempt. Where a listener requires the PROXY protocol
-// and accepts it from any host (a "PROXY listener"), the proxies are learned from the connections to it; see peers.go.
-// Any host that reaches such a listener can act as a proxy, so a learned exemption ends if the host also acts as an
-// attacker.
+// Where the mail server has a list of trusted proxies, that list is exempt. Where a listener requires the PROXY
+// protocol and accepts it from any host (a "PROXY listener"), the proxies are learned from the connections to it; see
+// peers.go. Any host that reaches such a listener can act as a proxy, so a learned exemption ends if the host also acts
+// as an attacker.
 //
-// A blocked host cannot connect. The PROXY listeners, and no others, are therefore unfiltered until a proxy is known, and
-// while a host that has relayed mail is not exempt. Both states raise a warning, which the operator ends with `allow`.
+// A blocked host cannot connect. The PROXY listeners, and no others, are therefore unfiltered until a proxy is known,
+// and while a host that has relayed mail is not exempt. Both states raise a warning, which the operator ends with
+// `allow`.
 package proxies
 
 import (
@@ -85,13 +86,16 @@ type savedState struct {
 // New returns a Tracker with the settings and proxies from the state file.
 func New(o Options) *Tracker {
 	t := &Tracker{opts: o, peers: newPeers(), saved: "{}"}
-	var s savedState
-	if b := o.State.TakePersistedValue(stateKey); json.Unmarshal(b, &s) == nil {
-		t.settings = s.Settings
-		t.saved = string(b)
-		maps.Copy(t.peers.proxies, s.Proxies)
-		t.peers.allowlistedSeen = s.AllowlistedSeen
+
+	var state savedState
+	encoded := o.State.TakePersistedValue(stateKey)
+	if json.Unmarshal(encoded, &state) == nil {
+		t.settings = state.Settings
+		t.saved = string(encoded)
+		maps.Copy(t.peers.proxies, state.Proxies)
+		t.peers.allowlistedSeen = state.AllowlistedSeen
 	}
+
 	o.State.OnRecreate(func() error {
 		t.mu.Lock()
 		defer t.mu.Unlock()
@@ -108,9 +112,12 @@ func (t *Tracker) ReadSettings(ctx context.Context) {
 	if ctx.Err() != nil {
 		return
 	}
-	t.opts.Warnings.Check("proxy settings", "cannot read which proxies the mail server trusts, so the previous settings are used", err)
+	t.opts.Warnings.Check("proxy settings",
+		"cannot read which proxies the mail server trusts, so the previous settings are used", err)
+
 	isEmpty := len(settings.Trusted)+len(settings.Listeners)+len(settings.Unresolved) == 0
-	keep := err != nil || isEmpty && mta.NotFoundYet
+	isNotRunningYet := isEmpty && mta.NotFoundYet
+	keep := err != nil || isNotRunningYet
 	t.update(time.Now(), func() {
 		if !keep {
 			t.settings = settings
@@ -119,8 +126,8 @@ func (t *Tracker) ReadSettings(ctx context.Context) {
 }
 
 // ObserveEvent records an event from the log before it is scored, and reports whether it has ended the exemption of a
-// proxy. The caller must then apply Rules and Unfiltered at once, because the next lines may hold the rest of the attack.
-// ObserveEvent does nothing if t is nil.
+// proxy. The caller must then apply Rules and Unfiltered at once, because the next lines may hold the rest of the
+// attack. ObserveEvent does nothing if t is nil.
 func (t *Tracker) ObserveEvent(e *maillog.Event, now time.Time) (endsExemption bool) {
 	if t == nil {
 		return false
@@ -151,16 +158,19 @@ func (t *Tracker) Run(ctx context.Context) {
 func (t *Tracker) watch(ctx context.Context, d time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, d)
 	defer cancel()
+
 	ports := t.ports()
 	watcher := t.opts.Sessions.WatchEnds(ports)
 	defer watcher.Close()
 	t.opts.Warnings.Clear("proxy connections")
+
 	for slices.Equal(ports, t.ports()) {
 		pause := 5 * time.Second
 		if len(ports) > 0 {
 			pause = pollInterval
 			ended, err := watcher.Read()
-			t.opts.Warnings.Check("proxy connections", "cannot find the proxies that connect to the mail server; add them to `allow` in the config", err)
+			t.opts.Warnings.Check("proxy connections",
+				"cannot find the proxies that connect to the mail server; add them to `allow` in the config", err)
 			t.observeEnds(ended, time.Now())
 		}
 		if !task.Sleep(ctx, pause) {
@@ -172,6 +182,7 @@ func (t *Tracker) watch(ctx context.Context, d time.Duration) {
 // observeEnds records the connections that have ended, and the present standing of the proxies.
 func (t *Tracker) observeEnds(ended []sessions.Ended, now time.Time) {
 	ended = slices.DeleteFunc(ended, func(c sessions.Ended) bool { return !c.PeerSentData })
+
 	t.mu.Lock()
 	listeners := Listeners(t.settings)
 	addrs := slices.Collect(maps.Keys(t.peers.proxies))
@@ -206,12 +217,13 @@ func (t *Tracker) standingOf(addr netip.Addr, now time.Time) (s standing) {
 	s.HasLogins = t.opts.History.Activity(addr, now).HadLoginBefore(now)
 
 	single := netip.PrefixFrom(addr, addr.BitLen())
-	switch d := t.opts.Table.Decide(single, now); d.Rule {
+	decision := t.opts.Table.Decide(single, now)
+	switch decision.Rule {
 	case block.RuleConfig, block.RuleManualAllow:
 		s.Allowlisted = true
 	case block.RuleNever:
-		isLocalTest := d.Never.Own || addr.IsLoopback()
-		s.Allowlisted = !isLocalTest && !isLearned(d.Never)
+		isLocalTest := decision.Never.Own || addr.IsLoopback()
+		s.Allowlisted = !isLocalTest && !isLearned(decision.Never)
 	}
 
 	for _, b := range t.opts.Table.CoveringBlocks(single, now) {
@@ -236,14 +248,17 @@ func (t *Tracker) update(now time.Time, change func()) {
 	rulesBefore := t.rulesLocked()
 	unfilteredBefore := t.unfilteredLocked()
 	change()
+
 	if len(t.settings.Listeners)+len(t.settings.Unresolved) == 0 {
 		t.peers = newPeers()
 	}
 	t.peers.update(now, trustedNow)
 	t.updateLearningLocked(now)
+
 	rules := t.rulesLocked()
 	unfiltered := t.unfilteredLocked()
-	state, _ := json.Marshal(savedState{t.settings, t.peers.proxies, t.peers.allowlistedSeen}) // encoding a savedState cannot fail
+	// Encoding a savedState cannot fail.
+	state, _ := json.Marshal(savedState{t.settings, t.peers.proxies, t.peers.allowlistedSeen})
 	isUnsaved := string(state) != t.saved
 	t.saved = string(state)
 	t.mu.Unlock()
@@ -251,18 +266,23 @@ func (t *Tracker) update(now time.Time, change func()) {
 	if isUnsaved {
 		t.opts.State.Put(stateKey, state)
 	}
-	for _, rule := range rules {
-		if !slices.Contains(rulesBefore, rule) {
+	t.logChanges(rulesBefore, rules)
+	if !slices.Equal(rules, rulesBefore) || !slices.Equal(unfiltered, unfilteredBefore) {
+		t.opts.OnChange()
+	}
+}
+
+// logChanges logs the proxies that have gained or lost their exemption.
+func (t *Tracker) logChanges(before, after []block.Never) {
+	for _, rule := range after {
+		if !slices.Contains(before, rule) {
 			t.opts.Log.Info("proxy is exempt from blocks", "prefix", rule.Prefix, "reason", rule.Rule)
 		}
 	}
-	for _, old := range rulesBefore {
-		if !slices.ContainsFunc(rules, func(n block.Never) bool { return n.Prefix == old.Prefix }) {
+	for _, old := range before {
+		if !slices.ContainsFunc(after, func(rule block.Never) bool { return rule.Prefix == old.Prefix }) {
 			t.opts.Log.Info("proxy is no longer exempt from blocks", "address", old.Prefix)
 		}
-	}
-	if !slices.Equal(rules, rulesBefore) || !slices.Equal(unfiltered, unfilteredBefore) {
-		t.opts.OnChange()
 	}
 }
 
@@ -280,6 +300,7 @@ func (t *Tracker) updateLearningLocked(now time.Time) {
 func (t *Tracker) ports() (ports []uint16) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	for _, l := range t.settings.Listeners {
 		ports = append(ports, l.Port)
 	}
@@ -310,7 +331,8 @@ func (t *Tracker) unfilteredLocked() sessions.Endpoints {
 	if t.learningSince.IsZero() {
 		return nil
 	}
-	return t.opts.Sessions.PublicListeners(Listeners(t.settings)).OnPorts(t.opts.Ports.Candidates())
+	public := t.opts.Sessions.PublicListeners(Listeners(t.settings))
+	return public.OnPorts(t.opts.Ports.Candidates())
 }
 
 // Rules returns a never-block rule for each proxy.
@@ -353,20 +375,24 @@ func (t *Tracker) statusAt(now time.Time, to *control.Status, warnings map[strin
 	to.Notes = append(to.Notes, t.settings.Notes...)
 
 	if names := t.settings.Unresolved; len(names) > 0 {
-		warnings["proxy listeners"] = fmt.Sprintf("cannot find the IP addresses of %s, where the mail server requires the PROXY protocol, "+
-			"so its proxies can be blocked; give the addresses in the mail server's settings, and add %s to the config",
+		warnings["proxy listeners"] = fmt.Sprintf("cannot find the IP addresses of %s, "+
+			"where the mail server requires the PROXY protocol, so its proxies can be blocked; "+
+			"give the addresses in the mail server's settings, and add %s to the config",
 			hint.List(names), allowLine(nil))
 	}
 	if now.Sub(t.peers.excessTime) < excessWarningTime {
-		warnings["proxies"] = fmt.Sprintf("more than %d hosts use the PROXY protocol on %s, so %s is not exempt from blocks; "+
-			"any host that reaches the port can forge client addresses: restrict it with a firewall, and add your proxies to `allow` in the config",
+		warnings["proxies"] = fmt.Sprintf("more than %d hosts use the PROXY protocol on %s, "+
+			"so %s is not exempt from blocks; any host that reaches the port can forge client addresses: "+
+			"restrict it with a firewall, and add your proxies to `allow` in the config",
 			maxProxies, Listeners(t.settings), t.peers.excess)
 	}
 
 	suspended := t.peers.list(proxy.needsOperator)
 	if len(suspended) > 0 {
-		warnings["proxy suspended"] = fmt.Sprintf("%s used the PROXY protocol on %s, but lost the exemption of a proxy for offences under its own address; "+
-			"if it is your proxy, add %s to the config; otherwise run `mxshieldctl block %[1]s`, and restrict the port with a firewall",
+		warnings["proxy suspended"] = fmt.Sprintf("%s used the PROXY protocol on %s, "+
+			"but lost the exemption of a proxy for offences under its own address; "+
+			"if it is your proxy, add %s to the config; "+
+			"otherwise run `mxshieldctl block %[1]s`, and restrict the port with a firewall",
 			suspended[0], Listeners(t.settings), allowLine(suspended[:1]))
 	}
 
@@ -374,7 +400,9 @@ func (t *Tracker) statusAt(now time.Time, to *control.Status, warnings map[strin
 	if len(unfiltered) == 0 {
 		return
 	}
-	text := fmt.Sprintf("nothing is dropped on %s, where the mail server requires the PROXY protocol, until its proxies are known", unfiltered)
+
+	text := fmt.Sprintf("nothing is dropped on %s, where the mail server requires the PROXY protocol, "+
+		"until its proxies are known", unfiltered)
 	switch {
 	case t.peers.knowsProxies(), now.Sub(t.learningSince) < minLearningTime:
 		to.Notes = append(to.Notes, text)
@@ -382,7 +410,8 @@ func (t *Tracker) statusAt(now time.Time, to *control.Status, warnings map[strin
 		warnings["proxy unknown"] = text // the other warning has the remedy
 	default:
 		checking := t.peers.list(func(p proxy) bool { return !p.Relayed })
-		warnings["proxy unknown"] = text + "; send a message through a proxy, or add your proxies to the config, as in " + allowLine(checking)
+		remedy := "send a message through a proxy, or add your proxies to the config, as in " + allowLine(checking)
+		warnings["proxy unknown"] = text + "; " + remedy
 	}
 }
 

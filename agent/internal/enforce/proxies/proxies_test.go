@@ -74,7 +74,8 @@ func (f *fixture) installRules() {
 }
 
 func (f *fixture) allowlist(addr string) {
-	f.allow = append(f.allow, block.Never{Prefix: netip.MustParsePrefix(addr + "/32"), Rule: "allowlist entry", Config: true})
+	entry := block.Never{Prefix: netip.MustParsePrefix(addr + "/32"), Rule: "allowlist entry", Config: true}
+	f.allow = append(f.allow, entry)
 	f.installRules()
 }
 
@@ -109,9 +110,13 @@ func (f *fixture) expect(when, unfiltered, warning string) {
 	if got := f.Unfiltered().String(); got != unfiltered {
 		f.t.Errorf("%s: the unfiltered listeners are %q, want %q", when, got, unfiltered)
 	}
+
 	got := strings.Join(slices.Collect(maps.Values(f.warnings())), "\n")
-	if !strings.Contains(got, warning) || warning == "" && got != "" {
-		f.t.Errorf("%s: the warnings are %q, want %q", when, got, warning)
+	if warning == "" && got != "" {
+		f.t.Errorf("%s: the warnings are %q, want none", when, got)
+	}
+	if !strings.Contains(got, warning) {
+		f.t.Errorf("%s: the warnings are %q, want %q in them", when, got, warning)
 	}
 }
 
@@ -181,11 +186,24 @@ func TestWhichPeersAreExempt(t *testing.T) {
 			f.wait(5 * time.Second)
 			f.log(maillog.Delivered, client)
 		}, relayed},
-		{"relays a login", func(f *fixture) { f.log(maillog.AuthSuccess, client); f.end(peer, proxyListener, 6) }, relayed},
+		{"relays a login", func(f *fixture) {
+			f.log(maillog.AuthSuccess, client)
+			f.end(peer, proxyListener, 6)
+		}, relayed},
 		{"runs a health check", func(f *fixture) { f.healthCheck(peer) }, checks},
-		{"runs a health check while another host relays", func(f *fixture) { f.log(maillog.Delivered, client); f.healthCheck(peer) }, checks},
-		{"takes over as the standby", func(f *fixture) { f.healthCheck(peer); f.relay(peer) }, relayed},
-		{"mistypes a recipient later", func(f *fixture) { f.relay(peer); f.log(maillog.UnknownRecipient, peer); f.end(peer, proxyListener, 6) }, relayed},
+		{"runs a health check while another host relays", func(f *fixture) {
+			f.log(maillog.Delivered, client)
+			f.healthCheck(peer)
+		}, checks},
+		{"takes over as the standby", func(f *fixture) {
+			f.healthCheck(peer)
+			f.relay(peer)
+		}, relayed},
+		{"mistypes a recipient later", func(f *fixture) {
+			f.relay(peer)
+			f.log(maillog.UnknownRecipient, peer)
+			f.end(peer, proxyListener, 6)
+		}, relayed},
 		{"checks for weeks after its last message", func(f *fixture) {
 			f.relay(peer)
 			for range 30 {
@@ -193,26 +211,60 @@ func TestWhichPeersAreExempt(t *testing.T) {
 				f.healthCheck(peer)
 			}
 		}, relayed},
-		{"is retired", func(f *fixture) { f.relay(peer); f.wait(retention + time.Hour) }, ""},
-		{"delivers to another port", func(f *fixture) { f.log(maillog.Delivered, peer); f.end(peer, "198.51.100.99:587", 6) }, ""},
-		{"sends no header while mail arrives", func(f *fixture) { f.log(maillog.Delivered, client); f.end(peer, proxyListener, 1) }, ""},
-		{"attacks under a forged address", func(f *fixture) { f.log(maillog.UnknownRecipient, client); f.end(peer, proxyListener, 20) }, ""},
+		{"is retired", func(f *fixture) {
+			f.relay(peer)
+			f.wait(retention + time.Hour)
+		}, ""},
+		{"delivers to another port", func(f *fixture) {
+			f.log(maillog.Delivered, peer)
+			f.end(peer, "198.51.100.99:587", 6)
+		}, ""},
+		{"sends no header while mail arrives", func(f *fixture) {
+			f.log(maillog.Delivered, client)
+			f.end(peer, proxyListener, 1)
+		}, ""},
+		{"attacks under a forged address", func(f *fixture) {
+			f.log(maillog.UnknownRecipient, client)
+			f.end(peer, proxyListener, 20)
+		}, ""},
 		{"attacks under its own address while mail arrives", func(f *fixture) {
 			f.log(maillog.UnknownRecipient, peer)
 			f.relay(peer)
 		}, ""},
-		{"delivers to another address", func(f *fixture) { f.log(maillog.Delivered, client); f.end(peer, directListener, 6) }, ""},
-		{"delivers only its own message", func(f *fixture) { f.log(maillog.Delivered, peer); f.end(peer, proxyListener, 6) }, checks},
+		{"delivers to another address", func(f *fixture) {
+			f.log(maillog.Delivered, client)
+			f.end(peer, directListener, 6)
+		}, ""},
+		{"delivers only its own message", func(f *fixture) {
+			f.log(maillog.Delivered, peer)
+			f.end(peer, proxyListener, 6)
+		}, checks},
 		{"scans both listeners", func(f *fixture) {
 			f.end(peer, proxyListener, 1)
 			f.connectDirectly(peer, 1)
 			f.log(maillog.Connect, peer)
 		}, ""},
-		{"uses both listeners while mail arrives", func(f *fixture) { f.connectDirectly(peer, 1); f.relay(peer) }, ""},
-		{"uses the direct listener after a health check", func(f *fixture) { f.healthCheck(peer); f.connectDirectly(peer, maxMisuse) }, ""},
-		{"uses the direct listener after a message", func(f *fixture) { f.relay(peer); f.connectDirectly(peer, maxMisuse) }, relayed},
-		{"attacks after a health check", func(f *fixture) { f.healthCheck(peer); f.wait(time.Minute); f.guessRecipients(peer, maxMisuse) }, ""},
-		{"attacks after a message", func(f *fixture) { f.relay(peer); f.guessRecipients(peer, maxMisuse) }, ""},
+		{"uses both listeners while mail arrives", func(f *fixture) {
+			f.connectDirectly(peer, 1)
+			f.relay(peer)
+		}, ""},
+		{"uses the direct listener after a health check", func(f *fixture) {
+			f.healthCheck(peer)
+			f.connectDirectly(peer, maxMisuse)
+		}, ""},
+		{"uses the direct listener after a message", func(f *fixture) {
+			f.relay(peer)
+			f.connectDirectly(peer, maxMisuse)
+		}, relayed},
+		{"attacks after a health check", func(f *fixture) {
+			f.healthCheck(peer)
+			f.wait(time.Minute)
+			f.guessRecipients(peer, maxMisuse)
+		}, ""},
+		{"attacks after a message", func(f *fixture) {
+			f.relay(peer)
+			f.guessRecipients(peer, maxMisuse)
+		}, ""},
 		{"mistypes a recipient every ten minutes", func(f *fixture) {
 			f.relay(peer)
 			for range 10 * maxMisuse {
@@ -225,10 +277,22 @@ func TestWhichPeersAreExempt(t *testing.T) {
 			f.relay(peer)
 			f.guessRecipients(peer, 10*maxMisuse)
 		}, relayed},
-		{"is blocked manually", func(f *fixture) { f.mustBlock(peer+"/32", block.Manual); f.relay(peer) }, ""},
-		{"is blocked for brute force", func(f *fixture) { f.mustBlock(peer+"/32", block.AuthBrute); f.healthCheck(peer) }, ""},
-		{"is blocked for its health checks", func(f *fixture) { f.mustBlock(peer+"/32", block.ProtocolAbuse); f.healthCheck(peer) }, checks},
-		{"is in a blocked network", func(f *fixture) { f.mustBlock("192.0.2.0/24", block.Manual); f.relay(peer) }, relayed},
+		{"is blocked manually", func(f *fixture) {
+			f.mustBlock(peer+"/32", block.Manual)
+			f.relay(peer)
+		}, ""},
+		{"is blocked for brute force", func(f *fixture) {
+			f.mustBlock(peer+"/32", block.AuthBrute)
+			f.healthCheck(peer)
+		}, ""},
+		{"is blocked for its health checks", func(f *fixture) {
+			f.mustBlock(peer+"/32", block.ProtocolAbuse)
+			f.healthCheck(peer)
+		}, checks},
+		{"is in a blocked network", func(f *fixture) {
+			f.mustBlock("192.0.2.0/24", block.Manual)
+			f.relay(peer)
+		}, relayed},
 		{"the server no longer requires the header", func(f *fixture) {
 			f.relay(peer)
 			f.update(f.now, func() { f.settings = mtaconf.Proxies{} })
@@ -238,6 +302,7 @@ func TestWhichPeersAreExempt(t *testing.T) {
 			f := newFixture(t, storetest.Open(t, t.TempDir()))
 			tt.do(f)
 			f.wait(time.Second)
+
 			if got := strings.Join(f.rules(), ", "); got != tt.want {
 				t.Errorf("the rules are %q, want %q", got, tt.want)
 			}
@@ -272,6 +337,7 @@ func TestConnectionOfAnAllowlistedHostEndsTheLearning(t *testing.T) {
 	f := newFixture(t, state)
 	f.allow = []block.Never{{Prefix: netip.MustParsePrefix("198.51.100.21/32"), Rule: "own address", Own: true}}
 	f.allowlist(peer)
+
 	f.end("198.51.100.21", proxyListener, 1)
 	f.wait(minLearningTime)
 	f.expect("after a connection from this host", proxyListener, "allow")
@@ -301,7 +367,10 @@ func TestUnresolvedListenerRaisesAWarningAndKeepsTheProxies(t *testing.T) {
 }
 
 func TestAttackerLosesTheExemptionBeforeTheNextLineIsScored(t *testing.T) {
-	for name, qualify := range map[string]func(*fixture, string){"health check": (*fixture).healthCheck, "message": (*fixture).relay} {
+	for name, qualify := range map[string]func(*fixture, string){
+		"health check": (*fixture).healthCheck,
+		"message":      (*fixture).relay,
+	} {
 		f := newFixture(t, storetest.Open(t, t.TempDir()))
 		qualify(f, peer)
 		f.installRules()
@@ -310,6 +379,7 @@ func TestAttackerLosesTheExemptionBeforeTheNextLineIsScored(t *testing.T) {
 		if f.block(peer+"/32", block.Dictionary) == nil {
 			t.Errorf("after a %s and a few offences, the block succeeded, want an exemption", name)
 		}
+
 		f.guessRecipients(peer, 1)
 		if err := f.block(peer+"/32", block.Dictionary); err != nil {
 			t.Errorf("after a %s and an attack: %v, want a block", name, err)
@@ -349,6 +419,7 @@ func TestSuspendedProxyReachesItsListenerUntilTheOperatorDecides(t *testing.T) {
 func TestFurtherPeersCauseAWarningAndDisplaceNoProxy(t *testing.T) {
 	f := newFixture(t, storetest.Open(t, t.TempDir()))
 	f.relay(peer)
+
 	for i := range 200 {
 		if got, want := f.warnings()["proxies"] != "", i >= maxProxies; got != want {
 			t.Fatalf("with %d further peers: warning = %v, want %v", i, got, want)
@@ -356,11 +427,17 @@ func TestFurtherPeersCauseAWarningAndDisplaceNoProxy(t *testing.T) {
 		f.relay(fmt.Sprint("198.18.0.", i))
 		f.healthCheck(fmt.Sprint("198.18.1.", i))
 	}
-	if got := f.rules(); len(got) != 2*maxProxies || !slices.Contains(got, relayed) {
-		t.Errorf("the rules are %q, want %d including %q", got, 2*maxProxies, relayed)
+
+	got := f.rules()
+	if len(got) != 2*maxProxies {
+		t.Errorf("got %d rules, want %d: %q", len(got), 2*maxProxies, got)
+	}
+	if !slices.Contains(got, relayed) {
+		t.Errorf("the rules are %q, want %q among them", got, relayed)
 	}
 }
 
+// restart saves and closes the state file, and returns a new fixture that has loaded it.
 func restart(t *testing.T, state *store.Writer, dir string) *fixture {
 	t.Helper()
 	if err := state.Commit(); err != nil {
