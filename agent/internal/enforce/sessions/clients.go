@@ -17,9 +17,9 @@ type Client struct {
 
 // Clients returns the clients with an open connection to one of the ports.
 func (set *Set) Clients(ports []uint16) (list []Client, err error) {
-	err = set.dump(true, extInfo, stateEstablished|stateCloseWait, ports, func(s *socket, attributes []byte) {
+	err = set.dump(servingMembers, extInfo, stateEstablished|stateCloseWait, ports, func(s *socket, attributes []byte) {
 		info := parseTCPInfo(findAttribute(attributes, attrInfo))
-		list = append(list, Client{s.local.Port(), s.remote, hasReceivedData(&info)})
+		list = append(list, Client{Port: s.local.Port(), Peer: s.remote, SentData: hasReceivedData(&info)})
 	})
 	return list, err
 }
@@ -39,6 +39,9 @@ func parseTCPInfo(b []byte) (info unix.TCPInfo) {
 	return info
 }
 
+// align rounds the size of a netlink message or attribute up to a multiple of 4 bytes.
+func align(size int) int { return (size + 3) &^ 3 }
+
 // findAttribute returns the payload of the first netlink attribute of the given kind in b, or nil if there is none.
 func findAttribute(b []byte, kind uint16) []byte {
 	for len(b) >= unix.SizeofRtAttr {
@@ -49,7 +52,7 @@ func findAttribute(b []byte, kind uint16) []byte {
 		if binary.NativeEndian.Uint16(b[2:])&^unix.NLA_F_NESTED == kind {
 			return b[unix.SizeofRtAttr:size]
 		}
-		b = b[min((size+3)&^3, len(b)):]
+		b = b[min(align(size), len(b)):]
 	}
 	return nil
 }

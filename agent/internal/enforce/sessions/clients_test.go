@@ -14,10 +14,11 @@ import (
 // Every connected host is listed as a client. A FIN does not count as sent data.
 func TestClientsReportsWhetherDataWasSent(t *testing.T) {
 	t.Parallel()
-	p := newTestNet(t)
-	p.listen("tcp4", "192.0.2.25:25")
-	p.listen("tcp6", "["+host6+"]:587")
-	p.listen("tcp4", "192.0.2.25:2525")
+	tn := newTestNet(t)
+	tn.listen("tcp4", "192.0.2.25:25")
+	tn.listen("tcp6", "["+host6+"]:587")
+	tn.listen("tcp4", "192.0.2.25:2525")
+
 	count := func() (all, sentData int) {
 		t.Helper()
 		list, err := new(Set).Clients(ports)
@@ -33,36 +34,42 @@ func TestClientsReportsWhetherDataWasSent(t *testing.T) {
 	want := func(what string, all, sentData int) {
 		t.Helper()
 		eventually(t, what, func() bool {
-			a, s := count()
-			return a == all && s == sentData
+			gotAll, gotSentData := count()
+			return gotAll == all && gotSentData == sentData
 		})
 	}
+
 	want("no clients", 0, 0)
-	silent := p.dial("198.18.0.1", "192.0.2.25:25")
-	other := p.dial("198.18.0.1", "192.0.2.25:2525")
-	six := p.dial("2001:db8:bad::1", "["+host6+"]:587")
+
+	silent := tn.dial("198.18.0.1", "192.0.2.25:25")
+	other := tn.dial("198.18.0.1", "192.0.2.25:2525")
+	six := tn.dial("2001:db8:bad::1", "["+host6+"]:587")
 	want("two are clients", 2, 0)
+
 	for _, c := range []net.Conn{six, other} {
 		_, err := c.Write([]byte("EHLO x\r\n"))
 		must(t, err)
 	}
 	want("one has spoken", 2, 1)
+
 	must(t, silent.Close())
 	want("one is left", 1, 1)
 }
 
 func TestFindAttributeRejectsTruncatedInput(t *testing.T) {
 	b := []byte{5, 0, 8, 0, 1, 0, 0, 0, 8, 0, 2, 0, 1, 2, 3, 4}
-	if got := findAttribute(b, 2); string(got) != "\x01\x02\x03\x04" {
-		t.Errorf("%v", got)
+	if got, want := findAttribute(b, 2), []byte{1, 2, 3, 4}; !slices.Equal(got, want) {
+		t.Errorf("findAttribute(%v, 2) = %v, want %v", b, got, want)
 	}
+
 	for n := range len(b) {
 		if got := findAttribute(b[:n], 2); got != nil {
-			t.Errorf("truncated to %d bytes: %v", n, got)
+			t.Errorf("findAttribute in the first %d bytes = %v, want nil", n, got)
 		}
 	}
-	if findAttribute([]byte{0, 0, 2, 0}, 2) != nil {
-		t.Error("an attribute with length 0 was accepted")
+
+	if got := findAttribute([]byte{0, 0, 2, 0}, 2); got != nil {
+		t.Errorf("findAttribute of an attribute with length 0 = %v, want nil", got)
 	}
 }
 
@@ -73,6 +80,7 @@ func TestForwardedListsOnlyTranslatedConnections(t *testing.T) {
 	if _, err := os.Stat("/proc/sys/net/netfilter/nf_conntrack_count"); err != nil {
 		t.Skip("skipped: this kernel has no connection tracking:", err)
 	}
+
 	track := func(source, container string, port uint16, state uint8) {
 		t.Helper()
 		from := net.ParseIP(source)
@@ -80,21 +88,25 @@ func TestForwardedListsOnlyTranslatedConnections(t *testing.T) {
 		in := net.ParseIP(container)
 		family := netlink.InetFamily(unix.AF_INET)
 		if from.To4() == nil {
-			family, to = unix.AF_INET6, net.ParseIP(host6)
+			family = unix.AF_INET6
+			to = net.ParseIP(host6)
 		} else {
 			from, to, in = from.To4(), to.To4(), in.To4()
 		}
+
+		const tcp = unix.IPPROTO_TCP
 		err := netlink.ConntrackCreate(netlink.ConntrackTable, family, &netlink.ConntrackFlow{
 			FamilyType: uint8(family),
 			TimeOut:    100,
 			ProtoInfo:  &netlink.ProtoInfoTCP{State: state},
-			Forward:    netlink.IPTuple{SrcIP: from, DstIP: to, SrcPort: 1025, DstPort: port, Protocol: unix.IPPROTO_TCP},
-			Reverse:    netlink.IPTuple{SrcIP: in, DstIP: from, SrcPort: port, DstPort: 1025, Protocol: unix.IPPROTO_TCP},
+			Forward:    netlink.IPTuple{SrcIP: from, DstIP: to, SrcPort: 1025, DstPort: port, Protocol: tcp},
+			Reverse:    netlink.IPTuple{SrcIP: in, DstIP: from, SrcPort: port, DstPort: 1025, Protocol: tcp},
 		})
 		if err != nil {
 			t.Skip("skipped: cannot make entries of connection tracking:", err)
 		}
 	}
+
 	const synSent = 1
 	track("198.18.0.1", "172.17.0.2", 25, tcpEstablished)
 	track("2001:db8:bad::1", "fd00::2", 587, tcpEstablished)
@@ -102,12 +114,17 @@ func TestForwardedListsOnlyTranslatedConnections(t *testing.T) {
 	track("198.18.0.3", "172.17.0.2", 443, tcpEstablished)
 	track("198.18.0.4", host4, 25, tcpEstablished) // not translated: the server is in this namespace
 	track("198.18.0.5", "172.17.0.2", 25, tcpTimeWait)
+
 	list, err := ForwardedClients(ports)
 	must(t, err)
-	want := []Client{{25, netip.MustParseAddrPort("198.18.0.1:1025"), true}, {587, netip.MustParseAddrPort("[2001:db8:bad::1]:1025"), true}}
-	if !slices.Equal(list, want) {
-		t.Errorf("%v, want %v", list, want)
+	want := []Client{
+		{25, netip.MustParseAddrPort("198.18.0.1:1025"), true},
+		{587, netip.MustParseAddrPort("[2001:db8:bad::1]:1025"), true},
 	}
+	if !slices.Equal(list, want) {
+		t.Errorf("ForwardedClients returned %v, want %v", list, want)
+	}
+
 	list, err = RecentForwardedClients(ports)
 	must(t, err)
 	closed := Client{25, netip.MustParseAddrPort("198.18.0.5:1025"), true}

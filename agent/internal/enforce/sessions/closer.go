@@ -79,6 +79,7 @@ func New(o Options) *Closer {
 func (cl *Closer) SetProcessLimit(limit int) {
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
+
 	cl.maxWaiting = maxWaiting
 	if limit > 0 {
 		cl.maxWaiting = min(maxWaiting, max(1, limit/processesPerWaiting))
@@ -139,6 +140,7 @@ func (cl *Closer) Run(ctx context.Context) error {
 		} else if fullScans > 0 {
 			due = time.After(scanInterval - time.Since(lastFullScan))
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil
@@ -156,6 +158,7 @@ func (cl *Closer) Run(ctx context.Context) error {
 		} else if isClosing {
 			isClosing = cl.scan(cl.opts.SMTPPorts)
 		}
+
 		if !task.Sleep(ctx, closingInterval) {
 			return nil
 		}
@@ -165,7 +168,8 @@ func (cl *Closer) Run(ctx context.Context) error {
 // scan checks the sessions on the ports, and reports whether any are being closed.
 func (cl *Closer) scan(ports []uint16) bool {
 	start := time.Now()
-	all, err := cl.opts.Namespaces.list(false, stateOpen|stateShutDown, ports) // after an error, it is incomplete
+	// After an error, the list is incomplete.
+	all, err := cl.opts.Namespaces.list(allMembers, stateOpen|stateShutDown, ports)
 	isBlocked := make([]bool, len(all))
 	for i := range all {
 		isBlocked[i] = cl.opts.IsBlocked(&all[i])
@@ -173,19 +177,26 @@ func (cl *Closer) scan(ports []uint16) bool {
 
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
+
 	var selected []Session
 	isSelected := map[ID]bool{}
 	for i, s := range all {
 		if isBlocked[i] && cl.closings[s.ID] == nil {
 			cl.closings[s.ID] = &closing{Session: s}
 		}
-		if c := cl.closings[s.ID]; c != nil && (isBlocked[i] || c.isStillRequested(&s, start)) && !isSelected[s.ID] {
+
+		c := cl.closings[s.ID]
+		if c == nil || isSelected[s.ID] {
+			continue
+		}
+		if isBlocked[i] || c.isStillRequested(&s, start) {
 			isSelected[s.ID] = true
 			if c.start.Before(start) { // otherwise Close has seen a later state
 				selected = append(selected, s)
 			}
 		}
 	}
+
 	for id, c := range cl.closings {
 		if err == nil && !isSelected[id] && c.start.Before(start) { // the session or its block has ended
 			cl.forgetLocked(c)
@@ -193,11 +204,13 @@ func (cl *Closer) scan(ports []uint16) bool {
 	}
 
 	err = errors.Join(err, cl.advanceLocked(selected, time.Now()))
+
 	isClosing := false
 	for _, c := range cl.closings {
 		isClosing = isClosing || !c.isAbandoned
 	}
-	cl.recordErrorLocked(errors.Join(err, cl.setDrainingLocked(isClosing)))
+	err = errors.Join(err, cl.setDrainingLocked(isClosing))
+	cl.recordErrorLocked(err)
 	return isClosing
 }
 
@@ -211,19 +224,25 @@ func (cl *Closer) advanceLocked(list []Session, now time.Time) (err error) {
 	for i := range list {
 		s := &list[i]
 		c := cl.closings[s.ID]
-		isServed := s.Accepted || s.socket.isShutDown()
 		if c.isAbandoned {
 			continue
 		}
-		if !isServed || !s.SentData || !slices.Contains(cl.opts.SMTPPorts, s.Port) {
+
+		isServed := s.Accepted || s.socket.isShutDown()
+		mayOweReply := isServed && s.SentData && slices.Contains(cl.opts.SMTPPorts, s.Port)
+		if !mayOweReply {
 			c.Session = *s
 			due = append(due, c)
 			continue
 		}
 
-		err = cmp.Or(err, cl.opts.Filter.Drain(s.Peer, s.Port, maxFilterTime), cl.setDrainingLocked(true))
+		drainErr := cl.opts.Filter.Drain(s.Peer, s.Port, maxFilterTime)
+		activateErr := cl.setDrainingLocked(true)
+		err = cmp.Or(err, drainErr, activateErr)
+
 		process, _ := s.ProcessState()
-		switch need := c.update(s, process, now); {
+		need := c.update(s, process, now)
+		switch {
 		case need == needsNothing:
 			due = append(due, c)
 		case s.socket.isShutDown(): // it occupies no process
@@ -233,6 +252,7 @@ func (cl *Closer) advanceLocked(list []Session, now time.Time) (err error) {
 			waiting++
 		}
 	}
+
 	return errors.Join(err, cl.resetLocked(due))
 }
 
@@ -240,6 +260,7 @@ func (cl *Closer) advanceLocked(list []Session, now time.Time) (err error) {
 func (cl *Closer) resetLocked(list []*closing) (first error) {
 	var d destroyer
 	defer d.close()
+
 	for _, c := range list {
 		if c.socket.isShutDown() {
 			c.isAbandoned = true
@@ -252,6 +273,7 @@ func (cl *Closer) resetLocked(list []*closing) (first error) {
 			first = cmp.Or(first, fmt.Errorf("cannot close a connection: %w", err))
 			continue
 		}
+
 		if err == nil && !c.isRequested {
 			cl.status.Closed++
 		}
@@ -284,9 +306,14 @@ func (cl *Closer) recordErrorLocked(err error) {
 	if _, isPermanent := classifyError(old); isPermanent {
 		return
 	}
+
 	cl.status.Err, _ = classifyError(err)
-	if err != nil && (old == nil || old.Error() != cl.status.Err.Error()) {
-		cl.opts.Log.Warn("cannot close the open connections of blocked clients; their packets are still dropped", "error", cl.status.Err)
+	if err == nil {
+		return
+	}
+	if old == nil || old.Error() != cl.status.Err.Error() {
+		cl.opts.Log.Warn("cannot close the open connections of blocked clients; their packets are still dropped",
+			"error", cl.status.Err)
 	}
 }
 
@@ -302,7 +329,8 @@ func CheckKernel() error {
 func probeDestroy() error {
 	var d destroyer
 	defer d.close()
-	if err := d.destroy(&socket{family: unix.AF_INET}); errors.Is(err, unix.EOPNOTSUPP) {
+	err := d.destroy(&socket{family: unix.AF_INET})
+	if errors.Is(err, unix.EOPNOTSUPP) {
 		return err
 	}
 	return nil
@@ -314,13 +342,15 @@ func classifyError(err error) (error, bool) {
 	case err == nil:
 		return nil, false
 	case errors.Is(err, unix.EOPNOTSUPP), errors.Is(err, unix.ENOENT), errors.Is(err, unix.EPROTONOSUPPORT):
-		return hint.New("use a kernel with CONFIG_INET_DIAG_DESTROY, and load tcp_diag if it is built as a module",
-			"the kernel does not support SOCK_DESTROY for TCP: %w", err), true
+		const remedy = "use a kernel with CONFIG_INET_DIAG_DESTROY, and load tcp_diag if it is built as a module"
+		return hint.New(remedy, "the kernel does not support SOCK_DESTROY for TCP: %w", err), true
 	case errors.Is(err, unix.EPERM), errors.Is(err, unix.EACCES):
-		return hint.New("grant CAP_NET_ADMIN in the network namespace, and include AF_NETLINK in RestrictAddressFamilies=",
-			"insufficient privileges: %w", err), true
+		const remedy = "grant CAP_NET_ADMIN in the network namespace, " +
+			"and include AF_NETLINK in RestrictAddressFamilies="
+		return hint.New(remedy, "insufficient privileges: %w", err), true
 	case errors.Is(err, unix.EAFNOSUPPORT):
-		return hint.New("add AF_NETLINK to RestrictAddressFamilies= in the systemd unit", "netlink sockets are not permitted: %w", err), true
+		const remedy = "add AF_NETLINK to RestrictAddressFamilies= in the systemd unit"
+		return hint.New(remedy, "netlink sockets are not permitted: %w", err), true
 	}
 	return err, false
 }

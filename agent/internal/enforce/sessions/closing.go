@@ -94,7 +94,8 @@ func (c *closing) update(s *Session, process bpf.ProcessState, now time.Time) ne
 	isJustAnswered := s.HasUnackedData && now.Sub(c.lastBusy) < ackTime
 	mayReplyAgain := process == bpf.ProcessUnknown && mayHaveMessage && s.SinceLastReply < assumedReplyGap
 
-	switch waited := now.Sub(c.start); {
+	waited := now.Sub(c.start)
+	switch {
 	case waited >= maxFilterTime:
 		return needsNothing
 	case mayHaveMessage && !isPipelining && (!isIdle || isJustAnswered):

@@ -18,7 +18,8 @@ func TestNeedsOfAClosingSession(t *testing.T) {
 		isUnacked bool
 		want      need
 	}
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		name     string
 		received uint64
 		scans    []scan
@@ -96,10 +97,10 @@ func TestNeedsOfAClosingSession(t *testing.T) {
 		}},
 	} {
 		var state closing
-		for _, scan := range c.scans {
+		for _, scan := range tt.scans {
 			elapsed := time.Duration(scan.second * float64(time.Second))
 			s := Session{
-				BytesReceived:  c.received,
+				BytesReceived:  tt.received,
 				SentSegments:   2 + scan.replies,
 				HasUnackedData: scan.isUnacked,
 				SinceReceived:  elapsed,
@@ -108,8 +109,10 @@ func TestNeedsOfAClosingSession(t *testing.T) {
 			if scan.replies > 0 {
 				s.IdleTime = elapsed
 			}
-			if got := state.update(&s, scan.process, time.Unix(0, 0).Add(elapsed)); got != scan.want {
-				t.Errorf("%s: the need at second %g is %d, want %d", c.name, scan.second, got, scan.want)
+
+			got := state.update(&s, scan.process, time.Unix(0, 0).Add(elapsed))
+			if got != scan.want {
+				t.Errorf("%s: the need at second %g is %d, want %d", tt.name, scan.second, got, scan.want)
 			}
 		}
 	}
@@ -146,16 +149,18 @@ func TestOnlyMessagesWaitBeyondTheLimit(t *testing.T) {
 	clients := newTestNet(t).sendUnanswered(900, 800, 90, 80)
 	cl := newCloser(always)
 	cl.opts.SMTPPorts = ports
-	for _, c := range []struct{ processes, wantWaiting int }{{100, 4}, {12, 3}, {4, 2}} {
-		cl.SetProcessLimit(c.processes)
+
+	for _, tt := range []struct{ processes, wantWaiting int }{{100, 4}, {12, 3}, {4, 2}} {
+		cl.SetProcessLimit(tt.processes)
 		cl.scan(ports)
+
 		for i, client := range clients {
-			if got, want := cl.opts.Filter.(*fakeFilter).drains(client), i < c.wantWaiting; got != want {
-				t.Errorf("%d processes: session %d waits: %t, want %t", c.processes, i, got, want)
+			if got, want := cl.opts.Filter.(*fakeFilter).drains(client), i < tt.wantWaiting; got != want {
+				t.Errorf("%d processes: session %d waits: %t, want %t", tt.processes, i, got, want)
 			}
 		}
-		if got, want := int(cl.Status().Closed), len(clients)-c.wantWaiting; got != want {
-			t.Errorf("%d processes: %d sessions are closed, want %d", c.processes, got, want)
+		if got, want := int(cl.Status().Closed), len(clients)-tt.wantWaiting; got != want {
+			t.Errorf("%d processes: %d sessions are closed, want %d", tt.processes, got, want)
 		}
 	}
 }
@@ -172,6 +177,7 @@ func TestEndOfABlockReleasesItsSessionsUnlessTheirCloseWasRequested(t *testing.T
 			t.Errorf("%s, the session is drained: %t, want %t", when, got, want)
 		}
 	}
+
 	wantDrained("during the block", true)
 	isBlocked = false
 	wantDrained("after the block", false)

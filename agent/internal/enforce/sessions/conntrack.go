@@ -25,8 +25,8 @@ const (
 )
 
 // ForwardedClients returns the clients of a mail server in a container, whose sockets are in another network namespace.
-// Conntrack does not show whether data was received, so ForwardedClients assumes that it was: a client that is connected
-// at a random moment is seldom idle.
+// Conntrack does not show whether data was received, so ForwardedClients assumes that it was: a client that is
+// connected at a random moment is seldom idle.
 func ForwardedClients(ports []uint16) ([]Client, error) {
 	return forwardedClients(ports, tcpEstablished)
 }
@@ -40,8 +40,12 @@ func RecentForwardedClients(ports []uint16) ([]Client, error) {
 func forwardedClients(ports []uint16, lastState uint8) (list []Client, err error) {
 	err = forEachForwardedFlow(ports, func(f *netlink.ConntrackFlow) {
 		tcp, isTCP := f.ProtoInfo.(*netlink.ProtoInfoTCP)
-		if a, ok := netip.AddrFromSlice(f.Forward.SrcIP); ok && isTCP && tcp.State >= tcpEstablished && tcp.State <= lastState {
-			list = append(list, Client{f.Forward.DstPort, netip.AddrPortFrom(a.Unmap(), f.Forward.SrcPort), true})
+		if !isTCP || tcp.State < tcpEstablished || tcp.State > lastState {
+			return
+		}
+		if addr, ok := netip.AddrFromSlice(f.Forward.SrcIP); ok {
+			peer := netip.AddrPortFrom(addr.Unmap(), f.Forward.SrcPort)
+			list = append(list, Client{Port: f.Forward.DstPort, Peer: peer, SentData: true})
 		}
 	})
 	return list, err
@@ -51,12 +55,14 @@ func forwardedClients(ports []uint16, lastState uint8) (list []Client, err error
 // to which the client connected. It ignores private clients, such as a pod that connects to a Kubernetes service.
 func ForwardingTargets(ports []uint16) (map[netip.AddrPort]uint16, error) {
 	targets := map[netip.AddrPort]uint16{}
-	return targets, forEachForwardedFlow(ports, func(f *netlink.ConntrackFlow) {
+	err := forEachForwardedFlow(ports, func(f *netlink.ConntrackFlow) {
 		client, _ := netip.AddrFromSlice(f.Forward.SrcIP)
-		if a, ok := netip.AddrFromSlice(f.Reverse.SrcIP); ok && IsPublic(client) {
-			targets[netip.AddrPortFrom(a.Unmap(), f.Reverse.SrcPort)] = f.Forward.DstPort
+		target, ok := netip.AddrFromSlice(f.Reverse.SrcIP)
+		if ok && IsPublic(client) {
+			targets[netip.AddrPortFrom(target.Unmap(), f.Reverse.SrcPort)] = f.Forward.DstPort
 		}
 	})
+	return targets, err
 }
 
 var sharedAddressSpace = netip.MustParsePrefix("100.64.0.0/10") // RFC 6598
@@ -71,16 +77,19 @@ func forEachForwardedFlow(ports []uint16, f func(*netlink.ConntrackFlow)) error 
 	if err != nil {
 		return nil // without conntrack there is no address translation
 	}
-	if n, err := strconv.Atoi(strings.TrimSpace(string(b))); err != nil || n == 0 || n > maxConntrackEntries {
+	count, err := strconv.Atoi(strings.TrimSpace(string(b)))
+	if err != nil || count == 0 || count > maxConntrackEntries {
 		return err
 	}
+
 	for _, family := range []netlink.InetFamily{unix.AF_INET, unix.AF_INET6} {
 		flows, err := netlink.ConntrackTableList(netlink.ConntrackTable, family)
 		if err != nil {
 			return err
 		}
 		for _, flow := range flows {
-			if flow.Forward.Protocol == unix.IPPROTO_TCP && slices.Contains(ports, flow.Forward.DstPort) && !flow.Forward.DstIP.Equal(flow.Reverse.SrcIP) {
+			isToPorts := flow.Forward.Protocol == unix.IPPROTO_TCP && slices.Contains(ports, flow.Forward.DstPort)
+			if isToPorts && !flow.Forward.DstIP.Equal(flow.Reverse.SrcIP) {
 				f(flow)
 			}
 		}
@@ -88,12 +97,13 @@ func forEachForwardedFlow(ports []uint16, f func(*netlink.ConntrackFlow)) error 
 	return nil
 }
 
-// publicDestination returns the address and port to which the client connected. For a socket in a container, it looks up
-// the connection in this host's conntrack table by its reply direction.
+// publicDestination returns the address and port to which the client connected. For a socket in a container, it looks
+// up the connection in this host's conntrack table by its reply direction.
 func (s *socket) publicDestination() netip.AddrPort {
 	if s.namespace == nil {
 		return s.local
 	}
+
 	family := uint8(unix.AF_INET)
 	src := nl.CTA_IP_V4_SRC
 	dst := nl.CTA_IP_V4_DST
@@ -102,6 +112,7 @@ func (s *socket) publicDestination() netip.AddrPort {
 		src = nl.CTA_IP_V6_SRC
 		dst = nl.CTA_IP_V6_DST
 	}
+
 	tuple := nl.NewRtAttr(unix.NLA_F_NESTED|nl.CTA_TUPLE_REPLY, nil)
 	addrs := tuple.AddRtAttr(unix.NLA_F_NESTED|nl.CTA_TUPLE_IP, nil)
 	addrs.AddRtAttr(src, s.local.Addr().AsSlice())
@@ -110,6 +121,7 @@ func (s *socket) publicDestination() netip.AddrPort {
 	ports.AddRtAttr(nl.CTA_PROTO_NUM, []byte{unix.IPPROTO_TCP})
 	ports.AddRtAttr(nl.CTA_PROTO_SRC_PORT, nl.BEUint16Attr(s.innerPort))
 	ports.AddRtAttr(nl.CTA_PROTO_DST_PORT, nl.BEUint16Attr(s.remote.Port()))
+
 	request := nl.NewNetlinkRequest(unix.NFNL_SUBSYS_CTNETLINK<<8|nl.IPCTNL_MSG_CT_GET, unix.NLM_F_ACK)
 	request.AddData(&nl.Nfgenmsg{NfgenFamily: family, Version: nl.NFNETLINK_V0})
 	request.AddData(tuple)
@@ -117,9 +129,12 @@ func (s *socket) publicDestination() netip.AddrPort {
 	if err != nil || len(replies) == 0 || len(replies[0]) < nl.SizeofNfgenmsg {
 		return s.local // the connection is not tracked, so it is not translated either
 	}
+
 	original := findAttribute(replies[0][nl.SizeofNfgenmsg:], nl.CTA_TUPLE_ORIG)
-	addr, ok := netip.AddrFromSlice(findAttribute(findAttribute(original, nl.CTA_TUPLE_IP), uint16(dst)))
-	port := findAttribute(findAttribute(original, nl.CTA_TUPLE_PROTO), nl.CTA_PROTO_DST_PORT)
+	originalAddrs := findAttribute(original, nl.CTA_TUPLE_IP)
+	originalPorts := findAttribute(original, nl.CTA_TUPLE_PROTO)
+	addr, ok := netip.AddrFromSlice(findAttribute(originalAddrs, uint16(dst)))
+	port := findAttribute(originalPorts, nl.CTA_PROTO_DST_PORT)
 	if !ok || len(port) != 2 {
 		return s.local
 	}

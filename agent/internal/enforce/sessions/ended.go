@@ -1,13 +1,10 @@
 package sessions
 
 import (
-	"cmp"
 	"errors"
-	"fmt"
 	"net/netip"
 	"os"
 	"slices"
-	"strings"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -65,13 +62,16 @@ func (set *Set) WatchPublicEnds(ports []uint16) *EndWatcher {
 func (w *EndWatcher) Read() (list []Ended, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	members := w.set.members(true)
+
+	// End the subscriptions of containers that have stopped or changed their ports.
+	members := w.set.members(servingMembers)
 	for ns, s := range w.subscriptions {
 		isCurrent := func(m Container) bool { return m.Namespace == ns && slices.Equal(s.ports, w.localPorts(&m)) }
 		if !slices.ContainsFunc(members, isCurrent) {
 			w.cancelLocked(ns)
 		}
 	}
+
 	for _, m := range members {
 		s := w.subscriptions[m.Namespace]
 		if s == nil {
@@ -80,7 +80,8 @@ func (w *EndWatcher) Read() (list []Ended, err error) {
 			}
 			continue
 		}
-		for _, c := range s.conn.appendEnded(nil) {
+
+		for _, c := range s.conn.readEnded() {
 			if port, ok := m.PublicPorts[c.Local.Port()]; ok && w.public {
 				c.Local = netip.AddrPortFrom(c.Local.Addr(), port)
 			}
@@ -132,11 +133,14 @@ func (w *EndWatcher) subscribeLocked(ns *Namespace, ports []uint16) error {
 	if err != nil {
 		return err
 	}
+
 	filter := localPortFilter(ports)
 	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
 	err = unix.SetsockoptSockFprog(c.fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &program)
+
 	// A socket receives no multicast messages until it has a port ID. EINVAL means that it already has one.
-	if bindErr := unix.Bind(c.fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK}); !errors.Is(bindErr, unix.EINVAL) {
+	bindErr := unix.Bind(c.fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK})
+	if !errors.Is(bindErr, unix.EINVAL) {
 		err = errors.Join(err, bindErr)
 	}
 	for _, group := range destroyGroups {
@@ -146,6 +150,7 @@ func (w *EndWatcher) subscribeLocked(ns *Namespace, ports []uint16) error {
 		c.unsubscribe()
 		return os.NewSyscallError("subscribe to sock_diag", err)
 	}
+
 	s := &subscription{conn: c, ports: ports, canceled: make(chan struct{})}
 	w.subscriptions[ns] = s
 	if ns != nil {
@@ -160,7 +165,7 @@ func (c *diagConn) unsubscribe() {
 		_ = unix.SetsockoptInt(c.fd, unix.SOL_NETLINK, unix.NETLINK_DROP_MEMBERSHIP, group)
 	}
 	_ = unix.SetsockoptInt(c.fd, unix.SOL_SOCKET, unix.SO_DETACH_FILTER, 0)
-	c.appendEnded(nil)
+	c.readEnded() // discard the queued messages
 	c.close()
 }
 
@@ -176,11 +181,11 @@ func localPortFilter(ports []uint16) []unix.SockFilter {
 	return append(filter, unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K})
 }
 
-// maxEndedPerRead limits the messages that appendEnded reads, so that it returns during a flood.
+// maxEndedPerRead limits the messages that readEnded reads, so that it returns during a flood.
 const maxEndedPerRead = 4096
 
-// appendEnded appends the connections in the queued messages to list. Each datagram holds one message.
-func (c *diagConn) appendEnded(list []Ended) []Ended {
+// readEnded returns the connections in the queued messages. Each datagram holds one message.
+func (c *diagConn) readEnded() (list []Ended) {
 	var buf [2048]byte
 	for range maxEndedPerRead {
 		n, _, err := unix.Recvfrom(c.fd, buf[:], unix.MSG_DONTWAIT)
@@ -190,11 +195,13 @@ func (c *diagConn) appendEnded(list []Ended) []Ended {
 		if err != nil {
 			break
 		}
+
 		var s socket
 		body := buf[min(n, unix.SizeofNlMsghdr):n]
 		if !s.parse(body) || s.remote.Port() == 0 { // a listening socket has no peer
 			continue
 		}
+
 		info := parseTCPInfo(findAttribute(body[sizeofDiagMsg:], attrInfo))
 		segments, _ := parseSentSegments(&info)
 		list = append(list, Ended{
@@ -208,62 +215,4 @@ func (c *diagConn) appendEnded(list []Ended) []Ended {
 		})
 	}
 	return list
-}
-
-// isClosed reports whether Close has been called.
-func (n *Namespace) isClosed() bool {
-	if n == nil {
-		return false
-	}
-	select {
-	case <-n.closed:
-		return true
-	default:
-		return false
-	}
-}
-
-// PublicListeners returns the addresses and ports of this host on which connections to the given listeners of the mail
-// server arrive. It is not known which address is forwarded to a container, so that is taken to be all of them.
-func (set *Set) PublicListeners(inner Endpoints) Endpoints {
-	public := slices.Clone(inner)
-	for _, m := range set.members(true)[1:] {
-		for i, l := range inner {
-			port := cmp.Or(m.PublicPorts[l.Port()], public[i].Port())
-			public[i] = netip.AddrPortFrom(netip.Addr{}, port)
-		}
-	}
-	return public
-}
-
-// Endpoints is a list of local addresses and ports. The zero Addr stands for all addresses, and an unspecified one for
-// all of its family.
-type Endpoints []netip.AddrPort
-
-// Contains reports whether a connection to local arrives at one of the endpoints.
-func (list Endpoints) Contains(local netip.AddrPort) bool {
-	return slices.ContainsFunc(list, func(e netip.AddrPort) bool {
-		addr := e.Addr()
-		isWildcard := !addr.IsValid() || addr.IsUnspecified() && addr.Is4() == local.Addr().Is4()
-		return e.Port() == local.Port() && (isWildcard || addr == local.Addr())
-	})
-}
-
-// OnPorts returns the endpoints that have one of the ports.
-func (list Endpoints) OnPorts(ports []uint16) Endpoints {
-	return slices.DeleteFunc(slices.Clone(list), func(e netip.AddrPort) bool {
-		return !slices.Contains(ports, e.Port())
-	})
-}
-
-// String returns text such as "192.0.2.25:25, port 587".
-func (list Endpoints) String() string {
-	texts := make([]string, len(list))
-	for i, e := range list {
-		texts[i] = e.String()
-		if !e.Addr().IsValid() {
-			texts[i] = fmt.Sprint("port ", e.Port())
-		}
-	}
-	return strings.Join(texts, ", ")
 }

@@ -20,7 +20,7 @@ type Listener struct {
 func Listeners() (list []Listener, err error) {
 	err = new(Container).dump(0, stateListen, []uint16{anyPort}, func(s *socket, _ []byte) {
 		if !s.local.Addr().IsLoopback() {
-			list = append(list, Listener{s.local.Addr(), s.local.Port(), s.inode})
+			list = append(list, Listener{Addr: s.local.Addr(), Port: s.local.Port(), Inode: s.inode})
 		}
 	})
 	return list, err
@@ -29,7 +29,7 @@ func Listeners() (list []Listener, err error) {
 // HasListener reports whether a process accepts connections from other hosts on one of the ports, locally or in any
 // container.
 func (set *Set) HasListener(ports []uint16) (found bool, err error) {
-	err = set.dump(false, 0, stateListen, ports, func(s *socket, _ []byte) {
+	err = set.dump(allMembers, 0, stateListen, ports, func(s *socket, _ []byte) {
 		found = found || !s.local.Addr().IsLoopback()
 	})
 	return found, err
@@ -38,7 +38,7 @@ func (set *Set) HasListener(ports []uint16) (found bool, err error) {
 // ListeningPorts returns those of the ports on which a process listens, locally or in any container. It includes
 // listeners on a loopback address.
 func (set *Set) ListeningPorts(ports []uint16) (found []uint16, err error) {
-	err = set.dump(false, 0, stateListen, ports, func(s *socket, _ []byte) {
+	err = set.dump(allMembers, 0, stateListen, ports, func(s *socket, _ []byte) {
 		if p := s.local.Port(); !slices.Contains(found, p) {
 			found = append(found, p)
 		}
@@ -64,11 +64,14 @@ func (q *AcceptQueues) Lens(set *Set, ports []uint16) (map[uint16]int, error) {
 		c.pool = q.local.idle
 		c.close()
 	}
-	members := set.members(true)
+
+	members := set.members(servingMembers)
 	members[0].Namespace = q.local
 	lens := map[uint16]int{}
 	for _, m := range members {
-		err := m.dump(0, stateListen, ports, func(s *socket, _ []byte) { lens[s.local.Port()] += int(s.receiveQueue) })
+		err := m.dump(0, stateListen, ports, func(s *socket, _ []byte) {
+			lens[s.local.Port()] += int(s.receiveQueue)
+		})
 		if err != nil && !errors.Is(err, errNamespaceClosed) {
 			q.Close() // an unfinished dump would make the next one fail too
 			return nil, err

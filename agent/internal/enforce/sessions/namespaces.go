@@ -27,7 +27,9 @@ func OpenNamespaceFiles() (files []*os.File, err error) {
 	if err != nil {
 		return nil, err
 	}
-	for files = append(files, snmp); len(files) < NamespaceFiles; {
+
+	files = append(files, snmp)
+	for range diagSocketsPerNamespace {
 		c, err := dialDiag()
 		if err != nil {
 			for _, f := range files {
@@ -64,6 +66,19 @@ func (n *Namespace) Close() {
 	}
 	for _, f := range n.files {
 		f.Close()
+	}
+}
+
+// isClosed reports whether Close has been called.
+func (n *Namespace) isClosed() bool {
+	if n == nil {
+		return false
+	}
+	select {
+	case <-n.closed:
+		return true
+	default:
+		return false
 	}
 }
 
@@ -108,6 +123,7 @@ func (m *Container) dump(ext uint8, states uint32, ports []uint16, each func(*so
 		return err
 	}
 	defer c.close()
+
 	return c.dumpWithExtensions(ext, states, m.innerPorts(ports), func(s *socket, attributes []byte) {
 		s.namespace = m.Namespace
 		s.netnsID = m.NetnsID
@@ -143,25 +159,36 @@ func (set *Set) Replace(containers []Container) {
 	set.containers = containers
 }
 
+// A memberSelection chooses among the members of a Set. It always includes the local namespace.
+type memberSelection int
+
+const (
+	allMembers     memberSelection = iota
+	servingMembers                 // see Container.Serving
+)
+
 // members returns the local namespace, as a Container without a Namespace, followed by the containers.
-func (set *Set) members(servingOnly bool) []Container {
+func (set *Set) members(which memberSelection) []Container {
 	all := []Container{{NetnsID: -1, Serving: true}}
 	if set != nil {
 		set.mu.Lock()
 		all = append(all, set.containers...)
 		set.mu.Unlock()
 	}
-	return slices.DeleteFunc(all, func(m Container) bool { return servingOnly && !m.Serving })
+	return slices.DeleteFunc(all, func(m Container) bool { return which == servingMembers && !m.Serving })
 }
 
 // HasServingContainer reports whether the protected ports are known to be forwarded to a container.
-func (set *Set) HasServingContainer() bool { return len(set.members(true)) > 1 }
+func (set *Set) HasServingContainer() bool { return len(set.members(servingMembers)) > 1 }
 
 // dump calls Container.dump for each member.
-func (set *Set) dump(servingOnly bool, ext uint8, states uint32, ports []uint16, each func(*socket, []byte)) error {
+func (set *Set) dump(
+	which memberSelection, ext uint8, states uint32, ports []uint16, each func(*socket, []byte),
+) error {
 	var errs []error
-	for _, m := range set.members(servingOnly) {
-		if err := m.dump(ext, states, ports, each); !errors.Is(err, errNamespaceClosed) {
+	for _, m := range set.members(which) {
+		err := m.dump(ext, states, ports, each)
+		if !errors.Is(err, errNamespaceClosed) {
 			errs = append(errs, err)
 		}
 	}
@@ -178,9 +205,11 @@ type destroyer struct {
 func (d *destroyer) destroy(s *socket) (err error) {
 	if d.conn == nil || d.namespace != s.namespace {
 		d.close()
-		if d.conn, err = s.namespace.dial(); errors.Is(err, errNamespaceClosed) {
+		d.conn, err = s.namespace.dial()
+		if errors.Is(err, errNamespaceClosed) {
 			return unix.ENOENT
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 		d.namespace = s.namespace

@@ -12,7 +12,7 @@ const snmpPath = "/proc/thread-self/net/snmp"
 // PassiveOpens returns the total number of incoming TCP connections to any port. It is cheap to call. The total jumps
 // when a container starts or stops.
 func (set *Set) PassiveOpens() (total uint64, err error) {
-	for _, m := range set.members(true) {
+	for _, m := range set.members(servingMembers) {
 		b, err := m.readSNMP()
 		if err != nil {
 			return 0, err
@@ -33,16 +33,16 @@ var errNoPassiveOpens = errors.New("no TCP PassiveOpens counter in /proc/net/snm
 func parsePassiveOpens(text string) (uint64, error) {
 	var names []string
 	for line := range strings.Lines(text) {
-		f := strings.Fields(line)
-		if len(f) == 0 || f[0] != "Tcp:" {
+		fields := strings.Fields(line)
+		if len(fields) == 0 || fields[0] != "Tcp:" {
 			continue
 		}
 		if names == nil {
-			names = f
+			names = fields
 			continue
 		}
-		if i := slices.Index(names, "PassiveOpens"); i >= 0 && i < len(f) {
-			return strconv.ParseUint(f[i], 10, 64)
+		if i := slices.Index(names, "PassiveOpens"); i >= 0 && i < len(fields) {
+			return strconv.ParseUint(fields[i], 10, 64)
 		}
 	}
 	return 0, errNoPassiveOpens

@@ -3,16 +3,33 @@ package sessions
 import "testing"
 
 func TestParsePassiveOpensReadsTCPCounter(t *testing.T) {
-	const text = "Ip: Forwarding DefaultTTL\nIp: 1 64\nTcp: RtoAlgorithm MaxConn ActiveOpens PassiveOpens\nTcp: 1 -1 7 42\nUdp: InDatagrams\nUdp: 3\n"
-	if n, err := parsePassiveOpens(text); n != 42 || err != nil {
-		t.Errorf("%d, %v", n, err)
+	const text = `Ip: Forwarding DefaultTTL
+Ip: 1 64
+Tcp: RtoAlgorithm MaxConn ActiveOpens PassiveOpens
+Tcp: 1 -1 7 42
+Udp: InDatagrams
+Udp: 3
+`
+	got, err := parsePassiveOpens(text)
+	if err != nil {
+		t.Fatalf("parsePassiveOpens: %v", err)
 	}
-	for _, text := range []string{"", "Tcp: PassiveOpens\n", "Tcp: ActiveOpens\nTcp: 7\n", "Tcp: PassiveOpens\nTcp:\n"} {
-		if n, err := parsePassiveOpens(text); err == nil {
-			t.Errorf("%q: %d", text, n)
+	if got != 42 {
+		t.Errorf("parsePassiveOpens = %d, want 42", got)
+	}
+
+	for _, text := range []string{
+		"",
+		"Tcp: PassiveOpens\n",
+		"Tcp: ActiveOpens\nTcp: 7\n",
+		"Tcp: PassiveOpens\nTcp:\n",
+	} {
+		if got, err := parsePassiveOpens(text); err == nil {
+			t.Errorf("parsePassiveOpens(%q) = %d, want an error", text, got)
 		}
 	}
+
 	if _, err := new(Set).PassiveOpens(); err != nil {
-		t.Error(err)
+		t.Errorf("PassiveOpens of this host: %v", err)
 	}
 }

@@ -17,6 +17,7 @@ type Redirected struct {
 func (r *Redirected) Add(client netip.Addr, n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.counts == nil {
 		r.counts = map[netip.Addr]int{}
 	}

@@ -62,8 +62,9 @@ func newTestNet(t *testing.T) *testNet {
 	t.Helper()
 	testenv.Require(t, testenv.Kernel)
 	runtime.LockOSThread() // never unlocked: the thread ends with the goroutine
-	p := &testNet{t: t}
-	for _, ns := range []*netns.NsHandle{&p.client, &p.host} {
+
+	tn := &testNet{t: t}
+	for _, ns := range []*netns.NsHandle{&tn.client, &tn.host} {
 		h, err := netns.New()
 		if err != nil {
 			t.Fatal("cannot make a network namespace:", err)
@@ -74,6 +75,7 @@ func newTestNet(t *testing.T) *testNet {
 			must(t, os.WriteFile("/proc/sys/net/ipv6/conf/"+s+"/accept_dad", []byte("0"), 0))
 		}
 	}
+
 	up := func(name string, addrs ...string) {
 		l, err := netlink.LinkByName(name)
 		must(t, err)
@@ -89,10 +91,18 @@ func newTestNet(t *testing.T) *testNet {
 		_, ip, _ := net.ParseCIDR(dst)
 		must(t, netlink.RouteAdd(&netlink.Route{Dst: ip, Gw: net.ParseIP(via)}))
 	}
-	must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}, PeerName: "eth0", PeerNamespace: netlink.NsFd(p.client)}))
+
+	veth := &netlink.Veth{
+		LinkAttrs:     netlink.LinkAttrs{Name: "eth0"},
+		PeerName:      "eth0",
+		PeerNamespace: netlink.NsFd(tn.client),
+	}
+	must(t, netlink.LinkAdd(veth))
 	up("lo")
 	up("eth0", host4+"/24", host6+"/64")
-	p.inNamespace(p.client, func() {
+
+	// The client can use any address of two networks, which the mail host routes to it.
+	tn.inNamespace(tn.client, func() {
 		up("lo")
 		up("eth0", "192.0.2.1/24", "2001:db8:25::1/64")
 		lo, err := netlink.LinkByName("lo")
@@ -111,7 +121,7 @@ func newTestNet(t *testing.T) *testNet {
 	})
 	route("198.18.0.0/16", "192.0.2.1")
 	route("2001:db8:bad::/48", "2001:db8:25::1")
-	return p
+	return tn
 }
 
 func (tn *testNet) inNamespace(ns netns.NsHandle, f func()) {
@@ -165,8 +175,9 @@ func (tn *testNet) dial(from, to string) net.Conn {
 		must(tn.t, err)
 	})
 	tn.t.Cleanup(func() { c.Close() })
+
 	if !isAlive(c) {
-		tn.t.Fatalf("%s -> %s: no session", from, to)
+		tn.t.Fatalf("the session from %s to %s has no echo, want one", from, to)
 	}
 	return c
 }
@@ -189,7 +200,7 @@ func awaitReset(c net.Conn) bool {
 }
 
 // startCloser runs a Closer in the namespace of the mail host until the test ends.
-func (tn *testNet) startCloser(e *Closer) {
+func (tn *testNet) startCloser(cl *Closer) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() {
@@ -199,7 +210,7 @@ func (tn *testNet) startCloser(e *Closer) {
 			tn.t.Error(err)
 			return
 		}
-		_ = e.Run(ctx)
+		_ = cl.Run(ctx)
 	}()
 	tn.t.Cleanup(func() {
 		cancel()
@@ -232,7 +243,12 @@ func (f *fakeFilter) drains(client net.Conn) bool {
 
 // newCloser returns a Closer for which a change is pending. It resets sessions at once.
 func newCloser(isBlocked func(*Session) bool) *Closer {
-	cl := New(Options{MailboxPorts: append(ports, 588), Filter: &fakeFilter{}, IsBlocked: isBlocked, Changed: wake.New()})
+	cl := New(Options{
+		MailboxPorts: append(ports, 588),
+		Filter:       &fakeFilter{},
+		IsBlocked:    isBlocked,
+		Changed:      wake.New(),
+	})
 	cl.opts.Changed.Notify()
 	return cl
 }
@@ -243,14 +259,15 @@ func always(*Session) bool { return true }
 // of other sources, and outgoing connections to a blocked source.
 func TestCloserClosesOnlyBlockedSessions(t *testing.T) {
 	t.Parallel()
-	p := newTestNet(t)
-	p.listen("tcp4", "192.0.2.25:25")
-	p.listen("tcp6", "[::]:587") // also accepts IPv4, as IPv4-mapped addresses, unless the kernel is set otherwise
-	p.listen("tcp6", "["+host6+"]:25")
-	p.listen("tcp4", "192.0.2.25:2525")
+	tn := newTestNet(t)
+	tn.listen("tcp4", "192.0.2.25:25")
+	tn.listen("tcp6", "[::]:587") // also accepts IPv4, as IPv4-mapped addresses, unless the kernel is set otherwise
+	tn.listen("tcp6", "["+host6+"]:25")
+	tn.listen("tcp4", "192.0.2.25:2525")
 
+	// The mail host has an outgoing connection to a blocked source.
 	var l net.Listener
-	p.inNamespace(p.client, func() {
+	tn.inNamespace(tn.client, func() {
 		var lc net.ListenConfig
 		lc.SetMultipathTCP(false)
 		var err error
@@ -266,28 +283,36 @@ func TestCloserClosesOnlyBlockedSessions(t *testing.T) {
 	defer outgoing.Close()
 
 	// Go's tcp6 listener does not accept IPv4, so create a dual-stack socket explicitly.
-	p.listenDualStack(588)
+	tn.listenDualStack(588)
 
 	type session struct {
 		what string
 		c    net.Conn
 	}
 	open := func(what, from, to string) session {
-		return session{what + ": " + from + " -> " + to, p.dial(from, to)}
+		return session{what + ": " + from + " -> " + to, tn.dial(from, to)}
 	}
 	end := []session{
-		open("IPv4", "198.18.0.66", host4+":25"), open("IPv4 again", "198.18.0.66", host4+":25"),
-		open("IPv6", "2001:db8:bad:1::7", "["+host6+"]:25"), open("the same /64", "2001:db8:bad:1:ffff::9", "["+host6+"]:587"),
-		open("mapped", "198.18.0.66", host4+":588"), open("CIDR", "198.18.7.1", host4+":25"), open("CIDR", "198.18.7.200", host4+":25"),
+		open("IPv4", "198.18.0.66", host4+":25"),
+		open("IPv4 again", "198.18.0.66", host4+":25"),
+		open("IPv6", "2001:db8:bad:1::7", "["+host6+"]:25"),
+		open("the same /64", "2001:db8:bad:1:ffff::9", "["+host6+"]:587"),
+		open("mapped", "198.18.0.66", host4+":588"),
+		open("CIDR", "198.18.7.1", host4+":25"),
+		open("CIDR", "198.18.7.200", host4+":25"),
 	}
 	stay := []session{
-		open("another source", "198.18.0.67", host4+":25"), open("another /64", "2001:db8:bad:2::7", "["+host6+"]:25"),
-		open("another port", "198.18.0.66", host4+":2525"), open("exception in the CIDR range", "198.18.7.7", host4+":25"),
-		open("blocked later", "198.18.9.9", host4+":25"), open("of another scope", "198.18.0.99", host4+":588"),
+		open("another source", "198.18.0.67", host4+":25"),
+		open("another /64", "2001:db8:bad:2::7", "["+host6+"]:25"),
+		open("another port", "198.18.0.66", host4+":2525"),
+		open("exception in the CIDR range", "198.18.7.7", host4+":25"),
+		open("blocked later", "198.18.9.9", host4+":25"),
+		open("of another scope", "198.18.0.99", host4+":588"),
 		{"outgoing connection", outgoing},
 	}
+
 	var isLater atomic.Bool
-	e := newCloser(func(s *Session) bool {
+	cl := newCloser(func(s *Session) bool {
 		if s.Local.Is4In6() || s.Peer.Addr().Is4In6() {
 			t.Errorf("the session from %s to %s has a mapped address", s.Peer, s.Local)
 		}
@@ -301,32 +326,34 @@ func TestCloserClosesOnlyBlockedSessions(t *testing.T) {
 		}
 		return true
 	})
-	p.startCloser(e)
+
+	tn.startCloser(cl)
 	for _, s := range end {
 		if !awaitReset(s.c) {
-			t.Errorf("still open: %s", s.what)
+			t.Errorf("%s: the session is open, want a reset", s.what)
 		}
 	}
-	eventually(t, "all are counted", func() bool { return e.Status().Closed == uint64(len(end)) })
+	eventually(t, "all are counted", func() bool { return cl.Status().Closed == uint64(len(end)) })
 	for _, s := range stay {
 		if !isAlive(s.c) {
-			t.Errorf("closed unexpectedly: %s", s.what)
+			t.Errorf("%s: the session is closed, want it to stay open", s.what)
 		}
 	}
 
+	// A later block closes only the session of its client.
 	isLater.Store(true)
-	e.opts.Changed.Notify()
+	cl.opts.Changed.Notify()
 	for _, s := range stay {
 		if strings.HasPrefix(s.what, "blocked later") {
 			if !awaitReset(s.c) {
-				t.Errorf("still open: %s", s.what)
+				t.Errorf("%s: the session is open after the later block, want a reset", s.what)
 			}
 		} else if !isAlive(s.c) {
-			t.Errorf("closed unexpectedly: %s", s.what)
+			t.Errorf("%s: the session is closed after the later block, want it to stay open", s.what)
 		}
 	}
-	if err := e.Status().Err; err != nil {
-		t.Error(err)
+	if err := cl.Status().Err; err != nil {
+		t.Errorf("the status has the error %v, want none", err)
 	}
 }
 
@@ -350,14 +377,15 @@ func (tn *testNet) listenDualStack(port int) {
 
 func TestCloserClosesQueuedAndHalfClosedConnections(t *testing.T) {
 	t.Parallel()
-	p := newTestNet(t)
+	tn := newTestNet(t)
 	var lc net.ListenConfig
 	lc.SetMultipathTCP(false)
 	l, err := lc.Listen(t.Context(), "tcp4", "192.0.2.25:25")
 	must(t, err)
 	defer l.Close()
+
 	var waiting, half net.Conn
-	p.inNamespace(p.client, func() {
+	tn.inNamespace(tn.client, func() {
 		for _, c := range []*net.Conn{&waiting, &half} {
 			d := net.Dialer{Timeout: 5 * time.Second, LocalAddr: &net.TCPAddr{IP: net.ParseIP("198.18.0.66")}}
 			d.SetMultipathTCP(false)
@@ -368,37 +396,44 @@ func TestCloserClosesQueuedAndHalfClosedConnections(t *testing.T) {
 	defer waiting.Close()
 	defer half.Close()
 	must(t, half.(*net.TCPConn).CloseWrite())
+
 	count := func() (n int) {
 		c, err := dialDiag()
 		must(t, err)
 		defer c.close()
-		must(t, c.dumpWithExtensions(0, stateEstablished|stateSynRecv|stateCloseWait, ports, func(*socket, []byte) { n++ }))
+		const states = stateEstablished | stateSynRecv | stateCloseWait
+		must(t, c.dumpWithExtensions(0, states, ports, func(*socket, []byte) { n++ }))
 		return n
 	}
 	eventually(t, "both connections exist", func() bool { return count() == 2 })
-	e := newCloser(always)
-	p.startCloser(e)
-	if !awaitReset(waiting) || !awaitReset(half) {
-		t.Error("the connections are still open")
+
+	cl := newCloser(always)
+	tn.startCloser(cl)
+	if !awaitReset(waiting) {
+		t.Error("the queued connection is open, want a reset")
 	}
-	eventually(t, "both connections are closed", func() bool { return count() == 0 && e.Status().Closed == 2 })
+	if !awaitReset(half) {
+		t.Error("the half-closed connection is open, want a reset")
+	}
+	eventually(t, "both connections are closed", func() bool { return count() == 0 && cl.Status().Closed == 2 })
 }
 
 func TestCloserScansAtMostOncePerInterval(t *testing.T) {
 	t.Parallel()
-	p := newTestNet(t)
-	p.listen("tcp4", "192.0.2.25:25")
-	p.dial("198.18.0.1", host4+":25")
+	tn := newTestNet(t)
+	tn.listen("tcp4", "192.0.2.25:25")
+	tn.dial("198.18.0.1", host4+":25")
+
 	var scans atomic.Int64
-	e := newCloser(func(*Session) bool {
+	cl := newCloser(func(*Session) bool {
 		scans.Add(1)
 		return false
 	})
 
 	start := time.Now()
-	p.startCloser(e)
+	tn.startCloser(cl)
 	eventually(t, "three scans have run", func() bool {
-		e.opts.Changed.Notify()
+		cl.opts.Changed.Notify()
 		return scans.Load() >= 3
 	})
 	if took := time.Since(start); took < 2*scanInterval {
@@ -409,54 +444,71 @@ func TestCloserScansAtMostOncePerInterval(t *testing.T) {
 // A handshake may have been in progress during the first scan.
 func TestCloserScansAgainAfterAChange(t *testing.T) {
 	t.Parallel()
-	p := newTestNet(t)
-	p.listen("tcp4", "192.0.2.25:25")
-	c := p.dial("198.18.0.1", host4+":25")
+	tn := newTestNet(t)
+	tn.listen("tcp4", "192.0.2.25:25")
+	c := tn.dial("198.18.0.1", host4+":25")
+
 	var scans atomic.Int64
-	p.startCloser(newCloser(func(*Session) bool { return scans.Add(1) > 1 }))
+	tn.startCloser(newCloser(func(*Session) bool { return scans.Add(1) > 1 }))
 	if !awaitReset(c) {
-		t.Error("the session that the first scan missed is still open")
+		t.Error("the session that the first scan missed is open, want a reset")
 	}
+}
+
+// dropCapNetAdmin removes CAP_NET_ADMIN from the effective capabilities of the calling thread.
+func dropCapNetAdmin() error {
+	header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
+	var caps [2]unix.CapUserData
+	if err := unix.Capget(&header, &caps[0]); err != nil {
+		return err
+	}
+	caps[0].Effective &^= 1 << unix.CAP_NET_ADMIN
+	return unix.Capset(&header, &caps[0])
 }
 
 // Without CAP_NET_ADMIN, the Closer logs one warning and stops trying.
 func TestCloserWarnsOnceWithoutCapNetAdmin(t *testing.T) {
-	p := newTestNet(t)
-	p.listen("tcp4", "192.0.2.25:25")
-	c := p.dial("198.18.0.1", host4+":25")
+	tn := newTestNet(t)
+	tn.listen("tcp4", "192.0.2.25:25")
+	c := tn.dial("198.18.0.1", host4+":25")
+
 	var log bytes.Buffer
-	e := newCloser(always)
-	e.opts.Log = slog.New(slog.NewTextHandler(&log, nil))
+	cl := newCloser(always)
+	cl.opts.Log = slog.New(slog.NewTextHandler(&log, nil))
+
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		runtime.LockOSThread() // capabilities are per thread
-		if err := netns.Set(p.host); err != nil {
+		if err := netns.Set(tn.host); err != nil {
 			t.Error(err)
 			return
 		}
-		hdr := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
-		var caps [2]unix.CapUserData
-		if err := errors.Join(unix.Capget(&hdr, &caps[0]), func() error { caps[0].Effective &^= 1 << unix.CAP_NET_ADMIN; return unix.Capset(&hdr, &caps[0]) }()); err != nil {
+		if err := dropCapNetAdmin(); err != nil {
 			t.Error(err)
 			return
 		}
+
 		for range 5 {
-			if e.scan(ports) {
-				t.Error("the scan asks for another one")
+			if cl.scan(ports) {
+				t.Error("scan = true, want no further scan")
 			}
 		}
 	}()
 	<-done
-	st := e.Status()
-	if st.Err == nil || !strings.Contains(hint.Of(st.Err), "CAP_NET_ADMIN") || st.Closed != 0 {
-		t.Errorf("%+v", st)
+
+	status := cl.Status()
+	if !strings.Contains(hint.Of(status.Err), "CAP_NET_ADMIN") {
+		t.Errorf("the status has the error %v, want one with a hint about CAP_NET_ADMIN", status.Err)
+	}
+	if status.Closed != 0 {
+		t.Errorf("the status counts %d closed sessions, want 0", status.Closed)
 	}
 	if n := strings.Count(log.String(), "level=WARN"); n != 1 {
 		t.Errorf("%d warnings, want 1: %s", n, log.String())
 	}
 	if !isAlive(c) {
-		t.Error("the session was closed without permission")
+		t.Error("the session was closed without permission, want it to stay open")
 	}
 }
 
@@ -464,35 +516,45 @@ func TestCloserWarnsOnceWithoutCapNetAdmin(t *testing.T) {
 func TestClassifyErrorDetectsPermanentErrors(t *testing.T) {
 	for _, err := range []error{unix.EOPNOTSUPP, unix.ENOENT, unix.EPROTONOSUPPORT, unix.EPERM} {
 		got, permanent := classifyError(fmt.Errorf("cannot close a connection: %w", err))
-		if !permanent || hint.Of(got) == "" || !errors.Is(got, err) {
-			t.Errorf("%v: %v, %v", err, got, permanent)
+		if !permanent {
+			t.Errorf("classifyError(%v) reports a temporary error, want a permanent one", err)
+		}
+		if hint.Of(got) == "" {
+			t.Errorf("classifyError(%v) has no hint, want one", err)
+		}
+		if !errors.Is(got, err) {
+			t.Errorf("classifyError(%v) = %v, want it to wrap its argument", err, got)
 		}
 	}
+
 	for _, err := range []error{nil, unix.ENOBUFS, unix.EAGAIN} {
 		if got, permanent := classifyError(err); permanent || got != err {
-			t.Errorf("%v: %v, %v", err, got, permanent)
+			t.Errorf("classifyError(%v) = %v, %t, want the same error and false", err, got, permanent)
 		}
 	}
 }
 
 func TestListenersFindsOnlyGivenPorts(t *testing.T) {
-	p := newTestNet(t)
+	tn := newTestNet(t)
 	listening := func() bool {
 		t.Helper()
 		on, err := new(Set).ListeningPorts(ports)
 		must(t, err)
 		return len(on) > 0
 	}
+
 	if listening() {
-		t.Error("found a listener in an empty namespace")
+		t.Error("ListeningPorts found a port in an empty namespace, want none")
 	}
-	p.listen("tcp4", "192.0.2.25:2525")
+
+	tn.listen("tcp4", "192.0.2.25:2525")
 	if listening() {
-		t.Error("found a listener on another port")
+		t.Error("ListeningPorts found a port with a listener on 2525, want none")
 	}
-	p.listen("tcp6", "["+host6+"]:587")
+
+	tn.listen("tcp6", "["+host6+"]:587")
 	if !listening() {
-		t.Error("did not find the listener on port 587")
+		t.Error("ListeningPorts found no port, want 587")
 	}
 }
 
@@ -512,7 +574,7 @@ func runFilter(t *testing.T, code []byte, port uint16) bool {
 		case opSourceLE:
 			yes = int(port) <= no(at+4)
 		default:
-			t.Fatalf("instruction %d at %d", code[at], at)
+			t.Fatalf("the instruction at %d has the code %d, want a jump or a comparison", at, code[at])
 		}
 		if yes {
 			at += int(code[at+1])
@@ -525,23 +587,26 @@ func runFilter(t *testing.T, code []byte, port uint16) bool {
 
 func TestPortFilterAcceptsExactlyGivenPorts(t *testing.T) {
 	seed := seeds.ForTest(t)
-	r := rand.New(rand.NewPCG(seed, 0))
+	rng := rand.New(rand.NewPCG(seed, 0))
 	for n := 1; n <= 16; n++ {
 		list := []uint16{1, 65535}[:min(n, 2)]
 		for len(list) < n {
-			list = append(list, uint16(1+r.IntN(65535)))
+			list = append(list, uint16(1+rng.IntN(65535)))
 		}
+
 		code := portFilter(list)
 		for port := range 1 << 16 {
-			if got := runFilter(t, code, uint16(port)); got != slices.Contains(list, uint16(port)) {
-				t.Fatalf("%v: port %d: %v", list, port, got)
+			got := runFilter(t, code, uint16(port))
+			if want := slices.Contains(list, uint16(port)); got != want {
+				t.Fatalf("portFilter(%v) accepts port %d: %t, want %t", list, port, got, want)
 			}
 		}
+
 		// The running kernel must accept the filter too.
 		c, err := dialDiag()
 		must(t, err)
 		if err := c.dumpWithExtensions(0, stateListen, list, func(*socket, []byte) {}); err != nil {
-			t.Errorf("%d ports: %v", n, err)
+			t.Errorf("dump with a filter for %d ports: %v", n, err)
 		}
 		c.close()
 	}
@@ -552,16 +617,19 @@ func FuzzParse(f *testing.F) {
 	f.Add(bytes.Repeat([]byte{10}, 100))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var s socket
-		if s.parse(b) && (s.local.Addr().Is4In6() || s.remote.Addr().Is4In6()) {
-			t.Errorf("mapped: %v", s)
+		if !s.parse(b) {
+			return
+		}
+		if s.local.Addr().Is4In6() || s.remote.Addr().Is4In6() {
+			t.Errorf("parse(%x) gives the addresses %s and %s, want no IPv4-mapped one", b, s.local, s.remote)
 		}
 	})
 }
 
 // BenchmarkWalk measures a scan that finds no session to close, which is the cost of a block on a busy mail host.
 func BenchmarkWalk(b *testing.B) {
-	e := newCloser(func(*Session) bool { return false })
+	cl := newCloser(func(*Session) bool { return false })
 	for b.Loop() {
-		e.scan(ports)
+		cl.scan(ports)
 	}
 }

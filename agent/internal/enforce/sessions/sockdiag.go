@@ -74,6 +74,7 @@ func dialDiag() (*diagConn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot open a sock_diag socket: %w", err)
 	}
+
 	c := &diagConn{fd: fd}
 	timeout := unix.NsecToTimeval(int64(responseTimeout))
 	if err := unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &timeout); err != nil {
@@ -94,14 +95,15 @@ func (c *diagConn) close() {
 // sendRequest sends one netlink request with the next sequence number.
 func (c *diagConn) sendRequest(typ, flags uint16, body []byte) error {
 	c.seq++
-	ne := binary.NativeEndian
+	order := binary.NativeEndian
 	b := make([]byte, 0, unix.SizeofNlMsghdr+len(body))
-	b = ne.AppendUint32(b, uint32(unix.SizeofNlMsghdr+len(body)))
-	b = ne.AppendUint16(b, typ)
-	b = ne.AppendUint16(b, flags|unix.NLM_F_REQUEST)
-	b = ne.AppendUint32(b, c.seq)
-	b = ne.AppendUint32(b, 0)
+	b = order.AppendUint32(b, uint32(unix.SizeofNlMsghdr+len(body)))
+	b = order.AppendUint16(b, typ)
+	b = order.AppendUint16(b, flags|unix.NLM_F_REQUEST)
+	b = order.AppendUint32(b, c.seq)
+	b = order.AppendUint32(b, 0)
 	b = append(b, body...)
+
 	return unix.Sendto(c.fd, b, 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK})
 }
 
@@ -113,10 +115,11 @@ var receiveBufferPool = sync.Pool{New: func() any { return new([64 << 10]byte) }
 // receive passes every message that responds to the last request to the callback, until the dump ends or an
 // acknowledgement arrives.
 func (c *diagConn) receive(each func([]byte)) error {
-	ne := binary.NativeEndian
+	order := binary.NativeEndian
 	lent := receiveBufferPool.Get().(*[64 << 10]byte)
 	defer receiveBufferPool.Put(lent)
 	buf := lent[:]
+
 	for {
 		n, _, err := unix.Recvfrom(c.fd, buf, 0)
 		if errors.Is(err, unix.EINTR) {
@@ -125,21 +128,24 @@ func (c *diagConn) receive(each func([]byte)) error {
 		if err != nil {
 			return err
 		}
+
 		for b := buf[:n]; len(b) > 0; {
 			if len(b) < unix.SizeofNlMsghdr {
 				return errMalformedResponse
 			}
-			size := int(ne.Uint32(b))
-			typ := ne.Uint16(b[4:])
-			seq := ne.Uint32(b[8:])
+
+			size := int(order.Uint32(b))
+			typ := order.Uint16(b[4:])
+			seq := order.Uint32(b[8:])
 			if size < unix.SizeofNlMsghdr || size > len(b) {
 				return errMalformedResponse
 			}
 			body := b[unix.SizeofNlMsghdr:size]
-			b = b[min((size+3)&^3, len(b)):]
+			b = b[min(align(size), len(b)):]
 			if seq != c.seq {
 				continue // a late response to an abandoned request
 			}
+
 			switch typ {
 			case unix.NLMSG_DONE:
 				return nil
@@ -147,8 +153,8 @@ func (c *diagConn) receive(each func([]byte)) error {
 				if len(body) < 4 {
 					return errMalformedResponse
 				}
-				if e := int32(ne.Uint32(body)); e != 0 {
-					return unix.Errno(-e)
+				if code := int32(order.Uint32(body)); code != 0 {
+					return unix.Errno(-code)
 				}
 				return nil
 			default:
@@ -159,31 +165,35 @@ func (c *diagConn) receive(each func([]byte)) error {
 }
 
 // dumpWithExtensions passes every TCP socket that is in one of the states and has one of the local ports to the
-// callback, with the raw netlink attributes of the extensions in ext. The kernel filters by port and covers both IPv4 and
-// IPv6 in one pass over its socket table.
-func (c *diagConn) dumpWithExtensions(ext uint8, states uint32, ports []uint16, each func(s *socket, attributes []byte)) error {
-	body := make([]byte, sizeofReq)
+// callback, with the raw netlink attributes of the extensions in ext. The kernel filters by port and covers both IPv4
+// and IPv6 in one pass over its socket table.
+func (c *diagConn) dumpWithExtensions(
+	ext uint8, states uint32, ports []uint16, each func(s *socket, attributes []byte),
+) error {
 	// The request is a struct inet_diag_req: family, src_len, dst_len, ext, id, states, dbs. The kernel ignores the
 	// family field for this request type.
+	body := make([]byte, sizeofReq)
 	body[3] = ext
 	binary.NativeEndian.PutUint32(body[4+sizeofSockID:], states)
+
 	code := portFilter(ports)
-	body = binary.NativeEndian.AppendUint16(body, uint16(4+len(code)))
+	body = binary.NativeEndian.AppendUint16(body, uint16(unix.SizeofRtAttr+len(code)))
 	body = binary.NativeEndian.AppendUint16(body, attrBytecode)
 	body = append(body, code...)
 	if err := c.sendRequest(tcpDiagGetSock, unix.NLM_F_DUMP, body); err != nil {
 		return err
 	}
+
 	var s socket
-	bad := false
+	isMalformed := false
 	err := c.receive(func(b []byte) {
 		if !s.parse(b) {
-			bad = true
+			isMalformed = true
 			return
 		}
 		each(&s, b[sizeofDiagMsg:])
 	})
-	if err == nil && bad {
+	if err == nil && isMalformed {
 		err = errMalformedResponse
 	}
 	return err
@@ -205,11 +215,13 @@ const anyPort = 0
 func portFilter(ports []uint16) []byte {
 	const perPort = 5 * sizeofBytecode // bytecode size per port: two comparisons with their operands, and one jump
 	total := len(ports)*perPort + sizeofBytecode
+
 	var b []byte
 	op := func(code byte, yes int, no uint16) {
 		b = append(b, code, byte(yes))
 		b = binary.NativeEndian.AppendUint16(b, no)
 	}
+
 	for _, p := range ports {
 		last := p
 		if p == anyPort {
@@ -233,21 +245,22 @@ func (s *socket) parse(b []byte) bool {
 	if len(b) < sizeofDiagMsg {
 		return false
 	}
+
 	s.family = b[0]
 	s.state = b[1]
 	copy(s.id[:], b[4:])
 	s.receiveQueue = binary.NativeEndian.Uint32(b[56:])
 	s.sendQueue = binary.NativeEndian.Uint32(b[60:])
 	s.inode = binary.NativeEndian.Uint32(b[68:])
-	be := binary.BigEndian
+
 	addr := func(b []byte) netip.Addr {
 		if s.family == unix.AF_INET {
 			return netip.AddrFrom4([4]byte(b[:4]))
 		}
 		return netip.AddrFrom16([16]byte(b[:16])).Unmap()
 	}
-	s.local = netip.AddrPortFrom(addr(s.id[4:]), be.Uint16(s.id[0:]))
-	s.remote = netip.AddrPortFrom(addr(s.id[20:]), be.Uint16(s.id[2:]))
+	s.local = netip.AddrPortFrom(addr(s.id[4:]), binary.BigEndian.Uint16(s.id[0:]))
+	s.remote = netip.AddrPortFrom(addr(s.id[20:]), binary.BigEndian.Uint16(s.id[2:]))
 	return s.family == unix.AF_INET || s.family == unix.AF_INET6
 }
 
@@ -256,9 +269,11 @@ func (s *socket) parse(b []byte) bool {
 func (c *diagConn) destroy(s *socket) error {
 	// The request is a struct inet_diag_req_v2: family, protocol, ext, pad, states, id.
 	body := make([]byte, 8, sizeofReqV2)
-	body[0], body[1] = s.family, unix.IPPROTO_TCP
+	body[0] = s.family
+	body[1] = unix.IPPROTO_TCP
 	binary.NativeEndian.PutUint32(body[4:], ^uint32(0))
 	body = append(body, s.id[:]...)
+
 	if err := c.sendRequest(sockDestroy, unix.NLM_F_ACK, body); err != nil {
 		return err
 	}
