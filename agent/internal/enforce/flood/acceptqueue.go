@@ -12,7 +12,8 @@ const (
 	queueDrainRatio = 0.8
 	// A burst is at least minBurstSize connections that queue up within burstWindow. Legitimate clients do not connect
 	// that fast.
-	burstWindow, minBurstSize = time.Second, 60
+	burstWindow  = time.Second
+	minBurstSize = 60
 	// burstQueueFraction is the minimum length of the accept queue in a burst of connections, as a fraction of the mail
 	// server's process limit.
 	burstQueueFraction = 0.6
@@ -53,55 +54,79 @@ type queueMonitor struct {
 
 // isOverloaded processes a sample and reports whether the server has run out of processes. limit is 0 if the process
 // limit is unknown.
-func (q *queueMonitor) isOverloaded(now time.Time, c Sample, limit int) bool {
-	if q.isHung(now, c) || c.Queued < minSignificantSessions || c.Accepted < minSignificantSessions {
+func (q *queueMonitor) isOverloaded(now time.Time, sample Sample, limit int) bool {
+	if q.isHung(now, sample) || sample.Queued < minSignificantSessions || sample.Accepted < minSignificantSessions {
 		q.queuedSince = time.Time{}
 		return false
 	}
-	if q.queuedSince.IsZero() {
-		*q = queueMonitor{queuedSince: now, hungSince: q.hungSince, resumedAt: q.resumedAt}
-	}
-	if q.periodStart.IsZero() || float64(c.Queued) < queueDrainRatio*float64(q.maxLength) {
-		// Start a new observation period, because the accept queue has just formed or is draining.
-		q.periodStart = now
-		q.maxLength = c.Queued
-		q.maxAcceptedSessions = 0
-		q.isBurst = false
-	}
-	if c.Queued < q.lastLength {
-		q.lastShrankAt = now
-	}
-	q.maxLength = max(q.maxLength, c.Queued)
-	q.lastLength = c.Queued
-	if c.Accepted > q.maxAcceptedSessions {
-		q.maxAcceptedSessions = c.Accepted
-		q.acceptedGrewAt = now
-	}
-	if !q.isBurst && float64(c.Queued) >= max(burstQueueFraction*float64(limit), minBurstSize) && now.Sub(q.queuedSince) <= burstWindow {
-		q.isBurst = true
-		q.lastShrankAt = now
-	}
-	switch duration := now.Sub(q.periodStart); {
-	case q.isBurst && now.Sub(q.lastShrankAt) < burstOverloadDelay, !q.isBurst && duration < overloadDelay, duration < sessionPlateauDuration && now.Sub(q.resumedAt) < hangRecoveryTime:
+	q.record(now, sample, limit)
+	if !q.hasPersisted(now) {
 		return false
-	case limit == 0:
+	}
+	if limit == 0 {
 		return now.Sub(q.acceptedGrewAt) >= sessionPlateauDuration
 	}
+
 	// A loaded machine starts processes slowly, so legitimate clients queue up long before the process limit is
 	// reached. A queue therefore means overload only if nearly all processes are busy, or if the queue filled up in a
 	// burst.
-	return q.isBurst || float64(c.Accepted) >= saturatedFraction*float64(limit)
+	return q.isBurst || float64(sample.Accepted) >= saturatedFraction*float64(limit)
+}
+
+// record updates the history of the queue with a sample in which it is not empty.
+func (q *queueMonitor) record(now time.Time, sample Sample, limit int) {
+	if q.queuedSince.IsZero() {
+		*q = queueMonitor{queuedSince: now, hungSince: q.hungSince, resumedAt: q.resumedAt}
+	}
+	if q.periodStart.IsZero() || float64(sample.Queued) < queueDrainRatio*float64(q.maxLength) {
+		// Start a new observation period, because the accept queue has just formed or is draining.
+		q.periodStart = now
+		q.maxLength = sample.Queued
+		q.maxAcceptedSessions = 0
+		q.isBurst = false
+	}
+
+	if sample.Queued < q.lastLength {
+		q.lastShrankAt = now
+	}
+	q.maxLength = max(q.maxLength, sample.Queued)
+	q.lastLength = sample.Queued
+	if sample.Accepted > q.maxAcceptedSessions {
+		q.maxAcceptedSessions = sample.Accepted
+		q.acceptedGrewAt = now
+	}
+
+	hasBurstSize := float64(sample.Queued) >= max(burstQueueFraction*float64(limit), minBurstSize)
+	if !q.isBurst && hasBurstSize && now.Sub(q.queuedSince) <= burstWindow {
+		q.isBurst = true
+		q.lastShrankAt = now
+	}
+}
+
+// hasPersisted reports whether the queue has failed to drain for long enough to indicate an overload.
+func (q *queueMonitor) hasPersisted(now time.Time) bool {
+	duration := now.Sub(q.periodStart)
+	isRecovering := now.Sub(q.resumedAt) < hangRecoveryTime
+
+	switch {
+	case isRecovering && duration < sessionPlateauDuration:
+		return false
+	case q.isBurst:
+		return now.Sub(q.lastShrankAt) >= burstOverloadDelay
+	}
+	return duration >= overloadDelay
 }
 
 // isHung reports whether the mail server is replying to no client although most of them are waiting for a reply.
-func (q *queueMonitor) isHung(now time.Time, c Sample) bool {
-	if c.RecentlyReplied > 0 || 2*c.AwaitingReply <= c.Accepted {
+func (q *queueMonitor) isHung(now time.Time, sample Sample) bool {
+	if sample.RecentlyReplied > 0 || 2*sample.AwaitingReply <= sample.Accepted {
 		if !q.hungSince.IsZero() && now.Sub(q.hungSince) >= minHangDuration {
 			q.resumedAt = now
 		}
 		q.hungSince = time.Time{}
 		return false
 	}
+
 	if q.hungSince.IsZero() {
 		q.hungSince = now
 	}

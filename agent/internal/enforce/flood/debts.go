@@ -23,8 +23,8 @@ const (
 	// several queued messages stalls several sessions in a row for the same reason.
 	minStallInterval = 30 * time.Second
 
-	// On the submission ports, a user may hold a connection or type slowly. A client is taken for a bot only if it holds
-	// more than maxUserSessions at a time, or has sent nothing in more than maxSilentSessions.
+	// On the submission ports, a user may hold a connection or type slowly. A client is taken for a bot only if it
+	// holds more than maxUserSessions at a time, or has sent nothing in more than maxSilentSessions.
 	maxUserSessions   = 12
 	maxSilentSessions = 3
 
@@ -44,7 +44,8 @@ type account struct {
 	// These fields are used only for a client.
 	paidAt, deferredAt, limitedAt, stalledAt time.Time
 	countedDebt                              time.Duration // debt at stalledAt
-	silentSessions, mostSessions             int
+	silentSessions                           int           // sessions in which it has sent nothing
+	mostSessions                             int           // the most sessions that it has held at a time
 }
 
 // debts is safe for concurrent use. The zero value is ready to use.
@@ -64,6 +65,7 @@ func (d *debts) of(p netip.Prefix) account {
 func (d *debts) update(p netip.Prefix, now time.Time, change func(*account)) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	if len(d.accounts) >= maxAccounts {
 		maps.DeleteFunc(d.accounts, func(_ netip.Prefix, a account) bool { return now.Sub(a.paidAt) > time.Minute })
 	}
@@ -117,10 +119,13 @@ func (d *debts) charge(s *session, onSubmission bool, now time.Time) (isStall bo
 		}
 
 		// Sessions that were open at the same time count once, because one network problem stalls them all.
-		isRepeat := !s.firstSeen.After(a.stalledAt) || s.SentData && s.lastSeen.Sub(a.stalledAt) < minStallInterval
+		wasOpenAtStall := !s.firstSeen.After(a.stalledAt)
+		followsStall := s.SentData && s.lastSeen.Sub(a.stalledAt) < minStallInterval
 		mayBeUser := onSubmission && a.mostSessions <= maxUserSessions && a.silentSessions <= maxSilentSessions
 		mayBeServer := isDeferred && s.SentData && s.name != noServerName // some bulk senders idle after any reply
-		isStall = a.debt-a.countedDebt >= clientDebtLimit && s.isClientAtFault() && !isRepeat && !mayBeUser && !mayBeServer
+		isExcused := wasOpenAtStall || followsStall || mayBeUser || mayBeServer
+
+		isStall = a.debt-a.countedDebt >= clientDebtLimit && s.isClientAtFault() && !isExcused
 		if isStall {
 			a.stalledAt = s.lastSeen
 			a.countedDebt = a.debt

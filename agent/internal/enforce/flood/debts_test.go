@@ -74,40 +74,45 @@ func (b behavior) run() (stalls int, isWasteful bool) {
 
 func TestStallsOfAReturningClient(t *testing.T) {
 	withoutProbe := func(s *session) { s.process = bpf.ProcessUnknown }
-	for name, c := range map[string]struct {
+	unacked := func(s *session) { s.HasUnackedData = true }
+	unread := func(s *session) { s.HasUnreadData = true }
+	const greylisted = maillog.Greylisted
+
+	for _, tt := range []struct {
+		name string
 		behavior
 		want int
 	}{
-		"idle":                               {behavior{seconds: 10}, 9},
-		"idle in parallel":                   {behavior{seconds: 10, extra: 20}, 9},
-		"idle, without the probe":            {behavior{seconds: 10, change: withoutProbe}, 9},
-		"leaves 6 s after EHLO":              {behavior{seconds: 6, commands: 1}, 4},
-		"leaves 2 s after EHLO":              {behavior{seconds: 2, commands: 1}, 4},
-		"600 bytes a second":                 {behavior{seconds: 12, commands: 4, dataRate: 600}, 3},
-		"the same from a mail server":        {behavior{seconds: 12, commands: 4, dataRate: 600, change: withServerName}, 0},
-		"large message that breaks off":      {behavior{seconds: 40, commands: 4, dataRate: 2000}, 0},
-		"slow sender":                        {behavior{seconds: 20, commands: 5, result: maillog.Delivered}, 0},
-		"slow and greylisted":                {behavior{seconds: 7, commands: 3, result: maillog.Greylisted}, 0},
-		"idle after greylisting":             {behavior{seconds: 10, commands: 3, result: maillog.Greylisted}, 3},
-		"mail server idle after greylisting": {behavior{seconds: 23, commands: 3, result: maillog.Greylisted, change: withServerName}, 0},
-		"1,000 bytes a second":               {behavior{seconds: 20, commands: 4, dataRate: 1000}, 0},
-		"callouts":                           {behavior{seconds: 3.6, commands: 3, extra: 4}, 0},
-		"maybe a pipelined command":          {behavior{seconds: 10, commands: 1, change: withoutProbe}, 0},
-		"reply may be lost":                  {behavior{seconds: 10, change: func(s *session) { s.HasUnackedData = true }}, 0},
-		"process may not have run yet":       {behavior{seconds: 10, change: func(s *session) { s.HasUnreadData = true }}, 0},
-		"user who holds connections":         {behavior{seconds: 10, commands: 1, extra: 9, onSubmission: true}, 0},
-		"silent user who tries again":        {behavior{seconds: 30, onSubmission: true}, 0},
-		"bot that holds submission":          {behavior{seconds: 10, commands: 1, extra: 19, onSubmission: true}, 3},
-		"silent bot on submission":           {behavior{seconds: 10, onSubmission: true}, 6},
+		{"idle", behavior{seconds: 10}, 9},
+		{"idle in parallel", behavior{seconds: 10, extra: 20}, 9},
+		{"idle, without the probe", behavior{seconds: 10, change: withoutProbe}, 9},
+		{"leaves 6 s after EHLO", behavior{seconds: 6, commands: 1}, 4},
+		{"leaves 2 s after EHLO", behavior{seconds: 2, commands: 1}, 4},
+		{"600 bytes a second", behavior{seconds: 12, commands: 4, dataRate: 600}, 3},
+		{"the same from a mail server", behavior{seconds: 12, commands: 4, dataRate: 600, change: withServerName}, 0},
+		{"large message that breaks off", behavior{seconds: 40, commands: 4, dataRate: 2000}, 0},
+		{"slow sender", behavior{seconds: 20, commands: 5, result: maillog.Delivered}, 0},
+		{"slow and greylisted", behavior{seconds: 7, commands: 3, result: greylisted}, 0},
+		{"idle after greylisting", behavior{seconds: 10, commands: 3, result: greylisted}, 3},
+		{"greylisted mail server", behavior{seconds: 23, commands: 3, result: greylisted, change: withServerName}, 0},
+		{"1,000 bytes a second", behavior{seconds: 20, commands: 4, dataRate: 1000}, 0},
+		{"callouts", behavior{seconds: 3.6, commands: 3, extra: 4}, 0},
+		{"maybe a pipelined command", behavior{seconds: 10, commands: 1, change: withoutProbe}, 0},
+		{"reply may be lost", behavior{seconds: 10, change: unacked}, 0},
+		{"process may not have run yet", behavior{seconds: 10, change: unread}, 0},
+		{"user who holds connections", behavior{seconds: 10, commands: 1, extra: 9, onSubmission: true}, 0},
+		{"silent user who tries again", behavior{seconds: 30, onSubmission: true}, 0},
+		{"bot that holds submission", behavior{seconds: 10, commands: 1, extra: 19, onSubmission: true}, 3},
+		{"silent bot on submission", behavior{seconds: 10, onSubmission: true}, 6},
 	} {
-		if got, _ := c.run(); got != c.want {
-			t.Errorf("%s: %d stalls, want %d", name, got, c.want)
+		if got, _ := tt.run(); got != tt.want {
+			t.Errorf("%s: %d stalls, want %d", tt.name, got, tt.want)
 		}
 	}
 }
 
 func TestOnlySessionsWithoutMailAreWasteful(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, tt := range map[string]struct {
 		behavior
 		want bool
 	}{
@@ -119,34 +124,40 @@ func TestOnlySessionsWithoutMailAreWasteful(t *testing.T) {
 		"slow filter":    {behavior{seconds: 300, commands: 5, change: awaitingReply}, false},
 		"large messages": {behavior{seconds: 300, commands: 4, dataRate: 2000}, false},
 	} {
-		if _, got := c.run(); got != c.want {
-			t.Errorf("%s: wasteful is %t, want %t", name, got, c.want)
+		if _, got := tt.run(); got != tt.want {
+			t.Errorf("%s: wasteful is %t, want %t", name, got, tt.want)
 		}
 	}
 }
 
 func TestSubmissionIsJudgedByAllOfEximsProcesses(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		onMX, onSubmission float64 // wasteful sessions of 20
 		want               bool
-	}{{0, 8, false}, {16, 4, false}, {10, 10, true}, {0, 20, true}} {
+	}{
+		{0, 8, false},
+		{16, 4, false},
+		{10, 10, true},
+		{0, 20, true},
+	} {
 		ctl := &controller{
 			processLimit: mtaconf.ProcessLimit{SharedByAllPorts: true},
 			lastSnapshot: sessionSnapshot{sessions: 20},
-			usage:        usage{int(c.onSubmission), c.onSubmission},
-			other:        &controller{usage: usage{wasteful: c.onMX}},
+			usage:        usage{int(tt.onSubmission), tt.onSubmission},
+			other:        &controller{usage: usage{wasteful: tt.onMX}},
 		}
-		if got := ctl.isWasted(); got != c.want {
-			t.Errorf("%g wasteful sessions on port 25 and %g on submission: isWasted = %t, want %t", c.onMX, c.onSubmission, got, c.want)
+		if got := ctl.isWasted(); got != tt.want {
+			t.Errorf("%g wasteful sessions on port 25 and %g on submission: isWasted = %t, want %t",
+				tt.onMX, tt.onSubmission, got, tt.want)
 		}
 	}
 }
 
 func TestSessionThatCannotBeClosedKeepsStalling(t *testing.T) {
 	var tracker progressTracker
-	var d debts
-	var ofUser debts
+	var d, ofUser debts
 	stalls := 0
+
 	for age := time.Duration(0); age < 60*time.Second; age += FloodInterval {
 		now := time.Unix(1e9, 0).Add(age)
 		s := &session{source: netip.MustParsePrefix("198.18.0.1/32"), turn: clientTurn}
@@ -157,16 +168,23 @@ func TestSessionThatCannotBeClosedKeepsStalling(t *testing.T) {
 
 		for _, ended := range tracker.settle(now) {
 			if ofUser.charge(ended, true, now) {
-				t.Errorf("one connection on submission counts as a stall after %s", age)
+				t.Errorf("one connection on submission counts as a stall after %s, want no stall", age)
 			}
 			if d.charge(ended, false, now) {
 				stalls++
 			}
 		}
 	}
+
 	if stalls != 11 {
 		t.Errorf("%d stalls in 60 s, want 11", stalls)
 	}
+}
+
+// acceptMail records in the history of ctl that a message from sender was accepted.
+func acceptMail(ctl *controller, sender string, now time.Time) {
+	event := &maillog.Event{Kind: maillog.Delivered, Source: netip.MustParseAddr(sender), Time: now}
+	ctl.opts.History.Senders.Observe(event, now)
 }
 
 // Sessions that are closed to make room are not charged. That must not excuse those which stay open.
@@ -185,7 +203,7 @@ func TestSlowClientStallsBehindAFullQueueIfNothingCanBeClosed(t *testing.T) {
 		closeErr:   errors.ErrUnsupported,
 		detector:   Detector{ProcessLimit: 20, isConfirmed: true, state: State{FloodStart: start, Capacity: 20}},
 	}
-	ctl.opts.History.Senders.Observe(&maillog.Event{Kind: maillog.Delivered, Source: netip.MustParseAddr("192.0.2.1"), Time: start}, start)
+	acceptMail(ctl, "192.0.2.1", start)
 
 	for age := time.Duration(0); age < 2*time.Minute; age += FloodInterval {
 		var list []*session
@@ -227,14 +245,16 @@ func TestFewClientsMayBeProxiesUntilOthersHaveSentMail(t *testing.T) {
 
 	for sender, want := range map[string]bool{"127.0.0.1": true, "192.0.2.1": false} {
 		ctl = newController()
-		ctl.opts.History.Senders.Observe(&maillog.Event{Kind: maillog.Delivered, Source: netip.MustParseAddr(sender), Time: time.Now()}, time.Now())
-		got := ctl.mayBeProxy(client(1))
+		acceptMail(ctl, sender, time.Now())
+		if got := ctl.mayBeProxy(client(1)); got != want {
+			t.Errorf("after mail from %s, mayBeProxy = %t, want %t", sender, got, want)
+		}
 
 		warnings := map[string]string{}
 		ctl.reportHolders(time.Now(), Sample{Full: true}, nil)
 		ctl.addStatus(&control.Status{}, warnings)
-		if isNamed := strings.Contains(warnings["flood few "], "198.18.0.1"); got != want || isNamed != want {
-			t.Errorf("after mail from %s, mayBeProxy = %t with the warnings %q, want %t and a warning only then", sender, got, warnings, want)
+		if isNamed := strings.Contains(warnings["flood few "], "198.18.0.1"); isNamed != want {
+			t.Errorf("after mail from %s, the warnings are %q; want the client in them: %t", sender, warnings, want)
 		}
 	}
 }
@@ -243,7 +263,8 @@ func TestStatusNamesTheClientsOfAFullServer(t *testing.T) {
 	for _, sources := range []int{1, 20} {
 		var list []*session
 		for i := range 20 {
-			list = append(list, &session{source: sourceOf(netip.AddrFrom4([4]byte{198, 18, 0, byte(1 + i%sources)}))})
+			addr := netip.AddrFrom4([4]byte{198, 18, 0, byte(1 + i%sources)})
+			list = append(list, &session{source: sourceOf(addr)})
 		}
 		ctl := &controller{}
 		for second := range int64(6) {
@@ -257,8 +278,12 @@ func TestStatusNamesTheClientsOfAFullServer(t *testing.T) {
 		if sources > 1 {
 			text = strings.Join(status.Notes, "")
 		}
-		if !strings.Contains(text, "198.18.0.1 (") || len(warnings)+len(status.Notes) != 1 {
-			t.Errorf("%d sources: warnings %q and notes %q, want one that names 198.18.0.1", sources, warnings, status.Notes)
+
+		if !strings.Contains(text, "198.18.0.1 (") {
+			t.Errorf("%d sources: the status says %q, want it to name 198.18.0.1", sources, text)
+		}
+		if len(warnings)+len(status.Notes) != 1 {
+			t.Errorf("%d sources: got the warnings %q and notes %q, want one in all", sources, warnings, status.Notes)
 		}
 	}
 }

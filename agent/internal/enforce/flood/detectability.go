@@ -17,33 +17,41 @@ func UndetectableReason(ports []uint16, limit mtaconf.ProcessLimit, set *session
 	if !set.HasServingContainer() {
 		forwarded, _ = sessions.ForwardedClients(ports)
 	}
+
 	setting, unlimited := limitSettings[limit.Server]
 	switch {
 	case len(forwarded) > 0:
-		return fmt.Sprintf("floods on %s cannot be detected, because the connections are forwarded to another host or to a container that the agent cannot inspect; see `mxshieldctl manual containers`", control.PortList(ports))
+		return fmt.Sprintf("floods on %s cannot be detected, because the connections are forwarded to another host "+
+			"or to a container that the agent cannot inspect; see `mxshieldctl manual containers`",
+			control.PortList(ports))
 	case unlimited && limit.Limit == 0:
-		return fmt.Sprintf("floods on %s cannot be detected, because %s has no connection limit; set %s to the number of clients that this host can serve", control.PortList(ports), limit.Server, setting)
+		return fmt.Sprintf("floods on %s cannot be detected, because %s has no connection limit; "+
+			"set %s to the number of clients that this host can serve", control.PortList(ports), limit.Server, setting)
 	}
 	return ""
 }
 
 // limitSettings maps each mail server that can run without a connection limit to the setting that defines one.
 var limitSettings = map[string]string{
-	"Exim": "smtp_accept_max", "Sendmail": "MaxDaemonChildren (confMAX_DAEMON_CHILDREN)", "postscreen": "postscreen_pre_queue_limit",
+	"Exim":       "smtp_accept_max",
+	"Sendmail":   "MaxDaemonChildren (confMAX_DAEMON_CHILDREN)",
+	"postscreen": "postscreen_pre_queue_limit",
 }
 
 // checkDetectability determines whether a flood would be detected and saves the result for the status.
 func (ctl *controller) checkDetectability() {
-	why := UndetectableReason(ctl.group.ports, *ctl.latestLimit.Load(), ctl.opts.Containers.Sessions())
+	reason := UndetectableReason(ctl.group.ports, *ctl.latestLimit.Load(), ctl.opts.Containers.Sessions())
+
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
-	ctl.undetectableReason = why
+	ctl.undetectableReason = reason
 }
 
 func (ctl *controller) recordProbeError(err error) {
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
-	ctl.probeNote = fmt.Sprintf("in a flood, clients that stall after sending data are not blocked: %v; see `mxshieldctl manual flood`", err)
+	ctl.probeNote = fmt.Sprintf("in a flood, clients that stall after sending data are not blocked: %v; "+
+		"see `mxshieldctl manual flood`", err)
 }
 
 // addDetectabilityNote adds the reasons why floods or stalled sessions would not be detected to the status. They are

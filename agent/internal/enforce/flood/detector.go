@@ -55,7 +55,7 @@ type Sample struct {
 	AwaitingReply         int  // accepted sessions that are waiting for the server's reply
 	RecentlyReplied       int  // accepted sessions in which the server replied recently
 	Queued                int  // connections in the accept queue
-	Full                  bool // whether the server is at or near its process limit, and rejects or queues further clients
+	Full                  bool // the server is at or near its process limit, and rejects or queues further clients
 	UnknownClientSessions int  // accepted and queued sessions of unknown clients
 	OnlyBusy              bool // most sessions bring mail, or may still do so
 	MayBeFlood            bool // admission control should start although the server may be only busy
@@ -67,9 +67,9 @@ type Sample struct {
 	Stalled int                 // sessions that are closed because they make no progress
 }
 
-// load returns the accepted sessions that count against the mail server's limit. postscreen and the smtpd processes behind
-// it each have their own limit, so only the fuller of them counts.
-func (c Sample) load() int { return max(c.Screened, c.Accepted-c.Screened) }
+// load returns the accepted sessions that count against the mail server's limit. postscreen and the smtpd processes
+// behind it each have their own limit, so only the fuller of them counts.
+func (s Sample) load() int { return max(s.Screened, s.Accepted-s.Screened) }
 
 // State describes whether a flood is in progress and which unknown clients to admit.
 type State struct {
@@ -109,8 +109,8 @@ func (d *Detector) Reset() {
 }
 
 // Observe processes a sample and returns the state that applies until the next one.
-func (d *Detector) Observe(now time.Time, c Sample) State {
-	if !d.state.Active() && d.isFloodStart(now, c) {
+func (d *Detector) Observe(now time.Time, sample Sample) State {
+	if !d.state.Active() && d.isFloodStart(now, sample) {
 		d.Reset()
 		d.state.FloodStart = now
 		d.lastSampleAt = now
@@ -119,69 +119,80 @@ func (d *Detector) Observe(now time.Time, c Sample) State {
 			d.shares[p].integral = initialShare
 		}
 	}
+
 	if d.state.Active() {
-		d.updateLimits(now, c)
+		d.updateLimits(now, sample)
 	}
 	return d.state
 }
 
 // isFloodStart processes a sample that was taken outside a flood, and reports whether one has begun.
-func (d *Detector) isFloodStart(now time.Time, c Sample) bool {
-	full := d.queue.isOverloaded(now, c, d.ProcessLimit) || c.Full
-	if d.isCongested(now, c) {
+func (d *Detector) isFloodStart(now time.Time, sample Sample) bool {
+	full := d.queue.isOverloaded(now, sample, d.ProcessLimit) || sample.Full
+
+	if d.isCongested(now, sample) {
 		d.congestedSamples++
 	} else {
 		d.congestedSamples = 0
 	}
-	d.lastUnknownClients = c.UnknownClientSessions
-	mostlyUnknown := 2*c.UnknownClientSessions > c.Accepted+c.Queued
-	return (!c.OnlyBusy || c.MayBeFlood) && (full && mostlyUnknown || d.congestedSamples >= minCongestedSamples)
+	d.lastUnknownClients = sample.UnknownClientSessions
+
+	mostlyUnknown := 2*sample.UnknownClientSessions > sample.Accepted+sample.Queued
+	isFullOfUnknown := full && mostlyUnknown
+	staysCongested := d.congestedSamples >= minCongestedSamples
+	mayBeAttack := !sample.OnlyBusy || sample.MayBeFlood
+	return mayBeAttack && (isFullOfUnknown || staysCongested)
 }
 
 // isCongested reports whether a sudden burst of unknown clients has sessions for most processes, and is not shrinking.
-func (d *Detector) isCongested(now time.Time, c Sample) bool {
-	isLarge := d.ProcessLimit > 0 && c.UnknownClientSessions >= int(congestedFraction*float64(d.ProcessLimit))
-	isShrinking := float64(c.UnknownClientSessions) <= burstDrainRatio*float64(d.lastUnknownClients)
+func (d *Detector) isCongested(now time.Time, sample Sample) bool {
+	isLarge := d.ProcessLimit > 0 && sample.UnknownClientSessions >= int(congestedFraction*float64(d.ProcessLimit))
+	isShrinking := float64(sample.UnknownClientSessions) <= burstDrainRatio*float64(d.lastUnknownClients)
 	if !d.queue.isBurst || !isLarge || isShrinking {
 		return false
 	}
-	return !d.queue.isHung(now, c) && now.Sub(d.queue.resumedAt) >= hangRecoveryTime
+	return !d.queue.isHung(now, sample) && now.Sub(d.queue.resumedAt) >= hangRecoveryTime
 }
 
 // updateLimits adjusts admission control during a flood, and ends the flood once it has subsided.
-func (d *Detector) updateLimits(now time.Time, c Sample) {
+func (d *Detector) updateLimits(now time.Time, sample Sample) {
 	elapsed := now.Sub(d.lastSampleAt)
 	d.lastSampleAt = now
+
 	capacity := d.ProcessLimit
 	if capacity == 0 {
-		capacity = max(d.state.Capacity, c.Accepted, 1)
+		capacity = max(d.state.Capacity, sample.Accepted, 1)
 	}
 	d.state.Capacity = capacity
 
-	d.quietStalls += c.Stalled
+	d.quietStalls += sample.Stalled
 	continues := d.quietStalls*stallDivisor >= capacity
 	admitsAll := true
-	for p, quota := range quotas(unknownSessions(d.plan().target, capacity, c), c.Held) {
-		unused := quota - float64(c.Held[p])
+	total := unknownSessions(d.plan().target, capacity, sample)
+	for p, quota := range quotas(total, sample.Held) {
+		unused := quota - float64(sample.Held[p])
 		change := unused / float64(capacity)
-		if d.admissionLimit(bpf.Priority(p), 1, c).Retries == 0 {
+		if d.admissionLimit(bpf.Priority(p), 1, sample).Retries == 0 {
 			// The priority has no room. If its share rose now, the next gap would admit more clients than fit.
 			change = min(change, 0)
 		}
 		share := d.shares[p].update(elapsed, change)
-		d.state.Limits[p] = d.admissionLimit(bpf.Priority(p), share, c)
-		continues = continues || unused < 0 && !c.OnlyBusy
+		d.state.Limits[p] = d.admissionLimit(bpf.Priority(p), share, sample)
+
+		exceedsQuota := unused < 0 && !sample.OnlyBusy
+		continues = continues || exceedsQuota
 		admitsAll = admitsAll && share == 1
 	}
 
-	d.isConfirmed = d.isConfirmed || !c.OnlyBusy
+	d.isConfirmed = d.isConfirmed || !sample.OnlyBusy
+	hasSubsided := admitsAll || sample.OnlyBusy
 	switch {
 	case !d.isConfirmed && now.Sub(d.state.FloodStart) >= confirmationTime:
 		d.Reset()
 	case continues:
 		d.quietSince = now
 		d.quietStalls = 0
-	case (admitsAll || c.OnlyBusy) && now.Sub(d.quietSince) >= floodEndDelay:
+	case hasSubsided && now.Sub(d.quietSince) >= floodEndDelay:
 		d.Reset()
 	}
 }

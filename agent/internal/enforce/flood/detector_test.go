@@ -10,17 +10,40 @@ import (
 // None of these is a flood: a brief queue, a queue that is draining, a hung server, or a server that is full of known
 // senders.
 func TestHarmlessAcceptQueueBacklogIsNotAFlood(t *testing.T) {
-	for name, samples := range map[string][]Sample{
-		"brief queue":     {{Accepted: 50, RecentlyReplied: 50, Queued: 50, UnknownClientSessions: 100}, {Accepted: 50, RecentlyReplied: 50, Queued: 0, UnknownClientSessions: 50}, {Accepted: 50, RecentlyReplied: 50, Queued: 50, UnknownClientSessions: 100}, {Accepted: 50, RecentlyReplied: 50, Queued: 0, UnknownClientSessions: 50}, {Accepted: 50, RecentlyReplied: 50, Queued: 50, UnknownClientSessions: 100}},
-		"server starting": {{Accepted: 5, RecentlyReplied: 5, Queued: 95, UnknownClientSessions: 100}, {Accepted: 30, RecentlyReplied: 30, Queued: 70, UnknownClientSessions: 100}, {Accepted: 55, RecentlyReplied: 55, Queued: 45, UnknownClientSessions: 100}, {Accepted: 80, RecentlyReplied: 80, Queued: 20, UnknownClientSessions: 100}, {Accepted: 95, RecentlyReplied: 95, Queued: 5, UnknownClientSessions: 100}},
-		"hung server":     {{Accepted: 0, RecentlyReplied: 0, Queued: 90, UnknownClientSessions: 90}, {Accepted: 0, RecentlyReplied: 0, Queued: 92, UnknownClientSessions: 92}, {Accepted: 0, RecentlyReplied: 0, Queued: 95, UnknownClientSessions: 95}, {Accepted: 0, RecentlyReplied: 0, Queued: 100, UnknownClientSessions: 100}, {Accepted: 0, RecentlyReplied: 0, Queued: 100, UnknownClientSessions: 100}},
-		"known senders":   {{Accepted: 100, RecentlyReplied: 100, Queued: 50, UnknownClientSessions: 75}, {Accepted: 100, RecentlyReplied: 100, Queued: 50, UnknownClientSessions: 75}, {Accepted: 100, RecentlyReplied: 100, Queued: 50, UnknownClientSessions: 75}, {Accepted: 100, RecentlyReplied: 100, Queued: 50, UnknownClientSessions: 75}, {Accepted: 100, RecentlyReplied: 100, Queued: 50, UnknownClientSessions: 75}},
+	for name, tt := range map[string]struct {
+		accepted, queued, unknown [5]int // in consecutive samples
+	}{
+		"brief queue": {
+			accepted: [5]int{50, 50, 50, 50, 50},
+			queued:   [5]int{50, 0, 50, 0, 50},
+			unknown:  [5]int{100, 50, 100, 50, 100},
+		},
+		"server starting": {
+			accepted: [5]int{5, 30, 55, 80, 95},
+			queued:   [5]int{95, 70, 45, 20, 5},
+			unknown:  [5]int{100, 100, 100, 100, 100},
+		},
+		"hung server": {
+			queued:  [5]int{90, 92, 95, 100, 100},
+			unknown: [5]int{90, 92, 95, 100, 100},
+		},
+		"known senders": {
+			accepted: [5]int{100, 100, 100, 100, 100},
+			queued:   [5]int{50, 50, 50, 50, 50},
+			unknown:  [5]int{75, 75, 75, 75, 75},
+		},
 	} {
-		w := newSimulation(100, FloodInterval.Seconds())
-		for _, c := range samples {
-			w.now += w.tick
-			if s := w.detector.Observe(w.time(), c); s.Active() {
-				t.Errorf("%s: detected as a flood", name)
+		sim := newSimulation(100, FloodInterval.Seconds())
+		for i, accepted := range tt.accepted {
+			sim.now += sim.tick
+			sample := Sample{
+				Accepted:              accepted,
+				RecentlyReplied:       accepted,
+				Queued:                tt.queued[i],
+				UnknownClientSessions: tt.unknown[i],
+			}
+			if sim.detector.Observe(sim.time(), sample).Active() {
+				t.Errorf("%s: sample %d started a flood, want none", name, i)
 			}
 		}
 	}
@@ -31,9 +54,10 @@ func TestHarmlessAcceptQueueBacklogIsNotAFlood(t *testing.T) {
 func TestGuaranteedPartHasRoomWithoutAcceptQueue(t *testing.T) {
 	d := Detector{ProcessLimit: 20, RejectsExcess: true, state: State{Capacity: 20}}
 	for normal, want := range map[int]int{0: 1, 3: 1, 4: 0} {
-		c := Sample{Accepted: 16, UnknownClientSessions: 16}
-		c.Held[bpf.PriorityHighest], c.Held[bpf.PriorityNormal] = 16-normal, normal
-		if got := d.admissionLimit(bpf.PriorityNormal, 1, c).Retries; got != want {
+		sample := Sample{Accepted: 16, UnknownClientSessions: 16}
+		sample.Held[bpf.PriorityHighest] = 16 - normal
+		sample.Held[bpf.PriorityNormal] = normal
+		if got := d.admissionLimit(bpf.PriorityNormal, 1, sample).Retries; got != want {
 			t.Errorf("with %d sessions of the normal priority: room for %d more, want %d", normal, got, want)
 		}
 	}
@@ -42,24 +66,32 @@ func TestGuaranteedPartHasRoomWithoutAcceptQueue(t *testing.T) {
 // Eighty recipients of a mailing list make callouts at once. It is not a flood if a busy host drains the queue within a
 // second, but it is one if the queue does not shrink.
 func TestBurstIsFloodOnlyIfQueueDoesNotShrink(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		waiting []int
 		flood   bool
-	}{{[]int{8, 70, 60, 45, 30, 18, 18, 17, 12, 6}, false}, {[]int{70, 60, 50, 30, 18, 18, 17, 12}, false}, {[]int{8, 70, 75, 80}, true}, {[]int{70, 68, 72}, true}} {
-		w := Detector{ProcessLimit: 100}
+	}{
+		{[]int{8, 70, 60, 45, 30, 18, 18, 17, 12, 6}, false},
+		{[]int{70, 60, 50, 30, 18, 18, 17, 12}, false},
+		{[]int{8, 70, 75, 80}, true},
+		{[]int{70, 68, 72}, true},
+	} {
+		d := Detector{ProcessLimit: 100}
 		now := time.Unix(0, 0)
-		for i, n := range c.waiting {
+		for i, n := range tt.waiting {
 			now = now.Add(SuspectedFloodInterval)
-			w.Observe(now, Sample{Accepted: 20 + 3*i, RecentlyReplied: 20, Queued: n, UnknownClientSessions: 20 + 3*i + n})
+			accepted := 20 + 3*i
+			sample := Sample{Accepted: accepted, RecentlyReplied: 20, Queued: n, UnknownClientSessions: accepted + n}
+			d.Observe(now, sample)
 		}
-		if w.Active() != c.flood {
-			t.Errorf("queue lengths %v: flood %v", c.waiting, w.Active())
+
+		if d.Active() != tt.flood {
+			t.Errorf("after the queue lengths %v, Active = %t, want %t", tt.waiting, d.Active(), tt.flood)
 		}
 	}
 }
 
 func TestBusyServerIsNotFlooded(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, tt := range map[string]struct {
 		isBurst    bool
 		wastedFrom int    // second from which most sessions bring no mail
 		want       string // flood mode in each second
@@ -73,14 +105,15 @@ func TestBusyServerIsNotFlooded(t *testing.T) {
 		got := []byte("........")
 		for second := range got {
 			sample := Sample{Accepted: 20, UnknownClientSessions: 20, Full: true}
-			sample.OnlyBusy = second < c.wastedFrom
-			sample.MayBeFlood = c.isBurst && second == 0
+			sample.OnlyBusy = second < tt.wastedFrom
+			sample.MayBeFlood = tt.isBurst && second == 0
 			if d.Observe(time.Unix(int64(second), 0), sample).Active() {
 				got[second] = 'x'
 			}
 		}
-		if string(got) != c.want {
-			t.Errorf("%s: flood mode by second is %s, want %s", name, got, c.want)
+
+		if string(got) != tt.want {
+			t.Errorf("%s: flood mode by second is %s, want %s", name, got, tt.want)
 		}
 	}
 }

@@ -32,11 +32,12 @@ func (d *Detector) sessionLimits() sessionLimits {
 	return sessionLimits{capacity: d.state.Capacity, maxLoad: d.plan().max, rejectsExcess: d.RejectsExcess}
 }
 
-// selectEvictions returns the sessions to close in a flood: those that have stalled, and those that take the room of known
-// senders. Only the first kind is the client's fault.
+// selectEvictions returns the sessions to close in a flood: those that have stalled, and those that take the room of
+// known senders. Only the first kind is the client's fault.
 func (l sessionLimits) selectEvictions(all []*session) (stalled, excess []*session) {
 	stalled = l.selectStalled(all)
 	rest := without(all, stalled)
+
 	if l.rejectsExcess || l.isQueueStuck(rest) {
 		stages := map[bool][]*session{} // postscreen and smtpd have separate limits
 		for _, s := range rest {
@@ -60,6 +61,7 @@ func (l sessionLimits) selectStalled(all []*session) (list []*session) {
 			slow = append(slow, s)
 		}
 	}
+
 	slices.SortFunc(slow, func(a, b *session) int {
 		return cmp.Or(
 			trueFirst(a.SentData, b.SentData),
@@ -71,6 +73,7 @@ func (l sessionLimits) selectStalled(all []*session) (list []*session) {
 	return append(list, slow[kept:]...)
 }
 
+// silence returns the time since either side last sent data.
 func (s *session) silence() time.Duration { return min(s.SinceLastReply, s.SinceReceived) }
 
 // selectIdle returns the sessions of known and exempt clients that give way to the given number of other clients. As
@@ -78,7 +81,9 @@ func (s *session) silence() time.Duration { return min(s.SinceLastReply, s.Since
 func selectIdle(all []*session, capacity, needed int) (list []*session) {
 	for _, s := range all {
 		isIdle := s.turn == clientTurn && s.silence() >= maxSilence
-		if s.class != unknownClient && isIdle || s.class == knownSender && s.isStalled() && !s.isTransferring() {
+		idlesWithPrivilege := s.class != unknownClient && isIdle
+		isStalledSender := s.class == knownSender && s.isStalled() && !s.isTransferring()
+		if idlesWithPrivilege || isStalledSender {
 			list = append(list, s)
 		}
 	}
@@ -87,7 +92,8 @@ func selectIdle(all []*session, capacity, needed int) (list []*session) {
 	slices.SortFunc(list, func(a, b *session) int {
 		return cmp.Or(cmp.Compare(held[b.source], held[a.source]), cmp.Compare(a.allowance, b.allowance))
 	})
-	return list[:max(0, min(needed, len(list)-capacity/slowSessionDivisor))]
+	surplus := len(list) - capacity/slowSessionDivisor
+	return list[:max(0, min(needed, surplus))]
 }
 
 // isQueueStuck reports whether the accept queue holds up known senders. That is so if it hardly moves, and either has a
@@ -103,11 +109,13 @@ func (l sessionLimits) isQueueStuck(all []*session) bool {
 			hasKnown = hasKnown || s.class != unknownClient
 		}
 	}
-	return longestWait >= maxQueueTime && (hasKnown || 4*length > 3*l.capacity)
+
+	mayBeFull := 4*length > 3*l.capacity
+	return longestWait >= maxQueueTime && (hasKnown || mayBeFull)
 }
 
-// selectOverTotal returns the sessions to close so that the server has room for known senders. It never selects a session
-// that awaits the reply to a command. It selects the other sessions of unknown clients in this order:
+// selectOverTotal returns the sessions to close so that the server has room for known senders. It never selects a
+// session that awaits the reply to a command. It selects the other sessions of unknown clients in this order:
 //
 //  1. Stalled sessions.
 //  2. Clients with the lowest priority.
@@ -126,6 +134,7 @@ func (l sessionLimits) selectOverTotal(all []*session) []*session {
 			candidates = append(candidates, s)
 		}
 	}
+
 	held := countBySource(all)
 	slices.SortFunc(candidates, func(a, b *session) int {
 		return cmp.Or(
@@ -137,10 +146,13 @@ func (l sessionLimits) selectOverTotal(all []*session) []*session {
 			cmp.Compare(a.SinceReceived, b.SinceReceived), // the age of a connection without data from the client
 		)
 	})
+
 	limit := unknownSessions(l.maxLoad, l.capacity, Sample{Accepted: len(all), UnknownClientSessions: unknown})
-	return candidates[:min(len(candidates), max(0, unknown-int(limit)))]
+	excess := max(0, unknown-int(limit))
+	return candidates[:min(len(candidates), excess)]
 }
 
+// trueFirst is a comparison function that sorts true before false.
 func trueFirst(a, b bool) int {
 	switch {
 	case a == b:

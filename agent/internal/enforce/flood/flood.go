@@ -119,10 +119,12 @@ func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQue
 		ctl.resetSessionStats()
 		return IdleInterval, true
 	}
+
 	waiting, err := queues(ctl.group.ports)
 	var all []sessions.Session
 	isTight := waiting > 0 || ctl.mayBeFull() || ctl.detector.Active() || now.Sub(ctl.lastFull) < recentTime
-	if err == nil && (isTight || ctl.priorities.debts.isAnyLimited(now)) {
+	needsSessions := err == nil && (isTight || ctl.priorities.debts.isAnyLimited(now))
+	if needsSessions {
 		all, err = ctl.listSessions()
 	}
 	if err != nil {
@@ -130,6 +132,7 @@ func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQue
 		return IdleInterval, true
 	}
 	ctl.warnings.Clear("flood")
+
 	if len(all) == 0 && !ctl.detector.Active() {
 		ctl.detector.Observe(now, Sample{})
 		ctl.resetSessionStats()
@@ -138,11 +141,14 @@ func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQue
 		}
 		return SuspectedFloodInterval, true
 	}
-	c, list := ctl.sampleSessions(all)
-	ctl.manageSessions(ctx, now, &c, list)
-	ctl.reportHolders(now, c, list)
+
+	sample, list := ctl.sampleSessions(all)
+	ctl.manageSessions(ctx, now, &sample, list)
+	ctl.reportHolders(now, sample, list)
 	wasActive := ctl.detector.Active()
-	ctl.applyState(ctl.detector.Observe(now, c))
+	state := ctl.detector.Observe(now, sample)
+	ctl.applyState(state)
+
 	if !isTight && !ctl.processLimit.RejectsExcess {
 		return IdleInterval, true
 	}
@@ -156,28 +162,32 @@ func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQue
 // lookupAge is the age at which a session's client is looked up, so that the result is known if the session stalls.
 const lookupAge = time.Second
 
-// manageSessions follows the sessions, closes those that must not continue, and completes the sample c.
-func (ctl *controller) manageSessions(ctx context.Context, now time.Time, c *Sample, list []*session) {
+// manageSessions follows the sessions, closes those that must not continue, and completes the sample.
+func (ctl *controller) manageSessions(ctx context.Context, now time.Time, sample *Sample, list []*session) {
 	debts := &ctl.priorities.debts
-	ctl.progress.update(list, c, now, debts, func(source netip.Prefix) bpf.Priority {
+	ctl.progress.update(list, sample, now, debts, func(source netip.Prefix) bpf.Priority {
 		return ctl.priorities.of(source, now).priority
 	})
 	ended := ctl.progress.settle(now)
 	ctl.usage = ctl.progress.usage(list, debts)
-	c.OnlyBusy = !ctl.isWasted()
-	c.MayBeFlood = ctl.isBurstOfNewClients(list, now)
+	sample.OnlyBusy = !ctl.isWasted()
+	sample.MayBeFlood = ctl.isBurstOfNewClients(list, now)
 	isFlooded := ctl.detector.isConfirmed
 
+	// Idle sessions of known and exempt clients give way to clients that wait.
 	open := slices.DeleteFunc(slices.Clone(list), func(s *session) bool {
 		return s.isEvicted || ctl.opts.Closer.IsClosing(s.ID)
 	})
 	isMX := ctl.group.scope == bpf.ScopeMX
 	fillsSharedPool := ctl.processLimit.SharedByAllPorts && 2*len(list) > ctl.processLimit.Limit
-	if c.Full && (isMX || isFlooded || fillsSharedPool) {
-		capacity := cmp.Or(ctl.detector.ProcessLimit, c.Accepted)
-		ctl.evict(selectIdle(open, capacity, len(open)-int(ctl.detector.plan().target*float64(capacity))))
+	mayEvictIdle := isMX || isFlooded || fillsSharedPool
+	if sample.Full && mayEvictIdle {
+		capacity := cmp.Or(ctl.detector.ProcessLimit, sample.Accepted)
+		needed := len(open) - int(ctl.detector.plan().target*float64(capacity))
+		ctl.evict(selectIdle(open, capacity, needed))
 	}
 
+	// Outside a flood, only clients with many sessions that have reached a limit of the mail server are charged.
 	if !isFlooded {
 		manySessions := max(minSignificantSessions, ctl.processLimit.Limit/4)
 		isLeftAlone := func(s *session) bool {
@@ -186,15 +196,17 @@ func (ctl *controller) manageSessions(ctx context.Context, now time.Time, c *Sam
 		open = slices.DeleteFunc(open, isLeftAlone)
 		ended = slices.DeleteFunc(ended, isLeftAlone)
 	}
+
 	for _, s := range open {
 		if isMX && s.class == unknownClient && now.Sub(s.firstSeen) >= lookupAge {
-			s.name = ctl.priorities.lookups.get(ctx, s.Peer.Addr(), false, nil).name
+			const urgent = false
+			s.name = ctl.priorities.lookups.get(ctx, s.Peer.Addr(), urgent, nil).name
 		}
 	}
 
 	if isFlooded {
 		stalled, excess := ctl.detector.sessionLimits().selectEvictions(open)
-		c.Stalled = len(ctl.evict(stalled))
+		sample.Stalled = len(ctl.evict(stalled))
 		if ctl.closeErr == nil && !ctl.mayAllBeProxies(len(countBySource(list))) {
 			ctl.evict(excess)
 		}
@@ -205,8 +217,13 @@ func (ctl *controller) manageSessions(ctx context.Context, now time.Time, c *Sam
 	}
 
 	for _, s := range ended {
-		if debts.charge(s, !isMX, now) && !ctl.mayBeProxy(s.source) {
-			ctl.opts.OnStall(score.Stall{Source: s.Peer.Addr(), Submission: !isMX, NoServerName: s.name == noServerName})
+		isStall := debts.charge(s, !isMX, now)
+		if isStall && !ctl.mayBeProxy(s.source) {
+			ctl.opts.OnStall(score.Stall{
+				Source:       s.Peer.Addr(),
+				Submission:   !isMX,
+				NoServerName: s.name == noServerName,
+			})
 		}
 	}
 }
@@ -216,9 +233,13 @@ func (ctl *controller) resetSessionStats() {
 	ctl.progress = progressTracker{}
 	ctl.usage = usage{}
 	ctl.debtors = nil
+
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
-	ctl.stats.Served, ctl.stats.Waiting, ctl.stats.Strangers, ctl.stats.Few = 0, 0, 0, false
+	ctl.stats.Served = 0
+	ctl.stats.Waiting = 0
+	ctl.stats.Strangers = 0
+	ctl.stats.Few = false
 	ctl.holders = ""
 }
 
@@ -226,7 +247,7 @@ func (ctl *controller) resetSessionStats() {
 func (ctl *controller) applyState(state State) {
 	ctl.mu.Lock()
 	started := state.Active() && !ctl.state.Active()
-	was := ctl.state
+	previous := ctl.state
 	ctl.state = state
 	ctl.stats.Since = state.FloodStart.UTC()
 	ctl.stats.Share = state.Limits[bpf.PriorityNormal].Share
@@ -236,26 +257,31 @@ func (ctl *controller) applyState(state State) {
 	}
 	stats := ctl.stats
 	ctl.mu.Unlock()
+
 	switch {
 	case started:
 		ctl.log.Warn("flood mode started: "+ctl.group.name+" is overloaded, delaying some unknown clients",
 			"served", stats.Served, "waiting", stats.Waiting, "unknown_clients", stats.Strangers)
-	case was.Active() && !state.Active():
+	case previous.Active() && !state.Active():
 		ctl.log.Info("flood mode ended: "+ctl.group.name+" admits all clients again",
-			"duration", time.Since(was.FloodStart).Round(time.Second))
+			"duration", time.Since(previous.FloodStart).Round(time.Second))
 		ctl.debtors = nil
 	}
-	if state.Active() || was.Active() {
+
+	if state.Active() || previous.Active() {
 		ctl.setAdmission(state)
 	}
 }
 
+// setAdmission passes the limits to the BPF program, or makes it admit all clients if there is no flood.
 func (ctl *controller) setAdmission(state State) {
 	var until time.Time
 	if state.Active() {
 		until = time.Now().Add(admissionLease)
-		_ = ctl.shield.SetListenerNamespace(ctl.opts.Containers.ServerNetnsID()) // the next call fails for the same reasons
+		// The next call fails for the same reasons.
+		_ = ctl.shield.SetListenerNamespace(ctl.opts.Containers.ServerNetnsID())
 	}
+
 	err := ctl.shield.AdmitByPriority(ctl.group.scope, state.Limits, until)
 	if err != nil && ctl.warnings.ShouldLog("flood share", time.Minute, time.Now()) {
 		ctl.log.Warn("cannot set the admission rate in the eBPF filter", "error", err)

@@ -4,21 +4,31 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"github.com/mxshield/mxshield/agent/control"
 )
 
 // While the shield is off, the status must not show stale statistics or warnings.
 func TestFloodStatusIsResetWhileShieldIsOff(t *testing.T) {
-	f := &controller{
+	ctl := &controller{
 		opts:    &Options{IsOff: func() bool { return true }},
 		holders: "192.0.2.1 (100)",
 		stats:   control.Flood{Served: 100, Waiting: 20, Strangers: 110, Few: true},
 	}
-	f.poll(t.Context(), time.Now(), nil)
+
+	ctl.poll(t.Context(), time.Now(), nil)
 	warnings := map[string]string{}
 	status := control.Status{}
-	f.addStatus(&status, warnings)
-	if len(warnings) > 0 || *status.Flood != (control.Flood{}) || len(status.Notes) > 0 {
-		t.Errorf("%+v, %v", *status.Flood, warnings)
+	ctl.addStatus(&status, warnings)
+
+	if diff := cmp.Diff(control.Flood{}, *status.Flood); diff != "" {
+		t.Errorf("flood statistics mismatch (-want +got):\n%s", diff)
+	}
+	if len(warnings) > 0 {
+		t.Errorf("got the warnings %q, want none", warnings)
+	}
+	if len(status.Notes) > 0 {
+		t.Errorf("got the notes %q, want none", status.Notes)
 	}
 }

@@ -39,9 +39,9 @@ func (ctl *controller) mayAllBeProxies(clients int) bool {
 }
 
 // reportHolders updates the part of the status that names the clients which fill the server.
-func (ctl *controller) reportHolders(now time.Time, c Sample, list []*session) {
+func (ctl *controller) reportHolders(now time.Time, sample Sample, list []*session) {
 	wasFull := now.Sub(ctl.lastFull) < fullReportDelay
-	if c.Full {
+	if sample.Full {
 		if !wasFull {
 			ctl.fullSince = now
 		}
@@ -51,10 +51,13 @@ func (ctl *controller) reportHolders(now time.Time, c Sample, list []*session) {
 
 	holders := ""
 	areFew := false
-	if (c.Full || ctl.detector.Active()) && ctl.mayAllBeProxies(len(ctl.debtors)) {
-		holders = describeHolders(slices.Collect(maps.Keys(ctl.debtors)), countBySource(list))
+	isOverloaded := sample.Full || ctl.detector.Active()
+	cannotMakeRoom := !ctl.detector.Active() || ctl.closeErr != nil
+	if isOverloaded && ctl.mayAllBeProxies(len(ctl.debtors)) {
+		debtors := slices.Collect(maps.Keys(ctl.debtors))
+		holders = describeHolders(debtors, countBySource(list))
 		areFew = true
-	} else if staysFull && (!ctl.detector.Active() || ctl.closeErr != nil) {
+	} else if staysFull && cannotMakeRoom {
 		holders, areFew = topHolders(list)
 	}
 

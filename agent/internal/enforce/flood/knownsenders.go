@@ -27,6 +27,7 @@ func (ctl *controller) syncKnownSenders(context.Context) {
 	now := ctl.opts.Table.TrustedNow(time.Now())
 	senders := ctl.opts.History.Senders
 	ctl.forgetRemoteSenders()
+
 	exempt := ctl.exemptSources(now)
 	known, removed := senders.Changes(now, false)
 	for p := range ctl.clientClasses { // no lock needed: only syncKnownSenders changes the map
@@ -34,20 +35,27 @@ func (ctl *controller) syncKnownSenders(context.Context) {
 			removed = append(removed, p.Addr())
 		}
 	}
+
 	err := ctl.shield.ChangeKnownSenders(removed, appendExempt(known, exempt))
 	if err != nil { // the BPF map is full or does not exist yet
 		known, _ = senders.Changes(now, true)
 		err = ctl.shield.SetKnownSenders(appendExempt(known, exempt))
 	}
-	ctl.warnings.Check("flood known", "cannot write the known senders to the eBPF filter, so they may be delayed in a flood", err)
+	ctl.warnings.Check("flood known",
+		"cannot write the known senders to the eBPF filter, so they may be delayed in a flood", err)
+
 	if n := senders.EvictedToday(); n > 0 {
-		ctl.warnings.Warn("flood room", fmt.Sprintf("the table of known senders is full: %s evicted today and may be delayed in a flood", hint.Count(n, "sender was", "senders were")), nil)
+		text := fmt.Sprintf("the table of known senders is full: %s evicted today and may be delayed in a flood",
+			hint.Count(n, "sender was", "senders were"))
+		ctl.warnings.Warn("flood room", text, nil)
 	} else {
 		ctl.warnings.Clear("flood room")
 	}
+
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
-	ctl.clientClasses, ctl.stats.Known = exempt, senders.ReportedCount()
+	ctl.clientClasses = exempt
+	ctl.stats.Known = senders.ReportedCount()
 }
 
 // exemptSources returns the sources that the scorer exempts from automatic blocks on the group's ports.
@@ -71,26 +79,29 @@ func appendExempt(list []netip.Addr, exempt map[netip.Prefix]clientClass) []neti
 // classify returns how an address is treated during a flood. It takes an address rather than a prefix, because an
 // allowlist entry may cover only part of an IPv6 /64. A sender that only other cluster nodes know has the sessions
 // of an unknown client, because those nodes may report false data.
-func (ctl *controller) classify(a netip.Addr) clientClass {
-	a = a.Unmap()
+func (ctl *controller) classify(addr netip.Addr) clientClass {
+	addr = addr.Unmap()
 	now := time.Now()
-	switch ctl.opts.Table.Decide(netip.PrefixFrom(a, a.BitLen()), now).Rule {
+	decision := ctl.opts.Table.Decide(netip.PrefixFrom(addr, addr.BitLen()), now)
+	switch decision.Rule {
 	case block.RuleNever, block.RuleConfig, block.RuleManualAllow, block.RuleSender:
 		return exemptClient
 	}
+
 	ctl.mu.Lock()
-	kind := ctl.clientClasses[sourceOf(a)]
+	class := ctl.clientClasses[sourceOf(addr)]
 	ctl.mu.Unlock()
-	if kind == unknownClient && ctl.opts.History.Activity(a, now).IsLocallyKnownSender() {
+	if class == unknownClient && ctl.opts.History.Activity(addr, now).IsLocallyKnownSender() {
 		return knownSender
 	}
-	return kind
+	return class
 }
 
 // explainKnownSender returns the reason why a source is never delayed during a flood, or "" if it may be delayed.
 func (ctl *controller) explainKnownSender(a netip.Addr) string {
-	if s := ctl.opts.History.Activity(a, time.Now()); s.IsKnownSender() {
-		return "known sender, never delayed: " + s.Reasons.String()
+	activity := ctl.opts.History.Activity(a, time.Now())
+	if activity.IsKnownSender() {
+		return "known sender, never delayed: " + activity.Reasons.String()
 	}
 	return ""
 }
@@ -98,9 +109,10 @@ func (ctl *controller) explainKnownSender(a netip.Addr) string {
 // forgetRemoteSenders discards all known senders that were learned from peers if a peer has been suspended since the
 // last call. The remaining peers resend their known senders within an hour.
 func (ctl *controller) forgetRemoteSenders() {
-	now := ctl.opts.Table.Suspended()
-	if slices.ContainsFunc(now, func(name string) bool { return !slices.Contains(ctl.suspendedNodes, name) }) {
+	suspended := ctl.opts.Table.Suspended()
+	isNew := func(name string) bool { return !slices.Contains(ctl.suspendedNodes, name) }
+	if slices.ContainsFunc(suspended, isNew) {
 		ctl.opts.History.Senders.ClearPeerReports()
 	}
-	ctl.suspendedNodes = now
+	ctl.suspendedNodes = suspended
 }

@@ -19,16 +19,18 @@ import (
 
 // This file finds out from DNS whether an unknown client looks like a mail server.
 //
-// A spoofed SYN can start a lookup, so the queries are limited where they are sent. They have their own resolver client,
-// so that they cannot use up the query slots of the rest of the agent, or make it consider a server unreachable.
+// A spoofed SYN can start a lookup, so the queries are limited where they are sent. They have their own resolver
+// client, so that they cannot use up the query slots of the rest of the agent, or make it consider a server
+// unreachable.
 
 const (
-	queryRate, queryBurst = 200, 2000
+	queryRate  = 200 // per second
+	queryBurst = 2000
 	// maxLookups is the number of concurrent lookups. It is below dnsmasq's limit of 150 concurrent queries, so that
 	// the mail server's own queries are still answered.
 	maxLookups = 128
-	// queryTimeout is short, because zones that do not answer would otherwise occupy all lookups. The recursive resolver
-	// keeps trying, so a later query finds a slow answer in its cache.
+	// queryTimeout is short, because zones that do not answer would otherwise occupy all lookups. The recursive
+	// resolver keeps trying, so a later query finds a slow answer in its cache.
 	queryTimeout     = 600 * time.Millisecond
 	lookupRetryDelay = 5 * time.Second
 
@@ -75,6 +77,7 @@ type lookups struct {
 // newLookups returns lookups that use a resolver with the given options. After an error, the result finds no names.
 func newLookups(o resolve.Options, lists *dnslist.Engine) (l *lookups, err error) {
 	l = &lookups{lists: lists, queries: rate.NewLimiter(queryRate, queryBurst)}
+
 	o.TotalTimeout = 2 * o.Timeout // leaves time for a second server
 	o.Concurrency = maxLookups
 	o.CacheBytes = 1 << 16 // the results are cached here
@@ -84,6 +87,7 @@ func newLookups(o resolve.Options, lists *dnslist.Engine) (l *lookups, err error
 		}
 		return new(net.Dialer).DialContext(ctx, network, address)
 	}
+
 	l.resolver, err = resolve.New(o)
 	return l, err
 }
@@ -103,20 +107,22 @@ func (l *lookups) cached(a netip.Addr) identity {
 	return l.cache[a].identity
 }
 
-// get returns what is known about a client. If that is outdated and the limits allow it, get also starts a lookup, which
-// passes its results to onResult unless that is nil. A part of the limits is reserved for urgent lookups.
+// get returns what is known about a client. If that is outdated and the limits allow it, get also starts a lookup,
+// which passes its results to onResult unless that is nil. A part of the limits is reserved for urgent lookups.
 func (l *lookups) get(ctx context.Context, a netip.Addr, urgent bool, onResult func(identity)) identity {
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	was := l.cache[a]
-	if now.Before(was.expiresAt) || !l.canStartLocked(urgent) {
-		return was.identity
+
+	cached := l.cache[a]
+	if now.Before(cached.expiresAt) || !l.canStartLocked(urgent) {
+		return cached.identity
 	}
+
 	l.running++
-	l.storeLocked(a, was.identity, now.Add(lookupRetryDelay)) // prevents a second lookup
+	l.storeLocked(a, cached.identity, now.Add(lookupRetryDelay)) // prevents a second lookup
 	l.wg.Go(func() { l.lookUp(ctx, a, onResult) })
-	return was.identity
+	return cached.identity
 }
 
 func (l *lookups) canStartLocked(urgent bool) bool {
@@ -132,42 +138,45 @@ func (l *lookups) canStartLocked(urgent bool) bool {
 
 // lookUp looks up a client's name and then its listings. It reports each result at once, so that a slow list does not
 // delay a mail server.
-func (l *lookups) lookUp(ctx context.Context, a netip.Addr, onResult func(identity)) {
+func (l *lookups) lookUp(ctx context.Context, addr netip.Addr, onResult func(identity)) {
 	report := func(id identity) {
 		ttl := identityTTL
 		if id.name == unknownName {
 			ttl = lookupRetryDelay
 		}
 		l.mu.Lock()
-		l.storeLocked(a, id, time.Now().Add(ttl))
+		l.storeLocked(addr, id, time.Now().Add(ttl))
 		l.mu.Unlock()
 		if onResult != nil {
 			onResult(id)
 		}
 	}
-	id := l.lookUpName(ctx, a)
+
+	id := l.lookUpName(ctx, addr)
 	report(id)
 	l.mu.Lock()
 	l.running-- // the lists have their own limits
 	l.mu.Unlock()
-	id.listPoints = l.lists.PointsBeforeAccept(ctx, a)
+
+	id.listPoints = l.lists.PointsBeforeAccept(ctx, addr)
 	if id.listPoints != 0 {
 		report(id)
 	}
 }
 
 // lookUpName checks FCrDNS with at most two lookups: it confirms only the first name that looks like a mail server's.
-func (l *lookups) lookUpName(ctx context.Context, a netip.Addr) identity {
-	names, _, _, err := l.resolver.LookupPTR(ctx, a, maxPTRNames)
+func (l *lookups) lookUpName(ctx context.Context, addr netip.Addr) identity {
+	names, _, _, err := l.resolver.LookupPTR(ctx, addr, maxPTRNames)
 	if err != nil {
 		return identity{name: unknownName}
 	}
-	i := slices.IndexFunc(names, func(name string) bool { return isMailServerName(name, a) })
+	i := slices.IndexFunc(names, func(name string) bool { return isMailServerName(name, addr) })
 	if i < 0 {
 		return identity{name: noServerName}
 	}
+
 	qtype := dns.TypeA
-	if a.Is6() {
+	if addr.Is6() {
 		qtype = dns.TypeAAAA
 	}
 	answer, err := l.resolver.Lookup(ctx, names[i], qtype)
@@ -175,7 +184,7 @@ func (l *lookups) lookUpName(ctx context.Context, a netip.Addr) identity {
 		return identity{name: unknownName}
 	}
 	for _, rr := range answer.Records {
-		if addr, _ := resolve.RecordAddr(rr); addr == a {
+		if found, _ := resolve.RecordAddr(rr); found == addr {
 			return identity{name: serverName, host: names[i]}
 		}
 	}

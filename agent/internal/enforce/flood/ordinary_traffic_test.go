@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/mxshield/mxshield/bpf"
 	"github.com/mxshield/mxshield/scripts/testenv"
@@ -32,12 +33,12 @@ func (d *daySim) within(from, seconds float64) bool { return d.now >= from && d.
 
 // addTraffic adds one tick of clients that arrive at perSecond, multiplied by the traffic scale.
 func (d *daySim) addTraffic(perSecond, unknown, work float64) {
-	for n := perSecond * d.scale * d.tick; n > 0 && d.r.Float64() < n; n-- {
+	for n := perSecond * d.scale * d.tick; n > 0 && d.rng.Float64() < n; n-- {
 		// Most sessions are short, but some clients are slow.
 		c := connAttempt{priority: bpf.PriorityNormal}
-		c.unknown = d.r.Float64() < unknown
+		c.unknown = d.rng.Float64() < unknown
 		c.cpuTime = work
-		c.clientTime = min(math.Exp(d.r.NormFloat64()*1.2-1), 60)
+		c.clientTime = min(math.Exp(d.rng.NormFloat64()*1.2-1), 60)
 		if !c.unknown {
 			d.knownCount++
 			c.id = d.knownCount
@@ -58,7 +59,8 @@ func (d *daySim) step() {
 	if d.within(14*hour, 5*minute) { // a large new sender with 50 addresses
 		d.addTraffic(25, 1, 0.01)
 	}
-	if d.within(11*hour, 10) || d.within(3.1*hour, 10) { // sender verification callouts from a mailing list's recipients
+	// The recipients of a mailing list make sender verification callouts.
+	if d.within(11*hour, 10) || d.within(3.1*hour, 10) {
 		d.addTraffic(40, 1, 0.01)
 	}
 
@@ -69,81 +71,105 @@ func (d *daySim) step() {
 		d.forkRate = 5 * max(1, d.scale)
 		d.cores = 0.3 * max(1, d.scale)
 	}
+
 	d.hung = d.within(9.2*hour, 30) || d.within(12.5*hour, 30) || d.within(16*hour, 30)
 	for _, at := range []float64{8.7 * hour, 12.7 * hour, 18 * hour} {
 		if d.within(at, d.tick) { // a reload keeps only the processes that have a session
 			d.processes = float64(len(d.served))
 		}
 	}
+
 	// A restart ends all sessions, and new connections queue for three seconds.
 	d.down = d.within(8.5*hour, 3) || d.within(12.2*hour, 3)
 	if d.down {
 		d.served = nil
 		d.processes = 0
 	}
+
 	d.simulation.step()
 }
 
 // An ordinary day triggers no flood. A server with too few processes triggers one only when they are exhausted, and
 // known senders then benefit from it.
 func TestOrdinaryTrafficIsNotDetectedAsFlood(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		processLimit int
 		size         float64
 		floods       bool
-	}{{10, 0.1, false}, {30, 0.3, false}, {100, 1, false}, {1000, 2, false}, {10, 0.5, true}, {40, 1.6, true}} {
-		for _, limit := range []int{c.processLimit, 0} {
-			t.Run(fmt.Sprintf("%d processes, traffic %g, limit %d", c.processLimit, c.size, limit), func(t *testing.T) {
-				if c.processLimit != 30 {
+	}{
+		{10, 0.1, false},
+		{30, 0.3, false},
+		{100, 1, false},
+		{1000, 2, false},
+		{10, 0.5, true},
+		{40, 1.6, true},
+	} {
+		for _, limit := range []int{tt.processLimit, 0} {
+			name := fmt.Sprintf("%d processes, traffic %g, limit %d", tt.processLimit, tt.size, limit)
+			t.Run(name, func(t *testing.T) {
+				if tt.processLimit != 30 {
 					testenv.Require(t, testenv.Slow)
 				}
 				t.Parallel()
-				d := newDaySim(c.processLimit, c.size)
-				d.detector.ProcessLimit = limit
-				if floods := d.run(t); (floods > 0) != c.floods {
-					t.Errorf("%d floods", floods)
+
+				day := newDaySim(tt.processLimit, tt.size)
+				day.detector.ProcessLimit = limit
+				if floods := day.run(t); (floods > 0) != tt.floods {
+					t.Errorf("the day had %d floods; want any: %t", floods, tt.floods)
 				}
-				if !c.floods {
-					return
-				}
-				same := newDaySim(c.processLimit, c.size)
-				same.disabled = true
-				same.run(t)
-				sooner := 0
-				later := 0
-				gained := 0.
-				for number, took := range d.latency {
-					without := same.latency[number]
-					gained += without - took
-					switch {
-					case took > without+1:
-						later++
-					case took < without-1:
-						sooner++
-					}
-				}
-				t.Logf("%d known senders were done sooner than without limits.flood, %d later; they gained %.0f s in all", sooner, later, gained)
-				if sooner < later || gained < 0 {
-					t.Error("admission control made known senders slower")
+
+				if tt.floods {
+					uncontrolled := newDaySim(tt.processLimit, tt.size)
+					uncontrolled.disabled = true
+					uncontrolled.run(t)
+					checkKnownSendersGain(t, day, uncontrolled)
 				}
 			})
 		}
 	}
 }
 
+// checkKnownSendersGain checks that known senders were faster on a day with flood control than on the same day without.
+func checkKnownSendersGain(t *testing.T, with, without *daySim) {
+	t.Helper()
+	var sooner, later int
+	var gained float64
+	for id, took := range with.latency {
+		tookWithout := without.latency[id]
+		gained += tookWithout - took
+		switch {
+		case took > tookWithout+1:
+			later++
+		case took < tookWithout-1:
+			sooner++
+		}
+	}
+
+	t.Logf("flood control made %d known senders faster and %d slower; they gained %.0f s in all", sooner, later, gained)
+	if sooner < later {
+		t.Errorf("flood control made %d known senders slower, want at most the %d that it made faster", later, sooner)
+	}
+	if gained < 0 {
+		t.Errorf("flood control cost the known senders %.0f s in all, want a gain", -gained)
+	}
+}
+
 // run simulates the whole day and returns the number of floods.
 func (d *daySim) run(t *testing.T) (floods int) {
-	for was := false; d.now < 24*hour; was = d.state.Active() {
+	for wasActive := false; d.now < 24*hour; wasActive = d.state.Active() {
 		d.step()
-		if !d.state.Active() || was {
+		if !d.state.Active() || wasActive {
 			continue
 		}
 		floods++
 		if len(d.served)+len(d.waiting) < d.processLimit*3/4 {
-			t.Errorf("a flood at %s: %d are served, %d wait", d.time().Format("15:04:05"), len(d.served), len(d.waiting))
+			t.Errorf("a flood began at %s with %d served and %d waiting clients, want at least %d in all",
+				d.time().Format(time.TimeOnly), len(d.served), len(d.waiting), d.processLimit*3/4)
 		}
 	}
+
 	slowest := slices.Max(slices.Collect(maps.Values(d.latency)))
-	t.Logf("%d floods; the slowest of %d known senders took %.1f s; %d unknown clients had to retry", floods, d.knownCount, slowest, d.evictedCount)
+	t.Logf("%d floods; the slowest of %d known senders took %.1f s; %d unknown clients had to retry",
+		floods, d.knownCount, slowest, d.evictedCount)
 	return floods
 }

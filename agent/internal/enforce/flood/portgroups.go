@@ -31,27 +31,29 @@ func New(o Options) (groups PortGroups) {
 	if !o.Enabled || o.Shield == nil || !o.Shield.HasAdmissionControl() {
 		return nil
 	}
+
 	logIsBusy := wake.New()
 	priorities := newPriorities(&o)
 	closeErr := sessions.CheckKernel()
-	for _, d := range []portGroup{
+	for _, group := range []portGroup{
 		{scope: bpf.ScopeMX, ports: o.Ports.MX, name: "the mail server"},
 		{scope: bpf.ScopeSubmission, ports: o.Ports.Submission, name: "the submission service"},
 	} {
 		// Always create the controller for the MX ports, because it also updates the BPF map of known senders.
-		if d.scope == bpf.ScopeMX || len(d.ports) > 0 {
+		if group.scope == bpf.ScopeMX || len(group.ports) > 0 {
 			groups = append(groups, &controller{
 				opts:       &o,
 				log:        o.Log,
 				warnings:   o.Warnings,
 				shield:     o.Shield,
-				group:      d,
+				group:      group,
 				priorities: priorities,
 				logIsBusy:  logIsBusy,
 				closeErr:   closeErr,
 			})
 		}
 	}
+
 	if len(groups) > 1 {
 		groups[0].other, groups[1].other = groups[1], groups[0]
 	}
@@ -77,12 +79,14 @@ func (groups PortGroups) HasServerName(ctx context.Context, a netip.Addr, onFoun
 	if len(groups) == 0 {
 		return false
 	}
+
 	onResult := func(id identity) {
 		if id.name == serverName {
 			onFound()
 		}
 	}
-	return groups[0].priorities.lookups.get(ctx, a, true, onResult).name == serverName
+	const urgent = true
+	return groups[0].priorities.lookups.get(ctx, a, urgent, onResult).name == serverName
 }
 
 // The known senders are refreshed every refreshInterval, and every floodRefreshInterval during a flood. The short
@@ -97,27 +101,31 @@ func (groups PortGroups) Run(ctx context.Context) {
 	if len(groups) == 0 {
 		return
 	}
+
 	priorities := groups[0].priorities
 	defer priorities.lookups.close()
 	var all sync.WaitGroup
 	defer all.Wait()
-	for _, f := range groups {
-		f.loadProcessLimit(ctx)
-		f.refresh(ctx)
+
+	for _, ctl := range groups {
+		ctl.loadProcessLimit(ctx)
+		ctl.refresh(ctx)
 	}
+
 	all.Go(func() { groups.runSampling(ctx) })
 	all.Go(func() { priorities.run(ctx, groups[0].capacity) })
 	all.Go(func() { groups.reloadProcessLimits(ctx) })
-	learned := time.Now()
+
+	lastRefresh := time.Now()
 	task.Every(ctx, floodRefreshInterval, func(now time.Time) {
 		priorities.expire(now)
-		if now.Sub(learned) < refreshInterval && !groups.AnyActive() {
+		if now.Sub(lastRefresh) < refreshInterval && !groups.AnyActive() {
 			return
 		}
-		for _, f := range groups {
-			f.refresh(ctx)
+		for _, ctl := range groups {
+			ctl.refresh(ctx)
 		}
-		learned = now
+		lastRefresh = now
 	})
 }
 
@@ -151,21 +159,22 @@ func (ctl *controller) refreshExemptSources(now time.Time) {
 	all := ctl.exemptSources(now)
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
-	ctl.clientClasses, ctl.stats.Known = all, ctl.opts.History.Senders.ReportedCount()
+	ctl.clientClasses = all
+	ctl.stats.Known = ctl.opts.History.Senders.ReportedCount()
 }
 
 // Status adds the flood statistics and warnings of all port groups to the status.
 func (groups PortGroups) Status(to *control.Status, warnings map[string]string) {
-	for _, f := range groups {
-		f.addStatus(to, warnings)
+	for _, ctl := range groups {
+		ctl.addStatus(to, warnings)
 	}
 }
 
 // ExplainDelay describes why and on which ports an address is being delayed. It returns "" if it is not.
 func (groups PortGroups) ExplainDelay(a netip.Addr) string {
-	for _, f := range groups {
-		if why := f.explainDelay(a); why != "" {
-			return why
+	for _, ctl := range groups {
+		if reason := ctl.explainDelay(a); reason != "" {
+			return reason
 		}
 	}
 	return ""

@@ -22,11 +22,13 @@ import (
 // A priority is not evidence. It is renewed with each SYN and expires soon after the last, so it follows an unblock.
 
 const (
-	priorityTTL       = 20 * time.Second // exceeds the time between SYNs in the first half minute of a connection attempt
-	lowPriorityPoints = 40.              // score from which a client has the lowest priority
+	// priorityTTL exceeds the time between SYNs in the first half minute of a connection attempt.
+	priorityTTL       = 20 * time.Second
+	lowPriorityPoints = 40. // score from which a client has the lowest priority
 
 	// A domain or network has one place in the highest priority per placeDivisor processes, and at least minPlaces.
-	placeDivisor, minPlaces = 10, 2
+	placeDivisor = 10
+	minPlaces    = 2
 
 	// maxUrgentWait is the longest wait after which a retransmission starts an urgent lookup. Spoofed SYNs are rarely
 	// retransmitted, and a client that has waited longer has few attempts left.
@@ -67,8 +69,10 @@ func newPriorities(o *Options) *priorities {
 		OnPanic: func(v any, stack []byte) { o.Panics.Record("DNS answer", v, stack) },
 	}, o.Lists)
 	if err != nil {
-		o.Warnings.Warn("flood priorities", "cannot look up unknown clients, so mail servers get no priority in a flood", err)
+		o.Warnings.Warn("flood priorities",
+			"cannot look up unknown clients, so mail servers get no priority in a flood", err)
 	}
+
 	return &priorities{
 		opts:       o,
 		kernel:     o.Shield,
@@ -81,28 +85,32 @@ func newPriorities(o *Options) *priorities {
 // run ranks the waiting clients until ctx is done. The capacity function returns the mail server's process limit.
 func (ps *priorities) run(ctx context.Context, capacity func() int) {
 	err := ps.opts.Shield.WaitingClients(ctx, func(c bpf.WaitingClient) {
-		ps.handle(ctx, c, max(minPlaces, capacity()/placeDivisor))
+		places := max(minPlaces, capacity()/placeDivisor)
+		ps.handle(ctx, c, places)
 	})
 	if err != nil {
-		ps.opts.Warnings.Warn("flood priorities", "cannot read the waiting clients, so mail servers get no priority in a flood", err)
+		ps.opts.Warnings.Warn("flood priorities",
+			"cannot read the waiting clients, so mail servers get no priority in a flood", err)
 	}
 }
 
 // handle ranks a client whose SYN was dropped, and again when the results of its lookup arrive.
-func (ps *priorities) handle(ctx context.Context, c bpf.WaitingClient, places int) {
-	source := sourceOf(c.Source)
-	if offence := ps.offenceOf(c.Source); offence != "" {
+func (ps *priorities) handle(ctx context.Context, client bpf.WaitingClient, places int) {
+	source := sourceOf(client.Source)
+	if offence := ps.offenceOf(client.Source); offence != "" {
 		ps.set(source, rank{priority: bpf.PriorityLow, reason: offence, forPoints: true}, places, time.Now())
 		return
 	}
+
 	apply := func(id identity) { ps.set(source, ps.rankOf(source, id), places, time.Now()) }
-	if c.Scope != bpf.ScopeMX { // users connect from the same access networks as bots
+	if client.Scope != bpf.ScopeMX { // users connect from the same access networks as bots
 		apply(identity{})
 		return
 	}
-	urgent := c.Waited > 0 && c.Waited <= maxUrgentWait
-	apply(ps.lookups.cached(c.Source))
-	ps.lookups.get(ctx, c.Source, urgent, apply)
+
+	urgent := client.Waited > 0 && client.Waited <= maxUrgentWait
+	apply(ps.lookups.cached(client.Source))
+	ps.lookups.get(ctx, client.Source, urgent, apply)
 }
 
 // offenceOf describes the abuse for which a client has the lowest priority. It returns "" if there is none.
@@ -110,12 +118,13 @@ func (ps *priorities) offenceOf(a netip.Addr) string {
 	if ps.debts.of(sourceOf(a)).debt >= clientDebtLimit {
 		return "it has kept the server waiting without sending mail"
 	}
-	s := ps.opts.History.Standing(a, time.Now())
+
+	standing := ps.opts.History.Standing(a, time.Now())
 	// A client that has just received exactly that many points has lost a little to decay.
-	if s.Evidence.Score < lowPriorityPoints-1 {
+	if standing.Evidence.Score < lowPriorityPoints-1 {
 		return ""
 	}
-	return control.Offence(s.Cause, s.Evidence.Reason())
+	return control.Offence(standing.Cause, standing.Evidence.Reason())
 }
 
 // rankOf returns the rank of a source without offences, regardless of free places.
@@ -159,27 +168,31 @@ func networkOf(source netip.Prefix) netip.Prefix {
 
 // set replaces the rank of a prefix. It lowers the highest priority if an owner has already used the given number of
 // places.
-func (ps *priorities) set(p netip.Prefix, r rank, places int, now time.Time) {
+func (ps *priorities) set(source netip.Prefix, r rank, places int, now time.Time) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
+
 	if r.priority == bpf.PriorityNormal {
 		// A rank from DNS stays, because it may belong to another address in the same IPv6 /64.
-		if ps.ranks[p].forPoints {
-			ps.removeLocked(p, now)
+		if ps.ranks[source].forPoints {
+			ps.removeLocked(source, now)
 		}
 		return
 	}
-	ps.countPlacesLocked(ps.ranks[p], -1)
-	if r.priority == bpf.PriorityHighest && max(ps.usedPlaces[r.owners[0]], ps.usedPlaces[r.owners[1]]) >= places {
+
+	ps.countPlacesLocked(ps.ranks[source], -1)
+	usedPlaces := max(ps.usedPlaces[r.owners[0]], ps.usedPlaces[r.owners[1]])
+	if r.priority == bpf.PriorityHighest && usedPlaces >= places {
 		r = rank{priority: bpf.PriorityHigh, reason: r.reason}
 	}
+
 	r.expiresAt = now.Add(priorityTTL)
-	if err := ps.kernel.SetPriority(p, r.priority, r.expiresAt); err != nil {
+	if err := ps.kernel.SetPriority(source, r.priority, r.expiresAt); err != nil {
 		ps.logError(err, now)
-		delete(ps.ranks, p)
+		delete(ps.ranks, source)
 		return
 	}
-	ps.ranks[p] = r
+	ps.ranks[source] = r
 	ps.countPlacesLocked(r, 1)
 }
 
@@ -214,6 +227,7 @@ func (ps *priorities) logError(err error, now time.Time) {
 func (ps *priorities) expire(now time.Time) {
 	ps.lookups.expire(now)
 	ps.debts.expire(now)
+
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	for p, r := range ps.ranks {
@@ -223,8 +237,8 @@ func (ps *priorities) expire(now time.Time) {
 	}
 }
 
-// currentPriority returns the priority of a session's client. Unlike the priority with which it was admitted, it includes a
-// mail server's name that was found later.
+// currentPriority returns the priority of a session's client. Unlike the priority with which it was admitted, it
+// includes a mail server's name that was found later.
 func (s *session) currentPriority() bpf.Priority {
 	if s.name == serverName && s.priority == bpf.PriorityNormal {
 		return bpf.PriorityHigh

@@ -45,6 +45,7 @@ func newPrioritiesFixture(t *testing.T) *prioritiesFixture {
 		t.Fatal(err)
 	}
 	t.Cleanup(lookups.close)
+
 	f := &prioritiesFixture{t: t, dns: server, history: history.New(score.DefaultConfig()), kernel: fakePriorityMap{}}
 	f.priorities = &priorities{
 		opts:       &Options{History: f.history},
@@ -72,6 +73,7 @@ func (f *prioritiesFixture) expect(addr string, scope uint8, want bpf.Priority) 
 	a := netip.MustParseAddr(addr)
 	f.handle(f.t.Context(), bpf.WaitingClient{Source: a, Scope: scope}, 2)
 	f.lookups.wg.Wait()
+
 	got, ok := f.kernel[sourceOf(a)]
 	if !ok {
 		got = bpf.PriorityNormal
@@ -87,6 +89,7 @@ func TestOnlyConfirmedMailServerNameGivesPriority(t *testing.T) {
 	f.name("2001:db8::25", "mail.b.example", "2001:db8::25")
 	f.name("198.18.0.2", "mail.forged.example", "192.0.2.1")
 	f.name("198.18.7.93", "198-18-7-93.dsl.isp.example", "198.18.7.93")
+
 	for range 2 {
 		f.expect("192.0.2.1", bpf.ScopeMX, bpf.PriorityHighest)
 		f.expect("2001:db8::25", bpf.ScopeMX, bpf.PriorityHighest)
@@ -95,26 +98,31 @@ func TestOnlyConfirmedMailServerNameGivesPriority(t *testing.T) {
 		f.expect("198.18.0.4", bpf.ScopeMX, bpf.PriorityNormal)
 		f.expect("198.18.0.5", bpf.ScopeSubmission, bpf.PriorityNormal)
 	}
+
 	if got := f.dns.QueryCount(""); got != 8 {
 		t.Errorf("sent %d queries, want 5 for PTR records and 3 to confirm them", got)
 	}
+
 	f.expect("2001:db8::26", bpf.ScopeMX, bpf.PriorityHighest) // a neighbor does not remove the priority of the /64
 }
 
 func TestLookupFailsOverToSecondResolver(t *testing.T) {
 	f := newPrioritiesFixture(t)
 	f.name("192.0.2.1", "mail.a.example", "192.0.2.1")
+
 	dead, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer dead.Close()
-	servers := append([]netip.AddrPort{netip.MustParseAddrPort(dead.LocalAddr().String())}, f.lookups.resolver.Servers()...)
+	deadServer := netip.MustParseAddrPort(dead.LocalAddr().String())
+	servers := append([]netip.AddrPort{deadServer}, f.lookups.resolver.Servers()...)
 	f.lookups, err = newLookups(resolve.Options{Servers: servers, Timeout: 2 * time.Second}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer f.lookups.close()
+
 	f.expect("192.0.2.1", bpf.ScopeMX, bpf.PriorityHighest)
 }
 
@@ -130,13 +138,14 @@ func TestHighestPriorityIsCappedByDomainAndNetwork(t *testing.T) {
 			f.expect(addr, bpf.ScopeMX, want)
 		}
 	}
+
 	f.name("192.0.2.1", "mail.other.example", "192.0.2.1")
 	f.expect("192.0.2.1", bpf.ScopeMX, bpf.PriorityHighest)
 	f.expect("198.18.0.1", bpf.ScopeMX, bpf.PriorityHighest) // keeps its place
 
 	f.expire(time.Now().Add(identityTTL + time.Second))
 	if n := len(f.kernel) + len(f.ranks) + len(f.usedPlaces) + len(f.lookups.cache); n != 0 {
-		t.Errorf("%d entries remain after they have expired", n)
+		t.Errorf("%d entries remain after they have expired, want none", n)
 	}
 	f.expect("198.18.2.1", bpf.ScopeMX, bpf.PriorityHighest)
 }
@@ -147,6 +156,7 @@ func TestOffenderHasLowestPriorityUntilUnblocked(t *testing.T) {
 	f.name("192.0.2.1", "mail.a.example", "192.0.2.1")
 	f.history.ObserveStall(score.Stall{Source: a}, time.Now().Add(-time.Minute))
 	f.expect("192.0.2.1", bpf.ScopeMX, bpf.PriorityLow)
+
 	f.history.ResetMany([]netip.Prefix{sourceOf(a)})
 	f.expect("192.0.2.1", bpf.ScopeSubmission, bpf.PriorityNormal)
 	f.expect("192.0.2.1", bpf.ScopeMX, bpf.PriorityHighest)
@@ -159,7 +169,7 @@ func TestListingsOverrideName(t *testing.T) {
 		{name: unknownName}:                                        bpf.PriorityNormal,
 	} {
 		if got := new(priorities).rankOf(netip.MustParsePrefix("192.0.2.1/32"), id).priority; got != want {
-			t.Errorf("%+v: priority %d, want %d", id, got, want)
+			t.Errorf("rankOf(%+v) has priority %d, want %d", id, got, want)
 		}
 	}
 }
@@ -188,6 +198,7 @@ func TestDebtsLowerThePriority(t *testing.T) {
 func TestSpoofedSourcesCauseLimitedQueries(t *testing.T) {
 	f := newPrioritiesFixture(t)
 	f.lookups.queries.SetLimit(0) // only the burst remains, so that the result does not depend on time
+
 	for i := range 100_000 {
 		source := netip.AddrFrom4([4]byte{198, 18 + byte(i>>16), byte(i >> 8), byte(i)})
 		f.handle(t.Context(), bpf.WaitingClient{Source: source, Scope: bpf.ScopeMX}, 2)
@@ -196,9 +207,11 @@ func TestSpoofedSourcesCauseLimitedQueries(t *testing.T) {
 		}
 	}
 	f.lookups.wg.Wait()
+
 	if got := f.dns.QueryCount(""); got < queryBurst/2 || got > queryBurst/2+16 {
 		t.Errorf("sent %d queries, want about %d", got, queryBurst/2)
 	}
+
 	server := netip.MustParseAddr("192.0.2.1")
 	f.name("192.0.2.1", "mail.a.example", "192.0.2.1")
 	f.handle(t.Context(), bpf.WaitingClient{Source: server, Scope: bpf.ScopeMX, Waited: time.Second}, 2)
@@ -220,6 +233,7 @@ func TestUnansweredLookupsAreLimited(t *testing.T) {
 	}
 	cancel()
 	f.lookups.wg.Wait()
+
 	if got := len(f.lookups.cache); got != maxLookups {
 		t.Errorf("started %d lookups, want %d", got, maxLookups)
 	}

@@ -15,35 +15,39 @@ import (
 
 const nearlyFullFraction = 0.9 // fraction of the process limit at which the server counts as full
 
-// loadProcessLimit reads from the mail server's configuration how many clients it serves at once. If that fails, a limit
-// that was read earlier stays in use. It can take seconds, so the sampling loop only applies the result.
+// loadProcessLimit reads from the mail server's configuration how many clients it serves at once. If that fails, a
+// limit that was read earlier stays in use. It can take seconds, so the sampling loop only applies the result.
 func (ctl *controller) loadProcessLimit(ctx context.Context) {
-	r, err := mtaconf.QueryProcessLimit(ctx, ctl.group.ports, ctl.opts.Containers.MTA())
-	if r.Limit == 0 {
-		r.RejectsExcess = false // a server without a limit is never full
+	limit, err := mtaconf.QueryProcessLimit(ctx, ctl.group.ports, ctl.opts.Containers.MTA())
+	if limit.Limit == 0 {
+		limit.RejectsExcess = false // a server without a limit is never full
 	}
-	switch was := ctl.latestLimit.Load(); {
-	case err != nil && was != nil && was.Server != "":
+
+	previous := ctl.latestLimit.Load()
+	switch {
+	case err != nil && previous != nil && previous.Server != "":
 		ctl.log.Info("cannot get the mail server's process limit; keeping the previous one", "error", err)
 		return
 	case err != nil:
 		ctl.log.Info("cannot get the mail server's process limit; estimating it from traffic", "error", err)
-	case was != nil && *was != r:
-		defer ctl.log.Info("the limits of "+ctl.group.name+" have changed", "process_limit", r.Limit, "greet_wait", r.GreetWait)
+	case previous != nil && *previous != limit:
+		defer ctl.log.Info("the limits of "+ctl.group.name+" have changed",
+			"process_limit", limit.Limit, "greet_wait", limit.GreetWait)
 	}
-	ctl.latestLimit.Store(&r)
+
+	ctl.latestLimit.Store(&limit)
 	if ctl.group.scope == bpf.ScopeMX {
-		ctl.opts.Closer.SetProcessLimit(r.Limit)
+		ctl.opts.Closer.SetProcessLimit(limit.Limit)
 	}
 }
 
 // applyProcessLimit makes the sampling loop use the result of loadProcessLimit.
 func (ctl *controller) applyProcessLimit() {
-	if r := ctl.latestLimit.Load(); r != nil && *r != ctl.processLimit {
-		ctl.processLimit = *r
-		ctl.detector.ProcessLimit = r.Limit
-		ctl.detector.RejectsExcess = r.RejectsExcess
-		ctl.detector.Screens = r.RejectsExcess && r.GreetWait > 0
+	if limit := ctl.latestLimit.Load(); limit != nil && *limit != ctl.processLimit {
+		ctl.processLimit = *limit
+		ctl.detector.ProcessLimit = limit.Limit
+		ctl.detector.RejectsExcess = limit.RejectsExcess
+		ctl.detector.Screens = limit.RejectsExcess && limit.GreetWait > 0
 	}
 }
 
@@ -54,9 +58,9 @@ func (groups PortGroups) reloadProcessLimits(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-groups[0].opts.MTAChanged:
-			for _, f := range groups {
-				f.loadProcessLimit(ctx)
-				f.checkDetectability()
+			for _, ctl := range groups {
+				ctl.loadProcessLimit(ctx)
+				ctl.checkDetectability()
 			}
 		}
 	}
@@ -76,40 +80,49 @@ func (ctl *controller) mayBeFull() bool {
 	if !ctl.processLimit.RejectsExcess {
 		return false
 	}
+
 	opened, err := ctl.opts.Containers.Sessions().PassiveOpens()
-	return err != nil || float64(ctl.lastSnapshot.sessions)+float64(opened-ctl.lastSnapshot.passiveOpens) >= nearlyFullFraction*float64(ctl.processLimit.Limit)
+	if err != nil {
+		return true
+	}
+	upperBound := float64(ctl.lastSnapshot.sessions) + float64(opened-ctl.lastSnapshot.passiveOpens)
+	return upperBound >= nearlyFullFraction*float64(ctl.processLimit.Limit)
 }
 
 // listSessions returns the sessions on the controller's ports. If the mail server has one process limit for all ports,
 // it also lowers Detector.ProcessLimit by the number of sessions on the remaining ports.
 func (ctl *controller) listSessions() ([]sessions.Session, error) {
+	namespaces := ctl.opts.Containers.Sessions()
 	if !ctl.processLimit.RejectsExcess {
-		return ctl.opts.Containers.Sessions().List(ctl.group.ports)
+		return namespaces.List(ctl.group.ports)
 	}
-	opened, _ := ctl.opts.Containers.Sessions().PassiveOpens() // read the counter before listing, so that no new session is missed
+
+	opened, _ := namespaces.PassiveOpens() // read the counter before listing, so that no new session is missed
 	ports := ctl.group.ports
 	if ctl.processLimit.SharedByAllPorts {
 		ports = ctl.opts.Ports.Configured()
 	}
-	all, err := ctl.opts.Containers.Sessions().List(ports)
+	all, err := namespaces.List(ports)
 	if err != nil {
 		return nil, err
 	}
-	ctl.lastSnapshot = sessionSnapshot{len(all), opened}
+
+	ctl.lastSnapshot = sessionSnapshot{sessions: len(all), passiveOpens: opened}
 	here := slices.DeleteFunc(slices.Clone(all), func(s sessions.Session) bool {
 		return !slices.Contains(ctl.group.ports, s.Port)
 	})
-	ctl.detector.ProcessLimit = max(1, ctl.processLimit.Limit-(len(all)-len(here)))
+	elsewhere := len(all) - len(here)
+	ctl.detector.ProcessLimit = max(1, ctl.processLimit.Limit-elsewhere)
 	return here, nil
 }
 
 // isFull reports whether the mail server is rejecting or queueing clients for lack of capacity, or soon will.
-func (ctl *controller) isFull(c Sample) bool {
+func (ctl *controller) isFull(sample Sample) bool {
 	limit := ctl.detector.ProcessLimit
 	if limit == 0 { // a server with room would have started a process by now
-		return c.Accepted >= minSignificantSessions && c.LongestQueueTime >= sessionPlateauDuration
+		return sample.Accepted >= minSignificantSessions && sample.LongestQueueTime >= sessionPlateauDuration
 	}
 
-	isNearLimit := float64(c.load()) >= nearlyFullFraction*float64(limit)
-	return isNearLimit && (ctl.processLimit.RejectsExcess || c.Queued > 0)
+	isNearLimit := float64(sample.load()) >= nearlyFullFraction*float64(limit)
+	return isNearLimit && (ctl.processLimit.RejectsExcess || sample.Queued > 0)
 }

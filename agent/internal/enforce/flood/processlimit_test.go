@@ -14,20 +14,31 @@ import (
 // A server that rejects excess clients counts as flooded shortly before it is full, but not while it has spare capacity
 // or while most clients are known senders.
 func TestServerWithoutAcceptQueueIsFloodedWhenNearlyFull(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		served, unknown int
-		refuses, want   bool
-	}{{20, 18, true, true}, {18, 18, true, true}, {17, 17, true, false}, {20, 8, true, false}, {20, 18, false, false}} {
-		f := &controller{
-			processLimit: mtaconf.ProcessLimit{Limit: 20, RejectsExcess: c.refuses},
+		rejects, want   bool
+	}{
+		{20, 18, true, true},
+		{18, 18, true, true},
+		{17, 17, true, false},
+		{20, 8, true, false},
+		{20, 18, false, false},
+	} {
+		ctl := &controller{
+			processLimit: mtaconf.ProcessLimit{Limit: 20, RejectsExcess: tt.rejects},
 			detector:     Detector{ProcessLimit: 20},
 		}
+		sample := Sample{Accepted: tt.served, UnknownClientSessions: tt.unknown}
+		sample.Full = ctl.isFull(sample)
+
 		now := time.Now()
 		for i := range 5 {
-			f.detector.Observe(now.Add(time.Duration(i)*FloodInterval), Sample{Accepted: c.served, UnknownClientSessions: c.unknown, Full: f.isFull(Sample{Accepted: c.served})})
+			ctl.detector.Observe(now.Add(time.Duration(i)*FloodInterval), sample)
 		}
-		if f.detector.Active() != c.want {
-			t.Errorf("%+v: flood %v", c, f.detector.Active())
+
+		if got := ctl.detector.Active(); got != tt.want {
+			t.Errorf("with %d sessions, %d of them unknown, and RejectsExcess = %t: Active = %t, want %t",
+				tt.served, tt.unknown, tt.rejects, got, tt.want)
 		}
 	}
 }
@@ -38,8 +49,9 @@ func TestMayBeFullRequiresEnoughNewConnections(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	const plenty = 1 << 40 // exceeds what other processes can open during the test
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		processLimit mtaconf.ProcessLimit
 		seen         sessionSnapshot
 		want         bool
@@ -48,8 +60,9 @@ func TestMayBeFullRequiresEnoughNewConnections(t *testing.T) {
 		{mtaconf.ProcessLimit{Limit: plenty, RejectsExcess: true}, sessionSnapshot{plenty, opened}, true},
 		{mtaconf.ProcessLimit{Limit: plenty}, sessionSnapshot{plenty, opened}, false},
 	} {
-		if f := (&controller{opts: &Options{}, processLimit: c.processLimit, lastSnapshot: c.seen}); f.mayBeFull() != c.want {
-			t.Errorf("%+v: %v", c, !c.want)
+		ctl := &controller{opts: &Options{}, processLimit: tt.processLimit, lastSnapshot: tt.seen}
+		if got := ctl.mayBeFull(); got != tt.want {
+			t.Errorf("with the limit %+v after %+v: mayBeFull = %t, want %t", tt.processLimit, tt.seen, got, tt.want)
 		}
 	}
 }
@@ -58,24 +71,30 @@ func TestFailedRereadKeepsProcessLimit(t *testing.T) {
 	dir := t.TempDir()
 	t.Setenv("PATH", dir)
 	ctl := &controller{opts: &Options{}, log: slog.New(slog.DiscardHandler), group: portGroup{ports: []uint16{25}}}
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		limitQuery string
 		want       int
-	}{{"echo 40", 40}, {"exit 1", 40}, {"echo 70", 70}} {
-		script := "#!/bin/sh\ncase $1 in -M) echo smtp inet n - y - - smtpd;; *) " + c.limitQuery + ";; esac\n"
+	}{
+		{"echo 40", 40},
+		{"exit 1", 40},
+		{"echo 70", 70},
+	} {
+		script := "#!/bin/sh\ncase $1 in -M) echo smtp inet n - y - - smtpd;; *) " + tt.limitQuery + ";; esac\n"
 		if err := os.WriteFile(filepath.Join(dir, "postconf"), []byte(script), 0o755); err != nil {
 			t.Fatal(err)
 		}
+
 		ctl.loadProcessLimit(t.Context())
 		ctl.applyProcessLimit()
-		if ctl.detector.ProcessLimit != c.want {
-			t.Errorf("after %q: the limit is %d, want %d", c.limitQuery, ctl.detector.ProcessLimit, c.want)
+		if ctl.detector.ProcessLimit != tt.want {
+			t.Errorf("after %q: the limit is %d, want %d", tt.limitQuery, ctl.detector.ProcessLimit, tt.want)
 		}
 	}
 }
 
 func TestServerWithUnknownLimitIsFullOnceClientsWaitLong(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		accepted  int
 		queueTime time.Duration
 		want      bool
@@ -84,12 +103,13 @@ func TestServerWithUnknownLimitIsFullOnceClientsWaitLong(t *testing.T) {
 		{40, time.Second, false}, // it may be starting processes
 		{0, time.Minute, false},  // it is stopped
 	} {
-		sample := Sample{Accepted: c.accepted}
-		sample.add(&session{Session: sessions.Session{QueueTime: c.queueTime}})
+		sample := Sample{Accepted: tt.accepted}
+		sample.add(&session{Session: sessions.Session{QueueTime: tt.queueTime}})
 		sample.add(&session{})
 
-		if got := new(controller).isFull(sample); got != c.want {
-			t.Errorf("with %d sessions and a client queued for %v: isFull = %v, want %v", c.accepted, c.queueTime, got, c.want)
+		if got := new(controller).isFull(sample); got != tt.want {
+			t.Errorf("with %d sessions and a client queued for %v: isFull = %v, want %v",
+				tt.accepted, tt.queueTime, got, tt.want)
 		}
 	}
 }

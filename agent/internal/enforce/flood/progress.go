@@ -50,6 +50,7 @@ func (s *session) interpret(process bpf.ProcessState, greetWait time.Duration) {
 	mayBeScreened := greetWait > 0 && s.Accepted && process == bpf.ProcessUnknown && s.SentSegments <= 1
 	s.screened = mayBeScreened && s.SinceLastReply <= greetWait+time.Second
 	s.process = process
+
 	switch {
 	case !s.Accepted || s.screened || process == bpf.ProcessBusy:
 		s.turn = serverTurn
@@ -134,13 +135,17 @@ type progressTracker struct {
 	ended, settled []*session               // accepted sessions of unknown clients, before and after logDelay
 }
 
-// update sets the progress of the sessions in a sample, and counts them in c. It calls priorityOf for new sessions.
-func (t *progressTracker) update(list []*session, c *Sample, now time.Time, d *debts, priorityOf func(netip.Prefix) bpf.Priority) {
+// update sets the progress of the sessions in a sample, and counts them there. It calls priorityOf for new sessions.
+func (t *progressTracker) update(
+	list []*session, sample *Sample, now time.Time, d *debts, priorityOf func(netip.Prefix) bpf.Priority,
+) {
 	held := countBySource(list)
 	current := make(map[sessions.ID]*session, len(list))
 	for _, s := range list {
 		previous := t.open[s.ID]
 		current[s.ID] = s
+		paidAt := d.of(s.source).paidAt
+
 		switch {
 		case previous == nil, previous.isEvicted && now.Sub(previous.lastSeen) >= evictionTime:
 			s.progress = &progress{
@@ -152,18 +157,19 @@ func (t *progressTracker) update(list []*session, c *Sample, now time.Time, d *d
 			if previous != nil {
 				s.openedAt = previous.openedAt
 			}
-			s.advance(min(s.SinceLastReply, s.SinceReceived), d.of(s.source).paidAt, now)
+			s.advance(s.silence(), paidAt, now)
 		case previous.isEvicted:
 			s.progress = previous.progress
 			current[s.ID] = previous
 		default:
 			s.progress = previous.progress
-			s.advance(min(now.Sub(t.lastSampleAt), maxSampleTime), d.of(s.source).paidAt, now)
+			elapsed := min(now.Sub(t.lastSampleAt), maxSampleTime)
+			s.advance(elapsed, paidAt, now)
 		}
 
 		s.mostSessions = max(s.mostSessions, held[s.source])
 		if s.class == unknownClient {
-			c.Held[s.priority]++
+			sample.Held[s.priority]++
 		}
 	}
 
@@ -188,9 +194,9 @@ func (t *progressTracker) settle(now time.Time) (due []*session) {
 		}
 	}
 	t.ended = pending
-	t.settled = slices.DeleteFunc(append(t.settled, due...), func(s *session) bool {
-		return now.Sub(s.lastSeen) > recentTime
-	})
+
+	t.settled = append(t.settled, due...)
+	t.settled = slices.DeleteFunc(t.settled, func(s *session) bool { return now.Sub(s.lastSeen) > recentTime })
 	return due
 }
 

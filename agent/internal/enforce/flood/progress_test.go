@@ -16,14 +16,16 @@ func TestTurnFollowsProcessStateOrLastSender(t *testing.T) {
 	replied := sessions.Session{Accepted: true, HasSentData: true, SentSegments: 3, IdleTime: time.Second}
 	asked := sessions.Session{Accepted: true, HasSentData: true, SentSegments: 3}
 	ungreeted := sessions.Session{Accepted: true}
+	synAckRepeated := sessions.Session{Accepted: true, HasSentData: true}
 	tls := ungreeted
-	unread := asked
 	tls.Port = implicitTLSPort
+	unread := asked
 	unread.HasUnreadData = true
 	firstLine := func(age time.Duration) sessions.Session {
 		return sessions.Session{Accepted: true, HasSentData: true, SentSegments: 1, IdleTime: age, SinceLastReply: age}
 	}
-	for name, c := range map[string]struct {
+
+	for name, tt := range map[string]struct {
 		session   sessions.Session
 		process   bpf.ProcessState
 		greetWait time.Duration
@@ -38,7 +40,7 @@ func TestTurnFollowsProcessStateOrLastSender(t *testing.T) {
 		"slow pipelined command":       {replied, bpf.ProcessBusy, 0, serverTurn},
 		"urgent data":                  {unread, bpf.ProcessWaiting, 0, clientTurn},
 		"unread, without the probe":    {unread, bpf.ProcessUnknown, 0, serverTurn},
-		"SYN-ACK was retransmitted":    {sessions.Session{Accepted: true, HasSentData: true}, bpf.ProcessWaiting, 0, clientTurn},
+		"SYN-ACK was retransmitted":    {synAckRepeated, bpf.ProcessWaiting, 0, clientTurn},
 		"Sendmail's greet_pause":       {ungreeted, bpf.ProcessWaiting, 0, unclearTurn},
 		"no TLS handshake on port 465": {tls, bpf.ProcessWaiting, 0, clientTurn},
 		"greet wait":                   {firstLine(greetWait), bpf.ProcessUnknown, greetWait, serverTurn},
@@ -46,10 +48,10 @@ func TestTurnFollowsProcessStateOrLastSender(t *testing.T) {
 		"the same, without the probe":  {firstLine(time.Minute), bpf.ProcessUnknown, greetWait, unclearTurn},
 		"idle in postscreen's cache":   {firstLine(time.Second), bpf.ProcessWaiting, greetWait, clientTurn},
 	} {
-		s := session{Session: c.session}
-		s.interpret(c.process, c.greetWait)
-		if s.turn != c.want {
-			t.Errorf("%s: turn %d, want %d", name, s.turn, c.want)
+		s := session{Session: tt.session}
+		s.interpret(tt.process, tt.greetWait)
+		if s.turn != tt.want {
+			t.Errorf("%s: turn %d, want %d", name, s.turn, tt.want)
 		}
 	}
 }
@@ -59,7 +61,9 @@ func TestSessionStallsOnlyIfClientMakesNoProgress(t *testing.T) {
 	rate := func(first, perSecond float64) func(float64) float64 {
 		return func(s float64) float64 { return first + perSecond*s }
 	}
-	for name, c := range map[string]struct {
+	inChunks := func(s float64) float64 { return 60_000 * float64(1+int(s/25)) }
+
+	for name, tt := range map[string]struct {
 		received func(seconds float64) (bytes float64)
 		turn     turn
 		want     time.Duration
@@ -71,23 +75,24 @@ func TestSessionStallsOnlyIfClientMakesNoProgress(t *testing.T) {
 		"idle after a megabyte":    {rate(1e6, 0), clientTurn, 30 * time.Second},
 		"600 bytes a second":       {rate(200, 600), clientTurn, 11 * time.Second},
 		"message at 16 kbit/s":     {rate(200, 2000), clientTurn, never},
-		"message with long pauses": {func(s float64) float64 { return 60_000 * float64(1+int(s/25)) }, clientTurn, never},
+		"message with long pauses": {inChunks, clientTurn, never},
 		"wait for the server":      {rate(100, 0), serverTurn, never},
 		"unclear":                  {rate(2, 0), unclearTurn, 64 * time.Second},
 	} {
 		var tracker progressTracker
 		var age time.Duration
 		for ; age < never; age += FloodInterval {
-			s := &session{turn: c.turn}
-			s.BytesReceived = uint64(c.received(age.Seconds()))
+			s := &session{turn: tt.turn}
+			s.BytesReceived = uint64(tt.received(age.Seconds()))
 			s.SentData = s.BytesReceived > 0
 			tracker.update([]*session{s}, &Sample{}, time.Unix(0, 0).Add(age), new(debts), normalPriority)
 			if s.isStalled() {
 				break
 			}
 		}
-		if got := age.Truncate(time.Second); got != c.want {
-			t.Errorf("%s: stalled after %s, want %s", name, got, c.want)
+
+		if got := age.Truncate(time.Second); got != tt.want {
+			t.Errorf("%s: stalled after %s, want %s", name, got, tt.want)
 		}
 	}
 }
@@ -98,7 +103,8 @@ func TestPauseOfAgentIsNotChargedToClient(t *testing.T) {
 	for _, second := range []int64{0, 60} {
 		tracker.update([]*session{s}, &Sample{}, time.Unix(second, 0), new(debts), normalPriority)
 	}
+
 	if s.isStalled() {
-		t.Errorf("the session has stalled after two samples, with an allowance of %s", s.allowance)
+		t.Errorf("after two samples a minute apart, the allowance is %s, want some left", s.allowance)
 	}
 }

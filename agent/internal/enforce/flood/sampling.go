@@ -17,9 +17,11 @@ const minActivityLines = minSignificantSessions
 
 // ObserveLines records that n log lines were read. While the log is busy, sessions are sampled more often.
 func (groups PortGroups) ObserveLines(n int) {
-	for _, f := range groups {
-		if total := f.linesSinceSample.Add(int64(n)); total >= minActivityLines && total-int64(n) < minActivityLines {
-			f.logIsBusy.Notify()
+	for _, ctl := range groups {
+		total := ctl.linesSinceSample.Add(int64(n))
+		before := total - int64(n)
+		if before < minActivityLines && total >= minActivityLines {
+			ctl.logIsBusy.Notify()
 		}
 	}
 }
@@ -32,7 +34,7 @@ type sampleSchedule struct {
 }
 
 func (s *sampleSchedule) recordSample(now time.Time, interval time.Duration, idle bool) {
-	*s = (sampleSchedule{now, now.Add(interval), idle})
+	*s = sampleSchedule{last: now, next: now.Add(interval), idle: idle}
 	if idle {
 		s.next = task.TickAfter(now, interval)
 	}
@@ -52,35 +54,38 @@ func (groups PortGroups) runSampling(ctx context.Context) {
 	defer queues.Close()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
+
 	for {
 		select {
 		case <-ctx.Done():
-			for _, f := range groups {
-				f.setAdmission(State{}) // admit all clients now instead of when the BPF program's lease expires
+			for _, ctl := range groups {
+				ctl.setAdmission(State{}) // admit all clients now instead of when the BPF program's lease expires
 			}
 			return
 		case <-groups[0].logIsBusy:
-			for _, f := range groups {
-				f.schedule.advance()
+			for _, ctl := range groups {
+				ctl.schedule.advance()
 			}
 		case <-timer.C:
 		}
-		timer.Reset(time.Until(groups.sampleDue(ctx, time.Now(), groups.readOnce(&queues))))
+
+		next := groups.sampleDue(ctx, time.Now(), groups.readOnce(&queues))
+		timer.Reset(time.Until(next))
 	}
 }
 
 // sampleDue samples the port groups that are due, and returns the time at which the next one is.
 func (groups PortGroups) sampleDue(ctx context.Context, now time.Time, queues acceptQueues) (next time.Time) {
 	next = now.Add(IdleInterval)
-	for _, f := range groups {
-		if !now.Before(f.schedule.next) {
-			f.linesSinceSample.Store(0)
-			f.applyProcessLimit()
-			again, idle := f.poll(ctx, now, queues)
-			f.schedule.recordSample(now, again, idle)
+	for _, ctl := range groups {
+		if !now.Before(ctl.schedule.next) {
+			ctl.linesSinceSample.Store(0)
+			ctl.applyProcessLimit()
+			again, idle := ctl.poll(ctx, now, queues)
+			ctl.schedule.recordSample(now, again, idle)
 		}
-		if f.schedule.next.Before(next) {
-			next = f.schedule.next
+		if ctl.schedule.next.Before(next) {
+			next = ctl.schedule.next
 		}
 	}
 	return next
@@ -91,10 +96,11 @@ type acceptQueues func(ports []uint16) (int, error)
 
 // readOnce returns a function that queries the kernel at most once for all port groups.
 func (groups PortGroups) readOnce(queues *sessions.AcceptQueues) acceptQueues {
-	o := groups[0].opts
+	opts := groups[0].opts
 	read := sync.OnceValues(func() (map[uint16]int, error) {
-		return queues.Lens(o.Containers.Sessions(), o.Ports.Configured())
+		return queues.Lens(opts.Containers.Sessions(), opts.Ports.Configured())
 	})
+
 	return func(ports []uint16) (n int, err error) {
 		lens, err := read()
 		for _, p := range ports {

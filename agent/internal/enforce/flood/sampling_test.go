@@ -11,20 +11,24 @@ func TestBusyLogSignalsOncePerSample(t *testing.T) {
 	busy := wake.New()
 	groups := PortGroups{{opts: &Options{IsOff: func() bool { return true }}, logIsBusy: busy}}
 	now := time.Unix(1e9, 0)
+
 	for range 2 {
 		for lines := 1; lines <= 100; lines++ {
 			groups.ObserveLines(1)
-			if signaled := len(busy) > 0; signaled != (lines == minActivityLines) {
-				t.Fatalf("after %d lines: signaled is %v", lines, signaled)
-			} else if signaled {
+			signaled := len(busy) > 0
+			if want := lines == minActivityLines; signaled != want {
+				t.Fatalf("after %d lines: signaled = %t, want %t", lines, signaled, want)
+			}
+			if signaled {
 				<-busy
 			}
 		}
 		now = groups.sampleDue(t.Context(), now, nil)
 	}
+
 	groups.ObserveLines(500)
 	if len(busy) == 0 {
-		t.Error("a large batch was not signaled")
+		t.Error("a batch of 500 lines sent no signal, want one")
 	}
 }
 
@@ -33,20 +37,25 @@ func TestSamplesOfOnePortGroupDoNotHideBusyLogFromTheOther(t *testing.T) {
 	busy := wake.New()
 	opts := &Options{IsOff: func() bool { return true }}
 	now := time.Unix(1e9, 0)
-	groups := PortGroups{{opts: opts, logIsBusy: busy}, {opts: opts, logIsBusy: busy, schedule: sampleSchedule{next: now.Add(time.Hour)}}}
+	groups := PortGroups{
+		{opts: opts, logIsBusy: busy},
+		{opts: opts, logIsBusy: busy, schedule: sampleSchedule{next: now.Add(time.Hour)}},
+	}
+
 	for range minActivityLines {
 		groups.ObserveLines(1)
 		now = groups.sampleDue(t.Context(), now, nil)
 	}
+
 	if len(busy) == 0 {
-		t.Error("the busy log was not signaled")
+		t.Errorf("%d lines sent no signal for the group that was not sampled, want one", minActivityLines)
 	}
 }
 
 func TestSampleSchedule(t *testing.T) {
 	const ms = time.Millisecond
 	second := time.Unix(1e9, 0)
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name          string
 		interval      time.Duration
 		idle, busyLog bool
@@ -58,12 +67,12 @@ func TestSampleSchedule(t *testing.T) {
 		{"flood", FloodInterval, false, true, 230 * ms},
 	} {
 		var s sampleSchedule
-		s.recordSample(second.Add(30*ms), c.interval, c.idle)
-		if c.busyLog {
+		s.recordSample(second.Add(30*ms), tt.interval, tt.idle)
+		if tt.busyLog {
 			s.advance()
 		}
-		if got := s.next.Sub(second); got != c.want {
-			t.Errorf("%s: the sample after the one at 30 ms is at %v, want %v", c.name, got, c.want)
+		if got := s.next.Sub(second); got != tt.want {
+			t.Errorf("%s: the sample after the one at 30 ms is at %v, want %v", tt.name, got, tt.want)
 		}
 	}
 }

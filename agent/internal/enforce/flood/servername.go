@@ -35,11 +35,13 @@ func isMailServerName(name string, addr netip.Addr) bool {
 	if name == domain {
 		return strings.Contains(name, ".")
 	}
+
 	// Large senders also put the address into their names, so a mail word overrides the other tests.
 	_, suffix, _ := strings.Cut(domain, ".")
 	if mailWord.MatchString(strings.TrimSuffix(name, suffix)) {
 		return true
 	}
+
 	host := strings.TrimSuffix(name, domain)
 	if poolWord.MatchString(host) || serialLabel.MatchString(host) {
 		return false
@@ -53,10 +55,7 @@ func isMailServerName(name string, addr netip.Addr) bool {
 // containsIPv4 reports whether name contains the whole address, its first three octets or its last two. One octet
 // is not enough, because administrators often number their servers by it.
 func containsIPv4(name string, ip [4]byte) bool {
-	a := ip[0]
-	b := ip[1]
-	c := ip[2]
-	d := ip[3]
+	a, b, c, d := ip[0], ip[1], ip[2], ip[3]
 	fixedWidth := []string{
 		fmt.Sprintf("%03d%03d", c, d),
 		fmt.Sprintf("%03d%03d", d, c),
@@ -66,8 +65,10 @@ func containsIPv4(name string, ip [4]byte) bool {
 	if containsAny(name, fixedWidth) {
 		return true
 	}
+
 	// Enclosing each number in brackets makes the comparison ignore padding and match only whole numbers.
-	return containsAny(paddedNumber.ReplaceAllString(name, "<$1>"), []string{
+	bracketed := paddedNumber.ReplaceAllString(name, "<$1>")
+	return containsAny(bracketed, []string{
 		fmt.Sprintf("<%d><%d>", c, d),
 		fmt.Sprintf("<%d><%d>", d, c),
 		fmt.Sprintf("<%d><%d><%d>", a, b, c),
@@ -105,6 +106,7 @@ func registeredDomain(name string) string {
 		_, parent, _ := strings.Cut(suffix, ".")
 		suffix, icann = publicsuffix.PublicSuffix(parent)
 	}
+
 	prefix, ok := strings.CutSuffix(name, "."+suffix)
 	if !ok {
 		return name

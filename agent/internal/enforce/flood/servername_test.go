@@ -14,6 +14,7 @@ func TestIsMailServerName(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for line := range strings.Lines(string(data)) {
 		fields := strings.Fields(line)
 		if len(fields) == 0 || fields[0] == "#" {
@@ -24,6 +25,7 @@ func TestIsMailServerName(t *testing.T) {
 		if !validKind || (len(fields) != 3 && !misclassified) {
 			t.Fatalf("got line %q, want a kind, an address, a name and optionally \"misclassified\"", line)
 		}
+
 		addr := netip.MustParseAddr(fields[1])
 		name := fields[2]
 		want := fields[0] == "server"
@@ -85,6 +87,7 @@ func FuzzServerName(f *testing.F) {
 		f.Add(name, []byte{192, 0, 2, 1})
 		f.Add(name, netip.MustParseAddr("2001:db8::1").AsSlice())
 	}
+
 	f.Fuzz(func(t *testing.T, name string, ip []byte) {
 		addr, _ := netip.AddrFromSlice(ip)
 		isMailServerName(name, addr)

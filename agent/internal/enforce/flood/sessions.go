@@ -20,7 +20,7 @@ type session struct {
 }
 
 // sampleSessions summarizes the sessions, and returns those that occupy the mail server.
-func (ctl *controller) sampleSessions(all []sessions.Session) (c Sample, list []*session) {
+func (ctl *controller) sampleSessions(all []sessions.Session) (sample Sample, list []*session) {
 	for i := range all {
 		s := &session{Session: all[i], source: sourceOf(all[i].Peer.Addr())}
 		if ctl.isExemptAddr(s.Local) {
@@ -29,21 +29,24 @@ func (ctl *controller) sampleSessions(all []sessions.Session) (c Sample, list []
 		if ctl.opts.IsResponding(s.Peer.Addr()) {
 			continue // the agent itself is rejecting this client, so no mail server process is occupied
 		}
+
 		s.class = ctl.classify(s.Peer.Addr())
 		process, err := s.ProcessState()
 		if err != nil && ctl.group.scope == bpf.ScopeMX {
 			ctl.recordProbeError(err)
 		}
 		s.interpret(process, ctl.processLimit.GreetWait)
-		c.add(s)
+		sample.add(s)
 		list = append(list, s)
 	}
-	c.Full = ctl.isFull(c)
+	sample.Full = ctl.isFull(sample)
 
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
-	ctl.stats.Served, ctl.stats.Waiting, ctl.stats.Strangers = c.Accepted, c.Queued, c.UnknownClientSessions
-	return c, list
+	ctl.stats.Served = sample.Accepted
+	ctl.stats.Waiting = sample.Queued
+	ctl.stats.Strangers = sample.UnknownClientSessions
+	return sample, list
 }
 
 // isExemptAddr reports whether the config excludes a local address from protection.
@@ -51,24 +54,26 @@ func (ctl *controller) isExemptAddr(local netip.Addr) bool {
 	return ctl.opts.Ports.IsExempt(local)
 }
 
-func (c *Sample) add(s *session) {
+func (sample *Sample) add(s *session) {
+	// add counts a session in the sample.
 	if s.class == unknownClient {
-		c.UnknownClientSessions++
+		sample.UnknownClientSessions++
 	}
 	if !s.Accepted {
-		c.Queued++
-		c.LongestQueueTime = max(c.LongestQueueTime, s.QueueTime)
+		sample.Queued++
+		sample.LongestQueueTime = max(sample.LongestQueueTime, s.QueueTime)
 		return
 	}
-	c.Accepted++
+
+	sample.Accepted++
 	if s.screened {
-		c.Screened++
+		sample.Screened++
 	}
 	if s.turn != clientTurn {
-		c.AwaitingReply++
+		sample.AwaitingReply++
 	}
 	if s.SinceLastReply <= RecentReplyWindow {
-		c.RecentlyReplied++
+		sample.RecentlyReplied++
 	}
 }
 
@@ -94,6 +99,7 @@ func (ctl *controller) evict(list []*session) (closed []*session) {
 		s.isEvicted = true
 		closed = append(closed, s)
 	}
+
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
 	if ctl.closeErr == nil {

@@ -10,8 +10,8 @@ import (
 // This file computes the share of the clients of each priority that is admitted.
 //
 // Each priority has a quota of sessions. It may use what the higher priorities leave, and has a guaranteed part that
-// they cannot take. Its share rises while it holds less than its quota, and falls while it holds more. Only sessions are
-// counted, never SYNs, because those can be spoofed.
+// they cannot take. Its share rises while it holds less than its quota, and falls while it holds more. Only sessions
+// are counted, never SYNs, because those can be spoofed.
 
 // guaranteedFraction is the part of the unknown clients' sessions that higher priorities cannot take from a priority.
 var guaranteedFraction = [bpf.Priorities]float64{
@@ -40,10 +40,10 @@ type shareController struct{ integral float64 }
 // update processes a sample in which the given fraction of the server's capacity was left of the quota, and returns the
 // new share.
 func (c *shareController) update(elapsed time.Duration, unused float64) float64 {
-	e := min(max(unused, minError), maxError)
-	c.integral *= math.Exp(integralGain * e * min(elapsed, maxSampleTime).Seconds())
+	deviation := min(max(unused, minError), maxError)
+	c.integral *= math.Exp(integralGain * deviation * min(elapsed, maxSampleTime).Seconds())
 	c.integral = min(max(c.integral, minShare), 1)
-	return min(c.integral*math.Exp(proportionalGain*e), 1)
+	return min(c.integral*math.Exp(proportionalGain*deviation), 1)
 }
 
 // quotas divides a total number of sessions among the priorities, given how many each of them holds.
@@ -69,8 +69,8 @@ type capacityPlan struct {
 }
 
 var (
-	// If the server has an accept queue, a burst waits there. A sender waits minutes for a greeting, but only seconds for
-	// a connection. The queue is at least as long as the process limit, so half of it stays free for known senders.
+	// If the server has an accept queue, a burst waits there. A sender waits minutes for a greeting, but only seconds
+	// for a connection. The queue is at least as long as the process limit, so half of it stays free for known senders.
 	planWithQueue = capacityPlan{target: 0.85, burst: [...]float64{1.5, 1.35, 1.12, 1.12}, max: 0.92}
 	// If the server rejects excess clients, it must never become full.
 	planWithoutQueue = capacityPlan{target: 0.75, burst: [...]float64{0.85, 0.85, 0.8, 0.8}, max: 0.92}
@@ -79,8 +79,8 @@ var (
 	planWithPostscreen = capacityPlan{target: 0.85, burst: [...]float64{0.96, 0.94, 0.9, 0.9}, max: 0.97}
 )
 
-// maxFirstSYNShare limits the odds of a first SYN with Exim and Sendmail. First SYNs are not counted, so a burst of them
-// would fill the server and make it reject known senders. Retransmissions are counted, and use the remaining room.
+// maxFirstSYNShare limits the odds of a first SYN with Exim and Sendmail. First SYNs are not counted, so a burst of
+// them would fill the server and make it reject known senders. Retransmissions are counted, and use the remaining room.
 const maxFirstSYNShare = 1. / 16
 
 // minUnknownFraction is the part of the server's capacity that unknown clients get even if known senders use the rest.
@@ -88,32 +88,34 @@ const minUnknownFraction = 0.25
 
 // unknownSessions returns how many sessions unknown clients may hold, if all clients may hold the given fraction of the
 // capacity.
-func unknownSessions(fraction float64, capacity int, c Sample) float64 {
+func unknownSessions(fraction float64, capacity int, sample Sample) float64 {
 	// The sessions in the emptier of postscreen's two stages do not count.
-	others := c.load() + c.Queued - c.UnknownClientSessions
+	others := sample.load() + sample.Queued - sample.UnknownClientSessions
 	return max(fraction*float64(capacity)-float64(others), minUnknownFraction*float64(capacity))
 }
 
 // admissionLimit returns the settings of the BPF program for one priority.
-func (d *Detector) admissionLimit(p bpf.Priority, share float64, c Sample) bpf.AdmissionLimit {
+func (d *Detector) admissionLimit(p bpf.Priority, share float64, sample Sample) bpf.AdmissionLimit {
 	capacity := d.state.Capacity
 	burst := d.plan().burst[p]
 	if !d.RejectsExcess {
 		queue := max(1, int((burst-1)*float64(capacity)))
 		return bpf.AdmissionLimit{Share: share, Queue: queue, Retries: math.MaxInt32}
 	}
-	if float64(c.Held[p]) < guaranteedFraction[p]*float64(c.UnknownClientSessions) {
+
+	if float64(sample.Held[p]) < guaranteedFraction[p]*float64(sample.UnknownClientSessions) {
 		// Otherwise the bursts of higher priorities would keep this one from its guaranteed part.
 		burst = d.plan().burst[bpf.PriorityHighest]
 	}
-	room := int(unknownSessions(burst, capacity, c)) - c.UnknownClientSessions
+	room := int(unknownSessions(burst, capacity, sample)) - sample.UnknownClientSessions
 	if d.Screens && p < bpf.PriorityNormal {
 		// A mail server needs room only in postscreen. If the smtpd processes are full, other clients are evicted.
-		room = int(burst*float64(capacity)) - c.Screened - c.Queued
+		room = int(burst*float64(capacity)) - sample.Screened - sample.Queued
 	}
 	if room <= 0 {
 		return bpf.AdmissionLimit{}
 	}
+
 	if !d.Screens && p == bpf.PriorityNormal {
 		share = min(share, maxFirstSYNShare)
 	}

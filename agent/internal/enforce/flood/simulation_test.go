@@ -15,7 +15,7 @@ import (
 // evictions are those of the agent.
 type simulation struct {
 	simServer
-	r         *rand.Rand
+	rng       *rand.Rand
 	admitRand *rand.Rand
 	now       float64 // simulated time in seconds
 	steps     int
@@ -101,7 +101,7 @@ type simConn struct {
 // newSimulation returns a simulation that advances in steps of tick seconds.
 func newSimulation(processLimit int, tick float64) *simulation {
 	return &simulation{
-		r:         rand.New(rand.NewPCG(1, 2)),
+		rng:       rand.New(rand.NewPCG(1, 2)),
 		admitRand: rand.New(rand.NewPCG(3, 4)),
 		latency:   map[int]float64{},
 		attempts:  map[int][]connAttempt{},
@@ -136,55 +136,73 @@ func (sim *simulation) schedule(c connAttempt, at float64) {
 func (sim *simulation) step() {
 	sim.now += sim.tick
 	sim.steps++
+
 	due := sim.attempts[sim.steps]
 	delete(sim.attempts, sim.steps)
 	for i := range due {
 		sim.sendSYN(&due[i])
 	}
-	for _, g := range sim.serve() {
-		if g.attempt.id > 0 {
-			sim.latency[g.attempt.id] = sim.now - g.attempt.startedAt
+
+	for _, conn := range sim.serve() {
+		if conn.attempt.id > 0 {
+			sim.latency[conn.attempt.id] = sim.now - conn.attempt.startedAt
 		}
-		sim.end(&g.attempt, completed)
+		sim.end(&conn.attempt, completed)
 	}
+
 	interval := SuspectedFloodInterval
 	if sim.state.Active() && !sim.rejectsExcess {
 		interval = FloodInterval
 	}
-	if sim.steps%int(interval.Seconds()/sim.tick+0.5) == 0 && !sim.disabled {
+	stepsPerSample := int(interval.Seconds()/sim.tick + 0.5)
+	if sim.steps%stepsPerSample == 0 && !sim.disabled {
 		sim.sample()
 	}
 }
 
+// hasTimedOut reports whether the client gives up instead of sending its next SYN.
+func (c *connAttempt) hasTimedOut() bool {
+	if c.retries == len(c.synTimes) {
+		return true
+	}
+	return c.timeout > 0 && c.synTimes[c.retries] > c.timeout
+}
+
 func (sim *simulation) sendSYN(c *connAttempt) {
 	switch {
-	case c.retries == len(c.synTimes) || c.timeout > 0 && c.synTimes[c.retries] > c.timeout:
+	case c.hasTimedOut():
 		sim.end(c, timedOut)
 	case !sim.admits(c):
-		sent := c.synTimes[c.retries]
-		c.retries++
-		next := sent + 64
-		if c.retries < len(c.synTimes) {
-			next = c.synTimes[c.retries]
-		}
-		if c.timeout > 0 {
-			next = min(next, c.timeout)
-		}
-		at := sim.now + next - sent
-		if next > 2 { // the kernel's timer wheel is coarse, so retransmissions arrive in bursts
-			at = math.Ceil(4*at) / 4
-		}
-		sim.schedule(*c, at)
+		sim.retransmit(c)
 	case sim.rejects(c):
 		sim.end(c, rejected)
 	default:
 		sim.lastID++
-		g := &simConn{simSession: c.simSession, attempt: *c, id: sim.lastID, queuedAt: sim.now}
+		conn := &simConn{simSession: c.simSession, attempt: *c, id: sim.lastID, queuedAt: sim.now}
 		if c.unknown {
-			g.greetWait = sim.greetWait
+			conn.greetWait = sim.greetWait
 		}
-		sim.waiting = append(sim.waiting, g)
+		sim.waiting = append(sim.waiting, conn)
 	}
+}
+
+// retransmit schedules the next SYN after one was dropped.
+func (sim *simulation) retransmit(c *connAttempt) {
+	sent := c.synTimes[c.retries]
+	c.retries++
+	next := sent + 64
+	if c.retries < len(c.synTimes) {
+		next = c.synTimes[c.retries]
+	}
+	if c.timeout > 0 {
+		next = min(next, c.timeout)
+	}
+
+	at := sim.now + next - sent
+	if next > 2 { // the kernel's timer wheel is coarse, so retransmissions arrive in bursts
+		at = math.Ceil(4*at) / 4
+	}
+	sim.schedule(*c, at)
 }
 
 // end reports the end of an attempt. Without onEnd, a client that has failed tries again, as a real MTA does.
@@ -215,11 +233,13 @@ func (sim *simulation) admits(c *connAttempt) bool {
 	if !c.unknown || !sim.state.Active() {
 		return true
 	}
+
 	limit := sim.state.Limits[c.currentPriority()]
 	idle := max(0, int(sim.processes)-len(sim.served)) // idle processes accept a connection immediately
 	if limit.Queue > 0 && len(sim.waiting)-idle >= limit.Queue {
 		return false
 	}
+
 	drawn := sim.admitRand.Float64()
 	if c.retries == 0 {
 		return drawn < min(limit.Share, sim.state.Limits[bpf.PriorityNormal].Share)
@@ -228,7 +248,8 @@ func (sim *simulation) admits(c *connAttempt) bool {
 		return false
 	}
 	totalWeight := func(waited float64) float64 { return math.Pow(1+min(waited, 15), 2) + 8*max(0, waited-15) }
-	if drawn >= limit.Share*(totalWeight(c.synTimes[c.retries])-totalWeight(c.synTimes[c.retries-1])) {
+	weight := totalWeight(c.synTimes[c.retries]) - totalWeight(c.synTimes[c.retries-1])
+	if drawn >= limit.Share*weight {
 		return false
 	}
 	sim.favored++
@@ -237,44 +258,47 @@ func (sim *simulation) admits(c *connAttempt) bool {
 
 // sample models the agent: it passes a sample to the Detector, and evicts sessions during a flood.
 func (sim *simulation) sample() {
-	c := Sample{Accepted: len(sim.served), AwaitingReply: sim.busy(), Queued: len(sim.waiting)}
-	c.Screened = sim.screened()
-	c.Full = sim.rejectsExcess && float64(c.load()) >= nearlyFullFraction*float64(sim.processLimit)
+	sample := Sample{Accepted: len(sim.served), AwaitingReply: sim.busy(), Queued: len(sim.waiting)}
+	sample.Screened = sim.screened()
+	sample.Full = sim.rejectsExcess && float64(sample.load()) >= nearlyFullFraction*float64(sim.processLimit)
 	if sim.sinceReply <= RecentReplyWindow.Seconds() {
-		c.RecentlyReplied = 1
+		sample.RecentlyReplied = 1
 	}
 	for _, list := range [][]*simConn{sim.served, sim.waiting} {
-		for _, g := range list {
-			if g.unknown {
-				c.UnknownClientSessions++
+		for _, conn := range list {
+			if conn.unknown {
+				sample.UnknownClientSessions++
 			}
 		}
 	}
+
 	if sim.state.Active() {
-		sim.evict(&c)
+		sim.evict(&sample)
 	}
-	sim.state = sim.detector.Observe(sim.time(), c)
+	sim.state = sim.detector.Observe(sim.time(), sample)
 	sim.favored = 0
 }
 
-func (sim *simulation) evict(c *Sample) {
+func (sim *simulation) evict(sample *Sample) {
 	var list []*session
 	conns := map[*session]*simConn{}
-	for i, g := range slices.Concat(sim.served, sim.waiting) {
-		s := sim.sessionOf(g, i < len(sim.served))
+	for i, conn := range slices.Concat(sim.served, sim.waiting) {
+		s := sim.sessionOf(conn, i < len(sim.served))
 		list = append(list, s)
-		conns[s] = g
+		conns[s] = conn
 	}
+
 	priorities := map[netip.Prefix]bpf.Priority{}
-	for s, g := range conns {
-		priorities[s.source] = g.attempt.currentPriority()
+	for s, conn := range conns {
+		priorities[s.source] = conn.attempt.currentPriority()
 	}
-	sim.progress.update(list, c, sim.time(), new(debts), func(source netip.Prefix) bpf.Priority { return priorities[source] })
+	priorityOf := func(source netip.Prefix) bpf.Priority { return priorities[source] }
+	sim.progress.update(list, sample, sim.time(), new(debts), priorityOf)
 
 	stalled, excess := sim.detector.sessionLimits().selectEvictions(list)
-	c.Stalled = len(stalled)
+	sample.Stalled = len(stalled)
 	for i, s := range slices.Concat(stalled, excess) {
-		isClosed := func(g *simConn) bool { return g == conns[s] }
+		isClosed := func(conn *simConn) bool { return conn == conns[s] }
 		sim.served = slices.DeleteFunc(sim.served, isClosed)
 		sim.waiting = slices.DeleteFunc(sim.waiting, isClosed)
 		if i < len(stalled) {
@@ -285,25 +309,27 @@ func (sim *simulation) evict(c *Sample) {
 	}
 }
 
-func (sim *simulation) sessionOf(g *simConn, accepted bool) *session {
+func (sim *simulation) sessionOf(conn *simConn, accepted bool) *session {
 	s := &session{class: knownSender}
-	if g.unknown {
+	if conn.unknown {
 		s.class = unknownClient
 	}
-	binary.BigEndian.PutUint64(s.ID[:], g.id)
+
+	binary.BigEndian.PutUint64(s.ID[:], conn.id)
 	s.source = netip.PrefixFrom(netip.AddrFrom4([4]byte(s.ID[4:8])), 32)
 	s.Accepted = accepted
-	s.screened = g.greetWait > 0
-	s.SentData = g.received > 0
-	s.BytesReceived = uint64(g.received)
-	s.SinceReceived = seconds(sim.now - g.queuedAt)
+	s.screened = conn.greetWait > 0
+	s.SentData = conn.received > 0
+	s.BytesReceived = uint64(conn.received)
+	s.SinceReceived = seconds(sim.now - conn.queuedAt)
+
 	switch {
 	case !accepted:
-		s.QueueTime = seconds(sim.now - g.queuedAt)
-	case g.cpuTime <= 0 && g.greetWait <= 0 && !sim.hung:
+		s.QueueTime = seconds(sim.now - conn.queuedAt)
+	case conn.cpuTime <= 0 && conn.greetWait <= 0 && !sim.hung:
 		s.turn = clientTurn
 	}
-	if g.attempt.priority < bpf.PriorityNormal && sim.now-g.queuedAt > lookupAge.Seconds() {
+	if conn.attempt.priority < bpf.PriorityNormal && sim.now-conn.queuedAt > lookupAge.Seconds() {
 		s.name = serverName
 	}
 	return s
@@ -315,6 +341,7 @@ func (s *simServer) serve() (finished []*simConn) {
 	if s.down {
 		return nil
 	}
+
 	if need := float64(len(s.served) + len(s.waiting)); need > s.processes {
 		s.processes = min(s.processes+s.forkRate*tick, float64(s.processLimit), need)
 	} else {
@@ -324,31 +351,33 @@ func (s *simServer) serve() (finished []*simConn) {
 		s.served = append(s.served, s.waiting[0])
 		s.waiting = s.waiting[1:]
 	}
+
 	s.sinceReply += tick
 	if s.hung {
 		return nil
 	}
-	each := tick * min(1, s.cores/float64(max(s.busy(), 1)))
+
+	cpuShare := tick * min(1, s.cores/float64(max(s.busy(), 1)))
 	left := s.served[:0]
-	for _, g := range s.served {
+	for _, conn := range s.served {
 		switch {
-		case g.cpuTime > 0:
-			g.cpuTime -= each
-			if g.cpuTime <= 0 {
+		case conn.cpuTime > 0:
+			conn.cpuTime -= cpuShare
+			if conn.cpuTime <= 0 {
 				s.sinceReply = 0
 			}
-		case g.greetWait > 0:
-			g.greetWait -= tick
+		case conn.greetWait > 0:
+			conn.greetWait -= tick
 		default:
-			g.clientTime -= tick
-			if !g.silent {
-				g.received = max(g.received, 20) + g.dataRate*tick
+			conn.clientTime -= tick
+			if !conn.silent {
+				conn.received = max(conn.received, 20) + conn.dataRate*tick
 			}
 		}
-		if g.cpuTime > 0 || g.clientTime > 0 {
-			left = append(left, g)
+		if conn.cpuTime > 0 || conn.clientTime > 0 {
+			left = append(left, conn)
 		} else {
-			finished = append(finished, g)
+			finished = append(finished, conn)
 		}
 	}
 	s.served = left
@@ -365,8 +394,8 @@ func (s *simServer) rejects(c *connAttempt) bool {
 
 // screened returns the number of sessions in the greet wait.
 func (s *simServer) screened() (n int) {
-	for _, g := range s.served {
-		if g.greetWait > 0 {
+	for _, conn := range s.served {
+		if conn.greetWait > 0 {
 			n++
 		}
 	}
@@ -375,8 +404,8 @@ func (s *simServer) screened() (n int) {
 
 // busy returns the number of sessions that need CPU time.
 func (s *simServer) busy() (n int) {
-	for _, g := range s.served {
-		if g.cpuTime > 0 {
+	for _, conn := range s.served {
+		if conn.cpuTime > 0 {
 			n++
 		}
 	}

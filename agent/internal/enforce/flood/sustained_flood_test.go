@@ -34,14 +34,17 @@ type simResult struct {
 }
 
 // run simulates the flood and the minute after it.
-func (f simFlood) run() (r simResult) {
+func (f simFlood) run() (result simResult) {
 	sim := newSimulation(100, 0.05)
 	sim.detector.ProcessLimit = 100
 	if f.postscreen {
 		sim.rejectsExcess = true
 		sim.greetWait = 6
-		sim.detector.RejectsExcess, sim.detector.Screens = true, true
+		sim.detector.RejectsExcess = true
+		sim.detector.Screens = true
 	}
+
+	// A bot starts its next attempt when the last has ended. Two stalls get its source blocked.
 	points := map[int]int{} // by source
 	attempts, blocked := 0, 0
 	startBot := func(delay float64) {
@@ -50,6 +53,7 @@ func (f simFlood) run() (r simResult) {
 		if f.sources > 0 {
 			source = 1 + attempts%f.sources
 		}
+
 		c := connAttempt{
 			simSession: f.bot,
 			priority:   bpf.PriorityNormal,
@@ -57,7 +61,7 @@ func (f simFlood) run() (r simResult) {
 			timeout:    30,
 			id:         -source,
 		}
-		c.clientTime *= 0.5 + sim.r.Float64()
+		c.clientTime *= 0.5 + sim.rng.Float64()
 		c.blocked = points[source] >= 100
 		if points[source] > 0 {
 			c.priority = bpf.PriorityLow
@@ -66,6 +70,8 @@ func (f simFlood) run() (r simResult) {
 		}
 		sim.connect(c, delay)
 	}
+
+	// Legitimate attempts have their kind plus one as their ID, and bots their negated source.
 	var sent, delivered [3]float64
 	sim.onEnd = func(c *connAttempt, outcome simOutcome) {
 		if c.id > 0 {
@@ -74,8 +80,9 @@ func (f simFlood) run() (r simResult) {
 			}
 			return
 		}
+
 		if outcome == completed || outcome == closedAsStalled {
-			r.botSessions++
+			result.botSessions++
 		}
 		if outcome == closedAsStalled {
 			points[-c.id] += 60
@@ -89,22 +96,24 @@ func (f simFlood) run() (r simResult) {
 			startBot(0)
 		}
 	}
+
 	for range f.concurrent {
-		startBot(3 * sim.r.Float64())
+		startBot(3 * sim.rng.Float64())
 	}
 	for sim.now < f.duration+60 {
-		if sim.now < f.duration-35 && sim.r.Float64() < 3*sim.tick {
-			kind := sim.r.IntN(3)
+		if sim.now < f.duration-35 && sim.rng.Float64() < 3*sim.tick {
+			kind := sim.rng.IntN(3)
 			sent[kind]++
-			sim.connect(legitimateAttempt(sim.r, kind), 0)
+			sim.connect(legitimateAttempt(sim.rng, kind), 0)
 		}
+
 		wasActive := sim.state.Active()
 		sim.step()
 		if wasActive && !sim.state.Active() {
-			r.floodEndedAt = sim.now
+			result.floodEndedAt = sim.now
 		}
-		if r.halfBlockedAt == 0 && f.sources > 0 && 2*blocked >= f.sources {
-			r.halfBlockedAt = sim.now
+		if result.halfBlockedAt == 0 && f.sources > 0 && 2*blocked >= f.sources {
+			result.halfBlockedAt = sim.now
 		}
 		if sim.now >= f.duration && sim.now < f.duration+sim.tick {
 			clear(sim.attempts)
@@ -112,16 +121,19 @@ func (f simFlood) run() (r simResult) {
 			sim.waiting = nil
 		}
 	}
-	r.known = 100 * delivered[0] / sent[0]
-	r.named = 100 * delivered[1] / sent[1]
-	r.unnamed = 100 * delivered[2] / sent[2]
-	return r
+
+	result.known = 100 * delivered[0] / sent[0]
+	result.named = 100 * delivered[1] / sent[1]
+	result.unnamed = 100 * delivered[2] / sent[2]
+	return result
 }
 
-// legitimateAttempt returns a known sender (kind 0), or a first-time sender with (1) or without (2) a mail server's name.
+// legitimateAttempt returns a known sender (kind 0), or a first-time sender with (1) or without (2) a mail server's
+// name.
 func legitimateAttempt(r *rand.Rand, kind int) connAttempt {
 	c := connAttempt{simSession: simSession{unknown: kind > 0, cpuTime: 0.01, clientTime: 1}, timeout: 30, id: 1 + kind}
 	c.priority = []bpf.Priority{bpf.PriorityNormal, bpf.PriorityHighest, bpf.PriorityNormal}[kind]
+
 	switch r.IntN(20) {
 	case 0: // a pause between two commands
 		c.clientTime = 6
@@ -134,7 +146,7 @@ func legitimateAttempt(r *rand.Rand, kind int) connAttempt {
 
 // In floods of minutes, known senders and mail servers are served, other senders keep a share, and flood mode ends.
 func TestLegitimateMailIsDeliveredInSustainedFloods(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, tt := range map[string]struct {
 		flood       simFlood
 		wantUnnamed float64
 	}{
@@ -151,14 +163,20 @@ func TestLegitimateMailIsDeliveredInSustainedFloods(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c.flood.duration = 300
-			r := c.flood.run()
-			t.Logf("%+v", r)
-			if r.known < 99 || r.named < 95 || r.unnamed < c.wantUnnamed {
-				t.Errorf("delivered %.0f%% for known, %.0f%% for named and %.0f%% for unnamed senders; want 99, 95 and %.0f",
-					r.known, r.named, r.unnamed, c.wantUnnamed)
+			tt.flood.duration = 300
+			result := tt.flood.run()
+			t.Logf("result: %+v", result)
+
+			if result.known < 99 {
+				t.Errorf("delivered %.1f%% for known senders, want at least 99%%", result.known)
 			}
-			if late := r.floodEndedAt - c.flood.duration; late < 0 || late > 35 {
+			if result.named < 95 {
+				t.Errorf("delivered %.1f%% for senders with a mail server's name, want at least 95%%", result.named)
+			}
+			if result.unnamed < tt.wantUnnamed {
+				t.Errorf("delivered %.1f%% for other senders, want at least %.0f%%", result.unnamed, tt.wantUnnamed)
+			}
+			if late := result.floodEndedAt - tt.flood.duration; late < 0 || late > 35 {
 				t.Errorf("flood mode ended %.0f s after the attack, want at most 35", late)
 			}
 		})
@@ -170,13 +188,14 @@ func TestFloodConverges(t *testing.T) {
 	for _, bot := range []simSession{idleBot, drippingBot} {
 		t.Run(fmt.Sprintf("silent=%v", bot.silent), func(t *testing.T) {
 			t.Parallel()
-			r := simFlood{bot: bot, concurrent: 300, sources: 1500, named: 0.02, duration: 600}.run()
-			t.Logf("%+v", r)
-			if r.halfBlockedAt == 0 || r.halfBlockedAt > 300 {
-				t.Errorf("half of the attackers were blocked after %.0f s, want at most 300", r.halfBlockedAt)
+			result := simFlood{bot: bot, concurrent: 300, sources: 1500, named: 0.02, duration: 600}.run()
+			t.Logf("result: %+v", result)
+
+			if result.halfBlockedAt == 0 || result.halfBlockedAt > 300 {
+				t.Errorf("half of the attackers were blocked after %.0f s, want at most 300", result.halfBlockedAt)
 			}
-			if r.floodEndedAt == 0 || r.floodEndedAt > 600 {
-				t.Errorf("flood mode last ended after %.0f s, want at most 600", r.floodEndedAt)
+			if result.floodEndedAt == 0 || result.floodEndedAt > 600 {
+				t.Errorf("flood mode last ended after %.0f s, want at most 600", result.floodEndedAt)
 			}
 		})
 	}

@@ -42,7 +42,9 @@ func (t *progressTracker) usage(list []*session, d *debts) (u usage) {
 			continue
 		}
 		u.sessions++
-		switch isPaid := d.isPaid(s); {
+
+		isPaid := d.isPaid(s)
+		switch {
 		case s.class != unknownClient:
 		case s.isWasteful(isPaid):
 			u.wasteful++
@@ -62,6 +64,7 @@ func (t *progressTracker) unpaidShare(d *debts) float64 {
 			total += s.silence()
 		}
 	}
+
 	for _, s := range t.settled {
 		duration := s.lastSeen.Sub(s.firstSeen) + SuspectedFloodInterval
 		total += duration
@@ -70,6 +73,7 @@ func (t *progressTracker) unpaidShare(d *debts) float64 {
 			count++
 		}
 	}
+
 	if count < minSignificantSessions {
 		return 0
 	}
@@ -97,5 +101,7 @@ func (ctl *controller) isBurstOfNewClients(list []*session, now time.Time) bool 
 			sources[s.source] = true
 		}
 	}
-	return ctl.processLimit.RejectsExcess && float64(len(sources)) >= nearlyFullFraction*float64(ctl.processLimit.Limit)
+
+	areMany := float64(len(sources)) >= nearlyFullFraction*float64(ctl.processLimit.Limit)
+	return ctl.processLimit.RejectsExcess && areMany
 }
