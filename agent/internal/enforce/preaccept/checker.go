@@ -18,7 +18,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
-	"slices"
 	"sync"
 	"time"
 
@@ -50,6 +49,7 @@ const (
 	saveInterval            = 10 * time.Second // minimum time between two saves of the limiter's state
 	knownSenderSyncInterval = 6 * time.Hour
 	maxRetainedResults      = 8192 // maximum number of lookup results kept for `mxshieldctl why`
+	averagedLookups         = 16   // inverse weight of a new duration in the moving average of the status
 )
 
 // Checker looks up new sources in the DNSBLs before their first connection is accepted. It is nil unless
@@ -73,8 +73,7 @@ type Checker struct {
 	synReportsFailed bool      // whether reading the BPF program's reports of new sources has failed
 	inFlight         map[netip.Prefix]struct{}
 	results          map[netip.Prefix]*lookupResult
-	resultKeys       []netip.Prefix // ring buffer of the keys in the results map; the oldest is at nextKeyIndex
-	nextKeyIndex     int
+	resultKeys       []netip.Prefix // keys of results, oldest first
 	stats            control.PreAcceptStatus
 }
 
@@ -116,6 +115,7 @@ func New(o Options) *Checker {
 	if !o.DNS.BeforeAccept || o.Shield == nil {
 		return nil
 	}
+
 	c := &Checker{
 		opts:         o,
 		log:          o.Log,
@@ -131,6 +131,7 @@ func New(o Options) *Checker {
 		inFlight:     map[netip.Prefix]struct{}{},
 		results:      map[netip.Prefix]*lookupResult{},
 	}
+
 	c.limiter.load(saved, time.Now())
 	o.State.Register(limiterKey, c.save)
 	return c
@@ -154,13 +155,17 @@ const limiterKey = "hold"
 func (c *Checker) save() ([]byte, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	now := time.Now()
-	if since := now.Sub(c.lastSaved); !c.limiter.dirty || !c.stopped && since >= 0 && since < saveInterval {
+	sinceSave := now.Sub(c.lastSaved)
+	isTooSoon := !c.stopped && sinceSave >= 0 && sinceSave < saveInterval
+	if !c.limiter.dirty || isTooSoon {
 		return nil, false
 	}
-	b := c.limiter.save()
+
+	state := c.limiter.save()
 	c.lastSaved = now
-	return b, b != nil
+	return state, state != nil
 }
 
 // Reconfigure applies the block threshold and the query limits of a new config. It cannot turn the check on or off,
@@ -168,10 +173,12 @@ func (c *Checker) save() ([]byte, bool) {
 func (c *Checker) Reconfigure(dns *config.DNS) {
 	budget := HoldBudget(dns.Lists)
 	if err := c.shield.SetHoldBudget(budget); err != nil {
-		c.warnings.Warn("hold budget", "cannot update the pre-accept lookup rate in the eBPF filter, so the previous limit still applies", err)
+		c.warnings.Warn("hold budget", "cannot update the pre-accept lookup rate in the eBPF filter, "+
+			"so the previous limit still applies", err)
 		return
 	}
 	c.warnings.Clear("hold budget")
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.threshold = dns.BeforeAcceptThreshold(c.opts.BlockThreshold)
@@ -187,6 +194,7 @@ func (c *Checker) Run(ctx context.Context) {
 	if c == nil {
 		return
 	}
+
 	var wg sync.WaitGroup
 	defer func() {
 		wg.Wait()
@@ -194,20 +202,24 @@ func (c *Checker) Run(ctx context.Context) {
 		c.stopped = true
 		c.mu.Unlock()
 	}()
+
 	c.syncKnownSenders(ctx)
 	wg.Go(func() {
-		err := c.shield.FirstSeen(ctx, func(f bpf.HeldSYN) { c.handleFirstSYN(ctx, &wg, f) })
+		err := c.shield.FirstSeen(ctx, func(syn bpf.HeldSYN) { c.handleFirstSYN(ctx, &wg, syn) })
 		if err != nil {
 			c.mu.Lock()
 			c.synReportsFailed = true
 			c.mu.Unlock()
-			c.warnings.Warn("hold", "the pre-accept DNSBL lookup (dns.before_accept) has stopped, so new clients are accepted unchecked", err)
+			c.warnings.Warn("hold", "the pre-accept DNSBL lookup (dns.before_accept) has stopped, "+
+				"so new clients are accepted unchecked", err)
 		}
 	})
-	beat := time.NewTicker(leaseRenewInterval)
-	known := time.NewTicker(knownSenderSyncInterval)
-	defer beat.Stop()
-	defer known.Stop()
+
+	renewTicker := time.NewTicker(leaseRenewInterval)
+	defer renewTicker.Stop()
+	syncTicker := time.NewTicker(knownSenderSyncInterval)
+	defer syncTicker.Stop()
+
 	for {
 		c.renewLease()
 		select {
@@ -215,9 +227,9 @@ func (c *Checker) Run(ctx context.Context) {
 			// Ignore the error: the BPF program stops delaying SYNs anyway when its lease expires.
 			_ = c.shield.HoldAlive(time.Time{}, time.Time{})
 			return
-		case <-beat.C:
+		case <-renewTicker.C:
 		case <-c.wake:
-		case <-known.C:
+		case <-syncTicker.C:
 			c.syncKnownSenders(ctx)
 		}
 	}
@@ -227,60 +239,68 @@ func (c *Checker) Run(ctx context.Context) {
 // blocks that were caused by a DNSBL that has since been suspended.
 func (c *Checker) renewLease() {
 	now := time.Now()
-	v4, v6, why := c.canHold(now)
-	until := func(open bool) time.Time {
-		if !open {
+	v4, v6, reason := c.canHold(now)
+
+	until := func(canHold bool) time.Time {
+		if !canHold {
 			return time.Time{}
 		}
 		return now.Add(holdLease)
 	}
 	if err := c.shield.HoldAlive(until(v4), until(v6)); err != nil {
-		v4, v6, why = false, false, err.Error()
+		v4, v6 = false, false
+		reason = err.Error()
 	}
+
 	c.mu.Lock()
-	was := c.stats
-	c.stats.IPv4, c.stats.IPv6, c.stats.Why = v4, v6, why
-	var wrong []netip.Prefix
-	for _, a := range c.results {
-		if now.Before(a.block.Until) && !c.lists.IsStillValid(&a.finding) {
-			wrong = append(wrong, a.block.Prefix)
-			a.block = block.Entry{}
-			a.summary += "; block lifted because the list was suspended"
+	previous := c.stats
+	c.stats.IPv4, c.stats.IPv6 = v4, v6
+	c.stats.Why = reason
+	var invalid []netip.Prefix
+	for _, result := range c.results {
+		if now.Before(result.block.Until) && !c.lists.IsStillValid(&result.finding) {
+			invalid = append(invalid, result.block.Prefix)
+			result.block = block.Entry{}
+			result.summary += "; block lifted because the list was suspended"
 		}
 	}
 	c.mu.Unlock()
-	for _, p := range wrong {
+
+	for _, p := range invalid {
 		c.opts.Decide(engine.InvalidListing(p))
 		c.StopHolding(sourceOf(p.Addr()))
 	}
+
 	on := v4 || v6
-	wasOn := was.IPv4 || was.IPv6
-	if on == wasOn && (on || was.Why != "") {
+	wasOn := previous.IPv4 || previous.IPv6
+	isFirstPause := !on && previous.Why == ""
+	if on == wasOn && !isFirstPause {
 		return
 	}
 	switch {
 	case on && c.warnings.ShouldLog("hold on", time.Minute, now):
 		c.log.Info("pre-accept DNSBL lookup active", "ipv4", v4, "ipv6", v6)
 	case !on && c.warnings.ShouldLog("hold off", time.Minute, now):
-		c.log.Info("pre-accept DNSBL lookup paused; new clients are accepted unchecked", "reason", why)
+		c.log.Info("pre-accept DNSBL lookup paused; new clients are accepted unchecked", "reason", reason)
 	}
 }
 
 // canHold reports, for IPv4 and for IPv6, whether the first SYNs of new sources may currently be delayed for a DNSBL
 // check. If neither may, it also returns the reason.
-func (c *Checker) canHold(now time.Time) (v4, v6 bool, why string) {
+func (c *Checker) canHold(now time.Time) (v4, v6 bool, reason string) {
 	c.mu.Lock()
 	readFailed := c.synReportsFailed
-	why = c.limiter.suspendReason(now)
+	reason = c.limiter.suspendReason(now)
 	points := c.threshold
 	c.mu.Unlock()
+
 	switch {
 	case readFailed:
 		return false, false, "cannot read new connections from the eBPF filter"
 	case c.opts.IsOff():
 		return false, false, "filtering is off"
-	case why != "":
-		return false, false, why
+	case reason != "":
+		return false, false, reason
 	case len(c.lookupSlots) == cap(c.lookupSlots):
 		return false, false, "too many lookups are pending"
 	case c.allResolversDown():
@@ -308,11 +328,14 @@ func (c *Checker) syncKnownSenders(ctx context.Context) {
 		}
 		list = append(list, source.Addr())
 	}
+
 	if err := c.shield.MarkSeen(list); err != nil {
-		c.warnings.Warn("hold known", "cannot write the clients with mail credit to the eBPF filter, so the pre-accept DNSBL lookup may delay them by a second", err)
+		c.warnings.Warn("hold known", "cannot write the clients with mail credit to the eBPF filter, "+
+			"so the pre-accept DNSBL lookup may delay them by a second", err)
 		return
 	}
 	c.warnings.Clear("hold known")
+
 	c.mu.Lock()
 	c.stats.Known = len(list)
 	c.mu.Unlock()
@@ -320,15 +343,17 @@ func (c *Checker) syncKnownSenders(ctx context.Context) {
 
 // handleFirstSYN starts the DNSBL lookup for a source whose first SYN the BPF program has dropped. It does not wait for
 // the result.
-func (c *Checker) handleFirstSYN(ctx context.Context, wg *sync.WaitGroup, f bpf.HeldSYN) {
+func (c *Checker) handleFirstSYN(ctx context.Context, wg *sync.WaitGroup, syn bpf.HeldSYN) {
 	now := time.Now()
-	key := sourceOf(f.Source)
+	key := sourceOf(syn.Source)
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stats.Held++
 	if c.limiter.recordHeld(now) {
 		c.wake.Notify()
 	}
+
 	if _, running := c.inFlight[key]; running {
 		return
 	}
@@ -338,9 +363,10 @@ func (c *Checker) handleFirstSYN(ctx context.Context, wg *sync.WaitGroup, f bpf.
 		c.stats.Busy++
 		return
 	}
+
 	c.inFlight[key] = struct{}{}
 	wg.Go(func() {
-		c.checkSource(ctx, f)
+		c.checkSource(ctx, syn)
 		c.mu.Lock()
 		delete(c.inFlight, key)
 		c.mu.Unlock()
@@ -349,15 +375,15 @@ func (c *Checker) handleFirstSYN(ctx context.Context, wg *sync.WaitGroup, f bpf.
 }
 
 // checkSource looks up a new source in the DNSBLs and then blocks or admits it.
-func (c *Checker) checkSource(ctx context.Context, f bpf.HeldSYN) {
+func (c *Checker) checkSource(ctx context.Context, syn bpf.HeldSYN) {
 	start := time.Now()
-	result := &lookupResult{startedAt: start, finding: dnslist.Finding{Source: f.Source}}
-	if !c.opts.Engine.CanBlockSYN(f.Source, start) {
+	result := &lookupResult{startedAt: start, finding: dnslist.Finding{Source: syn.Source}}
+	if !c.opts.Engine.CanBlockSYN(syn.Source, start) {
 		c.finishLookup(result, &c.stats.Spared, exemptSummary)
 		return
 	}
-	until := f.Until.Add(-lookupDeadlineMargin)
-	nameUnresolved := false
+
+	until := syn.Until.Add(-lookupDeadlineMargin)
 	var names chan resolve.Names
 	if c.dnsAllowlist.NeedsReverseDNS() { // a DNS-based allowlist entry may cover the source
 		names = make(chan resolve.Names, 1)
@@ -366,22 +392,26 @@ func (c *Checker) checkSource(ctx context.Context, f bpf.HeldSYN) {
 		wg.Go(func() {
 			ctx, cancel := context.WithDeadline(ctx, until)
 			defer cancel()
-			names <- c.resolver.FCrDNS(ctx, f.Source)
+			names <- c.resolver.FCrDNS(ctx, syn.Source)
 		})
 	}
+
 	c.mu.Lock()
 	points := c.threshold
 	c.mu.Unlock()
-	c.lists.CheckBeforeAccept(ctx, f.Source, until, points, func(found dnslist.Finding, listed bool) {
+	nameUnresolved := false
+	c.lists.CheckBeforeAccept(ctx, syn.Source, until, points, func(found dnslist.Finding, listed bool) {
 		if listed && names != nil {
-			n := <-names
-			c.dnsAllowlist.ObservePTRNames(f.Source, &n)
-			nameUnresolved = n.State == resolve.StateTemporary
+			ptr := <-names
+			c.dnsAllowlist.ObservePTRNames(syn.Source, &ptr)
+			nameUnresolved = ptr.State == resolve.StateTemporary
 		}
+
 		now := time.Now()
-		result.finding, result.duration = found, now.Sub(start)
+		result.finding = found
+		result.duration = now.Sub(start)
 		switch {
-		case !now.Before(f.Until):
+		case !now.Before(syn.Until):
 			// The source has already been admitted, so it will be scored from the log like any other.
 			c.finishLookup(result, &c.stats.Unanswered, "timed out")
 		case !listed && len(found.FailedLists) > 0:
@@ -398,25 +428,27 @@ const exemptSummary = "exempt from DNSBL blocks"
 
 // submitListing lets the engine decide on a listed source, and completes its check.
 func (c *Checker) submitListing(result *lookupResult, nameUnresolved bool) {
-	f := &result.finding
-	decisions := c.opts.Decide(engine.ListedSYN{Client: f.Source, TTL: max(f.TTL, minBlockDuration)})
+	finding := &result.finding
+	decisions := c.opts.Decide(engine.ListedSYN{Client: finding.Source, TTL: max(finding.TTL, minBlockDuration)})
 	if len(decisions) == 0 {
 		c.finishLookup(result, &c.stats.Spared, exemptSummary)
 		return
 	}
 
-	switch d := &decisions[0]; {
-	case d.Gate != nil:
-		c.finishLookup(result, &c.stats.Spared, "not blocked: "+d.Reason)
-	case d.Result.Unenforced != "":
-		c.finishLookup(result, &c.stats.Spared, "cannot write the block to the eBPF filter: "+d.Result.Unenforced)
+	decision := &decisions[0]
+	switch {
+	case decision.Gate != nil:
+		c.finishLookup(result, &c.stats.Spared, "not blocked: "+decision.Reason)
+	case decision.Result.Unenforced != "":
+		summary := "cannot write the block to the eBPF filter: " + decision.Result.Unenforced
+		c.finishLookup(result, &c.stats.Spared, summary)
 	default:
-		result.block = d.Result.Entry
-		c.warnings.LogBlock(result.block, "pre-accept DNSBL lookup: "+f.Describe(), "", time.Now())
+		result.block = decision.Result.Entry
+		c.warnings.LogBlock(result.block, "pre-accept DNSBL lookup: "+finding.Describe(), "", time.Now())
 		if nameUnresolved { // a later lookup of the source's PTR name may match an allowlist entry and lift the block
-			c.opts.RetryNameLookup(f.Source)
+			c.opts.RetryNameLookup(finding.Source)
 		}
-		c.finishLookup(result, &c.stats.Listed, f.Describe())
+		c.finishLookup(result, &c.stats.Listed, finding.Describe())
 	}
 }
 
@@ -424,48 +456,56 @@ func (c *Checker) submitListing(result *lookupResult, nameUnresolved bool) {
 // blocked, to report it again after the block expires. It also increments the given status counter and retains the
 // result for `mxshieldctl why`.
 func (c *Checker) finishLookup(result *lookupResult, count *uint64, summary string) {
-	result.summary = summary
-	what := c.shield.Release
+	updateFilter := c.shield.Release
 	if result.block.Prefix.IsValid() {
-		what = c.shield.Forget
+		updateFilter = c.shield.Forget
 	}
-	err := what(result.finding.Source)
+	result.summary = summary
+	if err := updateFilter(result.finding.Source); err != nil {
+		result.summary += "; cannot update the eBPF filter: " + err.Error()
+	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	*count++
 	if ms := float64(result.duration) / float64(time.Millisecond); ms > 0 {
-		if c.stats.Millis == 0 {
-			c.stats.Millis = ms
-		}
-		c.stats.Millis += (ms - c.stats.Millis) / 16
+		average := cmp.Or(c.stats.Millis, ms)
+		c.stats.Millis = average + (ms-average)/averagedLookups
 	}
-	if err != nil {
-		result.summary += "; cannot update the eBPF filter: " + err.Error()
-	}
+	c.retainLocked(result)
+}
+
+// retainLocked stores a result for Explain. If there are too many, it discards the oldest.
+func (c *Checker) retainLocked(result *lookupResult) {
 	key := sourceOf(result.finding.Source)
 	address := netip.PrefixFrom(result.finding.Source, result.finding.Source.BitLen())
 	if result.block.Prefix == address || c.results[address] != nil {
 		key = address // the next lookup in its /64 must not replace the result
 	}
-	if _, known := c.results[key]; !known {
-		if len(c.resultKeys) < maxRetainedResults {
-			c.resultKeys = append(c.resultKeys, key)
-		} else {
-			delete(c.results, c.resultKeys[c.nextKeyIndex])
-			c.resultKeys[c.nextKeyIndex] = key
-			c.nextKeyIndex = (c.nextKeyIndex + 1) % maxRetainedResults
-		}
+
+	if c.results[key] == nil {
+		c.resultKeys = append(c.resultKeys, key)
+	}
+	if len(c.resultKeys) > maxRetainedResults {
+		delete(c.results, c.resultKeys[0])
+		c.resultKeys = c.resultKeys[1:]
 	}
 	c.results[key] = result
 }
 
 // StopHolding instructs the BPF program not to delay the SYNs of a source that an operator has unblocked.
 func (c *Checker) StopHolding(p netip.Prefix) {
-	if c == nil || !p.IsSingleIP() && p != sourceOf(p.Addr()) {
+	if c == nil {
 		return
 	}
-	if err := c.shield.MarkSeen([]netip.Addr{p.Addr()}); err != nil && !errors.Is(err, context.Canceled) {
-		c.log.Warn("cannot exempt an unblocked client from the pre-accept DNSBL lookup; it may be delayed by a second", "prefix", p, "error", err)
+	if !p.IsSingleIP() && p != sourceOf(p.Addr()) {
+		return
+	}
+
+	err := c.shield.MarkSeen([]netip.Addr{p.Addr()})
+	if err != nil && !errors.Is(err, context.Canceled) {
+		c.log.Warn("cannot exempt an unblocked client from the pre-accept DNSBL lookup; it may be delayed by a second",
+			"prefix", p, "error", err)
 	}
 }
 
@@ -474,17 +514,20 @@ func (c *Checker) Explain(p netip.Prefix) string {
 	if c == nil {
 		return ""
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	a := cmp.Or(c.results[p], c.results[sourceOf(p.Addr())])
-	if a == nil {
+	result := cmp.Or(c.results[p], c.results[sourceOf(p.Addr())])
+	if result == nil {
 		return ""
 	}
-	s := fmt.Sprintf("DNSBLs queried at %s, before its first connection was accepted", control.LocalTime(a.startedAt))
-	if a.duration > 0 {
-		s += fmt.Sprintf(" (%d ms)", a.duration.Milliseconds())
+
+	text := fmt.Sprintf("DNSBLs queried at %s, before its first connection was accepted",
+		control.LocalTime(result.startedAt))
+	if result.duration > 0 {
+		text += fmt.Sprintf(" (%d ms)", result.duration.Milliseconds())
 	}
-	return s + ": " + a.summary
+	return text + ": " + result.summary
 }
 
 // Status adds the statistics and warnings of the pre-accept check to the status.
@@ -493,24 +536,25 @@ func (c *Checker) Status(to *control.Status, warnings map[string]string) {
 		return
 	}
 	unreported := c.shield.UnreportedSYNs()
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	s := c.stats
-	s.Points = c.threshold
-	s.Budget = int(c.limiter.holdsPerSecond)
-	s.Untold = unreported
-	to.Hold = &s
-	if s.Why != "" {
-		warnings["hold off"] = "the pre-accept DNSBL lookup is paused, so new clients are accepted unchecked: " + s.Why
+	stats := c.stats
+	stats.Points = c.threshold
+	stats.Budget = int(c.limiter.holdsPerSecond)
+	stats.Untold = unreported
+	to.Hold = &stats
+
+	if stats.Why != "" {
+		warnings["hold off"] = "the pre-accept DNSBL lookup is paused, " +
+			"so new clients are accepted unchecked: " + stats.Why
 	}
 }
 
 // Describe explains the dns.before_accept setting for `mxshield-agent check`.
 func Describe(points float64, lists []dnsbl.List) string {
-	names := make([]string, 0, len(lists))
-	for _, l := range lists {
-		names = append(names, l.Name)
-	}
-	slices.Sort(names)
-	return fmt.Sprintf("a client's first connection of the day is delayed by a second to query %s; at %g points or more, the client is blocked for as long as it is listed; at most %s delayed per second", hint.Count(len(names), "list", "lists"), points, hint.Count(HoldBudget(lists), "connection is", "connections are"))
+	return fmt.Sprintf("a client's first connection of the day is delayed by a second to query %s; "+
+		"at %g points or more, the client is blocked for as long as it is listed; at most %s delayed per second",
+		hint.Count(len(lists), "list", "lists"), points,
+		hint.Count(HoldBudget(lists), "connection is", "connections are"))
 }

@@ -26,14 +26,16 @@ func TestListedSourceIsBlockedBeforeAccept(t *testing.T) {
 	dir := agenttest.MountBPFFS(t)
 	send := agenttest.Veth(t, "eth0")
 	agenttest.LinkUp(t, "eth0")
-	n, r, _ := resolvetest.Serve(t)
-	n.Set("2.0.0.127.bl.example.net.", "A", "127.0.0.2")
-	n.Set("1.0.18.198.bl.example.net.", "A", "127.0.0.3")
-	l, err := dnsbl.ParseSite("bl.example.net=127.0.0.[2..11]")
+
+	server, resolver, _ := resolvetest.Serve(t)
+	server.Set("2.0.0.127.bl.example.net.", "A", "127.0.0.2")
+	server.Set("1.0.18.198.bl.example.net.", "A", "127.0.0.3")
+	list, err := dnsbl.ParseSite("bl.example.net=127.0.0.[2..11]")
 	if err != nil {
 		t.Fatal(err)
 	}
-	lists := []dnsbl.List{l}
+	lists := []dnsbl.List{list}
+
 	log := slog.New(slog.DiscardHandler)
 	shield, err := bpf.Open(bpf.Options{
 		Pins:       dir + "/pins",
@@ -51,7 +53,7 @@ func TestListedSourceIsBlockedBeforeAccept(t *testing.T) {
 	}
 	t.Cleanup(shield.Close)
 
-	d := agenttest.New(t, agenttest.Resolver(r), func(o *wiring.Options) {
+	agent := agenttest.New(t, agenttest.Resolver(resolver), func(o *wiring.Options) {
 		o.Shield = shield
 		c := &o.Config.DNS
 		c.Lists = lists
@@ -59,17 +61,19 @@ func TestListedSourceIsBlockedBeforeAccept(t *testing.T) {
 		c.BeforeAccept = true
 		c.BeforeAcceptPoints = 30
 	})
-	if err := d.Attachment.Attach(); err != nil {
+	if err := agent.Attachment.Attach(); err != nil {
 		t.Fatal(err)
 	}
-	agenttest.Go(t, d.Preaccept.Run, func(ctx context.Context) { _ = d.DNSLists.Run(ctx, d.Driver.Submit) })
+
+	agenttest.Go(t, agent.Preaccept.Run, func(ctx context.Context) { _ = agent.DNSLists.Run(ctx, agent.Driver.Submit) })
 	stats := func() control.PreAcceptStatus {
 		var s control.Status
-		d.Preaccept.Status(&s, map[string]string{})
+		agent.Preaccept.Status(&s, map[string]string{})
 		return *s.Hold
 	}
 	agenttest.Eventually(t, "new clients are delayed", func() bool { return stats().IPv4 })
 
+	// Only the listed one of two new sources is blocked.
 	listed := netip.MustParseAddr("198.18.0.1")
 	clean := netip.MustParseAddr("198.18.0.2")
 	for _, a := range []netip.Addr{listed, clean} {
@@ -81,38 +85,57 @@ func TestListedSourceIsBlockedBeforeAccept(t *testing.T) {
 		s := stats()
 		return s.Listed == 1 && s.Clean == 1
 	})
-	if !d.Drops("198.18.0.1") || d.Drops("198.18.0.2") {
-		t.Errorf("listed: blocked %t, clean: blocked %t", d.Drops("198.18.0.1"), d.Drops("198.18.0.2"))
+	if !agent.Drops("198.18.0.1") {
+		t.Error("the listed client is not blocked, want a block")
 	}
-	if w, err := d.Server.Why(netip.PrefixFrom(listed, 32)); err != nil || !strings.Contains(w.Before, "before its first connection was accepted") {
-		t.Errorf("why: %v %q", err, w.Before)
+	if agent.Drops("198.18.0.2") {
+		t.Error("the client that is not listed is blocked, want no block")
 	}
-	if _, err := d.Server.Unblock("root", []netip.Prefix{netip.PrefixFrom(listed, 32)}, time.Hour, ""); err != nil {
+
+	prefix := netip.PrefixFrom(listed, 32)
+	why, err := agent.Server.Why(prefix)
+	if err != nil {
+		t.Fatalf("Why(%s): %v", prefix, err)
+	}
+	if want := "before its first connection was accepted"; !strings.Contains(why.Before, want) {
+		t.Errorf("Why(%s).Before = %q, want %q in it", prefix, why.Before, want)
+	}
+
+	// After an unblock, its SYN is not held. The BPF program would report it before that of the third client.
+	if _, err := agent.Server.Unblock("root", []netip.Prefix{prefix}, time.Hour, ""); err != nil {
 		t.Fatal(err)
 	}
-	for _, a := range []netip.Addr{listed, netip.MustParseAddr("198.18.0.3")} { // the BPF program reports the SYNs in this order
+	for _, a := range []netip.Addr{listed, netip.MustParseAddr("198.18.0.3")} {
 		if err := send(synFrame(a)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	agenttest.Eventually(t, "the third client was looked up", func() bool { return stats().Clean == 2 })
-	if s := stats(); s.Held != 3 || d.Drops("198.18.0.1") {
-		t.Errorf("after unblock: held %d, blocked %t", s.Held, d.Drops("198.18.0.1"))
+	if got := stats().Held; got != 3 {
+		t.Errorf("after the unblock, %d SYNs have been held, want 3", got)
+	}
+	if agent.Drops("198.18.0.1") {
+		t.Error("after the unblock, the listed client is blocked, want no block")
 	}
 }
 
 // synFrame returns a SYN to port 25.
 func synFrame(from netip.Addr) []byte {
-	b := make([]byte, 14+20+20)
-	b[12], b[13] = 0x08, 0x00 // IPv4
-	ip := b[14:34]
-	tcp := b[34:]
-	ip[0], ip[8], ip[9] = 0x45, 64, 6
-	binary.BigEndian.PutUint16(ip[2:], 40)
+	frame := make([]byte, 14+20+20)
+	binary.BigEndian.PutUint16(frame[12:], 0x0800) // IPv4
+
+	ip := frame[14:34]
+	ip[0] = 0x45                           // version and header length
+	binary.BigEndian.PutUint16(ip[2:], 40) // total length
+	ip[8] = 64                             // TTL
+	ip[9] = 6                              // TCP
 	copy(ip[12:], from.AsSlice())
 	copy(ip[16:], []byte{198, 18, 9, 9})
+
+	tcp := frame[34:]
 	binary.BigEndian.PutUint16(tcp, 40000)
 	binary.BigEndian.PutUint16(tcp[2:], 25)
-	tcp[12], tcp[13] = 5<<4, 0x02
-	return b
+	tcp[12] = 5 << 4 // header length
+	tcp[13] = 0x02   // SYN
+	return frame
 }

@@ -49,7 +49,8 @@ func newHoldLimiter(budget int, now time.Time) holdLimiter {
 func (l *holdLimiter) setBudget(budget int, now time.Time) {
 	l.advance(now)
 	l.holdsPerSecond = float64(budget)
-	l.floodLevel = min(l.floodLevel, maxFloodLevel*l.holdsPerSecond) // lowering the budget must not by itself trigger flood detection
+	// Lowering the budget must not by itself trigger flood detection.
+	l.floodLevel = min(l.floodLevel, maxFloodLevel*l.holdsPerSecond)
 }
 
 // savedLimiter is the persisted form of a holdLimiter. It omits the floodLevel field.
@@ -60,8 +61,20 @@ type savedLimiter struct {
 	Pause       time.Duration `json:"pause"`
 }
 
+// isValid reports whether the values are within their ranges.
+func (s *savedLimiter) isValid() bool {
+	hasValidTokens := s.DailyTokens >= 0 && s.DailyTokens <= bpf.DailyHolds
+	return hasValidTokens && s.Pause >= 0 && s.Pause <= maxPause
+}
+
+// save returns the encoded state, or nil if it cannot be encoded.
 func (l *holdLimiter) save() []byte {
-	b, err := json.Marshal(savedLimiter{l.updatedAt.UTC().Round(0), l.dailyTokens, l.pausedUntil.UTC().Round(0), l.pauseDuration})
+	b, err := json.Marshal(savedLimiter{
+		UpdatedAt:   l.updatedAt.UTC().Round(0),
+		DailyTokens: l.dailyTokens,
+		PausedUntil: l.pausedUntil.UTC().Round(0),
+		Pause:       l.pauseDuration,
+	})
 	if err != nil {
 		return nil
 	}
@@ -71,15 +84,17 @@ func (l *holdLimiter) save() []byte {
 
 // load restores a saved limiter. It ignores a state that is malformed or out of range.
 func (l *holdLimiter) load(saved []byte, now time.Time) {
-	var k savedLimiter
-	if json.Unmarshal(saved, &k) != nil || k.DailyTokens < 0 || k.DailyTokens > bpf.DailyHolds || k.Pause < 0 || k.Pause > maxPause {
+	var state savedLimiter
+	if json.Unmarshal(saved, &state) != nil || !state.isValid() {
 		return
 	}
-	l.updatedAt = k.UpdatedAt
-	l.dailyTokens = k.DailyTokens
-	l.pausedUntil = k.PausedUntil
-	l.pauseDuration = k.Pause
+
+	l.updatedAt = state.UpdatedAt
+	l.dailyTokens = state.DailyTokens
+	l.pausedUntil = state.PausedUntil
+	l.pauseDuration = state.Pause
 	l.dailyLimitReached = l.dailyTokens < minTokensToResume
+
 	for range 24 { // each call of advance covers at most an hour, and the daily tokens refill within 24 hours
 		if !l.updatedAt.Add(time.Hour).Before(now) {
 			break
@@ -89,12 +104,14 @@ func (l *holdLimiter) load(saved []byte, now time.Time) {
 	l.advance(now)
 }
 
+// advance drains the leaky bucket and refills the daily tokens for the time since the last call.
 func (l *holdLimiter) advance(now time.Time) {
 	// Count at most an hour, in case the system clock has jumped.
-	s := min(max(0, now.Sub(l.updatedAt).Seconds()), 3600)
+	seconds := min(max(0, now.Sub(l.updatedAt).Seconds()), 3600)
 	l.updatedAt = now
-	l.floodLevel = max(0, l.floodLevel-s*l.holdsPerSecond/2)
-	l.dailyTokens = min(bpf.DailyHolds, l.dailyTokens+s*bpf.DailyHolds/86400)
+	l.floodLevel = max(0, l.floodLevel-seconds*l.holdsPerSecond/2)
+	l.dailyTokens = min(bpf.DailyHolds, l.dailyTokens+seconds*bpf.DailyHolds/86400)
+
 	if l.dailyTokens >= minTokensToResume {
 		l.dailyLimitReached = false
 	}
@@ -109,23 +126,29 @@ func (l *holdLimiter) recordHeld(now time.Time) (suspend bool) {
 	l.floodLevel++
 	l.dailyTokens--
 	l.dirty = true
+
 	if l.dailyTokens < 1 && !l.dailyLimitReached {
 		l.dailyLimitReached = true
 		suspend = true
 	}
 	if l.floodLevel > maxFloodLevel*l.holdsPerSecond {
 		l.pauseDuration = min(maxPause, max(minPause, 2*l.pauseDuration))
-		l.floodLevel, l.pausedUntil, suspend = 0, now.Add(l.pauseDuration), true
+		l.pausedUntil = now.Add(l.pauseDuration)
+		l.floodLevel = 0
+		suspend = true
 	}
 	return suspend
 }
 
 // suspendReason returns the reason why SYNs must not be delayed now, or "" if they may be.
-func (l *holdLimiter) suspendReason(now time.Time) (why string) {
+func (l *holdLimiter) suspendReason(now time.Time) string {
 	l.advance(now)
-	switch left := l.pausedUntil.Sub(now); {
+
+	left := l.pausedUntil.Sub(now)
+	switch {
 	case left > 0 && left <= maxPause:
-		return fmt.Sprintf("too many new clients (%.0f or more per second); retrying at %s", l.holdsPerSecond/2, control.LocalTime(l.pausedUntil))
+		return fmt.Sprintf("too many new clients (%.0f or more per second); retrying at %s",
+			l.holdsPerSecond/2, control.LocalTime(l.pausedUntil))
 	case l.dailyLimitReached:
 		return fmt.Sprintf("the daily limit of %d delayed clients has been reached", bpf.DailyHolds)
 	}

@@ -23,127 +23,164 @@ func (l *holdLimiter) offer(now *time.Time, d time.Duration, n int) (held int) {
 	return held
 }
 
+// checkSuspended checks that the limiter is suspended for a reason that contains want.
+func checkSuspended(t *testing.T, when string, l *holdLimiter, now time.Time, want string) {
+	t.Helper()
+	if got := l.suspendReason(now); !strings.Contains(got, want) {
+		t.Errorf("%s: suspendReason = %q, want %q in it", when, got, want)
+	}
+}
+
+// checkHolding checks that the limiter is not suspended.
+func checkHolding(t *testing.T, when string, l *holdLimiter, now time.Time) {
+	t.Helper()
+	if got := l.suspendReason(now); got != "" {
+		t.Errorf("%s: suspendReason = %q, want none", when, got)
+	}
+}
+
 // A normal rate of new sources is always held. A flood suspends holding within a minute, each time for longer, but
 // never permanently.
 func TestFloodPausesSYNHoldingWithBackoff(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	now := time.Unix(1_700_000_000, 0)
-	g := newHoldLimiter(50, now)
-	if n := g.offer(&now, time.Minute, 24); n != 60*24 {
-		t.Errorf("%d held", n)
+	limiter := newHoldLimiter(50, now)
+	if n := limiter.offer(&now, time.Minute, 24); n != 60*24 {
+		t.Errorf("%d SYNs were held in a normal minute, want %d", n, 60*24)
 	}
-	if n := g.offer(&now, time.Minute, 1000); n < 750 || n > 2000 || !strings.Contains(g.suspendReason(now), "too many new clients") {
-		t.Errorf("%d held in a minute of flood, %q", n, g.suspendReason(now))
+
+	if n := limiter.offer(&now, time.Minute, 1000); n < 750 || n > 2000 {
+		t.Errorf("%d SYNs were held in a minute of flood, want 750 to 2000", n)
 	}
-	if n := g.offer(&now, 24*time.Hour, 1000); n > 60_000 {
-		t.Errorf("%d held in a day of flood", n)
+	checkSuspended(t, "after a minute of flood", &limiter, now, "too many new clients")
+	if n := limiter.offer(&now, 24*time.Hour, 1000); n > 60_000 {
+		t.Errorf("%d SYNs were held in a day of flood, want at most 60,000", n)
 	}
+
 	now = now.Add(time.Hour)
-	if why := g.suspendReason(now); why != "" {
-		t.Errorf("an hour after the flood: %s", why)
-	}
+	checkHolding(t, "an hour after the flood", &limiter, now)
+
+	// A quiet period resets the backoff.
 	now = now.Add(time.Hour)
-	g.offer(&now, 40*time.Second, 1000)
-	if left := g.pausedUntil.Sub(now); left <= 0 || left > time.Minute {
-		t.Errorf("the first flood after a quiet period pauses holding for %s", left)
+	limiter.offer(&now, 40*time.Second, 1000)
+	if left := limiter.pausedUntil.Sub(now); left <= 0 || left > time.Minute {
+		t.Errorf("the first flood after a quiet period pauses holding for %s, want up to a minute", left)
 	}
+
 	// Setting the clock back must not suspend holding for long.
-	now = now.Add(-48 * time.Hour)
-	if why := g.suspendReason(now); why != "" {
-		t.Errorf("after the clock was set back: %s", why)
-	}
+	checkHolding(t, "after the clock was set back", &limiter, now.Add(-48*time.Hour))
 }
 
 // Even without a flood, no more SYNs are held per day than the BPF program can remember.
 func TestHoldLimiterEnforcesDailyLimit(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	now := time.Unix(1_700_000_000, 0)
-	g := newHoldLimiter(50, now)
+	limiter := newHoldLimiter(50, now)
+
 	var hours []int
 	for range 72 {
-		hours = append(hours, g.offer(&now, time.Hour, 24))
+		hours = append(hours, limiter.offer(&now, time.Hour, 24))
 	}
+
 	for i := range len(hours) - 24 {
 		n := 0
 		for _, h := range hours[i : i+24] {
 			n += h
 		}
 		if n > 2*bpf.DailyHolds {
-			t.Errorf("%d held in the day from hour %d on", n, i)
+			t.Errorf("%d SYNs were held in the day from hour %d on, want at most %d", n, i, 2*bpf.DailyHolds)
 		}
 	}
-	if hours[30] == 0 || hours[30] > 5000 || !strings.Contains(g.suspendReason(now), "daily limit") {
-		t.Errorf("%v, %q", hours, g.suspendReason(now))
+	if hours[30] == 0 || hours[30] > 5000 {
+		t.Errorf("%d SYNs were held in hour 30, want 1 to 5000; by hour: %v", hours[30], hours)
 	}
-	now = now.Add(10 * time.Hour)
-	if why := g.suspendReason(now); why != "" {
-		t.Errorf("ten hours later: %s", why)
-	}
+
+	checkSuspended(t, "after three days", &limiter, now, "daily limit")
+	checkHolding(t, "ten hours later", &limiter, now.Add(10*time.Hour))
 }
 
 // A restart resets neither a flood pause nor the daily limit, and the downtime refills the daily limit.
 func TestHoldLimiterSurvivesRestart(t *testing.T) {
 	now := time.Unix(1_700_000_000, 0)
-	g := newHoldLimiter(50, now)
-	g.dailyTokens = 10
-	g.offer(&now, time.Minute, 24)
+
+	// The daily limit is used up.
+	limiter := newHoldLimiter(50, now)
+	limiter.dailyTokens = 10
+	limiter.offer(&now, time.Minute, 24)
+
 	restored := newHoldLimiter(50, now)
-	restored.load(g.save(), now.Add(time.Minute))
-	if why := restored.suspendReason(now.Add(time.Minute)); !strings.Contains(why, "daily limit") {
-		t.Errorf("after a restart: %q", why)
+	restored.load(limiter.save(), now.Add(time.Minute))
+	checkSuspended(t, "after a restart", &restored, now.Add(time.Minute), "daily limit")
+
+	later := now.Add(100 * time.Hour)
+	restored.load(limiter.save(), later)
+	checkHolding(t, "days later", &restored, later)
+	if restored.dailyTokens != bpf.DailyHolds {
+		t.Errorf("days later, %g daily tokens are left, want %d", restored.dailyTokens, bpf.DailyHolds)
 	}
-	restored.load(g.save(), now.Add(100*time.Hour))
-	if why := restored.suspendReason(now.Add(100 * time.Hour)); why != "" || restored.dailyTokens != bpf.DailyHolds {
-		t.Errorf("days later: %q, %v", why, restored.dailyTokens)
-	}
-	restored.load(g.save(), now.Add(-100*time.Hour)) // the clock was set back
-	if why := restored.suspendReason(now.Add(-100*time.Hour + time.Minute)); !strings.Contains(why, "daily limit") {
-		t.Errorf("with the clock set back: %q", why)
-	}
-	g = newHoldLimiter(50, now)
-	g.offer(&now, time.Minute, 1000)
+
+	earlier := now.Add(-100 * time.Hour)
+	restored.load(limiter.save(), earlier)
+	checkSuspended(t, "with the clock set back", &restored, earlier.Add(time.Minute), "daily limit")
+
+	// A flood has paused holding.
+	limiter = newHoldLimiter(50, now)
+	limiter.offer(&now, time.Minute, 1000)
 	restored = newHoldLimiter(50, now)
-	restored.load(g.save(), now)
-	if why := restored.suspendReason(now); !strings.Contains(why, "too many new clients") {
-		t.Errorf("in a flood: %q", why)
+	restored.load(limiter.save(), now)
+	checkSuspended(t, "after a restart in a flood", &restored, now, "too many new clients")
+
+	// The dirty flag tells whether there is something to save.
+	if !limiter.dirty {
+		limiter.recordHeld(now)
 	}
-	if !g.dirty {
-		g.recordHeld(now)
+	if !limiter.dirty {
+		t.Error("after recordHeld, dirty = false, want true")
 	}
-	if !g.dirty || g.save() == nil || g.dirty {
-		t.Error("the dirty flag is not set by recordHeld or not cleared by save")
+	if limiter.save() == nil {
+		t.Error("save = nil, want the state")
 	}
+	if limiter.dirty {
+		t.Error("after save, dirty = true, want false")
+	}
+
 	// Lowering the budget must not be mistaken for a flood.
-	g = newHoldLimiter(200, now)
-	g.offer(&now, 20*time.Second, 99)
-	g.setBudget(1, now)
-	if why := g.suspendReason(now); why != "" {
-		t.Errorf("with a smaller budget: %q", why)
-	}
+	limiter = newHoldLimiter(200, now)
+	limiter.offer(&now, 20*time.Second, 99)
+	limiter.setBudget(1, now)
+	checkHolding(t, "with a smaller budget", &limiter, now)
 }
 
 // FuzzHoldGate checks that no saved state makes the limiter exceed the daily limit or stay suspended forever.
 func FuzzHoldGate(f *testing.F) {
 	now := time.Unix(1_700_000_000, 0)
-	g := newHoldLimiter(50, now)
-	g.offer(&now, time.Minute, 1000)
-	f.Add(g.save())
-	for _, s := range []string{"", "null", "{", `{"day":-1}`, `{"day":1e300}`, `{"pause":-1,"day":5}`, `{"at":"9999-12-31T23:59:59Z","closed":"9999-12-31T23:59:59Z","day":5,"pause":3600000000000}`, `{"at":"0000-01-01T00:00:00Z","day":0}`} {
+	limiter := newHoldLimiter(50, now)
+	limiter.offer(&now, time.Minute, 1000)
+	f.Add(limiter.save())
+	for _, s := range []string{
+		"",
+		"null",
+		"{",
+		`{"day":-1}`,
+		`{"day":1e300}`,
+		`{"pause":-1,"day":5}`,
+		`{"at":"9999-12-31T23:59:59Z","closed":"9999-12-31T23:59:59Z","day":5,"pause":3600000000000}`,
+		`{"at":"0000-01-01T00:00:00Z","day":0}`,
+	} {
 		f.Add([]byte(s))
 	}
+
 	f.Fuzz(func(t *testing.T, b []byte) {
-		g := newHoldLimiter(200, now)
+		limiter := newHoldLimiter(200, now)
 		now := now
-		g.load(b, now)
-		if n := g.offer(&now, 20*time.Minute, 90); float64(n) > bpf.DailyHolds*1.1 {
-			t.Errorf("%d held in 20 minutes", n)
+		limiter.load(b, now)
+
+		if n := limiter.offer(&now, 20*time.Minute, 90); float64(n) > bpf.DailyHolds*1.1 {
+			t.Errorf("%d SYNs were held in 20 minutes, want at most about the daily limit", n)
 		}
-		now = now.Add(2 * time.Hour)
-		if why := g.suspendReason(now); why != "" {
-			t.Errorf("two hours later: %s", why)
-		}
-		if g.save() == nil {
-			t.Error("the limiter cannot be saved")
+		checkHolding(t, "two hours later", &limiter, now.Add(2*time.Hour))
+		if limiter.save() == nil {
+			t.Error("save = nil, want the state")
 		}
 	})
 }
