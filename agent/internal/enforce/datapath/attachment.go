@@ -35,6 +35,7 @@ type Attachment struct {
 	nextScan  time.Time        // time of the next periodic interface scan; guarded by mu
 	attached  []bpf.Attachment // result of the last scan, or nil if that failed; guarded by mu
 	scannedAt time.Time        // time of the last scan; guarded by mu
+
 	offMarker atomic.Pointer[control.Marker]
 	// markerUnsaved is set if the shield is off but the marker file could not be written. It is guarded by mu.
 	markerUnsaved bool
@@ -65,7 +66,9 @@ func (att *Attachment) setOffMarker(m *control.Marker) {
 	att.offMarker.Store(m)
 	att.table.PauseWatch(m != nil || att.shield == nil)
 	if m == nil {
-		att.warnings.Check("watchers off", "cannot resume the watch clients, so they still report an empty blocklist although mxshield is on", control.ResumeWatchers(att.socket))
+		err := control.ResumeWatchers(att.socket)
+		att.warnings.Check("watchers off", "cannot resume the watch clients, "+
+			"so they still report an empty blocklist although mxshield is on", err)
 	}
 }
 
@@ -92,13 +95,17 @@ func (att *Attachment) Attach() error {
 	if att.shield == nil {
 		return nil
 	}
+
 	att.mu.Lock()
 	defer att.mu.Unlock()
 	if m := att.OffMarker(); m != nil {
-		att.log.Warn("mxshield is OFF; no packets are dropped until you run `mxshieldctl on`", "since", m.Since, "by", m.By, "reason", m.Reason)
+		att.log.Warn("mxshield is OFF; no packets are dropped until you run `mxshieldctl on`",
+			"since", m.Since, "by", m.By, "reason", m.Reason)
 		return att.shield.Detach()
 	}
-	if on, err := att.attachLocked(); err != nil && on == 0 {
+
+	protected, err := att.attachLocked()
+	if err != nil && protected == 0 {
 		return err
 	}
 	att.markActive()
@@ -120,26 +127,26 @@ func (att *Attachment) Reconcile(linksChanged bool) {
 	if att.shield == nil {
 		return
 	}
+
 	att.mu.Lock()
 	defer att.mu.Unlock()
-	was := att.OffMarker()
-	m := att.readOffMarkerLocked()
-	att.setOffMarker(m)
-	if m != nil {
-		if was == nil {
-			att.log.Warn("mxshield was switched OFF while the agent was not responding", "since", m.Since, "by", m.By, "reason", m.Reason)
-			if err := att.shield.Detach(); err != nil {
-				att.warnings.Warn("attach", "cannot detach the eBPF filter after `mxshieldctl off`, so it may still drop packets", err)
-			}
+
+	wasOff := att.OffMarker() != nil
+	marker := att.readOffMarkerLocked()
+	att.setOffMarker(marker)
+	if marker != nil {
+		if !wasOff {
+			att.detachLateLocked(marker)
 		}
 		return
 	}
-	if was != nil {
+	if wasOff {
 		att.log.Info("mxshield was switched on while the agent was not responding")
 		att.markActive()
 	}
+
 	start := time.Now()
-	changed := linksChanged || was != nil
+	changed := linksChanged || wasOff
 	if !changed && start.Before(att.nextScan) {
 		return
 	}
@@ -149,14 +156,24 @@ func (att *Attachment) Reconcile(linksChanged bool) {
 	att.nextScan = time.Now().Add(idleFactor * time.Since(start))
 }
 
+// detachLateLocked completes a `mxshieldctl off` that has only written the marker file.
+func (att *Attachment) detachLateLocked(m *control.Marker) {
+	att.log.Warn("mxshield was switched OFF while the agent was not responding",
+		"since", m.Since, "by", m.By, "reason", m.Reason)
+	if err := att.shield.Detach(); err != nil {
+		att.warnings.Warn("attach",
+			"cannot detach the eBPF filter after `mxshieldctl off`, so it may still drop packets", err)
+	}
+}
+
 // maxScanAge is how long a periodic scan can be replaced by a check of the existing attachments, which is much cheaper.
 // The kernel announces changes to interfaces and routes, so the scan is only a fallback for finding those.
 const maxScanAge = time.Minute
 
 // isIntactLocked reports whether the last scan succeeded and the program is still attached as that scan left it.
 func (att *Attachment) isIntactLocked() bool {
-	on, err := att.shield.Attachments()
-	return err == nil && len(on) > 0 && slices.Equal(on, att.attached)
+	attached, err := att.shield.Attachments()
+	return err == nil && len(attached) > 0 && slices.Equal(attached, att.attached)
 }
 
 // readOffMarkerLocked returns the record of the `mxshieldctl off` command, or nil if the shield is on. The `off` and
@@ -165,8 +182,10 @@ func (att *Attachment) readOffMarkerLocked() *control.Marker {
 	if att.markerWrites.Busy() { // the file is out of date
 		return att.OffMarker()
 	}
+
 	m, err := control.ReadMarker(att.markerDir)
-	if err != nil || m == nil && att.markerUnsaved {
+	wasNeverWritten := m == nil && att.markerUnsaved
+	if err != nil || wasNeverWritten {
 		return att.OffMarker()
 	}
 	att.markerUnsaved = false
@@ -176,26 +195,29 @@ func (att *Attachment) readOffMarkerLocked() *control.Marker {
 // attachLocked attaches the program, raises warnings for any problems, and returns the number of protected interfaces.
 func (att *Attachment) attachLocked() (int, error) {
 	err := att.shield.Attach()
-	on, aerr := att.shield.Attachments()
-	att.attached = on
+	attached, listErr := att.shield.Attachments()
+	att.attached = attached
 	att.scannedAt = time.Now()
-	if err = errors.Join(err, aerr); err != nil {
+	err = errors.Join(err, listErr)
+	if err != nil {
 		att.attached = nil
 	}
 	att.warnings.Check("attach", "some interfaces are not protected by the eBPF filter", err)
+
 	var generic []string
-	for _, a := range on {
+	for _, a := range attached {
 		// If the config selects generic XDP, the status shows a note instead of a warning.
 		if a.Mode == bpf.Generic && !att.wantGenericXDP {
 			generic = append(generic, a.Interface)
 		}
 	}
 	if generic != nil {
-		att.warnings.Warn("mode", strings.Join(generic, ", ")+": using generic XDP because neither tcx nor clsact is available; this slows down all incoming traffic", nil)
+		att.warnings.Warn("mode", strings.Join(generic, ", ")+": using generic XDP "+
+			"because neither tcx nor clsact is available; this slows down all incoming traffic", nil)
 	} else {
 		att.warnings.Clear("mode")
 	}
-	return len(on), err
+	return len(attached), err
 }
 
 // Reattach detaches the program from the named interfaces, on which it no longer sees packets, and attaches it again.
@@ -205,9 +227,11 @@ func (att *Attachment) Reattach(interfaces []string) {
 	if att.OffMarker() != nil {
 		return // the shield has just been switched off
 	}
+
 	if err := att.shield.DetachFrom(interfaces); err != nil {
 		att.log.Warn("cannot detach the eBPF filter", "interfaces", hint.List(interfaces), "error", err)
 	}
+
 	_, _ = att.attachLocked() // attachLocked reports the error as a warning
 	att.markActive()
 	att.onAttach()
@@ -220,32 +244,37 @@ const markerTimeout = 2 * time.Second
 // their names. If the file cannot be written, markerErr is the reason, and the shield stays off only until this agent
 // exits.
 func (att *Attachment) SwitchOff(user, reason string) (names []string, markerErr, err error) {
-	m := &control.Marker{Off: control.Off{Since: time.Now(), By: user, Reason: reason}}
+	marker := &control.Marker{Off: control.Off{Since: time.Now(), By: user, Reason: reason}}
+
 	att.mu.Lock()
 	defer att.mu.Unlock()
-	if was := att.OffMarker(); was != nil { // keep the record of the interfaces that an earlier `off` command detached
-		m.Interfaces = was.Interfaces
+	// Keep the record of the interfaces that an earlier `off` command detached.
+	if previous := att.OffMarker(); previous != nil {
+		marker.Interfaces = previous.Interfaces
 	}
+
 	if att.shield != nil {
-		on, err := att.shield.Attachments()
+		attached, err := att.shield.Attachments()
 		if err != nil {
 			return nil, nil, err
 		}
-		if len(on) > 0 {
-			m.Interfaces = nil
+		if len(attached) > 0 {
+			marker.Interfaces = nil
 		}
-		for _, a := range on {
-			m.Interfaces = append(m.Interfaces, control.Interface{Name: a.Interface, Mode: string(a.Mode)})
+		for _, a := range attached {
+			marker.Interfaces = append(marker.Interfaces, control.Interface{Name: a.Interface, Mode: string(a.Mode)})
 			names = append(names, a.Interface)
 		}
 	}
+
 	// Write the off marker before detaching, so that an agent that starts at this moment finds it. Detach even if the
 	// marker cannot be written.
 	markerErr = att.markerWrites.Do(control.MarkerName, markerTimeout, func() error {
-		return control.WriteMarker(att.markerDir, m)
+		return control.WriteMarker(att.markerDir, marker)
 	})
 	att.markerUnsaved = markerErr != nil
-	att.setOffMarker(m)
+	att.setOffMarker(marker)
+
 	if att.shield != nil {
 		if err := att.shield.Detach(); err != nil {
 			return nil, markerErr, err
@@ -256,17 +285,19 @@ func (att *Attachment) SwitchOff(user, reason string) (names []string, markerErr
 
 // ClearOffMarker removes the marker file that keeps the shield off, so that Attach takes effect again. It reports
 // whether the shield was off. If the error is diskio.ErrStalled, only the removal of the file is still pending.
-func (att *Attachment) ClearOffMarker() (was bool, err error) {
+func (att *Attachment) ClearOffMarker() (wasOff bool, err error) {
 	att.mu.Lock()
 	defer att.mu.Unlock()
-	was = att.OffMarker() != nil
+
+	wasOff = att.OffMarker() != nil
 	err = att.markerWrites.Do(control.MarkerName, markerTimeout, func() error {
 		return control.RemoveMarker(att.markerDir)
 	})
 	if err != nil && !errors.Is(err, diskio.ErrStalled) {
-		return was, err
+		return wasOff, err
 	}
+
 	att.setOffMarker(nil)
 	att.markerUnsaved = false
-	return was, err
+	return wasOff, err
 }

@@ -18,24 +18,29 @@ func TestShieldStaysOffWhenMarkerCannotBeWritten(t *testing.T) {
 	}
 	log := slog.New(slog.DiscardHandler)
 	// The marker cannot be written, because its directory is a regular file.
-	p := newAttachment(&Options{
+	att := newAttachment(&Options{
 		StateDir: file,
 		Table:    block.New(block.Options{Origin: "mx1"}),
 		Warnings: health.NewWarnings(log),
 		Log:      log,
 	}, nil)
-	_, markerErr, err := p.SwitchOff("ann", "locked out")
-	if markerErr == nil || err != nil {
-		t.Fatalf("marker error: %v, error: %v", markerErr, err)
+
+	_, markerErr, err := att.SwitchOff("ann", "locked out")
+	if err != nil {
+		t.Fatalf("SwitchOff: %v", err)
 	}
-	if m := p.readOffMarkerLocked(); m == nil || m.By != "ann" {
-		t.Errorf("filtering switched itself on again: %+v", m)
+	if markerErr == nil {
+		t.Fatal("SwitchOff wrote the marker below a regular file, want an error")
 	}
-	p.markerDir = t.TempDir() // the marker directory is writable again
-	if _, err := p.ClearOffMarker(); err != nil {
+	if m := att.readOffMarkerLocked(); m == nil || m.By != "ann" {
+		t.Errorf("after SwitchOff, the marker is %+v, want one by ann", m)
+	}
+
+	att.markerDir = t.TempDir() // the marker directory is writable again
+	if _, err := att.ClearOffMarker(); err != nil {
 		t.Fatal(err)
 	}
-	if m := p.readOffMarkerLocked(); m != nil {
-		t.Errorf("filtering is still off: %+v", m)
+	if m := att.readOffMarkerLocked(); m != nil {
+		t.Errorf("after ClearOffMarker, the marker is %+v, want none", m)
 	}
 }

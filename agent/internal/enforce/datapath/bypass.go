@@ -25,6 +25,8 @@ const (
 	inFlightGrace = 10 * time.Second
 	// minBypassSources is the number of blocked sources that must get through to raise a warning.
 	minBypassSources = 3
+	// maxBypassSources limits the sources that are remembered. More would not change the warning.
+	maxBypassSources = 100
 	// bypassWindow is the period over which blocked sources that got through are counted.
 	bypassWindow = time.Hour
 	// maxUnparsedLines is the number of lines that a log may deliver without a single parsed event. After that, the log
@@ -61,19 +63,19 @@ func (d *BypassDetector) ObserveSession(source netip.Addr, at, since time.Time, 
 	if at.Sub(since) < inFlightGrace {
 		return false
 	}
+
 	d.expireBypasses(at)
-	if i := slices.IndexFunc(d.bypasses, func(p bypass) bool { return p.source == source }); i >= 0 {
+	i := slices.IndexFunc(d.bypasses, func(b bypass) bool { return b.source == source })
+	if i >= 0 {
 		d.bypasses[i].at = at
-		return true
-	}
-	if len(d.bypasses) < 100 { // more sources would not change the warning
-		d.bypasses = append(d.bypasses, bypass{source, at, describePath()})
+	} else if len(d.bypasses) < maxBypassSources {
+		d.bypasses = append(d.bypasses, bypass{source: source, at: at, path: describePath()})
 	}
 	return true
 }
 
 func (d *BypassDetector) expireBypasses(now time.Time) {
-	d.bypasses = slices.DeleteFunc(d.bypasses, func(p bypass) bool { return now.Sub(p.at) > bypassWindow })
+	d.bypasses = slices.DeleteFunc(d.bypasses, func(b bypass) bool { return now.Sub(b.at) > bypassWindow })
 }
 
 // CountLines records that the log input id delivered some lines, and how many of them were parsed as events.
@@ -81,13 +83,14 @@ func (d *BypassDetector) CountLines(id string, lines, events int) {
 	if d.inputs == nil {
 		d.inputs = map[string]inputStats{}
 	}
-	i := d.inputs[id]
+
+	stats := d.inputs[id]
 	if events > 0 {
-		i = inputStats{events: 1} // the format of this input is recognized
+		stats = inputStats{events: 1} // the format of this input is recognized
 	} else {
-		i.lines += uint64(lines)
+		stats.lines += uint64(lines)
 	}
-	d.inputs[id] = i
+	d.inputs[id] = stats
 }
 
 // Warnings returns the current warnings by key. A warning keeps its key while the problem lasts, and its text changes
@@ -98,13 +101,17 @@ func (d *BypassDetector) Warnings(now time.Time) map[string]string {
 		all["still"] = text
 		d.bypasses = nil // the BPF program sees no packets, which already explains why blocked sources got through
 	}
+
 	d.expireBypasses(now)
 	if len(d.bypasses) >= minBypassSources {
 		all["passed"] = d.bypassWarning()
 	}
-	for id, i := range d.inputs {
-		if i.events == 0 && i.lines >= maxUnparsedLines {
-			all["unread "+id] = id + ": hundreds of lines were read, but none is a mail server event; set `logs` in the config to the mail server's log (`mxshield-agent check` lists the logs that it finds)"
+
+	for id, stats := range d.inputs {
+		if stats.events == 0 && stats.lines >= maxUnparsedLines {
+			all["unread "+id] = id + ": hundreds of lines were read, but none is a mail server event; " +
+				"set `logs` in the config to the mail server's log " +
+				"(`mxshield-agent check` lists the logs that it finds)"
 		}
 	}
 	return all
@@ -114,13 +121,15 @@ func (d *BypassDetector) Warnings(now time.Time) map[string]string {
 // got there.
 func (d *BypassDetector) bypassWarning() string {
 	paths := map[string]int{}
-	for _, p := range d.bypasses {
-		paths[p.path]++
+	for _, b := range d.bypasses {
+		paths[b.path]++
 	}
-	list := slices.SortedFunc(maps.Keys(paths), func(a, b string) int {
+	byFrequency := slices.SortedFunc(maps.Keys(paths), func(a, b string) int {
 		return cmp.Or(paths[b]-paths[a], strings.Compare(a, b))
 	})
+
 	last := slices.MaxFunc(d.bypasses, func(a, b bypass) int { return a.at.Compare(b.at) })
 	return fmt.Sprintf("%s reached the mail server in the last hour, most recently %s at %s: %s",
-		hint.Count(len(d.bypasses), "blocked client", "blocked clients"), last.source, last.at.Local().Format("15:04:05"), list[0])
+		hint.Count(len(d.bypasses), "blocked client", "blocked clients"),
+		last.source, last.at.Local().Format(time.TimeOnly), byFrequency[0])
 }

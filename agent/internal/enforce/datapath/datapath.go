@@ -47,9 +47,10 @@ type Options struct {
 func New(o Options) (*Attachment, *Ports, *SelfCheck) {
 	ports := newPorts(&o)
 	ports.attachment = newAttachment(&o, ports.CloseBlockedSessions)
-	return ports.attachment, ports, &SelfCheck{
+	selfCheck := &SelfCheck{
 		opts:       &o,
 		attachment: ports.attachment,
 		logs:       logMonitor{opts: &o, ports: ports},
 	}
+	return ports.attachment, ports, selfCheck
 }

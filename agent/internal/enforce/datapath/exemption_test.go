@@ -17,8 +17,8 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-// An exemptionFixture is a block table on a real filter with tiny CIDR tables. It is the table's Sink, and sends a SYN from
-// each exempt address after every write.
+// An exemptionFixture is a block table on a real filter with tiny CIDR tables. It is the table's Sink, and sends a SYN
+// from each exempt address after every write.
 type exemptionFixture struct {
 	t       *testing.T
 	random  *rand.Rand
@@ -49,6 +49,7 @@ func (f *exemptionFixture) write(what string, change func() error) error {
 		return nil
 	}
 	f.writesLeft--
+
 	err := change()
 	if err != nil {
 		f.fullErrors++
@@ -65,8 +66,9 @@ func (f *exemptionFixture) expectExemptPass(after string) {
 	agenttest.Eventually(f.t, "the filter has seen the packets", func() bool {
 		return f.counters().Packets() >= before.Packets()+uint64(len(f.exempt))
 	})
+
 	if c := f.counters(); c[bpf.DropExact]+c[bpf.DropCIDR] > 0 {
-		f.t.Fatalf("one of %v was dropped after %s", f.exempt, after)
+		f.t.Fatalf("one of %v was dropped after %s, want all to pass", f.exempt, after)
 	}
 }
 
@@ -106,6 +108,7 @@ func (f *exemptionFixture) start() {
 	}
 	f.sink = datapath.Sink{Shield: shield}
 	f.must(shield.Attach())
+
 	f.writesLeft = 1 + f.random.IntN(1500)
 	f.table = block.New(block.Options{Origin: "mx1", Sink: f})
 	for _, e := range f.saved {
@@ -149,9 +152,10 @@ func (f *exemptionFixture) step() {
 	case 3, 4, 5:
 		_, _ = f.table.Apply(block.Entry{Prefix: f.randomNetwork(), Kind: block.Clear, Cause: block.Manual}, now)
 	default:
-		r, err := f.table.Apply(block.Entry{Prefix: f.randomNetwork(), Kind: block.Block, Cause: block.Manual, Scope: block.ScopeMX}, now)
+		entry := block.Entry{Prefix: f.randomNetwork(), Kind: block.Block, Cause: block.Manual, Scope: block.ScopeMX}
+		result, err := f.table.Apply(entry, now)
 		if err == nil && f.random.IntN(2) == 0 {
-			f.saved = append(f.saved, r.Entry)
+			f.saved = append(f.saved, result.Entry)
 		}
 	}
 }
@@ -160,16 +164,19 @@ func (f *exemptionFixture) allow(a netip.Addr) {
 	if len(f.exempt) == 16 {
 		return
 	}
-	r, err := f.table.Apply(block.Entry{Prefix: netip.PrefixFrom(a, a.BitLen()), Kind: block.Allow, Cause: block.Manual}, time.Now())
+
+	entry := block.Entry{Prefix: netip.PrefixFrom(a, a.BitLen()), Kind: block.Allow, Cause: block.Manual}
+	result, err := f.table.Apply(entry, time.Now())
 	f.must(err)
 	if f.writesLeft > 0 { // the command has succeeded
-		f.saved = append(f.saved, r.Entry)
+		f.saved = append(f.saved, result.Entry)
 		f.exempt = append(f.exempt, a)
 		f.expectExemptPass("allowing " + a.String())
 	}
 }
 
-// No packet of an exempt address is dropped at any moment, whatever the mix of full tables, lost state, kills and resyncs.
+// No packet of an exempt address is dropped at any moment, whatever the mix of full tables, lost state, kills and
+// resyncs.
 func TestExemptAddressIsNeverDropped(t *testing.T) {
 	agenttest.NewNetns(t)
 	f := &exemptionFixture{t: t, random: rand.New(rand.NewPCG(seeds.ForTest(t), 0)), send: agenttest.Veth(t, "eth0")}
@@ -182,11 +189,13 @@ func TestExemptAddressIsNeverDropped(t *testing.T) {
 		Log:        slog.New(slog.DiscardHandler),
 	}
 	t.Cleanup(f.stop)
+
 	for range 4 {
 		a := f.randomAddr()
 		f.configured = append(f.configured, block.Never{Prefix: netip.PrefixFrom(a, a.BitLen()), Rule: "own address"})
 		f.exempt = append(f.exempt, a)
 	}
+
 	starts := 5
 	if testenv.Long.IsMet() {
 		starts = 15
@@ -200,7 +209,8 @@ func TestExemptAddressIsNeverDropped(t *testing.T) {
 			return e.Kind == block.Block && f.random.IntN(2) == 0
 		})
 	}
+
 	if f.fullErrors == 0 {
-		t.Error("no table was ever full")
+		t.Error("no write failed, want some to find a full table")
 	}
 }

@@ -3,7 +3,6 @@ package datapath_test
 import (
 	"errors"
 	"log/slog"
-	"maps"
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
@@ -17,7 +16,8 @@ func TestOpenFallsBackWithoutFloodControl(t *testing.T) {
 	t.Parallel()
 	rejected := errors.New("rejected by the verifier")
 	fails := errors.New("no permission")
-	for name, c := range map[string]struct {
+
+	for name, tt := range map[string]struct {
 		with, without error
 		want          error
 		warns         bool
@@ -26,17 +26,20 @@ func TestOpenFallsBackWithoutFloodControl(t *testing.T) {
 		"kernel rejects flood protection":  {with: rejected, warns: true},
 		"nothing works":                    {with: fails, without: errors.New("another"), want: fails},
 	} {
-		a := health.NewWarnings(slog.New(slog.DiscardHandler))
-		_, err := datapath.OpenWithFallback(func(o bpf.Options) (*bpf.Shield, error) {
+		open := func(o bpf.Options) (*bpf.Shield, error) {
 			if o.Flood {
-				return nil, c.with
+				return nil, tt.with
 			}
-			return nil, c.without
-		}, bpf.Options{Flood: true}, a)
-		warnings := map[string]string{}
-		maps.Copy(warnings, a.All())
-		if !errors.Is(err, c.want) || len(warnings) > 0 != c.warns {
-			t.Errorf("%s: %v, warnings %v", name, err, warnings)
+			return nil, tt.without
+		}
+		warnings := health.NewWarnings(slog.New(slog.DiscardHandler))
+
+		_, err := datapath.OpenWithFallback(open, bpf.Options{Flood: true}, warnings)
+		if !errors.Is(err, tt.want) {
+			t.Errorf("%s: OpenWithFallback returned the error %v, want %v", name, err, tt.want)
+		}
+		if got := warnings.All(); (len(got) > 0) != tt.warns {
+			t.Errorf("%s: the warnings are %q; want one: %t", name, got, tt.warns)
 		}
 	}
 }

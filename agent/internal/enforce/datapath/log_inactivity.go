@@ -116,6 +116,7 @@ func (d *silenceDetector) observe(now time.Time, conns []clientConn, logged []ne
 			open[c.connID] = mayBeLogged
 		}
 	}
+
 	// The kernel reports the end of a connection a while after it has left the list of open ones.
 	for id, mayBeLogged := range d.openConns {
 		if mayBeLogged && len(open) < maxTrackedConns {
@@ -136,17 +137,22 @@ func (d *silenceDetector) classify(now time.Time, c *clientConn, logged []netip.
 	if !c.sentData && c.sentSegments == 0 {
 		return // the server may not have accepted the connection
 	}
+
 	addr := c.peer.Addr()
 	isNew := d.recordClient(addr, now)
 	hasRecipient := c.replies() >= rcptReplies
-	isLong := c.replies() > rcptReplies || c.receivedBytes > maxHealthCheckBytes || c.sentBytes > maxHealthCheckReplyBytes
+	transfersMuch := c.receivedBytes > maxHealthCheckBytes || c.sentBytes > maxHealthCheckReplyBytes
+	isLong := c.replies() > rcptReplies || transfersMuch
 	wasLogged := c.ended && slices.Contains(logged, addr)
+	needsConnectLine := len(logged) > 0 && (isNew || hasRecipient || wasLogged)
 
-	isMissing := isLong || len(logged) > 0 && (isNew || hasRecipient || wasLogged)
+	isMissing := isLong || needsConnectLine
 	if isMissing {
 		d.missing = appendArrival(d.missing, arrival{addr, now})
 	}
-	if isMissing || hasRecipient || isNew && c.sentData {
+
+	isActiveNewClient := isNew && c.sentData
+	if isMissing || hasRecipient || isActiveNewClient {
 		d.suspects = appendArrival(d.suspects, arrival{addr, now})
 	}
 }
@@ -157,6 +163,7 @@ func (d *silenceDetector) recordClient(addr netip.Addr, now time.Time) (isNew bo
 	if d.lastSeen == nil {
 		d.lastSeen = map[netip.Addr]time.Time{}
 	}
+
 	if !known && len(d.lastSeen) >= maxTrackedClients {
 		times := slices.SortedFunc(maps.Values(d.lastSeen), time.Time.Compare)
 		median := times[len(times)/2]
@@ -169,7 +176,8 @@ func (d *silenceDetector) recordClient(addr netip.Addr, now time.Time) (isNew bo
 // appendArrival appends a to list, unless the current scan has already added it or enough others.
 func appendArrival(list []arrival, a arrival) []arrival {
 	n := len(list)
-	if n >= minSuspects && list[n-minSuspects].at.Equal(a.at) || slices.Contains(list, a) {
+	hasEnough := n >= minSuspects && list[n-minSuspects].at.Equal(a.at)
+	if hasEnough || slices.Contains(list, a) {
 		return list
 	}
 	return append(list, a)

@@ -30,7 +30,8 @@ func TestSilenceDetectorDistinguishesStoppedLogFromHealthChecks(t *testing.T) {
 	const many = 1 << 16
 	other := []netip.Addr{clientAddr(9999)}
 	same := []netip.Addr{clientAddr(0)}
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		name     string
 		conn     clientConn
 		clients  int
@@ -55,33 +56,39 @@ func TestSilenceDetectorDistinguishesStoppedLogFromHealthChecks(t *testing.T) {
 		{"scanners", ehloCheck, many, time.Minute, nil, false},
 		{"connections that are reset before the greeting", clientConn{ended: true}, many, time.Second, same, false},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(tt.name, func(t *testing.T) {
 			limit := 2 * time.Hour
-			if c.want {
+			if tt.want {
 				limit = 2 * time.Minute
 			}
+
 			var d silenceDetector
 			n := 0
 			for elapsed := time.Duration(0); elapsed <= limit; elapsed += simulatedCheckInterval {
 				var conns []clientConn
-				for ; time.Duration(n+1)*c.interval <= elapsed; n++ {
-					conns = append(conns, connFrom(c.conn, n%c.clients, n))
+				for ; time.Duration(n+1)*tt.interval <= elapsed; n++ {
+					conns = append(conns, connFrom(tt.conn, n%tt.clients, n))
 				}
 				if d.needsScan(0) {
-					d.observe(t0.Add(elapsed), conns, c.logged)
+					d.observe(t0.Add(elapsed), conns, tt.logged)
 				}
 				if d.confirmed && elapsed < time.Minute {
 					t.Fatalf("the log counts as stopped after %s, want a minute or more", elapsed)
 				}
 			}
-			if d.confirmed != c.want {
-				t.Errorf("after %s, the log counts as stopped: %v, want %v", limit, d.confirmed, c.want)
+
+			if d.confirmed != tt.want {
+				t.Errorf("after %s, the log counts as stopped: %v, want %v", limit, d.confirmed, tt.want)
 			}
 			if len(d.lastSeen) > maxTrackedClients {
 				t.Errorf("%d addresses are remembered, want at most %d", len(d.lastSeen), maxTrackedClients)
 			}
-			if d.needsScan(1) || d.confirmed {
-				t.Error("an event did not reset the detector")
+
+			if d.needsScan(1) {
+				t.Error("after an event, needsScan = true, want false")
+			}
+			if d.confirmed {
+				t.Error("after an event, the log still counts as stopped, want a reset")
 			}
 		})
 	}
@@ -95,6 +102,7 @@ func TestSilenceDetectorIgnoresConnectionsFromBeforeLastEvent(t *testing.T) {
 		open = append(open, connFrom(clientConn{sentData: true}, i, 1000))
 	}
 	d.observe(t0, open, nil)
+
 	for i := range open {
 		now := t0.Add(time.Duration(i+1) * 2 * simulatedCheckInterval)
 		d.observe(now, open[i+1:], nil)

@@ -22,7 +22,8 @@ const unseenLoginsWarning = "blocks close the IMAP/POP3 ports, but no log shows 
 	"add the IMAP/POP3 server's log to `logs` in the config (an unsupported server needs a format file), " +
 	"or set `ports` to the SMTP ports alone"
 
-// A logMonitor detects that the logs have stopped, or do not include that of the IMAP/POP3 server. Only observeEvent is safe for concurrent use.
+// A logMonitor detects that the logs have stopped, or do not include that of the IMAP/POP3 server. Only observeEvent is
+// safe for concurrent use.
 type logMonitor struct {
 	opts  *Options
 	ports *Ports
@@ -49,24 +50,25 @@ type eventSummary struct {
 func (m *logMonitor) observeEvent(e *maillog.Event) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	s := &m.events
-	s.total++
+	summary := &m.events
+	summary.total++
 
 	// A format file does not tell the service, so any login in such a log may be one with IMAP.
-	if e.Service() == maillog.ServiceMailbox || e.MTA == maillog.Format && e.Kind == maillog.AuthSuccess {
-		s.showsLogins = true
+	isCustomLogin := e.MTA == maillog.Format && e.Kind == maillog.AuthSuccess
+	if e.Service() == maillog.ServiceMailbox || isCustomLogin {
+		summary.showsLogins = true
 	}
 
 	switch e.MTA {
 	case maillog.Dovecot:
-		s.dovecot++
-		s.showsMailboxes = true
+		summary.dovecot++
+		summary.showsMailboxes = true
 	case maillog.Courier:
-		s.showsMailboxes = true
+		summary.showsMailboxes = true
 	default:
 		if e.Kind == maillog.Connect {
-			s.loggedClients[s.connects%maxLoggedClients] = e.Source
-			s.connects++
+			summary.loggedClients[summary.connects%maxLoggedClients] = e.Source
+			summary.connects++
 		}
 	}
 }
@@ -81,6 +83,7 @@ func (m *logMonitor) check(now time.Time) (hasStopped, lacksLogins bool) {
 	m.mu.Lock()
 	events := m.events
 	m.mu.Unlock()
+
 	scanMX := m.mx.needsScan(events.total - events.dovecot)
 	scanOther := m.other.needsScan(events.total)
 	mailboxPorts := m.ports.protectedMailboxPorts()
@@ -92,6 +95,7 @@ func (m *logMonitor) check(now time.Time) (hasStopped, lacksLogins bool) {
 		start := time.Now()
 		conns := slices.Concat(m.listEnded(), m.listOpen())
 		mx, other := m.groupConnections(conns, now, &events)
+
 		if scanMX {
 			m.mx.observe(now, mx, events.loggedClients[:min(events.connects, maxLoggedClients)])
 		}
@@ -102,14 +106,20 @@ func (m *logMonitor) check(now time.Time) (hasStopped, lacksLogins bool) {
 			conns = slices.DeleteFunc(conns, func(c clientConn) bool { return !slices.Contains(mailboxPorts, c.port) })
 			m.mailbox.observe(now, conns, nil)
 		}
+
 		// Wait 20 times as long as this scan took, which limits the cost on a host with thousands of connections.
 		m.nextScan = now.Add(20 * time.Since(start))
 	}
-	return m.mx.confirmed || m.other.confirmed, m.mailbox.confirmed && !events.showsLogins
+
+	hasStopped = m.mx.confirmed || m.other.confirmed
+	lacksLogins = m.mailbox.confirmed && !events.showsLogins
+	return hasStopped, lacksLogins
 }
 
 // groupConnections returns the connections that the mail server has served, by group of ports.
-func (m *logMonitor) groupConnections(conns []clientConn, now time.Time, events *eventSummary) (mx, other []clientConn) {
+func (m *logMonitor) groupConnections(
+	conns []clientConn, now time.Time, events *eventSummary,
+) (mx, other []clientConn) {
 	// A log of the IMAP server that was never read has not stopped. The mailbox detector reports that case.
 	watchMailboxes := events.showsMailboxes || events.total == 0
 	for _, c := range conns {
@@ -138,6 +148,7 @@ func (m *logMonitor) listEnded() (list []clientConn) {
 	if err != nil {
 		m.opts.Log.Debug("cannot watch the mail server's connections", "error", err)
 	}
+
 	for _, c := range ended {
 		list = append(list, clientConn{
 			connID:        connID{c.Local.Port(), netip.AddrPortFrom(c.Peer, c.PeerPort)},
@@ -157,6 +168,7 @@ func (m *logMonitor) listOpen() (list []clientConn) {
 	if err != nil {
 		m.opts.Log.Debug("cannot list the mail server's connections", "error", err)
 	}
+
 	if !m.opts.Sessions.HasServingContainer() {
 		forwarded, err := sessions.RecentForwardedClients(ports)
 		if err != nil { // some kernels do not support listing conntrack entries
@@ -164,6 +176,7 @@ func (m *logMonitor) listOpen() (list []clientConn) {
 		}
 		clients = append(clients, forwarded...)
 	}
+
 	for _, c := range clients {
 		list = append(list, clientConn{connID: connID{c.Port, c.Peer}, sentData: c.SentData})
 	}

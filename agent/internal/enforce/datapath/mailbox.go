@@ -36,19 +36,27 @@ func (ps *Ports) protectedMailboxPorts() []uint16 {
 	if ps.opts.Shield == nil {
 		return nil
 	}
-	ports := slices.Concat(ps.detectedMailboxes().Ports, ps.opts.Ports.Submission)
+	return keepMailboxPorts(slices.Concat(ps.detectedMailboxes().Ports, ps.opts.Ports.Submission))
+}
+
+// keepMailboxPorts removes all but the IMAP/POP3 ports from a list, in place.
+func keepMailboxPorts(ports []uint16) []uint16 {
 	return slices.DeleteFunc(ports, func(p uint16) bool { return !slices.Contains(config.MailboxPorts, p) })
 }
 
 // RestoreMailboxPorts protects the IMAP/POP3 ports that a previous agent detected.
 func (ps *Ports) RestoreMailboxPorts() {
-	b := ps.opts.State.TakePersistedValue(mailboxKey)
-	var m mailboxState
-	if ps.opts.Ports.Explicit || ps.opts.Shield == nil || b == nil || json.Unmarshal(b, &m) != nil {
+	saved := ps.opts.State.TakePersistedValue(mailboxKey)
+	if ps.opts.Ports.Explicit || ps.opts.Shield == nil {
 		return
 	}
-	m.Ports = slices.DeleteFunc(m.Ports, func(p uint16) bool { return !slices.Contains(config.MailboxPorts, p) })
-	ps.protectMailboxPorts(m)
+
+	var state mailboxState
+	if json.Unmarshal(saved, &state) != nil {
+		return
+	}
+	state.Ports = keepMailboxPorts(state.Ports)
+	ps.protectMailboxPorts(state)
 }
 
 // DetectMailboxPorts protects the ports of an IMAP/POP3 server that has started since the last call.
@@ -56,32 +64,39 @@ func (ps *Ports) DetectMailboxPorts() {
 	if ps.opts.Ports.Explicit || ps.opts.Shield == nil {
 		return
 	}
+
 	found, err := ps.opts.Sessions.ListeningPorts(config.MailboxPorts)
 	if err != nil {
 		return // no warning here, because Ports.Status already reports sock_diag errors
 	}
-	was := ps.detectedMailboxes()
-	m := mailboxState{Ports: slices.Clone(was.Ports), Since: was.Since}
+
+	previous := ps.detectedMailboxes()
+	state := mailboxState{Ports: slices.Clone(previous.Ports), Since: previous.Since}
 	for _, p := range found {
-		if !slices.Contains(m.Ports, p) {
-			m.Ports = append(m.Ports, p)
+		if !slices.Contains(state.Ports, p) {
+			state.Ports = append(state.Ports, p)
 		}
 	}
-	if len(m.Ports) == len(was.Ports) {
+	if len(state.Ports) == len(previous.Ports) {
 		return
 	}
-	if m.Since.IsZero() {
-		m.Since = time.Now()
+
+	if state.Since.IsZero() {
+		state.Since = time.Now()
 	}
-	slices.Sort(m.Ports)
-	if !ps.protectMailboxPorts(m) {
+	slices.Sort(state.Ports)
+	if !ps.protectMailboxPorts(state) {
 		return
 	}
-	ps.opts.Log.Info("IMAP/POP3 server detected; brute-force blocks now cover its ports", "ports", hint.List(m.Ports))
-	if b, err := json.Marshal(m); err == nil {
+
+	ps.opts.Log.Info("IMAP/POP3 server detected; brute-force blocks now cover its ports",
+		"ports", hint.List(state.Ports))
+	if b, err := json.Marshal(state); err == nil {
 		ps.opts.State.Put(mailboxKey, b)
 	}
-	if err := ps.opts.Resync(); err != nil { // update the BPF maps, because older manual blocks must leave these ports open
+
+	// Update the BPF maps, because older manual blocks must leave these ports open.
+	if err := ps.opts.Resync(); err != nil {
 		ps.opts.Warnings.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
 	}
 	ps.CloseBlockedSessions()
@@ -91,7 +106,8 @@ func (ps *Ports) DetectMailboxPorts() {
 func (ps *Ports) protectMailboxPorts(m mailboxState) bool {
 	ps.opts.Table.ShieldMailboxes(m.Since)
 	if err := ps.opts.Shield.SetMailboxPorts(m.Ports); err != nil {
-		ps.opts.Warnings.Warn("mailboxes", "cannot protect the IMAP/POP3 ports, so blocked clients can still connect to them", err)
+		ps.opts.Warnings.Warn("mailboxes",
+			"cannot protect the IMAP/POP3 ports, so blocked clients can still connect to them", err)
 		return false
 	}
 	ps.opts.Warnings.Clear("mailboxes")

@@ -24,7 +24,9 @@ func (s Sink) Set(p netip.Prefix, scope uint8, until time.Time) error {
 }
 
 // SetMany is like Set for many prefixes.
-func (s Sink) SetMany(sizeHint int, entries func(func(netip.Prefix, uint8, time.Time) bool), failed func(netip.Prefix, error)) {
+func (s Sink) SetMany(
+	sizeHint int, entries func(func(netip.Prefix, uint8, time.Time) bool), failed func(netip.Prefix, error),
+) {
 	defer s.Changed.Notify()
 	s.Shield.SetMany(sizeHint, entries, failed)
 }
@@ -38,9 +40,10 @@ func (s Sink) Remove(p netip.Prefix) error {
 // DropsAround reports whether the longest entry that is wider than p and contains it is a block.
 func (s Sink) DropsAround(p netip.Prefix) bool {
 	for bits := p.Bits() - 1; bits >= 0; bits-- {
-		r, found, _ := s.Lookup(netip.PrefixFrom(p.Addr(), bits).Masked()) // after an error, no exception can be written either
+		wider := netip.PrefixFrom(p.Addr(), bits).Masked()
+		rule, found, _ := s.Lookup(wider) // after an error, no exception can be written either
 		if found {
-			return r.Scope != 0
+			return rule.Scope != 0
 		}
 	}
 	return false
@@ -52,9 +55,9 @@ func Resync(shield *bpf.Shield, table *block.Table, orphans bool, log *slog.Logg
 	if shield == nil {
 		return nil
 	}
-	n, err := table.ResyncEach(KernelRules(shield), time.Now(), orphans)
-	if n > 0 {
-		log.Info("BPF maps resynchronized with the blocklist", "changed", n)
+	changed, err := table.ResyncEach(KernelRules(shield), time.Now(), orphans)
+	if changed > 0 {
+		log.Info("BPF maps resynchronized with the blocklist", "changed", changed)
 	}
 	return err
 }

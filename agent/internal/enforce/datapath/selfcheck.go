@@ -51,20 +51,27 @@ func (s *SelfCheck) CountLines(input string, lines, events int) {
 // addresses from protection, because the log does not show whether the client connected to one of them.
 func (s *SelfCheck) ObserveSession(e *maillog.Event, inTrial bool, now time.Time) {
 	s.logs.observeEvent(e)
-	if inTrial || e.Kind != maillog.Connect || s.opts.Shield == nil || s.attachment.OffMarker() != nil || len(s.opts.Ports.Exempt) > 0 || now.Sub(e.Time).Abs() > time.Minute {
+	if inTrial || e.Kind != maillog.Connect || s.opts.Shield == nil {
 		return
 	}
-	on := s.opts.Table.Decide(netip.PrefixFrom(e.Source, e.Source.BitLen()), now)
+	isRecent := now.Sub(e.Time).Abs() <= time.Minute
+	if !isRecent || s.attachment.OffMarker() != nil || len(s.opts.Ports.Exempt) > 0 {
+		return
+	}
+
 	scope := block.ScopeMX
 	if e.Submission {
 		scope = block.ScopeSubmission
 	}
-	if !on.Drop || on.By == nil || on.Scope&scope == 0 || on.Unenforced != "" {
+	decision := s.opts.Table.Decide(netip.PrefixFrom(e.Source, e.Source.BitLen()), now)
+	isBlocked := decision.Drop && decision.By != nil && decision.Scope&scope != 0
+	if !isBlocked || decision.Unenforced != "" {
 		return
 	}
-	since := on.By.Since
-	if on := s.attachment.activeSince(); on.After(since) {
-		since = on
+
+	since := decision.By.Since
+	if activated := s.attachment.activeSince(); activated.After(since) {
+		since = activated
 	}
 	s.withLock(func() {
 		s.detector.ObserveSession(e.Source, e.Time, since, func() string { return s.describePath(e.Source) })
@@ -83,15 +90,19 @@ func (s *SelfCheck) describePath(a netip.Addr) string {
 func (s *SelfCheck) describeRoute(a netip.Addr) string {
 	routes, err := netlink.RouteGet(a.AsSlice())
 	if err != nil || len(routes) == 0 {
-		return "there is no route back to these clients, so a proxy in front of this host is probably forwarding their connections"
+		return "there is no route back to these clients, " +
+			"so a proxy in front of this host is probably forwarding their connections"
 	}
 	link, err := netlink.LinkByIndex(routes[0].LinkIndex)
 	if err != nil {
 		return "the incoming interface cannot be determined"
 	}
+
 	name := link.Attrs().Name
-	if on, err := s.opts.Shield.Attachments(); err == nil && slices.ContainsFunc(on, func(a bpf.Attachment) bool { return a.Interface == name }) {
-		return fmt.Sprintf("%s is protected, so they probably arrive through a proxy or load balancer whose IP address is not logged, or on an interface that is missing from `interfaces`", name)
+	attachments, err := s.opts.Shield.Attachments()
+	if err == nil && slices.ContainsFunc(attachments, func(on bpf.Attachment) bool { return on.Interface == name }) {
+		return fmt.Sprintf("%s is protected, so they probably arrive through a proxy or load balancer "+
+			"whose IP address is not logged, or on an interface that is missing from `interfaces`", name)
 	}
 	return fmt.Sprintf("they arrive on %s, which is not protected; add it to `interfaces` in the config", name)
 }
@@ -105,19 +116,22 @@ func (s *SelfCheck) CompareCounters() {
 	}
 	s.checkDriverDrops()
 
-	c, err := s.readCounters()
+	counts, err := s.readCounters()
 	if err != nil {
 		s.opts.Log.Debug("cannot read the packet counters", "error", err)
 		return
 	}
+
 	var remedy Remedy
 	var interfaces []string
-	s.withLock(func() { remedy, interfaces = s.detector.ObserveCounters(time.Now(), c) })
+	s.withLock(func() { remedy, interfaces = s.detector.ObserveCounters(time.Now(), counts) })
+
 	switch remedy {
 	case Reattach:
 		s.opts.Log.Warn("the eBPF filter sees no incoming packets; reattaching it", "interfaces", hint.List(interfaces))
 	case SwitchAttachMode:
-		s.opts.Log.Warn("the eBPF filter still sees no incoming packets; switching from native XDP to another attach mode, unless the config requires native XDP", "interfaces", hint.List(interfaces))
+		s.opts.Log.Warn("the eBPF filter still sees no incoming packets; switching from native XDP "+
+			"to another attach mode, unless the config requires native XDP", "interfaces", hint.List(interfaces))
 		s.opts.Shield.LeaveNative(interfaces)
 	default:
 		return
@@ -176,6 +190,7 @@ func (s *SelfCheck) UpdateWarnings(now time.Time) {
 			all["driver"] = text
 		}
 	})
+
 	hasStopped, lacksLogins := s.logs.check(now)
 	if hasStopped {
 		all["silent"] = silentLogWarning
@@ -190,28 +205,30 @@ func (s *SelfCheck) UpdateWarnings(now time.Time) {
 func (s *SelfCheck) Close() { s.logs.close() }
 
 // readCounters reads the packet counters of the BPF program and of the protected interfaces.
-func (s *SelfCheck) readCounters() (c PacketCounts, err error) {
+func (s *SelfCheck) readCounters() (counts PacketCounts, err error) {
 	counters, err := s.opts.Shield.Counters()
 	if err != nil {
-		return c, err
+		return counts, err
 	}
-	c.Processed = counters.Packets() - counters[bpf.PassTruncated] // a driver may put the headers where the program cannot read them
-	on, err := s.opts.Shield.Attachments()
+	// A driver may put the headers where the program cannot read them.
+	counts.Processed = counters.Packets() - counters[bpf.PassTruncated]
+
+	attachments, err := s.opts.Shield.Attachments()
 	if err != nil {
-		return c, err
+		return counts, err
 	}
-	c.Received = map[string]uint64{}
-	for _, a := range on {
+	counts.Received = map[string]uint64{}
+	for _, a := range attachments {
 		dev, err := netlink.LinkByIndex(a.Index)
 		if err != nil {
-			return c, err
+			return counts, err
 		}
-		if s := dev.Attrs().Statistics; s != nil {
-			c.Received[a.Interface] = s.RxPackets
+		if stats := dev.Attrs().Statistics; stats != nil {
+			counts.Received[a.Interface] = stats.RxPackets
 		}
 		if a.Mode == bpf.Native {
-			c.NativeInterfaces = append(c.NativeInterfaces, a.Interface)
+			counts.NativeInterfaces = append(counts.NativeInterfaces, a.Interface)
 		}
 	}
-	return c, nil
+	return counts, nil
 }

@@ -1,6 +1,7 @@
 package datapath_test
 
 import (
+	"encoding/binary"
 	"fmt"
 	"io"
 	"log/slog"
@@ -22,11 +23,20 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
+const (
+	postfixLine = "postfix/smtpd[7]: connect from unknown[198.18.0.1]"
+	dovecotLine = "dovecot: imap-login: Login: user=<u>, method=PLAIN, rip=198.18.0.1, lip=192.0.2.25, mpid=7"
+)
+
+// logLine passes a line with the current time to the agent.
+func logLine(agent *agenttest.Agent, line string) {
+	line = time.Now().Format(time.RFC3339) + " mx1 " + line
+	agent.Pipeline.Process(&stream.Batch{Input: "file:/log", Lines: [][]byte{[]byte(line)}, ReadTime: time.Now()})
+}
+
 // Clients use the mail server while the log gets no new line. The connections are real, but the clock is simulated.
 func TestWarnsWhenLogStops(t *testing.T) {
-	const postfixLine = "postfix/smtpd[7]: connect from unknown[198.18.0.1]"
-	const dovecotLine = "dovecot: imap-login: Login: user=<u>, method=PLAIN, rip=198.18.0.1, lip=192.0.2.25, mpid=7"
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name      string
 		port      int
 		replies   int    // number of replies in each session
@@ -46,35 +56,34 @@ func TestWarnsWhenLogStops(t *testing.T) {
 		{name: "another service", port: 80, replies: 7},
 		{name: "logs are disabled", port: 25, replies: 7, noLogs: true},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(tt.name, func(t *testing.T) {
 			agenttest.NewNetns(t)
-			l, err := net.Listen("tcp4", fmt.Sprintf("127.0.0.1:%d", c.port))
+			listener, err := net.Listen("tcp4", fmt.Sprintf("127.0.0.1:%d", tt.port))
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer l.Close()
-			d := agenttest.New(t, agenttest.Config(func(cfg *config.Config) { cfg.Logs.None = c.noLogs }))
-			defer d.SelfCheck.Close()
-			logLine := func(line string) {
-				line = time.Now().Format(time.RFC3339) + " mx1 " + line
-				d.Pipeline.Process(&stream.Batch{Input: "file:/log", Lines: [][]byte{[]byte(line)}, ReadTime: time.Now()})
-			}
+			defer listener.Close()
+
+			agent := agenttest.New(t, agenttest.Config(func(cfg *config.Config) { cfg.Logs.None = tt.noLogs }))
+			defer agent.SelfCheck.Close()
+
 			now := time.Now()
 			warns := func() bool {
 				now = now.Add(5 * time.Second) // the interval that the daemon uses
-				d.SelfCheck.UpdateWarnings(now)
-				return d.Warnings.All()["blind silent"] != ""
+				agent.SelfCheck.UpdateWarnings(now)
+				return agent.Warnings.All()["blind silent"] != ""
 			}
 			session := func(i int) bool {
-				if !c.keepOpen {
+				if !tt.keepOpen {
 					i = 0
 				}
-				runSession(t, l, net.IPv4(127, 0, 1, byte(i)), c.replies, c.keepOpen)
-				logLine(c.eachLine)
+				runSession(t, listener, net.IPv4(127, 0, 1, byte(i)), tt.replies, tt.keepOpen)
+				logLine(agent, tt.eachLine)
 				return warns()
 			}
-			logLine(c.firstLine)
-			if !c.want {
+
+			logLine(agent, tt.firstLine)
+			if !tt.want {
 				for i := range 40 {
 					if session(i) {
 						t.Fatalf("the agent warns after %d sessions, want no warning", i+1)
@@ -82,12 +91,14 @@ func TestWarnsWhenLogStops(t *testing.T) {
 				}
 				return
 			}
+
 			i := 0
 			agenttest.Eventually(t, "the agent warns", func() bool {
 				i++
 				return session(i)
 			})
-			logLine(postfixLine)
+
+			logLine(agent, postfixLine)
 			if warns() {
 				t.Error("the agent still warns after an event, want no warning")
 			}
@@ -96,9 +107,7 @@ func TestWarnsWhenLogStops(t *testing.T) {
 }
 
 func TestWarnsWhenMailboxLoginsAreNotLogged(t *testing.T) {
-	const postfixLine = "postfix/smtpd[7]: connect from unknown[198.18.0.1]"
-	const dovecotLine = "dovecot: imap-login: Login: user=<u>, method=PLAIN, rip=198.18.0.1, lip=192.0.2.25, mpid=7"
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name        string
 		replies     int // number of replies in each session; 0 for no sessions
 		firstLine   string
@@ -111,32 +120,31 @@ func TestWarnsWhenMailboxLoginsAreNotLogged(t *testing.T) {
 		{name: "health checks", replies: 3},
 		{name: "no clients"},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			agent := newStallFixture(t, "tap", bpf.Auto).d
+		t.Run(tt.name, func(t *testing.T) {
+			agent := newStallFixture(t, "tap", bpf.Auto).agent
 			defer agent.SelfCheck.Close()
-			l, err := net.Listen("tcp4", ":143")
+			listener, err := net.Listen("tcp4", ":143")
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer l.Close()
-			if !c.unprotected {
+			defer listener.Close()
+			if !tt.unprotected {
 				agent.Ports.DetectMailboxPorts()
 			}
 
 			now := time.Now()
 			warnsAfter := func(line string) bool {
-				if c.replies > 0 {
-					runSession(t, l, net.IPv4(127, 0, 1, 1), c.replies, false)
+				if tt.replies > 0 {
+					runSession(t, listener, net.IPv4(127, 0, 1, 1), tt.replies, false)
 				}
-				line = time.Now().Format(time.RFC3339) + " mx1 " + line
-				agent.Pipeline.Process(&stream.Batch{Input: "file:/log", Lines: [][]byte{[]byte(line)}, ReadTime: time.Now()})
+				logLine(agent, line)
 				now = now.Add(5 * time.Second)
 				agent.SelfCheck.UpdateWarnings(now)
 				return agent.Warnings.All()["blind logins"] != ""
 			}
 
-			warnsAfter(c.firstLine)
-			if c.want {
+			warnsAfter(tt.firstLine)
+			if tt.want {
 				agenttest.Eventually(t, "the agent warns", func() bool { return warnsAfter(postfixLine) })
 				warnsAfter(dovecotLine)
 			}
@@ -163,6 +171,7 @@ func runSession(t *testing.T, l net.Listener, from net.IP, replies int, keepOpen
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { server.Close() })
+
 	transfer := func(from, to net.Conn, text string) {
 		_, err := io.WriteString(from, text)
 		if err == nil {
@@ -172,6 +181,7 @@ func runSession(t *testing.T, l net.Listener, from net.IP, replies int, keepOpen
 			t.Fatal(err)
 		}
 	}
+
 	transfer(server, client, "220 mx1\r\n")
 	for range replies - 1 {
 		transfer(client, server, "NOOP\r\n")
@@ -186,7 +196,10 @@ func runSession(t *testing.T, l net.Listener, from net.IP, replies int, keepOpen
 // Packets arrive, but the kernel does not pass them to the BPF program. The agent must detect this from the counters
 // and recover, both the first time and when it recurs.
 func TestReattachesWhenProgramSeesNoPackets(t *testing.T) {
-	for _, c := range []struct {
+	const stalledNote = "the driver did not pass received packets to the filter (set `attach: "
+	remedies := []string{"the filter is being reattached", "tcx or clsact is being tried (with `attach: auto`)"}
+
+	for _, tt := range []struct {
 		name   string
 		kind   string // interface type
 		attach bpf.Mode
@@ -194,66 +207,85 @@ func TestReattachesWhenProgramSeesNoPackets(t *testing.T) {
 		note   string
 	}{
 		{"tcx", "veth", bpf.Auto, []bool{false, false}, "segmentation offload"},
-		{"native", "tap", bpf.Auto, []bool{true, false}, "the driver did not pass received packets to the filter (set `attach: "},
+		{"native", "tap", bpf.Auto, []bool{true, false}, stalledNote},
 		{"native required by the config", "tap", bpf.Native, []bool{true, true}, ""},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			s := newStallFixture(t, c.kind, c.attach)
+		t.Run(tt.name, func(t *testing.T) {
+			s := newStallFixture(t, tt.kind, tt.attach)
 			other := s.attachment("eth1")
+
 			s.runMinute()
-			for i, text := range []string{"the filter is being reattached", "tcx or clsact is being tried (with `attach: auto`)"} {
-				simulateLostProgram(t, s.pin)
-				s.runMinute()
-				if s.d.Warnings.All()["blind still"] != "" {
-					t.Errorf("after a minute: %q", s.d.Warnings.All())
-				}
-				s.runMinute()
-				if !strings.Contains(s.d.Warnings.All()["blind still"], text) {
-					t.Errorf("warnings: %q, want %q", s.d.Warnings.All(), text)
-				}
-				before := s.processedPackets()
-				s.runMinute()
-				if s.d.Warnings.All()["blind still"] != "" || s.processedPackets() < before+packetsPerMinute {
-					t.Errorf("%s: the program still sees no packets: %q", text, s.d.Warnings.All())
-				}
+			for i, remedy := range remedies {
+				s.checkRecovery(remedy)
+
 				on := s.attachment("eth0")
-				if (on.Mode == bpf.Native) != c.native[i] {
-					t.Errorf("after stall %d: %+v; want native: %v", i+1, on, c.native[i])
+				if (on.Mode == bpf.Native) != tt.native[i] {
+					t.Errorf("after stall %d, the attachment is %+v; want native: %v", i+1, on, tt.native[i])
 				}
-				if i == 1 && (!strings.Contains(on.Note, c.note) || (on.Note == "") != (c.note == "")) {
-					t.Errorf("the note is %q, want %q", on.Note, c.note)
+				hasNote := strings.Contains(on.Note, tt.note) && (on.Note == "") == (tt.note == "")
+				if i == len(remedies)-1 && !hasNote {
+					t.Errorf("the note is %q, want %q", on.Note, tt.note)
 				}
 			}
+
 			if on := s.attachment("eth1"); on != other {
-				t.Errorf("the program was detached from a working interface: %+v, before: %+v", on, other)
+				t.Errorf("the attachment of the working interface is %+v, want it unchanged: %+v", on, other)
 			}
 
 			// If an operator switches the shield off just before the reattach, it must stay off.
-			if err := s.d.Shield.Detach(); err != nil {
+			if err := s.agent.Shield.Detach(); err != nil {
 				t.Fatal(err)
 			}
-			s.d.Attachment.SwitchOff("root", "")
-			s.d.Attachment.Reattach([]string{"eth0"})
+			s.agent.Attachment.SwitchOff("root", "")
+			s.agent.Attachment.Reattach([]string{"eth0"})
 			if on := s.attachment("eth0"); on.Mode != "" {
-				t.Errorf("the program is attached although filtering is off: %+v", on)
+				t.Errorf("while filtering is off, the attachment is %+v, want none", on)
 			}
 		})
 	}
 }
+
+// checkRecovery makes eth0 lose its program, and checks that the agent announces and applies the remedy.
+func (s *stallFixture) checkRecovery(remedy string) {
+	s.t.Helper()
+	simulateLostProgram(s.t, s.pin)
+	s.runMinute()
+	if got := s.stallWarning(); got != "" {
+		s.t.Errorf("after a minute, the warning is %q, want none", got)
+	}
+
+	s.runMinute()
+	if got := s.stallWarning(); !strings.Contains(got, remedy) {
+		s.t.Errorf("after two minutes, the warning is %q, want %q in it", got, remedy)
+	}
+
+	before := s.processedPackets()
+	s.runMinute()
+	if got := s.stallWarning(); got != "" {
+		s.t.Errorf("after %q, the warning is %q, want none", remedy, got)
+	}
+	if got := s.processedPackets(); got < before+packetsPerMinute {
+		s.t.Errorf("after %q, the program has seen %d packets, want at least %d", remedy, got, before+packetsPerMinute)
+	}
+}
+
+func (s *stallFixture) stallWarning() string { return s.agent.Warnings.All()["blind still"] }
 
 // A driver may put the headers where the program cannot read them. Truncated packets look the same to the program.
 func TestLeavesNativeXDPWhenProgramCannotReadHeaders(t *testing.T) {
 	s := newStallFixture(t, "tap", bpf.Auto)
 	send := s.busy
 	s.busy = func(frame []byte) error { return send(append(frame[:12:12], 0x08, 0x00, 0x45)) }
+
 	s.runMinute()
 	s.runMinute()
-	if got := s.d.Warnings.All()["blind still"]; !strings.Contains(got, "cannot read their headers") {
-		t.Errorf("the warning is %q", got)
+	if got, want := s.stallWarning(), "cannot read their headers"; !strings.Contains(got, want) {
+		t.Errorf("the warning is %q, want %q in it", got, want)
 	}
+
 	s.runMinute()
 	if on := s.attachment("eth0"); on.Mode == bpf.Native {
-		t.Errorf("still in native mode: %+v", on)
+		t.Errorf("the attachment is %+v, want another mode than native", on)
 	}
 }
 
@@ -263,7 +295,7 @@ const packetsPerMinute = 200
 // stallFixture is an agent with a busy interface, eth0, and a quiet one, eth1. The test sends packets to both.
 type stallFixture struct {
 	t           *testing.T
-	d           *agenttest.Agent
+	agent       *agenttest.Agent
 	pin         string // bpffs path of the pinned link of eth0
 	busy, quiet func(frame []byte) error
 }
@@ -273,12 +305,15 @@ func newStallFixture(t *testing.T, kind string, attach bpf.Mode) *stallFixture {
 	agenttest.NewNetns(t)
 	dir := agenttest.MountBPFFS(t)
 	// Disable IPv6 so that the kernel sends no packets of its own. The file is missing if the kernel has no IPv6.
-	if err := os.WriteFile("/proc/sys/net/ipv6/conf/default/disable_ipv6", []byte("1"), 0); err != nil && !os.IsNotExist(err) {
+	err := os.WriteFile("/proc/sys/net/ipv6/conf/default/disable_ipv6", []byte("1"), 0)
+	if err != nil && !os.IsNotExist(err) {
 		t.Fatal(err)
 	}
+
 	s := &stallFixture{t: t, pin: dir + "/pins/link-eth0"}
 	if kind == "tap" { // attach mode auto uses native XDP on a tap device
-		s.busy, s.quiet = newTapDevice(t, "eth0"), newTapDevice(t, "eth1")
+		s.busy = newTapDevice(t, "eth0")
+		s.quiet = newTapDevice(t, "eth1")
 	} else {
 		// Send nothing to eth1, because its packets would mask the stall of eth0.
 		s.busy = agenttest.Veth(t, "eth0")
@@ -287,6 +322,7 @@ func newStallFixture(t *testing.T, kind string, attach bpf.Mode) *stallFixture {
 	}
 	agenttest.LinkUp(t, "eth0")
 	agenttest.LinkUp(t, "eth1")
+
 	log := slog.New(slog.DiscardHandler)
 	shield, err := bpf.Open(bpf.Options{
 		Pins:       dir + "/pins",
@@ -303,7 +339,8 @@ func newStallFixture(t *testing.T, kind string, attach bpf.Mode) *stallFixture {
 	if err := shield.Attach(); err != nil {
 		t.Fatal(err)
 	}
-	s.d = agenttest.New(t, func(o *wiring.Options) {
+
+	s.agent = agenttest.New(t, func(o *wiring.Options) {
 		o.Shield = shield
 		o.Config.Attach = string(attach)
 	})
@@ -314,7 +351,8 @@ func newStallFixture(t *testing.T, kind string, attach bpf.Mode) *stallFixture {
 func (s *stallFixture) runMinute() {
 	s.t.Helper()
 	frame := make([]byte, 60)
-	frame[12], frame[13] = 0x88, 0xb5 // IEEE 802 experimental EtherType
+	binary.BigEndian.PutUint16(frame[12:], 0x88b5) // IEEE 802 experimental EtherType
+
 	for range packetsPerMinute {
 		if err := s.busy(frame); err != nil {
 			s.t.Fatal(err)
@@ -323,13 +361,14 @@ func (s *stallFixture) runMinute() {
 	if err := s.quiet(frame); err != nil {
 		s.t.Fatal(err)
 	}
-	s.d.SelfCheck.CompareCounters()
-	s.d.SelfCheck.UpdateWarnings(time.Now())
+
+	s.agent.SelfCheck.CompareCounters()
+	s.agent.SelfCheck.UpdateWarnings(time.Now())
 }
 
 func (s *stallFixture) processedPackets() uint64 {
 	s.t.Helper()
-	c, err := s.d.Shield.Counters()
+	c, err := s.agent.Shield.Counters()
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -339,7 +378,7 @@ func (s *stallFixture) processedPackets() uint64 {
 // attachment returns how the program is attached to the named interface.
 func (s *stallFixture) attachment(name string) bpf.Attachment {
 	s.t.Helper()
-	all, err := s.d.Shield.Attachments()
+	all, err := s.agent.Shield.Attachments()
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -383,11 +422,15 @@ func simulateLostProgram(t *testing.T, pin string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	spec, pass := &ebpf.ProgramSpec{Name: "mxshield_tc", Type: ebpf.SchedCLS, License: "GPL"}, int64(-1) // TCX_NEXT
+
+	spec := &ebpf.ProgramSpec{Name: "mxshield_tc", Type: ebpf.SchedCLS, License: "GPL"}
+	pass := int64(-1) // TCX_NEXT
 	if info.XDP() != nil {
-		spec.Name, spec.Type, spec.AttachType, pass = "mxshield_xdp", ebpf.XDP, ebpf.AttachXDP, 2 // XDP_PASS
+		spec = &ebpf.ProgramSpec{Name: "mxshield_xdp", Type: ebpf.XDP, AttachType: ebpf.AttachXDP, License: "GPL"}
+		pass = 2 // XDP_PASS
 	}
 	spec.Instructions = asm.Instructions{asm.LoadImm(asm.R0, pass, asm.DWord), asm.Return()}
+
 	prog, err := ebpf.NewProgram(spec)
 	if err != nil {
 		t.Fatal(err)

@@ -22,14 +22,14 @@ type dropSample struct {
 
 // hasLossSince reports whether the driver has dropped packets that the filter did not. An attach may lose the frames
 // that are in flight, so samples of different links are not compared.
-func (s dropSample) hasLossSince(was dropSample) bool {
-	if s.linkID != was.linkID || s.byDriver < was.byDriver || s.byFilter < was.byFilter {
+func (s dropSample) hasLossSince(previous dropSample) bool {
+	if s.linkID != previous.linkID || s.byDriver < previous.byDriver || s.byFilter < previous.byFilter {
 		return false
 	}
 
-	byFilter := s.byFilter - was.byFilter
+	byFilter := s.byFilter - previous.byFilter
 	tolerance := byFilter / 100 // the counters are not read at the same moment
-	return s.byDriver-was.byDriver >= byFilter+tolerance+minLostPackets
+	return s.byDriver-previous.byDriver >= byFilter+tolerance+minLostPackets
 }
 
 // A lossDetector finds the interfaces that have lost packets twice within stallRepeatWindow. The zero value is ready
@@ -74,6 +74,7 @@ func (d *lossDetector) warning() string {
 		return ""
 	}
 	return strings.Join(slices.Sorted(maps.Keys(d.lossy)), ", ") +
-		": with native XDP, the driver dropped packets that the eBPF filter did not; `attach: auto` now uses tcx or clsact" +
-		" there, but tries native XDP again at each start, so set `attach: clsact` in the config and restart the agent"
+		": with native XDP, the driver dropped packets that the eBPF filter did not; " +
+		"`attach: auto` now uses tcx or clsact there, but tries native XDP again at each start, " +
+		"so set `attach: clsact` in the config and restart the agent"
 }

@@ -15,7 +15,7 @@ func TestLossDetector(t *testing.T) {
 	idle := minute{}
 	flood := minute{byDriver: 600_030_000, byFilter: 600_000_000}
 
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name       string
 		minutes    []minute
 		wantFound  int
@@ -36,7 +36,7 @@ func TestLossDetector(t *testing.T) {
 		sample := dropSample{linkID: 1, byDriver: 5000}
 		found := len(d.observe(now, map[string]dropSample{"eth0": sample}))
 
-		for _, m := range c.minutes {
+		for _, m := range tt.minutes {
 			now = now.Add(time.Minute)
 			sample.byDriver += m.byDriver
 			sample.byFilter += m.byFilter
@@ -46,12 +46,13 @@ func TestLossDetector(t *testing.T) {
 			found += len(d.observe(now, map[string]dropSample{"eth0": sample}))
 		}
 
-		if found != c.wantFound {
-			t.Errorf("%s: eth0 was reported %d times, want %d", c.name, found, c.wantFound)
+		if found != tt.wantFound {
+			t.Errorf("%s: eth0 was reported %d times, want %d", tt.name, found, tt.wantFound)
 		}
+
 		d.observe(now.Add(time.Hour), nil) // native XDP has been left
-		if warned := d.warning() != ""; warned != c.wantWarned {
-			t.Errorf("%s: warning is %q, want one: %t", c.name, d.warning(), c.wantWarned)
+		if warned := d.warning() != ""; warned != tt.wantWarned {
+			t.Errorf("%s: warning is %q, want one: %t", tt.name, d.warning(), tt.wantWarned)
 		}
 	}
 }

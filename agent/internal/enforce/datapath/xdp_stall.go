@@ -43,23 +43,25 @@ type stallDetector struct {
 // ObserveCounters detects interfaces whose packets the BPF program does not see, and returns them with the remedy to
 // try. It must be called once a minute with the current counters. After all remedies have failed, it returns NoRemedy
 // until stallRepeatWindow has passed.
-func (d *stallDetector) ObserveCounters(now time.Time, c PacketCounts) (Remedy, []string) {
-	was := d.lastCounts
-	if c.Processed < was.Processed {
-		was = PacketCounts{} // the counters were reset
+func (d *stallDetector) ObserveCounters(now time.Time, counts PacketCounts) (Remedy, []string) {
+	previous := d.lastCounts
+	if counts.Processed < previous.Processed {
+		previous = PacketCounts{} // the counters were reset
 	}
-	seen := c.Processed - was.Processed
+	seen := counts.Processed - previous.Processed
 	recent := d.lastProcessed + seen // use two samples, because a NIC may update its counters a second late
-	d.lastCounts = c
+	d.lastCounts = counts
 	d.lastProcessed = seen
+
 	d.stalledInterfaces = nil
-	for name, n := range c.Received {
-		if recent > 0 && !slices.Contains(c.NativeInterfaces, name) {
+	for name, received := range counts.Received {
+		if recent > 0 && !slices.Contains(counts.NativeInterfaces, name) {
 			// Without native XDP, the counts cannot be compared: packets are coalesced before the program sees them,
 			// and another XDP program may be dropping a flood.
 			continue
 		}
-		if before, known := was.Received[name]; known && n >= before+minStallPackets+stallRatio*recent {
+		before, known := previous.Received[name]
+		if known && received >= before+minStallPackets+stallRatio*recent {
 			d.stalledInterfaces = append(d.stalledInterfaces, name)
 		}
 	}
@@ -68,15 +70,18 @@ func (d *stallDetector) ObserveCounters(now time.Time, c PacketCounts) (Remedy, 
 		d.recovered = d.recovered || seen > 0
 		return NoRemedy, nil
 	}
+
 	isRepeat := now.Sub(d.lastRemedyAt) <= stallRepeatWindow
+	isNewProblem := !isRepeat && d.recovered
 	switch {
 	case isRepeat && d.lastRemedy == SwitchAttachMode && !d.recovered:
 		return NoRemedy, d.stalledInterfaces
-	case d.lastRemedy == NoRemedy || !isRepeat && d.recovered:
+	case d.lastRemedy == NoRemedy || isNewProblem:
 		d.lastRemedy = Reattach
 	default:
 		d.lastRemedy = SwitchAttachMode
 	}
+
 	d.lastRemedyAt = now
 	d.recovered = false
 	return d.lastRemedy, d.stalledInterfaces
@@ -86,9 +91,13 @@ func (d *stallDetector) stallWarning() string {
 	if d.stalledInterfaces == nil {
 		return ""
 	}
-	text := strings.Join(d.stalledInterfaces, ", ") + ": the eBPF filter sees none of the incoming packets or cannot read their headers, so blocks are not enforced there"
+
+	text := strings.Join(d.stalledInterfaces, ", ") + ": the eBPF filter sees none of the incoming packets " +
+		"or cannot read their headers, so blocks are not enforced there"
 	if d.lastRemedy == SwitchAttachMode {
-		return text + "; reattaching did not help, so tcx or clsact is being tried (with `attach: auto`); if this persists, check `bpftool net` for other programs that take the packets first, and `dmesg` for driver errors"
+		return text + "; reattaching did not help, so tcx or clsact is being tried (with `attach: auto`); " +
+			"if this persists, check `bpftool net` for other programs that take the packets first, " +
+			"and `dmesg` for driver errors"
 	}
 	return text + "; the filter is being reattached"
 }
