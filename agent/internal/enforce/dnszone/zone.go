@@ -70,6 +70,12 @@ type Options struct {
 // TTL is how long clients may cache an answer, and therefore how long an unblock takes to reach all of them.
 const TTL = time.Minute
 
+const (
+	ttlSeconds   = uint32(TTL / time.Second)
+	udpSize      = 1232 // largest UDP message; it avoids fragmentation on practically all paths
+	maxTXTLength = 255  // of one character string (RFC 1035, section 3.3)
+)
+
 // These constants limit the resources that TCP clients can use.
 const (
 	maxConns          = 256 // maximum number of TCP connections; a new one evicts the one idle longest
@@ -109,8 +115,11 @@ type Server struct {
 // zone is one DNS zone with its lookup function.
 type zone struct {
 	name   string // zone name in lower case, with the final dot
-	lookup func(netip.Addr) (code netip.Addr, text string, ok bool)
+	lookup lookupFunc
 }
+
+// A lookupFunc returns the return code and the TXT record of an address, and reports whether it is listed.
+type lookupFunc func(netip.Addr) (code netip.Addr, text string, ok bool)
 
 func (z *zone) nameserver() string { return "ns." + z.name }
 
@@ -128,38 +137,55 @@ func Listen(o Options) (*Server, error) {
 	if o.ListenTCP == nil {
 		o.ListenTCP = net.ListenTCP
 	}
+
 	s := &Server{opts: o}
-	for name, find := range map[string]func(netip.Addr) (netip.Addr, string, bool){o.Zone: s.lookupBlocked, o.KnownZone: s.lookupKnown} {
+	for name, lookup := range map[string]lookupFunc{o.Zone: s.lookupBlocked, o.KnownZone: s.lookupKnown} {
 		if name == "" {
 			continue
 		}
 		if err := config.CheckZoneName(name); err != nil {
 			return nil, err
 		}
-		s.zones = append(s.zones, zone{strings.ToLower(dns.Fqdn(name)), find})
+		s.zones = append(s.zones, zone{name: strings.ToLower(dns.Fqdn(name)), lookup: lookup})
 	}
-	// UDP and TCP must use the same port. If the kernel chooses the UDP port, that port may be in use for TCP, so
-	// retry.
-	var err error
-	for range 10 {
-		var packets *net.UDPConn
-		if packets, err = o.ListenUDP("udp", net.UDPAddrFromAddrPort(o.Listen)); err != nil {
-			return nil, fmt.Errorf("cannot serve DNS zone %s: %w", cmp.Or(o.Zone, o.KnownZone), err)
+
+	if err := s.openSockets(); err != nil {
+		return nil, s.serveError(err)
+	}
+	return s, nil
+}
+
+// openSockets opens a UDP and a TCP socket on the same port. If the kernel chooses the UDP port, that port may be in
+// use for TCP, so it tries several times.
+func (s *Server) openSockets() error {
+	const maxAttempts = 10
+	requested := s.opts.Listen
+	for attempt := 1; ; attempt++ {
+		udpConn, err := s.opts.ListenUDP("udp", net.UDPAddrFromAddrPort(requested))
+		if err != nil {
+			return err
 		}
-		at := netip.AddrPortFrom(o.Listen.Addr(), packets.LocalAddr().(*net.UDPAddr).AddrPort().Port())
-		var l net.Listener
-		if l, err = o.ListenTCP("tcp", net.TCPAddrFromAddrPort(at)); err == nil {
-			s.udpConn = packets
-			s.tcpListener = l
-			s.opts.Listen = at
-			return s, nil
+
+		port := udpConn.LocalAddr().(*net.UDPAddr).AddrPort().Port()
+		addr := netip.AddrPortFrom(requested.Addr(), port)
+		tcpListener, err := s.opts.ListenTCP("tcp", net.TCPAddrFromAddrPort(addr))
+		if err == nil {
+			s.udpConn = udpConn
+			s.tcpListener = tcpListener
+			s.opts.Listen = addr
+			return nil
 		}
-		packets.Close()
-		if o.Listen.Port() != 0 {
-			break
+
+		udpConn.Close()
+		if requested.Port() != 0 || attempt == maxAttempts {
+			return err
 		}
 	}
-	return nil, fmt.Errorf("cannot serve DNS zone %s: %w", cmp.Or(o.Zone, o.KnownZone), err)
+}
+
+// serveError adds the name of the zone to the error of a socket.
+func (s *Server) serveError(err error) error {
+	return fmt.Errorf("cannot serve DNS zone %s: %w", cmp.Or(s.opts.Zone, s.opts.KnownZone), err)
 }
 
 // Addr returns the address on which the server listens.
@@ -173,59 +199,78 @@ func (s *Server) Stats() Stats {
 // Run serves queries until ctx is canceled. It returns an error only if a socket fails before that. If a callback
 // panics, Run closes the sockets and panics again.
 func (s *Server) Run(ctx context.Context) error {
-	g, ctx := task.WithContext(ctx)
-	defer g.Wait()
+	group, ctx := task.WithContext(ctx)
+	defer group.Wait()
+
 	handler := dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
-		defer g.Recover() // recover here, because package dns runs each query in a goroutine of its own
+		defer group.Recover() // recover here, because package dns runs each query in a goroutine of its own
 		s.ServeDNS(w, q)
 	})
 	servers := []*dns.Server{
-		{PacketConn: s.udpConn, Handler: handler, ReadTimeout: idleTimeout, UDPSize: 1232},
-		{Listener: door.Listen(s.tcpListener, door.New(maxConns), s.admitConn), Handler: handler, ReadTimeout: idleTimeout, WriteTimeout: idleTimeout, MaxTCPQueries: maxQueriesPerConn, IdleTimeout: func() time.Duration { return idleTimeout }},
+		{
+			PacketConn:  s.udpConn,
+			Handler:     handler,
+			ReadTimeout: idleTimeout,
+			UDPSize:     udpSize,
+		},
+		{
+			Listener:      door.Listen(s.tcpListener, door.New(maxConns), s.admitConn),
+			Handler:       handler,
+			ReadTimeout:   idleTimeout,
+			WriteTimeout:  idleTimeout,
+			IdleTimeout:   func() time.Duration { return idleTimeout },
+			MaxTCPQueries: maxQueriesPerConn,
+		},
 	}
+
 	failed := make(chan error, len(servers))
 	for _, srv := range servers {
 		started := make(chan struct{})
 		srv.NotifyStartedFunc = func() { close(started) }
-		g.Go(func() { failed <- srv.ActivateAndServe() })
+		group.Go(func() { failed <- srv.ActivateAndServe() })
 		select {
 		case <-started: // a server must have started before it can be shut down
 		case err := <-failed:
 			failed <- err
 		}
 	}
+
 	var err error
 	select {
 	case <-ctx.Done():
 	case err = <-failed:
 	}
+
 	for _, srv := range servers {
 		_ = srv.Shutdown() // fails only if the server was not running
 	}
 	s.udpConn.Close()
 	s.tcpListener.Close()
 	if ctx.Err() == nil {
-		return fmt.Errorf("cannot serve DNS zone %s: %w", cmp.Or(s.opts.Zone, s.opts.KnownZone), err)
+		return s.serveError(err)
 	}
 	return nil
 }
 
 // ServeDNS responds to a query. The dns package has already checked that it contains exactly one question.
-func (s *Server) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
+func (s *Server) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
 	s.queryCount.Add(1)
-	m := s.buildResponse(clientAddr(w.RemoteAddr()), q)
-	if m.Rcode == dns.RcodeRefused {
+	response := s.buildResponse(clientAddr(w.RemoteAddr()), query)
+	if response.Rcode == dns.RcodeRefused {
 		s.refusedCount.Add(1)
 	}
+
 	size := dns.MinMsgSize
-	if opt := q.IsEdns0(); opt != nil {
+	if opt := query.IsEdns0(); opt != nil {
 		size = max(size, int(opt.UDPSize()))
 	}
-	if _, tcp := w.RemoteAddr().(*net.TCPAddr); tcp {
+	if _, isTCP := w.RemoteAddr().(*net.TCPAddr); isTCP {
 		size = dns.MaxMsgSize
 	}
-	m.Truncate(min(size, dns.MaxMsgSize))
-	if err := w.WriteMsg(m); err != nil && !errors.Is(err, net.ErrClosed) {
+	response.Truncate(size)
+
+	err := w.WriteMsg(response)
+	if err != nil && !errors.Is(err, net.ErrClosed) {
 		s.opts.Log.Debug("cannot send a DNS response", "error", err)
 	}
 }
@@ -254,57 +299,61 @@ func (s *Server) admitConn(c net.Conn) (door.Client, bool) {
 	return door.ClientAt(a), true
 }
 
-func (s *Server) buildResponse(from netip.Addr, q *dns.Msg) *dns.Msg {
-	m := new(dns.Msg)
-	m.SetReply(q)
-	m.Rcode = dns.RcodeSuccess
-	if opt := q.IsEdns0(); opt != nil {
-		m.SetEdns0(1232, false)
+// buildResponse returns the response to a query from the given client.
+func (s *Server) buildResponse(from netip.Addr, query *dns.Msg) *dns.Msg {
+	response := new(dns.Msg).SetReply(query)
+	if opt := query.IsEdns0(); opt != nil {
+		response.SetEdns0(udpSize, false)
 		if opt.Version() != 0 {
-			m.Rcode = dns.RcodeBadVers
-			return m
+			response.Rcode = dns.RcodeBadVers
+			return response
 		}
 	}
-	if q.Opcode != dns.OpcodeQuery {
-		m.Rcode = dns.RcodeNotImplemented
-		return m
+	if query.Opcode != dns.OpcodeQuery {
+		response.Rcode = dns.RcodeNotImplemented
+		return response
 	}
-	if len(q.Question) != 1 {
-		m.Rcode = dns.RcodeFormatError
-		return m
+	if len(query.Question) != 1 {
+		response.Rcode = dns.RcodeFormatError
+		return response
 	}
-	question := q.Question[0]
+
+	question := query.Question[0]
 	name := strings.ToLower(question.Name)
 	at := slices.IndexFunc(s.zones, func(z zone) bool { return name == z.name || strings.HasSuffix(name, "."+z.name) })
-	if at < 0 || question.Qclass != dns.ClassINET && question.Qclass != dns.ClassANY ||
-		question.Qtype == dns.TypeAXFR || question.Qtype == dns.TypeIXFR ||
-		!s.isAllowedClient(from) {
-		m.Rcode = dns.RcodeRefused
-		return m
+	isInternet := question.Qclass == dns.ClassINET || question.Qclass == dns.ClassANY
+	isTransfer := question.Qtype == dns.TypeAXFR || question.Qtype == dns.TypeIXFR
+	isSupported := at >= 0 && isInternet && !isTransfer
+	if !isSupported || !s.isAllowedClient(from) {
+		response.Rcode = dns.RcodeRefused
+		return response
 	}
-	m.Authoritative = true
+
+	response.Authoritative = true
 	z := &s.zones[at]
-	records, exists := s.records(z, strings.TrimSuffix(strings.TrimSuffix(name, z.name), "."), question.Name)
+	subdomain := strings.TrimSuffix(strings.TrimSuffix(name, z.name), ".")
+	records, exists := s.records(z, subdomain, question.Name)
 	for _, r := range records {
-		if t := r.Header().Rrtype; t == question.Qtype || question.Qtype == dns.TypeANY {
-			m.Answer = append(m.Answer, r)
+		if r.Header().Rrtype == question.Qtype || question.Qtype == dns.TypeANY {
+			response.Answer = append(response.Answer, r)
 		}
 	}
-	if len(m.Answer) == 0 {
+	if len(response.Answer) == 0 {
 		if !exists {
-			m.Rcode = dns.RcodeNameError
+			response.Rcode = dns.RcodeNameError
 		}
-		m.Ns = []dns.RR{s.soa(z)} // the SOA record enables negative caching (RFC 2308)
+		response.Ns = []dns.RR{s.soa(z)} // the SOA record enables negative caching (RFC 2308)
 	}
-	return m
+	return response
 }
 
 // records returns the records of a name and reports whether the name exists. subdomain is the part of the name before
 // the zone.
 func (s *Server) records(z *zone, subdomain, name string) (list []dns.RR, exists bool) {
 	header := func(t uint16) dns.RR_Header {
-		return dns.RR_Header{Name: name, Rrtype: t, Class: dns.ClassINET, Ttl: uint32(TTL / time.Second)}
+		return dns.RR_Header{Name: name, Rrtype: t, Class: dns.ClassINET, Ttl: ttlSeconds}
 	}
+
 	switch subdomain {
 	case "":
 		soa := s.soa(z)
@@ -320,6 +369,7 @@ func (s *Server) records(z *zone, subdomain, name string) (list []dns.RR, exists
 		}
 		return []dns.RR{&dns.AAAA{Hdr: header(dns.TypeAAAA), AAAA: a.AsSlice()}}, true
 	}
+
 	addr, partial := parseReversedAddr(subdomain)
 	if !addr.IsValid() {
 		return nil, partial
@@ -328,50 +378,61 @@ func (s *Server) records(z *zone, subdomain, name string) (list []dns.RR, exists
 	if !ok {
 		return nil, partial
 	}
+
 	s.listedCount.Add(1)
-	list = []dns.RR{&dns.A{Hdr: header(dns.TypeA), A: code.AsSlice()}, &dns.TXT{Hdr: header(dns.TypeTXT), Txt: []string{text}}}
-	return list, true
+	return []dns.RR{
+		&dns.A{Hdr: header(dns.TypeA), A: code.AsSlice()},
+		&dns.TXT{Hdr: header(dns.TypeTXT), Txt: []string{text}},
+	}, true
 }
 
 // lookup returns the return code and TXT record for an address in zone z. The IPv6 test entries are IPv4-mapped
 // addresses.
 func lookup(z *zone, a netip.Addr) (code netip.Addr, text string, ok bool) {
-	switch plain := a.Unmap(); {
-	case plain == testReturnCode:
+	a = a.Unmap()
+	switch {
+	case a == testReturnCode:
 		return testReturnCode, TestEntryTXT, true
-	case plain.IsLoopback():
+	case a.IsLoopback():
 		return netip.Addr{}, "", false
 	}
-	code, text, ok = z.lookup(a.Unmap())
-	return code, text[:min(len(text), 255)], ok
+
+	code, text, ok = z.lookup(a)
+	return code, text[:min(len(text), maxTXTLength)], ok
 }
 
 // knownSenderReturnCode is the DNSWL return code for known senders.
 var knownSenderReturnCode = netip.AddrFrom4([4]byte{127, 0, 0, 3})
 
 func (s *Server) lookupKnown(a netip.Addr) (code netip.Addr, text string, ok bool) {
-	why := s.opts.KnownReason(a)
-	return knownSenderReturnCode, fmt.Sprintf("%s known to %s: %s", a, s.opts.Node, why), why != ""
+	reason := s.opts.KnownReason(a)
+	return knownSenderReturnCode, fmt.Sprintf("%s known to %s: %s", a, s.opts.Node, reason), reason != ""
 }
 
 func (s *Server) lookupBlocked(a netip.Addr) (code netip.Addr, text string, ok bool) {
-	l, ok := s.opts.Lookup(a)
+	listing, ok := s.opts.Lookup(a)
 	if !ok {
 		return netip.Addr{}, "", false
 	}
+
 	until := "no expiry"
-	if !l.Until.IsZero() {
-		until = "until " + l.Until.UTC().Format(time.RFC3339)
+	if !listing.Until.IsZero() {
+		until = "until " + listing.Until.UTC().Format(time.RFC3339)
 	}
-	return ReturnCode(l.Cause), fmt.Sprintf("%s blocked by %s: %s, %s", l.Prefix, s.opts.Node, l.Cause, until), true
+	text = fmt.Sprintf("%s blocked by %s: %s, %s", listing.Prefix, s.opts.Node, listing.Cause, until)
+	return ReturnCode(listing.Cause), text, true
 }
 
 func (s *Server) soa(z *zone) *dns.SOA {
 	return &dns.SOA{
-		Hdr: dns.RR_Header{Name: z.name, Rrtype: dns.TypeSOA, Class: dns.ClassINET, Ttl: uint32(TTL / time.Second)},
-		Ns:  z.nameserver(), Mbox: "postmaster." + z.name,
+		Hdr:     dns.RR_Header{Name: z.name, Rrtype: dns.TypeSOA, Class: dns.ClassINET, Ttl: ttlSeconds},
+		Ns:      z.nameserver(),
+		Mbox:    "postmaster." + z.name,
 		Serial:  uint32(s.opts.Now().Unix()), // arbitrary, because the zone is never transferred
-		Refresh: 3600, Retry: 600, Expire: 86400, Minttl: uint32(TTL / time.Second),
+		Refresh: 3600,
+		Retry:   600,
+		Expire:  86400,
+		Minttl:  ttlSeconds,
 	}
 }
 
@@ -384,23 +445,25 @@ func parseReversedAddr(subdomain string) (a netip.Addr, partial bool) {
 	if len(labels) > 32 {
 		return netip.Addr{}, false
 	}
+
 	nibbles := true
 	octets := len(labels) <= 4
 	var v6 [16]byte
 	var v4 [4]byte
-	for i, l := range slices.Backward(labels) {
+	for i, label := range slices.Backward(labels) {
 		at := len(labels) - 1 - i // index of this octet or nibble in the address
-		if n, ok := parseNibble(l); ok && nibbles {
+		if n, ok := parseNibble(label); ok && nibbles {
 			v6[at/2] |= n << (4 * (1 - at%2))
 		} else {
 			nibbles = false
 		}
-		if n, ok := parseOctet(l); ok && octets {
+		if n, ok := parseOctet(label); ok && octets {
 			v4[at] = n
 		} else {
 			octets = false
 		}
 	}
+
 	switch {
 	case len(labels) == 32 && nibbles:
 		return netip.AddrFrom16(v6), false
@@ -412,13 +475,13 @@ func parseReversedAddr(subdomain string) (a netip.Addr, partial bool) {
 	return netip.Addr{}, nibbles || octets
 }
 
-func parseNibble(l string) (byte, bool) {
-	n := strings.Index("0123456789abcdef", l)
-	return byte(n), len(l) == 1 && n >= 0
+func parseNibble(label string) (byte, bool) {
+	n := strings.Index("0123456789abcdef", label)
+	return byte(n), len(label) == 1 && n >= 0
 }
 
 // parseOctet parses a decimal number from 0 to 255 without leading zeros.
-func parseOctet(l string) (byte, bool) {
-	n, err := strconv.ParseUint(l, 10, 8)
-	return byte(n), err == nil && (len(l) == 1 || l[0] != '0')
+func parseOctet(label string) (byte, bool) {
+	n, err := strconv.ParseUint(label, 10, 8)
+	return byte(n), err == nil && (len(label) == 1 || label[0] != '0')
 }

@@ -25,36 +25,46 @@ var testExpiry = time.Date(2026, 11, 23, 18, 0, 0, 0, time.UTC)
 
 // lookupTestTable is the block table of the tests. It lists a single address, a /64 and a /24.
 func lookupTestTable(a netip.Addr) (Listing, bool) {
-	for p, c := range map[string]block.Cause{"198.18.0.7/32": block.Dictionary, "2001:db8:0:7::/64": block.AuthBrute, "198.18.9.0/24": block.Manual} {
-		if p := netip.MustParsePrefix(p); p.Contains(a) {
-			l := Listing{Prefix: p, Cause: c, Until: testExpiry}
-			if c == block.Manual {
-				l.Until = time.Time{}
-			}
-			return l, true
+	for _, listing := range []Listing{
+		{Prefix: netip.MustParsePrefix("198.18.0.7/32"), Cause: block.Dictionary, Until: testExpiry},
+		{Prefix: netip.MustParsePrefix("2001:db8:0:7::/64"), Cause: block.AuthBrute, Until: testExpiry},
+		{Prefix: netip.MustParsePrefix("198.18.9.0/24"), Cause: block.Manual},
+	} {
+		if listing.Prefix.Contains(a) {
+			return listing, true
 		}
 	}
 	return Listing{}, false
 }
 
+// listedName is the query name of an address that lookupTestTable lists.
+const listedName = "7.0.18.198.bl.example.org."
+
+func queryForListed() *dns.Msg { return new(dns.Msg).SetQuestion(listedName, dns.TypeA) }
+
 func startServer(t *testing.T, o Options) *Server {
 	t.Helper()
-	o.Zone, o.Lookup, o.Log, o.Node = "BL.example.org", lookupTestTable, slog.New(slog.DiscardHandler), "mx1"
+	o.Zone = "BL.example.org"
+	o.Node = "mx1"
+	o.Lookup = lookupTestTable
+	o.Log = slog.New(slog.DiscardHandler)
 	o.Now = func() time.Time { return testExpiry }
 	if !o.Listen.IsValid() {
 		o.Listen = netip.MustParseAddrPort("127.0.0.1:0")
 	}
+
 	s, err := Listen(o)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, stop := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- s.Run(ctx) }()
 	t.Cleanup(func() {
 		stop()
 		if err := <-done; err != nil {
-			t.Error(err)
+			t.Errorf("Run: %v", err)
 		}
 	})
 	return s
@@ -66,24 +76,56 @@ func query(t *testing.T, s *Server, network, name string, qtype uint16) *dns.Msg
 	c := dns.Client{Net: network, Timeout: 10 * time.Second}
 	r, _, err := c.Exchange(m, s.Addr().String())
 	if err != nil {
-		t.Fatalf("%s %s: %v", network, name, err)
+		t.Fatalf("%s query for %s: %v", network, name, err)
 	}
 	return r
+}
+
+// answerData returns the data of the answer records, without their headers.
+func answerData(response *dns.Msg) (data string) {
+	for _, rr := range response.Answer {
+		data += strings.TrimPrefix(rr.String(), rr.Header().String())
+	}
+	return data
+}
+
+// checkAuthority checks that a response is authoritative and may be cached for TTL, even if it has no answer.
+func checkAuthority(t *testing.T, what string, response *dns.Msg) {
+	t.Helper()
+	if !response.Authoritative {
+		t.Errorf("%s: the response is not authoritative, want it to be", what)
+	}
+
+	if len(response.Answer) > 0 {
+		if got := time.Duration(response.Answer[0].Header().Ttl) * time.Second; got != TTL {
+			t.Errorf("%s: the TTL is %s, want %s", what, got, TTL)
+		}
+		return
+	}
+
+	soa, ok := response.Ns[0].(*dns.SOA)
+	if !ok || soa.Hdr.Name != "bl.example.org." {
+		t.Errorf("%s: the authority section is %v, want the SOA record of the zone", what, response.Ns)
+		return
+	}
+	if got := time.Duration(min(soa.Hdr.Ttl, soa.Minttl)) * time.Second; got != TTL {
+		t.Errorf("%s: the negative TTL is %s, want %s", what, got, TTL)
+	}
 }
 
 // reverseNibbles returns the DNSBL query name of an IPv6 address, without the zone.
 func reverseNibbles(a string) string {
 	b := netip.MustParseAddr(a).As16()
-	var n []string
+	var nibbles []string
 	for i := 31; i >= 0; i-- {
-		n = append(n, fmt.Sprintf("%x", b[i/2]>>(4*(1-i%2))&15))
+		nibbles = append(nibbles, fmt.Sprintf("%x", b[i/2]>>(4*(1-i%2))&15))
 	}
-	return strings.Join(n, ".")
+	return strings.Join(nibbles, ".")
 }
 
 func TestZoneAnswersQueriesOverUDPAndTCP(t *testing.T) {
 	s := startServer(t, Options{})
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name  string
 		qtype uint16
 		rcode int
@@ -123,33 +165,27 @@ func TestZoneAnswersQueriesOverUDPAndTCP(t *testing.T) {
 		{"", dns.TypeAXFR, dns.RcodeRefused, ""},
 	} {
 		for _, network := range []string{"udp", "tcp"} {
-			r := query(t, s, network, c.name+"bl.Example.ORG.", c.qtype)
-			got := ""
-			for _, rr := range r.Answer {
-				got += strings.TrimPrefix(rr.String(), rr.Header().String())
+			what := fmt.Sprintf("%s query for %s of %q", network, dns.TypeToString[tt.qtype], tt.name)
+			response := query(t, s, network, tt.name+"bl.Example.ORG.", tt.qtype)
+
+			if response.Rcode != tt.rcode {
+				t.Errorf("%s: got %s, want %s", what, dns.RcodeToString[response.Rcode], dns.RcodeToString[tt.rcode])
 			}
-			if r.Rcode != c.rcode || got != c.want {
-				t.Errorf("%s %s %s: %s %q, want %s %q", network, c.name, dns.TypeToString[c.qtype], dns.RcodeToString[r.Rcode], got, dns.RcodeToString[c.rcode], c.want)
+			if got := answerData(response); got != tt.want {
+				t.Errorf("%s: the answer is %q, want %q", what, got, tt.want)
 			}
-			if r.Rcode == dns.RcodeRefused {
-				continue
-			}
-			if !r.Authoritative {
-				t.Errorf("%s: not authoritative", c.name)
-			}
-			if len(r.Answer) > 0 && time.Duration(r.Answer[0].Header().Ttl)*time.Second != TTL {
-				t.Errorf("%s: TTL %d", c.name, r.Answer[0].Header().Ttl)
-			}
-			if len(r.Answer) == 0 {
-				soa, ok := r.Ns[0].(*dns.SOA)
-				if !ok || soa.Hdr.Name != "bl.example.org." || time.Duration(min(soa.Hdr.Ttl, soa.Minttl))*time.Second != TTL {
-					t.Errorf("%s: missing or wrong negative caching TTL: %v", c.name, r.Ns)
-				}
+			if response.Rcode != dns.RcodeRefused {
+				checkAuthority(t, what, response)
 			}
 		}
 	}
-	if st := s.Stats(); st.Listed == 0 || st.Queries < st.Listed || st.Refused != 2 {
-		t.Errorf("stats %+v", st)
+
+	stats := s.Stats()
+	if stats.Listed == 0 || stats.Listed > stats.Queries {
+		t.Errorf("Stats().Listed = %d, want 1 to %d", stats.Listed, stats.Queries)
+	}
+	if stats.Refused != 2 {
+		t.Errorf("Stats().Refused = %d, want 2", stats.Refused)
 	}
 }
 
@@ -158,38 +194,55 @@ func TestReturnCodesAreDistinctAndStable(t *testing.T) {
 	seen := map[netip.Addr]block.Cause{testReturnCode: block.NoCause}
 	for c := block.Dictionary; c <= block.Manual; c++ {
 		a := ReturnCode(c)
-		if was, dup := seen[a]; dup {
-			t.Errorf("%s and %s are both %s", c, was, a)
+		if other, isUsed := seen[a]; isUsed {
+			t.Errorf("%s and %s both have the return code %s, want distinct codes", c, other, a)
 		}
 		seen[a] = c
 	}
-	if ReturnCode(block.Dictionary).String() != "127.0.0.3" || ReturnCode(block.Manual).String() != "127.0.0.12" {
-		t.Error("return codes changed, but Postfix configurations depend on them")
+
+	// Postfix configurations depend on the values.
+	for cause, want := range map[block.Cause]string{block.Dictionary: "127.0.0.3", block.Manual: "127.0.0.12"} {
+		if got := ReturnCode(cause).String(); got != want {
+			t.Errorf("ReturnCode(%s) = %s, want %s", cause, got, want)
+		}
 	}
 }
 
 func TestUnauthorizedClientsAreRefused(t *testing.T) {
 	s := startServer(t, Options{Clients: []netip.Prefix{netip.MustParsePrefix("127.0.0.9/32")}})
-	if r := query(t, s, "udp", "7.0.18.198.bl.example.org.", dns.TypeA); r.Rcode != dns.RcodeRefused || len(r.Answer) > 0 {
-		t.Errorf("an unauthorized client got %v", r)
+	response := query(t, s, "udp", listedName, dns.TypeA)
+	if response.Rcode != dns.RcodeRefused || len(response.Answer) > 0 {
+		t.Errorf("an unauthorized client got %v, want REFUSED without an answer", response)
 	}
-	c := dns.Client{Dialer: &net.Dialer{LocalAddr: &net.UDPAddr{IP: net.IPv4(127, 0, 0, 9)}}}
-	r, _, err := c.Exchange(new(dns.Msg).SetQuestion("7.0.18.198.bl.example.org.", dns.TypeA), s.Addr().String())
-	if err != nil || len(r.Answer) != 1 {
-		t.Errorf("an allowed client got %v, %v", r, err)
+
+	client := dns.Client{Dialer: &net.Dialer{LocalAddr: &net.UDPAddr{IP: net.IPv4(127, 0, 0, 9)}}}
+	response, _, err := client.Exchange(queryForListed(), s.Addr().String())
+	if err != nil {
+		t.Fatalf("query of an allowed client: %v", err)
 	}
+	if len(response.Answer) != 1 {
+		t.Errorf("an allowed client got %v, want one answer", response)
+	}
+
 	// Queries for other zones are refused, including a zone whose name merely has the same suffix.
 	for _, name := range []string{"example.org.", "7.0.18.198.xbl.example.org.", "."} {
-		if r := s.buildResponse(netip.MustParseAddr("127.0.0.9"), new(dns.Msg).SetQuestion(name, dns.TypeA)); r.Rcode != dns.RcodeRefused {
-			t.Errorf("%s: %s", name, dns.RcodeToString[r.Rcode])
+		response := s.buildResponse(netip.MustParseAddr("127.0.0.9"), new(dns.Msg).SetQuestion(name, dns.TypeA))
+		if response.Rcode != dns.RcodeRefused {
+			t.Errorf("the query for %s got %s, want REFUSED", name, dns.RcodeToString[response.Rcode])
 		}
 	}
 }
 
-// dialFrom opens a TCP connection to the server from the given local address.
-func dialFrom(s *Server, from netip.Addr) (net.Conn, error) {
+// dialFrom opens a TCP connection to the server from the given local address. It is closed when the test ends.
+func dialFrom(t *testing.T, s *Server, from netip.Addr) net.Conn {
+	t.Helper()
 	d := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0)), Timeout: 10 * time.Second}
-	return d.Dial("tcp", s.Addr().String())
+	conn, err := d.Dial("tcp", s.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { conn.Close() })
+	return conn
 }
 
 // An allowed client can query over TCP even while unauthorized or idle clients open three times as many connections as
@@ -203,67 +256,76 @@ func TestIdleConnectionsDoNotStarveTCPClients(t *testing.T) {
 		t.Run(what, func(t *testing.T) {
 			s := startServer(t, Options{Clients: []netip.Prefix{netip.MustParsePrefix(clients)}})
 			for i := range 3 * maxConns {
-				c, err := dialFrom(s, netip.AddrFrom4([4]byte{127, 0, byte(1 + i%3), byte(1 + i%200)}))
-				if err != nil {
-					t.Fatal(err)
-				}
-				defer c.Close()
-				_, _ = c.Write([]byte{0}) // half of the length prefix; the connection may be closed already
+				conn := dialFrom(t, s, netip.AddrFrom4([4]byte{127, 0, byte(1 + i%3), byte(1 + i%200)}))
+				_, _ = conn.Write([]byte{0}) // half of the length prefix; the connection may be closed already
 			}
+
 			refused := uint64(0)
 			if what == "not permitted" {
 				refused = 3*maxConns + 1
-				c, err := dialFrom(s, netip.MustParseAddr("127.0.1.1"))
-				if err != nil {
-					t.Fatal(err)
-				}
-				defer c.Close()
-				_ = c.SetReadDeadline(time.Now().Add(30 * time.Second))
-				if n, err := c.Read(make([]byte, 1)); n > 0 || errors.Is(err, os.ErrDeadlineExceeded) {
-					t.Errorf("the connection of an unauthorized client stays open: %d, %v", n, err)
+				conn := dialFrom(t, s, netip.MustParseAddr("127.0.1.1"))
+				_ = conn.SetReadDeadline(time.Now().Add(30 * time.Second))
+				n, err := conn.Read(make([]byte, 1))
+				if n > 0 || errors.Is(err, os.ErrDeadlineExceeded) {
+					t.Errorf("Read of an unauthorized client = %d, %v, want a closed connection", n, err)
 				}
 			}
-			c, err := dialFrom(s, clientIP)
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer c.Close()
-			dc := dns.Client{Net: "tcp", Timeout: 30 * time.Second}
+
+			conn := &dns.Conn{Conn: dialFrom(t, s, clientIP)}
+			client := dns.Client{Net: "tcp", Timeout: 30 * time.Second}
 			for range 3 { // several queries share one connection
-				r, _, err := dc.ExchangeWithConn(new(dns.Msg).SetQuestion("7.0.18.198.bl.example.org.", dns.TypeA), &dns.Conn{Conn: c})
-				if err != nil || len(r.Answer) != 1 {
-					t.Fatalf("a client got %v, %v", r, err)
+				response, _, err := client.ExchangeWithConn(queryForListed(), conn)
+				if err != nil {
+					t.Fatalf("query of an allowed client: %v", err)
+				}
+				if len(response.Answer) != 1 {
+					t.Fatalf("an allowed client got %v, want one answer", response)
 				}
 			}
+
 			if n := s.Stats().Refused; n != refused {
-				t.Errorf("%d were refused, want %d", n, refused)
+				t.Errorf("%d connections were refused, want %d", n, refused)
 			}
 		})
 	}
+}
+
+// queryWithRetries queries for listedName. It tries several times, because datagrams may be dropped under load.
+func queryWithRetries(s *Server, network string) (response *dns.Msg, err error) {
+	client := dns.Client{Net: network, Timeout: 2 * time.Second}
+	for range 30 {
+		response, _, err = client.Exchange(queryForListed(), s.Addr().String())
+		if err == nil {
+			break
+		}
+	}
+	return response, err
 }
 
 // The server must keep answering valid queries while it receives corrupted UDP queries and truncated TCP queries.
 func TestServerSurvivesMalformedQueries(t *testing.T) {
 	s := startServer(t, Options{})
 	seed := seeds.ForTest(t)
-	r := rand.New(rand.NewPCG(seed, 1))
-	good, err := new(dns.Msg).SetQuestion("7.0.18.198.bl.example.org.", dns.TypeA).SetEdns0(1232, true).Pack()
+	rng := rand.New(rand.NewPCG(seed, 1))
+	good, err := queryForListed().SetEdns0(1232, true).Pack()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	damaged := func() []byte {
 		b := slices.Clone(good)
-		for range 1 + r.IntN(8) {
-			b[r.IntN(len(b))] = byte(r.Uint32())
+		for range 1 + rng.IntN(8) {
+			b[rng.IntN(len(b))] = byte(rng.Uint32())
 		}
-		switch r.IntN(4) {
+		switch rng.IntN(4) {
 		case 0:
-			b = b[:r.IntN(len(b))]
+			b = b[:rng.IntN(len(b))]
 		case 1:
-			b = append(b, make([]byte, r.IntN(1400))...)
+			b = append(b, make([]byte, rng.IntN(1400))...)
 		}
 		return b
 	}
+
 	udp, err := net.Dial("udp", s.Addr().String())
 	if err != nil {
 		t.Fatal(err)
@@ -276,24 +338,23 @@ func TestServerSurvivesMalformedQueries(t *testing.T) {
 		if i%50 != 0 {
 			continue
 		}
+
 		tcp, err := net.Dial("tcp", s.Addr().String())
 		if err != nil {
 			t.Fatal(err)
 		}
 		b := damaged()
-		// The write may fail, because the server may close the connection first.
-		_, _ = tcp.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(b)+r.IntN(3)-1)), b...))
+		length := binary.BigEndian.AppendUint16(nil, uint16(len(b)+rng.IntN(3)-1))
+		_, _ = tcp.Write(append(length, b...)) // the server may close the connection first
 		tcp.Close()
+
 		for _, network := range []string{"udp", "tcp"} {
-			var a *dns.Msg
-			for range 30 { // retry, because datagrams may be dropped under this load
-				c := dns.Client{Net: network, Timeout: 2 * time.Second}
-				if a, _, err = c.Exchange(new(dns.Msg).SetQuestion("7.0.18.198.bl.example.org.", dns.TypeA), s.Addr().String()); err == nil {
-					break
-				}
+			response, err := queryWithRetries(s, network)
+			if err != nil {
+				t.Fatalf("%s query after %d malformed ones: %v", network, i, err)
 			}
-			if err != nil || len(a.Answer) != 1 {
-				t.Fatalf("after %d: %v, %v", i, a, err)
+			if len(response.Answer) != 1 {
+				t.Fatalf("%s query after %d malformed ones: got %v, want one answer", network, i, response)
 			}
 		}
 	}
@@ -303,13 +364,14 @@ func TestListenFailsWhenPortIsInUse(t *testing.T) {
 	s := startServer(t, Options{})
 	_, err := Listen(Options{Zone: "bl.example.org", Listen: s.Addr()})
 	if err == nil || !strings.Contains(err.Error(), "address already in use") {
-		t.Errorf("second server: %v", err)
+		t.Errorf("Listen on the port of another server returned %v, want EADDRINUSE", err)
 	}
 }
 
 // FuzzAnswer passes arbitrary DNS messages to the handler.
 func FuzzAnswer(f *testing.F) {
-	for _, name := range []string{"7.0.18.198.bl.example.org.", reverseNibbles("2001:db8:0:7::25") + ".bl.example.org.", ".", "bl.example.org."} {
+	listedIPv6 := reverseNibbles("2001:db8:0:7::25") + ".bl.example.org."
+	for _, name := range []string{listedName, listedIPv6, ".", "bl.example.org."} {
 		m := new(dns.Msg).SetQuestion(name, dns.TypeANY)
 		m.SetEdns0(4096, true)
 		b, err := m.Pack()
@@ -318,6 +380,7 @@ func FuzzAnswer(f *testing.F) {
 		}
 		f.Add(b)
 	}
+
 	s := &Server{opts: Options{
 		Lookup:  lookupTestTable,
 		Node:    "mx1",
@@ -325,6 +388,7 @@ func FuzzAnswer(f *testing.F) {
 		Clients: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
 	}}
 	s.zones = []zone{{"bl.example.org.", s.lookupBlocked}}
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var q dns.Msg
 		if q.Unpack(b) != nil {
@@ -332,15 +396,17 @@ func FuzzAnswer(f *testing.F) {
 		}
 		m := s.buildResponse(netip.MustParseAddr("127.0.0.1"), &q)
 		if m.Id != q.Id || !m.Response {
-			t.Fatalf("no reply to %v: %v", &q, m)
+			t.Fatalf("the query %v got %v, want a response with its ID", &q, m)
 		}
+
 		out, err := m.Pack()
 		if err != nil {
-			t.Fatalf("a reply that cannot be sent: %v", err)
+			t.Fatalf("cannot pack the response: %v", err)
 		}
 		if len(q.Question) == 1 && len(out) > 800 {
-			t.Fatalf("%d bytes in answer to %d", len(out), len(b))
+			t.Fatalf("a query of %d bytes got %d bytes, want at most 800", len(b), len(out))
 		}
+
 		// An address may be listed only if it is blocked or is the test entry.
 		for _, rr := range m.Answer {
 			a, ok := rr.(*dns.A)
@@ -350,7 +416,7 @@ func FuzzAnswer(f *testing.F) {
 			subdomain := strings.TrimSuffix(strings.ToLower(a.Hdr.Name), ".bl.example.org.")
 			addr, _ := parseReversedAddr(subdomain)
 			if _, listed := lookupTestTable(addr.Unmap()); !listed && addr.Unmap() != testReturnCode {
-				t.Fatalf("%s is listed", a.Hdr.Name)
+				t.Fatalf("%s has an A record, want none", a.Hdr.Name)
 			}
 		}
 	})
@@ -358,30 +424,39 @@ func FuzzAnswer(f *testing.F) {
 
 // The DNSWL zone of known senders is separate from the DNSBL zone on the same server.
 func TestKnownSendersAreServedInSeparateZone(t *testing.T) {
+	reasons := map[netip.Addr]string{
+		netip.MustParseAddr("192.0.2.8"):   "receives mail from local users",
+		netip.MustParseAddr("2001:db8::8"): "mail accepted on 2 days",
+	}
 	s := startServer(t, Options{
-		KnownZone: "Known.example.org.",
-		KnownReason: func(a netip.Addr) string {
-			return map[netip.Addr]string{netip.MustParseAddr("192.0.2.8"): "receives mail from local users", netip.MustParseAddr("2001:db8::8"): "mail accepted on 2 days"}[a]
-		},
+		KnownZone:   "Known.example.org.",
+		KnownReason: func(a netip.Addr) string { return reasons[a] },
 	})
-	for name, want := range map[string]string{
-		"8.2.0.192.known.example.org.": `"192.0.2.8 known to mx1: receives mail from local users"`, "8.2.0.192.bl.example.org.": "", "9.2.0.192.known.example.org.": "",
-		reverseNibbles("2001:db8::8") + ".known.example.org.": `"2001:db8::8 known to mx1: mail accepted on 2 days"`,
-		"2.0.0.127.known.example.org.":                        `"` + TestEntryTXT + `"`, "1.0.0.127.known.example.org.": "",
+
+	for _, tt := range []struct{ name, want string }{
+		{"8.2.0.192.known.example.org.", `"192.0.2.8 known to mx1: receives mail from local users"`},
+		{"8.2.0.192.bl.example.org.", ""},
+		{"9.2.0.192.known.example.org.", ""},
+		{reverseNibbles("2001:db8::8") + ".known.example.org.", `"2001:db8::8 known to mx1: mail accepted on 2 days"`},
+		{"2.0.0.127.known.example.org.", `"` + TestEntryTXT + `"`},
+		{"1.0.0.127.known.example.org.", ""},
 	} {
-		m := query(t, s, "udp", name, dns.TypeTXT)
-		got := ""
-		if len(m.Answer) == 1 {
-			got = m.Answer[0].(*dns.TXT).String()[len(m.Answer[0].Header().String()):]
+		response := query(t, s, "udp", tt.name, dns.TypeTXT)
+		if got := answerData(response); got != tt.want {
+			t.Errorf("the TXT record of %s is %q, want %q", tt.name, got, tt.want)
 		}
-		if got != want || (want == "") != (m.Rcode == dns.RcodeNameError) {
-			t.Errorf("%s: %v", name, m)
+		if want := tt.want == ""; (response.Rcode == dns.RcodeNameError) != want {
+			t.Errorf("the query for %s got %s; want NXDOMAIN: %t", tt.name, dns.RcodeToString[response.Rcode], want)
 		}
 	}
-	if m := query(t, s, "udp", "8.2.0.192.known.example.org.", dns.TypeA); len(m.Answer) != 1 || m.Answer[0].(*dns.A).A.String() != "127.0.0.3" {
-		t.Errorf("%v", m)
+
+	response := query(t, s, "udp", "8.2.0.192.known.example.org.", dns.TypeA)
+	if got := answerData(response); got != "127.0.0.3" {
+		t.Errorf("the A record of a known sender is %q, want 127.0.0.3", got)
 	}
-	if m := query(t, s, "udp", "known.example.org.", dns.TypeSOA); len(m.Answer) != 1 || m.Answer[0].Header().Name != "known.example.org." {
-		t.Errorf("%v", m)
+
+	response = query(t, s, "udp", "known.example.org.", dns.TypeSOA)
+	if len(response.Answer) != 1 || response.Answer[0].Header().Name != "known.example.org." {
+		t.Errorf("the SOA query got %v, want one record for known.example.org.", response.Answer)
 	}
 }
