@@ -61,13 +61,14 @@ func (p *Pipeline) Backfill(ctx context.Context) {
 		state.EndLines(backfillKey, nil)
 	}()
 
-	o := p.backfillOptions()
-	if len(o.Files) == 0 {
+	opts := p.backfillOptions()
+	if len(opts.Files) == 0 {
 		return
 	}
-	_ = json.Unmarshal(p.backfillPositions, &o.Resume) // there are none unless a backfill was interrupted
-	o.OnStart = func([]string, int64) { beginLines() }
-	o.OnProgress = func(positions []oldlogs.Position) {
+
+	_ = json.Unmarshal(p.backfillPositions, &opts.Resume) // there are none unless a backfill was interrupted
+	opts.OnStart = func([]string, int64) { beginLines() }
+	opts.OnProgress = func(positions []oldlogs.Position) {
 		saved, _ := json.Marshal(positions)
 		state.Put(backfillPositionsKey, saved)
 		state.EndLines(backfillKey, nil)
@@ -79,7 +80,7 @@ func (p *Pipeline) Backfill(ctx context.Context) {
 
 	limited, stop := context.WithTimeout(ctx, backfillTimeout)
 	defer stop()
-	lines, err := oldlogs.Read(limited, o)
+	lines, err := oldlogs.Read(limited, opts)
 	isInterrupted = err != nil && ctx.Err() != nil
 	if isInterrupted {
 		p.opts.Log.Info("reading of rotated logs interrupted; the next start continues it", "lines", lines)
@@ -87,7 +88,8 @@ func (p *Pipeline) Backfill(ctx context.Context) {
 	}
 
 	p.warnAboutRotatedLog(err)
-	p.opts.Log.Info("clients with mail credit learned from rotated logs", "files", len(o.Files), "lines", lines, "senders", p.opts.History.SenderCount())
+	p.opts.Log.Info("clients with mail credit learned from rotated logs",
+		"files", len(opts.Files), "lines", lines, "senders", p.opts.History.SenderCount())
 }
 
 // backfillOptions returns the rotated logs, with the callbacks that process their lines.
@@ -99,12 +101,12 @@ func (p *Pipeline) backfillOptions() oldlogs.Options {
 		OnError:    p.warnAboutRotatedLog,
 		OnNote:     func(text string) { p.warnAboutRotatedLog(errors.New(text)) },
 	}
-	for _, in := range p.opts.Inputs.ActiveInputs() {
-		files, err := reread.RotatedLogs(in, p.opts.FirstStart.Add(-inputs.BackfillPeriod))
+	for _, input := range p.opts.Inputs.ActiveInputs() {
+		files, err := reread.RotatedLogs(input, p.opts.FirstStart.Add(-inputs.BackfillPeriod))
 		p.warnAboutRotatedLog(err)
 		o.Files = append(o.Files, files...)
 		for _, name := range files {
-			o.Programs[name] = reread.ContainerProgram(in)
+			o.Programs[name] = reread.ContainerProgram(input)
 		}
 	}
 

@@ -27,7 +27,8 @@ func newBackfillAgent(t *testing.T) *agenttest.Agent {
 	for i := range backfillMessages {
 		at := time.Now().Add(time.Duration(i-backfillMessages) * time.Second).Format(time.RFC3339)
 		fmt.Fprintf(&text, "%s mx postfix/smtpd[7]: 4B%08X: client=unknown[%s]\n", at, i, backfillSender)
-		fmt.Fprintf(&text, "%s mx postfix/qmgr[8]: 4B%08X: from=<s@example.net>, size=4100, nrcpt=1 (queue active)\n", at, i)
+		const queued = "from=<s@example.net>, size=4100, nrcpt=1 (queue active)"
+		fmt.Fprintf(&text, "%s mx postfix/qmgr[8]: 4B%08X: %s\n", at, i, queued)
 		fmt.Fprintf(&text, "%s mx postfix/qmgr[8]: 4B%08X: removed\n", at, i)
 	}
 
@@ -53,6 +54,7 @@ func stopBackfill(t *testing.T, a *agenttest.Agent) {
 	a.Pipeline.OnLine(cancel)
 	a.Pipeline.Backfill(ctx)
 	a.Commit(t)
+
 	if got := acceptedMessages(a); got <= before || got >= backfillMessages {
 		t.Fatalf("%d messages were counted before the stop, want between %d and %d", got, before, backfillMessages)
 	}
@@ -71,7 +73,7 @@ func checkBackfillFinishes(t *testing.T, a *agenttest.Agent) {
 	}
 
 	if !a.FirstStart.IsZero() {
-		t.Error("the start after the finished backfill counts as the first one")
+		t.Error("the start after the finished backfill counts as the first one, want an ordinary start")
 	}
 }
 
@@ -113,6 +115,6 @@ func TestBackfillIsAbandonedOnceLogsHaveBeenFollowed(t *testing.T) {
 	a.Commit(t)
 
 	if next := a.Restart(t); !next.FirstStart.IsZero() {
-		t.Error("a start with a log checkpoint counts as the first one")
+		t.Error("a start with a log checkpoint counts as the first one, want an ordinary start")
 	}
 }

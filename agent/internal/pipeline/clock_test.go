@@ -24,9 +24,11 @@ func restartAt(t *testing.T, state []byte, now time.Time, f func(*testing.T, *ag
 		time.Sleep(time.Until(now))
 		a := agenttest.Open(t, state, agenttest.WithSpamtrap)
 		f(t, a)
+
 		a.History.Senders.ForceSave()
 		a.Accounts.ForceSave()
 		a.Commit(t)
+
 		var err error
 		newState, err = os.ReadFile(a.Config.StatePath)
 		if err != nil {
@@ -40,7 +42,7 @@ func restartAt(t *testing.T, state []byte, now time.Time, f func(*testing.T, *ag
 func TestWrongClockKeepsHistory(t *testing.T) {
 	start := time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
 	office := netip.MustParseAddr("198.18.0.1")
-	for name, c := range map[string]struct{ agent, lines time.Duration }{
+	for name, tt := range map[string]struct{ agent, lines time.Duration }{
 		"ahead":                     {quarter, quarter},
 		"behind":                    {-quarter, -quarter},
 		"years ahead":               {20 * quarter, 20 * quarter},
@@ -51,6 +53,7 @@ func TestWrongClockKeepsHistory(t *testing.T) {
 		"only the lines are behind": {0, -quarter},
 	} {
 		t.Run(name, func(t *testing.T) {
+			// With the right clock, four users log in from an office.
 			var wantLogins uint32
 			state := restartAt(t, nil, start, func(t *testing.T, a *agenttest.Agent) {
 				var log agenttest.MailLog
@@ -61,11 +64,13 @@ func TestWrongClockKeepsHistory(t *testing.T) {
 				status, _ := a.LookupScore(office, time.Now())
 				wantLogins = status.Evidence.Logins
 			})
+
 			check := func(t *testing.T, a *agenttest.Agent, when string) {
 				t.Helper()
 				trusted := a.Table.TrustedNow(time.Now())
 				a.History.Expire(time.Now())
 				a.Accounts.Tick(trusted)
+
 				if status, _ := a.LookupScore(office, time.Now()); status.Evidence.Logins < wantLogins {
 					t.Errorf("%s: credit for %d logins, want at least %d", when, status.Evidence.Logins, wantLogins)
 				}
@@ -76,24 +81,32 @@ func TestWrongClockKeepsHistory(t *testing.T) {
 					t.Errorf("%s: %d accounts named user1, want 1", when, n)
 				}
 			}
-			state = restartAt(t, state, start.Add(c.agent+time.Minute), func(t *testing.T, a *agenttest.Agent) {
+
+			// With the wrong clock, the history stays and blocks still work.
+			state = restartAt(t, state, start.Add(tt.agent+time.Minute), func(t *testing.T, a *agenttest.Agent) {
 				var log agenttest.MailLog
-				log.Login(start.Add(c.lines+time.Minute), "user1", office.String())
+				log.Login(start.Add(tt.lines+time.Minute), "user1", office.String())
 				a.ProcessLog(&log)
 				check(t, a, "with the wrong clock")
 
-				a.Pipeline.Process(batchAt(time.Now(), "smtpd[7]: "+strings.ReplaceAll(
-					agenttest.UnknownRecipient("192.0.2.9"), "<x@", "<trap@")))
+				trapLine := strings.ReplaceAll(agenttest.UnknownRecipient("192.0.2.9"), "<x@", "<trap@")
+				a.Pipeline.Process(batchAt(time.Now(), "smtpd[7]: "+trapLine))
 				if !a.Drops("192.0.2.9") {
 					t.Error("with the wrong clock, a spamtrap hit caused no block, want one")
 				}
 			})
+
+			// After the correction, nothing from either run is lost.
 			restartAt(t, state, start.Add(2*time.Minute), func(t *testing.T, a *agenttest.Agent) {
 				check(t, a, "after the correction")
+
 				a.State.PurgeIfDue(t.Context(), time.Now())
 				history, err := a.State.History(netip.MustParsePrefix("192.0.2.9/32"), 9)
-				if err != nil || len(history) != 1 {
-					t.Errorf("after the correction, the audit trail has %v (error %v), want the block", history, err)
+				if err != nil {
+					t.Fatalf("History: %v", err)
+				}
+				if len(history) != 1 {
+					t.Errorf("after the correction, the audit trail has %v, want the block", history)
 				}
 			})
 		})
@@ -108,10 +121,15 @@ func TestWrongClockKeepsSavedFeed(t *testing.T) {
 		if err := store.WriteFeed(a.Feeds.Path(feed.Name), &feed); err != nil {
 			t.Fatal(err)
 		}
+
 		a.LoadFeeds()
 		a.Table.Expire(time.Now())
-		if _, err := os.Stat(a.Feeds.Path(feed.Name)); err != nil || len(a.Table.Feeds()) != 1 {
-			t.Errorf("with the clock ahead: %d feeds, file error %v; want 1 feed and its file", len(a.Table.Feeds()), err)
+
+		if _, err := os.Stat(a.Feeds.Path(feed.Name)); err != nil {
+			t.Errorf("with the clock ahead, the feed's file is gone: %v", err)
+		}
+		if got := len(a.Table.Feeds()); got != 1 {
+			t.Errorf("with the clock ahead, the table has %d feeds, want 1", got)
 		}
 	})
 }
@@ -125,6 +143,7 @@ func TestBacklogOfDowntimeKeepsItsAge(t *testing.T) {
 			line := strings.ReplaceAll(agenttest.UnknownRecipient("192.0.2.9"), "<x@", fmt.Sprintf("<x%d@", i))
 			a.Pipeline.Process(batchAt(start.Add(time.Duration(i+1)*6*time.Hour), "smtpd[7]: "+line))
 		}
+
 		if a.Drops("192.0.2.9") {
 			t.Error("four unknown recipients a day caused a block, want none")
 		}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"os"
 	"testing"
@@ -31,20 +32,22 @@ const (
 // openCrashAgent starts an agent with the given state file content.
 func openCrashAgent(t *testing.T, state []byte) *crashAgent {
 	t.Helper()
-	d := agenttest.Open(t, state, agenttest.Config(func(c *config.Config) {
+	agent := agenttest.Open(t, state, agenttest.Config(func(c *config.Config) {
 		c.Weights = agenttest.BusyConfig().Weights
-		c.Logs.Inputs = append(c.Logs.Inputs, config.Log{File: c.Logs.Inputs[0].File + "2"}) // the parser must expect several logs
+		// The parser must expect several logs.
+		c.Logs.Inputs = append(c.Logs.Inputs, config.Log{File: c.Logs.Inputs[0].File + "2"})
 		if err := os.WriteFile(c.Logs.Inputs[1].File, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}))
-	if len(d.Warnings.All()) > 0 {
-		t.Fatal(d.Warnings.All())
+	if warnings := agent.Warnings.All(); len(warnings) > 0 {
+		t.Fatalf("the agent started with the warnings %q, want none", warnings)
 	}
-	c := &crashAgent{t: t, Agent: d, linesRead: map[string]int{}}
-	for id, m := range d.Checkpoints {
+
+	c := &crashAgent{t: t, Agent: agent, linesRead: map[string]int{}}
+	for id, checkpoint := range agent.Checkpoints {
 		var n int
-		if err := json.Unmarshal(m, &n); err != nil {
+		if err := json.Unmarshal(checkpoint, &n); err != nil {
 			t.Fatal(err)
 		}
 		c.linesRead[id] = n
@@ -65,23 +68,45 @@ func (c *crashAgent) state() []byte {
 // readRemaining processes the rest of the logs in batches of a few lines, and calls after following each batch. One log
 // may get far ahead of the other.
 func (c *crashAgent) readRemaining(logs map[string][]string, rnd *rand.Rand, after func()) {
+	isUnread := func(id string) bool { return c.linesRead[id] < len(logs[id]) }
 	ahead := 1 + rnd.IntN(40)
-	for limit := 0; c.linesRead[mailLogInput] < len(logs[mailLogInput]) || c.linesRead[dovecotLogInput] < len(logs[dovecotLogInput]); limit += ahead {
+
+	for limit := 0; isUnread(mailLogInput) || isUnread(dovecotLogInput); limit += ahead {
 		for _, i := range rnd.Perm(2) {
 			id := []string{mailLogInput, dovecotLogInput}[i]
-			for end := min(len(logs[id]), limit+rnd.IntN(ahead)); c.linesRead[id] < end; {
+			end := min(len(logs[id]), limit+rnd.IntN(ahead))
+			for c.linesRead[id] < end {
 				n := min(1+rnd.IntN(6), end-c.linesRead[id])
-				b := stream.Batch{Input: id, ReadTime: time.Now()}
-				for _, l := range logs[id][c.linesRead[id] : c.linesRead[id]+n] {
-					b.Lines = append(b.Lines, []byte(l))
-				}
-				c.linesRead[id] += n
-				b.Checkpoint = fmt.Append(nil, c.linesRead[id])
-				c.Pipeline.Process(&b)
+				c.readBatch(id, logs[id][c.linesRead[id]:][:n])
 				after()
 			}
 		}
 	}
+}
+
+// readBatch processes the next lines of a log.
+func (c *crashAgent) readBatch(id string, lines []string) {
+	c.linesRead[id] += len(lines)
+	batch := stream.Batch{Input: id, ReadTime: time.Now(), Checkpoint: fmt.Append(nil, c.linesRead[id])}
+	for _, line := range lines {
+		batch.Lines = append(batch.Lines, []byte(line))
+	}
+	c.Pipeline.Process(&batch)
+}
+
+// interruptedSaves returns the state files that a crash can leave while a save changes before into after.
+func interruptedSaves(before, after []byte, rnd *rand.Rand) map[string][]byte {
+	page := os.Getpagesize()
+	staleHeader := bytes.Clone(after)
+	copy(staleHeader[:2*page], before[:2*page])
+
+	half := bytes.Clone(before)
+	for i := 2 * page; i+page <= len(before); i += page {
+		if rnd.IntN(2) == 0 {
+			copy(half[i:i+page], after[i:i+page])
+		}
+	}
+	return map[string][]byte{"before the header of": staleHeader, "in the middle of": half}
 }
 
 // TestScoresSurviveCrashAtEverySave reads two logs that report the same logins, and simulates a crash after each save
@@ -90,73 +115,72 @@ func (c *crashAgent) readRemaining(logs map[string][]string, rnd *rand.Rand, aft
 func TestScoresSurviveCrashAtEverySave(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	t.Parallel()
+
 	seed := seeds.ForTest(t)
 	rnd := rand.New(rand.NewPCG(seed, 1))
-	h := agenttest.NewBusyHost("", rnd)
+	host := agenttest.NewBusyHost("", rnd)
 	for range 60 {
-		if err := h.Session(); err != nil {
+		if err := host.Session(); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	logs := map[string][]string{}
-	for i, l := range h.Lines {
-		id := "file:/log/" + h.Logs[i]
-		logs[id] = append(logs[id], l)
+	for i, line := range host.Lines {
+		id := "file:/log/" + host.Logs[i]
+		logs[id] = append(logs[id], line)
 	}
 
 	for _, every := range []int{1, 4} { // batches between two saves
+		// Read the logs once, and keep the state file after each save.
 		first := openCrashAgent(t, nil)
 		files := [][]byte{first.state()}
 		first.Commit(t) // persists the hash seed
 		files = append(files, first.state())
-		n := 0
+
+		batches := 0
 		first.readRemaining(logs, rnd, func() {
-			n++
-			if n%every == 0 {
+			batches++
+			if batches%every == 0 {
 				first.Commit(t)
 				files = append(files, first.state())
 			}
 		})
-		seedOf := first.State.Seed()
+		hashSeed := first.State.Seed()
 		first.State.Close()
 
-		page := os.Getpagesize()
+		// Continue from each of those files.
 		for k, file := range files {
 			cases := map[string][]byte{"after": file}
 			if k > 1 {
-				before := files[k-1]
-				staleHeader := bytes.Clone(file)
-				copy(staleHeader[:2*page], before[:2*page])
-				cases["before its head"] = staleHeader
-				half := bytes.Clone(before)
-				for i := 2 * page; i+page <= len(before); i += page {
-					if rnd.IntN(2) == 0 {
-						copy(half[i:i+page], file[i:i+page])
-					}
-				}
-				cases["in the midst of"] = half
+				maps.Copy(cases, interruptedSaves(files[k-1], file, rnd))
 			}
+
 			for name, file := range cases {
-				c := openCrashAgent(t, file)
-				if k > 0 && c.State.Seed() != seedOf {
-					t.Fatalf("save %d: the seed has changed", k)
+				resumed := openCrashAgent(t, file)
+				if k > 0 && resumed.State.Seed() != hashSeed {
+					t.Fatalf("after save %d, the seed is %v, want %v", k, resumed.State.Seed(), hashSeed)
 				}
-				c.readRemaining(logs, rnd, func() {})
-				c.Commit(t)
-				c.State.Close()
+
+				resumed.readRemaining(logs, rnd, func() {})
+				resumed.Commit(t)
+				resumed.State.Close()
+
 				now := time.Now()
-				last := openCrashAgent(t, c.state()) // verify the final content of the state file
-				want := h.ScoreInOnePass(agenttest.BusyConfig(), last.State.Seed(), now)
+				last := openCrashAgent(t, resumed.state()) // verify the final content of the state file
+				want := host.ScoreInOnePass(agenttest.BusyConfig(), last.State.Seed(), now)
 				events := agenttest.CompareScores(t, last.LookupScore, want, now)
 				last.State.Close()
+
 				if events < 30 {
-					t.Errorf("only %d events", events)
+					t.Errorf("compared %d events, want at least 30", events)
 				}
 				if t.Failed() {
-					t.Fatalf("killed %s save %d of %d, %d batches each", name, k, len(files), every)
+					t.Fatalf("the agent was killed %s save %d of %d, with %d batches per save",
+						name, k, len(files), every)
 				}
 			}
 		}
-		t.Logf("%d saves, %d lines", len(files), len(h.Lines))
+		t.Logf("%d saves, %d lines", len(files), len(host.Lines))
 	}
 }

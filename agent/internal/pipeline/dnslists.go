@@ -57,6 +57,7 @@ func NewDNSLists(o DNSListsOptions) *DNSLists {
 	if len(o.Lists) == 0 && !o.Allowlist.NeedsReverseDNS() {
 		return l
 	}
+
 	l.hasLists.Store(len(o.Lists) > 0)
 	l.engine = dnslist.NewEngine(dnslist.Options{
 		Lists:           l.loadAccessKeys(o.Lists),
@@ -80,14 +81,15 @@ func (l *DNSLists) Engine() *dnslist.Engine { return l.engine }
 // loadAccessKeys loads the access key of each list, and returns the lists that can be queried.
 func (l *DNSLists) loadAccessKeys(all []dnsbl.List) []dnsbl.List {
 	lists := make([]dnsbl.List, 0, len(all))
-	for _, x := range all {
-		if err := x.LoadKey(); err != nil {
+	for _, list := range all {
+		if err := list.LoadKey(); err != nil {
 			// A missing key for one list must not disable the other lists or the agent.
-			l.opts.Warnings.Warn("list "+x.Name, "DNSBL "+x.Name+" is not queried because its key cannot be loaded", err)
+			l.opts.Warnings.Warn("list "+list.Name,
+				"DNSBL "+list.Name+" is not queried because its key cannot be loaded", err)
 			continue
 		}
-		l.opts.Warnings.Clear("list " + x.Name)
-		lists = append(lists, x)
+		l.opts.Warnings.Clear("list " + list.Name)
+		lists = append(lists, list)
 	}
 	return lists
 }
@@ -128,7 +130,8 @@ func (l *DNSLists) Run(ctx context.Context, submit func(engine.Input)) error {
 // learnNames passes the PTR names from a lookup to the DNS-based allowlist.
 func (l *DNSLists) learnNames(f *dnslist.Finding) {
 	names := resolve.Names{State: f.RDNS, Verified: f.Names}
-	if rule, isNew := l.opts.Allowlist.ObservePTRNames(f.Source, &names); isNew {
+	rule, isNew := l.opts.Allowlist.ObservePTRNames(f.Source, &names)
+	if isNew {
 		l.opts.Log.Debug("client matches an allowlisted domain", "client", f.Source, "rule", rule)
 	}
 }
@@ -157,46 +160,57 @@ func (l *DNSLists) Status(s *control.Status, warnings map[string]string) {
 	if l.engine == nil {
 		return
 	}
-	r := l.opts.Resolver.Status()
-	e := l.engine.Status()
-	st := &control.DNS{
-		Asked:   e.Queued,
-		Dropped: e.Dropped,
-		Waiting: e.Waiting,
-		Queries: r.Queries,
+
+	resolver := l.opts.Resolver.Status()
+	queries := l.engine.Status()
+	s.DNS = &control.DNS{
+		Asked:   queries.Queued,
+		Dropped: queries.Dropped,
+		Waiting: queries.Waiting,
+		Queries: resolver.Queries,
 		Lists:   []control.DNSList{},
 	}
-	for _, v := range r.Servers {
-		st.Resolvers = append(st.Resolvers, control.DNSServer{
-			Server:   v.Server.String(),
-			Down:     v.Down,
-			Why:      v.FailureReason,
-			Failures: v.Failures,
-			Millis:   v.LatencyMillis,
+	for _, server := range resolver.Servers {
+		s.DNS.Resolvers = append(s.DNS.Resolvers, control.DNSServer{
+			Server:   server.Server.String(),
+			Down:     server.Down,
+			Why:      server.FailureReason,
+			Failures: server.Failures,
+			Millis:   server.LatencyMillis,
 		})
 	}
-	if len(r.Servers) > 0 && l.opts.Resolver.UnreachableFor() >= UnreachableWarnDelay {
-		warnings["resolvers"] = fmt.Sprintf("no DNS resolver is responding (%s: %s); DNSBLs are not queried, and DNS-based allowlist entries are not refreshed", r.Servers[0].Server, r.Servers[0].FailureReason)
+
+	if len(resolver.Servers) > 0 && l.opts.Resolver.UnreachableFor() >= UnreachableWarnDelay {
+		first := resolver.Servers[0]
+		warnings["resolvers"] = fmt.Sprintf("no DNS resolver is responding (%s: %s); DNSBLs are not queried, "+
+			"and DNS-based allowlist entries are not refreshed", first.Server, first.FailureReason)
 	}
-	if e.Waiting > backlogWarnThreshold {
-		warnings["dns queue"] = fmt.Sprintf("DNSBL lookups are falling behind: %d clients are queued, and the newest are looked up first; use a local resolver (dns.resolvers)", e.Waiting)
+	if queries.Waiting > backlogWarnThreshold {
+		warnings["dns queue"] = fmt.Sprintf("DNSBL lookups are falling behind: %d clients are queued, "+
+			"and the newest are looked up first; use a local resolver (dns.resolvers)", queries.Waiting)
 	}
-	if r.Problem != "" {
-		warnings["resolv.conf"] = "cannot read the list of resolvers from resolv.conf: " + r.Problem
+	if resolver.Problem != "" {
+		warnings["resolv.conf"] = "cannot read the list of resolvers from resolv.conf: " + resolver.Problem
 	}
-	for _, z := range e.Zones {
-		x := listStatus(&z)
-		for i, f := range []dnslist.FamilyStatus{z.IPv4, z.IPv6} {
-			if f.State != dnslist.Suspended || i == 1 && f.Reason == z.IPv4.Reason {
+
+	for _, zone := range queries.Zones {
+		list := listStatus(&zone)
+		for i, family := range []dnslist.FamilyStatus{zone.IPv4, zone.IPv6} {
+			repeatsIPv4 := i == 1 && family.Reason == zone.IPv4.Reason
+			if family.State != dnslist.Suspended || repeatsIPv4 {
 				continue
 			}
-			x.Reason = f.Reason
-			x.Hint = f.Hint
-			warnings[fmt.Sprintf("list %s %d", z.Zone, i)] = fmt.Sprintf("DNSBL %s has been suspended since %s: %s%s; the next health check is at %s", z.Zone, control.LocalTime(f.Since), f.Reason, control.Parenthesize(f.Hint), control.LocalTime(f.NextHealthCheck))
+			list.Reason = family.Reason
+			list.Hint = family.Hint
+			warnings[fmt.Sprintf("list %s %d", zone.Zone, i)] = suspensionWarning(zone.Zone, &family)
 		}
-		st.Lists = append(st.Lists, x)
+		s.DNS.Lists = append(s.DNS.Lists, list)
 	}
-	s.DNS = st
+}
+
+func suspensionWarning(zone string, f *dnslist.FamilyStatus) string {
+	return fmt.Sprintf("DNSBL %s has been suspended since %s: %s%s; the next health check is at %s",
+		zone, control.LocalTime(f.Since), f.Reason, control.Parenthesize(f.Hint), control.LocalTime(f.NextHealthCheck))
 }
 
 func listStatus(z *dnslist.ZoneStatus) control.DNSList {
@@ -220,11 +234,12 @@ func (l *DNSLists) Describe(a netip.Addr) string {
 	if !ok {
 		return ""
 	}
-	s := describePTR(f.RDNS)
-	if w := f.Describe(); w != "" {
-		s = fmt.Sprintf("%s (total score %+g); ", w, f.TotalPoints) + s
+
+	text := describePTR(f.RDNS)
+	if listings := f.Describe(); listings != "" {
+		text = fmt.Sprintf("%s (total score %+g); %s", listings, f.TotalPoints, text)
 	}
-	return s
+	return text
 }
 
 // describePTR describes the result of a client's FCrDNS check.
@@ -247,22 +262,27 @@ func (l *DNSLists) MTARejectStatus(s *control.Status, warnings map[string]string
 	if !l.opts.MTARejects.Confirms() {
 		return
 	}
+
 	if s.DNS == nil {
 		s.DNS = &control.DNS{Lists: []control.DNSList{}}
 	}
 	if l.opts.MTARejects.RejectsByUnknownLists() {
-		warnings["unknown lists"] = "the mail server rejects clients by DNSBL, but mxshield cannot tell which lists it uses and adds no blocks for them; copy the lists from its configuration to dns.lists"
+		warnings["unknown lists"] = "the mail server rejects clients by DNSBL, " +
+			"but mxshield cannot tell which lists it uses and adds no blocks for them; " +
+			"copy the lists from its configuration to dns.lists"
 	}
-	for _, z := range l.opts.MTARejects.Status() {
-		x := listStatus(&z.ZoneStatus)
-		x.Refuses = true
-		x.Blocks = z.CanBlock
-		x.Reason = z.NoBlockReason
-		if z.Problem != "" {
-			x.Reason = z.Problem
-			x.Hint = z.Hint
-			warnings["refusals "+z.Zone] = "DNSBL " + z.Zone + " is used by the mail server to reject clients, but mxshield adds no blocks for it: " + z.Problem + control.Parenthesize(z.Hint)
+
+	for _, zone := range l.opts.MTARejects.Status() {
+		list := listStatus(&zone.ZoneStatus)
+		list.Refuses = true
+		list.Blocks = zone.CanBlock
+		list.Reason = zone.NoBlockReason
+		if zone.Problem != "" {
+			list.Reason = zone.Problem
+			list.Hint = zone.Hint
+			warnings["refusals "+zone.Zone] = "DNSBL " + zone.Zone + " is used by the mail server to reject clients, " +
+				"but mxshield adds no blocks for it: " + zone.Problem + control.Parenthesize(zone.Hint)
 		}
-		s.DNS.Lists = append(s.DNS.Lists, x)
+		s.DNS.Lists = append(s.DNS.Lists, list)
 	}
 }

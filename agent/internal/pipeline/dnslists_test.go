@@ -38,8 +38,8 @@ func (h hangingResolver) Lookup(ctx context.Context, _ string, _ uint16) (resolv
 	return resolve.Answer{}, &resolve.Error{Kind: resolve.Timeout}
 }
 
-func (h hangingResolver) Fresh(ctx context.Context, n string, t uint16) (resolve.Answer, error) {
-	return h.Lookup(ctx, n, t)
+func (h hangingResolver) Fresh(ctx context.Context, name string, qtype uint16) (resolve.Answer, error) {
+	return h.Lookup(ctx, name, qtype)
 }
 
 func (h hangingResolver) FCrDNS(ctx context.Context, _ netip.Addr) resolve.Names {
@@ -49,26 +49,27 @@ func (h hangingResolver) FCrDNS(ctx context.Context, _ netip.Addr) resolve.Names
 
 // fakeDNSBL is a resolver that responds immediately. codeFor returns the DNSBL return code for a query name, or "" if
 // it is not listed.
-type fakeDNSBL struct{ codeFor func(a string) string }
+type fakeDNSBL struct{ codeFor func(name string) string }
 
-func (l fakeDNSBL) Lookup(_ context.Context, n string, _ uint16) (resolve.Answer, error) {
-	code := l.codeFor(n)
-	if n == "2.0.0.127.bl.example.net." {
+func (l fakeDNSBL) Lookup(_ context.Context, name string, _ uint16) (resolve.Answer, error) {
+	code := l.codeFor(name)
+	if name == "2.0.0.127.bl.example.net." {
 		code = "127.0.0.2"
 	}
-	a := resolve.Answer{TTL: time.Hour, NXDomain: code == ""}
+
+	answer := resolve.Answer{TTL: time.Hour, NXDomain: code == ""}
 	if code != "" {
-		rr, err := dns.NewRR(n + " 60 IN A " + code)
+		rr, err := dns.NewRR(name + " 60 IN A " + code)
 		if err != nil {
 			panic(err)
 		}
-		a.Records = []dns.RR{rr}
+		answer.Records = []dns.RR{rr}
 	}
-	return a, nil
+	return answer, nil
 }
 
-func (l fakeDNSBL) Fresh(ctx context.Context, n string, t uint16) (resolve.Answer, error) {
-	return l.Lookup(ctx, n, t)
+func (l fakeDNSBL) Fresh(ctx context.Context, name string, qtype uint16) (resolve.Answer, error) {
+	return l.Lookup(ctx, name, qtype)
 }
 
 func (l fakeDNSBL) FCrDNS(context.Context, netip.Addr) resolve.Names {
@@ -83,6 +84,7 @@ func listsOption(t testing.TB, r dnslist.Resolver, sites ...string) agenttest.Op
 		if r == nil {
 			return
 		}
+
 		o.Querier = r
 		for _, s := range sites {
 			l, err := dnsbl.ParseSite(s)
@@ -96,9 +98,9 @@ func listsOption(t testing.TB, r dnslist.Resolver, sites ...string) agenttest.Op
 
 // newAgentWithLists returns an agent that is configured with the given DNSBLs and runs their queries.
 func newAgentWithLists(t testing.TB, r dnslist.Resolver, sites ...string) *agenttest.Agent {
-	d := agenttest.New(t, listsOption(t, r, sites...))
-	agenttest.Go(t, func(ctx context.Context) { _ = d.DNSLists.Run(ctx, d.Driver.Submit) })
-	return d
+	agent := agenttest.New(t, listsOption(t, r, sites...))
+	agenttest.Go(t, func(ctx context.Context) { _ = agent.DNSLists.Run(ctx, agent.Driver.Submit) })
+	return agent
 }
 
 // newSourcesBatch returns log lines from n new sources. Each source connects and, if sessions is true, also tries one
@@ -110,9 +112,12 @@ func newSourcesBatch(n, round int, sessions bool) *stream.Batch {
 		a := netip.AddrFrom4([4]byte{11 + byte(round), byte(i >> 16), byte(i >> 8), byte(i)})
 		b.Lines = append(b.Lines, fmt.Appendf(nil, "%s mx postfix/smtpd[7]: connect from unknown[%s]", stamp, a))
 		if sessions {
-			b.Lines = append(b.Lines,
-				fmt.Appendf(nil, "%s mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <info%d@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<a@example.net> to=<info%d@example.org> proto=ESMTP helo=<mail>", stamp, a, i, i),
-				fmt.Appendf(nil, "%s mx postfix/smtpd[7]: disconnect from unknown[%s] ehlo=1 mail=1 rcpt=0/1 quit=1 commands=3/4", stamp, a))
+			rejection := fmt.Appendf(nil, "%s mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: "+
+				"550 5.1.1 <info%d@example.org>: Recipient address rejected: User unknown in virtual mailbox table; "+
+				"from=<a@example.net> to=<info%d@example.org> proto=ESMTP helo=<mail>", stamp, a, i, i)
+			disconnect := fmt.Appendf(nil, "%s mx postfix/smtpd[7]: disconnect from unknown[%s] "+
+				"ehlo=1 mail=1 rcpt=0/1 quit=1 commands=3/4", stamp, a)
+			b.Lines = append(b.Lines, rejection, disconnect)
 		}
 	}
 	return b
@@ -122,116 +127,127 @@ func newSourcesBatch(n, round int, sessions bool) *stream.Batch {
 // for lookup, and the rest are dropped and counted. The test hangs if Process waits for DNS.
 func TestProcessDoesNotWaitForDNS(t *testing.T) {
 	t.Parallel()
-	r := hangingResolver{make(chan struct{}, 1)}
-	d := newAgentWithLists(t, r, "bl.example.net")
-	d.Pipeline.Process(newSourcesBatch(20_000, 0, false))
+	resolver := hangingResolver{make(chan struct{}, 1)}
+	agent := newAgentWithLists(t, resolver, "bl.example.net")
+
+	agent.Pipeline.Process(newSourcesBatch(20_000, 0, false))
 	for end := time.Now().Add(30 * time.Second); ; time.Sleep(time.Millisecond) {
-		s := d.DNSLists.Engine().Status()
-		if s.Queued+s.Dropped == 20_000 && s.Waiting <= 10_000 && s.Dropped > 0 {
+		status := agent.DNSLists.Engine().Status()
+		if status.Queued+status.Dropped == 20_000 && status.Waiting <= 10_000 && status.Dropped > 0 {
 			break
 		}
 		if time.Now().After(end) {
-			t.Fatalf("%+v", s)
+			t.Fatalf("the queries' status is %+v, want 20,000 sources queued or dropped, and some dropped", status)
 		}
 	}
-	if d.Pipeline.Events()[maillog.Postfix][maillog.Connect] != 20_000 {
-		t.Errorf("%d lines were read", d.Pipeline.Events()[maillog.Postfix][maillog.Connect])
+
+	if got := agent.Pipeline.Events()[maillog.Postfix][maillog.Connect]; got != 20_000 {
+		t.Errorf("Process counted %d connections, want 20,000", got)
 	}
-	<-r.queried // at least one query must have been sent
+	<-resolver.queried // at least one query must have been sent
 }
 
 // processAndWait processes smtpd messages, and waits until the queries for their sources have finished.
-func processAndWait(t *testing.T, d *agenttest.Agent, text ...string) {
+func processAndWait(t *testing.T, agent *agenttest.Agent, text ...string) {
 	t.Helper()
-	d.ProcessSMTPD(text...)
+	agent.ProcessSMTPD(text...)
 	for end := time.Now().Add(30 * time.Second); ; time.Sleep(time.Millisecond) {
-		if s := d.DNSLists.Engine().Status(); s.Waiting == 0 && s.Done == s.Queued {
+		status := agent.DNSLists.Engine().Status()
+		if status.Waiting == 0 && status.Done == status.Queued {
 			break
 		}
 		if time.Now().After(end) {
-			t.Fatalf("%+v", d.DNSLists.Engine().Status())
+			t.Fatalf("the queries' status is %+v, want all of them done", status)
 		}
 	}
 }
 
 func dnsblRejectLine(a string) string {
-	return fmt.Sprintf("NOQUEUE: reject: RCPT from unknown[%[1]s]: 554 5.7.1 Service unavailable; Client host [%[1]s] blocked using bl.example.net; from=<s@example.com> to=<r@example.org> proto=ESMTP helo=<h>", a)
+	return fmt.Sprintf("NOQUEUE: reject: RCPT from unknown[%[1]s]: 554 5.7.1 Service unavailable; "+
+		"Client host [%[1]s] blocked using bl.example.net; from=<s@example.com> to=<r@example.org> "+
+		"proto=ESMTP helo=<h>", a)
+}
+
+// checkBlocked checks whether the agent has blocked a client.
+func checkBlocked(t *testing.T, agent *agenttest.Agent, when, client string, want bool) {
+	t.Helper()
+	if got := agent.Drops(client); got != want {
+		t.Errorf("%s: Drops(%s) = %t, want %t", when, client, got, want)
+	}
 }
 
 // TestDNSBLRejectionsCountOnlyAfterOwnLookup checks that a DNSBL rejection by the MTA counts only if the agent's own
 // query confirms it, whichever comes first.
 func TestDNSBLRejectionsCountOnlyAfterOwnLookup(t *testing.T) {
 	t.Parallel()
-	r := fakeDNSBL{func(n string) string {
+	resolver := fakeDNSBL{func(n string) string {
 		if n == "1.0.18.198.bl.example.net." || n == "4.0.18.198.bl.example.net." {
 			return "127.0.0.3"
 		}
 		return ""
 	}}
-	d := newAgentWithLists(t, r, "bl.example.net=127.0.0.[2..11]")
+	agent := newAgentWithLists(t, resolver, "bl.example.net=127.0.0.[2..11]")
 	many := func(a string, n int) []string { return slices.Repeat([]string{dnsblRejectLine(a)}, n) }
-	processAndWait(t, d, many("198.18.0.1", 4)...) // 35 points for the listing and 20 for each rejection
-	if !d.Drops("198.18.0.1") {
-		t.Error("a confirmed rejection does not block")
-	}
+
+	processAndWait(t, agent, many("198.18.0.1", 4)...) // 35 points for the listing and 20 for each rejection
+	checkBlocked(t, agent, "after confirmed rejections", "198.18.0.1", true)
+
 	for range 9 { // 500 rejections would be a storm
-		processAndWait(t, d, many("198.18.0.2", 50)...)
+		processAndWait(t, agent, many("198.18.0.2", 50)...)
 	}
-	if d.Drops("198.18.0.2") {
-		t.Error("an unconfirmed rejection blocks")
-	}
-	processAndWait(t, d, "connect from unknown[198.18.0.4]")
-	if d.Drops("198.18.0.4") {
-		t.Error("blocked with only 35 points")
-	}
-	processAndWait(t, d, many("198.18.0.4", 3)...)
-	if d.Drops("198.18.0.4") {
-		t.Error("blocked with only 35 points and three rejections")
-	}
-	processAndWait(t, d, many("198.18.0.4", 1)...)
-	if !d.Drops("198.18.0.4") {
-		t.Error("not blocked with 35 points and four rejections")
-	}
+	checkBlocked(t, agent, "after unconfirmed rejections", "198.18.0.2", false)
+
+	// Here the lookup precedes the rejections.
+	processAndWait(t, agent, "connect from unknown[198.18.0.4]")
+	checkBlocked(t, agent, "with 35 points", "198.18.0.4", false)
+	processAndWait(t, agent, many("198.18.0.4", 3)...)
+	checkBlocked(t, agent, "with 35 points and three rejections", "198.18.0.4", false)
+	processAndWait(t, agent, many("198.18.0.4", 1)...)
+	checkBlocked(t, agent, "with 35 points and four rejections", "198.18.0.4", true)
 }
 
 func TestOldLogLinesCauseNoDNSBLQueries(t *testing.T) {
 	t.Parallel()
-	d := newAgentWithLists(t, hangingResolver{make(chan struct{}, 1)}, "bl.example.net")
+	agent := newAgentWithLists(t, hangingResolver{make(chan struct{}, 1)}, "bl.example.net")
+
 	b := &stream.Batch{Input: "file:test", ReadTime: time.Now()}
 	for _, ago := range []time.Duration{3 * time.Hour, 2 * time.Hour} {
 		for _, s := range []string{"connect from unknown[198.18.0.1]", dnsblRejectLine("198.18.0.1")} {
 			b.Lines = append(b.Lines, []byte(b.ReadTime.Add(-ago).Format(time.RFC3339)+" mx postfix/smtpd[7]: "+s))
 		}
 	}
-	d.Pipeline.Process(b)
-	if s := d.DNSLists.Engine().Status(); s.Queued != 0 || d.Pipeline.Events()[maillog.Postfix][maillog.DNSBLReject] != 2 {
-		t.Errorf("%+v", s)
+	agent.Pipeline.Process(b)
+
+	if got := agent.DNSLists.Engine().Status().Queued; got != 0 {
+		t.Errorf("%d sources were queued for a lookup, want 0", got)
+	}
+	if got := agent.Pipeline.Events()[maillog.Postfix][maillog.DNSBLReject]; got != 2 {
+		t.Errorf("Process counted %d DNSBL rejections, want 2", got)
 	}
 }
 
 // TestDNSWLRaisesThreshold checks that a source listed on a DNSWL needs twice as many points to be blocked.
 func TestDNSWLRaisesThreshold(t *testing.T) {
 	t.Parallel()
-	r := fakeDNSBL{func(n string) string {
-		if n == "1.0.18.198.bl.example.net." {
+	resolver := fakeDNSBL{func(name string) string {
+		if name == "1.0.18.198.bl.example.net." {
 			return "127.0.9.3"
 		}
 		return ""
 	}}
-	d := newAgentWithLists(t, r, "bl.example.net=127.0.[0..15].[2..3]*-3")
-	offend := func(a string, n int) {
-		processAndWait(t, d, "connect from unknown["+a+"]")
-		processAndWait(t, d, slices.Repeat([]string{agenttest.UnknownRecipient(a)}, n)...)
+	agent := newAgentWithLists(t, resolver, "bl.example.net=127.0.[0..15].[2..3]*-3")
+	offend := func(a string, name int) {
+		processAndWait(t, agent, "connect from unknown["+a+"]")
+		processAndWait(t, agent, slices.Repeat([]string{agenttest.UnknownRecipient(a)}, name)...)
 	}
+
 	offend("198.18.0.1", 30)
 	offend("198.18.0.2", 30)
-	if d.Drops("198.18.0.1") || !d.Drops("198.18.0.2") {
-		t.Errorf("blocked: source on the DNSWL %t, unknown source %t", d.Drops("198.18.0.1"), d.Drops("198.18.0.2"))
-	}
+	checkBlocked(t, agent, "on the DNSWL, above the threshold", "198.18.0.1", false)
+	checkBlocked(t, agent, "not on the DNSWL, above the threshold", "198.18.0.2", true)
+
 	offend("198.18.0.1", 20)
-	if !d.Drops("198.18.0.1") {
-		t.Error("the source on the DNSWL is not blocked above twice the threshold")
-	}
+	checkBlocked(t, agent, "on the DNSWL, above twice the threshold", "198.18.0.1", true)
 }
 
 // cpuTime returns the CPU time of this thread or of the whole process, depending on clock.
@@ -249,29 +265,36 @@ func cpuTime(b *testing.B, clock int32) time.Duration {
 // the query engine.
 func BenchmarkTake(b *testing.B) {
 	spent := func() time.Duration { return cpuTime(b, unix.CLOCK_THREAD_CPUTIME_ID) }
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name           string
 		seen, sessions bool
-	}{{"lines=connect/sources=new", false, false}, {"lines=connect/sources=seen", true, false}, {"lines=session/sources=new", false, true}} {
-		b.Run(c.name, func(b *testing.B) {
+	}{
+		{"lines=connect/sources=new", false, false},
+		{"lines=connect/sources=seen", true, false},
+		{"lines=session/sources=new", false, true},
+	} {
+		b.Run(tt.name, func(b *testing.B) {
 			runtime.LockOSThread()
 			defer runtime.UnlockOSThread()
+
 			var took [2]time.Duration
 			lines := 0
 			for i := 0; b.Loop(); i++ {
-				batch := newSourcesBatch(10_000, i%100, c.sessions)
+				batch := newSourcesBatch(10_000, i%100, tt.sessions)
 				lines += len(batch.Lines)
 				for k, r := range []dnslist.Resolver{nil, hangingResolver{make(chan struct{}, 1)}} {
-					d := newAgentWithLists(b, r, "zen.spamhaus.org", "bl.spamcop.net", "psbl.surriel.com")
-					d.Pipeline.Process(newSourcesBatch(10_000, 101, c.sessions)) // warm up the agent's state
-					if c.seen {
-						d.Pipeline.Process(batch)
+					agent := newAgentWithLists(b, r, "zen.spamhaus.org", "bl.spamcop.net", "psbl.surriel.com")
+					agent.Pipeline.Process(newSourcesBatch(10_000, 101, tt.sessions)) // warm up the agent's state
+					if tt.seen {
+						agent.Pipeline.Process(batch)
 					}
+
 					start := spent()
-					d.Pipeline.Process(batch)
+					agent.Pipeline.Process(batch)
 					took[k] += spent() - start
 				}
 			}
+
 			b.ReportMetric(float64(took[1])/float64(took[0]), "ratio")
 			b.ReportMetric(float64(took[0].Nanoseconds())/float64(lines), "ns/line-without")
 			b.ReportMetric(float64(took[1].Nanoseconds())/float64(lines), "ns/line-with")
@@ -283,47 +306,61 @@ func BenchmarkTake(b *testing.B) {
 // it when one does.
 func TestStatusWarnsOfUnreachableResolver(t *testing.T) {
 	t.Parallel()
-	c, err := net.ListenPacket("udp", "127.0.0.1:0")
+	conn, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer c.Close()
+	defer conn.Close()
+
 	var passed atomic.Int64
 	now := func() time.Time { return time.Now().Add(time.Duration(passed.Load())) }
-	r, err := resolve.New(resolve.Options{Servers: []netip.AddrPort{netip.MustParseAddrPort(c.LocalAddr().String())}, Timeout: 20 * time.Millisecond, Now: now})
+	resolver, err := resolve.New(resolve.Options{
+		Servers: []netip.AddrPort{netip.MustParseAddrPort(conn.LocalAddr().String())},
+		Timeout: 20 * time.Millisecond,
+		Now:     now,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer r.Close()
-	d := agenttest.New(t, agenttest.Resolver(r), listsOption(t, fakeDNSBL{func(string) string { return "" }}, "bl.example.net"))
+	defer resolver.Close()
+
+	noListings := fakeDNSBL{func(string) string { return "" }}
+	agent := agenttest.New(t, agenttest.Resolver(resolver), listsOption(t, noListings, "bl.example.net"))
+
 	warns := func() bool {
 		var s control.Status
 		warnings := map[string]string{}
-		d.DNSLists.Status(&s, warnings)
+		agent.DNSLists.Status(&s, warnings)
 		return strings.Contains(warnings["resolvers"], "no DNS resolver is responding")
 	}
+
 	if warns() {
-		t.Error("warning before the first query")
+		t.Error("got a warning before the first query, want none")
 	}
-	for i := 0; !r.Unreachable(); i++ {
-		_, _ = r.Lookup(t.Context(), fmt.Sprintf("n%d.example.org.", i), dns.TypeA)
+
+	// The server does not respond.
+	for i := 0; !resolver.Unreachable(); i++ {
+		_, _ = resolver.Lookup(t.Context(), fmt.Sprintf("n%d.example.org.", i), dns.TypeA)
 	}
 	if warns() {
-		t.Error("warning before the delay has passed")
+		t.Error("got a warning before the delay has passed, want none")
 	}
+
 	passed.Store(int64(pipeline.UnreachableWarnDelay))
 	if !warns() {
-		t.Error("no warning after the delay")
+		t.Error("got no warning after the delay, want one")
 	}
+
+	// The server starts to respond.
 	go func() {
-		_ = dns.ActivateAndServe(nil, c, dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
+		_ = dns.ActivateAndServe(nil, conn, dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
 			_ = w.WriteMsg(new(dns.Msg).SetReply(q))
 		}))
 	}()
-	for i := 0; r.Unreachable(); i++ {
-		_, _ = r.Lookup(t.Context(), fmt.Sprintf("m%d.example.org.", i), dns.TypeA)
+	for i := 0; resolver.Unreachable(); i++ {
+		_, _ = resolver.Lookup(t.Context(), fmt.Sprintf("m%d.example.org.", i), dns.TypeA)
 	}
 	if warns() {
-		t.Error("the warning remains after the server has responded")
+		t.Error("got a warning after the server has responded, want none")
 	}
 }

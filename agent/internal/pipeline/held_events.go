@@ -41,6 +41,7 @@ func (p *Pipeline) releaseDueLocked(now time.Time, e *maillog.Event, at *engine.
 func (p *Pipeline) releaseWhileIdle() (remaining bool) {
 	p.opts.State.BeginChange()
 	defer p.opts.State.EndChange()
+
 	at := p.driver.clock()
 	p.mu.Lock()
 	defer p.mu.Unlock()

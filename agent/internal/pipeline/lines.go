@@ -37,43 +37,47 @@ func (p *Pipeline) Run(ctx context.Context, lines <-chan stream.Batch, probe <-c
 const linesPerLock = 64
 
 // Process handles a batch of log lines. The log checkpoint is saved in the same transaction as their results.
-func (p *Pipeline) Process(b *stream.Batch) {
+func (p *Pipeline) Process(batch *stream.Batch) {
 	p.opts.State.BeginLines()
-	defer p.opts.State.EndLines(b.Input, b.Checkpoint)
+	defer p.opts.State.EndLines(batch.Input, batch.Checkpoint)
+
 	at := p.driver.clock()
 	var last time.Time
-	for lines := range slices.Chunk(b.Lines, linesPerLock) {
-		if t := p.processChunk(b, lines, at); !t.IsZero() {
+	for lines := range slices.Chunk(batch.Lines, linesPerLock) {
+		if t := p.processChunk(batch, lines, at); !t.IsZero() {
 			last = t
 		}
 	}
-	p.opts.Inputs.RecordBatch(b, last)
+
+	p.opts.Inputs.RecordBatch(batch, last)
 	if p.opts.DNSLists.collector != nil {
 		p.opts.DNSLists.collector.Flush()
 	}
 }
 
-// processChunk handles some lines of b and returns the time of their last event, or the zero time if there was none.
-func (p *Pipeline) processChunk(b *stream.Batch, lines [][]byte, at *engine.Clock) (last time.Time) {
+// processChunk handles some lines of a batch. It returns the time of their last event, or the zero time.
+func (p *Pipeline) processChunk(batch *stream.Batch, lines [][]byte, at *engine.Clock) (last time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.parserUnsaved = true
-	p.parser.SwitchLog(b.Input, p.opts.Inputs.MTA(b))
+	p.parser.SwitchLog(batch.Input, p.opts.Inputs.MTA(batch))
+
 	var e maillog.Event // reused for all lines
 	recognized := 0
 	for _, line := range lines {
 		if p.parser.HasHeldEvents() {
-			p.releaseBeforeLocked(line, b.ReadTime, &e, at)
+			p.releaseBeforeLocked(line, batch.ReadTime, &e, at)
 		}
-		if p.processLineLocked(line, b.ReadTime, &e, at) {
+		if p.processLineLocked(line, batch.ReadTime, &e, at) {
 			last = e.Time
 			recognized++
 		} else if p.parser.LastLineUseful() {
 			recognized++ // the line is not an event, but shows that the input is a mail log
 		}
 	}
-	p.releaseDueLocked(b.ReadTime, &e, at)
-	p.opts.SelfCheck.CountLines(b.Input, len(lines), recognized)
+
+	p.releaseDueLocked(batch.ReadTime, &e, at)
+	p.opts.SelfCheck.CountLines(batch.Input, len(lines), recognized)
 	return last
 }
 
@@ -94,9 +98,11 @@ func (p *Pipeline) processEventLocked(line []byte, e *maillog.Event, at *engine.
 	dated := &p.datedEvent
 	*dated = *e
 	dated.Time = at.LineTime(e.Time)
+
 	p.countEventLocked(line, e, at.Now)
 	p.opts.MTARejects.Observe(dated, at.Trusted())
 	p.driver.step(at, engine.Event{Event: dated}, &p.effects)
+
 	p.startQueriesLocked(e, at.Now)
 	p.opts.SelfCheck.ObserveSession(e, p.effects.InTrial, at.Now)
 	p.driver.notify(func(o Observer) { o.OnLine(p.parser, dated, at) })
@@ -120,12 +126,14 @@ func (p *Pipeline) startQueriesLocked(e *maillog.Event, now time.Time) {
 // lines.
 func (p *Pipeline) countEventLocked(line []byte, e *maillog.Event, now time.Time) {
 	p.eventCounts[e.MTA][e.Kind] += uint64(e.Count)
+
 	p.loginNames.Observe(e)
 	p.opts.Containers.ObserveEvent(e)
 	if p.opts.Proxies.ObserveEvent(e, now) {
 		p.opts.RefreshExemptions()
 	}
 	p.opts.Floods.ObserveEvent(e, now)
+
 	if p.opts.Scoring.Weights[e.Kind] > 0 || e.Kind == maillog.NoRDNS { // no_rdns is scored without a weight
 		p.opts.History.AddSample(p.opts.Scoring.Block.SourceOf(e.Source), line)
 	}

@@ -17,39 +17,48 @@ import (
 // lines are still processed.
 func TestPanicSkipsOnlyOffendingLogLine(t *testing.T) {
 	t.Parallel()
-	d := agenttest.New(t, agenttest.WithSpamtrap)
-	d.Pipeline.WithoutEngine(func() {
-		d.Pipeline.Process(&stream.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 3), Checkpoint: []byte("1")})
-	})
-	d.Pipeline.Process(&stream.Batch{Input: "file:/log", Lines: agenttest.AttackLines(3, 1), Checkpoint: []byte("2")})
-	if n := d.Table.Count(time.Now()).Blocks; n != 1 {
-		t.Errorf("%d blocks", n)
+	agent := agenttest.New(t, agenttest.WithSpamtrap)
+	process := func(lines [][]byte, checkpoint string) {
+		agent.Pipeline.Process(&stream.Batch{Input: "file:/log", Lines: lines, Checkpoint: []byte(checkpoint)})
 	}
-	if n := d.Panics.Counts()["log line"]; n != 3 {
-		t.Errorf("%d lines were skipped", n)
+
+	agent.Pipeline.WithoutEngine(func() { process(agenttest.AttackLines(0, 3), "1") })
+	process(agenttest.AttackLines(3, 1), "2")
+
+	if n := agent.Table.Count(time.Now()).Blocks; n != 1 {
+		t.Errorf("got %d blocks, want 1 for the line without a panic", n)
+	}
+	if n := agent.Panics.Counts()["log line"]; n != 3 {
+		t.Errorf("%d lines were skipped, want 3", n)
 	}
 }
 
 // A block that no log line has caused directly is saved together with its evidence, whenever a commit happens.
 func TestBlockAndEvidenceShareTransaction(t *testing.T) {
 	t.Parallel()
-	d := agenttest.New(t)
+	agent := agenttest.New(t)
 	stop := agenttest.Go(t, func(ctx context.Context) {
 		for i := 0; i < 3000 && ctx.Err() == nil; i++ {
-			d.Driver.Submit(engine.DNSResult{Finding: &dnslist.Finding{Source: agenttest.Attacker(i), TotalPoints: 200}})
+			finding := &dnslist.Finding{Source: agenttest.Attacker(i), TotalPoints: 200}
+			agent.Driver.Submit(engine.DNSResult{Finding: finding})
 		}
 	})
-	agenttest.Eventually(t, "a client is blocked", func() bool { return d.Driver.BlocksMade() > 0 })
-	d.Commit(t)
+
+	agenttest.Eventually(t, "a client is blocked", func() bool { return agent.Driver.BlocksMade() > 0 })
+	agent.Commit(t)
 	stop()
-	next := d.Restart(t)
+
+	next := agent.Restart(t)
 	blocks, _ := next.Table.List(block.Query{}, time.Now())
 	if len(blocks) == 0 {
-		t.Fatal("no block was saved")
+		t.Fatal("no block was saved, want some")
 	}
 	for _, b := range blocks {
-		if next.Evidence.Stored(b.Prefix) == nil || next.History.Standing(b.Prefix.Addr(), time.Now()).Evidence.Score == 0 {
-			t.Fatalf("the block of %s was saved without its evidence or its score", b.Prefix)
+		if next.Evidence.Stored(b.Prefix) == nil {
+			t.Fatalf("the block of %s was saved without its evidence, want both", b.Prefix)
+		}
+		if next.History.Standing(b.Prefix.Addr(), time.Now()).Evidence.Score == 0 {
+			t.Fatalf("the block of %s was saved without its score, want both", b.Prefix)
 		}
 	}
 }
@@ -58,18 +67,20 @@ func TestBlockAndEvidenceShareTransaction(t *testing.T) {
 // silent.
 func TestHeldFailuresCountWithoutFurtherLines(t *testing.T) {
 	t.Parallel()
-	d := agenttest.New(t)
+	agent := agenttest.New(t)
 	batch := stream.Batch{Input: "file:/log", ReadTime: time.Now().Add(-time.Minute), Checkpoint: []byte("1")}
 	for i := range 12 {
 		const format = "%s mx dovecot: auth: sql(user%d,198.18.0.7,<s%[2]d>): unknown user"
 		batch.Lines = append(batch.Lines, fmt.Appendf(nil, format, batch.ReadTime.Format(time.RFC3339), i))
 	}
-	d.Pipeline.Process(&batch)
-	if d.Drops("198.18.0.7") {
-		t.Fatal("the client was blocked before another database could accept its logins")
+
+	agent.Pipeline.Process(&batch)
+	if agent.Drops("198.18.0.7") {
+		t.Fatal("the client was blocked before another database could accept its logins, want a delay")
 	}
+
 	batches := make(chan stream.Batch, 1)
 	batches <- stream.Batch{Input: batch.Input, Checkpoint: batch.Checkpoint} // starts the timer, but releases nothing
-	agenttest.Go(t, func(ctx context.Context) { d.Pipeline.Run(ctx, batches, nil) })
-	agenttest.Eventually(t, "the client is blocked", func() bool { return d.Drops("198.18.0.7") })
+	agenttest.Go(t, func(ctx context.Context) { agent.Pipeline.Run(ctx, batches, nil) })
+	agenttest.Eventually(t, "the client is blocked", func() bool { return agent.Drops("198.18.0.7") })
 }

@@ -20,36 +20,44 @@ import (
 // stops using the MTA's lists.
 func TestBlockAfterDNSBLRejectionSurvivesRestart(t *testing.T) {
 	t.Parallel()
-	d := agenttest.New(t, agenttest.WithSpamtrap)
-	d.State.Put(wiring.MTARejectsKey, fmt.Appendf(nil, `{"lists":{"zen.spamhaus.org":{"last":%d,"ok":true}}}`, time.Now().Unix()))
-	d.Commit(t)
-	d = d.Restart(t)
-	d.Driver.Submit(engine.RejectedClient{
+	agent := agenttest.New(t, agenttest.WithSpamtrap)
+	lists := fmt.Appendf(nil, `{"lists":{"zen.spamhaus.org":{"last":%d,"ok":true}}}`, time.Now().Unix())
+	agent.State.Put(wiring.MTARejectsKey, lists)
+	agent.Commit(t)
+	agent = agent.Restart(t)
+
+	agent.Driver.Submit(engine.RejectedClient{
 		Source:      netip.MustParseAddr("198.51.100.7"),
 		List:        "zen.spamhaus.org",
 		Description: "zen.spamhaus.org (XBL)",
 		Sessions:    2,
 	})
-	p := netip.MustParsePrefix("198.51.100.7/32")
+
+	client := netip.MustParsePrefix("198.51.100.7/32")
 	now := time.Now()
-	by := d.Table.Decide(p, now)
-	if !by.Drop || by.Scope != block.ScopeMX || by.By.Cause != block.DNSBL || by.By.List != dnsbl.ListNumber("zen.spamhaus.org") {
-		t.Fatalf("%+v", by)
+	decision := agent.Table.Decide(client, now)
+	if !decision.Drop || decision.Scope != block.ScopeMX {
+		t.Fatalf("Decide(%s) = %+v, want a drop on the MX ports", client, decision)
 	}
-	d.Commit(t)
+	if by := decision.By; by.Cause != block.DNSBL || by.List != dnsbl.ListNumber("zen.spamhaus.org") {
+		t.Fatalf("%s is blocked by %+v, want a block for zen.spamhaus.org", client, by)
+	}
+
+	agent.Commit(t)
 	for probation, want := range map[config.Probation]time.Duration{
 		config.ProbationAll:   72 * time.Hour,
 		config.ProbationKnown: 3 * time.Hour,
 		config.ProbationOff:   3 * time.Hour,
 	} {
-		next := d.Restart(t, agenttest.Config(func(c *config.Config) { c.Block.Probation = probation }))
-		if got := next.Table.Decide(p, now).Until.Sub(now).Round(time.Hour); got != want {
+		next := agent.Restart(t, agenttest.Config(func(c *config.Config) { c.Block.Probation = probation }))
+		if got := next.Table.Decide(client, now).Until.Sub(now).Round(time.Hour); got != want {
 			t.Errorf("after a restart with probation mode %d, the block lasts %v, want %v", probation, got, want)
 		}
 	}
-	next := d.Restart(t, agenttest.Config(func(c *config.Config) { c.DNS.DetectLists = false }))
-	if next.Table.Decide(p, now).Drop {
-		t.Error("still blocked, although the MTA's lists are no longer used")
+
+	next := agent.Restart(t, agenttest.Config(func(c *config.Config) { c.DNS.DetectLists = false }))
+	if next.Table.Decide(client, now).Drop {
+		t.Error("without the MTA's lists, the client is still blocked, want no block")
 	}
 }
 
@@ -57,24 +65,32 @@ func TestBlockAfterDNSBLRejectionSurvivesRestart(t *testing.T) {
 // the same source is kept.
 func TestBlockExplanationNamesDNSBLUsedByMTA(t *testing.T) {
 	t.Parallel()
-	d := agenttest.New(t, agenttest.WithSpamtrap)
-	d.State.PutEvidence(netip.MustParsePrefix("198.51.100.7/32"), []byte(`{"reason": "trap 1x"}`))
-	defer func() {
-		if e := d.Evidence.Stored(netip.MustParsePrefix("198.51.100.7/32")); e == nil || e.Reason != "trap 1x" {
-			t.Errorf("the evidence is now %+v", e)
-		}
-	}()
-	d.Table.SetRejectingLists([]uint16{dnsbl.ListNumber("zen.spamhaus.org")}, time.Now())
-	d.Driver.Submit(engine.RejectedClient{
-		Source:      netip.MustParseAddr("198.51.100.7"),
+	agent := agenttest.New(t, agenttest.WithSpamtrap)
+	client := netip.MustParsePrefix("198.51.100.7/32")
+	agent.State.PutEvidence(client, []byte(`{"reason": "trap 1x"}`))
+	agent.Table.SetRejectingLists([]uint16{dnsbl.ListNumber("zen.spamhaus.org")}, time.Now())
+
+	agent.Driver.Submit(engine.RejectedClient{
+		Source:      client.Addr(),
 		List:        "zen.spamhaus.org",
 		Description: "zen.spamhaus.org (XBL)",
 		Sessions:    2,
 		First:       time.Now(),
 		Last:        time.Now(),
 	})
-	w, err := d.Server.Why(netip.MustParsePrefix("198.51.100.7/32"))
-	if err != nil || !strings.HasSuffix(w.Words, "because it is listed on zen.spamhaus.org") || !strings.Contains(w.Words, "BLOCKED") {
-		t.Errorf("%v: %s", err, w.Words)
+
+	why, err := agent.Server.Why(client)
+	if err != nil {
+		t.Fatalf("Why(%s): %v", client, err)
+	}
+	if !strings.Contains(why.Words, "BLOCKED") {
+		t.Errorf("Why(%s) says %q, want BLOCKED in it", client, why.Words)
+	}
+	if want := "because it is listed on zen.spamhaus.org"; !strings.HasSuffix(why.Words, want) {
+		t.Errorf("Why(%s) says %q, want it to end with %q", client, why.Words, want)
+	}
+
+	if got := agent.Evidence.Stored(client); got == nil || got.Reason != "trap 1x" {
+		t.Errorf("the stored evidence is %+v, want the earlier one for a spamtrap", got)
 	}
 }

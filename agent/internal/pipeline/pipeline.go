@@ -74,8 +74,10 @@ const parserKey = "parser"
 // New returns a Pipeline that continues with the saved state of the parser. The inputs must be open.
 func New(d *Driver, o Options) *Pipeline {
 	p := &Pipeline{driver: d}
-	p.opts.Options, p.opts.DriverOptions = o, d.opts
+	p.opts.Options = o
+	p.opts.DriverOptions = d.opts
 	state := d.opts.State
+
 	// All inputs share one parser, because a login or a rejection may appear in several logs and must count once.
 	p.parserOptions = maillog.Options{
 		HoldEvents:        true,
@@ -88,6 +90,7 @@ func New(d *Driver, o Options) *Pipeline {
 		Domains:           o.OwnDomains,
 		AbuseReportSender: o.AbuseReportSender,
 	}
+
 	p.newParserLocked(state.TakePersistedValue(parserKey))
 	state.Register(parserKey, p.saveParser)
 	p.backfillPositions = state.TakePersistedValue(backfillPositionsKey)
@@ -111,6 +114,7 @@ func (p *Pipeline) ForgetLogins(names []string, redact func(line string) string)
 	defer p.mu.Unlock()
 	p.parser.ForgetSenders(names...)
 	p.parserUnsaved = true
+
 	var hashes []uint64
 	for _, name := range names {
 		hashes = append(hashes, p.parser.NameHashes(name)...)
@@ -134,7 +138,8 @@ func (p *Pipeline) newParserLocked(saved []byte) {
 func (p *Pipeline) validTraps(configured *maillog.Traps, ownDomains []string) *maillog.Traps {
 	traps, localDomains, err := allowlist.ValidTraps(configured, ownDomains, p.opts.MTA)
 	if err != nil {
-		p.opts.Log.Info("cannot get the local domains from Postfix; checking spamtraps against own_domains only", "error", err)
+		p.opts.Log.Info("cannot get the local domains from Postfix; checking spamtraps against own_domains only",
+			"error", err)
 	}
 	if len(localDomains) > 0 {
 		p.opts.Warnings.Warn("traps", allowlist.TrapWarning(localDomains), nil)
@@ -145,8 +150,10 @@ func (p *Pipeline) validTraps(configured *maillog.Traps, ownDomains []string) *m
 // SetTraps applies the spamtraps and own domains of a reloaded config. The parser keeps its open sessions and messages.
 func (p *Pipeline) SetTraps(configured *maillog.Traps, ownDomains []string) {
 	traps := p.validTraps(configured, ownDomains) // runs postconf, so no lock may be held
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.parserOptions.Traps, p.parserOptions.Domains = traps, ownDomains
+	p.parserOptions.Traps = traps
+	p.parserOptions.Domains = ownDomains
 	p.newParserLocked(p.parser.MarshalState())
 }

@@ -56,13 +56,15 @@ func NewPTRLookups(lists *DNSLists) *PTRLookups {
 // looked up now.
 func (q *PTRLookups) start(query engine.PTRQuery) bool {
 	// All addresses of an IPv6 /64 share one cache entry, whose names belong to the address seen first.
-	if f, ok := q.lists.recentFinding(query.Client); ok && f.Source == query.Client {
-		switch f.RDNS {
+	finding, ok := q.lists.recentFinding(query.Client)
+	if ok && finding.Source == query.Client {
+		switch finding.RDNS {
 		case resolve.StateVerified, resolve.StateNone, resolve.StateMismatch:
-			q.lists.learnNames(&f) // the allowlist may not have received this result yet
+			q.lists.learnNames(&finding) // the allowlist may not have received this result yet
 			return false
 		}
 	}
+
 	if q.pending.Add(1) > MaxPendingLookups || q.opts.Resolver.Unreachable() {
 		q.pending.Add(-1)
 		q.Retry(query.Client)
@@ -76,6 +78,7 @@ func (q *PTRLookups) start(query engine.PTRQuery) bool {
 func (q *PTRLookups) Run(ctx context.Context, submit func(engine.Input)) {
 	var all sync.WaitGroup
 	defer all.Wait()
+
 	retry := task.NextTick(retryPollInterval)
 	for {
 		select {
@@ -99,6 +102,7 @@ func (q *PTRLookups) resolve(ctx context.Context, query engine.PTRQuery, submit 
 	defer q.pending.Add(-1)
 	ctx, cancel := context.WithTimeout(ctx, ptrLookupTimeout)
 	defer cancel()
+
 	names := q.opts.Resolver.FCrDNS(ctx, query.Client)
 	q.opts.Allowlist.ObservePTRNames(query.Client, &names)
 	if names.State == resolve.StateTemporary {
@@ -115,31 +119,44 @@ func (q *PTRLookups) Retry(a netip.Addr) {
 }
 
 // scheduleRetryLocked schedules another PTR lookup for a source, unless its retries are used up or the queue is full.
-func (q *PTRLookups) scheduleRetryLocked(a netip.Addr, tries int, now time.Time) {
-	if _, known := q.retries[a]; tries >= len(retryDelays) || !known && len(q.retries) >= maxRetrySources {
+func (q *PTRLookups) scheduleRetryLocked(a netip.Addr, attempts int, now time.Time) {
+	if attempts >= len(retryDelays) || !q.hasRoomLocked(a) {
 		delete(q.retries, a)
 		return
 	}
-	q.retries[a] = retryState{now.Add(retryDelays[tries]), tries}
+	q.retries[a] = retryState{nextAttempt: now.Add(retryDelays[attempts]), attempts: attempts}
+}
+
+// hasRoomLocked reports whether a source is in the retry queue or can be added to it.
+func (q *PTRLookups) hasRoomLocked(a netip.Addr) bool {
+	_, isQueued := q.retries[a]
+	return isQueued || len(q.retries) < maxRetrySources
 }
 
 // dueRetries returns up to maxRetriesPerTick sources whose PTR lookup is due to be retried.
 func (q *PTRLookups) dueRetries(now time.Time) (list []netip.Addr) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for a, u := range q.retries {
+
+	for a, retry := range q.retries {
 		if len(list) == maxRetriesPerTick {
 			break
 		}
-		if now.Before(u.nextAttempt) && u.nextAttempt.Sub(now) <= retryDelays[len(retryDelays)-1] {
+
+		// A wait that exceeds the longest delay means that the clock was set back.
+		wait := retry.nextAttempt.Sub(now)
+		if wait > 0 && wait <= retryDelays[len(retryDelays)-1] {
 			continue
 		}
+
 		if !q.opts.Table.Decide(netip.PrefixFrom(a, a.BitLen()), now).Drop {
 			delete(q.retries, a)
 			continue
 		}
+
+		// Postponing the retry prevents a second lookup while this one runs.
+		q.retries[a] = retryState{nextAttempt: now.Add(time.Minute), attempts: retry.attempts}
 		list = append(list, a)
-		q.retries[a] = retryState{now.Add(time.Minute), u.attempts} // prevents a second lookup while this one runs
 	}
 	return list
 }
@@ -148,9 +165,11 @@ func (q *PTRLookups) retryLookup(ctx context.Context, a netip.Addr) {
 	lookupCtx, cancel := context.WithTimeout(ctx, 2*ptrLookupTimeout)
 	names := q.opts.Resolver.FCrDNS(lookupCtx, a)
 	cancel()
+
 	rule, isNew := q.opts.Allowlist.ObservePTRNames(a, &names)
 	now := time.Now()
-	was := q.opts.Table.Decide(netip.PrefixFrom(a, a.BitLen()), now)
+	decision := q.opts.Table.Decide(netip.PrefixFrom(a, a.BitLen()), now)
+
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if names.State == resolve.StateTemporary {
@@ -158,7 +177,7 @@ func (q *PTRLookups) retryLookup(ctx context.Context, a netip.Addr) {
 		return
 	}
 	delete(q.retries, a)
-	if isNew && was.Rule == block.RuleBlock {
+	if isNew && decision.Rule == block.RuleBlock {
 		q.opts.Log.Info("blocked client is now allowlisted after a late PTR lookup", "client", a, "by", rule)
 	}
 }
@@ -174,11 +193,12 @@ func (q *PTRLookups) LookUpBlocked(now time.Time) {
 		return
 	}
 	blocks, _ := q.opts.Table.List(block.Query{Limit: maxRecheckedBlocks}, now)
+
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for i := range blocks {
-		a := blocks[i].Prefix.Addr()
-		if _, known := q.retries[a]; blocks[i].Prefix.IsSingleIP() && blocks[i].Automatic() && (known || len(q.retries) < maxRetrySources) {
+	for _, b := range blocks {
+		a := b.Prefix.Addr()
+		if b.Prefix.IsSingleIP() && b.Automatic() && q.hasRoomLocked(a) {
 			q.retries[a] = retryState{nextAttempt: now}
 		}
 	}

@@ -24,38 +24,58 @@ import (
 // unconfirmed name, another name or none, and are blocked.
 func TestAllowlistedDomainRequiresFCrDNS(t *testing.T) {
 	t.Parallel()
-	n, r, _ := resolvetest.Serve(t)
-	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"))
-	for a, name := range map[string]string{"198.18.0.1": "mta1.yahoo.test.", "198.18.0.2": "mta2.yahoo.test.", "198.18.0.4": "mail.notyahoo.test."} {
-		n.Set(resolvetest.ReverseName(t, a), "PTR", name)
+	server, resolver, _ := resolvetest.Serve(t)
+	agent := agenttest.New(t, agenttest.Resolver(resolver), agenttest.Allow("domain:yahoo.test"))
+	for a, name := range map[string]string{
+		"198.18.0.1": "mta1.yahoo.test.",
+		"198.18.0.2": "mta2.yahoo.test.",
+		"198.18.0.4": "mail.notyahoo.test.",
+	} {
+		server.Set(resolvetest.ReverseName(t, a), "PTR", name)
 		if a != "198.18.0.2" {
-			n.Set(name, "A", a)
+			server.Set(name, "A", a)
 		}
 	}
-	stop := d.RunLookups(t)
+
+	stop := agent.RunLookups(t)
 	for _, a := range []string{"198.18.0.1", "198.18.0.2", "198.18.0.3", "198.18.0.4"} {
-		d.ProcessDictionaryAttack(a, 500)
+		agent.ProcessDictionaryAttack(a, 500)
 	}
+
 	for _, a := range []string{"198.18.0.2", "198.18.0.3", "198.18.0.4"} {
-		agenttest.Eventually(t, a+" is blocked", func() bool { return d.Drops(a) })
+		agenttest.Eventually(t, a+" is blocked", func() bool { return agent.Drops(a) })
 	}
-	p := netip.MustParsePrefix("198.18.0.1/32")
+
+	client := netip.MustParsePrefix("198.18.0.1/32")
 	agenttest.Eventually(t, "the allowlisted host is in the block table's rules", func() bool {
-		return d.Table.Decide(p, time.Now()).Rule == "sender_allow"
+		return agent.Table.Decide(client, time.Now()).Rule == "sender_allow"
 	})
-	w, err := d.Server.Why(p)
-	if err != nil || w.Decision.Drop || !strings.Contains(w.Words, "would be blocked because its score has reached the threshold (500 unknown recipients") || !strings.Contains(w.Words, "allowlisted by domain:yahoo.test") {
-		t.Errorf("%v %+v", err, w.Words)
+
+	why, err := agent.Server.Why(client)
+	if err != nil {
+		t.Fatalf("Why(%s): %v", client, err)
 	}
-	if len(w.History) != 1 || w.History[0].Action != "spare" {
-		t.Errorf("%+v", w.History)
+	if why.Decision.Drop {
+		t.Errorf("Why(%s) reports a block, want none", client)
+	}
+	for _, want := range []string{
+		"would be blocked because its score has reached the threshold (500 unknown recipients",
+		"allowlisted by domain:yahoo.test",
+	} {
+		if !strings.Contains(why.Words, want) {
+			t.Errorf("Why(%s) says %q, want %q in it", client, why.Words, want)
+		}
+	}
+	if len(why.History) != 1 || why.History[0].Action != "spare" {
+		t.Errorf("Why(%s) has the history %+v, want one exemption", client, why.History)
 	}
 
 	// The allowlist match survives a restart without any DNS query.
 	stop()
-	d.Commit(t)
-	if rule, ok := d.Restart(t).DNSAllowlist.Covers(p.Addr()); !ok || rule != "domain:yahoo.test" {
-		t.Errorf("after a restart: %q", rule)
+	agent.Commit(t)
+	rule, ok := agent.Restart(t).DNSAllowlist.Covers(client.Addr())
+	if want := "domain:yahoo.test"; !ok || rule != want {
+		t.Errorf("after a restart, Covers(%s) = %q, %t, want %q, true", client.Addr(), rule, ok, want)
 	}
 }
 
@@ -63,20 +83,28 @@ func TestAllowlistedDomainRequiresFCrDNS(t *testing.T) {
 // timeout the source is blocked and the lookup is retried. Once its name resolves, the source is unblocked.
 func TestVerdictWaitsForReverseLookup(t *testing.T) {
 	t.Parallel()
-	n, r, ahead := resolvetest.Serve(t)
-	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"))
+	server, resolver, ahead := resolvetest.Serve(t)
+	agent := agenttest.New(t, agenttest.Resolver(resolver), agenttest.Allow("domain:yahoo.test"))
 	rev := resolvetest.ReverseName(t, "198.18.0.1")
-	n.DropQueries(rev)
-	d.ProcessDictionaryAttack("198.18.0.1", 100) // no lookups run yet, so this would hang if processing waited for one
-	if d.Drops("198.18.0.1") || d.PTRLookups.Pending() != 1 {
-		t.Fatal("the verdict does not wait")
+	server.DropQueries(rev)
+
+	// No lookups run yet, so this would hang if processing waited for one.
+	agent.ProcessDictionaryAttack("198.18.0.1", 100)
+	if agent.Drops("198.18.0.1") {
+		t.Fatal("the source is blocked before its lookup, want the verdict to wait")
 	}
-	d.Commit(t)
+	if got := agent.PTRLookups.Pending(); got != 1 {
+		t.Fatalf("%d verdicts wait, want 1", got)
+	}
+
 	// Simulate a kill. The next agent must resume the verdict.
-	next := d.Restart(t)
+	agent.Commit(t)
+
+	next := agent.Restart(t)
 	if next.PTRLookups.Pending() != 1 {
 		t.Fatalf("%d verdicts wait after a restart, want 1", next.PTRLookups.Pending())
 	}
+
 	next.RunLookups(t)
 	agenttest.Eventually(t, "the source is blocked after the timeout", func() bool { return next.Drops("198.18.0.1") })
 	agenttest.Eventually(t, "a retry of the lookup is scheduled", func() bool { return next.PTRLookups.Retries() == 1 })
@@ -85,13 +113,14 @@ func TestVerdictWaitsForReverseLookup(t *testing.T) {
 		return e != nil && e.Score >= 100
 	})
 
-	n.Set(rev, "PTR", "mta1.yahoo.test.")
-	n.Set("mta1.yahoo.test.", "A", "198.18.0.1")
+	// The retry finds an allowlisted name.
+	server.Set(rev, "PTR", "mta1.yahoo.test.")
+	server.Set("mta1.yahoo.test.", "A", "198.18.0.1")
 	ahead.Store(int64(time.Minute)) // expire the cached failure in the resolver
 	next.PTRLookups.RetryLookups(t.Context(), time.Now().Add(pipeline.FirstRetry))
 	agenttest.Eventually(t, "the source is unblocked", func() bool { return !next.Drops("198.18.0.1") })
-	if next.PTRLookups.Retries() != 0 {
-		t.Error("a retry is still scheduled after a successful lookup")
+	if got := next.PTRLookups.Retries(); got != 0 {
+		t.Errorf("%d retries are scheduled after a successful lookup, want 0", got)
 	}
 }
 
@@ -100,30 +129,39 @@ func TestVerdictDoesNotWaitForUnreachableResolver(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped: long")
 	}
-	n, r, _ := resolvetest.Serve(t)
-	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"))
+
+	server, resolver, _ := resolvetest.Serve(t)
+	agent := agenttest.New(t, agenttest.Resolver(resolver), agenttest.Allow("domain:yahoo.test"))
 	for _, name := range []string{"a.test.", "b.test.", "c.test."} {
-		n.DropQueries(name)
+		server.DropQueries(name)
 	}
-	if r.Unreachable() {
-		t.Error("the resolver is unreachable before the first query")
+
+	if resolver.Unreachable() {
+		t.Error("before the first query, Unreachable = true, want false")
 	}
+
 	for _, name := range []string{"a.test.", "b.test.", "c.test."} {
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-		if _, err := r.Lookup(ctx, name, dns.TypeA); err == nil {
+		if _, err := resolver.Lookup(ctx, name, dns.TypeA); err == nil {
 			t.Error("the lookup succeeded, want a timeout")
 		}
 		cancel()
 	}
-	if !r.Unreachable() {
-		t.Error("the resolver is not marked unreachable")
+	if !resolver.Unreachable() {
+		t.Error("after three timeouts, Unreachable = false, want true")
 	}
-	d.ProcessDictionaryAttack("198.18.0.1", 50)
-	if !d.Drops("198.18.0.1") || d.PTRLookups.Retries() != 1 {
-		t.Error("want an immediate block and one scheduled retry")
+
+	agent.ProcessDictionaryAttack("198.18.0.1", 50)
+	checkBlocked(t, agent, "without a resolver", "198.18.0.1", true)
+	if got := agent.PTRLookups.Retries(); got != 1 {
+		t.Errorf("%d retries are scheduled, want 1", got)
 	}
-	if _, err := r.Lookup(t.Context(), "d.test.", dns.TypeA); err != nil || r.Unreachable() {
-		t.Errorf("the resolver is still unreachable after a response: %v", err)
+
+	if _, err := resolver.Lookup(t.Context(), "d.test.", dns.TypeA); err != nil {
+		t.Fatalf("Lookup of a name that the server answers: %v", err)
+	}
+	if resolver.Unreachable() {
+		t.Error("after a response, Unreachable = true, want false")
 	}
 }
 
@@ -131,29 +169,32 @@ func TestVerdictDoesNotWaitForUnreachableResolver(t *testing.T) {
 // MaxPendingLookups.
 func TestPendingVerdictsAreLimited(t *testing.T) {
 	t.Parallel()
-	n, r, _ := resolvetest.Serve(t)
-	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"))
-	var list []string
+	server, resolver, _ := resolvetest.Serve(t)
+	agent := agenttest.New(t, agenttest.Resolver(resolver), agenttest.Allow("domain:yahoo.test"))
+	var clients []string
 	for i := range 2 * pipeline.MaxPendingLookups {
 		a := fmt.Sprintf("198.%d.%d.1", 18+i/200, i%200)
-		n.DropQueries(resolvetest.ReverseName(t, a))
-		list = append(list, a)
+		server.DropQueries(resolvetest.ReverseName(t, a))
+		clients = append(clients, a)
 	}
-	for _, a := range list {
-		d.ProcessDictionaryAttack(a, 50)
+
+	for _, a := range clients {
+		agent.ProcessDictionaryAttack(a, 50)
 	}
-	if d.PTRLookups.Pending() != pipeline.MaxPendingLookups || !d.Drops(list[len(list)-1]) {
-		t.Fatalf("%d verdicts are pending", d.PTRLookups.Pending())
+	if got := agent.PTRLookups.Pending(); got != pipeline.MaxPendingLookups {
+		t.Fatalf("%d verdicts are pending, want %d", got, pipeline.MaxPendingLookups)
 	}
-	stop := d.RunLookups(t)
+	checkBlocked(t, agent, "beyond the limit", clients[len(clients)-1], true)
+
+	stop := agent.RunLookups(t)
 	stop() // stopping the agent decides all pending verdicts
-	for _, a := range list {
-		if !d.Drops(a) {
-			t.Fatalf("%s is not blocked", a)
+	for _, a := range clients {
+		if !agent.Drops(a) {
+			t.Fatalf("%s is not blocked after the stop, want a block", a)
 		}
 	}
-	if d.PTRLookups.Pending() != 0 {
-		t.Errorf("%d verdicts are still pending", d.PTRLookups.Pending())
+	if agent.PTRLookups.Pending() != 0 {
+		t.Errorf("%d verdicts are still pending, want 0", agent.PTRLookups.Pending())
 	}
 }
 
@@ -161,29 +202,31 @@ func TestPendingVerdictsAreLimited(t *testing.T) {
 // source.
 func TestAllowlistLookupAddsNoPoints(t *testing.T) {
 	t.Parallel()
-	n, r, _ := resolvetest.Serve(t)
-	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"))
-	d.RunLookups(t)
+	server, resolver, _ := resolvetest.Serve(t)
+	agent := agenttest.New(t, agenttest.Resolver(resolver), agenttest.Allow("domain:yahoo.test"))
+	agent.RunLookups(t)
+
 	for range 30 {
-		d.ProcessSMTPD("connect from unknown[198.18.0.9]")
+		agent.ProcessSMTPD("connect from unknown[198.18.0.9]")
 	}
 	agenttest.Eventually(t, "the PTR lookup has finished", func() bool {
-		s := d.DNSLists.Engine().Status()
-		return s.Done == 1
+		return agent.DNSLists.Engine().Status().Done == 1
 	})
-	asked := n.QueryCount(resolvetest.ReverseName(t, "198.18.0.9"))
-	if asked != 1 {
-		t.Errorf("%d PTR queries, want 1", asked)
+
+	queries := server.QueryCount(resolvetest.ReverseName(t, "198.18.0.9"))
+	if queries != 1 {
+		t.Errorf("%d PTR queries, want 1", queries)
 	}
-	if acc, ok := d.LookupScore(netip.MustParseAddr("198.18.0.9"), time.Now()); ok && acc.Evidence.Score > 0 {
-		t.Errorf("%+v", acc)
+	status, ok := agent.LookupScore(netip.MustParseAddr("198.18.0.9"), time.Now())
+	if ok && status.Evidence.Score > 0 {
+		t.Errorf("the score is %g, want 0: %+v", status.Evidence.Score, status)
 	}
 }
 
 // FuzzHeld checks that arbitrary pending verdicts in the state file result in either an ordinary automatic block or no
 // block.
 func FuzzHeld(f *testing.F) {
-	v := score.Verdict{
+	verdict := score.Verdict{
 		Prefix: netip.MustParsePrefix("198.18.0.1/32"),
 		Source: netip.MustParsePrefix("198.18.0.1/32"),
 		Cause:  block.Dictionary,
@@ -191,28 +234,39 @@ func FuzzHeld(f *testing.F) {
 		Since:  time.Now(),
 		Until:  time.Now().Add(72 * time.Hour),
 	}
-	b, err := json.Marshal(engine.SavedVerdicts{{Verdict: &v, Client: v.Prefix.Addr()}})
+
+	b, err := json.Marshal(engine.SavedVerdicts{{Verdict: &verdict, Client: verdict.Prefix.Addr()}})
 	if err != nil {
 		f.Fatal(err)
 	}
 	f.Add(b)
-	for _, was := range []string{`"198.18.0.1/32"`, `"198.18.0.1"`, `"mx"`, `"dictionary"`} {
-		for _, is := range []string{`""`, `"0.0.0.0/0"`, `"127.0.0.0/8"`, `"::ffff:198.18.0.1"`, `"all"`, `"manual"`, `null`, `7`} {
-			f.Add([]byte(strings.ReplaceAll(string(b), was, is)))
+	replacements := []string{
+		`""`, `"0.0.0.0/0"`, `"127.0.0.0/8"`, `"::ffff:198.18.0.1"`, `"all"`, `"manual"`, `null`, `7`,
+	}
+	for _, value := range []string{`"198.18.0.1/32"`, `"198.18.0.1"`, `"mx"`, `"dictionary"`} {
+		for _, replacement := range replacements {
+			f.Add([]byte(strings.ReplaceAll(string(b), value, replacement)))
 		}
 	}
 	f.Add([]byte("["))
 	f.Add([]byte(`[{},{"verdict":{"Prefix":"::/0","Source":"::/0","Until":"9999-12-31T23:59:59Z"},"source":"::1"}]`))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
-		d := agenttest.New(t)
-		d.State.Put(pipeline.DeferredVerdictsKey, b)
-		d.Commit(t)
-		d = d.Restart(t)
-		list, _ := d.Table.List(block.Query{All: true}, time.Now())
+		agent := agenttest.New(t)
+		agent.State.Put(pipeline.DeferredVerdictsKey, b)
+		agent.Commit(t)
+		agent = agent.Restart(t)
+
+		list, _ := agent.Table.List(block.Query{All: true}, time.Now())
 		for _, e := range list {
-			p := e.Prefix
-			if e.Kind != block.Block || e.Cause == block.Manual || time.Until(e.Until) > 169*time.Hour || p.Bits() < map[bool]int{true: 24, false: 48}[p.Addr().Is4()] || p.Addr().IsLoopback() {
-				t.Fatalf("%q resulted in the entry %+v", b, e.Entry)
+			minBits := 48
+			if e.Prefix.Addr().Is4() {
+				minBits = 24
+			}
+			isAutomatic := e.Kind == block.Block && e.Cause != block.Manual && time.Until(e.Until) <= 169*time.Hour
+			hasSafePrefix := e.Prefix.Bits() >= minBits && !e.Prefix.Addr().IsLoopback()
+			if !isAutomatic || !hasSafePrefix {
+				t.Fatalf("%q resulted in the entry %+v, want an ordinary automatic block or none", b, e.Entry)
 			}
 		}
 	})

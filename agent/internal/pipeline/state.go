@@ -24,7 +24,8 @@ type LoadedState struct {
 	Logins      *accounts.Tracker
 	Trials      *trials.Schedule
 	Checkpoints map[string][]byte // read position of each log input
-	FirstStart  time.Time         // start time of the agent if no earlier agent has finished the backfill; otherwise zero
+	// FirstStart is the start time of the agent if no earlier agent has finished the backfill, and otherwise zero.
+	FirstStart time.Time
 }
 
 // LoadOptions holds the arguments of Load.
@@ -52,6 +53,7 @@ func Load(o LoadOptions) (*LoadedState, error) {
 			firstBad = err
 		}
 	}
+
 	checkpoints, err := o.State.Load(store.LoadFuncs{
 		Entry: func(e block.Entry) {
 			if !o.GivesTrialsToAll { // the previous agent process may have given them
@@ -67,44 +69,56 @@ func Load(o LoadOptions) (*LoadedState, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	now := time.Now()
 	scoring := engine.Scoring(o.Scoring, o.Table, o.State.Seed())
 	scoring.TrustedNow = o.Table.TrustedNow
-	l := &LoadedState{
+	loaded := &LoadedState{
 		History:     history.New(scoring),
 		Logins:      accounts.NewShared(o.Retention, o.HashLogin),
 		Trials:      probation.NewSchedule(),
 		Checkpoints: checkpoints,
 	}
-	if err := l.Trials.Restore(o.State.TakePersistedValue); err != nil {
+
+	if err := loaded.Trials.Restore(o.State.TakePersistedValue); err != nil {
 		reject(err)
 	}
-	scores, err := l.History.Load(o.State, reject, now)
+
+	scores, err := loaded.History.Load(o.State, reject, now)
 	if err != nil {
 		return nil, err
 	}
-	o.State.RegisterScores(l.History)
-	if l.History.InstallTime().IsZero() && entries+scores == 0 { // in an old state file, the install time stays unknown
-		l.History.SetInstallTime(now)
+	o.State.RegisterScores(loaded.History)
+	// In an old state file, the install time stays unknown.
+	if loaded.History.InstallTime().IsZero() && entries+scores == 0 {
+		loaded.History.SetInstallTime(now)
 	}
+
 	backfill := o.State.TakePersistedValue(backfillKey)
 	isNew := backfill == nil && scores == 0
 	isInterrupted := bytes.Equal(backfill, []byte{0})
 	if (isNew || isInterrupted) && len(checkpoints) == 0 { // an older release may have read the logs in between
-		l.FirstStart = now
+		loaded.FirstStart = now
 	}
+
 	o.Panics.Guard("state record", func() {
-		if err := l.Logins.Restore(o.State.TakePersistedValue, o.Table.TrustedNow(now)); err != nil {
+		if err := loaded.Logins.Restore(o.State.TakePersistedValue, o.Table.TrustedNow(now)); err != nil {
 			reject(err)
 		}
 	})
-	o.State.RegisterMany(func(put func(string, []byte)) { l.Logins.Save(put, o.Table.TrustedNow(time.Now())) })
+	o.State.RegisterMany(func(put func(string, []byte)) {
+		loaded.Logins.Save(put, o.Table.TrustedNow(time.Now()))
+	})
+
 	if bad > 0 {
-		o.Warnings.Warn("state", "skipped "+hint.Count(bad, "invalid record in the state file", "invalid records in the state file"), firstBad)
+		skipped := hint.Count(bad, "invalid record in the state file", "invalid records in the state file")
+		o.Warnings.Warn("state", "skipped "+skipped, firstBad)
 	}
 	if newest := o.Table.Newest(); newest.After(now.Add(time.Minute)) {
-		o.Warnings.Warn("clock", fmt.Sprintf("the system clock (%s) is behind the newest stored entry (%s); no block expires until the clock is corrected", now.Format(time.RFC3339), newest.Format(time.RFC3339)), nil)
+		text := fmt.Sprintf("the system clock (%s) is behind the newest stored entry (%s); "+
+			"no block expires until the clock is corrected", now.Format(time.RFC3339), newest.Format(time.RFC3339))
+		o.Warnings.Warn("clock", text, nil)
 	}
 	o.Log.Info("state file loaded", "path", o.StatePath, "records", entries, "scores", scores)
-	return l, nil
+	return loaded, nil
 }

@@ -10,6 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
@@ -28,19 +30,59 @@ func openFixture(t *testing.T, path string, options ...agenttest.Option) *agentt
 		t.Fatal(err)
 	}
 	defer f.Close()
-	z, err := gzip.NewReader(f)
+
+	unzipped, err := gzip.NewReader(f)
 	if err != nil {
 		t.Fatal(err)
 	}
-	b, err := io.ReadAll(z)
+	state, err := io.ReadAll(unzipped)
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := agenttest.Open(t, b, append(options, agenttest.WithSpamtrap)...)
-	if w := d.Warnings.All()["state"]; w != "" {
-		t.Errorf("%s", w)
+
+	agent := agenttest.Open(t, state, append(options, agenttest.WithSpamtrap)...)
+	if warning := agent.Warnings.All()["state"]; warning != "" {
+		t.Errorf("loading %s caused the warning %q, want none", path, warning)
 	}
-	return d
+	return agent
+}
+
+// decideAddr returns the decision of the block table for one address.
+func decideAddr(agent *agenttest.Agent, addr string, now time.Time) block.Decision {
+	return agent.Table.Decide(block.SourceOf(netip.MustParseAddr(addr), 128), now)
+}
+
+// checkDrops checks which of the addresses are blocked.
+func checkDrops(t *testing.T, agent *agenttest.Agent, now time.Time, want map[string]bool) {
+	t.Helper()
+	for addr, wantDrop := range want {
+		if got := decideAddr(agent, addr, now).Drop; got != wantDrop {
+			t.Errorf("Decide(%s).Drop = %t, want %t", addr, got, wantDrop)
+		}
+	}
+}
+
+// checkKnownSender checks why an address is a known sender. An empty reason stands for an unknown client.
+func checkKnownSender(t *testing.T, agent *agenttest.Agent, addr string, now time.Time, want string) {
+	t.Helper()
+	if got := agent.History.Senders.Lookup(netip.MustParseAddr(addr), now).String(); got != want {
+		t.Errorf("Senders.Lookup(%s) = %q, want %q", addr, got, want)
+	}
+}
+
+// checkPendingMessage checks that the parser remembers the client of a message that was not yet in the queue when the
+// agent stopped.
+func checkPendingMessage(t *testing.T, agent *agenttest.Agent, timestamp string, now time.Time) {
+	t.Helper()
+	line := timestamp + " mx1 postfix/qmgr[8]: 4F00000001: from=<s@example.net>, size=900, nrcpt=1 (queue active)"
+
+	var e maillog.Event
+	if !agent.Pipeline.Parse("file:/srv/mail.log", line, now, &e) {
+		t.Fatalf("Parse(%q) found no event, want one", line)
+	}
+	if client := netip.MustParseAddr("192.0.2.10"); e.Kind != maillog.Delivered || e.Source != client {
+		t.Errorf("Parse(%q) = %v from %v, want %v from %v", line, e.Kind, e.Source, maillog.Delivered, client)
+	}
 }
 
 // TestLoadsStateOfRelease050 opens a state file that commit 180733ad wrote after blocking five clients and giving each
@@ -62,17 +104,37 @@ func TestLoadsStateOfRelease050(t *testing.T) {
 			Trials  int
 			IsKnown bool
 		}
-		for _, c := range []struct {
+		for _, tt := range []struct {
 			name, addr string
 			want       state
 		}{
-			{"failed trial", "198.18.1.1", state{Rule: block.RuleBlock, Next: at(11, 25, 22), Trials: 1}},
-			{"lifted", "198.18.2.2", state{Rule: block.RuleCleared, HasLift: true}},
-			{"blocked after a lift", "198.18.4.4", state{Rule: block.RuleBlock, HasLift: true, Next: at(10, 40, 33), IsKnown: true}},
-			{"office with logins", "198.18.5.5", state{Rule: block.RuleBlock, Next: at(10, 40, 35), Trials: 1, IsKnown: true}},
-			{"lifted after a manual block and unblock", "198.18.6.6", state{Rule: block.RuleCleared, HasLift: true}},
+			{
+				name: "failed trial",
+				addr: "198.18.1.1",
+				want: state{Rule: block.RuleBlock, Next: at(11, 25, 22), Trials: 1},
+			},
+			{
+				name: "lifted",
+				addr: "198.18.2.2",
+				want: state{Rule: block.RuleCleared, HasLift: true},
+			},
+			{
+				name: "blocked after a lift",
+				addr: "198.18.4.4",
+				want: state{Rule: block.RuleBlock, HasLift: true, Next: at(10, 40, 33), IsKnown: true},
+			},
+			{
+				name: "office with logins",
+				addr: "198.18.5.5",
+				want: state{Rule: block.RuleBlock, Next: at(10, 40, 35), Trials: 1, IsKnown: true},
+			},
+			{
+				name: "lifted after a manual block and unblock",
+				addr: "198.18.6.6",
+				want: state{Rule: block.RuleCleared, HasLift: true},
+			},
 		} {
-			client := netip.MustParsePrefix(c.addr + "/32")
+			client := netip.MustParsePrefix(tt.addr + "/32")
 			got := state{Rule: agent.Table.Decide(client, now).Rule}
 			for _, e := range agent.Table.CoveringEntries(client) {
 				got.HasLift = got.HasLift || e.IsDelisting()
@@ -83,8 +145,8 @@ func TestLoadsStateOfRelease050(t *testing.T) {
 				got.IsKnown = p.IsKnown
 			}
 
-			if got != c.want {
-				t.Errorf("%s: got %+v, want %+v", c.name, got, c.want)
+			if diff := cmp.Diff(tt.want, got); diff != "" {
+				t.Errorf("%s: state of %s mismatch (-want +got):\n%s", tt.name, tt.addr, diff)
 			}
 		}
 	})
@@ -98,35 +160,20 @@ func TestLoadsStateOfRelease040(t *testing.T) {
 		// The agent discards expired records when it loads them, so set the clock to just after the file was written.
 		then := time.Date(2026, 12, 26, 20, 52, 30, 0, time.UTC)
 		time.Sleep(time.Until(then))
-		d := openFixture(t, "testdata/state-0.4.0.db.gz")
+		agent := openFixture(t, "testdata/state-0.4.0.db.gz")
 
-		checkBlocksOfRelease040(t, d, then)
-		checkScoresOfRelease040(t, d, then)
-		checkAccountsOfRelease040(t, d, then)
+		checkBlocksOfRelease040(t, agent, then)
+		checkScoresOfRelease040(t, agent, then)
+		checkAccountsOfRelease040(t, agent, then)
 
-		for _, a := range []string{"192.0.2.10", "2001:db8:6::25"} {
-			got := d.History.Senders.Lookup(netip.MustParseAddr(a), then).String()
-			if want := "mail accepted on 4 days"; got != want {
-				t.Errorf("known sender %s: %q, want %q", a, got, want)
-			}
-		}
-
-		// This message was not yet in the queue when the agent stopped.
-		const line = "2026-12-26T20:52:29+00:00 mx1 postfix/qmgr[8]: 4F00000001: from=<s@example.net>, size=900, nrcpt=1 (queue active)"
-		var e maillog.Event
-		parsed := d.Pipeline.Parse("file:/srv/mail.log", line, then, &e)
-		client := netip.MustParseAddr("192.0.2.10")
-		if !parsed || e.Kind != maillog.Delivered || e.Source != client {
-			t.Errorf("pending message: parsed %v as %v from %v, want %v from %v", parsed, e.Kind, e.Source, maillog.Delivered, client)
-		}
+		checkKnownSender(t, agent, "192.0.2.10", then, "mail accepted on 4 days")
+		checkKnownSender(t, agent, "2001:db8:6::25", then, "mail accepted on 4 days")
+		checkPendingMessage(t, agent, "2026-12-26T20:52:29+00:00", then)
 	})
 }
 
-func checkBlocksOfRelease040(t *testing.T, d *agenttest.Agent, now time.Time) {
-	decide := func(a string) block.Decision {
-		return d.Table.Decide(block.SourceOf(netip.MustParseAddr(a), 128), now)
-	}
-	for a, want := range map[string]bool{
+func checkBlocksOfRelease040(t *testing.T, agent *agenttest.Agent, now time.Time) {
+	checkDrops(t, agent, now, map[string]bool{
 		"203.0.113.8":    true,  // blocked manually
 		"203.0.113.9":    false, // blocked and then unblocked
 		"198.18.7.200":   true,  // in a manually blocked network
@@ -135,16 +182,13 @@ func checkBlocksOfRelease040(t *testing.T, d *agenttest.Agent, now time.Time) {
 		"198.18.4.4":     false, // below the threshold
 		"2001:db8:5::1":  true,  // in a blocked /64
 		"2001:db8:6::25": false, // a known sender in the /64 of an individually blocked address
-	} {
-		if got := decide(a).Drop; got != want {
-			t.Errorf("%s: dropped %v, want %v", a, got, want)
-		}
-	}
+	})
 
 	for _, want := range []struct{ prefix, reason, evidence string }{
 		{
-			prefix:   "198.18.2.2/32",
-			reason:   "protocol violations, 105 points: 7 relay attempts [relay] +105, 1 repeated relay attempt [relay-same-domain]",
+			prefix: "198.18.2.2/32",
+			reason: "protocol violations, 105 points: 7 relay attempts [relay] +105, " +
+				"1 repeated relay attempt [relay-same-domain]",
 			evidence: "8 relay attempts, 0 messages accepted, in 0 s",
 		},
 		{
@@ -158,34 +202,45 @@ func checkBlocksOfRelease040(t *testing.T, d *agenttest.Agent, now time.Time) {
 			evidence: "10 unknown recipients, 0 messages accepted, in 0 s",
 		},
 		{
-			prefix:   "2001:db8:6::bad/128",
-			reason:   "dictionary attack, 104 points: earlier credit -16, 12 unknown recipients [unknown-recipient] +120",
+			prefix: "2001:db8:6::bad/128",
+			reason: "dictionary attack, 104 points: earlier credit -16, " +
+				"12 unknown recipients [unknown-recipient] +120",
 			evidence: "12 unknown recipients, 3 messages accepted, in 0 s",
 		},
 	} {
 		prefix := netip.MustParsePrefix(want.prefix)
-		decision := decide(prefix.Addr().String())
+		decision := decideAddr(agent, prefix.Addr().String(), now)
 		if !decision.Drop {
-			t.Errorf("%s is not blocked", prefix)
+			t.Errorf("%s is not blocked, want a block", prefix)
 			continue
 		}
 		if got := decision.By.Prefix; got != prefix {
 			t.Errorf("%s is blocked as %s, want the same prefix", prefix, got)
 		}
-		summary, err := score.DecodeSummary(decision.By.Grounds)
-		if err != nil || summary.Describe() != want.reason {
-			t.Errorf("%s: reason %q (%v), want %q", prefix, summary.Describe(), err, want.reason)
-		}
-		evidence := d.Evidence.Stored(prefix)
+
+		checkReason(t, &decision, want.reason)
+
+		evidence := agent.Evidence.Stored(prefix)
 		if evidence == nil || evidence.Words != want.evidence {
 			t.Errorf("%s: stored evidence %+v, want %q", prefix, evidence, want.evidence)
 		}
 	}
 }
 
+// checkReason checks the stored grounds of the block behind a decision.
+func checkReason(t *testing.T, decision *block.Decision, want string) {
+	t.Helper()
+	summary, err := score.DecodeSummary(decision.By.Grounds)
+	if err != nil {
+		t.Errorf("DecodeSummary for %s: %v", decision.By.Prefix, err)
+	} else if got := summary.Describe(); got != want {
+		t.Errorf("%s is blocked for %q, want %q", decision.By.Prefix, got, want)
+	}
+}
+
 // checkScoresOfRelease040 checks the decay floors in score records of version 3. Without its floor, each of these
 // scores would decay to zero within a day.
-func checkScoresOfRelease040(t *testing.T, d *agenttest.Agent, now time.Time) {
+func checkScoresOfRelease040(t *testing.T, agent *agenttest.Agent, now time.Time) {
 	for _, want := range []struct {
 		addr             string
 		failures         uint32
@@ -196,7 +251,7 @@ func checkScoresOfRelease040(t *testing.T, d *agenttest.Agent, now time.Time) {
 		{addr: "198.18.5.5", failures: 4, score: 52, weekLater: 38},           // one AUTH a day where it is not offered
 	} {
 		addr := netip.MustParseAddr(want.addr)
-		current, _ := d.LookupScore(addr, now)
+		current, _ := agent.LookupScore(addr, now)
 		if got := current.Evidence.Counts[maillog.AuthFailure]; got != want.failures {
 			t.Errorf("%s: %d failed logins, want %d", addr, got, want.failures)
 		}
@@ -206,26 +261,27 @@ func checkScoresOfRelease040(t *testing.T, d *agenttest.Agent, now time.Time) {
 		if got := math.Round(current.Evidence.Score); got != want.score {
 			t.Errorf("%s: score %v, want %v", addr, got, want.score)
 		}
-		later, _ := d.LookupScore(addr, now.AddDate(0, 0, 7))
+
+		later, _ := agent.LookupScore(addr, now.AddDate(0, 0, 7))
 		if got := math.Round(later.Evidence.Score); got != want.weekLater {
 			t.Errorf("%s: score %v a week later, want %v", addr, got, want.weekLater)
 		}
 	}
 
 	// A block for brute force leaves 80 points, which decay by 2 a day.
-	blocked, _ := d.LookupScore(netip.MustParseAddr("198.18.3.3"), now.AddDate(0, 0, 14))
+	blocked, _ := agent.LookupScore(netip.MustParseAddr("198.18.3.3"), now.AddDate(0, 0, 14))
 	if got := math.Round(blocked.Evidence.Score); got != 52 {
 		t.Errorf("198.18.3.3: score %v two weeks after its block, want 52", got)
 	}
 }
 
-func checkAccountsOfRelease040(t *testing.T, d *agenttest.Agent, now time.Time) {
-	office, _ := d.LookupScore(netip.MustParseAddr("192.0.2.99"), now)
+func checkAccountsOfRelease040(t *testing.T, agent *agenttest.Agent, now time.Time) {
+	office, _ := agent.LookupScore(netip.MustParseAddr("192.0.2.99"), now)
 	if got := office.Evidence.Logins; got != 4 {
 		t.Errorf("192.0.2.99: %d logins after decay, want 4", got)
 	}
 
-	anna := d.Logins.QueryAccounts("anna", now).Accounts
+	anna := agent.Logins.QueryAccounts("anna", now).Accounts
 	if len(anna) != 1 || len(anna[0].Networks) != 1 {
 		t.Fatalf("accounts named anna: %+v, want one with one network", anna)
 	}
@@ -234,7 +290,7 @@ func checkAccountsOfRelease040(t *testing.T, d *agenttest.Agent, now time.Time) 
 		t.Errorf("anna logged in from %s on %d days, want 192.0.2.0/24 on 5 days", network.Network, network.Days)
 	}
 
-	bob := d.Logins.QueryAccounts("bob", now).Accounts
+	bob := agent.Logins.QueryAccounts("bob", now).Accounts
 	if len(bob) != 1 || len(bob[0].Cases) != 1 {
 		t.Fatalf("accounts named bob: %+v, want one with one incident", bob)
 	}
@@ -249,125 +305,109 @@ func checkAccountsOfRelease040(t *testing.T, d *agenttest.Agent, now time.Time) 
 // and running block, unblock and allow.
 func TestLoadsStateOfRelease030(t *testing.T) {
 	t.Parallel()
-	d := openFixture(t, "testdata/state-0.3.0.db.gz")
+	agent := openFixture(t, "testdata/state-0.3.0.db.gz")
 	then := time.Date(2026, 12, 25, 20, 47, 30, 0, time.UTC)
-	decide := func(a string) block.Decision {
-		return d.Table.Decide(block.SourceOf(netip.MustParseAddr(a), 128), then)
-	}
-	for a, drop := range map[string]bool{
-		"203.0.113.8": true, "203.0.113.9": false, "198.18.7.200": true, "198.18.7.7": false, "198.18.1.1": false,
-	} {
-		if got := decide(a).Drop; got != drop {
-			t.Errorf("%s: dropped %v, want %v", a, got, drop)
-		}
-	}
+
+	checkDrops(t, agent, then, map[string]bool{
+		"203.0.113.8":  true,
+		"203.0.113.9":  false,
+		"198.18.7.200": true,
+		"198.18.7.7":   false,
+		"198.18.1.1":   false,
+	})
 
 	// A block keeps its original points, even if the points of its rule have changed since.
-	for a, want := range map[string]string{
+	for addr, want := range map[string]string{
 		"198.18.0.1":    "dictionary attack, 100 points: 10 unknown recipients [unknown-recipient] +100",
 		"2001:db8:5::9": "dictionary attack, 100 points: 10 unknown recipients [unknown-recipient] +100",
 		"198.18.2.2":    "protocol violations, 100 points: 4 relay attempts [relay] +100",
 		"198.18.3.3":    "brute force, 105 points: 7 failed logins with new names [wrong-login] +105",
 	} {
-		x := decide(a)
-		if !x.Drop {
-			t.Errorf("%s is not blocked", a)
+		decision := decideAddr(agent, addr, then)
+		if !decision.Drop {
+			t.Errorf("%s is not blocked, want a block", addr)
 			continue
 		}
-		if g, err := score.DecodeSummary(x.By.Grounds); err != nil || g.Describe() != want {
-			t.Errorf("%s: reason %q (%v), want %q", a, g.Describe(), err, want)
-		}
+		checkReason(t, &decision, want)
 	}
 
-	evidence := func(a string) score.Evidence {
-		x, _ := d.LookupScore(netip.MustParseAddr(a), then)
-		return x.Evidence
+	guesser, _ := agent.LookupScore(netip.MustParseAddr("198.18.4.4"), then)
+	if got := guesser.Evidence.Counts[maillog.AuthFailure]; got != 3 {
+		t.Errorf("198.18.4.4: %d failed logins, want 3", got)
 	}
-	if e := evidence("198.18.4.4"); e.Counts[maillog.AuthFailure] != 3 || math.Round(e.Score) != 45 {
-		t.Errorf("source with three failed logins: %s, score %v", e.Describe(), e.Score)
+	if got := math.Round(guesser.Evidence.Score); got != 45 {
+		t.Errorf("198.18.4.4: score %v, want 45", got)
 	}
-	if e := evidence("192.0.2.99"); e.Logins == 0 {
-		t.Errorf("address with users: %s", e.Describe())
-	}
-	if got, want := d.History.Senders.Lookup(netip.MustParseAddr("192.0.2.10"), then).String(), "mail accepted on 4 days"; got != want {
-		t.Errorf("known sender: %q, want %q", got, want)
+	office, _ := agent.LookupScore(netip.MustParseAddr("192.0.2.99"), then)
+	if office.Evidence.Logins == 0 {
+		t.Errorf("192.0.2.99: the evidence is %q, want logins", office.Evidence.Describe())
 	}
 
-	// This message was not yet in the queue when the agent stopped.
-	var e maillog.Event
-	const line = "2026-12-25T20:47:29+00:00 mx1 postfix/qmgr[8]: 4F00000001: from=<s@example.net>, size=900, nrcpt=1 (queue active)"
-	if !d.Pipeline.Parse("file:/srv/mail.log", line, then, &e) || e.Kind != maillog.Delivered || e.Source != netip.MustParseAddr("192.0.2.10") {
-		t.Errorf("the parser's state is lost: %+v", e)
-	}
+	checkKnownSender(t, agent, "192.0.2.10", then, "mail accepted on 4 days")
+	checkPendingMessage(t, agent, "2026-12-25T20:47:29+00:00", then)
 }
 
 // TestLoadsStateOfRelease010 checks that the agent accepts and uses every record in a state file of release 0.1.0. An
 // agent of that release wrote the file after reading a synthetic log and running one command of each kind.
 func TestLoadsStateOfRelease010(t *testing.T) {
 	t.Parallel()
-	d := openFixture(t, "testdata/state-0.1.0.db.gz")
-	if at := d.History.InstallTime(); !at.IsZero() {
-		t.Errorf("an upgraded installation counts as new: %v", at)
+	agent := openFixture(t, "testdata/state-0.1.0.db.gz")
+	if at := agent.History.InstallTime(); !at.IsZero() {
+		t.Errorf("after an upgrade, InstallTime = %v, want the zero time", at)
 	}
 	then := time.Date(2026, 12, 18, 6, 10, 26, 0, time.UTC)
 
-	for a, drop := range map[string]bool{"203.0.113.8": true, "203.0.113.9": false, "198.18.0.1": true, "198.18.0.2": false, "198.18.2.2": true, "198.18.7.200": true, "2001:db8:5::9": true, "192.0.2.10": false} {
-		if got := d.Table.Decide(netip.PrefixFrom(netip.MustParseAddr(a), netip.MustParseAddr(a).BitLen()), then).Drop; got != drop {
-			t.Errorf("%s: dropped %v, want %v", a, got, drop)
-		}
-	}
+	checkDrops(t, agent, then, map[string]bool{
+		"203.0.113.8":   true,
+		"203.0.113.9":   false,
+		"198.18.0.1":    true,
+		"198.18.0.2":    false,
+		"198.18.2.2":    true,
+		"198.18.7.200":  true,
+		"2001:db8:5::9": true,
+		"192.0.2.10":    false,
+	})
 
-	account := func(a string) (acc struct {
-		accepted, unknown uint32
-		exemption         string
-	}) {
-		x, ok := d.LookupScore(netip.MustParseAddr(a), then)
+	lookUp := func(addr string) (evidence score.Evidence, exemption string) {
+		status, ok := agent.LookupScore(netip.MustParseAddr(addr), then)
 		if !ok {
-			t.Errorf("%s is not known", a)
+			t.Errorf("LookupScore(%s) found nothing, want a record", addr)
 		}
-		acc.accepted = x.Evidence.Accepted
-		acc.unknown = x.Evidence.Counts[maillog.UnknownRecipient]
-		acc.exemption = x.ExemptReason
-		return acc
+		return status.Evidence, status.ExemptReason
 	}
-	if a := account("192.0.2.10"); a.accepted != 4 {
-		t.Errorf("a known sender: %+v", a)
+	if evidence, _ := lookUp("192.0.2.10"); evidence.Accepted != 4 {
+		t.Errorf("192.0.2.10: %d accepted messages, want 4", evidence.Accepted)
 	}
-	if a := account("198.18.1.1"); a.unknown != 4 {
-		t.Errorf("source with offences: %+v", a)
+	if evidence, _ := lookUp("198.18.1.1"); evidence.Counts[maillog.UnknownRecipient] != 4 {
+		t.Errorf("198.18.1.1: %d unknown recipients, want 4", evidence.Counts[maillog.UnknownRecipient])
 	}
-	if a := account("192.0.2.99"); a.exemption == "" {
-		t.Errorf("shared address: %+v", a)
+	if _, exemption := lookUp("192.0.2.99"); exemption == "" {
+		t.Error("192.0.2.99 has no exemption, want that of a shared address")
 	}
 
 	// Release 0.1.0 did not store the number of days with accepted mail.
-	for a, why := range map[string]string{"192.0.2.10": "mail accepted on 2 days", "198.18.1.1": ""} {
-		if got := d.History.Senders.Lookup(netip.MustParseAddr(a), then).String(); got != why {
-			t.Errorf("%s is known: %q, want %q", a, got, why)
-		}
-	}
+	checkKnownSender(t, agent, "192.0.2.10", then, "mail accepted on 2 days")
+	checkKnownSender(t, agent, "198.18.1.1", then, "")
 
-	// This message was not delivered yet when the agent stopped.
-	var e maillog.Event
-	const line = "2026-12-18T06:10:27+00:00 mx1 postfix/qmgr[8]: 4F00000001: from=<s@example.net>, size=900, nrcpt=1 (queue active)"
-	if !d.Pipeline.Parse("file:/srv/mail.log", line, then, &e) || e.Kind != maillog.Delivered || e.Source != netip.MustParseAddr("192.0.2.10") {
-		t.Errorf("the parser's state is lost: %+v", e)
-	}
+	checkPendingMessage(t, agent, "2026-12-18T06:10:27+00:00", then)
 }
 
 // TestInstallTimeSurvivesRestart checks that a new state file sets the install time, and that a restart does not change
 // it.
 func TestInstallTimeSurvivesRestart(t *testing.T) {
 	t.Parallel()
-	d := agenttest.New(t, agenttest.WithSpamtrap)
-	start := d.History.InstallTime()
+	agent := agenttest.New(t, agenttest.WithSpamtrap)
+	start := agent.History.InstallTime()
 	if age := time.Since(start); age < 0 || age > time.Minute {
-		t.Fatalf("installed %v ago", age)
+		t.Fatalf("InstallTime of a new agent was %v ago, want at most a minute", age)
 	}
-	d.Pipeline.Process(&stream.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 10), Checkpoint: []byte("1")})
-	d.Commit(t)
-	if again := d.Restart(t).History.InstallTime(); !again.Equal(start) {
-		t.Errorf("installed %v, after the restart %v", start, again)
+
+	batch := &stream.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 10), Checkpoint: []byte("1")}
+	agent.Pipeline.Process(batch)
+	agent.Commit(t)
+
+	if again := agent.Restart(t).History.InstallTime(); !again.Equal(start) {
+		t.Errorf("after a restart, InstallTime = %v, want %v", again, start)
 	}
 }
 
@@ -376,50 +416,61 @@ func TestInstallTimeSurvivesRestart(t *testing.T) {
 func TestWrongClockExpiresNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client := netip.MustParseAddr("198.18.0.1")
-		d := agenttest.New(t, agenttest.WithSpamtrap)
+		agent := agenttest.New(t, agenttest.WithSpamtrap)
 		e := maillog.Event{Kind: maillog.AuthSuccess, Source: client, Login: []byte("anna"), User: 7, Time: time.Now()}
-		d.Logins.Observe(&e, e.Time)
-		d.History.Senders.Observe(&e, e.Time)
-		d.Pipeline.Process(batchAt(e.Time,
+		agent.Logins.Observe(&e, e.Time)
+		agent.History.Senders.Observe(&e, e.Time)
+		agent.Pipeline.Process(batchAt(e.Time,
 			"submission/smtpd[7]: 4F00000A01: client=home[198.18.0.1], sasl_method=PLAIN, sasl_username=anna",
 			"qmgr[8]: 4F00000A01: from=<anna@example.org>, size=2000, nrcpt=1 (queue active)",
-			"smtp[9]: 4F00000A01: to=<friend@example.net>, relay=mx.example.net[198.51.100.3]:25, delay=0.1, delays=0/0/0/0.1, dsn=2.0.0, status=sent (250 2.0.0 ok)",
+			"smtp[9]: 4F00000A01: to=<friend@example.net>, relay=mx.example.net[198.51.100.3]:25, "+sentStatus,
 			"qmgr[8]: 4F00000A01: removed"))
-		inspect := func(d *agenttest.Agent) (accounts int, known, mail bool) {
-			now := d.Table.TrustedNow(time.Now())
+
+		type remembered struct {
+			Accounts                    int
+			IsKnownSender, HasMailStats bool
+		}
+		inspect := func() remembered {
+			now := agent.Table.TrustedNow(time.Now())
 			anna := control.Accounts{Accounts: []control.Account{{Login: "anna"}}}
-			d.Accounts.AddMailStats(&anna, now)
-			return len(d.Logins.QueryAccounts("anna", now).Accounts), d.History.Senders.Lookup(client, now).Login, anna.Accounts[0].Mail != nil
+			agent.Accounts.AddMailStats(&anna, now)
+			return remembered{
+				Accounts:      len(agent.Logins.QueryAccounts("anna", now).Accounts),
+				IsKnownSender: agent.History.Senders.Lookup(client, now).Login,
+				HasMailStats:  anna.Accounts[0].Mail != nil,
+			}
 		}
-		save := func(d *agenttest.Agent) {
-			d.History.Senders.ForceSave()
-			d.Accounts.ForceSave()
-			d.Commit(t)
+		save := func() {
+			agent.History.Senders.ForceSave()
+			agent.Accounts.ForceSave()
+			agent.Commit(t)
 		}
-		save(d)
+		tick := func(times int, interval time.Duration) {
+			for range times {
+				time.Sleep(interval)
+				agent.Accounts.Tick(agent.Table.TrustedNow(time.Now()))
+				agent.Driver.Submit(engine.Tick{})
+			}
+		}
+
+		// The clock jumps by a year. The second run checks what the first one has saved.
+		save()
 		time.Sleep(365 * 24 * time.Hour)
-		for range 2 { // the second run checks what the first one has saved
-			d = d.Restart(t)
-			for range 30 {
-				time.Sleep(time.Minute / 2)
-				now := d.Table.TrustedNow(time.Now())
-				d.Accounts.Tick(now)
-				d.Driver.Submit(engine.Tick{})
+		for range 2 {
+			agent = agent.Restart(t)
+			tick(30, time.Minute/2)
+			want := remembered{Accounts: 1, IsKnownSender: true, HasMailStats: true}
+			if got := inspect(); got != want {
+				t.Errorf("while the clock is not trusted, the agent remembers %+v, want %+v", got, want)
 			}
-			if accounts, known, mail := inspect(d); accounts != 1 || !known || !mail {
-				t.Errorf("while the clock is wrong: %d accounts, known %v, sending profile %v", accounts, known, mail)
-			}
-			save(d)
+			save()
 		}
+
+		// The new time becomes trusted.
 		time.Sleep(time.Hour)
-		for range 20 {
-			time.Sleep(time.Minute)
-			now := d.Table.TrustedNow(time.Now())
-			d.Accounts.Tick(now)
-			d.Driver.Submit(engine.Tick{})
-		}
-		if accounts, known, mail := inspect(d); accounts != 0 || known || mail {
-			t.Errorf("a year later: %d accounts, known %v, sending profile %v", accounts, known, mail)
+		tick(20, time.Minute)
+		if got := inspect(); got != (remembered{}) {
+			t.Errorf("once the clock is trusted, the agent remembers %+v, want nothing", got)
 		}
 	})
 }

@@ -21,24 +21,28 @@ func (p *Pipeline) Events() EventCounts {
 func (p *Pipeline) Status(s *control.Status, warnings map[string]string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	for i, text := range p.loginNames.Warnings() {
 		warnings[fmt.Sprintf("unnamed %d", i)] = text
 	}
 	for _, name := range p.parser.MismatchedFormats() {
-		warnings["format "+name] = "log format " + name + ": most lines match only the start of a pattern, so events may be missed; check whether the program's version has changed its log format (see `mxshieldctl manual log-formats`)"
+		warnings["format "+name] = "log format " + name + ": most lines match only the start of a pattern, " +
+			"so events may be missed; check whether the program's version has changed its log format " +
+			"(see `mxshieldctl manual log-formats`)"
 	}
+
 	s.Events = map[string]uint64{}
 	s.EventsByMTA = map[string]map[string]uint64{}
-	for m, kinds := range p.eventCounts {
-		by := map[string]uint64{}
-		for k, n := range kinds {
+	for mta, kinds := range p.eventCounts {
+		byKind := map[string]uint64{}
+		for kind, n := range kinds {
 			if n > 0 {
-				by[maillog.Kind(k).String()] = n
-				s.Events[maillog.Kind(k).String()] += n
+				byKind[maillog.Kind(kind).String()] = n
+				s.Events[maillog.Kind(kind).String()] += n
 			}
 		}
-		if len(by) > 0 {
-			s.EventsByMTA[maillog.MTA(m).String()] = by
+		if len(byKind) > 0 {
+			s.EventsByMTA[maillog.MTA(mta).String()] = byKind
 		}
 	}
 }
