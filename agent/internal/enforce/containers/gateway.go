@@ -87,9 +87,10 @@ func (t *Tracker) addGatewayWarning(warnings map[string]string, now time.Time) {
 	defer t.mu.Unlock()
 	for _, c := range t.tracked {
 		if now.Sub(c.monitor.lastAttack) < gatewayWarningTime {
-			warnings["container gateway"] = fmt.Sprintf("attackers are hidden behind the container network's "+
-				"gateway %s and cannot be blocked; if they connect over IPv6, enable IPv6 on that network "+
-				"or publish the mail ports for IPv4 only; see `mxshieldctl manual containers`", c.monitor.gateway)
+			warnings["container gateway"] = fmt.Sprintf(
+				"attackers are hidden behind the container network's gateway %s and cannot be blocked; "+
+					"if they connect over IPv6, enable IPv6 on that network or publish the mail ports for IPv4 only; "+
+					"see `mxshieldctl manual containers`", c.monitor.gateway)
 		}
 	}
 }

@@ -401,8 +401,8 @@ func (t *Tracker) statusAt(now time.Time, to *control.Status, warnings map[strin
 		return
 	}
 
-	text := fmt.Sprintf("nothing is dropped on %s, where the mail server requires the PROXY protocol, "+
-		"until its proxies are known", unfiltered)
+	text := fmt.Sprintf("nothing is dropped on %s, "+
+		"where the mail server requires the PROXY protocol, until its proxies are known", unfiltered)
 	switch {
 	case t.peers.knowsProxies(), now.Sub(t.learningSince) < minLearningTime:
 		to.Notes = append(to.Notes, text)
