@@ -6,7 +6,6 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"strings"
 
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
@@ -106,15 +105,9 @@ type publishedPort struct {
 func (g *processGroup) dockerPorts(ctx context.Context, listeners []sessions.Listener) map[netip.Addr][]publishedPort {
 	published := map[netip.Addr][]publishedPort{}
 	for h := range g.holders(ctx, []string{"docker-proxy"}, listeners) {
-		args := strings.Split(readProcFile(h.procDir, "cmdline"), "\x00")
-		option := func(name string) string {
-			if i := slices.Index(args, name); i >= 0 && i+1 < len(args) {
-				return args[i+1]
-			}
-			return ""
-		}
-
-		target, err := netip.ParseAddrPort(net.JoinHostPort(option("-container-ip"), option("-container-port")))
+		args := readProcList(h.procDir, "cmdline")
+		hostPort := net.JoinHostPort(optionValue(args, "-container-ip"), optionValue(args, "-container-port"))
+		target, err := netip.ParseAddrPort(hostPort)
 		if err != nil {
 			continue
 		}

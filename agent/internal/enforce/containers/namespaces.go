@@ -54,7 +54,6 @@ func (r *Report) search(
 		if _, hasVeth := bridgesByID[c.NetnsID]; !hasVeth {
 			r.Attached++
 		}
-
 		if len(c.listeners) == 0 {
 			continue
 		}

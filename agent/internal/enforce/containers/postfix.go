@@ -132,13 +132,12 @@ func copyPostfixConfig(procDir *os.File, beforeRead func() error) (*mtaconf.Snap
 // configDirectory returns the configuration directory of a master process. The postfix command passes it in
 // MAIL_CONFIG, and the option -c takes precedence (see master(8)).
 func configDirectory(procDir *os.File) string {
-	read := func(name string) []string { return strings.Split(readProcFile(procDir, name), "\x00") }
-	args := read("cmdline")
-	if i := slices.Index(args, "-c"); i >= 0 && i+1 < len(args) && path.IsAbs(args[i+1]) {
-		return args[i+1]
+	args := readProcList(procDir, "cmdline")
+	if dir := optionValue(args, "-c"); path.IsAbs(dir) {
+		return dir
 	}
 
-	for _, variable := range read("environ") {
+	for _, variable := range readProcList(procDir, "environ") {
 		if dir, ok := strings.CutPrefix(variable, "MAIL_CONFIG="); ok && path.IsAbs(dir) {
 			return dir
 		}

@@ -237,6 +237,19 @@ func readProcFile(procDir *os.File, name string) string {
 	return string(b)
 }
 
+// readProcList is like readProcFile for a file that holds strings separated by null bytes.
+func readProcList(procDir *os.File, name string) []string {
+	return strings.Split(readProcFile(procDir, name), "\x00")
+}
+
+// optionValue returns the argument that follows an option, or "" if there is none.
+func optionValue(args []string, option string) string {
+	if i := slices.Index(args, option); i >= 0 && i+1 < len(args) {
+		return args[i+1]
+	}
+	return ""
+}
+
 // isConfined reports whether the caller is in the PID namespace of an application container. A system container has an
 // init system, and counts as a host.
 func isConfined() bool {

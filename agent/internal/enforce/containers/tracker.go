@@ -224,8 +224,7 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 		}
 
 		delay = minInspectDelay
-		isUnaffected := !stopped && t.knowsServer() && (host.listensOnMX || t.ServerNetnsID() >= 0)
-		if isUnaffected {
+		if !stopped && t.isServerRunning(host) {
 			delay = calmInspectDelay
 		}
 		wait := delay
@@ -243,6 +242,11 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 			next.Reset(time.Until(due))
 		}
 	}
+}
+
+// isServerRunning reports whether the mail server is known, and still listens on the host or has its container.
+func (t *Tracker) isServerRunning(host hostState) bool {
+	return t.knowsServer() && (host.listensOnMX || t.ServerNetnsID() >= 0)
 }
 
 func (t *Tracker) knowsServer() bool {
