@@ -2,17 +2,14 @@ package datapath
 
 import (
 	"errors"
-	"log/slog"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/diskio"
 	"github.com/mxshield/mxshield/bpf"
 )
@@ -20,16 +17,7 @@ import (
 // Attachment attaches the BPF program to the network interfaces and keeps it attached, unless an operator has switched
 // the shield off.
 type Attachment struct {
-	log            *slog.Logger
-	warnings       *health.Warnings
-	shield         *bpf.Shield // nil in a dry run
-	wantGenericXDP bool        // the config selects generic XDP
-	markerDir      string      // directory of the marker file that `mxshieldctl off` writes
-	socket         string      // path of the control socket
-	table          *block.Table
-	// onAttach is called when the program starts to drop packets again, because blocked sources may have opened
-	// sessions while it was detached.
-	onAttach func()
+	opts *Options
 
 	mu        sync.Mutex       // serializes attaching and detaching
 	nextScan  time.Time        // time of the next periodic interface scan; guarded by mu
@@ -45,17 +33,8 @@ type Attachment struct {
 
 // newAttachment returns an Attachment. It starts switched off if o.OffMarker is set, which means that the shield was
 // switched off before the agent started.
-func newAttachment(o *Options, onAttach func()) *Attachment {
-	att := &Attachment{
-		log:            o.Log,
-		warnings:       o.Warnings,
-		shield:         o.Shield,
-		wantGenericXDP: o.Attach == bpf.Generic,
-		markerDir:      o.StateDir,
-		onAttach:       onAttach,
-		socket:         o.Socket,
-		table:          o.Table,
-	}
+func newAttachment(o *Options) *Attachment {
+	att := &Attachment{opts: o}
 	att.setOffMarker(o.OffMarker)
 	return att
 }
@@ -64,10 +43,10 @@ func newAttachment(o *Options, onAttach func()) *Attachment {
 // block table are told that nothing is blocked.
 func (att *Attachment) setOffMarker(m *control.Marker) {
 	att.offMarker.Store(m)
-	att.table.PauseWatch(m != nil || att.shield == nil)
+	att.opts.Table.PauseWatch(m != nil || att.opts.Shield == nil)
 	if m == nil {
-		err := control.ResumeWatchers(att.socket)
-		att.warnings.Check("watchers off", "cannot resume the watch clients, "+
+		err := control.ResumeWatchers(att.opts.Socket)
+		att.opts.Warnings.Check("watchers off", "cannot resume the watch clients, "+
 			"so they still report an empty blocklist although mxshield is on", err)
 	}
 }
@@ -84,32 +63,35 @@ func (att *Attachment) activeSince() time.Time {
 	return time.Time{}
 }
 
-func (att *Attachment) markActive() {
-	now := time.Now()
-	att.activatedAt.Store(&now)
+func (att *Attachment) markActive() { att.activatedAt.Store(new(time.Now())) }
+
+// markAttached records that the program drops packets again. Blocked sources may have opened sessions while it was
+// detached.
+func (att *Attachment) markAttached() {
+	att.markActive()
+	att.opts.BlocksChanged.Notify()
 }
 
 // Attach attaches the BPF program to the interfaces unless an operator has switched the shield off. It returns an error
 // if no interface could be protected.
 func (att *Attachment) Attach() error {
-	if att.shield == nil {
+	if att.opts.Shield == nil {
 		return nil
 	}
 
 	att.mu.Lock()
 	defer att.mu.Unlock()
 	if m := att.OffMarker(); m != nil {
-		att.log.Warn("mxshield is OFF; no packets are dropped until you run `mxshieldctl on`",
+		att.opts.Log.Warn("mxshield is OFF; no packets are dropped until you run `mxshieldctl on`",
 			"since", m.Since, "by", m.By, "reason", m.Reason)
-		return att.shield.Detach()
+		return att.opts.Shield.Detach()
 	}
 
 	protected, err := att.attachLocked()
 	if err != nil && protected == 0 {
 		return err
 	}
-	att.markActive()
-	att.onAttach()
+	att.markAttached()
 	return nil
 }
 
@@ -124,7 +106,7 @@ const idleFactor = 200
 // Reconcile switches the shield off or on according to the marker file that `mxshieldctl off` writes. It also scans the
 // interfaces if linksChanged is set or a periodic scan is due.
 func (att *Attachment) Reconcile(linksChanged bool) {
-	if att.shield == nil {
+	if att.opts.Shield == nil {
 		return
 	}
 
@@ -141,7 +123,7 @@ func (att *Attachment) Reconcile(linksChanged bool) {
 		return
 	}
 	if wasOff {
-		att.log.Info("mxshield was switched on while the agent was not responding")
+		att.opts.Log.Info("mxshield was switched on while the agent was not responding")
 		att.markActive()
 	}
 
@@ -158,10 +140,10 @@ func (att *Attachment) Reconcile(linksChanged bool) {
 
 // detachLateLocked completes a `mxshieldctl off` that has only written the marker file.
 func (att *Attachment) detachLateLocked(m *control.Marker) {
-	att.log.Warn("mxshield was switched OFF while the agent was not responding",
+	att.opts.Log.Warn("mxshield was switched OFF while the agent was not responding",
 		"since", m.Since, "by", m.By, "reason", m.Reason)
-	if err := att.shield.Detach(); err != nil {
-		att.warnings.Warn("attach",
+	if err := att.opts.Shield.Detach(); err != nil {
+		att.opts.Warnings.Warn("attach",
 			"cannot detach the eBPF filter after `mxshieldctl off`, so it may still drop packets", err)
 	}
 }
@@ -172,7 +154,7 @@ const maxScanAge = time.Minute
 
 // isIntactLocked reports whether the last scan succeeded and the program is still attached as that scan left it.
 func (att *Attachment) isIntactLocked() bool {
-	attached, err := att.shield.Attachments()
+	attached, err := att.opts.Shield.Attachments()
 	return err == nil && len(attached) > 0 && slices.Equal(attached, att.attached)
 }
 
@@ -183,7 +165,7 @@ func (att *Attachment) readOffMarkerLocked() *control.Marker {
 		return att.OffMarker()
 	}
 
-	m, err := control.ReadMarker(att.markerDir)
+	m, err := control.ReadMarker(att.opts.StateDir)
 	wasNeverWritten := m == nil && att.markerUnsaved
 	if err != nil || wasNeverWritten {
 		return att.OffMarker()
@@ -194,28 +176,28 @@ func (att *Attachment) readOffMarkerLocked() *control.Marker {
 
 // attachLocked attaches the program, raises warnings for any problems, and returns the number of protected interfaces.
 func (att *Attachment) attachLocked() (int, error) {
-	err := att.shield.Attach()
-	attached, listErr := att.shield.Attachments()
+	err := att.opts.Shield.Attach()
+	attached, listErr := att.opts.Shield.Attachments()
 	att.attached = attached
 	att.scannedAt = time.Now()
 	err = errors.Join(err, listErr)
 	if err != nil {
 		att.attached = nil
 	}
-	att.warnings.Check("attach", "some interfaces are not protected by the eBPF filter", err)
+	att.opts.Warnings.Check("attach", "some interfaces are not protected by the eBPF filter", err)
 
 	var generic []string
 	for _, a := range attached {
 		// If the config selects generic XDP, the status shows a note instead of a warning.
-		if a.Mode == bpf.Generic && !att.wantGenericXDP {
+		if a.Mode == bpf.Generic && att.opts.Attach != bpf.Generic {
 			generic = append(generic, a.Interface)
 		}
 	}
 	if generic != nil {
-		att.warnings.Warn("mode", strings.Join(generic, ", ")+": using generic XDP "+
-			"because neither tcx nor clsact is available; this slows down all incoming traffic", nil)
+		text := "using generic XDP because neither tcx nor clsact is available; this slows down all incoming traffic"
+		att.opts.Warnings.Warn("mode", strings.Join(generic, ", ")+": "+text, nil)
 	} else {
-		att.warnings.Clear("mode")
+		att.opts.Warnings.Clear("mode")
 	}
 	return len(attached), err
 }
@@ -228,13 +210,11 @@ func (att *Attachment) Reattach(interfaces []string) {
 		return // the shield has just been switched off
 	}
 
-	if err := att.shield.DetachFrom(interfaces); err != nil {
-		att.log.Warn("cannot detach the eBPF filter", "interfaces", hint.List(interfaces), "error", err)
+	if err := att.opts.Shield.DetachFrom(interfaces); err != nil {
+		att.opts.Log.Warn("cannot detach the eBPF filter", "interfaces", hint.List(interfaces), "error", err)
 	}
-
 	_, _ = att.attachLocked() // attachLocked reports the error as a warning
-	att.markActive()
-	att.onAttach()
+	att.markAttached()
 }
 
 // markerTimeout limits the wait for a hung disk, so that `mxshieldctl off` gets its response in time.
@@ -253,8 +233,8 @@ func (att *Attachment) SwitchOff(user, reason string) (names []string, markerErr
 		marker.Interfaces = previous.Interfaces
 	}
 
-	if att.shield != nil {
-		attached, err := att.shield.Attachments()
+	if att.opts.Shield != nil {
+		attached, err := att.opts.Shield.Attachments()
 		if err != nil {
 			return nil, nil, err
 		}
@@ -270,13 +250,13 @@ func (att *Attachment) SwitchOff(user, reason string) (names []string, markerErr
 	// Write the off marker before detaching, so that an agent that starts at this moment finds it. Detach even if the
 	// marker cannot be written.
 	markerErr = att.markerWrites.Do(control.MarkerName, markerTimeout, func() error {
-		return control.WriteMarker(att.markerDir, marker)
+		return control.WriteMarker(att.opts.StateDir, marker)
 	})
 	att.markerUnsaved = markerErr != nil
 	att.setOffMarker(marker)
 
-	if att.shield != nil {
-		if err := att.shield.Detach(); err != nil {
+	if att.opts.Shield != nil {
+		if err := att.opts.Shield.Detach(); err != nil {
 			return nil, markerErr, err
 		}
 	}
@@ -291,7 +271,7 @@ func (att *Attachment) ClearOffMarker() (wasOff bool, err error) {
 
 	wasOff = att.OffMarker() != nil
 	err = att.markerWrites.Do(control.MarkerName, markerTimeout, func() error {
-		return control.RemoveMarker(att.markerDir)
+		return control.RemoveMarker(att.opts.StateDir)
 	})
 	if err != nil && !errors.Is(err, diskio.ErrStalled) {
 		return wasOff, err

@@ -23,7 +23,7 @@ func TestShieldStaysOffWhenMarkerCannotBeWritten(t *testing.T) {
 		Table:    block.New(block.Options{Origin: "mx1"}),
 		Warnings: health.NewWarnings(log),
 		Log:      log,
-	}, nil)
+	})
 
 	_, markerErr, err := att.SwitchOff("ann", "locked out")
 	if err != nil {
@@ -36,7 +36,7 @@ func TestShieldStaysOffWhenMarkerCannotBeWritten(t *testing.T) {
 		t.Errorf("after SwitchOff, the marker is %+v, want one by ann", m)
 	}
 
-	att.markerDir = t.TempDir() // the marker directory is writable again
+	att.opts.StateDir = t.TempDir() // the marker directory is writable again
 	if _, err := att.ClearOffMarker(); err != nil {
 		t.Fatal(err)
 	}

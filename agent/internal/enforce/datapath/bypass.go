@@ -54,7 +54,11 @@ type bypass struct {
 	path   string
 }
 
-type inputStats struct{ lines, events uint64 }
+// inputStats describes a log input.
+type inputStats struct {
+	lines     int
+	hasEvents bool // its format is recognized
+}
 
 // ObserveSession records a session of a blocked source. at is the session's log timestamp, and since is the time at
 // which the kernel started to drop the source's packets. describePath explains how the packets appear to arrive.
@@ -85,11 +89,8 @@ func (d *BypassDetector) CountLines(id string, lines, events int) {
 	}
 
 	stats := d.inputs[id]
-	if events > 0 {
-		stats = inputStats{events: 1} // the format of this input is recognized
-	} else {
-		stats.lines += uint64(lines)
-	}
+	stats.lines += lines
+	stats.hasEvents = stats.hasEvents || events > 0
 	d.inputs[id] = stats
 }
 
@@ -108,7 +109,7 @@ func (d *BypassDetector) Warnings(now time.Time) map[string]string {
 	}
 
 	for id, stats := range d.inputs {
-		if stats.events == 0 && stats.lines >= maxUnparsedLines {
+		if !stats.hasEvents && stats.lines >= maxUnparsedLines {
 			all["unread "+id] = id + ": hundreds of lines were read, but none is a mail server event; " +
 				"set `logs` in the config to the mail server's log " +
 				"(`mxshield-agent check` lists the logs that it finds)"

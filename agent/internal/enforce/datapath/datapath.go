@@ -46,7 +46,7 @@ type Options struct {
 // New returns the Attachment, Ports and SelfCheck of the datapath. They do nothing until their methods are called.
 func New(o Options) (*Attachment, *Ports, *SelfCheck) {
 	ports := newPorts(&o)
-	ports.attachment = newAttachment(&o, ports.CloseBlockedSessions)
+	ports.attachment = newAttachment(&o)
 	selfCheck := &SelfCheck{
 		opts:       &o,
 		attachment: ports.attachment,

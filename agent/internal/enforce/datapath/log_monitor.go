@@ -164,9 +164,13 @@ func (m *logMonitor) listEnded() (list []clientConn) {
 
 func (m *logMonitor) listOpen() (list []clientConn) {
 	ports := m.opts.Ports.Candidates()
-	clients, err := m.opts.Sessions.Clients(ports)
+	open, err := m.opts.Sessions.List(ports)
 	if err != nil {
 		m.opts.Log.Debug("cannot list the mail server's connections", "error", err)
+	}
+	var clients []sessions.Client
+	for _, s := range open {
+		clients = append(clients, s.Client)
 	}
 
 	if !m.opts.Sessions.HasServingContainer() {

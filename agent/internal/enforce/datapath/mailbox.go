@@ -71,12 +71,9 @@ func (ps *Ports) DetectMailboxPorts() {
 	}
 
 	previous := ps.detectedMailboxes()
-	state := mailboxState{Ports: slices.Clone(previous.Ports), Since: previous.Since}
-	for _, p := range found {
-		if !slices.Contains(state.Ports, p) {
-			state.Ports = append(state.Ports, p)
-		}
-	}
+	ports := slices.Concat(previous.Ports, found)
+	slices.Sort(ports)
+	state := mailboxState{Ports: slices.Compact(ports), Since: previous.Since}
 	if len(state.Ports) == len(previous.Ports) {
 		return
 	}
@@ -84,7 +81,6 @@ func (ps *Ports) DetectMailboxPorts() {
 	if state.Since.IsZero() {
 		state.Since = time.Now()
 	}
-	slices.Sort(state.Ports)
 	if !ps.protectMailboxPorts(state) {
 		return
 	}
