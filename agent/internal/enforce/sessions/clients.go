@@ -15,15 +15,6 @@ type Client struct {
 	SentData bool // the client has sent data
 }
 
-// Clients returns the clients with an open connection to one of the ports.
-func (set *Set) Clients(ports []uint16) (list []Client, err error) {
-	err = set.dump(servingMembers, extInfo, stateEstablished|stateCloseWait, ports, func(s *socket, attributes []byte) {
-		info := parseTCPInfo(findAttribute(attributes, attrInfo))
-		list = append(list, Client{Port: s.local.Port(), Peer: s.remote, SentData: hasReceivedData(&info)})
-	})
-	return list, err
-}
-
 const (
 	attrInfo = 2                   // INET_DIAG_INFO: struct tcp_info
 	extInfo  = 1 << (attrInfo - 1) // bit in inet_diag_req.idiag_ext that requests struct tcp_info
@@ -39,9 +30,6 @@ func parseTCPInfo(b []byte) (info unix.TCPInfo) {
 	return info
 }
 
-// align rounds the size of a netlink message or attribute up to a multiple of 4 bytes.
-func align(size int) int { return (size + 3) &^ 3 }
-
 // findAttribute returns the payload of the first netlink attribute of the given kind in b, or nil if there is none.
 func findAttribute(b []byte, kind uint16) []byte {
 	for len(b) >= unix.SizeofRtAttr {
@@ -52,7 +40,8 @@ func findAttribute(b []byte, kind uint16) []byte {
 		if binary.NativeEndian.Uint16(b[2:])&^unix.NLA_F_NESTED == kind {
 			return b[unix.SizeofRtAttr:size]
 		}
-		b = b[min(align(size), len(b)):]
+		padded := (size + 3) &^ 3
+		b = b[min(padded, len(b)):]
 	}
 	return nil
 }

@@ -21,7 +21,7 @@ func TestClientsReportsWhetherDataWasSent(t *testing.T) {
 
 	count := func() (all, sentData int) {
 		t.Helper()
-		list, err := new(Set).Clients(ports)
+		list, err := new(Set).List(ports)
 		must(t, err)
 		for _, c := range list {
 			all++

@@ -207,7 +207,7 @@ func (tn *testNet) startCloser(cl *Closer) {
 		defer close(done)
 		runtime.LockOSThread()
 		if err := netns.Set(tn.host); err != nil {
-			tn.t.Error(err)
+			tn.t.Errorf("cannot enter the namespace of the mail host: %v", err)
 			return
 		}
 		_ = cl.Run(ctx)
@@ -481,11 +481,11 @@ func TestCloserWarnsOnceWithoutCapNetAdmin(t *testing.T) {
 		defer close(done)
 		runtime.LockOSThread() // capabilities are per thread
 		if err := netns.Set(tn.host); err != nil {
-			t.Error(err)
+			t.Errorf("cannot enter the namespace of the mail host: %v", err)
 			return
 		}
 		if err := dropCapNetAdmin(); err != nil {
-			t.Error(err)
+			t.Errorf("cannot drop CAP_NET_ADMIN: %v", err)
 			return
 		}
 

@@ -7,6 +7,7 @@ import (
 	"math"
 	"net/netip"
 	"sync"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -95,16 +96,14 @@ func (c *diagConn) close() {
 // sendRequest sends one netlink request with the next sequence number.
 func (c *diagConn) sendRequest(typ, flags uint16, body []byte) error {
 	c.seq++
-	order := binary.NativeEndian
-	b := make([]byte, 0, unix.SizeofNlMsghdr+len(body))
-	b = order.AppendUint32(b, uint32(unix.SizeofNlMsghdr+len(body)))
-	b = order.AppendUint16(b, typ)
-	b = order.AppendUint16(b, flags|unix.NLM_F_REQUEST)
-	b = order.AppendUint32(b, c.seq)
-	b = order.AppendUint32(b, 0)
-	b = append(b, body...)
-
-	return unix.Sendto(c.fd, b, 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK})
+	header := unix.NlMsghdr{
+		Len:   uint32(unix.SizeofNlMsghdr + len(body)),
+		Type:  typ,
+		Flags: flags | unix.NLM_F_REQUEST,
+		Seq:   c.seq,
+	}
+	b, _ := binary.Append(nil, binary.NativeEndian, &header) // cannot fail for a struct of fixed size
+	return unix.Sendto(c.fd, append(b, body...), 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK})
 }
 
 var errMalformedResponse = errors.New("malformed sock_diag response")
@@ -115,13 +114,11 @@ var receiveBufferPool = sync.Pool{New: func() any { return new([64 << 10]byte) }
 // receive passes every message that responds to the last request to the callback, until the dump ends or an
 // acknowledgement arrives.
 func (c *diagConn) receive(each func([]byte)) error {
-	order := binary.NativeEndian
-	lent := receiveBufferPool.Get().(*[64 << 10]byte)
-	defer receiveBufferPool.Put(lent)
-	buf := lent[:]
+	buf := receiveBufferPool.Get().(*[64 << 10]byte)
+	defer receiveBufferPool.Put(buf)
 
 	for {
-		n, _, err := unix.Recvfrom(c.fd, buf, 0)
+		n, _, err := unix.Recvfrom(c.fd, buf[:], 0)
 		if errors.Is(err, unix.EINTR) {
 			continue
 		}
@@ -129,39 +126,33 @@ func (c *diagConn) receive(each func([]byte)) error {
 			return err
 		}
 
-		for b := buf[:n]; len(b) > 0; {
-			if len(b) < unix.SizeofNlMsghdr {
-				return errMalformedResponse
-			}
-
-			size := int(order.Uint32(b))
-			typ := order.Uint16(b[4:])
-			seq := order.Uint32(b[8:])
-			if size < unix.SizeofNlMsghdr || size > len(b) {
-				return errMalformedResponse
-			}
-			body := b[unix.SizeofNlMsghdr:size]
-			b = b[min(align(size), len(b)):]
-			if seq != c.seq {
-				continue // a late response to an abandoned request
-			}
-
-			switch typ {
-			case unix.NLMSG_DONE:
+		messages, err := syscall.ParseNetlinkMessage(buf[:n])
+		if err != nil {
+			return errMalformedResponse
+		}
+		for _, m := range messages {
+			switch {
+			case m.Header.Seq != c.seq: // a late response to an abandoned request
+			case m.Header.Type == unix.NLMSG_DONE:
 				return nil
-			case unix.NLMSG_ERROR:
-				if len(body) < 4 {
-					return errMalformedResponse
-				}
-				if code := int32(order.Uint32(body)); code != 0 {
-					return unix.Errno(-code)
-				}
-				return nil
+			case m.Header.Type == unix.NLMSG_ERROR:
+				return parseAck(m.Data)
 			default:
-				each(body)
+				each(m.Data)
 			}
 		}
 	}
+}
+
+// parseAck returns the error in a struct nlmsgerr, or nil if it acknowledges the request.
+func parseAck(b []byte) error {
+	if len(b) < 4 {
+		return errMalformedResponse
+	}
+	if code := int32(binary.NativeEndian.Uint32(b)); code != 0 {
+		return unix.Errno(-code)
+	}
+	return nil
 }
 
 // dumpWithExtensions passes every TCP socket that is in one of the states and has one of the local ports to the
