@@ -59,6 +59,7 @@ func (q *queueMonitor) isOverloaded(now time.Time, sample Sample, limit int) boo
 		q.queuedSince = time.Time{}
 		return false
 	}
+
 	q.record(now, sample, limit)
 	if !q.hasPersisted(now) {
 		return false

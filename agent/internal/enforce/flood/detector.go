@@ -129,7 +129,6 @@ func (d *Detector) Observe(now time.Time, sample Sample) State {
 // isFloodStart processes a sample that was taken outside a flood, and reports whether one has begun.
 func (d *Detector) isFloodStart(now time.Time, sample Sample) bool {
 	full := d.queue.isOverloaded(now, sample, d.ProcessLimit) || sample.Full
-
 	if d.isCongested(now, sample) {
 		d.congestedSamples++
 	} else {

@@ -81,9 +81,9 @@ func (s *session) silence() time.Duration { return min(s.SinceLastReply, s.Since
 func selectIdle(all []*session, capacity, needed int) (list []*session) {
 	for _, s := range all {
 		isIdle := s.turn == clientTurn && s.silence() >= maxSilence
-		idlesWithPrivilege := s.class != unknownClient && isIdle
+		isIdleAndKnown := isIdle && s.class != unknownClient
 		isStalledSender := s.class == knownSender && s.isStalled() && !s.isTransferring()
-		if idlesWithPrivilege || isStalledSender {
+		if isIdleAndKnown || isStalledSender {
 			list = append(list, s)
 		}
 	}

@@ -75,9 +75,6 @@ const admissionLease = 3 * time.Second
 // It exists only if the limits.flood setting is enabled.
 type controller struct {
 	opts        *Options
-	log         *slog.Logger
-	warnings    *health.Warnings
-	shield      *bpf.Shield
 	group       portGroup
 	priorities  *priorities                          // shared by all port groups
 	other       *controller                          // the other port group, or nil
@@ -97,10 +94,10 @@ type controller struct {
 	fullSince, lastFull time.Time             // first and last sample of the latest period in which the server was full
 	debtors             map[netip.Prefix]bool // the first few clients with a stall in this flood
 
-	mu            sync.Mutex // guards the fields below
-	clientClasses map[netip.Prefix]clientClass
-	state         State
-	stats         control.Flood
+	mu     sync.Mutex            // guards the fields below
+	exempt map[netip.Prefix]bool // see exemptSources
+	state  State
+	stats  control.Flood
 
 	holders            string   // the clients that fill the server, if the agent cannot help
 	suspendedNodes     []string // cluster nodes that were suspended when forgetRemoteSenders last checked
@@ -128,10 +125,10 @@ func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQue
 		all, err = ctl.listSessions()
 	}
 	if err != nil {
-		ctl.warnings.Warn("flood", "cannot list the mail server's connections, so floods are not detected", err)
+		ctl.opts.Warnings.Warn("flood", "cannot list the mail server's connections, so floods are not detected", err)
 		return IdleInterval, true
 	}
-	ctl.warnings.Clear("flood")
+	ctl.opts.Warnings.Clear("flood")
 
 	if len(all) == 0 && !ctl.detector.Active() {
 		ctl.detector.Observe(now, Sample{})
@@ -174,11 +171,12 @@ func (ctl *controller) manageSessions(ctx context.Context, now time.Time, sample
 	sample.MayBeFlood = ctl.isBurstOfNewClients(list, now)
 	isFlooded := ctl.detector.isConfirmed
 
-	// Idle sessions of known and exempt clients give way to clients that wait.
+	isMX := ctl.group.scope == bpf.ScopeMX
 	open := slices.DeleteFunc(slices.Clone(list), func(s *session) bool {
 		return s.isEvicted || ctl.opts.Closer.IsClosing(s.ID)
 	})
-	isMX := ctl.group.scope == bpf.ScopeMX
+
+	// Idle sessions of known and exempt clients give way to clients that wait.
 	fillsSharedPool := ctl.processLimit.SharedByAllPorts && 2*len(list) > ctl.processLimit.Limit
 	mayEvictIdle := isMX || isFlooded || fillsSharedPool
 	if sample.Full && mayEvictIdle {
@@ -199,8 +197,7 @@ func (ctl *controller) manageSessions(ctx context.Context, now time.Time, sample
 
 	for _, s := range open {
 		if isMX && s.class == unknownClient && now.Sub(s.firstSeen) >= lookupAge {
-			const urgent = false
-			s.name = ctl.priorities.lookups.get(ctx, s.Peer.Addr(), urgent, nil).name
+			s.name = ctl.priorities.lookups.get(ctx, s.Peer.Addr(), ordinaryLookup, nil).name
 		}
 	}
 
@@ -216,12 +213,18 @@ func (ctl *controller) manageSessions(ctx context.Context, now time.Time, sample
 		}
 	}
 
+	ctl.charge(ended, now)
+}
+
+// charge adds the debts of sessions that have ended, and reports those that count as a stall.
+func (ctl *controller) charge(ended []*session, now time.Time) {
+	onSubmission := ctl.group.scope != bpf.ScopeMX
 	for _, s := range ended {
-		isStall := debts.charge(s, !isMX, now)
+		isStall := ctl.priorities.debts.charge(s, onSubmission, now)
 		if isStall && !ctl.mayBeProxy(s.source) {
 			ctl.opts.OnStall(score.Stall{
 				Source:       s.Peer.Addr(),
-				Submission:   !isMX,
+				Submission:   onSubmission,
 				NoServerName: s.name == noServerName,
 			})
 		}
@@ -260,10 +263,10 @@ func (ctl *controller) applyState(state State) {
 
 	switch {
 	case started:
-		ctl.log.Warn("flood mode started: "+ctl.group.name+" is overloaded, delaying some unknown clients",
+		ctl.opts.Log.Warn("flood mode started: "+ctl.group.name+" is overloaded, delaying some unknown clients",
 			"served", stats.Served, "waiting", stats.Waiting, "unknown_clients", stats.Strangers)
 	case previous.Active() && !state.Active():
-		ctl.log.Info("flood mode ended: "+ctl.group.name+" admits all clients again",
+		ctl.opts.Log.Info("flood mode ended: "+ctl.group.name+" admits all clients again",
 			"duration", time.Since(previous.FloodStart).Round(time.Second))
 		ctl.debtors = nil
 	}
@@ -279,11 +282,11 @@ func (ctl *controller) setAdmission(state State) {
 	if state.Active() {
 		until = time.Now().Add(admissionLease)
 		// The next call fails for the same reasons.
-		_ = ctl.shield.SetListenerNamespace(ctl.opts.Containers.ServerNetnsID())
+		_ = ctl.opts.Shield.SetListenerNamespace(ctl.opts.Containers.ServerNetnsID())
 	}
 
-	err := ctl.shield.AdmitByPriority(ctl.group.scope, state.Limits, until)
-	if err != nil && ctl.warnings.ShouldLog("flood share", time.Minute, time.Now()) {
-		ctl.log.Warn("cannot set the admission rate in the eBPF filter", "error", err)
+	err := ctl.opts.Shield.AdmitByPriority(ctl.group.scope, state.Limits, until)
+	if err != nil && ctl.opts.Warnings.ShouldLog("flood share", time.Minute, time.Now()) {
+		ctl.opts.Log.Warn("cannot set the admission rate in the eBPF filter", "error", err)
 	}
 }

@@ -1,7 +1,6 @@
 package flood
 
 import (
-	"context"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -23,53 +22,59 @@ const (
 
 // syncKnownSenders updates the BPF map of known senders with the changes from package known. Sources that are exempt
 // from automatic blocks count as known too. Allowlisted sources are in a separate BPF map.
-func (ctl *controller) syncKnownSenders(context.Context) {
+func (ctl *controller) syncKnownSenders() {
 	now := ctl.opts.Table.TrustedNow(time.Now())
 	senders := ctl.opts.History.Senders
 	ctl.forgetRemoteSenders()
 
 	exempt := ctl.exemptSources(now)
 	known, removed := senders.Changes(now, false)
-	for p := range ctl.clientClasses { // no lock needed: only syncKnownSenders changes the map
-		if exempt[p] != exemptClient && !ctl.opts.History.Activity(p.Addr(), time.Now()).IsKnownSender() {
+	for p := range ctl.exempt { // no lock needed: only syncKnownSenders changes the map
+		if !exempt[p] && !ctl.opts.History.Activity(p.Addr(), time.Now()).IsKnownSender() {
 			removed = append(removed, p.Addr())
 		}
 	}
 
-	err := ctl.shield.ChangeKnownSenders(removed, appendExempt(known, exempt))
+	err := ctl.opts.Shield.ChangeKnownSenders(removed, appendExempt(known, exempt))
 	if err != nil { // the BPF map is full or does not exist yet
 		known, _ = senders.Changes(now, true)
-		err = ctl.shield.SetKnownSenders(appendExempt(known, exempt))
+		err = ctl.opts.Shield.SetKnownSenders(appendExempt(known, exempt))
 	}
-	ctl.warnings.Check("flood known",
+	ctl.opts.Warnings.Check("flood known",
 		"cannot write the known senders to the eBPF filter, so they may be delayed in a flood", err)
 
 	if n := senders.EvictedToday(); n > 0 {
 		text := fmt.Sprintf("the table of known senders is full: %s evicted today and may be delayed in a flood",
 			hint.Count(n, "sender was", "senders were"))
-		ctl.warnings.Warn("flood room", text, nil)
+		ctl.opts.Warnings.Warn("flood room", text, nil)
 	} else {
-		ctl.warnings.Clear("flood room")
+		ctl.opts.Warnings.Clear("flood room")
 	}
 
-	ctl.mu.Lock()
-	defer ctl.mu.Unlock()
-	ctl.clientClasses = exempt
-	ctl.stats.Known = senders.ReportedCount()
+	ctl.setExempt(exempt)
 }
 
-// exemptSources returns the sources that the scorer exempts from automatic blocks on the group's ports.
-func (ctl *controller) exemptSources(now time.Time) map[netip.Prefix]clientClass {
-	all := map[netip.Prefix]clientClass{}
+// setExempt stores a result of exemptSources, and updates the number of known senders in the status.
+func (ctl *controller) setExempt(exempt map[netip.Prefix]bool) {
+	ctl.mu.Lock()
+	defer ctl.mu.Unlock()
+	ctl.exempt = exempt
+	ctl.stats.Known = ctl.opts.History.Senders.ReportedCount()
+}
+
+// exemptSources returns the sources that the scorer exempts from automatic blocks on the group's ports. These include
+// addresses from which many users log in. An address with fewer users is only a known sender.
+func (ctl *controller) exemptSources(now time.Time) map[netip.Prefix]bool {
+	all := map[netip.Prefix]bool{}
 	for _, s := range ctl.opts.History.Exemptions(now) {
 		if !s.SubmissionOnly || ctl.group.scope == bpf.ScopeSubmission {
-			all[sourceOf(s.Prefix.Addr())] = exemptClient
+			all[sourceOf(s.Prefix.Addr())] = true
 		}
 	}
 	return all
 }
 
-func appendExempt(list []netip.Addr, exempt map[netip.Prefix]clientClass) []netip.Addr {
+func appendExempt(list []netip.Addr, exempt map[netip.Prefix]bool) []netip.Addr {
 	for p := range exempt {
 		list = append(list, p.Addr())
 	}
@@ -89,21 +94,16 @@ func (ctl *controller) classify(addr netip.Addr) clientClass {
 	}
 
 	ctl.mu.Lock()
-	class := ctl.clientClasses[sourceOf(addr)]
+	isExempt := ctl.exempt[sourceOf(addr)]
 	ctl.mu.Unlock()
-	if class == unknownClient && ctl.opts.History.Activity(addr, now).IsLocallyKnownSender() {
+
+	switch {
+	case isExempt:
+		return exemptClient
+	case ctl.opts.History.Activity(addr, now).IsLocallyKnownSender():
 		return knownSender
 	}
-	return class
-}
-
-// explainKnownSender returns the reason why a source is never delayed during a flood, or "" if it may be delayed.
-func (ctl *controller) explainKnownSender(a netip.Addr) string {
-	activity := ctl.opts.History.Activity(a, time.Now())
-	if activity.IsKnownSender() {
-		return "known sender, never delayed: " + activity.Reasons.String()
-	}
-	return ""
+	return unknownClient
 }
 
 // forgetRemoteSenders discards all known senders that were learned from peers if a peer has been suspended since the

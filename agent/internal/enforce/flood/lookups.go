@@ -39,6 +39,12 @@ const (
 	maxPTRNames         = 8
 )
 
+// These are the values of the argument urgent of lookups.get.
+const (
+	urgentLookup   = true
+	ordinaryLookup = false
+)
+
 var errQueryLimit = errors.New("too many DNS queries for unknown clients")
 
 // A nameKind classifies the reverse DNS name of a client.

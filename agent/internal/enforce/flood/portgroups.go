@@ -43,9 +43,6 @@ func New(o Options) (groups PortGroups) {
 		if group.scope == bpf.ScopeMX || len(group.ports) > 0 {
 			groups = append(groups, &controller{
 				opts:       &o,
-				log:        o.Log,
-				warnings:   o.Warnings,
-				shield:     o.Shield,
 				group:      group,
 				priorities: priorities,
 				logIsBusy:  logIsBusy,
@@ -85,8 +82,7 @@ func (groups PortGroups) HasServerName(ctx context.Context, a netip.Addr, onFoun
 			onFound()
 		}
 	}
-	const urgent = true
-	return groups[0].priorities.lookups.get(ctx, a, urgent, onResult).name == serverName
+	return groups[0].priorities.lookups.get(ctx, a, urgentLookup, onResult).name == serverName
 }
 
 // The known senders are refreshed every refreshInterval, and every floodRefreshInterval during a flood. The short
@@ -109,7 +105,7 @@ func (groups PortGroups) Run(ctx context.Context) {
 
 	for _, ctl := range groups {
 		ctl.loadProcessLimit(ctx)
-		ctl.refresh(ctx)
+		ctl.refresh()
 	}
 
 	all.Go(func() { groups.runSampling(ctx) })
@@ -123,44 +119,31 @@ func (groups PortGroups) Run(ctx context.Context) {
 			return
 		}
 		for _, ctl := range groups {
-			ctl.refresh(ctx)
+			ctl.refresh()
 		}
 		lastRefresh = now
 	})
 }
 
-func (ctl *controller) isActive() bool {
+func (ctl *controller) currentState() State {
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
-	return ctl.state.Active()
+	return ctl.state
 }
+
+func (ctl *controller) isActive() bool { return ctl.currentState().Active() }
 
 // capacity returns the mail server's number of concurrent sessions during a flood, and otherwise 0.
-func (ctl *controller) capacity() int {
-	ctl.mu.Lock()
-	defer ctl.mu.Unlock()
-	return ctl.state.Capacity
-}
+func (ctl *controller) capacity() int { return ctl.currentState().Capacity }
 
 // refresh updates the group's known senders, and checks whether a flood would be detected.
-func (ctl *controller) refresh(ctx context.Context) {
+func (ctl *controller) refresh() {
 	if ctl.group.scope == bpf.ScopeMX {
-		ctl.syncKnownSenders(ctx)
+		ctl.syncKnownSenders()
 	} else {
-		ctl.refreshExemptSources(time.Now())
+		ctl.setExempt(ctl.exemptSources(time.Now()))
 	}
 	ctl.checkDetectability()
-}
-
-// refreshExemptSources updates the set of sources that are exempt during a flood. It includes addresses that
-// are exempt from blocks because many users log in from them. An address with fewer users is only a known sender; see
-// syncKnownSenders.
-func (ctl *controller) refreshExemptSources(now time.Time) {
-	all := ctl.exemptSources(now)
-	ctl.mu.Lock()
-	defer ctl.mu.Unlock()
-	ctl.clientClasses = all
-	ctl.stats.Known = ctl.opts.History.Senders.ReportedCount()
 }
 
 // Status adds the flood statistics and warnings of all port groups to the status.
@@ -185,5 +168,10 @@ func (groups PortGroups) ExplainKnownSender(a netip.Addr) string {
 	if len(groups) == 0 {
 		return ""
 	}
-	return groups[0].explainKnownSender(a)
+
+	activity := groups[0].opts.History.Activity(a, time.Now())
+	if !activity.IsKnownSender() {
+		return ""
+	}
+	return "known sender, never delayed: " + activity.Reasons.String()
 }

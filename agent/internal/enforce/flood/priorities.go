@@ -196,12 +196,9 @@ func (ps *priorities) set(source netip.Prefix, r rank, places int, now time.Time
 	ps.countPlacesLocked(r, 1)
 }
 
+// removeLocked removes the rank of a source, which must have one.
 func (ps *priorities) removeLocked(p netip.Prefix, now time.Time) {
-	r, ok := ps.ranks[p]
-	if !ok {
-		return
-	}
-	ps.countPlacesLocked(r, -1)
+	ps.countPlacesLocked(ps.ranks[p], -1)
 	delete(ps.ranks, p)
 	if err := ps.kernel.RemovePenalties([]netip.Prefix{p}); err != nil {
 		ps.logError(err, now)

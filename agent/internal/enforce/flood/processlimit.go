@@ -26,12 +26,12 @@ func (ctl *controller) loadProcessLimit(ctx context.Context) {
 	previous := ctl.latestLimit.Load()
 	switch {
 	case err != nil && previous != nil && previous.Server != "":
-		ctl.log.Info("cannot get the mail server's process limit; keeping the previous one", "error", err)
+		ctl.opts.Log.Info("cannot get the mail server's process limit; keeping the previous one", "error", err)
 		return
 	case err != nil:
-		ctl.log.Info("cannot get the mail server's process limit; estimating it from traffic", "error", err)
+		ctl.opts.Log.Info("cannot get the mail server's process limit; estimating it from traffic", "error", err)
 	case previous != nil && *previous != limit:
-		defer ctl.log.Info("the limits of "+ctl.group.name+" have changed",
+		defer ctl.opts.Log.Info("the limits of "+ctl.group.name+" have changed",
 			"process_limit", limit.Limit, "greet_wait", limit.GreetWait)
 	}
 

@@ -70,7 +70,7 @@ func TestMayBeFullRequiresEnoughNewConnections(t *testing.T) {
 func TestFailedRereadKeepsProcessLimit(t *testing.T) {
 	dir := t.TempDir()
 	t.Setenv("PATH", dir)
-	ctl := &controller{opts: &Options{}, log: slog.New(slog.DiscardHandler), group: portGroup{ports: []uint16{25}}}
+	ctl := &controller{opts: &Options{Log: slog.New(slog.DiscardHandler)}, group: portGroup{ports: []uint16{25}}}
 
 	for _, tt := range []struct {
 		limitQuery string

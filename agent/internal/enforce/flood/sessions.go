@@ -23,7 +23,7 @@ type session struct {
 func (ctl *controller) sampleSessions(all []sessions.Session) (sample Sample, list []*session) {
 	for i := range all {
 		s := &session{Session: all[i], source: sourceOf(all[i].Peer.Addr())}
-		if ctl.isExemptAddr(s.Local) {
+		if ctl.opts.Ports.IsExempt(s.Local) {
 			continue
 		}
 		if ctl.opts.IsResponding(s.Peer.Addr()) {
@@ -49,13 +49,8 @@ func (ctl *controller) sampleSessions(all []sessions.Session) (sample Sample, li
 	return sample, list
 }
 
-// isExemptAddr reports whether the config excludes a local address from protection.
-func (ctl *controller) isExemptAddr(local netip.Addr) bool {
-	return ctl.opts.Ports.IsExempt(local)
-}
-
+// add counts a session in the sample.
 func (sample *Sample) add(s *session) {
-	// add counts a session in the sample.
 	if s.class == unknownClient {
 		sample.UnknownClientSessions++
 	}
@@ -90,7 +85,7 @@ func countBySource(list []*session) map[netip.Prefix]int {
 func (ctl *controller) evict(list []*session) (closed []*session) {
 	for _, s := range list {
 		// sampleSessions does not see the public address of a container.
-		if len(ctl.opts.Ports.Exempt) > 0 && ctl.isExemptAddr(s.PublicAddr()) {
+		if len(ctl.opts.Ports.Exempt) > 0 && ctl.opts.Ports.IsExempt(s.PublicAddr()) {
 			continue
 		}
 		if ctl.closeErr == nil {

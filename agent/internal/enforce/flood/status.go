@@ -41,9 +41,7 @@ func (ctl *controller) addStatus(to *control.Status, warnings map[string]string)
 // if the address is not affected.
 func (ctl *controller) explainDelay(addr netip.Addr) string {
 	now := time.Now()
-	ctl.mu.Lock()
-	state := ctl.state
-	ctl.mu.Unlock()
+	state := ctl.currentState()
 	if !state.Active() || ctl.classify(addr) != unknownClient {
 		return ""
 	}
