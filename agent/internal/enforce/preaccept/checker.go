@@ -55,23 +55,16 @@ const (
 // Checker looks up new sources in the DNSBLs before their first connection is accepted. It is nil unless
 // dns.before_accept is enabled.
 type Checker struct {
-	opts         Options
-	log          *slog.Logger
-	warnings     *health.Warnings
-	shield       *bpf.Shield
-	resolver     *resolve.Resolver
-	lists        *dnslist.Engine
-	dnsAllowlist *allowlist.DNSEntries
-	lookupSlots  chan struct{}
-	wake         wake.Signal // wakes Run to tell the BPF program at once to stop delaying SYNs
+	opts Options
+	wake wake.Signal // wakes Run to tell the BPF program at once to stop delaying SYNs
 
 	mu               sync.Mutex // guards the fields below
 	threshold        float64
 	limiter          holdLimiter
-	lastSaved        time.Time // time at which the limiter's state was last saved
-	stopped          bool      // whether Checker.Run has returned
-	synReportsFailed bool      // whether reading the BPF program's reports of new sources has failed
-	inFlight         map[netip.Prefix]struct{}
+	lastSaved        time.Time             // time at which the limiter's state was last saved
+	stopped          bool                  // whether Checker.Run has returned
+	synReportsFailed bool                  // whether reading the BPF program's reports of new sources has failed
+	inFlight         map[netip.Prefix]bool // sources that are being looked up
 	results          map[netip.Prefix]*lookupResult
 	resultKeys       []netip.Prefix // keys of results, oldest first
 	stats            control.PreAcceptStatus
@@ -117,21 +110,13 @@ func New(o Options) *Checker {
 	}
 
 	c := &Checker{
-		opts:         o,
-		log:          o.Log,
-		warnings:     o.Warnings,
-		shield:       o.Shield,
-		resolver:     o.Resolver,
-		lists:        o.Lists,
-		dnsAllowlist: o.DNSAllowlist,
-		lookupSlots:  make(chan struct{}, maxConcurrentLookups),
-		wake:         wake.New(),
-		threshold:    o.DNS.BeforeAcceptThreshold(o.BlockThreshold),
-		limiter:      newHoldLimiter(HoldBudget(o.DNS.Lists), time.Now()),
-		inFlight:     map[netip.Prefix]struct{}{},
-		results:      map[netip.Prefix]*lookupResult{},
+		opts:      o,
+		wake:      wake.New(),
+		threshold: o.DNS.BeforeAcceptThreshold(o.BlockThreshold),
+		limiter:   newHoldLimiter(HoldBudget(o.DNS.Lists), time.Now()),
+		inFlight:  map[netip.Prefix]bool{},
+		results:   map[netip.Prefix]*lookupResult{},
 	}
-
 	c.limiter.load(saved, time.Now())
 	o.State.Register(limiterKey, c.save)
 	return c
@@ -172,12 +157,12 @@ func (c *Checker) save() ([]byte, bool) {
 // because that is fixed when the BPF program is loaded.
 func (c *Checker) Reconfigure(dns *config.DNS) {
 	budget := HoldBudget(dns.Lists)
-	if err := c.shield.SetHoldBudget(budget); err != nil {
-		c.warnings.Warn("hold budget", "cannot update the pre-accept lookup rate in the eBPF filter, "+
+	if err := c.opts.Shield.SetHoldBudget(budget); err != nil {
+		c.opts.Warnings.Warn("hold budget", "cannot update the pre-accept lookup rate in the eBPF filter, "+
 			"so the previous limit still applies", err)
 		return
 	}
-	c.warnings.Clear("hold budget")
+	c.opts.Warnings.Clear("hold budget")
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -205,12 +190,12 @@ func (c *Checker) Run(ctx context.Context) {
 
 	c.syncKnownSenders(ctx)
 	wg.Go(func() {
-		err := c.shield.FirstSeen(ctx, func(syn bpf.HeldSYN) { c.handleFirstSYN(ctx, &wg, syn) })
+		err := c.opts.Shield.FirstSeen(ctx, func(syn bpf.HeldSYN) { c.handleFirstSYN(ctx, &wg, syn) })
 		if err != nil {
 			c.mu.Lock()
 			c.synReportsFailed = true
 			c.mu.Unlock()
-			c.warnings.Warn("hold", "the pre-accept DNSBL lookup (dns.before_accept) has stopped, "+
+			c.opts.Warnings.Warn("hold", "the pre-accept DNSBL lookup (dns.before_accept) has stopped, "+
 				"so new clients are accepted unchecked", err)
 		}
 	})
@@ -225,7 +210,7 @@ func (c *Checker) Run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			// Ignore the error: the BPF program stops delaying SYNs anyway when its lease expires.
-			_ = c.shield.HoldAlive(time.Time{}, time.Time{})
+			_ = c.opts.Shield.HoldAlive(time.Time{}, time.Time{})
 			return
 		case <-renewTicker.C:
 		case <-c.wake:
@@ -240,14 +225,13 @@ func (c *Checker) Run(ctx context.Context) {
 func (c *Checker) renewLease() {
 	now := time.Now()
 	v4, v6, reason := c.canHold(now)
-
 	until := func(canHold bool) time.Time {
 		if !canHold {
 			return time.Time{}
 		}
 		return now.Add(holdLease)
 	}
-	if err := c.shield.HoldAlive(until(v4), until(v6)); err != nil {
+	if err := c.opts.Shield.HoldAlive(until(v4), until(v6)); err != nil {
 		v4, v6 = false, false
 		reason = err.Error()
 	}
@@ -258,7 +242,7 @@ func (c *Checker) renewLease() {
 	c.stats.Why = reason
 	var invalid []netip.Prefix
 	for _, result := range c.results {
-		if now.Before(result.block.Until) && !c.lists.IsStillValid(&result.finding) {
+		if now.Before(result.block.Until) && !c.opts.Lists.IsStillValid(&result.finding) {
 			invalid = append(invalid, result.block.Prefix)
 			result.block = block.Entry{}
 			result.summary += "; block lifted because the list was suspended"
@@ -278,10 +262,10 @@ func (c *Checker) renewLease() {
 		return
 	}
 	switch {
-	case on && c.warnings.ShouldLog("hold on", time.Minute, now):
-		c.log.Info("pre-accept DNSBL lookup active", "ipv4", v4, "ipv6", v6)
-	case !on && c.warnings.ShouldLog("hold off", time.Minute, now):
-		c.log.Info("pre-accept DNSBL lookup paused; new clients are accepted unchecked", "reason", reason)
+	case on && c.opts.Warnings.ShouldLog("hold on", time.Minute, now):
+		c.opts.Log.Info("pre-accept DNSBL lookup active", "ipv4", v4, "ipv6", v6)
+	case !on && c.opts.Warnings.ShouldLog("hold off", time.Minute, now):
+		c.opts.Log.Info("pre-accept DNSBL lookup paused; new clients are accepted unchecked", "reason", reason)
 	}
 }
 
@@ -292,6 +276,7 @@ func (c *Checker) canHold(now time.Time) (v4, v6 bool, reason string) {
 	readFailed := c.synReportsFailed
 	reason = c.limiter.suspendReason(now)
 	points := c.threshold
+	lookups := len(c.inFlight)
 	c.mu.Unlock()
 
 	switch {
@@ -301,17 +286,17 @@ func (c *Checker) canHold(now time.Time) (v4, v6 bool, reason string) {
 		return false, false, "filtering is off"
 	case reason != "":
 		return false, false, reason
-	case len(c.lookupSlots) == cap(c.lookupSlots):
+	case lookups == maxConcurrentLookups:
 		return false, false, "too many lookups are pending"
 	case c.allResolversDown():
 		return false, false, "no DNS resolver is responding"
 	}
-	return c.lists.CanCheckBeforeAccept(points)
+	return c.opts.Lists.CanCheckBeforeAccept(points)
 }
 
 // allResolversDown reports whether all DNS servers are currently marked as down.
 func (c *Checker) allResolversDown() bool {
-	for _, s := range c.resolver.Status().Servers {
+	for _, s := range c.opts.Resolver.Status().Servers {
 		if !s.Down {
 			return false
 		}
@@ -329,12 +314,12 @@ func (c *Checker) syncKnownSenders(ctx context.Context) {
 		list = append(list, source.Addr())
 	}
 
-	if err := c.shield.MarkSeen(list); err != nil {
-		c.warnings.Warn("hold known", "cannot write the clients with mail credit to the eBPF filter, "+
+	if err := c.opts.Shield.MarkSeen(list); err != nil {
+		c.opts.Warnings.Warn("hold known", "cannot write the clients with mail credit to the eBPF filter, "+
 			"so the pre-accept DNSBL lookup may delay them by a second", err)
 		return
 	}
-	c.warnings.Clear("hold known")
+	c.opts.Warnings.Clear("hold known")
 
 	c.mu.Lock()
 	c.stats.Known = len(list)
@@ -354,23 +339,20 @@ func (c *Checker) handleFirstSYN(ctx context.Context, wg *sync.WaitGroup, syn bp
 		c.wake.Notify()
 	}
 
-	if _, running := c.inFlight[key]; running {
+	if c.inFlight[key] {
 		return
 	}
-	select {
-	case c.lookupSlots <- struct{}{}:
-	default:
+	if len(c.inFlight) == maxConcurrentLookups {
 		c.stats.Busy++
 		return
 	}
 
-	c.inFlight[key] = struct{}{}
+	c.inFlight[key] = true
 	wg.Go(func() {
 		c.checkSource(ctx, syn)
 		c.mu.Lock()
 		delete(c.inFlight, key)
 		c.mu.Unlock()
-		<-c.lookupSlots
 	})
 }
 
@@ -385,25 +367,26 @@ func (c *Checker) checkSource(ctx context.Context, syn bpf.HeldSYN) {
 
 	until := syn.Until.Add(-lookupDeadlineMargin)
 	var names chan resolve.Names
-	if c.dnsAllowlist.NeedsReverseDNS() { // a DNS-based allowlist entry may cover the source
+	if c.opts.DNSAllowlist.NeedsReverseDNS() { // a DNS-based allowlist entry may cover the source
 		names = make(chan resolve.Names, 1)
 		var wg sync.WaitGroup
 		defer wg.Wait()
 		wg.Go(func() {
 			ctx, cancel := context.WithDeadline(ctx, until)
 			defer cancel()
-			names <- c.resolver.FCrDNS(ctx, syn.Source)
+			names <- c.opts.Resolver.FCrDNS(ctx, syn.Source)
 		})
 	}
 
 	c.mu.Lock()
 	points := c.threshold
 	c.mu.Unlock()
+
 	nameUnresolved := false
-	c.lists.CheckBeforeAccept(ctx, syn.Source, until, points, func(found dnslist.Finding, listed bool) {
+	c.opts.Lists.CheckBeforeAccept(ctx, syn.Source, until, points, func(found dnslist.Finding, listed bool) {
 		if listed && names != nil {
 			ptr := <-names
-			c.dnsAllowlist.ObservePTRNames(syn.Source, &ptr)
+			c.opts.DNSAllowlist.ObservePTRNames(syn.Source, &ptr)
 			nameUnresolved = ptr.State == resolve.StateTemporary
 		}
 
@@ -444,7 +427,7 @@ func (c *Checker) submitListing(result *lookupResult, nameUnresolved bool) {
 		c.finishLookup(result, &c.stats.Spared, summary)
 	default:
 		result.block = decision.Result.Entry
-		c.warnings.LogBlock(result.block, "pre-accept DNSBL lookup: "+finding.Describe(), "", time.Now())
+		c.opts.Warnings.LogBlock(result.block, "pre-accept DNSBL lookup: "+finding.Describe(), "", time.Now())
 		if nameUnresolved { // a later lookup of the source's PTR name may match an allowlist entry and lift the block
 			c.opts.RetryNameLookup(finding.Source)
 		}
@@ -456,9 +439,9 @@ func (c *Checker) submitListing(result *lookupResult, nameUnresolved bool) {
 // blocked, to report it again after the block expires. It also increments the given status counter and retains the
 // result for `mxshieldctl why`.
 func (c *Checker) finishLookup(result *lookupResult, count *uint64, summary string) {
-	updateFilter := c.shield.Release
+	updateFilter := c.opts.Shield.Release
 	if result.block.Prefix.IsValid() {
-		updateFilter = c.shield.Forget
+		updateFilter = c.opts.Shield.Forget
 	}
 	result.summary = summary
 	if err := updateFilter(result.finding.Source); err != nil {
@@ -502,10 +485,10 @@ func (c *Checker) StopHolding(p netip.Prefix) {
 		return
 	}
 
-	err := c.shield.MarkSeen([]netip.Addr{p.Addr()})
+	err := c.opts.Shield.MarkSeen([]netip.Addr{p.Addr()})
 	if err != nil && !errors.Is(err, context.Canceled) {
-		c.log.Warn("cannot exempt an unblocked client from the pre-accept DNSBL lookup; it may be delayed by a second",
-			"prefix", p, "error", err)
+		c.opts.Log.Warn("cannot exempt an unblocked client from the pre-accept DNSBL lookup; "+
+			"it may be delayed by a second", "prefix", p, "error", err)
 	}
 }
 
@@ -535,7 +518,7 @@ func (c *Checker) Status(to *control.Status, warnings map[string]string) {
 	if c == nil {
 		return
 	}
-	unreported := c.shield.UnreportedSYNs()
+	unreported := c.opts.Shield.UnreportedSYNs()
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
