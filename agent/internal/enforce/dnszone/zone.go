@@ -20,13 +20,14 @@ package dnszone
 import (
 	"cmp"
 	"context"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net"
 	"net/netip"
+	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -51,8 +52,8 @@ type Options struct {
 	Zone      string         // DNSBL zone, such as bl.example.org (final dot optional); empty disables it
 	KnownZone string         // DNSWL zone of known senders; empty disables it
 	Listen    netip.AddrPort // address for UDP and TCP; port 0 selects a free port
-	// Clients lists the networks that may query; the default is loopback. Queries from other addresses get REFUSED (RFC
-	// 1035), and their TCP connections are closed.
+	// Clients lists the networks that may query. Queries from other addresses get REFUSED (RFC 1035), and their TCP
+	// connections are closed.
 	Clients []netip.Prefix
 	Node    string // name of this host, used in TXT and SOA records
 	// Lookup reports whether an address is currently blocked. It is called concurrently, once per query.
@@ -60,9 +61,8 @@ type Options struct {
 	// KnownReason returns the reason why an address is a known sender, or "" if it is not. It is called concurrently,
 	// once per query.
 	KnownReason func(netip.Addr) string
-	Now         func() time.Time
 	Log         *slog.Logger
-	// ListenUDP and ListenTCP open the sockets. They default to the functions of package net.
+	// ListenUDP and ListenTCP open the sockets.
 	ListenUDP func(network string, at *net.UDPAddr) (*net.UDPConn, error)
 	ListenTCP func(network string, at *net.TCPAddr) (*net.TCPListener, error)
 }
@@ -125,19 +125,6 @@ func (z *zone) nameserver() string { return "ns." + z.name }
 
 // Listen opens the UDP and TCP sockets. Call Run to serve queries on them.
 func Listen(o Options) (*Server, error) {
-	if len(o.Clients) == 0 {
-		o.Clients = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128")}
-	}
-	if o.Now == nil {
-		o.Now = time.Now
-	}
-	if o.ListenUDP == nil {
-		o.ListenUDP = net.ListenUDP
-	}
-	if o.ListenTCP == nil {
-		o.ListenTCP = net.ListenTCP
-	}
-
 	s := &Server{opts: o}
 	for name, lookup := range map[string]lookupFunc{o.Zone: s.lookupBlocked, o.KnownZone: s.lookupKnown} {
 		if name == "" {
@@ -428,7 +415,7 @@ func (s *Server) soa(z *zone) *dns.SOA {
 		Hdr:     dns.RR_Header{Name: z.name, Rrtype: dns.TypeSOA, Class: dns.ClassINET, Ttl: ttlSeconds},
 		Ns:      z.nameserver(),
 		Mbox:    "postmaster." + z.name,
-		Serial:  uint32(s.opts.Now().Unix()), // arbitrary, because the zone is never transferred
+		Serial:  uint32(time.Now().Unix()), // arbitrary, because the zone is never transferred
 		Refresh: 3600,
 		Retry:   600,
 		Expire:  86400,
@@ -436,52 +423,30 @@ func (s *Server) soa(z *zone) *dns.SOA {
 	}
 }
 
+// nibbleLabels matches up to 32 labels of one hexadecimal digit each.
+var nibbleLabels = regexp.MustCompile(`^[0-9a-f](\.[0-9a-f]){0,31}$`)
+
 // parseReversedAddr parses the labels before the zone, which are four octets or 32 nibbles in reverse order. partial
 // reports whether the labels could be the end of a longer reversed address. The server must not answer such a name with
 // NXDOMAIN, because resolvers that use QNAME minimisation (RFC 9156) would conclude that the longer names do not exist
 // either (RFC 8020).
 func parseReversedAddr(subdomain string) (a netip.Addr, partial bool) {
 	labels := strings.Split(subdomain, ".")
-	if len(labels) > 32 {
-		return netip.Addr{}, false
+	slices.Reverse(labels)
+
+	areNibbles := nibbleLabels.MatchString(subdomain)
+	if areNibbles && len(labels) == 32 {
+		b, _ := hex.DecodeString(strings.Join(labels, ""))
+		return netip.AddrFrom16([16]byte(b)), false
 	}
 
-	nibbles := true
-	octets := len(labels) <= 4
-	var v6 [16]byte
-	var v4 [4]byte
-	for i, label := range slices.Backward(labels) {
-		at := len(labels) - 1 - i // index of this octet or nibble in the address
-		if n, ok := parseNibble(label); ok && nibbles {
-			v6[at/2] |= n << (4 * (1 - at%2))
-		} else {
-			nibbles = false
-		}
-		if n, ok := parseOctet(label); ok && octets {
-			v4[at] = n
-		} else {
-			octets = false
-		}
-	}
-
-	switch {
-	case len(labels) == 32 && nibbles:
-		return netip.AddrFrom16(v6), false
-	case len(labels) == 4 && octets:
+	missingOctets := strings.Repeat(".0", max(0, 4-len(labels)))
+	a, _ = netip.ParseAddr(strings.Join(labels, ".") + missingOctets)
+	areOctets := a.Is4()
+	if areOctets && len(labels) == 4 {
 		// Four single-digit labels are ambiguous: "1.0.0.2" is the IPv4 address 2.0.0.1, but also the start of an IPv6
 		// address in 2001::/16.
-		return netip.AddrFrom4(v4), nibbles
+		return a, areNibbles
 	}
-	return netip.Addr{}, nibbles || octets
-}
-
-func parseNibble(label string) (byte, bool) {
-	n := strings.Index("0123456789abcdef", label)
-	return byte(n), len(label) == 1 && n >= 0
-}
-
-// parseOctet parses a decimal number from 0 to 255 without leading zeros.
-func parseOctet(label string) (byte, bool) {
-	n, err := strconv.ParseUint(label, 10, 8)
-	return byte(n), err == nil && (len(label) == 1 || label[0] != '0')
+	return netip.Addr{}, areNibbles || areOctets
 }

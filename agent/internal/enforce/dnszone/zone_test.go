@@ -48,7 +48,11 @@ func startServer(t *testing.T, o Options) *Server {
 	o.Node = "mx1"
 	o.Lookup = lookupTestTable
 	o.Log = slog.New(slog.DiscardHandler)
-	o.Now = func() time.Time { return testExpiry }
+	o.ListenUDP = net.ListenUDP
+	o.ListenTCP = net.ListenTCP
+	if o.Clients == nil {
+		o.Clients = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
+	}
 	if !o.Listen.IsValid() {
 		o.Listen = netip.MustParseAddrPort("127.0.0.1:0")
 	}
@@ -362,7 +366,7 @@ func TestServerSurvivesMalformedQueries(t *testing.T) {
 
 func TestListenFailsWhenPortIsInUse(t *testing.T) {
 	s := startServer(t, Options{})
-	_, err := Listen(Options{Zone: "bl.example.org", Listen: s.Addr()})
+	_, err := Listen(s.opts)
 	if err == nil || !strings.Contains(err.Error(), "address already in use") {
 		t.Errorf("Listen on the port of another server returned %v, want EADDRINUSE", err)
 	}
@@ -384,7 +388,6 @@ func FuzzAnswer(f *testing.F) {
 	s := &Server{opts: Options{
 		Lookup:  lookupTestTable,
 		Node:    "mx1",
-		Now:     func() time.Time { return testExpiry },
 		Clients: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
 	}}
 	s.zones = []zone{{"bl.example.org.", s.lookupBlocked}}
