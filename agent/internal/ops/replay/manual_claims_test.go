@@ -150,8 +150,9 @@ func TestEveryNumberInManualIsChecked(t *testing.T) {
 	checkedParts := map[string]string{
 		scoringPage: readPage(t, scoringPage),
 		rulesPage:   conditions,
-		readmePage: textBetween(t, readme, "# mxshield", "To see what") +
-			textBetween(t, readme, "## How it works", "## Performance"),
+		readmePage: textBetween(t, readme, "# mxshield", "Try it") +
+			textBetween(t, readme, "## Limitations", "## Results") +
+			textBetween(t, readme, "## How it works", "## Documentation"),
 	}
 
 	for page, markdown := range checkedParts {
