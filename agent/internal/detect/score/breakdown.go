@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
@@ -46,37 +47,41 @@ func (i BreakdownItem) describe() string {
 
 // Describe returns the breakdown in human-readable form, such as "protocol violations, 80 points: 2 pregreets
 // [talks-first] +100, decay -20".
-func (s Breakdown) Describe() string {
-	b := fmt.Appendf(nil, "%s, %s", rules.CategoryLabel(s.Category), hint.Count(int(math.Round(s.Points)), "point", "points"))
-	sep := ": "
-	appendItem := func(format string, a ...any) {
-		b = fmt.Appendf(append(b, sep...), format, a...)
-		sep = ", "
+func (b Breakdown) Describe() string {
+	var items []string
+	if b.Initial < 0 {
+		items = append(items, fmt.Sprintf("earlier credit %+.0f", b.Initial))
+	} else if b.Initial > 0 {
+		items = append(items, fmt.Sprintf("earlier offences (details not kept) %+.0f", b.Initial))
 	}
-	if s.Initial < 0 {
-		appendItem("earlier credit %+.0f", s.Initial)
-	} else if s.Initial > 0 {
-		appendItem("earlier offences (details not kept) %+.0f", s.Initial)
-	}
+
 	// The decay is recomputed from the rounded points, so that the displayed numbers add up to the total.
-	decay := math.Round(s.Points) - math.Round(s.Initial)
-	for _, i := range s.Rules {
-		appendItem("%s", i.describe())
-		if p := math.Round(i.Points); p != 0 {
-			b = fmt.Appendf(b, " %+.0f", p)
-			decay -= p
+	total := math.Round(b.Points)
+	decay := total - math.Round(b.Initial)
+	for _, rule := range b.Rules {
+		item := rule.describe()
+		if points := math.Round(rule.Points); points != 0 {
+			item += fmt.Sprintf(" %+.0f", points)
+			decay -= points
 		}
+		items = append(items, item)
 	}
-	switch {
-	case decay == 0:
-	case s.isTruncated:
-		appendItem("other rules and decay %+.0f", decay)
-	case math.Abs(s.Decayed) < 1 && math.Abs(decay) <= 1:
-		appendItem("rounding %+.0f", decay)
-	default:
-		appendItem("decay %+.0f", decay)
+
+	if decay != 0 {
+		label := "decay"
+		if b.isTruncated {
+			label = "other rules and decay"
+		} else if math.Abs(b.Decayed) < 1 && math.Abs(decay) <= 1 {
+			label = "rounding"
+		}
+		items = append(items, fmt.Sprintf("%s %+.0f", label, decay))
 	}
-	return string(b)
+
+	text := rules.CategoryLabel(b.Category) + ", " + hint.Count(int(total), "point", "points")
+	if len(items) > 0 {
+		text += ": " + strings.Join(items, ", ")
+	}
+	return text
 }
 
 // A scoreSnapshot is a copy of a source's scores and offence history. A verdict carries one, so that the per-rule

@@ -1,6 +1,11 @@
 package score
 
-import "time"
+import (
+	"math"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
 
 // A clock converts readings of the system clock to the trusted time, by which the scorer dates and ages its records.
 // Verdicts and their evidence use the system clock, because the block table does.
@@ -23,6 +28,27 @@ func (c *clock) seconds(now time.Time) uint32 {
 	return unixSeconds(now.Add(c.offset))
 }
 
+// A timing holds when an event occurred and when it is scored.
+type timing struct {
+	at, now   uint32    // by the trusted time
+	systemNow time.Time // now, by the system clock
+}
+
+// timingAt returns the timing of an event that occurs and is scored when the system clock shows now.
+func (c *clock) timingAt(now time.Time) timing {
+	seconds := c.seconds(now)
+	return timing{at: seconds, now: seconds, systemNow: now}
+}
+
+// timingOf returns the timing of a log event. One with a timestamp in the future is treated as occurring now.
+func (c *clock) timingOf(e *maillog.Event, now time.Time) timing {
+	t := c.timingAt(now)
+	if at := unixSeconds(e.Time); !e.Time.IsZero() && at <= t.now+maxClockSkew {
+		t.at = at
+	}
+	return t
+}
+
 // toSystemTime converts the times in e from the trusted time to the system clock, as of the last call of seconds.
 func (c *clock) toSystemTime(e *Evidence) {
 	if e.First.IsZero() {
@@ -30,4 +56,18 @@ func (c *clock) toSystemTime(e *Evidence) {
 	}
 	offset := c.offset.Round(time.Second)
 	e.First, e.Last = e.First.Add(-offset), e.Last.Add(-offset)
+}
+
+// maxUnixSeconds is the latest time that the scorer uses. It leaves room to add a duration.
+const maxUnixSeconds = math.MaxUint32 - 1<<20
+
+// unixSeconds returns t in Unix seconds, clamped to fit in 32 bits.
+func unixSeconds(t time.Time) uint32 { return uint32(min(max(t.Unix(), 1), maxUnixSeconds)) }
+
+// timeFromUnix is the inverse of unixSeconds. It returns the zero time for 0.
+func timeFromUnix(seconds uint32) time.Time {
+	if seconds == 0 {
+		return time.Time{}
+	}
+	return time.Unix(int64(seconds), 0).UTC()
 }

@@ -49,9 +49,6 @@ type complaintTable struct {
 
 // lookup returns the complaints about a source at the given time, and the points that they add.
 func (t *complaintTable) lookup(k sourceKey, at uint32) (c complaintRecord, points float64) {
-	if len(t.bySource) == 0 {
-		return c, 0
-	}
 	c, ok := t.bySource[k]
 	if !ok || at > c.updatedAt+complaintTTL {
 		return complaintRecord{}, 0
@@ -84,23 +81,35 @@ func (t *complaintTable) set(k sourceKey, c complaintRecord) {
 // The weight argument is the effective number of complaints. It is lower than reporters if some of the users complain
 // about everything, and higher on a host with few users. Set isKnownSender if the source is a known sender from earlier
 // days.
-func (s *Scorer) SetComplaints(source netip.Addr, reporters int, weight float64, isKnownSender bool, now time.Time) (v Verdict, ok bool) {
+func (s *Scorer) SetComplaints(
+	source netip.Addr, reporters int, weight float64, isKnownSender bool, now time.Time,
+) (v Verdict, ok bool) {
 	if !source.IsValid() {
 		return v, false
 	}
-	at := s.clock.seconds(now)
+	t := s.clock.timingAt(now)
 	k := s.keys.sourceKey(source)
-	trusted := isKnownSender || int(s.site.volume.shareOf(k, at).fromSource) > reporters*messagesPerComplaint
+
+	messages := int(s.site.volume.shareOf(k, t.at).fromSource)
+	trusted := isKnownSender || messages > reporters*messagesPerComplaint
 	if trusted { // the complaints of a few users must not outweigh the many users who want this mail
 		weight = min(weight, float64(reporters))
 	}
-	s.complaints.set(k, complaintRecord{uint32(min(max(reporters, 0), maxEventsPerLine)), float32(min(max(weight, 0), maxEventsPerLine)), trusted, at})
+
+	s.complaints.set(k, complaintRecord{
+		reporterCount: uint32(min(max(reporters, 0), maxEventsPerLine)),
+		weight:        float32(min(max(weight, 0), maxEventsPerLine)),
+		trusted:       trusted,
+		updatedAt:     t.at,
+	})
 	if reporters <= 0 {
 		return v, false
 	}
-	_, r, _ := s.sources.getOrCreate(k, s.keys.hash(k), at, false)
-	s.rules.decay(r, at, at)
-	ok = s.evaluate(k, source, r, s.sources.history(r), rules.CategorySpam, at, at, now, &v)
+
+	_, r, _ := s.sources.getOrCreate(k, s.keys.hash(k), t.at)
+	s.rules.decay(r, t.at, t.now)
+	src := offenderState{sourceRecord: r, key: k, history: s.sources.history(r), addr: source}
+	ok = s.evaluate(src, rules.CategorySpam, t, &v)
 	return v, ok
 }
 

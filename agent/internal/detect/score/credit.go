@@ -27,7 +27,8 @@ func (s *Scorer) observeCredit(k sourceKey, h uint64, e *maillog.Event, at, now 
 		}
 		return
 	}
-	_, r, _ := s.sources.getOrCreate(k, h, at, true)
+	_, r, _ := s.sources.getOrCreate(k, h, at)
+	s.sources.setUse(r, useProtected)
 	decayFactor := s.rules.creditDecay.factor(s.rules.decay(r, at, now))
 	hadLogin := r.flags&flagLoginToday != 0
 	s.lastEventWasFirstOfDay = r.markFirstOfDay(e, at)

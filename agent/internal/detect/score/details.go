@@ -49,8 +49,9 @@ func (c keyCodec) appendDetailsKey(b []byte, k sourceKey) []byte {
 
 // appendDetails appends the details of a source to b. It returns nil if the source has none.
 func appendDetails(b []byte, r *sourceRecord, hist *offenceHistory) []byte {
-	hasCredit := r.acceptedMessages() > 0 || r.loginCredit() > 0 // without details, Load derives the counts from it
-	if hist == nil && r.messageCount == 0 && r.loginCount == 0 && !hasCredit {
+	// Without details, Load derives the counts from the credit.
+	hasCounts := r.messageCount > 0 || r.loginCount > 0 || r.hasCredit()
+	if hist == nil && !hasCounts {
 		return nil
 	}
 	le := binary.LittleEndian

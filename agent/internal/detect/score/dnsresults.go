@@ -20,10 +20,16 @@ func (s *Scorer) ObserveListing(source netip.Addr, points float64, lists string,
 	if !source.IsValid() || !(points > 0) {
 		return v, false
 	}
-	ok = s.evaluateDNSResult(source, maillog.DNSListed, now, &v, func(r *sourceRecord, _ *offenceHistory) rules.Category {
-		r.dnsblPoints = max(r.dnsblPoints, float32(min(points, 1e6))*s.rules.defs[rules.DNSBLListed].Points[rules.CategorySpam])
-		return rules.CategorySpam
-	})
+
+	t := s.clock.timingAt(now)
+	src := s.startOffence(source, t)
+	src.history.addEvents(maillog.DNSListed, 1)
+
+	before := src.highestScore()
+	weight := s.rules.defs[rules.DNSBLListed].Points[rules.CategorySpam]
+	src.dnsblPoints = max(src.dnsblPoints, float32(min(points, maxScore))*weight)
+
+	ok = s.evaluateIncrease(src, before, rules.CategorySpam, t, &v)
 	v.Evidence.Lists = lists
 	return v, ok
 }
@@ -35,12 +41,18 @@ func (s *Scorer) ObserveMissingPTR(source netip.Addr, points float64, now time.T
 	if !source.IsValid() || !(points > 0) {
 		return v, false
 	}
-	ok = s.evaluateDNSResult(source, maillog.NoRDNS, now, &v, func(r *sourceRecord, hist *offenceHistory) rules.Category {
-		if more := points - float64(r.scores[rules.CategoryProtocol]); more > 0 && r.scores[rules.CategoryProtocol] >= 0 && !s.site.hasUsers(s.keys.sourceKey(source), r) {
-			s.rules.applyRule(r, hist, rules.MissingPTR, more, 1)
-		}
-		return rules.CategoryProtocol
-	})
+
+	t := s.clock.timingAt(now)
+	src := s.startOffence(source, t)
+	src.history.addEvents(maillog.NoRDNS, 1)
+
+	before := src.highestScore()
+	current := float64(src.scores[rules.CategoryProtocol])
+	if current >= 0 && current < points && !s.site.hasUsers(src.key, src.sourceRecord) {
+		s.rules.applyRule(src.sourceRecord, src.history, rules.MissingPTR, points-current, 1)
+	}
+
+	ok = s.evaluateIncrease(src, before, rules.CategoryProtocol, t, &v)
 	return v, ok
 }
 
@@ -50,27 +62,16 @@ func (s *Scorer) ObserveConfirmedRejects(source netip.Addr, n int, points float6
 	if !source.IsValid() || !(points > 0) {
 		return v, false
 	}
-	ok = s.evaluateDNSResult(source, maillog.DNSBLReject, now, &v, func(r *sourceRecord, hist *offenceHistory) rules.Category {
-		count := min(max(n, 1), maxEventsPerLine)
-		hist.addEvents(maillog.DNSBLReject, count-1) // evaluateDNSResult has counted one
-		return s.rules.applyRule(r, hist, rules.DNSBLListed, min(points, 1e6)*float64(count), 1)
-	})
-	return v, ok
-}
 
-// evaluateDNSResult applies a DNS result to a source's scores by calling change, which returns the affected category.
-// If the source or its network must now be blocked, it writes the verdict to v and returns true.
-func (s *Scorer) evaluateDNSResult(source netip.Addr, kind maillog.Kind, now time.Time, v *Verdict, change func(*sourceRecord, *offenceHistory) rules.Category) bool {
-	at := s.clock.seconds(now)
-	k := s.keys.sourceKey(source)
-	h := s.keys.hash(k)
-	slot, r, _ := s.sources.getOrCreate(k, h, at, false)
-	s.rules.decay(r, at, at)
-	hist := s.recordOffence(slot, at)
-	hist.setOffender(source)
-	hist.addEvents(kind, 1)
-	before := r.highestScore()
-	category := change(r, hist)
-	forNetwork := networkPoints(before, r.highestScore()-before, false)
-	return s.evaluateNetworks(k, r, hist, forNetwork, 0, at, at, now, v) || s.evaluate(k, source, r, hist, category, at, at, now, v)
+	count := min(max(n, 1), maxEventsPerLine)
+	t := s.clock.timingAt(now)
+	src := s.startOffence(source, t)
+	src.history.addEvents(maillog.DNSBLReject, count)
+
+	before := src.highestScore()
+	total := min(points, maxScore) * float64(count)
+	category := s.rules.applyRule(src.sourceRecord, src.history, rules.DNSBLListed, total, 1)
+
+	ok = s.evaluateIncrease(src, before, category, t, &v)
+	return v, ok
 }

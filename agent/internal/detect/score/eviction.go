@@ -34,13 +34,9 @@ func (t *sourceTable) setUse(r *sourceRecord, use uint8) {
 	r.flags = r.flags&^useMask | use
 }
 
-// touch marks a source as recently used. If legitimate is true, it protects the source.
-func (t *sourceTable) touch(r *sourceRecord, legitimate bool) {
-	switch {
-	case r.use() == useProtected:
-	case legitimate:
-		t.setUse(r, useProtected)
-	default:
+// touch marks a source as recently used, unless it is protected.
+func (t *sourceTable) touch(r *sourceRecord) {
+	if r.use() != useProtected {
 		t.setUse(r, useRecent)
 	}
 }

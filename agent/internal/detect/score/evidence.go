@@ -5,10 +5,11 @@ import (
 	"fmt"
 	"math"
 	"net/netip"
-	"strconv"
+	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -43,16 +44,19 @@ type Evidence struct {
 // keyed by kind name.
 type Counts [maillog.NumKinds]uint32
 
-// MarshalJSON encodes the counts as an object, omitting zero counts.
-func (c Counts) MarshalJSON() ([]byte, error) {
-	m := make(map[string]uint32)
-	for k, n := range c {
+// ByName returns the counts that are not zero, by the name of their kind.
+func (c Counts) ByName() map[string]uint32 {
+	byName := map[string]uint32{}
+	for kind, n := range c {
 		if n > 0 {
-			m[maillog.Kind(k).String()] = n
+			byName[maillog.Kind(kind).String()] = n
 		}
 	}
-	return json.Marshal(m)
+	return byName
 }
+
+// MarshalJSON encodes the counts as an object, omitting zero counts.
+func (c Counts) MarshalJSON() ([]byte, error) { return json.Marshal(c.ByName()) }
 
 // UnmarshalJSON decodes the output of MarshalJSON, ignoring unknown kinds.
 func (c *Counts) UnmarshalJSON(b []byte) error {
@@ -71,59 +75,46 @@ func (c *Counts) UnmarshalJSON(b []byte) error {
 
 // Describe returns the evidence in human-readable form, such as "52 unknown recipients, 0 messages accepted, in 41 s".
 func (e *Evidence) Describe() string {
-	b := make([]byte, 0, 128)
-	appendNumber := func(before string, n int64, after string) {
-		b = append(strconv.AppendInt(append(b, before...), n, 10), after...)
-	}
-	appendCount := func(before string, n uint32, singular, plural string) {
-		if n == 1 {
-			plural = singular
-		}
-		appendNumber(before, int64(n), plural)
-	}
-	if e.Offenders > 0 {
-		appendNumber("", int64(e.Offenders), " offending hosts or subnets: ")
-	}
-	for k, n := range e.Counts {
-		label := maillog.Kind(k).Info().Label
+	var parts []string
+	for kind, n := range e.Counts {
+		label := maillog.Kind(kind).Info().Label
 		if n == 0 || label.Singular == "" {
 			continue
 		}
-		appendNumber(lowerBound(n), int64(n), " ")
-		if n == 1 {
-			b = append(b, label.Singular...)
-		} else {
-			b = append(b, label.Plural...)
+
+		part := lowerBound(n) + hint.Count(n, label.Singular, label.Plural)
+		if maillog.Kind(kind) == maillog.AuthFailure && e.LoginNames > 0 {
+			part += " (" + hint.Count(e.LoginNames, "name", "names") + ")"
 		}
-		if maillog.Kind(k) == maillog.AuthFailure && e.LoginNames > 0 {
-			if e.LoginNames == 1 {
-				b = append(b, " (1 name)"...)
-			} else {
-				appendNumber(" (", int64(e.LoginNames), " names)")
-			}
-		}
-		b = append(b, ", "...)
+		parts = append(parts, part)
 	}
 	if e.Stalls > 0 {
-		appendCount("", e.Stalls, " stalled session, ", " stalled sessions, ")
+		parts = append(parts, hint.Count(e.Stalls, "stalled session", "stalled sessions"))
 	}
 	if e.Storms > 0 {
-		appendCount("", e.Storms, " storm of sessions or rejections, ", " storms of sessions or rejections, ")
+		parts = append(parts, hint.Count(e.Storms, "storm", "storms")+" of sessions or rejections")
 	}
-	if e.BruteForceSources > 0 {
-		appendNumber("distributed brute force on one account from about ", int64(e.BruteForceSources), " IP addresses, ")
+	if n := e.BruteForceSources; n > 0 {
+		parts = append(parts, fmt.Sprintf("distributed brute force on one account from about %d IP addresses", n))
 	}
-	appendCount("", e.Accepted, " message accepted", " messages accepted")
+
+	parts = append(parts, hint.Count(e.Accepted, "message accepted", "messages accepted"))
 	if e.Logins > 0 {
-		appendCount(", "+lowerBound(e.Logins), e.Logins, " successful login", " successful logins")
+		parts = append(parts, lowerBound(e.Logins)+hint.Count(e.Logins, "successful login", "successful logins"))
 	}
+
 	if e.Lists != "" {
-		b = append(append(b, ", listed on "...), e.Lists...)
+		parts = append(parts, "listed on "+e.Lists)
 	}
 	if !e.First.IsZero() {
-		b = append(append(b, ", in "...), formatDuration(e.Last.Sub(e.First))...)
+		parts = append(parts, "in "+formatDuration(e.Last.Sub(e.First)))
 	}
-	return string(b)
+
+	text := strings.Join(parts, ", ")
+	if e.Offenders > 0 {
+		return fmt.Sprintf("%d offending hosts or subnets: %s", e.Offenders, text)
+	}
+	return text
 }
 
 // lowerBound returns the words that precede a count that may have reached the limit of its counter.
@@ -160,27 +151,39 @@ type SourceStatus struct {
 
 // Lookup returns the current status of the source that contains the address a. It does not modify the scorer.
 func (s *Scorer) Lookup(a netip.Addr, now time.Time) (SourceStatus, bool) {
-	if !a.IsValid() {
+	k, r, hist, ok := s.decayedCopy(a, now)
+	if !ok {
 		return SourceStatus{}, false
 	}
-	k := s.keys.sourceKey(a)
-	_, rec, hist := s.sources.get(k)
-	if rec == nil {
-		return SourceStatus{}, false
-	}
-	r := *rec
-	sec := s.clock.seconds(now)
-	s.rules.decay(&r, sec, sec)
-	acc := SourceStatus{
+
+	status := SourceStatus{
 		Prefix:       s.keys.prefix(k),
 		PriorBlocks:  int(r.priorBlocks),
-		ExemptReason: s.exemptionReason(k, block.ScopeMX, sec),
+		ExemptReason: s.exemptionReason(k, block.ScopeMX, s.clock.seconds(now)),
 	}
-	s.fillEvidence(k, &r, hist, &acc.Evidence)
-	if c, points := s.decidingScore(k, &r, r.highestCategory()); points > 0 {
-		acc.Cause = s.blockCause(k, &r, hist, c)
+	s.fillEvidence(k, &r, hist, &status.Evidence)
+	if category, points := s.decidingScore(k, &r, r.highestCategory()); points > 0 {
+		status.Cause = s.blockCause(k, &r, hist, category)
 	}
-	return acc, true
+	return status, true
+}
+
+// decayedCopy returns the key and the history of the source that contains a, and a copy of its record with the scores
+// that are left at the time now. It returns false if the source is not tracked.
+func (s *Scorer) decayedCopy(a netip.Addr, now time.Time) (k sourceKey, r sourceRecord, hist *offenceHistory, ok bool) {
+	if !a.IsValid() {
+		return k, r, nil, false
+	}
+	k = s.keys.sourceKey(a)
+	_, stored, hist := s.sources.get(k)
+	if stored == nil {
+		return k, r, nil, false
+	}
+
+	r = *stored
+	at := s.clock.seconds(now)
+	s.rules.decay(&r, at, at)
+	return k, r, hist, true
 }
 
 // Credit is what a source has left for its accepted mail and logins.
@@ -191,18 +194,10 @@ type Credit struct {
 
 // Credit returns the credit of the source that contains the address a. It is much faster than Lookup.
 func (s *Scorer) Credit(a netip.Addr, now time.Time) Credit {
-	if !a.IsValid() {
+	k, r, _, ok := s.decayedCopy(a, now)
+	if !ok {
 		return Credit{}
 	}
-	k := s.keys.sourceKey(a)
-	_, stored, _ := s.sources.get(k)
-	if stored == nil {
-		return Credit{}
-	}
-
-	r := *stored
-	at := s.clock.seconds(now)
-	s.rules.decay(&r, at, at)
 	return Credit{Messages: r.acceptedMessages(), HasUsers: s.site.hasUsers(k, &r)}
 }
 
@@ -245,17 +240,26 @@ func (s *Scorer) fillEvidence(k sourceKey, r *sourceRecord, hist *offenceHistory
 // acceptedMessages estimates from the source's credit how many of its messages were accepted. Rejected spam lowers the
 // result.
 func (r *sourceRecord) acceptedMessages() uint32 {
-	if b := min(r.scores[rules.CategorySpam], r.scores[rules.CategoryDictionary]/1.2); b < 0 {
-		return uint32(max(1, math.Round(float64(b)/float64(rules.Defaults[rules.MessageAccepted].Points[rules.CategorySpam]))))
-	}
-	return 0
+	points := min(r.scores[rules.CategorySpam], r.scores[rules.CategoryDictionary]/dictionaryCreditRatio)
+	return creditedEvents(points, rules.Defaults[rules.MessageAccepted].Points[rules.CategorySpam])
 }
+
+// dictionaryCreditRatio is the credit for a message in the dictionary category, relative to that in the spam category.
+const dictionaryCreditRatio = 1.2
 
 // loginCredit returns the source's credit for successful logins, counted once per user and day. Failed logins reduce
 // it.
 func (r *sourceRecord) loginCredit() uint32 {
-	if b := r.scores[rules.CategoryBruteForce]; b < 0 {
-		return uint32(max(1, math.Round(float64(b)/float64(rules.Defaults[rules.LoginSuccess].Points[rules.CategoryBruteForce]))))
+	const category = rules.CategoryBruteForce
+	return creditedEvents(r.scores[category], rules.Defaults[rules.LoginSuccess].Points[category])
+}
+
+func (r *sourceRecord) hasCredit() bool { return r.acceptedMessages() > 0 || r.loginCredit() > 0 }
+
+// creditedEvents returns the number of events that it takes to reach a negative score, or 0 for any other score.
+func creditedEvents(score, pointsPerEvent float32) uint32 {
+	if score >= 0 {
+		return 0
 	}
-	return 0
+	return uint32(max(1, math.Round(float64(score)/float64(pointsPerEvent))))
 }

@@ -21,7 +21,7 @@ func (s *Scorer) observeGreylisted(k sourceKey, h uint64, e *maillog.Event, at, 
 		return
 	}
 
-	slot, r, _ := s.sources.getOrCreate(k, h, at, false)
+	slot, r, _ := s.sources.getOrCreate(k, h, at)
 	s.rules.decay(r, at, now)
 	s.recordOffence(slot, at).addRule(rules.GreylistedRecipient, 1)
 }

@@ -43,6 +43,9 @@ func (x *server) isBlocked(p netip.Prefix, scope block.Scope, now time.Time) boo
 	return false
 }
 
+// Reset calls ResetMany for one prefix.
+func (s *Scorer) Reset(p netip.Prefix) int { return s.ResetMany([]netip.Prefix{p}) }
+
 func (x *server) wait(d time.Duration) { x.now = x.now.Add(d) }
 
 // observe scores an event at the current time and enforces any verdict, as the agent does. The source defaults to src.

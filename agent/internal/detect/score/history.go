@@ -39,6 +39,18 @@ const (
 	minVisiblePoints = 0.5
 )
 
+// startOffence prepares the source of address a for an offence that is not a log event. The caller adds the points.
+func (s *Scorer) startOffence(a netip.Addr, t timing) offenderState {
+	k := s.keys.sourceKey(a)
+	h := s.keys.hash(k)
+	slot, r, _ := s.sources.getOrCreate(k, h, t.at)
+	s.rules.decay(r, t.at, t.now)
+
+	hist := s.recordOffence(slot, t.at)
+	hist.setOffender(a)
+	return offenderState{sourceRecord: r, key: k, hash: h, history: hist, addr: a}
+}
+
 // recordOffence returns the history of the source in a slot, updated for an offence at the given time. Decay must have
 // been applied to the source.
 func (s *Scorer) recordOffence(slot int, at uint32) *offenceHistory {

@@ -13,6 +13,15 @@ import (
 // customers into one /64. If a /64 contains a known sender, package engine therefore starts by blocking single
 // addresses. This file keeps the offences of one address from counting against the other addresses in its /64.
 
+// isTreatedIndividually reports whether an event comes from an IPv6 address that is blocked or exempt while the rest of
+// its prefix is not. Such an event is not scored.
+func (s *Scorer) isTreatedIndividually(k sourceKey, e *maillog.Event, now time.Time) bool {
+	if !s.keys.isMultiAddress(k) {
+		return false
+	}
+	return s.isBlockedIndividually(k, e, now) || s.isExemptIndividually(k, e.Source, now)
+}
+
 // isBlockedIndividually reports whether an event comes from an IPv6 address that is blocked while the rest of its
 // prefix is not. A blocked address can still produce events through sessions that were already open, or when old logs
 // are replayed.
@@ -21,8 +30,8 @@ func (s *Scorer) isBlockedIndividually(k sourceKey, e *maillog.Event, now time.T
 	if e.Kind == maillog.AuthFailure && !e.PasswordUnchecked {
 		scope = block.ScopeAll
 	}
-	return s.cfg.Blocked != nil && s.cfg.Blocked(netip.PrefixFrom(e.Source, 128), scope, now) &&
-		!s.cfg.Blocked(s.keys.prefix(k), scope, now)
+	return s.isPrefixBlocked(netip.PrefixFrom(e.Source, 128), scope, now) &&
+		!s.isPrefixBlocked(s.keys.prefix(k), scope, now)
 }
 
 // isExemptIndividually reports whether an IPv6 address is exempt while the rest of its prefix is not.
@@ -36,7 +45,7 @@ func (s *Scorer) isBlocked(k sourceKey, a netip.Addr, scope block.Scope, now tim
 	if s.keys.isMultiAddress(k) {
 		p = netip.PrefixFrom(a, 128)
 	}
-	return s.cfg.Blocked != nil && s.cfg.Blocked(p, scope, now)
+	return s.isPrefixBlocked(p, scope, now)
 }
 
 // offenderIn returns the address that a verdict on source k is about: that of its latest offence, because its address a

@@ -22,14 +22,10 @@ type keyCodec struct {
 
 // sourceKey returns the key of the source that contains a.
 func (c keyCodec) sourceKey(a netip.Addr) sourceKey {
-	a = a.Unmap()
-	if a.Is4() {
-		b := a.As4()
-		return sourceKey{hi: netkey.IPv4Tag | uint64(b[0])<<24 | uint64(b[1])<<16 | uint64(b[2])<<8 | uint64(b[3])}
-	}
-	if netkey.IsTranslated(a) {
+	if a.Unmap().Is4() || netkey.IsTranslated(a) {
 		return sourceKey{hi: netkey.Of(a)}
 	}
+
 	k := addressKey(a)
 	if c.ipv6Bits <= 64 {
 		return sourceKey{hi: k.hi &^ (math.MaxUint64 >> c.ipv6Bits)}
@@ -54,10 +50,10 @@ func (c keyCodec) prefix(k sourceKey) netip.Prefix {
 		a := netkey.Addr(k.hi)
 		return netip.PrefixFrom(a, a.BitLen())
 	}
+
 	var b [16]byte
-	for i := range 8 {
-		b[i], b[i+8] = byte(k.hi>>(56-8*i)), byte(k.lo>>(56-8*i))
-	}
+	binary.BigEndian.PutUint64(b[:], k.hi)
+	binary.BigEndian.PutUint64(b[8:], k.lo)
 	return netip.PrefixFrom(netip.AddrFrom16(b), c.ipv6Bits)
 }
 
@@ -82,35 +78,37 @@ func (c keyCodec) sourceBits(p netip.Prefix) int {
 	return c.ipv6Bits
 }
 
+// The state file key of a source is its prefix length and its address.
+const (
+	ipv4KeySize = 1 + 4
+	ipv6KeySize = 1 + 16
+)
+
 // appendKey appends the state file key of a source to b.
 func (c keyCodec) appendKey(b []byte, k sourceKey) []byte {
 	p := c.prefix(k)
 	b = append(b, byte(p.Bits()))
-	if p.Addr().Is4() {
-		a := p.Addr().As4()
-		return append(b, a[:]...)
-	}
-	a := p.Addr().As16()
-	return append(b, a[:]...)
+	b, _ = p.Addr().AppendBinary(b) // it cannot fail
+	return b
 }
 
 // parseKey decodes a state file key that appendKey produced.
 func (c keyCodec) parseKey(b []byte) (sourceKey, error) {
-	var p netip.Prefix
-	switch len(b) {
-	case 5:
-		p = netip.PrefixFrom(netip.AddrFrom4([4]byte(b[1:])), int(b[0]))
-		if b[0] != 32 {
-			return sourceKey{}, fmt.Errorf("%w: unexpected IPv4 prefix length /%d", errInvalidRecord, b[0])
-		}
-	case 17:
-		p = netip.PrefixFrom(netip.AddrFrom16([16]byte(b[1:])), int(b[0]))
-		if int(b[0]) != c.sourceBits(p) {
-			return sourceKey{}, fmt.Errorf("%w: IPv6 prefix length is /%d, but /%d is configured", errInvalidRecord, b[0], c.ipv6Bits)
-		}
-	default:
+	if len(b) != ipv4KeySize && len(b) != ipv6KeySize {
 		return sourceKey{}, fmt.Errorf("%w: unexpected key length %d", errInvalidRecord, len(b))
 	}
+	addr, _ := netip.AddrFromSlice(b[1:])
+	length := int(b[0])
+	p := netip.PrefixFrom(addr, length)
+
+	if addr.Is4() && length != addr.BitLen() {
+		return sourceKey{}, fmt.Errorf("%w: unexpected IPv4 prefix length /%d", errInvalidRecord, length)
+	}
+	if length != c.sourceBits(p) {
+		return sourceKey{}, fmt.Errorf("%w: IPv6 prefix length is /%d, but /%d is configured",
+			errInvalidRecord, length, c.ipv6Bits)
+	}
+
 	k := c.sourceKey(p.Addr())
 	if c.prefix(k) != p {
 		return sourceKey{}, fmt.Errorf("%w: %v is not a client prefix", errInvalidRecord, p)

@@ -1,11 +1,11 @@
 package score
 
 import (
-	"container/list"
 	"net/netip"
 	"slices"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/lib/recent"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -26,12 +26,10 @@ const (
 // a verdict. The lines are saved with the evidence of a block, and never leave the host except as sanitized by
 // [maillog.PublicExcerpt]. The zero value is ready to use. Samples is not safe for concurrent use.
 type Samples struct {
-	lru      list.List // *prefixSamples values, most recently used first
-	byPrefix map[netip.Prefix]*list.Element
+	byPrefix recent.LRU[netip.Prefix, prefixSamples]
 }
 
 type prefixSamples struct {
-	prefix    netip.Prefix
 	lines     []sampleLine // oldest first
 	linesSeen uint
 	latest    []byte    // the latest line, unless it is in lines; the buffer is reused
@@ -58,22 +56,7 @@ func newSampleLine(line []byte) sampleLine {
 // line replaces the second oldest, so that the samples stay recent and a flood costs almost nothing.
 // Add does not retain the slice.
 func (s *Samples) Add(p netip.Prefix, line []byte) {
-	el := s.byPrefix[p]
-	if el == nil {
-		if s.byPrefix == nil {
-			s.byPrefix = make(map[netip.Prefix]*list.Element)
-		}
-		if len(s.byPrefix) == maxSamplePrefixes {
-			last := s.lru.Back()
-			delete(s.byPrefix, last.Value.(*prefixSamples).prefix)
-			s.lru.Remove(last)
-		}
-		el = s.lru.PushFront(&prefixSamples{prefix: p})
-		s.byPrefix[p] = el
-	} else {
-		s.lru.MoveToFront(el)
-	}
-	x := el.Value.(*prefixSamples)
+	x := s.byPrefix.Touch(p, maxSamplePrefixes)
 	x.linesSeen++
 	x.latest = append(x.latest[:0], line[:min(len(line), maxLatestLen)]...)
 	if len(x.lines) < maxSampleLines || x.linesSeen%sampleInterval == 0 {
@@ -98,14 +81,11 @@ func makeRoom[Line any](lines []Line) []Line {
 // KeepLatest keeps the latest line for prefix p, because it has caused a verdict. More lines may follow while the
 // verdict waits for a DNS lookup or for peers.
 func (s *Samples) KeepLatest(p netip.Prefix, now time.Time) {
-	el := s.byPrefix[p]
-	if el == nil {
+	x := s.byPrefix.Get(p)
+	if x == nil || now.Sub(x.verdictAt).Abs() < verdictGap {
 		return
 	}
-	x := el.Value.(*prefixSamples)
-	if now.Sub(x.verdictAt).Abs() < verdictGap {
-		return
-	}
+
 	x.verdictAt = now
 	if len(x.latest) > 0 {
 		x.keepLatest()
@@ -114,11 +94,11 @@ func (s *Samples) KeepLatest(p netip.Prefix, now time.Time) {
 
 // Get returns the redacted sample lines for a prefix, oldest first.
 func (s *Samples) Get(p netip.Prefix) []string {
-	el := s.byPrefix[p]
-	if el == nil {
+	x := s.byPrefix.Get(p)
+	if x == nil {
 		return nil
 	}
-	x := el.Value.(*prefixSamples)
+
 	lines := make([]string, len(x.lines))
 	for i := range lines {
 		l := &x.lines[i]
@@ -135,8 +115,7 @@ func (s *Samples) Get(p netip.Prefix) []string {
 
 // Edit replaces each stored line with the result of edit.
 func (s *Samples) Edit(edit func(line string) string) {
-	for _, el := range s.byPrefix {
-		x := el.Value.(*prefixSamples)
+	for _, x := range s.byPrefix.All() {
 		for i := range x.lines {
 			x.lines[i].text = edit(x.lines[i].text)
 		}

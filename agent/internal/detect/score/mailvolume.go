@@ -120,30 +120,33 @@ func (v mailShare) isMajorShare() bool {
 // must normally also reach several recipients, so that an attacker cannot qualify by sending to its own mailbox.
 func (s *siteProfile) isMajorSender(k sourceKey, at uint32) bool {
 	v := s.volume.shareOf(k, at)
-	if !v.isMajorShare() || uint64(v.total-v.fromSource)*loadBalancerRatio < uint64(v.total) {
-		return v.isMajorShare()
+	if !v.isMajorShare() {
+		return false
 	}
+
+	isLoadBalancer := uint64(v.total-v.fromSource)*loadBalancerRatio < uint64(v.total)
+	if isLoadBalancer {
+		return true
+	}
+
 	c := s.sharedAddrs.get(k)
 	return c == nil || c.countDistinct(distinctRecipients) >= minMajorSenderRecipients
 }
 
-// percent returns the share rounded down to a multiple of five, so that the displayed value does not change with every
-// message.
-func (v mailShare) percent() int {
-	if v.total == 0 {
-		return 0
-	}
-	return int(uint64(v.fromSource) * 20 / uint64(v.total) * 5)
-}
-
+// describe explains the exemption of a major sender. It rounds the share down to a multiple of five percent, so that
+// the text does not change with every message.
 func (v mailShare) describe() string {
 	share := "all"
-	if v.percent() < 100 {
-		share = fmt.Sprintf("%d%% or more", v.percent())
+	if percent := uint64(v.fromSource) * 20 / uint64(v.total) * 5; percent < 100 {
+		share = fmt.Sprintf("%d%% or more", percent)
 	}
-	return "it sent " + share + " of the mail accepted in the last 24 hours and may be a load balancer, NAT gateway or filtering service; " +
-		"if it hides the real clients' IP addresses, they cannot be blocked here: enable the PROXY protocol, or run mxshield on that host"
+	return "it sent " + share + " of the mail accepted in the last 24 hours " +
+		"and may be a load balancer, NAT gateway or filtering service; " + hiddenClientsHint
 }
+
+// hiddenClientsHint ends the explanation of an exempt source that may be a proxy.
+const hiddenClientsHint = "if it hides the real clients' IP addresses, they cannot be blocked here: " +
+	"enable the PROXY protocol, or run mxshield on that host"
 
 // The message counts of one hour are stored in the state file as follows (little endian, sizes in bytes): version (1),
 // configured IPv6 prefix length (1), hour (4), total (4), and for each source its key (16) and message count (4). The

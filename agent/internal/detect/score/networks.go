@@ -86,12 +86,11 @@ func (c keyCodec) parentNets(k sourceKey) (l [2]parentNet) {
 }
 
 func (n *networkScore) prefix() netip.Prefix {
-	if n.prefixLen == 24 {
-		return netip.PrefixFrom(netip.AddrFrom4([4]byte{byte(n.prefixKey >> 24), byte(n.prefixKey >> 16), byte(n.prefixKey >> 8)}), 24)
-	}
-	var b [16]byte
-	binary.BigEndian.PutUint64(b[:], n.prefixKey)
-	return netip.PrefixFrom(netip.AddrFrom16(b), int(n.prefixLen))
+	return netip.PrefixFrom(netkey.Addr(n.prefixKey), int(n.prefixLen))
+}
+
+func (t *networkTable) scoreAt(slot int) *networkScore {
+	return &t.sets[slot/networkCacheWays][slot%networkCacheWays]
 }
 
 // find returns the score of a network and its position in the cache. If the network is missing and add is true, find
@@ -176,53 +175,75 @@ func networkPoints(before, increase float32, newLoginName bool) float32 {
 	return points
 }
 
+// evaluateIncrease is like evaluate, but first passes the source's new points on to its networks. before is the
+// source's highest score without those points.
+func (s *Scorer) evaluateIncrease(
+	src offenderState, before float32, category rules.Category, t timing, v *Verdict,
+) bool {
+	points := networkPoints(before, src.highestScore()-before, false)
+	return s.evaluateNetworks(src, points, 0, t, v) || s.evaluate(src, category, t, v)
+}
+
 // evaluateNetworks adds points to the networks that contain a source. If one of them must be blocked, it writes the
 // verdict to v and returns true. If name is not 0, a network that has already tried that name gets no points.
-func (s *Scorer) evaluateNetworks(
-	k sourceKey, r *sourceRecord, hist *offenceHistory, more float32, name uint64, at, nowSec uint32, now time.Time, v *Verdict,
-) bool {
-	if more <= 0 || s.isExempt(s.keys.prefix(k), now) {
+func (s *Scorer) evaluateNetworks(src offenderState, points float32, name uint64, t timing, v *Verdict) bool {
+	if points <= 0 || s.isExempt(s.keys.prefix(src.key), t.systemNow) {
 		return false
 	}
-	for _, lv := range s.keys.parentNets(k) {
-		if lv.prefixLen == 0 || lv.prefixLen == netkey.TranslatedNetworkBits || s.isRepeatInNetwork(lv, name, at) {
+
+	for _, parent := range s.keys.parentNets(src.key) {
+		hasScore := parent.prefixLen != 0 && parent.prefixLen != netkey.TranslatedNetworkBits
+		if !hasScore || s.isRepeatInNetwork(parent, name, t.at) {
 			continue
 		}
-		n := s.networks.add(lv, more, at, nowSec)
-		if !s.networks.needsEvaluation(n, nowSec) {
+
+		network := s.networks.add(parent, points, t.at, t.now)
+		if !s.networks.needsEvaluation(network, t.now) {
 			continue
 		}
-		n.evaluatedAt = nowSec
-		mayBeLegitimate := s.site.legitimateNetworks.has(lv.key(), at) || s.site.legitimateNetworks.isFull()
-		if mayBeLegitimate || s.cfg.isTooOld(at, nowSec) {
-			continue
+		network.evaluatedAt = t.now
+
+		mayBeLegitimate := s.site.legitimateNetworks.has(parent.key(), t.at) || s.site.legitimateNetworks.isFull()
+		if !mayBeLegitimate && !s.cfg.isTooOld(t) && s.blockNetwork(network, src, t, v) {
+			return true
 		}
-		if s.isNewInstall(nowSec) {
-			if s.cfg.OnNetworkSuppressed != nil {
-				s.cfg.OnNetworkSuppressed(n.prefix())
-			}
-			continue
-		}
-		cause := hist.dominantCause(&s.rules.defs, r.highestCategory(), 0)
-		p := n.prefix()
-		if s.cfg.Blocked != nil && s.cfg.Blocked(p, cause.Scope(), now) {
-			continue
-		}
-		*v = Verdict{
-			Prefix:      p,
-			Source:      s.keys.prefix(k),
-			Cause:       cause,
-			Scope:       cause.Scope(),
-			Since:       now,
-			PriorBlocks: int(n.priorBlocks),
-			Until:       timeFromUnix(unixSeconds(now) + s.cfg.blockSeconds(min(networkBlockDuration, s.cfg.BlockDuration), n.priorBlocks)),
-			Evidence:    Evidence{Score: float64(n.points), Threshold: s.networks.threshold(), Offenders: n.offenders.Len()},
-		}
-		s.sources.addNetworkEvidence(n, &v.Evidence)
-		s.clock.toSystemTime(&v.Evidence)
-		return true
 	}
 	return false
+}
+
+// blockNetwork writes the verdict on a network to v. It returns false instead if the installation is new, or if the
+// network is already blocked.
+func (s *Scorer) blockNetwork(network *networkScore, src offenderState, t timing, v *Verdict) bool {
+	prefix := network.prefix()
+	if s.isNewInstall(t.now) {
+		if s.cfg.OnNetworkSuppressed != nil {
+			s.cfg.OnNetworkSuppressed(prefix)
+		}
+		return false
+	}
+
+	cause := src.history.dominantCause(&s.rules.defs, src.highestCategory(), 0)
+	if s.isPrefixBlocked(prefix, cause.Scope(), t.systemNow) {
+		return false
+	}
+
+	*v = Verdict{
+		Prefix:      prefix,
+		Source:      s.keys.prefix(src.key),
+		Cause:       cause,
+		Scope:       cause.Scope(),
+		Since:       t.systemNow,
+		Until:       s.cfg.blockEnd(t.systemNow, min(networkBlockDuration, s.cfg.BlockDuration), network.priorBlocks),
+		PriorBlocks: int(network.priorBlocks),
+		Evidence: Evidence{
+			Score:     float64(network.points),
+			Threshold: s.networks.threshold(),
+			Offenders: network.offenders.Len(),
+		},
+	}
+	s.sources.addNetworkEvidence(network, &v.Evidence)
+	s.clock.toSystemTime(&v.Evidence)
+	return true
 }
 
 // isRepeatInNetwork records that a network has tried a name, and reports whether it has done so before. The servers of
@@ -295,11 +316,9 @@ func (t *networkTable) recordBlock(p netip.Prefix) {
 
 // usedSlots returns the positions of all occupied entries in the network cache.
 func (t *networkTable) usedSlots() (slots []int) {
-	for i := range t.sets {
-		for j := range t.sets[i] {
-			if t.sets[i][j].prefixKey != 0 {
-				slots = append(slots, i*networkCacheWays+j)
-			}
+	for slot := range len(t.sets) * networkCacheWays {
+		if t.scoreAt(slot).prefixKey != 0 {
+			slots = append(slots, slot)
 		}
 	}
 	return slots
@@ -328,7 +347,7 @@ func (t *networkTable) reset(p netip.Prefix, allSlots []int) {
 		slots = allSlots
 	}
 	for _, at := range slots {
-		n := &t.sets[at/networkCacheWays][at%networkCacheWays]
+		n := t.scoreAt(at)
 		if !n.prefix().Overlaps(p) {
 			continue
 		}
@@ -363,7 +382,7 @@ func (t *networkTable) save(fn, legacy func(key, val []byte)) {
 	}
 	t.evictedKeys = nil
 	t.dirty.drain(func(slot int) {
-		n := &t.sets[slot/networkCacheWays][slot%networkCacheWays]
+		n := t.scoreAt(slot)
 		n.flags |= flagInStateFile
 		le := binary.LittleEndian
 		b := append(make([]byte, 0, storedNetworkSize), networkVersion, n.priorBlocks)

@@ -1,6 +1,7 @@
 package score
 
 import (
+	"math"
 	"net/netip"
 
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
@@ -40,6 +41,22 @@ type offenderState struct {
 	secondsSinceEvent int64 // seconds since the source's last event
 	// secondsSinceOffence is the time since the source's last offence or, if that is unknown, since its last event.
 	secondsSinceOffence int64
+}
+
+// measurePauses sets the times since the source's last event and offence, for an offence at the given time. It must be
+// called before decay is applied.
+func (src *offenderState) measurePauses(at uint32, isNew bool) {
+	src.secondsSinceEvent = int64(at) - int64(src.updatedAt)
+	if isNew {
+		src.secondsSinceEvent = math.MaxInt32
+	}
+
+	// The time since the last offence cannot be shorter than the time since the last event. It may appear so if the
+	// system clock was wrong when the offence was recorded.
+	src.secondsSinceOffence = src.secondsSinceEvent
+	if src.history != nil {
+		src.secondsSinceOffence = max(src.secondsSinceEvent, int64(at)-int64(src.history.lastOffence))
+	}
 }
 
 // classify selects the scoring rule for an offending event. The weight argument is the configured weight of the event's

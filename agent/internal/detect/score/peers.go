@@ -2,6 +2,7 @@ package score
 
 import (
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
@@ -98,8 +99,10 @@ func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now t
 	if r == nil {
 		return v, false
 	}
-	at := s.clock.seconds(now)
-	s.rules.decay(r, at, at)
+
+	t := s.clock.timingAt(now)
+	s.rules.decay(r, t.at, t.now)
+
 	if !(points > 0) { // also true for NaN
 		points = 0
 	}
@@ -107,7 +110,7 @@ func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now t
 		accepted = 0
 	}
 	if _, known := s.peers.bySource[k]; known || points+accepted > 0 {
-		s.peers.set(k, points, accepted, at)
+		s.peers.set(k, points, accepted, t.at)
 	}
 	s.sources.dirty.add(slot)
 	c := rules.CategoryDictionary
@@ -119,8 +122,10 @@ func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now t
 	if r.categoryPoints(c) < 1 && s.untrustedComplaintPoints(k, r) == 0 {
 		return v, false
 	}
+
 	offender, ok := s.offenderIn(k, source, hist)
-	if !ok || !s.evaluate(k, offender, r, hist, c, at, at, now, &v) {
+	src := offenderState{sourceRecord: r, key: k, history: hist, addr: offender}
+	if !ok || !s.evaluate(src, c, t, &v) {
 		return v, false
 	}
 	v.Offender = offender
@@ -131,20 +136,14 @@ func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now t
 // any category except brute force, and its number of accepted messages. DNSBL points are excluded, because each node
 // queries the DNSBLs itself.
 func (s *Scorer) LocalScore(source netip.Addr, now time.Time) (points, accepted float64, ok bool) {
-	if !source.IsValid() {
+	_, r, _, ok := s.decayedCopy(source, now)
+	if !ok {
 		return 0, 0, false
 	}
-	_, rec, _ := s.sources.get(s.keys.sourceKey(source))
-	if rec == nil {
-		return 0, 0, false
-	}
-	r := *rec
-	at := s.clock.seconds(now)
-	s.rules.decay(&r, at, at)
-	for _, b := range r.scores[:rules.CategoryBruteForce] {
-		points = max(points, float64(b))
-	}
-	return points, float64(max(0, -r.scores[rules.CategoryDictionary])) / pointsPerMessage, true
+
+	points = float64(max(0, slices.Max(r.scores[:rules.CategoryBruteForce])))
+	credit := max(0, -r.scores[rules.CategoryDictionary])
+	return points, float64(credit) / pointsPerMessage, true
 }
 
 // SenderCount returns the number of sources with credit for accepted mail. It scans all tracked sources.

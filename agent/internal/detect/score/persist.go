@@ -338,7 +338,10 @@ func (t *sourceTable) restore(k sourceKey, r sourceRecord, counts *offenceCounts
 	old := t.recordAt(slot)
 	t.removeHistory(old)
 	r.flags |= old.flags & (flagHasLegacyRecord | useMask)
-	t.touch(&r, r.acceptedMessages() > 0 || r.loginCredit() > 0)
+	t.touch(&r)
+	if r.hasCredit() {
+		t.setUse(&r, useProtected)
+	}
 	r.countUsage(r.acceptedMessages(), r.loginCredit())
 	*old = r
 	if counts != nil {

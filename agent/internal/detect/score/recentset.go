@@ -71,10 +71,6 @@ func (p *periodKeys) all(yield func(recentKey) bool) {
 // recentPeriod returns the number of two-week periods from the Unix epoch to the given time.
 func recentPeriod(at uint32) uint16 { return uint16(at / recentPeriodSeconds) }
 
-func newRecentSet(tag byte, earlier bloomView) recentSet {
-	return recentSet{tag: tag, earlier: earlier}
-}
-
 // isNear reports whether the keys count as recent in the given period. That includes the keys of the next period,
 // because log lines may be out of order.
 func (p *periodKeys) isNear(period uint16) bool { return p.period+1 >= period && p.period <= period+1 }

@@ -7,13 +7,11 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 )
 
-// Reset clears the offences and the block count of all sources that overlap p, and is called after an unblock. It keeps
-// their credit, and returns the number of sources that had anything to clear. If p is only part of a source, such as
-// one address in an IPv6 /64, the whole source is reset, because its next offence would otherwise block it again.
-// Unless p is a single source, Reset scans the whole table.
-func (s *Scorer) Reset(p netip.Prefix) int { return s.ResetMany([]netip.Prefix{p}) }
-
-// ResetMany is like Reset for several prefixes, but scans the table only once.
+// ResetMany clears the offences and the block count of all sources that overlap the prefixes in list, and is called
+// after an unblock. It keeps their credit, and returns the number of sources that had anything to clear.
+//
+// If a prefix is only part of a source, such as one address in an IPv6 /64, the whole source is reset, because its next
+// offence would otherwise block it again. If any prefix is wider than a source, ResetMany scans the whole table once.
 func (s *Scorer) ResetMany(list []netip.Prefix) (n int) {
 	var wide netkey.PrefixSet
 	networks := s.networks.usedSlots()

@@ -86,7 +86,7 @@ func (l *nameList) forget(hash uint64) bool {
 
 func (t *networkTable) expire(now uint32) {
 	for _, slot := range t.usedSlots() {
-		if n := &t.sets[slot/networkCacheWays][slot%networkCacheWays]; hasAge(n.updatedAt, scoreRetentionSeconds, now) {
+		if n := t.scoreAt(slot); hasAge(n.updatedAt, scoreRetentionSeconds, now) {
 			t.evictedKeys = append(t.evictedKeys, n.storeKey())
 			*n = networkScore{}
 			t.dirty.remove(slot)
@@ -129,7 +129,7 @@ func (s *Scorer) ForgetName(hash uint64) {
 }
 
 func (t *sharedAddrTable) forgetName(hash uint64) {
-	for c := range t.all() {
+	for c := range t.all {
 		before := c.distinctValues
 		for _, part := range [...]int{distinctUsers, distinctRecipients} {
 			c.distinctValues[part][0].Remove(hash)

@@ -97,18 +97,19 @@ func (cfg *Config) setDefaults() {
 	}
 }
 
-// blockSeconds returns the duration of a block in seconds, given the duration d of the first block and the number of
+// blockEnd returns the end of a block in whole seconds, given the duration d of the first block and the number of
 // earlier blocks.
-func (cfg *Config) blockSeconds(d time.Duration, repeat uint8) uint32 {
-	for ; repeat > 0 && d < cfg.MaxBlockDuration; repeat-- {
+func (cfg *Config) blockEnd(start time.Time, d time.Duration, priorBlocks uint8) time.Time {
+	for ; priorBlocks > 0 && d < cfg.MaxBlockDuration; priorBlocks-- {
 		d *= 2
 	}
-	return uint32(min(d, cfg.MaxBlockDuration) / time.Second)
+	seconds := uint32(min(d, cfg.MaxBlockDuration) / time.Second)
+	return timeFromUnix(unixSeconds(start) + seconds)
 }
 
 // isTooOld reports whether an event is too old to cause a verdict, which is the case after one half-life.
-func (cfg *Config) isTooOld(at, now uint32) bool {
-	return now > at && time.Duration(now-at)*time.Second > cfg.HalfLife
+func (cfg *Config) isTooOld(t timing) bool {
+	return t.now > t.at && time.Duration(t.now-t.at)*time.Second > cfg.HalfLife
 }
 
 const (
@@ -188,85 +189,94 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
 	if e.Kind == maillog.None || e.Kind >= maillog.NumKinds || !e.Source.IsValid() {
 		return false
 	}
-	nowSec := s.clock.seconds(now)
-	at := eventTime(e, nowSec)
-	s.lastEventAt = at
-	s.installedAt = min(s.installedAt, at)
+
+	t := s.clock.timingOf(e, now)
+	s.lastEventAt = t.at
+	s.installedAt = min(s.installedAt, t.at)
 	k := s.keys.sourceKey(e.Source)
 	h := s.keys.hash(k)
+
 	switch e.Kind {
 	case maillog.Delivered, maillog.AuthSuccess, maillog.Recipient:
-		s.observeCredit(k, h, e, at, nowSec)
+		s.observeCredit(k, h, e, t.at, t.now)
 		return false
 	case maillog.OutboundDelivery:
-		s.site.recordOutbound(h, e, at)
+		s.site.recordOutbound(h, e, t.at)
 		return false
 	case maillog.Greylisted:
-		s.observeGreylisted(k, h, e, at, nowSec)
+		s.observeGreylisted(k, h, e, t.at, t.now)
 	}
+
 	if e.RevokesDelivery && e.Submission {
 		s.CountMessage(e)
 	} else if e.RevokesDelivery {
-		s.revokeCredit(k, h, at, nowSec)
+		s.revokeCredit(k, h, t.at, t.now)
 	}
+
 	if !s.rules.affectsScore(e.Kind) {
 		s.sources.countUnscoredEvent(k, h, e)
 		return false
 	}
-	if s.keys.isMultiAddress(k) && (s.isBlockedIndividually(k, e, now) || s.isExemptIndividually(k, e.Source, now)) {
+	if s.isTreatedIndividually(k, e, now) {
 		s.lastPenalty = s.rules.penalty(rules.ForKind[e.Kind], float64(eventCount(e)))
 		return false
 	}
-	slot, r, isNew := s.sources.getOrCreate(k, h, at, false)
-	src := offenderState{
-		sourceRecord:      r,
-		key:               k,
-		hash:              h,
-		addr:              e.Source,
-		secondsSinceEvent: int64(at) - int64(r.updatedAt),
-	}
-	if isNew {
-		src.secondsSinceEvent = math.MaxInt32
-	}
-	src.secondsSinceOffence = src.secondsSinceEvent
-	if hist := s.sources.history(r); hist != nil {
-		// The time since the last offence cannot be shorter than the time since the last event. It may appear so if the
-		// system clock was wrong when the offence was recorded.
-		src.secondsSinceOffence = max(src.secondsSinceEvent, int64(at)-int64(hist.lastOffence))
-	}
-	// Network points are based on the source's score after full decay, ignoring the lower bounds at which decay
-	// normally stops.
-	decayed := r.highestScore() * float32(s.rules.penaltyDecay.factor(uint32(max(0, src.secondsSinceEvent))))
-	decayFactor := s.rules.penaltyDecay.factor(s.rules.decay(r, at, nowSec))
-	hist := s.recordOffence(slot, at)
-	src.history = hist
-	src.isOverThreshold = s.rules.reachesThreshold(float64(r.highestScore()))
+	return s.observeOffence(k, h, e, t, v)
+}
+
+// observeOffence scores an offending log event. If that leads to a verdict, it writes it to v and returns true.
+func (s *Scorer) observeOffence(k sourceKey, h uint64, e *maillog.Event, t timing, v *Verdict) bool {
+	slot, r, isNew := s.sources.getOrCreate(k, h, t.at)
+	src := offenderState{sourceRecord: r, key: k, hash: h, history: s.sources.history(r), addr: e.Source}
+	src.measurePauses(t.at, isNew)
+
+	// Network points are based on the source's score after full decay, ignoring the floors.
+	pause := uint32(max(0, src.secondsSinceEvent))
+	fullyDecayed := r.highestScore() * float32(s.rules.penaltyDecay.factor(pause))
+
+	// Bring the record up to the time of the event, and select the rule.
+	late := s.rules.decay(r, t.at, t.now)
+	src.history = s.recordOffence(slot, t.at)
+	before := r.highestScore()
+	src.isOverThreshold = s.rules.reachesThreshold(float64(before))
 	o := s.site.classify(src, e, s.cfg.Weights[e.Kind])
 	s.lastRule = o.rule
 	s.lastPenalty = s.rules.penalty(o.rule, o.multiplier) + s.rules.penalty(o.rapidRetryRule, float64(o.rapidRetries))
-	before := r.highestScore()
-	hist.addEvents(e.Kind, o.eventCount)
-	oldScores := r.scores
-	category := s.rules.applyRule(r, hist, o.rule, o.multiplier, decayFactor)
-	// A rule that is configured with zero points has no category. Offences during a block, as in its trials, do not undo
-	// lowerFloorsAfterBlock.
-	if o.raisesFloor && category >= rules.CategoryProtocol && !s.isBlocked(k, e.Source, defaultCause[category].Scope(), now) {
-		s.rules.moveFloor(r, category, r.scores[category]-oldScores[category])
-	}
-	if o.rapidRetries > 0 {
-		category = s.rules.applyRule(r, hist, o.rapidRetryRule, float64(o.rapidRetries), decayFactor)
-	}
+
+	src.history.addEvents(e.Kind, o.eventCount)
+	category := s.addPenalty(src, &o, s.rules.penaltyDecay.factor(late), t.systemNow)
 	if s.keys.isMultiAddress(k) {
-		hist.setOffender(e.Source)
+		src.history.setOffender(e.Source)
 	}
+
 	var forNetwork float32
 	if !o.loginRepeatedInNetwork {
-		forNetwork = networkPoints(decayed, r.highestScore()-before, o.loginNewToNetwork)
+		forNetwork = networkPoints(fullyDecayed, r.highestScore()-before, o.loginNewToNetwork)
 	}
-	if s.evaluateNetworks(k, r, hist, forNetwork, o.name, at, nowSec, now, v) {
-		return true
+	return s.evaluateNetworks(src, forNetwork, o.name, t, v) || s.evaluate(src, category, t, v)
+}
+
+// addPenalty adds the points of an offence to the scores of its source, and returns their category.
+func (s *Scorer) addPenalty(src offenderState, o *offence, decayFactor float64, now time.Time) rules.Category {
+	r := src.sourceRecord
+	oldScores := r.scores
+	category := s.rules.applyRule(r, src.history, o.rule, o.multiplier, decayFactor)
+
+	// A rule that is configured with zero points has no category. Offences during a block, as in its trials, do not
+	// undo lowerFloorsAfterBlock.
+	raisesFloor := o.raisesFloor && category >= rules.CategoryProtocol
+	if raisesFloor && !s.isBlocked(src.key, src.addr, defaultCause[category].Scope(), now) {
+		s.rules.moveFloor(r, category, r.scores[category]-oldScores[category])
 	}
-	return s.evaluate(k, e.Source, r, hist, category, at, nowSec, now, v)
+
+	if o.rapidRetries > 0 {
+		category = s.rules.applyRule(r, src.history, o.rapidRetryRule, float64(o.rapidRetries), decayFactor)
+	}
+	return category
+}
+
+func (s *Scorer) isPrefixBlocked(p netip.Prefix, scope block.Scope, now time.Time) bool {
+	return s.cfg.Blocked != nil && s.cfg.Blocked(p, scope, now)
 }
 
 func (s *Scorer) isExempt(p netip.Prefix, now time.Time) bool {
@@ -281,22 +291,30 @@ func (s *Scorer) WasServerFault() bool { return s.lastRule == rules.RecentRecipi
 
 // evaluate checks whether a source has reached the block threshold. If so, it writes the verdict to v and returns true.
 // The category argument is the category of the source's latest offence.
-func (s *Scorer) evaluate(
-	k sourceKey, offender netip.Addr, r *sourceRecord, hist *offenceHistory, category rules.Category, at, nowSec uint32, now time.Time, v *Verdict,
-) bool {
-	category, points := s.decidingScore(k, r, category)
-	if !s.rules.reachesThreshold(points) || s.cfg.isTooOld(at, nowSec) {
+func (s *Scorer) evaluate(src offenderState, category rules.Category, t timing, v *Verdict) bool {
+	r := src.sourceRecord
+	category, points := s.decidingScore(src.key, r, category)
+	if !s.rules.reachesThreshold(points) || s.cfg.isTooOld(t) {
 		return false
 	}
-	cause := s.blockCause(k, r, hist, category)
-	p := s.keys.prefix(k)
-	scope := hist.blockScope(cause)
-	if s.isBlocked(k, offender, scope, now) {
+
+	cause := s.blockCause(src.key, r, src.history, category)
+	scope := src.history.blockScope(cause)
+	if s.isBlocked(src.key, src.addr, scope, t.systemNow) {
 		return false
 	}
-	*v = Verdict{Prefix: p, Source: p, Cause: cause, Scope: scope, Since: now, PriorBlocks: int(r.priorBlocks)}
-	v.Until = timeFromUnix(unixSeconds(now) + s.cfg.blockSeconds(s.cfg.BlockDuration, r.priorBlocks))
-	s.fillEvidence(k, r, hist, &v.Evidence)
+
+	prefix := s.keys.prefix(src.key)
+	*v = Verdict{
+		Prefix:      prefix,
+		Source:      prefix,
+		Cause:       cause,
+		Scope:       scope,
+		Since:       t.systemNow,
+		Until:       s.cfg.blockEnd(t.systemNow, s.cfg.BlockDuration, r.priorBlocks),
+		PriorBlocks: int(r.priorBlocks),
+	}
+	s.fillEvidence(src.key, r, src.history, &v.Evidence)
 	return true
 }
 

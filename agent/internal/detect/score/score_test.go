@@ -259,7 +259,10 @@ func TestSamplesKeepFirstAndRecentLines(t *testing.T) {
 	for i := range 5000 {
 		s.Add(netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32), []byte("x"))
 	}
-	if s.Get(p) != nil || len(s.byPrefix) != maxSamplePrefixes || s.lru.Len() != maxSamplePrefixes {
-		t.Errorf("%d prefixes", len(s.byPrefix))
+	if got := s.Get(p); got != nil {
+		t.Errorf("after 5000 other prefixes, Get(%s) = %q, want nil", p, got)
+	}
+	if got := s.byPrefix.Len(); got != maxSamplePrefixes {
+		t.Errorf("there are samples for %d prefixes, want %d", got, maxSamplePrefixes)
 	}
 }

@@ -3,7 +3,6 @@ package score
 import (
 	"encoding/binary"
 	"fmt"
-	"iter"
 	"math"
 	"slices"
 
@@ -136,13 +135,11 @@ func (t *sharedAddrTable) get(k sourceKey) *sharedAddr {
 	return &t.entries[i]
 }
 
-// all returns an iterator over all entries.
-func (t *sharedAddrTable) all() iter.Seq[*sharedAddr] {
-	return func(yield func(*sharedAddr) bool) {
-		for i := range t.entries {
-			if !yield(&t.entries[i]) {
-				return
-			}
+// all yields the entries.
+func (t *sharedAddrTable) all(yield func(*sharedAddr) bool) {
+	for i := range t.entries {
+		if !yield(&t.entries[i]) {
+			return
 		}
 	}
 }
@@ -174,7 +171,7 @@ func (t *sharedAddrTable) add(c sharedAddr, now uint32) *sharedAddr {
 // evict removes the eighth of the candidates with the lowest rank.
 func (t *sharedAddrTable) evict(now uint32, isCandidate func(*sharedAddr) bool) {
 	ranks := make([]uint64, 0, len(t.entries))
-	for c := range t.all() {
+	for c := range t.all {
 		if isCandidate(c) {
 			ranks = append(ranks, c.rank(now))
 		}
@@ -189,7 +186,7 @@ func (t *sharedAddrTable) evict(now uint32, isCandidate func(*sharedAddr) bool) 
 func (t *sharedAddrTable) removeFunc(remove func(*sharedAddr) bool) {
 	clear(t.index)
 	left := t.entries[:0]
-	for c := range t.all() {
+	for c := range t.all {
 		if !remove(c) {
 			t.index[t.keys.hash(c.key)] = len(left)
 			left = append(left, *c)

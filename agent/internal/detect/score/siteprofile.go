@@ -40,16 +40,17 @@ func (s *siteProfile) init(k keyCodec, isKnownClient func(netip.Addr) bool) {
 	s.isKnownClient = isKnownClient
 	s.sharedAddrs.init(k)
 
-	plain := func(tag byte) bloomView { return bloomView{&s.storedFilters, tag, false} }
-	confirmed := func(tag byte) bloomView { return bloomView{&s.storedFilters, tag, true} }
-	s.recipients = newRecentSet('r', confirmed('r'))
-	s.domains = newRecentSet('d', plain('r'))
-	s.formerRecipients = newRecentSet('f', confirmed('f'))
-	s.formerDomains = newRecentSet('g', plain('f'))
-	s.legitimateNetworks = newRecentSet('n', plain('m'))
-	s.logins = newRecentSet('m', confirmed('m'))
-	s.rejectedNames = newRecentSet('l', plain('l'))
-	s.correspondents.progress = newRecentSet('w', plain('w'))
+	plain := func(tag byte) bloomView { return bloomView{stored: &s.storedFilters, tag: tag} }
+	confirmed := func(tag byte) bloomView { return bloomView{stored: &s.storedFilters, tag: tag, isConfirmed: true} }
+
+	s.recipients = recentSet{tag: 'r', earlier: confirmed('r')}
+	s.domains = recentSet{tag: 'd', earlier: plain('r')}
+	s.formerRecipients = recentSet{tag: 'f', earlier: confirmed('f')}
+	s.formerDomains = recentSet{tag: 'g', earlier: plain('f')}
+	s.legitimateNetworks = recentSet{tag: 'n', earlier: plain('m')}
+	s.logins = recentSet{tag: 'm', earlier: confirmed('m')}
+	s.rejectedNames = recentSet{tag: 'l', earlier: plain('l')}
+	s.correspondents.progress = recentSet{tag: 'w', earlier: plain('w')}
 }
 
 func (s *siteProfile) recentSets() []*recentSet {
@@ -150,7 +151,7 @@ func (s *siteProfile) networkExemptionReason(p netip.Prefix, scope block.Scope, 
 			return s.exemptionReason(k, scope, at, false)
 		}
 	}
-	for c := range s.sharedAddrs.all() {
+	for c := range s.sharedAddrs.all {
 		if !c.hasManyUsers() && !c.isRelay() {
 			continue
 		}
@@ -190,13 +191,11 @@ type Exemption struct {
 
 // Exemptions returns the sources that are currently exempt from automatic blocks. It omits the MX hosts of the local
 // domains, because the caller supplied those through SetOwnMX.
-func (s *Scorer) Exemptions(now time.Time) []Exemption {
-	return s.site.exemptions(s.clock.seconds(now))
-}
+func (scorer *Scorer) Exemptions(now time.Time) (list []Exemption) {
+	s, at := &scorer.site, scorer.clock.seconds(now)
 
-func (s *siteProfile) exemptions(at uint32) (list []Exemption) {
 	seen := map[sourceKey]bool{}
-	for c := range s.sharedAddrs.all() {
+	for c := range s.sharedAddrs.all {
 		if c.isRelay() && !c.onlyTriesUnknownRecipients(at) {
 			seen[c.key] = true
 			list = append(list, Exemption{s.keys.prefix(c.key), "the many senders whose mail it delivers", false})
@@ -210,7 +209,7 @@ func (s *siteProfile) exemptions(at uint32) (list []Exemption) {
 			}
 		}
 	}
-	for c := range s.sharedAddrs.all() {
+	for c := range s.sharedAddrs.all {
 		if c.hasManyUsers() && !seen[c.key] {
 			list = append(list, Exemption{s.keys.prefix(c.key), "the many users who log in from it", true})
 		}

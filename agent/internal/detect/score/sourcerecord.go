@@ -2,7 +2,6 @@ package score
 
 import (
 	"math"
-	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
@@ -116,22 +115,3 @@ func (r *sourceRecord) highestScore() (points float32) {
 
 // eventCount returns the number of events that a log line represents.
 func eventCount(e *maillog.Event) int { return min(max(e.Count, 1), maxEventsPerLine) }
-
-// eventTime returns when an event occurred, in Unix seconds. An event with a timestamp in the future is treated as
-// occurring now.
-func eventTime(e *maillog.Event, now uint32) uint32 {
-	if at := unixSeconds(e.Time); !e.Time.IsZero() && at <= now+maxClockSkew {
-		return at
-	}
-	return now
-}
-
-// unixSeconds returns t in Unix seconds, clamped to fit in 32 bits.
-func unixSeconds(t time.Time) uint32 { return uint32(min(max(t.Unix(), 1), math.MaxUint32-1<<20)) }
-
-func timeFromUnix(sec uint32) time.Time {
-	if sec == 0 {
-		return time.Time{}
-	}
-	return time.Unix(int64(sec), 0).UTC()
-}

@@ -58,12 +58,6 @@ func (t *sourceTable) keyAt(slot int) sourceKey {
 	return k
 }
 
-// indexEntry returns the hash table entry for a slot. It holds the slot number plus one in the low bits, and part of
-// the key's hash h in the high bits.
-func (t *sourceTable) indexEntry(h uint64, slot int) uint32 {
-	return uint32(h)<<t.slotBits | uint32(slot+1)
-}
-
 // find returns the index position and the slot of a key. If the key is missing, pos is the position at which to insert
 // it.
 func (t *sourceTable) find(k sourceKey, h uint64) (pos, slot int, ok bool) {
@@ -103,7 +97,6 @@ func (t *sourceTable) get(k sourceKey) (slot int, r *sourceRecord, hist *offence
 
 // insert creates a record for a key that is not in the table, and returns its slot.
 func (t *sourceTable) insert(k sourceKey, at uint32) int {
-	h := t.keys.hash(k)
 	slot := t.usedSlots
 	if t.usedSlots == t.capacity {
 		slot = t.evict(at)
@@ -121,9 +114,16 @@ func (t *sourceTable) insert(k sourceKey, at uint32) int {
 		}
 	}
 	t.setRecord(slot, k, sourceRecord{key: k.hi, updatedAt: at, namesClearedDay: uint8(at / 86400)})
-	pos, _, _ := t.find(k, h)
-	t.index[pos] = t.indexEntry(h, slot)
+	t.setIndex(k, slot)
 	return slot
+}
+
+// setIndex makes the index entry of a key refer to a slot. The entry holds the slot number plus one in the low bits,
+// and part of the key's hash in the high bits.
+func (t *sourceTable) setIndex(k sourceKey, slot int) {
+	h := t.keys.hash(k)
+	pos, _, _ := t.find(k, h)
+	t.index[pos] = uint32(h)<<t.slotBits | uint32(slot+1)
 }
 
 // growIndex doubles the size of the hash index. It rehashes all used slots except the last, so it must be called after
@@ -135,15 +135,7 @@ func (t *sourceTable) growIndex() {
 	}
 	t.index = make([]uint32, n)
 	for slot := range t.usedSlots - 1 {
-		h := t.keys.hash(t.keyAt(slot))
-		i := bucketIndex(h, n)
-		for t.index[i] != 0 {
-			i++
-			if i == n {
-				i = 0
-			}
-		}
-		t.index[i] = t.indexEntry(h, slot)
+		t.setIndex(t.keyAt(slot), slot)
 	}
 }
 
@@ -164,19 +156,21 @@ func (t *sourceTable) vacate(slot int) {
 func (t *sourceTable) remove(slot int) {
 	t.vacate(slot)
 	t.usedSlots--
-	if last := t.usedSlots; slot != last {
-		k := t.keyAt(last)
-		h := t.keys.hash(k)
-		pos, _, _ := t.find(k, h)
-		t.index[pos] = t.indexEntry(h, slot)
-		t.setRecord(slot, k, *t.recordAt(last))
-		if hist := t.history(t.recordAt(slot)); hist != nil {
-			hist.slot = uint32(slot)
-		}
-		if t.dirty.has(last) {
-			t.dirty.remove(last)
-			t.dirty.add(slot)
-		}
+	last := t.usedSlots
+	if slot == last {
+		return
+	}
+
+	k := t.keyAt(last)
+	t.setIndex(k, slot)
+	t.setRecord(slot, k, *t.recordAt(last))
+
+	if hist := t.history(t.recordAt(slot)); hist != nil {
+		hist.slot = uint32(slot)
+	}
+	if t.dirty.has(last) {
+		t.dirty.remove(last)
+		t.dirty.add(slot)
 	}
 }
 
@@ -214,14 +208,14 @@ func (t *sourceTable) removeFromIndex(k sourceKey) {
 }
 
 // getOrCreate returns the slot and record of a source, marks the source as recently used, and reports whether it is
-// new. Set legitimate for accepted mail or a login, which protects the source from eviction.
-func (t *sourceTable) getOrCreate(k sourceKey, h uint64, at uint32, legitimate bool) (slot int, r *sourceRecord, isNew bool) {
+// new.
+func (t *sourceTable) getOrCreate(k sourceKey, h uint64, at uint32) (slot int, r *sourceRecord, isNew bool) {
 	_, slot, found := t.find(k, h)
 	if !found {
 		slot = t.insert(k, at)
 	}
 	r = t.recordAt(slot)
-	t.touch(r, legitimate)
+	t.touch(r)
 	t.dirty.add(slot)
 	return slot, r, !found
 }

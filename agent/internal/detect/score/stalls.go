@@ -29,22 +29,19 @@ func (s *Scorer) ObserveStall(stall Stall, now time.Time) (v Verdict, ok bool) {
 	case stall.NoServerName:
 		rule = rules.StalledNoName
 	}
-	at := s.clock.seconds(now)
-	k := s.keys.sourceKey(stall.Source)
-	h := s.keys.hash(k)
-	slot, r, _ := s.sources.getOrCreate(k, h, at, false)
-	s.rules.decay(r, at, at)
-	hist := s.recordOffence(slot, at)
-	hist.setOffender(stall.Source)
-	before := r.highestScore()
-	s.rules.applyRule(r, hist, rule, 1, 1)
 
-	// The servers of one provider, or the users of one mobile network, may all be slow for the same reason.
-	var forNetwork float32
+	t := s.clock.timingAt(now)
+	src := s.startOffence(stall.Source, t)
+	before := src.highestScore()
+	s.rules.applyRule(src.sourceRecord, src.history, rule, 1, 1)
+
+	// Only clients without a server name count against their network. The servers of one provider, or the users of
+	// one mobile network, may all be slow for the same reason.
 	if rule == rules.StalledNoName {
-		forNetwork = networkPoints(before, r.highestScore()-before, false)
+		ok = s.evaluateIncrease(src, before, rules.CategoryProtocol, t, &v)
+	} else {
+		ok = s.evaluate(src, rules.CategoryProtocol, t, &v)
 	}
-	ok = s.evaluateNetworks(k, r, hist, forNetwork, 0, at, at, now, &v) || s.evaluate(k, stall.Source, r, hist, rules.CategoryProtocol, at, at, now, &v)
 	return v, ok
 }
 
@@ -59,16 +56,11 @@ func (s *Scorer) ObserveStorm(e *maillog.Event, now time.Time) (v Verdict, ok bo
 		return v, false
 	}
 
-	nowSec := s.clock.seconds(now)
-	at := eventTime(e, nowSec)
-	k := s.keys.sourceKey(e.Source)
-	slot, r, _ := s.sources.getOrCreate(k, s.keys.hash(k), at, false)
-	s.rules.decay(r, at, nowSec)
-	hist := s.recordOffence(slot, at)
-	hist.setOffender(e.Source)
-	s.rules.applyRule(r, hist, rule, 1, 1)
+	t := s.clock.timingOf(e, now)
+	src := s.startOffence(e.Source, t)
+	s.rules.applyRule(src.sourceRecord, src.history, rule, 1, 1)
 
-	ok = s.evaluate(k, e.Source, r, hist, rules.CategoryProtocol, at, nowSec, now, &v)
+	ok = s.evaluate(src, rules.CategoryProtocol, t, &v)
 	return v, ok
 }
 

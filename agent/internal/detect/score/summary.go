@@ -7,6 +7,7 @@ import (
 	"math"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
@@ -95,20 +96,41 @@ func (r *SummaryRule) isPenalty() bool {
 // them. Stored blocks and older peers rely on these values, so they must remain those of release 0.3.0 even if
 // rules.Defaults changes. Rules that are not listed imply zero points.
 var impliedPoints = [rules.Count][rules.NumCategories]float32{
-	rules.UnknownRecipient: rules.PointsIn(rules.CategoryDictionary, 10), rules.UnknownWithValidRecipient: rules.PointsIn(rules.CategoryDictionary, 5), rules.FormerRecipient: rules.PointsIn(rules.CategoryDictionary, 3),
-	rules.BounceToUnknown: rules.PointsIn(rules.CategoryDictionary, 0.5), rules.UnknownFromCorrespondent: rules.PointsIn(rules.CategoryDictionary, 0.5), rules.BounceBurst: rules.PointsIn(rules.CategoryDictionary, 5),
-	rules.Spamtrap: rules.PointsIn(rules.CategoryDictionary, 1000), rules.RapidRecipientRetry: rules.PointsIn(rules.CategoryDictionary, 5), rules.RecipientLoggedLate: rules.PointsIn(rules.CategoryDictionary, 8),
+	rules.UnknownRecipient:          {rules.CategoryDictionary: 10},
+	rules.UnknownWithValidRecipient: {rules.CategoryDictionary: 5},
+	rules.FormerRecipient:           {rules.CategoryDictionary: 3},
+	rules.BounceToUnknown:           {rules.CategoryDictionary: 0.5},
+	rules.UnknownFromCorrespondent:  {rules.CategoryDictionary: 0.5},
+	rules.BounceBurst:               {rules.CategoryDictionary: 5},
+	rules.Spamtrap:                  {rules.CategoryDictionary: 1000},
+	rules.RapidRecipientRetry:       {rules.CategoryDictionary: 5},
+	rules.RecipientLoggedLate:       {rules.CategoryDictionary: 8},
 
-	rules.Spam: rules.PointsIn(rules.CategorySpam, 10), rules.DNSBLListed: rules.PointsIn(rules.CategorySpam, 1), rules.Complaint: rules.PointsIn(rules.CategorySpam, 5),
+	rules.Spam:        {rules.CategorySpam: 10},
+	rules.DNSBLListed: {rules.CategorySpam: 1},
+	rules.Complaint:   {rules.CategorySpam: 5},
 
-	rules.Pregreet: rules.PointsIn(rules.CategoryProtocol, 50), rules.RelayAttempt: rules.PointsIn(rules.CategoryProtocol, 25), rules.RelaySameDomain: rules.PointsIn(rules.CategoryProtocol, 12),
-	rules.RelayFormerDomain: rules.PointsIn(rules.CategoryProtocol, 1), rules.TooManyErrors: rules.PointsIn(rules.CategoryProtocol, 20), rules.ProtocolError: rules.PointsIn(rules.CategoryProtocol, 10),
-	rules.MissingPTR: rules.PointsIn(rules.CategoryProtocol, 1), rules.PTRRejected: rules.PointsIn(rules.CategoryProtocol, 1), rules.HeloRejected: rules.PointsIn(rules.CategoryProtocol, 1),
-	rules.SenderRejected: rules.PointsIn(rules.CategoryProtocol, 1), rules.RateLimit: rules.PointsIn(rules.CategoryProtocol, 0.5), rules.AuthNotOffered: rules.PointsIn(rules.CategoryProtocol, 2),
-	rules.CustomWeight: rules.PointsIn(rules.CategoryProtocol, 1), rules.ViolationForgiven: rules.PointsIn(rules.CategoryProtocol, -1),
+	rules.Pregreet:          {rules.CategoryProtocol: 50},
+	rules.RelayAttempt:      {rules.CategoryProtocol: 25},
+	rules.RelaySameDomain:   {rules.CategoryProtocol: 12},
+	rules.RelayFormerDomain: {rules.CategoryProtocol: 1},
+	rules.TooManyErrors:     {rules.CategoryProtocol: 20},
+	rules.ProtocolError:     {rules.CategoryProtocol: 10},
+	rules.MissingPTR:        {rules.CategoryProtocol: 1},
+	rules.PTRRejected:       {rules.CategoryProtocol: 1},
+	rules.HeloRejected:      {rules.CategoryProtocol: 1},
+	rules.SenderRejected:    {rules.CategoryProtocol: 1},
+	rules.RateLimit:         {rules.CategoryProtocol: 0.5},
+	rules.AuthNotOffered:    {rules.CategoryProtocol: 2},
+	rules.CustomWeight:      {rules.CategoryProtocol: 1},
+	rules.ViolationForgiven: {rules.CategoryProtocol: -1},
 
-	rules.AuthBeforeTLS: rules.PointsIn(rules.CategoryBruteForce, 2), rules.FailedLogin: rules.PointsIn(rules.CategoryBruteForce, 15), rules.FailedLoginNoName: rules.PointsIn(rules.CategoryBruteForce, 0.7),
-	rules.RapidLoginRetry: rules.PointsIn(rules.CategoryBruteForce, 5), rules.LoginSuccess: rules.PointsIn(rules.CategoryBruteForce, -20), rules.MistypedPassword: rules.PointsIn(rules.CategoryBruteForce, -15),
+	rules.AuthBeforeTLS:     {rules.CategoryBruteForce: 2},
+	rules.FailedLogin:       {rules.CategoryBruteForce: 15},
+	rules.FailedLoginNoName: {rules.CategoryBruteForce: 0.7},
+	rules.RapidLoginRetry:   {rules.CategoryBruteForce: 5},
+	rules.LoginSuccess:      {rules.CategoryBruteForce: -20},
+	rules.MistypedPassword:  {rules.CategoryBruteForce: -15},
 
 	rules.PeerScore:                 {rules.CategoryDictionary: 1, rules.CategorySpam: 1, rules.CategoryProtocol: 1},
 	rules.MessageAccepted:           {rules.CategoryDictionary: -24, rules.CategorySpam: -20, rules.CategoryProtocol: -15},
@@ -265,27 +287,28 @@ func (sm *Summary) IsMainlyForStalls() bool {
 	return len(sm.Rules) == 0 || slices.Contains(stallRules, sm.Rules[0].Rule)
 }
 
+const maxReasonRules = 3
+
 // Reason names the three rules that contributed the most points, such as "unknown-recipient 12x, trap 1x". It omits
 // rules that only cancel credit.
 func (sm *Summary) Reason() string {
 	if sm.BruteForceSources > 0 {
 		return "guessed-account"
 	}
-	b := make([]byte, 0, 64)
-	for i := range sm.Rules[:min(3, len(sm.Rules))] {
-		r := &sm.Rules[i]
+
+	var parts []string
+	for _, r := range sm.Rules[:min(maxReasonRules, len(sm.Rules))] {
 		if !r.isPenalty() {
 			break
 		}
-		if len(b) > 0 {
-			b = append(b, ", "...)
-		}
-		b = append(b, r.Rule.String()...)
+
+		part := r.Rule.String()
 		if r.Times > 0 {
-			b = append(strconv.AppendUint(append(b, ' '), uint64(r.Times), 10), 'x')
+			part += " " + strconv.Itoa(r.Times) + "x"
 		}
+		parts = append(parts, part)
 	}
-	return string(b)
+	return strings.Join(parts, ", ")
 }
 
 // Breakdown returns the points of the summary's category, itemized by rule.
