@@ -87,21 +87,25 @@ func (b Breakdown) Describe() string {
 // A scoreSnapshot is a copy of a source's scores and offence history. A verdict carries one, so that the per-rule
 // Breakdowns need to be computed only when they are displayed.
 type scoreSnapshot struct {
-	rules                   *[rules.Count]rules.Def // rule definitions; nil if the snapshot is empty
-	scores                  [rules.NumCategories]float32
-	dnsblPoints, peerPoints float32 // points from DNSBLs and from peers
-	complaintPoints         float32 // points from user complaints
-	reporterCount           uint32
+	rules   *[rules.Count]rules.Def // rule definitions; nil if the snapshot is empty
+	scores  [rules.NumCategories]float32
+	history offenceCounts
+
+	dnsblPoints     float32
+	peerPoints      float32
+	complaintPoints float32
+	reporterCount   uint32 // users who have complained
+
 	// ignoredCredit is added to the spam score to cancel all points other than those from user complaints. It is
 	// nonzero only if complaints alone determine the score.
 	ignoredCredit float32
-	history       offenceCounts
 }
 
 // addComplaints adds user complaints to the evidence. If complaintsOnly is true, the complaints determine the spam
 // score and all other points are disregarded.
 func (e *Evidence) addComplaints(c *complaintRecord, points float64, complaintsOnly bool) {
 	e.Counts[maillog.Complaint] = c.reporterCount
+
 	last := timeFromUnix(c.updatedAt)
 	if e.First.IsZero() {
 		e.First = last
@@ -109,12 +113,13 @@ func (e *Evidence) addComplaints(c *complaintRecord, points float64, complaintsO
 	if last.After(e.Last) {
 		e.Last = last
 	}
-	x := &e.snapshot
-	x.complaintPoints = float32(points)
-	x.reporterCount = c.reporterCount
+
+	snapshot := &e.snapshot
+	snapshot.complaintPoints = float32(points)
+	snapshot.reporterCount = c.reporterCount
 	if complaintsOnly {
-		x.ignoredCredit = -x.scores[rules.CategorySpam] - x.dnsblPoints
-		x.peerPoints = 0
+		snapshot.ignoredCredit = -snapshot.scores[rules.CategorySpam] - snapshot.dnsblPoints
+		snapshot.peerPoints = 0
 	}
 }
 
@@ -126,8 +131,7 @@ func (s *scoreSnapshot) localPoints(c rules.Category) float32 {
 	return s.scores[c]
 }
 
-// highestCategory returns the category with the highest score. Categories that are numbered above the last argument are
-// ignored.
+// highestCategory returns the category with the highest score. It ignores the categories after last.
 func (s *scoreSnapshot) highestCategory(last rules.Category) (best rules.Category) {
 	for c := range last + 1 {
 		if s.localPoints(c) > s.localPoints(best) {
@@ -152,11 +156,13 @@ func (e *Evidence) Breakdowns() (all Breakdowns) {
 	if e.snapshot.rules == nil {
 		return nil
 	}
+
 	for c := range rules.NumCategories {
 		if sum := e.snapshot.breakdown(c); sum.Points != 0 || len(sum.Rules) > 0 {
 			all = append(all, sum)
 		}
 	}
+
 	slices.SortStableFunc(all, func(a, b Breakdown) int { return cmp.Compare(b.Points, a.Points) })
 	return all
 }
@@ -167,21 +173,30 @@ func (s *scoreSnapshot) breakdown(c rules.Category) Breakdown {
 		Points:   math.Round(float64(s.localPoints(c) + s.peerPointsFor(c))),
 		Initial:  math.Round(float64(s.initialPoints(c))),
 	}
+
 	left := sum.Points - sum.Initial
 	for rule := range rules.Count {
 		points, times := s.rulePoints(rule, c)
-		// Events without points are listed in one category.
-		isAboutRecipients := rule == rules.RecentRecipient || rule == rules.GreylistedRecipient || rule == rules.OffsetRecipient
-		isListed := isAboutRecipients && c == rules.CategoryDictionary ||
-			rule == rules.RepeatedMistake && c == s.categoryOfRepeats()
-		if points != 0 || isListed && times > 0 {
-			item := BreakdownItem{rule.String(), uint32(times), roundToTenths(float64(points))}
+		if points != 0 || times > 0 && s.listsWithoutPoints(rule, c) {
+			item := BreakdownItem{Rule: rule.String(), Times: uint32(times), Points: roundToTenths(float64(points))}
 			sum.Rules = append(sum.Rules, item)
 			left -= item.Points
 		}
 	}
+
 	sum.Decayed = roundToTenths(left)
 	return sum
+}
+
+// listsWithoutPoints reports whether category c lists the events of a rule that adds no points.
+func (s *scoreSnapshot) listsWithoutPoints(rule rules.Rule, c rules.Category) bool {
+	switch rule {
+	case rules.RecentRecipient, rules.GreylistedRecipient, rules.OffsetRecipient:
+		return c == rules.CategoryDictionary
+	case rules.RepeatedMistake:
+		return c == s.categoryOfRepeats()
+	}
+	return false
 }
 
 // categoryOfRepeats returns the category that lists the repeats without points. Their number is not kept by category.
@@ -193,7 +208,8 @@ func (s *scoreSnapshot) categoryOfRepeats() rules.Category {
 	return highest
 }
 
-func roundToTenths(points float64) float64 { return float64(int64(math.Round(10*points))) / 10 } // never negative zero
+// roundToTenths never returns negative zero.
+func roundToTenths(points float64) float64 { return float64(int64(math.Round(10*points))) / 10 }
 
 // initialPoints returns the score of a category before the first offence on record.
 func (s *scoreSnapshot) initialPoints(c rules.Category) float32 {
@@ -208,6 +224,7 @@ func (s *scoreSnapshot) initialPoints(c rules.Category) float32 {
 func (s *scoreSnapshot) rulePoints(rule rules.Rule, c rules.Category) (points float32, times int) {
 	times = int(s.history.ruleCounts[rule])
 	points = s.rules[rule].Points[c] * float32(times)
+
 	switch {
 	case rule == rules.Complaint && c == rules.CategorySpam:
 		return s.complaintPoints, int(s.reporterCount)
@@ -219,8 +236,8 @@ func (s *scoreSnapshot) rulePoints(rule rules.Rule, c rules.Category) (points fl
 		return points + s.dnsblPoints, int(s.history.eventCounts[maillog.DNSBLReject])
 	case rule == rules.DNSBLListed && c == rules.CategorySpam:
 		return s.dnsblPoints, 0
-	case rule == rules.MissingPTR || rule == rules.CustomWeight || rule == rules.ViolationForgiven: // these count points
-		return points, 0
+	case rule == rules.MissingPTR, rule == rules.CustomWeight, rule == rules.ViolationForgiven:
+		return points, 0 // the history counts the points of these rules
 	}
 	return points, times
 }
@@ -228,6 +245,6 @@ func (s *scoreSnapshot) rulePoints(rule rules.Rule, c rules.Category) (points fl
 // Reason returns the names of the rules that contributed the most points to the highest category score. See
 // [Summary.Reason].
 func (e *Evidence) Reason() string {
-	g := e.Summary()
-	return g.Reason()
+	summary := e.Summary()
+	return summary.Reason()
 }

@@ -7,6 +7,12 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// The scorer keeps times as Unix seconds in 32 bits.
+const (
+	secondsPerHour = 3600
+	secondsPerDay  = 24 * secondsPerHour
+)
+
 // A clock converts readings of the system clock to the trusted time, by which the scorer dates and ages its records.
 // Verdicts and their evidence use the system clock, because the block table does.
 type clock struct {
@@ -21,6 +27,7 @@ func (c *clock) seconds(now time.Time) uint32 {
 	if c.trustedNow == nil {
 		return unixSeconds(now)
 	}
+
 	if now != c.reading {
 		c.reading = now
 		c.offset = c.trustedNow(now).Sub(now)

@@ -28,7 +28,7 @@ type complaintRecord struct {
 
 const (
 	// complaintTTL is how long the complaints about a source affect its score, in seconds after the latest complaint.
-	complaintTTL = 86400
+	complaintTTL = secondsPerDay
 	// maxTrustedComplaintPenalty caps the points that complaints add to a trusted source, as a fraction of the block
 	// threshold.
 	maxTrustedComplaintPenalty = 0.5
@@ -53,9 +53,10 @@ func (t *complaintTable) lookup(k sourceKey, at uint32) (c complaintRecord, poin
 	if !ok || at > c.updatedAt+complaintTTL {
 		return complaintRecord{}, 0
 	}
+
 	points = float64(c.weight * t.rules.defs[rules.Complaint].Points[rules.CategorySpam])
-	if maxPoints := maxTrustedComplaintPenalty * t.rules.cfg.Threshold; c.trusted && points > maxPoints {
-		points = maxPoints
+	if c.trusted {
+		points = min(points, maxTrustedComplaintPenalty*t.rules.cfg.Threshold)
 	}
 	return c, points
 }
@@ -66,6 +67,7 @@ func (t *complaintTable) set(k sourceKey, c complaintRecord) {
 		delete(t.bySource, k)
 		return
 	}
+
 	if t.bySource == nil {
 		t.bySource = map[sourceKey]complaintRecord{}
 	}
@@ -134,7 +136,9 @@ func (s *Scorer) untrustedComplaintPoints(k sourceKey, r *sourceRecord) float64 
 
 // blockCause returns the cause to record for a block in category c.
 func (s *Scorer) blockCause(k sourceKey, r *sourceRecord, hist *offenceHistory, c rules.Category) block.Cause {
-	if _, points := s.complaints.lookup(k, r.updatedAt); c == rules.CategorySpam && points > 0 && points >= r.categoryPoints(rules.CategorySpam) {
+	_, points := s.complaints.lookup(k, r.updatedAt)
+	complaintsDominate := points > 0 && points >= r.categoryPoints(rules.CategorySpam)
+	if c == rules.CategorySpam && complaintsDominate {
 		return block.Complaint
 	}
 	return hist.dominantCause(&s.rules.defs, c, r.dnsblPoints)

@@ -52,23 +52,27 @@ func (c *correspondentTracker) recordOutbound(host uint64, user, domain, at uint
 	if last, ok := c.lastInbound.Get(domain); ok && at-last < replyWindowSeconds {
 		return
 	}
+
 	if c.contains(host, at) {
 		for n := range uint64(minCorrespondentUsers) { // re-add the host's keys so that they do not expire
 			c.progress.add(progressKey(host, countKeyOffset+n+1), at)
 		}
 		return
 	}
+
 	byUser := progressKey(host, uint64(user))
-	onDay := progressKey(host, dayKeyOffset+uint64(at/86400))
+	onDay := progressKey(host, dayKeyOffset+uint64(at/secondsPerDay))
 	if c.progress.has(byUser, at) || c.progress.has(onDay, at) {
 		return
 	}
 	c.progress.add(byUser, at)
 	c.progress.add(onDay, at)
-	n := uint64(1)
-	for ; n < minCorrespondentUsers && c.progress.has(progressKey(host, countKeyOffset+n), at); n++ {
+
+	users := uint64(1)
+	for users < minCorrespondentUsers && c.progress.has(progressKey(host, countKeyOffset+users), at) {
+		users++
 	}
-	c.progress.add(progressKey(host, countKeyOffset+n), at)
+	c.progress.add(progressKey(host, countKeyOffset+users), at)
 }
 
 // contains reports whether enough local users have sent mail to a host to make it a correspondent. The keys for

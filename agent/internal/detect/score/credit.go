@@ -16,28 +16,28 @@ func (s *Scorer) observeCredit(k sourceKey, h uint64, e *maillog.Event, at, now 
 		s.CountMessage(e)
 		return
 	}
+
 	s.site.sharedAddrs.observe(k, e, at, now)
 	if e.Kind == maillog.Recipient {
-		s.site.recordRecipient(e, at)
-		if _, slot, found := s.sources.find(k, h); found {
-			r := s.sources.recordAt(slot)
-			decayFactor := s.rules.creditDecay.factor(s.rules.decay(r, at, now))
-			s.rules.creditRecipient(r, s.sources.history(r), e, decayFactor)
-			s.sources.dirty.add(slot)
-		}
+		s.observeRecipient(k, h, e, at, now)
 		return
 	}
+
 	_, r, _ := s.sources.getOrCreate(k, h, at)
 	s.sources.setUse(r, useProtected)
-	decayFactor := s.rules.creditDecay.factor(s.rules.decay(r, at, now))
+	late := s.rules.decay(r, at, now)
+	decayFactor := s.rules.creditDecay.factor(late)
+
 	hadLogin := r.flags&flagLoginToday != 0
 	s.lastEventWasFirstOfDay = r.markFirstOfDay(e, at)
 	s.site.recordLegitimate(k, e, at)
+
 	hist := s.sources.history(r)
 	n := eventCount(e)
 	if e.Kind == maillog.Delivered || e.WithMessage {
 		r.countUsage(uint32(n), 0)
 	}
+
 	if e.Kind == maillog.AuthSuccess {
 		r.countUsage(0, uint32(n))
 		dailyUsers := 0
@@ -47,9 +47,24 @@ func (s *Scorer) observeCredit(k sourceKey, h uint64, e *maillog.Event, at, now 
 		s.rules.creditLogin(r, hist, e, dailyUsers, decayFactor)
 		return
 	}
+
 	s.site.volume.add(k, uint32(n), at, now)
 	s.site.correspondents.recordInbound(uint32(e.User), at)
 	s.rules.creditMail(r, hist, n, decayFactor)
+}
+
+// observeRecipient records the delivery of an accepted message to a local recipient.
+func (s *Scorer) observeRecipient(k sourceKey, h uint64, e *maillog.Event, at, now uint32) {
+	s.site.recordRecipient(e, at)
+	_, slot, found := s.sources.find(k, h)
+	if !found {
+		return
+	}
+
+	r := s.sources.recordAt(slot)
+	late := s.rules.decay(r, at, now)
+	s.rules.creditRecipient(r, s.sources.history(r), e, s.rules.creditDecay.factor(late))
+	s.sources.dirty.add(slot)
 }
 
 // CountMessage updates the message count of a source for mail that earns no credit.
@@ -61,6 +76,7 @@ func (s *Scorer) CountMessage(e *maillog.Event) {
 	if !found {
 		return
 	}
+
 	r := s.sources.recordAt(slot)
 	if e.RevokesDelivery {
 		r.messageCount -= min(1, r.messageCount)
@@ -89,6 +105,7 @@ func (s *Scorer) revokeCredit(k sourceKey, h uint64, at, now uint32) {
 func (rs *ruleSet) creditMail(r *sourceRecord, hist *offenceHistory, count int, decayFactor float64) {
 	rs.forgiveViolations(r, hist)
 	r.clearFloor(rules.CategoryProtocol)
+
 	n := float64(count)
 	full := min(n, max(0, maxAdvanceCredits-float64(r.mailAwaitingRecipient)))
 	rs.applyRule(r, hist, rules.MessageAccepted, full, decayFactor)
@@ -102,14 +119,17 @@ func (rs *ruleSet) forgiveViolations(r *sourceRecord, hist *offenceHistory) {
 	if hist == nil || r.scores[rules.CategoryProtocol] <= 0 {
 		return
 	}
-	left := -float32(hist.ruleCounts[rules.ViolationForgiven])
+
+	forgivable := -float32(hist.ruleCounts[rules.ViolationForgiven])
 	for rule, n := range hist.ruleCounts {
 		if rs.defs[rule].IsForgivable {
-			left += rs.defs[rule].Points[rules.CategoryProtocol] * float32(n)
+			forgivable += rs.defs[rule].Points[rules.CategoryProtocol] * float32(n)
 		}
 	}
-	if off := min(left, r.scores[rules.CategoryProtocol], maxForgivenPerMessage); off >= 1 {
-		rs.applyRule(r, hist, rules.ViolationForgiven, float64(off), 1)
+
+	forgiven := min(forgivable, r.scores[rules.CategoryProtocol], maxForgivenPerMessage)
+	if forgiven >= 1 {
+		rs.applyRule(r, hist, rules.ViolationForgiven, float64(forgiven), 1)
 	}
 }
 
@@ -118,20 +138,23 @@ func (rs *ruleSet) forgiveViolations(r *sourceRecord, hist *offenceHistory) {
 // of the credit that was given for the message.
 func (rs *ruleSet) creditRecipient(r *sourceRecord, hist *offenceHistory, e *maillog.Event, decayFactor float64) {
 	isNew := r.addRecipient(e)
-	hadLess := r.mailAwaitingRecipient > maxAdvanceCredits
-	same := rules.SameRecipient
+	lackedAdvance := r.mailAwaitingRecipient > maxAdvanceCredits
+	repeatRule := rules.SameRecipient
 	if r.recipients.Len() >= minRegularRecipientBits {
-		same = rules.RegularRecipient
+		repeatRule = rules.RegularRecipient
 	}
+
 	switch {
-	case isNew && (hadLess || r.mailAwaitingRecipient == 0):
+	case isNew && (lackedAdvance || r.mailAwaitingRecipient == 0):
 		rs.applyRule(r, hist, rules.NewRecipient, 1, decayFactor)
 	case isNew || r.mailAwaitingRecipient == 0:
-	case hadLess:
+		// The credit was given in advance, or there is none to cancel.
+	case lackedAdvance:
 		rs.applyRule(r, hist, rules.RecipientLoggedLate, 1, decayFactor)
 	default:
-		rs.applyRule(r, hist, same, 1, decayFactor)
+		rs.applyRule(r, hist, repeatRule, 1, decayFactor)
 	}
+
 	r.mailAwaitingRecipient -= min(1, r.mailAwaitingRecipient)
 }
 

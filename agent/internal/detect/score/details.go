@@ -54,6 +54,7 @@ func appendDetails(b []byte, r *sourceRecord, hist *offenceHistory) []byte {
 	if hist == nil && !hasCounts {
 		return nil
 	}
+
 	le := binary.LittleEndian
 	b = append(b, detailsVersion)
 	b = le.AppendUint32(b, r.updatedAt)
@@ -62,12 +63,14 @@ func appendDetails(b []byte, r *sourceRecord, hist *offenceHistory) []byte {
 	if hist == nil {
 		return b
 	}
+
 	b = le.AppendUint16(b, hist.loginNames)
 	b = append(b, packFlags(hist.hasAddress, false))
 	b = le.AppendUint64(b, hist.lastAddress)
 	b = le.AppendUint32(b, hist.names.overflowedAt)
 	b = le.AppendUint32(b, hist.names.replacedAt)
 	b = le.AppendUint64(b, uint64(hist.names.earlierNames))
+
 	for _, n := range hist.names.all() {
 		b = le.AppendUint32(b, n.hash)
 		b = le.AppendUint32(b, n.triedAt)
@@ -80,35 +83,41 @@ func appendDetails(b []byte, r *sourceRecord, hist *offenceHistory) []byte {
 // LoadDetails completes a source that Load has restored. It must be called for each legacy record, after all calls of
 // Load. It ignores the records that LoadLegacy reads.
 func (s *Scorer) LoadDetails(key, val []byte) error {
-	sourceKey, ok := bytes.CutPrefix(key, detailsKeyPrefix)
+	storedKey, ok := bytes.CutPrefix(key, detailsKeyPrefix)
 	if !ok {
 		return nil
 	}
-	t := &s.sources
-	k, err := t.keys.parseKey(sourceKey)
-	slot, found := t.lookup(k)
-	if err != nil || !found { // an earlier release has deleted the source, or the IPv6 prefix length has changed
-		t.expiredKeys = append(t.expiredKeys, string(key))
+
+	table := &s.sources
+	k, err := table.keys.parseKey(storedKey)
+	slot, found := table.lookup(k)
+	if err != nil || !found {
+		// An earlier release has deleted the source, or the IPv6 prefix length has changed.
+		table.expiredKeys = append(table.expiredKeys, string(key))
 		return nil
 	}
-	r := t.recordAt(slot)
+
+	r := table.recordAt(slot)
 	r.hasStoredDetails = true
 	if !isValidDetails(val) {
-		t.dirty.add(slot)
+		table.dirty.add(slot)
 		return fmt.Errorf("%w: malformed details", errInvalidRecord)
 	}
+
 	le := binary.LittleEndian
 	messages := le.Uint32(val[5:])
 	logins := le.Uint16(val[9:])
-	hist := t.history(r)
+
+	hist := table.history(r)
 	historyDetails := val[storedCountsSize:]
 	isCurrent := le.Uint32(val[1:]) == r.updatedAt && (hist != nil) == (len(historyDetails) > 0)
 	if !isCurrent { // an earlier release has changed the source
 		r.messageCount = max(r.messageCount, messages)
 		r.loginCount = max(r.loginCount, logins)
-		t.dirty.add(slot)
+		table.dirty.add(slot)
 		return nil
 	}
+
 	r.messageCount = messages
 	r.loginCount = logins
 	if hist != nil {
@@ -118,9 +127,13 @@ func (s *Scorer) LoadDetails(key, val []byte) error {
 }
 
 func isValidDetails(val []byte) bool {
+	if len(val) == 0 || len(val) > maxDetailsSize || val[0] != detailsVersion {
+		return false
+	}
+
 	namesSize := len(val) - storedCountsSize - storedHistoryDetailsSize
-	hasWholeNames := namesSize >= 0 && namesSize%storedNameSize == 0 && len(val) <= maxDetailsSize
-	return (len(val) == storedCountsSize || hasWholeNames) && val[0] == detailsVersion
+	hasWholeNames := namesSize >= 0 && namesSize%storedNameSize == 0
+	return len(val) == storedCountsSize || hasWholeNames
 }
 
 func (h *offenceHistory) parseDetails(b []byte) {
@@ -133,16 +146,17 @@ func (h *offenceHistory) parseDetails(b []byte) {
 		replacedAt:   le.Uint32(b[15:]),
 		earlierNames: sketch.Hashes64(le.Uint64(b[19:])),
 	}
+
 	for b = b[storedHistoryDetailsSize:]; len(b) > 0; b = b[storedNameSize:] {
-		n := triedName{
+		name := triedName{
 			hash:      le.Uint32(b),
 			triedAt:   le.Uint32(b[4:]),
 			recipient: le.Uint16(b[8:]),
 			kind:      nameKind(b[10]),
 			runLen:    b[11],
 		}
-		n.penalized, n.counted = unpackFlags(b[12])
-		h.names.names[h.names.len] = n
+		name.penalized, name.counted = unpackFlags(b[12])
+		h.names.names[h.names.len] = name
 		h.names.len++
 	}
 }

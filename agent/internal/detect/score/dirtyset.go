@@ -7,23 +7,23 @@ type dirtySet []uint64
 
 func newDirtySet(slots int) dirtySet { return make(dirtySet, (slots+63)/64) }
 
-func (c dirtySet) add(i int)      { c[i/64] |= 1 << (i % 64) }
-func (c dirtySet) has(i int) bool { return c[i/64]&(1<<(i%64)) != 0 }
-func (c dirtySet) remove(i int)   { c[i/64] &^= 1 << (i % 64) }
+func (s dirtySet) add(slot int)      { s[slot/64] |= 1 << (slot % 64) }
+func (s dirtySet) has(slot int) bool { return s[slot/64]&(1<<(slot%64)) != 0 }
+func (s dirtySet) remove(slot int)   { s[slot/64] &^= 1 << (slot % 64) }
 
-func (c dirtySet) len() (n int) {
-	for _, w := range c {
-		n += bits.OnesCount64(w)
+func (s dirtySet) len() (n int) {
+	for _, word := range s {
+		n += bits.OnesCount64(word)
 	}
 	return n
 }
 
 // drain calls fn for each slot in the set, in order, and empties the set.
-func (c dirtySet) drain(fn func(i int)) {
-	for i, w := range c {
-		for ; w != 0; w &= w - 1 {
-			fn(i*64 + bits.TrailingZeros64(w))
+func (s dirtySet) drain(fn func(slot int)) {
+	for i, word := range s {
+		for ; word != 0; word &= word - 1 { // clear the lowest bit
+			fn(i*64 + bits.TrailingZeros64(word))
 		}
-		c[i] = 0
+		s[i] = 0
 	}
 }

@@ -47,13 +47,16 @@ func (t *sourceTable) evict(now uint32) int {
 	if t.protected > t.capacity*3/4 {
 		t.unprotect(t.protected-t.capacity*5/8, now) // more than necessary, because it scans the whole table
 	}
+
 	for {
 		slot := t.clockHand
 		t.clockHand++
 		if t.clockHand == t.capacity {
 			t.clockHand = 0
 		}
-		switch r := t.recordAt(slot); r.use() {
+
+		r := t.recordAt(slot)
+		switch r.use() {
 		case useRecent:
 			t.setUse(r, useIdle)
 		case useIdle:
@@ -72,8 +75,10 @@ func (r *sourceRecord) creditRank(now uint32) int {
 	for _, points := range r.scores {
 		credit -= min(0, float64(points))
 	}
+
 	halvings := float64(now-min(now, r.updatedAt)) / creditHalfLife.Seconds()
-	return int(min(max(4*(math.Log2(1+credit)-halvings), 0), creditRanks-1))
+	rank := 4 * (math.Log2(1+credit) - halvings)
+	return int(min(max(rank, 0), creditRanks-1))
 }
 
 // unprotect takes the protection from the n protected sources with the lowest rank.
@@ -86,6 +91,8 @@ func (t *sourceTable) unprotect(n int, now uint32) {
 			networks.Add(r.key)
 		}
 	}
+
+	// Rank the sources by their credit. Those in crowded networks rank below all others.
 	ranks := make([]uint8, len(slots))
 	var perRank [2 * creditRanks]int // number of sources with each rank
 	for i, slot := range slots {
@@ -96,10 +103,13 @@ func (t *sourceTable) unprotect(n int, now uint32) {
 		}
 		perRank[ranks[i]]++
 	}
-	for rank, count := range perRank { // reduce perRank to the numbers of sources that lose their protection
+
+	// Reduce perRank to the numbers of sources that lose their protection.
+	for rank, count := range perRank {
 		perRank[rank] = min(count, n)
 		n -= perRank[rank]
 	}
+
 	for i, slot := range slots {
 		if perRank[ranks[i]] > 0 {
 			perRank[ranks[i]]--

@@ -19,20 +19,24 @@ type Evidence struct {
 	Score     float64 `json:"score"` // points in the highest-scoring category
 	Threshold float64 `json:"threshold"`
 	Counts    Counts  `json:"counts"` // number of events of each kind since the source's first offence
+
 	// Accepted is the number of messages accepted from the source, less those that were then rejected or discarded.
 	// Like Logins, it covers the whole time for which the source has had a score.
 	Accepted uint32 `json:"accepted"`
 	Logins   uint32 `json:"logins,omitempty"` // successful logins; 65535 means that many or more
+
 	// Offenders is the number of offending hosts or subnets in a network. It is set only in a verdict on a network.
 	Offenders  int    `json:"parts,omitempty"`
 	LoginNames int    `json:"names,omitempty"`  // distinct login names that failed
 	Stalls     uint32 `json:"stalls,omitempty"` // sessions that were closed in a flood because they made no progress
 	Storms     uint32 `json:"storms,omitempty"` // storms of fruitless sessions or rejections
-	Lists      string `json:"lists,omitempty"`  // DNSBLs that list the source, if they led to the verdict
+
+	Lists string `json:"lists,omitempty"` // DNSBLs that list the source, if they led to the verdict
 	// ListNumbers identifies the DNSBLs that added points to the score. See [dnslist.ListNumber].
-	ListNumbers []uint16  `json:"list_numbers,omitempty"`
-	First       time.Time `json:"first,omitzero"` // time of the first offence, in whole seconds
-	Last        time.Time `json:"last,omitzero"`
+	ListNumbers []uint16 `json:"list_numbers,omitempty"`
+
+	First time.Time `json:"first,omitzero"` // time of the first offence, in whole seconds
+	Last  time.Time `json:"last,omitzero"`
 	// BruteForceSources is the approximate number of addresses in a distributed brute-force attack on one account. It
 	// is set if a failed login to that account was the only reason for the verdict.
 	BruteForceSources int `json:"guessed_from,omitempty"`
@@ -60,14 +64,15 @@ func (c Counts) MarshalJSON() ([]byte, error) { return json.Marshal(c.ByName()) 
 
 // UnmarshalJSON decodes the output of MarshalJSON, ignoring unknown kinds.
 func (c *Counts) UnmarshalJSON(b []byte) error {
-	var m map[string]uint32
-	if err := json.Unmarshal(b, &m); err != nil {
+	var byName map[string]uint32
+	if err := json.Unmarshal(b, &byName); err != nil {
 		return err
 	}
+
 	*c = Counts{}
-	for name, n := range m {
-		if k, ok := maillog.ParseKind(name); ok {
-			c[k] = n
+	for name, n := range byName {
+		if kind, ok := maillog.ParseKind(name); ok {
+			c[kind] = n
 		}
 	}
 	return nil
@@ -223,8 +228,13 @@ func (s *Scorer) fillEvidence(k sourceKey, r *sourceRecord, hist *offenceHistory
 		Accepted:  r.messageCount,
 		Logins:    uint32(r.loginCount),
 	}
-	e.snapshot = scoreSnapshot{rules: &s.rules.defs, scores: r.scores, dnsblPoints: r.dnsblPoints}
-	e.snapshot.peerPoints = float32(s.peers.netPoints(k, r.updatedAt))
+
+	e.snapshot = scoreSnapshot{
+		rules:       &s.rules.defs,
+		scores:      r.scores,
+		dnsblPoints: r.dnsblPoints,
+		peerPoints:  float32(s.peers.netPoints(k, r.updatedAt)),
+	}
 	if hist != nil {
 		e.addCounts(&hist.offenceCounts)
 		s.clock.toSystemTime(e)
@@ -232,8 +242,10 @@ func (s *Scorer) fillEvidence(k sourceKey, r *sourceRecord, hist *offenceHistory
 	} else {
 		e.snapshot.history.initialScores = r.scores
 	}
+
 	if c, points := s.complaints.lookup(k, r.updatedAt); c.reporterCount > 0 {
-		e.addComplaints(&c, points, points > 0 && !c.trusted && score == points)
+		complaintsOnly := points > 0 && !c.trusted && score == points
+		e.addComplaints(&c, points, complaintsOnly)
 	}
 }
 

@@ -5,9 +5,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// A new sender earns no credit while its valid recipients are greylisted, but its unknown recipients are rejected at once.
-// A greylisted recipient that is known to exist therefore offsets about as many of them as its credit would. The offset is
-// no credit, so it does not make the sender known.
+// A new sender earns no credit while its valid recipients are greylisted, but its unknown recipients are rejected at
+// once. A greylisted recipient that is known to exist therefore offsets about as many of them as its credit would. The
+// offset is no credit, so it does not make the sender known.
 
 const offsetsPerRecipient = 2
 
@@ -17,7 +17,11 @@ const greylistedSalt = 0x67726579
 // observeGreylisted counts a greylisted recipient if it is known to exist and is new for the source.
 func (s *Scorer) observeGreylisted(k sourceKey, h uint64, e *maillog.Event, at, now uint32) {
 	exists := e.OrigRecipient != 0 && s.site.recipients.has(nameKey(e.OrigRecipient), at)
-	if !exists || s.site.rejectedNames.isFull() || s.site.recordReject(e.OrigRecipient, uint32(h)^greylistedSalt, at) {
+	if !exists || s.site.rejectedNames.isFull() {
+		return
+	}
+	isRetry := s.site.recordReject(e.OrigRecipient, uint32(h)^greylistedSalt, at)
+	if isRetry {
 		return
 	}
 

@@ -34,7 +34,7 @@ type offenceCounts struct {
 
 const (
 	// periodGapSeconds is the time without an offence that ends a period of offences, unless points are left.
-	periodGapSeconds = 86400
+	periodGapSeconds = secondsPerDay
 	// minVisiblePoints is the lowest score that is not displayed as zero.
 	minVisiblePoints = 0.5
 )
@@ -59,12 +59,13 @@ func (s *Scorer) recordOffence(slot int, at uint32) *offenceHistory {
 	switch {
 	case hist == nil:
 		hist = s.sources.addHistory(slot, at)
-	case hist.lastOffence+periodGapSeconds >= at:
+	case hist.lastOffence+periodGapSeconds >= at: // the period continues
 	case r.highestScore() < minVisiblePoints:
 		hist.restart(r, at)
 	default:
 		hist.dropDecayedRules(r)
 	}
+
 	hist.firstOffence = min(hist.firstOffence, at)
 	hist.lastOffence = max(hist.lastOffence, at)
 	hist.decayFloor = max(r.decayFloorPercent[0], r.decayFloorPercent[1])
@@ -104,7 +105,8 @@ func (h *offenceHistory) setOffender(a netip.Addr) {
 // addRule records that a rule matched the given number of times. It does nothing on a nil history.
 func (h *offenceHistory) addRule(rule rules.Rule, times float64) {
 	if h != nil && times > 0 {
-		h.ruleCounts[rule] = uint16(min(math.MaxUint16, float64(h.ruleCounts[rule])+max(1, math.Round(times))))
+		count := float64(h.ruleCounts[rule]) + max(1, math.Round(times))
+		h.ruleCounts[rule] = uint16(min(count, math.MaxUint16))
 	}
 }
 
@@ -116,28 +118,37 @@ func (h *offenceHistory) addEvents(k maillog.Kind, n int) {
 }
 
 // dominantCause returns the block cause of the rule that contributed the most points to category c. The history does
-// not record DNSBL points, so the caller passes them as listedPoints.
-func (h *offenceHistory) dominantCause(defs *[rules.Count]rules.Def, c rules.Category, listedPoints float32) block.Cause {
+// not record DNSBL points, so the caller passes them as listed.
+func (h *offenceHistory) dominantCause(defs *[rules.Count]rules.Def, c rules.Category, listed float32) block.Cause {
+
 	cause := defaultCause[c]
 	maxPoints := float32(0)
-	if c == rules.CategorySpam && listedPoints > 0 {
+	if c == rules.CategorySpam && listed > 0 {
 		cause = defs[rules.DNSBLListed].Cause
-		maxPoints = listedPoints
+		maxPoints = listed
 	}
+
 	if h == nil {
 		return cause
 	}
 	if c == rules.CategoryProtocol && h.ruleCounts[rules.StormSubmission] > 0 {
 		return block.Flood // any other cause would leave the stormed ports open
 	}
-	for i, n := range h.ruleCounts {
-		if p := defs[i].Points[c] * float32(n); p > maxPoints && defs[i].Cause != block.NoCause {
-			cause = defs[i].Cause
-			maxPoints = p
+
+	for rule, n := range h.ruleCounts {
+		def := &defs[rule]
+		if points := def.Points[c] * float32(n); points > maxPoints && def.Cause != block.NoCause {
+			cause = def.Cause
+			maxPoints = points
 		}
 	}
 	return cause
 }
 
 // defaultCause is the block cause of each category for a source without an offenceHistory.
-var defaultCause = [rules.NumCategories]block.Cause{rules.CategoryDictionary: block.Dictionary, rules.CategorySpam: block.ProtocolAbuse, rules.CategoryProtocol: block.ProtocolAbuse, rules.CategoryBruteForce: block.AuthBrute}
+var defaultCause = [rules.NumCategories]block.Cause{
+	rules.CategoryDictionary: block.Dictionary,
+	rules.CategorySpam:       block.ProtocolAbuse,
+	rules.CategoryProtocol:   block.ProtocolAbuse,
+	rules.CategoryBruteForce: block.AuthBrute,
+}

@@ -17,13 +17,14 @@ type historyID uint16
 
 const (
 	historiesPerChunk = 64
+	minHistories      = 256
 	sourcesPerHistory = 32 // ratio of the capacities of the sourceTable and the historyCache
 	// activeSeconds is how long after its last offence a history is preferred to those of slow attackers.
-	activeSeconds = 3600
+	activeSeconds = secondsPerHour
 )
 
 func (c *historyCache) init(sources int) {
-	c.capacity = min(max(256, sources/sourcesPerHistory), math.MaxUint16)
+	c.capacity = min(max(minHistories, sources/sourcesPerHistory), math.MaxUint16)
 }
 
 // get returns the history with the given ID, or nil for zero.
@@ -41,6 +42,7 @@ func (c *historyCache) allocate() historyID {
 		c.free = c.free[:last]
 		return id
 	}
+
 	if c.used == c.capacity {
 		return 0
 	}
@@ -66,10 +68,11 @@ func (c *historyCache) leastNeeded(now uint32) (victim *offenceHistory) {
 // evictionPriority ranks a history; higher values are kept longer. Active offenders come first. The others are ranked
 // by the time at which their points will be gone.
 func (h *offenceHistory) evictionPriority(now uint32) uint64 {
+	const activePriority = 1 << 33 // exceeds any time
 	if !hasAge(h.lastOffence, activeSeconds, now) {
-		return 1<<33 + uint64(h.lastOffence)
+		return activePriority + uint64(h.lastOffence)
 	}
-	return uint64(h.lastOffence) + uint64(h.decayFloor)*86400/floorDecayPerDay
+	return uint64(h.lastOffence) + uint64(h.decayFloor)*secondsPerDay/floorDecayPerDay
 }
 
 // history returns the offenceHistory of a source, or nil if it has none.
@@ -86,10 +89,12 @@ func (t *sourceTable) addHistory(slot int, at uint32) *offenceHistory {
 		}
 		id = t.histories.allocate()
 	}
+
 	r := t.recordAt(slot)
 	hist := t.histories.get(id)
 	*hist = offenceHistory{slot: uint32(slot), names: newNameList(r, at)}
 	hist.restart(r, at)
+
 	r.historyID = id
 	r.flags |= flagHadHistory
 	return hist

@@ -31,7 +31,8 @@ const (
 	legacyDeliveriesSize = 4 + 4 + 16
 	legacyFlagHeld       = 1 << 6
 
-	legacyNetworkKeyTag = 'w' // byte that marks a network's record in the state file keys of release 0.1.0
+	legacyNetworkKeyTag  = 'w' // byte that marks a network's record in the state file keys of release 0.1.0
+	minLegacyNetworkSize = 20
 )
 
 // LoadLegacy restores a record in the format of 0.1.0, which holds a source's credit, offences and number of blocks.
@@ -39,15 +40,17 @@ func (s *Scorer) LoadLegacy(key, val []byte) error {
 	if len(key) < 2 || key[0] != auxKeyPrefix {
 		return s.sources.loadLegacy(key, val)
 	}
-	switch name, k := key[1], key[2:]; {
-	case name == volumeKeyTag && len(k) == 1:
-		return s.site.volume.load(k[0], val)
-	case name == sharedAddrKeyTag:
-		return s.site.sharedAddrs.load(k, val)
-	case name == recentSetKeyTag:
-		return s.site.loadRecentKeys(k, val)
-	case name == legacyNetworkKeyTag && len(k) == 9 && len(val) > 19:
-		return s.networks.loadLegacy(k, val)
+
+	tag, rest := key[1], key[2:]
+	switch {
+	case tag == volumeKeyTag && len(rest) == 1:
+		return s.site.volume.load(rest[0], val)
+	case tag == sharedAddrKeyTag:
+		return s.site.sharedAddrs.load(rest, val)
+	case tag == recentSetKeyTag:
+		return s.site.loadRecentKeys(rest, val)
+	case tag == legacyNetworkKeyTag && len(rest) == networkKeySize && len(val) >= minLegacyNetworkSize:
+		return s.networks.loadLegacy(rest, val)
 	}
 	return nil // details are read by LoadDetails, and other record types, such as warnings, are no longer used
 }
@@ -57,6 +60,7 @@ func (t *sourceTable) loadLegacy(key, val []byte) error {
 	if err != nil {
 		return err
 	}
+
 	r, err := parseLegacyRecord(k, val)
 	if err != nil {
 		return err
@@ -65,6 +69,7 @@ func (t *sourceTable) loadLegacy(key, val []byte) error {
 	if err != nil {
 		return err
 	}
+
 	t.restore(k, r, hist)
 	return nil
 }
@@ -73,27 +78,36 @@ func parseLegacyRecord(k sourceKey, val []byte) (sourceRecord, error) {
 	if len(val) < legacyFixedSize || val[0] != legacyVersion {
 		return sourceRecord{}, fmt.Errorf("%w: unsupported version", errInvalidRecord)
 	}
+
 	le := binary.LittleEndian
 	float := func(at int) float32 { return math.Float32frombits(le.Uint32(val[at:])) }
 	points := float(9)
-	fails := float(17)
-	mails := float(21)
+	failures := float(17)
+	messages := float(21)
 	logins := float(25)
-	for _, v := range [...]float32{points, fails, mails, logins} {
+	for _, v := range [...]float32{points, failures, messages, logins} {
 		if !(v >= 0 && v <= 1e9) {
 			return sourceRecord{}, fmt.Errorf("%w: value %v is out of range", errInvalidRecord, v)
 		}
 	}
+
 	r := sourceRecord{key: k.hi, updatedAt: le.Uint32(val[1:]), priorBlocks: val[47], flags: flagHasLegacyRecord}
 	if !isValidTime(r.updatedAt) {
 		return sourceRecord{}, fmt.Errorf("%w: invalid timestamp", errInvalidRecord)
 	}
-	if until := le.Uint32(val[5:]); until != 0 && val[48]&legacyFlagHeld == 0 && r.priorBlocks < math.MaxUint8 {
+	until := le.Uint32(val[5:])
+	wasBlocked := until != 0 && val[48]&legacyFlagHeld == 0
+	if wasBlocked && r.priorBlocks < math.MaxUint8 {
 		r.priorBlocks++
 	}
+
 	// Release 0.1.0 counted only a tenth of the messages in a burst until the burst ended, so add the other nine
 	// tenths.
-	mails += 0.9 * float32(max(0, int(le.Uint16(val[37:]))-30))
+	const burstStart = 30
+	acceptedNow := int(le.Uint16(val[37:]))
+	messages += 0.9 * float32(max(0, acceptedNow-burstStart))
+
+	// The record has two shares of the points, each with a cause.
 	for i, at := range [...]int{41, 43} {
 		part := points * float32(le.Uint16(val[at:])) / math.MaxUint16
 		switch block.Cause(val[45+i]) {
@@ -106,14 +120,16 @@ func parseLegacyRecord(k sourceKey, val []byte) (sourceRecord, error) {
 			r.scores[rules.CategoryProtocol] += part
 		}
 	}
-	r.scores[rules.CategoryBruteForce] = 20 * (fails - logins)
+
+	r.scores[rules.CategoryBruteForce] = 20 * (failures - logins)
 	for _, c := range [...]rules.Category{rules.CategoryDictionary, rules.CategorySpam} {
-		r.scores[c] += mails * rules.Defaults[rules.MessageAccepted].Points[c]
+		r.scores[c] += messages * rules.Defaults[rules.MessageAccepted].Points[c]
 	}
 	for c := range r.scores {
-		r.scores[c] = min(max(r.scores[c], minScore), 1e6)
+		r.scores[c] = min(max(r.scores[c], minScore), maxScore)
 	}
-	r.namesClearedDay = uint8(r.updatedAt / 86400)
+
+	r.namesClearedDay = uint8(r.updatedAt / secondsPerDay)
 	return r, nil
 }
 
@@ -126,21 +142,27 @@ func (r *sourceRecord) parseLegacyHistory(val []byte) (*offenceCounts, error) {
 	if n == 0 && len(rest) == 0 {
 		return nil, nil
 	}
+
 	size := 8 + 3*n + 8
-	if n == 0 || len(rest) != size && len(rest) != size+legacyDeliveriesSize {
+	hasValidSize := len(rest) == size || len(rest) == size+legacyDeliveriesSize
+	if n == 0 || !hasValidSize {
 		return nil, fmt.Errorf("%w: wrong length", errInvalidRecord)
 	}
+
 	hist := &offenceCounts{firstOffence: le.Uint32(rest), lastOffence: le.Uint32(rest[4:]), initialScores: r.scores}
 	if hist.firstOffence == 0 || hist.lastOffence < hist.firstOffence {
 		return nil, fmt.Errorf("%w: invalid timestamps", errInvalidRecord)
 	}
+
 	for i := range n {
-		c := rest[8+3*i:]
-		if !maillog.Kind(c[0]).Has(maillog.Counted) {
+		entry := rest[8+3*i:]
+		kind := maillog.Kind(entry[0])
+		if !kind.Has(maillog.Counted) {
 			return nil, fmt.Errorf("%w: unknown event kind", errInvalidRecord)
 		}
-		hist.eventCounts[c[0]] = le.Uint16(c[1:])
+		hist.eventCounts[kind] = le.Uint16(entry[1:])
 	}
+
 	r.triedNames = sketch.Hashes64(le.Uint64(rest[len(rest)-8:]))
 	if len(rest) > size {
 		seen := rest[8+3*n+8:]
@@ -150,19 +172,19 @@ func (r *sourceRecord) parseLegacyHistory(val []byte) (*offenceCounts, error) {
 }
 
 // loadLegacy restores the block count of a network from a 0.1.0 record.
-func (t *networkTable) loadLegacy(k, b []byte) error {
-	n := networkScore{
-		prefixKey:   binary.BigEndian.Uint64(k[1:]),
-		prefixLen:   k[0],
-		priorBlocks: b[1],
-		updatedAt:   binary.LittleEndian.Uint32(b[15:]),
+func (t *networkTable) loadLegacy(key, val []byte) error {
+	priorBlocks := val[1]
+	if until := binary.LittleEndian.Uint32(val[11:]); until != 0 {
+		priorBlocks++
 	}
-	if until := binary.LittleEndian.Uint32(b[11:]); until != 0 {
-		n.priorBlocks++
-	}
-	if n.priorBlocks == 0 {
+	if priorBlocks == 0 {
 		return nil
 	}
-	v := binary.LittleEndian.AppendUint32([]byte{networkVersion, n.priorBlocks}, n.updatedAt)
-	return t.load(k, append(v, make([]byte, storedNetworkSize-len(v))...))
+
+	converted := make([]byte, storedNetworkSize)
+	converted[0] = networkVersion
+	converted[1] = priorBlocks
+	copy(converted[2:], val[15:19]) // updatedAt
+	return t.load(key, converted)
+
 }

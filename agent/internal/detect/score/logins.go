@@ -47,6 +47,7 @@ func (s *Scorer) IsNewLoginName(e *maillog.Event) bool {
 	if r != nil {
 		now = max(now, r.updatedAt)
 	}
+
 	if s.site.logins.has(s.site.loginKey(k, e.User), now) {
 		return false
 	}
@@ -58,74 +59,84 @@ func (s *Scorer) IsNewLoginName(e *maillog.Event) bool {
 	if hist != nil {
 		names = hist.names
 	}
+	if names.index(loginName, uint32(e.User>>32), now) >= 0 {
+		return false
+	}
+
 	src := offenderState{sourceRecord: r, key: k, hash: s.keys.hash(k)}
-	return names.index(loginName, uint32(e.User>>32), now) < 0 && !s.site.triedBeforeList(src, &names, loginName, e.User, now)
+	return !s.site.triedBeforeList(src, &names, loginName, e.User, now)
 }
 
 // classifyFailedLogin selects the scoring rule for a failed login, and stores it in o.
-func (s *siteProfile) classifyFailedLogin(o *offence, r offenderState, e *maillog.Event) {
+func (s *siteProfile) classifyFailedLogin(o *offence, src offenderState, e *maillog.Event) {
 	o.rapidRetryRule = rules.RapidLoginRetry
 	switch {
 	case e.PasswordUnchecked:
-		o.classifyAuthNotOffered(r, e)
+		o.classifyAuthNotOffered(src, e)
 	case e.User == 0:
-		s.classifyNamelessFailure(o, r)
+		s.classifyNamelessFailure(o, src)
 	default:
-		s.classifyNamedFailure(o, r, e)
+		s.classifyNamedFailure(o, src, e)
 	}
 }
 
 // classifyAuthNotOffered selects the scoring rule for an AUTH command that was sent although the server did not offer
 // AUTH. No password was checked, so the attempt does not count as brute force, and a resulting block closes only port
 // 25.
-func (o *offence) classifyAuthNotOffered(r offenderState, e *maillog.Event) {
+func (o *offence) classifyAuthNotOffered(src offenderState, e *maillog.Event) {
 	if !e.Submission {
 		o.rule = rules.AuthNotOffered
 		o.raisesFloor = true
 		return
 	}
+
 	o.rule = rules.AuthBeforeTLS
-	if r.secondsSinceOffence >= burstGapSeconds { // an isolated attempt probably comes from a mail client without TLS
-		o.multiplier = 0
+	if src.secondsSinceOffence >= burstGapSeconds {
+		o.multiplier = 0 // an isolated attempt probably comes from a mail client without TLS
 	}
 }
 
 // classifyNamelessFailure selects the scoring rule for a failed login whose name is not logged. Such failures may all
 // be under different names, so a few accepted messages are not enough to treat them as one repeated mistake.
-func (s *siteProfile) classifyNamelessFailure(o *offence, r offenderState) {
-	if r.isActiveSender() || s.hasUsers(r.key, r.sourceRecord) {
-		a := s.recordAttempt(r, ruleName, uint64(rules.FailedLoginNoName)<<32)
-		o.rule, o.rapidRetries = rules.FailedLoginNoName, a.countGuesses(a.repeats(o.eventCount))
-		o.countOnce(a)
+func (s *siteProfile) classifyNamelessFailure(o *offence, src offenderState) {
+	o.rule = rules.FailedLoginNoName
+	if !src.isActiveSender() && !s.hasUsers(src.key, src.sourceRecord) {
+		o.rapidRetries = src.countRapidRetries(loginName, o.eventCount, src.secondsSinceOffence)
 		return
 	}
-	o.rule, o.rapidRetries = rules.FailedLoginNoName, r.countRapidRetries(loginName, o.eventCount, r.secondsSinceOffence)
+
+	a := s.recordAttempt(src, ruleName, uint64(rules.FailedLoginNoName)<<32)
+	o.rapidRetries = a.countGuesses(a.repeats(o.eventCount))
+	o.countOnce(a)
 }
 
 // classifyNamedFailure selects the scoring rule for a failed login whose name is logged.
-func (s *siteProfile) classifyNamedFailure(o *offence, r offenderState, e *maillog.Event) {
-	network := s.keys.parentNets(r.key)[0].hash()
-	a := s.recordAttempt(r, loginName, e.User)
-	r.history.countLoginName(a)
-	s.recordReject(e.User, uint32(r.hash), r.updatedAt)
-	o.loginRepeatedInNetwork = s.recordReject(e.User, network, r.updatedAt) || s.rejectedNames.isFull()
+func (s *siteProfile) classifyNamedFailure(o *offence, src offenderState, e *maillog.Event) {
+	a := s.recordAttempt(src, loginName, e.User)
+	src.history.countLoginName(a)
+	s.recordReject(e.User, uint32(src.hash), src.updatedAt)
+
+	network := s.keys.parentNets(src.key)[0].hash()
+	o.loginRepeatedInNetwork = s.recordReject(e.User, network, src.updatedAt) || s.rejectedNames.isFull()
 	o.loginNewToNetwork = !o.loginRepeatedInNetwork
 
-	isUserOfNetwork := s.logins.has(s.loginKey(r.key, e.User), r.updatedAt)
-	isKnown := isUserOfNetwork || s.isKnown(r)
+	isUserOfNetwork := s.logins.has(s.loginKey(src.key, e.User), src.updatedAt)
+	isKnown := isUserOfNetwork || s.isKnown(src)
 	if isKnown {
 		o.rapidRetries = a.countGuesses(a.repeats(o.eventCount))
 	} else {
-		o.rapidRetries = r.countRapidRetries(loginName, a.repeats(o.eventCount), r.secondsSinceOffence)
+		o.rapidRetries = src.countRapidRetries(loginName, a.repeats(o.eventCount), src.secondsSinceOffence)
 	}
+
 	if !a.isRepeat && !isUserOfNetwork {
 		o.multiplier = 1
 		o.raisesFloor = true
 		a.penalized = true
 		return
 	}
+
 	o.rule = rules.RepeatedMistake
-	if !isKnown && r.secondsSinceOffence >= burstGapSeconds {
+	if !isKnown && src.secondsSinceOffence >= burstGapSeconds {
 		// A small penalty for each burst catches an attacker that pauses just long enough.
 		o.rule = rules.FailedLoginNoName
 	}
@@ -134,7 +145,8 @@ func (s *siteProfile) classifyNamedFailure(o *offence, r offenderState, e *maill
 // countLoginName counts the name of a failed login, unless it has already failed in the current period of offences.
 func (h *offenceHistory) countLoginName(a attempt) {
 	hasLeftList := a.isRepeat && a.position < 0
-	if !a.counted && (!hasLeftList || h.loginNames == 0) && h.loginNames < math.MaxUint16 {
+	isCounted := a.counted || hasLeftList && h.loginNames > 0
+	if !isCounted && h.loginNames < math.MaxUint16 {
 		h.loginNames++
 	}
 	a.counted = true
@@ -146,12 +158,14 @@ func (h *offenceHistory) takePenalty(name uint64, now uint32) bool {
 	if h == nil {
 		return false
 	}
+
 	i := h.names.index(loginName, uint32(name>>32), now)
 	if i < 0 { // the name may have failed before the list was created
 		wasTried := h.names.earlierNames.Has(name)
 		h.names.earlierNames.Remove(name)
 		return wasTried
 	}
+
 	wasPenalized := h.names.names[i].penalized
 	h.names.names[i].penalized = false
 	return wasPenalized
@@ -160,14 +174,19 @@ func (h *offenceHistory) takePenalty(name uint64, now uint32) bool {
 // creditLogin lowers a source's scores for a successful login. For the source's first login of the day, dailyUsers is
 // the number of users who log in from it; otherwise it is 0. Further logins by the same user earn no credit, because an
 // attacker with a valid account could otherwise offset each guess by logging in.
-func (rs *ruleSet) creditLogin(r *sourceRecord, hist *offenceHistory, e *maillog.Event, dailyUsers int, decayFactor float64) {
+func (rs *ruleSet) creditLogin(
+	r *sourceRecord, hist *offenceHistory, e *maillog.Event, dailyUsers int, decayFactor float64,
+) {
 	before := r.scores[rules.CategoryBruteForce]
-	if e.User != 0 && r.scores[rules.CategoryBruteForce] > 0 && hist.takePenalty(e.User, r.updatedAt) {
+	if e.User != 0 && before > 0 && hist.takePenalty(e.User, r.updatedAt) {
 		rs.applyRule(r, hist, rules.MistypedPassword, 1, decayFactor)
 	}
-	if isNew := r.addLoginName(e.User) && e.User != 0; isNew || dailyUsers > 0 {
+
+	isNewName := r.addLoginName(e.User) && e.User != 0
+	if isNewName || dailyUsers > 0 {
 		rs.applyRule(r, hist, rules.LoginSuccess, float64(max(1, dailyUsers)), decayFactor)
 	}
+
 	rs.moveFloor(r, rules.CategoryBruteForce, r.scores[rules.CategoryBruteForce]-before)
 	r.clearFloor(rules.CategoryProtocol)
 }

@@ -47,7 +47,7 @@ const maxRawSampleLen = 400
 
 func newSampleLine(line []byte) sampleLine {
 	if len(line) > maxRawSampleLen {
-		return sampleLine{maillog.Redact(line), true}
+		return sampleLine{text: maillog.Redact(line), redacted: true}
 	}
 	return sampleLine{text: string(line)}
 }
@@ -56,17 +56,18 @@ func newSampleLine(line []byte) sampleLine {
 // line replaces the second oldest, so that the samples stay recent and a flood costs almost nothing.
 // Add does not retain the slice.
 func (s *Samples) Add(p netip.Prefix, line []byte) {
-	x := s.byPrefix.Touch(p, maxSamplePrefixes)
-	x.linesSeen++
-	x.latest = append(x.latest[:0], line[:min(len(line), maxLatestLen)]...)
-	if len(x.lines) < maxSampleLines || x.linesSeen%sampleInterval == 0 {
-		x.keepLatest()
+	samples := s.byPrefix.Touch(p, maxSamplePrefixes)
+	samples.linesSeen++
+	samples.latest = append(samples.latest[:0], line[:min(len(line), maxLatestLen)]...)
+
+	if len(samples.lines) < maxSampleLines || samples.linesSeen%sampleInterval == 0 {
+		samples.keepLatest()
 	}
 }
 
-func (x *prefixSamples) keepLatest() {
-	x.lines = append(makeRoom(x.lines), newSampleLine(x.latest))
-	x.latest = x.latest[:0]
+func (p *prefixSamples) keepLatest() {
+	p.lines = append(makeRoom(p.lines), newSampleLine(p.latest))
+	p.latest = p.latest[:0]
 }
 
 // makeRoom removes the second oldest line if there is no room for another. The oldest line shows how the offences
@@ -81,44 +82,45 @@ func makeRoom[Line any](lines []Line) []Line {
 // KeepLatest keeps the latest line for prefix p, because it has caused a verdict. More lines may follow while the
 // verdict waits for a DNS lookup or for peers.
 func (s *Samples) KeepLatest(p netip.Prefix, now time.Time) {
-	x := s.byPrefix.Get(p)
-	if x == nil || now.Sub(x.verdictAt).Abs() < verdictGap {
+	samples := s.byPrefix.Get(p)
+	if samples == nil || now.Sub(samples.verdictAt).Abs() < verdictGap {
 		return
 	}
 
-	x.verdictAt = now
-	if len(x.latest) > 0 {
-		x.keepLatest()
+	samples.verdictAt = now
+	if len(samples.latest) > 0 {
+		samples.keepLatest()
 	}
 }
 
 // Get returns the redacted sample lines for a prefix, oldest first.
 func (s *Samples) Get(p netip.Prefix) []string {
-	x := s.byPrefix.Get(p)
-	if x == nil {
+	samples := s.byPrefix.Get(p)
+	if samples == nil {
 		return nil
 	}
 
-	lines := make([]string, len(x.lines))
+	lines := make([]string, len(samples.lines))
 	for i := range lines {
-		l := &x.lines[i]
-		if !l.redacted {
-			*l = sampleLine{maillog.Redact([]byte(l.text)), true}
+		line := &samples.lines[i]
+		if !line.redacted {
+			*line = sampleLine{text: maillog.Redact([]byte(line.text)), redacted: true}
 		}
-		lines[i] = l.text
+		lines[i] = line.text
 	}
-	if len(x.latest) > 0 {
-		lines = append(makeRoom(lines), maillog.Redact(x.latest))
+
+	if len(samples.latest) > 0 {
+		lines = append(makeRoom(lines), maillog.Redact(samples.latest))
 	}
 	return lines
 }
 
 // Edit replaces each stored line with the result of edit.
 func (s *Samples) Edit(edit func(line string) string) {
-	for _, x := range s.byPrefix.All() {
-		for i := range x.lines {
-			x.lines[i].text = edit(x.lines[i].text)
+	for _, samples := range s.byPrefix.All() {
+		for i := range samples.lines {
+			samples.lines[i].text = edit(samples.lines[i].text)
 		}
-		x.latest = []byte(edit(string(x.latest)))
+		samples.latest = []byte(edit(string(samples.latest)))
 	}
 }

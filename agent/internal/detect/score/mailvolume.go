@@ -3,6 +3,7 @@ package score
 import (
 	"encoding/binary"
 	"fmt"
+	"slices"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
@@ -30,16 +31,20 @@ const (
 
 // mailVolume counts the accepted messages of the last day by source and hour.
 type mailVolume struct {
-	keys     keyCodec
-	hours    [volumeHours]hourlyVolume // ring buffer indexed by hour
-	dirty    [volumeHours]bool
-	revision uint64   // incremented on every change, which invalidates the cached result
-	cached   struct { // most recent result of shareOf, with the inputs that produced it
-		key      sourceKey
-		revision uint64
-		hour     uint32
-		share    mailShare
-	}
+	keys  keyCodec
+	hours [volumeHours]hourlyVolume // ring buffer indexed by hour
+	dirty [volumeHours]bool
+
+	revision uint64      // incremented on every change, which invalidates the cached result
+	cached   cachedShare // most recent result of shareOf
+}
+
+// A cachedShare is a result of shareOf, with the inputs that produced it.
+type cachedShare struct {
+	key      sourceKey
+	revision uint64
+	hour     uint32
+	share    mailShare
 }
 
 type hourlyVolume struct {
@@ -55,17 +60,19 @@ func newHourlyVolume(hour uint32) hourlyVolume {
 // add counts n messages that were accepted from source k at the given time. It ignores messages that are more than a
 // day old.
 func (m *mailVolume) add(k sourceKey, n uint32, at, now uint32) {
-	hour := at / 3600
-	if hour+volumeHours <= now/3600 {
+	hour := at / secondsPerHour
+	if hour+volumeHours <= now/secondsPerHour {
 		return
 	}
+
 	h := &m.hours[hour%volumeHours]
 	if h.hour != hour || h.bySource == nil {
-		if h.hour > hour && h.hour <= (now+maxClockSkew)/3600 {
+		if h.hour > hour && h.hour <= (now+maxClockSkew)/secondsPerHour {
 			return // this ring buffer position already holds the counts of a later hour
 		}
 		*h = newHourlyVolume(hour)
 	}
+
 	m.dirty[hour%volumeHours] = true
 	m.revision++
 	h.total += n
@@ -74,11 +81,15 @@ func (m *mailVolume) add(k sourceKey, n uint32, at, now uint32) {
 
 // removeMessage subtracts one message from the counts of source k for the hour that contains the given time.
 func (m *mailVolume) removeMessage(k sourceKey, at, now uint32) {
-	hour := at / 3600
+	hour := at / secondsPerHour
 	h := &m.hours[hour%volumeHours]
-	if hour+volumeHours <= now/3600 || h.hour != hour || !h.bySource.Remove(k, 1) {
+	if hour+volumeHours <= now/secondsPerHour || h.hour != hour {
+		return
+	}
+	if !h.bySource.Remove(k, 1) {
 		return // the message was counted in the previous hour, or its source was evicted
 	}
+
 	h.total--
 	m.dirty[hour%volumeHours] = true
 	m.revision++
@@ -91,46 +102,51 @@ type mailShare struct {
 }
 
 func (m *mailVolume) shareOf(k sourceKey, now uint32) mailShare {
-	hour := now / 3600
-	if cached := &m.cached; cached.revision == m.revision && cached.key == k && cached.hour == hour && cached.share.total > 0 {
-		return cached.share
+	hour := now / secondsPerHour
+	isCached := m.cached.revision == m.revision && m.cached.key == k && m.cached.hour == hour
+	if isCached && m.cached.share.total > 0 {
+		return m.cached.share
 	}
-	var v mailShare
+
+	var share mailShare
 	for i := range m.hours {
 		h := &m.hours[i]
-		if h.hour+volumeHours <= hour || h.hour > (now+maxClockSkew)/3600 {
+		if h.hour+volumeHours <= hour || h.hour > (now+maxClockSkew)/secondsPerHour {
 			continue
 		}
-		v.total += h.total
-		if c := h.bySource.Get(k); c != nil {
-			v.fromSource += uint32(c.Weight)
-			v.activeHours++
+		share.total += h.total
+		if counter := h.bySource.Get(k); counter != nil {
+			share.fromSource += uint32(counter.Weight)
+			share.activeHours++
 		}
 	}
-	m.cached.key, m.cached.revision, m.cached.hour, m.cached.share = k, m.revision, hour, v
-	return v
+
+	m.cached = cachedShare{key: k, revision: m.revision, hour: hour, share: share}
+	return share
 }
 
 // isMajorShare reports whether blocking the source would stop a large part of all mail.
-func (v mailShare) isMajorShare() bool {
-	return v.fromSource >= minMajorSenderMessages && (v.fromSource >= v.total-v.fromSource || v.activeHours >= minMajorSenderHours && uint64(v.fromSource)*10 >= uint64(v.total))
+func (s mailShare) isMajorShare() bool {
+	isHalf := s.fromSource >= s.total-s.fromSource
+	isRegularTenth := s.activeHours >= minMajorSenderHours && uint64(s.fromSource)*10 >= uint64(s.total)
+	return s.fromSource >= minMajorSenderMessages && (isHalf || isRegularTenth)
 }
 
 // isMajorSender reports whether a source delivers so much of the inbound mail that it must not be blocked. The source
 // must normally also reach several recipients, so that an attacker cannot qualify by sending to its own mailbox.
 func (s *siteProfile) isMajorSender(k sourceKey, at uint32) bool {
-	v := s.volume.shareOf(k, at)
-	if !v.isMajorShare() {
+	share := s.volume.shareOf(k, at)
+	if !share.isMajorShare() {
 		return false
 	}
 
-	isLoadBalancer := uint64(v.total-v.fromSource)*loadBalancerRatio < uint64(v.total)
+	isLoadBalancer := uint64(share.total-share.fromSource)*loadBalancerRatio < uint64(share.total)
 	if isLoadBalancer {
 		return true
 	}
 
-	c := s.sharedAddrs.get(k)
-	return c == nil || c.countDistinct(distinctRecipients) >= minMajorSenderRecipients
+	shared := s.sharedAddrs.get(k)
+	return shared == nil || shared.countDistinct(distinctRecipients) >= minMajorSenderRecipients
 }
 
 // describe explains the exemption of a major sender. It rounds the share down to a multiple of five percent, so that
@@ -154,55 +170,69 @@ const hiddenClientsHint = "if it hides the real clients' IP addresses, they cann
 const (
 	volumeKeyTag  = 'h'
 	volumeVersion = 1
+
+	volumeHeaderSize = 10
+	volumeEntrySize  = 20
+	maxVolumeSize    = volumeHeaderSize + volumeEntrySize*maxSourcesPerHour
 )
 
 func (m *mailVolume) save(fn func(key, val []byte)) {
 	for i := range m.dirty {
-		if !m.dirty[i] {
-			continue
+		if m.dirty[i] {
+			m.dirty[i] = false
+			fn([]byte{auxKeyPrefix, volumeKeyTag, byte(i)}, m.encode(&m.hours[i]))
 		}
-		m.dirty[i] = false
-		h := &m.hours[i]
-		le := binary.LittleEndian
-		if h.bySource == nil {
-			fn([]byte{auxKeyPrefix, volumeKeyTag, byte(i)}, nil)
-			continue
-		}
-		b := append(make([]byte, 0, 10+20*maxSourcesPerHour), volumeVersion, byte(m.keys.ipv6Bits))
-		b = le.AppendUint32(b, h.hour)
-		b = le.AppendUint32(b, h.total)
-		for _, c := range h.bySource.Counters() {
-			b = le.AppendUint64(b, c.Key.hi)
-			b = le.AppendUint64(b, c.Key.lo)
-			b = le.AppendUint32(b, uint32(c.Weight))
-		}
-		fn([]byte{auxKeyPrefix, volumeKeyTag, byte(i)}, b)
 	}
 }
 
+// encode returns the stored form of an hour, or nil if it is unused.
+func (m *mailVolume) encode(h *hourlyVolume) []byte {
+	if h.bySource == nil {
+		return nil
+	}
+
+	le := binary.LittleEndian
+	b := append(make([]byte, 0, maxVolumeSize), volumeVersion, byte(m.keys.ipv6Bits))
+	b = le.AppendUint32(b, h.hour)
+	b = le.AppendUint32(b, h.total)
+	for _, counter := range h.bySource.Counters() {
+		b = le.AppendUint64(b, counter.Key.hi)
+		b = le.AppendUint64(b, counter.Key.lo)
+		b = le.AppendUint32(b, uint32(counter.Weight))
+	}
+	return b
+}
+
 func (m *mailVolume) load(i byte, b []byte) error {
-	if i >= volumeHours || len(b) < 10 || b[0] != volumeVersion || (len(b)-10)%20 != 0 || len(b) > 10+20*maxSourcesPerHour {
+	hasValidSize := len(b) >= volumeHeaderSize && len(b) <= maxVolumeSize &&
+		(len(b)-volumeHeaderSize)%volumeEntrySize == 0
+	if i >= volumeHours || !hasValidSize || b[0] != volumeVersion {
 		return fmt.Errorf("%w: malformed hourly mail volume", errInvalidRecord)
 	}
 	if int(b[1]) != m.keys.ipv6Bits {
-		return fmt.Errorf("%w: hourly mail volume uses IPv6 prefix length /%d, but /%d is configured", errInvalidRecord, b[1], m.keys.ipv6Bits)
+		return fmt.Errorf("%w: hourly mail volume uses IPv6 prefix length /%d, but /%d is configured",
+			errInvalidRecord, b[1], m.keys.ipv6Bits)
 	}
+
 	le := binary.LittleEndian
 	h := newHourlyVolume(le.Uint32(b[2:]))
 	h.total = le.Uint32(b[6:])
-	sum := uint64(0)
-	for b = b[10:]; len(b) > 0; b = b[20:] {
-		k := sourceKey{le.Uint64(b), le.Uint64(b[8:])}
-		n := le.Uint32(b[16:])
+
+	var sum uint64
+	for entry := range slices.Chunk(b[volumeHeaderSize:], volumeEntrySize) {
+		k := sourceKey{le.Uint64(entry), le.Uint64(entry[8:])}
+		n := le.Uint32(entry[16:])
 		if n == 0 || !m.keys.isValid(k) || h.bySource.Get(k) != nil {
 			return fmt.Errorf("%w: invalid client in hourly mail volume", errInvalidRecord)
 		}
 		h.bySource.Add(k, float64(n))
 		sum += uint64(n)
 	}
+
 	if h.hour%volumeHours != uint32(i) || sum != uint64(h.total) {
 		return fmt.Errorf("%w: inconsistent totals in hourly mail volume", errInvalidRecord)
 	}
+
 	m.hours[i] = h
 	m.dirty[i] = false
 	m.revision++

@@ -22,33 +22,41 @@ const (
 	// maxRejectsPerValidRecipient is the highest ratio of all rejections to rejections of recently valid recipients at
 	// which the operator is warned about a misconfiguration.
 	maxRejectsPerValidRecipient = 5
+	// lostRecipientsNoticeTTL is how long the warning is shown after the last detection, in seconds.
+	lostRecipientsNoticeTTL = secondsPerHour
 )
 
 // addReject records a rejected recipient and whether it recently received mail. It reports whether the operator should
 // now be warned about a misconfiguration.
-func (l *validRecipientMonitor) addReject(recipient uint64, gotMail bool, at uint32) (isNew bool) {
-	if period := at / rejectWindowSeconds; period != l.windowIndex {
-		*l = validRecipientMonitor{windowIndex: period, lastDetected: l.lastDetected}
+func (m *validRecipientMonitor) addReject(recipient uint64, gotMail bool, at uint32) (isNew bool) {
+	if period := at / rejectWindowSeconds; period != m.windowIndex {
+		*m = validRecipientMonitor{windowIndex: period, lastDetected: m.lastDetected}
 	}
-	l.rejectCount++
+
+	m.rejectCount++
 	if !gotMail {
 		return false
 	}
-	l.validRejectCount++
-	l.recipients.Add(recipient)
-	if l.recipients.Len() < minRejectedValidRecipients || l.validRejectCount*maxRejectsPerValidRecipient < l.rejectCount {
+
+	m.validRejectCount++
+	m.recipients.Add(recipient)
+	isLargeShare := m.validRejectCount*maxRejectsPerValidRecipient >= m.rejectCount
+	if m.recipients.Len() < minRejectedValidRecipients || !isLargeShare {
 		return false
 	}
-	isNew = l.lastDetected+3600 < at || l.lastDetected > at+maxClockSkew // a time in the future means that the clock was wrong
-	l.lastDetected = at
+
+	clockWasAhead := m.lastDetected > at+maxClockSkew
+	isNew = m.lastDetected+lostRecipientsNoticeTTL < at || clockWasAhead
+	m.lastDetected = at
 	return isNew
 }
 
-func (l *validRecipientMonitor) buildNotice() Notice {
+func (m *validRecipientMonitor) buildNotice() Notice {
 	return Notice{
 		Key:   "lost recipients",
-		Since: timeFromUnix(l.lastDetected),
-		Text:  "recipients that received mail in recent weeks are now rejected or listed as spamtraps; check the user database, the list of domains and the spamtraps (their senders are not penalized)",
+		Since: timeFromUnix(m.lastDetected),
+		Text: "recipients that received mail in recent weeks are now rejected or listed as spamtraps; " +
+			"check the user database, the list of domains and the spamtraps (their senders are not penalized)",
 	}
 }
 
@@ -68,30 +76,36 @@ const (
 	minStraySenders = 3
 	// strayNoticeTTL is how long the warning that known senders are denied relaying to a domain is shown after the last
 	// rejection, in seconds.
-	strayNoticeTTL = 86400
+	strayNoticeTTL = secondsPerDay
 )
 
 // addReject records that a known sender was denied relaying to domain. It reports whether the operator should now be
 // warned about that domain.
 func (d *strayDomainMonitor) addReject(domain uint32, sender uint64, at uint32) (isNew bool) {
 	if d.domainHash != domain {
-		if d.lastReject+strayNoticeTTL > at && d.lastReject <= at+maxClockSkew && (d.hasEnoughSenders() || d.lastReject+queueRetrySeconds > at) {
+		isRecent := isCurrent(d.lastReject, strayNoticeTTL, at)
+		mayCauseNotice := d.hasEnoughSenders() || d.lastReject+queueRetrySeconds > at
+		if isRecent && mayCauseNotice {
 			return false // only one domain is tracked at a time, and the current one is still active
 		}
 		*d = strayDomainMonitor{domainHash: domain, firstReject: at}
 	}
-	before := d.hasEnoughSenders()
+
+	hadEnough := d.hasEnoughSenders()
 	d.lastReject = at
 	d.senders.Add(sender)
-	return d.hasEnoughSenders() && !before
+	return d.hasEnoughSenders() && !hadEnough
 }
 
 func (d *strayDomainMonitor) hasEnoughSenders() bool { return d.senders.Len() >= minStraySenders }
 
 func (d *strayDomainMonitor) buildNotice() Notice {
+	since := timeFromUnix(d.firstReject)
 	return Notice{
 		Key:   fmt.Sprintf("stray %08x", d.domainHash),
-		Since: timeFromUnix(d.firstReject),
-		Text:  fmt.Sprintf("the mail server has been denying clients with mail credit relay access to one domain since %s (search its log for \"relay\"); accept mail for that domain, or point its MX record elsewhere (the senders are not penalized)", timeFromUnix(d.firstReject).Format("2006-01-02 15:04 MST")),
+		Since: since,
+		Text: "the mail server has been denying clients with mail credit relay access to one domain " +
+			"since " + since.Format("2006-01-02 15:04 MST") + ` (search its log for "relay"); ` +
+			"accept mail for that domain, or point its MX record elsewhere (the senders are not penalized)",
 	}
 }

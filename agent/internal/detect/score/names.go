@@ -23,9 +23,9 @@ const (
 // retention returns the number of seconds after the last attempt for which a name is remembered.
 func (k nameKind) retention() uint32 {
 	if k == loginName {
-		return loginRetentionDays * 86400
+		return loginRetentionDays * secondsPerDay
 	}
-	return nameRetentionDays * 86400
+	return nameRetentionDays * secondsPerDay
 }
 
 // A triedName is a name for which a source was rejected.
@@ -103,6 +103,7 @@ func (l *nameList) push(n triedName) (removed triedName, wasFull bool) {
 	if !wasFull {
 		l.len++
 	}
+
 	last := int(l.len) - 1
 	removed = l.names[last]
 	l.names[last] = n

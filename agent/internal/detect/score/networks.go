@@ -60,29 +60,29 @@ type parentNet struct {
 }
 
 // key returns the key of the network in siteProfile.legitimateNetworks.
-func (l parentNet) key() recentKey {
-	return recentKey{hash: l.hash(), extra: uint16(l.prefixKey >> 16)}
+func (p parentNet) key() recentKey {
+	return recentKey{hash: p.hash(), extra: uint16(p.prefixKey >> 16)}
 }
 
-func (l parentNet) hash() uint32 {
-	h := (l.prefixKey ^ uint64(l.prefixLen)<<56) * 0x9e3779b97f4a7c15
+func (p parentNet) hash() uint32 {
+	h := (p.prefixKey ^ uint64(p.prefixLen)<<56) * 0x9e3779b97f4a7c15
 	return uint32(h >> 32)
 }
 
 // parentNets returns the networks that contain a source, the widest first.
-func (c keyCodec) parentNets(k sourceKey) (l [2]parentNet) {
+func (c keyCodec) parentNets(k sourceKey) (nets [2]parentNet) {
 	switch {
 	case netkey.Is4(k.hi):
-		l[0] = parentNet{k.hi &^ 0xff, 24, uint8(k.hi)}
+		nets[0] = parentNet{prefixKey: k.hi &^ 0xff, prefixLen: 24, memberIndex: uint8(k.hi)}
 	case netkey.IsTranslatedKey(k.hi): // has a history of logins, but no score
-		l[0] = parentNet{k.hi &^ 0xff, netkey.TranslatedNetworkBits, uint8(k.hi)}
+		nets[0] = parentNet{prefixKey: k.hi &^ 0xff, prefixLen: netkey.TranslatedNetworkBits, memberIndex: uint8(k.hi)}
 	case c.ipv6Bits >= 60:
-		l[1] = parentNet{k.hi &^ 0xff, 56, uint8(k.hi)}
+		nets[1] = parentNet{prefixKey: k.hi &^ 0xff, prefixLen: 56, memberIndex: uint8(k.hi)}
 		fallthrough
 	case c.ipv6Bits >= 56:
-		l[0] = parentNet{k.hi &^ 0xffff, 48, uint8(k.hi >> 8)}
+		nets[0] = parentNet{prefixKey: k.hi &^ 0xffff, prefixLen: 48, memberIndex: uint8(k.hi >> 8)}
 	}
-	return l
+	return nets
 }
 
 func (n *networkScore) prefix() netip.Prefix {
@@ -95,27 +95,29 @@ func (t *networkTable) scoreAt(slot int) *networkScore {
 
 // find returns the score of a network and its position in the cache. If the network is missing and add is true, find
 // creates it, evicting the lowest-priority network in the same cache set.
-func (t *networkTable) find(net uint64, width uint8, add bool) (n *networkScore, slot int) {
-	i := bucketIndex(t.keys.hash(sourceKey{net, uint64(width)}), len(t.sets))
+func (t *networkTable) find(prefixKey uint64, prefixLen uint8, add bool) (n *networkScore, slot int) {
+	i := bucketIndex(t.keys.hash(sourceKey{prefixKey, uint64(prefixLen)}), len(t.sets))
 	set := &t.sets[i]
+
 	victim := 0
 	for j := range set {
-		x := &set[j]
-		if x.prefixKey == net && x.prefixLen == width {
-			return x, i*networkCacheWays + j
+		candidate := &set[j]
+		if candidate.prefixKey == prefixKey && candidate.prefixLen == prefixLen {
+			return candidate, i*networkCacheWays + j
 		}
-		if x.evictionPriority() < set[victim].evictionPriority() {
+		if candidate.evictionPriority() < set[victim].evictionPriority() {
 			victim = j
 		}
 	}
 	if !add {
 		return nil, 0
 	}
+
 	n = &set[victim]
 	if n.flags&flagInStateFile != 0 {
 		t.evictedKeys = append(t.evictedKeys, n.storeKey())
 	}
-	*n = networkScore{prefixKey: net, prefixLen: width}
+	*n = networkScore{prefixKey: prefixKey, prefixLen: prefixLen}
 	return n, i*networkCacheWays + victim
 }
 
@@ -125,7 +127,7 @@ func (n *networkScore) evictionPriority() uint64 {
 	if n.prefixKey == 0 {
 		return 0
 	}
-	return uint64(n.updatedAt) + 3600*uint64(min(n.points, networkThreshold)) + 86400*uint64(n.priorBlocks)
+	return uint64(n.updatedAt) + secondsPerHour*uint64(min(n.points, networkThreshold)) + secondsPerDay*uint64(n.priorBlocks)
 }
 
 // decay reduces the network's points for the time that has passed since their last update.
@@ -136,6 +138,7 @@ func (n *networkScore) decay(at, now uint32, decay *decayTable) {
 	if at <= n.updatedAt {
 		return
 	}
+
 	n.points = decayPoints(n.points, decay.factor(at-n.updatedAt))
 	if n.points < 1 {
 		n.points = 0
@@ -145,11 +148,11 @@ func (n *networkScore) decay(at, now uint32, decay *decayTable) {
 }
 
 // add adds the points for an offence to a network.
-func (t *networkTable) add(lv parentNet, points float32, at, now uint32) *networkScore {
-	n, slot := t.find(lv.prefixKey, lv.prefixLen, true)
+func (t *networkTable) add(parent parentNet, points float32, at, now uint32) *networkScore {
+	n, slot := t.find(parent.prefixKey, parent.prefixLen, true)
 	n.decay(at, now, &t.rules.penaltyDecay)
 	n.points += points
-	n.offenders.Add(lv.memberIndex)
+	n.offenders.Add(parent.memberIndex)
 	t.dirty.add(slot)
 	return n
 }
@@ -160,7 +163,10 @@ func (t *networkTable) threshold() float64 { return networkThreshold * t.rules.c
 // needsEvaluation reports whether a network has enough points and offenders for a block, and was not evaluated
 // recently.
 func (t *networkTable) needsEvaluation(n *networkScore, now uint32) bool {
-	return n.points >= float32(t.threshold()) && n.offenders.Len()*maxPointsPerSource >= networkThreshold && (now >= n.evaluatedAt+networkEvalInterval || n.evaluatedAt > now)
+	hasEnoughPoints := n.points >= float32(t.threshold())
+	hasEnoughOffenders := n.offenders.Len()*maxPointsPerSource >= networkThreshold
+	isDue := now >= n.evaluatedAt+networkEvalInterval || n.evaluatedAt > now
+	return hasEnoughPoints && hasEnoughOffenders && isDue
 }
 
 // networkPoints returns the points that an offence adds to the networks that contain its source. The arguments are the
@@ -254,7 +260,10 @@ func (s *Scorer) isRepeatInNetwork(network parentNet, name uint64, at uint32) bo
 		return false
 	}
 	n, _ := s.networks.find(network.prefixKey, network.prefixLen, false)
-	return n != nil && n.points >= maxPointsPerSource && s.site.recordReject(name, ^network.hash(), at)
+	if n == nil || n.points < maxPointsPerSource {
+		return false
+	}
+	return s.site.recordReject(name, ^network.hash(), at)
 }
 
 // addNetworkEvidence adds to e the offences of the sources in a network that have offended within the last day.
@@ -262,6 +271,7 @@ func (t *sourceTable) addNetworkEvidence(n *networkScore, e *Evidence) {
 	if t.keys.ipv6Bits > 64 { // finding the sources would need a full table scan
 		return
 	}
+
 	subnets := []uint64{n.prefixKey}
 	if n.prefixLen == 48 {
 		subnets = nil
@@ -271,6 +281,7 @@ func (t *sourceTable) addNetworkEvidence(n *networkScore, e *Evidence) {
 			}
 		}
 	}
+
 	loginNames := map[uint32]bool{}
 	for _, subnet := range subnets {
 		for i := range uint64(256) {
@@ -278,7 +289,10 @@ func (t *sourceTable) addNetworkEvidence(n *networkScore, e *Evidence) {
 			if hist == nil || hasAge(hist.lastOffence, periodGapSeconds, n.updatedAt) {
 				continue
 			}
+
 			e.addCounts(&hist.offenceCounts)
+
+			// A login name counts once, however many of the sources have tried it.
 			for _, name := range hist.names.all() {
 				if name.counted && loginNames[name.hash] {
 					e.LoginNames--
@@ -297,6 +311,7 @@ func (e *Evidence) addCounts(counts *offenceCounts) {
 	if last := timeFromUnix(counts.lastOffence); last.After(e.Last) {
 		e.Last = last
 	}
+
 	for k, n := range counts.eventCounts {
 		e.Counts[k] += uint32(n)
 	}
@@ -328,12 +343,16 @@ func (t *networkTable) usedSlots() (slots []int) {
 // callers may check as many as 200,000 prefixes. If p is wide enough to contain several networks, it returns nil and
 // false, and the caller must scan.
 func (t *networkTable) overlappingSlots(p netip.Prefix) (slots []int, narrow bool) {
-	if p.Addr().Is4() && p.Bits() < 24 || p.Addr().Is6() && p.Bits() < 56 {
+	isWide4 := p.Addr().Is4() && p.Bits() < 24
+	isWide6 := p.Addr().Is6() && p.Bits() < 56
+	if isWide4 || isWide6 {
 		return nil, false
 	}
-	for _, lv := range t.keys.parentNets(t.keys.sourceKey(p.Addr())) {
-		if n, at := t.find(lv.prefixKey, lv.prefixLen, false); lv.prefixLen > 0 && n != nil {
-			slots = append(slots, at)
+
+	for _, parent := range t.keys.parentNets(t.keys.sourceKey(p.Addr())) {
+		n, slot := t.find(parent.prefixKey, parent.prefixLen, false)
+		if parent.prefixLen > 0 && n != nil {
+			slots = append(slots, slot)
 		}
 	}
 	return slots, true
@@ -346,8 +365,9 @@ func (t *networkTable) reset(p netip.Prefix, allSlots []int) {
 	if !narrow {
 		slots = allSlots
 	}
-	for _, at := range slots {
-		n := t.scoreAt(at)
+
+	for _, slot := range slots {
+		n := t.scoreAt(slot)
 		if !n.prefix().Overlaps(p) {
 			continue
 		}
@@ -356,7 +376,7 @@ func (t *networkTable) reset(p netip.Prefix, allSlots []int) {
 		} else {
 			*n = networkScore{prefixKey: n.prefixKey, prefixLen: n.prefixLen, updatedAt: n.updatedAt, flags: n.flags}
 		}
-		t.dirty.add(at)
+		t.dirty.add(slot)
 	}
 }
 
@@ -366,6 +386,7 @@ func (t *networkTable) reset(p netip.Prefix, allSlots []int) {
 const (
 	networkKeyTag     = 'n'
 	networkVersion    = 1
+	networkKeySize    = 1 + 8 // without 0xff and the tag
 	storedNetworkSize = 2 + 3*4 + 32
 )
 
@@ -381,46 +402,61 @@ func (t *networkTable) save(fn, legacy func(key, val []byte)) {
 		}
 	}
 	t.evictedKeys = nil
+
 	t.dirty.drain(func(slot int) {
 		n := t.scoreAt(slot)
 		n.flags |= flagInStateFile
-		le := binary.LittleEndian
-		b := append(make([]byte, 0, storedNetworkSize), networkVersion, n.priorBlocks)
-		b = le.AppendUint32(le.AppendUint32(b, n.updatedAt), n.evaluatedAt)
-		b = le.AppendUint32(b, math.Float32bits(n.points))
-		for _, v := range n.offenders {
-			b = le.AppendUint64(b, v)
-		}
-		fn(n.storeKey(), b)
+
+		fn(n.storeKey(), n.encode())
 	})
 }
 
-func (t *networkTable) load(k, b []byte) error {
-	if len(k) != 9 || len(b) != storedNetworkSize || b[0] != networkVersion {
+func (n *networkScore) encode() []byte {
+	le := binary.LittleEndian
+	b := append(make([]byte, 0, storedNetworkSize), networkVersion, n.priorBlocks)
+	b = le.AppendUint32(b, n.updatedAt)
+	b = le.AppendUint32(b, n.evaluatedAt)
+	b = le.AppendUint32(b, math.Float32bits(n.points))
+	for _, word := range n.offenders {
+		b = le.AppendUint64(b, word)
+	}
+	return b
+}
+
+func (t *networkTable) load(key, val []byte) error {
+	if len(key) != networkKeySize || len(val) != storedNetworkSize || val[0] != networkVersion {
 		return fmt.Errorf("%w: malformed network score", errInvalidRecord)
 	}
+
 	le := binary.LittleEndian
 	n := networkScore{
-		prefixKey:   binary.BigEndian.Uint64(k[1:]),
-		prefixLen:   k[0],
-		priorBlocks: b[1],
+		prefixKey:   binary.BigEndian.Uint64(key[1:]),
+		prefixLen:   key[0],
+		priorBlocks: val[1],
 		flags:       flagInStateFile,
-		updatedAt:   le.Uint32(b[2:]),
-		evaluatedAt: le.Uint32(b[6:]),
-		points:      math.Float32frombits(le.Uint32(b[10:])),
+		updatedAt:   le.Uint32(val[2:]),
+		evaluatedAt: le.Uint32(val[6:]),
+		points:      math.Float32frombits(le.Uint32(val[10:])),
 	}
-	is4 := netkey.Is4(n.prefixKey)
-	if n.prefixKey == 0 || is4 != (n.prefixLen == 24) || !is4 && n.prefixLen != 48 && n.prefixLen != 56 || !(n.points >= 0 && n.points <= 1e6) {
+
+	hasValidLen := n.prefixLen == 48 || n.prefixLen == 56
+	if netkey.Is4(n.prefixKey) {
+		hasValidLen = n.prefixLen == 24
+	}
+	hasValidPoints := n.points >= 0 && n.points <= maxScore // false for NaN
+	if n.prefixKey == 0 || !hasValidLen || !hasValidPoints {
 		return fmt.Errorf("%w: invalid network score", errInvalidRecord)
 	}
-	if p := n.prefix(); p != p.Masked() || is4 && n.prefixKey&0xff != 0 || !is4 && n.prefixKey<<n.prefixLen != 0 {
+	if p := n.prefix(); p != p.Masked() {
 		return fmt.Errorf("%w: invalid network prefix", errInvalidRecord)
 	}
+
 	for i := range n.offenders {
-		n.offenders[i] = le.Uint64(b[14+8*i:])
+		n.offenders[i] = le.Uint64(val[14+8*i:])
 	}
-	to, slot := t.find(n.prefixKey, n.prefixLen, true)
-	*to = n
+
+	stored, slot := t.find(n.prefixKey, n.prefixLen, true)
+	*stored = n
 	t.dirty.remove(slot)
 	return nil
 }

@@ -35,6 +35,20 @@ func (t *noticeTracker) enqueue(n Notice) {
 	}
 }
 
+// countRejectedRecipient passes a rejection to the validRecipientMonitor, and queues its notice if one is due.
+func (t *noticeTracker) countRejectedRecipient(recipient uint64, gotMail bool, at uint32) {
+	if t.validRecipients.addReject(recipient, gotMail, at) {
+		t.enqueue(t.validRecipients.buildNotice())
+	}
+}
+
+// countStrayDomain passes a denied relay attempt to the strayDomainMonitor, and queues its notice if one is due.
+func (t *noticeTracker) countStrayDomain(domain uint32, sender uint64, at uint32) {
+	if t.strayDomain.addReject(domain, sender, at) {
+		t.enqueue(t.strayDomain.buildNotice())
+	}
+}
+
 // DrainNotices returns the notices raised since the last call, oldest first. Most calls return nil.
 func (s *Scorer) DrainNotices() []Notice {
 	n := s.site.notices.queued
@@ -45,49 +59,57 @@ func (s *Scorer) DrainNotices() []Notice {
 // Notices returns the current warnings for the operator. They report likely misconfigurations of this host, and sources
 // that were exempted from a block in the last 24 hours.
 func (s *Scorer) Notices(now time.Time) (list []Notice) {
-	x := &s.site.notices
-	sec := s.clock.seconds(now)
-	within := func(at, period uint32) bool { return at != 0 && at+period > sec && at <= sec+maxClockSkew }
-	if within(x.validRecipients.lastDetected, 3600) {
-		list = append(list, x.validRecipients.buildNotice())
+	tracker := &s.site.notices
+	at := s.clock.seconds(now)
+
+	if isCurrent(tracker.validRecipients.lastDetected, lostRecipientsNoticeTTL, at) {
+		list = append(list, tracker.validRecipients.buildNotice())
 	}
-	if x.strayDomain.hasEnoughSenders() && within(x.strayDomain.lastReject, strayNoticeTTL) {
-		list = append(list, x.strayDomain.buildNotice())
+	if tracker.strayDomain.hasEnoughSenders() && isCurrent(tracker.strayDomain.lastReject, strayNoticeTTL, at) {
+		list = append(list, tracker.strayDomain.buildNotice())
 	}
-	for _, o := range x.exemptions {
-		if !within(o.last, 86400) {
+
+	for _, exempt := range tracker.exemptions {
+		if !isCurrent(exempt.last, exemptionNoticeTTL, at) {
 			continue
 		}
-		if why := s.exemptionReason(o.key, block.ScopeAll, sec); why != "" {
-			list = append(list, exemptionNotice(s.keys.prefix(o.key), o.since, why))
+		if why := s.exemptionReason(exempt.key, block.ScopeAll, at); why != "" {
+			list = append(list, exemptionNotice(s.keys.prefix(exempt.key), exempt.since, why))
 		}
 	}
 	return list
 }
 
+// isCurrent reports whether the time at is set, is less than ttl seconds ago, and does not come from a clock that was
+// ahead.
+func isCurrent(at, ttl, now uint32) bool { return at != 0 && at+ttl > now && at <= now+maxClockSkew }
+
+// exemptionNoticeTTL is how long the notice about an exempt source is shown after its last verdict, in seconds.
+const exemptionNoticeTTL = secondsPerDay
+
 // recentExemptions holds the last 16 sources that were exempted from a block because it would have affected third
 // parties.
-type recentExemptions [16]struct {
+type recentExemptions [16]exemptSource
+
+type exemptSource struct {
 	key         sourceKey
-	since, last uint32
+	since, last uint32 // times of the first and the last exemption
 }
 
 // add records that a source was exempted from a block, and reports whether this is its first exemption in 24 hours.
 func (s *recentExemptions) add(k sourceKey, now uint32) (isNew bool) {
 	oldest := 0
 	for i := range s {
-		if x := &s[i]; x.key == k && x.since != 0 && x.last+86400 > now && x.last <= now+maxClockSkew {
-			x.last = max(x.last, now)
+		if s[i].key == k && isCurrent(s[i].last, exemptionNoticeTTL, now) {
+			s[i].last = max(s[i].last, now)
 			return false
 		}
 		if s[i].last < s[oldest].last {
 			oldest = i
 		}
 	}
-	x := &s[oldest]
-	x.key = k
-	x.since = now
-	x.last = now
+
+	s[oldest] = exemptSource{key: k, since: now, last: now}
 	return true
 }
 

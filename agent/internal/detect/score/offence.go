@@ -61,18 +61,19 @@ func (src *offenderState) measurePauses(at uint32, isNew bool) {
 
 // classify selects the scoring rule for an offending event. The weight argument is the configured weight of the event's
 // kind.
-func (s *siteProfile) classify(r offenderState, e *maillog.Event, weight float64) offence {
+func (s *siteProfile) classify(src offenderState, e *maillog.Event, weight float64) offence {
 	n := eventCount(e)
 	o := offence{rule: rules.ForKind[e.Kind], eventCount: n, multiplier: float64(n)}
+
 	switch e.Kind {
 	case maillog.UnknownRecipient:
-		s.classifyUnknownRecipient(&o, r, e)
+		s.classifyUnknownRecipient(&o, src, e)
 	case maillog.RelayDenied:
-		s.classifyRelayDenied(&o, r, e)
+		s.classifyRelayDenied(&o, src, e)
 	case maillog.AuthFailure:
-		s.classifyFailedLogin(&o, r, e)
+		s.classifyFailedLogin(&o, src, e)
 	case maillog.Trap:
-		s.classifyTrap(&o, r, e)
+		s.classifyTrap(&o, src, e)
 	case maillog.SpamReject:
 		// Spam from an authenticated user is attributed to the account, so the client's IP address gets no points.
 		if e.Submission {
@@ -93,17 +94,18 @@ func (s *siteProfile) classify(r offenderState, e *maillog.Event, weight float64
 			o.multiplier = 0
 		}
 	}
-	if e.Kind == maillog.UnknownRecipient || e.Kind == maillog.RelayDenied || e.Kind == maillog.Trap {
-		if s.notices.validRecipients.addReject(e.User, o.rule == rules.RecentRecipient, r.updatedAt) {
-			s.notices.enqueue(s.notices.validRecipients.buildNotice())
-		}
+
+	switch e.Kind {
+	case maillog.UnknownRecipient, maillog.RelayDenied, maillog.Trap:
+		s.notices.countRejectedRecipient(e.User, o.rule == rules.RecentRecipient, src.updatedAt)
 	}
+
 	if o.rule == rules.None {
 		o.rule = rules.CustomWeight
 		o.multiplier = float64(n) * weight
 	}
 	if rules.Defaults[o.rule].Points[rules.CategoryProtocol] > 0 {
-		s.excuseViolation(&o, r)
+		s.excuseViolation(&o, src)
 	}
 	if o.rule == rules.RepeatedMistake {
 		o.multiplier = float64(n - o.rapidRetries)
@@ -112,89 +114,99 @@ func (s *siteProfile) classify(r offenderState, e *maillog.Event, weight float64
 }
 
 // excuseViolation lowers the penalty for a protocol violation by a known source.
-func (s *siteProfile) excuseViolation(o *offence, r offenderState) {
-	if !s.isKnown(r) {
+func (s *siteProfile) excuseViolation(o *offence, src offenderState) {
+	if !s.isKnown(src) {
 		return
 	}
+
 	o.raisesFloor = false
 	switch {
-	case s.hasUsers(r.key, r.sourceRecord): // mail clients do not behave like MTAs
+	case s.hasUsers(src.key, src.sourceRecord): // mail clients do not behave like MTAs
 		o.rule = rules.RepeatedMistake
 	case o.rule == rules.RelayAttempt || o.rule == rules.CustomWeight || o.multiplier == 0:
+		// These count as they do for any source.
 	default:
-		a := s.recordAttempt(r, ruleName, uint64(o.rule)<<32)
+		a := s.recordAttempt(src, ruleName, uint64(o.rule)<<32)
 		o.rapidRetryRule = o.rule
 		o.rapidRetries = a.countGuesses(a.repeats(o.eventCount))
 		o.countOnce(a)
 	}
 }
 
-func (s *siteProfile) classifyUnknownRecipient(o *offence, r offenderState, e *maillog.Event) {
+func (s *siteProfile) classifyUnknownRecipient(o *offence, src offenderState, e *maillog.Event) {
 	o.name = e.User
 	o.isRecipientList = e.SameMessage
+
 	recipient := nameKey(e.User)
 	switch {
-	case e.User != 0 && s.recipients.has(recipient, r.updatedAt):
+	case e.User != 0 && s.recipients.has(recipient, src.updatedAt):
 		o.rule = rules.RecentRecipient
 	// This is probably a local user's typo. Most Postfix versions do not log the login name with a rejection, so the
 	// user is recognized by earlier logins from the source.
-	case e.Submission && s.hasUsers(r.key, r.sourceRecord):
+	case e.Submission && s.hasUsers(src.key, src.sourceRecord):
 		o.rule = rules.RepeatedMistake
 	case e.AutomatedSender && !e.AfterAcceptedRecipient:
-		s.classifyBounce(o, r, e.User)
-	case s.correspondents.contains(r.hash, r.updatedAt):
+		s.classifyBounce(o, src, e.User)
+	case s.correspondents.contains(src.hash, src.updatedAt):
 		o.rule = rules.UnknownFromCorrespondent
-		s.countRecipientOnce(o, r, e.User)
-	case e.User != 0 && s.formerRecipients.has(recipient, r.updatedAt):
+		s.countRecipientOnce(o, src, e.User)
+	case e.User != 0 && s.formerRecipients.has(recipient, src.updatedAt):
 		o.rule = rules.FormerRecipient
-		s.countRecipientOnce(o, r, e.User)
+		s.countRecipientOnce(o, src, e.User)
 	default:
 		if e.AfterAcceptedRecipient {
 			o.rule = rules.UnknownWithValidRecipient
 		}
-		s.countRecipientOnce(o, r, e.User)
-		if r.isTrusted() && o.rule != rules.RepeatedMistake && e.User != 0 {
-			s.formerRecipients.add(recipient, r.updatedAt)
+		s.countRecipientOnce(o, src, e.User)
+		isRepeat := o.rule == rules.RepeatedMistake
+		if !isRepeat && src.isTrusted() && e.User != 0 {
+			s.formerRecipients.add(recipient, src.updatedAt)
 		}
-		if o.rule != rules.RepeatedMistake && r.history.unusedOffsets() >= int(o.multiplier) {
+		if !isRepeat && src.history.unusedOffsets() >= int(o.multiplier) {
 			o.rule = rules.OffsetRecipient
 		}
 	}
-	s.sharedAddrs.addRejects(r.key, o.eventCount, r.updatedAt)
+
+	s.sharedAddrs.addRejects(src.key, o.eventCount, src.updatedAt)
 }
 
 // countRecipientOnce adjusts the offence so that a rejected recipient adds points only the first time. Rapid retries
 // add points only for an unknown source. A known one may be a monitor that alerts a deleted mailbox, or a mail client
 // with a message stuck in its outbox.
-func (s *siteProfile) countRecipientOnce(o *offence, r offenderState, recipient uint64) {
+func (s *siteProfile) countRecipientOnce(o *offence, src offenderState, recipient uint64) {
 	if recipient == 0 {
 		return
 	}
+
 	isCorrespondent := o.rule == rules.UnknownFromCorrespondent
-	a := s.recordAttempt(r, recipientName, recipient)
+	a := s.recordAttempt(src, recipientName, recipient)
 	o.countOnce(a)
 	if o.isRecipientList && !a.isRepeat {
 		return
 	}
-	if repeats := a.repeats(o.eventCount); repeats > 0 && !isCorrespondent && !s.isKnown(r) {
+
+	repeats := a.repeats(o.eventCount)
+	if repeats > 0 && !isCorrespondent && !s.isKnown(src) {
 		o.rapidRetryRule = rules.RapidRecipientRetry
-		o.rapidRetries = r.countRapidRetries(recipientName, repeats, r.secondsSinceEvent)
+		o.rapidRetries = src.countRapidRetries(recipientName, repeats, src.secondsSinceEvent)
 	}
 }
 
 // classifyBounce selects the scoring rule for a bounce or a sender verification callout to an unknown recipient. Each
 // recipient counts only once, because all bounces of a bulk mailing may go to one address. A burst of bounces gets a
 // higher penalty, unless the source's mail was recently accepted, which suggests backscatter from a legitimate server.
-func (s *siteProfile) classifyBounce(o *offence, r offenderState, recipient uint64) {
+func (s *siteProfile) classifyBounce(o *offence, src offenderState, recipient uint64) {
 	if recipient != 0 {
-		a := s.recordAttempt(r, bounceRecipientName, recipient)
+		a := s.recordAttempt(src, bounceRecipientName, recipient)
 		o.countOnce(a)
 		if a.isRepeat {
 			return
 		}
 	}
+
 	o.rule = rules.BounceToUnknown
-	if r.addBounces(int(o.multiplier), r.secondsSinceEvent) && !r.isActiveSender() {
+	isBurst := src.addBounces(int(o.multiplier), src.secondsSinceEvent)
+	if isBurst && !src.isActiveSender() {
 		o.rule = rules.BounceBurst
 	}
 }
@@ -206,58 +218,66 @@ const (
 )
 
 // classifyTrap selects the scoring rule for mail to a spamtrap.
-func (s *siteProfile) classifyTrap(o *offence, r offenderState, e *maillog.Event) {
+func (s *siteProfile) classifyTrap(o *offence, src offenderState, e *maillog.Event) {
 	o.name = e.User
-	trap := uint32(e.User >> 32)
-	names := &r.history.names
-	if e.User != 0 && s.recipients.has(nameKey(e.User), r.updatedAt) { // an active mailbox or domain is listed as a spamtrap by mistake
+	if e.User != 0 && s.recipients.has(nameKey(e.User), src.updatedAt) {
+		// An active mailbox or domain is listed as a spamtrap by mistake.
+
 		o.rule = rules.RecentRecipient
 		return
 	}
-	if r.acceptedMessages() == 0 {
+
+	if src.acceptedMessages() == 0 {
 		return
 	}
-	excusable := int(min(r.messageCount/messagesPerTrap, maxExcusedTraps))
-	if names.index(trapName, trap, r.updatedAt) >= 0 || names.count(trapName, r.updatedAt) < excusable {
+
+	names := &src.history.names
+	wasExcused := names.index(trapName, uint32(e.User>>32), src.updatedAt) >= 0
+	excusable := int(min(src.messageCount/messagesPerTrap, maxExcusedTraps))
+	if wasExcused || names.count(trapName, src.updatedAt) < excusable {
 		o.rule = rules.UnknownRecipient
-		o.countOnce(s.recordAttempt(r, trapName, e.User))
+		o.countOnce(s.recordAttempt(src, trapName, e.User))
 	}
 }
 
 // classifyRelayDenied selects the scoring rule for a denied relay attempt. A domain counts once, because a user who
 // forgot to authenticate retries the same message.
-func (s *siteProfile) classifyRelayDenied(o *offence, r offenderState, e *maillog.Event) {
+func (s *siteProfile) classifyRelayDenied(o *offence, src offenderState, e *maillog.Event) {
 	if e.User == 0 {
 		return
 	}
+
 	domain := domainKey(e.User)
 	o.name = e.User << 32
-	isLocal := s.domains.has(domain, r.updatedAt)
-	isFormer := s.formerDomains.has(domain, r.updatedAt)
+	isLocal := s.domains.has(domain, src.updatedAt)
+	isFormer := s.formerDomains.has(domain, src.updatedAt)
+
 	if e.ForeignRecipient { // the domain may be a local one that has had no mail yet, so retries add nothing
-		if isLocal || isFormer || e.SameMessage || s.recordAttempt(r, domainName, o.name).isRepeat {
+		isExcused := isLocal || isFormer || e.SameMessage
+		if isExcused || s.recordAttempt(src, domainName, o.name).isRepeat {
 			o.rule = rules.RepeatedMistake
 		}
 		return
 	}
+
 	if isLocal {
 		o.rule = rules.RecentRecipient
 		return
 	}
-	if r.isTrusted() {
-		s.formerDomains.add(domain, r.updatedAt)
-		if s.notices.strayDomain.addReject(domain.hash, r.hash, r.updatedAt) {
-			s.notices.enqueue(s.notices.strayDomain.buildNotice())
-		}
+	if src.isTrusted() {
+		s.formerDomains.add(domain, src.updatedAt)
+		s.notices.countStrayDomain(domain.hash, src.hash, src.updatedAt)
 	}
+
 	if e.SameMessage {
 		o.rule = rules.RelaySameDomain
 		return
 	}
-	a := s.recordAttempt(r, domainName, o.name)
-	changesSender := s.changesSender(r, e, a)
+
+	a := s.recordAttempt(src, domainName, o.name)
+	changesSender := s.changesSender(src, e, a)
 	switch {
-	case changesSender && !isFormer && !s.isKnown(r):
+	case changesSender && !isFormer && !s.isKnown(src):
 		o.multiplier = 1
 	case a.isRepeat:
 		o.rule = rules.RelaySameDomain
@@ -272,13 +292,15 @@ const senderChangeSeconds = 120
 // changesSender records the sender and recipient of a relay attempt, and reports whether the source has just tried that
 // recipient and now uses a new sender. A mailing list also has a new sender address for each message, but it writes to
 // one recipient less often.
-func (s *siteProfile) changesSender(r offenderState, e *maillog.Event, a attempt) bool {
+func (s *siteProfile) changesSender(src offenderState, e *maillog.Event, a attempt) bool {
 	recipient := uint16(e.User >> 32)
 	isSameRecipient := a.position >= 0 && a.recipient == recipient
 	a.recipient = recipient
-	if e.Sender == 0 || r.isOverThreshold || s.rejectedNames.isFull() {
+
+	if e.Sender == 0 || src.isOverThreshold || s.rejectedNames.isFull() {
 		return false
 	}
-	isNewSender := !s.recordReject(uint64(e.Sender)<<32, ^uint32(r.hash), r.updatedAt)
+
+	isNewSender := !s.recordReject(uint64(e.Sender)<<32, ^uint32(src.hash), src.updatedAt)
 	return isNewSender && isSameRecipient && a.pause < senderChangeSeconds
 }

@@ -39,12 +39,16 @@ func (t *peerScoreTable) netPoints(k sourceKey, at uint32) float64 {
 	if len(t.bySource) == 0 {
 		return 0
 	}
-	v := t.bySource[k]
-	penalty := float64(v.penalty * t.rules.defs[rules.PeerScore].Points[rules.CategoryDictionary])
-	if at > v.updatedAt {
-		penalty *= t.rules.penaltyDecay.factor(at - v.updatedAt)
+
+	score := t.bySource[k]
+	penalty := float64(score.penalty * t.rules.defs[rules.PeerScore].Points[rules.CategoryDictionary])
+	if at > score.updatedAt {
+		penalty *= t.rules.penaltyDecay.factor(at - score.updatedAt)
 	}
-	return min(penalty, maxPeerPenalty*t.rules.cfg.Threshold) - min(pointsPerMessage*float64(v.acceptedMessages), maxPeerCredit*t.rules.cfg.Threshold)
+
+	credit := pointsPerMessage * float64(score.acceptedMessages)
+	threshold := t.rules.cfg.Threshold
+	return min(penalty, maxPeerPenalty*threshold) - min(credit, maxPeerCredit*threshold)
 }
 
 // set stores the peers' penalty and credit for a source.
@@ -55,16 +59,21 @@ func (t *peerScoreTable) set(k sourceKey, points, accepted float64, at uint32) {
 	if t.bySource == nil {
 		t.bySource = map[sourceKey]peerScore{}
 	}
-	t.bySource[k] = peerScore{float32(min(points, 1e6)), float32(min(accepted, 1e6)), at}
+
+	t.bySource[k] = peerScore{
+		penalty:          float32(min(points, maxScore)),
+		acceptedMessages: float32(min(accepted, maxScore)),
+		updatedAt:        at,
+	}
 }
 
 // evictionTime returns the time by which the score is ranked for eviction. A score with credit counts as newer, so that
 // offenders are evicted first.
-func (v peerScore) evictionTime() uint32 {
-	if v.acceptedMessages > 0 {
-		return v.updatedAt + uint32(creditHalfLife/time.Second)
+func (s peerScore) evictionTime() uint32 {
+	if s.acceptedMessages > 0 {
+		return s.updatedAt + uint32(creditHalfLife/time.Second)
 	}
-	return v.updatedAt
+	return s.updatedAt
 }
 
 // evictOldest deletes the oldest of a few sampled entries. Searching the whole map on every call would stall the agent.
@@ -75,6 +84,7 @@ func evictOldest[V any](entries map[sourceKey]V, at func(V) uint32) {
 		if n == 0 || at(v) < at(entries[oldest]) {
 			oldest = k
 		}
+
 		n++
 		if n == evictionSampleSize {
 			break
@@ -113,19 +123,22 @@ func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now t
 		s.peers.set(k, points, accepted, t.at)
 	}
 	s.sources.dirty.add(slot)
-	c := rules.CategoryDictionary
-	for x := range rules.CategoryBruteForce {
-		if r.categoryPoints(x) > r.categoryPoints(c) {
-			c = x
+
+	// The peers' points count only in the source's highest category, and only if it has offended here.
+	category := rules.CategoryDictionary
+	for other := range rules.CategoryBruteForce {
+		if r.categoryPoints(other) > r.categoryPoints(category) {
+			category = other
 		}
 	}
-	if r.categoryPoints(c) < 1 && s.untrustedComplaintPoints(k, r) == 0 {
+
+	if r.categoryPoints(category) < 1 && s.untrustedComplaintPoints(k, r) == 0 {
 		return v, false
 	}
 
 	offender, ok := s.offenderIn(k, source, hist)
 	src := offenderState{sourceRecord: r, key: k, history: hist, addr: offender}
-	if !ok || !s.evaluate(src, c, t, &v) {
+	if !ok || !s.evaluate(src, category, t, &v) {
 		return v, false
 	}
 	v.Offender = offender

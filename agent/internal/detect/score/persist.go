@@ -28,9 +28,9 @@ import (
 //	first, last (4 each), initial scores (float32 each),
 //	number of rules (1), and for each its number (1) and count (2), then the same for storedKinds
 //
-// All other records have keys that start with 0xff, and are described in networks.go, recentset_bloom.go, recentset.go,
-// mailvolume.go and sharedaddr.go. The last three are read by LoadLegacy. What later releases have added to a source is
-// described in details.go.
+// All other records have keys that start with 0xff, and are described in networktable.go, recentset_bloom.go,
+// recentset.go, mailvolume.go and sharedaddrtable.go. The last three are read by LoadLegacy. What later releases have
+// added to a source is described in details.go.
 const (
 	storeVersion           = 2
 	storeVersionWithFloors = 3
@@ -38,6 +38,13 @@ const (
 	savedFlags             = flagLoginToday
 	storedRecordSize       = 1 + 4 + 4*5 + 3*8 + 2 + 4
 	auxKeyPrefix           = 0xff // first byte of every key that does not identify a source
+
+	historyHeaderSize = 2*4 + 4*4 // first, last and the initial scores
+	storedCounterSize = 3
+
+	maxKeySize     = 2 + ipv6KeySize // of a source's details
+	maxHistorySize = historyHeaderSize + 2 + storedCounterSize*(int(rules.Count)+int(maillog.NumKinds))
+	maxRecordSize  = storedRecordSize + storedFloorsSize + maxHistorySize
 )
 
 var errInvalidRecord = errors.New("invalid score record")
@@ -87,46 +94,63 @@ func (s *Scorer) Load(key, val []byte) error {
 // save passes each changed or evicted source to the callbacks that write the state file: fn for the current format, and
 // legacy for the format of release 0.1.0. See Scorer.SaveChanges.
 func (t *sourceTable) save(limit int, fn, legacy func(key, val []byte)) {
-	var kb [19]byte
-	var details [maxDetailsSize]byte
-	var vb [storedRecordSize + storedFloorsSize + 8 + 16 + 2 + 3*(int(rules.Count)+int(maillog.NumKinds))]byte
 	// Deletions come first, so that the state file never has more sources than the table.
+	deletions := t.saveDeletions(limit, fn, legacy)
+
+	var keyBuf [maxKeySize]byte
+	var detailsBuf [maxDetailsSize]byte
+	var recordBuf [maxRecordSize]byte
+	t.drainDirty(limit-deletions, func(slot int) {
+		r := t.recordAt(slot)
+		k := t.keyAt(slot)
+		key := t.keys.appendKey(keyBuf[:0], k)
+
+		if r.flags&flagHasLegacyRecord != 0 {
+			legacy(key, nil)
+		}
+
+		r.flags = r.flags&^flagHasLegacyRecord | flagInStateFile
+		fn(key, appendRecord(recordBuf[:0], r, t.history(r)))
+
+		val := appendDetails(detailsBuf[:0], r, t.history(r))
+		if val != nil || r.hasStoredDetails {
+			legacy(t.keys.appendDetailsKey(keyBuf[:0], k), val)
+		}
+		r.hasStoredDetails = val != nil
+	})
+}
+
+// saveDeletions deletes up to limit evicted sources from the state file, and returns their number. It also deletes the
+// unusable records that have expired.
+func (t *sourceTable) saveDeletions(limit int, fn, legacy func(key, val []byte)) int {
 	deletions := min(len(t.evictedKeys), limit)
-	if deletions < len(t.evictedKeys) {
-		slices.SortFunc(t.evictedKeys, func(a, b sourceKey) int { return cmp.Compare(a.hi, b.hi) }) // see drainDirty
+	left := len(t.evictedKeys) - deletions
+	if left > 0 { // see drainDirty
+		slices.SortFunc(t.evictedKeys, func(a, b sourceKey) int { return cmp.Compare(a.hi, b.hi) })
 	}
-	for _, k := range t.evictedKeys[len(t.evictedKeys)-deletions:] {
-		if slot, back := t.lookup(k); back {
+
+	var keyBuf [maxKeySize]byte
+	for _, k := range t.evictedKeys[left:] {
+		key := t.keys.appendKey(keyBuf[:0], k)
+		if slot, hasReturned := t.lookup(k); hasReturned {
 			t.recordAt(slot).flags |= flagInStateFile // it may be evicted again before it is saved
 		} else {
-			fn(t.keys.appendKey(kb[:0], k), nil)
+			fn(key, nil)
 		}
+
 		// Delete the source's record in the format of release 0.1.0, even if the source was added again after its
 		// eviction. The re-added source lacks flagHasLegacyRecord, so nothing else would delete that record.
-		legacy(t.keys.appendKey(kb[:0], k), nil)
-		legacy(t.keys.appendDetailsKey(kb[:0], k), nil)
+		legacy(key, nil)
+		legacy(t.keys.appendDetailsKey(keyBuf[:0], k), nil)
 	}
-	t.evictedKeys = t.evictedKeys[:len(t.evictedKeys)-deletions]
+	t.evictedKeys = t.evictedKeys[:left]
+
 	for _, key := range t.expiredKeys {
 		fn([]byte(key), nil)
 		legacy([]byte(key), nil)
 	}
 	t.expiredKeys = nil
-	t.drainDirty(limit-deletions, func(slot int) {
-		r := t.recordAt(slot)
-		k := t.keyAt(slot)
-		key := t.keys.appendKey(kb[:0], k)
-		if r.flags&flagHasLegacyRecord != 0 {
-			legacy(key, nil)
-		}
-		r.flags = r.flags&^flagHasLegacyRecord | flagInStateFile
-		fn(key, appendRecord(vb[:0], r, t.history(r)))
-		val := appendDetails(details[:0], r, t.history(r))
-		if val != nil || r.hasStoredDetails {
-			legacy(t.keys.appendDetailsKey(kb[:0], k), val)
-		}
-		r.hasStoredDetails = val != nil
-	})
+	return deletions
 }
 
 type keyedSlot struct {
@@ -143,6 +167,7 @@ func (t *sourceTable) drainDirty(limit int, fn func(slot int)) {
 		t.dirty.drain(fn)
 		return
 	}
+
 	if len(t.saveOrder) == 0 {
 		t.saveOrder = make([]keyedSlot, 0, count)
 		slices.Clone(t.dirty).drain(func(slot int) {
@@ -150,6 +175,7 @@ func (t *sourceTable) drainDirty(limit int, fn func(slot int)) {
 		})
 		slices.SortFunc(t.saveOrder, func(a, b keyedSlot) int { return cmp.Compare(a.key, b.key) })
 	}
+
 	for ; limit > 0 && len(t.saveOrder) > 0; t.saveOrder = t.saveOrder[1:] {
 		next := t.saveOrder[0]
 		if t.dirty.has(next.slot) && t.recordAt(next.slot).key == next.key { // the source may have been evicted
@@ -164,7 +190,7 @@ func (t *sourceTable) drainDirty(limit int, fn func(slot int)) {
 // it lists the record as unusable. In all formats, the record's update time follows its version byte.
 func (t *sourceTable) parseStoredKey(key, val []byte) (sourceKey, error) {
 	k, err := t.keys.parseKey(key)
-	if err != nil && len(key) == 17 && len(val) >= 5 {
+	if err != nil && len(key) == ipv6KeySize && len(val) >= 5 {
 		t.unusable[string(key)] = max(t.unusable[string(key)], binary.LittleEndian.Uint32(val[1:]))
 	}
 	return k, err
@@ -176,6 +202,7 @@ func (t *sourceTable) load(key, val []byte) error {
 	if err != nil {
 		return err
 	}
+
 	r, rest, err := parseRecord(k, val)
 	if err != nil {
 		return err
@@ -184,6 +211,7 @@ func (t *sourceTable) load(key, val []byte) error {
 	if !ok {
 		return fmt.Errorf("%w: corrupt event history", errInvalidRecord)
 	}
+
 	if slot, known := t.lookup(k); known && t.recordAt(slot).updatedAt > r.updatedAt {
 		return nil // the record in memory is newer; release 0.1.0 wrote it after a downgrade
 	}
@@ -197,7 +225,9 @@ func appendRecord(b []byte, r *sourceRecord, hist *offenceHistory) []byte {
 	if r.decayFloorPercent != [2]uint8{} || r.flags&savedFlags != 0 {
 		version = storeVersionWithFloors
 	}
-	b = le.AppendUint32(append(b, version), r.updatedAt)
+
+	b = append(b, version)
+	b = le.AppendUint32(b, r.updatedAt)
 	for _, v := range r.scores {
 		b = le.AppendUint32(b, math.Float32bits(v))
 	}
@@ -205,60 +235,75 @@ func appendRecord(b []byte, r *sourceRecord, hist *offenceHistory) []byte {
 	for _, v := range [...]uint64{uint64(r.triedNames), r.recipients[0], r.recipients[1]} {
 		b = le.AppendUint64(b, v)
 	}
-	day := uint16(r.updatedAt / 86400)
-	b = append(le.AppendUint16(b, day-uint16(uint8(day)-r.namesClearedDay)), r.priorBlocks, r.burstLen, r.mailAwaitingRecipient, 0)
+
+	day := uint16(r.updatedAt / secondsPerDay)
+	daysSinceCleared := uint8(day) - r.namesClearedDay
+	b = le.AppendUint16(b, day-uint16(daysSinceCleared))
+	b = append(b, r.priorBlocks, r.burstLen, r.mailAwaitingRecipient, 0)
 	if version == storeVersionWithFloors {
 		b = append(b, r.decayFloorPercent[0], r.decayFloorPercent[1], r.flags&savedFlags)
 	}
 	if hist == nil {
 		return b
 	}
-	b = le.AppendUint32(le.AppendUint32(b, hist.firstOffence), hist.lastOffence)
+
+	b = le.AppendUint32(b, hist.firstOffence)
+	b = le.AppendUint32(b, hist.lastOffence)
 	for _, v := range hist.initialScores {
 		b = le.AppendUint32(b, math.Float32bits(v))
 	}
+
 	var events [maillog.NumKinds]uint16
 	for i, kind := range storedKinds {
 		events[i] = hist.eventCounts[kind]
 	}
-	return appendCounters(appendCounters(b, hist.ruleCounts[:]), events[:])
+	b = appendCounters(b, hist.ruleCounts[:])
+	return appendCounters(b, events[:])
 }
 
 // appendCounters encodes the non-zero counters and appends them to b. It writes how many there are, followed by the
 // index and value of each.
-func appendCounters(b []byte, times []uint16) []byte {
-	at := len(b)
+func appendCounters(b []byte, counters []uint16) []byte {
+	countAt := len(b)
 	b = append(b, 0)
-	for i, n := range times {
+	for i, n := range counters {
 		if n > 0 {
-			b[at]++
+			b[countAt]++
 			b = binary.LittleEndian.AppendUint16(append(b, byte(i)), n)
 		}
 	}
 	return b
 }
 
-// parseCounters decodes the output of appendCounters into times, and returns the remaining bytes.
-func parseCounters(b []byte, times []uint16) ([]byte, bool) {
-	if len(b) == 0 || len(b) < 1+3*int(b[0]) {
+// parseCounters decodes the output of appendCounters into counters, and returns the remaining bytes.
+func parseCounters(b []byte, counters []uint16) ([]byte, bool) {
+	if len(b) == 0 {
 		return nil, false
 	}
-	n := int(b[0])
-	b = b[1:]
-	for ; n > 0; n, b = n-1, b[3:] {
-		if int(b[0]) >= len(times) {
+	end := 1 + storedCounterSize*int(b[0])
+	if len(b) < end {
+		return nil, false
+	}
+
+	for entry := range slices.Chunk(b[1:end], storedCounterSize) {
+		index := int(entry[0])
+		if index >= len(counters) {
 			return nil, false
 		}
-		times[b[0]] = binary.LittleEndian.Uint16(b[1:])
+		counters[index] = binary.LittleEndian.Uint16(entry[1:])
 	}
-	return b, true
+	return b[end:], true
+
 }
 
 // parseRecord decodes a stored source record. rest holds the encoded offenceHistory, if there is one.
 func parseRecord(k sourceKey, val []byte) (r sourceRecord, rest []byte, err error) {
-	if len(val) < storedRecordSize || val[0] != storeVersion && (val[0] != storeVersionWithFloors || len(val) < storedRecordSize+storedFloorsSize) {
+	isPlain := len(val) >= storedRecordSize && val[0] == storeVersion
+	hasFloors := len(val) >= storedRecordSize+storedFloorsSize && val[0] == storeVersionWithFloors
+	if !isPlain && !hasFloors {
 		return sourceRecord{}, nil, fmt.Errorf("%w: unsupported version", errInvalidRecord)
 	}
+
 	le := binary.LittleEndian
 	r = sourceRecord{
 		key:                   k.hi,
@@ -271,15 +316,17 @@ func parseRecord(k sourceKey, val []byte) (r sourceRecord, rest []byte, err erro
 		mailAwaitingRecipient: val[53],
 		flags:                 flagInStateFile,
 	}
+
 	rest = val[storedRecordSize:]
-	if val[0] == storeVersionWithFloors {
+	if hasFloors {
 		r.decayFloorPercent = [2]uint8(rest)
-		r.flags = r.flags | rest[2]&savedFlags
+		r.flags |= rest[2] & savedFlags
 		rest = rest[storedFloorsSize:]
 	}
 	if slices.Max(r.decayFloorPercent[:]) > maxDecayFloor { // an earlier release has blocked the source
 		r.lowerFloorsAfterBlock()
 	}
+
 	for c := range r.scores {
 		r.scores[c] = math.Float32frombits(le.Uint32(val[5+4*c:]))
 		if !isValidScore(r.scores[c]) {
@@ -290,13 +337,14 @@ func parseRecord(k sourceKey, val []byte) (r sourceRecord, rest []byte, err erro
 	if !isValidScore(r.dnsblPoints) || r.dnsblPoints < 0 {
 		return sourceRecord{}, nil, fmt.Errorf("%w: value %v is out of range", errInvalidRecord, r.dnsblPoints)
 	}
+
 	if !isValidTime(r.updatedAt) {
 		return sourceRecord{}, nil, fmt.Errorf("%w: invalid timestamp", errInvalidRecord)
 	}
 	return r, rest, nil
 }
 
-func isValidScore(v float32) bool { return v >= minScore && v <= 1e6 } // also rejects NaN
+func isValidScore(v float32) bool { return v >= minScore && v <= maxScore } // also rejects NaN
 
 func isValidTime(at uint32) bool { return at != 0 && at <= math.MaxUint32-1<<19 }
 
@@ -305,9 +353,10 @@ func parseHistory(b []byte) (hist *offenceCounts, ok bool) {
 	if len(b) == 0 {
 		return nil, true
 	}
-	if len(b) <= 24 {
+	if len(b) <= historyHeaderSize {
 		return nil, false
 	}
+
 	le := binary.LittleEndian
 	hist = &offenceCounts{firstOffence: le.Uint32(b), lastOffence: le.Uint32(b[4:])}
 	for c := range hist.initialScores {
@@ -316,16 +365,20 @@ func parseHistory(b []byte) (hist *offenceCounts, ok bool) {
 			return nil, false
 		}
 	}
-	b, ok = parseCounters(b[24:], hist.ruleCounts[:])
+
+	b, ok = parseCounters(b[historyHeaderSize:], hist.ruleCounts[:])
 	if !ok {
 		return nil, false
 	}
+
 	var events [maillog.NumKinds]uint16
 	b, ok = parseCounters(b, events[:len(storedKinds)])
 	for i, kind := range storedKinds {
 		hist.eventCounts[kind] = events[i]
 	}
-	return hist, ok && len(b) == 0 && hist.firstOffence > 0 && hist.lastOffence >= hist.firstOffence
+
+	hasValidTimes := hist.firstOffence > 0 && hist.lastOffence >= hist.firstOffence
+	return hist, ok && len(b) == 0 && hasValidTimes
 }
 
 // restore adds a source that was decoded from the state file, and the counts of its offence history, to the source
@@ -335,6 +388,7 @@ func (t *sourceTable) restore(k sourceKey, r sourceRecord, counts *offenceCounts
 	if !known {
 		slot = t.insert(k, r.updatedAt)
 	}
+
 	old := t.recordAt(slot)
 	t.removeHistory(old)
 	r.flags |= old.flags & (flagHasLegacyRecord | useMask)
@@ -344,11 +398,13 @@ func (t *sourceTable) restore(k sourceKey, r sourceRecord, counts *offenceCounts
 	}
 	r.countUsage(r.acceptedMessages(), r.loginCredit())
 	*old = r
+
 	if counts != nil {
 		hist := t.addHistory(slot, r.updatedAt)
 		hist.offenceCounts = *counts
 		hist.loginNames = counts.ruleCounts[rules.FailedLogin]
 		hist.decayFloor = max(r.decayFloorPercent[0], r.decayFloorPercent[1])
 	}
+
 	t.dirty.remove(slot)
 }

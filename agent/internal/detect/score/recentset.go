@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	recentPeriodSeconds = 14 * 86400
+	recentPeriodSeconds = 14 * secondsPerDay
 	maxRecentKeys       = 1 << 22 // capacity of a recentSet; a key takes about 5 bytes
 	recentShards        = 1024
 )
@@ -37,6 +37,9 @@ type periodKeys struct {
 }
 
 // A recentKey identifies a name, or a name together with a client.
+//
+// A name alone has only the 32 bits of hash, so different names can have the same key. On a host with 100,000
+// mailboxes, about one unknown recipient in 43,000 passes as a local one.
 type recentKey struct {
 	hash  uint32
 	extra uint16 // 10 further bits are used, which the Bloom filters of earlier releases do not have
@@ -131,7 +134,8 @@ func (p *periodKeys) appendToTail(k recentKey) {
 
 // insert adds a key to a period, or moves it there from the previous one. It reports whether the set has changed.
 func (s *recentSet) insert(k recentKey, period uint16) bool {
-	switch old := s.find(k, period); {
+	old := s.find(k, period)
+	switch {
 	case old != nil && old.period < period:
 		shard, i, _ := old.search(k)
 		*shard = slices.Delete(*shard, i, i+1)

@@ -65,7 +65,8 @@ type bloomView struct {
 // false positives.
 func (v bloomView) has(hash, at uint32) bool {
 	for _, f := range v.stored.filters {
-		if f.tag != v.tag || f.period+1 < at/recentPeriodSeconds || !f.Has(&bloomParams, hash) {
+		isApplicable := f.tag == v.tag && f.period+1 >= at/recentPeriodSeconds
+		if !isApplicable || !f.Has(&bloomParams, hash) {
 			continue
 		}
 		if !v.isConfirmed || f.hasConfirmations(hash) || !f.hasConfirmations(confirmationMarker) {
@@ -80,6 +81,7 @@ func (s *storedFilters) load(key, val []byte) error {
 	if len(key) != bloomKeySize || len(val) != 8*bloomChunkWords {
 		return fmt.Errorf("%w: malformed Bloom filter chunk", errInvalidRecord)
 	}
+
 	tag := key[1]
 	period := binary.BigEndian.Uint32(key[2:])
 	layer := int(key[6])
@@ -99,7 +101,8 @@ func (s *storedFilters) load(key, val []byte) error {
 	for len(f.Layers) <= layer {
 		f.Layers = append(f.Layers, make([]uint64, bloomChunkWords<<len(f.Layers)))
 	}
-	_, err := binary.Decode(val, binary.LittleEndian, f.Layers[layer][chunk*bloomChunkWords:][:bloomChunkWords])
+	words := f.Layers[layer][chunk*bloomChunkWords:][:bloomChunkWords]
+	_, err := binary.Decode(val, binary.LittleEndian, words)
 	return err
 }
 
@@ -110,6 +113,7 @@ func (s *storedFilters) expire(now uint32) {
 		if f.period > period+1 {
 			f.period = period
 		}
+
 		if f.period+1 >= period {
 			return false
 		}

@@ -25,11 +25,11 @@ const (
 )
 
 // isKnown reports whether a source is a known client, as package history defines it.
-func (s *siteProfile) isKnown(r offenderState) bool {
-	if r.acceptedMessages() > 0 || s.hasUsers(r.key, r.sourceRecord) {
+func (s *siteProfile) isKnown(src offenderState) bool {
+	if src.acceptedMessages() > 0 || s.hasUsers(src.key, src.sourceRecord) {
 		return true
 	}
-	return s.isKnownClient != nil && s.isKnownClient(r.addr)
+	return s.isKnownClient != nil && s.isKnownClient(src.addr)
 }
 
 // An attempt is the result of recording that a source has tried a name.
@@ -42,10 +42,11 @@ type attempt struct {
 
 // recordAttempt records that a source has tried a name, of which the upper 32 bits are used. If the source has lost its
 // nameList, a new recipient or domain may be mistaken for a repeat.
-func (s *siteProfile) recordAttempt(r offenderState, kind nameKind, name uint64) attempt {
-	list := &r.history.names
+func (s *siteProfile) recordAttempt(src offenderState, kind nameKind, name uint64) attempt {
+	list := &src.history.names
 	hash := uint32(name >> 32)
-	now := r.updatedAt
+	now := src.updatedAt
+
 	a := attempt{triedName: &list.names[0], position: list.index(kind, hash, now)}
 	if a.position >= 0 {
 		list.moveToFront(a.position)
@@ -53,31 +54,33 @@ func (s *siteProfile) recordAttempt(r offenderState, kind nameKind, name uint64)
 		a.pause = now - min(now, a.triedAt)
 		a.triedAt = now
 	} else {
-		a.isRepeat = s.triedBeforeList(r, list, kind, name, now)
+		a.isRepeat = s.triedBeforeList(src, list, kind, name, now)
 		removed, wasFull := list.push(triedName{hash: hash, kind: kind, triedAt: now})
 		if wasFull {
 			list.overflowedAt = now
 		}
-		if wasFull && !r.isOverThreshold { // the names of a dictionary attack would only fill the set
-			s.recordReject(uint64(removed.hash)<<32, uint32(r.hash), now)
+		if wasFull && !src.isOverThreshold { // the names of a dictionary attack would only fill the set
+			s.recordReject(uint64(removed.hash)<<32, uint32(src.hash), now)
 		}
 	}
+
 	if kind == recipientName || kind == domainName || kind == loginName {
-		r.triedNames.Add(name)
+		src.triedNames.Add(name)
 	}
 	return a
 }
 
 // triedBeforeList reports whether a source has probably tried a name that is missing from its nameList.
-func (s *siteProfile) triedBeforeList(r offenderState, list *nameList, kind nameKind, name uint64, now uint32) bool {
+func (s *siteProfile) triedBeforeList(src offenderState, list *nameList, kind nameKind, name uint64, now uint32) bool {
 	hasOverflowed := isWithin(list.overflowedAt, kind.retention(), now)
 	wasReplaced := isWithin(list.replacedAt, kind.retention(), now)
-	key := pairKey(name, uint32(r.hash))
+	key := pairKey(name, uint32(src.hash))
 
-	if kind == loginName && (hasOverflowed || wasReplaced) && !s.rejectedNames.isFull() {
+	mayBeIncomplete := hasOverflowed || wasReplaced
+	if kind == loginName && mayBeIncomplete && !s.rejectedNames.isFull() {
 		return s.rejectedNames.has(key, now) // the set has every failed login name
 	}
-	if hasOverflowed && !r.isOverThreshold && s.rejectedNames.has(key, now) {
+	if hasOverflowed && !src.isOverThreshold && s.rejectedNames.has(key, now) {
 		return true
 	}
 	return wasReplaced && list.earlierNames.Has(name) && list.earlierNames.Len() <= maxTriedNameBits
@@ -106,6 +109,7 @@ func (a attempt) countGuesses(n int) int {
 	if a.pause >= minPauseSeconds {
 		run -= min(run, int(a.pause/secondsPerRetry))
 	}
+
 	run += n
 	a.runLen = uint8(min(run, maxRunLen))
 	return max(0, run-maxRunLen)
@@ -113,12 +117,13 @@ func (a attempt) countGuesses(n int) int {
 
 // countRapidRetries records n repeats of a name by an unknown source, and returns how many of them exceed its allowance
 // for one burst. The gap argument is the number of seconds since the source's previous attempt.
-func (r offenderState) countRapidRetries(kind nameKind, n int, gap int64) int {
+func (src offenderState) countRapidRetries(kind nameKind, n int, gap int64) int {
 	if gap >= burstGapSeconds {
-		r.burstLen = 0
+		src.burstLen = 0
 	}
-	devices := min(max(r.history.names.count(kind, r.updatedAt), 1), maxDevicesPerSource)
-	free := max(0, maxRetriesPerName*devices-int(r.burstLen))
-	r.burstLen = uint8(min(math.MaxUint8, int(r.burstLen)+n))
+
+	devices := min(max(src.history.names.count(kind, src.updatedAt), 1), maxDevicesPerSource)
+	free := max(0, maxRetriesPerName*devices-int(src.burstLen))
+	src.burstLen = uint8(min(math.MaxUint8, int(src.burstLen)+n))
 	return max(0, n-free)
 }

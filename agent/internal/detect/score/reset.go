@@ -23,23 +23,28 @@ func (s *Scorer) ResetMany(list []netip.Prefix) (n int) {
 			p = netip.PrefixFrom(a.Unmap(), p.Bits()-96)
 		}
 		p = p.Masked()
+
 		if p.Bits() < s.keys.sourceBits(p) {
 			if wide.Add(p) {
 				s.networks.reset(p, networks)
 			}
 			continue
 		}
+
 		s.networks.reset(p, networks)
-		if slot, ok := s.sources.lookup(s.keys.sourceKey(p.Addr())); ok && s.resetSlot(slot) {
+		slot, found := s.sources.lookup(s.keys.sourceKey(p.Addr()))
+		if found && s.resetSlot(slot) {
 			n++
 		}
 	}
+
 	if wide.Len() == 0 {
 		return n
 	}
 	for slot := range s.sources.usedSlots {
-		p := s.keys.prefix(s.sources.keyAt(slot))
-		if _, ok := wide.Covering(p); ok && s.resetSlot(slot) {
+		source := s.keys.prefix(s.sources.keyAt(slot))
+		_, isCovered := wide.Covering(source)
+		if isCovered && s.resetSlot(slot) {
 			n++
 		}
 	}
@@ -56,19 +61,23 @@ func (s *Scorer) HalveScore(p netip.Prefix, now time.Time) {
 	if !ok {
 		return
 	}
+
+	// Let the credit decay up to now, but not the penalties.
 	r := s.sources.recordAt(slot)
-	sec := s.clock.seconds(now)
+	at := s.clock.seconds(now)
 	scores := r.scores
 	listed := r.dnsblPoints
-	s.rules.decay(r, sec, sec)
+	s.rules.decay(r, at, at)
 	for c, points := range scores {
 		if points > 0 {
 			r.scores[c] = points
 		}
 	}
 	r.dnsblPoints = listed
+
 	r.decayFloorPercent = [2]uint8{}
 	s.rules.halveScores(r)
+
 	delete(s.peers.bySource, k)
 	if c, ok := s.complaints.bySource[k]; ok {
 		c.weight /= 2
@@ -98,6 +107,7 @@ func (s *Scorer) resetSlot(slot int) bool {
 	if r.highestScore() == 0 && r.priorBlocks == 0 {
 		return false
 	}
+
 	for c := range r.scores {
 		r.scores[c] = min(0, r.scores[c])
 	}
@@ -106,6 +116,7 @@ func (s *Scorer) resetSlot(slot int) bool {
 	r.burstLen = 0
 	r.triedNames = 0
 	r.decayFloorPercent = [2]uint8{}
+
 	s.sources.removeHistory(r)
 	s.sources.dirty.add(slot)
 	return true

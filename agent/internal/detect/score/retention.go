@@ -13,9 +13,9 @@ import (
 const (
 	// scoreRetentionSeconds is how long the score of an inactive source or network is kept. By then, the highest credit
 	// has decayed to less than a point, and the highest decay floor to zero.
-	scoreRetentionSeconds = 90 * 86400
+	scoreRetentionSeconds = 90 * secondsPerDay
 	// sharedRetentionSeconds is the maximum age of the hashes in a sharedAddr.
-	sharedRetentionSeconds = 28 * 86400
+	sharedRetentionSeconds = 28 * secondsPerDay
 )
 
 // Expire deletes the data that has reached its maximum age. Events age only the records that they affect, so call it
@@ -26,10 +26,12 @@ func (s *Scorer) Expire(now time.Time) {
 	s.networks.expire(at)
 	s.site.sharedAddrs.expire(at)
 	s.site.volume.expire(at)
+
 	s.site.storedFilters.expire(at)
 	for _, set := range s.site.recentSets() {
 		set.expire(at)
 	}
+
 	maps.DeleteFunc(s.peers.bySource, func(_ sourceKey, v peerScore) bool {
 		return hasAge(v.updatedAt, scoreRetentionSeconds, at)
 	})
@@ -48,18 +50,21 @@ func (t *sourceTable) expire(now uint32) {
 			t.remove(slot)
 			continue
 		}
+
 		hasNames := r.triedNames != 0 || r.recipients != sketch.Hashes128{}
-		if hasNames && hasAge(r.updatedAt, nameRetentionDays*86400, now) { // the next event would clear them too
+		if hasNames && hasAge(r.updatedAt, nameRetentionDays*secondsPerDay, now) { // the next event would clear them too
 			r.triedNames = 0
 			r.recipients = sketch.Hashes128{}
 			t.dirty.add(slot)
 		}
+
 		if hist := t.history(r); hist != nil && hist.names.expire(now) {
 			t.dirty.add(slot)
 		}
 	}
+
 	maps.DeleteFunc(t.unusable, func(key string, updatedAt uint32) bool {
-		if !hasAge(updatedAt, nameRetentionDays*86400, now) {
+		if !hasAge(updatedAt, nameRetentionDays*secondsPerDay, now) {
 			return false
 		}
 		t.expiredKeys = append(t.expiredKeys, key)
@@ -79,9 +84,10 @@ func (l *nameList) expire(now uint32) bool {
 
 // forget removes a name of any kind, and reports whether the list had it.
 func (l *nameList) forget(hash uint64) bool {
-	changed := l.earlierNames.Has(hash)
+	wasEarlier := l.earlierNames.Has(hash)
 	l.earlierNames.Remove(hash)
-	return l.removeFunc(func(n triedName) bool { return n.hash == uint32(hash>>32) }) || changed
+	wasListed := l.removeFunc(func(n triedName) bool { return n.hash == uint32(hash>>32) })
+	return wasListed || wasEarlier
 }
 
 func (t *networkTable) expire(now uint32) {
@@ -95,15 +101,15 @@ func (t *networkTable) expire(now uint32) {
 }
 
 func (t *sharedAddrTable) expire(now uint32) {
-	t.removeFunc(func(c *sharedAddr) bool {
+	t.removeFunc(func(a *sharedAddr) bool {
 		// The entry also holds the hashes of the period before its own.
-		return hasAge(c.period*sharedPeriodSeconds, sharedRetentionSeconds-sharedPeriodSeconds, now)
+		return hasAge(a.period*sharedPeriodSeconds, sharedRetentionSeconds-sharedPeriodSeconds, now)
 	})
 }
 
 func (m *mailVolume) expire(now uint32) {
 	for i := range m.hours {
-		if h := &m.hours[i]; h.bySource != nil && h.hour+volumeHours <= now/3600 {
+		if h := &m.hours[i]; h.bySource != nil && h.hour+volumeHours <= now/secondsPerHour {
 			*h = hourlyVolume{}
 			m.dirty[i] = true
 		}
@@ -116,7 +122,8 @@ func (m *mailVolume) expire(now uint32) {
 func (s *Scorer) ForgetName(hash uint64) {
 	for slot := range s.sources.usedSlots {
 		r := s.sources.recordAt(slot)
-		if hist := s.sources.history(r); hist != nil && hist.names.forget(hash) {
+		hist := s.sources.history(r)
+		if hist != nil && hist.names.forget(hash) {
 			s.sources.dirty.add(slot)
 		}
 		if r.triedNames.Has(hash) || r.recipients.Has(hash) {
@@ -125,18 +132,19 @@ func (s *Scorer) ForgetName(hash uint64) {
 			s.sources.dirty.add(slot)
 		}
 	}
+
 	s.site.sharedAddrs.forgetName(hash)
 }
 
 func (t *sharedAddrTable) forgetName(hash uint64) {
-	for c := range t.all {
-		before := c.distinctValues
+	for a := range t.all {
+		before := a.distinctValues
 		for _, part := range [...]int{distinctUsers, distinctRecipients} {
-			c.distinctValues[part][0].Remove(hash)
-			c.distinctValues[part][1].Remove(hash)
+			a.distinctValues[part][0].Remove(hash)
+			a.distinctValues[part][1].Remove(hash)
 		}
-		if c.distinctValues != before {
-			t.markChanged(c)
+		if a.distinctValues != before {
+			t.markChanged(a)
 		}
 	}
 }

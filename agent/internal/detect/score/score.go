@@ -6,7 +6,7 @@
 //
 // A source is an IPv4 address or, by default, an IPv6 /64. It has one score for each category. Offences raise a score,
 // accepted mail and logins lower it, and it decays exponentially. A verdict is returned when a score reaches the
-// threshold. The code in siteprofile.go detects sources whose block would cause collateral damage.
+// threshold. The code in exemptions.go detects sources whose block would cause collateral damage.
 package score
 
 import (
@@ -22,15 +22,18 @@ import (
 
 // Config configures a Scorer. Start from DefaultConfig. A zero field selects the default, except for Weights and Seed.
 type Config struct {
-	Threshold        float64                   // score at which a source is blocked
-	HalfLife         time.Duration             // half-life of penalty points
-	BlockDuration    time.Duration             // duration of a source's first block
-	MaxBlockDuration time.Duration             // maximum duration of a block; each repeat block lasts twice as long
-	IPv6Prefix       int                       // prefix length of an IPv6 source, 16 to 128
-	Weights          [maillog.NumKinds]float64 // weight of each event kind, relative to DefaultWeights
-	Points           map[string]float64        // overrides the points of rules, by rule name
-	MaxSources       int                       // maximum number of tracked sources; each takes about 90 bytes
-	Seed             uint64                    // hash seed; secret, so that attackers cannot force collisions
+	Threshold        float64       // score at which a source is blocked
+	HalfLife         time.Duration // half-life of penalty points
+	BlockDuration    time.Duration // duration of a source's first block
+	MaxBlockDuration time.Duration // maximum duration of a block; each repeat block lasts twice as long
+	IPv6Prefix       int           // prefix length of an IPv6 source, 16 to 128
+
+	Weights [maillog.NumKinds]float64 // weight of each event kind, relative to DefaultWeights
+	Points  map[string]float64        // overrides the points of rules, by rule name
+
+	MaxSources int    // maximum number of tracked sources; each takes about 90 bytes
+	Seed       uint64 // hash seed; secret, so that attackers cannot force collisions
+
 	// TrustedNow, if not nil, converts a reading of the system clock to the time by which records are dated and aged;
 	// see block.Table.TrustedNow. The methods of Scorer take the system clock as now, but the trusted time in events.
 	TrustedNow func(now time.Time) time.Time
@@ -69,30 +72,34 @@ func NewConfig(s config.Scoring, seed uint64) Config {
 
 // setDefaults replaces missing and invalid values with their defaults.
 func (cfg *Config) setDefaults() {
-	d := DefaultConfig()
+	defaults := DefaultConfig()
 	if !(cfg.Threshold > 0) {
-		cfg.Threshold = d.Threshold
+		cfg.Threshold = defaults.Threshold
 	}
 	if cfg.HalfLife < time.Second {
-		cfg.HalfLife = d.HalfLife
+		cfg.HalfLife = defaults.HalfLife
 	}
+
 	if cfg.BlockDuration < time.Second {
-		cfg.BlockDuration = d.BlockDuration
+		cfg.BlockDuration = defaults.BlockDuration
 	}
 	if cfg.MaxBlockDuration < cfg.BlockDuration {
-		cfg.MaxBlockDuration = max(d.MaxBlockDuration, cfg.BlockDuration)
+		cfg.MaxBlockDuration = max(defaults.MaxBlockDuration, cfg.BlockDuration)
 	}
+
 	if cfg.IPv6Prefix == 0 {
-		cfg.IPv6Prefix = d.IPv6Prefix
+		cfg.IPv6Prefix = defaults.IPv6Prefix
 	}
 	cfg.IPv6Prefix = min(max(cfg.IPv6Prefix, 16), 128)
+
 	if cfg.MaxSources <= 0 {
-		cfg.MaxSources = d.MaxSources
+		cfg.MaxSources = defaults.MaxSources
 	}
 	cfg.MaxSources = min(cfg.MaxSources, 1<<24)
-	for k, w := range cfg.Weights {
-		if !(w > 0) || w > 1e6 {
-			cfg.Weights[k] = 0
+
+	for kind, weight := range cfg.Weights {
+		if !(weight > 0) || weight > maxScore {
+			cfg.Weights[kind] = 0
 		}
 	}
 }
@@ -127,9 +134,11 @@ type Verdict struct {
 	Since       time.Time    `json:"since"`
 	Until       time.Time    `json:"until"`  // when the block expires, in whole seconds
 	PriorBlocks int          `json:"repeat"` // earlier blocks of this source that are still on record
+
 	// List is nonzero if the verdict is based on a DNSBL listing instead of a score. See block.Entry.List.
 	List     uint16   `json:"list,omitzero"`
 	Evidence Evidence `json:"evidence"`
+
 	// Offender is the address in Source that the verdict is about. Only SetPeerScore sets it.
 	Offender netip.Addr `json:"-"`
 	// IsRelapse reports that the block resumes a lifted one, so that it does not count as another block.
@@ -143,31 +152,40 @@ func (v *Verdict) IsListing() bool { return v.List != 0 || v.IsUnconfirmed }
 
 // A Scorer keeps the scores of all sources. It is not safe for concurrent use.
 type Scorer struct {
-	cfg                    Config
-	clock                  clock
-	keys                   keyCodec
-	rules                  ruleSet
-	sources                sourceTable    // scores of individual sources
-	networks               networkTable   // scores of networks with offending sources
-	site                   siteProfile    // local recipients, correspondents and shared addresses
-	peers                  peerScoreTable // scores reported by peers
-	complaints             complaintTable // complaints from local users
-	lastEventWasFirstOfDay bool           // whether the last event was its source's first mail or login of the day
-	lastEventAt            uint32         // time of the last event
-	lastPenalty            float64        // penalty points of the last event
-	lastRule               rules.Rule     // rule of the last event
-	installedAt            uint32         // install time in Unix seconds; if 0, the installation never counts as new
+	cfg   Config
+	clock clock
+	keys  keyCodec
+	rules ruleSet
+
+	sources    sourceTable    // scores of individual sources
+	networks   networkTable   // scores of networks with offending sources
+	site       siteProfile    // local recipients, correspondents and shared addresses
+	peers      peerScoreTable // scores reported by peers
+	complaints complaintTable // complaints from local users
+
+	lastEventWasFirstOfDay bool       // whether the last event was its source's first mail or login of the day
+	lastEventAt            uint32     // time of the last event
+	lastPenalty            float64    // penalty points of the last event
+	lastRule               rules.Rule // rule of the last event
+
+	installedAt uint32 // install time in Unix seconds; if 0, the installation never counts as new
 }
 
 // New returns an empty scorer. Its memory use grows with the number of sources, up to cfg.MaxSources.
 func New(cfg Config) *Scorer {
 	cfg.setDefaults()
-	s := &Scorer{cfg: cfg, clock: clock{trustedNow: cfg.TrustedNow}, keys: keyCodec{cfg.Seed, cfg.IPv6Prefix}}
+	s := &Scorer{
+		cfg:   cfg,
+		clock: clock{trustedNow: cfg.TrustedNow},
+		keys:  keyCodec{seed: cfg.Seed, ipv6Bits: cfg.IPv6Prefix},
+	}
+
 	s.rules.init(&s.cfg)
 	s.sources.init(s.keys, cfg.MaxSources)
 	s.networks.init(s.keys, &s.rules, cfg.MaxSources)
 	s.site.init(s.keys, cfg.IsKnown)
-	s.peers.rules, s.complaints.rules = &s.rules, &s.rules
+	s.peers.rules = &s.rules
+	s.complaints.rules = &s.rules
 	return s
 }
 
@@ -323,7 +341,10 @@ func (s *Scorer) evaluate(src offenderState, category rules.Category, t timing, 
 const NewInstallPeriod = 3 * 24 * time.Hour
 
 func (s *Scorer) isNewInstall(now uint32) bool {
-	return s.installedAt > 0 && (now < s.installedAt || time.Duration(now-s.installedAt)*time.Second < NewInstallPeriod)
+	if s.installedAt == 0 {
+		return false
+	}
+	return now < s.installedAt || time.Duration(now-s.installedAt)*time.Second < NewInstallPeriod
 }
 
 // SetInstallTime sets the time from which NewInstallPeriod is measured. If the scorer later observes an older event, it
@@ -345,6 +366,7 @@ func (s *Scorer) decidingScore(k sourceKey, r *sourceRecord, preferred rules.Cat
 			points = p
 		}
 	}
+
 	if best != rules.CategoryBruteForce && points > 0 {
 		points += s.peers.netPoints(k, r.updatedAt)
 	}
@@ -365,11 +387,13 @@ func (s *Scorer) RecordBlock(v *Verdict) {
 		s.networks.recordBlock(v.Prefix)
 		return
 	}
+
 	k := s.keys.sourceKey(v.Prefix.Addr())
 	slot, ok := s.sources.lookup(k)
 	if !ok {
 		return
 	}
+
 	r := s.sources.recordAt(slot)
 	if r.priorBlocks < math.MaxUint8 && !v.IsRelapse {
 		r.priorBlocks++

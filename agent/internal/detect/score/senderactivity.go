@@ -15,17 +15,20 @@ func (s *Scorer) WasFirstOfDay() bool { return s.lastEventWasFirstOfDay }
 // markFirstOfDay records an accepted message or a login, and reports whether it is the source's first of the day or
 // uses a new login name. The caller must already have applied decay up to the time of the event.
 func (r *sourceRecord) markFirstOfDay(e *maillog.Event, at uint32) bool {
-	flag := uint8(flagMailToday)
-	known := true
-	if e.Kind == maillog.AuthSuccess {
-		flag, known = flagLoginToday, r.recipients.Has(e.User)
-	}
-	if at/86400 != r.updatedAt/86400 { // the event is from an earlier day, as when old logs are read
+	if at/secondsPerDay != r.updatedAt/secondsPerDay { // the event is from an earlier day, as when old logs are read
 		return true
 	}
-	was := r.flags & flag
+
+	flag := uint8(flagMailToday)
+	isNewName := false
+	if e.Kind == maillog.AuthSuccess {
+		flag = flagLoginToday
+		isNewName = !r.recipients.Has(e.User)
+	}
+
+	isFirst := r.flags&flag == 0
 	r.flags |= flag
-	return was == 0 || !known
+	return isFirst || isNewName
 }
 
 // IsFromLocalUser reports whether the message of an OutboundDelivery event was sent by a local user, meaning one who
@@ -43,8 +46,10 @@ func (s *siteProfile) isFromLocalUser(e *maillog.Event, at uint32) bool {
 // last activity.
 func (s *Scorer) EachSender(visit func(a netip.Addr, messages uint32, last time.Time)) {
 	for slot := range s.sources.usedSlots {
-		if r := s.sources.recordAt(slot); r.acceptedMessages() > 0 {
-			visit(s.keys.prefix(s.sources.keyAt(slot)).Addr(), r.acceptedMessages(), timeFromUnix(r.updatedAt))
+		r := s.sources.recordAt(slot)
+		if messages := r.acceptedMessages(); messages > 0 {
+			source := s.keys.prefix(s.sources.keyAt(slot))
+			visit(source.Addr(), messages, timeFromUnix(r.updatedAt))
 		}
 	}
 }

@@ -23,10 +23,10 @@ const (
 	relayRejectLimit = 200
 	// relayIdleSeconds is the minimum time after a delivery for which a mail relay stays exempt from blocks. A real
 	// relay delivers more often than that.
-	relayIdleSeconds = 3600
+	relayIdleSeconds = secondsPerHour
 
 	sharedPeriodHours   = 64 // hours per period in which distinct users and senders are counted
-	sharedPeriodSeconds = sharedPeriodHours * 3600
+	sharedPeriodSeconds = sharedPeriodHours * secondsPerHour
 
 	maxSharedAddrs   = 1 << 17 // capacity of a sharedAddrTable
 	maxMailOnlyAddrs = 1 << 15 // part of that capacity that sources without logins may take
@@ -35,14 +35,17 @@ const (
 // A sharedAddr holds the evidence that many users or senders share one source, such as a NAT gateway, a load balancer
 // or a forwarder. It covers the current 64-hour period and the previous one, and occupies 96 bytes.
 type sharedAddr struct {
-	key            sourceKey
-	period         uint32 // number of 64-hour periods since the Unix epoch
-	lastUse        uint32 // value of sharedAddrTable.uses at the source's last event
-	lastDelivery   uint32 // time of the last delivery; not persisted
-	rejectCount    uint16 // recipients rejected since the last delivery; not persisted
-	hasLogins      bool   // the source has had a login
-	isStored       bool   // the state file has the entry
-	isUnsaved      bool   // the entry has changed since it was saved
+	key     sourceKey
+	period  uint32 // number of 64-hour periods since the Unix epoch
+	lastUse uint32 // value of sharedAddrTable.uses at the source's last event
+
+	lastDelivery uint32 // time of the last delivery; not persisted
+	rejectCount  uint16 // recipients rejected since the last delivery; not persisted
+
+	hasLogins bool // the source has had a login
+	isStored  bool // the state file has the entry
+	isUnsaved bool // the entry has changed since it was saved
+
 	distinctValues [numDistinctSets][2]sketch.Hashes64
 }
 
@@ -58,19 +61,24 @@ const (
 // A sharedAddrTable has an entry for each source with accepted mail or logins. At either limit, it removes the
 // eighth of them that are furthest from being shared addresses.
 type sharedAddrTable struct {
-	keys     keyCodec
-	entries  []sharedAddr
-	index    map[uint64]int // position in entries, by the hash of the key
-	unsaved  int            // number of entries with isUnsaved
-	mailOnly int            // number of entries without hasLogins
-	removed  []sourceKey    // entries that must still be deleted from the state file
-	uses     uint32         // number of events so far
+	keys    keyCodec
+	entries []sharedAddr
+	index   map[uint64]int // position in entries, by the hash of the key
+
+	unsaved  int         // number of entries with isUnsaved
+	mailOnly int         // number of entries without hasLogins
+	removed  []sourceKey // entries that must still be deleted from the state file
+
+	uses uint32 // number of events so far
 }
 
 func (t *sharedAddrTable) init(k keyCodec) { *t = sharedAddrTable{keys: k, index: map[uint64]int{}} }
 
 // countDistinct returns a lower bound on the number of distinct users, sender domains, recipients or hours in the
 // current and the previous period. The argument is one of the distinct* constants.
+//
+// Each value sets one of 64 bits, so values can collide. Five users count as five for about six of seven clients, and
+// the other clients need a further user to reach minSharedUsers.
 func (a *sharedAddr) countDistinct(part int) int {
 	return (a.distinctValues[part][0] | a.distinctValues[part][1]).Len()
 }
@@ -98,7 +106,9 @@ func (a *sharedAddr) hasManyUsers() bool { return a.countDistinct(distinctUsers)
 
 // isRelay reports whether the source regularly delivers mail from many sender domains to many recipients.
 func (a *sharedAddr) isRelay() bool {
-	return a.countDistinct(distinctSenders) >= minRelaySenders && a.countDistinct(distinctRecipients) >= minRelayRecipients && a.countDistinct(distinctHours) >= minRelayHours
+	return a.countDistinct(distinctSenders) >= minRelaySenders &&
+		a.countDistinct(distinctRecipients) >= minRelayRecipients &&
+		a.countDistinct(distinctHours) >= minRelayHours
 }
 
 // onlyTriesUnknownRecipients reports whether a source that looked like a relay has stopped delivering mail and only
@@ -145,14 +155,14 @@ func (t *sharedAddrTable) all(yield func(*sharedAddr) bool) {
 }
 
 // add inserts the entry of a source that has none.
-func (t *sharedAddrTable) add(c sharedAddr, now uint32) *sharedAddr {
+func (t *sharedAddrTable) add(entry sharedAddr, now uint32) *sharedAddr {
 	switch {
-	case t.mailOnly == maxMailOnlyAddrs && !c.hasLogins:
-		t.evict(now, func(c *sharedAddr) bool { return !c.hasLogins })
+	case t.mailOnly == maxMailOnlyAddrs && !entry.hasLogins:
+		t.evict(now, func(entry *sharedAddr) bool { return !entry.hasLogins })
 	case len(t.entries) == maxSharedAddrs:
 		t.evict(now, func(*sharedAddr) bool { return true })
 	}
-	if !c.hasLogins {
+	if !entry.hasLogins {
 		t.mailOnly++
 	}
 
@@ -162,116 +172,124 @@ func (t *sharedAddrTable) add(c sharedAddr, now uint32) *sharedAddr {
 	}
 
 	t.uses++
-	c.lastUse = t.uses
-	t.entries = append(t.entries, c)
-	t.index[t.keys.hash(c.key)] = n
+	entry.lastUse = t.uses
+	t.entries = append(t.entries, entry)
+	t.index[t.keys.hash(entry.key)] = n
 	return &t.entries[n]
 }
 
 // evict removes the eighth of the candidates with the lowest rank.
 func (t *sharedAddrTable) evict(now uint32, isCandidate func(*sharedAddr) bool) {
 	ranks := make([]uint64, 0, len(t.entries))
-	for c := range t.all {
-		if isCandidate(c) {
-			ranks = append(ranks, c.rank(now))
+	for entry := range t.all {
+		if isCandidate(entry) {
+			ranks = append(ranks, entry.rank(now))
 		}
 	}
 	slices.Sort(ranks)
 
 	highest := ranks[len(ranks)/8-1]
-	t.removeFunc(func(c *sharedAddr) bool { return isCandidate(c) && c.rank(now) <= highest })
+	t.removeFunc(func(entry *sharedAddr) bool { return isCandidate(entry) && entry.rank(now) <= highest })
 }
 
 // removeFunc removes the entries for which remove returns true.
 func (t *sharedAddrTable) removeFunc(remove func(*sharedAddr) bool) {
 	clear(t.index)
 	left := t.entries[:0]
-	for c := range t.all {
-		if !remove(c) {
-			t.index[t.keys.hash(c.key)] = len(left)
-			left = append(left, *c)
+	for entry := range t.all {
+		if !remove(entry) {
+			t.index[t.keys.hash(entry.key)] = len(left)
+			left = append(left, *entry)
 			continue
 		}
 
-		if c.isStored {
-			t.removed = append(t.removed, c.key)
+		if entry.isStored {
+			t.removed = append(t.removed, entry.key)
 		}
-		if c.isUnsaved {
+		if entry.isUnsaved {
 			t.unsaved--
 		}
-		if !c.hasLogins {
+		if !entry.hasLogins {
 			t.mailOnly--
 		}
 	}
 	t.entries = left
 }
 
-func (t *sharedAddrTable) markChanged(c *sharedAddr) {
-	if !c.isUnsaved {
-		c.isUnsaved = true
+func (t *sharedAddrTable) markChanged(entry *sharedAddr) {
+	if !entry.isUnsaved {
+		entry.isUnsaved = true
 		t.unsaved++
 	}
 }
 
 // observe records the user, sender domain or recipient of an event.
 func (t *sharedAddrTable) observe(k sourceKey, e *maillog.Event, at, now uint32) {
-	c := t.get(k)
-	if c == nil {
+	entry := t.get(k)
+	if entry == nil {
 		if e.Kind == maillog.Recipient {
 			return
 		}
-		c = t.add(sharedAddr{key: k, period: at / sharedPeriodSeconds, hasLogins: e.Kind == maillog.AuthSuccess}, now)
+		entry = t.add(sharedAddr{key: k, period: at / sharedPeriodSeconds, hasLogins: e.Kind == maillog.AuthSuccess}, now)
 	}
-	if e.Kind == maillog.AuthSuccess && !c.hasLogins {
-		c.hasLogins = true
+
+	if e.Kind == maillog.AuthSuccess && !entry.hasLogins {
+		entry.hasLogins = true
 		t.mailOnly--
 	}
 	t.uses++
-	c.lastUse = t.uses
+	entry.lastUse = t.uses
 
-	before := *c
-	// If the entry is dated in the future, the system clock was wrong, so move it to the current period.
-	if now := (now + maxClockSkew) / sharedPeriodSeconds; c.period > now {
-		c.period = now
+	before := *entry
+	entry.record(e, at, now)
+	if entry.period != before.period || entry.distinctValues != before.distinctValues {
+		t.markChanged(entry)
 	}
-	which, ok := c.rotate(at / sharedPeriodSeconds)
+}
+
+// record adds the user, sender domain or recipient of an event to the distinct values.
+func (a *sharedAddr) record(e *maillog.Event, at, now uint32) {
+	// If the entry is dated in the future, the system clock was wrong, so move it to the current period.
+	a.period = min(a.period, (now+maxClockSkew)/sharedPeriodSeconds)
+	which, ok := a.rotate(at / sharedPeriodSeconds)
 	if !ok {
 		return
 	}
 
 	addValue := func(part int, value uint64) {
 		if value != 0 {
-			c.distinctValues[part][which].Add(value)
+			a.distinctValues[part][which].Add(value)
 		}
 	}
 	switch e.Kind {
 	case maillog.AuthSuccess:
 		addValue(distinctUsers, e.User)
+
 	case maillog.Delivered:
 		addValue(distinctSenders, e.User)
 		// Each of the 64 hours in a period has its own bit, so hours are counted exactly.
-		c.distinctValues[distinctHours][which] |= 1 << (at / 3600 % sharedPeriodHours)
+		a.distinctValues[distinctHours][which] |= 1 << (at / secondsPerHour % sharedPeriodHours)
+
 	case maillog.Recipient:
-		c.rejectCount = 0
-		c.lastDelivery = max(c.lastDelivery, at)
+		a.rejectCount = 0
+		a.lastDelivery = max(a.lastDelivery, at)
+
 		// All members of a mailing list count as one recipient, as do all aliases of a mailbox.
-		if got := c.distinctValues[distinctRecipients][which]; !got.Has(e.User) && !got.Has(e.OrigRecipient) {
+		seen := a.distinctValues[distinctRecipients][which]
+		if !seen.Has(e.User) && !seen.Has(e.OrigRecipient) {
 			addValue(distinctRecipients, e.OrigRecipient)
 			addValue(distinctRecipients, e.User)
 		}
-	}
-	if c.period != before.period || c.distinctValues != before.distinctValues {
-		t.markChanged(c)
 	}
 }
 
 // addRejects records that n recipients from a source were rejected.
 func (t *sharedAddrTable) addRejects(k sourceKey, n int, at uint32) {
-	if c := t.get(k); c != nil {
-		if c.lastDelivery == 0 { // no delivery has been seen since the agent started
-			c.lastDelivery = at
+	if entry := t.get(k); entry != nil {
+		if entry.lastDelivery == 0 { // no delivery has been seen since the agent started
+			entry.lastDelivery = at
 		}
-		c.rejectCount = uint16(min(math.MaxUint16, int(c.rejectCount)+n))
+		entry.rejectCount = uint16(min(math.MaxUint16, int(entry.rejectCount)+n))
 	}
 }
 
@@ -279,13 +297,17 @@ func (t *sharedAddrTable) addRejects(k sourceKey, n int, at uint32) {
 // many users is exempt only from blocks that include the submission ports. If mayForge is true, the source may have
 // forged its sender domains, so it does not qualify as a relay.
 func (t *sharedAddrTable) exemptionReason(k sourceKey, scope block.Scope, at uint32, mayForge bool) string {
-	switch c := t.get(k); {
-	case c == nil:
-	case c.isRelay() && !mayForge && !c.onlyTriesUnknownRecipients(at):
-		return fmt.Sprintf("it delivered mail from %d or more sender domains to %d or more recipients, in %d different hours of the last few days, and may be a load balancer, NAT gateway, forwarder or filtering service; if it hides the real clients' IP addresses, they cannot be blocked here: enable the PROXY protocol, or run mxshield on that host",
-			minRelaySenders, minRelayRecipients, c.countDistinct(distinctHours))
-	case scope == block.ScopeAll && c.hasManyUsers():
-		return fmt.Sprintf("%d or more users logged in from it in the last few days, so it may be a NAT gateway, webmail server or load balancer; the submission ports stay open to it", minSharedUsers)
+	entry := t.get(k)
+	switch {
+	case entry == nil:
+	case entry.isRelay() && !mayForge && !entry.onlyTriesUnknownRecipients(at):
+		return fmt.Sprintf("it delivered mail from %d or more sender domains to %d or more recipients, "+
+			"in %d different hours of the last few days, "+
+			"and may be a load balancer, NAT gateway, forwarder or filtering service; %s",
+			minRelaySenders, minRelayRecipients, entry.countDistinct(distinctHours), hiddenClientsHint)
+	case scope == block.ScopeAll && entry.hasManyUsers():
+		return fmt.Sprintf("%d or more users logged in from it in the last few days, so it may be a NAT gateway, "+
+			"webmail server or load balancer; the submission ports stay open to it", minSharedUsers)
 	}
 	return ""
 }
@@ -300,7 +322,8 @@ const (
 
 func (t *sharedAddrTable) storeKey(k sourceKey) []byte {
 	b := []byte{auxKeyPrefix, sharedAddrKeyTag, byte(t.keys.ipv6Bits)}
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, k.hi), k.lo)
+	b = binary.BigEndian.AppendUint64(b, k.hi)
+	return binary.BigEndian.AppendUint64(b, k.lo)
 }
 
 // save calls fn for up to limit removed or changed entries. Deletions come first, because a source may have returned.
@@ -315,39 +338,48 @@ func (t *sharedAddrTable) save(limit int, fn func(key, val []byte)) {
 	left := min(limit-deletions, t.unsaved)
 	t.unsaved -= left
 	for i := 0; left > 0; i++ {
-		c := &t.entries[i]
-		if !c.isUnsaved {
+		entry := &t.entries[i]
+		if !entry.isUnsaved {
 			continue
 		}
 
 		left--
-		c.isStored = true
-		c.isUnsaved = false
-		b := le.AppendUint32([]byte{sharedAddrVersion}, c.period)
-		for _, p := range c.distinctValues {
-			b = le.AppendUint64(le.AppendUint64(b, uint64(p[0])), uint64(p[1]))
+		entry.isStored = true
+		entry.isUnsaved = false
+
+		b := le.AppendUint32([]byte{sharedAddrVersion}, entry.period)
+		for _, sets := range entry.distinctValues {
+			b = le.AppendUint64(b, uint64(sets[0]))
+			b = le.AppendUint64(b, uint64(sets[1]))
 		}
-		fn(t.storeKey(c.key), b)
+		fn(t.storeKey(entry.key), b)
 	}
 }
 
-func (t *sharedAddrTable) load(kb, b []byte) error {
-	if len(kb) != 17 || len(b) != 5+16*numDistinctSets || b[0] != sharedAddrVersion {
+func (t *sharedAddrTable) load(key, val []byte) error {
+	if len(key) != 17 || len(val) != 5+16*numDistinctSets || val[0] != sharedAddrVersion {
 		return fmt.Errorf("%w: malformed shared IP address", errInvalidRecord)
 	}
-	if int(kb[0]) != t.keys.ipv6Bits {
-		return fmt.Errorf("%w: shared IP address uses IPv6 prefix length /%d, but /%d is configured", errInvalidRecord, kb[0], t.keys.ipv6Bits)
+
+	if int(key[0]) != t.keys.ipv6Bits {
+		return fmt.Errorf("%w: shared IP address uses IPv6 prefix length /%d, but /%d is configured",
+			errInvalidRecord, key[0], t.keys.ipv6Bits)
 	}
-	k := sourceKey{binary.BigEndian.Uint64(kb[1:]), binary.BigEndian.Uint64(kb[9:])}
+
+	k := sourceKey{binary.BigEndian.Uint64(key[1:]), binary.BigEndian.Uint64(key[9:])}
 	if k == (sourceKey{}) || !t.keys.isValid(k) {
 		return fmt.Errorf("%w: invalid shared IP address", errInvalidRecord)
 	}
+
 	le := binary.LittleEndian
-	c := sharedAddr{key: k, period: le.Uint32(b[1:]), isStored: true}
-	for i, v := 0, b[5:]; i < numDistinctSets; i++ {
-		c.distinctValues[i] = [2]sketch.Hashes64{sketch.Hashes64(le.Uint64(v[16*i:])), sketch.Hashes64(le.Uint64(v[16*i+8:]))}
+	entry := sharedAddr{key: k, period: le.Uint32(val[1:]), isStored: true}
+	for i := range entry.distinctValues {
+		sets := val[5+16*i:]
+		entry.distinctValues[i][0] = sketch.Hashes64(le.Uint64(sets))
+		entry.distinctValues[i][1] = sketch.Hashes64(le.Uint64(sets[8:]))
 	}
-	c.hasLogins = c.countDistinct(distinctUsers) > 0
-	t.add(c, c.period*sharedPeriodSeconds)
+
+	entry.hasLogins = entry.countDistinct(distinctUsers) > 0
+	t.add(entry, entry.period*sharedPeriodSeconds)
 	return nil
 }

@@ -102,9 +102,9 @@ func (s *siteProfile) recordRecipient(e *maillog.Event, at uint32) {
 
 // recordLegitimate records the networks of the client of an accepted message or a successful login, and its login name.
 func (s *siteProfile) recordLegitimate(k sourceKey, e *maillog.Event, at uint32) {
-	for _, l := range s.keys.parentNets(k) {
-		if l.prefixLen > 0 {
-			s.legitimateNetworks.add(l.key(), at)
+	for _, parent := range s.keys.parentNets(k) {
+		if parent.prefixLen > 0 {
+			s.legitimateNetworks.add(parent.key(), at)
 		}
 	}
 	if e.Kind == maillog.AuthSuccess && e.User != 0 {
@@ -118,12 +118,15 @@ func (s *siteProfile) loginKey(k sourceKey, name uint64) recentKey {
 	return pairKey(name, s.keys.parentNets(k)[0].hash())
 }
 
-// SetOwnMX sets the addresses of the MX hosts of the local domains, replacing the previous list. It keeps at most 1000.
+const maxOwnMX = 1000
+
+// SetOwnMX sets the addresses of the MX hosts of the local domains, replacing the previous list. It keeps at most
+// maxOwnMX of them.
 func (s *Scorer) SetOwnMX(list []netip.Addr) {
 	own := make(map[sourceKey]netip.Addr, len(list))
 	for _, a := range list {
 		a = a.WithZone("").Unmap()
-		if a.IsValid() && !a.IsUnspecified() && len(own) < 1000 {
+		if a.IsValid() && !a.IsUnspecified() && len(own) < maxOwnMX {
 			own[s.keys.sourceKey(a)] = a
 		}
 	}
@@ -137,6 +140,7 @@ func (s *Scorer) CheckCollateral(p netip.Prefix, scope block.Scope, now time.Tim
 	if p.Bits() < s.keys.sourceBits(p) {
 		return s.site.networkExemptionReason(p, scope, at)
 	}
+
 	k := s.keys.sourceKey(p.Addr())
 	why := s.exemptionReason(k, scope, at)
 	if why != "" && s.site.notices.exemptions.add(k, at) {
@@ -151,14 +155,18 @@ func (s *siteProfile) networkExemptionReason(p netip.Prefix, scope block.Scope, 
 			return s.exemptionReason(k, scope, at, false)
 		}
 	}
-	for c := range s.sharedAddrs.all {
-		if !c.hasManyUsers() && !c.isRelay() {
+
+	for shared := range s.sharedAddrs.all {
+		if !shared.hasManyUsers() && !shared.isRelay() {
 			continue
 		}
-		if source := s.keys.prefix(c.key); p.Overlaps(source) {
-			if why := s.sharedAddrs.exemptionReason(c.key, scope, at, false); why != "" {
-				return "the network contains " + source.String() + ", which is exempt: " + why
-			}
+
+		source := s.keys.prefix(shared.key)
+		if !p.Overlaps(source) {
+			continue
+		}
+		if why := s.sharedAddrs.exemptionReason(shared.key, scope, at, false); why != "" {
+			return "the network contains " + source.String() + ", which is exempt: " + why
 		}
 	}
 	return ""
@@ -168,7 +176,8 @@ func (s *siteProfile) networkExemptionReason(p netip.Prefix, scope block.Scope, 
 // blocked before is not exempted as a relay, because its many sender domains may be forged.
 func (s *Scorer) exemptionReason(k sourceKey, scope block.Scope, at uint32) string {
 	slot, known := s.sources.lookup(k)
-	return s.site.exemptionReason(k, scope, at, known && s.sources.recordAt(slot).priorBlocks > 0)
+	wasBlocked := known && s.sources.recordAt(slot).priorBlocks > 0
+	return s.site.exemptionReason(k, scope, at, wasBlocked)
 }
 
 func (s *siteProfile) exemptionReason(k sourceKey, scope block.Scope, at uint32, mayForge bool) string {
@@ -191,27 +200,39 @@ type Exemption struct {
 
 // Exemptions returns the sources that are currently exempt from automatic blocks. It omits the MX hosts of the local
 // domains, because the caller supplied those through SetOwnMX.
-func (scorer *Scorer) Exemptions(now time.Time) (list []Exemption) {
-	s, at := &scorer.site, scorer.clock.seconds(now)
+func (s *Scorer) Exemptions(now time.Time) (list []Exemption) {
+	at := s.clock.seconds(now)
 
 	seen := map[sourceKey]bool{}
-	for c := range s.sharedAddrs.all {
-		if c.isRelay() && !c.onlyTriesUnknownRecipients(at) {
-			seen[c.key] = true
-			list = append(list, Exemption{s.keys.prefix(c.key), "the many senders whose mail it delivers", false})
+	for shared := range s.site.sharedAddrs.all {
+		if shared.isRelay() && !shared.onlyTriesUnknownRecipients(at) {
+			seen[shared.key] = true
+			list = append(list, Exemption{
+				Prefix: s.keys.prefix(shared.key),
+				Reason: "the many senders whose mail it delivers",
+			})
 		}
 	}
-	for i := range s.volume.hours {
-		for _, c := range s.volume.hours[i].bySource.Counters() {
-			if k := c.Key; !seen[k] && s.isMajorSender(k, at) {
+
+	for i := range s.site.volume.hours {
+		for _, counter := range s.site.volume.hours[i].bySource.Counters() {
+			if k := counter.Key; !seen[k] && s.site.isMajorSender(k, at) {
 				seen[k] = true
-				list = append(list, Exemption{s.keys.prefix(k), "its share of accepted mail, 10% or more in the last 24 hours", false})
+				list = append(list, Exemption{
+					Prefix: s.keys.prefix(k),
+					Reason: "its share of accepted mail, 10% or more in the last 24 hours",
+				})
 			}
 		}
 	}
-	for c := range s.sharedAddrs.all {
-		if c.hasManyUsers() && !seen[c.key] {
-			list = append(list, Exemption{s.keys.prefix(c.key), "the many users who log in from it", true})
+
+	for shared := range s.site.sharedAddrs.all {
+		if shared.hasManyUsers() && !seen[shared.key] {
+			list = append(list, Exemption{
+				Prefix:         s.keys.prefix(shared.key),
+				Reason:         "the many users who log in from it",
+				SubmissionOnly: true,
+			})
 		}
 	}
 	return list

@@ -22,8 +22,8 @@ const (
 	// floorDecayPerDay is how much the lower bound of a score drops each day, in percent of the block threshold.
 	floorDecayPerDay = 2
 
-	// floorAfterBlock is the highest floor that a source keeps when it is blocked, in percent of the block threshold. It
-	// leaves room for one login name, because the address may have been given to a user when the block ends.
+	// floorAfterBlock is the highest floor that a source keeps when it is blocked, in percent of the block threshold.
+	// It leaves room for one login name, because the address may have been given to a user when the block ends.
 	floorAfterBlock = 80
 )
 
@@ -40,8 +40,9 @@ func (rs *ruleSet) decayFloor(r *sourceRecord, c rules.Category) float32 {
 // does not raise it.
 func (rs *ruleSet) moveFloor(r *sourceRecord, c rules.Category, points float32) {
 	percent := func(p float32) float64 { return math.Ceil(float64(p) * 100 / rs.cfg.Threshold) }
-	f := r.floor(c)
-	*f = uint8(max(0, min(float64(*f)+percent(points), percent(r.scores[c]), maxDecayFloor)))
+	floor := r.floor(c)
+	moved := float64(*floor) + percent(points)
+	*floor = uint8(max(0, min(moved, percent(r.scores[c]), maxDecayFloor)))
 }
 
 // floor returns the decay floor of the protocol or the brute-force score.

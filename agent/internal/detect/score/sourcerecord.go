@@ -2,6 +2,7 @@ package score
 
 import (
 	"math"
+	"slices"
 
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
@@ -11,22 +12,27 @@ import (
 // A sourceRecord holds the scoring state of one source. It occupies 72 bytes and contains no pointers. Times are in
 // Unix seconds.
 type sourceRecord struct {
-	key                   uint64                       // first 64 bits of the source's key
-	updatedAt             uint32                       // time at which decay was last applied to the scores
-	scores                [rules.NumCategories]float32 // penalty minus credit, by category; decays towards 0
-	dnsblPoints           float32                      // DNSBL points, stored separately so that a listing counts only once
-	triedNames            sketch.Hashes64              // approximates offenceHistory.names, in case the history is lost
-	recipients            sketch.Hashes128             // recipients of accepted mail, and names that logged in
-	decayFloorPercent     [2]uint8                     // lower bounds for the decay of the protocol and brute-force scores
-	namesClearedDay       uint8                        // day on which triedNames and recipients were last cleared, modulo 256
-	priorBlocks           uint8                        // number of earlier blocks
-	burstLen              uint8                        // number of rejections in the source's current burst of attempts
-	mailAwaitingRecipient uint8                        // accepted messages whose recipients are not yet logged
-	flags                 uint8
-	hasStoredDetails      bool // the state file has details for the source; see details.go
-	historyID             historyID
-	loginCount            uint16 // successful logins; the maximum means that many or more
-	messageCount          uint32 // accepted messages, less those that were then rejected or discarded
+	key       uint64 // first 64 bits of the source's key
+	updatedAt uint32 // time at which decay was last applied to the scores
+
+	scores      [rules.NumCategories]float32 // penalty minus credit, by category; decays towards 0
+	dnsblPoints float32                      // stored separately, so that a listing counts only once
+
+	triedNames sketch.Hashes64  // approximates offenceHistory.names, in case the history is lost
+	recipients sketch.Hashes128 // recipients of accepted mail, and names that logged in
+
+	decayFloorPercent     [2]uint8 // lower bounds for the decay of the protocol and brute-force scores
+	namesClearedDay       uint8    // day on which triedNames and recipients were last cleared, modulo 256
+	priorBlocks           uint8    // number of earlier blocks
+	burstLen              uint8    // number of rejections in the source's current burst of attempts
+	mailAwaitingRecipient uint8    // accepted messages whose recipients are not yet logged
+
+	flags            uint8
+	hasStoredDetails bool // the state file has details for the source; see details.go
+	historyID        historyID
+
+	loginCount   uint16 // successful logins; the maximum means that many or more
+	messageCount uint32 // accepted messages, less those that were then rejected or discarded
 }
 
 const (
@@ -82,9 +88,11 @@ func (r *sourceRecord) addLoginName(name uint64) (isNew bool) {
 // addRecipient records the recipient of a message, and reports whether it is new. All members of a mailing list count
 // as one recipient, as do all aliases of a mailbox.
 func (r *sourceRecord) addRecipient(e *maillog.Event) (isNew bool) {
-	if r.recipients.Has(e.User) || e.OrigRecipient != 0 && r.recipients.Has(e.OrigRecipient) {
+	hasOriginal := e.OrigRecipient != 0 && r.recipients.Has(e.OrigRecipient)
+	if r.recipients.Has(e.User) || hasOriginal {
 		return r.recipients.Len() >= saturatedRecipientBits
 	}
+
 	r.recipients.Add(e.User)
 	if e.OrigRecipient != 0 {
 		r.recipients.Add(e.OrigRecipient)
@@ -94,7 +102,7 @@ func (r *sourceRecord) addRecipient(e *maillog.Event) (isNew bool) {
 
 // addPoints adds points to the score of category c.
 func (r *sourceRecord) addPoints(c rules.Category, points float64) {
-	r.scores[c] = float32(min(max(float64(r.scores[c])+points, minScore), 1e6))
+	r.scores[c] = float32(min(max(float64(r.scores[c])+points, minScore), maxScore))
 }
 
 // categoryPoints returns the score of category c, including DNSBL points.
@@ -106,11 +114,8 @@ func (r *sourceRecord) categoryPoints(c rules.Category) float64 {
 }
 
 // highestScore returns the highest score of any category, or 0 if none is positive.
-func (r *sourceRecord) highestScore() (points float32) {
-	for _, b := range r.scores {
-		points = max(points, b)
-	}
-	return max(points, r.dnsblPoints)
+func (r *sourceRecord) highestScore() float32 {
+	return max(0, slices.Max(r.scores[:]), r.dnsblPoints)
 }
 
 // eventCount returns the number of events that a log line represents.

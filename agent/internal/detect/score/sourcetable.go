@@ -12,15 +12,18 @@ import (
 //
 // When the table is full, a new source replaces another; see eviction.go.
 type sourceTable struct {
-	keys        keyCodec
-	capacity    int
-	usedSlots   int // number of slots in use
-	protected   int // number of records with useProtected
-	clockHand   int // next slot that the clock algorithm examines
-	chunks      []*[recordsPerChunk]sourceRecord
-	keyLowBits  []*[recordsPerChunk]uint64 // last 64 bits of each slot's key; used only for IPv6 prefixes over /64
-	index       []uint32                   // open-addressing hash table of slot numbers; 0 marks a free position
-	slotBits    int
+	keys      keyCodec
+	capacity  int
+	usedSlots int // number of slots in use
+	protected int // number of records with useProtected
+	clockHand int // next slot that the clock algorithm examines
+
+	chunks     []*[recordsPerChunk]sourceRecord
+	keyLowBits []*[recordsPerChunk]uint64 // last 64 bits of each slot's key; used only for IPv6 prefixes over /64
+
+	index    []uint32 // open-addressing hash table of slot numbers; 0 marks a free position
+	slotBits int
+
 	dirty       dirtySet    // slots with unsaved changes
 	saveOrder   []keyedSlot // dirty slots that the next saves take first; see drainDirty
 	histories   historyCache
@@ -34,8 +37,8 @@ type sourceTable struct {
 
 const recordsPerChunk = 4096
 
-func (t *sourceTable) init(x keyCodec, limit int) {
-	t.keys = x
+func (t *sourceTable) init(keys keyCodec, limit int) {
+	t.keys = keys
 	t.capacity = limit
 	t.slotBits = bits.Len(uint(t.capacity))
 	t.index = make([]uint32, min(t.maxIndexSize(), 1024))
@@ -63,17 +66,19 @@ func (t *sourceTable) keyAt(slot int) sourceKey {
 func (t *sourceTable) find(k sourceKey, h uint64) (pos, slot int, ok bool) {
 	tag := uint32(h) << t.slotBits
 	mask := uint32(1)<<t.slotBits - 1
+
 	for i := bucketIndex(h, len(t.index)); ; {
-		w := t.index[i]
-		if w == 0 {
+		entry := t.index[i]
+		if entry == 0 {
 			return i, 0, false
 		}
-		if w&^mask == tag {
-			slot = int(w&mask) - 1
+		if entry&^mask == tag {
+			slot = int(entry&mask) - 1
 			if t.keyAt(slot) == k {
 				return i, slot, true
 			}
 		}
+
 		i++
 		if i == len(t.index) {
 			i = 0
@@ -102,9 +107,10 @@ func (t *sourceTable) insert(k sourceKey, at uint32) int {
 		slot = t.evict(at)
 	} else {
 		t.usedSlots++
-		if (t.usedSlots)*4 > len(t.index)*3 {
+		if t.usedSlots*4 > len(t.index)*3 {
 			t.growIndex()
 		}
+
 		if slot/recordsPerChunk == len(t.chunks) {
 			t.chunks = append(t.chunks, new([recordsPerChunk]sourceRecord))
 			t.dirty = append(t.dirty, newDirtySet(recordsPerChunk)...)
@@ -113,7 +119,8 @@ func (t *sourceTable) insert(k sourceKey, at uint32) int {
 			}
 		}
 	}
-	t.setRecord(slot, k, sourceRecord{key: k.hi, updatedAt: at, namesClearedDay: uint8(at / 86400)})
+
+	t.setRecord(slot, k, sourceRecord{key: k.hi, updatedAt: at, namesClearedDay: uint8(at / secondsPerDay)})
 	t.setIndex(k, slot)
 	return slot
 }
@@ -133,6 +140,7 @@ func (t *sourceTable) growIndex() {
 	if n == len(t.index) {
 		return
 	}
+
 	t.index = make([]uint32, n)
 	for slot := range t.usedSlots - 1 {
 		t.setIndex(t.keyAt(slot), slot)
@@ -146,6 +154,7 @@ func (t *sourceTable) vacate(slot int) {
 	if r.flags&(flagInStateFile|flagHasLegacyRecord) != 0 {
 		t.evictedKeys = append(t.evictedKeys, k)
 	}
+
 	t.setUse(r, useIdle)
 	t.removeFromIndex(k)
 	t.removeHistory(r)
@@ -183,28 +192,32 @@ func (t *sourceTable) setRecord(slot int, k sourceKey, r sourceRecord) {
 
 // removeFromIndex deletes a key from the index, and shifts later entries of the probe sequence back to close the gap.
 func (t *sourceTable) removeFromIndex(k sourceKey) {
-	i, _, ok := t.find(k, t.keys.hash(k))
+	gap, _, ok := t.find(k, t.keys.hash(k))
 	if !ok {
 		return
 	}
+
 	n := len(t.index)
 	mask := uint32(1)<<t.slotBits - 1
-	for j := i; ; {
+	for j := gap; ; {
 		j++
 		if j == n {
 			j = 0
 		}
-		w := t.index[j]
-		if w == 0 {
+
+		entry := t.index[j]
+		if entry == 0 {
 			break
 		}
-		first := bucketIndex(t.keys.hash(t.keyAt(int(w&mask)-1)), n)
-		if (j-first+n)%n >= (j-i+n)%n {
-			t.index[i] = w
-			i = j
+
+		// An entry moves into the gap unless that would put it before the position that its hash selects.
+		home := bucketIndex(t.keys.hash(t.keyAt(int(entry&mask)-1)), n)
+		if (j-home+n)%n >= (j-gap+n)%n {
+			t.index[gap] = entry
+			gap = j
 		}
 	}
-	t.index[i] = 0
+	t.index[gap] = 0
 }
 
 // getOrCreate returns the slot and record of a source, marks the source as recently used, and reports whether it is
@@ -214,6 +227,7 @@ func (t *sourceTable) getOrCreate(k sourceKey, h uint64, at uint32) (slot int, r
 	if !found {
 		slot = t.insert(k, at)
 	}
+
 	r = t.recordAt(slot)
 	t.touch(r)
 	t.dirty.add(slot)

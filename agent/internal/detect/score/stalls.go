@@ -22,6 +22,7 @@ func (s *Scorer) ObserveStall(stall Stall, now time.Time) (v Verdict, ok bool) {
 	if !stall.Source.IsValid() || s.Credit(stall.Source, now) != (Credit{}) {
 		return v, false
 	}
+
 	rule := rules.Stalled
 	switch {
 	case stall.Submission:
@@ -76,7 +77,10 @@ func (h *offenceCounts) stallCount() (n uint32) {
 // blockScope returns the ports that a block with the given cause closes. A block for a flood includes the submission
 // ports only if the source has flooded them.
 func (h *offenceHistory) blockScope(cause block.Cause) block.Scope {
-	if h != nil && cause == block.Flood && (h.ruleCounts[rules.StalledSubmission] > 0 || h.ruleCounts[rules.StormSubmission] > 0) {
+	if h == nil || cause != block.Flood {
+		return cause.Scope()
+	}
+	if h.ruleCounts[rules.StalledSubmission] > 0 || h.ruleCounts[rules.StormSubmission] > 0 {
 		return block.ScopeAll
 	}
 	return cause.Scope()

@@ -14,16 +14,7 @@ import (
 )
 
 // A Summary is the part of the Evidence for a block that is replicated to all nodes: the category and its points, the
-// contributing rules, and the numbers of the DNSBLs. It contains no text. The block table stores it in the following
-// encoding, using unsigned varints (encoding/binary), or signed ones where marked zigzag:
-//
-//	form (3 bits), number of lists (2 bits), has initial (1 bit), has points (1 bit), truncated (1 bit), in one byte
-//	form 0 to 3   points | initial, zigzag | { list } | { rule (7 bits), has points (1 bit) | times | points, zigzag }
-//	form 4        approximate number of addresses in a brute-force attack on the same account
-//	form 5        number of offending hosts or subnets in a network
-//
-// Forms 0 to 3 are the category. If the total points are omitted, they are the sum of the other values. If the points
-// of a rule are omitted, they follow from impliedPoints.
+// contributing rules, and the numbers of the DNSBLs. It contains no text. See summary_encoding.go for its stored form.
 type Summary struct {
 	Category  rules.Category
 	Points    int           // score of the category
@@ -45,52 +36,80 @@ type SummaryRule struct {
 	Points int
 }
 
-const (
-	summaryFormBruteForce = 4
-	summaryFormNetwork    = 5
-	flagHasInitialScore   = 1 << 5
-	flagHasPoints         = 1 << 6
-	flagTruncated         = 1 << 7
-	maxSummaryLists       = 3
-)
-
 // Summary returns the part of the evidence that is replicated to peers.
-func (e *Evidence) Summary() (g Summary) {
-	switch x := &e.snapshot; {
+func (e *Evidence) Summary() Summary {
+	snapshot := &e.snapshot
+	switch {
 	case e.BruteForceSources > 0:
-		g.BruteForceSources = e.BruteForceSources
+		return Summary{BruteForceSources: e.BruteForceSources}
 	case e.Offenders > 0:
-		g.Offenders = e.Offenders
-	case x.rules != nil:
-		c := x.highestCategory(rules.CategoryBruteForce)
-		g.Category = c
-		g.Points = roundPoints(x.localPoints(c) + x.peerPointsFor(c))
-		g.Initial = roundPoints(x.initialPoints(c))
-		for i := range rules.Count {
-			if points, times := x.rulePoints(i, c); points != 0 {
-				g.Rules = append(g.Rules, SummaryRule{i, times, roundPoints(points)})
-			}
+		return Summary{Offenders: e.Offenders}
+	case snapshot.rules == nil:
+		return Summary{}
+	}
+
+	category := snapshot.highestCategory(rules.CategoryBruteForce)
+	sm := Summary{
+		Category: category,
+		Points:   roundPoints(snapshot.localPoints(category) + snapshot.peerPointsFor(category)),
+		Initial:  roundPoints(snapshot.initialPoints(category)),
+	}
+
+	for rule := range rules.Count {
+		points, times := snapshot.rulePoints(rule, category)
+		if points == 0 {
+			continue
 		}
-		slices.SortStableFunc(g.Rules, func(a, b SummaryRule) int {
-			if accuses := a.isPenalty(); accuses != b.isPenalty() {
-				if accuses {
-					return -1
-				}
-				return 1
-			}
-			return cmp.Compare(b.Points, a.Points)
-		})
-		if slices.ContainsFunc(g.Rules, func(r SummaryRule) bool { return r.Rule == rules.DNSBLListed }) {
-			g.Lists = e.ListNumbers[:min(len(e.ListNumbers), maxSummaryLists)]
+		sm.Rules = append(sm.Rules, SummaryRule{Rule: rule, Times: times, Points: roundPoints(points)})
+		if rule == rules.DNSBLListed {
+			sm.Lists = e.ListNumbers[:min(len(e.ListNumbers), maxSummaryLists)]
 		}
 	}
-	return g
+	slices.SortStableFunc(sm.Rules, compareSummaryRules)
+	return sm
+}
+
+// compareSummaryRules sorts the penalties first, and then by descending points.
+func compareSummaryRules(a, b SummaryRule) int {
+	switch {
+	case a.isPenalty() == b.isPenalty():
+		return cmp.Compare(b.Points, a.Points)
+	case a.isPenalty():
+		return -1
+	}
+	return 1
 }
 
 // isPenalty reports whether the rule penalized the source, as opposed to giving or cancelling credit.
 func (r *SummaryRule) isPenalty() bool {
-	return r.Points > 0 && (r.Rule >= rules.Count || rules.Defaults[r.Rule].Cause != block.NoCause)
+	hasCause := r.Rule >= rules.Count || rules.Defaults[r.Rule].Cause != block.NoCause
+	return r.Points > 0 && hasCause
 }
+
+// The block table stores a Summary in the following encoding, using unsigned varints (encoding/binary), or signed ones
+// where marked zigzag:
+//
+//	form (3 bits), number of lists (2 bits), has initial (1 bit), has points (1 bit), truncated (1 bit), in one byte
+//	form 0 to 3   points | initial, zigzag | { list } | { rule (7 bits), has points (1 bit) | times | points, zigzag }
+//	form 4        approximate number of addresses in a brute-force attack on the same account
+//	form 5        number of offending hosts or subnets in a network
+//
+// Forms 0 to 3 are the category. If the total points are omitted, they are the sum of the other values. If the points
+// of a rule are omitted, they follow from impliedPoints.
+const (
+	summaryFormMask       = 7
+	summaryFormBruteForce = 4
+	summaryFormNetwork    = 5
+
+	summaryListsShift = 3
+	maxSummaryLists   = 3
+
+	flagHasInitialScore = 1 << 5
+	flagHasPoints       = 1 << 6
+	flagTruncated       = 1 << 7
+
+	maxSummaryNumber = 1e9
+)
 
 // impliedPoints holds the points that the Summary encoding assumes for one match of each rule, so that it can omit
 // them. Stored blocks and older peers rely on these values, so they must remain those of release 0.3.0 even if
@@ -132,13 +151,15 @@ var impliedPoints = [rules.Count][rules.NumCategories]float32{
 	rules.LoginSuccess:      {rules.CategoryBruteForce: -20},
 	rules.MistypedPassword:  {rules.CategoryBruteForce: -15},
 
-	rules.PeerScore:                 {rules.CategoryDictionary: 1, rules.CategorySpam: 1, rules.CategoryProtocol: 1},
-	rules.MessageAccepted:           {rules.CategoryDictionary: -24, rules.CategorySpam: -20, rules.CategoryProtocol: -15},
+	rules.PeerScore: {rules.CategoryDictionary: 1, rules.CategorySpam: 1, rules.CategoryProtocol: 1},
+
+	rules.MessageAccepted: {rules.CategoryDictionary: -24, rules.CategorySpam: -20, rules.CategoryProtocol: -15},
+	rules.CreditRevoked:   {rules.CategoryDictionary: 24, rules.CategorySpam: 20, rules.CategoryProtocol: 15},
+
 	rules.AcceptedAwaitingRecipient: {rules.CategoryDictionary: -8, rules.CategorySpam: -20},
 	rules.NewRecipient:              {rules.CategoryDictionary: -24, rules.CategoryProtocol: -15},
 	rules.SameRecipient:             {rules.CategoryDictionary: 24, rules.CategoryProtocol: 15},
 	rules.RegularRecipient:          {rules.CategoryDictionary: 22, rules.CategoryProtocol: 14},
-	rules.CreditRevoked:             {rules.CategoryDictionary: 24, rules.CategorySpam: 20, rules.CategoryProtocol: 15},
 }
 
 // defaultPoints returns the points that a decoder assumes for r if the encoded summary omits them.
@@ -158,7 +179,10 @@ func (sm *Summary) pointsWithoutDecay() int {
 	return sum
 }
 
-func roundPoints(points float32) int { return int(math.Round(float64(min(max(points, -1e9), 1e9)))) }
+func roundPoints(points float32) int {
+	limited := min(max(points, -maxSummaryNumber), maxSummaryNumber)
+	return int(math.Round(float64(limited)))
+}
 
 // Encode returns the summary in the encoding that the block table stores. It omits trailing rules if the result would
 // exceed block.MaxGrounds bytes.
@@ -171,35 +195,41 @@ func (sm *Summary) Encode() block.Grounds {
 	case sm.Points == 0:
 		return ""
 	}
+
 	lists := sm.Lists[:min(len(sm.Lists), maxSummaryLists)]
-	head := byte(sm.Category) | byte(len(lists))<<3
+	head := byte(sm.Category) | byte(len(lists))<<summaryListsShift
 	points := binary.AppendUvarint(nil, uint64(max(0, sm.Points)))
+
 	var rest []byte
 	if sm.Initial != 0 {
 		head |= flagHasInitialScore
 		rest = binary.AppendVarint(rest, int64(sm.Initial))
 	}
-	for _, l := range lists {
-		rest = binary.AppendUvarint(rest, uint64(l))
+	for _, list := range lists {
+		rest = binary.AppendUvarint(rest, uint64(list))
 	}
-	more := sm.Truncated
+
+	isTruncated := sm.Truncated
 	for _, r := range sm.Rules {
-		at := len(rest)
-		rest = binary.AppendUvarint(append(rest, byte(r.Rule)<<1), uint64(r.Times))
+		ruleAt := len(rest)
+		rest = append(rest, byte(r.Rule)<<1)
+		rest = binary.AppendUvarint(rest, uint64(r.Times))
 		if r.Points != r.defaultPoints(sm.Category) {
-			rest[at] |= 1
+			rest[ruleAt] |= 1
 			rest = binary.AppendVarint(rest, int64(r.Points))
 		}
+
 		if 1+len(points)+len(rest) > block.MaxGrounds {
-			rest = rest[:at]
-			more = true
+			rest = rest[:ruleAt]
+			isTruncated = true
 			break
 		}
 	}
-	if more {
+
+	if isTruncated {
 		head |= flagTruncated
 	}
-	if more || sm.Points != sm.pointsWithoutDecay() {
+	if isTruncated || sm.Points != sm.pointsWithoutDecay() {
 		head |= flagHasPoints
 	} else {
 		points = nil
@@ -210,75 +240,90 @@ func (sm *Summary) Encode() block.Grounds {
 var errMalformedSummary = errors.New("malformed block evidence")
 
 // DecodeSummary decodes the output of Encode. The input may come from a peer and is not trusted.
-func DecodeSummary(s block.Grounds) (g Summary, err error) {
-	b := []byte(s)
-	bad := s == ""
-	number := func() int {
-		v, n := binary.Uvarint(b)
-		bad = bad || n <= 0 || v > 1e9
-		if bad {
-			return 0
-		}
-		b = b[n:]
-		return int(v)
-	}
-	signed := func() int {
-		v, n := binary.Varint(b)
-		bad = bad || n <= 0 || v < -1e9 || v > 1e9
-		if bad {
-			return 0
-		}
-		b = b[n:]
-		return int(v)
-	}
-	if bad {
-		return g, errMalformedSummary
-	}
-	head := b[0]
-	b = b[1:]
-	switch form := head & 7; {
-	case form == summaryFormBruteForce:
-		g.BruteForceSources = max(1, number())
-	case form == summaryFormNetwork:
-		g.Offenders = max(1, number())
-	case form >= byte(rules.NumCategories):
-		bad = true
-	default:
-		g.Category = rules.Category(form)
-		g.Truncated = head&flagTruncated != 0
-		if head&flagHasPoints != 0 {
-			g.Points = number()
-		}
-		if head&flagHasInitialScore != 0 {
-			g.Initial = signed()
-		}
-		for range head >> 3 & maxSummaryLists {
-			g.Lists = append(g.Lists, uint16(min(number(), math.MaxUint16)))
-		}
-		for !bad && len(b) > 0 {
-			r := SummaryRule{Rule: rules.Rule(b[0] >> 1)}
-			hasPoints := b[0]&1 != 0
-			b = b[1:]
-			r.Times = number()
-			if hasPoints {
-				r.Points = signed()
-			} else {
-				r.Points = r.defaultPoints(g.Category)
-			}
-			if r.Rule == rules.None || r.Rule >= rules.Count { // this rule number is unknown, so it comes from a later release
-				g.Truncated = true
-				continue
-			}
-			g.Rules = append(g.Rules, r)
-		}
-	}
-	if bad {
+func DecodeSummary(encoded block.Grounds) (Summary, error) {
+	if encoded == "" {
 		return Summary{}, errMalformedSummary
 	}
-	if head&flagHasPoints == 0 {
-		g.Points = max(0, g.pointsWithoutDecay())
+	head := encoded[0]
+	d := summaryDecoder{rest: []byte(encoded[1:])}
+
+	var sm Summary
+	switch form := head & summaryFormMask; {
+	case form == summaryFormBruteForce:
+		sm.BruteForceSources = max(1, d.unsigned())
+	case form == summaryFormNetwork:
+		sm.Offenders = max(1, d.unsigned())
+	case form < byte(rules.NumCategories):
+		sm = d.categoryForm(head)
+	default:
+		d.failed = true
 	}
-	return g, nil
+
+	if d.failed {
+		return Summary{}, errMalformedSummary
+	}
+	return sm, nil
+}
+
+// A summaryDecoder reads the values of an encoded Summary.
+type summaryDecoder struct {
+	rest   []byte
+	failed bool // a value was invalid or missing
+}
+
+// categoryForm reads a summary that has one of the forms 0 to 3.
+func (d *summaryDecoder) categoryForm(head byte) Summary {
+	sm := Summary{Category: rules.Category(head & summaryFormMask), Truncated: head&flagTruncated != 0}
+	if head&flagHasPoints != 0 {
+		sm.Points = d.unsigned()
+	}
+	if head&flagHasInitialScore != 0 {
+		sm.Initial = d.signed()
+	}
+	for range head >> summaryListsShift & maxSummaryLists {
+		sm.Lists = append(sm.Lists, uint16(min(d.unsigned(), math.MaxUint16)))
+	}
+
+	for !d.failed && len(d.rest) > 0 {
+		r := d.rule(sm.Category)
+		if r.Rule == rules.None || r.Rule >= rules.Count {
+			sm.Truncated = true // the rule comes from a later release
+		} else {
+			sm.Rules = append(sm.Rules, r)
+		}
+	}
+
+	if head&flagHasPoints == 0 {
+		sm.Points = max(0, sm.pointsWithoutDecay())
+	}
+	return sm
+}
+
+func (d *summaryDecoder) rule(c rules.Category) SummaryRule {
+	first := d.rest[0]
+	d.rest = d.rest[1:]
+
+	r := SummaryRule{Rule: rules.Rule(first >> 1), Times: d.unsigned()}
+	if hasPoints := first&1 != 0; hasPoints {
+		r.Points = d.signed()
+	} else {
+		r.Points = r.defaultPoints(c)
+	}
+	return r
+}
+
+func (d *summaryDecoder) unsigned() int { return readVarint(d, binary.Uvarint) }
+func (d *summaryDecoder) signed() int   { return readVarint(d, binary.Varint) }
+
+// readVarint reads the next number with parse. It returns 0 if the number is invalid.
+func readVarint[N int64 | uint64](d *summaryDecoder, parse func([]byte) (N, int)) int {
+	value, size := parse(d.rest)
+	if size <= 0 || math.Abs(float64(value)) > maxSummaryNumber {
+		d.failed = true
+		return 0
+	}
+	d.rest = d.rest[size:]
+	return int(value)
 }
 
 // IsMainlyForStalls reports whether stalled sessions, and not a storm or the mail server's rate limits, have led to a
@@ -313,22 +358,26 @@ func (sm *Summary) Reason() string {
 
 // Breakdown returns the points of the summary's category, itemized by rule.
 func (sm *Summary) Breakdown() Breakdown {
-	s := Breakdown{Category: sm.Category.String(), Points: float64(sm.Points), Initial: float64(sm.Initial)}
-	left := sm.Points - sm.Initial
-	for _, r := range sm.Rules {
-		s.Rules = append(s.Rules, BreakdownItem{r.Rule.String(), uint32(r.Times), float64(r.Points)})
-		left -= r.Points
+	b := Breakdown{
+		Category:    sm.Category.String(),
+		Points:      float64(sm.Points),
+		Initial:     float64(sm.Initial),
+		Decayed:     float64(sm.Points - sm.pointsWithoutDecay()),
+		isTruncated: sm.Truncated,
 	}
-	s.Decayed = float64(left)
-	s.isTruncated = sm.Truncated
-	return s
+	for _, r := range sm.Rules {
+		item := BreakdownItem{Rule: r.Rule.String(), Times: uint32(r.Times), Points: float64(r.Points)}
+		b.Rules = append(b.Rules, item)
+	}
+	return b
 }
 
 // Describe returns the summary in human-readable form. See [Breakdown.Describe].
 func (sm *Summary) Describe() string {
 	switch {
 	case sm.BruteForceSources > 0:
-		return "failed login to an account under distributed brute force from about " + strconv.Itoa(sm.BruteForceSources) + " IP addresses"
+		return "failed login to an account under distributed brute force from about " +
+			strconv.Itoa(sm.BruteForceSources) + " IP addresses"
 	case sm.Offenders > 0:
 		return strconv.Itoa(sm.Offenders) + " offending hosts or subnets in this network"
 	case sm.Points == 0:

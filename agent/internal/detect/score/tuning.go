@@ -4,10 +4,12 @@ package score
 const (
 	// minScore is the lowest possible score, and thus limits a source's credit. That credit offsets 500 unknown
 	// recipients, so a long-trusted host can still be blocked if it is compromised.
-	minScore           = -5000
-	maxScore           = 1e6 // highest possible score
-	nameRetentionDays  = 4   // days after which a source's accepted recipients and rejected names are cleared
-	loginRetentionDays = 14  // days after which a login name that failed counts as new again
+	minScore = -5000
+	maxScore = 1e6 // highest possible score
+
+	nameRetentionDays  = 4  // days after which a source's accepted recipients and rejected names are cleared
+	loginRetentionDays = 14 // days after which a login name that failed counts as new again
+
 	// thresholdTolerance is the fraction by which a score may fall short of the block threshold and still count as
 	// reaching it. It allows for rounding errors.
 	thresholdTolerance = 1.0 / 128
