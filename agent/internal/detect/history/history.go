@@ -26,7 +26,7 @@ type History struct {
 
 	mu               sync.Mutex // guards the fields below
 	scorer           *score.Scorer
-	samples          score.Samples
+	samples          logSamples
 	savedInstallTime time.Time
 	// observedAt is the trusted time of the current call of Observe. The scorer's time is that of the log while old logs
 	// are read, and would set Senders back.

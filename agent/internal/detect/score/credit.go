@@ -171,3 +171,30 @@ func (rs *ruleSet) revokeCredit(r *sourceRecord, hist *offenceHistory) {
 	}
 	r.mailAwaitingRecipient -= min(1, r.mailAwaitingRecipient)
 }
+
+// acceptedMessages estimates from the source's credit how many of its messages were accepted. Rejected spam lowers the
+// result.
+func (r *sourceRecord) acceptedMessages() uint32 {
+	points := min(r.scores[rules.CategorySpam], r.scores[rules.CategoryDictionary]/dictionaryCreditRatio)
+	return creditedEvents(points, rules.Defaults[rules.MessageAccepted].Points[rules.CategorySpam])
+}
+
+// dictionaryCreditRatio is the credit for a message in the dictionary category, relative to that in the spam category.
+const dictionaryCreditRatio = 1.2
+
+// loginCredit returns the source's credit for successful logins, counted once per user and day. Failed logins reduce
+// it.
+func (r *sourceRecord) loginCredit() uint32 {
+	const category = rules.CategoryBruteForce
+	return creditedEvents(r.scores[category], rules.Defaults[rules.LoginSuccess].Points[category])
+}
+
+func (r *sourceRecord) hasCredit() bool { return r.acceptedMessages() > 0 || r.loginCredit() > 0 }
+
+// creditedEvents returns the number of events that it takes to reach a negative score, or 0 for any other score.
+func creditedEvents(score, pointsPerEvent float32) uint32 {
+	if score >= 0 {
+		return 0
+	}
+	return uint32(max(1, math.Round(float64(score)/float64(pointsPerEvent))))
+}

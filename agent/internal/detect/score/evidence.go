@@ -206,19 +206,6 @@ func (s *Scorer) Credit(a netip.Addr, now time.Time) Credit {
 	return Credit{Messages: r.acceptedMessages(), HasUsers: s.site.hasUsers(k, &r)}
 }
 
-// highestCategory returns the category with the highest score.
-func (r *sourceRecord) highestCategory() (best rules.Category) {
-	for c := range rules.NumCategories {
-		if r.scores[c] > r.scores[best] {
-			best = c
-		}
-	}
-	if r.dnsblPoints > r.scores[best] {
-		return rules.CategorySpam
-	}
-	return best
-}
-
 // fillEvidence sets e to the evidence for the scores in r.
 func (s *Scorer) fillEvidence(k sourceKey, r *sourceRecord, hist *offenceHistory, e *Evidence) {
 	_, score := s.decidingScore(k, r, r.highestCategory())
@@ -249,29 +236,18 @@ func (s *Scorer) fillEvidence(k sourceKey, r *sourceRecord, hist *offenceHistory
 	}
 }
 
-// acceptedMessages estimates from the source's credit how many of its messages were accepted. Rejected spam lowers the
-// result.
-func (r *sourceRecord) acceptedMessages() uint32 {
-	points := min(r.scores[rules.CategorySpam], r.scores[rules.CategoryDictionary]/dictionaryCreditRatio)
-	return creditedEvents(points, rules.Defaults[rules.MessageAccepted].Points[rules.CategorySpam])
-}
-
-// dictionaryCreditRatio is the credit for a message in the dictionary category, relative to that in the spam category.
-const dictionaryCreditRatio = 1.2
-
-// loginCredit returns the source's credit for successful logins, counted once per user and day. Failed logins reduce
-// it.
-func (r *sourceRecord) loginCredit() uint32 {
-	const category = rules.CategoryBruteForce
-	return creditedEvents(r.scores[category], rules.Defaults[rules.LoginSuccess].Points[category])
-}
-
-func (r *sourceRecord) hasCredit() bool { return r.acceptedMessages() > 0 || r.loginCredit() > 0 }
-
-// creditedEvents returns the number of events that it takes to reach a negative score, or 0 for any other score.
-func creditedEvents(score, pointsPerEvent float32) uint32 {
-	if score >= 0 {
-		return 0
+func (e *Evidence) addCounts(counts *offenceCounts) {
+	if first := timeFromUnix(counts.firstOffence); e.First.IsZero() || first.Before(e.First) {
+		e.First = first
 	}
-	return uint32(max(1, math.Round(float64(score)/float64(pointsPerEvent))))
+	if last := timeFromUnix(counts.lastOffence); last.After(e.Last) {
+		e.Last = last
+	}
+
+	for k, n := range counts.eventCounts {
+		e.Counts[k] += uint32(n)
+	}
+	e.LoginNames += int(counts.loginNames)
+	e.Stalls += counts.stallCount()
+	e.Storms += uint32(counts.ruleCounts[rules.Storm]) + uint32(counts.ruleCounts[rules.StormSubmission])
 }

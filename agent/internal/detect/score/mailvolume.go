@@ -8,22 +8,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
-// These constants define a major sender, which is a source that delivers so much of the inbound mail that it is exempt
-// from blocks. See isMajorSender.
 const (
-	// minMajorSenderMessages is the number of messages that a source must have delivered in the last day to be exempt
-	// from blocks as a major sender.
-	minMajorSenderMessages = 20
-	// minMajorSenderHours is the number of different hours in which a source must have delivered mail to be exempt from
-	// blocks as a major sender. It does not apply to a source that delivers at least half of all mail.
-	minMajorSenderHours = 3
-	// minMajorSenderRecipients is the number of distinct recipients that a source must reach to be exempt from blocks
-	// as a major sender. A source with fewer may be an attacker that sends to its own mailbox.
-	minMajorSenderRecipients = 6
-	// A source is assumed to be a load balancer if all other sources together deliver less than 1/loadBalancerRatio of
-	// the mail.
-	loadBalancerRatio = 32
-
 	// volumeHours is the number of hourly message counters, which cover the current hour and the 24 before it.
 	volumeHours       = 25
 	maxSourcesPerHour = 64 // limit on the sources whose messages are counted individually in each hour
@@ -124,45 +109,6 @@ func (m *mailVolume) shareOf(k sourceKey, now uint32) mailShare {
 	m.cached = cachedShare{key: k, revision: m.revision, hour: hour, share: share}
 	return share
 }
-
-// isMajorShare reports whether blocking the source would stop a large part of all mail.
-func (s mailShare) isMajorShare() bool {
-	isHalf := s.fromSource >= s.total-s.fromSource
-	isRegularTenth := s.activeHours >= minMajorSenderHours && uint64(s.fromSource)*10 >= uint64(s.total)
-	return s.fromSource >= minMajorSenderMessages && (isHalf || isRegularTenth)
-}
-
-// isMajorSender reports whether a source delivers so much of the inbound mail that it must not be blocked. The source
-// must normally also reach several recipients, so that an attacker cannot qualify by sending to its own mailbox.
-func (s *siteProfile) isMajorSender(k sourceKey, at uint32) bool {
-	share := s.volume.shareOf(k, at)
-	if !share.isMajorShare() {
-		return false
-	}
-
-	isLoadBalancer := uint64(share.total-share.fromSource)*loadBalancerRatio < uint64(share.total)
-	if isLoadBalancer {
-		return true
-	}
-
-	shared := s.sharedAddrs.get(k)
-	return shared == nil || shared.countDistinct(distinctRecipients) >= minMajorSenderRecipients
-}
-
-// describe explains the exemption of a major sender. It rounds the share down to a multiple of five percent, so that
-// the text does not change with every message.
-func (v mailShare) describe() string {
-	share := "all"
-	if percent := uint64(v.fromSource) * 20 / uint64(v.total) * 5; percent < 100 {
-		share = fmt.Sprintf("%d%% or more", percent)
-	}
-	return "it sent " + share + " of the mail accepted in the last 24 hours " +
-		"and may be a load balancer, NAT gateway or filtering service; " + hiddenClientsHint
-}
-
-// hiddenClientsHint ends the explanation of an exempt source that may be a proxy.
-const hiddenClientsHint = "if it hides the real clients' IP addresses, they cannot be blocked here: " +
-	"enable the PROXY protocol, or run mxshield on that host"
 
 // The message counts of one hour are stored in the state file as follows (little endian, sizes in bytes): version (1),
 // configured IPv6 prefix length (1), hour (4), total (4), and for each source its key (16) and message count (4). The

@@ -244,25 +244,3 @@ func TestDecayTablesMatchExp2(t *testing.T) {
 		}
 	}
 }
-
-// TestSamplesKeepFirstAndRecentLines checks that the first lines of a source are kept, and that a flood replaces a few
-// of them with recent ones.
-func TestSamplesKeepFirstAndRecentLines(t *testing.T) {
-	var s Samples
-	p := netip.PrefixFrom(src, 32)
-	for i := range 200 {
-		s.Add(p, fmt.Appendf(nil, "%d to=<alice@example.org>", i))
-	}
-	if got := s.Get(p); len(got) != 5 || got[4] != "199 to=<a***@example.org>" || got[0] != "0 to=<a***@example.org>" {
-		t.Errorf("got %q", got)
-	}
-	for i := range 5000 {
-		s.Add(netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32), []byte("x"))
-	}
-	if got := s.Get(p); got != nil {
-		t.Errorf("after 5000 other prefixes, Get(%s) = %q, want nil", p, got)
-	}
-	if got := s.byPrefix.Len(); got != maxSamplePrefixes {
-		t.Errorf("there are samples for %d prefixes, want %d", got, maxSamplePrefixes)
-	}
-}

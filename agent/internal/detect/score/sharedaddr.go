@@ -1,10 +1,8 @@
 package score
 
 import (
-	"encoding/binary"
 	"fmt"
 	"math"
-	"slices"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
@@ -27,9 +25,6 @@ const (
 
 	sharedPeriodHours   = 64 // hours per period in which distinct users and senders are counted
 	sharedPeriodSeconds = sharedPeriodHours * secondsPerHour
-
-	maxSharedAddrs   = 1 << 17 // capacity of a sharedAddrTable
-	maxMailOnlyAddrs = 1 << 15 // part of that capacity that sources without logins may take
 )
 
 // A sharedAddr holds the evidence that many users or senders share one source, such as a NAT gateway, a load balancer
@@ -58,22 +53,6 @@ const (
 	numDistinctSets
 )
 
-// A sharedAddrTable has an entry for each source with accepted mail or logins. At either limit, it removes the
-// eighth of them that are furthest from being shared addresses.
-type sharedAddrTable struct {
-	keys    keyCodec
-	entries []sharedAddr
-	index   map[uint64]int // position in entries, by the hash of the key
-
-	unsaved  int         // number of entries with isUnsaved
-	mailOnly int         // number of entries without hasLogins
-	removed  []sourceKey // entries that must still be deleted from the state file
-
-	uses uint32 // number of events so far
-}
-
-func (t *sharedAddrTable) init(k keyCodec) { *t = sharedAddrTable{keys: k, index: map[uint64]int{}} }
-
 // countDistinct returns a lower bound on the number of distinct users, sender domains, recipients or hours in the
 // current and the previous period. The argument is one of the distinct* constants.
 //
@@ -85,21 +64,6 @@ func (a *sharedAddr) countDistinct(part int) int {
 
 // isCurrent reports whether the source has had an event in the period of the given time, or in the previous one.
 func (a *sharedAddr) isCurrent(at uint32) bool { return a.period+1 >= at/sharedPeriodSeconds }
-
-// rank returns a number that is higher for an entry that a full table keeps longer. It depends on how close the source
-// is to being a shared address, in percent, and then on its last event.
-func (a *sharedAddr) rank(now uint32) uint64 {
-	if !a.isCurrent(now) {
-		return uint64(a.lastUse)
-	}
-
-	users := 100 * a.countDistinct(distinctUsers) / minSharedUsers
-	mail := min(
-		100*a.countDistinct(distinctSenders)/minRelaySenders,
-		100*a.countDistinct(distinctRecipients)/minRelayRecipients,
-		100*a.countDistinct(distinctHours)/minRelayHours)
-	return uint64(1+max(users, mail))<<32 | uint64(a.lastUse)
-}
 
 // hasManyUsers reports whether many different users log in from the source.
 func (a *sharedAddr) hasManyUsers() bool { return a.countDistinct(distinctUsers) >= minSharedUsers }
@@ -134,93 +98,6 @@ func (a *sharedAddr) rotate(period uint32) (which int, ok bool) {
 		return 1, period+1 == a.period
 	}
 	return 0, true
-}
-
-// get returns the entry for a source, or nil if there is none. It is valid until an entry is added or removed.
-func (t *sharedAddrTable) get(k sourceKey) *sharedAddr {
-	i, ok := t.index[t.keys.hash(k)]
-	if !ok || t.entries[i].key != k {
-		return nil
-	}
-	return &t.entries[i]
-}
-
-// all yields the entries.
-func (t *sharedAddrTable) all(yield func(*sharedAddr) bool) {
-	for i := range t.entries {
-		if !yield(&t.entries[i]) {
-			return
-		}
-	}
-}
-
-// add inserts the entry of a source that has none.
-func (t *sharedAddrTable) add(entry sharedAddr, now uint32) *sharedAddr {
-	switch {
-	case t.mailOnly == maxMailOnlyAddrs && !entry.hasLogins:
-		t.evict(now, func(entry *sharedAddr) bool { return !entry.hasLogins })
-	case len(t.entries) == maxSharedAddrs:
-		t.evict(now, func(*sharedAddr) bool { return true })
-	}
-	if !entry.hasLogins {
-		t.mailOnly++
-	}
-
-	n := len(t.entries)
-	if n == cap(t.entries) { // append would exceed the limit
-		t.entries = append(make([]sharedAddr, 0, min(2*n+16, maxSharedAddrs)), t.entries...)
-	}
-
-	t.uses++
-	entry.lastUse = t.uses
-	t.entries = append(t.entries, entry)
-	t.index[t.keys.hash(entry.key)] = n
-	return &t.entries[n]
-}
-
-// evict removes the eighth of the candidates with the lowest rank.
-func (t *sharedAddrTable) evict(now uint32, isCandidate func(*sharedAddr) bool) {
-	ranks := make([]uint64, 0, len(t.entries))
-	for entry := range t.all {
-		if isCandidate(entry) {
-			ranks = append(ranks, entry.rank(now))
-		}
-	}
-	slices.Sort(ranks)
-
-	highest := ranks[len(ranks)/8-1]
-	t.removeFunc(func(entry *sharedAddr) bool { return isCandidate(entry) && entry.rank(now) <= highest })
-}
-
-// removeFunc removes the entries for which remove returns true.
-func (t *sharedAddrTable) removeFunc(remove func(*sharedAddr) bool) {
-	clear(t.index)
-	left := t.entries[:0]
-	for entry := range t.all {
-		if !remove(entry) {
-			t.index[t.keys.hash(entry.key)] = len(left)
-			left = append(left, *entry)
-			continue
-		}
-
-		if entry.isStored {
-			t.removed = append(t.removed, entry.key)
-		}
-		if entry.isUnsaved {
-			t.unsaved--
-		}
-		if !entry.hasLogins {
-			t.mailOnly--
-		}
-	}
-	t.entries = left
-}
-
-func (t *sharedAddrTable) markChanged(entry *sharedAddr) {
-	if !entry.isUnsaved {
-		entry.isUnsaved = true
-		t.unsaved++
-	}
 }
 
 // observe records the user, sender domain or recipient of an event.
@@ -310,76 +187,4 @@ func (t *sharedAddrTable) exemptionReason(k sourceKey, scope block.Scope, at uin
 			"webmail server or load balancer; the submission ports stay open to it", minSharedUsers)
 	}
 	return ""
-}
-
-// A sharedAddr is stored in the state file as follows (little endian, sizes in bytes): version (1), period (4), and for
-// each set of distinct values the bitmaps of the current and the previous period (8 each). The record's key is 0xff,
-// 'c', the configured IPv6 prefix length (1) and the key of the source (16, big endian).
-const (
-	sharedAddrKeyTag  = 'c'
-	sharedAddrVersion = 1
-)
-
-func (t *sharedAddrTable) storeKey(k sourceKey) []byte {
-	b := []byte{auxKeyPrefix, sharedAddrKeyTag, byte(t.keys.ipv6Bits)}
-	b = binary.BigEndian.AppendUint64(b, k.hi)
-	return binary.BigEndian.AppendUint64(b, k.lo)
-}
-
-// save calls fn for up to limit removed or changed entries. Deletions come first, because a source may have returned.
-func (t *sharedAddrTable) save(limit int, fn func(key, val []byte)) {
-	deletions := min(limit, len(t.removed))
-	for _, k := range t.removed[:deletions] {
-		fn(t.storeKey(k), nil)
-	}
-	t.removed = t.removed[deletions:]
-
-	le := binary.LittleEndian
-	left := min(limit-deletions, t.unsaved)
-	t.unsaved -= left
-	for i := 0; left > 0; i++ {
-		entry := &t.entries[i]
-		if !entry.isUnsaved {
-			continue
-		}
-
-		left--
-		entry.isStored = true
-		entry.isUnsaved = false
-
-		b := le.AppendUint32([]byte{sharedAddrVersion}, entry.period)
-		for _, sets := range entry.distinctValues {
-			b = le.AppendUint64(b, uint64(sets[0]))
-			b = le.AppendUint64(b, uint64(sets[1]))
-		}
-		fn(t.storeKey(entry.key), b)
-	}
-}
-
-func (t *sharedAddrTable) load(key, val []byte) error {
-	if len(key) != 17 || len(val) != 5+16*numDistinctSets || val[0] != sharedAddrVersion {
-		return fmt.Errorf("%w: malformed shared IP address", errInvalidRecord)
-	}
-
-	if int(key[0]) != t.keys.ipv6Bits {
-		return fmt.Errorf("%w: shared IP address uses IPv6 prefix length /%d, but /%d is configured",
-			errInvalidRecord, key[0], t.keys.ipv6Bits)
-	}
-
-	k := sourceKey{binary.BigEndian.Uint64(key[1:]), binary.BigEndian.Uint64(key[9:])}
-	if k == (sourceKey{}) || !t.keys.isValid(k) {
-		return fmt.Errorf("%w: invalid shared IP address", errInvalidRecord)
-	}
-
-	le := binary.LittleEndian
-	entry := sharedAddr{key: k, period: le.Uint32(val[1:]), isStored: true}
-	for i := range entry.distinctValues {
-		sets := val[5+16*i:]
-		entry.distinctValues[i][0] = sketch.Hashes64(le.Uint64(sets))
-		entry.distinctValues[i][1] = sketch.Hashes64(le.Uint64(sets[8:]))
-	}
-
-	entry.hasLogins = entry.countDistinct(distinctUsers) > 0
-	t.add(entry, entry.period*sharedPeriodSeconds)
-	return nil
 }

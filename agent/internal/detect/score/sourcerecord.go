@@ -120,3 +120,16 @@ func (r *sourceRecord) highestScore() float32 {
 
 // eventCount returns the number of events that a log line represents.
 func eventCount(e *maillog.Event) int { return min(max(e.Count, 1), maxEventsPerLine) }
+
+// highestCategory returns the category with the highest score.
+func (r *sourceRecord) highestCategory() (best rules.Category) {
+	for c := range rules.NumCategories {
+		if r.scores[c] > r.scores[best] {
+			best = c
+		}
+	}
+	if r.dnsblPoints > r.scores[best] {
+		return rules.CategorySpam
+	}
+	return best
+}

@@ -1,4 +1,4 @@
-package score
+package history
 
 import (
 	"net/netip"
@@ -22,10 +22,10 @@ const (
 	verdictGap = time.Minute
 )
 
-// Samples keeps up to 5 log lines for each of the last 4096 offending prefixes, so that an operator can verify
+// logSamples keeps up to 5 log lines for each of the last 4096 offending prefixes, so that an operator can verify
 // a verdict. The lines are saved with the evidence of a block, and never leave the host except as sanitized by
-// [maillog.PublicExcerpt]. The zero value is ready to use. Samples is not safe for concurrent use.
-type Samples struct {
+// [maillog.PublicExcerpt]. The zero value is ready to use. logSamples is not safe for concurrent use.
+type logSamples struct {
 	byPrefix recent.LRU[netip.Prefix, prefixSamples]
 }
 
@@ -55,7 +55,7 @@ func newSampleLine(line []byte) sampleLine {
 // Add records an offence's log line as the latest sample for prefix p. The first lines are kept. After that, every 64th
 // line replaces the second oldest, so that the samples stay recent and a flood costs almost nothing.
 // Add does not retain the slice.
-func (s *Samples) Add(p netip.Prefix, line []byte) {
+func (s *logSamples) Add(p netip.Prefix, line []byte) {
 	samples := s.byPrefix.Touch(p, maxSamplePrefixes)
 	samples.linesSeen++
 	samples.latest = append(samples.latest[:0], line[:min(len(line), maxLatestLen)]...)
@@ -81,7 +81,7 @@ func makeRoom[Line any](lines []Line) []Line {
 
 // KeepLatest keeps the latest line for prefix p, because it has caused a verdict. More lines may follow while the
 // verdict waits for a DNS lookup or for peers.
-func (s *Samples) KeepLatest(p netip.Prefix, now time.Time) {
+func (s *logSamples) KeepLatest(p netip.Prefix, now time.Time) {
 	samples := s.byPrefix.Get(p)
 	if samples == nil || now.Sub(samples.verdictAt).Abs() < verdictGap {
 		return
@@ -94,7 +94,7 @@ func (s *Samples) KeepLatest(p netip.Prefix, now time.Time) {
 }
 
 // Get returns the redacted sample lines for a prefix, oldest first.
-func (s *Samples) Get(p netip.Prefix) []string {
+func (s *logSamples) Get(p netip.Prefix) []string {
 	samples := s.byPrefix.Get(p)
 	if samples == nil {
 		return nil
@@ -116,7 +116,7 @@ func (s *Samples) Get(p netip.Prefix) []string {
 }
 
 // Edit replaces each stored line with the result of edit.
-func (s *Samples) Edit(edit func(line string) string) {
+func (s *logSamples) Edit(edit func(line string) string) {
 	for _, samples := range s.byPrefix.All() {
 		for i := range samples.lines {
 			samples.lines[i].text = edit(samples.lines[i].text)

@@ -1,0 +1,110 @@
+package score
+
+import (
+	"net/netip"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// Config configures a Scorer. Start from DefaultConfig. A zero field selects the default, except for Weights and Seed.
+type Config struct {
+	Threshold        float64       // score at which a source is blocked
+	HalfLife         time.Duration // half-life of penalty points
+	BlockDuration    time.Duration // duration of a source's first block
+	MaxBlockDuration time.Duration // maximum duration of a block; each repeat block lasts twice as long
+	IPv6Prefix       int           // prefix length of an IPv6 source, 16 to 128
+
+	Weights [maillog.NumKinds]float64 // weight of each event kind, relative to DefaultWeights
+	Points  map[string]float64        // overrides the points of rules, by rule name
+
+	MaxSources int    // maximum number of tracked sources; each takes about 90 bytes
+	Seed       uint64 // hash seed; secret, so that attackers cannot force collisions
+
+	// TrustedNow, if not nil, converts a reading of the system clock to the time by which records are dated and aged;
+	// see block.Table.TrustedNow. The methods of Scorer take the system clock as now, but the trusted time in events.
+	TrustedNow func(now time.Time) time.Time
+	// Blocked, if not nil, reports whether a source is already blocked on the ports that scope covers.
+	Blocked func(source netip.Prefix, scope block.Scope, now time.Time) bool
+	// Exempt, if not nil, reports whether all of p is exempt from automatic blocks. The offences of an exempt address
+	// never count against others: they add nothing to a network, or to an IPv6 source that is only partly exempt.
+	Exempt func(p netip.Prefix, now time.Time) bool
+	// IsKnown, if not nil, reports whether a client without credit or users is a known client. Only Observe and
+	// ObserveInto call it.
+	IsKnown func(client netip.Addr) bool
+	// OnNetworkSuppressed, if not nil, is called when a network reaches its block threshold but is not blocked, because
+	// the installation is younger than NewInstallPeriod.
+	OnNetworkSuppressed func(network netip.Prefix)
+}
+
+// DefaultConfig returns the default scoring configuration.
+func DefaultConfig() Config {
+	return NewConfig(config.Scoring{Block: config.DefaultBlock(), Weights: rules.DefaultWeights()}, 0)
+}
+
+// NewConfig returns the configuration for the given settings and hash seed.
+func NewConfig(s config.Scoring, seed uint64) Config {
+	return Config{
+		Threshold:        s.Block.Threshold,
+		HalfLife:         s.Block.HalfLife,
+		BlockDuration:    s.Block.Duration,
+		MaxBlockDuration: s.Block.MaxDuration,
+		IPv6Prefix:       s.Block.IPv6Prefix,
+		Weights:          s.Weights,
+		Points:           s.RulePoints,
+		Seed:             seed,
+		MaxSources:       1 << 20,
+	}
+}
+
+// setDefaults replaces missing and invalid values with their defaults.
+func (cfg *Config) setDefaults() {
+	defaults := DefaultConfig()
+	if !(cfg.Threshold > 0) {
+		cfg.Threshold = defaults.Threshold
+	}
+	if cfg.HalfLife < time.Second {
+		cfg.HalfLife = defaults.HalfLife
+	}
+
+	if cfg.BlockDuration < time.Second {
+		cfg.BlockDuration = defaults.BlockDuration
+	}
+	if cfg.MaxBlockDuration < cfg.BlockDuration {
+		cfg.MaxBlockDuration = max(defaults.MaxBlockDuration, cfg.BlockDuration)
+	}
+
+	if cfg.IPv6Prefix == 0 {
+		cfg.IPv6Prefix = defaults.IPv6Prefix
+	}
+	cfg.IPv6Prefix = min(max(cfg.IPv6Prefix, 16), 128)
+
+	if cfg.MaxSources <= 0 {
+		cfg.MaxSources = defaults.MaxSources
+	}
+	cfg.MaxSources = min(cfg.MaxSources, 1<<24)
+
+	for kind, weight := range cfg.Weights {
+		if !(weight > 0) || weight > maxScore {
+			cfg.Weights[kind] = 0
+		}
+	}
+}
+
+// blockEnd returns the end of a block in whole seconds, given the duration d of the first block and the number of
+// earlier blocks.
+func (cfg *Config) blockEnd(start time.Time, d time.Duration, priorBlocks uint8) time.Time {
+	for ; priorBlocks > 0 && d < cfg.MaxBlockDuration; priorBlocks-- {
+		d *= 2
+	}
+	seconds := uint32(min(d, cfg.MaxBlockDuration) / time.Second)
+	return timeFromUnix(unixSeconds(start) + seconds)
+}
+
+// isTooOld reports whether an event is too old to cause a verdict, which is the case after one half-life.
+func (cfg *Config) isTooOld(t timing) bool {
+	return t.now > t.at && time.Duration(t.now-t.at)*time.Second > cfg.HalfLife
+}

@@ -1,0 +1,188 @@
+package score
+
+import (
+	"fmt"
+	"net/netip"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// This file exempts the sources whose block would affect third parties: the MX hosts of the local domains, major
+// senders, and the shared addresses of sharedaddr.go.
+
+// CheckCollateral returns why blocking p would affect the mail or logins of third parties, or "" if it would not. A
+// source that is exempted for this reason appears in Notices for a day.
+func (s *Scorer) CheckCollateral(p netip.Prefix, scope block.Scope, now time.Time) string {
+	at := s.clock.seconds(now)
+	if p.Bits() < s.keys.sourceBits(p) {
+		return s.site.networkExemptionReason(p, scope, at)
+	}
+
+	k := s.keys.sourceKey(p.Addr())
+	why := s.exemptionReason(k, scope, at)
+	if why != "" && s.site.notices.exemptions.add(k, at) {
+		s.site.notices.enqueue(exemptionNotice(s.keys.prefix(k), at, why))
+	}
+	return why
+}
+
+// exemptionReason returns why blocking a source would affect third parties, or "" if it would not. A source that was
+// blocked before is not exempted as a relay, because its many sender domains may be forged.
+func (s *Scorer) exemptionReason(k sourceKey, scope block.Scope, at uint32) string {
+	slot, known := s.sources.lookup(k)
+	wasBlocked := known && s.sources.recordAt(slot).priorBlocks > 0
+	return s.site.exemptionReason(k, scope, at, wasBlocked)
+}
+
+func (s *siteProfile) exemptionReason(k sourceKey, scope block.Scope, at uint32, mayForge bool) string {
+	if a, ok := s.localMXHosts[k]; ok {
+		return "it is an MX host of a local domain (" + a.String() + ")"
+	}
+	if s.isMajorSender(k, at) {
+		return s.volume.shareOf(k, at).describe()
+	}
+	return s.sharedAddrs.exemptionReason(k, scope, at, mayForge)
+}
+
+func (s *siteProfile) networkExemptionReason(p netip.Prefix, scope block.Scope, at uint32) string {
+	for k, a := range s.localMXHosts {
+		if p.Contains(a) {
+			return s.exemptionReason(k, scope, at, false)
+		}
+	}
+
+	for shared := range s.sharedAddrs.all {
+		if !shared.hasManyUsers() && !shared.isRelay() {
+			continue
+		}
+
+		source := s.keys.prefix(shared.key)
+		if !p.Overlaps(source) {
+			continue
+		}
+		if why := s.sharedAddrs.exemptionReason(shared.key, scope, at, false); why != "" {
+			return "the network contains " + source.String() + ", which is exempt: " + why
+		}
+	}
+	return ""
+}
+
+// An Exemption describes a source that is never blocked automatically, because a block would also stop the mail or
+// logins of third parties.
+type Exemption struct {
+	Prefix         netip.Prefix
+	Reason         string // short human-readable reason
+	SubmissionOnly bool   // the exemption covers only the submission ports
+}
+
+// Exemptions returns the sources that are currently exempt from automatic blocks. It omits the MX hosts of the local
+// domains, because the caller supplied those through SetOwnMX.
+func (s *Scorer) Exemptions(now time.Time) (list []Exemption) {
+	at := s.clock.seconds(now)
+
+	seen := map[sourceKey]bool{}
+	for shared := range s.site.sharedAddrs.all {
+		if shared.isRelay() && !shared.onlyTriesUnknownRecipients(at) {
+			seen[shared.key] = true
+			list = append(list, Exemption{
+				Prefix: s.keys.prefix(shared.key),
+				Reason: "the many senders whose mail it delivers",
+			})
+		}
+	}
+
+	for i := range s.site.volume.hours {
+		for _, counter := range s.site.volume.hours[i].bySource.Counters() {
+			if k := counter.Key; !seen[k] && s.site.isMajorSender(k, at) {
+				seen[k] = true
+				list = append(list, Exemption{
+					Prefix: s.keys.prefix(k),
+					Reason: "its share of accepted mail, 10% or more in the last 24 hours",
+				})
+			}
+		}
+	}
+
+	for shared := range s.site.sharedAddrs.all {
+		if shared.hasManyUsers() && !seen[shared.key] {
+			list = append(list, Exemption{
+				Prefix:         s.keys.prefix(shared.key),
+				Reason:         "the many users who log in from it",
+				SubmissionOnly: true,
+			})
+		}
+	}
+	return list
+}
+
+const maxOwnMX = 1000
+
+// SetOwnMX sets the addresses of the MX hosts of the local domains, replacing the previous list. It keeps at most
+// maxOwnMX of them.
+func (s *Scorer) SetOwnMX(list []netip.Addr) {
+	own := make(map[sourceKey]netip.Addr, len(list))
+	for _, a := range list {
+		a = a.WithZone("").Unmap()
+		if a.IsValid() && !a.IsUnspecified() && len(own) < maxOwnMX {
+			own[s.keys.sourceKey(a)] = a
+		}
+	}
+	s.site.localMXHosts = own
+}
+
+// These constants define a major sender, which is a source that delivers so much of the inbound mail that it is exempt
+// from blocks. See isMajorSender.
+const (
+	// minMajorSenderMessages is the number of messages that a source must have delivered in the last day to be exempt
+	// from blocks as a major sender.
+	minMajorSenderMessages = 20
+	// minMajorSenderHours is the number of different hours in which a source must have delivered mail to be exempt from
+	// blocks as a major sender. It does not apply to a source that delivers at least half of all mail.
+	minMajorSenderHours = 3
+	// minMajorSenderRecipients is the number of distinct recipients that a source must reach to be exempt from blocks
+	// as a major sender. A source with fewer may be an attacker that sends to its own mailbox.
+	minMajorSenderRecipients = 6
+	// A source is assumed to be a load balancer if all other sources together deliver less than 1/loadBalancerRatio of
+	// the mail.
+	loadBalancerRatio = 32
+)
+
+// isMajorSender reports whether a source delivers so much of the inbound mail that it must not be blocked. The source
+// must normally also reach several recipients, so that an attacker cannot qualify by sending to its own mailbox.
+func (s *siteProfile) isMajorSender(k sourceKey, at uint32) bool {
+	share := s.volume.shareOf(k, at)
+	if !share.isMajorShare() {
+		return false
+	}
+
+	isLoadBalancer := uint64(share.total-share.fromSource)*loadBalancerRatio < uint64(share.total)
+	if isLoadBalancer {
+		return true
+	}
+
+	shared := s.sharedAddrs.get(k)
+	return shared == nil || shared.countDistinct(distinctRecipients) >= minMajorSenderRecipients
+}
+
+// isMajorShare reports whether blocking the source would stop a large part of all mail.
+func (s mailShare) isMajorShare() bool {
+	isHalf := s.fromSource >= s.total-s.fromSource
+	isRegularTenth := s.activeHours >= minMajorSenderHours && uint64(s.fromSource)*10 >= uint64(s.total)
+	return s.fromSource >= minMajorSenderMessages && (isHalf || isRegularTenth)
+}
+
+// describe explains the exemption of a major sender. It rounds the share down to a multiple of five percent, so that
+// the text does not change with every message.
+func (v mailShare) describe() string {
+	share := "all"
+	if percent := uint64(v.fromSource) * 20 / uint64(v.total) * 5; percent < 100 {
+		share = fmt.Sprintf("%d%% or more", percent)
+	}
+	return "it sent " + share + " of the mail accepted in the last 24 hours " +
+		"and may be a load balancer, NAT gateway or filtering service; " + hiddenClientsHint
+}
+
+// hiddenClientsHint ends the explanation of an exempt source that may be a proxy.
+const hiddenClientsHint = "if it hides the real clients' IP addresses, they cannot be blocked here: " +
+	"enable the PROXY protocol, or run mxshield on that host"

@@ -1,0 +1,237 @@
+package score
+
+import (
+	"encoding/binary"
+	"errors"
+	"math"
+	"slices"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
+)
+
+// The block table stores a Summary in the following encoding, using unsigned varints (encoding/binary), or signed ones
+// where marked zigzag:
+//
+//	form (3 bits), number of lists (2 bits), has initial (1 bit), has points (1 bit), truncated (1 bit), in one byte
+//	form 0 to 3   points | initial, zigzag | { list } | { rule (7 bits), has points (1 bit) | times | points, zigzag }
+//	form 4        approximate number of addresses in a brute-force attack on the same account
+//	form 5        number of offending hosts or subnets in a network
+//
+// Forms 0 to 3 are the category. If the total points are omitted, they are the sum of the other values. If the points
+// of a rule are omitted, they follow from impliedPoints.
+const (
+	summaryFormMask       = 7
+	summaryFormBruteForce = 4
+	summaryFormNetwork    = 5
+
+	summaryListsShift = 3
+	maxSummaryLists   = 3
+
+	flagHasInitialScore = 1 << 5
+	flagHasPoints       = 1 << 6
+	flagTruncated       = 1 << 7
+
+	maxSummaryNumber = 1e9
+)
+
+// impliedPoints holds the points that the Summary encoding assumes for one match of each rule, so that it can omit
+// them. Stored blocks and older peers rely on these values, so they must remain those of release 0.3.0 even if
+// rules.Defaults changes. Rules that are not listed imply zero points.
+var impliedPoints = [rules.Count][rules.NumCategories]float32{
+	rules.UnknownRecipient:          {rules.CategoryDictionary: 10},
+	rules.UnknownWithValidRecipient: {rules.CategoryDictionary: 5},
+	rules.FormerRecipient:           {rules.CategoryDictionary: 3},
+	rules.BounceToUnknown:           {rules.CategoryDictionary: 0.5},
+	rules.UnknownFromCorrespondent:  {rules.CategoryDictionary: 0.5},
+	rules.BounceBurst:               {rules.CategoryDictionary: 5},
+	rules.Spamtrap:                  {rules.CategoryDictionary: 1000},
+	rules.RapidRecipientRetry:       {rules.CategoryDictionary: 5},
+	rules.RecipientLoggedLate:       {rules.CategoryDictionary: 8},
+
+	rules.Spam:        {rules.CategorySpam: 10},
+	rules.DNSBLListed: {rules.CategorySpam: 1},
+	rules.Complaint:   {rules.CategorySpam: 5},
+
+	rules.Pregreet:          {rules.CategoryProtocol: 50},
+	rules.RelayAttempt:      {rules.CategoryProtocol: 25},
+	rules.RelaySameDomain:   {rules.CategoryProtocol: 12},
+	rules.RelayFormerDomain: {rules.CategoryProtocol: 1},
+	rules.TooManyErrors:     {rules.CategoryProtocol: 20},
+	rules.ProtocolError:     {rules.CategoryProtocol: 10},
+	rules.MissingPTR:        {rules.CategoryProtocol: 1},
+	rules.PTRRejected:       {rules.CategoryProtocol: 1},
+	rules.HeloRejected:      {rules.CategoryProtocol: 1},
+	rules.SenderRejected:    {rules.CategoryProtocol: 1},
+	rules.RateLimit:         {rules.CategoryProtocol: 0.5},
+	rules.AuthNotOffered:    {rules.CategoryProtocol: 2},
+	rules.CustomWeight:      {rules.CategoryProtocol: 1},
+	rules.ViolationForgiven: {rules.CategoryProtocol: -1},
+
+	rules.AuthBeforeTLS:     {rules.CategoryBruteForce: 2},
+	rules.FailedLogin:       {rules.CategoryBruteForce: 15},
+	rules.FailedLoginNoName: {rules.CategoryBruteForce: 0.7},
+	rules.RapidLoginRetry:   {rules.CategoryBruteForce: 5},
+	rules.LoginSuccess:      {rules.CategoryBruteForce: -20},
+	rules.MistypedPassword:  {rules.CategoryBruteForce: -15},
+
+	rules.PeerScore: {rules.CategoryDictionary: 1, rules.CategorySpam: 1, rules.CategoryProtocol: 1},
+
+	rules.MessageAccepted: {rules.CategoryDictionary: -24, rules.CategorySpam: -20, rules.CategoryProtocol: -15},
+	rules.CreditRevoked:   {rules.CategoryDictionary: 24, rules.CategorySpam: 20, rules.CategoryProtocol: 15},
+
+	rules.AcceptedAwaitingRecipient: {rules.CategoryDictionary: -8, rules.CategorySpam: -20},
+	rules.NewRecipient:              {rules.CategoryDictionary: -24, rules.CategoryProtocol: -15},
+	rules.SameRecipient:             {rules.CategoryDictionary: 24, rules.CategoryProtocol: 15},
+	rules.RegularRecipient:          {rules.CategoryDictionary: 22, rules.CategoryProtocol: 14},
+}
+
+// defaultPoints returns the points that a decoder assumes for r if the encoded summary omits them.
+func (r *SummaryRule) defaultPoints(c rules.Category) int {
+	if r.Rule >= rules.Count {
+		return 0
+	}
+	return roundPoints(impliedPoints[r.Rule][c] * float32(r.Times))
+}
+
+// Encode returns the summary in the encoding that the block table stores. It omits trailing rules if the result would
+// exceed block.MaxGrounds bytes.
+func (sm *Summary) Encode() block.Grounds {
+	switch {
+	case sm.BruteForceSources > 0:
+		return block.Grounds(binary.AppendUvarint([]byte{summaryFormBruteForce}, uint64(sm.BruteForceSources)))
+	case sm.Offenders > 0:
+		return block.Grounds(binary.AppendUvarint([]byte{summaryFormNetwork}, uint64(sm.Offenders)))
+	case sm.Points == 0:
+		return ""
+	}
+
+	lists := sm.Lists[:min(len(sm.Lists), maxSummaryLists)]
+	head := byte(sm.Category) | byte(len(lists))<<summaryListsShift
+	points := binary.AppendUvarint(nil, uint64(max(0, sm.Points)))
+
+	var rest []byte
+	if sm.Initial != 0 {
+		head |= flagHasInitialScore
+		rest = binary.AppendVarint(rest, int64(sm.Initial))
+	}
+	for _, list := range lists {
+		rest = binary.AppendUvarint(rest, uint64(list))
+	}
+
+	isTruncated := sm.Truncated
+	for _, r := range sm.Rules {
+		ruleAt := len(rest)
+		rest = append(rest, byte(r.Rule)<<1)
+		rest = binary.AppendUvarint(rest, uint64(r.Times))
+		if r.Points != r.defaultPoints(sm.Category) {
+			rest[ruleAt] |= 1
+			rest = binary.AppendVarint(rest, int64(r.Points))
+		}
+
+		if 1+len(points)+len(rest) > block.MaxGrounds {
+			rest = rest[:ruleAt]
+			isTruncated = true
+			break
+		}
+	}
+
+	if isTruncated {
+		head |= flagTruncated
+	}
+	if isTruncated || sm.Points != sm.pointsWithoutDecay() {
+		head |= flagHasPoints
+	} else {
+		points = nil
+	}
+	return block.Grounds(slices.Concat([]byte{head}, points, rest))
+}
+
+var errMalformedSummary = errors.New("malformed block evidence")
+
+// DecodeSummary decodes the output of Encode. The input may come from a peer and is not trusted.
+func DecodeSummary(encoded block.Grounds) (Summary, error) {
+	if encoded == "" {
+		return Summary{}, errMalformedSummary
+	}
+	head := encoded[0]
+	d := summaryDecoder{rest: []byte(encoded[1:])}
+
+	var sm Summary
+	switch form := head & summaryFormMask; {
+	case form == summaryFormBruteForce:
+		sm.BruteForceSources = max(1, d.unsigned())
+	case form == summaryFormNetwork:
+		sm.Offenders = max(1, d.unsigned())
+	case form < byte(rules.NumCategories):
+		sm = d.categoryForm(head)
+	default:
+		d.failed = true
+	}
+
+	if d.failed {
+		return Summary{}, errMalformedSummary
+	}
+	return sm, nil
+}
+
+// A summaryDecoder reads the values of an encoded Summary.
+type summaryDecoder struct {
+	rest   []byte
+	failed bool // a value was invalid or missing
+}
+
+// categoryForm reads a summary that has one of the forms 0 to 3.
+func (d *summaryDecoder) categoryForm(head byte) Summary {
+	sm := Summary{Category: rules.Category(head & summaryFormMask), Truncated: head&flagTruncated != 0}
+	if head&flagHasPoints != 0 {
+		sm.Points = d.unsigned()
+	}
+	if head&flagHasInitialScore != 0 {
+		sm.Initial = d.signed()
+	}
+	for range head >> summaryListsShift & maxSummaryLists {
+		sm.Lists = append(sm.Lists, uint16(min(d.unsigned(), math.MaxUint16)))
+	}
+
+	for !d.failed && len(d.rest) > 0 {
+		r := d.rule(sm.Category)
+		if r.Rule == rules.None || r.Rule >= rules.Count {
+			sm.Truncated = true // the rule comes from a later release
+		} else {
+			sm.Rules = append(sm.Rules, r)
+		}
+	}
+
+	if head&flagHasPoints == 0 {
+		sm.Points = max(0, sm.pointsWithoutDecay())
+	}
+	return sm
+}
+
+func (d *summaryDecoder) rule(c rules.Category) SummaryRule {
+	first := d.rest[0]
+	d.rest = d.rest[1:]
+
+	r := SummaryRule{Rule: rules.Rule(first >> 1), Times: d.unsigned()}
+	if hasPoints := first&1 != 0; hasPoints {
+		r.Points = d.signed()
+	} else {
+		r.Points = r.defaultPoints(c)
+	}
+	return r
+}
+
+func (d *summaryDecoder) unsigned() int { return readVarint(d, binary.Uvarint) }
+func (d *summaryDecoder) signed() int   { return readVarint(d, binary.Varint) }
+
+// readVarint reads the next number with parse. It returns 0 if the number is invalid.
+func readVarint[N int64 | uint64](d *summaryDecoder, parse func([]byte) (N, int)) int {
+	value, size := parse(d.rest)
+	if size <= 0 || math.Abs(float64(value)) > maxSummaryNumber {
+		d.failed = true
+		return 0
+	}
+	d.rest = d.rest[size:]
+	return int(value)
+}
