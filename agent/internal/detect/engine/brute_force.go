@@ -5,7 +5,6 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -16,12 +15,14 @@ func (e *Engine) observeLogin(event *maillog.Event) {
 	if e.at.IsStale(event.Time) {
 		return
 	}
+
 	e.out.Cases = result.Cases
 	for _, client := range result.SourcesToBlock {
 		source := e.sourceOf(client)
 		if source.Contains(event.Source) {
 			client = event.Source
 		}
+
 		if e.opts.Table.Blocks(source, block.AuthBrute.Scope(), e.at.Now) {
 			continue
 		}
@@ -31,19 +32,14 @@ func (e *Engine) observeLogin(event *maillog.Event) {
 			e.out.ExemptionsChanged = true
 			continue
 		}
+
 		standing := e.standing(client)
-		v := score.Verdict{
-			Prefix:      source,
-			Source:      source,
-			Cause:       block.AuthBrute,
-			Scope:       block.AuthBrute.Scope(),
-			Since:       e.at.Now,
-			Until:       e.at.Now.Add(accounts.BlockDuration).Truncate(time.Second),
-			PriorBlocks: standing.PriorBlocks,
-			Evidence:    standing.Evidence,
-		}
+		v := e.newVerdict(source, block.AuthBrute, accounts.BlockDuration)
+		v.Until = v.Until.Truncate(time.Second)
+		v.PriorBlocks = standing.PriorBlocks
+		v.Evidence = standing.Evidence
 		v.Evidence.BruteForceSources = max(result.AttackSources, 1)
-		e.decide(&v, client, e.opts.Allowlist.NeedsReverseDNS())
+		e.decide(&v, client, mayWaitForPTR)
 	}
 }
 
@@ -54,6 +50,7 @@ func (e *Engine) expireLogins() {
 		return
 	}
 	e.lastLoginsTick = now
+
 	for _, name := range e.opts.Table.Suspended() {
 		e.opts.Logins.MergeLoginFailures(name, nil, now)
 	}
@@ -70,9 +67,11 @@ func (e *Engine) exemptFromPeerBlock(entry *block.Entry) bool {
 	if !isDistributed || !e.opts.Logins.HasLoginsFrom(entry.Prefix.Addr()) {
 		return false
 	}
-	if _, ok := e.loginExemptions[entry.Prefix]; !ok && len(e.loginExemptions) >= maxLoginExemptions {
+	_, isExempt := e.loginExemptions[entry.Prefix]
+	if !isExempt && len(e.loginExemptions) >= maxLoginExemptions {
 		return false
 	}
+
 	e.loginExemptions[entry.Prefix] = entry.Until
 	e.out.ExemptionsChanged = true
 	return true

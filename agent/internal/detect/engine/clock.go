@@ -34,12 +34,16 @@ func (c *Clock) LineTime(t time.Time) time.Time {
 	if t.IsZero() {
 		return t
 	}
+
 	trusted := c.Trusted()
 	isAfter := func(clock time.Time) bool { return t.Unix()-clock.Unix() > int64(maxLineSkew/time.Second) }
-	bySystemClock := c.Offset < 0 && isAfter(trusted) || c.Offset > 0 && !isAfter(c.Now)
-	if bySystemClock {
+
+	stampedAhead := c.Offset < 0 && isAfter(trusted)
+	stampedBehind := c.Offset > 0 && !isAfter(c.Now)
+	if stampedAhead || stampedBehind { // by the system clock
 		t = t.Add(c.Offset)
 	}
+
 	if isAfter(trusted) {
 		return trusted
 	}
@@ -59,5 +63,8 @@ func (c *Clock) IsStale(t time.Time) bool {
 	if c.FirstStart.IsZero() || t.IsZero() {
 		return false
 	}
-	return c.Trusted().Sub(t) > c.Now.Sub(c.FirstStart)+ongoingAttackWindow
+
+	age := c.Trusted().Sub(t)
+	uptime := c.Now.Sub(c.FirstStart)
+	return age > uptime+ongoingAttackWindow
 }

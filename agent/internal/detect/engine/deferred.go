@@ -27,13 +27,16 @@ type deferredVerdicts struct {
 // deferForPeers reports whether a verdict must wait for the scores of peers, and if so records it. Peers share no
 // scores for networks or for brute force.
 func (e *Engine) deferForPeers(v *score.Verdict, client netip.Addr) bool {
-	if !e.peers.anyAlive || v.Prefix != v.Source || v.Cause == block.AuthBrute || !e.SharesScoreOf(client) {
+	mayBeShared := v.Prefix == v.Source && v.Cause != block.AuthBrute && e.SharesScoreOf(client)
+	if !e.peers.anyAlive || !mayBeShared {
 		return false
 	}
+
 	deadline := e.peers.record(client, e.at.Now)
 	if !e.at.Now.Before(deadline) {
 		return false
 	}
+
 	if _, isWaiting := e.deferred.byPrefix[v.Prefix]; !isWaiting {
 		e.deferred.byPrefix[v.Prefix] = deferredVerdict{Client: client, deadline: deadline}
 		e.out.AwaitsPeers = true
@@ -46,9 +49,11 @@ func (e *Engine) deferForPeers(v *score.Verdict, client netip.Addr) bool {
 func (e *Engine) DueVerdicts(now time.Time) (clients []netip.Addr, next time.Duration) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+
 	for prefix, d := range e.deferred.byPrefix {
-		switch left := d.deadline.Sub(now); {
-		case d.Verdict != nil:
+		left := d.deadline.Sub(now)
+		switch {
+		case d.Verdict != nil: // it waits for a PTR lookup
 		case left <= 0 || left > replyTimeout:
 			delete(e.deferred.byPrefix, prefix)
 			clients = append(clients, d.Client)
@@ -69,6 +74,7 @@ func (e *Engine) deferForPTR(v *score.Verdict, client netip.Addr) {
 	if e.deferred.byPrefix[v.Prefix].Verdict != nil {
 		return
 	}
+
 	e.deferred.byPrefix[v.Prefix] = deferredVerdict{Verdict: new(*v), Client: client}
 	e.deferred.unsaved = true
 	e.out.PTRQueries = append(e.out.PTRQueries, PTRQuery{v.Prefix, client})
@@ -82,19 +88,22 @@ func (in PTRResult) apply(e *Engine) {
 	if d.Verdict == nil {
 		return
 	}
+
 	delete(e.deferred.byPrefix, in.Prefix)
 	e.deferred.unsaved = true
-	e.decide(d.Verdict, d.Client, false)
+	e.decide(d.Verdict, d.Client, neverWait)
 }
 
 // SaveDeferred encodes the verdicts that wait for a PTR lookup. It returns false if they have not changed.
 func (e *Engine) SaveDeferred() ([]byte, bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+
 	if !e.deferred.unsaved {
 		return nil, false
 	}
 	e.deferred.unsaved = false
+
 	list := SavedVerdicts{}
 	for _, d := range e.deferred.byPrefix {
 		if d.Verdict != nil {
@@ -111,10 +120,16 @@ type SavedVerdicts []deferredVerdict
 func (in SavedVerdicts) apply(e *Engine) {
 	e.deferred.unsaved = true
 	for _, d := range in {
-		v := d.Verdict
-		isValid := v != nil && d.Client.IsValid() && v.Prefix.IsValid() && v.Source.IsValid() && v.Cause != block.Manual
-		if isValid && v.Until.After(e.at.Now) {
-			e.decide(v, d.Client, e.opts.Allowlist.NeedsReverseDNS())
+		if d.isValid() && d.Verdict.Until.After(e.at.Now) {
+			e.decide(d.Verdict, d.Client, mayWaitForPTR)
 		}
 	}
+}
+
+func (d *deferredVerdict) isValid() bool {
+	v := d.Verdict
+	if v == nil || v.Cause == block.Manual {
+		return false
+	}
+	return d.Client.IsValid() && v.Prefix.IsValid() && v.Source.IsValid()
 }

@@ -25,6 +25,7 @@ func (e *Engine) requestListQueries(event *maillog.Event) {
 	if age > int64(e.opts.Scoring.Block.HalfLife/time.Second) && !event.Time.IsZero() {
 		return
 	}
+
 	if event.Kind == maillog.DNSBLReject {
 		// The MTA may apply a DNSBL only to bounces and sender verification callouts.
 		e.out.ConfirmRejection = !event.AutomatedSender
@@ -37,14 +38,20 @@ func (e *Engine) requestListQueries(event *maillog.Event) {
 type DNSResult struct{ *dnslist.Finding }
 
 func (in DNSResult) apply(e *Engine) {
-	if v, ok := e.opts.History.ObserveMissingPTR(in.Source, missingPTRPoints[in.RDNS], e.at.Now); ok {
+	history := e.opts.History
+
+	v, ok := history.ObserveMissingPTR(in.Source, missingPTRPoints[in.RDNS], e.at.Now)
+	if ok {
 		e.decideScored(&v, in.Source)
 	}
-	if v, ok := e.opts.History.ObserveListing(in.Source, in.TotalPoints, in.Describe(), e.at.Now); ok {
+
+	v, ok = history.ObserveListing(in.Source, in.TotalPoints, in.Describe(), e.at.Now)
+	if ok {
 		e.decideScored(&v, in.Source)
 	}
+
 	if in.PendingRejects > 0 && in.Listed() {
-		ConfirmedRejections{in.Source, in.PendingRejects}.apply(e)
+		ConfirmedRejections{Client: in.Source, Count: in.PendingRejects}.apply(e)
 	}
 }
 
@@ -57,7 +64,8 @@ type ConfirmedRejections struct {
 
 func (in ConfirmedRejections) apply(e *Engine) {
 	points := e.opts.Scoring.Weights[maillog.DNSBLReject]
-	if v, ok := e.opts.History.ObserveConfirmedRejects(in.Client, in.Count, points, e.at.Now); ok {
+	v, ok := e.opts.History.ObserveConfirmedRejects(in.Client, in.Count, points, e.at.Now)
+	if ok {
 		e.decideScored(&v, in.Client)
 	}
 }
@@ -70,25 +78,18 @@ func (in RejectedClient) apply(e *Engine) {
 	if e.activity(in.Source).IsKnown() {
 		return // only the MTA rejects it
 	}
+
 	// The rejections in a trial renew a block only if it would end before the next trial.
 	current := e.opts.Table.Decide(singleAddress(in.Source), e.at.Now)
 	if current.Drop && current.Until.After(e.at.Now.Add(block.DNSBLTrialInterval)) {
 		return
 	}
 
-	prefix := e.sourceOf(in.Source)
-	v := score.Verdict{
-		Prefix:   prefix,
-		Source:   prefix,
-		Cause:    block.DNSBL,
-		Scope:    block.ScopeMX,
-		Since:    e.at.Now,
-		Until:    e.at.Now.Add(e.opts.Scoring.Block.Duration),
-		List:     dnsbl.ListNumber(in.List),
-		Evidence: score.Evidence{Lists: in.Description, First: in.First, Last: in.Last},
-	}
+	v := e.newVerdict(e.sourceOf(in.Source), block.DNSBL, e.opts.Scoring.Block.Duration)
+	v.List = dnsbl.ListNumber(in.List)
+	v.Evidence = score.Evidence{Lists: in.Description, First: in.First, Last: in.Last}
 	v.Evidence.Counts[maillog.DNSBLReject] = uint32(in.Sessions)
-	e.decide(&v, in.Source, e.opts.Allowlist.NeedsReverseDNS())
+	e.decide(&v, in.Source, mayWaitForPTR)
 }
 
 // limitWithoutTrials shortens a DNSBL block unless trials can free every sender that it covers. In an IPv6 network, the
@@ -114,17 +115,9 @@ func (in ListedSYN) apply(e *Engine) {
 		return
 	}
 
-	prefix := e.sourceOf(in.Client)
-	v := score.Verdict{
-		Prefix:        prefix,
-		Source:        prefix,
-		Cause:         block.DNSBL,
-		Scope:         block.DNSBL.Scope(),
-		Since:         e.at.Now,
-		Until:         e.at.Now.Add(in.TTL),
-		IsUnconfirmed: true,
-	}
-	e.decide(&v, in.Client, false)
+	v := e.newVerdict(e.sourceOf(in.Client), block.DNSBL, in.TTL)
+	v.IsUnconfirmed = true
+	e.decide(&v, in.Client, neverWait)
 }
 
 // CanBlockSYN reports whether a ListedSYN may block a client. If not, there is no need to query the lists.

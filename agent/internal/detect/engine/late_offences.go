@@ -8,8 +8,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// An unblock forgives the offences before it, even if this node reads their lines later: after a downtime, after a crash,
-// or when its state file was restored from a backup. The lines may be read before or after a peer's unblock arrives.
+// An unblock forgives the offences before it, even if this node reads their lines later: after a downtime, after a
+// crash, or when its state file was restored from a backup. The lines may be read before or after a peer's unblock
+// arrives.
 
 // isForgiven reports whether an event is an offence from before an unblock of its client.
 func (e *Engine) isForgiven(event *maillog.Event) bool {
@@ -22,22 +23,29 @@ func (e *Engine) isForgiven(event *maillog.Event) bool {
 	return slices.ContainsFunc(entries, func(c block.Entry) bool { return e.forgives(&c, event.Time) })
 }
 
-// forgives reports whether c is an operator's unblock that was made after an offence at the given trusted time. It
+// forgives reports whether entry is an operator's unblock that was made after an offence at the given trusted time. It
 // compares whole seconds, which is all that many logs have.
-func (e *Engine) forgives(c *block.Entry, offence time.Time) bool {
-	isUnblock := c.Kind == block.Clear && !c.IsDelisting()
-	return isUnblock && !offence.IsZero() && offence.Unix() < c.Since.Add(e.at.Offset).Unix()
+func (e *Engine) forgives(entry *block.Entry, offence time.Time) bool {
+	isUnblock := entry.Kind == block.Clear && !entry.IsDelisting()
+	return isUnblock && !offence.IsZero() && offence.Unix() < entry.Since.Add(e.at.Offset).Unix()
 }
 
-// liftForgivenBlocks lifts the blocks of clients that this node made after an unblock, for offences before it. It must be
-// called before their scores are reset.
+// liftForgivenBlocks lifts the blocks of clients that this node made after an unblock, for offences before it. It must
+// be called before their scores are reset.
 func (e *Engine) liftForgivenBlocks(unblock *block.Entry) {
 	blocks, _ := e.opts.Table.Inside(unblock.Prefix, 0, e.at.Now)
-	for _, b := range append(blocks, e.opts.Table.CoveringBlocks(unblock.Prefix, e.at.Now)...) {
+	blocks = append(blocks, e.opts.Table.CoveringBlocks(unblock.Prefix, e.at.Now)...)
+
+	for _, b := range blocks {
 		isOwn := b.Origin == e.opts.Node && isScored(&b)
 		isOfClient := b.Prefix.Bits() >= e.sourceOf(b.Prefix.Addr()).Bits()
 		isInside := b.Prefix.Bits() >= unblock.Prefix.Bits()
-		if isOwn && isOfClient && isInside && e.forgives(unblock, e.standing(b.Prefix.Addr()).Evidence.Last) {
+		if !isOwn || !isOfClient || !isInside {
+			continue
+		}
+
+		lastOffence := e.standing(b.Prefix.Addr()).Evidence.Last
+		if e.forgives(unblock, lastOffence) {
 			e.lift(b.Prefix, b.Cause, "client that was unblocked after its offences")
 		}
 	}

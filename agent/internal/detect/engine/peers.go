@@ -34,6 +34,7 @@ func (q *peerQueries) record(client netip.Addr, now time.Time) (deadline time.Ti
 	if at, ok := q.askedAt[p]; ok && now.Sub(at) < queryTTL && !now.Before(at) {
 		return at.Add(replyTimeout)
 	}
+
 	if len(q.askedAt) >= maxPeerQueries && now.Sub(q.lastSweep) > time.Second {
 		q.lastSweep = now
 		maps.DeleteFunc(q.askedAt, func(_ netip.Prefix, at time.Time) bool { return now.Sub(at) >= queryTTL })
@@ -41,6 +42,7 @@ func (q *peerQueries) record(client netip.Addr, now time.Time) (deadline time.Ti
 	if len(q.askedAt) >= maxPeerQueries {
 		return time.Time{}
 	}
+
 	q.askedAt[p] = now
 	return now.Add(replyTimeout)
 }
@@ -49,7 +51,10 @@ func (q *peerQueries) record(client netip.Addr, now time.Time) (deadline time.Ti
 // prefixes wider than /64, which the peers cannot use, or if the client is behind NAT64, because shared scores identify
 // an IPv6 client by its /64.
 func (e *Engine) SharesScoreOf(client netip.Addr) bool {
-	return client.Is4() || e.opts.Scoring.Block.IPv6Prefix >= block.SourceBits6 && !netkey.IsTranslated(client)
+	if client.Is4() {
+		return true
+	}
+	return e.opts.Scoring.Block.IPv6Prefix >= block.SourceBits6 && !netkey.IsTranslated(client)
 }
 
 // concernsPeers reports whether an event changes a score that the peers should know. Failed logins are not shared.
@@ -93,26 +98,37 @@ type PeerEntries []block.Entry
 
 func (in PeerEntries) apply(e *Engine) {
 	for i := range in {
-		switch entry := &in[i]; {
+		entry := &in[i]
+		switch {
 		case entry.Kind == block.Block:
 			isUnusedList := entry.List != 0 && !e.opts.Table.RejectsByList(entry.List)
 			if !isUnusedList && !e.exemptFromPeerBlock(entry) {
 				e.out.PeerBlocks = append(e.out.PeerBlocks, entry)
 			}
-		case entry.IsDelisting() && entry.Cause == block.DNSBL && entry.Scope == block.ScopeNone && !entry.SelfService(): // a listing has ended
+
+		case endsListing(entry):
 			e.opts.History.HalveScore(entry.Prefix, e.at.Now)
+
 		case entry.IsDelisting():
 			Delisted(entry.Prefix).apply(e)
 			if entry.SelfService() {
 				e.out.PeerDelistings = append(e.out.PeerDelistings, entry)
 			}
+
 		case entry.Kind == block.Clear && e.opts.Table.ClearedAt(entry.Prefix) >= entry.Stamp:
 			e.liftForgivenBlocks(entry)
 			e.scheduleReset(entry.Prefix)
+
 		case entry.Kind == block.OriginClear && entry.Target == e.opts.Node:
 			AllUnblocked().apply(e)
 		}
 	}
+}
+
+// endsListing reports whether an entry lifts a block because a DNSBL listing has ended.
+func endsListing(entry *block.Entry) bool {
+	isForListing := entry.Cause == block.DNSBL && entry.Scope == block.ScopeNone
+	return entry.IsDelisting() && isForListing && !entry.SelfService()
 }
 
 // loginExemptionRule appears in JSON, so it must not change.
@@ -124,13 +140,15 @@ func (e *Engine) Exemptions(now time.Time) (list []block.Never) {
 	if !e.opts.Clustered {
 		return nil
 	}
-	for _, x := range e.opts.History.Exemptions(now) {
-		rule := block.Never{Prefix: x.Prefix, Rule: x.Reason, Sender: true}
-		if x.SubmissionOnly {
+
+	for _, exempt := range e.opts.History.Exemptions(now) {
+		rule := block.Never{Prefix: exempt.Prefix, Rule: exempt.Reason, Sender: true}
+		if exempt.SubmissionOnly {
 			rule.Ports = block.ScopeSubmission
 		}
 		list = append(list, rule)
 	}
+
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	maps.DeleteFunc(e.loginExemptions, func(_ netip.Prefix, until time.Time) bool { return until.Before(now) })

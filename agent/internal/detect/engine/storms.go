@@ -18,12 +18,13 @@ const (
 	stormLimit = 500
 	// stormMinutes is the number of clock minutes that count. With the current one, they cover any five minutes.
 	stormMinutes = 6
-	// maxStormCounters limits the counters. The one that has been unchanged the longest gives way, so a storm keeps its own.
+	// maxStormCounters limits the counters. The one that has been unchanged the longest is evicted, so a storm keeps
+	// its own.
 	maxStormCounters = 1 << 13
 )
 
-// observeStorm counts an event, and scores the storm that it completes. isServerFault reports that the scorer blames the
-// mail server for the event.
+// observeStorm counts an event, and scores the storm that it completes. isServerFault reports that the scorer blames
+// the mail server for the event.
 func (e *Engine) observeStorm(event *maillog.Event, isServerFault bool, now time.Time) {
 	counter := stormCounterOf(event, isServerFault)
 	if counter == notCounted {
@@ -36,10 +37,13 @@ func (e *Engine) observeStorm(event *maillog.Event, isServerFault bool, now time
 	}
 
 	at := cmp.Or(event.Time, e.at.Trusted())
-	if !e.storms.add(client, counter, event, at) || e.activity(event.Source).IsKnown() {
+	isStorm := e.storms.add(client, counter, event, at)
+	if !isStorm || e.activity(event.Source).IsKnown() {
 		return
 	}
-	if v, ok := e.opts.History.ObserveStorm(event, now); ok && !e.at.IsStale(event.Time) {
+
+	v, ok := e.opts.History.ObserveStorm(event, now)
+	if ok && !e.at.IsStale(event.Time) {
 		e.decideScored(&v, event.Source)
 	}
 }
@@ -49,9 +53,12 @@ type stormCounter uint16
 
 const (
 	notCounted stormCounter = iota
-	// A session can yield both of the next two events, and a monitor checks each listener, so none of these are added up.
+
+	// A session can yield both of the next two events, and a monitor checks each listener, so none of these are added
+	// up.
 	closedSessions // by maillog.Event.Listener
 	lostSessions   // likewise
+
 	rejections
 	deferrals // and rejected bounces, by recipient
 	excuses   // events for which the client is not at fault; each excuses one session
@@ -92,8 +99,9 @@ type stormKey struct {
 func (s *stormCounts) add(client netip.Prefix, counter stormCounter, event *maillog.Event, at time.Time) bool {
 	minute := uint32(at.Unix() / 60)
 	count := func(counter stormCounter, name uint32, n int) int {
-		key := stormKey{client.Addr().As16(), name, uint16(event.Service()), counter}
-		return s.counts.Touch(maphash.Comparable(s.seed, key), maxStormCounters).add(minute, n)
+		key := stormKey{client: client.Addr().As16(), name: name, service: uint16(event.Service()), counter: counter}
+		minutes := s.counts.Touch(maphash.Comparable(s.seed, key), maxStormCounters)
+		return minutes.add(minute, n)
 	}
 
 	var total int
@@ -115,6 +123,7 @@ func (s *stormCounts) add(client netip.Prefix, counter stormCounter, event *mail
 	case excuses:
 		count(excuses, 0, event.Count)
 	}
+
 	if total < stormLimit || count(storms, 0, 0) > 0 {
 		return false
 	}

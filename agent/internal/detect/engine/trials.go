@@ -19,11 +19,14 @@ type Attempt struct {
 func (in Attempt) apply(e *Engine) {
 	a := in.Peer.Addr()
 	p, ok := e.probationOf(a, scopeOf(in.Service), e.at.Now)
-	if !ok || p.OtherNode != "" || p.NeedsServerName && !in.HasServerName {
+	lacksName := p.NeedsServerName && !in.HasServerName
+	if !ok || p.OtherNode != "" || lacksName {
 		e.opts.Trials.Reject(in.Connection, in.IsOpen)
 		return
 	}
-	e.opts.Trials.Admit(&p.Block, pastOf(e.activity(a), p.Since), in.Connection, in.IsOpen, e.at.Now)
+
+	past := pastOf(e.activity(a), p.Since)
+	e.opts.Trials.Admit(&p.Block, past, in.Connection, in.IsOpen, e.at.Now)
 }
 
 // OpenTrialConnections returns the trial connections for which there has been no ConnectionsEnded.
@@ -85,6 +88,7 @@ func (e *Engine) trialOf(event *maillog.Event) *trials.Block {
 	if !isActive || event.Kind == maillog.OutboundDelivery || e.at.Backfill {
 		return nil
 	}
+
 	p, ok := e.probationOf(event.Source, scopeOf(event.Service()), e.at.Now)
 	isPortBlocked := p.AllPorts || event.Service() == maillog.ServiceMX
 	if !ok || !isPortBlocked || !e.opts.Trials.IsActive(p.Client) {
@@ -111,15 +115,17 @@ func (e *Engine) observeInTrial(b *trials.Block, event *maillog.Event) {
 		offence.Points = e.observe(event)
 	}
 
+	// If postscreen logs only a rank, it may still pass the client, or drop it silently.
+	isRank := event.FromPostscreen && event.DNSBLZone == nil
 	weight := e.opts.Scoring.Weights[event.Kind]
-	isRank := event.FromPostscreen && event.DNSBLZone == nil // postscreen may still pass the client, or drop it silently
 	if event.Kind == maillog.DNSBLReject && !isRank {
 		offence.Points = weight * float64(event.Count) // the scorer waits for a confirmation
 	}
 
+	isRejectedBounce := event.Kind == maillog.DNSBLReject && event.AutomatedSender
 	switch {
 	case isRank && !b.IsListing:
-	case event.Kind == maillog.DNSBLReject && event.AutomatedSender && b.IsListing: // another list may apply to bounces
+	case isRejectedBounce && b.IsListing: // another list may apply to bounces
 	case weight > 0 || offence.Points > 0:
 		e.opts.Trials.Charge(b, offence, e.at.Now)
 	case e.opts.Trials.Pass(b, event, e.at.Now):
@@ -145,19 +151,20 @@ func (e *Engine) chargeAfterLift(event *maillog.Event) {
 }
 
 func (e *Engine) passTrial(b *trials.Block, event *maillog.Event) {
-	reason := "client whose mail was accepted on probation"
-	if event.Kind == maillog.AuthSuccess {
-		reason = "client that logged in on probation"
-	}
 	by := e.opts.Table.Decide(singleAddress(event.Source), e.at.Now).By
 	if by == nil || !getsTrials(by) {
 		return
 	}
 
+	reason := "client whose mail was accepted on probation"
+	if event.Kind == maillog.AuthSuccess {
+		reason = "client that logged in on probation"
+	}
 	cause := by.Cause
 	if b.NeedsLogin {
 		cause = block.AuthBrute
 	}
+
 	liftedScored := isScored(by) && e.lift(b.Client, cause, reason)
 	liftedListing := !b.NeedsLogin && e.liftListing(b.Client, reason)
 	if liftedScored || liftedListing {

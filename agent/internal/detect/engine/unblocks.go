@@ -20,6 +20,7 @@ func AllUnblocked() Unblocked {
 func (in Unblocked) apply(e *Engine) {
 	e.opts.History.ResetMany(in)
 	e.opts.Trials.Forget(in, e.at.Now)
+
 	for _, p := range in {
 		if source := e.sourceOf(p.Addr()); p.Bits() > source.Bits() {
 			p = source
@@ -53,7 +54,8 @@ func (in Delisted) apply(e *Engine) {
 
 	if lifted := e.liftedBlock(client); lifted != nil {
 		b := e.trialBlock(client, lifted, now)
-		e.opts.Trials.RecordLift(&b, pastOf(e.activity(client.Addr()), b.Since), now)
+		past := pastOf(e.activity(client.Addr()), b.Since)
+		e.opts.Trials.RecordLift(&b, past, now)
 	}
 }
 
@@ -65,9 +67,10 @@ func (e *Engine) liftedBlock(client netip.Prefix) (longest *block.Entry) {
 		isUnblocked := slices.ContainsFunc(entries, func(c block.Entry) bool {
 			return !c.IsDelisting() && c.Cancels(&b)
 		})
-		if !isScored(&b) || !isLifted || isUnblocked || !b.Until.After(e.at.Now) {
+		if !isScored(&b) || !b.Until.After(e.at.Now) || !isLifted || isUnblocked {
 			continue
 		}
+
 		if longest == nil || cmp.Or(b.Until.Compare(longest.Until), b.Since.Compare(longest.Since)) > 0 {
 			longest = &b
 		}
@@ -105,12 +108,14 @@ func (e *Engine) liftListing(source netip.Prefix, reason string) bool {
 func (e *Engine) applyLift(entry block.Entry) bool {
 	entry.Kind = block.Clear
 	entry.Hits = 1
+
 	wouldEnd := func(b block.Entry) bool {
 		lift := entry
 		lift.Stamp = b.Stamp // the table will assign a later one
 		return lift.Cancels(&b)
 	}
-	if !slices.ContainsFunc(e.opts.Table.CoveringBlocks(entry.Prefix, e.at.Now), wouldEnd) {
+	covering := e.opts.Table.CoveringBlocks(entry.Prefix, e.at.Now)
+	if !slices.ContainsFunc(covering, wouldEnd) {
 		return false
 	}
 
@@ -128,10 +133,12 @@ type Proxy netip.Addr
 
 func (in Proxy) apply(e *Engine) {
 	source := e.sourceOf(netip.Addr(in))
-	isBlocked := slices.ContainsFunc(e.opts.Table.CoveringBlocks(source, e.at.Now), func(b block.Entry) bool {
+	isForHealthChecks := func(b block.Entry) bool {
 		return b.Origin == e.opts.Node && b.Prefix == source && b.Cause == block.ProtocolAbuse
-	})
-	if isBlocked {
+	}
+
+	covering := e.opts.Table.CoveringBlocks(source, e.at.Now)
+	if slices.ContainsFunc(covering, isForHealthChecks) {
 		e.lift(source, block.ProtocolAbuse, "proxy that was blocked for its health checks")
 	}
 }
