@@ -23,14 +23,22 @@ func (s *Sources) ShardSenders(n int, now time.Time) (list []Sender, next int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.advanceDay(now)
+
 	for k, r := range s.shards[n%numShards].records {
 		if r.lastMailDay > s.today+1 {
 			continue // the record was written while the clock was wrong
 		}
-		if mail := r.mailDaysAt(s.today); mail != 0 {
-			ago := bits.TrailingZeros32(mail)
-			list = append(list, Sender{netkey.Addr(k), bits.OnesCount32(mail), time.Unix(int64(max(s.today, r.lastMailDay))*86400, 0).UTC().AddDate(0, 0, -ago)})
+		days := r.mailDaysAt(s.today)
+		if days == 0 {
+			continue
 		}
+
+		daysAgo := bits.TrailingZeros32(days)
+		list = append(list, Sender{
+			Source:      netkey.Addr(k),
+			MailDays:    bits.OnesCount32(days),
+			LastMailDay: startOfDay(max(s.today, r.lastMailDay)).AddDate(0, 0, -daysAgo),
+		})
 	}
 	return list, (n + 1) % numShards
 }
@@ -43,6 +51,7 @@ func (s *Sources) Tracked(yield func(netip.Addr) bool) {
 		s.mu.Lock()
 		keys = slices.AppendSeq(keys[:0], maps.Keys(s.shards[n].records))
 		s.mu.Unlock()
+
 		for _, k := range keys {
 			if !yield(netkey.Addr(k)) {
 				return
@@ -57,10 +66,12 @@ func (s *Sources) CountNeighbours(a netip.Addr, now time.Time) (n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.advanceDay(now)
+
 	own := netkey.Of(a)
 	for i := range uint64(256) {
 		k := own&^255 | i
-		if r, ok := s.shardFor(s.hash(k)).records[k]; ok && k != own && s.knownReasons(&r).MailDays > 0 {
+		r, ok := s.find(k)
+		if ok && k != own && s.knownReasons(&r).MailDays > 0 {
 			n++
 		}
 	}

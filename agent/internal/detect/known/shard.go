@@ -15,7 +15,8 @@ import (
 const MaxSources = 1 << 20
 
 const (
-	numShards = 1 << 10
+	shardBits = 10
+	numShards = 1 << shardBits
 	hostKey   = 0 // map key of the record for this host itself; among addresses, only ::1 maps to this key
 )
 
@@ -36,61 +37,71 @@ func (s *Sources) hash(k uint64) uint64 {
 }
 
 // shardFor returns the shard that holds the source with hash h.
-func (s *Sources) shardFor(h uint64) *shard { return &s.shards[h>>(64-10)] }
+func (s *Sources) shardFor(h uint64) *shard { return &s.shards[h>>(64-shardBits)] }
+
+// find returns the record of the source with key k.
+func (s *Sources) find(k uint64) (record, bool) {
+	r, ok := s.shardFor(s.hash(k)).records[k]
+	return r, ok
+}
 
 // markAllDirty marks every non-empty shard as needing to be saved and to be synchronized with the BPF map.
 func (s *Sources) markAllDirty() {
 	for i := range s.shards {
-		if x := &s.shards[i]; len(x.records) > 0 {
-			x.needsSync = true
-			x.unsaved = true
+		if sh := &s.shards[i]; len(sh.records) > 0 {
+			sh.needsSync = true
+			sh.unsaved = true
 		}
 	}
 }
 
 // put stores a record in a shard, evicting other records if the shard is full.
-func (s *Sources) put(x *shard, k uint64, r record) {
-	if x.records == nil {
-		x.records = map[uint64]record{}
+func (s *Sources) put(sh *shard, k uint64, r record) {
+	if sh.records == nil {
+		sh.records = map[uint64]record{}
 	}
-	if _, ok := x.records[k]; !ok && len(x.records) >= s.shardCapacity {
-		s.evict(x)
+	if _, ok := sh.records[k]; !ok && len(sh.records) >= s.shardCapacity {
+		s.evict(sh)
 	}
-	x.records[k] = r
-	x.needsSync = true
-	x.unsaved = true
+
+	sh.records[k] = r
+	sh.needsSync = true
+	sh.unsaved = true
 }
 
 // retentionPriority ranks a source for eviction; sources with higher values are kept longer. Of two sources with the
 // same rank, the one that sent mail more recently is kept longer. A login or mail from a local user counts for more
 // than mail on one day, which anyone can send.
 func (s *Sources) retentionPriority(r *record) int {
-	w := s.knownReasons(r)
+	reasons := s.knownReasons(r)
 	days := r.mailDaysAt(s.today)
 	rank := 2 * bits.OnesCount32(days)
-	if w.Outbound {
+	if reasons.Outbound {
 		rank += 3
 	}
-	if w.Login {
+	if reasons.Login {
 		rank += 3
 	}
-	return rank*32 + historyDays - min(historyDays, bits.TrailingZeros32(days))
+
+	recency := historyDays - min(historyDays, bits.TrailingZeros32(days))
+	return rank*32 + recency
 }
 
 // evict removes one eighth of a shard's records, starting with the lowest priority. The sources of crowded networks go
 // first, so that an attacker who sends mail from the many addresses of its network displaces only its own.
-func (s *Sources) evict(x *shard) {
+func (s *Sources) evict(sh *shard) {
+	var networks sketch.NetworkCounter
+	for k := range sh.records {
+		networks.Add(k)
+	}
+
 	type candidate struct {
 		priority int
 		key      uint64
 	}
-	list := make([]candidate, 0, len(x.records))
-	var networks sketch.NetworkCounter
-	for k := range x.records {
-		networks.Add(k)
-	}
 	const uncrowdedPriority = 1 << 16 // exceeds every retentionPriority
-	for k, r := range x.records {
+	list := make([]candidate, 0, len(sh.records))
+	for k, r := range sh.records {
 		c := candidate{s.retentionPriority(&r), k}
 		if !networks.IsCrowded(k) {
 			c.priority += uncrowdedPriority
@@ -100,22 +111,23 @@ func (s *Sources) evict(x *shard) {
 	slices.SortFunc(list, func(a, b candidate) int {
 		return cmp.Or(cmp.Compare(a.priority, b.priority), cmp.Compare(a.key, b.key))
 	})
-	for _, p := range list[:len(list)/8] {
-		r := x.records[p.key]
+
+	for _, victim := range list[:len(list)/8] {
+		r := sh.records[victim.key]
 		if s.knownReasons(&r).KnownLocally() {
 			s.evictedToday++
 		}
-		s.remove(x, p.key, &r)
+		s.remove(sh, victim.key, &r)
 	}
 }
 
-func (s *Sources) remove(x *shard, k uint64, r *record) {
+func (s *Sources) remove(sh *shard, k uint64, r *record) {
 	if r.mailDays&flagReported != 0 {
-		x.deleted = append(x.deleted, k)
-		x.needsSync = true
+		sh.deleted = append(sh.deleted, k)
+		sh.needsSync = true
 		s.reportedCount--
 	}
-	delete(x.records, k)
+	delete(sh.records, k)
 }
 
 // Changes returns the sources that have become known since the last call, and those that are no longer known. A source
@@ -128,36 +140,43 @@ func (s *Sources) Changes(now time.Time, all bool) (known, removed []netip.Addr)
 	return known, removed
 }
 
-func (s *Sources) appendShardChanges(x *shard, now time.Time, all bool, known, removed []netip.Addr) (_, _ []netip.Addr) {
+func (s *Sources) appendShardChanges(
+	sh *shard, now time.Time, all bool, known, removed []netip.Addr,
+) ([]netip.Addr, []netip.Addr) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.advanceDay(now)
-	if !x.needsSync && !all {
+
+	if !sh.needsSync && !all {
 		return known, removed
 	}
-	x.needsSync = false
+
+	sh.needsSync = false
 	if !all {
-		for _, k := range x.deleted {
+		for _, k := range sh.deleted {
 			removed = append(removed, netkey.Addr(k))
 		}
 	}
-	x.deleted = nil
-	for k, r := range x.records {
-		is := s.knownReasons(&r).Known()
-		was := r.mailDays&flagReported != 0
-		if is && (all || !was) {
+	sh.deleted = nil
+
+	for k, r := range sh.records {
+		isKnown := s.knownReasons(&r).Known()
+		wasKnown := r.mailDays&flagReported != 0
+		if isKnown && (all || !wasKnown) {
 			known = append(known, netkey.Addr(k))
-		} else if was && !is && !all {
+		} else if wasKnown && !isKnown && !all {
 			removed = append(removed, netkey.Addr(k))
 		}
-		if is != was {
-			r.mailDays ^= flagReported
-			x.records[k] = r
-			if is {
-				s.reportedCount++
-			} else {
-				s.reportedCount--
-			}
+
+		if isKnown == wasKnown {
+			continue
+		}
+		r.mailDays ^= flagReported
+		sh.records[k] = r
+		if isKnown {
+			s.reportedCount++
+		} else {
+			s.reportedCount--
 		}
 	}
 	return known, removed
@@ -169,6 +188,7 @@ func (s *Sources) LocallyKnownInShard(n int, now time.Time) (list []netip.Addr, 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.advanceDay(now)
+
 	for k, r := range s.shards[n%numShards].records {
 		if s.knownReasons(&r).KnownLocally() {
 			list = append(list, netkey.Addr(k))

@@ -16,13 +16,13 @@
 package known
 
 import (
-	"fmt"
 	"math/bits"
 	"net/netip"
 	"strings"
 	"sync"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
@@ -43,17 +43,22 @@ const (
 
 // Sources tracks which sources are known senders. It is safe for concurrent use.
 type Sources struct {
-	mu              sync.Mutex
-	seed            uint64
-	shardCapacity   int // maximum number of sources per shard
-	today           uint16
-	hostRecord      record // days on which this host accepted any mail
-	shards          [numShards]shard
-	loginSources    [2]map[uint32]sketch.Hashes64 // sources from which each account logged in, for today and for yesterday
-	nextShardToSave int                           // shard at which the next Save starts
-	saveAll         bool                          // Save ignores maxShardsPerSave and writes all unsaved shards
-	reportedCount   int                           // number of sources that the Changes method has reported as known senders
-	evictedToday    int                           // known sources evicted today
+	seed          uint64
+	shardCapacity int // maximum number of sources per shard
+
+	mu         sync.Mutex // guards the fields below
+	today      uint16
+	hostRecord record // days on which this host accepted any mail
+	shards     [numShards]shard
+
+	// loginSources holds the sources from which each account logged in, for today and for yesterday.
+	loginSources [2]map[uint32]sketch.Hashes64
+
+	nextShardToSave int  // shard at which the next Save starts
+	saveAll         bool // Save ignores maxShardsPerSave and writes all unsaved shards
+
+	reportedCount int // number of sources that Changes has reported as known senders
+	evictedToday  int // known sources evicted today
 }
 
 // New returns an empty Sources. The hash seed must be the same as the one with which any restored state was saved. It
@@ -72,7 +77,8 @@ type record struct {
 
 const (
 	mailDaysMask = 1<<historyDays - 1
-	flagReported = 1 << 31 // set in record.mailDays once the Changes method has reported the source as known, for the BPF map
+	// flagReported is set in record.mailDays once Changes has reported the source as known, for the BPF map.
+	flagReported = 1 << 31
 )
 
 // addMailDay records that mail was accepted on day.
@@ -86,15 +92,26 @@ func (r *record) addMailDay(day uint16) {
 	}
 }
 
+// removeMailDay undoes addMailDay, and reports whether the day was on record.
+func (r *record) removeMailDay(day uint16) bool {
+	if day > r.lastMailDay || r.lastMailDay-day >= historyDays {
+		return false
+	}
+
+	before := r.mailDays
+	r.mailDays &^= 1 << (r.lastMailDay - day)
+	return r.mailDays != before
+}
+
 // clearDaysAfter clears all dates later than day, which can only come from a wrong clock.
 func (r *record) clearDaysAfter(day uint16) {
 	if r.lastMailDay > day {
-		r.mailDays = r.mailDays & flagReported
+		r.mailDays &= flagReported
 		r.lastMailDay = 0
 	}
-	for _, x := range [...]*uint16{&r.lastOutboundDay, &r.lastLoginDay, &r.lastPeerReportDay} {
-		if *x > day {
-			*x = 0
+	for _, last := range [...]*uint16{&r.lastOutboundDay, &r.lastLoginDay, &r.lastPeerReportDay} {
+		if *last > day {
+			*last = 0
 		}
 	}
 }
@@ -120,40 +137,40 @@ type Reasons struct {
 }
 
 // Known reports whether the source is known to this host or to a peer.
-func (w Reasons) Known() bool { return w != Reasons{} }
+func (r Reasons) Known() bool { return r != Reasons{} }
 
 // KnownLocally reports whether the source is known from this host's own logs.
-func (w Reasons) KnownLocally() bool { return w.MailDays > 0 || w.Outbound || w.Login }
+func (r Reasons) KnownLocally() bool { return r.MailDays > 0 || r.Outbound || r.Login }
 
 // knownReasons returns why the source with record r is known.
-func (s *Sources) knownReasons(r *record) (w Reasons) {
+func (s *Sources) knownReasons(r *record) (reasons Reasons) {
 	if r.lastMailDay <= s.today+1 {
-		w.MailDays = bits.OnesCount32(r.mailDaysAt(s.today))
-		if w.MailDays < s.requiredMailDays() {
-			w.MailDays = 0
+		reasons.MailDays = bits.OnesCount32(r.mailDaysAt(s.today))
+		if reasons.MailDays < s.requiredMailDays() {
+			reasons.MailDays = 0
 		}
 	}
-	w.Outbound = isWithinDays(r.lastOutboundDay, s.today, historyDays)
-	w.Login = isWithinDays(r.lastLoginDay, s.today, historyDays) && !s.hasTooManySources(r.account)
-	w.Peers = isWithinDays(r.lastPeerReportDay, s.today, peerReportDays)
-	return w
+
+	reasons.Outbound = isWithinDays(r.lastOutboundDay, s.today, historyDays)
+	reasons.Login = isWithinDays(r.lastLoginDay, s.today, historyDays) && !s.hasTooManySources(r.account)
+	reasons.Peers = isWithinDays(r.lastPeerReportDay, s.today, peerReportDays)
+	return reasons
 }
 
 // String lists the reasons for display. It returns "" if the source is unknown.
-func (w Reasons) String() string {
+func (r Reasons) String() string {
 	var list []string
-	if w.MailDays == 1 {
-		list = append(list, "mail accepted on 1 day")
-	} else if w.MailDays > 1 {
-		list = append(list, fmt.Sprintf("mail accepted on %d days", w.MailDays))
+	if r.MailDays > 0 {
+		list = append(list, "mail accepted on "+hint.Count(r.MailDays, "day", "days"))
 	}
-	for _, x := range []struct {
-		applies bool
-		text    string
-	}{{w.Outbound, "receives mail from local users"}, {w.Login, "local users log in from it"}, {w.Peers, "known to cluster peers"}} {
-		if x.applies {
-			list = append(list, x.text)
-		}
+	if r.Outbound {
+		list = append(list, "receives mail from local users")
+	}
+	if r.Login {
+		list = append(list, "local users log in from it")
+	}
+	if r.Peers {
+		list = append(list, "known to cluster peers")
 	}
 	return strings.Join(list, ", ")
 }
@@ -171,15 +188,8 @@ func (s *Sources) Lookup(a netip.Addr, now time.Time) Reasons {
 	if s == nil {
 		return Reasons{}
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.advanceDay(now)
-	k := netkey.Of(a)
-	r, ok := s.shardFor(s.hash(k)).records[k]
-	if !ok {
-		return Reasons{}
-	}
-	return s.knownReasons(&r)
+	reasons, _, _ := s.LookupActivity(a, now)
+	return reasons
 }
 
 // HasAcceptedMail reports whether this host has accepted mail from another host in the last four weeks.
@@ -189,14 +199,14 @@ func (s *Sources) HasAcceptedMail() bool {
 	return s.hostRecord.mailDaysAt(s.today) != 0
 }
 
-// LookupActivity is like Lookup. It also returns the start of the last day on which mail from a was accepted, and of the
-// last day on which a user logged in from it, or the zero time if there is no such day on record.
+// LookupActivity is like Lookup. It also returns the start of the last day on which mail from a was accepted, and of
+// the last day on which a user logged in from it, or the zero time if there is no such day on record.
 func (s *Sources) LookupActivity(a netip.Addr, now time.Time) (reasons Reasons, mail, login time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.advanceDay(now)
-	k := netkey.Of(a)
-	r, ok := s.shardFor(s.hash(k)).records[k]
+
+	r, ok := s.find(netkey.Of(a))
 	if !ok {
 		return reasons, mail, login
 	}
@@ -218,14 +228,15 @@ func startOfDay(day uint16) time.Time { return time.Unix(int64(day)*86400, 0).UT
 // from local users. To save time, the caller may skip an event if it has already passed an equivalent one for the same
 // source on the same day.
 func (s *Sources) Observe(e *maillog.Event, now time.Time) {
-	switch {
-	case e.Kind == maillog.AuthSuccess, e.Kind == maillog.OutboundDelivery, (e.Kind == maillog.Delivered || e.RevokesDelivery) && !e.Submission:
-	default:
+	isInboundMail := (e.Kind == maillog.Delivered || e.RevokesDelivery) && !e.Submission
+	if !isInboundMail && e.Kind != maillog.AuthSuccess && e.Kind != maillog.OutboundDelivery {
 		return
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.advanceDay(now)
+
 	day := s.today
 	if !e.Time.IsZero() {
 		day = min(day, unixDay(e.Time))
@@ -234,6 +245,7 @@ func (s *Sources) Observe(e *maillog.Event, now time.Time) {
 	if k == hostKey || e.Source.IsLoopback() || day+retentionDays <= s.today {
 		return
 	}
+
 	if e.RevokesDelivery {
 		s.revokeMailDay(k, day)
 	} else {
@@ -244,13 +256,17 @@ func (s *Sources) Observe(e *maillog.Event, now time.Time) {
 // recordEvent updates the record of a source for accepted mail, a login, or mail sent to the source.
 func (s *Sources) recordEvent(k uint64, e *maillog.Event, day uint16) {
 	h := s.hash(k)
-	x := s.shardFor(h)
-	r := x.records[k]
-	was := r
+	sh := s.shardFor(h)
+	r := sh.records[k]
+	before := r
 	r.clearDaysAfter(s.today + 1)
+
 	switch e.Kind {
 	case maillog.AuthSuccess:
-		if account := loginKey(e.User, day); s.addLoginSource(account, h) && (day > r.lastLoginDay || day == r.lastLoginDay && s.hasTooManySources(r.account)) {
+		account := loginKey(e.User, day)
+		hasFewSources := s.addLoginSource(account, h)
+		replacesStolen := day == r.lastLoginDay && s.hasTooManySources(r.account)
+		if hasFewSources && (day > r.lastLoginDay || replacesStolen) {
 			r.lastLoginDay = day
 			r.account = account
 		}
@@ -260,8 +276,9 @@ func (s *Sources) recordEvent(k uint64, e *maillog.Event, day uint16) {
 		r.addMailDay(day)
 		s.recordHostMailDay(day)
 	}
-	if r != was {
-		s.put(x, k, r)
+
+	if r != before {
+		s.put(sh, k, r)
 	}
 }
 
@@ -278,10 +295,10 @@ func (s *Sources) recordHostMailDay(day uint16) {
 // revokeMailDay stops counting a day as one with accepted mail from the source, because a message from that day was
 // later rejected. The next accepted message on the same day makes the day count again.
 func (s *Sources) revokeMailDay(k uint64, day uint16) {
-	x := s.shardFor(s.hash(k))
-	if r, ok := x.records[k]; ok && day <= r.lastMailDay && r.lastMailDay-day < historyDays && r.mailDays>>(r.lastMailDay-day)&1 == 1 {
-		r.mailDays &^= 1 << (r.lastMailDay - day)
-		s.put(x, k, r)
+	sh := s.shardFor(s.hash(k))
+	r := sh.records[k]
+	if r.removeMailDay(day) {
+		s.put(sh, k, r)
 	}
 }
 
@@ -293,19 +310,20 @@ func loginKey(user uint64, day uint16) uint32 {
 // addLoginSource records that an account logged in from the source with the given hash. It reports whether the account
 // has been used from at most maxLoginSources sources, so that the login makes the source a known sender.
 func (s *Sources) addLoginSource(account uint32, source uint64) bool {
-	was := s.loginSources[0][account]
-	from := was
-	from.Add(source)
-	if from != was {
+	before := s.loginSources[0][account]
+	sources := before
+	sources.Add(source)
+	if sources != before {
 		if s.loginSources[0] == nil || len(s.loginSources[0]) >= maxTrackedAccounts {
 			s.loginSources[0] = map[uint32]sketch.Hashes64{}
 		}
-		s.loginSources[0][account] = from
-		if from.Len() == maxLoginSources+1 {
+		s.loginSources[0][account] = sources
+		if sources.Len() == maxLoginSources+1 {
 			s.markAllDirty() // the account's earlier sources are no longer known, unless other users log in there
 		}
 	}
-	return from.Len() <= maxLoginSources
+
+	return sources.Len() <= maxLoginSources
 }
 
 // hasTooManySources reports whether an account was used from more than maxLoginSources sources today or yesterday.
@@ -319,13 +337,15 @@ func (s *Sources) MergeFromPeer(list []netip.Addr, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.advanceDay(now)
+
 	for _, a := range list {
 		k := netkey.Of(a)
-		x := s.shardFor(s.hash(k))
-		r, ok := x.records[k]
-		if k != hostKey && r.lastPeerReportDay != s.today && (ok || len(x.records) < s.shardCapacity/8*7) {
+		sh := s.shardFor(s.hash(k))
+		r, ok := sh.records[k]
+		hasRoom := ok || len(sh.records) < s.shardCapacity/8*7
+		if k != hostKey && r.lastPeerReportDay != s.today && hasRoom {
 			r.lastPeerReportDay = s.today
-			s.put(x, k, r)
+			s.put(sh, k, r)
 		}
 	}
 }
@@ -334,6 +354,7 @@ func (s *Sources) MergeFromPeer(list []netip.Addr, now time.Time) {
 func (s *Sources) ClearPeerReports() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for i := range s.shards {
 		for k, r := range s.shards[i].records {
 			if r.lastPeerReportDay != 0 {
@@ -372,7 +393,8 @@ func (s *Sources) EvictedToday() int {
 // advanceDay starts a new day if now is past midnight. It does not go back to the previous day, because a caller may
 // still pass a time from just before midnight.
 func (s *Sources) advanceDay(now time.Time) {
-	if today := unixDay(now); today > s.today || today+1 < s.today {
+	today := unixDay(now)
+	if today > s.today || today+1 < s.today {
 		s.today = today
 		s.evictedToday = 0
 		s.loginSources[0], s.loginSources[1] = nil, s.loginSources[0]

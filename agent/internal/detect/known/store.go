@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -16,7 +17,8 @@ const (
 	storeVersion     = 1
 	storedRecordSize = 8 + 2*4 + 4*2
 
-	maxShardsPerSave = 8 // keeps each write to the state file short, but still lets all shards be saved within two minutes
+	// maxShardsPerSave keeps each write to the state file short, but still lets all shards be saved within two minutes.
+	maxShardsPerSave = 8
 )
 
 var errCorruptShard = errors.New("invalid known-sender record")
@@ -29,13 +31,20 @@ func (s *Sources) Save(put func(name string, val []byte), now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.advanceDay(now)
-	for seen, saved := 0, 0; seen < numShards && (s.saveAll || saved < maxShardsPerSave); seen++ {
-		if x := &s.shards[s.nextShardToSave]; x.unsaved {
-			x.unsaved = false
-			saved++
-			put(shardStateKey(s.nextShardToSave), s.encodeShard(s.nextShardToSave))
+
+	saved := 0
+	for range numShards {
+		if saved == maxShardsPerSave && !s.saveAll {
+			return
 		}
-		s.nextShardToSave = (s.nextShardToSave + 1) % numShards
+
+		n := s.nextShardToSave
+		s.nextShardToSave = (n + 1) % numShards
+		if s.shards[n].unsaved {
+			s.shards[n].unsaved = false
+			saved++
+			put(shardStateKey(n), s.encodeShard(n))
+		}
 	}
 }
 
@@ -49,25 +58,28 @@ func (s *Sources) ForceSave() {
 // encodeShard returns shard n in its stored format. It also deletes the records of sources that are not known and have
 // had no accepted mail or login for retentionDays.
 func (s *Sources) encodeShard(n int) []byte {
-	x := &s.shards[n]
-	b := make([]byte, 1, 1+storedRecordSize*(len(x.records)+1))
+	sh := &s.shards[n]
+	b := make([]byte, 1, 1+storedRecordSize*(len(sh.records)+1))
 	b[0] = storeVersion
 	if n == 0 && s.hostRecord.mailDays != 0 {
 		b = appendRecord(b, hostKey, &s.hostRecord)
 	}
-	for k, r := range x.records {
+
+	for k, r := range sh.records {
 		if s.hasTooManySources(r.account) && r.lastLoginDay != 0 {
 			r.lastLoginDay = 0
 			r.account = 0
-			x.records[k] = r
+			sh.records[k] = r
 		}
+
 		isRecent := max(r.lastMailDay, r.lastLoginDay)+retentionDays > s.today
 		if !isRecent && !s.knownReasons(&r).Known() {
-			s.remove(x, k, &r)
+			s.remove(sh, k, &r)
 			continue
 		}
 		b = appendRecord(b, k, &r)
 	}
+
 	if len(b) == 1 {
 		return nil
 	}
@@ -76,11 +88,25 @@ func (s *Sources) encodeShard(n int) []byte {
 
 func appendRecord(b []byte, k uint64, r *record) []byte {
 	le := binary.LittleEndian
-	b = le.AppendUint32(le.AppendUint32(le.AppendUint64(b, k), r.mailDays&mailDaysMask), r.account)
+	b = le.AppendUint64(b, k)
+	b = le.AppendUint32(b, r.mailDays&mailDaysMask)
+	b = le.AppendUint32(b, r.account)
 	for _, day := range [...]uint16{r.lastMailDay, r.lastOutboundDay, r.lastLoginDay, r.lastPeerReportDay} {
 		b = le.AppendUint16(b, day)
 	}
 	return b
+}
+
+func parseRecord(b []byte) (k uint64, r record) {
+	le := binary.LittleEndian
+	return le.Uint64(b), record{
+		mailDays:          le.Uint32(b[8:]) & mailDaysMask,
+		account:           le.Uint32(b[12:]),
+		lastMailDay:       le.Uint16(b[16:]),
+		lastOutboundDay:   le.Uint16(b[18:]),
+		lastLoginDay:      le.Uint16(b[20:]),
+		lastPeerReportDay: le.Uint16(b[22:]),
+	}
 }
 
 // Restore loads the shards that Save wrote. The saved callback returns a shard by name, or nil if it is missing. If a
@@ -89,36 +115,31 @@ func (s *Sources) Restore(saved func(name string) []byte, now time.Time) (found 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.advanceDay(now)
+
 	var corrupt [numShards]bool
 	for n := range numShards {
 		b := saved(shardStateKey(n))
 		if b == nil {
 			continue
 		}
+
 		found = true
 		if len(b) == 0 || b[0] != storeVersion || (len(b)-1)%storedRecordSize != 0 {
 			err = errCorruptShard
 			corrupt[n] = true
 			continue
 		}
-		for b = b[1:]; len(b) > 0; b = b[storedRecordSize:] {
-			le := binary.LittleEndian
-			k := le.Uint64(b)
-			r := record{
-				mailDays:          le.Uint32(b[8:]) & mailDaysMask,
-				account:           le.Uint32(b[12:]),
-				lastMailDay:       le.Uint16(b[16:]),
-				lastOutboundDay:   le.Uint16(b[18:]),
-				lastLoginDay:      le.Uint16(b[20:]),
-				lastPeerReportDay: le.Uint16(b[22:]),
-			}
+
+		for stored := range slices.Chunk(b[1:], storedRecordSize) {
+			k, r := parseRecord(stored)
 			if k == hostKey {
 				s.hostRecord = r
-				continue
+			} else {
+				s.put(s.shardFor(s.hash(k)), k, r)
 			}
-			s.put(s.shardFor(s.hash(k)), k, r)
 		}
 	}
+
 	for i := range s.shards {
 		s.shards[i].unsaved = corrupt[i] // overwrite a corrupt shard, or every start would report it
 	}
