@@ -7,27 +7,21 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
-	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // ForAPI converts the evidence for a block to its API representation. samples holds example log lines.
 func ForAPI(p netip.Prefix, e *score.Evidence, samples []string) *control.Evidence {
-	counts := map[string]uint32{}
-	for k, n := range e.Counts {
-		if n > 0 {
-			counts[maillog.Kind(k).String()] = n
-		}
-	}
 	var sums []control.Sum
-	for _, c := range e.Breakdowns() {
-		sums = append(sums, Breakdown(&c))
+	for _, breakdown := range e.Breakdowns() {
+		sums = append(sums, Breakdown(&breakdown))
 	}
+
 	return &control.Evidence{
 		Prefix:    p,
 		Words:     e.Describe(),
 		Score:     e.Score,
 		Threshold: e.Threshold,
-		Counts:    counts,
+		Counts:    e.Counts.ByName(),
 		Accepted:  e.Accepted,
 		First:     e.First.UTC(),
 		Last:      e.Last.UTC(),
@@ -38,15 +32,15 @@ func ForAPI(p netip.Prefix, e *score.Evidence, samples []string) *control.Eviden
 }
 
 // ListAnswer converts a DNSBL or DNSWL result to its API representation.
-func ListAnswer(r dnslist.Answer) control.ListAnswer {
+func ListAnswer(answer dnslist.Answer) control.ListAnswer {
 	return control.ListAnswer{
-		Zone:   r.Zone,
-		Says:   string(r.Result),
-		Codes:  r.Codes,
-		Points: r.Points,
-		Words:  r.Description,
-		TXT:    r.TXT,
-		Page:   r.DelistURL,
-		Why:    r.Reason,
+		Zone:   answer.Zone,
+		Says:   string(answer.Result),
+		Codes:  answer.Codes,
+		Points: answer.Points,
+		Words:  answer.Description,
+		TXT:    answer.TXT,
+		Page:   answer.DelistURL,
+		Why:    answer.Reason,
 	}
 }

@@ -24,14 +24,15 @@ type Reader struct {
 // FillReasons sets the Reason of each automatic block in rows to the rules that caused it.
 func (r *Reader) FillReasons(rows []control.Listed) {
 	for i := range rows {
-		e := &rows[i]
-		if e.Reason != "" {
+		row := &rows[i]
+		if row.Reason != "" {
 			continue
 		}
-		if g := r.ExplainBlock(&e.Entry, e.Prefix.Addr()); g != nil {
-			e.Reason = g.Reason
-		} else if ev := r.ForEntry(&e.Entry); ev != nil { // blocks from release 0.2.0 carry no evidence summary
-			e.Reason = ev.Reason
+
+		if grounds := r.ExplainBlock(&row.Entry, row.Prefix.Addr()); grounds != nil {
+			row.Reason = grounds.Reason
+		} else if stored := r.ForEntry(&row.Entry); stored != nil { // blocks from release 0.2.0 carry no evidence summary
+			row.Reason = stored.Reason
 		}
 	}
 }
@@ -56,6 +57,7 @@ func Decode(record []byte) *control.Evidence {
 	if json.Unmarshal(record, e) != nil {
 		return nil
 	}
+
 	for i, sum := range e.Sums {
 		b := score.Breakdown{Category: sum.Charge, Points: sum.Points, Initial: sum.Before, Decayed: sum.Faded}
 		for _, rule := range sum.Rules {
@@ -68,18 +70,19 @@ func Decode(record []byte) *control.Evidence {
 
 // ForAddr returns the evidence against an address. If the address is blocked, that is the evidence stored with
 // the block. Otherwise, or if none was stored, it is built from the current score.
-func (r *Reader) ForAddr(a netip.Addr, blocked bool) (e *control.Evidence) {
+func (r *Reader) ForAddr(a netip.Addr, blocked bool) *control.Evidence {
 	source := r.SourceOf(a)
-	now := time.Now()
 	if blocked {
-		e = r.Stored(source)
-	}
-	if e == nil {
-		if x := r.History.Standing(a, now); x.IsScored {
-			e = ForAPI(source, &x.Evidence, r.History.Samples(source))
+		if stored := r.Stored(source); stored != nil {
+			return stored
 		}
 	}
-	return e
+
+	standing := r.History.Standing(a, time.Now())
+	if !standing.IsScored {
+		return nil
+	}
+	return ForAPI(source, &standing.Evidence, r.History.Samples(source))
 }
 
 // ExplainBlock returns the summary of the evidence that a block entry carries, and that is replicated to peers with it.

@@ -22,42 +22,42 @@ type ListNamer interface {
 // Explain returns the reason for an automatic block, or nil if the entry does not record one. DNSBL lookup URLs in the
 // result refer to address a. The ListNamers in others supply the names of DNSBLs that are not built in.
 func Explain(e *block.Entry, a netip.Addr, others ...ListNamer) *control.Grounds {
-	list := func(n uint16) control.BlockList {
-		name, page, _ := dnsbl.ListByNumber(n)
-		for _, o := range others {
-			if name == "" {
-				name, page = o.ListByNumber(n)
-			}
-		}
-		return control.BlockList{Number: n, Name: name, Page: strings.ReplaceAll(page, "{}", a.String())}
-	}
 	if e.List != 0 {
-		l := list(e.List)
-		return &control.Grounds{
-			Words:  "listed on " + l.Words(),
-			Reason: "listed on " + l.Words(),
-			Lists:  []control.BlockList{l},
-		}
+		list := blockList(e.List, a, others)
+		text := "listed on " + list.Words()
+		return &control.Grounds{Words: text, Reason: text, Lists: []control.BlockList{list}}
 	}
-	g, err := score.DecodeSummary(e.Grounds)
+
+	summary, err := score.DecodeSummary(e.Grounds)
 	if err != nil {
 		return nil
 	}
-	to := &control.Grounds{Words: g.Describe(), Reason: g.Reason()}
-	if sum := g.Breakdown(); sum.Points != 0 {
-		s := Breakdown(&sum)
-		to.Sum = &s
+
+	grounds := &control.Grounds{Words: summary.Describe(), Reason: summary.Reason()}
+	if breakdown := summary.Breakdown(); breakdown.Points != 0 {
+		grounds.Sum = new(Breakdown(&breakdown))
 	}
-	for _, n := range g.Lists {
-		to.Lists = append(to.Lists, list(n))
+	for _, number := range summary.Lists {
+		grounds.Lists = append(grounds.Lists, blockList(number, a, others))
 	}
-	return to
+	return grounds
+}
+
+// blockList returns the name of a DNSBL and its lookup page for address a.
+func blockList(number uint16, a netip.Addr, others []ListNamer) control.BlockList {
+	name, page, _ := dnsbl.ListByNumber(number)
+	for _, other := range others {
+		if name == "" {
+			name, page = other.ListByNumber(number)
+		}
+	}
+	return control.BlockList{Number: number, Name: name, Page: strings.ReplaceAll(page, "{}", a.String())}
 }
 
 // Breakdown converts a score breakdown to its API representation.
-func Breakdown(c *score.Breakdown) control.Sum {
-	sum := control.Sum{Charge: c.Category, Points: c.Points, Before: c.Initial, Faded: c.Decayed, Words: c.Describe()}
-	for _, r := range c.Rules {
+func Breakdown(b *score.Breakdown) control.Sum {
+	sum := control.Sum{Charge: b.Category, Points: b.Points, Before: b.Initial, Faded: b.Decayed, Words: b.Describe()}
+	for _, r := range b.Rules {
 		sum.Rules = append(sum.Rules, control.Rule(r))
 	}
 	return sum

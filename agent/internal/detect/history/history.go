@@ -28,8 +28,9 @@ type History struct {
 	scorer           *score.Scorer
 	samples          logSamples
 	savedInstallTime time.Time
-	// observedAt is the trusted time of the current call of Observe. The scorer's time is that of the log while old logs
-	// are read, and would set Senders back.
+
+	// observedAt is the trusted time of the current call of Observe. The scorer's time is that of the log while old
+	// logs are read, and would set Senders back.
 	observedAt time.Time
 }
 
@@ -50,10 +51,13 @@ func New(c score.Config) *History {
 func (h *History) WithAcceptedMail(yield func(netip.Prefix) bool) {
 	const slotsPerLock = 4096
 	var list []netip.Prefix
-	for from := 0; ; list = list[:0] {
+	from := 0
+	for {
+		list = list[:0]
 		h.mu.Lock()
 		from = h.scorer.ScanSenders(from, slotsPerLock, func(p netip.Prefix) { list = append(list, p) })
 		h.mu.Unlock()
+
 		for _, p := range list {
 			if !yield(p) {
 				return

@@ -27,6 +27,7 @@ func StoredInstallTime(path string) (time.Time, error) {
 		return time.Time{}, err
 	}
 	defer r.Close()
+
 	b, err := r.ComponentState(installTimeKey)
 	return parseInstallTime(b), err
 }

@@ -12,26 +12,27 @@ import (
 // Load restores the history from the state file and returns the number of score records. It passes each invalid record
 // to reject. It must be called before the History is shared.
 func (h *History) Load(state *store.Writer, reject func(error), now time.Time) (records int, err error) {
-	counting := func(load func(key, val []byte) error) func(key, val []byte) {
+	reportErrors := func(load func(key, val []byte) error, loaded *int) func(key, val []byte) {
 		return func(key, val []byte) {
 			if err := load(key, val); err != nil {
 				reject(err)
-			} else {
-				records++
+				return
 			}
+			*loaded++
 		}
 	}
-	if err := state.LoadScores(counting(h.scorer.LoadLegacy), counting(h.scorer.Load)); err != nil {
+
+	err = state.LoadScores(reportErrors(h.scorer.LoadLegacy, &records), reportErrors(h.scorer.Load, &records))
+	if err != nil {
 		return 0, err
 	}
-	loadDetails := func(key, val []byte) {
-		if err := h.scorer.LoadDetails(key, val); err != nil {
-			reject(err)
-		}
-	}
-	if err := state.LoadScores(loadDetails, nil); err != nil {
+
+	// The details complete the records of the first pass, so they are not counted.
+	err = state.LoadScores(reportErrors(h.scorer.LoadDetails, new(int)), nil)
+	if err != nil {
 		return 0, err
 	}
+
 	h.savedInstallTime = parseInstallTime(state.TakePersistedValue(installTimeKey))
 	if !h.savedInstallTime.IsZero() {
 		h.scorer.SetInstallTime(h.savedInstallTime)
@@ -48,6 +49,7 @@ func (h *History) Load(state *store.Writer, reject func(error), now time.Time) (
 			h.Senders.ImportLegacy(a, last, messages, trusted)
 		})
 	}
+
 	h.scorer.Expire(now)
 	return records, nil
 }
@@ -55,8 +57,10 @@ func (h *History) Load(state *store.Writer, reject func(error), now time.Time) (
 // SaveChanges adds unsaved changes to b, as many as fit into one transaction.
 func (h *History) SaveChanges(b *store.Batch, now time.Time) {
 	h.Senders.Save(b.Put, h.trustedNow(now))
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	b.ScoreRecords = map[string][]byte{}
 	b.LegacyScores = map[string][]byte{}
 	put := func(to map[string][]byte) func(k, v []byte) {
@@ -64,6 +68,7 @@ func (h *History) SaveChanges(b *store.Batch, now time.Time) {
 	}
 	h.scorer.SaveChanges(store.MaxTransactionRecords, put(b.ScoreRecords), put(b.LegacyScores))
 	b.OmitsScores = h.scorer.Unsaved() > 0
+
 	if at := h.scorer.InstallTime(); !at.Equal(h.savedInstallTime) {
 		b.Put(installTimeKey, binary.LittleEndian.AppendUint64(nil, uint64(at.Unix())))
 		h.savedInstallTime = at

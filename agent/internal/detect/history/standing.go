@@ -48,7 +48,8 @@ func (a Activity) IsKnown() bool { return a.IsKnownSince(a.now) }
 // become unknown during a block that started at t.
 func (a Activity) IsKnownSince(t time.Time) bool {
 	hadMail := t.Sub(a.LastMail) < activityPeriod
-	return a.credit != score.Credit{} || a.IsKnownSender() || hadMail || a.HadLoginBefore(t)
+	hasCredit := a.credit != score.Credit{}
+	return hasCredit || a.IsKnownSender() || hadMail || a.HadLoginBefore(t)
 }
 
 // HadLoginBefore reports whether a user has logged in from the client, from 30 days before t on.

@@ -41,7 +41,8 @@ func (o Offence) newLogins() float64 {
 
 // mayBeGuess reports whether the offence is a failed login with a new or unlogged name.
 func (o Offence) mayBeGuess() bool {
-	return o.IsNewLogin || o.Kind == maillog.AuthFailure && o.User == 0
+	isNameless := o.Kind == maillog.AuthFailure && o.User == 0
+	return o.IsNewLogin || isNameless
 }
 
 // cost returns the part of the budget that an offence uses.
@@ -86,6 +87,7 @@ func (s *Schedule) Charge(b *Block, o Offence, now time.Time) {
 	if hash, ok := recipientHash(o.Event); ok && len(r.names) < maxNames {
 		r.names = append(r.names, hash)
 	}
+
 	if cost := r.cost(o); cost > 0 {
 		r.last.Points += cost
 		r.last.Offence = o.Kind
@@ -103,6 +105,7 @@ func (s *Schedule) Charge(b *Block, o Offence, now time.Time) {
 		r.last.End = now
 		s.withdrawOffers(a)
 	}
+
 	if isSpent {
 		a.linesUntil = now.Add(lateLineTime)
 		s.revokeAll(a)
@@ -139,6 +142,7 @@ func (s *Schedule) ChargeAfterLift(client netip.Prefix, relapse *Block, names in
 	if relapse != nil {
 		r = s.current(relapse, Past{}, now)
 	}
+
 	r.spent += float64(loginNamePoints * names)
 	if relapse != nil {
 		r.next = now.Add(s.pause(r.spent, relapse))
@@ -150,12 +154,14 @@ func (s *Schedule) ChargeAfterLift(client netip.Prefix, relapse *Block, names in
 func (s *Schedule) Pass(b *Block, e *maillog.Event, now time.Time) bool {
 	isLogin := e.Kind == maillog.AuthSuccess && b.AllPorts
 	isMessage := e.Kind == maillog.Delivered || e.Kind == maillog.AuthSuccess && e.WithMessage
-	if !isLogin && (!isMessage || b.NeedsLogin) {
+	passes := isLogin || isMessage && !b.NeedsLogin
+	if !passes {
 		return false
 	}
 
 	r := s.current(b, Past{}, now)
 	s.start(b.Client, s.active[b.Client], &r, now)
+
 	isOtherDevice := isLogin && r.HadLogin // it may have logged in while a failing device used up the budget
 	// Any accepted message disproves the reason for a DNSBL block, which is that the mail server rejects all of them.
 	if r.last.Outcome != Running && !isOtherDevice && !b.IsListing {

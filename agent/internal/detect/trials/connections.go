@@ -89,7 +89,11 @@ type access struct {
 }
 
 func newAccess() *access {
-	return &access{offers: map[netip.Addr]int{}, deadlines: map[Connection]time.Time{}, open: map[Connection]bool{}}
+	return &access{
+		offers:    map[netip.Addr]int{},
+		deadlines: map[Connection]time.Time{},
+		open:      map[Connection]bool{},
+	}
 }
 
 func (a *access) expectLinesUntil(t time.Time) {
@@ -104,14 +108,15 @@ func (s *Schedule) Admit(b *Block, past Past, c Connection, isOpen bool, now tim
 
 	a := s.active[b.Client]
 	isOffered := a != nil && (a.isPending || r.last.isRunning(now))
-	switch status := s.status(b, &r, now); {
+	status := s.status(b, &r, now)
+	switch {
 	case status.IsDenied:
 		s.Reject(c, isOpen)
 		return
 	case now.Before(status.Next):
 		s.postpone(c, isOpen, status.Next.Sub(now))
 		return
-	case isOffered:
+	case isOffered: // the trial continues
 	case !r.isKnown() && s.countRecent(now) >= maxRecentTrials:
 		s.postpone(c, isOpen, recentTrialTime/2)
 		return
@@ -141,13 +146,15 @@ func (s *Schedule) postpone(c Connection, isOpen bool, wait time.Duration) {
 	if isOpen {
 		s.changes.Grants = append(s.changes.Grants, Grant{Connection: c})
 	}
+
 	wait = min(wait, basePause/s.speedup/2)
 	s.changes.Offers = append(s.changes.Offers, Offer{Addr: c.Peer.Addr(), Duration: wait})
 }
 
 func (s *Schedule) countRecent(now time.Time) (n int) {
 	for _, a := range s.active {
-		if (a.isPending || len(a.open) > 0) && now.Sub(a.offeredAt) < recentTrialTime {
+		isInUse := a.isPending || len(a.open) > 0
+		if isInUse && now.Sub(a.offeredAt) < recentTrialTime {
 			n++
 		}
 	}
@@ -159,6 +166,7 @@ func (s *Schedule) start(client netip.Prefix, a *access, r *record, now time.Tim
 	if !a.isPending {
 		return
 	}
+
 	r.trials++
 	r.last = Trial{Outcome: Running, End: now.Add(max(period/s.speedup, minPeriod))}
 	s.records.put(client, *r)
@@ -192,7 +200,8 @@ func (s *Schedule) grant(a *access, r *record, c Connection, now time.Time) {
 func (s *Schedule) offer(a *access, r *record, addr netip.Addr) {
 	unused, hadOffer := a.offers[addr]
 	offer := Offer{Addr: addr, Count: unused, Duration: offerTime, IsRepeat: unused > 0}
-	if unused == 0 && (hadOffer || len(a.offers) < maxOfferedAddrs) {
+	mayOffer := hadOffer || len(a.offers) < maxOfferedAddrs
+	if unused == 0 && mayOffer {
 		offer.Count = r.maxConnections() - len(a.open)
 		a.offers[addr] = offer.Count
 	}
@@ -219,6 +228,7 @@ func (s *Schedule) Release(client netip.Prefix, c Connection, now time.Time) {
 	if a == nil {
 		return
 	}
+
 	delete(a.open, c)
 	if limit := now.Add(minMailTime); a.deadlines[c].After(limit) {
 		a.deadlines[c] = limit
@@ -267,6 +277,7 @@ func (s *Schedule) cancel(client netip.Prefix, now time.Time) {
 	if a == nil {
 		return
 	}
+
 	s.revokeAll(a)
 	delete(s.active, client)
 
@@ -291,7 +302,8 @@ func (s *Schedule) Expire(now, trustedNow time.Time, getsTrials func(Connection)
 
 		clockWasAhead := a.linesUntil.Sub(now) > 2*period
 		isInUse := len(a.offers)+len(a.deadlines) > 0
-		if clockWasAhead || !now.Before(a.linesUntil) || isInUse && !getsTrials(a.attempt) {
+		isOver := clockWasAhead || !now.Before(a.linesUntil)
+		if isOver || isInUse && !getsTrials(a.attempt) {
 			s.cancel(client, now)
 			continue
 		}
@@ -305,5 +317,6 @@ func (s *Schedule) Expire(now, trustedNow time.Time, getsTrials func(Connection)
 			}
 		}
 	}
+
 	s.records.expire(trustedNow)
 }

@@ -1,6 +1,7 @@
 package trials
 
 import (
+	"cmp"
 	"hash/crc32"
 	"maps"
 	"net/netip"
@@ -40,11 +41,13 @@ func (s *recordSet) put(p netip.Prefix, r record) {
 	if s.shards[n] == nil {
 		s.shards[n] = map[netip.Prefix]record{}
 	}
+
 	shard := s.shards[n]
 	old, found := shard[p]
 	if !found && len(shard) >= maxRecordsPerShard {
 		delete(shard, earliest(shard))
 	}
+
 	shard[p] = r
 	s.unsaved[n] = s.unsaved[n] || old.stored(p) != r.stored(p)
 }
@@ -52,8 +55,9 @@ func (s *recordSet) put(p netip.Prefix, r record) {
 func earliest(shard map[netip.Prefix]record) (first netip.Prefix) {
 	var until time.Time
 	for p, r := range shard {
-		order := r.until.Compare(until)
-		if !first.IsValid() || order < 0 || order == 0 && p.Compare(first) < 0 {
+		// Ties are broken by the prefix, so that the result does not depend on the order of the map.
+		order := cmp.Or(r.until.Compare(until), p.Compare(first))
+		if !first.IsValid() || order < 0 {
 			first = p
 			until = r.until
 		}
@@ -81,6 +85,7 @@ func (s *recordSet) removeWithin(list []netip.Prefix) {
 			networks.Add(p)
 		}
 	}
+
 	if networks.Len() > 0 {
 		s.removeIf(func(p netip.Prefix, _ record) bool {
 			_, isInside := networks.Covering(p)

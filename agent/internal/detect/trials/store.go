@@ -74,6 +74,7 @@ func (s *Schedule) Save(put func(name string, value []byte)) {
 			put(legacyKey(n), nil)
 		}
 	}
+
 	clear(s.records.unsaved[:])
 	clear(s.records.isLegacy[:])
 }
@@ -82,6 +83,7 @@ func encodeShard(shard map[netip.Prefix]record) []byte {
 	if len(shard) == 0 {
 		return nil
 	}
+
 	b := []byte{storeVersion}
 	for p, r := range shard { // Append cannot fail, because all fields have a fixed size
 		b, _ = binary.Append(b, binary.LittleEndian, r.stored(p))
@@ -95,7 +97,11 @@ func encodeShard(shard map[netip.Prefix]record) []byte {
 func (s *Schedule) Restore(saved func(name string) []byte) (err error) {
 	for n := range numShards {
 		legacy := saved(legacyKey(n))
-		shardErr := cmp.Or(s.restoreShard(saved(shardKey(n)), readRecord), s.restoreShard(legacy, readLegacyRecord))
+
+		currentErr := s.restoreShard(saved(shardKey(n)), readRecord)
+		legacyErr := s.restoreShard(legacy, readLegacyRecord)
+		shardErr := cmp.Or(currentErr, legacyErr)
+
 		s.records.isLegacy[n] = legacy != nil
 		s.records.unsaved[n] = legacy != nil || shardErr != nil
 		err = cmp.Or(err, shardErr)
@@ -116,6 +122,7 @@ func (s *Schedule) restoreShard(b []byte, read func(io.Reader) (netip.Prefix, re
 		if err != nil || !client.IsValid() || r.last.Offence >= maillog.NumKinds {
 			return errInvalidRecord
 		}
+
 		s.records.put(client, r)
 		if r.last.Outcome == Running {
 			s.active[client] = newAccess()
@@ -125,40 +132,49 @@ func (s *Schedule) restoreShard(b []byte, read func(io.Reader) (netip.Prefix, re
 }
 
 func readRecord(in io.Reader) (netip.Prefix, record, error) {
-	var x storedRecord
-	if err := binary.Read(in, binary.LittleEndian, &x); err != nil {
+	var stored storedRecord
+	if err := binary.Read(in, binary.LittleEndian, &stored); err != nil {
 		return netip.Prefix{}, record{}, err
 	}
+
 	r := record{
-		Past:       x.Past,
-		since:      time.UnixMilli(x.Since),
-		until:      time.UnixMilli(x.Until),
-		needsLogin: x.NeedsLogin,
-		isLifted:   x.IsLifted,
-		wasLifted:  x.WasLifted,
-		trials:     int(x.Trials),
+		Past:       stored.Past,
+		since:      time.UnixMilli(stored.Since),
+		until:      time.UnixMilli(stored.Until),
+		needsLogin: stored.NeedsLogin,
+		isLifted:   stored.IsLifted,
+		wasLifted:  stored.WasLifted,
+		trials:     int(stored.Trials),
 		last: Trial{
-			Outcome: x.Outcome,
-			End:     time.UnixMilli(x.TrialEnd),
-			Points:  x.TrialPoints,
-			Offence: x.Offence,
+			Outcome: stored.Outcome,
+			End:     time.UnixMilli(stored.TrialEnd),
+			Points:  stored.TrialPoints,
+			Offence: stored.Offence,
 		},
-		spent: x.Spent,
-		next:  time.UnixMilli(x.Next),
-		names: make([]uint32, x.Names),
+		spent: stored.Spent,
+		next:  time.UnixMilli(stored.Next),
+		names: make([]uint32, stored.Names),
 	}
-	return storedPrefix(x.Addr, x.Bits), r, binary.Read(in, binary.LittleEndian, r.names)
+
+	err := binary.Read(in, binary.LittleEndian, r.names)
+	return storedPrefix(stored.Addr, stored.Bits), r, err
 }
 
 // readLegacyRecord keeps the time of the next trial, and counts each trial or name of an unknown client as one budget.
 func readLegacyRecord(in io.Reader) (netip.Prefix, record, error) {
-	var x legacyRecord
-	err := binary.Read(in, binary.LittleEndian, &x)
-	r := record{Past: x.Past, until: time.UnixMilli(x.Until), trials: int(x.Trials), next: time.UnixMilli(x.Next)}
-	if !r.isKnown() {
-		r.spent = Budget * float64(max(x.Trials, x.NewNames))
+	var stored legacyRecord
+	err := binary.Read(in, binary.LittleEndian, &stored)
+
+	r := record{
+		Past:   stored.Past,
+		until:  time.UnixMilli(stored.Until),
+		trials: int(stored.Trials),
+		next:   time.UnixMilli(stored.Next),
 	}
-	return storedPrefix(x.Addr, x.Bits), r, err
+	if !r.isKnown() {
+		r.spent = Budget * float64(max(stored.Trials, stored.NewNames))
+	}
+	return storedPrefix(stored.Addr, stored.Bits), r, err
 }
 
 func storedPrefix(addr [16]byte, bits uint8) netip.Prefix {
