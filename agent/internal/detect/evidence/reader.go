@@ -31,8 +31,8 @@ func (r *Reader) FillReasons(rows []control.Listed) {
 
 		if grounds := r.ExplainBlock(&row.Entry, row.Prefix.Addr()); grounds != nil {
 			row.Reason = grounds.Reason
-		} else if stored := r.ForEntry(&row.Entry); stored != nil { // blocks from release 0.2.0 carry no evidence summary
-			row.Reason = stored.Reason
+		} else if stored := r.ForEntry(&row.Entry); stored != nil {
+			row.Reason = stored.Reason // blocks from release 0.2.0 carry no evidence summary
 		}
 	}
 }

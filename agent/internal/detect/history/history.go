@@ -3,6 +3,7 @@
 //
 //	standing.go  what is known about one client, and the kinds of known client
 //	history.go   queries about all clients
+//	samples.go   the sample log lines
 //	update.go    changes, which only package engine makes
 //	persist.go   loading, saving and deleting
 package history
@@ -90,7 +91,8 @@ func (h *History) Status(s *control.Status, warnings map[string]string) {
 	for _, n := range h.scorer.Notices(time.Now()) {
 		warnings["verdict "+n.Key] = n.Text
 	}
-	s.Sources, s.KnownSenders = h.scorer.Len(), h.scorer.SenderCount()
+	s.Sources = h.scorer.Len()
+	s.KnownSenders = h.scorer.SenderCount()
 }
 
 // SenderCount returns the number of clients with accepted mail. It scans all clients.

@@ -177,7 +177,8 @@ func (s *scoreSnapshot) breakdown(c rules.Category) Breakdown {
 	left := sum.Points - sum.Initial
 	for rule := range rules.Count {
 		points, times := s.rulePoints(rule, c)
-		if points != 0 || times > 0 && s.listsWithoutPoints(rule, c) {
+		isListedAnyway := times > 0 && s.listsWithoutPoints(rule, c)
+		if points != 0 || isListedAnyway {
 			item := BreakdownItem{Rule: rule.String(), Times: uint32(times), Points: roundToTenths(float64(points))}
 			sum.Rules = append(sum.Rules, item)
 			left -= item.Points

@@ -174,9 +174,9 @@ func (s mailShare) isMajorShare() bool {
 
 // describe explains the exemption of a major sender. It rounds the share down to a multiple of five percent, so that
 // the text does not change with every message.
-func (v mailShare) describe() string {
+func (s mailShare) describe() string {
 	share := "all"
-	if percent := uint64(v.fromSource) * 20 / uint64(v.total) * 5; percent < 100 {
+	if percent := uint64(s.fromSource) * 20 / uint64(s.total) * 5; percent < 100 {
 		share = fmt.Sprintf("%d%% or more", percent)
 	}
 	return "it sent " + share + " of the mail accepted in the last 24 hours " +

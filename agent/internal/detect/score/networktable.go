@@ -67,7 +67,8 @@ func (n *networkScore) evictionPriority() uint64 {
 	if n.prefixKey == 0 {
 		return 0
 	}
-	return uint64(n.updatedAt) + secondsPerHour*uint64(min(n.points, networkThreshold)) + secondsPerDay*uint64(n.priorBlocks)
+	points := uint64(min(n.points, networkThreshold))
+	return uint64(n.updatedAt) + secondsPerHour*points + secondsPerDay*uint64(n.priorBlocks)
 }
 
 // usedSlots returns the positions of all occupied entries in the network cache.

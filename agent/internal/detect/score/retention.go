@@ -52,7 +52,8 @@ func (t *sourceTable) expire(now uint32) {
 		}
 
 		hasNames := r.triedNames != 0 || r.recipients != sketch.Hashes128{}
-		if hasNames && hasAge(r.updatedAt, nameRetentionDays*secondsPerDay, now) { // the next event would clear them too
+		if hasNames && hasAge(r.updatedAt, nameRetentionDays*secondsPerDay, now) {
+			// The next event would clear them too.
 			r.triedNames = 0
 			r.recipients = sketch.Hashes128{}
 			t.dirty.add(slot)

@@ -102,15 +102,16 @@ func (a *sharedAddr) rotate(period uint32) (which int, ok bool) {
 
 // observe records the user, sender domain or recipient of an event.
 func (t *sharedAddrTable) observe(k sourceKey, e *maillog.Event, at, now uint32) {
+	isLogin := e.Kind == maillog.AuthSuccess
 	entry := t.get(k)
 	if entry == nil {
 		if e.Kind == maillog.Recipient {
 			return
 		}
-		entry = t.add(sharedAddr{key: k, period: at / sharedPeriodSeconds, hasLogins: e.Kind == maillog.AuthSuccess}, now)
+		entry = t.add(sharedAddr{key: k, period: at / sharedPeriodSeconds, hasLogins: isLogin}, now)
 	}
 
-	if e.Kind == maillog.AuthSuccess && !entry.hasLogins {
+	if isLogin && !entry.hasLogins {
 		entry.hasLogins = true
 		t.mailOnly--
 	}
