@@ -11,11 +11,15 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+var complaintTime = time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
+
 // deliverMessages makes a source deliver n messages, each to a different recipient.
 func deliverMessages(s *Scorer, a netip.Addr, n int, at time.Time) {
 	for i := range n {
 		s.Observe(&maillog.Event{Kind: maillog.Delivered, Source: a, Time: at, Count: 1}, at)
-		s.Observe(&maillog.Event{Kind: maillog.Recipient, Source: a, Time: at, Count: 1, User: uint64(i+1) << 32 * 0x9e3779b1}, at)
+
+		recipient := uint64(i+1) << 32 * 0x9e3779b1
+		s.Observe(&maillog.Event{Kind: maillog.Recipient, Source: a, Time: at, Count: 1, User: recipient}, at)
 	}
 }
 
@@ -23,27 +27,30 @@ func deliverMessages(s *Scorer, a netip.Addr, n int, at time.Time) {
 // credit for a thousand deliveries.
 func TestComplaintsBlockUnknownSource(t *testing.T) {
 	s := New(DefaultConfig())
-	a := netip.MustParseAddr("198.51.100.7")
-	now := time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
-	deliverMessages(s, a, 1000, now)
+	now := complaintTime
+	deliverMessages(s, src, 1000, now)
+
+	var v Verdict
 	for n := 1; n <= 20; n++ {
 		now = now.Add(45 * time.Minute)
-		v, ok := s.SetComplaints(a, n, float64(n), false, now)
-		if ok != (n == 20) {
-			t.Fatalf("after %d complaints: %v, %s", n, ok, v.Evidence.Describe())
+		var ok bool
+		v, ok = s.SetComplaints(src, n, float64(n), false, now)
+		if want := n == 20; ok != want {
+			t.Fatalf("%d complaints cause a verdict: %t, want %t; evidence: %s", n, ok, want, v.Evidence.Describe())
 		}
-		if !ok {
-			continue
-		}
-		if v.Cause != block.Complaint || v.Scope != block.ScopeMX || !strings.HasPrefix(v.Evidence.Describe(), "20 complaints, ") || v.Evidence.Reason() != "complaint 20x" {
-			t.Errorf("%+v: %s (%s)", v, v.Evidence.Describe(), v.Evidence.Reason())
-		}
-		checkBreakdowns(t, &v.Evidence)
 	}
-	s.Reset(netip.PrefixFrom(a, 32))
-	if acc, _ := s.Lookup(a, now); acc.Evidence.Score != 0 {
-		t.Errorf("after an unblock: %s", acc.Evidence.Describe())
+
+	wantEqual(t, "cause", v.Cause, block.Complaint)
+	wantEqual(t, "scope", v.Scope, block.ScopeMX)
+	wantEqual(t, "reason", v.Evidence.Reason(), "complaint 20x")
+	if got, want := v.Evidence.Describe(), "20 complaints, "; !strings.HasPrefix(got, want) {
+		t.Errorf("the evidence is %q, want the prefix %q", got, want)
 	}
+	checkBreakdowns(t, &v.Evidence)
+
+	s.Reset(netip.PrefixFrom(src, 32))
+	status, _ := s.Lookup(src, now)
+	wantEqual(t, "score after an unblock", status.Evidence.Score, 0)
 }
 
 // checkBreakdowns checks that the items of each breakdown add up to its points.
@@ -51,19 +58,17 @@ func checkBreakdowns(t *testing.T, e *Evidence) {
 	t.Helper()
 	for _, sum := range e.Breakdowns() {
 		points := sum.Initial + sum.Decayed
-		for _, i := range sum.Rules {
-			points += i.Points
+		for _, item := range sum.Rules {
+			points += item.Points
 		}
 		if math.Abs(points-sum.Points) > 1 {
-			t.Errorf("%s", sum.Describe())
+			t.Errorf("the items of %q add up to %v, want %v", sum.Describe(), points, sum.Points)
 		}
 	}
 }
 
 func TestComplaintsDoNotBlockLegitimateSenders(t *testing.T) {
-	a := netip.MustParseAddr("198.51.100.7")
-	now := time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
-	for name, c := range map[string]struct {
+	for name, tt := range map[string]struct {
 		reporters int
 		weight    float64
 		known     bool
@@ -74,9 +79,11 @@ func TestComplaintsDoNotBlockLegitimateSenders(t *testing.T) {
 		"sources of users who complain about everything": {100, 15, false},
 	} {
 		s := New(DefaultConfig())
-		deliverMessages(s, a, 50, now)
-		if v, ok := s.SetComplaints(a, c.reporters, c.weight, c.known, now); ok {
-			t.Errorf("%s: %s", name, v.Evidence.Describe())
+		deliverMessages(s, src, 50, complaintTime)
+
+		v, ok := s.SetComplaints(src, tt.reporters, tt.weight, tt.known, complaintTime)
+		if ok {
+			t.Errorf("%s: got a verdict, want none; evidence: %s", name, v.Evidence.Describe())
 		}
 	}
 }
@@ -84,38 +91,38 @@ func TestComplaintsDoNotBlockLegitimateSenders(t *testing.T) {
 // TestLowComplaintRateDoesNotBlock checks that a new list server with 30 complaints about ten thousand messages is not
 // blocked, while a spammer with as many complaints about fewer messages is.
 func TestLowComplaintRateDoesNotBlock(t *testing.T) {
-	a := netip.MustParseAddr("198.51.100.7")
-	now := time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
+	now := complaintTime
 	for messages, blocked := range map[int]bool{10_000: false, 3000: true} {
 		s := New(DefaultConfig())
-		s.Observe(&maillog.Event{Kind: maillog.Delivered, Source: a, Time: now, Count: messages}, now)
-		if v, ok := s.SetComplaints(a, 30, 30, false, now.Add(time.Hour)); ok != blocked {
-			t.Errorf("%d messages: %v, %s", messages, ok, v.Evidence.Describe())
+		s.Observe(&maillog.Event{Kind: maillog.Delivered, Source: src, Time: now, Count: messages}, now)
+
+		_, ok := s.SetComplaints(src, 30, 30, false, now.Add(time.Hour))
+		if ok != blocked {
+			t.Errorf("30 complaints about %d messages cause a verdict: %t, want %t", messages, ok, blocked)
 		}
 	}
 }
 
 func TestKnownSenderCreditOffsetsComplaints(t *testing.T) {
 	s := New(DefaultConfig())
-	a := netip.MustParseAddr("198.51.100.7")
-	now := time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
-	deliverMessages(s, a, 1, now)
-	s.SetComplaints(a, 2, 2, true, now)
-	acc, _ := s.Lookup(a, now)
-	if got, want := acc.Evidence.Breakdowns()[0].Describe(), "spam, -10 points: earlier credit -20, 2 complaints [complaint] +10"; got != want || acc.Evidence.Score != 0 {
-		t.Errorf("got  %s\nwant %s", got, want)
-	}
+	deliverMessages(s, src, 1, complaintTime)
+	s.SetComplaints(src, 2, 2, true, complaintTime)
+
+	status, _ := s.Lookup(src, complaintTime)
+	wantEqual(t, "score", status.Evidence.Score, 0)
+	wantEqual(t, "breakdown", status.Evidence.Breakdowns()[0].Describe(),
+		"spam, -10 points: earlier credit -20, 2 complaints [complaint] +10")
 }
 
 func TestComplaintsAddToSpamRejections(t *testing.T) {
 	s := New(DefaultConfig())
-	a := netip.MustParseAddr("198.51.100.7")
-	now := time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
-	s.SetComplaints(a, 30, 30, true, now)
+	now := complaintTime
+	s.SetComplaints(src, 30, 30, true, now)
+
 	for i := 1; ; i++ {
-		v, ok := s.Observe(&maillog.Event{Kind: maillog.SpamReject, Source: a, Time: now, Count: 1}, now)
-		if ok != (i == 5) {
-			t.Fatalf("after %d spam rejections: blocked %v", i, ok)
+		v, ok := s.Observe(&maillog.Event{Kind: maillog.SpamReject, Source: src, Time: now, Count: 1}, now)
+		if want := i == 5; ok != want {
+			t.Fatalf("%d spam rejections cause a verdict: %t, want %t", i, ok, want)
 		}
 		if ok {
 			checkBreakdowns(t, &v.Evidence)
@@ -127,19 +134,19 @@ func TestComplaintsAddToSpamRejections(t *testing.T) {
 // TestComplaintsExpireAndAreBounded checks that complaints count for one day and that their table has a size limit.
 func TestComplaintsExpireAndAreBounded(t *testing.T) {
 	s := New(DefaultConfig())
-	a := netip.MustParseAddr("198.51.100.7")
-	now := time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
-	s.SetComplaints(a, 10, 10, false, now)
-	if acc, _ := s.Lookup(a, now.Add(23*time.Hour)); acc.Evidence.Score != 50 || acc.Cause != block.Complaint {
-		t.Errorf("after 23 hours: %+v", acc)
-	}
-	if acc, _ := s.Lookup(a, now.Add(25*time.Hour)); acc.Evidence.Score != 0 {
-		t.Errorf("after 25 hours: %+v", acc)
-	}
+	s.SetComplaints(src, 10, 10, false, complaintTime)
+
+	status, _ := s.Lookup(src, complaintTime.Add(23*time.Hour))
+	wantEqual(t, "score after 23 hours", status.Evidence.Score, 50)
+	wantEqual(t, "cause after 23 hours", status.Cause, block.Complaint)
+
+	status, _ = s.Lookup(src, complaintTime.Add(25*time.Hour))
+	wantEqual(t, "score after 25 hours", status.Evidence.Score, 0)
+
 	for i := range 2 * maxComplaintSources {
-		s.SetComplaints(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 1, 1, false, now)
+		s.SetComplaints(nthAddr(i), 1, 1, false, complaintTime)
 	}
 	if n := len(s.complaints.bySource); n > maxComplaintSources {
-		t.Errorf("%d sources", n)
+		t.Errorf("the table has complaints about %d sources, want at most %d", n, maxComplaintSources)
 	}
 }

@@ -23,50 +23,57 @@ func TestFloodDoesNotEvictLegitimateClients(t *testing.T) {
 	regular := ipv6Source(network, -5)
 	office := netip.MustParseAddr("192.0.2.2")
 	occasional := netip.MustParseAddr("192.0.2.3")
-	for name, c := range map[string]struct {
-		flood func(x *server, i int)
+
+	for name, tt := range map[string]struct {
+		flood func(srv *server, i int)
 		kept  []netip.Addr
 	}{
 		"offenders": {
-			func(x *server, i int) {
-				x.observe(maillog.Event{Kind: maillog.UnknownRecipient, Source: ipv6Source(network, i)})
+			func(srv *server, i int) {
+				srv.observe(maillog.Event{Kind: maillog.UnknownRecipient, Source: ipv6Source(network, i)})
 			},
 			[]netip.Addr{regular, office, occasional},
 		},
 		"three messages from each /64 of a network": {
-			func(x *server, i int) { x.repeat(3, 0, func(n int) { x.deliver(ipv6Source(network, i), n+1) }) },
+			func(srv *server, i int) { srv.repeat(3, 0, func(n int) { srv.deliver(ipv6Source(network, i), n+1) }) },
 			[]netip.Addr{regular, office, occasional},
 		},
 		"one message from each of many networks": {
-			func(x *server, i int) { x.deliver(ipv6Source(0x3fff0000+uint32(i), i), 1) },
+			func(srv *server, i int) { srv.deliver(ipv6Source(0x3fff0000+uint32(i), i), 1) },
 			[]netip.Addr{regular, office},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			x := newServer()
-			x.cfg.MaxSources = capacity
-			x.configure(x.cfg)
-			x.repeat(7, 24*time.Hour, func(int) {
+			srv := newServer()
+			srv.cfg.MaxSources = capacity
+			srv.configure(srv.cfg)
+
+			// Three legitimate clients earn different amounts of credit.
+			srv.repeat(7, day, func(int) {
 				for user := range 4 {
-					x.deliver(regular, user+1)
-					x.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: office, User: nameHash(user + 1)})
+					srv.deliver(regular, user+1)
+					srv.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: office, User: nameHash(user + 1)})
 				}
 			})
-			x.deliver(occasional, 1)
-			x.restart(t)
+			srv.deliver(occasional, 1)
+			srv.restart(t)
+
+			// Towards the end of the flood, src starts a dictionary attack.
 			for i := range 10 * capacity {
-				c.flood(x, i)
+				tt.flood(srv, i)
 				if i >= 9*capacity && i%50 == 0 {
-					x.emit(maillog.UnknownRecipient, 1, time.Second)
+					srv.emit(maillog.UnknownRecipient, 1, time.Second)
 				}
 			}
-			for _, a := range c.kept {
-				if x.Credit(a, x.now) == (Credit{}) {
+
+			for _, a := range tt.kept {
+				if srv.Credit(a, srv.now) == (Credit{}) {
 					t.Errorf("after the flood, %s has no history, want it kept", a)
 				}
 			}
-			if !x.isBlocked(netip.PrefixFrom(src, 32), 0, x.now) {
-				t.Errorf("a dictionary attack during the flood was not blocked: %s", x.explain())
+			if !srv.isBlocked(netip.PrefixFrom(src, 32), 0, srv.now) {
+				t.Errorf("a dictionary attack during the flood was not blocked, want a block; evidence: %s",
+					srv.explain())
 			}
 		})
 	}

@@ -3,6 +3,7 @@ package score
 import (
 	"net/netip"
 	"strings"
+	"testing"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -14,6 +15,22 @@ var (
 	src = netip.MustParseAddr("198.51.100.7") // default source of test events
 )
 
+const day = 24 * time.Hour
+
+// nthAddr returns address number i of 198.18.0.0/16.
+func nthAddr(i int) netip.Addr { return netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}) }
+
+// wantEqual checks one value, which the argument what describes.
+func wantEqual[T comparable](t *testing.T, what string, got, want T) {
+	t.Helper()
+	if got != want {
+		t.Errorf("%s = %v, want %v", what, got, want)
+	}
+}
+
+// blockDuration returns the duration of the block that a verdict asks for.
+func blockDuration(v Verdict) time.Duration { return v.Until.Sub(v.Since).Round(time.Second) }
+
 // A server simulates a mail server: it holds a scorer, the resulting blocks, and a clock that wait advances.
 type server struct {
 	*Scorer
@@ -24,19 +41,20 @@ type server struct {
 }
 
 func newServer() *server {
-	x := &server{now: t0, nextName: 1e6}
-	x.configure(DefaultConfig())
-	return x
+	srv := &server{now: t0, nextName: 1e6}
+	srv.configure(DefaultConfig())
+	return srv
 }
 
-func (x *server) configure(cfg Config) {
-	cfg.Blocked = x.isBlocked
-	x.Scorer = New(cfg)
+func (srv *server) configure(cfg Config) {
+	cfg.Blocked = srv.isBlocked
+	srv.Scorer = New(cfg)
 }
 
-func (x *server) isBlocked(p netip.Prefix, scope block.Scope, now time.Time) bool {
-	for _, v := range x.blocks {
-		if v.Scope >= scope && v.Prefix.Bits() <= p.Bits() && v.Prefix.Contains(p.Addr()) && now.Before(v.Until) {
+func (srv *server) isBlocked(p netip.Prefix, scope block.Scope, now time.Time) bool {
+	for _, v := range srv.blocks {
+		covers := v.Prefix.Bits() <= p.Bits() && v.Prefix.Contains(p.Addr())
+		if covers && v.Scope >= scope && now.Before(v.Until) {
 			return true
 		}
 	}
@@ -46,73 +64,133 @@ func (x *server) isBlocked(p netip.Prefix, scope block.Scope, now time.Time) boo
 // Reset calls ResetMany for one prefix.
 func (s *Scorer) Reset(p netip.Prefix) int { return s.ResetMany([]netip.Prefix{p}) }
 
-func (x *server) wait(d time.Duration) { x.now = x.now.Add(d) }
+func (srv *server) wait(d time.Duration) { srv.now = srv.now.Add(d) }
 
 // observe scores an event at the current time and enforces any verdict, as the agent does. The source defaults to src.
-func (x *server) observe(e maillog.Event) {
+func (srv *server) observe(e maillog.Event) {
 	if !e.Source.IsValid() {
 		e.Source = src
 	}
-	e.Time = x.now
+	e.Time = srv.now
 	e.Count = max(1, e.Count)
-	if v, ok := x.Observe(&e, x.now); ok {
-		x.enforce(v)
+
+	srv.enforceIf(srv.Observe(&e, srv.now))
+}
+
+func (srv *server) enforce(v Verdict) {
+	if srv.CheckCollateral(v.Prefix, v.Scope, srv.now) != "" {
+		srv.exempted = append(srv.exempted, v)
+		return
+	}
+	srv.blocks = append(srv.blocks, v)
+	srv.RecordBlock(&v)
+}
+
+// enforceIf enforces the verdict v if ok is true.
+func (srv *server) enforceIf(v Verdict, ok bool) {
+	if ok {
+		srv.enforce(v)
 	}
 }
 
-func (x *server) enforce(v Verdict) {
-	if x.CheckCollateral(v.Prefix, v.Scope, x.now) != "" {
-		x.exempted = append(x.exempted, v)
-		return
+// verdicts returns the number of verdicts so far, including those on exempt sources.
+func (srv *server) verdicts() int { return len(srv.blocks) + len(srv.exempted) }
+
+// wantBlocks ends the test unless there have been n blocks.
+func (srv *server) wantBlocks(t *testing.T, when string, n int) {
+	t.Helper()
+	if len(srv.blocks) != n {
+		t.Fatalf("%s: got %d blocks %v, want %d; evidence: %s",
+			when, len(srv.blocks), srv.blockedPrefixes(), n, srv.explain())
 	}
-	x.blocks = append(x.blocks, v)
-	x.RecordBlock(&v)
+}
+
+func (srv *server) blockedPrefixes() (list []netip.Prefix) {
+	for _, v := range srv.blocks {
+		list = append(list, v.Prefix)
+	}
+	return list
+}
+
+// status returns the current status of src.
+func (srv *server) status() SourceStatus {
+	status, _ := srv.Lookup(src, srv.now)
+	return status
+}
+
+// newName returns the hash of a name that has not been used before.
+func (srv *server) newName() uint64 {
+	srv.nextName++
+	return nameHash(srv.nextName)
+}
+
+// offend generates an event of kind k from the given address, with a new name.
+func (srv *server) offend(k maillog.Kind, from netip.Addr) {
+	srv.observe(maillog.Event{Kind: k, Source: from, User: srv.newName(), Submission: k == maillog.AuthFailure})
+}
+
+// attemptsUntilBlocked calls try once per simulated second, and returns the number of calls until a block is made.
+func (srv *server) attemptsUntilBlocked(try func()) (n int) {
+	for n = 1; n < 5000; n++ {
+		try()
+		if len(srv.blocks) > 0 {
+			break
+		}
+		srv.wait(time.Second)
+	}
+	return n
+}
+
+// logRecipient logs that a message from src, which was addressed to the local recipient alias, has reached a mailbox.
+func (srv *server) logRecipient(mailbox, alias int) {
+	srv.observe(maillog.Event{
+		Kind:          maillog.Recipient,
+		User:          nameHash(mailbox),
+		OrigRecipient: addressAt(ownDomain, alias),
+	})
 }
 
 // nameHash returns a distinct hash for each n, for use as a login name, sender domain or recipient. nameHash(0) is 0,
 // which means that the name is not logged.
 func nameHash(n int) uint64 {
-	x := uint64(n) * 0x9e3779b97f4a7c15
-	x = (x ^ x>>29) * 0xbf58476d1ce4e5b9
-	return x ^ x>>32
+	h := uint64(n) * 0x9e3779b97f4a7c15
+	h = (h ^ h>>29) * 0xbf58476d1ce4e5b9
+	return h ^ h>>32
 }
 
 // addressAt returns the hash of recipient n at a domain, in the format of RelayDenied events.
 func addressAt(domain, n int) uint64 { return nameHash(n)&^0xffffffff | nameHash(domain)>>32 }
 
 // repeat calls do n times, and advances the clock by pause after each call.
-func (x *server) repeat(n int, pause time.Duration, do func(i int)) {
+func (srv *server) repeat(n int, pause time.Duration, do func(i int)) {
 	for i := range n {
 		do(i)
-		x.wait(pause)
+		srv.wait(pause)
 	}
 }
 
 // emit generates n events of kind k from src, each with a new name.
-func (x *server) emit(k maillog.Kind, n int, pause time.Duration) {
-	x.repeat(n, pause, func(int) {
-		x.nextName++
-		x.observe(maillog.Event{Kind: k, User: nameHash(x.nextName), Submission: k == maillog.AuthFailure})
-	})
+func (srv *server) emit(k maillog.Kind, n int, pause time.Duration) {
+	srv.repeat(n, pause, func(int) { srv.offend(k, src) })
 }
 
 // tryRecipient makes src send mail to an unknown recipient.
-func (x *server) tryRecipient(recipient int) {
-	x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(recipient)})
+func (srv *server) tryRecipient(recipient int) {
+	srv.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(recipient)})
 }
 
 // tryRelay makes src attempt to relay to a recipient at an external domain.
-func (x *server) tryRelay(domain, recipient int) {
-	x.observe(maillog.Event{Kind: maillog.RelayDenied, User: addressAt(domain, recipient)})
+func (srv *server) tryRelay(domain, recipient int) {
+	srv.observe(maillog.Event{Kind: maillog.RelayDenied, User: addressAt(domain, recipient)})
 }
 
 // ownDomain is the number of the test server's local domain.
 const ownDomain = 999
 
 // deliver simulates the delivery of a message from a source to a local recipient.
-func (x *server) deliver(from netip.Addr, recipient int) {
-	x.observe(maillog.Event{Kind: maillog.Delivered, Source: from, User: nameHash(77)})
-	x.observe(maillog.Event{
+func (srv *server) deliver(from netip.Addr, recipient int) {
+	srv.observe(maillog.Event{Kind: maillog.Delivered, Source: from, User: nameHash(77)})
+	srv.observe(maillog.Event{
 		Kind:          maillog.Recipient,
 		Source:        from,
 		User:          nameHash(recipient),
@@ -121,33 +199,38 @@ func (x *server) deliver(from netip.Addr, recipient int) {
 }
 
 // sendOutbound makes an authenticated local user send mail to src.
-func (x *server) sendOutbound(user int) {
-	x.observe(maillog.Event{Kind: maillog.OutboundDelivery, User: nameHash(user + 1), Submission: true, OrigRecipient: addressAt(700, 1)})
+func (srv *server) sendOutbound(user int) {
+	srv.observe(maillog.Event{
+		Kind:          maillog.OutboundDelivery,
+		User:          nameHash(user + 1),
+		Submission:    true,
+		OrigRecipient: addressAt(700, 1),
+	})
 }
 
 // login simulates a successful or failed login from src.
-func (x *server) login(user int, ok bool) {
+func (srv *server) login(user int, ok bool) {
 	k := maillog.AuthFailure
 	if ok {
 		k = maillog.AuthSuccess
 	}
-	x.observe(maillog.Event{Kind: k, User: nameHash(user), Submission: true})
+	srv.observe(maillog.Event{Kind: k, User: nameHash(user), Submission: true})
 }
 
 // addBackgroundMail delivers n messages from fifty other senders. Tests need this because the only sender of a host is
 // exempt from blocks.
-func (x *server) addBackgroundMail(n int) {
+func (srv *server) addBackgroundMail(n int) {
 	for i := range n {
-		x.deliver(netip.AddrFrom4([4]byte{203, 0, 113, byte(i % 50)}), 500+i%50)
+		srv.deliver(netip.AddrFrom4([4]byte{203, 0, 113, byte(i % 50)}), 500+i%50)
 	}
 }
 
 // explain returns the evidence for src as the `why` command would show it.
-func (x *server) explain() string {
-	a, _ := x.Lookup(src, x.now)
-	words := []string{a.Evidence.Describe()}
-	for _, c := range a.Evidence.Breakdowns() {
-		words = append(words, c.Describe())
+func (srv *server) explain() string {
+	evidence := srv.status().Evidence
+	words := []string{evidence.Describe()}
+	for _, breakdown := range evidence.Breakdowns() {
+		words = append(words, breakdown.Describe())
 	}
 	return strings.Join(words, "; ")
 }

@@ -28,19 +28,21 @@ func TestKindsAndRulesAgree(t *testing.T) {
 		def := rules.Defaults[rules.ForKind[k]]
 		switch {
 		case rules.ForKind[k] == rules.None:
-			t.Errorf("kind %s names the rule %q, which is not in defaultRules", k, k.Info().Rule)
+			t.Errorf("kind %s names the rule %q, want one in rules.Defaults", k, k.Info().Rule)
 		case def.Kind != k && def.Name != rules.PTRRejectedName:
 			t.Errorf("rule %s has the kind %s, want %s", def.Name, def.Kind, k)
 		case def.Cause == block.NoCause:
-			t.Errorf("rule %s has no block cause", def.Name)
+			t.Errorf("rule %s has no block cause, want one", def.Name)
 		}
 	}
+
 	seen := map[string]bool{}
 	for _, def := range rules.Defaults {
 		if seen[def.Name] {
-			t.Errorf("two rules have the name %q", def.Name)
+			t.Errorf("two rules have the name %q, want unique names", def.Name)
 		}
 		seen[def.Name] = true
+
 		info := def.Kind.Info()
 		if def.Kind != maillog.None && (info.Rule == "" || info.Weight <= 0) {
 			t.Errorf("rule %s has the kind %s, which needs a Rule and a Weight in maillog/kinds.go", def.Name, def.Kind)
@@ -54,18 +56,21 @@ func TestKindsAndRulesAgree(t *testing.T) {
 func TestEvidenceIsCompleteForEachKind(t *testing.T) {
 	for _, k := range kindsWithRule() {
 		t.Run(k.String(), func(t *testing.T) {
-			x := newServer()
-			x.emit(k, 2, time.Second)
-			x.restart(t)
-			status, _ := x.Lookup(src, x.now)
+			srv := newServer()
+			srv.emit(k, 2, time.Second)
+			srv.restart(t)
+
+			status := srv.status()
 			if got, want := status.Evidence.Describe(), "2 "+k.Info().Label.Plural; !strings.HasPrefix(got, want) {
 				t.Errorf("evidence after two events and a restart is %q, want the prefix %q", got, want)
 			}
+
 			sent := status.Evidence.Summary()
 			received, err := DecodeSummary(sent.Encode())
 			if err != nil {
-				t.Fatalf("decode the summary: %v", err)
+				t.Fatalf("DecodeSummary: %v", err)
 			}
+
 			rule := rules.ForKind[k]
 			want := []SummaryRule{{rule, 2, roundPoints(2 * rules.Defaults[rule].Points[received.Category])}}
 			if !slices.Equal(received.Rules, want) {
@@ -84,6 +89,7 @@ func TestReleasedNumbersAreUnchanged(t *testing.T) {
 			}
 		}
 	}
+
 	check("kind", func(i int) fmt.Stringer { return maillog.Kind(i) }, `
 		none connect disconnect unknown_recipient dnsbl_reject relay_denied auth_failure auth_success
 		no_rdns helo_reject sender_reject pregreet protocol_error too_many_errors rate_limit greylisted
@@ -106,17 +112,18 @@ func TestNoRDNSWeightScalesItsRule(t *testing.T) {
 	for weights, want := range map[string]float64{
 		"{}": 1, "{no_rdns: 1}": 1, "{no_rdns: 30}": 30, "{no_rdns: 0}": 0, "{no_rdns: 30, name-refused: 4}": 4,
 	} {
-		c, err := config.Parse("test.yaml", []byte("weights: "+weights+"\n"))
+		cfg, err := config.Parse("test.yaml", []byte("weights: "+weights+"\n"))
 		if err != nil {
 			t.Fatal(err)
 		}
-		s := New(NewConfig(c.Scoring, 1))
+
+		s := New(NewConfig(cfg.Scoring, 1))
 		now := time.Now()
 		client := netip.MustParseAddr("198.51.100.7")
 		s.Observe(&maillog.Event{Kind: maillog.NoRDNS, Source: client, Time: now, Count: 1}, now)
-		a, _ := s.Lookup(client, now)
-		if shown := c.Settings().Points[rules.PTRRejectedName]; a.Evidence.Score != want || shown != want {
-			t.Errorf("weights: %s: scored %v and shown as %v, want %v", weights, a.Evidence.Score, shown, want)
-		}
+
+		status, _ := s.Lookup(client, now)
+		wantEqual(t, "weights "+weights+": score", status.Evidence.Score, want)
+		wantEqual(t, "weights "+weights+": points shown", cfg.Settings().Points[rules.PTRRejectedName], want)
 	}
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// A disk that falls behind gets the changes in parts, while sources are evicted and return. Once it has caught up, it must
-// hold what a fast disk holds.
+// A disk that falls behind gets the changes in parts, while sources are evicted and return. Once it has caught up, it
+// must hold what a fast disk holds.
 func TestSavingInPartsEndsWithTheSameRecords(t *testing.T) {
 	const limit = 20
 	cfg := DefaultConfig()
@@ -19,6 +19,7 @@ func TestSavingInPartsEndsWithTheSameRecords(t *testing.T) {
 	fast, slow := New(cfg), New(cfg)
 	fastDisk := newMemStore()
 	slowDisk := newMemStore()
+
 	rng := rand.New(rand.NewPCG(1, 2))
 	now := time.Unix(1_800_000_000, 0)
 	for i := range 20_000 {
@@ -31,6 +32,7 @@ func TestSavingInPartsEndsWithTheSameRecords(t *testing.T) {
 		}
 		fast.Observe(&e, now)
 		slow.Observe(&e, now)
+
 		fastDisk.save(fast)
 		if i%100 == 0 {
 			before := slow.Unsaved()
@@ -40,18 +42,23 @@ func TestSavingInPartsEndsWithTheSameRecords(t *testing.T) {
 			}
 		}
 	}
+
+	// The slow disk catches up.
 	for calls := 0; slow.Unsaved() > 0; calls++ {
 		if calls == 100 {
-			t.Fatalf("%d sources are unsaved after %d calls", slow.Unsaved(), calls)
+			t.Fatalf("%d sources are unsaved after %d calls, want none", slow.Unsaved(), calls)
 		}
 		slowDisk.saveSome(slow, limit)
 	}
+
 	for _, disk := range []memStore{fastDisk, slowDisk} {
 		maps.DeleteFunc(disk.current, func(key, _ string) bool { return key[0] == auxKeyPrefix })
 	}
 	// The history after the fixed part may differ, because the cache of histories forgets without saving.
 	sameScores := func(a, b string) bool { return a[:storedRecordSize] == b[:storedRecordSize] }
-	if len(fastDisk.current) != cfg.MaxSources || !maps.EqualFunc(fastDisk.current, slowDisk.current, sameScores) {
-		t.Errorf("the slow disk has %d sources and the fast one %d, want the same %d", len(slowDisk.current), len(fastDisk.current), cfg.MaxSources)
+	wantEqual(t, "number of sources on the fast disk", len(fastDisk.current), cfg.MaxSources)
+	if !maps.EqualFunc(fastDisk.current, slowDisk.current, sameScores) {
+		t.Errorf("the %d sources on the slow disk differ from those on the fast one, want the same",
+			len(slowDisk.current))
 	}
 }

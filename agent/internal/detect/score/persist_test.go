@@ -43,52 +43,52 @@ func (m memStore) load(t interface{ Fatalf(string, ...any) }, cfg Config) *Score
 	s := New(cfg)
 	for k, v := range m.legacy {
 		if err := s.LoadLegacy([]byte(k), []byte(v)); err != nil {
-			t.Fatalf("legacy record %x: %v", k, err)
+			t.Fatalf("LoadLegacy(%x): %v", k, err)
 		}
 	}
 	for k, v := range m.current {
 		if err := s.Load([]byte(k), []byte(v)); err != nil {
-			t.Fatalf("%x: %v", k, err)
+			t.Fatalf("Load(%x): %v", k, err)
 		}
 	}
 	for k, v := range m.legacy {
 		if err := s.LoadDetails([]byte(k), []byte(v)); err != nil {
-			t.Fatalf("details %x: %v", k, err)
+			t.Fatalf("LoadDetails(%x): %v", k, err)
 		}
 	}
 	return s
 }
 
 // restart saves the scorer's state and loads it into a new scorer.
-func (x *server) restart(t testing.TB) {
+func (srv *server) restart(t testing.TB) {
 	m := newMemStore()
-	m.save(x.Scorer)
-	x.Scorer = m.load(t, x.cfg)
+	m.save(srv.Scorer)
+	srv.Scorer = m.load(t, srv.cfg)
 }
 
 func TestLoginOfSameUserAfterLongPauseSurvivesRestart(t *testing.T) {
-	x := newServer()
+	srv := newServer()
 	m := newMemStore()
 	for range 2 {
-		x.wait(10 * day)
-		x.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: src, User: nameHash(1)})
-		m.save(x.Scorer)
+		srv.wait(10 * day)
+		srv.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: src, User: nameHash(1)})
+		m.save(srv.Scorer)
 	}
 
-	loaded := m.load(t, x.cfg)
-	if got := loaded.site.userCount(x.keys.sourceKey(src), unixSeconds(x.now)); got != 1 {
+	loaded := m.load(t, srv.cfg)
+	if got := loaded.site.userCount(srv.keys.sourceKey(src), unixSeconds(srv.now)); got != 1 {
 		t.Errorf("after a restart the source has %d users, want 1", got)
 	}
 }
 
 func TestMessageCountOfZeroSurvivesRestart(t *testing.T) {
-	x := newServer()
+	srv := newServer()
 	source := netip.MustParseAddr("198.51.100.7")
-	x.Observe(&maillog.Event{Kind: maillog.Delivered, Source: source, Time: x.now, Count: 1}, x.now)
-	x.CountMessage(&maillog.Event{Source: source, RevokesDelivery: true, Submission: true}) // leaves the credit
-	x.restart(t)
+	srv.Observe(&maillog.Event{Kind: maillog.Delivered, Source: source, Time: srv.now, Count: 1}, srv.now)
+	srv.CountMessage(&maillog.Event{Source: source, RevokesDelivery: true, Submission: true}) // leaves the credit
+	srv.restart(t)
 
-	if status, _ := x.Lookup(source, x.now); status.Evidence.Accepted != 0 {
+	if status, _ := srv.Lookup(source, srv.now); status.Evidence.Accepted != 0 {
 		t.Errorf("after a restart, the evidence shows %d accepted messages, want 0", status.Evidence.Accepted)
 	}
 }
@@ -110,8 +110,12 @@ func randomEvent(rnd *rand.Rand, now time.Time) maillog.Event {
 		PasswordUnchecked:      rnd.IntN(5) == 0,
 		Submission:             rnd.IntN(2) == 0,
 	}
+
 	if rnd.IntN(2) == 0 {
-		e.Kind = maillog.Kind(pick(int(maillog.UnknownRecipient), int(maillog.AuthFailure), int(maillog.Delivered), int(maillog.Recipient), int(maillog.AuthSuccess)))
+		common := []maillog.Kind{
+			maillog.UnknownRecipient, maillog.AuthFailure, maillog.Delivered, maillog.Recipient, maillog.AuthSuccess,
+		}
+		e.Kind = common[rnd.IntN(len(common))]
 	}
 	if rnd.IntN(5) == 0 {
 		e.Source = netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 7: byte(rnd.IntN(9))})
@@ -134,25 +138,32 @@ func TestRestartAndSeedDoNotAffectVerdicts(t *testing.T) {
 		cfg := seeded.cfg
 		cfg.Seed = 99
 		seeded.configure(cfg)
+
 		for i := range 1 + rnd.IntN(400) {
 			e := randomEvent(rnd, continuous.now)
-			for _, x := range []*server{continuous, restarted, seeded} {
-				if v, ok := x.Observe(&e, x.now); ok {
-					x.enforce(v)
-				}
+			for _, srv := range []*server{continuous, restarted, seeded} {
+				srv.enforceIf(srv.Observe(&e, srv.now))
 			}
+
 			n := len(continuous.blocks)
-			for what, x := range map[string]*server{"loaded": restarted, "seeded": seeded} {
-				if len(x.blocks) != n || n > 0 && !reflect.DeepEqual(x.blocks[n-1], continuous.blocks[n-1]) {
-					t.Fatalf("run %d, event %d: %+v\ncontinuous %+v\n%s   %+v", run, i, e, continuous.blocks[max(0, n-1):], what, x.blocks[max(0, n-1):])
+			for what, srv := range map[string]*server{"loaded": restarted, "seeded": seeded} {
+				if len(srv.blocks) != n {
+					t.Fatalf("run %d, event %d (%+v): the %s scorer has made %d blocks, want %d",
+						run, i, e, what, len(srv.blocks), n)
+				}
+				if n > 0 && !reflect.DeepEqual(srv.blocks[n-1], continuous.blocks[n-1]) {
+					t.Fatalf("run %d, event %d (%+v): the %s scorer made the block\n%+v\nwant\n%+v",
+						run, i, e, what, srv.blocks[n-1], continuous.blocks[n-1])
 				}
 			}
+
 			if rnd.IntN(10) == 0 {
 				m.save(restarted.Scorer)
 				if rnd.IntN(2) == 0 {
 					restarted.Scorer = m.load(t, restarted.cfg)
 				}
 			}
+
 			d := time.Duration([]int{0, 0, 1, 1, 30, 300, 3600, 300_000}[rnd.IntN(8)]) * time.Second
 			continuous.wait(d)
 			restarted.wait(d)
@@ -160,9 +171,10 @@ func TestRestartAndSeedDoNotAffectVerdicts(t *testing.T) {
 		}
 		verdicts += len(continuous.blocks)
 	}
+
 	t.Logf("%d verdicts", verdicts)
 	if verdicts < 100 {
-		t.Error("too few verdicts for a meaningful test")
+		t.Errorf("got %d verdicts, want at least 100 for a meaningful test", verdicts)
 	}
 }
 
@@ -172,24 +184,27 @@ func readLegacyRecords(t testing.TB) memStore {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	m := newMemStore()
 	for line := range strings.Lines(string(b)) {
-		var k, v []byte
-		if _, err := fmt.Sscanf(line, "%x %x", &k, &v); line[0] != '#' {
-			m.legacy[string(k)] = string(v)
-			if err != nil {
-				t.Fatalf("%q: %v", line, err)
-			}
+		if line[0] == '#' {
+			continue
 		}
+		var key, val string
+		if _, err := fmt.Sscanf(line, "%x %x", &key, &val); err != nil {
+			t.Fatalf("parse %q: %v", line, err)
+		}
+		m.legacy[key] = val
 	}
 	return m
 }
 
 // TestLoadLegacyRestoresScores checks that the senders and attackers recorded by release 0.1.0 are restored.
 func TestLoadLegacyRestoresScores(t *testing.T) {
-	x := newServer()
-	x.now = time.Date(2026, 3, 9, 22, 40, 40, 0, time.UTC)
-	x.Scorer = readLegacyRecords(t).load(t, x.cfg)
+	srv := newServer()
+	srv.now = time.Date(2026, 3, 9, 22, 40, 40, 0, time.UTC)
+	srv.Scorer = readLegacyRecords(t).load(t, srv.cfg)
+
 	for a, want := range map[string]struct {
 		accepted, logins uint32
 		repeat           int
@@ -204,25 +219,34 @@ func TestLoadLegacyRestoresScores(t *testing.T) {
 		"192.0.2.3":    {logins: 40, exemption: "5 or more users logged in"},
 		"2001:db8::1":  {accepted: 39, exemption: "it sent 10% or more"},
 	} {
-		acc, ok := x.Lookup(netip.MustParseAddr(a), x.now)
-		e := acc.Evidence
-		if !ok || e.Accepted != want.accepted || e.Logins != want.logins || acc.PriorBlocks != want.repeat || math.Round(e.Score) != want.points {
-			t.Errorf("%s: %+v", a, acc)
+		status, ok := srv.Lookup(netip.MustParseAddr(a), srv.now)
+		if !ok {
+			t.Errorf("Lookup(%s) found nothing, want a restored source", a)
+			continue
 		}
-		if why := x.CheckCollateral(acc.Prefix, block.ScopeAll, x.now); !strings.Contains(why, want.exemption) || (why == "") != (want.exemption == "") {
-			t.Errorf("%s: exemption reason %q", a, why)
+		wantEqual(t, a+": accepted messages", status.Evidence.Accepted, want.accepted)
+		wantEqual(t, a+": logins", status.Evidence.Logins, want.logins)
+		wantEqual(t, a+": prior blocks", status.PriorBlocks, want.repeat)
+		wantEqual(t, a+": score", math.Round(status.Evidence.Score), want.points)
+
+		why := srv.CheckCollateral(status.Prefix, block.ScopeAll, srv.now)
+		if !strings.Contains(why, want.exemption) || (why == "") != (want.exemption == "") {
+			t.Errorf("CheckCollateral(%s) = %q, want %q", a, why, want.exemption)
 		}
 	}
-	x.wait(48 * time.Hour)
-	x.offendFromEach(maillog.UnknownRecipient, 0, 5, func(int) netip.Addr {
+
+	// A source and a network that were blocked before offend again.
+	srv.wait(48 * time.Hour)
+	srv.offendFromEach(maillog.UnknownRecipient, 0, 5, func(int) netip.Addr {
 		return netip.MustParseAddr("198.51.100.1")
 	})
-	x.offendFromEach(maillog.UnknownRecipient, 0, 20, func(i int) netip.Addr {
+	srv.offendFromEach(maillog.UnknownRecipient, 0, 20, func(i int) netip.Addr {
 		return netip.AddrFrom4([4]byte{203, 0, 113, byte(i)})
 	})
-	if len(x.blocks) != 2 || x.blocks[0].PriorBlocks != 2 || x.blocks[1].PriorBlocks != 1 || x.blocks[1].Prefix.String() != "203.0.113.0/24" {
-		t.Errorf("%+v", x.blocks)
-	}
+	srv.wantBlocks(t, "after new offences", 2)
+	wantEqual(t, "prior blocks of the source", srv.blocks[0].PriorBlocks, 2)
+	wantEqual(t, "prior blocks of the network", srv.blocks[1].PriorBlocks, 1)
+	wantEqual(t, "blocked network", srv.blocks[1].Prefix.String(), "203.0.113.0/24")
 }
 
 // legacySourceKeys returns the keys of the sources and networks that are stored in the format of 0.1.0.
@@ -237,143 +261,164 @@ func (m memStore) legacySourceKeys() (keys []string) {
 
 // TestLegacyFormatIsNotWritten checks that credit and blocks are saved only in the current format.
 func TestLegacyFormatIsNotWritten(t *testing.T) {
-	x := newServer()
-	x.addBackgroundMail(300)
-	x.repeat(2, 73*time.Hour, func(int) { x.emit(maillog.UnknownRecipient, 20, 0) })
+	srv := newServer()
+	srv.addBackgroundMail(300)
+	srv.repeat(2, 73*time.Hour, func(int) { srv.emit(maillog.UnknownRecipient, 20, 0) })
+
 	m := newMemStore()
-	m.save(x.Scorer)
-	if keys := m.legacySourceKeys(); len(keys) > 0 || len(m.current) == 0 {
-		t.Errorf("%d records in the current format; in the old format: %x", len(m.current), keys)
+	m.save(srv.Scorer)
+	if keys := m.legacySourceKeys(); len(keys) > 0 {
+		t.Errorf("the records %x are saved in the old format, want none", keys)
+	}
+	if len(m.current) == 0 {
+		t.Error("no record is saved in the current format, want some")
 	}
 }
 
 // TestLegacyRecordIsDeletedOnChange checks that a 0.1.0 record stays until its source changes, and cannot undo that
 // change.
 func TestLegacyRecordIsDeletedOnChange(t *testing.T) {
-	x := newServer()
+	srv := newServer()
 	m := readLegacyRecords(t)
-	x.now = time.Date(2026, 3, 9, 22, 40, 40, 0, time.UTC)
-	x.Scorer = m.load(t, x.cfg)
+	srv.now = time.Date(2026, 3, 9, 22, 40, 40, 0, time.UTC)
+	srv.Scorer = m.load(t, srv.cfg)
+
 	before := len(m.legacySourceKeys())
 	unblocked := netip.MustParsePrefix("198.51.100.1/32")
-	x.Reset(unblocked)
-	m.save(x.Scorer)
-	if _, ok := m.legacy[string(x.keys.appendKey(nil, x.keys.sourceKey(unblocked.Addr())))]; ok || len(m.legacySourceKeys()) != before-1 {
-		t.Errorf("old record kept: %v; %d old records, want %d", ok, len(m.legacySourceKeys()), before-1)
+	srv.Reset(unblocked)
+	m.save(srv.Scorer)
+	key := srv.keys.appendKey(nil, srv.keys.sourceKey(unblocked.Addr()))
+	if _, ok := m.legacy[string(key)]; ok {
+		t.Errorf("after a reset, the old record of %s is still stored, want it deleted", unblocked)
 	}
-	x.Scorer = m.load(t, x.cfg)
-	if a, ok := x.Lookup(unblocked.Addr(), x.now); !ok || a.PriorBlocks != 0 {
-		t.Errorf("the source that was reset: %v, %+v", ok, a)
+	wantEqual(t, "number of old records", len(m.legacySourceKeys()), before-1)
+
+	srv.Scorer = m.load(t, srv.cfg)
+	if status, ok := srv.Lookup(unblocked.Addr(), srv.now); !ok || status.PriorBlocks != 0 {
+		t.Errorf("Lookup of the source that was reset = %+v, %t; want it found without prior blocks", status, ok)
 	}
-	if a, ok := x.Lookup(netip.MustParseAddr("192.0.2.1"), x.now); !ok || a.Evidence.Accepted != 250 {
-		t.Errorf("an unchanged source: %v, %+v", ok, a)
+	if status, ok := srv.Lookup(netip.MustParseAddr("192.0.2.1"), srv.now); !ok || status.Evidence.Accepted != 250 {
+		t.Errorf("Lookup of an unchanged source = %+v, %t; want it found with 250 messages", status, ok)
 	}
 }
 
 // TestEvictionDeletesLegacyRecords checks that evicted sources and networks are not restored from 0.1.0 records after a
 // restart.
 func TestEvictionDeletesLegacyRecords(t *testing.T) {
-	x := newServer()
+	srv := newServer()
 	m := readLegacyRecords(t)
-	x.now = time.Date(2026, 6, 1, 0, 0, 0, 0, time.UTC)
-	cfg := x.cfg
+	srv.now = time.Date(2026, 6, 1, 0, 0, 0, 0, time.UTC)
+	cfg := srv.cfg
 	cfg.MaxSources = 64
-	x.configure(cfg)
-	delete(m.legacy, "\xffw\x18\x00\x00\xff\xff\xc6\x33\x64\x00") // 198.51.100.0/24 was never blocked, so LoadLegacy ignores it
-	x.Scorer = m.load(t, x.cfg)
-	x.wait(365 * 24 * time.Hour) // the credit decays, so that newer senders can displace the old ones
+	srv.configure(cfg)
+	// 198.51.100.0/24 was never blocked, so LoadLegacy ignores it.
+	delete(m.legacy, "\xffw\x18\x00\x00\xff\xff\xc6\x33\x64\x00")
+	srv.Scorer = m.load(t, srv.cfg)
+
+	srv.wait(365 * day) // the credit decays, so that newer senders can displace the old ones
 	for i := range 200 {
-		x.deliver(netip.AddrFrom4([4]byte{12, byte(i), 0, 1}), 1)
+		srv.deliver(netip.AddrFrom4([4]byte{12, byte(i), 0, 1}), 1)
 	}
 	for i := range 1 << 16 { // each source is in a different /24
-		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, Source: netip.AddrFrom4([4]byte{11, byte(i >> 8), byte(i), 1})})
+		srv.observe(maillog.Event{Kind: maillog.UnknownRecipient, Source: clientAddr(i)})
 	}
-	m.save(x.Scorer)
+
+	m.save(srv.Scorer)
 	if keys := m.legacySourceKeys(); len(keys) > 0 {
-		t.Errorf("old records remain: %x", keys)
+		t.Errorf("after the eviction, the old records %x are still stored, want none", keys)
 	}
 }
 
 func TestSaveChangesWritesOnlyDirtyRecords(t *testing.T) {
-	x := newServer()
+	srv := newServer()
 	n := 0
 	count := func(_, _ []byte) { n++ }
+
 	for i := range 100 {
-		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, Source: hostIn24(i)})
+		srv.observe(maillog.Event{Kind: maillog.UnknownRecipient, Source: hostIn24(i)})
 	}
-	x.SaveChanges(math.MaxInt, count, count)
+	srv.SaveChanges(math.MaxInt, count, count)
 	if n != 201 { // 100 sources, their details and their network
 		t.Errorf("%d records saved for 100 sources, want 201", n)
 	}
+
 	n = 0
-	x.SaveChanges(math.MaxInt, count, count)
-	x.observe(maillog.Event{Kind: maillog.Connect, Source: hostIn24(1)})
-	x.SaveChanges(math.MaxInt, count, count)
-	if n != 0 || x.Unsaved() != 0 {
-		t.Errorf("%d records without a change", n)
-	}
-	x.observe(maillog.Event{Kind: maillog.SpamReject, Source: hostIn24(1)})
-	if x.Unsaved() != 1 {
-		t.Errorf("%d unsaved sources, want 1", x.Unsaved())
-	}
+	srv.SaveChanges(math.MaxInt, count, count)
+	srv.observe(maillog.Event{Kind: maillog.Connect, Source: hostIn24(1)})
+	srv.SaveChanges(math.MaxInt, count, count)
+	wantEqual(t, "records saved without a change", n, 0)
+	wantEqual(t, "Unsaved() without a change", srv.Unsaved(), 0)
+
+	srv.observe(maillog.Event{Kind: maillog.SpamReject, Source: hostIn24(1)})
+	wantEqual(t, "Unsaved() after an offence", srv.Unsaved(), 1)
 }
 
 // TestEvictionKeepsRegularSender checks that the table stays bounded, that evicted sources are deleted from the state
 // file, and that a regular sender survives a flood of unknown clients.
 func TestEvictionKeepsRegularSender(t *testing.T) {
-	x := newServer()
+	srv := newServer()
 	m := newMemStore()
-	cfg := x.cfg
+	cfg := srv.cfg
 	cfg.MaxSources = 500
-	x.configure(cfg)
+	srv.configure(cfg)
+
 	good := netip.MustParseAddr("192.0.2.1")
 	for i := range 20000 {
-		a := netip.AddrFrom4([4]byte{198, 18 + byte(i>>16), byte(i), byte(i >> 8)}) // spread out, so that no /24 is blocked
-		x.observe(maillog.Event{Kind: maillog.UnknownRecipient, Source: a})
+		// The sources are spread out, so that no /24 is blocked.
+		a := netip.AddrFrom4([4]byte{198, 18 + byte(i>>16), byte(i), byte(i >> 8)})
+		srv.observe(maillog.Event{Kind: maillog.UnknownRecipient, Source: a})
 		if i%400 == 0 {
-			x.deliver(good, i+1)
-			m.save(x.Scorer)
+			srv.deliver(good, i+1)
+			m.save(srv.Scorer)
 		}
-		if _, ok := x.Lookup(a, x.now); !ok || x.Len() > 500 {
-			t.Fatalf("after %d: %v, %d sources", i, ok, x.Len())
+
+		if _, ok := srv.Lookup(a, srv.now); !ok {
+			t.Fatalf("Lookup of the new source %d found nothing, want a record", i)
+		}
+		if srv.Len() > 500 {
+			t.Fatalf("after source %d, Len() = %d, want at most 500", i, srv.Len())
 		}
 		if i%3000 == 2999 {
-			x.Scorer = m.load(t, x.cfg)
+			srv.Scorer = m.load(t, srv.cfg)
 		}
 	}
-	m.save(x.Scorer)
-	if a, ok := x.Lookup(good, x.now); !ok || a.Evidence.Accepted != 50 {
-		t.Errorf("the sender: %v %+v", ok, a.Evidence)
+
+	m.save(srv.Scorer)
+	if status, ok := srv.Lookup(good, srv.now); !ok || status.Evidence.Accepted != 50 {
+		t.Errorf("Lookup of the regular sender = %+v, %t; want it found with 50 messages", status.Evidence, ok)
 	}
+
 	sources := 0
 	for k := range m.current {
 		if k[0] == auxKeyPrefix {
 			continue
 		}
 		sources++
-		if key, err := x.keys.parseKey([]byte(k)); err != nil {
-			t.Error(err)
-		} else if _, ok := x.sources.lookup(key); !ok {
-			t.Errorf("%x is in the store but not in the table", k)
+
+		key, err := srv.keys.parseKey([]byte(k))
+		if err != nil {
+			t.Fatalf("parseKey(%x): %v", k, err)
+		}
+		if _, ok := srv.sources.lookup(key); !ok {
+			t.Errorf("the evicted source %x is still stored, want it deleted", k)
 		}
 	}
-	if sources != 500 {
-		t.Errorf("%d sources in the store", sources)
-	}
+	wantEqual(t, "number of stored sources", sources, 500)
 }
 
 // FuzzLoad checks that loading an arbitrary record terminates and leaves the scorer usable.
 func FuzzLoad(f *testing.F) {
-	x := newServer()
+	srv := newServer()
 	rnd := rand.New(rand.NewPCG(1, 1))
 	for range 300 {
-		x.observe(randomEvent(rnd, x.now))
+		srv.observe(randomEvent(rnd, srv.now))
 	}
-	x.offendFromEach(maillog.UnknownRecipient, 0, 5, hostIn24)
-	x.SaveChanges(math.MaxInt, func(k, v []byte) { f.Add(false, k, v) }, func(k, v []byte) { f.Add(true, k, v) })
+	srv.offendFromEach(maillog.UnknownRecipient, 0, 5, hostIn24)
+	srv.SaveChanges(math.MaxInt, func(k, v []byte) { f.Add(false, k, v) }, func(k, v []byte) { f.Add(true, k, v) })
 	for k, v := range readLegacyRecords(f).legacy {
 		f.Add(true, []byte(k), []byte(v))
 	}
+
 	cfg := DefaultConfig()
 	cfg.MaxSources = 64
 	f.Fuzz(func(t *testing.T, old bool, k, v []byte) {
@@ -382,9 +427,11 @@ func FuzzLoad(f *testing.F) {
 		if old {
 			load = s.LoadLegacy
 		}
-		if err := load(k, v); err != nil && s.Len() > 0 {
-			t.Errorf("loading failed with %v, but added a source", err)
+		err := load(k, v)
+		if err != nil && s.Len() > 0 {
+			t.Errorf("loading failed with %v, but added a source; want none", err)
 		}
+
 		if old {
 			offender := newServer()
 			offender.configure(cfg)
@@ -392,6 +439,8 @@ func FuzzLoad(f *testing.F) {
 			offender.LoadDetails(k, v) // any value must leave the source usable
 			offender.login(1, false)
 		}
+
+		// The source can be scored and shown.
 		now := t0
 		source := src
 		if s.Len() > 0 {
@@ -399,25 +448,32 @@ func FuzzLoad(f *testing.F) {
 		}
 		for kind := range maillog.NumKinds {
 			v, ok := s.Observe(&maillog.Event{Kind: kind, Source: source, Count: 3, User: 7, OrigRecipient: 9}, now)
-			if ok && (!v.Until.After(now) || v.Until.Sub(now) > cfg.MaxBlockDuration) {
-				t.Errorf("blocked until %v", v.Until)
+			isPlausible := v.Until.After(now) && v.Until.Sub(now) <= cfg.MaxBlockDuration
+			if ok && !isPlausible {
+				t.Errorf("a block at %v lasts until %v, want at most %v", now, v.Until, cfg.MaxBlockDuration)
 			}
 		}
-		if a, ok := s.Lookup(source, now); !ok || !(a.Evidence.Score >= 0) || a.Evidence.Score > 1e7 {
-			t.Errorf("%v %+v", ok, a)
+
+		status, ok := s.Lookup(source, now)
+		isInRange := status.Evidence.Score >= 0 && status.Evidence.Score <= 1e7 // false for NaN
+		if !ok || !isInRange {
+			t.Errorf("Lookup(%s) = %+v, %t; want a score from 0 to 1e7", source, status, ok)
 		}
+
 		s.Notices(now)
 		s.Exemptions(now)
+
+		// What is saved can be loaded again.
 		again := New(cfg)
-		s.SaveChanges(math.MaxInt, func(k, v []byte) {
-			if err := again.Load(k, v); v != nil && err != nil {
-				t.Errorf("%x: %v", k, err)
+		loadWith := func(load func(k, v []byte) error) func(k, v []byte) {
+			return func(k, v []byte) {
+				err := load(k, v)
+				if v != nil && err != nil {
+					t.Errorf("loading the saved record %x: %v", k, err)
+				}
 			}
-		}, func(k, v []byte) {
-			if err := again.LoadLegacy(k, v); v != nil && err != nil {
-				t.Errorf("%x: %v", k, err)
-			}
-		})
+		}
+		s.SaveChanges(math.MaxInt, loadWith(again.Load), loadWith(again.LoadLegacy))
 		s.Reset(netip.PrefixFrom(source, source.BitLen()))
 	})
 }

@@ -19,23 +19,23 @@ import (
 
 func TestRecentSetHasExactlyItsKeys(t *testing.T) {
 	const keys = 20_000
-	x := newServer()
+	srv := newServer()
 	at := unixSeconds(t0)
 	for i := range keys {
-		x.site.logins.add(pairKey(nameHash(i), 1), at)
+		srv.site.logins.add(pairKey(nameHash(i), 1), at)
 	}
-	x.restart(t)
+	srv.restart(t)
 
 	for i := range 2 * keys {
-		if got, want := x.site.logins.has(pairKey(nameHash(i), 1), at), i < keys; got != want {
+		if got, want := srv.site.logins.has(pairKey(nameHash(i), 1), at), i < keys; got != want {
 			t.Fatalf("has(name %d) = %t, want %t", i, got, want)
 		}
 	}
-	if sameHash := pairKey(nameHash(7)^3<<32, 2); x.site.logins.has(sameHash, at) {
+	if sameHash := pairKey(nameHash(7)^3<<32, 2); srv.site.logins.has(sameHash, at) {
 		t.Error("the set has another pair with the hash of one of its keys, want only the pairs that were added")
 	}
-	if x.site.logins.len != keys {
-		t.Errorf("the set counts %d keys, want %d", x.site.logins.len, keys)
+	if srv.site.logins.len != keys {
+		t.Errorf("the set counts %d keys, want %d", srv.site.logins.len, keys)
 	}
 }
 
@@ -74,7 +74,7 @@ func TestRecentSetKeepsNoRecordsUntilItIsSaved(t *testing.T) {
 func TestRecentSetMatchesMapAcrossRestarts(t *testing.T) {
 	const keys = 3000
 	rnd := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
-	x := newServer()
+	srv := newServer()
 	m := newMemStore()
 	key := func(i int) recentKey { return pairKey(nameHash(i), uint32(i)) }
 	lastAdded := map[int]uint16{}
@@ -88,30 +88,30 @@ func TestRecentSetMatchesMapAcrossRestarts(t *testing.T) {
 		}
 		for range rnd.IntN(600) {
 			i := rnd.IntN(keys)
-			x.site.logins.add(key(i), addedAt)
+			srv.site.logins.add(key(i), addedAt)
 			lastAdded[i] = recentPeriod(at)
 		}
 
-		x.site.logins.expire(at)
+		srv.site.logins.expire(at)
 		maps.DeleteFunc(lastAdded, func(_ int, period uint16) bool { return period+1 < recentPeriod(at) })
-		m.save(x.Scorer)
+		m.save(srv.Scorer)
 		if rnd.IntN(2) == 0 {
-			x.Scorer = m.load(t, x.cfg)
+			srv.Scorer = m.load(t, srv.cfg)
 		}
 
 		for i := range keys {
 			_, want := lastAdded[i]
-			if got := x.site.logins.has(key(i), at); got != want {
+			if got := srv.site.logins.has(key(i), at); got != want {
 				t.Fatalf("step %d: has(key %d) = %t, want %t", step, i, got, want)
 			}
 		}
-		if got, want := x.site.logins.len, len(lastAdded); got != want {
+		if got, want := srv.site.logins.len, len(lastAdded); got != want {
 			t.Fatalf("step %d: the set counts %d keys, want %d", step, got, want)
 		}
 	}
 
-	x.site.logins.expire(at + 2*recentPeriodSeconds)
-	m.save(x.Scorer)
+	srv.site.logins.expire(at + 2*recentPeriodSeconds)
+	m.save(srv.Scorer)
 	if len(m.legacy) != 0 {
 		t.Errorf("the state file has %d records after all keys have expired, want none", len(m.legacy))
 	}
@@ -144,12 +144,12 @@ func TestFullRecentSetRenewsItsKeys(t *testing.T) {
 }
 
 func TestFullSetOfNetworksPreventsNetworkBlocks(t *testing.T) {
-	x := newServer()
-	x.site.legitimateNetworks.len = maxRecentKeys
-	x.deliver(hostIn24(200), 1)
+	srv := newServer()
+	srv.site.legitimateNetworks.len = maxRecentKeys
+	srv.deliver(hostIn24(200), 1)
 
-	x.offendFromEach(maillog.UnknownRecipient, 0, 20, hostIn24)
-	for _, v := range x.blocks {
+	srv.offendFromEach(maillog.UnknownRecipient, 0, 20, hostIn24)
+	for _, v := range srv.blocks {
 		if !v.Prefix.IsSingleIP() {
 			t.Errorf("%s is blocked, want no block of a network that may have delivered mail", v.Prefix)
 		}
@@ -169,6 +169,7 @@ func readRecordsOfRelease5(t *testing.T) memStore {
 		t.Fatal(err)
 	}
 	defer f.Close()
+
 	r, err := gzip.NewReader(f)
 	if err != nil {
 		t.Fatal(err)
@@ -192,25 +193,26 @@ func readRecordsOfRelease5(t *testing.T) memStore {
 
 func TestDataOfRelease5KeepsItsEffectUntilItExpires(t *testing.T) {
 	penalty := func(kind maillog.Kind, client string, name uint64) func(*server) float64 {
-		return func(x *server) float64 {
-			x.observe(maillog.Event{Kind: kind, Source: netip.MustParseAddr(client), User: name})
-			return x.LastPenalty()
+		return func(srv *server) float64 {
+			srv.observe(maillog.Event{Kind: kind, Source: netip.MustParseAddr(client), User: name})
+			return srv.LastPenalty()
 		}
 	}
-	networkBlocks := func(x *server) float64 {
-		x.repeat(20, 0, func(i int) {
-			x.observe(maillog.Event{Kind: maillog.AuthFailure, Source: netip.AddrFrom4([4]byte{192, 0, 2, byte(10 + i)}), User: nameHash(100 + i)})
+	networkBlocks := func(srv *server) float64 {
+		srv.repeat(20, 0, func(i int) {
+			from := netip.AddrFrom4([4]byte{192, 0, 2, byte(10 + i)})
+			srv.observe(maillog.Event{Kind: maillog.AuthFailure, Source: from, User: nameHash(100 + i)})
 		})
-		return float64(len(x.blocks))
+		return float64(len(srv.blocks))
 	}
-	officeExemptions := func(x *server) float64 {
-		if x.CheckCollateral(netip.MustParsePrefix("198.18.1.1/32"), block.ScopeAll, x.now) != "" {
+	officeExemptions := func(srv *server) float64 {
+		if srv.CheckCollateral(netip.MustParsePrefix("198.18.1.1/32"), block.ScopeAll, srv.now) != "" {
 			return 1
 		}
 		return 0
 	}
 
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name            string
 		measure         func(*server) float64
 		stored, expired float64
@@ -226,29 +228,29 @@ func TestDataOfRelease5KeepsItsEffectUntilItExpires(t *testing.T) {
 		{"network with mail", networkBlocks, 0, 1},
 		{"office", officeExemptions, 1, 0},
 	} {
-		for age, want := range map[time.Duration]float64{5 * day: c.stored, 31 * day: c.expired} {
-			x := newServer()
+		for age, want := range map[time.Duration]float64{5 * day: tt.stored, 31 * day: tt.expired} {
+			srv := newServer()
 			m := readRecordsOfRelease5(t)
-			x.now = t0.Add(age)
+			srv.now = t0.Add(age)
 			for range 2 { // the records must also outlast a run of this release
-				x.Scorer = m.load(t, x.cfg)
-				x.Expire(x.now)
-				m.save(x.Scorer)
+				srv.Scorer = m.load(t, srv.cfg)
+				srv.Expire(srv.now)
+				m.save(srv.Scorer)
 			}
 
-			if got := c.measure(x); got != want {
-				t.Errorf("%s, after %v: got %v, want %v", c.name, age, got, want)
+			if got := tt.measure(srv); got != want {
+				t.Errorf("%s, after %v: got %v, want %v", tt.name, age, got, want)
 			}
 		}
 	}
 }
 
 func TestExpiredBloomFiltersAreDeleted(t *testing.T) {
-	x := newServer()
+	srv := newServer()
 	m := readRecordsOfRelease5(t)
-	x.Scorer = m.load(t, x.cfg)
-	x.Expire(t0.Add(31 * day))
-	m.save(x.Scorer)
+	srv.Scorer = m.load(t, srv.cfg)
+	srv.Expire(t0.Add(31 * day))
+	m.save(srv.Scorer)
 
 	for key, val := range m.current {
 		if len(val) == 8*bloomChunkWords {

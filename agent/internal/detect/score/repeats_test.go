@@ -17,27 +17,35 @@ func TestThresholdsAreExact(t *testing.T) {
 	t.Parallel()
 	const clients = 3000
 	for kind, threshold := range map[maillog.Kind]int{maillog.UnknownRecipient: 10, maillog.AuthFailure: 7} {
-		x := newServer()
+		srv := newServer()
 		for i := range 5000 {
-			x.deliver(trustedAddr, i+1)
-			x.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: trustedAddr, User: nameHash(i + 1)})
+			srv.deliver(trustedAddr, i+1)
+			srv.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: trustedAddr, User: nameHash(i + 1)})
 		}
+
 		for name := range threshold {
 			if name == threshold/2 {
-				x.restart(t)
+				srv.restart(t)
 			}
+
 			for i := range 2 * clients {
 				e := maillog.Event{
 					Kind:   kind,
 					Source: clientAddr(i % clients),
 					User:   nameHash(1e6 + 100*(i%clients) + name),
-					Time:   x.now,
+					Time:   srv.now,
 				}
-				if kind == maillog.AuthFailure && x.IsNewLoginName(&e) != (i < clients) {
-					t.Fatalf("IsNewLoginName of name %d, attempt %d = %t", name, i, i >= clients)
+
+				if kind == maillog.AuthFailure {
+					if got, want := srv.IsNewLoginName(&e), i < clients; got != want {
+						t.Fatalf("IsNewLoginName of name %d, attempt %d = %t, want %t", name+1, i, got, want)
+					}
 				}
-				if _, got := x.Observe(&e, x.now); got != (name == threshold-1) {
-					t.Fatalf("%s: name %d of client %d caused a verdict: %t", kind, name+1, i%clients, got)
+
+				_, got := srv.Observe(&e, srv.now)
+				if want := name == threshold-1; got != want {
+					t.Fatalf("%s: name %d of client %d causes a verdict: %t, want %t",
+						kind, name+1, i%clients, got, want)
 				}
 			}
 		}
@@ -45,38 +53,38 @@ func TestThresholdsAreExact(t *testing.T) {
 }
 
 func TestRepeatsAreRecognizedWithoutCompleteList(t *testing.T) {
-	x := newServer()
-	x.repeat(60, time.Minute, func(i int) { x.deliver(src, i+1) })
-	x.repeat(40*50, time.Second, func(i int) { x.tryRecipient(1000 + i%50) })
-	if len(x.blocks)+len(x.exempted) > 0 {
-		t.Errorf("a sender that retries 50 deleted mailboxes was blocked: %s", x.explain())
+	srv := newServer()
+	srv.repeat(60, time.Minute, func(i int) { srv.deliver(src, i+1) })
+	srv.repeat(40*50, time.Second, func(i int) { srv.tryRecipient(1000 + i%50) })
+	if srv.verdicts() > 0 {
+		t.Errorf("a sender that retries 50 deleted mailboxes got a verdict, want none; evidence: %s", srv.explain())
 	}
 
-	x = newServer()
-	x.cfg.MaxSources = 4096
-	x.configure(x.cfg)
-	x.repeat(10, time.Minute, func(round int) {
-		x.repeat(5, 0, func(i int) {
-			x.tryRecipient(i + 1)
-			x.login(i+1, false)
+	srv = newServer()
+	srv.cfg.MaxSources = 4096
+	srv.configure(srv.cfg)
+
+	srv.repeat(10, time.Minute, func(round int) {
+		srv.repeat(5, 0, func(i int) {
+			srv.tryRecipient(i + 1)
+			srv.login(i+1, false)
 		})
-		for i := range 2 * x.sources.histories.capacity {
-			x.observe(maillog.Event{Kind: maillog.HeloReject, Source: clientAddr(i)})
+		for i := range 2 * srv.sources.histories.capacity {
+			srv.observe(maillog.Event{Kind: maillog.HeloReject, Source: clientAddr(i)})
 		}
 	})
-	if len(x.blocks) > 0 {
-		t.Errorf("a client whose history was replaced before each retry was blocked: %s", x.explain())
-	}
+	srv.wantBlocks(t, "after retries by a client whose history was replaced before each", 0)
 }
 
 func TestRepeatedMistakeOfKnownClientCountsOnlyIfRapid(t *testing.T) {
-	user := func(x *server) { x.login(1, true) }
-	sender := func(x *server) { x.repeat(120, time.Hour, func(int) { x.deliver(src, 1) }) }
-	neighbor := func(x *server) {
-		x.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: src.Next(), User: nameHash(2)})
+	user := func(srv *server) { srv.login(1, true) }
+	sender := func(srv *server) { srv.repeat(120, time.Hour, func(int) { srv.deliver(src, 1) }) }
+	neighbor := func(srv *server) {
+		srv.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: src.Next(), User: nameHash(2)})
 	}
 	failedLogin := maillog.Event{Kind: maillog.AuthFailure, User: nameHash(2)}
-	for name, c := range map[string]struct {
+
+	for name, tt := range map[string]struct {
 		setUp   func(*server)
 		mistake maillog.Event
 	}{
@@ -92,14 +100,24 @@ func TestRepeatedMistakeOfKnownClientCountsOnlyIfRapid(t *testing.T) {
 			connections int
 			pause       time.Duration
 			blocked     bool
-		}{{1, 10 * time.Second, false}, {4, time.Minute, false}, {20, time.Minute, false}, {40, time.Hour, false},
-			{1, 2 * time.Second, true}, {1, 9 * time.Second, true}, {30, 30 * time.Second, true}} {
-			x := newServer()
-			c.setUp(x)
-			x.repeat(200, pace.pause, func(int) { x.repeat(pace.connections, 0, func(int) { x.observe(c.mistake) }) })
-			if got := len(x.blocks)+len(x.exempted) > 0; got != pace.blocked {
+		}{
+			{1, 10 * time.Second, false},
+			{4, time.Minute, false},
+			{20, time.Minute, false},
+			{40, time.Hour, false},
+			{1, 2 * time.Second, true},
+			{1, 9 * time.Second, true},
+			{30, 30 * time.Second, true},
+		} {
+			srv := newServer()
+			tt.setUp(srv)
+			srv.repeat(200, pace.pause, func(int) {
+				srv.repeat(pace.connections, 0, func(int) { srv.observe(tt.mistake) })
+			})
+
+			if got := srv.verdicts() > 0; got != pace.blocked {
 				t.Errorf("%s, %d times every %v: blocked %t, want %t: %s",
-					name, pace.connections, pace.pause, got, pace.blocked, x.explain())
+					name, pace.connections, pace.pause, got, pace.blocked, srv.explain())
 			}
 		}
 	}
@@ -109,12 +127,13 @@ func TestNetworkCountsEachNameOnce(t *testing.T) {
 	for _, kind := range []maillog.Kind{maillog.UnknownRecipient, maillog.AuthFailure, maillog.RelayDenied} {
 		for _, host := range []func(int) netip.Addr{hostIn24, subnetIn56, subnetIn48} {
 			for names, want := range map[int]int{1: 0, 8: 0, 200: 1} {
-				x := newServer()
-				x.repeat(200, 5*time.Second, func(i int) {
-					x.observe(maillog.Event{Kind: kind, Source: host(i), User: nameHash(1 + i%names)})
+				srv := newServer()
+				srv.repeat(200, 5*time.Second, func(i int) {
+					srv.observe(maillog.Event{Kind: kind, Source: host(i), User: nameHash(1 + i%names)})
 				})
-				if len(x.blocks) != want {
-					t.Errorf("%s, %d names from the network of %s: %d blocks, want %d", kind, names, host(0), len(x.blocks), want)
+				if len(srv.blocks) != want {
+					t.Errorf("%s, %d names from the network of %s: %d blocks, want %d",
+						kind, names, host(0), len(srv.blocks), want)
 				}
 			}
 		}
@@ -122,18 +141,18 @@ func TestNetworkCountsEachNameOnce(t *testing.T) {
 }
 
 func TestNetworkEvidenceCountsDistinctLoginNames(t *testing.T) {
-	x := newServer()
-	x.repeat(20, time.Second, func(i int) {
-		x.observe(maillog.Event{Kind: maillog.AuthFailure, Source: hostIn24(i), User: nameHash(100 + i)})
-		x.observe(maillog.Event{Kind: maillog.AuthFailure, Source: hostIn24(i), User: nameHash(1)})
+	srv := newServer()
+	srv.repeat(20, time.Second, func(i int) {
+		srv.observe(maillog.Event{Kind: maillog.AuthFailure, Source: hostIn24(i), User: nameHash(100 + i)})
+		srv.observe(maillog.Event{Kind: maillog.AuthFailure, Source: hostIn24(i), User: nameHash(1)})
 	})
-	if e := x.blocks[0].Evidence; e.LoginNames != e.Offenders+1 {
-		t.Errorf("got %q, want one name for each host and one that all have tried", e.Describe())
+	if e := srv.blocks[0].Evidence; e.LoginNames != e.Offenders+1 {
+		t.Errorf("the evidence is %q, want one name for each host and one that all have tried", e.Describe())
 	}
 }
 
 func TestRelayAttemptsWithChangingSenders(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name                string
 		senders, recipients int
 		pause               time.Duration
@@ -145,29 +164,39 @@ func TestRelayAttemptsWithChangingSenders(t *testing.T) {
 		{"newsletter with a sender for each recipient", 60, 60, time.Second, false},
 		{"mailing list with a sender for each message", 60, 1, 3 * time.Minute, false},
 	} {
-		x := newServer()
-		x.repeat(60, c.pause, func(i int) {
-			sender := uint32(nameHash(1 + i%c.senders))
-			x.observe(maillog.Event{Kind: maillog.RelayDenied, User: addressAt(1, 1+i%c.recipients), Sender: sender})
+		srv := newServer()
+		srv.repeat(60, tt.pause, func(i int) {
+			sender := uint32(nameHash(1 + i%tt.senders))
+			srv.observe(maillog.Event{Kind: maillog.RelayDenied, User: addressAt(1, 1+i%tt.recipients), Sender: sender})
 		})
-		if got := len(x.blocks) > 0; got != c.blocked {
-			t.Errorf("%s: blocked %t, want %t: %s", c.name, got, c.blocked, x.explain())
+
+		if got := len(srv.blocks) > 0; got != tt.blocked {
+			t.Errorf("%s: blocked %t, want %t: %s", tt.name, got, tt.blocked, srv.explain())
 		}
 	}
 }
 
 func TestAcceptedMessagesExcuseSpamtraps(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		messages, traps int
 		blocked         bool
-	}{{39, 1, true}, {40, 1, false}, {79, 2, true}, {80, 2, false}, {400, 5, false}, {400, 6, true}} {
-		x := newServer()
-		x.repeat(c.messages, 3*time.Hour, func(int) { x.deliver(src, 1) })
-		x.repeat(3*c.traps, time.Minute, func(i int) {
-			x.observe(maillog.Event{Kind: maillog.Trap, User: nameHash(100 + i%c.traps)})
+	}{
+		{messages: 39, traps: 1, blocked: true},
+		{messages: 40, traps: 1, blocked: false},
+		{messages: 79, traps: 2, blocked: true},
+		{messages: 80, traps: 2, blocked: false},
+		{messages: 400, traps: 5, blocked: false},
+		{messages: 400, traps: 6, blocked: true},
+	} {
+		srv := newServer()
+		srv.repeat(tt.messages, 3*time.Hour, func(int) { srv.deliver(src, 1) })
+		srv.repeat(3*tt.traps, time.Minute, func(i int) {
+			srv.observe(maillog.Event{Kind: maillog.Trap, User: nameHash(100 + i%tt.traps)})
 		})
-		if got := len(x.blocks)+len(x.exempted) > 0; got != c.blocked {
-			t.Errorf("%d messages, %d spamtraps: blocked %t, want %t: %s", c.messages, c.traps, got, c.blocked, x.explain())
+
+		if got := srv.verdicts() > 0; got != tt.blocked {
+			t.Errorf("%d messages, %d spamtraps: blocked %t, want %t: %s",
+				tt.messages, tt.traps, got, tt.blocked, srv.explain())
 		}
 	}
 }

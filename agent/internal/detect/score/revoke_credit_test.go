@@ -19,9 +19,11 @@ func newLogReader() logReader {
 	return logReader{newServer(), maillog.New(maillog.Options{Recipients: true})}
 }
 
+// read parses the line that consists of tag and the formatted message.
 func (r logReader) read(tag, format string, a ...any) {
+	line := fmt.Appendf(nil, "%s mx1 %s%s", r.now.Format(time.RFC3339), tag, fmt.Sprintf(format, a...))
 	var e maillog.Event
-	if r.parser.Parse(fmt.Appendf(nil, "%s mx1 %s", r.now.Format(time.RFC3339), tag+fmt.Sprintf(format, a...)), r.now, &e) {
+	if r.parser.Parse(line, r.now, &e) {
 		r.observe(e)
 	}
 }
@@ -30,7 +32,7 @@ func (r logReader) read(tag, format string, a ...any) {
 // a message as received before the milter has seen its body.
 func TestMilterRejectRevokesCredit(t *testing.T) {
 	const spam = "reject=550 5.7.1 Blocked by SpamAssassin"
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name     string
 		messages int
 		every    time.Duration
@@ -59,20 +61,25 @@ func TestMilterRejectRevokesCredit(t *testing.T) {
 	} {
 		r := newLogReader()
 		r.addBackgroundMail(300)
-		r.repeat(c.messages, c.every, func(i int) {
+
+		r.repeat(tt.messages, tt.every, func(i int) {
 			const tag = "sm-mta[4711]: "
 			id := fmt.Sprintf("622A%06d012345", i)
-			r.read(tag, "%s: from=<s@example.com>, size=25, class=0, nrcpts=1, msgid=<%d@example.com>, proto=ESMTP, daemon=MTA-v4, relay=[%s]", id, i, src)
-			if end := c.end(i); end != "" {
+			r.read(tag, "%s: from=<s@example.com>, size=25, class=0, nrcpts=1, msgid=<%d@example.com>, "+
+				"proto=ESMTP, daemon=MTA-v4, relay=[%s]", id, i, src)
+			if end := tt.end(i); end != "" {
 				r.read(tag, "%s: Milter: data, %s", id, end)
 				r.read(tag, "%s: to=<user%d@example.org>, delay=00:00:00, pri=30025, stat=%s", id, i%9, end)
 			} else {
-				r.read(tag, "%s: to=<user%d@example.org>, delay=00:00:00, xdelay=00:00:00, mailer=local, pri=30493, dsn=2.0.0, stat=Sent", id, i%9)
+				r.read(tag, "%s: to=<user%d@example.org>, delay=00:00:00, xdelay=00:00:00, "+
+					"mailer=local, pri=30493, dsn=2.0.0, stat=Sent", id, i%9)
 			}
 		})
-		if len(r.blocks) > 0 != c.blocked || len(r.exempted) > 0 {
-			t.Errorf("%s: %s", c.name, r.explain())
+
+		if blocked := len(r.blocks) > 0; blocked != tt.blocked {
+			t.Errorf("%s: blocked %t, want %t; evidence: %s", tt.name, blocked, tt.blocked, r.explain())
 		}
+		wantEqual(t, tt.name+": number of exemptions", len(r.exempted), 0)
 	}
 }
 
@@ -83,23 +90,30 @@ func TestAfterQueueDiscardRevokesCredit(t *testing.T) {
 	r := newLogReader()
 	r.addBackgroundMail(300)
 	legitimate := netip.MustParseAddr("192.0.2.2")
-	const flight = 10
+	const inFlight = 10
+
 	r.repeat(200, time.Second, func(i int) {
 		for n, from := range []netip.Addr{src, legitimate} {
 			r.read("postfix/", "smtpd[7]: 4E%08d%d: client=unknown[%s]", i, n, from)
 			r.read("postfix/", "qmgr[7]: 4E%08d%d: from=<a@example.net>, size=1, nrcpt=1 (queue active)", i, n)
+
 			reply := "250 2.0.0 from MTA(smtp:[127.0.0.1]:10025): 250 2.0.0 Ok: queued as 4E0000000099"
 			if n == 0 {
 				reply = "250 2.7.0 Ok, discarded, id=00073-02 - spam"
 			} else if i%2 == 0 {
 				r.read("postfix/", "smtpd[7]: warning: non-SMTP command from unknown[%s]: Subject: x", from)
 			}
-			if old := i - flight; old >= 0 {
-				r.read("postfix/", "smtp[7]: 4E%08d%d: to=<user%d@example.org>, relay=127.0.0.1[127.0.0.1]:10024, delay=9, delays=1/0/0/8, dsn=2.0.0, status=sent (%s)", old, n, old, reply)
+
+			if old := i - inFlight; old >= 0 {
+				r.read("postfix/", "smtp[7]: 4E%08d%d: to=<user%d@example.org>, relay=127.0.0.1[127.0.0.1]:10024, "+
+					"delay=9, delays=1/0/0/8, dsn=2.0.0, status=sent (%s)", old, n, old, reply)
 			}
 		}
 	})
-	if len(r.blocks) != 1 || r.blocks[0].Prefix.Addr() != src || r.blocks[0].Since.Sub(t0) > 50*time.Second {
-		t.Errorf("%+v", r.blocks)
+
+	r.wantBlocks(t, "after 200 messages from each source", 1)
+	wantEqual(t, "blocked address", r.blocks[0].Prefix.Addr(), src)
+	if delay := r.blocks[0].Since.Sub(t0); delay > 50*time.Second {
+		t.Errorf("the source is blocked after %v, want at most 50s", delay)
 	}
 }

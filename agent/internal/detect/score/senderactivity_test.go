@@ -14,8 +14,11 @@ func TestWasFirstOfDay(t *testing.T) {
 	s := New(DefaultConfig())
 	src := netip.MustParseAddr("192.0.2.1")
 	today := time.Date(2026, 12, 20, 10, 0, 0, 0, time.UTC)
-	see := func(e maillog.Event, day, hour int, live bool) bool {
-		e.Source, e.Time = src, today.Add(time.Duration(24*day+hour)*time.Hour)
+
+	// isFirst observes an event at an offset from today. It is read today if live is true, and otherwise at once.
+	isFirst := func(e maillog.Event, day, hour int, live bool) bool {
+		e.Source = src
+		e.Time = today.Add(time.Duration(24*day+hour) * time.Hour)
 		now := today
 		if !live {
 			now = e.Time
@@ -23,32 +26,46 @@ func TestWasFirstOfDay(t *testing.T) {
 		s.Observe(&e, now)
 		return s.WasFirstOfDay()
 	}
+
 	mail := maillog.Event{Kind: maillog.Delivered}
-	refused := maillog.Event{Kind: maillog.UnknownRecipient}
+	rejected := maillog.Event{Kind: maillog.UnknownRecipient}
 	login := func(user uint64) maillog.Event { return maillog.Event{Kind: maillog.AuthSuccess, User: user << 56} }
-	for i, c := range []struct {
+	for i, tt := range []struct {
 		e     maillog.Event
 		day   int
 		hour  int
 		live  bool
 		first bool
 	}{
-		{mail, -9, 0, false, true}, {mail, -9, 1, false, false}, {mail, -8, 0, false, true},
-		{mail, -9, 2, false, true}, {mail, -9, 3, false, false}, // an older log file starts here
-		{login(1), -2, 0, true, true}, {login(1), -2, 1, true, false}, {login(2), -2, 1, true, true}, {mail, -2, 2, true, true},
-		{mail, -5, 0, true, true}, {mail, -2, 3, true, false}, {login(1), 0, -1, true, true}, {mail, 0, 0, true, true},
+		{mail, -9, 0, false, true},
+		{mail, -9, 1, false, false},
+		{mail, -8, 0, false, true},
+
+		// An older log file starts here.
+		{mail, -9, 2, false, true},
+		{mail, -9, 3, false, false},
+
+		{login(1), -2, 0, true, true},
+		{login(1), -2, 1, true, false},
+		{login(2), -2, 1, true, true},
+		{mail, -2, 2, true, true},
+		{mail, -5, 0, true, true},
+		{mail, -2, 3, true, false},
+		{login(1), 0, -1, true, true},
+		{mail, 0, 0, true, true},
 	} {
-		if got := see(c.e, c.day, c.hour, c.live); got != c.first {
-			t.Errorf("event %d: first %v, want %v", i, got, c.first)
+		if got := isFirst(tt.e, tt.day, tt.hour, tt.live); got != tt.first {
+			t.Errorf("event %d: WasFirstOfDay() = %t, want %t", i, got, tt.first)
 		}
 	}
-	see(refused, 1, 0, false)
-	if !see(mail, 1, 1, false) {
-		t.Error("the first message of a day is not flagged after an offence")
+
+	isFirst(rejected, 1, 0, false)
+	if !isFirst(mail, 1, 1, false) {
+		t.Error("first message of a day that began with an offence: WasFirstOfDay() = false, want true")
 	}
-	spam := maillog.Event{Kind: maillog.SpamReject, RevokesDelivery: true}
-	see(spam, 1, 2, false)
-	if !see(mail, 1, 3, false) {
-		t.Error("the message after a revoked one is not flagged as the first")
+
+	isFirst(maillog.Event{Kind: maillog.SpamReject, RevokesDelivery: true}, 1, 2, false)
+	if !isFirst(mail, 1, 3, false) {
+		t.Error("message after a revoked one: WasFirstOfDay() = false, want true")
 	}
 }

@@ -2,12 +2,13 @@ package score
 
 import (
 	"encoding/hex"
-	"fmt"
 	"reflect"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 	"pgregory.net/rapid"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -15,60 +16,88 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// replicate returns a summary as a peer receives it.
+func replicate(t *testing.T, sm Summary) Summary {
+	t.Helper()
+	encoded := sm.Encode()
+	decoded, err := DecodeSummary(encoded)
+	if err != nil {
+		t.Fatalf("DecodeSummary(%x): %v", string(encoded), err)
+	}
+	return decoded
+}
+
 // TestSummaryMatchesEvidence checks that the summary replicated to peers has the same category, points and rules as the
 // original evidence.
 func TestSummaryMatchesEvidence(t *testing.T) {
-	for _, c := range []struct {
-		name, short, words, reason string
-		run                        func(x *server)
+	for _, tt := range []struct {
+		name    string
+		run     func(srv *server)
+		encoded string // in hexadecimal; not checked if empty
+		text    string
+		reason  string
 	}{
-		{"dictionary attack", "00020a", "dictionary attack, 100 points: 10 unknown recipients [unknown-recipient] +100", "unknown-recipient 10x", func(x *server) {
-			x.emit(maillog.UnknownRecipient, 11, time.Second)
-		}},
-		{"listed", "09091300c801", "spam, 100 points: DNSBL listing [listed] +100", "listed", func(x *server) {
-			x.enforceIf(x.ObserveListing(src, 100, "bl.example.net", x.now))
-		}},
-		{"relay attempts and points from peers", "", "protocol violations, 110 points: 4 relay attempts [relay] +60, reports from peers [elsewhere] +50", "relay 4x, elsewhere", func(x *server) {
-			x.emit(maillog.RelayDenied, 4, 0)
-			x.enforceIf(x.SetPeerScore(src, 50, 0, x.now))
-		}},
+		{
+			name:    "dictionary attack",
+			run:     func(srv *server) { srv.emit(maillog.UnknownRecipient, 11, time.Second) },
+			encoded: "00020a",
+			text:    "dictionary attack, 100 points: 10 unknown recipients [unknown-recipient] +100",
+			reason:  "unknown-recipient 10x",
+		},
+		{
+			name:    "listed",
+			run:     func(srv *server) { srv.enforceIf(srv.ObserveListing(src, 100, "bl.example.net", srv.now)) },
+			encoded: "09091300c801",
+			text:    "spam, 100 points: DNSBL listing [listed] +100",
+			reason:  "listed",
+		},
+		{
+			name: "relay attempts and points from peers",
+			run: func(srv *server) {
+				srv.emit(maillog.RelayDenied, 4, 0)
+				srv.enforceIf(srv.SetPeerScore(src, 50, 0, srv.now))
+			},
+			text:   "protocol violations, 110 points: 4 relay attempts [relay] +60, reports from peers [elsewhere] +50",
+			reason: "relay 4x, elsewhere",
+		},
 	} {
-		x := newServer()
-		x.addBackgroundMail(300)
-		c.run(x)
-		if len(x.blocks) != 1 {
-			t.Errorf("%s: %d blocks: %s", c.name, len(x.blocks), x.explain())
-			continue
-		}
-		e := &x.blocks[0].Evidence
-		e.ListNumbers = []uint16{9}
-		g := e.Summary()
-		short := g.Encode()
-		read, err := DecodeSummary(short)
-		if err != nil || read.Describe() != c.words || read.Reason() != c.reason || e.Reason() != c.reason {
-			t.Errorf("%s: %x decodes to %q (reason %q, original reason %q), error %v; the breakdown is %q", c.name, string(short), read.Describe(), read.Reason(), e.Reason(), err, e.Breakdowns()[0].Describe())
-		}
-		if c.short != "" && hex.EncodeToString([]byte(short)) != c.short {
-			t.Errorf("%s: %x, want %s", c.name, string(short), c.short)
-		}
+		t.Run(tt.name, func(t *testing.T) {
+			srv := newServer()
+			srv.addBackgroundMail(300)
+			tt.run(srv)
+			srv.wantBlocks(t, "after the attack", 1)
+
+			evidence := &srv.blocks[0].Evidence
+			evidence.ListNumbers = []uint16{9}
+			wantEqual(t, "original reason", evidence.Reason(), tt.reason)
+
+			summary := evidence.Summary()
+			if tt.encoded != "" {
+				wantEqual(t, "encoded summary", hex.EncodeToString([]byte(summary.Encode())), tt.encoded)
+			}
+
+			replicated := replicate(t, summary)
+			wantEqual(t, "replicated text", replicated.Describe(), tt.text)
+			wantEqual(t, "replicated reason", replicated.Reason(), tt.reason)
+		})
 	}
-	for want, g := range map[string]Summary{
-		"failed login to an account under distributed brute force from about 300 IP addresses": {BruteForceSources: 300}, "7 offending hosts or subnets in this network": {Offenders: 7},
-	} {
-		if read, err := DecodeSummary(g.Encode()); err != nil || read.Describe() != want {
-			t.Errorf("%+v: %q, %v", g, read.Describe(), err)
-		}
-	}
+
+	bruteForce := replicate(t, Summary{BruteForceSources: 300})
+	wantEqual(t, "replicated text", bruteForce.Describe(),
+		"failed login to an account under distributed brute force from about 300 IP addresses")
+
+	network := replicate(t, Summary{Offenders: 7})
+	wantEqual(t, "replicated text", network.Describe(), "7 offending hosts or subnets in this network")
 }
 
 // TestEncodedSummaryFitsSizeLimit checks that any summary fits the size limit, and that it is marked as truncated if
 // rules are omitted.
 func TestEncodedSummaryFitsSizeLimit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		g := Summary{
-			Category: rules.Category(rapid.IntRange(0, int(rules.NumCategories)-1).Draw(t, "charge")),
+		summary := Summary{
+			Category: rules.Category(rapid.IntRange(0, int(rules.NumCategories)-1).Draw(t, "category")),
 			Points:   rapid.IntRange(1, 5000).Draw(t, "points"),
-			Initial:  rapid.IntRange(-5000, 5000).Draw(t, "before"),
+			Initial:  rapid.IntRange(-5000, 5000).Draw(t, "initial"),
 			Lists:    rapid.SliceOfN(rapid.Uint16Min(1), 0, maxSummaryLists).Draw(t, "lists"),
 		}
 		for range rapid.IntRange(0, 12).Draw(t, "rules") {
@@ -76,45 +105,68 @@ func TestEncodedSummaryFitsSizeLimit(t *testing.T) {
 				Rule:  rules.Rule(rapid.IntRange(1, int(rules.Count)-1).Draw(t, "rule")),
 				Times: rapid.IntRange(0, 65535).Draw(t, "times"),
 			}
-			r.Points = r.defaultPoints(g.Category)
+			r.Points = r.defaultPoints(summary.Category)
 			if rapid.Bool().Draw(t, "unusual") {
 				r.Points = rapid.IntRange(-10_000, 10_000).Draw(t, "of rule")
 			}
-			g.Rules = append(g.Rules, r)
+			summary.Rules = append(summary.Rules, r)
 		}
-		short := g.Encode()
-		read, err := DecodeSummary(short)
-		if err != nil || len(short) > block.MaxGrounds {
-			t.Fatalf("%x: %v", string(short), err)
+
+		encoded := summary.Encode()
+		if len(encoded) > block.MaxGrounds {
+			t.Fatalf("Encode returned %d bytes, want at most %d", len(encoded), block.MaxGrounds)
 		}
-		if n := len(read.Rules); read.Truncated != (n < len(g.Rules)) || n < min(1, len(g.Rules)) {
-			t.Fatalf("decoded %d of %d rules, truncated: %v", n, len(g.Rules), read.Truncated)
-		} else if g.Rules, g.Truncated = g.Rules[:n], read.Truncated; fmt.Sprint(g) != fmt.Sprint(read) {
-			t.Fatalf("%+v became %+v", g, read)
+		got, err := DecodeSummary(encoded)
+		if err != nil {
+			t.Fatalf("DecodeSummary(%x): %v", string(encoded), err)
+		}
+
+		kept := len(got.Rules)
+		if kept == 0 && len(summary.Rules) > 0 {
+			t.Fatalf("none of %d rules is kept, want at least one", len(summary.Rules))
+		}
+
+		want := summary
+		want.Rules = summary.Rules[:kept]
+		want.Truncated = kept < len(summary.Rules)
+		if diff := cmp.Diff(want, got, cmpopts.EquateEmpty()); diff != "" {
+			t.Fatalf("DecodeSummary(%x) mismatch (-want +got):\n%s", string(encoded), diff)
 		}
 	})
 }
 
 // FuzzGrounds checks that an arbitrary summary from a peer can neither cause a panic nor inject text.
 func FuzzGrounds(f *testing.F) {
-	for _, g := range []Summary{{BruteForceSources: 3}, {Offenders: 4}, {Points: 100, Initial: -3, Lists: []uint16{1, 40_000}, Rules: []SummaryRule{{rules.UnknownRecipient, 10, 100}, {rules.Spamtrap, 1, 7}}}} {
-		f.Add(string(g.Encode()))
+	for _, summary := range []Summary{
+		{BruteForceSources: 3},
+		{Offenders: 4},
+		{
+			Points:  100,
+			Initial: -3,
+			Lists:   []uint16{1, 40_000},
+			Rules:   []SummaryRule{{rules.UnknownRecipient, 10, 100}, {rules.Spamtrap, 1, 7}},
+		},
+	} {
+		f.Add(string(summary.Encode()))
 	}
-	f.Fuzz(func(t *testing.T, s string) {
-		if len(s) > block.MaxGrounds {
+
+	f.Fuzz(func(t *testing.T, encoded string) {
+		if len(encoded) > block.MaxGrounds {
 			return
 		}
-		g, err := DecodeSummary(block.Grounds(s))
+
+		summary, err := DecodeSummary(block.Grounds(encoded))
 		if err != nil {
-			if !reflect.DeepEqual(g, Summary{}) {
-				t.Fatalf("DecodeSummary returned %+v together with an error", g)
+			if !reflect.DeepEqual(summary, Summary{}) {
+				t.Fatalf("DecodeSummary(%x) = %+v, %v; want a zero summary with the error", encoded, summary, err)
 			}
 			return
 		}
-		for _, words := range []string{g.Describe(), g.Reason()} {
+
+		for _, words := range []string{summary.Describe(), summary.Reason()} {
 			unexpected := strings.Trim(strings.ToLower(words), "abcdefghijklmnopqrstuvwxyz0123456789-+,:[] ")
 			if unexpected != "" || len(words) > 50*block.MaxGrounds { // a rule takes two bytes, and under 100 as text
-				t.Fatalf("%x is %q", s, words)
+				t.Fatalf("the summary %x is described as %q, want a short text of plain characters", encoded, words)
 			}
 		}
 	})
