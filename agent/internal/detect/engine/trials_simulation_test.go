@@ -12,16 +12,17 @@ import (
 // limitations.
 
 // open ends the client's connections and tries to open n new ones. It returns how many reach the server.
-func (x *fixture) open(service maillog.Service, n int) int {
-	x.disconnect()
-	if !x.isBlocked(client) {
+func (f *fixture) open(service maillog.Service, n int) int {
+	f.disconnect()
+	if !f.isBlocked(client) {
 		return n
 	}
+
 	for opened := range n {
-		x.sourcePort = x.sourcePort%60000 + 1
-		attempt := Attempt{Connection: smtpConnection(client, x.sourcePort), IsOpen: true}
+		f.sourcePort = f.sourcePort%60000 + 1
+		attempt := Attempt{Connection: smtpConnection(client, f.sourcePort), IsOpen: true}
 		attempt.Service = service
-		if x.step(attempt).Trials.Grants[0].Duration == 0 {
+		if f.step(attempt).Trials.Grants[0].Duration == 0 {
 			return opened
 		}
 	}
@@ -29,16 +30,13 @@ func (x *fixture) open(service maillog.Service, n int) int {
 }
 
 // session makes one connection for one event, and reports whether it has reached the server.
-func (x *fixture) session(service maillog.Service, kind maillog.Kind, name uint64) bool {
-	if x.open(service, 1) == 0 {
+func (f *fixture) session(service maillog.Service, kind maillog.Kind, name uint64) bool {
+	if f.open(service, 1) == 0 {
 		return false
 	}
-	x.logName(kind, client, name)
+	f.logName(kind, client, name)
 	return true
 }
-
-// nthName returns the name of the nth call of fixture.log.
-func nthName(n int) uint64 { return uint64(n) * 0x9e3779b97f4a7c15 }
 
 // A guesser tries to open its connections at an interval, and makes all guesses before the agent can react.
 type guesser struct {
@@ -52,7 +50,8 @@ type guesser struct {
 // run returns the number of guesses during the first block.
 func (g guesser) run(t *testing.T) (guesses int) {
 	kind := maillog.AuthFailure
-	lines, attemptsPerLine := 1, 1 // of one connection
+	lines := 1 // of one connection
+	attemptsPerLine := 1
 	switch g.service {
 	case maillog.ServiceMX:
 		kind = maillog.UnknownRecipient
@@ -61,17 +60,24 @@ func (g guesser) run(t *testing.T) (guesses int) {
 		attemptsPerLine = 4 // Dovecot's delays allow no more in 30 seconds
 	}
 
-	x := newTrialFixture(t, g.past, kind)
-	for end := x.probation().Until; x.now.Before(end); x.wait(g.interval) {
-		if g.proof != maillog.None && x.isBlocked(client) {
-			x.session(g.service, g.proof, ownName)
+	f := newTrialFixture(t, g.past, kind)
+	for end := f.probation().Until; f.now.Before(end); f.wait(g.interval) {
+		if g.proof != maillog.None && f.isBlocked(client) {
+			f.session(g.service, g.proof, ownName)
 			continue
 		}
-		for range lines * x.open(g.service, g.connections) {
+
+		for range lines * f.open(g.service, g.connections) {
 			if !g.hasOneName {
-				x.recipients += nthName(1)
+				f.names++
 			}
-			x.step(Event{&maillog.Event{Kind: kind, Source: addr(client), Time: x.now, Count: attemptsPerLine, User: x.recipients}})
+			f.step(Event{&maillog.Event{
+				Kind:   kind,
+				Source: addr(client),
+				Time:   f.now,
+				Count:  attemptsPerLine,
+				User:   nthName(f.names),
+			}})
 			guesses += attemptsPerLine
 		}
 	}
@@ -81,7 +87,9 @@ func (g guesser) run(t *testing.T) (guesses int) {
 func TestGuessesInThreeDays(t *testing.T) {
 	const mx, submission, imap = maillog.ServiceMX, maillog.ServiceSubmission, maillog.ServiceMailbox
 	const login, mail = maillog.AuthSuccess, maillog.Delivered
-	for _, c := range []struct {
+	intervalByConnections := map[int]time.Duration{50: 40 * time.Second, 5: time.Minute, 1: 16 * time.Minute}
+
+	for _, tt := range []struct {
 		name string
 		guesser
 		max int
@@ -97,55 +105,59 @@ func TestGuessesInThreeDays(t *testing.T) {
 		{"recipients with a valid one", guesser{service: mx, proof: mail}, 4050},
 		{"recipients with a valid one and earlier mail", guesser{service: mx, past: mail, proof: mail}, 4050},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(tt.name, func(t *testing.T) {
 			most := 0
-			for connections, interval := range map[int]time.Duration{50: 40 * time.Second, 5: time.Minute, 1: 16 * time.Minute} {
-				c.connections = connections
-				c.interval = interval
-				most = max(most, c.run(t))
+			for connections, interval := range intervalByConnections {
+				tt.connections = connections
+				tt.interval = interval
+				most = max(most, tt.run(t))
 			}
+
 			t.Logf("%d guesses", most)
-			if most == 0 || most > c.max {
-				t.Errorf("%d guesses, want 1 to %d", most, c.max)
+			if most == 0 || most > tt.max {
+				t.Errorf("%d guesses, want 1 to %d", most, tt.max)
 			}
 		})
 	}
 }
 
 // wantLiftWithin calls retry at an interval until the client's block is lifted.
-func (x *fixture) wantLiftWithin(limit, interval time.Duration, retry func()) {
-	x.t.Helper()
-	since := x.probation().Since
-	for retry(); x.isBlocked(client); retry() {
-		x.wait(interval)
-		if x.now.Sub(since) > limit {
-			x.t.Fatalf("the block is not lifted within %s: %+v", limit, x.probation().Status)
+func (f *fixture) wantLiftWithin(limit, interval time.Duration, retry func()) {
+	f.t.Helper()
+	since := f.probation().Since
+	for retry(); f.isBlocked(client); retry() {
+		f.wait(interval)
+		if f.now.Sub(since) > limit {
+			f.t.Fatalf("the block is not lifted within %s: %+v", limit, f.probation().Status)
 		}
 	}
-	x.t.Logf("lifted after %s", x.now.Sub(since))
+	f.t.Logf("lifted after %s", f.now.Sub(since))
 }
 
 func TestQueueWithStaleMessagesFirst(t *testing.T) {
-	for stale, limit := range map[int]time.Duration{30: 45 * time.Minute, 60: 105 * time.Minute, 100: 465 * time.Minute} {
+	limits := map[int]time.Duration{30: 45 * time.Minute, 60: 105 * time.Minute, 100: 465 * time.Minute}
+	for stale, limit := range limits {
 		for _, code := range []int{550, 450} {
 			t.Run(fmt.Sprintf("%d messages get %d", stale, code), func(t *testing.T) {
-				x := newTrialFixture(t, maillog.None, maillog.UnknownRecipient)
+				f := newTrialFixture(t, maillog.None, maillog.UnknownRecipient)
 				rejected := 10 // before the block
 				runQueue := func() {
 					if code == 450 {
 						rejected = 0
 					}
-					for rejected < stale && x.session(maillog.ServiceMX, maillog.UnknownRecipient, nthName(rejected+1)) {
-						rejected++
+					for ; rejected < stale; rejected++ {
+						if !f.session(maillog.ServiceMX, maillog.UnknownRecipient, nthName(rejected+1)) {
+							break
+						}
 					}
-					x.session(maillog.ServiceMX, maillog.Delivered, ownName)
+					f.session(maillog.ServiceMX, maillog.Delivered, ownName)
 				}
-				x.wantLiftWithin(limit, 5*time.Minute, runQueue)
+				f.wantLiftWithin(limit, 5*time.Minute, runQueue)
 
 				for range 100 {
-					x.wait(30 * time.Minute)
+					f.wait(30 * time.Minute)
 					runQueue()
-					x.wantBlocked(client, false)
+					f.wantBlocked(client, false)
 				}
 			})
 		}
@@ -153,10 +165,10 @@ func TestQueueWithStaleMessagesFirst(t *testing.T) {
 }
 
 func TestGreylistedSenderPassesItsFirstTrial(t *testing.T) {
-	x := newTrialFixture(t, maillog.None, maillog.UnknownRecipient)
+	f := newTrialFixture(t, maillog.None, maillog.UnknownRecipient)
 	replies := []maillog.Kind{maillog.Greylisted, maillog.Greylisted, maillog.Delivered}
-	x.wantLiftWithin(35*time.Minute, 10*time.Minute, func() {
-		if x.session(maillog.ServiceMX, replies[0], ownName) {
+	f.wantLiftWithin(35*time.Minute, 10*time.Minute, func() {
+		if f.session(maillog.ServiceMX, replies[0], ownName) {
 			replies = replies[1:]
 		}
 	})
@@ -164,41 +176,48 @@ func TestGreylistedSenderPassesItsFirstTrial(t *testing.T) {
 
 // One PC polls 11 deleted mailboxes every minute, and a colleague logs in after its fifth round.
 func TestOfficeWithAFailingDevicePassesItsFirstTrial(t *testing.T) {
-	x := newTrialFixture(t, maillog.AuthSuccess, maillog.AuthFailure)
+	f := newTrialFixture(t, maillog.AuthSuccess, maillog.AuthFailure)
 	rounds := 0
-	x.wantLiftWithin(20*time.Minute, time.Minute, func() {
+	f.wantLiftWithin(20*time.Minute, time.Minute, func() {
 		for i := range 11 {
-			x.session(maillog.ServiceMailbox, maillog.AuthFailure, nthName(i+1))
+			f.session(maillog.ServiceMailbox, maillog.AuthFailure, nthName(i+1))
 		}
 		rounds++
 		if rounds%5 == 0 {
-			x.session(maillog.ServiceMailbox, maillog.AuthSuccess, ownName)
+			f.session(maillog.ServiceMailbox, maillog.AuthSuccess, ownName)
 		}
 	})
 }
 
 // A colleague polls every five minutes, and the device fails at a fixed interval all day.
 func TestShareOfADayInWhichAnOfficeCanLogIn(t *testing.T) {
-	for _, c := range []struct{ mailboxes, seconds, minPercent int }{{11, 60, 98}, {11, 20, 98}, {1, 60, 98}, {1, 5, 15}} {
-		x := newTrialFixture(t, maillog.AuthSuccess, maillog.AuthFailure)
+	for _, tt := range []struct{ mailboxes, seconds, minPercent int }{
+		{mailboxes: 11, seconds: 60, minPercent: 98},
+		{mailboxes: 11, seconds: 20, minPercent: 98},
+		{mailboxes: 1, seconds: 60, minPercent: 98},
+		{mailboxes: 1, seconds: 5, minPercent: 15},
+	} {
+		f := newTrialFixture(t, maillog.AuthSuccess, maillog.AuthFailure)
 		var usable time.Duration
 		for second := 15 * 60; second < 24*3600; second += 5 {
-			for i := 0; second%c.seconds == 0 && i < c.mailboxes; i++ {
-				x.session(maillog.ServiceMailbox, maillog.AuthFailure, nthName(i+1))
+			for i := 0; second%tt.seconds == 0 && i < tt.mailboxes; i++ {
+				f.session(maillog.ServiceMailbox, maillog.AuthFailure, nthName(i+1))
 			}
 			if second%300 == 150 {
-				x.session(maillog.ServiceMailbox, maillog.AuthSuccess, ownName)
+				f.session(maillog.ServiceMailbox, maillog.AuthSuccess, ownName)
 			}
-			if !x.isBlocked(client) || x.IsTrialDue(addr(client), x.now) {
+
+			if !f.isBlocked(client) || f.IsTrialDue(addr(client), f.now) {
 				usable += 5 * time.Second
 			}
-			x.wait(5 * time.Second)
+			f.wait(5 * time.Second)
 		}
 
 		percent := int(100 * usable / day)
-		t.Logf("%d mailboxes every %d s: %d%% of the day", c.mailboxes, c.seconds, percent)
-		if percent < c.minPercent {
-			t.Errorf("want at least %d%%", c.minPercent)
+		t.Logf("%d mailboxes every %d s: %d%% of the day", tt.mailboxes, tt.seconds, percent)
+		if percent < tt.minPercent {
+			t.Errorf("%d mailboxes every %d s: logins work for %d%% of the day, want at least %d%%",
+				tt.mailboxes, tt.seconds, percent, tt.minPercent)
 		}
 	}
 }

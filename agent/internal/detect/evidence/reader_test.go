@@ -1,15 +1,29 @@
 package evidence
 
-import "testing"
+import (
+	"net/netip"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
+
+	"github.com/mxshield/mxshield/agent/control"
+)
 
 func TestDecodeRewordsOldRecordAndKeepsNames(t *testing.T) {
-	e := Decode([]byte(`{"reason": "talks-first 2x", "sums": [{"charge": "is no mail server", "points": 100,
+	got := Decode([]byte(`{"reason": "talks-first 2x", "sums": [{"charge": "is no mail server", "points": 100,
 		"rules": [{"rule": "talks-first", "times": 2, "points": 100}], "words": "talks-first 2x +100"}]}`))
-	sum := e.Sums[0]
-	if want := "protocol violations, 100 points: 2 pregreets [talks-first] +100"; sum.Words != want {
-		t.Errorf("got the text %q, want %q", sum.Words, want)
+
+	want := &control.Evidence{
+		Reason: "talks-first 2x",
+		Sums: []control.Sum{{
+			Charge: "is no mail server",
+			Points: 100,
+			Rules:  []control.Rule{{Rule: "talks-first", Times: 2, Points: 100}},
+			Words:  "protocol violations, 100 points: 2 pregreets [talks-first] +100",
+		}},
 	}
-	if e.Reason != "talks-first 2x" || sum.Charge != "is no mail server" || sum.Rules[0].Rule != "talks-first" {
-		t.Errorf("got %+v, want the names as stored", e)
+	if diff := cmp.Diff(want, got, cmpopts.EquateComparable(netip.Prefix{})); diff != "" {
+		t.Errorf("Decode mismatch (-want +got):\n%s", diff)
 	}
 }

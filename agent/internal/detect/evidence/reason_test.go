@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
@@ -15,7 +17,7 @@ import (
 // without a valid reason yields nil.
 func TestExplainNamesDNSBL(t *testing.T) {
 	a := netip.MustParseAddr("198.51.100.7")
-	e := block.Entry{
+	entry := block.Entry{
 		Prefix: netip.PrefixFrom(a, 32),
 		Kind:   block.Block,
 		Cause:  block.DNSBL,
@@ -23,23 +25,40 @@ func TestExplainNamesDNSBL(t *testing.T) {
 		Until:  time.Now(),
 		List:   dnsbl.ListNumber("zen.spamhaus.org"),
 	}
-	g := Explain(&e, a)
-	if g.Words != "listed on zen.spamhaus.org" || g.Reason != "listed on zen.spamhaus.org" || len(g.Lists) != 1 || g.Lists[0].Page != "https://check.spamhaus.org/results/?query=198.51.100.7" {
-		t.Errorf("%+v", g)
+
+	// A built-in list has a name and a page.
+	want := &control.Grounds{
+		Words:  "listed on zen.spamhaus.org",
+		Reason: "listed on zen.spamhaus.org",
+		Lists: []control.BlockList{{
+			Number: entry.List,
+			Name:   "zen.spamhaus.org",
+			Page:   "https://check.spamhaus.org/results/?query=198.51.100.7",
+		}},
 	}
-	e.List = dnsbl.ListNumber("dnsbl.example.org")
-	if g := Explain(&e, a); g.Reason != "listed on "+(&control.BlockList{Number: 55474}).Words() {
-		t.Errorf("%+v", g)
+	if diff := cmp.Diff(want, Explain(&entry, a)); diff != "" {
+		t.Errorf("Explain for a built-in list mismatch (-want +got):\n%s", diff)
 	}
-	engine := dnslist.NewEngine(dnslist.Options{Lists: []dnsbl.List{{Name: "dnsbl.example.org", Zone: "dnsbl.example.org"}}})
-	if g := Explain(&e, a, engine); g.Reason != "listed on dnsbl.example.org" {
-		t.Errorf("%+v", g)
+
+	// Any other list has only a number, unless a ListNamer knows it.
+	const zone = "dnsbl.example.org"
+	entry.List = dnsbl.ListNumber(zone)
+	unnamed := control.BlockList{Number: 55474}
+	if got, want := Explain(&entry, a).Reason, "listed on "+unnamed.Words(); got != want {
+		t.Errorf("Explain for an unknown list gives the reason %q, want %q", got, want)
 	}
+
+	engine := dnslist.NewEngine(dnslist.Options{Lists: []dnsbl.List{{Name: zone, Zone: zone}}})
+	if got, want := Explain(&entry, a, engine).Reason, "listed on "+zone; got != want {
+		t.Errorf("Explain for a configured list gives the reason %q, want %q", got, want)
+	}
+
+	// Without a list, the entry needs a valid summary.
+	entry.List = 0
 	for _, grounds := range []block.Grounds{"", "\xff", "rm -rf"} {
-		e.List = 0
-		e.Grounds = grounds
-		if g := Explain(&e, a); g != nil {
-			t.Errorf("%q: %+v", grounds, g)
+		entry.Grounds = grounds
+		if got := Explain(&entry, a); got != nil {
+			t.Errorf("Explain for the summary %q = %+v, want nil", grounds, got)
 		}
 	}
 }

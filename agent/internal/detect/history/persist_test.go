@@ -12,7 +12,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// restart saves the history to a new state file and loads it again. edit may change the records before they are written.
+// restart saves the history to a new state file and loads it again. edit may change the records before they are
+// written.
 func (h *host) restart(t *testing.T, edit func(*store.Batch)) (rejected []error) {
 	t.Helper()
 	var batch store.Batch
@@ -45,7 +46,8 @@ func (h *host) restart(t *testing.T, edit func(*store.Batch)) (rejected []error)
 	}
 
 	h.History = New(score.DefaultConfig())
-	if _, err := h.Load(state, func(err error) { rejected = append(rejected, err) }, h.now); err != nil {
+	_, err = h.Load(state, func(err error) { rejected = append(rejected, err) }, h.now)
+	if err != nil {
 		t.Fatal(err)
 	}
 	return rejected
@@ -59,22 +61,25 @@ func TestHistorySurvivesRestart(t *testing.T) {
 	h.SetInstallTime(installed)
 	want := h.Standing(client, h.now)
 
-	if rejected := h.restart(t, func(*store.Batch) {}); len(rejected) > 0 {
-		t.Errorf("got the invalid records %v, want none", rejected)
+	rejected := h.restart(t, func(*store.Batch) {})
+	if len(rejected) > 0 {
+		t.Errorf("Load rejected the records %v, want none", rejected)
 	}
 
 	got := h.Standing(client, h.now)
 	if got.Activity != want.Activity {
-		t.Errorf("got the activity %+v, want %+v", got.Activity, want.Activity)
+		t.Errorf("after a restart, the activity is %+v, want %+v", got.Activity, want.Activity)
 	}
 	if got.Evidence.Describe() != want.Evidence.Describe() {
-		t.Errorf("got the evidence %q, want %q", got.Evidence.Describe(), want.Evidence.Describe())
+		t.Errorf("after a restart, the evidence is %q, want %q", got.Evidence.Describe(), want.Evidence.Describe())
 	}
-	if points := h.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: recipient}); points != 0 {
+
+	points := h.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: recipient})
+	if points != 0 {
 		t.Errorf("the rejection of a local recipient adds %v points, want none", points)
 	}
 	if !h.InstallTime().Equal(installed) {
-		t.Errorf("got the install time %v, want %v", h.InstallTime(), installed)
+		t.Errorf("after a restart, the install time is %v, want %v", h.InstallTime(), installed)
 	}
 }
 
@@ -84,7 +89,7 @@ func TestKnownSendersAreDerivedFromScores(t *testing.T) {
 	h.restart(t, func(b *store.Batch) { b.Extra = nil })
 
 	if a := h.activity(); !a.IsKnownSender() {
-		t.Errorf("got %+v, want a known sender", a)
+		t.Errorf("after a restart, the activity is %+v, want a known sender", a)
 	}
 }
 
@@ -92,7 +97,10 @@ func TestInvalidRecordIsSkipped(t *testing.T) {
 	h := after(mail)
 	rejected := h.restart(t, func(b *store.Batch) { b.LegacyScores["\xffRr\x00\x01\x00\x01"] = []byte{1} })
 
-	if len(rejected) != 1 || !h.activity().HasAcceptedMail() {
-		t.Errorf("got the errors %v and %+v, want one error and a client with mail credit", rejected, h.activity())
+	if len(rejected) != 1 {
+		t.Errorf("Load rejected the records %v, want one", rejected)
+	}
+	if a := h.activity(); !a.HasAcceptedMail() {
+		t.Errorf("after a restart, the activity is %+v, want a client with mail credit", a)
 	}
 }

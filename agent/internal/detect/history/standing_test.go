@@ -35,6 +35,7 @@ func (h *host) observe(e maillog.Event) float64 {
 	if !e.Source.IsValid() {
 		e.Source = client
 	}
+
 	h.names++
 	if e.User == 0 {
 		e.User = h.names * 0x9e3779b97f4a7c15
@@ -43,12 +44,14 @@ func (h *host) observe(e maillog.Event) float64 {
 	return h.Observe(&e, h.now, h.now, new(score.Verdict)).Penalty
 }
 
+// A step is something that happens to the client.
 type step func(*host)
 
 func events(kind maillog.Kind, n int) step {
+	isSubmission := kind == maillog.AuthSuccess || kind == maillog.OutboundDelivery
 	return func(h *host) {
 		for range n {
-			h.observe(maillog.Event{Kind: kind, Submission: kind == maillog.AuthSuccess || kind == maillog.OutboundDelivery})
+			h.observe(maillog.Event{Kind: kind, Submission: isSubmission})
 		}
 	}
 }
@@ -77,6 +80,7 @@ func stolenLogin(h *host) {
 	h.observe(maillog.Event{Kind: maillog.AuthSuccess, User: 7})
 }
 
+// after returns a new host on which the steps have happened.
 func after(steps ...step) *host {
 	h := newHost()
 	for _, s := range steps {
@@ -89,7 +93,7 @@ func (h *host) activity() Activity { return h.Activity(client, h.now) }
 
 func TestKindsOfKnownClient(t *testing.T) {
 	type kinds struct{ known, sender, mailCredit bool }
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name string
 		host *host
 		want kinds
@@ -111,14 +115,15 @@ func TestKindsOfKnownClient(t *testing.T) {
 		{"a peer's report", after(peerReport), kinds{known: true, sender: true}},
 		{"a peer's report a week ago", after(peerReport, wait(7*day)), kinds{}},
 	} {
-		a := c.host.activity()
-		if got := (kinds{a.IsKnown(), a.IsKnownSender(), a.HasAcceptedMail()}); got != c.want {
-			t.Errorf("%s: got %+v, want %+v", c.name, got, c.want)
+		a := tt.host.activity()
+		if got := (kinds{a.IsKnown(), a.IsKnownSender(), a.HasAcceptedMail()}); got != tt.want {
+			t.Errorf("%s: got %+v, want %+v", tt.name, got, tt.want)
 		}
 
-		c.host.observe(maillog.Event{Kind: maillog.Pregreet})
-		if points := c.host.observe(maillog.Event{Kind: maillog.Pregreet}); (points == 0) != c.want.known {
-			t.Errorf("%s: a repeated mistake adds %v points, want none exactly if the client is known", c.name, points)
+		tt.host.observe(maillog.Event{Kind: maillog.Pregreet})
+		points := tt.host.observe(maillog.Event{Kind: maillog.Pregreet})
+		if (points == 0) != tt.want.known {
+			t.Errorf("%s: a repeated mistake adds %v points, want none exactly if the client is known", tt.name, points)
 		}
 	}
 }
@@ -128,8 +133,12 @@ func TestClientStaysKnownDuringItsBlock(t *testing.T) {
 	blockedAt := h.now
 	wait(6 * day)(h)
 
-	if a := h.activity(); a.IsKnown() || !a.IsKnownSince(blockedAt) {
-		t.Errorf("known now: %t, known since the block: %t; want false and true", a.IsKnown(), a.IsKnownSince(blockedAt))
+	a := h.activity()
+	if a.IsKnown() {
+		t.Error("IsKnown 36 days after the last message = true, want false")
+	}
+	if !a.IsKnownSince(blockedAt) {
+		t.Error("IsKnownSince(start of the block) = false, want true")
 	}
 }
 
@@ -145,7 +154,7 @@ func TestWeakEvidenceGivesNoPrivilege(t *testing.T) {
 		mail(h)
 	}
 
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		privilege    string
 		has          func(*host) bool
 		weak, strong step
@@ -157,17 +166,23 @@ func TestWeakEvidenceGivesNoPrivilege(t *testing.T) {
 		{"more password guesses in trials after mail", hadLogin, regularMail, login},
 		{"more password guesses in trials after a stolen login", hadLogin, stolenLogin, login},
 	} {
-		if h := after(c.weak); !h.activity().IsKnown() || c.has(h) {
-			t.Errorf("%s: with weak evidence, want a known client without the privilege", c.privilege)
+		weak := after(tt.weak)
+		if !weak.activity().IsKnown() {
+			t.Errorf("%s: weak evidence leaves the client unknown, want it known", tt.privilege)
 		}
-		if !c.has(after(c.strong)) {
-			t.Errorf("%s: with strong evidence, want the privilege", c.privilege)
+		if tt.has(weak) {
+			t.Errorf("%s: weak evidence gives the privilege, want it denied", tt.privilege)
+		}
+
+		if !tt.has(after(tt.strong)) {
+			t.Errorf("%s: strong evidence does not give the privilege, want it given", tt.privilege)
 		}
 	}
 }
 
 func TestMailVolume(t *testing.T) {
-	for _, c := range []struct {
+	twoFailedLogins := events(maillog.AuthFailure, 2)
+	for _, tt := range []struct {
 		name string
 		host *host
 		want replica.MailVolume
@@ -176,10 +191,10 @@ func TestMailVolume(t *testing.T) {
 		{"19 messages", after(events(maillog.Delivered, 19)), replica.SomeMail},
 		{"20 messages", after(events(maillog.Delivered, 20)), replica.MuchMail},
 		{"20 messages a week ago", after(events(maillog.Delivered, 20), wait(7*day)), replica.SomeMail},
-		{"20 messages and 30 points", after(events(maillog.Delivered, 20), events(maillog.AuthFailure, 2)), replica.NoMail},
+		{"20 messages and 30 points", after(events(maillog.Delivered, 20), twoFailedLogins), replica.NoMail},
 	} {
-		if got := c.host.Standing(client, c.host.now).MailVolume(); got != c.want {
-			t.Errorf("%s: got the volume %v, want %v", c.name, got, c.want)
+		if got := tt.host.Standing(client, tt.host.now).MailVolume(); got != tt.want {
+			t.Errorf("%s: MailVolume() = %v, want %v", tt.name, got, tt.want)
 		}
 	}
 }
@@ -197,6 +212,6 @@ func TestWithAcceptedMailYieldsEachSenderOnce(t *testing.T) {
 	}
 
 	if got := slices.Collect(h.WithAcceptedMail); !slices.Equal(got, want) {
-		t.Errorf("got %d clients, want each of the %d senders once", len(got), len(want))
+		t.Errorf("WithAcceptedMail yields %d clients, want each of the %d senders once", len(got), len(want))
 	}
 }

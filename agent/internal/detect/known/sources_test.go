@@ -1,14 +1,14 @@
 package known
 
 import (
-	"encoding/binary"
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
@@ -16,6 +16,13 @@ import (
 )
 
 var testStart = time.Date(2026, 11, 2, 9, 0, 0, 0, time.UTC)
+
+var addr = netip.MustParseAddr
+
+// addrIn returns address number i of an IPv4 /8.
+func addrIn(network byte, i int) netip.Addr {
+	return netip.AddrFrom4([4]byte{network, byte(i >> 16), byte(i >> 8), byte(i)})
+}
 
 // host is a Sources with a clock that the test controls.
 type host struct {
@@ -39,7 +46,7 @@ func (h *host) observe(k maillog.Kind, source string) {
 }
 
 func (h *host) login(user uint64, source string) {
-	h.Observe(&maillog.Event{Kind: maillog.AuthSuccess, Source: netip.MustParseAddr(source), Time: h.now, User: user}, h.now)
+	h.Observe(&maillog.Event{Kind: maillog.AuthSuccess, Source: addr(source), Time: h.now, User: user}, h.now)
 }
 
 func (h *host) setDay(n int) { h.now = testStart.AddDate(0, 0, n) }
@@ -48,14 +55,41 @@ func (h *host) describe(source string) string {
 	return h.Lookup(netip.MustParseAddr(source), h.now).String()
 }
 
+// wantReasons checks why a source is known. An empty want means that it is unknown.
+func (h *host) wantReasons(t *testing.T, source, want string) {
+	t.Helper()
+	if got := h.describe(source); got != want {
+		t.Errorf("Lookup(%s) on %s = %q, want %q", source, h.now.Format(time.DateOnly), got, want)
+	}
+}
+
 // TestSourcesStayKnownForFourWeeks follows several sources over time, and checks when and why each is known.
 func TestSourcesStayKnownForFourWeeks(t *testing.T) {
+	type span struct{ First, Last int } // in days
+	want := map[string]map[string]span{ // by source and reason
+		"127.0.0.1": {},
+		"192.0.2.1": {},
+		"192.0.2.3": {"receives mail from local users": {0, 27}},
+		"192.0.2.4": {"local users log in from it": {0, 27}},
+		"192.0.2.5": {},
+		"192.0.2.6": {},
+		"192.0.2.7": {
+			"mail accepted on 2 days": {8, 49},
+			"mail accepted on 3 days": {15, 42},
+			"mail accepted on 4 days": {22, 35},
+		},
+		"2001:db8:2::ffff": {"mail accepted on 2 days": {20, 27}},
+	}
+	got := map[string]map[string]span{}
+	for source := range want {
+		got[source] = map[string]span{}
+	}
+
 	h := newHost()
-	seen := map[string]map[string][2]int{} // source -> reason -> first and last day
 	for day := range 60 {
 		h.setDay(day)
-		switch {
-		case day == 0:
+		switch day {
+		case 0:
 			h.observe(maillog.Delivered, "192.0.2.1") // mail on a single day is not enough
 			h.observe(maillog.Delivered, "192.0.2.1")
 			h.observe(maillog.OutboundDelivery, "192.0.2.3")
@@ -63,7 +97,7 @@ func TestSourcesStayKnownForFourWeeks(t *testing.T) {
 			h.observe(maillog.UnknownRecipient, "192.0.2.5")
 			h.observe(maillog.Greylisted, "192.0.2.5")
 			h.observe(maillog.Delivered, "127.0.0.1")
-		case day == 20:
+		case 20:
 			h.observe(maillog.Delivered, "192.0.2.6")
 		}
 		if day == 0 || day == 20 {
@@ -73,28 +107,22 @@ func TestSourcesStayKnownForFourWeeks(t *testing.T) {
 		if day%7 == 1 && day < 30 {
 			h.observe(maillog.Delivered, "192.0.2.7") // a weekly newsletter
 		}
-		for _, a := range []string{"192.0.2.1", "2001:db8:2::ffff", "192.0.2.3", "192.0.2.4", "192.0.2.5", "192.0.2.6", "192.0.2.7", "127.0.0.1"} {
-			if why := h.describe(a); why != "" {
-				if seen[a] == nil {
-					seen[a] = map[string][2]int{}
-				}
-				x, ok := seen[a][why]
-				if !ok {
-					x[0] = day
-				}
-				x[1] = day
-				seen[a][why] = x
+
+		for source, spans := range got {
+			why := h.describe(source)
+			if why == "" {
+				continue
 			}
+			first := day
+			if earlier, ok := spans[why]; ok {
+				first = earlier.First
+			}
+			spans[why] = span{first, day}
 		}
 	}
-	want := map[string]map[string][2]int{
-		"2001:db8:2::ffff": {"mail accepted on 2 days": {20, 27}},
-		"192.0.2.3":        {"receives mail from local users": {0, 27}},
-		"192.0.2.4":        {"local users log in from it": {0, 27}},
-		"192.0.2.7":        {"mail accepted on 2 days": {8, 49}, "mail accepted on 3 days": {15, 42}, "mail accepted on 4 days": {22, 35}},
-	}
-	if !maps.EqualFunc(seen, want, maps.Equal) {
-		t.Errorf("%v\nwant %v", seen, want)
+
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("days on which the sources are known mismatch (-want +got):\n%s", diff)
 	}
 }
 
@@ -104,16 +132,17 @@ func TestOneDayOfMailMakesSenderKnownOnNewHost(t *testing.T) {
 	h := &host{New(1), testStart}
 	h.observe(maillog.Delivered, "192.0.2.1")
 	h.observe(maillog.Delivered, "192.0.2.2")
-	h.Observe(&maillog.Event{Kind: maillog.SpamReject, RevokesDelivery: true, Source: netip.MustParseAddr("192.0.2.2"), Time: h.now}, h.now)
+	rejection := maillog.Event{Kind: maillog.SpamReject, RevokesDelivery: true, Source: addr("192.0.2.2"), Time: h.now}
+	h.Observe(&rejection, h.now)
+
 	for day := range 10 {
 		h.setDay(day)
 		want := ""
 		if day < newHostDays {
 			want = "mail accepted on 1 day"
 		}
-		if a, b := h.describe("192.0.2.1"), h.describe("192.0.2.2"); a != want || b != "" {
-			t.Errorf("day %d: %q, %q", day, a, b)
-		}
+		h.wantReasons(t, "192.0.2.1", want)
+		h.wantReasons(t, "192.0.2.2", "")
 	}
 }
 
@@ -124,20 +153,27 @@ func TestBackfillOrderDoesNotMatter(t *testing.T) {
 	for day := range 14 {
 		for i := range 20 {
 			if i == 0 || i == day {
-				events = append(events, maillog.Event{Kind: maillog.Delivered, Source: netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}), Time: testStart.AddDate(0, 0, day-14)})
+				events = append(events, maillog.Event{
+					Kind:   maillog.Delivered,
+					Source: netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}),
+					Time:   testStart.AddDate(0, 0, day-14),
+				})
 			}
 		}
 	}
-	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
+
+	rnd := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	for range 20 {
-		r.Shuffle(len(events), func(i, j int) { events[i], events[j] = events[j], events[i] })
-		h := &host{New(r.Uint64()), testStart}
+		rnd.Shuffle(len(events), func(i, j int) { events[i], events[j] = events[j], events[i] })
+		h := &host{New(rnd.Uint64()), testStart}
 		for i := range events {
 			h.Observe(&events[i], h.now)
 		}
-		if known, _ := h.Changes(h.now, false); len(known) != 1 || h.describe("192.0.2.0") != "mail accepted on 14 days" {
-			t.Errorf("%v, %q", known, h.describe("192.0.2.0"))
+
+		if known, _ := h.Changes(h.now, false); len(known) != 1 {
+			t.Errorf("Changes returns the known sources %v, want only 192.0.2.0", known)
 		}
+		h.wantReasons(t, "192.0.2.0", "mail accepted on 14 days")
 	}
 }
 
@@ -146,26 +182,35 @@ func TestBackfillOrderDoesNotMatter(t *testing.T) {
 func TestCompromisedAccountMakesNoSourceKnown(t *testing.T) {
 	h := newHost()
 	from := func(i int) string { return fmt.Sprintf("203.0.113.%d", i) }
-	known := func(n int) (k int) {
+	countKnown := func(n int) (count int) {
 		for i := range n {
 			if h.describe(from(i)) != "" {
-				k++
+				count++
 			}
 		}
-		return k
+		return count
 	}
+
 	for i := range 30 {
 		h.login(1<<40+5, from(i))
 		h.login(1<<40+6, "192.0.2.6") // a legitimate user
-		if k := known(i + 1); i < maxLoginSources && k != i+1 || i >= 2*maxLoginSources && k > 0 {
-			t.Errorf("after logins from %d sources, %d are known", i+1, k)
+
+		got := countKnown(i + 1)
+		if i < maxLoginSources && got != i+1 {
+			t.Errorf("after logins from %d sources, %d are known, want all", i+1, got)
+		}
+		if i >= 2*maxLoginSources && got > 0 { // hashes collide, so the limit is not exact
+			t.Errorf("after logins from %d sources, %d are known, want none", i+1, got)
 		}
 	}
-	for range 3 { // the result must survive a restart and midnight
+
+	// The result must survive a restart and midnight.
+	for range 3 {
 		h = &host{h.saveAndRestore(t, 1), h.now.AddDate(0, 0, 1)}
-		if known(30) > 0 || h.describe("192.0.2.6") == "" {
-			t.Errorf("%d attacker sources are known; the legitimate user's source: %q", known(30), h.describe("192.0.2.6"))
+		if got := countKnown(30); got > 0 {
+			t.Errorf("after a restart, %d sources of the attacker are known, want none", got)
 		}
+		h.wantReasons(t, "192.0.2.6", "local users log in from it")
 	}
 }
 
@@ -179,18 +224,21 @@ func (h *host) saveAndRestore(t *testing.T, seed uint64) *Sources {
 			delete(file, name)
 		}
 	}
+
 	h.markAllDirty()
 	h.saveAll = false
 	h.Save(put, h.now)
 	if len(file) > maxShardsPerSave {
-		t.Errorf("one Save wrote %d shards", len(file))
+		t.Errorf("one Save wrote %d shards, want at most %d", len(file), maxShardsPerSave)
 	}
+
 	h.ForceSave()
 	h.Save(put, h.now)
+
 	next := New(seed)
 	found, err := next.Restore(func(name string) []byte { return file[name] }, h.now)
 	if err != nil || !found {
-		t.Errorf("restore: %v, %v", found, err)
+		t.Errorf("Restore = %t, %v; want true, nil", found, err)
 	}
 	return next
 }
@@ -207,31 +255,39 @@ func TestSaveAndRestore(t *testing.T) {
 		h.observe(maillog.Delivered, a)
 	}
 	h.MergeFromPeer([]netip.Addr{netip.MustParseAddr("2001:db8:9::")}, h.now)
+
 	want, _ := h.Changes(h.now, true)
 	for _, seed := range []uint64{1, 2} {
 		got, _ := h.saveAndRestore(t, seed).Changes(h.now, true)
 		sortAddrs(got)
 		if !slices.Equal(got, sortAddrs(want)) {
-			t.Errorf("seed %d: %d known, want %d", seed, len(got), len(want))
+			t.Errorf("restored with seed %d: %d sources are known, want the same %d as before",
+				seed, len(got), len(want))
 		}
 	}
+
+	// Restore reports corrupt shards.
 	n := 0
 	_, err := New(1).Restore(func(string) []byte {
 		n++
 		return [][]byte{{}, {9}, {storeVersion, 1}, nil}[n%4]
 	}, h.now)
 	if err == nil {
-		t.Error("Restore accepted corrupt shards")
+		t.Error("Restore of corrupt shards succeeded, want an error")
 	}
+
+	// The next Save deletes them, or every start would report them.
 	file := map[string][]byte{shardStateKey(7): {9}}
 	next := New(1)
 	_, _ = next.Restore(func(name string) []byte { return file[name] }, h.now)
 	next.Save(func(name string, val []byte) { file[name] = val }, h.now)
-	if file[shardStateKey(7)] != nil {
-		t.Error("Save did not overwrite the corrupt shard, so every start would report it")
+	if got := file[shardStateKey(7)]; got != nil {
+		t.Errorf("after Save, the corrupt shard is %x, want it deleted", got)
 	}
-	if found, err := New(1).Restore(func(string) []byte { return nil }, h.now); found || err != nil {
-		t.Errorf("Restore of an empty state: found %v, error %v", found, err)
+
+	found, err := New(1).Restore(func(string) []byte { return nil }, h.now)
+	if found || err != nil {
+		t.Errorf("Restore of an empty state = %t, %v; want false, nil", found, err)
 	}
 }
 
@@ -244,29 +300,32 @@ func sortAddrs(list []netip.Addr) []netip.Addr {
 // Lookup.
 func TestIncrementalChangesMatchLookup(t *testing.T) {
 	h := newHost()
-	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
+	rnd := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	kernel := map[netip.Addr]bool{}
 	for round := range 300 {
 		for range 200 {
-			a := fmt.Sprintf("10.0.%d.%d", r.IntN(4), r.IntN(250))
-			switch r.IntN(8) {
+			a := fmt.Sprintf("10.0.%d.%d", rnd.IntN(4), rnd.IntN(250))
+			switch rnd.IntN(8) {
 			case 0:
 				h.observe(maillog.OutboundDelivery, a)
 			case 1:
-				h.login(r.Uint64N(30)<<32, a)
+				h.login(rnd.Uint64N(30)<<32, a)
 			case 2:
 				h.MergeFromPeer([]netip.Addr{netip.MustParseAddr(a)}, h.now)
 			default:
 				h.observe(maillog.Delivered, a)
 			}
 		}
-		h.now = h.now.Add(time.Duration(r.IntN(20)) * time.Hour)
-		if r.IntN(20) == 0 {
-			h.now = h.now.AddDate(0, 0, r.IntN(40))
+
+		h.now = h.now.Add(time.Duration(rnd.IntN(20)) * time.Hour)
+		if rnd.IntN(20) == 0 {
+			h.now = h.now.AddDate(0, 0, rnd.IntN(40))
 		}
-		if r.IntN(20) == 0 {
+		if rnd.IntN(20) == 0 {
 			h.ClearPeerReports()
 		}
+
+		// Apply the changes to a simulated BPF map.
 		h.Save(func(string, []byte) {}, h.now)
 		known, removed := h.Changes(h.now, false)
 		for _, a := range removed {
@@ -275,18 +334,25 @@ func TestIncrementalChangesMatchLookup(t *testing.T) {
 		for _, a := range known {
 			kernel[a] = true
 		}
+
 		want := 0
-		for k := range 4 * 250 {
-			a := netip.MustParseAddr(fmt.Sprintf("10.0.%d.%d", k/250, k%250))
-			if is := h.Lookup(a, h.now).Known(); is != kernel[a] {
-				t.Fatalf("round %d: %s: known %v, in the simulated BPF map %v", round, a, is, kernel[a])
-			} else if is {
+		for i := range 4 * 250 {
+			a := addr(fmt.Sprintf("10.0.%d.%d", i/250, i%250))
+			isKnown := h.Lookup(a, h.now).Known()
+			if kernel[a] != isKnown {
+				t.Fatalf("round %d: %s is in the BPF map: %t, want %t", round, a, kernel[a], isKnown)
+			}
+			if isKnown {
 				want++
 			}
 		}
-		delete(kernel, netip.MustParseAddr("198.51.100.1"))
-		if len(kernel) != want || h.ReportedCount() < want || h.ReportedCount() > want+1 {
-			t.Fatalf("round %d: %d in the simulated BPF map, %d reported, want %d", round, len(kernel), h.ReportedCount(), want)
+
+		delete(kernel, addr("198.51.100.1")) // the sender of newHost
+		if len(kernel) != want {
+			t.Fatalf("round %d: the BPF map has %d sources, want %d", round, len(kernel), want)
+		}
+		if got := h.ReportedCount(); got < want || got > want+1 {
+			t.Fatalf("round %d: ReportedCount() = %d, want %d or one more", round, got, want)
 		}
 	}
 }
@@ -295,42 +361,56 @@ func TestIncrementalChangesMatchLookup(t *testing.T) {
 // add to it.
 func TestEvictionKeepsRegularSenders(t *testing.T) {
 	h := newHost()
-	source := func(net, i int) netip.Addr {
-		return netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, uint32(net<<24+i))))
-	}
 	h.shardCapacity = 64
 	const capacity, regulars = 64 * numShards, 20_000
+
+	// The regular senders fit into the table.
 	for day := range 3 {
 		h.setDay(day)
 		for i := range regulars {
-			h.Observe(&maillog.Event{Kind: maillog.Delivered, Source: source(10, i), Time: h.now}, h.now)
+			h.Observe(&maillog.Event{Kind: maillog.Delivered, Source: addrIn(10, i), Time: h.now}, h.now)
 		}
 	}
+
 	all, _ := h.Changes(h.now, false)
-	if len(all) != regulars+1 || h.EvictedToday() > 0 {
-		t.Errorf("%d known, %d evicted", len(all), h.EvictedToday())
+	if len(all) != regulars+1 {
+		t.Errorf("%d sources are known, want %d", len(all), regulars+1)
 	}
+	if got := h.EvictedToday(); got > 0 {
+		t.Errorf("before the table is full, EvictedToday() = %d, want 0", got)
+	}
+
+	// Sources with one message and the reports of peers displace no known sender.
 	for i := range capacity {
-		h.Observe(&maillog.Event{Kind: maillog.Delivered, Source: source(11, i), Time: h.now}, h.now)
-		h.MergeFromPeer([]netip.Addr{source(12, i)}, h.now)
+		h.Observe(&maillog.Event{Kind: maillog.Delivered, Source: addrIn(11, i), Time: h.now}, h.now)
+		h.MergeFromPeer([]netip.Addr{addrIn(12, i)}, h.now)
 	}
-	if known, removed := h.Changes(h.now, false); len(removed) > 0 || h.EvictedToday() > 0 {
-		t.Errorf("%d added, %d removed, %d evicted", len(known), len(removed), h.EvictedToday())
+	if _, removed := h.Changes(h.now, false); len(removed) > 0 {
+		t.Errorf("Changes removes %d sources, want none", len(removed))
+	}
+	if got := h.EvictedToday(); got > 0 {
+		t.Errorf("after a flood of unknown clients, EvictedToday() = %d, want 0", got)
 	}
 	if n := h.size(); n > capacity {
-		t.Errorf("%d sources are tracked, which exceeds the capacity", n)
+		t.Errorf("%d sources are tracked, want at most %d", n, capacity)
 	}
+
+	// Destinations of outbound mail are known, but displace only each other.
 	h.setDay(3)
 	for i := range capacity {
-		h.Observe(&maillog.Event{Kind: maillog.OutboundDelivery, Source: source(13, i), Time: h.now}, h.now)
+		h.Observe(&maillog.Event{Kind: maillog.OutboundDelivery, Source: addrIn(13, i), Time: h.now}, h.now)
 	}
 	_, _ = h.Changes(h.now, false)
-	if h.EvictedToday() == 0 || h.ReportedCount() > capacity {
-		t.Errorf("%d known, %d evicted", h.ReportedCount(), h.EvictedToday())
+	if h.EvictedToday() == 0 {
+		t.Error("after a flood of known sources, EvictedToday() = 0, want more")
 	}
+	if got := h.ReportedCount(); got > capacity {
+		t.Errorf("ReportedCount() = %d, want at most %d", got, capacity)
+	}
+
 	for i := range regulars {
-		if !h.Lookup(source(10, i), h.now).Known() {
-			t.Fatal("a sender with mail on three days was evicted for a destination of outbound mail")
+		if !h.Lookup(addrIn(10, i), h.now).Known() {
+			t.Fatalf("%s is unknown, want it known for its mail on three days", addrIn(10, i))
 		}
 	}
 }
@@ -347,34 +427,35 @@ func (s *Sources) size() (n int) {
 func TestPeerReportsExpireAndAreNotForwarded(t *testing.T) {
 	h := newHost()
 	a := netip.MustParseAddr("192.0.2.9")
+
 	for day := range 10 {
 		h.setDay(day)
 		if day == 0 {
 			h.MergeFromPeer([]netip.Addr{a}, h.now)
 		}
-		if w := h.Lookup(a, h.now); w.Known() != (day < peerReportDays) || w.KnownLocally() {
-			t.Errorf("day %d: %+v", day, w)
+		want := Reasons{Peers: day < peerReportDays}
+		if got := h.Lookup(a, h.now); got != want {
+			t.Errorf("day %d: Lookup(%s) = %#v, want %#v", day, a, got, want)
 		}
 	}
+
+	// Only the sender of newHost is offered to the peers.
 	h.MergeFromPeer([]netip.Addr{a}, h.now)
 	var offered []netip.Addr
 	for n := 0; ; {
 		var list []netip.Addr
 		list, n = h.LocallyKnownInShard(n, h.now)
-		if true {
-			offered = append(offered, list...)
-		}
+		offered = append(offered, list...)
 		if n == 0 {
 			break
 		}
 	}
-	if len(offered) != 1 || offered[0] != netip.MustParseAddr("198.51.100.1") {
-		t.Errorf("sources offered to peers: %v", offered)
+	if want := []netip.Addr{addr("198.51.100.1")}; !slices.Equal(offered, want) {
+		t.Errorf("the locally known sources are %v, want %v", offered, want)
 	}
+
 	h.ClearPeerReports()
-	if h.describe("192.0.2.9") != "" {
-		t.Error("the source is still known after ClearPeerReports")
-	}
+	h.wantReasons(t, "192.0.2.9", "")
 }
 
 // TestRecoversFromClockJump checks that a clock that is temporarily years ahead neither keeps a source known forever
@@ -384,18 +465,16 @@ func TestRecoversFromClockJump(t *testing.T) {
 	h.now = testStart.AddDate(9, 0, 0)
 	h.observe(maillog.Delivered, "192.0.2.1")
 	h.observe(maillog.OutboundDelivery, "192.0.2.1")
+
 	h.setDay(1)
-	if why := h.describe("192.0.2.1"); why != "" {
-		t.Errorf("%q", why)
-	}
+	h.wantReasons(t, "192.0.2.1", "")
+
 	for day := range 3 {
 		h.setDay(day)
 		h.observe(maillog.Delivered, "192.0.2.1")
 		h.observe(maillog.OutboundDelivery, "192.0.2.1")
 	}
-	if why := h.describe("192.0.2.1"); why != "mail accepted on 3 days, receives mail from local users" {
-		t.Errorf("%q", why)
-	}
+	h.wantReasons(t, "192.0.2.1", "mail accepted on 3 days, receives mail from local users")
 }
 
 // BenchmarkNote measures the cost of observing one accepted message with half a million senders in the table.
@@ -403,13 +482,10 @@ func BenchmarkNote(b *testing.B) {
 	h := newHost()
 	list := make([]maillog.Event, 500_000)
 	for i := range list {
-		list[i] = maillog.Event{
-			Kind:   maillog.Delivered,
-			Source: netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, uint32(10<<24+i)))),
-			Time:   h.now,
-		}
+		list[i] = maillog.Event{Kind: maillog.Delivered, Source: addrIn(10, i), Time: h.now}
 		h.Observe(&list[i], h.now)
 	}
+
 	b.ResetTimer()
 	for i := range b.N {
 		h.Observe(&list[i*7919%len(list)], h.now)
@@ -422,9 +498,11 @@ func TestFloodOfMessagesDoesNotEvictKnownSenders(t *testing.T) {
 	h.shardCapacity = 64
 	h.login(1, "192.0.2.1")
 	h.login(2, "2001:db8:ffff::1")
+
 	for i := range 100 * numShards {
 		h.Observe(&maillog.Event{Kind: maillog.Delivered, Source: netkey.Addr(0x20010db8<<32 | uint64(i))}, h.now)
 	}
+
 	for _, source := range []string{"192.0.2.1", "2001:db8:ffff::1"} {
 		if h.describe(source) == "" {
 			t.Errorf("after the flood, %s is unknown, want it known for its login", source)

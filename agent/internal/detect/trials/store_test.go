@@ -4,9 +4,10 @@ import (
 	"encoding/binary"
 	"maps"
 	"net/netip"
-	"reflect"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -38,30 +39,35 @@ func TestRecordsAreRestored(t *testing.T) {
 		names:      []uint32{7, 8},
 		last:       Trial{Outcome: Failed, End: at(4), Points: 52.5, Offence: maillog.AuthFailure},
 	}
+
 	clients := []netip.Prefix{clientNumber(1), netip.MustParsePrefix("2001:db8::/64")}
 	s := New(1)
 	for _, p := range clients {
 		s.records.put(p, want)
 	}
+
 	saved := save(s)
 	if again := save(s); len(again) != 0 {
-		t.Errorf("%d shards are saved without a change", len(again))
+		t.Errorf("Save without a change writes %d shards, want none", len(again))
 	}
+
+	// A corrupt shard does not affect the others.
 	const corrupt = "probation/ff"
 	saved[corrupt] = []byte{storeVersion, 0}
-
 	s = New(1)
-	if err := s.Restore(func(name string) []byte { return saved[name] }); err == nil {
-		t.Error("Restore reports no error for a truncated shard")
+	err := s.Restore(func(name string) []byte { return saved[name] })
+	if err == nil {
+		t.Error("Restore with a truncated shard succeeded, want an error")
 	}
 	for _, p := range clients {
-		if got, _ := s.records.get(p); !reflect.DeepEqual(got, want) {
-			t.Errorf("%s is restored as %+v, want %+v", p, got, want)
+		got, _ := s.records.get(p)
+		if diff := cmp.Diff(want, got, cmp.AllowUnexported(record{})); diff != "" {
+			t.Errorf("restored record of %s mismatch (-want +got):\n%s", p, diff)
 		}
 	}
-	after := save(s)
-	if value, ok := after[corrupt]; len(after) != 1 || !ok || value != nil {
-		t.Errorf("the next Save writes %v, want only the deletion of %s", after, corrupt)
+
+	if diff := cmp.Diff(map[string][]byte{corrupt: nil}, save(s)); diff != "" {
+		t.Errorf("Save after Restore mismatch (-want +got):\n%s", diff)
 	}
 }
 
@@ -74,9 +80,10 @@ func TestFullShardKeepsLatestBlocks(t *testing.T) {
 			s.put(p, record{until: t0.Add(time.Duration(i))})
 		}
 	}
+
 	for i, p := range clients {
 		if _, found := s.get(p); found != (i > 0) {
-			t.Errorf("record %d is kept: %t", i, found)
+			t.Errorf("record %d is kept: %t, want %t", i, found, i > 0)
 		}
 	}
 }
@@ -84,14 +91,18 @@ func TestFullShardKeepsLatestBlocks(t *testing.T) {
 func TestRecordsExpire(t *testing.T) {
 	s := New(1)
 	s.RecordLift(&Block{Client: clientNumber(1), Until: t0}, Past{}, t0)
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		days int
 		want bool
-	}{{30, true}, {31, false}} {
-		now := t0.AddDate(0, 0, c.days)
+	}{
+		{days: 30, want: true},
+		{days: 31, want: false},
+	} {
+		now := t0.AddDate(0, 0, tt.days)
 		s.Expire(now, now, nil)
-		if _, found := s.records.get(clientNumber(1)); found != c.want {
-			t.Errorf("after %d days, the record is kept: %t, want %t", c.days, found, c.want)
+		if _, found := s.records.get(clientNumber(1)); found != tt.want {
+			t.Errorf("after %d days, the record is kept: %t, want %t", tt.days, found, tt.want)
 		}
 	}
 }
@@ -107,6 +118,7 @@ func TestLegacyShardIsConverted(t *testing.T) {
 		Until:  b.Until.UnixMilli(),
 		Next:   next.UnixMilli(),
 	}
+
 	key := legacyKey(shardOf(client))
 	saved := map[string][]byte{}
 	saved[key], _ = binary.Append([]byte{storeVersion}, binary.LittleEndian, old)
@@ -119,9 +131,10 @@ func TestLegacyShardIsConverted(t *testing.T) {
 		if got := s.Status(b, Past{}, t0); got.Trials != 2 || !got.Next.Equal(next) {
 			t.Errorf("start %d: the status is %+v, want 2 trials and the next at %v", start, got, next)
 		}
+
 		maps.Copy(saved, save(s))
 		if saved[key] != nil {
-			t.Errorf("start %d: %s is not deleted", start, key)
+			t.Errorf("start %d: after Save, %s is still stored, want it deleted", start, key)
 		}
 	}
 }
