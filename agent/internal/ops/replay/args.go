@@ -12,6 +12,8 @@ import (
 // program's own flags, which all take a value, may precede the command.
 func RewriteArgs(args []string) []string {
 	command := Command(nil, nil, nil)
+
+	// Find the command, which follows the program's own flags and their values.
 	i := 1
 	for ; i < len(args) && isFlag(args[i]); i++ {
 		if !strings.Contains(args[i], "=") {
@@ -27,6 +29,7 @@ func RewriteArgs(args []string) []string {
 	for rest := args[i+1:]; len(rest) > 0; rest = rest[1:] {
 		arg := rest[0]
 		name := strings.TrimLeft(arg, "-")
+
 		switch {
 		case arg == "--":
 			return slices.Concat(out, rest[:1], files, rest[1:])

@@ -21,8 +21,8 @@ func TestRewriteArgs(t *testing.T) {
 		"check replay --against":                "check replay --against",
 		"--config":                              "--config",
 	} {
-		got := RewriteArgs(strings.Fields("agent " + args))
-		if got := strings.Join(got[1:], " "); got != want {
+		rewritten := RewriteArgs(strings.Fields("agent " + args))
+		if got := strings.Join(rewritten[1:], " "); got != want {
 			t.Errorf("RewriteArgs(%q) = %q, want %q", args, got, want)
 		}
 	}

@@ -38,16 +38,17 @@ func usageOf(e *maillog.Event) (u usageCounts) {
 	case e.RevokesDelivery:
 		u.Accepted = -1
 	}
+
 	if e.Submission {
 		u.Authenticated = u.Accepted
 	}
 	return u
 }
 
-func (u *usageCounts) add(x usageCounts) {
-	u.Accepted = max(0, u.Accepted+x.Accepted)
-	u.Authenticated = max(0, u.Authenticated+x.Authenticated)
-	u.Logins += x.Logins
+func (u *usageCounts) add(other usageCounts) {
+	u.Accepted = max(0, u.Accepted+other.Accepted)
+	u.Authenticated = max(0, u.Authenticated+other.Authenticated)
+	u.Logins += other.Logins
 }
 
 // maxClients limits the number of clients whose accepted messages and logins are counted. Any further client is counted
@@ -60,15 +61,17 @@ func (r *replay) countUsage(e *maillog.Event, preventedBy *simulatedBlock, at ti
 	u := usageOf(e)
 	if u != (usageCounts{}) {
 		r.totalUsage.add(u)
-		a := e.Source.As16()
-		if c, ok := r.clientUsage[a]; ok || len(r.clientUsage) < maxClients || r.narrowestBlock(e.Source) != nil {
-			c.add(u)
-			r.clientUsage[a] = c
+		key := e.Source.As16()
+		counts, isTracked := r.clientUsage[key]
+		if isTracked || len(r.clientUsage) < maxClients || r.narrowestBlock(e.Source) != nil {
+			counts.add(u)
+			r.clientUsage[key] = counts
 		}
 		if r.bans != nil && u.Accepted != 0 {
 			r.bans.countAccepted(e.Source, at, int(u.Accepted))
 		}
 	}
+
 	if b := preventedBy; b != nil {
 		b.AcceptedWhileBlocked = max(0, b.AcceptedWhileBlocked+int(u.Accepted))
 		b.LoginsWhileBlocked += int(u.Logins)
@@ -91,24 +94,29 @@ func (r *replay) blocksService(scope block.Scope, s maillog.Service) bool {
 // estimateUsage initializes a blocked client's message and login counts from the scorer's evidence. It does so only if
 // the client was not tracked because maxClients had been reached.
 func (r *replay) estimateUsage(a netip.Addr, e *score.Evidence) {
-	if _, ok := r.clientUsage[a.As16()]; !ok && len(r.clientUsage) >= maxClients && e.Accepted+e.Logins > 0 {
+	_, isTracked := r.clientUsage[a.As16()]
+	if !isTracked && len(r.clientUsage) >= maxClients && e.Accepted+e.Logins > 0 {
 		r.clientUsage[a.As16()] = usageCounts{Accepted: int32(e.Accepted), Logins: int32(e.Logins)}
 	}
 }
 
 // sumUsage adds to each block the accepted messages and logins of all clients that it covers.
 func (r *replay) sumUsage() {
+	// Sum the counts by source within each blocked prefix.
 	inside := map[netip.Prefix]map[netip.Prefix]usageCounts{}
 	for a16, u := range r.clientUsage {
 		if u == (usageCounts{}) {
+
 			continue
 		}
+
 		a := netip.AddrFrom16(a16).Unmap()
 		for _, b := range r.coveringBlocks(a) {
 			source := b.Prefix
 			if b.isNetwork {
 				source = r.sourcePrefix(a)
 			}
+
 			if inside[b.Prefix] == nil {
 				inside[b.Prefix] = map[netip.Prefix]usageCounts{}
 			}
@@ -117,12 +125,14 @@ func (r *replay) sumUsage() {
 			inside[b.Prefix][source] = sum
 		}
 	}
+
 	for _, b := range r.blocks {
 		b.usageBySource = inside[b.Prefix]
 		for _, u := range b.usageBySource {
 			b.add(u)
 		}
 	}
+
 	r.clientUsage = nil
 }
 
@@ -138,10 +148,12 @@ func (r *replay) blockedSourcesWithUsage() []sourceWithUsage {
 	for _, b := range r.blocks {
 		maps.Copy(all, b.usageBySource)
 	}
+
 	var list []sourceWithUsage
 	for p, u := range all {
 		list = append(list, sourceWithUsage{p, u})
 	}
+
 	slices.SortFunc(list, func(a, b sourceWithUsage) int {
 		return cmp.Or(cmp.Compare(b.Accepted, a.Accepted), cmp.Compare(b.Logins, a.Logins), a.Source.Compare(b.Source))
 	})

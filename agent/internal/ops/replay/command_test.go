@@ -1,12 +1,9 @@
 package replay
 
 import (
-	"bytes"
-	"compress/gzip"
 	"context"
 	"encoding/json"
 	"fmt"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,25 +11,29 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 )
 
 // A testHost simulates a mail host whose logs are replayed. It has a directory for its files, including a fake
 // postconf, and a DNS server on loopback.
 type testHost struct {
-	t     testing.TB
-	dir   string
-	dns   *resolvetest.Server
-	at    time.Time
+	t          *testing.T
+	dir        string
+	configPath string
+	dns        *resolvetest.Server
+
+	at    time.Time // time of the next log line
 	lines []string
-	seq   int
+	seq   int // makes recipients and queue IDs unique
 }
 
 func newTestHost(t *testing.T) *testHost {
-	n, r, _ := resolvetest.Serve(t)
-	h := &testHost{t: t, dir: t.TempDir(), dns: n, at: time.Date(2026, 3, 2, 10, 0, 0, 0, time.UTC)}
+	server, resolver, _ := resolvetest.Serve(t)
+	h := &testHost{t: t, dir: t.TempDir(), dns: server, at: time.Date(2026, 3, 2, 10, 0, 0, 0, time.UTC)}
 	t.Setenv("PATH", h.dir)
-	h.writeFile("conf.yaml", fmt.Sprintf("dns: {resolvers: [%q]}\n", r.Servers()[0]))
+	h.configPath = h.writeFile("conf.yaml", fmt.Sprintf("dns: {resolvers: [%q]}\n", resolver.Servers()[0]))
 	return h
 }
 
@@ -40,20 +41,24 @@ func newTestHost(t *testing.T) *testHost {
 func (h *testHost) writeFile(name, text string) string {
 	h.t.Helper()
 	path := filepath.Join(h.dir, name)
-	if err := os.WriteFile(path, []byte(text), 0o700); err != nil {
-		h.t.Fatal(err)
-	}
+	writeFile(h.t, path, text)
 	return path
+}
+
+// writeLog writes the logged lines to mail.log and returns its path.
+func (h *testHost) writeLog() string {
+	h.t.Helper()
+	return h.writeFile("mail.log", joinLines(h.lines))
 }
 
 // appendConfig appends text to the host's config file.
 func (h *testHost) appendConfig(text string) {
 	h.t.Helper()
-	was, err := os.ReadFile(filepath.Join(h.dir, "conf.yaml"))
+	old, err := os.ReadFile(h.configPath)
 	if err != nil {
 		h.t.Fatal(err)
 	}
-	h.writeFile("conf.yaml", string(was)+text+"\n")
+	writeFile(h.t, h.configPath, string(old)+text+"\n")
 }
 
 func (h *testHost) logf(format string, args ...any) {
@@ -65,7 +70,7 @@ func (h *testHost) logf(format string, args ...any) {
 func (h *testHost) dictionaryAttack(source string, n int) {
 	for range n {
 		h.seq++
-		h.logf("smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <x%d@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.net> to=<x%d@example.org> proto=ESMTP helo=<h>", source, h.seq, h.seq)
+		h.logf("smtpd[7]: %s", unknownRecipientLine(source, fmt.Sprint("x", h.seq)))
 	}
 }
 
@@ -79,50 +84,49 @@ func (h *testHost) acceptMessage(source string) {
 // replay runs the command on the logged lines and returns its decoded JSON output.
 func (h *testHost) replay(args ...string) (out []map[string]any, stderr string) {
 	h.t.Helper()
-	text, stderr, code := h.run(append([]string{"-o", "json"}, args...)...)
-	if code != 0 {
-		h.t.Fatalf("%q: exit %d, %s", args, code, stderr)
-	}
-	for line := range strings.Lines(text) {
-		m := map[string]any{}
-		if err := json.Unmarshal([]byte(line), &m); err != nil {
-			h.t.Fatalf("%v in %s", err, line)
+	result := h.run(append([]string{"-o", "json"}, args...)...)
+	result.wantExit(h.t, 0)
+
+	for line := range strings.Lines(result.stdout) {
+		object := map[string]any{}
+		if err := json.Unmarshal([]byte(line), &object); err != nil {
+			h.t.Fatalf("decoding the output line %q: %v", line, err)
 		}
-		out = append(out, m)
+		out = append(out, object)
 	}
-	return out, stderr
+	return out, result.stderr
 }
 
-func (h *testHost) run(args ...string) (stdout, stderr string, code int) {
+// run runs the command on the logged lines.
+func (h *testHost) run(args ...string) commandResult {
 	h.t.Helper()
-	log := h.writeFile("mail.log", strings.Join(h.lines, "\n")+"\n")
-	var out, errs bytes.Buffer
-	code = runProgram(context.Background(), slices.Concat([]string{"mxshield-agent", "--config", filepath.Join(h.dir, "conf.yaml"), "replay"}, args, []string{log}), &out, &errs)
-	return out.String(), errs.String(), code
+	return runWithConfig(context.Background(), h.configPath, append(args, h.writeLog())...)
 }
 
 // resultsBySource returns the result for each source: "blocked" with any missing lookups, or the rule that exempted it.
 func resultsBySource(out []map[string]any) map[string]string {
-	m := map[string]string{}
-	for _, x := range out[:len(out)-1] {
-		m[x["prefix"].(string)] = "blocked"
-		if u, ok := x["not_asked"]; ok {
-			m[x["prefix"].(string)] = fmt.Sprintf("blocked, not checked: %v", u)
+	blocks, summary := out[:len(out)-1], out[len(out)-1]
+	results := map[string]string{}
+	for _, b := range blocks {
+		prefix := b["prefix"].(string)
+		results[prefix] = "blocked"
+		if missing, ok := b["not_asked"]; ok {
+			results[prefix] = fmt.Sprintf("blocked, not checked: %v", missing)
 		}
 	}
-	if open, ok := out[len(out)-1]["spared"].([]any); ok {
-		for _, x := range open {
-			s := x.(map[string]any)
-			m[s["source"].(string)] = fmt.Sprintf("%s: %s", s["gate"], s["by"])
-		}
+
+	exemptions, _ := summary["spared"].([]any)
+	for _, exemption := range exemptions {
+		fields := exemption.(map[string]any)
+		results[fields["source"].(string)] = fmt.Sprintf("%s: %s", fields["gate"], fields["by"])
 	}
-	return m
+	return results
 }
 
 func (h *testHost) wantResults(out []map[string]any, want map[string]string) {
 	h.t.Helper()
-	if got := resultsBySource(out); !maps.Equal(got, want) {
-		h.t.Errorf("got  %q\nwant %q", got, want)
+	if diff := cmp.Diff(want, resultsBySource(out)); diff != "" {
+		h.t.Errorf("results by source mismatch (-want +got):\n%s", diff)
 	}
 }
 
@@ -139,8 +143,12 @@ func (h *testHost) ptrQueryCount(source string) int {
 // must be looked up only once, however often its source offends.
 func TestReplayAppliesExemptions(t *testing.T) {
 	h := newTestHost(t)
-	h.appendConfig("allow: [198.18.8.0/24, \"spf:partner.example.net\", \"domain:sender.example.net\"]\nown_domains: [example.org]")
-	h.writeFile("postconf", "#!/bin/sh\ncase \"$*\" in *mynetworks) echo 127.0.0.0/8 198.18.9.0/24;; *) echo example.com;; esac\n")
+	h.appendConfig(`allow: [198.18.8.0/24, "spf:partner.example.net", "domain:sender.example.net"]`)
+	h.appendConfig("own_domains: [example.org]")
+	h.writeFile("postconf", `#!/bin/sh
+case "$*" in *mynetworks) echo 127.0.0.0/8 198.18.9.0/24;; *) echo example.com;; esac
+`)
+
 	h.dns.Set("partner.example.net.", "TXT", `"v=spf1 ip4:198.18.7.0/24 -all"`)
 	h.dns.Set(resolvetest.ReverseName(t, "198.18.0.1"), "PTR", "mta1.sender.example.net.")
 	h.dns.Set("mta1.sender.example.net.", "A", "198.18.0.1")
@@ -150,26 +158,38 @@ func TestReplayAppliesExemptions(t *testing.T) {
 	h.dns.Set("mx2.example.org.", "A", "198.18.0.3")
 	h.dns.Set("example.com.", "MX", "20 mx2.example.com.")
 	h.dns.Set("mx2.example.com.", "A", "198.18.0.4")
-	h.dns.DropQueries(resolvetest.ReverseName(t, "198.18.0.6"))
 	const silent = "198.18.0.6"
-	sources := []string{"198.18.8.8", "198.18.9.9", "198.18.7.7", "198.18.0.1", "198.18.0.2", "198.18.0.3", "198.18.0.4", "198.18.0.5", "40.107.0.41", silent, "2001:db8::7"}
+	h.dns.DropQueries(resolvetest.ReverseName(t, silent))
+
+	sources := []string{
+		"198.18.8.8", "198.18.9.9", "198.18.7.7", "198.18.0.1", "198.18.0.2", "198.18.0.3", "198.18.0.4", "198.18.0.5",
+		"40.107.0.41", silent, "2001:db8::7",
+	}
 	for range 2 {
 		for _, s := range sources {
 			h.dictionaryAttack(s, 30)
 		}
 		h.at = h.at.Add(100 * time.Hour) // let the first block expire
 	}
+
 	want := map[string]string{
-		"198.18.8.8/32": "never: allowlist entry in config line 2", "198.18.9.9/32": "never: Postfix mynetworks", "198.18.7.7/32": "names: spf:partner.example.net",
-		"198.18.0.1/32": "names: domain:sender.example.net", "198.18.0.2/32": "blocked", "198.18.0.5/32": "blocked", "2001:db8::/64": "blocked",
-		"198.18.0.3/32": "others: it is an MX host of a local domain (198.18.0.3)", "198.18.0.4/32": "others: it is an MX host of a local domain (198.18.0.4)",
-		"40.107.0.41/32": "names: spf:spf.protection.outlook.com", "198.18.0.6/32": "blocked, not checked: [reverse name]",
+		"198.18.8.8/32":  "never: allowlist entry in config line 2",
+		"198.18.9.9/32":  "never: Postfix mynetworks",
+		"198.18.7.7/32":  "names: spf:partner.example.net",
+		"198.18.0.1/32":  "names: domain:sender.example.net",
+		"198.18.0.2/32":  "blocked",
+		"198.18.0.3/32":  "others: it is an MX host of a local domain (198.18.0.3)",
+		"198.18.0.4/32":  "others: it is an MX host of a local domain (198.18.0.4)",
+		"198.18.0.5/32":  "blocked",
+		"198.18.0.6/32":  "blocked, not checked: [reverse name]",
+		"40.107.0.41/32": "names: spf:spf.protection.outlook.com",
+		"2001:db8::/64":  "blocked",
 	}
 	start := time.Now()
 	out, _ := h.replay()
 	h.wantResults(out, want)
 	if took := time.Since(start); took > dnsTimeout+time.Second {
-		t.Errorf("waited %s for an unresponsive DNS server", took)
+		t.Errorf("replay with an unresponsive DNS server took %s, want about %s at most", took, dnsTimeout)
 	}
 	if n := h.ptrQueryCount("198.18.0.1"); n != 1 {
 		t.Errorf("got %d PTR queries for one source, want 1", n)
@@ -180,16 +200,18 @@ func TestReplayAppliesExemptions(t *testing.T) {
 		}
 	}
 
-	asked := h.queryCount()
-	out, _ = h.replay("--no-dns")
-	for p, v := range want {
-		if v == "blocked" || strings.Contains(v, "not checked") || p == "198.18.7.7/32" || p == "198.18.0.1/32" || strings.HasPrefix(v, "others") {
-			want[p] = "blocked, not checked: [reverse name networks of allowed senders MXs of our own domains]"
+	// Without DNS, only the config, Postfix and the built-in networks exempt a source.
+	for prefix, result := range want {
+		needsDNS := !strings.HasPrefix(result, "never") && prefix != "40.107.0.41/32"
+		if needsDNS {
+			want[prefix] = "blocked, not checked: [reverse name networks of allowed senders MXs of our own domains]"
 		}
 	}
+	queriesBefore := h.queryCount()
+	out, _ = h.replay("--no-dns")
 	h.wantResults(out, want)
-	if n := h.queryCount() - asked; n > 0 {
-		t.Errorf("--no-dns made %d DNS queries", n)
+	if n := h.queryCount() - queriesBefore; n > 0 {
+		t.Errorf("--no-dns made %d DNS queries, want 0", n)
 	}
 }
 
@@ -199,7 +221,9 @@ func TestSignalCancelsDNSLookupsAndPrintsResult(t *testing.T) {
 	const silent = "198.18.0.6"
 	h.dns.DropQueries(resolvetest.ReverseName(t, silent))
 	h.dictionaryAttack(silent, 30)
-	log := h.writeFile("mail.log", strings.Join(h.lines, "\n")+"\n")
+	log := h.writeLog()
+
+	// The signal arrives while replay waits for the PTR record.
 	ctx, signal := context.WithCancel(t.Context())
 	go func() {
 		defer signal()
@@ -207,12 +231,14 @@ func TestSignalCancelsDNSLookupsAndPrintsResult(t *testing.T) {
 			time.Sleep(time.Millisecond)
 		}
 	}()
+
 	start := time.Now()
-	var out, errs bytes.Buffer
-	code := runProgram(ctx, []string{"mxshield-agent", "--config", filepath.Join(h.dir, "conf.yaml"), "replay", log}, &out, &errs)
-	if took := time.Since(start); code != 0 || !strings.Contains(out.String(), "; PTR") || !strings.Contains(out.String(), " exemptions not checked") || took > dnsTimeout/2 {
-		t.Errorf("exit %d after %s, %s\n%s", code, took, &errs, &out)
+	result := runWithConfig(ctx, h.configPath, log)
+	if took := time.Since(start); took > dnsTimeout/2 {
+		t.Errorf("replay took %s despite the signal, want at most %s", took, dnsTimeout/2)
 	}
+	result.wantExit(t, 0)
+	wantText(t, result.stdout, "; PTR", " exemptions not checked")
 }
 
 func TestReplayWithoutBlocksMakesNoDNSQueries(t *testing.T) {
@@ -221,6 +247,7 @@ func TestReplayWithoutBlocksMakesNoDNSQueries(t *testing.T) {
 	h.acceptMessage("198.18.0.1")
 	h.dictionaryAttack("198.18.0.1", 1)
 	h.dictionaryAttack("40.107.0.41", 30)
+
 	h.replay()
 	if n := h.queryCount(); n > 0 {
 		t.Errorf("got %d DNS queries, want 0", n)
@@ -229,15 +256,24 @@ func TestReplayWithoutBlocksMakesNoDNSQueries(t *testing.T) {
 
 // fail2banLogLine returns a fail2ban log line for a ban or unban.
 func fail2banLogLine(at time.Time, jail, what string) string {
-	return at.Format("2006-01-02 15:04:05,123") + " fail2ban.actions        [415]: NOTICE  [" + jail + "] " + what + "\n"
+	const layout = "2006-01-02 15:04:05,123"
+	return fmt.Sprintf("%s fail2ban.actions        [415]: NOTICE  [%s] %s\n", at.Format(layout), jail, what)
 }
 
 // comparisonLines formats each row of a comparison as "source side accepted while-blocked-here/there".
 func comparisonLines(out []map[string]any) (list []string) {
-	for _, x := range out[:len(out)-1] {
-		list = append(list, fmt.Sprintf("%s %s %v %v/%v", x["source"], x["blocked"], x["accepted"], x["accepted_while_blocked_here"], x["accepted_while_blocked_there"]))
+	for _, row := range out[:len(out)-1] {
+		list = append(list, fmt.Sprintf("%s %s %v %v/%v", row["source"], row["blocked"], row["accepted"],
+			row["accepted_while_blocked_here"], row["accepted_while_blocked_there"]))
 	}
 	return list
+}
+
+func (h *testHost) wantComparison(out []map[string]any, want ...string) {
+	h.t.Helper()
+	if diff := cmp.Diff(want, comparisonLines(out)); diff != "" {
+		h.t.Errorf("comparison mismatch (-want +got):\n%s", diff)
+	}
 }
 
 // TestReplayComparesWithFail2ban checks that the output shows which sources a switch from fail2ban would block or
@@ -254,36 +290,41 @@ func TestReplayComparesWithFail2ban(t *testing.T) {
 	h.dictionaryAttack("198.18.0.3", 30)
 	h.dictionaryAttack("2001:db8::3", 30)
 	h.dictionaryAttack("40.107.0.41", 30)
-	old := fail2banLogLine(start.Add(-time.Hour), "postfix", "Ban 198.18.0.9") + fail2banLogLine(start.Add(-time.Minute), "postfix", "Unban 198.18.0.9")
-	log := fail2banLogLine(banned, "postfix-sasl", "Ban 198.18.0.1") + fail2banLogLine(banned, "sshd", "Ban 198.18.0.7") + fail2banLogLine(banned, "postfix-sasl", "198.18.0.1 already banned") +
-		fail2banLogLine(banned.Add(time.Second), "dovecot", "Restore Ban 198.18.0.3") + fail2banLogLine(banned.Add(time.Second), "dovecot", "Restore Ban 2001:db8::3") +
-		fail2banLogLine(banned.Add(time.Second), "postfix", "Ban 40.107.0.41") + fail2banLogLine(banned.Add(time.Minute), "postfix", "Unban 40.107.0.41")
-	var z bytes.Buffer
-	w := gzip.NewWriter(&z)
-	if _, err := w.Write([]byte(log)); err != nil {
-		t.Fatal(err)
-	}
-	if err := w.Close(); err != nil {
-		t.Fatal(err)
-	}
-	compressed := h.writeFile("a.log.gz", z.String())
-	out, errs := h.replay("--against", compressed, "--against", h.writeFile("b.log", old))
-	want := []string{"198.18.0.1/32 there 3 0/1", "198.18.0.2/32 here 1 1/0", "40.107.0.41/32 there 0 0/0", "198.18.0.3/32 both 0 0/0", "2001:db8::/64 both 0 0/0"}
-	if got := comparisonLines(out); !slices.Equal(got, want) {
-		t.Errorf("got  %q\nwant %q", got, want)
-	}
-	if !strings.Contains(errs, "not mail-related: sshd (1)") {
-		t.Errorf("stderr does not mention the ignored jail: %q", errs)
-	}
-	text, _, _ := h.run("--against", compressed)
-	for _, s := range []string{"198.18.0.1   3         1              only fail2ban  banned 1x by postfix-sasl", "mxshield: exempt: spf:spf.protection.outlook.com",
-		"Clients blocked only by mxshield: 1 (1 with accepted mail); only by fail2ban: 2 (1 with accepted mail); by both: 2 (0 with accepted mail)"} {
-		if !strings.Contains(text, s) {
-			t.Errorf("missing %q in\n%s", s, text)
-		}
-	}
-	if out, _ := h.replay("--against", compressed, "--jail", "sshd"); len(out) != 5 || !slices.Contains(comparisonLines(out), "198.18.0.7/32 there 0 0/0") {
-		t.Errorf("--jail sshd: %q", comparisonLines(out))
+
+	oldBans := fail2banLogLine(start.Add(-time.Hour), "postfix", "Ban 198.18.0.9") +
+		fail2banLogLine(start.Add(-time.Minute), "postfix", "Unban 198.18.0.9")
+	bans := fail2banLogLine(banned, "postfix-sasl", "Ban 198.18.0.1") +
+		fail2banLogLine(banned, "sshd", "Ban 198.18.0.7") +
+		fail2banLogLine(banned, "postfix-sasl", "198.18.0.1 already banned") +
+		fail2banLogLine(banned.Add(time.Second), "dovecot", "Restore Ban 198.18.0.3") +
+		fail2banLogLine(banned.Add(time.Second), "dovecot", "Restore Ban 2001:db8::3") +
+		fail2banLogLine(banned.Add(time.Second), "postfix", "Ban 40.107.0.41") +
+		fail2banLogLine(banned.Add(time.Minute), "postfix", "Unban 40.107.0.41")
+	compressed := h.writeFile("a.log.gz", gzipped(t, bans))
+	rotated := h.writeFile("b.log", oldBans)
+
+	// The JSON output has a row for each source.
+	out, stderr := h.replay("--against", compressed, "--against", rotated)
+	h.wantComparison(out,
+		"198.18.0.1/32 there 3 0/1",
+		"198.18.0.2/32 here 1 1/0",
+		"40.107.0.41/32 there 0 0/0",
+		"198.18.0.3/32 both 0 0/0",
+		"2001:db8::/64 both 0 0/0")
+	wantText(t, stderr, "not mail-related: sshd (1)")
+
+	// The table gives the reasons and the totals.
+	wantText(t, h.run("--against", compressed).stdout,
+		"198.18.0.1   3         1              only fail2ban  banned 1x by postfix-sasl",
+		"mxshield: exempt: spf:spf.protection.outlook.com",
+		"Clients blocked only by mxshield: 1 (1 with accepted mail); only by fail2ban: 2 (1 with accepted mail); "+
+			"by both: 2 (0 with accepted mail)")
+
+	// The flag --jail selects a jail that is not mail-related.
+	out, _ = h.replay("--against", compressed, "--jail", "sshd")
+	const sshBan = "198.18.0.7/32 there 0 0/0"
+	if rows := comparisonLines(out); len(rows) != 4 || !slices.Contains(rows, sshBan) {
+		t.Errorf("--jail sshd gives the rows %q, want four including %q", rows, sshBan)
 	}
 }
 
@@ -294,44 +335,58 @@ func TestReplayComparesTwoConfigs(t *testing.T) {
 	h.dictionaryAttack("198.18.0.2", 30)
 	h.acceptMessage("198.18.0.2")
 	h.dictionaryAttack("198.18.0.3", 30)
+
 	other := h.writeFile("new.yaml", "# from fail2ban: what it did\nallow: [198.18.0.2]\n")
-	out, errs := h.replay("--against", other)
-	want := []string{"198.18.0.2/32 here 1 1/0", "198.18.0.1/32 there 0 0/0", "198.18.0.3/32 both 0 0/0"}
-	if got := comparisonLines(out); !slices.Equal(got, want) || errs != "" {
-		t.Errorf("got  %q\nwant %q\n%s", got, want, errs)
+	out, stderr := h.replay("--against", other)
+	h.wantComparison(out, "198.18.0.2/32 here 1 1/0", "198.18.0.1/32 there 0 0/0", "198.18.0.3/32 both 0 0/0")
+	if stderr != "" {
+		t.Errorf("replay printed the notes %q, want none", stderr)
 	}
-	conf := filepath.Join(h.dir, "conf.yaml")
-	if text, _, code := h.run("--against", conf); code != 0 || !strings.HasPrefix(text, "blocked only by --config "+conf+": 0 (0 with accepted mail); only by "+conf+": 0 (0 with accepted mail); by both: 2 (1 ") && !strings.Contains(text, "198.18.0.2  1 ") {
-		t.Errorf("the same config: exit %d\n%s", code, text)
-	}
+
+	// A config does not differ from itself.
+	result := h.run("--against", h.configPath)
+	result.wantExit(t, 0)
+	wantText(t, result.stdout,
+		"198.18.0.2  1 ",
+		"blocked only by --config "+h.configPath+": 0 (0 with accepted mail); "+
+			"only by "+h.configPath+": 0 (0 with accepted mail); by both: 2 (1 ")
 }
 
 func TestReplayExplainsUnusableComparisonInput(t *testing.T) {
 	h := newTestHost(t)
 	h.dictionaryAttack("198.18.0.2", 30)
-	old := fail2banLogLine(h.at.AddDate(-1, 0, 0), "postfix", "Ban 198.18.0.9") + fail2banLogLine(h.at.AddDate(-1, 0, 1), "postfix", "Unban 198.18.0.9")
-	for _, c := range []struct {
+	oldBans := fail2banLogLine(h.at.AddDate(-1, 0, 0), "postfix", "Ban 198.18.0.9") +
+		fail2banLogLine(h.at.AddDate(-1, 0, 1), "postfix", "Unban 198.18.0.9")
+	sshBan := fail2banLogLine(h.at, "sshd", "Ban 198.18.0.9")
+
+	for _, tt := range []struct {
 		name, text  string
 		code        int
 		wantMessage string
 	}{
 		{"empty.log", "", 0, "contains no bans by the selected jails"},
 		{"empty.yaml", "", 0, ""},
-		{"ssh.log", fail2banLogLine(h.at, "sshd", "Ban 198.18.0.9"), 0, "not mail-related: sshd (1); use --jail NAME to include a jail"},
-		{"old.log", old, 0, "the periods do not overlap"},
+		{"ssh.log", sshBan, 0, "not mail-related: sshd (1); use --jail NAME to include a jail"},
+		{"old.log", oldBans, 0, "the periods do not overlap"},
 		{"mail.log.1", strings.Join(h.lines, "\n"), 2, "neither a fail2ban log nor a config"},
 		{"wrong.yaml", "allow: [198.18.0.300]\n", 2, "wrong.yaml, line 1"},
 		{"a.log.xz", "\xfd7zXZ\x00", 1, "unexpected EOF"},
 		{"a.log.zip", "PK\x03\x04", 1, "mxshield-agent replay --against - FILE..."},
 	} {
-		if _, errs, code := h.run("--no-dns", "--against", h.writeFile(c.name, c.text)); code != c.code || !strings.Contains(errs, c.wantMessage) || c.wantMessage == "" && errs != "" {
-			t.Errorf("%s: exit %d, %s", c.name, code, errs)
-		}
+		t.Run(tt.name, func(t *testing.T) {
+			result := h.run("--no-dns", "--against", h.writeFile(tt.name, tt.text))
+			result.wantExit(t, tt.code)
+			wantText(t, result.stderr, tt.wantMessage)
+			if tt.wantMessage == "" && result.stderr != "" {
+				t.Errorf("replay printed the notes %q, want none", result.stderr)
+			}
+		})
 	}
-	if _, errs, code := h.run("--events", "--against", h.writeFile("empty.yaml", "")); code != 2 || !strings.Contains(errs, "cannot be used together") {
-		t.Errorf("--events: exit %d, %s", code, errs)
-	}
-	if _, _, code := h.run("--against", filepath.Join(h.dir, "none")); code != 1 {
-		t.Errorf("no file: exit %d", code)
-	}
+
+	result := h.run("--events", "--against", h.writeFile("empty.yaml", ""))
+	result.wantExit(t, usageExitCode)
+	wantText(t, result.stderr, "cannot be used together")
+
+	missing := filepath.Join(h.dir, "none")
+	h.run("--against", missing).wantExit(t, 1)
 }

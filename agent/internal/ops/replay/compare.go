@@ -18,9 +18,9 @@ import (
 // A blockSet is one side of a comparison: the sources blocked by a config or by fail2ban.
 type blockSet struct {
 	name          string
-	hosts         map[netip.Prefix]*blockedSource
+	sources       map[netip.Prefix]*blockedSource
 	exemptSources map[netip.Prefix]*exemptSource
-	prefixes      netkey.PrefixSet // the keys of hosts
+	prefixes      netkey.PrefixSet // the keys of sources
 }
 
 // blockedSource describes an address or network that one of the two compared configs, or fail2ban, blocks.
@@ -34,35 +34,35 @@ type blockedSource struct {
 }
 
 func (s *blockSet) getOrAdd(p netip.Prefix) *blockedSource {
-	h := s.hosts[p]
-	if h == nil {
-		h = &blockedSource{}
-		s.hosts[p] = h
+	source := s.sources[p]
+	if source == nil {
+		source = &blockedSource{}
+		s.sources[p] = source
 		s.prefixes.Add(p)
 	}
-	return h
+	return source
 }
 
 func blockSetOfReplay(r *replay, name string) *blockSet {
-	s := &blockSet{name: name, hosts: map[netip.Prefix]*blockedSource{}, exemptSources: r.exemptSources}
+	s := &blockSet{name: name, sources: map[netip.Prefix]*blockedSource{}, exemptSources: r.exemptSources}
 	for _, b := range r.blocks {
-		h := s.getOrAdd(b.Prefix) // a prefix may have been blocked several times
-		h.accepted = max(h.accepted, int(b.Accepted))
-		h.acceptedWhileBlocked += b.AcceptedWhileBlocked
-		h.reason = control.DescribeCause(b.Cause) + ": " + b.Evidence + b.missingLookupsSuffix()
+		source := s.getOrAdd(b.Prefix) // a prefix may have been blocked several times
+		source.accepted = max(source.accepted, int(b.Accepted))
+		source.acceptedWhileBlocked += b.AcceptedWhileBlocked
+		source.reason = control.DescribeCause(b.Cause) + ": " + b.Evidence + b.missingLookupsSuffix()
 	}
 	return s
 }
 
-// blockSetOfBans converts fail2ban's bans, which cover single addresses, to a blockSet. The source function maps an
-// address to the prefix that mxshield treats as one client.
-func blockSetOfBans(b *banIndex, source func(netip.Addr) netip.Prefix) *blockSet {
-	s := &blockSet{name: "fail2ban", hosts: map[netip.Prefix]*blockedSource{}}
-	for a, x := range b.hosts {
-		h := s.getOrAdd(source(a))
-		h.accepted += x.accepted
-		h.acceptedWhileBlocked += x.acceptedWhileBanned
-		h.reason = max(h.reason, x.describe())
+// blockSetOfBans converts fail2ban's bans, which cover single addresses, to a blockSet. The function sourcePrefix maps
+// an address to the prefix that mxshield treats as one client.
+func blockSetOfBans(bans *banIndex, sourcePrefix func(netip.Addr) netip.Prefix) *blockSet {
+	s := &blockSet{name: "fail2ban", sources: map[netip.Prefix]*blockedSource{}}
+	for addr, host := range bans.hosts {
+		source := s.getOrAdd(sourcePrefix(addr))
+		source.accepted += host.accepted
+		source.acceptedWhileBlocked += host.acceptedWhileBanned
+		source.reason = max(source.reason, host.describe())
 	}
 	return s
 }
@@ -70,7 +70,16 @@ func blockSetOfBans(b *banIndex, source func(netip.Addr) netip.Prefix) *blockSet
 // findCovering returns the narrowest blocked prefix that covers p, and its entry.
 func (s *blockSet) findCovering(p netip.Prefix) (netip.Prefix, *blockedSource) {
 	outer, _ := s.prefixes.Covering(p)
-	return outer, s.hosts[outer]
+	return outer, s.sources[outer]
+}
+
+// markEnclosing sets hasNarrowerBlock for the networks in s that contain a smaller prefix of other.
+func (s *blockSet) markEnclosing(other *blockSet) {
+	for p := range other.sources {
+		if outer, source := s.findCovering(p); source != nil && outer != p {
+			source.hasNarrowerBlock = true
+		}
+	}
 }
 
 // These values indicate in the JSON output whether the current config, the one it is compared with, or both block a
@@ -86,86 +95,90 @@ const (
 type comparisonRow struct {
 	Source                     netip.Prefix `json:"source"`
 	BlockedBy                  string       `json:"blocked"`
-	Accepted                   int          `json:"accepted"` // number of messages accepted from the source in the logs
+	Accepted                   int          `json:"accepted"` // messages accepted from the source in the logs
 	AcceptedDuringCurrentBlock int          `json:"accepted_while_blocked_here"`
 	AcceptedDuringOtherBlock   int          `json:"accepted_while_blocked_there"`
-	CurrentReason              string       `json:"here,omitempty"` // why the current config blocks or exempts the source
-	OtherReason                string       `json:"there,omitempty"`
+
+	// The reasons state why each side blocks or exempts the source.
+	CurrentReason string `json:"here,omitempty"`
+	OtherReason   string `json:"there,omitempty"`
 }
 
 // compareBlockSets lists the sources in either of the two sets, those with the most accepted mail first.
-func compareBlockSets(here, there *blockSet) (list []*comparisonRow) {
-	flagEnclosing := func(a, b *blockSet) {
-		for p := range a.hosts {
-			if w, h := b.findCovering(p); h != nil && w != p {
-				h.hasNarrowerBlock = true
-			}
-		}
-	}
-	flagEnclosing(here, there)
-	flagEnclosing(there, here)
-	for p, h := range here.hosts {
-		switch _, t := there.findCovering(p); {
-		case t != nil:
-			list = append(list, rowBlockedByBoth(p, h, t))
-		case !h.hasNarrowerBlock:
-			x := &comparisonRow{
+func compareBlockSets(current, other *blockSet) (rows []*comparisonRow) {
+	other.markEnclosing(current)
+	current.markEnclosing(other)
+
+	for p, ours := range current.sources {
+		_, theirs := other.findCovering(p)
+		switch {
+		case theirs != nil:
+			rows = append(rows, rowBlockedByBoth(p, ours, theirs))
+		case !ours.hasNarrowerBlock:
+			rows = append(rows, &comparisonRow{
 				Source:                     p,
 				BlockedBy:                  blockedByCurrentOnly,
-				Accepted:                   h.accepted,
-				AcceptedDuringCurrentBlock: h.acceptedWhileBlocked,
-				CurrentReason:              h.reason,
-			}
-			x.OtherReason = there.describeExemption(p)
-			list = append(list, x)
+				Accepted:                   ours.accepted,
+				AcceptedDuringCurrentBlock: ours.acceptedWhileBlocked,
+				CurrentReason:              ours.reason,
+				OtherReason:                other.describeExemption(p),
+			})
 		}
 	}
-	for p, t := range there.hosts {
-		switch w, h := here.findCovering(p); {
-		case w == p: // the loop over here.hosts has already listed p
-		case h != nil:
-			list = append(list, rowBlockedByBoth(p, h, t))
-		case !t.hasNarrowerBlock:
-			x := &comparisonRow{
+
+	for p, theirs := range other.sources {
+		outer, ours := current.findCovering(p)
+		switch {
+		case outer == p: // the first loop has already listed p
+		case ours != nil:
+			rows = append(rows, rowBlockedByBoth(p, ours, theirs))
+		case !theirs.hasNarrowerBlock:
+			rows = append(rows, &comparisonRow{
 				Source:                   p,
 				BlockedBy:                blockedByOtherOnly,
-				Accepted:                 t.accepted,
-				AcceptedDuringOtherBlock: t.acceptedWhileBlocked,
-				OtherReason:              t.reason,
-			}
-			x.CurrentReason = here.describeExemption(p)
-			list = append(list, x)
+				Accepted:                 theirs.accepted,
+				AcceptedDuringOtherBlock: theirs.acceptedWhileBlocked,
+				CurrentReason:            current.describeExemption(p),
+				OtherReason:              theirs.reason,
+			})
 		}
 	}
-	slices.SortFunc(list, func(a, b *comparisonRow) int {
-		return cmp.Or(cmp.Compare(b.Accepted, a.Accepted), -cmp.Compare(a.BlockedBy, b.BlockedBy), a.Source.Compare(b.Source))
+
+	slices.SortFunc(rows, func(a, b *comparisonRow) int {
+		return cmp.Or(
+			cmp.Compare(b.Accepted, a.Accepted),
+			cmp.Compare(b.BlockedBy, a.BlockedBy),
+			a.Source.Compare(b.Source),
+		)
 	})
-	return list
+	return rows
 }
 
-func rowBlockedByBoth(p netip.Prefix, here, there *blockedSource) *comparisonRow {
-	x := &comparisonRow{
+func rowBlockedByBoth(p netip.Prefix, current, other *blockedSource) *comparisonRow {
+	row := &comparisonRow{
 		Source:                     p,
 		BlockedBy:                  blockedByBoth,
-		Accepted:                   max(here.accepted, there.accepted),
-		AcceptedDuringCurrentBlock: here.acceptedWhileBlocked,
-		AcceptedDuringOtherBlock:   there.acceptedWhileBlocked,
-		CurrentReason:              here.reason,
-		OtherReason:                there.reason,
+		Accepted:                   max(current.accepted, other.accepted),
+		AcceptedDuringCurrentBlock: current.acceptedWhileBlocked,
+		AcceptedDuringOtherBlock:   other.acceptedWhileBlocked,
+		CurrentReason:              current.reason,
+		OtherReason:                other.reason,
 	}
-	if here.hasNarrowerBlock { // the counts are for the enclosing network, not for this source
-		x.Accepted = there.accepted
-		x.AcceptedDuringCurrentBlock = min(here.acceptedWhileBlocked, there.accepted)
-	} else if there.hasNarrowerBlock {
-		x.Accepted = here.accepted
-		x.AcceptedDuringOtherBlock = min(there.acceptedWhileBlocked, here.accepted)
+
+	// The counts of a side that blocks an enclosing network are for that network, not for this source.
+	if current.hasNarrowerBlock {
+		row.Accepted = other.accepted
+		row.AcceptedDuringCurrentBlock = min(current.acceptedWhileBlocked, other.accepted)
+	} else if other.hasNarrowerBlock {
+		row.Accepted = current.accepted
+		row.AcceptedDuringOtherBlock = min(other.acceptedWhileBlocked, current.accepted)
 	}
-	return x
+	return row
 }
 
 func (s *blockSet) describeExemption(p netip.Prefix) string {
-	if x := s.exemptSources[p]; x != nil {
-		return "exempt: " + x.Rule
+	if exempt := s.exemptSources[p]; exempt != nil {
+		return "exempt: " + exempt.Rule
 	}
 	return ""
 }
@@ -184,70 +197,87 @@ type sourceCounts struct {
 	WithAcceptedMail int `json:"with_accepted_mail"`
 }
 
-func (c *sourceCounts) add(x *comparisonRow) {
+func (c *sourceCounts) add(row *comparisonRow) {
 	c.Sources++
-	if x.Accepted > 0 {
+	if row.Accepted > 0 {
 		c.WithAcceptedMail++
 	}
 }
 
+func (c sourceCounts) String() string {
+	return fmt.Sprintf("%d (%d with accepted mail)", c.Sources, c.WithAcceptedMail)
+}
+
 // printComparison prints the comparison as a table or as JSON.
-func (r *replay) printComparison(took time.Duration, here, there *blockSet) error {
-	list := compareBlockSets(here, there)
-	sum := &comparisonSummary{CurrentName: here.name, OtherName: there.name}
-	for _, x := range list {
-		map[string]*sourceCounts{blockedByCurrentOnly: &sum.OnlyCurrent, blockedByOtherOnly: &sum.OnlyOther, blockedByBoth: &sum.Both}[x.BlockedBy].add(x)
-	}
-	if r.opts.json {
-		j := json.NewEncoder(r.stdout)
-		for _, x := range list {
-			_ = j.Encode(x) // Flush reports any write error
+func (r *replay) printComparison(took time.Duration, current, other *blockSet) error {
+	rows := compareBlockSets(current, other)
+	totals := &comparisonSummary{CurrentName: current.name, OtherName: other.name}
+	for _, row := range rows {
+		switch row.BlockedBy {
+		case blockedByCurrentOnly:
+			totals.OnlyCurrent.add(row)
+		case blockedByOtherOnly:
+			totals.OnlyOther.add(row)
+		case blockedByBoth:
+			totals.Both.add(row)
 		}
-		s := r.summarize(took)
-		s.Comparison = sum
-		_ = j.Encode(s)
+	}
+
+	if r.opts.json {
+		encoder := json.NewEncoder(r.stdout)
+		for _, row := range rows {
+			_ = encoder.Encode(row) // Flush reports any write error
+		}
+		summary := r.summarize(took)
+		summary.Comparison = totals
+		_ = encoder.Encode(summary)
 		return r.stdout.Flush()
 	}
-	r.printComparisonTable(list, sum)
-	fmt.Fprintf(r.stdout, "Clients blocked only by %s: %s; only by %s: %s; by both: %s\n", sum.CurrentName, &sum.OnlyCurrent, sum.OtherName, &sum.OnlyOther, &sum.Both)
+
+	r.printComparisonTable(rows, totals)
+	fmt.Fprintf(r.stdout, "Clients blocked only by %s: %s; only by %s: %s; by both: %s\n",
+		totals.CurrentName, totals.OnlyCurrent, totals.OtherName, totals.OnlyOther, totals.Both)
 	if r.bans != nil {
-		r.printConclusion(here.name)
+		r.printConclusion(current.name)
 	}
 	return r.stdout.Flush()
 }
 
-func (c *sourceCounts) String() string {
-	return fmt.Sprintf("%d (%d with accepted mail)", c.Sources, c.WithAcceptedMail)
-}
-
 // printComparisonTable prints the sources that are in only one of the two compared block sets. It also prints sources
 // that are in both, if mail from them was accepted.
-func (r *replay) printComparisonTable(list []*comparisonRow, sum *comparisonSummary) {
-	list = slices.DeleteFunc(slices.Clone(list), func(x *comparisonRow) bool {
-		return x.BlockedBy == blockedByBoth && x.Accepted == 0
+func (r *replay) printComparisonTable(rows []*comparisonRow, totals *comparisonSummary) {
+	rows = slices.DeleteFunc(slices.Clone(rows), func(row *comparisonRow) bool {
+		return row.BlockedBy == blockedByBoth && row.Accepted == 0
 	})
-	if len(list) == 0 {
+	if len(rows) == 0 {
 		return
 	}
+
 	w := tabwriter.NewWriter(r.stdout, 0, 0, 2, ' ', 0)
 	defer w.Flush()
 	fmt.Fprintln(w, "CLIENT\tACCEPTED\tWHILE BLOCKED\tBLOCKED BY\tREASON")
-	for _, x := range list {
-		by := "both"
-		why := x.CurrentReason
-		switch x.BlockedBy {
-		case blockedByCurrentOnly:
-			by = "only " + sum.CurrentName
-			if x.OtherReason != "" {
-				why += "; " + sum.OtherName + ": " + x.OtherReason
-			}
-		case blockedByOtherOnly:
-			by = "only " + sum.OtherName
-			why = x.OtherReason
-			if x.CurrentReason != "" {
-				why += "; " + sum.CurrentName + ": " + x.CurrentReason
-			}
-		}
-		fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%s\n", control.ShortPrefix(x.Source), x.Accepted, max(x.AcceptedDuringCurrentBlock, x.AcceptedDuringOtherBlock), by, why)
+	for _, row := range rows {
+		whileBlocked := max(row.AcceptedDuringCurrentBlock, row.AcceptedDuringOtherBlock)
+		by, reason := row.describe(totals.CurrentName, totals.OtherName)
+		fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%s\n", control.ShortPrefix(row.Source), row.Accepted, whileBlocked, by, reason)
 	}
+}
+
+// describe returns the columns BLOCKED BY and REASON, given the names of the two sides.
+func (row *comparisonRow) describe(currentName, otherName string) (by, reason string) {
+	switch row.BlockedBy {
+	case blockedByCurrentOnly:
+		reason = row.CurrentReason
+		if row.OtherReason != "" {
+			reason += "; " + otherName + ": " + row.OtherReason
+		}
+		return "only " + currentName, reason
+	case blockedByOtherOnly:
+		reason = row.OtherReason
+		if row.CurrentReason != "" {
+			reason += "; " + currentName + ": " + row.CurrentReason
+		}
+		return "only " + otherName, reason
+	}
+	return "both", row.CurrentReason
 }

@@ -5,10 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"reflect"
 	"runtime"
 	"strings"
+	"sync"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -20,13 +20,23 @@ import (
 
 func TestReplayBlocksDistributedBruteForce(t *testing.T) {
 	h := newTestHost(t)
-	h.logf("submission/smtpd[7]: 4ZkR1z: client=unknown[203.0.113.7], sasl_method=PLAIN, sasl_username=anna@example.org")
+	h.logf("submission/smtpd[7]: 4ZkR1z: client=unknown[203.0.113.7], " +
+		"sasl_method=PLAIN, sasl_username=anna@example.org")
 	for i := range 200 {
-		h.logf("submission/smtpd[7]: warning: unknown[198.18.%d.1]: SASL LOGIN authentication failed: (reason unavailable), sasl_username=anna@example.org", i)
+		h.logf("submission/smtpd[7]: warning: unknown[198.18.%d.1]: SASL LOGIN authentication failed: "+
+			"(reason unavailable), sasl_username=anna@example.org", i)
 	}
+
 	out, _ := h.replay()
-	if got := resultsBySource(out); len(got) != 200 || got["198.18.0.1/32"] != "blocked" || out[0]["rules"] != "guessed-account" {
-		t.Errorf("got %d sources, want 200 blocked; first block: %v", len(got), out[0])
+	results := resultsBySource(out)
+	if len(results) != 200 {
+		t.Errorf("got results for %d sources, want 200", len(results))
+	}
+	if got := results["198.18.0.1/32"]; got != "blocked" {
+		t.Errorf("the result for the first source is %q, want blocked", got)
+	}
+	if got := out[0]["rules"]; got != "guessed-account" {
+		t.Errorf("the first block has the rules %v, want guessed-account", got)
 	}
 }
 
@@ -34,70 +44,96 @@ func TestReplayBlocksDistributedBruteForce(t *testing.T) {
 // note, but that an explicitly named config must be readable.
 func TestUnreadableConfigFallsBackToDefaults(t *testing.T) {
 	testenv.Require(t, testenv.Root)
-	path := filepath.Join(t.TempDir(), "mxshield.yaml")
-	if err := os.WriteFile(path, []byte("attach: tcx\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	type result struct {
-		cfg    *config.Config
-		err    error
-		output string
-	}
-	read := func(named bool) (r result) {
-		done := make(chan result)
-		go func() {
+	path := writeTempFile(t, "mxshield.yaml", "attach: tcx\n")
+	loadAsNobody := func(named bool) (cfg *config.Config, notes string, err error) {
+		var stderr bytes.Buffer
+		var wg sync.WaitGroup
+		wg.Go(func() {
 			runtime.LockOSThread() // never unlocked, so the thread with the changed UID exits with the goroutine
 			if _, err := unix.SetfsuidRetUid(65534); err != nil {
-				t.Error(err)
+				t.Errorf("changing the UID: %v", err)
 			}
-			var output bytes.Buffer
-			cfg, err := loadConfig(path, named, &output)
-			done <- result{cfg, err, output.String()}
-		}()
-		return <-done
+			cfg, err = loadConfig(path, named, &stderr)
+		})
+		wg.Wait()
+		return cfg, stderr.String(), err
 	}
-	if r := read(false); r.err != nil || !reflect.DeepEqual(r.cfg, config.Default()) || strings.Count(r.output, "\n") != 1 || !strings.Contains(r.output, path) {
-		t.Errorf("default config path: got %+v", r)
-	}
-	if r := read(true); !errors.Is(r.err, os.ErrPermission) || r.cfg != nil || r.output != "" || !strings.Contains(hint.Of(r.err), "sudo") {
-		t.Errorf("explicit config path: got %+v", r)
-	}
-	if cfg, err := loadConfig(path, false, nil); err != nil || cfg.Attach != "tcx" {
-		t.Errorf("loading the config as root: %v", err)
-	}
+
+	t.Run("default path", func(t *testing.T) {
+		cfg, notes, err := loadAsNobody(false)
+		if err != nil {
+			t.Fatalf("loadConfig: %v", err)
+		}
+		if !reflect.DeepEqual(cfg, config.Default()) {
+			t.Errorf("loadConfig() = %+v, want the defaults", cfg)
+		}
+		if strings.Count(notes, "\n") != 1 || !strings.Contains(notes, path) {
+			t.Errorf("loadConfig printed %q, want one note about %s", notes, path)
+		}
+	})
+
+	t.Run("named path", func(t *testing.T) {
+		cfg, notes, err := loadAsNobody(true)
+		if !errors.Is(err, os.ErrPermission) || !strings.Contains(hint.Of(err), "sudo") {
+			t.Errorf("loadConfig returned %v with the hint %q, want a permission error and sudo", err, hint.Of(err))
+		}
+		if cfg != nil || notes != "" {
+			t.Errorf("loadConfig returned %+v and printed %q, want no config and no note", cfg, notes)
+		}
+	})
+
+	t.Run("as root", func(t *testing.T) {
+		cfg, err := loadConfig(path, false, nil)
+		if err != nil {
+			t.Fatalf("loadConfig: %v", err)
+		}
+		if cfg.Attach != "tcx" {
+			t.Errorf("attach = %q, want tcx from the file", cfg.Attach)
+		}
+	})
 }
 
 // TestTrustListsFlagIgnoresOpenResolverError checks that --trust-lists counts DNSBL rejections, except those caused by
 // a DNSBL error.
 func TestTrustListsFlagIgnoresOpenResolverError(t *testing.T) {
-	var b strings.Builder
+	var log strings.Builder
+	reject := func(second int, client, remark string) {
+		header := fmt.Sprintf("2026-03-02T10:00:%02dZ mx postfix/smtpd[7]:", second)
+		fmt.Fprintf(&log, "%s NOQUEUE: reject: RCPT from unknown[%s]: 554 5.7.1 Service unavailable; "+
+			"Client host [%[2]s] blocked using bl.example.net%[3]s; "+
+			"from=<s@example.com> to=<r@example.org> proto=ESMTP helo=<h>\n", header, client, remark)
+		fmt.Fprintf(&log, "%s disconnect from unknown[%s]\n", header, client)
+	}
 	for i := range 20 {
-		for _, x := range []struct{ a, more string }{{"198.18.0.1", ""}, {"198.18.0.2", "; Error: open resolver; https://check.spamhaus.org/returnc/pub/192.0.2.53"}} {
-			fmt.Fprintf(&b, "2026-03-02T10:00:%02dZ mx postfix/smtpd[7]: %s\n", i, fmt.Sprintf("NOQUEUE: reject: RCPT from unknown[%[1]s]: 554 5.7.1 Service unavailable; Client host [%[1]s] blocked using bl.example.net%[2]s; from=<s@example.com> to=<r@example.org> proto=ESMTP helo=<h>", x.a, x.more))
-			fmt.Fprintf(&b, "2026-03-02T10:00:%02dZ mx postfix/smtpd[7]: disconnect from unknown[%s]\n", i, x.a)
-		}
+		reject(i, "198.18.0.1", "")
+		reject(i, "198.18.0.2", "; Error: open resolver; https://check.spamhaus.org/returnc/pub/192.0.2.53")
 	}
-	path := filepath.Join(t.TempDir(), "mail.log")
-	if err := os.WriteFile(path, []byte(b.String()), 0o644); err != nil {
-		t.Fatal(err)
-	}
-	if out, _, code := runReplay(t, "--trust-lists", path); code != 0 || !strings.Contains(out, "198.18.0.1  dnsbl") || strings.Contains(out, "198.18.0.2") {
-		t.Errorf("exit %d\n%s", code, out)
-	}
-	if out, _, _ := runReplay(t, path); strings.Contains(out, "198.18.0") {
-		t.Errorf("blocks without --trust-lists:\n%s", out)
-	}
+	path := writeTempFile(t, "mail.log", log.String())
+
+	result := runReplay(t, "--trust-lists", path)
+	result.wantExit(t, 0)
+	wantText(t, result.stdout, "198.18.0.1  dnsbl")
+	wantNoText(t, result.stdout, "198.18.0.2")
+
+	// Without the flag, no client is blocked.
+	wantNoText(t, runReplay(t, path).stdout, "198.18.0")
 }
 
 // TestSpamtrapCoveringOwnDomainIsIgnored checks that configuring one of the site's own domains as a spamtrap causes no
 // blocks.
 func TestSpamtrapCoveringOwnDomainIsIgnored(t *testing.T) {
 	h := newTestHost(t)
-	h.appendConfig("own_domains: [example.org]\ntraps: [\"@example.org\", honeypot@example.org]\nlogs: none\ninterfaces: [lo]")
+	h.appendConfig(`own_domains: [example.org]
+traps: ["@example.org", honeypot@example.org]
+logs: none
+interfaces: [lo]`)
 	h.dictionaryAttack("198.18.0.1", 2)
-	h.logf("smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.0.2]: 550 5.1.1 <honeypot@example.org>: Recipient address rejected: User unknown; from=<s@example.net> to=<honeypot@example.org> proto=ESMTP helo=<h>")
+	h.logf("smtpd[7]: %s", unknownRecipientLine("198.18.0.2", "honeypot"))
+
 	out, stderr := h.replay()
-	if v := resultsBySource(out); len(v) != 1 || !strings.HasPrefix(v["198.18.0.2/32"], "blocked") || !strings.Contains(stderr, "traps: ignoring example.org: a local domain cannot be a spamtrap") {
-		t.Errorf("%v\n%s", v, stderr)
+	results := resultsBySource(out)
+	if len(results) != 1 || !strings.HasPrefix(results["198.18.0.2/32"], "blocked") {
+		t.Errorf("got the results %v, want only a block of 198.18.0.2", results)
 	}
+	wantText(t, stderr, "traps: ignoring example.org: a local domain cannot be a spamtrap")
 }

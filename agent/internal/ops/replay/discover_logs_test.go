@@ -1,12 +1,9 @@
 package replay
 
 import (
-	"bytes"
-	"compress/gzip"
 	"context"
 	"io"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -19,59 +16,75 @@ import (
 func TestReplayDiscoversLogFilesAndJournal(t *testing.T) {
 	h := newTestHost(t)
 	h.at = time.Now().UTC().Truncate(time.Second).Add(-30 * time.Hour)
+
+	// The first attacker is in the log and its rotated file.
 	h.acceptMessage("198.18.0.1")
 	h.dictionaryAttack("198.18.0.1", 12)
-	var z bytes.Buffer
-	w := gzip.NewWriter(&z)
-	_, _ = io.WriteString(w, strings.Join(h.lines, "\n")+"\n")
-	if err := w.Close(); err != nil {
-		t.Fatal(err)
-	}
-	h.writeFile("mail.log.1.gz", z.String())
+	h.writeFile("mail.log.1.gz", gzipped(t, joinLines(h.lines)))
 	h.lines = nil
 	h.dictionaryAttack("198.18.0.1", 12)
-	log := h.writeFile("mail.log", strings.Join(h.lines, "\n")+"\n")
+	log := h.writeLog()
+
+	// The second attacker is in the journal.
 	h.lines = nil
 	h.dictionaryAttack("198.18.0.2", 12)
 	h.at = h.at.Add(24 * time.Hour)
 	h.acceptMessage("198.18.0.3")
-	h.writeFile("records", strings.Join(h.lines, "\n")+"\n")
-	h.writeFile("journalctl", "#!/bin/sh\ncase \"$*\" in *--since=@*--until=@*--unit=postfix*_UID=0*) exec /bin/cat "+h.dir+"/records;; esac\nexit 1\n")
+	records := h.writeFile("records", joinLines(h.lines))
+	h.writeFile("journalctl", `#!/bin/sh
+case "$*" in *--since=@*--until=@*--unit=postfix*_UID=0*) exec /bin/cat `+records+`;; esac
+exit 1
+`)
 	h.appendConfig("logs: [{file: " + log + "}, {journal: postfix}]")
 
-	var out, errs bytes.Buffer
-	code := runProgram(context.Background(), []string{"mxshield-agent", "--config", filepath.Join(h.dir, "conf.yaml"), "replay", "--no-dns"}, &out, &errs)
-	if want := "note: reading " + log + " (2 files) and the last 14 days of the journal\n"; code != 0 || errs.String() != want {
-		t.Errorf("exit %d, stderr %q, want %q", code, errs.String(), want)
+	result := runWithConfig(context.Background(), h.configPath, "--no-dns")
+
+	result.wantExit(t, 0)
+	wantNote := "note: reading " + log + " (2 files) and the last 14 days of the journal\n"
+	if result.stderr != wantNote {
+		t.Errorf("replay printed the notes %q, want %q", result.stderr, wantNote)
 	}
-	if want := "\nmxshield would have blocked 2 IP addresses in 24 hours of logs. 1 blocked client also had accepted mail or successful logins, so check whether it is legitimate: 198.18.0.1 (1 message).\n"; !strings.HasSuffix(out.String(), want) {
-		t.Errorf("got\n%s\nwant suffix %s", out.String(), want)
+	const wantEnd = "\nmxshield would have blocked 2 IP addresses in 24 hours of logs. " +
+		"1 blocked client also had accepted mail or successful logins, so check whether it is legitimate: " +
+		"198.18.0.1 (1 message).\n"
+	if !strings.HasSuffix(result.stdout, wantEnd) {
+		t.Errorf("replay printed\n%s\nwant it to end with%s", result.stdout, wantEnd)
 	}
 }
 
 func TestReplayWithoutReadableLogsPrintsHint(t *testing.T) {
 	h := newTestHost(t)
 	log := h.writeFile("mail.log", "x\n")
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		config      string
 		mode        os.FileMode
 		code        int
 		wantMessage string
 	}{
-		{"logs: [{file: " + h.dir + "/none}]", 0o600, usageExitCode, "no mail server log found"},
-		{"logs: [{file: " + log + "}]", 0, permissionExitCode, "cannot read " + log + ": permission denied\nhint: run `sudo mxshield-agent replay`"},
+		{
+			config:      "logs: [{file: " + h.dir + "/none}]",
+			mode:        0o600,
+			code:        usageExitCode,
+			wantMessage: "no mail server log found",
+		},
+		{
+			config:      "logs: [{file: " + log + "}]",
+			mode:        0,
+			code:        permissionExitCode,
+			wantMessage: "cannot read " + log + ": permission denied\nhint: run `sudo mxshield-agent replay`",
+		},
 	} {
-		if c.code == permissionExitCode && os.Getuid() == 0 {
+		if tt.code == permissionExitCode && os.Getuid() == 0 {
 			continue // root can read any file
 		}
-		if err := os.Chmod(log, c.mode); err != nil {
+		if err := os.Chmod(log, tt.mode); err != nil {
 			t.Fatal(err)
 		}
-		var errs bytes.Buffer
-		code := runProgram(context.Background(), []string{"mxshield-agent", "--config", h.writeFile("c.yaml", c.config+"\n"), "replay"}, io.Discard, &errs)
-		if code != c.code || !strings.Contains(errs.String(), c.wantMessage) || !strings.Contains(errs.String(), "hint: ") {
-			t.Errorf("%s: exit %d, %s", c.config, code, errs.String())
-		}
+
+		result := runWithConfig(context.Background(), h.writeFile("c.yaml", tt.config+"\n"))
+		result.wantExit(t, tt.code)
+		wantText(t, result.stderr, tt.wantMessage, "hint: ")
 	}
 }
 
@@ -80,13 +93,18 @@ func TestReplayWithoutReadableLogsPrintsHint(t *testing.T) {
 func TestReplayToleratesLogRotation(t *testing.T) {
 	h := newTestHost(t)
 	h.dictionaryAttack("198.18.0.1", 3)
-	log := h.writeFile("mail.log", strings.Join(h.lines, "\n")+"\n")
+	log := h.writeLog()
 	if err := os.Link(log, log+".1"); err != nil {
 		t.Fatal(err)
 	}
-	r := newReplay(config.Default(), options{files: []string{log, log + ".1", log + ".2.gz"}, filesDiscovered: true}, nil, io.Discard, io.Discard)
-	if err := r.run(t.Context()); err != nil || r.lineCount != 3 {
-		t.Errorf("read %d lines, want 3; error: %v", r.lineCount, err)
+
+	o := options{files: []string{log, log + ".1", log + ".2.gz"}, filesDiscovered: true}
+	r := newReplay(config.Default(), o, nil, io.Discard, io.Discard)
+	if err := r.run(t.Context()); err != nil {
+		t.Fatalf("run: %v", err)
+	}
+	if r.lineCount != 3 {
+		t.Errorf("read %d lines, want 3", r.lineCount)
 	}
 }
 
@@ -94,7 +112,7 @@ func TestReplayToleratesLogRotation(t *testing.T) {
 // zone, and that --year overrides this.
 func TestReplayInfersYearOfPipedLog(t *testing.T) {
 	newYear := time.Date(2027, 1, 1, 0, 30, 0, 0, time.UTC)
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		start       time.Time
 		year        int
 		first, last string // timestamps of the two log lines
@@ -110,15 +128,17 @@ func TestReplayInfersYearOfPipedLog(t *testing.T) {
 		{newYear, 2024, "Feb 29 10:00:00", "Dec 31 23:59:59", "2024-02-29 2024-12-31"},
 	} {
 		text := ""
-		for _, timestamp := range []string{c.first, c.last} {
-			text += timestamp + " mx1 postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.0.1]: 550 5.1.1 <x@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.net> to=<x@example.org> proto=ESMTP helo=<h>\n"
+		for _, timestamp := range []string{tt.first, tt.last} {
+			text += timestamp + " mx1 postfix/smtpd[7]: " + unknownRecipientLine("198.18.0.1", "x") + "\n"
 		}
-		r := newReplay(config.Default(), options{files: []string{"-"}, year: c.year, startTime: c.start}, strings.NewReader(text), io.Discard, io.Discard)
+
+		o := options{files: []string{"-"}, year: tt.year, startTime: tt.start}
+		r := newReplay(config.Default(), o, strings.NewReader(text), io.Discard, io.Discard)
 		if err := r.run(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if got := r.firstEventAt.Format(time.DateOnly) + " " + r.now.Format(time.DateOnly); got != c.want {
-			t.Errorf("%s to %s, read at %s: %s, want %s", c.first, c.last, c.start, got, c.want)
+		if got := logPeriod(r); got != tt.want {
+			t.Errorf("a log from %s to %s, read at %s, is dated %s, want %s", tt.first, tt.last, tt.start, got, tt.want)
 		}
 	}
 }
@@ -126,11 +146,10 @@ func TestReplayInfersYearOfPipedLog(t *testing.T) {
 func TestReplayReportsDiscoveredLogInUnsupportedFormat(t *testing.T) {
 	h := newTestHost(t)
 	h.writeFile("mail.log.1.zip", "PK\x03\x04")
-	conf := h.writeFile("c.yaml", "logs: [{file: "+h.writeFile("mail.log", "")+"}]\n")
-	var stderr bytes.Buffer
-	code := runProgram(context.Background(), []string{"mxshield-agent", "--config", conf, "replay", "--no-dns"}, io.Discard, &stderr)
-	const want = "mail.log.1.zip: zip compression is not supported"
-	if code != 0 || !strings.Contains(stderr.String(), want) {
-		t.Errorf("replay exited with %d and printed %q, want 0 and %q", code, stderr.String(), want)
-	}
+	log := h.writeFile("mail.log", "")
+	configPath := h.writeFile("c.yaml", "logs: [{file: "+log+"}]\n")
+
+	result := runWithConfig(context.Background(), configPath, "--no-dns")
+	result.wantExit(t, 0)
+	wantText(t, result.stderr, "mail.log.1.zip: zip compression is not supported")
 }

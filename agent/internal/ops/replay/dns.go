@@ -52,16 +52,18 @@ func (r *replay) resolveAllowlist() (mxs map[string][]netip.Addr) {
 	ctx, cancel := context.WithTimeout(context.Background(), dnsTimeout)
 	defer cancel()
 	r.allowlist.isResolved = true
+
 	// If Postfix cannot be queried for its local domains, only the domains in mxshield's config are used.
 	domains, _, _ := allowlist.LocalDomains(ctx, r.opts.mailServer, r.cfg.OwnDomains)
 	var hasRanges, hasMXs bool
 	if dns := r.opts.resolver; dns != nil {
 		go cancelIfUnreachable(ctx, dns, cancel)
-		var all sync.WaitGroup
-		all.Go(func() { mxs, _, hasMXs = allowlist.LookUpMXs(ctx, dns, domains, nil) })
+		var wg sync.WaitGroup
+		wg.Go(func() { mxs, _, hasMXs = allowlist.LookUpMXs(ctx, dns, domains, nil) })
 		hasRanges = r.allowlist.RefreshAll(ctx)
-		all.Wait()
+		wg.Wait()
 	}
+
 	if !hasRanges && r.allowlist.HasRangeRules() {
 		r.missingLookups = append(r.missingLookups, missingSPFLookup)
 	}
@@ -76,13 +78,16 @@ func (r *replay) resolveAllowlist() (mxs map[string][]netip.Addr) {
 func cancelIfUnreachable(ctx context.Context, dns *resolve.Resolver, cancel func()) {
 	ticker := time.NewTicker(20 * time.Millisecond)
 	defer ticker.Stop()
+
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
 		}
-		if dns.Unreachable() && !slices.ContainsFunc(dns.Status().Servers, func(s resolve.ServerStatus) bool { return s.LatencyMillis > 0 }) {
+
+		hasResponded := func(s resolve.ServerStatus) bool { return s.LatencyMillis > 0 }
+		if dns.Unreachable() && !slices.ContainsFunc(dns.Status().Servers, hasResponded) {
 			cancel()
 			return
 		}
@@ -101,6 +106,7 @@ func (r *replay) lookUpNameNow(client netip.Addr) {
 	if r.opts.resolver == nil || r.opts.resolver.Unreachable() || r.waitedForNames >= dnsTimeout {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	start := time.Now()
@@ -114,6 +120,7 @@ func (r *replay) lookUpBlocked(ctx context.Context) map[netip.Addr]bool {
 	ctx, cancel := context.WithTimeout(ctx, dnsTimeout)
 	defer cancel()
 	go cancelIfUnreachable(ctx, r.opts.resolver, cancel)
+
 	usage := map[netip.Addr]int32{}
 	for _, b := range r.blocks {
 		if !b.isNetwork {
@@ -121,10 +128,11 @@ func (r *replay) lookUpBlocked(ctx context.Context) map[netip.Addr]bool {
 		}
 	}
 	byUsage := func(a, b netip.Addr) int { return cmp.Or(cmp.Compare(usage[b], usage[a]), a.Compare(b)) }
+
 	resolved := map[netip.Addr]bool{}
 	var mu sync.Mutex
-	var all sync.WaitGroup
-	defer all.Wait()
+	var wg sync.WaitGroup
+	defer wg.Wait()
 	slots := make(chan struct{}, maxConcurrentLookups)
 	for _, client := range slices.SortedFunc(maps.Keys(usage), byUsage) {
 		select {
@@ -132,9 +140,10 @@ func (r *replay) lookUpBlocked(ctx context.Context) map[netip.Addr]bool {
 		case <-ctx.Done():
 			return resolved
 		}
-		all.Go(func() {
+		wg.Go(func() {
 			ok := r.lookUpName(ctx, client)
 			<-slots
+
 			mu.Lock()
 			defer mu.Unlock()
 			resolved[client] = ok
@@ -151,12 +160,14 @@ func (r *replay) applyLateNames(ctx context.Context) {
 	if needsNames && r.opts.resolver != nil {
 		resolved = r.lookUpBlocked(ctx)
 	}
+
 	withoutName := append([]string{missingPTRLookup}, r.missingLookups...)
 	r.blocks = slices.DeleteFunc(r.blocks, func(b *simulatedBlock) bool {
 		b.MissingLookups = r.missingLookups
 		if b.isNetwork || !needsNames {
 			return false
 		}
+
 		if !resolved[b.source] {
 			b.MissingLookups = withoutName
 		}

@@ -32,7 +32,9 @@ func (r *replay) initEngine() {
 	scoring.MaxSources = maxSources
 	scoring.Blocked = func(p netip.Prefix, scope block.Scope, now time.Time) bool {
 		// Most calls concern the block that was made or hit last, so check it first to save a table lookup.
-		if b := r.recentBlock; b != nil && b.Prefix == p && b.Scope >= scope && b.isInForce(now) {
+		b := r.recentBlock
+		isSameBlock := b != nil && b.Prefix == p && b.Scope >= scope
+		if isSameBlock && b.isInForce(now) {
 			return true
 		}
 		return r.table.Blocks(p, scope, now)
@@ -43,6 +45,7 @@ func (r *replay) initEngine() {
 		}
 	}
 	r.history = history.New(scoring)
+
 	r.allowlist.Set = dnsallow.New(dnsallow.Options{
 		Senders:  r.cfg.DNSAllows,
 		Resolver: r.opts.resolver,
@@ -59,16 +62,18 @@ func (r *replay) initEngine() {
 		Trials:      trials.New(1),
 		Allowlist:   &r.allowlist,
 	})
+
 	if r.cfg.DNS.DetectLists && r.cfg.Weights[maillog.DNSBLReject] > 0 {
 		r.dnsblRejects = mtareject.New(mtareject.Options{OnEnforcedChange: func([]string) {}})
 	}
 	for _, k := range []maillog.Kind{maillog.Connect, maillog.Disconnect, maillog.Other} {
 		r.skipKinds[k] = r.cfg.Weights[k] == 0
 	}
-	var notes []string
-	r.baseRules, notes = allowlist.BaseRules(r.cfg.Allow, r.opts.myNetworks, r.cfg.DNS.Resolvers, r.cfg.Block.IncludePrivate)
-	for _, n := range notes {
-		r.printNote(n)
+
+	rules, notes := allowlist.BaseRules(r.cfg.Allow, r.opts.myNetworks, r.cfg.DNS.Resolvers, r.cfg.Block.IncludePrivate)
+	r.baseRules = rules
+	for _, note := range notes {
+		r.notef("%s", note)
 	}
 	r.installExemptions(nil)
 }
@@ -77,9 +82,12 @@ func (r *replay) initEngine() {
 func (r *replay) installExemptions(mxAddrs map[string][]netip.Addr) {
 	mxRules, mxs := allowlist.MXRules(mxAddrs)
 	r.step(engine.OwnAddrs{Host: allowlist.OwnAddrs(r.baseRules), MX: mxs})
-	rules := slices.Concat(r.baseRules, allowlist.PeerRules(r.cfg.Cluster), mxRules, allowlist.SenderRules(r.allowlist.Set))
+
+	peerRules := allowlist.PeerRules(r.cfg.Cluster)
+	senderRules := allowlist.SenderRules(r.allowlist.Set)
+	rules := slices.Concat(r.baseRules, peerRules, mxRules, senderRules)
 	if err := r.table.SetNever(rules, time.Unix(0, 0)); err != nil { // the rules apply to every log line
-		r.printNote(err.Error())
+		r.notef("%v", err)
 	}
 }
 
@@ -89,20 +97,8 @@ func (r *replay) scoreEvent(e *maillog.Event) {
 	if at.IsZero() {
 		at = r.now
 	}
-	if r.firstEventAt.IsZero() {
-		r.firstEventAt = at
-		r.history.SetInstallTime(at)
-	}
-	r.clock.Now = at
-	if at.After(r.now) {
-		if at.Unix()/60 != r.now.Unix()/60 {
-			r.step(engine.Tick{})
-		}
-		if at.Unix()/86400 != r.now.Unix()/86400 { // less often than in the agent, because it scans all tables
-			r.history.Expire(at)
-		}
-		r.now = at
-	}
+	r.setClock(at)
+
 	preventedBy := r.blockOf(e, at)
 	if preventedBy != nil && r.isInTrial(preventedBy, e, at) {
 		preventedBy = nil
@@ -111,6 +107,7 @@ func (r *replay) scoreEvent(e *maillog.Event) {
 	if e.Kind == maillog.AuthFailure && isInternal(e.Source) {
 		r.countProxyFailures(e)
 	}
+
 	if preventedBy != nil {
 		r.recentBlock = preventedBy
 		r.step(engine.PreventedEvent{Event: e})
@@ -120,12 +117,34 @@ func (r *replay) scoreEvent(e *maillog.Event) {
 	if r.effects.ConfirmRejection && r.opts.trustDNSBLs && len(r.cfg.DNS.Lists) > 0 {
 		r.step(engine.ConfirmedRejections{Client: e.Source, Count: e.Count})
 	}
+
 	r.dnsblRejects.Observe(e, at)
 	if e.Kind == maillog.DNSBLReject && r.dnsblRejects != nil {
-		if x, ok := r.dnsblRejects.NextAssumedRejection(); ok {
-			r.handleRejectedClient(x)
+		if rejection, ok := r.dnsblRejects.NextAssumedRejection(); ok {
+			r.handleRejectedClient(rejection)
 		}
 	}
+}
+
+// setClock sets the engine's clock to the time of an event, and does the periodic work that has become due.
+func (r *replay) setClock(at time.Time) {
+	if r.firstEventAt.IsZero() {
+		r.firstEventAt = at
+		r.history.SetInstallTime(at)
+	}
+	r.clock.Now = at
+	if !at.After(r.now) {
+		return
+	}
+
+	const minute, day = 60, 24 * 60 * 60
+	if at.Unix()/minute != r.now.Unix()/minute {
+		r.step(engine.Tick{})
+	}
+	if at.Unix()/day != r.now.Unix()/day { // less often than in the agent, because it scans all tables
+		r.history.Expire(at)
+	}
+	r.now = at
 }
 
 // step passes an input to the engine and carries out its effects.
@@ -133,6 +152,7 @@ func (r *replay) step(in engine.Input) {
 	r.engine.Step(&r.clock, in, &r.effects)
 	r.notices = append(r.notices, r.effects.Notices...)
 	r.recordTrialEffects()
+
 	for i := range r.effects.Decisions {
 		if d := &r.effects.Decisions[i]; d.Gate == nil {
 			r.recordBlock(d)
@@ -140,11 +160,13 @@ func (r *replay) step(in engine.Input) {
 			r.recordExemption(d)
 		}
 	}
+
 	for _, q := range r.effects.PTRQueries {
 		if !r.allowlist.isResolved {
 			r.installExemptions(r.resolveAllowlist())
 		}
-		if r.allowlist.NeedsReverseDNS() && q.Prefix.Bits() < r.sourcePrefix(q.Client).Bits() {
+		isNetwork := q.Prefix.Bits() < r.sourcePrefix(q.Client).Bits()
+		if isNetwork && r.allowlist.NeedsReverseDNS() {
 			r.lookUpNameNow(q.Client)
 		}
 		r.step(engine.PTRResult(q))
@@ -153,23 +175,25 @@ func (r *replay) step(in engine.Input) {
 
 // handleRejectedClient handles a client for which the agent would now query the MTA's DNSBL. A DNSBL cannot be queried
 // about the past, so the client is only counted unless --trust-lists is given.
-func (r *replay) handleRejectedClient(x mtareject.Rejection) {
+func (r *replay) handleRejectedClient(rejection mtareject.Rejection) {
 	now := r.clock.Now
 	if r.opts.trustDNSBLs {
-		if n := dnsbl.ListNumber(x.List); !slices.Contains(r.trustedLists, n) {
+		if n := dnsbl.ListNumber(rejection.List); !slices.Contains(r.trustedLists, n) {
 			r.trustedLists = append(r.trustedLists, n)
 			r.table.SetRejectingLists(r.trustedLists, now)
 		}
-		r.step(engine.RejectedClient(x))
+		r.step(engine.RejectedClient(rejection))
 		return
 	}
-	if r.history.Activity(x.Source, now).IsKnown() || r.table.Decide(r.sourcePrefix(x.Source), now).Never != nil {
+
+	source := r.sourcePrefix(rejection.Source)
+	if r.history.Activity(rejection.Source, now).IsKnown() || r.table.Decide(source, now).Never != nil {
 		return
 	}
-	if r.unconfirmedDNSBLClients[x.Description] == nil {
-		r.unconfirmedDNSBLClients[x.Description] = map[netip.Addr]bool{}
+	if r.unconfirmedDNSBLClients[rejection.Description] == nil {
+		r.unconfirmedDNSBLClients[rejection.Description] = map[netip.Addr]bool{}
 	}
-	r.unconfirmedDNSBLClients[x.Description][x.Source] = true
+	r.unconfirmedDNSBLClients[rejection.Description][rejection.Source] = true
 }
 
 func (r *replay) recordBlock(d *engine.Decision) {
@@ -189,6 +213,7 @@ func (r *replay) recordBlock(d *engine.Decision) {
 		isNetwork:    v.Prefix != v.Source,
 	}
 	b.SecondsToBlock = max(0, at.Sub(b.FirstOffence).Seconds())
+
 	r.estimateUsage(d.Client, &v.Evidence)
 	r.blocks = append(r.blocks, b)
 	r.indexBlock(b)
@@ -196,9 +221,9 @@ func (r *replay) recordBlock(d *engine.Decision) {
 
 func (r *replay) recordExemption(d *engine.Decision) {
 	v := &d.Verdict
-	x := r.exemptSources[v.Prefix]
-	if x == nil {
-		x = &exemptSource{
+	exempt := r.exemptSources[v.Prefix]
+	if exempt == nil {
+		exempt = &exemptSource{
 			Source:     v.Prefix,
 			Gate:       d.Gate.Name,
 			Rule:       d.Reason,
@@ -206,9 +231,11 @@ func (r *replay) recordExemption(d *engine.Decision) {
 			ExemptedAt: r.clock.Now.UTC(),
 			Evidence:   v.Evidence.Describe(),
 		}
-		r.exemptSources[v.Prefix] = x
+		r.exemptSources[v.Prefix] = exempt
 	}
-	if x.failedLogins == 0 && v.Cause == block.AuthBrute && v.Prefix == v.Source && isInternal(d.Client) {
-		x.failedLogins = max(1, int(v.Evidence.Counts[maillog.AuthFailure]))
+
+	mayBeProxy := v.Cause == block.AuthBrute && v.Prefix == v.Source && isInternal(d.Client)
+	if mayBeProxy && exempt.failedLogins == 0 {
+		exempt.failedLogins = max(1, int(v.Evidence.Counts[maillog.AuthFailure]))
 	}
 }

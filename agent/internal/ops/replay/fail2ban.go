@@ -2,8 +2,10 @@ package replay
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"io"
+	"maps"
 	"net/netip"
 	"regexp"
 	"slices"
@@ -28,7 +30,10 @@ var fail2banLinePattern = regexp.MustCompile(`(?m)^[^#\n]*\bfail2ban(-server|\.[
 
 // mailJailKeywords are substrings of the names of fail2ban jails that protect mail ports. Bans by other jails, such as
 // sshd, are irrelevant to mail.
-var mailJailKeywords = []string{"postfix", "exim", "sendmail", "smtp", "sasl", "dovecot", "courier", "cyrus", "imap", "pop3", "sieve", "mail", "spam", "recidive"}
+var mailJailKeywords = []string{
+	"postfix", "exim", "sendmail", "smtp", "sasl", "dovecot", "courier", "cyrus", "imap", "pop3", "sieve", "mail",
+	"spam", "recidive",
+}
 
 // banIndex holds the bans found in fail2ban's logs, by address.
 type banIndex struct {
@@ -58,12 +63,12 @@ func (b *ban) covers(at time.Time) bool {
 	return !at.Before(b.from) && (b.until.IsZero() || at.Before(b.until))
 }
 
-func newBanIndex(named []string) *banIndex {
+func newBanIndex(selectedJails []string) *banIndex {
 	return &banIndex{
 		hosts:         map[netip.Addr]*bannedHost{},
 		bansByJail:    map[string]int{},
 		ignoredByJail: map[string]int{},
-		selectedJails: named,
+		selectedJails: selectedJails,
 	}
 }
 
@@ -77,7 +82,8 @@ func (b *banIndex) readLog(l *oldlogs.Log) error {
 		}
 		if err == io.EOF {
 			return nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -96,40 +102,44 @@ func parseBanTime(line []byte, parser *maillog.Parser, ref time.Time) (time.Time
 // addLine records the ban or unban in a fail2ban log line. A line that has neither is used only to find the start time
 // of the log.
 func (b *banIndex) addLine(line []byte, timestamp func() (time.Time, bool)) {
-	jail, begins, a, ok := parseBanLine(line)
-	if !ok && !b.startTime.IsZero() {
+	jail, begins, addr, isBanLine := parseBanLine(line)
+	if !isBanLine && !b.startTime.IsZero() {
 		return
 	}
+
 	if at, ok := timestamp(); ok {
 		if b.startTime.IsZero() {
 			b.startTime = at
 		}
 		b.endTime = at
 	}
-	if !ok {
+	if !isBanLine {
 		return
 	}
+
 	if !b.includesJail(jail) {
 		if begins {
 			b.ignoredByJail[jail]++
 		}
 		return
 	}
-	h := b.hosts[a]
-	if h == nil {
-		h = &bannedHost{}
-		b.hosts[a] = h
+
+	host := b.hosts[addr]
+	if host == nil {
+		host = &bannedHost{}
+		b.hosts[addr] = host
 	}
-	open := slices.IndexFunc(h.bans, func(x ban) bool { return x.jail == jail && x.until.IsZero() })
+
+	open := slices.IndexFunc(host.bans, func(earlier ban) bool { return earlier.jail == jail && earlier.until.IsZero() })
 	switch {
 	case begins && open < 0:
 		b.bansByJail[jail]++
-		h.bans = append(h.bans, ban{jail: jail, from: b.endTime})
+		host.bans = append(host.bans, ban{jail: jail, from: b.endTime})
 	case !begins && open >= 0:
-		h.bans[open].until = b.endTime
+		host.bans[open].until = b.endTime
 	case !begins: // an unban without a ban: the ban began before the start of the log
 		b.bansByJail[jail]++
-		h.bans = append(h.bans, ban{jail: jail, until: b.endTime})
+		host.bans = append(host.bans, ban{jail: jail, until: b.endTime})
 	}
 }
 
@@ -148,57 +158,69 @@ func IsMailJail(jail string) bool {
 	return slices.ContainsFunc(mailJailKeywords, func(word string) bool { return strings.Contains(name, word) })
 }
 
+// banActions maps the actions in fail2ban's log to whether they begin a ban or end one.
+var banActions = map[string]bool{
+	"Ban ":         true,
+	"Restore Ban ": true,
+	"Reban ":       true,
+	"Unban ":       false,
+	"Repeal Ban ":  false,
+}
+
 // parseBanLine parses the jail name and the action that follows it, such as "Ban 192.0.2.1". It uses the first name in
 // brackets, because the rest of the line may quote text from a client, such as a user name.
-func parseBanLine(line []byte) (jail string, begins bool, a netip.Addr, ok bool) {
+func parseBanLine(line []byte) (jail string, begins bool, addr netip.Addr, ok bool) {
 	_, line, _ = bytes.Cut(line, []byte("fail2ban"))
 	head, text, _ := bytes.Cut(line, []byte("] "))
 	if bytes.HasPrefix(bytes.TrimLeft(text, " "), []byte(":")) { // the brackets held the process ID
 		head, text, _ = bytes.Cut(text, []byte("] "))
 	}
-	for _, w := range [...]struct {
-		word   string
-		begins bool
-	}{{"Ban ", true}, {"Unban ", false}, {"Restore Ban ", true}, {"Reban ", true}, {"Repeal Ban ", false}} {
-		rest, found := bytes.CutPrefix(text, []byte(w.word))
+	bracket := bytes.LastIndexByte(head, '[')
+	if bracket < 0 {
+		return "", false, netip.Addr{}, false
+	}
+
+	for action, begins := range banActions {
+		target, found := bytes.CutPrefix(text, []byte(action))
 		if !found {
 			continue
 		}
-		if i := bytes.IndexAny(rest, " ,"); i >= 0 {
-			rest = rest[:i]
+		if i := bytes.IndexAny(target, " ,"); i >= 0 {
+			target = target[:i]
 		}
-		a, err := netip.ParseAddr(string(rest)) // jails can also ban identifiers that are not IP addresses
-		begin := bytes.LastIndexByte(head, '[')
-		if err != nil || begin < 0 {
-			return "", false, a, false
+
+		// Jails can also ban identifiers that are not IP addresses.
+		if addr, err := netip.ParseAddr(string(target)); err == nil {
+			return string(head[bracket+1:]), begins, addr.Unmap().WithZone(""), true
 		}
-		return string(head[begin+1:]), w.begins, a.Unmap().WithZone(""), true
 	}
-	return "", false, a, false
+	return "", false, netip.Addr{}, false
 }
 
 // countAccepted adds n to the number of messages accepted from a banned source. The value n is negative if the MTA
 // discarded a message after accepting it.
 func (b *banIndex) countAccepted(source netip.Addr, at time.Time, n int) {
-	h := b.hosts[source]
-	if h == nil {
+	host := b.hosts[source]
+	if host == nil {
 		return
 	}
-	h.accepted = max(0, h.accepted+n)
-	if n > 0 && slices.ContainsFunc(h.bans, func(x ban) bool { return x.covers(at) }) {
-		h.acceptedWhileBanned += n
+
+	host.accepted = max(0, host.accepted+n)
+	if n > 0 && slices.ContainsFunc(host.bans, func(banned ban) bool { return banned.covers(at) }) {
+		host.acceptedWhileBanned += n
 	}
-	h.acceptedWhileBanned = min(h.acceptedWhileBanned, h.accepted)
+	host.acceptedWhileBanned = min(host.acceptedWhileBanned, host.accepted)
 }
 
 // trimToPeriod removes the bans that lie entirely outside the period of the mail logs.
 func (b *banIndex) trimToPeriod(since, until time.Time) {
-	for a, h := range b.hosts {
-		h.bans = slices.DeleteFunc(h.bans, func(x ban) bool {
-			return !x.until.IsZero() && x.until.Before(since) || x.from.After(until)
+	for addr, host := range b.hosts {
+		host.bans = slices.DeleteFunc(host.bans, func(b ban) bool {
+			endedBefore := !b.until.IsZero() && b.until.Before(since)
+			return endedBefore || b.from.After(until)
 		})
-		if len(h.bans) == 0 {
-			delete(b.hosts, a)
+		if len(host.bans) == 0 {
+			delete(b.hosts, addr)
 		}
 	}
 }
@@ -206,39 +228,31 @@ func (b *banIndex) trimToPeriod(since, until time.Time) {
 // describe returns a text that states how many times the host was banned and by which jails.
 func (h *bannedHost) describe() string {
 	var jails []string
-	for _, x := range h.bans {
-		if !slices.Contains(jails, x.jail) {
-			jails = append(jails, x.jail)
-		}
+	for _, b := range h.bans {
+		jails = append(jails, b.jail)
 	}
 	slices.Sort(jails)
+	jails = slices.Compact(jails)
 	return fmt.Sprintf("banned %dx by %s", len(h.bans), strings.Join(jails, ", "))
 }
 
 // formatCounts lists names with their counts, highest count first.
-func formatCounts(m map[string]int) string {
-	names := make([]string, 0, len(m))
-	for n := range m {
-		names = append(names, n)
-	}
-	slices.SortFunc(names, func(a, b string) int {
-		if m[a] != m[b] {
-			return m[b] - m[a]
-		}
-		return strings.Compare(a, b)
+func formatCounts(counts map[string]int) string {
+	names := slices.SortedFunc(maps.Keys(counts), func(a, b string) int {
+		return cmp.Or(cmp.Compare(counts[b], counts[a]), cmp.Compare(a, b))
 	})
-	for i, n := range names {
-		names[i] = fmt.Sprintf("%s (%d)", n, m[n])
+	for i, name := range names {
+		names[i] = fmt.Sprintf("%s (%d)", name, counts[name])
 	}
 	return strings.Join(names, ", ")
 }
 
-// firstBanTime returns the first timestamp in head, the first bytes of a fail2ban log.
-func firstBanTime(head []byte, parser *maillog.Parser, ref time.Time) (time.Time, bool) {
+// firstBanTime returns the first timestamp in head, the first bytes of a fail2ban log, or else the zero time.
+func firstBanTime(head []byte, parser *maillog.Parser, ref time.Time) time.Time {
 	for line := range bytes.Lines(head) {
 		if at, ok := parseBanTime(line, parser, ref); ok {
-			return at, true
+			return at
 		}
 	}
-	return time.Time{}, false
+	return time.Time{}
 }

@@ -27,21 +27,24 @@ func (o *options) expandFail2banLogs(against []string, configDir string) ([]stri
 	if _, err := os.Stat(defaultAgainstValue); err == nil { // a file named "fail2ban" takes precedence
 		return against, nil
 	}
+
 	var in stream.Input = journal.New([]string{"fail2ban.service"}, journal.Options{})
 	target := fail2banLogTarget(configDir)
 	if filepath.IsAbs(target) {
 		in = tail.NewFile(target, tail.FileOptions{})
 	}
-	var f discoveredLogs
-	o.addInputLogs(&f, in)
+	var logs discoveredLogs
+	o.addInputLogs(&logs, in)
+
+	const command = "mxshield-agent replay --against"
 	switch {
-	case len(f.names) > 0:
-		if len(f.unreadable) > 0 {
-			o.discoveryErrors = append(o.discoveryErrors, f.permissionError("mxshield-agent replay --against"))
+	case len(logs.names) > 0:
+		if len(logs.unreadable) > 0 {
+			o.discoveryErrors = append(o.discoveryErrors, logs.permissionError(command))
 		}
-		return slices.Replace(slices.Clone(against), i, i+1, f.names...), nil
-	case len(f.unreadable) > 0:
-		return nil, f.permissionError("mxshield-agent replay --against")
+		return slices.Replace(slices.Clone(against), i, i+1, logs.names...), nil
+	case len(logs.unreadable) > 0:
+		return nil, logs.permissionError(command)
 	}
 	return nil, hint.New("specify the log with --against FILE", "no fail2ban log found at %s", target)
 }

@@ -15,46 +15,57 @@ const fail2banActionPrefix = "2026-03-02 10:00:00,123 fail2ban.actions        [4
 // FuzzFail2banLog checks that any log yields a consistent index, and that text which a client controls, such as a user
 // name in a filter's message, is never read as a ban.
 func FuzzFail2banLog(f *testing.F) {
-	f.Add(fail2banActionPrefix + "[postfix] Ban 192.0.2.1\n" + fail2banActionPrefix + "[postfix] Reban 192.0.2.1, action 'x'\n" + fail2banActionPrefix + "[postfix] Unban 192.0.2.1\n")
+	f.Add(fail2banActionPrefix + "[postfix] Ban 192.0.2.1\n" +
+		fail2banActionPrefix + "[postfix] Reban 192.0.2.1, action 'x'\n" +
+		fail2banActionPrefix + "[postfix] Unban 192.0.2.1\n")
 	f.Add("Mar  2 10:00:00 mx fail2ban.actions[415]: NOTICE [dovecot] Restore Ban ::ffff:192.0.2.1\n")
 	f.Add("x [postfix] Ban 192.0.2.9")
 	f.Add("fail2ban.actions [1]: NOTICE [postfix] Ban 192.0.2.9")
+
 	f.Fuzz(func(t *testing.T, log string) {
-		b := newBanIndex(nil)
+		index := newBanIndex(nil)
 		parser := maillog.New(maillog.Options{})
 		for line := range bytes.Lines([]byte(log)) {
 			line = bytes.TrimRight(line, "\r\n")
-			b.addLine(line, func() (time.Time, bool) { return parseBanTime(line, parser, time.Unix(1.8e9, 0)) })
+			index.addLine(line, func() (time.Time, bool) { return parseBanTime(line, parser, time.Unix(1.8e9, 0)) })
 		}
+
+		// The index holds only plain addresses and mail jails, and its counts agree with its bans.
 		uncounted := 0
-		for a, h := range b.hosts {
-			if !a.IsValid() || a.Is4In6() || a.Zone() != "" || len(h.bans) == 0 {
-				t.Errorf("%s has the bans %v", a, h.bans)
+		for addr, host := range index.hosts {
+			if !addr.IsValid() || addr.Is4In6() || addr.Zone() != "" {
+				t.Errorf("the index has the host %s, want only plain IP addresses", addr)
 			}
-			uncounted += len(h.bans)
+			if len(host.bans) == 0 {
+				t.Errorf("the index has the host %s without a ban", addr)
+			}
+			uncounted += len(host.bans)
 		}
-		for jail, n := range b.bansByJail {
+		for jail, n := range index.bansByJail {
 			uncounted -= n
 			if !IsMailJail(jail) {
-				t.Errorf("jail %q is included", jail)
+				t.Errorf("jail %q is included, want only mail jails", jail)
 			}
 		}
 		if uncounted != 0 {
-			t.Errorf("the counts %v differ from the bans by %d", b.bansByJail, uncounted)
+			t.Errorf("the counts %v differ from the bans by %d", index.bansByJail, uncounted)
 		}
 
+		// Text in the place of a user name neither forges a ban nor changes one.
 		text, _, _ := strings.Cut(log, "\n")
 		for _, prefix := range []string{
 			"2026-03-02 10:00:00,123 fail2ban.filter         [415]: INFO    [postfix] Found ",
 			fail2banActionPrefix + "[postfix] Ban user=",
 		} {
-			if jail, _, a, ok := parseBanLine([]byte(prefix + text)); ok {
-				t.Errorf("%q is read as a ban of %s by %q", prefix+text, a, jail)
+			if jail, _, addr, ok := parseBanLine([]byte(prefix + text)); ok {
+				t.Errorf("%q is read as a ban of %s by %q", prefix+text, addr, jail)
 			}
 		}
-		jail, begins, a, ok := parseBanLine([]byte(fail2banActionPrefix + "[postfix] Reban 192.0.2.1, " + text))
-		if !ok || !begins || jail != "postfix" || a != netip.MustParseAddr("192.0.2.1") {
-			t.Errorf("%q changes a ban to one of %s by %q", text, a, jail)
+
+		jail, begins, addr, ok := parseBanLine([]byte(fail2banActionPrefix + "[postfix] Reban 192.0.2.1, " + text))
+		isUnchanged := begins && jail == "postfix" && addr == netip.MustParseAddr("192.0.2.1")
+		if !ok || !isUnchanged {
+			t.Errorf("%q changes a ban to one of %s by %q", text, addr, jail)
 		}
 	})
 }

@@ -15,7 +15,8 @@ const day = 24 * time.Hour
 func newScenario() *scenario { return &scenario{at: time.Date(2026, 3, 10, 8, 0, 0, 0, time.UTC)} }
 
 func (s *scenario) imapLogin(user int) {
-	s.logf("dovecot", "imap-login: Login: user=<user%d@example.org>, method=PLAIN, rip=192.0.2.7, lip=192.0.2.25, mpid=5, TLS, session=<s>", user)
+	s.logf("dovecot", "imap-login: Login: user=<user%d@example.org>, method=PLAIN, rip=192.0.2.7, lip=192.0.2.25, "+
+		"mpid=5, TLS, session=<s>", user)
 }
 
 // dailyLogins logs one week in which the given number of users log in daily.
@@ -39,21 +40,23 @@ func (s *scenario) bruteForceLogins(pause time.Duration, n int) {
 // submit logs a message from an authenticated user at a service such as "smtpd". The lines in more are added to the
 // session, with QID replaced by the queue ID.
 func (s *scenario) submit(service string, more ...string) {
-	q := fmt.Sprintf("5E%08X", len(s.lines))
-	s.logf("postfix/"+service+"[7]", "%s: client=CLIENT, sasl_method=PLAIN, sasl_username=user0@example.org", q)
+	queueID := fmt.Sprintf("5E%08X", len(s.lines))
+	s.logf("postfix/"+service+"[7]", "%s: client=CLIENT, sasl_method=PLAIN, sasl_username=user0@example.org", queueID)
 	for _, line := range more {
 		tag, text, _ := strings.Cut(line, ": ")
-		s.logf(tag, "%s", strings.ReplaceAll(text, "QID", q))
+		s.logf(tag, "%s", strings.ReplaceAll(text, "QID", queueID))
 	}
-	s.logf("postfix/qmgr[8]", "%s: from=<user0@example.org>, size=900, nrcpt=1 (queue active)", q)
+	s.logf("postfix/qmgr[8]", "%s: from=<user0@example.org>, size=900, nrcpt=1 (queue active)", queueID)
 }
 
 func (s *scenario) relayDenied(domain int) {
-	s.logf("postfix/smtpd[7]", "NOQUEUE: reject: RCPT from CLIENT: 554 5.7.1 <a@d%d.example>: Relay access denied; from=<a@example.org> to=<a@d%[1]d.example> proto=ESMTP helo=<pc>", domain)
+	s.logf("postfix/smtpd[7]", "NOQUEUE: reject: RCPT from CLIENT: 554 5.7.1 <a@d%d.example>: Relay access denied; "+
+		"from=<a@example.org> to=<a@d%[1]d.example> proto=ESMTP helo=<pc>", domain)
 }
 
 func (s *scenario) bounceTo(recipient int) {
-	s.logf("postfix/smtpd[7]", "NOQUEUE: reject: RCPT from CLIENT: 550 5.1.1 <r%d@example.org>: Recipient address rejected: User unknown; from=<> to=<r%[1]d@example.org> proto=ESMTP helo=<gw>", recipient)
+	s.logf("postfix/smtpd[7]", "NOQUEUE: reject: RCPT from CLIENT: 550 5.1.1 <r%d@example.org>: "+
+		"Recipient address rejected: User unknown; from=<> to=<r%[1]d@example.org> proto=ESMTP helo=<gw>", recipient)
 }
 
 // repeatLines returns a scenario that logs the same lines 300 times, ten seconds apart. Each line begins with its
@@ -78,8 +81,9 @@ const (
 func TestLegitimateClientsAreNotBlocked(t *testing.T) {
 	for name, write := range map[string]func(*scenario){
 		// These warnings do not reject any mail.
-		"Postfix: PTR warning": repeatLines("postfix/smtpd[7]: warning: hostname a.example does not resolve to address 192.0.2.7"),
-		"Exim: PTR warning":    repeatLines("exim[7]: no host name found for IP address 192.0.2.7"),
+		"Postfix: PTR warning": repeatLines(
+			"postfix/smtpd[7]: warning: hostname a.example does not resolve to address 192.0.2.7"),
+		"Exim: PTR warning": repeatLines("exim[7]: no host name found for IP address 192.0.2.7"),
 
 		// These clients mistype addresses, which causes further errors.
 		"Postfix: malformed recipients": repeatLines(
@@ -96,42 +100,51 @@ func TestLegitimateClientsAreNotBlocked(t *testing.T) {
 			`courieresmtpd: error,relay=::ffff:192.0.2.7,port=4#,from=<a@example.org>,to=<a#@@b>: 500 Invalid address`,
 			`courieresmtpd: error,relay=::ffff:192.0.2.7,port=4#,msg="502 ESMTP command error",cmd: DATA`),
 		"ETRN": repeatLines("postfix/smtpd[7]: warning: reject: ETRN example.org... from CLIENT",
-			"exim[7]: H=(pc) [192.0.2.7] rejected ETRN example.org", "sm-mta[7]: 6BPKoe4i000#: [192.0.2.7]: ETRN example.org [rejected]"),
+			"exim[7]: H=(pc) [192.0.2.7] rejected ETRN example.org",
+			"sm-mta[7]: 6BPKoe4i000#: [192.0.2.7]: ETRN example.org [rejected]"),
 
 		// These errors are caused by the server, not the client.
-		"Exim: global connection limit": repeatLines("exim[7]: Connection from [192.0.2.7] refused: too many connections",
+		"Exim: global connection limit": repeatLines(
+			"exim[7]: Connection from [192.0.2.7] refused: too many connections",
 			"exim[7]: temporarily refused connection from [192.0.2.7]: connected=19 max=20 reserve=2"),
-		"Sendmail: PTR lookup fails temporarily": repeatLines("sm-mta[7]: 6BPKoe4i000#: ruleset=check_rcpt, arg1=<a@example.org>, relay=[192.0.2.7], " +
-			"reject=450 4.7.1 <a@example.org>... Relaying temporarily denied. Cannot resolve PTR record for 192.0.2.7"),
+		"Sendmail: PTR lookup fails temporarily": repeatLines(
+			"sm-mta[7]: 6BPKoe4i000#: ruleset=check_rcpt, arg1=<a@example.org>, relay=[192.0.2.7], " +
+				"reject=450 4.7.1 <a@example.org>... Relaying temporarily denied. Cannot resolve PTR record for 192.0.2.7"),
 
 		// In these authentication failures, no password was checked.
 		"Postfix: unsupported mechanism": repeatLines(
 			"postfix/submission/smtpd[7]: warning: CLIENT: SASL CRAM-MD5 authentication failed: Invalid authentication mechanism",
 			"postfix/submission/smtpd[7]: warning: CLIENT: SASL NTLM authentication failed: no mechanism available",
 			"postfix/submission/smtpd[7]: disconnect from CLIENT ehlo=1 auth=0/2 quit=1 commands=2/4"),
-		"Exim: unsupported mechanism": repeatLines(`exim[7]: SMTP protocol error in "AUTH NTLM" H=(pc) [192.0.2.7] NTLM authentication mechanism not supported`),
+		"Exim: unsupported mechanism": repeatLines(
+			`exim[7]: SMTP protocol error in "AUTH NTLM" H=(pc) [192.0.2.7] NTLM authentication mechanism not supported`),
 		"Sendmail: mechanism needs TLS": repeatLines(
 			"sm-mta[7]: 6BPKoe4i000#: AUTH failure (PLAIN): encryption needed to use mechanism (-16) SASL(-16): x, relay=[192.0.2.7]"),
 		"OpenSMTPD: unsupported mechanism": repeatLines(smtpdConnect,
 			smtpdSession+`failed-command command="AUTH NTLM" result="504 5.7.4 Security features not supported: AUTH method "NTLM" not supported"`),
-		"Cyrus: unsupported mechanism": repeatLines("cyrus/imap[7]: badlogin: [192.0.2.7] NTLM (-notset-) [SASL(-4): no mechanism available: x]"),
+		"Cyrus: unsupported mechanism": repeatLines(
+			"cyrus/imap[7]: badlogin: [192.0.2.7] NTLM (-notset-) [SASL(-4): no mechanism available: x]"),
 		"Dovecot: LOGIN without TLS": repeatLines(
 			"dovecot: imap-login: Disconnected: Connection closed (auth failed, 1 attempts in 0 secs): user=<u#@example.org>" + dovecotPlain),
 		"Dovecot: AUTHENTICATE with ssl = required": repeatLines(
 			"dovecot: imap-login: Disconnected: Connection closed (auth failed, 1 attempts in 0 secs): user=<>, method=PLAIN" + dovecotPlain),
-		"appliance that tries AUTH and is greylisted": repeatLines("postfix/smtpd[7]: disconnect from CLIENT ehlo=1 auth=0/1 mail=1 rcpt=0/1 quit=1 commands=3/5"),
+		"appliance that tries AUTH and is greylisted": repeatLines(
+			"postfix/smtpd[7]: disconnect from CLIENT ehlo=1 auth=0/1 mail=1 rcpt=0/1 quit=1 commands=3/5"),
 
 		// Thunderbird's account wizard sends commands before the greeting.
 		"postscreen: account wizard": repeatLines(
 			`postfix/postscreen[7]: PREGREET 33 after 0 from [192.0.2.7]:4711: EHLO we-guess.mozilla.org\r\nQUIT\r\n`,
 			`postfix/postscreen[7]: COMMAND PIPELINING from [192.0.2.7]:4711 after EHLO: QUIT\r\n`),
-		"Exim: account wizard": repeatLines(`exim[7]: SMTP protocol synchronization error (input sent without waiting for greeting): ` +
-			`rejected connection from H=[192.0.2.7] input="EHLO we-guess.mozilla.org\r\n"`),
+		"Exim: account wizard": repeatLines(
+			`exim[7]: SMTP protocol synchronization error (input sent without waiting for greeting): ` +
+				`rejected connection from H=[192.0.2.7] input="EHLO we-guess.mozilla.org\r\n"`),
 		"Sendmail: account wizard": func(s *scenario) {
 			s.repeat(time.Minute, 3, func(int) {
 				s.repeat(0, 2, func(int) {
-					s.logf("sm-mta[7]", "6BPKoe4i000065: rejecting commands from [192.0.2.7] due to pre-greeting traffic after 0 seconds")
-					s.logf("sm-mta[7]", "6BPKoe4i000065: rejecting server EHLO from [192.0.2.7] due to traffic before response")
+					s.logf("sm-mta[7]",
+						"6BPKoe4i000065: rejecting commands from [192.0.2.7] due to pre-greeting traffic after 0 seconds")
+					s.logf("sm-mta[7]",
+						"6BPKoe4i000065: rejecting server EHLO from [192.0.2.7] due to traffic before response")
 				})
 				s.imapLogin(0)
 			})
@@ -146,32 +159,36 @@ func TestLegitimateClientsAreNotBlocked(t *testing.T) {
 		},
 		"Exim: a message to 30 domains": func(s *scenario) {
 			s.repeat(0, 30, func(i int) {
-				s.logf("exim[7]", "H=(pc) [192.0.2.7] F=<a@example.org> rejected RCPT <a@d%d.example>: relay not permitted", i)
+				s.logf("exim[7]",
+					"H=(pc) [192.0.2.7] F=<a@example.org> rejected RCPT <a@d%d.example>: relay not permitted", i)
 			})
 		},
-		"Sendmail: a message is stuck in an outbox": repeatLines("sm-mta[7]: 6BPKoe4i000#: ruleset=check_rcpt, arg1=<a@d.example>, relay=[192.0.2.7], " +
-			"reject=550 5.7.1 <a@d.example>... Relaying denied"),
+		"Sendmail: a message is stuck in an outbox": repeatLines(
+			"sm-mta[7]: 6BPKoe4i000#: ruleset=check_rcpt, arg1=<a@d.example>, relay=[192.0.2.7], " +
+				"reject=550 5.7.1 <a@d.example>... Relaying denied"),
 		"Courier: a message is stuck in an outbox": repeatLines(
 			"courieresmtpd: error,relay=::ffff:192.0.2.7,port=4#,from=<a@example.org>,to=<a@d.example>: 513 Relaying denied."),
 
 		// These clients have authenticated users.
 		"Postfix: unknown recipients beside a valid one": func(s *scenario) {
 			s.repeat(time.Second, 100, func(i int) {
-				s.submit("smtpd", fmt.Sprintf("postfix/smtpd[7]: QID: reject: RCPT from CLIENT: 550 5.1.1 <r%d@example.org>: "+
-					"Recipient address rejected: User unknown; from=<user0@example.org> to=<r%[1]d@example.org> proto=ESMTP helo=<pc>", i))
+				s.submit("smtpd", fmt.Sprintf("postfix/smtpd[7]: QID: reject: RCPT from CLIENT: 550 5.1.1 "+
+					"<r%d@example.org>: Recipient address rejected: User unknown; "+
+					"from=<user0@example.org> to=<r%[1]d@example.org> proto=ESMTP helo=<pc>", i))
 			})
 		},
 		"Postfix: unknown recipients on the submission port": func(s *scenario) {
 			s.imapLogin(0)
 			repeatLines("postfix/submission/smtpd[7]: NOQUEUE: reject: RCPT from CLIENT: 550 5.1.1 <r#@example.org>: " +
-				"Recipient address rejected: User unknown; from=<user0@example.org> to=<r#@example.org> proto=ESMTP helo=<pc>")(s)
+				"Recipient address rejected: User unknown; " +
+				"from=<user0@example.org> to=<r#@example.org> proto=ESMTP helo=<pc>")(s)
 		},
 		"Sendmail: unknown recipients": repeatLines("sm-mta[7]: 6BPKoe4i000#: <r#@example.org>... User unknown",
 			"sm-mta[7]: 6BPKoe4i000#: from=<a@example.org>, size=0, class=0, nrcpts=0, proto=ESMTPSA, daemon=MTA, relay=[192.0.2.7]"),
 		"Postfix: the spam filter rejects a user's mail": func(s *scenario) {
 			s.repeat(time.Second, 100, func(int) {
-				s.submit("smtpd", "postfix/cleanup[9]: QID: milter-reject: END-OF-MESSAGE from CLIENT: 5.7.1 Spam message rejected; "+
-					"from=<user0@example.org> to=<a@example.net> proto=ESMTP helo=<pc>")
+				s.submit("smtpd", "postfix/cleanup[9]: QID: milter-reject: END-OF-MESSAGE from CLIENT: "+
+					"5.7.1 Spam message rejected; from=<user0@example.org> to=<a@example.net> proto=ESMTP helo=<pc>")
 			})
 		},
 		"a login without a message makes the address a user's": func(s *scenario) {
@@ -184,7 +201,10 @@ func TestLegitimateClientsAreNotBlocked(t *testing.T) {
 		},
 
 		// These addresses have misconfigured devices.
-		"three users, and a device that fails under 25 names": func(s *scenario) { s.dailyLogins(3); s.bruteForceLogins(time.Second, 25) },
+		"three users, and a device that fails under 25 names": func(s *scenario) {
+			s.dailyLogins(3)
+			s.bruteForceLogins(time.Second, 25)
+		},
 		"three users, and a deleted account every ten seconds for a day": func(s *scenario) {
 			s.dailyLogins(3)
 			s.repeat(10*time.Second, 8640, func(int) { s.failedLogin("former") })
@@ -209,12 +229,16 @@ func TestLegitimateClientsAreNotBlocked(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := newScenario()
 			write(s)
+
 			r := replayLines(t, s.lines)
-			if len(r.blocks)+len(r.exemptSources) > 0 {
-				t.Errorf("%d exempted, blocks: %+v", len(r.exemptSources), r.blocks)
+			for _, b := range r.blocks {
+				t.Errorf("%s is blocked for %s, want no block", b.Prefix, b.Evidence)
+			}
+			for _, exempt := range r.exemptSources {
+				t.Errorf("%s needs an exemption for %s, want it below the threshold", exempt.Source, exempt.Evidence)
 			}
 			if r.eventCount < len(s.lines)/2 {
-				t.Errorf("only %d events in %d lines", r.eventCount, len(s.lines))
+				t.Errorf("got %d events in %d lines, want at least one in two lines", r.eventCount, len(s.lines))
 			}
 		})
 	}
@@ -225,21 +249,36 @@ func TestAttackersResemblingLegitimateClientsAreBlocked(t *testing.T) {
 	slowly := func(pause time.Duration, n int, tag, line string) func(*scenario) {
 		return func(s *scenario) { s.repeat(pause, n, func(int) { s.logf(tag, "%s", line) }) }
 	}
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		name  string
 		scope block.Scope
 		write func(*scenario)
 	}{
-		{"a new login name every 30 minutes", block.ScopeAll, func(s *scenario) { s.bruteForceLogins(30*time.Minute, 7) }},
+		{"a new login name every 30 minutes", block.ScopeAll, func(s *scenario) {
+			s.bruteForceLogins(30*time.Minute, 7)
+		}},
 		{"a new login name every two days", block.ScopeAll, func(s *scenario) { s.bruteForceLogins(2*day, 9) }},
 		{"accepted mail between login names", block.ScopeAll, func(s *scenario) {
-			s.repeat(time.Hour, 7, func(i int) { s.acceptMessage(i, "mx1[private/lmtp]", deliveredStatus); s.bruteForceLogins(0, 1) })
+			s.repeat(time.Hour, 7, func(i int) {
+				s.acceptMessage(i, "mx1[private/lmtp]", deliveredStatus)
+				s.bruteForceLogins(0, 1)
+			})
 		}},
 		{"a login to its own account between login names", block.ScopeAll, func(s *scenario) {
-			s.repeat(time.Hour, 10, func(int) { s.imapLogin(0); s.bruteForceLogins(0, 1) })
+			s.repeat(time.Hour, 10, func(int) {
+				s.imapLogin(0)
+				s.bruteForceLogins(0, 1)
+			})
 		}},
-		{"one account for a week, then 20 login names", block.ScopeAll, func(s *scenario) { s.dailyLogins(1); s.bruteForceLogins(time.Second, 20) }},
-		{"three accounts for a week, then 40 login names", block.ScopeAll, func(s *scenario) { s.dailyLogins(3); s.bruteForceLogins(time.Second, 40) }},
+		{"one account for a week, then 20 login names", block.ScopeAll, func(s *scenario) {
+			s.dailyLogins(1)
+			s.bruteForceLogins(time.Second, 20)
+		}},
+		{"three accounts for a week, then 40 login names", block.ScopeAll, func(s *scenario) {
+			s.dailyLogins(3)
+			s.bruteForceLogins(time.Second, 40)
+		}},
 		{"three accounts for a week, then a password every second", block.ScopeAll, func(s *scenario) {
 			s.dailyLogins(3)
 			s.repeat(time.Second, 800, func(int) { s.failedLogin("admin") })
@@ -248,12 +287,14 @@ func TestAttackersResemblingLegitimateClientsAreBlocked(t *testing.T) {
 			"dovecot: imap-login: Disconnected (auth failed, 1 attempts in 0 secs): user=<u#>, method=PLAIN" + dovecotPlain)},
 		{"Dovecot is configured not to log the method", block.ScopeAll, func(s *scenario) {
 			s.logf("dovecot", "imap-login: Login: user=<u>, rip=192.0.2.99, lip=192.0.2.25")
-			repeatLines("dovecot: imap-login: Disconnected (auth failed, 1 attempts in 2 secs): user=<u#>" + dovecotPlain)(s)
+			const failure = "dovecot: imap-login: Disconnected (auth failed, 1 attempts in 2 secs): user=<u#>"
+			repeatLines(failure + dovecotPlain)(s)
 		}},
 		{"AUTH where it is not offered, every hour", block.ScopeMX,
 			slowly(time.Hour, 7, "postfix/smtpd[7]", "disconnect from CLIENT ehlo=1 auth=0/1 commands=1/2")},
 		{"AUTH before STARTTLS closes only port 25", block.ScopeMX,
-			slowly(time.Second, 60, "postfix/submission/smtpd[7]", "disconnect from CLIENT ehlo=1 auth=0/1 commands=1/2")},
+			slowly(time.Second, 60, "postfix/submission/smtpd[7]",
+				"disconnect from CLIENT ehlo=1 auth=0/1 commands=1/2")},
 		{"AUTH at Postfix 2, with a long host name and a port", block.ScopeMX, func(s *scenario) {
 			client := strings.Repeat("label.", 12) + "example[192.0.2.7]:4711"
 			s.repeat(time.Second, 7, func(int) {
@@ -265,9 +306,13 @@ func TestAttackersResemblingLegitimateClientsAreBlocked(t *testing.T) {
 		{"pregreet once a day", block.ScopeMX,
 			slowly(day, 3, "postfix/postscreen[7]", `PREGREET 9 after 0 from [192.0.2.7]:4711: EHLO pc\r\n`)},
 		{"the wizard's greeting with a message after it", block.ScopeMX,
-			slowly(0, 2, "postfix/postscreen[7]", `PREGREET 50 after 0 from [192.0.2.7]:4711: EHLO we-guess.mozilla.org\r\nMAIL FROM:<>\r\n`)},
+			slowly(0, 2, "postfix/postscreen[7]",
+				`PREGREET 50 after 0 from [192.0.2.7]:4711: EHLO we-guess.mozilla.org\r\nMAIL FROM:<>\r\n`)},
 		{"relay attempts in separate sessions", block.ScopeMX, func(s *scenario) {
-			s.repeat(0, 12, func(i int) { s.logf("postfix/smtpd[7]", "connect from CLIENT"); s.relayDenied(i) })
+			s.repeat(0, 12, func(i int) {
+				s.logf("postfix/smtpd[7]", "connect from CLIENT")
+				s.relayDenied(i)
+			})
 		}},
 		{"dictionary attack with the null sender", block.ScopeMX, func(s *scenario) { s.repeat(0, 25, s.bounceTo) }},
 		{"dictionary attack on port 25 from an office", block.ScopeMX, func(s *scenario) {
@@ -277,11 +322,16 @@ func TestAttackersResemblingLegitimateClientsAreBlocked(t *testing.T) {
 		{"Exim: per-client connection limit", block.ScopeMX,
 			repeatLines("exim[7]: Connection from [192.0.2.7] refused: too many connections from that IP address")},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(tt.name, func(t *testing.T) {
 			s := newScenario()
-			c.write(s)
-			if r := replayLines(t, s.lines); len(r.blocks) == 0 || r.blocks[0].Scope != c.scope {
-				t.Errorf("want a block of scope %s, got %+v", c.scope, r.blocks)
+			tt.write(s)
+
+			r := replayLines(t, s.lines)
+			if len(r.blocks) == 0 {
+				t.Fatalf("got no block, want one of scope %s", tt.scope)
+			}
+			if got := r.blocks[0].Scope; got != tt.scope {
+				t.Errorf("the block has the scope %s, want %s", got, tt.scope)
 			}
 		})
 	}

@@ -7,34 +7,29 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"strings"
 
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/enforce/containers"
-	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 )
 
 // This file gathers the settings that a replay takes from the host on which it runs.
 
-// stringList is the value of a flag that can be repeated.
-type stringList []string
-
-func (l *stringList) Set(s string) error {
-	if s == "" {
-		return errors.New("the value must not be empty")
+// loadConfig returns the config for a replay. Unprivileged users may run a replay, but cannot read the host's config,
+// which is restricted because it lists the spamtraps. If the default config file is unreadable, loadConfig therefore
+// returns the built-in defaults.
+func loadConfig(path string, named bool, stderr io.Writer) (*config.Config, error) {
+	cfg, err := config.Read(path, named)
+	if !named && errors.Is(err, os.ErrPermission) {
+		fmt.Fprintf(stderr, "note: no permission to read %s; using the defaults instead of this host's spamtraps, "+
+			"allowlist and weights (run with sudo to use them)\n", path)
+		return config.Default(), nil
 	}
-	*l = append(*l, s)
-	return nil
+	return cfg, err
 }
 
-func (l *stringList) String() string { return strings.Join(*l, " ") }
-
-// prepareLookups reads Postfix's mynetworks and creates a DNS resolver. The returned function closes the resolver.
-func (o *options) prepareLookups(ctx context.Context, cfg *config.Config, noDNS bool, stderr io.Writer) (end func(), err error) {
-	if o.printEvents {
-		return func() {}, nil
-	}
+// readMailServerSettings locates the mail server, which may run in a container, and reads Postfix's mynetworks.
+func (o *options) readMailServerSettings(ctx context.Context, cfg *config.Config, stderr io.Writer) {
 	found := containers.Find(ctx, containers.Options{
 		Ports:         cfg.Ports,
 		Interfaces:    cfg.Interfaces,
@@ -44,27 +39,16 @@ func (o *options) prepareLookups(ctx context.Context, cfg *config.Config, noDNS 
 	settings := found.MTA()
 	found.Close()
 	o.mailServer = func() mtaconf.DiscoverOptions { return settings }
-	var notes []string
-	if o.myNetworks, notes, err = mtaconf.MyNetworks(ctx, settings); err != nil && !errors.Is(err, exec.ErrNotFound) {
-		notes = append(notes, fmt.Sprintf("cannot get mynetworks from Postfix, so those networks are not exempt from blocks: %v", err))
-	}
-	for _, n := range notes {
-		fmt.Fprintf(stderr, "note: %s\n", n)
-	}
-	if noDNS {
-		return func() {}, nil
-	}
-	if o.resolver, err = resolve.New(resolve.Options{Servers: cfg.DNS.Resolvers}); err != nil {
-		return nil, err
-	}
-	return o.resolver.Close, nil
-}
 
-// exitOnCancel makes the process exit when ctx is canceled, unless stopExit has been called. A replay changes nothing,
-// so it is safe to exit at any point, even while waiting for standard input. The caller calls stopExit after the last
-// line, so that a signal then only cancels the DNS lookups and the result is still printed.
-func exitOnCancel(ctx context.Context) (stopExit func() bool) {
-	return context.AfterFunc(ctx, func() { os.Exit(1) })
+	networks, notes, err := mtaconf.MyNetworks(ctx, settings)
+	o.myNetworks = networks
+	if err != nil && !errors.Is(err, exec.ErrNotFound) {
+		const text = "cannot get mynetworks from Postfix, so those networks are not exempt from blocks: "
+		notes = append(notes, text+err.Error())
+	}
+	for _, note := range notes {
+		fmt.Fprintf(stderr, "note: %s\n", note)
+	}
 }
 
 // configName returns the label of a config in the output of a comparison.

@@ -3,12 +3,12 @@ package replay
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -25,8 +25,10 @@ func TestReplayMemoryHelperProcess(t *testing.T) {
 	if conf == "" {
 		return // this is not the child process of another test
 	}
+
 	args := []string{"mxshield-agent", "--config", conf, "replay", "--no-dns", "-o", "json", "-"}
 	code := runProgram(context.Background(), args, os.Stdout, io.Discard)
+
 	status, err := os.ReadFile("/proc/self/status")
 	if err != nil {
 		t.Fatal(err)
@@ -46,25 +48,31 @@ func writeSyntheticLog(w io.Writer, n int64) (sources int, err error) {
 	var timestamp string
 	line := make([]byte, 0, 4096)
 	written := int64(0)
+
 	put := func(format string, args ...any) {
-		line = fmt.Appendf(append(append(line[:0], timestamp...), " mx1 postfix/"...), format, args...)
+		line = append(line[:0], timestamp...)
+		line = append(line, " mx1 postfix/"...)
+		line = fmt.Appendf(line, format, args...)
 		line = append(line, '\n')
-		k, _ := out.Write(line) // Flush reports any write error
-		written += int64(k)
+		count, _ := out.Write(line) // Flush reports any write error
+		written += int64(count)
 	}
 	junk := strings.Repeat("x", 100_000)
+
 	for i := 0; written < n; i++ {
 		if i%64 == 0 {
 			at = at.Add(time.Second)
 			timestamp = at.Format("2006-01-02T15:04:05.000000-07:00")
 		}
-		x := uint32(i/2) * 2654435761 >> 5 // spread over 101.0.0.0 to 108.255.255.255, without duplicates
+
+		host := uint32(i/2) * 2654435761 >> 5 // spread over 101.0.0.0 to 108.255.255.255, without duplicates
 		if i%2 == 1 && i%256 != 7 {
-			x = uint32(rnd.IntN(1000)) * 77777
+			host = uint32(rnd.IntN(1000)) * 77777
 		} else {
 			sources++
 		}
-		ip := fmt.Sprintf("%d.%d.%d.%d", 101+x>>24, x>>16&255, x>>8&255, x&255)
+		ip := fmt.Sprintf("%d.%d.%d.%d", 101+host>>24, host>>16&255, host>>8&255, host&255)
+
 		switch i % 8 {
 		case 0, 1, 2, 3:
 			put("smtpd[7]: connect from unknown[%s]", ip)
@@ -73,17 +81,20 @@ func writeSyntheticLog(w io.Writer, n int64) (sources int, err error) {
 			put("smtpd[7]: disconnect from unknown[%s] ehlo=1 mail=1 rcpt=1 data=1 quit=1 commands=5", ip)
 		case 4, 5:
 			for r := range 3 {
-				put("smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <name%d@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<spam@example.com> to=<name%d@example.org> proto=ESMTP helo=<%s>", ip, r, r, junk[:200])
+				put("smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <name%d@example.org>: "+
+					"Recipient address rejected: User unknown in virtual mailbox table; "+
+					"from=<spam@example.com> to=<name%d@example.org> proto=ESMTP helo=<%s>", ip, r, r, junk[:200])
 			}
 		case 6:
-			put("submission/smtpd[7]: warning: unknown[2001:db8:%x:%x::%x]: SASL LOGIN authentication failed: UGFzc3dvcmQ6, sasl_username=user%d@example.org", x>>16, x&0xffff, i&0xffff, i)
+			put("submission/smtpd[7]: warning: unknown[2001:db8:%x:%x::%x]: SASL LOGIN authentication failed: "+
+				"UGFzc3dvcmQ6, sasl_username=user%d@example.org", host>>16, host&0xffff, i&0xffff, i)
 			put("smtpd[7]: 5%09X: client=unknown[%s]", i, ip) // a queue ID for which no message follows
 		case 7:
 			if i%4096 == 7 {
 				put("smtpd[7]: %s", junk)
 			}
 			for range 12 { // odd values of i are returning hosts, except one in 32
-				put("smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <n@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.com> to=<n@example.org> proto=ESMTP helo=<h>", ip)
+				put("smtpd[7]: %s", unknownRecipientLine(ip, "n"))
 			}
 		}
 	}
@@ -94,18 +105,19 @@ func writeSyntheticLog(w io.Writer, n int64) (sources int, err error) {
 // MXSHIELD_TEST_LONG=1.
 func TestReplayMemoryIsBounded(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
+	info, ok := debug.ReadBuildInfo()
+	if ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
 		t.Skip("the race detector increases memory use")
 	}
+
 	size := int64(200 << 20)
 	limitMB := 96
 	if testenv.Long.IsMet() {
 		size, limitMB = 10<<30, 224 // this also fills the table of known senders, which takes 55 MB
 	}
-	conf := filepath.Join(t.TempDir(), "conf.yaml")
-	if err := os.WriteFile(conf, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+
+	// The replay runs in a child process, so that the peak is its own.
+	conf := writeTempFile(t, "conf.yaml", "")
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
@@ -119,32 +131,38 @@ func TestReplayMemoryIsBounded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	sources, werr := writeSyntheticLog(in, size)
+	sources, writeErr := writeSyntheticLog(in, size)
 	in.Close()
-	if err := cmd.Wait(); err != nil || werr != nil {
-		t.Fatalf("%v, %v\n%s", err, werr, output.b)
+	if err := errors.Join(cmd.Wait(), writeErr); err != nil {
+		t.Fatalf("feeding the child process: %v\n%s", err, output.tail)
 	}
-	_, rest, _ := strings.Cut(string(output.b), "\npeak ")
+
+	_, rest, _ := strings.Cut(string(output.tail), "\npeak ")
 	var peak, code int
-	if n, err := fmt.Sscanf(rest, "%d kB, exit %d", &peak, &code); n != 2 || code != 0 {
-		t.Fatalf("%v: %s", err, output.b)
+	if _, err := fmt.Sscanf(rest, "%d kB, exit %d", &peak, &code); err != nil {
+		t.Fatalf("parsing the report of the child process: %v\n%s", err, output.tail)
 	}
-	t.Logf("%d MB, %d sources: peak %d MB\n%s", size>>20, sources, peak>>10, output.b)
+	if code != 0 {
+		t.Fatalf("replay exited with %d, want 0:\n%s", code, output.tail)
+	}
+	t.Logf("%d MB, %d sources: peak %d MB\n%s", size>>20, sources, peak>>10, output.tail)
+
 	if peak > limitMB<<10 {
 		t.Errorf("peak memory is %d kB, want at most %d MB", peak, limitMB)
 	}
 }
 
 // tailWriter keeps the last 1200 bytes written to it.
-type tailWriter struct{ b []byte }
+type tailWriter struct{ tail []byte }
 
-func (l *tailWriter) Write(p []byte) (int, error) {
-	l.b = append(l.b, p...)
-	if cut := len(l.b) - 1200; cut > 0 {
-		l.b = append(l.b[:0], l.b[cut:]...)
+func (w *tailWriter) Write(p []byte) (int, error) {
+	w.tail = append(w.tail, p...)
+	if cut := len(w.tail) - 1200; cut > 0 {
+		w.tail = append(w.tail[:0], w.tail[cut:]...)
 	}
 	return len(p), nil
 }

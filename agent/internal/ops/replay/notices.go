@@ -21,10 +21,12 @@ func (r *replay) newInstallationNotice() []score.Notice {
 	if len(r.withheldBlocks) == 0 {
 		return nil
 	}
+
 	var names []string
 	for _, p := range slices.SortedFunc(maps.Keys(r.withheldBlocks), netip.Prefix.Compare) {
 		names = append(names, p.String())
 	}
+
 	const text = "replay treats the first three days of the logs as a new installation, which prevented blocking "
 	return []score.Notice{{
 		Key:   "new installation",
@@ -38,20 +40,23 @@ func (r *replay) newInstallationNotice() []score.Notice {
 const minProxyFailures = 50
 
 // proxyNotices reports the private addresses that would have been blocked for brute force if they were not exempt.
-func (r *replay) proxyNotices() (notes []score.Notice) {
+func (r *replay) proxyNotices() (notices []score.Notice) {
+	const format = "%s is a private IP address with %d failed logins. " +
+		"It is probably a proxy, NAT gateway or webmail server that hides the clients' IP addresses, " +
+		"so they cannot be blocked here: enable the PROXY protocol, and run mxshield on that host"
+
 	for _, p := range slices.SortedFunc(maps.Keys(r.exemptSources), netip.Prefix.Compare) {
-		if x := r.exemptSources[p]; x.failedLogins >= minProxyFailures {
-			notes = append(notes, score.Notice{
-				Key:   "proxy " + p.String(),
-				Since: x.ExemptedAt,
-				Text: fmt.Sprintf(
-					"%s is a private IP address with %d failed logins. It is probably a proxy, NAT gateway or webmail server that hides the clients' "+
-						"IP addresses, so they cannot be blocked here: enable the PROXY protocol, and run mxshield on that host",
-					control.ShortPrefix(p), x.failedLogins),
-			})
+		exempt := r.exemptSources[p]
+		if exempt.failedLogins < minProxyFailures {
+			continue
 		}
+		notices = append(notices, score.Notice{
+			Key:   "proxy " + p.String(),
+			Since: exempt.ExemptedAt,
+			Text:  fmt.Sprintf(format, control.ShortPrefix(p), exempt.failedLogins),
+		})
 	}
-	return notes
+	return notices
 }
 
 // isInternal reports whether an address is private, loopback or link-local.
@@ -59,7 +64,8 @@ func isInternal(a netip.Addr) bool { return a.IsPrivate() || a.IsLoopback() || a
 
 // countProxyFailures counts the failed logins of a private address that has been exempted from a block for brute force.
 func (r *replay) countProxyFailures(e *maillog.Event) {
-	if x := r.exemptSources[r.sourcePrefix(e.Source)]; x != nil && x.failedLogins > 0 {
-		x.failedLogins += e.Count
+	exempt := r.exemptSources[r.sourcePrefix(e.Source)]
+	if exempt != nil && exempt.failedLogins > 0 {
+		exempt.failedLogins += e.Count
 	}
 }

@@ -7,11 +7,12 @@ import (
 	"io"
 	"iter"
 	"net/netip"
-	"os"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
@@ -36,13 +37,15 @@ func (l *parityLog) add(format string, args ...any) {
 func (l *parityLog) rejects(client string, n int, reply string) {
 	for range n {
 		to := fmt.Sprintf("u%d@example.org", len(l.lines))
-		l.add("postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: %s; from=<s@example.net> to=<%s> proto=ESMTP helo=<h>",
-			client, strings.NewReplacer("TO", to, "CLIENT", client).Replace(reply), to)
+		text := strings.NewReplacer("TO", to, "CLIENT", client).Replace(reply)
+		l.add("postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: %s; "+
+			"from=<s@example.net> to=<%s> proto=ESMTP helo=<h>", client, text, to)
 		l.add("postfix/smtpd[7]: disconnect from unknown[%s] ehlo=1 quit=1 commands=2", client)
 	}
 }
 
-// A logForm returns the record for text that a container wrote to a stream. The last fragment of a line ends in a newline.
+// A logForm returns the record for text that a container wrote to a stream. The last fragment of a line ends in a
+// newline.
 type logForm func(at time.Time, stream, text string) string
 
 var logForms = map[string]logForm{
@@ -52,7 +55,11 @@ var logForms = map[string]logForm{
 	},
 	"CRI": func(at time.Time, stream, text string) string {
 		text, isLast := strings.CutSuffix(text, "\n")
-		return fmt.Sprintf("%s %s %s %s", at.Format(time.RFC3339Nano), stream, map[bool]string{true: "F", false: "P"}[isLast], text)
+		tag := "P"
+		if isLast {
+			tag = "F"
+		}
+		return fmt.Sprintf("%s %s %s %s", at.Format(time.RFC3339Nano), stream, tag, text)
 	},
 	"journal": func(at time.Time, stream, text string) string {
 		text, isLast := strings.CutSuffix(text, "\n")
@@ -77,11 +84,12 @@ func toJSON(fields map[string]any) string {
 // then has two fragments, some lines have no timestamp, and a client forges failed logins in nginx's output.
 func (l *parityLog) encode(form logForm) string {
 	if form == nil {
-		return strings.Join(l.lines, "\n") + "\n"
+		return joinLines(l.lines)
 	}
 
 	const nginx = "2026/03/02 10:00:00 [info] 22#22: *7 client 192.0.2.66:40000 connected to 0.0.0.0:25\n"
-	const forged = "%s imap-login: Info: Disconnected (auth failed, 1 attempts in 2 secs): user=<u%d>, method=PLAIN, rip=198.18.66.7, lip=192.0.2.1\n"
+	const forged = "%s imap-login: Info: Disconnected (auth failed, 1 attempts in 2 secs): " +
+		"user=<u%d>, method=PLAIN, rip=198.18.66.7, lip=192.0.2.1\n"
 	var records []string
 	for i, line := range l.lines {
 		timestamp, text, _ := strings.Cut(line, " mx ")
@@ -97,7 +105,7 @@ func (l *parityLog) encode(form logForm) string {
 		}
 		records = append(records, form(at, "stdout", text[30:]+"\n"))
 	}
-	return strings.Join(records, "\n") + "\n"
+	return joinLines(records)
 }
 
 // followLog yields a batch for each line that the agent's input reads from its log.
@@ -124,6 +132,8 @@ func TestReplayAndAgentMakeTheSameBlocks(t *testing.T) {
 	for _, reversed := range []string{"2.0.0.127", "7.4.18.198", "7.5.18.198"} {
 		server.Set(reversed+".bl.example.net.", "A", "127.0.0.2")
 	}
+
+	// Two senders and a user have a history.
 	log := parityLog{at: time.Now().UTC()}
 	now := log.at
 	for days := 6; days > 3; days-- {
@@ -131,15 +141,21 @@ func TestReplayAndAgentMakeTheSameBlocks(t *testing.T) {
 		for i, client := range []string{"2001:db8:2::25", "198.18.5.7"} {
 			log.add("postfix/smtpd[7]: 4B1A0%d%dF: client=unknown[%s]", days, i, client)
 			log.add("postfix/qmgr[8]: 4B1A0%d%dF: from=<s@example.net>, size=4100, nrcpt=1 (queue active)", days, i)
-			log.add("postfix/smtpd[7]: disconnect from unknown[%s] ehlo=1 mail=1 rcpt=1 data=1 quit=1 commands=5", client)
+			log.add("postfix/smtpd[7]: disconnect from unknown[%s] ehlo=1 mail=1 rcpt=1 data=1 quit=1 commands=5",
+				client)
 		}
 	}
-	log.add("dovecot: imap-login: Login: user=<anna@example.org>, method=PLAIN, rip=192.0.2.10, lip=198.51.100.25, session=<s>")
+	log.add("dovecot: imap-login: Login: user=<anna@example.org>, method=PLAIN, " +
+		"rip=192.0.2.10, lip=198.51.100.25, session=<s>")
+
+	// Single clients run dictionary attacks.
 	log.at = now
 	for _, client := range []string{"198.18.1.7", "10.1.2.3", "2001:db8:1::bad", "2001:db8:2::bad", "198.18.9.10"} {
 		log.rejects(client, 60, unknown)
 	}
-	for i := 10; i < 50; i++ { // two offending networks, of which the first has allowlisted names
+
+	// Two networks do the same. The first has allowlisted names.
+	for i := 10; i < 50; i++ {
 		client := fmt.Sprint("198.18.9.", i)
 		name := fmt.Sprintf("h%d.pool.example.", i)
 		server.Set(resolvetest.ReverseName(t, client), "PTR", name)
@@ -147,10 +163,14 @@ func TestReplayAndAgentMakeTheSameBlocks(t *testing.T) {
 		log.rejects(client, 4, unknown)
 		log.rejects(fmt.Sprint("198.18.8.", i), 4, unknown)
 	}
-	for i := range 3 * 130 { // several rounds, because the start of an attack is only estimated
+
+	// A botnet guesses the user's password in several rounds, because the start of an attack is only estimated.
+	for i := range 3 * 130 {
 		log.add("dovecot: imap-login: Disconnected: Connection closed (auth failed, 1 attempts in 2 secs): "+
 			"user=<anna@example.org>, method=PLAIN, rip=198.19.%d.7, lip=198.51.100.25, TLS, session=<s%d>", i%130, i)
 	}
+
+	// A known and an unknown client are on a DNSBL.
 	log.rejects("198.18.5.7", 2, listed)
 	log.rejects("198.18.4.7", 2, listed)
 
@@ -158,9 +178,7 @@ func TestReplayAndAgentMakeTheSameBlocks(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			agent := agenttest.New(t, agenttest.Resolver(resolver), agenttest.Allow("domain:pool.example"))
-			if err := os.WriteFile(agent.Config.Logs.Inputs[0].File, []byte(log.encode(form)), 0o600); err != nil {
-				t.Fatal(err)
-			}
+			writeFile(t, agent.Config.Logs.Inputs[0].File, log.encode(form))
 			checkParity(t, agent, resolver)
 		})
 	}
@@ -171,26 +189,31 @@ func checkParity(t *testing.T, agent *agenttest.Agent, resolver *resolve.Resolve
 	describe := func(p netip.Prefix, cause block.Cause, scope block.Scope, d time.Duration) string {
 		return fmt.Sprintf("%s %s %s %.0fh", p, cause, scope, d.Hours())
 	}
+
 	o := options{files: []string{agent.Config.Logs.Inputs[0].File}, resolver: resolver, trustDNSBLs: true}
 	r := newReplay(agent.Config, o, nil, io.Discard, io.Discard)
 	if err := r.run(context.Background()); err != nil {
 		t.Fatal(err)
 	}
+
 	var want []string
 	for _, b := range r.blocks {
 		want = append(want, describe(b.Prefix, b.Cause, b.Scope, b.Until.Sub(b.BlockedAt)))
 	}
-	for _, p := range []string{"198.18.1.7/32", "2001:db8:1::/64", "2001:db8:2::bad/128", "198.18.8.0/24", "198.19.129.7/32"} {
-		if r.blockByPrefix[netip.MustParsePrefix(p)] == nil {
+	attackers := []string{"198.18.1.7/32", "2001:db8:1::/64", "2001:db8:2::bad/128", "198.18.8.0/24", "198.19.129.7/32"}
+	for _, p := range attackers {
+		if !hasBlockOf(r, p) {
 			t.Errorf("replay did not block %s; its blocks are %q", p, want)
 		}
 	}
 
+	// Pass the same log to the agent, line by line.
 	agent.RefreshExemptions(t.Context(), false)
 	agent.RunLookups(t)
 	agenttest.Go(t, func(ctx context.Context) {
-		agent.MTARejects.Run(ctx, func(x mtareject.Rejection) { agent.Driver.Submit(engine.RejectedClient(x)) })
+		agent.MTARejects.Run(ctx, func(r mtareject.Rejection) { agent.Driver.Submit(engine.RejectedClient(r)) })
 	})
+
 	isWaiting := false
 	for line := range followLog(t, agent) {
 		agent.Pipeline.Process(line)
@@ -202,16 +225,15 @@ func checkParity(t *testing.T, agent *agenttest.Agent, resolver *resolve.Resolve
 		})
 	}
 	agenttest.Eventually(t, "the listing is confirmed", func() bool { return agent.Drops("198.18.4.7") })
+
 	entries, _ := agent.Table.List(block.Query{}, time.Now())
+	var got []string
 	for _, e := range entries {
-		got := describe(e.Prefix, e.Cause, e.Scope, e.Until.Sub(e.Since))
-		if i := slices.Index(want, got); i >= 0 {
-			want = slices.Delete(want, i, i+1)
-		} else {
-			t.Errorf("only the agent made the block %s", got)
-		}
+		got = append(got, describe(e.Prefix, e.Cause, e.Scope, e.Until.Sub(e.Since)))
 	}
-	if len(want) > 0 {
-		t.Errorf("only replay made the blocks %q", want)
+	slices.Sort(got)
+	slices.Sort(want)
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("the blocks differ (-replay +agent):\n%s", diff)
 	}
 }

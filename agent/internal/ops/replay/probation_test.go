@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -48,7 +47,8 @@ func (l *probationLog) message() {
 }
 
 func (l *probationLog) failedLogin(name string) {
-	l.logf("dovecot", "imap-login: Disconnected: Connection closed (auth failed, 1 attempts in 2 secs): user=<%s>, method=PLAIN"+dovecotPlain, name)
+	l.logf("dovecot", "imap-login: Disconnected: Connection closed (auth failed, 1 attempts in 2 secs): "+
+		"user=<%s>, method=PLAIN"+dovecotPlain, name)
 }
 
 func (l *probationLog) guess() {
@@ -62,20 +62,13 @@ func (l *probationLog) tryRecipient() { l.smtp(l.unknownRecipient) }
 func (l *probationLog) oldPassword()  { l.failedLogin("user0@example.org") }
 func (l *probationLog) dictionary()   { l.smtp(slices.Repeat([]func(){l.unknownRecipient}, 40)...) }
 func (l *probationLog) bruteForce()   { l.repeat(0, 20, func(int) { l.guess() }) }
+
 func (l *probationLog) hitSpamtrap() {
 	l.smtp(func() { l.rejectRecipient(0, "550 5.1.1", "User unknown", "") })
 }
+
 func (l *probationLog) everyMinute(d time.Duration, f func()) {
 	l.repeat(time.Minute, int(d/time.Minute)+1, func(int) { f() })
-}
-
-// from runs f as another client.
-func (l *probationLog) from(a string, f func()) {
-	first := len(l.lines)
-	f()
-	for i := first; i < len(l.lines); i++ {
-		l.lines[i] = strings.ReplaceAll(l.lines[i], "192.0.2.7", a)
-	}
 }
 
 func (l *probationLog) replay(t *testing.T, yaml string, wantBlocks int) []*simulatedBlock {
@@ -84,6 +77,7 @@ func (l *probationLog) replay(t *testing.T, yaml string, wantBlocks int) []*simu
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r, out := replayText(t, cfg, l.lines)
 	if len(r.blocks) != wantBlocks {
 		t.Fatalf("%d blocks, want %d:\n%s", len(r.blocks), wantBlocks, out)
@@ -104,17 +98,20 @@ func pauses(b *simulatedBlock) (list []int) {
 func TestPausesBetweenTrials(t *testing.T) {
 	type step = func(*probationLog)
 	var (
-		nothing    step = func(*probationLog) {}
-		mail            = (*probationLog).deliver
-		login           = (*probationLog).login
-		dictionary      = (*probationLog).dictionary
-		bruteForce      = (*probationLog).bruteForce
-		recipient       = (*probationLog).tryRecipient
-		guess           = (*probationLog).guess
-		spamtrap        = (*probationLog).hitSpamtrap
-		doubling        = []int{15, 30, 60, 120, 240, 480, 960, 960}
+		nothing      step = func(*probationLog) {}
+		mail              = (*probationLog).deliver
+		login             = (*probationLog).login
+		dictionary        = (*probationLog).dictionary
+		bruteForce        = (*probationLog).bruteForce
+		recipient         = (*probationLog).tryRecipient
+		guess             = (*probationLog).guess
+		oldPassword       = (*probationLog).oldPassword
+		emptySession      = func(l *probationLog) { l.smtp() }
+		spamtrap          = (*probationLog).hitSpamtrap
+		doubling          = []int{15, 30, 60, 120, 240, 480, 960, 960}
 	)
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		name, config   string
 		before         step
 		age            time.Duration // time from before to the block
@@ -128,25 +125,33 @@ func TestPausesBetweenTrials(t *testing.T) {
 		{"new installation", "", nothing, 0, bruteForce, guess, 10 * time.Hour, []int{15, 30, 60, 120, 180, 180}},
 		{"mail, but brute force", "", mail, 4 * day, bruteForce, guess, 2 * time.Hour, doubling[:3]},
 		{"login 31 days ago", "", login, 31 * day, bruteForce, guess, 2 * time.Hour, doubling[:3]},
-		{"login 30 days ago, so four names in each trial", "", login, 30 * day, bruteForce, guess, 6 * time.Hour, []int{15, 35, 80, 182}},
-		{"login, and an old password", "", login, 4 * day, bruteForce, (*probationLog).oldPassword, 90 * time.Minute, []int{15, 1, 1}},
-		{"sessions without an offence", "", nothing, 4 * day, dictionary, func(l *probationLog) { l.smtp() }, 90 * time.Minute, []int{15, 1, 1}},
+		{"login 30 days ago, so four names in each trial", "",
+			login, 30 * day, bruteForce, guess, 6 * time.Hour, []int{15, 35, 80, 182}},
+		{"login, and an old password", "", login, 4 * day, bruteForce, oldPassword, 90 * time.Minute, []int{15, 1, 1}},
+		{"sessions without an offence", "",
+			nothing, 4 * day, dictionary, emptySession, 90 * time.Minute, []int{15, 1, 1}},
 		{"spamtrap", "", nothing, 4 * day, spamtrap, recipient, 2 * time.Hour, nil},
 		{"spamtrap while mail credit is left", "", mail, 70 * day, spamtrap, recipient, 2 * time.Hour, doubling[:2]},
 		{"spamtrap after mail credit has decayed", "", mail, 84 * day, spamtrap, recipient, 2 * time.Hour, nil},
-		{"only known clients, unknown", "block: {probation: known}", nothing, 4 * day, dictionary, recipient, time.Hour, nil},
-		{"only known clients, known", "block: {probation: known}", mail, 4 * day, dictionary, recipient, 20 * time.Minute, []int{15}},
+		{"only known clients, unknown", "block: {probation: known}",
+			nothing, 4 * day, dictionary, recipient, time.Hour, nil},
+		{"only known clients, known", "block: {probation: known}",
+			mail, 4 * day, dictionary, recipient, 20 * time.Minute, []int{15}},
 		{"off", "block: {probation: off}", mail, 4 * day, dictionary, recipient, time.Hour, nil},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(tt.name, func(t *testing.T) {
 			l := newProbationLog(0)
-			c.before(l)
-			l.wait(c.age)
-			c.offence(l)
-			l.everyMinute(c.period, func() { c.retry(l) })
-			b := l.replay(t, c.config, 1)[0]
-			if got := pauses(b); !slices.Equal(got, c.want) || !b.Lifted.IsZero() {
-				t.Errorf("pauses of %v minutes and lifted at %v, want %v and no lift", got, b.Lifted, c.want)
+			tt.before(l)
+			l.wait(tt.age)
+			tt.offence(l)
+			l.everyMinute(tt.period, func() { tt.retry(l) })
+
+			b := l.replay(t, tt.config, 1)[0]
+			if got := pauses(b); !slices.Equal(got, tt.want) {
+				t.Errorf("the pauses are %v minutes, want %v", got, tt.want)
+			}
+			if !b.Lifted.IsZero() {
+				t.Errorf("the block is lifted at %v, want no lift", b.Lifted)
 			}
 			if got := b.Until.Sub(b.BlockedAt); got != 3*day {
 				t.Errorf("the block lasts %s, want 72h", got)
@@ -158,6 +163,10 @@ func TestPausesBetweenTrials(t *testing.T) {
 func TestWhatLiftsABlock(t *testing.T) {
 	type step = func(*probationLog)
 	nothing := func(*probationLog) {}
+	message := (*probationLog).deliver
+	login := (*probationLog).login
+	dictionary := (*probationLog).dictionary
+	bruteForce := (*probationLog).bruteForce
 	rejectionsThenMessage := func(n int) step {
 		return func(l *probationLog) { l.smtp(append(slices.Repeat([]func(){l.unknownRecipient}, n), l.message)...) }
 	}
@@ -167,32 +176,35 @@ func TestWhatLiftsABlock(t *testing.T) {
 			l.login()
 		}
 	}
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		name                   string
 		before, offence, trial step
 		want                   bool
 	}{
-		{"message", nothing, (*probationLog).dictionary, (*probationLog).deliver, true},
-		{"message logged after the disconnect", nothing, (*probationLog).dictionary, func(l *probationLog) {
+		{"message", nothing, dictionary, message, true},
+		{"message logged after the disconnect", nothing, dictionary, func(l *probationLog) {
 			l.smtp()
 			l.message()
 		}, true},
-		{"message after 19 rejections", nothing, (*probationLog).dictionary, rejectionsThenMessage(19), true},
-		{"message after 20 rejections", nothing, (*probationLog).dictionary, rejectionsThenMessage(20), false},
-		{"login on a port that is not blocked", nothing, (*probationLog).dictionary, (*probationLog).login, false},
-		{"login", nothing, (*probationLog).bruteForce, (*probationLog).login, true},
-		{"message despite brute force", nothing, (*probationLog).bruteForce, (*probationLog).deliver, false},
-		{"second connection of an unknown client", nothing, (*probationLog).bruteForce, failuresThenLogin(1), false},
-		{"household with a failing device", (*probationLog).login, (*probationLog).bruteForce, failuresThenLogin(60), true},
+		{"message after 19 rejections", nothing, dictionary, rejectionsThenMessage(19), true},
+		{"message after 20 rejections", nothing, dictionary, rejectionsThenMessage(20), false},
+		{"login on a port that is not blocked", nothing, dictionary, login, false},
+		{"login", nothing, bruteForce, login, true},
+		{"message despite brute force", nothing, bruteForce, message, false},
+		{"second connection of an unknown client", nothing, bruteForce, failuresThenLogin(1), false},
+		{"household with a failing device", login, bruteForce, failuresThenLogin(60), true},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(tt.name, func(t *testing.T) {
 			l := newProbationLog(4 * day)
-			c.before(l)
-			c.offence(l)
+			tt.before(l)
+			tt.offence(l)
 			l.wait(15 * time.Minute)
-			c.trial(l)
-			if b := l.replay(t, "", 1)[0]; b.Lifted.IsZero() == c.want {
-				t.Errorf("lifted at %v, want a lift: %t", b.Lifted, c.want)
+			tt.trial(l)
+
+			b := l.replay(t, "", 1)[0]
+			if got := !b.Lifted.IsZero(); got != tt.want {
+				t.Errorf("the block is lifted: %t, want %t", got, tt.want)
 			}
 		})
 	}
@@ -207,6 +219,7 @@ func TestPausesAfterLifts(t *testing.T) {
 		l.wait(time.Duration(minutes-1) * time.Minute)
 		l.everyMinute(time.Minute, l.deliver)
 	}
+
 	for i, b := range l.replay(t, "", len(want)) {
 		if got := pauses(b); !slices.Equal(got, want[i:i+1]) || b.Lifted.IsZero() {
 			t.Errorf("block %d: pauses of %v minutes and lifted at %v, want %d and a lift", i+1, got, b.Lifted, want[i])
@@ -215,13 +228,13 @@ func TestPausesAfterLifts(t *testing.T) {
 }
 
 func TestUnknownClientKeepsHalfItsPoints(t *testing.T) {
-	for _, c := range []struct{ names, blocks int }{{3, 1}, {4, 2}} {
+	for _, tt := range []struct{ names, blocks int }{{3, 1}, {4, 2}} {
 		l := newProbationLog(4 * day)
 		l.bruteForce()
 		l.wait(15 * time.Minute)
 		l.login()
-		l.repeat(0, c.names, func(int) { l.guess() }) // 50 points, and 15 for each name
-		l.replay(t, "", c.blocks)
+		l.repeat(0, tt.names, func(int) { l.guess() }) // 50 points, and 15 for each name
+		l.replay(t, "", tt.blocks)
 	}
 }
 
@@ -233,6 +246,7 @@ func TestMailInATrialDoesNotMakeAClientKnown(t *testing.T) {
 	l.wait(4 * day)
 	l.hitSpamtrap()
 	l.everyMinute(2*time.Hour, l.tryRecipient)
+
 	if got := pauses(l.replay(t, "", 2)[1]); len(got) > 0 {
 		t.Errorf("pauses of %v minutes, want no trials after a spamtrap", got)
 	}
@@ -245,9 +259,19 @@ func TestTrialFreesOneClientOfANetwork(t *testing.T) {
 	l.from("198.51.100.100", l.guess)
 	l.everyMinute(10*time.Minute, func() { l.from("198.51.100.7", l.login) })
 	l.from("198.51.100.100", l.login)
+
 	b := l.replay(t, "", 1)[0]
-	if len(b.Trials) != 2 || b.Trials[0].Passed || !b.Trials[1].Passed || !b.Lifted.IsZero() || b.LoginsWhileBlocked != 1 {
-		t.Errorf("got %s, want a failed and a passed trial, no lift, and one blocked login", b.appendJSON(nil))
+	if len(b.Trials) != 2 {
+		t.Fatalf("got %d trials, want 2", len(b.Trials))
+	}
+	if b.Trials[0].Passed || !b.Trials[1].Passed {
+		t.Errorf("got the trials %+v and %+v, want a failed and a passed one", b.Trials[0], b.Trials[1])
+	}
+	if !b.Lifted.IsZero() {
+		t.Errorf("the block of the network is lifted at %v, want no lift", b.Lifted)
+	}
+	if b.LoginsWhileBlocked != 1 {
+		t.Errorf("LoginsWhileBlocked = %d, want 1", b.LoginsWhileBlocked)
 	}
 }
 
@@ -256,6 +280,7 @@ func TestClientsOfANetworkShareFifteenNames(t *testing.T) {
 	l.bruteForceFromNetwork()
 	l.wait(15 * time.Minute)
 	l.repeat(time.Second, 80, func(i int) { l.from(fmt.Sprint("198.51.100.", i+1), l.guess) })
+
 	if b := l.replay(t, "", 1)[0]; len(b.Trials) != 15 {
 		t.Errorf("%d trials, want 15", len(b.Trials))
 	}
@@ -267,6 +292,7 @@ func TestJSONHasTrialsAndLift(t *testing.T) {
 	l.wait(20 * time.Minute)
 	start := l.at
 	l.smtp(func() { l.wait(3 * time.Second) }, l.message)
+
 	b := l.replay(t, "", 1)[0]
 	var got struct {
 		Trials []struct{ From, Until time.Time }

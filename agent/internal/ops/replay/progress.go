@@ -11,9 +11,11 @@ import (
 type progressBar struct{ bar *progressbar.ProgressBar }
 
 func (r *replay) newProgressBar() *progressBar {
-	if r.terminal == nil || !term.IsTerminal(int(r.terminal.Fd())) || r.opts.printEvents {
+	isTerminal := r.terminal != nil && term.IsTerminal(int(r.terminal.Fd()))
+	if !isTerminal || r.opts.printEvents {
 		return &progressBar{}
 	}
+
 	return &progressBar{progressbar.NewOptions64(0,
 		progressbar.OptionSetWriter(r.terminal),
 		progressbar.OptionShowBytes(true),

@@ -29,8 +29,8 @@ func (r *replay) opener() oldlogs.Opener {
 	}
 }
 
-// readLogs parses the logs, and scores or prints their events. It fails if a file cannot be opened, or if no line can be
-// read. Other errors are left in r.readErr, because the remaining lines still give a result.
+// readLogs parses the logs, and scores or prints their events. It fails if a file cannot be opened, or if no line can
+// be read. Other errors are left in r.readErr, because the remaining lines still give a result.
 func (r *replay) readLogs() (err error) {
 	bar := r.newProgressBar()
 	defer bar.finish()
@@ -54,13 +54,13 @@ func (r *replay) readLogs() (err error) {
 		OnLine:     r.handleLine,
 		OnEvent:    r.scoreEvent,
 		OnError:    onError,
-		OnNote:     r.printNote,
+		OnNote:     func(text string) { r.notef("%s", text) },
 		OnRead:     bar.advance,
 		OnStart: func(names []string, size int64) {
 			bar.setTotal(size)
 			isReordered := !r.opts.filesDiscovered && !slices.Equal(names, r.opts.files)
 			if isReordered && bar.bar == nil {
-				r.printNote("reading the logs in chronological order: " + strings.Join(names, " "))
+				r.notef("reading the logs in chronological order: %s", strings.Join(names, " "))
 			}
 		},
 	})
@@ -78,12 +78,14 @@ func (r *replay) handleLine(line *oldlogs.Line) bool {
 	if e == nil {
 		return false
 	}
-	if r.opts.printEvents && (e.Kind == maillog.Recipient || e.Kind == maillog.OutboundDelivery) {
+	isAuxiliary := e.Kind == maillog.Recipient || e.Kind == maillog.OutboundDelivery
+	if isAuxiliary && r.opts.printEvents {
 		return false
 	}
 	if e.Kind == maillog.DNSBLReject && r.opts.trustDNSBLs && isDNSBLError(line.Text) {
 		e.Kind = maillog.Other
 	}
+
 	r.eventCount++
 	if r.opts.printEvents {
 		r.printEvent(line)
@@ -95,9 +97,10 @@ func (r *replay) handleLine(line *oldlogs.Line) bool {
 		r.offenders.add(networkOf(e.Source))
 		return true
 	}
+
+	canMatter := !r.skipKinds[e.Kind] || e.Fault != maillog.NoFault || e.RevokesDelivery || e.Login != nil
 	// The trials and the DNSBL rejections of an offender are counted by session, so all of its events matter.
-	return !r.skipKinds[e.Kind] || e.Fault != maillog.NoFault || e.RevokesDelivery || e.Login != nil ||
-		r.offenders.mayContain(networkOf(e.Source))
+	return canMatter || r.offenders.mayContain(networkOf(e.Source))
 }
 
 // networkOf returns the key of a in an addrFilter that must also find the other clients of a blocked network.
@@ -115,19 +118,21 @@ func addNotFoundHint(err error) error {
 	if !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	return hint.Add(err, "run `mxshield-agent replay` without a file to find the mail log automatically; it may be in the journal")
+	return hint.Add(err,
+		"run `mxshield-agent replay` without a file to find the mail log automatically; it may be in the journal")
 }
 
-// dnsblErrorPhrases appear in the responses with which DNSBLs refuse to serve a resolver. Such responses are no
+// dnsblErrorPhrases appear in the responses with which DNSBLs reject the queries of a resolver. Such responses are no
 // evidence against the client.
-var dnsblErrorPhrases = []string{"open resolver", "127.255.255.", "returnc/pub", "query limit", "query volume", "too many queries", "excessive number of queries", "queries are blocked", "access denied due to", "error: "}
+var dnsblErrorPhrases = []string{
+	"open resolver", "127.255.255.", "returnc/pub", "query limit", "query volume", "too many queries",
+	"excessive number of queries", "queries are blocked", "access denied due to", "error: ",
+}
 
 // isDNSBLError reports whether a logged rejection was caused by a DNSBL error. It ignores the part of the line that the
 // client controls.
 func isDNSBLError(line []byte) bool {
-	if i := bytes.Index(line, []byte(" from=<")); i >= 0 {
-		line = line[:i]
-	}
+	line, _, _ = bytes.Cut(line, []byte(" from=<"))
 	text := bytes.ToLower(line)
 	return slices.ContainsFunc(dnsblErrorPhrases, func(s string) bool { return bytes.Contains(text, []byte(s)) })
 }

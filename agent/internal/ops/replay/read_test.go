@@ -1,91 +1,88 @@
 package replay
 
 import (
-	"bytes"
-	"compress/gzip"
 	"context"
 	"encoding/json"
 	"fmt"
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 // writeRotatedLogs writes three days of logs as logrotate leaves them, with one unknown recipient per hour. It returns
 // the paths in shell glob order.
-func writeRotatedLogs(t *testing.T) (dir string, paths []string) {
+func writeRotatedLogs(t *testing.T) (paths []string) {
 	t.Helper()
-	dir = t.TempDir()
+	dir := t.TempDir()
 	start := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	for day, name := range []string{"mail.log.2.gz", "mail.log.1", "mail.log"} {
-		var b bytes.Buffer
-		for h := range 24 {
-			at := start.Add(time.Duration(24*day+h) * time.Hour)
-			fmt.Fprintf(&b, "%s mx1 postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.0.%d]: 550 5.1.1 <x@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.net> to=<x@example.org> proto=ESMTP helo=<h>\n", at.Format(time.Stamp), 24*day+h)
+		var log strings.Builder
+		for hour := 24 * day; hour < 24*(day+1); hour++ {
+			at := start.Add(time.Duration(hour) * time.Hour)
+			rejection := unknownRecipientLine(fmt.Sprint("198.18.0.", hour), "x")
+			fmt.Fprintf(&log, "%s mx1 postfix/smtpd[7]: %s\n", at.Format(time.Stamp), rejection)
 		}
-		data := b.Bytes()
+		text := log.String()
 		if strings.HasSuffix(name, ".gz") {
-			var z bytes.Buffer
-			w := gzip.NewWriter(&z)
-			_, _ = w.Write(data)
-			if err := w.Close(); err != nil {
-				t.Fatal(err)
-			}
-			data = z.Bytes()
+			text = gzipped(t, text)
 		}
+
 		path := filepath.Join(dir, name)
-		if err := os.WriteFile(path, data, 0o600); err != nil {
-			t.Fatal(err)
-		}
-		end := start.AddDate(0, 0, day+1)
-		if err := os.Chtimes(path, end, end); err != nil {
-			t.Fatal(err)
-		}
+		writeFile(t, path, text)
+		setModTime(t, path, start.AddDate(0, 0, day+1))
+		paths = append(paths, path)
 	}
-	return dir, []string{filepath.Join(dir, "mail.log"), filepath.Join(dir, "mail.log.1"), filepath.Join(dir, "mail.log.2.gz")}
+
+	slices.Sort(paths)
+	return paths
 }
 
-func replayFiles(t *testing.T, args ...string) (stdout, stderr string, code int) {
+// replayFiles runs the command with the default config and without DNS.
+func replayFiles(t *testing.T, args ...string) commandResult {
 	t.Helper()
-	conf := filepath.Join(t.TempDir(), "conf.yaml")
-	if err := os.WriteFile(conf, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	var out, errs bytes.Buffer
-	code = runProgram(context.Background(), append([]string{"mxshield-agent", "--config", conf, "replay", "--no-dns"}, args...), &out, &errs)
-	return out.String(), errs.String(), code
+	emptyConfig := writeTempFile(t, "conf.yaml", "")
+	return runWithConfig(context.Background(), emptyConfig, append([]string{"--no-dns"}, args...)...)
 }
 
 // TestReplayReadsOldestLogFirst checks that argument order is irrelevant. `replay mail.log*` passes the newest file
 // first.
 func TestReplayReadsOldestLogFirst(t *testing.T) {
-	_, paths := writeRotatedLogs(t)
+	paths := writeRotatedLogs(t)
 	first := ""
 	for _, order := range [][]int{{0, 1, 2}, {2, 1, 0}, {1, 2, 0}} {
 		args := []string{"--events"}
 		for _, i := range order {
 			args = append(args, paths[i])
 		}
-		out, errs, code := replayFiles(t, args...)
-		lines := strings.Split(strings.TrimSpace(out), "\n")
-		if code != 0 || len(lines) != 72 {
-			t.Fatalf("exit %d, %d lines, %s", code, len(lines), errs)
+		result := replayFiles(t, args...)
+		result.wantExit(t, 0)
+
+		lines := strings.Split(strings.TrimSpace(result.stdout), "\n")
+		if len(lines) != 72 {
+			t.Fatalf("order %v: got %d events, want 72", order, len(lines))
 		}
-		for i, l := range lines {
-			if want := fmt.Sprintf(" %d 198.18.0.%d unknown_recipient 1", i%24+1, i); !strings.HasSuffix(l, want) {
-				t.Fatalf("order %v, line %d: %s, want %s", order, i, l, want)
+		for i, line := range lines {
+			if want := fmt.Sprintf(" %d 198.18.0.%d unknown_recipient 1", i%24+1, i); !strings.HasSuffix(line, want) {
+				t.Fatalf("order %v: line %d is %q, want it to end with %q", order, i, line, want)
 			}
 		}
-		if noted := strings.Contains(errs, "in chronological order"); noted == (order[0] == 2) {
-			t.Errorf("order %v: %s", order, errs)
+
+		if isChronological := order[0] == 2; isChronological {
+			wantNoText(t, result.stderr, "in chronological order")
+		} else {
+			wantText(t, result.stderr, "in chronological order")
 		}
+
 		if first == "" {
-			first = out
-		} else if out != first {
-			t.Error("the events depend on the order of the arguments")
+			first = result.stdout
+		} else if result.stdout != first {
+			t.Errorf("order %v: the events differ from those of the first order", order)
 		}
 	}
 }
@@ -96,148 +93,163 @@ func TestReplayMergesOverlappingLogs(t *testing.T) {
 	dir := t.TempDir()
 	write := func(name, text string) string {
 		path := filepath.Join(dir, name)
-		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		writeFile(t, path, text)
 		return path
 	}
+
 	var mail, dovecot strings.Builder
 	for i := range 2000 {
 		at := time.Date(2026, 3, 1, 0, 0, 10*i, 0, time.UTC)
-		fmt.Fprintf(&mail, "%s mx1 postfix/submission/smtpd[7]: warning: unknown[198.18.%d.1]: SASL LOGIN authentication failed: UGFzc3dvcmQ6, sasl_username=u%d@example.org\n", at.Format(time.RFC3339), i%8, i)
-		fmt.Fprintf(&dovecot, "%s auth: Info: passwd-file(u%d@example.org,198.18.%d.1): Password mismatch\n\n", at.Add(time.Second).Format(time.DateTime), i, i%8)
+		fmt.Fprintf(&mail, "%s mx1 postfix/submission/smtpd[7]: warning: unknown[198.18.%d.1]: "+
+			"SASL LOGIN authentication failed: UGFzc3dvcmQ6, sasl_username=u%d@example.org\n",
+			at.Format(time.RFC3339), i%8, i)
+		fmt.Fprintf(&dovecot, "%s auth: Info: passwd-file(u%d@example.org,198.18.%d.1): Password mismatch\n\n",
+			at.Add(time.Second).Format(time.DateTime), i, i%8)
 	}
-	files := []string{write("mail.log", strings.TrimSuffix(mail.String(), "\n")), write("dovecot.log", dovecot.String()), write("empty", ""), write("words", "no stamp\nhere")}
-	out, errs, code := replayFiles(t, append([]string{"--events"}, files...)...)
-	if n := strings.Count(out, "auth_failure"); code != 0 || n != 2000 {
-		t.Errorf("exit %d, %d failures of 2000, %s", code, n, errs)
+	files := []string{
+		write("mail.log", strings.TrimSuffix(mail.String(), "\n")),
+		write("dovecot.log", dovecot.String()),
+		write("empty", ""),
+		write("words", "no stamp\nhere"),
 	}
-	if n := strings.Count(out, " other "); n != 2000 {
+
+	result := replayFiles(t, append([]string{"--events"}, files...)...)
+	result.wantExit(t, 0)
+	if n := strings.Count(result.stdout, "auth_failure"); n != 2000 {
+		t.Errorf("got %d failed logins, want 2000", n)
+	}
+	if n := strings.Count(result.stdout, " other "); n != 2000 {
 		t.Errorf("got %d duplicate failures, want 2000", n)
 	}
-	out, _, _ = replayFiles(t, append([]string{"-o", "json"}, files...)...)
-	if !strings.Contains(out, `"lines":6002,`) {
-		t.Errorf("summary %s", out[max(0, len(out)-300):])
-	}
+
+	result = replayFiles(t, append([]string{"-o", "json"}, files...)...)
+	wantText(t, result.stdout, `"lines":6002,`)
 }
 
 func TestReplayRejectsUnsupportedFileFormats(t *testing.T) {
-	dir := t.TempDir()
-	for magic, wantMessage := range map[string]string{"\xfd7zXZ\x00\x00": "EOF", "PK\x03\x04": "unzip -p", "BZh91AY": "EOF", "\x1f\x8b\x08\x00": "EOF",
-		"\xff\xfeM\x00a\x00": "iconv -f UTF-16 -t UTF-8", "\xfe\xff\x00M\x00a": "iconv -f UTF-16"} {
-		path := filepath.Join(dir, "log")
-		if err := os.WriteFile(path, []byte(magic), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if out, errs, code := replayFiles(t, path); code != 1 || !strings.Contains(errs, wantMessage) || !strings.Contains(errs, path) {
-			t.Errorf("%q: exit %d, %q, %q", magic, code, out, errs)
-		}
+	for _, tt := range []struct{ name, content, wantMessage string }{
+		{"truncated xz", "\xfd7zXZ\x00\x00", "EOF"},
+		{"truncated bzip2", "BZh91AY", "EOF"},
+		{"truncated gzip", "\x1f\x8b\x08\x00", "EOF"},
+		{"zip", "PK\x03\x04", "unzip -p"},
+		{"UTF-16LE", "\xff\xfeM\x00a\x00", "iconv -f UTF-16 -t UTF-8"},
+		{"UTF-16BE", "\xfe\xff\x00M\x00a", "iconv -f UTF-16"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			path := writeTempFile(t, "log", tt.content)
+			result := replayFiles(t, path)
+			result.wantExit(t, 1)
+			wantText(t, result.stderr, tt.wantMessage, path)
+		})
 	}
 }
 
 // TestTrustListsFlagIgnoresDNSBLErrors checks that an error that a DNSBL returns for every query does not count against
 // the client.
 func TestTrustListsFlagIgnoresDNSBLErrors(t *testing.T) {
-	reject := func(a, why string) string {
-		return fmt.Sprintf("2026-03-01T10:00:00Z mx1 postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 554 5.7.1 Service unavailable; Client host [%s] blocked using zen.example; %s; from=<open.resolver@example.net> to=<u@example.org> proto=ESMTP helo=<error: h>\n", a, a, why) +
-			"2026-03-01T10:00:00Z mx1 postfix/smtpd[7]: disconnect from unknown[" + a + "]\n"
+	reject := func(client, why string) string {
+		const header = "2026-03-01T10:00:00Z mx1 postfix/smtpd[7]: "
+		return fmt.Sprintf(header+"NOQUEUE: reject: RCPT from unknown[%[1]s]: 554 5.7.1 Service unavailable; "+
+			"Client host [%[1]s] blocked using zen.example; %[2]s; "+
+			"from=<open.resolver@example.net> to=<u@example.org> proto=ESMTP helo=<error: h>\n"+
+			header+"disconnect from unknown[%[1]s]\n", client, why)
 	}
-	path := filepath.Join(t.TempDir(), "log")
 	text := strings.Repeat(reject("198.18.0.1", "https://check.example/ip/198.18.0.1")+
 		reject("198.18.0.2", "Error: open resolver; https://check.example/returnc/pub/192.0.2.53")+
 		reject("198.18.0.3", "https://check.example/returnc/pub/192.0.2.53/"), 4)
-	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	out, _, code := replayFiles(t, "--trust-lists", "-o", "json", path)
-	if code != 0 || !strings.Contains(out, `"prefix":"198.18.0.1/32","cause":"dnsbl"`) || !strings.Contains(out, `"blocks":1,`) {
-		t.Errorf("exit %d\n%s", code, out)
-	}
-	out, _, _ = replayFiles(t, "-o", "json", path)
-	if !strings.Contains(out, `"blocks":0,`) {
-		t.Errorf("without --trust-lists:\n%s", out)
-	}
+	path := writeTempFile(t, "log", text)
+
+	result := replayFiles(t, "--trust-lists", "-o", "json", path)
+	result.wantExit(t, 0)
+	wantText(t, result.stdout, `"prefix":"198.18.0.1/32","cause":"dnsbl"`, `"blocks":1,`)
+
+	// Without the flag, no client is blocked.
+	wantText(t, replayFiles(t, "-o", "json", path).stdout, `"blocks":0,`)
 }
 
 // TestReplayUnwrapsGrepAndContainerLogs checks that wrappers are removed and that the files are still read in
 // chronological order.
 func TestReplayUnwrapsGrepAndContainerLogs(t *testing.T) {
-	_, paths := writeRotatedLogs(t)
-	plain, errs, code := replayFiles(t, "--events", "-o", "json", paths[0], paths[1])
-	if code != 0 || strings.Count(plain, "\n") != 48 {
-		t.Fatalf("exit %d, %s", code, errs)
+	// events returns the events of the two uncompressed logs, without file names and line numbers.
+	events := func(t *testing.T, paths []string) (list []string) {
+		result := replayFiles(t, "--events", "-o", "json", paths[0], paths[1])
+		result.wantExit(t, 0)
+		for line := range strings.Lines(result.stdout) {
+			_, event, _ := strings.Cut(line, `"source"`)
+			list = append(list, event)
+		}
+		return list
 	}
-	for what, wrap := range map[string]func(i int, line string) string{
-		"grep": func(_ int, l string) string { return "x/mail.log:" + l },
-		"json-file": func(_ int, l string) string {
-			b, err := json.Marshal(map[string]string{"log": l + "\n", "stream": "stdout", "time": "2026-03-04T00:00:00.1Z"})
-			if err != nil {
-				t.Fatal(err)
-			}
-			return string(b)
+	want := events(t, writeRotatedLogs(t))
+	if len(want) != 48 {
+		t.Fatalf("got %d events from the plain logs, want 48", len(want))
+	}
+
+	for name, wrap := range map[string]func(i int, line string) string{
+		"grep": func(_ int, line string) string { return "x/mail.log:" + line },
+		"json-file": func(_ int, line string) string {
+			return toJSON(map[string]any{"log": line + "\n", "stream": "stdout", "time": "2026-03-04T00:00:00.1Z"})
 		},
-		"CRI": func(i int, l string) string {
-			return "2026-03-04T00:00:00.1Z stdout P " + l[:i] + "\n2026-03-04T00:00:00.1Z stdout F " + l[i:]
+		"CRI": func(i int, line string) string {
+			return "2026-03-04T00:00:00.1Z stdout P " + line[:i] + "\n2026-03-04T00:00:00.1Z stdout F " + line[i:]
 		},
 	} {
-		_, wrapped := writeRotatedLogs(t)
-		for _, p := range wrapped[:2] {
-			b, err := os.ReadFile(p)
-			if err != nil {
-				t.Fatal(err)
+		t.Run(name, func(t *testing.T) {
+			paths := writeRotatedLogs(t)
+			rewriteLines(t, paths[0], wrap)
+			rewriteLines(t, paths[1], wrap)
+
+			if diff := cmp.Diff(want, events(t, paths)); diff != "" {
+				t.Errorf("events mismatch (-plain +wrapped):\n%s", diff)
 			}
-			fi, err := os.Stat(p)
-			if err != nil {
-				t.Fatal(err)
-			}
-			var out strings.Builder
-			for i, l := range strings.Split(strings.TrimSuffix(string(b), "\n"), "\n") {
-				fmt.Fprintln(&out, wrap(i, l))
-			}
-			if err := os.WriteFile(p, []byte(out.String()), 0o600); err != nil {
-				t.Fatal(err)
-			}
-			if err := os.Chtimes(p, fi.ModTime(), fi.ModTime()); err != nil {
-				t.Fatal(err)
-			}
-		}
-		got, errs, code := replayFiles(t, "--events", "-o", "json", wrapped[0], wrapped[1])
-		sources := func(out string) string {
-			var s []string
-			for _, l := range strings.Split(out, "\n") {
-				if _, event, ok := strings.Cut(l, `"source"`); ok {
-					s = append(s, event)
-				}
-			}
-			return strings.Join(s, "\n")
-		}
-		if code != 0 || sources(got) != sources(plain) {
-			t.Errorf("%s: exit %d, %s, got\n%s", what, code, errs, got)
-		}
+		})
 	}
+}
+
+// rewriteLines replaces each line of a file with the result of rewrite, and keeps the modification time.
+func rewriteLines(t *testing.T, path string, rewrite func(i int, line string) string) {
+	t.Helper()
+	text, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	info, err := os.Stat(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	lines := strings.Split(strings.TrimSuffix(string(text), "\n"), "\n")
+	for i, line := range lines {
+		lines[i] = rewrite(i, line)
+	}
+	writeFile(t, path, joinLines(lines))
+	setModTime(t, path, info.ModTime())
 }
 
 func TestReplayReadsOrReportsCRLineEnds(t *testing.T) {
 	const line = "2026-03-01T10:00:00Z mx1 postfix/smtpd[7]: warning: non-SMTP command from unknown[198.18.0.1]: GET /"
 	path := filepath.Join(t.TempDir(), "log")
 	replayText := func(text string) (stdout, stderr string) {
-		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		stdout, stderr, _ = replayFiles(t, "--events", path)
-		return stdout, stderr
+		writeFile(t, path, text)
+		result := replayFiles(t, "--events", path)
+		return result.stdout, result.stderr
 	}
+
 	for _, n := range []int{2, 1000} {
 		want, _ := replayText(strings.Repeat(line+"\n", n))
 		if got, _ := replayText(strings.Repeat(line+"\r", n)); got != want || !strings.Contains(got, "198.18.0.1") {
 			t.Errorf("replay of %d lines that end in CR printed %.300q, want %.300q", n, got, want)
 		}
 	}
-	if _, got := replayText(line + "\n" + strings.Repeat(line+"\r", 5)); !strings.Contains(got, "line 2: a carriage return") {
-		t.Errorf("replay of mixed line ends printed the notes %q, want one about the CR in line 2", got)
+
+	_, notes := replayText(line + "\n" + strings.Repeat(line+"\r", 5))
+	if !strings.Contains(notes, "line 2: a carriage return") {
+		t.Errorf("replay of mixed line ends printed the notes %q, want one about the CR in line 2", notes)
 	}
-	if _, got := replayText(strings.Repeat(line+"\r\n", 5)); strings.Contains(got, "carriage return") {
-		t.Errorf("replay of CRLF line ends printed the notes %q, want none about CR", got)
+
+	_, notes = replayText(strings.Repeat(line+"\r\n", 5))
+	if strings.Contains(notes, "carriage return") {
+		t.Errorf("replay of CRLF line ends printed the notes %q, want none about CR", notes)
 	}
 }
 
@@ -252,7 +264,8 @@ func TestReplayDatesContainerLinesByTheirRecords(t *testing.T) {
 	}
 
 	attack := parityLog{at: at}
-	attack.rejects("198.18.0.1", 30, "550 5.1.1 <TO>: Recipient address rejected: User unknown in virtual mailbox table")
+	attack.rejects("198.18.0.1", 30,
+		"550 5.1.1 <TO>: Recipient address rejected: User unknown in virtual mailbox table")
 	for name, form := range forms {
 		var log strings.Builder
 		for _, line := range attack.lines {
@@ -260,10 +273,11 @@ func TestReplayDatesContainerLinesByTheirRecords(t *testing.T) {
 			fmt.Fprintln(&log, strings.TrimSpace(form(at, "stdout", "Mar  1 15:45:00 "+text+"\n")))
 		}
 
-		stdout, stderr, _ := replayFiles(t, "-o", "json", newTestHost(t).writeFile("log", log.String()))
+		result := replayFiles(t, "-o", "json", newTestHost(t).writeFile("log", log.String()))
 		var block struct{ At time.Time }
-		if err := json.NewDecoder(strings.NewReader(stdout)).Decode(&block); err != nil || !block.At.Equal(at) {
-			t.Errorf("%s: replay printed %.200q and %q, want a block at %s", name, stdout, stderr, at)
+		err := json.NewDecoder(strings.NewReader(result.stdout)).Decode(&block)
+		if err != nil || !block.At.Equal(at) {
+			t.Errorf("%s: replay printed %.200q and %q, want a block at %s", name, result.stdout, result.stderr, at)
 		}
 	}
 }
@@ -271,8 +285,10 @@ func TestReplayDatesContainerLinesByTheirRecords(t *testing.T) {
 func TestReplayNotesIgnoredLoginsOnce(t *testing.T) {
 	log := parityLog{at: time.Now().UTC()}
 	log.rejects("198.18.0.1", 60, "550 5.1.1 <TO>: Recipient address rejected: User unknown")
-	_, stderr, _ := replayFiles(t, newTestHost(t).writeFile("log", log.encode(logForms["Docker"])))
-	if n := strings.Count(stderr, "line 3: ignoring Dovecot's logins"); n != 1 || strings.Count(stderr, "ignoring") != 1 {
+	path := newTestHost(t).writeFile("log", log.encode(logForms["Docker"]))
+
+	stderr := replayFiles(t, path).stderr
+	if !strings.Contains(stderr, "line 3: ignoring Dovecot's logins") || strings.Count(stderr, "ignoring") != 1 {
 		t.Errorf("replay printed the notes %q, want one about the login in line 3", stderr)
 	}
 }
@@ -280,12 +296,11 @@ func TestReplayNotesIgnoredLoginsOnce(t *testing.T) {
 func TestReplayPrintsResultDespiteDamagedFile(t *testing.T) {
 	h := newTestHost(t)
 	h.dictionaryAttack("198.18.0.1", 30)
-	log := h.writeFile("mail.log", strings.Join(h.lines, "\n")+"\n")
+	log := h.writeLog()
 	config := h.writeFile("other.yaml", "block: {threshold: 10000}\n")
 	bans := h.writeFile("fail2ban.log", "")
 
-	_, paths := writeRotatedLogs(t)
-	archive, err := os.ReadFile(paths[2])
+	archive, err := os.ReadFile(writeRotatedLogs(t)[2])
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -293,14 +308,16 @@ func TestReplayPrintsResultDespiteDamagedFile(t *testing.T) {
 	for _, size := range []int{4, len(archive) - 10} {
 		damaged := h.writeFile("mail.log.1.gz", string(archive[:size]))
 		for _, flags := range [][]string{nil, {"--against", config}, {"--against", bans}} {
-			stdout, stderr, code := replayFiles(t, append(flags, log, damaged)...)
-			if code != 1 || !strings.Contains(stdout, "198.18.0.1") || !strings.Contains(stderr, "incomplete: cannot read "+damaged) {
-				t.Errorf("replay %q with %d bytes of an archive: exit %d, %q, %q; want exit 1, the block and the error", flags, size, code, stdout, stderr)
-			}
+			result := replayFiles(t, append(flags, log, damaged)...)
+			result.wantExit(t, 1)
+			wantText(t, result.stdout, "198.18.0.1")
+			wantText(t, result.stderr, "incomplete: cannot read "+damaged)
 		}
 	}
 
-	if stdout, _, code := replayFiles(t, log, log+".missing"); code != 1 || stdout != "" {
-		t.Errorf("replay of a missing file: exit %d, %q; want exit 1 and no result", code, stdout)
+	result := replayFiles(t, log, log+".missing")
+	result.wantExit(t, 1)
+	if result.stdout != "" {
+		t.Errorf("replay of a missing file printed %q, want no result", result.stdout)
 	}
 }

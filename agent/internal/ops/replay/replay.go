@@ -34,25 +34,27 @@ import (
 
 // options holds the flags of the replay command and the settings derived from the host.
 type options struct {
-	files []string // logs to read; "-" means standard input
-	// filesDiscovered is true if the files were found automatically. Log rotation may then remove one before it is
-	// read.
-	filesDiscovered bool
-	startTime       time.Time // start time of the command; zero means now
-	printEvents     bool      // print events instead of blocks
-	json            bool
-	year            int // year of the first line if timestamps lack one; 0 means infer it
-	mta             maillog.MTA
-	trustDNSBLs     bool              // take each logged DNSBL rejection as confirmed
-	mailServer      mtaconf.Locator   // where to read the mail server's settings
-	myNetworks      []netip.Prefix    // Postfix's mynetworks
-	resolver        *resolve.Resolver // nil disables DNS lookups
-	jails           stringList        // fail2ban jails selected with --jail
-	// journals opens the systemd journals to read, keyed by the name under which each appears in the files field.
-	journals        map[string]func() (io.ReadCloser, error)
-	programs        map[string]string // see oldlogs.Opener
-	snapshot        *oldlogs.Snapshot // lets two replays read the same lines; may be nil
-	discoveryErrors []error           // reasons why discovery has omitted logs
+	// These fields are set by the command line.
+	files       []string // logs to read; "-" means standard input
+	printEvents bool     // print events instead of blocks
+	json        bool
+	year        int // year of the first line if timestamps lack one; 0 means infer it
+	mta         maillog.MTA
+	trustDNSBLs bool       // take each logged DNSBL rejection as confirmed
+	against     stringList // config or fail2ban logs to compare with
+	jails       stringList // fail2ban jails selected with --jail
+
+	// These fields are set by the discovery of logs.
+	filesDiscovered bool                                     // log rotation may remove a discovered file before it is read
+	journals        map[string]func() (io.ReadCloser, error) // opens the journals that appear in files
+	programs        map[string]string                        // see oldlogs.Opener
+	discoveryErrors []error                                  // reasons why discovery has omitted logs
+
+	startTime  time.Time         // start time of the command; zero means now
+	mailServer mtaconf.Locator   // where to read the mail server's settings
+	myNetworks []netip.Prefix    // Postfix's mynetworks
+	resolver   *resolve.Resolver // nil disables DNS lookups
+	snapshot   *oldlogs.Snapshot // lets two replays read the same lines; may be nil
 }
 
 // nodeName is the origin of the entries in the block table.
@@ -60,12 +62,14 @@ const nodeName = "replay"
 
 // A replay reports which sources a config would have blocked. It neither reads the state file nor touches the kernel.
 type replay struct {
-	opts       options
-	cfg        *config.Config
-	stdin      io.Reader // standard input
-	stdout     *bufio.Writer
-	stderr     io.Writer
-	terminal   *os.File // standard error, for the progress bar
+	opts options
+	cfg  *config.Config
+
+	stdin    io.Reader
+	stdout   *bufio.Writer
+	stderr   io.Writer
+	terminal *os.File // standard error, for the progress bar
+
 	parser     *maillog.Parser
 	lineCount  int
 	readErr    error                  // why logs could not be read to their end
@@ -95,9 +99,10 @@ type replay struct {
 	missingLookups []string       // SPF and MX lookups that were skipped or have failed
 	waitedForNames time.Duration
 
-	weights         [maillog.NumKinds]float64 // positive for the kinds of events that are offences
-	firstEventAt    time.Time                 // time of the first event
-	now             time.Time                 // latest event time so far
+	weights      [maillog.NumKinds]float64 // positive for the kinds of events that are offences
+	firstEventAt time.Time                 // time of the first event
+	now          time.Time                 // latest event time so far
+
 	blocks          []*simulatedBlock
 	blockByPrefix   map[netip.Prefix]*simulatedBlock
 	exemptSources   map[netip.Prefix]*exemptSource
@@ -109,6 +114,7 @@ type replay struct {
 		blocks []*simulatedBlock
 	}
 	recentBlock *simulatedBlock
+
 	// withheldBlocks maps each network whose block was suppressed to the time at which it would have been blocked. Such
 	// blocks are suppressed in the first three days of the logs, which count as a new installation.
 	withheldBlocks map[netip.Prefix]time.Time
@@ -129,11 +135,13 @@ type simulatedBlock struct {
 	Evidence       string       `json:"evidence"`
 	LaterOffences  int          `json:"offences_later"`  // offences on the blocked ports during the block
 	Rules          string       `json:"rules,omitempty"` // rules that contributed the most points
+
 	// usageCounts holds the accepted messages and logins of the blocked prefix in all logs. If it is nonzero, the block
 	// may be a false positive.
 	usageCounts
 	AcceptedWhileBlocked int `json:"accepted_while_blocked"` // messages accepted on the blocked ports during the block
 	LoginsWhileBlocked   int `json:"logins_while_blocked"`
+
 	// MissingLookups lists the failed or skipped DNS lookups, whose results might have exempted the source.
 	MissingLookups []string          `json:"not_asked,omitempty"`
 	Trials         []*simulatedTrial `json:"trials,omitempty"`
@@ -169,6 +177,7 @@ type replaySummary struct {
 	Logins           int `json:"logins"`        // successful logins of all clients
 	Authenticated    int `json:"authenticated_messages"`
 	BlocksWithLogins int `json:"blocks_with_logins"`
+
 	// SourcesWithUsage lists the blocked sources with accepted mail or successful logins.
 	SourcesWithUsage []sourceWithUsage `json:"blocked_with_mail_or_logins,omitempty"`
 	// UnconfirmedDNSBLCounts holds, for each DNSBL, the number of sources that the MTA rejected as listed but the
@@ -187,10 +196,11 @@ type replaySummary struct {
 }
 
 func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Writer) *replay {
-	term, _ := stderr.(*os.File)
+	terminal, _ := stderr.(*os.File)
 	if o.startTime.IsZero() {
 		o.startTime = time.Now()
 	}
+
 	traps, ours, _ := allowlist.ValidTraps(cfg.Traps, cfg.OwnDomains, o.mailServer)
 	r := &replay{
 		opts:     o,
@@ -198,7 +208,7 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 		stdin:    in,
 		stdout:   bufio.NewWriterSize(stdout, 1<<16),
 		stderr:   control.NewTerminalWriter(stderr),
-		terminal: term,
+		terminal: terminal,
 		parser: maillog.New(maillog.Options{
 			MTA:               o.mta,
 			MultipleLogs:      len(o.files) > 1,
@@ -218,11 +228,12 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 
 		unconfirmedDNSBLClients: map[string]map[netip.Addr]bool{},
 	}
+
 	for _, err := range o.discoveryErrors {
-		r.printNote(hint.Text(err))
+		r.notef("%s", hint.Text(err))
 	}
 	if len(ours) > 0 {
-		r.printNote(allowlist.TrapWarning(ours))
+		r.notef("%s", allowlist.TrapWarning(ours))
 	}
 	if !o.trustDNSBLs {
 		r.weights[maillog.DNSBLReject] = 0
@@ -240,6 +251,7 @@ func (r *replay) run(ctx context.Context) error {
 	stopExit := exitOnCancel(ctx)
 	took, err := r.processLogs()
 	stopExit()
+
 	if err == nil && !r.opts.printEvents {
 		r.applyLateNames(ctx)
 		r.printReport(took)
@@ -259,12 +271,19 @@ func (r *replay) incompleteError() error {
 func (r *replay) processLogs() (took time.Duration, err error) {
 	start := time.Now()
 	defer debug.SetGCPercent(debug.SetGCPercent(gcPercent))
+
 	err = r.readLogs()
 	r.sumUsage()
 	if err == nil && r.lineCount > 0 && r.eventCount == 0 {
-		fmt.Fprintf(r.stderr, "note: no mail events found in %s; expected a mail log from syslog, the MTA, journalctl (default format, -o short-iso or -o json) or a single container (docker logs -t NAME 2>&1 | mxshield-agent replay -); for a custom log format, add --mta format\n", hint.Count(r.lineCount, "line", "lines"))
+		r.notef("no mail events found in %s; expected a mail log from syslog, the MTA, "+
+			"journalctl (default format, -o short-iso or -o json) or a single container "+
+			"(docker logs -t NAME 2>&1 | mxshield-agent replay -); for a custom log format, add --mta format",
+			hint.Count(r.lineCount, "line", "lines"))
 	}
 	return time.Since(start), err
 }
 
-func (r *replay) printNote(text string) { fmt.Fprintf(r.stderr, "note: %s\n", text) }
+// notef prints a note on standard error.
+func (r *replay) notef(format string, args ...any) {
+	fmt.Fprintf(r.stderr, "note: %s\n", fmt.Sprintf(format, args...))
+}

@@ -2,14 +2,12 @@ package replay
 
 import (
 	"bytes"
-	"compress/gzip"
 	"context"
 	"encoding/json"
 	"fmt"
 	"io"
 	"math/rand/v2"
 	"net/netip"
-	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -33,21 +31,24 @@ func sampleLog() string {
 		at = at.Add(time.Second)
 	}
 	names := 0 // each attempt uses a new recipient, because repeats count once
-	reject := func(a string) {
+	reject := func(client string) {
 		names++
-		line("smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <x%d@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.net> to=<x%d@example.org> proto=ESMTP helo=<h>", a, names, names)
+		line("smtpd[7]: %s", unknownRecipientLine(client, fmt.Sprint("x", names)))
 	}
-	accept := func(q, a string) {
-		line("smtpd[7]: %s: client=unknown[%s]", q, a)
-		line("qmgr[8]: %s: from=<s@example.net>, size=300, nrcpt=1 (queue active)", q)
+	accept := func(queueID, client string) {
+		line("smtpd[7]: %s: client=unknown[%s]", queueID, client)
+		line("qmgr[8]: %s: from=<s@example.net>, size=300, nrcpt=1 (queue active)", queueID)
 	}
+
 	accept("4A0000000001", "203.0.113.10")
 	reject("203.0.113.10")
 	for i := range 14 {
 		reject("198.18.0.1")
 		reject("198.18.8.8")
 		if i < 4 {
-			line("smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.0.2]: 554 5.7.1 Service unavailable; Client host [198.18.0.2] blocked using zen.example; from=<s@example.net> to=<user1@example.org> proto=ESMTP helo=<h>")
+			line("smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.0.2]: 554 5.7.1 Service unavailable; " +
+				"Client host [198.18.0.2] blocked using zen.example; " +
+				"from=<s@example.net> to=<user1@example.org> proto=ESMTP helo=<h>")
 			line("smtpd[7]: disconnect from unknown[198.18.0.2]")
 		}
 	}
@@ -55,197 +56,245 @@ func sampleLog() string {
 	return b.String()
 }
 
-func runReplay(t *testing.T, args ...string) (stdout, stderr string, code int) {
+// runReplay runs the command without DNS. In args, LOG stands for a file with sampleLog, and LOG.gz for a compressed
+// copy.
+func runReplay(t *testing.T, args ...string) commandResult {
 	t.Helper()
 	t.Setenv("TZ", "UTC")
 	dir := t.TempDir()
 	t.Setenv("PATH", dir) // hide any installed Postfix
-	conf := filepath.Join(dir, "conf.yaml")
-	if err := os.WriteFile(conf, []byte("allow: [198.18.8.0/24]\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	configPath := filepath.Join(dir, "conf.yaml")
+	writeFile(t, configPath, "allow: [198.18.8.0/24]\n")
+
 	log := filepath.Join(dir, "mail.log")
-	if err := os.WriteFile(log, []byte(sampleLog()), 0o600); err != nil {
-		t.Fatal(err)
+	modTime := time.Date(2026, 1, 1, 0, 5, 0, 0, time.UTC)
+	for path, content := range map[string]string{log: sampleLog(), log + ".gz": gzipped(t, sampleLog())} {
+		writeFile(t, path, content)
+		setModTime(t, path, modTime)
 	}
-	var z bytes.Buffer
-	w := gzip.NewWriter(&z)
-	if _, err := w.Write([]byte(sampleLog())); err != nil {
-		t.Fatal(err)
+
+	expanded := []string{"--no-dns"}
+	for _, arg := range args {
+		expanded = append(expanded, strings.ReplaceAll(arg, "LOG", log))
 	}
-	if err := w.Close(); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(log+".gz", z.Bytes(), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	mtime := time.Date(2026, 1, 1, 0, 5, 0, 0, time.UTC)
-	for _, p := range []string{log, log + ".gz"} {
-		if err := os.Chtimes(p, mtime, mtime); err != nil {
-			t.Fatal(err)
-		}
-	}
-	for i, a := range args {
-		args[i] = strings.ReplaceAll(a, "LOG", log)
-	}
-	var out, errs bytes.Buffer
-	code = runProgram(context.Background(), append([]string{"mxshield-agent", "--config", conf, "replay", "--no-dns"}, args...), &out, &errs)
-	return out.String(), errs.String(), code
+	return runWithConfig(context.Background(), configPath, expanded...)
 }
 
 func TestReplayReportsBlocksAndExemptions(t *testing.T) {
-	first := ""
-	for _, form := range [][]string{{"-o", "json", "LOG"}, {"-o", "json", "LOG.gz"}} {
-		out, errs, code := runReplay(t, form...)
-		if code != 0 || errs != "" {
-			t.Fatalf("%v: exit %d, %s", form, code, errs)
-		}
-		lines := strings.Split(strings.TrimSpace(out), "\n")
-		if len(lines) != 2 || !strings.Contains(lines[0], `"prefix":"198.18.0.1/32","cause":"dictionary","scope":"mx"`) ||
-			strings.Contains(lines[0], `"offences_later":0`) || !strings.Contains(lines[0], `,"accepted":1,"authenticated":0,"logins":0,"accepted_while_blocked":1`) || !strings.Contains(lines[1], `"blocks":1,"blocks_with_accepted_mail":1,"never_blocked":1,`) ||
-			!strings.Contains(lines[1], `"blocks_if_listed":{"zen.example":1},"spared":[{"source":"198.18.8.8/32","gate":"never","by":"allowlist entry in config line 1",`) {
-			t.Errorf("%v:\n%s", form, out)
-		}
-		switch {
-		case form[len(form)-1] == "LOG" && first == "":
-			first = lines[0]
-			if !strings.Contains(first, `"first":"2025-12-31T23:59:53Z"`) || !strings.Contains(first, `"at":"2026-01-01T00:00`) {
-				t.Errorf("wrong year inferred for a timestamp: %s", first)
+	t.Run("JSON", func(t *testing.T) {
+		var blocks []string
+		for _, file := range []string{"LOG", "LOG.gz"} {
+			result := runReplay(t, "-o", "json", file)
+			result.wantExit(t, 0)
+			if result.stderr != "" {
+				t.Fatalf("replay of %s printed the notes %q, want none", file, result.stderr)
 			}
-		case form[len(form)-1] == "LOG.gz" && lines[0] != first:
-			t.Errorf("the compressed log gives\n%s, want\n%s", lines[0], first)
+			lines := strings.Split(strings.TrimSpace(result.stdout), "\n")
+			if len(lines) != 2 {
+				t.Fatalf("replay of %s printed\n%s\nwant one block and the summary", file, result.stdout)
+			}
+
+			block, summary := lines[0], lines[1]
+			wantText(t, block,
+				`"prefix":"198.18.0.1/32","cause":"dictionary","scope":"mx"`,
+				`"at":"2026-01-01T00:00`,
+				`"first":"2025-12-31T23:59:53Z"`,
+				`,"accepted":1,"authenticated":0,"logins":0,"accepted_while_blocked":1`)
+			wantNoText(t, block, `"offences_later":0`)
+			wantText(t, summary,
+				`"blocks":1,"blocks_with_accepted_mail":1,"never_blocked":1,`,
+				`"blocks_if_listed":{"zen.example":1},`+
+					`"spared":[{"source":"198.18.8.8/32","gate":"never","by":"allowlist entry in config line 1",`)
+			blocks = append(blocks, block)
 		}
-	}
-	out, _, _ := runReplay(t, "-o", "json", "--year", "2024", "LOG")
-	if !strings.Contains(out, `"at":"2025-01-01T00:00:19Z","first":"2024-12-31T`) {
-		t.Errorf("--year 2024:\n%s", out)
-	}
-	out, _, _ = runReplay(t, "LOG")
-	if !strings.Contains(out, "198.18.0.1  dictionary  25  ") || !strings.Contains(out, "Result: 1 block (1 with accepted mail, 0 with logins), 1 exempt client\n") || !strings.Contains(out, "198.18.8.8: allowlist entry in config line 1 (") ||
-		!strings.Contains(out, "\nmxshield would have blocked 1 IP address in 1 minute of logs. This client also had accepted mail or successful logins, so check whether it is legitimate: 198.18.0.1 (1 message). "+
-			"Your mail server rejected 1 more IP address as listed on zen.example; mxshield would block it if the DNSBL confirms the listing.\n") {
-		t.Errorf("%s", out)
-	}
-	out, _, _ = runReplay(t, "--trust-lists", "LOG")
-	if !strings.Contains(out, "198.18.0.2  dnsbl") {
-		t.Errorf("%s", out)
-	}
+
+		if blocks[1] != blocks[0] {
+			t.Errorf("the compressed log gives\n%s\nwant\n%s", blocks[1], blocks[0])
+		}
+	})
+
+	t.Run("year", func(t *testing.T) {
+		result := runReplay(t, "-o", "json", "--year", "2024", "LOG")
+		wantText(t, result.stdout, `"at":"2025-01-01T00:00:19Z","first":"2024-12-31T`)
+	})
+
+	t.Run("table", func(t *testing.T) {
+		wantText(t, runReplay(t, "LOG").stdout,
+			"198.18.0.1  dictionary  25  ",
+			"198.18.8.8: allowlist entry in config line 1 (",
+			"Result: 1 block (1 with accepted mail, 0 with logins), 1 exempt client\n",
+			"\nmxshield would have blocked 1 IP address in 1 minute of logs. "+
+				"This client also had accepted mail or successful logins, so check whether it is legitimate: "+
+				"198.18.0.1 (1 message). Your mail server rejected 1 more IP address as listed on zen.example; "+
+				"mxshield would block it if the DNSBL confirms the listing.\n")
+	})
+
+	t.Run("trusted DNSBLs", func(t *testing.T) {
+		wantText(t, runReplay(t, "--trust-lists", "LOG").stdout, "198.18.0.2  dnsbl")
+	})
 }
 
 func TestEventsFlagPrintsParsedEvents(t *testing.T) {
-	out, _, code := runReplay(t, "--events", "-o", "json", "LOG")
-	lines := strings.Split(strings.TrimSpace(out), "\n")
-	if code != 0 || lines[0] != `{"line":2,"source":"203.0.113.10","event":"delivered"}` || lines[1] != `{"line":3,"source":"203.0.113.10","event":"unknown_recipient"}` {
-		t.Errorf("exit %d\n%s", code, out)
+	result := runReplay(t, "--events", "-o", "json", "LOG")
+	result.wantExit(t, 0)
+	const want = `{"line":2,"source":"203.0.113.10","event":"delivered"}` + "\n" +
+		`{"line":3,"source":"203.0.113.10","event":"unknown_recipient"}` + "\n"
+	if !strings.HasPrefix(result.stdout, want) {
+		t.Errorf("replay printed\n%s\nwant it to begin with\n%s", result.stdout, want)
 	}
-	if out, errs, code := runReplay(t, "--events", "--mta", "exim", "LOG"); out != "" || code != 0 || !strings.Contains(errs, "note: no mail events found in 41 lines") {
-		t.Errorf("a Postfix log read as Exim's: exit %d, %s\n%s", code, errs, out)
+
+	// A Postfix log has no events for Exim's parser.
+	result = runReplay(t, "--events", "--mta", "exim", "LOG")
+	result.wantExit(t, 0)
+	wantText(t, result.stderr, "note: no mail events found in 41 lines")
+	if result.stdout != "" {
+		t.Errorf("replay with --mta exim printed %q, want no events", result.stdout)
 	}
-	if out, _, _ := runReplay(t, "--events", "LOG", "LOG.gz"); !strings.Contains(out, `mail.log.gz" 3 203.0.113.10 unknown_recipient 1`) {
-		t.Errorf("%s", out)
-	}
+
+	// With several files, each event names its file.
+	result = runReplay(t, "--events", "LOG", "LOG.gz")
+	wantText(t, result.stdout, `mail.log.gz" 3 203.0.113.10 unknown_recipient 1`)
 }
 
 func TestReplayRejectsInvalidArguments(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		args        []string
 		code        int
 		wantMessage string
 	}{
-		{[]string{"-o", "xml", "LOG"}, 2, "xml"}, {[]string{"--year", "7", "LOG"}, 2, "out of range"},
-		{[]string{"--mta", "qmail", "LOG"}, 2, "qmail"},
-		{[]string{"LOG.none"}, 1, "no such file"}, {[]string{"/"}, 1, "directory"}, {[]string{"--frob"}, 2, "frob"},
+		{[]string{"-o", "xml", "LOG"}, usageExitCode, "xml"},
+		{[]string{"--year", "7", "LOG"}, usageExitCode, "out of range"},
+		{[]string{"--mta", "qmail", "LOG"}, usageExitCode, "qmail"},
+		{[]string{"--frob"}, usageExitCode, "frob"},
+		{[]string{"LOG.none"}, 1, "no such file"},
+		{[]string{"/"}, 1, "directory"},
 	} {
-		if _, errs, code := runReplay(t, c.args...); code != c.code || !strings.Contains(errs, c.wantMessage) {
-			t.Errorf("%q: exit %d, %q", c.args, code, errs)
+		result := runReplay(t, tt.args...)
+		if result.code != tt.code || !strings.Contains(result.stderr, tt.wantMessage) {
+			t.Errorf("replay %q exited with %d and printed %q, want %d and %q",
+				tt.args, result.code, result.stderr, tt.code, tt.wantMessage)
 		}
 	}
 }
 
 // TestReplayContinuesAfterOverlongLine checks that the line after a 10 MB line is read.
 func TestReplayContinuesAfterOverlongLine(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "log")
-	line, _, _ := strings.Cut(sampleLog(), "\n")
-	if err := os.WriteFile(path, []byte(strings.Repeat("x", 10<<20)+"\n"+strings.Replace(line, "4A0000000001: client=", "connect from ", 1)+"\nno newline"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	out, _, code := runReplay(t, "--events", path)
-	if code != 0 || !strings.HasPrefix(out, "2 203.0.113.10 connect") {
-		t.Errorf("exit %d, %q", code, out)
+	overlong := strings.Repeat("x", 10<<20)
+	const connect = "Dec 31 23:59:50 mx1 postfix/smtpd[7]: connect from unknown[203.0.113.10]"
+	path := writeTempFile(t, "log", overlong+"\n"+connect+"\nno newline")
+
+	result := runReplay(t, "--events", path)
+	result.wantExit(t, 0)
+	if want := "2 203.0.113.10 connect"; !strings.HasPrefix(result.stdout, want) {
+		t.Errorf("replay printed %q, want it to begin with %q", result.stdout, want)
 	}
 }
 
 // TestSkippingNoOpEventsKeepsResult checks the optimization in handleLine, including with out-of-order timestamps and
-// with a config that scores connects. Trials are off in that case, because they depend on the latest time of all events.
+// with a config that scores connects. Trials are off in that case, because they depend on the latest time of all
+// events.
 func TestSkippingNoOpEventsKeepsResult(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped: long")
 	}
+
 	seed := seeds.ForTest(t)
 	rnd := rand.New(rand.NewPCG(seed, 1))
-	l, err := traffic.New(traffic.Options{Seed: seed, Lines: 20_000})
+	log, err := traffic.New(traffic.Options{Seed: seed, Lines: 20_000})
 	if err != nil {
 		t.Fatal(err)
 	}
-	ordered := strings.Join(l.Lines, "\n")
-	for range len(l.Lines) / 3 {
-		i := rnd.IntN(len(l.Lines))
-		j := min(i+rnd.IntN(3000), len(l.Lines)-1)
-		l.Lines[i], l.Lines[j] = l.Lines[j], l.Lines[i]
+	ordered := strings.Join(log.Lines, "\n")
+	for range len(log.Lines) / 3 {
+		i := rnd.IntN(len(log.Lines))
+		j := min(i+rnd.IntN(3000), len(log.Lines)-1)
+		log.Lines[i], log.Lines[j] = log.Lines[j], log.Lines[i]
 	}
+
 	for _, connect := range []float64{0, 1} {
 		cfg := config.Default()
 		text := ordered
 		if connect > 0 {
 			cfg.Block.Probation = config.ProbationOff
-			text = strings.Join(l.Lines, "\n")
+			text = strings.Join(log.Lines, "\n")
 		}
 		cfg.Weights[maillog.Connect] = connect
-		var last string
-		for _, all := range []bool{true, false} {
-			var out bytes.Buffer
-			r := newReplay(cfg, options{files: []string{"-"}, json: true}, strings.NewReader(text), &out, io.Discard)
-			if r.skipKinds[maillog.Connect] != (connect == 0) || !r.skipKinds[maillog.Disconnect] || r.skipKinds[maillog.Delivered] {
-				t.Fatalf("weight %v: %v", connect, r.skipKinds)
+
+		want := replayToJSON(t, cfg, text, func(r *replay) { clear(r.skipKinds[:]) })
+		got := replayToJSON(t, cfg, text, func(r *replay) {
+			for kind, wantSkipped := range map[maillog.Kind]bool{
+				maillog.Connect:    connect == 0,
+				maillog.Disconnect: true,
+				maillog.Delivered:  false,
+			} {
+				if r.skipKinds[kind] != wantSkipped {
+					t.Fatalf("weight %v: skipKinds[%s] = %t, want %t", connect, kind, r.skipKinds[kind], wantSkipped)
+				}
 			}
-			if all {
-				r.skipKinds = [maillog.NumKinds]bool{}
-			}
-			if err := r.run(t.Context()); err != nil {
-				t.Fatal(err)
-			}
-			got, _, _ := strings.Cut(out.String(), `,"seconds":`)
-			// A warning is dated by the newest event so far, which in a shuffled log may be a skipped one.
-			got = regexp.MustCompile(`,"since":"[^"]*"`).ReplaceAllString(got, "")
-			if len(r.blocks) == 0 || !all && got != last {
-				t.Fatalf("weight %v, %d blocks: with skipped events got\n%s\nwant\n%s", connect, len(r.blocks), got, last)
-			}
-			last = got
+		})
+		if got != want {
+			t.Fatalf("weight %v: with skipped events got\n%s\nwant\n%s", connect, got, want)
 		}
 	}
+}
+
+// replayToJSON replays a log that must cause blocks, after prepare has adjusted the replay. It returns the JSON output
+// without the running time and the times of notices. A notice is dated by the newest event so far, which in a shuffled
+// log may be a skipped one.
+func replayToJSON(t *testing.T, cfg *config.Config, log string, prepare func(*replay)) string {
+	t.Helper()
+	var out bytes.Buffer
+	r := newReplay(cfg, options{files: []string{"-"}, json: true}, strings.NewReader(log), &out, io.Discard)
+	prepare(r)
+
+	if err := r.run(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if len(r.blocks) == 0 {
+		t.Fatal("the replay made no block, want at least one")
+	}
+
+	text, _, _ := strings.Cut(out.String(), `,"seconds":`)
+	return regexp.MustCompile(`,"since":"[^"]*"`).ReplaceAllString(text, "")
 }
 
 // TestDiscardedMessageIsNotCountedAsAccepted checks that a Sendmail milter discard cancels the acceptance, although its
 // event kind is normally skipped.
 func TestDiscardedMessageIsNotCountedAsAccepted(t *testing.T) {
 	var lines []string
-	say := func(i int, format string, a ...any) {
-		lines = append(lines, fmt.Sprintf("2026-03-02T%02d:%02d:00Z mx1 sm-mta[7]: 622A%06d012345: ", 10+i/60, i%60, i)+fmt.Sprintf(format, a...))
+	logf := func(minute int, format string, args ...any) {
+		header := fmt.Sprintf("2026-03-02T%02d:%02d:00Z mx1 sm-mta[7]: 622A%06d012345: ",
+			10+minute/60, minute%60, minute)
+		lines = append(lines, header+fmt.Sprintf(format, args...))
 	}
+	discard := func(minute, id int) {
+		logf(minute, "from=<s@example.com>, size=25, class=0, nrcpts=1, msgid=<%d@example.com>, "+
+			"proto=ESMTP, daemon=MTA-v4, relay=[198.18.0.1]", id)
+		logf(minute, "Milter: data, discard")
+	}
+
+	// Messages are discarded before and after a dictionary attack.
 	for i := range 60 {
-		say(i, "from=<s@example.com>, size=25, class=0, nrcpts=1, msgid=<%d@example.com>, proto=ESMTP, daemon=MTA-v4, relay=[198.18.0.1]", i)
-		say(i, "Milter: data, discard")
+		discard(i, i)
 	}
 	for i := range 20 {
-		say(60, "ruleset=check_rcpt, arg1=<x%d@example.org>, relay=[198.18.0.1], reject=550 5.1.1 <x%d@example.org>... User unknown", i, i)
+		logf(60, "ruleset=check_rcpt, arg1=<x%d@example.org>, relay=[198.18.0.1], "+
+			"reject=550 5.1.1 <x%[1]d@example.org>... User unknown", i)
 	}
 	for i := range 5 {
-		say(61+i, "from=<s@example.com>, size=25, class=0, nrcpts=1, msgid=<%d@example.com>, proto=ESMTP, daemon=MTA-v4, relay=[198.18.0.1]", i)
-		say(61+i, "Milter: data, discard")
+		discard(61+i, i)
 	}
+
 	r := replayLines(t, lines)
-	if len(r.blocks) != 1 || r.blocks[0].LaterOffences != 10 || r.blocks[0].Accepted != 0 || r.blocks[0].AcceptedWhileBlocked != 0 {
-		t.Errorf("%d blocks: %+v", len(r.blocks), r.blocks)
+	if len(r.blocks) != 1 {
+		t.Fatalf("got %d blocks, want 1", len(r.blocks))
+	}
+	b := r.blocks[0]
+	if b.LaterOffences != 10 {
+		t.Errorf("LaterOffences = %d, want 10", b.LaterOffences)
+	}
+	if b.Accepted != 0 || b.AcceptedWhileBlocked != 0 {
+		t.Errorf("got %d accepted messages, %d of them while blocked, want none", b.Accepted, b.AcceptedWhileBlocked)
 	}
 }
 
@@ -283,21 +332,30 @@ func TestAppendJSONMatchesEncodingJSON(t *testing.T) {
 
 func TestBlockIndexMatchesLinearSearch(t *testing.T) {
 	r := newReplay(config.Default(), options{json: true}, nil, io.Discard, io.Discard)
-	for i, text := range []string{"198.18.0.7/32", "198.18.1.0/24", "2001:db8::/64", "2001:db8:1:200::/56", "2001:db8:2::/48", "0.0.0.0/24", "255.255.255.0/24"} {
+	for _, text := range []string{
+		"198.18.0.7/32", "198.18.1.0/24", "0.0.0.0/24", "255.255.255.0/24",
+		"2001:db8::/64", "2001:db8:1:200::/56", "2001:db8:2::/48",
+	} {
 		p := netip.MustParsePrefix(text)
-		r.blocks = append(r.blocks, &simulatedBlock{Prefix: p, LaterOffences: i, isNetwork: i%2 == 1 || i > 2})
-		r.indexBlock(r.blocks[i])
+		b := &simulatedBlock{Prefix: p, isNetwork: p != r.sourcePrefix(p.Addr())}
+		r.blocks = append(r.blocks, b)
+		r.indexBlock(b)
 	}
+
 	rnd := rand.New(rand.NewPCG(seeds.ForTest(t), 2))
-	found := map[*simulatedBlock]int{}
+	below := func(n int) byte { return byte(rnd.IntN(n)) }
+	found := map[*simulatedBlock]bool{}
 	for range 200_000 {
-		a := netip.AddrFrom4([4]byte{byte(198 * rnd.IntN(2)), byte(18 * rnd.IntN(2)), byte(rnd.IntN(3)), byte(rnd.IntN(256))})
+		var a netip.Addr
 		switch rnd.IntN(3) {
 		case 0:
-			a = netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 5: byte(rnd.IntN(4)), 6: byte(rnd.IntN(4)), 7: byte(rnd.IntN(2)), 15: byte(rnd.IntN(256))})
+			a = netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 5: below(4), 6: below(4), 7: below(2), 15: below(256)})
 		case 1:
-			a = netip.AddrFrom4([4]byte{255, 255, byte(254 + rnd.IntN(2)), byte(rnd.IntN(256))})
+			a = netip.AddrFrom4([4]byte{255, 255, 254 + below(2), below(256)})
+		case 2:
+			a = netip.AddrFrom4([4]byte{198 * below(2), 18 * below(2), below(3), below(256)})
 		}
+
 		var want *simulatedBlock
 		for _, b := range r.blocks {
 			if b.Prefix.Contains(a) {
@@ -305,11 +363,12 @@ func TestBlockIndexMatchesLinearSearch(t *testing.T) {
 			}
 		}
 		if got := r.narrowestBlock(a); got != want {
-			t.Fatalf("%v: %+v, want %+v", a, got, want)
+			t.Fatalf("narrowestBlock(%v) = %+v, want %+v", a, got, want)
 		}
-		found[want]++
+		found[want] = true
 	}
-	if len(found) != len(r.blocks)+1 {
-		t.Errorf("the random addresses covered only %d cases", len(found))
+
+	if want := len(r.blocks) + 1; len(found) != want {
+		t.Errorf("the random addresses covered %d cases, want %d", len(found), want)
 	}
 }

@@ -117,18 +117,23 @@ func (r *replay) summarize(took time.Duration) *replaySummary {
 	slices.SortStableFunc(r.blocks, func(a, b *simulatedBlock) int {
 		return cmp.Or(a.BlockedAt.Compare(b.BlockedAt), a.Prefix.Compare(b.Prefix))
 	})
+
 	s := &replaySummary{
-		Lines:       r.lineCount,
-		Events:      r.eventCount,
-		Blocks:      len(r.blocks),
-		ExemptCount: len(r.exemptSources),
-		Seconds:     took.Seconds(),
+		Lines:                  r.lineCount,
+		Events:                 r.eventCount,
+		Blocks:                 len(r.blocks),
+		ExemptCount:            len(r.exemptSources),
+		Logins:                 int(r.totalUsage.Logins),
+		Authenticated:          int(r.totalUsage.Authenticated),
+		SourcesWithUsage:       r.blockedSourcesWithUsage(),
+		UnconfirmedDNSBLCounts: map[string]int{},
+		Notices:                slices.Concat(r.notices, r.newInstallationNotice(), r.proxyNotices()),
+		Seconds:                took.Seconds(),
 	}
-	s.Logins, s.Authenticated, s.SourcesWithUsage = int(r.totalUsage.Logins), int(r.totalUsage.Authenticated), r.blockedSourcesWithUsage()
-	s.Notices = slices.Concat(r.notices, r.newInstallationNotice(), r.proxyNotices())
 	if s.Seconds > 0 {
 		s.LinesPerSecond = float64(r.lineCount) / s.Seconds
 	}
+
 	for _, b := range r.blocks {
 		if b.Accepted > 0 {
 			s.BlocksWithMail++
@@ -137,16 +142,15 @@ func (r *replay) summarize(took time.Duration) *replaySummary {
 			s.BlocksWithLogins++
 		}
 	}
+
 	for list, sources := range r.unconfirmedDNSBLClients {
 		for a := range sources {
 			if r.narrowestBlock(a) == nil {
-				if s.UnconfirmedDNSBLCounts == nil {
-					s.UnconfirmedDNSBLCounts = map[string]int{}
-				}
 				s.UnconfirmedDNSBLCounts[list]++
 			}
 		}
 	}
+
 	s.Exempt = slices.SortedFunc(maps.Values(r.exemptSources), func(a, b *exemptSource) int {
 		return cmp.Or(a.ExemptedAt.Compare(b.ExemptedAt), a.Source.Compare(b.Source))
 	})
@@ -220,6 +224,7 @@ func (b *simulatedBlock) missingLookupsSuffix() string {
 	if len(b.MissingLookups) == 0 {
 		return ""
 	}
+
 	names := make([]string, len(b.MissingLookups))
 	for i, l := range b.MissingLookups {
 		names[i] = lookupDisplayNames[l]
@@ -230,12 +235,12 @@ func (b *simulatedBlock) missingLookupsSuffix() string {
 // printExemptions prints the exempt sources and the notices. The notice that a source delivers a large share of the
 // site's mail is omitted if that source is already printed as exempt.
 func (r *replay) printExemptions(s *replaySummary) {
-	for _, x := range s.Exempt {
-		fmt.Fprintf(r.stdout, "exempt: %s %s: %s (%s: %s)\n", formatLocalTime(x.ExemptedAt), control.ShortPrefix(x.Source), x.Rule, control.DescribeCause(x.Cause), x.Evidence)
+	for _, exempt := range s.Exempt {
+		fmt.Fprintf(r.stdout, "exempt: %s %s: %s (%s: %s)\n", formatLocalTime(exempt.ExemptedAt), control.ShortPrefix(exempt.Source), exempt.Rule, control.DescribeCause(exempt.Cause), exempt.Evidence)
 	}
-	for _, n := range s.Notices {
-		if r.exemptSources[n.ExemptSource] == nil {
-			fmt.Fprintf(r.stdout, "note: %s: %s\n", formatLocalTime(n.Since), n.Text)
+	for _, notice := range s.Notices {
+		if r.exemptSources[notice.ExemptSource] == nil {
+			fmt.Fprintf(r.stdout, "note: %s: %s\n", formatLocalTime(notice.Since), notice.Text)
 		}
 	}
 }

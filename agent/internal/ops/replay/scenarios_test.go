@@ -2,6 +2,7 @@ package replay
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -22,8 +23,19 @@ func (s *scenario) repeat(pause time.Duration, times int, f func(i int)) {
 	}
 }
 
+// logf logs a line with a syslog tag. CLIENT stands for the client's name and address.
 func (s *scenario) logf(tag, format string, args ...any) {
-	s.lines = append(s.lines, s.at.Format(time.RFC3339)+" mx1 "+tag+": "+strings.ReplaceAll(fmt.Sprintf(format, args...), "CLIENT", "host.example.net[192.0.2.7]"))
+	text := strings.ReplaceAll(fmt.Sprintf(format, args...), "CLIENT", "host.example.net[192.0.2.7]")
+	s.lines = append(s.lines, s.at.Format(time.RFC3339)+" mx1 "+tag+": "+text)
+}
+
+// from calls f, and attributes the lines that it logs to another client.
+func (s *scenario) from(client string, f func()) {
+	first := len(s.lines)
+	f()
+	for i := first; i < len(s.lines); i++ {
+		s.lines[i] = strings.ReplaceAll(s.lines[i], "192.0.2.7", client)
+	}
 }
 
 // session logs a Postfix session on port 25. numbers holds the command counts of the disconnect line.
@@ -34,21 +46,38 @@ func (s *scenario) session(numbers string) {
 
 // rejectRecipient logs that Postfix rejected a recipient. more is appended to the line.
 func (s *scenario) rejectRecipient(i int, code, why, more string) {
-	s.logf("postfix/smtpd[7]", "NOQUEUE: reject: RCPT from CLIENT: %s <name%d@example.org>: Recipient address rejected: %s; from=<a@example.net> to=<name%d@example.org> proto=ESMTP helo=<h>%s", code, i, why, i, more)
+	s.logf("postfix/smtpd[7]", "NOQUEUE: reject: RCPT from CLIENT: %s <name%d@example.org>: "+
+		"Recipient address rejected: %s; from=<a@example.net> to=<name%d@example.org> proto=ESMTP helo=<h>%s",
+		code, i, why, i, more)
+}
+
+// failVerification logs that Postfix rejected a recipient because its verification failed.
+func (s *scenario) failVerification(i int, why string) {
+	s.rejectRecipient(i, "550 5.1.1", "undeliverable address: "+why, "")
+}
+
+// deferVerification is like failVerification, for a temporary rejection.
+func (s *scenario) deferVerification(i int, why string) {
+	s.rejectRecipient(i, "450 4.1.1", "unverified address: "+why, "")
+}
+
+// backendReply returns the words with which Postfix quotes the reply of a backend server to RCPT TO.
+func backendReply(reply string) string {
+	return backendReplyPrefix + reply + " (in reply to RCPT TO command)"
 }
 
 // acceptMessage logs an accepted message and its delivery status.
 func (s *scenario) acceptMessage(i int, relay, status string) {
-	q := fmt.Sprintf("4D%08X", i)
-	s.logf("postfix/smtpd[7]", "%s: client=CLIENT", q)
-	s.logf("postfix/qmgr[8]", "%s: from=<a@example.net>, size=900, nrcpt=1 (queue active)", q)
-	s.logf("postfix/lmtp[9]", "%s: to=<reader%d@example.org>, relay=%s, delay=1, delays=0/0/0/1, dsn=2.0.0, status=%s", q, i%20, relay, status)
-	s.logf("postfix/qmgr[8]", "%s: removed", q)
+	queueID := fmt.Sprintf("4D%08X", i)
+	s.logf("postfix/smtpd[7]", "%s: client=CLIENT", queueID)
+	s.logf("postfix/qmgr[8]", "%s: from=<a@example.net>, size=900, nrcpt=1 (queue active)", queueID)
+	s.logf("postfix/lmtp[9]", "%s: to=<reader%d@example.org>, relay=%s, delay=1, delays=0/0/0/1, dsn=2.0.0, status=%s",
+		queueID, i%20, relay, status)
+	s.logf("postfix/qmgr[8]", "%s: removed", queueID)
 }
 
 const (
 	backendReplyPrefix = "host in.example.org[10.0.0.5] said: "
-	rcptReplySuffix    = " (in reply to RCPT TO command)"
 	deliveredStatus    = "sent (250 2.0.0 Saved)"
 )
 
@@ -56,21 +85,28 @@ const (
 var legitimateScenarios = map[string]func(s *scenario){
 	// These clients try to log in when the server cannot authenticate them.
 	"appliance that tries AUTH and then sends": func(s *scenario) {
-		s.repeat(20*time.Second, 900, func(int) { s.session(" ehlo=1 auth=0/1 mail=1 rcpt=1 data=1 quit=1 commands=5/6") })
+		s.repeat(20*time.Second, 900, func(int) {
+			s.session(" ehlo=1 auth=0/1 mail=1 rcpt=1 data=1 quit=1 commands=5/6")
+		})
 	},
 	"clients that try AUTH before STARTTLS": func(s *scenario) {
-		s.repeat(20*time.Second, 900, func(int) { s.session(" ehlo=2 starttls=1 auth=1/2 mail=1 rcpt=1 data=1 quit=1 commands=8/9") })
+		s.repeat(20*time.Second, 900, func(int) {
+			s.session(" ehlo=2 starttls=1 auth=1/2 mail=1 rcpt=1 data=1 quit=1 commands=8/9")
+		})
 	},
 	"our authentication server is down": func(s *scenario) {
 		s.repeat(10*time.Second, 900, func(i int) {
 			s.logf("postfix/submission/smtpd[7]", "connect from CLIENT")
-			s.logf("postfix/submission/smtpd[7]", "warning: CLIENT: SASL PLAIN authentication failed: Connection lost to authentication server, sasl_username=u%d@example.org", i%30)
-			s.logf("postfix/submission/smtpd[7]", "disconnect from CLIENT ehlo=2 starttls=1 auth=0/1 quit=1 commands=4/5")
+			s.logf("postfix/submission/smtpd[7]", "warning: CLIENT: SASL PLAIN authentication failed: "+
+				"Connection lost to authentication server, sasl_username=u%d@example.org", i%30)
+			s.logf("postfix/submission/smtpd[7]",
+				"disconnect from CLIENT ehlo=2 starttls=1 auth=0/1 quit=1 commands=4/5")
 		})
 	},
 	"saved wrong password in long sessions": func(s *scenario) {
 		s.repeat(10*time.Minute, 100, func(int) {
-			s.logf("postfix/submission/smtpd[7]", "warning: CLIENT: SASL PLAIN authentication failed: , sasl_username=u@example.org")
+			s.logf("postfix/submission/smtpd[7]",
+				"warning: CLIENT: SASL PLAIN authentication failed: , sasl_username=u@example.org")
 			s.at = s.at.Add(5 * time.Minute)
 			s.logf("postfix/submission/smtpd[7]", "timeout after AUTH from CLIENT")
 			s.logf("postfix/submission/smtpd[7]", "disconnect from CLIENT ehlo=2 starttls=1 auth=0/1 commands=3/4")
@@ -80,83 +116,103 @@ var legitimateScenarios = map[string]func(s *scenario){
 	// In these cases, recipient verification at a backend server fails.
 	"the backend denies relaying": func(s *scenario) {
 		s.repeat(time.Minute, 100, func(i int) {
-			s.rejectRecipient(i, "550 5.1.1", "undeliverable address: "+backendReplyPrefix+"554 5.7.1 <x@example.org>: Relay access denied"+rcptReplySuffix, "")
+			s.failVerification(i, backendReply("554 5.7.1 <x@example.org>: Relay access denied"))
 		})
 	},
-	"the host behind has us on a list": func(s *scenario) {
+	"the backend finds the gateway on a DNSBL": func(s *scenario) {
 		s.repeat(time.Minute, 100, func(i int) {
-			s.rejectRecipient(i, "450 4.1.1", "unverified address: "+backendReplyPrefix+"554 5.7.1 Service unavailable; Client host [10.0.0.1] blocked using bl.example.net"+rcptReplySuffix, "")
+			const reply = "554 5.7.1 Service unavailable; Client host [10.0.0.1] blocked using bl.example.net"
+			s.deferVerification(i, backendReply(reply))
 		})
 	},
-	"the host behind wants TLS": func(s *scenario) {
+	"the backend requires TLS": func(s *scenario) {
 		s.repeat(time.Minute, 100, func(i int) {
-			s.rejectRecipient(i, "550 5.1.1", "undeliverable address: "+backendReplyPrefix+"530 5.7.0 Must issue a STARTTLS command first (in reply to MAIL FROM command)", "")
+			const reply = "530 5.7.0 Must issue a STARTTLS command first (in reply to MAIL FROM command)"
+			s.failVerification(i, backendReplyPrefix+reply)
 		})
 	},
 	"the backend greylists, is full or is down": func(s *scenario) {
-		s.repeat(time.Minute, 150, func(i int) {
-			s.rejectRecipient(i, "450 4.1.1", "unverified address: "+[]string{backendReplyPrefix + "450 4.2.0 Greylisted" + rcptReplySuffix, backendReplyPrefix + "552 5.2.2 Mailbox full" + rcptReplySuffix, "connect to in.example.org[10.0.0.5]:25: Connection refused"}[i%3], "")
-		})
+		reasons := []string{
+			backendReply("450 4.2.0 Greylisted"),
+			backendReply("552 5.2.2 Mailbox full"),
+			"connect to in.example.org[10.0.0.5]:25: Connection refused",
+		}
+		s.repeat(time.Minute, 150, func(i int) { s.deferVerification(i, reasons[i%3]) })
 	},
-	"the domain behind is gone": func(s *scenario) {
+	"the name of the backend does not resolve": func(s *scenario) {
 		s.repeat(time.Minute, 100, func(i int) {
-			s.rejectRecipient(i, "550 5.1.1", "undeliverable address: Host or domain name not found. Name service error for name=in.example.org type=AAAA: Host not found", "")
+			s.failVerification(i, "Host or domain name not found. "+
+				"Name service error for name=in.example.org type=AAAA: Host not found")
 		})
 	},
 	"Exim: the backend denies relaying": func(s *scenario) {
 		s.repeat(time.Minute, 100, func(i int) {
-			s.logf("exim[7]", `H=host.example.net [192.0.2.7] F=<a@example.net> rejected RCPT <name%d@example.org>: response to "RCPT TO:<name%d@example.org>" from in.example.org [10.0.0.5] was: 550 5.7.1 Unable to relay`, i, i)
+			s.logf("exim[7]", `H=host.example.net [192.0.2.7] F=<a@example.net> rejected RCPT <name%d@example.org>: `+
+				`response to "RCPT TO:<name%[1]d@example.org>" from in.example.org [10.0.0.5] was: `+
+				`550 5.7.1 Unable to relay`, i)
 		})
 	},
 	"a list with some dead addresses, tried again for a day": func(s *scenario) {
 		s.repeat(time.Second, 60, func(i int) { s.acceptMessage(i, "mx1[private/lmtp]", deliveredStatus) })
 		s.repeat(20*time.Minute, 72, func(int) {
-			s.repeat(time.Second, 12, func(i int) {
-				s.rejectRecipient(i, "450 4.1.1", "unverified address: "+backendReplyPrefix+"550 5.1.1 User unknown"+rcptReplySuffix, "")
-			})
+			s.repeat(time.Second, 12, func(i int) { s.deferVerification(i, backendReply("550 5.1.1 User unknown")) })
 		})
 	},
 
 	// Monitoring probes send commands without waiting for replies.
 	"QUIT without waiting": func(s *scenario) {
+		endings := []string{`QUIT from CLIENT: `, `EHLO from CLIENT: QUIT\r\n`, `CONNECT from CLIENT: quit\r\n`}
 		s.repeat(time.Minute, 700, func(i int) {
-			s.logf("postfix/smtpd[7]", "improper command pipelining after %s from CLIENT: %s", []string{"QUIT", "EHLO", "CONNECT"}[i%3], []string{"", `QUIT\r\n`, `quit\r\n`}[i%3])
+			s.logf("postfix/smtpd[7]", "improper command pipelining after %s", endings[i%3])
 		})
 	},
 	"postscreen: QUIT before the greeting": func(s *scenario) {
-		s.repeat(time.Minute, 700, func(int) { s.logf("postfix/postscreen[7]", `PREGREET 6 after 0.01 from [192.0.2.7]:4711: QUIT\r\n`) })
+		s.repeat(time.Minute, 700, func(int) {
+			s.logf("postfix/postscreen[7]", `PREGREET 6 after 0.01 from [192.0.2.7]:4711: QUIT\r\n`)
+		})
 	},
 	"Exim: QUIT without waiting": func(s *scenario) {
+		endings := []string{
+			`(input sent without waiting for greeting): rejected connection from H=[192.0.2.7] input="QUIT\r\n"`,
+			`(next input sent too soon: pipelining was not advertised): ` +
+				`rejected "EHLO mon" H=[192.0.2.7] next input="QUIT\r\n"`,
+		}
 		s.repeat(time.Minute, 700, func(i int) {
-			s.logf("exim[7]", "%s", []string{`SMTP protocol synchronization error (input sent without waiting for greeting): rejected connection from H=[192.0.2.7] input="QUIT\r\n"`,
-				`SMTP protocol synchronization error (next input sent too soon: pipelining was not advertised): rejected "EHLO mon" H=[192.0.2.7] next input="QUIT\r\n"`}[i%2])
+			s.logf("exim[7]", "SMTP protocol synchronization error %s", endings[i%2])
 		})
 	},
 
 	// These clients are the site's own users.
 	"a user with an old address book": func(s *scenario) {
 		s.repeat(time.Second, 200, func(i int) {
-			s.rejectRecipient(i, "550 5.1.1", "User unknown in virtual mailbox table", " sasl_method=PLAIN sasl_username=joe@example.org")
+			s.rejectRecipient(i, "550 5.1.1", "User unknown in virtual mailbox table",
+				" sasl_method=PLAIN sasl_username=joe@example.org")
 		})
 	},
 	"a user's newsletter, until the server disconnects": func(s *scenario) {
-		s.repeat(time.Minute, 100, func(int) { s.logf("postfix/submission/smtpd[7]", "too many errors after RCPT from CLIENT") })
+		s.repeat(time.Minute, 100, func(int) {
+			s.logf("postfix/submission/smtpd[7]", "too many errors after RCPT from CLIENT")
+		})
 	},
 	"Exim: a user with an old address book": func(s *scenario) {
 		s.repeat(time.Second, 200, func(i int) {
-			s.logf("exim[7]", "H=(pc) [192.0.2.7] X=TLS1.3:x:256 CV=no F=<joe@example.org> A=plain:joe rejected RCPT <name%d@example.org>: Unknown user", i)
+			s.logf("exim[7]", "H=(pc) [192.0.2.7] X=TLS1.3:x:256 CV=no F=<joe@example.org> A=plain:joe "+
+				"rejected RCPT <name%d@example.org>: Unknown user", i)
 		})
 	},
 	"OpenSMTPD: a user with an old address book": func(s *scenario) {
 		s.logf("smtpd[7]", "%016x smtp connected address=192.0.2.7 host=pc", 1)
 		s.logf("smtpd[7]", "%016x smtp authentication user=joe result=ok", 1)
 		s.repeat(time.Second, 200, func(i int) {
-			s.logf("smtpd[7]", `%016x smtp failed-command command="RCPT TO:<name%d@example.org>" result="550 Invalid recipient: <name%d@example.org>"`, 1, i, i)
+			s.logf("smtpd[7]", `%016x smtp failed-command command="RCPT TO:<name%d@example.org>" `+
+				`result="550 Invalid recipient: <name%d@example.org>"`, 1, i, i)
 		})
 	},
 	"cPanel: nonexistent domain": func(s *scenario) {
 		s.repeat(time.Minute, 100, func(i int) {
-			s.logf("exim[7]", "H=(pc) [192.0.2.7] F=<a@example.net> rejected RCPT <u%d@example.com>: The mail server could not deliver mail to u%d@example.com.  The account or domain may not exist, they may be blacklisted, or missing the proper dns entries.", i, i)
+			s.logf("exim[7]", "H=(pc) [192.0.2.7] F=<a@example.net> rejected RCPT <u%d@example.com>: "+
+				"The mail server could not deliver mail to u%d@example.com.  The account or domain may not exist, "+
+				"they may be blacklisted, or missing the proper dns entries.", i, i)
 		})
 	},
 	"mail to valid recipients, with a copy to an address that discards it": func(s *scenario) {
@@ -183,17 +239,21 @@ var attackerScenarios = map[string]func(s *scenario){
 		s.repeat(time.Minute, 700, func(int) { s.session(" ehlo=1 auth=0/1 quit=1 commands=2/3") })
 	},
 	"scanner with three tries for each of its jobs": func(s *scenario) {
-		s.repeat(10*time.Minute, 60, func(int) { s.repeat(8*time.Second, 3, func(int) { s.session(" ehlo=1 auth=0/2 quit=1 commands=2/4") }) })
+		s.repeat(10*time.Minute, 60, func(int) {
+			s.repeat(8*time.Second, 3, func(int) { s.session(" ehlo=1 auth=0/2 quit=1 commands=2/4") })
+		})
 	},
 	"Exim: printer every five minutes": func(s *scenario) {
 		s.repeat(5*time.Minute, 288, func(int) {
-			s.logf("exim[7]", `SMTP protocol error in "AUTH LOGIN" H=host.example.net [192.0.2.7] AUTH command used when not advertised`)
+			s.logf("exim[7]", `SMTP protocol error in "AUTH LOGIN" H=host.example.net [192.0.2.7] `+
+				`AUTH command used when not advertised`)
 		})
 	},
 	"OpenSMTPD: printer every five minutes": func(s *scenario) {
 		s.repeat(5*time.Minute, 288, func(i int) {
 			s.logf("smtpd[7]", "%016x smtp connected address=192.0.2.7 host=host.example.net", i)
-			s.logf("smtpd[7]", `%016x smtp failed-command command="AUTH LOGIN" result="503 5.5.1 Invalid command: Command not supported"`, i)
+			s.logf("smtpd[7]", `%016x smtp failed-command command="AUTH LOGIN" `+
+				`result="503 5.5.1 Invalid command: Command not supported"`, i)
 		})
 	},
 
@@ -212,52 +272,65 @@ var attackerScenarios = map[string]func(s *scenario){
 	},
 	"Exim: passwords where AUTH is off": func(s *scenario) {
 		s.repeat(10*time.Second, 200, func(int) {
-			s.logf("exim[7]", `SMTP protocol error in "AUTH LOGIN" H=(User) [192.0.2.7] AUTH command used when not advertised`)
+			s.logf("exim[7]",
+				`SMTP protocol error in "AUTH LOGIN" H=(User) [192.0.2.7] AUTH command used when not advertised`)
 		})
 	},
 	"dictionary attack, deferred by the backend with 450": func(s *scenario) {
 		s.repeat(5*time.Second, 15, func(i int) {
-			s.rejectRecipient(i, "450 4.1.1", "unverified address: "+backendReplyPrefix+"550 5.1.1 <x>: Recipient address rejected: User unknown"+rcptReplySuffix, "")
+			s.deferVerification(i, backendReply("550 5.1.1 <x>: Recipient address rejected: User unknown"))
 		})
 	},
 	"dictionary attack, rejected by an Exchange backend": func(s *scenario) {
 		s.repeat(5*time.Second, 15, func(i int) {
-			s.rejectRecipient(i, "550 5.1.1", "undeliverable address: "+backendReplyPrefix+"550 5.1.10 RESOLVER.ADR.RecipientNotFound; Recipient not found by SMTP address lookup"+rcptReplySuffix, "")
+			const reply = "550 5.1.10 RESOLVER.ADR.RecipientNotFound; Recipient not found by SMTP address lookup"
+			s.failVerification(i, backendReply(reply))
 		})
 	},
 	"dictionary attack, rejected by the backend with a multiline reply": func(s *scenario) {
 		s.repeat(5*time.Second, 15, func(i int) {
-			s.rejectRecipient(i, "450 4.1.1", "unverified address: "+backendReplyPrefix+"550-5.1.1 The email account that you tried to reach does not exist. 550 5.1.1 Please try"+rcptReplySuffix, "")
+			const reply = "550-5.1.1 The email account that you tried to reach does not exist. 550 5.1.1 Please try"
+			s.deferVerification(i, backendReply(reply))
 		})
 	},
 	"dictionary attack, rejected by local delivery": func(s *scenario) {
 		s.repeat(5*time.Second, 15, func(i int) {
-			s.rejectRecipient(i, "550 5.1.1", fmt.Sprintf(`undeliverable address: unknown user: "name%d"`, i), "")
+			s.failVerification(i, fmt.Sprintf(`unknown user: "name%d"`, i))
 		})
 	},
 	"Exim: dictionary attack, rejected by an Exchange backend": func(s *scenario) {
 		s.repeat(5*time.Second, 15, func(i int) {
-			s.logf("exim[7]", `H=(h) [192.0.2.7] F=<a@example.net> rejected RCPT <name%d@example.org>: response to "RCPT TO:<name%d@example.org>" from in.example.org [10.0.0.5] was: 550 5.1.10 RESOLVER.ADR.RecipientNotFound; not found`, i, i)
+			s.logf("exim[7]", `H=(h) [192.0.2.7] F=<a@example.net> rejected RCPT <name%d@example.org>: `+
+				`response to "RCPT TO:<name%[1]d@example.org>" from in.example.org [10.0.0.5] was: `+
+				`550 5.1.10 RESOLVER.ADR.RecipientNotFound; not found`, i)
 		})
 	},
 	"spam that Proxmox discards, and a dictionary attack": func(s *scenario) {
-		s.repeat(time.Minute, 60, func(i int) { s.acceptMessage(i, "127.0.0.1[127.0.0.1]:10023", "sent (250 2.7.0 BLOCKED (1A2B3C))") })
+		s.repeat(time.Minute, 60, func(i int) {
+			s.acceptMessage(i, "127.0.0.1[127.0.0.1]:10023", "sent (250 2.7.0 BLOCKED (1A2B3C))")
+		})
 		s.at = s.at.Add(time.Hour)
-		s.repeat(10*time.Second, 30, func(i int) { s.rejectRecipient(i, "550 5.1.1", "User unknown in relay recipient table", "") })
+		s.repeat(10*time.Second, 30, func(i int) {
+			s.rejectRecipient(i, "550 5.1.1", "User unknown in relay recipient table", "")
+		})
 	},
 	"a HELO that looks like a login": func(s *scenario) {
 		s.repeat(5*time.Second, 15, func(i int) {
-			s.rejectRecipient(i, "550 5.1.1", "User unknown in virtual mailbox table", " sasl_method=PLAIN sasl_username=joe>")
+			s.rejectRecipient(i, "550 5.1.1", "User unknown in virtual mailbox table",
+				" sasl_method=PLAIN sasl_username=joe>")
 		})
 	},
 	"a recipient that looks like a login, without HELO": func(s *scenario) {
 		s.repeat(5*time.Second, 15, func(i int) {
-			s.logf("postfix/smtpd[7]", "NOQUEUE: reject: RCPT from CLIENT: 550 5.1.1 <n%d@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<a@example.net> to=<n%d@example.org> sasl_method=PLAIN sasl_username=joe> proto=SMTP", i, i)
+			s.logf("postfix/smtpd[7]", "NOQUEUE: reject: RCPT from CLIENT: 550 5.1.1 <n%d@example.org>: "+
+				"Recipient address rejected: User unknown in virtual mailbox table; "+
+				"from=<a@example.net> to=<n%d@example.org> sasl_method=PLAIN sasl_username=joe> proto=SMTP", i, i)
 		})
 	},
 	"Exim: an ident that looks like a login": func(s *scenario) {
 		s.repeat(5*time.Second, 15, func(i int) {
-			s.logf("exim[7]", "H=(pc) [192.0.2.7] U=x A=plain:joe F=<a@example.net> rejected RCPT <name%d@example.org>: Unknown user", i)
+			s.logf("exim[7]", "H=(pc) [192.0.2.7] U=x A=plain:joe F=<a@example.net> "+
+				"rejected RCPT <name%d@example.org>: Unknown user", i)
 		})
 	},
 	"pregreet with a command other than QUIT": func(s *scenario) {
@@ -268,24 +341,24 @@ var attackerScenarios = map[string]func(s *scenario){
 }
 
 func TestScenariosBlockOnlyAttackers(t *testing.T) {
-	for block, stories := range map[bool]map[string]func(*scenario){false: legitimateScenarios, true: attackerScenarios} {
-		names := make([]string, 0, len(stories))
-		for name := range stories {
-			names = append(names, name)
-		}
-		slices.Sort(names)
-		for _, name := range names {
+	run := func(scenarios map[string]func(*scenario), wantBlock bool) {
+		for _, name := range slices.Sorted(maps.Keys(scenarios)) {
 			t.Run(name, func(t *testing.T) {
 				s := &scenario{at: time.Date(2026, 3, 2, 8, 0, 0, 0, time.UTC)}
-				stories[name](s)
+				scenarios[name](s)
+
 				r := replayLines(t, s.lines)
-				if got := len(r.blocks) > 0; got != block {
-					t.Errorf("blocked: %v, want %v; %d events in %d lines, the last is\n%s", got, block, r.eventCount, r.lineCount, s.lines[len(s.lines)-1])
+				if got := len(r.blocks) > 0; got != wantBlock {
+					t.Errorf("blocked: %v, want %v; %d events in %d lines, the last is\n%s",
+						got, wantBlock, r.eventCount, r.lineCount, s.lines[len(s.lines)-1])
 				}
 				if r.eventCount == 0 {
-					t.Errorf("no event in %s", s.lines[0])
+					t.Errorf("got no event, want at least one; the first line is\n%s", s.lines[0])
 				}
 			})
 		}
 	}
+
+	run(legitimateScenarios, false)
+	run(attackerScenarios, true)
 }

@@ -3,6 +3,7 @@ package replay
 import (
 	"fmt"
 	"io"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -18,13 +19,14 @@ import (
 // replaySyntheticLog generates a synthetic log and replays it.
 func replaySyntheticLog(t *testing.T, o traffic.Options) (*replay, *traffic.Log) {
 	t.Helper()
-	l, err := traffic.New(o)
+	log, err := traffic.New(o)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return replayLines(t, l.Lines), l
+	return replayLines(t, log.Lines), log
 }
 
+// replayLines replays lines on an established installation with the spamtraps of package traffic.
 func replayLines(t *testing.T, lines []string) *replay {
 	t.Helper()
 	cfg := config.Default()
@@ -34,7 +36,9 @@ func replayLines(t *testing.T, lines []string) *replay {
 			t.Fatal(err)
 		}
 	}
-	r := newReplay(cfg, options{files: []string{"-"}}, strings.NewReader(strings.Join(lines, "\n")), io.Discard, io.Discard)
+
+	stdin := strings.NewReader(strings.Join(lines, "\n"))
+	r := newReplay(cfg, options{files: []string{"-"}}, stdin, io.Discard, io.Discard)
 	r.firstEventAt = traffic.Start // avoid the limits that apply to a new installation
 	if err := r.run(t.Context()); err != nil {
 		t.Fatal(err)
@@ -61,6 +65,7 @@ func TestSyntheticTrafficBlocksOnlyAttackers(t *testing.T) {
 	if testenv.Long.IsMet() {
 		seeds = 20
 	}
+
 	for seed := range seeds {
 		sizes := []int{20_000, 100_000}
 		if seed == 0 {
@@ -69,64 +74,99 @@ func TestSyntheticTrafficBlocksOnlyAttackers(t *testing.T) {
 		for _, lines := range sizes {
 			name := fmt.Sprintf("seed %d, %d lines", seed, lines)
 			t.Run(name, func(t *testing.T) {
-				r, l := replaySyntheticLog(t, traffic.Options{Seed: seed, Lines: lines})
-				attackers := 0
-				found := 0
-				roles := map[string]int{}
-				for _, h := range l.Truth.Hosts {
-					var by *simulatedBlock
-					for p, b := range r.blockByPrefix {
-						if p.Overlaps(h.Prefix) {
-							by = b
-						}
-					}
-					roles[h.Role]++
-					if h.Attacker {
-						attackers++
-						if by != nil {
-							found++
-						} else {
-							t.Logf("attacker not blocked: %s, %s", h.Prefix, h.Role)
-						}
-					} else if h.Prefix.String() == knownFalsePositives[name] {
-						if by == nil {
-							t.Errorf("%s is no longer blocked; remove it from knownFalsePositives", h.Prefix)
-						}
-					} else if by != nil {
-						t.Errorf("legitimate host blocked at %s: %s, %s: %s: %s", by.BlockedAt, h.Prefix, h.Role, by.Cause, by.Evidence)
-					}
-				}
-				if found*100 < attackers*98 {
-					t.Errorf("only %d of %d attackers blocked", found, attackers)
-				}
-				noticeCounts := map[string]int{}
-				for _, n := range r.notices {
-					key, who, _ := strings.Cut(n.Key, " ")
-					noticeCounts[key]++
-					if key == "share" && !slices.Contains(sharedAddrs, who) || key != "share" && key != "stray" {
-						t.Errorf("unexpected notice %+v", n)
-					}
-				}
-				if noticeCounts["share"] < len(sharedAddrs)/2 || noticeCounts["stray"] != 1 {
-					t.Errorf("got notices %+v, want most of %v and one for a domain that has moved away", r.notices, sharedAddrs)
-				}
-				wide := map[netip.Prefix]bool{}
-				for p := range r.blockByPrefix {
-					if p.Bits() < 32 || p.Addr().Is6() && p.Bits() < 64 {
-						wide[p] = true
-					}
-				}
-				for _, p := range []string{"198.18.253.0/24", "198.18.254.0/24", "198.18.255.0/24", "2001:db8:5::/48", "2001:db8:31::/48", "2001:db8:32:1100::/56"} {
-					if !wide[netip.MustParsePrefix(p)] {
-						t.Errorf("%s is not blocked as a whole: %v", p, wide)
-					}
-				}
-				if legitimate := len(roles) - countAttackerRoles(l); legitimate < 80 {
-					t.Errorf("only %d legitimate roles, want at least 80", legitimate)
-				}
-				t.Logf("%d lines, %d hosts of %d roles; %d of %d attackers found by %d blocks", len(l.Lines), len(l.Truth.Hosts), len(roles), found, attackers, len(r.blocks))
+				r, log := replaySyntheticLog(t, traffic.Options{Seed: seed, Lines: lines})
+				checkRoles(t, log)
+				checkBlockedHosts(t, r, log, knownFalsePositives[name])
+				checkBlockedNetworks(t, r)
+				checkNotices(t, r)
 			})
 		}
+	}
+}
+
+// overlappingBlock returns a block that overlaps p, or nil.
+func overlappingBlock(r *replay, p netip.Prefix) *simulatedBlock {
+	for _, b := range r.blocks {
+		if b.Prefix.Overlaps(p) {
+			return b
+		}
+	}
+	return nil
+}
+
+func hasBlockOf(r *replay, prefix string) bool {
+	return slices.ContainsFunc(r.blocks, func(b *simulatedBlock) bool { return b.Prefix.String() == prefix })
+}
+
+// checkRoles checks that the log has a wide variety of legitimate hosts.
+func checkRoles(t *testing.T, log *traffic.Log) {
+	isAttackerRole := map[string]bool{}
+	for _, h := range log.Truth.Hosts {
+		isAttackerRole[h.Role] = isAttackerRole[h.Role] || h.Attacker
+	}
+
+	maps.DeleteFunc(isAttackerRole, func(_ string, isAttacker bool) bool { return isAttacker })
+	if legitimate := len(isAttackerRole); legitimate < 80 {
+		t.Errorf("the log has %d legitimate roles, want at least 80", legitimate)
+	}
+}
+
+// checkBlockedHosts checks that 98% of the attackers are blocked, and no other host except falsePositive.
+func checkBlockedHosts(t *testing.T, r *replay, log *traffic.Log, falsePositive string) {
+	var attackers, found int
+	for _, h := range log.Truth.Hosts {
+		b := overlappingBlock(r, h.Prefix)
+		switch {
+		case h.Attacker:
+			attackers++
+			if b != nil {
+				found++
+			} else {
+				t.Logf("attacker not blocked: %s, %s", h.Prefix, h.Role)
+			}
+		case h.Prefix.String() == falsePositive:
+			if b == nil {
+				t.Errorf("%s is no longer blocked; remove it from knownFalsePositives", h.Prefix)
+			}
+		case b != nil:
+			t.Errorf("legitimate host %s (%s) blocked at %s for %s", h.Prefix, h.Role, b.BlockedAt, b.Evidence)
+		}
+	}
+
+	t.Logf("%d lines, %d hosts; %d of %d attackers found by %d blocks",
+		len(log.Lines), len(log.Truth.Hosts), found, attackers, len(r.blocks))
+	if found*100 < attackers*98 {
+		t.Errorf("%d of %d attackers are blocked, want at least 98%%", found, attackers)
+	}
+}
+
+func checkBlockedNetworks(t *testing.T, r *replay) {
+	for _, network := range []string{
+		"198.18.253.0/24", "198.18.254.0/24", "198.18.255.0/24",
+		"2001:db8:5::/48", "2001:db8:31::/48", "2001:db8:32:1100::/56",
+	} {
+		if !hasBlockOf(r, network) {
+			t.Errorf("%s has no block, want it blocked as a whole", network)
+		}
+	}
+}
+
+func checkNotices(t *testing.T, r *replay) {
+	var shared, stray int
+	for _, notice := range r.notices {
+		kind, subject, _ := strings.Cut(notice.Key, " ")
+		switch {
+		case kind == "share" && slices.Contains(sharedAddrs, subject):
+			shared++
+		case kind == "stray":
+			stray++
+		default:
+			t.Errorf("unexpected notice %+v", notice)
+		}
+	}
+
+	if shared < len(sharedAddrs)/2 || stray != 1 {
+		t.Errorf("got notices %+v, want most of %v and one for a domain that has moved away", r.notices, sharedAddrs)
 	}
 }
 
@@ -136,74 +176,72 @@ var sharedAddrs = []string{
 	"192.0.2.7/32", "203.0.113.40/32", "203.0.113.41/32", "203.0.113.42/32", "203.0.113.43/32",
 }
 
-func countAttackerRoles(l *traffic.Log) int {
-	roles := map[string]bool{}
-	for _, h := range l.Truth.Hosts {
-		if h.Attacker {
-			roles[h.Role] = true
-		}
-	}
-	return len(roles)
-}
-
 // TestDetectionToleratesClockJumps sets the log's clock one day ahead for five minutes, and later one day back for five
 // minutes. Only the offences in those minutes may be affected.
 func TestDetectionToleratesClockJumps(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped: long")
 	}
-	l, err := traffic.New(traffic.Options{Seed: 5, Lines: 20_000})
+
+	log, err := traffic.New(traffic.Options{Seed: 5, Lines: 20_000})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	const timestamp = "2006-01-02T15:04:05.000000-07:00"
-	wrong := 0
-	lines := slices.Clone(l.Lines)
-	for i, s := range lines {
-		at, err := time.Parse(timestamp, s[:len(timestamp)])
+	shifted := 0
+	lines := slices.Clone(log.Lines)
+	for i, line := range lines {
+		at, err := time.Parse(timestamp, line[:len(timestamp)])
 		if err != nil {
 			t.Fatal(err)
 		}
 		switch d := at.Sub(traffic.Start); {
 		case d > 6*time.Hour && d < 6*time.Hour+5*time.Minute:
-			lines[i] = at.Add(24*time.Hour).Format(timestamp) + s[len(timestamp):]
-			wrong++
+			lines[i] = at.Add(24*time.Hour).Format(timestamp) + line[len(timestamp):]
+			shifted++
 		case d > 12*time.Hour && d < 12*time.Hour+5*time.Minute:
-			lines[i] = at.Add(-24*time.Hour).Format(timestamp) + s[len(timestamp):]
-			wrong++
+			lines[i] = at.Add(-24*time.Hour).Format(timestamp) + line[len(timestamp):]
+			shifted++
 		}
 	}
+
 	r := replayLines(t, lines)
-	missed, attackers := 0, 0
-	for _, h := range l.Truth.Hosts {
-		found := false
-		for p, b := range r.blockByPrefix {
-			if p.Overlaps(h.Prefix) {
-				found = true
-				if !h.Attacker {
-					t.Errorf("legitimate host blocked at %s: %s, %s: %s: %s", b.BlockedAt, h.Prefix, h.Role, b.Cause, b.Evidence)
-				}
-			}
-		}
+	var missed, attackers int
+	for _, h := range log.Truth.Hosts {
+		b := overlappingBlock(r, h.Prefix)
 		if h.Attacker {
 			attackers++
-			if !found {
+			if b == nil {
 				missed++
 			}
+		} else if b != nil {
+			t.Errorf("legitimate host %s (%s) blocked at %s for %s", h.Prefix, h.Role, b.BlockedAt, b.Evidence)
 		}
 	}
-	t.Logf("%d lines with a wrong timestamp, %d of %d attackers missed", wrong, missed, attackers)
-	if wrong < 200 || missed > 12 {
-		t.Errorf("%d attackers missed", missed)
+
+	t.Logf("%d lines with a wrong timestamp, %d of %d attackers missed", shifted, missed, attackers)
+	if shifted < 200 {
+		t.Errorf("%d lines have a wrong timestamp, want at least 200", shifted)
+	}
+	if missed > 12 {
+		t.Errorf("%d attackers are not blocked, want at most 12", missed)
 	}
 }
 
 // TestLoadBalancerIsNotBlocked checks that a log with a single client address produces a notice instead of a block.
 func TestLoadBalancerIsNotBlocked(t *testing.T) {
 	for seed := range uint64(3) {
-		r, l := replaySyntheticLog(t, traffic.Options{Seed: seed, Lines: 20_000, Balancer: true})
-		if len(r.blocks) != 0 || len(r.notices) != 1 || !strings.Contains(r.notices[0].Text, "load balancer") || len(l.Truth.Hosts) != 1 {
-			t.Errorf("seed %d: %d blocks, notices %+v", seed, len(r.blocks), r.notices)
+		r, log := replaySyntheticLog(t, traffic.Options{Seed: seed, Lines: 20_000, Balancer: true})
+		if n := len(log.Truth.Hosts); n != 1 {
+			t.Fatalf("seed %d: the log has %d hosts, want only the load balancer", seed, n)
+		}
+
+		if len(r.blocks) != 0 {
+			t.Errorf("seed %d: got %d blocks, want none", seed, len(r.blocks))
+		}
+		if len(r.notices) != 1 || !strings.Contains(r.notices[0].Text, "load balancer") {
+			t.Errorf("seed %d: got the notices %+v, want one about a load balancer", seed, r.notices)
 		}
 	}
 }

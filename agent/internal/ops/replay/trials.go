@@ -40,6 +40,7 @@ func (r *replay) blockOf(e *maillog.Event, at time.Time) *simulatedBlock {
 	if e.Kind == maillog.OutboundDelivery {
 		return nil
 	}
+
 	for _, b := range r.coveringBlocks(e.Source) {
 		if !b.isInForce(at) || !r.blocksService(b.Scope, e.Service()) {
 			continue
@@ -90,6 +91,7 @@ func (r *replay) isInTrial(b *simulatedBlock, e *maillog.Event, at time.Time) bo
 	if !r.cfg.GivesTrials() {
 		return false
 	}
+
 	c := r.clientOf(b, e.Source)
 	if c.trial != nil && at.Before(c.trial.From) { // the log is out of order
 		return false
@@ -103,7 +105,7 @@ func (r *replay) isInTrial(b *simulatedBlock, e *maillog.Event, at time.Time) bo
 		isAdmitted = isAdmitted || r.attempt(b, c, e, at)
 		c.isAdmitted = isAdmitted
 		c.sessionUntil = at.Add(maxSessionTime)
-	case isAdmitted:
+	case isAdmitted: // the trial is still running
 	case isInSession || e.Kind == maillog.Disconnect || e.Kind == maillog.Recipient:
 		isAdmitted = c.isAdmitted && isInSession
 	default: // the server logs no connects
@@ -113,10 +115,13 @@ func (r *replay) isInTrial(b *simulatedBlock, e *maillog.Event, at time.Time) bo
 	if e.Kind == maillog.Disconnect && isInSession {
 		c.sessionUntil = at.Add(queueDelay)
 	}
-	if isAdmitted && c.trial != nil && at.After(c.trial.Until) {
+	if !isAdmitted || c.trial == nil {
+		return false
+	}
+	if at.After(c.trial.Until) {
 		c.trial.Until = at.UTC()
 	}
-	return isAdmitted && c.trial != nil
+	return true
 }
 
 // attempt submits a connection attempt and reports whether it is admitted.
@@ -124,6 +129,7 @@ func (r *replay) attempt(b *simulatedBlock, c *blockedClient, e *maillog.Event, 
 	if at.Before(c.waitsUntil) {
 		return false
 	}
+
 	connection := trials.Connection{Peer: netip.AddrPortFrom(e.Source, 0), Service: e.Service()}
 	r.step(engine.Attempt{Connection: connection, IsOpen: true})
 	answer := r.effects.Trials
@@ -153,14 +159,15 @@ func (r *replay) recordTrialEffects() {
 			}
 		}
 	}
+
 	for _, lift := range r.effects.Lifts {
 		a := lift.Entry.Prefix.Addr()
 		for _, b := range r.blocksInForce(a) {
 			switch {
-			case lift.Err != nil:
+			case lift.Err != nil: // the lift has failed
 			case b.Prefix.Bits() >= lift.Entry.Prefix.Bits():
 				b.Lifted = r.clock.Now.UTC()
-			default:
+			default: // the block of the network remains for its other clients
 				c := r.clientOf(b, a)
 				c.isFreed = true
 				if c.trial != nil {
