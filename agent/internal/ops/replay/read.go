@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"net/netip"
 	"os"
 	"slices"
 	"strings"
@@ -94,23 +93,13 @@ func (r *replay) handleLine(line *oldlogs.Line) bool {
 
 	isOffence := e.IsRejection() || r.cfg.Weights[e.Kind] > 0
 	if isOffence || e.IsFruitlessSession() {
-		r.offenders.add(networkOf(e.Source))
+		r.offenders.add(e.Source)
 		return true
 	}
 
 	canMatter := !r.skipKinds[e.Kind] || e.Fault != maillog.NoFault || e.RevokesDelivery || e.Login != nil
 	// The trials and the DNSBL rejections of an offender are counted by session, so all of its events matter.
-	return canMatter || r.offenders.mayContain(networkOf(e.Source))
-}
-
-// networkOf returns the key of a in an addrFilter that must also find the other clients of a blocked network.
-func networkOf(a netip.Addr) netip.Addr {
-	if a.Is6() {
-		return a // the filter uses its /48
-	}
-	b := a.As4()
-	b[3] = 0
-	return netip.AddrFrom4(b)
+	return canMatter || r.offenders.mayContain(e.Source)
 }
 
 // addNotFoundHint adds a hint about the likely cause to a "file not found" error.

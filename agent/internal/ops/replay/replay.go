@@ -17,6 +17,8 @@ import (
 	"runtime/debug"
 	"time"
 
+	"github.com/gaissmai/bart"
+
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
@@ -75,7 +77,7 @@ type replay struct {
 	readErr    error                  // why logs could not be read to their end
 	eventCount int                    // number of events parsed
 	skipKinds  [maillog.NumKinds]bool // event kinds that matter only for an offender
-	offenders  addrFilter             // networks of the clients with an offence; see networkOf
+	offenders  networkFilter          // networks of the clients with an offence
 
 	// The parsing goroutine writes eventCount, and the scoring goroutine writes the fields below. The padding prevents
 	// false sharing.
@@ -103,17 +105,11 @@ type replay struct {
 	firstEventAt time.Time                 // time of the first event
 	now          time.Time                 // latest event time so far
 
-	blocks          []*simulatedBlock
-	blockByPrefix   map[netip.Prefix]*simulatedBlock
-	exemptSources   map[netip.Prefix]*exemptSource
-	bans            *banIndex  // fail2ban's bans, with --against
-	hasNetworkBlock bool       // whether any block covers a whole network
-	blockFilter     addrFilter // blocked clients; saves a map lookup for most others
-	lastLookup      struct {   // cached result of the last call to coveringBlocks
-		addr   netip.Addr
-		blocks []*simulatedBlock
-	}
-	recentBlock *simulatedBlock
+	blocks        []*simulatedBlock
+	latestBlocks  bart.Table[*simulatedBlock] // the latest block of each prefix
+	recentBlock   *simulatedBlock             // the block that was made or hit last
+	exemptSources map[netip.Prefix]*exemptSource
+	bans          *banIndex // fail2ban's bans, with --against
 
 	// withheldBlocks maps each network whose block was suppressed to the time at which it would have been blocked. Such
 	// blocks are suppressed in the first three days of the logs, which count as a new installation.
@@ -221,7 +217,6 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 		}),
 		weights:        cfg.Weights,
 		table:          block.New(block.Options{Origin: nodeName}),
-		blockByPrefix:  map[netip.Prefix]*simulatedBlock{},
 		exemptSources:  map[netip.Prefix]*exemptSource{},
 		withheldBlocks: map[netip.Prefix]time.Time{},
 		clientUsage:    map[[16]byte]usageCounts{},
