@@ -2,7 +2,6 @@ package replay
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -224,13 +223,12 @@ func (r *replay) printComparison(took time.Duration, current, other *blockSet) e
 	}
 
 	if r.opts.json {
-		encoder := json.NewEncoder(r.stdout)
 		for _, row := range rows {
-			_ = encoder.Encode(row) // Flush reports any write error
+			r.printJSON(row)
 		}
 		summary := r.summarize(took)
 		summary.Comparison = totals
-		_ = encoder.Encode(summary)
+		r.printJSON(summary)
 		return r.stdout.Flush()
 	}
 

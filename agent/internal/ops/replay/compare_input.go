@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"time"
@@ -25,6 +26,8 @@ func replayAgainst(ctx context.Context, cfg *config.Config, name string, o optio
 	if o.printEvents {
 		return usageErrorf("--events and --against cannot be used together")
 	}
+
+	defer debug.SetGCPercent(debug.SetGCPercent(gcPercent))
 	stopExit := exitOnCancel(ctx)
 	defer stopExit()
 

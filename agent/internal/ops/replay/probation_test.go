@@ -298,7 +298,10 @@ func TestJSONHasTrialsAndLift(t *testing.T) {
 		Trials []struct{ From, Until time.Time }
 		Lifted time.Time
 	}
-	text := b.appendJSON(nil)
+	text, err := json.Marshal(b)
+	if err != nil {
+		t.Fatal(err)
+	}
 	if err := json.Unmarshal(text, &got); err != nil || len(got.Trials) != 1 {
 		t.Fatalf("got %s (%v), want one trial", text, err)
 	}

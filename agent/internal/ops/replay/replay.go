@@ -242,7 +242,10 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 // exceeded it.
 const gcPercent = 30
 
+// run replays the logs and prints the report.
 func (r *replay) run(ctx context.Context) error {
+	defer debug.SetGCPercent(debug.SetGCPercent(gcPercent))
+
 	stopExit := exitOnCancel(ctx)
 	took, err := r.processLogs()
 	stopExit()
@@ -265,7 +268,6 @@ func (r *replay) incompleteError() error {
 // processLogs reads and scores all lines, and returns the elapsed time.
 func (r *replay) processLogs() (took time.Duration, err error) {
 	start := time.Now()
-	defer debug.SetGCPercent(debug.SetGCPercent(gcPercent))
 
 	err = r.readLogs()
 	r.sumUsage()

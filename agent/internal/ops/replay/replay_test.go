@@ -298,35 +298,36 @@ func TestDiscardedMessageIsNotCountedAsAccepted(t *testing.T) {
 	}
 }
 
-func TestAppendJSONMatchesEncodingJSON(t *testing.T) {
+// TestBlockKeepsItsJSONFormat checks the names and the order of the fields, on which other programs rely.
+func TestBlockKeepsItsJSONFormat(t *testing.T) {
 	at := time.Date(2026, 3, 2, 10, 0, 0, 123456000, time.UTC)
-	missing := []string{missingPTRLookup, missingMXLookup}
-	for _, after := range []float64{0, 1, 0.000001, 1e-9, 5e-7, 41.123456, 1e6, 86399.999999, 3e9} {
-		for _, evidence := range []string{"", "10 unknown recipients, 0 accepted, in 41 s", "3 failed logins (about 3 names), 0 accepted; on other nodes 20 points, 1 accepted", `a "b" \ <c> & é` + "\x01\x7f\xff"} {
-			b := simulatedBlock{
-				Prefix:               netip.MustParsePrefix("2001:db8::/64"),
-				Cause:                block.Dictionary,
-				Scope:                block.ScopeMX,
-				BlockedAt:            at,
-				FirstOffence:         at.Truncate(time.Second),
-				SecondsToBlock:       after,
-				Until:                at.Add(72 * time.Hour).Truncate(time.Second),
-				Evidence:             evidence,
-				LaterOffences:        3,
-				Rules:                "relay 7x",
-				usageCounts:          usageCounts{5, 2, 4},
-				AcceptedWhileBlocked: 1,
-				LoginsWhileBlocked:   6,
-				MissingLookups:       missing[:len(evidence)%3],
-			}
-			want, err := json.Marshal(b)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if got := b.appendJSON(nil); string(got) != string(want)+"\n" {
-				t.Errorf("got  %swant %s", got, want)
-			}
-		}
+	got, err := json.Marshal(&simulatedBlock{
+		Prefix:               netip.MustParsePrefix("2001:db8::/64"),
+		Cause:                block.Dictionary,
+		Scope:                block.ScopeMX,
+		BlockedAt:            at,
+		FirstOffence:         at.Truncate(time.Second),
+		SecondsToBlock:       0.123456,
+		Until:                at.Add(72 * time.Hour).Truncate(time.Second),
+		Evidence:             "10 unknown recipients",
+		LaterOffences:        3,
+		Rules:                "relay 7x",
+		usageCounts:          usageCounts{Accepted: 5, Authenticated: 2, Logins: 4},
+		AcceptedWhileBlocked: 1,
+		LoginsWhileBlocked:   6,
+		MissingLookups:       []string{missingPTRLookup, missingMXLookup},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	const want = `{"prefix":"2001:db8::/64","cause":"dictionary","scope":"mx","at":"2026-03-02T10:00:00.123456Z",` +
+		`"first":"2026-03-02T10:00:00Z","after_seconds":0.123456,"until":"2026-03-05T10:00:00Z",` +
+		`"evidence":"10 unknown recipients","offences_later":3,"rules":"relay 7x",` +
+		`"accepted":5,"authenticated":2,"logins":4,"accepted_while_blocked":1,"logins_while_blocked":6,` +
+		`"not_asked":["reverse name","MXs of our own domains"]}`
+	if string(got) != want {
+		t.Errorf("the block is encoded as\n%s\nwant\n%s", got, want)
 	}
 }
 

@@ -5,8 +5,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
-	"strconv"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -19,97 +19,41 @@ import (
 
 // This file prints the results of a replay.
 
+// printedEvent is a line of the JSON output with --events.
+type printedEvent struct {
+	File   string     `json:"file,omitempty"` // set only if there are several files
+	Line   int        `json:"line"`
+	Source netip.Addr `json:"source"`
+	Event  string     `json:"event"`
+	Count  int        `json:"count,omitempty"` // set only if it is more than 1
+}
+
 // printEvent writes an event as a JSON object or as a line of text.
 func (r *replay) printEvent(line *oldlogs.Line) {
 	e := line.Event
-	b := r.stdout.AvailableBuffer()
-	if r.opts.json {
-		b = append(b, '{')
-		if len(r.opts.files) > 1 {
-			name, _ := json.Marshal(line.File)
-			b = append(append(append(b, `"file":`...), name...), ',')
+	hasSeveralFiles := len(r.opts.files) > 1
+
+	if !r.opts.json {
+		if hasSeveralFiles {
+			fmt.Fprintf(r.stdout, "%q ", line.File)
 		}
-		b = strconv.AppendInt(append(b, `"line":`...), int64(line.Number), 10)
-		b = append(e.Source.AppendTo(append(b, `,"source":"`...)), `","event":"`...)
-		b = append(append(b, e.Kind.String()...), '"')
-		if e.Count > 1 {
-			b = strconv.AppendInt(append(b, `,"count":`...), int64(e.Count), 10)
-		}
-		b = append(b, "}\n"...)
-	} else {
-		if len(r.opts.files) > 1 {
-			b = append(strconv.AppendQuote(b, line.File), ' ')
-		}
-		b = fmt.Appendf(b, "%d %s %s %d\n", line.Number, e.Source, e.Kind, e.Count)
+		fmt.Fprintf(r.stdout, "%d %s %s %d\n", line.Number, e.Source, e.Kind, e.Count)
+		return
 	}
-	_, _ = r.stdout.Write(b) // Flush reports any write error
+
+	printed := printedEvent{Line: line.Number, Source: e.Source, Event: e.Kind.String()}
+	if hasSeveralFiles {
+		printed.File = line.File
+	}
+	if e.Count > 1 {
+		printed.Count = e.Count
+	}
+	r.printJSON(printed)
 }
 
-// appendJSON appends the block as json.Encoder would encode it. The encoder takes five times as long, and an attack
-// produces many blocks.
-func (b *simulatedBlock) appendJSON(to []byte) []byte {
-	to = append(b.Prefix.AppendTo(append(to, `{"prefix":"`...)), `","cause":"`...)
-	to = append(append(append(to, b.Cause.String()...), `","scope":"`...), b.Scope.String()...)
-	for _, f := range [...]struct {
-		key string
-		at  time.Time
-	}{{`","at":"`, b.BlockedAt}, {`","first":"`, b.FirstOffence}} {
-		to = f.at.AppendFormat(append(to, f.key...), time.RFC3339Nano)
-	}
-	to = append(to, `","after_seconds":`...)
-	if b.SecondsToBlock == 0 || b.SecondsToBlock >= 1e-6 {
-		to = strconv.AppendFloat(to, b.SecondsToBlock, 'f', -1, 64)
-	} else {
-		after, _ := json.Marshal(b.SecondsToBlock)
-		to = append(to, after...)
-	}
-	to = b.Until.AppendFormat(append(to, `,"until":"`...), time.RFC3339Nano)
-	to = append(to, `","evidence":`...)
-	if isPlainJSON(b.Evidence) {
-		to = append(append(append(to, '"'), b.Evidence...), '"')
-	} else {
-		evidence, _ := json.Marshal(b.Evidence)
-		to = append(to, evidence...)
-	}
-	to = strconv.AppendInt(append(to, `,"offences_later":`...), int64(b.LaterOffences), 10)
-	if b.Rules != "" {
-		to = append(append(append(to, `,"rules":"`...), b.Rules...), '"')
-	}
-	to = strconv.AppendInt(append(to, `,"accepted":`...), int64(b.Accepted), 10)
-	to = strconv.AppendInt(append(to, `,"authenticated":`...), int64(b.Authenticated), 10)
-	to = strconv.AppendInt(append(to, `,"logins":`...), int64(b.Logins), 10)
-	to = strconv.AppendInt(append(to, `,"accepted_while_blocked":`...), int64(b.AcceptedWhileBlocked), 10)
-	to = strconv.AppendInt(append(to, `,"logins_while_blocked":`...), int64(b.LoginsWhileBlocked), 10)
-	for i, u := range b.MissingLookups {
-		if i == 0 {
-			to = append(to, `,"not_asked":[`...)
-		} else {
-			to = append(to, ',')
-		}
-		to = append(append(append(to, '"'), u...), '"')
-	}
-	if len(b.MissingLookups) > 0 {
-		to = append(to, ']')
-	}
-	if len(b.Trials) > 0 {
-		trials, _ := json.Marshal(b.Trials)
-		to = append(append(to, `,"trials":`...), trials...)
-	}
-	if !b.Lifted.IsZero() {
-		to = append(b.Lifted.AppendFormat(append(to, `,"lifted":"`...), time.RFC3339Nano), '"')
-	}
-	return append(to, "}\n"...)
-}
-
-// isPlainJSON reports whether s needs no escaping in JSON.
-func isPlainJSON(s string) bool {
-	for _, c := range []byte(s) {
-		switch {
-		case c < ' ', c > '~', c == '"', c == '\\', c == '<', c == '>', c == '&':
-			return false
-		}
-	}
-	return true
+// printJSON writes v as one line of JSON.
+func (r *replay) printJSON(v any) {
+	_ = json.NewEncoder(r.stdout).Encode(v) // Flush reports any write error
 }
 
 // summarize sorts the blocks and the exempt sources, and returns the summary.
@@ -161,9 +105,9 @@ func (r *replay) printReport(took time.Duration) {
 	s := r.summarize(took)
 	if r.opts.json {
 		for _, b := range r.blocks {
-			_, _ = r.stdout.Write(b.appendJSON(r.stdout.AvailableBuffer())) // Flush reports any write error
+			r.printJSON(b)
 		}
-		_ = json.NewEncoder(r.stdout).Encode(s)
+		r.printJSON(s)
 		return
 	}
 	if len(r.blocks) > 0 {
