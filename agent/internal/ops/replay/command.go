@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/urfave/cli/v2"
+	"golang.org/x/term"
 
 	"github.com/mxshield/mxshield/agent/cmdline"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
@@ -128,6 +129,7 @@ func usageErrorf(format string, args ...any) error {
 func runCommand(c *cli.Context, o options, stdout, stderr io.Writer) error {
 	ctx := c.Context
 	o.startTime = time.Now()
+	o.termWidth = terminalWidth(stderr)
 	if err := o.parseFlags(c); err != nil {
 		return err
 	}
@@ -159,6 +161,20 @@ func runCommand(c *cli.Context, o options, stdout, stderr io.Writer) error {
 		return replayAgainst(ctx, cfg, configName(configPath), o, stdout, stderr)
 	}
 	return newReplay(cfg, o, os.Stdin, stdout, stderr).run(ctx)
+}
+
+// terminalWidth returns the width of the terminal on standard output, or 0 if that is a file or pipe. The command's
+// stdout is a filter for control characters and cannot be measured. It leads to the standard output of the process,
+// unless the caller has replaced the streams, as stderr shows.
+func terminalWidth(stderr io.Writer) int {
+	if stderr != os.Stderr {
+		return 0
+	}
+	width, _, err := term.GetSize(int(os.Stdout.Fd()))
+	if err != nil {
+		return 0
+	}
+	return width
 }
 
 // exitOnCancel makes the process exit when ctx is canceled, unless stopExit has been called. A replay changes nothing,

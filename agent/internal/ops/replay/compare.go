@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"text/tabwriter"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
@@ -233,7 +232,7 @@ func (r *replay) printComparison(took time.Duration, current, other *blockSet) e
 	}
 
 	r.printComparisonTable(rows, totals)
-	fmt.Fprintf(r.stdout, "Clients blocked only by %s: %s; only by %s: %s; by both: %s\n",
+	r.printLinef("Clients blocked only by %s: %s; only by %s: %s; by both: %s",
 		totals.CurrentName, totals.OnlyCurrent, totals.OtherName, totals.OnlyOther, totals.Both)
 	if r.bans != nil {
 		r.printConclusion(current.name)
@@ -244,21 +243,20 @@ func (r *replay) printComparison(took time.Duration, current, other *blockSet) e
 // printComparisonTable prints the sources that are in only one of the two compared block sets. It also prints sources
 // that are in both, if mail from them was accepted.
 func (r *replay) printComparisonTable(rows []*comparisonRow, totals *comparisonSummary) {
-	rows = slices.DeleteFunc(slices.Clone(rows), func(row *comparisonRow) bool {
-		return row.BlockedBy == blockedByBoth && row.Accepted == 0
-	})
-	if len(rows) == 0 {
-		return
+	t := table{
+		headings: []string{"CLIENT", "ACCEPTED", "WHILE BLOCKED", "BLOCKED BY", "REASON"},
+		foldable: []string{"REASON", "BLOCKED BY", "WHILE BLOCKED"},
 	}
 
-	w := tabwriter.NewWriter(r.stdout, 0, 0, 2, ' ', 0)
-	defer w.Flush()
-	fmt.Fprintln(w, "CLIENT\tACCEPTED\tWHILE BLOCKED\tBLOCKED BY\tREASON")
 	for _, row := range rows {
+		if row.BlockedBy == blockedByBoth && row.Accepted == 0 {
+			continue
+		}
 		whileBlocked := max(row.AcceptedDuringCurrentBlock, row.AcceptedDuringOtherBlock)
 		by, reason := row.describe(totals.CurrentName, totals.OtherName)
-		fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%s\n", control.ShortPrefix(row.Source), row.Accepted, whileBlocked, by, reason)
+		t.addRow(control.ShortPrefix(row.Source), row.Accepted, whileBlocked, by, reason)
 	}
+	t.print(r.stdout, r.opts.termWidth)
 }
 
 // describe returns the columns BLOCKED BY and REASON, given the names of the two sides.

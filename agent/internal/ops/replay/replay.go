@@ -53,6 +53,7 @@ type options struct {
 	discoveryErrors []error                                  // reasons why discovery has omitted logs
 
 	startTime  time.Time         // start time of the command; zero means now
+	termWidth  int               // width of the terminal on standard output; 0 for a file or pipe
 	mailServer mtaconf.Locator   // where to read the mail server's settings
 	myNetworks []netip.Prefix    // Postfix's mynetworks
 	resolver   *resolve.Resolver // nil disables DNS lookups

@@ -8,7 +8,6 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"text/tabwriter"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -101,6 +100,7 @@ func (r *replay) summarize(took time.Duration) *replaySummary {
 	return s
 }
 
+// printReport prints the blocks, the exemptions and the totals.
 func (r *replay) printReport(took time.Duration) {
 	s := r.summarize(took)
 	if r.opts.json {
@@ -110,25 +110,46 @@ func (r *replay) printReport(took time.Duration) {
 		r.printJSON(s)
 		return
 	}
-	if len(r.blocks) > 0 {
-		w := tabwriter.NewWriter(r.stdout, 0, 0, 2, ' ', 0)
-		fmt.Fprintln(w, "TIME\tPREFIX\tCAUSE\tPORTS\tBLOCKED AFTER\tLINES SAVED\tACCEPTED\tLOGINS\tEVIDENCE")
-		for _, b := range r.blocks {
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%d\t%d\t%s%s%s\n", formatLocalTime(b.BlockedAt), control.ShortPrefix(b.Prefix), b.Cause, r.blockedPorts(b.Scope),
-				hint.Duration(time.Duration(b.SecondsToBlock*float64(time.Second)).Round(time.Second)), b.LaterOffences, b.Accepted, b.Logins, b.Evidence, b.rulesSuffix(), b.liftedSuffix()+b.missingLookupsSuffix())
-		}
-		w.Flush()
-	}
+
+	r.printBlocks()
 	r.printExemptions(s)
 	if len(r.blocks) > 0 || len(s.Exempt) > 0 {
 		fmt.Fprintln(r.stdout)
 	}
-	fmt.Fprintf(r.stdout, "Read %s in %.1f s (%.0f lines/s): %s, %s, %s\n",
-		hint.Count(s.Lines, "line", "lines"), s.Seconds, s.LinesPerSecond, hint.Count(s.Events, "event", "events"),
-		hint.Count(s.Logins, "successful login", "successful logins"), hint.Count(s.Authenticated, "authenticated message", "authenticated messages"))
-	fmt.Fprintf(r.stdout, "Result: %s (%d with accepted mail, %d with logins), %s\n",
-		hint.Count(s.Blocks, "block", "blocks"), s.BlocksWithMail, s.BlocksWithLogins, hint.Count(s.ExemptCount, "exempt client", "exempt clients"))
+
+	r.printLinef("Read %s in %.1f s (%.0f lines/s): %s, %s, %s",
+		hint.Count(s.Lines, "line", "lines"), s.Seconds, s.LinesPerSecond,
+		hint.Count(s.Events, "event", "events"),
+		hint.Count(s.Logins, "successful login", "successful logins"),
+		hint.Count(s.Authenticated, "authenticated message", "authenticated messages"))
+	r.printLinef("Result: %s (%d with accepted mail, %d with logins), %s",
+		hint.Count(s.Blocks, "block", "blocks"), s.BlocksWithMail, s.BlocksWithLogins,
+		hint.Count(s.ExemptCount, "exempt client", "exempt clients"))
 	r.printConclusion("mxshield")
+}
+
+// printLinef prints a line. If the terminal is too narrow for it, it continues on indented lines.
+func (r *replay) printLinef(format string, args ...any) {
+	text := fmt.Sprintf(format, args...)
+	fmt.Fprintln(r.stdout, wrap(text, foldIndent, r.opts.termWidth))
+}
+
+// printBlocks prints the table of blocks. ACCEPTED and LOGINS are folded last, because they reveal false positives.
+func (r *replay) printBlocks() {
+	t := table{
+		headings: []string{
+			"TIME", "PREFIX", "CAUSE", "PORTS", "BLOCKED AFTER", "LINES SAVED", "ACCEPTED", "LOGINS", "EVIDENCE",
+		},
+		foldable: []string{"EVIDENCE", "LINES SAVED", "BLOCKED AFTER", "PORTS", "CAUSE", "LOGINS", "ACCEPTED"},
+	}
+
+	for _, b := range r.blocks {
+		timeToBlock := time.Duration(b.SecondsToBlock * float64(time.Second)).Round(time.Second)
+		evidence := b.Evidence + b.rulesSuffix() + b.liftedSuffix() + b.missingLookupsSuffix()
+		t.addRow(formatLocalTime(b.BlockedAt), control.ShortPrefix(b.Prefix), b.Cause, r.blockedPorts(b.Scope),
+			hint.Duration(timeToBlock), b.LaterOffences, b.Accepted, b.Logins, evidence)
+	}
+	t.print(r.stdout, r.opts.termWidth)
 }
 
 // blockedPorts returns the PORTS column for a block: the MX ports, such as "25", or "all".
@@ -141,8 +162,8 @@ func (r *replay) blockedPorts(scope block.Scope) string {
 
 // printConclusion ends the output with a plain-language summary for the operator.
 func (r *replay) printConclusion(subject string) {
-	if words := r.conclusion(subject); words != "" {
-		fmt.Fprintf(r.stdout, "\n%s\n", words)
+	if text := r.conclusion(subject); text != "" {
+		fmt.Fprintf(r.stdout, "\n%s\n", wrap(text, "", r.opts.termWidth))
 	}
 }
 
@@ -180,11 +201,12 @@ func (b *simulatedBlock) missingLookupsSuffix() string {
 // site's mail is omitted if that source is already printed as exempt.
 func (r *replay) printExemptions(s *replaySummary) {
 	for _, exempt := range s.Exempt {
-		fmt.Fprintf(r.stdout, "exempt: %s %s: %s (%s: %s)\n", formatLocalTime(exempt.ExemptedAt), control.ShortPrefix(exempt.Source), exempt.Rule, control.DescribeCause(exempt.Cause), exempt.Evidence)
+		r.printLinef("exempt: %s %s: %s (%s: %s)", formatLocalTime(exempt.ExemptedAt), control.ShortPrefix(exempt.Source),
+			exempt.Rule, control.DescribeCause(exempt.Cause), exempt.Evidence)
 	}
 	for _, notice := range s.Notices {
 		if r.exemptSources[notice.ExemptSource] == nil {
-			fmt.Fprintf(r.stdout, "note: %s: %s\n", formatLocalTime(notice.Since), notice.Text)
+			r.printLinef("note: %s: %s", formatLocalTime(notice.Since), notice.Text)
 		}
 	}
 }
