@@ -2,6 +2,7 @@ package feeds
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -26,24 +27,29 @@ func (w *feedWorker) submitList(r *sourceRecord, list *block.FeedList, now time.
 	if old, ok := w.activeList(); ok && w.LAPI == "" { // CrowdSec decisions may legitimately all expire at once
 		previous = computeListStats(&old.List, &Impact{KnownSenders: old.Known})
 	}
+
 	r.LastAssessed = now
-	t := w.feeds.opts.Table.Assess(&list.List)
-	current := computeListStats(&list.List, &t)
-	why := approvalReason(current, &t, previous, r.ApprovedStats)
-	if why == "" {
-		w.activateList(r, list, &t, now)
+	impact := w.feeds.opts.Table.Assess(&list.List)
+	current := computeListStats(&list.List, &impact)
+	reason := approvalReason(current, &impact, previous, r.ApprovedStats)
+	if reason == "" {
+		w.activateList(r, list, &impact, now)
 		return
 	}
+
 	since := now
 	if r.Pending != nil {
 		since = r.Pending.Since
 	} else {
-		w.feeds.opts.Log.Warn("feed update held for approval", "feed", w.Name, "why", why)
+		w.feeds.opts.Log.Warn("feed update held for approval", "feed", w.Name, "why", reason)
 	}
-	r.LastError = ""
-	r.FailingSince = time.Time{}
-	r.Failures = 0
-	r.Pending = &PendingList{Since: since, Reason: why, Senders: firstPrefixes(&t.KnownSenders, 10), listStats: current}
+	r.clearFailure()
+	r.Pending = &PendingList{
+		Since:     since,
+		Reason:    reason,
+		Senders:   firstPrefixes(&impact.KnownSenders, 10),
+		listStats: current,
+	}
 	w.pendingList = list
 }
 
@@ -51,25 +57,26 @@ func (w *feedWorker) submitList(r *sourceRecord, list *block.FeedList, now time.
 // list with the known senders again.
 func (w *feedWorker) confirmUnchanged(r *sourceRecord, now time.Time) {
 	if r.Pending != nil && w.pendingList != nil {
-		r.LastError = ""
-		r.FailingSince = time.Time{}
-		r.Failures = 0
+		r.clearFailure()
 		if now.Sub(r.LastAssessed).Abs() >= pendingRecheckInterval {
 			w.submitList(r, w.pendingList, now)
 		}
 		return
 	}
-	l, ok := w.activeList()
+
+	active, ok := w.activeList()
 	if !ok {
 		r.recordFailure(now, "the server returned 304 Not Modified, but there is no local copy of the list")
-		r.ETag = ""
-		r.LastModified = ""
+		r.clearValidators()
 		return
 	}
+
 	r.recordSuccess(now)
-	if now.Sub(r.LastActivated).Abs() >= activeRecheckInterval || l.Until.Sub(now) < w.listTTL()/2 {
-		t := w.feeds.opts.Table.Assess(&l.List)
-		w.activateList(r, &l, &t, now)
+	isRecheckDue := now.Sub(r.LastActivated).Abs() >= activeRecheckInterval
+	isRenewalDue := active.Until.Sub(now) < w.listTTL()/2
+	if isRecheckDue || isRenewalDue {
+		impact := w.feeds.opts.Table.Assess(&active.List)
+		w.activateList(r, &active, &impact, now)
 	}
 }
 
@@ -90,71 +97,85 @@ func (w *feedWorker) expiry(now time.Time, lifetime time.Duration) time.Time {
 }
 
 // activateList puts a list into the block table, so that it is enforced, and updates the feed's record r.
-func (w *feedWorker) activateList(r *sourceRecord, list *block.FeedList, t *Impact, now time.Time) {
-	l := block.FeedList{
+func (w *feedWorker) activateList(r *sourceRecord, list *block.FeedList, impact *Impact, now time.Time) {
+	active := block.FeedList{
 		Name:     w.Name,
 		Source:   w.SourceHash(),
 		Reason:   w.Location(),
 		List:     list.List,
 		Expiries: list.Expiries,
-		Known:    t.KnownSenders,
+		Known:    impact.KnownSenders,
 		Until:    w.expiry(now, w.listTTL()),
 	}
 	if w.LAPI != "" {
 		if old, _ := w.activeList(); old.Until.Sub(now) > lapiListTTL*3/4 {
 			// Keep the old expiry. A new one would rewrite all prefixes in the kernel at every poll, which is every ten
 			// seconds.
-			l.Until = old.Until
+			active.Until = old.Until
 		}
 	}
-	stored, err := w.feeds.opts.Table.Put(l)
-	// If the list was not activated or not saved, clear the HTTP cache validators so that it is downloaded again.
+
+	stored, err := w.feeds.opts.Table.Put(active)
+	// If the list was not activated or not saved, it must be downloaded again.
 	if err != nil || !stored {
-		r.ETag = ""
-		r.LastModified = ""
+		r.clearValidators()
 	}
 	if err != nil {
 		r.recordFailure(now, shortError(err))
 		return
 	}
+
 	r.recordSuccess(now)
 	r.LastActivated = now
 	r.Pending = nil
 	w.pendingList = nil
 	// Reset the prefix count that an operator approved, so that the next list's size is compared with this list's.
 	r.ApprovedStats.Prefixes = 0
+
 	if w.LAPI == "" {
-		w.feeds.opts.Log.Info("feed activated", "feed", w.Name, "prefixes", l.List.Len(), "known_senders", t.KnownSenders.Len())
+		w.feeds.opts.Log.Info("feed activated", "feed", w.Name,
+			"prefixes", active.List.Len(), "known_senders", impact.KnownSenders.Len())
 	}
 }
 
 // Accept approves and activates the named feed's pending list. If that list is no longer in memory, Accept returns the
 // time of the next download. The downloaded list is then activated, unless it is more suspicious than the approved one.
 func (f *Feeds) Accept(name string, now time.Time) (next time.Time, err error) {
-	for _, w := range f.currentWorkers() {
-		if w.Name != name {
-			continue
-		}
-		failed := w.updateRecord(func(r *sourceRecord) {
-			if r.Pending == nil {
-				err = hint.New("run `mxshieldctl feed list` to see its status", "feed %s has no update awaiting approval", name)
-				return
-			}
-			r.ApprovedStats = r.Pending.listStats
-			if w.pendingList != nil {
-				w.submitList(r, w.pendingList, now)
-				return
-			}
-			next = w.nextFetchLocked(r, now)
-			r.NextRequest = next
-			r.Pending = nil
-			r.ETag = ""
-			r.LastModified = ""
-		})
-		if err == nil && failed != nil {
-			err = fmt.Errorf("the update was approved, but the approval could not be saved and may be lost on restart: %w", failed)
-		}
-		return next, err
+	workers := f.currentWorkers()
+	i := slices.IndexFunc(workers, func(w *feedWorker) bool { return w.Name == name })
+	if i < 0 {
+		return next, hint.New("run `mxshieldctl feed list` to see all feeds", "no feed %q in the config", name)
 	}
-	return next, hint.New("run `mxshieldctl feed list` to see all feeds", "no feed %q in the config", name)
+	w := workers[i]
+
+	wasPending := false
+	saveErr := w.updateRecord(func(r *sourceRecord) {
+		wasPending = r.Pending != nil
+		if wasPending {
+			next = w.approve(r, now)
+		}
+	})
+	if !wasPending {
+		return next, hint.New("run `mxshieldctl feed list` to see its status",
+			"feed %s has no update awaiting approval", name)
+	}
+	if saveErr != nil {
+		return next, fmt.Errorf("the update was approved, but the approval could not be saved "+
+			"and may be lost on restart: %w", saveErr)
+	}
+	return next, nil
+}
+
+// approve does the work of Accept, and must be called within updateRecord.
+func (w *feedWorker) approve(r *sourceRecord, now time.Time) (next time.Time) {
+	r.ApprovedStats = r.Pending.listStats
+	if w.pendingList != nil {
+		w.submitList(r, w.pendingList, now)
+		return time.Time{}
+	}
+
+	r.NextRequest = w.nextFetchLocked(r, now)
+	r.Pending = nil
+	r.clearValidators()
+	return r.NextRequest
 }

@@ -16,52 +16,79 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// writeSettledList writes a list file that is old enough to be read at once, and returns its path.
+func writeSettledList(t *testing.T, text string) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "bad.txt")
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Chtimes(path, time.Time{}, time.Now().Add(-time.Hour)); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+func parsePrefixes(t *testing.T, texts ...string) (list block.Prefixes) {
+	t.Helper()
+	for _, text := range texts {
+		if err := list.Add(netip.MustParsePrefix(text)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return list
+}
+
+// wantDrops checks whether the agent drops the packets of each address.
+func wantDrops(t *testing.T, agent *agenttest.Agent, want bool, addrs ...string) {
+	t.Helper()
+	for _, addr := range addrs {
+		if got := agent.Drops(addr); got != want {
+			t.Errorf("%s is blocked: %t, want %t", addr, got, want)
+		}
+	}
+}
+
 // A feed in the config applies until it is removed from the config, and commands cannot change it. Feeds that were
 // added manually are not affected.
 func TestFeedIsAddedAndRemovedWithConfig(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
-	now := time.Now()
-	const sender = "198.18.0.7"
-	agent.ScoreDeliveries(sender, 10, now)
-	path := filepath.Join(t.TempDir(), "bad.txt")
-	if err := os.WriteFile(path, []byte("198.18.0.0/24\n10.0.0.0/8\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Chtimes(path, now, now.Add(-time.Hour)); err != nil {
-		t.Fatal(err)
-	}
-	var mine block.Prefixes
-	if err := mine.Add(netip.MustParsePrefix("198.18.9.0/24")); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := agent.Server.SetFeed("ann", control.FeedRequest{Name: "mine"}, mine); err != nil {
+	const sender, listed, listedManually = "198.18.0.7", "198.18.0.8", "198.18.9.1"
+	agent.ScoreDeliveries(sender, 10, time.Now())
+	path := writeSettledList(t, "198.18.0.0/24\n10.0.0.0/8\n")
+	manual := parsePrefixes(t, "198.18.9.0/24")
+	if _, err := agent.Server.SetFeed("ann", control.FeedRequest{Name: "mine"}, manual); err != nil {
 		t.Fatal(err)
 	}
 	stop := agenttest.Go(t, agent.Feeds.Run)
 
-	list := []feeds.Feed{{Name: "bad", File: path}}
-	agent.Feeds.Fetcher.Configure(list)
-	wait := func(want bool) {
-		t.Helper()
-		for end := time.Now().Add(time.Minute); agent.Drops("198.18.0.8") != want; time.Sleep(time.Millisecond) {
-			if time.Now().After(end) {
-				t.Fatalf("blocked: %t; %+v", !want, agent.Server.Feeds())
-			}
-		}
-	}
-	wait(true)
-	if agent.Drops(sender) || !agent.Drops("198.18.9.1") {
-		t.Error("a known sender is blocked, or the manual feed was removed")
-	}
-	var s control.Status
+	// The feed is added to the config.
+	agent.Feeds.Fetcher.Configure([]feeds.Feed{{Name: "bad", File: path}})
+	agenttest.Eventually(t, "the feed is enforced", func() bool { return agent.Drops(listed) })
+	wantDrops(t, agent, false, sender)
+	wantDrops(t, agent, true, listedManually)
+
+	var status control.Status
 	warnings := map[string]string{}
-	agent.Feeds.Status(&s, warnings)
-	if len(warnings) > 0 || len(s.Feeds) != 2 || s.Feeds[0].From != path || len(s.Feeds[0].Senders) != 1 || s.Feeds[1].From != "" {
-		t.Errorf("%+v, %v", s.Feeds, warnings)
+	agent.Feeds.Status(&status, warnings)
+	if len(warnings) > 0 {
+		t.Errorf("got the warnings %v, want none", warnings)
 	}
-	if _, err := agent.Server.SetFeed("ann", control.FeedRequest{Name: "bad"}, mine); err == nil || !strings.Contains(err.Error(), "is defined in the config") {
-		t.Errorf("SetFeed: %v", err)
+	if len(status.Feeds) != 2 {
+		t.Fatalf("the status has the feeds %+v, want two", status.Feeds)
+	}
+	if got := status.Feeds[0]; got.From != path || len(got.Senders) != 1 {
+		t.Errorf("the configured feed is %+v, want it from %s with one known sender", got, path)
+	}
+	if got := status.Feeds[1].From; got != "" {
+		t.Errorf("the manual feed is from %q, want no source", got)
+	}
+
+	// Commands cannot change it.
+	_, err := agent.Server.SetFeed("ann", control.FeedRequest{Name: "bad"}, manual)
+	if err == nil || !strings.Contains(err.Error(), "is defined in the config") {
+		t.Errorf("SetFeed returned %v, want an error that the feed is defined in the config", err)
 	}
 	if err := agent.Server.RemoveFeed("ann", "bad"); err == nil {
 		t.Error("RemoveFeed removed a feed that is in the config")
@@ -69,12 +96,15 @@ func TestFeedIsAddedAndRemovedWithConfig(t *testing.T) {
 	if _, err := agent.Server.AcceptFeed("ann", "bad"); err == nil {
 		t.Error("AcceptFeed succeeded without a pending list")
 	}
+
+	// The feed is removed from the config.
 	agent.Feeds.Fetcher.Configure(nil)
-	wait(false)
+	agenttest.Eventually(t, "the feed is no longer enforced", func() bool { return !agent.Drops(listed) })
 	stop() // waits until the file is removed
-	if _, err := os.Stat(agent.Feeds.Path("bad")); !os.IsNotExist(err) || !agent.Drops("198.18.9.1") {
-		t.Errorf("the feed file still exists, or the manual feed was removed: %v", err)
+	if _, err := os.Stat(agent.Feeds.Path("bad")); !os.IsNotExist(err) {
+		t.Errorf("looking for the file of the removed feed returned %v, want no such file", err)
 	}
+	wantDrops(t, agent, true, listedManually)
 }
 
 // A feed does not block the hosts of an allowlisted provider. A feed that covers one of the provider's networks needs
@@ -82,34 +112,32 @@ func TestFeedIsAddedAndRemovedWithConfig(t *testing.T) {
 func TestFeedDoesNotBlockAllowlistedProvider(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
-	if err := agent.Table.SetNever([]block.Never{
+	providers := []block.Never{
 		{Prefix: netip.MustParsePrefix("198.18.4.0/22"), Rule: "spf:google.com", Sender: true},
 		// This entry was verified by forward-confirmed reverse DNS.
 		{Prefix: netip.MustParsePrefix("198.18.9.9/32"), Rule: "domain:yahoo.com", Sender: true},
-	}, time.Now()); err != nil {
+	}
+	if err := agent.Table.SetNever(providers, time.Now()); err != nil {
 		t.Fatal(err)
 	}
-	for list, want := range map[string]string{"198.18.4.1 198.18.5.0/24 198.18.9.0/24": "", "198.18.0.0/16": "spf:google.com"} {
-		var p block.Prefixes
-		for word := range strings.FieldsSeq(list) {
-			if !strings.Contains(word, "/") {
-				word += "/32"
-			}
-			if err := p.Add(netip.MustParsePrefix(word)); err != nil {
-				t.Fatal(err)
-			}
+
+	for _, tt := range []struct {
+		list     []string
+		wantRule string
+	}{
+		{[]string{"198.18.4.1/32", "198.18.5.0/24", "198.18.9.0/24"}, ""},
+		{[]string{"198.18.0.0/16"}, "spf:google.com"},
+	} {
+		list := parsePrefixes(t, tt.list...)
+		if got := agent.Feeds.Assess(&list).AllowRule; got != tt.wantRule {
+			t.Errorf("Assess(%s).AllowRule = %q, want %q", tt.list, got, tt.wantRule)
 		}
-		if trial := agent.Feeds.Assess(&p); trial.AllowRule != want {
-			t.Errorf("%s: %q", list, trial.AllowRule)
-		}
-		if _, err := agent.Feeds.Put(block.FeedList{Name: "bad", Source: "x", List: p}); err != nil {
+
+		if _, err := agent.Feeds.Put(block.FeedList{Name: "bad", Source: "x", List: list}); err != nil {
 			t.Fatal(err)
 		}
-		for a, drop := range map[string]bool{"198.18.4.1/32": false, "198.18.5.1/32": false, "198.18.9.9/32": false, "198.18.9.8/32": true} {
-			if got := agent.Table.Decide(netip.MustParsePrefix(a), time.Now()).Drop; got != drop {
-				t.Errorf("%s: %s blocked: %t", list, a, got)
-			}
-		}
+		wantDrops(t, agent, false, "198.18.4.1", "198.18.5.1", "198.18.9.9")
+		wantDrops(t, agent, true, "198.18.9.8")
 	}
 }
 
@@ -128,30 +156,31 @@ func TestFeedWithKnownSendersNeedsApproval(t *testing.T) {
 		}
 		agent.History.Observe(&e, now, now, new(score.Verdict))
 	}
-	path := filepath.Join(t.TempDir(), "bad.txt")
-	if err := os.WriteFile(path, []byte("198.18.0.0/24\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Chtimes(path, now, now.Add(-time.Hour)); err != nil {
-		t.Fatal(err)
-	}
+
+	path := writeSettledList(t, "198.18.0.0/24\n")
 	agent.Feeds.Fetcher.Configure([]feeds.Feed{{Name: "bad", File: path}})
 	agenttest.Go(t, agent.Feeds.Run)
-	for end := time.Now().Add(time.Minute); len(agent.Server.Feeds()) == 0 || agent.Server.Feeds()[0].Waiting == nil; time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("no list is pending: %+v", agent.Server.Feeds())
-		}
-	}
+	agenttest.Eventually(t, "the list awaits approval", func() bool {
+		list := agent.Server.Feeds()
+		return len(list) > 0 && list[0].Waiting != nil
+	})
+
 	warnings := map[string]string{}
 	agent.Feeds.Status(new(control.Status), warnings)
-	if w := warnings["feed bad"]; !strings.Contains(w, "4 of the 4 senders") || !strings.Contains(w, "198.18.0.3") || !strings.Contains(w, "the feed blocks nothing until then") {
-		t.Errorf("%q", w)
+	for _, want := range []string{"4 of the 4 senders", "198.18.0.3", "the feed blocks nothing until then"} {
+		if got := warnings["feed bad"]; !strings.Contains(got, want) {
+			t.Errorf("the warning is %q, want it to contain %q", got, want)
+		}
 	}
-	if agent.Drops("198.18.0.9") {
-		t.Error("the feed applies before approval")
+	wantDrops(t, agent, false, "198.18.0.9")
+
+	done, err := agent.Server.AcceptFeed("ann", "bad")
+	if err != nil {
+		t.Fatalf("AcceptFeed: %v", err)
 	}
-	answer, err := agent.Server.AcceptFeed("ann", "bad")
-	if err != nil || !strings.HasSuffix(answer.Words, "4 clients with mail credit on the list will not be blocked") || !agent.Drops("198.18.0.9") || agent.Drops("198.18.0.3") {
-		t.Errorf("%+v, %v", answer, err)
+	if want := "4 clients with mail credit on the list will not be blocked"; !strings.HasSuffix(done.Words, want) {
+		t.Errorf("AcceptFeed() = %q, want it to end with %q", done.Words, want)
 	}
+	wantDrops(t, agent, true, "198.18.0.9")
+	wantDrops(t, agent, false, "198.18.0.3")
 }

@@ -12,21 +12,24 @@ import (
 const checkTimeout = 10 * time.Second
 
 // Check verifies that a feed is available without downloading its list. It reads a file feed, connects to the server of
-// a URL feed, or verifies the API key of a CrowdSec feed. The agent argument is sent as the User-Agent header.
-func Check(ctx context.Context, f Feed, agent string) error {
+// a URL feed, or verifies the API key of a CrowdSec feed.
+func Check(ctx context.Context, f Feed, userAgent string) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
+
 	if f.File != "" {
 		_, err := readFile(f.File)
 		return err
 	}
+
 	if f.LAPI != "" {
 		key, err := readAPIKey(f)
 		if err != nil {
 			return err
 		}
-		return newLAPI(f.LAPI, key, agent).checkKey(ctx)
+		return newLAPI(f.LAPI, key, userAgent).checkKey(ctx)
 	}
+
 	u, err := url.Parse(f.URL)
 	if err != nil {
 		return err // unreachable: config validation rejects invalid URLs

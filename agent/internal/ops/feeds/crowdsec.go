@@ -23,14 +23,15 @@ const (
 	pollRetryInterval = 30 * time.Second // delay after a failed poll; doubles up to maxPollInterval
 	maxPollInterval   = 5 * time.Minute
 	fullSyncInterval  = time.Hour
+
 	// partialSyncTimeout is how long the agent distrusts CrowdSec when its full list of bans appears incomplete. After
 	// this time, the list is accepted as it is.
 	partialSyncTimeout = 3 * time.Minute
 	// minMissingDecisions is how many unexpired bans must be missing from CrowdSec's full list for that list to count
 	// as incomplete. The missing bans must also be at least 10% of all known bans.
 	minMissingDecisions = 10
-	// expiryTolerance is the assumed error of a decision's expiry. CrowdSec sends only the remaining time, so the result
-	// depends on how long the response took.
+	// expiryTolerance is the assumed error of a decision's expiry. CrowdSec sends only the remaining time, so the
+	// result depends on how long the response took.
 	expiryTolerance = time.Minute
 )
 
@@ -51,30 +52,33 @@ type decisionSet struct {
 }
 
 // apply merges a response from CrowdSec's local API into the set. If full is true, the response replaces the set.
-func (ds *decisionSet) apply(s *decisionStream, full bool, now time.Time) {
+func (ds *decisionSet) apply(stream *decisionStream, full bool, now time.Time) {
 	old := ds.decisions
 	if full {
-		ds.decisions = make(map[netip.Prefix]decision, len(s.bans))
+		ds.decisions = make(map[netip.Prefix]decision, len(stream.bans))
 	} else { // deletions come first, because the same address may have a new ban
-		for _, p := range s.deleted {
+		for _, p := range stream.deleted {
 			ds.remove(p)
 		}
 	}
-	for _, b := range s.bans {
-		was, found := old[b.prefix]
-		until := now.Add(b.duration)
-		if twice := ds.decisions[b.prefix]; twice.expiresAt.After(until) {
-			until = twice.expiresAt
+
+	for _, ban := range stream.bans {
+		previous, found := old[ban.prefix]
+		until := now.Add(ban.duration)
+		if duplicate := ds.decisions[ban.prefix]; duplicate.expiresAt.After(until) {
+			until = duplicate.expiresAt
 		}
-		if !full || !found || until.Sub(was.expiresAt).Abs() > expiryTolerance {
+		if !full || !found || until.Sub(previous.expiresAt).Abs() > expiryTolerance {
 			ds.changed = true
 		}
-		ds.decisions[b.prefix] = decision{origin: b.origin, expiresAt: until, reportedDrops: was.reportedDrops}
+		ds.decisions[ban.prefix] = decision{origin: ban.origin, expiresAt: until, reportedDrops: previous.reportedDrops}
 	}
+
 	if full {
 		ds.changed = ds.changed || !ds.fullySynced || len(old) != len(ds.decisions)
 		ds.fullySynced = true
 	}
+
 	for p, d := range ds.decisions {
 		if now.After(d.expiresAt) {
 			ds.remove(p)
@@ -95,18 +99,25 @@ func (d *lapiDecision) prefix() (p netip.Prefix, ok bool) {
 	if d.Type != "ban" {
 		return p, false
 	}
+
 	var err error
 	switch strings.ToLower(d.Scope) {
 	case "ip":
 		p, err = block.ParsePrefix(d.Value)
 	case "range":
-		if p, err = netip.ParsePrefix(d.Value); err == nil {
+		p, err = netip.ParsePrefix(d.Value)
+		if err == nil {
 			p, err = block.ParsePrefix(p.Masked().String())
 		}
 	default: // other scopes, such as country, AS or user name
 		return p, false
 	}
-	return p, err == nil && !listfile.IsUnroutable(p) && new(block.Prefixes).Add(p) == nil
+
+	if err != nil || listfile.IsUnroutable(p) {
+		return p, false
+	}
+	isTooWide := new(block.Prefixes).Add(p) != nil
+	return p, !isTooWide
 }
 
 // originLabel returns a label for where a CrowdSec decision came from. As in CrowdSec's other bouncers, the label of a
@@ -120,9 +131,9 @@ func (d *lapiDecision) originLabel() string {
 
 // pollCrowdSec polls CrowdSec's local API for decisions until ctx is canceled.
 func (w *feedWorker) pollCrowdSec(ctx context.Context) {
-	f := newCrowdSecPoller(w, time.Now())
+	poller := newCrowdSecPoller(w, time.Now())
 	for {
-		wait := f.poll(ctx, time.Now())
+		wait := poller.poll(ctx, time.Now())
 		if !task.Sleep(ctx, wait) {
 			return
 		}
@@ -152,7 +163,9 @@ func (p *crowdSecPoller) poll(ctx context.Context, now time.Time) (wait time.Dur
 	if now.Sub(p.lastFullSync).Abs() >= fullSyncInterval {
 		p.lastFullSync = time.Time{}
 	}
-	s, err := p.fetchDecisions(ctx)
+
+	isFullSync := p.lastFullSync.IsZero()
+	stream, err := p.fetchDecisions(ctx, isFullSync)
 	if ctx.Err() != nil {
 		return 0
 	}
@@ -166,18 +179,23 @@ func (p *crowdSecPoller) poll(ctx context.Context, now time.Time) (wait time.Dur
 		return min(pollRetryInterval<<min(p.failures-1, 8), maxPollInterval)
 	}
 	p.failures = 0
-	if p.lastFullSync.IsZero() {
-		if missing := p.countMissing(s, now); missing > 0 {
-			p.recordFailure(fmt.Errorf("the LAPI response is missing %s, possibly because its database is busy; retrying, and accepting the response if it stays the same", hint.Count(missing, "unexpired decision", "unexpired decisions")), now)
+
+	if isFullSync {
+		if missing := p.countMissing(stream, now); missing > 0 {
+			err := fmt.Errorf("the LAPI response is missing %s, possibly because its database is busy; "+
+				"retrying, and accepting the response if it stays the same",
+				hint.Count(missing, "unexpired decision", "unexpired decisions"))
+			p.recordFailure(err, now)
 			return pollRetryInterval
 		}
 		p.lastFullSync = now
-		p.decisionSet.apply(s, true, now)
-	} else {
-		p.decisionSet.apply(s, false, now)
 	}
+
+	p.decisionSet.apply(stream, isFullSync, now)
+
 	p.applyDecisions(now)
 	p.usageReporter.send(ctx, p.lapi, p.feeds, &p.decisionSet, now)
+
 	// The delay grows with the duration of the poll, because a million decisions take seconds to process.
 	return min(max(pollInterval, 20*time.Since(start)), maxPollInterval)
 }
@@ -213,18 +231,19 @@ func (p *crowdSecPoller) countMissing(s *decisionStream, now time.Time) (n int) 
 	return n
 }
 
-// fetchDecisions requests the changes since the last poll, or all decisions if a full sync is due. Before a full sync
-// it rereads the API key, which may have been rotated.
-func (p *crowdSecPoller) fetchDecisions(ctx context.Context) (s *decisionStream, err error) {
+// fetchDecisions requests all decisions if full is true, and otherwise the changes since the last poll. Before a full
+// sync it rereads the API key, which may have been rotated.
+func (p *crowdSecPoller) fetchDecisions(ctx context.Context, full bool) (_ *decisionStream, err error) {
 	defer p.feeds.recoverPanic(&err)
-	if p.lastFullSync.IsZero() {
+
+	if full {
 		key, err := readAPIKey(p.Feed)
 		if err != nil {
 			return nil, err
 		}
 		p.lapi = newLAPI(p.LAPI, key, p.feeds.opts.UserAgent)
 	}
-	return p.lapi.fetchStream(ctx, p.lastFullSync.IsZero())
+	return p.lapi.fetchStream(ctx, full)
 }
 
 // applyDecisions activates the decisions after a successful poll, if they have changed.
@@ -245,19 +264,18 @@ func (p *crowdSecPoller) applyDecisions(now time.Time) {
 
 // feedList returns the banned prefixes and their expiries.
 func (p *crowdSecPoller) feedList(now time.Time) *block.FeedList {
-	l := new(block.FeedList)
+	list := new(block.FeedList)
 	for prefix := range p.decisionSet.decisions {
-		_ = l.List.Add(prefix) // cannot fail: prefixes that are too wide were dropped during decoding
+		_ = list.List.Add(prefix) // cannot fail: prefixes that are too wide were dropped during decoding
 	}
 
 	start := p.expiry(now, 0)
-	l.Expiries = make([]int64, 0, l.List.Len())
-	l.List.Each(func(prefix netip.Prefix) bool {
+	list.Expiries = make([]int64, 0, list.List.Len())
+	for prefix := range list.List.Each {
 		remaining := p.decisionSet.decisions[prefix].expiresAt.Sub(now)
-		l.Expiries = append(l.Expiries, start.Add(remaining).Unix())
-		return true
-	})
-	return l
+		list.Expiries = append(list.Expiries, start.Add(remaining).Unix())
+	}
+	return list
 }
 
 // recordFailure records a failed poll. The active list is not renewed, so it lasts for at most lapiListTTL.
@@ -268,8 +286,8 @@ func (p *crowdSecPoller) recordFailure(err error, now time.Time) {
 // removeDeleted removes from the active list the bans that CrowdSec has since deleted. It is used while a new list
 // awaits approval.
 func (p *crowdSecPoller) removeDeleted() {
-	l, _ := p.activeList()
-	p.feeds.removePrefixes(&l, func(_ int, prefix netip.Prefix) bool {
+	active, _ := p.activeList()
+	p.feeds.removePrefixes(&active, func(_ int, prefix netip.Prefix) bool {
 		_, found := p.decisionSet.decisions[prefix]
 		return !found
 	})

@@ -34,15 +34,15 @@ const (
 	newKeyHint     = "run `cscli bouncers add mxshield` to create a new API key"
 )
 
-func newLAPI(url, key, agent string) *lapiClient {
+func newLAPI(url, key, userAgent string) *lapiClient {
 	// The LAPI derives the bouncer's type and version from a User-Agent of the form name/version.
 	client := fetch.New(fetch.Options{
-		UserAgent: agent,
+		UserAgent: userAgent,
 		MaxBytes:  maxStreamBytes,
 		Timeout:   streamTimeout,
 		Secrets:   append(urlSecrets(url), key),
 	})
-	return &lapiClient{strings.TrimSuffix(url, "/"), key, client}
+	return &lapiClient{url: strings.TrimSuffix(url, "/"), key: key, client: client}
 }
 
 // decisionStream holds the new and the deleted IP bans from one response of CrowdSec's local API.
@@ -60,11 +60,12 @@ type banDecision struct {
 
 // decode parses a LAPI response one decision at a time. A response may hold a million decisions, so they are not kept
 // in their JSON form.
-func (s *decisionStream) decode(from io.Reader) error {
-	d := json.NewDecoder(from)
+func (s *decisionStream) decode(r io.Reader) error {
+	d := json.NewDecoder(r)
 	if first, err := d.Token(); err != nil || first != json.Delim('{') {
 		return cmp.Or(err, errNoDecisionList)
 	}
+
 	for d.More() {
 		key, err := d.Token()
 		if err != nil {
@@ -82,20 +83,27 @@ func (s *decisionStream) decode(from io.Reader) error {
 			return err
 		}
 	}
+
 	_, err := d.Token()
 	return err
 }
 
-func (s *decisionStream) addBan(t *lapiDecision) {
-	p, ok := t.prefix()
-	duration, err := time.ParseDuration(t.Duration)
-	if ok && !t.Simulated && err == nil && duration > 0 {
-		s.bans = append(s.bans, banDecision{p, unique.Make(t.originLabel()).Value(), duration})
+func (s *decisionStream) addBan(d *lapiDecision) {
+	p, ok := d.prefix()
+	if !ok || d.Simulated {
+		return
 	}
+	duration, err := time.ParseDuration(d.Duration)
+	if err != nil || duration <= 0 {
+		return
+	}
+
+	origin := unique.Make(d.originLabel()).Value() // many bans share few origins
+	s.bans = append(s.bans, banDecision{prefix: p, origin: origin, duration: duration})
 }
 
-func (s *decisionStream) addDeleted(t *lapiDecision) {
-	if p, ok := t.prefix(); ok {
+func (s *decisionStream) addDeleted(d *lapiDecision) {
+	if p, ok := d.prefix(); ok {
 		s.deleted = append(s.deleted, p)
 	}
 }
@@ -104,19 +112,23 @@ var errNoDecisionList = errors.New("no decision list found")
 
 // decodeDecisions calls visit for each decision in a JSON array. The array may be null.
 func decodeDecisions(d *json.Decoder, visit func(*lapiDecision)) error {
-	if first, err := d.Token(); err != nil || first == nil {
+	first, err := d.Token()
+	if err != nil || first == nil {
 		return err
-	} else if first != json.Delim('[') {
+	}
+	if first != json.Delim('[') {
 		return errNoDecisionList
 	}
+
 	for d.More() {
-		var t lapiDecision
-		if err := d.Decode(&t); err != nil {
+		var decision lapiDecision
+		if err := d.Decode(&decision); err != nil {
 			return err
 		}
-		visit(&t)
+		visit(&decision)
 	}
-	_, err := d.Token()
+
+	_, err = d.Token()
 	return err
 }
 
@@ -136,8 +148,9 @@ type lapiDecision struct {
 // remains.
 func (l *lapiClient) fetchStream(ctx context.Context, full bool) (*decisionStream, error) {
 	s := new(decisionStream)
-	_, err := l.do(ctx, http.MethodGet, fmt.Sprintf("/v1/decisions/stream?startup=%t&scopes=ip,range", full), nil, func(from io.Reader) error {
-		err := s.decode(from)
+	path := fmt.Sprintf("/v1/decisions/stream?startup=%t&scopes=ip,range", full)
+	_, err := l.do(ctx, http.MethodGet, path, nil, func(body io.Reader) error {
+		err := s.decode(body)
 		if err == io.EOF {
 			err = io.ErrUnexpectedEOF
 		}
@@ -159,31 +172,37 @@ func (l *lapiClient) checkKey(ctx context.Context) error {
 
 // do sends a request to the LAPI and treats any status of 300 or above as an error. The read callback is passed to
 // [fetch.Client.Stream] and consumes the response body.
-func (l *lapiClient) do(ctx context.Context, method, path string, body any, read func(io.Reader) error) (*fetch.Response, error) {
+func (l *lapiClient) do(
+	ctx context.Context, method, path string, body any, read func(io.Reader) error,
+) (*fetch.Response, error) {
 	var text []byte
 	if body != nil {
 		var err error
-		if text, err = json.Marshal(body); err != nil {
+		text, err = json.Marshal(body)
+		if err != nil {
 			return nil, err
 		}
 	}
-	r, err := http.NewRequest(method, l.url+path, bytes.NewReader(text))
+
+	req, err := http.NewRequest(method, l.url+path, bytes.NewReader(text))
 	if err != nil {
 		return nil, errors.New("invalid LAPI URL") // err is not wrapped, because it contains the full URL
 	}
-	r.Header.Set("X-Api-Key", l.key)
-	r.Header.Set("Content-Type", "application/json")
-	a, err := l.client.Stream(ctx, r, read)
+	req.Header.Set("X-Api-Key", l.key)
+	req.Header.Set("Content-Type", "application/json")
+
+	resp, err := l.client.Stream(ctx, req, read)
 	switch {
 	case err != nil:
-		return a, err
-	case a.Status == http.StatusForbidden || a.Status == http.StatusUnauthorized:
+		return resp, err
+	case resp.Status == http.StatusForbidden || resp.Status == http.StatusUnauthorized:
 		// The LAPI returns the same status for an invalid key and for a busy database.
-		return a, hint.New("if this persists, "+newKeyHint, "the LAPI rejected the API key, or its database is busy (%s)", a.StatusText())
-	case a.Status >= 300:
-		return a, errors.New("the LAPI returned " + a.StatusText())
+		return resp, hint.New("if this persists, "+newKeyHint,
+			"the LAPI rejected the API key, or its database is busy (%s)", resp.StatusText())
+	case resp.Status >= 300:
+		return resp, errors.New("the LAPI returned " + resp.StatusText())
 	}
-	return a, nil
+	return resp, nil
 }
 
 // readAPIKey reads the LAPI key from the environment or from a file. Errors never contain the key.
@@ -192,7 +211,8 @@ func readAPIKey(f Feed) (string, error) {
 		if key := strings.TrimSpace(os.Getenv(f.KeyEnv)); key != "" {
 			return key, nil
 		}
-		return "", hint.New("run `systemctl edit mxshield-agent` to set it for the service", "environment variable %s is not set", f.KeyEnv)
+		return "", hint.New("run `systemctl edit mxshield-agent` to set it for the service",
+			"environment variable %s is not set", f.KeyEnv)
 	}
 	key, err := privsep.ReadKeyFile(f.KeyFile)
 	return key, hint.Add(err, newKeyHint)

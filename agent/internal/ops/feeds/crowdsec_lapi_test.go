@@ -3,8 +3,6 @@ package feeds
 import (
 	"bytes"
 	"encoding/json"
-	"net/netip"
-	"slices"
 	"strings"
 	"testing"
 
@@ -16,38 +14,51 @@ import (
 // can be enforced.
 func FuzzDecisionStream(f *testing.F) {
 	f.Add([]byte(`{"new":null,"deleted":null}`))
-	f.Add([]byte(streamJSON(banJSON("Ip", "198.18.0.1", "")+","+banJSON("Range", "2001:db8::1/48", ""), banJSON("Ip", "198.18.0.1", ""))))
-	f.Add([]byte(streamJSON(banJSON("Range", "::ffff:10.0.0.0/104", "")+","+banJSON("Ip", "198.18.0.2", `,"simulated":true`), "")))
+	host := banJSON("Ip", "198.18.0.1", "")
+	f.Add([]byte(streamJSON(host+","+banJSON("Range", "2001:db8::1/48", ""), host)))
+	f.Add([]byte(bansJSON(banJSON("Range", "::ffff:10.0.0.0/104", ""), banJSON("Ip", "198.18.0.2", `,"simulated":true`))))
+
 	f.Fuzz(func(t *testing.T, response []byte) {
-		var s decisionStream
-		if s.decode(bytes.NewReader(response)) != nil {
+		var stream decisionStream
+		if stream.decode(bytes.NewReader(response)) != nil {
 			return
 		}
+
 		var value json.RawMessage
 		if err := json.NewDecoder(bytes.NewReader(response)).Decode(&value); err != nil {
 			t.Fatalf("accepted invalid JSON: %v", err)
 		}
-		if new(decisionStream).decode(bytes.NewReader(value[:len(value)-1])) == nil {
+		truncated := value[:len(value)-1]
+		if new(decisionStream).decode(bytes.NewReader(truncated)) == nil {
 			t.Error("accepted a truncated response")
 		}
+
 		var set decisionSet
-		set.apply(&s, true, testStart)
-		for _, b := range s.bans {
-			p := b.prefix
-			if p != p.Masked() || p.Addr().Is4In6() || listfile.IsUnroutable(p) || new(block.Prefixes).Add(p) != nil || !set.decisions[p].expiresAt.After(testStart) {
-				t.Errorf("ban of %s for %s cannot be enforced", p, b.duration)
+		set.apply(&stream, true, testStart)
+		for _, ban := range stream.bans {
+			p := ban.prefix
+			isCanonical := p == p.Masked() && !p.Addr().Is4In6()
+			isBlockable := !listfile.IsUnroutable(p) && new(block.Prefixes).Add(p) == nil
+			if !isCanonical || !isBlockable || !set.decisions[p].expiresAt.After(testStart) {
+				t.Errorf("ban of %s for %s cannot be enforced", p, ban.duration)
 			}
 		}
+
 		// The same decisions must ban nothing if they have another type or are only deletions.
-		for _, r := range []*strings.Replacer{strings.NewReplacer(`"ban"`, `"captcha"`), strings.NewReplacer(`"new"`, `"deleted"`)} {
+		hasEscapes := bytes.Contains(value, []byte(`\`))
+		for old, replacement := range map[string]string{`"ban"`: `"captcha"`, `"new"`: `"deleted"`} {
+			changed := strings.ReplaceAll(string(value), old, replacement)
 			var other decisionStream
-			if !bytes.Contains(value, []byte(`\`)) && other.decode(strings.NewReader(r.Replace(string(value)))) == nil && len(other.bans) > 0 {
-				t.Errorf("%s bans %s", r.Replace(string(value)), other.bans[0].prefix)
+			if !hasEscapes && other.decode(strings.NewReader(changed)) == nil && len(other.bans) > 0 {
+				t.Errorf("%s bans %s, want no ban", changed, other.bans[0].prefix)
 			}
 		}
-		set.apply(&decisionStream{deleted: s.deleted}, false, testStart)
-		if slices.ContainsFunc(s.deleted, func(p netip.Prefix) bool { _, ok := set.decisions[p]; return ok }) {
-			t.Error("a deleted ban remains")
+
+		set.apply(&decisionStream{deleted: stream.deleted}, false, testStart)
+		for _, p := range stream.deleted {
+			if _, ok := set.decisions[p]; ok {
+				t.Errorf("the ban of %s remains after its deletion", p)
+			}
 		}
 	})
 }

@@ -14,6 +14,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/testenv"
@@ -22,13 +24,15 @@ import (
 // lapiFixture combines a fake CrowdSec LAPI with a poller that queries it.
 type lapiFixture struct {
 	*feedFixture
-	poller        *crowdSecPoller
+	poller *crowdSecPoller
+
 	fullResponse  string           // response to a full sync
 	deltaResponse string           // response to the next incremental poll
 	override      http.HandlerFunc // if set, replaces the normal responses
-	requestLines  []string         // method and URI of each request received
-	usage         usagePayload
-	drops         uint64
+
+	requestLines []string // method and URI of each request received
+	usage        usagePayload
+	drops        uint64
 }
 
 func newLAPIFixture(t *testing.T) *lapiFixture {
@@ -75,119 +79,150 @@ func (l *lapiFixture) poll(now time.Time) string {
 	l.t.Helper()
 	l.poller.poll(l.t.Context(), now)
 	l.feeds.removeExpired(now)
-	if text := l.log.String() + fmt.Sprint(l.state(), l.warning(now), l.sourceName()); strings.Contains(text, "s3cret") {
-		l.t.Errorf("the output leaks a secret: %s", text)
-	}
+	l.wantNoSecret(now)
 	return l.blocked()
+}
+
+// wantBlockedAfterPoll runs one poll and checks which prefixes are blocked afterwards.
+func (l *lapiFixture) wantBlockedAfterPoll(now time.Time, want string) {
+	l.t.Helper()
+	if got := l.poll(now); got != want {
+		l.t.Errorf("after a poll at %s, %q is blocked, want %q", now, got, want)
+	}
 }
 
 func (l *lapiFixture) blocked() string {
 	var all []string
 	list := l.table.lists["bad"].List
-	list.Each(func(p netip.Prefix) bool {
+	for p := range list.Each {
 		all = append(all, control.ShortPrefix(p))
-		return true
-	})
+	}
 	return strings.Join(all, " ")
 }
 
+// banJSON returns a decision that bans value for four hours. The text in more is added to its fields.
 func banJSON(scope, value, more string) string {
-	return fmt.Sprintf(`{"duration":"4h0m0s","origin":"cscli","scenario":"manual","scope":%q,"type":"ban","value":%q%s}`, scope, value, more)
+	const format = `{"duration":"4h0m0s","origin":"cscli","scenario":"manual","scope":%q,"type":"ban","value":%q%s}`
+	return fmt.Sprintf(format, scope, value, more)
 }
+
+func addrBanJSON(addr string) string { return banJSON("Ip", addr, "") }
 
 func streamJSON(added, deleted string) string {
 	return `{"new":[` + added + `],"deleted":[` + deleted + `]}`
 }
 
+// bansJSON returns a response that has only new decisions.
+func bansJSON(bans ...string) string { return streamJSON(strings.Join(bans, ","), "") }
+
 func TestCrowdSecBansApplyUntilDeleted(t *testing.T) {
 	l := newLAPIFixture(t)
-	l.fullResponse = streamJSON(strings.Join([]string{
-		banJSON("Ip", "198.18.0.1", ""), banJSON("ip", "2001:db8::1", ""), banJSON("Range", "198.18.7.9/24", ""),
-		banJSON("Ip", "198.18.0.2", `,"simulated":true`), banJSON("Country", "ZZ", ""), banJSON("Username", "198.18.0.3", ""),
-		banJSON("Range", "10.0.0.0/8", ""), banJSON("Range", "8.0.0.0/7", ""), banJSON("Ip", "nonsense", ""),
-		strings.Replace(banJSON("Ip", "198.18.0.4", ""), `"ban"`, `"captcha"`, 1),
-		strings.Replace(banJSON("Ip", "198.18.0.5", ""), `4h0m0s`, `-3s`, 1),
-	}, ","), banJSON("Ip", "198.18.0.1", "")) // an older decision for the same address was deleted
 	now := testStart
 	step := func(want string) {
 		t.Helper()
 		now = now.Add(pollInterval)
-		if got := l.poll(now); got != want || l.state() != "" {
-			t.Errorf("blocked: %s; %q", got, l.state())
-		}
+		l.wantBlockedAfterPoll(now, want)
+		l.wantState("")
 	}
+
+	// Only the first three decisions of the full sync can be enforced.
+	added := []string{
+		addrBanJSON("198.18.0.1"),
+		banJSON("ip", "2001:db8::1", ""),
+		banJSON("Range", "198.18.7.9/24", ""),
+		banJSON("Ip", "198.18.0.2", `,"simulated":true`),
+		banJSON("Country", "ZZ", ""),
+		banJSON("Username", "198.18.0.3", ""),
+		banJSON("Range", "10.0.0.0/8", ""),
+		banJSON("Range", "8.0.0.0/7", ""),
+		addrBanJSON("nonsense"),
+		strings.Replace(addrBanJSON("198.18.0.4"), `"ban"`, `"captcha"`, 1),
+		timedBanJSON("198.18.0.5", "-3s"),
+	}
+	olderDecision := addrBanJSON("198.18.0.1")
+	l.fullResponse = streamJSON(strings.Join(added, ","), olderDecision)
 	step("198.18.0.1 198.18.7.0/24 2001:db8::1")
-	l.deltaResponse = streamJSON(banJSON("Ip", "198.18.0.9", "")+","+banJSON("Ip", "198.18.0.1", ""), banJSON("Ip", "198.18.0.1", "")+","+banJSON("Range", "198.18.7.0/24", ""))
+
+	// Later polls fetch only the changes.
+	l.deltaResponse = streamJSON(
+		addrBanJSON("198.18.0.9")+","+addrBanJSON("198.18.0.1"),
+		addrBanJSON("198.18.0.1")+","+banJSON("Range", "198.18.7.0/24", ""))
 	step("198.18.0.1 198.18.0.9 2001:db8::1")
 	step("198.18.0.1 198.18.0.9 2001:db8::1")
-	if want := []string{"GET /v1/decisions/stream?startup=true&scopes=ip,range", "GET /v1/decisions/stream?startup=false&scopes=ip,range", "GET /v1/decisions/stream?startup=false&scopes=ip,range"}; !slices.Equal(l.requestLines, want) {
-		t.Errorf("requests = %q", l.requestLines)
+	wantRequests := []string{
+		"GET /v1/decisions/stream?startup=true&scopes=ip,range",
+		"GET /v1/decisions/stream?startup=false&scopes=ip,range",
+		"GET /v1/decisions/stream?startup=false&scopes=ip,range",
+	}
+	if diff := cmp.Diff(wantRequests, l.requestLines); diff != "" {
+		t.Errorf("requests mismatch (-want +got):\n%s", diff)
 	}
 
 	// A failed poll is followed by a full sync, so no update is lost.
-	l.override, l.fullResponse = respondStatus(http.StatusBadGateway), streamJSON(banJSON("Ip", "198.18.0.9", ""), "")
-	if got := l.poll(now.Add(time.Minute)); got != "198.18.0.1 198.18.0.9 2001:db8::1" || !strings.Contains(l.state(), "502 Bad Gateway") {
-		t.Errorf("blocked: %s; %q", got, l.state())
-	}
-	if l.warning(now.Add(5*time.Minute)) != "" || !strings.Contains(l.warning(now.Add(time.Hour)), "feed bad has failed to load since") {
-		t.Errorf("after an hour: %q", l.warning(now.Add(time.Hour)))
-	}
+	l.override = respondStatus(http.StatusBadGateway)
+	l.fullResponse = bansJSON(addrBanJSON("198.18.0.9"))
+	l.wantBlockedAfterPoll(now.Add(time.Minute), "198.18.0.1 198.18.0.9 2001:db8::1")
+	l.wantState("502 Bad Gateway")
+	l.wantWarning(now.Add(5*time.Minute), "")
+	l.wantWarning(now.Add(time.Hour), "feed bad has failed to load since")
 	l.override = nil
 	step("198.18.0.9")
 
 	// Decisions expire locally while CrowdSec is unavailable.
 	l.override = respondStatus(http.StatusTooManyRequests)
-	if got := l.poll(now.Add(5 * time.Hour)); got != "" {
-		t.Errorf("still blocked after expiry: %s", got)
-	}
+	l.wantBlockedAfterPoll(now.Add(5*time.Hour), "")
 }
 
 // An invalid key or a malformed response leaves the active list unchanged and is reported.
 func TestCrowdSecErrorsKeepActiveList(t *testing.T) {
 	l := newLAPIFixture(t)
-	l.fullResponse = streamJSON(banJSON("Ip", "198.18.0.1", ""), "")
+	l.fullResponse = bansJSON(addrBanJSON("198.18.0.1"))
 	l.poll(testStart)
-	for words, h := range map[string]http.HandlerFunc{
-		"invalid LAPI response": respondText("<html>" + secret),
-		"its database is busy (403 Forbidden) (if this persists, run `cscli bouncers add mxshield` to create a new API key)": respondStatus(http.StatusForbidden),
+	now := testStart.Add(time.Minute)
+
+	const forbidden = "its database is busy (403 Forbidden) " +
+		"(if this persists, run `cscli bouncers add mxshield` to create a new API key)"
+	for wantErr, handler := range map[string]http.HandlerFunc{
+		"invalid LAPI response":       respondText("<html>" + secret),
+		forbidden:                     respondStatus(http.StatusForbidden),
 		"429 Too Many Requests":       respondStatus(http.StatusTooManyRequests),
 		"the LAPI returned 302 Found": respondStatus(http.StatusFound, "Location: http://198.18.0.1/"+secret),
 	} {
-		l.override = h
-		if got := l.poll(testStart.Add(time.Minute)); got != "198.18.0.1" || !strings.Contains(l.state(), words) {
-			t.Errorf("%s: %s, %q", words, got, l.state())
-		}
+		l.override = handler
+		l.wantBlockedAfterPoll(now, "198.18.0.1")
+		l.wantState(wantErr)
 	}
+
+	// A key file that everyone can read is rejected.
 	if err := os.Chmod(l.feed.KeyFile, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	l.poll(testStart.Add(time.Minute))
-	if !strings.Contains(l.state(), "is accessible to all users") {
-		t.Errorf("%q", l.state())
-	}
+	l.poll(now)
+	l.wantState("is accessible to all users")
+
+	// The key can come from the environment instead.
 	t.Setenv("CROWDSEC_KEY", secret)
-	l.override, l.feed.KeyFile, l.feed.KeyEnv = nil, "", "CROWDSEC_KEY"
+	l.override = nil
+	l.feed.KeyFile = ""
+	l.feed.KeyEnv = "CROWDSEC_KEY"
 	l.restart()
-	if got := l.poll(testStart.Add(time.Minute)); got != "198.18.0.1" || l.state() != "" {
-		t.Errorf("with the key from the environment: %s, %q", got, l.state())
-	}
+	l.wantBlockedAfterPoll(now, "198.18.0.1")
+	l.wantState("")
 }
 
 // Bans that CrowdSec deleted while the agent was stopped are removed, even if none remain.
 func TestCrowdSecEmptySyncClearsBansAfterRestart(t *testing.T) {
 	l := newLAPIFixture(t)
-	l.fullResponse = streamJSON(banJSON("Ip", "198.18.0.1", ""), "")
+	l.fullResponse = bansJSON(addrBanJSON("198.18.0.1"))
 	l.poll(testStart)
+
 	l.restart()
 	l.override = respondStatus(http.StatusBadGateway)
-	if got := l.poll(testStart.Add(time.Minute)); got != "198.18.0.1" {
-		t.Errorf("blocked while the LAPI is down: %q", got)
-	}
+	l.wantBlockedAfterPoll(testStart.Add(time.Minute), "198.18.0.1")
+
 	l.override = nil
 	l.fullResponse = `{"new":null,"deleted":null}`
-	if got := l.poll(testStart.Add(2 * time.Minute)); got != "" {
-		t.Errorf("still blocked: %s", got)
-	}
+	l.wantBlockedAfterPoll(testStart.Add(2*time.Minute), "")
 }
 
 // A full sync that lacks many decisions is trusted only if that persists. This also holds after a restart.
@@ -195,57 +230,55 @@ func TestCrowdSecPartialSyncIsAppliedOnlyIfItPersists(t *testing.T) {
 	l := newLAPIFixture(t)
 	var bans []string
 	for i := range 50 {
-		bans = append(bans, banJSON("Ip", fmt.Sprintf("198.18.1.%d", i), ""))
+		bans = append(bans, addrBanJSON(fmt.Sprint("198.18.1.", i)))
 	}
-	l.fullResponse = streamJSON(strings.Join(bans, ","), "")
-	l.poll(testStart)
+	l.fullResponse = bansJSON(bans...)
+	all := l.poll(testStart)
+	l.wantList(50, "")
+
+	// A single partial response is ignored.
 	now := testStart.Add(fullSyncInterval)
-	count := func() int { return len(strings.Fields(l.poll(now))) }
 	for _, restart := range []bool{false, true} {
 		if restart {
 			l.restart()
 		}
-		l.fullResponse = streamJSON(banJSON("Ip", "198.18.2.1", ""), "")
-		if n := count(); n < 50 || !strings.Contains(l.state(), "database") {
-			t.Errorf("restart %t: %d bans remain; %q", restart, n, l.state())
-		}
-		l.fullResponse = streamJSON(strings.Join(bans, ","), "")
+		l.fullResponse = bansJSON(addrBanJSON("198.18.2.1"))
+		l.wantBlockedAfterPoll(now, all)
+		l.wantState("database")
+
+		l.fullResponse = bansJSON(bans...)
 		now = now.Add(pollRetryInterval)
-		if n := count(); n != 50 || l.state() != "" {
-			t.Errorf("restart %t: %d bans after recovery; %q", restart, n, l.state())
-		}
+		l.wantBlockedAfterPoll(now, all)
+		l.wantState("")
 		now = now.Add(fullSyncInterval)
 	}
-	l.fullResponse = streamJSON("", "")
-	count()
-	now = now.Add(partialSyncTimeout)
-	if n := count(); n != 0 {
-		t.Errorf("%d are still blocked, although CrowdSec has deleted all", n)
-	}
+
+	// A response that stays empty is applied.
+	l.fullResponse = bansJSON()
+	l.poll(now)
+	l.wantBlockedAfterPoll(now.Add(partialSyncTimeout), "")
 }
 
 func TestCrowdSecDuplicateBanUsesLatestExpiry(t *testing.T) {
 	l := newLAPIFixture(t)
-	short := strings.Replace(banJSON("Ip", "198.18.0.1", ""), "4h0m0s", "1h2m1.5s", 1)
-	l.fullResponse = streamJSON(banJSON("Ip", "198.18.0.1", "")+","+short, "")
+	l.fullResponse = bansJSON(timedBanJSON("198.18.0.1", "4h"), timedBanJSON("198.18.0.1", "1h2m1.5s"))
 	l.poll(testStart)
+
 	l.override = respondStatus(http.StatusBadGateway)
-	if got := l.poll(testStart.Add(3 * time.Hour)); got != "198.18.0.1" {
-		t.Errorf("blocked after the shorter ban expired: %q", got)
-	}
+	l.wantBlockedAfterPoll(testStart.Add(3*time.Hour), "198.18.0.1")
 }
 
 func timedBanJSON(addr, duration string) string {
-	return strings.Replace(banJSON("Ip", addr, ""), "4h0m0s", duration, 1)
+	return strings.Replace(addrBanJSON(addr), "4h0m0s", duration, 1)
 }
 
 // A ban ends at the last expiry that CrowdSec reported, also if the agent restarts while CrowdSec is down.
 func TestCrowdSecBansExpireAfterRestart(t *testing.T) {
 	l := newLAPIFixture(t)
 	const extended, shortened, long = "198.18.0.1", "198.18.0.2", "2001:db8::3"
-	l.fullResponse = streamJSON(timedBanJSON(long, "100h")+","+timedBanJSON(extended, "2h")+","+timedBanJSON(shortened, "9h"), "")
+	l.fullResponse = bansJSON(timedBanJSON(long, "100h"), timedBanJSON(extended, "2h"), timedBanJSON(shortened, "9h"))
 	l.poll(testStart)
-	l.fullResponse = streamJSON(timedBanJSON(long, "99h")+","+timedBanJSON(extended, "11h")+","+timedBanJSON(shortened, "2h"), "")
+	l.fullResponse = bansJSON(timedBanJSON(long, "99h"), timedBanJSON(extended, "11h"), timedBanJSON(shortened, "2h"))
 	l.poll(testStart.Add(fullSyncInterval))
 
 	l.override = respondStatus(http.StatusBadGateway)
@@ -261,15 +294,13 @@ func TestCrowdSecBansExpireAfterRestart(t *testing.T) {
 		if step.restart {
 			l.restart()
 		}
-		if got := l.poll(testStart.Add(step.hour * time.Hour)); got != step.want {
-			t.Errorf("after %d hours: blocked %q, want %q", step.hour, got, step.want)
-		}
+		l.wantBlockedAfterPoll(testStart.Add(step.hour*time.Hour), step.want)
 	}
 }
 
 func TestCrowdSecListIsNotRenewedDuringOutage(t *testing.T) {
 	l := newLAPIFixture(t)
-	l.fullResponse = streamJSON(timedBanJSON("198.18.0.1", "20h")+","+timedBanJSON("198.18.0.2", "100h"), "")
+	l.fullResponse = bansJSON(timedBanJSON("198.18.0.1", "20h"), timedBanJSON("198.18.0.2", "100h"))
 	l.poll(testStart)
 
 	l.override = respondStatus(http.StatusBadGateway)
@@ -283,67 +314,88 @@ func TestCrowdSecListIsNotRenewedDuringOutage(t *testing.T) {
 func TestCrowdSecAcceptsLargeAndIgnoresTruncatedResponse(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	l := newLAPIFixture(t)
-	const more = 20_000
-	long := strings.Repeat("x", 4000)
-	for _, x := range []struct {
-		n                  int
-		end, wantErr, have string
+	padding := `,"uuid":"` + strings.Repeat("x", 4000) + `"`
+
+	for _, tt := range []struct {
+		moreBans     int
+		end          string
+		wantPrefixes int
+		wantErr      string
 	}{
-		{10, "]}", "", "11 in force"},
-		{more, "]", "invalid LAPI response: unexpected EOF", "11 in force"},
-		{more, "]}", "", "20001 in force"},
+		{10, "]}", 11, ""},
+		{20_000, "]", 11, "invalid LAPI response: unexpected EOF"},
+		{20_000, "]}", 20_001, ""},
 	} {
 		l.override = func(w http.ResponseWriter, _ *http.Request) {
 			out := bufio.NewWriter(w)
-			fmt.Fprint(out, `{"deleted":null,"new":[`, banJSON("Ip", "198.18.0.1", ""))
-			for i := range x.n {
-				fmt.Fprint(out, ",", banJSON("Ip", fmt.Sprintf("20.0.%d.%d", i>>8, i&255), `,"uuid":"`+long+`"`))
+			fmt.Fprint(out, `{"deleted":null,"new":[`, addrBanJSON("198.18.0.1"))
+			for i := range tt.moreBans {
+				fmt.Fprint(out, ",", banJSON("Ip", fmt.Sprintf("20.0.%d.%d", i>>8, i&255), padding))
 			}
-			fmt.Fprint(out, x.end)
+			fmt.Fprint(out, tt.end)
 			_ = out.Flush()
 		}
+
 		l.poller.poll(t.Context(), testStart)
-		if have := fmt.Sprint(l.activePrefixes(), " in force"); have != x.have || !strings.Contains(l.state(), x.wantErr) || x.wantErr == "" && l.state() != "" {
-			t.Errorf("%d%s: %s, %q", x.n, x.end, have, l.state())
-		}
+		l.wantList(tt.wantPrefixes, tt.wantErr)
 	}
 }
 
 func TestCrowdSecDeletionsApplyWhileListIsPending(t *testing.T) {
 	l := newLAPIFixture(t)
-	l.fullResponse = streamJSON(banJSON("Ip", "198.18.0.1", "")+","+banJSON("Ip", "198.18.0.2", ""), "")
+	l.fullResponse = bansJSON(addrBanJSON("198.18.0.1"), addrBanJSON("198.18.0.2"))
 	l.poll(testStart)
+
+	// A new ban covers all known senders, so the list is held.
 	l.table.senders = []string{"198.18.1.1", "198.18.1.2", "198.18.1.3", "198.18.1.4"}
-	l.deltaResponse = streamJSON(banJSON("Range", "198.18.1.0/24", ""), "")
-	if got := l.poll(testStart.Add(time.Minute)); got != "198.18.0.1 198.18.0.2" || !strings.Contains(l.state(), "4 of the 4 senders") {
-		t.Errorf("%s, %q", got, l.state())
-	}
-	l.deltaResponse = streamJSON("", banJSON("Ip", "198.18.0.1", ""))
-	if got := l.poll(testStart.Add(2 * time.Minute)); got != "198.18.0.2" {
-		t.Errorf("after a deletion: %s", got)
-	}
-	if _, err := l.feeds.Accept("bad", testStart); err != nil || l.blocked() != "198.18.0.2 198.18.1.0/24" {
-		t.Errorf("accepted: %s, %v", l.blocked(), err)
+	l.deltaResponse = bansJSON(banJSON("Range", "198.18.1.0/24", ""))
+	l.wantBlockedAfterPoll(testStart.Add(time.Minute), "198.18.0.1 198.18.0.2")
+	l.wantState("4 of the 4 senders")
+
+	l.deltaResponse = streamJSON("", addrBanJSON("198.18.0.1"))
+	l.wantBlockedAfterPoll(testStart.Add(2*time.Minute), "198.18.0.2")
+
+	l.accept(testStart)
+	if got, want := l.blocked(), "198.18.0.2 198.18.1.0/24"; got != want {
+		t.Errorf("after the approval, %q is blocked, want %q", got, want)
 	}
 }
 
 // Usage metrics are sent every half hour, but only once to a LAPI that is too old to accept them.
 func TestCrowdSecReceivesUsageMetrics(t *testing.T) {
 	l := newLAPIFixture(t)
-	l.fullResponse = streamJSON(banJSON("Ip", "198.18.0.1", "")+","+strings.Replace(banJSON("Ip", "2001:db8::1", ""), "cscli", "lists", 1), "")
+	fromList := strings.Replace(addrBanJSON("2001:db8::1"), "cscli", "lists", 1)
+	l.fullResponse = bansJSON(addrBanJSON("198.18.0.1"), fromList)
 	for minute := range 61 {
 		l.drops = uint64(minute)
 		l.poll(testStart.Add(time.Duration(minute) * time.Minute))
 	}
-	var items []string
-	c := l.usage.Components[0]
-	for _, m := range c.Metrics[0].Items {
-		items = append(items, fmt.Sprint(m.Name, " ", m.Value, " ", m.Unit, " ", m.Labels["origin"], " ", m.Labels["ip_type"]))
+
+	component := l.usage.Components[0]
+	if component.Type != "mxshield" || component.Version != "1" {
+		t.Errorf("the component is %s/%s, want mxshield/1", component.Type, component.Version)
 	}
-	want := "active_decisions 1 ip cscli ipv4, dropped 30 packet cscli ipv4, active_decisions 1 ip lists:manual ipv6, dropped 30 packet lists:manual ipv6, processed 300 packet  "
-	if got := strings.Join(items, ", "); got != want || c.Type != "mxshield" || c.Version != "1" || c.Metrics[0].Meta.Window != 1800 || c.StartedAt != testStart.Unix() {
-		t.Errorf("%s; %+v", got, c)
+	if component.StartedAt != testStart.Unix() {
+		t.Errorf("the start time is %d, want %d", component.StartedAt, testStart.Unix())
 	}
+	if got := component.Metrics[0].Meta.Window; got != 1800 {
+		t.Errorf("the window is %d seconds, want 1800", got)
+	}
+
+	manual := map[string]string{"origin": "cscli", "ip_type": "ipv4"}
+	subscribed := map[string]string{"origin": "lists:manual", "ip_type": "ipv6"}
+	want := []metricItem{
+		{Name: "active_decisions", Unit: "ip", Value: 1, Labels: manual},
+		{Name: "dropped", Unit: "packet", Value: 30, Labels: manual},
+		{Name: "active_decisions", Unit: "ip", Value: 1, Labels: subscribed},
+		{Name: "dropped", Unit: "packet", Value: 30, Labels: subscribed},
+		{Name: "processed", Unit: "packet", Value: 300},
+	}
+	if diff := cmp.Diff(want, component.Metrics[0].Items); diff != "" {
+		t.Errorf("usage metrics mismatch (-want +got):\n%s", diff)
+	}
+
+	// An old LAPI does not know the endpoint.
 	l.override = func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPost {
 			http.NotFound(w, r)
@@ -362,19 +414,28 @@ func TestCrowdSecReceivesUsageMetrics(t *testing.T) {
 
 func TestCheckVerifiesSourceWithoutDownloading(t *testing.T) {
 	l := newLAPIFixture(t)
-	if err := Check(t.Context(), l.feed, "mxshield/1"); err != nil || !slices.Equal(l.requestLines, []string{"HEAD /v1/decisions?ip=127.0.0.1"}) {
-		t.Errorf("%v, %q", err, l.requestLines)
+	check := func(f Feed) error { return Check(t.Context(), f, "mxshield/1") }
+
+	// For CrowdSec, one request verifies the key.
+	if err := check(l.feed); err != nil {
+		t.Errorf("Check with a valid key: %v", err)
+	}
+	if want := []string{"HEAD /v1/decisions?ip=127.0.0.1"}; !slices.Equal(l.requestLines, want) {
+		t.Errorf("Check sent %q, want %q", l.requestLines, want)
 	}
 	l.override = respondStatus(http.StatusForbidden)
-	if err := Check(t.Context(), l.feed, "mxshield/1"); err == nil || !strings.Contains(err.Error(), "rejected the API key") {
-		t.Errorf("%v", err)
+	if err := check(l.feed); err == nil || !strings.Contains(err.Error(), "rejected the API key") {
+		t.Errorf("Check with an invalid key returned %v, want an error about the key", err)
 	}
+
+	// For a URL, Check only connects.
 	l.requests.Store(0)
-	for from, good := range map[string]bool{l.url + "/" + secret: true, "http://127.0.0.1:1/" + secret: false} {
-		err := Check(t.Context(), Feed{Name: "bad", URL: from}, "mxshield/1")
-		if good != (err == nil) || err != nil && strings.Contains(err.Error(), "s3cret") {
-			t.Errorf("%v", err)
-		}
+	if err := check(Feed{Name: "bad", URL: l.url + "/" + secret}); err != nil {
+		t.Errorf("Check of a reachable URL: %v", err)
+	}
+	err := check(Feed{Name: "bad", URL: "http://127.0.0.1:1/" + secret})
+	if err == nil || strings.Contains(err.Error(), "s3cret") {
+		t.Errorf("Check of an unreachable URL returned %v, want an error without the secret", err)
 	}
 	if n := l.requests.Load(); n != 0 {
 		t.Errorf("got %d requests, want 0", n)
@@ -382,10 +443,21 @@ func TestCheckVerifiesSourceWithoutDownloading(t *testing.T) {
 }
 
 func TestCrowdSecIgnoresTooWideRanges(t *testing.T) {
-	for value, good := range map[string]bool{"198.0.0.0/11": true, "198.0.0.0/10": false, "2001:d00::/24": true, "2001::/23": false, "198.18.0.1": false, "": false} {
-		p, ok := (&lapiDecision{Scope: "Range", Type: "ban", Value: value}).prefix()
-		if ok != good || ok && new(block.Prefixes).Add(p) != nil {
-			t.Errorf("%q: %s, %t", value, p, ok)
+	for value, want := range map[string]bool{
+		"198.0.0.0/11":  true,
+		"198.0.0.0/10":  false,
+		"2001:d00::/24": true,
+		"2001::/23":     false,
+		"198.18.0.1":    false,
+		"":              false,
+	} {
+		decision := lapiDecision{Scope: "Range", Type: "ban", Value: value}
+		p, ok := decision.prefix()
+		if ok != want {
+			t.Errorf("the range %q is accepted: %t, want %t", value, ok, want)
+		}
+		if err := new(block.Prefixes).Add(p); ok && err != nil {
+			t.Errorf("the range %q is accepted, but a list rejects it: %v", value, err)
 		}
 	}
 }

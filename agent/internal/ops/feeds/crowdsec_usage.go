@@ -3,6 +3,8 @@ package feeds
 import (
 	"context"
 	"maps"
+	"net/http"
+	"net/netip"
 	"os"
 	"slices"
 	"strings"
@@ -56,27 +58,38 @@ type metricItem struct {
 }
 
 // send posts the usage metrics to the LAPI if a report is due.
-func (u *usageReporter) send(ctx context.Context, l *lapiClient, f *Feeds, c *decisionSet, now time.Time) {
-	if u.unsupported || now.Sub(u.lastSent) < usageReportInterval || f.opts.DroppedPackets == nil {
+func (u *usageReporter) send(ctx context.Context, lapi *lapiClient, f *Feeds, decisions *decisionSet, now time.Time) {
+	if u.unsupported || now.Sub(u.lastSent) < usageReportInterval {
 		return
 	}
-	m := metricsWindow{Items: c.usageItems(f)}
-	m.Meta.Window, m.Meta.Now = int64(now.Sub(u.lastSent).Seconds()), now.Unix()
+
+	window := metricsWindow{Items: decisions.usageItems(f.opts.DroppedPackets)}
+	window.Meta.Window = int64(now.Sub(u.lastSent).Seconds())
+	window.Meta.Now = now.Unix()
 	packets := f.opts.TotalPackets()
 	if packets >= u.lastPacketTotal { // a lower value means that the kernel counters were reset
-		m.Items = append(m.Items, metricItem{Name: "processed", Unit: "packet", Value: float64(packets - u.lastPacketTotal)})
+		processed := metricItem{Name: "processed", Unit: "packet", Value: float64(packets - u.lastPacketTotal)}
+		window.Items = append(window.Items, processed)
 	}
 	u.lastPacketTotal = packets
 	u.lastSent = now
+
 	name, version, _ := strings.Cut(f.opts.UserAgent, "/")
 	kernel, _ := os.ReadFile("/proc/sys/kernel/osrelease")
-	a, err := l.do(ctx, "POST", "/v1/usage-metrics", usagePayload{
+	payload := usagePayload{
 		Processors: []string{},
 		Components: []remediationComponent{{
-			Type: name, Version: version, StartedAt: u.startedAt.Unix(), Flags: []string{}, OS: osInfo{"linux", strings.TrimSpace(string(kernel))}, Metrics: []metricsWindow{m},
+			Type:      name,
+			Version:   version,
+			StartedAt: u.startedAt.Unix(),
+			Flags:     []string{},
+			OS:        osInfo{Name: "linux", Version: strings.TrimSpace(string(kernel))},
+			Metrics:   []metricsWindow{window},
 		}},
-	}, nil)
-	u.unsupported = a != nil && a.Status == 404
+	}
+
+	resp, err := lapi.do(ctx, http.MethodPost, "/v1/usage-metrics", payload, nil)
+	u.unsupported = resp != nil && resp.Status == http.StatusNotFound
 	if u.unsupported {
 		f.opts.Log.Info("usage metrics disabled: they require CrowdSec 1.6.3 or later")
 	} else if err != nil {
@@ -86,30 +99,35 @@ func (u *usageReporter) send(ctx context.Context, l *lapiClient, f *Feeds, c *de
 
 // usageItems returns two metrics for each combination of decision origin and IP version: the number of active
 // decisions, and the number of packets that they dropped since the last call.
-func (ds *decisionSet) usageItems(f *Feeds) (items []metricItem) {
+func (ds *decisionSet) usageItems(droppedPackets func(netip.Prefix) uint64) (items []metricItem) {
 	type kind struct{ origin, family string }
 	active := map[kind]int{}
 	dropped := map[kind]uint64{}
+
 	for p, d := range ds.decisions {
 		k := kind{d.origin, "ipv6"}
 		if p.Addr().Is4() {
 			k.family = "ipv4"
 		}
-		drops := f.opts.DroppedPackets(p)
-		more := drops
+
+		drops := droppedPackets(p)
+		newDrops := drops
 		if drops >= d.reportedDrops { // a lower count means that the prefix's counter was reset by a new block
-			more -= d.reportedDrops
+			newDrops -= d.reportedDrops
 		}
+
 		active[k]++
-		dropped[k] += more
+		dropped[k] += newDrops
 		d.reportedDrops = drops
 		ds.decisions[p] = d
 	}
-	for _, k := range slices.SortedFunc(maps.Keys(active), func(a, b kind) int {
-		return strings.Compare(a.origin+a.family, b.origin+b.family)
-	}) {
+
+	byName := func(a, b kind) int { return strings.Compare(a.origin+a.family, b.origin+b.family) }
+	for _, k := range slices.SortedFunc(maps.Keys(active), byName) {
 		labels := map[string]string{"origin": k.origin, "ip_type": k.family}
-		items = append(items, metricItem{"active_decisions", "ip", float64(active[k]), labels}, metricItem{"dropped", "packet", float64(dropped[k]), labels})
+		items = append(items,
+			metricItem{Name: "active_decisions", Unit: "ip", Value: float64(active[k]), Labels: labels},
+			metricItem{Name: "dropped", Unit: "packet", Value: float64(dropped[k]), Labels: labels})
 	}
 	return items
 }

@@ -24,10 +24,12 @@ import (
 const (
 	// maxListBytes limits the size of a list. It is enough for a million addresses. Parsing a JSON list takes ten times
 	// this much memory.
-	maxListBytes     = 16 << 20
+	maxListBytes = 16 << 20
+
 	downloadTimeout  = 2 * time.Minute
 	filePollInterval = time.Minute     // how often a file feed is checked for changes
 	fileSettleTime   = 5 * time.Second // how long a file must be unchanged before it is read
+
 	// unreachableRetryInterval is the first retry delay if a feed's server is unreachable. The delay doubles with each
 	// failure, up to the shortest refresh interval that the config allows.
 	unreachableRetryInterval = 5 * time.Minute
@@ -46,13 +48,16 @@ func (w *feedWorker) nextFetchLocked(r *sourceRecord, now time.Time) time.Time {
 	if w.File != "" {
 		return r.LastRequest.Add(filePollInterval)
 	}
+
 	// A request time this far in the future was saved while the system clock was wrong.
 	if latest := now.Add(2 * config.MaxFeedInterval); r.NextRequest.After(latest) {
 		return now
 	}
-	if earliest := r.LastRequest.Add(config.MinFeedInterval); earliest.Before(r.NextRequest) && r.LastError == "" && !w.hasLocalCopy(r) {
-		// Fetch as early as allowed, because the list is not available locally: the feed was removed and added again,
-		// or a restart lost the list that awaited approval.
+
+	// Fetch as early as allowed if the list is not available locally: the feed was removed and added again, or a restart
+	// lost the list that awaited approval.
+	earliest := r.LastRequest.Add(config.MinFeedInterval)
+	if earliest.Before(r.NextRequest) && r.LastError == "" && !w.hasLocalCopy(r) {
 		return earliest
 	}
 	return r.NextRequest
@@ -64,13 +69,16 @@ func (w *feedWorker) refresh(ctx context.Context, now time.Time) {
 		w.pollFile(now)
 		return
 	}
-	known := false
-	var before sourceRecord
+
 	// Persist the request time before sending the request, so that a crash loop cannot exceed the publisher's rate
 	// limit.
+	var before sourceRecord
+	var hasCopy bool
 	err := w.updateRecord(func(r *sourceRecord) {
-		r.LastRequest, r.NextRequest = now, now.Add(config.MinFeedInterval)
-		before, known = *r, w.hasLocalCopy(r)
+		r.LastRequest = now
+		r.NextRequest = now.Add(config.MinFeedInterval)
+		before = *r
+		hasCopy = w.hasLocalCopy(r)
 	})
 	if err != nil {
 		_ = w.updateRecord(func(r *sourceRecord) {
@@ -78,23 +86,30 @@ func (w *feedWorker) refresh(ctx context.Context, now time.Time) {
 		})
 		return
 	}
-	a, err := w.download(ctx, &before, known)
+
+	resp, err := w.download(ctx, &before, hasCopy)
 	if ctx.Err() != nil {
 		return
 	}
-	list, err := w.parseResponse(a, err)
+	var list *block.Prefixes
+	if err == nil {
+		list, err = w.parseResponse(resp)
+	}
+
 	// A write error is ignored, because the component that writes the state file already warns about a full disk.
 	_ = w.updateRecord(func(r *sourceRecord) {
 		if err != nil {
 			w.scheduleRetry(r, err, now)
 			return
 		}
+
 		r.NextRequest = now.Add(w.Interval + rand.N(w.Interval/10))
 		if list == nil {
 			w.confirmUnchanged(r, now)
 			return
 		}
-		r.ETag, r.LastModified = a.Header.Get("ETag"), a.Header.Get("Last-Modified")
+		r.ETag = resp.Header.Get("ETag")
+		r.LastModified = resp.Header.Get("Last-Modified")
 		w.submitList(r, &block.FeedList{List: *list}, now)
 	})
 }
@@ -111,18 +126,19 @@ func (w *feedWorker) hasLocalCopy(r *sourceRecord) bool {
 
 // download requests the feed's list. If hasCopy is true, the request is conditional (RFC 9110, section 13.1).
 func (w *feedWorker) download(ctx context.Context, r *sourceRecord, hasCopy bool) (*fetch.Response, error) {
-	q, err := http.NewRequest(http.MethodGet, w.URL, nil)
+	req, err := http.NewRequest(http.MethodGet, w.URL, nil)
 	if err != nil {
 		return nil, errors.New("invalid URL") // err is not wrapped, because it contains the full URL
 	}
-	q.Close = true
+
+	req.Close = true
 	if hasCopy && r.ETag != "" {
-		q.Header.Set("If-None-Match", r.ETag)
+		req.Header.Set("If-None-Match", r.ETag)
 	}
 	if hasCopy && r.LastModified != "" {
-		q.Header.Set("If-Modified-Since", r.LastModified)
+		req.Header.Set("If-Modified-Since", r.LastModified)
 	}
-	return w.newClient().Do(ctx, q)
+	return w.newClient().Do(ctx, req)
 }
 
 func (w *feedWorker) newClient() *fetch.Client {
@@ -136,17 +152,19 @@ func (w *feedWorker) newClient() *fetch.Client {
 }
 
 // parseResponse returns the list in an HTTP response, or nil if the list has not changed.
-func (w *feedWorker) parseResponse(a *fetch.Response, err error) (list *block.Prefixes, parseErr error) {
-	defer w.feeds.recoverPanic(&parseErr)
-	switch {
-	case err != nil:
-		return nil, err
-	case a.Status == http.StatusNotModified:
+func (w *feedWorker) parseResponse(resp *fetch.Response) (list *block.Prefixes, err error) {
+	defer w.feeds.recoverPanic(&err)
+
+	if resp.Status == http.StatusNotModified {
 		return nil, nil
-	case a.Status != http.StatusOK:
-		return nil, errors.New("the server returned " + a.StatusText())
 	}
-	if list, err = parseList(a.Body); err != nil {
+	if resp.Status != http.StatusOK {
+		return nil, errors.New("the server returned " + resp.StatusText())
+	}
+
+	list, err = parseList(resp.Body)
+	if err != nil {
+
 		return nil, errors.New(w.newClient().Redact(err.Error()))
 	}
 	return list, nil
@@ -157,12 +175,14 @@ func parseList(text []byte) (*block.Prefixes, error) {
 	if bytes.HasPrefix(bytes.TrimSpace(text), []byte("<")) {
 		return nil, errors.New("got an HTML page instead of an IP list")
 	}
-	l, err := listfile.Read(bytes.NewReader(text))
+
+	parsed, err := listfile.Read(bytes.NewReader(text))
 	if err != nil {
 		return nil, fmt.Errorf("invalid IP list: %w", err)
 	}
+
 	list := new(block.Prefixes)
-	for _, p := range l.Prefixes {
+	for _, p := range parsed.Prefixes {
 		if err := list.Add(p); err != nil {
 			return nil, err
 		}
@@ -175,14 +195,14 @@ func parseList(text []byte) (*block.Prefixes, error) {
 
 // scheduleRetry records a failed download and sets the time of the next attempt.
 func (w *feedWorker) scheduleRetry(r *sourceRecord, err error, now time.Time) {
-	wait := min(config.MinFeedInterval<<min(r.Failures, 10), max(w.Interval, config.MinFeedInterval))
-	var later *fetch.RetryAfterError
-	switch {
-	case errors.As(err, &later):
+	doublings := min(r.Failures, 10)
+	wait := min(config.MinFeedInterval<<doublings, max(w.Interval, config.MinFeedInterval))
+	if later, ok := errors.AsType[*fetch.RetryAfterError](err); ok {
 		wait = max(wait, time.Until(later.Until))
-	case errors.Is(err, fetch.ErrNotReached):
-		wait = min(unreachableRetryInterval<<min(r.Failures, 10), config.MinFeedInterval)
+	} else if errors.Is(err, fetch.ErrNotReached) {
+		wait = min(unreachableRetryInterval<<doublings, config.MinFeedInterval)
 	}
+
 	r.recordFailure(now, shortError(err))
 	r.NextRequest = now.Add(wait)
 }
@@ -206,12 +226,14 @@ func (w *feedWorker) pollFile(now time.Time) {
 		}
 		version = fmt.Sprint(info.ModTime().UnixNano(), " ", info.Size())
 	}
+
 	_ = w.updateRecord(func(r *sourceRecord) {
 		r.LastRequest = now
 		if err == nil && version == r.ETag && w.hasLocalCopy(r) {
 			w.confirmUnchanged(r, now)
 			return
 		}
+
 		var list *block.Prefixes
 		if err == nil {
 			list, err = w.readFile()
@@ -236,9 +258,11 @@ func readFile(path string) (*block.Prefixes, error) {
 		return nil, err
 	}
 	defer f.Close()
+
 	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
 		return nil, cmp.Or(err, errors.New("not a regular file"))
 	}
+
 	text, err := io.ReadAll(io.LimitReader(f, maxListBytes+1))
 	switch {
 	case err != nil:

@@ -69,6 +69,7 @@ func (f *Feeds) removePrefixes(l *block.FeedList, remove func(i int, p netip.Pre
 			rest.Expiries = append(rest.Expiries, l.Expiries[i])
 		}
 	}
+
 	if rest.List.Len() == l.List.Len() {
 		return
 	}

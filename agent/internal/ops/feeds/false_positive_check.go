@@ -1,9 +1,9 @@
 package feeds
 
 import (
+	"cmp"
 	"fmt"
 	"math"
-	"net/netip"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/hint"
@@ -28,8 +28,13 @@ type listStats struct {
 	CoversAllowlisted bool    `json:"allowed,omitempty"`
 }
 
-func computeListStats(list *block.Prefixes, t *Impact) listStats {
-	return listStats{list.Len(), addressShare(list), t.KnownSenders.Len(), t.AllowRule != ""}
+func computeListStats(list *block.Prefixes, impact *Impact) listStats {
+	return listStats{
+		Prefixes:          list.Len(),
+		AddressShare:      addressShare(list),
+		KnownSenders:      impact.KnownSenders.Len(),
+		CoversAllowlisted: impact.AllowRule != "",
+	}
 }
 
 // addressShare returns the fraction of the IPv4 or IPv6 address space that a list covers, whichever is larger. For
@@ -37,14 +42,13 @@ func computeListStats(list *block.Prefixes, t *Impact) listStats {
 // most hosts (IANA, "IPv6 Global Unicast Address Assignments").
 func addressShare(list *block.Prefixes) float64 {
 	var v4, v6 float64
-	list.Each(func(p netip.Prefix) bool {
+	for p := range list.Each {
 		if p.Addr().Is4() {
 			v4 += math.Ldexp(1, -p.Bits())
 		} else {
 			v6 += math.Ldexp(1, 12-p.Bits()) / 5
 		}
-		return true
-	})
+	}
 	return max(v4, v6)
 }
 
@@ -54,12 +58,14 @@ const (
 	// senders.
 	minKnownSenders     = 3
 	knownSendersDivisor = 10
+
 	// maxGrowthFactor is the factor by which a list's number of prefixes, known senders or addresses may grow without
 	// approval. The number of prefixes may also shrink by this factor.
 	maxGrowthFactor               = 2
 	toleratedPrefixDelta          = 200 // a list may always grow or shrink by this many prefixes
 	toleratedNewKnownSenders      = 25  // a list may always gain this many known senders
 	toleratedAddressShareIncrease = 1.0 / (1 << 13)
+
 	// maxAddressShare is the fraction of the address space that a list may cover without approval. It is six times what
 	// Spamhaus DROP covered in 2015 (spamhaus_drop.netset in firehol/blocklist-ipsets).
 	maxAddressShare = 1.0 / (1 << 5)
@@ -67,31 +73,45 @@ const (
 
 // approvalReason returns why a new list needs an operator's approval, or "" if it does not. It compares the list with
 // the active list (previous) and with the list that an operator last approved (approved).
-func approvalReason(current listStats, t *Impact, previous, approved listStats) string {
-	known := current.KnownSenders > maxGrowthFactor*approved.KnownSenders
-	if known && current.KnownSenders >= minKnownSenders && current.KnownSenders*knownSendersDivisor >= t.TotalSenders {
-		return fmt.Sprintf("it lists %d of the %d senders whose mail was recently accepted", current.KnownSenders, t.TotalSenders)
+func approvalReason(current listStats, impact *Impact, previous, approved listStats) string {
+	hasPrevious := previous.Prefixes > 0
+
+	if known := current.KnownSenders; known > maxGrowthFactor*approved.KnownSenders {
+		if known >= minKnownSenders && known*knownSendersDivisor >= impact.TotalSenders {
+			return fmt.Sprintf("it lists %d of the %d senders whose mail was recently accepted",
+				known, impact.TotalSenders)
+		}
+		if hasPrevious && isMuchLarger(known, previous.KnownSenders, toleratedNewKnownSenders) {
+			return fmt.Sprintf("it lists %d senders whose mail was recently accepted, up from %d",
+				known, previous.KnownSenders)
+		}
 	}
-	if known && previous.Prefixes > 0 && current.KnownSenders > maxGrowthFactor*previous.KnownSenders && current.KnownSenders > previous.KnownSenders+toleratedNewKnownSenders {
-		return fmt.Sprintf("it lists %d senders whose mail was recently accepted, up from %d", current.KnownSenders, previous.KnownSenders)
-	}
+
 	if current.CoversAllowlisted && !approved.CoversAllowlisted {
-		return "it covers an entire network of the allowlist entry " + t.AllowRule
+		return "it covers an entire network of the allowlist entry " + impact.AllowRule
 	}
-	if current.AddressShare > maxGrowthFactor*approved.AddressShare {
-		if current.AddressShare > maxAddressShare {
-			return fmt.Sprintf("it covers %.0f%% of the IP address space", 100*current.AddressShare)
+
+	if share := current.AddressShare; share > maxGrowthFactor*approved.AddressShare {
+		if share > maxAddressShare {
+			return fmt.Sprintf("it covers %.0f%% of the IP address space", 100*share)
 		}
-		if previous.Prefixes > 0 && current.AddressShare > maxGrowthFactor*previous.AddressShare && current.AddressShare > previous.AddressShare+toleratedAddressShareIncrease {
-			return fmt.Sprintf("it covers %.0f times as many IP addresses as the previous list", current.AddressShare/previous.AddressShare)
+		if hasPrevious && isMuchLarger(share, previous.AddressShare, toleratedAddressShareIncrease) {
+			return fmt.Sprintf("it covers %.0f times as many IP addresses as the previous list",
+				share/previous.AddressShare)
 		}
 	}
-	before := previous.Prefixes
-	if approved.Prefixes > 0 {
-		before = approved.Prefixes
-	}
-	if n := current.Prefixes; before > 0 && (n > maxGrowthFactor*before && n > before+toleratedPrefixDelta || maxGrowthFactor*n < before && n+toleratedPrefixDelta < before) {
-		return fmt.Sprintf("it has %s, and the previous list had %d", hint.Count(n, "prefix", "prefixes"), before)
+
+	before := cmp.Or(approved.Prefixes, previous.Prefixes)
+	hasGrown := isMuchLarger(current.Prefixes, before, toleratedPrefixDelta)
+	hasShrunk := isMuchLarger(before, current.Prefixes, toleratedPrefixDelta)
+	if before > 0 && (hasGrown || hasShrunk) {
+		return fmt.Sprintf("it has %s, and the previous list had %d",
+			hint.Count(current.Prefixes, "prefix", "prefixes"), before)
 	}
 	return ""
+}
+
+// isMuchLarger reports whether a exceeds b both by more than maxGrowthFactor and by more than the tolerance.
+func isMuchLarger[T int | float64](a, b, tolerance T) bool {
+	return a > maxGrowthFactor*b && a > b+tolerance
 }

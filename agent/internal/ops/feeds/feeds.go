@@ -1,12 +1,9 @@
 // Package feeds fetches and enforces third-party blocklists: Spamhaus DROP, plain lists at URLs or in files, and
 // CrowdSec decisions.
 //
-//	f := feeds.New(feeds.Options{Feeds: cfg.Feeds, Saved: saved, Save: save, Table: table, Log: log})
-//	f.Run(ctx)
-//
 // Every list goes through the same steps, whatever its source:
 //
-//	download.go              fetches and parses it, within the publisher's rate limit; crowdsec.go does so for CrowdSec
+//	download.go              fetches and parses it within the publisher's rate limit (crowdsec.go for CrowdSec)
 //	false_positive_check.go  finds the legitimate senders on it and compares it with the previous version
 //	activate.go              activates it, or holds it until an operator approves it
 //	store.go                 writes it to a file and to the block table, exempting known senders
@@ -48,21 +45,19 @@ type Table interface {
 	Remove(name string)
 }
 
-// Options configure Feeds.
+// Options configure Feeds. All functions and pointers must be set.
 type Options struct {
 	Feeds     []Feed
 	UserAgent string             // User-Agent header, in the form name/version
 	Saved     []byte             // data passed to Save before the restart
 	Save      func([]byte) error // returns once the data is on disk
-	Table     Table
-	Log       *slog.Logger
-	// Panics records panics that occur while a list is parsed; the list is then skipped. If Panics is nil, panics are
-	// not recovered.
-	Panics *health.Panics
-	// TrustedNow is block.Table.TrustedNow. If it is nil, the system clock is always trusted.
-	TrustedNow func(now time.Time) time.Time
 
-	// DroppedPackets and TotalPackets supply CrowdSec's usage metrics. If they are nil, no metrics are sent.
+	Table      Table
+	TrustedNow func(now time.Time) time.Time // see block.Table.TrustedNow
+	Log        *slog.Logger
+	Panics     *health.Panics // records panics that occur while a list is parsed; the list is then skipped
+
+	// DroppedPackets and TotalPackets supply CrowdSec's usage metrics.
 	DroppedPackets func(netip.Prefix) uint64 // packets dropped since the prefix was blocked
 	TotalPackets   func() uint64             // total number of packets inspected
 }
@@ -89,9 +84,6 @@ type feedWorker struct {
 
 // New returns a Feeds with the saved state restored. Call Run to start fetching.
 func New(o Options) *Feeds {
-	if o.TrustedNow == nil {
-		o.TrustedNow = func(now time.Time) time.Time { return now }
-	}
 	f := &Feeds{opts: o, configChanged: wake.New(), records: decodeRecords(o.Saved)}
 	f.Configure(o.Feeds)
 	return f
@@ -101,19 +93,21 @@ func New(o Options) *Feeds {
 func (f *Feeds) Configure(list []Feed) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	old := f.workers
 	f.workers = nil
-	for _, x := range list {
-		i := slices.IndexFunc(old, func(w *feedWorker) bool { return w.Feed == x })
+	for _, feed := range list {
+		i := slices.IndexFunc(old, func(w *feedWorker) bool { return w.Feed == feed })
 		if i >= 0 {
 			f.workers = append(f.workers, old[i])
 		} else {
-			f.workers = append(f.workers, &feedWorker{Feed: x, feeds: f})
+			f.workers = append(f.workers, &feedWorker{Feed: feed, feeds: f})
 		}
-		if f.records[x.SourceHash()] == nil {
-			f.records[x.SourceHash()] = &sourceRecord{}
+		if f.records[feed.SourceHash()] == nil {
+			f.records[feed.SourceHash()] = &sourceRecord{}
 		}
 	}
+
 	f.configChanged.Notify()
 }
 
@@ -127,26 +121,30 @@ func (f *Feeds) currentWorkers() []*feedWorker {
 func (f *Feeds) Run(ctx context.Context) {
 	g, ctx := task.WithContext(ctx)
 	defer g.Wait()
+
 	running := map[*feedWorker]func(){}
 	defer func() {
 		for _, stop := range running {
 			stop()
 		}
 	}()
+
 	for {
-		list := f.currentWorkers()
+		workers := f.currentWorkers()
 		for w, stop := range running {
-			if !slices.Contains(list, w) {
+			if !slices.Contains(workers, w) {
 				stop()
 				delete(running, w)
 			}
 		}
+
 		f.SyncWithConfig(f.opts.TrustedNow(time.Now()))
-		for _, w := range list {
+		for _, w := range workers {
 			if running[w] == nil {
 				running[w] = startWorker(ctx, g, w.run)
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 			return
@@ -174,33 +172,45 @@ func startWorker(ctx context.Context, g *task.Group, run func(context.Context)) 
 func (f *Feeds) SyncWithConfig(now time.Time) {
 	f.applyMu.Lock()
 	defer f.applyMu.Unlock()
-	feeds := f.currentWorkers()
-	workerIndex := func(l block.FeedList) int {
-		return slices.IndexFunc(feeds, func(w *feedWorker) bool { return w.SourceHash() == l.Source })
-	}
+
+	workers := f.currentWorkers()
 	var renamed []block.FeedList
-	for _, l := range f.opts.Table.Lists() {
-		if i := workerIndex(l); l.Source == "" || i >= 0 && feeds[i].Name == l.Name { // manual lists have no source hash
+	for _, list := range f.opts.Table.Lists() {
+		w := findWorker(workers, list.Source)
+		switch {
+		case list.Source == "": // a manual list
 			continue
-		} else if i >= 0 {
-			renamed = append(renamed, l)
-		} else {
-			f.opts.Log.Info("feed removed because it is no longer in the config", "feed", l.Name)
+		case w == nil:
+			f.opts.Log.Info("feed removed because it is no longer in the config", "feed", list.Name)
+		case w.Name != list.Name:
+			renamed = append(renamed, list)
+		default:
+			continue
 		}
-		f.opts.Table.Remove(l.Name)
+		f.opts.Table.Remove(list.Name)
 	}
+
 	// Lists are added under their new names only after all old names were removed, because two feeds may have swapped
 	// names.
-	for _, l := range renamed {
-		f.renameList(l, feeds[workerIndex(l)])
+	for _, list := range renamed {
+		f.renameList(list, findWorker(workers, list.Source))
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	maps.DeleteFunc(f.records, func(source string, r *sourceRecord) bool {
-		return now.Sub(r.LastRequest) > removedSourceTTL && !slices.ContainsFunc(f.workers, func(w *feedWorker) bool {
-			return w.SourceHash() == source
-		})
+		return now.Sub(r.LastRequest) > removedSourceTTL && findWorker(f.workers, source) == nil
 	})
+}
+
+// findWorker returns the worker whose source has the given hash, or nil.
+func findWorker(workers []*feedWorker, sourceHash string) *feedWorker {
+	for _, w := range workers {
+		if w.SourceHash() == sourceHash {
+			return w
+		}
+	}
+	return nil
 }
 
 // renameList activates l under the name that its feed now has in the config.
@@ -231,21 +241,24 @@ func (w *feedWorker) updateRecord(change func(r *sourceRecord)) error {
 	f := w.feeds
 	f.applyMu.Lock()
 	defer f.applyMu.Unlock()
+
 	r := w.loadRecord()
-	was := r
+	before := r
 	change(&r)
-	b, err := f.setRecord(w.SourceHash(), &r)
-	was.LastConfirmed = r.LastConfirmed
+	encoded, err := f.setRecord(w.SourceHash(), &r)
+
+	// Ignore the changes that do not justify a write.
+	before.LastConfirmed = r.LastConfirmed
 	if w.URL == "" {
-		was.LastRequest = r.LastRequest
-		was.Failures = r.Failures
-		was.LastAssessed = r.LastAssessed
-		was.LastActivated = r.LastActivated
+		before.LastRequest = r.LastRequest
+		before.Failures = r.Failures
+		before.LastAssessed = r.LastAssessed
+		before.LastActivated = r.LastActivated
 	}
-	if err != nil || r == was {
+	if err != nil || r == before {
 		return err
 	}
-	return f.opts.Save(b)
+	return f.opts.Save(encoded)
 }
 
 // setRecord replaces the record of a source and returns all records encoded as JSON.
@@ -258,9 +271,6 @@ func (f *Feeds) setRecord(source string, r *sourceRecord) ([]byte, error) {
 
 // recoverPanic converts a panic while parsing untrusted input into an error. It must be deferred.
 func (f *Feeds) recoverPanic(err *error) {
-	if f.opts.Panics == nil {
-		return
-	}
 	if v := recover(); v != nil {
 		f.opts.Panics.Record("feed", v, debug.Stack())
 		*err = errors.New("internal error while parsing the list")
@@ -268,13 +278,13 @@ func (f *Feeds) recoverPanic(err *error) {
 }
 
 // activeList returns the list that is currently enforced for this feed.
-func (w *feedWorker) activeList() (l block.FeedList, ok bool) {
+func (w *feedWorker) activeList() (block.FeedList, bool) {
 	for _, l := range w.feeds.opts.Table.Lists() {
 		if l.Name == w.Name && l.Source == w.SourceHash() {
 			return l, true
 		}
 	}
-	return l, false
+	return block.FeedList{}, false
 }
 
 // startupJitter is the maximum random delay before a feed's first download. It spreads the load on the publisher when
@@ -287,21 +297,25 @@ func (w *feedWorker) run(ctx context.Context) {
 		w.pollCrowdSec(ctx)
 		return
 	}
-	first := time.Now()
+
+	notBefore := time.Now()
 	if w.URL != "" {
-		first = first.Add(rand.N(startupJitter))
+		notBefore = notBefore.Add(rand.N(startupJitter))
 	}
+
 	for {
 		now := time.Now()
 		wait := w.nextFetch(now).Sub(now)
-		if !first.IsZero() {
-			wait = max(wait, first.Sub(now))
+		if !notBefore.IsZero() {
+			wait = max(wait, notBefore.Sub(now))
 		}
+
 		if wait <= 0 {
 			w.refresh(ctx, now)
-			first = time.Time{}
+			notBefore = time.Time{}
 			wait = time.Second
 		}
+
 		if !task.Sleep(ctx, min(wait, time.Minute)) { // wakes each minute to notice clock changes and suspends
 			return
 		}

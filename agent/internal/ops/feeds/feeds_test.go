@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
@@ -20,6 +21,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/health"
 )
 
 var testStart = time.Date(2026, 12, 23, 12, 0, 0, 0, time.UTC)
@@ -33,28 +35,26 @@ type fakeTable struct {
 	diskFull bool // simulates a failure to store lists
 }
 
-func (ft *fakeTable) Lists() (all []block.FeedList) {
+func (ft *fakeTable) Lists() []block.FeedList {
 	ft.mu.Lock()
 	defer ft.mu.Unlock()
-	for _, l := range ft.lists {
-		all = append(all, l)
-	}
-	return all
+	return slices.Collect(maps.Values(ft.lists))
 }
 
-func (ft *fakeTable) Assess(list *block.Prefixes) (t Impact) {
+func (ft *fakeTable) Assess(list *block.Prefixes) (impact Impact) {
 	ft.mu.Lock()
 	defer ft.mu.Unlock()
-	t.TotalSenders = len(ft.senders)
+
+	impact.TotalSenders = len(ft.senders)
 	for _, s := range ft.senders {
 		if p := netip.MustParsePrefix(s + "/32"); list.Covers(p) {
-			_ = t.KnownSenders.Add(p)
+			_ = impact.KnownSenders.Add(p)
 		}
 	}
 	if ft.allowed != "" && list.Covers(netip.MustParsePrefix(ft.allowed)) {
-		t.AllowRule = "spf:google.com"
+		impact.AllowRule = "spf:google.com"
 	}
-	return t
+	return impact
 }
 
 func (ft *fakeTable) Put(l block.FeedList) (stored bool, err error) {
@@ -76,79 +76,140 @@ type feedFixture struct {
 	url      string
 	handler  http.HandlerFunc
 	requests atomic.Int32 // number of requests received
-	table    *fakeTable
-	log      strings.Builder
-	saved    []byte
-	feeds    *Feeds
-	feed     Feed
+
+	table *fakeTable
+	log   strings.Builder
+	saved []byte
+	feeds *Feeds
+	feed  Feed
 }
 
 const secret = "s3cret-token-of-ours"
 
 func newFeedFixture(t *testing.T) *feedFixture {
-	s := &feedFixture{t: t, table: &fakeTable{lists: map[string]block.FeedList{}}}
+	f := &feedFixture{t: t, table: &fakeTable{lists: map[string]block.FeedList{}}}
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		s.requests.Add(1)
-		s.handler(w, r)
+		f.requests.Add(1)
+		f.handler(w, r)
 	}))
 	t.Cleanup(srv.Close)
-	s.url = strings.Replace(srv.URL, "://", "://user:"+secret+"@", 1)
-	s.feed = Feed{
+
+	f.url = strings.Replace(srv.URL, "://", "://user:"+secret+"@", 1)
+	f.feed = Feed{
 		Name:     "bad",
-		URL:      s.url + "/" + secret + "/bad.txt?key=" + secret,
+		URL:      f.url + "/" + secret + "/bad.txt?key=" + secret,
 		Interval: config.DefaultFeedInterval,
 	}
-	s.start(s.feed)
-	return s
+	f.start(f.feed)
+	return f
+}
+
+// testOptions returns options with a trusted clock and without packet counts. The state is not saved.
+func testOptions(table Table, log *slog.Logger, feeds ...Feed) Options {
+	return Options{
+		Feeds:          feeds,
+		UserAgent:      "mxshield/1",
+		Save:           func([]byte) error { return nil },
+		Table:          table,
+		TrustedNow:     func(now time.Time) time.Time { return now },
+		Log:            log,
+		Panics:         health.NewPanics(log),
+		DroppedPackets: func(netip.Prefix) uint64 { return 0 },
+		TotalPackets:   func() uint64 { return 0 },
+	}
 }
 
 // start simulates a restart by creating a new Feeds from the saved state.
-func (s *feedFixture) start(list ...Feed) {
-	s.feeds = New(Options{
-		Feeds:     list,
-		UserAgent: "mxshield/1",
-		Saved:     s.saved,
-		Save: func(b []byte) error {
-			s.saved = b
-			return nil
-		},
-		Table: s.table,
-		Log:   slog.New(slog.NewTextHandler(&s.log, nil)),
-	})
-	s.feeds.SyncWithConfig(testStart)
+func (f *feedFixture) start(feeds ...Feed) {
+	o := testOptions(f.table, slog.New(slog.NewTextHandler(&f.log, nil)), feeds...)
+	o.Saved = f.saved
+	o.Save = func(b []byte) error {
+		f.saved = b
+		return nil
+	}
+
+	f.feeds = New(o)
+	f.feeds.SyncWithConfig(testStart)
 }
 
 // refreshIfDue fetches the first feed if it is due at now.
-func (s *feedFixture) refreshIfDue(now time.Time) *feedFixture {
-	s.t.Helper()
-	if w := s.feeds.currentWorkers()[0]; !w.nextFetch(now).After(now) {
-		w.refresh(s.t.Context(), now)
+func (f *feedFixture) refreshIfDue(now time.Time) {
+	f.t.Helper()
+	if w := f.feeds.currentWorkers()[0]; !w.nextFetch(now).After(now) {
+		w.refresh(f.t.Context(), now)
 	}
-	if strings.Contains(s.log.String()+fmt.Sprint(s.state(), s.warning(now), s.sourceName()), "s3cret") {
-		s.t.Errorf("the output leaks a secret: %s %v", &s.log, s.state())
-	}
-	return s
+	f.wantNoSecret(now)
 }
 
-func (s *feedFixture) sourceName() string { return s.feeds.States()[0].Location() }
-func (s *feedFixture) warning(now time.Time) string {
-	x := s.feeds.States()[0]
-	return x.Warning(now)
+// accept approves the pending list, and returns the result of Accept.
+func (f *feedFixture) accept(now time.Time) (next time.Time) {
+	f.t.Helper()
+	next, err := f.feeds.Accept("bad", now)
+	if err != nil {
+		f.t.Fatalf("Accept: %v", err)
+	}
+	return next
 }
 
 // state returns the error and the approval reason of the first feed.
-func (s *feedFixture) state() string {
-	x := s.feeds.States()[0]
-	text := x.LastError
-	if w := x.Pending; w != nil {
-		text += "waits: " + w.Reason
+func (f *feedFixture) state() string {
+	state := f.feeds.States()[0]
+	if state.Pending != nil {
+		return state.LastError + "waits: " + state.Pending.Reason
 	}
-	return text
+	return state.LastError
 }
 
-func (s *feedFixture) activePrefixes() int {
-	l := s.table.lists["bad"]
-	return l.List.Len()
+// wantNoSecret checks that neither the log nor the status shows the secret. It also checks that no parser has panicked.
+func (f *feedFixture) wantNoSecret(now time.Time) {
+	f.t.Helper()
+	state := f.feeds.States()[0]
+	output := f.log.String() + f.state() + state.Warning(now) + state.Location()
+	if strings.Contains(output, "s3cret") {
+		f.t.Errorf("the output leaks a secret: %s", output)
+	}
+	if strings.Contains(output, "internal error") {
+		f.t.Errorf("the output reports a panic: %s", output)
+	}
+}
+
+// wantState checks that the state of the first feed contains part, or is empty if part is.
+func (f *feedFixture) wantState(part string) {
+	f.t.Helper()
+	f.wantPart("state", f.state(), part)
+}
+
+// wantWarning is like wantState for the warning.
+func (f *feedFixture) wantWarning(now time.Time, part string) {
+	f.t.Helper()
+	f.wantPart("warning", f.feeds.States()[0].Warning(now), part)
+}
+
+func (f *feedFixture) wantPart(what, got, part string) {
+	f.t.Helper()
+	if part == "" && got != "" {
+		f.t.Errorf("the feed has the %s %q, want none", what, got)
+	}
+	if !strings.Contains(got, part) {
+		f.t.Errorf("the feed has the %s %q, want it to contain %q", what, got, part)
+	}
+}
+
+// wantList checks the size of the active list, and the state as wantState does.
+func (f *feedFixture) wantList(prefixes int, state string) {
+	f.t.Helper()
+	list := f.table.lists["bad"].List
+	if got := list.Len(); got != prefixes {
+		f.t.Errorf("the active list has %d prefixes, want %d", got, prefixes)
+	}
+	f.wantState(state)
+}
+
+func (f *feedFixture) wantRequests(want int32) {
+	f.t.Helper()
+	if got := f.requests.Load(); got != want {
+		f.t.Errorf("got %d requests, want %d", got, want)
+	}
 }
 
 // addressList returns a blocklist with n addresses.
@@ -175,15 +236,28 @@ func respondStatus(code int, headers ...string) http.HandlerFunc {
 	}
 }
 
+func respondOversized(w http.ResponseWriter, _ *http.Request) {
+	_, _ = w.Write(make([]byte, maxListBytes+1))
+}
+
+func respondGzipBomb(w http.ResponseWriter, _ *http.Request) {
+	w.Header().Set("Content-Encoding", "gzip")
+	compressor := gzip.NewWriter(w)
+	for range 200 {
+		if _, err := compressor.Write(make([]byte, 1<<20)); err != nil {
+			return
+		}
+	}
+}
+
 // After any bad response, the last good list stays active, the status shows the reason, and the retry is delayed.
 func TestBadResponseKeepsLastGoodList(t *testing.T) {
-	for name, x := range map[string]struct {
+	for name, tt := range map[string]struct {
 		handler http.HandlerFunc
 		wantErr string
 		wait    time.Duration // expected delay before the next request
 	}{
 		"429":             {respondStatus(429), "429 Too Many Requests", time.Hour},
-		"429, seconds":    {respondStatus(429, "Retry-After: 10000"), "429 Too Many Requests; retry after", 10000 * time.Second},
 		"429, soon":       {respondStatus(429, "Retry-After: 1"), "429", time.Hour},
 		"429, reset":      {respondStatus(429, fmt.Sprint("X-RateLimit-Reset: ", 7300)), "429", 7300 * time.Second},
 		"503, Retry":      {respondStatus(503, "Retry-After: 9999999"), "503", 24 * time.Hour},
@@ -195,71 +269,77 @@ func TestBadResponseKeepsLastGoodList(t *testing.T) {
 		"wide":            {respondText(addressList(50) + "0.0.0.0/0\n"), "wider than /11", time.Hour},
 		"repeats the key": {respondText(secret + "\n"), "invalid IP list", time.Hour},
 		"JSON error":      {respondText(`{"error":"` + secret + `"}`), "empty", time.Hour},
-		"huge":            {func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(make([]byte, maxListBytes+1)) }, "larger than", time.Hour},
-		"gzip bomb": {func(w http.ResponseWriter, _ *http.Request) {
-			w.Header().Set("Content-Encoding", "gzip")
-			z := gzip.NewWriter(w)
-			for range 200 {
-				if _, err := z.Write(make([]byte, 1<<20)); err != nil {
-					return
-				}
-			}
-		}, "larger than", time.Hour},
-		"grown":  {respondText(addressList(1000)), "waits: it has 1000 prefixes, and the previous list had 300", config.DefaultFeedInterval},
-		"an ISP": {respondText(addressList(300) + "203.0.0.0/12\n"), "waits: it covers 3496 times as many IP addresses as the previous list", config.DefaultFeedInterval},
-		"shrunk": {respondText(addressList(20)), "waits: it has 20 prefixes, and the previous list had 300", config.DefaultFeedInterval},
+		"huge":            {respondOversized, "larger than", time.Hour},
+		"gzip bomb":       {respondGzipBomb, "larger than", time.Hour},
+		"429, seconds": {
+			respondStatus(429, "Retry-After: 10000"),
+			"429 Too Many Requests; retry after",
+			10000 * time.Second,
+		},
+		"grown": {
+			respondText(addressList(1000)),
+			"waits: it has 1000 prefixes, and the previous list had 300",
+			config.DefaultFeedInterval,
+		},
+		"an ISP": {
+			respondText(addressList(300) + "203.0.0.0/12\n"),
+			"waits: it covers 3496 times as many IP addresses as the previous list",
+			config.DefaultFeedInterval,
+		},
+		"shrunk": {
+			respondText(addressList(20)),
+			"waits: it has 20 prefixes, and the previous list had 300",
+			config.DefaultFeedInterval,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newFeedFixture(t)
-			s.handler = respondText(addressList(300))
-			s.refreshIfDue(testStart)
+			f := newFeedFixture(t)
+			f.handler = respondText(addressList(300))
+			f.refreshIfDue(testStart)
+
 			now := testStart.Add(config.DefaultFeedInterval + config.DefaultFeedInterval/10)
-			s.handler = x.handler
-			s.refreshIfDue(now)
-			if got := s.state(); s.activePrefixes() != 300 || !strings.Contains(got, x.wantErr) {
-				t.Errorf("%d prefixes; state %q, want %q", s.activePrefixes(), got, x.wantErr)
+			f.handler = tt.handler
+			f.refreshIfDue(now)
+			f.wantList(300, tt.wantErr)
+			if next := f.feeds.States()[0].NextRequest.Sub(now); next < tt.wait-time.Second || next > tt.wait*11/10 {
+				t.Errorf("next request after %s, want %s", next, tt.wait)
 			}
-			if next := s.feeds.States()[0].NextRequest.Sub(now); next < x.wait-time.Second || next > x.wait*11/10 {
-				t.Errorf("next request after %s, want %s", next, x.wait)
-			}
-			s.handler = respondText(addressList(310))
-			s.refreshIfDue(now.Add(2 * config.DefaultFeedInterval))
-			if s.activePrefixes() != 310 || s.state() != "" {
-				t.Errorf("after a valid list: %d prefixes, %q", s.activePrefixes(), s.state())
-			}
+
+			// A valid list clears the error.
+			f.handler = respondText(addressList(310))
+			f.refreshIfDue(now.Add(2 * config.DefaultFeedInterval))
+			f.wantList(310, "")
 		})
 	}
 }
 
 func TestRestartAndReloadCauseNoExtraRequests(t *testing.T) {
-	s := newFeedFixture(t)
-	s.handler = respondText(addressList(10))
+	f := newFeedFixture(t)
+	f.handler = respondText(addressList(10))
 	for minute := range 59 {
-		now := testStart.Add(time.Duration(minute) * time.Minute)
-		s.refreshIfDue(now)
-		renamed := s.feed
+		f.refreshIfDue(testStart.Add(time.Duration(minute) * time.Minute))
+
+		renamed := f.feed
 		renamed.Name = []string{"bad", "worse"}[minute%2]
-		s.start(renamed)
-		s.feeds.Configure(nil)
-		s.feeds.Configure([]Feed{renamed})
+		f.start(renamed)
+		f.feeds.Configure(nil)
+		f.feeds.Configure([]Feed{renamed})
 	}
-	if s.requests.Load() != 1 {
-		t.Errorf("got %d requests, want 1", s.requests.Load())
-	}
+	f.wantRequests(1)
+
 	// A request counts against the rate limit even if the agent crashes during it.
-	s.handler = func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
+	f.handler = func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
 	now := testStart.Add(2 * config.DefaultFeedInterval)
-	s.refreshIfDue(now).start(s.feed)
-	s.refreshIfDue(now.Add(59 * time.Minute))
-	if s.requests.Load() != 2 {
-		t.Errorf("got %d requests, want 2", s.requests.Load())
-	}
+	f.refreshIfDue(now)
+	f.start(f.feed)
+	f.refreshIfDue(now.Add(59 * time.Minute))
+	f.wantRequests(2)
 }
 
 // Requests are conditional while a local copy of the list exists, and unconditional once it has expired.
 func TestConditionalRequestNeedsLocalCopy(t *testing.T) {
-	s := newFeedFixture(t)
-	s.handler = func(w http.ResponseWriter, r *http.Request) {
+	f := newFeedFixture(t)
+	f.handler = func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("ETag", `"7"`)
 		w.Header().Set("Last-Modified", "Tue, 22 Dec 2026 12:00:00 GMT")
 		if r.Header.Get("If-None-Match") == `"7"` && r.Header.Get("If-Modified-Since") != "" {
@@ -268,123 +348,140 @@ func TestConditionalRequestNeedsLocalCopy(t *testing.T) {
 		}
 		_, _ = io.WriteString(w, addressList(10))
 	}
-	s.refreshIfDue(testStart)
+	f.refreshIfDue(testStart)
+
+	// The response 304 renews the list.
 	later := testStart.Add(2 * config.DefaultFeedInterval)
-	s.refreshIfDue(later)
-	if l := s.table.lists["bad"]; s.requests.Load() != 2 || s.state() != "" || !l.Until.Equal(later.Add(defaultListTTL)) {
-		t.Errorf("%d requests, %q, until %s", s.requests.Load(), s.state(), l.Until)
+	f.refreshIfDue(later)
+	f.wantRequests(2)
+	f.wantState("")
+	if got, want := f.table.lists["bad"].Until, later.Add(defaultListTTL); !got.Equal(want) {
+		t.Errorf("the list expires at %s, want %s", got, want)
 	}
-	delete(s.table.lists, "bad") // simulates an agent that was stopped for a month
-	later = testStart.Add(30 * config.DefaultFeedInterval)
-	s.start(s.feed)
-	s.refreshIfDue(later)
-	if s.activePrefixes() != 10 {
-		t.Errorf("after a month %d prefixes are active: %q", s.activePrefixes(), s.state())
-	}
+
+	// The list expires while the agent is stopped for a month.
+	delete(f.table.lists, "bad")
+	f.start(f.feed)
+	f.refreshIfDue(testStart.Add(30 * config.DefaultFeedInterval))
+	f.wantList(10, "")
 }
 
 // A list with many known senders or with an allowlisted provider's network needs approval, even after a restart.
 func TestPendingApprovalSurvivesRestart(t *testing.T) {
-	for name, x := range map[string]struct{ list, allowed, wantErr string }{
-		"known senders": {addressList(300), "", "it lists 30 of the 100 senders whose mail was recently accepted"},
-		"provider":      {addressList(300) + "203.0.112.0/20\n", "203.0.113.0/24", "it covers an entire network of the allowlist entry spf:google.com"},
+	for name, tt := range map[string]struct {
+		list          string
+		allowed       string
+		listedSenders int
+		wantReason    string
+		wantPrefixes  int
+	}{
+		"known senders": {
+			list:          addressList(300),
+			listedSenders: 30,
+			wantReason:    "it lists 30 of the 100 senders whose mail was recently accepted",
+			wantPrefixes:  300,
+		},
+		"provider": {
+			list:         addressList(300) + "203.0.112.0/20\n",
+			allowed:      "203.0.113.0/24",
+			wantReason:   "it covers an entire network of the allowlist entry spf:google.com",
+			wantPrefixes: 301,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newFeedFixture(t)
-			s.handler = respondText(addressList(270))
-			s.refreshIfDue(testStart)
-			s.table.allowed = x.allowed
+			f := newFeedFixture(t)
+			f.handler = respondText(addressList(270))
+			f.refreshIfDue(testStart)
+			f.table.allowed = tt.allowed
 			for i := range 100 {
-				a := fmt.Sprintf("203.0.0.%d", i)
-				if i < 30 && x.allowed == "" {
-					a = fmt.Sprintf("198.18.1.%d", i+14) // the last addresses of the new list
+				sender := fmt.Sprintf("203.0.0.%d", i)
+				if i < tt.listedSenders {
+					sender = fmt.Sprintf("198.18.1.%d", i+14) // the last addresses of the new list
 				}
-				s.table.senders = append(s.table.senders, a)
+				f.table.senders = append(f.table.senders, sender)
 			}
+
+			// The new list is held.
 			now := testStart.Add(2 * config.DefaultFeedInterval)
-			s.handler = respondText(x.list)
-			s.refreshIfDue(now)
-			if s.activePrefixes() != 270 || !strings.Contains(s.state(), x.wantErr) || !strings.Contains(s.warning(now), "mxshieldctl feed accept bad") {
-				t.Errorf("%d prefixes, %q, %q", s.activePrefixes(), s.state(), s.warning(now))
+			f.handler = respondText(tt.list)
+			f.refreshIfDue(now)
+			f.wantList(270, tt.wantReason)
+			f.wantWarning(now, "mxshieldctl feed accept bad")
+
+			// A restart keeps the reason but loses the list, so an approval takes effect at the next download.
+			f.start(f.feed)
+			f.wantState(tt.wantReason)
+			next := f.accept(now)
+			if next.Before(now) {
+				t.Errorf("Accept() = %s, want a download at %s or later", next, now)
 			}
-			s.start(s.feed)
-			if !strings.Contains(s.state(), x.wantErr) {
-				t.Errorf("after a restart: %q", s.state())
+			f.wantList(270, "")
+
+			f.refreshIfDue(next)
+			f.wantList(tt.wantPrefixes, "")
+			known := f.table.lists["bad"].Known
+			if known.Len() != tt.listedSenders {
+				t.Errorf("%d known senders are exempt, want %d", known.Len(), tt.listedSenders)
 			}
-			next, err := s.feeds.Accept("bad", now)
-			if err != nil || next.Before(now) || s.activePrefixes() != 270 {
-				t.Errorf("accepted: %s, %v", next, err)
+
+			// The same list needs no second approval.
+			f.refreshIfDue(next.Add(2 * config.DefaultFeedInterval))
+			if _, err := f.feeds.Accept("bad", now); err == nil {
+				t.Error("a second Accept succeeded, want no pending list")
 			}
-			s.refreshIfDue(next)
-			if s.activePrefixes() < 300 || s.state() != "" {
-				t.Errorf("after the next fetch: %d prefixes, %q", s.activePrefixes(), s.state())
-			}
-			known := s.table.lists["bad"].Known
-			if x.allowed == "" && known.Len() != 30 {
-				t.Errorf("%d known senders are exempt", known.Len())
-			}
-			s.refreshIfDue(next.Add(2 * config.DefaultFeedInterval)) // the same list needs no second approval
-			if _, err := s.feeds.Accept("bad", now); s.state() != "" || err == nil {
-				t.Errorf("%q, %v", s.state(), err)
-			}
+			f.wantState("")
 		})
 	}
 }
 
 // The limit applies even to the first list on a host without known senders, and to a list that grows slowly.
 func TestListCoveringMuchAddressSpaceNeedsApproval(t *testing.T) {
-	networks := func(n int) string {
-		var b strings.Builder
-		for i := range n {
-			fmt.Fprintf(&b, "%d.%d.0.0/14\n", 11+i/64, i%64*4)
-		}
-		return b.String()
-	}
-	s := newFeedFixture(t)
-	s.handler = respondText(networks(1000))
-	s.refreshIfDue(testStart)
-	if s.activePrefixes() != 0 || !strings.Contains(s.state(), "waits: it covers 6% of the IP address space") {
-		t.Errorf("%d prefixes, %q", s.activePrefixes(), s.state())
-	}
+	const reason = "waits: it covers 6% of the IP address space"
+	f := newFeedFixture(t)
 	now := testStart
-	for n := 200; n <= 1000; n += 100 {
+	publishNetworks := func(n int) {
+		var list strings.Builder
+		for i := range n {
+			fmt.Fprintf(&list, "%d.%d.0.0/14\n", 11+i/64, i%64*4)
+		}
+		f.handler = respondText(list.String())
+		f.refreshIfDue(now)
 		now = now.Add(2 * config.DefaultFeedInterval)
-		s.handler = respondText(networks(n))
-		s.refreshIfDue(now)
 	}
-	if s.activePrefixes() != 500 || !strings.Contains(s.state(), "waits: it covers 6% of the IP address space") {
-		t.Errorf("%d prefixes, %q", s.activePrefixes(), s.state())
+
+	publishNetworks(1000)
+	f.wantList(0, reason)
+
+	for n := 200; n <= 1000; n += 100 {
+		publishNetworks(n)
 	}
-	if _, err := s.feeds.Accept("bad", now); err != nil || s.activePrefixes() != 1000 {
-		t.Errorf("%d prefixes, %v", s.activePrefixes(), err)
-	}
-	now = now.Add(2 * config.DefaultFeedInterval)
-	s.handler = respondText(networks(1100))
-	s.refreshIfDue(now)
-	if s.activePrefixes() != 1100 {
-		t.Errorf("after approval: %d prefixes, %q", s.activePrefixes(), s.state())
-	}
+	f.wantList(500, reason)
+
+	// After an approval, the list may grow further.
+	f.accept(now)
+	f.wantList(1000, "")
+	publishNetworks(1100)
+	f.wantList(1100, "")
 }
 
 // On a large site, a list can cover many known senders that are still less than a tenth of all.
 func TestListWithManyMoreKnownSendersNeedsApproval(t *testing.T) {
-	s := newFeedFixture(t)
+	f := newFeedFixture(t)
 	for i := range 1000 {
-		s.table.senders = append(s.table.senders, fmt.Sprintf("203.0.%d.%d", i/250, i%250))
+		f.table.senders = append(f.table.senders, fmt.Sprintf("203.0.%d.%d", i/250, i%250))
 	}
-	s.handler = respondText(addressList(300))
-	s.refreshIfDue(testStart)
-	s.handler = respondText(addressList(300) + "203.0.0.0/26\n")
-	s.refreshIfDue(testStart.Add(2 * config.DefaultFeedInterval))
-	if s.activePrefixes() != 300 || !strings.Contains(s.state(), "waits: it lists 64 senders whose mail was recently accepted, up from 0") {
-		t.Errorf("%d prefixes, %q", s.activePrefixes(), s.state())
-	}
+	f.handler = respondText(addressList(300))
+	f.refreshIfDue(testStart)
+
+	f.handler = respondText(addressList(300) + "203.0.0.0/26\n")
+	f.refreshIfDue(testStart.Add(2 * config.DefaultFeedInterval))
+	f.wantList(300, "waits: it lists 64 senders whose mail was recently accepted, up from 0")
 }
 
 // A list that could not be stored is downloaded again, because a restart restores the previous one.
 func TestUnsavedListIsDownloadedAgain(t *testing.T) {
-	s := newFeedFixture(t)
-	s.handler = func(w http.ResponseWriter, r *http.Request) {
+	f := newFeedFixture(t)
+	f.handler = func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("ETag", `"7"`)
 		if r.Header.Get("If-None-Match") != "" {
 			w.WriteHeader(http.StatusNotModified)
@@ -392,93 +489,95 @@ func TestUnsavedListIsDownloadedAgain(t *testing.T) {
 		}
 		_, _ = io.WriteString(w, addressList(10))
 	}
-	s.table.diskFull = true
-	s.refreshIfDue(testStart)
-	old := block.FeedList{Name: "bad", Source: s.feed.SourceHash(), Until: testStart.Add(defaultListTTL)}
-	s.table.lists["bad"] = old
-	s.table.diskFull = false
-	s.start(s.feed)
-	s.refreshIfDue(testStart.Add(2 * config.DefaultFeedInterval))
-	if s.activePrefixes() != 10 {
-		t.Errorf("%d prefixes", s.activePrefixes())
-	}
+	f.table.diskFull = true
+	f.refreshIfDue(testStart)
+
+	// The restart restores an older, empty version.
+	old := block.FeedList{Name: "bad", Source: f.feed.SourceHash(), Until: testStart.Add(defaultListTTL)}
+	f.table.lists["bad"] = old
+	f.table.diskFull = false
+	f.start(f.feed)
+
+	f.refreshIfDue(testStart.Add(2 * config.DefaultFeedInterval))
+	f.wantList(10, "")
 }
 
 func TestAcceptActivatesPendingListWithoutRequest(t *testing.T) {
-	s := newFeedFixture(t)
-	s.handler = respondText(addressList(300))
-	s.refreshIfDue(testStart)
-	s.handler = respondText(addressList(2000))
+	f := newFeedFixture(t)
+	f.handler = respondText(addressList(300))
+	f.refreshIfDue(testStart)
+	f.handler = respondText(addressList(2000))
 	now := testStart.Add(2 * config.DefaultFeedInterval)
-	s.refreshIfDue(now)
-	if next, err := s.feeds.Accept("bad", now); err != nil || !next.IsZero() || s.activePrefixes() != 2000 || s.warning(now) != "" || s.requests.Load() != 2 {
-		t.Errorf("%s, %v, %d prefixes, %q, %d requests", next, err, s.activePrefixes(), s.warning(now), s.requests.Load())
+	f.refreshIfDue(now)
+
+	if next := f.accept(now); !next.IsZero() {
+		t.Errorf("Accept() = %s, want the zero time for an immediate activation", next)
 	}
+	f.wantList(2000, "")
+	f.wantWarning(now, "")
+	f.wantRequests(2)
 }
 
 // A feed that leaves the config stops blocking. A renamed feed keeps its list, and manual feeds are unaffected.
 func TestListsFollowRenamedAndRemovedFeeds(t *testing.T) {
-	s := newFeedFixture(t)
-	s.handler = respondText(addressList(10))
-	s.refreshIfDue(testStart)
-	s.table.lists["mine"] = block.FeedList{Name: "mine"}
-	names := func() string {
-		var list []string
-		for _, l := range s.table.Lists() {
-			list = append(list, fmt.Sprint(l.Name, " ", l.List.Len()))
+	f := newFeedFixture(t)
+	f.handler = respondText(addressList(10))
+	f.refreshIfDue(testStart)
+	f.table.lists["mine"] = block.FeedList{Name: "mine"}
+	wantSizes := func(when string, want map[string]int) {
+		t.Helper()
+		got := map[string]int{}
+		for _, l := range f.table.Lists() {
+			got[l.Name] = l.List.Len()
 		}
-		slices.Sort(list)
-		return strings.Join(list, ", ")
+		if !maps.Equal(got, want) {
+			t.Errorf("%s, the lists have the sizes %v, want %v", when, got, want)
+		}
 	}
-	renamed := s.feed
+
+	renamed := f.feed
 	renamed.Name = "worse"
-	s.start(renamed)
-	if names() != "mine 0, worse 10" {
-		t.Errorf("after renaming: %s", names())
-	}
+	f.start(renamed)
+	wantSizes("after renaming", map[string]int{"mine": 0, "worse": 10})
+
 	moved := renamed
 	moved.URL += "x"
-	s.start(moved)
-	if names() != "mine 0" {
-		t.Errorf("after changing the URL: %s", names())
+	f.start(moved)
+	wantSizes("after changing the URL", map[string]int{"mine": 0})
+
+	f.table.lists["one"] = block.FeedList{Name: "one", Source: Feed{File: "/1"}.SourceHash()}
+	f.table.lists["two"] = block.FeedList{Name: "two", Source: Feed{File: "/2"}.SourceHash()}
+	f.start(Feed{Name: "one", File: "/2"}, Feed{Name: "two", File: "/1"})
+	wantSizes("after swapping names", map[string]int{"mine": 0, "one": 0, "two": 0})
+	if got, want := f.table.lists["one"].Source, (Feed{File: "/2"}).SourceHash(); got != want {
+		t.Errorf("after swapping names, the list one has the source %s, want %s", got, want)
 	}
-	s.table.lists["one"] = block.FeedList{Name: "one", Source: Feed{File: "/1"}.SourceHash()}
-	s.table.lists["two"] = block.FeedList{Name: "two", Source: Feed{File: "/2"}.SourceHash()}
-	s.start(Feed{Name: "one", File: "/2"}, Feed{Name: "two", File: "/1"})
-	if names() != "mine 0, one 0, two 0" || s.table.lists["one"].Source != (Feed{File: "/2"}).SourceHash() {
-		t.Errorf("after swapping names: %s", names())
-	}
-	s.start(s.feed)
-	s.refreshIfDue(testStart.Add(time.Hour)) // without a local copy, the list is due after an hour instead of a day
-	s.feeds.Configure(nil)
-	if names() != "bad 10, mine 0" {
-		t.Fatal(names())
-	}
-	s.feeds.SyncWithConfig(testStart)
-	if names() != "mine 0" {
-		t.Errorf("after removing the feed: %s", names())
-	}
+
+	f.start(f.feed)
+	f.refreshIfDue(testStart.Add(time.Hour)) // without a local copy, the list is due after an hour instead of a day
+	f.feeds.Configure(nil)
+	wantSizes("before SyncWithConfig", map[string]int{"bad": 10, "mine": 0})
+	f.feeds.SyncWithConfig(testStart)
+	wantSizes("after removing the feed", map[string]int{"mine": 0})
 }
 
 func TestStaleListWarnsOnlyAfterRepeatedFailures(t *testing.T) {
-	s := newFeedFixture(t)
-	s.handler = respondText(addressList(10))
-	s.refreshIfDue(testStart)
-	s.handler = respondStatus(500)
+	f := newFeedFixture(t)
+	f.handler = respondText(addressList(10))
+	f.refreshIfDue(testStart)
+
+	f.handler = respondStatus(500)
 	now := testStart.Add(config.DefaultFeedInterval + config.DefaultFeedInterval/10)
-	s.refreshIfDue(now)
-	if s.warning(now) != "" {
-		t.Errorf("after one failure: %s", s.warning(now))
-	}
+	f.refreshIfDue(now)
+	f.wantWarning(now, "")
+
 	now = testStart.Add(4 * config.DefaultFeedInterval)
-	s.refreshIfDue(now)
-	if !strings.Contains(s.warning(now), "feed bad has not been updated since 2026-12-23") {
-		t.Errorf("after four days: %q", s.warning(now))
-	}
+	f.refreshIfDue(now)
+	f.wantWarning(now, "feed bad has not been updated since 2026-12-23")
 }
 
 func TestFileFeedIsReadAfterChangeSettles(t *testing.T) {
-	s := newFeedFixture(t)
+	f := newFeedFixture(t)
 	path := filepath.Join(t.TempDir(), "bad.txt")
 	write := func(text string, at time.Time) {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -488,63 +587,65 @@ func TestFileFeedIsReadAfterChangeSettles(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s.start(Feed{Name: "bad", File: path})
-	s.refreshIfDue(testStart)
-	if !strings.Contains(s.state(), "no such file") {
-		t.Errorf("%q", s.state())
-	}
+
+	f.start(Feed{Name: "bad", File: path})
+	f.refreshIfDue(testStart)
+	f.wantState("no such file")
+
+	// A FIFO does not block the worker.
 	if err := syscall.Mkfifo(path, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s.refreshIfDue(testStart.Add(30 * time.Minute))
-	if !strings.Contains(s.state(), "not a regular file") {
-		t.Errorf("a pipe: %q", s.state())
-	}
+	f.refreshIfDue(testStart.Add(30 * time.Minute))
+	f.wantState("not a regular file")
 	if err := os.Remove(path); err != nil {
 		t.Fatal(err)
 	}
+
+	// A file that has just been written is not read yet.
 	now := testStart.Add(time.Hour)
 	write(addressList(10), now.Add(-time.Second))
-	s.refreshIfDue(now)
-	if s.activePrefixes() != 0 {
-		t.Error("the file was read while it was being written")
-	}
-	s.refreshIfDue(now.Add(10 * time.Second))
-	if s.activePrefixes() != 10 || s.state() != "" {
-		t.Errorf("%d prefixes, %q", s.activePrefixes(), s.state())
-	}
+	f.refreshIfDue(now)
+	f.wantList(0, "not a regular file")
+	f.refreshIfDue(now.Add(10 * time.Second))
+	f.wantList(10, "")
+
+	// Invalid content leaves the list active, until the file is fixed.
 	write("<html>", now.Add(time.Minute))
 	now = now.Add(time.Hour)
-	s.refreshIfDue(now)
-	if s.activePrefixes() != 10 || !strings.Contains(s.state(), "HTML page") || s.warning(now.Add(time.Hour)) == "" {
-		t.Errorf("%d prefixes, %q", s.activePrefixes(), s.state())
-	}
+	f.refreshIfDue(now)
+	f.wantList(10, "HTML page")
+	f.wantWarning(now.Add(time.Hour), "HTML page")
+
 	write(addressList(11), now)
-	s.refreshIfDue(now.Add(time.Hour))
-	if s.activePrefixes() != 11 || s.state() != "" {
-		t.Errorf("%d prefixes, %q", s.activePrefixes(), s.state())
-	}
+	f.refreshIfDue(now.Add(time.Hour))
+	f.wantList(11, "")
 }
 
 func TestSpamhausDROPIsParsedAndFetchedDaily(t *testing.T) {
-	s := newFeedFixture(t)
-	s.handler = func(w http.ResponseWriter, _ *http.Request) {
+	const list = `{"cidr":"198.0.0.0/11","sblid":"SBL1","rir":"arin"}` + "\n" +
+		`{"cidr":"198.51.100.0/24","sblid":"SBL2","rir":"ripencc"}` + "\n" +
+		`{"type":"metadata","timestamp":1798027200,"size":2,"records":2,` +
+		`"copyright":"(c) somebody","terms":"https://www.spamhaus.org/drop/terms/"}` + "\n"
+	f := newFeedFixture(t)
+	f.handler = func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
-		_, _ = io.WriteString(w, `{"cidr":"198.0.0.0/11","sblid":"SBL1","rir":"arin"}`+"\n"+`{"cidr":"198.51.100.0/24","sblid":"SBL2","rir":"ripencc"}`+"\n"+
-			`{"type":"metadata","timestamp":1798027200,"size":2,"records":2,"copyright":"(c) somebody","terms":"https://www.spamhaus.org/drop/terms/"}`+"\n")
+		_, _ = io.WriteString(w, list)
 	}
-	for _, f := range config.FeedPreset("spamhaus-drop") {
-		if !strings.HasPrefix(f.URL, "https://www.spamhaus.org/") {
-			t.Errorf("unexpected URL %s", f.URL)
+
+	for _, feed := range config.FeedPreset("spamhaus-drop") {
+		if want := "https://www.spamhaus.org/"; !strings.HasPrefix(feed.URL, want) {
+			t.Errorf("the preset has the URL %s, want one below %s", feed.URL, want)
 		}
-		f.Name, f.URL = "bad", s.url+"/"+f.Name
-		s.start(f)
+		feed.URL = f.url + "/" + feed.Name
+		feed.Name = "bad"
+		f.requests.Store(0)
+
+		f.start(feed)
 		for hour := range 49 {
-			s.refreshIfDue(testStart.Add(time.Duration(hour) * time.Hour))
+			f.refreshIfDue(testStart.Add(time.Duration(hour) * time.Hour))
 		}
-		if s.activePrefixes() != 2 || s.state() != "" || s.requests.Load() != 2 {
-			t.Errorf("%d prefixes, %q, %d requests", s.activePrefixes(), s.state(), s.requests.Load())
-		}
-		s.requests.Store(0)
+		f.wantList(2, "")
+		f.wantRequests(2)
 	}
 }

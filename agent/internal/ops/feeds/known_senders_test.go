@@ -1,11 +1,9 @@
 package feeds_test
 
 import (
-	"net/netip"
 	"testing"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 )
@@ -19,19 +17,11 @@ func TestFeedDoesNotBlockSingleIPv6AddressWithMailCredit(t *testing.T) {
 	log.Printf(time.Now(), "qmgr[8]: 4AB0000001: from=<s@example.com>, size=2000, nrcpt=1 (queue active)")
 	agent.ProcessLog(&log)
 
-	var list block.Prefixes
-	for _, a := range []string{sender, other} {
-		if err := list.Add(netip.MustParsePrefix(a + "/128")); err != nil {
-			t.Fatal(err)
-		}
-	}
+	list := parsePrefixes(t, sender+"/128", other+"/128")
 	if _, err := agent.Feeds.SetFeed("root", control.FeedRequest{Name: "bad"}, list); err != nil {
 		t.Fatal(err)
 	}
 
-	for a, want := range map[string]bool{sender: false, other: true} {
-		if got := agent.Drops(a); got != want {
-			t.Errorf("%s is blocked: %t, want %t", a, got, want)
-		}
-	}
+	wantDrops(t, agent, false, sender)
+	wantDrops(t, agent, true, other)
 }

@@ -28,14 +28,10 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 	if err := os.WriteFile(path, []byte("45.9.20.0/24\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	synctest.Test(t, func(t *testing.T) {
 		table := &faultyTable{fakeTable: &fakeTable{lists: map[string]block.FeedList{}}}
-		f := New(Options{
-			Feeds: []Feed{{Name: "local", File: path}},
-			Table: table,
-			Save:  func([]byte) error { return nil },
-			Log:   slog.New(slog.DiscardHandler),
-		})
+		f := New(testOptions(table, slog.New(slog.DiscardHandler), Feed{Name: "local", File: path}))
 
 		table.fault.Arm()
 		tasktest.Start(t, f.Run).WantPanic()
@@ -43,7 +39,7 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 		tasktest.Start(t, f.Run)
 		time.Sleep(2 * time.Minute)
 		if lists := table.Lists(); len(lists) != 1 || lists[0].List.Len() != 1 {
-			t.Errorf("lists after the restart: %+v, states: %+v", lists, f.States())
+			t.Errorf("after the restart, the lists are %+v, want one with one prefix; states: %+v", lists, f.States())
 		}
 	})
 }

@@ -46,9 +46,19 @@ func (r *sourceRecord) recordFailure(now time.Time, problem string) {
 // recordSuccess records that the list is current and clears any error.
 func (r *sourceRecord) recordSuccess(now time.Time) {
 	r.LastConfirmed = now
+	r.clearFailure()
+}
+
+func (r *sourceRecord) clearFailure() {
 	r.LastError = ""
 	r.FailingSince = time.Time{}
 	r.Failures = 0
+}
+
+// clearValidators forgets the HTTP cache validators, so that the next request downloads the list again.
+func (r *sourceRecord) clearValidators() {
+	r.ETag = ""
+	r.LastModified = ""
 }
 
 // removedSourceTTL is how long the record of a source is kept after the source is removed from the config. If it is

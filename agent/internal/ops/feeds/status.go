@@ -48,43 +48,49 @@ const (
 
 // Warning returns a warning for the operator, or "" if the feed needs no attention.
 func (s *State) Warning(now time.Time) string {
-	if w := s.Pending; w != nil {
-		rest := "the feed blocks nothing until then"
+	if s.Pending != nil {
+		meanwhile := "the feed blocks nothing until then"
 		if s.Active {
-			rest = "the previous list stays active"
+			meanwhile = "the previous list stays active"
 		}
-		return fmt.Sprintf("feed %s: an update is held for approval because %s%s; %s; run `mxshieldctl feed accept %s` to activate it", s.Name, w.Reason, formatKnownSenders(w), rest, s.Name)
+		return fmt.Sprintf("feed %s: an update is held for approval because %s%s; %s; "+
+			"run `mxshieldctl feed accept %[1]s` to activate it",
+			s.Name, s.Pending.Reason, formatKnownSenders(s.Pending), meanwhile)
 	}
 	if s.LastError == "" {
 		return ""
 	}
-	limit := failureWarningDelay
+
 	what := "has failed to load"
-	if s.URL != "" && s.Active {
-		limit = maxMissedRefreshes * s.Interval
-		what = "has not been updated"
-	}
 	since := s.LastConfirmed
-	if !s.Active {
-		since = s.FailingSince
+	limit := failureWarningDelay
+	switch {
+	case !s.Active:
 		what = "has had no list to enforce"
+		since = s.FailingSince
+	case s.URL != "":
+		what = "has not been updated"
+		limit = maxMissedRefreshes * s.Interval
 	}
 	if now.Sub(since) < limit {
 		return ""
 	}
-	return fmt.Sprintf("feed %s %s since %s: %s: %s", s.Name, what, since.Local().Format("2006-01-02 15:04 MST"), s.Location(), s.LastError)
+
+	return fmt.Sprintf("feed %s %s since %s: %s: %s",
+		s.Name, what, since.Local().Format("2006-01-02 15:04 MST"), s.Location(), s.LastError)
 }
 
 // formatKnownSenders formats the known senders on a pending list for a warning.
-func formatKnownSenders(w *PendingList) string {
-	if len(w.Senders) == 0 {
+func formatKnownSenders(pending *PendingList) string {
+	if len(pending.Senders) == 0 {
 		return ""
 	}
+
 	var list []string
-	for _, p := range w.Senders {
+	for _, p := range pending.Senders {
 		list = append(list, control.ShortPrefix(p))
 	}
-	if w.KnownSenders > len(list) {
+	if pending.KnownSenders > len(list) {
 		list = append(list, "...")
 	}
 	return " (" + strings.Join(list, ", ") + ")"

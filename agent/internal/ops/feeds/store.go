@@ -32,6 +32,7 @@ type Store struct {
 	mu   sync.Mutex // serializes manual changes
 
 	Fetcher *Feeds // fetches the configured feeds
+
 	// filesMu is held while a feed is changed in the block table and in its file. The goroutine that writes the state
 	// file also acquires filesMu, so waiting for that goroutine while holding filesMu would deadlock.
 	filesMu  sync.Mutex
@@ -58,21 +59,23 @@ type StoreOptions struct {
 	ReadFeed    func(path string) (block.FeedList, error)   // store.ReadFeed, except in tests
 }
 
+// NewStore returns a Store without feeds. Call Load to restore the saved ones.
 func NewStore(o StoreOptions) *Store {
-	f := &Store{
+	s := &Store{
 		opts:     o,
 		dir:      filepath.Join(o.StateDir, store.FeedDir),
 		unloaded: map[string]bool{},
 	}
-	f.initFetcher()
-	o.State.OnRecreate(f.rewriteAll)
-	return f
+	s.initFetcher()
+	o.State.OnRecreate(s.rewriteAll)
+	return s
 }
 
 // rewriteAll writes all feed files again after the state directory was removed.
 func (s *Store) rewriteAll() error {
 	s.filesMu.Lock()
 	defer s.filesMu.Unlock()
+
 	for _, list := range s.opts.Table.FeedLists() {
 		if s.unloaded[list.Name] {
 			continue
@@ -98,6 +101,7 @@ func (s *Store) removeFile(name string) error {
 	})
 }
 
+// Path returns the path of the file that holds the named feed.
 func (s *Store) Path(name string) string { return filepath.Join(s.dir, name+store.FeedSuffix) }
 
 // firstPrefixes returns up to limit prefixes of a set, as a sample for display.
@@ -139,29 +143,33 @@ func (s *Store) KnownSendersIn(list *block.Prefixes) (known block.Prefixes) {
 
 // SetFeed activates a list that an operator has uploaded, in the block table and in the kernel, and then writes it to
 // disk.
-func (s *Store) SetFeed(user string, r control.FeedRequest, list block.Prefixes) (control.FeedDone, error) {
+func (s *Store) SetFeed(user string, req control.FeedRequest, list block.Prefixes) (control.FeedDone, error) {
 	now := time.Now()
-	if err := s.rejectIfConfigured(r.Name); err != nil && !r.DryRun {
+	if err := s.rejectIfConfigured(req.Name); err != nil && !req.DryRun {
 		return control.FeedDone{}, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	known := s.KnownSendersIn(&list)
 	done := control.FeedDone{Feed: block.FeedInfo{
-		Name:     r.Name,
-		Reason:   r.Reason,
+		Name:     req.Name,
+		Reason:   req.Reason,
 		Since:    now.UTC(),
 		Prefixes: list.Len(),
 		Known:    known.Len(),
 	}}
 	done.Known = firstPrefixes(&known, 100)
-	if r.DryRun {
+	if req.DryRun {
 		return done, nil
 	}
-	feed := block.FeedList{Name: r.Name, Reason: r.Reason, List: list, Known: known}
-	if r.For > 0 {
-		feed.Until = now.Add(r.For).Round(time.Second)
+
+	feed := block.FeedList{Name: req.Name, Reason: req.Reason, List: list, Known: known}
+	if req.For > 0 {
+		feed.Until = now.Add(req.For).Round(time.Second)
 	}
+
 	info, err, writeErr := s.setAndWrite(&feed, now)
 	if err != nil && info.Name == "" {
 		return done, err
@@ -171,11 +179,18 @@ func (s *Store) SetFeed(user string, r control.FeedRequest, list block.Prefixes)
 		done.Unenforced = err.Error()
 	}
 	done.Feed = info
-	s.opts.State.RecordManual(user, "feed", netip.Prefix{}, fmt.Sprintf("%s: %s, %s exempted", r.Name, hint.Count(info.Prefixes, "prefix", "prefixes"), hint.Count(info.Known, "client with mail credit", "clients with mail credit")))
+
+	summary := fmt.Sprintf("%s: %s, %s exempted",
+		req.Name, hint.Count(info.Prefixes, "prefix", "prefixes"), countKnownSenders(info.Known))
+	s.opts.State.RecordManual(user, "feed", netip.Prefix{}, summary)
 	if writeErr != nil {
 		return done, s.opts.State.WrapWriteError(writeErr)
 	}
 	return done, s.opts.State.Sync()
+}
+
+func countKnownSenders(n int) string {
+	return hint.Count(n, "client with mail credit", "clients with mail credit")
 }
 
 // rejectIfFull returns an error if a feed with this name would exceed the limit on the number of feeds.
@@ -192,11 +207,12 @@ func (s *Store) rejectIfFull(name string) error {
 	}
 }
 
-// setAndWrite puts a feed into the block table and writes the feed to its file. An error from the
-// block table is returned as err, and an error from writing the file as writeErr.
+// setAndWrite puts a feed into the block table and writes the feed to its file. An error from the block table is
+// returned as err, and an error from writing the file as writeErr. If the feed was rejected, info is empty.
 func (s *Store) setAndWrite(feed *block.FeedList, now time.Time) (info block.FeedInfo, err, writeErr error) {
 	s.filesMu.Lock()
 	defer s.filesMu.Unlock()
+
 	if err := s.rejectIfFull(feed.Name); err != nil {
 		return info, err, nil
 	}
@@ -204,13 +220,15 @@ func (s *Store) setAndWrite(feed *block.FeedList, now time.Time) (info block.Fee
 	if err != nil && info.Name == "" {
 		return info, err, nil
 	}
+
 	s.discardSavedLocked(feed.Name)
 	feed.Since = info.Since
 	writeErr = s.writeFile(*feed)
 	hasFailed := writeErr != nil && !errors.Is(writeErr, diskio.ErrStalled) // a stalled write may still succeed
 	if hasFailed && feed.Source != "" {
 		// A restart must not restore the previous version, which blocks clients that the source has since removed.
-		// Deleting a file also works on a full disk. A manual feed keeps its file, because its command reports the error.
+		// Deleting a file also works on a full disk. A manual feed keeps its file, because its command reports the
+		// error.
 		_ = s.removeFile(feed.Name)
 	}
 	return info, err, writeErr
@@ -221,7 +239,9 @@ func (s *Store) setAndWrite(feed *block.FeedList, now time.Time) (info block.Fee
 func (s *Store) removeFeedAndFile(name string, now time.Time) (found bool, err, writeErr error) {
 	s.filesMu.Lock()
 	defer s.filesMu.Unlock()
-	if found, err = s.opts.Table.RemoveFeed(name, now); !found && !s.unloaded[name] {
+
+	found, err = s.opts.Table.RemoveFeed(name, now)
+	if !found && !s.unloaded[name] {
 		return false, err, nil
 	}
 	s.discardSavedLocked(name)
@@ -233,8 +253,10 @@ func (s *Store) RemoveFeed(user, name string) error {
 	if err := s.rejectIfConfigured(name); err != nil {
 		return err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	found, err, writeErr := s.removeFeedAndFile(name, time.Now())
 	if !found {
 		return &control.Error{
@@ -243,6 +265,7 @@ func (s *Store) RemoveFeed(user, name string) error {
 			Hint:   "run `mxshieldctl feed list` to see all feeds",
 		}
 	}
+
 	s.opts.Warnings.WarnUnenforced(err)
 	s.opts.State.RecordManual(user, "feed", netip.Prefix{}, name+": removed")
 	if writeErr != nil {

@@ -31,17 +31,19 @@ const fetchStateFile = "fetched.json"
 func (s *Store) initFetcher() {
 	path := filepath.Join(s.dir, fetchStateFile)
 	saved, _ := os.ReadFile(path) // if the file is missing, all lists are fetched again
+	save := func(b []byte) error {
+		return s.writes.Do(path, store.StallTimeout, func() error {
+			return store.WriteAtomically(path, func(w io.Writer) { _, _ = w.Write(b) })
+		})
+	}
+
 	s.Fetcher = New(Options{
-		Feeds:     s.opts.Feeds,
-		UserAgent: control.AgentName(),
-		Saved:     saved,
-		Table:     s,
-		Log:       s.opts.Log,
-		Save: func(b []byte) error {
-			return s.writes.Do(path, store.StallTimeout, func() error {
-				return store.WriteAtomically(path, func(to io.Writer) { _, _ = to.Write(b) })
-			})
-		},
+		Feeds:          s.opts.Feeds,
+		UserAgent:      control.AgentName(),
+		Saved:          saved,
+		Save:           save,
+		Table:          s,
+		Log:            s.opts.Log,
 		DroppedPackets: func(p netip.Prefix) uint64 { return datapath.DropCount(s.opts.Shield, p) },
 		TotalPackets:   s.totalPackets,
 		Panics:         s.opts.Panics,
@@ -62,27 +64,29 @@ func (s *Store) Lists() []block.FeedList { return s.opts.Table.FeedLists() }
 
 // Assess reports which known senders and allowlisted networks a list covers.
 func (s *Store) Assess(list *block.Prefixes) Impact {
-	t := Impact{KnownSenders: s.KnownSendersIn(list)}
-	t.TotalSenders = s.opts.History.SenderCount()
-	for _, n := range s.opts.Table.Never() {
-		if n.Sender && config.IsDNSAllow(n.Rule) && n.Prefix.Bits() < block.SourceOf(n.Prefix.Addr(), block.SourceBits6).Bits() && list.Covers(n.Prefix) {
-			t.AllowRule = n.Rule
+	impact := Impact{KnownSenders: s.KnownSendersIn(list), TotalSenders: s.opts.History.SenderCount()}
+	for _, never := range s.opts.Table.Never() {
+		isProvider := never.Sender && config.IsDNSAllow(never.Rule)
+		isNetwork := never.Prefix.Bits() < block.SourceOf(never.Prefix.Addr(), block.SourceBits6).Bits()
+		if isProvider && isNetwork && list.Covers(never.Prefix) {
+			impact.AllowRule = never.Rule
 			break
 		}
 	}
-	return t
+	return impact
 }
 
-// Put activates a list in the block table and saves it to disk. It reports whether the list was
-// saved.
+// Put activates a list in the block table and saves it to disk. It reports whether the list was saved.
 func (s *Store) Put(list block.FeedList) (stored bool, err error) {
 	info, err, writeErr := s.setAndWrite(&list, time.Now())
 	if err != nil && info.Name == "" {
 		return false, err
 	}
+
 	s.opts.Warnings.WarnUnenforced(err)
 	if writeErr != nil {
-		s.opts.Log.Warn("cannot save feed; after a restart it will be inactive until it is fetched again", "feed", list.Name, "error", writeErr)
+		s.opts.Log.Warn("cannot save feed; after a restart it will be inactive until it is fetched again",
+			"feed", list.Name, "error", writeErr)
 	}
 	return writeErr == nil, nil
 }
@@ -97,7 +101,7 @@ func (s *Store) Remove(name string) {
 }
 
 // totalPackets returns the number of packets that the BPF program has inspected.
-func (s *Store) totalPackets() (n uint64) {
+func (s *Store) totalPackets() (total uint64) {
 	if s.opts.Shield == nil {
 		return 0
 	}
@@ -105,10 +109,11 @@ func (s *Store) totalPackets() (n uint64) {
 	if err != nil {
 		return 0 // the count is best effort
 	}
-	for _, x := range counters {
-		n += x
+
+	for _, count := range counters {
+		total += count
 	}
-	return n
+	return total
 }
 
 // Feeds returns the active feeds and the configured feeds that are not active yet.
@@ -116,24 +121,31 @@ func (s *Store) Feeds() (list []control.Feed) {
 	for _, l := range s.opts.Table.FeedLists() {
 		list = append(list, control.Feed{FeedInfo: l.Info(), Senders: firstPrefixes(&l.Known, 10)})
 	}
+
 	for _, state := range s.Fetcher.States() {
-		i := slices.IndexFunc(list, func(x control.Feed) bool { return x.Name == state.Name })
+		i := slices.IndexFunc(list, func(f control.Feed) bool { return f.Name == state.Name })
 		if i < 0 {
 			i = len(list)
 			list = append(list, control.Feed{FeedInfo: block.FeedInfo{Name: state.Name}})
 		}
-		x := &list[i]
-		x.From, x.Checked, x.Next, x.Problem = state.Location(), state.LastConfirmed.UTC(), state.NextRequest.UTC(), state.LastError
-		if w := state.Pending; w != nil {
-			x.Waiting = &control.FeedWaiting{
-				Since:    w.Since.UTC(),
-				Why:      w.Reason,
-				Prefixes: w.Prefixes,
-				Known:    w.KnownSenders,
-				Senders:  w.Senders,
+
+		feed := &list[i]
+		feed.From = state.Location()
+		feed.Checked = state.LastConfirmed.UTC()
+		feed.Next = state.NextRequest.UTC()
+		feed.Problem = state.LastError
+		if pending := state.Pending; pending != nil {
+			feed.Waiting = &control.FeedWaiting{
+				Since:    pending.Since.UTC(),
+				Why:      pending.Reason,
+				Prefixes: pending.Prefixes,
+				Known:    pending.KnownSenders,
+				Senders:  pending.Senders,
 			}
 		}
+
 	}
+
 	slices.SortFunc(list, func(a, b control.Feed) int { return strings.Compare(a.Name, b.Name) })
 	return list
 }
@@ -156,7 +168,8 @@ func (s *Store) rejectIfConfigured(name string) error {
 	return &control.Error{
 		Status: http.StatusConflict,
 		Text:   fmt.Sprintf("feed %s is defined in the config and cannot be changed manually", name),
-		Hint:   "remove it from `feeds` in the config and run `systemctl reload mxshield-agent`, or choose another name",
+		Hint: "remove it from `feeds` in the config and run `systemctl reload mxshield-agent`, " +
+			"or choose another name",
 	}
 }
 
@@ -166,14 +179,20 @@ func (s *Store) AcceptFeed(user, name string) (control.Done, error) {
 	if err != nil {
 		return control.Done{}, &control.Error{Status: http.StatusConflict, Text: err.Error(), Hint: hint.Of(err)}
 	}
+
 	s.opts.State.RecordManual(user, "feed", netip.Prefix{}, name+": update approved")
+
 	if !next.IsZero() {
-		return control.Done{Words: fmt.Sprintf("update of feed %s approved; it will be activated after the next download, at %s", name, control.LocalTime(next))}, s.opts.State.Sync()
+		words := fmt.Sprintf("update of feed %s approved; it will be activated after the next download, at %s",
+			name, control.LocalTime(next))
+		return control.Done{Words: words}, s.opts.State.Sync()
 	}
+
 	words := "update of feed " + name + " approved and activated"
-	all := s.Feeds()
-	if i := slices.IndexFunc(all, func(x control.Feed) bool { return x.Name == name && x.Known > 0 }); i >= 0 {
-		words += fmt.Sprintf("; %s on the list will not be blocked", hint.Count(all[i].Known, "client with mail credit", "clients with mail credit"))
+	for _, feed := range s.Feeds() {
+		if feed.Name == name && feed.Known > 0 {
+			words += "; " + countKnownSenders(feed.Known) + " on the list will not be blocked"
+		}
 	}
 	return control.Done{Words: words}, s.opts.State.Sync()
 }

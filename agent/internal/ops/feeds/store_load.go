@@ -28,6 +28,7 @@ type savedFeed struct {
 func (s *Store) Load(now time.Time) {
 	store.RemoveTempFiles(s.dir)
 	files, _ := filepath.Glob(filepath.Join(s.dir, "*"+store.FeedSuffix))
+
 	s.filesMu.Lock()
 	defer s.filesMu.Unlock()
 	var names []block.FeedList
@@ -36,11 +37,13 @@ func (s *Store) Load(now time.Time) {
 		names = append(names, block.FeedList{Name: name})
 		s.unloaded[name] = true
 	}
+
 	result := make(chan []savedFeed, 1)
 	go func() { result <- s.readFiles(names) }() // nothing waits for this goroutine, because the disk may hang
 	select {
 	case saved := <-result:
-		s.adopt(s.restoreLocked(saved, now), now)
+		unreadable := s.restoreLocked(saved, now)
+		s.adopt(unreadable, now)
 	case <-time.After(loadTimeout):
 		s.opts.Log.Info("saved feeds are loading in the background; their blocks stay in force")
 		s.adopt(names, now)
@@ -58,6 +61,7 @@ func (s *Store) FinishLoading(ctx context.Context) bool {
 	if result == nil {
 		return false
 	}
+
 	select {
 	case <-ctx.Done():
 		return false
@@ -65,45 +69,50 @@ func (s *Store) FinishLoading(ctx context.Context) bool {
 		defer s.loading.Store(nil)
 		s.filesMu.Lock()
 		defer s.filesMu.Unlock()
+
 		now := time.Now()
-		s.adopt(s.restoreLocked(saved, now), now)
+		unreadable := s.restoreLocked(saved, now)
+		s.adopt(unreadable, now)
 		return true
 	}
 }
 
 func (s *Store) readFiles(feeds []block.FeedList) (saved []savedFeed) {
-	for _, f := range feeds {
-		x := savedFeed{list: f, err: errors.New("internal error")}
+	for _, feed := range feeds {
+		result := savedFeed{list: feed, err: errors.New("internal error")}
 		s.opts.Panics.Guard("state record", func() {
-			x.list, x.err = s.opts.ReadFeed(s.Path(f.Name))
-			x.list.List.Len() // sorts the list
+			result.list, result.err = s.opts.ReadFeed(s.Path(feed.Name))
+			result.list.List.Len() // sorts the list
 		})
-		x.list.Name = f.Name
-		saved = append(saved, x)
+		result.list.Name = feed.Name
+		saved = append(saved, result)
 	}
 	return saved
 }
 
 // restoreLocked adds the saved feeds to the block table, and returns those that could not be read.
 func (s *Store) restoreLocked(saved []savedFeed, now time.Time) (unreadable []block.FeedList) {
-	for _, f := range saved {
-		name := f.list.Name
+	for _, feed := range saved {
+		name := feed.list.Name
 		if !s.unloaded[name] { // an operator has replaced or removed the feed meanwhile
 			continue
 		}
-		if !f.list.Until.IsZero() && !f.list.Until.After(s.opts.Table.TrustedNow(now)) {
-			s.opts.Log.Info("feed expired", "feed", name, "until", f.list.Until)
-			_ = s.removeFile(name)                        // the next start tries again
-			_, f.err = s.opts.Table.RemoveFeed(name, now) // it may have been adopted
-		} else if f.err == nil {
-			f.err = s.opts.Table.LoadFeed(f.list)
+
+		if !feed.list.Until.IsZero() && !feed.list.Until.After(s.opts.Table.TrustedNow(now)) {
+			s.opts.Log.Info("feed expired", "feed", name, "until", feed.list.Until)
+			_ = s.removeFile(name)                           // the next start tries again
+			_, feed.err = s.opts.Table.RemoveFeed(name, now) // it may have been adopted
+		} else if feed.err == nil {
+			feed.err = s.opts.Table.LoadFeed(feed.list)
 		}
-		if f.err == nil {
+
+		if feed.err == nil {
 			delete(s.unloaded, name)
 			continue
 		}
-		s.opts.Warnings.Warn(unloadedWarningKey(name), "cannot restore a saved feed, so only its entries that are still in the eBPF filter are blocked until it is loaded again", f.err)
-		unreadable = append(unreadable, f.list)
+		s.opts.Warnings.Warn(unloadedWarningKey(name), "cannot restore a saved feed, so only its entries "+
+			"that are still in the eBPF filter are blocked until it is loaded again", feed.err)
+		unreadable = append(unreadable, feed.list)
 	}
 	return unreadable
 }
@@ -116,6 +125,7 @@ func (s *Store) discardSavedLocked(name string) {
 	s.opts.Warnings.Clear(unloadedWarningKey(name))
 }
 
+// adopt makes the block table take the rules in the BPF maps as the content of feeds that could not be loaded.
 func (s *Store) adopt(feeds []block.FeedList, now time.Time) {
 	if err := s.opts.Table.AdoptFeeds(feeds, s.opts.KernelRules, now); err != nil {
 		s.opts.Log.Warn("cannot read the entries of the saved feeds from the BPF maps", "error", err)

@@ -72,6 +72,7 @@ func newRestartedStore(t *testing.T) restartedStore {
 			ReadFeed:    store.ReadFeed,
 		})
 	}
+
 	feed := block.FeedList{Name: "drop", Until: time.Now().Add(time.Hour).Round(time.Second)}
 	for _, minutes := range []time.Duration{10, 30, 20} {
 		feed.Expiries = append(feed.Expiries, time.Now().Add(minutes*time.Minute).Unix())
@@ -81,6 +82,7 @@ func newRestartedStore(t *testing.T) restartedStore {
 			t.Fatal(err)
 		}
 	}
+
 	if stored, err := open().Put(feed); !stored {
 		t.Fatal(err)
 	}
@@ -88,7 +90,8 @@ func newRestartedStore(t *testing.T) restartedStore {
 }
 
 func (s restartedStore) apply(kind block.Kind, prefix string) {
-	if _, err := s.opts.Table.Apply(block.Entry{Prefix: netip.MustParsePrefix(prefix), Kind: kind, Cause: block.Manual}, time.Now()); err != nil {
+	entry := block.Entry{Prefix: netip.MustParsePrefix(prefix), Kind: kind, Cause: block.Manual}
+	if _, err := s.opts.Table.Apply(entry, time.Now()); err != nil {
 		s.t.Fatal(err)
 	}
 }
@@ -104,7 +107,9 @@ func (s restartedStore) wantBlocked(want bool, addrs ...string) {
 	s.t.Helper()
 	for _, text := range addrs {
 		a := netip.MustParseAddr(text)
-		if table, kernel := s.opts.Table.Decide(netip.PrefixFrom(a, 32), time.Now()).Drop, s.kernel.drops(a); table != want || kernel != want {
+		table := s.opts.Table.Decide(netip.PrefixFrom(a, 32), time.Now()).Drop
+		kernel := s.kernel.drops(a)
+		if table != want || kernel != want {
 			s.t.Errorf("%s is blocked in the table: %t, in the kernel: %t; want %t", a, table, kernel, want)
 		}
 	}
@@ -148,7 +153,8 @@ func TestOutdatedFileIsDeletedIfFeedCannotBeSaved(t *testing.T) {
 	s.Load(time.Now())
 
 	// The write fails because JSON cannot encode this year.
-	stored, err := s.Put(block.FeedList{Name: "drop", Source: "url", Until: time.Date(10000, 1, 1, 0, 0, 0, 0, time.UTC)})
+	until := time.Date(10000, 1, 1, 0, 0, 0, 0, time.UTC)
+	stored, err := s.Put(block.FeedList{Name: "drop", Source: "url", Until: until})
 	if stored || err != nil {
 		t.Fatalf("Put returned %t and %v, want false and no error", stored, err)
 	}
@@ -163,6 +169,8 @@ func TestSlowFeedStaysInForceAndCanBeUnblocked(t *testing.T) {
 		_ = s.kernel.Set(netip.MustParsePrefix("203.0.113.1/32"), 1, time.Now().Add(time.Hour)) // stale
 		resume := s.loadFromHungDisk()
 		s.wantBlocked(true, "192.0.2.1", "198.51.100.7", "203.0.113.1")
+
+		// Unblocks and allowlist entries take effect while the feed is loading.
 		s.apply(block.Clear, "192.0.2.1/32")
 		s.apply(block.Clear, "198.51.100.7/32")
 		s.apply(block.Allow, "198.51.100.8/32")
@@ -172,14 +180,17 @@ func TestSlowFeedStaysInForceAndCanBeUnblocked(t *testing.T) {
 			s.wantBlocked(true, "192.0.2.2", "198.51.100.9")
 		}
 		check()
+
 		stopped, stop := context.WithCancel(t.Context())
 		stop()
 		if s.FinishLoading(stopped) || !s.IsLoading() {
 			t.Error("the feed was loaded although the disk hangs")
 		}
+
+		// They outlast the loading, which removes only the stale rule.
 		resume()
 		if !s.FinishLoading(t.Context()) || s.IsLoading() {
-			t.Error("the feed was not loaded")
+			t.Error("the feed was not loaded although the disk has resumed")
 		}
 		s.removeOrphans()
 		check()
@@ -194,6 +205,7 @@ func TestFeedRemovedWhileLoadingStaysRemoved(t *testing.T) {
 		if err := s.RemoveFeed("root", "drop"); err != nil {
 			t.Fatal(err)
 		}
+
 		resume()
 		s.FinishLoading(t.Context())
 		s.removeOrphans()
@@ -210,20 +222,29 @@ func TestUnreadableFeedStaysInForceUntilItIsReplaced(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := newRestartedStore(t)
 				b, err := os.ReadFile(s.Path("drop"))
-				if err != nil || os.WriteFile(s.Path("drop"), damage(b), 0o600) != nil {
-					t.Fatal("cannot damage the file", err)
+				if err != nil {
+					t.Fatal(err)
 				}
+				if err := os.WriteFile(s.Path("drop"), damage(b), 0o600); err != nil {
+					t.Fatal(err)
+				}
+
 				s.Load(time.Now())
 				s.removeOrphans()
 				s.apply(block.Clear, "198.51.100.7/32")
 				s.wantBlocked(true, "192.0.2.1", "198.51.100.8")
 				if len(s.opts.Warnings.All()) != 1 {
-					t.Errorf("warnings: %q", s.opts.Warnings.All())
+					t.Errorf("got the warnings %q, want one", s.opts.Warnings.All())
 				}
+
+				// A new version replaces the adopted rules and clears the warning.
 				next := block.FeedList{Name: "drop"}
 				_ = next.List.Add(netip.MustParsePrefix("198.51.100.0/24"))
-				if stored, err := s.Put(next); !stored || len(s.opts.Warnings.All()) != 0 {
-					t.Errorf("%v; warnings: %q", err, s.opts.Warnings.All())
+				if stored, err := s.Put(next); !stored {
+					t.Errorf("Put() = false, %v, want the list to be stored", err)
+				}
+				if warnings := s.opts.Warnings.All(); len(warnings) != 0 {
+					t.Errorf("after Put, got the warnings %q, want none", warnings)
 				}
 				s.wantBlocked(false, "192.0.2.1", "198.51.100.7")
 				s.wantBlocked(true, "198.51.100.8")
@@ -239,6 +260,7 @@ func TestTooManyFeedsIsAConflict(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	_, err := s.SetFeed("root", control.FeedRequest{Name: "another"}, block.Prefixes{})
 	var apiErr *control.Error
 	if !errors.As(err, &apiErr) || apiErr.Status != http.StatusConflict || apiErr.Hint == "" {

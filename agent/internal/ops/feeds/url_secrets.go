@@ -11,11 +11,13 @@ func urlSecrets(text string) (list []string) {
 	if err != nil {
 		return []string{text}
 	}
+
 	add := func(s string) {
 		if len(s) >= 6 { // redacting shorter strings would also hit unrelated text
 			list = append(list, s)
 		}
 	}
+
 	password, _ := u.User.Password()
 	add(password)
 	add(u.User.Username()) // some services pass a token as the user name
