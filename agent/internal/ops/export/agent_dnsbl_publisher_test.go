@@ -24,18 +24,29 @@ func TestPublishedZoneWorksAsDNSBL(t *testing.T) {
 		c.DNS.Publish = &config.Publish{Listen: netip.MustParseAddrPort("127.0.0.1:0"), Zone: "bl.mx.example"}
 	}))
 	now := time.Now()
-	for a, c := range map[string]block.Cause{"198.18.0.1/32": block.Dictionary, "2001:db8:66::/64": block.Manual} {
-		if _, err := agent.Table.Apply(block.Entry{Prefix: netip.MustParsePrefix(a), Kind: block.Block, Cause: c, Scope: c.Scope(), Until: now.Add(time.Hour)}, now); err != nil {
+	for prefix, cause := range map[string]block.Cause{
+		"198.18.0.1/32":    block.Dictionary,
+		"2001:db8:66::/64": block.Manual,
+	} {
+		entry := block.Entry{
+			Prefix: netip.MustParsePrefix(prefix),
+			Kind:   block.Block,
+			Cause:  cause,
+			Scope:  cause.Scope(),
+			Until:  now.Add(time.Hour),
+		}
+		if _, err := agent.Table.Apply(entry, now); err != nil {
 			t.Fatal(err)
 		}
 	}
-	p := agent.DNSBLPublisher
-	agenttest.Go(t, p.Run)
-	agenttest.Eventually(t, "the zone is served", func() bool { return p.Server.Load() != nil })
+	publisher := agent.DNSBLPublisher
+	agenttest.Go(t, publisher.Run)
+	agenttest.Eventually(t, "the zone is served", func() bool { return publisher.Server.Load() != nil })
 
+	// The client is the one that the agent uses for other DNSBLs.
 	var ahead atomic.Int64
-	r, err := resolve.New(resolve.Options{
-		Servers: []netip.AddrPort{p.Server.Load().Addr()},
+	resolver, err := resolve.New(resolve.Options{
+		Servers: []netip.AddrPort{publisher.Server.Load().Addr()},
 		Now: func() time.Time {
 			return now.Add(time.Duration(ahead.Load()))
 		},
@@ -43,56 +54,53 @@ func TestPublishedZoneWorksAsDNSBL(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(r.Close)
-	l, err := dnsbl.ParseSite("bl.mx.example=127.0.0.[3..12]")
+	t.Cleanup(resolver.Close)
+	list, err := dnsbl.ParseSite("bl.mx.example=127.0.0.[3..12]")
 	if err != nil {
 		t.Fatal(err)
 	}
-	e := dnslist.NewEngine(dnslist.Options{Lists: []dnsbl.List{l}, Resolver: r})
-	agenttest.Go(t, func(ctx context.Context) { _ = e.Run(ctx, nil) })
+	engine := dnslist.NewEngine(dnslist.Options{Lists: []dnsbl.List{list}, Resolver: resolver})
+	agenttest.Go(t, func(ctx context.Context) { _ = engine.Run(ctx, nil) })
 	agenttest.Eventually(t, "the zone passes the health checks", func() bool {
-		z := e.Status().Zones[0]
+		z := engine.Status().Zones[0]
 		return z.IPv4.State == dnslist.OK && z.IPv6.State == dnslist.OK
 	})
-	lookup := func(a string) dnslist.Result {
+
+	wantResult := func(when, addr string, want dnslist.Result) {
 		t.Helper()
-		list := e.Report(t.Context(), netip.MustParseAddr(a))
-		if len(list) != 1 {
-			t.Fatalf("%s: %+v", a, list)
+		answers := engine.Report(t.Context(), netip.MustParseAddr(addr))
+		if len(answers) != 1 || answers[0].Result != want {
+			t.Errorf("%s: Report(%s) = %+v, want the one result %s", when, addr, answers, want)
 		}
-		return list[0].Result
 	}
-	check := func(what string, want dnslist.Result) {
+	check := func(when string, wantIfBlocked dnslist.Result) {
 		t.Helper()
-		for _, a := range []string{"198.18.0.1", "2001:db8:66::25"} {
-			if got := lookup(a); got != want {
-				t.Errorf("%s: %s is %s", what, a, got)
-			}
-		}
-		for _, a := range []string{"198.18.0.2", "2001:db8:67::25"} {
-			if got := lookup(a); got != dnslist.Clean {
-				t.Errorf("%s: %s is %s", what, a, got)
-			}
-		}
+		wantResult(when, "198.18.0.1", wantIfBlocked)
+		wantResult(when, "2001:db8:66::25", wantIfBlocked)
+		wantResult(when, "198.18.0.2", dnslist.Clean)
+		wantResult(when, "2001:db8:67::25", dnslist.Clean)
 		ahead.Add(int64(2 * time.Minute)) // expires the resolver's cache
 	}
+
 	check("at first", dnslist.Listed)
 	agent.Attachment.SwitchOff("root", "")
 	check("off", dnslist.Clean)
 	agent.Attachment.ClearOffMarker()
 	check("on", dnslist.Listed)
+
 	var all control.Status
-	p.Status(&all, nil)
+	publisher.Status(&all, nil)
 	if s := all.Publish; s.Listed == 0 || s.Queries < s.Listed || s.Zone != "bl.mx.example" {
-		t.Errorf("%+v", s)
+		t.Errorf("the status is %+v, want the zone bl.mx.example, some hits and at least as many queries", s)
 	}
+
 	agent.Commit(t)
 	dry := agent.Restart(t, agenttest.Config(func(c *config.Config) { c.DryRun = true }))
 	if !dry.Drops("198.18.0.1") {
 		t.Fatal("the block was lost in the restart")
 	}
 	if _, listed := dry.DNSBLPublisher.Lookup(netip.MustParseAddr("198.18.0.1")); listed {
-		t.Error("listed in a dry run")
+		t.Error("a blocked address is listed in a dry run, want no listing")
 	}
 }
 
@@ -124,7 +132,8 @@ func TestPublishedZoneListsDNSBLBlockForThreeHours(t *testing.T) {
 		listing, isListed := agent.DNSBLPublisher.Lookup(client)
 		left := listing.Until.Sub(now).Round(time.Hour)
 		if isListed != (wantLeft > 0) || left != wantLeft {
-			t.Errorf("a block of age %v is listed: %t, with %v left; want %t and %v", age, isListed, left, wantLeft > 0, wantLeft)
+			t.Errorf("a block of age %v is listed: %t, with %v left; want %t and %v",
+				age, isListed, left, wantLeft > 0, wantLeft)
 		}
 	}
 }

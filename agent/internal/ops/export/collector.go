@@ -1,9 +1,7 @@
 package export
 
 import (
-	"maps"
 	"runtime"
-	"slices"
 	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -22,135 +20,158 @@ import (
 // names of cluster nodes. SMTP clients cannot create a label value, and there are no per-source series. A scrape is
 // cheap because it only reads counters that the agent maintains anyway.
 
-// newCollector returns a Prometheus collector that exports the agent's status. It calls status for each scrape, so
-// status must be safe for concurrent use.
-func newCollector(status func() control.Status) prometheus.Collector { return &collector{status} }
+// A collector exports the agent's status. It is called for each scrape, so it must be safe for concurrent use.
+type collector func() control.Status
 
-type collector struct{ status func() control.Status }
+// An emitFunc reports the value of one series.
+type emitFunc func(m *metric, value float64, labels ...string)
 
 // Describe implements prometheus.Collector.
-func (c *collector) Describe(to chan<- *prometheus.Desc) {
-	for _, f := range allMetrics {
-		to <- f.desc
+func (c collector) Describe(to chan<- *prometheus.Desc) {
+	for _, m := range allMetrics {
+		to <- m.desc
 	}
 }
 
 // Collect implements prometheus.Collector.
-func (c *collector) Collect(to chan<- prometheus.Metric) {
-	s := c.status()
-	emit := func(f *metric, v float64, labels ...string) {
+func (c collector) Collect(to chan<- prometheus.Metric) {
+	s := c()
+	emit := func(m *metric, value float64, labels ...string) {
 		for i := range labels {
 			labels[i] = strings.ToValidUTF8(labels[i], "?")
 		}
-		to <- prometheus.MustNewConstMetric(f.desc, f.kind, v, labels...)
+		to <- prometheus.MustNewConstMetric(m.desc, m.kind, value, labels...)
 	}
+
+	collectAgent(emit, &s)
+	collectFilter(emit, &s)
+	collectBlocks(emit, &s)
+	collectDetection(emit, &s)
+	collectInputs(emit, s.Inputs)
+	collectNotify(emit, s.Notify)
+
+	// The remaining metrics exist only if their feature is enabled.
+	if s.Flood != nil {
+		collectFlood(emit, s.Flood)
+	}
+	if s.FloodSubmission != nil {
+		collectFloodCommon(emit, s.FloodSubmission,
+			submissionFloodActive, submissionFloodAdmitRatio, submissionFloodSessions)
+	}
+	if s.Told != nil {
+		collectResponder(emit, s.Told)
+	}
+	if s.DNS != nil {
+		collectDNS(emit, s.DNS)
+	}
+	if s.Hold != nil {
+		collectPreAccept(emit, s.Hold)
+	}
+	if s.Own != nil {
+		collectOwnAddresses(emit, s.Own)
+	}
+	if s.Publish != nil {
+		collectPublishedDNSBL(emit, s.Publish)
+	}
+	if s.Cluster != nil {
+		collectCluster(emit, s.Cluster)
+	}
+}
+
+func collectAgent(emit emitFunc, s *control.Status) {
 	emit(buildInfo, 1, s.Version, runtime.Version(), s.Node)
 	emit(startTime, float64(s.Started.UnixNano())/1e9)
-	mode := "on"
-	switch {
-	case s.Off != nil:
-		mode = "off"
-	case s.DryRun:
-		mode = "dry_run"
-	}
-	for _, m := range []string{"on", "off", "dry_run"} {
-		emit(shieldMode, boolToFloat(m == mode), m)
-	}
 	emit(warnings, float64(len(s.Warnings)))
-	for _, i := range s.Interfaces {
-		emit(interfaceInfo, 1, i.Name, i.Mode)
+	emit(stateFileBytes, float64(s.State.Bytes))
+	emit(stateWriteFailed, boolToFloat(s.State.Error != ""))
+	for what, n := range s.Skipped {
+		emit(itemsSkippedAfterPanic, float64(n), what)
 	}
+
+	isOff := s.Off != nil
+	emit(shieldMode, boolToFloat(isOff), "off")
+	emit(shieldMode, boolToFloat(!isOff && s.DryRun), "dry_run")
+	emit(shieldMode, boolToFloat(!isOff && !s.DryRun), "on")
+}
+
+func collectFilter(emit emitFunc, s *control.Status) {
+	for _, iface := range s.Interfaces {
+		emit(interfaceInfo, 1, iface.Name, iface.Mode)
+	}
+	for _, table := range s.Kernel {
+		emit(bpfMapEntries, float64(table.Entries), table.Table)
+		emit(bpfMapCapacity, float64(table.Capacity), table.Table)
+	}
+	if s.Limits != nil {
+		emit(connectionLimit, float64(s.Limits.SYNPerSource), "source")
+		emit(connectionLimit, float64(s.Limits.SYNTotal), "total")
+	}
+
 	for reason, n := range s.Packets {
 		verdict, _, _ := strings.Cut(reason, "_")
 		emit(packets, float64(n), verdict, reason)
 	}
 	emit(samplesLost, float64(s.SamplesLost))
-	for _, t := range s.Kernel {
-		emit(bpfMapEntries, float64(t.Entries), t.Table)
-		emit(bpfMapCapacity, float64(t.Capacity), t.Table)
-	}
-	collectBlocks(emit, &s)
+	emit(sessionsEnded, float64(s.Ended))
+}
+
+func collectDetection(emit emitFunc, s *control.Status) {
 	for mta, kinds := range s.EventsByMTA {
 		for kind, n := range kinds {
 			emit(events, float64(n), mta, kind)
 		}
 	}
 	emit(scoredSources, float64(s.Sources))
-	emit(sessionsEnded, float64(s.Ended))
-	for what, n := range s.Skipped {
-		emit(itemsSkippedAfterPanic, float64(n), what)
-	}
-	collectInputs(emit, s.Inputs)
-	emit(stateFileBytes, float64(s.State.Bytes))
-	emit(stateWriteFailed, boolToFloat(s.State.Error != ""))
+
 	failing := 0
-	for _, r := range s.Senders {
-		if r.Error != "" {
+	for _, rule := range s.Senders {
+		if rule.Error != "" {
 			failing++
 		}
 	}
 	emit(dnsAllowRules, float64(len(s.Senders)))
 	emit(dnsAllowRulesFailing, float64(failing))
-	if l := s.Limits; l != nil {
-		emit(connectionLimit, float64(l.SYNPerSource), "source")
-		emit(connectionLimit, float64(l.SYNTotal), "total")
+}
+
+func collectResponder(emit emitFunc, r *control.ResponderStatus) {
+	emit(responderActive, boolToFloat(r.Why == ""))
+	emit(responderSourcesByStage, float64(r.Knocks), "knocked")
+	emit(responderSourcesByStage, float64(r.Invited), "invited")
+	emit(responderSourcesByStage, float64(r.Begun), "begun")
+	emit(responderSourcesByStage, float64(r.Heard), "heard")
+}
+
+func collectOwnAddresses(emit emitFunc, own *control.OwnCount) {
+	emit(ownAddresses, float64(own.Watched))
+	emit(ownAddressesListed, float64(own.Listed))
+	for zone, n := range own.Lists {
+		emit(ownListingsByDNSBL, float64(n), zone)
 	}
-	if s.Flood != nil {
-		collectFlood(emit, s.Flood)
-	}
-	if t := s.Told; t != nil {
-		emit(responderActive, boolToFloat(t.Why == ""))
-		for step, n := range map[string]uint64{"knocked": t.Knocks, "invited": t.Invited, "begun": t.Begun, "heard": t.Heard} {
-			emit(responderSourcesByStage, float64(n), step)
-		}
-	}
-	if s.FloodSubmission != nil {
-		collectFloodCommon(emit, s.FloodSubmission, submissionFloodActive, submissionFloodAdmitRatio, submissionFloodSessions)
-	}
-	if s.DNS != nil {
-		collectDNS(emit, s.DNS)
-	}
-	if h := s.Hold; h != nil {
-		collectPreAccept(emit, h)
-	}
-	if o := s.Own; o != nil {
-		emit(ownAddresses, float64(o.Watched))
-		emit(ownAddressesListed, float64(o.Listed))
-		for list, n := range o.Lists {
-			emit(ownListingsByDNSBL, float64(n), list)
-		}
-	}
-	if p := s.Publish; p != nil {
-		emit(publishedDNSBLQueries, float64(p.Queries))
-		emit(publishedDNSBLHits, float64(p.Listed))
-		emit(publishedDNSBLRefusedQueries, float64(p.Refused))
-	}
-	collectNotify(emit, s.Notify)
-	if k := s.Cluster; k != nil {
-		collectCluster(emit, k)
-	}
+}
+
+func collectPublishedDNSBL(emit emitFunc, p *control.Publish) {
+	emit(publishedDNSBLQueries, float64(p.Queries))
+	emit(publishedDNSBLHits, float64(p.Listed))
+	emit(publishedDNSBLRefusedQueries, float64(p.Refused))
 }
 
 // collectNotify emits the notification counters, summed per channel type so that no recipient address becomes a label.
 func collectNotify(emit emitFunc, channels []control.NotifyChannel) {
-	sum := map[string]*control.NotifyChannel{}
-	for _, w := range channels {
-		if sum[w.Way] == nil {
-			sum[w.Way] = &control.NotifyChannel{}
-		}
-		s := sum[w.Way]
-		s.Sent = s.Sent + w.Sent
-		s.Failed = s.Failed + w.Failed
-		s.Waiting = s.Waiting + w.Waiting
+	sums := map[string]control.NotifyChannel{}
+	for _, channel := range channels {
+		sum := sums[channel.Way]
+		sum.Sent += channel.Sent
+		sum.Failed += channel.Failed
+		sum.Waiting += channel.Waiting
+		sums[channel.Way] = sum
 	}
-	for kind, s := range sum {
-		emit(notificationsSent, float64(s.Sent), kind)
-		emit(notificationsFailed, float64(s.Failed), kind)
-		emit(notificationsQueued, float64(s.Waiting), kind)
+
+	for kind, sum := range sums {
+		emit(notificationsSent, float64(sum.Sent), kind)
+		emit(notificationsFailed, float64(sum.Failed), kind)
+		emit(notificationsQueued, float64(sum.Waiting), kind)
 	}
 }
-
-type emitFunc func(f *metric, v float64, labels ...string)
 
 func boolToFloat(yes bool) float64 {
 	if yes {
@@ -159,9 +180,9 @@ func boolToFloat(yes bool) float64 {
 	return 0
 }
 
-func collectByFamily(emit emitFunc, f *metric, n block.Families, label string) {
-	emit(f, float64(n.IPv4), label, "ipv4")
-	emit(f, float64(n.IPv6), label, "ipv6")
+func collectByFamily(emit emitFunc, m *metric, n block.Families, label string) {
+	emit(m, float64(n.IPv4), label, "ipv4")
+	emit(m, float64(n.IPv6), label, "ipv6")
 }
 
 func collectBlocks(emit emitFunc, s *control.Status) {
@@ -173,6 +194,7 @@ func collectBlocks(emit emitFunc, s *control.Status) {
 	for _, o := range s.Blocks.Origins {
 		collectByFamily(emit, blocklistEntriesByOrigin, o.Families, o.Origin)
 	}
+
 	emit(manualAllowlistEntries, float64(s.Blocks.Allows))
 	emit(unblockRecords, float64(s.Blocks.Clears))
 	emit(unenforcedPrefixes, float64(s.Blocks.Unenforced))
@@ -181,29 +203,30 @@ func collectBlocks(emit emitFunc, s *control.Status) {
 // collectInputs emits one set of metrics per configured log input. The files that match a glob change over time, so
 // their counters are added to those of the glob.
 func collectInputs(emit emitFunc, list []control.Input) {
-	sum := map[string]*control.Input{}
-	for _, i := range list {
-		if i.Of == "" {
-			sum[i.ID] = &i
+	sums := map[string]*control.Input{}
+	for _, in := range list {
+		if in.Of == "" {
+			sums[in.ID] = &in
 			continue
 		}
-		if parent := sum[i.Of]; parent != nil {
-			parent.LagSeconds = max(parent.LagSeconds, i.LagSeconds)
-			parent.Truncated += i.Truncated
-			parent.Suppressed += i.Suppressed
-			parent.Untrusted += i.Untrusted
-			parent.Dropped += i.Dropped
+		if parent := sums[in.Of]; parent != nil {
+			parent.LagSeconds = max(parent.LagSeconds, in.LagSeconds)
+			parent.Truncated += in.Truncated
+			parent.Suppressed += in.Suppressed
+			parent.Untrusted += in.Untrusted
+			parent.Dropped += in.Dropped
 		}
 	}
-	for id, i := range sum {
-		emit(inputLines, float64(i.Lines), id)
-		emit(inputLagBytes, float64(i.Lag), id)
-		emit(inputLagSeconds, i.LagSeconds, id)
-		emit(inputTruncatedLines, float64(i.Truncated), id)
-		emit(inputSuppressedMessages, float64(i.Suppressed), id)
-		emit(inputUntrustedMessages, float64(i.Untrusted), id)
-		emit(inputDroppedDatagrams, float64(i.Dropped), id)
-		emit(inputFailing, boolToFloat(i.LastError != ""), id)
+
+	for id, in := range sums {
+		emit(inputLines, float64(in.Lines), id)
+		emit(inputLagBytes, float64(in.Lag), id)
+		emit(inputLagSeconds, in.LagSeconds, id)
+		emit(inputTruncatedLines, float64(in.Truncated), id)
+		emit(inputSuppressedMessages, float64(in.Suppressed), id)
+		emit(inputUntrustedMessages, float64(in.Untrusted), id)
+		emit(inputDroppedDatagrams, float64(in.Dropped), id)
+		emit(inputFailing, boolToFloat(in.LastError != ""), id)
 	}
 }
 
@@ -212,11 +235,13 @@ func collectDNS(emit emitFunc, d *control.DNS) {
 	emit(dnsSourcesQueried, float64(d.Asked))
 	emit(dnsQueuedSources, float64(d.Waiting))
 	emit(dnsDroppedSources, float64(d.Dropped))
+
 	for _, r := range d.Resolvers {
 		emit(resolverUp, boolToFloat(!r.Down), r.Server)
 		emit(resolverFailures, float64(r.Failures), r.Server)
 		emit(resolverLatency, r.Millis/1000, r.Server)
 	}
+
 	for _, l := range d.Lists {
 		emit(dnsblQueries, float64(l.Asked), l.Zone)
 		emit(dnsblHits, float64(l.Listed), l.Zone)
@@ -230,27 +255,31 @@ func collectDNS(emit emitFunc, d *control.DNS) {
 	}
 }
 
-func collectPreAccept(emit emitFunc, h *control.PreAcceptStatus) {
-	emit(preAcceptActive, boolToFloat(h.IPv4), "ipv4")
-	emit(preAcceptActive, boolToFloat(h.IPv6), "ipv6")
-	emit(preAcceptRateLimit, float64(h.Budget))
-	emit(preAcceptDelayedConnections, float64(h.Held))
-	for result, n := range map[string]uint64{
-		"listed": h.Listed, "clean": h.Clean, "unanswered": h.Unanswered, "spared": h.Spared, "busy": h.Busy, "untold": h.Untold,
-	} {
-		emit(preAcceptResults, float64(n), result)
-	}
-	emit(preAcceptKnownSenders, float64(h.Known))
-	emit(preAcceptLatency, h.Millis/1000)
+func collectPreAccept(emit emitFunc, p *control.PreAcceptStatus) {
+	emit(preAcceptActive, boolToFloat(p.IPv4), "ipv4")
+	emit(preAcceptActive, boolToFloat(p.IPv6), "ipv6")
+	emit(preAcceptRateLimit, float64(p.Budget))
+	emit(preAcceptDelayedConnections, float64(p.Held))
+	emit(preAcceptResults, float64(p.Listed), "listed")
+	emit(preAcceptResults, float64(p.Clean), "clean")
+	emit(preAcceptResults, float64(p.Unanswered), "unanswered")
+	emit(preAcceptResults, float64(p.Spared), "spared")
+	emit(preAcceptResults, float64(p.Busy), "busy")
+	emit(preAcceptResults, float64(p.Untold), "untold")
+	emit(preAcceptKnownSenders, float64(p.Known))
+	emit(preAcceptLatency, p.Millis/1000)
 }
 
 // collectFloodCommon emits the flood metrics that exist for both the MX ports and the submission ports.
 func collectFloodCommon(emit emitFunc, f *control.Flood, active, ratio, sessions *metric) {
-	share := 1.
-	if !f.Since.IsZero() {
+	isActive := !f.Since.IsZero()
+	share := 1.0
+	if isActive {
 		share = f.Share
 	}
-	emit(active, boolToFloat(!f.Since.IsZero()))
+
+	emit(active, boolToFloat(isActive))
+
 	emit(ratio, share)
 	emit(sessions, float64(f.Strangers), "strangers")
 	emit(sessions, float64(f.Served+f.Waiting-f.Strangers), "known")
@@ -263,15 +292,15 @@ func collectFlood(emit emitFunc, f *control.Flood) {
 	emit(floodSessionsEnded, float64(f.Ended))
 }
 
-func collectCluster(emit emitFunc, k *control.ClusterStatus) {
-	for _, state := range slices.Sorted(maps.Keys(k.States)) {
-		emit(clusterNodes, float64(k.States[state]), state)
+func collectCluster(emit emitFunc, cluster *control.ClusterStatus) {
+	for state, n := range cluster.States {
+		emit(clusterNodes, float64(n), state)
 	}
-	emit(clusterLearnedEntries, float64(k.Learned))
-	emit(clusterLagEntries, float64(k.Lag))
-	emit(clusterSuspendedNodes, float64(len(k.Suspended)))
-	emit(clusterClockOffset, k.ClockOffset)
-	for name, f := range clusterCounters {
-		emit(f, float64(k.Counters[name]))
+	emit(clusterLearnedEntries, float64(cluster.Learned))
+	emit(clusterLagEntries, float64(cluster.Lag))
+	emit(clusterSuspendedNodes, float64(len(cluster.Suspended)))
+	emit(clusterClockOffset, cluster.ClockOffset)
+	for name, m := range clusterCounters {
+		emit(m, float64(cluster.Counters[name]))
 	}
 }

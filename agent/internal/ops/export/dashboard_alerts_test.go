@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/goccy/go-yaml"
-	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/common/expfmt"
 
 	"github.com/mxshield/mxshield/agent/control"
@@ -37,14 +36,12 @@ func findPromtool(t *testing.T) string {
 // renderMetrics returns the text that Prometheus would scrape from a host with status s.
 func renderMetrics(t *testing.T, s control.Status) []byte {
 	t.Helper()
-	reg := prometheus.NewRegistry()
-	if err := reg.Register(newCollector(func() control.Status { return s })); err != nil {
-		t.Fatal(err)
-	}
+	reg := newTestRegistry(t, func() control.Status { return s })
 	families, err := reg.Gather()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var b bytes.Buffer
 	for _, f := range families {
 		if _, err := expfmt.MetricFamilyToText(&b, f); err != nil {
@@ -75,6 +72,7 @@ func readAlertRules(t *testing.T) []alertRule {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var file struct {
 		Groups []struct{ Rules []alertRule }
 	}
@@ -101,6 +99,7 @@ func loadDashboardQueries(t *testing.T) map[string]string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var dashboard struct {
 		Panels []struct {
 			Title   string
@@ -110,11 +109,13 @@ func loadDashboardQueries(t *testing.T) map[string]string {
 	if err := json.Unmarshal(text, &dashboard); err != nil {
 		t.Fatal(err)
 	}
+
+	// The variables are substituted as Grafana would.
+	variables := strings.NewReplacer("$__rate_interval", "5m", "$instance", ".*")
 	all := map[string]string{}
-	for _, p := range dashboard.Panels {
-		for i, q := range p.Targets {
-			// Substitute the variables as Grafana would.
-			all[fmt.Sprintf("%s %d", p.Title, i)] = strings.NewReplacer("$__rate_interval", "5m", "$instance", ".*").Replace(q.Expr)
+	for _, panel := range dashboard.Panels {
+		for i, target := range panel.Targets {
+			all[fmt.Sprintf("%s %d", panel.Title, i)] = variables.Replace(target.Expr)
 		}
 	}
 	return all
@@ -123,6 +124,7 @@ func loadDashboardQueries(t *testing.T) map[string]string {
 func TestDashboardAndAlertsUseExportedMetrics(t *testing.T) {
 	served := string(renderMetrics(t, fullStatus()))
 	name := regexp.MustCompile(`\bmxshield_\w+`)
+
 	for _, list := range []map[string]string{loadAlertRules(t), loadDashboardQueries(t)} {
 		if len(list) == 0 {
 			t.Error("no queries found")
@@ -130,7 +132,7 @@ func TestDashboardAndAlertsUseExportedMetrics(t *testing.T) {
 		for what, expr := range list {
 			names := name.FindAllString(expr, -1)
 			if len(names) == 0 {
-				t.Errorf("%s: no metric in %s", what, expr)
+				t.Errorf("%s has the query %s, want one that uses a metric of mxshield", what, expr)
 			}
 			for _, n := range names {
 				if !strings.Contains(served, "\n# TYPE "+n+" ") {
@@ -146,11 +148,34 @@ func TestDashboardQueriesReturnData(t *testing.T) {
 	tool := findPromtool(t)
 	test := lab.PromTest{Interval: "1m", Series: scrapeSeries(t, 60, "mx1", fullStatus())}
 	for _, expr := range loadDashboardQueries(t) {
-		test.Queries = append(test.Queries, lab.PromQuery{Expr: "count(" + expr + ") > bool 0", At: "1h", Samples: []lab.PromSample{{Labels: "{}", Value: 1}}})
+		test.Queries = append(test.Queries, lab.PromQuery{
+			Expr:    "count(" + expr + ") > bool 0",
+			At:      "1h",
+			Samples: []lab.PromSample{{Labels: "{}", Value: 1}},
+		})
 	}
+
 	if err := lab.RunPromRuleTests(t.Context(), tool, alertsFile, []lab.PromTest{test}); err != nil {
-		t.Error(err)
+		t.Errorf("not every query of the dashboard returns data: %v", err)
 	}
+}
+
+// alertTriggers holds, for each alert, a change to the status of a healthy host that must raise only that alert.
+var alertTriggers = map[string]func(s *control.Status){
+	"MxshieldOff":              func(s *control.Status) { s.Off = &control.Off{} },
+	"MxshieldWarns":            func(s *control.Status) { s.Warnings = []string{"a warning"} },
+	"MxshieldOwnAddressListed": func(s *control.Status) { s.Own = &control.OwnCount{Listed: 1} },
+	"MxshieldFloodLasts":       func(s *control.Status) { s.Flood = &control.Flood{Since: s.Started} },
+	"MxshieldReplicationStuck": func(s *control.Status) { s.Cluster = &control.ClusterStatus{Lag: 4} },
+	"MxshieldLogBehind": func(s *control.Status) {
+		s.Inputs = []control.Input{{ID: "/var/log/mail.log", LagSeconds: 400}}
+	},
+	"MxshieldMessagesLost": func(s *control.Status) {
+		s.Notify = []control.NotifyChannel{{Way: "mail", Failed: 1}}
+	},
+	"MxshieldPeerUnreachable": func(s *control.Status) {
+		s.Cluster = &control.ClusterStatus{States: map[string]int{"failed": 1}}
+	},
 }
 
 func TestAlertRulesFireOnlyForAffectedHost(t *testing.T) {
@@ -158,8 +183,9 @@ func TestAlertRulesFireOnlyForAffectedHost(t *testing.T) {
 	t.Parallel()
 	tool := findPromtool(t)
 	if out, err := exec.Command(tool, "check", "rules", alertsFile).CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("promtool check rules: %v\n%s", err, out)
 	}
+
 	quiet := fullStatus()
 	quiet.Warnings = nil
 	quiet.Off = nil
@@ -167,50 +193,58 @@ func TestAlertRulesFireOnlyForAffectedHost(t *testing.T) {
 	quiet.Own.Listed = 0
 	quiet.Flood.Since = time.Time{}
 	quiet.Cluster = &control.ClusterStatus{States: map[string]int{"alive": 2, "left": 1, "failed": 0}}
+
+	// Each alert has a host that is named after it. The host MxshieldGone stops responding after an hour.
 	const minutes = 100
 	test := lab.PromTest{
 		Interval: "1m",
 		Series:   append(scrapeSeries(t, minutes, "quiet", quiet), scrapeSeries(t, 60, "MxshieldGone", quiet)...),
 	}
 	fires := []string{"MxshieldGone"}
-	for name, spoil := range map[string]func(s *control.Status){
-		"MxshieldOff":              func(s *control.Status) { s.Off = &control.Off{} },
-		"MxshieldWarns":            func(s *control.Status) { s.Warnings = []string{"mind the gap"} },
-		"MxshieldLogBehind":        func(s *control.Status) { s.Inputs = []control.Input{{ID: "/var/log/mail.log", LagSeconds: 400}} },
-		"MxshieldOwnAddressListed": func(s *control.Status) { s.Own = &control.OwnCount{Listed: 1} },
-		"MxshieldMessagesLost":     func(s *control.Status) { s.Notify = []control.NotifyChannel{{Way: "mail", Failed: 1}} },
-		"MxshieldFloodLasts":       func(s *control.Status) { s.Flood = &control.Flood{Since: s.Started} },
-		"MxshieldReplicationStuck": func(s *control.Status) { s.Cluster = &control.ClusterStatus{Lag: 4} },
-		"MxshieldPeerUnreachable":  func(s *control.Status) { s.Cluster = &control.ClusterStatus{States: map[string]int{"failed": 1}} },
-	} {
+	for name, trigger := range alertTriggers {
 		s := quiet
-		spoil(&s)
+		trigger(&s)
 		test.Series = append(test.Series, scrapeSeries(t, minutes, name, s)...)
 		fires = append(fires, name)
 	}
+
 	// Entries that arrive after a few minutes raise no alert.
-	test.Series = append(test.Series, lab.PromSeries{Series: `mxshield_cluster_lag_entries{instance="catching up"}`, Values: "3x85 0 3x13"})
+	test.Series = append(test.Series, lab.PromSeries{
+		Series: `mxshield_cluster_lag_entries{instance="catching up"}`,
+		Values: "3x85 0 3x13",
+	})
+
 	query := lab.PromQuery{
 		Expr: `count by (alertname, instance) (ALERTS{alertstate="firing"})`,
 		At:   fmt.Sprintf("%dm", minutes),
 	}
 	for _, name := range fires {
-		query.Samples = append(query.Samples, lab.PromSample{Labels: fmt.Sprintf("{alertname=%q, instance=%q}", name, name), Value: 1})
+		labels := fmt.Sprintf("{alertname=%q, instance=%q}", name, name)
+		query.Samples = append(query.Samples, lab.PromSample{Labels: labels, Value: 1})
 	}
 	test.Queries = []lab.PromQuery{query}
+
 	// An agent that stays down is still reported after two days, unlike another exporter and a target that was removed.
 	outage := lab.PromTest{
 		Interval: "5m",
 		Series: []lab.PromSeries{
-			{Series: `mxshield_warnings{job="mx", instance="down"}`, Values: "0x10"}, {Series: `up{job="mx", instance="down"}`, Values: "1x10 0x600"},
-			{Series: `mxshield_warnings{job="mx", instance="removed"}`, Values: "0x10"}, {Series: `up{job="mx", instance="removed"}`, Values: "1x10 0x10"},
+			{Series: `mxshield_warnings{job="mx", instance="down"}`, Values: "0x10"},
+			{Series: `up{job="mx", instance="down"}`, Values: "1x10 0x600"},
+			{Series: `mxshield_warnings{job="mx", instance="removed"}`, Values: "0x10"},
+			{Series: `up{job="mx", instance="removed"}`, Values: "1x10 0x10"},
 			{Series: `up{job="node", instance="other"}`, Values: "0x610"},
 		},
-		Queries: []lab.PromQuery{{Expr: query.Expr, At: "2d", Samples: []lab.PromSample{{Labels: `{alertname="MxshieldGone", instance="down"}`, Value: 1}}}},
+		Queries: []lab.PromQuery{{
+			Expr:    query.Expr,
+			At:      "2d",
+			Samples: []lab.PromSample{{Labels: `{alertname="MxshieldGone", instance="down"}`, Value: 1}},
+		}},
 	}
+
 	if err := lab.RunPromRuleTests(t.Context(), tool, alertsFile, []lab.PromTest{test, outage}); err != nil {
-		t.Error(err)
+		t.Errorf("the alerts do not fire as expected: %v", err)
 	}
+
 	for name := range loadAlertRules(t) {
 		if !slices.Contains(fires, name) {
 			t.Errorf("no test case covers alert %s", name)

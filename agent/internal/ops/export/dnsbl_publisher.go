@@ -30,16 +30,20 @@ type DNSBLPublisher struct {
 	log            *slog.Logger
 	warnings       *health.Warnings
 	sockets        *fdstore.Sockets
-	Server         atomic.Pointer[dnszone.Server] // nil until the DNS server is listening
+
+	Server atomic.Pointer[dnszone.Server] // nil until the DNS server is listening
 }
 
 // NewDNSBLPublisher returns a DNSBLPublisher for the zone and address in cfg. The off function reports whether
 // filtering is disabled.
-func NewDNSBLPublisher(cfg *config.Publish, node string, t *block.Table, known *known.Sources, off func() bool, sockets *fdstore.Sockets, log *slog.Logger, warnings *health.Warnings) *DNSBLPublisher {
+func NewDNSBLPublisher(
+	cfg *config.Publish, node string, table *block.Table, known *known.Sources, off func() bool,
+	sockets *fdstore.Sockets, log *slog.Logger, warnings *health.Warnings,
+) *DNSBLPublisher {
 	return &DNSBLPublisher{
 		cfg:            cfg,
 		node:           node,
-		table:          t,
+		table:          table,
 		knownSenders:   known,
 		isFilteringOff: off,
 		sockets:        sockets,
@@ -53,8 +57,9 @@ func (p *DNSBLPublisher) Run(ctx context.Context) {
 	if p.cfg == nil {
 		return
 	}
+
 	ServeWithRetry(ctx, p.warnings, "publish", "cannot publish the blocklist as a DNSBL (will retry)", func() error {
-		s, err := dnszone.Listen(dnszone.Options{
+		server, err := dnszone.Listen(dnszone.Options{
 			Zone:        p.cfg.Zone,
 			KnownZone:   p.cfg.KnownSendersZone,
 			Listen:      p.cfg.Listen,
@@ -69,10 +74,11 @@ func (p *DNSBLPublisher) Run(ctx context.Context) {
 		if err != nil {
 			return err
 		}
+
 		p.warnings.Clear("publish")
-		p.log.Info("publishing the blocklist as a DNSBL", "zone", p.cfg.Zone, "listen", s.Addr())
-		p.Server.Store(s)
-		return s.Run(ctx)
+		p.log.Info("publishing the blocklist as a DNSBL", "zone", p.cfg.Zone, "listen", server.Addr())
+		p.Server.Store(server)
+		return server.Run(ctx)
 	})
 }
 
@@ -99,12 +105,14 @@ func (p *DNSBLPublisher) Lookup(a netip.Addr) (dnszone.Listing, bool) {
 // and a blocked source never qualifies.
 func (p *DNSBLPublisher) KnownSenderReason(a netip.Addr) string {
 	now := time.Now()
-	why := p.knownSenders.Lookup(a, p.table.TrustedNow(now))
-	why = (known.Reasons{MailDays: why.MailDays, Outbound: why.Outbound})
-	if why.MailDays < 2 && !why.Outbound || p.table.Blocks(netip.PrefixFrom(a, a.BitLen()), block.ScopeMX, now) {
+	all := p.knownSenders.Lookup(a, p.table.TrustedNow(now))
+	reasons := known.Reasons{MailDays: all.MailDays, Outbound: all.Outbound}
+
+	isKnown := reasons.MailDays >= 2 || reasons.Outbound
+	if !isKnown || p.table.Blocks(netip.PrefixFrom(a, a.BitLen()), block.ScopeMX, now) {
 		return ""
 	}
-	return why.String()
+	return reasons.String()
 }
 
 // Status adds the published DNSBL zone and its query counts to the agent's status.
@@ -112,13 +120,14 @@ func (p *DNSBLPublisher) Status(to *control.Status, _ map[string]string) {
 	if p.cfg == nil {
 		return
 	}
-	st := &control.Publish{Zone: p.cfg.Zone, Known: p.cfg.KnownSendersZone, Listen: p.cfg.Listen.String()}
-	if s := p.Server.Load(); s != nil {
-		n := s.Stats()
-		st.Listen = s.Addr().String()
-		st.Queries = n.Queries
-		st.Listed = n.Listed
-		st.Refused = n.Refused
+
+	status := &control.Publish{Zone: p.cfg.Zone, Known: p.cfg.KnownSendersZone, Listen: p.cfg.Listen.String()}
+	if server := p.Server.Load(); server != nil {
+		stats := server.Stats()
+		status.Listen = server.Addr().String()
+		status.Queries = stats.Queries
+		status.Listed = stats.Listed
+		status.Refused = stats.Refused
 	}
-	to.Publish = st
+	to.Publish = status
 }

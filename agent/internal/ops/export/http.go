@@ -33,7 +33,9 @@ const (
 
 // Serve handles GET /metrics and GET /healthz on l until ctx is canceled, and then closes l. Invalid requests are
 // logged at debug level.
-func Serve(ctx context.Context, l net.Listener, gatherer prometheus.Gatherer, status func() control.Status, log *slog.Logger) error {
+func Serve(
+	ctx context.Context, l net.Listener, gatherer prometheus.Gatherer, status func() control.Status, log *slog.Logger,
+) error {
 	srv := &http.Server{
 		Handler:           newHandler(gatherer, status),
 		ReadHeaderTimeout: readTimeout,
@@ -43,33 +45,42 @@ func Serve(ctx context.Context, l net.Listener, gatherer prometheus.Gatherer, st
 		MaxHeaderBytes:    maxHeaderBytes,
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 	}
+
 	g, ctx := task.WithContext(ctx)
 	defer g.Wait()
 	done := make(chan error, 1)
-	g.Go(func() { done <- door.Serve(srv, door.Listen(l, door.New(maxConns), nil)) })
+	limited := door.Listen(l, door.New(maxConns), nil)
+	g.Go(func() { done <- door.Serve(srv, limited) })
 	select {
 	case err := <-done:
 		return err
 	case <-ctx.Done():
 	}
-	end, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
+
+	shutdownCtx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()
-	if srv.Shutdown(end) != nil {
+	if srv.Shutdown(shutdownCtx) != nil {
 		srv.Close()
 	}
 	return nil
 }
 
 func newHandler(gatherer prometheus.Gatherer, status func() control.Status) http.Handler {
-	mux := http.NewServeMux()
 	page := promhttp.HandlerFor(gatherer, promhttp.HandlerOpts{
 		DisableCompression: true, // compression would dominate the cost of a scrape
 		ErrorHandling:      promhttp.ContinueOnError,
 	})
+
 	// TimeoutHandler buffers the response, so the next scrape can start as soon as the page is rendered and does not
 	// wait for a slow reader.
-	mux.Handle("GET /metrics", http.TimeoutHandler(limitConcurrency(page, maxScrapes), scrapeTimeout, "timed out collecting metrics: too many concurrent scrapes, or the agent is overloaded; try again later\n"))
-	mux.Handle("GET /healthz", http.TimeoutHandler(limitConcurrency(healthz(status), maxScrapes), scrapeTimeout, "CRITICAL - the agent is not responding\n"))
+	limit := func(h http.Handler, timeoutText string) http.Handler {
+		return http.TimeoutHandler(limitConcurrency(h, maxScrapes), scrapeTimeout, timeoutText)
+	}
+
+	mux := http.NewServeMux()
+	mux.Handle("GET /metrics", limit(page,
+		"timed out collecting metrics: too many concurrent scrapes, or the agent is overloaded; try again later\n"))
+	mux.Handle("GET /healthz", limit(healthz(status), "CRITICAL - the agent is not responding\n"))
 	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) {
 		// A write error only means that the client has disconnected.
 		_, _ = io.WriteString(w, "mxshield: metrics are at /metrics\n")

@@ -29,7 +29,10 @@ type MetricsServer struct {
 	boundAddr atomic.Pointer[string] // the listener's address, or nil while not serving
 }
 
-func NewMetricsServer(addr netip.AddrPort, sockets *fdstore.Sockets, log *slog.Logger, warnings *health.Warnings) *MetricsServer {
+// NewMetricsServer returns a server for the address addr. If that is invalid, the server does nothing.
+func NewMetricsServer(
+	addr netip.AddrPort, sockets *fdstore.Sockets, log *slog.Logger, warnings *health.Warnings,
+) *MetricsServer {
 	return &MetricsServer{addr: addr, log: log, warnings: warnings, sockets: sockets}
 }
 
@@ -37,7 +40,7 @@ func NewMetricsServer(addr netip.AddrPort, sockets *fdstore.Sockets, log *slog.L
 func newRegistry(g *task.Group, status func() control.Status) (*prometheus.Registry, error) {
 	reg := prometheus.NewRegistry()
 	return reg, errors.Join(
-		reg.Register(guardedCollector{newCollector(status), g}),
+		reg.Register(guardedCollector{collector(status), g}),
 		reg.Register(collectors.NewGoCollector()),
 		reg.Register(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{})),
 	)
@@ -61,17 +64,20 @@ func (s *MetricsServer) Run(ctx context.Context, status func() control.Status) e
 	if !s.addr.IsValid() {
 		return nil
 	}
+
 	g, ctx := task.WithContext(ctx)
 	defer g.Wait()
 	reg, err := newRegistry(g, status)
 	if err != nil {
 		return err
 	}
+
 	ServeWithRetry(ctx, s.warnings, "metrics", "cannot serve Prometheus metrics (will retry)", func() error {
 		l, err := s.sockets.ListenTCP("tcp", net.TCPAddrFromAddrPort(s.addr))
 		if err != nil {
 			return err
 		}
+
 		s.warnings.Clear("metrics")
 		s.log.Info("serving metrics", "listen", l.Addr())
 		bound := l.Addr().String()
@@ -90,16 +96,17 @@ func (s *MetricsServer) Status(to *control.Status, _ map[string]string) {
 }
 
 // CheckMetrics prints the URL of the metrics endpoint and verifies that its address can be bound.
-func CheckMetrics(addr netip.AddrPort, running bool, p func(name, format string, a ...any)) error {
-	p("metrics", "http://%s/metrics", addr)
+func CheckMetrics(addr netip.AddrPort, isAgentRunning bool, printField func(name, format string, a ...any)) error {
+	printField("metrics", "http://%s/metrics", addr)
+
 	l, err := net.Listen("tcp", addr.String())
 	switch {
 	case err == nil:
 		defer l.Close()
 		if !addr.Addr().IsLoopback() {
-			p("", "note: the metrics endpoint has no authentication; restrict access to this port with a firewall")
+			printField("", "note: the metrics endpoint has no authentication; restrict access to this port with a firewall")
 		}
-	case running && errors.Is(err, syscall.EADDRINUSE): // the running agent probably holds the port
+	case isAgentRunning && errors.Is(err, syscall.EADDRINUSE): // the running agent probably holds the port
 	default:
 		return fmt.Errorf("metrics: %w", hint.Add(err, listenHint(err)))
 	}

@@ -3,7 +3,6 @@ package export
 import (
 	"bufio"
 	"context"
-	"fmt"
 	"io"
 	"log/slog"
 	"net"
@@ -42,12 +41,18 @@ func fullStatus() control.Status {
 			Clears:     1,
 			Unenforced: 1,
 			Causes:     map[block.Cause]block.Families{block.Dictionary: {IPv4: 2}, block.Manual: {IPv6: 1}},
-			Origins:    []block.OriginCount{{Origin: "mx1\xff", Families: block.Families{IPv4: 3}}, {Origin: "a\"\n{}", Families: block.Families{IPv6: 1}}, {Origin: "", Families: block.Families{IPv6: 2}}},
+			Origins: []block.OriginCount{
+				{Origin: "mx1\xff", Families: block.Families{IPv4: 3}},
+				{Origin: "a\"\n{}", Families: block.Families{IPv6: 1}},
+				{Origin: "", Families: block.Families{IPv6: 2}},
+			},
 		},
 		Made:        map[string]uint64{"dictionary": 2},
 		EventsByMTA: map[string]map[string]uint64{"postfix": {"connect": 5}, "exim": {"connect": 1}},
 		Inputs: []control.Input{
-			{ID: "/a*", Lines: 5, Lag: 10}, {ID: "/a1", Of: "/a*", Lines: 3, Truncated: 1, LagSeconds: 2}, {ID: "/a2", Of: "/a*", Lines: 2, Truncated: 2, LagSeconds: 1},
+			{ID: "/a*", Lines: 5, Lag: 10},
+			{ID: "/a1", Of: "/a*", Lines: 3, Truncated: 1, LagSeconds: 2},
+			{ID: "/a2", Of: "/a*", Lines: 2, Truncated: 2, LagSeconds: 1},
 			{ID: "journal", Lines: 4, LastError: "x"},
 		},
 		Senders: []control.Sender{{Rule: "spf:example.org"}, {Rule: "spf:example.net", Error: "x"}},
@@ -56,40 +61,73 @@ func fullStatus() control.Status {
 			Resolvers: []control.DNSServer{{Server: "127.0.0.1:53", Down: true, Millis: 250}},
 			Lists:     []control.DNSList{{Zone: "bl.example", IPv4: "ok", IPv6: "suspended", Left: 5}},
 		},
-		Own:             &control.OwnCount{Watched: 2, Listed: 1, Lists: map[string]int{"bl.example": 1}},
-		Publish:         &control.Publish{Queries: 4},
-		Hold:            &control.PreAcceptStatus{IPv4: true, Held: 8, Listed: 1, Millis: 500},
-		Limits:          &control.Limits{SYNPerSource: 20},
-		Told:            &control.ResponderStatus{Knocks: 9, Heard: 2},
-		Flood:           &control.Flood{Since: time.Unix(1000, 0), Share: 0.25, Served: 90, Waiting: 10, Strangers: 80, Floods: 2},
+		Own:     &control.OwnCount{Watched: 2, Listed: 1, Lists: map[string]int{"bl.example": 1}},
+		Publish: &control.Publish{Queries: 4},
+		Hold:    &control.PreAcceptStatus{IPv4: true, Held: 8, Listed: 1, Millis: 500},
+		Limits:  &control.Limits{SYNPerSource: 20},
+		Told:    &control.ResponderStatus{Knocks: 9, Heard: 2},
+		Flood: &control.Flood{
+			Since:     time.Unix(1000, 0),
+			Share:     0.25,
+			Served:    90,
+			Waiting:   10,
+			Strangers: 80,
+			Floods:    2,
+		},
 		FloodSubmission: &control.Flood{Since: time.Unix(1000, 0), Share: 0.5, Served: 7, Strangers: 5},
-		Cluster:         &control.ClusterStatus{States: map[string]int{"alive": 2}, Counters: map[string]uint64{"refused": 3}, Lag: 4},
-		Notify:          []control.NotifyChannel{{Way: "mail", Sent: 2}},
+		Cluster: &control.ClusterStatus{
+			States:   map[string]int{"alive": 2},
+			Counters: map[string]uint64{"refused": 3},
+			Lag:      4,
+		},
+		Notify: []control.NotifyChannel{{Way: "mail", Sent: 2}},
 	}
 }
 
-func TestCollectorExportsStatusAsMetrics(t *testing.T) {
-	reg := prometheus.NewPedanticRegistry() // a pedantic registry checks metrics against their descriptors
-	if err := reg.Register(newCollector(fullStatus)); err != nil {
+// newTestRegistry returns a registry with the metrics of status. It checks the metrics against their descriptors.
+func newTestRegistry(t *testing.T, status func() control.Status) *prometheus.Registry {
+	t.Helper()
+	reg := prometheus.NewPedanticRegistry()
+	if err := reg.Register(collector(status)); err != nil {
 		t.Fatal(err)
 	}
-	got, err := reg.Gather()
+	return reg
+}
+
+// gatherSeries returns the value of each series, keyed by its name and its unquoted labels.
+func gatherSeries(t *testing.T, reg *prometheus.Registry) map[string]float64 {
+	t.Helper()
+	families, err := reg.Gather()
 	if err != nil {
-		t.Fatal(err)
+		t.Fatalf("Gather: %v", err)
 	}
-	have := map[string]float64{}
-	for _, f := range got {
-		for _, m := range f.Metric {
+
+	series := map[string]float64{}
+	for _, family := range families {
+		for _, m := range family.Metric {
 			var labels []string
 			for _, l := range m.Label {
 				labels = append(labels, l.GetName()+"="+l.GetValue())
 			}
-			have[f.GetName()+"{"+strings.Join(labels, ",")+"}"] = m.GetGauge().GetValue() + m.GetCounter().GetValue()
+			name := family.GetName() + "{" + strings.Join(labels, ",") + "}"
+			series[name] = m.GetGauge().GetValue() + m.GetCounter().GetValue()
 		}
 	}
+	return series
+}
+
+func TestCollectorExportsStatusAsMetrics(t *testing.T) {
+	reg := newTestRegistry(t, fullStatus)
+	series := gatherSeries(t, reg)
+
 	for name, want := range map[string]float64{
-		`mxshield_flood_active{}`: 1, `mxshield_flood_strangers_ratio{}`: 0.25, `mxshield_flood_sessions{whose=known}`: 20, `mxshield_floods_total{}`: 2,
-		`mxshield_tell_active{}`: 1, `mxshield_tell_sources_total{step=knocked}`: 9, `mxshield_tell_sources_total{step=heard}`: 2,
+		`mxshield_flood_active{}`:                                                       1,
+		`mxshield_flood_strangers_ratio{}`:                                              0.25,
+		`mxshield_flood_sessions{whose=known}`:                                          20,
+		`mxshield_floods_total{}`:                                                       2,
+		`mxshield_tell_active{}`:                                                        1,
+		`mxshield_tell_sources_total{step=knocked}`:                                     9,
+		`mxshield_tell_sources_total{step=heard}`:                                       2,
 		`mxshield_start_time_seconds{}`:                                                 1000.5,
 		`mxshield_shield_mode{mode=off}`:                                                1,
 		`mxshield_shield_mode{mode=on}`:                                                 0,
@@ -119,50 +157,47 @@ func TestCollectorExportsStatusAsMetrics(t *testing.T) {
 		`mxshield_cluster_members{state=alive}`:                                         2,
 		`mxshield_build_info{goversion=` + runtime.Version() + `,node=mx1?,version=v1}`: 1,
 	} {
-		if v, ok := have[name]; !ok || v != want {
-			t.Errorf("%s is %v (%v), want %v", name, v, ok, want)
+		if got, ok := series[name]; !ok {
+			t.Errorf("%s is missing, want %v", name, want)
+		} else if got != want {
+			t.Errorf("%s = %v, want %v", name, got, want)
 		}
 	}
-	for name := range have {
+
+	for name := range series {
 		if strings.Contains(name, "/a1") || strings.Contains(name, "/a2") {
 			t.Errorf("%s: a file that matches a glob has its own series", name)
 		}
 	}
+
 	problems, err := testutil.GatherAndLint(reg)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, p := range problems {
-		t.Errorf("%s: %s", p.Metric, p.Text)
+		t.Errorf("the linter objects to %s: %s", p.Metric, p.Text)
 	}
-	// Parts that are missing in the status must not appear, and an empty status must work.
-	empty := prometheus.NewPedanticRegistry()
-	if err := empty.Register(newCollector(func() control.Status { return control.Status{} })); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := empty.Gather(); err != nil {
-		t.Error(err)
-	}
+
+	// An empty status must work too.
+	gatherSeries(t, newTestRegistry(t, func() control.Status { return control.Status{} }))
 }
 
 // startMetricsServer serves the metrics of status on loopback and returns the address.
 func startMetricsServer(t *testing.T, status func() control.Status) string {
 	t.Helper()
-	reg := prometheus.NewRegistry()
-	if err := reg.Register(newCollector(status)); err != nil {
-		t.Fatal(err)
-	}
+	reg := newTestRegistry(t, status)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- Serve(ctx, l, reg, fullStatus, slog.New(slog.DiscardHandler)) }()
 	t.Cleanup(func() {
 		stop()
 		if err := <-done; err != nil {
-			t.Error(err)
+			t.Errorf("Serve: %v", err)
 		}
 	})
 	return l.Addr().String()
@@ -187,21 +222,34 @@ func TestServeExposesOnlyMetricsEndpoints(t *testing.T) {
 		}
 		return res.StatusCode, string(b)
 	}
+
 	code, page := get("GET", "/metrics")
-	if code != 200 || !strings.Contains(page, "\nmxshield_packets_total{reason=\"drop_exact\",verdict=\"drop\"} 7\n") {
-		t.Errorf("%d\n%.500s", code, page)
+	const wantLine = "\nmxshield_packets_total{reason=\"drop_exact\",verdict=\"drop\"} 7\n"
+	if code != http.StatusOK || !strings.Contains(page, wantLine) {
+		t.Errorf("GET /metrics returned %d and\n%.500s\nwant 200 and the line %q", code, page, wantLine)
 	}
-	if problems, err := promlint.New(strings.NewReader(page)).Lint(); err != nil || len(problems) > 0 {
-		t.Errorf("%v, %v", problems, err)
+	problems, err := promlint.New(strings.NewReader(page)).Lint()
+	if err != nil {
+		t.Errorf("parsing the page: %v", err)
 	}
-	if code, page := get("GET", "/"); code != 200 || !strings.Contains(page, "/metrics") {
-		t.Errorf("/: %d %s", code, page)
+	if len(problems) > 0 {
+		t.Errorf("the linter finds the problems %v, want none", problems)
 	}
-	for _, bad := range [][2]string{{"POST", "/metrics"}, {"GET", "/debug/pprof/"}, {"GET", "/v1/status"}} {
-		if code, _ := get(bad[0], bad[1]); code < 400 {
-			t.Errorf("%s: %d", bad, code)
+
+	if code, page := get("GET", "/"); code != http.StatusOK || !strings.Contains(page, "/metrics") {
+		t.Errorf("GET / returned %d and %q, want 200 and a pointer to /metrics", code, page)
+	}
+
+	for _, tt := range []struct{ method, path string }{
+		{"POST", "/metrics"},
+		{"GET", "/debug/pprof/"},
+		{"GET", "/v1/status"},
+	} {
+		if code, _ := get(tt.method, tt.path); code < 400 {
+			t.Errorf("%s %s returned %d, want an error", tt.method, tt.path, code)
 		}
 	}
+
 }
 
 // Two scrapes are handled at a time and the others wait. Requests with oversized headers are rejected.
@@ -218,6 +266,7 @@ func TestConcurrentScrapesAreLimited(t *testing.T) {
 		<-leave
 		return control.Status{}
 	})
+
 	sendRequest := func(header string) *bufio.Reader {
 		t.Helper()
 		c, err := net.Dial("tcp", addr)
@@ -225,7 +274,8 @@ func TestConcurrentScrapesAreLimited(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { c.Close() })
-		if _, err := fmt.Fprintf(c, "GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n%s\r\n", header); err != nil {
+		request := "GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n" + header + "\r\n"
+		if _, err := io.WriteString(c, request); err != nil {
 			t.Fatal(err)
 		}
 		return bufio.NewReader(c)
@@ -234,13 +284,15 @@ func TestConcurrentScrapesAreLimited(t *testing.T) {
 		t.Helper()
 		res, err := http.ReadResponse(r, nil)
 		if err != nil {
-			t.Fatalf("%s: %v", what, err)
+			t.Fatalf("reading the response to %s: %v", what, err)
 		}
 		defer res.Body.Close()
 		if res.StatusCode != want {
-			t.Errorf("%s: %d, want %d", what, res.StatusCode, want)
+			t.Errorf("%s: got the status %d, want %d", what, res.StatusCode, want)
 		}
 	}
+
+	// Occupy all slots, and queue five more scrapes.
 	var all []*bufio.Reader
 	for range maxScrapes + 5 {
 		all = append(all, sendRequest(""))
@@ -248,13 +300,17 @@ func TestConcurrentScrapesAreLimited(t *testing.T) {
 	for range maxScrapes {
 		<-entered
 	}
-	wantStatus(sendRequest("X: "+strings.Repeat("x", 3*maxHeaderBytes)+"\r\n"), "a large header", http.StatusRequestHeaderFieldsTooLarge)
+
+	largeHeader := "X: " + strings.Repeat("x", 3*maxHeaderBytes) + "\r\n"
+	wantStatus(sendRequest(largeHeader), "a large header", http.StatusRequestHeaderFieldsTooLarge)
+
 	close(leave)
 	for _, r := range all {
 		wantStatus(r, "one of many", http.StatusOK)
 	}
+
 	if n := peak.Load(); n != maxScrapes {
-		t.Errorf("%d scrapes ran concurrently", n)
+		t.Errorf("%d scrapes ran concurrently, want %d", n, maxScrapes)
 	}
 }
 
@@ -273,12 +329,13 @@ func TestScrapeSucceedsDuringConnectionFlood(t *testing.T) {
 			}
 			c, err := net.Dial("tcp", addr)
 			if err != nil {
-				t.Error(err)
+				t.Errorf("opening connection %d: %v", i, err)
 				return
 			}
 			conns[i] = c
 		}
 	}
+
 	hold()
 	stop := make(chan struct{})
 	done := make(chan struct{})
@@ -300,6 +357,7 @@ func TestScrapeSucceedsDuringConnectionFlood(t *testing.T) {
 			c.Close()
 		}
 	}()
+
 	for _, keep := range []bool{true, false} { // Prometheus keeps its connection open between scrapes
 		client := http.Client{Transport: &http.Transport{DisableKeepAlives: !keep}, Timeout: 30 * time.Second}
 		defer client.CloseIdleConnections()
@@ -310,8 +368,11 @@ func TestScrapeSucceedsDuringConnectionFlood(t *testing.T) {
 			}
 			page, err := io.ReadAll(res.Body)
 			res.Body.Close()
-			if err != nil || res.StatusCode != http.StatusOK || !strings.Contains(string(page), "mxshield_packets_total") {
-				t.Fatalf("scrape %d: %d, %v: %.100q", i, res.StatusCode, err, page)
+			if err != nil {
+				t.Fatalf("reading scrape %d: %v", i, err)
+			}
+			if res.StatusCode != http.StatusOK || !strings.Contains(string(page), "mxshield_packets_total") {
+				t.Fatalf("scrape %d returned %d and %.100q, want 200 and the metrics", i, res.StatusCode, page)
 			}
 		}
 	}
@@ -319,21 +380,25 @@ func TestScrapeSucceedsDuringConnectionFlood(t *testing.T) {
 
 func TestHealthzReflectsAgentHealth(t *testing.T) {
 	attached := []control.Interface{{Name: "eth0"}}
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		status control.Status
 		code   int
 		body   string
 	}{
 		{control.Status{Interfaces: attached}, 200, "OK - on, 0 blocks\n"},
 		{control.Status{DryRun: true}, 200, "OK - dry run, 0 blocks\n"},
-		{control.Status{Interfaces: attached, Warnings: []string{"mx2.example.org"}}, 200, "WARNING - on, 0 blocks, 1 warning\n"},
+		{
+			control.Status{Interfaces: attached, Warnings: []string{"mx2.example.org"}},
+			200, "WARNING - on, 0 blocks, 1 warning\n",
+		},
 		{control.Status{Off: &control.Off{By: "root"}}, 503, "CRITICAL - filtering is off, 0 blocks\n"},
 		{control.Status{}, 503, "CRITICAL - not attached to any interface, 0 blocks\n"},
 	} {
+		handler := newHandler(prometheus.NewRegistry(), func() control.Status { return tt.status })
 		w := httptest.NewRecorder()
-		newHandler(prometheus.NewRegistry(), func() control.Status { return c.status }).ServeHTTP(w, httptest.NewRequest("GET", "/healthz", nil))
-		if w.Code != c.code || w.Body.String() != c.body {
-			t.Errorf("got %d %q, want %d %q", w.Code, w.Body, c.code, c.body)
+		handler.ServeHTTP(w, httptest.NewRequest("GET", "/healthz", nil))
+		if w.Code != tt.code || w.Body.String() != tt.body {
+			t.Errorf("GET /healthz returned %d %q, want %d %q", w.Code, w.Body, tt.code, tt.body)
 		}
 	}
 }
@@ -341,9 +406,10 @@ func TestHealthzReflectsAgentHealth(t *testing.T) {
 // BenchmarkScrape measures the time and the memory of one scrape, without the network.
 func BenchmarkScrape(b *testing.B) {
 	reg := prometheus.NewRegistry()
-	if err := reg.Register(newCollector(fullStatus)); err != nil {
+	if err := reg.Register(collector(fullStatus)); err != nil {
 		b.Fatal(err)
 	}
+
 	b.ReportAllocs()
 	for b.Loop() {
 		if _, err := reg.Gather(); err != nil {

@@ -40,10 +40,9 @@ func code(s string) string { return "`" + s + "`" }
 
 func TestReferenceMetrics(t *testing.T) {
 	types := map[prometheus.ValueType]string{prometheus.CounterValue: "counter", prometheus.GaugeValue: "gauge"}
+	byName := func(a, b *metric) int { return cmp.Compare(a.name, b.name) }
 	rows := map[string][][]string{}
-	for _, m := range slices.SortedFunc(slices.Values(allMetrics), func(a, b *metric) int {
-		return cmp.Compare(a.name, b.name)
-	}) {
+	for _, m := range slices.SortedFunc(slices.Values(allMetrics), byName) {
 		var labels []string
 		for _, l := range m.labels {
 			labels = append(labels, code(l))
@@ -51,8 +50,10 @@ func TestReferenceMetrics(t *testing.T) {
 		section := sectionOf(m)
 		rows[section] = append(rows[section], []string{code(m.name), types[m.kind], hint.List(labels), m.help})
 	}
+
+	header := []string{"Metric", "Type", "Labels", "Meaning"}
 	for section := range rows {
-		reference.Check(t, "metrics", section, reference.Table([]string{"Metric", "Type", "Labels", "Meaning"}, rows[section]))
+		reference.Check(t, "metrics", section, reference.Table(header, rows[section]))
 	}
 }
 
@@ -71,20 +72,24 @@ var reasonMeanings = map[bpf.Reason]string{
 	bpf.DropLimitedSource: "The SYN exceeds the connection rate limit per client.",
 	bpf.DropLimitedTotal:  "The SYN exceeds the overall connection rate limit.",
 	bpf.DropHeld:          "The first SYN of a new client is dropped once, during the pre-accept DNSBL lookup.",
-	bpf.DropStranger:      "Admission control dropped the SYN of an unknown client in flood mode, or data of a session that flood mode is closing.",
-	bpf.PassNotIP:         "The packet is not IP (for example ARP or LLDP), or has more than two VLAN tags.",
-	bpf.PassMalformed:     "The IP version or header length is invalid. The network stack discards the packet.",
-	bpf.PassTruncated:     "The packet ends before the TCP ports.",
-	bpf.PassNotTCP:        "The IP protocol is not TCP.",
-	bpf.PassFragment:      "The packet is an IP fragment other than the first.",
-	bpf.PassOtherPort:     "The destination port is not protected.",
-	bpf.PassNotBlocked:    "The port is protected, and the client is not blocked.",
-	bpf.PassExpired:       "The client's block has expired.",
-	bpf.PassOutOfScope:    "The client's block does not cover this port.",
-	bpf.PassHole:          "The client is in a blocked network, but a more specific entry exempts it; or its connection is in a trial or being closed.",
-	bpf.PassExtHeaders:    "IPv6 extension headers hide the TCP ports, and the client is not blocked.",
-	bpf.PassExempt:        "The port is protected, but the destination IP address is exempt.",
-	bpf.PassAnswered:      "The client is blocked, and the packet is redirected to the agent, which sends the reject message.",
+	bpf.DropStranger: "Admission control dropped the SYN of an unknown client in flood mode, " +
+		"or data of a session that flood mode is closing.",
+
+	bpf.PassNotIP:      "The packet is not IP (for example ARP or LLDP), or has more than two VLAN tags.",
+	bpf.PassMalformed:  "The IP version or header length is invalid. The network stack discards the packet.",
+	bpf.PassTruncated:  "The packet ends before the TCP ports.",
+	bpf.PassNotTCP:     "The IP protocol is not TCP.",
+	bpf.PassFragment:   "The packet is an IP fragment other than the first.",
+	bpf.PassOtherPort:  "The destination port is not protected.",
+	bpf.PassNotBlocked: "The port is protected, and the client is not blocked.",
+	bpf.PassExpired:    "The client's block has expired.",
+	bpf.PassOutOfScope: "The client's block does not cover this port.",
+	bpf.PassHole: "The client is in a blocked network, but a more specific entry exempts it; " +
+		"or its connection is in a trial or being closed.",
+	bpf.PassExtHeaders: "IPv6 extension headers hide the TCP ports, and the client is not blocked.",
+	bpf.PassExempt:     "The port is protected, but the destination IP address is exempt.",
+	bpf.PassAnswered: "The client is blocked, and the packet is redirected to the agent, " +
+		"which sends the reject message.",
 }
 
 func TestReferencePacketReasons(t *testing.T) {
@@ -96,6 +101,7 @@ func TestReferencePacketReasons(t *testing.T) {
 		}
 		rows = append(rows, []string{code(r.String()), reasonMeanings[r]})
 	}
+
 	slices.SortFunc(rows, slices.Compare)
 	reference.Check(t, "metrics", "reasons", reference.Table([]string{"Reason", "Meaning"}, rows))
 }
@@ -123,7 +129,10 @@ func TestReferenceAlertRules(t *testing.T) {
 		if strings.Contains(expr, "\n") { // too long for a table
 			expr = "see `alerts.yaml`"
 		}
-		rows = append(rows, []string{code(r.Alert), r.Labels.Severity, cmp.Or(r.For, "0m"), alertConditions[r.Alert], expr})
+		duration := cmp.Or(r.For, "0m")
+		rows = append(rows, []string{code(r.Alert), r.Labels.Severity, duration, alertConditions[r.Alert], expr})
 	}
-	reference.Check(t, "metrics", "alerts", reference.Table([]string{"Alert", "Severity", "For", "Condition", "Expression"}, rows))
+
+	header := []string{"Alert", "Severity", "For", "Condition", "Expression"}
+	reference.Check(t, "metrics", "alerts", reference.Table(header, rows))
 }

@@ -31,9 +31,10 @@ func TestMetricsServerRestartsAfterPanic(t *testing.T) {
 	s := NewMetricsServer(netip.MustParseAddrPort("127.0.0.1:0"), nil, log, health.NewWarnings(log))
 	run := func(ctx context.Context) {
 		if err := s.Run(ctx, status); err != nil {
-			t.Error(err)
+			t.Errorf("Run: %v", err)
 		}
 	}
+
 	scrape := func() string {
 		var st control.Status
 		tasktest.Await(t, "the listener", func() bool {
@@ -56,7 +57,7 @@ func TestMetricsServerRestartsAfterPanic(t *testing.T) {
 
 	tasktest.Start(t, run)
 	if page := scrape(); !strings.Contains(page, "mxshield_build_info") {
-		t.Errorf("scrape after the restart: %.200s", page)
+		t.Errorf("the scrape after the restart returned %.200q, want the metrics", page)
 	}
 }
 
@@ -69,7 +70,9 @@ func TestPublisherRestartsAfterPanic(t *testing.T) {
 		fault.Check()
 		return false
 	}
-	p := NewDNSBLPublisher(cfg, "mx1", block.New(block.Options{Origin: "mx1"}), known.New(1), off, nil, log, health.NewWarnings(log))
+	table := block.New(block.Options{Origin: "mx1"})
+	p := NewDNSBLPublisher(cfg, "mx1", table, known.New(1), off, nil, log, health.NewWarnings(log))
+
 	dial := func() *mdns.Conn {
 		tasktest.Await(t, "the listener", func() bool { return p.Server.Load() != nil })
 		c, err := net.Dial("tcp", p.Server.Load().Addr().String())
@@ -77,6 +80,7 @@ func TestPublisherRestartsAfterPanic(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { c.Close() })
+
 		conn := &mdns.Conn{Conn: c}
 		if err := conn.WriteMsg(new(mdns.Msg).SetQuestion("7.2.0.192.bl.example.org.", mdns.TypeA)); err != nil {
 			t.Fatal(err)
@@ -91,7 +95,11 @@ func TestPublisherRestartsAfterPanic(t *testing.T) {
 
 	p.Server.Store(nil)
 	tasktest.Start(t, p.Run)
-	if m, err := dial().ReadMsg(); err != nil || m.Rcode != mdns.RcodeNameError {
-		t.Errorf("answer after the restart: %v, %v", m, err)
+	reply, err := dial().ReadMsg()
+	if err != nil {
+		t.Fatalf("reading the response after the restart: %v", err)
+	}
+	if reply.Rcode != mdns.RcodeNameError {
+		t.Errorf("the response after the restart is %v, want NXDOMAIN", reply)
 	}
 }
