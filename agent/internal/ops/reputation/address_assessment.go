@@ -42,70 +42,94 @@ type AddressHistory struct {
 
 // summarize returns the DNSBL history of the address a, and whether it is suitable for a customer. The lists argument
 // is its current status on each DNSBL, and responsePeriods holds the periods in which at least one DNSBL responded.
-func (h *historyStore) summarize(a netip.Addr, lists []ListStatus, responsePeriods []Period, now time.Time) AddressHistory {
-	x := AddressHistory{Address: a, Suitability: SuitabilityUnknown}
-	name := a.String()
-	if h, err := a.Prefix(64); err == nil && a.Is6() && h.Addr() == a {
-		name = h.String()
+func (h *historyStore) summarize(
+	a netip.Addr, lists []ListStatus, responsePeriods []Period, now time.Time,
+) AddressHistory {
+	result := AddressHistory{Address: a, Suitability: SuitabilityUnknown}
+	if r := h.addresses[a]; r != nil {
+		result.Listings = slices.Clone(r.Listings)
+		slices.SortStableFunc(result.Listings, func(a, b Listing) int { return b.From.Compare(a.From) })
+		result.Watched = intersectPeriods(r.MonitoredPeriods, responsePeriods, lastChecked(lists))
+		result.Mail = maps.Clone(r.MessagesByYear)
 	}
-	r := h.addresses[a]
-	if r != nil {
-		x.Listings = slices.Clone(r.Listings)
-		slices.SortStableFunc(x.Listings, func(a, b Listing) int { return b.From.Compare(a.From) })
-		x.Watched = intersectPeriods(r.MonitoredPeriods, responsePeriods, lastChecked(lists))
-		x.Mail = maps.Clone(r.MessagesByYear)
-	}
-	var on, by []string
+
+	// Find the current listings. Stale ones, such as from a defunct DNSBL, are ignored.
+	var zones, descriptions []string
 	for _, s := range lists {
-		if s.Result == dnslist.Listed && now.Sub(s.Checked) <= h.maxGap { // ignores stale listings, such as from a defunct DNSBL
-			on = append(on, s.List)
-			by = append(by, fmt.Sprintf("%s%s since %s", s.List, control.Parenthesize(s.Answer.Description), formatDate(s.Since)))
+		if s.Result == dnslist.Listed && now.Sub(s.Checked) <= h.maxGap {
+			zones = append(zones, s.List)
+			description := s.List + control.Parenthesize(s.Answer.Description) + " since " + formatDate(s.Since)
+			descriptions = append(descriptions, description)
 		}
 	}
-	before := describeEndedListings(slices.DeleteFunc(slices.Clone(x.Listings), func(l Listing) bool {
-		return l.Open && slices.Contains(on, l.List)
-	}))
+
+	name := displayName(a)
+	lastResponse := lastPeriodEnd(result.Watched)
 	switch {
-	case len(on) > 0:
-		x.Suitability = Unsuitable
-		x.Summary = name + " is not suitable for sending mail: listed on " + strings.Join(by, ", on ")
-	case len(x.Watched) == 0:
-		x.Summary = "no data for " + name + " yet: no DNSBL has responded"
-	case now.Sub(lastPeriodEnd(x.Watched)) > h.maxGap:
-		x.Summary = "no recent data for " + name + ": no DNSBL has responded since " + formatDate(lastPeriodEnd(x.Watched))
+	case len(zones) > 0:
+		result.Suitability = Unsuitable
+		result.Summary = name + " is not suitable for sending mail: listed on " + strings.Join(descriptions, ", on ")
+	case len(result.Watched) == 0:
+		result.Summary = "no data for " + name + " yet: no DNSBL has responded"
+	case now.Sub(lastResponse) > h.maxGap:
+		result.Summary = "no recent data for " + name + ": no DNSBL has responded since " + formatDate(lastResponse)
 	default:
-		clean := x.Watched[0].From
-		left := time.Time{}
-		for _, l := range x.Listings {
-			clean, left = maxTime(clean, l.Until), maxTime(left, l.Until)
-		}
-		silent := h.unresponsiveLists(lists, now)
-		switch {
-		case !left.IsZero() && now.Sub(left) < delistingCooldown:
-			x.Suitability, x.Summary = RecentlyListed, fmt.Sprintf("%s should not be used until %s: clean only since %s", name, formatDate(left.Add(delistingCooldown)), formatDate(clean))
-		case silent != "":
-			x.Summary = name + " may be listed: no response from " + silent + "; clean on the other DNSBLs since " + formatDate(clean)
-		case left.IsZero() && now.Sub(clean) < delistingCooldown:
-			x.Suitability, x.Summary = Suitable, name+" is suitable for sending mail: not listed, but monitored only since "+formatDate(clean)
-		default:
-			x.Suitability, x.Summary = Suitable, name+" is suitable for sending mail: clean since "+formatDate(clean)
-		}
-		if off := unmonitoredDuration(x.Watched, clean); off > 0 {
-			x.Summary += fmt.Sprintf(", with a monitoring gap of %s", timetext.RoundHours(off))
-		}
+		result.assessUnlisted(h.unresponsiveLists(lists, now), now)
 	}
-	if before != "" {
-		x.Summary += "; " + before
+
+	isCurrent := func(l Listing) bool { return l.Open && slices.Contains(zones, l.List) }
+	if ended := slices.DeleteFunc(slices.Clone(result.Listings), isCurrent); len(ended) > 0 {
+		result.Summary += "; " + describeEndedListings(ended)
 	}
-	return x
+	return result
+}
+
+// assessUnlisted sets the suitability and the summary of a monitored address that no DNSBL is known to list. The text
+// unresponsive names the DNSBLs without a recent result.
+func (h *AddressHistory) assessUnlisted(unresponsive string, now time.Time) {
+	var delistedAt time.Time
+	for _, l := range h.Listings {
+		delistedAt = maxTime(delistedAt, l.Until)
+	}
+	cleanSince := maxTime(h.Watched[0].From, delistedAt)
+
+	name := displayName(h.Address)
+	date := formatDate(cleanSince)
+	switch {
+	case !delistedAt.IsZero() && now.Sub(delistedAt) < delistingCooldown:
+		h.Suitability = RecentlyListed
+		h.Summary = fmt.Sprintf("%s should not be used until %s: clean only since %s",
+			name, formatDate(delistedAt.Add(delistingCooldown)), date)
+	case unresponsive != "":
+		h.Summary = fmt.Sprintf("%s may be listed: no response from %s; clean on the other DNSBLs since %s",
+			name, unresponsive, date)
+	case delistedAt.IsZero() && now.Sub(cleanSince) < delistingCooldown:
+		h.Suitability = Suitable
+		h.Summary = name + " is suitable for sending mail: not listed, but monitored only since " + date
+	default:
+		h.Suitability = Suitable
+		h.Summary = name + " is suitable for sending mail: clean since " + date
+	}
+
+	if gap := unmonitoredDuration(h.Watched, cleanSince); gap > 0 {
+		h.Summary += ", with a monitoring gap of " + timetext.RoundHours(gap)
+	}
+}
+
+// displayName formats a monitored address. The first address of an IPv6 /64 stands for the /64.
+func displayName(a netip.Addr) string {
+	if network, _ := a.Prefix(64); a.Is6() && network.Addr() == a {
+		return network.String()
+	}
+	return a.String()
 }
 
 // unresponsiveLists returns a comma-separated list of the DNSBLs that have no recent result for an address, and so
 // might be listing it unnoticed.
 func (h *historyStore) unresponsiveLists(lists []ListStatus, now time.Time) string {
 	var names []string
-	for i := range lists {
-		switch s := &lists[i]; {
+	for _, s := range lists {
+		switch {
 		case !h.isUnresponsive(s, now):
 		case s.Checked.IsZero():
 			names = append(names, s.List+" yet")
@@ -116,8 +140,12 @@ func (h *historyStore) unresponsiveLists(lists []ListStatus, now time.Time) stri
 	return strings.Join(names, ", ")
 }
 
-func (h *historyStore) isUnresponsive(s *ListStatus, now time.Time) bool {
-	return s.Result == dnslist.Unknown || s.Result != dnslist.NoIPv6 && now.Sub(s.Checked).Abs() > h.maxGap
+// isUnresponsive reports whether a DNSBL that supports the address family has given no recent result.
+func (h *historyStore) isUnresponsive(s ListStatus, now time.Time) bool {
+	if s.Result == dnslist.NoIPv6 {
+		return false
+	}
+	return s.Result == dnslist.Unknown || now.Sub(s.Checked).Abs() > h.maxGap
 }
 
 func formatDate(t time.Time) string { return t.UTC().Format(time.DateOnly) }
@@ -125,9 +153,9 @@ func formatDate(t time.Time) string { return t.UTC().Format(time.DateOnly) }
 // describeEndedListings summarizes past listings, with their durations summed by DNSBL and year.
 func describeEndedListings(all []Listing) string {
 	type sum struct {
-		list string
-		year int
-		d    time.Duration
+		list     string
+		year     int
+		duration time.Duration
 	}
 	var sums []sum
 	for _, l := range all {
@@ -137,15 +165,15 @@ func describeEndedListings(all []Listing) string {
 			i = len(sums)
 			sums = append(sums, sum{list: l.List, year: year})
 		}
-		sums[i].d += l.Until.Sub(l.From)
+		sums[i].duration += l.Until.Sub(l.From)
 	}
-	slices.SortStableFunc(sums, func(a, b sum) int { return cmp.Or(b.year-a.year, cmp.Compare(b.d, a.d)) })
+	slices.SortStableFunc(sums, func(a, b sum) int {
+		return cmp.Or(cmp.Compare(b.year, a.year), cmp.Compare(b.duration, a.duration))
+	})
+
 	var words []string
 	for _, s := range sums[:min(len(sums), maxSummaryListings)] {
-		words = append(words, fmt.Sprintf("on %s for %s in %d", s.list, timetext.RoundHours(s.d), s.year))
-	}
-	if len(words) == 0 {
-		return ""
+		words = append(words, fmt.Sprintf("on %s for %s in %d", s.list, timetext.RoundHours(s.duration), s.year))
 	}
 	if n := len(sums) - len(words); n > 0 {
 		words = append(words, fmt.Sprintf("and %d more", n))
@@ -159,15 +187,16 @@ func (h *historyStore) responsePeriods() (all []Period) {
 		all = append(all, list...)
 	}
 	slices.SortFunc(all, func(a, b Period) int { return a.From.Compare(b.From) })
-	var out []Period
-	for _, x := range all {
-		if n := len(out); n > 0 && x.From.Sub(out[n-1].Until) <= h.maxGap {
-			out[n-1].Until = maxTime(out[n-1].Until, x.Until)
+
+	var merged []Period
+	for _, p := range all {
+		if n := len(merged); n > 0 && p.From.Sub(merged[n-1].Until) <= h.maxGap {
+			merged[n-1].Until = maxTime(merged[n-1].Until, p.Until)
 			continue
 		}
-		out = append(out, x)
+		merged = append(merged, p)
 	}
-	return out
+	return merged
 }
 
 // lastChecked returns the time of the most recent DNSBL result for an address.
@@ -182,23 +211,19 @@ func lastChecked(lists []ListStatus) (t time.Time) {
 
 // intersectPeriods returns the periods that are covered by both a and b. A period in a that has no end is treated as
 // ending at the time until.
-func intersectPeriods(a, b []Period, until time.Time) (out []Period) {
-	for _, x := range a {
-		if x.Until.IsZero() {
-			x.Until = until
+func intersectPeriods(a, b []Period, until time.Time) (common []Period) {
+	for _, first := range a {
+		if first.Until.IsZero() {
+			first.Until = until
 		}
-		for _, y := range b {
-			from := maxTime(x.From, y.From)
-			until := y.Until
-			if x.Until.Before(until) {
-				until = x.Until
-			}
-			if !until.Before(from) {
-				out = append(out, Period{from, until})
+		for _, second := range b {
+			overlap := Period{From: maxTime(first.From, second.From), Until: minTime(first.Until, second.Until)}
+			if !overlap.Until.Before(overlap.From) {
+				common = append(common, overlap)
 			}
 		}
 	}
-	return out
+	return common
 }
 
 // unmonitoredDuration returns for how long an address was not monitored after the time since. It sums the gaps between

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
@@ -32,51 +34,74 @@ func writeScript(t *testing.T, text string) string {
 // A listing of one of our addresses appears in the status, the history and the audit log, and is passed to the hook.
 // The test is not parallel: a concurrent fork could make the hook fail with ETXTBSY.
 func TestListingOfOwnAddressIsReported(t *testing.T) {
-	n, r, _ := resolvetest.Serve(t)
-	n.Set("2.0.0.127.psbl.surriel.com.", "A", "127.0.0.2")
-	n.Set("25.0.18.198.psbl.surriel.com.", "A", "127.0.0.2")
-	n.Set("25.0.18.198.psbl.surriel.com.", "TXT", `"$(touch x); listed"`)
-	l, err := dnsbl.NewList("psbl.surriel.com")
+	server, resolver, _ := resolvetest.Serve(t)
+	server.Set("2.0.0.127.psbl.surriel.com.", "A", "127.0.0.2")
+	server.Set("25.0.18.198.psbl.surriel.com.", "A", "127.0.0.2")
+	server.Set("25.0.18.198.psbl.surriel.com.", "TXT", `"$(touch x); listed"`)
+	list, err := dnsbl.NewList("psbl.surriel.com")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	output := filepath.Join(t.TempDir(), "output")
 	hook := writeScript(t, `printf '%s|' "$MXSHIELD_NODE" "$@" >`+output+`.new; mv `+output+`.new `+output)
-	agent := agenttest.New(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) {
-		c.DNS.Lists, c.Hooks.Listing = []dnsbl.List{l}, hook
-		c.DNS.OwnPrefixes = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32"), netip.MustParsePrefix("198.18.0.26/32")}
+	agent := agenttest.New(t, agenttest.Resolver(resolver), agenttest.Config(func(c *config.Config) {
+		c.DNS.Lists = []dnsbl.List{list}
+		c.DNS.OwnPrefixes = []netip.Prefix{
+			netip.MustParsePrefix("198.18.0.25/32"),
+			netip.MustParsePrefix("198.18.0.26/32"),
+		}
+		c.Hooks.Listing = hook
 	}))
-	own := agent.Reputation
+	monitor := agent.Reputation
 	agent.RunLookups(t)
-	agenttest.Go(t, own.Run, agent.Alerts.Notifier.Run)
+	agenttest.Go(t, monitor.Run, agent.Alerts.Notifier.Run)
+
 	agenttest.Eventually(t, "the hook has run", func() bool {
 		b, err := os.ReadFile(output)
 		return err == nil && string(b) == "test|listed|198.18.0.25|psbl.surriel.com|127.0.0.2|PSBL|"
 	})
-	var rep control.Reputation
+
+	var report control.Reputation
 	agenttest.Eventually(t, "both addresses are checked", func() bool {
-		rep, err = own.Report(netip.Addr{}, 10)
-		return err == nil && len(rep.Own) == 2 && len(rep.Own[1].Lists) == 1
+		report, err = monitor.Report(netip.Addr{}, 10)
+		return err == nil && len(report.Own) == 2 && len(report.Own[1].Lists) == 1
 	})
-	if rep.Own[0].Lists[0].Says != "listed" || rep.Own[1].Lists[0].Says != "clean" || len(rep.Events) != 1 || !strings.Contains(rep.Events[0].TXT, "$(touch x)") {
-		t.Errorf("%+v", rep)
+	if first, second := report.Own[0].Lists[0].Says, report.Own[1].Lists[0].Says; first != "listed" || second != "clean" {
+		t.Errorf("the addresses are reported as %s and %s, want listed and clean", first, second)
 	}
-	if _, err := own.Report(netip.MustParseAddr("192.0.2.1"), 10); err == nil {
+	if len(report.Events) != 1 || !strings.Contains(report.Events[0].TXT, "$(touch x)") {
+		t.Errorf("the report has the events %+v, want one with the TXT record", report.Events)
+	}
+
+	if _, err := monitor.Report(netip.MustParseAddr("192.0.2.1"), 10); err == nil {
 		t.Error("Report succeeded for an address that is not monitored")
 	}
+
 	warnings := map[string]string{}
-	var s control.Status
-	own.Status(&s, warnings)
-	if s.Own == nil || s.Own.Watched != 2 || s.Own.Listed != 1 || len(warnings) != 1 || !strings.Contains(fmt.Sprint(warnings), "198.18.0.25 is listed on psbl.surriel.com (PSBL)") {
-		t.Errorf("%+v %v", s.Own, warnings)
+	var status control.Status
+	monitor.Status(&status, warnings)
+	if status.Own == nil || status.Own.Watched != 2 || status.Own.Listed != 1 {
+		t.Errorf("the status is %+v, want 2 monitored addresses and 1 listed", status.Own)
 	}
-	if watched, _, listed := own.Checker.Listed(); watched != 2 || len(listed) != 1 {
-		t.Errorf("%d, %+v", watched, listed)
+	const wantWarning = "198.18.0.25 is listed on psbl.surriel.com (PSBL)"
+	if len(warnings) != 1 || !strings.Contains(fmt.Sprint(warnings), wantWarning) {
+		t.Errorf("got the warnings %v, want one that contains %q", warnings, wantWarning)
 	}
+	if monitored, _, listed := monitor.Checker.Listed(); monitored != 2 || len(listed) != 1 {
+		t.Errorf("Listed() returned %d monitored addresses and %+v, want 2 and one listed", monitored, listed)
+	}
+
+	// The listing is in the audit log, and survives a restart.
 	agent.Commit(t)
-	if h, err := agent.State.History(netip.MustParsePrefix("198.18.0.25/32"), 10); err != nil || len(h) != 1 || h[0].Action != "listed" || h[0].Detail != "psbl.surriel.com: PSBL" {
-		t.Errorf("%v %+v", err, h)
+	audit, err := agent.State.History(netip.MustParsePrefix("198.18.0.25/32"), 10)
+	if err != nil {
+		t.Fatalf("History: %v", err)
 	}
+	if len(audit) != 1 || audit[0].Action != "listed" || audit[0].Detail != "psbl.surriel.com: PSBL" {
+		t.Errorf("the audit log has %+v, want one listing on psbl.surriel.com: PSBL", audit)
+	}
+
 	if events := agent.Restart(t).Reputation.Checker.Events(netip.Addr{}, 10); len(events) != 1 {
 		t.Errorf("events after a restart = %+v, want one", events)
 	}
@@ -86,30 +111,36 @@ func TestListingOfOwnAddressIsReported(t *testing.T) {
 // assigned to a customer.
 func TestInspectAddressChecksRDNSHeloAndSPF(t *testing.T) {
 	t.Parallel()
-	n, r, _ := resolvetest.Serve(t)
-	n.Set("25.0.18.198.in-addr.arpa.", "PTR", "mail.example.org.")
-	n.Set("mail.example.org.", "A", "198.18.0.25")
-	n.Set("77.1.18.198.in-addr.arpa.", "PTR", "old-customer.example.net.")
-	n.Set("example.org.", "TXT", `"v=spf1 include:_spf.example.org -all"`)
-	n.Set("_spf.example.org.", "TXT", `"v=spf1 ip4:198.18.0.0/27 -all"`)
-	n.Set("example.com.", "TXT", `"v=spf1 a:none1.example.com a:none2.example.com a:none3.example.com -all"`)
-	l, err := dnsbl.NewList("psbl.surriel.com")
+	server, resolver, _ := resolvetest.Serve(t)
+	server.Set("25.0.18.198.in-addr.arpa.", "PTR", "mail.example.org.")
+	server.Set("mail.example.org.", "A", "198.18.0.25")
+	server.Set("77.1.18.198.in-addr.arpa.", "PTR", "old-customer.example.net.")
+	server.Set("example.org.", "TXT", `"v=spf1 include:_spf.example.org -all"`)
+	server.Set("_spf.example.org.", "TXT", `"v=spf1 ip4:198.18.0.0/27 -all"`)
+	server.Set("example.com.", "TXT", `"v=spf1 a:none1.example.com a:none2.example.com a:none3.example.com -all"`)
+	list, err := dnsbl.NewList("psbl.surriel.com")
 	if err != nil {
 		t.Fatal(err)
 	}
-	agent := agenttest.New(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) {
-		c.DNS.Lists = []dnsbl.List{l}
-		c.DNS.OwnPrefixes = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32"), netip.MustParsePrefix("198.18.1.0/24")}
+
+	agent := agenttest.New(t, agenttest.Resolver(resolver), agenttest.Config(func(c *config.Config) {
+		c.DNS.Lists = []dnsbl.List{list}
+		c.DNS.OwnPrefixes = []netip.Prefix{
+			netip.MustParsePrefix("198.18.0.25/32"),
+			netip.MustParsePrefix("198.18.1.0/24"),
+		}
 	}))
-	own := agent.Reputation
+	monitor := agent.Reputation
 	// The default would query the MTA on the test host for its HELO name.
-	own.Host = reputation.MailHost{
-		Resolver:    r,
+	monitor.Host = reputation.MailHost{
+		Resolver:    resolver,
 		OwnPrefixes: agent.Config.DNS.OwnPrefixes,
 		Domains:     func() []string { return []string{"example.org", "example.com", "example.net"} },
 		Helo:        func(context.Context) (string, error) { return "mail.example.org", nil },
 	}
-	count := own.MailCounter()
+
+	// The customer has sent three messages, of which one was discarded.
+	count := monitor.MailCounter()
 	for range 3 {
 		count(&maillog.Event{
 			Kind:   maillog.Delivered,
@@ -125,22 +156,42 @@ func TestInspectAddressChecksRDNSHeloAndSPF(t *testing.T) {
 		Time:            time.Date(2025, 3, 1, 0, 0, 0, 0, time.UTC),
 		Count:           1,
 	})
-	about, err := own.InspectAddress(t.Context(), netip.MustParseAddr("198.18.0.25"))
-	if err != nil || !about.Sends || about.RDNS != "verified" || about.Helo == nil || *about.Helo != (control.OwnHelo{Name: "mail.example.org", Fits: "yes"}) {
-		t.Errorf("%v %+v %+v", err, about, about.Helo)
+
+	// For the address of the MTA, the HELO name and SPF are checked too.
+	details, err := monitor.InspectAddress(t.Context(), netip.MustParseAddr("198.18.0.25"))
+	if err != nil {
+		t.Fatalf("InspectAddress of the MTA: %v", err)
 	}
-	got := ""
-	for _, s := range about.SPF {
-		got += s.Domain + " " + s.Result + " " + s.Why + "|"
+	if !details.Sends || details.RDNS != "verified" {
+		t.Errorf("the MTA has Sends = %t and RDNS = %s, want true and verified", details.Sends, details.RDNS)
 	}
-	if got != "example.org pass |example.com permerror void lookup limit reached|example.net none |" {
-		t.Error(got)
+	if diff := cmp.Diff(&control.OwnHelo{Name: "mail.example.org", Fits: "yes"}, details.Helo); diff != "" {
+		t.Errorf("HELO mismatch (-want +got):\n%s", diff)
 	}
-	about, err = own.InspectAddress(t.Context(), netip.MustParseAddr("198.18.1.77"))
-	if err != nil || about.Sends || about.RDNS != "mismatch" || about.Helo != nil || about.SPF != nil || len(about.Mail) != 1 || about.Mail[0] != (control.YearMail{Year: 2025, Messages: 2}) {
-		t.Errorf("%v %+v", err, about)
+	wantSPF := []control.OwnSPF{
+		{Domain: "example.org", Result: "pass"},
+		{Domain: "example.com", Result: "permerror", Why: "void lookup limit reached"},
+		{Domain: "example.net", Result: "none"},
 	}
-	if _, err := own.InspectAddress(t.Context(), netip.MustParseAddr("198.18.2.1")); err == nil {
+	if diff := cmp.Diff(wantSPF, details.SPF); diff != "" {
+		t.Errorf("SPF mismatch (-want +got):\n%s", diff)
+	}
+
+	details, err = monitor.InspectAddress(t.Context(), netip.MustParseAddr("198.18.1.77"))
+	if err != nil {
+		t.Fatalf("InspectAddress of the customer: %v", err)
+	}
+	if details.Sends || details.RDNS != "mismatch" {
+		t.Errorf("the customer has Sends = %t and RDNS = %s, want false and mismatch", details.Sends, details.RDNS)
+	}
+	if details.Helo != nil || details.SPF != nil {
+		t.Errorf("the customer has the HELO result %+v and the SPF results %+v, want none", details.Helo, details.SPF)
+	}
+	if diff := cmp.Diff([]control.YearMail{{Year: 2025, Messages: 2}}, details.Mail); diff != "" {
+		t.Errorf("message counts mismatch (-want +got):\n%s", diff)
+	}
+
+	if _, err := monitor.InspectAddress(t.Context(), netip.MustParseAddr("198.18.2.1")); err == nil {
 		t.Error("InspectAddress succeeded for an address that is not monitored")
 	}
 }

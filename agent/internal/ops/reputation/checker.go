@@ -79,9 +79,10 @@ type OwnAddress struct {
 
 // Options configure a Checker. Own and Lists must be set.
 type Options struct {
-	Own          []netip.Prefix
-	Lists        ListQuerier
-	DailyLimit   int    // address checks per day; MaxDailyChecks is the default and the maximum
+	Own        []netip.Prefix
+	Lists      ListQuerier
+	DailyLimit int // address checks per day; MaxDailyChecks is the default and the maximum
+
 	Saved        []byte // data that Save returned before the restart
 	SavedHistory []byte // data that SaveHistory returned before the restart
 	// OnEvent is called for each event, never concurrently. It must not block.
@@ -94,6 +95,7 @@ type Options struct {
 type Checker struct {
 	opts          Options
 	checkInterval time.Duration // time between checks of one address
+
 	// jitter varies the time between two checks. Tests that assert dates replace it.
 	jitter func(time.Duration) time.Duration
 
@@ -116,18 +118,20 @@ func NewChecker(o Options) (*Checker, error) {
 	if o.OnEvent == nil {
 		o.OnEvent = func(Event) {}
 	}
-	list, err := config.OwnAddresses(o.Own)
+
+	addrs, err := config.OwnAddresses(o.Own)
 	if err != nil {
 		return nil, err
 	}
-	w := &Checker{
+
+	c := &Checker{
 		opts:          o,
-		checkInterval: checkInterval(len(list), o.DailyLimit),
+		checkInterval: checkInterval(len(addrs), o.DailyLimit),
 		jitter:        randomJitter,
 		byAddress:     map[netip.Addr]*OwnAddress{},
 	}
-	w.load(list, o.Now())
-	return w, nil
+	c.load(addrs, o.Now())
+	return c, nil
 }
 
 // checkInterval returns the time between checks of one address. It is long enough that all addresses together need at
@@ -145,9 +149,7 @@ func randomJitter(d time.Duration) time.Duration { return d - d/20 + rand.N(d/10
 // pruneEventsLocked drops events that are over a year old or, because of a wrong clock, over a year in the future. It
 // also enforces maxEvents.
 func (c *Checker) pruneEventsLocked(now time.Time) {
-	c.events = slices.DeleteFunc(c.events, func(e Event) bool {
-		return now.Sub(e.Time) > eventRetention || e.Time.Sub(now) > eventRetention
-	})
+	c.events = slices.DeleteFunc(c.events, func(e Event) bool { return now.Sub(e.Time).Abs() > eventRetention })
 	if n := len(c.events) - maxEvents; n > 0 {
 		c.events = slices.Delete(c.events, 0, n)
 	}
@@ -155,35 +157,45 @@ func (c *Checker) pruneEventsLocked(now time.Time) {
 
 // Run checks the addresses until ctx is canceled.
 func (c *Checker) Run(ctx context.Context) {
-	defer func() {
-		c.mu.Lock()
-		c.savedAt, c.historySavedAt = time.Time{}, time.Time{} // zero times let the save at shutdown bypass the rate limit
-		c.mu.Unlock()
-	}()
+	defer c.allowImmediateSave()
+
+	if len(c.addresses) == 0 {
+		<-ctx.Done()
+		return
+	}
+
 	for {
-		own, at := c.nextDue()
-		wait := c.queryDelay()
-		if own == nil {
-			wait = minCheckInterval
-		} else {
-			wait = max(wait, min(at.Sub(c.opts.Now()), time.Minute)) // wakes each minute to notice clock changes
-		}
+		// Wake each minute to notice clock changes.
+		own, dueAt := c.nextDue()
+		wait := max(c.queryDelay(), min(dueAt.Sub(c.opts.Now()), time.Minute))
 		if !task.Sleep(ctx, wait) {
 			return
 		}
-		if own == nil || c.opts.Now().Before(at) && at.Sub(c.opts.Now()) <= 2*c.checkInterval {
+
+		// A check that is more than two intervals ahead was scheduled before the clock was set back.
+		if remaining := dueAt.Sub(c.opts.Now()); remaining > 0 && remaining <= 2*c.checkInterval {
 			continue
 		}
-		one, cancel := context.WithTimeout(ctx, queryTimeout)
-		answers := c.opts.Lists.Report(one, own.Address)
+
+		queryCtx, cancel := context.WithTimeout(ctx, queryTimeout)
+		answers := c.opts.Lists.Report(queryCtx, own.Address)
 		cancel()
 		if ctx.Err() != nil {
 			return
 		}
+
 		for _, e := range c.applyResults(own, answers) {
 			c.opts.OnEvent(e)
 		}
 	}
+}
+
+// allowImmediateSave lets the save at shutdown bypass the rate limit.
+func (c *Checker) allowImmediateSave() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.savedAt = time.Time{}
+	c.historySavedAt = time.Time{}
 }
 
 // queryDelay returns the pause between the checks of two addresses. With thousands of addresses, it spreads the checks
@@ -195,19 +207,11 @@ func (c *Checker) queryDelay() time.Duration {
 	return c.checkInterval / time.Duration(len(c.addresses))
 }
 
-// nextDue returns the next address to check and the time at which it is due.
+// nextDue returns the next address to check and the time at which it is due. There must be an address.
 func (c *Checker) nextDue() (*OwnAddress, time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	var next *OwnAddress
-	for _, o := range c.addresses {
-		if next == nil || o.NextQuery.Before(next.NextQuery) {
-			next = o
-		}
-	}
-	if next == nil {
-		return nil, time.Time{}
-	}
+	next := slices.MinFunc(c.addresses, func(a, b *OwnAddress) int { return a.NextQuery.Compare(b.NextQuery) })
 	return next, next.NextQuery
 }
 
@@ -215,95 +219,105 @@ func (c *Checker) nextDue() (*OwnAddress, time.Time) {
 func (c *Checker) applyResults(own *OwnAddress, answers []dnslist.Answer) (events []Event) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	now := c.opts.Now()
-	own.LastQuery, own.NextQuery = now, now.Add(c.jitter(c.checkInterval))
+	own.LastQuery = now
+	own.NextQuery = now.Add(c.jitter(c.checkInterval))
 	c.queriedSinceSave = true
+
 	// Rebuilding the slice drops DNSBLs that were removed from the config.
 	lists := make([]ListStatus, 0, len(answers))
-	for _, a := range answers {
-		s := ListStatus{List: a.Zone, Result: dnslist.Unknown}
-		if i := slices.IndexFunc(own.Lists, func(s ListStatus) bool { return s.List == a.Zone }); i >= 0 {
-			s = own.Lists[i]
-		}
-		if a.Result == dnslist.Unknown {
-			s.LastError = a.Reason
-			if s.isStaleListing(now) {
-				e := Event{
-					Time:    now.UTC().Truncate(time.Second),
-					Address: own.Address,
-					List:    a.Zone,
-					What:    Delisted,
-					Codes:   s.Answer.Codes,
-					Words:   s.Answer.Description,
-				}
-				c.addEventLocked(e)
-				events = append(events, e)
-				s = ListStatus{List: a.Zone, Result: dnslist.Unknown, Checked: s.Checked, LastError: a.Reason}
-			}
-			lists = append(lists, s)
-			continue
-		}
-		e := Event{
-			Time:    now.UTC().Truncate(time.Second),
-			Address: own.Address,
-			List:    a.Zone,
-			Codes:   a.Codes,
-			Words:   a.Description,
-			TXT:     a.TXT,
-		}
-		switch was, is := s.Result == dnslist.Listed, a.Result == dnslist.Listed; {
-		case is && !was:
-			e.What = Listed
-		case was && !is:
-			e.What = Delisted
-			e.Codes = s.Answer.Codes
-			e.Words = s.Answer.Description
-			e.TXT = ""
-		case is && !slices.Equal(s.Answer.Codes, a.Codes):
-			e.What = Changed
-		}
-		if s.Result != a.Result {
-			s.Since = now.UTC().Truncate(time.Second)
-		}
-		s.Result, s.Checked, s.LastError, s.Answer = a.Result, now.UTC().Truncate(time.Second), "", a
-		c.history.recordResult(own.Address, a, s.Since, s.Checked)
-		if again := s.Since.Add(confirmationDelay + time.Second); a.Result == dnslist.Listed && now.Before(again) && again.Before(own.NextQuery) {
-			own.NextQuery = again
-		}
-		lists = append(lists, s)
-		if e.What != "" {
+	for _, answer := range answers {
+		status := own.statusOn(answer.Zone)
+		if e := status.update(answer, now); e.What != "" {
+			e.Address = own.Address
 			c.addEventLocked(e)
 			events = append(events, e)
+		}
+		c.history.recordResult(own.Address, answer, status.Since, status.Checked)
+		lists = append(lists, status)
+
+		// A new listing is checked again as soon as it can be confirmed.
+		confirmAt := status.Since.Add(confirmationDelay + time.Second)
+		if answer.Result == dnslist.Listed && now.Before(confirmAt) {
+			own.NextQuery = minTime(own.NextQuery, confirmAt)
 		}
 	}
 	own.Lists = lists
 	return events
 }
 
+// statusOn returns the status of the address on a DNSBL.
+func (o *OwnAddress) statusOn(zone string) ListStatus {
+	for _, s := range o.Lists {
+		if s.List == zone {
+			return s
+		}
+	}
+	return ListStatus{List: zone, Result: dnslist.Unknown}
+}
+
+// update applies a DNSBL's answer to the status. It returns the resulting event, without the address. If the listing
+// has not changed, the field What is empty.
+func (s *ListStatus) update(answer dnslist.Answer, now time.Time) Event {
+	at := now.UTC().Truncate(time.Second)
+	delisting := Event{Time: at, List: s.List, What: Delisted, Codes: s.Answer.Codes, Words: s.Answer.Description}
+
+	if answer.Result == dnslist.Unknown {
+		s.LastError = answer.Reason
+		if !s.isStaleListing(now) {
+			return Event{}
+		}
+		*s = ListStatus{List: s.List, Result: dnslist.Unknown, Checked: s.Checked, LastError: s.LastError}
+		return delisting
+	}
+
+	e := Event{Time: at, List: s.List, Codes: answer.Codes, Words: answer.Description, TXT: answer.TXT}
+	wasListed := s.Result == dnslist.Listed
+	isListed := answer.Result == dnslist.Listed
+	switch {
+	case isListed && !wasListed:
+		e.What = Listed
+	case wasListed && !isListed:
+		e = delisting
+	case isListed && !slices.Equal(s.Answer.Codes, answer.Codes):
+		e.What = Changed
+	}
+
+	if s.Result != answer.Result {
+		s.Since = at
+	}
+	s.Result = answer.Result
+	s.Checked = at
+	s.LastError = ""
+	s.Answer = answer
+	return e
+}
+
 // isStaleListing reports whether a listing should be ended because its DNSBL has stopped responding. A listing that no
 // later query has confirmed ends sooner than a confirmed one.
 func (s *ListStatus) isStaleListing(now time.Time) bool {
-	silent := now.Sub(s.Checked)
-	return s.Result == dnslist.Listed && (silent > confirmedListingTTL || silent > unconfirmedListingTTL && s.Checked.Sub(s.Since) < confirmationDelay)
+	ttl := confirmedListingTTL
+	if s.Checked.Sub(s.Since) < confirmationDelay {
+		ttl = unconfirmedListingTTL
+	}
+	return s.Result == dnslist.Listed && now.Sub(s.Checked) > ttl
 }
 
 // addEventLocked appends an event. It limits the number of events kept per address and DNSBL, so that one flapping
 // listing cannot evict the events of all others.
 func (c *Checker) addEventLocked(e Event) {
-	c.dirty = true
-	pair := 0
-	first := -1
+	var samePair []int
 	for i := range c.events {
-		if x := &c.events[i]; x.Address == e.Address && x.List == e.List {
-			pair++
-			if first < 0 {
-				first = i
-			}
+		if other := &c.events[i]; other.Address == e.Address && other.List == e.List {
+			samePair = append(samePair, i)
 		}
 	}
-	if pair >= maxEventsPerPair {
-		c.events = slices.Delete(c.events, first, first+1)
+	if len(samePair) >= maxEventsPerPair {
+		c.events = slices.Delete(c.events, samePair[0], samePair[0]+1)
 	}
+
 	c.events = append(c.events, e)
+	c.dirty = true
 	c.pruneEventsLocked(c.opts.Now())
 }

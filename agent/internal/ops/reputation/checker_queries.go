@@ -15,45 +15,53 @@ import (
 func (c *Checker) Addresses() []OwnAddress {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	list := make([]OwnAddress, 0, len(c.addresses))
-	for _, o := range c.addresses {
-		x := *o
-		x.Lists = slices.Clone(o.Lists)
-		list = append(list, x)
+	for _, own := range c.addresses {
+		list = append(list, own.clone())
 	}
-	slices.SortStableFunc(list, func(a, b OwnAddress) int { return cmp.Compare(b.listingCount(), a.listingCount()) })
+	slices.SortStableFunc(list, mostListedFirst)
 	return list
 }
 
 // Listed returns the number of monitored addresses, the number of listings per DNSBL, and the listed addresses.
-func (c *Checker) Listed() (watched int, by map[string]int, list []OwnAddress) {
+func (c *Checker) Listed() (monitored int, byZone map[string]int, listed []OwnAddress) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	by = map[string]int{}
-	for _, o := range c.addresses {
-		for _, s := range o.Lists {
-			by[s.List] += 0
+
+	byZone = map[string]int{}
+	for _, own := range c.addresses {
+		for _, s := range own.Lists {
+			byZone[s.List] += 0 // a DNSBL without listings has an entry too
 			if s.Result == dnslist.Listed {
-				by[s.List]++
+				byZone[s.List]++
 			}
 		}
-		if o.listingCount() > 0 {
-			x := *o
-			x.Lists = slices.Clone(o.Lists)
-			list = append(list, x)
+		if own.listingCount() > 0 {
+			listed = append(listed, own.clone())
 		}
 	}
-	slices.SortStableFunc(list, func(a, b OwnAddress) int { return cmp.Compare(b.listingCount(), a.listingCount()) })
-	return len(c.addresses), by, list
+
+	slices.SortStableFunc(listed, mostListedFirst)
+	return len(c.addresses), byZone, listed
 }
+
+func (o OwnAddress) clone() OwnAddress {
+	o.Lists = slices.Clone(o.Lists)
+	return o
+}
+
+func mostListedFirst(a, b OwnAddress) int { return cmp.Compare(b.listingCount(), a.listingCount()) }
 
 // CountUnknownStatus returns the number of addresses for which at least one DNSBL has no recent result.
 func (c *Checker) CountUnknownStatus() (n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	now := c.opts.Now()
-	for _, o := range c.addresses {
-		if len(o.Lists) == 0 || slices.ContainsFunc(o.Lists, func(s ListStatus) bool { return c.history.isUnresponsive(&s, now) }) {
+	isUnresponsive := func(s ListStatus) bool { return c.history.isUnresponsive(s, now) }
+	for _, own := range c.addresses {
+		if len(own.Lists) == 0 || slices.ContainsFunc(own.Lists, isUnresponsive) {
 			n++
 		}
 	}
@@ -78,31 +86,30 @@ func (c *Checker) CanonicalAddr(a netip.Addr) (known netip.Addr, ok bool) {
 }
 
 func (c *Checker) canonicalAddrLocked(a netip.Addr) (known netip.Addr, ok bool) {
-	if c.byAddress[a] != nil || c.history.addresses[a] != nil {
-		return a, true
+	isKnown := func(a netip.Addr) bool { return c.byAddress[a] != nil || c.history.addresses[a] != nil }
+	if a.Is6() && !isKnown(a) {
+		network, _ := a.Prefix(64)
+		a = network.Addr()
 	}
-	if a.Is4() {
-		return a, false
-	}
-	p, err := a.Prefix(64)
-	return p.Addr(), err == nil && (c.byAddress[p.Addr()] != nil || c.history.addresses[p.Addr()] != nil)
+	return a, isKnown(a)
 }
 
 // History returns the DNSBL history of each given address, even if the address has been removed from the config.
-func (c *Checker) History(list ...netip.Addr) []AddressHistory {
+func (c *Checker) History(addrs ...netip.Addr) []AddressHistory {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	now := c.opts.Now()
-	answers := c.history.responsePeriods()
-	out := make([]AddressHistory, len(list))
-	for i, a := range list {
-		var result []ListStatus
-		if o := c.byAddress[a]; o != nil {
-			result = o.Lists
+	responsePeriods := c.history.responsePeriods()
+	histories := make([]AddressHistory, len(addrs))
+	for i, a := range addrs {
+		var statuses []ListStatus
+		if own := c.byAddress[a]; own != nil {
+			statuses = own.Lists
 		}
-		out[i] = c.history.summarize(a, result, answers, now)
+		histories[i] = c.history.summarize(a, statuses, responsePeriods, now)
 	}
-	return out
+	return histories
 }
 
 // Listings returns up to limit DNSBL listings of the address a, newest first. If a is the zero Addr, it returns the
@@ -110,18 +117,16 @@ func (c *Checker) History(list ...netip.Addr) []AddressHistory {
 func (c *Checker) Listings(a netip.Addr, limit int) (list []OwnListing) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	of := c.history.addresses
-	if a.IsValid() {
-		of = map[netip.Addr]*addressRecord{a: of[a]}
-	}
-	for a, r := range of {
-		if r == nil {
+
+	for addr, r := range c.history.addresses {
+		if a.IsValid() && addr != a {
 			continue
 		}
 		for _, l := range r.Listings {
-			list = append(list, OwnListing{a, l})
+			list = append(list, OwnListing{Address: addr, Listing: l})
 		}
 	}
+
 	slices.SortFunc(list, func(a, b OwnListing) int {
 		return cmp.Or(b.From.Compare(a.From), a.Address.Compare(b.Address), cmp.Compare(a.List, b.List))
 	})
@@ -132,6 +137,7 @@ func (c *Checker) Listings(a netip.Addr, limit int) (list []OwnListing) {
 func (c *Checker) CountMail(a netip.Addr, at time.Time, n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if at.IsZero() {
 		at = c.opts.Now()
 	}
@@ -145,8 +151,10 @@ func (c *Checker) CountMail(a netip.Addr, at time.Time, n int) {
 func (c *Checker) Events(a netip.Addr, limit int) (list []Event) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for _, e := range slices.Backward(c.events) {
-		if len(list) < limit && (!a.IsValid() || e.Address == a) {
+		isSelected := !a.IsValid() || e.Address == a
+		if isSelected && len(list) < limit {
 			list = append(list, e)
 		}
 	}

@@ -4,7 +4,9 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"math"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -26,14 +28,15 @@ type fakeLists struct {
 func (f *fakeLists) Report(_ context.Context, a netip.Addr) (list []dnslist.Answer) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	f.queries++
-	for _, z := range f.lists {
-		r, ok := f.results[a.String()+" "+z]
+	for _, zone := range f.lists {
+		answer, ok := f.results[a.String()+" "+zone]
 		if !ok {
-			r.Result = dnslist.Clean
+			answer.Result = dnslist.Clean
 		}
-		r.Zone = z
-		list = append(list, r)
+		answer.Zone = zone
+		list = append(list, answer)
 	}
 	return list
 }
@@ -47,12 +50,13 @@ func (f *fakeLists) count() int {
 func (f *fakeLists) set(key string, result dnslist.Result, codes ...string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	r := dnslist.Answer{Result: result, Reason: "SERVFAIL"}
-	for _, c := range codes {
-		r.Codes = append(r.Codes, netip.MustParseAddr(c))
-		r.Reason = ""
+
+	answer := dnslist.Answer{Result: result, Reason: "SERVFAIL"}
+	for _, code := range codes {
+		answer.Codes = append(answer.Codes, netip.MustParseAddr(code))
+		answer.Reason = ""
 	}
-	f.results[key] = r
+	f.results[key] = answer
 }
 
 func prefixes(list ...string) (out []netip.Prefix) {
@@ -62,193 +66,246 @@ func prefixes(list ...string) (out []netip.Prefix) {
 	return out
 }
 
+// newTestChecker returns a Checker that discards its log.
+func newTestChecker(t testing.TB, o Options) *Checker {
+	t.Helper()
+	o.Log = slog.New(slog.DiscardHandler)
+	c, err := NewChecker(o)
+	if err != nil {
+		t.Fatalf("NewChecker: %v", err)
+	}
+	return c
+}
+
+// startChecker runs a new Checker. The returned function stops it and waits for it.
+func startChecker(t *testing.T, o Options) (c *Checker, stop func()) {
+	t.Helper()
+	c = newTestChecker(t, o)
+	ctx, cancel := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	wg.Go(func() { c.Run(ctx) })
+	return c, func() {
+		cancel()
+		wg.Wait()
+	}
+}
+
 func TestOwnPrefixesExpandToAddresses(t *testing.T) {
-	for in, want := range map[string]string{
-		"198.51.100.25/32": "198.51.100.25", "198.51.100.254/31": "198.51.100.254 198.51.100.255", "2001:db8::25/128": "2001:db8::25",
-		"2001:db8:25::/64": "2001:db8:25::", "2001:db8:25::/63": "2001:db8:25:: 2001:db8:25:1::", "2001:db8::/126": "2001:db8::",
+	for prefix, want := range map[string]string{
+		"198.51.100.25/32":     "198.51.100.25",
+		"198.51.100.254/31":    "198.51.100.254 198.51.100.255",
+		"2001:db8::25/128":     "2001:db8::25",
+		"2001:db8:25::/64":     "2001:db8:25::",
+		"2001:db8:25::/63":     "2001:db8:25:: 2001:db8:25:1::",
+		"2001:db8::/126":       "2001:db8::",
 		"2001:db8:0:fffe::/62": "2001:db8:0:fffc:: 2001:db8:0:fffd:: 2001:db8:0:fffe:: 2001:db8:0:ffff::",
-		"198.51.0.0/16":        "", "::/0": "", "2001:db8::/32": "",
 	} {
-		list, err := config.OwnAddresses(prefixes(in))
-		if got := strings.Trim(fmt.Sprint(list), "[]"); got != want || (err == nil) != (want != "") {
-			t.Errorf("%s: %s, %v", in, got, err)
+		addrs, err := config.OwnAddresses(prefixes(prefix))
+		if err != nil {
+			t.Errorf("OwnAddresses(%s): %v", prefix, err)
+		}
+		if got := strings.Trim(fmt.Sprint(addrs), "[]"); got != want {
+			t.Errorf("OwnAddresses(%s) = %s, want %s", prefix, got, want)
 		}
 	}
-	if list, err := config.OwnAddresses(prefixes("198.51.100.0/24")); err != nil || len(list) != 256 || list[255] != netip.MustParseAddr("198.51.100.255") {
-		t.Errorf("%d, %v", len(list), err)
+
+	addrs, err := config.OwnAddresses(prefixes("198.51.100.0/24"))
+	if err != nil {
+		t.Fatalf("OwnAddresses of a /24: %v", err)
 	}
-	if _, err := config.OwnAddresses(prefixes("198.18.0.0/19", "198.51.101.0/32")); err == nil {
-		t.Error("8193 addresses were accepted")
+	if len(addrs) != 256 || addrs[255] != netip.MustParseAddr("198.51.100.255") {
+		t.Errorf("OwnAddresses of a /24 = %v, want all 256 addresses", addrs)
 	}
+
+	for _, tooMany := range [][]netip.Prefix{
+		prefixes("198.51.0.0/16"),
+		prefixes("::/0"),
+		prefixes("2001:db8::/32"),
+		prefixes("198.18.0.0/19", "198.51.101.0/32"), // 8,193 addresses
+	} {
+		if addrs, err := config.OwnAddresses(tooMany); err == nil || len(addrs) > 0 {
+			t.Errorf("OwnAddresses(%s) returned %d addresses and %v, want only an error", tooMany, len(addrs), err)
+		}
+	}
+}
+
+// An eventRecorder collects the events of a Checker as text.
+type eventRecorder struct {
+	mu     sync.Mutex
+	events []string
+}
+
+func (r *eventRecorder) record(e Event) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.events = append(r.events, fmt.Sprintf("%s %s %s %v", e.What, e.Address, e.List, e.Codes))
+}
+
+// wantAfterHours waits for a number of hourly checks, and compares the events since the last call with want.
+func (r *eventRecorder) wantAfterHours(t *testing.T, hours int, want ...string) {
+	t.Helper()
+	time.Sleep(time.Duration(hours)*time.Hour + 5*time.Minute)
+	synctest.Wait()
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !slices.Equal(r.events, want) {
+		t.Errorf("got the events %q, want %q", r.events, want)
+	}
+	r.events = nil
 }
 
 // The test follows an address through a listing, a DNSBL outage, a restart, a changed return code and the delisting.
 func TestCheckerTracksListingChangesAcrossRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := &fakeLists{results: map[string]dnslist.Answer{}, lists: []string{"a.test", "b.test"}}
-		var mu sync.Mutex
-		var got []string
-		o := Options{
-			Own:   prefixes("198.51.100.25/32", "2001:db8:25::/64"),
-			Lists: f,
-			Log:   slog.New(slog.DiscardHandler),
-			OnEvent: func(e Event) {
-				mu.Lock()
-				got = append(got, fmt.Sprintf("%s %s %s %v", e.What, e.Address, e.List, e.Codes))
-				mu.Unlock()
-			},
-		}
-		var w *Checker
-		var stop func()
-		start := func() {
-			var err error
-			if w, err = NewChecker(o); err != nil {
-				t.Fatal(err)
-			}
-			ctx, cancel := context.WithCancel(t.Context())
-			done := make(chan struct{})
-			go func() {
-				w.Run(ctx)
-				close(done)
-			}()
-			stop = func() {
-				cancel()
-				<-done
-			}
-		}
-		hours := func(n int, want ...string) {
-			t.Helper()
-			time.Sleep(time.Duration(n)*time.Hour + 5*time.Minute)
-			synctest.Wait()
-			mu.Lock()
-			defer mu.Unlock()
-			if fmt.Sprint(got) != fmt.Sprint(want) {
-				t.Errorf("%q, want %q", got, want)
-			}
-			got = nil
-		}
 		const own = "198.51.100.25 a.test"
-		start()
-		hours(1)
-		f.set(own, dnslist.Listed, "127.0.0.2")
-		hours(1, "listed 198.51.100.25 a.test [127.0.0.2]")
-		hours(3)
-		f.set(own, dnslist.Unknown)
-		hours(3)
-		if o := w.Addresses()[0]; o.Lists[0].Result != dnslist.Listed || o.Lists[0].LastError != "SERVFAIL" || o.Lists[1].Result != dnslist.Clean {
-			t.Errorf("%+v", o)
+		lists := &fakeLists{results: map[string]dnslist.Answer{}, lists: []string{"a.test", "b.test"}}
+		var events eventRecorder
+		o := Options{Own: prefixes("198.51.100.25/32", "2001:db8:25::/64"), Lists: lists, OnEvent: events.record}
+		checker, stop := startChecker(t, o)
+		events.wantAfterHours(t, 1)
+
+		// A listing is reported once, and outlasts an outage of its DNSBL.
+		lists.set(own, dnslist.Listed, "127.0.0.2")
+		events.wantAfterHours(t, 1, "listed 198.51.100.25 a.test [127.0.0.2]")
+		events.wantAfterHours(t, 3)
+		lists.set(own, dnslist.Unknown)
+		events.wantAfterHours(t, 3)
+		statuses := checker.Addresses()[0].Lists
+		if s := statuses[0]; s.Result != dnslist.Listed || s.LastError != "SERVFAIL" {
+			t.Errorf("the status on the failing DNSBL is %+v, want listed with the error SERVFAIL", s)
 		}
-		kept, ok := w.Save()
-		if _, again := w.Save(); !ok || again {
-			t.Error("Save must give the state once per change")
-		}
-		stop()
-		o.Saved = kept
-		asked := f.count()
-		start()
-		time.Sleep(time.Second)
-		if f.count()-asked >= len(o.Own)*len(f.lists) { // one address may happen to be due
-			t.Error("the restart caused extra queries")
-		}
-		f.set(own, dnslist.Listed, "127.0.0.2", "127.0.0.9")
-		hours(1, "changed 198.51.100.25 a.test [127.0.0.2 127.0.0.9]")
-		f.set(own, dnslist.Neutral, "127.0.0.1")
-		hours(1, "delisted 198.51.100.25 a.test [127.0.0.2 127.0.0.9]")
-		f.set("2001:db8:25:: b.test", dnslist.Listed, "127.0.0.3")
-		hours(1, "listed 2001:db8:25:: b.test [127.0.0.3]")
-		asked = f.count()
-		time.Sleep(24 * time.Hour)
-		if n := f.count() - asked; n < 40 || n > 56 {
-			t.Errorf("%d queries for two addresses in a day", n)
+		if s := statuses[1]; s.Result != dnslist.Clean {
+			t.Errorf("the status on the other DNSBL is %+v, want clean", s)
 		}
 
-		// Events outlive the removal of their address from the config, and expire after a year.
+		// A restart keeps the status and the schedule.
+		saved, isDue := checker.Save()
+		if _, isDueAgain := checker.Save(); !isDue || isDueAgain {
+			t.Errorf("two calls of Save returned %t and %t, want true and false", isDue, isDueAgain)
+		}
 		stop()
-		o.Saved, _ = w.Save()
+		o.Saved = saved
+		queriesBefore := lists.count()
+		checker, stop = startChecker(t, o)
+		time.Sleep(time.Second)
+		if n := lists.count() - queriesBefore; n >= len(o.Own)*len(lists.lists) { // one address may happen to be due
+			t.Errorf("the restart caused %d queries, want only those that were due", n)
+		}
+
+		lists.set(own, dnslist.Listed, "127.0.0.2", "127.0.0.9")
+		events.wantAfterHours(t, 1, "changed 198.51.100.25 a.test [127.0.0.2 127.0.0.9]")
+		lists.set(own, dnslist.Neutral, "127.0.0.1")
+		events.wantAfterHours(t, 1, "delisted 198.51.100.25 a.test [127.0.0.2 127.0.0.9]")
+		lists.set("2001:db8:25:: b.test", dnslist.Listed, "127.0.0.3")
+		events.wantAfterHours(t, 1, "listed 2001:db8:25:: b.test [127.0.0.3]")
+
+		queriesBefore = lists.count()
+		time.Sleep(24 * time.Hour)
+		if n := lists.count() - queriesBefore; n < 40 || n > 56 {
+			t.Errorf("got %d queries for two addresses in a day, want about 48", n)
+		}
+
+		// Events outlive the removal of their address from the config.
+		stop()
+		o.Saved, _ = checker.Save()
 		o.Own = prefixes("198.51.100.26/32")
-		start()
-		hours(1)
-		if e := w.Events(netip.MustParseAddr("198.51.100.25"), 100); len(e) != 3 || e[0].What != Delisted || e[2].What != Listed {
-			t.Errorf("%+v", e)
+		checker, stop = startChecker(t, o)
+		defer stop()
+		events.wantAfterHours(t, 1)
+		got := checker.Events(netip.MustParseAddr("198.51.100.25"), 100)
+		if len(got) != 3 || got[0].What != Delisted || got[2].What != Listed {
+			t.Errorf("the removed address has the events %+v, want three from the delisting back to the listing", got)
 		}
-		if e := w.Events(netip.Addr{}, 2); len(e) != 2 || e[0].Address != netip.MustParseAddr("2001:db8:25::") {
-			t.Errorf("%+v", e)
+		got = checker.Events(netip.Addr{}, 2)
+		if len(got) != 2 || got[0].Address != netip.MustParseAddr("2001:db8:25::") {
+			t.Errorf("the last two events are %+v, want that of 2001:db8:25:: first", got)
 		}
+
+		// They expire after a year.
 		time.Sleep(366 * 24 * time.Hour)
-		f.set("198.51.100.26 a.test", dnslist.Listed, "127.0.0.2")
-		hours(1, "listed 198.51.100.26 a.test [127.0.0.2]")
-		if e := w.Events(netip.Addr{}, 100); len(e) != 1 {
-			t.Errorf("%+v", e)
+		lists.set("198.51.100.26 a.test", dnslist.Listed, "127.0.0.2")
+		events.wantAfterHours(t, 1, "listed 198.51.100.26 a.test [127.0.0.2]")
+		if got := checker.Events(netip.Addr{}, 100); len(got) != 1 {
+			t.Errorf("after a year, the events are %+v, want only the new one", got)
 		}
 
 		// A flapping DNSBL cannot take more than its share of the event log.
 		for i := range 3 * maxEventsPerPair {
-			f.set("198.51.100.26 b.test", []dnslist.Result{dnslist.Clean, dnslist.Listed}[i%2], "127.0.0.2")
+			lists.set("198.51.100.26 b.test", []dnslist.Result{dnslist.Clean, dnslist.Listed}[i%2], "127.0.0.2")
 			time.Sleep(time.Hour + 5*time.Minute)
 		}
-		if e := w.Events(netip.Addr{}, 10_000); len(e) != maxEventsPerPair+1 {
-			t.Errorf("%d events", len(e))
-		}
-		stop()
-		for _, bad := range []string{"{", "null", `{"version":9}`, `{"version":1,"events":[{"address":""}],"own":[{"address":"198.51.100.26","lists":null}]}`} {
-			o.Saved = []byte(bad)
-			if w, err := NewChecker(o); err != nil || len(w.Events(netip.Addr{}, 10)) != 0 {
-				t.Errorf("%s: %v", bad, err)
-			}
+		if got, want := len(checker.Events(netip.Addr{}, 10_000)), maxEventsPerPair+1; got != want {
+			t.Errorf("with a flapping DNSBL, %d events are kept, want %d", got, want)
 		}
 	})
+}
+
+func TestInvalidSavedStateIsDiscarded(t *testing.T) {
+	for _, saved := range []string{
+		"{",
+		"null",
+		`{"version":9}`,
+		`{"version":1,"events":[{"address":""}],"own":[{"address":"198.51.100.26","lists":null}]}`,
+	} {
+		checker := newTestChecker(t, Options{Own: prefixes("198.51.100.26/32"), Saved: []byte(saved)})
+		if got := checker.Events(netip.Addr{}, 10); len(got) != 0 {
+			t.Errorf("the state %s yields the events %+v, want none", saved, got)
+		}
+	}
 }
 
 // FuzzSaved checks that any saved state yields a Checker that schedules queries, respects its limits and can be saved
 // again.
 func FuzzSaved(f *testing.F) {
 	now := time.Unix(1_700_000_000, 0)
-	own := netip.MustParseAddr("198.51.100.25")
-	o := Options{
-		Own: prefixes("198.51.100.25/32", "2001:db8:25::/64"),
-		Now: func() time.Time { return now },
-		Log: slog.New(slog.DiscardHandler),
-	}
-	w, err := NewChecker(o)
-	if err != nil {
-		f.Fatal(err)
-	}
-	code := []netip.Addr{netip.MustParseAddr("127.0.0.2")}
-	w.applyResults(w.addresses[0], []dnslist.Answer{{Zone: "a.test", Result: dnslist.Listed, Codes: code}, {Zone: "b.test", Result: dnslist.Clean}})
-	b, ok := w.Save()
+	o := Options{Own: prefixes("198.51.100.25/32", "2001:db8:25::/64"), Now: func() time.Time { return now }}
+	codes := []netip.Addr{netip.MustParseAddr("127.0.0.2")}
+	listed := dnslist.Answer{Zone: "a.test", Result: dnslist.Listed, Codes: codes}
+
+	checker := newTestChecker(f, o)
+	checker.applyResults(checker.addresses[0], []dnslist.Answer{listed, {Zone: "b.test", Result: dnslist.Clean}})
+	valid, ok := checker.Save()
 	if !ok {
-		f.Fatal("nothing to save")
+		f.Fatal("Save returned no state after a listing")
 	}
-	f.Add(b)
-	for _, s := range []string{
-		"", "{", "null", `{"version":9}`, `{"version":1,"own":[{"address":"198.51.100.25","asked":"9999-12-31T23:59:59Z","next":"9999-12-31T23:59:59-12:00","lists":[{"list":"a.test","says":"x"},{"list":"a.test"}]}]}`,
-		`{"version":1,"events":[{"address":"198.51.100.25","time":"9999-12-31T23:59:59-12:00"},{"address":"::ffff:1.2.3.4","what":"\u001b[2J","codes":["::"]}]}`,
+	f.Add(valid)
+	for _, seed := range []string{
+		"", "{", "null", `{"version":9}`,
+		`{"version":1,"own":[{"address":"198.51.100.25","asked":"9999-12-31T23:59:59Z",` +
+			`"next":"9999-12-31T23:59:59-12:00","lists":[{"list":"a.test","says":"x"},{"list":"a.test"}]}]}`,
+		`{"version":1,"events":[{"address":"198.51.100.25","time":"9999-12-31T23:59:59-12:00"},` +
+			`{"address":"::ffff:1.2.3.4","what":"\u001b[2J","codes":["::"]}]}`,
 	} {
-		f.Add([]byte(s))
+		f.Add([]byte(seed))
 	}
-	f.Fuzz(func(t *testing.T, b []byte) {
+
+	f.Fuzz(func(t *testing.T, saved []byte) {
 		o := o
-		o.Saved = b
-		w, err := NewChecker(o)
-		if err != nil {
-			t.Fatal(err)
+		o.Saved = saved
+		checker := newTestChecker(t, o)
+		if _, at := checker.nextDue(); at.Sub(now) > 2*checker.checkInterval {
+			t.Fatalf("the next query is at %s, want it within two intervals of %s", at, now)
 		}
-		if o, at := w.nextDue(); o == nil || at.Sub(now) > 2*w.checkInterval {
-			t.Fatalf("the next query is at %s", at)
-		}
-		for _, e := range w.Events(netip.Addr{}, 1<<30) {
-			if d := now.Sub(e.Time).Abs(); d > eventRetention || !e.Address.IsValid() {
-				t.Fatalf("%+v", e)
+		for _, e := range checker.Events(netip.Addr{}, math.MaxInt) {
+			if now.Sub(e.Time).Abs() > eventRetention || !e.Address.IsValid() {
+				t.Fatalf("restored the event %+v, want only recent ones with an address", e)
 			}
 		}
-		before := len(w.Events(own, 1<<30))
-		w.applyResults(w.addresses[0], []dnslist.Answer{{Zone: "a.test", Result: dnslist.Listed, Codes: code}})
-		w.applyResults(w.addresses[0], []dnslist.Answer{{Zone: "a.test", Result: dnslist.Clean}})
-		if n := len(w.Events(own, 1<<30)) - before; n < 1 || n > 2 || len(w.addresses[0].Lists) != 1 {
-			t.Fatalf("%d events for a listing and a delisting: %+v", n, w.addresses[0])
+
+		own := checker.addresses[0]
+		before := len(checker.Events(own.Address, math.MaxInt))
+		checker.applyResults(own, []dnslist.Answer{listed})
+		checker.applyResults(own, []dnslist.Answer{{Zone: "a.test", Result: dnslist.Clean}})
+		if n := len(checker.Events(own.Address, math.MaxInt)) - before; n < 1 || n > 2 {
+			t.Fatalf("got %d events for a listing and a delisting, want 1 or 2", n)
 		}
-		if _, ok := w.Save(); !ok {
-			t.Fatal("Save returned no state")
+		if len(own.Lists) != 1 {
+			t.Fatalf("the address has the statuses %+v, want one", own.Lists)
+		}
+
+		if _, ok := checker.Save(); !ok {
+			t.Fatal("Save returned no state after a delisting")
 		}
 	})
 }

@@ -70,6 +70,16 @@ type OwnListing struct {
 	Listing
 }
 
+// openListing returns the listing on a DNSBL that has not ended, or nil.
+func (r *addressRecord) openListing(zone string) *Listing {
+	for i := range r.Listings {
+		if l := &r.Listings[i]; l.Open && l.List == zone {
+			return l
+		}
+	}
+	return nil
+}
+
 func (r *addressRecord) countMail(year, n int) {
 	if r.MessagesByYear == nil {
 		r.MessagesByYear = map[int]int{}
@@ -101,39 +111,50 @@ func newHistoryStore(interval time.Duration) *historyStore {
 
 // recordResult adds a DNSBL's result for the address a to the history. The since argument is when the DNSBL began to
 // return this result.
-func (h *historyStore) recordResult(a netip.Addr, ans dnslist.Answer, since, now time.Time) {
-	if ans.Result == dnslist.NoIPv6 || ans.Result == dnslist.Unknown {
+func (h *historyStore) recordResult(a netip.Addr, answer dnslist.Answer, since, now time.Time) {
+	if answer.Result == dnslist.NoIPv6 || answer.Result == dnslist.Unknown {
 		return
 	}
-	h.extendResponsePeriod(ans.Zone, now)
+	h.extendResponsePeriod(answer.Zone, now)
+
 	r := h.monitoredRecord(a, now)
-	i := slices.IndexFunc(r.Listings, func(l Listing) bool { return l.Open && l.List == ans.Zone })
-	lost := i >= 0 && now.Sub(r.Listings[i].Until) > h.maxGap
-	switch {
-	case ans.Result != dnslist.Listed && i >= 0:
-		if !lost {
-			r.Listings[i].Until = maxTime(r.Listings[i].Until, now)
+	open := r.openListing(answer.Zone)
+	// After a gap in the monitoring, it is unknown how long the open listing lasted.
+	isContinuous := open != nil && now.Sub(open.Until) <= h.maxGap
+
+	if answer.Result != dnslist.Listed {
+		if isContinuous {
+			open.Until = maxTime(open.Until, now)
 		}
-		r.Listings[i].Open = false
-		h.changed = true
-	case ans.Result != dnslist.Listed || now.Sub(since) < confirmationDelay:
-	case i >= 0 && !lost:
-		r.Listings[i].Until = maxTime(r.Listings[i].Until, now)
-		r.Listings[i].Codes, r.Listings[i].Words = ans.Codes, truncateDescription(ans.Description)
-	default:
-		if lost {
-			r.Listings[i].Open = false
-			since = now
+		if open != nil {
+			open.Open = false
+			h.changed = true
 		}
-		h.addListing(r, Listing{
-			List:  ans.Zone,
-			From:  since,
-			Until: now,
-			Open:  true,
-			Codes: ans.Codes,
-			Words: truncateDescription(ans.Description),
-		})
+		return
 	}
+	if now.Sub(since) < confirmationDelay {
+		return
+	}
+
+	if isContinuous {
+		open.Until = maxTime(open.Until, now)
+		open.Codes = answer.Codes
+		open.Words = truncateDescription(answer.Description)
+		return
+	}
+
+	if open != nil {
+		open.Open = false
+		since = now
+	}
+	h.addListing(r, Listing{
+		List:  answer.Zone,
+		From:  since,
+		Until: now,
+		Open:  true,
+		Codes: answer.Codes,
+		Words: truncateDescription(answer.Description),
+	})
 }
 
 func truncateDescription(s string) string { return s[:min(len(s), maxDescriptionBytes)] }
@@ -145,19 +166,29 @@ func maxTime(a, b time.Time) time.Time {
 	return b
 }
 
+func minTime(a, b time.Time) time.Time {
+	if a.Before(b) {
+		return a
+	}
+	return b
+}
+
 // extendResponsePeriod records that a DNSBL responded at the given time.
-func (h *historyStore) extendResponsePeriod(list string, now time.Time) {
-	all := h.responsePeriodsByZone[list]
-	if n := len(all); n > 0 && now.Sub(all[n-1].Until) <= h.maxGap {
-		all[n-1].Until = maxTime(all[n-1].Until, now)
+func (h *historyStore) extendResponsePeriod(zone string, now time.Time) {
+	byZone := h.responsePeriodsByZone
+	periods := byZone[zone]
+	if n := len(periods); n > 0 && now.Sub(periods[n-1].Until) <= h.maxGap {
+		periods[n-1].Until = maxTime(periods[n-1].Until, now)
 		return
 	}
+
 	h.changed = true
-	h.responsePeriodsByZone[list] = lastN(append(all, Period{now, now}), maxHistoryPeriods)
-	if len(h.responsePeriodsByZone) > maxZones {
-		delete(h.responsePeriodsByZone, slices.MinFunc(slices.Collect(maps.Keys(h.responsePeriodsByZone)), func(a, b string) int {
-			return lastPeriodEnd(h.responsePeriodsByZone[a]).Compare(lastPeriodEnd(h.responsePeriodsByZone[b]))
-		}))
+	byZone[zone] = lastN(append(periods, Period{From: now, Until: now}), maxHistoryPeriods)
+	if len(byZone) > maxZones {
+		longestSilent := slices.MinFunc(slices.Collect(maps.Keys(byZone)), func(a, b string) int {
+			return lastPeriodEnd(byZone[a]).Compare(lastPeriodEnd(byZone[b]))
+		})
+		delete(byZone, longestSilent)
 	}
 }
 
@@ -175,51 +206,60 @@ func (h *historyStore) addListing(r *addressRecord, l Listing) {
 	h.changed = true
 	r.Listings = append(r.Listings, l)
 	h.listingCount++
-	var same []int
-	for i, x := range r.Listings {
-		if x.List == l.List {
-			same = append(same, i)
+
+	var sameList []int
+	for i, other := range r.Listings {
+		if other.List == l.List {
+			sameList = append(sameList, i)
 		}
 	}
-	if len(same) > maxListingsPerPair {
-		at := 1
-		for i := 1; i < len(same); i++ {
-			if r.gapBefore(same, i) < r.gapBefore(same, at) {
-				at = i
-			}
-		}
-		first := &r.Listings[same[at-1]]
-		second := r.Listings[same[at]]
-		first.Until = second.Until
-		first.Open = second.Open
-		first.Codes = second.Codes
-		first.Words = second.Words
-		r.Listings = slices.Delete(r.Listings, same[at], same[at]+1)
+	if len(sameList) > maxListingsPerPair {
+		r.mergeClosest(sameList)
 		h.listingCount--
 	}
+
 	for h.listingCount > maxTotalListings {
 		h.dropOldest()
 	}
 }
 
-func (r *addressRecord) gapBefore(same []int, i int) time.Duration {
-	return r.Listings[same[i]].From.Sub(r.Listings[same[i-1]].Until)
+// mergeClosest merges the two consecutive listings with the shortest gap, among those with the given indexes.
+func (r *addressRecord) mergeClosest(indexes []int) {
+	gapBefore := func(i int) time.Duration { return r.Listings[indexes[i]].From.Sub(r.Listings[indexes[i-1]].Until) }
+	best := 1
+	for i := 2; i < len(indexes); i++ {
+		if gapBefore(i) < gapBefore(best) {
+			best = i
+		}
+	}
+
+	first := &r.Listings[indexes[best-1]]
+	merged := r.Listings[indexes[best]]
+	merged.From = first.From
+	*first = merged
+	r.Listings = slices.Delete(r.Listings, indexes[best], indexes[best]+1)
+}
+
+// deleteListings deletes the listings of an address for which del returns true.
+func (h *historyStore) deleteListings(r *addressRecord, del func(Listing) bool) {
+	countBefore := len(r.Listings)
+	r.Listings = slices.DeleteFunc(r.Listings, del)
+	h.listingCount -= countBefore - len(r.Listings)
 }
 
 // dropOldest deletes the oldest 1% of all listings.
 func (h *historyStore) dropOldest() {
-	var all []time.Time
+	var ends []time.Time
 	for _, r := range h.addresses {
 		for _, l := range r.Listings {
-			all = append(all, l.Until)
+			ends = append(ends, l.Until)
 		}
 	}
-	slices.SortFunc(all, time.Time.Compare)
-	before := all[len(all)/100]
+	slices.SortFunc(ends, time.Time.Compare)
+
+	cutoff := ends[len(ends)/100]
 	for _, r := range h.addresses {
-		n := len(r.Listings)
-		r.Listings = slices.DeleteFunc(r.Listings, func(l Listing) bool { return !l.Until.After(before) })
-		h.listingCount -= n - len(r.Listings)
+		h.deleteListings(r, func(l Listing) bool { return !l.Until.After(cutoff) })
 	}
 }
 
@@ -232,15 +272,19 @@ func (h *historyStore) updateMonitored(own map[netip.Addr]*OwnAddress, now time.
 		if n == 0 {
 			continue
 		}
-		l := &r.MonitoredPeriods[n-1]
-		if open := l.Until.IsZero(); open && own[a] == nil {
-			l.Until = maxTime(l.From, stopped)
+
+		last := &r.MonitoredPeriods[n-1]
+		wasMonitored := last.Until.IsZero()
+		isMonitored := own[a] != nil
+		if wasMonitored && !isMonitored {
+			last.Until = maxTime(last.From, stopped)
 			h.changed = true
-		} else if !open && own[a] != nil {
+		} else if isMonitored && !wasMonitored {
 			r.MonitoredPeriods = lastN(append(r.MonitoredPeriods, Period{From: now}), maxHistoryPeriods)
 			h.changed = true
 		}
 	}
+
 	h.evictRemoved(own)
 }
 
@@ -255,15 +299,19 @@ func (h *historyStore) lastResponseTime() (t time.Time) {
 // evictRemoved keeps the history within its address limit by deleting the addresses that were removed from the config
 // longest ago.
 func (h *historyStore) evictRemoved(own map[netip.Addr]*OwnAddress) {
-	more := len(h.addresses) - maxAddresses
-	if more <= 0 {
+	excess := len(h.addresses) - maxAddresses
+	if excess <= 0 {
 		return
 	}
-	removed := slices.DeleteFunc(slices.Collect(maps.Keys(h.addresses)), func(a netip.Addr) bool { return own[a] != nil })
+
+	removed := slices.Collect(maps.Keys(h.addresses))
+	removed = slices.DeleteFunc(removed, func(a netip.Addr) bool { return own[a] != nil })
+	removedAt := func(a netip.Addr) time.Time { return lastPeriodEnd(h.addresses[a].MonitoredPeriods) }
 	slices.SortFunc(removed, func(a, b netip.Addr) int {
-		return cmp.Or(lastPeriodEnd(h.addresses[a].MonitoredPeriods).Compare(lastPeriodEnd(h.addresses[b].MonitoredPeriods)), a.Compare(b))
+		return cmp.Or(removedAt(a).Compare(removedAt(b)), a.Compare(b))
 	})
-	for _, a := range removed[:min(more, len(removed))] {
+
+	for _, a := range removed[:min(excess, len(removed))] {
 		h.listingCount -= len(h.addresses[a].Listings)
 		delete(h.addresses, a)
 	}

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 )
 
@@ -44,26 +43,34 @@ func (h *historyStore) toLines() []historyLine {
 	for _, name := range slices.Sorted(maps.Keys(h.responsePeriodsByZone)) {
 		lines = append(lines, historyLine{Zone: name, ResponsePeriods: periodsToUnix(h.responsePeriodsByZone[name])})
 	}
+
 	for _, a := range slices.SortedFunc(maps.Keys(h.addresses), netip.Addr.Compare) {
 		r := h.addresses[a]
-		l := historyLine{
+		line := historyLine{
 			Address:          a,
 			MonitoredPeriods: periodsToUnix(r.MonitoredPeriods),
 			MessagesByYear:   maps.Clone(r.MessagesByYear),
 		}
-		for _, x := range r.Listings {
-			l.Listings = append(l.Listings, savedListing{x.List, x.From.Unix(), x.Until.Unix(), x.Open, x.Codes, x.Words})
+		for _, l := range r.Listings {
+			line.Listings = append(line.Listings, savedListing{
+				List:        l.List,
+				From:        l.From.Unix(),
+				Until:       l.Until.Unix(),
+				Open:        l.Open,
+				Codes:       l.Codes,
+				Description: l.Words,
+			})
 		}
-		lines = append(lines, l)
+		lines = append(lines, line)
 	}
 	return lines
 }
 
 func encodeHistory(lines []historyLine) ([]byte, error) {
 	var b bytes.Buffer
-	to := json.NewEncoder(&b)
+	encoder := json.NewEncoder(&b)
 	for _, l := range lines {
-		if err := to.Encode(l); err != nil {
+		if err := encoder.Encode(l); err != nil {
 			return nil, err
 		}
 	}
@@ -72,11 +79,11 @@ func encodeHistory(lines []historyLine) ([]byte, error) {
 
 func periodsToUnix(list []Period) (out [][2]int64) {
 	for _, p := range list {
-		t := [2]int64{p.From.Unix(), 0}
+		pair := [2]int64{p.From.Unix(), 0}
 		if !p.Until.IsZero() {
-			t[1] = p.Until.Unix()
+			pair[1] = p.Until.Unix()
 		}
-		out = append(out, t)
+		out = append(out, pair)
 	}
 	return out
 }
@@ -84,31 +91,46 @@ func periodsToUnix(list []Period) (out [][2]int64) {
 // load restores the history from the output of encodeHistory. It returns the number of corrupt lines.
 func (h *historyStore) load(saved []byte, now time.Time) (damaged int) {
 	for text := range bytes.Lines(saved) {
-		var l historyLine
-		if err := json.Unmarshal(text, &l); err != nil {
+		var line historyLine
+		if err := json.Unmarshal(text, &line); err != nil {
 			damaged++
 			continue
 		}
-		if l.Zone != "" && len(h.responsePeriodsByZone) < maxZones {
-			h.responsePeriodsByZone[strings.Clone(l.Zone)] = periodsFromUnix(l.ResponsePeriods, false, now)
+
+		if line.Zone != "" && len(h.responsePeriodsByZone) < maxZones {
+			h.responsePeriodsByZone[line.Zone] = periodsFromUnix(line.ResponsePeriods, false, now)
 		}
-		if l.Address.IsValid() && len(h.addresses) < 2*maxAddresses && h.addresses[l.Address] == nil {
-			r := &addressRecord{MonitoredPeriods: periodsFromUnix(l.MonitoredPeriods, true, now)}
-			for _, x := range l.Listings {
-				from := time.Unix(x.From, 0).UTC()
-				until := time.Unix(x.Until, 0).UTC()
-				if x.List != "" && isPlausiblePeriod(from, until, now) && len(r.Listings) < maxZones*maxListingsPerPair {
-					r.Listings = append(r.Listings, Listing{x.List, from, until, x.Open, x.Codes, truncateDescription(x.Description)})
-				}
-			}
-			for year, n := range l.MessagesByYear {
-				r.countMail(year, max(n, 0))
-			}
-			h.addresses[l.Address] = r
+		if line.Address.IsValid() && len(h.addresses) < 2*maxAddresses && h.addresses[line.Address] == nil {
+			r := line.toRecord(now)
+			h.addresses[line.Address] = r
 			h.listingCount += len(r.Listings)
 		}
 	}
 	return damaged
+}
+
+// toRecord returns the history of the address in a line, without any implausible periods.
+func (line *historyLine) toRecord(now time.Time) *addressRecord {
+	r := &addressRecord{MonitoredPeriods: periodsFromUnix(line.MonitoredPeriods, true, now)}
+
+	for _, saved := range line.Listings {
+		l := Listing{
+			List:  saved.List,
+			From:  time.Unix(saved.From, 0).UTC(),
+			Until: time.Unix(saved.Until, 0).UTC(),
+			Open:  saved.Open,
+			Codes: saved.Codes,
+			Words: truncateDescription(saved.Description),
+		}
+		if l.List != "" && isPlausiblePeriod(l.From, l.Until, now) && len(r.Listings) < maxZones*maxListingsPerPair {
+			r.Listings = append(r.Listings, l)
+		}
+	}
+
+	for year, n := range line.MessagesByYear {
+		r.countMail(year, max(n, 0))
+	}
+	return r
 }
 
 // isPlausiblePeriod reports whether the two times form a valid period that does not end in the future. Future
@@ -117,16 +139,20 @@ func isPlausiblePeriod(from, until, now time.Time) bool {
 	return from.Unix() > 0 && !until.Before(from) && until.Sub(now) < time.Hour
 }
 
-func periodsFromUnix(list [][2]int64, open bool, now time.Time) (out []Period) {
-	for i, t := range lastN(list, maxHistoryPeriods) {
-		from := time.Unix(t[0], 0).UTC()
-		until := time.Unix(t[1], 0).UTC()
+// periodsFromUnix is the inverse of periodsToUnix, but omits implausible periods. Only the last period may lack an end,
+// and only if mayBeOpen is true.
+func periodsFromUnix(pairs [][2]int64, mayBeOpen bool, now time.Time) (periods []Period) {
+	pairs = lastN(pairs, maxHistoryPeriods)
+	for i, pair := range pairs {
+		from := time.Unix(pair[0], 0).UTC()
+		until := time.Unix(pair[1], 0).UTC()
+		isOpen := mayBeOpen && i == len(pairs)-1 && pair[1] == 0
 		switch {
-		case t[1] == 0 && open && i == len(lastN(list, maxHistoryPeriods))-1 && isPlausiblePeriod(from, from, now):
-			out = append(out, Period{From: from})
-		case t[1] != 0 && isPlausiblePeriod(from, until, now):
-			out = append(out, Period{from, until})
+		case isOpen && isPlausiblePeriod(from, from, now):
+			periods = append(periods, Period{From: from})
+		case isPlausiblePeriod(from, until, now):
+			periods = append(periods, Period{From: from, Until: until})
 		}
 	}
-	return out
+	return periods
 }

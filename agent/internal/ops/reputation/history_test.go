@@ -3,7 +3,6 @@ package reputation
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"net"
 	"net/netip"
 	"strings"
@@ -20,11 +19,12 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
+const zen, psbl = "zen.spamhaus.org", "psbl.surriel.com"
+
 // fakeZones is a resolver for fake DNSBLs. Each zone maps a query name to a return code, or to "" for NXDOMAIN.
 type fakeZones struct {
-	mu      sync.Mutex
-	lists   map[string]func(name string) string
-	queries map[string]int
+	mu    sync.Mutex
+	lists map[string]func(name string) string
 }
 
 // conformingZone returns a DNSBL that has the RFC 5782 test entry and also lists the given addresses.
@@ -51,16 +51,16 @@ func (z *fakeZones) set(list string, answers func(string) string) {
 func (z *fakeZones) Lookup(_ context.Context, name string, qtype uint16) (resolve.Answer, error) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
+
 	for list, answers := range z.lists {
-		of, ok := strings.CutSuffix(name, "."+list+".")
+		reversedAddr, ok := strings.CutSuffix(name, "."+list+".")
 		if !ok {
 			continue
 		}
-		z.queries[list]++
 		if qtype != dns.TypeA {
 			break
 		}
-		switch code := answers(of); code {
+		switch code := answers(reversedAddr); code {
 		case "":
 		case "SERVFAIL":
 			return resolve.Answer{}, &resolve.Error{Kind: resolve.ServFail}
@@ -82,48 +82,64 @@ func (z *fakeZones) FCrDNS(context.Context, netip.Addr) resolve.Names { return r
 type checkerFixture struct {
 	*Checker
 	zones *fakeZones
-	o     Options
+	opts  Options
 	stop  func()
 }
 
-func newCheckerFixture(z *fakeZones, own ...string) *checkerFixture {
-	return &checkerFixture{zones: z, o: Options{Own: prefixes(own...), Log: slog.New(slog.DiscardHandler)}}
+// newCheckerFixture returns a fixture for the address 198.51.100.25, which neither of two working DNSBLs lists.
+func newCheckerFixture() *checkerFixture {
+	working := conformingZone("127.0.0.2")
+	return &checkerFixture{
+		zones: &fakeZones{lists: map[string]func(string) string{zen: working, psbl: working}},
+		opts:  Options{Own: prefixes("198.51.100.25/32")},
+	}
 }
 
-func (w *checkerFixture) start(t *testing.T) {
+func (f *checkerFixture) start(t *testing.T) {
 	t.Helper()
 	var lists []dnsbl.List
-	for _, name := range []string{"zen.spamhaus.org", "psbl.surriel.com"} {
-		l, err := dnsbl.NewList(name)
+	for _, name := range []string{zen, psbl} {
+		list, err := dnsbl.NewList(name)
 		if err != nil {
 			t.Fatal(err)
 		}
-		lists = append(lists, l)
+		lists = append(lists, list)
 	}
-	engine := dnslist.NewEngine(dnslist.Options{Lists: lists, Resolver: w.zones, Workers: 1})
-	w.o.Lists = engine
-	var err error
-	if w.Checker, err = NewChecker(w.o); err != nil {
-		t.Fatal(err)
-	}
-	w.jitter = func(d time.Duration) time.Duration { return d }
+	engine := dnslist.NewEngine(dnslist.Options{Lists: lists, Resolver: f.zones, Workers: 1})
+
+	f.opts.Lists = engine
+	f.Checker = newTestChecker(t, f.opts)
+	f.jitter = func(d time.Duration) time.Duration { return d }
+
 	ctx, cancel := context.WithCancel(t.Context())
-	var all sync.WaitGroup
-	all.Go(func() { _ = engine.Run(ctx, nil) })
-	all.Go(func() { w.Run(ctx) })
-	w.stop = func() {
+	var wg sync.WaitGroup
+	wg.Go(func() { _ = engine.Run(ctx, nil) })
+	wg.Go(func() { f.Run(ctx) })
+	f.stop = func() {
 		cancel()
-		all.Wait()
+		wg.Wait()
 	}
 }
 
-func (w *checkerFixture) saveAndStop(t *testing.T) {
+func (f *checkerFixture) saveAndStop(t *testing.T) {
 	t.Helper()
-	w.stop()
-	w.o.Saved, _ = w.Save()
-	var ok bool
-	if w.o.SavedHistory, ok = w.SaveHistory(); !ok {
+	f.stop()
+	f.opts.Saved, _ = f.Save()
+	history, ok := f.SaveHistory()
+	if !ok {
 		t.Error("the history is not saved at shutdown")
+	}
+	f.opts.SavedHistory = history
+}
+
+// wantAssessment checks the suitability of an address and its number of recorded listings.
+func wantAssessment(t *testing.T, got AddressHistory, suitability Suitability, listings int) {
+	t.Helper()
+	if got.Suitability != suitability {
+		t.Errorf("the suitability is %q, want %q; summary: %s", got.Suitability, suitability, got.Summary)
+	}
+	if len(got.Listings) != listings {
+		t.Errorf("the history has the listings %+v, want %d", got.Listings, listings)
 	}
 }
 
@@ -136,70 +152,81 @@ func sleepDays(n float64) {
 // trace.
 func TestHistoryKeepsRealListingsAndIgnoresBrokenDNSBLs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // the fake clock starts on 2000-01-01 UTC
-		const zen, psbl = "zen.spamhaus.org", "psbl.surriel.com"
-		z := &fakeZones{
-			lists:   map[string]func(string) string{zen: conformingZone("127.0.0.2"), psbl: conformingZone("127.0.0.2")},
-			queries: map[string]int{},
-		}
 		own := netip.MustParseAddr("198.51.100.25")
-		w := newCheckerFixture(z, "198.51.100.25/32")
-		w.start(t)
-		want := func(fit Suitability, words string, listings int) {
+		f := newCheckerFixture()
+		f.start(t)
+		want := func(suitability Suitability, listings int, summary string) {
 			t.Helper()
-			if p := w.History(own)[0]; p.Suitability != fit || p.Summary != words || len(p.Listings) != listings {
-				t.Errorf("on %s: %+v", time.Now(), p)
+			got := f.History(own)[0]
+			wantAssessment(t, got, suitability, listings)
+			if got.Summary != summary {
+				t.Errorf("on %s, the summary is\n%s\nwant\n%s", time.Now(), got.Summary, summary)
 			}
 		}
-		want(SuitabilityUnknown, "no data for 198.51.100.25 yet: no DNSBL has responded", 0)
-		// The zones change at 23:37 and 11:37, which is neither the time of a check nor within the minute after a health
-		// check. TestListingRightAfterHealthCheckIsNotRecorded covers that minute.
-		time.Sleep(23*time.Hour + 37*time.Minute)
-		want(Suitable, "198.51.100.25 is suitable for sending mail: not listed, but monitored only since 2000-01-01", 0)
+		const (
+			suitable       = "198.51.100.25 is suitable for sending mail: "
+			newlyMonitored = suitable + "not listed, but monitored only since 2000-01-01"
+			noDataSince    = "no recent data for 198.51.100.25: no DNSBL has responded since "
+			pastListing    = "; previously listed on psbl.surriel.com for 2 days in 2000"
+		)
+		want(SuitabilityUnknown, 0, "no data for 198.51.100.25 yet: no DNSBL has responded")
 
-		// Each of these broken DNSBLs returns the same wrong result for every address.
-		for i, lie := range []func(string) string{wildcardZone("127.0.0.2"), wildcardZone("127.255.255.254"), wildcardZone("127.0.0.10"), wildcardZone("91.195.240.117"), wildcardZone("SERVFAIL"), wildcardZone("")} {
-			z.set(zen, lie)
+		// The zones change at 23:37 and 11:37, which is neither the time of a check nor within the minute after a
+		// health check. TestListingRightAfterHealthCheckIsNotRecorded covers that minute.
+		time.Sleep(23*time.Hour + 37*time.Minute)
+		want(Suitable, 0, newlyMonitored)
+
+		// A broken DNSBL returns the same wrong result for every address. After a day, a result from the other DNSBL
+		// alone is not enough.
+		f.zones.set(zen, wildcardZone("127.0.0.2"))
+		sleepDays(0.5)
+		want(Suitable, 0, newlyMonitored)
+		for _, code := range []string{"127.255.255.254", "127.0.0.10", "91.195.240.117", "SERVFAIL", ""} {
+			f.zones.set(zen, wildcardZone(code))
 			sleepDays(0.5)
-			if i == 0 {
-				want(Suitable, "198.51.100.25 is suitable for sending mail: not listed, but monitored only since 2000-01-01", 0)
-			} else { // a result from the other DNSBL alone is not enough
-				want(SuitabilityUnknown, "198.51.100.25 may be listed: no response from zen.spamhaus.org since 2000-01-01; clean on the other DNSBLs since 2000-01-01", 0)
-			}
+			want(SuitabilityUnknown, 0, "198.51.100.25 may be listed: no response from zen.spamhaus.org "+
+				"since 2000-01-01; clean on the other DNSBLs since 2000-01-01")
 		}
-		z.set(zen, conformingZone("127.0.0.2"))
+		f.zones.set(zen, conformingZone("127.0.0.2"))
 		sleepDays(1)
 
-		z.set(psbl, conformingZone("127.0.0.2", own.String()))
+		// The address is listed for two days. A restart does not create a gap in the history.
+		f.zones.set(psbl, conformingZone("127.0.0.2", own.String()))
 		sleepDays(0.25)
-		want(Unsuitable, "198.51.100.25 is not suitable for sending mail: listed on psbl.surriel.com (PSBL) since 2000-01-06", 1)
-		w.saveAndStop(t)
-		w.start(t) // a restart does not create a gap in the history
+		want(Unsuitable, 1,
+			"198.51.100.25 is not suitable for sending mail: listed on psbl.surriel.com (PSBL) since 2000-01-06")
+		f.saveAndStop(t)
+		f.start(t)
 		sleepDays(1.75)
-		z.set(psbl, conformingZone("127.0.0.2"))
+		f.zones.set(psbl, conformingZone("127.0.0.2"))
 		sleepDays(0.5)
-		want(RecentlyListed, "198.51.100.25 should not be used until 2000-02-07: clean only since 2000-01-08; previously listed on psbl.surriel.com for 2 days in 2000", 1)
+		want(RecentlyListed, 1,
+			"198.51.100.25 should not be used until 2000-02-07: clean only since 2000-01-08"+pastListing)
 
+		// A month later, the agent is stopped for five days.
 		sleepDays(31)
-		w.saveAndStop(t)
+		f.saveAndStop(t)
 		sleepDays(5)
-		w.start(t)
-		want(SuitabilityUnknown, "no recent data for 198.51.100.25: no DNSBL has responded since 2000-02-08; previously listed on psbl.surriel.com for 2 days in 2000", 1)
+		f.start(t)
+		want(SuitabilityUnknown, 1, noDataSince+"2000-02-08"+pastListing)
 		sleepDays(0.5)
-		want(Suitable, "198.51.100.25 is suitable for sending mail: clean since 2000-01-08, with a monitoring gap of 5 days; previously listed on psbl.surriel.com for 2 days in 2000", 1)
+		want(Suitable, 1, suitable+"clean since 2000-01-08, with a monitoring gap of 5 days"+pastListing)
 
 		// The address moves to another host, and its history is kept.
-		w.saveAndStop(t)
-		w.o.Own = prefixes("198.51.100.26/32")
-		w.start(t)
+		f.saveAndStop(t)
+		f.opts.Own = prefixes("198.51.100.26/32")
+		f.start(t)
 		sleepDays(3)
-		want(SuitabilityUnknown, "no recent data for 198.51.100.25: no DNSBL has responded since 2000-02-13; previously listed on psbl.surriel.com for 2 days in 2000", 1)
-		w.saveAndStop(t)
-		w.o.Own = prefixes("198.51.100.0/24")
-		w.start(t)
-		want(SuitabilityUnknown, "no recent data for 198.51.100.25: no DNSBL has responded since 2000-02-13; previously listed on psbl.surriel.com for 2 days in 2000", 1)
+		want(SuitabilityUnknown, 1, noDataSince+"2000-02-13"+pastListing)
+
+		// It comes back as part of a network.
+		f.saveAndStop(t)
+		f.opts.Own = prefixes("198.51.100.0/24")
+		f.start(t)
+		want(SuitabilityUnknown, 1, noDataSince+"2000-02-13"+pastListing)
 		sleepDays(0.5)
-		want(Suitable, "198.51.100.25 is suitable for sending mail: clean since 2000-01-08, with a monitoring gap of 8 days; previously listed on psbl.surriel.com for 2 days in 2000", 1)
-		w.stop()
+		want(Suitable, 1, suitable+"clean since 2000-01-08, with a monitoring gap of 8 days"+pastListing)
+		f.stop()
 	})
 }
 
@@ -207,24 +234,21 @@ func TestHistoryKeepsRealListingsAndIgnoresBrokenDNSBLs(t *testing.T) {
 // listing is reported at first, but expires and leaves no trace in the history.
 func TestListingRightAfterHealthCheckIsNotRecorded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const zen = "zen.spamhaus.org"
 		own := netip.MustParseAddr("198.51.100.25")
-		z := &fakeZones{
-			lists:   map[string]func(string) string{zen: conformingZone("127.0.0.2"), "psbl.surriel.com": conformingZone("127.0.0.2")},
-			queries: map[string]int{},
-		}
-		w := newCheckerFixture(z, "198.51.100.25/32")
-		w.start(t)
-		defer w.stop()
+		f := newCheckerFixture()
+		f.start(t)
+		defer f.stop()
+
 		sleepDays(1) // the health check at midnight has passed, and the next check is 200 ms away
-		z.set(zen, wildcardZone("127.0.0.2"))
+		f.zones.set(zen, wildcardZone("127.0.0.2"))
 		time.Sleep(time.Second)
-		if p := w.History(own)[0]; p.Suitability != Unsuitable || len(p.Listings) != 0 {
-			t.Errorf("after the check: %+v", p)
-		}
+		wantAssessment(t, f.History(own)[0], Unsuitable, 0)
+
 		sleepDays(0.5)
-		if p := w.History(own)[0]; p.Suitability != SuitabilityUnknown || !strings.Contains(p.Summary, zen+" since 2000-01-02") || len(p.Listings) != 0 {
-			t.Errorf("12 hours later: %+v", p)
+		got := f.History(own)[0]
+		wantAssessment(t, got, SuitabilityUnknown, 0)
+		if want := zen + " since 2000-01-02"; !strings.Contains(got.Summary, want) {
+			t.Errorf("12 hours later, the summary is %q, want it to contain %q", got.Summary, want)
 		}
 	})
 }
@@ -235,7 +259,7 @@ func TestJitterVariesIntervalByUpToFivePercent(t *testing.T) {
 		d := randomJitter(time.Hour)
 		seen[d] = true
 		if d < 57*time.Minute || d > 63*time.Minute {
-			t.Fatalf("an hour became %s", d)
+			t.Fatalf("randomJitter(1h) = %s, want 57m to 63m", d)
 		}
 	}
 	if len(seen) == 1 {
@@ -246,17 +270,14 @@ func TestJitterVariesIntervalByUpToFivePercent(t *testing.T) {
 // The DNSBL passes its health check and then breaks just as our address is queried.
 func TestUnconfirmedListingExpiresWhenDNSBLBreaks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const zen = "zen.spamhaus.org"
 		own := netip.MustParseAddr("198.51.100.25")
-		z := &fakeZones{
-			lists:   map[string]func(string) string{zen: conformingZone("127.0.0.2"), "psbl.surriel.com": conformingZone("127.0.0.2")},
-			queries: map[string]int{},
-		}
-		w := newCheckerFixture(z, "198.51.100.25/32")
-		w.start(t)
+		f := newCheckerFixture()
+		f.start(t)
+		defer f.stop()
 		sleepDays(1)
-		broken := time.Time{}
-		z.set(zen, func(name string) string {
+
+		var broken time.Time
+		f.zones.set(zen, func(name string) string {
 			if name == "25.100.51.198" && broken.IsZero() {
 				broken = time.Now()
 			}
@@ -266,13 +287,11 @@ func TestUnconfirmedListingExpiresWhenDNSBLBreaks(t *testing.T) {
 			return "127.0.0.10"
 		})
 		sleepDays(0.25)
-		if e := w.Events(own, 10); len(e) != 2 || e[0].What != Delisted {
-			t.Errorf("%+v", e)
+
+		if events := f.Events(own, 10); len(events) != 2 || events[0].What != Delisted {
+			t.Errorf("got the events %+v, want a listing and its end", events)
 		}
-		if p := w.History(own)[0]; p.Suitability != SuitabilityUnknown || len(p.Listings) != 0 {
-			t.Errorf("%+v", p)
-		}
-		w.stop()
+		wantAssessment(t, f.History(own)[0], SuitabilityUnknown, 0)
 	})
 }
 
@@ -280,37 +299,34 @@ func TestUnconfirmedListingExpiresWhenDNSBLBreaks(t *testing.T) {
 func TestQueriesForLargeNetworkAreSpreadOverDay(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	synctest.Test(t, func(t *testing.T) {
-		f := &fakeLists{results: map[string]dnslist.Answer{}, lists: []string{"a.test"}}
-		o := Options{Own: prefixes("198.18.0.0/20"), Lists: f, DailyLimit: 6000, Log: slog.New(slog.DiscardHandler)}
-		var w *Checker
-		peak := 0
+		const dailyLimit = 6000
+		lists := &fakeLists{results: map[string]dnslist.Answer{}, lists: []string{"a.test"}}
+		o := Options{Own: prefixes("198.18.0.0/20"), Lists: lists, DailyLimit: dailyLimit}
+
+		var addresses []OwnAddress
+		hourlyPeak := 0
 		for range 6 { // each restart interrupts a round of checks
-			var err error
-			if w, err = NewChecker(o); err != nil {
-				t.Fatal(err)
-			}
-			ctx, cancel := context.WithCancel(t.Context())
-			done := make(chan struct{})
-			go func() {
-				w.Run(ctx)
-				close(done)
-			}()
+			checker, stop := startChecker(t, o)
 			for range 10 {
-				before := f.count()
+				before := lists.count()
 				time.Sleep(time.Hour)
-				peak = max(peak, f.count()-before)
+				hourlyPeak = max(hourlyPeak, lists.count()-before)
 			}
-			cancel()
-			<-done
-			o.Saved, _ = w.Save()
-			o.SavedHistory, _ = w.SaveHistory()
+			stop()
+			o.Saved, _ = checker.Save()
+			o.SavedHistory, _ = checker.SaveHistory()
+			addresses = checker.Addresses()
 		}
-		if all := f.count(); peak > 6000/24+5 || all < 12_000 {
-			t.Errorf("at most %d queries per hour, %d in 60 hours", peak, all)
+
+		if limit := dailyLimit/24 + 5; hourlyPeak > limit {
+			t.Errorf("got up to %d queries per hour, want at most %d", hourlyPeak, limit)
 		}
-		for _, own := range w.Addresses() {
+		if n := lists.count(); n < 12_000 {
+			t.Errorf("got %d queries in 60 hours, want at least 12000", n)
+		}
+		for _, own := range addresses {
 			if time.Since(own.LastQuery) > 24*time.Hour {
-				t.Fatalf("%s was last queried at %s", own.Address, own.LastQuery)
+				t.Fatalf("%s was last queried at %s, want a query in the last day", own.Address, own.LastQuery)
 			}
 		}
 	})
@@ -318,44 +334,46 @@ func TestQueriesForLargeNetworkAreSpreadOverDay(t *testing.T) {
 
 func TestUnqueriedAddressIsNotReportedClean(t *testing.T) {
 	now := time.Unix(1_700_000_000, 0)
-	o := Options{
-		Own: prefixes("198.51.100.0/24"),
-		Now: func() time.Time { return now },
-		Log: slog.New(slog.DiscardHandler),
-	}
-	w, err := NewChecker(o)
-	if err != nil {
-		t.Fatal(err)
-	}
-	own := netip.MustParseAddr("198.51.100.25")
-	w.applyResults(w.addresses[0], []dnslist.Answer{{Zone: "a.test", Result: dnslist.Clean}})
-	w.CountMail(own, now, 1)
-	for range 2 {
-		if p := w.History(own)[0]; p.Suitability != SuitabilityUnknown || p.Mail[2023] != 1 || len(w.byAddress[own].Lists) != 0 {
-			t.Errorf("%+v", p)
+	o := Options{Own: prefixes("198.51.100.0/24"), Now: func() time.Time { return now }}
+	checker := newTestChecker(t, o)
+	unqueried := netip.MustParseAddr("198.51.100.25")
+	checker.applyResults(checker.addresses[0], []dnslist.Answer{{Zone: "a.test", Result: dnslist.Clean}})
+	checker.CountMail(unqueried, now, 1)
+
+	for _, when := range []string{"before a restart", "after a restart"} {
+		got := checker.History(unqueried)[0]
+		wantAssessment(t, got, SuitabilityUnknown, 0)
+		if got.Mail[2023] != 1 {
+			t.Errorf("%s, the message counts are %v, want 1 in 2023", when, got.Mail)
 		}
-		o.Saved, _ = w.Save()
-		o.SavedHistory, _ = w.SaveHistory()
-		if w, err = NewChecker(o); err != nil {
-			t.Fatal(err)
+		if lists := checker.byAddress[unqueried].Lists; len(lists) != 0 {
+			t.Errorf("%s, the address has the statuses %+v, want none", when, lists)
 		}
+
+		o.Saved, _ = checker.Save()
+		o.SavedHistory, _ = checker.SaveHistory()
+		checker = newTestChecker(t, o)
 	}
 }
 
 func TestIPv4OnlyDNSBLIsIgnoredForIPv6Address(t *testing.T) {
 	now := time.Unix(1_700_000_000, 0)
-	w, err := NewChecker(Options{Own: prefixes("2001:db8:25::/64"), Now: func() time.Time { return now }, Log: slog.New(slog.DiscardHandler)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, result := range []dnslist.Result{dnslist.Clean, dnslist.Unknown} {
+	checker := newTestChecker(t, Options{Own: prefixes("2001:db8:25::/64"), Now: func() time.Time { return now }})
+	own := checker.addresses[0]
+
+	for _, tt := range []struct {
+		result dnslist.Result
+		want   Suitability
+	}{
+		{dnslist.Clean, Suitable},
+		{dnslist.Unknown, SuitabilityUnknown},
+	} {
+		answers := []dnslist.Answer{{Zone: "a.test", Result: tt.result}, {Zone: "ipv4.test", Result: dnslist.NoIPv6}}
 		for range 48 {
 			now = now.Add(time.Hour)
-			w.applyResults(w.addresses[0], []dnslist.Answer{{Zone: "a.test", Result: result}, {Zone: "ipv4.test", Result: dnslist.NoIPv6}})
-			w.history.extendResponsePeriod("ipv4.test", now) // the DNSBL responds for IPv4 addresses
+			checker.applyResults(own, answers)
+			checker.history.extendResponsePeriod("ipv4.test", now) // the DNSBL responds for IPv4 addresses
 		}
-		if p := w.History(w.addresses[0].Address)[0]; (p.Suitability == Suitable) != (result == dnslist.Clean) {
-			t.Errorf("a.test returns %s: %+v", result, p)
-		}
+		wantAssessment(t, checker.History(own.Address)[0], tt.want, 0)
 	}
 }

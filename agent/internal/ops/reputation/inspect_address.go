@@ -7,8 +7,6 @@ import (
 	"slices"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/config"
-	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
@@ -30,20 +28,17 @@ type MailHost struct {
 	Helo        func(context.Context) (string, error) // returns the MTA's HELO name
 }
 
-func newMailHost(cfg *config.DNS, r Resolver, mxs *allowlist.OwnMXs) MailHost {
-	return MailHost{Resolver: r, OwnPrefixes: cfg.OwnPrefixes, Domains: mxs.Domains, Helo: mxs.HeloName}
-}
-
 // sendsFrom reports whether the local MTA sends mail from the address a. That is assumed if a is on a local interface,
 // or if the dns.own setting lists it as a single address, as for a host behind NAT. It is not assumed for addresses in
 // a listed network, because most of those belong to customers.
 func (h *MailHost) sendsFrom(a netip.Addr) bool {
-	if slices.ContainsFunc(h.OwnPrefixes, func(p netip.Prefix) bool { return p.IsSingleIP() && p.Addr() == a }) {
+	if slices.Contains(h.OwnPrefixes, netip.PrefixFrom(a, a.BitLen())) {
 		return true
 	}
-	here, _ := net.InterfaceAddrs()
-	return slices.ContainsFunc(here, func(x net.Addr) bool {
-		p, err := netip.ParsePrefix(x.String())
+
+	local, _ := net.InterfaceAddrs()
+	return slices.ContainsFunc(local, func(addr net.Addr) bool {
+		p, err := netip.ParsePrefix(addr.String())
 		return err == nil && p.Addr().Unmap() == a
 	})
 }
@@ -58,8 +53,9 @@ func (m *Monitor) InspectAddress(ctx context.Context, a netip.Addr) (control.Own
 	if !ok {
 		return control.OwnAddressDetails{}, errNeverMonitored(a)
 	}
+
 	history := m.Checker.History(known)[0]
-	about := control.OwnAddressDetails{
+	details := control.OwnAddressDetails{
 		Address: known,
 		Fit:     string(history.Suitability),
 		Words:   history.Summary,
@@ -67,26 +63,27 @@ func (m *Monitor) InspectAddress(ctx context.Context, a netip.Addr) (control.Own
 		Sends:   m.Host.sendsFrom(a),
 	}
 	for _, p := range history.Watched {
-		about.Watched = append(about.Watched, control.Period(p))
+		details.Watched = append(details.Watched, control.Period(p))
 	}
 	for year, n := range history.Mail {
-		about.Mail = append(about.Mail, control.YearMail{Year: year, Messages: n})
+		details.Mail = append(details.Mail, control.YearMail{Year: year, Messages: n})
 	}
-	slices.SortFunc(about.Mail, func(a, b control.YearMail) int { return b.Year - a.Year })
-	var all task.Group
-	all.Go(func() {
+	slices.SortFunc(details.Mail, func(a, b control.YearMail) int { return b.Year - a.Year })
+
+	var g task.Group
+	g.Go(func() {
 		names := m.Host.Resolver.FCrDNS(ctx, a)
-		about.RDNS = names.State.String()
+		details.RDNS = names.State.String()
 		for _, n := range names.Claimed {
-			about.Names = append(about.Names, control.Name{Name: n, Verified: slices.Contains(names.Verified, n)})
+			details.Names = append(details.Names, control.Name{Name: n, Verified: slices.Contains(names.Verified, n)})
 		}
 	})
-	if about.Sends {
-		all.Go(func() { about.Helo = m.Host.checkHelo(ctx, a) })
-		all.Go(func() { about.SPF = m.Host.checkSPF(ctx, a) })
+	if details.Sends {
+		g.Go(func() { details.Helo = m.Host.checkHelo(ctx, a) })
+		g.Go(func() { details.SPF = m.Host.checkSPF(ctx, a) })
 	}
-	all.Wait()
-	return about, nil
+	g.Wait()
+	return details, nil
 }
 
 // checkHelo checks whether the MTA's HELO name resolves to the address a, which many receiving servers require.
@@ -95,10 +92,11 @@ func (h *MailHost) checkHelo(ctx context.Context, a netip.Addr) *control.OwnHelo
 	if err != nil || name == "" {
 		return nil // the HELO name is available only for Postfix
 	}
+
 	failed := false
-	list := dnsallow.LookupAddresses(ctx, h.Resolver, name, func(error) { failed = true })
+	addrs := dnsallow.LookupAddresses(ctx, h.Resolver, name, func(error) { failed = true })
 	matches := "no"
-	if slices.Contains(list, a) {
+	if slices.Contains(addrs, a) {
 		matches = "yes"
 	} else if failed {
 		matches = "unknown"
@@ -109,19 +107,20 @@ func (h *MailHost) checkHelo(ctx context.Context, a netip.Addr) *control.OwnHelo
 // checkSPF evaluates whether the SPF record of each local domain authorizes the address a.
 func (h *MailHost) checkSPF(ctx context.Context, a netip.Addr) []control.OwnSPF {
 	domains := h.Domains()
-	list := make([]control.OwnSPF, min(len(domains), maxSPFDomains))
-	var all task.Group
+	results := make([]control.OwnSPF, min(len(domains), maxSPFDomains))
+
+	var g task.Group
 	slots := make(chan struct{}, maxConcurrentSPFChecks)
-	for i := range list {
+	for i := range results {
 		slots <- struct{}{}
-		all.Go(func() {
+		g.Go(func() {
 			defer func() { <-slots }()
-			list[i].Domain = domains[i]
-			list[i].Result, list[i].Why = CheckSPF(ctx, h.Resolver, a, domains[i])
+			results[i].Domain = domains[i]
+			results[i].Result, results[i].Why = CheckSPF(ctx, h.Resolver, a, domains[i])
 		})
 	}
-	all.Wait()
-	return list
+	g.Wait()
+	return results
 }
 
 // MailCounter returns a callback that counts the messages accepted from the site's own addresses. It returns nil if no

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
@@ -42,23 +43,40 @@ type Monitor struct {
 
 // NewMonitor returns a Monitor whose state is restored from the state file. The mxs argument supplies the local mail
 // domains.
-func NewMonitor(cfg *config.DNS, lists *dnslist.Engine, dns Resolver, mxs *allowlist.OwnMXs, k *store.Writer, now func() time.Time, hook func(now time.Time, args ...string), log *slog.Logger) (*Monitor, error) {
-	r := &Monitor{state: k, hook: hook, log: log, Host: newMailHost(cfg, dns, mxs)}
-	saved := k.TakePersistedValue(statusStateKey)
-	history := k.TakePersistedValue(historyStateKey)
-	if len(cfg.OwnPrefixes) == 0 || lists == nil {
-		return r, nil
+func NewMonitor(
+	cfg *config.DNS, lists *dnslist.Engine, dns Resolver, mxs *allowlist.OwnMXs, state *store.Writer,
+	now func() time.Time, hook func(now time.Time, args ...string), log *slog.Logger,
+) (*Monitor, error) {
+	m := &Monitor{
+		Host:  MailHost{Resolver: dns, OwnPrefixes: cfg.OwnPrefixes, Domains: mxs.Domains, Helo: mxs.HeloName},
+		state: state,
+		hook:  hook,
+		log:   log,
 	}
-	var err error
-	if r.Checker, err = NewChecker(Options{
-		Own: cfg.OwnPrefixes, Lists: lists, DailyLimit: dailyCheckLimit(cfg.Lists), Saved: saved, SavedHistory: history, OnEvent: r.handleEvent, Log: log,
-		Now: now,
-	}); err != nil {
+	saved := state.TakePersistedValue(statusStateKey)
+	savedHistory := state.TakePersistedValue(historyStateKey)
+	if len(cfg.OwnPrefixes) == 0 || lists == nil {
+		return m, nil
+	}
+
+	checker, err := NewChecker(Options{
+		Own:          cfg.OwnPrefixes,
+		Lists:        lists,
+		DailyLimit:   dailyCheckLimit(cfg.Lists),
+		Saved:        saved,
+		SavedHistory: savedHistory,
+		OnEvent:      m.handleEvent,
+		Now:          now,
+		Log:          log,
+	})
+	if err != nil {
 		return nil, err
 	}
-	k.Register(statusStateKey, r.Checker.Save)
-	k.Register(historyStateKey, r.Checker.SaveHistory)
-	return r, nil
+
+	m.Checker = checker
+	state.Register(statusStateKey, checker.Save)
+	state.Register(historyStateKey, checker.SaveHistory)
+	return m, nil
 }
 
 // dailyCheckLimit returns how many of the site's own addresses may be checked per day. The limit leaves most of each
@@ -86,7 +104,9 @@ func (m *Monitor) handleEvent(e Event) {
 	if e.What == Delisted {
 		log = m.log.Info
 	}
-	log(eventLogMessages[e.What], "address", e.Address, "list", e.List, "codes", hint.List(e.Codes), "description", e.Words, "text", e.TXT)
+	log(eventLogMessages[e.What],
+		"address", e.Address, "list", e.List, "codes", hint.List(e.Codes), "description", e.Words, "text", e.TXT)
+
 	detail := e.List
 	if e.Words != "" {
 		detail += ": " + e.Words
@@ -99,11 +119,9 @@ func (m *Monitor) handleEvent(e Event) {
 		Detail: detail,
 	})
 	m.state.ScheduleCommit()
-	codes := make([]string, len(e.Codes))
-	for i, a := range e.Codes {
-		codes[i] = a.String()
-	}
-	m.hook(e.Time, e.What, e.Address.String(), e.List, strings.Join(codes, ","), e.Words)
+
+	codes := strings.ReplaceAll(hint.List(e.Codes), " ", "")
+	m.hook(e.Time, e.What, e.Address.String(), e.List, codes, e.Words)
 }
 
 // Run monitors the addresses until ctx is canceled.
@@ -114,61 +132,53 @@ func (m *Monitor) Run(ctx context.Context) {
 }
 
 var errNoOwnAddresses = &control.Error{
-	Status: 404,
+	Status: http.StatusNotFound,
 	Text:   "no own IP addresses are monitored",
 	Hint:   "set `dns: {lists: [...], own: [192.0.2.25]}` in the config",
 }
 
 func errNeverMonitored(a netip.Addr) error {
 	return &control.Error{
-		Status: 404,
+		Status: http.StatusNotFound,
 		Text:   a.String() + " has never been monitored",
-		Hint:   "add your IP addresses and networks to dns.own in the config, or run `mxshieldctl lookup` to check any IP address",
+		Hint: "add your IP addresses and networks to dns.own in the config, " +
+			"or run `mxshieldctl lookup` to check any IP address",
 	}
 }
 
 // Report implements `mxshieldctl reputation` for the address a, or for all addresses if a is the zero Addr.
 func (m *Monitor) Report(a netip.Addr, limit int) (control.Reputation, error) {
-	w := m.Checker
-	if w == nil {
+	checker := m.Checker
+	if checker == nil {
 		return control.Reputation{}, errNoOwnAddresses
 	}
-	rep := control.Reputation{
+
+	report := control.Reputation{
 		Now:      time.Now().UTC(),
 		Own:      []control.OwnAddress{},
 		Events:   []control.ReputationEvent{},
 		Listings: []control.OwnListing{},
 	}
 	if a.IsValid() {
-		known, ok := w.CanonicalAddr(a)
+		known, ok := checker.CanonicalAddr(a)
 		if !ok {
-			return rep, errNeverMonitored(a)
+			return report, errNeverMonitored(a)
 		}
 		a = known
 	}
-	own := slices.DeleteFunc(w.Addresses(), func(o OwnAddress) bool { return a.IsValid() && o.Address != a })
-	histories := w.History(ownAddressesOf(own)...)
-	for i, o := range own {
-		x := control.OwnAddress{
-			Address: o.Address,
-			Asked:   o.LastQuery.UTC(),
-			Next:    o.NextQuery.UTC(),
-			Lists:   []control.OwnListStatus{},
-			Fit:     string(histories[i].Suitability),
-			Words:   histories[i].Summary,
-		}
-		for _, s := range o.Lists {
-			l := control.OwnListStatus{ListAnswer: evidence.ListAnswer(s.Answer), Since: s.Since, Checked: s.Checked}
-			l.Zone = s.List
-			l.Says = string(s.Result)
-			l.Why = s.LastError
-			x.Lists = append(x.Lists, l)
-		}
-		rep.Own = append(rep.Own, x)
+
+	own := slices.DeleteFunc(checker.Addresses(), func(o OwnAddress) bool { return a.IsValid() && o.Address != a })
+	addrs := make([]netip.Addr, len(own))
+	for i := range own {
+		addrs[i] = own[i].Address
 	}
-	rep.Events = append(rep.Events, w.Events(a, limit)...)
-	for _, l := range w.Listings(a, limit) {
-		rep.Listings = append(rep.Listings, control.OwnListing{
+	for i, history := range checker.History(addrs...) {
+		report.Own = append(report.Own, reportAddress(own[i], history))
+	}
+
+	report.Events = append(report.Events, checker.Events(a, limit)...)
+	for _, l := range checker.Listings(a, limit) {
+		report.Listings = append(report.Listings, control.OwnListing{
 			Address: l.Address,
 			List:    l.List,
 			From:    l.From,
@@ -178,42 +188,63 @@ func (m *Monitor) Report(a netip.Addr, limit int) (control.Reputation, error) {
 			Words:   l.Words,
 		})
 	}
-	return rep, nil
+	return report, nil
 }
 
-func ownAddressesOf(own []OwnAddress) []netip.Addr {
-	list := make([]netip.Addr, len(own))
-	for i := range own {
-		list[i] = own[i].Address
+// reportAddress converts the status and the history of an address to their form in the control API.
+func reportAddress(own OwnAddress, history AddressHistory) control.OwnAddress {
+	report := control.OwnAddress{
+		Address: own.Address,
+		Asked:   own.LastQuery.UTC(),
+		Next:    own.NextQuery.UTC(),
+		Lists:   []control.OwnListStatus{},
+		Fit:     string(history.Suitability),
+		Words:   history.Summary,
 	}
-	return list
+
+	for _, s := range own.Lists {
+		status := control.OwnListStatus{ListAnswer: evidence.ListAnswer(s.Answer), Since: s.Since, Checked: s.Checked}
+		status.Zone = s.List
+		status.Says = string(s.Result)
+		status.Why = s.LastError
+		report.Lists = append(report.Lists, status)
+	}
+	return report
 }
 
 // Status adds the DNSBL status of the site's own addresses to the agent's status report, with a warning for each
 // listing.
 func (m *Monitor) Status(s *control.Status, warnings map[string]string) {
-	w := m.Checker
-	if w == nil {
+	if m.Checker == nil {
 		return
 	}
-	watched, by, listed := w.Listed()
-	st := &control.OwnCount{Watched: watched, Unknown: w.CountUnknownStatus(), Listed: len(listed), Lists: by}
-	more := 0
-	for _, o := range listed {
-		for _, l := range o.Lists {
+
+	monitored, byZone, listed := m.Checker.Listed()
+	s.Own = &control.OwnCount{
+		Watched: monitored,
+		Unknown: m.Checker.CountUnknownStatus(),
+		Listed:  len(listed),
+		Lists:   byZone,
+	}
+
+	listings := 0
+	for _, own := range listed {
+		for _, l := range own.Lists {
 			if l.Result != dnslist.Listed {
 				continue
 			}
-			more++
-			if more <= maxListingWarnings {
-				warnings["own "+o.Address.String()+" "+l.List] = fmt.Sprintf("your IP address %s is listed on %s%s since %s or earlier; other mail servers may reject your mail", o.Address, l.List, control.Parenthesize(l.Answer.Description), control.LocalTime(l.Since))
+			listings++
+			if listings <= maxListingWarnings {
+				warnings["own "+own.Address.String()+" "+l.List] = fmt.Sprintf(
+					"your IP address %s is listed on %s%s since %s or earlier; other mail servers may reject your mail",
+					own.Address, l.List, control.Parenthesize(l.Answer.Description), control.LocalTime(l.Since))
 			}
 		}
 	}
-	if more > maxListingWarnings {
-		warnings["own more"] = fmt.Sprintf("your IP addresses have %d DNSBL listings in total; run `mxshieldctl reputation` to see them all", more)
+	if listings > maxListingWarnings {
+		warnings["own more"] = fmt.Sprintf(
+			"your IP addresses have %d DNSBL listings in total; run `mxshieldctl reputation` to see them all", listings)
 	}
-	s.Own = st
 }
 
 // ListedAddresses returns the monitored addresses that are on at least one DNSBL.

@@ -2,7 +2,6 @@ package reputation
 
 import (
 	"context"
-	"log/slog"
 	"net/netip"
 	"testing"
 	"testing/synctest"
@@ -25,12 +24,10 @@ func (l *faultyLists) Report(ctx context.Context, a netip.Addr) []dnslist.Answer
 
 func TestRunRestartsAfterPanic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		lists := &faultyLists{fakeLists: &fakeLists{results: map[string]dnslist.Answer{}, lists: []string{"bl.example"}}}
-		lists.set("198.51.100.25 bl.example", dnslist.Listed, "127.0.0.2")
-		c, err := NewChecker(Options{Own: prefixes("198.51.100.25/32"), Lists: lists, Log: slog.New(slog.DiscardHandler)})
-		if err != nil {
-			t.Fatal(err)
-		}
+		fake := &fakeLists{results: map[string]dnslist.Answer{}, lists: []string{"bl.example"}}
+		fake.set("198.51.100.25 bl.example", dnslist.Listed, "127.0.0.2")
+		lists := &faultyLists{fakeLists: fake}
+		c := newTestChecker(t, Options{Own: prefixes("198.51.100.25/32"), Lists: lists})
 
 		lists.fault.Arm()
 		tasktest.Start(t, c.Run).WantPanic()
@@ -38,7 +35,7 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 		tasktest.Start(t, c.Run)
 		time.Sleep(2 * time.Minute)
 		if _, _, listed := c.Listed(); len(listed) != 1 {
-			t.Errorf("listed after the restart: %v", listed)
+			t.Errorf("after the restart, the listed addresses are %v, want one", listed)
 		}
 	})
 }
@@ -56,6 +53,7 @@ func (r *faultyResolver) Lookup(context.Context, string, uint16) (resolve.Answer
 func TestPanicInSPFCheckReachesCaller(t *testing.T) {
 	r := new(faultyResolver)
 	h := MailHost{Resolver: r, Domains: func() []string { return []string{"example.org", "example.net"} }}
+
 	r.fault.Arm()
 	tasktest.Start(t, func(ctx context.Context) { h.checkSPF(ctx, netip.MustParseAddr("198.51.100.25")) }).WantPanic()
 }

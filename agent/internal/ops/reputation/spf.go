@@ -22,7 +22,8 @@ type Resolver interface {
 // limits of ten lookups and two void lookups. The result is a value from section 2.6, such as pass or permerror. For an
 // error result, the second return value gives the reason.
 func CheckSPF(ctx context.Context, r Resolver, a netip.Addr, domain string) (result, why string) {
-	res, err := spf.CheckHostWithSender(a.AsSlice(), domain, "postmaster@"+domain, spf.WithContext(ctx), spf.WithResolver(spfResolver{r}))
+	res, err := spf.CheckHostWithSender(a.AsSlice(), domain, "postmaster@"+domain,
+		spf.WithContext(ctx), spf.WithResolver(spfResolver{r}))
 	if err != nil && (res == spf.PermError || res == spf.TempError) {
 		why = err.Error()
 	}
@@ -77,6 +78,7 @@ func (s spfResolver) LookupIPAddr(ctx context.Context, name string) (list []net.
 			}
 		}
 	}
+
 	if len(list) > 0 {
 		err = nil
 	}
@@ -88,6 +90,7 @@ func (s spfResolver) LookupAddr(ctx context.Context, addr string) ([]string, err
 	if err != nil {
 		return nil, &net.DNSError{Err: "invalid IP address", Name: addr, IsNotFound: true}
 	}
+
 	names := s.resolver.FCrDNS(ctx, ip)
 	if names.State == resolve.StateTemporary {
 		return nil, &net.DNSError{Err: "temporary DNS failure", Name: addr, IsTemporary: true}

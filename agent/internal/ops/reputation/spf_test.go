@@ -18,6 +18,7 @@ func (r fakeRecords) Lookup(_ context.Context, name string, qtype uint16) (a res
 	if strings.HasPrefix(name, "silent.") {
 		return a, &resolve.Error{Kind: resolve.Timeout}
 	}
+
 	for _, data := range r[name+" "+dns.TypeToString[qtype]] {
 		rr, err := dns.NewRR(name + " 60 IN " + dns.TypeToString[qtype] + " " + data)
 		if err != nil {
@@ -33,33 +34,49 @@ func (r fakeRecords) FCrDNS(context.Context, netip.Addr) resolve.Names { return 
 
 // The cases cover the SPF mechanisms and the lookup limits of RFC 7208, section 4.6.4.
 func TestCheckSPFEvaluatesMechanismsAndLimits(t *testing.T) {
-	r := fakeRecords{
-		"ip.test. TXT": {`"v=spf1 ip4:198.51.100.0/27 ip6:2001:db8:25::/48 -all"`},
-		"a.test. TXT":  {`"v=spf1 a -all"`}, "a.test. A": {"198.51.100.25"}, "a.test. AAAA": {"2001:db8:25::1"},
-		"mx.test. TXT": {`"v=spf1 mx/24 ~all"`}, "mx.test. MX": {"10 a.test."},
-		"exists.test. TXT": {`"v=spf1 exists:%{ir}.yes.test -all"`}, "25.100.51.198.yes.test. A": {"127.0.0.2"},
-		"include.test. TXT": {`"v=spf1 include:ip.test ?all"`}, "redirect.test. TXT": {`"v=spf1 redirect=ip.test"`},
-		"two.test. TXT":    {`"v=spf1 -all"`, `"v=spf1 +all"`},
-		"voids.test. TXT":  {`"v=spf1 a:x1.test a:x2.test a:x3.test ip4:198.51.100.25 -all"`},
-		"circle.test. TXT": {`"v=spf1 include:circle.test -all"`},
-		"eleven.test. TXT": {`"v=spf1` + strings.Repeat(" include:none-of-us.test", 11) + ` ip4:198.51.100.25 -all"`}, "none-of-us.test. TXT": {`"v=spf1 -all"`},
+	records := fakeRecords{
+		"ip.test. TXT":              {`"v=spf1 ip4:198.51.100.0/27 ip6:2001:db8:25::/48 -all"`},
+		"a.test. TXT":               {`"v=spf1 a -all"`},
+		"a.test. A":                 {"198.51.100.25"},
+		"a.test. AAAA":              {"2001:db8:25::1"},
+		"mx.test. TXT":              {`"v=spf1 mx/24 ~all"`},
+		"mx.test. MX":               {"10 a.test."},
+		"exists.test. TXT":          {`"v=spf1 exists:%{ir}.yes.test -all"`},
+		"25.100.51.198.yes.test. A": {"127.0.0.2"},
+		"include.test. TXT":         {`"v=spf1 include:ip.test ?all"`},
+		"redirect.test. TXT":        {`"v=spf1 redirect=ip.test"`},
+
+		"two.test. TXT":     {`"v=spf1 -all"`, `"v=spf1 +all"`},
+		"voids.test. TXT":   {`"v=spf1 a:x1.test a:x2.test a:x3.test ip4:198.51.100.25 -all"`},
+		"circle.test. TXT":  {`"v=spf1 include:circle.test -all"`},
+		"eleven.test. TXT":  {`"v=spf1` + strings.Repeat(" include:nobody.test", 11) + ` ip4:198.51.100.25 -all"`},
+		"nobody.test. TXT":  {`"v=spf1 -all"`},
 		"waiting.test. TXT": {`"v=spf1 include:silent.test -all"`},
 	}
-	for domain, want := range map[string]string{
-		"ip.test": "pass pass fail", "a.test": "pass pass fail", "mx.test": "pass pass pass", "exists.test": "pass fail fail", "include.test": "pass pass neutral",
-		"redirect.test": "pass pass fail", "none.test": "none none none", "two.test": "permerror permerror permerror", "voids.test": "permerror permerror permerror",
-		"circle.test": "permerror permerror permerror", "eleven.test": "permerror permerror permerror", "waiting.test": "temperror temperror temperror",
+	addrs := []string{"198.51.100.25", "2001:db8:25::1", "198.51.100.77"}
+
+	for domain, wantByAddr := range map[string][]string{
+		"ip.test":       {"pass", "pass", "fail"},
+		"a.test":        {"pass", "pass", "fail"},
+		"mx.test":       {"pass", "pass", "pass"},
+		"exists.test":   {"pass", "fail", "fail"},
+		"include.test":  {"pass", "pass", "neutral"},
+		"redirect.test": {"pass", "pass", "fail"},
+		"none.test":     {"none", "none", "none"},
+		"two.test":      {"permerror", "permerror", "permerror"},
+		"voids.test":    {"permerror", "permerror", "permerror"},
+		"circle.test":   {"permerror", "permerror", "permerror"},
+		"eleven.test":   {"permerror", "permerror", "permerror"},
+		"waiting.test":  {"temperror", "temperror", "temperror"},
 	} {
-		var got []string
-		for _, a := range []string{"198.51.100.25", "2001:db8:25::1", "198.51.100.77"} {
-			result, why := CheckSPF(t.Context(), r, netip.MustParseAddr(a), domain)
-			got = append(got, result)
-			if strings.HasSuffix(result, "error") != (why != "") {
-				t.Errorf("%s: %s, %q", domain, result, why)
+		for i, addr := range addrs {
+			got, why := CheckSPF(t.Context(), records, netip.MustParseAddr(addr), domain)
+			if got != wantByAddr[i] {
+				t.Errorf("CheckSPF(%s, %s) = %s, want %s", addr, domain, got, wantByAddr[i])
 			}
-		}
-		if strings.Join(got, " ") != want {
-			t.Errorf("%s: %q, want %q", domain, got, want)
+			if strings.HasSuffix(got, "error") != (why != "") {
+				t.Errorf("CheckSPF(%s, %s) = %s, %q, want a reason exactly for an error", addr, domain, got, why)
+			}
 		}
 	}
 }
