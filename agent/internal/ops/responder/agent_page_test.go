@@ -30,15 +30,17 @@ func TestSelfUnblockLimitsSurviveRestart(t *testing.T) {
 	try := func(source string, at time.Time, want control.DelistDenial) {
 		t.Helper()
 		if got := agent.BlockedSenderPage.ReserveDelist(netip.MustParsePrefix(source), at); got != want {
-			t.Errorf("%s: %q, want %q", source, got, want)
+			t.Errorf("ReserveDelist(%s, %s) = %q, want %q", source, at, got, want)
 		}
 	}
+
 	for i := range responder.MaxDelistsPerDay {
 		a := netip.AddrFrom4([4]byte{198, 18, byte(i), 1})
 		try(a.String()+"/32", now.Add(time.Duration(i)*time.Minute), "")
 	}
 	try("198.18.99.1/32", now.Add(time.Hour), control.StaysToday)
 	try("198.18.0.200/32", now.Add(time.Hour), control.StaysMonth)
+
 	agent.Commit(t)
 	agent = agent.Restart(t)
 	try("2001:db8:1:2::/64", now.Add(responder.Day+time.Hour), "")
@@ -58,20 +60,31 @@ type checkCounter struct {
 func (c *checkCounter) check(addr, domain string, forVisitor bool, at time.Time) bool {
 	c.t.Helper()
 	token := responder.Token{Source: block.SourceOf(netip.MustParseAddr(addr), 128), ForVisitor: forVisitor}
-	r, err := c.page.CheckSender(token, domain, time.Time{}, at, func() control.SenderCheck {
+	result, err := c.page.CheckSender(token, domain, time.Time{}, at, func() control.SenderCheck {
 		c.runs++
 		return control.SenderCheck{Name: addr, Domain: domain}
 	})
-	var limit *control.Error
-	if err != nil && (!errors.As(err, &limit) || limit.Status != http.StatusTooManyRequests) || err == nil && (r.Name != addr || r.Domain != "" && r.Domain != domain) {
-		c.t.Fatalf("%s, %s: %+v, %v", addr, domain, r, err)
+	if apiErr, ok := errors.AsType[*control.Error](err); ok && apiErr.Status == http.StatusTooManyRequests {
+		return false
 	}
-	return err == nil
+	if err != nil {
+		c.t.Fatalf("CheckSender(%s, %q): %v", addr, domain, err)
+	}
+
+	isForOtherDomain := result.Domain != "" && result.Domain != domain
+	if result.Name != addr || isForOtherDomain {
+		c.t.Fatalf("CheckSender(%s, %q) = %+v, want a result for that address and no other domain", addr, domain, result)
+	}
+	return true
 }
 
 func TestOneVisitorCannotUseUpSenderChecks(t *testing.T) {
 	t.Parallel()
-	for name, x := range map[string]struct {
+	numbered := func(format string) func(int) string {
+		return func(i int) string { return fmt.Sprintf(format, i) }
+	}
+
+	for name, tt := range map[string]struct {
 		addr       func(i int) string
 		forVisitor bool
 		wantRuns   int
@@ -79,24 +92,26 @@ func TestOneVisitorCannotUseUpSenderChecks(t *testing.T) {
 	}{
 		"one address":  {func(int) string { return "198.18.0.1" }, false, 20, "198.18.0.2"},
 		"a /24":        {func(i int) string { return fmt.Sprint("198.18.0.", i%256) }, false, 40, "198.18.1.1"},
-		"a /64":        {func(i int) string { return fmt.Sprintf("2001:db8:1:2::%x", i) }, false, 20, "2001:db8:1:3::1"},
-		"a /48":        {func(i int) string { return fmt.Sprintf("2001:db8:1:%x::1", i) }, false, 40, "2001:db8:2::1"},
-		"a /32":        {func(i int) string { return fmt.Sprintf("2001:db8:%x::1", i) }, false, 120, "198.18.0.1"},
+		"a /64":        {numbered("2001:db8:1:2::%x"), false, 20, "2001:db8:1:3::1"},
+		"a /48":        {numbered("2001:db8:1:%x::1"), false, 40, "2001:db8:2::1"},
+		"a /32":        {numbered("2001:db8:%x::1"), false, 120, "198.18.0.1"},
 		"forged links": {func(i int) string { return fmt.Sprintf("10.%d.%d.1", i%256, i/256) }, true, 300, "10.0.0.1"},
 	} {
 		c := checkCounter{t: t, page: newPageAgent(t).BlockedSenderPage}
+
 		now := time.Now()
 		for i := range 1000 {
 			now = now.Add(time.Second)
-			c.check(x.addr(i), fmt.Sprintf("d%d.example", i), x.forVisitor, now)
+			c.check(tt.addr(i), fmt.Sprintf("d%d.example", i), tt.forVisitor, now)
 		}
-		if c.runs != x.wantRuns {
-			t.Errorf("%s: %d checks, want %d", name, c.runs, x.wantRuns)
+
+		if c.runs != tt.wantRuns {
+			t.Errorf("%s: %d checks, want %d", name, c.runs, tt.wantRuns)
 		}
-		if !c.check(x.other, "", false, now) {
-			t.Errorf("%s: no check for %s", name, x.other)
+		if !c.check(tt.other, "", false, now) {
+			t.Errorf("%s: no check for %s", name, tt.other)
 		}
-		if !c.check(x.addr(0), "", x.forVisitor, now.Add(responder.Day)) {
+		if !c.check(tt.addr(0), "", tt.forVisitor, now.Add(responder.Day)) {
 			t.Errorf("%s: no check on the next day", name)
 		}
 	}
@@ -106,10 +121,13 @@ func TestSlowSenderChecksDoNotHoldUpOthers(t *testing.T) {
 	t.Parallel()
 	c := checkCounter{t: t, page: newPageAgent(t).BlockedSenderPage}
 	now := time.Now()
+	token := responder.Token{Source: netip.MustParsePrefix("198.18.0.1/32")}
+
 	running := 0
 	var start func() control.SenderCheck
 	next := func() error {
-		_, err := c.page.CheckSender(responder.Token{Source: netip.MustParsePrefix("198.18.0.1/32")}, "", time.Time{}, now, start)
+		_, err := c.page.CheckSender(token, "", time.Time{}, now, start)
+
 		return err
 	}
 	start = func() control.SenderCheck { // starts the next check before this one ends
@@ -119,15 +137,21 @@ func TestSlowSenderChecksDoNotHoldUpOthers(t *testing.T) {
 		}
 		return control.SenderCheck{}
 	}
-	if err := next(); err != nil || running != 2 {
-		t.Errorf("%d concurrent checks, %v; want 2", running, err)
+
+	if err := next(); err != nil {
+		t.Errorf("CheckSender: %v", err)
+	}
+	if running != 2 {
+		t.Errorf("%d checks ran concurrently, want 2", running)
 	}
 }
 
 func TestSenderCheckCacheExpires(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
-	for name, x := range map[string]struct {
+	token := responder.Token{Source: netip.MustParsePrefix("198.18.0.1/32")}
+
+	for name, tt := range map[string]struct {
 		incomplete bool
 		after      time.Duration
 		blockedAt  time.Time
@@ -140,14 +164,14 @@ func TestSenderCheckCacheExpires(t *testing.T) {
 	} {
 		page := newPageAgent(t).BlockedSenderPage
 		runs := 0
-		for _, at := range []time.Time{now, now.Add(x.after)} {
-			_, _ = page.CheckSender(responder.Token{Source: netip.MustParsePrefix("198.18.0.1/32")}, "", x.blockedAt, at, func() control.SenderCheck {
+		for _, at := range []time.Time{now, now.Add(tt.after)} {
+			_, _ = page.CheckSender(token, "", tt.blockedAt, at, func() control.SenderCheck {
 				runs++
-				return control.SenderCheck{Incomplete: x.incomplete}
+				return control.SenderCheck{Incomplete: tt.incomplete}
 			})
 		}
-		if runs != x.wantRuns {
-			t.Errorf("%s: %d checks, want %d", name, runs, x.wantRuns)
+		if runs != tt.wantRuns {
+			t.Errorf("%s: %d checks, want %d", name, runs, tt.wantRuns)
 		}
 	}
 }

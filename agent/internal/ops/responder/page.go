@@ -60,8 +60,10 @@ func NewPage(o PageOptions) *Page {
 	if o.URL == "" {
 		return nil
 	}
+
 	p := &Page{opts: o}
-	if err := json.Unmarshal(o.State.TakePersistedValue(pageStateKey), &p.saved); err != nil || len(p.saved.SigningKey) == 0 {
+	err := json.Unmarshal(o.State.TakePersistedValue(pageStateKey), &p.saved)
+	if err != nil || len(p.saved.SigningKey) == 0 {
 		p.saved = pageState{SigningKey: make([]byte, 32)}
 		p.dirty = true
 		_, _ = rand.Read(p.saved.SigningKey) // crypto/rand.Read never fails
@@ -70,9 +72,11 @@ func NewPage(o PageOptions) *Page {
 	return p
 }
 
+// Save returns the state to persist. It returns false if the state has not changed.
 func (p *Page) Save() ([]byte, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if !p.dirty {
 		return nil, false
 	}
@@ -84,13 +88,15 @@ func (p *Page) Save() ([]byte, bool) {
 // linkKeys returns the keys that verify the signature in a link to the page for blocked senders. The first key also
 // signs new links. All nodes of a cluster share the keys.
 func (p *Page) linkKeys() [][]byte {
-	c := p.opts.Cluster
-	if c == nil || c.KeyFile == "" {
+	cluster := p.opts.Cluster
+	if cluster == nil || cluster.KeyFile == "" {
 		return [][]byte{p.saved.SigningKey} // the key is immutable, so no lock is needed
 	}
-	keys, err := gossip.DeriveKeys(c.KeyFile, "links for blocked senders")
+
+	keys, err := gossip.DeriveKeys(cluster.KeyFile, "links for blocked senders")
 	if err != nil {
-		p.opts.Warnings.Warn("blocked page", "cannot sign links to the self-service page, so blocked senders get no link", err)
+		p.opts.Warnings.Warn("blocked page",
+			"cannot sign links to the self-service page, so blocked senders get no link", err)
 		return nil
 	}
 	p.opts.Warnings.Clear("blocked page")
@@ -103,9 +109,10 @@ func (p *Page) Link(a netip.Addr, until time.Time) string {
 	if p == nil {
 		return ""
 	}
+
 	t := Token{Source: block.SourceOf(a, 128), Until: until}
-	if n := block.SourceOf(a, block.SourceBits6); n.Addr() == a && p.opts.Table.Decide(n, time.Now()).Drop {
-		t.Source = n
+	if network := block.SourceOf(a, block.SourceBits6); network.Addr() == a && p.opts.Table.Decide(network, time.Now()).Drop {
+		t.Source = network
 	}
 	if token := p.Sign(t); token != "" {
 		return p.opts.URL + token
@@ -127,7 +134,9 @@ func (p *Page) Sign(t Token) string {
 // may be that of another address.
 func (p *Page) SourceOf(sender netip.Prefix, now time.Time) netip.Prefix {
 	network := block.SourceOf(sender.Addr(), block.SourceBits6)
-	if d := p.opts.Table.Decide(network, now); d.Drop && d.By != nil && d.By.Cause != block.DNSBL && p.opts.Table.Decide(sender, now).Drop {
+	d := p.opts.Table.Decide(network, now)
+	isNetworkBlocked := d.Drop && d.By != nil && d.By.Cause != block.DNSBL
+	if isNetworkBlocked && p.opts.Table.Decide(sender, now).Drop {
 		return network
 	}
 	return sender

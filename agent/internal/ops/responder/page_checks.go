@@ -20,10 +20,10 @@ const (
 // checkLimits limits the checks of the senders in a prefix. No prefix can use more than part of the next wider one's
 // checks.
 var checkLimits = []struct{ bits4, bits6, concurrent, perMinute, perDay int }{
-	{32, 64, 2, 4, 20},
-	{24, 48, 3, 6, 40},
-	{16, 32, 5, 12, 120},
-	{0, 0, 8, 30, 300}, // all senders of both address families
+	{bits4: 32, bits6: 64, concurrent: 2, perMinute: 4, perDay: 20},
+	{bits4: 24, bits6: 48, concurrent: 3, perMinute: 6, perDay: 40},
+	{bits4: 16, bits6: 32, concurrent: 5, perMinute: 12, perDay: 120},
+	{bits4: 0, bits6: 0, concurrent: 8, perMinute: 30, perDay: 300}, // all senders of both address families
 }
 
 // checkLimiter holds the checks of the last 24 hours, oldest first. The daily limit bounds their number.
@@ -43,16 +43,19 @@ type senderCheck struct {
 // CheckSender returns the result of the DNS checks for the sender in a link. It calls check unless it has a cached
 // result for domain that is not older than blockedAt. If a rate limit is reached, it returns the cached result for
 // another domain without the SPF fields, or else an error.
-func (p *Page) CheckSender(t Token, domain string, blockedAt, now time.Time, check func() control.SenderCheck) (result control.SenderCheck, err error) {
-	l := &p.checks
+func (p *Page) CheckSender(
+	t Token, domain string, blockedAt, now time.Time, check func() control.SenderCheck,
+) (result control.SenderCheck, err error) {
+	limiter := &p.checks
 	if t.ForVisitor {
-		l = &p.visitorChecks
+		limiter = &p.visitorChecks
 	}
+
 	c := &senderCheck{sender: t.Source, domain: domain, startedAt: now}
-	cached, started := l.start(c, blockedAt)
+	cached, started := limiter.start(c, blockedAt)
 	switch {
 	case started:
-		defer func() { l.finish(c, &result) }()
+		defer func() { limiter.finish(c, result) }()
 		return check(), nil
 	case cached == nil:
 		return result, &control.Error{
@@ -61,6 +64,7 @@ func (p *Page) CheckSender(t Token, domain string, blockedAt, now time.Time, che
 			Hint:   "try again later",
 		}
 	}
+
 	result = cached.result
 	if domain != "" && domain != cached.domain {
 		result.Domain = ""
@@ -74,27 +78,37 @@ func (p *Page) CheckSender(t Token, domain string, blockedAt, now time.Time, che
 func (l *checkLimiter) start(c *senderCheck, blockedAt time.Time) (cached *senderCheck, started bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.checks = slices.DeleteFunc(l.checks, func(o *senderCheck) bool { return c.startedAt.Sub(o.startedAt) >= Day })
-	for _, o := range l.checks {
-		ttl := checkCacheTTL
-		if o.result.Incomplete {
-			ttl = failedCheckCacheTTL
-		}
-		if o.done && o.sender == c.sender && c.startedAt.Sub(o.startedAt) < ttl && !o.startedAt.Before(blockedAt) {
-			cached = o
+
+	now := c.startedAt
+	l.checks = slices.DeleteFunc(l.checks, func(old *senderCheck) bool { return now.Sub(old.startedAt) >= Day })
+	for _, old := range l.checks {
+		if old.sender == c.sender && old.isCached(now) && !old.startedAt.Before(blockedAt) {
+			cached = old
 		}
 	}
-	if cached != nil && (c.domain == "" || c.domain == cached.domain) || l.isLimitedLocked(c.sender.Addr(), c.startedAt) {
+
+	isCacheHit := cached != nil && (c.domain == "" || c.domain == cached.domain)
+	if isCacheHit || l.isLimitedLocked(c.sender.Addr(), now) {
 		return cached, false
 	}
 	l.checks = append(l.checks, c)
 	return cached, true
 }
 
-func (l *checkLimiter) finish(c *senderCheck, result *control.SenderCheck) {
+// isCached reports whether the check has a result that is recent enough to be reused.
+func (c *senderCheck) isCached(now time.Time) bool {
+	ttl := checkCacheTTL
+	if c.result.Incomplete {
+		ttl = failedCheckCacheTTL
+	}
+	return c.done && now.Sub(c.startedAt) < ttl
+}
+
+func (l *checkLimiter) finish(c *senderCheck, result control.SenderCheck) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	c.done, c.result = true, *result
+	c.done = true
+	c.result = result
 }
 
 // isLimitedLocked reports whether another check of the address a would exceed one of checkLimits.
@@ -105,19 +119,21 @@ func (l *checkLimiter) isLimitedLocked(a netip.Addr, now time.Time) bool {
 			bits = limit.bits4
 		}
 		prefix := netip.PrefixFrom(a, bits)
+
 		var running, lastMinute, lastDay int
-		for _, o := range l.checks {
-			if bits > 0 && !prefix.Contains(o.sender.Addr()) {
+		for _, c := range l.checks {
+			if bits > 0 && !prefix.Contains(c.sender.Addr()) {
 				continue
 			}
 			lastDay++
-			if now.Sub(o.startedAt) < time.Minute {
+			if now.Sub(c.startedAt) < time.Minute {
 				lastMinute++
 			}
-			if !o.done {
+			if !c.done {
 				running++
 			}
 		}
+
 		if running >= limit.concurrent || lastMinute >= limit.perMinute || lastDay >= limit.perDay {
 			return true
 		}

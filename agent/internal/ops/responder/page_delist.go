@@ -45,6 +45,7 @@ func (p *Page) FindToken(text string) string {
 		}
 		return r
 	}, plain)
+
 	keys := p.linkKeys()
 	for range maxLinksExamined {
 		_, rest, ok := strings.Cut(plain, p.opts.URL)
@@ -73,8 +74,10 @@ func (p *Page) VerifyToken(token string, now time.Time) (t Token, err error) {
 	if err := p.CheckEnabled(); err != nil {
 		return t, err
 	}
+
 	t, ok := ParseToken(p.linkKeys(), token)
-	if !ok || !t.Until.IsZero() && now.Sub(t.Until) > LinkGracePeriod {
+	hasExpired := !t.Until.IsZero() && now.Sub(t.Until) > LinkGracePeriod
+	if !ok || hasExpired {
 		return t, &control.Error{
 			Status: http.StatusNotFound,
 			Text:   "this link is invalid or has expired",
@@ -87,30 +90,36 @@ func (p *Page) VerifyToken(token string, now time.Time) (t Token, err error) {
 // BlockInfo returns the details of a block that may be disclosed to the blocked sender. It does not set Passes.
 func (p *Page) BlockInfo(sender netip.Prefix, now time.Time) control.OwnBlock {
 	source := p.SourceOf(sender, now)
-	o := control.OwnBlock{Source: source, Now: now.UTC()}
+	info := control.OwnBlock{Source: source, Now: now.UTC()}
 	d := p.opts.Table.Decide(source, now)
 	if !d.Drop || d.By == nil {
-		return o
+		return info
 	}
-	o.Contact = p.opts.Contact
+
+	info.Blocked = true
+	info.Cause = d.By.Cause
+	info.Since = d.By.Since.UTC()
+	info.Until = d.Until.UTC()
+	info.Contact = p.opts.Contact
 	if d.By.Prefix.Bits() < source.Bits() {
-		o.Network = d.By.Prefix
+		info.Network = d.By.Prefix
 	}
-	o.Blocked, o.Cause, o.Since, o.Until = true, d.By.Cause, d.By.Since.UTC(), d.Until.UTC()
+
+	// Find out what, if anything, prevents the sender from unblocking itself.
 	switch {
 	case p.opts.Table.OverlapsManual(source, now) || d.By.Cause == block.Feed:
-		o.Stays = control.StaysByHand
+		info.Stays = control.StaysByHand
 	// Use the scope of the block entry, because d.Scope omits the ports that a DNS-based allowlist entry keeps open.
 	case d.By.Scope != block.ScopeMX || p.containsLoginBlock(source, now):
-		o.Stays = control.StaysLogins
+		info.Stays = control.StaysLogins
 	case !p.opts.History.Activity(source.Addr(), now).MayDelistItself():
-		o.Stays = control.StaysUnknown
+		info.Stays = control.StaysUnknown
 	default:
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		o.Stays = p.delistLimitLocked(delistNetwork(source), p.opts.Table.TrustedNow(now))
+		info.Stays = p.delistLimitLocked(delistNetwork(source), p.opts.Table.TrustedNow(now))
 	}
-	return o
+	return info
 }
 
 // containsLoginBlock reports whether an address in source has its own block that closes the login ports. A lift of
@@ -137,14 +146,15 @@ func delistNetwork(source netip.Prefix) netip.Prefix {
 // returns "" if none does.
 func (p *Page) delistLimitLocked(network netip.Prefix, now time.Time) control.DelistDenial {
 	today := 0
-	for _, l := range p.saved.Delistings {
-		switch ago := now.Sub(l.Time); {
-		case l.Network == network && ago < MinDelistInterval:
+	for _, d := range p.saved.Delistings {
+		switch ago := now.Sub(d.Time); {
+		case d.Network == network && ago < MinDelistInterval:
 			return control.StaysMonth
 		case ago < Day:
 			today++
 		}
 	}
+
 	if today >= MaxDelistsPerDay {
 		return control.StaysToday
 	}
@@ -153,14 +163,16 @@ func (p *Page) delistLimitLocked(network netip.Prefix, now time.Time) control.De
 
 // recordDelistLocked records a delisting from network. It ignores duplicates, which peers may send.
 func (p *Page) recordDelistLocked(network netip.Prefix, at time.Time) {
-	if slices.ContainsFunc(p.saved.Delistings, func(l delisting) bool { return l.Network == network && !l.Time.Before(at) }) {
+	isDuplicate := func(d delisting) bool { return d.Network == network && !d.Time.Before(at) }
+	if slices.ContainsFunc(p.saved.Delistings, isDuplicate) {
 		return
 	}
-	p.saved.Delistings = slices.DeleteFunc(p.saved.Delistings, func(l delisting) bool {
-		return l.Network == network || at.Sub(l.Time) >= MinDelistInterval
+
+	p.saved.Delistings = slices.DeleteFunc(p.saved.Delistings, func(d delisting) bool {
+		return d.Network == network || at.Sub(d.Time) >= MinDelistInterval
 	})
 	if len(p.saved.Delistings) < maxDelistRecords {
-		p.saved.Delistings = append(p.saved.Delistings, delisting{network, at.UTC()})
+		p.saved.Delistings = append(p.saved.Delistings, delisting{Network: network, Time: at.UTC()})
 		p.dirty = true
 	}
 }
@@ -181,9 +193,11 @@ func (p *Page) ReserveDelist(source netip.Prefix, now time.Time) control.DelistD
 	now = p.opts.Table.TrustedNow(now)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	stays := p.delistLimitLocked(delistNetwork(source), now)
-	if stays == "" {
-		p.recordDelistLocked(delistNetwork(source), now)
+
+	network := delistNetwork(source)
+	denial := p.delistLimitLocked(network, now)
+	if denial == "" {
+		p.recordDelistLocked(network, now)
 	}
-	return stays
+	return denial
 }

@@ -30,6 +30,7 @@ func (r *Rejection) lines() (out []string) {
 		code = 550
 		status = "5.7.1"
 	}
+
 	const maxText = maxReplyLength - len("450-4.7.1 \r\n")
 	rest := toPrintableASCII(r.Text)
 	for len(rest) > maxText {

@@ -17,22 +17,26 @@ import (
 // The rejection is permanent only for an unknown client whose single address was blocked manually. All other senders
 // are deferred, so their mail arrives after the block expires. That includes senders that hit a spamtrap, because a
 // different reply would reveal the trap.
-func buildRejection(d *block.Decision, rules string, source netip.Addr, name, help string, unknownClient bool) Rejection {
+func buildRejection(
+	d *block.Decision, rules string, source netip.Addr, name, help string, unknownClient bool,
+) Rejection {
 	if !d.Drop || d.By == nil {
 		return Rejection{
 			Unblocked: true,
 			Text:      fmt.Sprintf("%s no longer blocks mail from %s; please try again in a few minutes", name, source),
 		}
 	}
+
 	by := d.By
 	who := source.String()
-	if !by.Prefix.IsSingleIP() {
-		who = fmt.Sprintf("%s (the network of %s)", by.Prefix, who) // another host in the network may have caused the block
+	if !by.Prefix.IsSingleIP() { // another host in the network may have caused the block
+		who = fmt.Sprintf("%s (the network of %s)", by.Prefix, who)
 	}
 	end := "the block does not expire"
 	if !d.Until.IsZero() {
 		end = "the block expires at " + formatUTC(d.Until)
 	}
+
 	return Rejection{
 		Permanent: unknownClient && by.Prefix.IsSingleIP() && by.Cause == block.Manual,
 		Text: fmt.Sprintf("%s has blocked mail from %s since %s because %s; %s; %s",
@@ -50,6 +54,7 @@ func helpText(link, contact, domain string) string {
 	if contact != "" {
 		options = append(options, contact)
 	}
+
 	switch {
 	case len(options) > 0:
 		return "for help: " + strings.Join(options, " or ")

@@ -17,6 +17,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -39,6 +40,7 @@ func (r *Responder) monitorSafety(ctx context.Context) {
 	for {
 		peers := r.opts.Peers()
 		mx, risk := r.checkSafety(ctx)
+
 		r.mu.Lock()
 		r.unsafeReason = risk
 		if mx.name != "" && r.server == nil {
@@ -46,6 +48,7 @@ func (r *Responder) monitorSafety(ctx context.Context) {
 			r.domain = mx.domain
 		}
 		r.mu.Unlock()
+
 		wait := safetyCheckInterval
 		if risk != "" {
 			wait = unsafeRecheckInterval
@@ -58,17 +61,18 @@ func (r *Responder) monitorSafety(ctx context.Context) {
 
 // waitForPeerChange blocks for the given duration, or until the set of cluster peers differs from previous. It returns
 // false if ctx is canceled.
-func waitForPeerChange(ctx context.Context, wait time.Duration, previous []block.Never, peers func() []block.Never) bool {
+func waitForPeerChange(
+	ctx context.Context, wait time.Duration, previous []block.Never, peers func() []block.Never,
+) bool {
 	same := func(list []block.Never) bool { // the comparison ignores order
 		return len(list) == len(previous) && !slices.ContainsFunc(list, func(n block.Never) bool {
 			return !slices.Contains(previous, n)
 		})
 	}
+
 	for end := time.Now().Add(wait); time.Now().Before(end) && same(peers()); {
-		select {
-		case <-ctx.Done():
+		if !task.Sleep(ctx, peerPollInterval) {
 			return false
-		case <-time.After(peerPollInterval):
 		}
 	}
 	return true
@@ -87,32 +91,42 @@ func (r *Responder) checkSafety(ctx context.Context) (mx localMX, risk string) {
 // DescribePlan returns a sentence for `mxshield-agent check` that states whether blocked senders would get an SMTP
 // reply explaining their block, and if not, why.
 func DescribePlan(ctx context.Context, cfg *config.Config) string {
-	mx := localMX{}
-	risk := ""
-	if cfg.DryRun {
-		risk = dryRunReason
-	} else if err := bpf.CanAnswer(); err != nil {
-		risk = hint.OneLine(err)
-	} else if r, err := resolve.New(resolve.Options{Servers: cfg.DNS.Resolvers}); err != nil {
-		risk = hint.OneLine(err)
-	} else {
-		defer r.Close()
-		never, _ := allowlist.BaseRules(cfg.Allow, nil, cfg.DNS.Resolvers, cfg.Block.IncludePrivate)
-		mx, risk = newMXClassifier(cfg.DNS.OwnPrefixes, allowlist.OwnAddrs(never), allowlist.PeerRules(cfg.Cluster)).checkSafety(ctx, r, cfg.Ports.MX, cfg.OwnDomains)
-	}
+	mx, risk := checkConfig(ctx, cfg)
 	if risk != "" {
 		return "blocked senders would get no reject message: " + risk
 	}
 	return "blocked senders get a reject message from " + mx.name + ", at most once an hour"
 }
 
+// checkConfig is like [Responder.checkSafety] for an agent that is not running.
+func checkConfig(ctx context.Context, cfg *config.Config) (mx localMX, risk string) {
+	if cfg.DryRun {
+		return localMX{}, dryRunReason
+	}
+	if err := bpf.CanAnswer(); err != nil {
+		return localMX{}, hint.OneLine(err)
+	}
+
+	resolver, err := resolve.New(resolve.Options{Servers: cfg.DNS.Resolvers})
+	if err != nil {
+		return localMX{}, hint.OneLine(err)
+	}
+	defer resolver.Close()
+
+	never, _ := allowlist.BaseRules(cfg.Allow, nil, cfg.DNS.Resolvers, cfg.Block.IncludePrivate)
+	classifier := newMXClassifier(cfg.DNS.OwnPrefixes, allowlist.OwnAddrs(never), allowlist.PeerRules(cfg.Cluster))
+	return classifier.checkSafety(ctx, resolver, cfg.Ports.MX, cfg.OwnDomains)
+}
+
 // checkSafety returns this host's MX name if it is safe to reply to blocked senders, and otherwise the reason why it is
 // not.
-func (m *mxClassifier) checkSafety(ctx context.Context, r allowlist.Resolver, ports []uint16, named []string) (mx localMX, risk string) {
+func (m *mxClassifier) checkSafety(
+	ctx context.Context, r allowlist.Resolver, ports []uint16, configuredDomains []string,
+) (mx localMX, risk string) {
 	if why := detectContainer(ports); why != "" {
 		return localMX{}, why
 	}
-	domains, _, err := allowlist.LocalDomains(ctx, nil, named)
+	domains, _, err := allowlist.LocalDomains(ctx, nil, configuredDomains)
 	if err != nil {
 		return localMX{}, fmt.Sprintf("cannot get the list of domains from Postfix: %v", err)
 	}
@@ -137,22 +151,24 @@ type mxClassifier struct {
 	peers      []block.Never
 }
 
-func newMXClassifier(ownPrefixes []netip.Prefix, own []netip.Addr, members []block.Never) *mxClassifier {
-	p := &mxClassifier{localAddrs: slices.Clone(ownPrefixes), peers: members}
+func newMXClassifier(ownPrefixes []netip.Prefix, own []netip.Addr, peers []block.Never) *mxClassifier {
+	m := &mxClassifier{localAddrs: slices.Clone(ownPrefixes), peers: peers}
 	if name, err := os.Hostname(); err == nil {
-		p.host = strings.ToLower(name)
+		m.host = strings.ToLower(name)
 	}
 	for _, a := range own {
-		p.localAddrs = append(p.localAddrs, netip.PrefixFrom(a, a.BitLen()))
+		m.localAddrs = append(m.localAddrs, netip.PrefixFrom(a, a.BitLen()))
 	}
-	return p
+	return m
 }
 
 // isLocal reports whether an MX is this host, because its name or all of its addresses match.
 func (m *mxClassifier) isLocal(name string, addrs []netip.Addr) bool {
-	return name == m.host || len(addrs) > 0 && !slices.ContainsFunc(addrs, func(a netip.Addr) bool {
-		return !slices.ContainsFunc(m.localAddrs, func(of netip.Prefix) bool { return of.Contains(a) })
-	})
+	isRemote := func(a netip.Addr) bool {
+		return !slices.ContainsFunc(m.localAddrs, func(p netip.Prefix) bool { return p.Contains(a) })
+	}
+	hasOnlyLocalAddrs := len(addrs) > 0 && !slices.ContainsFunc(addrs, isRemote)
+	return name == m.host || hasOnlyLocalAddrs
 }
 
 // isPeer reports whether an MX is another cluster node, because its name or one of its addresses matches.
@@ -165,37 +181,42 @@ func (m *mxClassifier) isPeer(name string, addrs []netip.Addr) bool {
 
 // checkDomains inspects the MX records of each domain. It returns this host's MX name if it is safe to reply to blocked
 // senders, and otherwise the first reason why it is not.
-func (m *mxClassifier) checkDomains(ctx context.Context, r allowlist.Resolver, domains []string) (mx localMX, risk string) {
-	for _, d := range domains {
-		hosts, err := lookupMXHosts(ctx, r, d)
+func (m *mxClassifier) checkDomains(
+	ctx context.Context, r allowlist.Resolver, domains []string,
+) (mx localMX, risk string) {
+	for _, domain := range domains {
+		hosts, err := lookupMXHosts(ctx, r, domain)
 		if err != nil {
-			return localMX{}, fmt.Sprintf("cannot look up the MX records of %s: %v", d, err)
+			return localMX{}, fmt.Sprintf("cannot look up the MX records of %s: %v", domain, err)
 		}
-		var here, other []string
-		for _, h := range hosts {
-			addrs, err := lookupAddrs(ctx, r, h)
+
+		var local, unrelated []string
+		for _, host := range hosts {
+			addrs, err := lookupAddrs(ctx, r, host)
 			switch {
 			case err != nil:
-				return localMX{}, fmt.Sprintf("cannot resolve %s, an MX of %s: %v", h, d, err)
-			case m.isLocal(h, addrs):
-				here = append(here, h)
-			case len(addrs) > 0 && !m.isPeer(h, addrs):
-				other = append(other, h)
+				return localMX{}, fmt.Sprintf("cannot resolve %s, an MX of %s: %v", host, domain, err)
+			case m.isLocal(host, addrs):
+				local = append(local, host)
+			case len(addrs) > 0 && !m.isPeer(host, addrs):
+				unrelated = append(unrelated, host)
 			}
 		}
-		if len(here) == 0 {
+
+		if len(local) == 0 {
 			continue // this host receives no mail for the domain
 		}
-		if len(other) > 0 {
-			return localMX{}, fmt.Sprintf("%s has another MX that is not a cluster node: %s", d, other[0])
+		if len(unrelated) > 0 {
+			return localMX{}, fmt.Sprintf("%s has another MX that is not a cluster node: %s", domain, unrelated[0])
 		}
-		if risk := detectCertVerification(ctx, r, d, here); risk != "" {
+		if risk := detectCertVerification(ctx, r, domain, local); risk != "" {
 			return localMX{}, risk
 		}
 		if mx.name == "" {
-			mx = localMX{here[0], d}
+			mx = localMX{name: local[0], domain: domain}
 		}
 	}
+
 	if mx.name == "" {
 		return localMX{}, "this host is not an MX for any known domain; add one to own_domains in the config"
 	}
@@ -214,6 +235,7 @@ func detectCertVerification(ctx context.Context, r allowlist.Resolver, domain st
 			return h + " has TLSA records (DANE), so senders would reject the agent's self-signed certificate"
 		}
 	}
+
 	ans, err := r.Lookup(ctx, "_mta-sts."+domain, dns.TypeTXT)
 	if err != nil {
 		return fmt.Sprintf("cannot look up the MTA-STS record of %s: %v", domain, err)
@@ -233,8 +255,13 @@ func lookupMXHosts(ctx context.Context, r allowlist.Resolver, domain string) (ho
 	if err != nil {
 		return nil, err
 	}
+
 	for _, rr := range ans.Records {
-		if mx, ok := rr.(*dns.MX); ok && mx.Mx != "." && len(hosts) < allowlist.MaxMXHosts { // "." is a null MX (RFC 7505)
+		mx, ok := rr.(*dns.MX)
+		if !ok || mx.Mx == "." { // "." is a null MX (RFC 7505)
+			continue
+		}
+		if len(hosts) < allowlist.MaxMXHosts {
 			hosts = append(hosts, strings.ToLower(strings.TrimSuffix(mx.Mx, ".")))
 		}
 	}
@@ -245,8 +272,8 @@ func lookupMXHosts(ctx context.Context, r allowlist.Resolver, domain string) (ho
 }
 
 func lookupAddrs(ctx context.Context, r allowlist.Resolver, host string) (list []netip.Addr, err error) {
-	for _, t := range []uint16{dns.TypeA, dns.TypeAAAA} {
-		ans, err := r.Lookup(ctx, host, t)
+	for _, qtype := range []uint16{dns.TypeA, dns.TypeAAAA} {
+		ans, err := r.Lookup(ctx, host, qtype)
 		if err != nil {
 			return nil, err
 		}

@@ -83,17 +83,18 @@ type Options struct {
 	Clustered   bool           // whether this node is a member of a cluster
 	DryRun      bool
 
-	Node        string
-	Shield      *bpf.Shield // nil in a dry run
-	Table       *block.Table
-	History     *history.History
-	Evidence    *evidence.Reader
-	Sessions    *sessions.Redirected
-	Resolver    *resolve.Resolver
-	MXs         *allowlist.OwnMXs
-	Warnings    *health.Warnings
-	Panics      *health.Panics
-	Log         *slog.Logger
+	Node     string
+	Shield   *bpf.Shield // nil in a dry run
+	Table    *block.Table
+	History  *history.History
+	Evidence *evidence.Reader
+	Sessions *sessions.Redirected
+	Resolver *resolve.Resolver
+	MXs      *allowlist.OwnMXs
+	Warnings *health.Warnings
+	Panics   *health.Panics
+	Log      *slog.Logger
+
 	IsShieldOff func() bool                      // reports whether packet filtering is switched off
 	IsFlooded   func() bool                      // reports whether admission control is delaying unknown clients
 	IsTrialDue  func(netip.Addr, time.Time) bool // if so, the connection must go to the mail server
@@ -103,10 +104,12 @@ type Options struct {
 	Link func(source netip.Addr, until time.Time) string
 }
 
+// New returns a Responder, or nil if tell_blocked is off. Call Run to start it.
 func New(o Options) *Responder {
 	if !o.TellBlocked.Enabled {
 		return nil
 	}
+
 	initialReason := "the safety check has not finished yet"
 	if o.DryRun {
 		initialReason = dryRunReason
@@ -130,14 +133,15 @@ func (r *Responder) Run(ctx context.Context) {
 		return
 	}
 	defer r.reset()
-	all, ctx := task.WithContext(ctx)
-	all.Go(func() { r.monitorSafety(ctx) })
-	all.Go(func() {
+
+	g, ctx := task.WithContext(ctx)
+	g.Go(func() { r.monitorSafety(ctx) })
+	g.Go(func() {
 		defer func() { _ = r.shield.Answering(time.Time{}) }() // stops the kernel's redirection at once
-		r.heartbeat(ctx, all)
-		task.Every(ctx, heartbeatInterval, func(time.Time) { r.heartbeat(ctx, all) })
+		r.heartbeat(ctx, g)
+		task.Every(ctx, heartbeatInterval, func(time.Time) { r.heartbeat(ctx, g) })
 	})
-	all.Wait()
+	g.Wait()
 }
 
 // reset discards the server, whose listeners are closed, so that the next Run opens new ones.
@@ -150,11 +154,12 @@ func (r *Responder) reset() {
 
 // heartbeat renews, for a few seconds, the kernel's reporting of SYNs from blocked sources and its redirection of their
 // connections to the responder. If the responder is disabled, heartbeat stops the reporting and the redirection.
-func (r *Responder) heartbeat(ctx context.Context, all *task.Group) {
+func (r *Responder) heartbeat(ctx context.Context, g *task.Group) {
 	why := r.disabledReason()
 	if why == "" {
-		why = r.ensureListening(ctx, all)
+		why = r.ensureListening(ctx, g)
 	}
+
 	until := time.Time{}
 	if why == "" {
 		until = time.Now().Add(redirectLeaseDuration)
@@ -162,11 +167,13 @@ func (r *Responder) heartbeat(ctx context.Context, all *task.Group) {
 	if err := r.shield.Answering(until); err != nil {
 		why = cmp.Or(why, err.Error())
 	}
+
 	r.mu.Lock()
-	was := r.stats.Why
+	previous := r.stats.Why
 	r.stats.Why = why
 	r.mu.Unlock()
-	if was != why && r.opts.Warnings.ShouldLog("answers", time.Minute, time.Now()) {
+
+	if previous != why && r.opts.Warnings.ShouldLog("answers", time.Minute, time.Now()) {
 		if why == "" {
 			r.opts.Log.Info("reject message enabled")
 		} else {
@@ -183,11 +190,13 @@ func (r *Responder) disabledReason() string {
 	if r.opts.IsFlooded() { // a flood on the submission ports does not disable the responder
 		return "flood mode is active"
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.stats.Begun == 0 && r.isMisroutedLocked() {
 		r.passedBaseline += maxLostPackets // reset the count, so that the next safety check can re-enable replies
-		r.unsafeReason = "redirected connections do not reach the agent; they are forwarded elsewhere, for example to a container"
+		r.unsafeReason = "redirected connections do not reach the agent; " +
+			"they are forwarded elsewhere, for example to a container"
 	}
 	return cmp.Or(r.failureReason, r.unsafeReason)
 }
@@ -198,41 +207,47 @@ func (r *Responder) isMisroutedLocked() bool {
 	if r.stats.Invited == 0 {
 		return false
 	}
-	c, err := r.shield.Counters()
-	if err != nil || c[bpf.PassAnswered]-r.passedBaseline < maxLostPackets {
+	counters, err := r.shield.Counters()
+	if err != nil || counters[bpf.PassAnswered]-r.passedBaseline < maxLostPackets {
 		return false
 	}
+
 	// A port scanner also sends packets without completing a connection. The routing is at fault only if the kernel has
 	// not redirected any packet to the responder.
-	steered, err := r.shield.HasRedirected()
-	if steered {
-		r.passedBaseline = c[bpf.PassAnswered]
+	hasRedirected, err := r.shield.HasRedirected()
+	if hasRedirected {
+		r.passedBaseline = counters[bpf.PassAnswered]
 	}
-	return err == nil && !steered
+	return err == nil && !hasRedirected
 }
 
 // ensureListening starts the server unless it is running. It returns the reason for a failure, or "".
-func (r *Responder) ensureListening(ctx context.Context, all *task.Group) (why string) {
+func (r *Responder) ensureListening(ctx context.Context, g *task.Group) (why string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.server != nil {
 		return ""
 	}
+
 	v4, v6, err := r.listen(ctx)
 	if err != nil {
 		r.failureReason = hint.Text(err)
-		r.opts.Warnings.Warn("answers", "cannot start the tell_blocked responder, so blocked senders get no reject message", err)
+		r.opts.Warnings.Warn("answers",
+			"cannot start the tell_blocked responder, so blocked senders get no reject message", err)
 		return r.failureReason
 	}
-	if c, err := r.shield.Counters(); err == nil {
-		r.passedBaseline = c[bpf.PassAnswered]
+
+	if counters, err := r.shield.Counters(); err == nil {
+		r.passedBaseline = counters[bpf.PassAnswered]
 	}
+
 	for _, l := range []*net.TCPListener{v4, v6} {
 		if l != nil {
-			all.Go(func() { r.recordFailure(r.server.Serve(ctx, l)) })
+			g.Go(func() { r.recordFailure(r.server.Serve(ctx, l)) })
 		}
 	}
-	all.Go(func() { r.recordFailure(r.shield.BlockedSYNs(ctx, r.handleBlockedSYN)) })
+	g.Go(func() { r.recordFailure(r.shield.BlockedSYNs(ctx, r.handleBlockedSYN)) })
 	return ""
 }
 
@@ -244,21 +259,28 @@ func (r *Responder) recordFailure(err error) {
 	r.mu.Lock()
 	r.failureReason = err.Error()
 	r.mu.Unlock()
-	r.opts.Warnings.Warn("answers", "the tell_blocked responder has stopped, so blocked senders get no reject message", err)
+	r.opts.Warnings.Warn("answers",
+		"the tell_blocked responder has stopped, so blocked senders get no reject message", err)
 }
 
 // listen creates the SMTP server and its listeners, and registers the listeners as the target of the connections that
 // the kernel redirects.
 func (r *Responder) listen(ctx context.Context) (v4, v6 *net.TCPListener, err error) {
 	server, err := NewServer(ServerOptions{
-		Name: r.name, MaxSessions: maxSessions, Timeouts: sessionTimeouts, Sessions: r.opts.Sessions,
-		Accept: r.acceptSession, Reject: r.rejectionFor, OnClose: r.endSession,
+		Name:        r.name,
+		MaxSessions: maxSessions,
+		Timeouts:    sessionTimeouts,
+		Sessions:    r.opts.Sessions,
+		Accept:      r.acceptSession,
+		Reject:      r.rejectionFor,
+		OnClose:     r.endSession,
 		// The name is a metric label value, so it must not change.
 		OnPanic: func(v any, stack []byte) { r.opts.Panics.Record("answer to a blocked sender", v, stack) },
 	})
 	if err != nil {
 		return nil, nil, err
 	}
+
 	var lc net.ListenConfig
 	lc.SetMultipathTCP(false) // the kernel can redirect only to plain TCP sockets
 	open := func(network, addr string) (*net.TCPListener, error) {
@@ -268,12 +290,16 @@ func (r *Responder) listen(ctx context.Context) (v4, v6 *net.TCPListener, err er
 		}
 		return l.(*net.TCPListener), nil
 	}
-	if v4, err = open("tcp4", "127.0.0.1:0"); err != nil {
+
+	v4, err = open("tcp4", "127.0.0.1:0")
+	if err != nil {
 		return nil, nil, fmt.Errorf("cannot listen for redirected connections: %w", err)
 	}
-	if v6, err = open("tcp6", "[::1]:0"); err != nil {
+	v6, err = open("tcp6", "[::1]:0")
+	if err != nil {
 		r.opts.Log.Debug("IPv6 is unavailable; sending reject messages over IPv4 only", "error", err)
 	}
+
 	if err := r.shield.AnswerAt(v4, v6); err != nil {
 		v4.Close()
 		if v6 != nil {
@@ -281,6 +307,7 @@ func (r *Responder) listen(ctx context.Context) (v4, v6 *net.TCPListener, err er
 		}
 		return nil, nil, err
 	}
+
 	r.server = server
 	return v4, v6, nil
 }
@@ -291,15 +318,18 @@ func (r *Responder) lookupBlock(source netip.Addr) (d block.Decision, mayReply b
 	if r.opts.IsShieldOff() { // a session can still be open after filtering is switched off
 		return d, false
 	}
+
 	p := netip.PrefixFrom(source, source.BitLen())
 	now := time.Now()
 	d = r.opts.Table.Decide(p, now)
 	if !d.Drop || d.By == nil {
 		return d, false
 	}
+
 	// A source that is blocked for brute force gets no reply, even if it is also blocked for another cause.
 	isBruteForce := func(e block.Entry) bool {
-		return e.Kind == block.Block && e.Cause == block.AuthBrute && (e.Until.IsZero() || e.Until.After(now))
+		isInForce := e.Until.IsZero() || e.Until.After(now)
+		return e.Kind == block.Block && e.Cause == block.AuthBrute && isInForce
 	}
 	return d, !isBruteForce(*d.By) && !slices.ContainsFunc(r.opts.Table.CoveringEntries(p), isBruteForce)
 }
@@ -311,7 +341,7 @@ func (r *Responder) handleBlockedSYN(peer netip.AddrPort) {
 	var err error
 	invited := false
 	switch {
-	case mayReply && r.opts.IsTrialDue(peer.Addr(), time.Now()):
+	case mayReply && r.opts.IsTrialDue(peer.Addr(), time.Now()): // the connection is left to the trial
 	case mayReply:
 		invited = true
 		err = r.shield.Invite(peer, inviteTTL)
@@ -322,6 +352,7 @@ func (r *Responder) handleBlockedSYN(peer netip.AddrPort) {
 		r.opts.Log.Warn("cannot redirect blocked client to the reject message", "error", err)
 		return
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.stats.Knocks++
@@ -336,23 +367,29 @@ func (r *Responder) acceptSession(peer netip.AddrPort) bool {
 	if peer.Addr().IsLoopback() {
 		return false
 	}
+
 	r.mu.Lock()
 	r.stats.Begun++
 	r.mu.Unlock()
-	if d, mayReply := r.lookupBlock(peer.Addr()); d.Drop && !mayReply { // the source was blocked for brute force after its SYN
+
+	// The source may have been blocked for brute force after its SYN.
+	if d, mayReply := r.lookupBlock(peer.Addr()); d.Drop && !mayReply {
 		_ = r.shield.Ignore(peer.Addr(), minReplyInterval) // on error, the redirection expires in a few seconds anyway
 		return false
 	}
 	return r.shield.Prolong(peer, sessionTimeouts.Session+closeGracePeriod, minReplyInterval) == nil
 }
 
+// rejectionFor returns the reply for a client, according to its current block.
 func (r *Responder) rejectionFor(peer netip.AddrPort) Rejection {
 	d, _ := r.lookupBlock(peer.Addr())
+
 	r.mu.Lock()
 	name := r.name
 	domain := r.domain
 	r.mu.Unlock()
 	help := helpText(r.opts.Link(peer.Addr(), d.Until), r.opts.TellBlocked.Contact, domain)
+
 	rules := ""
 	if d.Drop && d.By != nil {
 		if grounds := r.opts.Evidence.ExplainBlock(d.By, peer.Addr()); grounds != nil {
@@ -374,7 +411,9 @@ func (r *Responder) mayBeLegitimate(a netip.Addr) bool {
 // endSession instructs the kernel to drop a blocked client's packets again, a short grace period after its session has
 // ended.
 func (r *Responder) endSession(peer netip.AddrPort, rejected bool) {
-	_ = r.shield.Prolong(peer, closeGracePeriod, minReplyInterval) // on error, the redirection expires in a minute anyway
+	// On error, the redirection expires in a minute anyway.
+	_ = r.shield.Prolong(peer, closeGracePeriod, minReplyInterval)
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if rejected {

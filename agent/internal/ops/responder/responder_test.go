@@ -27,6 +27,7 @@ func (f fakeDNS) Lookup(_ context.Context, name string, qtype uint16) (ans resol
 	if known && len(list) == 0 {
 		return ans, errors.New("no answer")
 	}
+
 	for _, data := range list {
 		rr, err := dns.NewRR(strings.Replace(key, " ", " 60 IN ", 1) + " " + data)
 		if err != nil {
@@ -39,7 +40,7 @@ func (f fakeDNS) Lookup(_ context.Context, name string, qtype uint16) (ans resol
 
 // Replies are safe only if no sender verifies the certificate and no other MX would have accepted the mail.
 func TestSafetyCheckDetectsExternalMXAndCertVerification(t *testing.T) {
-	r := fakeDNS{
+	records := fakeDNS{
 		"mx.example.org. A":               {"198.18.0.1"},
 		"mx2.example.org. A":              {"198.18.0.2"},
 		"nat.example.org. A":              {"198.18.0.3"},
@@ -57,12 +58,13 @@ func TestSafetyCheckDetectsExternalMXAndCertVerification(t *testing.T) {
 		"nomail.example. MX":              {"0 ."},
 		"silent.example. MX":              nil,
 	}
-	p := &mxClassifier{
+	classifier := &mxClassifier{
 		host:       "nat.example.org",
 		localAddrs: []netip.Prefix{netip.MustParsePrefix("198.18.0.1/32")},
 		peers:      []block.Never{allowlist.PeerRule(netip.MustParseAddr("10.0.0.2"), "mx2")},
 	}
-	for _, c := range []struct{ domains, name, risk string }{
+
+	for _, tt := range []struct{ domains, name, risk string }{
 		{"good.example", "mx.example.org", ""},
 		{"members.example good.example", "mx.example.org", ""},
 		{"outside.example", "nat.example.org", ""},
@@ -70,14 +72,18 @@ func TestSafetyCheckDetectsExternalMXAndCertVerification(t *testing.T) {
 		{"elsewhere.example nomail.example gone.example good.example", "mx.example.org", ""},
 		{"elsewhere.example", "", "own_domains"},
 		{"", "", "own_domains"},
-		{"good.example backup.example", "", "backup.example has another MX that is not a cluster node: backup.example.net"},
+		{"good.example backup.example", "",
+			"backup.example has another MX that is not a cluster node: backup.example.net"},
 		{"good.example sts.example", "", "sts.example uses MTA-STS"},
 		{"good.example tlsa.example", "", "dane.example.org has TLSA records"},
 		{"silent.example", "", "cannot look up"},
 	} {
-		mx, risk := p.checkDomains(t.Context(), r, strings.Fields(c.domains))
-		if mx.name != c.name || (mx.domain == "") != (c.name == "") || !strings.Contains(risk, c.risk) || (risk == "") != (c.risk == "") {
-			t.Errorf("%s: %q, %q; want %q, %q", c.domains, mx.name, risk, c.name, c.risk)
+		mx, risk := classifier.checkDomains(t.Context(), records, strings.Fields(tt.domains))
+		if mx.name != tt.name || (mx.domain == "") != (tt.name == "") {
+			t.Errorf("checkDomains(%q) returned the MX %+v, want %q and its domain", tt.domains, mx, tt.name)
+		}
+		if !strings.Contains(risk, tt.risk) || (risk == "") != (tt.risk == "") {
+			t.Errorf("checkDomains(%q) returned the risk %q, want %q", tt.domains, risk, tt.risk)
 		}
 	}
 }
@@ -85,39 +91,77 @@ func TestSafetyCheckDetectsExternalMXAndCertVerification(t *testing.T) {
 func TestRejectionTextExplainsBlock(t *testing.T) {
 	since := time.Date(2026, 12, 23, 12, 0, 0, 0, time.UTC)
 	source := netip.MustParseAddr("198.18.0.7")
-	by := func(prefix string, c block.Cause, until time.Time) *block.Decision {
-		return &block.Decision{
-			Drop:  true,
-			Until: until,
-			By:    &block.Entry{Kind: block.Block, Prefix: netip.MustParsePrefix(prefix), Cause: c, Since: since, Until: until},
+	blocked := func(prefix string, cause block.Cause, until time.Time) *block.Decision {
+		entry := block.Entry{
+			Kind:   block.Block,
+			Prefix: netip.MustParsePrefix(prefix),
+			Cause:  cause,
+			Since:  since,
+			Until:  until,
 		}
+		return &block.Decision{Drop: true, Until: until, By: &entry}
 	}
-	for _, c := range []struct {
-		d             *block.Decision
+	var never time.Time
+
+	for _, tt := range []struct {
+		decision      *block.Decision
 		contact       string
-		unknownClient bool
-		permanent     bool
-		want          string
+		isKnown       bool
+		wantPermanent bool
+		wantText      string
 	}{
-		{by("198.18.0.7/32", block.Dictionary, since.AddDate(0, 0, 3)), "", true, false,
-			"mx.example.org has blocked mail from 198.18.0.7 since 2026-12-23 12:00 UTC because it tried to send mail to nonexistent recipients; the block expires at 2026-12-26 12:00 UTC; for help, write to postmaster@example.org from another server"},
-		{by("198.18.0.0/24", block.Manual, time.Time{}), "https://example.org/mail", true, false,
-			"mx.example.org has blocked mail from 198.18.0.0/24 (the network of 198.18.0.7) since 2026-12-23 12:00 UTC because an administrator blocked it manually; the block does not expire; for help: https://example.org/mail"},
-		{by("198.18.0.7/32", block.Manual, time.Time{}), "x", true, true, "an administrator blocked it manually"},
-		{by("198.18.0.7/32", block.Manual, time.Time{}), "x", false, false, "an administrator blocked it manually"},
-		{by("198.18.0.7/32", block.Trap, time.Time{}), "x", true, false, "because it sent unwanted mail; the block"},
-		{by("198.18.0.7/32", block.DNSBL, time.Time{}), "x", true, false, "listed on public blocklists"},
-		{&block.Decision{}, "x", true, false, "mx.example.org no longer blocks mail from 198.18.0.7; please try again in a few minutes"},
+		{
+			decision: blocked("198.18.0.7/32", block.Dictionary, since.AddDate(0, 0, 3)),
+			wantText: "mx.example.org has blocked mail from 198.18.0.7 since 2026-12-23 12:00 UTC " +
+				"because it tried to send mail to nonexistent recipients; the block expires at 2026-12-26 12:00 UTC; " +
+				"for help, write to postmaster@example.org from another server",
+		},
+		{
+			decision: blocked("198.18.0.0/24", block.Manual, never),
+			contact:  "https://example.org/mail",
+			wantText: "mx.example.org has blocked mail from 198.18.0.0/24 (the network of 198.18.0.7) " +
+				"since 2026-12-23 12:00 UTC because an administrator blocked it manually; the block does not expire; " +
+				"for help: https://example.org/mail",
+		},
+		{
+			decision:      blocked("198.18.0.7/32", block.Manual, never),
+			wantPermanent: true,
+			wantText:      "an administrator blocked it manually",
+		},
+		{
+			decision: blocked("198.18.0.7/32", block.Manual, never),
+			isKnown:  true,
+			wantText: "an administrator blocked it manually",
+		},
+		{
+			decision: blocked("198.18.0.7/32", block.Trap, never),
+			wantText: "because it sent unwanted mail; the block",
+		},
+		{
+			decision: blocked("198.18.0.7/32", block.DNSBL, never),
+			wantText: "listed on public blocklists",
+		},
+		{
+			decision: &block.Decision{},
+			wantText: "mx.example.org no longer blocks mail from 198.18.0.7; please try again in a few minutes",
+		},
 	} {
-		got := buildRejection(c.d, "", source, "mx.example.org", helpText("", c.contact, "example.org"), c.unknownClient)
-		if got.Permanent != c.permanent || !strings.Contains(got.Text, c.want) {
-			t.Errorf("%+v, want %v %s", got, c.permanent, c.want)
+		help := helpText("", tt.contact, "example.org")
+		got := buildRejection(tt.decision, "", source, "mx.example.org", help, !tt.isKnown)
+		if !strings.Contains(got.Text, tt.wantText) {
+			t.Errorf("the reply is %q, want it to contain %q", got.Text, tt.wantText)
+		}
+		if got.Permanent != tt.wantPermanent {
+			t.Errorf("the reply %q is permanent: %t, want %t", got.Text, got.Permanent, tt.wantPermanent)
 		}
 	}
-	trap := buildRejection(by("198.18.0.7/32", block.Trap, since), "trap 1x", source, "mx", "x", true)
-	complaint := buildRejection(by("198.18.0.7/32", block.Complaint, since), "complaint 20x", source, "mx", "x", true)
+
+	// A spamtrap must not be recognizable by its reply.
+	trap := buildRejection(blocked("198.18.0.7/32", block.Trap, since), "trap 1x", source, "mx", "x", true)
+	complaint := buildRejection(blocked("198.18.0.7/32", block.Complaint, since),
+		"complaint 20x", source, "mx", "x", true)
 	if trap != complaint {
-		t.Errorf("the reply reveals a spamtrap: %+v, %+v", trap, complaint)
+		t.Errorf("the reply for a spamtrap is %+v, want the same as for complaints: %+v", trap, complaint)
 	}
 }
 
@@ -133,57 +177,75 @@ func TestPeerChangeTriggersEarlySafetyCheck(t *testing.T) {
 			}
 			return []block.Never{two}
 		}
-		if !waitForPeerChange(t.Context(), unsafeRecheckInterval, []block.Never{one, two}, peers) || time.Since(start) != 15*time.Second {
-			t.Errorf("returned after %s", time.Since(start))
+
+		if !waitForPeerChange(t.Context(), unsafeRecheckInterval, []block.Never{one, two}, peers) {
+			t.Error("waitForPeerChange() = false, want true")
 		}
+		if took := time.Since(start); took != 15*time.Second {
+			t.Errorf("with a change after 12s, waitForPeerChange took %s, want 15s", took)
+		}
+
+		unchangedSince := time.Now()
 		waitForPeerChange(t.Context(), unsafeRecheckInterval, []block.Never{two}, peers)
-		if time.Since(start) != 15*time.Second+unsafeRecheckInterval {
-			t.Errorf("returned after %s", time.Since(start))
+		if took := time.Since(unchangedSince); took != unsafeRecheckInterval {
+			t.Errorf("without a change, waitForPeerChange took %s, want %s", took, unsafeRecheckInterval)
 		}
+
 	})
 }
 
 func TestStatusExplainsDryRun(t *testing.T) {
 	var s control.Status
 	New(Options{TellBlocked: config.TellBlocked{Enabled: true}, DryRun: true}).Status(&s, nil)
-	if s.Told == nil || s.Told.Why != "no clients are blocked in a dry run" {
-		t.Errorf("%+v", s.Told)
+	if want := "no clients are blocked in a dry run"; s.Told == nil || s.Told.Why != want {
+		t.Errorf("the status is %+v, want the reason %q", s.Told, want)
 	}
 }
 
 // A session that continues after `mxshieldctl off` must not claim that mail is rejected.
 func TestNoRejectionWhileFilteringIsOff(t *testing.T) {
 	table := block.New(block.Options{Origin: "test"})
-	off := false
 	source := netip.MustParseAddr("198.18.0.1")
-	until := time.Now().Add(time.Hour)
-	if _, err := table.Apply(block.Entry{Prefix: netip.PrefixFrom(source, 32), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: until}, time.Now()); err != nil {
+	entry := block.Entry{
+		Prefix: netip.PrefixFrom(source, 32),
+		Kind:   block.Block,
+		Cause:  block.Dictionary,
+		Scope:  block.ScopeMX,
+		Until:  time.Now().Add(time.Hour),
+	}
+	if _, err := table.Apply(entry, time.Now()); err != nil {
 		t.Fatal(err)
 	}
+
+	off := false
 	r := New(Options{
 		TellBlocked: config.TellBlocked{Enabled: true},
 		Block:       config.DefaultBlock(),
 		Table:       table,
 		IsShieldOff: func() bool { return off },
 	})
-	if v, may := r.lookupBlock(source); !v.Drop || !may {
-		t.Errorf("%+v, %v", v, may)
+
+	if d, mayReply := r.lookupBlock(source); !d.Drop || !mayReply {
+		t.Errorf("while filtering is on: Drop = %t and mayReply = %t, want both true", d.Drop, mayReply)
 	}
+
 	off = true
-	if v, may := r.lookupBlock(source); v.Drop || may {
-		t.Errorf("while filtering is off: %+v, %v", v, may)
+	if d, mayReply := r.lookupBlock(source); d.Drop || mayReply {
+		t.Errorf("while filtering is off: Drop = %t and mayReply = %t, want both false", d.Drop, mayReply)
 	}
+
 }
 
 func TestHelpText(t *testing.T) {
-	for _, c := range []struct{ link, contact, domain, want string }{
-		{"https://mx.example.org/x", "help@example.org", "example.org", "for help: https://mx.example.org/x or help@example.org"},
+	for _, tt := range []struct{ link, contact, domain, want string }{
+		{"https://mx.example.org/x", "help@example.org", "example.org",
+			"for help: https://mx.example.org/x or help@example.org"},
 		{"https://mx.example.org/x", "", "example.org", "for help: https://mx.example.org/x"},
 		{"", "", "example.org", "for help, write to postmaster@example.org from another server"},
 		{"", "", "", "for help, write to the postmaster from another server"},
 	} {
-		if got := helpText(c.link, c.contact, c.domain); got != c.want {
-			t.Errorf("got %q, want %q", got, c.want)
+		if got := helpText(tt.link, tt.contact, tt.domain); got != tt.want {
+			t.Errorf("helpText(%q, %q, %q) = %q, want %q", tt.link, tt.contact, tt.domain, got, tt.want)
 		}
 	}
 }

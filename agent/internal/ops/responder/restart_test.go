@@ -32,10 +32,12 @@ func (k *fakeKernel) AnswerAt(v4, _ *net.TCPListener) error {
 	k.listener.Store(v4)
 	return nil
 }
+
 func (k *fakeKernel) Answering(until time.Time) error {
 	k.answering.Store(!until.IsZero())
 	return nil
 }
+
 func (k *fakeKernel) Counters() (c bpf.Counters, err error) { return c, nil }
 
 func (k *fakeKernel) BlockedSYNs(ctx context.Context, f func(netip.AddrPort)) error {
@@ -53,7 +55,9 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 	names, resolver, _ := resolvetest.Serve(t)
 	names.Set("example.org.", "MX", "10 mx.example.org.")
 	names.Set("mx.example.org.", "A", "192.0.2.25")
+
 	log := slog.New(slog.DiscardHandler)
+	state := storetest.Open(t, t.TempDir())
 	no := func() bool { return false }
 	r := New(Options{
 		TellBlocked: config.TellBlocked{Enabled: true},
@@ -62,7 +66,7 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 		Node:        "mx1",
 		Table:       block.New(block.Options{Origin: "mx1"}),
 		Resolver:    resolver,
-		MXs:         allowlist.NewOwnMXs([]string{"example.org"}, nil, resolver, storetest.Open(t, t.TempDir()), func() {}, log),
+		MXs:         allowlist.NewOwnMXs([]string{"example.org"}, nil, resolver, state, func() {}, log),
 		Warnings:    health.NewWarnings(log),
 		Panics:      health.NewPanics(log),
 		Log:         log,
@@ -71,16 +75,16 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 		OwnAddrs:    func() []netip.Addr { return []netip.Addr{netip.MustParseAddr("192.0.2.25")} },
 		Peers:       func() []block.Never { return nil },
 	})
-	k := new(fakeKernel)
-	r.shield = k
+	kernel := new(fakeKernel)
+	r.shield = kernel
 	if _, risk := r.checkSafety(t.Context()); risk != "" {
 		t.Fatal("the responder cannot be enabled:", risk)
 	}
 
-	k.fault.Arm()
+	kernel.fault.Arm()
 	tasktest.Start(t, r.Run).WantPanic()
-	old := k.listener.Load()
-	if old.SetDeadline(time.Now()) == nil || k.answering.Load() {
+	old := kernel.listener.Load()
+	if old.SetDeadline(time.Now()) == nil || kernel.answering.Load() {
 		t.Fatal("the listener is still open, or the kernel still passes connections to it")
 	}
 
@@ -88,9 +92,9 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 	tasktest.Await(t, "the first SYN", func() bool {
 		var s control.Status
 		r.Status(&s, nil)
-		return s.Told.Knocks == 1 && k.answering.Load()
+		return s.Told.Knocks == 1 && kernel.answering.Load()
 	})
-	if l := k.listener.Load(); l == old || l.SetDeadline(time.Time{}) != nil {
+	if l := kernel.listener.Load(); l == old || l.SetDeadline(time.Time{}) != nil {
 		t.Error("no new listener is open")
 	}
 }

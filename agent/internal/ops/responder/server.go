@@ -10,7 +10,6 @@ import (
 	"crypto/x509/pkix"
 	"errors"
 	"fmt"
-	"math/big"
 	"net"
 	"net/netip"
 	"runtime/debug"
@@ -50,16 +49,18 @@ func NewServer(o ServerOptions) (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot create a self-signed certificate: %w", err)
 	}
+
+	tlsConfig := &tls.Config{
+		Certificates: []tls.Certificate{cert},
+		// TLS 1.0 is allowed for old MTAs that use opportunistic TLS. If the handshake failed, they would reconnect,
+		// but the kernel drops a source's further connections for an hour. The session carries no secrets.
+		MinVersion:             tls.VersionTLS10,
+		SessionTicketsDisabled: true,
+	}
 	return &Server{
-		options: o, slots: door.New(o.MaxSessions),
-		config: sessionConfig{name: o.Name, timeouts: o.Timeouts, tls: &tls.Config{
-			Certificates: []tls.Certificate{cert},
-			// TLS 1.0 is allowed for old MTAs that use opportunistic TLS. If the handshake failed, they would
-			// reconnect, but the kernel drops a source's further connections for an hour. The session carries no
-			// secrets.
-			MinVersion:             tls.VersionTLS10,
-			SessionTicketsDisabled: true,
-		}},
+		options: o,
+		config:  sessionConfig{name: o.Name, timeouts: o.Timeouts, tls: tlsConfig},
+		slots:   door.New(o.MaxSessions),
 	}, nil
 }
 
@@ -69,18 +70,14 @@ func selfSignedCert(name string) (tls.Certificate, error) {
 	if err != nil {
 		return tls.Certificate{}, err
 	}
-	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 64))
-	if err != nil {
-		return tls.Certificate{}, err
-	}
+
 	now := time.Now()
-	template := x509.Certificate{
-		SerialNumber: serial,
-		Subject:      pkix.Name{CommonName: name},
-		DNSNames:     []string{name},
-		NotBefore:    now.AddDate(0, 0, -1),
-		NotAfter:     now.AddDate(10, 0, 0),
-		KeyUsage:     x509.KeyUsageDigitalSignature,
+	template := x509.Certificate{ // CreateCertificate adds a random serial number
+		Subject:   pkix.Name{CommonName: name},
+		DNSNames:  []string{name},
+		NotBefore: now.AddDate(0, 0, -1),
+		NotAfter:  now.AddDate(10, 0, 0),
+		KeyUsage:  x509.KeyUsageDigitalSignature,
 	}
 	der, err := x509.CreateCertificate(rand.Reader, &template, &template, &key.PublicKey, key)
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, err
@@ -90,22 +87,24 @@ func selfSignedCert(name string) (tls.Certificate, error) {
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	defer l.Close()
 	defer context.AfterFunc(ctx, func() { l.Close() })()
-	var all task.Group
-	defer all.Wait()
+	var g task.Group
+	defer g.Wait()
+
 	for {
 		conn, err := l.Accept()
 		if ctx.Err() != nil {
 			return nil
 		}
-		var temporary net.Error
-		if errors.As(err, &temporary) && !errors.Is(err, net.ErrClosed) { // out of file descriptors, or the client aborted
+
+		// A network error means that file descriptors have run out, or that the client has aborted.
+		if _, isNetError := errors.AsType[net.Error](err); isNetError && !errors.Is(err, net.ErrClosed) {
 			time.Sleep(10 * time.Millisecond)
 			continue
 		}
 		if err != nil {
 			return fmt.Errorf("cannot accept redirected connections: %w", err)
 		}
-		all.Go(func() { s.serveConn(ctx, conn) })
+		g.Go(func() { s.serveConn(ctx, conn) })
 	}
 }
 
@@ -117,11 +116,13 @@ func (s *Server) serveConn(ctx context.Context, conn net.Conn) {
 			s.options.OnPanic(v, debug.Stack())
 		}
 	}()
+
 	addr, ok := conn.RemoteAddr().(*net.TCPAddr)
 	if !ok {
 		return
 	}
 	peer := netip.AddrPortFrom(addr.AddrPort().Addr().Unmap(), addr.AddrPort().Port())
+
 	slot := s.slots.Acquire(door.ClientAt(peer.Addr()), func() { conn.Close() })
 	if slot == nil {
 		return
@@ -130,6 +131,7 @@ func (s *Server) serveConn(ctx context.Context, conn net.Conn) {
 	if !s.options.Accept(peer) {
 		return
 	}
+
 	s.options.Sessions.Add(peer.Addr(), 1)
 	defer s.options.Sessions.Add(peer.Addr(), -1)
 	rejected := false

@@ -4,11 +4,12 @@ import (
 	"bufio"
 	"context"
 	"crypto/tls"
-	"fmt"
+	"errors"
 	"io"
 	"net"
 	"net/netip"
 	"net/smtp"
+	"net/textproto"
 	"os"
 	"strings"
 	"sync/atomic"
@@ -48,10 +49,12 @@ func startServer(t *testing.T, o ServerOptions) (*Server, string) {
 		o.OnClose = func(netip.AddrPort, bool) {}
 	}
 	o.Sessions = new(sessions.Redirected)
+
 	s, err := NewServer(o)
 	must(t, err)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
+
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- s.Serve(ctx, l) }()
@@ -63,58 +66,66 @@ func startServer(t *testing.T, o ServerOptions) (*Server, string) {
 }
 
 func TestRejectionIsSentAfterSTARTTLS(t *testing.T) {
-	over := make(chan bool, 2)
-	_, at := startServer(t, ServerOptions{OnClose: func(_ netip.AddrPort, rejected bool) { over <- rejected }})
-	c, err := smtp.Dial(at)
+	closed := make(chan bool, 2)
+	_, addr := startServer(t, ServerOptions{OnClose: func(_ netip.AddrPort, rejected bool) { closed <- rejected }})
+
+	client, err := smtp.Dial(addr)
 	must(t, err)
-	must(t, c.StartTLS(&tls.Config{InsecureSkipVerify: true}))
-	if ok, _ := c.Extension("STARTTLS"); ok {
+	must(t, client.StartTLS(&tls.Config{InsecureSkipVerify: true}))
+	if ok, _ := client.Extension("STARTTLS"); ok {
 		t.Error("STARTTLS is offered twice")
 	}
-	must(t, c.Mail("a@example.net"))
-	if err := c.Rcpt("b@example.org"); err == nil || err.Error() != `450 "4.7.1 you are blocked"` && err.Error() != "450 4.7.1 you are blocked" {
-		t.Errorf("RCPT: %v", err)
+
+	must(t, client.Mail("a@example.net"))
+	err = client.Rcpt("b@example.org")
+	reply, _ := errors.AsType[*textproto.Error](err)
+	if reply == nil || reply.Code != 450 || reply.Msg != "4.7.1 you are blocked" {
+		t.Errorf("RCPT returned %v, want 450 4.7.1 you are blocked", err)
 	}
-	must(t, c.Quit())
-	if !<-over {
+
+	must(t, client.Quit())
+	if !<-closed {
 		t.Error("OnClose reports that no rejection was sent")
 	}
 }
 
 func TestIdleClientIsDisconnected(t *testing.T) {
-	for _, result := range []string{"", "EHLO a\r\nMA"} {
-		_, at := startServer(t, ServerOptions{Timeouts: Timeouts{50 * time.Millisecond, time.Minute}})
-		c, err := net.Dial("tcp", at)
+	for _, input := range []string{"", "EHLO a\r\nMA"} {
+		_, addr := startServer(t, ServerOptions{Timeouts: Timeouts{50 * time.Millisecond, time.Minute}})
+		conn, err := net.Dial("tcp", addr)
 		must(t, err)
-		defer c.Close()
-		_, err = c.Write([]byte(result))
+		defer conn.Close()
+		_, err = conn.Write([]byte(input))
 		must(t, err)
-		must(t, c.SetReadDeadline(time.Now().Add(30*time.Second)))
+
+		must(t, conn.SetReadDeadline(time.Now().Add(30*time.Second)))
 		for b := make([]byte, 512); err == nil; {
-			_, err = c.Read(b)
+			_, err = conn.Read(b)
 		}
 		if os.IsTimeout(err) {
-			t.Errorf("the connection stays open after %q", result)
+			t.Errorf("the connection stays open after %q", input)
 		}
 	}
 }
 
 func TestConcurrentSessionsAreLimited(t *testing.T) {
 	const limit, clients = 5, 50
-	s, at := startServer(t, ServerOptions{MaxSessions: limit})
+	s, addr := startServer(t, ServerOptions{MaxSessions: limit})
 	closed := make(chan bool, clients)
+
 	for range clients {
-		c, err := net.Dial("tcp", at)
+		conn, err := net.Dial("tcp", addr)
 		must(t, err)
-		defer c.Close()
+		defer conn.Close()
 		go func() {
-			_, _ = io.Copy(io.Discard, c)
+			_, _ = io.Copy(io.Discard, conn)
 			closed <- true
 		}()
 		if n := s.slots.InUse(); n > limit {
-			t.Errorf("%d concurrent sessions", n)
+			t.Errorf("%d sessions are open, want at most %d", n, limit)
 		}
 	}
+
 	for range clients - limit {
 		<-closed
 	}
@@ -126,7 +137,7 @@ func TestConcurrentSessionsAreLimited(t *testing.T) {
 // A panic ends only its own session. A client that Accept declines gets no greeting.
 func TestServerSurvivesPanicAndClosesUnacceptedClient(t *testing.T) {
 	var panics, calls atomic.Int32
-	_, at := startServer(t, ServerOptions{
+	_, addr := startServer(t, ServerOptions{
 		Accept: func(netip.AddrPort) bool {
 			n := calls.Add(1)
 			if n == 1 {
@@ -136,15 +147,17 @@ func TestServerSurvivesPanicAndClosesUnacceptedClient(t *testing.T) {
 		},
 		OnPanic: func(any, []byte) { panics.Add(1) },
 	})
+
 	for i, want := range []string{"", "", "220 mx.example.org ESMTP"} {
-		c, err := net.Dial("tcp", at)
+		conn, err := net.Dial("tcp", addr)
 		must(t, err)
-		defer c.Close()
-		line, _ := bufio.NewReader(c).ReadString('\n')
+		defer conn.Close()
+		line, _ := bufio.NewReader(conn).ReadString('\n')
 		if got := strings.TrimSpace(line); got != want {
-			t.Errorf("%s: %q, want %q", fmt.Sprint("client ", i+1), got, want)
+			t.Errorf("client %d got the greeting %q, want %q", i+1, got, want)
 		}
 	}
+
 	if panics.Load() != 1 {
 		t.Errorf("got %d panics, want 1", panics.Load())
 	}
@@ -152,28 +165,30 @@ func TestServerSurvivesPanicAndClosesUnacceptedClient(t *testing.T) {
 
 // OnClose must run however a session ends, because the client's packets pass the filter until then.
 func TestOnCloseRunsAfterDisconnectAndPanic(t *testing.T) {
-	over := make(chan bool, 1)
-	_, at := startServer(t, ServerOptions{
+	closed := make(chan bool, 1)
+	_, addr := startServer(t, ServerOptions{
 		Reject:  func(netip.AddrPort) Rejection { panic("for the test") },
-		OnClose: func(_ netip.AddrPort, rejected bool) { over <- rejected },
+		OnClose: func(_ netip.AddrPort, rejected bool) { closed <- rejected },
 	})
-	for _, result := range []string{"", "EHLO a\r\nMAIL FROM:<a@example.net>\r\nRCPT TO:<b@example.org>\r\n"} {
-		c, err := net.Dial("tcp", at)
+
+	for _, input := range []string{"", "EHLO a\r\nMAIL FROM:<a@example.net>\r\nRCPT TO:<b@example.org>\r\n"} {
+		conn, err := net.Dial("tcp", addr)
 		must(t, err)
-		_, err = c.Write([]byte(result))
+		_, err = conn.Write([]byte(input))
 		must(t, err)
-		if result == "" {
-			must(t, c.Close())
+		if input == "" {
+			must(t, conn.Close())
 		} else {
-			defer c.Close()
+			defer conn.Close()
 		}
+
 		select {
-		case rejected := <-over:
+		case rejected := <-closed:
 			if rejected {
-				t.Errorf("after %q, OnClose reports a rejection", result)
+				t.Errorf("after %q, OnClose reports a rejection", input)
 			}
 		case <-time.After(30 * time.Second):
-			t.Fatalf("after %q, OnClose was not called", result)
+			t.Fatalf("after %q, OnClose was not called", input)
 		}
 	}
 }

@@ -25,18 +25,19 @@ type Timeouts struct {
 // sessionConfig holds the settings that all SMTP sessions share.
 type sessionConfig struct {
 	name     string
-	tls      *tls.Config // if nil, STARTTLS is not offered
+	tls      *tls.Config
 	timeouts Timeouts
 }
 
 // session is the state of one SMTP connection.
 type session struct {
 	*sessionConfig
-	conn           net.Conn
-	in             *bufio.Reader
-	out            *bufio.Writer
-	deadline       time.Time
-	rejection      func() Rejection
+	conn      net.Conn
+	in        *bufio.Reader
+	out       *bufio.Writer
+	deadline  time.Time
+	rejection func() Rejection
+
 	isTLS          bool
 	greeted        bool
 	hasSender      bool // a MAIL command was accepted
@@ -52,23 +53,26 @@ var (
 // runSession conducts an SMTP session until the client quits or exceeds a time or command limit. It gets the reply for
 // each recipient from the rejection callback, and reports whether it sent one. The caller closes conn.
 func (cfg *sessionConfig) runSession(conn net.Conn, rejection func() Rejection) (rejected bool, err error) {
-	c := &session{sessionConfig: cfg, deadline: time.Now().Add(cfg.timeouts.Session), rejection: rejection}
-	c.setConn(conn)
-	err = c.run()
+	s := &session{sessionConfig: cfg, deadline: time.Now().Add(cfg.timeouts.Session), rejection: rejection}
+	s.setConn(conn)
+	err = s.run()
 	if errors.Is(err, errSessionDone) {
 		err = nil
 	}
-	return c.rejected, err
+	return s.rejected, err
 }
 
 func (s *session) setConn(conn net.Conn) {
-	s.conn, s.in, s.out = conn, bufio.NewReaderSize(conn, maxCommandLength), bufio.NewWriterSize(conn, maxCommandLength)
+	s.conn = conn
+	s.in = bufio.NewReaderSize(conn, maxCommandLength)
+	s.out = bufio.NewWriterSize(conn, maxCommandLength)
 }
 
 func (s *session) run() error {
 	if err := s.reply("220 " + s.name + " ESMTP"); err != nil {
 		return err
 	}
+
 	for range maxCommands {
 		line, err := s.readCommand()
 		if err != nil {
@@ -81,7 +85,7 @@ func (s *session) run() error {
 			break
 		}
 	}
-	return errors.Join(s.reply("421 4.7.0 Too many commands"), s.flush(), errLimitExceeded)
+	return s.endSession("421 4.7.0 Too many commands", errLimitExceeded)
 }
 
 // readCommand returns the next command without its line ending. It flushes replies only before it blocks, so pipelined
@@ -92,23 +96,24 @@ func (s *session) readCommand() (string, error) {
 			return "", err
 		}
 	}
+
 	if err := s.setDeadline(); err != nil {
 		return "", err
 	}
 	line, err := s.in.ReadSlice('\n')
 	if errors.Is(err, bufio.ErrBufferFull) {
-		return "", errors.Join(s.reply("500 5.5.2 Line too long"), s.flush(), errLimitExceeded)
+		return "", s.endSession("500 5.5.2 Line too long", errLimitExceeded)
 	}
 	return strings.TrimRight(string(line), "\r\n"), err
 }
 
 // setDeadline sets the deadline for the next read or write, capped by the session deadline.
 func (s *session) setDeadline() error {
-	step := time.Now().Add(s.timeouts.Command)
-	if s.deadline.Before(step) {
-		step = s.deadline
+	deadline := time.Now().Add(s.timeouts.Command)
+	if s.deadline.Before(deadline) {
+		deadline = s.deadline
 	}
-	return s.conn.SetDeadline(step)
+	return s.conn.SetDeadline(deadline)
 }
 
 func (s *session) flush() error {
@@ -126,6 +131,11 @@ func (s *session) reply(lines ...string) error {
 		}
 	}
 	return nil
+}
+
+// endSession sends a last reply. It returns the reason for the end, joined with any write error.
+func (s *session) endSession(reply string, reason error) error {
+	return errors.Join(s.reply(reply), s.flush(), reason)
 }
 
 // handleCommand replies to one SMTP command. It ignores the command's arguments.
@@ -148,17 +158,12 @@ func (s *session) handleCommand(line string) error {
 		}
 		s.hasSender = true
 		return s.reply("250 2.1.0 Ok")
-	case "RCPT":
+	case "RCPT", "DATA":
 		if !s.hasSender {
 			return s.protocolError("503 5.5.1 Need MAIL command")
 		}
-		return s.reject()
-	case "DATA":
-		if !s.hasSender {
-			return s.protocolError("503 5.5.1 Need MAIL command")
-		}
-		// Repeat the reply to RCPT, since RFC 5321, section 4.3.2, allows 450 and 550 after DATA. The usual 554 might
-		// make the sender bounce a message that was only deferred.
+		// DATA gets the same reply as RCPT, since RFC 5321, section 4.3.2, allows 450 and 550 after it. The usual 554
+		// might make the sender bounce a message that was only deferred.
 		return s.reject()
 	case "RSET":
 		s.hasSender = false
@@ -166,14 +171,14 @@ func (s *session) handleCommand(line string) error {
 	case "NOOP":
 		return s.reply("250 2.0.0 Ok")
 	case "QUIT":
-		return errors.Join(s.reply("221 2.0.0 Bye"), s.flush(), errSessionDone)
+		return s.endSession("221 2.0.0 Bye", errSessionDone)
 	}
 	return s.protocolError("502 5.5.1 Command not implemented")
 }
 
-func (s *session) protocolError(answer string) error {
+func (s *session) protocolError(reply string) error {
 	s.protocolErrors++
-	return s.reply(answer)
+	return s.reply(reply)
 }
 
 func (s *session) reject() error {
@@ -181,6 +186,7 @@ func (s *session) reject() error {
 	if err := errors.Join(s.reply(r.lines()...), s.flush()); err != nil {
 		return err
 	}
+
 	if r.Unblocked {
 		return errSessionDone
 	}
@@ -192,20 +198,21 @@ func (s *session) reject() error {
 // bounces a message immediately if the server lacks an extension that the message needs.
 func (s *session) ehloReply() []string {
 	list := []string{"250-" + s.name, "250-PIPELINING", "250-8BITMIME", "250-SMTPUTF8"}
-	if s.tls != nil && !s.isTLS {
+	if !s.isTLS {
 		list = append(list, "250-STARTTLS")
 	}
 	return append(list, "250 ENHANCEDSTATUSCODES")
 }
 
 func (s *session) startTLS() error {
-	if s.tls == nil || s.isTLS {
+	if s.isTLS {
 		return s.protocolError("503 5.5.1 TLS not available or already active")
 	}
 	// Input that was pipelined after STARTTLS may be plaintext injected by an attacker (RFC 3207, section 6).
 	if s.in.Buffered() > 0 {
-		return errors.Join(s.reply("501 5.5.4 Improper command pipelining after STARTTLS"), s.flush(), errLimitExceeded)
+		return s.endSession("501 5.5.4 Improper command pipelining after STARTTLS", errLimitExceeded)
 	}
+
 	if err := errors.Join(s.reply("220 2.0.0 Ready to start TLS"), s.flush(), s.setDeadline()); err != nil {
 		return err
 	}
@@ -213,6 +220,7 @@ func (s *session) startTLS() error {
 	if err := conn.Handshake(); err != nil {
 		return err
 	}
+
 	s.setConn(conn)
 	s.isTLS = true
 	s.greeted = false

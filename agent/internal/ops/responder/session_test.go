@@ -41,6 +41,7 @@ func runScript(in string, rejection func() Rejection) (codes, text string, rejec
 	s := &scriptedConn{Reader: strings.NewReader(in)}
 	rejected, err = testSessionConfig.runSession(s, rejection)
 	text = s.Buffer.String()
+
 	var all []string
 	for _, l := range strings.Split(strings.TrimSuffix(text, "\r\n"), "\r\n") {
 		if len(l) > 3 && l[3] == ' ' {
@@ -51,69 +52,86 @@ func runScript(in string, rejection func() Rejection) (codes, text string, rejec
 }
 
 func TestSessionReplyCodes(t *testing.T) {
-	for _, c := range []struct {
-		what, in, codes string
-		rejected        bool
+	const mail, rcpt = "MAIL FROM:<a@b>\r\n", "RCPT TO:<c@d>\r\n"
+	for _, tt := range []struct {
+		name, input, codes string
+		rejected           bool
 	}{
-		{"one recipient", "EHLO a\r\nMAIL FROM:<a@b>\r\nRCPT TO:<c@d>\r\nQUIT\r\n", "220 250 250 450 221", true},
-		{"pipelined", "EHLO a\r\nMAIL FROM:<a@b>\r\nRCPT TO:<c@d>\r\nRCPT TO:<e@d>\r\nDATA\r\nRSET\r\nQUIT\r\n", "220 250 250 450 450 450 250 221", true},
+		{"one recipient", "EHLO a\r\n" + mail + rcpt + "QUIT\r\n", "220 250 250 450 221", true},
+		{"pipelined", "EHLO a\r\n" + mail + rcpt + "RCPT TO:<e@d>\r\nDATA\r\nRSET\r\nQUIT\r\n",
+			"220 250 250 450 450 450 250 221", true},
 		{"an old client", "helo a\nmail from:<>\nrcpt to:<c@d>\nquit\n", "220 250 250 450 221", true},
-		{"commands out of order", "RCPT TO:<c@d>\r\nMAIL FROM:<a@b>\r\nDATA\r\nQUIT\r\n", "220 503 503 503 221", false},
-		{"RSET forgets the sender", "EHLO a\r\nMAIL FROM:<a@b>\r\nRSET\r\nRCPT TO:<c@d>\r\n", "220 250 250 250 503", false},
+		{"commands out of order", rcpt + mail + "DATA\r\nQUIT\r\n", "220 503 503 503 221", false},
+		{"RSET forgets the sender", "EHLO a\r\n" + mail + "RSET\r\n" + rcpt, "220 250 250 250 503", false},
 		{"login", "EHLO a\r\nAUTH PLAIN AGEAYg==\r\nQUIT\r\n", "220 250 502 221", false},
-		{"gone after the greeting", "", "220", false},
-		{"text behind STARTTLS", "EHLO a\r\nSTARTTLS\r\nMAIL FROM:<a@b>\r\n", "220 250 501", false},
-		{"another protocol", strings.Repeat("GET / HTTP/1.1\r\n", 50), "220" + strings.Repeat(" 502", maxProtocolErrors+1) + " 421", false},
+		{"disconnect after the greeting", "", "220", false},
+		{"text after STARTTLS", "EHLO a\r\nSTARTTLS\r\n" + mail, "220 250 501", false},
+		{"another protocol", strings.Repeat("GET / HTTP/1.1\r\n", 50),
+			"220" + strings.Repeat(" 502", maxProtocolErrors+1) + " 421", false},
 		{"no end of line", "EHLO " + strings.Repeat("a", 100_000), "220 500", false},
 	} {
-		codes, _, rejected, _ := runScript(c.in, blockedRejection)
-		if codes != c.codes || rejected != c.rejected {
-			t.Errorf("%s: %s, rejected %v; want %s, rejected %v", c.what, codes, rejected, c.codes, c.rejected)
+		codes, _, rejected, _ := runScript(tt.input, blockedRejection)
+		if codes != tt.codes {
+			t.Errorf("%s: got the replies %s, want %s", tt.name, codes, tt.codes)
+		}
+		if rejected != tt.rejected {
+			t.Errorf("%s: rejected = %t, want %t", tt.name, rejected, tt.rejected)
 		}
 	}
-	if _, _, _, err := runScript(strings.Repeat("NOOP\r\n", 1000), blockedRejection); !errors.Is(err, errLimitExceeded) {
-		t.Errorf("endless commands: %v", err)
+
+	_, _, _, err := runScript(strings.Repeat("NOOP\r\n", 1000), blockedRejection)
+	if !errors.Is(err, errLimitExceeded) {
+		t.Errorf("a session with 1000 commands ended with %v, want %v", err, errLimitExceeded)
 	}
+
 }
 
 func TestRejectionIsWrappedAndSanitized(t *testing.T) {
 	long := strings.TrimSpace(strings.Repeat("0123456789 ", 100))
-	for _, c := range []struct {
-		r    Rejection
-		want string // the reply after the sender has joined its lines
+	for _, tt := range []struct {
+		rejection Rejection
+		want      string // the reply after the sender has joined its lines
 	}{
 		{Rejection{Text: "blocked"}, "450 4.7.1 blocked"},
 		{Rejection{Text: "blocked", Permanent: true}, "550 5.7.1 blocked"},
 		{Rejection{Text: "a\r\n250 Ok\x00\u00e9"}, "450 4.7.1 a??250 Ok??"},
 		{Rejection{Text: long}, "450 4.7.1 " + long},
-		{Rejection{Text: strings.Repeat("x", 600)}, "450 4.7.1 " + strings.Repeat("x", 500) + " " + strings.Repeat("x", 100)},
+		{Rejection{Text: strings.Repeat("x", 600)},
+			"450 4.7.1 " + strings.Repeat("x", 500) + " " + strings.Repeat("x", 100)},
 	} {
-		lines := c.r.lines()
-		var words []string
-		for i, l := range lines {
-			if len(l)+2 > maxReplyLength {
-				t.Errorf("a line of %d bytes", len(l))
+		lines := tt.rejection.lines()
+
+		const codeLength = len("450 4.7.1 ")
+		var texts []string
+		for i, line := range lines {
+			if n := len(line + "\r\n"); n > maxReplyLength {
+				t.Errorf("line %d has %d bytes, want at most %d", i+1, n, maxReplyLength)
 			}
-			if sep := l[3]; sep == ' ' != (i == len(lines)-1) {
-				t.Errorf("line %d of %d: %.20s", i, len(lines), l)
+			if isLast := i == len(lines)-1; (line[3] == ' ') != isLast {
+				t.Errorf("line %d of %d begins with %.20q, want a space after the code only in the last",
+					i+1, len(lines), line)
 			}
-			words = append(words, l[len("450 4.7.1 "):])
+			texts = append(texts, line[codeLength:])
 		}
-		if got := lines[len(lines)-1][:len("450 4.7.1 ")] + strings.Join(words, " "); got != c.want {
-			t.Errorf("%q, want %q", got, c.want)
+
+		if got := lines[len(lines)-1][:codeLength] + strings.Join(texts, " "); got != tt.want {
+			t.Errorf("the joined reply is %q, want %q", got, tt.want)
 		}
+
 	}
 }
 
 // The rejection is computed for each recipient, so a block that expires during a session ends the session.
 func TestSessionEndsWhenBlockExpires(t *testing.T) {
-	n := 0
-	_, text, _, _ := runScript("EHLO a\r\nMAIL FROM:<a@b>\r\nRCPT TO:<c@d>\r\nRCPT TO:<c@d>\r\nNOOP\r\n", func() Rejection {
-		n++
-		return Rejection{Text: fmt.Sprint("number ", n), Unblocked: n == 2}
+	const script = "EHLO a\r\nMAIL FROM:<a@b>\r\nRCPT TO:<c@d>\r\nRCPT TO:<c@d>\r\nNOOP\r\n"
+	calls := 0
+	_, text, _, _ := runScript(script, func() Rejection {
+		calls++
+		return Rejection{Text: fmt.Sprint("number ", calls), Unblocked: calls == 2}
 	})
-	if !strings.HasSuffix(text, "450 4.7.1 number 1\r\n421 4.7.0 number 2\r\n") {
-		t.Error(text)
+
+	if want := "450 4.7.1 number 1\r\n421 4.7.0 number 2\r\n"; !strings.HasSuffix(text, want) {
+		t.Errorf("the server sent %q, want it to end with %q", text, want)
 	}
 }
 
@@ -125,25 +143,33 @@ func FuzzConverse(f *testing.F) {
 	f.Add([]byte("STARTTLS\r\n\x16\x03\x01\x02\x00\x01"))
 	f.Add([]byte("HELO \x1b[31m\nRCPT\n\n\r\r\n"))
 	known := map[string]bool{}
+
 	f.Fuzz(func(t *testing.T, in []byte) {
-		at := bytes.Index(bytes.ToUpper(in), []byte("STARTTLS"))
 		_, text, _, _ := runScript(string(in), blockedRejection)
-		if at >= 0 && strings.Contains(text, "Ready to start TLS\r\n") {
-			text, _, _ = strings.Cut(text, "Ready to start TLS\r\n") // a TLS alert may follow
-			text += "Ready to start TLS\r\n"
+		const ready = "Ready to start TLS\r\n"
+		hasSTARTTLS := bytes.Contains(bytes.ToUpper(in), []byte("STARTTLS"))
+		if before, _, found := strings.Cut(text, ready); found && hasSTARTTLS {
+			text = before + ready // a TLS alert may follow
 		}
-		all := strings.Split(text, "\r\n")
-		if len(all) > 8*(maxCommands+2) || all[len(all)-1] != "" {
-			t.Fatalf("%d lines", len(all))
+
+		text, isComplete := strings.CutSuffix(text, "\r\n")
+		if !isComplete {
+			t.Fatalf("the server sent %q, want it to end with CRLF", text)
 		}
-		for _, l := range all[:len(all)-1] {
-			if !replyLinePattern.MatchString(l) || len(l)+2 > maxReplyLength {
-				t.Fatalf("invalid SMTP reply line: %q", l)
+		lines := strings.Split(text, "\r\n")
+		if limit := 8 * (maxCommands + 2); len(lines) >= limit {
+			t.Fatalf("the server sent %d lines, want fewer than %d", len(lines), limit)
+		}
+
+		for _, line := range lines {
+			if !replyLinePattern.MatchString(line) || len(line+"\r\n") > maxReplyLength {
+				t.Fatalf("invalid SMTP reply line: %q", line)
 			}
-			known[l] = true
+			known[line] = true
 		}
 		if len(known) > 40 { // the set of replies is fixed, whatever the input
-			t.Fatalf("%d distinct replies", len(known))
+			t.Fatalf("got %d distinct replies, want at most 40", len(known))
 		}
+
 	})
 }

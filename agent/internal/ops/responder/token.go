@@ -31,7 +31,11 @@ type Token struct {
 	ForVisitor bool
 }
 
-const signatureSize = 10
+// These are the sizes in bytes of the fields that follow the address.
+const (
+	expirySize    = 4
+	signatureSize = 10
+)
 
 // TokenLengths lists the possible lengths of an encoded token.
 var TokenLengths = []int{40, 30, 24}
@@ -40,13 +44,15 @@ var tokenEncoding = base64.RawURLEncoding
 
 // MakeToken encodes and signs t. Its source must be an IPv4 address, an IPv6 /64 or an IPv6 address.
 func MakeToken(key []byte, t Token) string {
-	b := t.Source.Addr().AsSlice()[:t.Source.Bits()/8]
-	end := uint32(0)
+	var expiry uint32
 	if !t.Until.IsZero() {
-		end = uint32(min(max(t.Until.Unix(), 1), math.MaxUint32))
+		expiry = uint32(min(max(t.Until.Unix(), 1), math.MaxUint32))
 	}
-	b = binary.BigEndian.AppendUint32(b, end)
-	return tokenEncoding.EncodeToString(append(b, sign(key, b, t.ForVisitor)...))
+
+	addr := t.Source.Addr().AsSlice()[:t.Source.Bits()/8]
+	payload := binary.BigEndian.AppendUint32(addr, expiry)
+	signature := sign(key, payload, t.ForVisitor)
+	return tokenEncoding.EncodeToString(append(payload, signature...))
 }
 
 // ParseToken decodes a token. ok is false if it is malformed or not signed by any of the keys.
@@ -59,23 +65,25 @@ func ParseToken(keys [][]byte, token string) (t Token, ok bool) {
 	if err != nil || tokenEncoding.EncodeToString(b) != token {
 		return t, false
 	}
-	n := len(b) - signatureSize
-	switch n {
-	case 4 + 4:
-		t.Source = netip.PrefixFrom(netip.AddrFrom4([4]byte(b)), 32)
-	case 8 + 4, 16 + 4:
-		var a [16]byte
-		copy(a[:n-4], b)
-		t.Source = netip.PrefixFrom(netip.AddrFrom16(a), 8*(n-4))
-	default:
-		return t, false
+
+	// Each of TokenLengths yields an address of 4, 8 or 16 bytes.
+	payload, signature := b[:len(b)-signatureSize], b[len(b)-signatureSize:]
+	addr, expiry := payload[:len(payload)-expirySize], payload[len(payload)-expirySize:]
+	if len(addr) == 4 {
+		t.Source = netip.PrefixFrom(netip.AddrFrom4([4]byte(addr)), 32)
+	} else {
+		var padded [16]byte
+		copy(padded[:], addr)
+		t.Source = netip.PrefixFrom(netip.AddrFrom16(padded), 8*len(addr))
 	}
-	if end := binary.BigEndian.Uint32(b[n-4:]); end != 0 {
-		t.Until = time.Unix(int64(end), 0).UTC()
+	if seconds := binary.BigEndian.Uint32(expiry); seconds != 0 {
+		t.Until = time.Unix(int64(seconds), 0).UTC()
 	}
+
 	for _, key := range keys {
-		for _, t.ForVisitor = range []bool{false, true} {
-			if hmac.Equal(sign(key, b[:n], t.ForVisitor), b[n:]) {
+		for _, forVisitor := range []bool{false, true} {
+			if hmac.Equal(sign(key, payload, forVisitor), signature) {
+				t.ForVisitor = forVisitor
 				return t, true
 			}
 		}
@@ -83,11 +91,11 @@ func ParseToken(keys [][]byte, token string) (t Token, ok bool) {
 	return Token{}, false
 }
 
-func sign(key, b []byte, forVisitor bool) []byte {
+func sign(key, payload []byte, forVisitor bool) []byte {
 	h := hmac.New(sha256.New, key)
-	h.Write(b)
+	h.Write(payload)
 	if forVisitor {
-		h.Write([]byte{1}) // unambiguous, because the length of b is always even
+		h.Write([]byte{1}) // unambiguous, because the length of a payload is always even
 	}
 	return h.Sum(nil)[:signatureSize]
 }

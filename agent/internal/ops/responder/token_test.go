@@ -15,7 +15,8 @@ func TestTokenRoundTripsAndRejectsForgery(t *testing.T) {
 	next := []byte("our next key")
 	other := []byte("the key of another site")
 	until := time.Date(2026, 12, 26, 9, 0, 0, 0, time.UTC)
-	for _, x := range []struct {
+
+	for _, tt := range []struct {
 		source string
 		until  time.Time
 		length int
@@ -25,11 +26,15 @@ func TestTokenRoundTripsAndRejectsForgery(t *testing.T) {
 		{"2001:db8:1:2::25/128", until, 40},
 		{"198.51.100.7/32", time.Time{}, 24},
 	} {
-		token := MakeToken(ours, Token{Source: netip.MustParsePrefix(x.source), Until: x.until})
-		got, ok := ParseToken([][]byte{next, ours}, token)
-		if !ok || got != (Token{Source: netip.MustParsePrefix(x.source), Until: x.until}) || len(token) != x.length {
-			t.Errorf("%s: %q decodes to %+v, %v", x.source, token, got, ok)
+		want := Token{Source: netip.MustParsePrefix(tt.source), Until: tt.until}
+		token := MakeToken(ours, want)
+		if len(token) != tt.length {
+			t.Errorf("the token for %s has %d characters, want %d", tt.source, len(token), tt.length)
 		}
+		if got, ok := ParseToken([][]byte{next, ours}, token); !ok || got != want {
+			t.Errorf("ParseToken(%q) = %+v, %t, want %+v, true", token, got, ok, want)
+		}
+
 		if got, ok := ParseToken([][]byte{other}, token); ok {
 			t.Errorf("the token is valid under another key: %+v", got)
 		}
@@ -43,6 +48,7 @@ func TestTokenRoundTripsAndRejectsForgery(t *testing.T) {
 			}
 		}
 	}
+
 	for _, token := range []string{"", "index.html", strings.Repeat("A", 24), strings.Repeat("A", 1e6), "\x00"} {
 		if _, ok := ParseToken([][]byte{ours}, token); ok {
 			t.Errorf("invalid token %.30q is accepted", token)
@@ -61,8 +67,11 @@ func TestTokensMatchThoseOfEarlierReleases(t *testing.T) {
 	key := []byte("our key")
 	for source, token := range releasedTokens {
 		want := Token{Source: netip.MustParsePrefix(source), Until: time.Date(2026, 12, 26, 9, 0, 0, 0, time.UTC)}
-		if got, ok := ParseToken([][]byte{key}, token); !ok || got != want || MakeToken(key, want) != token {
-			t.Errorf("%s decodes to %+v, %v", token, got, ok)
+		if got, ok := ParseToken([][]byte{key}, token); !ok || got != want {
+			t.Errorf("ParseToken(%q) = %+v, %t, want %+v, true", token, got, ok, want)
+		}
+		if got := MakeToken(key, want); got != token {
+			t.Errorf("MakeToken(%+v) = %q, want %q", want, got, token)
 		}
 	}
 }
@@ -71,17 +80,23 @@ func TestTokensMatchThoseOfEarlierReleases(t *testing.T) {
 func TestLongestRejectionKeepsLinkIntact(t *testing.T) {
 	a := netip.MustParseAddr("2001:db8:aaaa:bbbb:cccc:dddd:eeee:ffff")
 	until := time.Date(2026, 12, 26, 9, 0, 0, 0, time.UTC)
-	link := "https://" + strings.Repeat("p", 142) + "/" + MakeToken([]byte("key"), Token{Source: block.SourceOf(a, 128), Until: until})
+	token := MakeToken([]byte("key"), Token{Source: block.SourceOf(a, 128), Until: until})
+	link := "https://" + strings.Repeat("p", 142) + "/" + token
+	help := helpText(link, strings.Repeat("c", 150), "")
 	d := block.Decision{
 		Drop:  true,
 		Until: until,
 		By:    &block.Entry{Prefix: block.SourceOf(a, 64), Cause: block.Dictionary, Since: until},
 	}
+
 	for n := 1; n <= 253; n++ {
-		r := buildRejection(&d, "", a, strings.Repeat("h", n), helpText(link, strings.Repeat("c", 150), ""), false)
-		lines := r.lines()
-		if slices.ContainsFunc(lines, func(l string) bool { return len(l+"\r\n") > maxReplyLength }) || !strings.Contains(strings.Join(lines, "\n"), link) {
-			t.Fatalf("host name of %d bytes: %q", n, lines)
+		rejection := buildRejection(&d, "", a, strings.Repeat("h", n), help, false)
+		lines := rejection.lines()
+		if slices.ContainsFunc(lines, func(line string) bool { return len(line+"\r\n") > maxReplyLength }) {
+			t.Fatalf("with a host name of %d bytes, the reply is %q, want shorter lines", n, lines)
+		}
+		if !strings.Contains(strings.Join(lines, "\n"), link) {
+			t.Fatalf("with a host name of %d bytes, the reply is %q, want the link on one line", n, lines)
 		}
 	}
 }
@@ -98,6 +113,7 @@ func FuzzToken(f *testing.F) {
 	for _, token := range releasedTokens {
 		f.Add(v6, uint32(0), false, uint8(0), uint8(40), token)
 	}
+
 	key := []byte("our key")
 	otherKey := []byte("other key")
 	f.Fuzz(func(t *testing.T, addr []byte, until uint32, forVisitor bool, at, remove uint8, insert string) {
@@ -112,13 +128,15 @@ func FuzzToken(f *testing.F) {
 		if until != 0 {
 			want.Until = time.Unix(int64(until), 0).UTC()
 		}
+
 		token := MakeToken(key, want)
 		if got, ok := ParseToken([][]byte{otherKey, key}, token); !ok || got != want {
-			t.Fatalf("%+v decodes to %+v, %v", want, got, ok)
+			t.Fatalf("ParseToken(%q) = %+v, %t, want %+v, true", token, got, ok, want)
 		}
 		if _, ok := ParseToken([][]byte{otherKey}, token); ok {
 			t.Fatalf("%q is valid under another key", token)
 		}
+
 		from := min(int(at), len(token))
 		edited := token[:from] + insert + token[min(from+int(remove), len(token)):]
 		if got, ok := ParseToken([][]byte{key}, edited); ok && MakeToken(key, got) != edited {
