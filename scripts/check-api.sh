@@ -48,7 +48,8 @@ for release in "${!releases[@]}"; do
 	)
 
 	# apidiff exits with status 0 if it finds changes, and lists the internal packages on standard error.
-	"$apidiff" -m -incompatible "$tmp/released.api" "$tmp/current.api" >"$tmp/changes" 2> >(grep -v '^Ignoring internal' >&2)
+	"$apidiff" -m -incompatible "$tmp/released.api" "$tmp/current.api" >"$tmp/changes" \
+		2> >(grep -v '^Ignoring internal' >&2)
 	if grep -vE "${exceptions[@]}" "$tmp/changes" | grep -vxF -e "$released_changes"; then
 		echo "error: these changes break programs that were written against release $release" >&2
 		status=1

@@ -69,6 +69,7 @@ check() {
 }
 
 bad=0
-check 'agent/bounded agent/cmdline agent/hint agent/signals' < <("$go" list -f '{{.ImportPath}} {{join .Imports " "}}' ./...)
-check "agent/bounded agent/cmdline agent/hint agent/signals scripts/* $in/*test" < <("$go" list -f '{{.ImportPath}} {{join .TestImports " "}}' ./...)
+common='agent/bounded agent/cmdline agent/hint agent/signals'
+check "$common" < <("$go" list -f '{{.ImportPath}} {{join .Imports " "}}' ./...)
+check "$common scripts/* $in/*test" < <("$go" list -f '{{.ImportPath}} {{join .TestImports " "}}' ./...)
 exit "$bad"

@@ -39,7 +39,8 @@ step systemd units
 if command -v systemd-analyze >/dev/null; then
 	tmp=$(mktemp -d)
 	trap 'rm -rf "$tmp"' EXIT
-	for unit in mxshield-agent.service mxshield-web.service mxshield-sender.service mxshield-watch@.service; do # mxshield-hook@ has no sandbox
+	# mxshield-hook@ is left out, because it has no sandbox.
+	for unit in mxshield-agent.service mxshield-web.service mxshield-sender.service mxshield-watch@.service; do
 		sed 's|@PREFIX@/s*bin/mxshield[a-z-]*|/bin/true|' "scripts/package/systemd/$unit" >"$tmp/$unit"
 		out=$(systemd-analyze verify --man=no "$tmp/$unit" 2>&1 | grep -F "$unit" || true)
 		[ -z "$out" ] || { echo "$out"; exit 1; }

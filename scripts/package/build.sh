@@ -19,10 +19,12 @@ licences() {
 	cat LICENSE
 	printf '\n\n======== Go\n\n'
 	cat "$("$GO" env GOROOT)/LICENSE"
-	GOOS=linux "$GO" list -deps -f '{{with .Module}}{{if not .Main}}{{.Path}} {{.Version}} {{.Dir}}{{end}}{{end}}' ./agent/mxshield-agent ./ctl/mxshieldctl |
+	GOOS=linux "$GO" list -deps -f '{{with .Module}}{{if not .Main}}{{.Path}} {{.Version}} {{.Dir}}{{end}}{{end}}' \
+		./agent/mxshield-agent ./ctl/mxshieldctl |
 		LC_ALL=C sort -u | while read -r path version dir; do
 		printf '\n\n======== %s %s\n\n' "$path" "$version"
-		find "$dir" -maxdepth 1 -type f \( -name 'LICEN*' -o -name 'COPYING*' -o -name 'NOTICE*' \) | LC_ALL=C sort | xargs -d '\n' cat
+		find "$dir" -maxdepth 1 -type f \( -name 'LICEN*' -o -name 'COPYING*' -o -name 'NOTICE*' \) |
+			LC_ALL=C sort | xargs -d '\n' cat
 	done
 }
 
@@ -60,23 +62,30 @@ stage_debian() {
 # pack ARCH ROOT FILE builds the deb or RPM package FILE from the directory ROOT.
 pack() { "$GO" -C scripts/tools run -trimpath ./pack "$VERSION" "$1" "$work" "$2" "$out/$3"; }
 
+# rpm_arch ARCH prints RPM's name for a Go architecture.
+rpm_arch() { echo "$1" | sed 's/amd64/x86_64/; s/arm64/aarch64/'; }
+
 tarball() {
 	name=mxshield-$VERSION-linux-$1
 	install -D -m 0755 -t "$work/$name" "$bin/mxshield-agent" "$bin/mxshieldctl"
-	install -m 0644 -t "$work/$name" "$work/LICENSE" ctl/manual/mxshield.yaml scripts/package/systemd/* scripts/package/selinux/* agent/internal/ops/export/share/*
+	install -m 0644 -t "$work/$name" "$work/LICENSE" ctl/manual/mxshield.yaml \
+		scripts/package/systemd/* scripts/package/selinux/* agent/internal/ops/export/share/*
 	sed -i 's|@PREFIX@|/usr/local|g' "$work/$name"/*.service
 	install -m 0644 ctl/manual/install.md "$work/$name/INSTALL.md"
 	install -D -m 0644 -t "$work/$name/fail2ban/action.d" scripts/package/fail2ban/mxshield.conf
 	install -D -m 0755 -t "$work/$name/hooks" scripts/package/hooks/*
 	install -D -m 0644 -t "$work/$name/formats" agent/internal/parse/format/shipped/*
-	tar -C "$work" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner -c "$name" | gzip -n >"$out/$name.tar.gz"
+
+	tar -C "$work" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner -c "$name" |
+		gzip -n >"$out/$name.tar.gz"
 }
 
 # image ARCH builds a container image from the staged programs and licenses. The agent needs /tmp for temporary files.
 image() {
 	root=$work/$1-image
 	mkdir -p "$root/tmp"
-	(cd "$work/$1" && cp -l --parents usr/sbin/mxshield-agent usr/bin/mxshieldctl usr/share/doc/mxshield/licences.gz "$root")
+	(cd "$work/$1" &&
+		cp -l --parents usr/sbin/mxshield-agent usr/bin/mxshieldctl usr/share/doc/mxshield/licences.gz "$root")
 	"$GO" -C scripts/tools run -trimpath ./image "$VERSION" "$1" "$root" "$out/mxshield-$VERSION-image-$1.tar"
 }
 
@@ -87,12 +96,13 @@ licences >"$work/LICENSE"
 for script in postinstall preremove postremove; do
 	cat scripts/package/common.sh "scripts/package/$script.sh" >"$work/$script"
 done
+
 for arch in $2; do
 	stage_files "$arch"
 	for kind in $3; do
 		case $kind in
 		deb) stage_debian "$arch" && pack "$arch" "$work/$arch-deb" "mxshield_$VERSION-1_$arch.deb" ;;
-		rpm) pack "$arch" "$work/$arch" "mxshield-$VERSION-1.$(echo "$arch" | sed 's/amd64/x86_64/; s/arm64/aarch64/').rpm" ;;
+		rpm) pack "$arch" "$work/$arch" "mxshield-$VERSION-1.$(rpm_arch "$arch").rpm" ;;
 		tar) tarball "$arch" ;;
 		image) image "$arch" ;;
 		*)
@@ -102,5 +112,6 @@ for arch in $2; do
 		esac
 	done
 done
+
 rm -r "$work"
 ls "$out"

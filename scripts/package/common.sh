@@ -17,15 +17,19 @@ create_users() {
 	for group in mxshield mxshield-desk mxshield-complain; do
 		getent group "$group" >/dev/null || groupadd --system "$group" || true
 	done
-	getent passwd mxshield-web >/dev/null ||
-		useradd --system --gid mxshield-desk --home-dir /nonexistent --no-create-home --shell /usr/sbin/nologin mxshield-web || true
-	getent passwd mxshield-sender >/dev/null ||
-		useradd --system --user-group --home-dir /nonexistent --no-create-home --shell /usr/sbin/nologin mxshield-sender || true
-	getent passwd mxshield-watch >/dev/null ||
-		useradd --system --user-group --home-dir /var/lib/mxshield-watch --no-create-home --shell /usr/sbin/nologin mxshield-watch || true
-	getent passwd mxshield-agent >/dev/null ||
-		useradd --system --user-group --groups mxshield,mxshield-desk,mxshield-complain,mxshield-sender,mxshield-watch \
-			--home-dir /nonexistent --no-create-home --shell /usr/sbin/nologin mxshield-agent || true
+
+	create_user mxshield-web --gid mxshield-desk --home-dir /nonexistent
+	create_user mxshield-sender --user-group --home-dir /nonexistent
+	create_user mxshield-watch --user-group --home-dir /var/lib/mxshield-watch
+	create_user mxshield-agent --user-group \
+		--groups mxshield,mxshield-desk,mxshield-complain,mxshield-sender,mxshield-watch --home-dir /nonexistent
+}
+
+# create_user NAME OPTIONS... creates a system user that cannot log in, unless it exists. OPTIONS are for useradd.
+create_user() {
+	user=$1
+	shift
+	getent passwd "$user" >/dev/null || useradd --system "$@" --no-create-home --shell /usr/sbin/nologin "$user" || true
 }
 
 # remove_users removes what create_users created.
@@ -56,7 +60,10 @@ update_hooks() {
 		'lock-account 2457491616 1038' 'unlock-account 2116068035 288'; do
 		for copy in "/etc/mxshield/hooks/${shipped%% *}" "/usr/local/bin/${shipped%% *}"; do
 			if [ -f "$copy" ] && [ "$(cksum <"$copy")" = "${shipped#* }" ]; then
-				cat "$1/${shipped%% *}" >"$copy.new" && chmod --reference="$copy" "$copy.new" && chown --reference="$copy" "$copy.new" && mv "$copy.new" "$copy"
+				cat "$1/${shipped%% *}" >"$copy.new" &&
+					chmod --reference="$copy" "$copy.new" &&
+					chown --reference="$copy" "$copy.new" &&
+					mv "$copy.new" "$copy"
 			fi
 		done
 	done
@@ -73,9 +80,11 @@ install_selinux_module() {
 
 remove_selinux_module() { ! has_selinux_policy || semodule -r mxshield 2>/dev/null || true; }
 
-# disable_watchers removes the links of the enabled mxshield-watch@ units. deb-systemd-helper does not know instances of a template.
+# disable_watchers removes the links of the enabled mxshield-watch@ units. deb-systemd-helper does not know instances
+# of a template.
 disable_watchers() {
-	[ ! -d /etc/systemd/system ] || find /etc/systemd/system -type l -name "$watch" -lname '*/mxshield-watch@.service' -delete
+	[ ! -d /etc/systemd/system ] ||
+		find /etc/systemd/system -type l -name "$watch" -lname '*/mxshield-watch@.service' -delete
 }
 
 set_group() { chgrp mxshield "$1" 2>/dev/null || true; }
@@ -93,7 +102,8 @@ restrict_mode() {
 install_action() {
 	action=$1/etc/fail2ban/action.d/mxshield.conf
 	if [ -e "$action" ] && ! is_unedited_action "$action"; then
-		cmp -s "$2" "$action" || echo "mxshield: keeping the locally modified $action; the new version is in share/mxshield/fail2ban under the installation prefix"
+		cmp -s "$2" "$action" || echo "mxshield: keeping the locally modified $action;" \
+			"the new version is in share/mxshield/fail2ban under the installation prefix"
 		return 0
 	fi
 	install -D -m 0644 "$2" "$action"
@@ -114,8 +124,12 @@ is_unedited_action() {
 # argument is `purge`.
 remove_action() {
 	action=$1/etc/fail2ban/action.d/mxshield.conf
-	if [ -e "$action" ] && { is_unedited_action "$action" || { [ "${2:-}" = purge ] && grep -q "^# fail2ban's action for mxshield:" "$action"; }; }; then
-		rm -f "$action"
+	if [ -e "$action" ]; then
+		if is_unedited_action "$action"; then
+			rm -f "$action"
+		elif [ "${2:-}" = purge ] && grep -q "^# fail2ban's action for mxshield:" "$action"; then
+			rm -f "$action"
+		fi
 	fi
 	rmdir "$1/etc/fail2ban/action.d" "$1/etc/fail2ban" 2>/dev/null || true # empty if fail2ban is not installed
 }
@@ -148,7 +162,8 @@ stop_and_detach() {
 		rm -f /var/lib/mxshield/off /run/mxshield/watch.off
 		rmdir /run/mxshield 2>/dev/null || true
 	else
-		echo 'mxshield: cannot detach the eBPF filter; reboot to remove it. If you reinstall mxshield, run: mxshieldctl on' >&2
+		echo 'mxshield: cannot detach the eBPF filter; reboot to remove it.' \
+			'If you reinstall mxshield, run: mxshieldctl on' >&2
 	fi
 }
 
@@ -188,5 +203,8 @@ uninstall() {
 	remove_files "$1$2"
 	remove_action "$1"
 	[ -n "$1" ] || [ ! -d /run/systemd/system ] || systemctl daemon-reload
-	echo 'mxshield is uninstalled. To also delete its config, state, users and groups, run: rm -r /etc/mxshield /var/lib/mxshield*; userdel mxshield-agent; userdel mxshield-web; userdel mxshield-sender; userdel mxshield-watch; groupdel mxshield; groupdel mxshield-desk; groupdel mxshield-complain'
+	echo 'mxshield is uninstalled. To also delete its config, state, users and groups, run:' \
+		'rm -r /etc/mxshield /var/lib/mxshield*;' \
+		'userdel mxshield-agent; userdel mxshield-web; userdel mxshield-sender; userdel mxshield-watch;' \
+		'groupdel mxshield; groupdel mxshield-desk; groupdel mxshield-complain'
 }

@@ -11,9 +11,12 @@ old=/usr/local
 if [ -e "$old/sbin/mxshield-agent" ] || [ -e "$old/lib/systemd/system/$unit" ]; then
 	if [ -d /etc/systemd/system ]; then
 		find /etc/systemd/system -name "$unit" -lname "$old/lib/systemd/system/*" -delete
-		find /etc/systemd/system -path "*/$unit*" -type f -exec sed -i "s|$old/sbin/mxshield-agent|/usr/sbin/mxshield-agent|g" {} +
+		find /etc/systemd/system -path "*/$unit*" -type f \
+			-exec sed -i "s|$old/sbin/mxshield-agent|/usr/sbin/mxshield-agent|g" {} +
 	fi
-	remove_files "$old" && echo "mxshield: removed the programs and units that \`make install\` installed in $old; the config and blocks are preserved"
+	remove_files "$old" &&
+		echo "mxshield: removed the programs and units that \`make install\` installed in $old;" \
+			"the config and blocks are preserved"
 fi
 
 case $1 in

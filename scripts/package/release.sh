@@ -4,7 +4,10 @@
 set -eu
 out=$(cd "$1" && pwd)
 cd "$(dirname "$0")/../.."
-CGO_ENABLED=0 "$GO" -C scripts/tools run -trimpath ./sbom "$VERSION" "$PWD/bin/mxshield-agent" "$PWD/bin/mxshieldctl" >"$out/mxshield-$VERSION.cdx.json"
+
+CGO_ENABLED=0 "$GO" -C scripts/tools run -trimpath ./sbom "$VERSION" \
+	"$PWD/bin/mxshield-agent" "$PWD/bin/mxshieldctl" >"$out/mxshield-$VERSION.cdx.json"
+
 cd "$out"
 sha256sum mxshield[-_]* >SHA256SUMS
 if [ -n "${SIGN_KEY:-}" ]; then

@@ -10,7 +10,11 @@ if tag=$(git describe --tags --match 'v[0-9]*' --exact-match 2>/dev/null); then
 	version=${tag#v}
 else
 	commit=$(TZ=UTC0 git log -1 --date=format-local:git%Y%m%d.%H%M --format=%cd.%h 2>/dev/null) || exit 0
-	if git rev-parse --quiet --verify "refs/tags/v$next" >/dev/null; then version=$next+$commit; else version=$next~$commit; fi
+	if git rev-parse --quiet --verify "refs/tags/v$next" >/dev/null; then
+		version=$next+$commit
+	else
+		version=$next~$commit
+	fi
 fi
 git diff --quiet HEAD 2>/dev/null || version=$version+changed
 echo "$version"
