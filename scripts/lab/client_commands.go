@@ -14,16 +14,19 @@ import (
 // SendCommands opens an SMTP session, sends the given lines verbatim, one at a time, and returns the replies. It stops
 // when the server closes the session. It does not add a QUIT command. If t.TLS is set, it negotiates STARTTLS before
 // the first line. A line may contain CR LF to pipeline several commands.
-func SendCommands(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, t Talk, lines []string) (replies []string) {
+func SendCommands(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort,
+	t Talk, lines []string) (replies []string) {
 	c := newClient(h, from, to, t)
 	s := c.connect(ctx)
 	if s == nil {
 		return nil
 	}
 	defer s.close()
+
 	if !c.readGreeting(ctx, s) {
 		return []string{c.Last}
 	}
+
 	for _, line := range lines {
 		code, text, err := s.command(line)
 		if err != nil {
@@ -68,12 +71,15 @@ func (c *client) tryMailboxLogins(ctx context.Context, n int, o MailboxOptions, 
 		return 0
 	}
 	defer s.close()
+
 	port := c.to.Port()
-	if line, err := s.readMailboxGreeting(port); err != nil || !isMailboxReplyOK(line) {
+	line, err := s.readMailboxGreeting(port)
+	if err != nil || !isMailboxReplyOK(line) {
 		c.Refused++
 		return 0
 	}
 	c.Sessions++
+
 	for i := range n {
 		ok, err := s.mailboxLogin(port, o.Mechanism, o.user(first+i), o.Password)
 		switch {
@@ -87,19 +93,24 @@ func (c *client) tryMailboxLogins(ctx context.Context, n int, o MailboxOptions, 
 			c.countReply(535)
 		}
 	}
+
 	bye := map[uint16]string{portIMAP: "a LOGOUT", portPOP3: "QUIT", portSieve: "LOGOUT"}
 	_, _ = s.mailboxCommand(port, bye[port])
 	return n
 }
 
 func isMailboxReplyOK(line string) bool {
-	return strings.HasPrefix(line, "+OK") || strings.HasPrefix(line, "a OK") || strings.HasPrefix(line, "* OK") || strings.HasPrefix(line, "OK")
+	return strings.HasPrefix(line, "+OK") || // POP3
+		strings.HasPrefix(line, "a OK") || strings.HasPrefix(line, "* OK") || // IMAP
+		strings.HasPrefix(line, "OK") // ManageSieve
 }
 
 // readMailboxGreeting reads the server's greeting. For ManageSieve, it skips the capability lines that precede the OK.
-func (s *session) readMailboxGreeting(port uint16) (line string, err error) {
+func (s *session) readMailboxGreeting(port uint16) (string, error) {
 	for range maxReplyLines {
-		if line, err = s.readLine(); err != nil || port != portSieve || !strings.HasPrefix(line, `"`) {
+		line, err := s.readLine()
+		isCapability := port == portSieve && strings.HasPrefix(line, `"`)
+		if err != nil || !isCapability {
 			return line, err
 		}
 	}
@@ -111,17 +122,21 @@ func (s *session) mailboxCommand(port uint16, cmd string) (string, error) {
 	if err := s.write(cmd + "\r\n"); err != nil {
 		return "", err
 	}
+
 	for range maxReplyLines {
 		line, err := s.readLine()
-		if err != nil || port != portIMAP || !strings.HasPrefix(line, "* ") {
+		isUntagged := port == portIMAP && strings.HasPrefix(line, "* ")
+		if err != nil || !isUntagged {
 			return line, err
 		}
 	}
 	return "", fmt.Errorf("reply to %q has too many lines", cmd)
 }
 
+// mailboxLogin attempts one login and reports whether the server accepted it.
 func (s *session) mailboxLogin(port uint16, mechanism, user, password string) (bool, error) {
 	plain := base64.StdEncoding.EncodeToString([]byte("\x00" + user + "\x00" + password))
+
 	var line string
 	var err error
 	switch {
@@ -132,16 +147,19 @@ func (s *session) mailboxLogin(port uint16, mechanism, user, password string) (b
 		if port == portIMAP {
 			cmd = "a AUTHENTICATE PLAIN"
 		}
-		if line, err := s.mailboxCommand(port, cmd); err != nil || !strings.HasPrefix(line, "+") {
+		line, err = s.mailboxCommand(port, cmd)
+		if err != nil || !strings.HasPrefix(line, "+") {
 			return false, err
 		}
 		line, err = s.mailboxCommand(port, plain)
 	case port == portPOP3:
-		if line, err = s.mailboxCommand(port, "USER "+user); err == nil && isMailboxReplyOK(line) {
+		line, err = s.mailboxCommand(port, "USER "+user)
+		if err == nil && isMailboxReplyOK(line) {
 			line, err = s.mailboxCommand(port, "PASS "+password)
 		}
 	case strings.ContainsAny(user, "\r\n"): // only an IMAP literal can contain line breaks
-		if line, err := s.mailboxCommand(port, fmt.Sprintf("a LOGIN {%d}", len(user))); err != nil || !strings.HasPrefix(line, "+") {
+		line, err = s.mailboxCommand(port, fmt.Sprintf("a LOGIN {%d}", len(user)))
+		if err != nil || !strings.HasPrefix(line, "+") {
 			return false, err
 		}
 		line, err = s.mailboxCommand(port, user+` "`+password+`"`)

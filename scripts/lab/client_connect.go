@@ -15,8 +15,11 @@ import (
 // It polls the socket itself. On a busy machine, a net.Dialer reports a timeout whenever its goroutine did not run
 // before the deadline, even if the kernel has completed the handshake.
 func ConnectTimesOut(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, d time.Duration) bool {
+	from = from.Unmap()
+	to = netip.AddrPortFrom(to.Addr().Unmap(), to.Port())
+
 	family := unix.AF_INET6
-	if to.Addr().Unmap().Is4() {
+	if to.Addr().Is4() {
 		family = unix.AF_INET
 	}
 	var fd int
@@ -28,12 +31,14 @@ func ConnectTimesOut(ctx context.Context, h *Host, from netip.Addr, to netip.Add
 		return false
 	}
 	defer unix.Close(fd)
-	if from.IsValid() && unix.Bind(fd, socketAddress(netip.AddrPortFrom(from, 0))) != nil {
+
+	if from.IsValid() && unix.Bind(fd, sockaddr(netip.AddrPortFrom(from, 0))) != nil {
 		return false
 	}
-	if unix.Connect(fd, socketAddress(to)) != unix.EINPROGRESS {
+	if unix.Connect(fd, sockaddr(to)) != unix.EINPROGRESS {
 		return false
 	}
+
 	const step = 100 * time.Millisecond // interval between checks of ctx
 	for deadline := time.Now().Add(d); !contextEnded(ctx); {
 		wait := min(max(time.Until(deadline), 0), step)
@@ -48,11 +53,4 @@ func ConnectTimesOut(ctx context.Context, h *Host, from netip.Addr, to netip.Add
 		}
 	}
 	return false
-}
-
-func socketAddress(a netip.AddrPort) unix.Sockaddr {
-	if ip := a.Addr().Unmap(); ip.Is4() {
-		return &unix.SockaddrInet4{Addr: ip.As4(), Port: int(a.Port())}
-	}
-	return &unix.SockaddrInet6{Addr: a.Addr().As16(), Port: int(a.Port())}
 }

@@ -31,19 +31,22 @@ const (
 
 // ProbeUntil starts a connection from a new source port at each interval until ctx ends, and closes each as soon as it
 // gets a response. The result shows to within a few milliseconds when packet drops start and stop.
-func ProbeUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, interval time.Duration) (all []Probe, err error) {
+func ProbeUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort,
+	interval time.Duration) (all []Probe, err error) {
 	type pendingProbe struct{ fd, index int }
 	var open []pendingProbe
 	defer func() {
-		for _, w := range open {
-			unix.Close(w.fd)
+		for _, probe := range open {
+			unix.Close(probe.fd)
 		}
 	}()
+
 	// Only the creation of sockets has to happen inside the namespace.
 	err = h.Do(func() error {
 		next := time.Now()
 		var end time.Time
-		for end.IsZero() || len(open) > 0 && time.Now().Before(end) {
+		for end.IsZero() || (len(open) > 0 && time.Now().Before(end)) {
+			// Start the next probe if it is due.
 			now := time.Now()
 			if ctx.Err() != nil {
 				if end.IsZero() {
@@ -58,25 +61,29 @@ func ProbeUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort
 				all = append(all, Probe{Began: now})
 				next = now.Add(interval)
 			}
+
+			// Wait for responses.
 			fds := make([]unix.PollFd, len(open))
-			for i, w := range open {
-				fds[i] = unix.PollFd{Fd: int32(w.fd), Events: unix.POLLOUT}
+			for i, probe := range open {
+				fds[i] = unix.PollFd{Fd: int32(probe.fd), Events: unix.POLLOUT}
 			}
 			wait := int(max(1, min(interval, 50*time.Millisecond)/time.Millisecond))
 			if _, err := unix.Poll(fds, wait); err != nil && !errors.Is(err, unix.EINTR) {
 				return fmt.Errorf("poll: %w", err)
 			}
+
+			// Close the probes that have been answered or have timed out.
 			now = time.Now()
 			left := open[:0]
-			for i, w := range open {
+			for i, probe := range open {
 				switch {
 				case fds[i].Revents != 0:
-					all[w.index].Answered = now
-				case now.Sub(all[w.index].Began) < probeTimeout:
-					left = append(left, w)
+					all[probe.index].Answered = now
+				case now.Sub(all[probe.index].Began) < probeTimeout:
+					left = append(left, probe)
 					continue
 				}
-				unix.Close(w.fd)
+				unix.Close(probe.fd)
 			}
 			open = left
 		}
@@ -89,11 +96,11 @@ func ProbeUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort
 // last attempt was answered, or if none was. The packet drops began less than one interval between attempts before the
 // returned time.
 func DroppedSince(all []Probe) (at time.Time) {
-	for _, k := range slices.Backward(all) {
-		if !k.Answered.IsZero() {
+	for _, probe := range slices.Backward(all) {
+		if !probe.Answered.IsZero() {
 			return at
 		}
-		at = k.Began
+		at = probe.Began
 	}
 	return time.Time{} // no attempt was answered, so the start of the packet drops is unknown
 }
@@ -101,9 +108,12 @@ func DroppedSince(all []Probe) (at time.Time) {
 // FirstResponse returns the time of the earliest response to any of the connection attempts, or the zero time if there
 // was none.
 func FirstResponse(all []Probe) (at time.Time) {
-	for _, k := range all {
-		if !k.Answered.IsZero() && (at.IsZero() || k.Answered.Before(at)) {
-			at = k.Answered
+	for _, probe := range all {
+		if probe.Answered.IsZero() {
+			continue
+		}
+		if at.IsZero() || probe.Answered.Before(at) {
+			at = probe.Answered
 		}
 	}
 	return at
@@ -119,6 +129,7 @@ func startProbe(from netip.Addr, to netip.AddrPort) (fd int, err error) {
 	if err != nil {
 		return -1, fmt.Errorf("open a socket: %w", err)
 	}
+
 	err = unix.SetsockoptLinger(fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1})
 	if err == nil {
 		err = unix.Bind(fd, sockaddr(netip.AddrPortFrom(from, 0)))

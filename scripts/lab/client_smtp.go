@@ -34,7 +34,8 @@ const (
 )
 
 // dialSession connects to the server without reading the greeting.
-func dialSession(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, timeout time.Duration) (*session, error) {
+func dialSession(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort,
+	timeout time.Duration) (*session, error) {
 	conn, err := h.Dial(ctx, from, to)
 	if err != nil {
 		return nil, err
@@ -89,17 +90,21 @@ func (s *session) readLine() (string, error) {
 // startTLS upgrades the session to TLS. It does not verify the certificate, because the lab's servers use self-signed
 // ones.
 func (s *session) startTLS() error {
-	if code, text, err := s.command("STARTTLS"); err != nil || code != 220 {
+	code, text, err := s.command("STARTTLS")
+	if err != nil || code != 220 {
 		return errors.Join(fmt.Errorf("STARTTLS: %d %s", code, text), err)
 	}
-	c := tls.Client(s.conn, &tls.Config{InsecureSkipVerify: true})
+
+	conn := tls.Client(s.conn, &tls.Config{InsecureSkipVerify: true})
 	if err := s.conn.SetDeadline(time.Now().Add(s.timeout)); err != nil {
 		return err
 	}
-	if err := c.Handshake(); err != nil {
+	if err := conn.Handshake(); err != nil {
 		return fmt.Errorf("TLS: %w", err)
 	}
-	s.conn, s.reader = c, bufio.NewReaderSize(c, maxReplyLine)
+
+	s.conn = conn
+	s.reader = bufio.NewReaderSize(conn, maxReplyLine)
 	return nil
 }
 
@@ -108,6 +113,7 @@ func (s *session) readReply() (code int, text string, err error) {
 	if err := s.conn.SetReadDeadline(time.Now().Add(s.timeout)); err != nil {
 		return 0, "", err
 	}
+
 	for n := range maxReplyLines {
 		// After a pregreet, postscreen leaves its multi-line greeting ("220-") unfinished and continues with the reply
 		// to the early command. A different code therefore ends the reply.
@@ -120,20 +126,25 @@ func (s *session) readReply() (code int, text string, err error) {
 				return code, "", nil
 			}
 		}
-		line, err := s.reader.ReadSlice('\n')
+
+		raw, err := s.reader.ReadSlice('\n')
 		if err != nil {
 			return 0, "", err
 		}
-		l := strings.TrimRight(string(line), "\r\n")
-		if len(l) < 3 {
-			return 0, "", fmt.Errorf("short reply %q", l)
+		line := strings.TrimRight(string(raw), "\r\n")
+		if len(line) < 3 {
+			return 0, "", fmt.Errorf("short reply %q", line)
 		}
-		if code, err = strconv.Atoi(l[:3]); err != nil {
-			return 0, "", fmt.Errorf("reply without a code: %q", l)
+
+		code, err = strconv.Atoi(line[:3])
+		if err != nil {
+			return 0, "", fmt.Errorf("reply without a code: %q", line)
 		}
-		if len(l) == 3 || l[3] != '-' {
-			return code, strings.TrimSpace(l[3:]), nil
+		isLast := len(line) == 3 || line[3] != '-'
+		if isLast {
+			return code, strings.TrimSpace(line[3:]), nil
 		}
+
 	}
 	return 0, "", errors.New("reply has too many lines")
 }
@@ -141,13 +152,16 @@ func (s *session) readReply() (code int, text string, err error) {
 // contextEnded reports whether ctx is canceled or past its deadline. ctx.Err alone is not enough, because an operation
 // with the same deadline may fail slightly before ctx.Err is set.
 func contextEnded(ctx context.Context) bool {
-	end, ok := ctx.Deadline()
-	return ctx.Err() != nil || ok && !time.Now().Before(end)
+	deadline, ok := ctx.Deadline()
+	isPastDeadline := ok && !time.Now().Before(deadline)
+	return ctx.Err() != nil || isPastDeadline
 }
 
 // isTimeout reports whether err is a timeout, which indicates dropped packets, as opposed to any kind of response.
 func isTimeout(err error) bool {
-	var ne net.Error
-	return errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, syscall.ETIMEDOUT) ||
-		errors.As(err, &ne) && ne.Timeout()
+	if errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, syscall.ETIMEDOUT) {
+		return true
+	}
+	var netErr net.Error
+	return errors.As(err, &netErr) && netErr.Timeout()
 }

@@ -27,12 +27,16 @@ const maxSpoofedSYNRate = 100_000
 // SendSpoofedSYNs sends TCP SYNs with random source addresses from the given prefix, at the given rate per second,
 // until ctx ends or one minute has passed. It returns the number sent. The addresses need not be local, and no
 // handshake is completed. On a machine that is too slow for the rate, it sends as many as it can.
-func (h *Host) SendSpoofedSYNs(ctx context.Context, from netip.Prefix, to netip.AddrPort, rate int) (sent int, err error) {
+func (h *Host) SendSpoofedSYNs(ctx context.Context, from netip.Prefix, to netip.AddrPort,
+	rate int) (sent int, err error) {
 	if from.Addr().Is4() != to.Addr().Is4() || rate < 1 || rate > maxSpoofedSYNRate {
-		return 0, fmt.Errorf("spoofed SYNs require a single address family and a rate of 1 to %d per second", maxSpoofedSYNRate)
+		return 0, fmt.Errorf("spoofed SYNs require a single address family and a rate of 1 to %d per second",
+			maxSpoofedSYNRate)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
+
 	var fd int
 	err = h.Do(func() (err error) {
 		family := unix.AF_INET
@@ -47,6 +51,7 @@ func (h *Host) SendSpoofedSYNs(ctx context.Context, from netip.Prefix, to netip.
 		return 0, fmt.Errorf("open a raw socket: %w", err)
 	}
 	defer unix.Close(fd)
+
 	dst := sockaddr(netip.AddrPortFrom(to.Addr(), 0)) // raw IPv6 sockets require port 0
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
@@ -56,6 +61,7 @@ func (h *Host) SendSpoofedSYNs(ctx context.Context, from netip.Prefix, to netip.
 			return sent, nil
 		case <-tick.C:
 		}
+
 		due := int(time.Since(start).Seconds() * float64(rate))
 		for ; sent < due && ctx.Err() == nil; sent++ {
 			err := unix.Sendto(fd, buildSYN(randomAddr(from), to), 0, dst)
@@ -81,11 +87,20 @@ func randomAddr(p netip.Prefix) netip.Addr {
 
 // buildSYN returns a complete IP packet with a SYN that carries the same TCP options as Linux sends.
 func buildSYN(from netip.Addr, to netip.AddrPort) []byte {
-	tcp := []byte{12: 10 << 4, 13: 2, 14: 0xfa, 15: 0xf0, 19: 0, // 40-byte header, SYN flag, window 64240
-		20: 2, 4, 5, 0xb4, 4, 2, 8, 10, 0, 0, 0, 1, 0, 0, 0, 0, 1, 3, 3, 7} // options: MSS 1460, SACK, timestamps, window scale
+	tcp := []byte{
+		12: 10 << 4,    // header length: 40 bytes
+		13: 2,          // flags: SYN
+		14: 0xfa, 0xf0, // window: 64240
+		20: 2, 4, 5, 0xb4, // MSS 1460
+		4, 2, // SACK permitted
+		8, 10, 0, 0, 0, 1, 0, 0, 0, 0, // timestamps
+		1, 3, 3, 7, // padding and window scale
+	}
 	binary.BigEndian.PutUint16(tcp, uint16(1024+rand.N(64000)))
 	binary.BigEndian.PutUint16(tcp[2:], to.Port())
 	binary.BigEndian.PutUint32(tcp[4:], rand.Uint32())
+
+	// The TCP checksum also covers a pseudo-header with the addresses, the protocol and the length.
 	src := from.AsSlice()
 	dst := to.Addr().AsSlice()
 	sum := uint32(unix.IPPROTO_TCP + len(tcp))
@@ -96,6 +111,7 @@ func buildSYN(from netip.Addr, to netip.AddrPort) []byte {
 	}
 	sum = sum>>16 + sum&0xffff
 	binary.BigEndian.PutUint16(tcp[16:], ^uint16(sum>>16+sum&0xffff))
+
 	var head []byte
 	if from.Is4() {
 		head = []byte{0: 4<<4 | 5, 8: 64, 9: unix.IPPROTO_TCP, 19: 0} // the kernel fills in the length, ID and checksum

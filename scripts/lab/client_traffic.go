@@ -3,6 +3,7 @@
 package lab
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"fmt"
@@ -26,18 +27,10 @@ type Talk struct {
 }
 
 func (o Talk) withDefaults() Talk {
-	if o.Helo == "" {
-		o.Helo = "client.example.net"
-	}
-	if o.From == "" {
-		o.From = "<sender@example.net>"
-	}
-	if o.Connect == 0 {
-		o.Connect = 2 * time.Second
-	}
-	if o.Reply == 0 {
-		o.Reply = 10 * time.Second
-	}
+	o.Helo = cmp.Or(o.Helo, "client.example.net")
+	o.From = cmp.Or(o.From, "<sender@example.net>")
+	o.Connect = cmp.Or(o.Connect, 2*time.Second)
+	o.Reply = cmp.Or(o.Reply, 10*time.Second)
 	return o
 }
 
@@ -65,28 +58,33 @@ func (r Result) Blocked() bool { return r.ConnectTimeouts+r.Silent > 0 }
 
 // SumResults combines results. It adds the counts and keeps the earliest times and the longest duration.
 func SumResults(all []Result) Result {
-	var t Result
+	var total Result
 	for _, r := range all {
-		t.Sessions += r.Sessions
-		t.Refused += r.Refused
-		t.Accepted += r.Accepted
-		t.Rejected += r.Rejected
-		t.Ended += r.Ended
-		t.Silent += r.Silent
-		t.ConnectTimeouts += r.ConnectTimeouts
-		t.ConnectErrors += r.ConnectErrors
-		t.FirstOffence = earlierTime(t.FirstOffence, r.FirstOffence)
-		t.FirstTimeout = earlierTime(t.FirstTimeout, r.FirstTimeout)
-		t.Elapsed = max(t.Elapsed, r.Elapsed)
+		total.Sessions += r.Sessions
+		total.Refused += r.Refused
+		total.Accepted += r.Accepted
+		total.Rejected += r.Rejected
+		total.Ended += r.Ended
+		total.Silent += r.Silent
+		total.ConnectTimeouts += r.ConnectTimeouts
+		total.ConnectErrors += r.ConnectErrors
+
+		total.FirstOffence = earlierTime(total.FirstOffence, r.FirstOffence)
+		total.FirstTimeout = earlierTime(total.FirstTimeout, r.FirstTimeout)
+		total.Elapsed = max(total.Elapsed, r.Elapsed)
 		if r.Last != "" {
-			t.Last = r.Last
+			total.Last = r.Last
 		}
 	}
-	return t
+	return total
 }
 
+// earlierTime returns the earlier of a and b, ignoring a zero time.
 func earlierTime(a, b time.Time) time.Time {
-	if a.IsZero() || !b.IsZero() && b.Before(a) {
+	if a.IsZero() {
+		return b
+	}
+	if !b.IsZero() && b.Before(a) {
 		return b
 	}
 	return a
@@ -114,7 +112,8 @@ func (c *client) result() Result {
 
 // shouldContinue reports whether the client should start another session.
 func (c *client) shouldContinue(ctx context.Context) bool {
-	return !contextEnded(ctx) && (c.opts.Persist || !c.Blocked())
+	stoppedByTimeout := c.Blocked() && !c.opts.Persist
+	return !contextEnded(ctx) && !stoppedByTimeout
 }
 
 func (c *client) recordOffence() {
@@ -127,6 +126,7 @@ func (c *client) recordOffence() {
 func (c *client) connect(ctx context.Context) *session {
 	dialCtx, cancel := context.WithTimeout(ctx, c.opts.Connect)
 	defer cancel()
+
 	c.lastSentAt = time.Now()
 	conn, err := c.host.Dial(dialCtx, c.from, c.to)
 	switch {
@@ -149,13 +149,12 @@ func (c *client) readGreeting(ctx context.Context, s *session) bool {
 	c.lastSentAt = time.Now()
 	code, text, err := s.readReply()
 	switch {
+	case err != nil && !isTimeout(err) && !contextEnded(ctx):
+		c.Refused++
+		c.Last = err.Error()
+		s.close()
+		return false
 	case err != nil:
-		if !isTimeout(err) && !contextEnded(ctx) {
-			c.Refused++
-			c.Last = err.Error()
-			s.close()
-			return false
-		}
 		c.failSession(ctx, s, err)
 		return false
 	case code != 220:
@@ -164,8 +163,9 @@ func (c *client) readGreeting(ctx context.Context, s *session) bool {
 		s.close()
 		return false
 	}
+
 	if c.opts.TLS {
-		if code := c.sendCommand(ctx, s, "EHLO "+c.opts.Helo); code == 0 {
+		if c.sendCommand(ctx, s, "EHLO "+c.opts.Helo) == 0 {
 			return false
 		}
 		if err := s.startTLS(); err != nil {
@@ -173,6 +173,7 @@ func (c *client) readGreeting(ctx context.Context, s *session) bool {
 			return false
 		}
 	}
+
 	c.Sessions++
 	return true
 }
@@ -200,6 +201,7 @@ func (c *client) sendCommand(ctx context.Context, s *session, line string) int {
 		c.failSession(ctx, s, err)
 		return 0
 	}
+
 	c.Last = fmt.Sprint(code, " ", text)
 	if code == 421 {
 		c.Ended++
@@ -235,15 +237,10 @@ type DictionaryOptions struct {
 
 // RunDictionaryAttack runs a dictionary attack. In the result, Accepted and Rejected count recipients.
 func RunDictionaryAttack(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o DictionaryOptions) Result {
-	if o.Recipients == 0 {
-		o.Recipients = 20
-	}
-	if o.PerSession == 0 {
-		o.PerSession = 5
-	}
-	if o.Domain == "" {
-		o.Domain = "example.org"
-	}
+	o.Recipients = cmp.Or(o.Recipients, 20)
+	o.PerSession = cmp.Or(o.PerSession, 5)
+	o.Domain = cmp.Or(o.Domain, "example.org")
+
 	c := newClient(h, from, to, o.Talk)
 	rcpt := func(i int) string {
 		if len(o.Rcpt) > 0 {
@@ -251,9 +248,11 @@ func RunDictionaryAttack(ctx context.Context, h *Host, from netip.Addr, to netip
 		}
 		return fmt.Sprintf("<guess%d.%d@%s>", i, c.startedAt.UnixNano()%1e6, o.Domain)
 	}
+
 	// Each session counts as at least one attempt, so the loop ends even if the server rejects every connection.
 	for tried := 0; tried < o.Recipients && c.shouldContinue(ctx); {
-		n := c.tryRecipients(ctx, min(o.PerSession, o.Recipients-tried), func(i int) string { return rcpt(tried + i) })
+		nextRcpt := func(i int) string { return rcpt(tried + i) }
+		n := c.tryRecipients(ctx, min(o.PerSession, o.Recipients-tried), nextRcpt)
 		tried += max(n, 1)
 		sleepContext(ctx, o.Pause)
 	}
@@ -269,6 +268,7 @@ func (c *client) tryRecipients(ctx context.Context, n int, rcpt func(int) string
 	if c.sendCommand(ctx, s, "EHLO "+c.opts.Helo) == 0 || c.sendCommand(ctx, s, "MAIL FROM:"+c.opts.From) == 0 {
 		return 0
 	}
+
 	for i := range n {
 		code := c.sendCommand(ctx, s, "RCPT TO:"+rcpt(i))
 		if code == 0 {
@@ -301,13 +301,12 @@ type RelayOptions struct {
 
 // RelayProbe tests whether the server is an open relay. In the result, Accepted and Rejected count recipients.
 func RelayProbe(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o RelayOptions) Result {
-	if o.Rcpt == "" {
-		o.Rcpt = "<victim@example.com>"
-	}
+	o.Rcpt = cmp.Or(o.Rcpt, "<victim@example.com>")
 	recipients := []string{o.Rcpt}
 	for i := 1; i < o.Attempts; i++ {
 		recipients = append(recipients, strings.Replace(o.Rcpt, "@", fmt.Sprintf("@d%d.", i), 1))
 	}
+
 	return RunDictionaryAttack(ctx, h, from, to, DictionaryOptions{
 		Talk:       o.Talk,
 		Recipients: len(recipients),
@@ -335,7 +334,8 @@ func RunSASLBruteForce(ctx context.Context, h *Host, from netip.Addr, to netip.A
 	o = o.withDefaults()
 	c := newClient(h, from, to, o.Talk)
 	for tried := 0; tried < o.Attempts && c.shouldContinue(ctx); {
-		n := c.tryLogins(ctx, min(o.PerSession, o.Attempts-tried), o, func(i int) string { return o.user(tried + i) })
+		nextUser := func(i int) string { return o.user(tried + i) }
+		n := c.tryLogins(ctx, min(o.PerSession, o.Attempts-tried), o, nextUser)
 		tried += max(n, 1)
 		sleepContext(ctx, o.Pause)
 	}
@@ -343,15 +343,9 @@ func RunSASLBruteForce(ctx context.Context, h *Host, from netip.Addr, to netip.A
 }
 
 func (o SASLOptions) withDefaults() SASLOptions {
-	if o.Attempts == 0 {
-		o.Attempts = 10
-	}
-	if o.PerSession == 0 {
-		o.PerSession = 3
-	}
-	if o.Password == "" {
-		o.Password = "wrong"
-	}
+	o.Attempts = cmp.Or(o.Attempts, 10)
+	o.PerSession = cmp.Or(o.PerSession, 3)
+	o.Password = cmp.Or(o.Password, "wrong")
 	return o
 }
 
@@ -372,6 +366,7 @@ func (c *client) tryLogins(ctx context.Context, n int, o SASLOptions, user func(
 	if c.sendCommand(ctx, s, "EHLO "+c.opts.Helo) == 0 {
 		return 0
 	}
+
 	for i := range n {
 		code := c.login(ctx, s, o.Mechanism, user(i), o.Password)
 		if code == 0 {
@@ -393,6 +388,7 @@ func (c *client) login(ctx context.Context, s *session, mechanism, user, passwor
 	if strings.EqualFold(mechanism, "PLAIN") {
 		return c.sendCommand(ctx, s, "AUTH PLAIN "+b64([]byte("\x00"+user+"\x00"+password)))
 	}
+
 	for _, line := range []string{"AUTH LOGIN", b64([]byte(user))} {
 		if code := c.sendCommand(ctx, s, line); code != 334 {
 			return code
@@ -415,6 +411,7 @@ func Pregreet(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, 
 	if o.Text == "" {
 		o.Text = "EHLO " + o.withDefaults().Helo + "\r\n"
 	}
+
 	c := newClient(h, from, to, o.Talk)
 	for range max(o.Attempts, 1) {
 		if !c.shouldContinue(ctx) {
@@ -430,12 +427,15 @@ func (c *client) pregreet(ctx context.Context, text string) {
 	if s == nil {
 		return
 	}
+
 	c.lastSentAt = time.Now()
 	if err := s.write(text); err != nil {
 		c.failSession(ctx, s, err)
 		return
 	}
 	c.recordOffence()
+
+	// Read the greeting, and then the reply to each line that was sent early.
 	if !c.readGreeting(ctx, s) {
 		return
 	}
@@ -445,10 +445,12 @@ func (c *client) pregreet(ctx context.Context, text string) {
 			return
 		}
 	}
+
 	if c.sendCommand(ctx, s, "MAIL FROM:"+c.opts.From) == 0 {
 		return
 	}
-	if code := c.sendCommand(ctx, s, "RCPT TO:<"+userAddress(1)+">"); code != 0 {
+	code := c.sendCommand(ctx, s, "RCPT TO:<"+userAddress(1)+">")
+	if code != 0 {
 		c.countReply(code)
 		s.quit()
 	}
@@ -480,21 +482,23 @@ func (r LegitimateResult) Quantile(q float64) time.Duration {
 	if len(r.Latencies) == 0 {
 		return 0
 	}
-	s := slices.Sorted(slices.Values(r.Latencies))
-	i := int(math.Ceil(q*float64(len(s)))) - 1
-	return s[min(max(i, 0), len(s)-1)]
+	sorted := slices.Sorted(slices.Values(r.Latencies))
+	i := int(math.Ceil(q*float64(len(sorted)))) - 1
+	return sorted[min(max(i, 0), len(sorted)-1)]
 }
 
 // SendLegitimateMail delivers mail like a well-behaved sender, with one session per message. A message counts as
 // Accepted if the server accepted it, and as Rejected if the server rejected the sender, the login, all recipients or
 // the content. If the connection fails instead, another field of the result, such as ConnectTimeouts, counts the
 // failure.
-func SendLegitimateMail(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o LegitimateOptions) LegitimateResult {
+func SendLegitimateMail(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort,
+	o LegitimateOptions) LegitimateResult {
 	if len(o.To) == 0 {
 		o.To = []string{userAddress(1)}
 	}
+
 	c := newClient(h, from, to, o.Talk)
-	var r LegitimateResult
+	var result LegitimateResult
 	for i := range max(o.Messages, 1) {
 		if i > 0 {
 			sleepContext(ctx, o.Interval)
@@ -502,12 +506,13 @@ func SendLegitimateMail(ctx context.Context, h *Host, from netip.Addr, to netip.
 		if !c.shouldContinue(ctx) {
 			break
 		}
-		if took := c.deliver(ctx, o, i); took > 0 {
-			r.Latencies = append(r.Latencies, took)
+		took := c.deliver(ctx, o, i)
+		if took > 0 {
+			result.Latencies = append(result.Latencies, took)
 		}
 	}
-	r.Result = c.result()
-	return r
+	result.Result = c.result()
+	return result
 }
 
 // deliver sends one message and returns how long that took, or 0 if the message was not accepted.
@@ -517,9 +522,11 @@ func (c *client) deliver(ctx context.Context, o LegitimateOptions, n int) time.D
 	if s == nil || !c.readGreeting(ctx, s) {
 		return 0
 	}
+
 	if c.sendCommand(ctx, s, "EHLO "+c.opts.Helo) == 0 {
 		return 0
 	}
+
 	// The abort function records the reply code that ended the transaction, and sends QUIT. Code 0 means that the
 	// session has already failed and the failure has been recorded.
 	abort := func(code int) time.Duration {
@@ -529,6 +536,7 @@ func (c *client) deliver(ctx context.Context, o LegitimateOptions, n int) time.D
 		}
 		return 0
 	}
+
 	if o.User != "" {
 		if code := c.login(ctx, s, "PLAIN", o.User, o.Password); code != 235 {
 			return abort(code)
@@ -537,11 +545,12 @@ func (c *client) deliver(ctx context.Context, o LegitimateOptions, n int) time.D
 	if code := c.sendCommand(ctx, s, "MAIL FROM:"+c.opts.From); code/100 != 2 {
 		return abort(code)
 	}
+
 	rcpt := slices.Clone(o.To)
 	for i := range o.Unknown {
 		rcpt = append(rcpt, fmt.Sprintf("left%d.%d@example.org", n, i))
 	}
-	accepted, last := 0, 0
+	var accepted, last int
 	for _, to := range rcpt {
 		last = c.sendCommand(ctx, s, "RCPT TO:<"+to+">")
 		if last == 0 {
@@ -554,6 +563,7 @@ func (c *client) deliver(ctx context.Context, o LegitimateOptions, n int) time.D
 	if accepted == 0 {
 		return abort(last)
 	}
+
 	if code := c.sendCommand(ctx, s, "DATA"); code != 354 {
 		return abort(code)
 	}
@@ -561,6 +571,7 @@ func (c *client) deliver(ctx context.Context, o LegitimateOptions, n int) time.D
 	if code/100 != 2 {
 		return abort(code)
 	}
+
 	took := time.Since(start)
 	c.Accepted++
 	s.quit()
@@ -571,9 +582,11 @@ func (c *client) deliver(ctx context.Context, o LegitimateOptions, n int) time.D
 func buildMessage(t Talk, o LegitimateOptions, n int) string {
 	body := o.Body
 	if body == "" {
-		body = fmt.Sprintf("From: %s\r\nTo: <%s>\r\nSubject: message %d\r\nMessage-ID: <%d.%d@example.net>\r\n\r\nHello.\r\n",
+		body = fmt.Sprintf("From: %s\r\nTo: <%s>\r\nSubject: message %d\r\n"+
+			"Message-ID: <%d.%d@example.net>\r\n\r\nHello.\r\n",
 			t.From, o.To[0], n+1, n+1, time.Now().UnixNano())
 	}
+
 	if !strings.HasSuffix(body, "\r\n") {
 		body += "\r\n"
 	}
@@ -585,17 +598,19 @@ func buildMessage(t Talk, o LegitimateOptions, n int) string {
 
 // RunClients calls fn once for each source, with at most parallel calls at a time, and returns the results in the order
 // of sources. If ctx ends before a call starts, its result is the zero value.
-func RunClients(ctx context.Context, sources []netip.Addr, parallel int, fn func(context.Context, netip.Addr) Result) []Result {
-	out := make([]Result, len(sources))
+func RunClients(ctx context.Context, sources []netip.Addr, parallel int,
+	fn func(context.Context, netip.Addr) Result) []Result {
+	results := make([]Result, len(sources))
 	next := make(chan int)
 	var wg sync.WaitGroup
 	for range min(max(parallel, 1), len(sources)) {
 		wg.Go(func() {
 			for i := range next {
-				out[i] = fn(ctx, sources[i])
+				results[i] = fn(ctx, sources[i])
 			}
 		})
 	}
+
 	for i := range sources {
 		if contextEnded(ctx) {
 			break
@@ -604,5 +619,5 @@ func RunClients(ctx context.Context, sources []netip.Addr, parallel int, fn func
 	}
 	close(next)
 	wg.Wait()
-	return out
+	return results
 }

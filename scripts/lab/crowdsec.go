@@ -44,18 +44,26 @@ func StartCrowdSec(ctx context.Context, host *Host, root, dir string) (*CrowdSec
 	if err := os.Mkdir(filepath.Join(dir, "none"), 0o700); err != nil {
 		return nil, err
 	}
+
 	profiles, err := os.ReadFile(filepath.Join(root, "etc/crowdsec/profiles.yaml"))
 	if err != nil {
 		return nil, err
 	}
-	for name, text := range map[string]string{
-		"config.yaml": fmt.Sprintf(crowdSecConf, dir), "simulation.yaml": "simulation: false\n", "index.json": "{}", "machine.yaml": "", "profiles.yaml": string(profiles),
-	} {
+	files := map[string]string{
+		"config.yaml":     fmt.Sprintf(crowdSecConf, dir),
+		"simulation.yaml": "simulation: false\n",
+		"index.json":      "{}",
+		"machine.yaml":    "",
+		"profiles.yaml":   string(profiles),
+	}
+	for name, text := range files {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			return nil, err
 		}
 	}
-	if _, err := c.Cscli("machines", "add", "lab", "-p", "lab", "-f", filepath.Join(dir, "machine.yaml"), "--force"); err != nil {
+
+	credentials := filepath.Join(dir, "machine.yaml")
+	if _, err := c.Cscli("machines", "add", "lab", "-p", "lab", "-f", credentials, "--force"); err != nil {
 		return nil, err
 	}
 	return c, c.Start(ctx)
@@ -63,9 +71,12 @@ func StartCrowdSec(ctx context.Context, host *Host, root, dir string) (*CrowdSec
 
 // Start starts the CrowdSec server. It may be called again after Stop.
 func (c *CrowdSec) Start(ctx context.Context) (err error) {
-	if c.server, err = startProgram(c.host, c.root, c.dir, "usr/bin/crowdsec", "-c", filepath.Join(c.dir, "config.yaml"), "-no-cs", "-no-capi"); err != nil {
+	config := filepath.Join(c.dir, "config.yaml")
+	c.server, err = startProgram(c.host, c.root, c.dir, "usr/bin/crowdsec", "-c", config, "-no-cs", "-no-capi")
+	if err != nil {
 		return err
 	}
+
 	return c.server.waitReady(ctx, func() bool {
 		conn, err := c.host.Dial(ctx, netip.Addr{}, netip.MustParseAddrPort(CrowdSecAddr))
 		if err != nil {
@@ -85,15 +96,17 @@ func (c *CrowdSec) Stop() error {
 
 // Cscli runs cscli, CrowdSec's command-line tool, and returns its output.
 func (c *CrowdSec) Cscli(args ...string) (string, error) {
-	cmd, err := commandFromRoot(c.host, c.root, "usr/bin/cscli", append([]string{"-c", filepath.Join(c.dir, "config.yaml")}, args...)...)
+	fullArgs := append([]string{"-c", filepath.Join(c.dir, "config.yaml")}, args...)
+	cmd, err := commandFromRoot(c.host, c.root, "usr/bin/cscli", fullArgs...)
 	if err != nil {
 		return "", err
 	}
-	var out, errs strings.Builder
-	cmd.Stdout = &out
-	cmd.Stderr = &errs
+
+	var stdout, stderr strings.Builder
+	cmd.Stdout = &stdout
+	cmd.Stderr = &stderr
 	if err := cmd.Run(); err != nil {
-		return "", fmt.Errorf("cscli %s: %w: %s", args[0], err, &errs)
+		return "", fmt.Errorf("cscli %s: %w: %s", args[0], err, &stderr)
 	}
-	return strings.TrimSpace(out.String()), nil
+	return strings.TrimSpace(stdout.String()), nil
 }

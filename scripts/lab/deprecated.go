@@ -39,7 +39,8 @@ var Honest6 = Legitimate6
 // Converse is the former name of [SendCommands].
 //
 // Deprecated: Use SendCommands.
-func Converse(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, t Talk, lines []string) (replies []string) {
+func Converse(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort,
+	t Talk, lines []string) (replies []string) {
 	return SendCommands(ctx, h, from, to, t, lines)
 }
 
@@ -80,7 +81,8 @@ type Knock = Probe
 // KnockUntil is the former name of [ProbeUntil].
 //
 // Deprecated: Use ProbeUntil.
-func KnockUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, interval time.Duration) (all []Probe, err error) {
+func KnockUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort,
+	interval time.Duration) (all []Probe, err error) {
 	return ProbeUntil(ctx, h, from, to, interval)
 }
 
@@ -101,7 +103,8 @@ func Opened(all []Probe) (at time.Time) {
 // Swarm is the former name of [RunClients].
 //
 // Deprecated: Use RunClients.
-func Swarm(ctx context.Context, sources []netip.Addr, parallel int, fn func(context.Context, netip.Addr) Result) []Result {
+func Swarm(ctx context.Context, sources []netip.Addr, parallel int,
+	fn func(context.Context, netip.Addr) Result) []Result {
 	return RunClients(ctx, sources, parallel, fn)
 }
 
@@ -290,7 +293,8 @@ func MailboxBrute(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPo
 	return RunMailboxBruteForce(ctx, h, from, to, o)
 }
 
-// RunPostfix calls [Docker.StartPostfix]. The arguments are the [Options], optionally preceded by the name of a network.
+// RunPostfix calls [Docker.StartPostfix]. The arguments are the [Options], optionally preceded by the name of a
+// network.
 //
 // Deprecated: Use [Docker.StartPostfix].
 func (d *Docker) RunPostfix(name string, args ...any) error {

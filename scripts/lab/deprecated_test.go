@@ -9,7 +9,7 @@ import (
 
 func TestRunPostfixAcceptsTheArgumentsOfBothReleases(t *testing.T) {
 	docker := Docker{postfixRoot: t.TempDir()} // StartPostfix fails because this directory is empty
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		args []any
 		want bool
 	}{
@@ -18,9 +18,9 @@ func TestRunPostfixAcceptsTheArgumentsOfBothReleases(t *testing.T) {
 		{[]any{"mail"}, false},
 		{nil, false},
 	} {
-		err := docker.RunPostfix("mx", c.args...)
-		if got := errors.Is(err, os.ErrNotExist); got != c.want {
-			t.Errorf("RunPostfix(%v): %v; arguments accepted = %v, want %v", c.args, err, got, c.want)
+		err := docker.RunPostfix("mx", tt.args...)
+		if got := errors.Is(err, os.ErrNotExist); got != tt.want {
+			t.Errorf("RunPostfix(%v): %v; arguments accepted = %v, want %v", tt.args, err, got, tt.want)
 		}
 	}
 }
@@ -30,7 +30,10 @@ func TestStartFallsBackWithoutPostfix(t *testing.T) {
 	t.Setenv("MXSHIELD_LAB_CACHE", os.DevNull)
 
 	server, err := Start(t.Context(), topology.MX[0], filepath.Join(l.Dir(), "mta"), Options{}, nil)
-	if _, isFallback := server.(*Fallback); !isFallback || err != nil {
-		t.Errorf("Start returned %T and %v, want the fallback server", server, err)
+	if err != nil {
+		t.Fatalf("Start without Postfix: %v", err)
+	}
+	if _, isFallback := server.(*Fallback); !isFallback {
+		t.Errorf("Start without Postfix returned a %T, want the fallback server", server)
 	}
 }

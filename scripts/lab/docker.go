@@ -42,7 +42,7 @@ const dockerScript = `
 		exec dockerd --experimental --ip6tables'`
 
 // StartDocker starts the Docker Engine from rootDir, which is of kind KindDocker, on host. It imports postfixRoot (see
-// PostfixRoot) as the image for RunPostfix.
+// PostfixRoot) as the image for Docker.StartPostfix.
 func StartDocker(ctx context.Context, host *Host, rootDir, postfixRoot, workDir string) (*Docker, error) {
 	d := &Docker{
 		cgroup:      filepath.Base(host.Netns()),
@@ -59,6 +59,7 @@ func StartDocker(ctx context.Context, host *Host, rootDir, postfixRoot, workDir 
 	if err := d.writeWorkDir(map[string]string{}, o); err != nil {
 		return nil, err
 	}
+
 	if err := d.start(rootDir, "GROUP="+d.cgroup+"\n"+dockerScript, o); err != nil {
 		return nil, fmt.Errorf("start Docker: %w", err)
 	}
@@ -68,6 +69,7 @@ func StartDocker(ctx context.Context, host *Host, rootDir, postfixRoot, workDir 
 	if err := d.awaitReady(ctx); err != nil {
 		return nil, err
 	}
+
 	_, err := d.Run("sh", "-c", "tar -C /postfix-root -c . | docker import - postfix")
 	return d, err
 }
@@ -75,8 +77,10 @@ func StartDocker(ctx context.Context, host *Host, rootDir, postfixRoot, workDir 
 func (d *Docker) awaitReady(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
+
 	for {
-		if log, _ := os.ReadFile(d.path("console.log")); bytes.Contains(log, []byte("API listen on")) {
+		log, _ := os.ReadFile(d.path("console.log"))
+		if bytes.Contains(log, []byte("API listen on")) {
 			return nil
 		}
 		select {
@@ -102,6 +106,7 @@ func (d *Docker) StartPostfix(name, network string, o Options) error {
 	if err != nil {
 		return err
 	}
+
 	o = o.withDefaults()
 	settings := map[string]string{"maillog_file": "/dev/stdout", "maillog_file_prefixes": "/dev/stdout"}
 	maps.Copy(settings, o.Main)
@@ -110,9 +115,13 @@ func (d *Docker) StartPostfix(name, network string, o Options) error {
 	if err := p.writeFiles(info, d.postfixRoot, o); err != nil {
 		return fmt.Errorf("configure Postfix: %w", err)
 	}
-	_, err = d.Run("docker", "run", "--detach", "--name", name, "--network", network, "--publish", "25:25", "--tmpfs", "/run",
-		"--volume", "/shared/"+name+"/conf:/etc/postfix", "--volume", "/shared/"+name+"/dovecot:/etc/dovecot",
-		"postfix", "sh", "-ec", "[ -e /var/run ] || ln -s /run /var/run\n"+postfixScript(o))
+
+	script := "[ -e /var/run ] || ln -s /run /var/run\n" + postfixScript(o)
+	_, err = d.Run("docker", "run", "--detach", "--name", name, "--network", network,
+		"--publish", "25:25", "--tmpfs", "/run",
+		"--volume", "/shared/"+name+"/conf:/etc/postfix",
+		"--volume", "/shared/"+name+"/dovecot:/etc/dovecot",
+		"postfix", "sh", "-ec", script)
 	return err
 }
 

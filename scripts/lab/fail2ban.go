@@ -8,10 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"strconv"
-	"strings"
 	"time"
 )
 
@@ -19,6 +16,7 @@ import (
 type Fail2ban struct {
 	server
 	version, nftVersion string
+
 	// banLog is the file that records the bans, and banMarker is a string that occurs in that file once per ban.
 	banLog, banMarker string
 	lastStartedJail   string // name of the jail whose start shows that the server is ready
@@ -77,7 +75,9 @@ func (f *Fail2ban) configureAndStart(ctx context.Context, host *Host, rootDir, w
 	if workDir, err = filepath.Abs(workDir); err != nil {
 		return err
 	}
-	f.version, f.nftVersion = info.version("fail2ban"), info.version("nftables")
+
+	f.version = info.version("fail2ban")
+	f.nftVersion = info.version("nftables")
 	f.server = server{
 		host:           host,
 		workDir:        workDir,
@@ -85,7 +85,12 @@ func (f *Fail2ban) configureAndStart(ctx context.Context, host *Host, rootDir, w
 		diagnosticLogs: []string{"console.log", "log/fail2ban.log"},
 		bindMounts:     []string{"conf:etc/lab", "log:var/log"},
 	}
-	files := map[string]string{"conf/jail.local": action + fail2banJail, "conf/lab.conf": fail2banAction, "log/bans": ""}
+
+	files := map[string]string{
+		"conf/jail.local": action + fail2banJail,
+		"conf/lab.conf":   fail2banAction,
+		"log/bans":        "",
+	}
 	if log == "" {
 		files["log/mail.log"] = ""
 	}
@@ -97,6 +102,7 @@ func (f *Fail2ban) configureAndStart(ctx context.Context, host *Host, rootDir, w
 			return err
 		}
 	}
+
 	return f.startAndWait(ctx, rootDir, o)
 }
 
@@ -113,13 +119,13 @@ const fail2banScript = `
 
 // startAndWait starts the server and returns once the last jail is running.
 func (f *Fail2ban) startAndWait(ctx context.Context, rootDir string, o Options) error {
-	host := f.host
 	if err := f.start(rootDir, fail2banScript, o); err != nil {
 		return err
 	}
-	if err := host.lab.stopOnClose(f); err != nil {
+	if err := f.host.lab.stopOnClose(f); err != nil {
 		return errors.Join(err, f.Stop())
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, 60*time.Second)
 	defer cancel()
 	for {
@@ -167,36 +173,12 @@ func (f *Fail2ban) CPUTime() (time.Duration, error) {
 // RunRegex runs fail2ban-regex with the Postfix filter on a file in LogDir. It returns the CPU time used, including
 // startup, and the output.
 func (f *Fail2ban) RunRegex(ctx context.Context, name string) (time.Duration, []byte, error) {
-	in := []string{fmt.Sprintf("--target=%d", f.cmd.Process.Pid), "--mount", "--pid", "--net", "--uts", "--ipc", "--",
-		"fail2ban-regex", "/var/log/" + name, "postfix[mode=aggressive]"}
-	cmd := exec.CommandContext(ctx, "nsenter", in...)
+	cmd := f.command(ctx, "fail2ban-regex", "/var/log/"+name, "postfix[mode=aggressive]")
 	cmd.Env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C.UTF-8"}
+
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		return 0, out, fmt.Errorf("fail2ban-regex: %w: %s", err, lastBytes(out, 300))
 	}
 	return cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime(), out, nil
-}
-
-// ProcessCPU returns the user and system time of a process and its terminated children. The resolution is one clock
-// tick (10 ms).
-func ProcessCPU(pid int) (time.Duration, error) {
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return 0, err
-	}
-	// Parse only the fields after the command name, which may contain spaces and parentheses.
-	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
-	if len(fields) < 15 {
-		return 0, fmt.Errorf("/proc/%d/stat has too few fields", pid)
-	}
-	var sum time.Duration
-	for _, s := range fields[11:15] { // user and system time of the process and of its children
-		n, err := strconv.Atoi(s)
-		if err != nil {
-			return 0, err
-		}
-		sum += time.Duration(n) * 10 * time.Millisecond // USER_HZ is 100 on all supported architectures
-	}
-	return sum, nil
 }

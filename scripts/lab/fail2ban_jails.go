@@ -6,20 +6,20 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 )
 
 // StartJails starts a fail2ban-server with a custom configuration. The jails argument is the content of jail.local, and
 // the last argument names the jail that starts last. The arguments action and actionText are the name and definition of
 // a ban action. The directory dir is mounted at target inside the server's private root file system.
-func StartJails(ctx context.Context, host *Host, rootDir, workDir, jails, last, action, actionText, dir, target string) (*Fail2ban, error) {
+func StartJails(ctx context.Context, host *Host, rootDir, workDir,
+	jails, last, action, actionText, dir, target string) (*Fail2ban, error) {
 	info, err := readRootInfo(rootDir)
 	if err != nil {
 		return nil, err
 	}
+
 	f := &Fail2ban{
 		version:         info.version("fail2ban"),
 		banLog:          "log/fail2ban.log",
@@ -33,8 +33,14 @@ func StartJails(ctx context.Context, host *Host, rootDir, workDir, jails, last, 
 		diagnosticLogs: []string{"console.log", "log/fail2ban.log"},
 		bindMounts:     []string{"conf:etc/lab", "log:var/log", dir + ":" + target},
 	}
+
 	o := Options{}.withDefaults()
-	if err := f.writeWorkDir(map[string]string{"conf/jail.local": jails, "conf/" + action + ".conf": actionText, "log/auth.log": ""}, o); err != nil {
+	files := map[string]string{
+		"conf/jail.local":          jails,
+		"conf/" + action + ".conf": actionText,
+		"log/auth.log":             "",
+	}
+	if err := f.writeWorkDir(files, o); err != nil {
 		return nil, err
 	}
 	return f, f.startAndWait(ctx, rootDir, o)
@@ -42,8 +48,8 @@ func StartJails(ctx context.Context, host *Host, rootDir, workDir, jails, last, 
 
 // RunClient runs fail2ban-client with args and returns its output.
 func (f *Fail2ban) RunClient(ctx context.Context, args ...string) (string, error) {
-	in := []string{fmt.Sprintf("--target=%d", f.cmd.Process.Pid), "--mount", "--pid", "--net", "--uts", "--ipc", "--", "fail2ban-client"}
-	out, err := exec.CommandContext(ctx, "nsenter", slices.Concat(in, args)...).CombinedOutput()
+	cmd := f.command(ctx, append([]string{"fail2ban-client"}, args...)...)
+	out, err := cmd.CombinedOutput()
 	if err != nil {
 		err = fmt.Errorf("fail2ban-client %s: %w: %s", strings.Join(args, " "), err, lastBytes(out, 300))
 	}

@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 )
 
-// StartHAProxy starts HAProxy on host with the given configuration, and keeps its files in dir. Lab.Close stops it. root
-// is a root file system of kind KindHAProxy.
+// StartHAProxy starts HAProxy on host with the given configuration, and keeps its files in dir. Lab.Close stops it.
+// The root file system must be of kind KindHAProxy.
 func StartHAProxy(ctx context.Context, host *Host, root, dir, config string) error {
 	path := filepath.Join(dir, "haproxy.cfg")
 	socket := filepath.Join(dir, "haproxy.sock")
@@ -18,6 +18,7 @@ func StartHAProxy(ctx context.Context, host *Host, root, dir, config string) err
 	if err := os.WriteFile(path, []byte(global+config), 0o644); err != nil {
 		return err
 	}
+
 	s, err := startProgram(host, root, dir, "usr/sbin/haproxy", "-db", "-f", path)
 	if err != nil {
 		return err

@@ -72,6 +72,7 @@ func New() (*Lab, error) {
 	if err := RemoveOrphanedLabs(); err != nil {
 		fmt.Fprintf(os.Stderr, "note: cannot clean up after an earlier lab: %v\n", err)
 	}
+
 	id := fmt.Sprintf("%s%d-%d", namePrefix, os.Getpid(), labCounter.Add(1))
 	dir, err := os.MkdirTemp("", id+"-")
 	if err != nil {
@@ -109,10 +110,12 @@ func (l *Lab) Close() error {
 		return l.closeErr
 	}
 	l.closed = true
+
 	var errs []error
 	for _, s := range slices.Backward(l.servers) {
 		errs = append(errs, s.Stop())
 	}
+
 	var namespaces []string
 	for _, h := range l.hosts {
 		namespaces = append(namespaces, h.Netns())
@@ -121,6 +124,7 @@ func (l *Lab) Close() error {
 	for _, h := range slices.Backward(l.hosts) {
 		errs = append(errs, h.close())
 	}
+
 	errs = append(errs, removeTree(l.dir))
 	l.closeErr = errors.Join(errs...)
 	return l.closeErr
@@ -143,6 +147,7 @@ func RemoveOrphanedLabs() error {
 	for _, path := range namespaces {
 		errs = append(errs, removeNetns(path))
 	}
+
 	for _, name := range dirNames(os.TempDir()) {
 		if isOrphaned(name) {
 			errs = append(errs, removeTree(filepath.Join(os.TempDir(), name)))
@@ -167,11 +172,11 @@ var labNamePattern = regexp.MustCompile(`^` + namePrefix + `([0-9]{1,9})-[0-9]+-
 
 // isOrphaned reports whether name belongs to a lab whose process no longer exists.
 func isOrphaned(name string) bool {
-	m := labNamePattern.FindStringSubmatch(name)
-	if m == nil {
+	match := labNamePattern.FindStringSubmatch(name)
+	if match == nil {
 		return false
 	}
-	pid, err := strconv.Atoi(m[1])
+	pid, err := strconv.Atoi(match[1])
 	return err == nil && !isAlive(pid)
 }
 
@@ -181,10 +186,11 @@ func isAlive(pid int) bool {
 	if err != nil {
 		return false
 	}
+
 	// The command name, which precedes the state, may contain spaces and parentheses.
 	rest := stat[strings.LastIndexByte(string(stat), ')')+1:]
-	f := strings.Fields(string(rest))
-	return len(f) > 0 && f[0] != "Z" && f[0] != "X"
+	fields := strings.Fields(string(rest))
+	return len(fields) > 0 && fields[0] != "Z" && fields[0] != "X"
 }
 
 // terminateProcesses terminates every process in the given network namespaces. Only processes that were started there
@@ -200,36 +206,50 @@ func terminateProcesses(namespaces []string) error {
 	if len(ids) == 0 {
 		return nil
 	}
-	term := time.Now().Add(2 * time.Second)
-	for last := term.Add(3 * time.Second); ; time.Sleep(10 * time.Millisecond) {
+
+	killAt := time.Now().Add(2 * time.Second)
+	deadline := killAt.Add(3 * time.Second)
+	for {
 		sig := unix.SIGTERM
-		left := 0
-		if time.Now().After(term) {
+		if time.Now().After(killAt) {
 			sig = unix.SIGKILL
 		}
-		for _, name := range dirNames("/proc") {
-			pid, err := strconv.Atoi(name)
-			if err != nil || pid == os.Getpid() || !inNamespaces(pid, ids) || !isAlive(pid) {
-				continue
-			}
-			left++
-			// os.FindProcess holds a handle to the process, so the signal cannot reach another process that reuses the
-			// PID after the check.
-			p, err := os.FindProcess(pid)
-			if err == nil && inNamespaces(pid, ids) {
-				_ = p.Signal(sig)
-			}
-			if err == nil {
-				_ = p.Release()
-			}
-		}
+
+		left := signalProcesses(ids, sig)
 		if left == 0 {
 			return nil
 		}
-		if time.Now().After(last) {
+		if time.Now().After(deadline) {
 			return fmt.Errorf("processes in the lab's namespaces did not exit (%d left)", left)
 		}
+		time.Sleep(10 * time.Millisecond)
 	}
+}
+
+// signalProcesses sends sig to every other process in the given network namespaces, and returns how many it found.
+func signalProcesses(namespaces []unix.Stat_t, sig unix.Signal) (found int) {
+	for _, name := range dirNames("/proc") {
+		pid, err := strconv.Atoi(name)
+		if err != nil || pid == os.Getpid() {
+			continue
+		}
+		if !inNamespaces(pid, namespaces) || !isAlive(pid) {
+			continue
+		}
+		found++
+
+		// os.FindProcess holds a handle to the process, so the signal cannot reach another process that reuses the
+		// PID after the check.
+		process, err := os.FindProcess(pid)
+		if err != nil {
+			continue
+		}
+		if inNamespaces(pid, namespaces) {
+			_ = process.Signal(sig)
+		}
+		_ = process.Release()
+	}
+	return found
 }
 
 func inNamespaces(pid int, ids []unix.Stat_t) bool {
@@ -247,19 +267,22 @@ func removeTree(dir string) error {
 	if err != nil {
 		return err
 	}
+
 	var points []string
 	for line := range strings.Lines(string(info)) {
-		f := strings.Fields(line)
-		if len(f) < 5 {
+		fields := strings.Fields(line)
+		if len(fields) < 5 {
 			continue
 		}
-		if p := unescapeMount(f[4]); p == dir || strings.HasPrefix(p, dir+"/") {
-			points = append(points, p)
+		point := unescapeMount(fields[4])
+		if point == dir || strings.HasPrefix(point, dir+"/") {
+			points = append(points, point)
 		}
 	}
-	for _, p := range slices.Backward(points) {
-		if err := unix.Unmount(p, unix.MNT_DETACH); err != nil {
-			return fmt.Errorf("unmount %s: %w", p, err)
+
+	for _, point := range slices.Backward(points) {
+		if err := unix.Unmount(point, unix.MNT_DETACH); err != nil {
+			return fmt.Errorf("unmount %s: %w", point, err)
 		}
 	}
 	return os.RemoveAll(dir)

@@ -18,10 +18,11 @@ func Logrotate(ctx context.Context, rootDir, dir, directives string) error {
 	if err := os.WriteFile(filepath.Join(dir, ".logrotate.conf"), []byte(conf), 0o644); err != nil {
 		return err
 	}
+
 	// Use a private mount namespace, because the cached root file system must not be modified.
-	cmd := exec.CommandContext(ctx, "unshare", "-m", "sh", "-c",
-		`mount --bind "$2" "$1/var/log" && exec chroot "$1" /usr/sbin/logrotate --force --state /var/log/.logrotate.state /var/log/.logrotate.conf`,
-		"logrotate", rootDir, dir)
+	const script = `mount --bind "$2" "$1/var/log" && ` +
+		`exec chroot "$1" /usr/sbin/logrotate --force --state /var/log/.logrotate.state /var/log/.logrotate.conf`
+	cmd := exec.CommandContext(ctx, "unshare", "-m", "sh", "-c", script, "logrotate", rootDir, dir)
 	cmd.Env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin"}
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("logrotate: %w: %s", err, out)

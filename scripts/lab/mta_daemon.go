@@ -45,41 +45,50 @@ type daemonRecipe struct {
 }
 
 var daemonRecipes = map[Kind]daemonRecipe{
-	KindExim: {
-		displayName: "Exim", packageName: "exim4-daemon-light",
-		bindMounts:  []string{"conf:etc/exim4", "log:var/log", "mail:var/vmail"},
-		configFiles: eximFiles, logFile: "log/exim/mainlog",
-		startScript: `
-			install -d -o Debian-exim -g Debian-exim -m 755 /var/log/exim
-			install -d -o vmail -g vmail -m 700 /var/vmail
-			exec /usr/sbin/exim4 -bdf -q30m`,
-	},
+	KindExim:       eximRecipe,
 	KindCourier:    courierRecipe,
 	KindCyrus:      cyrusRecipe,
 	KindOpenSMTPD:  opensmtpdRecipe,
 	KindOpenSMTPD7: opensmtpdRecipe,
-	KindSendmail: {
-		displayName: "Sendmail", packageName: "sendmail-bin",
-		bindMounts: []string{"conf:etc/lab", "log:var/log"}, configFiles: sendmailFiles, syslogOnly: true,
-		startScript: `
-			cp /etc/lab/Sendmail.conf /usr/lib/sasl2/Sendmail.conf
-			cp /etc/lab/Sendmail.conf /etc/mail/sasl/Sendmail.conf
-			cp /etc/lab/local-host-names /etc/lab/submit.cf /etc/mail/
-			m4 -D_CF_DIR_=/usr/share/sendmail/cf/ /usr/share/sendmail/cf/m4/cf.m4 /etc/lab/sendmail.mc >/etc/mail/sendmail.cf
-			cat /etc/lab/hosts >>/etc/hosts
-			# Without a name server, DNS lookups would fail each relay test temporarily. Only a DNSBL needs DNS.
-			hosts=files
-			! grep -q dnsbl /etc/lab/sendmail.mc || hosts='files dns'
-			printf '%s\n' 'passwd: files' 'group: files' "hosts: $hosts" >/etc/nsswitch.conf
-			: >/etc/mail/aliases
-			sendmail -bi >/dev/null
-			makemap hash /etc/mail/virtusertable </etc/lab/virtusertable
-			makemap hash /etc/mail/access </etc/lab/access
-			while read -r user password; do
-				printf %s "$password" | saslpasswd2 -p -c -u mx1.example.org "$user" 2>/dev/null
-			done </etc/lab/passwords
-			exec /usr/sbin/sendmail -bD -q30m`,
-	},
+	KindSendmail:   sendmailRecipe,
+}
+
+var eximRecipe = daemonRecipe{
+	displayName: "Exim",
+	packageName: "exim4-daemon-light",
+	bindMounts:  []string{"conf:etc/exim4", "log:var/log", "mail:var/vmail"},
+	configFiles: eximFiles,
+	logFile:     "log/exim/mainlog",
+	startScript: `
+		install -d -o Debian-exim -g Debian-exim -m 755 /var/log/exim
+		install -d -o vmail -g vmail -m 700 /var/vmail
+		exec /usr/sbin/exim4 -bdf -q30m`,
+}
+
+var sendmailRecipe = daemonRecipe{
+	displayName: "Sendmail",
+	packageName: "sendmail-bin",
+	bindMounts:  []string{"conf:etc/lab", "log:var/log"},
+	configFiles: sendmailFiles,
+	syslogOnly:  true,
+	startScript: `
+		cp /etc/lab/Sendmail.conf /usr/lib/sasl2/Sendmail.conf
+		cp /etc/lab/Sendmail.conf /etc/mail/sasl/Sendmail.conf
+		cp /etc/lab/local-host-names /etc/lab/submit.cf /etc/mail/
+		m4 -D_CF_DIR_=/usr/share/sendmail/cf/ /usr/share/sendmail/cf/m4/cf.m4 /etc/lab/sendmail.mc >/etc/mail/sendmail.cf
+		cat /etc/lab/hosts >>/etc/hosts
+		# Without a name server, DNS lookups would fail each relay test temporarily. Only a DNSBL needs DNS.
+		hosts=files
+		! grep -q dnsbl /etc/lab/sendmail.mc || hosts='files dns'
+		printf '%s\n' 'passwd: files' 'group: files' "hosts: $hosts" >/etc/nsswitch.conf
+		: >/etc/mail/aliases
+		sendmail -bi >/dev/null
+		makemap hash /etc/mail/virtusertable </etc/lab/virtusertable
+		makemap hash /etc/mail/access </etc/lab/access
+		while read -r user password; do
+			printf %s "$password" | saslpasswd2 -p -c -u mx1.example.org "$user" 2>/dev/null
+		done </etc/lab/passwords
+		exec /usr/sbin/sendmail -bD -q30m`,
 }
 
 var courierRecipe = daemonRecipe{
@@ -156,14 +165,15 @@ var opensmtpdRecipe = daemonRecipe{
 // 587 send a greeting. For Courier it also waits for ports 143 and 110, and for Cyrus it waits only for 143, 110 and
 // 4190. It uses the options Recipients, Password, Hostname, Resolver, Syslog, Extra and Edit, and for Exim also TLS.
 func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir string, o Options) (*Daemon, error) {
-	r, ok := daemonRecipes[kind]
+	recipe, ok := daemonRecipes[kind]
 	if !ok {
 		return nil, fmt.Errorf("StartDaemon does not support mail server %s", kind)
 	}
 	o = o.withDefaults()
-	if r.syslogOnly && o.Syslog == "" {
+	if recipe.syslogOnly && o.Syslog == "" {
 		o.Syslog = "iso"
 	}
+
 	info, err := readRootInfo(rootDir)
 	if err != nil {
 		return nil, err
@@ -174,42 +184,52 @@ func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir st
 	if strings.ContainsAny(workDir+rootDir, ":,") {
 		return nil, fmt.Errorf("overlay mount paths must not contain a colon or comma: %s, %s", workDir, rootDir)
 	}
-	d := &Daemon{kind: kind, version: info.version(r.packageName), usesSyslog: o.Syslog != "", logFile: "log/mail.log"}
+
+	d := &Daemon{
+		kind:       kind,
+		version:    info.version(recipe.packageName),
+		usesSyslog: o.Syslog != "",
+		logFile:    "log/mail.log",
+	}
 	if !d.usesSyslog {
-		d.logFile = r.logFile
+		d.logFile = recipe.logFile
 	}
 	d.server = server{
 		host:           host,
 		workDir:        workDir,
-		name:           r.displayName,
-		bindMounts:     r.bindMounts,
+		name:           recipe.displayName,
+		bindMounts:     recipe.bindMounts,
 		diagnosticLogs: []string{"console.log", d.logFile},
 	}
-	files, err := r.configFiles(o)
+
+	files, err := recipe.configFiles(o)
 	if err != nil {
 		return nil, err
 	}
-	script := r.startScript
+	script := recipe.startScript
 	if d.usesSyslog {
 		files["conf/rsyslog.conf"] = rsyslogConf(o)
-		target, _, _ := strings.Cut(r.bindMounts[0][len("conf:"):], ":")
+		target, _, _ := strings.Cut(recipe.bindMounts[0][len("conf:"):], ":")
 		script = startSyslogScript + " /" + target + "/rsyslog.conf\n" + script
 	}
 	if err := d.writeWorkDir(files, o); err != nil {
-		return nil, fmt.Errorf("configure %s: %w", r.displayName, err)
+		return nil, fmt.Errorf("configure %s: %w", recipe.displayName, err)
 	}
+
 	if kind == KindSendmail && !strings.Contains(o.Extra, "Family=inet6") {
 		// Make IPv6 sockets IPv6-only, because Sendmail binds separate IPv4 and IPv6 sockets to the same port.
 		if err := host.Sysctl("net/ipv6/bindv6only", "1"); err != nil {
 			return nil, err
 		}
 	}
+
 	if err := d.start(rootDir, script, o); err != nil {
-		return nil, fmt.Errorf("start %s: %w", r.displayName, err)
+		return nil, fmt.Errorf("start %s: %w", recipe.displayName, err)
 	}
 	if err := host.lab.stopOnClose(d); err != nil {
 		return nil, errors.Join(err, d.Stop())
 	}
+
 	ports := []uint16{25, 587}
 	switch kind {
 	case KindCourier:
@@ -219,7 +239,7 @@ func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir st
 	}
 	for _, port := range ports {
 		if err := d.awaitGreeting(ctx, port); err != nil {
-			return nil, errors.Join(fmt.Errorf("start %s: %w", r.displayName, err), d.Stop())
+			return nil, errors.Join(fmt.Errorf("start %s: %w", recipe.displayName, err), d.Stop())
 		}
 	}
 	return d, nil
@@ -281,6 +301,7 @@ func eximFiles(o Options) (map[string]string, error) {
 	if o.Syslog != "" {
 		log = "log_file_path = syslog"
 	}
+
 	main, acl, _ := strings.Cut(o.Extra, "\nbegin acl\n")
 	if !strings.Contains(main, "host_lookup =") { // Exim rejects an option that is set twice
 		main = "host_lookup =\n" + main
@@ -383,10 +404,14 @@ func courierFiles(o Options) (map[string]string, error) {
 	sum := sha256.Sum256([]byte(o.Password))
 	hash := base64.StdEncoding.EncodeToString(sum[:])
 	for i := range o.Recipients {
-		fmt.Fprintf(&users, "%s\tuid=%d|gid=%d|home=/var/vmail|systempw={SHA256}%s\n", userAddress(i+1), uidUser, uidUser, hash)
+		fmt.Fprintf(&users, "%s\tuid=%d|gid=%d|home=/var/vmail|systempw={SHA256}%s\n",
+			userAddress(i+1), uidUser, uidUser, hash)
 	}
-	const many = "MAXDAEMONS=200\nMAXPERC=200\nMAXPERIP=200\n"
-	mx := many + "TCPDOPTS=\"-stderrlogger=/usr/sbin/courierlogger -noidentlookup -nodnslookup\"\nPORT=25\nBOFHCHECKDNS=0\nTARPIT=0\n" + o.Extra
+
+	const highLimits = "MAXDAEMONS=200\nMAXPERC=200\nMAXPERIP=200\n"
+	mx := highLimits +
+		`TCPDOPTS="-stderrlogger=/usr/sbin/courierlogger -noidentlookup -nodnslookup"` + "\n" +
+		"PORT=25\nBOFHCHECKDNS=0\nTARPIT=0\n" + o.Extra
 	return map[string]string{
 		"conf/me":                 o.Hostname + "\n",
 		"conf/defaultdomain":      "example.org\n",
@@ -398,8 +423,8 @@ func courierFiles(o Options) (map[string]string, error) {
 		"conf/add.courierd":       `DEFAULTDELIVERY="| /bin/cat >>` + o.inboxPath() + `"` + "\n",
 		"conf/add.esmtpd":         mx,
 		"conf/add.esmtpd-msa":     mx + "PORT=587\nAUTH_REQUIRED=1\nESMTPAUTH=\"LOGIN PLAIN\"\n",
-		"conf/add.imapd":          many,
-		"conf/add.pop3d":          many + "POP3AUTH=\"LOGIN PLAIN\"\n",
+		"conf/add.imapd":          highLimits,
+		"conf/add.pop3d":          highLimits + "POP3AUTH=\"LOGIN PLAIN\"\n",
 	}, nil
 }
 
@@ -478,28 +503,32 @@ match auth from any for any action out
 // selfSignedCert returns a PEM-encoded self-signed certificate that is valid for one day, and its key.
 func selfSignedCert(name string) (cert, key string, err error) {
 	// Use RSA, because OpenSMTPD 6.8 fails with elliptic curve keys under OpenSSL 3.
-	k, err := rsa.GenerateKey(rand.Reader, 2048)
+	private, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
 		return "", "", err
 	}
+
 	now := time.Now()
-	t := x509.Certificate{
+	template := x509.Certificate{
 		SerialNumber: big.NewInt(now.UnixNano()),
 		Subject:      pkix.Name{CommonName: name},
 		DNSNames:     []string{name},
 		NotBefore:    now.Add(-time.Hour),
 		NotAfter:     now.Add(24 * time.Hour),
 	}
-	c, err := x509.CreateCertificate(rand.Reader, &t, &t, &k.PublicKey, k)
+	certDER, err := x509.CreateCertificate(rand.Reader, &template, &template, &private.PublicKey, private)
 	if err != nil {
 		return "", "", err
 	}
-	pk, err := x509.MarshalPKCS8PrivateKey(k)
+
+	keyDER, err := x509.MarshalPKCS8PrivateKey(private)
 	if err != nil {
 		return "", "", err
 	}
-	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c})),
-		string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: pk})), nil
+
+	certPEM := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certDER})
+	keyPEM := pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})
+	return string(certPEM), string(keyPEM), nil
 }
 
 func sendmailFiles(o Options) (map[string]string, error) {

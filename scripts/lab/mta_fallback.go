@@ -46,6 +46,7 @@ func StartFallback(ctx context.Context, host *Host, workDir string, o Options) (
 	if err != nil {
 		return nil, err
 	}
+
 	f := &Fallback{workDir: workDir, opts: o.withDefaults()}
 	for _, dir := range []string{"log", "bin"} {
 		if err := os.MkdirAll(filepath.Join(workDir, dir), 0o755); err != nil {
@@ -55,27 +56,36 @@ func StartFallback(ctx context.Context, host *Host, workDir string, o Options) (
 	if err := os.WriteFile(filepath.Join(f.Bin(), "postconf"), []byte(f.postconfScript()), 0o755); err != nil {
 		return nil, err
 	}
-	if f.log, err = openLog(f.LogPath()); err != nil {
+
+	f.log, err = openLog(f.LogPath())
+	if err != nil {
 		return nil, err
 	}
+
 	for _, service := range []struct {
 		addr, tag string
 		auth      bool
-	}{{":25", "postfix/smtpd", f.opts.AuthOnMX}, {":587", "postfix/submission/smtpd", true}} {
+	}{
+		{":25", "postfix/smtpd", f.opts.AuthOnMX},
+		{":587", "postfix/submission/smtpd", true},
+	} {
 		ln, err := host.Listen(ctx, service.addr)
 		if err != nil {
 			return nil, errors.Join(fmt.Errorf("listen on %s of %s: %w", service.addr, host.name, err), f.Stop())
 		}
+
 		s := smtp.NewServer(&smtpBackend{server: f, tag: service.tag, offersAuth: service.auth})
 		s.Domain = f.opts.Hostname
 		s.AllowInsecureAuth = true
 		s.ReadTimeout = 5 * time.Minute
 		s.WriteTimeout = time.Minute
 		s.ErrorLog = log.New(io.Discard, "", 0)
+
 		f.servers = append(f.servers, s)
 		f.listeners = append(f.listeners, ln)
 		f.serving.Go(func() { _ = s.Serve(&loggingListener{ln, f, service.tag}) })
 	}
+
 	if err := host.lab.stopOnClose(f); err != nil {
 		return nil, errors.Join(err, f.Stop())
 	}
@@ -119,7 +129,9 @@ func (f *Fallback) Rotate() error {
 	if f.log == nil {
 		return errors.New("the server is stopped")
 	}
-	if err := os.Rename(f.LogPath(), f.LogPath()+"."+time.Now().Format("20060102-150405.000")); err != nil {
+
+	rotatedPath := f.LogPath() + "." + time.Now().Format("20060102-150405.000")
+	if err := os.Rename(f.LogPath(), rotatedPath); err != nil {
 		return err
 	}
 	next, err := openLog(f.LogPath())
@@ -139,6 +151,7 @@ func (f *Fallback) Stop() error {
 		_ = f.listeners[i].Close()
 	}
 	f.serving.Wait()
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.log == nil {
@@ -159,6 +172,7 @@ func (f *Fallback) logf(tag string, pid uint32, format string, args ...any) {
 		return r
 	}, fmt.Sprintf(format, args...))
 	host, _, _ := strings.Cut(f.opts.Hostname, ".")
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.log != nil {
@@ -178,13 +192,15 @@ func (l *loggingListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	peer := "unknown[unknown]"
 	if ap, err := netip.ParseAddrPort(c.RemoteAddr().String()); err == nil {
 		peer = fmt.Sprintf("unknown[%s]", ap.Addr().Unmap())
 	}
-	lc := &loggedConn{Conn: c, listener: l, pid: 1000 + l.server.pidCounter.Add(1), peer: peer}
-	l.server.logf(l.tag, lc.pid, "connect from %s", peer)
-	return lc, nil
+
+	conn := &loggedConn{Conn: c, listener: l, pid: 1000 + l.server.pidCounter.Add(1), peer: peer}
+	conn.logf("connect from %s", peer)
+	return conn, nil
 }
 
 type loggedConn struct {
@@ -195,14 +211,29 @@ type loggedConn struct {
 	once     sync.Once
 
 	// mu guards the command counters for the disconnect line, because Close may run in another goroutine.
-	mu                                                           sync.Mutex
-	authCount, authOKCount, rcptCount, rcptOKCount, otherOKCount int
+	mu                     sync.Mutex
+	authCount, authOKCount int
+	rcptCount, rcptOKCount int
+	otherOKCount           int
+}
+
+// logf writes a log line with the tag and PID of the connection's smtpd.
+func (c *loggedConn) logf(format string, args ...any) {
+	c.listener.server.logf(c.listener.tag, c.pid, format, args...)
+}
+
+// increment adds one to a command counter while holding the lock.
+func (c *loggedConn) increment(counter *int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	*counter++
 }
 
 func (c *loggedConn) Close() error {
 	c.once.Do(func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
+
 		text := ""
 		if c.authCount > 0 {
 			text += " auth=" + formatCommandCount(c.authOKCount, c.authCount)
@@ -210,8 +241,10 @@ func (c *loggedConn) Close() error {
 		if c.rcptCount > 0 {
 			text += " rcpt=" + formatCommandCount(c.rcptOKCount, c.rcptCount)
 		}
-		c.listener.server.logf(c.listener.tag, c.pid, "disconnect from %s%s commands=%s",
-			c.peer, text, formatCommandCount(c.otherOKCount+c.authOKCount+c.rcptOKCount, c.otherOKCount+c.authCount+c.rcptCount))
+
+		succeeded := c.otherOKCount + c.authOKCount + c.rcptOKCount
+		total := c.otherOKCount + c.authCount + c.rcptCount
+		c.logf("disconnect from %s%s commands=%s", c.peer, text, formatCommandCount(succeeded, total))
 	})
 	return c.Conn.Close()
 }
@@ -261,43 +294,47 @@ func (s *serverSession) Logout() error { return nil }
 
 func (s *serverSession) Mail(from string, _ *smtp.MailOptions) error {
 	s.from = from
-	s.conn.addCount(&s.conn.otherOKCount, 1)
+	s.conn.increment(&s.conn.otherOKCount)
 	return nil
 }
 
-// addCount adds d to the command counter n while holding the lock.
-func (c *loggedConn) addCount(n *int, d int) {
-	c.mu.Lock()
-	*n += d
-	c.mu.Unlock()
-}
-
 func (s *serverSession) Rcpt(to string, _ *smtp.RcptOptions) error {
-	s.conn.addCount(&s.conn.rcptCount, 1)
-	f := s.backend.server
+	s.conn.increment(&s.conn.rcptCount)
+
 	local, domain, _ := strings.Cut(to, "@")
-	var n int
-	_, scanErr := fmt.Sscanf(local, "user%d", &n)
-	known := scanErr == nil && n >= 1 && n <= f.opts.Recipients && local == fmt.Sprintf("user%d", n)
-	switch matches := strings.EqualFold(domain, "example.org"); {
-	case s.backend.tag != "postfix/smtpd" && s.user == "":
+	isOurDomain := strings.EqualFold(domain, "example.org")
+	isSubmission := s.backend.tag != "postfix/smtpd"
+	switch {
+	case isSubmission && s.user == "":
 		return s.rejectRecipient(554, smtp.EnhancedCode{5, 7, 1}, to, "Recipient address rejected: Access denied")
-	case !matches && s.user == "":
+	case !isOurDomain && s.user == "":
 		return s.rejectRecipient(554, smtp.EnhancedCode{5, 7, 1}, to, "Relay access denied")
-	case matches && !known:
-		return s.rejectRecipient(550, smtp.EnhancedCode{5, 1, 1}, to, "Recipient address rejected: User unknown in virtual mailbox table")
+	case isOurDomain && !s.backend.server.hasAccount(local):
+		return s.rejectRecipient(550, smtp.EnhancedCode{5, 1, 1}, to,
+			"Recipient address rejected: User unknown in virtual mailbox table")
 	}
+
 	if s.queueID == "" {
 		s.queueID = rand.Text()[:11]
 		login := ""
 		if s.user != "" {
 			login = fmt.Sprintf(", sasl_method=%s, sasl_username=%s", s.mechanism, s.user)
 		}
-		f.logf(s.backend.tag, s.conn.pid, "%s: client=%s%s", s.queueID, s.conn.peer, login)
+		s.conn.logf("%s: client=%s%s", s.queueID, s.conn.peer, login)
 	}
+
 	s.rcptCount++
-	s.conn.addCount(&s.conn.rcptOKCount, 1)
+	s.conn.increment(&s.conn.rcptOKCount)
 	return nil
+}
+
+// hasAccount reports whether a local part is one of user1 to userN.
+func (f *Fallback) hasAccount(local string) bool {
+	var n int
+	if _, err := fmt.Sscanf(local, "user%d", &n); err != nil {
+		return false
+	}
+	return n >= 1 && n <= f.opts.Recipients && local == fmt.Sprintf("user%d", n)
 }
 
 func (s *serverSession) rejectRecipient(code int, enhanced smtp.EnhancedCode, to, text string) error {
@@ -305,7 +342,7 @@ func (s *serverSession) rejectRecipient(code int, enhanced smtp.EnhancedCode, to
 	if id == "" {
 		id = "NOQUEUE"
 	}
-	s.backend.server.logf(s.backend.tag, s.conn.pid, "%s: reject: RCPT from %s: %d %d.%d.%d <%s>: %s; from=<%s> to=<%s> proto=ESMTP helo=<%s>",
+	s.conn.logf("%s: reject: RCPT from %s: %d %d.%d.%d <%s>: %s; from=<%s> to=<%s> proto=ESMTP helo=<%s>",
 		id, s.conn.peer, code, enhanced[0], enhanced[1], enhanced[2], to, text, s.from, to, s.helo)
 	return &smtp.SMTPError{Code: code, EnhancedCode: enhanced, Message: fmt.Sprintf("<%s>: %s", to, text)}
 }
@@ -315,11 +352,12 @@ func (s *serverSession) Data(r io.Reader) error {
 	if err != nil {
 		return err
 	}
+
 	f := s.backend.server
 	f.logf("postfix/cleanup", s.conn.pid, "%s: message-id=<>", s.queueID)
 	f.logf("postfix/qmgr", 999, "%s: from=<%s>, size=%d, nrcpt=%d (queue active)", s.queueID, s.from, size, s.rcptCount)
 	f.logf("postfix/qmgr", 999, "%s: removed", s.queueID)
-	s.conn.addCount(&s.conn.otherOKCount, 1)
+	s.conn.increment(&s.conn.otherOKCount)
 	return nil
 }
 
@@ -330,21 +368,24 @@ func (s *authSession) AuthMechanisms() []string { return []string{sasl.Plain, sa
 
 func (s *authSession) Auth(mech string) (sasl.Server, error) {
 	check := func(user, password string) error {
-		s.conn.addCount(&s.conn.authCount, 1)
+		s.conn.increment(&s.conn.authCount)
 		f := s.backend.server
 		if password != f.opts.Password || !strings.HasSuffix(user, "@example.org") {
-			f.logf(s.backend.tag, s.conn.pid, "warning: %s: SASL %s authentication failed: (reason unavailable), sasl_username=%s", s.conn.peer, mech, user)
+			s.conn.logf("warning: %s: SASL %s authentication failed: (reason unavailable), sasl_username=%s",
+				s.conn.peer, mech, user)
 			return &smtp.SMTPError{
 				Code:         535,
 				EnhancedCode: smtp.EnhancedCode{5, 7, 8},
 				Message:      "Error: authentication failed: (reason unavailable)",
 			}
 		}
+
 		s.user = user
 		s.mechanism = mech
-		s.conn.addCount(&s.conn.authOKCount, 1)
+		s.conn.increment(&s.conn.authOKCount)
 		return nil
 	}
+
 	switch mech {
 	case sasl.Plain:
 		return sasl.NewPlainServer(func(_, user, password string) error { return check(user, password) }), nil

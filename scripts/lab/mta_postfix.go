@@ -3,6 +3,7 @@
 package lab
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,17 +33,17 @@ var (
 // Options configures a mail server. The zero value gives a plain smtpd on port 25 and an authenticated submission
 // service on port 587.
 type Options struct {
-	Postscreen     bool           // run postscreen on port 25, with a 2 s greet wait, and reject pregreets
-	AuthOnMX       bool           // also offer AUTH on port 25
-	TLS            bool           // offer STARTTLS with a 2048-bit RSA key
-	HardErrorLimit int            // smtpd_hard_error_limit; default 20
-	ProcessLimit   int            // default_process_limit; default 100
-	MyNetworks     []netip.Prefix // trusted networks in addition to loopback
-	Recipients     int            // number of accounts, user1 to userN@example.org; default 50
-	Password       string         // password of all accounts; default "secret"
-	Hostname       string         // host name of the server; default mx1.example.org
-	Resolver       string         // name server address; by default, all lookups fail immediately
-	Main           map[string]string
+	Postscreen     bool              // run postscreen on port 25, with a 2 s greet wait, and reject pregreets
+	AuthOnMX       bool              // also offer AUTH on port 25
+	TLS            bool              // offer STARTTLS with a 2048-bit RSA key
+	HardErrorLimit int               // smtpd_hard_error_limit; default 20
+	ProcessLimit   int               // default_process_limit; default 100
+	MyNetworks     []netip.Prefix    // trusted networks in addition to loopback
+	Recipients     int               // number of accounts, user1 to userN@example.org; default 50
+	Password       string            // password of all accounts; default "secret"
+	Hostname       string            // host name of the server; default mx1.example.org
+	Resolver       string            // name server address; by default, all lookups fail immediately
+	Main           map[string]string // main.cf parameters that replace or add to the lab's
 
 	// Syslog makes the server log through rsyslog, with "traditional" (RFC 3164) or "iso" timestamps. If it is empty,
 	// Postfix, Dovecot and Exim write their own log files, and the other servers use "iso".
@@ -59,23 +60,12 @@ type Options struct {
 }
 
 func (o Options) withDefaults() Options {
-	def := func(p *int, v int) {
-		if *p == 0 {
-			*p = v
-		}
-	}
-	def(&o.HardErrorLimit, 20)
-	def(&o.ProcessLimit, 100)
-	def(&o.Recipients, 50)
-	if o.Password == "" {
-		o.Password = "secret"
-	}
-	if o.Hostname == "" {
-		o.Hostname = "mx1.example.org"
-	}
-	if o.Resolver == "" {
-		o.Resolver = "127.0.0.1"
-	}
+	o.HardErrorLimit = cmp.Or(o.HardErrorLimit, 20)
+	o.ProcessLimit = cmp.Or(o.ProcessLimit, 100)
+	o.Recipients = cmp.Or(o.Recipients, 50)
+	o.Password = cmp.Or(o.Password, "secret")
+	o.Hostname = cmp.Or(o.Hostname, "mx1.example.org")
+	o.Resolver = cmp.Or(o.Resolver, "127.0.0.1")
 	return o
 }
 
@@ -122,6 +112,7 @@ func StartPostfix(ctx context.Context, host *Host, rootDir, workDir string, o Op
 	if workDir, err = filepath.Abs(workDir); err != nil {
 		return nil, err
 	}
+
 	p := &Postfix{
 		version:      info.version("postfix"),
 		syslogFormat: o.Syslog,
@@ -136,12 +127,14 @@ func StartPostfix(ctx context.Context, host *Host, rootDir, workDir string, o Op
 	if err := p.writeFiles(info, rootDir, o); err != nil {
 		return nil, fmt.Errorf("configure Postfix: %w", err)
 	}
+
 	if err := p.start(rootDir, postfixScript(o), o); err != nil {
 		return nil, fmt.Errorf("start Postfix: %w", err)
 	}
 	if err := host.lab.stopOnClose(p); err != nil {
 		return nil, errors.Join(err, p.Stop())
 	}
+
 	ports := []uint16{25, 587}
 	if o.Mailboxes {
 		ports = append(ports, 143, 110)
@@ -165,6 +158,7 @@ func (p *Postfix) Reload(ctx context.Context) error {
 	if _, err := p.Run("postfix", "reload"); err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	for {
@@ -172,9 +166,11 @@ func (p *Postfix) Reload(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if !slices.ContainsFunc(old, func(pid string) bool { return slices.Contains(running, pid) }) {
+		isRunning := func(pid string) bool { return slices.Contains(running, pid) }
+		if !slices.ContainsFunc(old, isRunning) {
 			return nil
 		}
+
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("wait for the old smtpd processes to exit: %w", ctx.Err())
@@ -190,9 +186,11 @@ func (p *Postfix) smtpdProcesses() ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var pids []string
 	for _, e := range entries {
-		if comm, _ := os.ReadFile(filepath.Join(proc, e.Name(), "comm")); string(comm) == "smtpd\n" {
+		comm, _ := os.ReadFile(filepath.Join(proc, e.Name(), "comm"))
+		if string(comm) == "smtpd\n" {
 			pids = append(pids, e.Name())
 		}
 	}
@@ -210,6 +208,7 @@ func (p *Postfix) writeFiles(info rootInfo, rootDir string, o Options) error {
 		"dovecot/dovecot.conf": dovecotConf(info.Dovecot, o),
 		"conf/rsyslog.conf":    rsyslogConf(o),
 	}
+
 	// Copy these files from /etc/postfix of the private root file system, because the generated configuration is
 	// mounted over that directory and would hide them.
 	for _, name := range []string{"postfix-files", "dynamicmaps.cf", "post-install", "postfix-script"} {
@@ -217,12 +216,16 @@ func (p *Postfix) writeFiles(info rootInfo, rootDir string, o Options) error {
 			files["conf/"+name] = string(text)
 		}
 	}
+
 	if o.TLS {
-		var err error
-		if files["conf/mx.crt"], files["conf/mx.key"], err = selfSignedCert(o.Hostname); err != nil {
+		cert, key, err := selfSignedCert(o.Hostname)
+		if err != nil {
 			return err
 		}
+		files["conf/mx.crt"] = cert
+		files["conf/mx.key"] = key
 	}
+
 	if err := p.writeWorkDir(files, o); err != nil {
 		return err
 	}
@@ -238,7 +241,12 @@ func formatRecipients(o Options, format string) string {
 }
 
 func (p *Postfix) mainCf(info rootInfo, o Options) string {
-	set := map[string]string{
+	logFile := "/var/log/mail.log"
+	if o.Syslog != "" {
+		logFile = "" // Postfix then logs through syslog
+	}
+
+	params := map[string]string{
 		"compatibility_level":   "3.6",
 		"myhostname":            o.Hostname,
 		"mydomain":              "example.org",
@@ -247,7 +255,7 @@ func (p *Postfix) mainCf(info rootInfo, o Options) string {
 		"mynetworks":            o.myNetworksValue(),
 		"inet_interfaces":       "all",
 		"inet_protocols":        "all",
-		"maillog_file":          map[bool]string{true: "/var/log/mail.log"}[o.Syslog == ""],
+		"maillog_file":          logFile,
 		"maillog_file_prefixes": "/var",
 		// `postfix logrotate` would compress the old log immediately, while the agent may still be reading it.
 		// Disabling compression resembles logrotate's delaycompress.
@@ -285,13 +293,14 @@ func (p *Postfix) mainCf(info rootInfo, o Options) string {
 		"postscreen_cache_map":    cacheMapType(info) + ":$data_directory/postscreen_cache",
 	}
 	if o.TLS {
-		set["smtpd_tls_security_level"] = "may"
-		set["smtpd_tls_chain_files"] = "/etc/postfix/mx.key, /etc/postfix/mx.crt"
+		params["smtpd_tls_security_level"] = "may"
+		params["smtpd_tls_chain_files"] = "/etc/postfix/mx.key, /etc/postfix/mx.crt"
 	}
-	maps.Copy(set, o.Main)
+	maps.Copy(params, o.Main)
+
 	var b strings.Builder
-	for _, k := range slices.Sorted(maps.Keys(set)) {
-		fmt.Fprintf(&b, "%s = %s\n", k, set[k])
+	for _, name := range slices.Sorted(maps.Keys(params)) {
+		fmt.Fprintf(&b, "%s = %s\n", name, params[name])
 	}
 	return b.String()
 }
@@ -362,8 +371,8 @@ passdb {
   args = /etc/dovecot/users
 }
 `
-	old := strings.HasPrefix(version, "2.3") || strings.HasPrefix(version, "2.2")
-	if !old {
+	isBefore24 := strings.HasPrefix(version, "2.3") || strings.HasPrefix(version, "2.2")
+	if !isBefore24 {
 		head = `dovecot_config_version = 2.4.0
 dovecot_storage_version = 2.4.0
 auth_failure_delay = 0
@@ -373,13 +382,14 @@ passdb passwd-file {
 }
 `
 	}
+
 	if o.Syslog == "" {
 		head += "log_path = /var/log/dovecot.log\n"
 	}
 	switch {
 	case !o.Mailboxes:
 		head += "protocols =\n"
-	case old:
+	case isBefore24:
 		head += `protocols = imap pop3
 userdb {
   driver = static
@@ -400,6 +410,7 @@ mail_driver = maildir
 mail_path = ~/Maildir
 `
 	}
+
 	return head + o.Extra + `ssl = no
 base_dir = /run/dovecot
 auth_mechanisms = plain login
@@ -479,11 +490,13 @@ func (p *Postfix) Rotate() error {
 	if p.syslogFormat != "" {
 		return p.rotateSyslog(p.LogPath())
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if _, err := p.Run("postfix", "logrotate"); err != nil {
 		return err
 	}
+
 	for range 50 {
 		if _, err := os.Stat(p.LogPath()); err == nil {
 			return nil

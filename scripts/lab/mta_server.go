@@ -33,6 +33,8 @@ type server struct {
 	done chan struct{} // closed when the process has been reaped
 }
 
+var loopback4 = netip.MustParseAddr("127.0.0.1")
+
 //go:embed mta_start.sh
 var startScript string
 
@@ -85,10 +87,10 @@ func (s *server) writeWorkDir(files map[string]string, o Options) error {
 	}
 
 	dirs := []string{"root", "upper", "work", "log", "bin"}
-	for _, d := range s.bindMounts {
-		d, _, _ = strings.Cut(d, ":")
-		if !filepath.IsAbs(d) { // the caller creates directories that have an absolute path
-			dirs = append(dirs, d)
+	for _, mount := range s.bindMounts {
+		source, _, _ := strings.Cut(mount, ":")
+		if !filepath.IsAbs(source) { // the caller creates directories that have an absolute path
+			dirs = append(dirs, source)
 		}
 	}
 	for _, dir := range dirs {
@@ -96,6 +98,7 @@ func (s *server) writeWorkDir(files map[string]string, o Options) error {
 			return err
 		}
 	}
+
 	for name, text := range files {
 		mode := os.FileMode(0o644)
 		if strings.HasSuffix(name, ".key") {
@@ -120,11 +123,13 @@ func (s *server) start(rootDir, script string, o Options) error {
 		return err
 	}
 	defer console.Close()
+
 	mode := "overlay"
 	if o.copyRoot {
 		mode = "copy"
 	}
-	s.cmd = exec.Command("sh", append([]string{"-c", startScript, "sh", rootDir, s.workDir, o.Hostname, mode, script}, s.bindMounts...)...)
+	args := []string{"-c", startScript, "sh", rootDir, s.workDir, o.Hostname, mode, script}
+	s.cmd = exec.Command("sh", append(args, s.bindMounts...)...)
 	s.cmd.Env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C"}
 	s.cmd.Stdout, s.cmd.Stderr = console, console
 	s.cmd.SysProcAttr = &syscall.SysProcAttr{
@@ -132,6 +137,7 @@ func (s *server) start(rootDir, script string, o Options) error {
 		Setsid:     true, // only the program that owns the lab should receive Ctrl-C
 		Pdeathsig:  syscall.SIGKILL,
 	}
+
 	s.done = make(chan struct{})
 	started := make(chan error)
 	go func() {
@@ -152,7 +158,8 @@ func (s *server) start(rootDir, script string, o Options) error {
 func (s *server) awaitGreeting(ctx context.Context, port uint16) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	to := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), port)
+
+	to := netip.AddrPortFrom(loopback4, port)
 	for {
 		sess, err := dialSession(ctx, s.host, netip.Addr{}, to, 5*time.Second)
 		if err == nil {
@@ -162,13 +169,15 @@ func (s *server) awaitGreeting(ctx context.Context, port uint16) error {
 			case strings.HasPrefix(line, "220"):
 				sess.quit()
 				return nil
-			case strings.HasPrefix(line, "+OK"), strings.HasPrefix(line, "* OK"), strings.HasPrefix(line, `"IMPLEMENTATION"`):
+			case strings.HasPrefix(line, "+OK"), strings.HasPrefix(line, "* OK"),
+				strings.HasPrefix(line, `"IMPLEMENTATION"`):
 				sess.close()
 				return nil
 			}
 			sess.close()
 			err = errors.Join(fmt.Errorf("unexpected greeting %q", line), err)
 		}
+
 		select {
 		case <-s.done:
 			return fmt.Errorf("server exited: %s", s.logTails())
@@ -198,8 +207,8 @@ func (s *server) Run(args ...string) ([]byte, error) {
 		return nil, fmt.Errorf("%s is not running", s.name)
 	default:
 	}
-	in := []string{fmt.Sprintf("--target=%d", s.cmd.Process.Pid), "--mount", "--pid", "--net", "--uts", "--ipc", "--"}
-	cmd := exec.Command("nsenter", append(in, args...)...)
+
+	cmd := s.command(context.Background(), args...)
 	cmd.Env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C"}
 	out, err := cmd.CombinedOutput()
 	if err != nil {
@@ -208,23 +217,33 @@ func (s *server) Run(args ...string) ([]byte, error) {
 	return out, nil
 }
 
+// command returns a command that runs in the server's namespaces.
+func (s *server) command(ctx context.Context, args ...string) *exec.Cmd {
+	target := fmt.Sprintf("--target=%d", s.cmd.Process.Pid)
+	nsenterArgs := []string{target, "--mount", "--pid", "--net", "--uts", "--ipc", "--"}
+	return exec.CommandContext(ctx, "nsenter", append(nsenterArgs, args...)...)
+}
+
 // rotateSyslog renames the log and sends SIGHUP to rsyslogd, as Debian's logrotate configuration does.
 func (s *server) rotateSyslog(path string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if err := os.Rename(path, path+".1"); err != nil {
 		return err
 	}
 	if _, err := s.Run("/bin/sh", "-c", "kill -HUP $(cat /run/rsyslogd.pid)"); err != nil {
 		return err
 	}
+
 	for range 100 {
 		if _, err := os.Stat(path); err == nil {
 			return nil
 		}
 		// Connect to the server to make it log a line, because rsyslogd creates the new file only then.
-		if c, err := s.host.Dial(context.Background(), netip.Addr{}, netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), 25)); err == nil {
-			c.Close() // Most servers log every connection, even an empty one.
+		conn, err := s.host.Dial(context.Background(), netip.Addr{}, netip.AddrPortFrom(loopback4, 25))
+		if err == nil {
+			conn.Close() // Most servers log every connection, even an empty one.
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
@@ -235,6 +254,7 @@ func (s *server) rotateSyslog(path string) error {
 func (s *server) Stop() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	// Try SIGTERM first, which makes the Postfix master stop its children. The signal has no effect during startup,
 	// when PID 1 is still a shell that does not handle it.
 	_ = s.cmd.Process.Signal(syscall.SIGTERM)
@@ -245,6 +265,7 @@ func (s *server) Stop() error {
 		_ = s.cmd.Process.Kill()
 		<-s.done
 	}
+
 	var errs []error
 	for _, dir := range []string{"root", "upper", "work"} {
 		errs = append(errs, os.RemoveAll(s.path(dir)))

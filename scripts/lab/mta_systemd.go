@@ -17,33 +17,36 @@ func MailHostOptions(rootDir string, o Options) (SystemdOptions, error) {
 	if err != nil {
 		return SystemdOptions{}, err
 	}
+
 	o.Syslog = "journal"
 	o.Mailboxes = true
 	o = o.withDefaults()
+
+	// Store the Dovecot accounts under another file name, because the agent's systemd unit makes /etc/dovecot/users
+	// inaccessible.
+	dovecot := strings.ReplaceAll(dovecotConf(info.Dovecot, o), "/etc/dovecot/users", "/etc/dovecot/accounts")
 	files := map[string]string{
 		"/etc/postfix/main.cf":      new(Postfix).mainCf(info, o),
 		"/etc/postfix/master.cf":    masterCf(o),
 		"/etc/postfix/recipients":   formatRecipients(o, "%[1]s %[1]s/Maildir/\n"),
-		"/etc/dovecot/dovecot.conf": dovecotConf(info.Dovecot, o),
+		"/etc/dovecot/dovecot.conf": dovecot,
 		"/etc/dovecot/accounts":     formatRecipients(o, "%s:{PLAIN}"+o.Password+"::::::\n"),
 		"/usr/sbin/postconf":        wrapperScript(rootDir, "/usr/sbin/postconf"),
 		"/usr/bin/doveconf":         wrapperScript(rootDir, "/usr/bin/doveconf"),
 	}
-	// Store the Dovecot accounts under another file name, because the agent's systemd unit makes /etc/dovecot/users
-	// inaccessible.
-	files["/etc/dovecot/dovecot.conf"] = strings.ReplaceAll(files["/etc/dovecot/dovecot.conf"], "/etc/dovecot/users", "/etc/dovecot/accounts")
 	for _, name := range []string{"postfix-files", "dynamicmaps.cf", "post-install", "postfix-script"} {
 		if text, err := os.ReadFile(filepath.Join(rootDir, "etc/postfix", name)); err == nil {
 			files["/etc/postfix/"+name] = string(text)
 		}
 	}
 	for _, name := range []string{"/etc/passwd", "/etc/group"} {
-		here, err := os.ReadFile(name)
+		existing, err := os.ReadFile(name)
 		if err != nil {
 			return SystemdOptions{}, err
 		}
-		files[name] = string(here) + filterMailUsers(rootFiles[name[1:]])
+		files[name] = string(existing) + filterMailUsers(rootFiles[name[1:]])
 	}
+
 	postfix := "postfix@-.service"
 	if !strings.HasPrefix(info.Dovecot, "2.3") { // Dovecot 2.4 implies Debian 13 or later.
 		postfix = "postfix.service"
@@ -71,7 +74,8 @@ ExecStart=%s
 func filterMailUsers(text string) string {
 	var b strings.Builder
 	for line := range strings.Lines(text) {
-		switch name, _, _ := strings.Cut(line, ":"); name {
+		name, _, _ := strings.Cut(line, ":")
+		switch name {
 		case "postfix", "postdrop", "dovecot", "dovenull", "vmail":
 			b.WriteString(line)
 		}
@@ -85,6 +89,9 @@ func wrapperScript(rootDir, program string) string {
 	return "#!/bin/sh\nexec " + loaderCommand(rootDir, program) + ` "$@"` + "\n"
 }
 
+// loaderCommand returns a shell command that runs a program with the dynamic loader and libraries from rootDir.
 func loaderCommand(rootDir, program string) string {
-	return fmt.Sprintf(`%[1]s/usr/lib/*-linux-gnu/ld-linux*.so.? --library-path "$(echo %[1]s/usr/lib/*-linux-gnu):%[1]s/usr/lib/postfix:%[1]s/usr/lib/dovecot" %[1]s%[2]s`, rootDir, program)
+	return fmt.Sprintf(`%[1]s/usr/lib/*-linux-gnu/ld-linux*.so.? `+
+		`--library-path "$(echo %[1]s/usr/lib/*-linux-gnu):%[1]s/usr/lib/postfix:%[1]s/usr/lib/dovecot" `+
+		`%[1]s%[2]s`, rootDir, program)
 }

@@ -24,18 +24,21 @@ func (p *Postfix) Usage() (Usage, error) { return p.usage() }
 
 // usage returns the resource usage of all processes in the server's PID namespace.
 func (s *server) usage() (u Usage, err error) {
-	space, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", s.cmd.Process.Pid))
+	namespace, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", s.cmd.Process.Pid))
 	if err != nil {
 		return u, err
 	}
+
 	for _, name := range dirNames("/proc") {
 		pid, err := strconv.Atoi(name)
 		if err != nil {
 			continue
 		}
-		if other, err := os.Readlink("/proc/" + name + "/ns/pid"); err != nil || other != space {
+		other, err := os.Readlink("/proc/" + name + "/ns/pid")
+		if err != nil || other != namespace {
 			continue
 		}
+
 		// The CPU time of a process that has exited is included in that of its parent.
 		cpu, err := ProcessCPU(pid)
 		if err != nil {
@@ -53,23 +56,48 @@ func (s *server) usage() (u Usage, err error) {
 	return u, nil
 }
 
+// ProcessCPU returns the user and system time of a process and its terminated children. The resolution is one clock
+// tick (10 ms).
+func ProcessCPU(pid int) (time.Duration, error) {
+	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	if err != nil {
+		return 0, err
+	}
+
+	// Parse only the fields after the command name, which may contain spaces and parentheses.
+	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+	if len(fields) < 15 {
+		return 0, fmt.Errorf("/proc/%d/stat has too few fields", pid)
+	}
+	return sumTicks(fields[11:15]) // user and system time of the process and of its children
+}
+
 // MachineCPU returns the CPU time used by all processes on the machine, excluding the kernel's network processing.
 func MachineCPU() (sum time.Duration, err error) {
 	stat, err := os.ReadFile("/proc/stat")
 	if err != nil {
 		return 0, err
 	}
+
 	line, _, _ := strings.Cut(string(stat), "\n")
 	fields := strings.Fields(line) // the line is "cpu user nice system ...", in 10 ms ticks
 	if len(fields) < 4 {
 		return 0, fmt.Errorf("short first line in /proc/stat: %q", line)
 	}
-	for _, s := range fields[1:4] {
-		n, err := strconv.Atoi(s)
+	return sumTicks(fields[1:4])
+}
+
+// sumTicks adds up fields of a file in /proc that count clock ticks.
+func sumTicks(fields []string) (time.Duration, error) {
+	const tick = 10 * time.Millisecond // USER_HZ is 100 on all supported architectures
+
+	var sum time.Duration
+	for _, field := range fields {
+		ticks, err := strconv.Atoi(field)
 		if err != nil {
 			return 0, err
 		}
-		sum += time.Duration(n) * 10 * time.Millisecond
+		sum += time.Duration(ticks) * tick
 	}
 	return sum, nil
 }

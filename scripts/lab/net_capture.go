@@ -44,6 +44,7 @@ const maxCaptureBytes = 512 << 20
 func (h *Host) Capture(port uint16) (*Capture, error) {
 	c := &Capture{port: port, done: make(chan struct{})}
 	err := h.Do(func() (err error) {
+		// The kernel expects the protocol in network byte order.
 		all := binary.BigEndian.Uint16(binary.NativeEndian.AppendUint16(nil, unix.ETH_P_ALL))
 		c.fd, err = unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, int(all))
 		return err
@@ -51,12 +52,16 @@ func (h *Host) Capture(port uint16) (*Capture, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open a packet socket: %w", err)
 	}
-	if err := errors.Join(
+
+	err = errors.Join(
 		unix.SetsockoptInt(c.fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 128<<20),
-		unix.SetsockoptTimeval(c.fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Usec: 50_000})); err != nil {
+		unix.SetsockoptTimeval(c.fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Usec: 50_000}),
+	)
+	if err != nil {
 		unix.Close(c.fd)
 		return nil, fmt.Errorf("set up a packet socket: %w", err)
 	}
+
 	go c.readPackets()
 	return c, nil
 }
@@ -78,6 +83,7 @@ func (c *Capture) Stop() ([]Segment, error) {
 func (c *Capture) readPackets() {
 	defer close(c.done)
 	defer unix.Close(c.fd)
+
 	buf := make([]byte, 128<<10) // a segment can be up to 64 kB before segmentation offload
 	for {
 		n, from, err := unix.Recvfrom(c.fd, buf, 0)
@@ -99,56 +105,70 @@ func (c *Capture) readPackets() {
 			c.err = fmt.Errorf("read packets: %w", err)
 			return
 		}
+
 		// Skip outgoing packets, which were already recorded when they arrived.
 		if ll, ok := from.(*unix.SockaddrLinklayer); ok && ll.Pkttype == unix.PACKET_OUTGOING {
 			continue
 		}
 		s, ok := parseSegment(buf[:n])
-		if !ok || s.From.Port() != c.port && s.To.Port() != c.port {
-			continue
+		matchesPort := s.From.Port() == c.port || s.To.Port() == c.port
+		if ok && matchesPort {
+			c.record(s)
 		}
-		s.Payload = append([]byte(nil), s.Payload...)
-		c.mu.Lock()
-		c.capturedBytes += len(s.Payload) + 100
-		if c.capturedBytes <= maxCaptureBytes {
-			c.segments = append(c.segments, s)
-		} else if c.err == nil {
-			c.err = fmt.Errorf("capture exceeds %d MB and was truncated", maxCaptureBytes>>20)
-		}
-		c.mu.Unlock()
+	}
+}
+
+// record stores a copy of a segment, unless the capture has reached its size limit.
+func (c *Capture) record(s Segment) {
+	s.Payload = append([]byte(nil), s.Payload...)
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	const overhead = 100 // approximate size of a Segment
+	c.capturedBytes += len(s.Payload) + overhead
+	if c.capturedBytes <= maxCaptureBytes {
+		c.segments = append(c.segments, s)
+	} else if c.err == nil {
+		c.err = fmt.Errorf("capture exceeds %d MB and was truncated", maxCaptureBytes>>20)
 	}
 }
 
 // parseSegment parses an IP packet. It does not handle extension headers or fragments, which do not occur in the lab.
 func parseSegment(b []byte) (s Segment, ok bool) {
+	// Strip the IP header.
 	var src, dst netip.Addr
 	switch {
 	case len(b) >= 20 && b[0]>>4 == 4:
-		head := int(b[0]&15) * 4
+		headerLen := int(b[0]&15) * 4
 		total := int(binary.BigEndian.Uint16(b[2:]))
-		if head < 20 || total < head || total > len(b) {
+		if headerLen < 20 || total < headerLen || total > len(b) {
 			return s, false
 		}
-		src, dst = netip.AddrFrom4([4]byte(b[12:16])), netip.AddrFrom4([4]byte(b[16:20]))
+		src = netip.AddrFrom4([4]byte(b[12:16]))
+		dst = netip.AddrFrom4([4]byte(b[16:20]))
 		s.Proto = b[9]
-		b = b[head:total]
+		b = b[headerLen:total]
 	case len(b) >= 40 && b[0]>>4 == 6:
 		total := 40 + int(binary.BigEndian.Uint16(b[4:]))
 		if total > len(b) {
 			return s, false
 		}
-		src, dst = netip.AddrFrom16([16]byte(b[8:24])), netip.AddrFrom16([16]byte(b[24:40]))
+		src = netip.AddrFrom16([16]byte(b[8:24]))
+		dst = netip.AddrFrom16([16]byte(b[24:40]))
 		s.Proto = b[6]
 		b = b[40:total]
 	default:
 		return s, false
 	}
-	head := 8
+
+	// Parse the UDP or TCP header.
+	headerLen := 8
 	switch {
 	case s.Proto == unix.IPPROTO_UDP && len(b) >= 8:
 	case s.Proto == unix.IPPROTO_TCP && len(b) >= 20:
-		head = int(b[12]>>4) * 4
-		if head < 20 || head > len(b) {
+		headerLen = int(b[12]>>4) * 4
+		if headerLen < 20 || headerLen > len(b) {
 			return s, false
 		}
 		s.Seq = binary.BigEndian.Uint32(b[4:])
@@ -156,8 +176,9 @@ func parseSegment(b []byte) (s Segment, ok bool) {
 	default:
 		return s, false
 	}
+
 	s.From = netip.AddrPortFrom(src, binary.BigEndian.Uint16(b))
 	s.To = netip.AddrPortFrom(dst, binary.BigEndian.Uint16(b[2:]))
-	s.Payload = b[head:]
+	s.Payload = b[headerLen:]
 	return s, true
 }

@@ -36,22 +36,19 @@ func containerLink(n int) string { return "veth" + strconv.Itoa(n) }
 
 // AttachContainer connects the host container to h's bridge, with the addresses of the container number n.
 func (h *Host) AttachContainer(container *Host, n int) error {
-	if h.withLink(containerBridge, func(*netlink.Handle, netlink.Link) error { return nil }) != nil {
+	hasBridge := h.withLink(containerBridge, func(*netlink.Handle, netlink.Link) error { return nil }) == nil
+	if !hasBridge {
 		if err := h.addContainerBridge(); err != nil {
 			return err
 		}
 	}
+
 	if err := h.lab.Link(h, containerLink(n), container, "eth0"); err != nil {
 		return err
 	}
+
 	return errors.Join(
-		h.withLink(containerLink(n), func(nl *netlink.Handle, veth netlink.Link) error {
-			bridge, err := nl.LinkByName(containerBridge)
-			if err != nil {
-				return err
-			}
-			return nl.LinkSetMaster(veth, bridge)
-		}),
+		h.attachToBridge(containerLink(n), containerBridge),
 		// Like Docker, derive the hardware address from the IP address, so that the host's neighbor entries stay valid.
 		container.withLink("eth0", func(nl *netlink.Handle, eth netlink.Link) error {
 			return nl.LinkSetHardwareAddr(eth, append([]byte{0x02, 0x42}, ContainerAddr4(n).AsSlice()...))
@@ -69,17 +66,16 @@ func (h *Host) DetachContainer(n int) error {
 }
 
 func (h *Host) addContainerBridge() error {
-	err := h.withLink("lo", func(nl *netlink.Handle, _ netlink.Link) error {
-		attrs := netlink.NewLinkAttrs()
-		attrs.Name = containerBridge
-		attrs.HardwareAddr = []byte{0x02, 0x42, 0, 0, 0, 1}
-		return nl.LinkAdd(&netlink.Bridge{LinkAttrs: attrs})
-	})
-	if err != nil {
+	if err := h.addBridge(containerBridge, []byte{0x02, 0x42, 0, 0, 0, 1}); err != nil {
 		return fmt.Errorf("add the bridge %s: %w", containerBridge, err)
 	}
-	return errors.Join(h.AddAddr(containerBridge, containerGateway4), h.AddAddr(containerBridge, containerGateway6), h.setLinkUp(containerBridge),
-		h.Sysctl("net/ipv4/ip_forward", "1"), h.Sysctl("net/ipv6/conf/all/forwarding", "1"))
+	return errors.Join(
+		h.AddAddr(containerBridge, containerGateway4),
+		h.AddAddr(containerBridge, containerGateway6),
+		h.setLinkUp(containerBridge),
+		h.Sysctl("net/ipv4/ip_forward", "1"),
+		h.Sysctl("net/ipv6/conf/all/forwarding", "1"),
+	)
 }
 
 // ServiceHost returns a Host for the network namespace of a process that runs under s, such as a service with
@@ -91,6 +87,7 @@ func (s *Systemd) ServiceHost(name string, pid string) (*Host, error) {
 	if l.closed {
 		return nil, ErrClosed
 	}
+
 	h := &Host{lab: l, name: name, path: filepath.Join(netnsDir, l.id+"-"+name)}
 	source := fmt.Sprintf("/proc/%d/root/proc/%s/ns/net", s.cmd.Process.Pid, strings.TrimSpace(pid))
 	ns, err := netns.GetFromPath(source)
@@ -98,8 +95,10 @@ func (s *Systemd) ServiceHost(name string, pid string) (*Host, error) {
 		return nil, err
 	}
 	defer ns.Close()
+
 	l.hosts = append(l.hosts, h)
-	if h.netlinkHandle, err = netlink.NewHandleAt(ns, unix.NETLINK_ROUTE); err != nil {
+	h.netlinkHandle, err = netlink.NewHandleAt(ns, unix.NETLINK_ROUTE)
+	if err != nil {
 		return nil, err
 	}
 	return h, errors.Join(os.WriteFile(h.path, nil, 0o444), unix.Mount(source, h.path, "", unix.MS_BIND, ""))

@@ -37,7 +37,10 @@ func commandFromRoot(host *Host, root, program string, args ...string) (*exec.Cm
 	if len(loaders) == 0 {
 		return nil, fmt.Errorf("no dynamic loader in %s", root)
 	}
-	return host.Command(loaders[0], append([]string{"--library-path", filepath.Dir(loaders[0]), filepath.Join(root, program)}, args...)...), nil
+
+	loader := loaders[0]
+	loaderArgs := []string{"--library-path", filepath.Dir(loader), filepath.Join(root, program)}
+	return host.Command(loader, append(loaderArgs, args...)...), nil
 }
 
 // Dig runs dig(1) from the root file system that DNSRoot returns, and returns the output.
@@ -46,8 +49,8 @@ func Dig(host *Host, root string, args ...string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	b, err := cmd.CombinedOutput()
-	return strings.TrimSpace(string(b)), err
+	out, err := cmd.CombinedOutput()
+	return strings.TrimSpace(string(out)), err
 }
 
 // startProgram starts a server program from the given root file system and writes its output to a log file in dir.
@@ -56,12 +59,14 @@ func startProgram(host *Host, root, dir, program string, args ...string) (*DNSSe
 	if err != nil {
 		return nil, err
 	}
+
 	s := &DNSServer{cmd: cmd, logPath: filepath.Join(dir, filepath.Base(program)+".log"), done: make(chan struct{})}
 	out, err := os.Create(s.logPath)
 	if err != nil {
 		return nil, err
 	}
 	defer out.Close()
+
 	s.cmd.Stdout, s.cmd.Stderr = out, out
 	if err := s.cmd.Start(); err != nil {
 		return nil, err
@@ -77,14 +82,15 @@ func startProgram(host *Host, root, dir, program string, args ...string) (*DNSSe
 func (s *DNSServer) waitReady(ctx context.Context, ready func() bool) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
+
 	for !ready() {
 		select {
 		case <-s.done:
-			b, _ := os.ReadFile(s.logPath)
-			return fmt.Errorf("%s exited: %s", s.cmd.Path, lastBytes(b, 500))
+			log, _ := os.ReadFile(s.logPath)
+			return fmt.Errorf("%s exited: %s", s.cmd.Path, lastBytes(log, 500))
 		case <-ctx.Done():
-			b, _ := os.ReadFile(s.logPath)
-			return fmt.Errorf("%s is not responding: %s", s.cmd.Path, lastBytes(b, 500))
+			log, _ := os.ReadFile(s.logPath)
+			return fmt.Errorf("%s is not responding: %s", s.cmd.Path, lastBytes(log, 500))
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
@@ -93,7 +99,8 @@ func (s *DNSServer) waitReady(ctx context.Context, ready func() bool) error {
 
 // StartRBLDNSD serves DNSBL zones on an address of host. zones maps each zone name and dataset type ("ip4set",
 // "ip6trie", "ip4tset", ...) to its data; see rbldnsd(8).
-func StartRBLDNSD(ctx context.Context, host *Host, root, dir string, at netip.AddrPort, zones map[string]map[string]string) (*DNSServer, error) {
+func StartRBLDNSD(ctx context.Context, host *Host, root, dir string, at netip.AddrPort,
+	zones map[string]map[string]string) (*DNSServer, error) {
 	args := []string{"-n", "-q", "-u", "nobody:nogroup", "-b", fmt.Sprintf("%s/%d", at.Addr(), at.Port()), "-w", dir}
 	for zone, sets := range zones {
 		for kind, text := range sets {
@@ -104,6 +111,7 @@ func StartRBLDNSD(ctx context.Context, host *Host, root, dir string, at netip.Ad
 			args = append(args, zone+":"+kind+":"+file)
 		}
 	}
+
 	s, err := startProgram(host, root, dir, "usr/sbin/rbldnsd", args...)
 	if err != nil {
 		return nil, err
@@ -116,7 +124,8 @@ func (s *DNSServer) Reload() error { return s.cmd.Process.Signal(syscall.SIGHUP)
 
 // StartUnbound starts the resolver unbound on port 53 of an address of host. The stubs argument maps zones to their
 // name servers. Queries for any other zone are forwarded to the server in the rest argument.
-func StartUnbound(ctx context.Context, host *Host, root, dir string, at netip.Addr, stubs map[string]netip.AddrPort, rest netip.AddrPort) (*DNSServer, error) {
+func StartUnbound(ctx context.Context, host *Host, root, dir string, at netip.Addr,
+	stubs map[string]netip.AddrPort, rest netip.AddrPort) (*DNSServer, error) {
 	var b strings.Builder
 	fmt.Fprintf(&b, `server:
   username: ""
@@ -140,27 +149,29 @@ func StartUnbound(ctx context.Context, host *Host, root, dir string, at netip.Ad
 remote-control:
   control-enable: no
 `, dir, at)
-	for zone, s := range stubs {
-		fmt.Fprintf(&b, "stub-zone:\n  name: %q\n  stub-addr: %s@%d\n  stub-no-cache: yes\n", zone, s.Addr(), s.Port())
+	for zone, stub := range stubs {
+		fmt.Fprintf(&b, "stub-zone:\n  name: %q\n  stub-addr: %s@%d\n  stub-no-cache: yes\n", zone, stub.Addr(), stub.Port())
 	}
 	fmt.Fprintf(&b, "forward-zone:\n  name: \".\"\n  forward-addr: %s@%d\n", rest.Addr(), rest.Port())
+
 	conf := filepath.Join(dir, "unbound.conf")
 	if err := os.WriteFile(conf, []byte(b.String()), 0o644); err != nil {
 		return nil, err
 	}
-	s, err := startProgram(host, root, dir, "usr/sbin/unbound", "-d", "-c", conf)
+
+	server, err := startProgram(host, root, dir, "usr/sbin/unbound", "-d", "-c", conf)
 	if err != nil {
 		return nil, err
 	}
-	return s, s.waitReady(ctx, func() bool { return host.isUDPPortBound(53) })
+	return server, server.waitReady(ctx, func() bool { return host.isUDPPortBound(53) })
 }
 
 // isUDPPortBound reports whether a socket on the host is bound to the UDP port.
 func (h *Host) isUDPPortBound(port uint16) bool {
 	bound := false
 	_ = h.Do(func() error {
-		b, err := os.ReadFile("/proc/thread-self/net/udp")
-		bound = err == nil && strings.Contains(string(b), fmt.Sprintf(":%04X 00000000:0000", port))
+		sockets, err := os.ReadFile("/proc/thread-self/net/udp")
+		bound = err == nil && strings.Contains(string(sockets), fmt.Sprintf(":%04X 00000000:0000", port))
 		return err
 	})
 	return bound

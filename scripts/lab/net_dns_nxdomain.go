@@ -27,16 +27,17 @@ func (s *nxdomainResolver) Stop() error {
 // given address. Without a resolver, PTR lookups would wait for their timeout, which rarely happens on a real mail
 // host. Lab.Close stops the resolver.
 func (h *Host) StartNXDomainResolver(ctx context.Context, at netip.Addr) error {
-	pc, err := h.ListenPacket(ctx, netip.AddrPortFrom(at, 53).String())
+	conn, err := h.ListenPacket(ctx, netip.AddrPortFrom(at, 53).String())
 	if err != nil {
 		return fmt.Errorf("listen for DNS: %w", err)
 	}
-	up := make(chan struct{})
+
+	started := make(chan struct{})
 	s := &nxdomainResolver{
 		done: make(chan struct{}),
 		server: &dns.Server{
-			PacketConn:        pc,
-			NotifyStartedFunc: func() { close(up) },
+			PacketConn:        conn,
+			NotifyStartedFunc: func() { close(started) },
 			Handler: dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
 				_ = w.WriteMsg(new(dns.Msg).SetRcode(q, dns.RcodeNameError))
 			}),
@@ -46,7 +47,8 @@ func (h *Host) StartNXDomainResolver(ctx context.Context, at netip.Addr) error {
 		_ = s.server.ActivateAndServe()
 		close(s.done)
 	}()
-	<-up
+	<-started
+
 	if err := h.lab.stopOnClose(s); err != nil {
 		_ = s.Stop()
 		return err

@@ -61,6 +61,7 @@ func (l *Lab) NewHost(name string) (*Host, error) {
 	if l.closed {
 		return nil, ErrClosed
 	}
+
 	full := l.id + "-" + name
 	h := &Host{lab: l, name: name, path: filepath.Join(netnsDir, full)}
 	if err := h.create(full); err != nil {
@@ -74,6 +75,7 @@ func (h *Host) create(full string) error {
 	if _, err := os.Lstat(h.path); err == nil {
 		return errors.New("already exists")
 	}
+
 	err := withLockedThread(func() error {
 		ns, err := netns.NewNamed(full)
 		if err != nil {
@@ -86,15 +88,16 @@ func (h *Host) create(full string) error {
 	if err != nil {
 		return err
 	}
+
 	// Set these sysctls before any interface is added, because new interfaces inherit the `default` values.
-	for _, s := range [][2]string{
+	for _, sysctl := range [][2]string{
 		{"net/ipv4/conf/all/rp_filter", "0"},
 		{"net/ipv4/conf/default/rp_filter", "0"},
 		{"net/ipv6/conf/all/accept_dad", "0"},
 		{"net/ipv6/conf/default/accept_dad", "0"},
 		{"net/ipv6/conf/default/accept_ra", "0"},
 	} {
-		if err := h.Sysctl(s[0], s[1]); err != nil {
+		if err := h.Sysctl(sysctl[0], sysctl[1]); err != nil {
 			return err
 		}
 	}
@@ -119,6 +122,7 @@ func (h *Host) withLink(ifname string, fn func(*netlink.Handle, netlink.Link) er
 	if h.netlinkHandle == nil {
 		return ErrClosed
 	}
+
 	link, err := h.netlinkHandle.LinkByName(ifname)
 	if err == nil {
 		err = fn(h.netlinkHandle, link)
@@ -131,10 +135,12 @@ func (h *Host) withLink(ifname string, fn func(*netlink.Handle, netlink.Link) er
 
 func removeNetns(path string) error {
 	// EINVAL means that the file exists but nothing is mounted on it.
-	if err := unix.Unmount(path, unix.MNT_DETACH); err != nil && err != unix.EINVAL && err != unix.ENOENT {
+	err := unix.Unmount(path, unix.MNT_DETACH)
+	if err != nil && err != unix.EINVAL && err != unix.ENOENT {
 		return fmt.Errorf("unmount %s: %w", path, err)
 	}
-	err := os.Remove(path)
+
+	err = os.Remove(path)
 	if errors.Is(err, unix.EBUSY) {
 		err = removeShadowedNetns(path)
 	}
@@ -154,10 +160,12 @@ func removeShadowedNetns(path string) error {
 	done := make(chan error, 1)
 	go func() {
 		runtime.LockOSThread() // never unlocked, so the thread and its mount namespace end with the goroutine
-		if err := errors.Join(unix.Unshare(unix.CLONE_NEWNS), unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")); err != nil {
+		err := errors.Join(unix.Unshare(unix.CLONE_NEWNS), unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""))
+		if err != nil {
 			done <- fmt.Errorf("create mount namespace: %w", err)
 			return
 		}
+
 		for {
 			for unix.Unmount(path, unix.MNT_DETACH) == nil {
 			}
@@ -187,6 +195,7 @@ func withLockedThread(fn func() error) error {
 		runtime.UnlockOSThread()
 		return fmt.Errorf("open this thread's namespace: %w", err)
 	}
+
 	defer func() {
 		if netns.Set(before) == nil {
 			runtime.UnlockOSThread()
@@ -219,6 +228,7 @@ func (h *Host) Dial(ctx context.Context, local netip.Addr, remote netip.AddrPort
 	if local.IsValid() {
 		d.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(local, 0))
 	}
+
 	var c net.Conn
 	err := h.Do(func() (err error) {
 		// With a single literal address, the dialer creates its socket on this goroutine, and therefore in the host's
@@ -262,6 +272,7 @@ func (l *Lab) Link(a *Host, aIf string, b *Host, bIf string) error {
 		return fmt.Errorf("open %s: %w", b.path, err)
 	}
 	defer peer.Close()
+
 	// Create the pair inside the namespace, so that it never appears among the machine's own interfaces.
 	err = a.withLink("lo", func(nl *netlink.Handle, _ netlink.Link) error {
 		attrs := netlink.NewLinkAttrs()
@@ -275,6 +286,27 @@ func (l *Lab) Link(a *Host, aIf string, b *Host, bIf string) error {
 		return fmt.Errorf("connect %s %s to %s %s: %w", a.name, aIf, b.name, bIf, err)
 	}
 	return errors.Join(a.setLinkUp(aIf), b.setLinkUp(bIf))
+}
+
+// addBridge creates a bridge. If hardwareAddr is nil, the kernel chooses one.
+func (h *Host) addBridge(name string, hardwareAddr net.HardwareAddr) error {
+	return h.withLink("lo", func(nl *netlink.Handle, _ netlink.Link) error {
+		attrs := netlink.NewLinkAttrs()
+		attrs.Name = name
+		attrs.HardwareAddr = hardwareAddr
+		return nl.LinkAdd(&netlink.Bridge{LinkAttrs: attrs})
+	})
+}
+
+// attachToBridge makes the interface ifname a port of the named bridge.
+func (h *Host) attachToBridge(ifname, bridgeName string) error {
+	return h.withLink(ifname, func(nl *netlink.Handle, link netlink.Link) error {
+		bridge, err := nl.LinkByName(bridgeName)
+		if err != nil {
+			return err
+		}
+		return nl.LinkSetMaster(link, bridge)
+	})
 }
 
 func (h *Host) setLinkUp(ifname string) error {
@@ -354,12 +386,14 @@ func (l *Lab) Cluster(n int) (*Topology, error) {
 	if n < 1 || n > 100 {
 		return nil, fmt.Errorf("invalid cluster size %d: must be 1 to 100", n)
 	}
+
 	netHost, err := l.NewHost("net")
 	if err != nil {
 		return nil, err
 	}
-	t := &Topology{Net: netHost}
-	for _, s := range [][2]string{
+	top := &Topology{Net: netHost}
+
+	for _, sysctl := range [][2]string{
 		// IPv4 sockets can bind to any address of a local route (see AddLocalRoute), but IPv6 sockets also need this
 		// setting.
 		{"net/ipv6/ip_nonlocal_bind", "1"},
@@ -368,7 +402,7 @@ func (l *Lab) Cluster(n int) (*Topology, error) {
 		{"net/ipv4/ip_local_port_range", "1024 65535"},
 		{"net/ipv4/tcp_tw_reuse", "1"},
 	} {
-		if err := netHost.Sysctl(s[0], s[1]); err != nil {
+		if err := netHost.Sysctl(sysctl[0], sysctl[1]); err != nil {
 			return nil, err
 		}
 	}
@@ -377,31 +411,29 @@ func (l *Lab) Cluster(n int) (*Topology, error) {
 			return nil, err
 		}
 	}
+
 	segment := "eth0"
 	if n > 1 {
 		segment = "br0"
-		err := netHost.withLink("lo", func(nl *netlink.Handle, _ netlink.Link) error {
-			attrs := netlink.NewLinkAttrs()
-			attrs.Name = segment
-			return nl.LinkAdd(&netlink.Bridge{LinkAttrs: attrs})
-		})
-		if err != nil {
+		if err := netHost.addBridge(segment, nil); err != nil {
 			return nil, fmt.Errorf("create bridge: %w", err)
 		}
 		if err := netHost.setLinkUp(segment); err != nil {
 			return nil, err
 		}
 	}
+
 	for i := range n {
-		if err := l.addMX(t, i, n); err != nil {
+		if err := l.addMX(top, i, n); err != nil {
 			return nil, err
 		}
 	}
-	return t, errors.Join(
+	return top, errors.Join(
 		netHost.AddAddr(segment, netip.PrefixFrom(Router4, 24)),
 		netHost.AddAddr(segment, netip.PrefixFrom(Router6, 64)))
 }
 
+// addMX adds mail host i of n to the topology.
 func (l *Lab) addMX(t *Topology, i, n int) error {
 	name := "mx"
 	port := "eth0"
@@ -409,29 +441,26 @@ func (l *Lab) addMX(t *Topology, i, n int) error {
 		name = fmt.Sprintf("mx%d", i+1)
 		port = fmt.Sprintf("mx%d", i+1)
 	}
+
 	mx, err := l.NewHost(name)
 	if err != nil {
 		return err
 	}
 	t.MX = append(t.MX, mx)
+
 	if err := l.Link(mx, "eth0", t.Net, port); err != nil {
 		return err
 	}
 	if n > 1 {
-		err := t.Net.withLink(port, func(nl *netlink.Handle, link netlink.Link) error {
-			bridge, err := nl.LinkByName("br0")
-			if err != nil {
-				return err
-			}
-			return nl.LinkSetMaster(link, bridge)
-		})
-		if err != nil {
+		if err := t.Net.attachToBridge(port, "br0"); err != nil {
 			return fmt.Errorf("add interface to bridge: %w", err)
 		}
 	}
-	if err := errors.Join(
+
+	err = errors.Join(
 		mx.AddAddr("eth0", netip.PrefixFrom(MXAddr4(i), 24)),
-		mx.AddAddr("eth0", netip.PrefixFrom(MXAddr6(i), 64))); err != nil {
+		mx.AddAddr("eth0", netip.PrefixFrom(MXAddr6(i), 64)))
+	if err != nil {
 		return err
 	}
 	return errors.Join(
@@ -457,26 +486,32 @@ func addrAtOffset(a netip.Addr, i int) netip.Addr {
 func Sources(p netip.Prefix, n int) []netip.Addr {
 	p = p.Masked()
 	out := make([]netip.Addr, 0, n)
+
 	if p.Addr().Is4() {
 		first := binary.BigEndian.Uint32(p.Addr().AsSlice())
 		nets := 1 << max(0, 24-p.Bits())
 		for i := 0; len(out) < n; i++ {
+			network := uint32(i % nets)
+			host := uint32(i/nets) + 1
 			var b [4]byte
-			binary.BigEndian.PutUint32(b[:], first+uint32(i%nets)<<8+uint32(i/nets)+1)
-			a := netip.AddrFrom4(b)
-			if i/nets > 254 || !p.Contains(a) {
+			binary.BigEndian.PutUint32(b[:], first+network<<8+host)
+			addr := netip.AddrFrom4(b)
+			if host > 255 || !p.Contains(addr) {
 				break
 			}
-			out = append(out, a)
+			out = append(out, addr)
 		}
 		return out
 	}
+
 	b := p.Addr().As16()
 	for i := range n {
 		// Bytes 6 and 7 select the /64 within a /48.
-		b[6], b[7], b[15] = byte(i>>8), byte(i), 1
-		if a := netip.AddrFrom16(b); i < 1<<16 && p.Contains(a) {
-			out = append(out, a)
+		binary.BigEndian.PutUint16(b[6:], uint16(i))
+		b[15] = 1
+		addr := netip.AddrFrom16(b)
+		if i < 1<<16 && p.Contains(addr) {
+			out = append(out, addr)
 		}
 	}
 	return out

@@ -38,23 +38,31 @@ func (t *Topology) Heal(one, other []int) error {
 // forEachNeighbor calls the callback for each neighbor table (ARP or NDP) entry that a host in either group has for a
 // host in the opposite group.
 func (t *Topology) forEachNeighbor(one, other []int, do func(*netlink.Handle, *netlink.Neigh) error) error {
-	half := func(from, to []int) error {
-		for _, i := range from {
-			err := t.MX[i].withLink("eth0", func(nl *netlink.Handle, link netlink.Link) error {
-				for _, j := range to {
-					for family, ip := range map[int]net.IP{unix.AF_INET: MXAddr4(j).AsSlice(), unix.AF_INET6: MXAddr6(j).AsSlice()} {
-						if err := do(nl, &netlink.Neigh{LinkIndex: link.Attrs().Index, Family: family, IP: ip}); err != nil {
-							return fmt.Errorf("add neighbor %s: %w", ip, err)
-						}
-					}
-				}
-				return nil
-			})
-			if err != nil {
-				return err
-			}
-		}
-		return nil
+	return errors.Join(t.forEachEntry(one, other, do), t.forEachEntry(other, one, do))
+}
+
+// forEachEntry calls the callback for the IPv4 and IPv6 entries that the hosts in from have for the hosts in to.
+func (t *Topology) forEachEntry(from, to []int, do func(*netlink.Handle, *netlink.Neigh) error) error {
+	var entries []netlink.Neigh
+	for _, i := range to {
+		entries = append(entries,
+			netlink.Neigh{Family: unix.AF_INET, IP: MXAddr4(i).AsSlice()},
+			netlink.Neigh{Family: unix.AF_INET6, IP: MXAddr6(i).AsSlice()})
 	}
-	return errors.Join(half(one, other), half(other, one))
+
+	for _, i := range from {
+		err := t.MX[i].withLink("eth0", func(nl *netlink.Handle, link netlink.Link) error {
+			for _, entry := range entries {
+				entry.LinkIndex = link.Attrs().Index
+				if err := do(nl, &entry); err != nil {
+					return fmt.Errorf("add neighbor %s: %w", entry.IP, err)
+				}
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }

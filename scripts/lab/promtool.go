@@ -56,18 +56,24 @@ type PromSample struct {
 func SimulateScrapes(minutes int, host string, page []byte) (list []PromSeries, err error) {
 	parser := expfmt.NewTextParser(model.UTF8Validation)
 	families, err := parser.TextToMetricFamilies(bytes.NewReader(page))
-	for name, f := range families {
-		for _, m := range f.Metric {
+
+	for name, family := range families {
+		for _, metric := range family.Metric {
 			labels := []string{fmt.Sprintf("instance=%q", host)}
-			for _, l := range m.Label {
+			for _, l := range metric.Label {
 				labels = append(labels, fmt.Sprintf("%s=%q", l.GetName(), l.GetValue()))
 			}
-			v := m.GetGauge().GetValue() + m.GetCounter().GetValue() + m.GetUntyped().GetValue()
-			grows := 0
-			if f.GetType() == dto.MetricType_COUNTER {
-				grows = 60
+
+			value := metric.GetGauge().GetValue() + metric.GetCounter().GetValue() + metric.GetUntyped().GetValue()
+			increase := 0
+			if family.GetType() == dto.MetricType_COUNTER {
+				increase = 60
 			}
-			list = append(list, PromSeries{fmt.Sprintf("%s{%s}", name, strings.Join(labels, ",")), fmt.Sprintf("%f+%dx%d", v, grows, minutes)})
+
+			list = append(list, PromSeries{
+				Series: fmt.Sprintf("%s{%s}", name, strings.Join(labels, ",")),
+				Values: fmt.Sprintf("%f+%dx%d", value, increase, minutes),
+			})
 		}
 	}
 	return list, err
@@ -83,8 +89,13 @@ func RunPromRuleTests(ctx context.Context, promtool, rules string, tests []PromT
 	if rules, err = filepath.Abs(rules); err != nil {
 		return err
 	}
+
 	// promtool expects YAML, and JSON is valid YAML.
-	text, err := json.Marshal(map[string]any{"rule_files": []string{rules}, "evaluation_interval": "1m", "tests": tests})
+	text, err := json.Marshal(map[string]any{
+		"rule_files":          []string{rules},
+		"evaluation_interval": "1m",
+		"tests":               tests,
+	})
 	if err != nil {
 		return err
 	}
@@ -92,7 +103,9 @@ func RunPromRuleTests(ctx context.Context, promtool, rules string, tests []PromT
 	if err := os.WriteFile(file, text, 0o600); err != nil {
 		return err
 	}
-	if out, err := exec.CommandContext(ctx, promtool, "test", "rules", file).CombinedOutput(); err != nil {
+
+	out, err := exec.CommandContext(ctx, promtool, "test", "rules", file).CombinedOutput()
+	if err != nil {
 		return fmt.Errorf("promtool test rules: %w\n%s", err, out)
 	}
 	return nil

@@ -29,10 +29,7 @@ type rootInfo struct {
 
 // CacheDir returns $MXSHIELD_LAB_CACHE, or /var/cache/mxshield-lab if that is not set.
 func CacheDir() string {
-	if dir := os.Getenv("MXSHIELD_LAB_CACHE"); dir != "" {
-		return dir
-	}
-	return "/var/cache/mxshield-lab"
+	return cmp.Or(os.Getenv("MXSHIELD_LAB_CACHE"), "/var/cache/mxshield-lab")
 }
 
 // PostfixRoot returns a root file system for StartPostfix, with Debian's Postfix, Dovecot and their dependencies. The
@@ -58,6 +55,7 @@ func Root(ctx context.Context, cacheDir string, kind Kind, log func(string)) (st
 	if log == nil {
 		log = func(string) {}
 	}
+
 	rel, err := hostRelease()
 	if err != nil {
 		return "", err
@@ -66,6 +64,7 @@ func Root(ctx context.Context, cacheDir string, kind Kind, log func(string)) (st
 	if dir := newestRoot(cacheDir, kind, rel); dir != "" {
 		return dir, nil
 	}
+
 	if os.Geteuid() != 0 {
 		return "", ErrNotRoot
 	}
@@ -80,6 +79,12 @@ func Root(ctx context.Context, cacheDir string, kind Kind, log func(string)) (st
 	if dir := newestRoot(cacheDir, kind, rel); dir != "" {
 		return dir, nil // another process built the file system while this one waited for the lock
 	}
+	return buildRootLocked(ctx, cacheDir, kind, rel, log)
+}
+
+// buildRootLocked builds a root file system in a temporary directory, moves it into the cache and returns its path.
+// The caller must hold the cache's lock.
+func buildRootLocked(ctx context.Context, cacheDir string, kind Kind, rel osRelease, log func(string)) (string, error) {
 	// This process holds the lock, so any temporary directory in the cache was left by a process that has died.
 	for _, name := range dirNames(cacheDir) {
 		if strings.HasPrefix(name, "tmp-") {
@@ -93,6 +98,7 @@ func Root(ctx context.Context, cacheDir string, kind Kind, log func(string)) (st
 		return "", err
 	}
 	defer os.RemoveAll(tmp)
+
 	suite := suiteByKind[kind]
 	b := rootBuilder{
 		kind:     kind,
@@ -107,6 +113,7 @@ func Root(ctx context.Context, cacheDir string, kind Kind, log func(string)) (st
 	if err != nil {
 		return "", fmt.Errorf("build root file system for %s: %w", kind, err)
 	}
+
 	dir := filepath.Join(cacheDir, name)
 	if err := os.Rename(b.rootDir, dir); err != nil {
 		return "", err
@@ -124,7 +131,8 @@ func newestRoot(cacheDir string, kind Kind, rel osRelease) string {
 		dir := filepath.Join(cacheDir, name)
 		st, err := os.Stat(filepath.Join(dir, "lab.json"))
 		if err == nil && strings.HasPrefix(name, key) && st.ModTime().After(bestTime) {
-			best, bestTime = dir, st.ModTime()
+			best = dir
+			bestTime = st.ModTime()
 		}
 	}
 	return best
@@ -136,6 +144,7 @@ func lockFile(ctx context.Context, path string, log func(string)) (unlock func()
 	if err != nil {
 		return nil, err
 	}
+
 	for logged := false; ; logged = true {
 		err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 		if err == nil {
@@ -145,6 +154,7 @@ func lockFile(ctx context.Context, path string, log func(string)) (unlock func()
 			f.Close()
 			return nil, fmt.Errorf("lock %s: %w", path, err)
 		}
+
 		if !logged {
 			log("waiting for another process to finish building the root file system")
 		}
@@ -172,11 +182,14 @@ func hostRelease() (osRelease, error) {
 	if err != nil {
 		return osRelease{}, err
 	}
+
 	for _, tool := range []string{"apt-get", "apt-config", "dpkg", "dpkg-deb", "tar"} {
 		if _, err := exec.LookPath(tool); err != nil {
-			return osRelease{}, fmt.Errorf("%s not found: root file systems are built with the package tools of Debian or Ubuntu", tool)
+			return osRelease{}, fmt.Errorf(
+				"%s not found: root file systems are built with the package tools of Debian or Ubuntu", tool)
 		}
 	}
+
 	arch, err := exec.Command("dpkg", "--print-architecture").Output()
 	if err != nil {
 		return osRelease{}, fmt.Errorf("dpkg --print-architecture: %w", err)
@@ -193,6 +206,7 @@ func parseRelease(text, arch string) osRelease {
 			field[k] = strings.Trim(v, `"'`)
 		}
 	}
+
 	if field["ID"] != "debian" {
 		return osRelease{version: "12", codename: "bookworm", arch: arch}
 	}
@@ -214,15 +228,18 @@ func rootNamePrefix(kind Kind, rel osRelease) string {
 // version returns the upstream version of a package, without the epoch and Debian revision, or "" if the root file
 // system does not contain the package.
 func (info *rootInfo) version(name string) string {
-	for _, p := range info.Packages {
-		if v, ok := strings.CutPrefix(p, name+"_"); ok {
-			if _, after, epoch := strings.Cut(v, ":"); epoch {
-				v = after
-			}
-			v, _, _ = strings.Cut(v, "_")
-			v, _, _ = strings.Cut(v, "-")
-			return v
+	for _, file := range info.Packages {
+		version, ok := strings.CutPrefix(file, name+"_")
+		if !ok {
+			continue
 		}
+
+		if _, after, hasEpoch := strings.Cut(version, ":"); hasEpoch {
+			version = after
+		}
+		version, _, _ = strings.Cut(version, "_")
+		version, _, _ = strings.Cut(version, "-")
+		return version
 	}
 	return ""
 }

@@ -45,7 +45,7 @@ func (b *rootBuilder) download(ctx context.Context) error {
 	}
 
 	const attempts = 3
-	want := append(slices.Clone(rootPackages[b.kind]), basePackages...)
+	packages := append(slices.Clone(rootPackages[b.kind]), basePackages...)
 	updatedFile := filepath.Join(b.listsDir, "read")
 	var err error
 	for try := range attempts {
@@ -57,9 +57,13 @@ func (b *rootBuilder) download(ctx context.Context) error {
 			case <-time.After(time.Duration(try) * 3 * time.Second):
 			}
 		}
-		if st, serr := os.Stat(updatedFile); try > 0 || serr != nil || time.Since(st.ModTime()) > packageListTTL {
+
+		stat, statErr := os.Stat(updatedFile)
+		areListsFresh := statErr == nil && time.Since(stat.ModTime()) <= packageListTTL
+		if try > 0 || !areListsFresh {
 			b.log("updating package lists")
-			if err = b.run(ctx, "apt-get", "-q", "-o", "APT::Update::Error-Mode=any", "update"); err != nil {
+			err = b.run(ctx, "apt-get", "-q", "-o", "APT::Update::Error-Mode=any", "update")
+			if err != nil {
 				if try == attempts-1 && ctx.Err() == nil {
 					updateErrors.Store(b.listsDir, err)
 				}
@@ -69,19 +73,27 @@ func (b *rootBuilder) download(ctx context.Context) error {
 				return err
 			}
 		}
+
 		if strings.HasPrefix(rootPackages[b.kind][0], linuxMetapackagePrefix) {
 			// Request the kernel package directly. For a release that is no longer updated, a mirror may keep the
 			// kernel but drop the empty metapackage.
-			if want[0], err = b.newestKernelPackage(ctx); err != nil {
+			packages[0], err = b.newestKernelPackage(ctx)
+			if err != nil {
 				return err
 			}
 		}
+
 		b.log(fmt.Sprintf("downloading %s (first run only)", b.kind))
-		if err = b.run(ctx, "apt-get", append([]string{"-q", "-y", "--download-only", "install"}, want...)...); err == nil {
+		args := append([]string{"-q", "-y", "--download-only", "install"}, packages...)
+		err = b.run(ctx, "apt-get", args...)
+		if err == nil {
 			return nil
 		}
 	}
-	return fmt.Errorf("%w\nhint: check that apt can reach the Debian mirror (`apt-config dump Acquire` shows its proxies), or set MXSHIELD_LAB_MIRROR to another one; downloaded packages are cached in %s", err, filepath.Dir(b.listsDir))
+
+	return fmt.Errorf("%w\nhint: check that apt can reach the Debian mirror "+
+		"(`apt-config dump Acquire` shows its proxies), or set MXSHIELD_LAB_MIRROR to another one; "+
+		"downloaded packages are cached in %s", err, filepath.Dir(b.listsDir))
 }
 
 // newestKernelPackage returns the name of the newest kernel package.
@@ -93,11 +105,12 @@ func (b *rootBuilder) newestKernelPackage(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("apt-cache depends %s: %w", linuxMetapackage, err)
 	}
-	m := regexp.MustCompile(`Depends: (linux-image-[0-9]\S+)`).FindSubmatch(out)
-	if m == nil {
+
+	match := regexp.MustCompile(`Depends: (linux-image-[0-9]\S+)`).FindSubmatch(out)
+	if match == nil {
 		return "", fmt.Errorf("%s does not depend on a kernel package: %.200q", linuxMetapackage, out)
 	}
-	return string(m[1]), nil
+	return string(match[1]), nil
 }
 
 // build populates b.rootDir and returns the directory name that it should have in the cache.
@@ -108,6 +121,7 @@ func (b *rootBuilder) build(ctx context.Context) (string, error) {
 	if err := b.download(ctx); err != nil {
 		return "", err
 	}
+
 	debs, err := filepath.Glob(filepath.Join(b.tempDir, "cache/archives/*.deb"))
 	if err != nil || len(debs) == 0 {
 		return "", errors.Join(errors.New("apt-get downloaded no packages"), err)
@@ -116,6 +130,7 @@ func (b *rootBuilder) build(ctx context.Context) (string, error) {
 	if err := b.extractPackages(ctx, debs); err != nil {
 		return "", err
 	}
+
 	if b.kind.isFullInstall() {
 		err = b.install(ctx)
 	} else {
@@ -124,15 +139,10 @@ func (b *rootBuilder) build(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	info := rootInfo{}
-	version := ""
+
+	var info rootInfo
 	for _, deb := range debs {
-		name := strings.ReplaceAll(filepath.Base(deb), "%3a", ":") // apt escapes colons in file names
-		info.Packages = append(info.Packages, name)
-		f := strings.Split(name, "_")
-		if len(f) == 3 && (f[0] == rootPackages[b.kind][0] || suiteByKind[b.kind] != "" && strings.HasPrefix(f[0], "linux-image-")) {
-			version = f[1]
-		}
+		info.Packages = append(info.Packages, packageFileName(deb))
 	}
 	slices.Sort(info.Packages)
 	if !b.kind.isFullInstall() {
@@ -140,6 +150,7 @@ func (b *rootBuilder) build(ctx context.Context) (string, error) {
 			return "", err
 		}
 	}
+
 	text, err := json.MarshalIndent(info, "", "\t")
 	if err != nil {
 		return "", err
@@ -147,9 +158,31 @@ func (b *rootBuilder) build(ctx context.Context) (string, error) {
 	if err := os.WriteFile(filepath.Join(b.rootDir, "lab.json"), text, 0o644); err != nil {
 		return "", err
 	}
+
+	return b.cacheName(debs, info), nil
+}
+
+// cacheName returns the name of the root file system's directory in the cache. It contains the version of the main
+// package and a hash of all package versions.
+func (b *rootBuilder) cacheName(debs []string, info rootInfo) string {
+	version := ""
+	for _, deb := range debs {
+		fields := strings.Split(packageFileName(deb), "_") // NAME_VERSION_ARCH.deb
+		isMainPackage := fields[0] == rootPackages[b.kind][0]
+		isKernel := suiteByKind[b.kind] != "" && strings.HasPrefix(fields[0], "linux-image-")
+		if len(fields) == 3 && (isMainPackage || isKernel) {
+			version = fields[1]
+		}
+	}
+	version = strings.NewReplacer(":", "-", "/", "-", "~", "-", "+", "-").Replace(version)
+
 	sum := sha256.Sum256([]byte(strings.Join(info.Packages, "\n")))
-	return rootNamePrefix(b.kind, b.release) + strings.NewReplacer(":", "-", "/", "-", "~", "-", "+", "-").Replace(version) +
-		"-" + hex.EncodeToString(sum[:6]), nil
+	return rootNamePrefix(b.kind, b.release) + version + "-" + hex.EncodeToString(sum[:6])
+}
+
+// packageFileName returns the file name of a downloaded package, with the colons that apt has escaped.
+func packageFileName(path string) string {
+	return strings.ReplaceAll(filepath.Base(path), "%3a", ":")
 }
 
 // writeAptConf writes an apt configuration that takes at most the sources, keys and network settings from the machine.
@@ -170,11 +203,13 @@ func (b *rootBuilder) writeAptConf(ctx context.Context) error {
 	if err := b.writeSources(); err != nil {
 		return err
 	}
+
 	// Copy the proxy and certificate settings from the machine's apt configuration.
 	acquire, err := exec.CommandContext(ctx, "apt-config", "dump", "Acquire").Output()
 	if err != nil {
 		return fmt.Errorf("apt-config dump: %w", err)
 	}
+
 	conf := fmt.Sprintf(`%[2]s
 Dir::State "%[1]s/state";
 Dir::State::lists "%[4]s";
@@ -200,10 +235,12 @@ Acquire::Retries::Delay "false";
 // run runs a command in its own process group, so that canceling apt-get also kills its download helpers.
 func (b *rootBuilder) run(ctx context.Context, name string, args ...string) error {
 	cmd := exec.CommandContext(ctx, name, args...)
-	cmd.Env = append(os.Environ(), "APT_CONFIG="+filepath.Join(b.tempDir, "apt.conf"), "LC_ALL=C", "DEBIAN_FRONTEND=noninteractive")
+	cmd.Env = append(os.Environ(), "APT_CONFIG="+filepath.Join(b.tempDir, "apt.conf"),
+		"LC_ALL=C", "DEBIAN_FRONTEND=noninteractive")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = 5 * time.Second
+
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%s %s: %w: %s", name, strings.Join(args, " "), err, lastBytes(out, 600))
@@ -222,14 +259,15 @@ func lastBytes(b []byte, n int) string {
 func (b *rootBuilder) extractPackages(ctx context.Context, debs []string) error {
 	// Create the merged-/usr symlinks that current packages expect. tar must not replace them with directories when it
 	// extracts a package that still ships /bin.
-	for _, d := range []string{"bin", "sbin", "lib", "lib64"} {
-		if err := os.MkdirAll(filepath.Join(b.rootDir, "usr", d), 0o755); err != nil {
+	for _, dir := range []string{"bin", "sbin", "lib", "lib64"} {
+		if err := os.MkdirAll(filepath.Join(b.rootDir, "usr", dir), 0o755); err != nil {
 			return err
 		}
-		if err := os.Symlink("usr/"+d, filepath.Join(b.rootDir, d)); err != nil {
+		if err := os.Symlink("usr/"+dir, filepath.Join(b.rootDir, dir)); err != nil {
 			return err
 		}
 	}
+
 	// tar fails on a truncated stream, so a failure of dpkg-deb is detected too.
 	const script = `dpkg-deb --fsys-tarfile "$1" | tar -x --keep-directory-symlink -C "$2" \
 		--exclude=./usr/share/doc --exclude=./usr/share/man --exclude=./usr/share/locale`
@@ -243,11 +281,14 @@ func (b *rootBuilder) extractPackages(ctx context.Context, debs []string) error 
 
 // postInstall performs the steps of the packages' maintainer scripts that the lab depends on.
 func (b *rootBuilder) postInstall() error {
-	for _, dir := range []string{"dev", "proc", "tmp", "run", "root", "old-root", "var/log", "var/lib", "var/spool/rsyslog", "etc"} {
+	for _, dir := range []string{
+		"dev", "proc", "tmp", "run", "root", "old-root", "var/log", "var/lib", "var/spool/rsyslog", "etc",
+	} {
 		if err := os.MkdirAll(filepath.Join(b.rootDir, dir), 0o755); err != nil {
 			return err
 		}
 	}
+
 	for name, text := range rootFiles {
 		if err := os.WriteFile(filepath.Join(b.rootDir, name), []byte(text), 0o644); err != nil {
 			return err
@@ -256,6 +297,7 @@ func (b *rootBuilder) postInstall() error {
 	if err := os.Chmod(filepath.Join(b.rootDir, "tmp"), 0o777|os.ModeSticky); err != nil {
 		return err
 	}
+
 	for _, step := range postInstallSteps[b.kind] {
 		if err := step(b.rootDir); err != nil {
 			return err
@@ -270,6 +312,7 @@ func (b *rootBuilder) fillServerInfo(ctx context.Context, info *rootInfo) error 
 	if info.version("postfix") == "" {
 		return nil
 	}
+
 	conf := filepath.Join(b.rootDir, "etc/postfix/main.cf")
 	if err := os.WriteFile(conf, []byte("compatibility_level = 3.6\n"), 0o644); err != nil {
 		return err

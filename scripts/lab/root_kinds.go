@@ -47,35 +47,49 @@ const (
 // archByKind gives the architecture of each kind of root file system that is for an emulated machine. The host cannot
 // necessarily run the programs in them.
 var archByKind = map[Kind]string{
-	KindLinux510: "amd64", KindLinux61: "amd64", KindLinux612: "amd64", KindLinux7: "amd64", KindLinux612ARM64: "arm64",
+	KindLinux510:      "amd64",
+	KindLinux61:       "amd64",
+	KindLinux612:      "amd64",
+	KindLinux7:        "amd64",
+	KindLinux612ARM64: "arm64",
 }
 
 // suiteByKind gives the Debian suite for each kind of root file system that is not built from the default release.
 // Programs from another release can run because each file system has its own C library.
 var suiteByKind = map[Kind]string{
-	KindDovecot24: "trixie", KindSieve24: "trixie", KindOpenSMTPD7: "trixie", KindDebian12: "bookworm", KindDebian13: "trixie",
-	KindLinux510: "bullseye", KindLinux61: "bookworm", KindLinux612: "trixie", KindLinux7: "forky",
-	KindLinux612ARM64: "trixie", KindDocker: "trixie", KindQEMU: "trixie",
+	KindDebian12:   "bookworm",
+	KindDebian13:   "trixie",
+	KindDocker:     "trixie",
+	KindDovecot24:  "trixie",
+	KindOpenSMTPD7: "trixie",
+	KindQEMU:       "trixie",
+	KindSieve24:    "trixie",
+
+	KindLinux510:      "bullseye",
+	KindLinux61:       "bookworm",
+	KindLinux612:      "trixie",
+	KindLinux612ARM64: "trixie",
+	KindLinux7:        "forky",
 }
 
 // rootPackages lists the packages of each kind of root file system. The first package determines the directory name in
 // the cache. Each file system also contains basePackages, the tools that the startup scripts call, including mount,
 // which mta_start.sh needs to detach the old root.
 var rootPackages = map[Kind][]string{
-	KindPostfix: {"postfix", "postfix-lmdb", "dovecot-core", "sed", "grep", "findutils", "gawk", "diffutils"},
-	KindDovecot: {"dovecot-core", "dovecot-imapd", "dovecot-pop3d", "postfix", "postfix-lmdb", "rsyslog",
-		"sed", "grep", "findutils", "gawk", "diffutils"},
-	KindDovecot24: {"dovecot-core", "dovecot-imapd", "dovecot-pop3d", "postfix", "postfix-lmdb", "rsyslog",
-		"sed", "grep", "findutils", "gawk", "diffutils"},
-	KindSieve: {"dovecot-sieve", "dovecot-core", "dovecot-imapd", "dovecot-pop3d", "postfix", "postfix-lmdb", "rsyslog",
-		"sed", "grep", "findutils", "gawk", "diffutils"},
-	KindSieve24: {"dovecot-sieve", "dovecot-core", "dovecot-imapd", "dovecot-pop3d", "postfix", "postfix-lmdb", "rsyslog",
-		"sed", "grep", "findutils", "gawk", "diffutils"},
+	KindPostfix:    {"postfix", "postfix-lmdb", "dovecot-core", "sed", "grep", "findutils", "gawk", "diffutils"},
+	KindDovecot:    dovecotPackages,
+	KindDovecot24:  dovecotPackages,
+	KindSieve:      sievePackages,
+	KindSieve24:    sievePackages,
 	KindExim:       {"exim4-daemon-light", "php-cli", "rsyslog"},
 	KindOpenSMTPD:  {"opensmtpd", "rsyslog"},
 	KindOpenSMTPD7: {"opensmtpd", "rsyslog"},
-	KindSendmail:   {"sendmail-bin", "sendmail-cf", "sensible-mda", "m4", "sasl2-bin", "libsasl2-modules", "rsyslog", "sed", "grep"},
-	KindCourier:    {"courier-mta", "courier-imap", "courier-pop", "courier-authlib-userdb", "rsyslog", "sed", "grep", "findutils"},
+	KindSendmail: {
+		"sendmail-bin", "sendmail-cf", "sensible-mda", "m4", "sasl2-bin", "libsasl2-modules", "rsyslog", "sed", "grep",
+	},
+	KindCourier: {
+		"courier-mta", "courier-imap", "courier-pop", "courier-authlib-userdb", "rsyslog", "sed", "grep", "findutils",
+	},
 	// The Cyrus packages depend on an MTA, so install dma, which is a small one.
 	KindCyrus: {"cyrus-imapd", "cyrus-pop3d", "sasl2-bin", "libsasl2-modules", "dma", "rsyslog"},
 	// netbase provides the service names of ports.
@@ -99,6 +113,13 @@ var rootPackages = map[Kind][]string{
 
 	KindLinux612ARM64: {linuxMetapackagePrefix + "arm64", "busybox-static"},
 }
+
+var dovecotPackages = []string{
+	"dovecot-core", "dovecot-imapd", "dovecot-pop3d", "postfix", "postfix-lmdb", "rsyslog",
+	"sed", "grep", "findutils", "gawk", "diffutils",
+}
+
+var sievePackages = append([]string{"dovecot-sieve"}, dovecotPackages...)
 
 // linuxPackages lists the packages of a root file system that provides an x86-64 kernel.
 var linuxPackages = []string{linuxMetapackagePrefix + "amd64", "busybox-static"}
@@ -131,6 +152,7 @@ const (
 	gidMail     = 8 // standard GID of the mail group
 )
 
+// rootFiles holds the configuration files that are written to a root file system whose maintainer scripts are not run.
 var rootFiles = map[string]string{
 	"etc/passwd": fmt.Sprintf(`root:x:0:0:root:/root:/bin/sh
 mail:x:8:8:mail:/var/mail:/bin/false
@@ -146,7 +168,8 @@ smmsp:x:%[8]d:%[8]d:Sendmail submission:/var/lib/sendmail:/bin/false
 vmail:x:%[9]d:%[9]d:mailboxes:/var/vmail:/bin/false
 courier:x:%[10]d:%[10]d:Courier:/var/lib/courier:/bin/false
 cyrus:x:%[11]d:%[12]d:Cyrus:/var/spool/cyrus:/bin/sh
-`, uidPostfix, uidDovecot, uidDovenull, uidExim, uidSMTPD, uidSMTPQ, uidSendmail, uidSubmit, uidUser, uidCourier, uidCyrus, gidMail),
+`, uidPostfix, uidDovecot, uidDovenull, uidExim, uidSMTPD, uidSMTPQ, uidSendmail, uidSubmit,
+		uidUser, uidCourier, uidCyrus, gidMail),
 	"etc/group": fmt.Sprintf(`root:x:0:
 adm:x:4:
 mail:x:8:
@@ -164,9 +187,11 @@ vmail:x:%d:
 sasl:x:%d:
 courier:x:%d:
 mxshield-complain:x:%d:
-`, uidPostfix, uidDovecot, uidDovenull, gidPostdrop, uidExim, uidSMTPD, uidSMTPQ, uidSendmail, uidSubmit, uidUser, gidSASL, uidCourier, ComplainGroup),
-	"etc/nsswitch.conf": "passwd: files\ngroup: files\nshadow: files\nhosts: files dns\nservices: files\nprotocols: files\n",
-	"etc/hosts":         "127.0.0.1 localhost\n::1 localhost\n",
+`, uidPostfix, uidDovecot, uidDovenull, gidPostdrop, uidExim, uidSMTPD, uidSMTPQ, uidSendmail, uidSubmit,
+		uidUser, gidSASL, uidCourier, ComplainGroup),
+	"etc/nsswitch.conf": "passwd: files\ngroup: files\nshadow: files\nhosts: files dns\n" +
+		"services: files\nprotocols: files\n",
+	"etc/hosts": "127.0.0.1 localhost\n::1 localhost\n",
 	// No resolver listens on this address, so lookups fail immediately and never leave the lab.
 	"etc/resolv.conf": "nameserver 127.0.0.1\noptions timeout:1 attempts:1\n",
 }

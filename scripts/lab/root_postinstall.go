@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// postInstallSteps lists, for each kind of root file system, the steps that stand in for its maintainer scripts.
 var postInstallSteps = map[Kind][]func(root string) error{
 	KindPostfix:   {postInstallPostfix},
 	KindDovecot:   {postInstallPostfix, mkdirStep("var/vmail", uidUser, uidUser, 0o700)},
@@ -94,16 +95,19 @@ func postInstallPostfix(root string) error {
 			return err
 		}
 	}
+
 	// update-alternatives would normally create this link.
 	if err := symlinkStep("gawk", "usr/bin/awk")(root); err != nil {
 		return err
 	}
+
 	if _, err := os.Stat(filepath.Join(root, "usr/lib/postfix/postfix-lmdb.so")); err == nil {
 		line := "lmdb\tpostfix-lmdb.so\tdict_lmdb_open\tmkmap_lmdb_open\n"
 		if err := os.WriteFile(filepath.Join(root, "etc/postfix/dynamicmaps.cf"), []byte(line), 0o644); err != nil {
 			return err
 		}
 	}
+
 	for _, name := range []string{"usr/sbin/postdrop", "usr/sbin/postqueue"} {
 		path := filepath.Join(root, name)
 		if err := os.Chown(path, 0, gidPostdrop); err != nil {

@@ -20,6 +20,7 @@ func RunInRoot(ctx context.Context, rootDir string, files map[string]string, scr
 		return "", err
 	}
 	defer os.RemoveAll(dir)
+
 	for name, text := range files {
 		path := filepath.Join(dir, "files", name)
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
@@ -29,6 +30,7 @@ func RunInRoot(ctx context.Context, rootDir string, files map[string]string, scr
 			return "", err
 		}
 	}
+
 	// The overlay's upper layer is on tmpfs, because a container's own file system cannot serve as an upper layer.
 	const inside = `set -e
 		mount -t tmpfs tmpfs "$2/over"
@@ -44,7 +46,9 @@ func RunInRoot(ctx context.Context, rootDir string, files map[string]string, scr
 			return "", err
 		}
 	}
-	cmd := exec.CommandContext(ctx, "unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "sh", "-c", inside, "check", rootDir, dir, script)
+
+	cmd := exec.CommandContext(ctx, "unshare", "--mount", "--net", "--pid", "--fork", "--kill-child",
+		"sh", "-c", inside, "check", rootDir, dir, script)
 	cmd.Env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C.UTF-8"}
 	out, err := cmd.CombinedOutput()
 	text := strings.TrimSpace(string(out))

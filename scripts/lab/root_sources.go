@@ -27,10 +27,12 @@ func (b *rootBuilder) writeSources() error {
 	if mirror == "" && b.release.debianHost {
 		return b.copySources()
 	}
+
 	keyring := filepath.Join(b.tempDir, "debian.asc")
 	if err := os.WriteFile(keyring, debianKeys, 0o644); err != nil {
 		return err
 	}
+
 	suite := cmp.Or(b.suite, b.release.codename)
 	source := func(uri, suite string) string {
 		return fmt.Sprintf("Types: deb\nURIs: %s\nSuites: %s\nComponents: main\nSigned-By: %s\n\n", uri, suite, keyring)
@@ -45,12 +47,14 @@ func (b *rootBuilder) writeSources() error {
 // copySources copies the apt source files that mention this release, to avoid reading many third-party archives. If
 // none mentions it, all files are copied.
 func (b *rootBuilder) copySources() error {
-	all, _ := filepath.Glob("/etc/apt/sources.list.d/*")
-	all = append(all, "/etc/apt/sources.list")
-	suite := regexp.MustCompile(`(?m)^[^#\n]*[\s/]` + regexp.QuoteMeta(b.release.codename) + `(-[a-z-]+|/updates)?(\s|$)`)
+	paths, _ := filepath.Glob("/etc/apt/sources.list.d/*")
+	paths = append(paths, "/etc/apt/sources.list")
+	mentionsRelease := regexp.MustCompile(`(?m)^[^#\n]*[\s/]` + regexp.QuoteMeta(b.release.codename) +
+		`(-[a-z-]+|/updates)?(\s|$)`)
+
 	texts := map[string][]byte{}
-	matches := false
-	for _, path := range all {
+	anyMatches := false
+	for _, path := range paths {
 		if ext := filepath.Ext(path); ext != ".list" && ext != ".sources" {
 			continue
 		}
@@ -59,13 +63,17 @@ func (b *rootBuilder) copySources() error {
 			continue
 		}
 		texts[path] = text
-		matches = matches || b.release.codename != "" && suite.Match(text)
+		if b.release.codename != "" && mentionsRelease.Match(text) {
+			anyMatches = true
+		}
 	}
 	if len(texts) == 0 {
 		return errors.New("no apt sources are configured on this host")
 	}
+
+	onlyMatching := anyMatches || b.suite != ""
 	for path, text := range texts {
-		if (matches || b.suite != "") && !suite.Match(text) {
+		if onlyMatching && !mentionsRelease.Match(text) {
 			continue
 		}
 		if b.suite != "" {

@@ -16,7 +16,7 @@ import (
 const ubuntuOSRelease = "NAME=\"Ubuntu\"\nVERSION_ID=\"24.04\"\nVERSION_CODENAME=noble\nID=ubuntu\nID_LIKE=debian\n"
 
 func TestEveryDistributionGetsADebianRelease(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		osRelease, key, codename string
 		debianHost               bool
 	}{
@@ -26,9 +26,15 @@ func TestEveryDistributionGetsADebianRelease(t *testing.T) {
 		{ubuntuOSRelease, "debian-12-amd64-", "bookworm", false},
 		{"ID=linuxmint\nVERSION_ID=\"22\"\nVERSION_CODENAME=wilma\n", "debian-12-amd64-", "bookworm", false},
 	} {
-		r := parseRelease(c.osRelease, "amd64")
-		if r.cacheKey() != c.key+recipeVersion+"-" || r.codename != c.codename || r.debianHost != c.debianHost {
-			t.Errorf("%q: got %+v with the cache key %s", c.osRelease, r, r.cacheKey())
+		got := parseRelease(tt.osRelease, "amd64")
+		if want := tt.key + recipeVersion + "-"; got.cacheKey() != want {
+			t.Errorf("parseRelease(%q): cache key = %q, want %q", tt.osRelease, got.cacheKey(), want)
+		}
+		if got.codename != tt.codename {
+			t.Errorf("parseRelease(%q): codename = %q, want %q", tt.osRelease, got.codename, tt.codename)
+		}
+		if got.debianHost != tt.debianHost {
+			t.Errorf("parseRelease(%q): debianHost = %v, want %v", tt.osRelease, got.debianHost, tt.debianHost)
 		}
 	}
 }
@@ -39,6 +45,7 @@ func ubuntuBuilder(t *testing.T, suite, mirror string) *rootBuilder {
 	host, err := hostRelease()
 	testenv.Require(t, testenv.Packages(err))
 	t.Setenv("MXSHIELD_LAB_MIRROR", mirror)
+
 	b := &rootBuilder{
 		suite:    suite,
 		tempDir:  t.TempDir(),
@@ -52,12 +59,14 @@ func ubuntuBuilder(t *testing.T, suite, mirror string) *rootBuilder {
 }
 
 func TestUbuntuDownloadsFromDebian(t *testing.T) {
-	for _, c := range []struct{ suite, mirror, want string }{
+	for _, tt := range []struct{ suite, mirror, want string }{
 		{"", "", "http://deb.debian.org/debian bookworm http://deb.debian.org/debian-security bookworm-security"},
 		{"trixie", "", "http://deb.debian.org/debian trixie http://deb.debian.org/debian-security trixie-security"},
 		{"trixie", "http://mirror.example/debian", "http://mirror.example/debian trixie"},
 	} {
-		dir := filepath.Join(ubuntuBuilder(t, c.suite, c.mirror).tempDir, "sources")
+		builder := ubuntuBuilder(t, tt.suite, tt.mirror)
+		dir := filepath.Join(builder.tempDir, "sources")
+
 		var got []string
 		for _, name := range dirNames(dir) {
 			text, err := os.ReadFile(filepath.Join(dir, name))
@@ -65,13 +74,15 @@ func TestUbuntuDownloadsFromDebian(t *testing.T) {
 				t.Fatal(err)
 			}
 			for line := range strings.Lines(string(text)) {
-				if key, value, _ := strings.Cut(line, ":"); key == "URIs" || key == "Suites" {
+				key, value, _ := strings.Cut(line, ":")
+				if key == "URIs" || key == "Suites" {
 					got = append(got, strings.TrimSpace(value))
 				}
 			}
 		}
-		if strings.Join(got, " ") != c.want {
-			t.Errorf("suite %q, mirror %q: got %q, want %s", c.suite, c.mirror, got, c.want)
+
+		if strings.Join(got, " ") != tt.want {
+			t.Errorf("suite %q, mirror %q: sources = %q, want %s", tt.suite, tt.mirror, got, tt.want)
 		}
 	}
 }
@@ -87,8 +98,9 @@ func TestUnsignedMirrorIsRejected(t *testing.T) {
 	}))
 	defer mirror.Close()
 	b := ubuntuBuilder(t, "", mirror.URL)
+
 	err := b.run(t.Context(), "apt-get", "-o", "Acquire::http::Proxy::127.0.0.1=DIRECT", "update")
 	if err == nil || !strings.Contains(err.Error(), "is not signed") {
-		t.Errorf("got %v, want an error about the missing signature", err)
+		t.Errorf("apt-get update: got %v, want an error about the missing signature", err)
 	}
 }

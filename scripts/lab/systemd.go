@@ -58,7 +58,8 @@ const bootScript = `
 	umount /sys/fs/cgroup
 	exec unshare --cgroup sh -ec '
 		mount -t cgroup2 cgroup2 /sys/fs/cgroup
-		exec env -i container=lab PATH=/usr/sbin:/usr/bin:/sbin:/bin ` + systemdPath + ` --system --unit=lab.target --log-target=journal'`
+		exec env -i container=lab PATH=/usr/sbin:/usr/bin:/sbin:/bin \
+			` + systemdPath + ` --system --unit=lab.target --log-target=journal'`
 
 // StartSystemd boots systemd on host and returns once it reports that startup has finished. Failed services are not an
 // error.
@@ -72,6 +73,7 @@ func StartSystemd(ctx context.Context, host *Host, workDir string, o SystemdOpti
 	if _, err := os.Stat(filepath.Join(root, systemdPath)); err != nil {
 		return nil, fmt.Errorf("systemd not found: %w", err)
 	}
+
 	workDir, err := filepath.Abs(workDir)
 	if err != nil {
 		return nil, err
@@ -80,6 +82,7 @@ func StartSystemd(ctx context.Context, host *Host, workDir string, o SystemdOpti
 		cgroup: filepath.Base(host.Netns()),
 		server: server{host: host, workDir: workDir, name: "systemd", diagnosticLogs: []string{"console.log"}},
 	}
+
 	if err := os.MkdirAll(workDir, 0o755); err != nil {
 		return nil, err
 	}
@@ -90,25 +93,37 @@ func StartSystemd(ctx context.Context, host *Host, workDir string, o SystemdOpti
 	if err := host.lab.stopOnClose(s); err != nil {
 		return nil, errors.Join(err, unix.Unmount(workDir, unix.MNT_DETACH))
 	}
+
 	if err := s.writeUpperLayer(o); err != nil {
 		return nil, fmt.Errorf("populate root file system for systemd: %w", err)
 	}
-	if err := s.start(root, "GROUP="+s.cgroup+"\nFRESH='"+fresh+"'\n"+bootScript, Options{Hostname: "mx1.example.org"}); err != nil {
+	script := "GROUP=" + s.cgroup + "\nFRESH='" + fresh + "'\n" + bootScript
+	if err := s.start(root, script, Options{Hostname: "mx1.example.org"}); err != nil {
 		return nil, fmt.Errorf("start systemd: %w", err)
 	}
+	if err := s.awaitStartup(ctx); err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+// awaitStartup waits until systemd reports that startup has finished.
+func (s *Systemd) awaitStartup(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
+
 	for {
 		out, err := s.Run("systemctl", "is-system-running")
 		switch strings.TrimSpace(string(out)) {
 		case "running", "degraded":
-			return s, nil
+			return nil
 		}
+
 		select {
 		case <-s.done:
-			return nil, fmt.Errorf("systemd exited: %s", s.logTails())
+			return fmt.Errorf("systemd exited: %s", s.logTails())
 		case <-ctx.Done():
-			return nil, fmt.Errorf("systemd did not start: %s, %w: %s", out, err, s.logTails())
+			return fmt.Errorf("systemd did not start: %s, %w: %s", out, err, s.logTails())
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
@@ -119,6 +134,7 @@ func (s *Systemd) writeUpperLayer(o SystemdOptions) error {
 	if err := s.writeWorkDir(map[string]string{}, Options{Resolver: "127.0.0.1"}); err != nil {
 		return err
 	}
+
 	hidden := []string{"old-root", "etc/systemd/system", "etc/mxshield"}
 	if o.Root == "" {
 		// Generators turn the machine's configuration into units. Those of netplan, which Ubuntu uses, would make
@@ -135,12 +151,16 @@ func (s *Systemd) writeUpperLayer(o SystemdOptions) error {
 			return fmt.Errorf("make %s opaque: %w", dir, err)
 		}
 	}
+
 	wants := append([]string{"systemd-journald.service"}, o.Wants...)
-	files := map[string]string{"/etc/systemd/system/lab.target": "[Unit]\nDescription=lab\nWants=" + strings.Join(wants, " ") + "\n"}
+	files := map[string]string{
+		"/etc/systemd/system/lab.target": "[Unit]\nDescription=lab\nWants=" + strings.Join(wants, " ") + "\n",
+	}
 	for name, text := range o.Units {
 		files["/etc/systemd/system/"+name] = text
 	}
 	maps.Copy(files, o.Files)
+
 	put := func(name string, text []byte, mode os.FileMode) error {
 		path := s.path("upper" + name)
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
@@ -158,11 +178,11 @@ func (s *Systemd) writeUpperLayer(o SystemdOptions) error {
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(o.Copy)) {
-		b, err := os.ReadFile(o.Copy[name])
+		program, err := os.ReadFile(o.Copy[name])
 		if err != nil {
 			return err
 		}
-		if err := put(name, b, 0o755); err != nil {
+		if err := put(name, program, 0o755); err != nil {
 			return err
 		}
 	}
@@ -188,12 +208,14 @@ func removeCgroups(name string) error {
 	if err != nil {
 		return err
 	}
-	below := ""
+
+	ownGroup := ""
 	for line := range strings.Lines(string(self)) {
 		if path, ok := strings.CutPrefix(strings.TrimSpace(line), "0::"); ok {
-			below = path
+			ownGroup = path
 		}
 	}
+
 	dir, err := os.MkdirTemp("", namePrefix+"cgroup-")
 	if err != nil {
 		return err
@@ -203,19 +225,19 @@ func removeCgroups(name string) error {
 		return nil // without cgroup2, no cgroups were created
 	}
 	defer unix.Unmount(dir, unix.MNT_DETACH)
+
 	var dirs []string
-	top := filepath.Join(dir, below, name)
+	top := filepath.Join(dir, ownGroup, name)
 	_ = filepath.WalkDir(top, func(path string, d os.DirEntry, err error) error {
 		if err == nil && d.IsDir() {
 			dirs = append(dirs, path)
 		}
 		return nil
 	})
-	var first error
-	for _, d := range slices.Backward(dirs) {
-		first = errors.Join(first, os.Remove(d))
-		if first != nil {
-			return fmt.Errorf("remove cgroup: %w", first)
+
+	for _, cgroup := range slices.Backward(dirs) {
+		if err := os.Remove(cgroup); err != nil {
+			return fmt.Errorf("remove cgroup: %w", err)
 		}
 	}
 	return nil
