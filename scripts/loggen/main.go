@@ -2,8 +2,8 @@
 // are attackers. By default, the log covers one day:
 //
 //	go run ./scripts/loggen -seed 1 -lines 100000 -o mail.log -truth truth.json
-//	go run ./scripts/loggen -seed 1 -random-days 7 -o mail.log -truth truth.json  # a week of randomized hosts
-//	go run ./scripts/loggen -seed 1 -month -o mail.log -truth truth.json          # a month of 200 users, 3 compromised
+//	go run ./scripts/loggen -seed 1 -random-days 7 -o mail.log  # a week of randomized hosts
+//	go run ./scripts/loggen -seed 1 -month -o mail.log          # a month of 200 users, 3 compromised
 //
 // The packages traffic and month describe the contents of the logs.
 package main
@@ -31,7 +31,8 @@ func run() error {
 	flag.Uint64Var(&o.Seed, "seed", 1, "random seed; the same seed and options produce the same log")
 	flag.IntVar(&o.Lines, "lines", 100_000, "approximate number of lines, at least 20000")
 	flag.BoolVar(&o.Balancer, "balancer", false, "route all connections through one load balancer")
-	randomizedDays := flag.Int("random-days", 0, "generate this many days of randomized hosts instead of the scripted day; ignores -lines and -balancer")
+	randomizedDays := flag.Int("random-days", 0,
+		"generate this many days of randomized hosts instead of the scripted day; ignores -lines and -balancer")
 	flag.IntVar(randomizedDays, "habits", 0, "alias for -random-days")
 	users := flag.Bool("month", false, "generate a month of outgoing mail from 200 users instead of the scripted day")
 	out := flag.String("o", "", "write the log to this file (default: standard output)")
@@ -40,35 +41,48 @@ func run() error {
 	if flag.NArg() > 0 {
 		return fmt.Errorf("unexpected argument %q", flag.Arg(0))
 	}
+
 	lines, groundTruth, err := generate(o, *randomizedDays, *users)
 	if err != nil {
 		return err
 	}
+	if err := writeLog(*out, lines); err != nil {
+		return err
+	}
+
+	if *truth == "" {
+		return nil
+	}
+	text, err := json.MarshalIndent(groundTruth, "", "  ")
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(*truth, append(text, '\n'), 0o644)
+}
+
+// writeLog writes the lines to the file at path, or to standard output if path is empty.
+func writeLog(path string, lines []string) (err error) {
 	f := os.Stdout
-	if *out != "" {
-		if f, err = os.Create(*out); err != nil {
+	if path != "" {
+		f, err = os.Create(path)
+		if err != nil {
 			return err
 		}
 	}
+
 	w := bufio.NewWriter(f)
 	for _, line := range lines {
 		w.WriteString(line)
 		w.WriteByte('\n')
 	}
+
 	if err := w.Flush(); err != nil {
 		return fmt.Errorf("write the log: %w", err)
 	}
 	if err := f.Close(); err != nil {
 		return fmt.Errorf("write the log: %w", err)
 	}
-	if *truth == "" {
-		return nil
-	}
-	b, err := json.MarshalIndent(groundTruth, "", "  ")
-	if err != nil {
-		return err
-	}
-	return os.WriteFile(*truth, append(b, '\n'), 0o644)
+	return nil
 }
 
 // generate returns the log lines and their ground truth.
@@ -77,14 +91,15 @@ func generate(o traffic.Options, randomizedDays int, users bool) (lines []string
 		m := month.New(month.Options{Seed: o.Seed})
 		return m.Lines, m.Hacked, nil
 	}
-	var l *traffic.Log
+
+	var log *traffic.Log
 	if randomizedDays > 0 {
-		l, err = traffic.NewRandomized(traffic.RandomizedOptions{Seed: o.Seed, Days: randomizedDays})
+		log, err = traffic.NewRandomized(traffic.RandomizedOptions{Seed: o.Seed, Days: randomizedDays})
 	} else {
-		l, err = traffic.New(o)
+		log, err = traffic.New(o)
 	}
 	if err != nil {
 		return nil, nil, err
 	}
-	return l.Lines, l.Truth, nil
+	return log.Lines, log.Truth, nil
 }

@@ -17,20 +17,24 @@ func (e *eximLogWriter) logMessage(msg *message) string {
 	e.queueIDCount++
 	id := fmt.Sprintf("1v%04d-%011d-%04d", e.queueIDCount%10_000, e.queueIDCount, e.queueIDCount%10_000)
 	host := formatEximHost(msg.client)
+
 	switch {
 	case msg.client.addr == "":
-		user := map[int]string{0: "root", 38: "list"}[msg.localUID]
+		user := map[int]string{0: "root", listUID: "list"}[msg.localUID]
 		e.logf(msg.at, "%s <= %s U=%s P=local S=%d", id, msg.from, user, 900+e.rnd.IntN(90_000))
 	case msg.rejectedAsSpam:
-		e.logf(msg.at, "%s H=%s X=TLS1.3:TLS_AES_256_GCM_SHA384:256 CV=no A=plain:%s F=<%s> rejected after DATA: spam", id, host, msg.login, msg.from)
+		e.logf(msg.at, "%s H=%s X=TLS1.3:TLS_AES_256_GCM_SHA384:256 CV=no A=plain:%s F=<%s> rejected after DATA: spam",
+			id, host, msg.login, msg.from)
 		return id
 	default:
 		proto := "esmtps X=TLS1.3:TLS_AES_256_GCM_SHA384:256 CV=no"
 		if msg.login != "" {
 			proto = "esmtpsa X=TLS1.3:TLS_AES_256_GCM_SHA384:256 CV=no A=plain:" + msg.login
 		}
-		e.logf(msg.at, "%s <= %s H=%s P=%s S=%d id=%d@example.org", id, msg.from, host, proto, 900+e.rnd.IntN(90_000), e.queueIDCount)
+		e.logf(msg.at, "%s <= %s H=%s P=%s S=%d id=%d@example.org",
+			id, msg.from, host, proto, 900+e.rnd.IntN(90_000), e.queueIDCount)
 	}
+
 	e.logDeliveries(id, msg)
 	return id
 }
@@ -48,6 +52,7 @@ func (e *eximLogWriter) logDeliveries(id string, msg *message) {
 	at := msg.at
 	retryDelay := 10 * time.Minute
 	end := at
+
 	for _, r := range msg.to {
 		at = at.Add(e.randomDuration(200 * time.Millisecond))
 		e.logAttempt(id, at, r.address, r.outcome)
@@ -67,27 +72,32 @@ func maxTime(a, b time.Time) time.Time {
 	return b
 }
 
-func (e *eximLogWriter) logAttempt(id string, at time.Time, to string, f outcome) {
+func (e *eximLogWriter) logAttempt(id string, at time.Time, to string, result outcome) {
 	local, domain, _ := strings.Cut(to, "@")
 	if domain == "example.org" {
 		e.logf(at, "%s => %s <%s> R=local_user T=maildir_home", id, local, to)
 		return
 	}
-	n := 0
-	fmt.Sscanf(domain, "d%d.", &n)
-	host := fmt.Sprintf("R=dnslookup T=remote_smtp H=mx.%s [%s]", domain, mxAddr(n))
-	switch f {
+
+	domainNumber := 0
+	fmt.Sscanf(domain, "d%d.", &domainNumber)
+	host := fmt.Sprintf("R=dnslookup T=remote_smtp H=mx.%s [%s]", domain, mxAddr(domainNumber))
+	switch result {
 	case outcomeSent:
 		e.logf(at, `%s => %s %s X=TLS1.3:TLS_AES_256_GCM_SHA384:256 CV=yes C="250 OK"`, id, to, host)
 	case outcomeDeferred:
-		e.logf(at, "%s == %s R=dnslookup T=remote_smtp defer (-44) H=mx.%s [%s]: SMTP error from remote mail server after RCPT TO:<%s>: 451 4.2.0 try again later", id, to, domain, mxAddr(n), to)
+		e.logf(at, "%s == %s R=dnslookup T=remote_smtp defer (-44) H=mx.%s [%s]: "+
+			"SMTP error from remote mail server after RCPT TO:<%s>: 451 4.2.0 try again later",
+			id, to, domain, mxAddr(domainNumber), to)
 	case outcomeBounced:
-		e.logf(at, "%s ** %s %s: SMTP error from remote mail server after RCPT TO:<%s>: 550 5.1.1 no such user", id, to, host, to)
+		e.logf(at, "%s ** %s %s: SMTP error from remote mail server after RCPT TO:<%s>: 550 5.1.1 no such user",
+			id, to, host, to)
 	}
 }
 
 func (e *eximLogWriter) logLogin(at time.Time, login string, from client, ok bool) {
 	if !ok {
-		e.logf(at, "plain authenticator failed for %s: 535 Incorrect authentication data (set_id=%s)", formatEximHost(from), login)
+		e.logf(at, "plain authenticator failed for %s: 535 Incorrect authentication data (set_id=%s)",
+			formatEximHost(from), login)
 	}
 }

@@ -50,12 +50,14 @@ func New(o Options) *Month {
 	if o.Exim {
 		g.mta = &eximLogWriter{generator: g}
 	}
+
 	g.createUsers()
 	g.addDailyActivity()
 	g.addOneOffEvents()
 	g.addBulkMail()
 	g.addCompromisedAccounts()
 	g.addInboundTraffic()
+
 	slices.SortStableFunc(g.lines, func(a, b logLine) int { return a.at.Compare(b.at) })
 	g.month.Lines = make([]string, len(g.lines))
 	for i, l := range g.lines {
@@ -84,7 +86,7 @@ type logWriter interface {
 	// logMessage writes all lines for a message and returns its queue ID.
 	logMessage(msg *message) string
 	// logLogin writes the lines for a login attempt.
-	logLogin(at time.Time, logLogin string, from client, ok bool)
+	logLogin(at time.Time, login string, from client, ok bool)
 }
 
 // A message is an email with the delivery outcome for each recipient.
@@ -130,12 +132,12 @@ func (g *generator) randomDuration(d time.Duration) time.Duration {
 
 // randomCount returns a random integer between about 0.5*n and 1.5*n.
 func (g *generator) randomCount(n float64) int {
-	x := n * (0.5 + g.rnd.Float64())
-	i := int(x)
-	if g.rnd.Float64() < x-float64(i) {
-		i++
+	exact := n * (0.5 + g.rnd.Float64())
+	count := int(exact)
+	if g.rnd.Float64() < exact-float64(count) {
+		count++
 	}
-	return i
+	return count
 }
 
 func dayStart(n int) time.Time { return Start.AddDate(0, 0, n) }

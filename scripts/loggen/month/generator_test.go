@@ -11,26 +11,39 @@ import (
 // The same seed must give the same log, sorted by time, and the log must contain the spam listed in the ground truth.
 func TestMonthIsDeterministicAndContainsCompromisedAccounts(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
+
 	for _, o := range []Options{{Seed: 1}, {Seed: 1, Exim: true}} {
-		m := New(o)
-		if again := New(o); !slices.Equal(m.Lines, again.Lines) {
+		month := New(o)
+		again := New(o)
+		if !slices.Equal(month.Lines, again.Lines) {
 			t.Errorf("%+v: the same seed produced a different log", o)
 		}
-		if slices.Equal(m.Lines, New(Options{Seed: 2, Exim: o.Exim}).Lines) {
+		other := New(Options{Seed: 2, Exim: o.Exim})
+		if slices.Equal(month.Lines, other.Lines) {
 			t.Errorf("%+v: a different seed produced the same log", o)
 		}
-		if !slices.IsSortedFunc(m.Lines, func(a, b string) int { return strings.Compare(a[:23], b[:23]) }) {
+		byTimestamp := func(a, b string) int { return strings.Compare(a[:23], b[:23]) }
+		if !slices.IsSortedFunc(month.Lines, byTimestamp) {
 			t.Errorf("%+v: lines are not sorted by time", o)
 		}
-		if len(m.Hacked) != 3 {
-			t.Fatalf("%+v: got %d compromised accounts, want 3", o, len(m.Hacked))
+
+		if len(month.Hacked) != 3 {
+			t.Fatalf("%+v: got %d compromised accounts, want 3", o, len(month.Hacked))
 		}
-		for _, h := range m.Hacked {
-			i := slices.IndexFunc(m.Lines, func(l string) bool { return strings.Contains(l, h.Bad[0]) })
-			if i < 0 || !strings.Contains(m.Lines[i], h.Login) || len(h.Bad) < 100 {
-				t.Errorf("%+v: %s has %d spam messages starting with %s; want at least 100, logged with its login", o, h.Login, len(h.Bad), h.Bad[0])
+		for _, account := range month.Hacked {
+			if len(account.Bad) < 100 {
+				t.Errorf("%+v: %s has %d spam messages, want at least 100", o, account.Login, len(account.Bad))
+				continue
+			}
+
+			firstSpam := account.Bad[0]
+			i := slices.IndexFunc(month.Lines, func(line string) bool { return strings.Contains(line, firstSpam) })
+			if i < 0 {
+				t.Errorf("%+v: the first spam message of %s, %s, is not in the log", o, account.Login, firstSpam)
+			} else if !strings.Contains(month.Lines[i], account.Login) {
+				t.Errorf("%+v: the first spam line is %q, want it to contain %s", o, month.Lines[i], account.Login)
 			}
 		}
-		t.Logf("%+v: %d lines", o, len(m.Lines))
+		t.Logf("%+v: %d lines", o, len(month.Lines))
 	}
 }

@@ -22,19 +22,21 @@ const userCount = 200
 
 func (g *generator) createUsers() {
 	for n := range userCount {
-		p := &user{
+		u := &user{
 			index:     n,
 			login:     fmt.Sprintf("u%03d@example.org", n),
 			inOffice:  n%5 < 3,
 			startHour: 7 + g.rnd.IntN(3),
 		}
-		p.messagesPerDay = []float64{1, 2, 4, 6, 9, 14, 25}[g.rnd.IntN(7)]
+		u.messagesPerDay = []float64{1, 2, 4, 6, 9, 14, 25}[g.rnd.IntN(7)]
 		for range 10 + g.rnd.IntN(70) {
-			p.contacts = append(p.contacts, g.randomContact())
+			u.contacts = append(u.contacts, g.randomContact())
 		}
-		g.users = append(g.users, p)
-		g.month.Logins = append(g.month.Logins, p.login)
+
+		g.users = append(g.users, u)
+		g.month.Logins = append(g.month.Logins, u.login)
 	}
+
 	const traveller = 42
 	g.users[traveller].travelClient = g.newTrip(8, 14)
 }
@@ -60,38 +62,42 @@ func (g *generator) newTrip(from, to int) func(time.Time) (client, bool) {
 	}
 }
 
-func isWorkingDay(d int) bool {
-	w := dayStart(d).Weekday()
-	return w != time.Saturday && w != time.Sunday && (d < 23 || d > 25) // d counts from 0; December 24 to 26 are holidays
+func isWorkingDay(day int) bool {
+	weekday := dayStart(day).Weekday()
+	isWeekend := weekday == time.Saturday || weekday == time.Sunday
+	isHoliday := day >= 23 && day <= 25 // December 24 to 26, since days count from 0
+	return !isWeekend && !isHoliday
 }
 
 // addDailyActivity generates every user's routine messages and mailbox logins for the whole month.
 func (g *generator) addDailyActivity() {
-	for d := range dayCount {
-		for _, p := range g.users {
-			n := p.messagesPerDay
-			if !isWorkingDay(d) {
-				n /= 8
+	for day := range dayCount {
+		for _, u := range g.users {
+			average := u.messagesPerDay
+			if !isWorkingDay(day) {
+				average /= 8
 			}
-			for range g.randomCount(n) {
-				g.sendAsUser(p, g.activityTime(p, d), g.pickRecipients(p))
+			for range g.randomCount(average) {
+				g.sendAsUser(u, g.activityTime(u, day), g.pickRecipients(u))
 			}
+
 			for range 4 {
-				at := g.activityTime(p, d)
-				g.mta.logLogin(at, p.login, g.clientAt(p, at), true)
+				at := g.activityTime(u, day)
+				g.mta.logLogin(at, u.login, g.clientAt(u, at), true)
 			}
 		}
 	}
 }
 
 // activityTime returns a random time on day d within the user's active hours.
-func (g *generator) activityTime(p *user, d int) time.Time {
-	at := dayStart(d).Add(time.Duration(p.startHour)*time.Hour + g.randomDuration(10*time.Hour))
+func (g *generator) activityTime(u *user, d int) time.Time {
+	at := dayStart(d).Add(time.Duration(u.startHour)*time.Hour + g.randomDuration(10*time.Hour))
 	if g.oneIn(8) {
 		at = dayStart(d).Add(18*time.Hour + g.randomDuration(5*time.Hour))
 	}
-	if p.travelClient != nil {
-		if _, traveling := p.travelClient(at); traveling {
+
+	if u.travelClient != nil {
+		if _, traveling := u.travelClient(at); traveling {
 			return at.Add(-7 * time.Hour)
 		}
 	}
@@ -99,23 +105,25 @@ func (g *generator) activityTime(p *user, d int) time.Time {
 }
 
 // clientAt returns the client from which the user connects at the given time: the office, home, a phone or a hotel.
-func (g *generator) clientAt(p *user, at time.Time) client {
-	if p.travelClient != nil {
-		if c, traveling := p.travelClient(at); traveling {
+func (g *generator) clientAt(u *user, at time.Time) client {
+	if u.travelClient != nil {
+		if c, traveling := u.travelClient(at); traveling {
 			return c
 		}
 	}
-	d := int(at.Sub(Start) / (24 * time.Hour))
+
+	day := int(at.Sub(Start) / (24 * time.Hour))
+	isAtWork := u.inOffice && isWorkingDay(day) && at.Hour() >= 7 && at.Hour() < 18
 	switch {
 	case g.oneIn(4):
-		return g.mobileClient(p.index % 4)
-	case p.inOffice && isWorkingDay(d) && at.Hour() >= 7 && at.Hour() < 18:
-		return client{"office.example.org", fmt.Sprintf("192.0.2.%d", 130+p.index%3)}
-	case p.index%6 == 0:
-		return client{"unknown", fmt.Sprintf("2001:db8:%x:1::%x", 0x100+p.index, 1+d/3)}
+		return g.mobileClient(u.index % 4)
+	case isAtWork:
+		return client{"office.example.org", fmt.Sprintf("192.0.2.%d", 130+u.index%3)}
+	case u.index%6 == 0:
+		return client{"unknown", fmt.Sprintf("2001:db8:%x:1::%x", 0x100+u.index, 1+day/3)}
 	}
 	// The home address changes every week.
-	return client{fmt.Sprintf("home%d.isp.example", p.index), fmt.Sprintf("198.18.%d.%d", p.index, 10+d/7)}
+	return client{fmt.Sprintf("home%d.isp.example", u.index), fmt.Sprintf("198.18.%d.%d", u.index, 10+day/7)}
 }
 
 // mobileClient returns a random address of a mobile carrier, which shares each address among many customers.
@@ -124,7 +132,7 @@ func (g *generator) mobileClient(carrier int) client {
 }
 
 // pickRecipients returns the recipients of one of the user's messages. Usually that is a single existing contact.
-func (g *generator) pickRecipients(p *user) (to []string) {
+func (g *generator) pickRecipients(u *user) (to []string) {
 	n := 1
 	if g.oneIn(5) {
 		n += g.rnd.IntN(4)
@@ -132,24 +140,25 @@ func (g *generator) pickRecipients(p *user) (to []string) {
 	if g.oneIn(40) {
 		n += g.rnd.IntN(15)
 	}
+
 	for range n {
 		if g.oneIn(15) { // add a new contact
-			p.contacts = append(p.contacts, g.randomContact())
-			to = append(to, p.contacts[len(p.contacts)-1])
+			u.contacts = append(u.contacts, g.randomContact())
+			to = append(to, u.contacts[len(u.contacts)-1])
 			continue
 		}
-		to = append(to, p.contacts[g.rnd.IntN(len(p.contacts))])
+		to = append(to, u.contacts[g.rnd.IntN(len(u.contacts))])
 	}
 	return to
 }
 
 // sendAsUser sends a legitimate message from the user and returns its queue ID.
-func (g *generator) sendAsUser(p *user, at time.Time, to []string) string {
+func (g *generator) sendAsUser(u *user, at time.Time, to []string) string {
 	return g.mta.logMessage(&message{
 		at:     at,
-		login:  p.login,
-		from:   p.login,
-		client: g.clientAt(p, at),
+		login:  u.login,
+		from:   u.login,
+		client: g.clientAt(u, at),
 		to:     g.assignOutcomes(to, 120, 50),
 	})
 }
@@ -157,14 +166,14 @@ func (g *generator) sendAsUser(p *user, at time.Time, to []string) string {
 // assignOutcomes picks a delivery outcome for each recipient. A recipient bounces with probability 1/bounceOneIn.
 // Otherwise it is deferred with probability 1/deferOneIn.
 func (g *generator) assignOutcomes(to []string, bounceOneIn, deferOneIn int) (list []recipient) {
-	for _, a := range to {
-		f := outcomeSent
+	for _, address := range to {
+		result := outcomeSent
 		if g.oneIn(bounceOneIn) {
-			f = outcomeBounced
+			result = outcomeBounced
 		} else if g.oneIn(deferOneIn) {
-			f = outcomeDeferred
+			result = outcomeDeferred
 		}
-		list = append(list, recipient{a, f})
+		list = append(list, recipient{address, result})
 	}
 	return list
 }
@@ -173,44 +182,49 @@ func (g *generator) assignOutcomes(to []string, bounceOneIn, deferOneIn int) (li
 func (g *generator) addOneOffEvents() {
 	// A user gets a new phone with a different carrier. It logs in repeatedly to download all mail, and the user starts
 	// sending from it.
-	p := g.users[17]
+	u := g.users[17]
 	at := dayStart(14).Add(12 * time.Hour)
 	for i := range 60 {
-		g.mta.logLogin(at.Add(time.Duration(i)*20*time.Second), p.login, g.mobileClient(7), true)
+		g.mta.logLogin(at.Add(time.Duration(i)*20*time.Second), u.login, g.mobileClient(7), true)
 	}
-	for d := 14; d < dayCount; d++ {
+	for day := 14; day < dayCount; day++ {
 		for i := range 3 {
-			at := dayStart(d).Add(time.Duration(12+3*i)*time.Hour + g.randomDuration(time.Hour))
+			at := dayStart(day).Add(time.Duration(12+3*i)*time.Hour + g.randomDuration(time.Hour))
 			g.mta.logMessage(&message{
 				at:     at,
-				login:  p.login,
-				from:   p.login,
+				login:  u.login,
+				from:   u.login,
 				client: g.mobileClient(7),
-				to:     g.assignOutcomes(g.pickRecipients(p), 120, 50),
+				to:     g.assignOutcomes(g.pickRecipients(u), 120, 50),
 			})
 		}
 	}
+
 	// A user changes the password, and a tablet at home keeps trying the old one for two days.
-	p = g.users[99]
+	u = g.users[99]
 	for at := dayStart(20).Add(9 * time.Hour); at.Before(dayStart(22)); at = at.Add(15 * time.Minute) {
-		g.mta.logLogin(at, p.login, client{"home99.isp.example", "198.18.99.12"}, false)
+		g.mta.logLogin(at, u.login, client{"home99.isp.example", "198.18.99.12"}, false)
 	}
 }
 
 // addInboundTraffic generates incoming mail and password guessing from external hosts.
 func (g *generator) addInboundTraffic() {
-	for d := range dayCount {
+	for day := range dayCount {
 		for range 80 {
-			n := g.randomDomain()
+			domain := g.randomDomain()
 			g.mta.logMessage(&message{
-				at:     dayStart(d).Add(g.randomDuration(24 * time.Hour)),
-				from:   fmt.Sprintf("s%d@d%d.example", g.rnd.IntN(50), n),
-				client: client{fmt.Sprintf("mx.d%d.example", n), mxAddr(n)},
+				at:     dayStart(day).Add(g.randomDuration(24 * time.Hour)),
+				from:   fmt.Sprintf("s%d@d%d.example", g.rnd.IntN(50), domain),
+				client: client{fmt.Sprintf("mx.d%d.example", domain), mxAddr(domain)},
 				to:     []recipient{{g.users[g.rnd.IntN(userCount)].login, outcomeSent}},
 			})
 		}
+
 		for range 30 {
-			g.mta.logLogin(dayStart(d).Add(g.randomDuration(24*time.Hour)), g.users[g.rnd.IntN(userCount)].login, client{"unknown", fmt.Sprintf("198.19.%d.%d", 200+g.rnd.IntN(50), 1+g.rnd.IntN(250))}, false)
+			at := dayStart(day).Add(g.randomDuration(24 * time.Hour))
+			target := g.users[g.rnd.IntN(userCount)]
+			addr := fmt.Sprintf("198.19.%d.%d", 200+g.rnd.IntN(50), 1+g.rnd.IntN(250))
+			g.mta.logLogin(at, target.login, client{"unknown", addr}, false)
 		}
 	}
 }

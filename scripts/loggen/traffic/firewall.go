@@ -46,7 +46,8 @@ func (a *actor) enqueue(q *queuedMessage) *queuedMessage {
 	if q == nil {
 		q = &queuedMessage{}
 	}
-	q.attempts, a.conn.queue = append(q.attempts, a.conn), q
+	q.attempts = append(q.attempts, a.conn)
+	a.conn.queue = q
 	return q
 }
 
@@ -80,20 +81,28 @@ type TrialFirewall interface {
 // An attempt is a connection that is scheduled for a particular time when a log is replayed behind a firewall.
 type attempt struct {
 	*connection
-	now          time.Duration
-	timeInQueue  time.Duration // time since the message was first blocked
-	seq          int           // creation order, which breaks ties between simultaneous attempts
-	linesReached int           // number of the connection's lines that earlier attempts reached before they were interrupted
+	now         time.Duration
+	timeInQueue time.Duration // time since the message was first blocked
+	seq         int           // creation order, which breaks ties between simultaneous attempts
+
+	// linesReached is the number of the connection's lines that earlier attempts reached before they were interrupted.
+	linesReached int
 }
 
+// An attemptHeap is a heap.Interface that orders attempts by time.
 type attemptHeap []attempt
 
-func (h attemptHeap) Len() int { return len(h) }
-func (h attemptHeap) Less(i, j int) bool {
-	return h[i].now < h[j].now || h[i].now == h[j].now && h[i].seq < h[j].seq
-}
+func (h attemptHeap) Len() int      { return len(h) }
 func (h attemptHeap) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
 func (h *attemptHeap) Push(x any)   { *h = append(*h, x.(attempt)) }
+
+func (h attemptHeap) Less(i, j int) bool {
+	if h[i].now != h[j].now {
+		return h[i].now < h[j].now
+	}
+	return h[i].seq < h[j].seq
+}
+
 func (h *attemptHeap) Pop() any {
 	last := len(*h) - 1
 	x := (*h)[last]
@@ -105,21 +114,24 @@ func (h *attemptHeap) Pop() any {
 // NewRandomized, which record the connection of each line.
 func (l *Log) WithFirewall(fw Firewall) *Log {
 	g := &generator{opts: Options{Seed: l.Truth.Seed}, end: l.end, lines: make([]logEntry, 0, len(l.Lines))}
+
+	// Schedule every connection except the retries of queued messages, which depend on the firewall.
 	hosts := map[*Host]*Host{}
 	var pending attemptHeap
-	for _, v := range l.connections {
-		if hosts[v.host] == nil {
-			hosts[v.host] = &Host{Prefix: v.host.Prefix, Role: v.host.Role, Attacker: v.host.Attacker}
-			g.hosts = append(g.hosts, hosts[v.host])
+	for _, conn := range l.connections {
+		if hosts[conn.host] == nil {
+			hosts[conn.host] = &Host{Prefix: conn.host.Prefix, Role: conn.host.Role, Attacker: conn.host.Attacker}
+			g.hosts = append(g.hosts, hosts[conn.host])
 		}
-		if v.queue == nil || v.queue.attempts[0] == v {
-			pending = append(pending, attempt{connection: v, now: v.start, seq: len(pending)})
+		if conn.queue == nil || conn.queue.attempts[0] == conn {
+			pending = append(pending, attempt{connection: conn, now: conn.start, seq: len(pending)})
 		}
 	}
 	heap.Init(&pending)
+
 	for pending.Len() > 0 {
-		v := heap.Pop(&pending).(attempt)
-		next, more := v.run(fw, g, hosts[v.host])
+		current := heap.Pop(&pending).(attempt)
+		next, more := current.run(fw, g, hosts[current.host])
 		if more {
 			heap.Push(&pending, next)
 		}
@@ -130,45 +142,51 @@ func (l *Log) WithFirewall(fw Firewall) *Log {
 // run simulates one connection attempt against the firewall. It returns the next delivery attempt for the same message,
 // if there is one.
 func (a attempt) run(fw Firewall, g *generator, h *Host) (next attempt, more bool) {
-	open := fw.Enter(a.addr, a.isLoginPort, a.now)
+	completed := fw.Enter(a.addr, a.isLoginPort, a.now)
 	shift := a.now - a.start
-	length := time.Duration(0)
-	if n := len(a.lines); n > 0 {
-		length = a.lines[n-1].at - a.start
-	}
-	until := a.now
-	if open {
-		until += length
+	if completed {
+		until := a.now
+		if n := len(a.lines); n > 0 {
+			until = a.lines[n-1].at + shift
+		}
+
+		// A new block or a failed trial can interrupt the connection.
 		if cut, ok := fw.Leave(a.addr, a.isLoginPort, a.now, until); ok {
-			open = false
+			completed = false
 			until = cut
 		}
 		if cut, ok := a.failedTrial(fw, shift); ok && cut < until {
-			open = false
+			completed = false
 			until = cut
 		}
+
 		a.record(g, h, shift, until)
 		for a.linesReached < len(a.lines) && a.lines[a.linesReached].at+shift <= until {
 			a.linesReached++
 		}
-		open = open || a.hasFinalReply(until-shift)
+		completed = completed || a.hasFinalReply(until-shift)
 	}
+
 	if a.queue == nil {
 		return a, false
 	}
+
+	// After a complete session, the message's later attempts follow as in the original log.
 	left := a.queue.attempts[slices.Index(a.queue.attempts, a.connection):]
-	if open {
+	if completed {
 		left = left[1:]
 		if len(left) == 0 {
 			return a, false
 		}
 		return attempt{connection: left[0], now: left[0].start + shift, timeInQueue: a.timeInQueue, seq: a.seq}, true
 	}
+
+	// Otherwise the sender repeats this attempt after a pause, or gives up.
 	pause := min(max(a.timeInQueue, minBackoff), maxBackoff)
 	a.timeInQueue += pause
 	if a.timeInQueue > maxQueueLifetime {
-		for _, x := range left {
-			for _, at := range x.messageTimes {
+		for _, conn := range left {
+			for _, at := range conn.messageTimes {
 				h.Late = append(h.Late, Delay{int(at / time.Second), int(maxQueueLifetime / time.Second)})
 			}
 		}
@@ -184,9 +202,9 @@ func (a attempt) failedTrial(fw Firewall, shift time.Duration) (cut time.Duratio
 	if !ok {
 		return 0, false
 	}
-	for i, x := range a.lines {
-		if slices.Contains(a.failureTimes, x.at) && !a.omitsLine(i) {
-			return x.at + shift, trials.IsBlocked(a.addr, a.isLoginPort, x.at+shift)
+	for i, line := range a.lines {
+		if slices.Contains(a.failureTimes, line.at) && !a.omitsLine(i) {
+			return line.at + shift, trials.IsBlocked(a.addr, a.isLoginPort, line.at+shift)
 		}
 	}
 	return 0, false
@@ -207,20 +225,22 @@ func (a attempt) hasFinalReply(cut time.Duration) bool {
 }
 
 // isPermanentRejection reports whether a line logs a 5xx reply to a recipient or a message.
-func isPermanentRejection(x logEntry) bool {
-	return strings.Contains(x.text, "reject: ") && strings.Contains(x.text, "]: 5")
+func isPermanentRejection(line logEntry) bool {
+	return strings.Contains(line.text, "reject: ") && strings.Contains(line.text, "]: 5")
 }
 
 // record adds the connection's log lines, messages, logins and offences to the new log, each delayed by the shift
 // argument. It omits events that happen after the time in the until argument.
 func (a attempt) record(g *generator, h *Host, shift, until time.Duration) {
-	in := func(at time.Duration) bool { return at+shift <= until && !g.isAfterEnd(at+shift) }
-	for i, x := range a.lines {
-		if in(x.at) && !a.omitsLine(i) {
-			g.lines = append(g.lines, x.delayedBy(shift))
+	happens := func(at time.Duration) bool { return at+shift <= until && !g.isAfterEnd(at+shift) }
+
+	for i, line := range a.lines {
+		if happens(line.at) && !a.omitsLine(i) {
+			g.lines = append(g.lines, line.delayedBy(shift))
 			h.hasLines = true
 		}
 	}
+
 	for _, at := range a.messageTimes {
 		// Include deliveries after the end of the log, because their delay still counts.
 		if at+shift <= until {
@@ -230,13 +250,15 @@ func (a attempt) record(g *generator, h *Host, shift, until time.Duration) {
 			}
 		}
 	}
+
 	for _, at := range a.loginTimes {
-		if in(at) {
+		if happens(at) {
 			h.Logins = append(h.Logins, int((at+shift)/time.Second))
 		}
 	}
+
 	for _, o := range a.offences {
-		if in(o.at) {
+		if happens(o.at) {
 			h.Offences = append(h.Offences, Offence{int((o.at + shift) / time.Second), o.event})
 		}
 	}

@@ -18,74 +18,91 @@ type timedFirewall struct {
 	t        *testing.T
 }
 
-func (s *timedFirewall) Enter(a netip.Addr, _ bool, now time.Duration) bool {
-	if now < s.last {
-		s.t.Errorf("Enter called for time %v after time %v", now, s.last)
+func (f *timedFirewall) Enter(addr netip.Addr, _ bool, now time.Duration) bool {
+	if now < f.last {
+		f.t.Errorf("Enter called for time %v after time %v", now, f.last)
 	}
-	s.last = now
-	return !s.hosts[SourcePrefix(a)] || now < s.from || now >= s.to
+	f.last = now
+	return !f.hosts[SourcePrefix(addr)] || now < f.from || now >= f.to
 }
 
-func (s *timedFirewall) Leave(a netip.Addr, _ bool, from, to time.Duration) (time.Duration, bool) {
-	return s.from, s.hosts[SourcePrefix(a)] && from < s.from && s.from < to
+func (f *timedFirewall) Leave(addr netip.Addr, _ bool, from, to time.Duration) (time.Duration, bool) {
+	return f.from, f.hosts[SourcePrefix(addr)] && from < f.from && f.from < to
 }
 
 // A firewall that admits everything must not change the log. A blocked host must produce no lines. Its messages must
 // arrive after the block ends, with the recorded delay, and a one-day block must not lose any.
 func TestWithFirewallDelaysMailOfBlockedHosts(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	l, err := NewRandomized(RandomizedOptions{Seed: 7, Days: 3})
+	log, err := NewRandomized(RandomizedOptions{Seed: 7, Days: 3})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if same := l.WithFirewall(&timedFirewall{t: t}); !slices.Equal(same.Lines, l.Lines) {
+
+	unfiltered := log.WithFirewall(&timedFirewall{t: t})
+	if !slices.Equal(unfiltered.Lines, log.Lines) {
 		t.Error("a firewall that admits everything changed the log")
 	}
-	d := &timedFirewall{hosts: map[netip.Prefix]bool{}, from: 12 * time.Hour, to: 36 * time.Hour, t: t}
+
+	// Block every second host for one day.
+	firewall := &timedFirewall{hosts: map[netip.Prefix]bool{}, from: 12 * time.Hour, to: 36 * time.Hour, t: t}
 	before := map[netip.Prefix]Host{}
-	for i, h := range l.Truth.Hosts {
+	for i, h := range log.Truth.Hosts {
 		before[h.Prefix] = h
-		d.hosts[h.Prefix] = i%2 == 0
+		firewall.hosts[h.Prefix] = i%2 == 0
 	}
-	filtered := l.WithFirewall(d)
+	filtered := log.WithFirewall(firewall)
+
+	// The ground truth must show delays for the blocked hosts only.
 	late := 0
 	for _, h := range filtered.Truth.Hosts {
 		was := before[h.Prefix]
-		if !d.hosts[h.Prefix] {
-			if len(h.Late) > 0 || !slices.Equal(slices.Sorted(slices.Values(h.Messages)), slices.Sorted(slices.Values(was.Messages))) {
-				t.Errorf("%s, %s was not blocked, but has %d messages, %d of them delayed; want %d", h.Prefix, h.Role, len(h.Messages), len(h.Late), len(was.Messages))
+		if !firewall.hosts[h.Prefix] {
+			if len(h.Late) > 0 {
+				t.Errorf("%s, %s was not blocked, but has %d delayed messages, want 0", h.Prefix, h.Role, len(h.Late))
+			}
+			got := slices.Sorted(slices.Values(h.Messages))
+			want := slices.Sorted(slices.Values(was.Messages))
+			if !slices.Equal(got, want) {
+				t.Errorf("%s, %s was not blocked, but has messages at %v, want %v", h.Prefix, h.Role, got, want)
 			}
 			continue
 		}
+
 		if len(h.Messages) != len(was.Messages) {
 			t.Errorf("%s, %s: got %d messages, want %d", h.Prefix, h.Role, len(h.Messages), len(was.Messages))
 		}
-		for _, at := range slices.Concat(h.Messages, h.Logins) {
-			if at := time.Duration(at) * time.Second; at > d.from && at < d.to-time.Second {
+		for _, second := range slices.Concat(h.Messages, h.Logins) {
+			at := time.Duration(second) * time.Second
+			if at > firewall.from && at < firewall.to-time.Second {
 				t.Errorf("%s, %s got through at %v, during the block", h.Prefix, h.Role, at)
 			}
 		}
-		for _, x := range h.Late {
+		for _, delay := range h.Late {
 			// The longest backoff may have started just before the block ended.
+			const maxDelay = int((25*time.Hour + 12*time.Minute) / time.Second)
 			late++
-			if x.By > int((25*time.Hour+12*time.Minute)/time.Second) {
-				t.Errorf("%s, %s: delay of %d s is too long", h.Prefix, h.Role, x.By)
+			if delay.By > maxDelay {
+				t.Errorf("%s, %s: got a delay of %d s, want at most %d s", h.Prefix, h.Role, delay.By, maxDelay)
 			}
 		}
 	}
 	if late < 100 {
 		t.Errorf("got %d delayed messages, want at least 100", late)
 	}
+
+	// The log must have no line of a blocked host during the block.
 	for _, line := range filtered.Lines {
 		_, rest, _ := strings.Cut(line, "[")
 		_, rest, _ = strings.Cut(rest, "[")
 		text, _, _ := strings.Cut(rest, "]")
-		a, err := netip.ParseAddr(text)
-		if err != nil || !d.hosts[SourcePrefix(a)] {
+
+		addr, err := netip.ParseAddr(text)
+		if err != nil || !firewall.hosts[SourcePrefix(addr)] {
 			continue
 		}
-		at, _ := time.Parse(time.RFC3339, line[:32])
-		if at := at.Sub(Start); at > d.from && at < d.to {
+		logged, _ := time.Parse(time.RFC3339, line[:32])
+		if at := logged.Sub(Start); at > firewall.from && at < firewall.to {
 			t.Fatalf("a blocked host produced the line %s", line)
 		}
 	}
@@ -97,7 +114,7 @@ type endlessTrial struct{ timedFirewall }
 func (*endlessTrial) IsBlocked(netip.Addr, bool, time.Duration) bool { return true }
 
 func TestTrialEndsAtRejectionAndOnlyOtherRecipientsAreRetried(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		to                          []string
 		wantConnects, wantDelivered int
 	}{
@@ -109,16 +126,20 @@ func TestTrialEndsAtRejectionAndOnlyOtherRecipientsAreRetried(t *testing.T) {
 		s.bouncesUnknownRecipients = false
 		s.defersUnknownRecipients = false
 		s.userDBOutage = [2]time.Duration{}
+
 		a := s.newActor("198.18.0.1", "sender", false)
-		s.attemptDelivery(a, message{from: "s@example.net", to: c.to})
+		s.attemptDelivery(a, message{from: "s@example.net", to: tt.to})
 		filtered := s.buildLog().WithFirewall(&endlessTrial{timedFirewall{t: t}})
+
 		text := strings.Join(filtered.Lines, "\n")
-		connects := strings.Count(text, ": connect from")
-		rejections := strings.Count(text, "reject: RCPT")
-		delivered := len(filtered.Truth.Hosts[0].Messages)
-		if connects != c.wantConnects || rejections != 1 || delivered != c.wantDelivered {
-			t.Errorf("message to %v: got %d connections, %d rejections and %d deliveries, want %d, 1 and %d",
-				c.to, connects, rejections, delivered, c.wantConnects, c.wantDelivered)
+		if got := strings.Count(text, ": connect from"); got != tt.wantConnects {
+			t.Errorf("message to %v: got %d connections, want %d", tt.to, got, tt.wantConnects)
+		}
+		if got := strings.Count(text, "reject: RCPT"); got != 1 {
+			t.Errorf("message to %v: got %d rejections, want 1", tt.to, got)
+		}
+		if got := len(filtered.Truth.Hosts[0].Messages); got != tt.wantDelivered {
+			t.Errorf("message to %v: got %d deliveries, want %d", tt.to, got, tt.wantDelivered)
 		}
 	}
 }

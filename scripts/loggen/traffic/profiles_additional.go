@@ -20,15 +20,17 @@ var additionalProfiles = []profile{
 // addBackscatterFlood adds a known sender that returns a flood of bounces after spammers have forged the site's
 // addresses.
 func (s *site) addBackscatterFlood(role string) {
-	x := s.newRemoteMTA(s.newPool(role, 1, 1), s.randInt(5, 200))
-	x.mailingInterval, x.domainCount = s.randDuration(time.Hour, 8*time.Hour), s.randInt(2, 50)
+	mta := s.newRemoteMTA(s.newPool(role, 1, 1), s.randInt(5, 200))
+	mta.mailingInterval = s.randDuration(time.Hour, 8*time.Hour)
+	mta.domainCount = s.randInt(2, 50)
 	start := s.randomTime() / 8
-	s.runMailings(x, start, 500)
-	a := *x.pool[0]
-	a.now = start + time.Duration(s.rnd.Int64N(int64(s.end-start)))
+	s.runMailings(mta, start, 500)
+
+	a := *mta.pool[0]
+	a.now = start + s.uniformDuration(s.end-start)
 	gap := s.randDuration(100*time.Millisecond, 5*time.Second)
 	for range s.randInt(30, 1500) {
-		s.attemptDelivery(&a, message{to: []string{s.randomUnknownUser()}, retryDelay: x.retryDelay})
+		s.attemptDelivery(&a, message{to: []string{s.randomUnknownUser()}, retryDelay: mta.retryDelay})
 		a.waitExponential(gap)
 	}
 }
@@ -41,6 +43,7 @@ func (s *site) addFaultyDevice(role string) {
 	gap := s.randDuration(3*time.Minute, 8*time.Hour)
 	errorRate := s.logUniform(0.05, 1)
 	faultStart := s.randomTime() // the errors start when the device or the server is updated
+
 	for range 1500 {
 		if s.isAfterEnd(a.now) {
 			return
@@ -52,7 +55,11 @@ func (s *site) addFaultyDevice(role string) {
 			a.logPostfix("smtpd", "improper command pipelining after DATA from %s: Subject: report", a.client())
 			a.logPostfix("smtpd", "disconnect from %s ehlo=1 mail=1 rcpt=1 data=0/1 commands=3/4", a.client())
 		} else {
-			s.attemptDelivery(a, message{from: "alarm@" + a.heloName(), to: []string{randomElement(s.rnd, to)}, retryDelay: 5 * time.Minute})
+			s.attemptDelivery(a, message{
+				from:       "alarm@" + a.heloName(),
+				to:         []string{randomElement(s.rnd, to)},
+				retryDelay: 5 * time.Minute,
+			})
 		}
 		a.waitExponential(gap)
 	}
@@ -64,22 +71,29 @@ func (s *site) addAlertsToFormerUser(role string) {
 	a.now /= 4
 	to := s.recipientList(s.randInt(1, 8), 0)
 	gap := s.randDuration(time.Minute, 6*time.Hour)
-	left := s.randomTime()
+	deletedAt := s.randomTime()
 	invalid := randomElement(s.rnd, to)
+
 	for range 300 {
 		alerts := 1
 		if s.withProbability(0.05) { // an outage causes a burst of alerts
 			alerts = s.randInt(2, 60)
 		}
+
 		for range alerts {
-			for _, r := range to {
-				if r == invalid && a.now > left {
-					r = "x" + r
+			for _, recipient := range to {
+				if recipient == invalid && a.now > deletedAt {
+					recipient = "x" + recipient
 				}
-				s.attemptDelivery(a, message{from: "monitor@" + a.heloName(), to: []string{r}, retryDelay: 10 * time.Minute})
+				s.attemptDelivery(a, message{
+					from:       "monitor@" + a.heloName(),
+					to:         []string{recipient},
+					retryDelay: 10 * time.Minute,
+				})
 			}
 			a.waitExponential(5 * time.Second)
 		}
+
 		a.waitExponential(gap)
 		if s.isAfterEnd(a.now) {
 			return
@@ -89,8 +103,8 @@ func (s *site) addAlertsToFormerUser(role string) {
 
 // addOccasionalSender adds one of the thousands of hosts that send only a few messages.
 func (s *site) addOccasionalSender(role string) {
-	x := s.newRemoteMTA(s.newPool(role, 1, 1), s.randInt(1, 3))
-	s.runMailings(x, s.randomTime(), s.randInt(1, 8))
+	mta := s.newRemoteMTA(s.newPool(role, 1, 1), s.randInt(1, 3))
+	s.runMailings(mta, s.randomTime(), s.randInt(1, 8))
 }
 
 func (s *site) addSlowBruteForce(role string) {
@@ -112,9 +126,14 @@ func (s *site) addSenderForger(role string) {
 	a.now /= 2
 	gap := s.randDuration(time.Minute, 20*time.Minute)
 	for range s.randInt(12, 80) {
-		s.attemptDelivery(a, message{from: fmt.Sprintf("s@forged%d.example", s.rnd.IntN(1e6)), to: []string{s.randomUser()}, retryDelay: 10 * time.Minute})
+		s.attemptDelivery(a, message{
+			from:       fmt.Sprintf("s@forged%d.example", s.rnd.IntN(1e6)),
+			to:         []string{s.randomUser()},
+			retryDelay: 10 * time.Minute,
+		})
 		a.waitExponential(gap)
 	}
+
 	s.runDictionaryAttack(a, s.randInt(300, 3000), s.randDuration(200*time.Millisecond, 10*time.Second), 0)
 }
 
@@ -124,12 +143,17 @@ func (s *site) addPartlyValidSpammer(role string) {
 	a.now /= 2
 	valid := 0.1 + 0.25*s.rnd.Float64()
 	gap := s.randDuration(time.Second, 2*time.Minute)
+
 	for range s.randInt(50, 2000) {
 		to := s.randomUnknownUser()
 		if s.withProbability(valid) {
 			to = s.randomUser()
 		}
-		s.attemptDelivery(a, message{from: fmt.Sprintf("s%d@dom%d.example", s.rnd.IntN(1e5), s.rnd.IntN(20)), to: []string{to}, retryDelay: 10 * time.Minute})
+		s.attemptDelivery(a, message{
+			from:       fmt.Sprintf("s%d@dom%d.example", s.rnd.IntN(1e5), s.rnd.IntN(20)),
+			to:         []string{to},
+			retryDelay: 10 * time.Minute,
+		})
 		a.waitExponential(gap)
 	}
 }

@@ -31,10 +31,12 @@ func (s *site) runDictionaryAttack(a *actor, n int, gap time.Duration, validFrac
 	}
 	batchSize := s.randInt(1, 30)
 	rotatesAddr := s.withProbability(0.5)
+
 	for n > 0 {
 		if rotatesAddr {
 			a.rotateIPv6Addr()
 		}
+
 		var to []string
 		for range min(batchSize, n) {
 			to = append(to, s.randomUnknownUser())
@@ -42,14 +44,16 @@ func (s *site) runDictionaryAttack(a *actor, n int, gap time.Duration, validFrac
 				to[len(to)-1] = s.randomUser()
 			}
 		}
-		x := message{from: from, to: to, spam: true}
+
+		msg := message{from: from, to: to, spam: true}
 		if from == "%" {
-			x.from = fmt.Sprintf("s%d@example.com", s.rnd.IntN(1e6))
+			msg.from = fmt.Sprintf("s%d@example.com", s.rnd.IntN(1e6))
 		}
 		if s.withProbability(0.3) {
-			x.retryDelay = 10 * time.Minute
+			msg.retryDelay = 10 * time.Minute
 		}
-		s.attemptDelivery(a, x)
+		s.attemptDelivery(a, msg)
+
 		n -= batchSize
 		a.waitExponential(gap * time.Duration(batchSize))
 	}
@@ -58,7 +62,10 @@ func (s *site) runDictionaryAttack(a *actor, n int, gap time.Duration, validFrac
 func (s *site) addDictionaryAttacker(role string) {
 	a := s.newHost(role)
 	a.now /= 2
-	s.runDictionaryAttack(a, s.randInt(15, 800), s.randDuration(300*time.Millisecond, 30*time.Minute), 0.1*s.rnd.Float64()*s.rnd.Float64())
+	recipients := s.randInt(15, 800)
+	gap := s.randDuration(300*time.Millisecond, 30*time.Minute)
+	validFraction := 0.1 * s.rnd.Float64() * s.rnd.Float64()
+	s.runDictionaryAttack(a, recipients, gap, validFraction)
 }
 
 func (s *site) addSubnetDictionary(role string) {
@@ -66,7 +73,7 @@ func (s *site) addSubnetDictionary(role string) {
 	gap := s.randDuration(time.Second, 20*time.Minute)
 	n := s.randInt(3, 40)
 	for _, a := range s.newPool(role, s.randInt(5, 60), 1) {
-		a.now = start + time.Duration(s.rnd.Int64N(int64(2*time.Hour)))
+		a.now = start + s.uniformDuration(2*time.Hour)
 		s.runDictionaryAttack(a, 1+n/2+s.rnd.IntN(n), gap, 0)
 	}
 }
@@ -79,7 +86,7 @@ func (s *site) addBotnetDictionary(role string) {
 	n := s.randInt(4, 40)
 	for range s.randInt(5, 40) {
 		a := s.newHost(role)
-		a.now = start + time.Duration(s.rnd.Int64N(int64(12*time.Hour)))
+		a.now = start + s.uniformDuration(12*time.Hour)
 		s.runDictionaryAttack(a, 1+n/2+s.rnd.IntN(n), gap, 0)
 	}
 }
@@ -112,8 +119,9 @@ func (s *site) addSubnetBruteForce(role string) {
 	gap := s.randDuration(time.Second, 30*time.Minute)
 	submission := s.withProbability(0.6)
 	n := s.randInt(3, 40)
+
 	for i, a := range s.newPool(role, s.randInt(5, 40), 1) {
-		a.now = start + time.Duration(s.rnd.Int64N(int64(6*time.Hour)))
+		a.now = start + s.uniformDuration(6*time.Hour)
 		for j := range 1 + n/2 + s.rnd.IntN(n) {
 			s.attemptLogin(a, userName(i*n+j), false, submission)
 			a.waitExponential(gap)
@@ -137,6 +145,7 @@ func (s *site) addGuesserWithAccount(role string) {
 	gap := s.randDuration(time.Second, 5*time.Minute)
 	submission := s.withProbability(0.6)
 	share := 0.5 * s.rnd.Float64()
+
 	for i := range s.randInt(40, 500) {
 		s.attemptLogin(a, userName(i), false, submission)
 		if s.withProbability(share) {
@@ -172,7 +181,8 @@ func (s *site) addNonSMTPClient(role string) {
 	for range s.randInt(4, 60) {
 		a.connect()
 		a.recordOffence("protocol_error")
-		a.logPostfix("smtpd", "warning: non-SMTP command from %s: %s", a.client(), randomElement(s.rnd, []string{"GET / HTTP/1.1", "POST /api HTTP/1.0", "Host: mx1.example.org"}))
+		command := randomElement(s.rnd, []string{"GET / HTTP/1.1", "POST /api HTTP/1.0", "Host: mx1.example.org"})
+		a.logPostfix("smtpd", "warning: non-SMTP command from %s: %s", a.client(), command)
 		a.logPostfix("smtpd", "disconnect from %s unknown=0/1 commands=0/1", a.client())
 		a.waitExponential(gap)
 	}

@@ -35,6 +35,7 @@ func (s *site) submitOnPort25(a *actor, user string, during func(queueID string)
 	a.connect()
 	a.enqueue(nil)
 	a.recordLogin()
+
 	q := a.nextQueueID()
 	a.logPostfix("smtpd", "%s: client=%s, sasl_method=PLAIN, sasl_username=%s", q, a.client(), user)
 	if during == nil || during(q) {
@@ -42,7 +43,9 @@ func (s *site) submitOnPort25(a *actor, user string, during func(queueID string)
 		a.logPostfix("qmgr", "%s: removed", q)
 		a.recordDelivery(true)
 	}
-	a.logPostfix("smtpd", "disconnect from %s ehlo=2 starttls=1 auth=1 mail=1 rcpt=1 data=1 quit=1 commands=8", a.client())
+
+	a.logPostfix("smtpd", "disconnect from %s ehlo=2 starttls=1 auth=1 mail=1 rcpt=1 data=1 quit=1 commands=8",
+		a.client())
 }
 
 // sendFollowUpMessages has a user send a few more messages, which would be delayed if the user had been blocked by
@@ -59,6 +62,7 @@ func (s *site) addOfficeWithWrongPTR(role string) {
 	first := s.rnd.IntN(s.userCount)
 	users := s.randInt(1, 20)
 	gap := s.randDuration(2*time.Second, 2*time.Minute)
+
 	for range s.randInt(50, 400) {
 		s.submitOnPort25(a, userName(first+s.rnd.IntN(users)), func(string) bool {
 			a.logPostfix("smtpd", "warning: hostname dsl.example.net does not resolve to address %s", a.addr)
@@ -75,13 +79,16 @@ func (s *site) addMistypedRecipients(role string) {
 	user := s.randomUser()
 	recipients := s.randInt(3, hardErrorLimit)
 	quoted := s.withProbability(0.5)
+
 	for range s.randInt(1, 20) {
 		s.submitOnPort25(a, user, func(q string) bool {
 			for i := range recipients {
-				if to := fmt.Sprintf("left%d@example.org", i); quoted {
-					a.logPostfix("smtpd", "warning: Illegal address syntax from %s in RCPT command: <'%s'>", a.client(), to)
+				to := fmt.Sprintf("left%d@example.org", i)
+				if quoted {
+					a.logPostfix("smtpd", "warning: Illegal address syntax from %s in RCPT command: <'%s'>",
+						a.client(), to)
 				} else {
-					a.logRejection(q, "550 5.1.1 <"+to+">: Recipient address rejected: User unknown in virtual mailbox table", user, to)
+					a.logRejection(q, fmt.Sprintf(replyNoSuchUser, to), user, to)
 				}
 			}
 			if recipients == hardErrorLimit {
@@ -91,6 +98,7 @@ func (s *site) addMistypedRecipients(role string) {
 		})
 		a.waitExponential(time.Minute)
 	}
+
 	s.sendFollowUpMessages(a, user)
 }
 
@@ -99,15 +107,18 @@ func (s *site) addUnauthenticatedUser(role string) {
 	user := s.randomUser()
 	recipients := s.randInt(1, 15)
 	gap := s.randDuration(5*time.Second, 10*time.Minute)
+
 	for range s.randInt(1, 20) {
 		a.connect()
 		for i := range recipients {
 			to := fmt.Sprintf("info@partner%d.example", i)
-			a.logRejection("NOQUEUE", "554 5.7.1 <"+to+">: Relay access denied", user, to)
+			a.logRejection("NOQUEUE", fmt.Sprintf(replyRelayDeniedTo, to), user, to)
 		}
-		a.logPostfix("smtpd", "disconnect from %s ehlo=1 mail=1 rcpt=0/%d quit=1 commands=3/%d", a.client(), recipients, 3+recipients)
+		a.logPostfix("smtpd", "disconnect from %s ehlo=1 mail=1 rcpt=0/%d quit=1 commands=3/%d",
+			a.client(), recipients, 3+recipients)
 		a.waitExponential(gap)
 	}
+
 	s.sendFollowUpMessages(a, user)
 }
 
@@ -115,14 +126,15 @@ func (s *site) addSpamFilteredUser(role string) {
 	a := s.newHost(role)
 	user := s.randomUser()
 	gap := s.randDuration(time.Second, 2*time.Minute)
+
 	for range s.randInt(10, 200) {
 		s.submitOnPort25(a, user, func(q string) bool {
-			a.logPostfix("cleanup", "%s: milter-reject: END-OF-MESSAGE from %s: 5.7.1 Spam message rejected; from=<%s> to=<a@example.net> proto=ESMTP helo=<pc>",
-				q, a.client(), user)
+			a.logSpamRejection(q, user, "a@example.net", "pc")
 			return false
 		})
 		a.waitExponential(gap)
 	}
+
 	s.sendFollowUpMessages(a, user)
 }
 
@@ -131,15 +143,18 @@ func (s *site) addSpamFilteredUser(role string) {
 func (s *site) addAccountWizard(role string) {
 	a := s.newHost(role)
 	user := s.randomUser()
+
 	for range s.randInt(1, 4) {
 		for port := range 2 {
 			a.beginConnection(false)
-			a.logPostfix("postscreen", `PREGREET 33 after 0.02 from [%s]:%d: EHLO we-guess.mozilla.org\r\nQUIT\r\n`, a.addr, 40000+port)
+			a.logPostfix("postscreen", `PREGREET 33 after 0.02 from [%s]:%d: EHLO we-guess.mozilla.org\r\nQUIT\r\n`,
+				a.addr, 40000+port)
 			a.logPostfix("postscreen", `COMMAND PIPELINING from [%s]:%d after EHLO: QUIT\r\n`, a.addr, 40000+port)
 		}
 		s.attemptLogin(a, user[:len(user)-len("@example.org")], false, false)
 		a.waitExponential(time.Minute)
 	}
+
 	s.sendFollowUpMessages(a, user)
 }
 
@@ -149,7 +164,8 @@ func (s *site) addUnsupportedMechanismClient(role string) {
 	gap := s.randDuration(time.Second, 30*time.Second)
 	for range s.randInt(20, 300) {
 		a.beginConnection(true)
-		a.logPostfix("submission/smtpd", "warning: %s: SASL CRAM-MD5 authentication failed: Invalid authentication mechanism", a.client())
+		a.logPostfix("submission/smtpd", "warning: %s: SASL CRAM-MD5 authentication failed: "+
+			"Invalid authentication mechanism", a.client())
 		s.attemptLogin(a, user, true, true)
 		a.waitExponential(gap)
 	}
@@ -161,12 +177,15 @@ func (s *site) addClientsWithoutTLS(role string) {
 	a := s.newHost(role)
 	first := s.rnd.IntN(s.userCount)
 	users := s.randInt(4, 30)
+
 	for range s.randInt(20, 200) {
 		a.beginConnection(true)
-		a.logLine("dovecot: imap-login: Disconnected: Connection closed (auth failed, 1 attempts in 0 secs): user=<%s>, rip=%s, lip=192.0.2.25, session=<%08x>",
+		a.logLine("dovecot: imap-login: Disconnected: Connection closed (auth failed, "+
+			"1 attempts in 0 secs): user=<%s>, rip=%s, lip=192.0.2.25, session=<%08x>",
 			userName(first+s.rnd.IntN(users)), a.addr, s.rnd.Uint32())
 		a.waitExponential(30 * time.Second)
 	}
+
 	for i := range users {
 		s.attemptLogin(a, userName(first+i), true, false)
 		a.waitExponential(10 * time.Minute)
@@ -189,6 +208,7 @@ func (s *site) addSmallOffice(role string) {
 	a := s.newHost(role)
 	users := s.randInt(2, 4)
 	s.logInDaily(*a, users)
+
 	names := 1
 	tries := s.randInt(50, 1000)
 	gap := s.randDuration(15*time.Second, 2*time.Minute)
@@ -197,6 +217,7 @@ func (s *site) addSmallOffice(role string) {
 		gap = 2 * time.Second
 		tries = names
 	}
+
 	a.now = s.end/2 + a.now/2
 	for i := range tries {
 		s.attemptLogin(a, fmt.Sprintf("old%d@example.org", i%names), false, s.withProbability(0.5))
@@ -219,39 +240,47 @@ func (s *site) addPhoneWithOldPassword(role string) {
 }
 
 func (s *site) addBouncingGateway(role string) {
-	x := s.newRemoteMTA(s.newPool(role, 1, 1), s.randInt(1, 10))
-	a := *x.pool[0]
+	mta := s.newRemoteMTA(s.newPool(role, 1, 1), s.randInt(1, 10))
+	a := *mta.pool[0]
 	to := s.randomUnknownUser()
 	gap := s.randDuration(20*time.Millisecond, time.Second)
 	for range s.randInt(20, 300) {
 		s.attemptDelivery(&a, message{to: []string{to}})
 		a.waitExponential(gap)
 	}
-	s.runMailings(x, a.now, 10)
+
+	s.runMailings(mta, a.now, 10)
 }
 
 // addSenderAtConnectionLimit adds a sender that keeps retrying while other clients hold all of Exim's connections.
 func (s *site) addSenderAtConnectionLimit(role string) {
-	x := s.newRemoteMTA(s.newPool(role, 1, 1), s.randInt(1, 10))
-	a := *x.pool[0]
+	mta := s.newRemoteMTA(s.newPool(role, 1, 1), s.randInt(1, 10))
+	a := *mta.pool[0]
 	for range s.randInt(100, 600) {
 		a.beginConnection(false)
 		a.logLine("exim[%d]: Connection from [%s] refused: too many connections", a.pid, a.addr)
 		a.waitWithJitter(5 * time.Second)
 	}
-	s.runMailings(x, a.now, 10)
+
+	s.runMailings(mta, a.now, 10)
 }
 
 // addSharedIPv6Network adds a known sender and an attacker whose provider puts both into one /64.
 func (s *site) addSharedIPv6Network(role string) {
 	address := func(host byte) netip.Prefix {
-		return netip.PrefixFrom(netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 0x5a, 0x5a, byte(len(s.hosts) >> 8), byte(len(s.hosts)), 15: host}), 128)
+		n := len(s.hosts)
+		addr := netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 0x5a, 0x5a, byte(n >> 8), byte(n), 15: host})
+		return netip.PrefixFrom(addr, 128)
 	}
+
 	senderAddr := address(1)
 	attackerAddr := address(2)
-	x := s.newRemoteMTA([]*actor{s.newActorInPrefix(senderAddr, senderAddr.Addr(), role, false)}, s.randInt(1, 5))
-	x.mailingInterval = s.randDuration(2*time.Hour, 12*time.Hour)
-	s.runMailings(x, 0, 200)
+
+	sender := s.newActorInPrefix(senderAddr, senderAddr.Addr(), role, false)
+	mta := s.newRemoteMTA([]*actor{sender}, s.randInt(1, 5))
+	mta.mailingInterval = s.randDuration(2*time.Hour, 12*time.Hour)
+	s.runMailings(mta, 0, 200)
+
 	a := s.newActorInPrefix(attackerAddr, attackerAddr.Addr(), "tries login names from a shared /64", true)
 	a.now = s.end/3 + s.randomTime()/2
 	s.tryLoginNames(a, s.randInt(20, 200), s.randDuration(time.Second, time.Minute), nil)
@@ -264,7 +293,8 @@ func (s *site) tryLoginNames(a *actor, n int, gap time.Duration, between func())
 		name := s.randomUnknownUser()
 		a.beginConnection(true)
 		a.recordOffence("auth_failure")
-		a.logPostfix("submission/smtpd", "warning: %s: SASL LOGIN authentication failed: UGFzc3dvcmQ6, sasl_username=%s", a.client(), name)
+		a.logPostfix("submission/smtpd", "warning: %s: SASL LOGIN authentication failed: UGFzc3dvcmQ6, "+
+			"sasl_username=%s", a.client(), name)
 		if between != nil {
 			between()
 		}
@@ -300,12 +330,13 @@ func (s *site) addGuesserWithLoginHistory(role string) {
 func (s *site) addSlowAuthProber(role string) {
 	a := s.newHost(role)
 	gap := s.randDuration(time.Minute, 3*time.Hour)
-	old := s.withProbability(0.5)
+	isOldPostfix := s.withProbability(0.5)
 	a.name = fmt.Sprintf("h%d.static.reverse.customers.hosting-provider.example", a.pid)
-	a.now = a.now / 2
+	a.now /= 2
+
 	for range s.randInt(20, 300) {
 		a.connect()
-		if old {
+		if isOldPostfix {
 			a.recordOffence("auth_failure")
 			at := a.now
 			a.logPostfix("smtpd", "lost connection after AUTH from %s", a.client())
@@ -323,6 +354,7 @@ func (s *site) addPasswordSprayer(role string) {
 	start := s.randomTime() * 4 / 5
 	rounds := s.randInt(2, 6)
 	gap := s.randDuration(time.Hour, 4*time.Hour)
+
 	// Use a fixed network, because nearly every network from randomNetwork also contains a legitimate sender.
 	network := netip.MustParsePrefix("198.51.100.0/24")
 	for range s.randInt(16, 40) {

@@ -29,18 +29,23 @@ func (s *site) sendSpam(a *actor, n int, gap time.Duration, staleFraction, trapF
 				to[j] = s.randomUnknownUser()
 			}
 		}
-		x := message{from: fmt.Sprintf("s%d@dom%d.example", s.rnd.IntN(1e5), s.rnd.IntN(50)), to: to, spam: true}
+
+		msg := message{from: fmt.Sprintf("s%d@dom%d.example", s.rnd.IntN(1e5), s.rnd.IntN(50)), to: to, spam: true}
 		if s.withProbability(0.5) {
-			x.retryDelay = 10 * time.Minute
+			msg.retryDelay = 10 * time.Minute
 		}
-		s.attemptDelivery(a, x)
+		s.attemptDelivery(a, msg)
 		a.waitExponential(gap * time.Duration(batchSize))
 	}
 }
 
 func (s *site) addStaleListSpammer(role string) {
 	a := s.newHost(role)
-	s.sendSpam(a, s.randInt(20, 800), s.randDuration(500*time.Millisecond, 20*time.Minute), 0.2+0.75*s.rnd.Float64(), 0.01*s.rnd.Float64())
+	recipients := s.randInt(20, 800)
+	gap := s.randDuration(500*time.Millisecond, 20*time.Minute)
+	stale := 0.2 + 0.75*s.rnd.Float64()
+	traps := 0.01 * s.rnd.Float64()
+	s.sendSpam(a, recipients, gap, stale, traps)
 }
 
 func (s *site) addSnowshoeSpammer(role string) {
@@ -49,8 +54,9 @@ func (s *site) addSnowshoeSpammer(role string) {
 	n := s.randInt(5, 60)
 	stale := 0.2 + 0.6*s.rnd.Float64()
 	traps := 0.01 * s.rnd.Float64()
+
 	for _, a := range s.newPool(role, s.randInt(5, 40), 1) {
-		a.now = start + time.Duration(s.rnd.Int64N(int64(day)))
+		a.now = start + s.uniformDuration(day)
 		s.sendSpam(a, 1+n/2+s.rnd.IntN(n), gap, stale, traps)
 	}
 }
@@ -62,6 +68,7 @@ func (s *site) addSpamtrapHitter(role string) {
 		s.attemptDelivery(a, message{from: "s@example.com", to: []string{s.randomUser()}, spam: true})
 		a.waitExponential(gap)
 	}
+
 	for range s.randInt(1, 3) {
 		s.attemptDelivery(a, message{
 			from:       "s@example.com",
@@ -80,12 +87,15 @@ func (s *site) addGuesserWithOwnMailboxes(role string) {
 	own := s.recipientList(s.randInt(1, 20), 0)
 	share := 0.5 * s.rnd.Float64()
 	gap := s.randDuration(time.Second, 5*time.Minute)
+
 	for range s.randInt(40, 800) {
+		var to string
 		if s.withProbability(share) {
-			s.attemptDelivery(a, message{from: "s@example.com", to: []string{randomElement(s.rnd, own)}, retryDelay: 10 * time.Minute})
+			to = randomElement(s.rnd, own)
 		} else {
-			s.attemptDelivery(a, message{from: "s@example.com", to: []string{s.randomUnknownUser()}, retryDelay: 10 * time.Minute})
+			to = s.randomUnknownUser()
 		}
+		s.attemptDelivery(a, message{from: "s@example.com", to: []string{to}, retryDelay: 10 * time.Minute})
 		a.waitExponential(gap)
 	}
 }

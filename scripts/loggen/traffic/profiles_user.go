@@ -32,16 +32,17 @@ type userNetwork struct {
 	rotationInterval time.Duration
 }
 
-func (s *site) newDevice(p *userNetwork, wrong float64) device {
+// newDevice returns a device in the given network. Its password expires during the log with the given probability.
+func (s *site) newDevice(network *userNetwork, expiryProbability float64) device {
 	d := device{
 		user:           s.randomUser(),
 		usesSubmission: s.withProbability(0.3),
 		loginInterval:  s.randDuration(time.Hour, 2*day),
 		retryInterval:  s.randDuration(10*time.Second, 2*time.Hour),
 		typoRate:       0.1 * s.rnd.Float64(),
-		network:        p,
+		network:        network,
 	}
-	if s.withProbability(wrong) {
+	if s.withProbability(expiryProbability) {
 		d.expirePassword(s, s.randomTime())
 	}
 	return d
@@ -64,18 +65,26 @@ func (s *site) runDevice(d device) {
 		before := clock.now
 		if d.hasWrongPassword(before) {
 			clock.waitExponential(d.retryInterval)
-		} else if clock.waitExponential(d.loginInterval); before < d.wrongPasswordPeriod[0] {
-			clock.now = min(clock.now, d.wrongPasswordPeriod[0]) // the device reconnects as soon as the password changes
+		} else {
+			clock.waitExponential(d.loginInterval)
+			if before < d.wrongPasswordPeriod[0] {
+				// The device reconnects as soon as the password changes.
+				clock.now = min(clock.now, d.wrongPasswordPeriod[0])
+			}
 		}
 		if clock.now >= s.end {
 			return
 		}
-		a := *d.network.pool[int(clock.now/d.network.rotationInterval)%len(d.network.pool)]
+
+		slot := int(clock.now / d.network.rotationInterval)
+		a := *d.network.pool[slot%len(d.network.pool)]
 		a.now = clock.now
 		a.rotateIPv6Addr()
+
 		wrong := d.hasWrongPassword(a.now)
 		for !wrong && s.withProbability(d.typoRate) {
-			s.attemptLogin(&a, randomElement(s.rnd, []string{d.user, d.user, "x" + d.user}), false, d.usesSubmission)
+			mistyped := randomElement(s.rnd, []string{d.user, d.user, "x" + d.user})
+			s.attemptLogin(&a, mistyped, false, d.usesSubmission)
 			a.waitExponential(10 * time.Second)
 		}
 		s.attemptLogin(&a, d.user, !wrong, d.usesSubmission)
@@ -83,43 +92,46 @@ func (s *site) runDevice(d device) {
 }
 
 func (s *site) addHousehold(role string) {
-	p := &userNetwork{s.newPool(role, 1, 1), day}
+	network := &userNetwork{s.newPool(role, 1, 1), day}
 	for range s.randInt(1, 6) {
-		s.runDevice(s.newDevice(p, 0.2))
+		s.runDevice(s.newDevice(network, 0.2))
 	}
 }
 
 func (s *site) addDynamicIPHousehold(role string) {
-	p := &userNetwork{s.newPool(role, int(s.end/day), s.randInt(1, 3)), day}
+	network := &userNetwork{s.newPool(role, int(s.end/day), s.randInt(1, 3)), day}
 	for range s.randInt(1, 6) {
-		s.runDevice(s.newDevice(p, 0.2))
+		s.runDevice(s.newDevice(network, 0.2))
 	}
 }
 
 // addOffice adds an office whose many users share one IP address. Their passwords may all expire on the same day, and
 // one of the office's machines may be infected.
 func (s *site) addOffice(role string) {
-	p := &userNetwork{s.newPool(role, 1, 1), day}
-	wrong := 0.1 * s.rnd.Float64()
+	network := &userNetwork{s.newPool(role, 1, 1), day}
+	expiryProbability := 0.1 * s.rnd.Float64()
 	expiry := s.randomTime()
-	all := s.withProbability(0.2)
+	allExpire := s.withProbability(0.2)
+
 	for range s.randInt(4, 80) {
-		d := s.newDevice(p, wrong)
-		if all {
+		d := s.newDevice(network, expiryProbability)
+		if allExpire {
 			d.expirePassword(s, expiry)
 		}
 		s.runDevice(d)
 	}
-	if a := *p.pool[0]; s.withProbability(0.15) {
+
+	if s.withProbability(0.15) { // a machine is infected
+		a := *network.pool[0]
 		a.now = s.randomTime()
 		s.runDictionaryAttack(&a, s.randInt(20, 300), s.randDuration(time.Second, 10*time.Minute), 0)
 	}
 }
 
 func (s *site) addCarrierPool(role string) {
-	p := &userNetwork{s.newPool(role, s.randInt(4, 30), 1), s.randDuration(10*time.Minute, day)}
+	network := &userNetwork{s.newPool(role, s.randInt(4, 30), 1), s.randDuration(10*time.Minute, day)}
 	for range s.randInt(4, 60) {
-		s.runDevice(s.newDevice(p, 0.1))
+		s.runDevice(s.newDevice(network, 0.1))
 	}
 }
 

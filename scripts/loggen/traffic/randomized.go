@@ -25,7 +25,8 @@ type profile struct {
 }
 
 func allProfiles() []profile {
-	return slices.Concat(senderProfiles, userProfiles, bruteForceProfiles, spammerProfiles, additionalProfiles, clientProfiles)
+	return slices.Concat(senderProfiles, userProfiles, bruteForceProfiles, spammerProfiles, additionalProfiles,
+		clientProfiles)
 }
 
 // NewRandomized generates a log in which the hosts behave randomly instead of following fixed scripts. Each host's
@@ -36,15 +37,17 @@ func NewRandomized(o RandomizedOptions) (*Log, error) {
 	if o.Days < 1 || o.Days > 28 {
 		return nil, fmt.Errorf("invalid number of days %d: must be 1 to 28", o.Days)
 	}
+
 	s := newSite(o)
-	for _, h := range allProfiles() {
-		for first := len(s.hosts); len(s.hosts)-first < h.hostCount; {
-			s.addingAttackers = h.attacker
-			h.add(s, h.role)
+	for _, p := range allProfiles() {
+		for first := len(s.hosts); len(s.hosts)-first < p.hostCount; {
+			s.addingAttackers = p.attacker
+			p.add(s, p.role)
 		}
 	}
+
 	// Drop the hosts whose activity would only have started after the end of the log.
-	s.hosts = slices.DeleteFunc(s.hosts, func(h *Host) bool { return !h.hasLines })
+	s.hosts = slices.DeleteFunc(s.hosts, func(host *Host) bool { return !host.hasLines })
 	return s.buildLog(), nil
 }
 
@@ -58,8 +61,14 @@ func (g *generator) randInt(low, high int) int {
 	return min(high, int(g.logUniform(float64(low), float64(high)+1)))
 }
 
+// randDuration returns a log-uniformly distributed duration between low and high.
 func (g *generator) randDuration(low, high time.Duration) time.Duration {
 	return time.Duration(g.logUniform(float64(low), float64(high)))
+}
+
+// uniformDuration returns a uniformly distributed duration shorter than limit.
+func (g *generator) uniformDuration(limit time.Duration) time.Duration {
+	return time.Duration(g.rnd.Int64N(int64(limit)))
 }
 
 // withProbability returns true with probability p.

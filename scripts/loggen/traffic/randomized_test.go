@@ -20,18 +20,21 @@ func oneDayLog(t *testing.T, seed uint64) *Log {
 
 func TestNewRandomizedIsDeterministicAndValidatesDays(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	a := oneDayLog(t, 7)
-	b := oneDayLog(t, 7)
-	c := oneDayLog(t, 8)
-	if !slices.Equal(a.Lines, b.Lines) || len(a.Truth.Hosts) != len(b.Truth.Hosts) {
+
+	first := oneDayLog(t, 7)
+	again := oneDayLog(t, 7)
+	other := oneDayLog(t, 8)
+
+	if !slices.Equal(first.Lines, again.Lines) || len(first.Truth.Hosts) != len(again.Truth.Hosts) {
 		t.Error("the same seed produced different logs")
 	}
-	if slices.Equal(a.Lines, c.Lines) {
+	if slices.Equal(first.Lines, other.Lines) {
 		t.Error("different seeds produced the same log")
 	}
+
 	for _, days := range []int{0, -1, 29} {
 		if _, err := NewRandomized(RandomizedOptions{Days: days}); err == nil {
-			t.Errorf("%d days: got no error", days)
+			t.Errorf("NewRandomized with %d days succeeded, want an error", days)
 		}
 	}
 }
@@ -39,9 +42,10 @@ func TestNewRandomizedIsDeterministicAndValidatesDays(t *testing.T) {
 // Every profile must occur, all events must lie within the log's time range, and legitimate hosts must commit no
 // offences.
 func TestRandomizedGroundTruthIsConsistent(t *testing.T) {
-	l := oneDayLog(t, 7)
+	log := oneDayLog(t, 7)
+
 	seen := map[string]int{}
-	for _, h := range l.Truth.Hosts {
+	for _, h := range log.Truth.Hosts {
 		seen[h.Role]++
 		times := slices.Concat(h.Messages, h.Logins)
 		for _, o := range h.Offences {
@@ -52,17 +56,27 @@ func TestRandomizedGroundTruthIsConsistent(t *testing.T) {
 				t.Errorf("%s, %s has an event at second %d, outside the log", h.Prefix, h.Role, at)
 			}
 		}
-		if h.Attacker && len(h.Messages)+len(h.Logins) > 0 || !h.Attacker && len(h.Offences) > 0 {
-			t.Errorf("%s, %s has events that contradict its Attacker flag", h.Prefix, h.Role)
+		if legitimate := len(h.Messages) + len(h.Logins); h.Attacker && legitimate > 0 {
+			t.Errorf("attacker %s, %s has %d legitimate messages and logins, want 0", h.Prefix, h.Role, legitimate)
+		}
+		if !h.Attacker && len(h.Offences) > 0 {
+			t.Errorf("legitimate host %s, %s has %d offences, want 0", h.Prefix, h.Role, len(h.Offences))
 		}
 	}
-	for _, k := range allProfiles() {
-		if seen[k.role] == 0 {
-			t.Errorf("no host has the role %s", k.role)
+
+	for _, p := range allProfiles() {
+		if seen[p.role] == 0 {
+			t.Errorf("no host has the role %s", p.role)
 		}
 	}
+
 	compareTimestamps := func(a, b string) int { return strings.Compare(a[:26], b[:26]) }
-	if !slices.IsSortedFunc(l.Lines, compareTimestamps) || !strings.HasPrefix(l.Lines[0], "2026-03-02T") || !strings.HasPrefix(l.Lines[len(l.Lines)-1], "2026-03-02T") {
-		t.Error("lines are not sorted by time or not all on the first day")
+	if !slices.IsSortedFunc(log.Lines, compareTimestamps) {
+		t.Error("the lines are not sorted by time")
+	}
+	for _, line := range []string{log.Lines[0], log.Lines[len(log.Lines)-1]} {
+		if !strings.HasPrefix(line, "2026-03-02T") {
+			t.Errorf("the log has the line %q, want only lines of 2026-03-02", line)
+		}
 	}
 }

@@ -39,7 +39,8 @@ func (s *site) newRemoteMTA(pool []*actor, readers int) remoteMTA {
 		}
 		return s.logUniform(0.01, 0.4)
 	}
-	x := remoteMTA{
+
+	mta := remoteMTA{
 		pool:             pool,
 		recipients:       s.recipientList(readers, s.staleFraction()),
 		mailingInterval:  s.randDuration(2*time.Hour, 4*day),
@@ -57,9 +58,9 @@ func (s *site) newRemoteMTA(pool []*actor, readers int) remoteMTA {
 		},
 	}
 	if s.withProbability(0.3) { // Put the oldest recipients, which no longer exist, first.
-		slices.SortStableFunc(x.recipients, func(a, b string) int { return cmp.Compare(a[0], b[0]) })
+		slices.SortStableFunc(mta.recipients, func(a, b string) int { return cmp.Compare(a[0], b[0]) })
 	}
-	return x
+	return mta
 }
 
 // staleFraction returns a random fraction, at most 15%, of a legitimate sender's recipients that no longer exist.
@@ -67,39 +68,41 @@ func (s *site) staleFraction() float64 { return 0.15 * s.rnd.Float64() }
 
 // runMailings makes the remote MTA send mailings, which are batches of messages to one or more recipients. It begins at
 // the given time, and stops at the end of the log or after the given number of mailings.
-func (s *site) runMailings(x remoteMTA, from time.Duration, limit int) {
+func (s *site) runMailings(mta remoteMTA, from time.Duration, limit int) {
 	removed := map[string]bool{}
 	clock := actor{gen: s.generator, now: from}
 	for range limit {
 		if clock.now >= s.end {
 			return
 		}
+
 		mailing := clock
-		for _, to := range x.splitIntoMessages(s.pickRecipients(x)) {
-			to = slices.DeleteFunc(to, func(r string) bool { return removed[r] })
+		for _, to := range mta.splitIntoMessages(s.pickRecipients(mta)) {
+			to = slices.DeleteFunc(to, func(recipient string) bool { return removed[recipient] })
 			if len(to) == 0 {
 				continue
 			}
-			a := randomElement(s.rnd, x.pool)
+
+			a := randomElement(s.rnd, mta.pool)
 			a.now = mailing.now
-			s.sendMessage(a, x, to)
-			for _, r := range to {
-				removed[r] = x.removesRejected && !s.mailboxExists(r, mailing.now)
+			s.sendMessage(a, mta, to)
+			for _, recipient := range to {
+				removed[recipient] = mta.removesRejected && !s.mailboxExists(recipient, mailing.now)
 			}
-			mailing.waitWithJitter(x.messageInterval)
+			mailing.waitWithJitter(mta.messageInterval)
 		}
-		clock.waitExponential(x.mailingInterval)
+		clock.waitExponential(mta.mailingInterval)
 	}
 }
 
 // pickRecipients returns the recipients of one mailing.
-func (s *site) pickRecipients(x remoteMTA) []string {
-	if x.sendsToAll {
-		return x.recipients
+func (s *site) pickRecipients(mta remoteMTA) []string {
+	if mta.sendsToAll {
+		return mta.recipients
 	}
 	picked := make([]string, s.randInt(1, 4))
 	for i := range picked {
-		picked[i] = randomElement(s.rnd, x.recipients)
+		picked[i] = randomElement(s.rnd, mta.recipients)
 	}
 	return picked
 }
@@ -115,29 +118,34 @@ func (m remoteMTA) splitIntoMessages(to []string) [][]string {
 
 // sendMessage sends one message from the remote MTA. With the probabilities in the MTA's anomalyRates, it produces
 // suspicious traffic instead, such as a bounce or a relay attempt.
-func (s *site) sendMessage(a *actor, x remoteMTA, to []string) {
+func (s *site) sendMessage(a *actor, mta remoteMTA, to []string) {
 	msg := message{
 		from:       fmt.Sprintf("s%d@%s", s.rnd.IntN(20), a.heloName()),
 		to:         to,
-		retryDelay: x.retryDelay,
-		pool:       x.pool,
+		retryDelay: mta.retryDelay,
+		pool:       mta.pool,
 	}
-	if x.domainCount > 1 {
-		msg.from = fmt.Sprintf("s%d@dom%d.example", s.rnd.IntN(9), s.rnd.IntN(x.domainCount))
+	if mta.domainCount > 1 {
+		msg.from = fmt.Sprintf("s%d@dom%d.example", s.rnd.IntN(9), s.rnd.IntN(mta.domainCount))
 	}
+
 	switch {
-	case s.withProbability(x.backscatterRate):
-		msg.from, msg.to = "", []string{s.randomUnknownUser()}
-	case s.withProbability(x.calloutRate):
-		s.sendCallout(a, randomElement(s.rnd, []string{"", "postmaster@" + a.heloName(), "double-bounce@" + a.heloName()}), s.withProbability(0.5))
+	case s.withProbability(mta.backscatterRate):
+		msg.from = ""
+		msg.to = []string{s.randomUnknownUser()}
+	case s.withProbability(mta.calloutRate):
+		from := randomElement(s.rnd, []string{"", "postmaster@" + a.heloName(), "double-bounce@" + a.heloName()})
+		isForged := s.withProbability(0.5)
+		s.sendCallout(a, from, isForged)
 		return
-	case s.withProbability(x.relayRate):
+	case s.withProbability(mta.relayRate):
 		s.attemptRelay(a, fmt.Sprintf("office%d@moved.example.com", s.rnd.IntN(6)))
 		return
-	case s.withProbability(x.errorRate):
+	case s.withProbability(mta.errorRate):
 		s.logFailedSession(a)
 	}
-	msg.spam = s.withProbability(x.spamRate)
+
+	msg.spam = s.withProbability(mta.spamRate)
 	s.attemptDelivery(a, msg)
 }
 
@@ -145,9 +153,10 @@ func (s *site) sendMessage(a *actor, x remoteMTA, to []string) {
 // forged, it is rejected as unknown.
 func (s *site) sendCallout(a *actor, from string, forged bool) {
 	a.connect()
-	if to := s.randomUnknownUser(); forged {
+	to := s.randomUnknownUser()
+	if forged {
 		a.recordOffence("unknown_recipient")
-		a.logRejection("NOQUEUE", "550 5.1.1 <"+to+">: Recipient address rejected: User unknown in virtual mailbox table", from, to)
+		a.logRejection("NOQUEUE", fmt.Sprintf(replyNoSuchUser, to), from, to)
 	} else {
 		a.logPostfix("smtpd", "%s: client=%s", a.nextQueueID(), a.client())
 	}
@@ -159,7 +168,7 @@ func (s *site) attemptRelay(a *actor, to string) {
 	a.connect()
 	a.enqueue(nil)
 	a.recordOffence("relay_denied")
-	a.logRejection("NOQUEUE", "554 5.7.1 <"+to+">: Relay access denied", "s@"+a.heloName(), to)
+	a.logRejection("NOQUEUE", fmt.Sprintf(replyRelayDeniedTo, to), "s@"+a.heloName(), to)
 	a.quit()
 }
 
@@ -167,11 +176,13 @@ func (s *site) attemptRelay(a *actor, to string) {
 func (s *site) logPregreet(a *actor) {
 	if s.usesPostscreen {
 		a.recordOffence("pregreet")
-		a.logPostfix("postscreen", "PREGREET 11 after 0.07 from [%s]:%d: EHLO User\\r\\n", a.addr, 1024+s.rnd.IntN(60000))
+		a.logPostfix("postscreen", "PREGREET 11 after 0.07 from [%s]:%d: EHLO User\\r\\n",
+			a.addr, 1024+s.rnd.IntN(60000))
 		return
 	}
 	a.recordOffence("protocol_error")
-	a.logPostfix("smtpd", "improper command pipelining after CONNECT from %s: EHLO User\\r\\nMAIL FROM:<s@example.com>\\r\\n", a.client())
+	a.logPostfix("smtpd", "improper command pipelining after CONNECT from %s: EHLO User\\r\\nMAIL "+
+		"FROM:<s@example.com>\\r\\n", a.client())
 }
 
 // logUnofferedAuth logs an AUTH attempt on a port that does not offer AUTH. It only shows in the disconnect line.
@@ -193,7 +204,8 @@ func (s *site) logFailedSession(a *actor) {
 		a.logPostfix("smtpd", "improper command pipelining after DATA from %s: Subject: report", a.client())
 	case 2:
 		a.recordOffence("helo_reject")
-		a.logRejection("NOQUEUE", "504 5.5.2 <localhost>: Helo command rejected: need fully-qualified hostname", "s@example.net", "u1@example.org")
+		a.logRejection("NOQUEUE", "504 5.5.2 <localhost>: Helo command rejected: need fully-qualified hostname",
+			"s@example.net", "u1@example.org")
 	case 3:
 		a.logPostfix("smtpd", "timeout after DATA (%d bytes) from %s", s.randInt(100, 50_000), a.client())
 	case 4:
@@ -202,6 +214,7 @@ func (s *site) logFailedSession(a *actor) {
 		s.logUnofferedAuth(a)
 		return
 	}
+
 	a.logPostfix("smtpd", "disconnect from %s ehlo=1 commands=1", a.client())
 	a.wait(s.randDuration(time.Second, time.Minute))
 }

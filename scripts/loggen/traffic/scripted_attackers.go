@@ -9,127 +9,144 @@ import (
 // An attackScript describes one kind of attacker.
 type attackScript struct {
 	role string
-	run  func(m *generator, w *actor)
+	run  func(a *actor)
 }
 
 // attackScripts lists the scripted attacks. The attackers in a log use them in turn.
 var attackScripts = []attackScript{
-	{"dictionary, fast", func(m *generator, w *actor) {
+	{"dictionary, fast", func(a *actor) {
 		for range 10 {
-			w.runSession(func() {
+			a.runSession(func() {
 				for range 10 {
-					w.reject(replyUnknownUser)
+					a.reject(replyUnknownUser)
 				}
-				w.logPostfix("smtpd", "too many errors after RCPT from %s", w.client())
+				a.logPostfix("smtpd", "too many errors after RCPT from %s", a.client())
 			})
-			w.waitWithJitter(3 * time.Second)
+			a.waitWithJitter(3 * time.Second)
 		}
 	}},
-	{"dictionary, one try in two minutes", func(m *generator, w *actor) {
+	{"dictionary, one try in two minutes", func(a *actor) {
 		for range 25 {
-			w.runSession(func() { w.reject(replyUnknownUser) })
-			w.waitWithJitter(2 * time.Minute)
+			a.runSession(func() { a.reject(replyUnknownUser) })
+			a.waitWithJitter(2 * time.Minute)
 		}
 	}},
-	{"dictionary, its repeated lines folded by syslog", func(m *generator, w *actor) {
+	{"dictionary, its repeated lines folded by syslog", func(a *actor) {
 		for range 3 {
-			w.host.Refused += 9
-			w.logPostfix("smtpd", "message repeated 9 times: [ NOQUEUE: reject: RCPT from %s: 550 5.1.1 <a@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<b@example.com> to=<a@example.org> proto=ESMTP helo=<h>]", w.client())
-			w.waitWithJitter(10 * time.Second)
+			a.host.Refused += 9
+			a.logPostfix("smtpd", "message repeated 9 times: [ NOQUEUE: reject: RCPT from %s: "+
+				"550 5.1.1 <a@example.org>: Recipient address rejected: User unknown in virtual mailbox table; "+
+				"from=<b@example.com> to=<a@example.org> proto=ESMTP helo=<h>]", a.client())
+			a.waitWithJitter(10 * time.Second)
 		}
 	}},
-	{"relay prober", func(m *generator, w *actor) {
+	{"relay prober", func(a *actor) {
 		for range 8 {
-			w.runSession(func() { w.reject(replyRelayDenied) })
-			w.waitWithJitter(time.Minute)
+			a.runSession(func() { a.reject(replyRelayDenied) })
+			a.waitWithJitter(time.Minute)
 		}
 	}},
-	{"guesses passwords of a list of names", func(m *generator, w *actor) {
+	{"guesses passwords of a list of names", func(a *actor) {
 		for i := range 30 {
-			w.saslLogin(1+i*7, false)
-			w.waitWithJitter(20 * time.Second)
+			a.saslLogin(1+i*7, false)
+			a.waitWithJitter(20 * time.Second)
 		}
 	}},
-	{"guesses passwords fast, names not in the log", func(m *generator, w *actor) {
+	{"guesses passwords fast, names not in the log", func(a *actor) {
 		for range 40 {
-			w.saslLogin(0, false)
-			w.wait(2 * time.Second)
+			a.saslLogin(0, false)
+			a.wait(2 * time.Second)
 		}
 	}},
-	{"talks first", func(m *generator, w *actor) {
+	{"talks first", func(a *actor) {
 		for range 4 {
-			w.host.Refused++
-			w.logPostfix("postscreen", "PREGREET 11 after 0.07 from [%s]:%d: EHLO User\\r\\n", w.addr, 1024+m.rnd.IntN(60000))
-			w.waitWithJitter(5 * time.Minute)
+			a.host.Refused++
+			a.logPostfix("postscreen", "PREGREET 11 after 0.07 from [%s]:%d: EHLO User\\r\\n",
+				a.addr, 1024+a.gen.rnd.IntN(60000))
+			a.waitWithJitter(5 * time.Minute)
 		}
 	}},
-	{"web scanner", func(m *generator, w *actor) {
+	{"web scanner", func(a *actor) {
 		for range 15 {
-			w.host.Refused++
-			w.connect()
-			w.logPostfix("smtpd", "warning: non-SMTP command from %s: GET / HTTP/1.1", w.client())
-			w.quit()
-			w.waitWithJitter(2 * time.Second)
+			a.host.Refused++
+			a.connect()
+			a.logPostfix("smtpd", "warning: non-SMTP command from %s: GET / HTTP/1.1", a.client())
+			a.quit()
+			a.waitWithJitter(2 * time.Second)
 		}
 	}},
-	{"spam, refused by the filter", func(m *generator, w *actor) {
+	{"spam, refused by the filter", func(a *actor) {
 		for range 25 {
-			w.host.Refused++
-			w.logPostfix("cleanup", "%s: milter-reject: END-OF-MESSAGE from %s: 5.7.1 Spam message rejected; from=<s@example.com> to=<u@example.org> proto=ESMTP helo=<x>", w.nextQueueID(), w.client())
-			w.waitWithJitter(30 * time.Second)
+			a.host.Refused++
+			a.logSpamRejection(a.nextQueueID(), "s@example.com", "u@example.org", "x")
+			a.waitWithJitter(30 * time.Second)
 		}
 	}},
-	{"dictionary, all of it accepted and bounced", func(m *generator, w *actor) {
+	{"dictionary, all of it accepted and bounced", func(a *actor) {
 		for range 60 {
-			w.runSession(w.sendAndBounce)
-			w.waitWithJitter(4 * time.Second)
+			a.runSession(a.sendAndBounce)
+			a.waitWithJitter(4 * time.Second)
 		}
 	}},
-	{"spam, thrown away behind the queue", func(m *generator, w *actor) {
+	{"spam, thrown away behind the queue", func(a *actor) {
 		for range 40 {
-			w.host.Refused++
-			w.runSession(func() { w.sendThroughFilter(filterReplySpam) })
-			w.waitWithJitter(40 * time.Second)
+			a.host.Refused++
+			a.runSession(func() { a.sendThroughFilter(filterReplySpam) })
+			a.waitWithJitter(40 * time.Second)
 		}
 	}},
-	{"spam, thrown away behind the queue, many at once", func(m *generator, w *actor) {
+	{"spam, thrown away behind the queue, many at once", func(a *actor) {
 		for range 150 {
-			w.host.Refused++
-			w.sendThroughFilter(filterReplySpam)
-			w.waitWithJitter(300 * time.Millisecond)
+			a.host.Refused++
+			a.sendThroughFilter(filterReplySpam)
+			a.waitWithJitter(300 * time.Millisecond)
 		}
 	}},
-	{"writes to a trap, refused", func(m *generator, w *actor) {
-		w.runSession(func() { w.rejectUnknownRecipient("s@example.com", "info@old.example.org") })
+	{"writes to a trap, refused", func(a *actor) {
+		a.runSession(func() { a.rejectUnknownRecipient("s@example.com", "info@old.example.org") })
 	}},
-	{"writes to a trap, accepted", func(m *generator, w *actor) {
-		w.runSession(func() { w.send("s@example.com", "HoneyPot+news@Example.Org") })
+	{"writes to a trap, accepted", func(a *actor) {
+		a.runSession(func() { a.send("s@example.com", "HoneyPot+news@Example.Org") })
 	}},
-	{"spammer, one valid recipient in twenty", func(m *generator, w *actor) {
+	{"spammer, one valid recipient in twenty", func(a *actor) {
 		for i := range 120 {
 			if i%20 == 10 {
-				w.sendToRandomUser(true)
+				a.sendToRandomUser(true)
 			} else {
-				w.reject(replyUnknownUser)
+				a.reject(replyUnknownUser)
 			}
-			w.waitWithJitter(2 * time.Second)
+			a.waitWithJitter(2 * time.Second)
 		}
 	}},
 }
 
 func (g *generator) addAttacker(i int) {
-	k := attackScripts[i%len(attackScripts)]
+	script := attackScripts[i%len(attackScripts)]
 	addr := fmt.Sprintf("198.%d.%d.%d", 18+i%2, i/2%250, 1+i/500%250)
 	if i%8 == 5 {
 		addr = fmt.Sprintf("2001:db8:bad:%x::%x", i&0xffff, 1+g.rnd.IntN(0xffff))
 	}
-	a := g.newActor(addr, k.role, true)
+
+	a := g.newActor(addr, script.role, true)
 	a.now = g.randomStart(2 * time.Hour)
-	k.run(g, a)
+	script.run(a)
 }
 
 // addOneOffAttackers generates the attackers that appear exactly once in each log.
 func (g *generator) addOneOffAttackers() {
+	g.addOneHitSpammers()
+	g.addCompromisedSender()
+	g.addSpammerWithOwnAccounts()
+	g.addSpammerWithKnownRecipient()
+	g.addSpammerWithTaggedRecipient()
+	g.addSpammerWithValidRecipientFirst()
+	g.addSinglePasswordGuesser()
+	g.addSnowshoeAttack()
+	g.addIPv6NetworkHopper()
+	g.addIPv6AddressHopper()
+}
+
+func (g *generator) addOneHitSpammers() {
 	for i, first := range []int{250, 0} {
 		a := g.newActor(fmt.Sprintf("198.51.100.%d", 1+i), "spammer, one valid recipient among 500 unknown", true)
 		a.now = g.randomStart(4 * time.Hour)
@@ -142,6 +159,9 @@ func (g *generator) addOneOffAttackers() {
 			a.waitWithJitter(2 * time.Second)
 		}
 	}
+}
+
+func (g *generator) addCompromisedSender() {
 	a := g.newActor("198.51.100.3", "compromised sender: mail in the morning, a dictionary in the afternoon", true)
 	for range 20 {
 		a.runSession(func() { a.sendToRandomUser(false) })
@@ -152,9 +172,12 @@ func (g *generator) addOneOffAttackers() {
 		a.reject(replyUnknownUser)
 		a.waitWithJitter(time.Second)
 	}
-	// The next spammers try to lower their score by getting mail accepted, either hours before the attack or by sending
-	// one message to a valid address for each guessed recipient.
-	a = g.newActor("198.51.100.4", "spammer, 50 messages to accounts of its own, then a dictionary", true)
+}
+
+func (g *generator) addSpammerWithOwnAccounts() {
+	// This spammer and the next two try to lower their score by getting mail accepted, either hours before the attack
+	// or by sending one message to a valid address for each guessed recipient.
+	a := g.newActor("198.51.100.4", "spammer, 50 messages to accounts of its own, then a dictionary", true)
 	a.now = g.randomStart(6 * time.Hour)
 	for i := range 50 {
 		a.runSession(func() { a.send("s@example.com", fmt.Sprintf("own%d@example.org", i)) })
@@ -165,21 +188,30 @@ func (g *generator) addOneOffAttackers() {
 		a.reject(replyUnknownUser)
 		a.waitWithJitter(2 * time.Second)
 	}
-	a = g.newActor("198.51.100.5", "spammer, a message to the one address it knows for each guess", true)
+}
+
+func (g *generator) addSpammerWithKnownRecipient() {
+	a := g.newActor("198.51.100.5", "spammer, a message to the one address it knows for each guess", true)
 	a.now = g.randomStart(4 * time.Hour)
 	for range 300 {
 		a.reject(replyUnknownUser)
 		a.send("s@example.com", "u7@example.org")
 		a.waitWithJitter(5 * time.Second)
 	}
-	a = g.newActor("198.51.100.6", "spammer, the same with a tag of its own on each", true)
+}
+
+func (g *generator) addSpammerWithTaggedRecipient() {
+	a := g.newActor("198.51.100.6", "spammer, the same with a tag of its own on each", true)
 	a.now = g.randomStart(4 * time.Hour)
 	for i := range 300 {
 		a.reject(replyUnknownUser)
 		a.send("s@example.com", fmt.Sprintf("u7+%d@example.org", i))
 		a.waitWithJitter(5 * time.Second)
 	}
-	a = g.newActor("198.51.100.8", "spammer, one good recipient in front of eighteen guesses in each message", true)
+}
+
+func (g *generator) addSpammerWithValidRecipientFirst() {
+	a := g.newActor("198.51.100.8", "spammer, one good recipient in front of eighteen guesses in each message", true)
 	a.now = g.randomStart(4 * time.Hour)
 	for range 30 {
 		q := a.nextQueueID()
@@ -187,30 +219,41 @@ func (g *generator) addOneOffAttackers() {
 		for range 18 {
 			n := g.rnd.IntN(1e6)
 			a.host.Refused++
-			a.logPostfix("smtpd", "%s: reject: RCPT from %s: 550 5.1.1 <g%d@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.com> to=<g%d@example.org> proto=ESMTP helo=<h>", q, a.client(), n, n)
+			a.logPostfix("smtpd", "%s: reject: RCPT from %s: 550 5.1.1 <g%d@example.org>: Recipient address rejected: "+
+				"User unknown in virtual mailbox table; from=<s@example.com> to=<g%d@example.org> proto=ESMTP helo=<h>",
+				q, a.client(), n, n)
 		}
 		a.logPostfix("qmgr", "%s: from=<s@example.com>, size=2000, nrcpt=1 (queue active)", q)
-		a.logPostfix("lmtp", "%s: to=<u7@example.org>, relay=mx1[private/dovecot-lmtp], delay=0.1, dsn=2.0.0, status=sent (250 2.0.0 Saved)", q)
+		a.logSaved(q, "u7@example.org")
 		a.logPostfix("qmgr", "%s: removed", q)
 		a.waitWithJitter(10 * time.Second)
 	}
-	a = g.newActor("198.51.100.9", "guesses one password, every ten seconds", true)
+}
+
+func (g *generator) addSinglePasswordGuesser() {
+	a := g.newActor("198.51.100.9", "guesses one password, every ten seconds", true)
 	a.now = g.randomStart(4 * time.Hour)
 	for range 100 {
 		a.saslLogin(9, false)
 		a.waitWithJitter(10 * time.Second)
 	}
-	// Add a snowshoe attack, in which no single host reaches the block threshold.
+}
+
+func (g *generator) addSnowshoeAttack() {
+	// No single host reaches the block threshold.
 	start := g.randomStart(4 * time.Hour)
 	for i := range 160 {
 		a := g.newActor(fmt.Sprintf("198.18.255.%d", 1+i), "snowshoe, one of 160 hosts of a /24", true)
-		a.now = start + time.Duration(g.rnd.Int64N(int64(time.Hour)))
+		a.now = start + g.uniformDuration(time.Hour)
 		for range 4 {
 			a.runSession(func() { a.reject(replyUnknownUser) })
 			a.waitWithJitter(2 * time.Minute)
 		}
 	}
-	start = g.randomStart(4 * time.Hour)
+}
+
+func (g *generator) addIPv6NetworkHopper() {
+	start := g.randomStart(4 * time.Hour)
 	for i := range 60 {
 		a := g.newActor(fmt.Sprintf("2001:db8:5:%x::1", i*0x401&0xffff), "hops over the /64s of a /48", true)
 		a.now = start + time.Duration(i)*30*time.Second
@@ -219,7 +262,10 @@ func (g *generator) addOneOffAttackers() {
 			a.waitWithJitter(5 * time.Second)
 		}
 	}
-	a = g.newActor("2001:db8:6:1::1", "hops over the addresses of a /64", true)
+}
+
+func (g *generator) addIPv6AddressHopper() {
+	a := g.newActor("2001:db8:6:1::1", "hops over the addresses of a /64", true)
 	a.now = g.randomStart(2 * time.Hour)
 	for i := range 200 {
 		b := a.addr.As16()

@@ -10,17 +10,6 @@ import (
 // unattended machines, mailing lists and automated senders with stale recipients, and domains that have moved. It also
 // generates attackers that try to evade detection.
 
-// rejectWithReply logs a rejected recipient with a custom reply. q is the queue ID of the message.
-func (a *actor) rejectWithReply(q, reply, from, to string) {
-	a.host.Refused++
-	a.logPostfix("smtpd", "%s: reject: RCPT from %s: %s; from=<%s> to=<%s> proto=ESMTP helo=<%s>", q, a.client(), fmt.Sprintf(reply, to), from, to, a.name)
-}
-
-const (
-	replyNoSuchUser    = "550 5.1.1 <%s>: Recipient address rejected: User unknown in virtual mailbox table"
-	replyRelayDeniedTo = "554 5.7.1 <%s>: Relay access denied"
-)
-
 // sendWithInvalidRecipientsFirst writes one message whose nonexistent recipients all come before the valid ones, so
 // that no accepted recipient precedes the rejections.
 func (a *actor) sendWithInvalidRecipientsFirst(from string, invalid, valid int) {
@@ -28,11 +17,12 @@ func (a *actor) sendWithInvalidRecipientsFirst(from string, invalid, valid int) 
 	for i := range invalid {
 		a.rejectWithReply("NOQUEUE", replyNoSuchUser, from, fmt.Sprintf("a.left%d@example.org", i))
 	}
+
 	q := a.nextQueueID()
 	a.logPostfix("smtpd", "%s: client=%s", q, a.client())
 	a.logPostfix("qmgr", "%s: from=<%s>, size=4000, nrcpt=%d (queue active)", q, from, valid)
 	for i := range valid {
-		a.logPostfix("lmtp", "%s: to=<b.colleague%d@example.org>, relay=mx1[private/dovecot-lmtp], delay=0.1, dsn=2.0.0, status=sent (250 2.0.0 Saved)", q, i)
+		a.logSaved(q, fmt.Sprintf("b.colleague%d@example.org", i))
 	}
 	a.logPostfix("qmgr", "%s: removed", q)
 	a.host.Accepted++
@@ -50,10 +40,36 @@ func (a *actor) verifyRecipient(from string, valid bool) {
 	a.quit()
 }
 
+// addOperationalCases generates legitimate hosts from day-to-day mail operations.
 func (g *generator) addOperationalCases() {
+	g.addRetryingPool()
+	g.addForwardToDeletedMailbox()
+	g.addNewFilteringService()
+	g.addHelpdesk()
+	g.addSubscriberProbes()
+	g.addCalendarInvitations()
+	g.addPartnerWithStaleRecipients()
+	g.addShopWithOldestCustomersFirst()
+	g.addCopier()
+	g.addClientAutoconfiguration()
+	g.addLaptopWithPrivacyAddresses()
+	g.addCarrierNAT()
+	g.addSendersToFormerStaff()
+	g.addSendersToMovedDomain()
+	g.addRelayMonitor()
+	g.addBackupReports()
+	g.addProgramWithOldPassword()
+	g.addOrderConfirmations()
+	g.addInternetScanner()
+	g.addNewTenants()
+	g.addCatchAllProber()
+}
+
+func (g *generator) addRetryingPool() {
 	for i := range 120 {
-		a := g.newActor(fmt.Sprintf("100.205.%d.%d", i/30, 10+i%30*3), "large provider's pool: 120 addresses of four /24s, another one at each try", false)
-		a.now = 9*time.Hour + time.Duration(g.rnd.Int64N(int64(2*time.Hour)))
+		addr := fmt.Sprintf("100.205.%d.%d", i/30, 10+i%30*3)
+		a := g.newActor(addr, "large provider's pool: 120 addresses of four /24s, another one at each try", false)
+		a.now = 9*time.Hour + g.uniformDuration(2*time.Hour)
 		for range 1 + g.rnd.IntN(4) {
 			a.runSession(func() {
 				switch {
@@ -62,14 +78,17 @@ func (g *generator) addOperationalCases() {
 				case g.withPercentChance(25):
 					a.reject(replyUnknownUser)
 				default:
-					a.send(fmt.Sprintf("s@tenant%d.example", g.rnd.IntN(50)), fmt.Sprintf("u%d@example.org", g.rnd.IntN(300)))
+					a.send(fmt.Sprintf("s@tenant%d.example", g.rnd.IntN(50)), g.randomRecipient())
 				}
 			})
 			a.waitWithJitter(10 * time.Minute)
 		}
 	}
+}
 
-	a := g.newActor("192.0.2.60", "hoster's outbound: thirty forwards, one of them to a mailbox that was deleted", false)
+func (g *generator) addForwardToDeletedMailbox() {
+	a := g.newActor("192.0.2.60",
+		"hoster's outbound: thirty forwards, one of them to a mailbox that was deleted", false)
 	a.now = g.randomStart(5 * time.Hour)
 	for i := range 240 {
 		a.runSession(func() {
@@ -81,8 +100,11 @@ func (g *generator) addOperationalCases() {
 		})
 		a.waitWithJitter(time.Minute)
 	}
+}
 
-	a = g.newActor("192.0.2.61", "filtering service, new today: asks for each recipient before it takes a message", false)
+func (g *generator) addNewFilteringService() {
+	a := g.newActor("192.0.2.61",
+		"filtering service, new today: asks for each recipient before it takes a message", false)
 	a.now = g.randomStart(8 * time.Hour)
 	for i := range 150 {
 		valid := g.withPercentChance(60)
@@ -90,13 +112,16 @@ func (g *generator) addOperationalCases() {
 		if valid {
 			a.waitWithJitter(5 * time.Second)
 			a.runSession(func() {
-				a.send(fmt.Sprintf("s@dom%d.example", i%80), fmt.Sprintf("u%d@example.org", g.rnd.IntN(300)))
+				a.send(fmt.Sprintf("s@dom%d.example", i%80), g.randomRecipient())
 			})
 		}
 		a.waitWithJitter(3 * time.Minute)
 	}
+}
 
-	a = g.newActor("192.0.2.62", "helpdesk, answers spam that was forged in our name, and a customer now and then", false)
+func (g *generator) addHelpdesk() {
+	a := g.newActor("192.0.2.62",
+		"helpdesk, answers spam that was forged in our name, and a customer now and then", false)
 	for i := range 60 {
 		a.runSession(func() {
 			if i%15 == 5 {
@@ -107,20 +132,26 @@ func (g *generator) addOperationalCases() {
 		})
 		a.waitWithJitter(20 * time.Minute)
 	}
+}
 
-	a = g.newActor("192.0.2.63", "list host, probes those of its subscribers that bounced", false)
+func (g *generator) addSubscriberProbes() {
+	a := g.newActor("192.0.2.63", "list host, probes those of its subscribers that bounced", false)
 	for i := range 300 {
 		a.runSession(func() { a.send("list-bounces@example.net", fmt.Sprintf("u%d@example.org", i%90)) })
 		a.waitWithJitter(2 * time.Minute)
 	}
 	for i := range 60 {
 		a.runSession(func() {
-			a.rejectUnknownRecipient(fmt.Sprintf("list-bounces+%08x@example.net", g.rnd.Uint32()), fmt.Sprintf("gone%d@example.org", i))
+			from := fmt.Sprintf("list-bounces+%08x@example.net", g.rnd.Uint32())
+			a.rejectUnknownRecipient(from, fmt.Sprintf("gone%d@example.org", i))
 		})
 		a.waitWithJitter(time.Second)
 	}
+}
 
-	a = g.newActor("192.0.2.64", "calendar robot, a message to each of forty invited, of whom the first nine have left", false)
+func (g *generator) addCalendarInvitations() {
+	a := g.newActor("192.0.2.64",
+		"calendar robot, a message to each of forty invited, of whom the first nine have left", false)
 	a.now = g.randomStart(time.Hour)
 	for i := range 40 {
 		if i < 9 {
@@ -132,15 +163,21 @@ func (g *generator) addOperationalCases() {
 		}
 		a.waitWithJitter(400 * time.Millisecond)
 	}
+}
 
-	a = g.newActor("192.0.2.65", "partner, one message to forty of us, of whom the first nine have left", false)
+func (g *generator) addPartnerWithStaleRecipients() {
+	a := g.newActor("192.0.2.65", "partner, one message to forty of us, of whom the first nine have left", false)
 	a.now = g.randomStart(time.Hour)
 	a.sendWithInvalidRecipientsFirst("sales@partner.example", 9, 31)
+}
 
-	a = g.newActor("192.0.2.66", "shop, sorted by customer number: the oldest nine are gone, later every fourth", false)
+func (g *generator) addShopWithOldestCustomersFirst() {
+	a := g.newActor("192.0.2.66",
+		"shop, sorted by customer number: the oldest nine are gone, later every fourth", false)
 	a.now = g.randomStart(4 * time.Hour)
 	for i := range 300 {
-		if i < 9 || i > 60 && i%4 == 0 {
+		isDeleted := i < 9 || (i > 60 && i%4 == 0)
+		if isDeleted {
 			a.runSession(func() {
 				a.rejectUnknownRecipient("shop@example.net", fmt.Sprintf("customer%d@example.org", i))
 			})
@@ -149,33 +186,41 @@ func (g *generator) addOperationalCases() {
 		}
 		a.waitWithJitter(700 * time.Millisecond)
 	}
+}
 
-	a = g.newActor("100.204.0.10", "copier with an old password: three mechanisms for each page, then without", false)
+func (g *generator) addCopier() {
+	a := g.newActor("100.204.0.10", "copier with an old password: three mechanisms for each page, then without", false)
 	a.now = g.randomStart(10 * time.Hour)
 	for range 25 {
 		for _, mech := range []string{"PLAIN", "LOGIN", "CRAM-MD5"} {
 			a.host.Refused++
-			a.logPostfix("submission/smtpd", "warning: %s: SASL %s authentication failed: UGFzc3dvcmQ6, sasl_username=copier@example.org", a.client(), mech)
+			a.logPostfix("submission/smtpd", "warning: %s: SASL %s authentication failed: UGFzc3dvcmQ6, "+
+				"sasl_username=copier@example.org", a.client(), mech)
 			a.wait(time.Second)
 		}
 		a.runSession(func() { a.send("copier@example.org", "u1@example.org") })
 		a.waitWithJitter(20 * time.Minute)
 	}
+}
 
-	a = g.newActor("100.204.0.11", "mail program that looks for its settings: two names, four services", false)
+func (g *generator) addClientAutoconfiguration() {
+	a := g.newActor("100.204.0.11", "mail program that looks for its settings: two names, four services", false)
 	a.now = g.randomStart(time.Hour)
 	for _, name := range []string{"anna", "anna@example.org"} {
 		for range 2 {
 			a.imapLoginAs(name, false)
 			a.host.Refused++
-			a.logPostfix("submission/smtpd", "warning: %s: SASL PLAIN authentication failed: (reason unavailable), sasl_username=%s", a.client(), name)
+			a.logPostfix("submission/smtpd", "warning: %s: SASL PLAIN authentication failed: (reason unavailable), "+
+				"sasl_username=%s", a.client(), name)
 			a.wait(time.Second)
 		}
 	}
 	a.wait(time.Minute)
 	a.imapLoginAs("anna.b@example.org", true)
+}
 
-	a = g.newActor("2001:db8:600d:8::1", "laptop with an old password, a new privacy address every ten minutes", false)
+func (g *generator) addLaptopWithPrivacyAddresses() {
+	a := g.newActor("2001:db8:600d:8::1", "laptop with an old password, a new privacy address every ten minutes", false)
 	a.now = g.randomStart(13 * time.Hour)
 	for i := range 240 {
 		a.addr = netip.MustParseAddr(fmt.Sprintf("2001:db8:600d:8:%x:%x:%x:1", 0x1000+i/3*97, i/3, i/3*31))
@@ -183,9 +228,12 @@ func (g *generator) addOperationalCases() {
 		a.saslLogin(6200, false)
 		a.waitWithJitter(3 * time.Minute)
 	}
+}
 
+func (g *generator) addCarrierNAT() {
 	for i := range 16 {
-		a = g.newActor(fmt.Sprintf("100.206.1.%d", 1+i), "mobile carrier's NAT: users come and go, the phone of one has an old password", false)
+		addr := fmt.Sprintf("100.206.1.%d", 1+i)
+		a := g.newActor(addr, "mobile carrier's NAT: users come and go, the phone of one has an old password", false)
 		a.now = time.Duration(i) * time.Minute
 		for j := range 40 {
 			a.imapLogin(6300+(i+j)%25, true)
@@ -196,13 +244,17 @@ func (g *generator) addOperationalCases() {
 			a.waitWithJitter(20 * time.Minute)
 		}
 	}
+}
 
+func (g *generator) addSendersToFormerStaff() {
 	for i := range 25 {
-		a = g.newActor(fmt.Sprintf("203.0.113.%d", 130+i), "writes to the former staff of a firm whose mail we took over", false)
+		addr := fmt.Sprintf("203.0.113.%d", 130+i)
+		a := g.newActor(addr, "writes to the former staff of a firm whose mail we took over", false)
 		a.now = g.randomStart(12 * time.Hour)
 		for range 8 {
 			a.runSession(func() {
-				a.rejectUnknownRecipient("office@partner.example", fmt.Sprintf("former%d@firm.example.org", g.rnd.IntN(60)))
+				to := fmt.Sprintf("former%d@firm.example.org", g.rnd.IntN(60))
+				a.rejectUnknownRecipient("office@partner.example", to)
 			})
 			a.waitWithJitter(15 * time.Minute)
 			if g.withPercentChance(30) {
@@ -213,41 +265,50 @@ func (g *generator) addOperationalCases() {
 			}
 		}
 	}
+}
 
+func (g *generator) addSendersToMovedDomain() {
 	// These senders write to a domain whose MX record points to this site, although the domain has moved away or has
 	// not been set up here yet.
 	for i := range 40 {
-		a = g.newActor(fmt.Sprintf("203.0.113.%d", 160+i), "writes to a domain that has left us, whose MX record has not", false)
-		a.now = time.Duration(g.rnd.Int64N(int64(3 * time.Hour)))
+		addr := fmt.Sprintf("203.0.113.%d", 160+i)
+		a := g.newActor(addr, "writes to a domain that has left us, whose MX record has not", false)
+		a.now = g.uniformDuration(3 * time.Hour)
 		if i < 12 {
 			for range 4 {
 				a.runSession(func() {
-					a.send("office@customer.example", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300)))
+					a.send("office@customer.example", g.randomRecipient())
 				})
 				a.waitWithJitter(time.Hour)
 			}
 		}
-		a.now = 9*time.Hour + time.Duration(g.rnd.Int64N(int64(2*time.Hour)))
+		a.now = 9*time.Hour + g.uniformDuration(2*time.Hour)
 		if i >= 12 {
 			a.now += 2 * time.Hour
 		}
 		for range 8 {
 			a.runSession(func() {
-				a.rejectWithReply("NOQUEUE", replyRelayDeniedTo, "office@customer.example", fmt.Sprintf("p%d@left.example.com", g.rnd.IntN(40)))
+				to := fmt.Sprintf("p%d@left.example.com", g.rnd.IntN(40))
+				a.rejectWithReply("NOQUEUE", replyRelayDeniedTo, "office@customer.example", to)
 			})
 			a.waitWithJitter(5 * time.Minute)
 		}
 	}
+}
 
-	a = g.newActor("192.0.2.67", "monitor that asks every five minutes whether we relay", false)
+func (g *generator) addRelayMonitor() {
+	a := g.newActor("192.0.2.67", "monitor that asks every five minutes whether we relay", false)
 	for range 270 {
 		a.runSession(func() {
 			a.rejectWithReply("NOQUEUE", replyRelayDeniedTo, "monitor@diagnosis.example", "test@diagnosis.example")
 		})
 		a.waitWithJitter(5 * time.Minute)
 	}
+}
 
-	a = g.newActor("192.0.2.68", "backup server, eight reports at once to an administrator who has left, three times a day", false)
+func (g *generator) addBackupReports() {
+	a := g.newActor("192.0.2.68",
+		"backup server, eight reports at once to an administrator who has left, three times a day", false)
 	a.now = 2 * time.Hour
 	for range 3 {
 		for range 8 {
@@ -256,27 +317,33 @@ func (g *generator) addOperationalCases() {
 		}
 		a.now += 7 * time.Hour
 	}
+}
 
-	a = g.newActor("100.204.0.12", "program with an old password, every minute, names not in the log", false)
+func (g *generator) addProgramWithOldPassword() {
+	a := g.newActor("100.204.0.12", "program with an old password, every minute, names not in the log", false)
 	a.now = g.randomStart(11 * time.Hour)
 	for range 600 {
 		a.saslLogin(0, false)
 		a.wait(time.Minute)
 	}
+}
 
-	a = g.newActor("192.0.2.69", "shop, confirms orders, every tenth address is mistyped", false)
+func (g *generator) addOrderConfirmations() {
+	a := g.newActor("192.0.2.69", "shop, confirms orders, every tenth address is mistyped", false)
 	for range 200 {
 		a.runSession(func() {
 			if g.withPercentChance(10) {
 				a.rejectUnknownRecipient("orders@shop.example", fmt.Sprintf("typo%d@example.org", g.rnd.IntN(1e6)))
 			} else {
-				a.send("orders@shop.example", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300)))
+				a.send("orders@shop.example", g.randomRecipient())
 			}
 		})
 		a.waitWithJitter(7 * time.Minute)
 	}
+}
 
-	a = g.newActor("192.0.2.70", "maps the Internet: EHLO, STARTTLS, HELP, a web request, four times a day", false)
+func (g *generator) addInternetScanner() {
+	a := g.newActor("192.0.2.70", "maps the Internet: EHLO, STARTTLS, HELP, a web request, four times a day", false)
 	for range 4 {
 		a.connect()
 		a.host.Refused++
@@ -286,18 +353,23 @@ func (g *generator) addOperationalCases() {
 		a.logPostfix("smtpd", "disconnect from %s ehlo=1 starttls=0/1 help=1 unknown=0/1 commands=2/4", a.client())
 		a.waitWithJitter(5 * time.Hour)
 	}
+}
 
+func (g *generator) addNewTenants() {
 	for i := range 80 {
-		a = g.newActor(fmt.Sprintf("2001:db8:600d:9%02x::1", i), "tenant of a hoster's /48, new here, with a typo", false)
-		a.now = 14*time.Hour + time.Duration(g.rnd.Int64N(int64(30*time.Minute)))
+		addr := fmt.Sprintf("2001:db8:600d:9%02x::1", i)
+		a := g.newActor(addr, "tenant of a hoster's /48, new here, with a typo", false)
+		a.now = 14*time.Hour + g.uniformDuration(30*time.Minute)
 		a.runSession(func() {
 			a.rejectUnknownRecipient("s@tenant.example", fmt.Sprintf("typo%d@example.org", g.rnd.IntN(1e6)))
 		})
 		a.waitWithJitter(3 * time.Minute)
-		a.runSession(func() { a.send("s@tenant.example", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
+		a.runSession(func() { a.send("s@tenant.example", g.randomRecipient()) })
 	}
+}
 
-	a = g.newActor("192.0.2.71", "asks about forged senders: a name that cannot be, then the one it is about", false)
+func (g *generator) addCatchAllProber() {
+	a := g.newActor("192.0.2.71", "asks about forged senders: a name that cannot be, then the one it is about", false)
 	a.now = g.randomStart(8 * time.Hour)
 	for range 120 {
 		a.runSession(func() {
@@ -315,36 +387,65 @@ func (g *generator) addOperationalCases() {
 
 // addEvasiveAttackers generates attackers that try to evade common detection rules.
 func (g *generator) addEvasiveAttackers() {
+	g.addDoubleNameDictionary()
+	g.addDictionaryFromSlash48()
+	g.addDictionaryFromSlash56()
+	g.addDictionaryFromSlash24()
+	g.addNullSenderWithValidRecipient()
+	g.addHarvester()
+	g.addVRFYProber()
+	g.addGreylistedDictionary()
+	g.addNewsletterThenDictionary()
+	g.addSprayingFromSlash24()
+	g.addPipeliningClient()
+	g.addUnnamedPasswordGuesser()
+	g.addDictionaryWithValidRecipients()
+	g.addDeferredRelayProber()
+	g.addRelayProberDuringDomainMove()
+}
+
+func (g *generator) addDoubleNameDictionary() {
 	a := g.newActor("198.51.100.30", "dictionary of double names, one in ninety seconds", true)
 	a.now = g.randomStart(4 * time.Hour)
 	for i := range 150 {
 		a.runSession(func() { a.rejectUnknownRecipient("s@example.com", fmt.Sprintf("anna-%d@example.org", i)) })
 		a.waitWithJitter(90 * time.Second)
 	}
+}
 
+func (g *generator) addDictionaryFromSlash48() {
 	for i := range 150 {
-		a = g.newActor(fmt.Sprintf("2001:db8:31:%x::1", i*0x183&0xffff), "two guesses from each of 150 /64s of a /48", true)
+		addr := fmt.Sprintf("2001:db8:31:%x::1", i*0x183&0xffff)
+		a := g.newActor(addr, "two guesses from each of 150 /64s of a /48", true)
 		a.now = 3*time.Hour + time.Duration(i)*20*time.Second
 		for range 2 {
 			a.runSession(func() { a.reject(replyUnknownUser) })
 			a.waitWithJitter(5 * time.Second)
 		}
 	}
+}
+
+func (g *generator) addDictionaryFromSlash56() {
 	for i := range 100 {
-		a = g.newActor(fmt.Sprintf("2001:db8:32:11%02x::1", i), "one guess from each of 100 /64s of a /56", true)
+		a := g.newActor(fmt.Sprintf("2001:db8:32:11%02x::1", i), "one guess from each of 100 /64s of a /56", true)
 		a.now = 5*time.Hour + time.Duration(i)*30*time.Second
 		a.runSession(func() { a.reject(replyUnknownUser) })
 	}
+}
+
+func (g *generator) addDictionaryFromSlash24() {
 	for i := range 230 {
-		a = g.newActor(fmt.Sprintf("198.18.254.%d", 1+i), "two guesses from each of 230 hosts of a /24", true)
-		a.now = 6*time.Hour + time.Duration(g.rnd.Int64N(int64(50*time.Minute)))
+		a := g.newActor(fmt.Sprintf("198.18.254.%d", 1+i), "two guesses from each of 230 hosts of a /24", true)
+		a.now = 6*time.Hour + g.uniformDuration(50*time.Minute)
 		for range 2 {
 			a.runSession(func() { a.reject(replyUnknownUser) })
 			a.waitWithJitter(2 * time.Minute)
 		}
 	}
+}
 
-	a = g.newActor("198.51.100.31", "null sender, one good recipient in front of guesses, two seconds apart", true)
+func (g *generator) addNullSenderWithValidRecipient() {
+	a := g.newActor("198.51.100.31", "null sender, one good recipient in front of guesses, two seconds apart", true)
 	a.now = g.randomStart(4 * time.Hour)
 	q := a.nextQueueID()
 	a.logPostfix("smtpd", "%s: client=%s", q, a.client())
@@ -352,25 +453,32 @@ func (g *generator) addEvasiveAttackers() {
 		a.rejectWithReply(q, replyNoSuchUser, "", fmt.Sprintf("g%d@example.org", i))
 		a.wait(2 * time.Second)
 	}
+}
 
-	a = g.newActor("198.51.100.32", "harvester: asks for one recipient in each connection, a fifth are there", true)
+func (g *generator) addHarvester() {
+	a := g.newActor("198.51.100.32", "harvester: asks for one recipient in each connection, a fifth are there", true)
 	a.now = g.randomStart(4 * time.Hour)
 	for range 200 {
 		a.verifyRecipient("s@example.com", g.withPercentChance(20))
 		a.waitWithJitter(20 * time.Second)
 	}
+}
 
-	a = g.newActor("198.51.100.33", "asks with VRFY", true)
+func (g *generator) addVRFYProber() {
+	a := g.newActor("198.51.100.33", "asks with VRFY", true)
 	a.now = g.randomStart(4 * time.Hour)
 	a.runSession(func() {
 		for i := range 19 {
 			a.host.Refused++
-			a.logPostfix("smtpd", "NOQUEUE: reject: VRFY from %s: 550 5.1.1 <v%d>: Recipient address rejected: User unknown in local recipient table; to=<v%d> proto=SMTP helo=<h>", a.client(), i, i)
+			a.logPostfix("smtpd", "NOQUEUE: reject: VRFY from %s: 550 5.1.1 <v%d>: Recipient address rejected: "+
+				"User unknown in local recipient table; to=<v%d> proto=SMTP helo=<h>", a.client(), i, i)
 			a.wait(time.Second)
 		}
 	})
+}
 
-	a = g.newActor("198.51.100.34", "dictionary that obeys greylisting", true)
+func (g *generator) addGreylistedDictionary() {
+	a := g.newActor("198.51.100.34", "dictionary that obeys greylisting", true)
 	a.now = g.randomStart(4 * time.Hour)
 	for i := range 40 {
 		a.runSession(func() { a.rejectUncounted(replyGreylisted) })
@@ -378,8 +486,10 @@ func (g *generator) addEvasiveAttackers() {
 		a.runSession(func() { a.rejectUnknownRecipient("s@example.com", fmt.Sprintf("g%d@example.org", i)) })
 		a.waitWithJitter(time.Minute)
 	}
+}
 
-	a = g.newActor("198.51.100.35", "newsletter to fifteen accounts of its own all morning, then a dictionary", true)
+func (g *generator) addNewsletterThenDictionary() {
+	a := g.newActor("198.51.100.35", "newsletter to fifteen accounts of its own all morning, then a dictionary", true)
 	for i := range 180 {
 		a.runSession(func() { a.send("news@example.com", fmt.Sprintf("own%d@example.org", i%15)) })
 		a.waitWithJitter(time.Minute)
@@ -389,34 +499,44 @@ func (g *generator) addEvasiveAttackers() {
 		a.reject(replyUnknownUser)
 		a.waitWithJitter(2 * time.Second)
 	}
+}
 
+func (g *generator) addSprayingFromSlash24() {
 	for i := range 200 {
-		a = g.newActor(fmt.Sprintf("198.18.253.%d", 1+i), "password spraying, three names from each of 200 hosts of a /24", true)
-		a.now = 8*time.Hour + time.Duration(g.rnd.Int64N(int64(50*time.Minute)))
+		addr := fmt.Sprintf("198.18.253.%d", 1+i)
+		a := g.newActor(addr, "password spraying, three names from each of 200 hosts of a /24", true)
+		a.now = 8*time.Hour + g.uniformDuration(50*time.Minute)
 		for j := range 3 {
 			a.saslLogin(7000+3*i+j, false)
 			a.waitWithJitter(2 * time.Minute)
 		}
 	}
+}
 
-	a = g.newActor("198.51.100.36", "pipelines its commands", true)
+func (g *generator) addPipeliningClient() {
+	a := g.newActor("198.51.100.36", "pipelines its commands", true)
 	a.now = g.randomStart(4 * time.Hour)
 	for range 15 {
 		a.host.Refused++
 		a.connect()
-		a.logPostfix("smtpd", "improper command pipelining after EHLO from %s: MAIL FROM:<s@example.com>\\r\\nRCPT TO:<u1@example.org>\\r\\n", a.client())
+		a.logPostfix("smtpd", "improper command pipelining after EHLO from %s: MAIL FROM:<s@example.com>\\r\\nRCPT "+
+			"TO:<u1@example.org>\\r\\n", a.client())
 		a.quit()
 		a.waitWithJitter(time.Minute)
 	}
+}
 
-	a = g.newActor("198.51.100.37", "passwords every thirty seconds, names not in the log", true)
+func (g *generator) addUnnamedPasswordGuesser() {
+	a := g.newActor("198.51.100.37", "passwords every thirty seconds, names not in the log", true)
 	a.now = g.randomStart(4 * time.Hour)
 	for range 300 {
 		a.saslLogin(0, false)
 		a.waitWithJitter(30 * time.Second)
 	}
+}
 
-	a = g.newActor("198.51.100.38", "one of twenty valid recipients per eight guesses", true)
+func (g *generator) addDictionaryWithValidRecipients() {
+	a := g.newActor("198.51.100.38", "one of twenty valid recipients per eight guesses", true)
 	a.now = g.randomStart(4 * time.Hour)
 	for i := range 60 {
 		for range 8 {
@@ -426,17 +546,22 @@ func (g *generator) addEvasiveAttackers() {
 		a.runSession(func() { a.send("s@example.com", fmt.Sprintf("u%d@example.org", i%20)) })
 		a.waitWithJitter(5 * time.Second)
 	}
+}
 
-	a = g.newActor("198.51.100.39", "relay prober, another domain each time, refused for now", true)
+func (g *generator) addDeferredRelayProber() {
+	a := g.newActor("198.51.100.39", "relay prober, another domain each time, refused for now", true)
 	a.now = g.randomStart(4 * time.Hour)
 	for i := range 20 {
 		a.runSession(func() {
-			a.rejectWithReply("NOQUEUE", "454 4.7.1 <%s>: Relay access denied", "s@example.com", fmt.Sprintf("t%d@target%d.example", i, i))
+			to := fmt.Sprintf("t%d@target%d.example", i, i)
+			a.rejectWithReply("NOQUEUE", "454 4.7.1 <%s>: Relay access denied", "s@example.com", to)
 		})
 		a.waitWithJitter(5 * time.Minute)
 	}
+}
 
-	a = g.newActor("198.51.100.40", "relay prober, while known senders are refused for another domain", true)
+func (g *generator) addRelayProberDuringDomainMove() {
+	a := g.newActor("198.51.100.40", "relay prober, while known senders are refused for another domain", true)
 	a.now = 14 * time.Hour
 	for i := range 20 {
 		a.runSession(func() {

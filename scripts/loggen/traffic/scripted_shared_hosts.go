@@ -32,16 +32,32 @@ func (a *actor) imapLogin(user int, ok bool) {
 	name := fmt.Sprintf("user%d@example.org", user)
 	session := fmt.Sprintf("%08x", a.gen.rnd.Uint32())
 	if ok {
-		a.logLine("dovecot: imap-login: Login: user=<%s>, method=PLAIN, rip=%s, lip=192.0.2.25, mpid=%d, TLS, session=<%s>", name, a.addr, a.pid, session)
+		a.logLine("dovecot: imap-login: Login: user=<%s>, method=PLAIN, rip=%s, lip=192.0.2.25, mpid=%d, TLS, "+
+			"session=<%s>", name, a.addr, a.pid, session)
 		return
 	}
+
 	a.host.Refused++
 	a.logLine("dovecot: auth: passwd-file(%s,%s,<%s>): Password mismatch", name, a.addr, session)
-	a.logLine("dovecot: imap-login: Disconnected (auth failed, 1 attempts in 2 secs): user=<%s>, method=PLAIN, rip=%s, lip=192.0.2.25, TLS, session=<%s>", name, a.addr, session)
+	a.logLine("dovecot: imap-login: Disconnected (auth failed, 1 attempts in 2 secs): user=<%s>, method=PLAIN, "+
+		"rip=%s, lip=192.0.2.25, TLS, session=<%s>", name, a.addr, session)
 }
 
+// addSharedHosts generates legitimate hosts that carry the mail or the logins of many users.
 func (g *generator) addSharedHosts() {
-	a := g.newActor("2001:db8:600d:3::1", "load balancer for a twentieth of the mail, and of an attack from 10:00 on", false)
+	g.addSmallLoadBalancer()
+	g.addAttackedFilteringService()
+	g.addCampusInOneSlash64()
+	g.addMailboxMigration()
+	g.addExternalWebmail()
+	g.addCampusInManySlash64s()
+	g.addRoamingPhone()
+	g.addOfficeWithPrinter()
+}
+
+func (g *generator) addSmallLoadBalancer() {
+	a := g.newActor("2001:db8:600d:3::1",
+		"load balancer for a twentieth of the mail, and of an attack from 10:00 on", false)
 	n := max(150, g.scaleToLogSize(700))
 	for range n {
 		a.relayMessage(40, 100)
@@ -50,9 +66,12 @@ func (g *generator) addSharedHosts() {
 		}
 		a.waitWithJitter(day / time.Duration(n) * 9 / 10)
 	}
+}
 
+func (g *generator) addAttackedFilteringService() {
 	for i := range 4 {
-		a = g.newActor(fmt.Sprintf("203.0.113.%d", 40+i), "filtering service, one of its four addresses, attacked from 09:00 to 15:00", false)
+		addr := fmt.Sprintf("203.0.113.%d", 40+i)
+		a := g.newActor(addr, "filtering service, one of its four addresses, attacked from 09:00 to 15:00", false)
 		n := max(100, g.scaleToLogSize(300))
 		for range n {
 			a.relayMessage(60, 100)
@@ -62,8 +81,10 @@ func (g *generator) addSharedHosts() {
 			a.waitWithJitter(day / time.Duration(n) * 9 / 10)
 		}
 	}
+}
 
-	a = g.newActor("2001:db8:600d:4::1", "campus, one /64: most log in, some have an old password", false)
+func (g *generator) addCampusInOneSlash64() {
+	a := g.newActor("2001:db8:600d:4::1", "campus, one /64: most log in, some have an old password", false)
 	a.wait(8 * time.Hour)
 	for i := range 240 {
 		a.addr = netip.MustParseAddr(fmt.Sprintf("2001:db8:600d:4:%x::%x", i*7, 1+i)) // simulate IPv6 privacy addresses
@@ -77,15 +98,19 @@ func (g *generator) addSharedHosts() {
 		}
 		a.waitWithJitter(15 * time.Second)
 	}
+}
 
-	a = g.newActor("100.200.2.1", "moves 150 mailboxes over, every tenth password is wrong", false)
+func (g *generator) addMailboxMigration() {
+	a := g.newActor("100.200.2.1", "moves 150 mailboxes over, every tenth password is wrong", false)
 	a.wait(13 * time.Hour)
 	for i := range 150 {
 		a.imapLogin(i, i%10 != 9)
 		a.waitWithJitter(8 * time.Second)
 	}
+}
 
-	a = g.newActor("100.200.2.2", "webmail of somebody else, users mistype", false)
+func (g *generator) addExternalWebmail() {
+	a := g.newActor("100.200.2.2", "webmail of somebody else, users mistype", false)
 	a.wait(6 * time.Hour)
 	for range 300 {
 		user := g.rnd.IntN(60)
@@ -96,18 +121,24 @@ func (g *generator) addSharedHosts() {
 		a.imapLogin(user, true)
 		a.waitWithJitter(2 * time.Minute)
 	}
+}
 
+func (g *generator) addCampusInManySlash64s() {
 	for i := range 90 { // each host on this campus has its own /64
-		a = g.newActor(fmt.Sprintf("2001:db8:600d:5%02x::1", i), "campus, a /64 each: most log in, some have an old password", false)
+		addr := fmt.Sprintf("2001:db8:600d:5%02x::1", i)
+		a := g.newActor(addr, "campus, a /64 each: most log in, some have an old password", false)
 		a.now = g.randomStart(2 * time.Hour)
 		for range 6 {
 			a.imapLogin(3000+i, i%3 != 2)
 			a.waitWithJitter(10 * time.Minute)
 		}
 	}
+}
 
+func (g *generator) addRoamingPhone() {
 	for i := range 60 {
-		a = g.newActor(fmt.Sprintf("100.202.3.%d", 1+i), "phone with an old password, an address of its network every quarter of an hour", false)
+		addr := fmt.Sprintf("100.202.3.%d", 1+i)
+		a := g.newActor(addr, "phone with an old password, an address of its network every quarter of an hour", false)
 		a.now = 5*time.Hour + time.Duration(i)*15*time.Minute
 		for range 4 {
 			a.imapLogin(4000, false)
@@ -115,8 +146,10 @@ func (g *generator) addSharedHosts() {
 			a.waitWithJitter(3 * time.Minute)
 		}
 	}
+}
 
-	a = g.newActor("100.200.2.3", "office of three, its printer tries an old password every two minutes", false)
+func (g *generator) addOfficeWithPrinter() {
+	a := g.newActor("100.200.2.3", "office of three, its printer tries an old password every two minutes", false)
 	for i := range 600 {
 		a.saslLogin(5000, false)
 		if i%10 == 9 {
@@ -128,57 +161,78 @@ func (g *generator) addSharedHosts() {
 
 // addBystanders generates legitimate hosts that are rejected because of a third party's attack or mistake.
 func (g *generator) addBystanders() {
+	g.addBackscatterSenders()
+	g.addCalloutsForForgedSenders()
+	g.addListWithDeletedSubscribers()
+	g.addNewProviderRelay()
+	g.addSRSForwarder()
+	g.addGreylistedBacklog()
+	g.addTLSSurvey()
+	g.addNewESPNetwork()
+	g.addReportsToDeletedAccount()
+}
+
+func (g *generator) addBackscatterSenders() {
 	start := g.randomStart(6 * time.Hour)
 	for i := range 60 {
 		a := g.newActor(fmt.Sprintf("100.201.%d.%d", i%7, 1+i), "returns spam that was sent in our name", false)
-		a.now = start + time.Duration(g.rnd.Int64N(int64(time.Hour)))
+		a.now = start + g.uniformDuration(time.Hour)
 		for range 8 + g.rnd.IntN(30) {
 			a.runSession(func() { a.rejectUnknownRecipient("", fmt.Sprintf("x%d@example.org", g.rnd.IntN(1e6))) })
 			a.waitWithJitter(90 * time.Second)
 		}
 	}
+}
 
+func (g *generator) addCalloutsForForgedSenders() {
 	a := g.newActor("192.0.2.30", "asks about senders that were forged, once a minute", false)
 	a.now = g.randomStart(7 * time.Hour)
 	for range 300 {
 		a.runSession(func() {
 			if g.withPercentChance(70) {
-				a.rejectUnknownRecipient([]string{"", "postmaster@example.net", "double-bounce@example.net"}[g.rnd.IntN(3)], fmt.Sprintf("x%d@example.org", g.rnd.IntN(1e6)))
+				from := randomElement(g.rnd, []string{"", "postmaster@example.net", "double-bounce@example.net"})
+				a.rejectUnknownRecipient(from, fmt.Sprintf("x%d@example.org", g.rnd.IntN(1e6)))
 			} else {
 				a.logPostfix("smtpd", "%s: client=%s", a.nextQueueID(), a.client())
 			}
 		})
 		a.waitWithJitter(time.Minute)
 	}
+}
 
-	a = g.newActor("192.0.2.31", "list host, of whose subscribers 300 accounts were deleted", false)
+func (g *generator) addListWithDeletedSubscribers() {
+	a := g.newActor("192.0.2.31", "list host, of whose subscribers 300 accounts were deleted", false)
 	for range 400 {
-		a.send("list-bounces@example.net", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300)))
+		a.send("list-bounces@example.net", g.randomRecipient())
 		a.waitWithJitter(2 * time.Minute)
 	}
 	for i := range 400 {
 		if i%4 == 3 {
-			a.send("list-bounces@example.net", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300)))
+			a.send("list-bounces@example.net", g.randomRecipient())
 		} else {
 			a.rejectUnknownRecipient("list-bounces@example.net", fmt.Sprintf("gone%d@example.org", i))
 		}
 		a.waitWithJitter(time.Second / 2)
 	}
+}
 
-	a = g.newActor("192.0.2.32", "relay of a provider, new today, many of its customers mistype", false)
+func (g *generator) addNewProviderRelay() {
+	a := g.newActor("192.0.2.32", "relay of a provider, new today, many of its customers mistype", false)
 	a.now = g.randomStart(4 * time.Hour)
 	for range 120 {
 		if g.withPercentChance(45) {
 			a.runSession(func() { a.reject(replyUnknownUser) })
 		} else {
 			a.runSession(func() {
-				a.send(fmt.Sprintf("c%d@dom%d.example", g.rnd.IntN(99), g.rnd.IntN(30)), fmt.Sprintf("u%d@example.org", g.rnd.IntN(300)))
+				a.send(fmt.Sprintf("c%d@dom%d.example", g.rnd.IntN(99), g.rnd.IntN(30)), g.randomRecipient())
 			})
 		}
 		a.waitWithJitter(90 * time.Second)
 	}
+}
 
-	a = g.newActor("192.0.2.33", "rewrites senders and forwards, a third to aliases that are gone", false)
+func (g *generator) addSRSForwarder() {
+	a := g.newActor("192.0.2.33", "rewrites senders and forwards, a third to aliases that are gone", false)
 	for i := range 150 {
 		from := fmt.Sprintf("SRS0=%04x=TT=dom%d.example=s@forward.example.net", i, i%40)
 		a.runSession(func() {
@@ -190,8 +244,10 @@ func (g *generator) addBystanders() {
 		})
 		a.waitWithJitter(8 * time.Minute)
 	}
+}
 
-	a = g.newActor("192.0.2.34", "sends what was queued for a day, all of it greylisted at first", false)
+func (g *generator) addGreylistedBacklog() {
+	a := g.newActor("192.0.2.34", "sends what was queued for a day, all of it greylisted at first", false)
 	a.now = g.randomStart(3 * time.Hour)
 	for range 400 {
 		a.runSession(func() { a.rejectUncounted(replyGreylisted) })
@@ -199,37 +255,44 @@ func (g *generator) addBystanders() {
 	}
 	a.wait(10 * time.Minute)
 	for range 400 {
-		a.runSession(func() { a.send("s@example.net", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
+		a.runSession(func() { a.send("s@example.net", g.randomRecipient()) })
 		a.waitWithJitter(time.Second)
 	}
+}
 
-	a = g.newActor("192.0.2.35", "surveys TLS, never says anything", false)
+func (g *generator) addTLSSurvey() {
+	a := g.newActor("192.0.2.35", "surveys TLS, never says anything", false)
 	a.now = g.randomStart(2 * time.Hour)
 	for range 200 {
 		a.connect()
 		a.logPostfix("smtpd", "SSL_accept error from %s: -1", a.client())
-		a.logPostfix("smtpd", "warning: TLS library problem: error:1417A0C1:SSL routines:tls_post_process_client_hello:no shared cipher:../ssl/statem/statem_srvr.c:2285:")
+		a.logPostfix("smtpd", "warning: TLS library problem: error:1417A0C1:SSL "+
+			"routines:tls_post_process_client_hello:no shared cipher:../ssl/statem/statem_srvr.c:2285:")
 		a.logPostfix("smtpd", "lost connection after STARTTLS from %s", a.client())
 		a.logPostfix("smtpd", "disconnect from %s ehlo=1 starttls=0/1 commands=1/2", a.client())
 		a.waitWithJitter(10 * time.Second)
 	}
+}
 
+func (g *generator) addNewESPNetwork() {
 	for i := range 80 {
-		a = g.newActor(fmt.Sprintf("100.203.7.%d", 1+i), "ESP, one of 80 addresses of a new /24", false)
-		a.now = 11*time.Hour + time.Duration(g.rnd.Int64N(int64(time.Hour)))
+		a := g.newActor(fmt.Sprintf("100.203.7.%d", 1+i), "ESP, one of 80 addresses of a new /24", false)
+		a.now = 11*time.Hour + g.uniformDuration(time.Hour)
 		for j := range 16 {
 			if j%4 == 3 {
 				a.runSession(func() { a.reject(replyUnknownUser) })
 			} else {
 				a.runSession(func() {
-					a.send("bounce@esp.example.net", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300)))
+					a.send("bounce@esp.example.net", g.randomRecipient())
 				})
 			}
 			a.waitWithJitter(3 * time.Minute)
 		}
 	}
+}
 
-	a = g.newActor("192.0.2.36", "reports to an account that was deleted, every ten minutes", false)
+func (g *generator) addReportsToDeletedAccount() {
+	a := g.newActor("192.0.2.36", "reports to an account that was deleted, every ten minutes", false)
 	for range 140 {
 		a.runSession(func() { a.rejectUnknownRecipient("root@host.example.net", "ops@example.org") })
 		a.waitWithJitter(10 * time.Minute)
@@ -238,10 +301,16 @@ func (g *generator) addBystanders() {
 
 // addRetryingSenders generates legitimate hosts that are deferred and retry.
 func (g *generator) addRetryingSenders() {
+	g.addSenderWithDNSOutage()
+	g.addRetriesOfDeferredRecipients()
+	g.addSenderOverConcurrencyLimit()
+}
+
+func (g *generator) addSenderWithDNSOutage() {
 	a := g.newActor("192.0.2.40", "its DNS is down for two hours, and what it has queued is refused for now", false)
 	a.now = g.randomStart(8 * time.Hour)
 	for range 40 {
-		a.runSession(func() { a.send("s@example.net", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
+		a.runSession(func() { a.send("s@example.net", g.randomRecipient()) })
 		a.waitWithJitter(2 * time.Minute)
 	}
 	for range 8 {
@@ -252,25 +321,28 @@ func (g *generator) addRetryingSenders() {
 		a.wait(15 * time.Minute)
 	}
 	for range 60 {
-		a.runSession(func() { a.send("s@example.net", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
+		a.runSession(func() { a.send("s@example.net", g.randomRecipient()) })
 		a.waitWithJitter(time.Second)
 	}
+}
 
-	a = g.newActor("192.0.2.41", "tries again for days what a host that is set up anew refuses for now", false)
+func (g *generator) addRetriesOfDeferredRecipients() {
+	a := g.newActor("192.0.2.41", "tries again for days what a host that is set up anew refuses for now", false)
 	for range 70 {
 		for i := range 7 {
 			a.runSession(func() {
-				a.host.Refused++
-				a.logPostfix("smtpd", "NOQUEUE: reject: RCPT from %s: 450 4.1.1 <old%d@example.org>: Recipient address rejected: User unknown in local recipient table; from=<list@example.net> to=<old%d@example.org> proto=ESMTP helo=<%s>",
-					a.client(), i, i, a.name)
+				const reply = "450 4.1.1 <%s>: Recipient address rejected: User unknown in local recipient table"
+				a.rejectWithReply("NOQUEUE", reply, "list@example.net", fmt.Sprintf("old%d@example.org", i))
 			})
 			a.waitWithJitter(2 * time.Second)
 		}
-		a.runSession(func() { a.send("list@example.net", fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))) })
+		a.runSession(func() { a.send("list@example.net", g.randomRecipient()) })
 		a.waitWithJitter(20 * time.Minute)
 	}
+}
 
-	a = g.newActor("192.0.2.42", "provider that opens 150 connections at once, with a limit of 50", false)
+func (g *generator) addSenderOverConcurrencyLimit() {
+	a := g.newActor("192.0.2.42", "provider that opens 150 connections at once, with a limit of 50", false)
 	a.now = g.randomStart(8 * time.Hour)
 	for range 6 {
 		var mail []string
@@ -282,7 +354,8 @@ func (g *generator) addRetryingSenders() {
 			}
 			a.host.Refused++
 			a.connect()
-			a.logPostfix("smtpd", "warning: Connection concurrency limit exceeded: %d from %s for service smtp", i, a.client())
+			a.logPostfix("smtpd", "warning: Connection concurrency limit exceeded: %d from %s for service smtp",
+				i, a.client())
 			a.logPostfix("smtpd", "disconnect from %s commands=0/0", a.client())
 		}
 		for _, q := range mail {
@@ -296,17 +369,34 @@ func (g *generator) addRetryingSenders() {
 
 // addSlowAttackers generates attackers that try to stay below the detection thresholds.
 func (g *generator) addSlowAttackers() {
+	g.addAllDayDictionary()
+	g.addAllDayPasswordGuesser()
+	g.addAlternatingPasswordGuesser()
+	g.addNullSenderSession()
+	g.addNullSenderConnections()
+	g.addPostscreenOffender()
+	g.addFakeRelay()
+	g.addSlowBotnet()
+}
+
+func (g *generator) addAllDayDictionary() {
 	a := g.newActor("198.51.100.20", "dictionary, a guess every ten minutes all day", true)
 	for range 140 {
 		a.runSession(func() { a.reject(replyUnknownUser) })
 		a.waitWithJitter(10 * time.Minute)
 	}
-	a = g.newActor("198.51.100.21", "passwords, a name every twenty minutes all day", true)
+}
+
+func (g *generator) addAllDayPasswordGuesser() {
+	a := g.newActor("198.51.100.21", "passwords, a name every twenty minutes all day", true)
 	for i := range 70 {
 		a.saslLogin(1+i, false)
 		a.waitWithJitter(20 * time.Minute)
 	}
-	a = g.newActor("198.51.100.22", "passwords, over submission and IMAP in turns", true)
+}
+
+func (g *generator) addAlternatingPasswordGuesser() {
+	a := g.newActor("198.51.100.22", "passwords, over submission and IMAP in turns", true)
 	a.now = g.randomStart(2 * time.Hour)
 	for i := range 40 {
 		if i%2 == 0 {
@@ -316,20 +406,29 @@ func (g *generator) addSlowAttackers() {
 		}
 		a.waitWithJitter(30 * time.Second)
 	}
-	a = g.newActor("198.51.100.23", "dictionary in the name of the null sender", true)
+}
+
+func (g *generator) addNullSenderSession() {
+	a := g.newActor("198.51.100.23", "dictionary in the name of the null sender", true)
 	a.now = g.randomStart(2 * time.Hour)
 	a.runSession(func() {
 		for range 40 {
 			a.rejectUnknownRecipient("", fmt.Sprintf("n%d@example.org", g.rnd.IntN(1e6)))
 		}
 	})
-	a = g.newActor("198.51.100.24", "dictionary in the name of the null sender, a connection each", true)
+}
+
+func (g *generator) addNullSenderConnections() {
+	a := g.newActor("198.51.100.24", "dictionary in the name of the null sender, a connection each", true)
 	a.now = g.randomStart(2 * time.Hour)
 	for range 200 {
 		a.runSession(func() { a.rejectUnknownRecipient("", fmt.Sprintf("n%d@example.org", g.rnd.IntN(1e6))) })
 		a.waitWithJitter(5 * time.Second)
 	}
-	a = g.newActor("198.51.100.25", "seen by postscreen only: newlines, pipelining, web requests", true)
+}
+
+func (g *generator) addPostscreenOffender() {
+	a := g.newActor("198.51.100.25", "seen by postscreen only: newlines, pipelining, web requests", true)
 	a.now = g.randomStart(2 * time.Hour)
 	for i := range 12 {
 		a.host.Refused++
@@ -345,7 +444,10 @@ func (g *generator) addSlowAttackers() {
 		a.logPostfix("postscreen", "HANGUP after 0.3 from %s in tests after SMTP handshake", client)
 		a.waitWithJitter(20 * time.Second)
 	}
-	a = g.newActor("198.51.100.26", "spammer, mail of 40 domains to the one address it knows, then a dictionary", true)
+}
+
+func (g *generator) addFakeRelay() {
+	a := g.newActor("198.51.100.26", "spammer, mail of 40 domains to the one address it knows, then a dictionary", true)
 	a.now = g.randomStart(12 * time.Hour)
 	for i := range 80 {
 		a.runSession(func() { a.send(fmt.Sprintf("s@dom%d.example", i%40), "u7@example.org") })
@@ -355,8 +457,12 @@ func (g *generator) addSlowAttackers() {
 		a.reject(replyUnknownUser)
 		a.waitWithJitter(2 * time.Second)
 	}
+}
+
+func (g *generator) addSlowBotnet() {
 	for i := range 40 {
-		a := g.newActor(fmt.Sprintf("198.51.101.%d", 1+i), "botnet, one of 40 hosts of a /24, a probe per connection", true)
+		addr := fmt.Sprintf("198.51.101.%d", 1+i)
+		a := g.newActor(addr, "botnet, one of 40 hosts of a /24, a probe per connection", true)
 		a.now = g.randomStart(3 * time.Hour)
 		for range 15 {
 			a.runSession(func() { a.reject(replyUnknownUser) })

@@ -9,6 +9,23 @@ import (
 // addEverydayMistakes generates the legitimate hosts that a postmaster sees every week: mistyped and outdated
 // passwords, unattended machines, and mail to former users.
 func (g *generator) addEverydayMistakes() {
+	g.addNewPhone()
+	g.addFamilyWithOldPasswords()
+	g.addMailProgramWithOldPassword()
+	g.addScannerWithOldPassword()
+	g.addOfficeWithExpiredPasswords()
+	g.addSTARTTLSMonitor()
+	g.addCronJobToDeletedMailbox()
+	g.addMonitorWithDeletedMailboxes()
+	g.addTeacher()
+	g.addQueueForMovedDomain()
+	g.addBadHeloClient()
+	g.addBouncesToExpiredSRS()
+	g.addDMARCReporters()
+	g.addTenantsInOneSlash64()
+}
+
+func (g *generator) addNewPhone() {
 	names := []string{"joe", "joe@example.org", "Joe User", "joe.user", "joe.user@example.org"}
 	a := g.newActor("100.204.0.1", "new phone, its owner tries five names before the right one", false)
 	a.now = g.randomStart(time.Hour)
@@ -17,8 +34,10 @@ func (g *generator) addEverydayMistakes() {
 		a.waitWithJitter(15 * time.Second)
 	}
 	a.imapLoginAs("juser@example.org", true)
+}
 
-	a = g.newActor("100.204.0.2", "family whose four phones have old passwords", false)
+func (g *generator) addFamilyWithOldPasswords() {
+	a := g.newActor("100.204.0.2", "family whose four phones have old passwords", false)
 	a.now = g.randomStart(12 * time.Hour)
 	for range 100 {
 		for i := range 4 {
@@ -28,8 +47,10 @@ func (g *generator) addEverydayMistakes() {
 		}
 		a.wait(4 * time.Minute)
 	}
+}
 
-	a = g.newActor("100.204.0.3", "mail program with an old password, four connections every minute", false)
+func (g *generator) addMailProgramWithOldPassword() {
+	a := g.newActor("100.204.0.3", "mail program with an old password, four connections every minute", false)
 	a.now = g.randomStart(12 * time.Hour)
 	for range 300 {
 		for range 4 {
@@ -37,8 +58,10 @@ func (g *generator) addEverydayMistakes() {
 		}
 		a.wait(time.Minute)
 	}
+}
 
-	a = g.newActor("100.204.0.4", "scanner with an old password, three tries for each page", false)
+func (g *generator) addScannerWithOldPassword() {
+	a := g.newActor("100.204.0.4", "scanner with an old password, three tries for each page", false)
 	a.now = g.randomStart(10 * time.Hour)
 	for range 60 {
 		for range 3 {
@@ -47,8 +70,10 @@ func (g *generator) addEverydayMistakes() {
 		}
 		a.waitWithJitter(5 * time.Minute)
 	}
+}
 
-	a = g.newActor("100.204.0.5", "office on the day that passwords expire, never seen before", false)
+func (g *generator) addOfficeWithExpiredPasswords() {
+	a := g.newActor("100.204.0.5", "office on the day that passwords expire, never seen before", false)
 	a.now = g.randomStart(6 * time.Hour)
 	for i := range 40 {
 		a.imapLogin(6100+i, false)
@@ -58,53 +83,66 @@ func (g *generator) addEverydayMistakes() {
 		a.imapLogin(6100+i, true)
 		a.waitWithJitter(20 * time.Second)
 	}
+}
 
-	a = g.newActor("192.0.2.50", "monitor, says EHLO, STARTTLS and QUIT every 15 s", false)
+func (g *generator) addSTARTTLSMonitor() {
+	a := g.newActor("192.0.2.50", "monitor, says EHLO, STARTTLS and QUIT every 15 s", false)
 	for range g.scaleToLogSize(2000) {
 		a.connect()
 		a.logPostfix("smtpd", "disconnect from %s ehlo=2 starttls=1 quit=1 commands=4", a.client())
 		a.waitWithJitter(15 * time.Second)
 	}
+}
 
-	a = g.newActor("192.0.2.51", "cron job, every four minutes to a mailbox that was deleted", false)
+func (g *generator) addCronJobToDeletedMailbox() {
+	a := g.newActor("192.0.2.51", "cron job, every four minutes to a mailbox that was deleted", false)
 	for range 300 {
 		a.runSession(func() { a.rejectUnknownRecipient("root@host.example.net", "ops@example.org") })
 		a.waitWithJitter(4 * time.Minute)
 	}
+}
 
-	a = g.newActor("192.0.2.52", "monitor whose three mailboxes were deleted, one every two minutes", false)
+func (g *generator) addMonitorWithDeletedMailboxes() {
+	a := g.newActor("192.0.2.52", "monitor whose three mailboxes were deleted, one every two minutes", false)
 	for i := range 600 {
 		a.runSession(func() {
 			a.rejectUnknownRecipient("mon@host.example.net", fmt.Sprintf("probe%d@example.org", i%3))
 		})
 		a.waitWithJitter(2 * time.Minute)
 	}
+}
 
-	a = g.newActor("192.0.2.53", "teacher, one message to sixty pupils, of whom fifteen have left", false)
+func (g *generator) addTeacher() {
+	a := g.newActor("192.0.2.53", "teacher, one message to sixty pupils, of whom fifteen have left", false)
 	a.now = g.randomStart(2 * time.Hour)
 	a.sendWithValidRecipientFirst(15, 45)
+}
 
-	a = g.newActor("192.0.2.54", "queue with two messages for a domain that has left us", false)
+func (g *generator) addQueueForMovedDomain() {
+	a := g.newActor("192.0.2.54", "queue with two messages for a domain that has left us", false)
 	a.now = g.randomStart(14 * time.Hour)
 	for _, wait := range []int{5, 10, 20, 40, 66, 66, 66, 66, 66} {
 		for i := range 2 {
 			a.runSession(func() {
-				a.host.Refused++
-				a.logPostfix("smtpd", "NOQUEUE: reject: RCPT from %s: 454 4.7.1 <u%d@gone.example.com>: Relay access denied; from=<s@example.net> to=<u%d@gone.example.com> proto=ESMTP helo=<%s>",
-					a.client(), i, i, a.name)
+				to := fmt.Sprintf("u%d@gone.example.com", i)
+				a.rejectWithReply("NOQUEUE", "454 4.7.1 <%s>: Relay access denied", "s@example.net", to)
 			})
 			a.waitWithJitter(3 * time.Second)
 		}
 		a.waitWithJitter(time.Duration(wait) * time.Minute)
 	}
+}
 
-	a = g.newActor("192.0.2.55", "program with a bad HELO, every two minutes", false)
+func (g *generator) addBadHeloClient() {
+	a := g.newActor("192.0.2.55", "program with a bad HELO, every two minutes", false)
 	for range 600 {
 		a.runSession(func() { a.reject(replyBadHelo) })
 		a.waitWithJitter(2 * time.Minute)
 	}
+}
 
-	a = g.newActor("192.0.2.56", "returns mail to rewritten senders that have expired", false)
+func (g *generator) addBouncesToExpiredSRS() {
+	a := g.newActor("192.0.2.56", "returns mail to rewritten senders that have expired", false)
 	a.now = g.randomStart(4 * time.Hour)
 	for i := range 60 {
 		a.runSession(func() {
@@ -112,17 +150,22 @@ func (g *generator) addEverydayMistakes() {
 		})
 		a.waitWithJitter(time.Minute)
 	}
+}
 
+func (g *generator) addDMARCReporters() {
 	for i := range 20 {
-		a = g.newActor(fmt.Sprintf("203.0.113.%d", 100+i), "sends a DMARC report a day to an address that is gone", false)
+		addr := fmt.Sprintf("203.0.113.%d", 100+i)
+		a := g.newActor(addr, "sends a DMARC report a day to an address that is gone", false)
 		a.now = g.randomStart(time.Hour)
 		for range 3 {
 			a.runSession(func() { a.rejectUnknownRecipient("noreply-dmarc@example.net", "dmarc@example.org") })
 			a.waitWithJitter(10 * time.Minute)
 		}
 	}
+}
 
-	a = g.newActor("2001:db8:600d:7::1", "tenants of a hoster share a /64, one has an infected page", false)
+func (g *generator) addTenantsInOneSlash64() {
+	a := g.newActor("2001:db8:600d:7::1", "tenants of a hoster share a /64, one has an infected page", false)
 	for i := range 240 {
 		a.addr = netip.MustParseAddr(fmt.Sprintf("2001:db8:600d:7::%x", 1+i%6))
 		a.relayMessage(30, 60)
@@ -139,11 +182,13 @@ func (g *generator) addEverydayMistakes() {
 // imapLoginAs is like imapLogin, but takes the login name.
 func (a *actor) imapLoginAs(name string, ok bool) {
 	if ok {
-		a.logLine("dovecot: imap-login: Login: user=<%s>, method=PLAIN, rip=%s, lip=192.0.2.25, mpid=%d, TLS, session=<s>", name, a.addr, a.pid)
+		a.logLine("dovecot: imap-login: Login: user=<%s>, method=PLAIN, rip=%s, lip=192.0.2.25, mpid=%d, TLS, "+
+			"session=<s>", name, a.addr, a.pid)
 		return
 	}
 	a.host.Refused++
-	a.logLine("dovecot: imap-login: Disconnected (auth failed, 1 attempts in 2 secs): user=<%s>, method=PLAIN, rip=%s, lip=192.0.2.25, TLS, session=<s>", name, a.addr)
+	a.logLine("dovecot: imap-login: Disconnected (auth failed, 1 attempts in 2 secs): user=<%s>, method=PLAIN, "+
+		"rip=%s, lip=192.0.2.25, TLS, session=<s>", name, a.addr)
 }
 
 // sendWithValidRecipientFirst writes one message from a teacher to the given numbers of nonexistent and valid
@@ -153,13 +198,12 @@ func (a *actor) sendWithValidRecipientFirst(invalid, valid int) {
 	a.connect()
 	a.logPostfix("smtpd", "%s: client=%s", q, a.client())
 	for i := range invalid {
-		a.host.Refused++
-		a.logPostfix("smtpd", "%s: reject: RCPT from %s: 550 5.1.1 <left%d@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<t@school.example> to=<left%d@example.org> proto=ESMTP helo=<%s>",
-			q, a.client(), i, i, a.name)
+		a.rejectWithReply(q, replyNoSuchUser, "t@school.example", fmt.Sprintf("left%d@example.org", i))
 	}
+
 	a.logPostfix("qmgr", "%s: from=<t@school.example>, size=2000, nrcpt=%d (queue active)", q, valid)
 	for i := range valid {
-		a.logPostfix("lmtp", "%s: to=<pupil%d@example.org>, relay=mx1[private/dovecot-lmtp], delay=0.1, dsn=2.0.0, status=sent (250 2.0.0 Saved)", q, i)
+		a.logSaved(q, fmt.Sprintf("pupil%d@example.org", i))
 	}
 	a.logPostfix("qmgr", "%s: removed", q)
 	a.host.Accepted++

@@ -34,108 +34,124 @@ type connectionRate struct {
 const hardErrorLimit = 20
 
 // attemptDelivery writes a session in which the simulated client tries to deliver a message.
-func (s *site) attemptDelivery(a *actor, x message) {
+func (s *site) attemptDelivery(a *actor, msg message) {
 	if s.isAfterEnd(a.now) {
 		return
 	}
+
 	a.connect()
-	x.queue = a.enqueue(x.queue)
+	msg.queue = a.enqueue(msg.queue)
 	switch {
 	case s.exceedsRateLimit(a):
 		a.logPostfix("smtpd", "disconnect from %s commands=0/0", a.client())
-		s.retryLater(a, x)
+		s.retryLater(a, msg)
 		return
-	case s.applyGreylisting(a, x):
-		a.logPostfix("smtpd", "disconnect from %s ehlo=1 mail=1 rcpt=0/%d quit=1 commands=3/%d", a.client(), len(x.to), 3+len(x.to))
-		s.retryLater(a, x)
+	case s.applyGreylisting(a, msg):
+		a.logPostfix("smtpd", "disconnect from %s ehlo=1 mail=1 rcpt=0/%d quit=1 commands=3/%d",
+			a.client(), len(msg.to), 3+len(msg.to))
+		s.retryLater(a, msg)
 		return
 	}
-	q, good, bad := s.handleRecipients(a, x)
+
+	q, good, bad := s.handleRecipients(a, msg)
 	if len(good) > 0 {
-		s.handleData(a, q, good, x)
+		s.handleData(a, q, good, msg)
 	}
 	if len(bad) == hardErrorLimit {
 		a.logPostfix("smtpd", "too many errors after RCPT from %s", a.client())
 	}
+
 	data := min(1, len(good))
 	a.logPostfix("smtpd", "disconnect from %s ehlo=1 mail=1 rcpt=%d/%d data=%d quit=1 commands=%d/%d",
 		a.client(), len(good), len(good)+len(bad), data, 3+len(good)+data, 3+len(good)+len(bad)+data)
 	if s.defersUnknownRecipients && len(bad) > 0 {
-		x.to = bad
-		s.retryLater(a, x)
+		msg.to = bad
+		s.retryLater(a, msg)
 	}
 }
 
 // retryLater schedules another delivery attempt for a deferred message.
-func (s *site) retryLater(a *actor, x message) {
+func (s *site) retryLater(a *actor, msg message) {
 	const maxAttempts = 12
-	x.attempts++
-	if x.retryDelay == 0 || x.attempts == maxAttempts {
+	msg.attempts++
+	if msg.retryDelay == 0 || msg.attempts == maxAttempts {
 		return
 	}
+
 	later := *a
-	if x.pool != nil {
-		later = *randomElement(s.rnd, x.pool)
+	if msg.pool != nil {
+		later = *randomElement(s.rnd, msg.pool)
 		later.now = a.now
 	}
-	later.waitWithJitter(x.retryDelay)
-	x.retryDelay = x.retryDelay * 3 / 2
-	s.attemptDelivery(&later, x)
+	later.waitWithJitter(msg.retryDelay)
+	msg.retryDelay = msg.retryDelay * 3 / 2
+	s.attemptDelivery(&later, msg)
 }
 
 // exceedsRateLimit counts a connection from the simulated client, and reports whether the client has exceeded the
 // server's limit of connections per minute. If so, it logs a warning.
 func (s *site) exceedsRateLimit(a *actor) bool {
-	now := connectionRate{minute: a.now / time.Minute}
-	if rate := s.connectionRates[a.addr]; rate.minute == now.minute {
-		now = rate
+	rate := s.connectionRates[a.addr]
+	if minute := a.now / time.Minute; rate.minute != minute {
+		rate = connectionRate{minute: minute}
 	}
-	now.connectionCount++
-	s.connectionRates[a.addr] = now
-	if s.connectionRateLimit == 0 || now.connectionCount <= s.connectionRateLimit {
+	rate.connectionCount++
+	s.connectionRates[a.addr] = rate
+
+	if s.connectionRateLimit == 0 || rate.connectionCount <= s.connectionRateLimit {
+
 		return false
 	}
-	a.logPostfix("smtpd", "warning: Connection rate limit exceeded: %d from %s for service smtp", now.connectionCount, a.client())
+
+	a.logPostfix("smtpd", "warning: Connection rate limit exceeded: %d from %s for service smtp",
+		rate.connectionCount, a.client())
 	return true
 }
 
 // applyGreylisting reports whether the message is greylisted, and logs the deferral if it is. A message passes if it is
 // retried after the greylisting delay, or if its network has passed before.
-func (s *site) applyGreylisting(a *actor, x message) bool {
-	net, _ := a.addr.Prefix(64)
+func (s *site) applyGreylisting(a *actor, msg message) bool {
+	network, _ := a.addr.Prefix(64)
 	if a.addr.Is4() {
-		net, _ = a.addr.Prefix(24)
+		network, _ = a.addr.Prefix(24)
 	}
-	if since, ok := s.greylistPassedAt[net]; s.greylistDelay == 0 || ok && a.now >= since {
+
+	passedAt, hasPassed := s.greylistPassedAt[network]
+	if s.greylistDelay == 0 || (hasPassed && a.now >= passedAt) {
 		return false
 	}
-	key := greylistKey{net, x.from, x.to[0]}
-	if first, ok := s.greylistedAt[key]; !ok {
+
+	key := greylistKey{network, msg.from, msg.to[0]}
+	first, isRetry := s.greylistedAt[key]
+	if !isRetry {
 		s.greylistedAt[key] = a.now
 	} else if a.now-first >= s.greylistDelay {
 		// Hosts are not generated in time order, so this may overwrite the time that another host in the network
 		// recorded.
-		s.greylistPassedAt[net] = a.now
+		s.greylistPassedAt[network] = a.now
 		return false
 	}
-	for _, to := range x.to {
+
+	for _, to := range msg.to {
 		if isTrap(to) {
 			a.recordOffence("trap")
 		}
-		a.logRejection("NOQUEUE", "450 4.2.0 <"+to+">: Recipient address rejected: Greylisted, see http://postgrey.example.org/", x.from, to)
+		reply := "450 4.2.0 <" + to + ">: Recipient address rejected: Greylisted, see http://postgrey.example.org/"
+		a.logRejection("NOQUEUE", reply, msg.from, to)
 	}
 	return true
 }
 
 // handleRecipients accepts or rejects each recipient of a message, and returns both lists. The result q is the queue
 // ID, or NOQUEUE if no recipient was accepted.
-func (s *site) handleRecipients(a *actor, x message) (q string, good, bad []string) {
-	reply := "550"
+func (s *site) handleRecipients(a *actor, msg message) (q string, good, bad []string) {
+	codes := "550 5.1.1"
 	if s.defersUnknownRecipients {
-		reply = "450"
+		codes = "450 4.1.1"
 	}
+
 	q = "NOQUEUE"
-	for _, to := range x.to {
+	for _, to := range msg.to {
 		if s.bouncesUnknownRecipients || s.mailboxExists(to, a.now) {
 			good = append(good, to)
 			if len(good) == 1 {
@@ -144,8 +160,10 @@ func (s *site) handleRecipients(a *actor, x message) (q string, good, bad []stri
 			}
 			continue
 		}
+
 		a.recordOffence(rejectionEvent(to))
-		a.logRejection(q, reply+" "+reply[:1]+".1.1 <"+to+">: Recipient address rejected: User unknown in virtual mailbox table", x.from, to)
+		reply := codes + " <" + to + ">: Recipient address rejected: User unknown in virtual mailbox table"
+		a.logRejection(q, reply, msg.from, to)
 		bad = append(bad, to)
 		if len(bad) == hardErrorLimit {
 			break
@@ -155,7 +173,8 @@ func (s *site) handleRecipients(a *actor, x message) (q string, good, bad []stri
 }
 
 func (a *actor) logRejection(q, reply, from, to string) {
-	a.logPostfix("smtpd", "%s: reject: RCPT from %s: %s; from=<%s> to=<%s> proto=ESMTP helo=<%s>", q, a.client(), reply, from, to, a.heloName())
+	a.logPostfix("smtpd", "%s: reject: RCPT from %s: %s; from=<%s> to=<%s> proto=ESMTP helo=<%s>",
+		q, a.client(), reply, from, to, a.heloName())
 }
 
 func (a *actor) heloName() string {
@@ -177,26 +196,29 @@ func rejectionEvent(to string) string {
 }
 
 // handleData writes the lines that follow the DATA command: the content filter's verdict and the deliveries.
-func (s *site) handleData(a *actor, q string, good []string, x message) {
+func (s *site) handleData(a *actor, q string, good []string, msg message) {
 	a.logPostfix("cleanup", "%s: message-id=<%s@%s>", q, q, a.heloName())
-	if x.spam && s.withProbability(s.spamRejectRate) {
+	if msg.spam && s.withProbability(s.spamRejectRate) {
 		what := "spam_reject"
 		if isTrap(good[0]) {
 			what = "trap"
 		}
 		a.recordOffence(what)
-		a.logPostfix("cleanup", "%s: milter-reject: END-OF-MESSAGE from %s: 5.7.1 Spam message rejected; from=<%s> to=<%s> proto=ESMTP helo=<%s>",
-			q, a.client(), x.from, good[0], a.heloName())
+		a.logSpamRejection(q, msg.from, good[0], a.heloName())
 		return
 	}
-	a.logPostfix("qmgr", "%s: from=<%s>, size=%d, nrcpt=%d (queue active)", q, x.from, s.randInt(500, 500_000), len(good))
+
+	a.logPostfix("qmgr", "%s: from=<%s>, size=%d, nrcpt=%d (queue active)",
+		q, msg.from, s.randInt(500, 500_000), len(good))
 	valid := false
 	for _, to := range good {
-		valid = s.deliverToMailbox(a, q, to) || valid
+		if s.deliverToMailbox(a, q, to) {
+			valid = true
+		}
 	}
 	a.logPostfix("qmgr", "%s: removed", q)
 	if valid {
-		a.recordDelivery(!x.spam)
+		a.recordDelivery(!msg.spam)
 	}
 }
 
@@ -205,13 +227,15 @@ func (s *site) handleData(a *actor, q string, good []string, x message) {
 func (s *site) deliverToMailbox(a *actor, q, to string) bool {
 	if !s.mailboxExists(to, a.now) {
 		a.recordOffence(rejectionEvent(to))
-		a.logPostfix("lmtp", "%s: to=<%s>, relay=mx1[private/dovecot-lmtp], delay=0.1, delays=0/0/0/0, dsn=5.1.1, status=bounced (host mx1[private/dovecot-lmtp] said: 550 5.1.1 <%s> User doesn't exist: %s (in reply to RCPT TO command))", q, to, to, to)
+		a.logBounce(q, to)
 		return false
 	}
+
 	if isTrap(to) {
 		a.recordOffence("trap")
 	}
-	a.logPostfix("lmtp", "%s: to=<%s>, relay=mx1[private/dovecot-lmtp], delay=0.1, delays=0.1/0/0/0, dsn=2.0.0, status=sent (250 2.0.0 Saved)", q, to)
+	a.logPostfix("lmtp", "%s: to=<%s>, relay=mx1[private/dovecot-lmtp], delay=0.1, delays=0.1/0/0/0, dsn=2.0.0, "+
+		"status=sent (250 2.0.0 Saved)", q, to)
 	return true
 }
 
@@ -227,17 +251,20 @@ func (s *site) attemptLogin(a *actor, user string, right, submission bool) {
 		a.logPostfix("qmgr", "%s: removed", q)
 	case right:
 		a.recordLogin()
-		a.logLine("dovecot: imap-login: Login: user=<%s>, method=PLAIN, rip=%s, lip=192.0.2.25, mpid=%d, TLS, session=<%08x>", user, a.addr, a.pid, s.rnd.Uint32())
+		a.logLine("dovecot: imap-login: Login: user=<%s>, method=PLAIN, rip=%s, lip=192.0.2.25, mpid=%d, TLS, "+
+			"session=<%08x>", user, a.addr, a.pid, s.rnd.Uint32())
 	case submission:
 		a.recordOffence("auth_failure")
 		name := ", sasl_username=" + user
 		if s.omitsFailedLoginName {
 			name = ""
 		}
-		a.logPostfix("submission/smtpd", "warning: %s: SASL LOGIN authentication failed: UGFzc3dvcmQ6%s", a.client(), name)
+		a.logPostfix("submission/smtpd", "warning: %s: SASL LOGIN authentication failed: UGFzc3dvcmQ6%s",
+			a.client(), name)
 	default:
 		a.recordOffence("auth_failure")
-		a.logLine("dovecot: imap-login: Disconnected (auth failed, 1 attempts in 2 secs): user=<%s>, method=PLAIN, rip=%s, lip=192.0.2.25, TLS, session=<%08x>", user, a.addr, s.rnd.Uint32())
+		a.logLine("dovecot: imap-login: Disconnected (auth failed, 1 attempts in 2 secs): user=<%s>, method=PLAIN, "+
+			"rip=%s, lip=192.0.2.25, TLS, session=<%08x>", user, a.addr, s.rnd.Uint32())
 	}
 }
 

@@ -12,19 +12,24 @@ type site struct {
 	*generator
 	addingAttackers bool // whether the hosts that are currently being generated are attackers
 
-	userCount, deletedUserCount int                            // number of accounts, and of deleted accounts that still get mail
-	greylistDelay               time.Duration                  // greylisting delay for unknown clients; 0 disables it
-	greylistedAt                map[greylistKey]time.Duration  // time at which each message was first greylisted
-	greylistPassedAt            map[netip.Prefix]time.Duration // time at which each network passed greylisting
-	connectionRateLimit         int                            // connections per minute from one address; 0 means no limit
-	connectionRates             map[netip.Addr]connectionRate
-	spamRejectRate              float64 // fraction of spam that the content filter rejects
-	usesPostscreen              bool
-	bouncesUnknownRecipients    bool // whether unknown recipients are accepted and bounced later
-	defersUnknownRecipients     bool // whether unknown recipients are deferred (4xx), as during a migration
-	omitsFailedLoginName        bool // whether failed logins are logged without the user name
-	userDBOutage                [2]time.Duration
-	usedPrefixes                map[netip.Prefix]bool
+	userCount        int
+	deletedUserCount int // number of deleted accounts that still get mail
+
+	greylistDelay    time.Duration                  // greylisting delay for unknown clients; 0 disables it
+	greylistedAt     map[greylistKey]time.Duration  // time at which each message was first greylisted
+	greylistPassedAt map[netip.Prefix]time.Duration // time at which each network passed greylisting
+
+	connectionRateLimit int // connections per minute from one address; 0 means no limit
+	connectionRates     map[netip.Addr]connectionRate
+
+	spamRejectRate           float64 // fraction of spam that the content filter rejects
+	usesPostscreen           bool
+	bouncesUnknownRecipients bool             // whether unknown recipients are accepted and bounced later
+	defersUnknownRecipients  bool             // whether unknown recipients are deferred (4xx), as during a migration
+	omitsFailedLoginName     bool             // whether failed logins are logged without the user name
+	userDBOutage             [2]time.Duration // start and end of the time in which all recipients are unknown
+
+	usedPrefixes map[netip.Prefix]bool
 }
 
 func newSite(o RandomizedOptions) *site {
@@ -38,6 +43,8 @@ func newSite(o RandomizedOptions) *site {
 		greylistPassedAt: map[netip.Prefix]time.Duration{},
 		connectionRates:  map[netip.Addr]connectionRate{},
 	}
+
+	// Choose the server's configuration.
 	s.userCount = s.randInt(30, 2000)
 	s.deletedUserCount = 1 + int(float64(s.userCount)*s.logUniform(0.05, 1))
 	if s.withProbability(0.4) {
@@ -49,7 +56,10 @@ func newSite(o RandomizedOptions) *site {
 	if s.withProbability(0.3) {
 		s.connectionRateLimit = s.randInt(20, 300)
 	}
-	s.usesPostscreen, s.bouncesUnknownRecipients, s.defersUnknownRecipients, s.omitsFailedLoginName = s.withProbability(0.4), s.withProbability(0.1), s.withProbability(0.1), s.withProbability(0.4)
+	s.usesPostscreen = s.withProbability(0.4)
+	s.bouncesUnknownRecipients = s.withProbability(0.1)
+	s.defersUnknownRecipients = s.withProbability(0.1)
+	s.omitsFailedLoginName = s.withProbability(0.4)
 	if s.withProbability(0.2) { // during a user database outage, all recipients are unknown
 		s.userDBOutage[0] = s.randomTime()
 		s.userDBOutage[1] = s.userDBOutage[0] + s.randDuration(time.Minute, time.Hour)
@@ -57,43 +67,52 @@ func newSite(o RandomizedOptions) *site {
 	return s
 }
 
-func (s *site) randomTime() time.Duration { return time.Duration(s.rnd.Int64N(int64(s.end))) }
+func (s *site) randomTime() time.Duration { return s.uniformDuration(s.end) }
 
 // randomNetwork returns a random /24 or /48. It may already be in use, because attackers and legitimate senders are
 // customers of the same hosting providers.
 func (s *site) randomNetwork() netip.Prefix {
 	if s.withProbability(0.15) {
-		return netip.PrefixFrom(netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, byte(s.rnd.IntN(256)), byte(s.rnd.IntN(256))}), 48)
+		addr := [16]byte{0x20, 1, 0xd, 0xb8, byte(s.rnd.IntN(256)), byte(s.rnd.IntN(256))}
+		return netip.PrefixFrom(netip.AddrFrom16(addr), 48)
 	}
-	return netip.PrefixFrom(netip.AddrFrom4([4]byte{198, byte(18 + s.rnd.IntN(2)), byte(s.rnd.IntN(256)), 0}), 24)
+	addr := [4]byte{198, byte(18 + s.rnd.IntN(2)), byte(s.rnd.IntN(256)), 0}
+	return netip.PrefixFrom(netip.AddrFrom4(addr), 24)
+}
+
+// randomAddr returns a random address in a /24 or /48.
+func (s *site) randomAddr(network netip.Prefix) netip.Addr {
+	if network.Addr().Is4() {
+		b := network.Addr().As4()
+		b[3] = byte(1 + s.rnd.IntN(254))
+		return netip.AddrFrom4(b)
+	}
+
+	b := network.Addr().As16()
+	b[6] = byte(s.rnd.IntN(256))
+	b[7] = byte(s.rnd.IntN(256))
+	b[15] = byte(1 + s.rnd.IntN(255))
+	return netip.AddrFrom16(b)
 }
 
 // newHostIn creates a host with a previously unused address in net.
 func (s *site) newHostIn(net netip.Prefix, role string) *actor {
-	var addr netip.Addr
-	for {
-		if net.Addr().Is4() {
-			b := net.Addr().As4()
-			b[3] = byte(1 + s.rnd.IntN(254))
-			addr = netip.AddrFrom4(b)
-		} else {
-			b := net.Addr().As16()
-			b[6], b[7], b[15] = byte(s.rnd.IntN(256)), byte(s.rnd.IntN(256)), byte(1+s.rnd.IntN(255))
-			addr = netip.AddrFrom16(b)
-		}
-		if p := SourcePrefix(addr); !s.usedPrefixes[p] {
-			s.usedPrefixes[p] = true
-			break
-		}
+	addr := s.randomAddr(net)
+	for s.usedPrefixes[SourcePrefix(addr)] {
 		if s.withProbability(0.05) {
 			net = s.randomNetwork() // the network is probably full, so try another
 		}
+		addr = s.randomAddr(net)
 	}
+	s.usedPrefixes[SourcePrefix(addr)] = true
+
+	// Nine in ten legitimate hosts have a name, but only one in ten attackers.
 	a := s.newActor(addr.String(), role, s.addingAttackers)
 	a.name = "unknown"
 	if s.withProbability(0.9) != s.addingAttackers {
 		a.name = fmt.Sprintf("h%d.example.%s", len(s.hosts), randomElement(s.rnd, []string{"com", "net"}))
 	}
+
 	a.now = s.randomTime()
 	if s.addingAttackers {
 		// Start the attack in the first 80% of the log, so that the log does not end just after the attack has begun.
@@ -139,10 +158,13 @@ func (s *site) newPool(role string, hosts, networks int) []*actor {
 }
 
 func (s *site) randomUser() string { return fmt.Sprintf("u%d@example.org", s.rnd.IntN(s.userCount)) }
+
 func (s *site) randomDeletedUser() string {
 	return fmt.Sprintf("gone%d@example.org", s.rnd.IntN(s.deletedUserCount))
 }
+
 func (s *site) randomUnknownUser() string { return fmt.Sprintf("try%d@example.org", s.rnd.IntN(1e7)) }
+
 func (s *site) randomSpamtrap() string {
 	return randomElement(s.rnd, []string{"honeypot@example.org", "info@old.example.org"})
 }
@@ -165,6 +187,7 @@ func (s *site) mailboxExists(rcpt string, at time.Duration) bool {
 	if at >= s.userDBOutage[0] && at < s.userDBOutage[1] {
 		return false
 	}
+
 	var n uint64
 	if _, err := fmt.Sscanf(rcpt, "gone%d@", &n); err == nil && n%3 == 0 {
 		return at < time.Duration(n*0x9e3779b97f4a7c15%uint64(s.end))

@@ -35,6 +35,7 @@ type Host struct {
 	Attacker bool         `json:"attacker"`
 	Accepted int          `json:"accepted"` // number of accepted messages
 	Refused  int          `json:"refused"`  // number of log lines that may raise the host's score
+
 	// The remaining fields are set only in logs from NewRandomized. Times are in seconds since the start of the log.
 	Messages []int     `json:"messages,omitempty"` // times of legitimate messages accepted on port 25
 	Logins   []int     `json:"logins,omitempty"`   // times of legitimate logins
@@ -45,7 +46,7 @@ type Host struct {
 	hasLines bool // whether the log contains at least one line for the host
 }
 
-// Offence is one malicious action of an attacker. Event is the name that the agent's config uses for it.
+// Offence is one malicious action of an attacker. What is the name that the agent's config uses for it.
 type Offence struct {
 	At   int    `json:"at"`
 	What string `json:"what"`
@@ -87,12 +88,12 @@ type logEntry struct {
 }
 
 // delayedBy returns the entry as it would be logged d later.
-func (x logEntry) delayedBy(d time.Duration) logEntry {
+func (e logEntry) delayedBy(d time.Duration) logEntry {
 	if d == 0 {
-		return x
+		return e
 	}
-	header := LineHeader(Start.Add(x.at + d))
-	return logEntry{at: x.at + d, text: header + x.text[len(header):]}
+	header := LineHeader(Start.Add(e.at + d))
+	return logEntry{at: e.at + d, text: header + e.text[len(header):]}
 }
 
 type generator struct {
@@ -114,24 +115,28 @@ func New(o Options) (*Log, error) {
 	if o.Lines < 20_000 || o.Lines > 50_000_000 {
 		return nil, fmt.Errorf("invalid number of lines %d: must be 20000 to 50000000", o.Lines)
 	}
+
 	g := &generator{opts: o, rnd: rand.New(rand.NewPCG(o.Seed, 0x6c6f67)), hostByPrefix: map[netip.Prefix]*Host{}}
 	if o.Balancer {
 		g.addLoadBalancerOnly()
-	} else {
-		g.addSuspiciousLegitimateHosts()
-		g.addSharedHosts()
-		g.addBystanders()
-		g.addRetryingSenders()
-		g.addEverydayMistakes()
-		g.addOneOffAttackers()
-		g.addSlowAttackers()
-		g.addOperationalCases()
-		g.addEvasiveAttackers()
-		for i := 0; len(g.lines) < o.Lines || i < 4*len(attackScripts); i++ {
-			g.addOrdinarySender(i)
-			if i%2 == 0 {
-				g.addAttacker(i / 2)
-			}
+		return g.buildLog(), nil
+	}
+
+	g.addSuspiciousLegitimateHosts()
+	g.addSharedHosts()
+	g.addBystanders()
+	g.addRetryingSenders()
+	g.addEverydayMistakes()
+	g.addOneOffAttackers()
+	g.addSlowAttackers()
+	g.addOperationalCases()
+	g.addEvasiveAttackers()
+
+	// Fill the log with ordinary senders and attackers, and run each attack script at least twice.
+	for i := 0; len(g.lines) < o.Lines || i < 4*len(attackScripts); i++ {
+		g.addOrdinarySender(i)
+		if i%2 == 0 {
+			g.addAttacker(i / 2)
 		}
 	}
 	return g.buildLog(), nil
@@ -140,19 +145,20 @@ func New(o Options) (*Log, error) {
 // buildLog sorts the lines by time and returns the finished Log.
 func (g *generator) buildLog() *Log {
 	slices.SortStableFunc(g.lines, func(a, b logEntry) int { return int(a.at - b.at) })
-	l := &Log{
+
+	log := &Log{
 		Lines:       make([]string, len(g.lines)),
 		Truth:       Truth{Seed: g.opts.Seed, Lines: len(g.lines)},
 		connections: g.connections,
 		end:         g.end,
 	}
-	for i, x := range g.lines {
-		l.Lines[i] = x.text
+	for i, line := range g.lines {
+		log.Lines[i] = line.text
 	}
 	for _, h := range g.hosts {
-		l.Truth.Hosts = append(l.Truth.Hosts, *h)
+		log.Truth.Hosts = append(log.Truth.Hosts, *h)
 	}
-	return l
+	return log
 }
 
 // LineHeader returns the timestamp and the host name with which a line begins that is logged at the given time.
@@ -185,6 +191,7 @@ func (g *generator) newActorInPrefix(p netip.Prefix, addr netip.Addr, role strin
 		g.hostByPrefix[p] = h
 		g.hosts = append(g.hosts, h)
 	}
+
 	name := "unknown"
 	if !attacker {
 		name = fmt.Sprintf("mail%d.example.net", len(g.hosts))
@@ -200,10 +207,10 @@ func (a *actor) logPostfix(tag, format string, args ...any) {
 func (a *actor) logLine(format string, args ...any) {
 	if !a.gen.isAfterEnd(a.now) {
 		a.host.hasLines = true
-		l := logEntry{a.now, LineHeader(Start.Add(a.now)) + fmt.Sprintf(format, args...)}
-		a.gen.lines = append(a.gen.lines, l)
+		entry := logEntry{a.now, LineHeader(Start.Add(a.now)) + fmt.Sprintf(format, args...)}
+		a.gen.lines = append(a.gen.lines, entry)
 		if a.conn != nil {
-			a.conn.lines = append(a.conn.lines, l)
+			a.conn.lines = append(a.conn.lines, entry)
 		}
 	}
 	a.now += time.Duration(1+a.gen.rnd.IntN(20)) * time.Millisecond
@@ -238,35 +245,68 @@ func (a *actor) quit() {
 	a.logPostfix("smtpd", "disconnect from %s ehlo=1 mail=1 rcpt=1 quit=1 commands=4", a.client())
 }
 
-// reject logs a rejection with the given reply and increments the host's Rejected count.
+// reject logs a rejection with the given reply and increments the host's Refused count.
 func (a *actor) reject(reply string) {
 	a.host.Refused++
 	a.rejectUncounted(reply)
 }
 
-// rejectUncounted logs a rejection without incrementing the host's Rejected count. It is for replies that must not
+// rejectUncounted logs a rejection without incrementing the host's Refused count. It is for replies that must not
 // raise the host's score, such as greylisting.
 func (a *actor) rejectUncounted(reply string) {
 	n := a.gen.rnd.IntN(1e6)
-	a.logPostfix("smtpd", "NOQUEUE: reject: RCPT from %s: %s; from=<s%d@example.com> to=<u%d@example.org> proto=ESMTP helo=<%s>",
+	a.logPostfix("smtpd", "NOQUEUE: reject: RCPT from %s: %s; from=<s%d@example.com> to=<u%d@example.org> proto=ESMTP "+
+		"helo=<%s>",
 		a.client(), fmt.Sprintf(reply, n), n%977, n, a.name)
 }
 
 // rejectUnknownRecipient logs the rejection of an unknown recipient, with the given sender and recipient addresses.
 func (a *actor) rejectUnknownRecipient(sender, rcpt string) {
-	a.host.Refused++
-	a.logPostfix("smtpd", "NOQUEUE: reject: RCPT from %s: 550 5.1.1 <%s>: Recipient address rejected: User unknown in virtual mailbox table; from=<%s> to=<%s> proto=ESMTP helo=<%s>",
-		a.client(), rcpt, sender, rcpt, a.name)
+	a.rejectWithReply("NOQUEUE", replyNoSuchUser, sender, rcpt)
 }
+
+// rejectWithReply logs a rejected recipient with a custom reply. q is the queue ID of the message.
+func (a *actor) rejectWithReply(q, reply, from, to string) {
+	a.host.Refused++
+	a.logPostfix("smtpd", "%s: reject: RCPT from %s: %s; from=<%s> to=<%s> proto=ESMTP helo=<%s>",
+		q, a.client(), fmt.Sprintf(reply, to), from, to, a.name)
+}
+
+// These are format strings for SMTP rejection replies. %s is replaced by the recipient.
+const (
+	replyNoSuchUser    = "550 5.1.1 <%s>: Recipient address rejected: User unknown in virtual mailbox table"
+	replyRelayDeniedTo = "554 5.7.1 <%s>: Relay access denied"
+)
 
 // These are format strings for SMTP rejection replies. %d is replaced by a random number.
 const (
-	replyUnknownUser         = "550 5.1.1 <u%d@example.org>: Recipient address rejected: User unknown in virtual mailbox table"
+	replyUnknownUser = "550 5.1.1 <u%d@example.org>: Recipient address rejected: " +
+		"User unknown in virtual mailbox table"
+	replyGreylisted = "450 4.2.0 <u%d@example.org>: Recipient address rejected: " +
+		"Greylisted, see http://postgrey.example.org/"
 	replyRelayDenied         = "554 5.7.1 <u%d@example.info>: Relay access denied"
-	replyGreylisted          = "450 4.2.0 <u%d@example.org>: Recipient address rejected: Greylisted, see http://postgrey.example.org/"
 	replyUnknownSenderDomain = "450 4.1.8 <s%d@example.invalid>: Sender address rejected: Domain not found"
 	replyBadHelo             = "504 5.5.2 <h%d>: Helo command rejected: need fully-qualified hostname"
 )
+
+// logSpamRejection logs that the content filter has rejected the message with the queue ID q.
+func (a *actor) logSpamRejection(q, from, to, helo string) {
+	a.logPostfix("cleanup", "%s: milter-reject: END-OF-MESSAGE from %s: 5.7.1 Spam message rejected; "+
+		"from=<%s> to=<%s> proto=ESMTP helo=<%s>", q, a.client(), from, to, helo)
+}
+
+// logSaved logs the delivery of the message with the queue ID q to a mailbox.
+func (a *actor) logSaved(q, to string) {
+	a.logPostfix("lmtp", "%s: to=<%s>, relay=mx1[private/dovecot-lmtp], delay=0.1, dsn=2.0.0, "+
+		"status=sent (250 2.0.0 Saved)", q, to)
+}
+
+// logBounce logs that the message with the queue ID q has bounced, because the recipient has no mailbox.
+func (a *actor) logBounce(q, to string) {
+	a.logPostfix("lmtp", "%s: to=<%s>, relay=mx1[private/dovecot-lmtp], delay=0.1, delays=0/0/0/0, dsn=5.1.1, "+
+		"status=bounced (host mx1[private/dovecot-lmtp] said: 550 5.1.1 <%s> User doesn't exist: %s "+
+		"(in reply to RCPT TO command))", q, to, to, to)
+}
 
 func (a *actor) nextQueueID() string {
 	a.gen.lastQueueID++
@@ -277,7 +317,7 @@ func (a *actor) nextQueueID() string {
 func (a *actor) sendToRandomUser(bulk bool) {
 	rcpt := ""
 	if !bulk {
-		rcpt = fmt.Sprintf("u%d@example.org", a.gen.rnd.IntN(300))
+		rcpt = a.gen.randomRecipient()
 	}
 	a.send("s@example.net", rcpt)
 }
@@ -291,7 +331,7 @@ func (a *actor) send(sender, rcpt string) {
 	}
 	a.logPostfix("qmgr", "%s: from=<%s>, size=%d, nrcpt=1 (queue active)", q, sender, 1000+a.gen.rnd.IntN(50000))
 	if rcpt != "" {
-		a.logPostfix("lmtp", "%s: to=<%s>, relay=mx1[private/dovecot-lmtp], delay=0.1, dsn=2.0.0, status=sent (250 2.0.0 Saved)", q, rcpt)
+		a.logSaved(q, rcpt)
 	}
 	a.logPostfix("qmgr", "%s: removed", q)
 	a.host.Accepted++
@@ -303,9 +343,11 @@ func (a *actor) sendThroughFilter(reply string) {
 	q := a.nextQueueID()
 	a.logPostfix("smtpd", "%s: client=%s", q, a.client())
 	a.logPostfix("qmgr", "%s: from=<s@example.net>, size=%d, nrcpt=1 (queue active)", q, 1000+a.gen.rnd.IntN(50000))
+
 	later := *a
 	later.waitWithJitter(5 * time.Second)
-	later.logPostfix("smtp", "%s: to=<u%d@example.org>, relay=127.0.0.1[127.0.0.1]:10024, delay=5, delays=0.1/0/0/4.9, dsn=2.7.0, status=sent (%s)", q, a.gen.rnd.IntN(300), reply)
+	later.logPostfix("smtp", "%s: to=<u%d@example.org>, relay=127.0.0.1[127.0.0.1]:10024, delay=5, "+
+		"delays=0.1/0/0/4.9, dsn=2.7.0, status=sent (%s)", q, a.gen.rnd.IntN(300), reply)
 	later.logPostfix("qmgr", "%s: removed", q)
 }
 
@@ -315,8 +357,7 @@ func (a *actor) sendAndBounce() {
 	n := a.gen.rnd.IntN(1e6)
 	a.logPostfix("smtpd", "%s: client=%s", q, a.client())
 	a.logPostfix("qmgr", "%s: from=<s@example.net>, size=%d, nrcpt=1 (queue active)", q, 1000+a.gen.rnd.IntN(50000))
-	a.logPostfix("lmtp", "%s: to=<x%d@example.org>, relay=mx1[private/dovecot-lmtp], delay=0.1, delays=0/0/0/0, dsn=5.1.1, status=bounced (host mx1[private/dovecot-lmtp] said: 550 5.1.1 <x%d@example.org> User doesn't exist: x%d@example.org (in reply to RCPT TO command))",
-		q, n, n, n)
+	a.logBounce(q, fmt.Sprintf("x%d@example.org", n))
 	a.logPostfix("qmgr", "%s: removed", q)
 	a.host.Refused++
 }
@@ -328,21 +369,26 @@ const (
 	filterReplyBanned   = "250 2.7.0 Ok, discarded, id=09876-04 - BANNED: .exe"
 )
 
+// runSession writes a session, whose commands f logs.
 func (a *actor) runSession(f func()) {
 	a.connect()
 	f()
 	a.quit()
 }
 
+// saslLogin writes a login of the numbered user on the submission port, with a message if it succeeds. The name of user
+// 0 is not logged after a failure.
 func (a *actor) saslLogin(user int, ok bool) {
 	if ok {
 		q := a.nextQueueID()
-		a.logPostfix("submission/smtpd", "%s: client=%s, sasl_method=PLAIN, sasl_username=user%d@example.org", q, a.client(), user)
+		a.logPostfix("submission/smtpd", "%s: client=%s, sasl_method=PLAIN, sasl_username=user%d@example.org",
+			q, a.client(), user)
 		a.logPostfix("qmgr", "%s: from=<user%d@example.org>, size=900, nrcpt=1 (queue active)", q, user)
 		a.logPostfix("qmgr", "%s: removed", q)
 		a.host.Accepted++
 		return
 	}
+
 	a.host.Refused++
 	name := ""
 	if user > 0 {
@@ -351,9 +397,14 @@ func (a *actor) saslLogin(user int, ok bool) {
 	a.logPostfix("submission/smtpd", "warning: %s: SASL LOGIN authentication failed: UGFzc3dvcmQ6%s", a.client(), name)
 }
 
+// randomRecipient returns one of the 300 existing recipients of the scripted log.
+func (g *generator) randomRecipient() string {
+	return fmt.Sprintf("u%d@example.org", g.rnd.IntN(300))
+}
+
 // randomStart returns a random time of day that is at least d before midnight.
 func (g *generator) randomStart(d time.Duration) time.Duration {
-	return time.Duration(g.rnd.Int64N(int64(day - d)))
+	return g.uniformDuration(day - d)
 }
 
 func (g *generator) withPercentChance(percent int) bool { return g.rnd.IntN(100) < percent }
