@@ -35,9 +35,11 @@ const (
 type Job struct {
 	Situation
 	AgentPath string        // empty for a run without mxshield
-	Scale     int           // the timeScale with which the agent was linked; it also divides the sender's retry intervals
 	Timeout   time.Duration // how long the sender may retry
 	LogDir    string        // empty if the logs are discarded
+
+	// Scale is the timeScale with which the agent was linked. It also divides the sender's retry intervals.
+	Scale int
 }
 
 func (j Job) scaled(d time.Duration) time.Duration { return max(d/time.Duration(j.Scale), time.Second) }
@@ -146,11 +148,13 @@ func (r *rig) start(ctx context.Context) error {
 }
 
 // startServer starts a mail server. The given files replace those that the lab generates.
-func (r *rig) startServer(ctx context.Context, h *lab.Host, name string, o lab.Options, files map[string]string) (server, error) {
+func (r *rig) startServer(ctx context.Context, h *lab.Host, name string, o lab.Options,
+	files map[string]string) (server, error) {
 	root, err := lab.Root(ctx, lab.CacheDir(), RootKinds[name], nil)
 	if err != nil {
 		return nil, err
 	}
+
 	edit := o.Edit
 	o.Edit = func(generated map[string]string) {
 		if edit != nil {
@@ -247,7 +251,8 @@ func (r *rig) measure(ctx context.Context) (Result, error) {
 
 func (r *rig) isPending(result Result) bool {
 	for recipient, outcome := range result.Outcomes {
-		if outcome == Lost || (outcome == Queued && r.Expected(recipient) != Queued) {
+		isUnexpectedlyQueued := outcome == Queued && r.Expected(recipient) != Queued
+		if outcome == Lost || isUnexpectedlyQueued {
 			return true
 		}
 	}

@@ -54,7 +54,8 @@ func (s Situation) receiverOptions(i int) lab.Options {
 		// greeting, also without mxshield. So only port 25, the first service, gets the low limit.
 		options.ProcessLimit = s.Backlog.Messages()
 		options.Edit = func(files map[string]string) {
-			files["conf/master.cf"] = strings.Replace(files["conf/master.cf"], "-  smtpd", fmt.Sprint(s.ProcessLimit, " smtpd"), 1)
+			limited := fmt.Sprint(s.ProcessLimit, " smtpd")
+			files["conf/master.cf"] = strings.Replace(files["conf/master.cf"], "-  smtpd", limited, 1)
 		}
 	}
 	if s.DeferStale {
@@ -97,7 +98,8 @@ func (r *rig) startMX(ctx context.Context, i int, clusterKey string) error {
 		if len(s.Interfaces) == 0 {
 			return errors.New("its filter is not attached")
 		}
-		if i > 0 && (s.Cluster == nil || s.Cluster.Alive == 0) {
+		hasPeer := s.Cluster != nil && s.Cluster.Alive != 0
+		if i > 0 && !hasPeer {
 			return errors.New("it has no peer")
 		}
 		return harness.VerifyLogRead(s)

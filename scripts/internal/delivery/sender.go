@@ -14,7 +14,8 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// eximSender has the routing and the retry rule of Exim's default configuration. The arguments are the times of the rule.
+// eximSender has the routing and the retry rule of Exim's default configuration. The arguments are the times of the
+// rule.
 const eximSender = `primary_hostname = ` + senderName + `
 daemon_smtp_ports = 25 : 587
 log_file_path = /var/log/exim/%%slog

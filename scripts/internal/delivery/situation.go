@@ -45,7 +45,10 @@ type Situation struct {
 	Known         bool // the site has accepted a message from the sender a week ago
 	BlockedBefore bool // the sender's address tries unknown recipients before its queue starts
 
-	DeferStale  bool // stale recipients get 450 instead of 550; only for Postfix, because Exim's deferrals add no points
+	// DeferStale gives stale recipients 450 instead of 550. It is only for Postfix, because Exim's deferrals add no
+	// points.
+	DeferStale bool
+
 	Greylisting bool
 	Filter      time.Duration // delay of the reply to each message
 	TLS         bool
@@ -107,6 +110,7 @@ func (s Situation) String() string {
 	if s.IsBusy() {
 		text = fmt.Sprintf("%s to %s", s.Backlog, s.Receiver)
 	}
+
 	add := func(applies bool, name string) {
 		if applies {
 			text += ", " + name

@@ -1,7 +1,7 @@
 //go:build linux
 
-// Package harness has the parts that the flood and delivery benchmarks share: an isolated process for each lab, an agent
-// with the default config, the stock settings of the mail servers, a slow filter, and real sending queues.
+// Package harness has the parts that the flood and delivery benchmarks share: an isolated process for each lab, an
+// agent with the default config, the stock settings of the mail servers, a slow filter, and real sending queues.
 package harness
 
 import (
@@ -46,11 +46,11 @@ func RunIsolated[Result any](ctx context.Context, job any) (Result, error) {
 		// In a shared session, the clients of all labs together would get as much time as one server.
 		Setsid: true,
 	}
+
 	// Pdeathsig fires when the thread that started the child exits.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	output, err := cmd.Output()
-
 	if err == nil {
 		err = json.Unmarshal(output, &r)
 	}

@@ -68,6 +68,7 @@ func relayPackets(from, to *os.File, delay time.Duration) {
 		data []byte
 		due  time.Time
 	}
+
 	inFlight := make(chan packet, linkQueueLength)
 	defer close(inFlight)
 	go func() {

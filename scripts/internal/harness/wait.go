@@ -23,6 +23,7 @@ func Sleep(ctx context.Context, d time.Duration) {
 func Await(ctx context.Context, what string, check func() error) error {
 	ctx, cancel := context.WithTimeout(ctx, SetupTimeout)
 	defer cancel()
+
 	for {
 		err := check()
 		if err == nil {

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 const passingTest = `{"Action":"output","Package":"p","Test":"TestA","Output":"    a_test.go:1: hidden\n"}
@@ -13,13 +15,14 @@ const passingTest = `{"Action":"output","Package":"p","Test":"TestA","Output":" 
 `
 
 func TestReport(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name, input, want string
 		wantOK            bool
 	}{
 		{
 			name: "skips are grouped by reason",
-			input: passingTest + `{"Action":"output","Package":"p","Test":"TestB","Output":"    b_test.go:1: needs root (sudo): one\n"}
+			input: passingTest +
+				`{"Action":"output","Package":"p","Test":"TestB","Output":"    b_test.go:1: needs root (sudo): one\n"}
 {"Action":"skip","Package":"p","Test":"TestB"}
 {"Action":"output","Package":"p","Test":"TestC","Output":"    c_test.go:1: seed 1\n"}
 {"Action":"output","Package":"p","Test":"TestC","Output":"    c_test.go:2: needs root (sudo): two\n"}
@@ -51,10 +54,13 @@ func TestReport(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var out strings.Builder
-			ok := run(strings.NewReader(c.input), &out)
+			ok := run(strings.NewReader(tt.input), &out)
 
-			if ok != c.wantOK || out.String() != c.want {
-				t.Errorf("%s: got %v and\n%s\nwant %v and\n%s", c.name, ok, &out, c.wantOK, c.want)
+			if ok != tt.wantOK {
+				t.Errorf("%s: run() = %v, want %v", tt.name, ok, tt.wantOK)
+			}
+			if diff := cmp.Diff(tt.want, out.String()); diff != "" {
+				t.Errorf("%s: report mismatch (-want +got):\n%s", tt.name, diff)
 			}
 		})
 	}
