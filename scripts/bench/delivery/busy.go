@@ -70,8 +70,8 @@ func (b *busyComparison) verify() error {
 
 // reportBusy prints the table of the busy situations, and returns their failures.
 func reportBusy(w io.Writer, busy []*busyComparison) error {
-	fmt.Fprintln(w, "| | Messages | First attempt | Duplicated | Undelivered | Users | Users, first attempt | Blocks | "+
-		"Floods detected |")
+	fmt.Fprintln(w, "| | Messages | First attempt | Duplicated | Undelivered | Users | Users, first attempt | "+
+		"Blocks | Floods detected |")
 	fmt.Fprintln(w, "|---|"+strings.Repeat("--:|", 8))
 
 	var errs []error

@@ -1,8 +1,8 @@
 //go:build linux
 
-// Command delivery sends the same mail from real queues to a site with and without mxshield, and prints a Markdown table
-// of what became of the recipients. It fails if any recipient ends differently. It needs root, and runs in the top
-// directory of the checkout. See ctl/manual/testing.md.
+// Command delivery sends the same mail from real queues to a site with and without mxshield, and prints a Markdown
+// table of what became of the recipients. It fails if any recipient ends differently. It needs root, and runs in the
+// top directory of the checkout. See ctl/manual/testing.md.
 package main
 
 import (
@@ -30,13 +30,18 @@ import (
 )
 
 var (
-	seed     = flag.Uint64("seed", 1, "seed that chooses the situations")
-	count    = flag.Int("n", 100, "number of situations that the seed chooses")
-	only     = flag.String("only", "", "run only this comma-separated `list` of numbers and names of situations; busy is all names")
+	seed  = flag.Uint64("seed", 1, "seed that chooses the situations")
+	count = flag.Int("n", 100, "number of situations that the seed chooses")
+	only  = flag.String("only", "",
+		"run only this comma-separated `list` of numbers and names of situations; busy is all names")
+	list = flag.Bool("list", false, "print the situations without running them")
+
+	agent = flag.String("agent", ".",
+		"source directory or git revision of the agent, or a binary linked for the same -scale")
+	scale = flag.Int("scale", 150,
+		"divisor of the agent's pauses and the senders' retry intervals; 1 keeps the defaults")
+
 	runs     = flag.Int("runs", 1, "number of runs of each busy situation")
-	list     = flag.Bool("list", false, "print the situations without running them")
-	agent    = flag.String("agent", ".", "source directory or git revision of the agent, or a binary linked for the same -scale")
-	scale    = flag.Int("scale", 150, "divisor of the agent's pauses and the senders' retry intervals; 1 keeps the defaults")
 	timeout  = flag.Duration("timeout", 0, "how long a sender may retry (default 5m, plus 8h divided by the scale)")
 	logDir   = flag.String("logs", "", "`directory` in which to keep the logs")
 	parallel = flag.Int("parallel", 12*runtime.NumCPU(), "number of situations that run at once")
@@ -97,7 +102,8 @@ func run(ctx context.Context) error {
 	}
 
 	if len(comparisons) > 0 {
-		fmt.Printf("Seed %d, with pauses and retry intervals divided by %d. Delays are in real time.\n\n", *seed, *scale)
+		fmt.Printf("Seed %d, with pauses and retry intervals divided by %d. Delays are in real time.\n\n",
+			*seed, *scale)
 		err = report(os.Stdout, comparisons)
 	}
 	if len(busy) > 0 {
@@ -159,13 +165,16 @@ func buildAgent(ctx context.Context, source, dir string) (string, error) {
 		steps = [][]string{{"git", "archive", "-o", archive, source}, {"tar", "-xf", archive, "-C", dir}}
 		source = dir
 	}
+
 	path := filepath.Join(dir, "mxshield-agent")
 	goTool := cmp.Or(os.Getenv("GO"), "go")
-	ldflags := fmt.Sprint("-ldflags=-w -X github.com/mxshield/mxshield/agent/internal/enforce/probation.timeScale=", *scale)
+	const scaleVariable = "github.com/mxshield/mxshield/agent/internal/enforce/probation.timeScale"
+	ldflags := fmt.Sprintf("-ldflags=-w -X %s=%d", scaleVariable, *scale)
 	steps = append(steps, []string{goTool, "build", "-C", source, "-buildvcs=false", ldflags, "-o", path, "./agent"})
 
 	for _, step := range steps {
-		if output, err := exec.CommandContext(ctx, step[0], step[1:]...).CombinedOutput(); err != nil {
+		output, err := exec.CommandContext(ctx, step[0], step[1:]...).CombinedOutput()
+		if err != nil {
 			return "", fmt.Errorf("build the agent: %s: %w\n%s", step[0], err, output)
 		}
 	}

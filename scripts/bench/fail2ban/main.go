@@ -63,6 +63,7 @@ func run() error {
 	if b.lines < 20000 || b.sources < 1 || b.sources > 60000 {
 		return errors.New("-lines must be at least 20000, and -sources must be between 1 and 60000")
 	}
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
@@ -75,9 +76,11 @@ func run() error {
 		fmt.Printf("note: skipping the comparison with fail2ban: %v\n", err)
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, benchmarkTimeout)
 	defer cancel()
-	if b.lab, err = lab.New(); err != nil {
+	b.lab, err = lab.New()
+	if err != nil {
 		return err
 	}
 	defer b.lab.Close()
@@ -86,15 +89,16 @@ func run() error {
 		return err
 	}
 	b.host = top.MX[0]
+
 	b.agentPath = filepath.Join(b.lab.Dir(), "mxshield-agent")
-	build := exec.CommandContext(ctx, "go", "build", "-buildvcs=false", "-trimpath", "-o", b.agentPath, "github.com/mxshield/mxshield/agent")
-	build.Env = append(os.Environ(), "CGO_ENABLED=0") // build without cgo, as `make build` does
-	if out, err := build.CombinedOutput(); err != nil {
-		return fmt.Errorf("build the agent: %w: %s", err, out)
-	}
-	if b.fail2ban, err = lab.StartFail2ban(ctx, b.host, root, filepath.Join(b.lab.Dir(), "fail2ban")); err != nil {
+	if err := buildAgent(ctx, b.agentPath); err != nil {
 		return err
 	}
+	b.fail2ban, err = lab.StartFail2ban(ctx, b.host, root, filepath.Join(b.lab.Dir(), "fail2ban"))
+	if err != nil {
+		return err
+	}
+
 	fmt.Fprintf(b.table, "| measurement\t| mxshield\t| %s\t| ratio\t|\n|---\t|--:\t|--:\t|--:\t|\n", b.fail2ban.Name())
 	if err := b.compareReplay(ctx); err != nil {
 		return fmt.Errorf("replay: %w", err)
@@ -105,55 +109,78 @@ func run() error {
 	return b.table.Flush()
 }
 
+// buildAgent builds the agent as `make build` does, without cgo.
+func buildAgent(ctx context.Context, path string) error {
+	const pkg = "github.com/mxshield/mxshield/agent"
+	cmd := exec.CommandContext(ctx, "go", "build", "-buildvcs=false", "-trimpath", "-o", path, pkg)
+	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("build the agent: %w: %s", err, out)
+	}
+	return nil
+}
+
 // compareReplay has both programs read complete log files, and reports lines per second and per CPU second, including
 // startup time. fail2ban-regex uses one thread, and the agent's replay command uses two.
 func (b *bench) compareReplay(ctx context.Context) error {
-	l, err := traffic.New(traffic.Options{Seed: 1, Lines: b.lines})
+	log, err := traffic.New(traffic.Options{Seed: 1, Lines: b.lines})
 	if err != nil {
 		return err
 	}
-	day := []byte(strings.Join(l.Lines, "\n") + "\n")
+	day := []byte(strings.Join(log.Lines, "\n") + "\n")
 	var attackLog bytes.Buffer
 	if err := writeAttack(ctx, &attackLog, b.lines/linesPerSource); err != nil {
 		return err
 	}
+
 	dir := b.fail2ban.LogDir()
-	for name, text := range map[string][]byte{"small.log": day[:len(l.Lines[0])+1], "day.log": day, "storm.log": attackLog.Bytes()} {
+	for name, text := range map[string][]byte{
+		"small.log": day[:len(log.Lines[0])+1],
+		"day.log":   day,
+		"storm.log": attackLog.Bytes(),
+	} {
 		if err := os.WriteFile(filepath.Join(dir, name), text, 0o644); err != nil {
 			return err
 		}
 	}
+
 	// Do a warm-up run, so that Python compiles its modules and the kernel caches the files.
 	if _, _, err := b.fail2ban.RunRegex(ctx, "small.log"); err != nil {
 		return err
 	}
-	for _, c := range []struct {
-		what, file string
-		lines      int
-	}{
-		{"a typical day", "day.log", len(l.Lines)},
-		{"attack traffic only", "storm.log", bytes.Count(attackLog.Bytes(), []byte("\n"))},
-	} {
-		start := time.Now()
-		fail2banTime, out, err := b.fail2ban.RunRegex(ctx, c.file)
-		fail2banWall := time.Since(start)
-		if err != nil {
-			return err
-		}
-		if !bytes.Contains(out, fmt.Appendf(nil, "Lines: %d lines", c.lines)) {
-			return fmt.Errorf("fail2ban-regex did not read %d lines: %s", c.lines, out[max(0, len(out)-300):])
-		}
-		agentTime, agentWall, err := b.timeAgentReplay(ctx, filepath.Join(dir, c.file))
-		if err != nil {
-			return err
-		}
-		n := float64(c.lines)
-		a := n / agentTime.Seconds()
-		f := n / fail2banTime.Seconds()
-		fmt.Fprintf(b.table, "| replay of %s, %d lines: lines per CPU second\t| %.0f\t| %.0f\t| %.0fx\t|\n", c.what, c.lines, a, f, a/f)
-		a, f = n/agentWall.Seconds(), n/fail2banWall.Seconds()
-		fmt.Fprintf(b.table, "| replay of %s, %d lines: lines per second\t| %.0f\t| %.0f\t| %.0fx\t|\n", c.what, c.lines, a, f, a/f)
+
+	if err := b.compareReplayOf(ctx, "a typical day", "day.log", len(log.Lines)); err != nil {
+		return err
 	}
+	attackLines := bytes.Count(attackLog.Bytes(), []byte("\n"))
+	return b.compareReplayOf(ctx, "attack traffic only", "storm.log", attackLines)
+}
+
+// compareReplayOf adds the rows for one file in fail2ban's log directory, which has the given number of lines.
+func (b *bench) compareReplayOf(ctx context.Context, what, file string, lines int) error {
+	start := time.Now()
+	fail2banTime, out, err := b.fail2ban.RunRegex(ctx, file)
+	fail2banWall := time.Since(start)
+	if err != nil {
+		return err
+	}
+	if !bytes.Contains(out, fmt.Appendf(nil, "Lines: %d lines", lines)) {
+		return fmt.Errorf("fail2ban-regex did not read %d lines: %s", lines, out[max(0, len(out)-300):])
+	}
+
+	agentTime, agentWall, err := b.timeAgentReplay(ctx, filepath.Join(b.fail2ban.LogDir(), file))
+	if err != nil {
+		return err
+	}
+
+	addRow := func(unit string, agent, fail2ban time.Duration) {
+		agentRate := float64(lines) / agent.Seconds()
+		fail2banRate := float64(lines) / fail2ban.Seconds()
+		fmt.Fprintf(b.table, "| replay of %s, %d lines: lines per %s\t| %.0f\t| %.0f\t| %.0fx\t|\n",
+			what, lines, unit, agentRate, fail2banRate, agentRate/fail2banRate)
+	}
+	addRow("CPU second", agentTime, fail2banTime)
+	addRow("second", agentWall, fail2banWall)
 	return nil
 }
 
@@ -162,38 +189,50 @@ func (b *bench) compareReplay(ctx context.Context) error {
 func (b *bench) timeAgentReplay(ctx context.Context, path string) (minCPU, minWall time.Duration, err error) {
 	for range 5 {
 		cmd := exec.CommandContext(ctx, b.agentPath, "replay", "--no-dns", "-o", "json", path)
-		var errs bytes.Buffer
-		cmd.Stderr = &errs
+		var stderr bytes.Buffer
+		cmd.Stderr = &stderr
 		start := time.Now()
 		if err := cmd.Run(); err != nil {
-			return 0, 0, fmt.Errorf("mxshield-agent replay: %w: %s", err, errs.Bytes())
+			return 0, 0, fmt.Errorf("mxshield-agent replay: %w: %s", err, stderr.Bytes())
 		}
-		if d := cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime(); minCPU == 0 || d < minCPU {
-			minCPU = d
+
+		cpu := cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
+		if minCPU == 0 || cpu < minCPU {
+			minCPU = cpu
 		}
-		if d := time.Since(start); minWall == 0 || d < minWall {
-			minWall = d
+		wall := time.Since(start)
+		if minWall == 0 || wall < minWall {
+			minWall = wall
 		}
 	}
 	return minCPU, minWall, nil
 }
 
+// progress is how far one program has come in the live comparison.
+type progress struct {
+	blocked int
+	elapsed time.Duration // time until all sources were blocked; 0 if they are not
+	cpu     time.Duration // total CPU time of the program at that point
+}
+
 // compareLive has both programs tail the same log file while an attack is written to it.
 func (b *bench) compareLive(ctx context.Context) error {
 	path := filepath.Join(b.fail2ban.LogDir(), "mail.log")
-	agent, client, stop, err := b.startAgent(ctx, path)
+	agentPID, client, stop, err := b.startAgent(ctx, path)
 	if err != nil {
 		return err
 	}
 	defer stop()
-	agentBefore, err := lab.ProcessCPU(agent)
+
+	agentBefore, err := lab.ProcessCPU(agentPID)
 	if err != nil {
 		return err
 	}
-	banBefore, err := b.fail2ban.CPUTime()
+	fail2banBefore, err := b.fail2ban.CPUTime()
 	if err != nil {
 		return err
 	}
+
 	log, err := os.OpenFile(path, os.O_APPEND|os.O_WRONLY, 0)
 	if err != nil {
 		return err
@@ -205,58 +244,79 @@ func (b *bench) compareLive(ctx context.Context) error {
 	}
 	writeTime := time.Since(start)
 
-	// Poll both programs at the same rate until each has blocked all sources.
-	var agentTime, fail2banTime time.Duration
-	var agentCPU, fail2banCPU time.Duration
-	blocked, banned := 0, 0
-	for agentTime == 0 || fail2banTime == 0 {
-		if agentTime == 0 {
-			var s control.Status
-			if err := client.Get(ctx, "/v1/status", nil, &s); ctx.Err() != nil {
+	agent, fail2ban, err := b.awaitBlocks(ctx, client, agentPID, start)
+	if err != nil {
+		return err
+	}
+	if agent.elapsed == 0 {
+		return fmt.Errorf("the agent blocked only %d of %d attackers", agent.blocked, b.sources)
+	}
+
+	// If fail2ban did not finish before the timeout, the elapsed time is a lower bound.
+	suffix := ""
+	if fail2ban.elapsed == 0 {
+		fail2ban.elapsed = time.Since(start)
+		suffix = fmt.Sprintf(" or more (%d of %d banned)", fail2ban.blocked, b.sources)
+		fail2ban.cpu, err = b.fail2ban.CPUTime()
+		if err != nil {
+			return err
+		}
+	}
+
+	agentTime := agent.elapsed.Seconds()
+	fail2banTime := fail2ban.elapsed.Seconds()
+	fmt.Fprintf(b.table, "| %d attackers, %d lines written in %.1f s: time until all are blocked\t",
+		b.sources, linesPerSource*b.sources, writeTime.Seconds())
+	fmt.Fprintf(b.table, "| %.2f s\t| %.2f s%s\t| %.1fx\t|\n", agentTime, fail2banTime, suffix, fail2banTime/agentTime)
+
+	agentCPU := max(agent.cpu-agentBefore, 10*time.Millisecond).Seconds()
+	fail2banCPU := (fail2ban.cpu - fail2banBefore).Seconds()
+	fmt.Fprintf(b.table, "| CPU seconds until all are blocked\t| %.2f\t| %.2f\t| %.1fx\t|\n",
+		agentCPU, fail2banCPU, fail2banCPU/agentCPU)
+	return nil
+}
+
+// awaitBlocks polls both programs at the same rate until each has blocked all sources, or until ctx ends.
+func (b *bench) awaitBlocks(ctx context.Context, client *control.Client, agentPID int,
+	start time.Time) (agent, fail2ban progress, err error) {
+	for agent.elapsed == 0 || fail2ban.elapsed == 0 {
+		if agent.elapsed == 0 {
+			var status control.Status
+			err = client.Get(ctx, "/v1/status", nil, &status)
+			if ctx.Err() != nil {
 				break
-			} else if err != nil {
-				return err
 			}
-			blocked = s.Blocks.Blocks
-			if blocked >= b.sources {
-				agentTime = time.Since(start)
-				if agentCPU, err = lab.ProcessCPU(agent); err != nil {
-					return err
+			if err != nil {
+				return agent, fail2ban, err
+			}
+
+			agent.blocked = status.Blocks.Blocks
+			if agent.blocked >= b.sources {
+				agent.elapsed = time.Since(start)
+				agent.cpu, err = lab.ProcessCPU(agentPID)
+				if err != nil {
+					return agent, fail2ban, err
 				}
 			}
 		}
-		if fail2banTime == 0 {
-			banned = b.fail2ban.BanCount()
-			if banned >= b.sources {
-				fail2banTime = time.Since(start)
-				if fail2banCPU, err = b.fail2ban.CPUTime(); err != nil {
-					return err
+
+		if fail2ban.elapsed == 0 {
+			fail2ban.blocked = b.fail2ban.BanCount()
+			if fail2ban.blocked >= b.sources {
+				fail2ban.elapsed = time.Since(start)
+				fail2ban.cpu, err = b.fail2ban.CPUTime()
+				if err != nil {
+					return agent, fail2ban, err
 				}
 			}
 		}
+
 		if ctx.Err() != nil {
 			break
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
-	if agentTime == 0 {
-		return fmt.Errorf("the agent blocked only %d of %d attackers", blocked, b.sources)
-	}
-	suffix := ""
-	// fail2ban did not finish before the timeout, so the elapsed time is a lower bound.
-	if fail2banTime == 0 {
-		fail2banTime = time.Since(start)
-		suffix = fmt.Sprintf(" or more (%d of %d banned)", banned, b.sources)
-		if fail2banCPU, err = b.fail2ban.CPUTime(); err != nil {
-			return err
-		}
-	}
-	agentCPU = max(agentCPU-agentBefore, 10*time.Millisecond)
-	fail2banCPU = fail2banCPU - banBefore
-	fmt.Fprintf(b.table, "| %d attackers, %d lines written in %.1f s: time until all are blocked\t| %.2f s\t| %.2f s%s\t| %.1fx\t|\n",
-		b.sources, linesPerSource*b.sources, writeTime.Seconds(), agentTime.Seconds(), fail2banTime.Seconds(), suffix, fail2banTime.Seconds()/agentTime.Seconds())
-	fmt.Fprintf(b.table, "| CPU seconds until all are blocked\t| %.2f\t| %.2f\t| %.1fx\t|\n", agentCPU.Seconds(), fail2banCPU.Seconds(), fail2banCPU.Seconds()/agentCPU.Seconds())
-	return nil
+	return agent, fail2ban, nil
 }
 
 // Ten unknown recipients are worth a block, but the agent misses a few whose hashes collide.
@@ -270,14 +330,19 @@ func writeAttack(ctx context.Context, log io.Writer, sources int) error {
 		// Spread the sources over 198.18.0.0/15, because the agent would block a /24 with many attackers as a whole.
 		ip := fmt.Sprintf("198.%d.%d.%d", 18+i&1, i>>1&255, 1+i>>9&127)
 		line := func(format string, args ...any) {
-			fmt.Fprintf(w, "%s mx1 postfix/smtpd[%d]: "+format+"\n", append([]any{time.Now().UTC().Format("2006-01-02T15:04:05.000000Z07:00"), 1000 + i%100}, args...)...)
+			timestamp := time.Now().UTC().Format("2006-01-02T15:04:05.000000Z07:00")
+			fmt.Fprintf(w, "%s mx1 postfix/smtpd[%d]: %s\n", timestamp, 1000+i%100, fmt.Sprintf(format, args...))
 		}
+
 		line("connect from unknown[%s]", ip)
 		for n := range recipientsPerSource {
-			line("NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <guess%d@example.org>: Recipient address rejected: User unknown in virtual mailbox table; "+
+			line("NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <guess%d@example.org>: "+
+				"Recipient address rejected: User unknown in virtual mailbox table; "+
 				"from=<s@example.net> to=<guess%d@example.org> proto=ESMTP helo=<client.example.net>", ip, n, n)
 		}
-		line("disconnect from unknown[%s] ehlo=1 mail=1 rcpt=0/%d quit=1 commands=3/%d", ip, recipientsPerSource, recipientsPerSource+3)
+		line("disconnect from unknown[%s] ehlo=1 mail=1 rcpt=0/%d quit=1 commands=3/%d",
+			ip, recipientsPerSource, recipientsPerSource+3)
+
 		if err := w.Flush(); err != nil {
 			return err
 		}
@@ -291,19 +356,26 @@ func writeAttack(ctx context.Context, log io.Writer, sources int) error {
 // startAgent starts the agent in the network namespace and returns its PID and a control API client.
 func (b *bench) startAgent(ctx context.Context, log string) (pid int, client *control.Client, stop func(), err error) {
 	dir := filepath.Join(b.lab.Dir(), "agent")
-	fs := filepath.Join(dir, "bpf")
-	if err := errors.Join(os.MkdirAll(fs, 0o755), unix.Mount("bpf", fs, "bpf", 0, "")); err != nil {
+	bpfDir := filepath.Join(dir, "bpf")
+	if err := errors.Join(os.MkdirAll(bpfDir, 0o755), unix.Mount("bpf", bpfDir, "bpf", 0, "")); err != nil {
 		return 0, nil, nil, fmt.Errorf("mount bpffs: %w", err)
 	}
+
 	conf := filepath.Join(dir, "conf.yaml")
 	quoted, err := json.Marshal(log)
 	if err != nil {
 		return 0, nil, nil, err
 	}
-	text := fmt.Sprintf("state: %[1]s/state.db\nsocket: %[1]s/sock\npins: %[1]s/bpf/mxshield\nlogs: [{file: %[2]s}]\ndns: {resolvers: [127.0.0.1]}\n", dir, quoted)
+	text := fmt.Sprintf(`state: %[1]s/state.db
+socket: %[1]s/sock
+pins: %[1]s/bpf/mxshield
+logs: [{file: %[2]s}]
+dns: {resolvers: [127.0.0.1]}
+`, dir, quoted)
 	if err := os.WriteFile(conf, []byte(text), 0o644); err != nil {
 		return 0, nil, nil, err
 	}
+
 	out, err := os.Create(filepath.Join(dir, "agent.log"))
 	if err != nil {
 		return 0, nil, nil, err
@@ -319,15 +391,17 @@ func (b *bench) startAgent(ctx context.Context, log string) (pid int, client *co
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait() // Wait always returns "signal: killed" here.
 		// The BPF program is removed with the namespace's interfaces, and its pins are removed with this file system.
-		_ = unix.Unmount(fs, unix.MNT_DETACH)
+		_ = unix.Unmount(bpfDir, unix.MNT_DETACH)
 	}
+
 	client = control.NewClient(filepath.Join(dir, "sock"), 10*time.Second)
-	for end := time.Now().Add(30 * time.Second); ; time.Sleep(20 * time.Millisecond) {
-		var s control.Status
-		if err = client.Get(ctx, "/v1/status", nil, &s); err == nil && len(s.Inputs) == 1 && s.Inputs[0].State == "following" {
+	for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(20 * time.Millisecond) {
+		var status control.Status
+		err = client.Get(ctx, "/v1/status", nil, &status)
+		if err == nil && len(status.Inputs) == 1 && status.Inputs[0].State == "following" {
 			return cmd.Process.Pid, client, stop, nil
 		}
-		if time.Now().After(end) || ctx.Err() != nil {
+		if time.Now().After(deadline) || ctx.Err() != nil {
 			stop()
 			text, _ := os.ReadFile(filepath.Join(dir, "agent.log"))
 			return 0, nil, nil, fmt.Errorf("the agent did not start: %w: %s", err, text[max(0, len(text)-500):])

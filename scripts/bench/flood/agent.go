@@ -9,6 +9,8 @@ import (
 	"net/url"
 	"time"
 
+	"github.com/gaissmai/bart"
+
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/internal/harness"
 	"github.com/mxshield/mxshield/scripts/lab"
@@ -76,16 +78,17 @@ func (a *agent) floodStatus(s control.Status) control.Flood {
 }
 
 // blockedPrefixes returns the blocks that are in effect.
-func (a *agent) blockedPrefixes(ctx context.Context) (prefixSet, error) {
-	blocked := prefixSet{}
+func (a *agent) blockedPrefixes(ctx context.Context) (*bart.Lite, error) {
+	blocked := new(bart.Lite)
 	query := url.Values{"kind": {"block"}, "limit": {"0"}}
 	for {
 		var page control.List
 		if err := a.Client.Get(ctx, "/v1/list", query, &page); err != nil {
 			return nil, fmt.Errorf("list the agent's blocks: %w", err)
 		}
+
 		for _, entry := range page.Entries {
-			blocked[entry.Prefix] = true
+			blocked.Insert(entry.Prefix)
 		}
 		if page.Next == "" {
 			return blocked, nil
@@ -108,6 +111,7 @@ func (a *agent) watchFloodMode(ctx context.Context, start time.Time) ([]period, 
 		if err != nil {
 			return nil, fmt.Errorf("get the agent's status: %w", err)
 		}
+
 		elapsed := time.Since(start)
 		since := a.floodStatus(status).Since
 		isActive := !since.IsZero()
@@ -120,7 +124,8 @@ func (a *agent) watchFloodMode(ctx context.Context, start time.Time) ([]period, 
 		wasActive = isActive
 
 		afterAttack := elapsed - a.cell.Duration
-		if (afterAttack > 0 && !isActive) || afterAttack > floodModeTimeout {
+		isOver := afterAttack > 0 && !isActive
+		if isOver || afterAttack > floodModeTimeout {
 			return periods, nil
 		}
 	}

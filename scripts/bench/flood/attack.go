@@ -95,6 +95,7 @@ func runBots(ctx context.Context, h *lab.Host, f flood) botCounts {
 	if !f.hasBots() {
 		return botCounts{}
 	}
+
 	var attempts, connected, greeted atomic.Int64
 	attempt := func() (wasGreeted bool) {
 		n := int(attempts.Add(1)) - 1
@@ -115,6 +116,7 @@ func runBots(ctx context.Context, h *lab.Host, f flood) botCounts {
 		if s.err != nil {
 			return false
 		}
+
 		greeted.Add(1)
 		attacks[f.Kind].session(s, f, n)
 		return true
@@ -142,6 +144,7 @@ func sendSpoofedSYNs(ctx context.Context, h *lab.Host, f flood) (int, error) {
 	if f.SpoofedRate == 0 {
 		return 0, nil
 	}
+
 	start := time.Now()
 	total := 0
 	for ctx.Err() == nil { // each call sends for at most a minute

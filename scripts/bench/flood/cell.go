@@ -12,6 +12,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/gaissmai/bart"
+
 	"github.com/mxshield/mxshield/scripts/internal/harness"
 	"github.com/mxshield/mxshield/scripts/lab"
 )
@@ -98,6 +100,7 @@ func (c cell) run(ctx context.Context) (result, error) {
 	if err != nil {
 		return result{}, err
 	}
+
 	r := &rig{cell: c, messages: planMessages(c.Flood, c.Duration)}
 	var res result
 	err = r.startMailHost(ctx, l)
@@ -113,6 +116,7 @@ func (c cell) run(ctx context.Context) (result, error) {
 	if err == nil && r.queues != nil {
 		res.Drained, err = r.queues.Drain(ctx)
 	}
+
 	return res, errors.Join(err, saveLogs(c, l.Dir(), res))
 }
 
@@ -127,6 +131,7 @@ func (r *rig) startMailHost(ctx context.Context, l *lab.Lab) (err error) {
 	if err != nil {
 		return err
 	}
+
 	names := newResolver(f, countSenders(r.messages))
 	r.mtaQueries, err = names.serve(ctx, serverHost, mtaResolverAddr, false)
 	if err != nil {
@@ -136,6 +141,7 @@ func (r *rig) startMailHost(ctx context.Context, l *lab.Lab) (err error) {
 	if err != nil {
 		return err
 	}
+
 	r.server, err = startServer(ctx, serverHost, filepath.Join(l.Dir(), "mta"), r.cell)
 	if err != nil {
 		return err
@@ -153,6 +159,7 @@ func (r *rig) startMailHost(ctx context.Context, l *lab.Lab) (err error) {
 	if err := warmUp(ctx, r.network.senders, f); err != nil {
 		return err
 	}
+
 	// The first sender always has a name, which the MTA logs only if it is forward-confirmed.
 	err = harness.Await(ctx, "the MTA logs a client's name", func() error {
 		return r.server.verifyLogged("client="+f.senderName(0).host, "H="+f.senderName(0).host)
@@ -179,6 +186,7 @@ func (r *rig) startDefense(ctx context.Context, dir string) (err error) {
 			return err
 		}
 	}
+
 	switch {
 	case d.Fail2ban:
 		r.fail2ban, err = startFail2ban(ctx, r.network, filepath.Join(dir, "fail2ban"), r.server.LogPath())
@@ -197,6 +205,7 @@ func (r *rig) measure(ctx context.Context) (result, error) {
 	if err != nil {
 		return res, err
 	}
+
 	r.mtaQueries.take()
 	r.agentQueries.take()
 	start := time.Now()
@@ -241,9 +250,9 @@ func (r *rig) measure(ctx context.Context) (result, error) {
 		sources = min(sources, f.Sources)
 	}
 	res.KeptOut = keptOut
-	res.BlockedBots = blocked.countCovered(sources, f.botAddr)
-	res.BlockedSenders = blocked.countCovered(countSenders(r.messages), f.senderAddr)
-	res.BlockedSenders += blocked.countCovered(f.Backlog.Senders, harness.QueueAddr)
+	res.BlockedBots = countCovered(blocked, sources, f.botAddr)
+	res.BlockedSenders = countCovered(blocked, countSenders(r.messages), f.senderAddr)
+	res.BlockedSenders += countCovered(blocked, f.Backlog.Senders, harness.QueueAddr)
 	return res, errors.Join(spoofErr, watchErr, flushErr, cpuErr, blocksErr, ctx.Err())
 }
 
@@ -261,7 +270,7 @@ func (r *rig) awaitAllBlocked(ctx context.Context, start time.Time) time.Duratio
 	for ctx.Err() == nil {
 		harness.Sleep(ctx, interval)
 		blocked, _, _ := r.blocks(ctx) // measure reports an error that lasts
-		if blocked.countCovered(f.Sources, f.botAddr) == f.Sources {
+		if countCovered(blocked, f.Sources, f.botAddr) == f.Sources {
 			return time.Since(start)
 		}
 	}
@@ -269,7 +278,7 @@ func (r *rig) awaitAllBlocked(ctx context.Context, start time.Time) time.Duratio
 }
 
 // blocks returns what the defense currently blocks, and the number of clients that flood protection keeps out.
-func (r *rig) blocks(ctx context.Context) (blocked prefixSet, keptOut int, err error) {
+func (r *rig) blocks(ctx context.Context) (blocked *bart.Lite, keptOut int, err error) {
 	switch {
 	case r.fail2ban != nil:
 		blocked, err = bannedPrefixes(r.fail2ban)
@@ -301,18 +310,16 @@ func (r *rig) verifyAttack(res result) error {
 	return nil
 }
 
-type prefixSet map[netip.Prefix]bool
+// countCovered returns how many of the addresses addr(0) to addr(n-1) are in a blocked prefix. blocked may be nil.
+func countCovered(blocked *bart.Lite, n int, addr func(int) netip.Addr) int {
+	if blocked == nil {
+		return 0
+	}
 
-// countCovered returns how many of the addresses addr(0) to addr(n-1) are in a prefix of the set.
-func (s prefixSet) countCovered(n int, addr func(int) netip.Addr) int {
 	count := 0
 	for i := range n {
-		a := addr(i)
-		for bits := a.BitLen(); bits >= 0; bits-- {
-			if s[netip.PrefixFrom(a, bits).Masked()] {
-				count++
-				break
-			}
+		if blocked.Contains(addr(i)) {
+			count++
 		}
 	}
 	return count

@@ -16,7 +16,8 @@ import (
 
 // dial opens a TCP connection from a host of the lab. Unlike Host.Dial, it does not occupy a thread while it waits,
 // which matters when the SYNs of thousands of clients are dropped.
-func dial(ctx context.Context, h *lab.Host, from netip.Addr, to netip.AddrPort, timeout time.Duration) (net.Conn, error) {
+func dial(ctx context.Context, h *lab.Host, from netip.Addr, to netip.AddrPort,
+	timeout time.Duration) (net.Conn, error) {
 	family := unix.AF_INET6
 	if from.Is4() {
 		family = unix.AF_INET
@@ -31,6 +32,7 @@ func dial(ctx context.Context, h *lab.Host, from netip.Addr, to netip.AddrPort, 
 	}
 	file := os.NewFile(uintptr(fd), "tcp")
 	defer file.Close()
+
 	if err := unix.Bind(fd, sockaddr(netip.AddrPortFrom(from, 0))); err != nil {
 		return nil, os.NewSyscallError("bind", err)
 	}
@@ -42,6 +44,7 @@ func dial(ctx context.Context, h *lab.Host, from netip.Addr, to netip.AddrPort, 
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	context.AfterFunc(ctx, func() { _ = file.SetWriteDeadline(time.Now()) })
+
 	// The first call of connect starts the handshake. A later call returns its result, or EALREADY.
 	var connectErr error
 	err = raw.Write(func(fd uintptr) (done bool) {
@@ -54,6 +57,7 @@ func dial(ctx context.Context, h *lab.Host, from netip.Addr, to netip.AddrPort, 
 	if connectErr != nil {
 		return nil, os.NewSyscallError("connect", connectErr)
 	}
+
 	conn, err := net.FileConn(file)
 	if err != nil {
 		return nil, err

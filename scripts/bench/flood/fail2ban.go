@@ -11,6 +11,8 @@ import (
 	"regexp"
 	"time"
 
+	"github.com/gaissmai/bart"
+
 	"github.com/mxshield/mxshield/scripts/internal/harness"
 	"github.com/mxshield/mxshield/scripts/lab"
 )
@@ -34,6 +36,7 @@ func startFail2ban(ctx context.Context, n *network, dir, mailLog string) (*lab.F
 	to := netip.AddrPortFrom(lab.MX4, 25)
 	talk := lab.Talk{Connect: 10 * time.Second, Reply: 10 * time.Second}
 	lab.SendCommands(ctx, n.bots, probeAddr, to, talk, []string{botHello, "MAIL FROM:<>", guesses + "QUIT"})
+
 	return f, harness.Await(ctx, "fail2ban bans a dictionary attacker", func() error {
 		if f.BanCount() == 0 {
 			return errors.New("it has logged no ban")
@@ -50,15 +53,24 @@ func startFail2ban(ctx context.Context, n *network, dir, mailLog string) (*lab.F
 var banPattern = regexp.MustCompile(`\] (Ban|Unban) (\S+)`)
 
 // bannedPrefixes returns the bans that are in effect according to fail2ban's log.
-func bannedPrefixes(f *lab.Fail2ban) (prefixSet, error) {
+func bannedPrefixes(f *lab.Fail2ban) (*bart.Lite, error) {
 	log, err := os.ReadFile(f.LogPath())
 	if err != nil {
 		return nil, err
 	}
-	banned := prefixSet{}
+
+	banned := new(bart.Lite)
 	for _, match := range banPattern.FindAllStringSubmatch(string(log), -1) {
-		if addr, err := netip.ParseAddr(match[2]); err == nil {
-			banned[netip.PrefixFrom(addr, addr.BitLen())] = match[1] == "Ban"
+		addr, err := netip.ParseAddr(match[2])
+		if err != nil {
+			continue
+		}
+
+		prefix := netip.PrefixFrom(addr, addr.BitLen())
+		if match[1] == "Ban" {
+			banned.Insert(prefix)
+		} else {
+			banned.Delete(prefix)
 		}
 	}
 	return banned, nil

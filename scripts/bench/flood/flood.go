@@ -75,8 +75,8 @@ var floodAliases = map[string]string{
 	"":         defaultFloods,
 	"headline": defaultFloods,
 	"all": defaultFloods + ",none,noop/sources=ipv6/concurrent=3000,dictionary/sources=ipv6/concurrent=3000," +
-		"idle/port=587,password/port=587,rcpt/named=20,rcpt/named=20/domains=one,rcpt/resolver=down,rcpt/spoofed=5000," +
-		"idle/queues=3x40",
+		"idle/port=587,password/port=587,rcpt/named=20,rcpt/named=20/domains=one,rcpt/resolver=down," +
+		"rcpt/spoofed=5000,idle/queues=3x40",
 	"few": fewAgainstPostfix + "1," + fewAgainstPostfix + "4," + fewAgainstPostfix + "12," +
 		fewAgainstExim + "1," + fewAgainstExim + "4," + fewAgainstExim + "12",
 	"botnets": botnetFloods,
@@ -87,7 +87,9 @@ var floodAliases = map[string]string{
 func parseFloods(list string) ([]flood, error) {
 	var floods []flood
 	for item := range strings.SplitSeq(list, ",") {
-		if expanded, ok := floodAliases[item]; ok && (item != "" || list == "") {
+		expanded, isAlias := floodAliases[item]
+		isStrayComma := item == "" && list != ""
+		if isAlias && !isStrayComma {
 			more, err := parseFloods(expanded)
 			if err != nil {
 				return nil, err
@@ -95,6 +97,7 @@ func parseFloods(list string) ([]flood, error) {
 			floods = append(floods, more...)
 			continue
 		}
+
 		f, err := parseFlood(item)
 		if err != nil {
 			return nil, fmt.Errorf("flood %q: %w (-h lists the kinds and options)", item, err)
@@ -107,6 +110,7 @@ func parseFloods(list string) ([]flood, error) {
 func parseFlood(text string) (flood, error) {
 	parts := strings.Split(text, "/")
 	options := parts[1:]
+
 	// Earlier releases wrote idle/sources=254 as silent-254.
 	kind, sources, hasSources := strings.Cut(parts[0], "-")
 	if hasSources {
@@ -229,6 +233,7 @@ func (f flood) description() string {
 			parts = append(parts, text)
 		}
 	}
+
 	add(f.hasBots() && !f.IPv6 && f.Sources == 1, "one source")
 	add(f.hasBots() && !f.IPv6 && f.Sources > 1, formatCount(f.Sources)+" sources")
 	add(f.IPv6, "ever-new IPv6 sources")

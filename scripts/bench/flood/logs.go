@@ -26,6 +26,7 @@ func saveLogs(c cell, labDir string, res result) error {
 	if c.LogDir == "" {
 		return nil
 	}
+
 	dir := filepath.Join(c.LogDir, nameSeparators.ReplaceAllString(c.String(), "-"))
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
@@ -42,6 +43,7 @@ func saveLogs(c cell, labDir string, res result) error {
 			return err
 		}
 	}
+
 	text, err := json.MarshalIndent(res, "", "\t")
 	if err != nil {
 		return err

@@ -34,6 +34,7 @@ import (
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+
 	var err error
 	if harness.IsChild() {
 		err = harness.Serve(ctx, func(ctx context.Context, c cell) (result, error) { return c.run(ctx) })
@@ -56,9 +57,11 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	flags.StringVar(&s.agents, "agents", "", agentsUsage)
 	flags.DurationVar(&s.duration, "duration", 150*time.Second, "duration of each flood, from 1m to 1h")
 	flags.StringVar(&s.logDir, "logs", "", "`directory` in which to keep the logs and the deliveries of each cell")
-	flags.DurationVar(&s.skip, "skip", 0, "leave messages that start before this time of a flood out of the sender columns")
+	flags.DurationVar(&s.skip, "skip", 0,
+		"leave messages that start before this time of a flood out of the sender columns")
 	runs := flags.Int("runs", 1, "number of runs of each cell; the table shows their median and range")
 	parallel := flags.Int("parallel", 5*runtime.NumCPU(), "number of cells that run at once")
+
 	if err := flags.Parse(args); err != nil {
 		return err
 	}
@@ -68,6 +71,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if min(*parallel, *runs) < 1 {
 		return errors.New("-parallel and -runs must be at least 1")
 	}
+
 	cells, skipped, err := s.cells()
 	if err != nil {
 		return err
@@ -88,7 +92,10 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if ctx.Err() != nil {
 		return errors.New("interrupted")
 	}
-	fmt.Fprint(stdout, formatReport(slices.Collect(slices.Chunk(row(results), *runs))))
+
+	rows := slices.Collect(slices.Chunk(row(results), *runs))
+	fmt.Fprint(stdout, formatReport(rows))
+
 	var errs []error
 	for _, r := range results {
 		if r.Error != "" {

@@ -49,6 +49,7 @@ func (f flood) botName(a netip.Addr) reverseName {
 	id := binary.BigEndian.Uint32(sum[0:])
 	isNamed := int(binary.BigEndian.Uint32(sum[4:])%100) < f.NamedPercent
 	percentile := binary.BigEndian.Uint32(sum[8:]) % 100
+
 	switch {
 	case isNamed && f.OneDomain:
 		return reverseName{host: "mail." + letters(id) + ".botnet.example"}

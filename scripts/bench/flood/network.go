@@ -38,6 +38,7 @@ func (f flood) botAddr(n int) netip.Addr {
 		b[15] = 1
 		return netip.AddrFrom16(b)
 	}
+
 	n %= f.Sources
 	b := bots4.Addr().As4()
 	b[2] = byte(n)
@@ -55,6 +56,7 @@ func (f flood) senderAddr(n int) netip.Addr {
 		b[15] = 1
 		return netip.AddrFrom16(b)
 	}
+
 	b := senders4.Addr().As4()
 	b[2] = byte(n % 64)
 	b[3] = byte(1 + n/64)
@@ -92,6 +94,7 @@ func newNetwork(l *lab.Lab) (*network, error) {
 		return nil, err
 	}
 	n := &network{mx: top.MX[0], bots: top.Net, senders: senders}
+
 	// Legitimate clients retransmit a SYN after 1, 3, 7 and 15 s. Bots keep the default, which since Linux 6.5 is
 	// 1, 2, 3, 4, 5, 7, 11 and 19 s. Older kernels lack the setting.
 	_ = senders.Sysctl("net/ipv4/tcp_syn_linear_timeouts", "0")
@@ -128,6 +131,7 @@ func (n *network) verifySpoofing(ctx context.Context, f flood) error {
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	sent, sendErr := n.bots.SendSpoofedSYNs(ctx, f.spoofedPrefix(), f.target(), 20)
@@ -135,7 +139,8 @@ func (n *network) verifySpoofing(ctx context.Context, f flood) error {
 	if err := errors.Join(sendErr, captureErr); err != nil {
 		return err
 	}
-	syns, others := 0, 0
+
+	var syns, others int
 	for _, s := range segments {
 		switch {
 		case !f.spoofedPrefix().Contains(s.From.Addr()):

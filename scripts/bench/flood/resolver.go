@@ -47,6 +47,7 @@ func (r *resolver) serve(ctx context.Context, h *lab.Host, addr string, down boo
 	if err != nil {
 		return nil, err
 	}
+
 	counter := new(queryCounter)
 	handler := dns.HandlerFunc(func(w dns.ResponseWriter, query *dns.Msg) {
 		counter.add(time.Now())
@@ -111,6 +112,7 @@ func addrOfPTRName(name string) (addr netip.Addr) {
 		slices.Reverse(list)
 		return strings.Join(list, separator)
 	}
+
 	if labels, ok := strings.CutSuffix(name, ".in-addr.arpa."); ok {
 		addr, _ = netip.ParseAddr(reverse(labels, "."))
 	}
@@ -137,6 +139,7 @@ type queryCounter struct {
 func (c *queryCounter) add(now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if now.Unix() > c.second {
 		c.second = now.Unix()
 		c.inSecond = 0
@@ -150,6 +153,7 @@ func (c *queryCounter) add(now time.Time) {
 func (c *queryCounter) take() queryCounts {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	counts := c.counts
 	c.counts = queryCounts{}
 	c.inSecond = 0

@@ -19,6 +19,7 @@ func confirmedName(r *resolver, a netip.Addr) string {
 		return ""
 	}
 	name := reply.Answer[0].(*dns.PTR).Ptr
+
 	qtype := dns.TypeAAAA
 	if a.Is4() {
 		qtype = dns.TypeA
@@ -35,6 +36,7 @@ func TestResolverServesAssumedSharesOfNames(t *testing.T) {
 		f := flood{Sources: 4000, IPv6: isIPv6, NamedPercent: 20, Port: 25}
 		senders := countSenders(planMessages(f, time.Hour))
 		r := newResolver(f, senders)
+
 		// percentNamed counts registered domains, so it also checks that each mail server has its own.
 		percentNamed := func(count int, addr func(int) netip.Addr) int {
 			domains := map[string]bool{}
@@ -46,6 +48,7 @@ func TestResolverServesAssumedSharesOfNames(t *testing.T) {
 			}
 			return 100 * len(domains) / count
 		}
+
 		if got := percentNamed(senders, f.senderAddr); got != namedSenderPercent {
 			t.Errorf("IPv6 %t: %d%% of the senders are named, want %d%%", isIPv6, got, namedSenderPercent)
 		}

@@ -56,8 +56,10 @@ func (s selection) cells() (cells []cell, skipped []string, err error) {
 		return nil, nil, errors.New("the duration must be from 1m to 1h")
 	}
 	if s.skip < 0 || s.skip >= s.duration-settleTime {
-		return nil, nil, fmt.Errorf("-skip must be from 0 to less than %s, when the last message starts", s.duration-settleTime)
+		return nil, nil, fmt.Errorf("-skip must be from 0 to less than %s, when the last message starts",
+			s.duration-settleTime)
 	}
+
 	floods, err := parseFloods(s.floods)
 	if err != nil {
 		return nil, nil, err
@@ -80,7 +82,8 @@ func (s selection) cells() (cells []cell, skipped []string, err error) {
 				case d.Postscreen && server == serverExim:
 					skipped = append(skipped, d.Name+" with exim: postscreen is part of Postfix")
 				case d.Fail2ban && server != serverPostfix:
-					skipped = append(skipped, "fail2ban with "+server+": the lab's jail protects only Postfix on the host")
+					reason := "fail2ban with " + server + ": the lab's jail protects only Postfix on the host"
+					skipped = append(skipped, reason)
 				default:
 					cells = append(cells, cell{
 						Flood:    f,
@@ -94,6 +97,7 @@ func (s selection) cells() (cells []cell, skipped []string, err error) {
 			}
 		}
 	}
+
 	slices.Sort(skipped)
 	return cells, slices.Compact(skipped), nil
 }
@@ -112,6 +116,7 @@ func parseDefenses(list, agents string) ([]defense, error) {
 		}
 		paths[name] = path
 	}
+
 	switch list {
 	case "":
 		list = defaults
@@ -149,6 +154,7 @@ func parseDefense(name string, agentPaths map[string]string) (d defense, err err
 		agent, d.Postscreen = strings.CutPrefix(name, "postscreen+")
 		d.Name = strings.Replace(name, "+", " + ", 1)
 	}
+
 	if agentPaths[agent] == "" {
 		return d, fmt.Errorf("unknown defense %q (-h lists the defenses)", name)
 	}

@@ -3,10 +3,11 @@
 package main
 
 import (
-	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 func TestFloodsAreParsed(t *testing.T) {
@@ -32,15 +33,16 @@ func TestFloodsAreParsed(t *testing.T) {
 			t.Errorf("%q is described as %q, want %q", text, got, want)
 		}
 	}
+
 	for alias := range floodAliases {
 		if _, err := parseFloods(alias); err != nil {
-			t.Errorf("alias %q: %v", alias, err)
+			t.Errorf("parseFloods(%q): %v, want a valid alias", alias, err)
 		}
 	}
 }
 
 func TestInvalidSelectionIsRejected(t *testing.T) {
-	for _, test := range []struct {
+	for _, tt := range []struct {
 		selection selection
 		want      string
 	}{
@@ -59,13 +61,14 @@ func TestInvalidSelectionIsRejected(t *testing.T) {
 		{selection{agents: "/usr/sbin/mxshield-agent"}, "NAME=PATH"},
 		{selection{duration: 15 * time.Second}, "from 1m to 1h"},
 	} {
-		s := test.selection
+		s := tt.selection
 		if s.duration == 0 {
 			s.duration = time.Minute
 		}
+
 		_, _, err := s.cells()
-		if err == nil || !strings.Contains(err.Error(), test.want) {
-			t.Errorf("%+v: got error %v, want one with %q", s, err, test.want)
+		if err == nil || !strings.Contains(err.Error(), tt.want) {
+			t.Errorf("%+v: got error %v, want one with %q", s, err, tt.want)
 		}
 	}
 }
@@ -82,6 +85,7 @@ func TestSelectionCombinesServersAndDefenses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var got []string
 	for _, c := range cells {
 		got = append(got, c.String())
@@ -93,8 +97,8 @@ func TestSelectionCombinesServersAndDefenses(t *testing.T) {
 		"idle, container, mxshield",
 		"idle, exim, mxshield",
 	}
-	if !slices.Equal(got, want) {
-		t.Fatalf("got cells %q, want %q", got, want)
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Fatalf("cells() mismatch (-want +got):\n%s", diff)
 	}
 	if len(skipped) != 2 {
 		t.Errorf("skipped %q, want fail2ban and postscreen with Exim", skipped)

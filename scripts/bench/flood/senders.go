@@ -74,6 +74,7 @@ func planMessages(f flood, duration time.Duration) []message {
 		if f.isSubmission() {
 			m.timeouts = userTimeouts
 		}
+
 		// Some legitimate sessions are slow, which a defense must tolerate.
 		switch random.IntN(20) {
 		case 0, 1:
@@ -112,6 +113,7 @@ func deliver(ctx context.Context, h *lab.Host, f flood, m message) (time.Duratio
 	if s.err != nil {
 		return 0, fmt.Errorf("no greeting: %w", s.err)
 	}
+
 	domain := fmt.Sprintf("sender%d.example", m.sender)
 	from := "sender@" + domain
 	s.command("EHLO "+cmp.Or(f.senderName(m.sender).host, domain), "250")
@@ -123,6 +125,7 @@ func deliver(ctx context.Context, h *lab.Host, f flood, m message) (time.Duratio
 	s.pause(m.pause)
 	s.command("RCPT TO:<"+account(m.sender+1)+">", "250")
 	s.command("DATA", "354")
+
 	s.pause(m.rtt)
 	s.write("Subject: benchmark\r\n\r\n")
 	for range m.chunks - 1 {
@@ -134,6 +137,7 @@ func deliver(ctx context.Context, h *lab.Host, f flood, m message) (time.Duratio
 	if s.err != nil {
 		return 0, s.err
 	}
+
 	delay := time.Since(start)
 	s.command("QUIT", "221")
 	return delay, nil
@@ -143,6 +147,7 @@ func deliver(ctx context.Context, h *lab.Host, f flood, m message) (time.Duratio
 func warmUp(ctx context.Context, h *lab.Host, f flood) error {
 	ctx, cancel := context.WithTimeout(ctx, harness.SetupTimeout)
 	defer cancel()
+
 	errs := make([]error, knownSenders)
 	var all sync.WaitGroup
 	for n := range knownSenders {
@@ -151,6 +156,7 @@ func warmUp(ctx context.Context, h *lab.Host, f flood) error {
 		})
 	}
 	all.Wait()
+
 	if err := cmp.Or(errs...); err != nil {
 		return fmt.Errorf("deliver mail before the flood: %w", err)
 	}
@@ -179,6 +185,7 @@ func sendMessages(ctx context.Context, h *lab.Host, f flood, messages []message)
 			if err != nil && ctx.Err() != nil {
 				err = errFloodEnded
 			}
+
 			d := delivery{
 				Known: m.sender < knownSenders,
 				Named: f.isNamedSender(m.sender),

@@ -27,6 +27,7 @@ func newServerHost(ctx context.Context, l *lab.Lab, mx *lab.Host, server string)
 	if server != serverContainer {
 		return mx, nil
 	}
+
 	container, err := l.NewHost("container")
 	if err != nil {
 		return nil, err
@@ -34,6 +35,7 @@ func newServerHost(ctx context.Context, l *lab.Lab, mx *lab.Host, server string)
 	if err := mx.AttachContainer(container, 0); err != nil {
 		return nil, err
 	}
+
 	root, err := lab.Root(ctx, lab.CacheDir(), lab.KindFail2ban, nil) // for its nft
 	if err != nil {
 		return nil, err
@@ -113,6 +115,7 @@ func (m *mailServer) prefork(ctx context.Context, port uint16) error {
 			return fmt.Errorf("start the smtpd processes: %w", err)
 		}
 		defer conn.Close()
+
 		s := newSession(conn, 0)
 		s.awaitGreeting(harness.SetupTimeout)
 		if s.err != nil {
@@ -153,9 +156,11 @@ func (m *mailServer) verifyPostscreen(ctx context.Context, n *network, f flood) 
 	if f.isSubmission() {
 		return nil
 	}
+
 	for sender := range knownSenders {
 		line := fmt.Sprintf("PASS NEW [%s]", f.senderAddr(sender))
-		err := harness.Await(ctx, "postscreen has cached the known senders", func() error { return m.verifyLogged(line) })
+		isCached := func() error { return m.verifyLogged(line) }
+		err := harness.Await(ctx, "postscreen has cached the known senders", isCached)
 		if err != nil {
 			return err
 		}

@@ -70,9 +70,11 @@ func (s *session) pause(d time.Duration) {
 	if s.err != nil {
 		return
 	}
+
 	_ = s.conn.SetReadDeadline(time.Now().Add(d))
 	line, err := s.in.ReadString('\n')
 	_ = s.conn.SetReadDeadline(time.Time{})
+
 	switch {
 	case err == nil:
 		s.err = fmt.Errorf("unsolicited reply %q", strings.TrimSpace(line))

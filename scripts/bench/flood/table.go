@@ -57,8 +57,8 @@ func formatReport(rows []row) string {
 	return formatTable(rows) + "\n" + formatNotes(rows)
 }
 
-func formatTable(rows []row) string {
-	results := slices.Concat(rows...)
+// selectColumns returns the standard columns, and the optional ones for which any of the results has a value.
+func selectColumns(results []result) []column {
 	shown := slices.Clone(columns)
 	if slices.ContainsFunc(results, func(r result) bool { return r.AllBlocked > 0 }) {
 		shown = append(shown, column{"All bots blocked (s)", formatAllBlocked})
@@ -69,6 +69,11 @@ func formatTable(rows []row) string {
 	if slices.ContainsFunc(results, func(r result) bool { return r.Cell.Flood.SpoofedRate > 0 }) {
 		shown = append(shown, spoofedColumn)
 	}
+	return shown
+}
+
+func formatTable(rows []row) string {
+	shown := selectColumns(slices.Concat(rows...))
 	titles := []string{"Flood", "Defense"}
 	for _, c := range shown {
 		titles = append(titles, c.title)
@@ -95,6 +100,7 @@ func formatTable(rows []row) string {
 				fields[1] += fmt.Sprintf(", %d of %d runs", len(measured), len(runs))
 			}
 		}
+
 		line := "| " + strings.Join(fields, " | ") + " |\n"
 		b.WriteString(strings.ReplaceAll(line, "  ", " "))
 	}
@@ -113,6 +119,7 @@ func formatNotes(rows []row) string {
 		}
 		load = max(load, r.MachineLoad)
 	}
+
 	notes := fmt.Sprintf(`Each flood lasted %.0f s, against %s with stock limits.
 The sender columns show the share of messages delivered on the first attempt, and the median / p90 delay of those
 messages in seconds. "Kept out" counts the clients and networks that had the lowest priority at the end. The times of
@@ -123,6 +130,7 @@ another share. Users on port 587 have none.
 
 Processes used up to %.0f%% of the machine's CPU time during a flood.
 `, results[0].Cell.Duration.Seconds(), strings.Join(versions, " and "), namedSenderPercent, namedBotPercent, 100*load)
+
 	if load > maxMachineLoad {
 		notes += "That may have affected the results; run fewer cells at once.\n"
 	}
@@ -130,7 +138,8 @@ Processes used up to %.0f%% of the machine's CPU time during a flood.
 		notes += fmt.Sprintf("The sender columns leave out the messages of the first %g s.\n", skip.Seconds())
 	}
 	if runs := len(rows[0]); runs > 1 {
-		notes += fmt.Sprintf("Figures are the median [range] of %d runs. Delays are those of all runs together.\n", runs)
+		notes += fmt.Sprintf("Figures are the median [range] of %d runs. Delays are those of all runs together.\n",
+			runs)
 	}
 	return notes
 }

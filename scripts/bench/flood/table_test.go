@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 func TestTableSummarizesResults(t *testing.T) {
@@ -13,6 +15,7 @@ func TestTableSummarizesResults(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	deliveries := []delivery{
 		{Known: true, Named: true, Delay: 500 * time.Millisecond},
 		{Named: true, Delay: 9 * time.Second},
@@ -33,6 +36,7 @@ func TestTableSummarizesResults(t *testing.T) {
 			AgentQueries:   queryCounts{Total: 4000, Peak: 200},
 		}},
 	})
+
 	want := "| Flood | Defense | Known | First-time | With a name | Without a name | Bots blocked | " +
 		"Legitimate blocked | Flood mode | DNS, MTA | DNS, agent (peak/s) |\n" +
 		"|---|---|---|---|---|---|---|---|---|---|---|\n" +
@@ -40,8 +44,8 @@ func TestTableSummarizesResults(t *testing.T) {
 		"| | fail2ban | error | | | | | | | | |\n" +
 		"| | mxshield | 100% (0.5 / 0.5) | 66% (1.0 / 9.0) | 100% (1.0 / 9.0) | 0% | 1,200 (30 kept out) | 1 | " +
 		"1 to over 105 s, in 2 periods | 70 | 4,000 (200) |\n"
-	if got != want {
-		t.Errorf("got table\n%s\nwant\n%s", got, want)
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("formatTable() mismatch (-want +got):\n%s", diff)
 	}
 }
 

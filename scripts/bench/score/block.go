@@ -23,6 +23,7 @@ type replayBlock struct {
 type replayTrial struct {
 	From  time.Time `json:"from"`
 	Until time.Time `json:"until"` // time of its last log line
+
 	// Client and Passed are set only in the block of a network, where a passed trial frees only that client.
 	Client netip.Addr `json:"client"`
 	Passed bool       `json:"passed"`

@@ -12,9 +12,11 @@ import (
 // during a trial. The output of replay does not identify connections, so a trial also admits parallel ones that the
 // agent would drop.
 type blocklist struct {
-	blocks    map[netip.Prefix][]replayBlock // by source prefix (see traffic.SourcePrefix)
-	attempts  []blockedAttempt               // in chronological order
-	lastTrial map[netip.Prefix]time.Time     // start of the latest connection that a trial has admitted, by source prefix
+	blocks   map[netip.Prefix][]replayBlock // by source prefix (see traffic.SourcePrefix)
+	attempts []blockedAttempt               // in chronological order
+
+	// lastTrial holds the start of the latest connection that a trial has admitted, by source prefix.
+	lastTrial map[netip.Prefix]time.Time
 }
 
 // A blockedAttempt is a connection attempt of a blocked client.
@@ -60,16 +62,19 @@ func (l *blocklist) blocksAt(a netip.Addr, login bool, at time.Time) []replayBlo
 	return blocks
 }
 
+// IsBlocked implements traffic.TrialFirewall.
 func (l *blocklist) IsBlocked(a netip.Addr, login bool, at time.Duration) bool {
 	return len(l.blocksAt(a, login, loggedTime(at))) > 0
 }
 
+// Enter implements traffic.Firewall. It records the attempts of blocked clients.
 func (l *blocklist) Enter(a netip.Addr, login bool, now time.Duration) bool {
 	at := loggedTime(now)
 	blocks := l.blocksAt(a, login, at)
 	if len(blocks) == 0 {
 		return true
 	}
+
 	source := traffic.SourcePrefix(a)
 	isTrial := slices.ContainsFunc(blocks, func(b replayBlock) bool { return trialAdmits(b, at, l.lastTrial[source]) })
 	if isTrial {
@@ -90,6 +95,7 @@ func trialAdmits(b replayBlock, at, last time.Time) bool {
 	})
 }
 
+// Leave implements traffic.Firewall.
 func (l *blocklist) Leave(a netip.Addr, login bool, from, to time.Duration) (cut time.Duration, ok bool) {
 	cut = to
 	for _, b := range l.blocks[traffic.SourcePrefix(a)] {

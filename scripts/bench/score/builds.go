@@ -2,6 +2,7 @@ package main
 
 import (
 	"archive/tar"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,12 @@ import (
 	"strings"
 
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
+)
+
+// These are the indexes of the two builds.
+const (
+	oldBuild = 0
+	newBuild = 1
 )
 
 // buildPair holds the two agent binaries that are compared, and their settings.
@@ -27,16 +34,20 @@ func prepareBuilds(ctx context.Context, dir string, o options) (*buildPair, erro
 	b := &buildPair{dir: dir}
 	for i, spec := range []string{o.oldBuild, o.newBuild} {
 		var err error
-		if b.agentPaths[i], err = resolveAgent(ctx, dir, spec); err != nil {
+		b.agentPaths[i], err = resolveAgent(ctx, dir, spec)
+		if err != nil {
 			return nil, err
 		}
+
 		text := "traps: [honeypot@example.org, \"@old.example.org\"]\n"
-		if i == 1 {
+		if i == newBuild {
 			text += o.extraConfig + "\n"
 		}
 		b.configPaths[i] = filepath.Join(dir, fmt.Sprintf("mxshield%d.yaml", i))
 		b.baseConfigs[i] = text
-		if help, _ := exec.CommandContext(ctx, b.agentPaths[i], "replay", "--help").Output(); strings.Contains(string(help), "--no-dns") {
+
+		help, _ := exec.CommandContext(ctx, b.agentPaths[i], "replay", "--help").Output()
+		if strings.Contains(string(help), "--no-dns") {
 			b.noDNSFlags[i] = []string{"--no-dns"}
 		}
 	}
@@ -56,6 +67,7 @@ func (b *buildPair) writeConfigs(hosts []traffic.Host) error {
 			allow = append(allow, fmt.Sprintf("%q", h.Prefix))
 		}
 	}
+
 	for i, path := range b.configPaths {
 		text := b.baseConfigs[i] + "allow: [" + strings.Join(allow, ", ") + "]\n"
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -68,15 +80,17 @@ func (b *buildPair) writeConfigs(hosts []traffic.Host) error {
 // resolveAgent returns the path of the agent binary for spec, building it if necessary. spec is a binary, a source
 // directory or a git revision.
 func resolveAgent(ctx context.Context, dir, spec string) (string, error) {
-	fi, err := os.Stat(spec)
-	if err == nil && !fi.IsDir() {
+	info, err := os.Stat(spec)
+	if err == nil && !info.IsDir() {
 		return filepath.Abs(spec)
 	}
 	if err == nil {
 		path := filepath.Join(dir, "agent")
-		return path, goBuild(ctx, spec, path, "./agent")
+		return path, goBuild(ctx, spec, path)
 	}
-	id, err := exec.CommandContext(ctx, "git", "rev-parse", "--short=12", "--verify", "--quiet", spec+"^{commit}").Output()
+
+	cmd := exec.CommandContext(ctx, "git", "rev-parse", "--short=12", "--verify", "--quiet", spec+"^{commit}")
+	id, err := cmd.Output()
 	if err != nil {
 		return "", fmt.Errorf("%q is not a file, a directory or a git revision", spec)
 	}
@@ -92,6 +106,7 @@ func buildRevision(ctx context.Context, dir, id string) (string, error) {
 	if _, err := os.Stat(path); err == nil {
 		return path, nil
 	}
+
 	src := filepath.Join(dir, id)
 	if err := exportCommit(ctx, id, src); err != nil {
 		return "", fmt.Errorf("export commit %s: %w", id, err)
@@ -99,7 +114,7 @@ func buildRevision(ctx context.Context, dir, id string) (string, error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return "", err
 	}
-	return path, goBuild(ctx, src, path, "./agent")
+	return path, goBuild(ctx, src, path)
 }
 
 // exportCommit writes the files of a commit to dir without changing the checkout or git's list of worktrees.
@@ -109,6 +124,7 @@ func exportCommit(ctx context.Context, id, dir string) error {
 	if err != nil {
 		return err
 	}
+
 	if err := cmd.Start(); err != nil {
 		return err
 	}
@@ -118,22 +134,24 @@ func exportCommit(ctx context.Context, id, dir string) error {
 }
 
 func extractTar(from io.Reader, dir string) error {
-	for t := tar.NewReader(from); ; {
-		h, err := t.Next()
+	archive := tar.NewReader(from)
+	for {
+		header, err := archive.Next()
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		if h.Typeflag != tar.TypeReg {
+		if header.Typeflag != tar.TypeReg {
 			continue
 		}
-		path := filepath.Join(dir, filepath.FromSlash(h.Name))
+
+		path := filepath.Join(dir, filepath.FromSlash(header.Name))
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 			return err
 		}
-		text, err := io.ReadAll(t)
+		text, err := io.ReadAll(archive)
 		if err != nil {
 			return err
 		}
@@ -143,15 +161,14 @@ func extractTar(from io.Reader, dir string) error {
 	}
 }
 
-// goBuild builds the package pkg of the module in dir.
-func goBuild(ctx context.Context, dir, out, pkg string) error {
-	tool := os.Getenv("GO")
-	if tool == "" {
-		tool = "go"
-	}
+// goBuild builds the agent of the module in dir.
+func goBuild(ctx context.Context, dir, out string) error {
+	const pkg = "./agent"
+	tool := cmp.Or(os.Getenv("GO"), "go")
 	cmd := exec.CommandContext(ctx, tool, "build", "-buildvcs=false", "-trimpath", "-o", out, pkg)
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
+
 	if text, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("build %s in %s: %w\n%s", pkg, dir, err, text)
 	}

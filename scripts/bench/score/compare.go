@@ -21,85 +21,146 @@ type comparison struct {
 func (b *buildPair) compare(ctx context.Context, o options, progress io.Writer) (*comparison, error) {
 	var c comparison
 	for i := range o.seedCount {
-		l, err := b.generateLog(o, o.seed+uint64(i))
+		seed := o.seed + uint64(i)
+		log, err := b.generateLog(o, seed)
 		if err != nil {
 			return nil, err
 		}
-		outs, err := b.simulateBoth(ctx, l, o.useScriptedHosts)
+		outcomes, err := b.simulateBoth(ctx, log, o.useScriptedHosts)
 		if err != nil {
 			return nil, err
 		}
-		for j, out := range outs {
-			c.statsByLog[j] = append(c.statsByLog[j], measureByRole(l.Truth.Hosts, out, o.firstDay, o.days))
-			c.unsettled[j] += len(out.unsettled)
-			if j == 1 {
-				c.falsePositives = append(c.falsePositives, falsePositives(o.seed+uint64(i), l.Truth.Hosts, blocksSince(out.blocks, o.firstDay))...)
-			}
+
+		hosts := log.Truth.Hosts
+		for build, outcome := range outcomes {
+			c.statsByLog[build] = append(c.statsByLog[build], measureByRole(hosts, outcome, o.firstDay, o.days))
+			c.unsettled[build] += len(outcome.unsettled)
 		}
+		newBlocks := blocksSince(outcomes[newBuild].blocks, o.firstDay)
+		c.falsePositives = append(c.falsePositives, falsePositives(seed, hosts, newBlocks)...)
 		fmt.Fprint(progress, ".")
 	}
 	fmt.Fprintln(progress)
 	return &c, nil
 }
 
-// metrics defines the rows of the report. Lower values are better in all of them.
-var metrics = []struct {
+// A metric is a row of the report. Lower values are better.
+type metric struct {
 	name   string
 	gating bool // whether a regression in this metric fails the comparison
 	// needsTimes is true if the metric depends on when events happened. Such metrics are skipped for logs of hosts with
-	// scripted behaviour, which lack that information.
+	// scripted behavior, which lack that information.
 	needsTimes bool
 	value      func(stats) float64
-}{
-	{"hours of legitimate hosts locked out", true, true, func(f stats) float64 { return f.lockedOut.Hours() }},
-	{"the same without 0.4.0's probation cases", false, true, func(f stats) float64 { return f.lockedOutWithoutOldProbation.Hours() }},
-	{"legitimate messages delayed 4 h or more", true, true, func(f stats) float64 { return float64(f.delayedMessages[1]) }},
-	{"legitimate messages delayed a day or bounced", true, true, func(f stats) float64 { return float64(f.delayedMessages[2]) }},
-	{"legitimate messages delayed at all", true, true, func(f stats) float64 { return float64(f.delayedMessages[0]) }},
-	{"legitimate hosts blocked", true, false, func(f stats) float64 { return float64(f.falsePositives) }},
-	{"legitimate logins blocked", true, true, func(f stats) float64 { return float64(f.lostLogins) }},
-	{"attackers missed", true, false, func(f stats) float64 { return float64(f.missedAttackers) }},
-	{"attack events not prevented", false, true, func(f stats) float64 { return float64(f.offences) }},
-	{"median attack events before a block", false, true, stats.medianOffencesBeforeBlock},
+}
+
+var metrics = []metric{
+	{
+		name:       "hours of legitimate hosts locked out",
+		gating:     true,
+		needsTimes: true,
+		value:      func(s stats) float64 { return s.lockedOut.Hours() },
+	},
+	{
+		name:       "the same without 0.4.0's probation cases",
+		needsTimes: true,
+		value:      func(s stats) float64 { return s.lockedOutWithoutOldProbation.Hours() },
+	},
+	{
+		name:       "legitimate messages delayed 4 h or more",
+		gating:     true,
+		needsTimes: true,
+		value:      func(s stats) float64 { return float64(s.delayedMessages[1]) },
+	},
+	{
+		name:       "legitimate messages delayed a day or bounced",
+		gating:     true,
+		needsTimes: true,
+		value:      func(s stats) float64 { return float64(s.delayedMessages[2]) },
+	},
+	{
+		name:       "legitimate messages delayed at all",
+		gating:     true,
+		needsTimes: true,
+		value:      func(s stats) float64 { return float64(s.delayedMessages[0]) },
+	},
+	{
+		name:   "legitimate hosts blocked",
+		gating: true,
+		value:  func(s stats) float64 { return float64(s.falsePositives) },
+	},
+	{
+		name:       "legitimate logins blocked",
+		gating:     true,
+		needsTimes: true,
+		value:      func(s stats) float64 { return float64(s.lostLogins) },
+	},
+	{
+		name:   "attackers missed",
+		gating: true,
+		value:  func(s stats) float64 { return float64(s.missedAttackers) },
+	},
+	{
+		name:       "attack events not prevented",
+		needsTimes: true,
+		value:      func(s stats) float64 { return float64(s.offences) },
+	},
+	{
+		name:       "median attack events before a block",
+		needsTimes: true,
+		value:      stats.medianOffencesBeforeBlock,
+	},
 }
 
 // report prints the mean of each metric over all logs, and returns the metrics in which the new build is worse.
-func (c *comparison) report(out io.Writer, personas bool) (worse []string) {
+func (c *comparison) report(out io.Writer, scripted bool) (worse []string) {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(w, "mean per log\told\tnew\tdifference\tstandard error\t\t")
 	for _, m := range metrics {
-		if m.needsTimes && personas {
+		if m.needsTimes && scripted {
 			continue
 		}
+
 		var values [2][]float64
 		for i, logs := range c.statsByLog {
 			for _, byRole := range logs {
 				values[i] = append(values[i], m.value(sumRoles(byRole)))
 			}
 		}
-		d := pairedDifference(values[0], values[1])
-		verdict := [...]string{"better", "same", "WORSE"}[d.sign()+1]
-		if m.gating && d.sign() > 0 {
+
+		diff := pairedDifference(values[oldBuild], values[newBuild])
+		verdict := [...]string{"better", "same", "WORSE"}[diff.sign()+1]
+		if m.gating && diff.sign() > 0 {
 			worse = append(worse, m.name)
 		}
-		fmt.Fprintf(w, "%s\t%.1f\t%.1f\t%+.2f\t%.2f\t%s\t\n", m.name, mean(values[0]), mean(values[1]), d.mean, d.standardError, verdict)
+		fmt.Fprintf(w, "%s\t%.1f\t%.1f\t%+.2f\t%.2f\t%s\t\n",
+			m.name, mean(values[oldBuild]), mean(values[newBuild]), diff.mean, diff.standardError, verdict)
 	}
 	w.Flush()
+
+	c.printNotes(out, scripted)
+	return worse
+}
+
+// printNotes prints the size of the comparison and its limitations.
+func (c *comparison) printNotes(out io.Writer, scripted bool) {
 	var all stats
-	for _, byRole := range c.statsByLog[0] {
+	for _, byRole := range c.statsByLog[oldBuild] {
 		all.add(sumRoles(byRole))
 	}
-	fmt.Fprintf(out, "%d legitimate hosts and %d attackers in %s. Differences below two standard errors are not significant.\n", all.legitimateHosts, all.attackers, hint.Count(len(c.statsByLog[0]), "log", "logs"))
-	if !personas {
+	logs := hint.Count(len(c.statsByLog[oldBuild]), "log", "logs")
+	fmt.Fprintf(out, "%d legitimate hosts and %d attackers in %s. ", all.legitimateHosts, all.attackers, logs)
+	fmt.Fprintln(out, "Differences below two standard errors are not significant.")
+
+	if !scripted {
 		fmt.Fprint(out, oldProbationNote)
 	}
-	for i, n := range c.unsettled {
+	for build, n := range c.unsettled {
 		if n > 0 {
-			prefixes := hint.Count(n, "prefix", "prefixes")
-			fmt.Fprintf(out, "%s build: the blocks of %s still changed after %d rounds.\n", buildNames[i], prefixes, maxSimulationRounds)
+			fmt.Fprintf(out, "%s build: the blocks of %s still changed after %d rounds.\n",
+				buildNames[build], hint.Count(n, "prefix", "prefixes"), maxSimulationRounds)
 		}
 	}
-	return worse
 }
 
 const oldProbationNote = `Release 0.4.0 gives trials to senders with accepted mail on two earlier days (port 25 blocks,
@@ -109,53 +170,70 @@ simulated. The second row omits such blocks for both builds.
 
 func sumRoles(byRole map[string]stats) stats {
 	var all stats
-	for _, f := range byRole {
-		all.add(f)
+	for _, s := range byRole {
+		all.add(s)
 	}
 	return all
 }
 
-func mean(x []float64) float64 {
+func mean(values []float64) float64 {
 	sum := 0.0
-	for _, v := range x {
+	for _, v := range values {
 		sum += v
 	}
-	return sum / float64(len(x))
+	return sum / float64(len(values))
+}
+
+// totalsByRole returns the statistics of one build for each host role, added up over all logs.
+func (c *comparison) totalsByRole(build int) map[string]stats {
+	totals := map[string]stats{}
+	for _, byRole := range c.statsByLog[build] {
+		for role, s := range byRole {
+			total := totals[role]
+			total.add(s)
+			totals[role] = total
+		}
+	}
+	return totals
 }
 
 // printByRole prints the totals over all logs for each host role, with the old and the new build side by side.
 func (c *comparison) printByRole(out io.Writer) {
-	var all [2]map[string]stats
-	for i, logs := range c.statsByLog {
-		all[i] = map[string]stats{}
-		for _, byRole := range logs {
-			for kind, f := range byRole {
-				s := all[i][kind]
-				s.add(f)
-				all[i][kind] = s
-			}
-		}
-	}
+	oldTotals := c.totalsByRole(oldBuild)
+	newTotals := c.totalsByRole(newBuild)
+	roles := slices.Sorted(maps.Keys(oldTotals))
+
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "LEGITIMATE\tHOSTS\tBLOCKED\tHOURS LOCKED OUT\tMESSAGES DELAYED 4 H\tLOGINS BLOCKED")
-	for _, kind := range slices.Sorted(maps.Keys(all[0])) {
-		if o, n := all[0][kind], all[1][kind]; o.legitimateHosts > 0 {
-			fmt.Fprintf(w, "%s\t%d\t%d -> %d\t", kind, o.legitimateHosts, o.falsePositives, n.falsePositives)
-			fmt.Fprintf(w, "%.0f -> %.0f\t", o.lockedOut.Hours(), n.lockedOut.Hours())
-			fmt.Fprintf(w, "%d -> %d\t%d -> %d\n", o.delayedMessages[1], n.delayedMessages[1], o.lostLogins, n.lostLogins)
+	for _, role := range roles {
+		before, after := oldTotals[role], newTotals[role]
+		if before.legitimateHosts == 0 {
+			continue
 		}
+		fmt.Fprintf(w, "%s\t%d\t", role, before.legitimateHosts)
+		fmt.Fprintf(w, "%d -> %d\t", before.falsePositives, after.falsePositives)
+		fmt.Fprintf(w, "%.0f -> %.0f\t", before.lockedOut.Hours(), after.lockedOut.Hours())
+		fmt.Fprintf(w, "%d -> %d\t", before.delayedMessages[1], after.delayedMessages[1])
+		fmt.Fprintf(w, "%d -> %d\n", before.lostLogins, after.lostLogins)
 	}
+
 	fmt.Fprintln(w, "\nATTACKERS\tHOSTS\tMISSED\tEVENTS\tMEDIAN EVENTS BEFORE BLOCK")
-	for _, kind := range slices.Sorted(maps.Keys(all[0])) {
-		if o, n := all[0][kind], all[1][kind]; o.attackers > 0 {
-			fmt.Fprintf(w, "%s\t%d\t%d -> %d\t%d -> %d\t%g -> %g\n", kind, o.attackers, o.missedAttackers, n.missedAttackers, o.offences, n.offences, o.medianOffencesBeforeBlock(), n.medianOffencesBeforeBlock())
+	for _, role := range roles {
+		before, after := oldTotals[role], newTotals[role]
+		if before.attackers == 0 {
+			continue
 		}
+		fmt.Fprintf(w, "%s\t%d\t", role, before.attackers)
+		fmt.Fprintf(w, "%d -> %d\t", before.missedAttackers, after.missedAttackers)
+		fmt.Fprintf(w, "%d -> %d\t", before.offences, after.offences)
+		fmt.Fprintf(w, "%g -> %g\n", before.medianOffencesBeforeBlock(), after.medianOffencesBeforeBlock())
 	}
 	w.Flush()
+
 	fmt.Fprintln(out, "\nFALSE POSITIVES OF THE NEW BUILD (use -seed and -host to show the log lines)")
 	const maxListed = 50
-	for _, h := range c.falsePositives[:min(maxListed, len(c.falsePositives))] {
-		fmt.Fprintln(out, h)
+	for _, line := range c.falsePositives[:min(maxListed, len(c.falsePositives))] {
+		fmt.Fprintln(out, line)
 	}
 	if more := len(c.falsePositives) - maxListed; more > 0 {
 		fmt.Fprintf(out, "and %d more\n", more)

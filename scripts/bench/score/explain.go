@@ -22,13 +22,13 @@ type firstLogResult struct {
 }
 
 func (b *buildPair) simulateFirstLog(ctx context.Context, o options) (*firstLogResult, error) {
-	l, err := b.generateLog(o, o.seed)
+	log, err := b.generateLog(o, o.seed)
 	if err != nil {
 		return nil, err
 	}
-	e := firstLogResult{hosts: l.Truth.Hosts}
-	e.outcomes, err = b.simulateBoth(ctx, l, o.useScriptedHosts)
-	return &e, err
+	result := firstLogResult{hosts: log.Truth.Hosts}
+	result.outcomes, err = b.simulateBoth(ctx, log, o.useScriptedHosts)
+	return &result, err
 }
 
 var buildNames = [2]string{"old", "new"}
@@ -40,21 +40,23 @@ func (b *buildPair) explainHost(ctx context.Context, o options, out io.Writer) e
 	if err != nil {
 		return err
 	}
-	e, err := b.simulateFirstLog(ctx, o)
+	result, err := b.simulateFirstLog(ctx, o)
 	if err != nil {
 		return err
 	}
-	printHostLines(e.outcomes[1].log, addr, out)
-	i := slices.IndexFunc(e.hosts, func(h traffic.Host) bool { return h.Prefix.Contains(addr) })
+
+	printHostLines(result.outcomes[newBuild].log, addr, out)
+	i := slices.IndexFunc(result.hosts, func(h traffic.Host) bool { return h.Prefix.Contains(addr) })
 	if i < 0 {
 		return fmt.Errorf("%s does not appear in the log for seed %d", addr, o.seed)
 	}
-	h := e.hosts[i]
+
+	h := result.hosts[i]
 	fmt.Fprintf(out, "\n%s: %s (%s)\n", h.Prefix, h.Role, describeHost(h))
-	for i, x := range e.outcomes {
-		for _, k := range blocksAffecting(h, x.blocks) {
-			fmt.Fprintf(out, "%s: %s until %s\n", buildNames[i], k, k.end().Format(time.DateTime))
-			for _, trial := range k.Trials {
+	for i, outcome := range result.outcomes {
+		for _, block := range blocksAffecting(h, outcome.blocks) {
+			fmt.Fprintf(out, "%s: %s until %s\n", buildNames[i], block, block.end().Format(time.DateTime))
+			for _, trial := range block.Trials {
 				fmt.Fprintf(out, "  trial at %s\n", trial.From.Format(time.DateTime))
 			}
 		}
@@ -65,20 +67,21 @@ func (b *buildPair) explainHost(ctx context.Context, o options, out io.Writer) e
 // explainRole prints a row for each host whose role matches the -role flag. The row shows when each build first blocked
 // the host.
 func (b *buildPair) explainRole(ctx context.Context, o options, out io.Writer) error {
-	e, err := b.simulateFirstLog(ctx, o)
+	result, err := b.simulateFirstLog(ctx, o)
 	if err != nil {
 		return err
 	}
+
 	fmt.Fprintf(out, "seed %d\n", o.seed)
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	for _, h := range e.hosts {
+	for _, h := range result.hosts {
 		if !strings.Contains(h.Role, o.role) {
 			continue
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t", h.Prefix, h.Role, describeHost(h))
-		for i, x := range e.outcomes {
+		for i, outcome := range result.outcomes {
 			status := "not blocked"
-			if hostBlocks := blocksAffecting(h, x.blocks); len(hostBlocks) > 0 {
+			if hostBlocks := blocksAffecting(h, outcome.blocks); len(hostBlocks) > 0 {
 				status = hostBlocks[0].String()
 			}
 			fmt.Fprintf(w, "%s: %s\t", buildNames[i], status)
@@ -107,7 +110,9 @@ func describeHost(h traffic.Host) string {
 	if h.Attacker {
 		return fmt.Sprintf("attacker, %s", hint.Count(len(h.Offences), "event", "events"))
 	}
-	return fmt.Sprintf("legitimate, %s, %s", hint.Count(len(h.Messages), "message", "messages"), hint.Count(len(h.Logins), "login", "logins"))
+	messages := hint.Count(len(h.Messages), "message", "messages")
+	logins := hint.Count(len(h.Logins), "login", "logins")
+	return fmt.Sprintf("legitimate, %s, %s", messages, logins)
 }
 
 func (b replayBlock) String() string {
@@ -120,6 +125,7 @@ func printHostLines(l *traffic.Log, addr netip.Addr, out io.Writer) {
 	for _, line := range l.Lines {
 		_, text, _ := strings.Cut(line, ": ")
 		id, text, _ := strings.Cut(text, ": ")
+
 		named := mentionsAddr(line, addr)
 		if named && strings.HasPrefix(text, "client=") {
 			queued[id] = true

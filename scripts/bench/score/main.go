@@ -62,41 +62,62 @@ func main() {
 	}
 }
 
-func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
-	var o options
+func parseOptions(args []string, stderr io.Writer) (o options, err error) {
 	f := flag.NewFlagSet("bench-score", flag.ContinueOnError)
 	f.SetOutput(stderr)
-	f.StringVar(&o.oldBuild, "old", baselineCommit, "baseline build: a git revision, a source directory or an agent binary")
+
+	f.StringVar(&o.oldBuild, "old", baselineCommit,
+		"baseline build: a git revision, a source directory or an agent binary")
 	f.StringVar(&o.newBuild, "new", ".", "build to evaluate: a git revision, a source directory or an agent binary")
-	f.StringVar(&o.extraConfig, "with", "", "add this config line for the new build only, such as 'block: {threshold: 80}'")
+	f.StringVar(&o.extraConfig, "with", "",
+		"add this config line for the new build only, such as 'block: {threshold: 80}'")
+
 	f.Uint64Var(&o.seed, "seed", 0, "first random seed (default: the current time)")
 	f.IntVar(&o.seedCount, "seeds", 10, "number of synthetic logs")
 	f.IntVar(&o.days, "days", 10, "length of each log in days")
-	f.IntVar(&o.firstDay, "from", 3, "ignore this many days at the start of each log, while a new installation blocks no networks")
-	f.BoolVar(&o.useScriptedHosts, "scripted", false, "use the scripted hosts on which the scoring was tuned, instead of randomized hosts")
+	f.IntVar(&o.firstDay, "from", 3,
+		"ignore this many days at the start of each log, while a new installation blocks no networks")
+	f.BoolVar(&o.useScriptedHosts, "scripted", false,
+		"use the scripted hosts on which the scoring was tuned, instead of randomized hosts")
+
 	f.BoolVar(&o.verbose, "v", false, "show results for each host role")
-	f.StringVar(&o.host, "host", "", "print the log lines and blocks of this IP address in the first log, and skip the comparison")
-	f.StringVar(&o.role, "role", "", "print both builds' results for each host in the first log whose role contains this text, and skip the comparison")
+	f.StringVar(&o.host, "host", "",
+		"print the log lines and blocks of this IP address in the first log, and skip the comparison")
+	f.StringVar(&o.role, "role", "",
+		"print both builds' results for each host in the first log whose role contains this text, "+
+			"and skip the comparison")
+
 	f.BoolVar(&o.useScriptedHosts, "personas", false, "alias for -scripted")
 	f.StringVar(&o.role, "kind", "", "alias for -role")
+
 	if err := f.Parse(args); err != nil {
-		return err
+		return o, err
 	}
+
 	if o.useScriptedHosts {
 		o.days = 1
 		o.firstDay = 0
 	}
 	switch {
 	case f.NArg() > 0:
-		return fmt.Errorf("unexpected argument %q", f.Arg(0))
+		return o, fmt.Errorf("unexpected argument %q", f.Arg(0))
 	case o.seedCount < 1:
-		return errors.New("-seeds must be at least 1")
+		return o, errors.New("-seeds must be at least 1")
 	case o.firstDay < 0 || o.firstDay >= o.days:
-		return errors.New("-from must be at least 0 and less than -days")
+		return o, errors.New("-from must be at least 0 and less than -days")
 	}
 	if o.seed == 0 {
 		o.seed = uint64(time.Now().Unix())
 	}
+	return o, nil
+}
+
+func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	o, err := parseOptions(args, stderr)
+	if err != nil {
+		return err
+	}
+
 	dir, err := os.MkdirTemp("", "bench-score-")
 	if err != nil {
 		return err
@@ -106,21 +127,26 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
+
 	switch {
 	case o.host != "":
 		return b.explainHost(ctx, o, stdout)
 	case o.role != "":
 		return b.explainRole(ctx, o, stdout)
 	}
-	fmt.Fprintf(stdout, "old %s, new %s, seeds %d to %d\n", o.oldBuild, o.newBuild, o.seed, o.seed+uint64(o.seedCount)-1)
+
+	lastSeed := o.seed + uint64(o.seedCount) - 1
+	fmt.Fprintf(stdout, "old %s, new %s, seeds %d to %d\n", o.oldBuild, o.newBuild, o.seed, lastSeed)
 	c, err := b.compare(ctx, o, stderr)
 	if err != nil {
 		return err
 	}
+
 	if o.verbose {
 		c.printByRole(stdout)
 	}
-	if worse := c.report(stdout, o.useScriptedHosts); len(worse) > 0 {
+	worse := c.report(stdout, o.useScriptedHosts)
+	if len(worse) > 0 {
 		return fmt.Errorf("%w: %s", errNewBuildWorse, strings.Join(worse, ", "))
 	}
 	return nil

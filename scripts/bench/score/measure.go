@@ -12,13 +12,15 @@ import (
 // such as newsletter senders.
 type stats struct {
 	legitimateHosts, attackers int // numbers of legitimate hosts and of attackers
-	falsePositives             int // number of legitimate hosts that were blocked
+
+	falsePositives int // number of legitimate hosts that were blocked
+	lostLogins     int // number of legitimate logins that a block prevented
 	// lockedOut is the total time for which legitimate hosts were blocked. lockedOutWithoutOldProbation omits the
 	// blocks for which release 0.4.0 gives trials.
 	lockedOut, lockedOutWithoutOldProbation time.Duration
 	// delayedMessages[i] is the number of legitimate messages that were delayed by at least delayHours[i] hours.
-	delayedMessages     [3]int
-	lostLogins          int   // number of legitimate logins that a block prevented
+	delayedMessages [3]int
+
 	missedAttackers     int   // number of attackers that were never blocked
 	offences            int   // number of offences that reached the MTA
 	offencesBeforeBlock []int // for each attacker, the number of offences before its first block
@@ -28,27 +30,32 @@ const secondsPerDay = 86400
 
 var delayHours = [3]int{0, 4, 24}
 
-func (s *stats) add(o stats) {
-	s.legitimateHosts = s.legitimateHosts + o.legitimateHosts
-	s.attackers = s.attackers + o.attackers
-	s.falsePositives = s.falsePositives + o.falsePositives
-	s.missedAttackers = s.missedAttackers + o.missedAttackers
-	s.lostLogins, s.offences, s.offencesBeforeBlock = s.lostLogins+o.lostLogins, s.offences+o.offences, append(s.offencesBeforeBlock, o.offencesBeforeBlock...)
-	s.lockedOut += o.lockedOut
-	s.lockedOutWithoutOldProbation += o.lockedOutWithoutOldProbation
-	for i, n := range o.delayedMessages {
+func (s *stats) add(other stats) {
+	s.legitimateHosts += other.legitimateHosts
+	s.attackers += other.attackers
+
+	s.falsePositives += other.falsePositives
+	s.lostLogins += other.lostLogins
+	s.lockedOut += other.lockedOut
+	s.lockedOutWithoutOldProbation += other.lockedOutWithoutOldProbation
+	for i, n := range other.delayedMessages {
 		s.delayedMessages[i] += n
 	}
+
+	s.missedAttackers += other.missedAttackers
+	s.offences += other.offences
+	s.offencesBeforeBlock = append(s.offencesBeforeBlock, other.offencesBeforeBlock...)
 }
 
 // medianOffencesBeforeBlock returns the median number of offences that attackers committed before their first block.
 // For an attacker that was never blocked, all offences count.
-func (f stats) medianOffencesBeforeBlock() float64 {
-	if len(f.offencesBeforeBlock) == 0 {
+func (s stats) medianOffencesBeforeBlock() float64 {
+	n := len(s.offencesBeforeBlock)
+	if n == 0 {
 		return 0
 	}
-	s := slices.Sorted(slices.Values(f.offencesBeforeBlock))
-	return float64(s[(len(s)-1)/2]+s[len(s)/2]) / 2
+	sorted := slices.Sorted(slices.Values(s.offencesBeforeBlock))
+	return float64(sorted[(n-1)/2]+sorted[n/2]) / 2
 }
 
 // measureByRole compares a build's blocks with what the hosts really are (attackers or legitimate), and returns
@@ -58,11 +65,12 @@ func measureByRole(hosts []traffic.Host, out *replayOutcome, from, days int) map
 	for _, h := range out.log.Truth.Hosts {
 		after[h.Prefix] = h
 	}
+
 	byRole := map[string]stats{}
 	for _, h := range hosts {
-		f := byRole[h.Role]
-		f.add(evaluateHost(h, after[h.Prefix], out.blocks, from, days))
-		byRole[h.Role] = f
+		total := byRole[h.Role]
+		total.add(evaluateHost(h, after[h.Prefix], out.blocks, from, days))
+		byRole[h.Role] = total
 	}
 	return byRole
 }
@@ -73,6 +81,7 @@ func evaluateHost(h, after traffic.Host, blocks []replayBlock, from, days int) s
 	hostBlocks := blocksAffecting(h, blocks)
 	begin := from * secondsPerDay
 	include := func(at int) bool { return at >= begin }
+
 	if h.Attacker {
 		return stats{
 			attackers:           1,
@@ -81,22 +90,24 @@ func evaluateHost(h, after traffic.Host, blocks []replayBlock, from, days int) s
 			offencesBeforeBlock: []int{countOffencesBeforeBlock(after.Offences, hostBlocks)},
 		}
 	}
-	f := stats{
+
+	s := stats{
 		legitimateHosts: 1,
 		falsePositives:  min(1, len(blocksSince(hostBlocks, from))),
 		lostLogins:      countFunc(h.Logins, include) - countFunc(after.Logins, include),
 	}
 	end := logTime(days * secondsPerDay)
-	f.lockedOut = lockedOutTime(hostBlocks, logTime(begin), end)
-	f.lockedOutWithoutOldProbation = lockedOutTime(withoutOldProbation(after, hostBlocks), logTime(begin), end)
-	for _, m := range after.Late {
+	s.lockedOut = lockedOutTime(hostBlocks, logTime(begin), end)
+	s.lockedOutWithoutOldProbation = lockedOutTime(withoutOldProbation(after, hostBlocks), logTime(begin), end)
+
+	for _, delay := range after.Late {
 		for i, hours := range delayHours {
-			if m.By >= hours*3600 && include(m.At) {
-				f.delayedMessages[i]++
+			if delay.By >= hours*3600 && include(delay.At) {
+				s.delayedMessages[i]++
 			}
 		}
 	}
-	return f
+	return s
 }
 
 func countFunc[T any](list []T, include func(T) bool) (n int) {
@@ -120,7 +131,8 @@ func blocksSince(blocks []replayBlock, day int) []replayBlock {
 func blocksAffecting(h traffic.Host, blocks []replayBlock) []replayBlock {
 	var hostBlocks []replayBlock
 	for _, b := range blocks {
-		if b.Prefix.Overlaps(h.Prefix) && (b.Scope == "all" || !onlyLogsIn(h)) {
+		closesUsedPort := b.Scope == "all" || !onlyLogsIn(h)
+		if closesUsedPort && b.Prefix.Overlaps(h.Prefix) {
 			hostBlocks = append(hostBlocks, b.forClient(traffic.SourcePrefix(h.Prefix.Addr())))
 		}
 	}
@@ -138,13 +150,9 @@ func onlyLogsIn(h traffic.Host) bool {
 
 // countOffencesBeforeBlock returns the number of offences that precede the first block.
 func countOffencesBeforeBlock(offences []traffic.Offence, blocks []replayBlock) int {
-	n := 0
-	for _, o := range offences {
-		if !slices.ContainsFunc(blocks, func(b replayBlock) bool { return b.At.Before(logTime(o.At)) }) {
-			n++
-		}
-	}
-	return n
+	return countFunc(offences, func(o traffic.Offence) bool {
+		return !slices.ContainsFunc(blocks, func(b replayBlock) bool { return b.At.Before(logTime(o.At)) })
+	})
 }
 
 func logTime(seconds int) time.Time { return traffic.Start.Add(time.Duration(seconds) * time.Second) }

@@ -12,47 +12,61 @@ import (
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 )
 
-// checkEventsMatchTruth checks, for each host, that the events that the agent parses from a log match the offences in
-// the ground truth.
-func (b *buildPair) checkEventsMatchTruth(t *testing.T, o options) {
+// parseEvents returns the number of events of each kind that the agent finds in a log. An event counts for both the
+// source prefix and the single address of its client.
+func (b *buildPair) parseEvents(t *testing.T, lines []string) map[netip.Prefix]map[string]int {
 	t.Helper()
-	l, err := b.generateLog(o, o.seed)
+	path, err := b.writeLog(lines, oldBuild)
 	if err != nil {
 		t.Fatal(err)
 	}
-	log, err := b.writeLog(l.Lines, 0)
+	args := []string{"--config", b.configPaths[oldBuild], "replay", "--events", "-o", "json", path}
+	out, err := exec.CommandContext(t.Context(), b.agentPaths[oldBuild], args...).Output()
 	if err != nil {
 		t.Fatal(err)
 	}
-	out, err := exec.CommandContext(t.Context(), b.agentPaths[0], "--config", b.configPaths[0], "replay", "--events", "-o", "json", log).Output()
-	if err != nil {
-		t.Fatal(err)
-	}
+
 	found := map[netip.Prefix]map[string]int{}
-	for d := json.NewDecoder(bytes.NewReader(out)); d.More(); {
+	for decoder := json.NewDecoder(bytes.NewReader(out)); decoder.More(); {
 		var e struct {
 			Source netip.Addr
 			Event  string
 		}
-		if err := d.Decode(&e); err != nil {
+		if err := decoder.Decode(&e); err != nil {
 			t.Fatal(err)
 		}
-		for _, p := range slices.Compact([]netip.Prefix{traffic.SourcePrefix(e.Source), netip.PrefixFrom(e.Source, e.Source.BitLen())}) {
+
+		prefixes := []netip.Prefix{traffic.SourcePrefix(e.Source), netip.PrefixFrom(e.Source, e.Source.BitLen())}
+		for _, p := range slices.Compact(prefixes) {
 			if found[p] == nil {
 				found[p] = map[string]int{}
 			}
 			found[p][e.Event]++
 		}
 	}
-	byRole := map[string]bool{}
-	for _, h := range l.Truth.Hosts {
+	return found
+}
+
+// checkEventsMatchTruth checks, for each host, that the events that the agent parses from a log match the offences in
+// the ground truth.
+func (b *buildPair) checkEventsMatchTruth(t *testing.T, o options) {
+	t.Helper()
+	log, err := b.generateLog(o, o.seed)
+	if err != nil {
+		t.Fatal(err)
+	}
+	found := b.parseEvents(t, log.Lines)
+
+	kinds := map[string]bool{}
+	for _, h := range log.Truth.Hosts {
 		want := map[string]int{}
 		got := map[string]int{}
-		for _, x := range h.Offences {
-			want[x.What]++
-			got[x.What] = found[h.Prefix][x.What]
-			byRole[x.What] = true
+		for _, offence := range h.Offences {
+			want[offence.What]++
+			got[offence.What] = found[h.Prefix][offence.What]
+			kinds[offence.What] = true
 		}
+
 		if !maps.Equal(want, got) {
 			t.Errorf("seed %d: %s, %s: agent parsed %v, want %v", o.seed, h.Prefix, h.Role, got, want)
 		}
@@ -60,7 +74,7 @@ func (b *buildPair) checkEventsMatchTruth(t *testing.T, o options) {
 			t.Errorf("seed %d: %s, %s: agent parsed %d messages, want %d", o.seed, h.Prefix, h.Role, n, len(h.Messages))
 		}
 	}
-	if len(byRole) < 6 {
-		t.Errorf("seed %d: log has fewer than 6 event types: %v", o.seed, byRole)
+	if len(kinds) < 6 {
+		t.Errorf("seed %d: the log has the event kinds %v, want at least 6", o.seed, kinds)
 	}
 }

@@ -17,7 +17,7 @@ func newHost(addr string) traffic.Host {
 }
 
 func TestBlocklistHonoursTrialsAndLifts(t *testing.T) {
-	const single, freed, neighbour = "198.18.0.1", "198.18.1.1", "198.18.1.2"
+	const single, freed, neighbor = "198.18.0.1", "198.18.1.1", "198.18.1.2"
 	blocks, err := parseReplayOutput(strings.NewReader(`
 		{"prefix":"198.18.0.1/32","scope":"mx","at":"2026-03-02T00:00:10Z","until":"2026-03-05T00:00:10Z",
 		 "lifted":"2026-03-02T00:00:42Z","trials":[
@@ -29,8 +29,9 @@ func TestBlocklistHonoursTrialsAndLifts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	list := newBlocklist([]traffic.Host{newHost(single), newHost(freed), newHost(neighbour)}, blocks)
-	for _, c := range []struct {
+	list := newBlocklist([]traffic.Host{newHost(single), newHost(freed), newHost(neighbor)}, blocks)
+
+	for _, tt := range []struct {
 		name, addr                string
 		second                    time.Duration
 		wantBlocked, wantAdmitted bool
@@ -44,15 +45,16 @@ func TestBlocklistHonoursTrialsAndLifts(t *testing.T) {
 		{"after the lift", single, 43, false, true},
 		{"in a trial in a network", freed, 20, true, true},
 		{"after a passed trial in a network", freed, 50, false, true},
-		{"during another client's trial", neighbour, 20, true, false},
-		{"after another client has passed", neighbour, 50, true, false},
+		{"during another client's trial", neighbor, 20, true, false},
+		{"after another client has passed", neighbor, 50, true, false},
 	} {
-		addr := netip.MustParseAddr(c.addr)
-		at := c.second * time.Second
-		blocked := list.IsBlocked(addr, false, at)
-		admitted := list.Enter(addr, false, at)
-		if blocked != c.wantBlocked || admitted != c.wantAdmitted {
-			t.Errorf("%s: got blocked %t and admitted %t, want %t and %t", c.name, blocked, admitted, c.wantBlocked, c.wantAdmitted)
+		addr := netip.MustParseAddr(tt.addr)
+		at := tt.second * time.Second
+		if got := list.IsBlocked(addr, false, at); got != tt.wantBlocked {
+			t.Errorf("%s: IsBlocked(%s, %v) = %t, want %t", tt.name, addr, at, got, tt.wantBlocked)
+		}
+		if got := list.Enter(addr, false, at); got != tt.wantAdmitted {
+			t.Errorf("%s: Enter(%s, %v) = %t, want %t", tt.name, addr, at, got, tt.wantAdmitted)
 		}
 	}
 }
@@ -60,6 +62,7 @@ func TestBlocklistHonoursTrialsAndLifts(t *testing.T) {
 func TestProbesReplaceOnlyDroppedSessions(t *testing.T) {
 	addr := netip.MustParseAddr("198.18.0.1")
 	line := func(second int, text string) string { return traffic.LineHeader(logTime(second)) + text }
+
 	got := withProbes(
 		[]string{line(2, "postfix/smtpd[7]: connect from unknown[198.18.0.1]"), line(3, "dovecot: imap-login: Login")},
 		[]blockedAttempt{
@@ -68,6 +71,7 @@ func TestProbesReplaceOnlyDroppedSessions(t *testing.T) {
 			{addr: addr, at: logTime(3), isTrial: true, login: true},
 		},
 	)
+
 	want := []string{
 		line(1, "postfix/smtpd[1]: connect"),
 		line(1, "postfix/smtpd[1]: NOQUEUE: reject"),
@@ -86,6 +90,7 @@ func TestLockoutCountsEachMeasuredHourOnce(t *testing.T) {
 	const address, network = "198.18.0.1/32", "198.18.0.0/24"
 	sender := newHost("198.18.0.1")
 	sender.Messages = []int{1 * hour, 25 * hour}
+
 	block := func(prefix string, from, until int) replayBlock { return newBlock(prefix, "mx", from*hour, until*hour) }
 	lifted := block(address, 30, 90)
 	lifted.Lifted = logTime(32 * hour)
@@ -96,7 +101,8 @@ func TestLockoutCountsEachMeasuredHourOnce(t *testing.T) {
 	}
 	trap := block(address, 50, 60)
 	trap.Cause = "trap"
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		name                          string
 		blocks                        []replayBlock
 		want, wantWithoutOldProbation float64
@@ -108,11 +114,13 @@ func TestLockoutCountsEachMeasuredHourOnce(t *testing.T) {
 		{"mail on two earlier days", []replayBlock{block(address, 50, 60)}, 10, 0},
 		{"spamtrap", []replayBlock{trap}, 10, 10},
 	} {
-		s := evaluateHost(sender, sender, c.blocks, 1, 4)
-		got := s.lockedOut.Hours()
-		gotWithout := s.lockedOutWithoutOldProbation.Hours()
-		if got != c.want || gotWithout != c.wantWithoutOldProbation {
-			t.Errorf("%s: got %g and %g hours, want %g and %g", c.name, got, gotWithout, c.want, c.wantWithoutOldProbation)
+		s := evaluateHost(sender, sender, tt.blocks, 1, 4)
+		if got := s.lockedOut.Hours(); got != tt.want {
+			t.Errorf("%s: locked out for %g hours, want %g", tt.name, got, tt.want)
+		}
+		if got := s.lockedOutWithoutOldProbation.Hours(); got != tt.wantWithoutOldProbation {
+			t.Errorf("%s: locked out for %g hours without 0.4.0's probation cases, want %g",
+				tt.name, got, tt.wantWithoutOldProbation)
 		}
 	}
 }
@@ -123,25 +131,32 @@ func (b *buildPair) checkProbes(t *testing.T) {
 	t.Helper()
 	blocked := netip.MustParseAddr("198.18.0.1")
 	other := netip.MustParseAddr("198.18.0.2")
+
 	var lines []string
 	for i := range 30 {
 		recipient := strings.Repeat("x", i+1) + "@example.org"
-		lines = append(lines, traffic.LineHeader(logTime(i))+"postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.0.1]: "+
+		lines = append(lines, traffic.LineHeader(logTime(i))+
+			"postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.0.1]: "+
 			"550 5.1.1 <"+recipient+">: Recipient address rejected: User unknown in virtual mailbox table; "+
 			"from=<s@example.net> to=<"+recipient+"> proto=ESMTP helo=<example.net>")
 	}
+
 	var attempts []blockedAttempt
 	for at := 60; at < 2*hour; at += 10 {
-		attempts = append(attempts, blockedAttempt{addr: blocked, at: logTime(at)}, blockedAttempt{addr: other, at: logTime(at)})
+		attempts = append(attempts,
+			blockedAttempt{addr: blocked, at: logTime(at)},
+			blockedAttempt{addr: other, at: logTime(at)})
 	}
-	path, err := b.writeLog(withProbes(lines, attempts), 0)
+
+	path, err := b.writeLog(withProbes(lines, attempts), oldBuild)
 	if err != nil {
 		t.Fatal(err)
 	}
-	blocks, err := b.replay(t.Context(), 0, path)
+	blocks, err := b.replay(t.Context(), oldBuild, path)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if len(blocks) != 1 || len(blocks[0].Trials) == 0 {
 		t.Fatalf("replay with probes: got the blocks %v, want one block with trials", blocks)
 	}

@@ -11,7 +11,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 )
@@ -29,13 +28,14 @@ func (b *buildPair) generateLog(o options, seed uint64) (l *traffic.Log, err err
 	return l, b.writeConfigs(l.Truth.Hosts)
 }
 
-// writeLog writes the lines to the log file of the old (0) or the new (1) build, and returns the path.
-func (b *buildPair) writeLog(lines []string, which int) (path string, err error) {
-	path = filepath.Join(b.dir, fmt.Sprintf("mail%d.log", which))
+// writeLog writes the lines to the log file of the old or the new build, and returns the path.
+func (b *buildPair) writeLog(lines []string, build int) (path string, err error) {
+	path = filepath.Join(b.dir, fmt.Sprintf("mail%d.log", build))
 	f, err := os.Create(path)
 	if err != nil {
 		return "", err
 	}
+
 	w := bufio.NewWriterSize(f, 1<<20)
 	for _, line := range lines {
 		_, _ = w.WriteString(line) // Flush returns the first error
@@ -44,25 +44,29 @@ func (b *buildPair) writeLog(lines []string, which int) (path string, err error)
 	return path, errors.Join(w.Flush(), f.Close())
 }
 
-// replay runs the replay command of the old (0) or the new (1) agent and returns the blocks that it would have made.
-func (b *buildPair) replay(ctx context.Context, which int, log string) ([]replayBlock, error) {
-	var out, errs bytes.Buffer
-	args := slices.Concat([]string{"--config", b.configPaths[which], "replay", "-o", "json"}, b.noDNSFlags[which], []string{log})
-	cmd := exec.CommandContext(ctx, b.agentPaths[which], args...)
-	cmd.Stdout = &out
-	cmd.Stderr = &errs
+// replay runs the replay command of the old or the new build, and returns the blocks that it would have made.
+func (b *buildPair) replay(ctx context.Context, build int, log string) ([]replayBlock, error) {
+	args := []string{"--config", b.configPaths[build], "replay", "-o", "json"}
+	args = append(args, b.noDNSFlags[build]...)
+	args = append(args, log)
+
+	var stdout, stderr bytes.Buffer
+	cmd := exec.CommandContext(ctx, b.agentPaths[build], args...)
+	cmd.Stdout = &stdout
+	cmd.Stderr = &stderr
 	if err := cmd.Run(); err != nil {
-		return nil, fmt.Errorf("%s replay: %w\n%s", b.agentPaths[which], err, errs.Bytes())
+		return nil, fmt.Errorf("%s replay: %w\n%s", b.agentPaths[build], err, stderr.Bytes())
 	}
-	return parseReplayOutput(&out)
+	return parseReplayOutput(&stdout)
 }
 
 // parseReplayOutput parses the output of the replay command: one JSON object per block, followed by one with totals.
 func parseReplayOutput(r io.Reader) ([]replayBlock, error) {
 	var all []replayBlock
-	for d := json.NewDecoder(r); ; {
+	decoder := json.NewDecoder(r)
+	for {
 		var b replayBlock
-		err := d.Decode(&b)
+		err := decoder.Decode(&b)
 		switch {
 		case errors.Is(err, io.EOF):
 			return all, nil

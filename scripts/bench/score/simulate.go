@@ -19,11 +19,12 @@ type replayOutcome struct {
 }
 
 // simulateBoth runs simulate for the old and the new build concurrently.
-func (b *buildPair) simulateBoth(ctx context.Context, l *traffic.Log, personas bool) (outs [2]*replayOutcome, err error) {
+func (b *buildPair) simulateBoth(ctx context.Context, l *traffic.Log,
+	scripted bool) (outs [2]*replayOutcome, err error) {
 	var errs [2]error
 	var all sync.WaitGroup
 	for i := range outs {
-		all.Go(func() { outs[i], errs[i] = b.simulate(ctx, i, l, personas) })
+		all.Go(func() { outs[i], errs[i] = b.simulate(ctx, i, l, scripted) })
 	}
 	all.Wait()
 	return outs, errors.Join(errs[:]...)
@@ -39,21 +40,22 @@ const maxSimulationRounds = 24
 // have written it with those blocks in force, and repeats until the blocks and their trials no longer change. If the
 // build gives trials, the replayed log also has probes for the dropped connections (see probes.go).
 //
-// Logs of scripted hosts (personas) do not record which host produced each line, so they are replayed only once.
-func (b *buildPair) simulate(ctx context.Context, which int, l *traffic.Log, personas bool) (*replayOutcome, error) {
-	out := &replayOutcome{log: l}
-	lines := l.Lines
+// Logs of scripted hosts do not record which host produced each line, so they are replayed only once.
+func (b *buildPair) simulate(ctx context.Context, build int, log *traffic.Log, scripted bool) (*replayOutcome, error) {
+	out := &replayOutcome{log: log}
+	lines := log.Lines
 	givesTrials := false
 	for range maxSimulationRounds {
-		path, err := b.writeLog(lines, which)
+		path, err := b.writeLog(lines, build)
 		if err != nil {
 			return nil, err
 		}
-		blocks, err := b.replay(ctx, which, path)
+		blocks, err := b.replay(ctx, build, path)
 		if err != nil {
 			return nil, err
 		}
-		if personas {
+
+		if scripted {
 			out.blocks = blocks
 			break
 		}
@@ -62,8 +64,9 @@ func (b *buildPair) simulate(ctx context.Context, which int, l *traffic.Log, per
 		if len(out.unsettled) == 0 {
 			break
 		}
-		firewall := newBlocklist(l.Truth.Hosts, blocks)
-		out.log = l.WithFirewall(firewall)
+
+		firewall := newBlocklist(log.Truth.Hosts, blocks)
+		out.log = log.WithFirewall(firewall)
 		lines = out.log.Lines
 		givesTrials = givesTrials || slices.ContainsFunc(blocks, func(b replayBlock) bool { return len(b.Trials) > 0 })
 		if givesTrials {
@@ -73,16 +76,17 @@ func (b *buildPair) simulate(ctx context.Context, which int, l *traffic.Log, per
 	return out, nil
 }
 
-// changedPrefixes returns the prefixes that have different blocks or trials in x and y.
-func changedPrefixes(x, y []replayBlock) []netip.Prefix {
+// changedPrefixes returns the prefixes that have different blocks or trials in two rounds.
+func changedPrefixes(previous, current []replayBlock) []netip.Prefix {
 	byPrefix := map[netip.Prefix][2][]replayBlock{}
-	for i, blocks := range [2][]replayBlock{x, y} {
+	for i, blocks := range [2][]replayBlock{previous, current} {
 		for _, b := range blocks {
 			pair := byPrefix[b.Prefix]
 			pair[i] = append(pair[i], b)
 			byPrefix[b.Prefix] = pair
 		}
 	}
+
 	var changed []netip.Prefix
 	for prefix, pair := range byPrefix {
 		if !slices.EqualFunc(pair[0], pair[1], replayBlock.hasSameEffect) {

@@ -10,15 +10,17 @@ type difference struct {
 func pairedDifference(old, new []float64) difference {
 	n := float64(len(old))
 	sum := 0.0
-	squares := 0.0
 	for i := range old {
 		sum += new[i] - old[i]
 	}
+
 	// Start with an infinite standard error, because a single log gives no estimate of the variance.
 	d := difference{mean: sum / n, standardError: math.Inf(1)}
 	if n < 2 {
 		return d
 	}
+
+	squares := 0.0
 	for i := range old {
 		squares += math.Pow(new[i]-old[i]-d.mean, 2)
 	}

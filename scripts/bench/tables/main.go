@@ -48,6 +48,7 @@ func run(in io.Reader, out, progress io.Writer) error {
 	if failed != "" {
 		return fmt.Errorf("a benchmark failed: %q", failed)
 	}
+
 	text := ""
 	for _, t := range tables {
 		text += t.renderMarkdown(cells)
@@ -64,8 +65,9 @@ func describeMachine() string {
 	model := "an unknown CPU"
 	if info, err := os.ReadFile("/proc/cpuinfo"); err == nil {
 		for line := range strings.Lines(string(info)) {
-			if k, v, ok := strings.Cut(line, ":"); ok && strings.TrimSpace(k) == "model name" {
-				model = strings.TrimSpace(v)
+			key, value, ok := strings.Cut(line, ":")
+			if ok && strings.TrimSpace(key) == "model name" {
+				model = strings.TrimSpace(value)
 				break
 			}
 		}
@@ -73,6 +75,7 @@ func describeMachine() string {
 			model += " (virtual)"
 		}
 	}
+
 	var u unix.Utsname
 	kernel := runtime.GOOS
 	if unix.Uname(&u) == nil {

@@ -4,6 +4,8 @@ import (
 	"io"
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 const sampleBenchOutput = `goos: linux
@@ -26,6 +28,7 @@ func TestRunRendersTablesWithRatios(t *testing.T) {
 	if err := run(strings.NewReader(sampleBenchOutput), &out, io.Discard); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, want := range []string{
 		"Measured on ", " cores, Linux ",
 		"| size | table | miss | ratio | hit | ratio | other port | ratio |\n|---|---|---|---|---|---|---|---|\n",
@@ -52,7 +55,7 @@ func TestRunRejectsFailedOrUnknownBenchmarks(t *testing.T) {
 		"nothing at all":     "",
 	} {
 		if err := run(strings.NewReader(in), io.Discard, io.Discard); err == nil {
-			t.Errorf("%s: got no error", name)
+			t.Errorf("%s: run succeeded, want an error", name)
 		}
 	}
 }
@@ -63,8 +66,18 @@ func TestParseLineAcceptsOnlyBenchmarkResults(t *testing.T) {
 			t.Errorf("parseLine(%q) = %v, want no result", line, c)
 		}
 	}
-	c, ok := parseLine("BenchmarkParse/mta=exim-4.9-16 	 100	 5 ns/op	 7e3 lines/s")
-	if !ok || c.name != "Parse" || c.keys["mta"] != "exim-4.9" || c.metrics["lines/s"] != 7000 {
-		t.Errorf("parseLine returned %v, %v", c, ok)
+
+	const line = "BenchmarkParse/mta=exim-4.9-16 	 100	 5 ns/op	 7e3 lines/s"
+	got, ok := parseLine(line)
+	if !ok {
+		t.Fatalf("parseLine(%q) found no result, want one", line)
+	}
+	want := cell{
+		name:    "Parse",
+		keys:    map[string]string{"mta": "exim-4.9"},
+		metrics: map[string]float64{"ns/op": 5, "lines/s": 7000},
+	}
+	if diff := cmp.Diff(want, got, cmp.AllowUnexported(cell{})); diff != "" {
+		t.Errorf("parseLine(%q) mismatch (-want +got):\n%s", line, diff)
 	}
 }
