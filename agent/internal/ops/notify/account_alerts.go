@@ -26,9 +26,10 @@ const maxBruteForceAlerts = 100
 
 // BruteForceAlerts returns an alert for each account under a distributed brute force attack, oldest attack first.
 func (c *Collector) BruteForceAlerts(now time.Time) (list []Alert) {
-	all := c.opts.Accounts.AccountsUnderAttack(c.opts.Table.TrustedNow(now))
-	slices.SortStableFunc(all, func(a, b control.Account) int { return a.Guessed.Since.Compare(b.Guessed.Since) })
-	for _, a := range all[:min(len(all), maxBruteForceAlerts)] {
+	attacked := c.opts.Accounts.AccountsUnderAttack(c.opts.Table.TrustedNow(now))
+	slices.SortStableFunc(attacked, func(a, b control.Account) int { return a.Guessed.Since.Compare(b.Guessed.Since) })
+
+	for _, a := range attacked[:min(len(attacked), maxBruteForceAlerts)] {
 		list = append(list, Alert{
 			Topic: bruteForceTopic,
 			Key:   a.Login,

@@ -32,6 +32,7 @@ func (c *Collector) recordHookResult(kind string, args []string, output string, 
 	if len(args) == 0 {
 		return
 	}
+
 	now := c.opts.Table.TrustedNow(time.Now())
 	switch kind {
 	case accountHook:
@@ -57,18 +58,24 @@ func lockStateFrom(output string, err error) string {
 func (n *Notifier) isLocking(login string, now time.Time) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return slices.ContainsFunc(n.outboxes, func(b *outbox) bool {
-		return b.channel.Kind == accountHook && slices.ContainsFunc(b.queue, func(m *Message) bool {
-			return len(m.Args) > 0 && strings.EqualFold(m.Args[0], login) && now.Sub(m.Time).Abs() < maxAlertWaitForLock
-		})
+
+	isRecentCall := func(m *Message) bool {
+		return len(m.Args) > 0 && strings.EqualFold(m.Args[0], login) && now.Sub(m.Time).Abs() < maxAlertWaitForLock
+	}
+	return slices.ContainsFunc(n.outboxes, func(box *outbox) bool {
+		return box.channel.Kind == accountHook && slices.ContainsFunc(box.queue, isRecentCall)
 	})
 }
 
-// hasEarlierAccountCallLocked reports whether the next message in b must wait for the other account hook. An unlock
+// hasEarlierAccountCallLocked reports whether the next message in box must wait for the other account hook. An unlock
 // that overtook a lock would leave the account locked without an incident, and the reverse would undo a new lock.
-func (n *Notifier) hasEarlierAccountCallLocked(b *outbox) bool {
-	isAccountHook := func(b *outbox) bool { return b.channel.Kind == accountHook || b.channel.Kind == unlockHook }
-	return isAccountHook(b) && slices.ContainsFunc(n.outboxes, func(other *outbox) bool {
-		return isAccountHook(other) && len(other.queue) > 0 && other.queue[0].Time.Before(b.queue[0].Time)
+func (n *Notifier) hasEarlierAccountCallLocked(box *outbox) bool {
+	isAccountHook := func(o *outbox) bool { return o.channel.Kind == accountHook || o.channel.Kind == unlockHook }
+	if !isAccountHook(box) {
+		return false
+	}
+
+	return slices.ContainsFunc(n.outboxes, func(other *outbox) bool {
+		return isAccountHook(other) && len(other.queue) > 0 && other.queue[0].Time.Before(box.queue[0].Time)
 	})
 }

@@ -41,26 +41,44 @@ type webhook struct {
 func (h *webhook) ServeHTTP(_ http.ResponseWriter, r *http.Request) {
 	var m struct{ Event, State, Subject, Text string }
 	_ = json.NewDecoder(r.Body).Decode(&m) // a decoding error leaves m empty, which fails the test
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.list = append(h.list, m.Event+" "+m.State+": "+m.Subject+"\n"+m.Text)
 }
 
+// take returns the messages that have arrived since the last call, in the order of their arrival.
+func (h *webhook) take() []string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	list := h.list
+	h.list = nil
+	return list
+}
+
+// wantPrefixes checks that there is one message for each prefix, and that it starts with that prefix.
+func wantPrefixes(t *testing.T, messages []string, prefixes ...string) {
+	t.Helper()
+	if !slices.EqualFunc(messages, prefixes, strings.HasPrefix) {
+		t.Fatalf("got the messages %q\nwant messages that start with %q", messages, prefixes)
+	}
+}
+
 // serveWebhook starts a webhook on loopback and returns it with its URL.
 func serveWebhook(t *testing.T) (*webhook, string) {
-	in := &webhook{}
-	srv := httptest.NewServer(in)
+	hook := &webhook{}
+	srv := httptest.NewServer(hook)
 	t.Cleanup(srv.Close)
-	return in, srv.URL
+	return hook, srv.URL
 }
 
 // newWebhookAgent returns an agent that delivers its messages to a webhook.
 func newWebhookAgent(t *testing.T) (*agenttest.Agent, *webhook) {
 	t.Helper()
-	in, url := serveWebhook(t)
+	hook, url := serveWebhook(t)
 	agent := agenttest.New(t, agenttest.Config(func(c *config.Config) { c.Notify.Webhook = url }))
 	agenttest.Go(t, agent.Alerts.Notifier.Run)
-	return agent, in
+	return agent, hook
 }
 
 // runCollector returns a Collector without an agent, and starts its deliveries. edit completes its options.
@@ -68,6 +86,7 @@ func runCollector(t *testing.T, edit func(*notify.CollectorOptions)) *notify.Col
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
 	table := block.New(block.Options{Origin: "test"})
+
 	state, _, err := store.OpenWriter(store.WriterOptions{
 		Path:     filepath.Join(t.TempDir(), "state.db"),
 		Node:     "test",
@@ -80,6 +99,7 @@ func runCollector(t *testing.T, edit func(*notify.CollectorOptions)) *notify.Col
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { state.Close() })
+
 	o := notify.CollectorOptions{
 		Node:    "test",
 		State:   state,
@@ -88,6 +108,7 @@ func runCollector(t *testing.T, edit func(*notify.CollectorOptions)) *notify.Col
 		Cluster: func() *gossip.Cluster { return nil },
 	}
 	o.Accounts = accounts.New(config.Default().Privacy.Retention)
+
 	edit(&o)
 	c := notify.NewCollector(o)
 	agenttest.Go(t, c.Notifier.Run)
@@ -98,19 +119,22 @@ func runCollector(t *testing.T, edit func(*notify.CollectorOptions)) *notify.Col
 // restart in between does not change that.
 func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 	t.Parallel()
-	in, url := serveWebhook(t)
-	n, r, _ := resolvetest.Serve(t)
-	n.Set("2.0.0.127.psbl.surriel.com.", "A", "127.0.0.2")
-	n.Set("25.0.18.198.psbl.surriel.com.", "A", "127.0.0.2")
-	l, err := dnsbl.NewList("psbl.surriel.com")
+	hook, url := serveWebhook(t)
+
+	dnsServer, resolver, _ := resolvetest.Serve(t)
+	dnsServer.Set("2.0.0.127.psbl.surriel.com.", "A", "127.0.0.2")
+	dnsServer.Set("25.0.18.198.psbl.surriel.com.", "A", "127.0.0.2")
+	list, err := dnsbl.NewList("psbl.surriel.com")
 	if err != nil {
 		t.Fatal(err)
 	}
-	agent := agenttest.New(t, agenttest.WithSpamtrap, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) {
+
+	agent := agenttest.New(t, agenttest.WithSpamtrap, agenttest.Resolver(resolver), agenttest.Config(func(c *config.Config) {
 		c.Notify.Webhook = url
-		c.DNS.Lists = []dnsbl.List{l}
+		c.DNS.Lists = []dnsbl.List{list}
 		c.DNS.OwnPrefixes = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32")}
 	}))
+
 	now := time.Now().Add(-time.Hour)
 	// pass advances the clock and returns the messages that arrived.
 	pass := func(span time.Duration) []string {
@@ -121,24 +145,14 @@ func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 		agenttest.Eventually(t, "the messages arrive", func() bool {
 			return agent.Alerts.Notifier.States()[0].Waiting == 0
 		})
-		in.mu.Lock()
-		defer in.mu.Unlock()
-		got := in.list
-		in.list = nil
-		slices.Sort(got)
-		return got
-	}
-	want := func(got []string, begin ...string) {
-		t.Helper()
-		for i := range max(len(got), len(begin)) {
-			if len(got) != len(begin) || !strings.HasPrefix(got[i], begin[i]) {
-				t.Fatalf("got %q\nwant %q", got, begin)
-			}
-		}
-	}
-	stop := agenttest.Go(t, agent.Alerts.Notifier.Run)
-	want(pass(time.Hour))
 
+		return slices.Sorted(slices.Values(hook.take()))
+	}
+
+	stop := agenttest.Go(t, agent.Alerts.Notifier.Run)
+	wantPrefixes(t, pass(time.Hour))
+
+	// The three problems begin.
 	stopLookups := agent.RunLookups(t)
 	stopMonitor := agenttest.Go(t, agent.Reputation.Run)
 	agenttest.Eventually(t, "the address is listed", func() bool {
@@ -147,33 +161,44 @@ func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 	stopMonitor()
 	stopLookups()
 	agent.Pipeline.Process(&stream.Batch{Input: "mail.log", Lines: agenttest.AttackLines(0, 10_000)})
-	if n := agent.Table.Count(time.Now()).Blocks; n < 9000 {
-		t.Fatalf("%d blocks", n)
+	if blocks := agent.Table.Count(time.Now()).Blocks; blocks < 9000 {
+		t.Fatalf("the attack caused %d blocks, want at least 9000", blocks)
 	}
 	agent.SelfCheck.CountLines("cron.log", 400, 0)
 	agent.SelfCheck.UpdateWarnings(now)
+
 	got := pass(10 * time.Minute)
-	want(got, "attack begins: under attack: 10,000 clients blocked, from ", "listed begins: action required: own IP address listed on a DNSBL", "logs begins: action required: mail log is not being read")
-	for i, words := range []string{"mitigated, no action needed", "Your IP address 198.18.0.25 is listed on psbl.surriel.com (PSBL).", "cron.log: hundreds of lines were read"} {
+	wantPrefixes(t, got,
+		"attack begins: under attack: 10,000 clients blocked, from ",
+		"listed begins: action required: own IP address listed on a DNSBL",
+		"logs begins: action required: mail log is not being read")
+	for i, words := range []string{
+		"mitigated, no action needed",
+		"Your IP address 198.18.0.25 is listed on psbl.surriel.com (PSBL).",
+		"cron.log: hundreds of lines were read",
+	} {
 		if !strings.Contains(got[i], words) {
-			t.Errorf("%q lacks %q", got[i], words)
+			t.Errorf("message = %q, want it to contain %q", got[i], words)
 		}
 	}
+
+	// The problems end after a restart. Without own prefixes, no address is listed.
 	stop()
 	agent.Commit(t)
-	agent = agent.Restart(t, agenttest.Config(func(c *config.Config) { c.DNS.OwnPrefixes = nil })) // no address is listed any more
+	agent = agent.Restart(t, agenttest.Config(func(c *config.Config) { c.DNS.OwnPrefixes = nil }))
 	agenttest.Go(t, agent.Alerts.Notifier.Run)
 
 	agent.SelfCheck.CountLines("cron.log", 1, 1)
 	agent.SelfCheck.UpdateWarnings(now)
-	want(pass(3*time.Hour), "attack ends: resolved after ", "listed ends: resolved after ", "logs ends: resolved after ")
-	want(pass(20 * time.Hour))
+	wantPrefixes(t, pass(3*time.Hour),
+		"attack ends: resolved after ", "listed ends: resolved after ", "logs ends: resolved after ")
+	wantPrefixes(t, pass(20*time.Hour))
 }
 
 // A block of a client with logins causes a message, and the weekly summary counts its manual unblock.
 func TestBlockOfKnownClientIsReported(t *testing.T) {
 	t.Parallel()
-	agent, in := newWebhookAgent(t)
+	agent, hook := newWebhookAgent(t)
 
 	sender := netip.MustParsePrefix("198.18.0.7/32")
 	now := time.Now()
@@ -184,7 +209,9 @@ func TestBlockOfKnownClientIsReported(t *testing.T) {
 	}
 	agent.ProcessLog(&log)
 	agent.Alerts.Collect(agent.AlertSources(), now)
-	if _, err := agent.Server.Unblock("root", []netip.Prefix{sender, netip.MustParsePrefix("198.18.0.8/32")}, time.Hour, ""); err != nil {
+
+	unblocked := []netip.Prefix{sender, netip.MustParsePrefix("198.18.0.8/32")}
+	if _, err := agent.Server.Unblock("root", unblocked, time.Hour, ""); err != nil {
 		t.Fatal(err)
 	}
 	for range 16 * 24 { // the first summary needs a day of data, so it can be eight days away
@@ -194,30 +221,40 @@ func TestBlockOfKnownClientIsReported(t *testing.T) {
 	agenttest.Eventually(t, "the messages arrive", func() bool {
 		return agent.Alerts.Notifier.States()[0].Waiting == 0
 	})
-	if len(in.list) < 3 || !strings.HasPrefix(in.list[0], "sender begins: action required: previously accepted sender blocked") || !strings.Contains(in.list[0], "198.18.0.7 is blocked until ") ||
-		!strings.HasPrefix(in.list[1], "week report: weekly summary: 1 blocked, 1 manually unblocked") || !strings.HasPrefix(in.list[2], "week report: weekly summary: 0 blocked, 0 manually unblocked") {
-		t.Errorf("%q", in.list)
+
+	got := hook.take()
+	wantPrefixes(t, got[:min(len(got), 3)],
+		"sender begins: action required: previously accepted sender blocked",
+		"week report: weekly summary: 1 blocked, 1 manually unblocked",
+		"week report: weekly summary: 0 blocked, 0 manually unblocked")
+	if want := "198.18.0.7 is blocked until "; !strings.Contains(got[0], want) {
+		t.Errorf("first message = %q, want it to contain %q", got[0], want)
 	}
 }
 
 // Password guessing causes a message. A login from a new network during the attack causes another one at once.
 func TestBruteForceOnAccountIsReported(t *testing.T) {
 	t.Parallel()
-	agent, in := newWebhookAgent(t)
+	agent, hook := newWebhookAgent(t)
+
 	now := time.Now()
 	var log agenttest.MailLog
 	log.Login(now, "anna@example.org", "203.0.113.7")
 	log.DistributedBruteForce(now, "anna@example.org", 100)
 	log.Login(now, "anna@example.org", "192.0.2.7")
+
 	agent.ProcessLog(&log)
 	agent.Alerts.Collect(agent.AlertSources(), time.Now())
 	agenttest.Eventually(t, "the messages arrive", func() bool { return agent.Alerts.Notifier.States()[0].Sent == 2 })
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	all := strings.Join(in.list, "\n")
-	for _, words := range []string{"guess begins: distributed brute-force attack on an account", "login begins: action required: login from a new network", "successful login from a new network (192.0.2.0/24)"} {
+
+	all := strings.Join(hook.take(), "\n")
+	for _, words := range []string{
+		"guess begins: distributed brute-force attack on an account",
+		"login begins: action required: login from a new network",
+		"successful login from a new network (192.0.2.0/24)",
+	} {
 		if !strings.Contains(all, words) {
-			t.Errorf("%q lacks %q", all, words)
+			t.Errorf("messages = %q, want them to contain %q", all, words)
 		}
 	}
 }
@@ -227,6 +264,7 @@ func TestBruteForceAlertCountIsLimited(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
 	now := time.Now().Truncate(time.Second)
+
 	guess := func(first, n int, at time.Time) {
 		for i := range n {
 			e := maillog.Event{
@@ -244,11 +282,16 @@ func TestBruteForceAlertCountIsLimited(t *testing.T) {
 			}
 		}
 	}
+
 	guess(500, 90, now.Add(-time.Minute))
 	guess(0, 90, now)
+
 	list := agent.Alerts.BruteForceAlerts(now)
-	if len(list) != 100 || list[0].Key != "user500" {
-		t.Errorf("%d problems, the first is %+v", len(list), list[0])
+	if len(list) != 100 {
+		t.Fatalf("BruteForceAlerts returned %d alerts, want 100", len(list))
+	}
+	if list[0].Key != "user500" {
+		t.Errorf("the first alert is about %s, want user500", list[0].Key)
 	}
 }
 
@@ -259,13 +302,19 @@ func TestFailedDeliveryRaisesStatusWarning(t *testing.T) {
 	c := runCollector(t, func(o *notify.CollectorOptions) {
 		o.Destinations.Notify.Command = "/nowhere/secret"
 		from.Status = func() (control.Status, map[string]string) {
-			return control.Status{}, map[string]string{"own 192.0.2.1": "x", "unread x": "x is gone", "config on disk": "x"}
+			warnings := map[string]string{"own 192.0.2.1": "x", "unread x": "x is gone", "config on disk": "x"}
+			return control.Status{}, warnings
 		}
 	})
-	a, err := api.NewReportHandler(api.ReportOptions{Alerts: c}).TestNotify(t.Context())
-	if err != nil || len(a.Answers) != 1 || !strings.Contains(a.Answers[0].Error, "no such file") {
-		t.Errorf("%+v %v", a, err)
+
+	test, err := api.NewReportHandler(api.ReportOptions{Alerts: c}).TestNotify(t.Context())
+	if err != nil {
+		t.Fatalf("TestNotify: %v", err)
 	}
+	if len(test.Answers) != 1 || !strings.Contains(test.Answers[0].Error, "no such file") {
+		t.Errorf("TestNotify = %+v, want one result with an error about the missing file", test)
+	}
+
 	c.CallListingHook(time.Now(), "listed") // no hook is configured
 	c.Collect(from, time.Now())
 	c.Collect(from, time.Now().Add(time.Hour))
@@ -275,8 +324,13 @@ func TestFailedDeliveryRaisesStatusWarning(t *testing.T) {
 		c.Report(&s, warnings)
 		return len(warnings) == 1
 	})
-	if text := warnings["messages command /nowhere/secret"]; !strings.Contains(text, "no such file") || !strings.Contains(text, "1 queued") || s.Notify[0].Waiting != 1 {
-		t.Errorf("%q %+v", text, s.Notify)
+
+	text := warnings["messages command /nowhere/secret"]
+	if !strings.Contains(text, "no such file") || !strings.Contains(text, "1 queued") {
+		t.Errorf("warning = %q, want it to name the missing file and 1 queued message", text)
+	}
+	if got := s.Notify[0].Waiting; got != 1 {
+		t.Errorf("%d messages are waiting, want 1", got)
 	}
 }
 
@@ -284,15 +338,20 @@ func TestFailedDeliveryRaisesStatusWarning(t *testing.T) {
 // contained.
 func TestFloodIsReported(t *testing.T) {
 	t.Parallel()
-	in, url := serveWebhook(t)
+	hook, url := serveWebhook(t)
 	now := time.Now()
 	status := control.Status{Flood: &control.Flood{Since: now}}
-	warnings := map[string]string{"flood few the mail server": "connections are queuing", "unenforced": "9 blocklist entries are missing from the eBPF filter"}
+	warnings := map[string]string{
+		"flood few the mail server": "connections are queuing",
+		"unenforced":                "9 blocklist entries are missing from the eBPF filter",
+	}
+
 	from := notify.Sources{ListedAddresses: func() []reputation.OwnAddress { return nil }}
 	c := runCollector(t, func(o *notify.CollectorOptions) {
 		o.Destinations.Notify.Webhook = url
 		from.Status = func() (control.Status, map[string]string) { return status, maps.Clone(warnings) }
 	})
+
 	for i := range 300 {
 		c.Notifier.RecordBlock(netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, 0, byte(i)}), 32), now, true)
 	}
@@ -300,17 +359,11 @@ func TestFloodIsReported(t *testing.T) {
 		c.Collect(from, now)
 		now = now.Add(30 * time.Second)
 	}
+
 	agenttest.Eventually(t, "the messages arrive", func() bool { return c.Notifier.States()[0].Waiting == 0 })
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	slices.Sort(in.list)
-	want := []string{
-		"attack begins: under attack: 300 clients blocked\n", "flood begins: connection flood from unknown clients; known senders unaffected, no action needed\n",
-		"full begins: action required: mail server saturated\n", "packets begins: action required: blocks are not being enforced\n",
-	}
-	for i := range max(len(want), len(in.list)) {
-		if len(in.list) != len(want) || !strings.HasPrefix(in.list[i], want[i]) {
-			t.Fatalf("got %q\nwant %q", in.list, want)
-		}
-	}
+	wantPrefixes(t, slices.Sorted(slices.Values(hook.take())),
+		"attack begins: under attack: 300 clients blocked\n",
+		"flood begins: connection flood from unknown clients; known senders unaffected, no action needed\n",
+		"full begins: action required: mail server saturated\n",
+		"packets begins: action required: blocks are not being enforced\n")
 }

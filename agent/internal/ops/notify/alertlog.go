@@ -13,11 +13,12 @@ import (
 // Topic is a category of alerts. Each message covers one topic.
 type Topic struct {
 	Name        string // one-word identifier for scripts and webhooks
-	Subject     string // short phrase for the subject line, such as "own address on a DNS list"
+	Subject     string // short phrase for the subject line, such as "own address on a DNSBL"
 	NeedsAction bool   // an operator has to take action
 	Delay       time.Duration
 	OneShot     bool // alerts are single events, so no "resolved" message follows
 	ClusterWide bool // all nodes see the same problem, so only one sends a message
+
 	// Impact describes the consequences of the problem and what mxshield does until it is fixed.
 	Impact  string
 	Command string // command that shows or fixes the problem
@@ -35,9 +36,11 @@ type Alert struct {
 
 const (
 	resolveTimeout = 30 * time.Minute // an alert that is absent for this long is resolved
+
 	// minNotifyInterval is the minimum time between the first two messages on an alert topic. The interval doubles with
 	// each further message, up to a day.
-	minNotifyInterval   = time.Hour
+	minNotifyInterval = time.Hour
+
 	day                 = 24 * time.Hour
 	maxAlertRecords     = 1000
 	maxAlertsPerMessage = 3 // alerts listed in one message; further alerts are only counted
@@ -112,32 +115,14 @@ func (l *alertLog) update(now time.Time, topics []*Topic, alerts []Alert, peers 
 	for _, r := range l.Records {
 		r.deferToPeers(now, peers)
 	}
-	for _, t := range topics {
-		var firing, ended []*alertRecord
-		after := t.Delay
-		if t.ClusterWide {
-			after += peers.Delay
+
+	for _, topic := range topics {
+		firing, resolved := l.transitions(now, topic, peers)
+		if len(resolved) > 0 {
+			list = append(list, resolvedMessage(now, topic, resolved))
 		}
-		for _, r := range l.Records {
-			switch {
-			case r.Topic != t.Name:
-			case r.MessageID == "" && (r.absentSince.IsZero() || r.OneShot) && now.Sub(r.Since) >= after:
-				firing = append(firing, r)
-			case r.MessageID != "" && r.ResolvedAt.IsZero() && !r.absentSince.IsZero() && now.Sub(r.absentSince) >= r.resolveDelay():
-				r.ResolvedAt = r.absentSince
-				if !t.OneShot && r.MessageID != sentByPeer {
-					ended = append(ended, r)
-				}
-			}
-		}
-		inOrder := func(a, b *alertRecord) int { return cmp.Or(a.Since.Compare(b.Since), cmp.Compare(a.Text, b.Text)) }
-		slices.SortFunc(firing, inOrder)
-		slices.SortFunc(ended, inOrder)
-		if len(ended) > 0 {
-			list = append(list, resolvedMessage(now, t, ended))
-		}
-		if len(firing) > 0 && l.allowNotification(now, t.Name) {
-			m := firingMessage(now, t, firing)
+		if len(firing) > 0 && l.allowNotification(now, topic.Name) {
+			m := firingMessage(now, topic, firing)
 			for _, r := range firing {
 				r.MessageID = m.ID
 			}
@@ -147,49 +132,94 @@ func (l *alertLog) update(now time.Time, topics []*Topic, alerts []Alert, peers 
 	return list
 }
 
+// transitions marks the alerts of a topic that have been absent for long enough as resolved. It returns the alerts
+// whose start or end this node has to report, oldest first.
+func (l *alertLog) transitions(now time.Time, topic *Topic, peers PeerState) (firing, resolved []*alertRecord) {
+	delay := topic.Delay
+	if topic.ClusterWide {
+		delay += peers.Delay
+	}
+
+	for _, r := range l.Records {
+		if r.Topic != topic.Name {
+			continue
+		}
+		isPresent := r.absentSince.IsZero()
+		if r.MessageID == "" {
+			if (isPresent || r.OneShot) && now.Sub(r.Since) >= delay {
+				firing = append(firing, r)
+			}
+			continue
+		}
+
+		if r.ResolvedAt.IsZero() && !isPresent && now.Sub(r.absentSince) >= r.resolveDelay() {
+			r.ResolvedAt = r.absentSince
+			if !topic.OneShot && r.MessageID != sentByPeer {
+				resolved = append(resolved, r)
+			}
+		}
+	}
+
+	byAge := func(a, b *alertRecord) int { return cmp.Or(a.Since.Compare(b.Since), cmp.Compare(a.Text, b.Text)) }
+	slices.SortFunc(firing, byAge)
+	slices.SortFunc(resolved, byAge)
+	return firing, resolved
+}
+
 // observe records which alerts are present and which are absent, and deletes expired records.
 func (l *alertLog) observe(now time.Time, alerts []Alert) {
 	seen := map[string]bool{}
 	for i := range alerts {
 		seen[l.add(now, &alerts[i])] = true
 	}
+
 	for id, r := range l.Records {
 		if seen[id] {
 			continue
 		}
+
 		if r.absentSince.IsZero() || r.absentSince.After(now) {
 			r.absentSince = now
 		}
-		if r.MessageID == "" && !r.OneShot && now.Sub(r.absentSince) >= resolveTimeout || !r.ResolvedAt.IsZero() && now.Sub(r.ResolvedAt) >= day {
+
+		endedUnreported := r.MessageID == "" && !r.OneShot && now.Sub(r.absentSince) >= resolveTimeout
+		resolvedLongAgo := !r.ResolvedAt.IsZero() && now.Sub(r.ResolvedAt) >= day
+		if endedUnreported || resolvedLongAgo {
 			delete(l.Records, id)
 		}
 	}
 }
 
 // add creates or updates the record of an alert and returns its key.
-func (l *alertLog) add(now time.Time, t *Alert) (id string) {
+func (l *alertLog) add(now time.Time, alert *Alert) (id string) {
 	if l.Records == nil {
 		l.Records = map[string]*alertRecord{}
 	}
-	id = t.Topic.Name + " " + t.Key
-	since := t.Since
+
+	id = alert.Topic.Name + " " + alert.Key
+	since := alert.Since
 	if since.IsZero() || since.After(now) {
 		since = now
 	}
+
 	r := l.Records[id]
 	switch {
 	case r == nil && len(l.Records) >= maxAlertRecords:
 		return id
 	case r == nil:
-		r = &alertRecord{Topic: t.Topic.Name, Since: since, OneShot: t.Topic.OneShot}
+		r = &alertRecord{Topic: alert.Topic.Name, Since: since, OneShot: alert.Topic.OneShot}
 		l.Records[id] = r
 	case !r.ResolvedAt.IsZero():
 		*r = alertRecord{Topic: r.Topic, Since: since, OneShot: r.OneShot, Recurrences: r.Recurrences + 1}
 	}
-	if t.Topic.ClusterWide {
+
+	if alert.Topic.ClusterWide {
 		r.Hash = alertHash(id)
 	}
-	r.absentSince, r.Text, r.Hint, r.Subject = time.Time{}, Sanitize(t.Text, maxLineLength), Sanitize(t.Hint, maxLineLength), Sanitize(t.Subject, maxSubjectLength)
+	r.absentSince = time.Time{}
+	r.Text = Sanitize(alert.Text, maxLineLength)
+	r.Hint = Sanitize(alert.Hint, maxLineLength)
+	r.Subject = Sanitize(alert.Subject, maxSubjectLength)
 	return id
 }
 
@@ -214,57 +244,60 @@ func (r *alertRecord) resolveDelay() time.Duration {
 // allowNotification reports whether the topic's rate limit allows a message now. If so, it counts the message as sent
 // and lengthens the interval until the next one.
 func (l *alertLog) allowNotification(now time.Time, topic string) bool {
-	p := l.Backoffs[topic]
-	if p == nil {
+	backoff := l.Backoffs[topic]
+	if backoff == nil {
 		if l.Backoffs == nil {
 			l.Backoffs = map[string]*topicBackoff{}
 		}
-		p = &topicBackoff{}
-		l.Backoffs[topic] = p
+		backoff = &topicBackoff{}
+		l.Backoffs[topic] = backoff
 	}
-	since := now.Sub(p.LastSent)
+
+	since := now.Sub(backoff.LastSent)
 	switch {
-	case since >= 0 && since < p.Interval:
+	case since >= 0 && since < backoff.Interval:
 		return false
 	case since < 0 || since >= 2*day:
-		p.Interval = minNotifyInterval
+		backoff.Interval = minNotifyInterval
 	default:
-		p.Interval = min(2*p.Interval, day)
+		backoff.Interval = min(2*backoff.Interval, day)
 	}
-	p.LastSent = now
+	backoff.LastSent = now
 	return true
 }
 
-func firingMessage(now time.Time, t *Topic, list []*alertRecord) Message {
+func firingMessage(now time.Time, topic *Topic, list []*alertRecord) Message {
 	m := Message{
 		ID:          newID(),
 		Time:        now,
-		Event:       t.Name,
+		Event:       topic.Name,
 		State:       StateBegins,
-		NeedsAction: t.NeedsAction,
-		Subject:     cmp.Or(list[0].Subject, t.Subject),
+		NeedsAction: topic.NeedsAction,
+		Subject:     cmp.Or(list[0].Subject, topic.Subject),
 	}
+
 	if len(list) > 1 && list[0].Subject == "" {
 		m.Subject += fmt.Sprintf(" (%d)", len(list))
 	}
-	if t.NeedsAction {
+	if topic.NeedsAction {
 		m.Subject = "action required: " + m.Subject
 	}
+
 	m.Lines = append(alertLines(list, true), "Started: "+formatTime(list[0].Since)+".")
-	if t.Impact != "" {
-		m.Lines = append(m.Lines, t.Impact)
+	if topic.Impact != "" {
+		m.Lines = append(m.Lines, topic.Impact)
 	}
 	switch {
-	case t.Command == "":
-	case t.NeedsAction:
-		m.Lines = append(m.Lines, "To investigate or fix this, run "+t.Command+".")
+	case topic.Command == "":
+	case topic.NeedsAction:
+		m.Lines = append(m.Lines, "To investigate or fix this, run "+topic.Command+".")
 	default:
-		m.Lines = append(m.Lines, "For details, run "+t.Command+".")
+		m.Lines = append(m.Lines, "For details, run "+topic.Command+".")
 	}
 	return m
 }
 
-func resolvedMessage(now time.Time, t *Topic, list []*alertRecord) Message {
+func resolvedMessage(now time.Time, topic *Topic, list []*alertRecord) Message {
 	first := list[0].Since
 	last := list[0].ResolvedAt
 	for _, r := range list {
@@ -273,15 +306,19 @@ func resolvedMessage(now time.Time, t *Topic, list []*alertRecord) Message {
 		}
 	}
 	lasted := control.FormatDuration(max(last.Sub(first).Round(time.Minute), time.Minute))
+
 	m := Message{
 		ID:        newID(),
 		Time:      now,
-		Event:     t.Name,
+		Event:     topic.Name,
 		State:     StateEnds,
 		InReplyTo: list[0].MessageID,
-		Subject:   fmt.Sprintf("resolved after %s: %s", lasted, t.Subject),
+		Subject:   fmt.Sprintf("resolved after %s: %s", lasted, topic.Subject),
 	}
-	m.Lines = append([]string{fmt.Sprintf("Resolved. This lasted %s, from %s to %s. No action is needed.", lasted, formatTime(first), formatTime(last)), "Original alert:"}, alertLines(list, false)...)
+
+	summary := fmt.Sprintf("Resolved. This lasted %s, from %s to %s. No action is needed.",
+		lasted, formatTime(first), formatTime(last))
+	m.Lines = append([]string{summary, "Original alert:"}, alertLines(list, false)...)
 	return m
 }
 
@@ -298,6 +335,3 @@ func alertLines(list []*alertRecord, withHints bool) (lines []string) {
 	}
 	return lines
 }
-
-// formatTime formats t for display in the local time zone.
-func formatTime(t time.Time) string { return t.Local().Format("Mon 2 Jan 15:04 MST") }

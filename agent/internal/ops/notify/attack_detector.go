@@ -1,7 +1,6 @@
 package notify
 
 import (
-	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
@@ -42,10 +41,12 @@ func (m *rateMeter) advanceMinute() {
 	m.minuteTotals[0] = m.currentMinuteTotal
 	m.CurrentHourTotal += m.currentMinuteTotal
 	m.currentMinuteTotal = 0
+
 	m.ElapsedMinutes++
 	if m.ElapsedMinutes < 60 {
 		return
 	}
+
 	m.HourlyTotals = append(m.HourlyTotals, m.CurrentHourTotal)
 	if n := len(m.HourlyTotals) - hoursPerWeek; n > 0 {
 		m.HourlyTotals = slices.Delete(m.HourlyTotals, 0, n)
@@ -57,8 +58,8 @@ func (m *rateMeter) advanceMinute() {
 // recentTotal returns the number of events in the current minute and the ten minutes before it.
 func (m *rateMeter) recentTotal() uint64 {
 	n := m.currentMinuteTotal
-	for _, x := range m.minuteTotals {
-		n += x
+	for _, count := range m.minuteTotals {
+		n += count
 	}
 	return n
 }
@@ -69,8 +70,8 @@ func (m *rateMeter) baseline() (median, busy uint64, known bool) {
 	if len(m.HourlyTotals) < minBaselineHours {
 		return 0, 0, false
 	}
-	h := slices.Sorted(slices.Values(m.HourlyTotals))
-	return h[len(h)/2], h[len(h)*19/20], true
+	totals := slices.Sorted(slices.Values(m.HourlyTotals))
+	return totals[len(totals)/2], totals[len(totals)*19/20], true
 }
 
 // exceedsBaseline reports whether the last ten minutes had at least minCount events, at an hourly rate of at least
@@ -86,19 +87,20 @@ func (m *rateMeter) exceedsBaseline(factor, minCount uint64) bool {
 
 // peakFactor returns how many times higher the recent rate is than the median rate, or 0 if the median is unknown. It
 // examines each period of three or more minutes that ends now, and uses the highest rate. The result is a lower bound.
-func (m *rateMeter) peakFactor() (n uint64) {
+func (m *rateMeter) peakFactor() (factor uint64) {
 	median, _, known := m.baseline()
 	if !known || median == 0 {
 		return 0
 	}
+
 	sum := m.currentMinuteTotal
-	for i, x := range m.minuteTotals {
-		sum += x
+	for i, count := range m.minuteTotals {
+		sum += count
 		if i >= 2 {
-			n = max(n, sum*60/uint64(i+2)/median)
+			factor = max(factor, sum*60/uint64(i+2)/median)
 		}
 	}
-	return n
+	return factor
 }
 
 // attackDetector detects attacks by comparing the rates of blocks and dropped packets with their baselines.
@@ -119,6 +121,7 @@ type attackDetector struct {
 func (a *attackDetector) recordBlock(p netip.Prefix, now time.Time) {
 	a.BlockRate.currentMinuteTotal++
 	a.BlockedCount++
+
 	bits := min(p.Bits(), 24)
 	if p.Addr().Is6() {
 		bits = min(p.Bits(), 48)
@@ -139,90 +142,92 @@ func (a *attackDetector) recordDrops(packets uint64) {
 // evaluate advances the rate meters to now and returns a description of the ongoing attack. The text is empty if there
 // is no attack.
 func (a *attackDetector) evaluate(now time.Time) (text, subject string, since time.Time) {
-	switch passed := now.Sub(a.minuteStart); {
-	case passed < 0 || passed > windowMinutes*time.Minute: // first call, clock change or system suspend
+	passed := now.Sub(a.minuteStart)
+	if passed < 0 || passed > windowMinutes*time.Minute { // first call, clock change or system suspend
 		a.minuteStart = now
-	default:
-		for ; now.Sub(a.minuteStart) >= time.Minute; a.minuteStart = a.minuteStart.Add(time.Minute) {
-			a.BlockRate.advanceMinute()
-			a.DropRate.advanceMinute()
-		}
 	}
+	for now.Sub(a.minuteStart) >= time.Minute {
+		a.BlockRate.advanceMinute()
+		a.DropRate.advanceMinute()
+		a.minuteStart = a.minuteStart.Add(time.Minute)
+	}
+
 	if !a.isOngoing(now) {
 		return "", "", time.Time{}
 	}
+
 	a.LastActive = now
-	if a.BlockRate.exceedsBaseline(ongoingAttackFactor, minAttackBlocks/2) {
+	if a.hasElevatedBlocks() {
 		a.PeakFactor = max(a.PeakFactor, a.BlockRate.peakFactor())
 	}
-	if a.DropRate.exceedsBaseline(ongoingAttackFactor, minAttackDroppedPackets/2) {
+	if a.hasElevatedDrops() {
 		a.PeakFactor = max(a.PeakFactor, a.DropRate.peakFactor())
 	}
-	subject = fmt.Sprintf("%s blocked", formatQuantity(a.BlockedCount, "client", "clients"))
+
+	text, subject = a.describe()
+	return text, subject, a.StartedAt
+}
+
+// describe returns the text and the subject of the alert about the ongoing attack.
+func (a *attackDetector) describe() (text, subject string) {
+	blocked := formatQuantity(a.BlockedCount, "client", "clients") + " blocked"
+	dropped := formatQuantity(a.DroppedCount, "packet", "packets") + " dropped"
+
+	subject = blocked
 	if a.BlockedCount < minAttackBlocks/2 {
-		subject = fmt.Sprintf("%s dropped", formatQuantity(a.DroppedCount, "packet", "packets"))
+		subject = dropped
 	}
-	text = fmt.Sprintf("Under attack: %s blocked", formatQuantity(a.BlockedCount, "client", "clients"))
+	text = "Under attack: " + blocked
 	if a.DroppedCount > 0 {
-		text += fmt.Sprintf(", %s dropped", formatQuantity(a.DroppedCount, "packet", "packets"))
+		text += ", " + dropped
 	}
+
 	switch {
 	case a.PeakFactor > 0:
-		subject = fmt.Sprintf("%s times the usual rate", FormatCount(roundToTwoDigits(a.PeakFactor)))
-		text += fmt.Sprintf(", %s times the usual rate.", FormatCount(roundToTwoDigits(a.PeakFactor)))
+		subject = formatCount(roundToTwoDigits(a.PeakFactor)) + " times the usual rate"
+		text += ", " + subject + "."
 	case len(a.BlockRate.HourlyTotals) < minBaselineHours:
 		text += ". There is no baseline to compare with yet; mxshield needs one day of data."
 	default:
 		text += ". The usual rate is close to zero."
 	}
+
 	if n := len(a.lastBlockByNetwork); n > 1 {
-		subject += fmt.Sprintf(", from %s networks", FormatCount(uint64(n)))
+		subject += ", from " + formatCount(uint64(n)) + " networks"
 	}
-	return text, "under attack: " + subject, a.StartedAt
+	return text, "under attack: " + subject
+}
+
+// hasElevatedBlocks reports whether the rate of blocks is high enough for an attack to continue.
+func (a *attackDetector) hasElevatedBlocks() bool {
+	return a.BlockRate.exceedsBaseline(ongoingAttackFactor, minAttackBlocks/2)
+}
+
+// hasElevatedDrops reports whether the rate of dropped packets is high enough for an attack to continue.
+func (a *attackDetector) hasElevatedDrops() bool {
+	return a.DropRate.exceedsBaseline(ongoingAttackFactor, minAttackDroppedPackets/2)
 }
 
 // isOngoing reports whether an attack is in progress. Activity after a short pause belongs to the same attack.
 func (a *attackDetector) isOngoing(now time.Time) bool {
 	if !a.StartedAt.IsZero() && now.Sub(a.LastActive) < resolveTimeout {
-		return a.BlockRate.exceedsBaseline(ongoingAttackFactor, minAttackBlocks/2) || a.DropRate.exceedsBaseline(ongoingAttackFactor, minAttackDroppedPackets/2)
+		return a.hasElevatedBlocks() || a.hasElevatedDrops()
 	}
+
 	maps.DeleteFunc(a.lastBlockByNetwork, func(_ netip.Prefix, last time.Time) bool {
 		return now.Sub(last) > windowMinutes*time.Minute
 	})
 	a.StartedAt = time.Time{}
-	if !a.BlockRate.exceedsBaseline(minAttackFactor, minAttackBlocks) && !a.DropRate.exceedsBaseline(minAttackFactor, minAttackDroppedPackets) {
+
+	isStarting := a.BlockRate.exceedsBaseline(minAttackFactor, minAttackBlocks) ||
+		a.DropRate.exceedsBaseline(minAttackFactor, minAttackDroppedPackets)
+	if !isStarting {
 		return false
 	}
-	a.StartedAt, a.PeakFactor, a.BlockedCount, a.DroppedCount = now, 0, a.BlockRate.recentTotal(), a.DropRate.recentTotal()
+
+	a.StartedAt = now
+	a.PeakFactor = 0
+	a.BlockedCount = a.BlockRate.recentTotal()
+	a.DroppedCount = a.DropRate.recentTotal()
 	return true
-}
-
-// roundToTwoDigits rounds n down to two significant digits, because more would overstate its precision.
-func roundToTwoDigits(n uint64) uint64 {
-	unit := uint64(1)
-	for n/unit >= 100 {
-		unit *= 10
-	}
-	return n / unit * unit
-}
-
-// formatQuantity is like hint.Count, but formats the number with FormatCount.
-func formatQuantity(n uint64, singular, plural string) string {
-	if n == 1 {
-		return "1 " + singular
-	}
-	return FormatCount(n) + " " + plural
-}
-
-// FormatCount formats n for display, such as 1,234 or 5.6 million.
-func FormatCount(n uint64) string {
-	switch {
-	case n >= 1e9:
-		return fmt.Sprintf("%.1f billion", float64(n)/1e9)
-	case n >= 1e6:
-		return fmt.Sprintf("%.1f million", float64(n)/1e6)
-	case n >= 1000:
-		return fmt.Sprintf("%d,%03d", n/1000, n%1000)
-	}
-	return fmt.Sprint(n)
 }

@@ -24,10 +24,13 @@ var errDiscordNeedsSlackSuffix = errors.New("a Discord webhook URL must end in /
 func detectChatService(u *url.URL) chatService {
 	host := "." + strings.ToLower(u.Hostname())
 	in := func(domain string) bool { return strings.HasSuffix(host, "."+domain) }
+	isDiscord := in("discord.com") || in("discordapp.com")
+
 	switch {
 	case in("logic.azure.com"), in("powerplatform.com"), in("webhook.office.com"):
 		return teamsChat
-	case (in("discord.com") || in("discordapp.com")) && !strings.HasSuffix(u.Path, "/slack"):
+	case isDiscord && !strings.HasSuffix(u.Path, "/slack"):
+
 		return discordNativeChat
 	}
 	return genericChat
@@ -42,9 +45,15 @@ func adaptiveCard(lines []string) any {
 		blocks = append(blocks, object{"type": "TextBlock", "text": line, "wrap": true})
 	}
 	blocks[0]["weight"] = "Bolder"
+
 	return object{
 		"contentType": "application/vnd.microsoft.card.adaptive",
-		"content":     object{"$schema": "http://adaptivecards.io/schemas/adaptive-card.json", "type": "AdaptiveCard", "version": "1.2", "body": blocks},
+		"content": object{
+			"$schema": "http://adaptivecards.io/schemas/adaptive-card.json",
+			"type":    "AdaptiveCard",
+			"version": "1.2",
+			"body":    blocks,
+		},
 	}
 }
 
@@ -53,7 +62,9 @@ func adaptiveCard(lines []string) any {
 func (w *webhook) displayHint(m *Message) string {
 	subject := chatLines(w.node, m)[0]
 	if w.chat == teamsChat {
-		return fmt.Sprintf("Teams should now show the card %q. If it does not, check the run history of the workflow", subject)
+		return fmt.Sprintf("Teams should now show the card %q. If it does not, "+
+			"check the run history of the workflow", subject)
 	}
-	return fmt.Sprintf("the chat should now show %q. If it does not, the service ignores the JSON field \"text\"; see `mxshieldctl manual notifications`", subject)
+	return fmt.Sprintf("the chat should now show %q. If it does not, "+
+		"the service ignores the JSON field \"text\"; see `mxshieldctl manual notifications`", subject)
 }

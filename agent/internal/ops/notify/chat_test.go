@@ -6,9 +6,10 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
-	"slices"
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/fetch"
 )
@@ -42,12 +43,15 @@ func (c *fakeChat) serveTeams(w http.ResponseWriter, r *http.Request) {
 			}
 		}
 	}
+
 	w.WriteHeader(http.StatusAccepted)
 	if json.NewDecoder(r.Body).Decode(&body) != nil || body.Type != "message" || body.Text == "" {
 		return
 	}
+
 	for _, a := range body.Attachments {
-		if a.ContentType != "application/vnd.microsoft.card.adaptive" || a.Content.Type != "AdaptiveCard" || a.Content.Version == "" {
+		isCard := a.ContentType == "application/vnd.microsoft.card.adaptive" && a.Content.Type == "AdaptiveCard"
+		if !isCard || a.Content.Version == "" {
 			continue
 		}
 		for _, b := range a.Content.Body {
@@ -66,6 +70,7 @@ func (c *fakeChat) serveDiscord(w http.ResponseWriter, r *http.Request) {
 	if strings.HasSuffix(r.URL.Path, "/slack") {
 		text = body.Text
 	}
+
 	if text == "" {
 		w.WriteHeader(http.StatusBadRequest)
 		_, _ = io.WriteString(w, `{"message": "Cannot send an empty message", "code": 50006}`)
@@ -84,33 +89,80 @@ func TestWebhookFormatsMessageForChatService(t *testing.T) {
 		Subject: "under attack",
 		Lines:   []string{"[a](http://x)", "see"},
 	}
-	for _, x := range []struct {
+	card := []string{"mx1: under attack", "[a] (http://x)", "see"}
+
+	for _, tt := range []struct {
 		url       string
 		mock      func(*fakeChat, http.ResponseWriter, *http.Request)
 		displayed []string
 		response  string // expected substring of the display hint or the error
 		wantErr   bool
 	}{
-		{"https://prod-07.westeurope.logic.azure.com:443/workflows/1/triggers/manual/paths/invoke?sig=KEY", (*fakeChat).serveTeams, []string{"mx1: under attack", "[a] (http://x)", "see"}, `the card "mx1: under attack"`, false},
-		{"https://default1.ab.environment.api.powerplatform.com:443/powerautomate/1", (*fakeChat).serveTeams, []string{"mx1: under attack", "[a] (http://x)", "see"}, "run history", false},
-		{"https://example.webhook.office.com/webhookb2/KEY", (*fakeChat).serveTeams, []string{"mx1: under attack", "[a] (http://x)", "see"}, "Teams", false},
-		{"https://logic.azure.com.example.org/KEY", (*fakeChat).serveTeams, nil, "ignores the JSON field", false},
-		{"https://discord.com/api/webhooks/1/KEY/slack", (*fakeChat).serveDiscord, []string{"mx1: under attack  \n[a] (http://x)  \nsee"}, "the chat should now show", false},
-		{"https://discord.com/api/webhooks/1/KEY", (*fakeChat).serveDiscord, nil, "400 Bad Request; a Discord webhook URL must end in /slack", true},
+		{
+			url:       "https://prod-07.westeurope.logic.azure.com:443/workflows/1/triggers/manual/paths/invoke?sig=KEY",
+			mock:      (*fakeChat).serveTeams,
+			displayed: card,
+			response:  `the card "mx1: under attack"`,
+		},
+		{
+			url:       "https://default1.ab.environment.api.powerplatform.com:443/powerautomate/1",
+			mock:      (*fakeChat).serveTeams,
+			displayed: card,
+			response:  "run history",
+		},
+		{
+			url:       "https://example.webhook.office.com/webhookb2/KEY",
+			mock:      (*fakeChat).serveTeams,
+			displayed: card,
+			response:  "Teams",
+		},
+		{
+			url:      "https://logic.azure.com.example.org/KEY",
+			mock:     (*fakeChat).serveTeams,
+			response: "ignores the JSON field",
+		},
+		{
+			url:       "https://discord.com/api/webhooks/1/KEY/slack",
+			mock:      (*fakeChat).serveDiscord,
+			displayed: []string{"mx1: under attack  \n[a] (http://x)  \nsee"},
+			response:  "the chat should now show",
+		},
+		{
+			url:      "https://discord.com/api/webhooks/1/KEY",
+			mock:     (*fakeChat).serveDiscord,
+			response: "400 Bad Request; a Discord webhook URL must end in /slack",
+			wantErr:  true,
+		},
 	} {
-		var c fakeChat
-		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { x.mock(&c, w, r) }))
-		to := mustURL(t, x.url)
-		w := webhook{url: mustURL(t, srv.URL+to.Path), node: "mx1", client: fetch.New(fetch.Options{}), chat: detectChatService(to)} // all requests go to the local test server
+		var chat fakeChat
+		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { tt.mock(&chat, w, r) }))
+		to := mustURL(t, tt.url)
+		w := webhook{
+			url:    mustURL(t, srv.URL+to.Path), // all requests go to the local test server
+			node:   "mx1",
+			client: fetch.New(fetch.Options{}),
+			chat:   detectChatService(to),
+		}
+
 		_, err := w.send(t.Context(), m)
-		checked := w.check(t.Context())
+		checkErr := w.check(t.Context())
 		srv.Close()
+
 		response := w.displayHint(m)
 		if err != nil {
 			response = err.Error()
 		}
-		if (err != nil) != x.wantErr || (checked != nil) != x.wantErr || !strings.Contains(response, x.response) || strings.Contains(response, "KEY") || !slices.Equal(c.displayed, x.displayed) {
-			t.Errorf("%s: %v, check: %v, result %q, displayed %q", to.Host, err, checked, response, c.displayed)
+		if (err != nil) != tt.wantErr {
+			t.Errorf("%s: send = %v, want an error: %t", to.Host, err, tt.wantErr)
+		}
+		if (checkErr != nil) != tt.wantErr {
+			t.Errorf("%s: check = %v, want an error: %t", to.Host, checkErr, tt.wantErr)
+		}
+		if !strings.Contains(response, tt.response) || strings.Contains(response, "KEY") {
+			t.Errorf("%s: response = %q, want it to contain %q and no key", to.Host, response, tt.response)
+		}
+		if diff := cmp.Diff(tt.displayed, chat.displayed); diff != "" {
+			t.Errorf("%s: displayed text mismatch (-want +got):\n%s", to.Host, diff)
 		}
 	}
 }

@@ -39,6 +39,7 @@ const (
 	listingHook  = "own_hook"
 	accountHook  = "account_hook"
 	unlockHook   = "unlock_hook"
+
 	// MaxAttackEventAge is the maximum age of a log event that counts toward attack detection. Older events come from a
 	// log backlog, which is read in a burst and would look like an attack.
 	MaxAttackEventAge = 10 * time.Minute
@@ -70,20 +71,20 @@ type Collector struct {
 
 // NewCollector returns a Collector that restores its notification history from the state file.
 func NewCollector(o CollectorOptions) *Collector {
-	m := &Collector{opts: o}
-	m.Notifier = New(Options{
+	c := &Collector{opts: o}
+	c.Notifier = New(Options{
 		Node:         o.Node,
 		Channels:     configuredChannels(o.Destinations, o.Node),
 		Topics:       topics,
 		Saved:        o.State.TakePersistedValue(stateFileKey),
 		ScheduleSave: o.State.ScheduleCommit,
-		OnSent:       m.announceToPeers,
+		OnSent:       c.announceToPeers,
 		Log:          o.Log,
-		OnHookEnded:  m.recordHookResult,
+		OnHookEnded:  c.recordHookResult,
 		TrustedNow:   o.Table.TrustedNow,
 	})
-	o.State.Register(stateFileKey, m.Notifier.Save)
-	return m
+	o.State.Register(stateFileKey, c.Notifier.Save)
+	return c
 }
 
 // Destinations holds the settings that determine where notifications go.
@@ -95,17 +96,18 @@ type Destinations struct {
 
 // configuredChannels returns the notification channels and hooks that cfg defines.
 func configuredChannels(cfg Destinations, node string) (list []Channel) {
-	c := cfg.Notify
+	settings := cfg.Notify
 	host, _ := os.Hostname() // if this fails, the recipient's address may be used as the sender
-	for _, to := range c.Mail {
-		list = append(list, MailChannel(c.SMTP, node, senderAddress(cfg, host, to), to))
+	for _, to := range settings.Mail {
+		list = append(list, MailChannel(settings.SMTP, node, senderAddress(cfg, host, to), to))
 	}
-	if u, err := url.Parse(c.Webhook); err == nil && c.Webhook != "" {
+	if u, err := url.Parse(settings.Webhook); err == nil && settings.Webhook != "" {
 		list = append(list, WebhookChannel(u, node))
 	}
-	if c.Command != "" {
-		list = append(list, CommandChannel(c.Command, node))
+	if settings.Command != "" {
+		list = append(list, CommandChannel(settings.Command, node))
 	}
+
 	if cfg.Hooks.Listing != "" {
 		list = append(list, HookChannel(listingHook, cfg.Hooks.Listing, node))
 	}
@@ -124,6 +126,7 @@ func configuredChannels(cfg Destinations, node string) (list []Channel) {
 func senderAddress(cfg Destinations, host, to string) string {
 	_, domain, _ := strings.Cut(strings.ToLower(to), "@")
 	host = strings.ToLower(strings.TrimSuffix(host, "."))
+
 	switch {
 	case cfg.Notify.From != "":
 		return cfg.Notify.From
@@ -157,10 +160,12 @@ func (c *Collector) pollLoop(ctx context.Context, from Sources) {
 		task.Every(ctx, saveInterval, func(now time.Time) { c.Collect(from, now) })
 		return
 	}
+
 	scale, err := strconv.Atoi(timeScale)
 	if err != nil {
 		scale = 1
 	}
+
 	start := time.Now()
 	first := true
 	task.Every(ctx, pollInterval/time.Duration(scale), func(now time.Time) {
@@ -190,24 +195,36 @@ func (c *Collector) Summary(from Sources, now time.Time) control.Summary {
 }
 
 func (c *Collector) snapshot(from Sources, now time.Time) Snapshot {
-	s, warnings := from.Status()
-	v := Snapshot{AttackTopic: attackTopic, DryRun: s.DryRun, DroppedPackets: totalDropped(s.Packets)}
-	v.Alerts = slices.Concat(alertsFromStatus(&s, warnings), c.listingAlerts(from.ListedAddresses()), c.BruteForceAlerts(now), c.settledCompromisedAlerts(now))
-	v.PassReason = control.PassReason(s.Off != nil, s.DryRun)
-	if v.PassReason == "" && slices.ContainsFunc(v.Alerts, func(t Alert) bool { return t.Topic == unenforcedTopic }) {
-		v.PassReason = "some packets from blocked clients are not being dropped"
+	status, warnings := from.Status()
+	snapshot := Snapshot{
+		AttackTopic:    attackTopic,
+		DryRun:         status.DryRun,
+		DroppedPackets: totalDropped(status.Packets),
+		PassReason:     control.PassReason(status.Off != nil, status.DryRun),
 	}
-	v.NextStep = recommendedAction(&s, v.Alerts)
-	if g := c.opts.Cluster(); g != nil {
-		v.Peers = peerStateFrom(g.Members(), s.Cluster.Suspended)
+	snapshot.Alerts = slices.Concat(
+		alertsFromStatus(&status, warnings),
+		listingAlerts(from.ListedAddresses()),
+		c.BruteForceAlerts(now),
+		c.settledCompromisedAlerts(now),
+	)
+
+	isUnenforced := slices.ContainsFunc(snapshot.Alerts, func(a Alert) bool { return a.Topic == unenforcedTopic })
+	if snapshot.PassReason == "" && isUnenforced {
+		snapshot.PassReason = "some packets from blocked clients are not being dropped"
 	}
-	return v
+
+	snapshot.NextStep = recommendedAction(&status, snapshot.Alerts)
+	if cluster := c.opts.Cluster(); cluster != nil {
+		snapshot.Peers = peerStateFrom(cluster.Members(), status.Cluster.Suspended)
+	}
+	return snapshot
 }
 
 // announceToPeers informs the other nodes of the cluster-wide alerts for which this node has sent notifications.
 func (c *Collector) announceToPeers() {
-	if g := c.opts.Cluster(); g != nil && c.Notifier.HasRecipients() {
-		g.AdvertiseAlerts(c.Notifier.NotifiedHashes())
+	if cluster := c.opts.Cluster(); cluster != nil && c.Notifier.HasRecipients() {
+		cluster.AdvertiseAlerts(c.Notifier.NotifiedHashes())
 	}
 }
 
@@ -217,28 +234,30 @@ const maxPeerDelay = 10 * time.Minute
 // peerStateFrom returns the alerts that peers have reported, and how long this node should wait for a peer to report a
 // new one. The wait grows with the number of peers whose names sort before this node's. Suspended peers are ignored,
 // because they could otherwise suppress the alert about their own suspension.
-func peerStateFrom(list []gossip.Member, suspended []string) PeerState {
-	o := PeerState{Notified: map[uint32]bool{}}
-	self := slices.IndexFunc(list, func(m gossip.Member) bool { return m.Self })
-	for i := range list {
-		m := &list[i]
+func peerStateFrom(members []gossip.Member, suspended []string) PeerState {
+	state := PeerState{Notified: map[uint32]bool{}}
+	self := slices.IndexFunc(members, func(m gossip.Member) bool { return m.Self })
+
+	for i := range members {
+		m := &members[i]
 		if m.Self || m.Told == nil || m.State != gossip.Alive || slices.Contains(suspended, m.Name) {
 			continue
 		}
+
 		for _, hash := range m.Told {
-			o.Notified[hash] = true
+			state.Notified[hash] = true
 		}
-		if self >= 0 && m.Name < list[self].Name {
-			o.Delay = min(o.Delay+2*pollInterval, maxPeerDelay)
+		if self >= 0 && m.Name < members[self].Name {
+			state.Delay = min(state.Delay+2*pollInterval, maxPeerDelay)
 		}
 	}
-	return o
+	return state
 }
 
 func totalDropped(packets map[string]uint64) (n uint64) {
-	for reason, x := range packets {
+	for reason, count := range packets {
 		if strings.HasPrefix(reason, "drop") {
-			n += x
+			n += count
 		}
 	}
 	return n
@@ -251,7 +270,9 @@ func alertsFromStatus(s *control.Status, warnings map[string]string) (list []Ale
 			list = append(list, Alert{Topic: topic, Key: key, Text: warnings[key]})
 		}
 	}
-	list = append(append(list, floodAlerts(s.Flood, "the mail server")...), floodAlerts(s.FloodSubmission, "the submission ports")...)
+	list = append(list, floodAlerts(s.Flood, "the mail server")...)
+	list = append(list, floodAlerts(s.FloodSubmission, "the submission ports")...)
+
 	if off := s.Off; off != nil {
 		text := fmt.Sprintf("Filtering was turned off at %s by %s", control.LocalTime(off.Since), off.By)
 		if off.Reason != "" {
@@ -259,17 +280,21 @@ func alertsFromStatus(s *control.Status, warnings map[string]string) (list []Ale
 		}
 		list = append(list, Alert{Topic: shieldOffTopic, Text: strings.TrimSuffix(text, ".") + ".", Since: off.Since})
 	}
-	if k := s.Cluster; k != nil {
-		for _, name := range k.Suspended {
+
+	if cluster := s.Cluster; cluster != nil {
+		for _, name := range cluster.Suspended {
 			list = append(list, Alert{
 				Topic: suspendedPeerTopic,
 				Key:   name,
-				Text:  "Peer " + name + " was suspended, either manually or because it would have blocked clients with mail credit.",
-				Hint:  "To trust it again, run `mxshieldctl origin resume " + name + "`.",
+				Text: "Peer " + name + " was suspended, " +
+					"either manually or because it would have blocked clients with mail credit.",
+				Hint: "To trust it again, run `mxshieldctl origin resume " + name + "`.",
 			})
 		}
-		if unreachable := k.Peers - k.Alive - k.States["left"]; unreachable > k.Alive {
-			list = append(list, Alert{Topic: clusterSplitTopic, Text: fmt.Sprintf("This node can reach %d of %s.", k.Alive, hint.Count(k.Alive+unreachable, "peer", "peers"))})
+		if unreachable := cluster.Peers - cluster.Alive - cluster.States["left"]; unreachable > cluster.Alive {
+			peers := hint.Count(cluster.Alive+unreachable, "peer", "peers")
+			text := fmt.Sprintf("This node can reach %d of %s.", cluster.Alive, peers)
+			list = append(list, Alert{Topic: clusterSplitTopic, Text: text})
 		}
 	}
 	return list
@@ -281,27 +306,31 @@ func floodAlerts(f *control.Flood, service string) []Alert {
 		return nil
 	}
 	return []Alert{{
-		Topic: floodTopic, Key: service, Text: "Unknown clients are saturating " + service + ".", Since: f.Since,
+		Topic:   floodTopic,
+		Key:     service,
+		Text:    "Unknown clients are saturating " + service + ".",
+		Since:   f.Since,
 		Subject: floodTopic.Subject + "; known senders unaffected, no action needed",
 	}}
 }
 
 // listingAlerts returns an alert for each DNSBL listing of the site's own addresses. These alerts are not derived from
 // the status warnings, because only the first few listings get a warning.
-func (c *Collector) listingAlerts(listed []reputation.OwnAddress) (list []Alert) {
-	for _, o := range listed {
-		for _, l := range o.Lists {
-			if l.Result == dnslist.Listed {
-				text := fmt.Sprintf("Your IP address %s is listed on %s%s.", o.Address, l.List, control.Parenthesize(l.Answer.Description))
-				remedy := fmt.Sprintf("Run `mxshieldctl lookup %s` to see where to request delisting.", o.Address)
-				list = append(list, Alert{
-					Topic: ownAddressListedTopic,
-					Key:   o.Address.String() + " " + l.List,
-					Text:  text,
-					Hint:  remedy,
-					Since: l.Since,
-				})
+func listingAlerts(listed []reputation.OwnAddress) (list []Alert) {
+	for _, own := range listed {
+		for _, listing := range own.Lists {
+			if listing.Result != dnslist.Listed {
+				continue
 			}
+
+			description := control.Parenthesize(listing.Answer.Description)
+			list = append(list, Alert{
+				Topic: ownAddressListedTopic,
+				Key:   own.Address.String() + " " + listing.List,
+				Text:  fmt.Sprintf("Your IP address %s is listed on %s%s.", own.Address, listing.List, description),
+				Hint:  fmt.Sprintf("Run `mxshieldctl lookup %s` to see where to request delisting.", own.Address),
+				Since: listing.Since,
+			})
 		}
 	}
 	return list
@@ -309,13 +338,14 @@ func (c *Collector) listingAlerts(listed []reputation.OwnAddress) (list []Alert)
 
 // recommendedAction returns the next step that the weekly summary suggests to the operator, or "" if there is none.
 func recommendedAction(s *control.Status, alerts []Alert) string {
-	act := slices.IndexFunc(alerts, func(t Alert) bool { return t.Topic.NeedsAction })
+	act := slices.IndexFunc(alerts, func(a Alert) bool { return a.Topic.NeedsAction })
 	switch {
 	case act >= 0:
 		a := alerts[act]
 		return strings.TrimSuffix(a.Text, ".") + ". " + cmp.Or(a.Hint, "Run "+a.Topic.Command+".")
 	case s.DryRun:
-		return "This is a dry run. Review `mxshieldctl list --known`, then remove dry_run from the config to start dropping packets."
+		return "This is a dry run. Review `mxshieldctl list --known`, " +
+			"then remove dry_run from the config to start dropping packets."
 	case len(s.Warnings) > 0:
 		return s.Warnings[0]
 	}
@@ -327,13 +357,15 @@ func (c *Collector) RecordBlock(v *score.Verdict, e *block.Entry, mayBeLegitimat
 	// Without recipients, the block is only counted, so that a recipient added later gets no stale alerts.
 	raisesAlerts := c.Notifier.HasRecipients()
 	c.Notifier.RecordBlock(v.Prefix, now, raisesAlerts && now.Sub(v.Evidence.Last) < MaxAttackEventAge)
+
 	if mayBeLegitimate && raisesAlerts {
 		who := control.ShortPrefix(v.Prefix)
 		c.Notifier.AddOneShot(now, Alert{
 			Topic: blockedSenderTopic,
 			Key:   v.Prefix.String(),
 			Text:  fmt.Sprintf("%s is blocked until %s: %s.", who, control.LocalTime(e.Until), v.Evidence.Describe()),
-			Hint:  fmt.Sprintf("Run `mxshieldctl why %s` for details, or `mxshieldctl unblock %s` to unblock it.", who, who),
+			Hint: fmt.Sprintf("Run `mxshieldctl why %s` for details, or `mxshieldctl unblock %s` to unblock it.",
+				who, who),
 		})
 	}
 }
@@ -351,16 +383,15 @@ func (c *Collector) RecordUnblock(r *block.Result) {
 		c.Notifier.AddCounts(WeeklyCounts{SelfDelisted: []string{control.ShortPrefix(r.Entry.Prefix)}})
 		return
 	}
-	all := map[netip.Prefix]bool{}
-	for _, list := range [][]block.Entry{r.Cancelled, r.Overridden} {
-		for _, e := range list {
-			if e.Automatic() {
-				all[e.Prefix] = true
-			}
+
+	automatic := map[netip.Prefix]bool{}
+	for _, e := range slices.Concat(r.Cancelled, r.Overridden) {
+		if e.Automatic() {
+			automatic[e.Prefix] = true
 		}
 	}
-	if len(all) > 0 {
-		c.Notifier.AddCounts(WeeklyCounts{Unblocked: uint64(len(all))})
+	if len(automatic) > 0 {
+		c.Notifier.AddCounts(WeeklyCounts{Unblocked: uint64(len(automatic))})
 	}
 }
 
@@ -386,10 +417,13 @@ func (c *Collector) Report(to *control.Status, warnings map[string]string) {
 			Since:   s.FailingSince,
 			Next:    s.NextAttempt,
 		})
+
 		if s.LastError == "" {
 			continue
 		}
-		text := fmt.Sprintf("%s: delivery has been failing since %s: %s", describeChannel(s.Kind, s.To), control.LocalTime(s.FailingSince), s.LastError)
+
+		text := fmt.Sprintf("%s: delivery has been failing since %s: %s",
+			describeChannel(s.Kind, s.To), control.LocalTime(s.FailingSince), s.LastError)
 		if s.Waiting > 0 {
 			text += fmt.Sprintf("; %d queued, next attempt at %s", s.Waiting, control.LocalTime(s.NextAttempt))
 		}
@@ -407,20 +441,22 @@ func describeChannel(kind, to string) string {
 }
 
 // SendTest sends a test message on every channel and returns the results.
-func (c *Collector) SendTest(ctx context.Context) (t control.NotifyTest, err error) {
+func (c *Collector) SendTest(ctx context.Context) (test control.NotifyTest, err error) {
 	if !c.Notifier.HasRecipients() {
-		return t, &control.Error{
+		return test, &control.Error{
 			Status: http.StatusConflict,
 			Text:   "no notification recipients are configured",
-			Hint:   "set `notify: {mail: [postmaster@example.org]}` in the config and restart the agent; see `mxshieldctl manual notifications`",
+			Hint: "set `notify: {mail: [postmaster@example.org]}` in the config and restart the agent; " +
+				"see `mxshieldctl manual notifications`",
 		}
 	}
-	for _, a := range c.Notifier.SendTest(ctx, time.Now()) {
-		x := control.NotifyAnswer{Way: a.Kind, To: a.To, Says: a.Response, Shows: a.DisplayHint}
-		if a.Err != nil {
-			x.Error = a.Err.Error()
+
+	for _, result := range c.Notifier.SendTest(ctx, time.Now()) {
+		answer := control.NotifyAnswer{Way: result.Kind, To: result.To, Says: result.Response, Shows: result.DisplayHint}
+		if result.Err != nil {
+			answer.Error = result.Err.Error()
 		}
-		t.Answers = append(t.Answers, x)
+		test.Answers = append(test.Answers, answer)
 	}
-	return t, nil
+	return test, nil
 }

@@ -1,9 +1,10 @@
 package notify
 
 import (
-	"maps"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/gossip"
@@ -11,12 +12,20 @@ import (
 
 // Nodes notify in name order, and a suspended node cannot suppress the alert about itself.
 func TestPeerStateIgnoresSuspendedAndFailedNodes(t *testing.T) {
-	o := peerStateFrom([]gossip.Member{
-		{Name: "mx1", State: gossip.Alive, Told: []uint32{1}}, {Name: "mx2", State: gossip.Alive}, {Name: "mx3", State: gossip.Failed, Told: []uint32{2}},
-		{Name: "mx4", State: gossip.Alive, Told: []uint32{3}}, {Name: "mx5", State: gossip.Alive, Self: true, Told: []uint32{4}}, {Name: "mx6", State: gossip.Alive, Told: []uint32{5}},
-	}, []string{"mx4"})
-	if o.Delay != time.Minute || !maps.Equal(o.Notified, map[uint32]bool{1: true, 5: true}) {
-		t.Errorf("%+v", o)
+	members := []gossip.Member{
+		{Name: "mx1", State: gossip.Alive, Told: []uint32{1}},
+		{Name: "mx2", State: gossip.Alive},
+		{Name: "mx3", State: gossip.Failed, Told: []uint32{2}},
+		{Name: "mx4", State: gossip.Alive, Told: []uint32{3}},
+		{Name: "mx5", State: gossip.Alive, Self: true, Told: []uint32{4}},
+		{Name: "mx6", State: gossip.Alive, Told: []uint32{5}},
+	}
+
+	got := peerStateFrom(members, []string{"mx4"})
+
+	want := PeerState{Notified: map[uint32]bool{1: true, 5: true}, Delay: time.Minute}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("peerStateFrom mismatch (-want +got):\n%s", diff)
 	}
 }
 
@@ -35,7 +44,7 @@ func TestSenderAddressPrefersOwnDomain(t *testing.T) {
 			cfg.OwnDomains = []string{tt.own}
 		}
 		if got := senderAddress(cfg, tt.host, tt.to); got != tt.want {
-			t.Errorf("%+v: %s", tt, got)
+			t.Errorf("senderAddress(%+v, %q, %q) = %q, want %q", cfg, tt.host, tt.to, got, tt.want)
 		}
 	}
 }

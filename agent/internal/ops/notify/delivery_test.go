@@ -50,10 +50,12 @@ type sinkSession struct {
 
 func (s *sinkSession) Reset()        {}
 func (s *sinkSession) Logout() error { return nil }
+
 func (s *sinkSession) Mail(from string, _ *smtp.MailOptions) error {
 	s.from = from
 	return nil
 }
+
 func (s *sinkSession) Rcpt(to string, _ *smtp.RcptOptions) error {
 	s.to = to
 	switch {
@@ -80,20 +82,52 @@ func serveMail(t *testing.T, certificates ...tls.Certificate) (*smtpSink, string
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s := &smtpSink{}
 	srv := smtp.NewServer(s)
 	if certificates != nil {
 		srv.TLSConfig = &tls.Config{Certificates: certificates}
 	}
 	srv.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, 0)
+
 	go srv.Serve(l)
 	t.Cleanup(func() { srv.Close() })
 	return s, l.Addr().String()
 }
 
+// startNotifier runs n until stop is called or the test ends.
+func startNotifier(t *testing.T, n *Notifier) (stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	running.Go(func() { n.Run(ctx) })
+
+	stop = func() {
+		cancel()
+		running.Wait()
+	}
+	t.Cleanup(stop)
+	return stop
+}
+
+// sendAndWantTLS sends a message, and checks that the sink receives exactly one, with or without TLS.
+func sendAndWantTLS(t *testing.T, sender *mailSender, sink *smtpSink, want bool) {
+	t.Helper()
+	before := len(sink.mails)
+	if _, err := sender.send(t.Context(), &Message{ID: "id", Time: testStart}); err != nil {
+		t.Fatalf("send: %v", err)
+	}
+
+	if got := len(sink.mails) - before; got != 1 {
+		t.Fatalf("the server received %d messages, want 1", got)
+	}
+	if got := sink.mails[before].encrypted; got != want {
+		t.Errorf("the message was encrypted: %t, want %t", got, want)
+	}
+}
+
 func TestMailIsWellFormedDespiteHeaderInjection(t *testing.T) {
-	s, at := serveMail(t)
-	w := MailChannel(at, "mx1\r\nBcc: x@example.org", "shield@example.org", "postmaster@example.org")
+	sink, server := serveMail(t)
+	channel := MailChannel(server, "mx1\r\nBcc: x@example.org", "shield@example.org", "postmaster@example.org")
 	m := &Message{
 		ID:        "id2",
 		Time:      testStart,
@@ -103,67 +137,82 @@ func TestMailIsWellFormedDespiteHeaderInjection(t *testing.T) {
 		InReplyTo: "id1",
 		Lines:     []string{".", "From here: größer " + strings.Repeat("x", 2000), "."},
 	}
-	if response, err := w.send(t.Context(), m); err != nil || !strings.HasPrefix(response, "250 ") {
-		t.Fatal(response, err)
+
+	response, err := channel.send(t.Context(), m)
+	if err != nil || !strings.HasPrefix(response, "250 ") {
+		t.Fatalf("send = %q, %v, want a 250 reply", response, err)
 	}
-	if err := w.Check(t.Context()); err != nil || len(s.mails) != 1 {
-		t.Errorf("check: %v, %d mails", err, len(s.mails))
+	if err := channel.Check(t.Context()); err != nil {
+		t.Errorf("Check: %v", err)
 	}
-	got := s.mails[0]
+	if len(sink.mails) != 1 {
+		t.Fatalf("the server received %d messages, want 1", len(sink.mails))
+	}
+
+	got := sink.mails[0]
 	if got.from != "shield@example.org" || got.to != "postmaster@example.org" {
-		t.Errorf("the envelope: %+v", got)
+		t.Errorf("envelope = %s to %s, want shield@example.org to postmaster@example.org", got.from, got.to)
 	}
 	for line := range strings.SplitSeq(got.text, "\r\n") {
 		if len(line) > 998 || strings.ContainsAny(line, "\r\n") {
-			t.Errorf("a line of %d bytes: %.100q", len(line), line)
+			t.Errorf("got the line %.100q of %d bytes, want at most 998 and no bare CR or LF", line, len(line))
 		}
 	}
+
 	raw, err := mail.ReadMessage(strings.NewReader(got.text))
 	if err != nil {
 		t.Fatal(err)
 	}
 	subject, err := new(mime.WordDecoder).DecodeHeader(raw.Header.Get("Subject"))
-	if err != nil || subject != "mx1 Bcc: x@example.org: größer Bcc: y@example.org body" {
-		t.Errorf("%q %v", subject, err)
+	const wantSubject = "mx1 Bcc: x@example.org: größer Bcc: y@example.org body"
+	if err != nil || subject != wantSubject {
+		t.Errorf("Subject = %q, %v, want %q", subject, err, wantSubject)
 	}
+
 	for name, want := range map[string]string{
-		"Date": "Wed, 23 Dec 2026", "Message-Id": "<id2@example.org>", "References": "<id1@example.org>", "Auto-Submitted": "auto-generated",
-		"To": "<postmaster@example.org>", "From": `"mxshield on mx1 Bcc: x@example.org" <shield@example.org>`, "Mime-Version": "1.0",
-		"Content-Type": "text/plain; charset=utf-8",
+		"Date":           "Wed, 23 Dec 2026",
+		"Message-Id":     "<id2@example.org>",
+		"References":     "<id1@example.org>",
+		"Auto-Submitted": "auto-generated",
+		"To":             "<postmaster@example.org>",
+		"From":           `"mxshield on mx1 Bcc: x@example.org" <shield@example.org>`,
+		"Mime-Version":   "1.0",
+		"Content-Type":   "text/plain; charset=utf-8",
 	} {
 		if got := raw.Header.Get(name); !strings.HasPrefix(got, want) {
-			t.Errorf("%s: %q", name, got)
+			t.Errorf("%s = %q, want the prefix %q", name, got, want)
 		}
 	}
 	if len(raw.Header) != 11 || raw.Header.Get("Bcc") != "" {
-		t.Errorf("%v", raw.Header)
+		t.Errorf("header = %v, want 11 fields and no Bcc", raw.Header)
 	}
 }
 
 func TestMailUsesSTARTTLSExceptOnLoopback(t *testing.T) {
 	web := httptest.NewTLSServer(nil) // started only for its test certificate
 	defer web.Close()
-	s, at := serveMail(t, web.TLS.Certificates...)
-	l := &mailSender{
-		server:         at,
+	sink, server := serveMail(t, web.TLS.Certificates...)
+	sender := &mailSender{
+		server:         server,
 		node:           "mx1",
 		from:           "a@example.org",
 		to:             "b@example.org",
 		allowPlaintext: func(net.Addr) bool { return false },
 	}
-	if response, err := l.send(t.Context(), &Message{ID: "id", Time: testStart}); err != nil || len(s.mails) != 1 || !s.mails[0].encrypted {
-		t.Errorf("%s %v %+v", response, err, s.mails)
-	}
-	l.allowPlaintext = isLoopback
-	if _, err := l.send(t.Context(), &Message{ID: "id", Time: testStart}); err != nil || len(s.mails) != 2 || s.mails[1].encrypted {
-		t.Errorf("%v %+v", err, s.mails)
-	}
+	sendAndWantTLS(t, sender, sink, true)
+
+	sender.allowPlaintext = isLoopback
+	sendAndWantTLS(t, sender, sink, false)
 }
 
 // A 5xx reply discards the message. After a 4xx reply it stays queued, even across a restart.
 func TestRejectedMailIsDroppedAndDeferredMailIsRetried(t *testing.T) {
-	_, at := serveMail(t)
-	channels := []Channel{MailChannel(at, "mx1", "a@example.org", "nobody@example.org"), MailChannel(at, "mx1", "a@example.org", "later@example.org"), MailChannel(at, "mx1", "a@example.org", "yes@example.org")}
+	_, server := serveMail(t)
+	channels := []Channel{
+		MailChannel(server, "mx1", "a@example.org", "nobody@example.org"),
+		MailChannel(server, "mx1", "a@example.org", "later@example.org"),
+		MailChannel(server, "mx1", "a@example.org", "yes@example.org"),
+	}
 	start := func(saved []byte) (*Notifier, func()) {
 		n := New(Options{
 			Node:     "mx1",
@@ -172,17 +221,9 @@ func TestRejectedMailIsDroppedAndDeferredMailIsRetried(t *testing.T) {
 			Saved:    saved,
 			Log:      slog.New(slog.DiscardHandler),
 		})
-		ctx, stop := context.WithCancel(t.Context())
-		done := make(chan struct{})
-		go func() {
-			n.Run(ctx)
-			close(done)
-		}()
-		return n, func() {
-			stop()
-			<-done
-		}
+		return n, startNotifier(t, n)
 	}
+
 	n, stop := start(nil)
 	n.Update(time.Now(), Snapshot{Alerts: []Alert{{Topic: testListedTopic}}, AttackTopic: testAttackTopic})
 	await(t, func() bool {
@@ -190,22 +231,30 @@ func TestRejectedMailIsDroppedAndDeferredMailIsRetried(t *testing.T) {
 		return s[0].Failed == 1 && s[1].LastError != "" && s[2].Sent == 1
 	})
 	s := n.States()
-	if s[0].Waiting != 0 || s[0].LastError != "the mail server replied: 550 User unknown 5.0.0 in [2J table" || s[1].Waiting != 1 || s[1].Failed != 0 || s[1].NextAttempt.IsZero() {
-		t.Errorf("%+v", s)
+	const wantError = "the mail server replied: 550 User unknown 5.0.0 in [2J table"
+	if s[0].Waiting != 0 || s[0].LastError != wantError {
+		t.Errorf("rejected channel = %+v, want an empty queue and the error %q", s[0], wantError)
 	}
+	if s[1].Waiting != 1 || s[1].Failed != 0 || s[1].NextAttempt.IsZero() {
+		t.Errorf("deferred channel = %+v, want one message that waits for a retry", s[1])
+	}
+
+	// After a restart, only the deferred message is sent again.
 	stop()
+
 	saved, _ := n.Save()
-	n, stop = start(saved)
-	defer stop()
+	n, _ = start(saved)
 	n.Update(time.Now(), Snapshot{Alerts: []Alert{{Topic: testListedTopic}}, AttackTopic: testAttackTopic})
 	await(t, func() bool { return n.States()[1].LastError != "" })
 	if s := n.States(); s[1].Waiting != 1 || s[2].Sent != 0 {
-		t.Errorf("after a restart: %+v", s)
+		t.Errorf("states after a restart = %+v, want the deferred message queued and the delivered one not resent", s)
 	}
+
+	// After three days, it is discarded.
 	m := n.outboxes[1].queue[0]
 	n.recordAttempt(n.outboxes[1], m, errors.New("no"), m.Time.Add(maxMessageAge))
 	if s := n.States(); s[1].Waiting != 0 || s[1].Failed != 1 {
-		t.Errorf("after three days: %+v", s[1])
+		t.Errorf("state after three days = %+v, want the message discarded", s[1])
 	}
 }
 
@@ -226,23 +275,16 @@ func TestSuccessfulTestMessageFlushesQueue(t *testing.T) {
 		Log:      slog.New(slog.DiscardHandler),
 		Channels: []Channel{CommandChannel(writeScript(t, "test -e "+flagFile), "mx1")},
 	})
-	ctx, stop := context.WithCancel(t.Context())
-	done := make(chan struct{})
-	go func() {
-		n.Run(ctx)
-		close(done)
-	}()
-	defer func() {
-		stop()
-		<-done
-	}()
+	startNotifier(t, n)
+
 	n.Update(time.Now(), Snapshot{Alerts: []Alert{{Topic: testListedTopic}}, AttackTopic: testAttackTopic})
 	await(t, func() bool { return n.States()[0].LastError != "" })
+
 	if err := os.WriteFile(flagFile, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if a := n.SendTest(t.Context(), time.Now()); a[0].Err != nil {
-		t.Fatal(a[0].Err)
+	if results := n.SendTest(t.Context(), time.Now()); results[0].Err != nil {
+		t.Fatalf("SendTest: %v", results[0].Err)
 	}
 	await(t, func() bool {
 		s := n.States()[0]
@@ -253,20 +295,24 @@ func TestSuccessfulTestMessageFlushesQueue(t *testing.T) {
 func TestWebhookPostsTextAndHidesURLSecrets(t *testing.T) {
 	var got map[string]any
 	status := 200
-	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if err := json.NewDecoder(r.Body).Decode(&got); err != nil || r.Method != http.MethodPost || r.Header.Get("Content-Type") != "application/json" {
-			t.Errorf("%s %v", r.Method, err)
+	srv := httptest.NewServer(http.HandlerFunc(func(channel http.ResponseWriter, r *http.Request) {
+		if err := json.NewDecoder(r.Body).Decode(&got); err != nil {
+			t.Errorf("decode the request: %v", err)
 		}
-		w.Header().Set("Location", "/elsewhere")
-		w.WriteHeader(status)
-		_, _ = io.WriteString(w, "you asked for "+r.URL.String())
+		if contentType := r.Header.Get("Content-Type"); r.Method != http.MethodPost || contentType != "application/json" {
+			t.Errorf("got a %s request with %q, want a POST with JSON", r.Method, contentType)
+		}
+		channel.Header().Set("Location", "/elsewhere")
+		channel.WriteHeader(status)
+		_, _ = io.WriteString(channel, "you asked for "+r.URL.String())
 	}))
 	defer srv.Close()
+
 	u, err := url.Parse(strings.Replace(srv.URL, "http://", "http://user:secret@", 1) + "/hooks/secret?key=secret")
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := WebhookChannel(u, "mx1")
+	channel := WebhookChannel(u, "mx1")
 	m := &Message{
 		ID:      "id",
 		Time:    testStart,
@@ -275,33 +321,49 @@ func TestWebhookPostsTextAndHidesURLSecrets(t *testing.T) {
 		Subject: "under attack",
 		Lines:   []string{"<!channel> @all [a](http://x)", "see"},
 	}
-	if response, err := w.send(t.Context(), m); err != nil || response != "200 OK" {
-		t.Fatal(response, err)
+
+	if response, err := channel.send(t.Context(), m); err != nil || response != "200 OK" {
+		t.Fatalf("send = %q, %v, want 200 OK", response, err)
 	}
-	if got["text"] != "mx1: under attack  \n‹!channel› @\u200ball [a] (http://x)  \nsee" || got["event"] != "attack" || got["host"] != "mx1" {
-		t.Errorf("%q", got)
-	}
-	fail := func(again bool, words string) {
-		t.Helper()
-		_, err := w.send(t.Context(), m)
-		var last permanentError
-		if err == nil || errors.As(err, &last) == again || !strings.Contains(err.Error(), words) || strings.Contains(err.Error()+w.To, "secret") {
-			t.Errorf("%v", err)
+	for key, want := range map[string]string{
+		"text":  "mx1: under attack  \n‹!channel› @\u200ball [a] (http://x)  \nsee",
+		"event": "attack",
+		"host":  "mx1",
+	} {
+		if got[key] != want {
+			t.Errorf("payload field %s = %q, want %q", key, got[key], want)
 		}
 	}
-	for status = range map[int]bool{302: true, 404: true, 403: true} {
-		fail(false, "the webhook returned ")
+
+	wantFailure := func(wantPermanent bool, words string) {
+		t.Helper()
+		_, err := channel.send(t.Context(), m)
+		if err == nil || !strings.Contains(err.Error(), words) {
+			t.Fatalf("send = %v, want an error that contains %q", err, words)
+		}
+		if _, isPermanent := errors.AsType[permanentError](err); isPermanent != wantPermanent {
+			t.Errorf("the error %q is permanent: %t, want %t", err, isPermanent, wantPermanent)
+		}
+		if strings.Contains(err.Error()+channel.To, "secret") {
+			t.Errorf("got the error %q and the destination %q, want no secret in either", err, channel.To)
+		}
 	}
-	for status = range map[int]bool{429: true, 500: true, 503: true} {
-		fail(true, "the webhook returned ")
+	const permanent, temporary = true, false
+	for _, status = range []int{302, 403, 404} {
+		wantFailure(permanent, "the webhook returned ")
 	}
-	if err := w.Check(t.Context()); err != nil {
-		t.Error(err)
+	for _, status = range []int{429, 500, 503} {
+		wantFailure(temporary, "the webhook returned ")
 	}
+
+	if err := channel.Check(t.Context()); err != nil {
+		t.Errorf("Check: %v", err)
+	}
+
 	srv.Close()
-	fail(true, "connection refused")
-	if err := w.Check(t.Context()); err == nil || strings.Contains(err.Error(), "secret") {
-		t.Errorf("%v", err)
+	wantFailure(temporary, "connection refused")
+	if err := channel.Check(t.Context()); err == nil || strings.Contains(err.Error(), "secret") {
+		t.Errorf("Check of a closed server = %v, want an error without the secret", err)
 	}
 }
 
@@ -323,43 +385,52 @@ func TestCommandAndHookReceiveTheirOwnArguments(t *testing.T) {
 		Topics: []*Topic{testListedTopic},
 		Log:    slog.New(slog.DiscardHandler),
 		Channels: []Channel{
-			CommandChannel(writeScript(t, write), "mx1"), HookChannel("own_hook", writeScript(t, write+"; exit 3"), "mx1"),
+			CommandChannel(writeScript(t, write), "mx1"),
+			HookChannel("own_hook", writeScript(t, write+"; exit 3"), "mx1"),
 		},
 	})
-	ctx, stop := context.WithCancel(t.Context())
-	done := make(chan struct{})
-	go func() {
-		n.Run(ctx)
-		close(done)
-	}()
-	defer func() {
-		stop()
-		<-done
-	}()
-	n.Update(time.Now(), Snapshot{Alerts: []Alert{{Topic: testListedTopic, Text: "$(touch x); \"listed\""}}, AttackTopic: testAttackTopic})
+	startNotifier(t, n)
+
+	alert := Alert{Topic: testListedTopic, Text: "$(touch x); \"listed\""}
+	n.Update(time.Now(), Snapshot{Alerts: []Alert{alert}, AttackTopic: testAttackTopic})
 	await(t, func() bool { return n.States()[0].Sent == 1 })
 	n.CallHook("own_hook", time.Now(), "delisted", "192.0.2.1", "")
 	await(t, func() bool { return n.States()[1].Failed == 1 })
-	b, err := os.ReadFile(output)
-	if !strings.HasPrefix(string(b), "mx1|listed|begins|mx1: action required: own IP address listed on a DNSBL|$(touch x); \"listed\"\nStarted: ") || !strings.HasSuffix(string(b), "\n|mx1|delisted|192.0.2.1||") {
-		t.Errorf("%v %q", err, b)
+
+	args, err := os.ReadFile(output)
+	if err != nil {
+		t.Fatal(err)
+	}
+	const (
+		wantStart = "mx1|listed|begins|mx1: action required: own IP address listed on a DNSBL|" +
+			"$(touch x); \"listed\"\nStarted: "
+		wantEnd = "\n|mx1|delisted|192.0.2.1||"
+	)
+	if !strings.HasPrefix(string(args), wantStart) || !strings.HasSuffix(string(args), wantEnd) {
+		t.Errorf("arguments = %q, want %q ... %q", args, wantStart, wantEnd)
 	}
 	if s := n.States(); s[1].LastError != "exit status 3" || s[1].Waiting != 0 {
-		t.Errorf("%+v", s[1])
+		t.Errorf("state of the hook = %+v, want exit status 3 and no retry", s[1])
 	}
-	if a := n.SendTest(t.Context(), time.Now()); len(a) != 1 || a[0].Err != nil || a[0].Response != "exit status 0" {
-		t.Errorf("%+v", a)
+
+	results := n.SendTest(t.Context(), time.Now())
+	if len(results) != 1 || results[0].Err != nil || results[0].Response != "exit status 0" {
+		t.Errorf("SendTest = %+v, want only the command's exit status 0", results)
 	}
 }
 
 // If a thousand accounts are compromised at once, no hook call is discarded.
 func TestHookQueueHoldsThousandCalls(t *testing.T) {
-	n := New(Options{Log: slog.New(slog.DiscardHandler), ScheduleSave: func() {}, Channels: []Channel{HookChannel("own_hook", "/nowhere", "mx1")}})
+	n := New(Options{
+		Log:          slog.New(slog.DiscardHandler),
+		ScheduleSave: func() {},
+		Channels:     []Channel{HookChannel("own_hook", "/nowhere", "mx1")},
+	})
 	for i := range 1000 {
 		n.CallHook("own_hook", time.Now(), "user"+strconv.Itoa(i)+"@example.org", "why")
 	}
 	if s := n.States()[0]; s.Waiting != 1000 || s.Failed != 0 {
-		t.Errorf("%+v", s)
+		t.Errorf("state = %+v, want 1000 calls waiting and none discarded", s)
 	}
 }
 
@@ -375,18 +446,23 @@ func TestRedactRemovesNameFromSavedState(t *testing.T) {
 			CommandChannel("/bin/true", "mx1"), HookChannel("account_hook", "/bin/true", "mx1"),
 		},
 	})
+
 	now := time.Now()
-	n.Update(now, Snapshot{Alerts: []Alert{{Topic: testListedTopic, Key: "anna", Text: "anna is under attack", Hint: "ask anna", Subject: "anna"}}, AttackTopic: testAttackTopic})
+	alert := Alert{Topic: testListedTopic, Key: "anna", Text: "anna is under attack", Hint: "ask anna", Subject: "anna"}
+	n.Update(now, Snapshot{Alerts: []Alert{alert}, AttackTopic: testAttackTopic})
 	n.CallHook("account_hook", now, "anna", "reason")
 	n.CallHook("account_hook", now, "berta", "reason")
+
 	sent, _ := n.nextMessage(n.outboxes[0], now)
 	n.Redact(func(s string) string { return strings.ReplaceAll(s, "anna", "(forgotten)") })
+
 	if b, _ := n.Save(); bytes.Contains(b, []byte("anna")) || !bytes.Contains(b, []byte("berta")) {
-		t.Errorf("%s", b)
+		t.Errorf("saved state = %s, want berta but not anna", b)
 	}
 	if !strings.Contains(sent.Text(), "anna") {
 		t.Errorf("the message changed while it was being sent: %q", sent.Text())
 	}
+
 	n.recordAttempt(n.outboxes[0], sent, nil, now)
 	if n.States()[0].Waiting != 0 {
 		t.Error("the delivered message is still queued")
@@ -394,38 +470,40 @@ func TestRedactRemovesNameFromSavedState(t *testing.T) {
 }
 
 func TestGreylistingCountsAsDeferral(t *testing.T) {
-	_, at := serveMail(t)
-	for to, want := range map[string]bool{"later@example.org": true, "nobody@example.org": false, "yes@example.org": false} {
-		w := MailChannel(at, "mx1", "a@example.org", to)
-		if err := w.Check(t.Context()); IsDeferred(err) != want {
-			t.Errorf("%s: %v", to, err)
+	_, server := serveMail(t)
+	for to, want := range map[string]bool{
+		"later@example.org":  true,
+		"nobody@example.org": false,
+		"yes@example.org":    false,
+	} {
+		channel := MailChannel(server, "mx1", "a@example.org", to)
+		if err := channel.Check(t.Context()); IsDeferred(err) != want {
+			t.Errorf("Check for %s = %v, want a deferral: %t", to, err, want)
 		}
 	}
 }
 
 // A client that disconnects before the final reply causes duplicate deliveries (RFC 5321, section 4.5.3.2.6).
 func TestMailTimeoutIsAtLeastTenMinutes(t *testing.T) {
-	w := MailChannel("127.0.0.1:25", "mx1", "a@example.org", "b@example.org")
+	channel := MailChannel("127.0.0.1:25", "mx1", "a@example.org", "b@example.org")
 	left := make(chan time.Duration, 1)
-	w.send = func(ctx context.Context, _ *Message) (string, error) {
+	channel.send = func(ctx context.Context, _ *Message) (string, error) {
 		end, _ := ctx.Deadline()
 		left <- time.Until(end)
 		return "", nil
 	}
-	n := New(Options{Node: "mx1", Channels: []Channel{w}, Topics: []*Topic{testListedTopic}, Log: slog.New(slog.DiscardHandler)})
-	ctx, stop := context.WithCancel(t.Context())
-	done := make(chan struct{})
-	go func() {
-		n.Run(ctx)
-		close(done)
-	}()
-	defer func() {
-		stop()
-		<-done
-	}()
+
+	n := New(Options{
+		Node:     "mx1",
+		Channels: []Channel{channel},
+		Topics:   []*Topic{testListedTopic},
+		Log:      slog.New(slog.DiscardHandler),
+	})
+	startNotifier(t, n)
+
 	n.Update(time.Now(), Snapshot{Alerts: []Alert{{Topic: testListedTopic}}, AttackTopic: testAttackTopic})
 	if got := <-left; got < 10*time.Minute {
-		t.Errorf("the timeout is only %s", got)
+		t.Errorf("timeout = %s, want at least 10 minutes", got)
 	}
 }
 
@@ -435,11 +513,13 @@ func TestSilentMailServerCausesTimeoutError(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	w := MailChannel(l.Addr().String(), "mx1", "a@example.org", "b@example.org")
-	if err := w.check(ctx); err == nil || err.Error() != "timed out waiting for the mail server" {
-		t.Error(err)
+	channel := MailChannel(l.Addr().String(), "mx1", "a@example.org", "b@example.org")
+	const want = "timed out waiting for the mail server"
+	if err := channel.check(ctx); err == nil || err.Error() != want {
+		t.Errorf("check = %v, want %q", err, want)
 	}
 }
 
@@ -471,25 +551,26 @@ func TestMailHandlesMandatoryAndBrokenTLS(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &smtpSink{}
-	srv := smtp.NewServer(tlsOnlySink{s})
-	srv.TLSConfig, srv.ErrorLog = &tls.Config{Certificates: web.TLS.Certificates}, slog.NewLogLogger(slog.DiscardHandler, 0)
+
+	sink := &smtpSink{}
+	srv := smtp.NewServer(tlsOnlySink{sink})
+	srv.TLSConfig = &tls.Config{Certificates: web.TLS.Certificates}
+	srv.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, 0)
 	go srv.Serve(l)
 	defer srv.Close()
-	w := MailChannel(l.Addr().String(), "mx1", "a@example.org", "b@example.org")
-	if _, err := w.send(t.Context(), &Message{ID: "id", Time: testStart}); err != nil || len(s.mails) != 1 || !s.mails[0].encrypted {
-		t.Errorf("server that requires TLS: %v %+v", err, s.mails)
-	}
 
-	s, at := serveMail(t, tls.Certificate{}) // an empty certificate makes every handshake fail
-	odd := &mailSender{
-		server:         at,
+	// The first server requires TLS, even on loopback.
+	sender := &mailSender{
+		server:         l.Addr().String(),
 		node:           "mx1",
 		from:           "a@example.org",
 		to:             "b@example.org",
-		allowPlaintext: func(net.Addr) bool { return false },
+		allowPlaintext: isLoopback,
 	}
-	if _, err := odd.send(t.Context(), &Message{ID: "id", Time: testStart}); err != nil || len(s.mails) != 1 {
-		t.Errorf("server with broken TLS: %v %+v", err, s.mails)
-	}
+	sendAndWantTLS(t, sender, sink, true)
+
+	// The second server has an empty certificate, which makes every handshake fail.
+	sink, sender.server = serveMail(t, tls.Certificate{})
+	sender.allowPlaintext = func(net.Addr) bool { return false }
+	sendAndWantTLS(t, sender, sink, false)
 }

@@ -26,8 +26,8 @@ type mailSender struct {
 // MailChannel returns a channel that sends email to one recipient. The server, given as host:port, must accept mail for
 // that recipient without authentication.
 func MailChannel(server, node, from, to string) Channel {
-	l := &mailSender{server: server, node: node, from: from, to: to, allowPlaintext: isLoopback}
-	return Channel{Kind: "mail", To: to, timeout: mailTimeout, send: l.send, check: l.check}
+	s := &mailSender{server: server, node: node, from: from, to: to, allowPlaintext: isLoopback}
+	return Channel{Kind: "mail", To: to, timeout: mailTimeout, send: s.send, check: s.check}
 }
 
 // compose formats m as an email (RFC 5322, RFC 2045). All variable text in the header is sanitized.
@@ -49,8 +49,8 @@ func (s *mailSender) send(ctx context.Context, m *Message) (reply string, err er
 // Deliver makes one attempt to submit a complete message over SMTP. The server, given as host:port, must accept the
 // message without authentication. Deliver does not send this host's name in EHLO.
 func Deliver(ctx context.Context, server, from, to string, raw []byte) (reply string, err error) {
-	l := &mailSender{server: server, from: from, to: to, allowPlaintext: isLoopback}
-	return l.deliver(ctx, raw)
+	s := &mailSender{server: server, from: from, to: to, allowPlaintext: isLoopback}
+	return s.deliver(ctx, raw)
 }
 
 func (s *mailSender) deliver(ctx context.Context, raw []byte) (reply string, err error) {
@@ -62,6 +62,7 @@ func (s *mailSender) deliver(ctx context.Context, raw []byte) (reply string, err
 		if _, err := w.Write(raw); err != nil {
 			return err
 		}
+
 		r, err := w.CloseWithResponse()
 		if err == nil {
 			reply = "250 " + r.StatusText
@@ -80,16 +81,17 @@ func (s *mailSender) check(ctx context.Context) error {
 // handshake fails, the message is sent in plaintext. On a loopback address, TLS is used only if the server requires it.
 func (s *mailSender) withSession(ctx context.Context, f func(*smtp.Client) error) error {
 	err := s.runSession(ctx, func(to net.Addr) bool { return !s.allowPlaintext(to) }, f)
-	var (
-		reply  *smtp.SMTPError
-		broken tlsError
-	)
+
+	// Try again if the first choice about TLS was wrong.
+	_, handshakeFailed := errors.AsType[tlsError](err)
+	reply, hasReply := errors.AsType[*smtp.SMTPError](err)
 	switch {
-	case errors.As(err, &broken):
+	case handshakeFailed:
 		err = s.runSession(ctx, func(net.Addr) bool { return false }, f)
-	case errors.As(err, &reply) && reply.Code == 530: // the server requires STARTTLS (RFC 3207, section 4)
+	case hasReply && reply.Code == 530: // the server requires STARTTLS (RFC 3207, section 4)
 		err = s.runSession(ctx, func(net.Addr) bool { return true }, f)
 	}
+
 	if err != nil && (ctx.Err() != nil || errors.Is(err, os.ErrDeadlineExceeded)) {
 		return errors.New("timed out waiting for the mail server")
 	}
@@ -101,6 +103,7 @@ type tlsError struct{ error }
 
 func (e tlsError) Unwrap() error { return e.error }
 
+// runSession makes one attempt for withSession. It uses STARTTLS if the server offers it and encrypt returns true.
 func (s *mailSender) runSession(ctx context.Context, encrypt func(net.Addr) bool, f func(*smtp.Client) error) error {
 	conn, err := s.dial(ctx)
 	if err != nil {
@@ -109,25 +112,32 @@ func (s *mailSender) runSession(ctx context.Context, encrypt func(net.Addr) bool
 	c := smtp.NewClient(conn)
 	defer func() { c.Close() }()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
+
 	if err := c.Hello(s.heloName(conn)); err != nil {
 		return err
 	}
+
 	if offered, _ := c.Extension("STARTTLS"); offered && encrypt(conn.RemoteAddr()) {
-		again, err := s.dial(ctx)
+		// go-smtp starts TLS only on a new connection.
+		tlsConn, err := s.dial(ctx)
 		if err != nil {
 			return err
 		}
+
 		_ = c.Quit()
-		defer context.AfterFunc(ctx, func() { again.Close() })()
+		defer context.AfterFunc(ctx, func() { tlsConn.Close() })()
+
 		host, _, _ := net.SplitHostPort(s.server)
-		if c, err = smtp.NewClientStartTLS(again, &tls.Config{ServerName: host, InsecureSkipVerify: true}); err != nil {
-			c = smtp.NewClient(again) // the deferred Close needs a non-nil client
+		c, err = smtp.NewClientStartTLS(tlsConn, &tls.Config{ServerName: host, InsecureSkipVerify: true})
+		if err != nil {
+			c = smtp.NewClient(tlsConn) // the deferred Close needs a non-nil client
 			return tlsError{err}
 		}
-		if err := c.Hello(s.heloName(again)); err != nil { // this call performs the TLS handshake
+		if err := c.Hello(s.heloName(tlsConn)); err != nil { // this call performs the TLS handshake
 			return tlsError{err}
 		}
 	}
+
 	if err := c.Mail(s.from, nil); err != nil {
 		return err
 	}
@@ -148,12 +158,11 @@ func (s *mailSender) dial(ctx context.Context) (net.Conn, error) {
 
 // heloName returns the EHLO argument. RFC 5321, section 4.1.1.1, requires an address literal if the host has no FQDN.
 func (s *mailSender) heloName(conn net.Conn) string {
-	odd := func(r rune) bool {
-		return r != '-' && r != '.' && (r < '0' || r > 'z' || r > '9' && r < 'A' || r > 'Z' && r < 'a')
-	}
-	if strings.Contains(s.node, ".") && !strings.ContainsFunc(s.node, odd) {
+	const hostNameChars = "-.0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
+	if strings.Contains(s.node, ".") && strings.Trim(s.node, hostNameChars) == "" {
 		return s.node
 	}
+
 	host, _, _ := net.SplitHostPort(conn.LocalAddr().String())
 	if strings.Contains(host, ":") {
 		host = "IPv6:" + host
@@ -168,12 +177,13 @@ func isLoopback(a net.Addr) bool {
 
 // classifySMTPError wraps a 5xx reply in permanentError and any other SMTP error reply in deferredError.
 func classifySMTPError(err error) error {
-	var e *smtp.SMTPError
-	if !errors.As(err, &e) {
+	reply, ok := errors.AsType[*smtp.SMTPError](err)
+	if !ok {
 		return err
 	}
-	err = fmt.Errorf("the mail server replied: %d %s", e.Code, Sanitize(e.Message, 200))
-	if e.Code >= 500 {
+
+	err = fmt.Errorf("the mail server replied: %d %s", reply.Code, Sanitize(reply.Message, 200))
+	if reply.Code >= 500 {
 		return permanentError{err}
 	}
 	return deferredError{err}
@@ -184,6 +194,6 @@ type deferredError struct{ error }
 
 // IsDeferred reports whether err is a temporary (4xx) SMTP failure.
 func IsDeferred(err error) bool {
-	var p deferredError
-	return errors.As(err, &p)
+	_, ok := errors.AsType[deferredError](err)
+	return ok
 }

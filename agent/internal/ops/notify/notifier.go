@@ -45,11 +45,14 @@ type Channel struct {
 	displayHint func(*Message) string
 }
 
+// key identifies the channel's queue in the saved state.
+func (c *Channel) key() string { return c.Kind + " " + c.To }
+
 // Check verifies that the channel is usable, without sending a message.
-func (w *Channel) Check(ctx context.Context) error {
+func (c *Channel) Check(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, sendTimeout)
 	defer cancel()
-	return w.check(ctx)
+	return c.check(ctx)
 }
 
 // Options configure a Notifier.
@@ -90,36 +93,39 @@ const saveInterval = 5 * time.Minute
 
 // savedState is the part of a Notifier that is persisted.
 type savedState struct {
-	AlertLog      alertLog              `json:"diary"`
-	Attacks       attackDetector        `json:"attacks"`
-	Week          weeklySummary         `json:"week"`
-	LastDropTotal *uint64               `json:"packets,omitempty"`
-	Queued        map[string][]*Message `json:"waiting,omitempty"` // undelivered messages by channel kind and destination
+	AlertLog      alertLog       `json:"diary"`
+	Attacks       attackDetector `json:"attacks"`
+	Week          weeklySummary  `json:"week"`
+	LastDropTotal *uint64        `json:"packets,omitempty"`
+	// Queued holds the undelivered messages by the key of their channel.
+	Queued map[string][]*Message `json:"waiting,omitempty"`
 }
 
 // New returns a Notifier with the saved state restored. Call Run to start delivery.
 func New(o Options) *Notifier {
-	var was savedState
-	if err := json.Unmarshal(o.Saved, &was); len(o.Saved) > 0 && err != nil {
+	var saved savedState
+	if err := json.Unmarshal(o.Saved, &saved); len(o.Saved) > 0 && err != nil {
 		o.Log.Warn("cannot restore the notification history; alerts may be sent again", "error", err)
-		was = savedState{}
+		saved = savedState{}
 	}
+
 	if o.ScheduleSave == nil {
 		o.ScheduleSave = func() {}
 	}
 	if o.OnSent == nil {
 		o.OnSent = func() {}
 	}
+
 	n := &Notifier{
 		opts:           o,
-		alertLog:       was.AlertLog,
-		attackDetector: was.Attacks,
-		weeklySummary:  was.Week,
-		lastDropTotal:  was.LastDropTotal,
+		alertLog:       saved.AlertLog,
+		attackDetector: saved.Attacks,
+		weeklySummary:  saved.Week,
+		lastDropTotal:  saved.LastDropTotal,
 	}
 	for i := range o.Channels {
-		w := &o.Channels[i]
-		n.outboxes = append(n.outboxes, &outbox{channel: w, queue: was.Queued[w.Kind+" "+w.To], wakeup: wake.New()})
+		channel := &o.Channels[i]
+		n.outboxes = append(n.outboxes, &outbox{channel: channel, queue: saved.Queued[channel.key()], wakeup: wake.New()})
 	}
 	return n
 }
@@ -134,6 +140,7 @@ func (n *Notifier) HasRecipients() bool {
 func (n *Notifier) RecordBlock(p netip.Prefix, now time.Time, fresh bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	if fresh {
 		n.attackDetector.recordBlock(p, now)
 	}
@@ -150,16 +157,18 @@ func (n *Notifier) AddCounts(c WeeklyCounts) {
 }
 
 // Summary returns the summary of the last seven days and of the current one, without sending it.
-func (n *Notifier) Summary(now time.Time, v Snapshot) control.Summary {
+func (n *Notifier) Summary(now time.Time, snapshot Snapshot) control.Summary {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	w := &n.weeklySummary
-	w.advance(n.trustedNow(now))
-	today := w.period
-	if last := n.lastDropTotal; last != nil && v.DroppedPackets > *last {
-		today.Dropped += v.DroppedPackets - *last
+
+	week := &n.weeklySummary
+	week.advance(n.trustedNow(now))
+	today := week.period
+	if last := n.lastDropTotal; last != nil && snapshot.DroppedPackets > *last {
+		today.Dropped += snapshot.DroppedPackets - *last
 	}
-	s := sum(append(slices.Clone(w.Earlier), today), now, v.NextStep, v.DryRun)
+
+	s := sum(append(slices.Clone(week.Earlier), today), now, snapshot.NextStep, snapshot.DryRun)
 	s.Node = n.opts.Node
 	return s
 }
@@ -176,49 +185,61 @@ type Snapshot struct {
 }
 
 // Update queues messages for the alerts that have fired or resolved since the last call.
-func (n *Notifier) Update(now time.Time, v Snapshot) {
+func (n *Notifier) Update(now time.Time, snapshot Snapshot) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	hasNewDrops := n.lastDropTotal == nil || *n.lastDropTotal != v.DroppedPackets
-	n.countDropsLocked(v.DroppedPackets)
+
+	hasNewDrops := n.lastDropTotal == nil || *n.lastDropTotal != snapshot.DroppedPackets
+	n.countDropsLocked(snapshot.DroppedPackets)
+
 	if !n.HasRecipients() { // record no alerts, so that a recipient added later gets no stale ones
-		w := &n.weeklySummary
-		w.advance(n.trustedNow(now))
-		w.NextDue = time.Time{}
+		week := &n.weeklySummary
+		week.advance(n.trustedNow(now))
+		week.NextDue = time.Time{}
 		n.dirty = n.dirty || hasNewDrops // an idle host writes nothing
 		return
 	}
+
 	if text, subject, since := n.attackDetector.evaluate(now); text != "" {
-		if v.PassReason == "" {
-			subject = subject + "; mitigated, no action needed"
-			text = text + " Mail from other clients is not blocked."
+		if snapshot.PassReason == "" {
+			subject += "; mitigated, no action needed"
+			text += " Mail from other clients is not blocked."
 		} else {
-			text += " However, " + v.PassReason + "."
+			text += " However, " + snapshot.PassReason + "."
 		}
-		v.Alerts = append(v.Alerts, Alert{Topic: v.AttackTopic, Text: text, Subject: subject, Since: since})
+		snapshot.Alerts = append(snapshot.Alerts, Alert{Topic: snapshot.AttackTopic, Text: text, Subject: subject, Since: since})
 	}
+
 	known := len(n.alertLog.Records)
-	list := n.alertLog.update(now, n.opts.Topics, v.Alerts, v.Peers)
-	if m, due := n.weeklySummary.summaryIfDue(n.trustedNow(now), v.NextStep, v.DryRun); due {
-		list = append(list, m)
+	messages := n.alertLog.update(now, n.opts.Topics, snapshot.Alerts, snapshot.Peers)
+	if m, due := n.weeklySummary.summaryIfDue(n.trustedNow(now), snapshot.NextStep, snapshot.DryRun); due {
+		messages = append(messages, m)
 	}
-	if len(list) > 0 || len(n.alertLog.Records) != known || now.Sub(n.lastSaveRequest).Abs() >= saveInterval {
+	if len(messages) > 0 || len(n.alertLog.Records) != known || now.Sub(n.lastSaveRequest).Abs() >= saveInterval {
 		n.dirty = true
 		n.lastSaveRequest = now
 	}
-	for i := range list {
-		n.opts.Log.Info("notification", "event", list[i].Event, "state", list[i].State, "subject", list[i].Subject)
-		for _, b := range n.outboxes {
-			if !b.channel.isHook {
-				if list[i].State == StateEnds {
-					b.dropResolvedLocked(list[i].Event, &n.alertLog)
-				}
-				b.addLocked(&list[i])
-			}
-		}
+
+	for i := range messages {
+		n.enqueueLocked(&messages[i])
 	}
-	if len(list) > 0 {
+	if len(messages) > 0 {
 		n.opts.ScheduleSave()
+	}
+}
+
+// enqueueLocked queues m on all channels except hooks.
+func (n *Notifier) enqueueLocked(m *Message) {
+	n.opts.Log.Info("notification", "event", m.Event, "state", m.State, "subject", m.Subject)
+
+	for _, box := range n.outboxes {
+		if box.channel.isHook {
+			continue
+		}
+		if m.State == StateEnds {
+			box.dropResolvedLocked(m.Event, &n.alertLog)
+		}
+		box.addLocked(m)
 	}
 }
 
@@ -227,8 +248,10 @@ func (n *Notifier) Update(now time.Time, v Snapshot) {
 func (n *Notifier) NotifiedHashes() (hashes []uint32) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	for _, r := range n.alertLog.Records {
-		if r.Hash != 0 && r.MessageID != "" && r.MessageID != sentByPeer && r.ResolvedAt.IsZero() && n.wasDeliveredLocked(r.MessageID) {
+		sentHere := r.MessageID != "" && r.MessageID != sentByPeer
+		if r.Hash != 0 && sentHere && r.ResolvedAt.IsZero() && n.wasDeliveredLocked(r.MessageID) {
 			hashes = append(hashes, r.Hash)
 		}
 	}
@@ -238,8 +261,9 @@ func (n *Notifier) NotifiedHashes() (hashes []uint32) {
 
 // wasDeliveredLocked reports whether the message with the given ID was delivered on at least one channel.
 func (n *Notifier) wasDeliveredLocked(id string) bool {
-	return slices.ContainsFunc(n.outboxes, func(b *outbox) bool {
-		return !b.channel.isHook && b.lastError == "" && !slices.ContainsFunc(b.queue, func(m *Message) bool { return m.ID == id })
+	return slices.ContainsFunc(n.outboxes, func(box *outbox) bool {
+		isQueued := slices.ContainsFunc(box.queue, func(m *Message) bool { return m.ID == id })
+		return !box.channel.isHook && box.lastError == "" && !isQueued
 	})
 }
 
@@ -258,16 +282,17 @@ func (n *Notifier) countDropsLocked(total uint64) {
 			n.attackDetector.recordDrops(more)
 		}
 	}
+
 	n.lastDropTotal = &total
 	n.hasUpdated = true
 }
 
 // AddOneShot records an alert for a single event, for which no "resolved" message follows. The alert's topic must have
 // the OneShot field set.
-func (n *Notifier) AddOneShot(now time.Time, t Alert) {
+func (n *Notifier) AddOneShot(now time.Time, alert Alert) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.alertLog.add(now, &t)
+	n.alertLog.add(now, &alert)
 	n.dirty = true
 }
 
@@ -275,14 +300,18 @@ func (n *Notifier) AddOneShot(now time.Time, t Alert) {
 func (n *Notifier) Redact(edit func(string) string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	records := make(map[string]*alertRecord, len(n.alertLog.Records))
 	for key, r := range n.alertLog.Records {
-		r.Text, r.Hint, r.Subject = edit(r.Text), edit(r.Hint), edit(r.Subject)
+		r.Text = edit(r.Text)
+		r.Hint = edit(r.Hint)
+		r.Subject = edit(r.Subject)
 		records[edit(key)] = r
 	}
 	n.alertLog.Records = records
-	for _, b := range n.outboxes {
-		b.redact(edit)
+
+	for _, box := range n.outboxes {
+		box.redact(edit)
 	}
 	n.dirty = true
 }
@@ -291,9 +320,10 @@ func (n *Notifier) Redact(edit func(string) string) {
 func (n *Notifier) CallHook(kind string, now time.Time, args ...string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, b := range n.outboxes {
-		if b.channel.isHook && b.channel.Kind == kind {
-			b.addLocked(&Message{ID: newID(), Time: now, Args: args})
+
+	for _, box := range n.outboxes {
+		if box.channel.isHook && box.channel.Kind == kind {
+			box.addLocked(&Message{ID: newID(), Time: now, Args: args})
 			n.dirty = true
 			n.opts.ScheduleSave()
 		}
@@ -304,22 +334,32 @@ func (n *Notifier) CallHook(kind string, now time.Time, args ...string) {
 func (n *Notifier) Save() ([]byte, bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	if !n.dirty {
 		return nil, false
 	}
-	f := savedState{n.alertLog, n.attackDetector, n.weeklySummary, n.lastDropTotal, map[string][]*Message{}}
-	for _, b := range n.outboxes {
-		if len(b.queue) > 0 {
-			f.Queued[b.channel.Kind+" "+b.channel.To] = b.queue
+
+	state := savedState{
+		AlertLog:      n.alertLog,
+		Attacks:       n.attackDetector,
+		Week:          n.weeklySummary,
+		LastDropTotal: n.lastDropTotal,
+		Queued:        map[string][]*Message{},
+	}
+	for _, box := range n.outboxes {
+		if len(box.queue) > 0 {
+			state.Queued[box.channel.key()] = box.queue
 		}
 	}
-	b, err := json.Marshal(f)
+
+	data, err := json.Marshal(state)
 	if err != nil {
 		n.opts.Log.Error("cannot save the notification history", "error", err)
 		return nil, false
 	}
 	n.dirty = false
-	return b, true
+	return data, true
+
 }
 
 // Run delivers messages until ctx is canceled. It may be called again after a panic.
@@ -329,9 +369,10 @@ func (n *Notifier) Run(ctx context.Context) {
 		defer n.mu.Unlock()
 		n.dirty = true // makes the next Save persist the final counts
 	}()
+
 	all, ctx := task.WithContext(ctx)
-	for _, b := range n.outboxes {
-		all.Go(func() { n.deliverLoop(ctx, b) })
+	for _, box := range n.outboxes {
+		all.Go(func() { n.deliverLoop(ctx, box) })
 	}
 	<-ctx.Done()
 	all.Wait()
@@ -353,32 +394,38 @@ func (n *Notifier) SendTest(ctx context.Context, now time.Time) []TestResult {
 		Event:   "test",
 		State:   StateReport,
 		Subject: "test notification; no action needed",
-		Lines:   []string{"This is a test notification from mxshield on " + Sanitize(n.opts.Node, 64) + ". Alerts will be delivered the same way."},
+		Lines: []string{"This is a test notification from mxshield on " + Sanitize(n.opts.Node, 64) +
+			". Alerts will be delivered the same way."},
 	}
-	outboxes := slices.DeleteFunc(slices.Clone(n.outboxes), func(b *outbox) bool { return b.channel.isHook })
-	list := make([]TestResult, len(outboxes))
+
+	outboxes := slices.DeleteFunc(slices.Clone(n.outboxes), func(box *outbox) bool { return box.channel.isHook })
+	results := make([]TestResult, len(outboxes))
 	var all task.Group
-	for i, b := range outboxes {
-		a := &list[i]
-		a.Kind = b.channel.Kind
-		a.To = b.channel.To
-		all.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, sendTimeout)
-			defer cancel()
-			a.Response, a.Err = b.channel.send(ctx, m)
-			a.Response = Sanitize(a.Response, 200)
-			if a.Err == nil {
-				if b.channel.displayHint != nil {
-					a.DisplayHint = b.channel.displayHint(m)
-				}
-				n.mu.Lock()
-				defer n.mu.Unlock()
-				b.resetBackoffLocked()
-			}
-		})
+	for i, box := range outboxes {
+		all.Go(func() { results[i] = n.sendTestTo(ctx, box, m) })
 	}
 	all.Wait()
-	return list
+	return results
+}
+
+func (n *Notifier) sendTestTo(ctx context.Context, box *outbox, m *Message) TestResult {
+	ctx, cancel := context.WithTimeout(ctx, sendTimeout)
+	defer cancel()
+
+	channel := box.channel
+	response, err := channel.send(ctx, m)
+	result := TestResult{Kind: channel.Kind, To: channel.To, Response: Sanitize(response, 200), Err: err}
+	if err != nil {
+		return result
+	}
+	if channel.displayHint != nil {
+		result.DisplayHint = channel.displayHint(m)
+	}
+
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	box.resetBackoffLocked()
+	return result
 }
 
 // trustedNow returns the time by which undelivered messages and the weekly counts are aged.

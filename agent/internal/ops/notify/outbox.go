@@ -15,11 +15,13 @@ const (
 	// mailTimeout is the time limit for one attempt to deliver an email. It is longer than go-smtp's own reply timeout,
 	// because an overloaded server replies late, and disconnecting before its final reply causes duplicate delivery
 	// (RFC 5321, section 4.5.3.2.6).
-	mailTimeout       = 20 * time.Minute
+	mailTimeout = 20 * time.Minute
+
 	minRetryInterval  = time.Minute // first retry delay; doubles after each failed attempt
 	maxRetryInterval  = time.Hour
 	maxMessageAge     = 3 * day // older messages are discarded after a failed attempt
 	maxQueuedMessages = 100     // queue length limit for each channel
+
 	// maxQueuedHookCalls limits the number of queued calls of one hook program. The limit is high because no call
 	// should be lost: a call may lock a compromised account, for example.
 	maxQueuedHookCalls = 10_000
@@ -57,8 +59,18 @@ type ChannelState struct {
 func (n *Notifier) States() (list []ChannelState) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, b := range n.outboxes {
-		list = append(list, ChannelState{b.channel.Kind, b.channel.To, b.sentCount, b.discardedCount, len(b.queue), b.lastError, b.failingSince, b.nextAttempt})
+
+	for _, box := range n.outboxes {
+		list = append(list, ChannelState{
+			Kind:         box.channel.Kind,
+			To:           box.channel.To,
+			Sent:         box.sentCount,
+			Failed:       box.discardedCount,
+			Waiting:      len(box.queue),
+			LastError:    box.lastError,
+			FailingSince: box.failingSince,
+			NextAttempt:  box.nextAttempt,
+		})
 	}
 	return list
 }
@@ -66,6 +78,7 @@ func (n *Notifier) States() (list []ChannelState) {
 // addLocked queues a message. If the queue is full, the oldest message is discarded.
 func (b *outbox) addLocked(m *Message) {
 	b.queue = append(b.queue, m)
+
 	limit := maxQueuedMessages
 	if b.channel.isHook {
 		limit = maxQueuedHookCalls
@@ -79,36 +92,35 @@ func (b *outbox) addLocked(m *Message) {
 
 // dropResolvedLocked removes undelivered messages whose alerts have all resolved, because the message that reports the
 // resolution replaces them.
-func (b *outbox) dropResolvedLocked(event string, d *alertLog) {
+func (b *outbox) dropResolvedLocked(event string, alerts *alertLog) {
 	b.queue = slices.DeleteFunc(b.queue, func(m *Message) bool {
-		return m.State == StateBegins && m.Event == event && !d.hasActiveAlerts(m.ID)
+		return m.State == StateBegins && m.Event == event && !alerts.hasActiveAlerts(m.ID)
 	})
 }
 
-// deliverLoop sends the messages in b until ctx is canceled.
-func (n *Notifier) deliverLoop(ctx context.Context, b *outbox) {
+// deliverLoop sends the messages in box until ctx is canceled.
+func (n *Notifier) deliverLoop(ctx context.Context, box *outbox) {
 	for {
-		m, wait := n.nextMessage(b, time.Now())
+		m, wait := n.nextMessage(box, time.Now())
 		if wait > 0 {
-			t := time.NewTimer(wait)
 			select {
 			case <-ctx.Done():
-				t.Stop()
 				return
-			case <-b.wakeup:
-			case <-t.C:
+			case <-box.wakeup:
+			case <-time.After(wait):
 			}
-			t.Stop()
 			continue
 		}
-		response, err := n.send(ctx, b, m)
+
+		response, err := n.send(ctx, box, m)
 		if ctx.Err() != nil && err != nil {
 			return // the message stays queued and is retried after the restart
 		}
-		if b.channel.isHook && n.opts.OnHookEnded != nil {
-			n.opts.OnHookEnded(b.channel.Kind, m.Args, response, err)
+
+		if box.channel.isHook && n.opts.OnHookEnded != nil {
+			n.opts.OnHookEnded(box.channel.Kind, m.Args, response, err)
 		}
-		n.recordAttempt(b, m, err, time.Now())
+		n.recordAttempt(box, m, err, time.Now())
 		if err == nil {
 			n.opts.OnSent()
 		}
@@ -117,35 +129,38 @@ func (n *Notifier) deliverLoop(ctx context.Context, b *outbox) {
 
 // send makes one delivery attempt. If that panics, the message is discarded, so that it cannot cause another panic when
 // the delivery loop restarts.
-func (n *Notifier) send(ctx context.Context, b *outbox, m *Message) (response string, err error) {
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(b.channel.timeout, sendTimeout))
+func (n *Notifier) send(ctx context.Context, box *outbox, m *Message) (response string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(box.channel.timeout, sendTimeout))
 	defer cancel()
+
 	returned := false
 	defer func() {
 		if !returned {
-			n.recordAttempt(b, m, permanentError{errors.New("internal error")}, time.Now())
+			n.recordAttempt(box, m, permanentError{errors.New("internal error")}, time.Now())
 		}
 	}()
-	response, err = b.channel.send(ctx, m)
+	response, err = box.channel.send(ctx, m)
 	returned = true
 	return response, err
 }
 
 // nextMessage returns the oldest queued message and the time until it is due. If no message can be sent, it returns nil
 // and the time to sleep before checking again.
-func (n *Notifier) nextMessage(b *outbox, now time.Time) (*Message, time.Duration) {
+func (n *Notifier) nextMessage(box *outbox, now time.Time) (*Message, time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if len(b.queue) == 0 {
+
+	if len(box.queue) == 0 {
 		return nil, maxRetryInterval
 	}
-	if n.hasEarlierAccountCallLocked(b) {
+	if n.hasEarlierAccountCallLocked(box) {
 		return nil, hookOrderInterval
 	}
-	if b.nextAttempt.Sub(now) > maxRetryInterval { // the clock was set back
-		b.nextAttempt = now.Add(maxRetryInterval)
+
+	if box.nextAttempt.Sub(now) > maxRetryInterval { // the clock was set back
+		box.nextAttempt = now.Add(maxRetryInterval)
 	}
-	return b.queue[0], b.nextAttempt.Sub(now)
+	return box.queue[0], box.nextAttempt.Sub(now)
 }
 
 // redact applies edit to the queued messages. A hook call whose arguments would change is discarded, so that the hook
@@ -153,6 +168,7 @@ func (n *Notifier) nextMessage(b *outbox, now time.Time) (*Message, time.Duratio
 func (b *outbox) redact(edit func(string) string) {
 	changes := func(arg string) bool { return edit(arg) != arg }
 	b.queue = slices.DeleteFunc(b.queue, func(m *Message) bool { return slices.ContainsFunc(m.Args, changes) })
+
 	for i, m := range b.queue {
 		changed := *m // copy m, because another goroutine may be sending it
 		changed.Subject = edit(m.Subject)
@@ -174,36 +190,45 @@ func (b *outbox) resetBackoffLocked() {
 }
 
 // recordAttempt updates the outbox with the result of a delivery attempt.
-func (n *Notifier) recordAttempt(b *outbox, m *Message, err error, now time.Time) {
+func (n *Notifier) recordAttempt(box *outbox, m *Message, err error, now time.Time) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	n.dirty = true
 	n.opts.ScheduleSave()
-	var last permanentError
-	done := true
-	switch {
-	case err == nil:
-		b.sentCount++
-		b.resetBackoffLocked()
-	default:
-		if b.lastError == "" {
-			b.failingSince = now
-		}
-		b.lastError = Sanitize(err.Error(), maxErrorLength)
-		// The message may be dated by either clock, so it must be too old by both.
-		isTooOld := min(now.Sub(m.Time), n.trustedNow(now).Sub(m.Time)) >= maxMessageAge
-		done = b.channel.isHook || errors.As(err, &last) || isTooOld
-		if done {
-			b.discardedCount++
-			b.attempts = 0
-			b.nextAttempt = time.Time{}
-		} else {
-			b.nextAttempt = now.Add(min(minRetryInterval<<min(b.attempts, 10), maxRetryInterval))
-			b.attempts++
-		}
-		n.opts.Log.Warn("notification or hook call failed", "channel", b.channel.Kind, "to", b.channel.To, "given_up", done, "error", b.lastError)
+
+	if err == nil {
+		box.sentCount++
+		box.resetBackoffLocked()
+		box.removeLocked(m)
+		return
 	}
-	if done && len(b.queue) > 0 && b.queue[0].ID == m.ID { // m may have been evicted from a full queue
+
+	if box.lastError == "" {
+		box.failingSince = now
+	}
+	box.lastError = Sanitize(err.Error(), maxErrorLength)
+
+	// The message may be dated by either clock, so it must be too old by both.
+	isTooOld := min(now.Sub(m.Time), n.trustedNow(now).Sub(m.Time)) >= maxMessageAge
+	_, isPermanent := errors.AsType[permanentError](err)
+	givenUp := box.channel.isHook || isPermanent || isTooOld
+	if givenUp {
+		box.discardedCount++
+		box.attempts = 0
+		box.nextAttempt = time.Time{}
+		box.removeLocked(m)
+	} else {
+		box.nextAttempt = now.Add(min(minRetryInterval<<min(box.attempts, 10), maxRetryInterval))
+		box.attempts++
+	}
+	n.opts.Log.Warn("notification or hook call failed",
+		"channel", box.channel.Kind, "to", box.channel.To, "given_up", givenUp, "error", box.lastError)
+}
+
+// removeLocked removes m from the head of the queue, unless a full queue has already evicted it.
+func (b *outbox) removeLocked(m *Message) {
+	if len(b.queue) > 0 && b.queue[0].ID == m.ID {
 		b.queue = b.queue[1:]
 	}
 }

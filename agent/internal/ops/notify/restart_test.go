@@ -61,7 +61,8 @@ func TestCollectorRestartsAfterPanic(t *testing.T) {
 		time.Sleep(shieldOffTopic.Delay + 3*pollInterval)
 		synctest.Wait()
 		if len(sent) != 1 || (<-sent).Event != shieldOffTopic.Name {
-			t.Errorf("no message about the disabled shield after the restart: %+v", c.Notifier.States())
+			t.Errorf("states after the restart = %+v, want one message about the disabled shield",
+				c.Notifier.States())
 		}
 	})
 }

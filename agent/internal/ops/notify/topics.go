@@ -1,8 +1,6 @@
 package notify
 
-import (
-	"time"
-)
+import "time"
 
 // These variables define the topics (categories) of all alerts that the Collector raises. The file health/catalog.txt
 // assigns warnings to topics by name.
@@ -137,7 +135,23 @@ var (
 		Command:     "`mxshieldctl status` and `mxshield-agent check`",
 	}
 	topics = []*Topic{
-		attackTopic, ownAddressListedTopic, blockedSenderTopic, unreadLogsTopic, unenforcedTopic, floodTopic, serverFullTopic, openRelayTopic, bruteForceTopic, suspiciousLoginTopic, compromisedTopic, shieldOffTopic, suspendedPeerTopic, clusterSplitTopic, dnsListTopic, feedTopic, agentProblemTopic,
+		attackTopic,
+		ownAddressListedTopic,
+		blockedSenderTopic,
+		unreadLogsTopic,
+		unenforcedTopic,
+		floodTopic,
+		serverFullTopic,
+		openRelayTopic,
+		bruteForceTopic,
+		suspiciousLoginTopic,
+		compromisedTopic,
+		shieldOffTopic,
+		suspendedPeerTopic,
+		clusterSplitTopic,
+		dnsListTopic,
+		feedTopic,
+		agentProblemTopic,
 	}
 )
 

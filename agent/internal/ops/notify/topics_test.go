@@ -57,6 +57,7 @@ func TestRepeatedPanicsNotifyOnce(t *testing.T) {
 		now := time.Date(2026, 3, 2, hour, 0, 0, 0, time.UTC)
 		sent = append(sent, log.update(now, topics, alertsFromStatus(&status, warnings), PeerState{})...)
 	}
+
 	if len(sent) != 1 || sent[0].Event != "agent" {
 		t.Errorf("hourly panics for three days sent %+v, want one message with the event agent", sent)
 	}

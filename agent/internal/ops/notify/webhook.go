@@ -61,29 +61,39 @@ func chatLines(node string, m *Message) []string {
 
 func (w *webhook) send(ctx context.Context, m *Message) (string, error) {
 	lines := chatLines(w.node, m)
-	p := webhookPayload{
-		Text: strings.Join(lines, "  \n"), // two trailing spaces are a Markdown line break
-		Host: w.node, Event: m.Event, State: m.State, NeedsAction: m.NeedsAction, Subject: m.Subject, Time: m.Time.UTC(), ID: m.ID,
+	payload := webhookPayload{
+		Text:        strings.Join(lines, "  \n"), // two trailing spaces are a Markdown line break
+		Host:        w.node,
+		Event:       m.Event,
+		State:       m.State,
+		NeedsAction: m.NeedsAction,
+		Subject:     m.Subject,
+		Time:        m.Time.UTC(),
+		ID:          m.ID,
 	}
 	if w.chat == teamsChat {
-		p.Type, p.Attachments = "message", []any{adaptiveCard(lines)}
+		payload.Type = "message"
+		payload.Attachments = []any{adaptiveCard(lines)}
 	}
-	body, err := json.Marshal(p)
+	body, err := json.Marshal(payload)
 	if err != nil {
 		return "", err
 	}
-	r, err := http.NewRequestWithContext(ctx, http.MethodPost, w.url.String(), bytes.NewReader(body))
+
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, w.url.String(), bytes.NewReader(body))
 	if err != nil {
 		return "", errors.New("invalid webhook URL") // err is not wrapped, because it contains the full URL
 	}
-	r.Close = true // no keep-alive: the next message may be days away
-	r.Header.Set("Content-Type", "application/json")
-	a, err := w.client.Do(ctx, r)
-	if a == nil {
+	req.Close = true // no keep-alive: the next message may be days away
+	req.Header.Set("Content-Type", "application/json")
+
+	resp, err := w.client.Do(ctx, req)
+	if resp == nil {
 		return "", err
 	}
-	reply := a.StatusText() // the body is ignored, because it may echo the URL
-	switch code := a.Status; {
+
+	reply := resp.StatusText() // the body is ignored, because it may echo the URL
+	switch code := resp.Status; {
 	case code < 300:
 		return reply, nil
 	case code < 500 && code != http.StatusTooManyRequests && code != http.StatusRequestTimeout:

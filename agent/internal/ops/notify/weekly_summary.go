@@ -53,11 +53,13 @@ func (w *weeklySummary) advance(now time.Time) {
 	if w.Since.IsZero() || w.Since.After(now) {
 		w.Since = now
 	}
+
 	today := startOfDay(now)
 	if w.Since.Before(today) {
 		w.Earlier = append(w.Earlier, w.period)
 		w.period = period{Since: today}
 	}
+
 	cutoff := today.AddDate(0, 0, -8)
 	w.Earlier = slices.DeleteFunc(w.Earlier, func(p period) bool {
 		return !p.Since.After(cutoff) || p.Since.After(now)
@@ -66,44 +68,47 @@ func (w *weeklySummary) advance(now time.Time) {
 
 // sum returns the summary of the given periods. next is the action to recommend to the operator, or "".
 func sum(periods []period, now time.Time, next string, dryRun bool) control.Summary {
-	var c WeeklyCounts
+	var total WeeklyCounts
 	for _, p := range periods {
-		c.add(p.WeeklyCounts)
+		total.add(p.WeeklyCounts)
 	}
-	s := control.Summary{
+
+	summary := control.Summary{
 		Since:        periods[0].Since.UTC(),
 		Now:          now.UTC(),
 		DryRun:       dryRun,
 		NextStep:     Sanitize(next, maxLineLength),
-		Dropped:      c.Dropped,
-		Blocked:      c.Blocked,
-		Unblocked:    c.Unblocked,
-		Lifted:       c.Lifted,
-		Exempted:     c.Exempted,
-		SelfDelisted: append([]string{}, c.SelfDelisted...),
+		Dropped:      total.Dropped,
+		Blocked:      total.Blocked,
+		Unblocked:    total.Unblocked,
+		Lifted:       total.Lifted,
+		Exempted:     total.Exempted,
+		SelfDelisted: append([]string{}, total.SelfDelisted...),
 	}
+
 	blocked := "blocked"
 	if dryRun {
 		blocked = "blocked (dry run: not enforced on this host)"
 	}
-	s.Lines = []string{
-		"Since " + formatTime(s.Since) + ":",
-		formatQuantity(c.Dropped, "packet", "packets") + " dropped",
-		formatQuantity(c.Blocked, "client", "clients") + " " + blocked,
-		FormatCount(c.Unblocked) + " manually unblocked (false positives)",
-		formatQuantity(c.Lifted, "block", "blocks") + " lifted automatically (the client proved legitimate)",
-		FormatCount(c.Exempted) + " exempted (reached the threshold, but were not blocked)",
+	summary.Lines = []string{
+		"Since " + formatTime(summary.Since) + ":",
+		formatQuantity(total.Dropped, "packet", "packets") + " dropped",
+		formatQuantity(total.Blocked, "client", "clients") + " " + blocked,
+		formatCount(total.Unblocked) + " manually unblocked (false positives)",
+		formatQuantity(total.Lifted, "block", "blocks") + " lifted automatically (the client proved legitimate)",
+		formatCount(total.Exempted) + " exempted (reached the threshold, but were not blocked)",
 	}
-	if len(c.SelfDelisted) > 0 {
-		s.Lines = append(s.Lines, FormatCount(uint64(len(c.SelfDelisted)))+" unblocked through the self-service page:")
-		for list := range slices.Chunk(c.SelfDelisted, 5) {
-			s.Lines = append(s.Lines, strings.Join(list, ", "))
+
+	if len(total.SelfDelisted) > 0 {
+		summary.Lines = append(summary.Lines, formatCount(uint64(len(total.SelfDelisted)))+" unblocked through the self-service page:")
+		for list := range slices.Chunk(total.SelfDelisted, 5) {
+			summary.Lines = append(summary.Lines, strings.Join(list, ", "))
 		}
 	}
 	if next != "" {
-		s.Lines = append(s.Lines, "Next step: "+s.NextStep)
+		summary.Lines = append(summary.Lines, "Next step: "+summary.NextStep)
 	}
-	return s
+	return summary
 }
 
 // summaryIfDue returns the message with the summary of the last seven whole days if it is due.
@@ -115,10 +120,12 @@ func (w *weeklySummary) summaryIfDue(now time.Time, next string, dryRun bool) (m
 	if now.Before(w.NextDue) {
 		return m, false
 	}
+
 	w.NextDue = nextMonday(now)
 	if len(w.Earlier) == 0 || now.Sub(w.Earlier[0].Since) < day { // too little data for a summary
 		return m, false
 	}
+
 	s := sum(w.Earlier, now, next, dryRun)
 	return Message{
 		ID:          newID(),
@@ -127,7 +134,8 @@ func (w *weeklySummary) summaryIfDue(now time.Time, next string, dryRun bool) (m
 		State:       StateReport,
 		NeedsAction: next != "",
 		Lines:       s.Lines,
-		Subject:     fmt.Sprintf("weekly summary: %s blocked, %s manually unblocked", FormatCount(s.Blocked), FormatCount(s.Unblocked)),
+		Subject: fmt.Sprintf("weekly summary: %s blocked, %s manually unblocked",
+			formatCount(s.Blocked), formatCount(s.Unblocked)),
 	}, true
 }
 
