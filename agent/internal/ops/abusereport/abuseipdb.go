@@ -51,17 +51,18 @@ type Score struct {
 // Check looks up an IP address. After reaching the daily rate limit, it sends no request until the retry time that
 // AbuseIPDB specified.
 func (d *AbuseIPDB) Check(ctx context.Context, a netip.Addr) (s Score, err error) {
-	if l := d.lastRateLimitErr.Load(); l != nil && time.Now().Before(l.Until) {
-		return s, l
+	if rateLimitErr := d.lastRateLimitErr.Load(); rateLimitErr != nil && time.Now().Before(rateLimitErr.Until) {
+		return s, rateLimitErr
 	}
+
 	q := url.Values{"ipAddress": {a.String()}, "maxAgeInDays": {"90"}}
-	r, err := http.NewRequestWithContext(ctx, http.MethodGet, d.baseURL+"/check?"+q.Encode(), nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, d.baseURL+"/check?"+q.Encode(), nil)
 	if err != nil {
 		return s, err
 	}
-	err = d.do(ctx, r, &s)
-	var rateLimit *fetch.RetryAfterError
-	if errors.As(err, &rateLimit) {
+
+	err = d.do(ctx, req, &s)
+	if rateLimit, ok := errors.AsType[*fetch.RetryAfterError](err); ok {
 		d.lastRateLimitErr.Store(rateLimit)
 	}
 	return s, err
@@ -74,36 +75,42 @@ var ErrDuplicateReport = errors.New("the IP address was already reported in the 
 type permanentError struct{ error }
 
 // Report submits a report to AbuseIPDB.
-func (d *AbuseIPDB) Report(ctx context.Context, n *IPReport) error {
+func (d *AbuseIPDB) Report(ctx context.Context, report *IPReport) error {
 	form := url.Values{
-		"ip": {n.Source.String()}, "categories": {n.Categories}, "comment": {n.Comment}, "timestamp": {n.Time.UTC().Format(time.RFC3339)},
+		"ip":         {report.Source.String()},
+		"categories": {report.Categories},
+		"comment":    {report.Comment},
+		"timestamp":  {report.Time.UTC().Format(time.RFC3339)},
 	}
-	r, err := http.NewRequestWithContext(ctx, http.MethodPost, d.baseURL+"/report", strings.NewReader(form.Encode()))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, d.baseURL+"/report", strings.NewReader(form.Encode()))
 	if err != nil {
 		return err
 	}
-	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-	return d.do(ctx, r, new(struct{}))
+
+	req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+	return d.do(ctx, req, new(struct{}))
 }
 
 // Withdraw deletes this account's reports about an IP address.
 func (d *AbuseIPDB) Withdraw(ctx context.Context, a netip.Addr) error {
 	q := url.Values{"ipAddress": {a.String()}}
-	r, err := http.NewRequestWithContext(ctx, http.MethodDelete, d.baseURL+"/clear-address?"+q.Encode(), nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodDelete, d.baseURL+"/clear-address?"+q.Encode(), nil)
 	if err != nil {
 		return err
 	}
-	return d.do(ctx, r, new(struct{}))
+	return d.do(ctx, req, new(struct{}))
 }
 
 // do sends a request and decodes the "data" field of the response into v.
-func (d *AbuseIPDB) do(ctx context.Context, r *http.Request, v any) error {
-	r.Header.Set("Key", d.apiKey)
-	r.Header.Set("Accept", "application/json")
-	resp, err := d.client.Do(ctx, r)
+func (d *AbuseIPDB) do(ctx context.Context, req *http.Request, v any) error {
+	req.Header.Set("Key", d.apiKey)
+	req.Header.Set("Accept", "application/json")
+
+	resp, err := d.client.Do(ctx, req)
 	if resp == nil {
 		return err
 	}
+
 	var body struct {
 		Data   json.RawMessage
 		Errors []struct {
@@ -111,13 +118,15 @@ func (d *AbuseIPDB) do(ctx context.Context, r *http.Request, v any) error {
 		}
 	}
 	decodeErr := json.Unmarshal(resp.Body, &body) // error pages are not JSON
+
 	switch {
 	case resp.Status == http.StatusTooManyRequests && len(body.Errors) > 0 && body.Errors[0].Source.Parameter == "ip":
 		return ErrDuplicateReport // a 429 response caused by the daily rate limit would not name a parameter
 	case err != nil:
 		return err
 	case resp.Status == http.StatusUnauthorized || resp.Status == http.StatusForbidden:
-		return hint.New("check the file set in abuseipdb.key_file; your API keys are at https://www.abuseipdb.com/account/api", "AbuseIPDB rejected the API key")
+		return hint.New("check the file set in abuseipdb.key_file; your API keys are at https://www.abuseipdb.com/account/api",
+			"AbuseIPDB rejected the API key")
 	case resp.Status == http.StatusUnprocessableEntity:
 		return permanentError{errors.New("AbuseIPDB rejected the report")}
 	case resp.Status != http.StatusOK:

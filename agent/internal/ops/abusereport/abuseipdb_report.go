@@ -22,23 +22,28 @@ import (
 // openAbuseIPDB reads the API key and sets up the client. If there is no key, abuse reports by mail still work.
 func (r *Reporter) openAbuseIPDB() {
 	c := r.opts.AbuseIPDB
-	k := r.opts.State
 	if c.KeyFile == "" {
 		return
 	}
+
 	key, err := privsep.ReadKeyFile(c.KeyFile)
 	if err != nil {
 		r.opts.Warnings.Warn("abuseipdb", "AbuseIPDB lookups and reports are disabled", err)
 		return
 	}
 	r.abuseIPDB = NewAbuseIPDB(AbuseIPDBURL, key, control.AgentName())
-	if c.Report && !r.opts.DryRun {
-		may := func(a netip.Addr) bool {
-			return !r.opts.IsFilteringOff() && r.checkReportable(a, false, time.Now()) == nil
-		}
-		r.Outbox = NewOutbox(r.abuseIPDB, Policy{MayReport: may, UnblockedSince: r.unblockedSince}, k.TakePersistedValue(outboxKey))
-		k.Register(outboxKey, r.Outbox.Save)
+
+	if !c.Report || r.opts.DryRun {
+		return
 	}
+	policy := Policy{
+		MayReport: func(a netip.Addr) bool {
+			return !r.opts.IsFilteringOff() && r.checkReportable(a, time.Now()) == nil
+		},
+		UnblockedSince: r.unblockedSince,
+	}
+	r.Outbox = NewOutbox(r.abuseIPDB, policy, r.opts.State.TakePersistedValue(outboxKey))
+	r.opts.State.Register(outboxKey, r.Outbox.Save)
 }
 
 // unblockedSince reports whether an operator has unblocked or allowlisted the address a since the given time.
@@ -51,20 +56,32 @@ func (r *Reporter) unblockedSince(a netip.Addr, since time.Time) bool {
 
 // reportableCauses lists the block causes that are reported to third parties. Blocks based on DNSBLs and feeds are not
 // first-hand evidence, and the evidence for the remaining causes is too weak.
-var reportableCauses = map[block.Cause]bool{block.Dictionary: true, block.RelayProbe: true, block.AuthBrute: true, block.Trap: true}
+var reportableCauses = map[block.Cause]bool{
+	block.Dictionary: true,
+	block.RelayProbe: true,
+	block.AuthBrute:  true,
+	block.Trap:       true,
+}
 
 // ReportBlock queues a report about a source that this host has just blocked, unless the block was only renewed or is
 // based on old log lines.
 func (r *Reporter) ReportBlock(v *score.Verdict, source netip.Addr, res *block.Result, now time.Time) {
-	switch {
-	case r == nil || r.Outbox == nil || r.opts.IsFilteringOff() || res.Already || !reportableCauses[v.Cause]:
-		return
-	case now.Sub(v.Evidence.Last) >= notify.MaxAttackEventAge || v.Prefix != v.Source || !v.Source.Contains(source) || source.IsPrivate():
+	if r == nil || r.Outbox == nil || r.opts.IsFilteringOff() {
 		return
 	}
+	if res.Already || !reportableCauses[v.Cause] {
+		return
+	}
+	isRecent := now.Sub(v.Evidence.Last) < notify.MaxAttackEventAge
+	isSingleClient := v.Prefix == v.Source && v.Source.Contains(source)
+	if !isRecent || !isSingleClient || source.IsPrivate() {
+		return
+	}
+
 	trustedNow := r.opts.Table.TrustedNow(now)
-	if n := NewIPReport(redactEvidence(source, evidence.ForAPI(v.Prefix, &v.Evidence, nil)), trustedNow); n != nil {
-		r.Outbox.Add(n, trustedNow)
+	observed := redactEvidence(source, evidence.ForAPI(v.Prefix, &v.Evidence, nil))
+	if report := NewIPReport(observed, trustedNow); report != nil {
+		r.Outbox.Add(report, trustedNow)
 	}
 }
 
@@ -73,6 +90,7 @@ func (r *Reporter) Run(ctx context.Context) {
 	if r.Outbox == nil {
 		return
 	}
+
 	const sendInterval = 5 * time.Second
 	task.Every(ctx, sendInterval, func(time.Time) {
 		if r.Outbox.ProcessNext(ctx, r.opts.Table.TrustedNow(time.Now())) {
@@ -86,10 +104,12 @@ func (r *Reporter) Status(to *control.Status, warnings map[string]string) {
 	if r.Outbox == nil {
 		return
 	}
+
 	s := r.Outbox.Status(r.opts.Table.TrustedNow(time.Now()))
 	to.AbuseIPDB = &control.AbuseIPDBStatus{Sent: s.Sent, Waiting: s.Waiting, Problem: s.Problem, Next: s.NextAttempt}
 	if s.Problem != "" && !s.RateLimited {
-		warnings["abuseipdb reports"] = fmt.Sprintf("cannot send reports to AbuseIPDB (%s queued, next attempt at %s): %s", hint.Count(s.Waiting, "report", "reports"), control.LocalTime(s.NextAttempt), s.Problem)
+		warnings["abuseipdb reports"] = fmt.Sprintf("cannot send reports to AbuseIPDB (%s queued, next attempt at %s): %s",
+			hint.Count(s.Waiting, "report", "reports"), control.LocalTime(s.NextAttempt), s.Problem)
 	}
 }
 
@@ -98,6 +118,7 @@ func (r *Reporter) LookupScore(ctx context.Context, a netip.Addr) *control.Abuse
 	if r == nil || r.abuseIPDB == nil || a.IsPrivate() || !a.IsGlobalUnicast() {
 		return nil
 	}
+
 	s, err := r.abuseIPDB.Check(ctx, a)
 	if err != nil {
 		return &control.AbuseIPDB{Problem: hint.Text(err)}

@@ -34,33 +34,35 @@ type remoteServers struct {
 	full     bool     // the mail server defers all recipients
 }
 
-func (o *remoteServers) NewSession(*smtp.Conn) (smtp.Session, error) { return o, nil }
-func (o *remoteServers) Reset()                                      {}
-func (o *remoteServers) Logout() error                               { return nil }
-func (o *remoteServers) Mail(string, *smtp.MailOptions) error        { return nil }
-func (o *remoteServers) Rcpt(string, *smtp.RcptOptions) error {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.full {
+func (s *remoteServers) NewSession(*smtp.Conn) (smtp.Session, error) { return s, nil }
+func (s *remoteServers) Reset()                                      {}
+func (s *remoteServers) Logout() error                               { return nil }
+func (s *remoteServers) Mail(string, *smtp.MailOptions) error        { return nil }
+
+func (s *remoteServers) Rcpt(string, *smtp.RcptOptions) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.full {
 		return &smtp.SMTPError{Code: 452, Message: "Insufficient system storage"}
 	}
 	return nil
 }
 
-func (o *remoteServers) Data(r io.Reader) error {
+func (s *remoteServers) Data(r io.Reader) error {
 	b, err := io.ReadAll(r)
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.mails = append(o.mails, string(b))
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mails = append(s.mails, string(b))
 	return err
 }
 
-func (o *remoteServers) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (s *remoteServers) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_ = r.ParseForm() // a missing value fails the test
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.requests = append(o.requests, r.URL.Path+" "+r.Form.Encode())
-	fmt.Fprint(w, `{"data":{"abuseConfidenceScore":87,"totalReports":35,"numDistinctUsers":12,"lastReportedAt":"2026-12-01T10:00:00+00:00"}}`)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.requests = append(s.requests, r.URL.Path+" "+r.Form.Encode())
+	fmt.Fprint(w, `{"data":{"abuseConfidenceScore":87,"totalReports":35,"numDistinctUsers":12,`+
+		`"lastReportedAt":"2026-12-01T10:00:00+00:00"}}`)
 }
 
 const abuseKey = "q7secretq7secretq7"
@@ -69,8 +71,8 @@ const abuseKey = "q7secretq7secretq7"
 // its callers cannot run in parallel.
 func newReportingAgent(t *testing.T) (*agenttest.Agent, *remoteServers, *resolvetest.Server) {
 	t.Helper()
-	o := &remoteServers{}
-	srv := httptest.NewServer(o)
+	servers := &remoteServers{}
+	srv := httptest.NewServer(servers)
 	t.Cleanup(srv.Close)
 	was := [2]string{abusereport.AbuseIPDBURL, abusereport.RDAPBootstrapURL}
 	abusereport.AbuseIPDBURL = srv.URL
@@ -79,35 +81,50 @@ func newReportingAgent(t *testing.T) (*agenttest.Agent, *remoteServers, *resolve
 		abusereport.AbuseIPDBURL = was[0]
 		abusereport.RDAPBootstrapURL = was[1]
 	})
+
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	mails := smtp.NewServer(o)
+	mails := smtp.NewServer(servers)
 	go func() { _ = mails.Serve(l) }() // ends with Close
 	t.Cleanup(func() { mails.Close() })
-	n, r, _ := resolvetest.Serve(t)
+
+	dnsServer, resolver, _ := resolvetest.Serve(t)
 	keyFile := filepath.Join(t.TempDir(), "key")
 	if err := os.WriteFile(keyFile, []byte(abuseKey+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	agent := agenttest.New(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) {
+
+	agent := agenttest.New(t, agenttest.Resolver(resolver), agenttest.Config(func(c *config.Config) {
 		c.Notify.SMTP = l.Addr().String()
 		c.Report.From = "abuse@example.com"
-		c.AbuseIPDB.Report, c.AbuseIPDB.KeyFile = true, keyFile
+		c.AbuseIPDB.Report = true
+		c.AbuseIPDB.KeyFile = keyFile
 		c.DNS.OwnPrefixes = []netip.Prefix{netip.MustParsePrefix("198.18.5.0/24")}
 	}))
-	return agent, o, n
+	return agent, servers, dnsServer
 }
 
 // guessUntilBlocked logs a dictionary attack from a that is long enough to get it blocked.
 func guessUntilBlocked(t *testing.T, agent *agenttest.Agent, a string) {
 	t.Helper()
 	for i := range 20 {
-		agent.ProcessSMTPD(fmt.Sprintf("NOQUEUE: reject: RCPT from host%d.secret.example[%s]:4711: 550 5.1.1 <secret%d@secret.example>: Recipient address rejected: User unknown in local recipient table; from=<s@example.net> to=<secret%d@secret.example> proto=ESMTP helo=<secret>", i, a, i, i))
+		agent.ProcessSMTPD(fmt.Sprintf("NOQUEUE: reject: RCPT from host%[1]d.secret.example[%[2]s]:4711: 550 5.1.1 "+
+			"<secret%[1]d@secret.example>: Recipient address rejected: User unknown in local recipient table; "+
+			"from=<s@example.net> to=<secret%[1]d@secret.example> proto=ESMTP helo=<secret>", i, a))
 	}
 	if !agent.Drops(a) {
 		t.Fatalf("%s is not blocked", a)
+	}
+}
+
+// unblock unblocks an IPv4 address as an operator.
+func unblock(t *testing.T, agent *agenttest.Agent, a string, hold time.Duration, reason string) {
+	t.Helper()
+	list := []netip.Prefix{netip.MustParsePrefix(a + "/32")}
+	if _, err := agent.Server.Unblock("root", list, hold, reason); err != nil {
+		t.Fatal(err)
 	}
 }
 
@@ -119,57 +136,79 @@ func isConflict(err error, words string) bool {
 
 // An operator previews a report and sends that draft. A network gets one report a day, even across a restart.
 func TestOneReportPerNetworkAndDay(t *testing.T) {
-	agent, o, n := newReportingAgent(t)
-	n.Set("1.0.18.198."+abusereport.ContactZone+".", "TXT", "desk@example.net")
-	n.Set("99.0.18.198."+abusereport.ContactZone+".", "TXT", "desk@example.net")
-	n.Set("2.0.18.198."+abusereport.ContactZone+".", "TXT", "desk@example.net")
-	n.Set("77.0.18.198."+abusereport.ContactZone+".", "TXT", "another@example.net")
+	agent, servers, dnsServer := newReportingAgent(t)
+	dnsServer.Set("1.0.18.198."+abusereport.ContactZone+".", "TXT", "desk@example.net")
+	dnsServer.Set("99.0.18.198."+abusereport.ContactZone+".", "TXT", "desk@example.net")
+	dnsServer.Set("2.0.18.198."+abusereport.ContactZone+".", "TXT", "desk@example.net")
+	dnsServer.Set("77.0.18.198."+abusereport.ContactZone+".", "TXT", "another@example.net")
 	guessUntilBlocked(t, agent, "198.18.0.1")
 	guessUntilBlocked(t, agent, "198.18.0.99")
 	guessUntilBlocked(t, agent, "198.18.0.77")
 	guessUntilBlocked(t, agent, "198.18.1.1")
-	r, err := agent.Server.WriteReport(t.Context(), netip.MustParseAddr("198.18.0.1"), "")
-	if err != nil || r.To != "desk@example.net" || r.From != "abuse@example.com" || r.Earlier != "" || len(o.mails) > 0 {
-		t.Fatalf("%v %+v", err, r)
+
+	report, err := agent.Server.WriteReport(t.Context(), netip.MustParseAddr("198.18.0.1"), "")
+	if err != nil {
+		t.Fatalf("WriteReport: %v", err)
 	}
-	for _, want := range []string{"198.18.0.1", "Port:    4711", "delivery attempts to unknown recipients", "198.18.0.99: ", "User unknown in local recipient table", "UTC"} {
-		if !strings.Contains(strings.Join(r.Lines, "\n"), want) {
-			t.Errorf("%q is not in the mail:\n%q", want, r.Lines)
+	if report.To != "desk@example.net" || report.From != "abuse@example.com" || report.Earlier != "" {
+		t.Fatalf("WriteReport = %+v, want a first report from abuse@example.com to desk@example.net", report)
+	}
+	if len(servers.mails) > 0 {
+		t.Fatalf("the preview sent %q, want no mail", servers.mails)
+	}
+
+	text := strings.Join(report.Lines, "\n")
+	for _, want := range []string{
+		"198.18.0.1", "Port:    4711", "delivery attempts to unknown recipients", "198.18.0.99: ",
+		"User unknown in local recipient table", "UTC",
+	} {
+		if !strings.Contains(text, want) {
+			t.Errorf("the mail lacks %q:\n%s", want, text)
 		}
 	}
 	for _, other := range []string{"198.18.1.1", "198.18.0.77"} {
-		if strings.Contains(strings.Join(r.Lines, "\n"), other) {
-			t.Errorf("the mail names %s, which has another abuse contact: %q", other, r.Lines)
+		if strings.Contains(text, other) {
+			t.Errorf("the mail names %s, which has another abuse contact:\n%s", other, text)
 		}
 	}
-	o.full = true
-	if _, err := agent.Server.SendReport(t.Context(), "root", r.Draft); err == nil || !strings.Contains(err.Error(), "452") {
+
+	// A mail that the MTA defers does not count toward the limit.
+	servers.full = true
+	_, err = agent.Server.SendReport(t.Context(), "root", report.Draft)
+	if err == nil || !strings.Contains(err.Error(), "452") {
 		t.Errorf("SendReport with a full MTA returned %v, want a 452 error", err)
 	}
-	o.full = false
-	sent, err := agent.Server.SendReport(t.Context(), "root", r.Draft)
-	if err != nil || sent.Sent.IsZero() || len(o.mails) != 1 {
-		t.Fatalf("%v %+v %v", err, sent, o.mails)
+
+	servers.full = false
+	sent, err := agent.Server.SendReport(t.Context(), "root", report.Draft)
+	if err != nil {
+		t.Fatalf("SendReport: %v", err)
 	}
-	if strings.Contains(strings.ToLower(o.mails[0]), "secret") || !strings.Contains(o.mails[0], "\r\nTo: <desk@example.net>\r\n") {
-		t.Errorf("%s", o.mails[0])
+	if sent.Sent.IsZero() || len(servers.mails) != 1 {
+		t.Fatalf("SendReport = %+v and sent %d mails, want the time of sending and one mail", sent, len(servers.mails))
 	}
-	if _, err := agent.Server.SendReport(t.Context(), "root", r.Draft); !isConflict(err, "was already sent at") {
-		t.Errorf("the draft was sent twice: %v", err)
+	mail := servers.mails[0]
+	if strings.Contains(strings.ToLower(mail), "secret") || !strings.Contains(mail, "\r\nTo: <desk@example.net>\r\n") {
+		t.Errorf("got this mail, want one to desk@example.net without local names:\n%s", mail)
+	}
+	if _, err := agent.Server.SendReport(t.Context(), "root", report.Draft); !isConflict(err, "was already sent at") {
+		t.Errorf("second SendReport of the draft = %v, want a conflict with the first", err)
 	}
 	agent.Commit(t)
 
+	// The limit and the evidence survive a restart.
 	next := agent.Restart(t)
 	guessUntilBlocked(t, next, "198.18.0.2")
-	r, err = next.Server.WriteReport(t.Context(), netip.MustParseAddr("198.18.0.2"), "")
-	if err != nil || !strings.Contains(r.Earlier, "198.18.0.0/24 was already sent") {
-		t.Errorf("%v %+v", err, r)
+	report, err = next.Server.WriteReport(t.Context(), netip.MustParseAddr("198.18.0.2"), "")
+	if err != nil || !strings.Contains(report.Earlier, "198.18.0.0/24 was already sent") {
+		t.Errorf("WriteReport after a restart = %+v, %v, want a note about the earlier report", report, err)
 	}
-	if _, err := next.Server.SendReport(t.Context(), "root", r.Draft); !isConflict(err, "was already sent at") {
-		t.Errorf("a second address of the network is reported: %v", err)
+	if _, err := next.Server.SendReport(t.Context(), "root", report.Draft); !isConflict(err, "was already sent at") {
+		t.Errorf("SendReport for a second address of the network = %v, want a conflict", err)
 	}
-	if r, err := next.Server.WriteReport(t.Context(), netip.MustParseAddr("198.18.0.1"), ""); err != nil || !strings.Contains(strings.Join(r.Lines, "\n"), "User unknown") {
-		t.Errorf("the evidence is gone after a restart: %v\n%q", err, r.Lines)
+	report, err = next.Server.WriteReport(t.Context(), netip.MustParseAddr("198.18.0.1"), "")
+	if err != nil || !strings.Contains(strings.Join(report.Lines, "\n"), "User unknown") {
+		t.Errorf("WriteReport after a restart = %q, %v, want the earlier evidence", report.Lines, err)
 	}
 }
 
@@ -177,53 +216,54 @@ func TestOneReportPerNetworkAndDay(t *testing.T) {
 func TestIneligibleSourcesAreNotReported(t *testing.T) {
 	agent, _, _ := newReportingAgent(t)
 	now := time.Now()
-	try := func(a, words string) {
+
+	wantConflict := func(a, words string) {
 		t.Helper()
-		if _, err := agent.Server.WriteReport(t.Context(), netip.MustParseAddr(a), "desk@example.net"); !isConflict(err, words) {
-			t.Errorf("%s: %v (%s)", a, err, hint.Of(err))
+		_, err := agent.Server.WriteReport(t.Context(), netip.MustParseAddr(a), "desk@example.net")
+		if !isConflict(err, words) {
+			t.Errorf("WriteReport(%s) = %v (hint %q), want a conflict with %q and a hint", a, err, hint.Of(err), words)
 		}
 	}
-	try("198.18.0.1", "is not blocked")
+	wantConflict("198.18.0.1", "is not blocked")
 
 	guessUntilBlocked(t, agent, "198.18.0.2")
 	var office agenttest.MailLog // a client with logins is not reported
 	office.Login(time.Now(), "anna@example.org", "198.18.9.1")
 	agent.ProcessLog(&office)
 	guessUntilBlocked(t, agent, "198.18.9.1")
-	if _, err := agent.Server.Unblock("root", []netip.Prefix{netip.MustParsePrefix("198.18.0.2/32")}, time.Hour, ""); err != nil {
-		t.Fatal(err)
-	}
-	try("198.18.0.2", "is not blocked")
+	unblock(t, agent, "198.18.0.2", time.Hour, "")
+	wantConflict("198.18.0.2", "is not blocked")
 
 	guessUntilBlocked(t, agent, "198.18.0.3")
 	if _, err := agent.Server.Allow("root", netip.MustParsePrefix("198.18.0.3/32"), 0, true, ""); err != nil {
 		t.Fatal(err)
 	}
-	try("198.18.0.3", "is not blocked")
+	wantConflict("198.18.0.3", "is not blocked")
 
-	if _, err := agent.Server.Block("root", netip.MustParsePrefix("198.18.0.4/32"), time.Hour, false, "secret reason"); err != nil {
+	manual := netip.MustParsePrefix("198.18.0.4/32")
+	if _, err := agent.Server.Block("root", manual, time.Hour, false, "secret reason"); err != nil {
 		t.Fatal(err)
 	}
-	try("198.18.0.4", "not enough local evidence")
+	wantConflict("198.18.0.4", "not enough local evidence")
 
 	// Events before an unblock are not evidence for a later block, and neither is one mistyped address.
 	guessUntilBlocked(t, agent, "198.18.0.8")
-	if _, err := agent.Server.Unblock("root", []netip.Prefix{netip.MustParsePrefix("198.18.0.8/32")}, 0, ""); err != nil {
-		t.Fatal(err)
-	}
-	agent.ProcessSMTPD("NOQUEUE: reject: RCPT from unknown[198.18.0.8]:4711: 550 5.1.1 <bbo@secret.example>: Recipient address rejected: User unknown in local recipient table; from=<s@example.net> to=<bbo@secret.example> proto=ESMTP helo=<h>")
+	unblock(t, agent, "198.18.0.8", 0, "")
+	agent.ProcessSMTPD("NOQUEUE: reject: RCPT from unknown[198.18.0.8]:4711: 550 5.1.1 <bbo@secret.example>: " +
+		"Recipient address rejected: User unknown in local recipient table; " +
+		"from=<s@example.net> to=<bbo@secret.example> proto=ESMTP helo=<h>")
 	if _, err := agent.Server.Block("root", netip.MustParsePrefix("198.18.0.8/32"), time.Hour, false, ""); err != nil {
 		t.Fatal(err)
 	}
-	try("198.18.0.8", "not enough local evidence")
+	wantConflict("198.18.0.8", "not enough local evidence")
 
 	guessUntilBlocked(t, agent, "198.18.5.1")
-	try("198.18.5.1", "one of your own IP addresses")
-	try("10.1.2.3", "not a public IP address")
+	wantConflict("198.18.5.1", "one of your own IP addresses")
+	wantConflict("10.1.2.3", "not a public IP address")
 
 	guessUntilBlocked(t, agent, "198.18.0.5")
 	agent.History.Senders.ImportLegacy(netip.MustParseAddr("198.18.0.5"), now, 10, now)
-	try("198.18.0.5", "is a known client")
+	wantConflict("198.18.0.5", "is a known client")
 
 	guessUntilBlocked(t, agent, "198.18.0.6")
 	other := block.New(block.Options{Origin: "mx0"})
@@ -240,58 +280,75 @@ func TestIneligibleSourcesAreNotReported(t *testing.T) {
 	if _, err := agent.Table.Merge(res.Entry, now); err != nil {
 		t.Fatal(err)
 	}
-	try("198.18.0.6", "was first blocked by node mx0")
+	wantConflict("198.18.0.6", "was first blocked by node mx0")
+
 	guessUntilBlocked(t, agent, "198.18.0.7")
-	try("198.18.0.7", "node mx0 is responsible for reports about 198.18.0.0/24")
+	wantConflict("198.18.0.7", "node mx0 is responsible for reports about 198.18.0.0/24")
 	guessUntilBlocked(t, agent, "198.18.1.7")
-	if _, err := agent.Server.WriteReport(t.Context(), netip.MustParseAddr("198.18.1.7"), "desk@example.net"); err != nil {
+	_, err = agent.Server.WriteReport(t.Context(), netip.MustParseAddr("198.18.1.7"), "desk@example.net")
+	if err != nil {
 		t.Errorf("a network that no other node reports was rejected: %v", err)
 	}
 
 	agent.Commit(t)
 	agent = agent.Restart(t, agenttest.Config(func(c *config.Config) { c.Report.From = "" }))
-	try("198.18.0.7", "no sender address is configured")
+	wantConflict("198.18.0.7", "no sender address is configured")
 }
 
 // An attacker is reported once, with this host's evidence. A lookup shows the reports of others. No output contains the
 // API key.
 func TestAttackerIsReportedToAbuseIPDBOnce(t *testing.T) {
-	agent, o, _ := newReportingAgent(t)
+	agent, servers, _ := newReportingAgent(t)
 	guessUntilBlocked(t, agent, "198.18.0.1")
 	guessUntilBlocked(t, agent, "198.18.0.2")
-	if _, err := agent.Server.Unblock("root", []netip.Prefix{netip.MustParsePrefix("198.18.0.2/32")}, time.Hour, ""); err != nil {
-		t.Fatal(err)
+	unblock(t, agent, "198.18.0.2", time.Hour, "")
+
+	later := time.Now().Add(5 * time.Minute)
+	for agent.AbuseReporter.Outbox.ProcessNext(t.Context(), later) {
 	}
-	rateLimit := time.Now().Add(5 * time.Minute)
-	for agent.AbuseReporter.Outbox.ProcessNext(t.Context(), rateLimit) {
+	if len(servers.requests) != 1 {
+		t.Fatalf("requests = %q, want one", servers.requests)
 	}
-	if len(o.requests) != 1 || !strings.Contains(o.requests[0], "ip=198.18.0.1&") || !strings.Contains(o.requests[0], "categories=11&") || strings.Contains(o.requests[0], "secret") {
-		t.Errorf("%v", o.requests)
+	request := servers.requests[0]
+	if !strings.Contains(request, "ip=198.18.0.1&") || !strings.Contains(request, "categories=11&") {
+		t.Errorf("request = %q, want a report about 198.18.0.1 in category 11", request)
 	}
-	l, err := agent.Server.Lookup(t.Context(), netip.MustParseAddr("198.18.0.1"))
-	if err != nil || l.AbuseIPDB == nil || l.AbuseIPDB.Confidence != 87 || l.AbuseIPDB.Reporters != 12 {
-		t.Errorf("%v %+v", err, l)
+	if strings.Contains(request, "secret") {
+		t.Errorf("request = %q, want no local names in it", request)
 	}
+
+	lookup, err := agent.Server.Lookup(t.Context(), netip.MustParseAddr("198.18.0.1"))
+	if err != nil {
+		t.Fatalf("Lookup: %v", err)
+	}
+	if got := lookup.AbuseIPDB; got == nil || got.Confidence != 87 || got.Reporters != 12 {
+		t.Errorf("score = %+v, want a confidence of 87 from 12 reporters", got)
+	}
+
 	s := control.Status{}
 	warnings := map[string]string{}
 	agent.AbuseReporter.Status(&s, warnings)
-	if s.AbuseIPDB == nil || s.AbuseIPDB.Sent != 1 || s.AbuseIPDB.Waiting != 0 || len(warnings) != 0 {
-		t.Errorf("%+v %v", s.AbuseIPDB, warnings)
+	if got := s.AbuseIPDB; got == nil || got.Sent != 1 || got.Waiting != 0 {
+		t.Errorf("status = %+v, want one report sent and none waiting", got)
 	}
-	o.requests = nil
+	if len(warnings) != 0 {
+		t.Errorf("warnings = %v, want none", warnings)
+	}
+
+	// An unblock withdraws the report. While filtering is off, nothing else is sent.
+	servers.requests = nil
 	agent.AbuseReporter.Outbox.ProcessNext(t.Context(), time.Now()) // clamps the time of the sent report to now
-	if _, err := agent.Server.Unblock("root", []netip.Prefix{netip.MustParsePrefix("198.18.0.1/32")}, 0, "it was the printer"); err != nil {
-		t.Fatal(err)
-	}
+	unblock(t, agent, "198.18.0.1", 0, "it was the printer")
 	guessUntilBlocked(t, agent, "198.18.0.3")
 	agent.Attachment.SwitchOff("root", "")
 	guessUntilBlocked(t, agent, "198.18.0.4") // filtering is off, and 198.18.0.3 is still queued
-	for agent.AbuseReporter.Outbox.ProcessNext(t.Context(), rateLimit.Add(time.Hour)) {
+	for agent.AbuseReporter.Outbox.ProcessNext(t.Context(), later.Add(time.Hour)) {
 	}
-	if len(o.requests) != 1 || o.requests[0] != "/clear-address ipAddress=198.18.0.1" {
-		t.Errorf("requests after an unblock, with filtering off: %v", o.requests)
+	if len(servers.requests) != 1 || servers.requests[0] != "/clear-address ipAddress=198.18.0.1" {
+		t.Errorf("requests = %q, want only the withdrawal of 198.18.0.1", servers.requests)
 	}
-	if b, _ := json.Marshal([]any{l, s, warnings, o.requests}); strings.Contains(string(b), abuseKey) {
+
+	if b, _ := json.Marshal([]any{lookup, s, warnings, servers.requests}); strings.Contains(string(b), abuseKey) {
 		t.Errorf("the output contains the key: %s", b)
 	}
 }
@@ -315,7 +372,8 @@ func TestFirstBlockIsIndependentOfOrder(t *testing.T) {
 	manual := entry("mx3", block.Block, block.Manual, time.Hour)
 	old := entry("mx4", block.Block, block.Trap, 2*time.Hour)
 	clear := entry("mx5", block.Clear, block.NoCause, time.Hour)
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		about []block.Entry
 		want  string
 	}{
@@ -325,8 +383,8 @@ func TestFirstBlockIsIndependentOfOrder(t *testing.T) {
 		{[]block.Entry{a, old}, "mx4"},
 		{[]block.Entry{old, clear, b}, "mx2"}, // the old block was removed manually
 	} {
-		if got := abusereport.FirstBlock(c.about, now).Origin; got != c.want {
-			t.Errorf("%v: %s, want %s", c.about, got, c.want)
+		if got := abusereport.FirstBlock(tt.about, now).Origin; got != tt.want {
+			t.Errorf("FirstBlock(%v) is from %q, want %q", tt.about, got, tt.want)
 		}
 	}
 }

@@ -2,6 +2,7 @@ package abusereport
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -55,7 +56,8 @@ type ContactFinder struct {
 }
 
 type cachedContact struct {
-	Address   string    `json:"address,omitempty"` // email address of the abuse contact; empty if the registry lists none
+	// Address is the email address of the abuse contact, or empty if the registry lists none
+	Address   string    `json:"address,omitempty"`
 	ExpiresAt time.Time `json:"until"`
 }
 
@@ -68,21 +70,22 @@ const (
 // RDAPBootstrapURL is the location of IANA's mapping from address ranges to registries (RFC 9224). Tests replace it.
 var RDAPBootstrapURL = bootstrap.DefaultBaseURL
 
-// NewContactFinder returns a ContactFinder. The registries parameter is the RDAP bootstrap URL, usually
+// NewContactFinder returns a ContactFinder. The bootstrapURL parameter is usually
 // [RDAPBootstrapURL]. The saved parameter holds the cache that Save returned before the last restart.
-func NewContactFinder(txt TXTLookup, agent, registries string, saved []byte) (*ContactFinder, error) {
-	base, err := url.Parse(registries)
+func NewContactFinder(lookupTXT TXTLookup, userAgent, bootstrapURL string, saved []byte) (*ContactFinder, error) {
+	base, err := url.Parse(bootstrapURL)
 	if err != nil {
 		return nil, err
 	}
+
 	c := &ContactFinder{
-		lookupTXT: txt,
-		transport: &rdapTransport{client: fetch.New(fetch.Options{UserAgent: agent, FollowRedirects: true})},
-		cache:     map[netip.Prefix]cachedContact{},
+		lookupTXT: lookupTXT,
+		transport: &rdapTransport{client: fetch.New(fetch.Options{UserAgent: userAgent, FollowRedirects: true})},
 	}
 	if json.Unmarshal(saved, &c.cache) != nil || c.cache == nil { // a damaged cache is discarded
 		c.cache = map[netip.Prefix]cachedContact{}
 	}
+
 	httpClient := &http.Client{Transport: c.transport}
 	c.rdap = rdap.Client{HTTP: httpClient, Bootstrap: &bootstrap.Client{HTTP: httpClient, BaseURL: base}}
 	return c, nil
@@ -94,47 +97,49 @@ var errNoContact = hint.New(manualContactHint, "no abuse contact is published fo
 
 // Find returns the abuse contact for an IP address.
 func (c *ContactFinder) Find(ctx context.Context, a netip.Addr, now time.Time) (Contact, error) {
-	if s := c.lookupDNS(ctx, a); s != "" {
-		return Contact{s, ContactZone}, nil
+	if address := c.lookupDNS(ctx, a); address != "" {
+		return Contact{address, ContactZone}, nil
 	}
-	if k, ok := c.lookupCache(a, now); ok {
-		return k.toContact()
+	if cached, ok := c.lookupCache(a, now); ok {
+		return cached.toContact()
 	}
+
 	c.rdapMu.Lock()
 	defer c.rdapMu.Unlock()
-	if k, ok := c.lookupCache(a, now); ok { // another goroutine may have cached the result meanwhile
-		return k.toContact()
+	if cached, ok := c.lookupCache(a, now); ok { // another goroutine may have cached the result meanwhile
+		return cached.toContact()
 	}
-	network, k, err := c.queryRegistry(ctx, a, now)
+
+	network, cached, err := c.queryRegistry(ctx, a, now)
 	if err != nil {
 		return Contact{}, err
 	}
-	c.addToCache(network, k, now)
-	return k.toContact()
+	c.addToCache(network, cached, now)
+	return cached.toContact()
 }
 
 // isFresh reports whether the cache entry is still valid. An entry that expires more than contactTTL from now was
 // created while the clock was wrong, and is invalid.
-func (k cachedContact) isFresh(now time.Time) bool {
-	return now.Before(k.ExpiresAt) && k.ExpiresAt.Sub(now) <= contactTTL
+func (c cachedContact) isFresh(now time.Time) bool {
+	return now.Before(c.ExpiresAt) && c.ExpiresAt.Sub(now) <= contactTTL
 }
 
 // HasContact reports whether contact is the abuse contact for the address a. It does not query a registry, and returns
 // false if neither the DNS nor the cache has a contact.
 func (c *ContactFinder) HasContact(ctx context.Context, contact string, a netip.Addr, now time.Time) bool {
-	s := c.lookupDNS(ctx, a)
-	if s == "" {
-		k, _ := c.lookupCache(a, now)
-		s = k.Address
+	published := c.lookupDNS(ctx, a)
+	if published == "" {
+		cached, _ := c.lookupCache(a, now)
+		published = cached.Address
 	}
-	return strings.EqualFold(s, contact)
+	return strings.EqualFold(published, contact)
 }
 
 // lookupDNS returns the abuse contact that the DNS publishes for an IP address, or "" if there is none.
 func (c *ContactFinder) lookupDNS(ctx context.Context, a netip.Addr) string {
 	texts, _ := c.lookupTXT(ctx, reverseLabels(a)+"."+ContactZone)
-	for _, t := range texts {
-		list := strings.Split(t, ",")
+	for _, text := range texts {
+		list := strings.Split(text, ",")
 		if slices.ContainsFunc(list, func(s string) bool { return !IsMailAddress(s) }) {
 			continue
 		}
@@ -158,11 +163,11 @@ func isUsableContact(address string) bool {
 	return !slices.Contains(placeholderLocalParts, name) && !slices.Contains(registryDomains, domain)
 }
 
-func (k cachedContact) toContact() (Contact, error) {
-	if k.Address == "" {
+func (c cachedContact) toContact() (Contact, error) {
+	if c.Address == "" {
 		return Contact{}, errNoContact
 	}
-	return Contact{k.Address, "RDAP"}, nil
+	return Contact{c.Address, "RDAP"}, nil
 }
 
 // lookupCache returns the cached RDAP result for the network that contains the address a.
@@ -171,21 +176,23 @@ func (c *ContactFinder) lookupCache(a netip.Addr, now time.Time) (cachedContact,
 	defer c.mu.Unlock()
 	for bits := Network(a).Bits(); bits <= a.BitLen(); bits++ {
 		p, _ := a.Prefix(bits)
-		if k, ok := c.cache[p]; ok && k.isFresh(now) {
-			return k, true
+		if cached, ok := c.cache[p]; ok && cached.isFresh(now) {
+			return cached, true
 		}
 	}
 	return cachedContact{}, false
 }
 
-func (c *ContactFinder) addToCache(p netip.Prefix, k cachedContact, now time.Time) {
+func (c *ContactFinder) addToCache(p netip.Prefix, cached cachedContact, now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	maps.DeleteFunc(c.cache, func(_ netip.Prefix, k cachedContact) bool { return !k.isFresh(now) })
+
+	maps.DeleteFunc(c.cache, func(_ netip.Prefix, cached cachedContact) bool { return !cached.isFresh(now) })
 	if len(c.cache) >= maxCachedContacts {
 		clear(c.cache)
 	}
-	c.cache[p] = k
+
+	c.cache[p] = cached
 	c.dirty = true
 }
 
@@ -203,35 +210,43 @@ func (c *ContactFinder) Save() ([]byte, bool) {
 
 // queryRegistry looks up an IP address by RDAP. It returns the contact and the prefix for which the contact may be
 // cached.
-func (c *ContactFinder) queryRegistry(ctx context.Context, a netip.Addr, now time.Time) (p netip.Prefix, k cachedContact, err error) {
+func (c *ContactFinder) queryRegistry(
+	ctx context.Context, a netip.Addr, now time.Time,
+) (p netip.Prefix, contact cachedContact, err error) {
 	if left := c.transport.retryAt.Sub(now); left > 0 && left <= maxRateLimitWait {
-		return p, k, hint.New(manualContactHint, "the registry's rate limit is reached; retry after %s", formatUTC(c.transport.retryAt))
+		retryAt := formatUTC(c.transport.retryAt)
+		return p, contact, hint.New(manualContactHint, "the registry's rate limit is reached; retry after %s", retryAt)
 	}
+
 	c.transport.lastErr = nil
-	r, err := c.rdap.Do((&rdap.Request{Type: rdap.IPRequest, Query: a.String()}).WithContext(ctx))
-	var clientErr *rdap.ClientError
-	switch {
-	case errors.As(err, &clientErr) && (clientErr.Type == rdap.ObjectDoesNotExist || clientErr.Type == rdap.BootstrapNoMatch):
+	req := &rdap.Request{Type: rdap.IPRequest, Query: a.String()}
+	resp, err := c.rdap.Do(req.WithContext(ctx))
+	if isUnregistered(err) {
 		return Network(a), cachedContact{ExpiresAt: now.Add(noContactTTL)}, nil
-	case err != nil:
-		var rateLimit *fetch.RetryAfterError
-		if errors.As(c.transport.lastErr, &rateLimit) {
+	}
+	if err != nil {
+		err = cmp.Or(c.transport.lastErr, err) // the transport's error is more specific and contains no URL
+		if rateLimit, ok := errors.AsType[*fetch.RetryAfterError](c.transport.lastErr); ok {
 			c.transport.retryAt = rateLimit.Until
 		}
-		if c.transport.lastErr != nil { // the transport's error is more specific and contains no URL
-			err = c.transport.lastErr
-		}
-		return p, k, hint.New(manualContactHint, "cannot look up the abuse contact: %w", err)
+		return p, contact, hint.New(manualContactHint, "cannot look up the abuse contact: %w", err)
 	}
-	network, ok := r.Object.(*rdap.IPNetwork)
+
+	network, ok := resp.Object.(*rdap.IPNetwork)
 	if !ok {
-		return p, k, hint.New(manualContactHint, "the registry's RDAP response does not describe a network")
+		return p, contact, hint.New(manualContactHint, "the registry's RDAP response does not describe a network")
 	}
-	k = cachedContact{Address: findAbuseAddress(network.Entities, 0), ExpiresAt: now.Add(contactTTL)}
-	if k.Address == "" {
-		k.ExpiresAt = now.Add(noContactTTL)
+	contact = cachedContact{Address: findAbuseAddress(network.Entities, 0), ExpiresAt: now.Add(contactTTL)}
+	if contact.Address == "" {
+		contact.ExpiresAt = now.Add(noContactTTL)
 	}
-	return cachePrefix(network, a), k, nil
+	return cachePrefix(network, a), contact, nil
+}
+
+// isUnregistered reports whether an RDAP query failed because no registry has a network for the address.
+func isUnregistered(err error) bool {
+	e, ok := errors.AsType[*rdap.ClientError](err)
+	return ok && (e.Type == rdap.ObjectDoesNotExist || e.Type == rdap.BootstrapNoMatch)
 }
 
 // findAbuseAddress returns the email address of the first entity with the abuse role. It searches nested entities too,
@@ -265,8 +280,10 @@ func preferredAddress(emails []*rdap.VCardProperty) (best string) {
 				pref = n
 			}
 		}
-		if s := strings.TrimSpace(strings.Join(e.Values(), "")); pref < minPref && IsMailAddress(s) && isUsableContact(s) {
-			best = s
+
+		address := strings.TrimSpace(strings.Join(e.Values(), ""))
+		if pref < minPref && IsMailAddress(address) && isUsableContact(address) {
+			best = address
 			minPref = pref
 		}
 	}
@@ -277,17 +294,15 @@ func preferredAddress(emails []*rdap.VCardProperty) (best string) {
 // a and is no wider than a /24 or /48, because a large network may contain customer networks with their own abuse
 // contacts.
 func cachePrefix(n *rdap.IPNetwork, a netip.Addr) netip.Prefix {
-	first, err1 := netip.ParseAddr(n.StartAddress)
-	last, err2 := netip.ParseAddr(n.EndAddress)
-	if err1 != nil || err2 != nil || !netipx.IPRangeFrom(first, last).Contains(a) {
-		return netip.PrefixFrom(a, a.BitLen())
-	}
-	for bits := Network(a).Bits(); ; bits++ {
-		p, _ := a.Prefix(bits)
-		if r := netipx.RangeOfPrefix(p); bits == a.BitLen() || !r.From().Less(first) && !last.Less(r.To()) {
-			return p
+	// A malformed range has no prefixes.
+	first, _ := netip.ParseAddr(n.StartAddress)
+	last, _ := netip.ParseAddr(n.EndAddress)
+	for _, p := range netipx.IPRangeFrom(first, last).Prefixes() {
+		if p.Contains(a) {
+			return netip.PrefixFrom(a, max(p.Bits(), Network(a).Bits())).Masked()
 		}
 	}
+	return netip.PrefixFrom(a, a.BitLen())
 }
 
 // Network returns the /24 or /48 that contains the address a. At most one report a day is mailed for each such network.
@@ -314,24 +329,25 @@ type rdapTransport struct {
 	retryAt time.Time // time until which the registry is rate-limiting this client
 }
 
-func (w *rdapTransport) RoundTrip(r *http.Request) (*http.Response, error) {
-	a, err := w.client.Do(r.Context(), r.Clone(r.Context()))
+func (t *rdapTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+	resp, err := t.client.Do(req.Context(), req.Clone(req.Context()))
 	if err != nil {
-		w.lastErr = err
+		t.lastErr = err
 		return nil, err
 	}
-	if a.Status >= 300 && a.Status != http.StatusNotFound {
-		w.lastErr = errors.New("the registry returned " + a.StatusText())
+	if resp.Status >= 300 && resp.Status != http.StatusNotFound {
+		t.lastErr = errors.New("the registry returned " + resp.StatusText())
 	}
+
 	return &http.Response{
-		Status:        a.StatusText(),
-		StatusCode:    a.Status,
+		Status:        resp.StatusText(),
+		StatusCode:    resp.Status,
 		Proto:         "HTTP/1.1",
 		ProtoMajor:    1,
 		ProtoMinor:    1,
-		Request:       r,
-		Header:        a.Header,
-		Body:          io.NopCloser(bytes.NewReader(a.Body)),
-		ContentLength: int64(len(a.Body)),
+		Request:       req,
+		Header:        resp.Header,
+		Body:          io.NopCloser(bytes.NewReader(resp.Body)),
+		ContentLength: int64(len(resp.Body)),
 	}, nil
 }

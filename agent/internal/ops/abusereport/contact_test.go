@@ -25,15 +25,17 @@ type fakeRegistry struct {
 	url     string
 }
 
-func (r *fakeRegistry) ServeHTTP(w http.ResponseWriter, q *http.Request) {
-	if q.URL.Path == "/ipv4.json" || q.URL.Path == "/ipv6.json" { // bootstrap files (RFC 9224)
-		fmt.Fprintf(w, `{"version":"1.0","publication":"2026-01-01T00:00:00Z","services":[[["198.18.0.0/15","2001:db8::/32"],["%s/"]]]}`, r.url)
+func (r *fakeRegistry) ServeHTTP(w http.ResponseWriter, req *http.Request) {
+	if req.URL.Path == "/ipv4.json" || req.URL.Path == "/ipv6.json" { // bootstrap files (RFC 9224)
+		fmt.Fprintf(w, `{"version":"1.0","publication":"2026-01-01T00:00:00Z",`+
+			`"services":[[["198.18.0.0/15","2001:db8::/32"],["%s/"]]]}`, r.url)
 		return
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.queries = append(r.queries, strings.TrimPrefix(q.URL.Path, "/ip/"))
-	r.handler(w, q)
+	r.queries = append(r.queries, strings.TrimPrefix(req.URL.Path, "/ip/"))
+	r.handler(w, req)
 }
 
 // networkResponse returns a handler that serves a network whose abuse contact is nested in its registrant, as at ARIN.
@@ -41,8 +43,10 @@ func networkResponse(first, last, contact string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/rdap+json")
 		fmt.Fprintf(w, `{"objectClassName":"ip network","startAddress":%q,"endAddress":%q,"entities":[
-			{"objectClassName":"entity","roles":["registrant"],"vcardArray":["vcard",[["version",{},"text","4.0"],["email",{},"text","owner@example.net"]]],
-			 "entities":[{"objectClassName":"entity","roles":["abuse","technical"],"vcardArray":["vcard",[["version",{},"text","4.0"],["email",{},"text",%q]]]}]}]}`,
+			{"objectClassName":"entity","roles":["registrant"],
+			 "vcardArray":["vcard",[["version",{},"text","4.0"],["email",{},"text","owner@example.net"]]],
+			 "entities":[{"objectClassName":"entity","roles":["abuse","technical"],
+			  "vcardArray":["vcard",[["version",{},"text","4.0"],["email",{},"text",%q]]]}]}]}`,
 			first, last, contact)
 	}
 }
@@ -64,6 +68,7 @@ func newFakeRegistry(t *testing.T, txt TXTLookup) (*fakeRegistry, *ContactFinder
 	srv := httptest.NewServer(r)
 	t.Cleanup(srv.Close)
 	r.url = srv.URL
+
 	c, err := NewContactFinder(txt, "test", srv.URL, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -73,12 +78,16 @@ func newFakeRegistry(t *testing.T, txt TXTLookup) (*fakeRegistry, *ContactFinder
 
 // The DNS takes precedence over RDAP. A record that would inject a header field is ignored.
 func TestFindContactPrefersDNS(t *testing.T) {
-	r, c := newFakeRegistry(t, func(_ context.Context, name string) ([]string, error) {
+	registry, finder := newFakeRegistry(t, func(_ context.Context, name string) ([]string, error) {
 		switch name {
 		case "7.0.18.198." + ContactZone:
 			return []string{"abuse@example.net"}, nil
 		case "8.0.18.198." + ContactZone:
-			return []string{"a@b.example\r\nBcc: c@d.example", "<x@example.net>", "x y@example.net,second@example.net"}, nil
+			return []string{
+				"a@b.example\r\nBcc: c@d.example",
+				"<x@example.net>",
+				"x y@example.net,second@example.net",
+			}, nil
 		case "10.0.18.198." + ContactZone:
 			return []string{"first@example.net,second@example.net"}, nil
 		case "11.0.18.198." + ContactZone:
@@ -90,119 +99,131 @@ func TestFindContactPrefersDNS(t *testing.T) {
 		}
 		return nil, errors.New("no response")
 	})
-	r.handler = networkResponse("198.18.0.0", "198.19.255.255", "registry@example.net")
+	registry.handler = networkResponse("198.18.0.0", "198.19.255.255", "registry@example.net")
+
 	for a, want := range map[string]string{
 		"198.18.0.7": "abuse@example.net", "2001:db8::7": "six@example.net", "198.18.0.9": "registry@example.net",
 		"198.18.0.8": "registry@example.net", "198.18.0.10": "first@example.net",
 		"198.18.0.11": "registry@example.net", "198.18.0.12": "desk@example.net",
 	} {
-		if got, err := c.Find(t.Context(), netip.MustParseAddr(a), time.Now()); err != nil || got.Address != want {
-			t.Errorf("%s: %v %v", a, got, err)
+		if got, err := finder.Find(t.Context(), netip.MustParseAddr(a), time.Now()); err != nil || got.Address != want {
+			t.Errorf("Find(%s) = %v, %v, want %s", a, got, err, want)
 		}
 	}
 }
 
 // APNIC lists its helpdesk before its abuse contact and distinguishes them by the "pref" parameter.
 func TestPreferredAddressHonoursVCardPref(t *testing.T) {
-	card, err := rdap.NewVCard([]byte(`["vcard",[["version",{},"text","4.0"],["email",{},"text","help@example.net"],["email",{"pref":"2"},"text","second@example.net"],["email",{"pref":"1"},"text","abuse@example.net"]]]`))
+	card, err := rdap.NewVCard([]byte(`["vcard",[["version",{},"text","4.0"],` +
+		`["email",{},"text","help@example.net"],` +
+		`["email",{"pref":"2"},"text","second@example.net"],` +
+		`["email",{"pref":"1"},"text","abuse@example.net"]]]`))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if got := preferredAddress(card.Get("email")); got != "abuse@example.net" {
-		t.Errorf("%q", got)
+		t.Errorf("preferredAddress = %q, want abuse@example.net", got)
 	}
 }
 
 // An RDAP result is cached for weeks and across a restart. It applies only to a prefix small enough to belong to one
 // customer.
 func TestFindContactCachesRDAPResults(t *testing.T) {
-	r, c := newFakeRegistry(t, noTXTRecords)
+	registry, finder := newFakeRegistry(t, noTXTRecords)
 	now := time.Now()
-	find := func(c *ContactFinder, a string, now time.Time) string {
+	find := func(finder *ContactFinder, a string, now time.Time) string {
 		t.Helper()
-		got, err := c.Find(t.Context(), netip.MustParseAddr(a), now)
+		got, err := finder.Find(t.Context(), netip.MustParseAddr(a), now)
 		if err != nil {
 			return hint.Text(err)
 		}
 		return got.Address
 	}
-	r.handler = networkResponse("198.18.0.0", "198.18.255.255", "wide@example.net")
-	find(c, "198.18.1.1", now)
-	r.handler = networkResponse("198.18.2.8", "198.18.2.15", "customer@example.net")
-	find(c, "198.18.2.9", now)
-	r.handler = networkResponse("198.18.2.0", "198.18.2.7", "other@example.net")
-	saved, ok := c.Save()
+
+	registry.handler = networkResponse("198.18.0.0", "198.18.255.255", "wide@example.net")
+	find(finder, "198.18.1.1", now)
+	registry.handler = networkResponse("198.18.2.8", "198.18.2.15", "customer@example.net")
+	find(finder, "198.18.2.9", now)
+	registry.handler = networkResponse("198.18.2.0", "198.18.2.7", "other@example.net")
+
+	saved, ok := finder.Save()
 	if !ok {
 		t.Fatal("Save reported no change")
 	}
-	next, err := NewContactFinder(noTXTRecords, "test", r.url, saved)
+	next, err := NewContactFinder(noTXTRecords, "test", registry.url, saved)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for a, want := range map[string]string{"198.18.1.200": "wide@example.net", "198.18.2.14": "customer@example.net", "198.18.2.1": "other@example.net"} {
+
+	for a, want := range map[string]string{
+		"198.18.1.200": "wide@example.net",
+		"198.18.2.14":  "customer@example.net",
+		"198.18.2.1":   "other@example.net",
+	} {
 		if got := find(next, a, now.Add(20*24*time.Hour)); got != want {
-			t.Errorf("%s: %s", a, got)
+			t.Errorf("Find(%s) after a restart = %s, want %s", a, got, want)
 		}
 	}
-	if len(r.queries) != 3 {
-		t.Errorf("RDAP queries = %v, want 3", r.queries)
+	if len(registry.queries) != 3 {
+		t.Errorf("RDAP queries = %v, want 3", registry.queries)
 	}
 }
 
 // Every bad response from a registry yields a clear error and never an invalid address.
 func TestFindContactReportsRegistryErrors(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, tt := range map[string]struct {
 		handler http.HandlerFunc
 		want    string
 	}{
-		"injection":  {networkResponse("198.18.0.0", "198.18.0.255", "a@b.example\r\nBcc: c@d.example"), "no abuse contact is published"},
+		"injection": {
+			networkResponse("198.18.0.0", "198.18.0.255", "a@b.example\r\nBcc: c@d.example"),
+			"no abuse contact is published",
+		},
 		"no contact": {networkResponse("198.18.0.0", "198.18.0.255", ""), "no abuse contact is published"},
 		"not found":  {statusResponse(404), "no abuse contact is published"},
 		"limit":      {statusResponse(429, "Retry-After", "3600"), "429 Too Many Requests; retry after"},
 		"error":      {statusResponse(500), "the registry returned 500 Internal Server Error"},
-		"malformed": {func(w http.ResponseWriter, _ *http.Request) {
-			fmt.Fprint(w, `{"objectClassName":"ip network","entities":[[[`)
-		}, "cannot look up the abuse contact"},
-		"HTML page": {func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `<html>Log in</html>`) }, "cannot look up the abuse contact"},
-		"other": {func(w http.ResponseWriter, _ *http.Request) {
-			fmt.Fprint(w, `{"objectClassName":"domain","ldhName":"x"}`)
-		}, "does not describe a network"},
-		"huge": {func(w http.ResponseWriter, _ *http.Request) {
-			for range 3000 {
-				fmt.Fprint(w, strings.Repeat(" ", 1000))
-			}
-		}, "larger than"},
+		"malformed":  {respond(200, `{"objectClassName":"ip network","entities":[[[`), "cannot look up the abuse contact"},
+		"HTML page":  {respond(200, `<html>Log in</html>`), "cannot look up the abuse contact"},
+		"other":      {respond(200, `{"objectClassName":"domain","ldhName":"x"}`), "does not describe a network"},
+		"huge":       {respond(200, strings.Repeat(" ", 3_000_000)), "larger than"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r, find := newFakeRegistry(t, noTXTRecords)
-			r.handler = c.handler
-			got, err := find.Find(t.Context(), netip.MustParseAddr("198.18.0.7"), time.Now())
-			if err == nil || !strings.Contains(err.Error(), c.want) || strings.Contains(err.Error(), "http://") || hint.Of(err) == "" {
-				t.Errorf("%v %v", got, err)
+			registry, finder := newFakeRegistry(t, noTXTRecords)
+			registry.handler = tt.handler
+
+			got, err := finder.Find(t.Context(), netip.MustParseAddr("198.18.0.7"), time.Now())
+			if err == nil || !strings.Contains(err.Error(), tt.want) {
+				t.Fatalf("Find = %v, %v, want an error that contains %q", got, err, tt.want)
+			}
+			if strings.Contains(err.Error(), "http://") || hint.Of(err) == "" {
+				t.Errorf("Find returned %q with the hint %q, want a hint and no URL", err, hint.Of(err))
 			}
 		})
 	}
+
 	t.Run("slow", func(t *testing.T) {
-		r, find := newFakeRegistry(t, noTXTRecords)
+		registry, finder := newFakeRegistry(t, noTXTRecords)
 		ctx, cancel := context.WithCancel(t.Context())
-		r.handler = func(_ http.ResponseWriter, q *http.Request) {
+		registry.handler = func(_ http.ResponseWriter, q *http.Request) {
 			cancel()
 			<-q.Context().Done()
 		}
-		if got, err := find.Find(ctx, netip.MustParseAddr("198.18.0.7"), time.Now()); err == nil {
-			t.Error(got)
+		if got, err := finder.Find(ctx, netip.MustParseAddr("198.18.0.7"), time.Now()); err == nil {
+			t.Errorf("canceled Find = %v, want an error", got)
 		}
 	})
+
 	t.Run("rate limit is remembered", func(t *testing.T) {
-		r, find := newFakeRegistry(t, noTXTRecords)
-		r.handler = statusResponse(429, "Retry-After", "3600")
+		registry, finder := newFakeRegistry(t, noTXTRecords)
+		registry.handler = statusResponse(429, "Retry-After", "3600")
 		for _, a := range []string{"198.18.0.7", "198.18.1.7", "198.18.2.7"} {
-			if _, err := find.Find(t.Context(), netip.MustParseAddr(a), time.Now()); err == nil {
-				t.Error(a)
+			if _, err := finder.Find(t.Context(), netip.MustParseAddr(a), time.Now()); err == nil {
+				t.Errorf("Find(%s) succeeded, want a rate limit error", a)
 			}
 		}
-		if len(r.queries) != 1 {
-			t.Errorf("RDAP queries = %v, want 1", r.queries)
+		if len(registry.queries) != 1 {
+			t.Errorf("RDAP queries = %v, want 1", registry.queries)
 		}
 	})
 }

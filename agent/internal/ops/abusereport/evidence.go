@@ -38,11 +38,15 @@ var offenceTypes = [maillog.NumAbuses]struct {
 	singular, plural string
 	category         string // AbuseIPDB category (https://www.abuseipdb.com/categories)
 }{
-	maillog.AbuseLogin:     {"failed login", "failed logins", categoryBruteForce},
-	maillog.AbuseRecipient: {"delivery attempt to an unknown recipient", "delivery attempts to unknown recipients", categoryEmailSpam},
-	maillog.AbuseSpam:      {"message rejected as spam", "messages rejected as spam", categoryEmailSpam},
-	maillog.AbuseRelay:     {"unauthorized relay attempt", "unauthorized relay attempts", categoryEmailSpam},
-	maillog.AbuseProtocol:  {"SMTP protocol violation", "SMTP protocol violations", categoryEmailSpam},
+	maillog.AbuseLogin: {"failed login", "failed logins", categoryBruteForce},
+	maillog.AbuseRecipient: {
+		"delivery attempt to an unknown recipient",
+		"delivery attempts to unknown recipients",
+		categoryEmailSpam,
+	},
+	maillog.AbuseSpam:     {"message rejected as spam", "messages rejected as spam", categoryEmailSpam},
+	maillog.AbuseRelay:    {"unauthorized relay attempt", "unauthorized relay attempts", categoryEmailSpam},
+	maillog.AbuseProtocol: {"SMTP protocol violation", "SMTP protocol violations", categoryEmailSpam},
 }
 
 const (
@@ -63,16 +67,20 @@ func (e *Evidence) offences() (list []offenceCount) {
 	for kind, n := range e.Counts {
 		counts[kind.Info().Abuse] += n
 	}
+
 	for abuse := maillog.NotReported + 1; abuse < maillog.NumAbuses; abuse++ {
-		o := offenceTypes[abuse]
-		d := offenceCount{count: counts[abuse], description: o.plural, category: o.category}
-		if d.count == 1 {
-			d.description = o.singular
+		count := counts[abuse]
+		if count == 0 {
+			continue
 		}
-		if d.count > 0 {
-			list = append(list, d)
+		wording := offenceTypes[abuse]
+		description := wording.plural
+		if count == 1 {
+			description = wording.singular
 		}
+		list = append(list, offenceCount{count: count, description: description, category: wording.category})
 	}
+
 	slices.SortStableFunc(list, func(a, b offenceCount) int { return cmp.Compare(b.count, a.count) })
 	return list
 }
@@ -85,8 +93,8 @@ const minOffences = 5
 // legitimate reason to send mail to a spamtrap.
 func (e *Evidence) IsSufficient() bool {
 	var n uint32
-	for _, d := range e.offences() {
-		n += d.count
+	for _, offence := range e.offences() {
+		n += offence.count
 	}
 	return n >= minOffences || e.Counts[maillog.Trap] > 0
 }
@@ -94,8 +102,8 @@ func (e *Evidence) IsSufficient() bool {
 // describeOffences returns a one-line description of the offences and their time range.
 func (e *Evidence) describeOffences() string {
 	var list []string
-	for _, d := range e.offences() {
-		list = append(list, fmt.Sprintf("%d %s", d.count, d.description))
+	for _, offence := range e.offences() {
+		list = append(list, fmt.Sprintf("%d %s", offence.count, offence.description))
 	}
 	return strings.Join(list, ", ") + ", " + e.timeRange()
 }

@@ -58,16 +58,18 @@ func (l *MailLimiter) Check(s SentMail) *MailUsage {
 
 func (l *MailLimiter) checkLocked(s SentMail) *MailUsage {
 	l.expireLocked(s.Time)
-	f := &MailUsage{NetworkMail: l.sentByNetwork[Network(s.Source)], TotalCount: len(l.sentByNetwork)}
-	for _, x := range l.sentByNetwork {
-		if strings.EqualFold(x.To, s.To) {
-			f.ContactCount++
+
+	usage := &MailUsage{NetworkMail: l.sentByNetwork[Network(s.Source)], TotalCount: len(l.sentByNetwork)}
+	for _, sent := range l.sentByNetwork {
+		if strings.EqualFold(sent.To, s.To) {
+			usage.ContactCount++
 		}
 	}
-	if f.NetworkMail.Time.IsZero() && f.ContactCount < MaxMailsPerContact && f.TotalCount < MaxMailsPerDay {
+
+	if usage.NetworkMail.Time.IsZero() && usage.ContactCount < MaxMailsPerContact && usage.TotalCount < MaxMailsPerDay {
 		return nil
 	}
-	return f
+	return usage
 }
 
 // Reserve records a mail before it is sent, so that two concurrent requests cannot both send one. If a limit is
@@ -75,8 +77,9 @@ func (l *MailLimiter) checkLocked(s SentMail) *MailUsage {
 func (l *MailLimiter) Reserve(s SentMail) *MailUsage {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if f := l.checkLocked(s); f != nil {
-		return f
+
+	if usage := l.checkLocked(s); usage != nil {
+		return usage
 	}
 	l.sentByNetwork[Network(s.Source)] = s
 	l.dirty = true

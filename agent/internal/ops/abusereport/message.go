@@ -32,6 +32,8 @@ type Message struct {
 	XARF    []byte // machine-readable attachment; empty if the log lacks data that XARF requires
 }
 
+var errInvalidAddress = errors.New("invalid sender or recipient email address")
+
 // ComposeReport returns the report mail about a source. The others parameter lists further attackers in the same
 // network, which are included because only one mail a day is sent per network.
 func ComposeReport(e *Evidence, others []*Evidence, from Sender, to string, now time.Time) (*Message, error) {
@@ -40,25 +42,42 @@ func ComposeReport(e *Evidence, others []*Evidence, from Sender, to string, now 
 		return nil, errors.New("no evidence to report")
 	}
 	if !IsMailAddress(to) || !IsMailAddress(from.Address) {
-		return nil, errors.New("invalid sender or recipient email address")
+		return nil, errInvalidAddress
 	}
-	m := &Message{From: from, To: to, Time: now, XARF: encodeXARF(e, from)}
-	m.Subject = fmt.Sprintf("Abuse report: %s, %d %s", e.Source, offences[0].count, offences[0].description)
+
+	return &Message{
+		From:    from,
+		To:      to,
+		Time:    now,
+		Subject: fmt.Sprintf("Abuse report: %s, %d %s", e.Source, offences[0].count, offences[0].description),
+		Text:    reportText(e, others, from),
+		XARF:    encodeXARF(e, from),
+	}, nil
+}
+
+// reportText returns the body of the mail that ComposeReport composes.
+func reportText(e *Evidence, others []*Evidence, from Sender) string {
+
 	var b strings.Builder
 	writeLine := func(format string, a ...any) { fmt.Fprintf(&b, format+"\n", a...) }
+
 	writeLine("Hello,")
 	writeLine("")
 	writeLine("%s is attacking our mail server. You are listed as the abuse", e.Source)
 	writeLine("contact for its network. Please investigate and stop the attack.")
 	writeLine("")
+
 	writeLine("Source:  %s", e.Source)
-	if x := e.lastLineWithPort(); x != nil {
-		writeLine("Port:    %d at %s", x.Port, formatUTC(x.Time))
+	if line := e.lastLineWithPort(); line != nil {
+		writeLine("Port:    %d at %s", line.Port, formatUTC(line.Time))
 	}
 	writeLine("Time:    %s", e.timeRange())
-	for i, d := range offences {
-		writeLine("%-8s %d %s", [2]string{"Events:", ""}[min(i, 1)], d.count, d.description)
+	label := "Events:"
+	for _, offence := range e.offences() {
+		writeLine("%-8s %d %s", label, offence.count, offence.description)
+		label = ""
 	}
+
 	if e.Source.Is6() {
 		writeLine("")
 		writeLine("These counts cover the whole /64 network.")
@@ -67,8 +86,8 @@ func ComposeReport(e *Evidence, others []*Evidence, from Sender, to string, now 
 		writeLine("")
 		writeLine("Log excerpts (user and host names removed):")
 		writeLine("")
-		for _, x := range e.Lines {
-			writeLine("%s %s", formatUTC(x.Time), x.Text)
+		for _, line := range e.Lines {
+			writeLine("%s %s", formatUTC(line.Time), line.Text)
 		}
 	}
 	if len(others) > 0 {
@@ -79,24 +98,50 @@ func ComposeReport(e *Evidence, others []*Evidence, from Sender, to string, now 
 			writeLine("%s: %s", o.Source, o.describeOffences())
 		}
 	}
+
 	writeLine("")
 	writeLine("All evidence comes from our own logs. Replies are read by a person.")
 	writeLine("")
 	writeLine("-- ")
 	writeLine("%s", from.signatureText())
-	m.Text = b.String()
-	return m, nil
+	return b.String()
 }
+
+// spamReportFormat is the body of a report about spam. Its arguments are the source, the time, the header lines and
+// the signature.
+const spamReportFormat = `Hello,
+
+%[1]s sent spam to one of our users. You are listed as the abuse
+contact for its network. Please investigate and stop the spam.
+
+Source:  %[1]s
+Time:    %[2]s
+
+Message headers (recipient details removed):
+
+%[3]s
+
+Our mail server received the message directly from this IP address.
+Replies are read by a person.
+` + "\n-- \n%[4]s\n"
 
 // ComposeSpamReport returns the report mail about a spam message that a local user received. lines are its redacted
 // header lines.
-func ComposeSpamReport(source netip.Addr, at time.Time, lines []string, from Sender, to string, now time.Time) (*Message, error) {
+func ComposeSpamReport(
+	source netip.Addr, at time.Time, lines []string, from Sender, to string, now time.Time,
+) (*Message, error) {
 	if !IsMailAddress(to) || !IsMailAddress(from.Address) {
-		return nil, errors.New("invalid sender or recipient email address")
+		return nil, errInvalidAddress
 	}
-	m := &Message{From: from, To: to, Time: now, Subject: fmt.Sprintf("Abuse report: %s sent spam", source)}
-	m.Text = fmt.Sprintf("Hello,\n\n%s sent spam to one of our users. You are listed as the abuse\ncontact for its network. Please investigate and stop the spam.\n\nSource:  %s\nTime:    %s\n\nMessage headers (recipient details removed):\n\n%s\n\nOur mail server received the message directly from this IP address.\nReplies are read by a person.\n\n-- \n%s\n", source, source, formatUTC(at), strings.Join(lines, "\n"), from.signatureText())
-	return m, nil
+
+	return &Message{
+		From:    from,
+		To:      to,
+		Time:    now,
+		Subject: fmt.Sprintf("Abuse report: %s sent spam", source),
+		Text:    fmt.Sprintf(spamReportFormat, source, formatUTC(at), strings.Join(lines, "\n"), from.signatureText()),
+	}, nil
+
 }
 
 // signatureText returns the configured signature, or else the sender's name and address.
@@ -110,8 +155,9 @@ func (s Sender) signatureText() string {
 // lastLineWithPort returns the newest log excerpt that includes the source port.
 func (e *Evidence) lastLineWithPort() (last *maillog.Excerpt) {
 	for i := range e.Lines {
-		if x := &e.Lines[i]; x.Port != 0 && (last == nil || x.Time.After(last.Time)) {
-			last = x
+		line := &e.Lines[i]
+		if line.Port != 0 && (last == nil || line.Time.After(last.Time)) {
+			last = line
 		}
 	}
 	return last
@@ -119,24 +165,31 @@ func (e *Evidence) lastLineWithPort() (last *maillog.Excerpt) {
 
 // Encode returns the message in the format of RFC 5322 and RFC 2045.
 func (m *Message) Encode() []byte {
-	b := notify.NewComposer(m.Time.UTC(), mail.Address{Name: m.From.Name, Address: m.From.Address}, m.To, m.Subject, NewRandomID())
+	from := mail.Address{Name: m.From.Name, Address: m.From.Address}
+	composer := notify.NewComposer(m.Time.UTC(), from, m.To, m.Subject, NewRandomID())
 	if len(m.XARF) == 0 {
-		return b.Text(m.Text)
+		return composer.Text(m.Text)
 	}
-	parts := multipart.NewWriter(b)
-	b.Header("MIME-Version", "1.0")
-	b.Header("Content-Type", "multipart/mixed; boundary="+parts.Boundary())
-	b.WriteString("\r\n")
-	for _, p := range []struct{ kind, name, text string }{{notify.TextContentType, "", m.Text}, {"application/json", "xarf.json", string(m.XARF)}} {
-		h := textproto.MIMEHeader{"Content-Type": {p.kind}, "Content-Transfer-Encoding": {"quoted-printable"}}
-		if p.name != "" {
-			h.Set("Content-Disposition", "attachment; filename="+p.name)
+
+	parts := multipart.NewWriter(composer)
+	composer.Header("MIME-Version", "1.0")
+	composer.Header("Content-Type", "multipart/mixed; boundary="+parts.Boundary())
+	composer.WriteString("\r\n")
+
+	for _, part := range []struct{ kind, name, text string }{
+		{notify.TextContentType, "", m.Text},
+		{"application/json", "xarf.json", string(m.XARF)},
+	} {
+		h := textproto.MIMEHeader{"Content-Type": {part.kind}, "Content-Transfer-Encoding": {"quoted-printable"}}
+		if part.name != "" {
+			h.Set("Content-Disposition", "attachment; filename="+part.name)
 		}
 		w, _ := parts.CreatePart(h) // writes to a bytes.Buffer cannot fail
-		notify.WriteQuotedPrintable(w, p.text)
+		notify.WriteQuotedPrintable(w, part.text)
 	}
+
 	_ = parts.Close()
-	return b.Bytes()
+	return composer.Bytes()
 }
 
 // NewRandomID returns a random identifier for a message or a draft.

@@ -29,12 +29,14 @@ func NewIPReport(e *Evidence, now time.Time) *IPReport {
 	if !e.IsSufficient() {
 		return nil
 	}
+
 	var categories []string
-	for _, d := range e.offences() {
-		if !slices.Contains(categories, d.category) {
-			categories = append(categories, d.category)
+	for _, offence := range e.offences() {
+		if !slices.Contains(categories, offence.category) {
+			categories = append(categories, offence.category)
 		}
 	}
+
 	return &IPReport{
 		Source:     e.Source,
 		Categories: strings.Join(categories, ","),
@@ -95,7 +97,7 @@ type Outbox struct {
 type outboxState struct {
 	Queue            []*IPReport              `json:"waiting,omitempty"` // queued reports, oldest first
 	ReportedAt       map[netip.Addr]time.Time `json:"done,omitempty"`
-	RateLimitedUntil time.Time                `json:"limit,omitzero"` // time until which AbuseIPDB is rate-limiting this client
+	RateLimitedUntil time.Time                `json:"limit,omitzero"` // end of AbuseIPDB's rate limit
 }
 
 // NewOutbox returns an Outbox. saved is the result of Save before the last restart.
@@ -111,18 +113,19 @@ func NewOutbox(service ReportService, policy Policy, saved []byte) *Outbox {
 }
 
 // Add queues a report. It drops the report if the address is already queued or was reported in the last day.
-func (o *Outbox) Add(n *IPReport, now time.Time) {
+func (o *Outbox) Add(report *IPReport, now time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if t, ok := o.state.ReportedAt[n.Source]; ok && now.Sub(t) < minReportInterval || len(o.state.Queue) >= maxQueuedReports {
+
+	if at, ok := o.state.ReportedAt[report.Source]; ok && now.Sub(at) < minReportInterval {
 		return
 	}
-	for _, w := range o.state.Queue {
-		if w.Source == n.Source {
-			return
-		}
+	isQueued := slices.ContainsFunc(o.state.Queue, func(queued *IPReport) bool { return queued.Source == report.Source })
+	if isQueued || len(o.state.Queue) >= maxQueuedReports {
+		return
 	}
-	o.state.Queue = append(o.state.Queue, n)
+
+	o.state.Queue = append(o.state.Queue, report)
 	o.dirty = true
 }
 
@@ -134,32 +137,35 @@ func (o *Outbox) ProcessNext(ctx context.Context, now time.Time) bool {
 		o.recordWithdrawal(a, err, now)
 		return err == nil
 	}
-	n := o.nextDueReport(now)
-	if n == nil {
+
+	report := o.nextDueReport(now)
+	if report == nil {
 		return false
 	}
-	if !o.policy.MayReport(n.Source) {
-		o.dropReport(n)
+	if !o.policy.MayReport(report.Source) {
+		o.dropReport(report)
 		return true
 	}
-	err := o.service.Report(ctx, n)
+
+	err := o.service.Report(ctx, report)
 	if ctx.Err() != nil {
 		return false // the agent is shutting down
 	}
-	o.recordResult(n, err, now)
+	o.recordResult(report, err, now)
 	return true
 }
 
 // nextWithdrawal returns a source that was reported in the last day and that an operator has since unblocked.
 func (o *Outbox) nextWithdrawal(now time.Time) (netip.Addr, bool) {
 	o.mu.Lock()
-	done := maps.Clone(o.state.ReportedAt)
+	reported := maps.Clone(o.state.ReportedAt)
 	if left := o.nextWithdrawalAt.Sub(now); left > 0 && left <= maxRateLimitWait {
-		done = nil
+		reported = nil
 	}
 	o.mu.Unlock()
-	for a, t := range done {
-		if o.policy.UnblockedSince(a, t) {
+
+	for a, at := range reported {
+		if o.policy.UnblockedSince(a, at) {
 			return a, true
 		}
 	}
@@ -170,12 +176,13 @@ func (o *Outbox) nextWithdrawal(now time.Time) (netip.Addr, bool) {
 func (o *Outbox) recordWithdrawal(a netip.Addr, err error, now time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	var rateLimit *fetch.RetryAfterError
+
+	rateLimit, isRateLimited := errors.AsType[*fetch.RetryAfterError](err)
 	switch {
 	case err == nil:
 		delete(o.state.ReportedAt, a)
 		o.dirty = true
-	case errors.As(err, &rateLimit):
+	case isRateLimited:
 		o.nextWithdrawalAt = rateLimit.Until
 	default:
 		o.nextWithdrawalAt = now.Add(minBackoff)
@@ -185,12 +192,15 @@ func (o *Outbox) recordWithdrawal(a netip.Addr, err error, now time.Time) {
 func (o *Outbox) nextDueReport(now time.Time) *IPReport {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	o.expireLocked(now)
 	for len(o.state.Queue) > 0 && now.Sub(o.state.Queue[0].SendAfter) >= maxReportAge {
 		o.state.Queue = o.state.Queue[1:]
 		o.dirty = true
 	}
-	if len(o.state.Queue) == 0 || now.Before(o.state.Queue[0].SendAfter) || now.Before(o.pausedUntilLocked()) || len(o.state.ReportedAt) >= MaxReportsPerDay {
+
+	isPaused := now.Before(o.pausedUntilLocked()) || len(o.state.ReportedAt) >= MaxReportsPerDay
+	if isPaused || len(o.state.Queue) == 0 || now.Before(o.state.Queue[0].SendAfter) {
 		return nil
 	}
 	return o.state.Queue[0]
@@ -199,17 +209,18 @@ func (o *Outbox) nextDueReport(now time.Time) *IPReport {
 // expireLocked removes the records of sent reports after a day. It also clamps times that are too far in the future,
 // which were recorded while the clock was wrong.
 func (o *Outbox) expireLocked(now time.Time) {
-	for a, t := range o.state.ReportedAt {
-		if t.After(now) {
+	for a, at := range o.state.ReportedAt {
+		if at.After(now) {
 			o.state.ReportedAt[a] = now
 			o.dirty = true
-		} else if now.Sub(t) >= minReportInterval {
+		} else if now.Sub(at) >= minReportInterval {
 			delete(o.state.ReportedAt, a)
 		}
 	}
-	for _, n := range o.state.Queue {
-		if n.SendAfter.Sub(now) > reportDelay {
-			n.SendAfter = now.Add(reportDelay)
+
+	for _, report := range o.state.Queue {
+		if report.SendAfter.Sub(now) > reportDelay {
+			report.SendAfter = now.Add(reportDelay)
 			o.dirty = true
 		}
 	}
@@ -222,41 +233,41 @@ func (o *Outbox) expireLocked(now time.Time) {
 	}
 }
 
-func (o *Outbox) dropReport(n *IPReport) {
+func (o *Outbox) dropReport(report *IPReport) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.dropLocked(n)
+	o.dropLocked(report)
 }
 
-// dropLocked removes the report n from the queue. Only ProcessNext removes reports, so n is still at the head.
-func (o *Outbox) dropLocked(n *IPReport) {
-	if len(o.state.Queue) > 0 && o.state.Queue[0] == n {
+// dropLocked removes a report from the queue. Only ProcessNext removes reports, so it is still at the head.
+func (o *Outbox) dropLocked(report *IPReport) {
+	if len(o.state.Queue) > 0 && o.state.Queue[0] == report {
 		o.state.Queue = o.state.Queue[1:]
 		o.dirty = true
 	}
 }
 
-// recordResult updates the queue and the backoff after an attempt to send n.
-func (o *Outbox) recordResult(n *IPReport, err error, now time.Time) {
+// recordResult updates the queue and the backoff after an attempt to send a report.
+func (o *Outbox) recordResult(report *IPReport, err error, now time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	var (
-		rateLimit *fetch.RetryAfterError
-		permanent permanentError
-	)
+
+	rateLimit, isRateLimited := errors.AsType[*fetch.RetryAfterError](err)
+	_, isPermanent := errors.AsType[permanentError](err)
 	switch {
 	case err == nil, errors.Is(err, ErrDuplicateReport):
-		o.state.ReportedAt[n.Source] = now
-		o.dropLocked(n)
+		o.state.ReportedAt[report.Source] = now
+		o.dropLocked(report)
 		o.backoff = 0
-	case errors.As(err, &permanent):
-		o.dropLocked(n)
-	case errors.As(err, &rateLimit):
+	case isPermanent:
+		o.dropLocked(report)
+	case isRateLimited:
 		o.state.RateLimitedUntil = rateLimit.Until
 		o.dirty = true
 	default:
 		o.backoff = min(max(2*o.backoff, minBackoff), maxBackoff)
-		o.retryAt, o.lastError = now.Add(o.backoff), hint.Text(err)
+		o.retryAt = now.Add(o.backoff)
+		o.lastError = hint.Text(err)
 	}
 }
 
@@ -280,6 +291,7 @@ type OutboxStatus struct {
 func (o *Outbox) Status(now time.Time) OutboxStatus {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	s := OutboxStatus{Waiting: len(o.state.Queue)}
 	switch pausedUntil := o.pausedUntilLocked(); {
 	case !now.Before(pausedUntil):
@@ -291,6 +303,7 @@ func (o *Outbox) Status(now time.Time) OutboxStatus {
 		s.Problem = o.lastError
 		s.NextAttempt = pausedUntil
 	}
+
 	for _, t := range o.state.ReportedAt {
 		if now.Sub(t) < minReportInterval {
 			s.Sent++

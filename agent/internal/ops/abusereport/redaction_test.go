@@ -69,26 +69,30 @@ func containsCanary(text string) bool {
 }
 
 // namePattern matches the names and IDs in the sample log lines.
-var namePattern = regexp.MustCompile(`[\w.+-]+@[\w.-]+|\bmx\d\b|\b(bob|carol|alice|joe|hank|jack|iris|kate|dave|erin)\b|\b[0-9A-F]{10,12}\b|\b1rg\w+-\w+-\w+\b|\b622\w+\b|\b[0-9a-f]{16}\b|mail\.example\.\w+|\bh\b`)
+var namePattern = regexp.MustCompile(`[\w.+-]+@[\w.-]+|\bmx\d\b|\b(bob|carol|alice|joe|hank|jack|iris|kate|dave|erin)\b|` +
+	`\b[0-9A-F]{10,12}\b|\b1rg\w+-\w+-\w+\b|\b622\w+\b|\b[0-9a-f]{16}\b|mail\.example\.\w+|\bh\b`)
 
 // loadCorpus returns the sample log lines of all MTAs that have a source address, and those addresses.
 func loadCorpus(t *testing.T) (lines []string, sources []netip.Addr) {
 	files, err := filepath.Glob("../../parse/maillog/testdata/*.txt")
 	if err != nil || len(files) < 8 {
-		t.Fatal(files, err)
+		t.Fatalf("found the sample files %q, %v, want at least 8", files, err)
 	}
+
 	for _, f := range files {
 		b, err := os.ReadFile(f)
 		if err != nil {
 			t.Fatal(err)
 		}
+
+		// A sample line is followed by its expected event, in the form "= KIND ADDRESS ...".
 		list := strings.Split(string(b), "\n")
 		for i := range len(list) - 1 {
-			means := strings.Fields(list[i+1])
-			if len(means) < 3 || means[0] != "=" || strings.HasPrefix(list[i], "\t") {
+			event := strings.Fields(list[i+1])
+			if len(event) < 3 || event[0] != "=" || strings.HasPrefix(list[i], "\t") {
 				continue
 			}
-			if a, err := netip.ParseAddr(means[2]); err == nil {
+			if a, err := netip.ParseAddr(event[2]); err == nil {
 				lines = append(lines, list[i])
 				sources = append(sources, a)
 			}
@@ -102,8 +106,9 @@ func decodeMail(t *testing.T, raw []byte) string {
 	t.Helper()
 	m, err := mail.ReadMessage(bytes.NewReader(raw))
 	if err != nil {
-		t.Fatalf("%v\n%s", err, raw)
+		t.Fatalf("parse the mail: %v\n%s", err, raw)
 	}
+
 	out := string(raw)
 	kind, params, err := mime.ParseMediaType(m.Header.Get("Content-Type"))
 	if err != nil {
@@ -116,6 +121,7 @@ func decodeMail(t *testing.T, raw []byte) string {
 		}
 		return out + string(b)
 	}
+
 	for parts := multipart.NewReader(m.Body, params["boundary"]); ; {
 		p, err := parts.NextPart() // NextPart decodes quoted-printable
 		if err == io.EOF {
@@ -128,21 +134,30 @@ func decodeMail(t *testing.T, raw []byte) string {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		out += string(b)
 		if p.FileName() == "xarf.json" {
-			var x xarfReport
-			if err := json.Unmarshal(b, &x); err != nil {
-				t.Fatal(err)
-			}
-			for _, e := range x.Evidence {
-				b, err := base64.StdEncoding.DecodeString(e.Payload)
-				if err != nil {
-					t.Fatal(err)
-				}
-				out += string(b)
-			}
+			out += decodeXARFEvidence(t, b)
 		}
 	}
+}
+
+// decodeXARFEvidence returns the decoded log excerpts of an XARF report.
+func decodeXARFEvidence(t *testing.T, data []byte) (text string) {
+	t.Helper()
+	var report xarfReport
+	if err := json.Unmarshal(data, &report); err != nil {
+		t.Fatal(err)
+	}
+
+	for _, e := range report.Evidence {
+		b, err := base64.StdEncoding.DecodeString(e.Payload)
+		if err != nil {
+			t.Fatal(err)
+		}
+		text += string(b)
+	}
+	return text
 }
 
 // No local name reaches a report mail, its attachment or an AbuseIPDB report, wherever it appears in the log line of
@@ -151,14 +166,17 @@ func TestReportsDoNotLeakLocalNames(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}
+
 	rnd := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	lines, sources := loadCorpus(t)
 	now := time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
 	from := Sender{Address: "abuse@example.org", Name: "Example", Signature: "Call us."}
+
 	const rounds = 4
 	reportedLines := 0
 	attached := 0
 	withName := 0
+
 	for range rounds {
 		for i, line := range lines {
 			disguise := func(string) string { return nameEncodings[rnd.IntN(len(nameEncodings))](canary) }
@@ -169,35 +187,40 @@ func TestReportsDoNotLeakLocalNames(t *testing.T) {
 				words[at] = disguise("") + words[at]
 				marked = strings.Join(words, "")
 			}
+
 			stored := maillog.Redact([]byte(marked))
 			if containsCanary(stored) {
 				withName++
 			}
-			x, ok := maillog.PublicExcerpt(stored, now, sources[i])
+			excerpt, ok := maillog.PublicExcerpt(stored, now, sources[i])
 			if !ok {
 				continue
 			}
+
 			reportedLines++
 			e := &Evidence{
 				Source: sources[i],
 				First:  now.Add(-time.Hour),
 				Last:   now,
-				Lines:  []maillog.Excerpt{x},
+				Lines:  []maillog.Excerpt{excerpt},
 				Counts: map[maillog.Kind]uint32{maillog.AuthFailure: 7, maillog.Trap: 1, maillog.DNSBLReject: 3},
 			}
-			l, err := ComposeReport(e, []*Evidence{e}, from, "abuse@example.net", now)
+			message, err := ComposeReport(e, []*Evidence{e}, from, "abuse@example.net", now)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if len(l.XARF) > 0 {
+			if len(message.XARF) > 0 {
 				attached++
 			}
-			if out := decodeMail(t, l.Encode()) + NewIPReport(e, now).Comment; containsCanary(out) {
-				t.Fatalf("%s\nbecame\n%s", marked, out)
+
+			if out := decodeMail(t, message.Encode()) + NewIPReport(e, now).Comment; containsCanary(out) {
+				t.Fatalf("the report about the line\n%s\ncontains %q, want no local name:\n%s", marked, canary, out)
 			}
 		}
 	}
-	t.Logf("%d lines, %d of them reported, %d with an attachment; %d contain a name in their stored form", rounds*len(lines), reportedLines, attached, withName)
+
+	t.Logf("%d lines, %d of them reported, %d with an attachment; %d contain a name in their stored form",
+		rounds*len(lines), reportedLines, attached, withName)
 	if reportedLines < rounds*len(lines)/5 || attached == 0 || withName < 1000 {
 		t.Error("too few lines were reported for a meaningful test")
 	}

@@ -77,28 +77,31 @@ type Options struct {
 
 // New returns a Reporter and restores its state.
 func New(o Options) (*Reporter, error) {
-	k := o.State
-	r := &Reporter{opts: o}
-	c := o.Report
-	r.From = Sender{Address: c.From, Name: c.Name, Signature: c.Signature}
-	r.limiter = NewMailLimiter(k.TakePersistedValue(mailLimiterKey))
-	k.Register(mailLimiterKey, r.limiter.Save)
+	savedContacts := o.State.TakePersistedValue(contactsKey)
+	r := &Reporter{
+		opts:    o,
+		From:    Sender{Address: o.Report.From, Name: o.Report.Name, Signature: o.Report.Signature},
+		limiter: NewMailLimiter(o.State.TakePersistedValue(mailLimiterKey)),
+	}
 	var err error
-	if r.contacts, err = NewContactFinder(r.lookupTXT, control.AgentName(), RDAPBootstrapURL, k.TakePersistedValue(contactsKey)); err != nil {
+	r.contacts, err = NewContactFinder(r.lookupTXT, control.AgentName(), RDAPBootstrapURL, savedContacts)
+	if err != nil {
 		return nil, err
 	}
-	k.Register(contactsKey, r.contacts.Save)
+
+	o.State.Register(mailLimiterKey, r.limiter.Save)
+	o.State.Register(contactsKey, r.contacts.Save)
 	r.openAbuseIPDB()
 	return r, nil
 }
 
 // lookupTXT returns the TXT records of a DNS name.
 func (r *Reporter) lookupTXT(ctx context.Context, name string) (list []string, err error) {
-	a, err := r.opts.Resolver.Lookup(ctx, name, dns.TypeTXT)
+	answer, err := r.opts.Resolver.Lookup(ctx, name, dns.TypeTXT)
 	if err != nil {
 		return nil, err
 	}
-	for _, rr := range a.Records {
+	for _, rr := range answer.Records {
 		if t, ok := rr.(*dns.TXT); ok {
 			list = append(list, strings.Join(t.Txt, ""))
 		}
@@ -110,27 +113,39 @@ func conflictError(hint, format string, args ...any) error {
 	return &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf(format, args...), Hint: hint}
 }
 
-// checkReportable returns an error if this host must not report the address a. The spam parameter is true if the report
-// is about a spam message that a local user received.
-func (r *Reporter) checkReportable(a netip.Addr, spam bool, now time.Time) error {
-	p := netip.PrefixFrom(a, a.BitLen())
+// checkExternal returns an error unless the address a is public and belongs to another operator. This is the only
+// condition for a report about a spam message that a local user received.
+func (r *Reporter) checkExternal(a netip.Addr) error {
 	if slices.ContainsFunc(block.BuiltinNever(false), func(n block.Never) bool { return n.Prefix.Contains(a) }) {
 		return conflictError("look for the machine in your own network", "%s is not a public IP address", a)
 	}
 	if slices.ContainsFunc(r.opts.OwnPrefixes, func(own netip.Prefix) bool { return own.Contains(a) }) {
-		return conflictError("contact the customer who uses it; a report would harm the reputation of your own network", "%s is one of your own IP addresses", a)
+		return conflictError("contact the customer who uses it; a report would harm the reputation of your own network",
+			"%s is one of your own IP addresses", a)
 	}
-	if spam {
-		return nil
+	return nil
+}
+
+// checkReportable returns an error if this host must not report the address a as an attacker.
+func (r *Reporter) checkReportable(a netip.Addr, now time.Time) error {
+	if err := r.checkExternal(a); err != nil {
+		return err
 	}
-	if x := r.opts.Table.Decide(p, now); !x.Drop {
-		return conflictError("run `mxshieldctl why "+a.String()+"` for details", "%s is not blocked; only blocked clients can be reported", a)
+
+	p := netip.PrefixFrom(a, a.BitLen())
+	if !r.opts.Table.Decide(p, now).Drop {
+		return conflictError("run `mxshieldctl why "+a.String()+"` for details",
+			"%s is not blocked; only blocked clients can be reported", a)
 	}
 	if r.opts.History.Activity(a, now).IsKnown() {
-		return conflictError("contact its postmaster instead; it may be a legitimate mail server with one abusive user", "%s is a known client (accepted mail, logins, or mail from your users)", a)
+		return conflictError("contact its postmaster instead; it may be a legitimate mail server with one abusive user",
+			"%s is a known client (accepted mail, logins, or mail from your users)", a)
 	}
-	if first := FirstBlock(r.opts.Table.CoveringEntries(p), now); first.Origin != "" && first.Origin != r.opts.Node {
-		return conflictError("run the command on that node, which has the evidence", "%s was first blocked by node %.64s, which is responsible for reporting it", a, first.Origin)
+
+	first := FirstBlock(r.opts.Table.CoveringEntries(p), now)
+	if first.Origin != "" && first.Origin != r.opts.Node {
+		return conflictError("run the command on that node, which has the evidence",
+			"%s was first blocked by node %.64s, which is responsible for reporting it", a, first.Origin)
 	}
 	return nil
 }
@@ -144,8 +159,9 @@ func (r *Reporter) checkResponsibleNode(a netip.Addr, now time.Time) error {
 	if first.Origin == "" || first.Origin == r.opts.Node {
 		return nil
 	}
-	blocked := control.ShortPrefix(first.Prefix)
-	return conflictError("run `mxshieldctl report "+first.Prefix.Addr().String()+"` on that node", "node %.64s is responsible for reports about %s, because it was the first to block a client there, %s", first.Origin, Network(a), blocked)
+	return conflictError("run `mxshieldctl report "+first.Prefix.Addr().String()+"` on that node",
+		"node %.64s is responsible for reports about %s, because it was the first to block a client there, %s",
+		first.Origin, Network(a), control.ShortPrefix(first.Prefix))
 }
 
 // FirstBlock returns the oldest active block that is based on log evidence. The node that created this block is
@@ -160,9 +176,12 @@ func FirstBlock(entries []block.Entry, now time.Time) (first block.Entry) {
 			unblockedAt = max(unblockedAt, e.Stamp)
 		}
 	}
+
 	entries = slices.DeleteFunc(entries, func(e block.Entry) bool {
 		isLifted := slices.ContainsFunc(lifts, func(lift block.Entry) bool { return lift.Cancels(&e) })
-		return isLifted || !e.Automatic() || e.Local || e.List != 0 || e.Cause == block.Feed || !e.Until.After(now) || e.Stamp < unblockedAt
+		isFromLog := e.Automatic() && !e.Local && e.List == 0 && e.Cause != block.Feed
+		hasEnded := isLifted || !e.Until.After(now) || e.Stamp < unblockedAt
+		return !isFromLog || hasEnded
 	})
 	if len(entries) == 0 {
 		return first
@@ -175,7 +194,9 @@ func FirstBlock(entries []block.Entry, now time.Time) (first block.Entry) {
 // evidenceAgainst returns the evidence that led to the active block of an address, or else the current evidence.
 // Evidence for a block that has expired or was removed by an operator is not used.
 func (r *Reporter) evidenceAgainst(a netip.Addr, now time.Time) *Evidence {
-	e := r.opts.Evidence(a, FirstBlock(r.opts.Table.CoveringEntries(r.sourcePrefix(a)), now).Origin != "")
+	entries := r.opts.Table.CoveringEntries(r.opts.Block.SourceOf(a))
+	isBlocked := FirstBlock(entries, now).Origin != ""
+	e := r.opts.Evidence(a, isBlocked)
 	if e == nil {
 		return &Evidence{Source: a}
 	}
@@ -185,50 +206,61 @@ func (r *Reporter) evidenceAgainst(a netip.Addr, now time.Time) *Evidence {
 // redactEvidence copies the API evidence e into an Evidence for a report, omitting everything that third parties must
 // not see.
 func redactEvidence(a netip.Addr, e *control.Evidence) *Evidence {
-	x := &Evidence{Source: a, First: e.First, Last: e.Last, Counts: map[maillog.Kind]uint32{}}
+	redacted := &Evidence{Source: a, First: e.First, Last: e.Last, Counts: map[maillog.Kind]uint32{}}
 	for name, n := range e.Counts {
-		if k, ok := maillog.ParseKind(name); ok {
-			x.Counts[k] = n
+		if kind, ok := maillog.ParseKind(name); ok {
+			redacted.Counts[kind] = n
 		}
 	}
 	for _, line := range e.Samples {
-		if l, ok := maillog.PublicExcerpt(line, e.Last.Local(), a); ok {
-			x.Lines = append(x.Lines, l)
+		if excerpt, ok := maillog.PublicExcerpt(line, e.Last.Local(), a); ok {
+			redacted.Lines = append(redacted.Lines, excerpt)
 		}
 	}
-	return x
+	return redacted
 }
 
 // DraftReport composes a report mail about the address a and stores it as a draft for Send.
-func (r *Reporter) DraftReport(ctx context.Context, a netip.Addr, to string, now time.Time) (x control.AbuseReport, err error) {
+func (r *Reporter) DraftReport(
+	ctx context.Context, a netip.Addr, to string, now time.Time,
+) (report control.AbuseReport, err error) {
+
 	if err := r.checkSenderConfigured(); err != nil {
-		return x, err
+		return report, err
 	}
-	if err := cmp.Or(r.checkReportable(a, false, now), r.checkResponsibleNode(a, now)); err != nil {
-		return x, err
+	if err := cmp.Or(r.checkReportable(a, now), r.checkResponsibleNode(a, now)); err != nil {
+		return report, err
 	}
+
 	e := r.evidenceAgainst(a, now)
 	if !e.IsSufficient() {
-		return x, conflictError(fmt.Sprintf("wait for more evidence; a report requires %d events or a spamtrap hit in this host's own logs", minOffences), "not enough local evidence to report %s", a)
+		remedy := fmt.Sprintf(
+			"wait for more evidence; a report requires %d events or a spamtrap hit in this host's own logs", minOffences)
+		return report, conflictError(remedy, "not enough local evidence to report %s", a)
 	}
+
 	contact, err := r.resolveContact(ctx, a, to, now)
 	if err != nil {
-		return x, err
+		return report, err
 	}
-	same := func(o netip.Addr) bool {
-		return to != "" || r.contacts.HasContact(ctx, contact.Address, o, r.opts.Table.TrustedNow(now))
+
+	hasSameContact := func(other netip.Addr) bool {
+		return to != "" || r.contacts.HasContact(ctx, contact.Address, other, r.opts.Table.TrustedNow(now))
 	}
-	l, err := ComposeReport(e, r.neighbourEvidence(a, same, now), r.From, contact.Address, now)
+	neighbours := r.neighbourEvidence(a, hasSameContact, now)
+	message, err := ComposeReport(e, neighbours, r.From, contact.Address, now)
 	if err != nil {
-		return x, err
+		return report, err
 	}
-	return r.previewDraft(a, l, contact, false, now), nil
+	return r.previewDraft(draft{source: a, message: message}, contact, now), nil
 }
 
 // checkSenderConfigured returns an error if the config has no sender address for reports.
 func (r *Reporter) checkSenderConfigured() error {
 	if r.From.Address == "" {
-		return conflictError("set `report: {from: abuse@example.org}` in the config to a monitored mailbox, then restart the agent", "no sender address is configured for abuse reports")
+		return conflictError(
+			"set `report: {from: abuse@example.org}` in the config to a monitored mailbox, then restart the agent",
+			"no sender address is configured for abuse reports")
 	}
 	return nil
 }
@@ -250,31 +282,37 @@ func (r *Reporter) resolveContact(ctx context.Context, a netip.Addr, to string, 
 	return Contact{Address: to}, nil
 }
 
-// previewDraft stores a mail as a draft for Send and returns its preview for the operator.
-func (r *Reporter) previewDraft(a netip.Addr, l *Message, contact Contact, spam bool, now time.Time) control.AbuseReport {
-	x := toAPIReport(a, l)
-	x.By, x.Draft = contact.Provider, r.addDraft(a, spam, l)
-	if f := r.limiter.Check(SentMail{Source: a, To: l.To, Time: r.opts.Table.TrustedNow(now)}); f != nil {
-		x.Earlier = mailLimitError(a, l.To, f).Error()
+// previewDraft stores a draft for Send and returns its preview for the operator.
+func (r *Reporter) previewDraft(d draft, contact Contact, now time.Time) control.AbuseReport {
+	report := d.toAPIReport()
+	report.By = contact.Provider
+	report.Draft = r.addDraft(d)
+
+	planned := SentMail{Source: d.source, To: d.message.To, Time: r.opts.Table.TrustedNow(now)}
+	if usage := r.limiter.Check(planned); usage != nil {
+		report.Earlier = mailLimitError(planned, usage).Error()
 	}
-	return x
+	return report
 }
 
 // DraftSpamReport composes a report mail about a spam message that a local user received at the given time, and stores
 // it as a draft for Send. lines are the redacted header lines of the spam.
-func (r *Reporter) DraftSpamReport(ctx context.Context, a netip.Addr, at time.Time, lines []string, to string, now time.Time) (x control.AbuseReport, err error) {
-	if err := cmp.Or(r.checkSenderConfigured(), r.checkReportable(a, true, now)); err != nil {
-		return x, err
+func (r *Reporter) DraftSpamReport(
+	ctx context.Context, a netip.Addr, at time.Time, lines []string, to string, now time.Time,
+) (report control.AbuseReport, err error) {
+	if err := cmp.Or(r.checkSenderConfigured(), r.checkExternal(a)); err != nil {
+		return report, err
 	}
+
 	contact, err := r.resolveContact(ctx, a, to, now)
 	if err != nil {
-		return x, err
+		return report, err
 	}
-	l, err := ComposeSpamReport(a, at, lines, r.From, contact.Address, now)
+	message, err := ComposeSpamReport(a, at, lines, r.From, contact.Address, now)
 	if err != nil {
-		return x, err
+		return report, err
 	}
-	return r.previewDraft(a, l, contact, true, now), nil
+	return r.previewDraft(draft{source: a, message: message, isSpamReport: true}, contact, now), nil
 }
 
 // maxNeighbours limits the number of additional attackers that a report mail lists.
@@ -286,59 +324,67 @@ const maxNeighbours = 20
 func (r *Reporter) neighbourEvidence(a netip.Addr, same func(netip.Addr) bool, now time.Time) (list []*Evidence) {
 	lookups := 0
 	blocks, _ := r.opts.Table.Inside(Network(a), 10*maxNeighbours, now)
+
 	for _, b := range blocks {
-		o := b.Prefix.Addr()
-		if b.Prefix != r.sourcePrefix(o) || b.Prefix.Contains(a) || r.checkReportable(o, false, now) != nil {
+		other := b.Prefix.Addr()
+		isOtherClient := b.Prefix == r.opts.Block.SourceOf(other) && !b.Prefix.Contains(a)
+		if !isOtherClient || r.checkReportable(other, now) != nil {
 			continue
 		}
-		e := r.evidenceAgainst(o, now)
+		e := r.evidenceAgainst(other, now)
 		if !e.IsSufficient() {
 			continue
 		}
+
 		lookups++
 		if lookups > maxNeighbours {
 			break
 		}
-		if same(o) {
+		if same(other) {
 			list = append(list, e)
 		}
 	}
 	return list
 }
 
-func toAPIReport(a netip.Addr, l *Message) control.AbuseReport {
-	lines := strings.Split(strings.TrimSuffix(l.Text, "\n"), "\n")
+func (d *draft) toAPIReport() control.AbuseReport {
+	m := d.message
 	return control.AbuseReport{
-		Address: a,
-		From:    l.From.Address,
-		To:      l.To,
-		Subject: l.Subject,
-		Lines:   lines,
-		XARF:    l.XARF,
+		Address: d.source,
+		From:    m.From.Address,
+		To:      m.To,
+		Subject: m.Subject,
+		Lines:   strings.Split(strings.TrimSuffix(m.Text, "\n"), "\n"),
+		XARF:    m.XARF,
 	}
 }
 
-// mailLimitError returns an error that explains which daily limit prevents a report mail about the address a.
-func mailLimitError(a netip.Addr, to string, f *MailUsage) error {
-	switch {
-	case !f.NetworkMail.Time.IsZero():
-		return conflictError("try again later; the limit is one report per network in 24 hours", "a report for network %s was already sent at %s (about %s)", Network(a), control.LocalTime(f.NetworkMail.Time), f.NetworkMail.Source)
-	case f.ContactCount >= MaxMailsPerContact:
-		return conflictError("try again tomorrow", "daily limit reached: %s was sent %d reports in the last 24 hours", to, f.ContactCount)
+// mailLimitError returns an error that explains which daily limit prevents the planned mail.
+func mailLimitError(planned SentMail, usage *MailUsage) error {
+	if earlier := usage.NetworkMail; !earlier.Time.IsZero() {
+		return conflictError("try again later; the limit is one report per network in 24 hours",
+			"a report for network %s was already sent at %s (about %s)",
+			Network(planned.Source), control.LocalTime(earlier.Time), earlier.Source)
 	}
-	return conflictError("try again tomorrow", "daily limit reached: %d reports were sent in the last 24 hours", f.TotalCount)
+	if usage.ContactCount >= MaxMailsPerContact {
+		return conflictError("try again tomorrow",
+			"daily limit reached: %s was sent %d reports in the last 24 hours", planned.To, usage.ContactCount)
+	}
+	return conflictError("try again tomorrow",
+		"daily limit reached: %d reports were sent in the last 24 hours", usage.TotalCount)
 }
 
-// addDraft stores a mail until it is sent or expires, and returns the draft's name.
-func (r *Reporter) addDraft(a netip.Addr, spam bool, l *Message) string {
+// addDraft stores a draft until it expires, and returns the name that it gives to the draft.
+func (r *Reporter) addDraft(d draft) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if len(r.drafts) >= maxDrafts {
 		r.drafts = slices.Delete(r.drafts, 0, 1)
 	}
-	name := NewRandomID()
-	r.drafts = append(r.drafts, draft{name, spam, a, l})
-	return name
+	d.id = NewRandomID()
+	r.drafts = append(r.drafts, d)
+	return d.id
 }
 
 // findDraft returns the named draft unless it has expired.
@@ -353,37 +399,48 @@ func (r *Reporter) findDraft(name string, now time.Time) (draft, bool) {
 }
 
 // Send sends the named draft.
-func (r *Reporter) Send(ctx context.Context, operator, name string, now time.Time) (x control.AbuseReport, err error) {
+func (r *Reporter) Send(
+	ctx context.Context, operator, name string, now time.Time,
+) (report control.AbuseReport, err error) {
 	d, ok := r.findDraft(name, now)
 	if !ok {
-		return x, conflictError("run `mxshieldctl report ADDR --send` again", "the draft report has expired")
+		return report, conflictError("run `mxshieldctl report ADDR --send` again", "the draft report has expired")
 	}
+
 	// The source may have been unblocked after the preview.
-	if err := r.checkReportable(d.source, d.isSpamReport, now); err != nil {
-		return x, err
+	if d.isSpamReport {
+		err = r.checkExternal(d.source)
+	} else {
+		err = r.checkReportable(d.source, now)
 	}
-	if f := r.limiter.Reserve(SentMail{Source: d.source, To: d.message.To, Time: r.opts.Table.TrustedNow(now)}); f != nil {
-		return x, mailLimitError(d.source, d.message.To, f)
+	if err != nil {
+		return report, err
 	}
+
+	planned := SentMail{Source: d.source, To: d.message.To, Time: r.opts.Table.TrustedNow(now)}
+	if usage := r.limiter.Reserve(planned); usage != nil {
+		return report, mailLimitError(planned, usage)
+
+	}
+
 	reply, err := notify.Deliver(ctx, r.opts.MailServer, d.message.From.Address, d.message.To, d.message.Encode())
 	if err != nil && ctx.Err() != nil { // the MTA may have accepted the mail
-		return x, conflictError("check the mail server's log before you send the report again", "timed out waiting for the mail server; the report may or may not have been accepted")
+		return report, conflictError("check the mail server's log before you send the report again",
+			"timed out waiting for the mail server; the report may or may not have been accepted")
 	}
 	if err != nil {
 		r.limiter.Release(d.source)
-		return x, &control.Error{
+		return report, &control.Error{
 			Status: http.StatusBadGateway,
 			Text:   "cannot send the report: " + err.Error(),
 			Hint:   "check that the mail server set in notify.smtp accepts mail from " + d.message.From.Address,
 		}
 	}
+
 	r.opts.State.RecordManual(operator, "report", netip.PrefixFrom(d.source, d.source.BitLen()), "to "+d.message.To)
 	r.opts.State.ScheduleCommit()
-	x = toAPIReport(d.source, d.message)
-	x.Sent, x.Says = now.UTC(), notify.Sanitize(reply, 200)
-	return x, nil
-}
-
-func (r *Reporter) sourcePrefix(a netip.Addr) netip.Prefix {
-	return r.opts.Block.SourceOf(a)
+	report = d.toAPIReport()
+	report.Sent = now.UTC()
+	report.Says = notify.Sanitize(reply, 200)
+	return report, nil
 }

@@ -15,12 +15,12 @@ import (
 
 type faultyService struct{ fault tasktest.Fault }
 
-func (r *faultyService) Report(context.Context, *IPReport) error {
-	r.fault.Check()
+func (s *faultyService) Report(context.Context, *IPReport) error {
+	s.fault.Check()
 	return nil
 }
 
-func (r *faultyService) Withdraw(context.Context, netip.Addr) error { return nil }
+func (s *faultyService) Withdraw(context.Context, netip.Addr) error { return nil }
 
 func TestRunRestartsAfterPanic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -29,20 +29,21 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		to := new(faultyService)
-		r.Outbox = NewOutbox(to, Policy{
+
+		service := new(faultyService)
+		r.Outbox = NewOutbox(service, Policy{
 			MayReport:      func(netip.Addr) bool { return true },
 			UnblockedSince: func(netip.Addr, time.Time) bool { return false },
 		}, nil)
 		r.Outbox.Add(&IPReport{Source: netip.MustParseAddr("198.18.0.1"), SendAfter: time.Now()}, time.Now())
 
-		to.fault.Arm()
+		service.fault.Arm()
 		tasktest.Start(t, r.Run).WantPanic()
 
 		tasktest.Start(t, r.Run)
 		time.Sleep(time.Minute)
 		if s := r.Outbox.Status(time.Now()); s.Sent != 1 || s.Waiting != 0 {
-			t.Errorf("state after the restart: %+v", s)
+			t.Errorf("status after the restart = %+v, want the report sent", s)
 		}
 	})
 }

@@ -1,6 +1,7 @@
 package abusereport
 
 import (
+	"cmp"
 	"crypto/rand"
 	"encoding/base64"
 	"encoding/json"
@@ -46,25 +47,29 @@ type xarfReport struct {
 // because the schema requires the spam's sender address, which reports do not disclose. For a login attack the schema
 // requires the source port, which a provider needs to identify the customer behind a shared address.
 func encodeXARF(e *Evidence, from Sender) []byte {
-	at := -1
+	at := -1 // index of the last failed login with a source port
 	var lines []string
-	for i, x := range e.Lines {
-		if !x.Login {
+	for i, line := range e.Lines {
+		if !line.Login {
 			continue
 		}
-		lines = append(lines, formatUTC(x.Time)+" "+x.Text)
-		if x.Port != 0 {
+		lines = append(lines, formatUTC(line.Time)+" "+line.Text)
+		if line.Port != 0 {
 			at = i
 		}
 	}
 	if at < 0 {
 		return nil
 	}
+
 	_, domain, _ := strings.Cut(from.Address, "@")
-	reporter := xarfContact{Org: from.Name, Contact: from.Address, Domain: domain}
-	if reporter.Org == "" {
-		reporter.Org = domain
+	reporter := xarfContact{Org: cmp.Or(from.Name, domain), Contact: from.Address, Domain: domain}
+	excerpts := xarfEvidence{
+		Type:        "text/plain",
+		Description: "mail server log excerpts",
+		Payload:     base64.StdEncoding.EncodeToString([]byte(strings.Join(lines, "\n") + "\n")),
 	}
+
 	b, err := json.MarshalIndent(xarfReport{
 		Version:        xarfVersion,
 		ID:             newUUID(),
@@ -79,7 +84,7 @@ func encodeXARF(e *Evidence, from Sender) []byte {
 		FirstSeen:      e.First.UTC(),
 		LastSeen:       e.Last.UTC(),
 		EvidenceSource: "automated_filter",
-		Evidence:       []xarfEvidence{{"text/plain", "mail server log excerpts", base64.StdEncoding.EncodeToString([]byte(strings.Join(lines, "\n") + "\n"))}},
+		Evidence:       []xarfEvidence{excerpts},
 	}, "", "  ")
 	if err != nil {
 		return nil // encoding fails only if a year is out of range; the mail is then sent without XARF
@@ -90,7 +95,8 @@ func encodeXARF(e *Evidence, from Sender) []byte {
 // newUUID returns a random UUID (RFC 9562, version 4).
 func newUUID() string {
 	var b [16]byte
-	_, _ = rand.Read(b[:]) // rand.Read never fails
-	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80
+	_, _ = rand.Read(b[:])  // rand.Read never fails
+	b[6] = b[6]&0x0f | 0x40 // version
+	b[8] = b[8]&0x3f | 0x80 // variant
 	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
 }
