@@ -11,7 +11,8 @@ func BenchmarkRead(b *testing.B) {
 	const received = "Received: from a (a [198.51.100.7])\n\tby mx.example.org (Postfix) with ESMTP id 4Xk1ZW2cJh; "
 	const date = "Wed, 23 Dec 2026 09:15:00 +0000"
 	const mail = received + date + "\n"
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		name string
 		text func(size int) string
 	}{
@@ -29,18 +30,21 @@ func BenchmarkRead(b *testing.B) {
 			return mail + `Content-Type: multipart/mixed; a="` + strings.Repeat(`\x`, n/2) + "\"\n\nx"
 		}},
 		{"long boundary", func(n int) string {
-			return mail + "Content-Type: multipart/mixed; boundary=" + strings.Repeat("x", n/2) + "\n\n" + strings.Repeat("\r\n--"+strings.Repeat("x", 200), n/400)
+			return mail + "Content-Type: multipart/mixed; boundary=" + strings.Repeat("x", n/2) + "\n\n" +
+				strings.Repeat("\r\n--"+strings.Repeat("x", 200), n/400)
 		}},
 		{"part header", func(n int) string {
-			return mail + "Content-Type: multipart/mixed; boundary=b\n\n--b\nContent-Type: x\n" + strings.Repeat(" x\n", n/3) + "\n\n--b--\n"
+			return mail + "Content-Type: multipart/mixed; boundary=b\n\n--b\nContent-Type: x\n" +
+				strings.Repeat(" x\n", n/3) + "\n\n--b--\n"
 		}},
 		{"half boundaries", func(n int) string {
-			return mail + "Content-Type: multipart/mixed; boundary=b\n\n--b\n\n" + strings.Repeat("\r\n--bx", n/6) + "\n\n--b--\n"
+			return mail + "Content-Type: multipart/mixed; boundary=b\n\n--b\n\n" +
+				strings.Repeat("\r\n--bx", n/6) + "\n\n--b--\n"
 		}},
 	} {
 		for _, size := range []int{25_000, 250_000} {
-			text := []byte(c.text(size))
-			b.Run(fmt.Sprintf("%s/%d", c.name, size), func(b *testing.B) {
+			text := []byte(tt.text(size))
+			b.Run(fmt.Sprintf("%s/%d", tt.name, size), func(b *testing.B) {
 				for b.Loop() {
 					_, _ = Parse(text, isInternal, false)
 				}

@@ -69,7 +69,8 @@ func (c *Counter) checkLocked(source netip.Prefix, reporter uint64, now time.Tim
 		}
 	}
 	if c.recentActivity(reporter, now).sourceCount >= maxComplaintsPerDay {
-		return rejectf(CauseTooMany, "", "this user has reached the limit of %d reported clients in 24 hours", maxComplaintsPerDay)
+		return rejectf(CauseTooMany, "",
+			"this user has reached the limit of %d reported clients in 24 hours", maxComplaintsPerDay)
 	}
 	return nil
 }
@@ -89,18 +90,23 @@ func (c *Counter) recentActivity(reporter uint64, now time.Time) reporterActivit
 func (c *Counter) Add(source netip.Prefix, reporter uint64, now time.Time) (Totals, *RejectError) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if r := c.checkLocked(source, reporter, now); r != nil {
-		return c.totalsLocked(source, now), r
+
+	if rejection := c.checkLocked(source, reporter, now); rejection != nil {
+		return c.totalsLocked(source, now), rejection
 	}
+
 	if c.entryCount >= maxEntries {
 		c.evict(now)
 	}
-	a := c.recentActivity(reporter, now)
-	a.sourceCount++
-	c.reporters[reporter] = a
+
+	activity := c.recentActivity(reporter, now)
+	activity.sourceCount++
+	c.reporters[reporter] = activity
 	c.changed = true
+
 	if len(c.sources[source]) < maxReportersPerSource {
-		c.sources[source] = append(c.sources[source], complaintRecord{reporter, now, min(1, maxFullWeightComplaints/float64(a.sourceCount))})
+		weight := min(1, maxFullWeightComplaints/float64(activity.sourceCount))
+		c.sources[source] = append(c.sources[source], complaintRecord{Reporter: reporter, At: now, Weight: weight})
 		c.entryCount++
 	}
 	return c.totalsLocked(source, now), nil
@@ -112,7 +118,7 @@ func (c *Counter) Withdraw(source netip.Prefix, reporter uint64, now time.Time) 
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	was := c.entryCount
-	c.filterEntries(source, func(e *complaintRecord) bool { return e.Reporter != reporter })
+	c.deleteFunc(source, func(e complaintRecord) bool { return e.Reporter == reporter })
 	return c.totalsLocked(source, now), c.entryCount < was
 }
 
@@ -123,13 +129,14 @@ func (c *Counter) Forget(list []netip.Prefix) {
 	if len(c.sources) == 0 {
 		return
 	}
+
 	var unblocked netkey.PrefixSet
 	for _, p := range list {
 		unblocked.Add(p)
 	}
 	for source := range c.sources {
 		if _, ok := unblocked.Covering(source); ok {
-			c.filterEntries(source, func(*complaintRecord) bool { return false })
+			c.deleteSource(source)
 		}
 	}
 }
@@ -141,15 +148,15 @@ func (c *Counter) Totals(source netip.Prefix, now time.Time) Totals {
 	return c.totalsLocked(source, now)
 }
 
-func (c *Counter) totalsLocked(source netip.Prefix, now time.Time) (s Totals) {
+func (c *Counter) totalsLocked(source netip.Prefix, now time.Time) (totals Totals) {
 	for _, e := range c.sources[source] {
 		if isRecent(e.At, now) {
-			s.Reporters++
-			s.Weight += e.Weight
-			s.LastComplaintAt = e.At
+			totals.Reporters++
+			totals.Weight += e.Weight
+			totals.LastComplaintAt = e.At
 		}
 	}
-	return s
+	return totals
 }
 
 // Len returns the number of sources with complaints in the last day.
@@ -175,18 +182,23 @@ func (c *Counter) Expire(now time.Time) {
 
 func (c *Counter) expireLocked(now time.Time) {
 	for source := range c.sources {
-		c.filterEntries(source, func(e *complaintRecord) bool { return isRecent(e.At, now) })
+		c.deleteFunc(source, func(e complaintRecord) bool { return !isRecent(e.At, now) })
 	}
 	maps.DeleteFunc(c.reporters, func(_ uint64, a reporterActivity) bool { return !isRecent(a.windowStart, now) })
 }
 
-// filterEntries removes those complaints about a source for which keep returns false.
-func (c *Counter) filterEntries(source netip.Prefix, keep func(*complaintRecord) bool) {
+func (c *Counter) deleteSource(source netip.Prefix) {
+	c.deleteFunc(source, func(complaintRecord) bool { return true })
+}
+
+// deleteFunc removes those complaints about a source for which del returns true.
+func (c *Counter) deleteFunc(source netip.Prefix, del func(complaintRecord) bool) {
 	list := c.sources[source]
-	left := slices.DeleteFunc(list, func(e complaintRecord) bool { return !keep(&e) })
+	left := slices.DeleteFunc(list, del)
 	if len(left) == len(list) {
 		return
 	}
+
 	c.entryCount += len(left) - len(list)
 	c.changed = true
 	c.sources[source] = left
@@ -202,19 +214,21 @@ func (c *Counter) evict(now time.Time) {
 	if len(c.reporters) > 2*maxEntries {
 		clear(c.reporters)
 	}
+
 	for source, list := range c.sources {
 		if c.entryCount < maxEntries*9/10 {
 			return
 		}
 		if len(list) == 1 {
-			c.filterEntries(source, func(*complaintRecord) bool { return false })
+			c.deleteSource(source)
 		}
 	}
+
 	for source := range c.sources {
 		if c.entryCount < maxEntries*9/10 {
 			return
 		}
-		c.filterEntries(source, func(*complaintRecord) bool { return false })
+		c.deleteSource(source)
 	}
 }
 
@@ -225,6 +239,7 @@ func (c *Counter) Save() ([]byte, bool) {
 	if !c.changed {
 		return nil, false
 	}
+
 	text, err := json.Marshal(c.sources)
 	c.changed = err != nil
 	return text, err == nil
@@ -234,20 +249,22 @@ func (c *Counter) Save() ([]byte, bool) {
 func (c *Counter) Load(text []byte, now time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	sources := map[netip.Prefix][]complaintRecord{}
 	if err := json.Unmarshal(text, &sources); err != nil {
 		return fmt.Errorf("cannot decode saved complaints: %w", err)
 	}
+
 	c.sources = sources
 	for _, list := range sources {
 		c.entryCount += len(list)
 		for _, e := range list {
-			a := c.recentActivity(e.Reporter, now)
-			if e.At.Before(a.windowStart) {
-				a.windowStart = e.At
+			activity := c.recentActivity(e.Reporter, now)
+			if e.At.Before(activity.windowStart) {
+				activity.windowStart = e.At
 			}
-			a.sourceCount++
-			c.reporters[e.Reporter] = a
+			activity.sourceCount++
+			c.reporters[e.Reporter] = activity
 		}
 	}
 	c.expireLocked(now)

@@ -1,7 +1,7 @@
 // Package complaints processes spam complaints and feedback loop reports. It parses them, looks up the message in the
 // mail log (inbox.go), and counts the complaints per source. A complaint counts only if the log confirms the message.
 //
-//	input -> header and MIME parts (mime.go) -> Received fields (received_header.go) -> client (parse.go) -> counter.go
+//	input -> header and MIME parts (mime.go) -> client in the Received fields (parse.go) -> counter.go
 //
 // The input is a message, a message with another one attached or quoted (quoted_header.go), or a report in the Abuse
 // Reporting Format (RFC 5965). All of it is untrusted. Parse therefore only extracts what the input claims: a client
@@ -28,6 +28,14 @@ const (
 	CauseTooMany         Cause = "too_many"     // the user's daily complaint limit is reached, or the queue is full
 )
 
+// These hints accompany several rejections.
+const (
+	hintCheckAccounts = "run `mxshieldctl accounts` to check for compromised accounts"
+	hintContactList   = "contact the owner of the mailing list"
+	hintPassAddress   = "to complain about the sender of this message, pass its IP address"
+	hintPassHeader    = `pass only the header of the spam, with ">" before each line`
+)
+
 // A RejectError explains why a complaint does not count.
 type RejectError struct {
 	Cause Cause
@@ -41,5 +49,5 @@ func (r *RejectError) Error() string { return r.Text }
 func (r *RejectError) HintText() string { return r.Hint }
 
 func rejectf(c Cause, hint, format string, args ...any) *RejectError {
-	return &RejectError{c, fmt.Sprintf(format, args...), hint}
+	return &RejectError{Cause: c, Text: fmt.Sprintf(format, args...), Hint: hint}
 }

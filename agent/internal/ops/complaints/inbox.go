@@ -11,6 +11,7 @@ import (
 	"maps"
 	"net/http"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -54,17 +55,20 @@ type pendingComplaint struct {
 }
 
 const (
-	complaintsKey        = "complaints" // key in the state file
-	userEstimatorKey     = "readers"
-	saveInterval         = 5 * time.Minute // time between saves; a crash loses the complaints since the last save
-	maxPendingComplaints = 20_000          // limits the queue of unverified complaints
-	maxBatchSize         = 2000            // complaints per log search
-	maxMessageAge        = 30 * 24 * time.Hour
-	addressLookback      = 7 * 24 * time.Hour // how far back the log is searched if a complaint gives only an IP address
+	complaintsKey    = "complaints" // key in the state file
+	userEstimatorKey = "readers"
+	saveInterval     = 5 * time.Minute // time between saves; a crash loses the complaints since the last save
+
+	maxPendingComplaints = 20_000 // limits the queue of unverified complaints
+	maxBatchSize         = 2000   // complaints per log search
+
+	maxMessageAge   = 30 * 24 * time.Hour
+	addressLookback = 7 * 24 * time.Hour // how far back the log is searched if a complaint gives only an IP address
+	maxClockSkew    = 24 * time.Hour     // tolerance for log times, which may be 14 hours off without a time zone
+
 	// If a /24 has at least minKnownSendersToExemptNetwork known senders, complaints alone do not block any address in
 	// it.
 	minKnownSendersToExemptNetwork = 5
-	maxClockSkew                   = 24 * time.Hour // tolerance for log times, which may be 14 hours off if they lack a time zone
 )
 
 // InboxOptions holds the dependencies of an Inbox.
@@ -91,6 +95,7 @@ func NewInbox(o InboxOptions) *Inbox {
 	in := &Inbox{opts: o, wakeup: wake.New()}
 	in.stats.Refused = map[string]uint64{}
 	now := in.trustedNow()
+
 	if b := o.State.TakePersistedValue(complaintsKey); b != nil {
 		if err := o.Counter.Load(b, now); err != nil {
 			o.Log.Warn("cannot restore spam complaints from the state file; discarding them", "error", err)
@@ -98,9 +103,11 @@ func NewInbox(o InboxOptions) *Inbox {
 	}
 	if b := o.State.TakePersistedValue(userEstimatorKey); b != nil {
 		if err := o.UserEstimator.Load(b); err != nil {
-			o.Log.Warn("cannot restore the count of active users from the state file; starting a new count", "error", err)
+			o.Log.Warn("cannot restore the count of active users from the state file; starting a new count",
+				"error", err)
 		}
 	}
+
 	for _, source := range o.Counter.Sources() {
 		sum := o.Counter.Totals(source, now)
 		o.Submit(in.input(source.Addr(), &sum, sum.LastComplaintAt))
@@ -114,40 +121,43 @@ func (in *Inbox) trustedNow() time.Time { return in.opts.Table.TrustedNow(time.N
 // Complain serves `mxshieldctl complain`, which submits a spam complaint.
 func (in *Inbox) Complain(ctx context.Context, caller string, r control.Complaint) (control.ComplaintResult, error) {
 	response, err := in.submit(ctx, caller, r)
-	var apiErr *control.Error
+
 	// Report success for an asynchronous complaint. The script that submitted it cannot act on an error, and the MTA
 	// that runs the script might bounce the mail.
-	if r.Later && errors.As(err, &apiErr) {
+	if apiErr, ok := errors.AsType[*control.Error](err); ok && r.Later {
 		return control.ComplaintResult{Words: apiErr.Text}, nil
 	}
 	return response, err
 }
 
 func (in *Inbox) submit(ctx context.Context, caller string, r control.Complaint) (control.ComplaintResult, error) {
-	a, err := in.parseRequest(caller, r)
+	pending, err := in.parseRequest(caller, r)
 	if err != nil {
 		return control.ComplaintResult{}, in.recordRejection(err)
 	}
+
 	now := in.trustedNow()
-	if !a.IsFeedbackReport {
-		source := in.sourcePrefix(a.Client)
-		if r.NotSpam || a.NotSpam {
-			return in.withdraw(source, a.reporter, now), nil
+	if !pending.IsFeedbackReport {
+		source := in.opts.Block.SourceOf(pending.Client)
+		if r.NotSpam || pending.NotSpam {
+			return in.withdraw(source, pending.reporter, now), nil
 		}
-		if err := in.opts.Counter.Check(source, a.reporter, now); err != nil {
+		if err := in.opts.Counter.Check(source, pending.reporter, now); err != nil {
 			return control.ComplaintResult{}, in.recordRejection(err)
 		}
 	}
-	if err := in.enqueue(a); err != nil {
+
+	if err := in.enqueue(pending); err != nil {
 		return control.ComplaintResult{}, in.recordRejection(err)
 	}
+
 	const later = "complaint queued; it will be counted if the message is found in the mail log"
 	if r.Later {
 		return control.ComplaintResult{Words: later}, nil
 	}
 	select {
-	case <-a.done:
-		return a.response, a.err
+	case <-pending.done:
+		return pending.response, pending.err
 	case <-ctx.Done():
 		return control.ComplaintResult{Words: later + " (the search is still running)"}, nil
 	}
@@ -155,44 +165,42 @@ func (in *Inbox) submit(ctx context.Context, caller string, r control.Complaint)
 
 // parseRequest determines which client and message a complaint is about.
 func (in *Inbox) parseRequest(caller string, r control.Complaint) (*pendingComplaint, error) {
-	name := strings.ToLower(r.Reporter)
-	name = cmp.Or(name, caller)
-	a := &pendingComplaint{done: make(chan struct{}), reporter: in.reporterID(name)}
+	name := cmp.Or(strings.ToLower(r.Reporter), caller)
+	pending := &pendingComplaint{done: make(chan struct{}), reporter: in.reporterID(name)}
+
 	if r.Address.IsValid() {
 		if in.isInternal(r.Address) {
-			return nil, &RejectError{
-				Cause: CauseLocalSender,
-				Text:  r.Address.String() + " is one of your own IP addresses",
-				Hint:  "run `mxshieldctl accounts` to check for compromised accounts",
-			}
+			return nil, rejectf(CauseLocalSender, hintCheckAccounts, "%s is one of your own IP addresses", r.Address)
 		}
-		a.Complaint = &Complaint{Client: r.Address}
-		a.query = logsearch.Message{Client: r.Address, From: time.Now().Add(-addressLookback)}
-		return a, nil
+		pending.Complaint = &Complaint{Client: r.Address}
+		pending.query = logsearch.Message{Client: r.Address, From: time.Now().Add(-addressLookback)}
+		return pending, nil
 	}
-	var err error
-	if a.Complaint, err = Parse(r.Text, in.isInternal, r.Reporter != ""); err != nil {
+
+	complaint, err := Parse(r.Text, in.isInternal, r.Reporter != "")
+	if err != nil {
 		return nil, err
 	}
-	a.query = logQueryFor(a.Complaint)
-	return a, nil
+	pending.Complaint = complaint
+	pending.query = logQueryFor(pending.Complaint)
+	return pending, nil
 }
 
 // logQueryFor returns the log query that finds the message that a complaint is about.
 func logQueryFor(c *Complaint) logsearch.Message {
-	l := logsearch.Message{
+	query := logsearch.Message{
 		IDs:       c.QueueIDs,
 		MessageID: c.MessageID,
 		Client:    c.Client,
 		From:      time.Now().Add(-maxMessageAge),
 	}
 	if !c.LatestArrival.IsZero() {
-		l.To = c.LatestArrival.Add(maxClockSkew)
+		query.To = c.LatestArrival.Add(maxClockSkew)
 	}
-	if from := c.EarliestArrival.Add(-maxClockSkew); from.After(l.From) {
-		l.From = from
+	if from := c.EarliestArrival.Add(-maxClockSkew); from.After(query.From) {
+		query.From = from
 	}
-	return l
+	return query
 }
 
 // reporterID returns the seeded hash that identifies a complaining user. The name cannot be recovered from the hash
@@ -210,14 +218,15 @@ func (in *Inbox) isInternal(a netip.Addr) bool {
 
 // withdraw retracts a reporter's complaint about a source.
 func (in *Inbox) withdraw(source netip.Prefix, reporter uint64, now time.Time) control.ComplaintResult {
-	ok := in.withdrawPending(source, reporter)
-	sum, counted := in.opts.Counter.Withdraw(source, reporter, now)
-	if !ok && !counted {
+	wasPending := in.withdrawPending(source, reporter)
+	sum, wasCounted := in.opts.Counter.Withdraw(source, reporter, now)
+	if !wasPending && !wasCounted {
 		return control.ComplaintResult{
 			Source: source,
 			Words:  "this user has no complaint about " + control.ShortPrefix(source) + " to withdraw",
 		}
 	}
+
 	in.opts.Submit(in.input(source.Addr(), &sum, now))
 	return control.ComplaintResult{
 		Source:    source,
@@ -228,63 +237,63 @@ func (in *Inbox) withdraw(source netip.Prefix, reporter uint64, now time.Time) c
 
 // withdrawPending retracts complaints that have not been verified yet. A user may move a message to Junk by mistake and
 // move it back immediately.
-func (in *Inbox) withdrawPending(source netip.Prefix, reporter uint64) (any bool) {
+func (in *Inbox) withdrawPending(source netip.Prefix, reporter uint64) (found bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	for _, list := range [...][]*pendingComplaint{in.queue, in.currentBatch} {
-		for _, a := range list {
-			if !a.withdrawn && !a.IsFeedbackReport && a.reporter == reporter && source.Contains(a.Client) {
-				a.withdrawn = true
-				any = true
-			}
+
+	for _, pending := range slices.Concat(in.queue, in.currentBatch) {
+		isMatch := !pending.IsFeedbackReport && pending.reporter == reporter && source.Contains(pending.Client)
+		if isMatch && !pending.withdrawn {
+			pending.withdrawn = true
+			found = true
 		}
 	}
-	return any
+	return found
 }
 
 // requeueAsFeedback queues a report again after the log did not confirm it as a complaint about incoming mail. This
 // time it is verified as a provider's feedback about outgoing mail.
-func (in *Inbox) requeueAsFeedback(a *pendingComplaint) error {
-	query := logQueryFor(a.Alternative)
+func (in *Inbox) requeueAsFeedback(pending *pendingComplaint) error {
+	query := logQueryFor(pending.Alternative)
 	in.mu.Lock()
-	a.Complaint = a.Alternative
-	a.query = query
+	pending.Complaint = pending.Alternative
+	pending.query = query
 	in.mu.Unlock()
-	return in.enqueue(a)
+	return in.enqueue(pending)
 }
 
-func (in *Inbox) enqueue(a *pendingComplaint) error {
+func (in *Inbox) enqueue(pending *pendingComplaint) error {
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	if len(in.queue) >= maxPendingComplaints {
-		return &RejectError{
-			Cause: CauseTooMany,
-			Text:  fmt.Sprintf("the queue is full (%d complaints)", maxPendingComplaints),
-			Hint:  "try again in a few minutes",
-		}
+		return rejectf(CauseTooMany, "try again in a few minutes", "the queue is full (%d complaints)", maxPendingComplaints)
 	}
-	in.queue = append(in.queue, a)
+
+	in.queue = append(in.queue, pending)
 	in.wakeup.Notify()
 	return nil
 }
 
 // recordRejection counts a rejected complaint and returns the error for the API client.
 func (in *Inbox) recordRejection(err error) error {
-	var r *RejectError
-	if !errors.As(err, &r) {
+	rejection, ok := errors.AsType[*RejectError](err)
+	if !ok {
 		return err
 	}
+
 	in.mu.Lock()
-	in.stats.Refused[string(r.Cause)]++
+	in.stats.Refused[string(rejection.Cause)]++
 	in.mu.Unlock()
-	if in.opts.Warnings.ShouldLog("complaint "+string(r.Cause), time.Minute, time.Now()) {
-		in.opts.Log.Info("complaint not counted", "cause", r.Cause, "why", hint.Text(r))
+	if in.opts.Warnings.ShouldLog("complaint "+string(rejection.Cause), time.Minute, time.Now()) {
+		in.opts.Log.Info("complaint not counted", "cause", rejection.Cause, "why", hint.Text(rejection))
 	}
+
 	status := http.StatusConflict
-	if r.Cause == CauseNotMail {
+	if rejection.Cause == CauseNotMail {
 		status = http.StatusBadRequest
 	}
-	return &control.Error{Status: status, Text: "complaint not counted: " + r.Text, Hint: r.Hint}
+	return &control.Error{Status: status, Text: "complaint not counted: " + rejection.Text, Hint: rejection.Hint}
 }
 
 // Run verifies queued complaints until ctx is done. It may be called again after a panic.
@@ -293,6 +302,7 @@ func (in *Inbox) Run(ctx context.Context) {
 	save := time.NewTicker(saveInterval)
 	defer save.Stop()
 	defer in.save()
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -301,20 +311,21 @@ func (in *Inbox) Run(ctx context.Context) {
 			in.opts.Counter.Expire(in.trustedNow())
 			in.save()
 		case <-in.wakeup:
-			for list := in.nextBatch(); len(list) > 0 && ctx.Err() == nil; list = in.nextBatch() {
-				start := time.Now()
-				in.verifyBatch(ctx, list)
-				in.throttle(ctx, 4*time.Since(start))
-			}
+			in.verifyQueue(ctx)
 		}
 	}
 }
 
-// throttle pauses after a log search, so that searching takes at most a fifth of a CPU. A busy host writes gigabytes of
-// log a day and receives complaints every minute. Complaints that arrive during the pause are verified together in the
-// next search.
-func (in *Inbox) throttle(ctx context.Context, d time.Duration) {
-	task.Sleep(ctx, d)
+// verifyQueue verifies batches of complaints until the queue is empty or ctx is done.
+func (in *Inbox) verifyQueue(ctx context.Context) {
+	for batch := in.nextBatch(); len(batch) > 0 && ctx.Err() == nil; batch = in.nextBatch() {
+		start := time.Now()
+		in.verifyBatch(ctx, batch)
+
+		// Pause, so that searching takes at most a fifth of a CPU. A busy host writes gigabytes of log a day and
+		// receives complaints every minute. Those that arrive during the pause share the next search.
+		task.Sleep(ctx, 4*time.Since(start))
+	}
 }
 
 func (in *Inbox) save() {
@@ -330,6 +341,7 @@ func (in *Inbox) save() {
 func (in *Inbox) nextBatch() []*pendingComplaint {
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	n := min(len(in.queue), maxBatchSize)
 	list := in.queue[:n:n]
 	in.queue = in.queue[n:]
@@ -344,48 +356,44 @@ func (in *Inbox) nextBatch() []*pendingComplaint {
 func (in *Inbox) verifyBatch(ctx context.Context, list []*pendingComplaint) {
 	handled := 0
 	defer func() { // after a panic, fail the rest of the batch: a retry might panic again
-		for _, a := range list[handled:] {
-			a.err = errInternal
-			close(a.done)
+		for _, pending := range list[handled:] {
+			pending.err = errInternal
+			close(pending.done)
 		}
 	}()
+
 	queries := make([]logsearch.Message, len(list))
-	for i, a := range list {
-		queries[i] = a.query
+	for i, pending := range list {
+		queries[i] = pending.query
 	}
 	found := logsearch.FindMessages(ctx, in.opts.Logs(), queries)
-	for i, a := range list {
+
+	for i, pending := range list {
 		proof := &found.Evidence[i]
-		err := error(nil)
+		var err error
 		switch {
-		case !proof.Found && a.Alternative != nil:
-			if err = in.requeueAsFeedback(a); err == nil {
+		case !proof.Found && pending.Alternative != nil:
+			if err = in.requeueAsFeedback(pending); err == nil {
 				handled++
 				continue
 			}
 		case !proof.Found:
-			err = notFoundError(a, &found)
-		case a.IsFeedbackReport:
-			a.response, err = in.handleFeedback(a, proof)
+			err = notFoundError(pending, &found)
+		case pending.IsFeedbackReport:
+			pending.response, err = in.handleFeedback(pending.Complaint, proof)
 		case proof.Outbound:
-			err = &RejectError{
-				Cause: CauseLocalSender,
-				Text:  "the message was sent by one of your own users",
-				Hint:  "run `mxshieldctl accounts` to check for compromised accounts",
-			}
-		case a.WasResent(proof.Sender):
-			err = &RejectError{
-				Cause: CauseMailingList,
-				Text:  fmt.Sprintf("the message was resent by a local mailing list or program; %s did not send it to this user", a.Client),
-				Hint:  "contact the owner of the mailing list",
-			}
+			err = rejectf(CauseLocalSender, hintCheckAccounts, "the message was sent by one of your own users")
+		case pending.WasResent(proof.Sender):
+			err = rejectf(CauseMailingList, hintContactList,
+				"the message was resent by a local mailing list or program; %s did not send it to this user", pending.Client)
 		default:
-			a.response, err = in.countVerifiedComplaint(a)
+			pending.response, err = in.countVerifiedComplaint(pending)
 		}
+
 		if err != nil {
-			a.err = in.recordRejection(err)
+			pending.err = in.recordRejection(err)
 		}
-		close(a.done)
+		close(pending.done)
 		handled++
 	}
 }
@@ -397,58 +405,51 @@ var errInternal = &control.Error{
 }
 
 // notFoundError explains why the log does not confirm a complaint.
-func notFoundError(a *pendingComplaint, found *logsearch.MessageResults) error {
-	what := "message " + strings.Join(a.QueueIDs, " or ")
-	if len(a.QueueIDs) == 0 {
-		what = "message"
+func notFoundError(pending *pendingComplaint, found *logsearch.MessageResults) error {
+	what := "message"
+	if len(pending.QueueIDs) > 0 {
+		what += " " + strings.Join(pending.QueueIDs, " or ")
 	}
-	if a.MessageID != "" {
-		what += " with Message-ID " + a.MessageID
+	if pending.MessageID != "" {
+		what += " with Message-ID " + pending.MessageID
 	}
-	if a.Client.IsValid() {
-		what += " from " + a.Client.String()
+	if pending.Client.IsValid() {
+		what += " from " + pending.Client.String()
 	}
+
+	arrival := control.LocalTime(pending.LatestArrival)
+	since := control.LocalTime(found.SearchedSince)
+	isBeforeLog := !pending.LatestArrival.IsZero() && pending.LatestArrival.Before(found.SearchedSince)
 	switch {
-	case len(found.ReadErrors) > 0 && a.LatestArrival.Before(found.SearchedSince):
-		return &RejectError{
-			Cause: CauseOlderThanLog,
-			Text:  "cannot search for the " + what + ": " + hint.Text(found.ReadErrors[0]),
-		}
+	case len(found.ReadErrors) > 0 && pending.LatestArrival.Before(found.SearchedSince):
+		return rejectf(CauseOlderThanLog, "", "cannot search for the %s: %s", what, hint.Text(found.ReadErrors[0]))
 	case found.SearchedSince.IsZero():
-		return &RejectError{
-			Cause: CauseOlderThanLog,
-			Text:  "no mail log is available to search for the " + what,
-			Hint:  "configure a log file or the journal as a log input",
-		}
-	case !a.LatestArrival.IsZero() && a.LatestArrival.Before(found.SearchedSince) && !found.Complete:
-		return &RejectError{
-			Cause: CauseOlderThanLog,
-			Text:  fmt.Sprintf("the message arrived at %s, but the mail log is too large and was searched only back to %s", control.LocalTime(a.LatestArrival), control.LocalTime(found.SearchedSince)),
-		}
-	case !a.LatestArrival.IsZero() && a.LatestArrival.Before(found.SearchedSince):
-		return &RejectError{
-			Cause: CauseOlderThanLog,
-			Text:  fmt.Sprintf("the message arrived at %s, but the mail log only goes back to %s", control.LocalTime(a.LatestArrival), control.LocalTime(found.SearchedSince)),
-			Hint:  "keep logs longer by raising `rotate` in the logrotate config",
-		}
+		return rejectf(CauseOlderThanLog, "configure a log file or the journal as a log input",
+			"no mail log is available to search for the %s", what)
+	case isBeforeLog && !found.Complete:
+		return rejectf(CauseOlderThanLog, "",
+			"the message arrived at %s, but the mail log is too large and was searched only back to %s", arrival, since)
+	case isBeforeLog:
+		return rejectf(CauseOlderThanLog, "keep logs longer by raising `rotate` in the logrotate config",
+			"the message arrived at %s, but the mail log only goes back to %s", arrival, since)
 	}
-	help := ""
-	if a.ReceivedBy != "" {
-		help = fmt.Sprintf("the message was received by %.100q; if that is another of your hosts, submit the complaint there", a.ReceivedBy)
+
+	remedy := ""
+	if pending.ReceivedBy != "" {
+		remedy = fmt.Sprintf("the message was received by %.100q; "+
+			"if that is another of your hosts, submit the complaint there", pending.ReceivedBy)
 	}
-	return &RejectError{
-		Cause: CauseNotInLog,
-		Text:  fmt.Sprintf("the mail log has no accepted %s since %s", what, control.LocalTime(found.SearchedSince)),
-		Hint:  help,
-	}
+	return rejectf(CauseNotInLog, remedy, "the mail log has no accepted %s since %s", what, since)
+
 }
 
 // countVerifiedComplaint counts a complaint that the log has confirmed, and updates the source's score.
-func (in *Inbox) countVerifiedComplaint(a *pendingComplaint) (control.ComplaintResult, error) {
+func (in *Inbox) countVerifiedComplaint(pending *pendingComplaint) (control.ComplaintResult, error) {
 	now := time.Now()
-	source := in.sourcePrefix(a.Client)
+	source := in.opts.Block.SourceOf(pending.Client)
 	trustedNow := in.opts.Table.TrustedNow(now)
-	sum, withdrawn, rejection := in.addUnlessWithdrawn(a, source, trustedNow)
+	sum, withdrawn, rejection := in.addUnlessWithdrawn(pending, source, trustedNow)
+
 	switch {
 	case rejection != nil:
 		return control.ComplaintResult{}, rejection
@@ -459,23 +460,26 @@ func (in *Inbox) countVerifiedComplaint(a *pendingComplaint) (control.ComplaintR
 			Words:     "the complaint was withdrawn",
 		}, nil
 	}
-	complaints := in.input(a.Client, &sum, now)
+
+	complaints := in.input(pending.Client, &sum, now)
 	complaints.IsNew = true
 	in.opts.Submit(complaints)
 	in.mu.Lock()
 	in.stats.Counted++
 	in.mu.Unlock()
+
 	response := control.ComplaintResult{
 		Source:    source,
 		Reporters: sum.Reporters,
 		Blocked:   in.opts.Table.Decide(source, now).Drop,
 	}
-	response.Words = fmt.Sprintf("%s complained about %s in the last 24 hours", hint.Count(sum.Reporters, "user has", "users have"), control.ShortPrefix(source))
+	users := hint.Count(sum.Reporters, "user has", "users have")
+	response.Words = fmt.Sprintf("%s complained about %s in the last 24 hours", users, control.ShortPrefix(source))
 	switch {
 	case response.Blocked:
 		response.Words += "; the client is blocked"
 	case complaints.IsTrusted:
-		response.Words += "; complaints alone do not block this client, because " + in.exemptionReason(a.Client)
+		response.Words += "; complaints alone do not block this client, because " + in.exemptionReason(pending.Client)
 	}
 	return response, nil
 }
@@ -507,34 +511,35 @@ func (in *Inbox) exemptionReason(a netip.Addr) string {
 
 // addUnlessWithdrawn adds a complaint to the Counter, unless the user retracted the complaint while it awaited
 // verification.
-func (in *Inbox) addUnlessWithdrawn(a *pendingComplaint, source netip.Prefix, now time.Time) (sum Totals, withdrawn bool, err *RejectError) {
+func (in *Inbox) addUnlessWithdrawn(
+	pending *pendingComplaint, source netip.Prefix, now time.Time,
+) (sum Totals, withdrawn bool, err *RejectError) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if a.withdrawn {
+
+	if pending.withdrawn {
 		return in.opts.Counter.Totals(source, now), true, nil
 	}
-	sum, err = in.opts.Counter.Add(source, a.reporter, now)
+	sum, err = in.opts.Counter.Add(source, pending.reporter, now)
 	return sum, false, err
 }
 
 // handleFeedback processes a provider's feedback loop report by opening an incident for the local account that sent the
 // mail. It blocks nothing, because the report may be forged.
-func (in *Inbox) handleFeedback(a *pendingComplaint, proof *logsearch.MessageEvidence) (control.ComplaintResult, error) {
+func (in *Inbox) handleFeedback(c *Complaint, proof *logsearch.MessageEvidence) (control.ComplaintResult, error) {
 	switch {
-	case a.NotSpam:
-		return control.ComplaintResult{Words: "the feedback loop report marks the message as not spam; no action taken"}, nil
+	case c.NotSpam:
+		const words = "the feedback loop report marks the message as not spam; no action taken"
+		return control.ComplaintResult{Words: words}, nil
 	case !proof.Outbound:
-		return control.ComplaintResult{}, &RejectError{
-			Cause: CauseForwarded,
-			Text:  fmt.Sprintf("the message came from %s and was only forwarded by this host (queue ID %s)", proof.Source, proof.ID),
-			Hint:  "filter spam before forwarding, because providers treat forwarded spam as yours",
-		}
+		return control.ComplaintResult{}, rejectf(CauseForwarded,
+			"filter spam before forwarding, because providers treat forwarded spam as yours",
+			"the message came from %s and was only forwarded by this host (queue ID %s)", proof.Source, proof.ID)
 	case proof.Login == "":
-		return control.ComplaintResult{}, &RejectError{
-			Cause: CauseNotInLog,
-			Text:  "the mail log does not show which account sent message " + proof.ID,
-		}
+		return control.ComplaintResult{}, rejectf(CauseNotInLog, "",
+			"the mail log does not show which account sent message %s", proof.ID)
 	}
+
 	login := proof.Login
 	of := ""
 	if proof.FromProgram {
@@ -549,6 +554,7 @@ func (in *Inbox) handleFeedback(a *pendingComplaint, proof *logsearch.MessageEvi
 		Queue: []string{proof.ID},
 		Text:  "a feedback loop (ARF) report marked mail from this account as spam",
 	})
+
 	in.mu.Lock()
 	in.stats.Reports++
 	in.mu.Unlock()
@@ -562,16 +568,14 @@ func (in *Inbox) handleFeedback(a *pendingComplaint, proof *logsearch.MessageEvi
 func (in *Inbox) Status(s *control.Status, _ map[string]string) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	stats := in.stats
 	stats.Sources = in.opts.Counter.Len()
 	if stats.Sources == 0 && stats.Counted+stats.Reports == 0 && len(stats.Refused) == 0 {
 		return
 	}
+
 	stats.Waiting = len(in.queue)
 	stats.Refused = maps.Clone(stats.Refused)
 	s.Complaints = &stats
-}
-
-func (in *Inbox) sourcePrefix(a netip.Addr) netip.Prefix {
-	return in.opts.Block.SourceOf(a)
 }

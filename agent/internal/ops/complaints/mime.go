@@ -48,26 +48,25 @@ func splitMail(text []byte) (h header, body []byte) {
 		}
 	}
 	defer end()
+
 	rest := text
 	for len(rest) > 0 {
-		line := rest
-		if i := bytes.IndexByte(rest, '\n'); i >= 0 {
-			line = rest[:i]
-			rest = rest[i+1:]
-		} else {
-			rest = nil
-		}
+		var line []byte
+		line, rest, _ = bytes.Cut(rest, []byte("\n"))
 		line = bytes.TrimRight(line, "\r")
 		if len(line) == 0 {
 			return h, rest
 		}
+
 		if len(h) > maxFields || len(text)-len(rest) > maxHeaderSize {
 			continue
 		}
+
 		if line[0] == ' ' || line[0] == '\t' {
 			value = append(append(value, ' '), bytes.TrimSpace(line)...)
 			continue
 		}
+
 		name, first, ok := bytes.Cut(line, []byte(":"))
 		name = bytes.TrimRight(name, " \t")
 		if ok && isFieldName(name) {
@@ -104,44 +103,59 @@ type mimeParts struct {
 // collectParts walks a MIME body to find an attached message and a feedback report. h is the header that belongs to
 // body.
 func (p *mimeParts) collectParts(h header, body io.Reader, depth int) {
-	if depth > maxMIMEDepth || p.partCount >= maxMIMEParts || p.attachedHeader != nil && p.feedbackFields != nil {
+	hasBoth := p.attachedHeader != nil && p.feedbackFields != nil
+	if hasBoth || depth > maxMIMEDepth || p.partCount >= maxMIMEParts {
 		return
 	}
+
 	p.partCount++
-	kind, params, _ := mime.ParseMediaType(h.get("content-type")) // the type is returned even if the parameters are invalid
+
+	// The type is returned even if the parameters are invalid.
+	kind, params, _ := mime.ParseMediaType(h.get("content-type"))
 	switch {
 	case strings.HasPrefix(kind, "multipart/") && params["boundary"] != "":
-		in := multipart.NewReader(body, params["boundary"])
-		for p.partCount < maxMIMEParts {
-			part, err := in.NextRawPart()
-			if err != nil {
-				return // the remaining input is truncated or malformed
-			}
-			var inner header
-			for _, name := range []string{"Content-Type", "Content-Transfer-Encoding", "Content-Disposition"} {
-				inner = append(inner, field{strings.ToLower(name), part.Header.Get(name)})
-			}
-			p.collectParts(inner, part, depth+1)
-		}
+		p.collectMultipart(multipart.NewReader(body, params["boundary"]), depth)
 	case kind == "message/feedback-report":
 		if p.feedbackFields == nil {
 			p.feedbackFields, _ = splitMail(trimPreamble(decodeBody(h, body)))
 		}
-	case kind == "message/rfc822", kind == "message/global", kind == "text/rfc822-headers", kind == "message/rfc822-headers", isMailFile(h, params):
-		if p.attachedHeader == nil {
-			if inner, _ := splitMail(trimPreamble(decodeBody(h, body))); isMail(inner) {
-				p.attachedHeader = inner
-			}
+	case slices.Contains(messageTypes, kind), isMailFile(h, params):
+		if p.attachedHeader != nil {
+			return
+		}
+		inner, _ := splitMail(trimPreamble(decodeBody(h, body)))
+		if isMail(inner) {
+			p.attachedHeader = inner
 		}
 	case kind == "text/plain", kind == "":
 		p.texts = append(p.texts, decodeBody(h, body))
 	}
 }
 
+// messageTypes lists the media types of an attached message or its header.
+var messageTypes = []string{"message/rfc822", "message/global", "text/rfc822-headers", "message/rfc822-headers"}
+
+// collectMultipart calls collectParts for each part of a multipart body at the given depth.
+func (p *mimeParts) collectMultipart(parts *multipart.Reader, depth int) {
+	for p.partCount < maxMIMEParts {
+		part, err := parts.NextRawPart()
+		if err != nil {
+			return // the remaining input is truncated or malformed
+		}
+
+		var h header
+		for _, name := range []string{"Content-Type", "Content-Transfer-Encoding", "Content-Disposition"} {
+			h = append(h, field{strings.ToLower(name), part.Header.Get(name)})
+		}
+		p.collectParts(h, part, depth+1)
+	}
+}
+
 // isMailFile reports whether a part is an .eml file. Outlook attaches messages in this form.
 func isMailFile(h header, params map[string]string) bool {
-	_, more, _ := mime.ParseMediaType(h.get("content-disposition"))
-	return strings.HasSuffix(strings.ToLower(params["name"]), ".eml") || strings.HasSuffix(strings.ToLower(more["filename"]), ".eml")
+	_, disposition, _ := mime.ParseMediaType(h.get("content-disposition"))
+	isEML := func(name string) bool { return strings.HasSuffix(strings.ToLower(name), ".eml") }
+	return isEML(params["name"]) || isEML(disposition["filename"])
 }
 
 // decodeBody undoes a part's transfer encoding. If the part is damaged, it returns the content before the damage.

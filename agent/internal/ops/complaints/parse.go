@@ -48,77 +48,93 @@ const (
 // Junk folder. The complaint is then about that message, even if it has another message attached.
 func Parse(text []byte, isInternal func(netip.Addr) bool, junk bool) (*Complaint, error) {
 	if bytes.HasPrefix(text, []byte("\xd0\xcf\x11\xe0")) {
-		return nil, rejectf(CauseNotMail, "save the message as .eml, or forward it as an attachment", "Outlook .msg files are not supported")
+		return nil, rejectf(CauseNotMail, "save the message as .eml, or forward it as an attachment",
+			"Outlook .msg files are not supported")
 	}
+
 	text = trimPreamble(text[:min(len(text), MaxSize)])
 	h, body := splitMail(text)
-	var in mimeParts
+	var parts mimeParts
 	if isMail(h) {
-		in.collectParts(h, bytes.NewReader(body), 0)
+		parts.collectParts(h, bytes.NewReader(body), 0)
 	} else {
-		in.texts = [][]byte{text} // possibly a report's text without the report's own header
+		parts.texts = [][]byte{text} // possibly a report's text without the report's own header
 	}
+
 	// Microsoft's older reports do not use ARF. They are recognized by the X-HmXmrOriginalRecipient field in the
 	// attached message.
-	if in.feedbackFields != nil || !junk && in.attachedHeader.get("x-hmxmroriginalrecipient") != "" {
-		return parseReport(&in, isInternal)
+	isOldMicrosoftReport := !junk && parts.attachedHeader.get("x-hmxmroriginalrecipient") != ""
+	if parts.feedbackFields != nil || isOldMicrosoftReport {
+		return parseReport(&parts, isInternal)
 	}
-	c, err := findClient(h, isInternal)
-	if !junk && in.attachedHeader == nil {
-		if c, err := parseInlineReport(h, &in, err, isInternal); c != nil || err != nil {
-			return c, err
+
+	complaint, err := findClient(h, isInternal)
+	if !junk && parts.attachedHeader == nil {
+		if complaint, err := parseInlineReport(h, &parts, err, isInternal); complaint != nil || err != nil {
+			return complaint, err
 		}
 	}
+
 	switch {
 	case !isMail(h):
-		return nil, rejectf(CauseNotMail, "pass an IP address or the complete message with its headers (\"View source\" or \"Save as\" in most mail clients)", "the input is not an email message (no headers found)")
-	case err != nil && err.Cause == CauseLocalSender && in.attachedHeader != nil: // a local user forwarded the spam
-		c, err = findClient(in.attachedHeader, isInternal)
+		return nil, rejectf(CauseNotMail,
+			`pass an IP address or the complete message with its headers `+
+				`("View source" or "Save as" in most mail clients)`,
+			"the input is not an email message (no headers found)")
+	case err != nil && err.Cause == CauseLocalSender && parts.attachedHeader != nil: // a local user forwarded the spam
+		complaint, err = findClient(parts.attachedHeader, isInternal)
 	case err != nil || junk:
-	case in.attachedHeader != nil && sentTo(h, reportMailboxes, isInternal):
-		return parseReport(&in, isInternal)
+	case parts.attachedHeader != nil && sentTo(h, reportMailboxes, isInternal):
+		return parseReport(&parts, isInternal)
 	case sentTo(h, abuseMailbox, isInternal):
-		return nil, rejectf(CauseNotComplaint, hintPassAddress, "the message is addressed to the abuse mailbox, but has no attached message and quotes no Received or Message-ID header in plain text")
+		return nil, rejectf(CauseNotComplaint, hintPassAddress,
+			"the message is addressed to the abuse mailbox, "+
+				"but has no attached message and quotes no Received or Message-ID header in plain text")
 	}
 	if err != nil {
 		return nil, err
 	}
-	return c, nil
+	return complaint, nil
 }
-
-const (
-	hintPassAddress = "to complain about the sender of this message, pass its IP address"
-	hintPassHeader  = `pass only the header of the spam, with ">" before each line`
-)
 
 // parseInlineReport parses a message with the header h that quotes another message's header in its text. origin is the
 // error of findClient for h. It returns nil and no error if the message is not such a report.
 //
 // Text is weaker evidence than an attachment, because replies, bounces and spam quote headers too. A report from
 // outside therefore never counts against a client, and one with an unclear subject counts against nobody.
-func parseInlineReport(h header, in *mimeParts, origin *RejectError, isInternal func(netip.Addr) bool) (*Complaint, error) {
+func parseInlineReport(
+	h header, parts *mimeParts, origin *RejectError, isInternal func(netip.Addr) bool,
+) (*Complaint, error) {
 	external := origin == nil
 	if !external && origin.Cause != CauseLocalSender && h.get("received") != "" { // fetched from another mailbox
 		return nil, nil
 	}
-	quoted, several := findQuotedHeader(in.texts)
-	if quoted == nil || h.get("return-path") == "<>" || strings.HasPrefix(strings.ToLower(h.get("auto-submitted")), "auto-replied") {
+
+	quoted, several := findQuotedHeader(parts.texts)
+	isAutoReply := strings.HasPrefix(strings.ToLower(h.get("auto-submitted")), "auto-replied")
+	isBounce := h.get("return-path") == "<>"
+	if quoted == nil || isBounce || isAutoReply {
 		return nil, nil
 	}
+
 	if external && !sentTo(h, reportMailboxes, isInternal) {
 		if !several && !passedThroughSite(quoted, isInternal) {
 			return nil, nil
 		}
-		return nil, rejectf(CauseNotComplaint, "if it is a report, "+hintPassHeader+"; "+hintPassAddress, "the message quotes another message, so it may be either a report or spam")
+		return nil, rejectf(CauseNotComplaint, "if it is a report, "+hintPassHeader+"; "+hintPassAddress,
+			"the message quotes another message, so it may be either a report or spam")
 	}
+
 	switch {
 	case several:
 		return nil, rejectf(CauseNotComplaint, hintPassHeader, "the report quotes the headers of several messages")
 	case isMailbox(quoted.get("from"), abuseMailbox), sentTo(quoted, abuseMailbox, isInternal):
-		return nil, rejectf(CauseNotComplaint, hintPassHeader, "the quoted message is from or to an abuse mailbox, so it is probably a report itself")
+		return nil, rejectf(CauseNotComplaint, hintPassHeader,
+			"the quoted message is from or to an abuse mailbox, so it is probably a report itself")
 	}
-	in.attachedHeader = quoted
-	c, err := parseReport(in, isInternal)
+
+	parts.attachedHeader = quoted
+	c, err := parseReport(parts, isInternal)
 	if err == nil && external && c.Alternative != nil {
 		c = c.Alternative
 	}
@@ -133,7 +149,8 @@ func passedThroughSite(h header, isInternal func(netip.Addr) bool) bool {
 			return false
 		}
 		hop := parseReceived(f.value)
-		return hop.isAuthenticated() || hop.client.IsGlobalUnicast() && !hop.client.IsPrivate() && isInternal(hop.client)
+		isPublic := hop.client.IsGlobalUnicast() && !hop.client.IsPrivate()
+		return hop.isAuthenticated() || isPublic && isInternal(hop.client)
 	})
 }
 
@@ -168,7 +185,8 @@ func sentTo(h header, mailboxes []string, isInternal func(netip.Addr) bool) bool
 
 // isMailbox reports whether the local part of an email address, which may follow a display name, is one of mailboxes.
 func isMailbox(address string, mailboxes []string) bool {
-	local, _, _ := strings.Cut(strings.Trim(address[strings.LastIndexByte(address, '<')+1:], "> "), "@")
+	address = strings.Trim(address[strings.LastIndexByte(address, '<')+1:], "> ")
+	local, _, _ := strings.Cut(address, "@")
 	return slices.Contains(mailboxes, strings.ToLower(local))
 }
 
@@ -176,45 +194,53 @@ func isMailbox(address string, mailboxes []string) bool {
 // user's spam button concern incoming mail. Reports from a provider concern outgoing mail, and most of them name one of
 // this site's addresses. Since June 2026, Microsoft's reports name no address: they have only the fields Feedback-Type,
 // User-Agent and Version.
-func parseReport(in *mimeParts, isInternal func(netip.Addr) bool) (*Complaint, error) {
-	kind := strings.ToLower(in.feedbackFields.get("feedback-type"))
+func parseReport(parts *mimeParts, isInternal func(netip.Addr) bool) (*Complaint, error) {
+	kind := strings.ToLower(parts.feedbackFields.get("feedback-type"))
 	if kind == "auth-failure" { // an authentication failure report (RFC 6591)
 		return nil, rejectf(CauseNotComplaint, "", "the report is about an SPF, DKIM or DMARC failure, not about spam")
 	}
-	quotedOnly := in.attachedHeader == nil
+
+	quotedOnly := parts.attachedHeader == nil
 	if quotedOnly {
-		quoted, several := findQuotedHeader(in.texts)
+		quoted, several := findQuotedHeader(parts.texts)
 		if quoted == nil || several {
 			return nil, rejectf(CauseNotMail, "", "the report contains neither the original message nor its headers")
 		}
-		in.attachedHeader = quoted
+		parts.attachedHeader = quoted
 	}
-	about := parseFeedback(in)
-	about.NotSpam = kind == "not-spam"
-	if len(about.QueueIDs) == 0 && about.MessageID == "" {
-		return nil, rejectf(CauseNotMail, "", "the message in the report has neither a queue ID in a Received header nor a Message-ID")
+
+	feedback := parseFeedback(parts)
+	feedback.NotSpam = kind == "not-spam"
+	if len(feedback.QueueIDs) == 0 && feedback.MessageID == "" {
+		return nil, rejectf(CauseNotMail, "",
+			"the message in the report has neither a queue ID in a Received header nor a Message-ID")
 	}
-	if source := parseAddr(in.feedbackFields.get("source-ip")); quotedOnly || source.IsValid() && isInternal(source) {
-		return about, nil
+
+	source := parseAddr(parts.feedbackFields.get("source-ip"))
+	isFromThisSite := source.IsValid() && isInternal(source)
+	if quotedOnly || isFromThisSite {
+		return feedback, nil
 	}
-	c, err := findClient(in.attachedHeader, isInternal)
+	c, err := findClient(parts.attachedHeader, isInternal)
 	if err != nil { // the attached message shows no external client
-		return about, nil
+		return feedback, nil
 	}
-	c.NotSpam = about.NotSpam
-	c.Alternative = about
+	c.NotSpam = feedback.NotSpam
+	c.Alternative = feedback
 	return c, nil
 }
 
 // parseFeedback parses a provider's report about mail that this host sent.
-func parseFeedback(in *mimeParts) *Complaint {
+func parseFeedback(parts *mimeParts) *Complaint {
 	c := &Complaint{IsFeedbackReport: true}
-	if id := strings.Trim(in.attachedHeader.get("message-id"), "<> "); len(id) <= maxMessageIDLen && !strings.ContainsAny(id, " <>") {
+	id := strings.Trim(parts.attachedHeader.get("message-id"), "<> ")
+	if len(id) <= maxMessageIDLen && !strings.ContainsAny(id, " <>") {
 		c.MessageID = strings.Clone(id)
 	}
+
 	// Received-Date is the older name of the Arrival-Date field.
-	c.addTime(parseDate(cmp.Or(in.feedbackFields.get("arrival-date"), in.feedbackFields.get("received-date"))))
-	for _, f := range in.attachedHeader {
+	c.addTime(parseDate(cmp.Or(parts.feedbackFields.get("arrival-date"), parts.feedbackFields.get("received-date"))))
+	for _, f := range parts.attachedHeader {
 		if f.name == "received" && len(c.QueueIDs) < maxQueueIDs {
 			hop := parseReceived(f.value)
 			c.addID(hop.queueID)
@@ -241,30 +267,37 @@ func (c *Complaint) addTime(at time.Time) {
 // reinjects mail. The sender may have forged everything below it.
 func findClient(h header, isInternal func(netip.Addr) bool) (*Complaint, *RejectError) {
 	c := new(Complaint)
-	own := 0
+	internalHops := 0
 	for _, f := range h {
-		if f.name == "return-path" && c.Sender == "" && own == 0 { // the delivery agent adds Return-Path at the top
+		if f.name == "return-path" && c.Sender == "" && internalHops == 0 { // the delivery agent adds Return-Path at the top
 			c.Sender = strings.Clone(strings.Trim(f.value[:min(len(f.value), maxSenderLen)], "<> "))
 		}
 		if f.name != "received" {
 			continue
 		}
+
 		hop := parseReceived(f.value)
 		c.addID(hop.queueID)
+
 		// An authenticated client is a local user even if its address is internal. That user could have forged the
 		// remaining Received fields, so they are not read.
 		if hop.isAuthenticated() {
-			return nil, rejectf(CauseLocalSender, "run `mxshieldctl accounts` to check for compromised accounts", "the message was sent by one of your own users with SMTP AUTH")
+			return nil, rejectf(CauseLocalSender, hintCheckAccounts,
+				"the message was sent by one of your own users with SMTP AUTH")
 		}
+
 		if !hop.client.IsValid() || isInternal(hop.client) {
-			own++
-			if own > maxInternalHops {
-				return nil, rejectf(CauseNotReceivedHere, "", "the message has more than %d Received headers from your own servers", maxInternalHops)
+			internalHops++
+			if internalHops > maxInternalHops {
+				return nil, rejectf(CauseNotReceivedHere, "",
+					"the message has more than %d Received headers from your own servers", maxInternalHops)
 			}
 			continue
 		}
+
 		if len(c.QueueIDs) == 0 {
-			return nil, rejectf(CauseNotReceivedHere, "check whether the message was fetched from an external mailbox", "the message did not arrive by SMTP (no queue ID in its Received header)")
+			return nil, rejectf(CauseNotReceivedHere, "check whether the message was fetched from an external mailbox",
+				"the message did not arrive by SMTP (no queue ID in its Received header)")
 		}
 		c.Client = hop.client
 		c.ReceivedBy = strings.Clone(hop.receivedBy[:min(len(hop.receivedBy), maxHostNameLen)])
@@ -272,10 +305,12 @@ func findClient(h header, isInternal func(netip.Addr) bool) (*Complaint, *Reject
 		c.LatestArrival = hop.receivedAt
 		return c, nil
 	}
-	if own == 0 {
-		return nil, rejectf(CauseNotReceivedHere, "forward the message as an attachment to preserve its headers", "the message has no Received header, so its origin is unknown")
+
+	if internalHops == 0 {
+		return nil, rejectf(CauseNotReceivedHere, "forward the message as an attachment to preserve its headers",
+			"the message has no Received header, so its origin is unknown")
 	}
-	return nil, rejectf(CauseLocalSender, "run `mxshieldctl accounts` to check for compromised accounts", "the message came from one of your own hosts or programs")
+	return nil, rejectf(CauseLocalSender, hintCheckAccounts, "the message came from one of your own hosts or programs")
 }
 
 // addID adds a copy of a queue ID. The copy avoids keeping the whole header field in memory for each of the thousands
@@ -290,23 +325,24 @@ func (c *Complaint) addID(id string) {
 // sender on arrival, with the envelope sender at final delivery. The complaint about a resent message concerns the
 // list: the original client sent mail to the list, not to its subscribers.
 func (c *Complaint) WasResent(cameFrom string) bool {
-	return isPlainAddress(cameFrom) && isPlainAddress(c.Sender) && !strings.EqualFold(cameFrom, c.Sender) && !isSRSAddress(c.Sender)
+	canCompare := isPlainAddress(cameFrom) && isPlainAddress(c.Sender) && !isSRSAddress(c.Sender)
+	return canCompare && !strings.EqualFold(cameFrom, c.Sender)
 }
 
 // isSRSAddress reports whether an email address was produced by the Sender Rewriting Scheme. Some hosts rewrite the
 // sender of all mail.
 func isSRSAddress(a string) bool {
-	return len(a) > 5 && (strings.EqualFold(a[:4], "SRS0") || strings.EqualFold(a[:4], "SRS1")) && strings.IndexByte("=+-", a[4]) >= 0
+	if len(a) <= len("SRS0=") {
+		return false
+	}
+	hasTag := strings.EqualFold(a[:4], "SRS0") || strings.EqualFold(a[:4], "SRS1")
+	return hasTag && strings.IndexByte("=+-", a[4]) >= 0
 }
 
 // isPlainAddress reports whether the email address a contains only characters that look the same in a log and in a
 // header. With other characters, a spammer could make the two forms differ, so that the message appears to have been
 // resent.
 func isPlainAddress(a string) bool {
-	for i := range len(a) {
-		if c := a[i]; (c < '0' || c > '9') && (c|0x20 < 'a' || c|0x20 > 'z') && strings.IndexByte("@.-_+=", c) < 0 {
-			return false
-		}
-	}
-	return strings.Count(a, "@") == 1
+	const plain = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz@.-_+="
+	return strings.Trim(a, plain) == "" && strings.Count(a, "@") == 1
 }

@@ -18,6 +18,9 @@ func isInternal(a netip.Addr) bool {
 
 const messageTail = "From: News <news@shop.example>\nTo: anna@ours.example\nSubject: Buy\n\nBuy now.\n"
 
+// arrival is when the test messages reached this site.
+var arrival = time.Date(2026, 12, 23, 9, 12, 0, 0, time.UTC)
+
 // received holds Received fields as various servers write them. The client is 198.51.100.7 or 2001:db8::7.
 var received = map[string]string{
 	"Postfix": `Received: from mail.shop.example (mail.shop.example [198.51.100.7])
@@ -85,30 +88,40 @@ Received: from mail.shop.example (mail.shop.example [IPv6:2001:db8::7])
 }
 
 // forgedReceived is a Received field that the sender placed below the local MTA's field.
-const forgedReceived = "Received: from bank.example (bank.example [192.0.2.1]) by mx.ours.example (Postfix) with ESMTP id FORGED2; Wed, 23 Dec 2026 09:00:00 +0100\n"
+const forgedReceived = "Received: from bank.example (bank.example [192.0.2.1]) " +
+	"by mx.ours.example (Postfix) with ESMTP id FORGED2; Wed, 23 Dec 2026 09:00:00 +0100\n"
 
 func TestParseFindsClientInReceivedFields(t *testing.T) {
 	for name, lines := range received {
+		message := lines + forgedReceived + messageTail
+		oddLines := "X-Gr\xfc\xdfe: \xff\xfe\nno field at all\n" + lines + "\x00\x01: x\n" + forgedReceived + messageTail
+		const outlookType = `application/octet-stream; name="Buy now.eml"`
+
 		for form, text := range map[string]string{
-			"bare":                     lines + forgedReceived + messageTail,
-			"CRLF":                     strings.ReplaceAll(lines+forgedReceived+messageTail, "\n", "\r\n"),
-			"BOM":                      "\xef\xbb\xbf" + lines + forgedReceived + messageTail,
-			"mbox":                     "From news@shop.example Wed Dec 23 10:12:00 2026\n" + lines + forgedReceived + messageTail,
-			"odd lines and 8-bit text": "X-Gr\xfc\xdfe: \xff\xfe\nno field at all\n" + lines + "\x00\x01: x\n" + forgedReceived + messageTail,
-			"forwarded":                forwardedMessage("message/rfc822", "7bit", lines+forgedReceived+messageTail),
-			"forwarded by Outlook":     forwardedMessage("application/octet-stream; name=\"Buy now.eml\"", "base64", encodeBase64(lines+forgedReceived+messageTail)),
-			"reported":                 arfReport("198.51.100.7", lines+forgedReceived+messageTail),
+			"bare":                     message,
+			"CRLF":                     strings.ReplaceAll(message, "\n", "\r\n"),
+			"BOM":                      "\xef\xbb\xbf" + message,
+			"mbox":                     "From news@shop.example Wed Dec 23 10:12:00 2026\n" + message,
+			"odd lines and 8-bit text": oddLines,
+			"forwarded":                forwardedMessage("message/rfc822", "7bit", message),
+			"forwarded by Outlook":     forwardedMessage(outlookType, "base64", encodeBase64(message)),
+			"reported":                 arfReport("198.51.100.7", message),
 		} {
 			c, err := Parse([]byte(text), isInternal, false)
 			if err != nil {
-				t.Errorf("%s, %s: %v", name, form, err)
+				t.Errorf("%s, %s: Parse: %v", name, form, err)
 				continue
 			}
-			if a := c.Client.String(); a != "198.51.100.7" && a != "2001:db8::7" || c.IsFeedbackReport || len(c.QueueIDs) == 0 {
-				t.Errorf("%s, %s: %+v", name, form, c)
+
+			isClient := slices.Contains([]string{"198.51.100.7", "2001:db8::7"}, c.Client.String())
+			if !isClient || c.IsFeedbackReport {
+				t.Errorf("%s, %s: Parse = %+v, want a complaint about 198.51.100.7 or 2001:db8::7", name, form, c)
 			}
-			if strings.Contains(fmt.Sprint(c.QueueIDs), "FORGED") || !c.LatestArrival.Equal(time.Date(2026, 12, 23, 9, 12, 0, 0, time.UTC)) {
-				t.Errorf("%s, %s: %+v", name, form, c)
+			if len(c.QueueIDs) == 0 || strings.Contains(fmt.Sprint(c.QueueIDs), "FORGED") {
+				t.Errorf("%s, %s: queue IDs = %q, want at least one, and no forged one", name, form, c.QueueIDs)
+			}
+			if !c.LatestArrival.Equal(arrival) {
+				t.Errorf("%s, %s: arrival = %v, want %v", name, form, c.LatestArrival, arrival)
 			}
 		}
 	}
@@ -116,7 +129,8 @@ func TestParseFindsClientInReceivedFields(t *testing.T) {
 
 // forwardedMessage returns a message from an authenticated local user with another message attached.
 func forwardedMessage(kind, encoding, inside string) string {
-	return `Received: from laptop (home.example [192.0.2.200]) by mx.ours.example (Postfix) with ESMTPSA id 4Xk1ZY1111; Wed, 23 Dec 2026 11:00:00 +0100
+	return `Received: from laptop (home.example [192.0.2.200]) ` +
+		`by mx.ours.example (Postfix) with ESMTPSA id 4Xk1ZY1111; Wed, 23 Dec 2026 11:00:00 +0100
 From: anna@ours.example
 To: spam@ours.example
 Content-Type: multipart/mixed; boundary="=_b"
@@ -145,7 +159,8 @@ func encodeBase64(text string) string {
 
 // arfReport returns a report in the Abuse Reporting Format.
 func arfReport(source, inside string) string {
-	return `Received: from fbl.provider.example (fbl.provider.example [198.51.100.99]) by mx.ours.example (Postfix) with ESMTPS id 4Xk1ZZ2222; Wed, 23 Dec 2026 12:00:00 +0100
+	return `Received: from fbl.provider.example (fbl.provider.example [198.51.100.99]) ` +
+		`by mx.ours.example (Postfix) with ESMTPS id 4Xk1ZZ2222; Wed, 23 Dec 2026 12:00:00 +0100
 From: <feedback@provider.example>
 Content-Type: multipart/report; report-type=feedback-report; boundary="part1"
 
@@ -172,66 +187,109 @@ Content-Disposition: inline
 
 // A provider's report about mail from one of the site's own addresses is not a complaint about any client.
 func TestParseRecognizesFeedbackReport(t *testing.T) {
-	c, err := Parse([]byte(arfReport("203.0.113.5", `Received: from mx.ours.example (mx.ours.example [203.0.113.5]) by in.provider.example with ESMTPS id abc1234567
-Received: from laptop (home.example [192.0.2.200]) by mx.ours.example (Postfix) with ESMTPSA id 4Xk1ZW2cJh
-DKIM-Signature: v=1; d=bank.example
-`+messageTail)), isInternal, false)
-	if err != nil || !c.IsFeedbackReport || c.Client.IsValid() || !slices.Contains(c.QueueIDs, "4Xk1ZW2cJh") {
-		t.Errorf("%+v, %v", c, err)
+	report := arfReport("203.0.113.5",
+		"Received: from mx.ours.example (mx.ours.example [203.0.113.5]) "+
+			"by in.provider.example with ESMTPS id abc1234567\n"+
+			"Received: from laptop (home.example [192.0.2.200]) by mx.ours.example (Postfix) with ESMTPSA id 4Xk1ZW2cJh\n"+
+			"DKIM-Signature: v=1; d=bank.example\n"+messageTail)
+
+	c, err := Parse([]byte(report), isInternal, false)
+	if err != nil {
+		t.Fatalf("Parse: %v", err)
+	}
+	if !c.IsFeedbackReport || c.Client.IsValid() || !slices.Contains(c.QueueIDs, "4Xk1ZW2cJh") {
+		t.Errorf("Parse = %+v, want a feedback report about 4Xk1ZW2cJh without a client", c)
 	}
 }
 
 // Providers fill in the fields of RFC 5965 in different ways.
 func TestParseAcceptsProviderARFVariants(t *testing.T) {
-	const ours = "Received: from laptop (home.example [192.0.2.200]) by mx.ours.example (Postfix) with ESMTPSA id 4Xk1ZW2cJh; Wed, 23 Dec 2026 10:12:00 +0100\n"
+	const ours = "Received: from laptop (home.example [192.0.2.200]) " +
+		"by mx.ours.example (Postfix) with ESMTPSA id 4Xk1ZW2cJh; Wed, 23 Dec 2026 10:12:00 +0100\n"
+
 	for name, form := range map[string]struct{ report, kind, mail string }{
 		"all fields, and a mail without recipients": {
-			"Feedback-Type: abuse\nUser-Agent: Webmail-Feedback/2.0\nVersion: 0.1\nOriginal-Mail-From: <carl@ours.example>\nArrival-Date: Wed, 23 Dec 2026 09:15:00 +0000\nSource-IP: 203.0.113.5\nReported-Domain: ours.example\n",
-			"message/rfc822", "X-Apparently-To: REDACTED; Wed, 23 Dec 2026 09:15:00 +0000\nReceived: from 203.0.113.5 (EHLO mx.ours.example) by 10.197.0.1 with SMTPs; Wed, 23 Dec 2026 09:15:00 +0000\n" + ours,
+			"Feedback-Type: abuse\nUser-Agent: Webmail-Feedback/2.0\nVersion: 0.1\n" +
+				"Original-Mail-From: <carl@ours.example>\nArrival-Date: Wed, 23 Dec 2026 09:15:00 +0000\n" +
+				"Source-IP: 203.0.113.5\nReported-Domain: ours.example\n",
+			"message/rfc822",
+			"X-Apparently-To: REDACTED; Wed, 23 Dec 2026 09:15:00 +0000\n" +
+				"Received: from 203.0.113.5 (EHLO mx.ours.example) by 10.197.0.1 with SMTPs; " +
+				"Wed, 23 Dec 2026 09:15:00 +0000\n" + ours,
 		},
 		"only the header": {
-			"Feedback-Type: Abuse\nUser-Agent: FBL/1.0\nVersion: 1\nReceived-Date: Wed, 23 Dec 2026 04:15:00 -0500\nSource-IP: 203.0.113.5\n",
-			"message/rfc822-headers", "Received: from mx.ours.example ([203.0.113.5]) by in-01.provider.example with ESMTPS id 9XkQzzzzzz; Wed, 23 Dec 2026 04:15:00 -0500\n" + ours,
+			"Feedback-Type: Abuse\nUser-Agent: FBL/1.0\nVersion: 1\n" +
+				"Received-Date: Wed, 23 Dec 2026 04:15:00 -0500\nSource-IP: 203.0.113.5\n",
+			"message/rfc822-headers",
+			"Received: from mx.ours.example ([203.0.113.5]) " +
+				"by in-01.provider.example with ESMTPS id 9XkQzzzzzz; Wed, 23 Dec 2026 04:15:00 -0500\n" + ours,
 		},
 		"no address, CRLF, and hops inside the provider": {
 			"Feedback-Type: abuse\r\nUser-Agent: x\r\nVersion: 1\r\n",
-			"text/rfc822-headers", "Received: from A1.prod.example (2001:db8::1) by B2.prod.example (2001:db8::2) with Microsoft SMTP Server id 15.20.1.2; Wed, 23 Dec 2026 09:16:00 +0000\r\n" +
-				"Received: from mx.ours.example (203.0.113.5) by A1.prod.example (10.0.0.1) with Microsoft SMTP Server id 15.20.1.2 via Frontend Transport; Wed, 23 Dec 2026 09:15:00 +0000\r\n" + ours,
+			"text/rfc822-headers",
+			"Received: from A1.prod.example (2001:db8::1) by B2.prod.example (2001:db8::2) " +
+				"with Microsoft SMTP Server id 15.20.1.2; Wed, 23 Dec 2026 09:16:00 +0000\r\n" +
+				"Received: from mx.ours.example (203.0.113.5) by A1.prod.example (10.0.0.1) " +
+				"with Microsoft SMTP Server id 15.20.1.2 via Frontend Transport; Wed, 23 Dec 2026 09:15:00 +0000\r\n" + ours,
 		},
 		"the mail waited for three days": {
 			"Feedback-Type: opt-out\nUser-Agent: x\nVersion: 1\nSource-IP: 203.0.113.5\n",
-			"message/rfc822", "Received: from mx.ours.example ([203.0.113.5]) by in.provider.example with ESMTPS id 9XkQzzzzzz; Sat, 26 Dec 2026 09:15:00 +0000\n" + ours,
+			"message/rfc822",
+			"Received: from mx.ours.example ([203.0.113.5]) " +
+				"by in.provider.example with ESMTPS id 9XkQzzzzzz; Sat, 26 Dec 2026 09:15:00 +0000\n" + ours,
 		},
 	} {
-		text := "From: <fbl@provider.example>\nContent-Type: multipart/report; boundary=\"b\"; report-type=feedback-report\n\n--b\nContent-Type: message/feedback-report\n\n" +
+		text := "From: <fbl@provider.example>\n" +
+			"Content-Type: multipart/report; boundary=\"b\"; report-type=feedback-report\n\n" +
+			"--b\nContent-Type: message/feedback-report\n\n" +
 			form.report + "\n--b\nContent-Type: " + form.kind + "\n\n" + form.mail + "Subject: x\n\n--b--\n"
+
 		c, err := Parse([]byte(text), isInternal, false)
-		if err != nil || !c.IsFeedbackReport || c.NotSpam || !slices.Contains(c.QueueIDs, "4Xk1ZW2cJh") || !c.EarliestArrival.Equal(time.Date(2026, 12, 23, 9, 12, 0, 0, time.UTC)) {
-			t.Errorf("%s: %+v, %v", name, c, err)
+		if err != nil {
+			t.Errorf("%s: Parse: %v", name, err)
+			continue
+		}
+		if !c.IsFeedbackReport || c.NotSpam || !slices.Contains(c.QueueIDs, "4Xk1ZW2cJh") {
+			t.Errorf("%s: Parse = %+v, want a feedback report about the spam 4Xk1ZW2cJh", name, c)
+		}
+		if !c.EarliestArrival.Equal(arrival) {
+			t.Errorf("%s: earliest arrival = %v, want %v", name, c.EarliestArrival, arrival)
 		}
 	}
 }
 
 func TestParseReturnsCauseForInvalidComplaints(t *testing.T) {
-	login := "Received: from laptop (home.example [192.0.2.200]) by mx.ours.example (Postfix) with ESMTPSA id 4Xk1ZW2cJh\n"
-	for text, want := range map[string]Cause{
-		"":                         CauseNotMail,
-		"hello":                    CauseNotMail,
-		"\xd0\xcf\x11\xe0\xa1\xb1": CauseNotMail,
-		messageTail:                CauseNotReceivedHere,
-		login + messageTail:        CauseLocalSender,
-		strings.Replace(login, "192.0.2.200", "203.0.113.9", 1) + forgedReceived + messageTail:                                                         CauseLocalSender,
-		strings.Replace(arfReport("203.0.113.5", login+messageTail), "abuse", "auth-failure", 1):                                                       CauseNotComplaint,
-		arfReport("203.0.113.5", messageTail):                                                                                                          CauseNotMail,
-		"Received: by mx.ours.example (Postfix, from userid 33) id 4Xk1ZW2cJh\n" + messageTail:                                                         CauseLocalSender,
-		"Received: from pop.example (pop.example [198.51.100.8]) by mx.ours.example with POP3 (fetchmail-6.4.37) for <anna@localhost>\n" + messageTail: CauseNotReceivedHere,
-		strings.Repeat("Received: from a (a [127.0.0.1]) by b with SMTP id 1234567\n", 100) + received["Postfix"] + messageTail:                        CauseNotReceivedHere,
+	const (
+		login = "Received: from laptop (home.example [192.0.2.200]) " +
+			"by mx.ours.example (Postfix) with ESMTPSA id 4Xk1ZW2cJh\n"
+		program = "Received: by mx.ours.example (Postfix, from userid 33) id 4Xk1ZW2cJh\n"
+		fetched = "Received: from pop.example (pop.example [198.51.100.8]) " +
+			"by mx.ours.example with POP3 (fetchmail-6.4.37) for <anna@localhost>\n"
+		loopback = "Received: from a (a [127.0.0.1]) by b with SMTP id 1234567\n"
+	)
+
+	for _, tt := range []struct {
+		text string
+		want Cause
+	}{
+		{"", CauseNotMail},
+		{"hello", CauseNotMail},
+		{"\xd0\xcf\x11\xe0\xa1\xb1", CauseNotMail},
+		{messageTail, CauseNotReceivedHere},
+		{login + messageTail, CauseLocalSender},
+		{strings.Replace(login, "192.0.2.200", "203.0.113.9", 1) + forgedReceived + messageTail, CauseLocalSender},
+		{strings.Replace(arfReport("203.0.113.5", login+messageTail), "abuse", "auth-failure", 1), CauseNotComplaint},
+		{arfReport("203.0.113.5", messageTail), CauseNotMail},
+		{program + messageTail, CauseLocalSender},
+		{fetched + messageTail, CauseNotReceivedHere},
+		{strings.Repeat(loopback, 100) + received["Postfix"] + messageTail, CauseNotReceivedHere},
 	} {
-		_, err := Parse([]byte(text), isInternal, false)
-		var r *RejectError
-		if !errors.As(err, &r) || r.Cause != want || r.Text == "" {
-			t.Errorf("%.80q: %v, want %s", text, err, want)
+		_, err := Parse([]byte(tt.text), isInternal, false)
+		rejection, ok := errors.AsType[*RejectError](err)
+		if !ok || rejection.Cause != tt.want || rejection.Text == "" {
+			t.Errorf("Parse(%.80q) = %v, want an explained rejection with the cause %s", tt.text, err, tt.want)
 		}
+
 	}
 }
 
@@ -241,9 +299,11 @@ func TestParseHandlesHugeAndNestedMessages(t *testing.T) {
 	for i := range 500 {
 		nested = fmt.Sprintf("Content-Type: multipart/mixed; boundary=b%d\n\n--b%d\n%s\n--b%d--\n", i, i, nested, i)
 	}
+
 	for name, text := range map[string]string{
-		"nested":         "From: x\n" + nested,
-		"many parts":     "From: x\nContent-Type: multipart/mixed; boundary=b\n\n" + strings.Repeat("--b\n\nx\n", 200_000),
+		"nested": "From: x\n" + nested,
+		"many parts": "From: x\nContent-Type: multipart/mixed; boundary=b\n\n" +
+			strings.Repeat("--b\n\nx\n", 200_000),
 		"many fields":    strings.Repeat("X-A: b\n", 200_000),
 		"one long line":  "X-A: " + strings.Repeat("(", 2<<20),
 		"many more hops": strings.Repeat(forgedReceived, 10_000),
@@ -251,10 +311,10 @@ func TestParseHandlesHugeAndNestedMessages(t *testing.T) {
 		start := time.Now()
 		c, err := Parse([]byte(received["Postfix"]+text), isInternal, false)
 		if err != nil || c.Client.String() != "198.51.100.7" {
-			t.Errorf("%s: %+v, %v", name, c, err)
+			t.Errorf("%s: Parse = %+v, %v, want a complaint about 198.51.100.7", name, c, err)
 		}
 		if d := time.Since(start); d > 5*time.Second {
-			t.Errorf("%s took %s", name, d)
+			t.Errorf("%s: Parse took %s, want at most 5s", name, d)
 		}
 	}
 }
@@ -266,13 +326,20 @@ func FuzzRead(f *testing.F) {
 		f.Add([]byte(arfReport("203.0.113.5", lines+messageTail)))
 		f.Add([]byte(forwardedMessage("message/rfc822", "quoted-printable", lines+messageTail)))
 	}
+
 	f.Fuzz(func(t *testing.T, text []byte) {
-		if c, err := Parse(text, isInternal, false); err == nil && !c.IsFeedbackReport && (!c.Client.IsValid() || isInternal(c.Client) || len(c.QueueIDs) == 0) {
-			t.Errorf("%+v", c)
+		if c, err := Parse(text, isInternal, false); err == nil && !c.IsFeedbackReport {
+			if !c.Client.IsValid() || isInternal(c.Client) || len(c.QueueIDs) == 0 {
+				t.Errorf("Parse = %+v, want an external client and a queue ID", c)
+			}
 		}
+
 		c, err := Parse(slices.Concat([]byte(received["Postfix"]), text), isInternal, false)
-		if err == nil && !c.IsFeedbackReport && len(c.QueueIDs) == 1 && c.QueueIDs[0] == "4Xk1ZW2cJh" && c.Client.String() != "198.51.100.7" {
-			t.Errorf("%+v", c)
+		if err != nil || c.IsFeedbackReport {
+			return
+		}
+		if slices.Equal(c.QueueIDs, []string{"4Xk1ZW2cJh"}) && c.Client.String() != "198.51.100.7" {
+			t.Errorf("Parse = %+v, want the client of the topmost field, 198.51.100.7", c)
 		}
 	})
 }
@@ -281,13 +348,19 @@ func FuzzRead(f *testing.F) {
 // that a user moves to Junk counts against its sender, whatever is attached.
 func TestParseDistinguishesReportsFromSpam(t *testing.T) {
 	const (
-		came    = "Received: from mail.reader.example (mail.reader.example [198.51.100.7])\n\tby mx.ours.example (Postfix) with ESMTP id 4Xk1ZW2cJi\n\tfor <%s@ours.example>; Wed, 23 Dec 2026 09:15:00 +0000\nFrom: joe@reader.example\n"
-		mixed   = "Content-Type: multipart/mixed; boundary=b\n\n--b\nContent-Type: message/rfc822\n\n%sMessage-ID: <m1@pc.ours.example>\nFrom: anna@ours.example\n\nBuy\n--b--\n"
-		private = "Content-Type: multipart/report; report-type=feedback-report; boundary=b\n\n--b\nContent-Type: message/feedback-report\n\nFeedback-Type: abuse\nUser-Agent: x\nVersion: 1\n\n" +
-			"--b\nContent-Type: text/rfc822-headers\n\nMessage-ID: <m1@pc.ours.example>\nFrom: anna@ours.example\n\n--b--\n"
+		came = "Received: from mail.reader.example (mail.reader.example [198.51.100.7])\n" +
+			"\tby mx.ours.example (Postfix) with ESMTP id 4Xk1ZW2cJi\n" +
+			"\tfor <%s@ours.example>; Wed, 23 Dec 2026 09:15:00 +0000\nFrom: joe@reader.example\n"
+		mixed = "Content-Type: multipart/mixed; boundary=b\n\n--b\nContent-Type: message/rfc822\n\n" +
+			"%sMessage-ID: <m1@pc.ours.example>\nFrom: anna@ours.example\n\nBuy\n--b--\n"
+		private = "Content-Type: multipart/report; report-type=feedback-report; boundary=b\n\n" +
+			"--b\nContent-Type: message/feedback-report\n\nFeedback-Type: abuse\nUser-Agent: x\nVersion: 1\n\n" +
+			"--b\nContent-Type: text/rfc822-headers\n\n" +
+			"Message-ID: <m1@pc.ours.example>\nFrom: anna@ours.example\n\n--b--\n"
 		older = "X-HmXmrOriginalRecipient: joe@reader.example\n"
 	)
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		name, to, body string
 		junk           bool
 		want           string
@@ -299,22 +372,27 @@ func TestParseDistinguishesReportsFromSpam(t *testing.T) {
 		{"spam to a user", "joe", fmt.Sprintf(mixed, ""), false, "about 198.51.100.7"},
 		{"spam that looks like a report, in Junk", "joe", fmt.Sprintf(mixed, older), true, "about 198.51.100.7"},
 		{"spam to the desk, in Junk", "abuse", "\nBuy\n", true, "about 198.51.100.7"},
-		{"spam addressed to the abuse mailbox", "joe", "Delivered-To: abuse@ours.example\n\nBuy\n", false, "about 198.51.100.7"},
+		{
+			"spam addressed to the abuse mailbox",
+			"joe",
+			"Delivered-To: abuse@ours.example\n\nBuy\n",
+			false,
+			"about 198.51.100.7",
+		},
 	} {
 		got := ""
-		switch x, err := Parse([]byte(fmt.Sprintf(came, c.to)+c.body), isInternal, c.junk); {
-		case err != nil:
-			var r *RejectError
-			if errors.As(err, &r) {
-				got = string(r.Cause)
-			}
-		case x.IsFeedbackReport:
-			got = "report " + x.MessageID
+		complaint, err := Parse([]byte(fmt.Sprintf(came, tt.to)+tt.body), isInternal, tt.junk)
+		rejection, isRejected := errors.AsType[*RejectError](err)
+		switch {
+		case isRejected:
+			got = string(rejection.Cause)
+		case complaint.IsFeedbackReport:
+			got = "report " + complaint.MessageID
 		default:
-			got = "about " + x.Client.String()
+			got = "about " + complaint.Client.String()
 		}
-		if got != c.want {
-			t.Errorf("%s: %s, want %s", c.name, got, c.want)
+		if got != tt.want {
+			t.Errorf("%s: Parse yields %q, want %q", tt.name, got, tt.want)
 		}
 	}
 }

@@ -59,12 +59,15 @@ func quotedHeaders(text []byte) iter.Seq[header] {
 			}
 			return h == nil || yield(h)
 		}
+
 		for line := range bytes.Lines(text) {
 			content, depth, indent := unquote(line)
 			isField := startsField(content)
-			if len(run) > 0 && (len(content) == 0 || isField && depth != runDepth) && !flush() {
+			endsRun := len(content) == 0 || isField && depth != runDepth
+			if len(run) > 0 && endsRun && !flush() {
 				return
 			}
+
 			switch {
 			case len(run) == 0 && !(isField && startsHeader(content)):
 				continue
@@ -85,15 +88,19 @@ func quotedHeaders(text []byte) iter.Seq[header] {
 func unquote(line []byte) (content []byte, depth, indent int) {
 	line = bytes.ReplaceAll(line, []byte("\u00a0"), []byte(" ")) // webmail indents with no-break spaces
 	content = bytes.TrimLeft(line, "> \t")
+
 	prefix := line[:len(line)-len(content)]
-	return bytes.TrimSpace(content), bytes.Count(prefix, []byte(">")), len(prefix) - bytes.LastIndexByte(prefix, '>') - 1
+	depth = bytes.Count(prefix, []byte(">"))
+	indent = len(prefix) - bytes.LastIndexByte(prefix, '>') - 1
+	return bytes.TrimSpace(content), depth, indent
 }
 
 // startsField reports whether line starts with a field name, a colon and whitespace. It is stricter than RFC 5322, so
 // that the rest of a wrapped line, such as a time or an IPv6 address, is not mistaken for a field.
 func startsField(line []byte) bool {
 	name, value, ok := bytes.Cut(line, []byte(":"))
-	return ok && isFieldName(name) && (len(value) == 0 || value[0] == ' ' || value[0] == '\t')
+	endsAtSpace := len(value) == 0 || value[0] == ' ' || value[0] == '\t'
+	return ok && isFieldName(name) && endsAtSpace
 }
 
 // startsHeader reports whether the field in line is one that prose such as "Headers:" cannot be mistaken for.

@@ -15,6 +15,7 @@ import (
 func RedactedHeader(text []byte, domains []string) (lines []string) {
 	h, _ := splitMail(trimPreamble(text[:min(len(text), MaxSize)]))
 	secret := identifyingWords(h, domains)
+
 	for _, name := range []string{"From", "Reply-To", "Subject", "Date"} {
 		value := h.get(strings.ToLower(name))
 		if plain, err := new(mime.WordDecoder).DecodeHeader(value); err == nil {
@@ -26,6 +27,7 @@ func RedactedHeader(text []byte, domains []string) (lines []string) {
 			}
 			return r
 		}, strings.ToValidUTF8(value, "?"))
+
 		value = maskWords(value, secret)
 		if value != "" {
 			lines = append(lines, name+": "+value)
@@ -44,14 +46,14 @@ const (
 // domains. They are in lower case, longest first.
 func identifyingWords(h header, domains []string) (list []string) {
 	add := func(text string) {
-		for _, word := range strings.FieldsFunc(strings.ToLower(text), func(r rune) bool {
-			return !unicode.IsLetter(r) && !unicode.IsDigit(r)
-		}) {
+		isSeparator := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) }
+		for word := range strings.FieldsFuncSeq(strings.ToLower(text), isSeparator) {
 			if utf8.RuneCountInString(word) >= minMaskedWordLen {
 				list = append(list, word)
 			}
 		}
 	}
+
 	for _, f := range h {
 		to := f.value
 		switch f.name {
@@ -62,6 +64,7 @@ func identifyingWords(h header, domains []string) (list []string) {
 		default:
 			continue
 		}
+
 		addresses, err := mail.ParseAddressList(to)
 		if err != nil {
 			add(to)
@@ -77,6 +80,7 @@ func identifyingWords(h header, domains []string) (list []string) {
 			}
 		}
 	}
+
 	list = append(list, domains...)
 	list = slices.DeleteFunc(list, func(s string) bool { return len(s) < minMaskedWordLen })
 	slices.SortFunc(list, func(a, b string) int { return len(b) - len(a) })
@@ -89,6 +93,7 @@ func maskWords(text string, secret []string) string {
 	if len(secret) > maxMaskedWords {
 		return "" // omit the value instead of masking a huge recipient list
 	}
+
 	if len(secret) > 0 {
 		var words []string
 		for _, s := range secret {

@@ -35,14 +35,15 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 			},
 		})
 		complain := func(later bool) error {
-			_, err := inbox.Complain(t.Context(), "joe", control.Complaint{Address: netip.MustParseAddr("45.9.20.7"), Later: later})
+			complaint := control.Complaint{Address: netip.MustParseAddr("45.9.20.7"), Later: later}
+			_, err := inbox.Complain(t.Context(), "joe", complaint)
 			return err
 		}
 
 		fault.Arm()
 		run := tasktest.Start(t, inbox.Run)
 		if err := complain(false); !errors.Is(err, errInternal) {
-			t.Errorf("the complaint that caused the panic returned %v", err)
+			t.Errorf("the complaint that caused the panic returned %v, want %v", err, errInternal)
 		}
 		run.WantPanic()
 
@@ -53,10 +54,11 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 		<-inbox.wakeup
 		tasktest.Start(t, inbox.Run)
 		synctest.Wait()
+
 		var s control.Status
 		inbox.Status(&s, nil)
 		if s.Complaints == nil || s.Complaints.Waiting != 0 {
-			t.Errorf("the queue was not processed after the restart: %+v", s.Complaints)
+			t.Errorf("status after the restart = %+v, want an empty queue", s.Complaints)
 		}
 		if err := complain(false); err == nil || !strings.Contains(err.Error(), "no mail log is available") {
 			t.Errorf("a complaint after the restart returned %v, want the result of the search", err)

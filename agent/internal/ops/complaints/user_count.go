@@ -36,60 +36,68 @@ const (
 )
 
 // RecordDelivery records that a mailbox received a message.
-func (r *UserEstimator) RecordDelivery(mailbox uint64, at time.Time) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	k := &r.state
-	if k.FirstDeliveryAt.IsZero() || at.Before(k.FirstDeliveryAt) {
-		k.FirstDeliveryAt = at
+func (e *UserEstimator) RecordDelivery(mailbox uint64, at time.Time) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+
+	state := &e.state
+	if state.FirstDeliveryAt.IsZero() || at.Before(state.FirstDeliveryAt) {
+		state.FirstDeliveryAt = at
 	}
-	if at.Sub(k.WeekStart) >= week {
-		k.MailboxesLastWeek = k.MailboxesThisWeek
-		if at.Sub(k.WeekStart) >= 2*week {
-			k.MailboxesLastWeek = sketch.DistinctCounter{}
+
+	if at.Sub(state.WeekStart) >= week {
+		state.MailboxesLastWeek = state.MailboxesThisWeek
+		if at.Sub(state.WeekStart) >= 2*week {
+			state.MailboxesLastWeek = sketch.DistinctCounter{}
 		}
-		k.WeekStart = at
-		k.MailboxesThisWeek = sketch.DistinctCounter{}
+		state.WeekStart = at
+		state.MailboxesThisWeek = sketch.DistinctCounter{}
 	}
-	if !k.MailboxesThisWeek.Has(mailbox) {
-		k.MailboxesThisWeek.Add(mailbox)
-		r.changed = true
+
+	if !state.MailboxesThisWeek.Has(mailbox) {
+		state.MailboxesThisWeek.Add(mailbox)
+		e.changed = true
 	}
 }
 
 // RequiredReporters returns how many users must complain to block a source. In the first week the number of users is
 // unknown, so it returns MaxReporters.
-func (r *UserEstimator) RequiredReporters(now time.Time) int {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	both := r.state.MailboxesThisWeek.Union(&r.state.MailboxesLastWeek)
-	n := both.Len()
-	if n == 0 || now.Sub(r.state.FirstDeliveryAt) < week {
+func (e *UserEstimator) RequiredReporters(now time.Time) int {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+
+	both := e.state.MailboxesThisWeek.Union(&e.state.MailboxesLastWeek)
+	users := both.Len()
+	if users == 0 || now.Sub(e.state.FirstDeliveryAt) < week {
 		return MaxReporters
 	}
-	return min(max(int(math.Round(minReporters*math.Sqrt(float64(n)/smallSiteUsers))), minReporters), MaxReporters)
+
+	required := math.Round(minReporters * math.Sqrt(float64(users)/smallSiteUsers))
+	return min(max(int(required), minReporters), MaxReporters)
 }
 
 // Save returns the encoded state for Load. It returns false if nothing has changed since the last call.
-func (r *UserEstimator) Save() ([]byte, bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if !r.changed {
+func (e *UserEstimator) Save() ([]byte, bool) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if !e.changed {
 		return nil, false
 	}
-	text, err := json.Marshal(&r.state)
-	r.changed = err != nil
+
+	text, err := json.Marshal(&e.state)
+	e.changed = err != nil
 	return text, err == nil
 }
 
 // Load restores the state that Save returned.
-func (r *UserEstimator) Load(text []byte) error {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+func (e *UserEstimator) Load(text []byte) error {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+
 	var state userEstimatorState
 	if err := json.Unmarshal(text, &state); err != nil {
 		return err
 	}
-	r.state = state
+	e.state = state
 	return nil
 }
