@@ -27,8 +27,9 @@ func (c *inquiry) checkSenders(known []Sender, logged []logsearch.Source) {
 		if i := slices.IndexFunc(known, func(k Sender) bool { return k.Prefix.Contains(s.Addr) }); i >= 0 {
 			foundBy = append(foundBy, known[i].FoundBy...)
 		}
-		c.addSender(netip.PrefixFrom(s.Addr, s.Addr.BitLen()), "", foundBy)
+		c.addSender(hostPrefix(s.Addr), "", foundBy)
 	}
+
 	slices.SortStableFunc(c.answer.Senders, func(a, b control.AskSender) int {
 		return cmp.Compare(c.senderSortRank(&a), c.senderSortRank(&b))
 	})
@@ -36,14 +37,15 @@ func (c *inquiry) checkSenders(known []Sender, logged []logsearch.Source) {
 		c.answer.More += more
 		c.answer.Senders = c.answer.Senders[:maxSenders]
 	}
+
 	c.explainSenders()
 }
 
 // addSender adds a sending host to the diagnosis, or merges the new details into its existing entry.
-func (c *inquiry) addSender(p netip.Prefix, name string, known []string) {
+func (c *inquiry) addSender(p netip.Prefix, name string, foundBy []string) {
 	i := c.senderIndex(p)
 	if i < 0 {
-		for _, s := range c.senderEntries(p, name, known) {
+		for _, s := range c.senderEntries(p, name, foundBy) {
 			if c.senderIndex(s.Prefix) < 0 {
 				c.answer.Senders = append(c.answer.Senders, s)
 				c.isOnlyInRange[s.Prefix] = s.Prefix != p
@@ -55,9 +57,9 @@ func (c *inquiry) addSender(p netip.Prefix, name string, known []string) {
 	delete(c.isOnlyInRange, p)
 	s := &c.answer.Senders[i]
 	s.Name = cmp.Or(s.Name, name)
-	for _, k := range known {
-		if !slices.Contains(s.Known, k) {
-			s.Known = append(slices.Clone(s.Known), k)
+	for _, source := range foundBy {
+		if !slices.Contains(s.Known, source) {
+			s.Known = append(slices.Clone(s.Known), source)
 		}
 	}
 }
@@ -106,7 +108,8 @@ func (c *inquiry) sendersToUnblock(blocked []control.AskSender) (list []control.
 			return o.Prefix.Addr().Is4() == s.Prefix.Addr().Is4()
 		})
 		mayBeForger := s.Claimed() && !blocked[0].Claimed()
-		if c.evidenceFor(&s) == identified || !hasFamily && !mayBeForger {
+		representsFamily := !hasFamily && !mayBeForger
+		if c.evidenceFor(&s) == identified || representsFamily {
 			list = append(list, s)
 		}
 	}
@@ -115,16 +118,17 @@ func (c *inquiry) sendersToUnblock(blocked []control.AskSender) (list []control.
 
 // senderEntries returns the sender p with its block status. If p is a network that is not blocked as a whole, the
 // result also lists the blocked prefixes inside it.
-func (c *inquiry) senderEntries(p netip.Prefix, name string, known []string) []control.AskSender {
+func (c *inquiry) senderEntries(p netip.Prefix, name string, foundBy []string) []control.AskSender {
 	d := c.Blocklist.Decide(p)
-	list := []control.AskSender{{Prefix: p, Name: name, Known: known, Blocked: d.Drop}}
+	list := []control.AskSender{{Prefix: p, Name: name, Known: foundBy, Blocked: d.Drop}}
 	if p.IsSingleIP() || d.Drop {
 		return list
 	}
+
 	inside, total := c.Blocklist.Inside(p, maxBlocksPerNetwork)
 	for _, e := range inside {
 		if c.Blocklist.Decide(e.Prefix).Drop {
-			list = append(list, control.AskSender{Prefix: e.Prefix, Known: known, Blocked: true})
+			list = append(list, control.AskSender{Prefix: e.Prefix, Known: foundBy, Blocked: true})
 		}
 	}
 	c.answer.More += total - len(inside)
@@ -151,19 +155,22 @@ func (c *inquiry) explainSenders() {
 			continue
 		}
 
-		if w, err := c.Blocklist.Why(s.Prefix); err != nil {
+		why, err := c.Blocklist.Why(s.Prefix)
+		if err != nil {
 			c.addNote("Details are unavailable for " + control.ShortPrefix(s.Prefix) + ": " + err.Error())
-		} else {
-			s.Why = &w
+			continue
 		}
+		s.Why = &why
 	}
 }
 
-// blockedSenders returns the blocked senders of the domain. It omits hosts that used the domain in MAIL FROM although
-// its SPF record forbids that.
+// isForger reports whether a host used the domain in MAIL FROM although its SPF record forbids that.
+func (c *inquiry) isForger(s *control.AskSender) bool { return s.Claimed() && c.strictSPF }
+
+// blockedSenders returns the blocked senders of the domain, except for forgers.
 func (c *inquiry) blockedSenders() (list []control.AskSender) {
 	for _, s := range c.answer.Senders {
-		if s.Blocked && !(s.Claimed() && c.strictSPF) {
+		if s.Blocked && !c.isForger(&s) {
 			list = append(list, s)
 		}
 	}

@@ -16,6 +16,7 @@ import (
 func decodePastedText(text string) string {
 	text = strings.NewReplacer("\r\n", "\n", "\r", "\n", "\u00a0", " ", "\u200b", "", "\ufeff", "").Replace(text)
 	text = unquote(text)
+
 	if quotedPrintableMarker().MatchString(text) {
 		text = decodeQuotedPrintable(text)
 	}
@@ -38,13 +39,15 @@ func decodeQuotedPrintable(text string) string {
 	var b strings.Builder
 	for line := range strings.Lines(text) {
 		// Decode line by line, because the decoder stops at the first line that is not encoded.
-		soft := strings.HasSuffix(line, "=\n")
-		plain, err := io.ReadAll(quotedprintable.NewReader(strings.NewReader(strings.TrimSuffix(line, "\n"))))
+		isSoftBreak := strings.HasSuffix(line, "=\n")
+		line = strings.TrimSuffix(line, "\n")
+		plain, err := io.ReadAll(quotedprintable.NewReader(strings.NewReader(line)))
 		if err != nil {
-			plain = []byte(strings.TrimSuffix(strings.TrimSuffix(line, "\n"), "="))
+			plain = []byte(strings.TrimSuffix(line, "="))
 		}
+
 		b.WriteString(toUTF8(string(bytes.TrimRight(plain, "\n"))))
-		if !soft {
+		if !isSoftBreak {
 			b.WriteByte('\n')
 		}
 	}
@@ -64,11 +67,13 @@ func toUTF8(line string) string {
 var (
 	htmlMarkup    = lazyRegexp(`(?i)</?(?:p|br|td|tr|div|span|html|b|font|pre)\b[^<>]*>|&(?:lt|gt|amp|quot|nbsp|#\d+);`)
 	lineBreakTags = lazyRegexp(`(?i)</?(?:p|br|td|tr|div|li|pre|h\d)\b[^<>]*>`)
-	otherTags     = lazyRegexp(`(?i)</?(?:html|head|body|table|tbody|span|b|i|a|font|img|ul|ol|hr|strong|em|style|title|meta)\b[^<>]*>`)
+	otherTags     = lazyRegexp(`(?i)</?(?:html|head|body|table|tbody|span|b|i|a|font|img|ul|ol|hr|` +
+		`strong|em|style|title|meta)\b[^<>]*>`)
 )
 
 // stripHTML removes HTML tags and decodes entities. It keeps email addresses in angle brackets.
 func stripHTML(text string) string {
 	text = lineBreakTags().ReplaceAllString(text, "\n")
-	return strings.ReplaceAll(html.UnescapeString(otherTags().ReplaceAllString(text, "")), "\u00a0", " ")
+	text = otherTags().ReplaceAllString(text, "")
+	return strings.ReplaceAll(html.UnescapeString(text), "\u00a0", " ")
 }

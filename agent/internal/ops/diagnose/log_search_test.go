@@ -35,48 +35,108 @@ func (f fakePeers) Query(ctx context.Context, peer string, request []byte) ([]by
 
 func TestDiagnoseSearchesPeerLogs(t *testing.T) {
 	const (
-		blocked  = `{"events": [{"source": "192.0.2.20", "time": "2026-12-23T08:00:00Z", "kind": "unknown_recipient"}], "whole": true}`
-		accepted = `{"events": [{"source": "198.51.100.7", "time": "2026-12-23T08:00:00Z", "kind": "delivered", "accepted": true}], "whole": true}`
+		blocked = `{"events": [{"source": "192.0.2.20", "time": "2026-12-23T08:00:00Z", "kind": "unknown_recipient"}],
+			"whole": true}`
+		accepted = `{"events": [{"source": "198.51.100.7", "time": "2026-12-23T08:00:00Z", "kind": "delivered",
+			"accepted": true}], "whole": true}`
 		rejected = `{"events": [{"source": "198.51.100.7", "time": "2026-12-23T08:00:00Z", "kind": "greylisted"},
 			{"source": "192.0.2.99", "time": "2026-12-23T08:05:00Z", "kind": "spam_reject"}], "whole": true}`
 	)
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		text   string
 		peers  fakePeers
 		result control.AskResult
 		words  string
 		note   string
 	}{
-		{"joe@nospf.example", fakePeers{"mx2": blocked, "mx3": "{}"}, control.ResultBlocked, "192.0.2.20", ""},
-		{"joe@friend.example", fakePeers{"mx2": accepted}, control.ResultFree, "the most recent message from friend.example was accepted", ""},
+		{
+			text:   "joe@nospf.example",
+			peers:  fakePeers{"mx2": blocked, "mx3": "{}"},
+			result: control.ResultBlocked,
+			words:  "192.0.2.20",
+		},
+		{
+			text:   "joe@friend.example",
+			peers:  fakePeers{"mx2": accepted},
+			result: control.ResultFree,
+			words:  "the most recent message from friend.example was accepted",
+		},
 		// A forger's later event must not hide the greylisting.
-		{"friend.example", fakePeers{"mx2": rejected}, control.ResultRefused, "greylisting", ""},
-		{"friend.example", fakePeers{"mx2": blocked}, control.ResultFree, "is not blocked", "probably forged"},
-		{"friend.example", fakePeers{"mx2": "old", "mx3": "old"}, control.ResultFree, "The logs on mx2, mx3 were not searched", "older release"},
-		{"nospf.example", fakePeers{"mx2": "hang"}, control.ResultUnclear, "The logs on mx2 were not searched", "request timed out"},
-		{"nospf.example", fakePeers{"mx2": `{"events": 1}`}, control.ResultUnclear, "The logs on mx2 were not searched", "malformed"},
-		{"nospf.example", fakePeers{"mx2": `{"events": [{"source": ""}]}`}, control.ResultUnclear, "No mail servers were found", ""},
+		{
+			text:   "friend.example",
+			peers:  fakePeers{"mx2": rejected},
+			result: control.ResultRefused,
+			words:  "greylisting",
+		},
+		{
+			text:   "friend.example",
+			peers:  fakePeers{"mx2": blocked},
+			result: control.ResultFree,
+			words:  "is not blocked",
+			note:   "probably forged",
+		},
+		{
+			text:   "friend.example",
+			peers:  fakePeers{"mx2": "old", "mx3": "old"},
+			result: control.ResultFree,
+			words:  "The logs on mx2, mx3 were not searched",
+			note:   "older release",
+		},
+		{
+			text:   "nospf.example",
+			peers:  fakePeers{"mx2": "hang"},
+			result: control.ResultUnclear,
+			words:  "The logs on mx2 were not searched",
+			note:   "request timed out",
+		},
+		{
+			text:   "nospf.example",
+			peers:  fakePeers{"mx2": `{"events": 1}`},
+			result: control.ResultUnclear,
+			words:  "The logs on mx2 were not searched",
+			note:   "malformed",
+		},
+		{
+			text:   "nospf.example",
+			peers:  fakePeers{"mx2": `{"events": [{"source": ""}]}`},
+			result: control.ResultUnclear,
+			words:  "No mail servers were found",
+		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			d := newTestService(t, logsearch.Result{Complete: true})
+			service := newTestService(t, logsearch.Result{Complete: true})
 			start := time.Now()
-			d.Peers = c.peers
-			got := d.Diagnose(t.Context(), c.text)
+			service.Peers = tt.peers
+
+			got := service.Diagnose(t.Context(), tt.text)
+
+			wantAnswer(t, tt.text, &got, tt.result, tt.words)
 			notes := strings.Join(got.Notes, "\n")
-			if got.Result != c.result || !strings.Contains(got.Words, c.words) || !strings.Contains(notes, c.note) || c.note == "" && notes != "" {
-				t.Errorf("%s with %v: %s: %s\n%s", c.text, c.peers, got.Result, got.Words, notes)
+			if tt.note == "" && notes != "" {
+				t.Errorf("%s with %v: notes = %q, want none", tt.text, tt.peers, notes)
+			}
+			if !strings.Contains(notes, tt.note) {
+				t.Errorf("%s with %v: notes = %q, want them to contain %q", tt.text, tt.peers, notes, tt.note)
 			}
 			if waited := time.Since(start); waited > 10*time.Second {
-				t.Errorf("%s with %v: waited %s of simulated time", c.text, c.peers, waited)
+				t.Errorf("%s with %v: waited %s of simulated time, want at most 10s", tt.text, tt.peers, waited)
 			}
 		})
 	}
 }
 
 func TestDiagnoseReportsLaterRejectionOnPeer(t *testing.T) {
-	d := newTestService(t, logsearch.Result{Accepted: &logsearch.Match{Time: now.AddDate(0, 0, -7), Kind: maillog.Delivered}})
-	d.Peers = fakePeers{"mx2": `{"events": [{"source": "198.51.100.7", "time": "2026-12-22T08:00:00Z", "kind": "greylisted"}]}`}
-	if got := d.Diagnose(t.Context(), "joe@friend.example"); !strings.Contains(strings.Join(got.Notes, ""), "mx2 deferred mail from this domain sent by 198.51.100.7") {
-		t.Errorf("%s\n%q", got.Words, got.Notes)
+	accepted := &logsearch.Match{Time: now.AddDate(0, 0, -7), Kind: maillog.Delivered}
+	service := newTestService(t, logsearch.Result{Accepted: accepted})
+	service.Peers = fakePeers{
+		"mx2": `{"events": [{"source": "198.51.100.7", "time": "2026-12-22T08:00:00Z", "kind": "greylisted"}]}`,
+	}
+
+	got := service.Diagnose(t.Context(), "joe@friend.example")
+
+	const want = "mx2 deferred mail from this domain sent by 198.51.100.7"
+	if !strings.Contains(strings.Join(got.Notes, ""), want) {
+		t.Errorf("notes = %q, want them to contain %q", got.Notes, want)
 	}
 }

@@ -34,23 +34,25 @@ type loginResponse struct {
 // AnswerLoginRequest returns the response to a peer's request about a login name. It returns false if the request is
 // of another kind.
 func (s *Service) AnswerLoginRequest(request []byte) ([]byte, bool) {
-	var q loginRequest
-	if json.Unmarshal(request, &q) != nil || len(q.Logins) == 0 || s.HashLogin == nil {
+	var req loginRequest
+	if json.Unmarshal(request, &req) != nil || len(req.Logins) == 0 || s.HashLogin == nil {
 		return nil, false
 	}
-	var r loginResponse
+
+	var resp loginResponse
 	switch {
-	case len(q.Logins) > 2:
-		r.Error = "the request has too many names"
-	case q.KeyCheck != s.HashLogin(""):
-		r.Error = "peer uses another cluster key"
+	case len(req.Logins) > 2:
+		resp.Error = "the request has too many names"
+	case req.KeyCheck != s.HashLogin(""):
+		resp.Error = "peer uses another cluster key"
 	default:
 		sources, _ := s.Logins.LoginSources(func(key string) bool {
-			return slices.Contains(q.Logins, s.HashLogin(key))
+			return slices.Contains(req.Logins, s.HashLogin(key))
 		})
-		r.Blocked = s.blockedAmong(sources)
+		resp.Blocked = s.blockedAmong(sources)
 	}
-	b, _ := json.Marshal(r) // strings and prefixes always encode
+
+	b, _ := json.Marshal(resp) // strings and prefixes always encode
 	return b, true
 }
 
@@ -80,38 +82,44 @@ func (c *inquiry) askPeersAboutLogin(keys []string) []peerLogins {
 	if c.Peers == nil || c.HashLogin == nil {
 		return nil
 	}
-	q := loginRequest{KeyCheck: c.HashLogin("")}
+
+	req := loginRequest{KeyCheck: c.HashLogin("")}
 	for _, key := range keys {
-		q.Logins = append(q.Logins, c.HashLogin(key))
+		req.Logins = append(req.Logins, c.HashLogin(key))
 	}
-	request, _ := json.Marshal(q) // arrays always encode
+	request, _ := json.Marshal(req) // arrays always encode
+
 	ctx, cancel := context.WithTimeout(c.ctx, loginQueryTimeout)
 	defer cancel()
+
 	names := c.Peers.PeerNames()
 	results := make([]peerLogins, len(names))
 	var all task.Group
 	for i, name := range names {
 		all.Go(func() {
-			r := &results[i]
-			r.node = name
-			var b []byte
-			b, r.err = c.Peers.Query(ctx, name, request)
-			if r.err == nil {
-				r.blocked, r.err = parseLoginResponse(b)
-			} else if errors.Is(r.err, context.DeadlineExceeded) {
-				r.err = errors.New("request timed out")
-			}
+			blocked, err := c.queryLogins(ctx, name, request)
+			results[i] = peerLogins{node: name, blocked: blocked, err: err}
 		})
 	}
 	all.Wait()
 	return results
 }
 
-func parseLoginResponse(b []byte) ([]netip.Prefix, error) {
+// queryLogins sends an encoded loginRequest to a peer and returns the blocked addresses in its response.
+func (c *inquiry) queryLogins(ctx context.Context, peer string, request []byte) ([]netip.Prefix, error) {
+	b, err := c.Peers.Query(ctx, peer, request)
+	if errors.Is(err, context.DeadlineExceeded) {
+		return nil, errors.New("request timed out")
+	}
+	if err != nil {
+		return nil, err
+	}
+
 	var r loginResponse
+	err = json.Unmarshal(b, &r)
 	isInvalid := func(p netip.Prefix) bool { return !p.IsValid() || p != p.Masked() || p.Addr().Is4In6() }
 	switch {
-	case json.Unmarshal(b, &r) != nil || len(r.Blocked) > maxBlockedLogins || slices.ContainsFunc(r.Blocked, isInvalid):
+	case err != nil || len(r.Blocked) > maxBlockedLogins || slices.ContainsFunc(r.Blocked, isInvalid):
 		return nil, errors.New("malformed response from peer")
 	case r.Error == "peer cannot parse the request": // the response of release 0.4.0, which knows only log searches
 		return nil, errors.New("peer runs an older release")

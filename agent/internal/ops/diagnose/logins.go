@@ -38,21 +38,23 @@ func (f *loginFindings) isLoginSource(client netip.Prefix) bool {
 }
 
 // findBlockedLogins looks up the account on this node and on the peers. For isLocal, see accounts.LoginKeys.
-func (c *inquiry) findBlockedLogins(login string, isLocal bool) (f loginFindings) {
+func (c *inquiry) findBlockedLogins(login string, isLocal bool) (findings loginFindings) {
 	keys := accounts.LoginKeys(login, isLocal)
 	if c.Logins == nil || len(keys) == 0 || isMistypedAddress(login) {
-		return f
+		return findings
 	}
+
 	sources, hasAccount := c.Logins.LoginSources(func(key string) bool { return slices.Contains(keys, key) })
-	f = loginFindings{hasAccount: hasAccount, blockedOn: map[netip.Prefix]string{}}
+	findings = loginFindings{hasAccount: hasAccount, blockedOn: map[netip.Prefix]string{}}
 	for _, source := range sources {
 		c.noteLift(source.Address)
 	}
 	prefixes := c.blockedAmong(sources)
+
 	for _, peer := range c.askPeersAboutLogin(keys) {
-		f.askedPeers = true
+		findings.askedPeers = true
 		if peer.err != nil {
-			f.failures = append(f.failures, peer)
+			findings.failures = append(findings.failures, peer)
 		}
 		for _, p := range peer.blocked {
 			if slices.Contains(prefixes, p) || len(prefixes) >= maxBlockedLogins {
@@ -60,17 +62,18 @@ func (c *inquiry) findBlockedLogins(login string, isLocal bool) (f loginFindings
 			}
 			prefixes = append(prefixes, p)
 			if !c.Blocklist.Decide(p).Drop {
-				f.blockedOn[p] = peer.node
+				findings.blockedOn[p] = peer.node
 			}
 		}
 	}
+
 	slices.SortStableFunc(prefixes, func(a, b netip.Prefix) int {
 		return cmp.Compare(c.Blocklist.Decide(b).Scope, c.Blocklist.Decide(a).Scope)
 	})
 	for _, p := range prefixes {
-		f.blocked = append(f.blocked, control.AskSender{Prefix: p, Known: []string{foundByLogin}, Blocked: true})
+		findings.blocked = append(findings.blocked, control.AskSender{Prefix: p, Known: []string{foundByLogin}, Blocked: true})
 	}
-	return f
+	return findings
 }
 
 // dropUnrelatedSenders removes the senders of a domain that are no evidence about one of this site's users or domains,
@@ -92,8 +95,8 @@ func (c *inquiry) dropUnrelatedSenders(f *loginFindings, onlyLogins bool) {
 	c.answer.More = 0
 
 	if len(blocked) > 0 {
-		c.addNote("Other clients that used this domain or that its DNS records cover are blocked: " + control.SummarizeNames(blocked) +
-			". They may be attackers, or other users or hosts of the domain.")
+		c.addNote("Other clients that used this domain or that its DNS records cover are blocked: " +
+			control.SummarizeNames(blocked) + ". They may be attackers, or other users or hosts of the domain.")
 	}
 }
 
@@ -121,18 +124,20 @@ func (c *inquiry) concludeBlockedLogin(f *loginFindings) {
 	} else {
 		text += "is BLOCKED"
 	}
-	if w := first.Why; w != nil {
-		if reason := w.BlockReason(); reason != "" {
+
+	if why := first.Why; why != nil {
+		if reason := why.BlockReason(); reason != "" {
 			text += " because " + reason
 		}
-		if by := w.Decision.By; by != nil && by.Cause == block.AuthBrute {
+		if by := why.Decision.By; by != nil && by.Cause == block.AuthBrute {
 			c.addNote(fmt.Sprintf("The failed logins may be those of another user or device at that IP address. "+
 				"`mxshieldctl why --long %s` on %.64s shows them, and the trials on that node.", client, by.Origin))
 		}
-		if w.Decision.Scope == block.ScopeMX {
+		if why.Decision.Scope == block.ScopeMX {
 			text += ". Only the port for incoming mail is closed, so logins on the other ports work"
 		}
 	}
+
 	if more := len(f.blocked) - 1; more > 0 {
 		text += ". " + hint.Count(more, "more of its IP addresses is", "more of its IP addresses are") + " blocked"
 	}
@@ -144,8 +149,9 @@ func (c *inquiry) concludeBlockedLogin(f *loginFindings) {
 func (c *inquiry) noBlockedLoginText(login string, f *loginFindings) string {
 	c.answer.Account = true
 	c.notePeerFailures(f)
-	c.addNote("A user at a new IP address is not found this way. Ask for the current public IP address, and look that up. " +
-		"If it is not blocked either, check the password.")
+	c.addNote("A user at a new IP address is not found this way. " +
+		"Ask for the current public IP address, and look that up. If it is not blocked either, check the password.")
+
 	text := "No IP address from which " + login + " logs in is blocked"
 	if len(f.failures) == 0 {
 		return text + "."
@@ -161,7 +167,8 @@ func (c *inquiry) notePeerFailures(f *loginFindings) {
 	const maxNotes = 5
 	for _, peer := range f.failures[:min(len(f.failures), maxNotes)] {
 		reason := control.Printable(fmt.Sprintf("%.100s", peer.err))
-		c.addNote(fmt.Sprintf("The logins on %.64s were not checked: %s. Run `mxshieldctl accounts` with the login name there.", peer.node, reason))
+		c.addNote(fmt.Sprintf("The logins on %.64s were not checked: %s. "+
+			"Run `mxshieldctl accounts` with the login name there.", peer.node, reason))
 	}
 }
 
@@ -172,18 +179,21 @@ func (c *inquiry) diagnoseWord(word string) {
 		c.concludeLogin(word, &f)
 		return
 	}
-	name := quoted(word[:min(len(word), 100)])
+
+	word = word[:min(len(word), 100)]
+	name := quoted(word)
 	c.answer.Words = name + " is not a valid IP address, domain or email address. Check the spelling."
 	if f.askedPeers {
-		c.answer.About = control.Printable(word[:min(len(word), 100)])
-		c.answer.Words = c.noBlockedLoginText(name, &f) + " This node has seen no login under that name, and peers report only " +
-			"blocked addresses, so the name may also be misspelled."
+		c.answer.About = control.Printable(word)
+		c.answer.Words = c.noBlockedLoginText(name, &f) + " This node has seen no login under that name, " +
+			"and peers report only blocked addresses, so the name may also be misspelled."
 	}
 }
 
 // isMistypedAddress reports whether word looks more like an IP address or network than like a login name.
 func isMistypedAddress(word string) bool {
-	return strings.Contains(word, ":") || strings.Contains(word, ".") && !strings.ContainsFunc(word, unicode.IsLetter)
+	isNumeric := strings.Contains(word, ".") && !strings.ContainsFunc(word, unicode.IsLetter)
+	return isNumeric || strings.Contains(word, ":")
 }
 
 // concludeLogin sets the result and the summary for a query that is only a login name.

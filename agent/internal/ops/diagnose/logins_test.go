@@ -56,22 +56,74 @@ func TestOnlyEvidenceAboutUserLeadsToUnblock(t *testing.T) {
 		{name: "guesser in the /24", query: "anna@ours.example", block: "198.18.1.66/32"},
 		{name: "guesser in the /24, by login name", query: "anna", block: "198.18.1.66/32"},
 		{name: "guesser in the /64", query: "anna", block: "2001:db8:1:1::66/128"},
-		{name: "forger", query: "anna@ours.example", block: "198.18.9.9/32", logs: usedBy("198.18.9.9"), note: "198.18.9.9"},
-		{name: "forger of an address without logins", query: "info@ours.example", block: "198.18.9.9/32", logs: usedBy("198.18.9.9"), note: "198.18.9.9"},
-		{name: "forger of the domain", query: "ours.example", block: "198.18.9.9/32", logs: usedBy("198.18.9.9"), note: "198.18.9.9"},
-		{name: "forger of a domain that is known by its logins", query: "eva@unknown.example", block: "198.18.9.9/32", logs: usedBy("198.18.9.9")},
-		{name: "forger in a bounce of our server", block: "198.18.9.9/32", logs: usedBy("198.18.9.9"),
-			query: "Reporting-MTA: dns; mx1.ours.example\n<joe@ours.example>: host mx1.ours.example[203.0.113.5] said: 550 5.1.1 User unknown"},
-		{name: "forger and own address", query: "anna@ours.example", block: "198.18.9.9/32 198.18.1.7/32", logs: usedBy("198.18.9.9", "198.18.1.7"), want: "198.18.1.7"},
-		{name: "attacker in the SPF range", query: "info@isp.ours.example", block: "198.18.8.66/32", note: "198.18.8.66"},
-		{name: "colleague in the SPF range", query: "anna@isp.ours.example", block: "198.18.8.7/32", logs: usedBy("198.18.8.7"), note: "198.18.8.7"},
-		{name: "authorized server of an address without logins", query: "shop@isp.ours.example", block: "198.18.8.7/32", logs: usedBy("198.18.8.7"), want: "198.18.8.7"},
+		{
+			name:  "forger",
+			query: "anna@ours.example",
+			block: "198.18.9.9/32",
+			logs:  usedBy("198.18.9.9"),
+			note:  "198.18.9.9",
+		},
+		{
+			name:  "forger of an address without logins",
+			query: "info@ours.example",
+			block: "198.18.9.9/32",
+			logs:  usedBy("198.18.9.9"),
+			note:  "198.18.9.9",
+		},
+		{
+			name:  "forger of the domain",
+			query: "ours.example",
+			block: "198.18.9.9/32",
+			logs:  usedBy("198.18.9.9"),
+			note:  "198.18.9.9",
+		},
+		{
+			name:  "forger of a domain that is known by its logins",
+			query: "eva@unknown.example",
+			block: "198.18.9.9/32",
+			logs:  usedBy("198.18.9.9"),
+		},
+		{
+			name: "forger in a bounce of our server",
+			query: "Reporting-MTA: dns; mx1.ours.example\n" +
+				"<joe@ours.example>: host mx1.ours.example[203.0.113.5] said: 550 5.1.1 User unknown",
+			block: "198.18.9.9/32",
+			logs:  usedBy("198.18.9.9"),
+		},
+		{
+			name:  "forger and own address",
+			query: "anna@ours.example",
+			block: "198.18.9.9/32 198.18.1.7/32",
+			logs:  usedBy("198.18.9.9", "198.18.1.7"),
+			want:  "198.18.1.7",
+		},
+		{
+			name:  "attacker in the SPF range",
+			query: "info@isp.ours.example",
+			block: "198.18.8.66/32",
+			note:  "198.18.8.66",
+		},
+		{
+			name:  "colleague in the SPF range",
+			query: "anna@isp.ours.example",
+			block: "198.18.8.7/32",
+			logs:  usedBy("198.18.8.7"),
+			note:  "198.18.8.7",
+		},
+		{
+			name:  "authorized server of an address without logins",
+			query: "shop@isp.ours.example",
+			block: "198.18.8.7/32",
+			logs:  usedBy("198.18.8.7"),
+			want:  "198.18.8.7",
+		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := newTestService(t, tt.logs)
 			s.Logins = accounts.New(30 * 24 * time.Hour)
 			observe := func(kind maillog.Kind, login, client string) {
-				s.Logins.Observe(&maillog.Event{Kind: kind, Login: []byte(login), Source: netip.MustParseAddr(client)}, now)
+				e := maillog.Event{Kind: kind, Login: []byte(login), Source: netip.MustParseAddr(client)}
+				s.Logins.Observe(&e, now)
 			}
 			observe(maillog.AuthSuccess, "anna", "198.18.1.7")
 			observe(maillog.AuthSuccess, "anna", "2001:db8:1:1::7")
@@ -91,7 +143,8 @@ func TestOnlyEvidenceAboutUserLeadsToUnblock(t *testing.T) {
 			if notes := strings.Join(a.Notes, " "); !strings.Contains(notes, tt.note) {
 				t.Errorf("the notes are %q, want them to name %s", notes, tt.note)
 			}
-			if isUser := strings.Contains(tt.query, "@") && a.Refusal == nil || tt.query == "anna"; a.Account != isUser {
+			isUser := strings.Contains(tt.query, "@") && a.Refusal == nil || tt.query == "anna"
+			if a.Account != isUser {
 				t.Errorf("Account = %t, want %t", a.Account, isUser)
 			}
 		})
@@ -105,12 +158,45 @@ func TestUnblockAdviceCoversAllHostsOfSender(t *testing.T) {
 		logs        logsearch.Result
 		want        string
 	}{
-		{name: "dual-stack host", query: "mail.dual.example", block: "198.18.5.1/32 2001:db8:5::/64", want: "198.18.5.1 2001:db8:5::1"},
-		{name: "dual-stack MX", query: "news@dual.example", block: "198.18.5.1/32 2001:db8:5::/64", want: "198.18.5.1 2001:db8:5::1"},
-		{name: "not a forger", query: "dual.example", block: "198.18.5.1/32 2001:db8:9::/64", logs: usedBy("2001:db8:9::9"), want: "198.18.5.1"},
-		{name: "without DNS records", query: "unknown.example", block: "198.18.5.1/32 2001:db8:5::/64", logs: usedBy("198.18.5.1", "2001:db8:5::1"), want: "198.18.5.1 2001:db8:5::1"},
-		{name: "not a neighbor in the SPF range", query: "partner.example", block: "192.0.2.129/32 192.0.2.130/32", logs: usedBy("192.0.2.130"), want: "192.0.2.20 192.0.2.130"},
-		{name: "not other addresses in a text", query: "198.18.5.1 or 198.18.5.2", block: "198.18.5.1/32 198.18.5.2/32", want: "198.18.5.1"},
+		{
+			name:  "dual-stack host",
+			query: "mail.dual.example",
+			block: "198.18.5.1/32 2001:db8:5::/64",
+			want:  "198.18.5.1 2001:db8:5::1",
+		},
+		{
+			name:  "dual-stack MX",
+			query: "news@dual.example",
+			block: "198.18.5.1/32 2001:db8:5::/64",
+			want:  "198.18.5.1 2001:db8:5::1",
+		},
+		{
+			name:  "not a forger",
+			query: "dual.example",
+			block: "198.18.5.1/32 2001:db8:9::/64",
+			logs:  usedBy("2001:db8:9::9"),
+			want:  "198.18.5.1",
+		},
+		{
+			name:  "without DNS records",
+			query: "unknown.example",
+			block: "198.18.5.1/32 2001:db8:5::/64",
+			logs:  usedBy("198.18.5.1", "2001:db8:5::1"),
+			want:  "198.18.5.1 2001:db8:5::1",
+		},
+		{
+			name:  "not a neighbor in the SPF range",
+			query: "partner.example",
+			block: "192.0.2.129/32 192.0.2.130/32",
+			logs:  usedBy("192.0.2.130"),
+			want:  "192.0.2.20 192.0.2.130",
+		},
+		{
+			name:  "not other addresses in a text",
+			query: "198.18.5.1 or 198.18.5.2",
+			block: "198.18.5.1/32 198.18.5.2/32",
+			want:  "198.18.5.1",
+		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := newTestService(t, tt.logs)
@@ -132,7 +218,8 @@ func TestUnblockAdviceCoversAllHostsOfSender(t *testing.T) {
 func TestLockNoticeStartsWordsAndSummary(t *testing.T) {
 	s := newTestService(t, logsearch.Result{})
 	s.Logins = accounts.New(30 * 24 * time.Hour)
-	s.Logins.Observe(&maillog.Event{Kind: maillog.AuthSuccess, Login: []byte("anna"), Source: netip.MustParseAddr("192.0.2.20")}, now)
+	login := maillog.Event{Kind: maillog.AuthSuccess, Login: []byte("anna"), Source: netip.MustParseAddr("192.0.2.20")}
+	s.Logins.Observe(&login, now)
 	s.LockNotice = func(_ string, isLocal bool) (notice, state string) {
 		if !isLocal {
 			return "", ""

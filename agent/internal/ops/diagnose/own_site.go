@@ -16,18 +16,19 @@ type Site struct {
 	Addrs   []netip.Addr // addresses of this node, its peers and the MX hosts of Domains
 }
 
-func (u *Site) hasAddr(a netip.Addr) bool { return a.IsValid() && slices.Contains(u.Addrs, a) }
+func (s *Site) hasAddr(a netip.Addr) bool { return a.IsValid() && slices.Contains(s.Addrs, a) }
 
-func (u *Site) hasDomain(name string) bool {
-	return slices.ContainsFunc(u.Domains, func(d string) bool { return InDomain(name, d) })
+func (s *Site) hasDomain(name string) bool {
+	return slices.ContainsFunc(s.Domains, func(d string) bool { return InDomain(name, d) })
 }
 
 // hasName reports whether name is a host or domain of this site. It accepts short host names, which logs use.
-func (u *Site) hasName(name string) bool {
-	return name != "" && (u.hasDomain(name) || slices.ContainsFunc(u.Hosts, func(h string) bool {
-		short, _, _ := strings.Cut(h, ".")
-		return name == h || name == short
-	}))
+func (s *Site) hasName(name string) bool {
+	isHost := slices.ContainsFunc(s.Hosts, func(host string) bool {
+		short, _, _ := strings.Cut(host, ".")
+		return name == host || name == short
+	})
+	return name != "" && (isHost || s.hasDomain(name))
 }
 
 // maxOwnershipLookups limits how many names are resolved per helpdesk query to check whether they belong to this site.
@@ -39,16 +40,23 @@ func (c *inquiry) isOwnHost(h Host) bool {
 	if c.Site.hasAddr(h.Addr) || c.Site.hasName(h.Name) {
 		return true
 	}
-	if !strings.Contains(h.Name, ".") {
+	if !strings.Contains(h.Name, ".") || !c.reserveOwnershipLookup(h.Name) {
 		return false
 	}
+	return slices.ContainsFunc(c.lookupAddrs(c.ownershipLookupCtx, h.Name), c.Site.hasAddr)
+}
+
+// reserveOwnershipLookup reports whether the limit allows another lookup. If not, name is recorded as unresolved.
+func (c *inquiry) reserveOwnershipLookup(name string) bool {
 	if c.ownershipLookupCount >= maxOwnershipLookups {
-		c.unresolvedNames = append(c.unresolvedNames, h.Name)
+		c.unresolvedNames = append(c.unresolvedNames, name)
 		return false
 	}
 	c.ownershipLookupCount++
-	return slices.ContainsFunc(c.lookupAddrs(c.ownershipLookupCtx, h.Name), c.Site.hasAddr)
+	return true
 }
+
+func (c *inquiry) isUnresolved(name string) bool { return slices.Contains(c.unresolvedNames, name) }
 
 func (c *inquiry) lookupAddrs(ctx context.Context, name string) []netip.Addr {
 	return dnsallow.LookupAddresses(ctx, c.Resolver, name, func(error) {
@@ -63,16 +71,15 @@ func (c *inquiry) acceptsMailFor(domain string) bool {
 	if c.Site.hasDomain(domain) {
 		return true
 	}
-	if c.ownershipLookupCount >= maxOwnershipLookups {
-		c.unresolvedNames = append(c.unresolvedNames, domain)
+	if !c.reserveOwnershipLookup(domain) {
 		return false
 	}
-	c.ownershipLookupCount++
+
 	hosts, _, err := LookupMX(c.ownershipLookupCtx, c.Resolver, domain)
 	if slices.ContainsFunc(hosts, func(h string) bool { return c.isOwnHost(Host{Name: h}) }) {
 		return true
 	}
-	if err != nil || slices.ContainsFunc(hosts, func(h string) bool { return slices.Contains(c.unresolvedNames, h) }) {
+	if err != nil || slices.ContainsFunc(hosts, c.isUnresolved) {
 		c.unresolvedNames = append(c.unresolvedNames, domain)
 	}
 	return false
@@ -84,17 +91,19 @@ func (c *inquiry) ownershipCaveat(by Host, to []string) string {
 	names := []string{by.Name}
 	if !by.Known() {
 		names = nil
-		for _, m := range to {
-			if d, ok := DomainOf(m); ok {
-				names = append(names, d)
+		for _, mailbox := range to {
+			if domain, ok := DomainOf(mailbox); ok {
+				names = append(names, domain)
 			}
 		}
 	}
+
 	switch {
-	case slices.ContainsFunc(names, func(n string) bool { return slices.Contains(c.unresolvedNames, n) }):
+	case slices.ContainsFunc(names, c.isUnresolved):
 		return "A DNS lookup failed, so it is unclear whether that is one of your servers. Try again in a minute."
 	case len(c.Site.Domains) == 0 && !slices.ContainsFunc(c.Site.Addrs, isPublicAddr):
-		return "It is unclear whether that is one of your servers, because this host has no public IP address. List your domains under own_domains in the config."
+		return "It is unclear whether that is one of your servers, because this host has no public IP address. " +
+			"List your domains under own_domains in the config."
 	}
 	return ""
 }

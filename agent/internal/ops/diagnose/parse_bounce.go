@@ -1,6 +1,7 @@
 package diagnose
 
 import (
+	"cmp"
 	"net/netip"
 	"regexp"
 	"slices"
@@ -17,6 +18,7 @@ func parseText(text string) Question {
 		if len(q.Rejections) > 0 || rest == "" {
 			break
 		}
+
 		// The bounce may have been forwarded. In that case, what looks like the returned message is the bounce itself.
 		_, rest, _ = strings.Cut(rest, "\n")
 		forwarded, more := parseReport(rest)
@@ -24,7 +26,9 @@ func parseText(text string) Question {
 		if len(forwarded.Rejections) > 0 || forwarded.AcceptedBy.Known() {
 			return forwarded
 		}
-		q.Unclassified, q.Names = appendUnique(q.Unclassified, forwarded.Unclassified), appendUnique(q.Names, forwarded.Names)
+
+		q.Unclassified = appendUnique(q.Unclassified, forwarded.Unclassified)
+		q.Names = appendUnique(q.Names, forwarded.Names)
 		q.To = appendUnique(q.To, forwarded.To)
 		for _, a := range forwarded.Addrs {
 			if !slices.Contains(q.Addrs, a) && len(q.Addrs) < maxMatches {
@@ -40,33 +44,17 @@ const maxForwardingDepth = 3
 // parseReport parses the delivery report in text. It also returns the original message attached to the report.
 func parseReport(text string) (q Question, message string) {
 	report, message := splitBounce(text)
-	all := message
-	report, message = truncatePart(report), truncatePart(message)
-	q = Question{Kind: Text, Hops: parseReceivedHeaders(truncatePart(text)), Addrs: findAddrs(report)}
+	report = truncatePart(report)
 	flatText := strings.Join(strings.Fields(report), " ")
-	q.ReportingMTA = findReportingMTA(flatText)
-	q.From = findMailboxes(report, envelopeFrom)
-	q.From = appendUnique(q.From, findMailboxes(message, envelopeFrom))
-	q.From = appendUnique(q.From, findMailboxes(message, headerFrom))
-	if message == "" {
-		q.From = appendUnique(q.From, findMailboxes(report, headerFrom))
+
+	q = Question{
+		Kind:         Text,
+		Hops:         parseReceivedHeaders(truncatePart(text)),
+		Addrs:        findAddrs(report),
+		ReportingMTA: findReportingMTA(flatText),
 	}
-	rejected := findMailboxes(report, rejectedSenderPattern)
-	q.From = appendUnique(q.From, rejected)
-	q.From = slices.DeleteFunc(q.From, isMailerDaemon)
-	q.To = appendUnique(findMailboxes(report, envelopeTo), findMailboxes(message, headerTo))
-	// An address at the start of a line counts as a recipient only in a bounce. In other text, it may be part of a
-	// signature.
-	if q.ReportingMTA != "" || message != "" {
-		q.To = appendUnique(q.To, findMailboxes(textBeforeSMTPReply(report), addressAtLineStart))
-	}
-	q.To = slices.DeleteFunc(q.To, func(m string) bool { return slices.Contains(rejected, m) })
-	// As a fallback, look for the recipient in the bounce's prose, such as "Your message to ...".
-	if len(q.To) == 0 {
-		q.To = slices.DeleteFunc(findMailboxes(report, recipientPhrasePattern), func(m string) bool {
-			return slices.Contains(q.From, m)
-		})
-	}
+	q.findSendersAndRecipients(report, truncatePart(message))
+
 	q.Rejections = parseLoggedRejections(report)
 	if len(q.Rejections) == 0 {
 		q.Rejections = parseReportedRejections(flatText, q.ReportingMTA)
@@ -74,19 +62,48 @@ func parseReport(text string) (q Question, message string) {
 	if len(q.Rejections) == 0 {
 		q.AcceptedBy = findAcceptingHost(flatText)
 	}
+
 	words := removeSMTPReplies(report)
 	q.Unclassified = slices.DeleteFunc(findMailboxes(words, anyMailboxPattern), func(m string) bool {
 		return isMailerDaemon(m) || slices.Contains(q.From, m) || slices.Contains(q.To, m)
 	})
 	q.Names = findNames(words, len(q.Rejections) == 0)
-	return q, all
+	return q, message
+}
+
+// findSendersAndRecipients sets q.From and q.To from a delivery report and the returned message, which may be empty.
+func (q *Question) findSendersAndRecipients(report, message string) {
+	q.From = findMailboxes(report, envelopeFrom)
+	q.From = appendUnique(q.From, findMailboxes(message, envelopeFrom))
+	q.From = appendUnique(q.From, findMailboxes(cmp.Or(message, report), headerFrom))
+	rejected := findMailboxes(report, rejectedSenderPattern)
+	q.From = appendUnique(q.From, rejected)
+	q.From = slices.DeleteFunc(q.From, isMailerDaemon)
+
+	q.To = appendUnique(findMailboxes(report, envelopeTo), findMailboxes(message, headerTo))
+	// An address at the start of a line counts as a recipient only in a bounce. In other text, it may be part of a
+	// signature.
+	if q.ReportingMTA != "" || message != "" {
+		q.To = appendUnique(q.To, findMailboxes(textBeforeSMTPReply(report), addressAtLineStart))
+	}
+	q.To = slices.DeleteFunc(q.To, func(m string) bool { return slices.Contains(rejected, m) })
+
+	// As a fallback, look for the recipient in the bounce's prose, such as "Your message to ...".
+	if len(q.To) == 0 {
+		q.To = slices.DeleteFunc(findMailboxes(report, recipientPhrasePattern), func(m string) bool {
+			return slices.Contains(q.From, m)
+		})
+	}
 }
 
 // returnedMessageStart matches the start of the original message in a bounce. It covers Postfix and other MIME bounces,
 // Exim, qmail, GMX, Gmail, OpenSMTPD and Exchange, whose text is localized.
-var returnedMessageStart = lazyRegexp(`(?im)^(?:content-type: *(?:message/rfc822|text/rfc822-headers)|-+ ?this is a copy of |--- below this line is a copy|` +
-	`-+ ?the header of the original|-+ ?original message ?-+|-+ ?(?:ursprüngliche nachricht|message d'origine) ?-+|\s*below is a copy of the original|original message headers:|` +
-	`ursprüngliche nachrichtenkopfzeilen:|ursprüngliche nachrichtenköpfe:|en-têtes de(?: message d'origine|s? messages? d'origine| l'original) ?:)`)
+var returnedMessageStart = lazyRegexp(`(?im)^(?:content-type: *(?:message/rfc822|text/rfc822-headers)|` +
+	`-+ ?this is a copy of |--- below this line is a copy|` +
+	`-+ ?the header of the original|-+ ?original message ?-+|-+ ?(?:ursprüngliche nachricht|message d'origine) ?-+|` +
+	`\s*below is a copy of the original|original message headers:|` +
+	`ursprüngliche nachrichtenkopfzeilen:|ursprüngliche nachrichtenköpfe:|` +
+	`en-têtes de(?: message d'origine|s? messages? d'origine| l'original) ?:)`)
 
 // maxPartSize limits the bytes parsed of a delivery report and of the returned message. The relevant information is at
 // the start of each.
@@ -109,19 +126,27 @@ const (
 )
 
 var (
-	envelopeFrom = lazyRegexp(`(?im)(?:^return-path: *<?|^x-postfix-sender: *rfc822; *|^x-envelope-from: *<?|\bmail from: ?<|\b(?:from|F)=<|envelope-from <|a message sent by\s+<|<= )` + mailboxExpr)
-	headerFrom   = lazyRegexp(`(?im)^(?:from|von|de|da|van): *(?:[^\n<]*<)?` + mailboxExpr)
-	headerTo     = lazyRegexp(`(?im)^to: *(?:[^\n<]*<)?` + mailboxExpr)
-	envelopeTo   = lazyRegexp(`(?im)(?:^(?:final|original)-recipient: *rfc822; *|\brcpt to: ?<|\bto=<|\brejected RCPT <|\b[45]\d\d(?:[ -][45]\.\d{1,3}\.\d{1,3})? <|(?:=>|->|\*\*|==) |^\s*"?<)` + mailboxExpr)
+	envelopeFrom = lazyRegexp(`(?im)(?:^return-path: *<?|^x-postfix-sender: *rfc822; *|^x-envelope-from: *<?|` +
+		`\bmail from: ?<|\b(?:from|F)=<|envelope-from <|a message sent by\s+<|<= )` + mailboxExpr)
+	headerFrom = lazyRegexp(`(?im)^(?:from|von|de|da|van): *(?:[^\n<]*<)?` + mailboxExpr)
+	headerTo   = lazyRegexp(`(?im)^to: *(?:[^\n<]*<)?` + mailboxExpr)
+	envelopeTo = lazyRegexp(`(?im)(?:^(?:final|original)-recipient: *rfc822; *|\brcpt to: ?<|\bto=<|\brejected RCPT <|` +
+		`\b[45]\d\d(?:[ -][45]\.\d{1,3}\.\d{1,3})? <|(?:=>|->|\*\*|==) |^\s*"?<)` + mailboxExpr)
+
 	// rejectedSenderPattern matches the reply of Postfix and other MTAs to a rejected MAIL FROM address.
 	rejectedSenderPattern = lazyRegexp(`(?i)` + mailboxExpr + `>?:? sender address rejected`)
+
 	// addressAtLineStart matches an email address at the start of a line, which is how many bounces list a recipient.
 	// It also matches addresses in signatures.
 	addressAtLineStart = lazyRegexp(`(?m)^\s*"?` + mailboxExpr)
+
 	// recipientPhrasePattern matches a recipient in a sentence in English, German, French, Spanish, Italian or Dutch.
 	// It does not match "reply to", which refers to a sender.
-	recipientPhrasePattern = lazyRegexp(`(?i)(?:messages?|e?-?mails?|delivered|deliver|sent|wrote|nachricht|zugestellt|zustellung|remis|parvenu|distribué|mensaje|correo|entregado|messaggio|consegnato|bericht|bezorgd)` +
+	recipientPhrasePattern = lazyRegexp(`(?i)(?:messages?|e?-?mails?|delivered|deliver|sent|wrote|` +
+		`nachricht|zugestellt|zustellung|remis|parvenu|distribué|` +
+		`mensaje|correo|entregado|messaggio|consegnato|bericht|bezorgd)` +
 		`(?: (?:to|for|an|für|à|pour|a|para|per|aan|voor)):? ["'<(]*` + mailboxExpr)
+
 	anyMailboxPattern = lazyRegexp(mailboxExpr)
 )
 
@@ -155,6 +180,7 @@ func findNames(text string, web bool) (list []string) {
 	if !web {
 		text = urlPattern().ReplaceAllString(text, " ")
 	}
+
 	for _, s := range hostNamePattern().FindAllString(text, 4*maxMatches) {
 		if name, ok := resolve.NormalizeHostName(s); ok {
 			list = appendUnique(list, []string{strings.TrimPrefix(name, "www.")})
@@ -163,8 +189,8 @@ func findNames(text string, web bool) (list []string) {
 	return list
 }
 
-func findMailboxes(text string, form func() *regexp.Regexp) (found []string) {
-	for _, m := range form().FindAllStringSubmatch(text, 4*maxMatches) {
+func findMailboxes(text string, pattern func() *regexp.Regexp) (found []string) {
+	for _, m := range pattern().FindAllStringSubmatch(text, 4*maxMatches) {
 		found = appendUnique(found, []string{strings.Trim(m[1], ".")})
 	}
 	return found
@@ -172,7 +198,8 @@ func findMailboxes(text string, form func() *regexp.Regexp) (found []string) {
 
 func appendUnique(list, more []string) []string {
 	for _, s := range more {
-		if len(list) < maxMatches && !slices.ContainsFunc(list, func(o string) bool { return strings.EqualFold(o, s) }) {
+		isListed := slices.ContainsFunc(list, func(o string) bool { return strings.EqualFold(o, s) })
+		if !isListed && len(list) < maxMatches {
 			list = append(list, s)
 		}
 	}
@@ -190,15 +217,16 @@ func isMailerDaemon(mailbox string) bool {
 var reportingMTAPatterns = []func() *regexp.Regexp{
 	lazyRegexp(`(?i)mail system at host ` + hostNameExpr),
 	lazyRegexp(`(?i)qmail-send program at ` + hostNameExpr),
-	lazyRegexp(`(?i)(?:generating server|generierender server|serveur de génération|server di generazione|dsn generated by) ?: ` + hostNameExpr),
+	lazyRegexp(`(?i)(?:generating server|generierender server|serveur de génération|` +
+		`server di generazione|dsn generated by) ?: ` + hostNameExpr),
 	lazyRegexp(`(?i)reporting-mta: ?dns; ?` + hostNameExpr),
 	lazyRegexp(`(?i)delivery status notification from ` + hostNameExpr),
 	lazyRegexp(`(?i)from: (?:mail delivery (?:system|subsystem) )?<?mailer-daemon@` + hostNameExpr),
 }
 
 func findReportingMTA(flatText string) string {
-	for _, r := range reportingMTAPatterns {
-		if m := r().FindStringSubmatch(flatText); m != nil {
+	for _, pattern := range reportingMTAPatterns {
+		if m := pattern().FindStringSubmatch(flatText); m != nil {
 			if name, ok := resolve.NormalizeHostName(m[1]); ok {
 				return name
 			}

@@ -96,28 +96,31 @@ func ParseQuestion(text string) Question {
 // parseSingleValue parses a text that consists of one IP address, prefix, name or email address.
 func parseSingleValue(text string) (q Question, ok bool) {
 	word := strings.TrimSpace(text)
-	if i := strings.LastIndexByte(word, '<'); i >= 0 && strings.HasSuffix(word, ">") && !strings.ContainsAny(word[:i], "\r\n<>@:[") {
-		word = word[i:] // drop the display name of "Joe Doe" <joe@example.org>
+
+	// Drop the display name of "Joe Doe" <joe@example.org>.
+	i := strings.LastIndexByte(word, '<')
+	if i >= 0 && strings.HasSuffix(word, ">") && !strings.ContainsAny(word[:i], "\r\n<>@:[") {
+		word = word[i:]
 	}
+
 	word = strings.TrimPrefix(strings.Trim(word, `<>"',;`), "mailto:")
 	if len(word) > 320 || strings.ContainsAny(word, " \t\r\n") {
 		return q, false
 	}
+
 	if p, ok := parsePrefix(word); ok {
 		return Question{Kind: Address, Prefix: p}, true
 	}
-	if name, ok := resolve.NormalizeHostName(word); ok {
+
+	at := strings.LastIndexByte(word, '@')
+	name, ok := resolve.NormalizeHostName(word[at+1:])
+	switch {
+	case !ok:
+		return q, false
+	case at <= 0:
 		return Question{Kind: Name, Name: name}, true
 	}
-	if i := strings.LastIndexByte(word, '@'); i >= 0 {
-		if name, ok := resolve.NormalizeHostName(word[i+1:]); ok {
-			if i == 0 {
-				return Question{Kind: Name, Name: name}, true
-			}
-			return Question{Kind: Mailbox, Mailbox: word[:i+1] + name, Name: name}, true
-		}
-	}
-	return q, false
+	return Question{Kind: Mailbox, Mailbox: word[:at+1] + name, Name: name}, true
 }
 
 // parsePrefix parses a CIDR prefix or an IP address, optionally in brackets as in mail logs.
@@ -126,7 +129,7 @@ func parsePrefix(s string) (netip.Prefix, bool) {
 		s = strings.TrimSuffix(strings.TrimPrefix(s, "["), "]")
 	}
 	if a, ok := parseAddr(s); ok {
-		return netip.PrefixFrom(a, a.BitLen()), true
+		return hostPrefix(a), true
 	}
 	p, err := netip.ParsePrefix(s)
 	return p.Masked(), err == nil && !p.Addr().Is4In6()

@@ -28,8 +28,11 @@ func TestParseQuestionClassifiesSingleValues(t *testing.T) {
 		strings.Repeat("a", 64) + ".example": {Kind: Text},
 	} {
 		got := ParseQuestion(text)
-		if got.Kind != want.Kind || got.Name != want.Name || got.Mailbox != want.Mailbox || (got.Kind == Address) != got.Prefix.IsValid() {
-			t.Errorf("%q: %+v", text, got)
+		if got.Kind != want.Kind || got.Name != want.Name || got.Mailbox != want.Mailbox {
+			t.Errorf("ParseQuestion(%q) = %+v, want %+v", text, got, want)
+		}
+		if (got.Kind == Address) != got.Prefix.IsValid() {
+			t.Errorf("ParseQuestion(%q) = %+v, want a prefix exactly if the kind is Address", text, got)
 		}
 	}
 }
@@ -44,8 +47,10 @@ func FuzzRead(f *testing.F) {
 		}
 		f.Add(string(b))
 	}
+
 	f.Fuzz(func(t *testing.T, text string) {
 		q := ParseQuestion(text)
+
 		names := []string{q.ReportingMTA, q.Name}
 		for _, r := range q.Rejections {
 			if r.Kind == 0 { // skip log lines, which have short host names
@@ -57,18 +62,25 @@ func FuzzRead(f *testing.F) {
 		}
 		for _, n := range names {
 			if same, ok := resolve.NormalizeHostName(n); n != "" && (!ok || same != n) {
-				t.Errorf("invalid host name %q", n)
+				t.Errorf("got the host name %q, want a valid one in its normal form", n)
 			}
 		}
-		if len(q.Rejections) > maxMatches || len(q.From) > maxMatches || len(q.To) > maxMatches || len(q.Addrs) > maxMatches || len(q.Hops) > maxMatches {
-			t.Errorf("a list exceeds maxMatches: %+v", q)
+
+		if longest := max(len(q.Rejections), len(q.From), len(q.To), len(q.Addrs), len(q.Hops)); longest > maxMatches {
+			t.Errorf("a list has %d elements, want at most %d: %+v", longest, maxMatches, q)
 		}
 	})
 }
 
 // BenchmarkLongest parses worst-case texts of the maximum size that the agent accepts.
 func BenchmarkLongest(b *testing.B) {
-	for _, part := range []string{"a.", "host a.example[", "550 ", "Dec 23 10:00:00 mx1 postfix/smtpd[1]: x\n", "a@b.example "} {
+	for _, part := range []string{
+		"a.",
+		"host a.example[",
+		"550 ",
+		"Dec 23 10:00:00 mx1 postfix/smtpd[1]: x\n",
+		"a@b.example ",
+	} {
 		text := strings.Repeat(part, 256<<10/len(part))
 		b.Run(part[:2], func(b *testing.B) {
 			for b.Loop() {

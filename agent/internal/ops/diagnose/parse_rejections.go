@@ -1,7 +1,6 @@
 package diagnose
 
 import (
-	"bytes"
 	"cmp"
 	"regexp"
 	"slices"
@@ -17,14 +16,22 @@ import (
 func parseLoggedRejections(text string) (list []Rejection) {
 	parser := maillog.New(maillog.Options{MaxPending: 64})
 	for _, line := range logLines(text, parser) {
-		if r, ok := parseRspamdLine(line); ok && len(list) < maxMatches {
+		if len(list) == maxMatches {
+			break
+		}
+		if r, ok := parseRspamdLine(line); ok {
 			list = append(list, r)
 			continue
 		}
+
 		var e maillog.Event
-		if len(list) == maxMatches || !parser.Parse([]byte(line), time.Now(), &e) || !isRejection(e.Kind) && !e.DNSBLFailed || bytes.Contains([]byte(line), eximPTRWarning) {
+		if !parser.Parse([]byte(line), time.Now(), &e) || strings.Contains(line, eximPTRWarning) {
 			continue
 		}
+		if !isRejection(e.Kind) && !e.DNSBLFailed {
+			continue
+		}
+
 		r := Rejection{Client: Host{Addr: e.Source}, Reply: FindReply(line), Kind: e.Kind, DNSBLFailed: e.DNSBLFailed}
 		if m := syslogHost().FindStringSubmatch(line); m != nil {
 			r.By.Name = strings.ToLower(m[1])
@@ -49,13 +56,14 @@ func logLines(text string, parser *maillog.Parser) (lines []string) {
 }
 
 // eximPTRWarning is what Exim logs for a client without a PTR record. Exim may still accept the client's mail.
-var eximPTRWarning = []byte("no host name found for IP address")
+const eximPTRWarning = "no host name found for IP address"
 
 const maxLineLength = 4096
 
 // rspamdRejectLine matches Rspamd's log line for a rejected or deferred message. The format is defined by log_format in
 // Rspamd's logging configuration.
-var rspamdRejectLine = lazyRegexp(`rspamd_task_write_log: .*\bip: \[?([0-9a-fA-F.:]+).*\(default: [TF] \((reject|soft reject|greylist)\)`)
+var rspamdRejectLine = lazyRegexp(`rspamd_task_write_log: .*\bip: \[?([0-9a-fA-F.:]+).*` +
+	`\(default: [TF] \((reject|soft reject|greylist)\)`)
 
 // parseRspamdLine parses a rejection in a line of Rspamd's log.
 func parseRspamdLine(line string) (r Rejection, ok bool) {
@@ -73,7 +81,8 @@ func parseRspamdLine(line string) (r Rejection, ok bool) {
 
 // syslogHost captures the host name in a syslog header with an RFC 3164 or RFC 3339 timestamp, such as "Mar 2 10:00:01
 // mx1 postfix/smtpd[12]: ".
-var syslogHost = lazyRegexp(`^\s*(?:<\d+>1? ?)?(?:[A-Z][a-z]{2} [ \d]\d [\d:]{8}|\d{4}-\d\d-\d\dT\S+) ([\w.-]+) [\w./-]+(?:\[\d+\])?: `)
+var syslogHost = lazyRegexp(`^\s*(?:<\d+>1? ?)?(?:[A-Z][a-z]{2} [ \d]\d [\d:]{8}|\d{4}-\d\d-\d\dT\S+) ` +
+	`([\w.-]+) [\w./-]+(?:\[\d+\])?: `)
 
 // isRejection reports whether an event of kind k means that the mail server rejected a message or a command.
 func isRejection(k maillog.Kind) bool {
@@ -95,7 +104,8 @@ var remoteHostPatterns = lazyRegexpsIgnoreCase(
 	// Courier bounces
 	hostNameExpr+bracketedAddrExpr+`: (?:rcpt to|mail from|data|<<<)`,
 	// Postfix connection errors
-	`\b(?:connect to|connected to|conversation with|connection with|timed out with|while talking to|session with) `+hostNameExpr+bracketedAddrExpr,
+	`\b(?:connect to|connected to|conversation with|connection with|timed out with|while talking to|session with) `+
+		hostNameExpr+bracketedAddrExpr,
 	// Sendmail bounces
 	`\b(?:while talking to|timed out with|refused by|during user open with) `+hostNameExpr,
 	// Gmail bounces
@@ -118,7 +128,9 @@ var remoteHostPatterns = lazyRegexpsIgnoreCase(
 	// Sun Messaging Server bounces
 	`\bremote system: dns; ?`+hostNameExpr,
 	// Exchange Online bounces in English, German and French
-	hostNameExpr+` (?:rejected your message to|gave this error|hat ihre nachricht an|hat diesen fehler ausgegeben|hat folgenden fehler|a rejeté votre message|a généré cette erreur|a renvoyé cette erreur)`,
+	hostNameExpr+` (?:rejected your message to|gave this error|hat ihre nachricht an|`+
+		`hat diesen fehler ausgegeben|hat folgenden fehler|`+
+		`a rejeté votre message|a généré cette erreur|a renvoyé cette erreur)`,
 	// qmail bounces for a rejected sender or recipient
 	addrExpr+` does not like (?:recipient|sender)`,
 	// Bounces of patched qmail versions
@@ -144,22 +156,30 @@ func lazyRegexpsIgnoreCase(forms ...string) (list []func() *regexp.Regexp) {
 // parseReportedRejections extracts the servers that rejected mail or did not respond, according to a bounce or the
 // sender's log. The reporter parameter is the host that generated the text.
 func parseReportedRejections(flatText, reporter string) (list []Rejection) {
-	for _, form := range remoteHostPatterns {
-		for _, m := range form().FindAllStringSubmatchIndex(flatText, maxMatches) {
-			h := hostFromMatch(flatText, m)
+	for _, pattern := range remoteHostPatterns {
+		for _, m := range pattern().FindAllStringSubmatchIndex(flatText, maxMatches) {
+			start, end := m[0], m[1]
+			host := hostFromMatch(flatText, m)
 			// In "the mail system at host ...", Postfix refers to itself, not to the destination.
-			if h.Known() && !strings.HasSuffix(flatText[:m[0]], "system at ") {
-				reply := FindReply(textAfter(flatText, m[1]))
-				list = mergeRejection(list, Rejection{By: h, Reply: reply, NoResponse: isConnectionFailure(flatText, m[0], m[1])})
+			if !host.Known() || strings.HasSuffix(flatText[:start], "system at ") {
+				continue
 			}
+			list = mergeRejection(list, Rejection{
+				By:         host,
+				Reply:      FindReply(textAfter(flatText, end)),
+				NoResponse: isConnectionFailure(flatText, start, end),
+			})
 		}
 	}
+
+	// A host without a reply of its own gets the first reply in the text.
 	reply := FindReply(flatText)
 	for i := range list {
 		if list[i].Reply == "" && !list[i].NoResponse {
 			list[i].Reply = reply
 		}
 	}
+
 	// Drop hosts without an error: they accepted the mail or are mentioned for another reason.
 	list = slices.DeleteFunc(list, func(r Rejection) bool { return r.Reply == "" && !r.NoResponse })
 	if len(list) > 1 {
@@ -167,24 +187,29 @@ func parseReportedRejections(flatText, reporter string) (list []Rejection) {
 	} else if len(list) == 1 && exchangeExpiredPattern().MatchString(list[0].Reply) {
 		list[0].By = Host{}
 	}
-	own := localMailboxErrorPattern().FindString(flatText)
+
+	// The text may describe a failure without naming a remote host.
+	localError := localMailboxErrorPattern().FindString(flatText)
 	switch {
 	case len(list) > 0:
-	case own != "":
-		list = []Rejection{{By: Host{Name: reporter}, Reply: cmp.Or(reply, own)}}
+	case localError != "":
+		list = []Rejection{{By: Host{Name: reporter}, Reply: cmp.Or(reply, localError)}}
 	case reply != "", connectionFailurePattern().MatchString(flatText):
 		list = []Rejection{{Reply: reply, NoResponse: reply == ""}}
 	}
+
 	for i := range list {
 		r := &list[i]
-		r.ReplyAddrs, r.NoResponse = findAddrs(r.Reply), r.NoResponse || noResponsePattern().MatchString(r.Reply)
+		r.ReplyAddrs = findAddrs(r.Reply)
+		r.NoResponse = r.NoResponse || noResponsePattern().MatchString(r.Reply)
 	}
 	return list
 }
 
 // noResponsePattern matches the pseudo-replies that a sending MTA generates when it gets no response: the codes of RFC
 // 3463, section 3.5, and those of Exchange Online.
-var noResponsePattern = lazyRegexp(`(?i)\b4\.4\.1\b|\b[45]\.4\.(?:7|316|317)\b|\b(?:unable to|cannot|could not) connect\b|connection (?:timed out|refused)|message (?:expired|delayed)`)
+var noResponsePattern = lazyRegexp(`(?i)\b4\.4\.1\b|\b[45]\.4\.(?:7|316|317)\b|` +
+	`\b(?:unable to|cannot|could not) connect\b|connection (?:timed out|refused)|message (?:expired|delayed)`)
 
 // exchangeExpiredPattern matches Exchange's error for a message whose destination never responded. Exchange reports it
 // under the name of one of its own hosts, which must not be taken for the rejecting server.
@@ -199,8 +224,8 @@ var deliveredPatterns = lazyRegexpsIgnoreCase(
 
 // findAcceptingHost returns the host that accepted the message, if the text logs a delivery.
 func findAcceptingHost(flatText string) (h Host) {
-	for _, form := range deliveredPatterns {
-		if m := form().FindStringSubmatchIndex(flatText); m != nil {
+	for _, pattern := range deliveredPatterns {
+		if m := pattern().FindStringSubmatchIndex(flatText); m != nil {
 			return hostFromMatch(flatText, m)
 		}
 	}
@@ -231,15 +256,18 @@ func hostFromMatch(flatText string, match []int) (h Host) {
 // mergeRejection adds r to list, merging it with an earlier rejection by the same host.
 func mergeRejection(list []Rejection, r Rejection) []Rejection {
 	for i := range list {
-		o := &list[i]
-		if o.By.Name != "" && o.By.Name == r.By.Name || o.By.Addr.IsValid() && o.By.Addr == r.By.Addr {
-			o.By.Addr = cmp.Or(o.By.Addr, r.By.Addr)
-			o.By.Name = cmp.Or(o.By.Name, r.By.Name)
-			o.Reply = cmp.Or(o.Reply, r.Reply)
-			o.NoResponse = o.Reply == "" && (o.NoResponse || r.NoResponse)
+		earlier := &list[i]
+		hasSameName := earlier.By.Name != "" && earlier.By.Name == r.By.Name
+		hasSameAddr := earlier.By.Addr.IsValid() && earlier.By.Addr == r.By.Addr
+		if hasSameName || hasSameAddr {
+			earlier.By.Addr = cmp.Or(earlier.By.Addr, r.By.Addr)
+			earlier.By.Name = cmp.Or(earlier.By.Name, r.By.Name)
+			earlier.Reply = cmp.Or(earlier.Reply, r.Reply)
+			earlier.NoResponse = earlier.Reply == "" && (earlier.NoResponse || r.NoResponse)
 			return list
 		}
 	}
+
 	if len(list) == maxMatches {
 		return list
 	}
@@ -254,8 +282,10 @@ func textAfter(flatText string, at int) string {
 }
 
 // connectionFailurePattern matches the phrases that MTAs use for a failed or lost connection.
-var connectionFailurePattern = lazyRegexp(`(?i)timed? ?out|timeout|no route to host|network is unreachable|connection refused|lost connection|socket error|` +
-	`did not accept our requests to connect|able to establish an SMTP connection|not responding|antwortet nicht|zeitüberschreitung|ne répond pas|délai d'attente`)
+var connectionFailurePattern = lazyRegexp(`(?i)timed? ?out|timeout|no route to host|network is unreachable|` +
+	`connection refused|lost connection|socket error|` +
+	`did not accept our requests to connect|able to establish an SMTP connection|not responding|` +
+	`antwortet nicht|zeitüberschreitung|ne répond pas|délai d'attente`)
 
 func isConnectionFailure(flatText string, from, to int) bool {
 	text := flatText[max(0, from-40):min(len(flatText), to+120)]
@@ -264,10 +294,13 @@ func isConnectionFailure(flatText string, from, to int) bool {
 
 // These patterns match an SMTP reply: a reply code, an enhanced status code (RFC 3463) or both, followed by text.
 var (
-	basicReplyPattern    = lazyRegexp(`(?:^|[\s:;'"<(>#])([45]\d\d(?:[ -]#?[45]\.\d{1,3}\.\d{1,3})?[ :-]+(?:"\pL|[\pL<\[(]|\d+(?:\.\d+){3} ).*)`)
+	basicReplyPattern = lazyRegexp(`(?:^|[\s:;'"<(>#])([45]\d\d(?:[ -]#?[45]\.\d{1,3}\.\d{1,3})?` +
+		`[ :-]+(?:"\pL|[\pL<\[(]|\d+(?:\.\d+){3} ).*)`)
 	enhancedReplyPattern = lazyRegexp(`(?:^|[\s:;'"<(])(#?[45]\.\d{1,3}\.\d{1,3}[ :]+[\pL<\[(].*)`)
 	// replyEndPattern matches the point where an SMTP reply ends and the surrounding text resumes.
-	replyEndPattern = lazyRegexp(`(?i) \(in reply to | --[\w=-]{6}| >>> | <<< |\) -+ Transcript|' |'$| (?:final-recipient|last-attempt-date|remote-mta|original message|generating server|reporting-mta|giving up on):?| #SMTP#|; from=<|##|"[.,;}\]]`)
+	replyEndPattern = lazyRegexp(`(?i) \(in reply to | --[\w=-]{6}| >>> | <<< |\) -+ Transcript|' |'$|` +
+		` (?:final-recipient|last-attempt-date|remote-mta|original message|generating server|reporting-mta|giving up on):?|` +
+		` #SMTP#|; from=<|##|"[.,;}\]]`)
 )
 
 const maxReplyLength, maxDNSBLErrorLength = 200, 512
@@ -282,10 +315,12 @@ func FindReply(text string) string {
 	if m == nil {
 		return ""
 	}
+
 	replyText := dnsblkey.Mask(m[1])
 	if end := replyEndPattern().FindStringIndex(replyText); end != nil {
 		replyText = replyText[:end[0]]
 	}
+
 	limit := maxReplyLength
 	if isDNSBLErrorReply(replyText) {
 		limit = maxDNSBLErrorLength // the list's explanation comes last

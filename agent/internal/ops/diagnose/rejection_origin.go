@@ -17,12 +17,15 @@ func (c *inquiry) diagnoseText(q *Question) {
 		c.diagnoseWithoutRejection(q)
 		return
 	}
+
 	c.classifyMailboxes(q)
 	r, ours := c.pickRejection(q)
-	if !ours && !r.By.Known() && len(q.To) == 0 && !c.isOwnMailRejected(r) {
+	isUnattributed := !r.By.Known() && len(q.To) == 0
+	if !ours && isUnattributed && !c.isOwnMailRejected(r) {
 		c.diagnoseUnattributedRejection(q, r)
 		return
 	}
+
 	c.answer.Refusal = &control.Rejection{
 		By:     r.By.String(),
 		Ours:   ours,
@@ -41,13 +44,13 @@ func (c *inquiry) diagnoseText(q *Question) {
 // classifyMailboxes assigns the email addresses whose role the text does not state to the senders or the recipients. It
 // assumes that either the sender or the recipient belongs to this site.
 func (c *inquiry) classifyMailboxes(q *Question) {
-	toOthers := slices.ContainsFunc(q.To, func(m string) bool { return !c.isOwnMailbox(m) })
-	for _, m := range q.Unclassified {
-		switch ours := c.isOwnMailbox(m); {
+	toOthers := slices.ContainsFunc(q.To, func(mailbox string) bool { return !c.isOwnMailbox(mailbox) })
+	for _, mailbox := range q.Unclassified {
+		switch ours := c.isOwnMailbox(mailbox); {
 		case ours && toOthers, !ours && !toOthers:
-			q.From = append(q.From, m)
+			q.From = append(q.From, mailbox)
 		case ours:
-			q.To = append(q.To, m)
+			q.To = append(q.To, mailbox)
 		}
 	}
 	q.Unclassified = nil
@@ -57,9 +60,11 @@ func (c *inquiry) classifyMailboxes(q *Question) {
 // text may still identify the client.
 func (c *inquiry) diagnoseUnattributedRejection(q *Question, r Rejection) {
 	c.answer.Refusal = &control.Rejection{Reply: r.Reply, Silent: r.NoResponse}
+
 	if len(q.Addrs) == 0 && len(q.From) == 0 && len(q.Names) == 0 {
 		c.answer.Result = control.ResultUnclear
-		c.answer.Words = "This text does not identify the sender or the server that rejected the message. Try the sender's email address or the complete bounce message."
+		c.answer.Words = "This text does not identify the sender or the server that rejected the message. " +
+			"Try the sender's email address or the complete bounce message."
 		return
 	}
 	c.addNote("The text does not identify the server that rejected the message.")
@@ -84,6 +89,7 @@ func (c *inquiry) rejectedByOwnServer(q *Question, r Rejection) bool {
 	if r.By.Known() && c.isOwnHost(r.By) {
 		return true
 	}
+
 	toUs := slices.ContainsFunc(q.To, c.isOwnMailbox)
 	switch {
 	// The rejection comes from a log line, whose host name may be missing or may not resolve. Decide by whether the
@@ -93,8 +99,10 @@ func (c *inquiry) rejectedByOwnServer(q *Question, r Rejection) bool {
 	case r.By.Known():
 		return false
 	}
+
 	// For a timeout, the addresses in the text identify the server that did not respond.
-	return toUs || r.NoResponse && len(q.To) == 0 && slices.ContainsFunc(q.Addrs, c.Site.hasAddr)
+	timedOutHere := r.NoResponse && len(q.To) == 0 && slices.ContainsFunc(q.Addrs, c.Site.hasAddr)
+	return toUs || timedOutHere
 }
 
 // isOwnMailRejected reports whether the rejection concerns outgoing mail, that is, whether one of this site's servers
@@ -116,10 +124,13 @@ func (c *inquiry) diagnoseExternalRejection(q *Question, r Rejection) {
 			c.answer.Refusal.By = d
 		}
 	}
+
 	c.answer.About = by
-	c.answer.Result, c.answer.Words = control.ResultElsewhere, externalRejectionText(by, r)
+	c.answer.Result = control.ResultElsewhere
+	c.answer.Words = externalRejectionText(by, r)
 	if caveat := c.ownershipCaveat(r.By, q.To); caveat != "" && !c.isOwnMailRejected(r) {
-		c.answer.Result, c.answer.Words = control.ResultUnclear, "This message was rejected by "+by+". "+caveat
+		c.answer.Result = control.ResultUnclear
+		c.answer.Words = "This message was rejected by " + by + ". " + caveat
 		if r.NoResponse {
 			c.answer.Words = "There was no response from " + by + ". " + caveat
 		}
@@ -131,10 +142,11 @@ func (c *inquiry) checkRejectedSender(q *Question, r Rejection) {
 	var hosts []Sender
 	add := func(a netip.Addr, name string) {
 		if a.IsValid() && !c.Site.hasAddr(a) {
-			hosts = append(hosts, Sender{Prefix: netip.PrefixFrom(a, a.BitLen()), Name: name, FoundBy: []string{"text"}})
+			hosts = append(hosts, senderInText(a, name))
 		}
 	}
 	add(r.Client.Addr, r.Client.Name)
+
 	isReportedBySender := q.ReportingMTA != "" && !c.Site.hasName(q.ReportingMTA)
 	if isReportedBySender {
 		c.answer.About = q.ReportingMTA
@@ -145,32 +157,41 @@ func (c *inquiry) checkRejectedSender(q *Question, r Rejection) {
 	if r.Client.Addr.IsValid() {
 		c.answer.About = r.Client.Addr.String()
 	}
+
 	from := slices.IndexFunc(q.From, func(m string) bool { return !c.isOwnMailbox(m) })
-	if from < 0 {
-		if r.Client.Addr.IsValid() {
-			c.searchLogs(logsearch.Query{Clients: []netip.Prefix{netip.PrefixFrom(r.Client.Addr, r.Client.Addr.BitLen())}})
-		} else if isReportedBySender {
-			c.checkSendersOf(q.ReportingMTA, "")
-		} else if hosts = c.externalSenders(q.Addrs); len(hosts) == 0 {
-			if name, _, _ := c.pickSender(q); name != "" {
-				c.answer.About = name
-				c.checkSendersOf(name, "")
-			}
+	switch {
+	case from >= 0:
+		domain, _ := DomainOf(q.From[from])
+		c.answer.About = q.From[from]
+		c.checkSendersOf(domain, q.From[from])
+	case r.Client.Addr.IsValid():
+		c.searchLogs(logsearch.Query{Clients: []netip.Prefix{hostPrefix(r.Client.Addr)}})
+	case isReportedBySender:
+		c.checkSendersOf(q.ReportingMTA, "")
+	default:
+		hosts = c.externalSenders(q.Addrs)
+		if len(hosts) > 0 {
+			break
 		}
-		c.checkSenders(hosts, nil)
-		return
+		if name, _, _ := c.pickSender(q); name != "" {
+			c.answer.About = name
+			c.checkSendersOf(name, "")
+		}
 	}
-	domain, _ := DomainOf(q.From[from])
-	c.answer.About = q.From[from]
-	c.checkSendersOf(domain, q.From[from])
 	c.checkSenders(hosts, nil)
+
+}
+
+// senderInText returns the Sender for a host that the pasted text mentions.
+func senderInText(a netip.Addr, name string) Sender {
+	return Sender{Prefix: hostPrefix(a), Name: name, FoundBy: []string{"text"}}
 }
 
 // externalSenders returns a Sender for each address that does not belong to this site.
 func (c *inquiry) externalSenders(addrs []netip.Addr) (list []Sender) {
 	for _, a := range addrs {
 		if !c.Site.hasAddr(a) {
-			list = append(list, Sender{Prefix: netip.PrefixFrom(a, a.BitLen()), FoundBy: []string{"text"}})
+			list = append(list, senderInText(a, ""))
 		}
 	}
 	return list
@@ -185,30 +206,33 @@ const maxCandidateDomains = 4
 func (c *inquiry) pickSender(q *Question) (name, mailbox, own string) {
 	lookups := 0
 	for i, word := range slices.Concat(q.From, q.Unclassified, q.To, q.Names) {
-		m := word
+		address := word
 		if i >= len(q.From)+len(q.Unclassified)+len(q.To) {
-			m = ""
+			address = ""
 		}
-		d, ok := DomainOf(word)
+
+		domain, ok := DomainOf(word)
 		switch {
 		case !ok:
 			continue
-		case c.Site.hasName(d), c.acceptsMailFor(d):
+		case c.Site.hasName(domain), c.acceptsMailFor(domain):
 			own = cmp.Or(own, word)
 			continue
 		case lookups >= maxCandidateDomains:
 			return name, mailbox, own
 		}
+
 		lookups++
 		ctx, stop := context.WithTimeout(c.dnsCtx, candidateDomainTimeout)
-		found := FindSenders(ctx, c.Resolver, d)
+		found := FindSenders(ctx, c.Resolver, domain)
 		stop()
 		if c.anyBlocked(found.All) {
-			return d, m, own
+			return domain, address, own
 		}
-		if name == "" && (m != "" || len(found.All)+len(found.LookupErrors) > 0) {
-			name = d
-			mailbox = m
+		mayExist := len(found.All)+len(found.LookupErrors) > 0
+		if name == "" && (address != "" || mayExist) {
+			name = domain
+			mailbox = address
 		}
 	}
 	return name, mailbox, own
@@ -229,41 +253,49 @@ func (c *inquiry) diagnoseWithoutRejection(q *Question) {
 	if q.AcceptedBy.Known() {
 		by := q.AcceptedBy.String()
 		if !c.isOwnHost(q.AcceptedBy) {
-			c.answer.Result, c.answer.Words = control.ResultElsewhere, "According to the text, "+by+" accepted this message. That is not one of your servers, so contact its operator."
+			c.answer.Result = control.ResultElsewhere
+			c.answer.Words = "According to the text, " + by + " accepted this message. " +
+				"That is not one of your servers, so contact its operator."
 			if caveat := c.ownershipCaveat(q.AcceptedBy, nil); caveat != "" {
-				c.answer.Result, c.answer.Words = control.ResultUnclear, "According to the text, "+by+" accepted this message. "+caveat
+				c.answer.Result = control.ResultUnclear
+				c.answer.Words = "According to the text, " + by + " accepted this message. " + caveat
 			}
 			return
 		}
 		c.addNote("According to the text, " + by + " accepted this message.")
 	}
-	for _, h := range q.Hops {
-		if c.isOwnHost(h.By) && h.From.Addr.IsValid() && !c.isOwnHost(h.From) {
-			c.addNote("According to the headers, " + h.By.String() + " accepted this message from " + h.From.Addr.String() + ".")
-			c.diagnosePrefix(netip.PrefixFrom(h.From.Addr, h.From.Addr.BitLen()))
+
+	for _, hop := range q.Hops {
+		if c.isOwnHost(hop.By) && hop.From.Addr.IsValid() && !c.isOwnHost(hop.From) {
+			c.addNote("According to the headers, " + hop.By.String() + " accepted this message from " +
+				hop.From.Addr.String() + ".")
+			c.diagnosePrefix(hostPrefix(hop.From.Addr))
 			return
 		}
 	}
+
 	name, mailbox, own := c.pickSender(q)
-	list := c.externalSenders(q.Addrs)
+	senders := c.externalSenders(q.Addrs)
 	switch {
-	case mailbox != "", name != "" && (len(list) == 0 || !c.anyBlocked(list)):
+	case mailbox != "", name != "" && (len(senders) == 0 || !c.anyBlocked(senders)):
 		c.diagnoseName(name, mailbox, loginFindings{})
-	case len(list) == 1:
-		c.diagnosePrefix(list[0].Prefix)
-	case len(list) > 1:
-		c.checkSenders(list, nil)
+	case len(senders) == 1:
+		c.diagnosePrefix(senders[0].Prefix)
+	case len(senders) > 1:
+		c.checkSenders(senders, nil)
 		c.concludeFromFindings()
 	case len(q.Addrs) > 0:
-		c.diagnosePrefix(netip.PrefixFrom(q.Addrs[0], q.Addrs[0].BitLen()))
+		c.diagnosePrefix(hostPrefix(q.Addrs[0]))
 	case own != "" && c.answer.Refusal != nil && c.answer.Refusal.Silent:
 		c.answer.Result = control.ResultUnclear
-		c.answer.Words = "A sender got no response from " + own + ", which belongs to your site. Look up the IP address that the sender connected from."
+		c.answer.Words = "A sender got no response from " + own + ", which belongs to your site. " +
+			"Look up the IP address that the sender connected from."
 	case own != "":
 		c.answer.About = own
 		c.concludeOwnSite(own + " belongs to your site. Look up the sender of the missing mail instead.")
 	default:
 		c.answer.Result = control.ResultUnclear
-		c.answer.Words = "No sender or rejection was found in this text. Try the sender's email address or the complete bounce message."
+		c.answer.Words = "No sender or rejection was found in this text. " +
+			"Try the sender's email address or the complete bounce message."
 	}
 }

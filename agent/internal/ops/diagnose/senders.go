@@ -27,9 +27,7 @@ const (
 	BySPF  = "spf"
 )
 
-const (
-	maxMXHosts = 10 // maximum number of MX records used
-)
+const maxMXHosts = 10 // maximum number of MX records used
 
 // Sender is an IP address or network that sends mail for a domain.
 type Sender struct {
@@ -37,6 +35,9 @@ type Sender struct {
 	Name    string // host name, if found in the DNS
 	FoundBy []string
 }
+
+// hostPrefix returns the prefix that contains only a.
+func hostPrefix(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
 
 // Senders is the result of looking up the senders of a domain.
 type Senders struct {
@@ -55,6 +56,7 @@ func FindSenders(ctx context.Context, r dnsallow.Resolver, name string) Senders 
 	all.Go(func() { f.lookupMXHosts(name) })
 	all.Go(func() { f.lookupSPF(name) })
 	all.Wait()
+
 	slices.SortFunc(f.result.All, func(a, b Sender) int { return a.Prefix.Compare(b.Prefix) })
 	slices.Sort(f.result.LookupErrors)
 	f.result.Incomplete = f.result.Incomplete || len(f.result.LookupErrors) > 0
@@ -75,28 +77,30 @@ func (f *senderFinder) recordError(format string, args ...any) {
 	f.result.LookupErrors = append(f.result.LookupErrors, fmt.Sprintf(format, args...))
 }
 
-func (f *senderFinder) addSender(p netip.Prefix, name, known string) {
+func (f *senderFinder) addSender(p netip.Prefix, name, foundBy string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	for i := range f.result.All {
 		if s := &f.result.All[i]; s.Prefix == p {
 			s.Name = cmp.Or(s.Name, name)
-			if !slices.Contains(s.FoundBy, known) {
-				s.FoundBy = append(s.FoundBy, known)
+			if !slices.Contains(s.FoundBy, foundBy) {
+				s.FoundBy = append(s.FoundBy, foundBy)
 				slices.Sort(s.FoundBy)
 			}
 			return
 		}
 	}
-	f.result.All = append(f.result.All, Sender{Prefix: p, Name: name, FoundBy: []string{known}})
+	f.result.All = append(f.result.All, Sender{Prefix: p, Name: name, FoundBy: []string{foundBy}})
 }
 
 // lookupHost adds the addresses of a host as senders.
-func (f *senderFinder) lookupHost(name, known string) {
-	for _, a := range dnsallow.LookupAddresses(f.ctx, f.resolver, name, func(err error) {
+func (f *senderFinder) lookupHost(name, foundBy string) {
+	addrs := dnsallow.LookupAddresses(f.ctx, f.resolver, name, func(err error) {
 		f.recordError("the IP addresses of %s: %s", name, describeDNSError(err))
-	}) {
-		f.addSender(netip.PrefixFrom(a, a.BitLen()), name, known)
+	})
+	for _, a := range addrs {
+		f.addSender(hostPrefix(a), name, foundBy)
 	}
 }
 
@@ -106,6 +110,7 @@ func LookupMX(ctx context.Context, r dnsallow.Resolver, name string) (hosts []st
 	if err != nil {
 		return nil, true, err
 	}
+
 	for _, rr := range ans.Records[:min(len(ans.Records), maxMXHosts)] {
 		if mx, ok := rr.(*dns.MX); ok && mx.Mx != "." {
 			hosts = append(hosts, strings.ToLower(strings.TrimSuffix(mx.Mx, ".")))
@@ -119,9 +124,11 @@ func (f *senderFinder) lookupMXHosts(name string) {
 	if err != nil {
 		f.recordError("the MX records of %s: %s", name, describeDNSError(err))
 	}
+
 	f.mu.Lock()
 	f.result.NXDomain = !exists
 	f.mu.Unlock()
+
 	var all task.Group
 	defer all.Wait()
 	for _, h := range hosts {
@@ -130,24 +137,27 @@ func (f *senderFinder) lookupMXHosts(name string) {
 }
 
 func (f *senderFinder) lookupSPF(name string) {
-	got, err := dnsallow.ExpandPartial(f.ctx, f.resolver, name)
+	spf, err := dnsallow.ExpandPartial(f.ctx, f.resolver, name)
 	if err != nil {
 		if !errors.Is(err, dnsallow.ErrNoSPF) {
 			f.recordError("the SPF record of %s: %s", name, describeDNSError(err))
 		}
 		return
 	}
-	for _, m := range got.Missing {
+
+	for _, m := range spf.Missing {
 		f.recordError("part of the SPF record of %s: %s", name, m)
 	}
-	for _, p := range got.Ranges {
+	for _, p := range spf.Ranges {
 		f.addSender(p, "", BySPF)
 	}
-	hidden := got.Incomplete || len(got.Missing) > 0
-	closed := !hidden && f.isSPFStrict(name)
+
+	isIncomplete := spf.Incomplete || len(spf.Missing) > 0
+	isStrict := !isIncomplete && f.isSPFStrict(name)
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.result.StrictSPF, f.result.Incomplete = closed, hidden
+	f.result.StrictSPF = isStrict
+	f.result.Incomplete = isIncomplete
 }
 
 // isSPFStrict reports whether the SPF record of name ends with -all or ~all (RFC 7208, section 5.1), following
@@ -158,13 +168,19 @@ func (f *senderFinder) isSPFStrict(name string) bool {
 		if err != nil {
 			return false
 		}
+
 		next := ""
 		for _, rr := range ans.Records {
-			t, ok := rr.(*dns.TXT)
-			if !ok || !strings.HasPrefix(strings.ToLower(strings.Join(t.Txt, "")), "v=spf1") {
+			txt, ok := rr.(*dns.TXT)
+			if !ok {
 				continue
 			}
-			for _, term := range strings.Fields(strings.ToLower(strings.Join(t.Txt, ""))) {
+			record := strings.ToLower(strings.Join(txt.Txt, ""))
+			if !strings.HasPrefix(record, "v=spf1") {
+				continue
+			}
+
+			for term := range strings.FieldsSeq(record) {
 				if strings.TrimLeft(term, "+-~?") == "all" {
 					return term[0] == '-' || term[0] == '~'
 				}
@@ -173,6 +189,7 @@ func (f *senderFinder) isSPFStrict(name string) bool {
 				}
 			}
 		}
+
 		if next == "" {
 			return false
 		}

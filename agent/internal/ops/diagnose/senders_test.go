@@ -20,11 +20,12 @@ type txtResolver struct {
 	queries int
 }
 
-func (a *txtResolver) Lookup(ctx context.Context, name string, qtype uint16) (resolve.Answer, error) {
-	a.mu.Lock()
-	a.queries++
-	a.mu.Unlock()
-	text := a.txt(name)
+func (r *txtResolver) Lookup(ctx context.Context, name string, qtype uint16) (resolve.Answer, error) {
+	r.mu.Lock()
+	r.queries++
+	r.mu.Unlock()
+
+	text := r.txt(name)
 	if text == "" {
 		<-ctx.Done()
 		return resolve.Answer{}, &resolve.Error{Kind: resolve.Stopped, Name: name, Type: qtype, Err: ctx.Err()}
@@ -51,7 +52,7 @@ func TestFindSendersBoundsSPFQueries(t *testing.T) {
 			t.Errorf("%s: %d DNS queries, want at most 250", what, r.queries)
 		}
 		if len(got.All) != 1 || got.All[0].Prefix.String() != "192.0.2.1/32" {
-			t.Errorf("%s: %+v", what, got)
+			t.Errorf("%s: senders = %+v, want only 192.0.2.1/32", what, got.All)
 		}
 	}
 }
@@ -63,26 +64,40 @@ func TestFindSendersReportsTimedOutLookups(t *testing.T) {
 		}
 		return "v=spf1 ip4:192.0.2.1 include:silent.example -all"
 	}}
+
 	ctx, stop := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer stop()
 	got := FindSenders(ctx, r, "partner.example")
-	if len(got.All) != 1 || got.StrictSPF || !strings.Contains(fmt.Sprint(got.LookupErrors), "include:silent.example") {
-		t.Errorf("%+v", got)
+	if len(got.All) != 1 || got.StrictSPF {
+		t.Errorf("FindSenders(partner.example) = %+v, want one sender and no strict SPF", got)
 	}
+	if !strings.Contains(fmt.Sprint(got.LookupErrors), "include:silent.example") {
+		t.Errorf("lookup errors = %q, want one about include:silent.example", got.LookupErrors)
+	}
+
 	got = FindSenders(ctx, r, "silent.example")
 	if len(got.All) != 0 || len(got.LookupErrors) != 4 {
-		t.Errorf("%q", got.LookupErrors)
+		t.Errorf("FindSenders(silent.example) = %+v, want no senders and 4 lookup errors", got)
 	}
 }
 
 func TestFindSendersDetectsStrictSPF(t *testing.T) {
 	records := map[string]string{
-		"hard.example.": "v=spf1 ip4:192.0.2.1 -all", "soft.example.": "v=spf1 ip4:192.0.2.1 ~ALL", "neutral.example.": "v=spf1 ip4:192.0.2.1 ?all",
-		"open.example.": "v=spf1 ip4:192.0.2.1", "on.example.": "v=spf1 redirect=hard.example", "circle.example.": "v=spf1 redirect=circle.example",
+		"hard.example.":    "v=spf1 ip4:192.0.2.1 -all",
+		"soft.example.":    "v=spf1 ip4:192.0.2.1 ~ALL",
+		"neutral.example.": "v=spf1 ip4:192.0.2.1 ?all",
+		"open.example.":    "v=spf1 ip4:192.0.2.1",
+		"on.example.":      "v=spf1 redirect=hard.example",
+		"circle.example.":  "v=spf1 redirect=circle.example",
 	}
-	for name, want := range map[string]bool{"hard": true, "soft": true, "neutral": false, "open": false, "on": true, "circle": false} {
-		if got := FindSenders(t.Context(), &txtResolver{txt: func(n string) string { return records[n] }}, name+".example"); got.StrictSPF != want {
-			t.Errorf("%s: %+v", name, got)
+
+	resolver := &txtResolver{txt: func(name string) string { return records[name] }}
+
+	for name, want := range map[string]bool{
+		"hard": true, "soft": true, "neutral": false, "open": false, "on": true, "circle": false,
+	} {
+		if got := FindSenders(t.Context(), resolver, name+".example"); got.StrictSPF != want {
+			t.Errorf("FindSenders(%s.example).StrictSPF = %t, want %t", name, got.StrictSPF, want)
 		}
 	}
 }

@@ -46,6 +46,7 @@ type Service struct {
 	Site       Site
 	Logins     *accounts.Tracker                     // nil if the logins of accounts cannot be looked up
 	HashLogin  func(login string) accounts.LoginHash // nil if this node is not in a cluster
+
 	// DelayReason returns why flood protection may delay new connections from an address, as a phrase that follows the
 	// address in a sentence. The field is nil if no client is ever delayed.
 	DelayReason func(netip.Addr) string
@@ -62,17 +63,20 @@ type Service struct {
 func (s *Service) Diagnose(ctx context.Context, text string) control.Answer {
 	q := ParseQuestion(control.AskText(text))
 	c := &inquiry{Service: s, ctx: ctx, now: s.Now(), isOnlyInRange: map[netip.Prefix]bool{}}
+
 	// A login name such as john.doe has the form of a domain. It is looked up first, so that it is not sent to the DNS.
 	var logins loginFindings
 	if q.Kind == Name {
 		logins = c.findBlockedLogins(q.Name, false)
 	}
-	dns, stop := context.WithTimeout(ctx, dnsTimeout)
-	defer stop()
-	us, stopUs := context.WithTimeout(dns, ownershipLookupTimeout)
-	defer stopUs()
-	c.dnsCtx = dns
-	c.ownershipLookupCtx = us
+
+	dnsCtx, cancelDNS := context.WithTimeout(ctx, dnsTimeout)
+	defer cancelDNS()
+	ownershipCtx, cancelOwnership := context.WithTimeout(dnsCtx, ownershipLookupTimeout)
+	defer cancelOwnership()
+	c.dnsCtx = dnsCtx
+	c.ownershipLookupCtx = ownershipCtx
+
 	switch {
 	case q.Kind == Address:
 		c.diagnosePrefix(q.Prefix)
@@ -82,12 +86,18 @@ func (s *Service) Diagnose(ctx context.Context, text string) control.Answer {
 		c.diagnoseName(q.Name, q.Mailbox, logins)
 	default:
 		c.diagnoseText(&q)
-		if word := strings.TrimSpace(text); c.answer.Result == control.ResultUnclear && !strings.ContainsAny(word, " \t\r\n") {
+		word := strings.TrimSpace(text)
+		if c.answer.Result == control.ResultUnclear && !strings.ContainsAny(word, " \t\r\n") {
 			c.diagnoseWord(word)
 		}
 	}
-	if r := c.answer.Result; len(c.answer.PeersNotSearched) > 0 && (r == control.ResultFree || r == control.ResultRefused || r == control.ResultUnclear) {
-		c.answer.Words += " The logs on " + control.SummarizeNames(c.answer.PeersNotSearched) + " were not searched, so a blocked server may have been missed."
+
+	switch c.answer.Result {
+	case control.ResultFree, control.ResultRefused, control.ResultUnclear:
+		if peers := c.answer.PeersNotSearched; len(peers) > 0 {
+			c.answer.Words += " The logs on " + control.SummarizeNames(peers) +
+				" were not searched, so a blocked server may have been missed."
+		}
 	}
 	c.addLockNotice()
 	if c.remedy != "" {
@@ -105,18 +115,21 @@ func (s *Service) Diagnose(ctx context.Context, text string) control.Answer {
 // inquiry holds the working state while one helpdesk query is diagnosed.
 type inquiry struct {
 	*Service
-	ctx                  context.Context // context for the whole diagnosis
-	dnsCtx               context.Context // context for all DNS queries
-	ownershipLookupCtx   context.Context // context for queries that check whether names belong to this site
-	now                  time.Time
+	ctx                context.Context // context for the whole diagnosis
+	dnsCtx             context.Context // context for all DNS queries
+	ownershipLookupCtx context.Context // context for queries that check whether names belong to this site
+
+	now time.Time
+
 	ownershipLookupCount int      // number of names looked up to check whether they belong to this site
 	unresolvedNames      []string // names that may belong to this site but could not be resolved
-	sendersIncomplete    bool     // the DNS does not list all senders of the domain
-	mayBeLoginName       bool     // the queried name is not known to be a domain, so it must not be sent to the peers
-	strictSPF            bool     // the SPF record forbids all hosts that it does not list
-	loggedMailPhrase     string   // how the diagnosis refers to the mail found in the logs, such as "its last mail"
-	loggedRejectionVerb  string   // "rejected" or "deferred", for the logged rejection
-	isOwnName            bool     // the queried name belongs to this site
+
+	sendersIncomplete   bool   // the DNS does not list all senders of the domain
+	mayBeLoginName      bool   // the queried name is not known to be a domain, so it must not be sent to the peers
+	strictSPF           bool   // the SPF record forbids all hosts that it does not list
+	loggedMailPhrase    string // how the diagnosis refers to the mail found in the logs, such as "its last mail"
+	loggedRejectionVerb string // "rejected" or "deferred", for the logged rejection
+	isOwnName           bool   // the queried name belongs to this site
 
 	isOnlyInRange map[netip.Prefix]bool // see inRange
 	remedy        string                // the sentence with a command that ends the answer, if there is one
@@ -153,7 +166,8 @@ func (c *inquiry) diagnosePrefix(p netip.Prefix) {
 	c.searchLogs(logsearch.Query{Clients: []netip.Prefix{p}})
 	c.checkSenders([]Sender{{Prefix: p, FoundBy: []string{ByName}}}, nil)
 	if p.IsSingleIP() && c.Site.hasAddr(p.Addr()) {
-		c.concludeOwnSite(c.answer.About + " is one of your own mail servers. Look up the sender of the missing mail instead.")
+		c.concludeOwnSite(c.answer.About + " is one of your own mail servers. " +
+			"Look up the sender of the missing mail instead.")
 		return
 	}
 	c.concludeFromFindings()
@@ -166,6 +180,7 @@ func (c *inquiry) diagnoseName(name, mailbox string, logins loginFindings) {
 	// Check first whether the name belongs to this site, because the DNS timeout may expire during the log search.
 	own := c.Site.hasName(name) || c.acceptsMailFor(name)
 	c.isOwnName = own
+
 	unknown := c.checkSendersOf(name, mailbox)
 	if mailbox != "" {
 		logins = c.findBlockedLogins(mailbox, own)
@@ -177,8 +192,10 @@ func (c *inquiry) diagnoseName(name, mailbox string, logins loginFindings) {
 		c.dropUnrelatedSenders(&logins, own && logins.isAccount())
 	}
 
-	isAccount := c.Logins != nil && (logins.hasAccount || own && mailbox != "")
-	mayBeAccount := isAccount || c.Logins != nil && mailbox == "" && !hasTopLevelDomain(name)
+	canLookUpLogins := c.Logins != nil
+	isOwnMailbox := own && mailbox != ""
+	isAccount := canLookUpLogins && (logins.hasAccount || isOwnMailbox)
+	mayBeLoginName := canLookUpLogins && mailbox == "" && !hasTopLevelDomain(name)
 	switch {
 	case len(logins.blocked) > 0:
 		c.concludeBlockedLogin(&logins)
@@ -190,11 +207,13 @@ func (c *inquiry) diagnoseName(name, mailbox string, logins loginFindings) {
 	case own:
 		c.concludeOwnSite(c.answer.About + " belongs to your site. Look up the sender of the missing mail instead.")
 	case unknown && c.answer.Passed == nil && c.answer.Refused == nil:
-		c.answer.Result, c.answer.Words = control.ResultUnclear, "The name "+name+" does not exist in DNS. Check the spelling."
+		c.answer.Result = control.ResultUnclear
+		c.answer.Words = "The name " + name + " does not exist in DNS. Check the spelling."
 	default:
 		c.concludeFromFindings()
 	}
-	if mayBeAccount {
+
+	if isAccount || mayBeLoginName {
 		c.answer.Words = c.noBlockedLoginText(c.answer.About, &logins) + " " + c.answer.Words
 	} else if mailbox != "" {
 		c.notePeerFailures(&logins) // the account may be on such a peer
@@ -212,6 +231,7 @@ func (c *inquiry) checkSendersOf(name, mailbox string) (unknown bool) {
 	for _, m := range found.LookupErrors {
 		c.addNote("DNS lookup failed for " + m + ".")
 	}
+
 	c.sendersIncomplete = found.Incomplete
 	q := logsearch.Query{Domain: name, Mailbox: strings.ToLower(mailbox)}
 	c.strictSPF = found.StrictSPF
@@ -226,11 +246,14 @@ func (c *inquiry) checkSendersOf(name, mailbox string) (unknown bool) {
 			q.Clients = append(q.Clients, s.Prefix)
 		}
 	}
+
 	c.mayBeLoginName = mailbox == "" && len(found.All) == 0 && !hasTopLevelDomain(name)
-	c.checkSenders(found.All, c.searchLogs(q))
+	logged := c.searchLogs(q)
+	c.checkSenders(found.All, logged)
 	return found.NXDomain
 }
 
 func (c *inquiry) concludeOwnSite(words string) {
-	c.answer.Result, c.answer.Words = control.ResultOwn, words
+	c.answer.Result = control.ResultOwn
+	c.answer.Words = words
 }

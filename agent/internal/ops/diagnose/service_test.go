@@ -52,23 +52,23 @@ slow.example.          TXT "v=spf1 ip4:192.0.2.20 include:silent.example -all"
 type zoneResolver map[string][]dns.RR
 
 func newZoneResolver(t *testing.T) zoneResolver {
-	l := zoneResolver{}
-	p := dns.NewZoneParser(strings.NewReader(strings.ReplaceAll(zone, ". ", ". 300 IN ")), "", "")
-	for rr, ok := p.Next(); ok; rr, ok = p.Next() {
-		k := rr.Header().Name + dns.Type(rr.Header().Rrtype).String()
-		l[k] = append(l[k], rr)
+	r := zoneResolver{}
+	parser := dns.NewZoneParser(strings.NewReader(strings.ReplaceAll(zone, ". ", ". 300 IN ")), "", "")
+	for rr, ok := parser.Next(); ok; rr, ok = parser.Next() {
+		key := rr.Header().Name + dns.Type(rr.Header().Rrtype).String()
+		r[key] = append(r[key], rr)
 	}
-	if p.Err() != nil {
-		t.Fatal(p.Err())
+	if parser.Err() != nil {
+		t.Fatal(parser.Err())
 	}
-	return l
+	return r
 }
 
-func (l zoneResolver) Lookup(_ context.Context, name string, qtype uint16) (resolve.Answer, error) {
+func (r zoneResolver) Lookup(_ context.Context, name string, qtype uint16) (resolve.Answer, error) {
 	if strings.Contains(name, "silent") {
 		return resolve.Answer{}, &resolve.Error{Kind: resolve.Timeout, Name: name, Type: qtype}
 	}
-	found := l[dns.Fqdn(name)+dns.Type(qtype).String()]
+	found := r[dns.Fqdn(name)+dns.Type(qtype).String()]
 	return resolve.Answer{Records: found, NoData: len(found) == 0, NXDomain: strings.HasPrefix(name, "typo.")}, nil
 }
 
@@ -94,10 +94,14 @@ func newTestService(t *testing.T, logs logsearch.Result) *Service {
 	s := fakeShield{block.New(block.Options{Origin: "mx1"}), now}
 	s.block(t, "192.0.2.20/32")
 	return &Service{
-		Blocklist:  s,
-		Resolver:   newZoneResolver(t),
-		Now:        func() time.Time { return now },
-		Site:       Site{Domains: []string{"ours.example"}, Hosts: []string{"mx1"}, Addrs: []netip.Addr{netip.MustParseAddr("203.0.113.5"), netip.MustParseAddr("203.0.113.6")}},
+		Blocklist: s,
+		Resolver:  newZoneResolver(t),
+		Now:       func() time.Time { return now },
+		Site: Site{
+			Domains: []string{"ours.example"},
+			Hosts:   []string{"mx1"},
+			Addrs:   []netip.Addr{netip.MustParseAddr("203.0.113.5"), netip.MustParseAddr("203.0.113.6")},
+		},
 		SearchLogs: func(context.Context, logsearch.Query) logsearch.Result { return logs },
 	}
 }
@@ -116,42 +120,63 @@ func (s fakeShield) block(t *testing.T, p string) {
 	}
 }
 
+// wantAnswer checks the result of the answer to a question, and that its text contains words.
+func wantAnswer(t *testing.T, question string, got *control.Answer, result control.AskResult, words string) {
+	t.Helper()
+	if got.Result != result || !strings.Contains(got.Words, words) {
+		t.Errorf("Diagnose(%q)\n got %s: %q\nwant %s, containing %q\nsenders %+v, notes %q",
+			question, got.Result, got.Words, result, words, got.Senders, got.Notes)
+	}
+}
+
 // TestDiagnoseHandlesPastedTexts checks each text in testdata in every form in which users may paste it.
 func TestDiagnoseHandlesPastedTexts(t *testing.T) {
 	files, _ := filepath.Glob("testdata/texts/*.txt")
 	if len(files) < 25 {
 		t.Fatalf("found %d test texts, want at least 25", len(files))
 	}
+
 	for _, f := range files {
 		b, err := os.ReadFile(f)
 		if err != nil {
 			t.Fatal(err)
 		}
+
+		// A file has "key: value" lines with the expected answer, then a line of dashes, then the text.
 		head, text, _ := strings.Cut(string(b), "---\n")
 		want := map[string]string{}
 		for line := range strings.Lines(head) {
 			k, v, _ := strings.Cut(strings.TrimSpace(line), ": ")
 			want[k] = v
 		}
+
 		for form, change := range pasteForms {
 			t.Run(strings.TrimSuffix(filepath.Base(f), ".txt")+"/"+form, func(t *testing.T) {
-				got := newTestService(t, logsearch.Result{}).Diagnose(t.Context(), change(text))
-				by := ""
-				if got.Refusal != nil {
-					by = got.Refusal.By
-				}
-				seen := map[netip.Prefix]bool{}
-				for _, s := range got.Senders {
-					if seen[s.Prefix] {
-						t.Errorf("sender %s is listed twice", s.Prefix)
-					}
-					seen[s.Prefix] = true
-				}
-				if string(got.Result) != want["result"] || want["by"] != "" && by != want["by"] || !strings.Contains(got.Words, want["words"]) || want["not"] != "" && strings.Contains(got.Words, want["not"]) {
-					t.Errorf("want %v\ngot %s, by %q: %s\nrefusal %+v", want, got.Result, by, got.Words, got.Refusal)
-				}
+				question := change(text)
+				got := newTestService(t, logsearch.Result{}).Diagnose(t.Context(), question)
+				checkSampleAnswer(t, question, &got, want)
 			})
 		}
+	}
+}
+
+// checkSampleAnswer compares an answer with the expectations in the head of a file in testdata.
+func checkSampleAnswer(t *testing.T, question string, got *control.Answer, want map[string]string) {
+	t.Helper()
+	wantAnswer(t, question, got, control.AskResult(want["result"]), want["words"])
+	if by := want["by"]; by != "" && (got.Refusal == nil || got.Refusal.By != by) {
+		t.Errorf("rejection = %+v, want one by %q", got.Refusal, by)
+	}
+	if unwanted := want["not"]; unwanted != "" && strings.Contains(got.Words, unwanted) {
+		t.Errorf("answer = %q, want it without %q", got.Words, unwanted)
+	}
+
+	seen := map[netip.Prefix]bool{}
+	for _, s := range got.Senders {
+		if seen[s.Prefix] {
+			t.Errorf("sender %s is listed twice", s.Prefix)
+		}
+		seen[s.Prefix] = true
 	}
 }
 
@@ -163,7 +188,8 @@ var pasteForms = map[string]func(string) string{
 		return "On Monday the customer wrote:\n>> " + strings.ReplaceAll(s, "\n", "\n>> ")
 	},
 	"forwarded": func(s string) string {
-		return "Hello, what does this mean?\n\n-----Original Message-----\nFrom: MAILER-DAEMON\nSubject: Undelivered mail\n\n" + s
+		return "Hello, what does this mean?\n\n-----Original Message-----\n" +
+			"From: MAILER-DAEMON\nSubject: Undelivered mail\n\n" + s
 	},
 	"wrapped": wrapLines,
 	"html": func(s string) string {
@@ -210,101 +236,238 @@ func TestDiagnoseHandlesNamesAndAddresses(t *testing.T) {
 		Source: netip.MustParseAddr("198.51.100.7"),
 		Kind:   maillog.UnknownRecipient,
 	}
+	acceptedAfterBlock := &logsearch.Match{
+		Time:   now.Add(time.Minute),
+		Source: netip.MustParseAddr("192.0.2.10"),
+		Kind:   maillog.Delivered,
+	}
 	forger := []logsearch.Source{{Addr: netip.MustParseAddr("192.0.2.20"), LastSeen: now}}
+
 	for _, tt := range []struct {
 		question string
 		logs     logsearch.Result
 		result   control.AskResult
 		words    string
 	}{
-		{"partner.example", logsearch.Result{}, control.ResultBlocked, "Mail from partner.example is BLOCKED: its server 192.0.2.20 (1 of 4) is on the blocklist because it tried to send mail to nonexistent recipients. The block expires at 10:30 on 2026-12-26. To unblock it, run: mxshieldctl unblock 192.0.2.20"},
-		{"partner.example", logsearch.Result{Accepted: &logsearch.Match{Time: now.Add(time.Minute), Source: netip.MustParseAddr("192.0.2.10"), Kind: maillog.Delivered}}, control.ResultBlocked, "partner.example is partly BLOCKED: its server 192.0.2.20 (1 of 4)"},
-		{"<gone@ours.example>: host mx1.ours.example[203.0.113.5] said: 550 5.1.1 User unknown\nFrom: news@partner.example", logsearch.Result{}, control.ResultBlocked, "Your mail server rejected this message: user unknown. Mail from news@partner.example is BLOCKED"},
-		{"news@Partner.Example", logsearch.Result{}, control.ResultBlocked, "news@partner.example is BLOCKED"},
-		{"Newsletter <news@partner.example>", logsearch.Result{}, control.ResultBlocked, "news@partner.example is BLOCKED"},
-		{"friend.example", logsearch.Result{Accepted: accepted}, control.ResultFree, "Mail from friend.example is not blocked (1 server checked); its most recent message was accepted at 10:12."},
-		{"orders@friend.example", logsearch.Result{Accepted: accepted, Rejected: rejected}, control.ResultRefused, "but your mail server rejected its most recent message at 10:20: user unknown."},
-		{"orders@friend.example", logsearch.Result{Accepted: accepted, FromOtherMailbox: true}, control.ResultFree, "; the most recent message from friend.example was accepted at 10:12."},
-		{"friend.example", logsearch.Result{Sources: forger}, control.ResultFree, "Mail from friend.example is not blocked (1 server checked)"},
-		{"unknown.example", logsearch.Result{Sources: forger}, control.ResultBlocked, "unknown.example is BLOCKED: its server 192.0.2.20 is on the blocklist"},
-		{"slow.example", logsearch.Result{}, control.ResultBlocked, "slow.example is BLOCKED"},
-		{"[192.0.2.20]", logsearch.Result{}, control.ResultBlocked, "192.0.2.20 is BLOCKED because"},
-		{"198.51.100.7", logsearch.Result{Accepted: accepted}, control.ResultFree, "198.51.100.7 is not blocked; its most recent message was accepted at 10:12."},
-		{"192.0.2.0/24", logsearch.Result{}, control.ResultBlocked, "192.0.2.0/24 is not blocked as a whole, but it contains 1 block: 192.0.2.20 is BLOCKED because it tried"},
-		{"silent.example", logsearch.Result{SearchedSince: now.Add(-time.Hour)}, control.ResultUnclear, "The mail servers for silent.example could not be determined from DNS. Try again, or look up the IP address of the sending server."},
-		{"203.0.113.5", logsearch.Result{}, control.ResultOwn, "your own"},
-		{"info@ours.example", logsearch.Result{}, control.ResultOwn, "belongs to your site"},
-		{"info@hosted.example", logsearch.Result{}, control.ResultOwn, "belongs to your site"},
-		{"info@typo.example", logsearch.Result{}, control.ResultUnclear, "The name typo.example does not exist in DNS. Check the spelling."},
-		{"198.18.0.300", logsearch.Result{}, control.ResultUnclear, `"198.18.0.300" is not a valid IP address, domain or email address. Check the spelling.`},
-		{"parked.example", logsearch.Result{Sources: forger}, control.ResultUnclear, "The SPF record of parked.example authorizes no mail servers, so any mail from it is probably forged."},
-		{"mx1.ours.example", logsearch.Result{}, control.ResultOwn, "belongs to your site"},
+		{
+			question: "partner.example",
+			result:   control.ResultBlocked,
+			words: "Mail from partner.example is BLOCKED: its server 192.0.2.20 (1 of 4) is on the blocklist " +
+				"because it tried to send mail to nonexistent recipients. The block expires at 10:30 on 2026-12-26. " +
+				"To unblock it, run: mxshieldctl unblock 192.0.2.20",
+		},
+		{
+			question: "partner.example",
+			logs:     logsearch.Result{Accepted: acceptedAfterBlock},
+			result:   control.ResultBlocked,
+			words:    "partner.example is partly BLOCKED: its server 192.0.2.20 (1 of 4)",
+		},
+		{
+			question: "<gone@ours.example>: host mx1.ours.example[203.0.113.5] said: 550 5.1.1 User unknown\n" +
+				"From: news@partner.example",
+			result: control.ResultBlocked,
+			words:  "Your mail server rejected this message: user unknown. Mail from news@partner.example is BLOCKED",
+		},
+		{
+			question: "news@Partner.Example",
+			result:   control.ResultBlocked,
+			words:    "news@partner.example is BLOCKED",
+		},
+		{
+			question: "Newsletter <news@partner.example>",
+			result:   control.ResultBlocked,
+			words:    "news@partner.example is BLOCKED",
+		},
+		{
+			question: "friend.example",
+			logs:     logsearch.Result{Accepted: accepted},
+			result:   control.ResultFree,
+			words: "Mail from friend.example is not blocked (1 server checked); " +
+				"its most recent message was accepted at 10:12.",
+		},
+		{
+			question: "orders@friend.example",
+			logs:     logsearch.Result{Accepted: accepted, Rejected: rejected},
+			result:   control.ResultRefused,
+			words:    "but your mail server rejected its most recent message at 10:20: user unknown.",
+		},
+		{
+			question: "orders@friend.example",
+			logs:     logsearch.Result{Accepted: accepted, FromOtherMailbox: true},
+			result:   control.ResultFree,
+			words:    "; the most recent message from friend.example was accepted at 10:12.",
+		},
+		{
+			question: "friend.example",
+			logs:     logsearch.Result{Sources: forger},
+			result:   control.ResultFree,
+			words:    "Mail from friend.example is not blocked (1 server checked)",
+		},
+		{
+			question: "unknown.example",
+			logs:     logsearch.Result{Sources: forger},
+			result:   control.ResultBlocked,
+			words:    "unknown.example is BLOCKED: its server 192.0.2.20 is on the blocklist",
+		},
+		{
+			question: "slow.example",
+			result:   control.ResultBlocked,
+			words:    "slow.example is BLOCKED",
+		},
+		{
+			question: "[192.0.2.20]",
+			result:   control.ResultBlocked,
+			words:    "192.0.2.20 is BLOCKED because",
+		},
+		{
+			question: "198.51.100.7",
+			logs:     logsearch.Result{Accepted: accepted},
+			result:   control.ResultFree,
+			words:    "198.51.100.7 is not blocked; its most recent message was accepted at 10:12.",
+		},
+		{
+			question: "192.0.2.0/24",
+			result:   control.ResultBlocked,
+			words:    "192.0.2.0/24 is not blocked as a whole, but it contains 1 block: 192.0.2.20 is BLOCKED because it tried",
+		},
+		{
+			question: "silent.example",
+			logs:     logsearch.Result{SearchedSince: now.Add(-time.Hour)},
+			result:   control.ResultUnclear,
+			words: "The mail servers for silent.example could not be determined from DNS. " +
+				"Try again, or look up the IP address of the sending server.",
+		},
+		{
+			question: "203.0.113.5",
+			result:   control.ResultOwn,
+			words:    "your own",
+		},
+		{
+			question: "info@ours.example",
+			result:   control.ResultOwn,
+			words:    "belongs to your site",
+		},
+		{
+			question: "info@hosted.example",
+			result:   control.ResultOwn,
+			words:    "belongs to your site",
+		},
+		{
+			question: "info@typo.example",
+			result:   control.ResultUnclear,
+			words:    "The name typo.example does not exist in DNS. Check the spelling.",
+		},
+		{
+			question: "198.18.0.300",
+			result:   control.ResultUnclear,
+			words:    `"198.18.0.300" is not a valid IP address, domain or email address. Check the spelling.`,
+		},
+		{
+			question: "parked.example",
+			logs:     logsearch.Result{Sources: forger},
+			result:   control.ResultUnclear,
+			words: "The SPF record of parked.example authorizes no mail servers, " +
+				"so any mail from it is probably forged.",
+		},
+		{
+			question: "mx1.ours.example",
+			result:   control.ResultOwn,
+			words:    "belongs to your site",
+		},
 	} {
 		t.Run(tt.question, func(t *testing.T) {
 			got := newTestService(t, tt.logs).Diagnose(t.Context(), tt.question)
-			if got.Result != tt.result || !strings.Contains(got.Words, tt.words) {
-				t.Errorf("%s: %s\nwant %s: %s\nsenders %+v, notes %q", got.Result, got.Words, tt.result, tt.words, got.Senders, got.Notes)
-			}
+			wantAnswer(t, tt.question, &got, tt.result, tt.words)
 		})
 	}
 }
 
 // TestDNSTimeoutMakesResultUnclear checks that the answer is not definite if a failed lookup could have changed it.
 func TestDNSTimeoutMakesResultUnclear(t *testing.T) {
-	for question, words := range map[string]string{
-		"silent.example":      "The mail servers for silent.example could not be determined from DNS. Try again, or look up the IP address of the sending server.",
-		"news@silent.example": "The mail servers for news@silent.example could not be determined from DNS.",
-		"<joe@far.example>: host mx.silent.example[198.51.100.99] said: 550 5.1.1 User unknown":                                                                      "This message was rejected by mx.silent.example. A DNS lookup failed, so it is unclear whether that is one of your servers.",
-		"Dec 23 10:00:00 out postfix/smtp[9]: 4Xk1ZX0aBc: to=<joe@far.example>, relay=mx.silent.example[198.51.100.99]:25, delay=1, dsn=2.0.0, status=sent (250 ok)": "mx.silent.example accepted this message. A DNS lookup failed, so it is unclear whether that is one of your servers.",
-		"<joe@silent.example>: 550 5.1.1 User unknown": "A DNS lookup failed, so it is unclear whether that is one of your servers.",
+	const uncertainOwner = "A DNS lookup failed, so it is unclear whether that is one of your servers."
+	for _, tt := range []struct{ question, words string }{
+		{
+			question: "silent.example",
+			words: "The mail servers for silent.example could not be determined from DNS. " +
+				"Try again, or look up the IP address of the sending server.",
+		},
+		{
+			question: "news@silent.example",
+			words:    "The mail servers for news@silent.example could not be determined from DNS.",
+		},
+		{
+			question: "<joe@far.example>: host mx.silent.example[198.51.100.99] said: 550 5.1.1 User unknown",
+			words:    "This message was rejected by mx.silent.example. " + uncertainOwner,
+		},
+		{
+			question: "Dec 23 10:00:00 out postfix/smtp[9]: 4Xk1ZX0aBc: to=<joe@far.example>, " +
+				"relay=mx.silent.example[198.51.100.99]:25, delay=1, dsn=2.0.0, status=sent (250 ok)",
+			words: "mx.silent.example accepted this message. " + uncertainOwner,
+		},
+		{
+			question: "<joe@silent.example>: 550 5.1.1 User unknown",
+			words:    uncertainOwner,
+		},
 	} {
-		if got := newTestService(t, logsearch.Result{}).Diagnose(t.Context(), question); got.Result != control.ResultUnclear || !strings.Contains(got.Words, words) {
-			t.Errorf("%s\n%s: %s\nwant %s", question, got.Result, got.Words, words)
-		}
+		got := newTestService(t, logsearch.Result{}).Diagnose(t.Context(), tt.question)
+		wantAnswer(t, tt.question, &got, control.ResultUnclear, tt.words)
 	}
+
 	accepted := &logsearch.Match{
 		Time:   now.Add(-18 * time.Minute),
 		Source: netip.MustParseAddr("198.51.100.7"),
 		Kind:   maillog.Delivered,
 	}
-	if got := newTestService(t, logsearch.Result{Accepted: accepted}).Diagnose(t.Context(), "silent.example"); got.Result != control.ResultFree {
+	got := newTestService(t, logsearch.Result{Accepted: accepted}).Diagnose(t.Context(), "silent.example")
+	if got.Result != control.ResultFree {
 		t.Errorf("with accepted mail in the log: got %s: %s, want not blocked", got.Result, got.Words)
 	}
 }
 
 func TestSPFMacrosMakeSenderListIncomplete(t *testing.T) {
 	got := newTestService(t, logsearch.Result{}).Diagnose(t.Context(), "macro.example")
-	if want := "Mail from macro.example is not blocked (1 server checked). DNS does not list all of its mail servers, so if mail is still missing, look up the IP address of the sending server."; got.Words != want {
-		t.Errorf("%s: %s\nnotes %q", got.Result, got.Words, got.Notes)
+	const want = "Mail from macro.example is not blocked (1 server checked). " +
+		"DNS does not list all of its mail servers, so if mail is still missing, " +
+		"look up the IP address of the sending server."
+	if got.Words != want {
+		t.Errorf("answer = %q with the notes %q, want %q", got.Words, got.Notes, want)
 	}
-	found := logsearch.Result{Sources: []logsearch.Source{{Addr: netip.MustParseAddr("192.0.2.20"), LastSeen: now}}}
-	if got := newTestService(t, found).Diagnose(t.Context(), "macro.example"); got.Result != control.ResultBlocked {
-		t.Errorf("the macro may allow the blocked host: %s: %s", got.Result, got.Words)
-	}
+
+	// The macro may authorize a blocked host that has used the domain.
+	got = newTestService(t, usedBy("192.0.2.20")).Diagnose(t.Context(), "macro.example")
+	wantAnswer(t, "macro.example", &got, control.ResultBlocked, "")
+
 }
 
 // TestResultUnclearBehindNAT checks that a host without own domains or a public address does not attribute a rejection
 // to another site.
 func TestResultUnclearBehindNAT(t *testing.T) {
-	d := newTestService(t, logsearch.Result{})
-	d.Site = Site{Hosts: []string{"mail"}, Addrs: []netip.Addr{netip.MustParseAddr("10.0.0.5")}}
-	got := d.Diagnose(t.Context(), "<joe@ours.example>: host mx1.ours.example[203.0.113.5] said: 550 5.1.1 User unknown")
-	if got.Result != control.ResultUnclear || !strings.Contains(got.Words, "own_domains") {
-		t.Errorf("%s: %s", got.Result, got.Words)
-	}
+	service := newTestService(t, logsearch.Result{})
+	service.Site = Site{Hosts: []string{"mail"}, Addrs: []netip.Addr{netip.MustParseAddr("10.0.0.5")}}
+	const bounce = "<joe@ours.example>: host mx1.ours.example[203.0.113.5] said: 550 5.1.1 User unknown"
+
+	got := service.Diagnose(t.Context(), bounce)
+
+	wantAnswer(t, bounce, &got, control.ResultUnclear, "own_domains")
 }
 
 func TestDiagnoseReportsSenderDelayedByFlood(t *testing.T) {
-	d := newTestService(t, logsearch.Result{})
-	d.DelayReason = func(a netip.Addr) string {
+	service := newTestService(t, logsearch.Result{})
+	service.DelayReason = func(a netip.Addr) string {
 		if a == netip.MustParseAddr("198.51.100.7") {
 			return "may be delayed: flood mode has been active since 10:20"
 		}
 		return ""
 	}
-	got := d.Diagnose(t.Context(), "friend.example")
-	if want := "Mail from friend.example is not blocked (1 server checked), but 198.51.100.7 may be delayed: flood mode has been active since 10:20. Its mail will arrive after a delay. To admit it immediately, run: mxshieldctl allow add 198.51.100.7 --for 1d"; got.Result != control.ResultRefused || got.Words != want {
-		t.Errorf("%s: %s", got.Result, got.Words)
+
+	got := service.Diagnose(t.Context(), "friend.example")
+
+	const want = "Mail from friend.example is not blocked (1 server checked), " +
+		"but 198.51.100.7 may be delayed: flood mode has been active since 10:20. " +
+		"Its mail will arrive after a delay. " +
+		"To admit it immediately, run: mxshieldctl allow add 198.51.100.7 --for 1d"
+	if got.Result != control.ResultRefused || got.Words != want {
+		t.Errorf("answer = %s: %q, want %s: %q", got.Result, got.Words, control.ResultRefused, want)
 	}
 }
 
@@ -317,39 +480,80 @@ func TestUnblockSupersedesEarlierRejection(t *testing.T) {
 			Kind:   k,
 		}
 	}
-	const unblockedSuffix = ": it was allowlisted at 10:30. Queued mail will arrive when the sending server retries, usually within an hour."
-	for _, c := range []struct {
+	const unblockedSuffix = ": it was allowlisted at 10:30. " +
+		"Queued mail will arrive when the sending server retries, usually within an hour."
+
+	for _, tt := range []struct {
 		question string
 		logs     logsearch.Result
 		result   control.AskResult
 		words    string
 	}{
-		{"192.0.2.20", logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient)}, control.ResultFree, "192.0.2.20 is not blocked" + unblockedSuffix},
-		{"192.0.2.20", logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient), Accepted: at(-9, maillog.Delivered)}, control.ResultFree, "192.0.2.20 is not blocked" + unblockedSuffix},
-		{"partner.example", logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient)}, control.ResultFree, "Mail from partner.example is not blocked (4 servers checked): 192.0.2.20 was allowlisted at 10:30."},
-		{"192.0.2.20", logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient), Accepted: at(2, maillog.Delivered)}, control.ResultFree, "192.0.2.20 is not blocked; its most recent message was accepted at 10:32."},
-		{"192.0.2.20", logsearch.Result{Rejected: at(2, maillog.UnknownRecipient)}, control.ResultRefused, "but your mail server rejected its most recent message at 10:32: user unknown."},
+		{
+			question: "192.0.2.20",
+			logs:     logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient)},
+			result:   control.ResultFree,
+			words:    "192.0.2.20 is not blocked" + unblockedSuffix,
+		},
+		{
+			question: "192.0.2.20",
+			logs:     logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient), Accepted: at(-9, maillog.Delivered)},
+			result:   control.ResultFree,
+			words:    "192.0.2.20 is not blocked" + unblockedSuffix,
+		},
+		{
+			question: "partner.example",
+			logs:     logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient)},
+			result:   control.ResultFree,
+			words:    "Mail from partner.example is not blocked (4 servers checked): 192.0.2.20 was allowlisted at 10:30.",
+		},
+		{
+			question: "192.0.2.20",
+			logs:     logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient), Accepted: at(2, maillog.Delivered)},
+			result:   control.ResultFree,
+			words:    "192.0.2.20 is not blocked; its most recent message was accepted at 10:32.",
+		},
+		{
+			question: "192.0.2.20",
+			logs:     logsearch.Result{Rejected: at(2, maillog.UnknownRecipient)},
+			result:   control.ResultRefused,
+			words:    "but your mail server rejected its most recent message at 10:32: user unknown.",
+		},
 	} {
-		d := newTestService(t, c.logs)
-		for _, e := range []block.Entry{{Kind: block.Clear, Until: now.Add(time.Hour)}, {Kind: block.Allow, Until: now.AddDate(0, 0, 30)}} {
+		service := newTestService(t, tt.logs)
+		for _, e := range []block.Entry{
+			{Kind: block.Clear, Until: now.Add(time.Hour)},
+			{Kind: block.Allow, Until: now.AddDate(0, 0, 30)},
+		} {
 			e.Prefix = netip.MustParsePrefix("192.0.2.20/32")
-			if _, err := d.Blocklist.(fakeShield).Apply(e, now); err != nil {
+			if _, err := service.Blocklist.(fakeShield).Apply(e, now); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if got := d.Diagnose(t.Context(), c.question); got.Result != c.result || !strings.Contains(got.Words, c.words) || got.LetIn.IsZero() == strings.Contains(got.Words, "was allowlisted") {
-			t.Errorf("%s: %s\nwant %s: %s", got.Result, got.Words, c.result, c.words)
+
+		got := service.Diagnose(t.Context(), tt.question)
+
+		wantAnswer(t, tt.question, &got, tt.result, tt.words)
+		if want := strings.Contains(got.Words, "was allowlisted"); got.LetIn.IsZero() == want {
+			t.Errorf("the answer %q has the unblock time %v, want one: %t", got.Words, got.LetIn, want)
 		}
 	}
 }
 
 // TestTimeoutBounceMentionsEarlierBlock pastes a bounce from a sender that was blocked then and is not blocked now.
 func TestTimeoutBounceMentionsEarlierBlock(t *testing.T) {
-	d := newTestService(t, logsearch.Result{})
-	d.Blocklist = shieldWithHistory{d.Blocklist.(fakeShield)}
-	got := d.Diagnose(t.Context(), "<info@ours.example>: connect to mx1.ours.example[203.0.113.5]:25: Connection timed out\nFrom: news@friend.example")
-	if want := "Your mail server did not respond at the time: 198.51.100.7 was blocked at 09:50. Current status: Mail from news@friend.example is not blocked (1 server checked). Any message that bounced must be sent again."; got.Words != want {
-		t.Errorf("%s: %s", got.Result, got.Words)
+	service := newTestService(t, logsearch.Result{})
+	service.Blocklist = shieldWithHistory{service.Blocklist.(fakeShield)}
+	const bounce = "<info@ours.example>: connect to mx1.ours.example[203.0.113.5]:25: Connection timed out\n" +
+		"From: news@friend.example"
+
+	got := service.Diagnose(t.Context(), bounce)
+
+	const want = "Your mail server did not respond at the time: 198.51.100.7 was blocked at 09:50. " +
+		"Current status: Mail from news@friend.example is not blocked (1 server checked). " +
+		"Any message that bounced must be sent again."
+	if got.Words != want {
+		t.Errorf("answer = %q, want %q", got.Words, want)
 	}
 }
 
@@ -365,10 +569,17 @@ func (s shieldWithHistory) Why(p netip.Prefix) (control.Why, error) {
 }
 
 func TestDryRunAnswerDoesNotSuggestUnblock(t *testing.T) {
-	d := newTestService(t, logsearch.Result{})
-	d.PassReason = control.PassReason(false, true)
-	if got := d.Diagnose(t.Context(), "partner.example"); !strings.Contains(got.Words, "would be BLOCKED") || !strings.HasSuffix(got.Words, "; this is a dry run, so no packets are dropped on this host.") || got.Passes != d.PassReason {
-		t.Error(got.Words)
+	service := newTestService(t, logsearch.Result{})
+	service.PassReason = control.PassReason(false, true)
+
+	got := service.Diagnose(t.Context(), "partner.example")
+
+	wantAnswer(t, "partner.example", &got, control.ResultBlocked, "would be BLOCKED")
+	if want := "; this is a dry run, so no packets are dropped on this host."; !strings.HasSuffix(got.Words, want) {
+		t.Errorf("answer = %q, want it to end in %q", got.Words, want)
+	}
+	if got.Passes != service.PassReason {
+		t.Errorf("Passes = %q, want %q", got.Passes, service.PassReason)
 	}
 }
 
@@ -390,17 +601,21 @@ func (h hangingResolver) Lookup(ctx context.Context, name string, qtype uint16) 
 // DNS timeout.
 func TestHangingDNSLookupLeavesTimeToResolveSender(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newTestService(t, logsearch.Result{})
-		d.Resolver = hangingResolver{newZoneResolver(t)}
+		service := newTestService(t, logsearch.Result{})
+		service.Resolver = hangingResolver{newZoneResolver(t)}
+
 		for _, question := range []string{
-			"<joe@hang.example>: host mx1.ours.example[203.0.113.5] said: 550 5.1.1 User unknown\nCc: ann@hang2.example\nFrom: news@partner.example",
+			"<joe@hang.example>: host mx1.ours.example[203.0.113.5] said: 550 5.1.1 User unknown\n" +
+				"Cc: ann@hang2.example\nFrom: news@partner.example",
 			"Neither ann@hang.example nor bob@hang2.example nor news@partner.example can reach us",
 			"Our mails to joe@hang.example and from news@partner.example do not arrive",
 		} {
 			start := time.Now()
-			got := d.Diagnose(t.Context(), question)
-			if got.Result != control.ResultBlocked || time.Since(start) > dnsTimeout {
-				t.Errorf("after %s: %s: %s, notes %q", time.Since(start), got.Result, got.Words, got.Notes)
+			got := service.Diagnose(t.Context(), question)
+
+			wantAnswer(t, question, &got, control.ResultBlocked, "")
+			if took := time.Since(start); took > dnsTimeout {
+				t.Errorf("Diagnose(%q) took %s, want at most %s", question, took, dnsTimeout)
 			}
 		}
 	})
@@ -408,15 +623,16 @@ func TestHangingDNSLookupLeavesTimeToResolveSender(t *testing.T) {
 
 func TestOwnDomainDetectedDespiteSlowLogSearch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newTestService(t, logsearch.Result{})
-		d.Resolver = hangingResolver{newZoneResolver(t)}
-		d.SearchLogs = func(context.Context, logsearch.Query) logsearch.Result {
+		service := newTestService(t, logsearch.Result{})
+		service.Resolver = hangingResolver{newZoneResolver(t)}
+		service.SearchLogs = func(context.Context, logsearch.Query) logsearch.Result {
 			time.Sleep(8 * time.Second)
 			return logsearch.Result{}
 		}
-		if got := d.Diagnose(t.Context(), "info@hosted.example"); got.Result != control.ResultOwn {
-			t.Errorf("%s: %s", got.Result, got.Words)
-		}
+
+		got := service.Diagnose(t.Context(), "info@hosted.example")
+
+		wantAnswer(t, "info@hosted.example", &got, control.ResultOwn, "")
 	})
 }
 

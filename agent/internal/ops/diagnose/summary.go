@@ -26,7 +26,8 @@ func describeKind(k maillog.Kind) string {
 	return k.Info().Rejection
 }
 
-var dnsblReplyPattern = regexp.MustCompile(`(?i)blocked using|black ?list|block ?list|listed (?:at|by|in|on) |\b(?:rbl|dnsbl)\b|spamhaus|blocked by [\w-]+\.[\w.-]*[a-z]{2}\b`)
+var dnsblReplyPattern = regexp.MustCompile(`(?i)blocked using|black ?list|block ?list|listed (?:at|by|in|on) |` +
+	`\b(?:rbl|dnsbl)\b|spamhaus|blocked by [\w-]+\.[\w.-]*[a-z]{2}\b`)
 
 // replyKinds maps common phrases in SMTP replies to event kinds. The first match wins.
 var replyKinds = []struct {
@@ -34,7 +35,8 @@ var replyKinds = []struct {
 	words *regexp.Regexp
 }{
 	{maillog.Greylisted, regexp.MustCompile(`(?i)gr[ea]y.?list`)},
-	{maillog.UnknownRecipient, regexp.MustCompile(`(?i)[45]\.1\.1\b|(?:user|recipient|mailbox|address)(?: is)? (?:unknown|not found)|unknown (?:user|recipient|mailbox)|no such (?:user|recipient|mailbox)|RecipNotFound`)},
+	{maillog.UnknownRecipient, regexp.MustCompile(`(?i)[45]\.1\.1\b|(?:user|recipient|mailbox|address)(?: is)? (?:unknown|not found)|` +
+		`unknown (?:user|recipient|mailbox)|no such (?:user|recipient|mailbox)|RecipNotFound`)},
 	{maillog.DNSBLReject, dnsblReplyPattern},
 	{maillog.RelayDenied, regexp.MustCompile(`(?i)relay`)},
 	{maillog.NoRDNS, regexp.MustCompile(`(?i)find your (?:reverse )?hostname|reverse (?:dns|lookup)|\bptr\b`)},
@@ -45,8 +47,8 @@ var replyKinds = []struct {
 
 // dnsblErrorText explains a rejection that occurs when a DNSBL responds with an error code. The MTA mistakes the code
 // for a listing and rejects every client.
-const dnsblErrorText = "a DNSBL is returning an error code, which makes the mail server reject all mail. The sender is not at fault. Query the DNSBL through " +
-	"your own DNS resolver"
+const dnsblErrorText = "a DNSBL is returning an error code, which makes the mail server reject all mail. " +
+	"The sender is not at fault. Query the DNSBL through your own DNS resolver"
 
 // isDNSBLErrorReply reports whether a reply names a DNSBL and then quotes an error message of that list.
 func isDNSBLErrorReply(reply string) bool {
@@ -98,14 +100,14 @@ func IsUnknownRecipient(kind maillog.Kind, reply string) bool {
 	return (k == maillog.UnknownRecipient || k == maillog.Trap) && !isDNSBLFailure(kind, reply)
 }
 
-func describeLogEvent(f *logsearch.Match) string {
-	if f.DNSBLFailed { // f.Line may end before the list's explanation
+func describeLogEvent(m *logsearch.Match) string {
+	if m.DNSBLFailed { // f.Line may end before the list's explanation
 		return dnsblErrorText
 	}
-	if f.Node != "" && describeKind(f.Kind) == "" {
-		return "see the log on " + f.Node + " for the reason"
+	if m.Node != "" && describeKind(m.Kind) == "" {
+		return "see the log on " + m.Node + " for the reason"
 	}
-	return describeRejection(f.Kind, FindReply(f.Line))
+	return describeRejection(m.Kind, FindReply(m.Line))
 }
 
 // concludeFromFindings sets the diagnosis's result code and summary sentence, based on the sending hosts and log events
@@ -113,25 +115,33 @@ func describeLogEvent(f *logsearch.Match) string {
 func (c *inquiry) concludeFromFindings() {
 	blocked := c.blockedSenders()
 	if len(blocked) > 0 {
-		c.answer.Result, c.answer.Words, c.answer.Passes = control.ResultBlocked, c.blockedText(blocked), c.passReason(&blocked[0])
+		c.answer.Result = control.ResultBlocked
+		c.answer.Words = c.blockedText(blocked)
+		c.answer.Passes = c.passReason(&blocked[0])
 		c.adviseUnblock(c.sendersToUnblock(blocked))
 		return
 	}
+
 	for _, s := range c.answer.Senders {
 		if s.Blocked {
-			c.addNote(fmt.Sprintf("%s sent mail using this domain and is blocked. It is not in the domain's SPF record, so that mail was probably forged.", control.ShortPrefix(s.Prefix)))
+			c.addNote(fmt.Sprintf("%s sent mail using this domain and is blocked. "+
+				"It is not in the domain's SPF record, so that mail was probably forged.",
+				control.ShortPrefix(s.Prefix)))
 		}
 	}
+
 	c.answer.Result = control.ResultFree
 	c.answer.Words = c.notBlockedText()
-	passed := c.answer.Passed
-	rejected := c.answer.Refused
+
 	if sender, waits := c.delayedSender(); waits != "" {
 		c.answer.Result = control.ResultRefused
 		c.answer.Words += fmt.Sprintf(", but %s %s. Its mail will arrive after a delay.", sender, waits)
 		c.remedy = "To admit it immediately, run: mxshieldctl allow add " + sender + " --for 1d"
 		return
 	}
+
+	passed := c.answer.Passed
+	rejected := c.answer.Refused
 	if sender, at := c.lastUnblock(rejected); !at.IsZero() {
 		// Compare whole seconds, which is the resolution of both timestamps. If the rejection and the unblock fall in
 		// the same second, assume that the unblock came later.
@@ -144,33 +154,45 @@ func (c *inquiry) concludeFromFindings() {
 			return
 		}
 	}
+
 	for _, s := range c.answer.Senders {
 		if s.Why != nil {
 			c.noteLift(s.Prefix)
 		}
 	}
+	c.concludeFromLogs(passed, rejected)
+}
+
+// concludeFromLogs completes the summary about a sender that is not blocked with its most recent accepted and rejected
+// mail, each of which may be nil.
+func (c *inquiry) concludeFromLogs(passed, rejected *control.LogMatch) {
 	switch {
 	case rejected != nil && (passed == nil || !rejected.Time.Before(passed.Time)):
 		c.answer.Result = control.ResultRefused
-		c.answer.Words += fmt.Sprintf(", but your mail server %s %s at %s: %s.", c.loggedRejectionVerb, c.loggedMailPhrase, control.FormatClock(rejected.Time, c.now), rejected.Words)
+		c.answer.Words += fmt.Sprintf(", but your mail server %s %s at %s: %s.",
+			c.loggedRejectionVerb, c.loggedMailPhrase, control.FormatClock(rejected.Time, c.now), rejected.Words)
 	case passed != nil:
-		c.answer.Words += fmt.Sprintf("; %s was accepted at %s.", c.loggedMailPhrase, control.FormatClock(passed.Time, c.now))
+		at := control.FormatClock(passed.Time, c.now)
+		c.answer.Words += fmt.Sprintf("; %s was accepted at %s.", c.loggedMailPhrase, at)
 	// No sender is known. The DNS may have failed, so a blocked sender cannot be ruled out.
 	case c.senderCount() == 0:
 		c.answer.Result = control.ResultUnclear
 		c.answer.Words = c.noSenderText()
 	case c.answer.Logs != nil && !c.answer.Logs.Since.IsZero():
-		c.answer.Words += fmt.Sprintf("; the logs show no mail from it since %s.", control.FormatClock(c.answer.Logs.Since, c.now))
+		c.answer.Words += "; the logs show no mail from it since " + control.FormatClock(c.answer.Logs.Since, c.now) + "."
 	default:
 		c.answer.Words += "."
 	}
+
 	switch {
 	case !c.sendersIncomplete || passed != nil || rejected != nil:
 	case len(c.answer.Senders) == 0:
 		c.answer.Result = control.ResultUnclear
-		c.answer.Words = "The mail servers for " + c.subject() + " could not be determined from DNS. Try again, or look up the IP address of the sending server."
+		c.answer.Words = "The mail servers for " + c.subject() + " could not be determined from DNS. " +
+			"Try again, or look up the IP address of the sending server."
 	default:
-		c.answer.Words += " DNS does not list all of its mail servers, so if mail is still missing, look up the IP address of the sending server."
+		c.answer.Words += " DNS does not list all of its mail servers, " +
+			"so if mail is still missing, look up the IP address of the sending server."
 	}
 }
 
@@ -204,7 +226,8 @@ func (c *inquiry) unblockedText(sender netip.Prefix, at time.Time) string {
 	if c.Blocklist.Decide(sender).Rule == block.RuleManualAllow {
 		action = "allowlisted"
 	}
-	return fmt.Sprintf("%s: %s was %s at %s. %s", c.notBlockedText(), subject, action, control.FormatClock(at, c.now), control.RetryNotice)
+	return fmt.Sprintf("%s: %s was %s at %s. %s",
+		c.notBlockedText(), subject, action, control.FormatClock(at, c.now), control.RetryNotice)
 }
 
 // liftOf returns the lift that has ended the block of a client, or nil.
@@ -246,8 +269,10 @@ func (c *inquiry) noSenderText() string {
 		return "The text does not identify the sender. Try the sender's email address."
 	}
 	if c.strictSPF {
-		return "The SPF record of " + c.answer.About + " authorizes no mail servers, so any mail from it is probably forged."
+		return "The SPF record of " + c.answer.About + " authorizes no mail servers, " +
+			"so any mail from it is probably forged."
 	}
+
 	words := "No mail servers were found for " + c.answer.About
 	if c.answer.Logs != nil && !c.answer.Logs.Since.IsZero() {
 		words += ", and the logs show no mail from it since " + control.FormatClock(c.answer.Logs.Since, c.now)
@@ -269,18 +294,12 @@ func (c *inquiry) notBlockedText() string {
 	}
 }
 
-func (c *inquiry) subject() string {
-	if c.answer.About == "" {
-		return "this text"
-	}
-	return c.answer.About
-}
+func (c *inquiry) subject() string { return cmp.Or(c.answer.About, "this text") }
 
-// senderCount returns the number of senders of the domain, excluding hosts that forged the domain according to its SPF
-// record.
+// senderCount returns the number of senders of the domain, except for forgers.
 func (c *inquiry) senderCount() (n int) {
 	for _, s := range c.answer.Senders {
-		if !(s.Claimed() && c.strictSPF) {
+		if !c.isForger(&s) {
 			n++
 		}
 	}
@@ -301,6 +320,7 @@ func (c *inquiry) blockedText(blocked []control.AskSender) string {
 	if first.Why != nil && first.Why.BlockReason() != "" {
 		because = " because " + first.Why.BlockReason()
 	}
+
 	var text string
 	switch {
 	case sender == c.answer.About:
@@ -309,13 +329,17 @@ func (c *inquiry) blockedText(blocked []control.AskSender) string {
 		text = sender + ", which appears in the text," + is + because
 	case isNetwork(c.answer.About):
 		contents := hint.Count(len(blocked)+c.answer.More, "block", "blocks")
-		text = fmt.Sprintf("%s is not blocked as a whole, but it contains %s: %s%s%s", c.answer.About, contents, sender, is, because)
+		text = fmt.Sprintf("%s is not blocked as a whole, but it contains %s: %s%s%s",
+			c.answer.About, contents, sender, is, because)
 	default:
 		count := describeServerCount(len(blocked), c.senderCount())
-		text = fmt.Sprintf("Mail from %s%s: its server %s%s is on the blocklist%s", c.answer.About, is, sender, count, because)
+		text = fmt.Sprintf("Mail from %s%s: its server %s%s is on the blocklist%s",
+			c.answer.About, is, sender, count, because)
 	}
+
 	if first.Claimed() {
-		text += ". That host used the domain, but the DNS does not list it, so confirm with the sender that it is theirs"
+		text += ". That host used the domain, but the DNS does not list it, " +
+			"so confirm with the sender that it is theirs"
 	}
 	return text + c.expiryText(first)
 }
@@ -330,18 +354,19 @@ func (c *inquiry) passReason(s *control.AskSender) string {
 
 // expiryText returns the end of the summary about a blocked sender: until when and where the block applies.
 func (c *inquiry) expiryText(s *control.AskSender) (text string) {
-	if w := s.Why; w != nil && w.Decision.By != nil {
+	if why := s.Why; why != nil && why.Decision.By != nil {
 		text = ". The block does not expire"
-		if !w.Decision.Until.IsZero() {
-			text = ". The block expires at " + control.FormatClock(w.Decision.Until, c.now)
+		if !why.Decision.Until.IsZero() {
+			text = ". The block expires at " + control.FormatClock(why.Decision.Until, c.now)
 		}
-		if len(w.EnforcedBy) > 0 {
-			text += ", and is enforced only on " + control.SummarizeNames(w.EnforcedBy)
+		if len(why.EnforcedBy) > 0 {
+			text += ", and is enforced only on " + control.SummarizeNames(why.EnforcedBy)
 		}
-		if w.Unshared {
+		if why.Unshared {
 			text += ", and applies only to this node (cluster.share_blocks: false)"
 		}
 	}
+
 	if pass := c.passReason(s); pass != "" {
 		return text + "; " + pass + "."
 	}
@@ -375,8 +400,11 @@ func describeServerCount(blocked, total int) string {
 // isPartlyBlocked reports whether only some of the domain's sending hosts are blocked, and its mail was still accepted
 // after the block began.
 func (c *inquiry) isPartlyBlocked(blocked []control.AskSender) bool {
-	w := blocked[0].Why
-	return c.answer.Passed != nil && len(blocked) < c.senderCount() && w != nil && w.Decision.By != nil && c.answer.Passed.Time.After(w.Decision.By.Since)
+	why := blocked[0].Why
+	if why == nil || why.Decision.By == nil || c.answer.Passed == nil {
+		return false
+	}
+	return len(blocked) < c.senderCount() && c.answer.Passed.Time.After(why.Decision.By.Since)
 }
 
 // isNetwork reports whether the subject of a helpdesk query is a CIDR prefix.
@@ -387,12 +415,14 @@ func isNetwork(about string) bool {
 
 // responderReplyPattern matches the SMTP reply that the agent sends to blocked senders if tell_blocked is set.
 // Releases up to 0.3 wrote "refuses".
-var responderReplyPattern = regexp.MustCompile(`\b(?:has blocked|refuses) mail from .{7,100} since [\d-]+ [\d:]+ UTC because `)
+var responderReplyPattern = regexp.MustCompile(`\b(?:has blocked|refuses) mail from .{7,100} since ` +
+	`[\d-]+ [\d:]+ UTC because `)
 
 // concludeRejection sets the result and the summary for a pasted rejection by one of this site's servers.
 func (c *inquiry) concludeRejection(r Rejection) {
 	c.concludeFromFindings()
-	known := len(c.answer.Senders) > 0
+	hasSenders := len(c.answer.Senders) > 0
+
 	switch {
 	case c.answer.Result == control.ResultBlocked:
 		// The MTA itself rejected this message, so unblocking the sender is not enough.
@@ -400,20 +430,22 @@ func (c *inquiry) concludeRejection(r Rejection) {
 			c.answer.Words = ownRejectionText(r) + " " + c.answer.Words
 		}
 	case responderReplyPattern.MatchString(r.Reply):
-		c.answer.Words = "The sender was blocked at the time and received mxshield's reject message. Current status: " + c.answer.Words + c.resendHint()
+		c.answer.Words = "The sender was blocked at the time and received mxshield's reject message. " +
+			"Current status: " + c.answer.Words + c.resendHint()
 	case r.NoResponse && c.answer.Result == control.ResultUnclear:
 		c.answer.Words = "Your mail server did not respond, which is what a blocked sender would see. " + c.answer.Words
 	case r.NoResponse:
 		then := "Your mail server did not respond at the time. Current status: "
 		if sender, at := c.lastBlockedSender(); sender != "" {
-			then = fmt.Sprintf("Your mail server did not respond at the time: %s was blocked at %s. Current status: ", sender, control.FormatClock(at, c.now))
+			then = fmt.Sprintf("Your mail server did not respond at the time: %s was blocked at %s. Current status: ",
+				sender, control.FormatClock(at, c.now))
 		}
 		c.answer.Words = then + c.answer.Words + c.resendHint()
 	default:
 		c.answer.Result = control.ResultRefused
 		c.answer.Words = ownRejectionText(r)
 		c.remedy = ""
-		if known {
+		if hasSenders {
 			c.answer.Words += " None of the sender's mail servers is blocked by mxshield."
 		}
 	}
@@ -424,7 +456,8 @@ func ownRejectionText(r Rejection) string {
 	if r.DNSBLFailed {
 		return "Your mail server rejected this message: " + dnsblErrorText + "."
 	}
-	return fmt.Sprintf("Your mail server %s this message: %s.", rejectionVerb(r.Kind, r.Reply), describeRejection(r.Kind, r.Reply))
+	return fmt.Sprintf("Your mail server %s this message: %s.",
+		rejectionVerb(r.Kind, r.Reply), describeRejection(r.Kind, r.Reply))
 }
 
 // rejectionVerb returns "deferred" for a temporary failure, and otherwise "rejected".
@@ -449,18 +482,19 @@ const maxBounceDelay = 7 * 24 * time.Hour
 // lastBlockedSender returns the sender that was blocked last, if the block is recent enough to have caused a bounce.
 func (c *inquiry) lastBlockedSender() (sender string, at time.Time) {
 	for _, s := range c.answer.Senders[:min(len(c.answer.Senders), maxExplainedSenders)] {
-		w := s.Why
-		if w == nil {
+		why := s.Why
+		if why == nil {
 			found, err := c.Blocklist.Why(s.Prefix)
 			if err != nil {
 				continue // the diagnosis is still useful without this sender's block history
 			}
-			w = &found
+			why = &found
 		}
-		for _, h := range w.History {
-			if h.Action == "block" && h.Time.After(at) && c.now.Sub(h.Time) < maxBounceDelay {
-				sender = control.ShortPrefix(h.Prefix)
-				at = h.Time
+
+		for _, entry := range why.History {
+			if entry.Action == "block" && entry.Time.After(at) && c.now.Sub(entry.Time) < maxBounceDelay {
+				sender = control.ShortPrefix(entry.Prefix)
+				at = entry.Time
 			}
 		}
 	}
