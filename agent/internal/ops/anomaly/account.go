@@ -23,18 +23,18 @@ const numPeriods = 6 // an account's history is divided into this many periods, 
 // A signalRate counts how often a sign of compromise was checked for (Total) and how often it was present (Hits).
 type signalRate struct{ Total, Hits uint8 }
 
-func (t *signalRate) halve() {
-	t.Total = t.Total - t.Total/2
-	t.Hits = t.Hits - t.Hits/2
+func (r *signalRate) halve() {
+	r.Total -= r.Total / 2
+	r.Hits -= r.Hits / 2
 }
 
-func (t *signalRate) recordObservation(present bool) {
-	if t.Total == math.MaxUint8 {
-		t.halve()
+func (r *signalRate) recordObservation(present bool) {
+	if r.Total == math.MaxUint8 {
+		r.halve()
 	}
-	t.Total++
+	r.Total++
 	if present {
-		t.Hits++
+		r.Hits++
 	}
 }
 
@@ -45,41 +45,45 @@ type profile struct {
 	ActiveHours uint32 // bit n is set if the account sent mail in hour n UTC
 }
 
-func (p *profile) add(o *profile) {
+// add merges another profile into p.
+func (p *profile) add(other profile) {
 	for i := range p.Rates {
-		t := &p.Rates[i]
-		x := &o.Rates[i]
-		for int(t.Total)+int(x.Total) > math.MaxUint8 {
-			t.halve()
-			x.halve()
+		sum := &p.Rates[i]
+		more := other.Rates[i]
+		for int(sum.Total)+int(more.Total) > math.MaxUint8 {
+			sum.halve()
+			more.halve()
 		}
-		t.Total = t.Total + x.Total
-		t.Hits = t.Hits + x.Hits
+		sum.Total += more.Total
+		sum.Hits += more.Hits
 	}
-	p.PeakPerHour = max(p.PeakPerHour, o.PeakPerHour)
-	p.ActiveHours |= o.ActiveHours
+
+	p.PeakPerHour = max(p.PeakPerHour, other.PeakPerHour)
+	p.ActiveHours |= other.ActiveHours
 }
 
 // A sender holds the baseline and the anomaly score of an account that sends mail.
 type sender struct {
-	History            [numPeriods]profile // profiles of the days before today, by period
-	Period             uint32              // number of the newest period since the Unix epoch
-	Day                uint16              // current day since the Unix epoch
-	Today              profile
-	RecipientsToday    sketch.Hashes128    // set of today's recipients
-	Hour               uint32              // current hour since the Unix epoch
-	RecipientsPrevHour uint32              // recipients in the previous hour
-	RecipientsThisHour uint32              // recipients in the current hour
-	Points             [numSignals]float32 // anomaly score of each signal
-	DecayedAt          uint32              // Unix time of the last score decay
-	AlarmedAt          uint32              // Unix time when the alarm was raised, or 0 if there is none
+	History [numPeriods]profile // profiles of the days before today, by period
+	Period  uint32              // number of the newest period since the Unix epoch
+
+	Day             uint16 // current day since the Unix epoch
+	Today           profile
+	RecipientsToday sketch.Hashes128 // set of today's recipients
+
+	Hour               uint32 // current hour since the Unix epoch
+	RecipientsPrevHour uint32 // recipients in the previous hour
+	RecipientsThisHour uint32 // recipients in the current hour
+
+	Points    [numSignals]float32 // anomaly score of each signal
+	DecayedAt uint32              // Unix time of the last score decay
+	AlarmedAt uint32              // Unix time when the alarm was raised, or 0 if there is none
 }
 
 // baseline returns the combined profile of all retained periods.
 func (s *sender) baseline() (all profile) {
-	for i := range s.History {
-		p := s.History[i]
-		all.add(&p)
+	for _, p := range s.History {
+		all.add(p)
 	}
 	return all
 }
@@ -93,9 +97,13 @@ func (s *sender) totalPoints() (n float64) {
 }
 
 // addPoints adds to the score of a signal, within the signal's bounds.
-func (s *sender) addPoints(x signal, points float64) {
-	s.Points[x] = float32(min(max(float64(s.Points[x])+points, -signalModel[x].maxCredit), signalModel[x].maxPoints))
+func (s *sender) addPoints(sig signal, points float64) {
+	model := &signalModel[sig]
+	sum := float64(s.Points[sig]) + points
+	s.Points[sig] = float32(min(max(sum, -model.maxCredit), model.maxPoints))
 }
+
+const minDecayInterval = 600 // in seconds
 
 // decay reduces the scores according to their half-life, and ends the alarm when the total is low enough.
 func (s *sender) decay(now uint32) {
@@ -103,14 +111,16 @@ func (s *sender) decay(now uint32) {
 		s.DecayedAt = now
 		return
 	}
-	if now-s.DecayedAt < 600 {
+	if now-s.DecayedAt < minDecayInterval {
 		return
 	}
+
 	left := float32(math.Exp2(-float64(now-s.DecayedAt) / (halfLifeHours * 3600)))
 	for i := range s.Points {
 		s.Points[i] *= left
 	}
 	s.DecayedAt = now
+
 	if s.totalPoints() < alarmEndPoints {
 		s.AlarmedAt = 0
 	}
@@ -126,9 +136,12 @@ func (s *sender) networkPoints() float64 {
 
 // scoreVolume scores the ratio of the current hourly recipient count to the account's previous peak.
 func (s *sender) scoreVolume(ratio float64) {
-	if ratio > 1 {
-		s.Points[sigHighVolume] = max(s.Points[sigHighVolume], float32(min(signalModel[sigHighVolume].pointsPerBit*math.Log2(ratio), signalModel[sigHighVolume].maxPoints)))
+	if ratio <= 1 {
+		return
 	}
+	model := &signalModel[sigHighVolume]
+	points := min(model.pointsPerBit*math.Log2(ratio), model.maxPoints)
+	s.Points[sigHighVolume] = max(s.Points[sigHighVolume], float32(points))
 }
 
 // countRecipient counts a recipient. It returns the approximate number of recipients in the last 60 minutes, and
@@ -146,9 +159,13 @@ func (s *sender) countRecipient(now uint32) (lastHour uint32, first bool) {
 		s.RecipientsThisHour = 0
 		s.Hour = hour
 	}
+
 	s.RecipientsThisHour++
 	s.Today.PeakPerHour = max(s.Today.PeakPerHour, s.RecipientsThisHour)
-	return s.RecipientsThisHour + uint32(uint64(s.RecipientsPrevHour)*uint64(3600-now%3600)/3600), first
+
+	// The previous hour counts in proportion to its overlap with the last 60 minutes.
+	overlap := uint64(3600 - now%3600)
+	return s.RecipientsThisHour + uint32(uint64(s.RecipientsPrevHour)*overlap/3600), first
 }
 
 // isUnusualHour reports whether the account has never sent mail at this time of day. It checks the bitmap of active

@@ -26,59 +26,61 @@ type shard struct {
 }
 
 // getOrCreate returns the account with the given key, creating it if necessary, and marks its shard as changed.
-func (p *accountSet) getOrCreate(key uint64, now uint32) *account {
-	x := &p.shards[key%numShards]
-	x.dirty = true
-	if a := x.accounts[key]; a != nil {
+func (set *accountSet) getOrCreate(key uint64, now uint32) *account {
+	s := &set.shards[key%numShards]
+	s.dirty = true
+	if a := s.accounts[key]; a != nil {
 		return a
 	}
-	if x.accounts == nil {
-		x.accounts = map[uint64]*account{}
+
+	if s.accounts == nil {
+		s.accounts = map[uint64]*account{}
 	}
-	if len(x.accounts) >= p.shardCapacity {
-		x.evict()
+	if len(s.accounts) >= set.shardCapacity {
+		s.evict()
 	}
+
 	a := &account{lastSeen: now, firstSeen: now}
-	x.accounts[key] = a
+	s.accounts[key] = a
 	return a
 }
 
 // find returns the account with the given key, or nil.
-func (p *accountSet) find(key uint64) *account { return p.shards[key%numShards].accounts[key] }
+func (set *accountSet) find(key uint64) *account { return set.shards[key%numShards].accounts[key] }
 
-func (p *accountSet) markUrgent(key uint64) { p.shards[key%numShards].mustSaveNow = true }
+func (set *accountSet) markUrgent(key uint64) { set.shards[key%numShards].mustSaveNow = true }
 
-// remove deletes an account and reports whether it existed.
-func (p *accountSet) remove(key uint64) bool {
-	x := &p.shards[key%numShards]
-	if x.accounts[key] == nil {
-		return false
+// remove deletes an account, if it exists.
+func (set *accountSet) remove(key uint64) {
+	s := &set.shards[key%numShards]
+	if s.accounts[key] != nil {
+		delete(s.accounts, key)
+		s.dirty = true
+		s.mustSaveNow = true
 	}
-	delete(x.accounts, key)
-	x.dirty = true
-	x.mustSaveNow = true
-	return true
 }
 
 // evict removes an eighth of the shard's accounts: first those that never sent mail, then the least recently seen.
-func (x *shard) evict() {
+func (s *shard) evict() {
 	type candidate struct {
 		key   uint64
 		sends int
 		seen  uint32
 	}
-	list := make([]candidate, 0, len(x.accounts))
-	for k, a := range x.accounts {
-		p := candidate{key: k, seen: a.lastSeen}
+
+	list := make([]candidate, 0, len(s.accounts))
+	for key, a := range s.accounts {
+		c := candidate{key: key, seen: a.lastSeen}
 		if a.sender != nil {
-			p.sends = 1
+			c.sends = 1
 		}
-		list = append(list, p)
+		list = append(list, c)
 	}
+
 	slices.SortFunc(list, func(a, b candidate) int {
 		return cmp.Or(cmp.Compare(a.sends, b.sends), cmp.Compare(a.seen, b.seen), cmp.Compare(a.key, b.key))
 	})
-	for _, p := range list[:len(list)/8+1] {
-		delete(x.accounts, p.key)
+	for _, c := range list[:len(list)/8+1] {
+		delete(s.accounts, c.key)
 	}
 }

@@ -10,13 +10,16 @@ type recentSet = recent.Map[uint64, struct{}]
 
 const maxRecentHashes = 1 << 16 // hashes per generation
 
+// hashMultiplier spreads the bits of a hash. It is 2^64 divided by the golden ratio.
+const hashMultiplier = 0x9e3779b97f4a7c15
+
 // isFirstDeliveryResult reports whether o is the first delivery result for its message and recipient. A deferred
 // delivery has several results but must be counted once.
 func (d *Detector) isFirstDeliveryResult(o *maillog.Outgoing) bool {
-	k := o.Message ^ o.To*0x9e3779b97f4a7c15
-	_, known := d.deferredDeliveries.Get(k)
+	key := o.Message ^ o.To*hashMultiplier
+	_, known := d.deferredDeliveries.Get(key)
 	if o.Result == maillog.Deferred {
-		d.deferredDeliveries.Put(k, struct{}{}, maxRecentHashes)
+		d.deferredDeliveries.Put(key, struct{}{}, maxRecentHashes)
 	}
 	return !known
 }
@@ -28,8 +31,8 @@ func (d *Detector) isRepeatedFailure(account uint64, o *maillog.Outgoing) bool {
 	if to == 0 { // the whole message was rejected
 		to = o.Message
 	}
-	k := account ^ to*0x9e3779b97f4a7c15
-	_, known := d.failedRecipients.Get(k)
-	d.failedRecipients.Put(k, struct{}{}, maxRecentHashes)
+	key := account ^ to*hashMultiplier
+	_, known := d.failedRecipients.Get(key)
+	d.failedRecipients.Put(key, struct{}{}, maxRecentHashes)
 	return known
 }

@@ -23,6 +23,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -75,66 +76,85 @@ func (d *Detector) ObserveLogin(name string, client netip.Addr, at time.Time) {
 	if name == "" || !client.IsValid() || at.Unix() <= 0 {
 		return
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	now := uint32(at.Unix())
-	a := d.accounts.getOrCreate(d.accountKey(maillog.ByLogin, name), now)
-	d.advanceAccount(a, now)
-	a.lastSeen = max(a.lastSeen, now)
+	a := d.activeAccount(d.accountKey(maillog.ByLogin, name), now)
 	d.recordNetwork(a, client, now)
 }
 
 // ObserveDelivery records the delivery result for one recipient. It returns an alarm if this result shows that the
 // account is compromised.
-func (d *Detector) ObserveDelivery(o *maillog.Outgoing) (alarm Alarm, ok bool) {
-	name := senderName(o)
-	if name == "" || o.Time.Unix() <= 0 {
+func (d *Detector) ObserveDelivery(out *maillog.Outgoing) (alarm Alarm, ok bool) {
+	name := senderName(out)
+	if name == "" || out.Time.Unix() <= 0 {
 		return alarm, false
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	now := uint32(o.Time.Unix())
+
+	now := uint32(out.Time.Unix())
 	d.recipients.advance(now, d.periodSeconds)
-	first := d.isFirstDeliveryResult(o)
-	key := d.accountKey(o.SenderKind, name)
-	if !first && o.Result == maillog.Deferred {
-		d.recordDeferred(key, o)
+	first := d.isFirstDeliveryResult(out)
+	key := d.accountKey(out.SenderKind, name)
+	if !first && out.Result == maillog.Deferred {
+		d.recordDeferred(key, out)
 		return alarm, false
 	}
-	a := d.accounts.getOrCreate(key, now)
-	d.advanceAccount(a, now)
-	a.lastSeen = max(a.lastSeen, now)
+
+	a := d.activeAccount(key, now)
 	if a.sender == nil {
 		d.initSender(a, now)
 	}
-	if o.SenderKind == maillog.ByLogin && o.Client.IsValid() {
-		d.recordNetwork(a, o.Client, now)
+	if out.SenderKind == maillog.ByLogin && out.Client.IsValid() {
+		d.recordNetwork(a, out.Client, now)
 	}
-	isFirstClient := o.MUAHash != 0 && now-a.firstSeen > day && a.clients.noneUsedBefore(uint16(now/day))
-	knownClient := a.clients.record(o.MUAHash, uint16(now/day))
-	if isInternal(o.Client) { // via webmail, attackers and owners use the same mail client
-		isFirstClient, knownClient = false, false
-	}
-	d.scoreDeliveryResult(key, a, o, now)
+
+	today := uint16(now / day)
+	isFirstClient := out.MUAHash != 0 && now-a.firstSeen > day && a.clients.noneUsedBefore(today)
+	knownClient := a.clients.record(out.MUAHash, today)
+
+	d.scoreDeliveryResult(key, a, out, now)
 	if first {
-		d.scoreRecipient(a, o, now)
+		d.scoreRecipient(a, out, now)
 	}
-	s := a.sender
+
 	// If no mail client was recorded on an earlier day, treat this one as known, provided that the account is used from
 	// its usual networks.
-	knownClient = knownClient || isFirstClient && s.networkPoints() <= 0
-	x := d.suspectFor(key, s, o, name)
-	x.record(o, s, first, !d.recipients.isKnown(recipientHash(o)))
-	limit := d.alarmThreshold(a, o, now)
-	if knownClient && o.SenderKind == maillog.ByLogin && x.newRecipients <= maxMailingSize {
+	s := a.sender
+	if isFirstClient && s.networkPoints() <= 0 {
+		knownClient = true
+	}
+	if isInternal(out.Client) { // via webmail, attackers and owners use the same mail client
+		knownClient = false
+	}
+
+	details := d.suspectFor(key, s, out, name)
+	details.record(out, s, first, !d.recipients.isKnown(recipientHash(out)))
+
+	limit := d.alarmThreshold(a, out, now)
+	if knownClient && out.SenderKind == maillog.ByLogin && details.newRecipients <= maxMailingSize {
 		limit += knownClientMargin
 	}
-	if s.AlarmedAt != 0 || s.totalPoints() < limit || knownClient && len(x.queueIDs) <= maxBccMessages {
+	mayBeBccMailing := knownClient && len(details.queueIDs) <= maxBccMessages
+	if s.AlarmedAt != 0 || s.totalPoints() < limit || mayBeBccMailing {
 		return alarm, false
 	}
+
 	s.AlarmedAt = now
 	d.accounts.markUrgent(key)
-	return x.buildAlarm(s), true
+	return details.buildAlarm(s), true
+}
+
+// activeAccount returns the account with the given key, which it creates or advances to now, and marks it as seen.
+func (d *Detector) activeAccount(key uint64, now uint32) *account {
+	a := d.accounts.getOrCreate(key, now)
+	d.advanceAccount(a, now)
+	a.lastSeen = max(a.lastSeen, now)
+	return a
 }
 
 // senderName returns the name of the account that sent a message.
@@ -155,20 +175,20 @@ func (d *Detector) initSender(a *account, now uint32) {
 	if d.siteBaseline.FirstMailAt == 0 {
 		d.siteBaseline.FirstMailAt = now
 	}
-	for _, is := range a.networks.classifyTodaysNetworks(a.sender.Day) {
-		d.scoreNetwork(a, now, is)
+	for _, novelty := range a.networks.classifyTodaysNetworks(a.sender.Day) {
+		d.scoreNetwork(a, now, novelty)
 	}
 }
 
 // recordNetwork records the network from which an account is used. Internal networks never count as new, because a
 // webmail server or an office changes its address for all users at once.
 func (d *Detector) recordNetwork(a *account, client netip.Addr, now uint32) {
-	first, is := a.networks.record(networkOf(client), uint16(now/day))
+	first, novelty := a.networks.record(networkOf(client), uint16(now/day))
 	if isInternal(client) {
-		is = knownNetwork
+		novelty = knownNetwork
 	}
 	if first && a.sender != nil {
-		d.scoreNetwork(a, now, is)
+		d.scoreNetwork(a, now, novelty)
 	}
 }
 
@@ -180,18 +200,19 @@ func isInternal(a netip.Addr) bool {
 
 // scoreNetwork updates the anomaly score when an account uses a network for the first time today. A new account, whose
 // usual networks are still being learned, gets only a few points.
-func (d *Detector) scoreNetwork(a *account, now uint32, is networkNovelty) {
+func (d *Detector) scoreNetwork(a *account, now uint32, novelty networkNovelty) {
 	s := a.sender
 	if !a.isLearning(now) {
-		d.scoreSignal(s, sigNewProvider, is == networkOfNewProvider)
-		if is != networkOfNewProvider {
-			d.scoreSignal(s, sigNewNetwork, is == newNetworkOfKnownProvider)
+		d.scoreSignal(s, sigNewProvider, novelty == networkOfNewProvider)
+		if novelty != networkOfNewProvider {
+			d.scoreSignal(s, sigNewNetwork, novelty == newNetworkOfKnownProvider)
 		}
 		return
 	}
-	s.Today.Rates[sigNewProvider].recordObservation(is == networkOfNewProvider)
-	s.Today.Rates[sigNewNetwork].recordObservation(is == newNetworkOfKnownProvider)
-	if is == networkOfNewProvider {
+
+	s.Today.Rates[sigNewProvider].recordObservation(novelty == networkOfNewProvider)
+	s.Today.Rates[sigNewNetwork].recordObservation(novelty == newNetworkOfKnownProvider)
+	if novelty == networkOfNewProvider {
 		s.addPoints(sigNewProvider, learningNetworkPoints)
 	}
 }
@@ -201,10 +222,14 @@ func (d *Detector) scoreDeliveryResult(key uint64, a *account, o *maillog.Outgoi
 	if o.Result == maillog.Deferred || o.Result == maillog.HostRejected {
 		return // neither result indicates whether the recipient exists
 	}
+
 	fails := isDeliveryFailure(o)
 	if d.recipients.isKnown(recipientHash(o)) {
 		d.rejections.record(o.Domain, fails, now)
-	} else if !fails || !d.rejections.rejectsAll(o.Domain, now) && !d.isRepeatedFailure(key, o) {
+		return
+	}
+	isExplained := fails && (d.rejections.rejectsAll(o.Domain, now) || d.isRepeatedFailure(key, o))
+	if !isExplained {
 		d.scoreSignal(a.sender, sigDeliveryFailure, fails)
 	}
 }
@@ -219,12 +244,14 @@ func (d *Detector) scoreRecipient(a *account, o *maillog.Outgoing, now uint32) {
 	s := a.sender
 	usual := s.baseline()
 	lastHour, first := s.countRecipient(now)
+
 	if first {
 		if usual.ActiveHours != 0 {
 			d.scoreSignal(s, sigUnusualHour, isUnusualHour(usual.ActiveHours, now/3600))
 		}
 		s.Today.ActiveHours |= 1 << (now / 3600 % 24)
 	}
+
 	s.scoreVolume(float64(lastHour) / d.usualPeakPerHour(&usual))
 	to := recipientHash(o)
 	if bit := uint64(to) << 32; !s.RecipientsToday.Has(bit) { // each recipient counts once a day
@@ -235,22 +262,25 @@ func (d *Detector) scoreRecipient(a *account, o *maillog.Outgoing, now uint32) {
 			d.scoreSignal(s, sigRoamingRecipient, isNew)
 		}
 	}
+
 	if s.AlarmedAt == 0 {
 		d.recipients.add(to, uint16(now/day))
 	}
 }
 
-// scoreSignal records whether the sign of compromise x is present, and adjusts the sender's anomaly score accordingly.
-func (d *Detector) scoreSignal(s *sender, x signal, present bool) {
-	s.Today.Rates[x].recordObservation(present)
-	total := signalModel[x].priorWeight
-	hits := signalModel[x].priorWeight * d.siteBaseline.Rates[x]
+// scoreSignal records whether the sign of compromise sig is present, and adjusts the sender's anomaly score accordingly.
+func (d *Detector) scoreSignal(s *sender, sig signal, present bool) {
+	s.Today.Rates[sig].recordObservation(present)
+
+	// The account's usual rate is a weighted average of its own history and the rate of the whole site.
+	total := signalModel[sig].priorWeight
+	hits := signalModel[sig].priorWeight * d.siteBaseline.Rates[sig]
 	for i := range s.History {
-		t := s.History[i].Rates[x]
-		total = total + float64(t.Total)
-		hits = hits + float64(t.Hits)
+		rate := s.History[i].Rates[sig]
+		total += float64(rate.Total)
+		hits += float64(rate.Hits)
 	}
-	s.addPoints(x, x.points(present, hits/total))
+	s.addPoints(sig, sig.points(present, hits/total))
 }
 
 // alarmThreshold returns the score at which the account raises an alarm.
@@ -262,6 +292,7 @@ func (d *Detector) alarmThreshold(a *account, o *maillog.Outgoing, now uint32) f
 	case !a.isLearning(now):
 		limit += usualNetworkMargin * max(0, 1-a.sender.networkPoints()/fullRoamingPoints)
 	}
+
 	if now-d.siteBaseline.FirstMailAt < warmupDays*day {
 		limit += warmupMargin
 	}
@@ -284,24 +315,25 @@ func (d *Detector) advanceAccount(a *account, now uint32) {
 	if s == nil {
 		return
 	}
+
 	s.decay(now)
 	today := uint16(now / day)
 	if today <= s.Day {
 		return
 	}
+
 	period := uint32(s.Day) * day / d.periodSeconds
 	switch {
 	case s.AlarmedAt != 0 && now-s.AlarmedAt < ignoredAlarmTimeout:
-		a.networks.forgetSince(uint16(s.AlarmedAt / day))
-		a.clients.forget(0, uint16(s.AlarmedAt/day))
+		a.forgetSinceAlarm()
 	case now/d.periodSeconds-period < numPeriods:
-		h := s.Today
-		s.History[period%numPeriods].add(&h)
+		s.History[period%numPeriods].add(s.Today)
 		d.siteBaseline.addDailyProfile(&s.Today)
 	}
+
 	s.Day = today
 	s.Today = profile{}
-	s.RecipientsToday = [2]uint64{}
+	s.RecipientsToday = sketch.Hashes128{}
 }
 
 // expire deletes the account's data that is older than the retention time.
@@ -318,4 +350,4 @@ func (d *Detector) expire(a *account, now uint32) {
 }
 
 // recipientHash returns a 32-bit hash of the recipient.
-func recipientHash(o *maillog.Outgoing) uint32 { return uint32(o.To * 0x9e3779b97f4a7c15 >> 32) }
+func recipientHash(o *maillog.Outgoing) uint32 { return uint32(o.To * hashMultiplier >> 32) }

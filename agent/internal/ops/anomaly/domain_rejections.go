@@ -19,29 +19,34 @@ const (
 
 // record counts a delivery result for a known recipient in domain.
 func (r *domainRejections) record(domain uint64, fails bool, now uint32) {
-	x := (*r)[domain]
-	if x == nil {
+	counts := (*r)[domain]
+	if counts == nil {
 		if !fails {
 			return
 		}
 		if *r == nil || len(*r) >= maxRejectingDomains {
 			*r = domainRejections{}
 		}
-		x = &deliveryCounts{startedAt: now}
-		(*r)[domain] = x
+		counts = &deliveryCounts{startedAt: now}
+		(*r)[domain] = counts
 	}
-	if now-x.startedAt > rejectionWindow {
-		*x = deliveryCounts{startedAt: now}
+
+	if now-counts.startedAt > rejectionWindow {
+		*counts = deliveryCounts{startedAt: now}
 	}
 	if fails {
-		x.rejected++
+		counts.rejected++
 	} else {
-		x.accepted++
+		counts.accepted++
 	}
 }
 
 // rejectsAll reports whether domain appears to reject this host's mail regardless of the account.
 func (r domainRejections) rejectsAll(domain uint64, now uint32) bool {
-	x := r[domain]
-	return x != nil && now-x.startedAt <= rejectionWindow && x.rejected >= minRejections && float64(x.rejected) > minRejectionRate*float64(x.accepted+x.rejected)
+	counts := r[domain]
+	if counts == nil || now-counts.startedAt > rejectionWindow {
+		return false
+	}
+	total := counts.accepted + counts.rejected
+	return counts.rejected >= minRejections && float64(counts.rejected) > minRejectionRate*float64(total)
 }

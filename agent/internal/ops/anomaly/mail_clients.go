@@ -1,7 +1,7 @@
 package anomaly
 
 // mailClients lists fingerprints of the mail clients and sender names that an account uses. An attacker with a stolen
-// password uses a different client. See maillog.Outgoing.Tool.
+// password uses a different client. See maillog.Outgoing.MUAHash.
 type mailClients [maxMailClients]clientUse
 
 type clientUse struct {
@@ -12,31 +12,35 @@ type clientUse struct {
 const maxMailClients = 6
 
 // record records the use of a mail client and reports whether it was also used on an earlier day.
-func (t *mailClients) record(fingerprint, day uint16) (known bool) {
+func (m *mailClients) record(fingerprint, day uint16) (known bool) {
 	if fingerprint == 0 {
 		return false // the log does not identify the client
 	}
-	oldest := &t[0]
-	for i := range t {
-		x := &t[i]
-		if x.LastDay != 0 && x.Fingerprint == fingerprint {
-			x.LastDay = max(x.LastDay, day)
-			return x.FirstDay < day
+
+	oldest := &m[0]
+	for i := range m {
+		use := &m[i]
+		if use.LastDay != 0 && use.Fingerprint == fingerprint {
+			use.LastDay = max(use.LastDay, day)
+			return use.FirstDay < day
 		}
+
 		// Evict the least recently used mail client, or on a tie the one that was added later.
-		if x.LastDay < oldest.LastDay || x.LastDay == oldest.LastDay && x.FirstDay > oldest.FirstDay {
-			oldest = x
+		winsTie := use.LastDay == oldest.LastDay && use.FirstDay > oldest.FirstDay
+		if use.LastDay < oldest.LastDay || winsTie {
+			oldest = use
 		}
 	}
-	*oldest = clientUse{fingerprint, day, day}
+
+	*oldest = clientUse{Fingerprint: fingerprint, FirstDay: day, LastDay: day}
 	return false
 }
 
 // noneUsedBefore reports whether no mail client was recorded before the given day. In that case, a new client does not
 // indicate a compromised account.
-func (t *mailClients) noneUsedBefore(day uint16) bool {
-	for i := range t {
-		if t[i].LastDay != 0 && t[i].FirstDay < day {
+func (m *mailClients) noneUsedBefore(day uint16) bool {
+	for i := range m {
+		if m[i].LastDay != 0 && m[i].FirstDay < day {
 			return false
 		}
 	}
@@ -44,10 +48,10 @@ func (t *mailClients) noneUsedBefore(day uint16) bool {
 }
 
 // forget removes the mail clients last used before the day "before", and those first used on or after the day "since".
-func (t *mailClients) forget(before, since uint16) {
-	for i := range t {
-		if t[i].LastDay < before || t[i].FirstDay >= since {
-			t[i] = clientUse{}
+func (m *mailClients) forget(before, since uint16) {
+	for i := range m {
+		if m[i].LastDay < before || m[i].FirstDay >= since {
+			m[i] = clientUse{}
 		}
 	}
 }

@@ -14,8 +14,10 @@ type networkUse struct {
 }
 
 const (
-	maxNetworks          = 12
-	maxNetworksPerRegion = 4 // slots per /16 or IPv6 /32, so that a provider that changes addresses often cannot fill all slots
+	maxNetworks = 12
+	// maxNetworksPerRegion limits the slots per /16 or IPv6 /32, so that a provider that changes addresses often cannot
+	// fill all slots.
+	maxNetworksPerRegion = 4
 	maxNewNetworksPerDay = 3 // keeps a botnet's new networks from evicting the owner's networks
 )
 
@@ -23,18 +25,24 @@ const (
 // provider.
 type network uint32
 
+// ipv6Flag marks an IPv6 network, whose other bits are hashes of its /32 and its /48.
+const ipv6Flag network = 1 << 31
+
 func networkOf(a netip.Addr) network {
 	a = a.Unmap()
 	if a.Is4() {
 		b := a.As4()
 		return network(b[0])<<16 | network(b[1])<<8 | network(b[2])
 	}
+
 	b := a.As16()
-	return 1<<31 | network(crc32.ChecksumIEEE(b[:4])>>17)<<16 | network(crc32.ChecksumIEEE(b[:6])>>16)
+	region := network(crc32.ChecksumIEEE(b[:4]) >> 17)
+	site := network(crc32.ChecksumIEEE(b[:6]) >> 16)
+	return ipv6Flag | region<<16 | site
 }
 
 func (n network) region() network {
-	if n>>31 == 1 {
+	if n&ipv6Flag != 0 {
 		return n >> 16
 	}
 	return n >> 8
@@ -51,27 +59,28 @@ const (
 
 // record records that the account is used from a network. It returns whether this is the network's first use today, and
 // how new the network is to the account.
-func (u *usualNetworks) record(net network, day uint16) (first bool, is networkNovelty) {
+func (u *usualNetworks) record(net network, day uint16) (first bool, novelty networkNovelty) {
 	for i := range u {
-		if x := &u[i]; x.LastDay != 0 && x.Net == net {
-			first = x.LastDay < day
-			x.LastDay = max(x.LastDay, day)
+		if use := &u[i]; use.LastDay != 0 && use.Net == net {
+			first = use.LastDay < day
+			use.LastDay = max(use.LastDay, day)
 			return first, knownNetwork
 		}
 	}
+
 	if *u == (usualNetworks{}) {
-		is = knownNetwork // the account's first network does not count as new
+		novelty = knownNetwork // the account's first network does not count as new
 	} else {
-		is = u.classify(net, day+1)
+		novelty = u.classify(net, day+1)
 	}
-	*u.slotFor(net, day) = networkUse{net, day, day}
-	return true, is
+	*u.slotFor(net, day) = networkUse{Net: net, FirstDay: day, LastDay: day}
+	return true, novelty
 }
 
 // classify returns the novelty of a network compared with those that were known before the given day.
 func (u *usualNetworks) classify(net network, before uint16) networkNovelty {
-	for _, x := range u {
-		if x.LastDay != 0 && x.FirstDay < before && x.Net.region() == net.region() {
+	for _, use := range u {
+		if use.LastDay != 0 && use.FirstDay < before && use.Net.region() == net.region() {
 			return newNetworkOfKnownProvider
 		}
 	}
@@ -81,36 +90,38 @@ func (u *usualNetworks) classify(net network, before uint16) networkNovelty {
 // slotFor returns the slot in which to store a new network. If no slot is free, it returns that of the network to
 // evict.
 func (u *usualNetworks) slotFor(net network, day uint16) *networkUse {
-	var all, near, fresh struct {
+	var all, sameRegion, addedToday struct {
 		n      int
 		oldest *networkUse
 	}
 	for i := range u {
-		x := &u[i]
-		if x.LastDay == 0 {
-			return x
+		use := &u[i]
+		if use.LastDay == 0 {
+			return use
 		}
-		if all.oldest == nil || x.LastDay < all.oldest.LastDay {
-			all.oldest = x
+
+		if all.oldest == nil || use.LastDay < all.oldest.LastDay {
+			all.oldest = use
 		}
-		if x.Net.region() == net.region() {
-			near.n++
-			if near.oldest == nil || x.LastDay < near.oldest.LastDay {
-				near.oldest = x
+		if use.Net.region() == net.region() {
+			sameRegion.n++
+			if sameRegion.oldest == nil || use.LastDay < sameRegion.oldest.LastDay {
+				sameRegion.oldest = use
 			}
 		}
-		if x.FirstDay >= day {
-			fresh.n++
-			if fresh.oldest == nil {
-				fresh.oldest = x
+		if use.FirstDay >= day {
+			addedToday.n++
+			if addedToday.oldest == nil {
+				addedToday.oldest = use
 			}
 		}
 	}
+
 	switch {
-	case fresh.n >= maxNewNetworksPerDay:
-		return fresh.oldest
-	case near.n >= maxNetworksPerRegion:
-		return near.oldest
+	case addedToday.n >= maxNewNetworksPerDay:
+		return addedToday.oldest
+	case sameRegion.n >= maxNetworksPerRegion:
+		return sameRegion.oldest
 	}
 	return all.oldest
 }
@@ -118,17 +129,18 @@ func (u *usualNetworks) slotFor(net network, day uint16) *networkUse {
 // classifyTodaysNetworks returns, for each network that the account first used today, whether its provider is new too.
 // It omits the account's very first network.
 func (u *usualNetworks) classifyTodaysNetworks(day uint16) (list []networkNovelty) {
-	old := false
-	for _, x := range u {
+	hasOlder := false
+	for _, use := range u {
 		switch {
-		case x.LastDay == 0:
-		case x.FirstDay < day:
-			old = true
+		case use.LastDay == 0:
+		case use.FirstDay < day:
+			hasOlder = true
 		default:
-			list = append(list, u.classify(x.Net, day))
+			list = append(list, u.classify(use.Net, day))
 		}
 	}
-	if !old && len(list) > 0 {
+
+	if !hasOlder && len(list) > 0 {
 		return list[1:]
 	}
 	return list

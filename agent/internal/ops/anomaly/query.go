@@ -26,6 +26,7 @@ func (d *Detector) accountKeys(names []string) (list []uint64) {
 func (d *Detector) MailStats(at time.Time, names ...string) *control.AccountMail {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	now := uint32(at.Unix())
 	for _, key := range d.accountKeys(names) {
 		if a := d.accounts.find(key); a != nil && a.sender != nil {
@@ -38,22 +39,24 @@ func (d *Detector) MailStats(at time.Time, names ...string) *control.AccountMail
 
 func (s *sender) mailStats(now uint32) *control.AccountMail {
 	usual := s.baseline()
-	m := &control.AccountMail{Usual: int(usual.PeakPerHour), Points: int(s.totalPoints()), Limit: alarmThresholdPoints}
+	stats := &control.AccountMail{Usual: int(usual.PeakPerHour), Points: int(s.totalPoints()), Limit: alarmThresholdPoints}
 	if now/3600 == s.Hour {
-		m.Hour = int(s.RecipientsThisHour)
+		stats.Hour = int(s.RecipientsThisHour)
 	}
-	for x, p := range s.Points {
-		if p >= 1 {
-			m.Signs = append(m.Signs, control.MailSign{Sign: signalModel[x].name, Points: int(p)})
+
+	for sig, points := range s.Points {
+		if points >= 1 {
+			stats.Signs = append(stats.Signs, control.MailSign{Sign: signalModel[sig].name, Points: int(points)})
 		}
 	}
-	return m
+	return stats
 }
 
 // IsCompromised reports whether an account currently appears to be compromised.
 func (d *Detector) IsCompromised(at time.Time, names ...string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	return slices.ContainsFunc(d.accountKeys(names), func(key uint64) bool {
 		return d.alarmedSender(key, uint32(at.Unix())) != nil
 	})
@@ -65,6 +68,7 @@ func (d *Detector) alarmedSender(key uint64, now uint32) *sender {
 	if a == nil || a.sender == nil {
 		return nil
 	}
+
 	d.advanceAccount(a, now)
 	if a.sender.AlarmedAt == 0 {
 		return nil
@@ -87,13 +91,14 @@ func (d *Detector) Forget(names ...string) {
 func (d *Detector) UpdatedAlarms(at time.Time) (list []Alarm) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for key, x := range d.suspects {
-		if !x.updated {
+
+	for key, details := range d.suspects {
+		if !details.updated {
 			continue
 		}
 		if s := d.alarmedSender(key, uint32(at.Unix())); s != nil {
-			x.updated = false
-			list = append(list, x.buildAlarm(s))
+			details.updated = false
+			list = append(list, details.buildAlarm(s))
 		}
 	}
 	return list
@@ -106,18 +111,21 @@ const shardsPerTick = numShards / 16
 func (d *Detector) Tick(at time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	now := uint32(at.Unix())
 	d.recipients.advance(now, d.periodSeconds)
+
 	for range shardsPerTick {
-		x := &d.accounts.shards[d.accounts.nextShardToSweep]
+		s := &d.accounts.shards[d.accounts.nextShardToSweep]
 		d.accounts.nextShardToSweep = (d.accounts.nextShardToSweep + 1) % numShards
-		for key, a := range x.accounts {
+
+		for key, a := range s.accounts {
 			if now > a.lastSeen && now-a.lastSeen >= numPeriods*d.periodSeconds {
-				delete(x.accounts, key)
+				delete(s.accounts, key)
 				delete(d.suspects, key)
-				x.dirty = true
+				s.dirty = true
 			} else if now-a.lastSeen > day && d.advanceIdleAccount(a, now) {
-				x.dirty = true
+				s.dirty = true
 			}
 		}
 	}
@@ -131,5 +139,6 @@ func (d *Detector) advanceIdleAccount(a *account, now uint32) bool {
 		was.sender = &s
 	}
 	d.advanceAccount(a, now)
-	return a.networks != was.networks || a.sender != nil && *a.sender != *was.sender
+	senderChanged := a.sender != nil && *a.sender != *was.sender
+	return senderChanged || a.networks != was.networks
 }

@@ -38,9 +38,9 @@ var recipientFilterParams = sketch.BloomParams{
 }
 
 // isKnown reports whether a local account sent mail to the recipient before today.
-func (r *recipientSet) isKnown(x uint32) bool {
+func (r *recipientSet) isKnown(hash uint32) bool {
 	for i := range r.filters {
-		if r.filters[i].Has(&recipientFilterParams, x) {
+		if r.filters[i].Has(&recipientFilterParams, hash) {
 			return true
 		}
 	}
@@ -49,23 +49,25 @@ func (r *recipientSet) isKnown(x uint32) bool {
 
 // add records that mail was sent to a recipient on the given day. If that day is in the past, the recipient counts as
 // known immediately. That happens on the first start, when Tick may run while old logs are still being read.
-func (r *recipientSet) add(x uint32, on uint16) {
+func (r *recipientSet) add(hash uint32, on uint16) {
 	if on < r.day {
-		r.markKnown(x)
+		r.markKnown(hash)
 		return
 	}
-	if len(r.todaysRecipients) < maxRecipientsPerDay && !r.filters[r.period%numPeriods].Has(&recipientFilterParams, x) {
-		r.markChanged(chunk{slot: todaySlot, index: uint16(len(r.todaysRecipients) / (2 * wordsPerChunk))})
-		r.todaysRecipients = append(r.todaysRecipients, x)
+
+	current := &r.filters[r.period%numPeriods]
+	if len(r.todaysRecipients) < maxRecipientsPerDay && !current.Has(&recipientFilterParams, hash) {
+		r.markChanged(todayChunk(len(r.todaysRecipients) / hashesPerChunk))
+		r.todaysRecipients = append(r.todaysRecipients, hash)
 	}
 }
 
 // markKnown adds a recipient to the current period's filter.
-func (r *recipientSet) markKnown(x uint32) {
+func (r *recipientSet) markKnown(hash uint32) {
 	i := r.period % numPeriods
 	r.filters[i].period = r.period
-	if layer, word, ok := r.filters[i].Add(&recipientFilterParams, x); ok {
-		r.markChanged(chunk{uint8(i), uint8(layer), uint16(word / wordsPerChunk)})
+	if layer, word, ok := r.filters[i].Add(&recipientFilterParams, hash); ok {
+		r.markChanged(filterChunk(int(i), layer, word/wordsPerChunk))
 	}
 }
 
@@ -76,14 +78,16 @@ func (r *recipientSet) advance(now, span uint32) {
 	if today <= r.day {
 		return
 	}
-	for i := 0; i < len(r.todaysRecipients); i += 2 * wordsPerChunk {
-		r.markChanged(chunk{slot: todaySlot, index: uint16(i / (2 * wordsPerChunk))})
+
+	for i := 0; i < len(r.todaysRecipients); i += hashesPerChunk {
+		r.markChanged(todayChunk(i / hashesPerChunk))
 	}
-	for _, x := range r.todaysRecipients {
-		r.markKnown(x)
+	for _, hash := range r.todaysRecipients {
+		r.markKnown(hash)
 	}
 	r.day = today
 	r.todaysRecipients = nil
+
 	if period <= r.period {
 		return
 	}
@@ -97,7 +101,7 @@ func (r *recipientSet) advance(now, span uint32) {
 func (r *recipientSet) clearPeriod(i int) {
 	for layer := range r.filters[i].Layers {
 		for n := range 1 << layer {
-			r.markChanged(chunk{uint8(i), uint8(layer), uint16(n)})
+			r.markChanged(filterChunk(i, layer, n))
 		}
 	}
 	r.filters[i] = periodFilter{}

@@ -9,7 +9,12 @@ import (
 //
 //	habits/to/SLOT/LAYER/CHUNK  period number (4 bytes), then the filter words
 //	habits/to/today/CHUNK       day number (4 bytes), then the day's recipient hashes
-const wordsPerChunk = firstFilterLayerWords
+const (
+	wordsPerChunk   = firstFilterLayerWords
+	hashesPerChunk  = 2 * wordsPerChunk
+	chunkHeaderSize = 4
+	filterChunkSize = chunkHeaderSize + 8*wordsPerChunk
+)
 
 // A chunk identifies a 4 kB piece of the stored recipient data: a Bloom filter (slot), a layer of that filter, and a
 // position in the layer. For today's list of recipients, slot is todaySlot.
@@ -19,6 +24,12 @@ type chunk struct {
 }
 
 const todaySlot = numPeriods
+
+func filterChunk(slot, layer, index int) chunk {
+	return chunk{slot: uint8(slot), layer: uint8(layer), index: uint16(index)}
+}
+
+func todayChunk(index int) chunk { return chunk{slot: todaySlot, index: uint16(index)} }
 
 func (c chunk) name() string {
 	if c.slot == todaySlot {
@@ -51,17 +62,24 @@ func (r *recipientSet) save(put func(name string, val []byte), all bool) {
 // encodeChunk returns the content of a chunk, or nil if the chunk no longer exists.
 func (r *recipientSet) encodeChunk(c chunk) []byte {
 	if c.slot == todaySlot {
-		from := int(c.index) * 2 * wordsPerChunk
+		from := int(c.index) * hashesPerChunk
 		if from >= len(r.todaysRecipients) {
 			return nil
 		}
-		return appendBinary(byteOrder.AppendUint32(nil, uint32(r.day)), r.todaysRecipients[from:min(from+2*wordsPerChunk, len(r.todaysRecipients))])
+		to := min(from+hashesPerChunk, len(r.todaysRecipients))
+		return appendBinary(byteOrder.AppendUint32(nil, uint32(r.day)), r.todaysRecipients[from:to])
 	}
-	s := &r.filters[c.slot]
-	if int(c.layer) >= len(s.Layers) {
+
+	filter := &r.filters[c.slot]
+	if int(c.layer) >= len(filter.Layers) {
 		return nil
 	}
-	return appendBinary(byteOrder.AppendUint32(nil, s.period), s.Layers[c.layer][int(c.index)*wordsPerChunk:][:wordsPerChunk])
+	return appendBinary(byteOrder.AppendUint32(nil, filter.period), filter.words(c))
+}
+
+// words returns the part of the filter that is stored in c.
+func (f *periodFilter) words(c chunk) []uint64 {
+	return f.Layers[c.layer][int(c.index)*wordsPerChunk:][:wordsPerChunk]
 }
 
 // restore loads the chunks that save wrote, skips expired ones, and reports whether all were valid. It resumes at the
@@ -72,32 +90,35 @@ func (r *recipientSet) restore(saved func(name string) []byte, now, span uint32)
 	for i := range r.filters {
 		for layer := range maxFilterLayers {
 			for n := range 1 << layer {
-				c := chunk{uint8(i), uint8(layer), uint16(n)}
-				if v := saved(c.name()); v != nil && !r.loadChunk(c, v, now/span) {
+				c := filterChunk(i, layer, n)
+				if data := saved(c.name()); data != nil && !r.loadChunk(c, data, now/span) {
 					r.markChanged(c) // the next save deletes the chunk
-					valid = valid && len(v) == 4+8*wordsPerChunk
+					valid = valid && len(data) == filterChunkSize
 				}
 			}
 		}
 	}
-	for n := range maxRecipientsPerDay / (2 * wordsPerChunk) {
-		c := chunk{slot: todaySlot, index: uint16(n)}
-		v := saved(c.name())
-		if v == nil {
+
+	for n := range maxRecipientsPerDay / hashesPerChunk {
+		c := todayChunk(n)
+		data := saved(c.name())
+		if data == nil {
 			continue
 		}
-		list := make([]uint32, max(len(v)-4, 0)/4)
-		if len(v) < 4 || !decodeAll(v[4:], list) {
+
+		list := make([]uint32, max(len(data)-chunkHeaderSize, 0)/4)
+		if len(data) < chunkHeaderSize || !decodeAll(data[chunkHeaderSize:], list) {
 			valid = false
 			r.markChanged(c)
 			continue
 		}
-		savedDay := min(byteOrder.Uint32(v), now/day)
+
+		savedDay := min(byteOrder.Uint32(data), now/day)
 		r.advance(savedDay*day, span)
 		if savedDay < uint32(r.day) { // the agent exited before deleting this chunk of an earlier day
 			r.markChanged(c)
-			for _, x := range list {
-				r.markKnown(x)
+			for _, hash := range list {
+				r.markKnown(hash)
 			}
 			continue
 		}
@@ -110,28 +131,31 @@ func decodeAll(b []byte, to any) bool { return decodeNext(&b, to) && len(b) == 0
 
 // loadChunk loads a chunk and returns false if it is expired or damaged. The present parameter is the number of the
 // current period.
-func (r *recipientSet) loadChunk(c chunk, v []byte, present uint32) bool {
-	if len(v) != 4+8*wordsPerChunk {
+func (r *recipientSet) loadChunk(c chunk, data []byte, present uint32) bool {
+	if len(data) != filterChunkSize {
 		return false
 	}
-	period := byteOrder.Uint32(v)
+	period := byteOrder.Uint32(data)
 	if period > present || present-period >= numPeriods || period%numPeriods != uint32(c.slot) {
 		return false
 	}
+
 	r.period = max(r.period, period)
-	s := &r.filters[c.slot]
-	s.period = period
-	for len(s.Layers) <= int(c.layer) {
-		s.Layers = append(s.Layers, make([]uint64, firstFilterLayerWords<<len(s.Layers)))
-		s.Keys = 0
+	filter := &r.filters[c.slot]
+	filter.period = period
+	for len(filter.Layers) <= int(c.layer) {
+		filter.Layers = append(filter.Layers, make([]uint64, firstFilterLayerWords<<len(filter.Layers)))
+		filter.Keys = 0
 	}
-	words := s.Layers[c.layer][int(c.index)*wordsPerChunk:][:wordsPerChunk]
-	if !decodeAll(v[4:], words) {
+
+	words := filter.words(c)
+	if !decodeAll(data[chunkHeaderSize:], words) {
 		return false
 	}
-	if int(c.layer) == len(s.Layers)-1 {
-		for _, x := range words {
-			s.Keys += bits.OnesCount64(x) / 4 // each recipient sets four bits
+
+	if int(c.layer) == len(filter.Layers)-1 {
+		for _, word := range words {
+			filter.Keys += bits.OnesCount64(word) / 4 // each recipient sets four bits
 		}
 	}
 	return true

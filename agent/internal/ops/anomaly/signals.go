@@ -30,11 +30,13 @@ var signalModel = [numSignals]struct {
 	compromisedRate float64 // probability of the signal for a compromised account
 	defaultRate     float64 // probability for legitimate accounts, used until this host's own rate is learned
 	minRate         float64 // lower bound of an account's baseline rate
+
 	// priorWeight is the number of observations that the host-wide rate counts as when it is averaged with an account's
 	// own rate.
-	priorWeight  float64
+	priorWeight float64
+
 	pointsPerBit float64 // points per bit of evidence
-	maxCredit    float64 // how far the signal's score may fall below zero; a negative score does not offset other signals
+	maxCredit    float64 // how far the score may fall below zero; a negative score does not offset other signals
 	maxPoints    float64 // maximum positive score of this signal
 }{
 	// Spammers send to arbitrary addresses. The recipients of one mailing are not independent observations, so each new
@@ -79,30 +81,36 @@ var signalModel = [numSignals]struct {
 const (
 	alarmThresholdPoints = 100
 	alarmEndPoints       = 50 // an alarm ends when the score falls below this
-	usualNetworkMargin   = 45 // added to the alarm threshold if the account logs in from its usual networks
-	knownClientMargin    = 90 // added to the alarm threshold if the account uses a known mail client
+
+	usualNetworkMargin = 45 // added to the alarm threshold if the account logs in from its usual networks
+	knownClientMargin  = 90 // added to the alarm threshold if the account uses a known mail client
 	// maxMailingSize is the largest number of new recipients for which a known mail client raises the alarm threshold.
 	// An attacker who has stolen the password or controls the mail client sends to more recipients than this.
 	maxMailingSize = 500
 	// maxBccMessages is how many messages to new recipients a known mail client may send without an alarm, whatever
 	// their number of recipients. This allows a Bcc mailing to an old list.
 	maxBccMessages = 5
+
 	// fullRoamingPoints is the score from new networks at which an account completely loses the higher alarm threshold
 	// that applies in its usual networks. Logging in from one hotel scores about two thirds of this value.
 	fullRoamingPoints = 60
 	// programThresholdReduction is subtracted from the alarm threshold for machines and programs, because they have no
 	// logins that could score points for new networks.
 	programThresholdReduction = 25
-	minRoamingPoints          = 20 // points from new networks at which an account counts as being away from its usual networks
+	// minRoamingPoints is the score from new networks at which an account counts as being away from its usual ones.
+	minRoamingPoints = 20
+
 	// warmupMargin is added to the alarm threshold for the first warmupDays after this host's first observed message,
 	// while all recipients and networks are still new.
-	warmupMargin        = 40
-	warmupDays          = 3
-	halfLifeHours       = 24 // half-life of an account's score
-	networkLearningDays = 7  // days in which a new account's usual networks are learned
+	warmupMargin  = 40
+	warmupDays    = 3
+	halfLifeHours = 24 // half-life of an account's score
+
+	networkLearningDays = 7 // days in which a new account's usual networks are learned
 	// learningNetworkPoints is the score for each new provider, other than the first, while an account's usual networks
 	// are being learned.
 	learningNetworkPoints = 5
+
 	// ignoredAlarmTimeout is the time in seconds after which an alarm that no operator has cleared counts as ignored.
 	// From then on, the account's activity is added to its baseline again.
 	ignoredAlarmTimeout = 7 * day
@@ -111,10 +119,10 @@ const (
 // points returns the score for one observation of the signal. The own parameter is the rate of the signal in the
 // account's baseline.
 func (s signal) points(present bool, own float64) float64 {
-	t := &signalModel[s]
-	own = min(max(own, t.minRate), t.compromisedRate) // behaviour that is normal for the account scores no points
+	model := &signalModel[s]
+	own = min(max(own, model.minRate), model.compromisedRate) // behaviour that is normal for the account scores no points
 	if present {
-		return t.pointsPerBit * math.Log2(t.compromisedRate/own)
+		return model.pointsPerBit * math.Log2(model.compromisedRate/own)
 	}
-	return t.pointsPerBit * math.Log2((1-t.compromisedRate)/(1-own))
+	return model.pointsPerBit * math.Log2((1-model.compromisedRate)/(1-own))
 }

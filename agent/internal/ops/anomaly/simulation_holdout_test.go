@@ -12,14 +12,14 @@ import (
 // newHoldoutMonth returns a simulation whose user profiles were not used to tune the model. Each user mails an old list
 // with some dead addresses once a year, so one in twelve does so in this month.
 func newHoldoutMonth(seed uint64, users int) *simulation {
-	w := newSimulation(seed, users, 31, true)
-	for _, p := range w.users {
-		if p.kind == maillog.ByLogin && w.rng.Float64() < 1.0/12 {
-			p.oneOffMailings = map[int]int{w.rng.IntN(w.days): int(w.logUniform(40, 500))}
-			p.oneOffFailureRate = w.logUniform(0.03, 0.2)
+	sim := newSimulation(seed, users, 31, true)
+	for _, user := range sim.users {
+		if user.kind == maillog.ByLogin && sim.rng.Float64() < 1.0/12 {
+			user.oneOffMailings = map[int]int{sim.rng.IntN(sim.days): int(sim.logUniform(40, 500))}
+			user.oneOffFailureRate = sim.logUniform(0.03, 0.2)
 		}
 	}
-	return w
+	return sim
 }
 
 // Sites of every size have few false alarms, about one a month per 500 users, and all attacks are detected.
@@ -30,19 +30,25 @@ func TestFalseAlarmRateIsLowAtAllSiteSizes(t *testing.T) {
 	if testenv.Long.IsMet() {
 		sizes = map[int]int{50: 100, 500: 20, 5000: 3}
 	}
+
 	for users, runs := range sizes {
 		sum := simulationResults{detectedAfter: map[string][]int{}}
 		for i := range runs {
 			sum.run(newHoldoutMonth(seed+uint64(i), users))
 		}
-		t.Logf("%d users: %.1f false alarms a month: %q", users, float64(len(sum.falseAlarms))/float64(runs), sum.falseAlarms)
+
+		perMonth := float64(len(sum.falseAlarms)) / float64(runs)
+		t.Logf("%d users: %.1f false alarms a month: %q", users, perMonth, sum.falseAlarms)
 		if allowed := 5 + runs*users/200; len(sum.falseAlarms) > allowed { // allow for variance in a single month
-			t.Errorf("%d users had %d false alarms in %d months", users, len(sum.falseAlarms), runs)
+			t.Errorf("%d users had %d false alarms in %d months, want at most %d",
+				users, len(sum.falseAlarms), runs, allowed)
 		}
-		for _, c := range attackTypes {
-			if f := sum.detectedAfter[c.kind]; len(f) > 0 {
-				slices.Sort(f)
-				t.Logf("%s: detected after a median of %d messages, at most %d", c.kind, f[len(f)/2], f[len(f)-1])
+
+		for _, attack := range attackTypes {
+			if counts := sum.detectedAfter[attack.kind]; len(counts) > 0 {
+				slices.Sort(counts)
+				t.Logf("%s: detected after a median of %d messages, at most %d",
+					attack.kind, counts[len(counts)/2], counts[len(counts)-1])
 			}
 		}
 	}

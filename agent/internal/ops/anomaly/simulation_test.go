@@ -43,27 +43,33 @@ func TestSimulatedAttacksAreDetectedWithFewFalseAlarms(t *testing.T) {
 		runs = 50
 		users = 200
 	}
+
 	for _, holdout := range []bool{false, true} {
 		sum := simulationResults{detectedAfter: map[string][]int{}}
 		for i := range runs {
 			sum.run(newSimulation(seed+uint64(i), users, 31, holdout))
 		}
+
 		t.Logf("%d false alarms in %d account-months", len(sum.falseAlarms), sum.accounts)
-		if len(sum.falseAlarms) > max(4, 3*sum.accounts/100) { // allow for variance in a single simulation
-			t.Errorf("too many false alarms: %q", sum.falseAlarms)
+		// The limit allows for variance in a single simulation.
+		if allowed := max(4, 3*sum.accounts/100); len(sum.falseAlarms) > allowed {
+			t.Errorf("false alarms = %q, want at most %d", sum.falseAlarms, allowed)
 		}
-		for _, c := range attackTypes {
-			f := sum.detectedAfter[c.kind]
-			slices.Sort(f)
-			if len(f) == 0 {
-				t.Fatalf("no account was compromised by %s", c.kind)
+
+		for _, attack := range attackTypes {
+			counts := sum.detectedAfter[attack.kind]
+			slices.Sort(counts)
+			if len(counts) == 0 {
+				t.Fatalf("no account was compromised by %s", attack.kind)
 			}
-			t.Logf("%s: %d accounts, detected after a median of %d messages, 90th percentile %d, maximum %d", c.kind, len(f), f[len(f)/2], f[len(f)*9/10], f[len(f)-1])
-			if c.maxMessages > 50 && len(f) < 10 {
+			t.Logf("%s: %d accounts, detected after a median of %d messages, 90th percentile %d, maximum %d",
+				attack.kind, len(counts), counts[len(counts)/2], counts[len(counts)*9/10], counts[len(counts)-1])
+			if attack.maxMessages > 50 && len(counts) < 10 {
 				continue // too few samples for a percentile
 			}
-			if f[len(f)*c.percent/100] > c.maxMessages {
-				t.Errorf("%s was detected after %v messages, want at most %d in %d%%", c.kind, f, c.maxMessages, c.percent)
+			if counts[len(counts)*attack.percent/100] > attack.maxMessages {
+				t.Errorf("%s was detected after %v messages, want at most %d in %d%%",
+					attack.kind, counts, attack.maxMessages, attack.percent)
 			}
 		}
 	}
@@ -72,38 +78,41 @@ func TestSimulatedAttacksAreDetectedWithFewFalseAlarms(t *testing.T) {
 const undetected = 9999 // message count that stands for an undetected attack
 
 // run runs a simulation and records its alarms.
-func (x *simulationResults) run(w *simulation) {
-	b := New(Options{Seed: 1, Retention: 30 * 24 * time.Hour})
-	w.scheduleAttacks()
-	x.accounts += len(w.users)
-	bad := map[*simUser]map[uint64]bool{}
+func (res *simulationResults) run(sim *simulation) {
+	detector := New(Options{Seed: 1, Retention: 30 * 24 * time.Hour})
+	sim.scheduleAttacks()
+	res.accounts += len(sim.users)
+
+	spamByUser := map[*simUser]map[uint64]bool{}
 	found := map[*simUser]bool{}
-	for day := range w.days {
-		for _, r := range w.simulateDay(day) {
-			if r.isLogin {
-				b.ObserveLogin(r.user.name, r.Client, r.Time)
+	for day := range sim.days {
+		for _, record := range sim.simulateDay(day) {
+			if record.isLogin {
+				detector.ObserveLogin(record.user.name, record.Client, record.Time)
 				continue
 			}
-			if r.malicious {
-				if bad[r.user] == nil {
-					bad[r.user] = map[uint64]bool{}
+
+			if record.malicious {
+				if spamByUser[record.user] == nil {
+					spamByUser[record.user] = map[uint64]bool{}
 				}
-				bad[r.user][r.Message] = true
+				spamByUser[record.user][record.Message] = true
 			}
-			a, ok := b.ObserveDelivery(&r.Outgoing)
-			switch n := len(bad[r.user]); {
-			case !ok || found[r.user]:
+			alarm, ok := detector.ObserveDelivery(&record.Outgoing)
+			switch n := len(spamByUser[record.user]); {
+			case !ok || found[record.user]:
 			case n > 0:
-				found[r.user] = true
-				x.detectedAfter[r.user.attack.kind] = append(x.detectedAfter[r.user.attack.kind], n)
+				found[record.user] = true
+				res.detectedAfter[record.user.attack.kind] = append(res.detectedAfter[record.user.attack.kind], n)
 			default:
-				x.falseAlarms = append(x.falseAlarms, r.user.role+": "+a.Text)
+				res.falseAlarms = append(res.falseAlarms, record.user.role+": "+alarm.Text)
 			}
 		}
 	}
-	for p := range bad {
-		if !found[p] {
-			x.detectedAfter[p.attack.kind] = append(x.detectedAfter[p.attack.kind], undetected)
+
+	for user := range spamByUser {
+		if !found[user] {
+			res.detectedAfter[user.attack.kind] = append(res.detectedAfter[user.attack.kind], undetected)
 		}
 	}
 }
@@ -111,10 +120,12 @@ func (x *simulationResults) run(w *simulation) {
 // scheduleAttacks compromises one account for each type of attack.
 func (sim *simulation) scheduleAttacks() {
 	left := sim.users
-	for _, c := range attackTypes {
-		for i, p := range left {
-			if p.firstDay == 0 && p.kind != maillog.ByAddress && (c.kind == "form") == (p.kind == maillog.ByProgram) && p.attack == nil {
-				sim.compromise(p, c.kind, 12+sim.rng.IntN(sim.days-14))
+	for _, attack := range attackTypes {
+		for i, user := range left {
+			isFree := user.firstDay == 0 && user.attack == nil
+			fitsAttack := user.kind != maillog.ByAddress && (attack.kind == "form") == (user.kind == maillog.ByProgram)
+			if isFree && fitsAttack {
+				sim.compromise(user, attack.kind, 12+sim.rng.IntN(sim.days-14))
 				left = slices.Concat(left[i+1:], left[:i])
 				break
 			}

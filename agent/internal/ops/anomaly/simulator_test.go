@@ -15,10 +15,11 @@ import (
 // A simulation models a mail host whose users and machines have random profiles, over several weeks. It is independent
 // of the scoring model.
 type simulation struct {
-	rng            *rand.Rand
-	start          time.Time
-	days           int
-	users          []*simUser
+	rng   *rand.Rand
+	start time.Time
+	days  int
+	users []*simUser
+
 	records        []logRecord // log records of the current day
 	messageCount   uint64
 	addressCount   int  // number of email addresses generated so far
@@ -36,29 +37,34 @@ type logRecord struct {
 
 // A simUser is a simulated person or machine.
 type simUser struct {
-	kind              maillog.SenderKind
-	name              string
-	role              string
-	messagesPerDay    float64 // messages on an ordinary day
-	weekendFactor     float64 // weekend volume as a fraction of the daily volume
-	startHour         float64 // hour of the day at which activity starts
-	activeHours       float64 // hours of activity per day
-	contacts          []uint64
-	newRecipientRate  float64 // fraction of recipients that are new to the user
-	extraRecipients   float64 // average number of additional recipients per message
-	failureRate       float64
-	usualAddrs        []netip.Addr
-	mobileAddrs       []netip.Addr // addresses of the user's phone
-	mailingInterval   int          // days between mailings, or 0 for none
-	mailingList       []uint64
-	churn             float64 // fraction of the list that is replaced for each mailing
-	firstDay          int     // day of the first message
-	tripDays          [2]int  // first day of a trip, and the day of return
+	kind maillog.SenderKind
+	name string
+	role string
+
+	messagesPerDay   float64 // messages on an ordinary day
+	weekendFactor    float64 // weekend volume as a fraction of the daily volume
+	startHour        float64 // hour of the day at which activity starts
+	activeHours      float64 // hours of activity per day
+	contacts         []uint64
+	newRecipientRate float64 // fraction of recipients that are new to the user
+	extraRecipients  float64 // average number of additional recipients per message
+	failureRate      float64
+
+	usualAddrs  []netip.Addr
+	mobileAddrs []netip.Addr // addresses of the user's phone
+
+	mailingInterval int // days between mailings, or 0 for none
+	mailingList     []uint64
+	churn           float64 // fraction of the list that is replaced for each mailing
+
+	firstDay          int    // day of the first message
+	tripDays          [2]int // first day of a trip, and the day of return
 	tripAddrs         []netip.Addr
 	mailClients       []uint16    // fingerprints of the user's mail clients
 	oneOffMailings    map[int]int // recipient count of one-off mailings, by day
 	oneOffFailureRate float64     // fraction of addresses that fail in a one-off mailing
-	attack            *attack
+
+	attack *attack
 }
 
 type attack struct {
@@ -66,13 +72,12 @@ type attack struct {
 	day                  int
 	hour                 float64
 	perHour              float64
-	recipientsPerMessage int // recipients per message
+	recipientsPerMessage int
 	failureRate          float64
 	networks             int
 	nightOnly            bool
 	maxPerDay            int // maximum number of messages a day
 	mailClient           uint16
-	addressList          []uint64 // shared address list, or nil for arbitrary addresses
 }
 
 func (sim *simulation) newRecipient() uint64 {
@@ -88,7 +93,8 @@ func (sim *simulation) newRecipients(n int) (list []uint64) {
 }
 
 func (sim *simulation) randomIP() netip.Addr {
-	return netip.AddrFrom4([4]byte{byte(1 + sim.rng.IntN(220)), byte(sim.rng.IntN(256)), byte(sim.rng.IntN(256)), byte(1 + sim.rng.IntN(250))})
+	r := sim.rng
+	return netip.AddrFrom4([4]byte{byte(1 + r.IntN(220)), byte(r.IntN(256)), byte(r.IntN(256)), byte(1 + r.IntN(250))})
 }
 
 func (sim *simulation) randomIPs(n int) (list []netip.Addr) {
@@ -112,89 +118,111 @@ func (sim *simulation) poisson(mean float64) (n int) {
 }
 
 func newSimulation(seed uint64, users, days int, holdout bool) *simulation {
-	w := &simulation{
+	sim := &simulation{
 		holdout: holdout,
 		rng:     rand.New(rand.NewPCG(seed, 7)),
 		start:   time.Date(2026, 11, 29, 0, 0, 0, 0, time.UTC),
 		days:    days,
 	}
-	w.logsReadLogins = w.rng.Float64() < 0.7
-	phones := w.randomIPs(5) // the country's mobile networks
-	colleagues := w.newRecipients(20 + w.rng.IntN(200))
+
+	sim.logsReadLogins = sim.rng.Float64() < 0.7
+	phones := sim.randomIPs(5) // the country's mobile networks
+	colleagues := sim.newRecipients(20 + sim.rng.IntN(200))
+
 	for i := range users {
-		p := &simUser{kind: maillog.ByLogin, name: fmt.Sprintf("user%d", i), oneOffMailings: map[int]int{}}
-		p.messagesPerDay, p.weekendFactor = w.logUniform(0.3, 40), w.rng.Float64()*0.8
-		p.startHour, p.activeHours = 5+5*w.rng.Float64(), 4+12*w.rng.Float64()
-		p.contacts = w.newRecipients(int(w.logUniform(5, 300)))
-		p.contacts = append(p.contacts, colleagues[:w.rng.IntN(len(colleagues))]...)
-		p.newRecipientRate, p.extraRecipients, p.failureRate = w.logUniform(0.01, 0.6), w.logUniform(0.05, 3), w.logUniform(0.001, 0.04)
-		p.usualAddrs = w.randomIPs(1 + w.rng.IntN(3))
-		if w.rng.Float64() < 0.6 {
-			p.mobileAddrs = slices.Clone(phones[:1+w.rng.IntN(3)])
+		user := &simUser{kind: maillog.ByLogin, name: fmt.Sprintf("user%d", i), oneOffMailings: map[int]int{}}
+		user.messagesPerDay = sim.logUniform(0.3, 40)
+		user.weekendFactor = sim.rng.Float64() * 0.8
+		user.startHour = 5 + 5*sim.rng.Float64()
+		user.activeHours = 4 + 12*sim.rng.Float64()
+		user.contacts = sim.newRecipients(int(sim.logUniform(5, 300)))
+		user.contacts = append(user.contacts, colleagues[:sim.rng.IntN(len(colleagues))]...)
+		user.newRecipientRate = sim.logUniform(0.01, 0.6)
+		user.extraRecipients = sim.logUniform(0.05, 3)
+		user.failureRate = sim.logUniform(0.001, 0.04)
+
+		user.usualAddrs = sim.randomIPs(1 + sim.rng.IntN(3))
+		if sim.rng.Float64() < 0.6 {
+			user.mobileAddrs = slices.Clone(phones[:1+sim.rng.IntN(3)])
 		}
-		for range 1 + w.rng.IntN(3) {
-			p.mailClients = append(p.mailClients, uint16(1+w.rng.IntN(1<<16-1)))
+		for range 1 + sim.rng.IntN(3) {
+			user.mailClients = append(user.mailClients, uint16(1+sim.rng.IntN(1<<16-1)))
 		}
-		p.role = "person"
+
+		user.role = "person"
 		if holdout {
-			w.assignHoldoutProfile(p)
+			sim.assignHoldoutProfile(user)
 		} else {
-			w.assignRole(p)
-			w.addOneOffEvents(p)
+			sim.assignRole(user)
+			sim.addOneOffEvents(user)
 		}
-		w.users = append(w.users, p)
+		sim.users = append(sim.users, user)
 	}
-	if w.rng.Float64() < 0.3 {
-		w.outageDay = 5 + w.rng.IntN(days-5)
+
+	if sim.rng.Float64() < 0.3 {
+		sim.outageDay = 5 + sim.rng.IntN(days-5)
 	}
-	return w
+	return sim
 }
 
 // assignRole turns some users into newsletters, shops, machines or salespeople.
-func (sim *simulation) assignRole(p *simUser) {
-	switch x := sim.rng.Float64(); {
-	case x < 0.05:
-		p.role, p.mailingInterval, p.mailingList = "newsletter", []int{1, 2, 7, 7, 14, 30, 31}[sim.rng.IntN(7)], sim.newRecipients(int(sim.logUniform(30, 5000)))
-		p.churn, p.failureRate = sim.logUniform(0.005, 0.15), sim.logUniform(0.002, 0.05)
-	case x < 0.08:
-		p.role = "shop"
-		p.kind = maillog.ByProgram
-		p.name = "www-" + p.name
-		p.usualAddrs = nil
-		p.mobileAddrs = nil
-		p.messagesPerDay, p.newRecipientRate, p.extraRecipients, p.failureRate = sim.logUniform(1, 1000), 0.5+sim.rng.Float64()/2, 0.01, sim.logUniform(0.002, 0.08)
-		p.startHour = 0
-		p.activeHours = 24
-		p.weekendFactor = 1
-	case x < 0.10:
-		p.role = "machine"
-		p.kind = maillog.ByAddress
-		p.name = ""
-		p.mobileAddrs = nil
-		p.usualAddrs = []netip.Addr{netip.AddrFrom4([4]byte{10, 0, byte(sim.rng.IntN(256)), byte(sim.rng.IntN(256))})}
-		p.messagesPerDay, p.newRecipientRate, p.contacts, p.startHour, p.activeHours, p.weekendFactor = sim.logUniform(1, 500), 0, sim.newRecipients(3), 0, 24, 1
-	case x < 0.13:
-		p.role, p.newRecipientRate, p.messagesPerDay = "salesman", 0.5+0.4*sim.rng.Float64(), sim.logUniform(10, 60)
+func (sim *simulation) assignRole(user *simUser) {
+	switch draw := sim.rng.Float64(); {
+	case draw < 0.05:
+		user.role = "newsletter"
+		user.mailingInterval = []int{1, 2, 7, 7, 14, 30, 31}[sim.rng.IntN(7)]
+		user.mailingList = sim.newRecipients(int(sim.logUniform(30, 5000)))
+		user.churn = sim.logUniform(0.005, 0.15)
+		user.failureRate = sim.logUniform(0.002, 0.05)
+	case draw < 0.08:
+		user.role = "shop"
+		user.kind = maillog.ByProgram
+		user.name = "www-" + user.name
+		user.usualAddrs = nil
+		user.mobileAddrs = nil
+		user.messagesPerDay = sim.logUniform(1, 1000)
+		user.newRecipientRate = 0.5 + sim.rng.Float64()/2
+		user.extraRecipients = 0.01
+		user.failureRate = sim.logUniform(0.002, 0.08)
+		user.startHour = 0
+		user.activeHours = 24
+		user.weekendFactor = 1
+	case draw < 0.10:
+		user.role = "machine"
+		user.kind = maillog.ByAddress
+		user.name = ""
+		user.mobileAddrs = nil
+		user.usualAddrs = []netip.Addr{netip.AddrFrom4([4]byte{10, 0, byte(sim.rng.IntN(256)), byte(sim.rng.IntN(256))})}
+		user.messagesPerDay = sim.logUniform(1, 500)
+		user.newRecipientRate = 0
+		user.contacts = sim.newRecipients(3)
+		user.startHour = 0
+		user.activeHours = 24
+		user.weekendFactor = 1
+	case draw < 0.13:
+		user.role = "salesman"
+		user.newRecipientRate = 0.5 + 0.4*sim.rng.Float64()
+		user.messagesPerDay = sim.logUniform(10, 60)
 	}
 }
 
 // addOneOffEvents gives a user a random late start, trip, one-off mailing or new phone.
-func (sim *simulation) addOneOffEvents(p *simUser) {
+func (sim *simulation) addOneOffEvents(user *simUser) {
 	r := sim.rng
 	if r.Float64() < 0.1 {
-		p.firstDay = r.IntN(sim.days)
+		user.firstDay = r.IntN(sim.days)
 	}
 	if r.Float64() < 0.25 { // the user goes on a trip
-		p.tripDays[0] = r.IntN(sim.days)
-		p.tripDays[1] = p.tripDays[0] + 1 + r.IntN(14)
-		p.tripAddrs = sim.randomIPs(1 + r.IntN(6))
+		user.tripDays[0] = r.IntN(sim.days)
+		user.tripDays[1] = user.tripDays[0] + 1 + r.IntN(14)
+		user.tripAddrs = sim.randomIPs(1 + r.IntN(6))
 	}
-	if r.Float64() < 0.25 && p.role != "machine" { // a one-off mailing to current and former contacts
-		p.oneOffMailings[r.IntN(sim.days)] = int(sim.logUniform(10, 400))
-		p.oneOffFailureRate = sim.logUniform(0.01, 0.12)
+	if r.Float64() < 0.25 && user.role != "machine" { // a one-off mailing to current and former contacts
+		user.oneOffMailings[r.IntN(sim.days)] = int(sim.logUniform(10, 400))
+		user.oneOffFailureRate = sim.logUniform(0.01, 0.12)
 	}
-	if r.Float64() < 0.1 && p.kind == maillog.ByLogin { // the user gets a phone with another provider
-		p.mobileAddrs = append(p.mobileAddrs, sim.randomIP())
+	if r.Float64() < 0.1 && user.kind == maillog.ByLogin { // the user gets a phone with another provider
+		user.mobileAddrs = append(user.mobileAddrs, sim.randomIP())
 	}
 }
 
@@ -203,66 +231,77 @@ func (sim *simulation) timeAt(day int, hour float64) time.Time {
 	return sim.start.Add(time.Duration(day)*24*time.Hour + time.Duration(hour*float64(time.Hour)))
 }
 
+// activeTime returns a random time within the user's active hours of a day.
+func (sim *simulation) activeTime(user *simUser, day int) time.Time {
+	return sim.timeAt(day, user.startHour+user.activeHours*sim.rng.Float64())
+}
+
 // addMessage appends the log records of one message.
-func (sim *simulation) addMessage(p *simUser, t time.Time, client netip.Addr, to []uint64, fails float64, malicious bool) {
+func (sim *simulation) addMessage(
+	user *simUser, t time.Time, client netip.Addr, to []uint64, fails float64, malicious bool,
+) {
 	sim.messageCount++
 	queue := binary.BigEndian.AppendUint64(nil, sim.messageCount)
-	if p.kind == maillog.ByLogin {
+	if user.kind == maillog.ByLogin {
 		sim.records = append(sim.records, logRecord{
-			Outgoing:  maillog.Outgoing{Time: t, Client: client, Name: []byte(p.name)},
-			user:      p,
+			Outgoing:  maillog.Outgoing{Time: t, Client: client, Name: []byte(user.name)},
+			user:      user,
 			isLogin:   true,
 			malicious: malicious,
 		})
 	}
-	for i, x := range to {
-		o := maillog.Outgoing{
+
+	for i, recipient := range to {
+		out := maillog.Outgoing{
 			Time:       t.Add(time.Duration(i) * 50 * time.Millisecond),
-			SenderKind: p.kind,
-			Name:       []byte(p.name),
+			SenderKind: user.kind,
+			Name:       []byte(user.name),
 			Client:     client,
 			QueueID:    queue,
 			Message:    sim.messageCount * 0xff51afd7ed558ccd,
-			To:         x,
-			Domain:     x >> 60,
+			To:         recipient,
+			Domain:     recipient >> 60,
 			Result:     maillog.Sent,
-			MUAHash:    p.pickMailClient(sim, malicious),
+			MUAHash:    user.pickMailClient(sim, malicious),
 		}
+
 		if sim.rng.Float64() < fails {
-			o.Result = maillog.Bounced
+			out.Result = maillog.Bounced
 		}
-		if sim.outageDay != 0 && int(t.Sub(sim.start)/(24*time.Hour)) == sim.outageDay && o.Domain < 4 {
-			o.Result = maillog.Bounced
+		if sim.outageDay != 0 && int(t.Sub(sim.start)/(24*time.Hour)) == sim.outageDay && out.Domain < 4 {
+			out.Result = maillog.Bounced
 		}
-		if o.Result == maillog.Sent && sim.rng.Float64() < 0.03 {
-			o.Result = maillog.Deferred
-			sim.records = append(sim.records, logRecord{Outgoing: o, user: p, malicious: malicious})
-			o.Time = o.Time.Add(10 * time.Minute)
-			o.Result = maillog.Sent
+
+		if out.Result == maillog.Sent && sim.rng.Float64() < 0.03 {
+			out.Result = maillog.Deferred
+			sim.records = append(sim.records, logRecord{Outgoing: out, user: user, malicious: malicious})
+			out.Time = out.Time.Add(10 * time.Minute)
+			out.Result = maillog.Sent
 		}
-		sim.records = append(sim.records, logRecord{Outgoing: o, user: p, malicious: malicious})
+		sim.records = append(sim.records, logRecord{Outgoing: out, user: user, malicious: malicious})
 	}
 }
 
 // pickMailClient returns the fingerprint of the mail client that sends the next message.
-func (p *simUser) pickMailClient(w *simulation, malicious bool) uint16 {
+func (u *simUser) pickMailClient(sim *simulation, malicious bool) uint16 {
 	if malicious {
-		return p.attack.mailClient
+		return u.attack.mailClient
 	}
-	return p.mailClients[min(int(w.rng.ExpFloat64()), len(p.mailClients)-1)]
+	return u.mailClients[min(int(sim.rng.ExpFloat64()), len(u.mailClients)-1)]
 }
 
-func (p *simUser) pickIP(w *simulation, day int) netip.Addr {
+func (u *simUser) pickIP(sim *simulation, day int) netip.Addr {
 	switch {
-	case len(p.usualAddrs) == 0:
+	case len(u.usualAddrs) == 0:
 		return netip.Addr{}
-	case day >= p.tripDays[0] && day < p.tripDays[1]:
-		return p.tripAddrs[(day-p.tripDays[0])*len(p.tripAddrs)/(p.tripDays[1]-p.tripDays[0])]
-	case len(p.mobileAddrs) > 0 && w.rng.Float64() < 0.3:
-		return p.mobileAddrs[w.rng.IntN(len(p.mobileAddrs))]
+	case day >= u.tripDays[0] && day < u.tripDays[1]:
+		return u.tripAddrs[(day-u.tripDays[0])*len(u.tripAddrs)/(u.tripDays[1]-u.tripDays[0])]
+	case len(u.mobileAddrs) > 0 && sim.rng.Float64() < 0.3:
+		return u.mobileAddrs[sim.rng.IntN(len(u.mobileAddrs))]
 	}
-	a := p.usualAddrs[min(int(w.rng.ExpFloat64()), len(p.usualAddrs)-1)]
-	if p.kind == maillog.ByAddress {
+
+	a := u.usualAddrs[min(int(sim.rng.ExpFloat64()), len(u.usualAddrs)-1)]
+	if u.kind == maillog.ByAddress {
 		return a
 	}
 	b := a.As4()
@@ -273,16 +312,16 @@ func (p *simUser) pickIP(w *simulation, day int) netip.Addr {
 }
 
 // pickRecipients draws the recipients of an ordinary message.
-func (p *simUser) pickRecipients(w *simulation) (to []uint64) {
-	for range 1 + w.poisson(p.extraRecipients*w.rng.Float64()) {
-		if w.rng.Float64() < p.newRecipientRate {
-			x := w.newRecipient()
-			to = append(to, x)
-			if w.rng.Float64() < 0.3 {
-				p.contacts = append(p.contacts, x)
+func (u *simUser) pickRecipients(sim *simulation) (to []uint64) {
+	for range 1 + sim.poisson(u.extraRecipients*sim.rng.Float64()) {
+		if sim.rng.Float64() < u.newRecipientRate {
+			recipient := sim.newRecipient()
+			to = append(to, recipient)
+			if sim.rng.Float64() < 0.3 {
+				u.contacts = append(u.contacts, recipient)
 			}
 		} else {
-			to = append(to, p.contacts[int(float64(len(p.contacts))*math.Pow(w.rng.Float64(), 2))])
+			to = append(to, u.contacts[int(float64(len(u.contacts))*math.Pow(sim.rng.Float64(), 2))])
 		}
 	}
 	return to
@@ -291,62 +330,71 @@ func (p *simUser) pickRecipients(w *simulation) (to []uint64) {
 // simulateDay returns the log records of a day in chronological order.
 func (sim *simulation) simulateDay(day int) []logRecord {
 	sim.records = sim.records[:0]
-	for _, p := range sim.users {
-		if day < p.firstDay {
+	for _, user := range sim.users {
+		if day < user.firstDay {
 			continue
 		}
-		if p.kind == maillog.ByLogin && sim.logsReadLogins { // the user's mail clients poll for mail
+		if user.kind == maillog.ByLogin && sim.logsReadLogins { // the user's mail clients poll for mail
 			for range 4 {
-				sim.records = append(sim.records, logRecord{Outgoing: maillog.Outgoing{Time: sim.timeAt(day, p.startHour+p.activeHours*sim.rng.Float64()), Client: p.pickIP(sim, day)}, user: p, isLogin: true})
+				at := sim.activeTime(user, day)
+				login := maillog.Outgoing{Time: at, Client: user.pickIP(sim, day)}
+				sim.records = append(sim.records, logRecord{Outgoing: login, user: user, isLogin: true})
 			}
 		}
+
 		share := 1.0
 		if wd := sim.timeAt(day, 0).Weekday(); wd == time.Sunday || wd == time.Saturday {
-			share = p.weekendFactor
+			share = user.weekendFactor
 		}
-		for range sim.poisson(p.messagesPerDay * share * sim.logUniform(0.3, 2)) {
-			sim.addMessage(p, sim.timeAt(day, p.startHour+p.activeHours*sim.rng.Float64()), p.pickIP(sim, day), p.pickRecipients(sim), p.failureRate, false)
+		for range sim.poisson(user.messagesPerDay * share * sim.logUniform(0.3, 2)) {
+			at := sim.activeTime(user, day)
+			sim.addMessage(user, at, user.pickIP(sim, day), user.pickRecipients(sim), user.failureRate, false)
 		}
-		if p.mailingInterval > 0 && (day+p.mailingInterval-p.firstDay%p.mailingInterval)%p.mailingInterval == 0 {
-			for i := range p.mailingList {
-				if sim.rng.Float64() < p.churn {
-					p.mailingList[i] = sim.newRecipient()
+
+		if user.mailingInterval > 0 && (day+user.mailingInterval-user.firstDay%user.mailingInterval)%user.mailingInterval == 0 {
+			for i := range user.mailingList {
+				if sim.rng.Float64() < user.churn {
+					user.mailingList[i] = sim.newRecipient()
 				}
 			}
-			sim.sendMailing(p, day, p.mailingList, p.failureRate)
+			sim.sendMailing(user, day, user.mailingList, user.failureRate)
 		}
-		if n := p.oneOffMailings[day]; n > 0 {
-			known := min(int(float64(n)*sim.rng.Float64()), len(p.contacts))
-			to := append(slices.Clone(p.contacts[:known]), sim.newRecipients(n-known)...)
+
+		if n := user.oneOffMailings[day]; n > 0 {
+			known := min(int(float64(n)*sim.rng.Float64()), len(user.contacts))
+			to := append(slices.Clone(user.contacts[:known]), sim.newRecipients(n-known)...)
 			sim.rng.Shuffle(len(to), func(i, j int) { to[i], to[j] = to[j], to[i] })
-			sim.sendMailing(p, day, to, p.oneOffFailureRate)
+			sim.sendMailing(user, day, to, user.oneOffFailureRate)
 		}
-		sim.runAttack(p, day)
+
+		sim.runAttack(user, day)
 	}
+
 	slices.SortStableFunc(sim.records, func(a, b logRecord) int { return a.Time.Compare(b.Time) })
 	return sim.records
 }
 
 // sendMailing sends mail to many recipients, either in batches or in one message each.
-func (sim *simulation) sendMailing(p *simUser, day int, to []uint64, fails float64) {
-	t := sim.timeAt(day, p.startHour+min(p.activeHours, 12)*sim.rng.Float64())
-	client := p.pickIP(sim, day)
+func (sim *simulation) sendMailing(user *simUser, day int, to []uint64, fails float64) {
+	t := sim.timeAt(day, user.startHour+min(user.activeHours, 12)*sim.rng.Float64())
+	client := user.pickIP(sim, day)
 	if sim.rng.Float64() < 0.5 {
 		for len(to) > 0 {
 			n := min(len(to), 100)
-			sim.addMessage(p, t, client, to[:n], fails, false)
-			to, t = to[n:], t.Add(time.Minute)
+			sim.addMessage(user, t, client, to[:n], fails, false)
+			to = to[n:]
+			t = t.Add(time.Minute)
 		}
 		return
 	}
-	for _, x := range to {
-		sim.addMessage(p, t, client, []uint64{x}, fails, false)
+	for _, recipient := range to {
+		sim.addMessage(user, t, client, []uint64{recipient}, fails, false)
 		t = t.Add(time.Second)
 	}
 }
 
 // compromise schedules an attack on an account, starting on the given day.
-func (sim *simulation) compromise(p *simUser, kind string, day int) {
+func (sim *simulation) compromise(user *simUser, kind string, day int) {
 	a := &attack{
 		kind:                 kind,
 		maxPerDay:            400,
@@ -358,6 +406,7 @@ func (sim *simulation) compromise(p *simUser, kind string, day int) {
 		failureRate:          sim.logUniform(0.15, 0.5),
 		networks:             1,
 	}
+
 	switch kind {
 	case "botnet":
 		a.networks = 3 + sim.rng.IntN(100)
@@ -370,79 +419,108 @@ func (sim *simulation) compromise(p *simUser, kind string, day int) {
 	case "one provider":
 		a.failureRate = sim.logUniform(0.02, 0.15)
 	case "form":
-		a.networks, a.mailClient = 0, p.mailClients[0] // the abused form uses the usual mail client
+		a.networks = 0
+		a.mailClient = user.mailClients[0] // the abused form uses the usual mail client
 	case "own computer":
 		a.networks = 0
 	case "own program":
-		a.networks, a.maxPerDay, a.perHour, a.mailClient = 0, 3000, sim.logUniform(300, 3000), p.mailClients[0]
+		a.networks = 0
+		a.maxPerDay = 3000
+		a.perHour = sim.logUniform(300, 3000)
+		a.mailClient = user.mailClients[0]
 	}
-	p.attack = a
+	user.attack = a
 }
 
-func (sim *simulation) runAttack(p *simUser, day int) {
-	a := p.attack
+func (sim *simulation) runAttack(user *simUser, day int) {
+	a := user.attack
 	if a == nil || day < a.day || day > a.day+1 {
 		return
 	}
+
 	from := sim.randomIPs(a.networks)
 	until := a.hour + 8
 	if a.nightOnly {
 		until = 5
 	}
+
 	n := 0
 	for t := a.hour; t < until && n < a.maxPerDay; t += sim.rng.ExpFloat64() / a.perHour {
-		client := p.pickIP(sim, -1)
+		client := user.pickIP(sim, -1)
 		if len(from) > 0 {
 			client = from[sim.rng.IntN(len(from))]
 		}
 		to := sim.newRecipients(a.recipientsPerMessage)
-		if a.addressList != nil {
-			to = []uint64{a.addressList[sim.rng.IntN(len(a.addressList))]}
-		}
-		sim.addMessage(p, sim.timeAt(day, t), client, to, a.failureRate, true)
+		sim.addMessage(user, sim.timeAt(day, t), client, to, a.failureRate, true)
 		n++
 	}
 }
 
 // assignHoldoutProfile gives a user a profile that was not used to tune the model.
-func (sim *simulation) assignHoldoutProfile(p *simUser) {
+func (sim *simulation) assignHoldoutProfile(user *simUser) {
 	r := sim.rng
-	p.newRecipientRate, p.extraRecipients, p.failureRate, p.oneOffFailureRate = sim.logUniform(0.02, 0.3), sim.logUniform(0.01, 1), sim.logUniform(0.002, 0.03), sim.logUniform(0.005, 0.06)
+	user.newRecipientRate = sim.logUniform(0.02, 0.3)
+	user.extraRecipients = sim.logUniform(0.01, 1)
+	user.failureRate = sim.logUniform(0.002, 0.03)
+	user.oneOffFailureRate = sim.logUniform(0.005, 0.06)
+
 	switch r.IntN(10) {
 	case 0:
-		p.role, p.messagesPerDay = "teacher", sim.logUniform(0.5, 6) // mails all parents of a class
+		user.role = "teacher"
+		user.messagesPerDay = sim.logUniform(0.5, 6) // mails all parents of a class
 		for range 3 {
-			p.oneOffMailings[r.IntN(sim.days)] = 20 + r.IntN(70)
+			user.oneOffMailings[r.IntN(sim.days)] = 20 + r.IntN(70)
 		}
 	case 1:
-		p.role, p.messagesPerDay, p.mailingInterval, p.mailingList = "club", sim.logUniform(0.2, 3), 10+r.IntN(20), sim.newRecipients(40+r.IntN(400))
-		p.churn = 0.02
+		user.role = "club"
+		user.messagesPerDay = sim.logUniform(0.2, 3)
+		user.mailingInterval = 10 + r.IntN(20)
+		user.mailingList = sim.newRecipients(40 + r.IntN(400))
+		user.churn = 0.02
 	case 2:
-		p.role, p.messagesPerDay, p.newRecipientRate, p.weekendFactor, p.startHour, p.activeHours = "support", sim.logUniform(20, 200), 0.4+0.5*r.Float64(), 1, 0, 24
+		user.role = "support"
+		user.messagesPerDay = sim.logUniform(20, 200)
+		user.newRecipientRate = 0.4 + 0.5*r.Float64()
+		user.weekendFactor = 1
+		user.startHour = 0
+		user.activeHours = 24
 	case 3:
-		p.role, p.messagesPerDay, p.newRecipientRate, p.failureRate = "recruiter", sim.logUniform(5, 60), 0.6+0.3*r.Float64(), sim.logUniform(0.03, 0.1)
+		user.role = "recruiter"
+		user.messagesPerDay = sim.logUniform(5, 60)
+		user.newRecipientRate = 0.6 + 0.3*r.Float64()
+		user.failureRate = sim.logUniform(0.03, 0.1)
 	case 4:
-		p.role, p.mobileAddrs = "commuter", sim.randomIPs(4+r.IntN(4))
+		user.role = "commuter"
+		user.mobileAddrs = sim.randomIPs(4 + r.IntN(4))
 	case 5:
-		p.role = "shifts"
-		p.startHour = 0
-		p.activeHours = 24
-		p.weekendFactor = 1
+		user.role = "shifts"
+		user.startHour = 0
+		user.activeHours = 24
+		user.weekendFactor = 1
 	case 6:
 		// The VPN exits in another country every few days.
-		p.role, p.tripDays, p.tripAddrs = "vpn", [2]int{r.IntN(5), sim.days}, sim.randomIPs(8+r.IntN(20))
+		user.role = "vpn"
+		user.tripDays = [2]int{r.IntN(5), sim.days}
+		user.tripAddrs = sim.randomIPs(8 + r.IntN(20))
 	case 7:
-		p.role, p.firstDay = "newcomer", r.IntN(sim.days)
-		p.newRecipientRate = 0.8
+		user.role = "newcomer"
+		user.firstDay = r.IntN(sim.days)
+		user.newRecipientRate = 0.8
 	case 8:
-		p.role = "ticket system"
-		p.kind = maillog.ByProgram
-		p.name = "app-" + p.name
-		p.usualAddrs = nil
-		p.mobileAddrs = nil
-		p.messagesPerDay, p.newRecipientRate, p.extraRecipients, p.failureRate, p.startHour, p.activeHours = sim.logUniform(5, 400), 0.3+0.6*r.Float64(), 0.5, sim.logUniform(0.01, 0.05), 0, 24
+		user.role = "ticket system"
+		user.kind = maillog.ByProgram
+		user.name = "app-" + user.name
+		user.usualAddrs = nil
+		user.mobileAddrs = nil
+		user.messagesPerDay = sim.logUniform(5, 400)
+		user.newRecipientRate = 0.3 + 0.6*r.Float64()
+		user.extraRecipients = 0.5
+		user.failureRate = sim.logUniform(0.01, 0.05)
+		user.startHour = 0
+		user.activeHours = 24
 	default:
-		p.role, p.messagesPerDay = "organizer", sim.logUniform(1, 20)
-		p.oneOffMailings[r.IntN(sim.days)] = int(sim.logUniform(30, 1000))
+		user.role = "organizer"
+		user.messagesPerDay = sim.logUniform(1, 20)
+		user.oneOffMailings[r.IntN(sim.days)] = int(sim.logUniform(30, 1000))
 	}
 }

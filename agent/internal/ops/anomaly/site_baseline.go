@@ -27,16 +27,17 @@ func newSiteBaseline() siteBaseline {
 }
 
 // addDailyProfile updates the site baseline with one account's profile of one day.
-func (s *siteBaseline) addDailyProfile(h *profile) {
-	for i, t := range h.Rates {
-		if t.Total > 0 {
-			weight := min(float64(t.Total), 20) / 20 / siteAveragingDays
-			s.Rates[i] += (float64(t.Hits)/float64(t.Total) - s.Rates[i]) * weight
+func (s *siteBaseline) addDailyProfile(p *profile) {
+	for i, rate := range p.Rates {
+		if rate.Total > 0 {
+			weight := min(float64(rate.Total), 20) / 20 / siteAveragingDays
+			s.Rates[i] += (float64(rate.Hits)/float64(rate.Total) - s.Rates[i]) * weight
 		}
 	}
-	if h.PeakPerHour > 0 { // estimate the quantile incrementally, by a small multiplicative step per sample
+
+	if p.PeakPerHour > 0 { // estimate the quantile incrementally, by a small multiplicative step per sample
 		step := -(1 - peakQuantile)
-		if float64(h.PeakPerHour) > s.PeakPerHour {
+		if float64(p.PeakPerHour) > s.PeakPerHour {
 			step = peakQuantile
 		}
 		s.PeakPerHour = max(s.PeakPerHour*math.Exp(step/100), minPeakPerHour)
@@ -45,8 +46,8 @@ func (s *siteBaseline) addDailyProfile(h *profile) {
 
 // isValid reports whether the restored values are in range.
 func (s *siteBaseline) isValid() bool {
-	for _, x := range s.Rates {
-		if !(x >= 0 && x <= 1) {
+	for _, rate := range s.Rates {
+		if !(rate >= 0 && rate <= 1) {
 			return false
 		}
 	}

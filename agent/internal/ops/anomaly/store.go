@@ -44,18 +44,24 @@ func shardKey(n int) string { return fmt.Sprintf("habits/%03x", n) }
 func (d *Detector) Save(put func(name string, val []byte)) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	saved := 0
 	first := d.accounts.nextShardToSave
 	for i := range numShards {
 		n := (first + i) % numShards
-		if x := &d.accounts.shards[n]; x.dirty && (saved < maxShardsPerSave || x.mustSaveNow || d.forceSave) {
-			x.dirty = false
-			x.mustSaveNow = false
-			put(shardKey(n), x.encode())
-			d.accounts.nextShardToSave = n + 1
-			saved++
+		s := &d.accounts.shards[n]
+		isDue := saved < maxShardsPerSave || s.mustSaveNow || d.forceSave
+		if !s.dirty || !isDue {
+			continue
 		}
+
+		s.dirty = false
+		s.mustSaveNow = false
+		put(shardKey(n), s.encode())
+		d.accounts.nextShardToSave = n + 1
+		saved++
 	}
+
 	if saved > 0 {
 		put(siteKey, appendBinary([]byte{siteVersion}, &d.siteBaseline))
 	}
@@ -69,32 +75,40 @@ func (d *Detector) ForceSave() {
 	d.forceSave = true
 }
 
-func appendBinary(to []byte, x any) []byte {
-	to, err := binary.Append(to, byteOrder, x)
+func appendBinary(to []byte, v any) []byte {
+	to, err := binary.Append(to, byteOrder, v)
 	if err != nil {
 		panic(err) // only a type without a fixed size causes an error
 	}
 	return to
 }
 
-func (x *shard) encode() []byte {
-	if len(x.accounts) == 0 {
+func (s *shard) encode() []byte {
+	if len(s.accounts) == 0 {
 		return nil
 	}
-	to := []byte{shardVersion}
-	for _, key := range slices.Sorted(maps.Keys(x.accounts)) {
-		a := x.accounts[key]
-		to = appendBinary(to, &storedAccount{key, a.networks, a.firstSeen, a.lastSeen, a.sender != nil})
+
+	data := []byte{shardVersion}
+	for _, key := range slices.Sorted(maps.Keys(s.accounts)) {
+		a := s.accounts[key]
+		data = appendBinary(data, &storedAccount{
+			Key:       key,
+			Networks:  a.networks,
+			FirstSeen: a.firstSeen,
+			LastSeen:  a.lastSeen,
+			HasSender: a.sender != nil,
+		})
 		if a.sender != nil {
-			to = appendBinary(appendBinary(to, a.sender), &a.clients)
+			data = appendBinary(data, a.sender)
+			data = appendBinary(data, &a.clients)
 		}
 	}
-	return to
+	return data
 }
 
-// decodeNext decodes x from the start of *b, advances *b, and reports whether it succeeded.
-func decodeNext(b *[]byte, x any) bool {
-	n, err := binary.Decode(*b, byteOrder, x)
+// decodeNext decodes v from the start of *b, advances *b, and reports whether it succeeded.
+func decodeNext(b *[]byte, v any) bool {
+	n, err := binary.Decode(*b, byteOrder, v)
 	if err != nil {
 		return false
 	}
@@ -102,37 +116,42 @@ func decodeNext(b *[]byte, x any) bool {
 	return true
 }
 
-func (x *shard) decode(b []byte) bool {
+func (s *shard) decode(b []byte) bool {
 	if len(b) == 0 || b[0] == 0 || b[0] > shardVersion {
 		return false
 	}
+
 	version := b[0]
-	x.accounts = map[uint64]*account{}
+	s.accounts = map[uint64]*account{}
 	for b = b[1:]; len(b) > 0; {
-		var r storedAccount
-		if !decodeNext(&b, &r) {
+		var stored storedAccount
+		if !decodeNext(&b, &stored) {
 			return false
 		}
-		a := &account{networks: r.Networks, firstSeen: r.FirstSeen, lastSeen: r.LastSeen}
-		if r.HasSender {
+
+		a := &account{networks: stored.Networks, firstSeen: stored.FirstSeen, lastSeen: stored.LastSeen}
+		if stored.HasSender {
 			a.sender = new(sender)
-			if !decodeNext(&b, a.sender) || !a.sender.isValid() || version > 1 && !decodeNext(&b, &a.clients) {
+			if !decodeNext(&b, a.sender) || !a.sender.isValid() {
+				return false
+			}
+			if version > 1 && !decodeNext(&b, &a.clients) {
 				return false
 			}
 		}
-		x.accounts[r.Key] = a
+		s.accounts[stored.Key] = a
 	}
 	return true
 }
 
 // restore loads the output of encode and reports whether it was valid. A damaged shard is emptied and overwritten by
 // the next Save, so that the error is not reported again on every start.
-func (x *shard) restore(b []byte) bool {
-	if b == nil || x.decode(b) {
+func (s *shard) restore(b []byte) bool {
+	if b == nil || s.decode(b) {
 		return true
 	}
-	x.accounts = nil
-	x.dirty = true
+	s.accounts = nil
+	s.dirty = true
 	return false
 }
 
@@ -148,11 +167,13 @@ func (s *sender) isValid() bool {
 func (d *Detector) Restore(saved func(name string) []byte, at time.Time) (err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	for n := range numShards {
-		if x := &d.accounts.shards[n]; !x.restore(saved(shardKey(n))) {
+		if !d.accounts.shards[n].restore(saved(shardKey(n))) {
 			err = errCorruptState
 		}
 	}
+
 	if v := saved(siteKey); v != nil {
 		s := newSiteBaseline()
 		if len(v) > 0 && v[0] == siteVersion && decodeAll(v[1:], &s) && s.isValid() {
@@ -162,6 +183,7 @@ func (d *Detector) Restore(saved func(name string) []byte, at time.Time) (err er
 			d.accounts.shards[0].dirty = true // saving any shard also saves the site baseline
 		}
 	}
+
 	if !d.recipients.restore(saved, uint32(at.Unix()), d.periodSeconds) {
 		err = errCorruptState
 	}

@@ -27,47 +27,51 @@ func TestSyntheticMonthFlagsOnlyCompromisedAccounts(t *testing.T) {
 
 func checkSyntheticMonth(t *testing.T, o month.Options) {
 	t.Helper()
-	m := month.New(o)
-	bad := map[string]string{} // maps a queue ID to its login
-	for _, h := range m.Hacked {
+	simulated := month.New(o)
+	loginOfSpam := map[string]string{} // maps a queue ID to its login
+	for _, h := range simulated.Hacked {
 		for _, id := range h.Bad {
-			bad[id] = h.Login
+			loginOfSpam[id] = h.Login
 		}
 	}
-	b := New(Options{Seed: 1, Retention: 30 * 24 * time.Hour})
-	p := maillog.New(maillog.Options{Seed: 1, Outgoing: true})
+
+	detector := New(Options{Seed: 1, Retention: 30 * 24 * time.Hour})
+	parser := maillog.New(maillog.Options{Seed: 1, Outgoing: true})
 	var e maillog.Event
 	var out maillog.Outgoing
 	sent := map[string]int{}
 	seen := map[string]bool{}
 	found := map[string]bool{}
-	for _, line := range m.Lines {
-		if p.Parse([]byte(line), month.Start.AddDate(0, 1, 0), &e) && e.Kind == maillog.AuthSuccess {
-			b.ObserveLogin(string(e.Login), e.Source, e.Time)
+	for _, line := range simulated.Lines {
+		if parser.Parse([]byte(line), month.Start.AddDate(0, 1, 0), &e) && e.Kind == maillog.AuthSuccess {
+			detector.ObserveLogin(string(e.Login), e.Source, e.Time)
 		}
-		if !p.Outgoing(&out) {
+		if !parser.Outgoing(&out) {
 			continue
 		}
-		if h := bad[string(out.QueueID)]; h != "" && !seen[string(out.QueueID)] {
+
+		if h := loginOfSpam[string(out.QueueID)]; h != "" && !seen[string(out.QueueID)] {
 			seen[string(out.QueueID)] = true
 			sent[h]++
 		}
-		a, alarm := b.ObserveDelivery(&out)
+
+		alarm, ok := detector.ObserveDelivery(&out)
 		switch {
-		case !alarm:
-		case sent[a.Name] == 0:
-			t.Errorf("%+v: false alarm about %s: %s", o, a.Name, a.Text)
-		case sent[a.Name] > 50:
-			t.Errorf("%+v: %s was found after %d messages: %s", o, a.Name, sent[a.Name], a.Text)
+		case !ok:
+		case sent[alarm.Name] == 0:
+			t.Errorf("%+v: false alarm about %s: %s", o, alarm.Name, alarm.Text)
+		case sent[alarm.Name] > 50:
+			t.Errorf("%+v: %s was detected after %d messages, want at most 50: %s", o, alarm.Name, sent[alarm.Name], alarm.Text)
 			fallthrough
 		default:
-			found[a.Name] = true
-			t.Logf("%s after %d messages: %s", a.Name, sent[a.Name], a.Text)
+			found[alarm.Name] = true
+			t.Logf("%s after %d messages: %s", alarm.Name, sent[alarm.Name], alarm.Text)
 		}
 	}
-	for _, h := range m.Hacked {
+
+	for _, h := range simulated.Hacked {
 		if !found[h.Login] {
-			t.Errorf("%+v: %s was not found", o, h.Login)
+			t.Errorf("%+v: %s raised no alarm, want one", o, h.Login)
 		}
 	}
 }
