@@ -8,16 +8,16 @@ import (
 
 // BenchmarkRead parses messages that are crafted to be slow to parse. The time must grow linearly with the size.
 func BenchmarkRead(b *testing.B) {
-	const received = "Received: from a (a [198.51.100.7])\n\tby mx.example.org (Postfix) with ESMTP id 4Xk1ZW2cJh; "
+	const field = "Received: from a (a [198.51.100.7])\n\tby mx.example.org (Postfix) with ESMTP id 4Xk1ZW2cJh; "
 	const date = "Wed, 23 Dec 2026 09:15:00 +0000"
-	const mail = received + date + "\n"
+	const mail = field + date + "\n"
 
 	for _, tt := range []struct {
 		name string
 		text func(size int) string
 	}{
 		{"folded", func(n int) string { return mail + "Subject: x\n" + strings.Repeat(" x\n", n/3) }},
-		{"date comment", func(n int) string { return received + date + " (" + strings.Repeat("x", n) + ")\n" }},
+		{"date comment", func(n int) string { return field + date + " (" + strings.Repeat("x", n) + ")\n" }},
 		{"received quotes", func(n int) string { return "Received: from " + strings.Repeat(`"(\`, n/3) + "\n" + mail }},
 		{"type parameters", func(n int) string {
 			var p strings.Builder

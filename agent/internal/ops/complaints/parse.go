@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/received"
 )
 
 // A Complaint holds the unverified claims that were parsed from a submitted message.
@@ -148,9 +150,9 @@ func passedThroughSite(h header, isInternal func(netip.Addr) bool) bool {
 		if f.name != "received" {
 			return false
 		}
-		hop := parseReceived(f.value)
-		isPublic := hop.client.IsGlobalUnicast() && !hop.client.IsPrivate()
-		return hop.isAuthenticated() || isPublic && isInternal(hop.client)
+		hop := received.Parse(f.value)
+		isPublic := hop.Client.IsGlobalUnicast() && !hop.Client.IsPrivate()
+		return hop.IsAuthenticated() || isPublic && isInternal(hop.Client)
 	})
 }
 
@@ -168,9 +170,9 @@ func sentTo(h header, mailboxes []string, isInternal func(netip.Addr) bool) bool
 		switch f.name {
 		case "delivered-to", "x-original-to":
 		case "received":
-			hop := parseReceived(f.value)
-			to = hop.recipient
-			if hop.client.IsValid() && !isInternal(hop.client) {
+			hop := received.Parse(f.value)
+			to = hop.Recipient
+			if hop.Client.IsValid() && !isInternal(hop.Client) {
 				return isMailbox(to, mailboxes)
 			}
 		default:
@@ -216,8 +218,8 @@ func parseReport(parts *mimeParts, isInternal func(netip.Addr) bool) (*Complaint
 			"the message in the report has neither a queue ID in a Received header nor a Message-ID")
 	}
 
-	source := parseAddr(parts.feedbackFields.get("source-ip"))
-	isFromThisSite := source.IsValid() && isInternal(source)
+	source, hasSource := received.ParseAddr(parts.feedbackFields.get("source-ip"))
+	isFromThisSite := hasSource && isInternal(source)
 	if quotedOnly || isFromThisSite {
 		return feedback, nil
 	}
@@ -239,12 +241,13 @@ func parseFeedback(parts *mimeParts) *Complaint {
 	}
 
 	// Received-Date is the older name of the Arrival-Date field.
-	c.addTime(parseDate(cmp.Or(parts.feedbackFields.get("arrival-date"), parts.feedbackFields.get("received-date"))))
+	date := cmp.Or(parts.feedbackFields.get("arrival-date"), parts.feedbackFields.get("received-date"))
+	c.addTime(received.ParseDate(date))
 	for _, f := range parts.attachedHeader {
 		if f.name == "received" && len(c.QueueIDs) < maxQueueIDs {
-			hop := parseReceived(f.value)
-			c.addID(hop.queueID)
-			c.addTime(hop.receivedAt)
+			hop := received.Parse(f.value)
+			c.addID(hop.QueueID)
+			c.addTime(hop.Time)
 		}
 	}
 	return c
@@ -276,17 +279,17 @@ func findClient(h header, isInternal func(netip.Addr) bool) (*Complaint, *Reject
 			continue
 		}
 
-		hop := parseReceived(f.value)
-		c.addID(hop.queueID)
+		hop := received.Parse(f.value)
+		c.addID(hop.QueueID)
 
 		// An authenticated client is a local user even if its address is internal. That user could have forged the
 		// remaining Received fields, so they are not read.
-		if hop.isAuthenticated() {
+		if hop.IsAuthenticated() {
 			return nil, rejectf(CauseLocalSender, hintCheckAccounts,
 				"the message was sent by one of your own users with SMTP AUTH")
 		}
 
-		if !hop.client.IsValid() || isInternal(hop.client) {
+		if !hop.Client.IsValid() || isInternal(hop.Client) {
 			internalHops++
 			if internalHops > maxInternalHops {
 				return nil, rejectf(CauseNotReceivedHere, "",
@@ -299,10 +302,10 @@ func findClient(h header, isInternal func(netip.Addr) bool) (*Complaint, *Reject
 			return nil, rejectf(CauseNotReceivedHere, "check whether the message was fetched from an external mailbox",
 				"the message did not arrive by SMTP (no queue ID in its Received header)")
 		}
-		c.Client = hop.client
-		c.ReceivedBy = strings.Clone(hop.receivedBy[:min(len(hop.receivedBy), maxHostNameLen)])
-		c.EarliestArrival = hop.receivedAt
-		c.LatestArrival = hop.receivedAt
+		c.Client = hop.Client
+		c.ReceivedBy = strings.Clone(hop.By[:min(len(hop.By), maxHostNameLen)])
+		c.EarliestArrival = hop.Time
+		c.LatestArrival = hop.Time
 		return c, nil
 	}
 

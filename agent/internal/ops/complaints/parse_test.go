@@ -21,8 +21,8 @@ const messageTail = "From: News <news@shop.example>\nTo: anna@ours.example\nSubj
 // arrival is when the test messages reached this site.
 var arrival = time.Date(2026, 12, 23, 9, 12, 0, 0, time.UTC)
 
-// received holds Received fields as various servers write them. The client is 198.51.100.7 or 2001:db8::7.
-var received = map[string]string{
+// receivedFields holds Received fields as various servers write them. The client is 198.51.100.7 or 2001:db8::7.
+var receivedFields = map[string]string{
 	"Postfix": `Received: from mail.shop.example (mail.shop.example [198.51.100.7])
 	(using TLSv1.3 with cipher TLS_AES_256_GCM_SHA384 (256/256 bits))
 	(Client CN "x by mx.ours.example with ESMTP id FORGED1", Issuer "?" (not verified))
@@ -92,7 +92,7 @@ const forgedReceived = "Received: from bank.example (bank.example [192.0.2.1]) "
 	"by mx.ours.example (Postfix) with ESMTP id FORGED2; Wed, 23 Dec 2026 09:00:00 +0100\n"
 
 func TestParseFindsClientInReceivedFields(t *testing.T) {
-	for name, lines := range received {
+	for name, lines := range receivedFields {
 		message := lines + forgedReceived + messageTail
 		oddLines := "X-Gr\xfc\xdfe: \xff\xfe\nno field at all\n" + lines + "\x00\x01: x\n" + forgedReceived + messageTail
 		const outlookType = `application/octet-stream; name="Buy now.eml"`
@@ -282,7 +282,7 @@ func TestParseReturnsCauseForInvalidComplaints(t *testing.T) {
 		{arfReport("203.0.113.5", messageTail), CauseNotMail},
 		{program + messageTail, CauseLocalSender},
 		{fetched + messageTail, CauseNotReceivedHere},
-		{strings.Repeat(loopback, 100) + received["Postfix"] + messageTail, CauseNotReceivedHere},
+		{strings.Repeat(loopback, 100) + receivedFields["Postfix"] + messageTail, CauseNotReceivedHere},
 	} {
 		_, err := Parse([]byte(tt.text), isInternal, false)
 		rejection, ok := errors.AsType[*RejectError](err)
@@ -309,7 +309,7 @@ func TestParseHandlesHugeAndNestedMessages(t *testing.T) {
 		"many more hops": strings.Repeat(forgedReceived, 10_000),
 	} {
 		start := time.Now()
-		c, err := Parse([]byte(received["Postfix"]+text), isInternal, false)
+		c, err := Parse([]byte(receivedFields["Postfix"]+text), isInternal, false)
 		if err != nil || c.Client.String() != "198.51.100.7" {
 			t.Errorf("%s: Parse = %+v, %v, want a complaint about 198.51.100.7", name, c, err)
 		}
@@ -321,7 +321,7 @@ func TestParseHandlesHugeAndNestedMessages(t *testing.T) {
 
 // FuzzRead checks that the local MTA's Received field determines the client, whatever follows it.
 func FuzzRead(f *testing.F) {
-	for _, lines := range received {
+	for _, lines := range receivedFields {
 		f.Add([]byte(lines + forgedReceived + messageTail))
 		f.Add([]byte(arfReport("203.0.113.5", lines+messageTail)))
 		f.Add([]byte(forwardedMessage("message/rfc822", "quoted-printable", lines+messageTail)))
@@ -334,7 +334,7 @@ func FuzzRead(f *testing.F) {
 			}
 		}
 
-		c, err := Parse(slices.Concat([]byte(received["Postfix"]), text), isInternal, false)
+		c, err := Parse(slices.Concat([]byte(receivedFields["Postfix"]), text), isInternal, false)
 		if err != nil || c.IsFeedbackReport {
 			return
 		}

@@ -5,6 +5,8 @@ import (
 	"iter"
 	"slices"
 	"strings"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/received"
 )
 
 // findQuotedHeader returns the header that a report quotes in its plain text parts, or nil if there is none. A header
@@ -35,7 +37,7 @@ func findQuotedHeader(texts [][]byte) (found header, several bool) {
 func firstHopWithID(h header) string {
 	for _, f := range h {
 		if f.name == "received" {
-			if id := parseReceived(f.value).queueID; id != "" {
+			if id := received.Parse(f.value).QueueID; id != "" {
 				return id
 			}
 		}

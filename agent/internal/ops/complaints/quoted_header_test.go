@@ -83,7 +83,7 @@ func TestParseAcceptsInlineReports(t *testing.T) {
 func TestInlineReportDoesNotBlameWrongParty(t *testing.T) {
 	const localUser = "Received: from laptop (home.example [192.0.2.200]) " +
 		"by mx.ours.example (Postfix) with ESMTPSA id USER0001\nFrom: carl@ours.example\n"
-	incoming := received["Postfix"] + messageTail
+	incoming := receivedFields["Postfix"] + messageTail
 	otherSpam := strings.NewReplacer("m1", "m2", "0001", "0002").Replace(outgoingSpam)
 
 	for _, tt := range []struct {
@@ -183,7 +183,7 @@ func TestInlineReportDoesNotBlameWrongParty(t *testing.T) {
 // FuzzInlineReport checks that no text makes a report from outside count against its sender or any other client.
 func FuzzInlineReport(f *testing.F) {
 	f.Add(outgoingSpam)
-	f.Add(prefixLines("> ", received["Exim"]+messageTail))
+	f.Add(prefixLines("> ", receivedFields["Exim"]+messageTail))
 	f.Fuzz(func(t *testing.T, body string) {
 		if got := describeParse(externalMessage("abuse")+"\n"+body, false); strings.HasPrefix(got, "about ") {
 			t.Errorf("the report %q is a complaint %s, want it to count against no client", body, got)

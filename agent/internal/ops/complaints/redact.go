@@ -8,6 +8,8 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/received"
 )
 
 // RedactedHeader returns the sender, subject and date fields of a spam message for disclosure to a third party. Words
@@ -58,8 +60,8 @@ func identifyingWords(h header, domains []string) (list []string) {
 		to := f.value
 		switch f.name {
 		case "received":
-			hop := parseReceived(f.value)
-			to = hop.recipient
+			hop := received.Parse(f.value)
+			to = hop.Recipient
 		case "to", "cc", "delivered-to", "x-original-to", "envelope-to":
 		default:
 			continue

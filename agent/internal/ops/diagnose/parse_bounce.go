@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/mxshield/mxshield/agent/internal/lib/received"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
@@ -239,7 +240,7 @@ var addrPattern = lazyRegexp(`(?i)(?:\d{1,3}\.){3}\d{1,3}|[0-9a-f]{1,4}:[0-9a-f:
 
 func findAddrs(text string) (found []netip.Addr) {
 	for _, s := range addrPattern().FindAllString(text, 20*maxMatches) {
-		a, ok := parseAddr(strings.TrimRight(s, ".:"))
+		a, ok := received.ParseAddr(strings.TrimRight(s, ".:"))
 		if ok && a.IsGlobalUnicast() && !slices.Contains(found, a) && len(found) < maxMatches {
 			found = append(found, a)
 		}
@@ -247,47 +248,52 @@ func findAddrs(text string) (found []netip.Addr) {
 	return found
 }
 
-// These patterns parse a Received header (RFC 5321, section 4.4). The address in brackets is the one that the server
-// observed; the name after "from" is the client's HELO name.
 var (
-	receivedHeader      = lazyRegexp(`(?im)^received: +from `)
-	headerFieldStart    = lazyRegexp(`(?m)^[A-Za-z][\w-]*: `)
-	receivedByPattern   = lazyRegexp(`(?i)\bby ` + hostNameExpr)
-	receivedNamePattern = lazyRegexp(`(?i)\(` + hostNameExpr + `\.? [\[(]`)
+	receivedStart    = lazyRegexp(`(?im)^received: +from `)
+	headerFieldStart = lazyRegexp(`(?m)^[A-Za-z][\w-]*: `)
+	// reverseNamePattern matches the client's DNS name in "from HELO (NAME [ADDRESS])".
+	reverseNamePattern = lazyRegexp(`(?i)\(` + hostNameExpr + `\.? [\[(]`)
 )
 
+// parseReceivedHeaders returns the hops in the Received fields of pasted text.
 func parseReceivedHeaders(text string) (list []Hop) {
-	for _, m := range receivedHeader().FindAllStringIndex(text, maxMatches) {
-		field := text[m[1]:min(len(text), m[1]+maxLineLength)]
-		// The header ends at the next field name. Indentation is unreliable, because pasting may remove it.
-		if end := headerFieldStart().FindStringIndex(field); end != nil {
-			field = field[:end[0]]
+	for _, m := range receivedStart().FindAllStringIndex(text, maxMatches) {
+		// The field ends at the next field name. Indentation is unreliable, because pasting may remove it.
+		rest := text[m[1]:min(len(text), m[1]+maxLineLength)]
+		if end := headerFieldStart().FindStringIndex(rest); end != nil {
+			rest = rest[:end[0]]
 		}
-		line := strings.Join(strings.Fields(field), " ")
-		by := receivedByPattern().FindStringSubmatchIndex(line)
-		if by == nil {
-			continue
+
+		hop := received.Parse("from " + strings.Join(strings.Fields(rest), " "))
+		if by := hostNamePattern().FindString(hop.By); by != "" {
+			list = append(list, Hop{From: sendingHost(&hop), By: parseHost(by)})
 		}
-		client := line[:by[0]]
-		h := Hop{By: parseHost(line[by[2]:by[3]], "")}
-		if addrs := findAddrs(client); len(addrs) > 0 {
-			h.From.Addr = addrs[len(addrs)-1]
-		}
-		if n := receivedNamePattern().FindStringSubmatch(client); n != nil {
-			h.From.Name, _ = resolve.NormalizeHostName(n[1])
-		} else if word, _, _ := strings.Cut(client, " "); word != "" {
-			h.From.Name, _ = resolve.NormalizeHostName(word)
-		}
-		list = append(list, h)
 	}
 	return list
 }
 
-func parseHost(name, addr string) (h Host) {
-	if a, ok := parseAddr(name); ok {
-		return Host{Addr: a}
+// sendingHost returns the client of a hop. A diagnosis blocks nothing, so it may guess where the field has a form
+// that package received does not trust, such as that of Exchange or qmail.
+func sendingHost(hop *received.Hop) (h Host) {
+	if hop.Client.IsGlobalUnicast() {
+		h.Addr = hop.Client
+	} else if addrs := findAddrs(hop.From); len(addrs) > 0 && !hop.Client.IsValid() {
+		h.Addr = addrs[len(addrs)-1]
+	}
+
+	name, _, _ := strings.Cut(hop.From, " ")
+	if m := reverseNamePattern().FindStringSubmatch(hop.From); m != nil {
+		name = m[1]
 	}
 	h.Name, _ = resolve.NormalizeHostName(name)
-	h.Addr, _ = parseAddr(addr)
 	return h
+}
+
+// parseHost parses a host name or an IP address.
+func parseHost(text string) Host {
+	if a, ok := received.ParseAddr(text); ok {
+		return Host{Addr: a}
+	}
+	name, _ := resolve.NormalizeHostName(text)
+	return Host{Name: name}
 }

@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"strings"
 
+	"github.com/mxshield/mxshield/agent/internal/lib/received"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -128,17 +129,9 @@ func parsePrefix(s string) (netip.Prefix, bool) {
 	if strings.HasPrefix(s, "[") {
 		s = strings.TrimSuffix(strings.TrimPrefix(s, "["), "]")
 	}
-	if a, ok := parseAddr(s); ok {
+	if a, ok := received.ParseAddr(s); ok {
 		return hostPrefix(a), true
 	}
 	p, err := netip.ParsePrefix(s)
 	return p.Masked(), err == nil && !p.Addr().Is4In6()
-}
-
-func parseAddr(s string) (netip.Addr, bool) {
-	if len(s) > 5 && strings.EqualFold(s[:5], "IPv6:") { // IPv6 address literal (RFC 5321, section 4.1.3)
-		s = s[5:]
-	}
-	a, err := netip.ParseAddr(s)
-	return a.Unmap().WithZone(""), err == nil
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/dnsblkey"
+	"github.com/mxshield/mxshield/agent/internal/lib/received"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -75,7 +76,7 @@ func parseRspamdLine(line string) (r Rejection, ok bool) {
 	if m[2] != "reject" {
 		r.Kind = maillog.Greylisted
 	}
-	r.Client.Addr, ok = parseAddr(m[1])
+	r.Client.Addr, ok = received.ParseAddr(m[1])
 	return r, ok
 }
 
@@ -244,7 +245,7 @@ func hostFromMatch(flatText string, match []int) (h Host) {
 			continue
 		}
 		word := flatText[match[i]:match[i+1]]
-		if a, ok := parseAddr(word); ok {
+		if a, ok := received.ParseAddr(word); ok {
 			h.Addr = a
 		} else if name, ok := resolve.NormalizeHostName(word); ok {
 			h.Name = name
