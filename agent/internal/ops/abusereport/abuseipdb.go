@@ -14,6 +14,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/fetch"
+	"github.com/mxshield/mxshield/agent/internal/lib/retry"
 )
 
 // AbuseIPDBURL is the base URL of the AbuseIPDB API (https://docs.abuseipdb.com/api/v2). Tests replace it.
@@ -71,9 +72,6 @@ func (d *AbuseIPDB) Check(ctx context.Context, a netip.Addr) (s Score, err error
 // ErrDuplicateReport means that this account has already reported the address to AbuseIPDB in the last 15 minutes.
 var ErrDuplicateReport = errors.New("the IP address was already reported in the last 15 minutes")
 
-// A permanentError is a failure that a retry would not fix.
-type permanentError struct{ error }
-
 // Report submits a report to AbuseIPDB.
 func (d *AbuseIPDB) Report(ctx context.Context, report *IPReport) error {
 	form := url.Values{
@@ -128,7 +126,7 @@ func (d *AbuseIPDB) do(ctx context.Context, req *http.Request, v any) error {
 		return hint.New("check the file set in abuseipdb.key_file; your API keys are at https://www.abuseipdb.com/account/api",
 			"AbuseIPDB rejected the API key")
 	case resp.Status == http.StatusUnprocessableEntity:
-		return permanentError{errors.New("AbuseIPDB rejected the report")}
+		return retry.Permanent(errors.New("AbuseIPDB rejected the report"))
 	case resp.Status != http.StatusOK:
 		return fmt.Errorf("AbuseIPDB returned %s", resp.StatusText())
 	case decodeErr != nil || len(body.Data) == 0 || json.Unmarshal(body.Data, v) != nil:

@@ -13,6 +13,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/fetch"
+	"github.com/mxshield/mxshield/agent/internal/lib/retry"
 )
 
 // IPReport is a report to AbuseIPDB.
@@ -83,11 +84,9 @@ type Outbox struct {
 	service ReportService
 	policy  Policy
 
-	mu      sync.Mutex // guards the fields below
-	state   outboxState
-	backoff time.Duration // current retry delay, set by the last failure
-	// retryAt is the end of the backoff. It is not persisted, because the problem may have been fixed before a restart.
-	retryAt          time.Time
+	mu               sync.Mutex // guards the fields below
+	state            outboxState
+	backoff          retry.Backoff // not persisted, because the problem may have been fixed before a restart
 	lastError        string
 	nextWithdrawalAt time.Time // earliest time for the next withdrawal
 	dirty            bool
@@ -102,7 +101,7 @@ type outboxState struct {
 
 // NewOutbox returns an Outbox. saved is the result of Save before the last restart.
 func NewOutbox(service ReportService, policy Policy, saved []byte) *Outbox {
-	o := &Outbox{service: service, policy: policy}
+	o := &Outbox{service: service, policy: policy, backoff: retry.Backoff{Min: minBackoff, Max: maxBackoff}}
 	if json.Unmarshal(saved, &o.state) != nil {
 		o.state = outboxState{}
 	}
@@ -199,8 +198,11 @@ func (o *Outbox) nextDueReport(now time.Time) *IPReport {
 		o.dirty = true
 	}
 
-	isPaused := now.Before(o.pausedUntilLocked()) || len(o.state.ReportedAt) >= MaxReportsPerDay
-	if isPaused || len(o.state.Queue) == 0 || now.Before(o.state.Queue[0].SendAfter) {
+	isAtLimit := now.Before(o.state.RateLimitedUntil) || len(o.state.ReportedAt) >= MaxReportsPerDay
+	if o.backoff.Remaining(now) > 0 || isAtLimit {
+		return nil
+	}
+	if len(o.state.Queue) == 0 || now.Before(o.state.Queue[0].SendAfter) {
 		return nil
 	}
 	return o.state.Queue[0]
@@ -228,9 +230,6 @@ func (o *Outbox) expireLocked(now time.Time) {
 		o.state.RateLimitedUntil = now.Add(maxRateLimitWait)
 		o.dirty = true
 	}
-	if o.retryAt.Sub(now) > maxBackoff {
-		o.retryAt = now.Add(maxBackoff)
-	}
 }
 
 func (o *Outbox) dropReport(report *IPReport) {
@@ -253,30 +252,20 @@ func (o *Outbox) recordResult(report *IPReport, err error, now time.Time) {
 	defer o.mu.Unlock()
 
 	rateLimit, isRateLimited := errors.AsType[*fetch.RetryAfterError](err)
-	_, isPermanent := errors.AsType[permanentError](err)
 	switch {
 	case err == nil, errors.Is(err, ErrDuplicateReport):
 		o.state.ReportedAt[report.Source] = now
 		o.dropLocked(report)
-		o.backoff = 0
-	case isPermanent:
+		o.backoff.Reset()
+	case retry.IsPermanent(err):
 		o.dropLocked(report)
 	case isRateLimited:
 		o.state.RateLimitedUntil = rateLimit.Until
 		o.dirty = true
 	default:
-		o.backoff = min(max(2*o.backoff, minBackoff), maxBackoff)
-		o.retryAt = now.Add(o.backoff)
+		o.backoff.Fail(now)
 		o.lastError = hint.Text(err)
 	}
-}
-
-// pausedUntilLocked returns the time before which no report may be sent.
-func (o *Outbox) pausedUntilLocked() time.Time {
-	if o.state.RateLimitedUntil.After(o.retryAt) {
-		return o.state.RateLimitedUntil
-	}
-	return o.retryAt
 }
 
 // OutboxStatus summarizes the delivery of reports to AbuseIPDB.
@@ -293,15 +282,14 @@ func (o *Outbox) Status(now time.Time) OutboxStatus {
 	defer o.mu.Unlock()
 
 	s := OutboxStatus{Waiting: len(o.state.Queue)}
-	switch pausedUntil := o.pausedUntilLocked(); {
-	case !now.Before(pausedUntil):
-	case pausedUntil.Equal(o.state.RateLimitedUntil):
+	switch limitEnd := o.state.RateLimitedUntil; {
+	case now.Before(limitEnd) && !limitEnd.Before(o.backoff.Next):
 		s.Problem = "daily rate limit reached"
-		s.NextAttempt = pausedUntil
+		s.NextAttempt = limitEnd
 		s.RateLimited = true
-	default:
+	case now.Before(o.backoff.Next):
 		s.Problem = o.lastError
-		s.NextAttempt = pausedUntil
+		s.NextAttempt = o.backoff.Next
 	}
 
 	for _, t := range o.state.ReportedAt {

@@ -23,6 +23,8 @@ import (
 	"time"
 
 	"github.com/emersion/go-smtp"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/retry"
 )
 
 // smtpSink is an SMTP server that records messages. It rejects recipients that start with "no" and defers those that
@@ -341,7 +343,7 @@ func TestWebhookPostsTextAndHidesURLSecrets(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), words) {
 			t.Fatalf("send = %v, want an error that contains %q", err, words)
 		}
-		if _, isPermanent := errors.AsType[permanentError](err); isPermanent != wantPermanent {
+		if isPermanent := retry.IsPermanent(err); isPermanent != wantPermanent {
 			t.Errorf("the error %q is permanent: %t, want %t", err, isPermanent, wantPermanent)
 		}
 		if strings.Contains(err.Error()+channel.To, "secret") {

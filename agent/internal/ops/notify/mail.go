@@ -11,6 +11,8 @@ import (
 	"strings"
 
 	"github.com/emersion/go-smtp"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/retry"
 )
 
 // mailSender composes notification emails and submits them over SMTP. It does not use the null envelope sender (MAIL
@@ -175,7 +177,7 @@ func isLoopback(a net.Addr) bool {
 	return ok && t.IP.IsLoopback()
 }
 
-// classifySMTPError wraps a 5xx reply in permanentError and any other SMTP error reply in deferredError.
+// classifySMTPError marks a 5xx reply as permanent, and wraps any other SMTP error reply in deferredError.
 func classifySMTPError(err error) error {
 	reply, ok := errors.AsType[*smtp.SMTPError](err)
 	if !ok {
@@ -184,7 +186,7 @@ func classifySMTPError(err error) error {
 
 	err = fmt.Errorf("the mail server replied: %d %s", reply.Code, Sanitize(reply.Message, 200))
 	if reply.Code >= 500 {
-		return permanentError{err}
+		return retry.Permanent(err)
 	}
 	return deferredError{err}
 }

@@ -25,6 +25,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/lib/retry"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 )
@@ -125,7 +126,12 @@ func New(o Options) *Notifier {
 	}
 	for i := range o.Channels {
 		channel := &o.Channels[i]
-		n.outboxes = append(n.outboxes, &outbox{channel: channel, queue: saved.Queued[channel.key()], wakeup: wake.New()})
+		n.outboxes = append(n.outboxes, &outbox{
+			channel: channel,
+			queue:   saved.Queued[channel.key()],
+			wakeup:  wake.New(),
+			backoff: retry.Backoff{Min: minRetryInterval, Max: maxRetryInterval},
+		})
 	}
 	return n
 }

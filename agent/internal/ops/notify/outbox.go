@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/lib/retry"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 )
 
@@ -28,18 +29,12 @@ const (
 	maxErrorLength     = 300 // length limit for error texts, in characters
 )
 
-// permanentError wraps an error that a retry would not fix.
-type permanentError struct{ error }
-
-func (e permanentError) Unwrap() error { return e.error }
-
 // outbox is the message queue of one channel. Notifier.mu guards its fields.
 type outbox struct {
-	channel     *Channel
-	queue       []*Message // undelivered messages, oldest first
-	wakeup      wake.Signal
-	attempts    int // consecutive failed attempts for the oldest message
-	nextAttempt time.Time
+	channel *Channel
+	queue   []*Message // undelivered messages, oldest first
+	wakeup  wake.Signal
+	backoff retry.Backoff // applies to the oldest message
 
 	sentCount, discardedCount uint64
 	lastError                 string // error of the last attempt; empty after a success
@@ -69,7 +64,7 @@ func (n *Notifier) States() (list []ChannelState) {
 			Waiting:      len(box.queue),
 			LastError:    box.lastError,
 			FailingSince: box.failingSince,
-			NextAttempt:  box.nextAttempt,
+			NextAttempt:  box.backoff.Next,
 		})
 	}
 	return list
@@ -136,7 +131,7 @@ func (n *Notifier) send(ctx context.Context, box *outbox, m *Message) (response 
 	returned := false
 	defer func() {
 		if !returned {
-			n.recordAttempt(box, m, permanentError{errors.New("internal error")}, time.Now())
+			n.recordAttempt(box, m, retry.Permanent(errors.New("internal error")), time.Now())
 		}
 	}()
 	response, err = box.channel.send(ctx, m)
@@ -156,11 +151,7 @@ func (n *Notifier) nextMessage(box *outbox, now time.Time) (*Message, time.Durat
 	if n.hasEarlierAccountCallLocked(box) {
 		return nil, hookOrderInterval
 	}
-
-	if box.nextAttempt.Sub(now) > maxRetryInterval { // the clock was set back
-		box.nextAttempt = now.Add(maxRetryInterval)
-	}
-	return box.queue[0], box.nextAttempt.Sub(now)
+	return box.queue[0], box.backoff.Remaining(now)
 }
 
 // redact applies edit to the queued messages. A hook call whose arguments would change is discarded, so that the hook
@@ -182,8 +173,7 @@ func (b *outbox) redact(edit func(string) string) {
 
 // resetBackoffLocked clears the error state of the channel, so that queued messages are sent immediately.
 func (b *outbox) resetBackoffLocked() {
-	b.attempts = 0
-	b.nextAttempt = time.Time{}
+	b.backoff.Reset()
 	b.lastError = ""
 	b.failingSince = time.Time{}
 	b.wakeup.Notify()
@@ -211,16 +201,13 @@ func (n *Notifier) recordAttempt(box *outbox, m *Message, err error, now time.Ti
 
 	// The message may be dated by either clock, so it must be too old by both.
 	isTooOld := min(now.Sub(m.Time), n.trustedNow(now).Sub(m.Time)) >= maxMessageAge
-	_, isPermanent := errors.AsType[permanentError](err)
-	givenUp := box.channel.isHook || isPermanent || isTooOld
+	givenUp := box.channel.isHook || retry.IsPermanent(err) || isTooOld
 	if givenUp {
 		box.discardedCount++
-		box.attempts = 0
-		box.nextAttempt = time.Time{}
+		box.backoff.Reset()
 		box.removeLocked(m)
 	} else {
-		box.nextAttempt = now.Add(min(minRetryInterval<<min(box.attempts, 10), maxRetryInterval))
-		box.attempts++
+		box.backoff.Fail(now)
 	}
 	n.opts.Log.Warn("notification or hook call failed",
 		"channel", box.channel.Kind, "to", box.channel.To, "given_up", givenUp, "error", box.lastError)

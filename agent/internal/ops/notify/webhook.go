@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/fetch"
+	"github.com/mxshield/mxshield/agent/internal/lib/retry"
 )
 
 // webhook posts messages to a URL. The URL is a credential, so only its host is ever displayed.
@@ -100,7 +101,7 @@ func (w *webhook) send(ctx context.Context, m *Message) (string, error) {
 		if w.chat == discordNativeChat {
 			reply += "; " + errDiscordNeedsSlackSuffix.Error()
 		}
-		return "", permanentError{errors.New("the webhook returned " + reply)}
+		return "", retry.Permanent(errors.New("the webhook returned " + reply))
 	}
 	return "", errors.New("the webhook returned " + reply)
 }
