@@ -12,7 +12,7 @@ import (
 // Check prints the notification recipients and verifies that each is reachable, without sending a message. The path
 // argument names the config file.
 func Check(ctx context.Context, cfg Destinations, path string, print func(name, format string, a ...any)) []error {
-	channels := configuredChannels(cfg, "localhost")
+	channels := configuredChannels(func() *Destinations { return &cfg }, "localhost")
 
 	// The checks run concurrently, because each may run into its timeout.
 	errs := make([]error, len(channels))

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -67,14 +68,17 @@ type Sources struct {
 type Collector struct {
 	opts     CollectorOptions
 	Notifier *Notifier
+
+	destinations atomic.Pointer[Destinations] // opts.Destinations with the current own domains
 }
 
 // NewCollector returns a Collector that restores its notification history from the state file.
 func NewCollector(o CollectorOptions) *Collector {
 	c := &Collector{opts: o}
+	c.SetOwnDomains(o.Destinations.OwnDomains)
 	c.Notifier = New(Options{
 		Node:         o.Node,
-		Channels:     configuredChannels(o.Destinations, o.Node),
+		Channels:     configuredChannels(c.destinations.Load, o.Node),
 		Topics:       topics,
 		Saved:        o.State.TakePersistedValue(stateFileKey),
 		ScheduleSave: o.State.ScheduleCommit,
@@ -87,6 +91,13 @@ func NewCollector(o CollectorOptions) *Collector {
 	return c
 }
 
+// SetOwnDomains replaces the domains for the default sender address, also for messages that are already queued.
+func (c *Collector) SetOwnDomains(domains []string) {
+	next := c.opts.Destinations
+	next.OwnDomains = domains
+	c.destinations.Store(&next)
+}
+
 // Destinations holds the settings that determine where notifications go.
 type Destinations struct {
 	Notify     config.Notify
@@ -94,12 +105,15 @@ type Destinations struct {
 	OwnDomains []string // domains for the default sender address
 }
 
-// configuredChannels returns the notification channels and hooks that cfg defines.
-func configuredChannels(cfg Destinations, node string) (list []Channel) {
+// configuredChannels returns the notification channels and hooks that the current settings define. Later changes
+// of the settings affect only the sender address.
+func configuredChannels(current func() *Destinations, node string) (list []Channel) {
+	cfg := current()
 	settings := cfg.Notify
 	host, _ := os.Hostname() // if this fails, the recipient's address may be used as the sender
 	for _, to := range settings.Mail {
-		list = append(list, MailChannel(settings.SMTP, node, senderAddress(cfg, host, to), to))
+		from := func() string { return senderAddress(*current(), host, to) }
+		list = append(list, MailChannel(settings.SMTP, node, from, to))
 	}
 	if u, err := url.Parse(settings.Webhook); err == nil && settings.Webhook != "" {
 		list = append(list, WebhookChannel(u, node))

@@ -1,12 +1,15 @@
 package notify
 
 import (
+	"log/slog"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/store/storetest"
 	"github.com/mxshield/mxshield/gossip"
 )
 
@@ -46,5 +49,31 @@ func TestSenderAddressPrefersOwnDomain(t *testing.T) {
 		if got := senderAddress(cfg, tt.host, tt.to); got != tt.want {
 			t.Errorf("senderAddress(%+v, %q, %q) = %q, want %q", cfg, tt.host, tt.to, got, tt.want)
 		}
+	}
+}
+
+func TestSenderAddressFollowsOwnDomains(t *testing.T) {
+	sink, server := serveMail(t)
+	c := NewCollector(CollectorOptions{
+		Destinations: Destinations{
+			Notify:     config.Notify{SMTP: server, Mail: []string{"me@provider.example"}},
+			OwnDomains: []string{"old.example"},
+		},
+		State: storetest.Open(t, t.TempDir()),
+		Table: block.New(block.Options{Origin: "mx1"}),
+		Log:   slog.New(slog.DiscardHandler),
+	})
+
+	c.Notifier.SendTest(t.Context(), time.Now())
+	c.SetOwnDomains([]string{"new.example"})
+	c.Notifier.SendTest(t.Context(), time.Now())
+
+	var got []string
+	for _, m := range sink.mails {
+		got = append(got, m.from)
+	}
+	want := []string{"postmaster@old.example", "postmaster@new.example"}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("sender addresses mismatch (-want +got):\n%s", diff)
 	}
 }

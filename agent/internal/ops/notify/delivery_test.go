@@ -97,6 +97,9 @@ func serveMail(t *testing.T, certificates ...tls.Certificate) (*smtpSink, string
 	return s, l.Addr().String()
 }
 
+// fixed returns a function for MailChannel that always returns the same sender address.
+func fixed(from string) func() string { return func() string { return from } }
+
 // startNotifier runs n until stop is called or the test ends.
 func startNotifier(t *testing.T, n *Notifier) (stop func()) {
 	ctx, cancel := context.WithCancel(t.Context())
@@ -129,7 +132,7 @@ func sendAndWantTLS(t *testing.T, sender *mailSender, sink *smtpSink, want bool)
 
 func TestMailIsWellFormedDespiteHeaderInjection(t *testing.T) {
 	sink, server := serveMail(t)
-	channel := MailChannel(server, "mx1\r\nBcc: x@example.org", "shield@example.org", "postmaster@example.org")
+	channel := MailChannel(server, "mx1\r\nBcc: x@example.org", fixed("shield@example.org"), "postmaster@example.org")
 	m := &Message{
 		ID:        "id2",
 		Time:      testStart,
@@ -211,9 +214,9 @@ func TestMailUsesSTARTTLSExceptOnLoopback(t *testing.T) {
 func TestRejectedMailIsDroppedAndDeferredMailIsRetried(t *testing.T) {
 	_, server := serveMail(t)
 	channels := []Channel{
-		MailChannel(server, "mx1", "a@example.org", "nobody@example.org"),
-		MailChannel(server, "mx1", "a@example.org", "later@example.org"),
-		MailChannel(server, "mx1", "a@example.org", "yes@example.org"),
+		MailChannel(server, "mx1", fixed("a@example.org"), "nobody@example.org"),
+		MailChannel(server, "mx1", fixed("a@example.org"), "later@example.org"),
+		MailChannel(server, "mx1", fixed("a@example.org"), "yes@example.org"),
 	}
 	start := func(saved []byte) (*Notifier, func()) {
 		n := New(Options{
@@ -478,7 +481,7 @@ func TestGreylistingCountsAsDeferral(t *testing.T) {
 		"nobody@example.org": false,
 		"yes@example.org":    false,
 	} {
-		channel := MailChannel(server, "mx1", "a@example.org", to)
+		channel := MailChannel(server, "mx1", fixed("a@example.org"), to)
 		if err := channel.Check(t.Context()); IsDeferred(err) != want {
 			t.Errorf("Check for %s = %v, want a deferral: %t", to, err, want)
 		}
@@ -487,7 +490,7 @@ func TestGreylistingCountsAsDeferral(t *testing.T) {
 
 // A client that disconnects before the final reply causes duplicate deliveries (RFC 5321, section 4.5.3.2.6).
 func TestMailTimeoutIsAtLeastTenMinutes(t *testing.T) {
-	channel := MailChannel("127.0.0.1:25", "mx1", "a@example.org", "b@example.org")
+	channel := MailChannel("127.0.0.1:25", "mx1", fixed("a@example.org"), "b@example.org")
 	left := make(chan time.Duration, 1)
 	channel.send = func(ctx context.Context, _ *Message) (string, error) {
 		end, _ := ctx.Deadline()
@@ -518,7 +521,7 @@ func TestSilentMailServerCausesTimeoutError(t *testing.T) {
 
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	channel := MailChannel(l.Addr().String(), "mx1", "a@example.org", "b@example.org")
+	channel := MailChannel(l.Addr().String(), "mx1", fixed("a@example.org"), "b@example.org")
 	const want = "timed out waiting for the mail server"
 	if err := channel.check(ctx); err == nil || err.Error() != want {
 		t.Errorf("check = %v, want %q", err, want)

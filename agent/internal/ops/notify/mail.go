@@ -26,10 +26,18 @@ type mailSender struct {
 }
 
 // MailChannel returns a channel that sends email to one recipient. The server, given as host:port, must accept mail for
-// that recipient without authentication.
-func MailChannel(server, node, from, to string) Channel {
-	s := &mailSender{server: server, node: node, from: from, to: to, allowPlaintext: isLoopback}
-	return Channel{Kind: "mail", To: to, timeout: mailTimeout, send: s.send, check: s.check}
+// that recipient without authentication. Each attempt calls from for the sender address, which a reload may change.
+func MailChannel(server, node string, from func() string, to string) Channel {
+	sender := func() *mailSender {
+		return &mailSender{server: server, node: node, from: from(), to: to, allowPlaintext: isLoopback}
+	}
+	return Channel{
+		Kind:    "mail",
+		To:      to,
+		timeout: mailTimeout,
+		send:    func(ctx context.Context, m *Message) (string, error) { return sender().send(ctx, m) },
+		check:   func(ctx context.Context) error { return sender().check(ctx) },
+	}
 }
 
 // compose formats m as an email (RFC 5322, RFC 2045). All variable text in the header is sanitized.
