@@ -42,24 +42,35 @@ func NewAccountHandler(o AccountOptions) *AccountHandler { return &AccountHandle
 // Accounts serves `mxshieldctl accounts`.
 func (h *AccountHandler) Accounts(login string) (control.Accounts, error) {
 	now := h.opts.Table.TrustedNow(time.Now())
-	h.opts.Monitor.UpdateCompromisedCases(now) // so that `mxshieldctl accounts queue` lists the messages of the last minute too
-	a := h.opts.Monitor.QueryAccounts(login, now)
-	h.opts.Monitor.AddMailStats(&a, now)
-	for i := range a.Accounts {
-		h.markBlocked(&a.Accounts[i])
+	// The update makes `mxshieldctl accounts queue` list the messages of the last minute too.
+	h.opts.Monitor.UpdateCompromisedCases(now)
+
+	response := h.opts.Monitor.QueryAccounts(login, now)
+	h.opts.Monitor.AddMailStats(&response, now)
+	for i := range response.Accounts {
+		h.markBlocked(&response.Accounts[i])
 	}
+	response.Server = h.busiestMTA()
+	return response, nil
+}
+
+// busiestMTA returns the name of the MTA that has logged the most events, or "" if none has logged any.
+func (h *AccountHandler) busiestMTA() (name string) {
+	mtas := []maillog.MTA{maillog.Postfix, maillog.Exim, maillog.Sendmail, maillog.OpenSMTPD, maillog.Courier}
 	events := h.opts.Pipeline.Events()
-	maxEvents := uint64(0)
-	for _, mta := range []maillog.MTA{maillog.Postfix, maillog.Exim, maillog.Sendmail, maillog.OpenSMTPD, maillog.Courier} {
-		n := uint64(0)
-		for _, x := range events[mta] {
-			n += x
+
+	var maxEvents uint64
+	for _, mta := range mtas {
+		var total uint64
+		for _, n := range events[mta] {
+			total += n
 		}
-		if n > maxEvents {
-			maxEvents, a.Server = n, mta.String()
+		if total > maxEvents {
+			maxEvents = total
+			name = mta.String()
 		}
 	}
-	return a, nil
+	return name
 }
 
 func (h *AccountHandler) markBlocked(a *control.Account) {
@@ -99,12 +110,13 @@ func (h *AccountHandler) ClearAccount(who, login string, wasOwner bool) (control
 	now := h.opts.Table.TrustedNow(time.Now())
 	var open []control.AccountCase
 	for _, a := range h.opts.Monitor.QueryAccounts(login, now).Accounts {
-		for _, c := range a.Cases {
-			if c.NeedsAttention() && c.Kind != control.CaseGuessed {
-				open = append(open, c)
+		for _, incident := range a.Cases {
+			if incident.NeedsAttention() && incident.Kind != control.CaseGuessed {
+				open = append(open, incident)
 			}
 		}
 	}
+
 	if len(open) == 0 {
 		return control.Done{}, &control.Error{
 			Status: http.StatusNotFound,
@@ -112,23 +124,27 @@ func (h *AccountHandler) ClearAccount(who, login string, wasOwner bool) (control
 			Hint:   "run `mxshieldctl accounts` to list open incidents",
 		}
 	}
-	why := "account was compromised and has been secured"
-	if wasOwner {
-		why = "false positive"
-	}
+
 	names := map[string]bool{}
-	for _, c := range open {
-		h.opts.Monitor.CloseIncident(&c, wasOwner, now)
-		names[c.Login] = true
+	for _, incident := range open {
+		h.opts.Monitor.CloseIncident(&incident, wasOwner, now)
+		names[incident.Login] = true
 	}
-	list := slices.Sorted(maps.Keys(names))
-	h.opts.State.RecordManual(who, "clear account", netip.Prefix{}, strings.Join(list, ", ")+": "+why)
+	logins := slices.Sorted(maps.Keys(names))
+
+	verdict := "account was compromised and has been secured"
+	if wasOwner {
+		verdict = "false positive"
+	}
+	h.opts.State.RecordManual(who, "clear account", netip.Prefix{}, strings.Join(logins, ", ")+": "+verdict)
 	if err := h.opts.State.SyncAll(); err != nil {
 		return control.Done{}, err
 	}
-	words := "incident closed for " + hint.JoinFirst(list, 3)
+
+	words := "incident closed for " + hint.JoinFirst(logins, 3)
 	if wasOwner {
-		words += "; the same activity will not trigger another alert for " + hint.Count(int(h.opts.Retention/(24*time.Hour)), "day", "days")
+		days := int(h.opts.Retention / (24 * time.Hour))
+		words += "; the same activity will not trigger another alert for " + hint.Count(days, "day", "days")
 	}
 	switch {
 	case !hasLock(open):
@@ -150,12 +166,15 @@ func hasLock(cases []control.AccountCase) bool {
 // ForgetAccount serves `mxshieldctl accounts forget`. It also erases the remains of deleted records from the state
 // file. The audit trail records that an account was forgotten, but not which one.
 func (h *AccountHandler) ForgetAccount(who, login string) (control.Done, error) {
-	matches := h.opts.Monitor.QueryAccounts(login, h.opts.Table.TrustedNow(time.Now())).Accounts
+	now := h.opts.Table.TrustedNow(time.Now())
+	matches := h.opts.Monitor.QueryAccounts(login, now).Accounts
 	others := otherMatchingLogins(matches, login)
+
 	names := h.opts.Monitor.Forget(login)
 	redact := func(text string) string { return accounts.RedactLogins(text, names) }
 	h.opts.Pipeline.ForgetLogins(names, redact)
 	h.opts.Alerts.Redact(redact)
+
 	h.opts.State.RecordManual(who, "forget account", netip.Prefix{}, "")
 	if err := h.opts.State.SyncAll(); err != nil {
 		return control.Done{}, err
@@ -166,8 +185,10 @@ func (h *AccountHandler) ForgetAccount(who, login string) (control.Done, error) 
 			Hint: "check that the disk responds and has room for a copy of the state file, then run the command again",
 		}
 	}
+
 	words := "deleted all data about " + control.Printable(login) + "; the mail server's own logs are unchanged"
-	if slices.ContainsFunc(matches, func(a control.Account) bool { return !slices.Contains(others, a.Login) && hasLock(a.Cases) }) {
+	isDeletedAndLocked := func(a control.Account) bool { return !slices.Contains(others, a.Login) && hasLock(a.Cases) }
+	if slices.ContainsFunc(matches, isDeletedAndLocked) {
 		words += "; the account stays locked until you unlock it manually"
 	}
 	if len(others) > 0 {

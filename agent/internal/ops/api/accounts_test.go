@@ -16,6 +16,8 @@ import (
 func TestForgetAccountErasesLogin(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
+
+	// The login appears in logins, in two incidents and in an operator's comment.
 	now := time.Now()
 	var log agenttest.MailLog
 	log.Login(now, "anna@example.org", "203.0.113.7")
@@ -23,38 +25,58 @@ func TestForgetAccountErasesLogin(t *testing.T) {
 	log.DistributedBruteForce(now, "anna@example.org", 200)
 	log.Login(now, "anna@example.org", "192.0.2.7")
 	agent.ProcessLog(&log)
-	agent.State.RecordManual("root", "block", netip.MustParsePrefix("192.0.2.9/32"), "guesses anna@example.org. Not Joanna@example.org")
+	blocked := netip.MustParsePrefix("192.0.2.9/32")
+	agent.State.RecordManual("root", "block", blocked, "guesses anna@example.org. Not Joanna@example.org")
 	agent.Logins.ForceSave()
 	if err := agent.State.SyncAll(); err != nil {
 		t.Fatal(err)
 	}
-	if a, err := agent.Server.Accounts("anna"); err != nil || len(a.Accounts) != 1 || len(a.Accounts[0].Cases) != 2 {
-		t.Fatalf("%+v, %v", a, err)
+
+	before, err := agent.Server.Accounts("anna")
+	if err != nil {
+		t.Fatalf("Accounts(anna): %v", err)
 	}
-	if a := agent.Restart(t).Accounts.QueryAccounts("anna", now); len(a.Accounts) != 1 || a.Accounts[0].Guessed == nil {
-		t.Fatalf("after a restart: %+v", a)
+	if len(before.Accounts) != 1 || len(before.Accounts[0].Cases) != 2 {
+		t.Fatalf("Accounts(anna) = %+v, want one account with two incidents", before)
 	}
-	if done, err := agent.Server.ForgetAccount("root", "anna"); err != nil || !strings.HasSuffix(done.Words, ": anna@example.org") {
-		t.Errorf("the reply does not name the remaining account anna@example.org: %q, %v", done.Words, err)
+	saved := agent.Restart(t).Accounts.QueryAccounts("anna", now)
+	if len(saved.Accounts) != 1 || saved.Accounts[0].Guessed == nil {
+		t.Fatalf("after a restart, QueryAccounts(anna) = %+v, want one account that is under attack", saved)
+	}
+
+	// Only the full login deletes the account.
+	done, err := agent.Server.ForgetAccount("root", "anna")
+	if err != nil {
+		t.Fatalf("ForgetAccount(anna): %v", err)
+	}
+	if want := ": anna@example.org"; !strings.HasSuffix(done.Words, want) {
+		t.Errorf("ForgetAccount(anna) = %q, want it to end with the kept login %q", done.Words, want)
 	}
 	if _, err := agent.Server.ForgetAccount("root", "Anna@example.org"); err != nil {
-		t.Fatal(err)
+		t.Fatalf("ForgetAccount(Anna@example.org): %v", err)
 	}
+
 	state, err := os.ReadFile(agent.Config.StatePath)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if rest := bytes.ReplaceAll(bytes.ToLower(state), []byte("joanna@"), nil); bytes.Contains(rest, []byte("anna@")) {
-		i := bytes.Index(rest, []byte("anna@"))
+	rest := bytes.ReplaceAll(bytes.ToLower(state), []byte("joanna@"), nil)
+	if i := bytes.Index(rest, []byte("anna@")); i >= 0 {
 		t.Errorf("the state file still contains the login: %q", rest[max(0, i-100):i+50])
 	}
-	h, err := agent.State.History(netip.MustParsePrefix("192.0.2.9/32"), 9)
-	if err != nil || len(h) != 1 || h[0].Detail != "guesses (forgotten). Not Joanna@example.org" {
-		t.Errorf("%+v, %v", h, err)
+
+	trail, err := agent.State.History(blocked, 9)
+	if err != nil {
+		t.Fatal(err)
 	}
+	if want := "guesses (forgotten). Not Joanna@example.org"; len(trail) != 1 || trail[0].Detail != want {
+		t.Errorf("audit trail = %+v, want one record with the detail %q", trail, want)
+	}
+
 	for login, want := range map[string]int{"anna": 0, "joanna": 1} {
-		if a := agent.Restart(t).Accounts.QueryAccounts(login, now); len(a.Accounts) != want {
-			t.Errorf("%s: %+v", login, a)
+		got := agent.Restart(t).Accounts.QueryAccounts(login, now).Accounts
+		if len(got) != want {
+			t.Errorf("after a restart, QueryAccounts(%s) = %+v, want %d accounts", login, got, want)
 		}
 	}
 }
@@ -63,13 +85,17 @@ func TestForgetAccountErasesLogin(t *testing.T) {
 func TestForgetAccountErasesLoginFromEvidence(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
+
 	batch := &stream.Batch{Input: "file:/log", ReadTime: time.Now()}
 	for _, name := range strings.Fields("yorick a b c d e f g h i") {
-		batch.Lines = append(batch.Lines, []byte(batch.ReadTime.Format(time.Stamp)+" mx dovecot: imap-login: "+
-			"Disconnected (auth failed, 1 attempts in 2 secs): user=<"+name+">, method=PLAIN, rip=192.0.2.9, lip=192.0.2.1"))
+		line := batch.ReadTime.Format(time.Stamp) + " mx dovecot: imap-login: " +
+			"Disconnected (auth failed, 1 attempts in 2 secs): " +
+			"user=<" + name + ">, method=PLAIN, rip=192.0.2.9, lip=192.0.2.1"
+		batch.Lines = append(batch.Lines, []byte(line))
 	}
 	agent.Pipeline.Process(batch)
 	agent.Commit(t)
+
 	count := func() int {
 		state, err := os.ReadFile(agent.Config.StatePath)
 		if err != nil {
@@ -78,12 +104,15 @@ func TestForgetAccountErasesLoginFromEvidence(t *testing.T) {
 		samples := strings.Join(agent.History.Samples(netip.MustParsePrefix("192.0.2.9/32")), " ")
 		return bytes.Count(state, []byte("yorick")) + strings.Count(samples, "yorick")
 	}
+
 	if n := count(); n < 2 {
 		t.Fatalf("the login occurs %d times, want it in the evidence and in the samples", n)
 	}
+
 	if _, err := agent.Server.ForgetAccount("root", "yorick"); err != nil {
 		t.Fatal(err)
 	}
+
 	if n := count(); n != 0 {
 		t.Errorf("after forget, the login occurs %d times, want 0", n)
 	}

@@ -26,6 +26,7 @@ func addActivity(sum *control.Activity, s history.Standing) *control.Activity {
 	if sum == nil {
 		sum = new(control.Activity)
 	}
+
 	sum.Accepted += s.Evidence.Accepted
 	sum.Logins += s.Evidence.Logins
 	sum.KnownToPeers = sum.KnownToPeers || s.Reasons.Peers
@@ -38,8 +39,13 @@ func addActivity(sum *control.Activity, s history.Standing) *control.Activity {
 	return sum
 }
 
-// blockedActivity returns the activity of those blocks among rows whose clients are known. A client in a blocked network
-// counts for the narrowest such network, unless it is exempt or has been unblocked.
+// blockedActivity returns the activity of those blocks among rows whose clients are known. A client in a blocked
+// network counts for the narrowest such network, unless it is exempt or has been unblocked.
+// isNetwork reports whether p is wider than a single client.
+func isNetwork(cfg *config.Block, p netip.Prefix) bool {
+	return p.Bits() < cfg.SourceOf(p.Addr()).Bits()
+}
+
 func blockedActivity(
 	cfg *config.Block, table *block.Table, h *history.History, rows []block.Listed, now time.Time,
 ) map[netip.Prefix]*control.Activity {
@@ -49,19 +55,23 @@ func blockedActivity(
 			found[blocked] = sum
 		}
 	}
+
 	var networks netkey.PrefixSet
 	for i := range rows {
-		switch p := rows[i].Prefix; {
-		case rows[i].Kind != block.Block || found[p] != nil:
-		case p.Bits() < cfg.SourceOf(p.Addr()).Bits():
+		p := rows[i].Prefix
+		if rows[i].Kind != block.Block || found[p] != nil {
+			continue
+		}
+		if isNetwork(cfg, p) {
 			networks.Add(p)
-		default:
+		} else {
 			add(p, p.Addr())
 		}
 	}
 	if networks.Len() == 0 {
 		return found
 	}
+
 	for client := range h.Senders.Tracked {
 		source := cfg.SourceOf(client)
 		if network, ok := networks.Covering(source); ok && table.Decide(source, now).Drop {

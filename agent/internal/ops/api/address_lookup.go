@@ -18,60 +18,82 @@ const allowlistUpdateTimeout = time.Second
 
 // Lookup serves `mxshieldctl lookup`. It returns the blocklist decision together with fresh DNSBL and reverse DNS
 // results for the address.
-func (h *Explainer) Lookup(ctx context.Context, a netip.Addr) (control.Lookup, error) {
-	p := netip.PrefixFrom(a, a.BitLen())
-	l := control.Lookup{
-		Address:   a,
+func (h *Explainer) Lookup(ctx context.Context, addr netip.Addr) (control.Lookup, error) {
+	result := control.Lookup{
+		Address:   addr,
 		Node:      h.opts.Node,
 		Now:       time.Now().UTC(),
 		Lists:     []control.ListAnswer{},
 		Threshold: h.opts.Block.Threshold,
 	}
+
+	// Query reverse DNS, AbuseIPDB and the lists concurrently. Each lookup writes different fields.
 	var lookups task.Group
 	newlyAllowed := false
 	lookups.Go(func() {
-		names := h.opts.Resolver.FCrDNS(ctx, a)
-		_, newlyAllowed = h.opts.Names.ObservePTRNames(a, &names)
-		l.RDNS = names.State.String()
-		for _, n := range names.Claimed {
-			l.Names = append(l.Names, control.Name{Name: n, Verified: slices.Contains(names.Verified, n)})
+		names := h.opts.Resolver.FCrDNS(ctx, addr)
+		_, newlyAllowed = h.opts.Names.ObservePTRNames(addr, &names)
+		result.RDNS = names.State.String()
+		for _, name := range names.Claimed {
+			verified := slices.Contains(names.Verified, name)
+			result.Names = append(result.Names, control.Name{Name: name, Verified: verified})
 		}
 	})
-	lookups.Go(func() { l.AbuseIPDB = h.opts.Reporter.LookupScore(ctx, a) })
-	if h.opts.Lists.Engine() != nil {
-		for _, r := range h.opts.Lists.Engine().Report(ctx, a) {
-			l.Lists = append(l.Lists, evidence.ListAnswer(r))
-			l.Sum += r.Points
-		}
-	}
-	for _, r := range h.opts.MTARejects.Report(ctx, a) {
-		l.Lists = append(l.Lists, evidence.ListAnswer(r))
-	}
+	lookups.Go(func() { result.AbuseIPDB = h.opts.Reporter.LookupScore(ctx, addr) })
+	h.addListAnswers(ctx, &result)
 	lookups.Wait()
-	// If the reverse lookup has just matched an allowlist entry, wait until the maintenance loop has added it to the
-	// blocklist, so that the response reflects it.
-	for end := time.Now().Add(allowlistUpdateTimeout); newlyAllowed && h.opts.Table.Decide(p, time.Now()).Never == nil && time.Now().Before(end) && ctx.Err() == nil; {
-		time.Sleep(10 * time.Millisecond)
+
+	prefix := netip.PrefixFrom(addr, addr.BitLen())
+	if newlyAllowed {
+		h.awaitExemption(ctx, prefix)
 	}
-	w, err := h.Why(p)
+	why, err := h.Why(prefix)
 	if err != nil {
 		return control.Lookup{}, err
 	}
-	l.Decision = w.Decision
-	l.Words = w.Words
-	l.Warnings = w.Warnings
-	l.Owner = w.Owner
-	switch {
-	case !h.opts.Lists.HasLists() && len(l.Lists) == 0:
-		l.Warnings = append(l.Warnings, "no DNSBL was queried: dns.lists is empty, and the mail log shows no DNSBL rejections")
-	case len(l.Lists) == 0:
-		l.Warnings = append(l.Warnings, "no DNSBL was queried: none of them covers this IP address")
+	result.Decision = why.Decision
+	result.Words = why.Words
+	result.Warnings = why.Warnings
+	result.Owner = why.Owner
+
+	if len(result.Lists) == 0 {
+		reason := "dns.lists is empty, and the mail log shows no DNSBL rejections"
+		if h.opts.Lists.HasLists() {
+			reason = "none of them covers this IP address"
+		}
+		result.Warnings = append(result.Warnings, "no DNSBL was queried: "+reason)
 	}
-	if rule, ok := h.opts.Names.Covers(a); ok {
-		l.Allowed = rule
+
+	if rule, ok := h.opts.Names.Covers(addr); ok {
+		result.Allowed = rule
 	}
-	if n := l.Decision.Never; n != nil && (l.Allowed == "" || l.Decision.Rule != block.RuleSender) {
-		l.Allowed = fmt.Sprintf("%s (%s)", n.Rule, n.Prefix)
+	isAllowedByName := result.Allowed != "" && why.Decision.Rule == block.RuleSender
+	if never := why.Decision.Never; never != nil && !isAllowedByName {
+		result.Allowed = fmt.Sprintf("%s (%s)", never.Rule, never.Prefix)
 	}
-	return l, nil
+	return result, nil
+}
+
+// addListAnswers queries the configured lists, and those that the MTA uses. Only the former add points.
+func (h *Explainer) addListAnswers(ctx context.Context, result *control.Lookup) {
+	if engine := h.opts.Lists.Engine(); engine != nil {
+		for _, answer := range engine.Report(ctx, result.Address) {
+			result.Lists = append(result.Lists, evidence.ListAnswer(answer))
+			result.Sum += answer.Points
+		}
+	}
+	for _, answer := range h.opts.MTARejects.Report(ctx, result.Address) {
+		result.Lists = append(result.Lists, evidence.ListAnswer(answer))
+	}
+}
+
+// awaitExemption waits until the maintenance loop has exempted p, whose reverse DNS name has just matched an allowlist
+// entry, so that the response reflects the entry.
+func (h *Explainer) awaitExemption(ctx context.Context, p netip.Prefix) {
+	ctx, cancel := context.WithTimeout(ctx, allowlistUpdateTimeout)
+	defer cancel()
+
+	for ctx.Err() == nil && h.Decide(p).Never == nil {
+		time.Sleep(10 * time.Millisecond)
+	}
 }

@@ -65,9 +65,11 @@ func (h *PublicHandler) dropsNothing() bool {
 
 // blockInfo returns the public details of a sender's block. Its mail passes only if no node enforces the block.
 func (h *PublicHandler) blockInfo(sender netip.Prefix, now time.Time) control.OwnBlock {
-	o := h.opts.Page.BlockInfo(sender, now)
-	o.Passes = o.Blocked && h.dropsNothing() && len(enforcingPeers(h.opts.Table, h.opts.Cluster, o.Source, now)) == 0
-	return o
+	info := h.opts.Page.BlockInfo(sender, now)
+	if info.Blocked && h.dropsNothing() {
+		info.Passes = len(enforcingPeers(h.opts.Table, h.opts.Cluster, info.Source, now)) == 0
+	}
+	return info
 }
 
 // Policy returns the public summary of how this host blocks senders, based on its config.
@@ -75,52 +77,59 @@ func (h *PublicHandler) Policy() (control.Policy, error) {
 	if err := h.opts.Page.CheckEnabled(); err != nil {
 		return control.Policy{}, err
 	}
-	p := h.opts.Policy
-	p.Passes = h.dropsNothing() && len(h.opts.Cluster.EnforcingPeers()) == 0
-	add := func(zone string) {
-		if name, page := dnsbl.Publisher(zone); name != "" && !slices.ContainsFunc(p.Lists, func(l control.PublicList) bool { return l.Name == name }) {
-			p.Lists = append(p.Lists, control.PublicList{Name: name, URL: page})
+
+	policy := h.opts.Policy
+	policy.Passes = h.dropsNothing() && len(h.opts.Cluster.EnforcingPeers()) == 0
+
+	// Name each publisher of a list in use once. Lists without a known publisher may be private, and are not named.
+	addPublisher := func(name, url string) {
+		isListed := slices.ContainsFunc(policy.Lists, func(l control.PublicList) bool { return l.Name == name })
+		if name != "" && !isListed {
+			policy.Lists = append(policy.Lists, control.PublicList{Name: name, URL: url})
 		}
 	}
-	if e := h.opts.Lists.Engine(); e != nil {
-		for _, z := range e.Status().Zones {
-			if z.IPv4.State != dnslist.Suspended {
-				add(z.Zone)
+	if lists := h.opts.Lists.Engine(); lists != nil {
+		for _, zone := range lists.Status().Zones {
+			if zone.IPv4.State != dnslist.Suspended {
+				addPublisher(dnsbl.Publisher(zone.Zone))
 			}
 		}
 	}
-	for _, l := range h.opts.MTARejects.Status() {
-		if l.CanBlock {
-			add(l.Zone)
+	for _, list := range h.opts.MTARejects.Status() {
+		if list.CanBlock {
+			addPublisher(dnsbl.Publisher(list.Zone))
 		}
 	}
-	for _, f := range h.opts.Feeds {
-		if name, page := config.FeedPublisher(f); name == "" {
-			p.OwnList = true
-		} else if !slices.ContainsFunc(p.Lists, func(l control.PublicList) bool { return l.Name == name }) {
-			p.Lists = append(p.Lists, control.PublicList{Name: name, URL: page})
-		}
+	for _, feed := range h.opts.Feeds {
+		name, url := config.FeedPublisher(feed)
+		addPublisher(name, url)
+		policy.OwnList = policy.OwnList || name == ""
 	}
-	return p, nil
+	return policy, nil
 }
 
 // AboutVisitor reports whether the IP address of the page's visitor is blocked.
-func (h *PublicHandler) AboutVisitor(a netip.Addr) (v control.VisitorAnswer, err error) {
+func (h *PublicHandler) AboutVisitor(addr netip.Addr) (answer control.VisitorAnswer, err error) {
 	if err := h.opts.Page.CheckEnabled(); err != nil {
-		return v, err
+		return answer, err
 	}
+
 	now := time.Now()
-	sender := block.SourceOf(a, 128)
-	v.OwnBlock = h.blockInfo(sender, now)
-	if !v.Blocked || v.Passes {
-		return v, nil
+	sender := block.SourceOf(addr, 128)
+	answer.OwnBlock = h.blockInfo(sender, now)
+	if !answer.Blocked || answer.Passes {
+		return answer, nil
 	}
+
 	// A host often uses different IPv6 addresses for mail and for the web.
-	if logged := h.loggedAddrs(v.Source); len(logged) > 0 && !slices.Contains(logged, a) {
-		if last := block.SourceOf(logged[len(logged)-1], 128); h.opts.Table.Decide(last, now).Drop {
+	logged := h.loggedAddrs(answer.Source)
+	if len(logged) > 0 && !slices.Contains(logged, addr) {
+		last := block.SourceOf(logged[len(logged)-1], 128)
+		if h.opts.Table.Decide(last, now).Drop {
 			sender = last
 		}
 	}
-	v.Link = h.opts.Page.Sign(responder.Token{Source: sender, Until: v.Until, ForVisitor: true})
-	return v, nil
+
+	answer.Link = h.opts.Page.Sign(responder.Token{Source: sender, Until: answer.Until, ForVisitor: true})
+	return answer, nil
 }

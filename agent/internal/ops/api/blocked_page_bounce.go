@@ -1,6 +1,7 @@
 package api
 
 import (
+	"net/netip"
 	"regexp"
 	"slices"
 	"strings"
@@ -14,62 +15,91 @@ import (
 
 // ReadMessage determines from a bounce message which server rejected the mail. It queries neither DNS nor the logs, so
 // it reveals nothing about the addresses that a visitor submits.
-func (h *PublicHandler) ReadMessage(text string) (m control.MessageAnswer, err error) {
+func (h *PublicHandler) ReadMessage(text string) (control.MessageAnswer, error) {
 	if err := h.opts.Page.CheckEnabled(); err != nil {
-		return m, err
+		return control.MessageAnswer{}, err
 	}
-	m.Verdict = control.VerdictUnclear
-	q := diagnose.ParseQuestion(text)
-	domains, addrs := h.opts.MXs.DomainsAndAddrs()
-	hosts := h.opts.MXs.Hosts()
-	takesMail := func(name string) bool {
-		return slices.ContainsFunc(domains, func(own string) bool { return diagnose.InDomain(name, own) })
-	}
+
+	bounce := diagnose.ParseQuestion(text)
+	var site mailSite
+	site.domains, site.addrs = h.opts.MXs.DomainsAndAddrs()
+	site.hosts = h.opts.MXs.Hosts()
+
 	if token := h.opts.Page.FindToken(text); token != "" {
-		m.Verdict = control.VerdictLink
-		m.Link = token
-		if len(q.From) > 0 {
-			if domain, ok := diagnose.DomainOf(q.From[0]); ok && !takesMail(domain) {
-				m.Domain = domain
+		answer := control.MessageAnswer{Verdict: control.VerdictLink, Link: token}
+		if len(bounce.From) > 0 {
+			if domain, ok := diagnose.DomainOf(bounce.From[0]); ok && !site.hasName(domain) {
+				answer.Domain = domain
 			}
 		}
-		return m, nil
+		return answer, nil
 	}
-	forUs := func(mailbox string) bool {
-		domain, ok := diagnose.DomainOf(mailbox)
-		return ok && takesMail(domain)
+
+	toUs := slices.ContainsFunc(bounce.To, site.hasMailbox)
+	if len(bounce.To) == 0 { // the text does not distinguish senders from recipients
+		toUs = slices.ContainsFunc(bounce.Unclassified, site.hasMailbox) ||
+			slices.ContainsFunc(bounce.Names, site.hasName)
 	}
-	toUs := slices.ContainsFunc(q.To, forUs)
-	if len(q.To) == 0 { // the text does not distinguish senders from recipients
-		toUs = slices.ContainsFunc(q.Unclassified, forUs) || slices.ContainsFunc(q.Names, takesMail)
-	}
-	for _, r := range q.Rejections {
-		if r.By.Name != "" && !strings.Contains(r.By.Name, ".") || r.Reply == "" && !r.NoResponse {
-			continue // skip rejections that were pasted from a log, because the log could be any server's
-		}
-		ours := slices.Contains(addrs, r.By.Addr) || r.By.Name != "" && (takesMail(r.By.Name) || slices.Contains(hosts, r.By.Name)) || !r.By.Known() && toUs
-		switch {
-		case ours && r.NoResponse:
-			m.Verdict = control.VerdictSilent
-		case ours && diagnose.IsUnknownRecipient(r.Kind, r.Reply):
-			m.Verdict = control.VerdictNobody
-		case ours:
-			m.Verdict, m.Reply = control.VerdictReply, possibleKey.ReplaceAllString(r.Reply, "…")
-			m.DNSBL = dnsblOutcome(r.Reply)
-		case r.By.Known() && m.Verdict == control.VerdictUnclear:
-			m.Verdict, m.By = control.VerdictElsewhere, r.By.String()
-			continue // the text may describe several delivery attempts
-		default:
+
+	// The text may describe several delivery attempts. A rejection by this site takes precedence over the others.
+	answer := control.MessageAnswer{Verdict: control.VerdictUnclear}
+	for _, r := range bounce.Rejections {
+		// Skip rejections that were pasted from a log, because the log could be any server's.
+		hasShortName := r.By.Name != "" && !strings.Contains(r.By.Name, ".")
+		lacksReply := r.Reply == "" && !r.NoResponse
+		if hasShortName || lacksReply {
 			continue
 		}
-		m.By = ""
-		return m, nil
+
+		presumablyOurs := !r.By.Known() && toUs
+		ours := presumablyOurs || site.hasServer(r.By.Name, r.By.Addr)
+		switch {
+		case ours && r.NoResponse:
+			return control.MessageAnswer{Verdict: control.VerdictSilent}, nil
+		case ours && diagnose.IsUnknownRecipient(r.Kind, r.Reply):
+			return control.MessageAnswer{Verdict: control.VerdictNobody}, nil
+		case ours:
+			return control.MessageAnswer{
+				Verdict: control.VerdictReply,
+				Reply:   possibleKey.ReplaceAllString(r.Reply, "…"),
+				DNSBL:   dnsblOutcome(r.Reply),
+			}, nil
+		case r.By.Known() && answer.Verdict == control.VerdictUnclear:
+			answer = control.MessageAnswer{Verdict: control.VerdictElsewhere, By: r.By.String()}
+		}
 	}
-	return m, nil
+	return answer, nil
+}
+
+// mailSite holds the domains for which this site receives mail, and the names and addresses of their MX hosts.
+type mailSite struct {
+	domains []string
+	hosts   []string
+	addrs   []netip.Addr
+}
+
+// hasName reports whether name is one of the site's domains, or is below one.
+func (s *mailSite) hasName(name string) bool {
+	return slices.ContainsFunc(s.domains, func(domain string) bool { return diagnose.InDomain(name, domain) })
+}
+
+func (s *mailSite) hasMailbox(mailbox string) bool {
+	domain, ok := diagnose.DomainOf(mailbox)
+	return ok && s.hasName(domain)
+}
+
+// hasServer reports whether the server with the given name or address belongs to the site.
+func (s *mailSite) hasServer(name string, addr netip.Addr) bool {
+	if slices.Contains(s.addrs, addr) {
+		return true
+	}
+	return name != "" && (s.hasName(name) || slices.Contains(s.hosts, name))
 }
 
 var (
-	dnsblWords = regexp.MustCompile(`(?i)blocked using|(?:black|block) ?list|blackhole|\blisted (?:at|by|in|on) |\b(?:dnsbl|rbl)\b|spamhaus|abusix|spamcop`)
+	// dnsblWords matches the phrases with which MTAs report a DNSBL listing.
+	dnsblWords = regexp.MustCompile(`(?i)blocked using|(?:black|block) ?list|blackhole|\blisted (?:at|by|in|on) |` +
+		`\b(?:dnsbl|rbl)\b|spamhaus|abusix|spamcop`)
 	// otherListWords matches replies about other lists, such as URI blocklists, which do concern only one message.
 	otherListWords = regexp.MustCompile(`(?i)\b(?:not listed|url|uri|uribl|surbl|attachment)s?\b`)
 	emailAddress   = regexp.MustCompile(`\S+@\S+`)

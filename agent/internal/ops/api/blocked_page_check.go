@@ -30,65 +30,76 @@ const (
 
 // CheckSender returns the public DNS data of a blocked mail server: DNSBL listings, reverse DNS and SPF. If the block
 // was caused solely by a DNSBL that no longer lists the server, CheckSender removes it.
-func (h *PublicHandler) CheckSender(ctx context.Context, token, domain string) (c control.SenderCheck, err error) {
+func (h *PublicHandler) CheckSender(ctx context.Context, tokenText, domain string) (control.SenderCheck, error) {
 	now := time.Now()
-	t, err := h.opts.Page.VerifyToken(token, now)
+	token, err := h.opts.Page.VerifyToken(tokenText, now)
 	if err != nil {
-		return c, err
+		return control.SenderCheck{}, err
 	}
-	if name, ok := resolve.NormalizeHostName(domain); ok && strings.Contains(name, ".") {
-		domain = name
-	} else {
+	domain, ok := resolve.NormalizeHostName(domain)
+	if !ok || !strings.Contains(domain, ".") {
 		domain = ""
 	}
-	if logged := h.loggedAddrs(t.Source); len(logged) > 0 {
-		t.Source = block.SourceOf(logged[len(logged)-1], 128)
+
+	// In an IPv6 network, check the address that connected last.
+	if logged := h.loggedAddrs(token.Source); len(logged) > 0 {
+		token.Source = block.SourceOf(logged[len(logged)-1], 128)
 	}
+
 	var blockedAt time.Time
-	tries := false
-	if d := h.opts.Table.Decide(t.Source, now); d.Drop && d.By != nil {
-		tries = datapath.DropCount(h.opts.Shield, d.By.Prefix) > 0
+	hasRetried := false
+	if d := h.opts.Table.Decide(token.Source, now); d.Drop && d.By != nil {
+		hasRetried = datapath.DropCount(h.opts.Shield, d.By.Prefix) > 0
 		if !d.By.Since.After(now) { // a peer's clock may be ahead
 			blockedAt = d.By.Since
 		}
 	}
-	if !t.Source.IsSingleIP() {
-		return control.SenderCheck{Tries: tries}, nil // DNS has no data about a /64
+	if !token.Source.IsSingleIP() {
+		return control.SenderCheck{Tries: hasRetried}, nil // DNS has no data about a /64
 	}
+
+	// The page calls the function only if it has no cached result.
 	ended := false
-	c, err = h.opts.Page.CheckSender(t, domain, blockedAt, now, func() control.SenderCheck {
-		c, answers := h.queryDNS(ctx, t.Source.Addr(), domain)
-		ended = h.unblockIfDelisted(t.Source, answers)
-		return c
+	check, err := h.opts.Page.CheckSender(token, domain, blockedAt, now, func() control.SenderCheck {
+		fresh, answers := h.queryDNS(ctx, token.Source.Addr(), domain)
+		ended = h.unblockIfDelisted(token.Source, answers)
+		return fresh
 	})
-	c.Tries = tries
-	c.Ended = ended
-	return c, err
+	check.Tries = hasRetried
+	check.Ended = ended
+	return check, err
 }
 
-// queryDNS checks the address a. It also returns the answers of the DNSBLs.
-func (h *PublicHandler) queryDNS(ctx context.Context, a netip.Addr, domain string) (c control.SenderCheck, answers []dnslist.Answer) {
+// queryDNS checks an address. It also returns the answers of the DNSBLs.
+func (h *PublicHandler) queryDNS(
+	ctx context.Context, addr netip.Addr, domain string,
+) (check control.SenderCheck, answers []dnslist.Answer) {
 	ctx, cancel := context.WithTimeout(ctx, senderCheckTimeout)
 	defer cancel()
+
 	var lookups task.Group
-	lookups.Go(func() { answers = h.queryDNSBLs(ctx, a) })
-	names := h.opts.Resolver.FCrDNS(ctx, a)
-	c.RDNS = names.State.String()
+	lookups.Go(func() { answers = h.queryDNSBLs(ctx, addr) })
+
+	names := h.opts.Resolver.FCrDNS(ctx, addr)
+	check = control.SenderCheck{Address: addr, Domain: domain, RDNS: names.State.String()}
 	if len(names.Verified) > 0 {
-		c.Name = names.Verified[0]
+		check.Name = names.Verified[0]
 	} else if len(names.Claimed) > 0 {
-		c.Name = names.Claimed[0]
+		check.Name = names.Claimed[0]
 	}
+
 	if domain != "" {
-		r := &spfResolver{resolver: h.opts.Resolver, names: names}
-		if result, _ := reputation.CheckSPF(ctx, r, a, domain); r.queries <= maxSPFQueries {
-			c.SPF = result
+		resolver := &spfResolver{resolver: h.opts.Resolver, names: names}
+		result, _ := reputation.CheckSPF(ctx, resolver, addr, domain)
+		if resolver.queries <= maxSPFQueries {
+			check.SPF = result
 		}
 	}
-	c.Address, c.Domain, c.Helo = a, domain, h.lastHeloName(a)
+	check.Helo = h.lastHeloName(addr)
+
 	lookups.Wait()
-	addDNSBLResults(&c, answers)
-	return c, answers
+	addDNSBLResults(&check, answers)
+	return check, answers
 }
 
 // spfResolver is the resolver for one SPF check. It fails after maxSPFQueries queries.
@@ -112,7 +123,8 @@ func (r *spfResolver) FCrDNS(context.Context, netip.Addr) resolve.Names { return
 func (h *PublicHandler) queryDNSBLs(ctx context.Context, a netip.Addr) (answers []dnslist.Answer) {
 	if e := h.opts.Lists.Engine(); e != nil {
 		// Query the DNSBLs only while at least half of each daily quota remains, to reserve the rest for filtering.
-		if slices.ContainsFunc(e.Status().Zones, func(z dnslist.ZoneStatus) bool { return 2*z.BudgetLeft < z.DailyBudget }) {
+		isLow := func(z dnslist.ZoneStatus) bool { return 2*z.BudgetLeft < z.DailyBudget }
+		if slices.ContainsFunc(e.Status().Zones, isLow) {
 			answers = []dnslist.Answer{{Result: dnslist.Unknown}}
 		} else {
 			answers = slices.DeleteFunc(e.Report(ctx, a), func(r dnslist.Answer) bool { return h.isDNSWL(r.Zone) })
@@ -123,37 +135,44 @@ func (h *PublicHandler) queryDNSBLs(ctx context.Context, a netip.Addr) (answers 
 
 // isDNSWL reports whether the configured list with the given name can only lower a score.
 func (h *PublicHandler) isDNSWL(name string) bool {
-	return slices.ContainsFunc(h.opts.ConfiguredLists, func(l dnsbl.List) bool {
-		return l.Name == name && slices.ContainsFunc(l.Codes, func(c dnsbl.Code) bool { return c.Points < 0 }) &&
-			!slices.ContainsFunc(l.Codes, func(c dnsbl.Code) bool { return c.Points > 0 })
-	})
+	for _, list := range h.opts.ConfiguredLists {
+		lowers := slices.ContainsFunc(list.Codes, func(c dnsbl.Code) bool { return c.Points < 0 })
+		raises := slices.ContainsFunc(list.Codes, func(c dnsbl.Code) bool { return c.Points > 0 })
+		if list.Name == name && lowers && !raises {
+			return true
+		}
+	}
+	return false
 }
 
-// addDNSBLResults summarizes the answers of the DNSBLs in c. It copies no zone name and no text from a DNSBL, because
-// these may be private or contain an access key.
-func addDNSBLResults(c *control.SenderCheck, answers []dnslist.Answer) {
-	for _, r := range answers {
-		c.Incomplete = c.Incomplete || r.Result == dnslist.Unknown
-		c.Asked = c.Asked || r.Result != dnslist.NoIPv6
-		if r.Result != dnslist.Listed {
+// addDNSBLResults summarizes the answers of the DNSBLs in check. It copies no zone name and no text from a DNSBL,
+// because these may be private or contain an access key.
+func addDNSBLResults(check *control.SenderCheck, answers []dnslist.Answer) {
+	for _, answer := range answers {
+		check.Incomplete = check.Incomplete || answer.Result == dnslist.Unknown
+		check.Asked = check.Asked || answer.Result != dnslist.NoIPv6
+		if answer.Result != dnslist.Listed {
 			continue
 		}
-		name, site := dnsbl.Publisher(r.Zone)
-		if l := (control.PublicList{Name: name, URL: cmp.Or(r.DelistURL, site)}); name == "" {
-			c.OtherList = true
-		} else if !slices.Contains(c.Lists, l) {
-			c.Lists = append(c.Lists, l)
+
+		name, site := dnsbl.Publisher(answer.Zone)
+		list := control.PublicList{Name: name, URL: cmp.Or(answer.DelistURL, site)}
+		if name == "" {
+			check.OtherList = true
+		} else if !slices.Contains(check.Lists, list) {
+			check.Lists = append(check.Lists, list)
 		}
 	}
-	c.Asked = c.Asked && !c.Incomplete
+	check.Asked = check.Asked && !check.Incomplete
 }
 
-// sampleLines returns log lines with offences by the client that contains a.
+// sampleLines returns log lines with offenses by the client that contains a.
 func (h *PublicHandler) sampleLines(a netip.Addr) []string {
-	if lines := h.opts.History.Samples(h.opts.Block.SourceOf(a)); len(lines) > 0 {
+	source := h.opts.Block.SourceOf(a)
+	if lines := h.opts.History.Samples(source); len(lines) > 0 {
 		return lines
 	}
-	if e := h.opts.Evidence.Stored(h.opts.Block.SourceOf(a)); e != nil { // after a restart
+	if e := h.opts.Evidence.Stored(source); e != nil { // after a restart
 		return e.Samples
 	}
 	return nil
@@ -176,9 +195,12 @@ func (h *PublicHandler) loggedAddrs(network netip.Prefix) (list []netip.Addr) {
 
 // lastHeloName returns the HELO name from the last log line about a that has one in Postfix's format.
 func (h *PublicHandler) lastHeloName(a netip.Addr) (name string) {
+	const field = " helo=<"
 	for _, line := range h.sampleLines(a) {
-		if i := strings.LastIndex(line, " helo=<"); i >= 0 && strings.HasSuffix(line, ">") && strings.Contains(line[:i], "["+a.String()+"]") {
-			name = line[i+len(" helo=<") : len(line)-1]
+		i := strings.LastIndex(line, field)
+		endsWithHelo := i >= 0 && strings.HasSuffix(line, ">")
+		if endsWithHelo && strings.Contains(line[:i], "["+a.String()+"]") {
+			name = line[i+len(field) : len(line)-1]
 		}
 	}
 	return name
@@ -187,15 +209,19 @@ func (h *PublicHandler) lastHeloName(a netip.Addr) (name string) {
 // cleanLists returns the numbers of the DNSBLs that have answered that they do not list an address.
 func cleanLists(answers []dnslist.Answer) map[uint16]bool {
 	clean := map[uint16]bool{}
-	for _, r := range answers {
-		zones := []string{r.Zone}
-		if l, err := dnsbl.NewMTAList(r.Zone); err == nil && l.ResidentialZone() != "" {
-			zones = append(zones, l.ResidentialZone()) // blocks of residential addresses are attributed to this zone
+	for _, answer := range answers {
+		zones := []string{answer.Zone}
+		if list, err := dnsbl.NewMTAList(answer.Zone); err == nil && list.ResidentialZone() != "" {
+			zones = append(zones, list.ResidentialZone()) // blocks of residential addresses are attributed to this zone
 		}
+
+		// If there are several answers for one list, all of them must be clean.
 		for _, zone := range zones {
-			n := dnsbl.ListNumber(zone)
-			was, again := clean[n]
-			clean[n] = r.Result == dnslist.Clean && (was || !again)
+			number := dnsbl.ListNumber(zone)
+			wasClean, seen := clean[number]
+			if wasClean || !seen {
+				clean[number] = answer.Result == dnslist.Clean
+			}
 		}
 	}
 	return clean
@@ -206,12 +232,14 @@ func cleanLists(answers []dnslist.Answer) map[uint16]bool {
 // caused it.
 func (h *PublicHandler) isDelisted(sender netip.Prefix, answers []dnslist.Answer, now time.Time) bool {
 	clean := cleanLists(answers)
-	return !slices.ContainsFunc(h.opts.Table.CoveringBlocks(sender, now), func(e block.Entry) bool {
+	stillApplies := func(e block.Entry) bool {
 		if e.List == 0 {
 			return true
 		}
-		return h.opts.Table.RejectsByList(e.List) && (e.Prefix != sender || !clean[e.List])
-	})
+		listingEnded := e.Prefix == sender && clean[e.List]
+		return h.opts.Table.RejectsByList(e.List) && !listingEnded
+	}
+	return !slices.ContainsFunc(h.opts.Table.CoveringBlocks(sender, now), stillApplies)
 }
 
 // unblockIfDelisted removes the blocks of an address that were based solely on DNSBL listings that have ended. It
@@ -219,23 +247,21 @@ func (h *PublicHandler) isDelisted(sender netip.Prefix, answers []dnslist.Answer
 func (h *PublicHandler) unblockIfDelisted(sender netip.Prefix, answers []dnslist.Answer) bool {
 	now := time.Now()
 	d := h.opts.Table.Decide(sender, now)
-	if !d.Drop || d.By == nil || d.By.List == 0 || !h.isDelisted(sender, answers, now) {
+	isBlockedByList := d.Drop && d.By != nil && d.By.List != 0
+	if !isBlockedByList || !h.isDelisted(sender, answers, now) {
 		return false
 	}
+
 	// Scripts may compare who in the audit trail, so it must not change.
 	const who, why = "the check of the blocked sender", "no longer listed on the DNSBL"
-	r, err := h.opts.Editor.applyEntry(who, block.Entry{
-		Prefix: sender,
-		Kind:   block.Clear,
-		Cause:  d.By.Cause,
-		Hits:   1,
-		Reason: why,
-	}, now)
+	lift := block.Entry{Prefix: sender, Kind: block.Clear, Cause: d.By.Cause, Hits: 1, Reason: why}
+	result, err := h.opts.Editor.applyEntry(who, lift, now)
 	if err != nil {
 		return false
 	}
+
 	h.opts.State.LogManual(who, "unblock", sender, why)
-	if err := h.opts.State.Sync(r.Entry); err != nil {
+	if err := h.opts.State.Sync(result.Entry); err != nil {
 		// The unblock is in effect even though it was not persisted.
 		h.opts.Log.Warn("cannot save the unblock of a delisted client to the state file", "error", err)
 	}

@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp/cmpopts"
+
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
@@ -29,19 +31,11 @@ const (
 // addBlock blocks a prefix for an hour. zone names the DNSBL that is the only reason for the block, if there is one.
 func addBlock(t *testing.T, agent *agenttest.Agent, prefix string, cause block.Cause, zone string) {
 	t.Helper()
-	e := block.Entry{
-		Prefix: netip.MustParsePrefix(prefix),
-		Kind:   block.Block,
-		Cause:  cause,
-		Scope:  cause.Scope(),
-		Until:  time.Now().Add(time.Hour),
-	}
+	e := blockEntry(t, prefix, cause)
 	if zone != "" {
 		e.List = dnsbl.ListNumber(zone)
 	}
-	if _, err := agent.Table.Apply(e, time.Now()); err != nil {
-		t.Fatal(err)
-	}
+	applyEntry(t, agent, e)
 }
 
 // linkTo returns the token in the reject message for an address.
@@ -51,11 +45,11 @@ func linkTo(agent *agenttest.Agent, addr string) string {
 
 func checkSender(t *testing.T, agent *agenttest.Agent, token, domain string) control.SenderCheck {
 	t.Helper()
-	c, err := agent.Server.CheckSender(t.Context(), token, domain)
+	check, err := agent.Server.CheckSender(t.Context(), token, domain)
 	if err != nil {
-		t.Fatal(err)
+		t.Fatalf("CheckSender: %v", err)
 	}
-	return c
+	return check
 }
 
 // dnsblName returns the name that a DNSBL query for addr uses.
@@ -63,108 +57,196 @@ func dnsblName(t *testing.T, addr, zone string) string {
 	return strings.NewReplacer("in-addr.arpa", zone, "ip6.arpa", zone).Replace(resolvetest.ReverseName(t, addr))
 }
 
+func withLists(lists ...dnsbl.List) agenttest.Option {
+	return agenttest.Config(func(c *config.Config) { c.DNS.Lists = lists })
+}
+
 // newDNSBLAgent returns an agent that queries and enforces the given lists, and the DNS server that serves them.
 func newDNSBLAgent(t *testing.T, zones ...string) (*agenttest.Agent, *resolvetest.Server) {
 	t.Helper()
-	n, r, _ := resolvetest.Serve(t)
+	dns, resolver, _ := resolvetest.Serve(t)
+
 	var lists []dnsbl.List
 	numbers := []uint16{dnsbl.ListNumber("pbl.spamhaus.org")}
 	for _, zone := range zones {
-		l, err := dnsbl.NewList(strings.TrimPrefix(zone, accessKey+"."))
+		list, err := dnsbl.NewList(strings.TrimPrefix(zone, accessKey+"."))
 		if err != nil {
 			t.Fatal(err)
 		}
 		if strings.HasPrefix(zone, accessKey) {
-			l.KeyFile = filepath.Join(t.TempDir(), "key")
-			if err := os.WriteFile(l.KeyFile, []byte(accessKey), 0o600); err != nil {
+			list.KeyFile = filepath.Join(t.TempDir(), "key")
+			if err := os.WriteFile(list.KeyFile, []byte(accessKey), 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if len(l.Codes) == 0 {
+		if len(list.Codes) == 0 {
 			pattern, _ := dnsbl.ParsePattern("127.0.0.2")
-			l.Codes = []dnsbl.Code{{Pattern: pattern, Points: 50}}
+			list.Codes = []dnsbl.Code{{Pattern: pattern, Points: 50}}
 		}
-		n.Set(dnsblName(t, "127.0.0.2", zone), "A", "127.0.0.2")
-		n.Set("2.0.0.0.0.0.f.7.f.f.f.f."+strings.Repeat("0.", 20)+zone+".", "A", "127.0.0.2")
-		lists, numbers = append(lists, l), append(numbers, dnsbl.ListNumber(l.Zone))
+
+		dns.Set(dnsblName(t, "127.0.0.2", zone), "A", "127.0.0.2")
+		dns.Set("2.0.0.0.0.0.f.7.f.f.f.f."+strings.Repeat("0.", 20)+zone+".", "A", "127.0.0.2")
+		lists = append(lists, list)
+		numbers = append(numbers, dnsbl.ListNumber(list.Zone))
 	}
-	agent := newPageAgent(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) { c.DNS.Lists = lists }))
+
+	agent := newPageAgent(t, agenttest.Resolver(resolver), withLists(lists...))
 	agent.RunLookups(t)
 	agent.Table.SetRejectingLists(numbers, time.Now())
-	return agent, n
+	return agent, dns
+}
+
+// A blocked sender sees its server's DNSBL listings and reverse DNS name. If a DNSBL caused the block and no longer
+// lists the server, the block is removed.
+func TestCheckSenderEndsBlockAfterDelisting(t *testing.T) {
+	t.Parallel()
+	agent, dns := newDNSBLAgent(t, psblZone)
+	dns.Set(dnsblName(t, "198.18.0.1", psblZone), "A", "127.0.0.2")
+	dns.Set(resolvetest.ReverseName(t, "198.18.0.1"), "PTR", "mail.partner.example.")
+	dns.Set("mail.partner.example.", "A", "198.18.0.1")
+	dns.Set(resolvetest.ReverseName(t, "198.18.0.2"), "PTR", "elsewhere.partner.example.")
+	dns.Set("partner.example.", "TXT", `"v=spf1 ip4:198.18.0.1 -all"`)
+
+	addBlock(t, agent, "198.18.0.1", block.DNSBL, psblZone)
+	addBlock(t, agent, "198.18.0.2", block.DNSBL, psblZone)
+	addBlock(t, agent, "198.18.0.3", block.Dictionary, "")
+
+	for _, tt := range []struct {
+		name, source, domain string
+		want                 control.SenderCheck
+	}{
+		{"listed", "198.18.0.1", "partner.example", control.SenderCheck{
+			Asked:  true,
+			Lists:  []control.PublicList{{Name: "PSBL"}},
+			RDNS:   "verified",
+			Name:   "mail.partner.example",
+			Domain: "partner.example",
+			SPF:    "pass",
+		}},
+		{"delisted", "198.18.0.2", "partner.example", control.SenderCheck{
+			Asked:  true,
+			RDNS:   "mismatch",
+			Name:   "elsewhere.partner.example",
+			Domain: "partner.example",
+			SPF:    "fail",
+			Ended:  true,
+		}},
+		{"dictionary attack", "198.18.0.3", "<evil>", control.SenderCheck{Asked: true, RDNS: "none"}},
+	} {
+		got := checkSender(t, agent, linkTo(agent, tt.source), tt.domain)
+
+		tt.want.Address = netip.MustParseAddr(tt.source)
+		wantEqual(t, tt.name+": CheckSender", got, tt.want, cmpopts.IgnoreFields(control.PublicList{}, "URL"))
+		wantDropped(t, tt.name, agent, !tt.want.Ended, tt.source)
+	}
+
+	// A repeated check is served from the cache.
+	queriesBefore := dns.QueryCount("")
+	if again := checkSender(t, agent, linkTo(agent, "198.18.0.1"), ""); len(again.Lists) != 1 {
+		t.Errorf("second CheckSender = %+v, want one list", again)
+	}
+	if n := dns.QueryCount("") - queriesBefore; n != 0 {
+		t.Errorf("second CheckSender made %d DNS queries, want none", n)
+	}
 }
 
 func TestCheckSenderUsesIPv6AddressThatConnected(t *testing.T) {
 	t.Parallel()
 	const sender, neighbor = "2001:db8:1:2::25", "2001:db8:1:2::99"
-	agent, n := newDNSBLAgent(t)
-	n.Set(resolvetest.ReverseName(t, sender), "PTR", "mail.partner.example.")
-	n.Set("mail.partner.example.", "AAAA", sender)
-	n.Set("partner.example.", "TXT", `"v=spf1 ip6:`+sender+` -all"`)
+	agent, dns := newDNSBLAgent(t)
+	dns.Set(resolvetest.ReverseName(t, sender), "PTR", "mail.partner.example.")
+	dns.Set("mail.partner.example.", "AAAA", sender)
+	dns.Set("partner.example.", "TXT", `"v=spf1 ip6:`+sender+` -all"`)
 	agent.ProcessDictionaryAttack(sender, 60)
 	agent.Commit(t)
+
+	// The address comes from the log lines in memory, and after a restart from the stored evidence.
+	only := func(c control.SenderCheck) control.SenderCheck {
+		return control.SenderCheck{Address: c.Address, RDNS: c.RDNS, SPF: c.SPF, Helo: c.Helo}
+	}
+	want := control.SenderCheck{Address: netip.MustParseAddr(sender), RDNS: "verified", SPF: "pass", Helo: "h"}
 	for _, agent := range []*agenttest.Agent{agent, agent.Restart(t)} {
 		visitor, err := agent.Server.AboutVisitor(netip.MustParseAddr(neighbor))
 		if err != nil {
 			t.Fatal(err)
 		}
-		for name, token := range map[string]string{"reject message": linkTo(agent, sender), "link to the /64": linkTo(agent, "2001:db8:1:2::"), "visitor": visitor.Link} {
-			if c := checkSender(t, agent, token, "partner.example"); c.Address.String() != sender || c.RDNS != "verified" || c.SPF != "pass" || c.Helo != "h" {
-				t.Errorf("%s: %+v", name, c)
-			}
-			if o, err := agent.Server.OwnBlock(token); err != nil || !o.Blocked || o.Source.String() != "2001:db8:1:2::/64" {
-				t.Errorf("%s: %+v, %v", name, o, err)
+
+		for name, token := range map[string]string{
+			"reject message":  linkTo(agent, sender),
+			"link to the /64": linkTo(agent, "2001:db8:1:2::"),
+			"visitor":         visitor.Link,
+		} {
+			wantEqual(t, name+": CheckSender", only(checkSender(t, agent, token, "partner.example")), want)
+			if info := ownBlock(t, agent, token); !info.Blocked || info.Source.String() != "2001:db8:1:2::/64" {
+				t.Errorf("%s: OwnBlock = %+v, want a block of the /64", name, info)
 			}
 		}
 	}
-	if c := checkSender(t, agent, linkTo(agent, neighbor), "partner.example"); c.Address.String() != neighbor || c.RDNS != "none" || c.SPF != "fail" || c.Helo != "" {
-		t.Errorf("reject message for another address: %+v", c)
-	}
-	addBlock(t, agent, "2001:db8:9:9::/64", block.Dictionary, "")
-	if c := checkSender(t, agent, linkTo(agent, "2001:db8:9:9::"), "partner.example"); c.Address.IsValid() || c.RDNS != "" || c.SPF != "" {
-		t.Errorf("a /64 without log lines: %+v", c)
-	}
+
+	// A reject message names the address that received it.
+	got := checkSender(t, agent, linkTo(agent, neighbor), "partner.example")
+	want = control.SenderCheck{Address: netip.MustParseAddr(neighbor), RDNS: "none", SPF: "fail"}
+	wantEqual(t, "CheckSender of another address", only(got), want)
+
+	// Without log lines, there is no address to check.
+	blockAll(t, agent, block.Dictionary, "2001:db8:9:9::/64")
+	got = checkSender(t, agent, linkTo(agent, "2001:db8:9:9::"), "partner.example")
+	wantEqual(t, "CheckSender of a /64 without log lines", only(got), control.SenderCheck{})
 }
 
 func TestCheckSenderLiftsOnlyBlockOfDelistedAddress(t *testing.T) {
 	t.Parallel()
-	const v4, v6, neighbor = "198.18.0.1", "2001:db8:1:2::25", "2001:db8:1:2::99"
-	for name, x := range map[string]struct {
+	const (
+		v4       = "198.18.0.1"
+		v6       = "2001:db8:1:2::25"
+		neighbor = "2001:db8:1:2::99"
+		slash64  = "2001:db8:1:2::/64"
+	)
+	type onList struct{ prefix, zone string }
+
+	for name, tt := range map[string]struct {
 		sender    string
-		blocks    [][2]string // prefixes and DNSBLs; without a DNSBL, the block is for a dictionary attack
-		listed    [2]string   // address and DNSBL
+		blocks    []onList // without a zone, the block is for a dictionary attack
+		listed    onList   // what the DNSBLs list now
 		wantEnded bool
 	}{
-		"delisted":                {v6, [][2]string{{v6 + "/128", zenZone}}, [2]string{neighbor, zenZone}, true},
-		"residential":             {v4, [][2]string{{v4 + "/32", "pbl.spamhaus.org"}}, [2]string{}, true},
-		"on an unrelated list":    {v4, [][2]string{{v4 + "/32", zenZone}}, [2]string{v4, psblZone}, true},
-		"still listed":            {v6, [][2]string{{v6 + "/128", zenZone}}, [2]string{v6, zenZone}, false},
-		"clean neighbor":          {neighbor, [][2]string{{"2001:db8:1:2::/64", zenZone}}, [2]string{v6, zenZone}, false},
-		"link to the /64":         {"2001:db8:1:2::", [][2]string{{"2001:db8:1:2::/64", zenZone}}, [2]string{v6, zenZone}, false},
-		"clean /64 in a /48":      {neighbor, [][2]string{{"2001:db8:1::/48", zenZone}}, [2]string{"2001:db8:1:3::1", zenZone}, false},
-		"blocked by second list":  {v4, [][2]string{{v4 + "/32", psblZone}, {v4 + "/32", zenZone}}, [2]string{v4, psblZone}, false},
-		"blocked by first list":   {v4, [][2]string{{v4 + "/32", psblZone}, {v4 + "/32", zenZone}}, [2]string{v4, zenZone}, false},
-		"blocked for an attack":   {v4, [][2]string{{v4 + "/32", zenZone}, {v4 + "/32", ""}}, [2]string{}, false},
-		"in an attacking network": {v4, [][2]string{{"198.18.0.0/24", ""}, {v4 + "/32", zenZone}}, [2]string{}, false},
+		"delisted":             {v6, []onList{{v6, zenZone}}, onList{neighbor, zenZone}, true},
+		"residential":          {v4, []onList{{v4, "pbl.spamhaus.org"}}, onList{}, true},
+		"on an unrelated list": {v4, []onList{{v4, zenZone}}, onList{v4, psblZone}, true},
+
+		"still listed":    {v6, []onList{{v6, zenZone}}, onList{v6, zenZone}, false},
+		"clean neighbor":  {neighbor, []onList{{slash64, zenZone}}, onList{v6, zenZone}, false},
+		"link to the /64": {"2001:db8:1:2::", []onList{{slash64, zenZone}}, onList{v6, zenZone}, false},
+		"clean /64 in a /48": {
+			neighbor, []onList{{"2001:db8:1::/48", zenZone}}, onList{"2001:db8:1:3::1", zenZone}, false,
+		},
+
+		"blocked by second list":  {v4, []onList{{v4, psblZone}, {v4, zenZone}}, onList{v4, psblZone}, false},
+		"blocked by first list":   {v4, []onList{{v4, psblZone}, {v4, zenZone}}, onList{v4, zenZone}, false},
+		"blocked for an attack":   {v4, []onList{{v4, zenZone}, {v4, ""}}, onList{}, false},
+		"in an attacking network": {v4, []onList{{"198.18.0.0/24", ""}, {v4, zenZone}}, onList{}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			agent, n := newDNSBLAgent(t, zenZone, psblZone)
-			if x.listed[0] != "" {
-				n.Set(dnsblName(t, x.listed[0], x.listed[1]), "A", "127.0.0.2")
+			agent, dns := newDNSBLAgent(t, zenZone, psblZone)
+			if tt.listed.prefix != "" {
+				dns.Set(dnsblName(t, tt.listed.prefix, tt.listed.zone), "A", "127.0.0.2")
 			}
-			for _, b := range x.blocks {
-				if b[1] == "" {
-					addBlock(t, agent, b[0], block.Dictionary, "")
-				} else {
-					addBlock(t, agent, b[0], block.DNSBL, b[1])
+			for _, b := range tt.blocks {
+				cause := block.DNSBL
+				if b.zone == "" {
+					cause = block.Dictionary
 				}
+				addBlock(t, agent, b.prefix, cause, b.zone)
 			}
-			token := linkTo(agent, x.sender)
-			if c := checkSender(t, agent, token, ""); c.Ended != x.wantEnded || agent.Drops(x.sender) == x.wantEnded {
-				t.Errorf("%+v; dropped: %v", c, agent.Drops(x.sender))
+
+			token := linkTo(agent, tt.sender)
+			if got := checkSender(t, agent, token, "").Ended; got != tt.wantEnded {
+				t.Errorf("CheckSender: Ended = %t, want %t", got, tt.wantEnded)
 			}
-			if c := checkSender(t, agent, token, ""); c.Ended {
-				t.Errorf("the cached result claims to have lifted a block: %+v", c)
+			wantDropped(t, "after the check", agent, !tt.wantEnded, tt.sender)
+
+			if checkSender(t, agent, token, "").Ended {
+				t.Error("second CheckSender: Ended = true, want false for a cached result")
 			}
 		})
 	}
@@ -172,12 +254,18 @@ func TestCheckSenderLiftsOnlyBlockOfDelistedAddress(t *testing.T) {
 
 func TestCheckSenderSummarizesDNSBLsWithoutSecrets(t *testing.T) {
 	t.Parallel()
-	const sender, dqs, abusix, dnswl = "198.18.0.1", accessKey + ".zen.dq.spamhaus.net", accessKey + ".combined.mail.abusix.zone", "list.dnswl.org"
+	const (
+		sender = "198.18.0.1"
+		dqs    = accessKey + ".zen.dq.spamhaus.net"
+		abusix = accessKey + ".combined.mail.abusix.zone"
+		dnswl  = "list.dnswl.org"
+	)
 	type summary struct {
 		lists                        int
 		asked, otherList, incomplete bool
 	}
-	for name, x := range map[string]struct {
+
+	for name, tt := range map[string]struct {
 		zone, answer string
 		want         summary
 	}{
@@ -189,24 +277,31 @@ func TestCheckSenderSummarizesDNSBLsWithoutSecrets(t *testing.T) {
 		"DNSWL error":  {dnswl, "127.0.0.255", summary{asked: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			agent, n := newDNSBLAgent(t, psblZone, x.zone)
+			agent, dns := newDNSBLAgent(t, psblZone, tt.zone)
 			ctx := t.Context()
-			query := dnsblName(t, sender, x.zone)
-			n.Set(query, "TXT", `"see https://example.net/`+accessKey+`"`)
-			if x.answer == "timeout" {
-				n.DropQueries(query)
+			query := dnsblName(t, sender, tt.zone)
+			dns.Set(query, "TXT", `"see https://example.net/`+accessKey+`"`)
+			if tt.answer == "timeout" {
+				dns.DropQueries(query)
 				var cancel context.CancelFunc
 				ctx, cancel = context.WithTimeout(ctx, 50*time.Millisecond)
 				defer cancel()
 			} else {
-				n.Set(query, "A", x.answer)
+				dns.Set(query, "A", tt.answer)
 			}
-			addBlock(t, agent, sender+"/32", block.DNSBL, dnsbl.ZoneWithoutKey(x.zone))
-			c, err := agent.Server.CheckSender(ctx, linkTo(agent, sender), "")
-			if got := (summary{len(c.Lists), c.Asked, c.OtherList, c.Incomplete}); err != nil || got != x.want || c.Ended != (x.answer == "") {
-				t.Errorf("%+v, %v", c, err)
+			addBlock(t, agent, sender, block.DNSBL, dnsbl.ZoneWithoutKey(tt.zone))
+
+			check, err := agent.Server.CheckSender(ctx, linkTo(agent, sender), "")
+			if err != nil {
+				t.Fatalf("CheckSender: %v", err)
 			}
-			if text, _ := json.Marshal(c); strings.Contains(string(text), "secret") || strings.Contains(string(text), "abusix") {
+
+			if got := (summary{len(check.Lists), check.Asked, check.OtherList, check.Incomplete}); got != tt.want {
+				t.Errorf("CheckSender = %+v, want %+v", got, tt.want)
+			}
+			wantEqual(t, "Ended", check.Ended, tt.answer == "")
+			text, _ := json.Marshal(check)
+			if strings.Contains(string(text), "secret") || strings.Contains(string(text), "abusix") {
 				t.Errorf("the result reveals a zone: %s", text)
 			}
 		})
@@ -217,17 +312,22 @@ func TestCheckSenderSummarizesDNSBLsWithoutSecrets(t *testing.T) {
 func TestCheckSenderLimitsSPFQueries(t *testing.T) {
 	t.Parallel()
 	for terms, want := range map[int]string{9: "fail", 10: ""} {
-		agent, n := newDNSBLAgent(t)
+		agent, dns := newDNSBLAgent(t)
 		record := "v=spf1"
 		for i := range terms {
 			record += fmt.Sprintf(" mx:d%d.example", i)
-			n.Set(fmt.Sprintf("d%d.example.", i), "MX", fmt.Sprintf("10 mx%d.example.", i))
-			n.Set(fmt.Sprintf("mx%d.example.", i), "A", "192.0.2.1")
+			dns.Set(fmt.Sprintf("d%d.example.", i), "MX", fmt.Sprintf("10 mx%d.example.", i))
+			dns.Set(fmt.Sprintf("mx%d.example.", i), "A", "192.0.2.1")
 		}
-		n.Set("partner.example.", "TXT", `"`+record+` -all"`)
-		c := checkSender(t, agent, linkTo(agent, "198.18.0.1"), "partner.example")
-		if queries := n.QueryCount(""); c.SPF != want || queries > 31 { // one query is for the PTR record
-			t.Errorf("%d terms: result %q after %d queries, want %q", terms, c.SPF, queries, want)
+		dns.Set("partner.example.", "TXT", `"`+record+` -all"`)
+
+		check := checkSender(t, agent, linkTo(agent, "198.18.0.1"), "partner.example")
+
+		if check.SPF != want {
+			t.Errorf("%d terms: SPF result = %q, want %q", terms, check.SPF, want)
+		}
+		if queries := dns.QueryCount(""); queries > 31 { // one query is for the PTR record
+			t.Errorf("%d terms: %d queries, want at most 31", terms, queries)
 		}
 	}
 }

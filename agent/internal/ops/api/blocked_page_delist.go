@@ -13,52 +13,55 @@ import (
 
 // OwnBlock returns the details of the block that a token refers to. A blocked sender receives the token in the link to
 // the page for blocked senders.
-func (h *PublicHandler) OwnBlock(token string) (o control.OwnBlock, err error) {
+func (h *PublicHandler) OwnBlock(token string) (control.OwnBlock, error) {
 	now := time.Now()
-	t, err := h.opts.Page.VerifyToken(token, now)
+	claims, err := h.opts.Page.VerifyToken(token, now)
 	if err != nil {
-		return o, err
+		return control.OwnBlock{}, err
 	}
-	return h.blockInfo(t.Source, now), nil
+	return h.blockInfo(claims.Source, now), nil
 }
 
 // EndOwnBlock performs self-service delisting for a blocked sender. Unlike a manual unblock, it leaves the source half
 // of its score and does not protect it from being blocked again at once.
-func (h *PublicHandler) EndOwnBlock(token string) (o control.OwnBlock, err error) {
+func (h *PublicHandler) EndOwnBlock(token string) (info control.OwnBlock, err error) {
 	now := time.Now()
-	t, err := h.opts.Page.VerifyToken(token, now)
+	claims, err := h.opts.Page.VerifyToken(token, now)
 	if err != nil {
-		return o, err
-	}
-	o = h.blockInfo(t.Source, now)
-	if !o.Blocked || o.Stays != "" {
-		return o, nil
-	}
-	o.Stays = h.opts.Page.ReserveDelist(o.Source, now)
-	if o.Stays != "" {
-		return o, nil
-	}
-	const who = "the blocked sender" // scripts may compare this value in the audit trail
-	lifts, err := h.liftMXBlocks(who, o.Source, now)
-	if err != nil {
-		return o, err
+		return info, err
 	}
 
-	h.opts.Submit(engine.Delisted(o.Source))
-	h.opts.State.LogManual(who, "unblock", o.Source, cluster.SelfServiceReason)
+	info = h.blockInfo(claims.Source, now)
+	if !info.Blocked || info.Stays != "" {
+		return info, nil
+	}
+	info.Stays = h.opts.Page.ReserveDelist(info.Source, now)
+	if info.Stays != "" {
+		return info, nil
+	}
+
+	const who = "the blocked sender" // scripts may compare this value in the audit trail
+	lifts, err := h.liftMXBlocks(who, info.Source, now)
+	if err != nil {
+		return info, err
+	}
+
+	h.opts.Submit(engine.Delisted(info.Source))
+	h.opts.State.LogManual(who, "unblock", info.Source, cluster.SelfServiceReason)
 	if err := h.opts.State.Sync(lifts...); err != nil {
 		// The unblock is in effect even though it was not persisted.
 		h.opts.Log.Warn("cannot save a self-service unblock to the state file", "error", err)
 	}
-	return h.blockInfo(t.Source, time.Now()), nil
+	return h.blockInfo(claims.Source, time.Now()), nil
 }
 
-// liftMXBlocks ends the automatic blocks of source on the MX ports, except those of feeds, and returns the lifts. A block
-// from scoring and one for a DNSBL listing need a lift each.
+// liftMXBlocks ends the automatic blocks of source on the MX ports, except those of feeds, and returns the lifts. A
+// block from scoring and one for a DNSBL listing need a lift each.
 func (h *PublicHandler) liftMXBlocks(who string, source netip.Prefix, now time.Time) (lifts []block.Entry, err error) {
 	for _, b := range h.opts.Table.CoveringBlocks(source, now) {
 		isLifted := slices.ContainsFunc(lifts, func(lift block.Entry) bool { return lift.Cancels(&b) })
-		if isLifted || !b.Automatic() || b.Cause == block.Feed || b.Scope != block.ScopeMX {
+		canLift := b.Automatic() && b.Cause != block.Feed && b.Scope == block.ScopeMX
+		if isLifted || !canLift {
 			continue
 		}
 

@@ -1,7 +1,6 @@
 package api_test
 
 import (
-	"errors"
 	"net/http"
 	"net/netip"
 	"path"
@@ -15,6 +14,25 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/ops/responder"
 )
 
+func ownBlock(t *testing.T, agent *agenttest.Agent, token string) control.OwnBlock {
+	t.Helper()
+	info, err := agent.Server.OwnBlock(token)
+	if err != nil {
+		t.Fatalf("OwnBlock: %v", err)
+	}
+	return info
+}
+
+// endOwnBlock presses the button on the page to which the reject message for addr links.
+func endOwnBlock(t *testing.T, agent *agenttest.Agent, addr string) control.OwnBlock {
+	t.Helper()
+	info, err := agent.Server.EndOwnBlock(linkTo(agent, addr))
+	if err != nil {
+		t.Fatalf("EndOwnBlock for %s: %v", addr, err)
+	}
+	return info
+}
+
 // A link that is forged, expired or from another site is rejected.
 func TestBlockedSenderPageRejectsInvalidLinks(t *testing.T) {
 	t.Parallel()
@@ -25,22 +43,29 @@ func TestBlockedSenderPageRejectsInvalidLinks(t *testing.T) {
 	link := func(of *agenttest.Agent, until time.Time) string {
 		return path.Base(of.BlockedSenderPage.Link(source, until))
 	}
-	for name, x := range map[string]struct {
+	forged := responder.MakeToken(nil, responder.Token{Source: netip.PrefixFrom(source, 32), Until: now.Add(time.Hour)})
+
+	for name, tt := range map[string]struct {
 		token string
-		ok    bool
+		valid bool
 	}{
 		"valid":                   {link(agent, now.Add(time.Hour)), true},
 		"block expired yesterday": {link(agent, now.Add(-responder.Day)), true},
 		"no expiry":               {link(agent, time.Time{}), true},
 		"old":                     {link(agent, now.Add(-responder.LinkGracePeriod-time.Minute)), false},
 		"of another site":         {link(other, now.Add(time.Hour)), false},
-		"of a known key":          {responder.MakeToken(nil, responder.Token{Source: netip.PrefixFrom(source, 32), Until: now.Add(time.Hour)}), false},
+		"of a known key":          {forged, false},
 		"none":                    {"", false},
 	} {
-		o, err := agent.Server.OwnBlock(x.token)
-		var no *control.Error
-		if x.ok != (err == nil) || !x.ok && (!errors.As(err, &no) || no.Status != http.StatusNotFound) || o.Blocked {
-			t.Errorf("%s: %+v, %v", name, o, err)
+		info, err := agent.Server.OwnBlock(tt.token)
+
+		if !tt.valid {
+			wantEqual(t, name+": status", apiError(t, name, err).Status, http.StatusNotFound)
+		} else if err != nil {
+			t.Errorf("%s: OwnBlock = %v, want no error", name, err)
+		}
+		if info.Blocked {
+			t.Errorf("%s: OwnBlock = %+v, want no block", name, info)
 		}
 	}
 }
@@ -48,24 +73,19 @@ func TestBlockedSenderPageRejectsInvalidLinks(t *testing.T) {
 func TestSelfDelistingCannotRemoveManualOrLoginBlock(t *testing.T) {
 	t.Parallel()
 	agent := newPageAgent(t)
-	for source, x := range map[string]struct {
-		cause block.Cause
-		want  control.DelistDenial
-	}{"198.18.0.1": {block.Manual, control.StaysByHand}, "198.18.0.2": {block.AuthBrute, control.StaysLogins}, "2001:db8::7": {block.Manual, control.StaysByHand}} {
-		a := netip.MustParseAddr(source)
-		e := block.Entry{
-			Prefix: netip.PrefixFrom(a, a.BitLen()),
-			Kind:   block.Block,
-			Cause:  x.cause,
-			Scope:  x.cause.Scope(),
-			Until:  time.Now().Add(time.Hour),
-		}
-		if _, err := agent.Table.Apply(e, time.Now()); err != nil {
-			t.Fatal(err)
-		}
-		o, err := agent.Server.EndOwnBlock(path.Base(agent.BlockedSenderPage.Link(a, e.Until)))
-		if err != nil || !o.Blocked || o.Stays != x.want {
-			t.Errorf("%s: %+v, %v", source, o, err)
+
+	for _, tt := range []struct {
+		source string
+		cause  block.Cause
+		want   control.DelistDenial
+	}{
+		{"198.18.0.1", block.Manual, control.StaysByHand},
+		{"198.18.0.2", block.AuthBrute, control.StaysLogins},
+		{"2001:db8::7", block.Manual, control.StaysByHand},
+	} {
+		blockAll(t, agent, tt.cause, tt.source)
+		if got := endOwnBlock(t, agent, tt.source); !got.Blocked || got.Stays != tt.want {
+			t.Errorf("EndOwnBlock for %s = %+v, want a block that stays because of %q", tt.source, got, tt.want)
 		}
 	}
 }
@@ -75,69 +95,62 @@ func TestSelfDelistingCannotRemoveManualOrLoginBlock(t *testing.T) {
 func TestBlockedSenderPageShowsBlockedNetworkAndDisabledFiltering(t *testing.T) {
 	t.Parallel()
 	agent := newPageAgent(t)
-	until := time.Now().Add(time.Hour)
-	for _, p := range []string{"198.18.0.1/32", "198.18.1.0/24"} {
-		if _, err := agent.Table.Apply(block.Entry{Prefix: netip.MustParsePrefix(p), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: until}, time.Now()); err != nil {
-			t.Fatal(err)
-		}
-	}
-	reads := func(source, network string, passes bool) {
+	blockAll(t, agent, block.Dictionary, "198.18.0.1", "198.18.1.0/24")
+	wantPage := func(when, source string, want control.OwnBlock) {
 		t.Helper()
-		o, err := agent.Server.OwnBlock(path.Base(agent.BlockedSenderPage.Link(netip.MustParseAddr(source), until)))
-		var want netip.Prefix
-		if network != "" {
-			want = netip.MustParsePrefix(network)
-		}
-		if err != nil || !o.Blocked || o.Passes != passes || o.Network != want {
-			t.Errorf("%s: %+v, %v", source, o, err)
-		}
+		info := ownBlock(t, agent, linkTo(agent, source))
+		got := control.OwnBlock{Blocked: info.Blocked, Passes: info.Passes, Network: info.Network}
+		wantEqual(t, when+": OwnBlock for "+source, got, want)
 	}
-	reads("198.18.0.1", "", false)
-	reads("198.18.1.1", "198.18.1.0/24", false)
+
+	network := netip.MustParsePrefix("198.18.1.0/24")
+	wantPage("filtering on", "198.18.0.1", control.OwnBlock{Blocked: true})
+	wantPage("filtering on", "198.18.1.1", control.OwnBlock{Blocked: true, Network: network})
+
 	agent.Attachment.SwitchOff("root", "")
-	reads("198.18.0.1", "", true)
+	wantPage("filtering off", "198.18.0.1", control.OwnBlock{Blocked: true, Passes: true})
+
 	agent.Attachment.ClearOffMarker()
 	agent.Commit(t)
 	agent = agent.Restart(t, agenttest.Config(func(c *config.Config) { c.DryRun = true }))
-	reads("198.18.0.1", "", true)
+	wantPage("dry run", "198.18.0.1", control.OwnBlock{Blocked: true, Passes: true})
 }
 
 func TestSelfDelistingCannotRemoveBlockThatContainsManualBlock(t *testing.T) {
 	t.Parallel()
 	agent := newPageAgent(t)
-	until := time.Now().Add(time.Hour)
-	for p, cause := range map[string]block.Cause{"2001:db8:1:2::/64": block.Dictionary, "2001:db8:1:2::7/128": block.Manual} {
-		if _, err := agent.Table.Apply(block.Entry{Prefix: netip.MustParsePrefix(p), Kind: block.Block, Cause: cause, Scope: cause.Scope(), Until: until}, time.Now()); err != nil {
-			t.Fatal(err)
-		}
-	}
-	o, err := agent.Server.EndOwnBlock(path.Base(agent.BlockedSenderPage.Link(netip.MustParseAddr("2001:db8:1:2::8"), until)))
-	if err != nil || o.Stays != control.StaysByHand {
-		t.Errorf("%+v, %v", o, err)
+	blockAll(t, agent, block.Dictionary, "2001:db8:1:2::/64")
+	blockAll(t, agent, block.Manual, "2001:db8:1:2::7")
+
+	if got := endOwnBlock(t, agent, "2001:db8:1:2::8").Stays; got != control.StaysByHand {
+		t.Errorf("EndOwnBlock: Stays = %q, want %q", got, control.StaysByHand)
 	}
 }
 
-// The button unblocks the /64 of a known sender, unless that would remove a block that another address has earned.
+// The button unblocks the /64 of a known sender, unless that would remove a block that another address has caused.
 func TestSelfDelistingOfIPv6Sender(t *testing.T) {
 	t.Parallel()
 	const network, sender, neighbor = "2001:db8:1:2::/64", "2001:db8:1:2::25", "2001:db8:1:2::66"
-	for name, x := range map[string]struct {
+
+	for name, tt := range map[string]struct {
 		blocks                     map[string]block.Cause
 		dropsSender, dropsNeighbor bool
 	}{
 		"dictionary attack": {map[string]block.Cause{network: block.Dictionary}, false, false},
 		"DNSBL":             {map[string]block.Cause{network: block.DNSBL}, false, true},
-		"brute force":       {map[string]block.Cause{network: block.Dictionary, neighbor + "/128": block.AuthBrute}, true, true},
+		"brute force":       {map[string]block.Cause{network: block.Dictionary, neighbor: block.AuthBrute}, true, true},
 	} {
 		agent := newPageAgent(t)
 		agent.History.Senders.MergeFromPeer([]netip.Addr{netip.MustParseAddr(sender)}, time.Now())
-		for p, cause := range x.blocks {
-			addBlock(t, agent, p, cause, "")
+		for p, cause := range tt.blocks {
+			blockAll(t, agent, cause, p)
 		}
-		o, err := agent.Server.EndOwnBlock(linkTo(agent, sender))
-		if err != nil || o.Blocked != x.dropsSender || agent.Drops(sender) != x.dropsSender || agent.Drops(neighbor) != x.dropsNeighbor {
-			t.Errorf("%s: %+v, %v; the neighbor is dropped: %v", name, o, err, agent.Drops(neighbor))
-		}
+
+		info := endOwnBlock(t, agent, sender)
+
+		wantEqual(t, name+": Blocked", info.Blocked, tt.dropsSender)
+		wantDropped(t, name, agent, tt.dropsSender, sender)
+		wantDropped(t, name, agent, tt.dropsNeighbor, neighbor)
 	}
 }
 
@@ -145,7 +158,6 @@ func TestSelfDelistingEndsScoredBlockAndListingButNoFeed(t *testing.T) {
 	t.Parallel()
 	agent := newPageAgent(t)
 	now := time.Now()
-	until := now.Add(time.Hour)
 	sender := netip.MustParsePrefix("198.18.0.1/32")
 	agent.History.Senders.MergeFromPeer([]netip.Addr{sender.Addr()}, now)
 
@@ -158,23 +170,12 @@ func TestSelfDelistingEndsScoredBlockAndListingButNoFeed(t *testing.T) {
 	}
 	agent.Table.SetRejectingLists([]uint16{3}, now)
 	for cause, list := range map[block.Cause]uint16{block.Dictionary: 0, block.DNSBL: 3} {
-		e := block.Entry{
-			Prefix: sender,
-			Kind:   block.Block,
-			Cause:  cause,
-			Scope:  block.ScopeMX,
-			Until:  until,
-			List:   list,
-		}
-		if _, err := agent.Table.Apply(e, now); err != nil {
-			t.Fatal(err)
-		}
+		e := blockEntry(t, sender.String(), cause)
+		e.List = list
+		applyEntry(t, agent, e)
 	}
 
-	got, err := agent.Server.EndOwnBlock(path.Base(agent.BlockedSenderPage.Link(sender.Addr(), until)))
-	if err != nil {
-		t.Fatal(err)
-	}
+	got := endOwnBlock(t, agent, sender.Addr().String())
 	if got.Cause != block.Feed || got.Stays != control.StaysByHand {
 		t.Errorf("EndOwnBlock = %+v, want a feed's block that only an operator can end", got)
 	}

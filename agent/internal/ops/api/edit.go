@@ -48,35 +48,44 @@ type Editor struct{ opts EditorOptions }
 func NewEditor(o EditorOptions) *Editor { return &Editor{o} }
 
 // auditActions maps each entry kind to its action name in the audit trail.
-var auditActions = map[block.Kind]string{block.Block: "block", block.Allow: "allow", block.Clear: "unblock", block.Disallow: "disallow"}
+var auditActions = map[block.Kind]string{
+	block.Block:    "block",
+	block.Allow:    "allow",
+	block.Clear:    "unblock",
+	block.Disallow: "disallow",
+}
 
 // applyEntry applies a manual change and records it in the audit trail. The entry e must have its kind, prefix, expiry
 // and reason set. To persist the change, the caller must then call resetScoresAndSync or State.Sync.
 func (h *Editor) applyEntry(who string, e block.Entry, at time.Time) (block.Result, error) {
 	switch e.Kind {
 	case block.Block:
-		e.Cause, e.Scope = block.Manual, cmp.Or(e.Scope, block.Manual.Scope())
+		e.Cause = block.Manual
+		e.Scope = cmp.Or(e.Scope, block.Manual.Scope())
 	case block.Allow:
 		e.Cause = block.Manual
 	}
-	r, err := h.opts.Table.Apply(e, at)
+
+	result, err := h.opts.Table.Apply(e, at)
 	if err != nil {
-		return r, err
+		return result, err
 	}
+
 	switch e.Kind {
 	case block.Clear:
 		h.opts.Preaccept.StopHolding(e.Prefix)
 	case block.Allow:
-		h.opts.Registry.Edit(e.Prefix.String(), func(n *allowlist.Metadata) {
-			n.By = who
-			n.Used = n.Used + uint64(r.OverriddenTotal)
+		h.opts.Registry.Edit(e.Prefix.String(), func(m *allowlist.Metadata) {
+			m.By = who
+			m.Used += uint64(result.OverriddenTotal)
 		})
 	case block.Disallow:
 		h.opts.Registry.Delete(e.Prefix.String())
 	}
-	h.opts.Alerts.RecordUnblock(&r)
+
+	h.opts.Alerts.RecordUnblock(&result)
 	h.opts.State.AuditManual(at, who, auditActions[e.Kind], e.Prefix, e.Reason)
-	return r, nil
+	return result, nil
 }
 
 // resetScoresAndSync resets the scores within the unblocked prefixes, and waits until the entries are on disk.
@@ -92,33 +101,25 @@ func (h *Editor) resetScoresAndSync(unblocked []netip.Prefix, entries []block.En
 
 // applyAndSync applies a single manual change and waits until it is on disk.
 func (h *Editor) applyAndSync(who string, e block.Entry) (block.Result, error) {
-	r, err := h.applyEntry(who, e, time.Now())
+	result, err := h.applyEntry(who, e, time.Now())
 	if err != nil {
-		return r, err
+		return result, err
 	}
+
 	h.opts.State.LogManual(who, auditActions[e.Kind], e.Prefix, e.Reason)
-	return r, h.opts.State.Sync(r.Entry)
+	return result, h.opts.State.Sync(result.Entry)
 }
 
 // Block serves `mxshieldctl block`.
-func (h *Editor) Block(who string, p netip.Prefix, dur time.Duration, forever bool, reason string) (block.Result, error) {
-	dur = cmp.Or(dur, h.opts.Block.Duration)
-	return h.applyAndSync(who, block.Entry{
-		Prefix: p,
-		Kind:   block.Block,
-		Until:  expiryAfter(dur, forever),
-		Reason: reason,
-	})
+func (h *Editor) Block(who string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error) {
+	until := expiryAfter(cmp.Or(d, h.opts.Block.Duration), forever)
+	return h.applyAndSync(who, block.Entry{Prefix: p, Kind: block.Block, Until: until, Reason: reason})
 }
 
 // Allow serves `mxshieldctl allow add` for a prefix.
-func (h *Editor) Allow(who string, p netip.Prefix, dur time.Duration, forever bool, reason string) (block.Result, error) {
-	return h.applyAndSync(who, block.Entry{
-		Prefix: p,
-		Kind:   block.Allow,
-		Until:  expiryAfter(dur, forever),
-		Reason: reason,
-	})
+func (h *Editor) Allow(who string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error) {
+	until := expiryAfter(d, forever)
+	return h.applyAndSync(who, block.Entry{Prefix: p, Kind: block.Allow, Until: until, Reason: reason})
 }
 
 func expiryAfter(d time.Duration, forever bool) time.Time {
@@ -136,36 +137,36 @@ func (h *Editor) Unblock(who string, list []netip.Prefix, hold time.Duration, re
 	var entries []block.Entry
 	var cleared []netip.Prefix
 	for _, p := range list {
-		r, err := h.applyEntry(who, block.Entry{
-			Prefix: p,
-			Kind:   block.Clear,
-			Until:  now.Add(hold),
-			Reason: reason,
-		}, now)
+		entry := block.Entry{Prefix: p, Kind: block.Clear, Until: now.Add(hold), Reason: reason}
+		result, err := h.applyEntry(who, entry, now)
 		if err != nil {
 			errs = append(errs, err)
 			continue
 		}
+
 		h.opts.State.LogManual(who, "unblock", p, reason)
-		results = append(results, r)
-		entries = append(entries, r.Entry)
+		results = append(results, result)
+		entries = append(entries, result.Entry)
 		cleared = append(cleared, p)
 	}
-	return results, errors.Join(append(errs, h.resetScoresAndSync(cleared, entries))...)
+
+	errs = append(errs, h.resetScoresAndSync(cleared, entries))
+	return results, errors.Join(errs...)
 }
 
 // Disallow serves `mxshieldctl allow remove` for a prefix.
 func (h *Editor) Disallow(who string, p netip.Prefix) (block.Result, error) {
 	now := time.Now()
-	for _, n := range h.opts.Table.Never() {
-		if n.Config && n.Prefix == p {
+	for _, never := range h.opts.Table.Never() {
+		if never.Config && never.Prefix == p {
 			return block.Result{}, &control.Error{
 				Status: http.StatusConflict,
-				Text:   fmt.Sprintf("cannot remove %s: it is the %s", p, n.Rule),
+				Text:   fmt.Sprintf("cannot remove %s: it is the %s", p, never.Rule),
 				Hint:   "remove the entry from the config and reload the agent",
 			}
 		}
 	}
+
 	if !h.opts.Table.Allowed(p, now) {
 		return block.Result{}, &control.Error{
 			Status: http.StatusNotFound,

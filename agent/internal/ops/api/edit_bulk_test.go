@@ -1,11 +1,9 @@
 package api_test
 
 import (
-	"net/http/httptest"
 	"net/netip"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
@@ -18,17 +16,20 @@ import (
 func TestBulkBlockPreservesPortScope(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
-	for a, want := range map[string]block.Scope{"198.18.0.1/32": block.ScopeMX, "198.18.0.2/32": block.ScopeAll} {
-		p := netip.MustParsePrefix(a)
-		o := control.Order{Kind: block.Block, Prefix: p, For: "forever"}
+
+	for prefix, want := range map[string]block.Scope{"198.18.0.1/32": block.ScopeMX, "198.18.0.2/32": block.ScopeAll} {
+		p := netip.MustParsePrefix(prefix)
+		order := control.Order{Kind: block.Block, Prefix: p, For: "forever"}
 		if want != block.Manual.Scope() {
-			o.Scope = want
+			order.Scope = want
 		}
-		if _, err := agent.Server.Orders("ann", []control.Order{o}); err != nil {
+
+		if _, err := agent.Server.Orders("ann", []control.Order{order}); err != nil {
 			t.Fatal(err)
 		}
+
 		if got := agent.Table.Decide(p, time.Now()).Scope; got != want {
-			t.Errorf("%s: %s, want %s", a, got, want)
+			t.Errorf("scope of the block of %s = %s, want %s", prefix, got, want)
 		}
 	}
 }
@@ -41,6 +42,7 @@ func TestBulkBlockReportsAffectedKnownSenders(t *testing.T) {
 	now := time.Now()
 	const sender = "198.18.0.7"
 	agent.ScoreDeliveries(sender, 10, now)
+
 	var list block.Prefixes
 	var orders []control.Order
 	for _, p := range []string{"198.18.0.0/24", "198.18.1.1/32"} {
@@ -49,23 +51,26 @@ func TestBulkBlockReportsAffectedKnownSenders(t *testing.T) {
 		}
 		orders = append(orders, control.Order{Kind: block.Block, Prefix: netip.MustParsePrefix(p)})
 	}
-	f, err := agent.Server.SetFeed("ann", control.FeedRequest{Name: "drop", For: time.Hour}, list)
-	if err != nil || f.Feed.Known != 1 || f.Known[0].Addr().String() != sender {
-		t.Errorf("%+v, %v", f, err)
+	wantKnown := []netip.Prefix{netip.MustParsePrefix(sender + "/32")}
+
+	done, err := agent.Server.SetFeed("ann", control.FeedRequest{Name: "drop", For: time.Hour}, list)
+	if err != nil {
+		t.Fatalf("SetFeed: %v", err)
 	}
+	wantEqual(t, "SetFeed: number of known senders", done.Feed.Known, 1)
+	wantEqual(t, "SetFeed: known senders", done.Known, wantKnown)
+	wantDropped(t, "after SetFeed", agent, false, sender)
 	if _, err := os.Stat(filepath.Join(filepath.Dir(agent.Config.StatePath), "feeds", "drop.list")); err != nil {
 		t.Error("the feed is not stored next to the state file:", err)
 	}
-	if w := agent.Table.Decide(netip.MustParsePrefix(sender+"/32"), now); w.Drop {
-		t.Errorf("the feed blocks a known sender: %+v", w)
-	}
+
 	sum, err := agent.Server.Orders("ann", orders)
-	if err != nil || sum.KnownSenders != 1 || sum.Known[0].Addr().String() != sender {
-		t.Errorf("%+v, %v", sum, err)
+	if err != nil {
+		t.Fatalf("Orders: %v", err)
 	}
-	if w := agent.Table.Decide(netip.MustParsePrefix(sender+"/32"), now); !w.Drop {
-		t.Errorf("the manual block does not apply: %+v", w)
-	}
+	wantEqual(t, "Orders: number of known senders", sum.KnownSenders, 1)
+	wantEqual(t, "Orders: known senders", sum.Known, wantKnown)
+	wantDropped(t, "after Orders", agent, true, sender)
 }
 
 func TestBulkBlockCanSkipKnownSenders(t *testing.T) {
@@ -79,22 +84,36 @@ func TestBulkBlockCanSkipKnownSenders(t *testing.T) {
 		"198.18.0.7/32": true, "198.18.0.8/32": false, "198.18.2.0/24": true, "198.18.3.0/24": false,
 		"2001:db8:1::25/128": true, "2001:db8:2::25/128": false,
 	}
+
 	for _, skip := range []bool{true, false} {
 		var orders []control.Order
 		for p := range known {
 			orders = append(orders, control.Order{Kind: block.Block, Prefix: netip.MustParsePrefix(p), SkipKnown: skip})
 		}
+
 		sum, err := agent.Server.Orders("ann", orders)
-		named := map[bool][]netip.Prefix{true: sum.SkippedKnown, false: sum.Known}[skip]
-		if err != nil || len(named) != 3 || sum.Skipped+sum.KnownSenders != 3 || sum.Done+sum.Skipped != len(known) {
-			t.Errorf("skip %v: %+v, %v", skip, sum, err)
+		if err != nil {
+			t.Fatalf("Orders with SkipKnown = %t: %v", skip, err)
 		}
+
+		got := [...]int{sum.Done, sum.Skipped, len(sum.SkippedKnown), sum.KnownSenders, len(sum.Known)}
+		want := [...]int{6, 0, 0, 3, 3}
+		if skip {
+			want = [...]int{3, 3, 3, 0, 0}
+		}
+		if got != want {
+			t.Errorf("SkipKnown = %t: done, skipped, listed as skipped, known, listed as known = %v, want %v",
+				skip, got, want)
+		}
+
 		for p, isKnown := range known {
-			if got := agent.Table.Decide(netip.MustParsePrefix(p), time.Now()).Drop; got != !(skip && isKnown) {
-				t.Errorf("skip %v: %s is blocked: %v", skip, p, got)
+			got := agent.Table.Decide(netip.MustParsePrefix(p), time.Now()).Drop
+			if want := !skip || !isKnown; got != want {
+				t.Errorf("SkipKnown = %t: %s is blocked = %t, want %t", skip, p, got, want)
 			}
 		}
 	}
+
 	if n := agent.Server.Status().Accepted; n != 3 {
 		t.Errorf("status counts %d blocked sources with accepted mail, want the two clients and the network", n)
 	}
@@ -105,18 +124,23 @@ func TestCommandsApplyCompletelyIfTheyCannotBeSaved(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
 	agent.State.Close() // all writes fail
+
 	var orders []control.Order
 	for i := range 2500 {
-		orders = append(orders, control.Order{Kind: block.Block, Prefix: netip.PrefixFrom(agenttest.Attacker(i), 32), For: "forever"})
+		p := netip.PrefixFrom(agenttest.Attacker(i), 32)
+		orders = append(orders, control.Order{Kind: block.Block, Prefix: p, For: "forever"})
 	}
-	if sum, err := agent.Server.Orders("ann", orders); err == nil || sum.Done != len(orders) {
-		t.Errorf("%d of %d blocks were applied; %v", sum.Done, len(orders), err)
+	sum, err := agent.Server.Orders("ann", orders)
+	if err == nil {
+		t.Error("Orders succeeded, want an error from the state file")
 	}
-	request := httptest.NewRequest("POST", "/v1/unblock", strings.NewReader(`{"prefixes": ["198.18.0.1", "198.18.0.2"], "allow": "1d"}`))
-	request.Header.Set("Content-Type", "application/json")
-	response := httptest.NewRecorder()
-	control.NewServer(agent.Server, agent.Log).Handler().ServeHTTP(response, request)
-	if !strings.Contains(response.Body.String(), "was applied but") || !agent.Table.Allowed(netip.MustParsePrefix("198.18.0.2/32"), time.Now()) {
-		t.Errorf("the allow is missing, or the response is wrong: %s", response.Body)
+	wantEqual(t, "number of applied blocks", sum.Done, len(orders))
+
+	// An unblock that also allowlists consists of several steps.
+	request := control.UnblockRequest{Prefixes: []string{"198.18.0.1", "198.18.0.2"}, Allow: "1d"}
+	err = control.NewLocalClient(agent.Server).Post(t.Context(), "/v1/unblock", request, new(control.Done))
+	wantContains(t, "error of the unblock", apiError(t, "unblock", err).Text, "was applied but")
+	if !agent.Table.Allowed(netip.MustParsePrefix("198.18.0.2/32"), time.Now()) {
+		t.Error("198.18.0.2 is not allowlisted after the unblock, want it to be")
 	}
 }

@@ -23,8 +23,10 @@ import (
 const allowLookupTimeout = 5 * time.Second
 
 // AllowName serves `mxshieldctl allow add NAME`.
-func (h *Editor) AllowName(ctx context.Context, who, name string, dur time.Duration, forever bool, reason string) (control.Sender, error) {
-	snd, err := config.ParseDNSAllow(name)
+func (h *Editor) AllowName(
+	ctx context.Context, who, name string, d time.Duration, forever bool, reason string,
+) (control.Sender, error) {
+	allow, err := config.ParseDNSAllow(name)
 	if err != nil {
 		return control.Sender{}, &control.Error{
 			Status: http.StatusBadRequest,
@@ -32,41 +34,50 @@ func (h *Editor) AllowName(ctx context.Context, who, name string, dur time.Durat
 			Hint:   "use an entry such as spf:example.org, domain:example.org or host:mx.example.org",
 		}
 	}
+
 	now := time.Now()
-	names := h.opts.Names
 	ctx, cancel := context.WithTimeout(ctx, allowLookupTimeout)
 	defer cancel()
-	if _, err := dnsallow.ExpandRule(ctx, h.opts.Resolver, snd); err != nil && !resolve.Temporary(err) && ctx.Err() == nil {
+
+	// Only a definite answer from DNS rejects the name.
+	_, err = dnsallow.ExpandRule(ctx, h.opts.Resolver, allow)
+	if err != nil && !resolve.Temporary(err) && ctx.Err() == nil {
 		return control.Sender{}, &control.Error{
 			Status: http.StatusBadRequest,
-			Text:   fmt.Sprintf("cannot allowlist %s: %v", snd.Rule, err),
+			Text:   fmt.Sprintf("cannot allowlist %s: %v", allow.Rule, err),
 			Hint:   "check the spelling, or allowlist an IP address or CIDR range instead",
 		}
 	}
-	if held := h.opts.Registry.ManualDNSEntries(now); len(held) >= allowlist.MaxManualDNSEntries && !slices.Contains(held, snd) {
+
+	const limit = allowlist.MaxManualDNSEntries
+	existing := h.opts.Registry.ManualDNSEntries(now)
+	if len(existing) >= limit && !slices.Contains(existing, allow) {
 		return control.Sender{}, &control.Error{
 			Status: http.StatusConflict,
-			Text:   fmt.Sprintf("too many manual DNS-based allowlist entries (maximum %d)", allowlist.MaxManualDNSEntries),
+			Text:   fmt.Sprintf("too many manual DNS-based allowlist entries (maximum %d)", limit),
 			Hint:   "run `mxshieldctl allow list` to find unused entries, and remove them",
 		}
 	}
-	order := allowlist.ManualDNSEntry{Reason: reason, Since: now.UTC()}
+
+	entry := allowlist.ManualDNSEntry{Reason: reason, Since: now.UTC()}
 	if !forever {
-		order.Until = now.Add(dur).UTC()
+		entry.Until = now.Add(d).UTC()
 	}
-	h.opts.Registry.Edit(snd.Rule, func(n *allowlist.Metadata) {
-		n.By = who
-		n.Manual = &order
+	h.opts.Registry.Edit(allow.Rule, func(m *allowlist.Metadata) {
+		m.By = who
+		m.Manual = &entry
 	})
-	names.Sync(now)
-	names.Refresh(ctx, snd.Rule)
+
+	// Resolve the entry now, so that it unblocks its clients before the command returns.
+	h.opts.Names.Sync(now)
+	h.opts.Names.Refresh(ctx, allow.Rule)
 	h.opts.PTRLookups.LookUpBlocked(now)
-	return h.commitNameChange(who, "allow", snd.Rule, reason)
+	return h.commitNameChange(who, "allow", allow.Rule, reason)
 }
 
 // DisallowName serves `mxshieldctl allow remove NAME`.
 func (h *Editor) DisallowName(who, name string) (control.Sender, error) {
-	snd, err := config.ParseDNSAllow(name)
+	allow, err := config.ParseDNSAllow(name)
 	if err != nil {
 		return control.Sender{}, &control.Error{
 			Status: http.StatusBadRequest,
@@ -74,33 +85,46 @@ func (h *Editor) DisallowName(who, name string) (control.Sender, error) {
 			Hint:   "run `mxshieldctl allow list` to see the allowlist",
 		}
 	}
-	if h.opts.Registry.Get(snd.Rule).Manual != nil {
-		h.opts.Registry.Delete(snd.Rule)
+
+	if h.opts.Registry.Get(allow.Rule).Manual != nil {
+		h.opts.Registry.Delete(allow.Rule)
 		h.opts.Names.Sync(time.Now())
-		return h.commitNameChange(who, "disallow", snd.Rule, "")
+		return h.commitNameChange(who, "disallow", allow.Rule, "")
 	}
-	for _, s := range h.opts.Names.List() {
-		switch {
-		case s.Rule != snd.Rule:
-		case s.Preset:
-			return s, &control.Error{
-				Status: http.StatusConflict,
-				Text:   snd.Rule + " is on the built-in allowlist of large providers",
-				Hint:   "set `big_senders: false` in the config to disable that list, or block individual servers with `mxshieldctl block`",
-			}
-		default:
-			return s, &control.Error{
-				Status: http.StatusConflict,
-				Text:   snd.Rule + " is allowlisted in the config",
-				Hint:   "remove the entry from the config and reload the agent",
-			}
+
+	// The entry cannot be removed. Explain why.
+	sender, found := h.findDNSEntry(allow.Rule)
+	switch {
+	case !found:
+		return control.Sender{}, &control.Error{
+			Status: http.StatusNotFound,
+			Text:   allow.Rule + " is not on the allowlist; nothing was removed",
+			Hint:   "run `mxshieldctl allow list` to see the allowlist",
+		}
+	case sender.Preset:
+		return sender, &control.Error{
+			Status: http.StatusConflict,
+			Text:   allow.Rule + " is on the built-in allowlist of large providers",
+			Hint: "set `big_senders: false` in the config to disable that list, " +
+				"or block individual servers with `mxshieldctl block`",
+		}
+	default:
+		return sender, &control.Error{
+			Status: http.StatusConflict,
+			Text:   allow.Rule + " is allowlisted in the config",
+			Hint:   "remove the entry from the config and reload the agent",
 		}
 	}
-	return control.Sender{}, &control.Error{
-		Status: http.StatusNotFound,
-		Text:   snd.Rule + " is not on the allowlist; nothing was removed",
-		Hint:   "run `mxshieldctl allow list` to see the allowlist",
+}
+
+// findDNSEntry returns the state of a DNS-based allowlist entry. If there is none, the result has only the rule.
+func (h *Editor) findDNSEntry(rule string) (sender control.Sender, found bool) {
+	for _, sender := range h.opts.Names.List() {
+		if sender.Rule == rule {
+			return sender, true
+		}
 	}
+	return control.Sender{Rule: rule}, false
 }
 
 // commitNameChange applies a change of a DNS-based allowlist entry to the blocklist, persists it, and returns the
@@ -108,16 +132,13 @@ func (h *Editor) DisallowName(who, name string) (control.Sender, error) {
 func (h *Editor) commitNameChange(who, action, rule, reason string) (control.Sender, error) {
 	h.opts.Rules.Refresh(context.Background(), false)
 	h.opts.Registry.Save(time.Now(), true)
+
 	detail := rule
 	if reason != "" {
 		detail += ": " + reason
 	}
 	h.opts.State.RecordManual(who, action, netip.Prefix{}, detail)
-	s := control.Sender{Rule: rule}
-	for _, known := range h.opts.Names.List() {
-		if known.Rule == rule {
-			s = known
-		}
-	}
-	return s, h.opts.State.SyncAll()
+
+	sender, _ := h.findDNSEntry(rule)
+	return sender, h.opts.State.SyncAll()
 }

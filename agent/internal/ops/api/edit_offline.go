@@ -23,11 +23,13 @@ const offlinePollInterval = time.Second
 // OfflineCommands applies the commands that mxshieldctl queued in files while no agent was responding. It checks for
 // them at startup, before the BPF maps are filled, and periodically afterwards, because an agent may hang and recover.
 type OfflineCommands struct {
-	editor         *Editor
-	dir            string
-	log            *slog.Logger
-	warnings       *health.Warnings
-	processedFiles map[string]bool // command files that were applied but could not be persisted or removed
+	editor   *Editor
+	dir      string
+	log      *slog.Logger
+	warnings *health.Warnings
+
+	// processedFiles holds the paths of the command files that are still on disk but must not be applied again.
+	processedFiles map[string]bool
 }
 
 // NewOfflineCommands returns an OfflineCommands that reads command files from dir.
@@ -48,33 +50,42 @@ func (o *OfflineCommands) ApplyPending() {
 		return
 	}
 	o.warnings.Clear("orders")
-	for _, w := range list {
-		if o.processedFiles[w.Path] {
-			continue
-		}
-		if w.Err != nil {
-			o.quarantineFile(&w)
-			continue
-		}
-		if err := o.Apply(w.Orders...); err != nil {
-			o.processedFiles[w.Path] = true // skip the file from now on, but leave it on disk to be applied again after a restart
-			o.warnings.Warn("order "+w.Path, "a queued command was applied but cannot be saved to the state file", err)
-			continue
-		}
-		if err := w.Remove(); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			o.processedFiles[w.Path] = true
-			o.warnings.Warn("order "+w.Path, "a queued command was applied but its file cannot be removed", err)
+
+	for _, file := range list {
+		switch {
+		case o.processedFiles[file.Path]:
+		case file.Err != nil:
+			o.quarantineFile(&file)
+		default:
+			o.applyFile(&file)
 		}
 	}
 }
 
-func (o *OfflineCommands) quarantineFile(w *offline.OrderFile) {
-	newPath, err := w.Quarantine()
-	if err != nil {
-		o.processedFiles[w.Path] = true
-		newPath = w.Path
+// applyFile applies the commands in a file, and removes it once they are saved.
+func (o *OfflineCommands) applyFile(file *offline.OrderFile) {
+	if err := o.Apply(file.Orders...); err != nil {
+		// Skip the file from now on, but leave it on disk to be applied again after a restart.
+		o.processedFiles[file.Path] = true
+		o.warnings.Warn("order "+file.Path, "a queued command was applied but cannot be saved to the state file", err)
+		return
 	}
-	o.warnings.Warn("order "+w.Path, "a queued command is unreadable and was not applied; run it again. The file is "+newPath, w.Err)
+
+	if err := file.Remove(); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		o.processedFiles[file.Path] = true
+		o.warnings.Warn("order "+file.Path, "a queued command was applied but its file cannot be removed", err)
+	}
+}
+
+func (o *OfflineCommands) quarantineFile(file *offline.OrderFile) {
+	newPath, err := file.Quarantine()
+	if err != nil {
+		o.processedFiles[file.Path] = true
+		newPath = file.Path
+	}
+
+	text := "a queued command is unreadable and was not applied; run it again. The file is " + newPath
+	o.warnings.Warn("order "+file.Path, text, file.Err)
 }
 
 // maxLoggedCommands limits how many commands of one file are logged individually, because a file may hold 200,000.
@@ -89,21 +100,26 @@ func (o *OfflineCommands) Apply(orders ...offline.Order) error {
 	for i := range orders {
 		order := &orders[i]
 		for _, p := range order.Prefixes {
-			e, err := o.applyToPrefix(order, p)
-			if err == nil {
-				if e.Kind == block.Clear {
-					cleared = append(cleared, p)
+			entry, err := o.applyToPrefix(order, p)
+			if err != nil {
+				rejected++
+				if rejected <= maxLoggedCommands {
+					o.warnRejected(order, p, err)
 				}
-				entries = append(entries, e)
-				if len(entries) <= maxLoggedCommands {
-					o.log.Info("queued command applied", "action", order.Do, "who", order.Who, "prefix", p, "detail", order.Reason)
-				}
-			} else if rejected++; rejected <= maxLoggedCommands {
-				what := fmt.Sprintf("queued command \"%s %s\" (run by %s at %s while the agent was down) was not applied", order.Do, control.ShortPrefix(p), order.Who, control.LocalTime(order.Time))
-				o.warnings.Warn("order "+what, what, err)
+				continue
+			}
+
+			entries = append(entries, entry)
+			if entry.Kind == block.Clear {
+				cleared = append(cleared, p)
+			}
+			if len(entries) <= maxLoggedCommands {
+				o.log.Info("queued command applied",
+					"action", order.Do, "who", order.Who, "prefix", p, "detail", order.Reason)
 			}
 		}
 	}
+
 	if len(entries) > maxLoggedCommands || rejected > maxLoggedCommands {
 		o.log.Info("queued commands processed", "applied", len(entries), "rejected", rejected)
 	}
@@ -113,28 +129,28 @@ func (o *OfflineCommands) Apply(orders ...offline.Order) error {
 	return o.editor.resetScoresAndSync(cleared, entries)
 }
 
-func (o *OfflineCommands) applyToPrefix(order *offline.Order, p netip.Prefix) (block.Entry, error) {
-	if newer := newerManualEntry(o.editor.opts.Table.CoveringEntries(p), p, order.Time); newer != nil {
-		return *newer, fmt.Errorf("superseded by a later manual change at %s", control.LocalTime(newer.Since))
-	}
-	e := order.Entry(p)
-	if ended := !e.Until.IsZero() && !e.Until.After(time.Now()); ended && order.Do != offline.Unblock {
-		return e, fmt.Errorf("it expired at %s", control.LocalTime(e.Until))
-	}
-	r, err := o.editor.applyEntry(order.Who, e, order.Time)
-	if err != nil {
-		return e, err
-	}
-	return r.Entry, nil
+func (o *OfflineCommands) warnRejected(order *offline.Order, p netip.Prefix, err error) {
+	text := fmt.Sprintf(`queued command "%s %s" (run by %s at %s while the agent was down) was not applied`,
+		order.Do, control.ShortPrefix(p), order.Who, control.LocalTime(order.Time))
+	o.warnings.Warn("order "+text, text, err)
 }
 
-// newerManualEntry returns a manual entry for exactly the prefix p that was created after the given time, or nil. It
-// compares creation times and not HLC timestamps, which may be ahead of the wall clock.
-func newerManualEntry(about []block.Entry, p netip.Prefix, at time.Time) *block.Entry {
-	for i := range about {
-		if e := &about[i]; e.Prefix == p && !e.Automatic() && !e.IsDelisting() && e.Since.After(at) {
-			return e
+// applyToPrefix applies a command to one of its prefixes, unless it has been superseded or has expired.
+func (o *OfflineCommands) applyToPrefix(order *offline.Order, p netip.Prefix) (block.Entry, error) {
+	// Compare creation times and not HLC timestamps, which may be ahead of the wall clock.
+	for _, e := range o.editor.opts.Table.CoveringEntries(p) {
+		isManual := !e.Automatic() && !e.IsDelisting()
+		if isManual && e.Prefix == p && e.Since.After(order.Time) {
+			return e, fmt.Errorf("superseded by a later manual change at %s", control.LocalTime(e.Since))
 		}
 	}
-	return nil
+
+	entry := order.Entry(p)
+	hasExpired := !entry.Until.IsZero() && !entry.Until.After(time.Now())
+	if hasExpired && order.Do != offline.Unblock {
+		return entry, fmt.Errorf("it expired at %s", control.LocalTime(entry.Until))
+	}
+
+	result, err := o.editor.applyEntry(order.Who, entry, order.Time)
+	return result.Entry, err
 }

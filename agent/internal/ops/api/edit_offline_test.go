@@ -17,6 +17,7 @@ func TestOfflineCommandDoesNotUndoLaterBlock(t *testing.T) {
 	if _, err := agent.Server.Block("root", p, time.Hour, false, ""); err != nil {
 		t.Fatal(err)
 	}
+
 	old := offline.Order{
 		Time:     time.Now().Add(-time.Minute),
 		Who:      "ann",
@@ -27,7 +28,8 @@ func TestOfflineCommandDoesNotUndoLaterBlock(t *testing.T) {
 	if err := agent.OfflineCommands.Apply(old); err != nil {
 		t.Fatal(err)
 	}
+
 	if got := agent.Table.Decide(p, time.Now()); got.Rule != block.RuleManualBlock {
-		t.Errorf("an earlier offline command undid the block: %+v", got)
+		t.Errorf("after an earlier offline unblock, the decision is %+v, want the manual block", got)
 	}
 }

@@ -17,14 +17,17 @@ func (h *Editor) UnblockAll(who string, q block.Query, hold time.Duration, reaso
 	if countOnly || len(list) == 0 {
 		return len(list), nil
 	}
+
 	orders := make([]control.Order, len(list))
 	for i, p := range list {
 		orders[i] = control.Order{Kind: block.Clear, Prefix: p, Until: now.Add(hold), Reason: reason}
 	}
 	sum, _, err := h.applyInBatches(who, orders)
 	h.opts.State.RecordManual(who, "unblock", netip.Prefix{}, describeBulkUnblock(&q, sum.Done, reason))
+
 	if err == nil && sum.Refused > 0 {
-		err = hint.New(sum.Why[0].Hint, "%s removed and %d failed; first error: %s", hint.Count(sum.Done, "block was", "blocks were"), sum.Refused, sum.Why[0].Error)
+		err = hint.New(sum.Why[0].Hint, "%s removed and %d failed; first error: %s",
+			hint.Count(sum.Done, "block was", "blocks were"), sum.Refused, sum.Why[0].Error)
 	}
 	return sum.Done, err
 }

@@ -23,9 +23,7 @@ func blockMany(t testing.TB, agent *agenttest.Agent, n int, first string, cause 
 			Since:  since,
 			Until:  time.Now().Add(time.Hour),
 		}
-		if _, err := agent.Table.Apply(e, time.Now()); err != nil {
-			t.Fatal(err)
-		}
+		applyEntry(t, agent, e)
 		a = a.Next()
 	}
 }
@@ -38,24 +36,27 @@ func TestUnblockAllMatchesCauseAndTime(t *testing.T) {
 	blockMany(t, agent, 30, "198.18.0.0", block.DNSBL, now.Add(-time.Minute))
 	blockMany(t, agent, 20, "198.18.1.0", block.DNSBL, now.Add(-2*time.Hour))
 	blockMany(t, agent, 10, "198.18.2.0", block.Dictionary, now.Add(-time.Minute))
-	q := block.Query{Cause: block.DNSBL, Since: now.Add(-time.Hour)}
-	for _, count := range []bool{true, false} {
-		if n, err := agent.Server.UnblockAll("root", q, time.Hour, "list error", count); n != 30 || err != nil {
-			t.Fatalf("%d, %v", n, err)
-		}
-		if agent.Drops("198.18.0.7") != count {
-			t.Errorf("with countOnly = %v: blocked = %v", count, !count)
+	unblockAll := func(query block.Query, countOnly bool, want int) {
+		t.Helper()
+		got, err := agent.Server.UnblockAll("root", query, time.Hour, "list error", countOnly)
+		if got != want || err != nil {
+			t.Fatalf("UnblockAll(%+v, countOnly = %t) = %d, %v, want %d, nil", query, countOnly, got, err, want)
 		}
 	}
-	if !agent.Drops("198.18.1.7") || !agent.Drops("198.18.2.7") {
-		t.Error("other blocks were removed too")
-	}
-	if n, err := agent.Server.UnblockAll("root", q, time.Hour, "", false); n != 0 || err != nil {
-		t.Errorf("second call: %d, %v", n, err)
-	}
-	if n, err := agent.Server.UnblockAll("root", block.Query{}, time.Hour, "", false); n != 30 || err != nil || agent.Table.Count(now).Blocks != 0 {
-		t.Errorf("unblocking all: %d, %v", n, err)
-	}
+	recentListings := block.Query{Cause: block.DNSBL, Since: now.Add(-time.Hour)}
+
+	unblockAll(recentListings, true, 30)
+	wantDropped(t, "after counting", agent, true, "198.18.0.7")
+
+	unblockAll(recentListings, false, 30)
+	wantDropped(t, "after unblocking", agent, false, "198.18.0.7")
+	wantDropped(t, "after unblocking", agent, true, "198.18.1.7", "198.18.2.7")
+
+	// Nothing is left that matches, and an empty query selects the rest.
+	unblockAll(recentListings, false, 0)
+	unblockAll(block.Query{}, false, 30)
+	wantEqual(t, "number of blocks", agent.Table.Count(now).Blocks, 0)
+
 	if _, err := agent.Server.Allow("root", netip.MustParsePrefix("198.18.9.0/24"), 0, true, ""); err != nil {
 		t.Errorf("cannot add an allowlist entry afterwards: %v", err)
 	}
@@ -68,8 +69,10 @@ func BenchmarkUnblockAll(b *testing.B) {
 		agent := agenttest.New(b)
 		blockMany(b, agent, 100_000, fmt.Sprintf("%d.0.0.0", 11+i%100), block.Dictionary, time.Now())
 		b.StartTimer()
-		if n, err := agent.Server.UnblockAll("root", block.Query{}, time.Hour, "", false); n != 100_000 || err != nil {
-			b.Fatal(n, err)
+
+		n, err := agent.Server.UnblockAll("root", block.Query{}, time.Hour, "", false)
+		if n != 100_000 || err != nil {
+			b.Fatalf("UnblockAll = %d, %v, want 100000, nil", n, err)
 		}
 	}
 }

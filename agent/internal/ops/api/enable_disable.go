@@ -40,23 +40,30 @@ func (h *Switch) Off(who, reason string) (string, error) {
 	if len(reason) > 500 {
 		return "", &control.Error{Status: http.StatusBadRequest, Text: "reason is too long (maximum 500 bytes)"}
 	}
-	names, unwritten, err := h.opts.Attachment.SwitchOff(who, reason)
+
+	interfaces, markerErr, err := h.opts.Attachment.SwitchOff(who, reason)
 	if err != nil {
 		return "", err
 	}
+
 	h.opts.State.RecordManual(who, "off", netip.Prefix{}, reason)
-	h.opts.Log.Warn("filtering switched off; no packets are dropped until `mxshieldctl on` is run", "by", who, "reason", reason)
-	on := "the filter was not attached"
-	if len(names) > 0 {
-		on = "detached from " + strings.Join(names, ", ")
+	h.opts.Log.Warn("filtering switched off; no packets are dropped until `mxshieldctl on` is run",
+		"by", who, "reason", reason)
+
+	detached := "the filter was not attached"
+	if len(interfaces) > 0 {
+		detached = "detached from " + strings.Join(interfaces, ", ")
 	}
-	words := "filtering is off: " + on + ". Existing blocks are kept and new ones are recorded, but none are enforced until you run `mxshieldctl on`"
+	words := "filtering is off: " + detached + ". Existing blocks are kept and new ones are recorded, " +
+		"but none are enforced until you run `mxshieldctl on`"
 	if h.opts.Clustered {
-		words += ". This affects only this node, and its peers keep filtering; to unblock a client on all nodes, run `mxshieldctl unblock`"
+		words += ". This affects only this node, and its peers keep filtering; " +
+			"to unblock a client on all nodes, run `mxshieldctl unblock`"
 	}
-	if unwritten != nil {
-		words += ". WARNING: " + control.OffNotSavedWarning + ": " + unwritten.Error()
+	if markerErr != nil {
+		words += ". WARNING: " + control.OffNotSavedWarning + ": " + markerErr.Error()
 	}
+
 	h.syncAuditTrail()
 	return words, nil
 }
@@ -75,34 +82,46 @@ func (h *Switch) syncAuditTrail() {
 
 // On switches filtering back on.
 func (h *Switch) On(who string) (string, error) {
-	was, err := h.opts.Attachment.ClearOffMarker()
+	wasOff, err := h.opts.Attachment.ClearOffMarker()
 	stalled := errors.Is(err, diskio.ErrStalled)
 	if err != nil && !stalled {
 		return "", err
 	}
+
 	if h.opts.Shield != nil {
-		h.opts.Warnings.WarnUnenforced(datapath.Resync(h.opts.Shield, h.opts.Table, true, h.opts.Log))
+		err := datapath.Resync(h.opts.Shield, h.opts.Table, true, h.opts.Log)
+		h.opts.Warnings.WarnUnenforced(err)
 	}
 	if err := h.opts.Attachment.Attach(); err != nil {
 		return "", err
 	}
-	if !was {
+	if !wasOff {
 		return "filtering is already on", nil
 	}
+
 	h.opts.State.RecordManual(who, "on", netip.Prefix{}, "")
-	words := "filtering is on"
-	if h.opts.Shield == nil {
-		words = "filtering is no longer switched off, but this is a dry run, so the filter is not attached"
-	} else if on, err := h.opts.Shield.Attachments(); err == nil {
-		var names []string
-		for _, a := range on {
-			names = append(names, a.Interface+" ("+string(a.Mode)+")")
-		}
-		words = "filtering is on: attached to " + strings.Join(names, ", ")
-	}
+	words := h.describeOn()
 	if stalled {
-		words += ". WARNING: the disk is not responding, so filtering is off again if the agent restarts before the disk recovers"
+		words += ". WARNING: the disk is not responding, " +
+			"so filtering is off again if the agent restarts before the disk recovers"
 	}
 	h.syncAuditTrail()
 	return words, nil
+}
+
+// describeOn returns the response to switching filtering on.
+func (h *Switch) describeOn() string {
+	if h.opts.Shield == nil {
+		return "filtering is no longer switched off, but this is a dry run, so the filter is not attached"
+	}
+	attachments, err := h.opts.Shield.Attachments()
+	if err != nil {
+		return "filtering is on"
+	}
+
+	var names []string
+	for _, a := range attachments {
+		names = append(names, a.Interface+" ("+string(a.Mode)+")")
+	}
+	return "filtering is on: attached to " + strings.Join(names, ", ")
 }

@@ -92,7 +92,8 @@ func describeNextTrial(p *engine.Probation, inFlood bool, now time.Time) string 
 		return "no trials, because the client had no " + history + " before its first block, " +
 			"and either block.probation is `known` or the cause is a spamtrap or a DNSBL listing"
 	case p.OtherNode != "":
-		return fmt.Sprintf("no trials on this node, because it has not rejected an unknown recipient since its start; ask node %.64s", p.OtherNode)
+		return fmt.Sprintf("no trials on this node, because it has not rejected an unknown recipient since its start; "+
+			"ask node %.64s", p.OtherNode)
 	case !p.Next.Before(p.Until):
 		return "no further trial before the block ends"
 	case p.Next.After(now):

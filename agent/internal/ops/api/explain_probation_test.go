@@ -15,7 +15,8 @@ func TestProbationShowsLastAndNextTrial(t *testing.T) {
 	now := time.Date(2026, 12, 28, 12, 0, 0, 0, time.UTC)
 	next := now.Add(time.Hour)
 	end := control.LocalTime(now)
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		outcome    trials.Outcome
 		name, text string
 		next       time.Time
@@ -23,24 +24,27 @@ func TestProbationShowsLastAndNextTrial(t *testing.T) {
 		{0, "", "the next trial is allowed", next},
 		{trials.Running, "running", "a trial is running until " + end, time.Time{}},
 		{trials.Expired, "expired", "the last trial ended at " + end + " without an accepted message", next},
-		{trials.Failed, "failed", "the last trial failed at " + end + " (50 points against a budget of 50, most recently for unknown", next},
+		{
+			trials.Failed, "failed",
+			"the last trial failed at " + end + " (50 points against a budget of 50, most recently for unknown", next,
+		},
 		{trials.Passed, "passed", "the client passed its last trial at " + end, next},
 	} {
 		var p engine.Probation
 		p.Until = now.AddDate(0, 0, 1)
 		p.Next = next
-		p.Last = trials.Trial{Outcome: c.outcome, End: now, Points: 50, Offence: maillog.UnknownRecipient}
+		p.Last = trials.Trial{Outcome: tt.outcome, End: now, Points: 50, Offence: maillog.UnknownRecipient}
 
-		want := control.Probation{LastOutcome: c.name, LastEnd: now, Next: c.next}
+		want := control.Probation{LastOutcome: tt.name, LastEnd: now, Next: tt.next}
 		if got := probationFields(&p); *got != want {
-			t.Errorf("fields = %+v, want %+v", *got, want)
+			t.Errorf("probationFields with outcome %q = %+v, want %+v", tt.name, *got, want)
 		}
 
 		text := describeLastTrial(&p) + describeNextTrial(&p, false, now)
-		if !strings.HasPrefix(text, c.text) {
-			t.Errorf("text = %q, want it to start with %q", text, c.text)
+		if !strings.HasPrefix(text, tt.text) {
+			t.Errorf("text = %q, want it to start with %q", text, tt.text)
 		}
-		if !c.next.IsZero() && !strings.Contains(text, control.LocalTime(next)) {
+		if !tt.next.IsZero() && !strings.Contains(text, control.LocalTime(next)) {
 			t.Errorf("text = %q, want the time of the next trial in it", text)
 		}
 	}

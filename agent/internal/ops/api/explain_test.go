@@ -16,14 +16,18 @@ import (
 func TestWhyCommandMentionsDryRunInFirstLine(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t, agenttest.Config(func(c *config.Config) { c.DryRun = true }))
-	now := time.Now()
-	p := netip.MustParsePrefix("198.18.0.1/32")
-	if _, err := agent.Table.Apply(block.Entry{Prefix: p, Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll, Until: now.Add(time.Hour)}, now); err != nil {
-		t.Fatal(err)
+	blockAll(t, agent, block.Manual, "198.18.0.1")
+
+	why, err := agent.Server.Why(netip.MustParsePrefix("198.18.0.1/32"))
+	if err != nil {
+		t.Fatalf("Why: %v", err)
 	}
-	w, err := agent.Server.Why(p)
-	if err != nil || !strings.HasPrefix(w.Words, "198.18.0.1 would be BLOCKED") || !strings.HasSuffix(w.Words, "this is a dry run, so no packets are dropped on this host") {
-		t.Errorf("%q, %v", w.Words, err)
+
+	if want := "198.18.0.1 would be BLOCKED"; !strings.HasPrefix(why.Words, want) {
+		t.Errorf("Why = %q, want it to start with %q", why.Words, want)
+	}
+	if want := "this is a dry run, so no packets are dropped on this host"; !strings.HasSuffix(why.Words, want) {
+		t.Errorf("Why = %q, want it to end with %q", why.Words, want)
 	}
 }
 
@@ -51,21 +55,48 @@ func TestDescribeDecisionAfterUnblockAndDuringFlood(t *testing.T) {
 		Since:  now,
 		Until:  now,
 	}
-	for _, c := range []struct {
-		w    control.Why
+
+	const (
+		retryNotice = "Queued mail will arrive when the sending server retries, usually within an hour"
+		checkLog    = "If its mail is being rejected, check the mail server's log"
+		delay       = "is delayed until 02:17 because it tried to send mail to nonexistent recipients"
+	)
+	for _, tt := range []struct {
+		name string
+		why  control.Why
 		want string
 	}{
-		{control.Why{Decision: cleared}, "198.18.1.165 is not blocked: it was unblocked at 02:09 and is exempt from automatic blocks until 03:10. Queued mail will arrive when the sending server retries, usually within an hour"},
-		{control.Why{Decision: old}, "198.18.1.165 is not blocked: it was unblocked on node mx2 at 02:10 on 2026-12-22. If its mail is being rejected, check the mail server's log"},
-		{control.Why{Decision: lifted}, "198.18.1.165 is not blocked: its block was lifted on node mx2 at 02:10 after it passed a trial. " +
-			"Queued mail will arrive when the sending server retries, usually within an hour"},
-		{control.Why{Waits: "is delayed until 02:17 because it tried to send mail to nonexistent recipients"},
-			"198.18.1.165 is delayed until 02:17 because it tried to send mail to nonexistent recipients. It will retry automatically. To admit it immediately, run: mxshieldctl allow add 198.18.1.165 --for 1d"},
-		{control.Why{}, "198.18.1.165 is not blocked: there is no evidence against it. If its mail is being rejected, check the mail server's log"},
+		{
+			name: "recent unblock",
+			why:  control.Why{Decision: cleared},
+			want: "198.18.1.165 is not blocked: it was unblocked at 02:09 " +
+				"and is exempt from automatic blocks until 03:10. " + retryNotice,
+		},
+		{
+			name: "old unblock",
+			why:  control.Why{Decision: old},
+			want: "198.18.1.165 is not blocked: it was unblocked on node mx2 at 02:10 on 2026-12-22. " + checkLog,
+		},
+		{
+			name: "passed trial",
+			why:  control.Why{Decision: lifted},
+			want: "198.18.1.165 is not blocked: its block was lifted on node mx2 at 02:10 after it passed a trial. " +
+				retryNotice,
+		},
+		{
+			name: "flood",
+			why:  control.Why{Waits: delay},
+			want: "198.18.1.165 " + delay + ". It will retry automatically. " +
+				"To admit it immediately, run: mxshieldctl allow add 198.18.1.165 --for 1d",
+		},
+		{
+			name: "no evidence",
+			want: "198.18.1.165 is not blocked: there is no evidence against it. " + checkLog,
+		},
 	} {
-		c.w.Prefix = p
-		if got := api.DescribeDecision(&c.w, "mx1", "", now); got != c.want {
-			t.Errorf("%s\nwant %s", got, c.want)
+		tt.why.Prefix = p
+		if got := api.DescribeDecision(&tt.why, "mx1", "", now); got != tt.want {
+			t.Errorf("%s: DescribeDecision =\n%s\nwant\n%s", tt.name, got, tt.want)
 		}
 	}
 }
@@ -75,6 +106,6 @@ func TestDescribeDecisionNamesRejectionByMailServer(t *testing.T) {
 	w := control.Why{Prefix: netip.MustParsePrefix("198.18.0.1/32")}
 	got := api.DescribeDecision(&w, "mx1", "the mail server rejects it", time.Now())
 	if want := "198.18.0.1 is not blocked; however, the mail server rejects it"; got != want {
-		t.Errorf("got %q, want %q", got, want)
+		t.Errorf("DescribeDecision = %q, want %q", got, want)
 	}
 }

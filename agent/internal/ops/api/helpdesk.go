@@ -18,17 +18,17 @@ import (
 // Ask diagnoses a helpdesk query, which is free text such as an address or a bounce message.
 func (h *Explainer) Ask(ctx context.Context, text string) (control.Answer, error) {
 	inputs := h.opts.Inputs.ActiveInputs()
-	a := diagnose.Service{
+	service := diagnose.Service{
 		Blocklist:  h,
 		Resolver:   h.opts.Resolver,
 		Site:       h.localIdentity(),
 		Now:        time.Now,
 		PassReason: control.PassReason(h.opts.Attachment.OffMarker() != nil, h.opts.DryRun),
-		DelayReason: func(a netip.Addr) string {
-			if h.opts.Floods.ExplainKnownSender(a) != "" {
+		DelayReason: func(addr netip.Addr) string {
+			if h.opts.Floods.ExplainKnownSender(addr) != "" {
 				return ""
 			}
-			return h.opts.Floods.ExplainDelay(a)
+			return h.opts.Floods.ExplainDelay(addr)
 		},
 		Peers:     h.opts.Cluster,
 		Logins:    h.opts.Logins,
@@ -40,7 +40,7 @@ func (h *Explainer) Ask(ctx context.Context, text string) (control.Answer, error
 			return h.opts.Accounts.LockNotice(address, isLocal, h.opts.Table.TrustedNow(time.Now()))
 		},
 	}
-	return a.Diagnose(ctx, text), nil
+	return service.Diagnose(ctx, text), nil
 }
 
 // RespondToPeer serves a peer's request for the blocked addresses of an account, or for the senders of a domain in the
@@ -62,29 +62,32 @@ func (h *Explainer) Inside(p netip.Prefix, limit int) ([]block.Entry, int) {
 }
 
 // localIdentity returns the domains, hostnames and addresses of this node and its peers.
-func (h *Explainer) localIdentity() (us diagnose.Site) {
-	us.Domains, us.Addrs = h.opts.MXs.DomainsAndAddrs()
+func (h *Explainer) localIdentity() (site diagnose.Site) {
+	site.Domains, site.Addrs = h.opts.MXs.DomainsAndAddrs()
 	add := func(name string) {
 		name = strings.ToLower(strings.TrimSuffix(name, "."))
-		if name != "" && name != "localhost" && !slices.Contains(us.Hosts, name) {
-			us.Hosts = append(us.Hosts, name)
+		if name != "" && name != "localhost" && !slices.Contains(site.Hosts, name) {
+			site.Hosts = append(site.Hosts, name)
 		}
 	}
+
 	host, _ := os.Hostname() // on error, the node name is still added as a hostname
 	add(host)
 	add(h.opts.Node)
-	own, _ := bpf.Addresses() // on error, the MX addresses are still included
-	for _, a := range own {
+
+	hostAddrs, _ := bpf.Addresses() // on error, the MX addresses are still included
+	for _, a := range hostAddrs {
 		a = a.Unmap().WithZone("")
 		if a.IsGlobalUnicast() {
-			us.Addrs = append(us.Addrs, a)
+			site.Addrs = append(site.Addrs, a)
 		}
 	}
-	for _, p := range h.opts.Cluster.Peers().Members {
-		add(p.Name)
-		if a, err := netip.ParseAddrPort(p.Addr); err == nil {
-			us.Addrs = append(us.Addrs, a.Addr().Unmap())
+
+	for _, peer := range h.opts.Cluster.Peers().Members {
+		add(peer.Name)
+		if a, err := netip.ParseAddrPort(peer.Addr); err == nil {
+			site.Addrs = append(site.Addrs, a.Addr().Unmap())
 		}
 	}
-	return us
+	return site
 }

@@ -30,13 +30,13 @@ type DropHistory struct {
 
 // NewDropHistory returns a DropHistory that continues the history saved in the state file.
 func NewDropHistory(o HistoryOptions) *DropHistory {
-	c := &DropHistory{o, NewTimeSeries()}
-	if b := o.State.TakePersistedValue(historyKey); b != nil {
-		if err := c.series.Decode(b); err != nil {
+	h := &DropHistory{o, NewTimeSeries()}
+	if saved := o.State.TakePersistedValue(historyKey); saved != nil {
+		if err := h.series.Decode(saved); err != nil {
 			o.Log.Warn("cannot decode the saved traffic history; starting a new one", "error", err)
 		}
 	}
-	return c
+	return h
 }
 
 const (
@@ -46,49 +46,54 @@ const (
 )
 
 // Run samples the counters and saves the history periodically until ctx is done.
-func (c *DropHistory) Run(ctx context.Context) {
-	count := task.NextTick(historySampleInterval)
-	store := time.NewTicker(historySaveInterval)
-	defer store.Stop()
-	c.RecordTotals(time.Now())
+func (h *DropHistory) Run(ctx context.Context) {
+	sample := task.NextTick(historySampleInterval)
+	save := time.NewTicker(historySaveInterval)
+	defer save.Stop()
+
+	h.RecordTotals(time.Now())
 	for {
 		select {
 		case <-ctx.Done():
-			c.SaveHistory()
+			h.SaveHistory()
 			return
-		case now := <-count:
-			count = task.NextTick(historySampleInterval)
-			c.RecordTotals(now)
-		case <-store.C:
-			c.SaveHistory()
+		case now := <-sample:
+			sample = task.NextTick(historySampleInterval)
+			h.RecordTotals(now)
+		case <-save.C:
+			h.SaveHistory()
 		}
 	}
 }
 
 // SaveHistory queues the history for writing to the state file.
-func (c *DropHistory) SaveHistory() { c.opts.State.Put(historyKey, c.series.Encode()) }
+func (h *DropHistory) SaveHistory() { h.opts.State.Put(historyKey, h.series.Encode()) }
 
 // RecordTotals reads the current counters and adds them to the history.
-func (c *DropHistory) RecordTotals(now time.Time) {
-	drops, err := c.totalDrops()
+func (h *DropHistory) RecordTotals(now time.Time) {
+	drops, err := h.totalDrops()
 	if err != nil {
 		return // `mxshieldctl status` already reports unreadable counters
 	}
-	t := Totals{Drops: drops, ActiveBlocks: c.opts.Table.Count(now).Blocks}
-	t.BlocksCreated = c.opts.Driver.BlocksMade()
-	c.series.Record(c.opts.Table.TrustedNow(now), t)
+
+	totals := Totals{
+		Drops:         drops,
+		ActiveBlocks:  h.opts.Table.Count(now).Blocks,
+		BlocksCreated: h.opts.Driver.BlocksMade(),
+	}
+	h.series.Record(h.opts.Table.TrustedNow(now), totals)
 }
 
 // totalDrops returns the total number of packets that the eBPF program has dropped.
-func (c *DropHistory) totalDrops() (uint64, error) {
-	if c.opts.Shield == nil {
+func (h *DropHistory) totalDrops() (uint64, error) {
+	if h.opts.Shield == nil {
 		return 0, nil // a dry run drops nothing
 	}
-	counters, err := c.opts.Shield.Counters()
+	counters, err := h.opts.Shield.Counters()
 	return counters.Drops(), err
 }
 
 // History serves `mxshieldctl history`.
-func (c *DropHistory) History() control.History {
-	return c.series.Snapshot(c.opts.Table.TrustedNow(time.Now()))
+func (h *DropHistory) History() control.History {
+	return h.series.Snapshot(h.opts.Table.TrustedNow(time.Now()))
 }

@@ -11,14 +11,15 @@ func TestHistorySurvivesRestart(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
 	agent := agenttest.New(t)
-	c := agent.Server.DropHistory
-	c.RecordTotals(now.Add(-time.Hour))
-	c.SaveHistory()
+	agent.Server.RecordTotals(now.Add(-time.Hour))
+	agent.Server.SaveHistory()
 	agent.Commit(t)
 
 	next := agent.Restart(t).Server
-	next.DropHistory.RecordTotals(now)
-	if h := next.History(); len(h.Day) != 2 || len(h.Month) != 2 {
-		t.Errorf("%+v", h)
+	next.RecordTotals(now)
+
+	history := next.History()
+	if len(history.Day) != 2 || len(history.Month) != 2 {
+		t.Errorf("History = %+v, want two samples each for the day and the month", history)
 	}
 }

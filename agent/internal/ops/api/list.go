@@ -38,31 +38,38 @@ const maxChangesPerResponse = 5000
 func (h *ListHandler) Watch(after string) (control.WatchResponse, <-chan struct{}) {
 	now := time.Now()
 	changes, cursor, more := h.opts.Table.Watch(after, maxChangesPerResponse, now)
-	w := control.WatchResponse{Changes: make([]control.Change, len(changes)), Place: cursor, Now: now.UTC()}
+
+	response := control.WatchResponse{Changes: make([]control.Change, len(changes)), Place: cursor, Now: now.UTC()}
 	rows := make([]control.Listed, len(changes))
-	for i, c := range changes {
-		rows[i].Listed = block.Listed{Entry: c.Entry, Effective: c.What != block.WatchClear, Rule: c.Rule}
-		w.Changes[i] = control.Change{What: c.What, Place: c.Place, At: c.At.UTC(), Feed: c.Feed}
-		if c.Entry.Prefix.IsValid() {
-			w.Changes[i].Listed = &rows[i]
+	for i, change := range changes {
+		rows[i].Listed = block.Listed{Entry: change.Entry, Effective: change.What != block.WatchClear, Rule: change.Rule}
+		response.Changes[i] = control.Change{What: change.What, Place: change.Place, At: change.At.UTC(), Feed: change.Feed}
+		if change.Entry.Prefix.IsValid() {
+			response.Changes[i].Listed = &rows[i]
 		}
 	}
+
 	h.opts.Evidence.FillReasons(rows)
 	h.opts.Registry.Annotate(rows)
-	return w, more
+	return response, more
 }
 
 // List serves `mxshieldctl list`.
 func (h *ListHandler) List(q block.Query) control.List {
 	now := time.Now()
 	rows, total := h.opts.Table.List(q, now)
-	l := control.List{Total: total, Entries: make([]control.Listed, len(rows))}
 	activity := blockedActivity(&h.opts.Block, h.opts.Table, h.opts.History, rows, now)
-	for i := range rows {
-		l.Entries[i] = control.Listed{Listed: rows[i], Drops: datapath.DropCount(h.opts.Shield, rows[i].Prefix)}
-		l.Entries[i].Activity = activity[rows[i].Prefix]
+
+	entries := make([]control.Listed, len(rows))
+	for i, row := range rows {
+		entries[i] = control.Listed{
+			Listed:   row,
+			Drops:    datapath.DropCount(h.opts.Shield, row.Prefix),
+			Activity: activity[row.Prefix],
+		}
 	}
-	h.opts.Evidence.FillReasons(l.Entries)
-	h.opts.Registry.Annotate(l.Entries)
-	return l
+
+	h.opts.Evidence.FillReasons(entries)
+	h.opts.Registry.Annotate(entries)
+	return control.List{Entries: entries, Total: total}
 }

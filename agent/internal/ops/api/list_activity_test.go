@@ -3,7 +3,6 @@ package api_test
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"net/netip"
 	"strings"
 	"testing"
@@ -36,6 +35,7 @@ func TestListMarksBlockedClientThatOnlyPeerKnows(t *testing.T) {
 			t.Errorf("%s is marked as known to peers: %t, want %t", e.Prefix, isMarked, want)
 		}
 	}
+
 	if n := agent.Server.Status().Accepted; n != 1 {
 		t.Errorf("status counts %d blocks to review, want 1", n)
 	}
@@ -50,28 +50,21 @@ func TestListSumsActivityOfBlockedNetwork(t *testing.T) {
 		log.Login(now, "anna@example.org", client)
 	}
 	agent.ProcessLog(&log)
+
 	want := map[string]uint32{"198.18.1.0/24": 2, "198.18.2.0/24": 0, "2001:db8:1::/48": 1}
 	for network := range want {
-		e := block.Entry{
-			Prefix: netip.MustParsePrefix(network),
-			Kind:   block.Block,
-			Cause:  block.Manual,
-			Scope:  block.ScopeAll,
-		}
-		if _, err := agent.Table.Apply(e, now); err != nil {
-			t.Fatal(err)
-		}
+		blockAll(t, agent, block.Manual, network)
 	}
-	if _, err := agent.Server.Unblock("root", []netip.Prefix{netip.MustParsePrefix("198.18.1.3/32")}, time.Hour, ""); err != nil {
+	unblocked := []netip.Prefix{netip.MustParsePrefix("198.18.1.3/32")}
+	if _, err := agent.Server.Unblock("root", unblocked, time.Hour, ""); err != nil {
 		t.Fatal(err)
 	}
+
 	got := map[string]uint32{}
 	for _, e := range agent.Server.List(block.Query{Limit: 10}).Entries {
 		if e.Kind == block.Block {
 			got[e.Prefix.String()] = cmp.Or(e.Activity, &control.Activity{}).Logins
 		}
 	}
-	if !maps.Equal(got, want) {
-		t.Errorf("got the logins %v, want %v", got, want)
-	}
+	wantEqual(t, "logins by blocked network", got, want)
 }

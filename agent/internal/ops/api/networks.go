@@ -63,7 +63,8 @@ func (n *Networks) missingDatabaseError(needed string) error {
 		Hint:   "set `geoip: [FILE]` in the config and restart the agent; see `mxshieldctl manual monitoring`",
 	}
 	if !n.opts.GeoIP.Empty() {
-		e.Hint = "check that `geoip` in the config lists such a database, and run `mxshieldctl status` to see load errors; after a restart, wait for the databases to load"
+		e.Hint = "check that `geoip` in the config lists such a database, and run `mxshieldctl status` " +
+			"to see load errors; after a restart, wait for the databases to load"
 	}
 	return e
 }
@@ -79,61 +80,68 @@ func (n *Networks) lookupOwner(a netip.Addr) *control.Owner {
 // Groups serves `mxshieldctl list --by`.
 func (n *Networks) Groups(q block.Query, by, order string, limit int) (control.Groups, error) {
 	now := time.Now()
-	g, err := n.newBlockGrouper(by)
+	grouper, err := n.newBlockGrouper(by)
 	if err != nil {
 		return control.Groups{}, err
 	}
+
 	n.opts.Table.Walk(q, now, func(part []block.Blocked) {
 		for i := range part {
-			g.addBlock(&part[i], datapath.DropCount(n.opts.Shield, part[i].Prefix))
+			grouper.addBlock(&part[i], datapath.DropCount(n.opts.Shield, part[i].Prefix))
 		}
 	})
-	groups := g.totals()
-	n.forEachKnownSender(now, func(m *known.Sender) {
-		group, ok := g.groupOfSender(m.Source)
-		if _, blocks := groups[group]; ok && blocks {
+	groups := grouper.totals()
+
+	// Count known senders only in the groups that have blocks.
+	n.forEachKnownSender(now, func(sender *known.Sender) {
+		group, ok := grouper.groupOfSender(sender.Source)
+		_, hasBlocks := groups[group]
+		if ok && hasBlocks {
 			groups.add(group, groupCounts{knownSenders: 1})
 		}
 	})
-	all := groups.topGroups(g, order, limit)
-	all.By = by
-	return all, nil
+
+	result := groups.topGroups(grouper, order, limit)
+	result.By = by
+	return result, nil
 }
 
 func (n *Networks) newBlockGrouper(by string) (blockGrouper, error) {
 	geo := n.opts.GeoIP.Reader()
-	ases, countries := n.opts.GeoIP.Coverage()
-	switch by {
-	case "net":
-		blocks := make([]groupedBlock, 0, n.opts.Table.Count(time.Now()).Blocks)
-		return &networkGrouper{blocks: blocks, groups: groupTotals{}, geo: geo, splitSlash16s: map[uint64]bool{}}, nil
-	case "as":
-		if !ases {
-			return nil, n.missingDatabaseError("AS data is loaded")
-		}
-		return ownerGrouper{groupTotals: groupTotals{}, geo: geo, owners: map[uint64]control.Owner{}}, nil
-	case "country":
-		if !countries {
-			return nil, n.missingDatabaseError("country data is loaded")
-		}
+	hasAS, hasCountries := n.opts.GeoIP.Coverage()
+
+	switch {
+	case by == "as" && !hasAS:
+		return nil, n.missingDatabaseError("AS data is loaded")
+	case by == "country" && !hasCountries:
+		return nil, n.missingDatabaseError("country data is loaded")
+	case by == "as", by == "country":
 		return ownerGrouper{
 			groupTotals: groupTotals{},
 			geo:         geo,
-			byCountry:   true,
+			byCountry:   by == "country",
 			owners:      map[uint64]control.Owner{},
 		}, nil
+	case by == "net":
+		blocks := make([]groupedBlock, 0, n.opts.Table.Count(time.Now()).Blocks)
+		return &networkGrouper{blocks: blocks, groups: groupTotals{}, geo: geo, splitSlash16s: map[uint64]bool{}}, nil
 	}
-	return causeGrouper{groupTotals{}, func(a netip.Addr) block.Decision { return n.opts.Table.Decide(n.opts.Block.SourceOf(a), time.Now()) }}, nil
+
+	decide := func(a netip.Addr) block.Decision { return n.opts.Table.Decide(n.opts.Block.SourceOf(a), time.Now()) }
+	return causeGrouper{groupTotals{}, decide}, nil
 }
 
 // forEachKnownSender calls visit for each source whose mail was accepted in the last four weeks.
 func (n *Networks) forEachKnownSender(now time.Time, visit func(*known.Sender)) {
-	for part, more := 0, true; more; more = part != 0 {
-		var list []known.Sender
-		list, part = n.opts.Known.ShardSenders(part, n.opts.Table.TrustedNow(now))
-		for i := range list {
-			visit(&list[i])
+	for shard := 0; ; {
+		senders, next := n.opts.Known.ShardSenders(shard, n.opts.Table.TrustedNow(now))
+		for i := range senders {
+			visit(&senders[i])
 		}
+		if next == 0 {
+			return
+		}
+		shard = next
 	}
 }
 
@@ -146,34 +154,38 @@ const (
 
 // Writers returns the known senders in a network or AS, that is, the sources of accepted mail that blocking it would
 // affect. It implements control.NetworkAgent.
-func (n *Networks) Writers(ctx context.Context, area control.NetworkSelector) (w control.KnownSenders, err error) {
-	var nets block.Prefixes
-	if area.Prefix.IsValid() {
-		err = nets.Add(area.Prefix)
+func (n *Networks) Writers(ctx context.Context, of control.NetworkSelector) (result control.KnownSenders, err error) {
+	var prefixes block.Prefixes
+	if of.Prefix.IsValid() {
+		err = prefixes.Add(of.Prefix)
 	} else {
-		nets, w.Name, err = n.prefixesOfAS(area.AS)
-		w.Networks = nets.Len()
+		prefixes, result.Name, err = n.prefixesOfAS(of.AS)
+		result.Networks = prefixes.Len()
 	}
 	if err != nil {
-		return w, err
+		return result, err
 	}
-	n.forEachKnownSender(time.Now(), func(m *known.Sender) {
-		source := n.opts.Block.SourceOf(m.Source)
-		if !nets.Covers(source) {
+
+	var latest []control.KnownSender
+	n.forEachKnownSender(time.Now(), func(sender *known.Sender) {
+		source := n.opts.Block.SourceOf(sender.Source)
+		if !prefixes.Covers(source) {
 			return
 		}
-		w.Senders++
-		w.Latest = append(w.Latest, control.KnownSender{Source: source, Days: m.MailDays, Last: m.LastMailDay})
-		if len(w.Latest) >= 100*maxRecentSenders {
-			w.Latest = mostRecentSenders(w.Latest)
+
+		result.Senders++
+		latest = append(latest, control.KnownSender{Source: source, Days: sender.MailDays, Last: sender.LastMailDay})
+		if len(latest) >= 100*maxRecentSenders { // limit the memory use
+			latest = mostRecentSenders(latest)
 		}
 	})
-	w.Latest = mostRecentSenders(w.Latest)
-	if len(w.Latest) > 0 {
-		w.Last = w.Latest[0].Last
+
+	result.Latest = mostRecentSenders(latest)
+	if len(result.Latest) > 0 {
+		result.Last = result.Latest[0].Last
 	}
-	n.resolveSenderNames(ctx, w.Latest)
-	return w, nil
+	n.resolveSenderNames(ctx, result.Latest)
+	return result, nil
 }
 
 // mostRecentSenders returns the first maxRecentSenders senders, ordered by their last delivery and then by the number
@@ -189,11 +201,13 @@ func mostRecentSenders(list []control.KnownSender) []control.KnownSender {
 func (n *Networks) resolveSenderNames(ctx context.Context, list []control.KnownSender) {
 	ctx, cancel := context.WithTimeout(ctx, reverseLookupTimeout)
 	defer cancel()
+
 	var lookups task.Group
 	for i := range list {
 		lookups.Go(func() {
-			if n := n.opts.Resolver.FCrDNS(ctx, list[i].Source.Addr()); len(n.Verified) > 0 {
-				list[i].Name = n.Verified[0]
+			names := n.opts.Resolver.FCrDNS(ctx, list[i].Source.Addr())
+			if len(names.Verified) > 0 {
+				list[i].Name = names.Verified[0]
 			}
 		})
 	}
@@ -202,41 +216,44 @@ func (n *Networks) resolveSenderNames(ctx context.Context, list []control.KnownS
 
 // prefixesOfAS returns the prefixes and the name of an AS. It fails if the AS has a prefix that is too wide to be
 // stored in a feed.
-func (n *Networks) prefixesOfAS(as uint32) (nets block.Prefixes, name string, err error) {
-	if ases, _ := n.opts.GeoIP.Coverage(); !ases {
-		return nets, "", n.missingDatabaseError("AS data is loaded")
+func (n *Networks) prefixesOfAS(as uint32) (prefixes block.Prefixes, name string, err error) {
+	if hasAS, _ := n.opts.GeoIP.Coverage(); !hasAS {
+		return prefixes, "", n.missingDatabaseError("AS data is loaded")
 	}
+
 	name = n.opts.GeoIP.VisitPrefixes(as, func(p netip.Prefix) {
-		if e := nets.Add(p); e != nil && err == nil {
+		if addErr := prefixes.Add(p); addErr != nil && err == nil {
 			err = &control.Error{
 				Status: http.StatusConflict,
-				Text:   fmt.Sprintf("cannot block all of AS%d: %v", as, e),
+				Text:   fmt.Sprintf("cannot block all of AS%d: %v", as, addErr),
 				Hint:   "run `mxshieldctl list --by net` and block the attacking networks individually",
 			}
 		}
 	})
-	if err == nil && nets.Len() == 0 {
+	if err == nil && prefixes.Len() == 0 {
 		err = &control.Error{
 			Status: http.StatusNotFound,
 			Text:   fmt.Sprintf("no networks found for AS%d in the GeoIP databases", as),
 			Hint:   "run `mxshieldctl list --by as` to see the AS numbers of blocked clients",
 		}
 	}
-	return nets, name, err
+	return prefixes, name, err
 }
 
 // BlockAS blocks all prefixes of an AS. They are stored as one feed, so that one command can unblock them. Like any
 // feed, it exempts known senders and is not replicated to peers.
-func (n *Networks) BlockAS(who string, as uint32, dur time.Duration, forever bool, reason string) (done control.ASDone, err error) {
-	nets, name, err := n.prefixesOfAS(as)
+func (n *Networks) BlockAS(
+	who string, as uint32, d time.Duration, forever bool, reason string,
+) (control.ASDone, error) {
+	prefixes, name, err := n.prefixesOfAS(as)
 	if err != nil {
-		return done, err
+		return control.ASDone{}, err
 	}
-	if dur == 0 && !forever {
-		dur = n.opts.Block.Duration
+	if d == 0 && !forever {
+		d = n.opts.Block.Duration
 	}
-	done.AS = as
-	done.Name = name
-	done.FeedDone, err = n.opts.Feeds.SetFeed(who, control.FeedRequest{Name: fmt.Sprintf("as%d", as), For: dur, Reason: reason}, nets)
-	return done, err
+
+	feed := control.FeedRequest{Name: fmt.Sprintf("as%d", as), For: d, Reason: reason}
+	done, err := n.opts.Feeds.SetFeed(who, feed, prefixes)
+	return control.ASDone{FeedDone: done, AS: as, Name: name}, err
 }

@@ -17,8 +17,10 @@ import (
 // A blockGrouper assigns blocks and known senders to groups, such as networks or countries, and counts the blocks.
 type blockGrouper interface {
 	addBlock(b *block.Blocked, drops uint64)
-	totals() groupTotals                                // returns the counters of all groups; call it after the last addBlock
-	groupOfSender(a netip.Addr) (group uint64, ok bool) // returns the group of a known sender; call it after totals
+	// totals returns the counters of all groups. Call it after the last addBlock.
+	totals() groupTotals
+	// groupOfSender returns the group of a known sender. Call it after totals.
+	groupOfSender(a netip.Addr) (group uint64, ok bool)
 	describe(group uint64) control.Group
 }
 
@@ -28,19 +30,19 @@ type groupCounts struct {
 	drops                uint64
 }
 
-func (s *groupCounts) add(o groupCounts) {
-	s.blocks = s.blocks + o.blocks
-	s.knownSenders = s.knownSenders + o.knownSenders
-	s.drops = s.drops + o.drops
+func (c *groupCounts) add(more groupCounts) {
+	c.blocks += more.blocks
+	c.knownSenders += more.knownSenders
+	c.drops += more.drops
 }
 
 // groupTotals maps each group key to its counters.
 type groupTotals map[uint64]groupCounts
 
 func (t groupTotals) add(group uint64, more groupCounts) {
-	s := t[group]
-	s.add(more)
-	t[group] = s
+	counts := t[group]
+	counts.add(more)
+	t[group] = counts
 }
 
 // totals returns t. Types that embed a groupTotals inherit this method, which the blockGrouper interface requires.
@@ -49,35 +51,44 @@ func (t groupTotals) totals() groupTotals { return t }
 // topGroups returns up to limit groups, sorted in descending order by drops, known senders or blocks, as selected by
 // the order parameter.
 func (t groupTotals) topGroups(by blockGrouper, order string, limit int) control.Groups {
-	g := control.Groups{Groups: []control.Group{}}
+	result := control.Groups{Groups: []control.Group{}}
 	groups := make([]uint64, 0, len(t))
-	for group, s := range t {
+	for group, counts := range t {
 		groups = append(groups, group)
-		g.Blocks = g.Blocks + int(s.blocks)
-		g.Drops = g.Drops + s.drops
+		result.Blocks += int(counts.blocks)
+		result.Drops += counts.drops
 	}
+
 	slices.SortFunc(groups, func(a, b uint64) int {
-		x, y := t[a], t[b]
-		first := 0
-		switch order {
-		case "drops":
-			first = cmp.Compare(y.drops, x.drops)
-		case "senders":
-			first = cmp.Compare(y.knownSenders, x.knownSenders)
-		}
-		return cmp.Or(first, cmp.Compare(y.blocks, x.blocks), cmp.Compare(y.drops, x.drops), cmp.Compare(a, b))
+		return cmp.Or(compareCounts(t[b], t[a], order), cmp.Compare(a, b))
 	})
 	if limit > 0 && len(groups) > limit {
-		g.LeftOut = len(groups) - limit
+		result.LeftOut = len(groups) - limit
 		groups = groups[:limit]
 	}
+
 	for _, group := range groups {
-		s := t[group]
+		counts := t[group]
 		row := by.describe(group)
-		row.Blocks, row.Drops, row.Known, row.Share = int(s.blocks), s.drops, int(s.knownSenders), float64(s.blocks)/float64(g.Blocks)
-		g.Groups = append(g.Groups, row)
+		row.Blocks = int(counts.blocks)
+		row.Drops = counts.drops
+		row.Known = int(counts.knownSenders)
+		row.Share = float64(counts.blocks) / float64(result.Blocks)
+		result.Groups = append(result.Groups, row)
 	}
-	return g
+	return result
+}
+
+// compareCounts compares two groups by the counter that order names, then by blocks, and then by drops.
+func compareCounts(a, b groupCounts, order string) int {
+	first := 0
+	switch order {
+	case "drops":
+		first = cmp.Compare(a.drops, b.drops)
+	case "senders":
+		first = cmp.Compare(a.knownSenders, b.knownSenders)
+	}
+	return cmp.Or(first, cmp.Compare(a.blocks, b.blocks), cmp.Compare(a.drops, b.drops))
 }
 
 // causeGrouper groups blocks by cause. A known sender counts toward the cause of the block that affects it.
@@ -111,15 +122,16 @@ type ownerGrouper struct {
 }
 
 func (g ownerGrouper) groupKey(a netip.Addr) (key uint64) {
-	n := g.geo.Lookup(a)
-	owner := control.Owner{Country: n.Country}
+	record := g.geo.Lookup(a)
+	owner := control.Owner{Country: record.Country}
 	switch {
 	case !g.byCountry:
-		key = uint64(n.AS)
-		owner = control.Owner{AS: n.AS, Name: n.Name}
-	case n.Country != "":
-		key = uint64(n.Country[0])<<8 | uint64(n.Country[1])
+		key = uint64(record.AS)
+		owner = control.Owner{AS: record.AS, Name: record.Name}
+	case record.Country != "":
+		key = uint64(record.Country[0])<<8 | uint64(record.Country[1])
 	}
+
 	if _, ok := g.owners[key]; !ok {
 		g.owners[key] = owner
 	}
@@ -164,13 +176,24 @@ func encodeNetworkKey(a netip.Addr, bits int) uint64 {
 }
 
 func decodeNetworkKey(group uint64) netip.Prefix {
-	bits := int(group >> 48 & 0xff)
+	bits := networkKeyBits(group)
 	if group>>63 == 0 {
-		return netip.PrefixFrom(netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, uint32(group)))), bits)
+		var b [4]byte
+		binary.BigEndian.PutUint32(b[:], uint32(group))
+		return netip.PrefixFrom(netip.AddrFrom4(b), bits)
 	}
+
 	var b [16]byte
 	binary.BigEndian.PutUint64(b[:], group<<16)
 	return netip.PrefixFrom(netip.AddrFrom16(b), bits)
+}
+
+// networkKeyBits returns the prefix length of the network that key represents.
+func networkKeyBits(key uint64) int { return int(key >> 48 & 0xff) }
+
+// enclosingSlash16 returns the key of the /16 that contains a network, if that network is an IPv4 /24.
+func enclosingSlash16(key uint64) (slash16 uint64, ok bool) {
+	return 16<<48 | key&0xffff0000, key>>48 == 24
 }
 
 func maxGroupBits(a netip.Addr) int {
@@ -189,52 +212,50 @@ func (g *networkGrouper) addBlock(b *block.Blocked, drops uint64) {
 // group for the /16. If there is only one such /24, it keeps its own group.
 func (g *networkGrouper) totals() groupTotals {
 	slices.SortFunc(g.blocks, func(a, b groupedBlock) int { return cmp.Compare(a.group, b.group) })
-	// The variable "wide" is the current /16. The variable "few" counts its /24s with fewer than minBlocksPerSlash24
-	// blocks, and "last" is the most recent of those /24s.
-	var wide, few, last uint64
-	var rest groupCounts
-	finish := func() {
-		switch few {
-		case 0:
-		case 1:
-			g.addToGroup(last, rest)
-		default:
-			g.addToGroup(wide, rest)
-		}
-		few = 0
-		rest = groupCounts{}
-	}
+
+	// The sorted /24s of a /16 are adjacent. sparse collects those that have fewer than minBlocksPerSlash24 blocks.
+	var sparse sparseSlash24s
 	for i := 0; i < len(g.blocks); {
 		group := g.blocks[i].group
-		s := groupCounts{}
+		var counts groupCounts
 		for ; i < len(g.blocks) && g.blocks[i].group == group; i++ {
-			s.add(groupCounts{blocks: 1, drops: g.blocks[i].drops})
+			counts.add(groupCounts{blocks: 1, drops: g.blocks[i].drops})
 		}
-		if group>>48 != 24 {
-			g.addToGroup(group, s)
-			continue
+
+		slash16, isSlash24 := enclosingSlash16(group)
+		switch {
+		case !isSlash24:
+			g.addToGroup(group, counts)
+		case counts.blocks >= minBlocksPerSlash24:
+			g.splitSlash16s[slash16] = true
+			g.addToGroup(group, counts)
+		case slash16 == sparse.slash16:
+			sparse.group = slash16
+			sparse.counts.add(counts)
+		default:
+			g.addToGroup(sparse.group, sparse.counts)
+			sparse = sparseSlash24s{slash16: slash16, group: group, counts: counts}
 		}
-		if around := 16<<48 | group&0xffff0000; around != wide {
-			finish()
-			wide = around
-		}
-		if s.blocks >= minBlocksPerSlash24 {
-			g.splitSlash16s[wide] = true
-			g.addToGroup(group, s)
-			continue
-		}
-		few = few + 1
-		last = group
-		rest.add(s)
 	}
-	finish()
+	g.addToGroup(sparse.group, sparse.counts)
+
 	g.blocks = nil
 	return g.groups
 }
 
-func (g *networkGrouper) addToGroup(group uint64, s groupCounts) {
-	g.prefixLengths[group>>48&0xff] = true
-	g.groups.add(group, s)
+// sparseSlash24s holds the /24s of one /16 that have too few blocks for a group each.
+type sparseSlash24s struct {
+	slash16 uint64
+	group   uint64 // the /24 if there is only one, and otherwise the /16
+	counts  groupCounts
+}
+
+func (g *networkGrouper) addToGroup(group uint64, counts groupCounts) {
+	if counts.blocks == 0 {
+		return
+	}
+	g.prefixLengths[networkKeyBits(group)] = true
+	g.groups.add(group, counts)
 }
 
 // groupOfSender returns the most specific group that contains the address.

@@ -29,21 +29,28 @@ func withGeoIP(t testing.TB, networks ...string) *agenttest.Agent {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, line := range networks {
 		var prefix, country string
 		var as uint32
 		if _, err := fmt.Sscan(line, &prefix, &as, &country); err != nil {
 			t.Fatal(err)
 		}
-		_, n, err := net.ParseCIDR(prefix)
+		_, network, err := net.ParseCIDR(prefix)
 		if err != nil {
 			t.Fatal(err)
 		}
-		record := mmdbtype.Map{"asn": mmdbtype.Uint32(as), "as_name": mmdbtype.String(fmt.Sprint("Net ", as)), "country_code": mmdbtype.String(country)}
-		if err := tree.Insert(n, record); err != nil {
+
+		record := mmdbtype.Map{
+			"asn":          mmdbtype.Uint32(as),
+			"as_name":      mmdbtype.String(fmt.Sprint("Net ", as)),
+			"country_code": mmdbtype.String(country),
+		}
+		if err := tree.Insert(network, record); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	path := filepath.Join(t.TempDir(), "networks.mmdb")
 	f, err := os.Create(path)
 	if err != nil {
@@ -53,29 +60,10 @@ func withGeoIP(t testing.TB, networks ...string) *agenttest.Agent {
 	if _, err := tree.WriteTo(f); err != nil {
 		t.Fatal(err)
 	}
+
 	agent := agenttest.New(t, agenttest.Config(func(c *config.Config) { c.GeoIP = []string{path} }))
 	agent.GeoIP.Refresh()
 	return agent
-}
-
-func blockAll(t testing.TB, agent *agenttest.Agent, cause block.Cause, prefixes ...string) {
-	t.Helper()
-	for _, p := range prefixes {
-		p, err := block.ParsePrefix(p)
-		if err != nil {
-			t.Fatal(err)
-		}
-		e := block.Entry{
-			Prefix: p,
-			Kind:   block.Block,
-			Cause:  cause,
-			Scope:  cause.Scope(),
-			Until:  time.Now().Add(time.Hour),
-		}
-		if _, err := agent.Table.Apply(e, time.Now()); err != nil {
-			t.Fatal(err)
-		}
-	}
 }
 
 // addresses returns the first n addresses that begin with prefix, such as "198.51.100.".
@@ -100,20 +88,20 @@ func mailFrom(agent *agenttest.Agent, sources ...string) {
 // formatGroups returns the groups as one line.
 func formatGroups(g control.Groups) string {
 	var all []string
-	for _, r := range g.Groups {
-		name := r.Country
-		switch {
-		case g.By == "net":
-			name = r.Network.String()
-		case g.By == "as":
-			name = fmt.Sprint(r.AS)
-		case g.By == "cause":
-			name = r.Cause.String()
+	for _, group := range g.Groups {
+		name := group.Country
+		switch g.By {
+		case "net":
+			name = group.Network.String()
+		case "as":
+			name = fmt.Sprint(group.AS)
+		case "cause":
+			name = group.Cause.String()
 		}
-		if r.Rest {
+		if group.Rest {
 			name += " (rest)"
 		}
-		all = append(all, fmt.Sprintf("%s: %d, %d known", name, r.Blocks, r.Known))
+		all = append(all, fmt.Sprintf("%s: %d, %d known", name, group.Blocks, group.Known))
 	}
 	return strings.Join(all, "; ")
 }
@@ -122,18 +110,21 @@ func TestGroupingByASOrCountryRequiresGeoIP(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
 	for _, by := range []string{"as", "country"} {
-		if _, err := agent.Server.Groups(block.Query{}, by, "", 0); err == nil || !strings.Contains(err.(*control.Error).Hint, "geoip:") {
-			t.Errorf("by %s without a database: %v", by, err)
-		}
+		_, err := agent.Server.Groups(block.Query{}, by, "", 0)
+		what := "Groups by " + by
+		wantContains(t, what+": hint", apiError(t, what, err).Hint, "geoip:")
 	}
 }
 
 func TestBlockGroupsCountBlocksAndKnownSenders(t *testing.T) {
 	t.Parallel()
 	agent := withGeoIP(t, "198.51.100.0/24 64496 DE", "198.18.0.0/15 64497 FR", "2001:db8::/32 64497 FR")
-	if w, err := agent.Server.Why(netip.MustParsePrefix("198.18.1.1/32")); err != nil || w.Owner.Words() != "AS64497 Net 64497, FR" {
-		t.Errorf("owner = %+v, %v", w.Owner, err)
+	why, err := agent.Server.Why(netip.MustParsePrefix("198.18.1.1/32"))
+	if err != nil {
+		t.Fatalf("Why: %v", err)
 	}
+	wantEqual(t, "owner", why.Owner.Words(), "AS64497 Net 64497, FR")
+
 	// A /24 is full of attackers.
 	blockAll(t, agent, block.Dictionary, addresses("198.51.100.", 12)...)
 	// An ISP has a few infected hosts.
@@ -146,22 +137,34 @@ func TestBlockGroupsCountBlocksAndKnownSenders(t *testing.T) {
 	blockAll(t, agent, block.Manual, "192.0.0.0/20")
 	// The last of these senders is in no group.
 	mailFrom(agent, "198.51.100.1", "198.51.100.200", "198.18.2.2", "192.0.2.1", "2001:db8:1::1", "9.9.9.9")
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		by, order, want string
 		q               block.Query
 		limit           int
 	}{
-		{by: "net", want: "198.51.100.0/24: 12, 2 known; 198.18.9.0/24: 8, 0 known; 198.18.0.0/16 (rest): 4, 1 known; 2001:db8:1::/48: 2, 1 known; 192.0.0.0/20: 1, 1 known; 203.0.113.0/24: 1, 0 known"},
+		{
+			by: "net",
+			want: "198.51.100.0/24: 12, 2 known; 198.18.9.0/24: 8, 0 known; 198.18.0.0/16 (rest): 4, 1 known; " +
+				"2001:db8:1::/48: 2, 1 known; 192.0.0.0/20: 1, 1 known; 203.0.113.0/24: 1, 0 known",
+		},
 		{by: "net", limit: 1, order: "senders", want: "198.51.100.0/24: 12, 2 known"},
 		{by: "net", q: block.Query{Cause: block.AuthBrute}, want: "198.18.0.0/16: 4, 1 known"},
-		{by: "net", q: block.Query{Within: netip.MustParsePrefix("198.51.100.0/30")}, want: "198.51.100.0/24: 3, 2 known"},
+		{
+			by:   "net",
+			q:    block.Query{Within: netip.MustParsePrefix("198.51.100.0/30")},
+			want: "198.51.100.0/24: 3, 2 known",
+		},
 		{by: "as", want: "64497: 14, 2 known; 64496: 12, 2 known; 0: 2, 2 known"},
 		{by: "country", want: "FR: 14, 2 known; DE: 12, 2 known; : 2, 2 known"},
 		{by: "cause", want: "dictionary: 23, 1 known; auth_brute: 4, 0 known; manual: 1, 1 known"},
 	} {
-		g, err := agent.Server.Groups(c.q, c.by, c.order, c.limit)
-		if got := formatGroups(g); err != nil || got != c.want {
-			t.Errorf("%s %+v:\n got %s\nwant %s (%v)", c.by, c.q, got, c.want, err)
+		groups, err := agent.Server.Groups(tt.q, tt.by, tt.order, tt.limit)
+		if err != nil {
+			t.Fatalf("Groups by %s: %v", tt.by, err)
+		}
+		if got := formatGroups(groups); got != tt.want {
+			t.Errorf("Groups by %s of %+v:\n got %s\nwant %s", tt.by, tt.q, got, tt.want)
 		}
 	}
 }
@@ -172,20 +175,27 @@ func TestBlockASExemptsKnownSenders(t *testing.T) {
 	agent := withGeoIP(t, "198.51.100.0/24 64496 DE", "203.0.113.0/24 64496 DE", "32.0.0.0/8 64498 US")
 	const sender = "198.51.100.1"
 	agent.ScoreDeliveries(sender, 10, time.Now())
+
 	done, err := agent.Server.BlockAS("ann", 64496, time.Hour, false, "spam run")
-	if err != nil || done.Feed.Name != "as64496" || done.Feed.Prefixes != 2 || done.Name != "Net 64496" {
-		t.Fatalf("%+v, %v", done, err)
+	if err != nil {
+		t.Fatalf("BlockAS: %v", err)
 	}
-	if !agent.Drops("203.0.113.9") || !agent.Drops("198.51.100.2") || agent.Drops("192.0.2.9") || agent.Drops(sender) {
-		t.Error("want exactly the networks of the AS blocked, except for the known sender")
+	wantEqual(t, "feed name", done.Feed.Name, "as64496")
+	wantEqual(t, "number of prefixes", done.Feed.Prefixes, 2)
+	wantEqual(t, "AS name", done.Name, "Net 64496")
+	wantDropped(t, "after BlockAS", agent, true, "203.0.113.9", "198.51.100.2")
+	wantDropped(t, "after BlockAS", agent, false, "192.0.2.9", sender)
+
+	if err := agent.Server.RemoveFeed("ann", done.Feed.Name); err != nil {
+		t.Fatalf("RemoveFeed: %v", err)
 	}
-	if err := agent.Server.RemoveFeed("ann", done.Feed.Name); err != nil || agent.Drops("203.0.113.9") {
-		t.Errorf("the AS is still blocked: %v", err)
-	}
+	wantDropped(t, "after RemoveFeed", agent, false, "203.0.113.9")
+
+	// The first AS has a prefix that is too wide, and the second does not exist.
 	for as, want := range map[uint32]string{64498: "cannot block all of", 64499: "no networks found for AS64499"} {
-		if _, err := agent.Server.BlockAS("ann", as, time.Hour, false, ""); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("AS%d: %v, want %s", as, err, want)
-		}
+		_, err := agent.Server.BlockAS("ann", as, time.Hour, false, "")
+		what := fmt.Sprintf("BlockAS(%d)", as)
+		wantContains(t, what, apiError(t, what, err).Text, want)
 	}
 }
 
@@ -196,30 +206,31 @@ func BenchmarkGroups(b *testing.B) {
 		networks = append(networks, fmt.Sprintf("%d.%d.%d.0/20 %d DE", 20+i>>12, i>>4&0xff, i<<4&0xff, 1000+i/3))
 	}
 	agent := withGeoIP(b, networks...)
-	r := rand.New(rand.NewPCG(1, 2))
+
+	rng := rand.New(rand.NewPCG(1, 2))
 	now := time.Now()
 	for range 1_000_000 {
-		a := netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, 20<<24+r.Uint32N(5<<24))))
+		addr := netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, 20<<24+rng.Uint32N(5<<24))))
 		e := block.Entry{
-			Prefix: netip.PrefixFrom(a, 32),
+			Prefix: netip.PrefixFrom(addr, 32),
 			Kind:   block.Block,
 			Cause:  block.Dictionary,
 			Scope:  block.ScopeMX,
 			Until:  now.Add(time.Hour),
 		}
-		if _, err := agent.Table.Apply(e, now); err != nil {
-			b.Fatal(err)
-		}
-		if r.IntN(10) == 0 {
-			agent.History.Senders.Observe(&maillog.Event{Source: a, Kind: maillog.Delivered, Time: now, Count: 1}, now)
+		applyEntry(b, agent, e)
+		if rng.IntN(10) == 0 {
+			agent.History.Senders.Observe(&maillog.Event{Source: addr, Kind: maillog.Delivered, Time: now, Count: 1}, now)
 		}
 	}
+
 	for _, by := range control.Groupings {
 		b.Run(by, func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
-				if g, err := agent.Server.Groups(block.Query{}, by, "", 20); err != nil || g.Blocks < 900_000 {
-					b.Fatal(g.Blocks, err)
+				groups, err := agent.Server.Groups(block.Query{}, by, "", 20)
+				if err != nil || groups.Blocks < 900_000 {
+					b.Fatalf("Groups = %d blocks, %v, want at least 900000", groups.Blocks, err)
 				}
 			}
 		})

@@ -62,16 +62,20 @@ func (h *ReportHandler) WriteSpamReport(ctx context.Context, text []byte, to str
 	if err != nil {
 		return control.AbuseReport{}, err
 	}
+
 	domains, _ := h.opts.MXs.DomainsAndAddrs()
-	return h.opts.Reporter.DraftSpamReport(ctx, source, at, complaints.RedactedHeader(text, domains), to, time.Now())
+	header := complaints.RedactedHeader(text, domains)
+	return h.opts.Reporter.DraftSpamReport(ctx, source, at, header, to, time.Now())
 }
 
 // SendReport serves `mxshieldctl report --send`.
-func (h *ReportHandler) SendReport(ctx context.Context, who, name string) (control.AbuseReport, error) {
-	return h.opts.Reporter.Send(ctx, who, name, time.Now())
+func (h *ReportHandler) SendReport(ctx context.Context, who, draft string) (control.AbuseReport, error) {
+	return h.opts.Reporter.Send(ctx, who, draft, time.Now())
 }
 
 // Complain serves `mxshieldctl complain`.
-func (h *ReportHandler) Complain(ctx context.Context, who string, r control.Complaint) (control.ComplaintResult, error) {
-	return h.opts.Inbox.Complain(ctx, who, r)
+func (h *ReportHandler) Complain(
+	ctx context.Context, who string, complaint control.Complaint,
+) (control.ComplaintResult, error) {
+	return h.opts.Inbox.Complain(ctx, who, complaint)
 }

@@ -14,12 +14,10 @@
 //	sockets.go         the Unix sockets
 package api
 
-import (
-	"github.com/mxshield/mxshield/agent/control"
-)
+import "github.com/mxshield/mxshield/agent/control"
 
-// Server combines the methods of all handlers and has no state of its own. control.NewServer enables each optional
-// route if Server implements the corresponding interface.
+// Server combines the methods of all handlers and has no state of its own. The table in control/routes.go maps each
+// route to a method, and omits the routes whose interface Server does not implement.
 type Server struct {
 	*StatusHandler
 	*ListHandler
@@ -45,7 +43,6 @@ var _ interface {
 	control.AccountCleaner
 	control.AskAgent
 	control.BulkAgent
-	control.ClusterAgent
 	control.ComplaintAgent
 	control.ConfirmAgent
 	control.FeedAgent

@@ -37,12 +37,14 @@ func (s *Sockets) Serve(ctx context.Context, l net.Listener, rights *control.Rig
 // ServeWithRetry opens a socket with restricted API rights and serves it until ctx is done. On failure, it sets the
 // status warning named by key and retries.
 func (s *Sockets) ServeWithRetry(ctx context.Context, key, name string, socket control.Socket) {
-	export.ServeWithRetry(ctx, s.warnings, key, name+" "+socket.Path+" is unavailable and will be retried", func() error {
+	warning := name + " " + socket.Path + " is unavailable and will be retried"
+	export.ServeWithRetry(ctx, s.warnings, key, warning, func() error {
 		l, err := socket.Listen()
 		if err != nil {
 			return err
 		}
 		defer l.Close()
+
 		s.warnings.Clear(key)
 		return s.Serve(ctx, l, socket.Rights)
 	})

@@ -50,10 +50,12 @@ func NewStatusHandler(o StatusOptions) *StatusHandler { return &StatusHandler{o}
 // Status serves `mxshieldctl status`.
 func (h *StatusHandler) Status() control.Status {
 	s := h.QuickStatus()
+
+	// The number of blocked clients with accepted mail or logins is computed only here, because it requires a scan of
+	// the blocklist, which is too slow for every metrics scrape.
+	const maxScanned = 10_000
 	now := time.Now()
-	// The number of blocked clients with accepted mail or logins is computed only here, because it requires a scan of the
-	// blocklist, which is too slow for every metrics scrape.
-	blocks, _ := h.opts.Table.List(block.Query{Limit: 10_000}, now)
+	blocks, _ := h.opts.Table.List(block.Query{Limit: maxScanned}, now)
 	s.Accepted = len(blockedActivity(&h.opts.Block, h.opts.Table, h.opts.History, blocks, now))
 	return s
 }
@@ -67,7 +69,7 @@ func (h *StatusHandler) QuickStatus() control.Status {
 // Collect returns the same status as QuickStatus, and also its warnings as a map from warning ID to text.
 func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 	now := time.Now()
-	s := control.Status{
+	status := control.Status{
 		Version:    control.Version(),
 		Node:       h.opts.Node,
 		PID:        os.Getpid(),
@@ -80,66 +82,81 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 		Never:      slices.DeleteFunc(h.opts.Table.Never(), isDNSAllowRule),
 		Limits:     rateLimitStatus(h.opts.Limits, h.opts.DryRun),
 	}
-	s.Uses = h.opts.Registry.UsageCounts(s.Never)
+	status.Uses = h.opts.Registry.UsageCounts(status.Never)
+
+	// Let each component add its part. A panic in one section does not lose the others.
 	warnings := map[string]string{}
 	if h.opts.Shield != nil {
-		on, err := h.opts.Shield.Attachments()
-		if err != nil {
-			warnings["attachments"] = "cannot list the interfaces that the eBPF filter is attached to: " + err.Error()
-		}
-		for _, a := range on {
-			s.Interfaces = append(s.Interfaces, control.Interface{Name: a.Interface, Mode: string(a.Mode)})
-			if a.Note != "" {
-				s.AttachNotes = append(s.AttachNotes, a.Interface+": "+a.Note)
-			}
-		}
-		s.Notes = append(s.Notes, s.AttachNotes...)
-		counters, err := h.opts.Shield.Counters()
-		if err != nil {
-			warnings["counters"] = "cannot read the packet counters of the eBPF filter: " + err.Error()
-		}
-		for r, n := range counters {
-			s.Packets[bpf.Reason(r).String()] = n
-		}
-		fills, err := h.opts.Shield.Fills()
-		if err != nil {
-			warnings["fills"] = "cannot read the usage of the BPF maps: " + err.Error()
-		}
-		for _, f := range fills {
-			s.Kernel = append(s.Kernel, control.KernelTable(f))
-		}
-		if s.SamplesLost, err = h.opts.Shield.SamplesLost(); err != nil {
-			warnings["samples lost"] = "cannot read the count of lost packet samples: " + err.Error()
-		}
+		h.addFilterStatus(&status, warnings)
 	}
-	h.opts.Watchers.addToStatus(&s, warnings)
+	h.opts.Watchers.addToStatus(&status, warnings)
 	for _, report := range h.opts.Sections {
-		h.opts.Panics.Guard("status section", func() { report(&s, warnings) })
+		h.opts.Panics.Guard("status section", func() { report(&status, warnings) })
 	}
-	if s.Cluster != nil {
-		s.Cluster.Unshared = !h.opts.SharesBlocks
+	h.opts.Panics.Status(&status, warnings)
+
+	if status.Cluster != nil {
+		status.Cluster.Unshared = !h.opts.SharesBlocks
 	}
-	h.opts.Panics.Status(&s, warnings)
-	if s.Blocks.Unenforced > 0 {
-		warnings["unenforced"] = fmt.Sprintf("%s missing from the eBPF filter and not enforced: %s", hint.Count(s.Blocks.Unenforced, "blocklist entry is", "blocklist entries are"), s.Blocks.WhyUnenforced)
+	if n := status.Blocks.Unenforced; n > 0 {
+		warnings["unenforced"] = fmt.Sprintf("%s missing from the eBPF filter and not enforced: %s",
+			hint.Count(n, "blocklist entry is", "blocklist entries are"), status.Blocks.WhyUnenforced)
 	}
+
 	settings := h.opts.Settings
 	settings.NewInstallation = history.NewInstallLimits(&settings, h.opts.History.InstallTime(), now)
 	if settings.NewInstallation != nil {
-		s.Notes = append(s.Notes, settings.NewInstallation.String())
+		status.Notes = append(status.Notes, settings.NewInstallation.String())
 	}
-	s.Settings = &settings
-	if m := h.opts.Attachment.OffMarker(); m != nil {
-		off := m.Off
-		s.Off = &off
+	status.Settings = &settings
+
+	if marker := h.opts.Attachment.OffMarker(); marker != nil {
+		off := marker.Off
+		status.Off = &off
 	}
+
 	maps.Copy(warnings, h.opts.Warnings.All())
-	adapted := make(map[string]string, len(warnings))
-	for _, k := range slices.Sorted(maps.Keys(warnings)) {
-		adapted[k] = hint.Adapt(warnings[k])
-		s.Warnings = append(s.Warnings, adapted[k])
+	for _, id := range slices.Sorted(maps.Keys(warnings)) {
+		warnings[id] = hint.Adapt(warnings[id])
+		status.Warnings = append(status.Warnings, warnings[id])
 	}
-	return s, adapted
+	return status, warnings
+}
+
+// addFilterStatus adds the interfaces, packet counters and map usage of the eBPF filter.
+func (h *StatusHandler) addFilterStatus(s *control.Status, warnings map[string]string) {
+	attachments, err := h.opts.Shield.Attachments()
+	if err != nil {
+		warnings["attachments"] = "cannot list the interfaces that the eBPF filter is attached to: " + err.Error()
+	}
+	for _, a := range attachments {
+		s.Interfaces = append(s.Interfaces, control.Interface{Name: a.Interface, Mode: string(a.Mode)})
+		if a.Note != "" {
+			s.AttachNotes = append(s.AttachNotes, a.Interface+": "+a.Note)
+		}
+	}
+	s.Notes = append(s.Notes, s.AttachNotes...)
+
+	counters, err := h.opts.Shield.Counters()
+	if err != nil {
+		warnings["counters"] = "cannot read the packet counters of the eBPF filter: " + err.Error()
+	}
+	for reason, n := range counters {
+		s.Packets[bpf.Reason(reason).String()] = n
+	}
+
+	fills, err := h.opts.Shield.Fills()
+	if err != nil {
+		warnings["fills"] = "cannot read the usage of the BPF maps: " + err.Error()
+	}
+	for _, fill := range fills {
+		s.Kernel = append(s.Kernel, control.KernelTable(fill))
+	}
+
+	s.SamplesLost, err = h.opts.Shield.SamplesLost()
+	if err != nil {
+		warnings["samples lost"] = "cannot read the count of lost packet samples: " + err.Error()
+	}
 }
 
 // isDNSAllowRule reports whether a rule comes from a DNS-based allowlist entry. A few such entries can expand to
@@ -150,7 +167,8 @@ func isDNSAllowRule(n block.Never) bool {
 
 // rateLimitStatus returns the SYN rate limits for the status, or nil if none are in effect.
 func rateLimitStatus(l config.Limits, dryRun bool) *control.Limits {
-	if l.SYNPerSource == 0 && l.SYNTotal == 0 || dryRun {
+	isLimited := l.SYNPerSource != 0 || l.SYNTotal != 0
+	if !isLimited || dryRun {
 		return nil
 	}
 	return &control.Limits{

@@ -14,26 +14,30 @@ const maxLogLag = 10 * time.Second
 
 // Live returns the data for the live view, which polls every second. It does not scan the blocklist.
 func (h *StatusHandler) Live(newest int) control.Live {
-	s := h.QuickStatus()
-	l := control.Live{
-		Node:     s.Node,
-		DryRun:   s.DryRun,
-		Off:      s.Off,
-		Blocks:   s.Blocks.Blocks,
+	status := h.QuickStatus()
+	live := control.Live{
+		Node:     status.Node,
+		DryRun:   status.DryRun,
+		Off:      status.Off,
+		Blocks:   status.Blocks.Blocks,
 		Newest:   []control.Listed{},
-		Warnings: s.Warnings,
+		Warnings: status.Warnings,
 	}
-	for reason, n := range s.Packets {
+
+	for reason, n := range status.Packets {
 		if strings.HasPrefix(reason, "drop") {
-			l.Dropped += n
+			live.Dropped += n
 		}
 	}
-	for _, b := range h.opts.Table.Latest(newest, s.Now) {
-		l.Newest = append(l.Newest, control.Listed{Listed: b, Drops: datapath.DropCount(h.opts.Shield, b.Prefix)})
+
+	for _, listed := range h.opts.Table.Latest(newest, status.Now) {
+		drops := datapath.DropCount(h.opts.Shield, listed.Prefix)
+		live.Newest = append(live.Newest, control.Listed{Listed: listed, Drops: drops})
 	}
-	h.opts.Evidence.FillReasons(l.Newest)
-	l.Behind = slices.DeleteFunc(s.Inputs, func(i control.Input) bool {
-		return i.LastError == "" && i.LagSeconds < maxLogLag.Seconds()
+	h.opts.Evidence.FillReasons(live.Newest)
+
+	live.Behind = slices.DeleteFunc(status.Inputs, func(input control.Input) bool {
+		return input.LastError == "" && input.LagSeconds < maxLogLag.Seconds()
 	})
-	return l
+	return live
 }

@@ -16,7 +16,11 @@ func TestLiveViewShowsNewestBlocksAndLaggingLogs(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
 	section := func(s *control.Status, warnings map[string]string) {
-		s.Inputs = []control.Input{{ID: "good", Lag: 100, LagSeconds: 1}, {ID: "late", Lag: 100, LagSeconds: 60}, {ID: "gone", LastError: "no such file"}}
+		s.Inputs = []control.Input{
+			{ID: "good", Lag: 100, LagSeconds: 1},
+			{ID: "late", Lag: 100, LagSeconds: 60},
+			{ID: "gone", LastError: "no such file"},
+		}
 		warnings["x"] = "a warning"
 	}
 	status := api.NewStatusHandler(api.StatusOptions{
@@ -31,18 +35,26 @@ func TestLiveViewShowsNewestBlocksAndLaggingLogs(t *testing.T) {
 		Watchers:   api.NewWatchers(),
 		Sections:   []api.StatusSection{section},
 	})
+
 	for _, a := range []string{"198.18.0.1/32", "198.18.0.2/32", "198.18.0.3/32"} {
 		if _, err := agent.Server.Block("ann", netip.MustParsePrefix(a), time.Hour, false, "spam"); err != nil {
 			t.Fatal(err)
 		}
 	}
-	l := status.Live(2)
-	if l.Blocks != 3 || len(l.Newest) != 2 || l.Newest[0].Prefix.String() != "198.18.0.3/32" || l.Newest[1].Prefix.String() != "198.18.0.2/32" {
-		t.Errorf("%+v", l)
+
+	live := status.Live(2)
+
+	var newest, behind []string
+	for _, entry := range live.Newest {
+		newest = append(newest, entry.Prefix.String())
 	}
-	if len(l.Behind) != 2 || l.Behind[0].ID != "late" || l.Behind[1].ID != "gone" || len(l.Warnings) != 1 {
-		t.Errorf("%+v, %q", l.Behind, l.Warnings)
+	for _, input := range live.Behind {
+		behind = append(behind, input.ID)
 	}
+	wantEqual(t, "number of blocks", live.Blocks, 3)
+	wantEqual(t, "newest blocks", newest, []string{"198.18.0.3/32", "198.18.0.2/32"})
+	wantEqual(t, "lagging inputs", behind, []string{"late", "gone"})
+	wantEqual(t, "warnings", live.Warnings, []string{"a warning"})
 }
 
 // BenchmarkLive measures one refresh of the live view with half a million blocks.
@@ -51,6 +63,7 @@ func BenchmarkLive(b *testing.B) {
 	for i := range 5 {
 		blockMany(b, agent, 100_000, netip.AddrFrom4([4]byte{byte(11 + i)}).String(), block.Dictionary, time.Now())
 	}
+
 	agent.Server.Live(40)
 	for b.Loop() {
 		agent.Server.Live(40)

@@ -12,23 +12,29 @@ import (
 
 func TestStatusAndWhyReportEffectiveSettings(t *testing.T) {
 	t.Parallel()
-	a := agenttest.NewCluster(t, daemon.Serve).Add("block: {for: 24h, half_life: 1h}\nweights: {unknown_recipient: 20}")
-	a.LogDictionaryAttack("198.18.0.1", 12) // six suffice, unless their randomly seeded hashes collide
-	a.AwaitRule("198.18.0.1", block.RuleBlock)
-	status := a.Status()
-	s := status.Settings
-	if s.HalfLifeSeconds != 3600 || s.Points["unknown-recipient"] != 20 || !slices.Contains(s.Changed, "unknown-beside-good") || slices.Contains(s.Changed, "wrong-login") {
-		t.Errorf("settings %+v", s)
+	const settingsYAML = "block: {for: 24h, half_life: 1h}\nweights: {unknown_recipient: 20}"
+	node := agenttest.NewCluster(t, daemon.Serve).Add(settingsYAML)
+	node.LogDictionaryAttack("198.18.0.1", 12) // six suffice, unless their randomly seeded hashes collide
+	node.AwaitRule("198.18.0.1", block.RuleBlock)
+
+	status := node.Status()
+	settings := status.Settings
+	wantEqual(t, "half-life in seconds", settings.HalfLifeSeconds, 3600)
+	wantEqual(t, "points for an unknown recipient", settings.Points["unknown-recipient"], 20)
+	if !slices.Contains(settings.Changed, "unknown-beside-good") || slices.Contains(settings.Changed, "wrong-login") {
+		t.Errorf("changed rules = %q, want unknown-beside-good but not wrong-login", settings.Changed)
 	}
-	w := a.Why("198.18.0.1")
-	if got := w.Decision.Until.Sub(w.Decision.By.Since).Round(time.Hour); got != 24*time.Hour {
+
+	decision := node.Why("198.18.0.1").Decision
+	if got := decision.Until.Sub(decision.By.Since).Round(time.Hour); got != 24*time.Hour {
 		t.Errorf("a new installation blocks for %s, want 24h", got)
 	}
-	n := s.NewInstallation
-	if n == nil || n.Until.Sub(status.Started).Round(time.Hour) != 72*time.Hour {
-		t.Fatalf("status reports the new installation as %+v, want a period of 72h", n)
+
+	period := settings.NewInstallation
+	if period == nil || period.Until.Sub(status.Started).Round(time.Hour) != 72*time.Hour {
+		t.Fatalf("status reports the new installation as %+v, want a period of 72h", period)
 	}
-	if !slices.Contains(status.Notes, n.String()) {
-		t.Errorf("status has the notes %q, want %q", status.Notes, n)
+	if !slices.Contains(status.Notes, period.String()) {
+		t.Errorf("status has the notes %q, want %q", status.Notes, period)
 	}
 }

@@ -35,28 +35,31 @@ func NewTimeSeries() *TimeSeries {
 }
 
 // Record adds the increase of the totals since the previous call.
-func (h *TimeSeries) Record(now time.Time, t Totals) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.lastTotals == nil {
-		h.lastTotals = &Totals{Drops: t.Drops}
+func (ts *TimeSeries) Record(now time.Time, totals Totals) {
+	ts.mu.Lock()
+	defer ts.mu.Unlock()
+
+	if ts.lastTotals == nil {
+		ts.lastTotals = &Totals{Drops: totals.Drops}
 	}
-	made := t.BlocksCreated - h.lastTotals.BlocksCreated
+	made := totals.BlocksCreated - ts.lastTotals.BlocksCreated
 	drops := uint64(0)
-	if t.Drops > h.lastTotals.Drops { // a smaller value means that the kernel's counters were reset
-		drops = t.Drops - h.lastTotals.Drops
+	if totals.Drops > ts.lastTotals.Drops { // a smaller value means that the kernel's counters were reset
+		drops = totals.Drops - ts.lastTotals.Drops
 	}
-	h.lastTotals = &t
-	for i := range h.rings {
-		h.rings[i].add(now, drops, made, uint64(t.ActiveBlocks))
+	ts.lastTotals = &totals
+
+	for i := range ts.rings {
+		ts.rings[i].add(now, drops, made, uint64(totals.ActiveBlocks))
 	}
 }
 
 // Snapshot returns the data for the day and the month that end at now.
-func (h *TimeSeries) Snapshot(now time.Time) control.History {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return control.History{Now: now.UTC(), Day: h.rings[0].dataPoints(now), Month: h.rings[1].dataPoints(now)}
+func (ts *TimeSeries) Snapshot(now time.Time) control.History {
+	ts.mu.Lock()
+	defer ts.mu.Unlock()
+
+	return control.History{Now: now.UTC(), Day: ts.rings[0].dataPoints(now), Month: ts.rings[1].dataPoints(now)}
 }
 
 // A timeBucket holds the counts for one minute or hour. intervalNumber is the number of that minute or hour since 1970.
@@ -83,28 +86,32 @@ func (r *bucketRing) bucketFor(number uint64) *timeBucket {
 
 func (r *bucketRing) add(now time.Time, drops, made, blocks uint64) {
 	n := r.bucketNumber(now)
-	s := r.bucketFor(n)
-	if s.intervalNumber != n {
-		*s = timeBucket{intervalNumber: n}
+	bucket := r.bucketFor(n)
+	if bucket.intervalNumber != n {
+		*bucket = timeBucket{intervalNumber: n}
 	}
-	s.drops = s.drops + drops
-	s.blocksCreated = s.blocksCreated + made
-	s.activeBlocks = blocks
+
+	bucket.drops += drops
+	bucket.blocksCreated += made
+	bucket.activeBlocks = blocks
 }
 
 func (r *bucketRing) dataPoints(now time.Time) []control.HistorySample {
-	list := []control.HistorySample{}
 	last := r.bucketNumber(now)
-	for n := last - min(last, uint64(len(r.buckets)-1)); n <= last; n++ {
-		if s := r.bucketFor(n); s.intervalNumber == n && n > 0 {
-			startTime := time.Unix(int64(n)*int64(r.bucketDuration/time.Second), 0).UTC()
-			list = append(list, control.HistorySample{
-				Time:   startTime,
-				Drops:  s.drops,
-				Made:   s.blocksCreated,
-				Blocks: int(s.activeBlocks),
-			})
+	first := last - min(last, uint64(len(r.buckets)-1))
+
+	list := []control.HistorySample{}
+	for n := max(first, 1); n <= last; n++ { // the number 0 marks an unused bucket
+		bucket := r.bucketFor(n)
+		if bucket.intervalNumber != n {
+			continue
 		}
+		list = append(list, control.HistorySample{
+			Time:   time.Unix(int64(n)*int64(r.bucketDuration/time.Second), 0).UTC(),
+			Drops:  bucket.drops,
+			Made:   bucket.blocksCreated,
+			Blocks: int(bucket.activeBlocks),
+		})
 	}
 	return list
 }
@@ -116,15 +123,17 @@ const encodingVersion = 1
 var errUnknownEncoding = errors.New("unknown history encoding")
 
 // Encode serializes the time series in the format that Decode reads.
-func (h *TimeSeries) Encode() []byte {
-	h.mu.Lock()
-	defer h.mu.Unlock()
+func (ts *TimeSeries) Encode() []byte {
+	ts.mu.Lock()
+	defer ts.mu.Unlock()
+
 	b := []byte{encodingVersion}
-	for _, r := range h.rings {
-		used := slices.DeleteFunc(slices.Clone(r.buckets), func(s timeBucket) bool { return s.intervalNumber == 0 })
+	for _, ring := range ts.rings {
+		isUnused := func(bucket timeBucket) bool { return bucket.intervalNumber == 0 }
+		used := slices.DeleteFunc(slices.Clone(ring.buckets), isUnused)
 		b = binary.AppendUvarint(b, uint64(len(used)))
-		for _, s := range used {
-			for _, v := range []uint64{s.intervalNumber, s.drops, s.blocksCreated, s.activeBlocks} {
+		for _, bucket := range used {
+			for _, v := range []uint64{bucket.intervalNumber, bucket.drops, bucket.blocksCreated, bucket.activeBlocks} {
 				b = binary.AppendUvarint(b, v)
 			}
 		}
@@ -133,12 +142,13 @@ func (h *TimeSeries) Encode() []byte {
 }
 
 // Decode replaces the contents of the time series with data from Encode. On error, the contents are unchanged.
-func (h *TimeSeries) Decode(b []byte) error {
-	read := NewTimeSeries()
+func (ts *TimeSeries) Decode(b []byte) error {
+	decoded := NewTimeSeries()
 	if len(b) == 0 || b[0] != encodingVersion {
 		return errUnknownEncoding
 	}
 	b = b[1:]
+
 	ok := true
 	next := func() uint64 {
 		v, n := binary.Uvarint(b)
@@ -149,17 +159,19 @@ func (h *TimeSeries) Decode(b []byte) error {
 		b = b[n:]
 		return v
 	}
-	for i := range read.rings {
+
+	for i := range decoded.rings {
 		for left := next(); left > 0 && ok; left-- {
-			s := timeBucket{next(), next(), next(), next()}
-			*read.rings[i].bucketFor(s.intervalNumber) = s
+			bucket := timeBucket{next(), next(), next(), next()}
+			*decoded.rings[i].bucketFor(bucket.intervalNumber) = bucket
 		}
 	}
 	if !ok || len(b) > 0 {
 		return errUnknownEncoding
 	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.rings = read.rings
+
+	ts.mu.Lock()
+	defer ts.mu.Unlock()
+	ts.rings = decoded.rings
 	return nil
 }

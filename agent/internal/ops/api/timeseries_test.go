@@ -1,9 +1,10 @@
 package api
 
 import (
-	"reflect"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 
 	"github.com/mxshield/mxshield/agent/control"
 )
@@ -12,52 +13,70 @@ var noon = time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
 
 // An increase is attributed to the minute and hour in which it was observed, and old buckets expire.
 func TestHistoryAggregatesByIntervalAndExpiresOldData(t *testing.T) {
-	h := NewTimeSeries()
-	h.Record(noon, Totals{Drops: 1000, BlocksCreated: 5, ActiveBlocks: 5}) // these drops predate the first sample
-	h.Record(noon.Add(30*time.Second), Totals{Drops: 1010, BlocksCreated: 6, ActiveBlocks: 6})
-	h.Record(noon.Add(90*time.Second), Totals{Drops: 1030, BlocksCreated: 6, ActiveBlocks: 4})
-	h.Record(noon.Add(2*time.Hour), Totals{Drops: 7, BlocksCreated: 6, ActiveBlocks: 3}) // the kernel's counters were reset
-	at := noon.Add(2*time.Hour + time.Minute)
-	got := h.Snapshot(at)
+	series := NewTimeSeries()
+	series.Record(noon, Totals{Drops: 1000, BlocksCreated: 5, ActiveBlocks: 5}) // these drops predate the first sample
+	series.Record(noon.Add(30*time.Second), Totals{Drops: 1010, BlocksCreated: 6, ActiveBlocks: 6})
+	series.Record(noon.Add(90*time.Second), Totals{Drops: 1030, BlocksCreated: 6, ActiveBlocks: 4})
+	series.Record(noon.Add(2*time.Hour), Totals{Drops: 7, BlocksCreated: 6, ActiveBlocks: 3}) // the drops were reset
+
+	now := noon.Add(2*time.Hour + time.Minute)
 	want := control.History{
-		Now:   at,
-		Day:   []control.HistorySample{{Time: noon, Drops: 10, Made: 6, Blocks: 6}, {Time: noon.Add(time.Minute), Drops: 20, Blocks: 4}, {Time: noon.Add(2 * time.Hour), Blocks: 3}},
-		Month: []control.HistorySample{{Time: noon, Drops: 30, Made: 6, Blocks: 4}, {Time: noon.Add(2 * time.Hour), Blocks: 3}},
+		Now: now,
+		Day: []control.HistorySample{
+			{Time: noon, Drops: 10, Made: 6, Blocks: 6},
+			{Time: noon.Add(time.Minute), Drops: 20, Blocks: 4},
+			{Time: noon.Add(2 * time.Hour), Blocks: 3},
+		},
+		Month: []control.HistorySample{
+			{Time: noon, Drops: 30, Made: 6, Blocks: 4},
+			{Time: noon.Add(2 * time.Hour), Blocks: 3},
+		},
 	}
-	if !reflect.DeepEqual(got, want) {
-		t.Errorf("got  %+v\nwant %+v", got, want)
+	if diff := cmp.Diff(want, series.Snapshot(now)); diff != "" {
+		t.Errorf("Snapshot mismatch (-want +got):\n%s", diff)
 	}
-	if later := h.Snapshot(noon.Add(25 * time.Hour)); len(later.Day) != 1 || len(later.Month) != 2 {
-		t.Errorf("a day later: %+v", later)
+
+	if got := series.Snapshot(noon.Add(25 * time.Hour)); len(got.Day) != 1 || len(got.Month) != 2 {
+		t.Errorf("Snapshot a day later = %+v, want one minute and two hours", got)
 	}
-	if later := h.Snapshot(noon.AddDate(0, 0, 32)); len(later.Day) != 0 || len(later.Month) != 0 {
-		t.Errorf("a month later: %+v", later)
+	if got := series.Snapshot(noon.AddDate(0, 0, 32)); len(got.Day) != 0 || len(got.Month) != 0 {
+		t.Errorf("Snapshot a month later = %+v, want no samples", got)
 	}
 }
 
 // A full time series must survive encoding and decoding unchanged. Invalid input must leave it unchanged.
 func TestHistoryEncodingRoundTrip(t *testing.T) {
-	h := NewTimeSeries()
+	series := NewTimeSeries()
 	end := noon.AddDate(0, 0, 40)
 	for at, n := noon, uint64(0); at.Before(end); at, n = at.Add(time.Minute), n+1 {
-		h.Record(at, Totals{Drops: n * n, BlocksCreated: n, ActiveBlocks: int(n % 100)})
+		series.Record(at, Totals{Drops: n * n, BlocksCreated: n, ActiveBlocks: int(n % 100)})
 	}
-	b := h.Encode()
-	t.Logf("%d bytes", len(b))
-	next := NewTimeSeries()
-	if err := next.Decode(b); err != nil {
-		t.Fatal(err)
+	want := series.Snapshot(end)
+	if len(want.Day) < 24*60-1 || len(want.Month) < 31*24-1 {
+		t.Fatalf("the series has %d minutes and %d hours, want a full day and month", len(want.Day), len(want.Month))
 	}
-	want := h.Snapshot(end)
-	if got := next.Snapshot(end); !reflect.DeepEqual(got, want) || len(got.Day) < 24*60-1 || len(got.Month) < 31*24-1 {
-		t.Errorf("round trip changed the data: got %d minutes and %d hours", len(got.Day), len(got.Month))
+
+	data := series.Encode()
+	decoded := NewTimeSeries()
+	if err := decoded.Decode(data); err != nil {
+		t.Fatalf("Decode: %v", err)
 	}
-	for _, bad := range [][]byte{nil, {2}, b[:len(b)-1], append(b, 0), {1, 255, 255, 255, 255, 255, 255, 255, 255, 1}} {
-		if err := next.Decode(bad); err == nil {
-			t.Errorf("invalid input %.20x was accepted", bad)
+	if diff := cmp.Diff(want, decoded.Snapshot(end)); diff != "" {
+		t.Errorf("Snapshot after Decode mismatch (-want +got):\n%s", diff)
+	}
+
+	for name, invalid := range map[string][]byte{
+		"empty":           nil,
+		"unknown version": {2},
+		"truncated":       data[:len(data)-1],
+		"trailing byte":   append(data, 0),
+		"huge count":      {1, 255, 255, 255, 255, 255, 255, 255, 255, 1},
+	} {
+		if err := decoded.Decode(invalid); err == nil {
+			t.Errorf("%s: Decode succeeded, want an error", name)
 		}
 	}
-	if !reflect.DeepEqual(next.Snapshot(end), want) {
-		t.Error("invalid input changed the time series")
+	if diff := cmp.Diff(want, decoded.Snapshot(end)); diff != "" {
+		t.Errorf("invalid input changed the series (-want +got):\n%s", diff)
 	}
 }

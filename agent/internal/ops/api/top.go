@@ -43,7 +43,7 @@ const maxTalkers = 1024
 // Top serves `mxshieldctl top`.
 func (h *TopHandler) Top(limit int) (control.Top, error) {
 	now := time.Now()
-	t := control.Top{
+	top := control.Top{
 		Now:         now.UTC(),
 		SampleEvery: bpf.SampleEvery,
 		Window:      HalfLife.String(),
@@ -51,46 +51,52 @@ func (h *TopHandler) Top(limit int) (control.Top, error) {
 		Talkers:     []control.Talker{},
 	}
 	if h.opts.Shield == nil {
-		return t, nil // a dry run drops nothing
+		return top, nil // a dry run drops nothing
 	}
+
 	var err error
-	if t.Lost, err = h.opts.Shield.SamplesLost(); err != nil {
-		return t, err
+	top.Lost, err = h.opts.Shield.SamplesLost()
+	if err != nil {
+		return top, err
 	}
 	if err := h.dropCounters.Poll(now); err != nil {
-		return t, err
+		return top, err
+	}
+
+	// Extrapolate the samples, and correct them with the kernel's counters where a block has one.
+	for _, talker := range h.topSamples(limit, now) {
+		scaleValues(talker.Reasons, bpf.SampleEvery)
+		top.Talkers = append(top.Talkers, control.Talker{
+			Source:  talker.Source,
+			Rate:    talker.Rate * bpf.SampleEvery,
+			Error:   talker.Error * bpf.SampleEvery,
+			Reasons: talker.Reasons,
+			Ports:   talker.Ports,
+			Last:    talker.LastSeen.UTC(),
+		})
 	}
 	exact, reasons := h.dropCounters.Top(limit, now)
-	t.Reasons = reasons
-	for _, k := range h.topSamples(limit, now) {
-		row := control.Talker{
-			Source:  k.Source,
-			Rate:    k.Rate * bpf.SampleEvery,
-			Error:   k.Error * bpf.SampleEvery,
-			Reasons: k.Reasons,
-			Ports:   k.Ports,
-			Last:    k.LastSeen.UTC(),
-		}
-		scaleValues(row.Reasons, bpf.SampleEvery)
-		t.Talkers = append(t.Talkers, row)
-	}
-	t.Talkers = mergeExactRates(t.Talkers, exact, limit)
-	for i := range t.Talkers {
-		row := &t.Talkers[i]
+	top.Reasons = reasons
+	top.Talkers = mergeExactRates(top.Talkers, exact, limit)
+
+	for i := range top.Talkers {
+		row := &top.Talkers[i]
 		if by := h.opts.Table.Decide(row.Source, now).By; by != nil {
-			row.Block, row.Cause, row.Drops = by.Prefix, by.Cause.String(), datapath.DropCount(h.opts.Shield, by.Prefix)
+			row.Block = by.Prefix
+			row.Cause = by.Cause.String()
+			row.Drops = datapath.DropCount(h.opts.Shield, by.Prefix)
 		}
 	}
-	return t, nil
+	return top, nil
 }
 
 // RunSamples reads the samples of dropped packets until ctx ends. It must not be called in a dry run. A failure affects
 // only `mxshieldctl top`.
 func (h *TopHandler) RunSamples(ctx context.Context) {
-	err := h.opts.Shield.Samples(ctx, func(x bpf.Sample) {
+	err := h.opts.Shield.Samples(ctx, func(sample bpf.Sample) {
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		h.samples.Add(x.Source, x.Reason.String(), x.Port, x.Time)
+		h.samples.Add(sample.Source, sample.Reason.String(), sample.Port, sample.Time)
 	})
 	if err != nil {
 		h.opts.Warnings.Warn("samples", "packet sampling has stopped, so `mxshieldctl top` is incomplete", err)

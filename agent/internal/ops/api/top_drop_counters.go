@@ -62,58 +62,73 @@ func (c *dropCounterPoller) Run(ctx context.Context) {
 func (c *dropCounterPoller) Poll(now time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.lastPoll.IsZero() && now.Sub(c.lastPoll) < minDropPollInterval {
+
+	isFirst := c.lastPoll.IsZero()
+	if !isFirst && now.Sub(c.lastPoll) < minDropPollInterval {
 		return nil
 	}
-	all, err := c.readCounters()
+	counters, err := c.readCounters()
 	if err != nil {
 		return err
 	}
-	first := c.lastPoll.IsZero()
-	same := all.Drops() == c.lastCounters.Drops()
-	for r, n := range all {
-		if reason := bpf.Reason(r); reason.Drop() && !first && n > c.lastCounters[r] {
-			c.rates.AddToTotal(reason.String(), n-c.lastCounters[r], now)
+
+	previous := c.lastCounters
+	c.lastCounters = counters
+	c.lastPoll = now
+	if isFirst {
+		return c.pollBlocksLocked(now)
+	}
+
+	for i, n := range counters {
+		if reason := bpf.Reason(i); reason.Drop() && n > previous[i] {
+			c.rates.AddToTotal(reason.String(), n-previous[i], now)
 		}
 	}
-	c.lastPoll = now
-	c.lastCounters = all
-	if same && !first {
+	if counters.Drops() == previous.Drops() {
 		return nil
 	}
-	was := c.drops
+	return c.pollBlocksLocked(now)
+}
+
+// pollBlocksLocked records the drops of each block since the previous call, unless there are too many blocks.
+func (c *dropCounterPoller) pollBlocksLocked(now time.Time) error {
+	previous := c.drops
 	c.drops = nil
-	if few, err := c.hasFewEnoughBlocks(); err != nil || !few {
+
+	fills, err := c.readMapUsage()
+	if err != nil {
 		return err
 	}
+	blocks := 0
+	for _, fill := range fills {
+		blocks += fill.Entries
+	}
+	if blocks > maxPolledBlocks {
+		return nil
+	}
+
 	drops := map[netip.Prefix]uint64{}
 	err = c.forEachRule(func(r bpf.Rule) bool {
 		if r.Drops > 0 {
 			drops[r.Prefix] = r.Drops
 		}
-		if was != nil && r.Drops > was[r.Prefix] {
-			c.rates.AddPackets(r.Prefix, dropReasonFor(r.Prefix), r.Drops-was[r.Prefix], now)
+		if previous != nil && r.Drops > previous[r.Prefix] {
+			c.rates.AddPackets(r.Prefix, dropReasonFor(r.Prefix), r.Drops-previous[r.Prefix], now)
 		}
 		return true
 	})
-	if err == nil {
-		c.drops = drops
+	if err != nil {
+		return err
 	}
-	return err
-}
-
-func (c *dropCounterPoller) hasFewEnoughBlocks() (bool, error) {
-	fills, err := c.readMapUsage()
-	sum := 0
-	for _, f := range fills {
-		sum += f.Entries
-	}
-	return sum <= maxPolledBlocks, err
+	c.drops = drops
+	return nil
 }
 
 // dropReasonFor returns the name of the eBPF program's drop reason for a block of the prefix p.
 func dropReasonFor(p netip.Prefix) string {
-	if p.IsSingleIP() && p.Addr().Is4() || p.Addr().Is6() && p.Bits() == 64 {
+	isIPv4Address := p.Addr().Is4() && p.IsSingleIP()
+	isSlash64 := p.Addr().Is6() && p.Bits() == 64
+	if isIPv4Address || isSlash64 {
 		return bpf.DropExact.String()
 	}
 	return bpf.DropCIDR.String()
@@ -129,28 +144,32 @@ func (c *dropCounterPoller) Top(limit int, now time.Time) ([]Talker, map[string]
 // mergeExactRates replaces sampled rates with exact ones where available, and adds the blocks that drop too few packets
 // to be sampled.
 func mergeExactRates(rows []control.Talker, exact []Talker, limit int) []control.Talker {
-	for _, e := range exact {
-		switch i := slices.IndexFunc(rows, func(r control.Talker) bool { return r.Source == e.Source }); {
-		case i >= 0:
-			r := &rows[i]
-			reason := dropReasonFor(e.Source)
-			r.Rate += e.Rate - r.Reasons[reason]
-			r.Reasons[reason] = e.Rate
-			if len(r.Reasons) == 1 {
-				r.Error = 0
+	for _, talker := range exact {
+		i := slices.IndexFunc(rows, func(r control.Talker) bool { return r.Source == talker.Source })
+		if i >= 0 {
+			row := &rows[i]
+			reason := dropReasonFor(talker.Source)
+			row.Rate += talker.Rate - row.Reasons[reason]
+			row.Reasons[reason] = talker.Rate
+			if len(row.Reasons) == 1 {
+				row.Error = 0
 			}
-		// Skip a blocked network whose busiest sources are already listed.
-		case slices.ContainsFunc(rows, func(r control.Talker) bool { return e.Source.Overlaps(r.Source) }):
-		default:
-			rows = append(rows, control.Talker{
-				Source:  e.Source,
-				Rate:    e.Rate,
-				Reasons: e.Reasons,
-				Ports:   []uint16{},
-				Last:    e.LastSeen.UTC(),
-			})
+			continue
 		}
+
+		// Skip a blocked network whose busiest sources are already listed.
+		if slices.ContainsFunc(rows, func(r control.Talker) bool { return talker.Source.Overlaps(r.Source) }) {
+			continue
+		}
+		rows = append(rows, control.Talker{
+			Source:  talker.Source,
+			Rate:    talker.Rate,
+			Reasons: talker.Reasons,
+			Ports:   []uint16{},
+			Last:    talker.LastSeen.UTC(),
+		})
 	}
+
 	slices.SortStableFunc(rows, func(a, b control.Talker) int { return cmp.Compare(b.Rate, a.Rate) })
 	return rows[:min(limit, len(rows))]
 }

@@ -1,10 +1,12 @@
 package api
 
 import (
-	"math"
+	"fmt"
 	"net/netip"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/bpf"
@@ -43,38 +45,48 @@ func TestTopCountsSlowSourcesExactly(t *testing.T) {
 	quiet := netip.MustParsePrefix("198.18.0.1/32")
 	busy := netip.MustParsePrefix("198.18.0.2/32")
 	fresh := netip.MustParsePrefix("198.18.1.0/24")
-	k := &fakeKernelCounters{drops: map[netip.Prefix]uint64{quiet: 1000, busy: 50}}
-	c := k.newPoller()
+	kernel := &fakeKernelCounters{drops: map[netip.Prefix]uint64{quiet: 1000, busy: 50}}
+	poller := kernel.newPoller()
 	now := time.Unix(1e9, 0)
 	poll := func() {
 		t.Helper()
-		if err := c.Poll(now); err != nil {
+		if err := poller.Poll(now); err != nil {
 			t.Fatal(err)
 		}
 		now = now.Add(dropPollInterval)
 	}
+
 	poll()
-	k.drops[fresh] = 0
+	kernel.drops[fresh] = 0
 	for range 40 {
-		k.drops[busy] += 10
-		k.drops[fresh]++
+		kernel.drops[busy] += 10
+		kernel.drops[fresh]++
 		poll()
 	}
-	list, all := c.Top(10, now)
-	if len(list) != 2 || list[0].Source != busy || math.Abs(list[0].Rate-2) > 0.5 || list[1].Source != fresh || math.Abs(list[1].Rate-0.2) > 0.05 || list[1].Reasons["drop_cidr"] == 0 || math.Abs(all["drop_exact"]-2.2) > 0.6 {
-		t.Errorf("%+v, %v", list, all)
+
+	list, totals := poller.Top(10, now)
+	if len(list) != 2 || list[0].Source != busy || list[1].Source != fresh {
+		t.Fatalf("Top = %+v, want %s and %s", list, busy, fresh)
 	}
-	walks := k.scans
-	poll()
-	poll()
-	if k.scans != walks {
-		t.Errorf("%d scans of the blocks while nothing was dropped", k.scans-walks)
+	wantRate(t, "rate of the busy source", list[0].Rate, 2, 0.25)
+	wantRate(t, "rate of the new block", list[1].Rate, 0.2, 0.25)
+	wantRate(t, "total rate", totals["drop_exact"], 2.2, 0.25)
+	if list[1].Reasons["drop_cidr"] == 0 {
+		t.Errorf("reasons for the new block = %v, want drop_cidr", list[1].Reasons)
 	}
-	k.extraBlocks = maxPolledBlocks
-	k.drops[busy] += 10
+
+	kernel.scans = 0
 	poll()
-	if k.scans != walks {
-		t.Error("the blocks were scanned although there are more than maxPolledBlocks")
+	poll()
+	if kernel.scans != 0 {
+		t.Errorf("%d scans of the blocks while nothing was dropped, want 0", kernel.scans)
+	}
+
+	kernel.extraBlocks = maxPolledBlocks
+	kernel.drops[busy] += 10
+	poll()
+	if kernel.scans != 0 {
+		t.Errorf("%d scans of more than maxPolledBlocks blocks, want 0", kernel.scans)
 	}
 }
 
@@ -92,14 +104,25 @@ func TestTopMergesSampledAndExactRates(t *testing.T) {
 		source := netip.MustParsePrefix(p)
 		return Talker{Source: source, Rate: rate, Reasons: map[string]float64{dropReasonFor(source): rate}}
 	}
-	got := mergeExactRates(
-		[]control.Talker{sampled("198.18.0.1/32", 100, "drop_exact"), sampled("198.18.1.7/32", 60, "drop_cidr"), sampled("198.18.3.1/32", 50, "drop_stranger")},
-		[]Talker{counted("198.18.0.1/32", 40), counted("198.18.1.0/24", 70), counted("198.18.2.0/24", 3)}, 10)
-	var order []string
-	for _, r := range got {
-		order = append(order, r.Source.String())
+	samples := []control.Talker{
+		sampled("198.18.0.1/32", 100, "drop_exact"),
+		sampled("198.18.1.7/32", 60, "drop_cidr"),
+		sampled("198.18.3.1/32", 50, "drop_stranger"),
 	}
-	if len(got) != 4 || order[0] != "198.18.1.7/32" || order[1] != "198.18.3.1/32" || got[2].Rate != 40 || got[2].Error != 0 || order[3] != "198.18.2.0/24" {
-		t.Errorf("%+v", got)
+	exact := []Talker{counted("198.18.0.1/32", 40), counted("198.18.1.0/24", 70), counted("198.18.2.0/24", 3)}
+
+	var got []string
+	for _, row := range mergeExactRates(samples, exact, 10) {
+		got = append(got, fmt.Sprintf("%s rate %g error %g", row.Source, row.Rate, row.Error))
+	}
+
+	want := []string{
+		"198.18.1.7/32 rate 60 error 5",
+		"198.18.3.1/32 rate 50 error 5",
+		"198.18.0.1/32 rate 40 error 0",
+		"198.18.2.0/24 rate 3 error 0",
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("mergeExactRates mismatch (-want +got):\n%s", diff)
 	}
 }

@@ -53,11 +53,11 @@ type talkerDetails struct {
 	lastSeen time.Time
 }
 
-// NewTalkers returns a Talkers that tracks at most max sources.
-func NewTalkers(max int) *Talkers {
+// NewTalkers returns a Talkers that tracks at most maxSources sources.
+func NewTalkers(maxSources int) *Talkers {
 	return &Talkers{
-		maxSources:     max,
-		sources:        sketch.NewTopK[netip.Prefix, talkerDetails](max),
+		maxSources:     maxSources,
+		sources:        sketch.NewTopK[netip.Prefix, talkerDetails](maxSources),
 		weightByReason: map[string]float64{},
 	}
 }
@@ -68,11 +68,14 @@ func (t *Talkers) Add(source netip.Addr, reason string, port uint16, at time.Tim
 	if !p.IsValid() {
 		return
 	}
+
 	weight := t.weightAt(at)
 	t.weightByReason[reason] += weight
-	d := t.addWeight(p, reason, weight, at)
-	if i, ok := slices.BinarySearch(d.ports, port); !ok && len(d.ports) < maxPorts {
-		d.ports = slices.Insert(d.ports, i, port)
+	details := t.addWeight(p, reason, weight, at)
+
+	i, found := slices.BinarySearch(details.ports, port)
+	if !found && len(details.ports) < maxPorts {
+		details.ports = slices.Insert(details.ports, i, port)
 	}
 }
 
@@ -96,6 +99,7 @@ func (t *Talkers) weightAt(at time.Time) float64 {
 	if t.epoch.IsZero() {
 		t.epoch = at
 	}
+
 	weight := math.Exp2(float64(at.Sub(t.epoch)) / float64(HalfLife))
 	if weight > maxSampleWeight {
 		t.rescale(at)
@@ -106,20 +110,22 @@ func (t *Talkers) weightAt(at time.Time) float64 {
 
 func (t *Talkers) addWeight(p netip.Prefix, reason string, weight float64, at time.Time) *talkerDetails {
 	counter, fresh := t.sources.Add(p, weight)
-	d := &counter.Value
+	details := &counter.Value
 	if fresh {
-		if d.reasons == nil {
-			d.reasons = map[string]float64{}
+		// Reuse the memory of the source that was evicted, if any.
+		if details.reasons == nil {
+			details.reasons = map[string]float64{}
 		}
-		clear(d.reasons)
-		d.ports = d.ports[:0]
-		d.lastSeen = time.Time{}
+		clear(details.reasons)
+		details.ports = details.ports[:0]
+		details.lastSeen = time.Time{}
 	}
-	d.reasons[reason] += weight
-	if at.After(d.lastSeen) {
-		d.lastSeen = at
+
+	details.reasons[reason] += weight
+	if at.After(details.lastSeen) {
+		details.lastSeen = at
 	}
-	return d
+	return details
 }
 
 // rescale scales all weights so that a sample at time now has weight 1.
@@ -150,6 +156,7 @@ func (t *Talkers) Top(n int, now time.Time) (list []Talker, total map[string]flo
 	if now.Before(t.epoch) {
 		now = t.epoch
 	}
+
 	// For a constant packet rate r, the decayed sum of weights converges to r * HalfLife / ln 2.
 	perSecond := math.Exp2(-float64(now.Sub(t.epoch))/float64(HalfLife)) * math.Ln2 / HalfLife.Seconds()
 	for reason, weight := range t.weightByReason {
@@ -157,27 +164,31 @@ func (t *Talkers) Top(n int, now time.Time) (list []Talker, total map[string]flo
 			total[reason] = rate
 		}
 	}
-	for _, c := range t.sources.Counters() {
-		if now.Sub(c.Value.lastSeen) < TalkerTTL {
+
+	for _, counter := range t.sources.Counters() {
+		if now.Sub(counter.Value.lastSeen) < TalkerTTL {
 			list = append(list, Talker{
-				Source:   c.Key,
-				Rate:     (c.Weight - c.Error) * perSecond,
-				Error:    c.Error * perSecond,
-				Reasons:  c.Value.reasons,
-				Ports:    c.Value.ports,
-				LastSeen: c.Value.lastSeen,
+				Source:   counter.Key,
+				Rate:     (counter.Weight - counter.Error) * perSecond,
+				Error:    counter.Error * perSecond,
+				Reasons:  counter.Value.reasons,
+				Ports:    counter.Value.ports,
+				LastSeen: counter.Value.lastSeen,
 			})
 		}
 	}
+
 	slices.SortFunc(list, func(a, b Talker) int {
 		return cmp.Or(cmp.Compare(b.Rate, a.Rate), a.Source.Compare(b.Source))
 	})
 	list = list[:min(n, len(list))]
+
+	// The caller must not share the maps and slices that later samples change.
 	for i := range list {
-		k := &list[i]
-		k.Reasons = maps.Clone(k.Reasons)
-		k.Ports = slices.Clone(k.Ports)
-		scaleValues(k.Reasons, perSecond)
+		talker := &list[i]
+		talker.Reasons = maps.Clone(talker.Reasons)
+		talker.Ports = slices.Clone(talker.Ports)
+		scaleValues(talker.Reasons, perSecond)
 	}
 	return list, total
 }

@@ -4,6 +4,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"net/netip"
+	"slices"
 	"testing"
 	"time"
 
@@ -12,47 +13,68 @@ import (
 
 var testStartTime = time.Unix(1_700_000_000, 0)
 
-func approxEqual(a, b float64) bool { return math.Abs(a-b) <= 0.15*b }
+// rateTolerance is the relative error that the tests accept in a rate from samples.
+const rateTolerance = 0.15
+
+func wantRate(t *testing.T, what string, got, want, tolerance float64) {
+	t.Helper()
+	if math.IsNaN(got) || math.Abs(got-want) > tolerance*want {
+		t.Errorf("%s = %g, want %g ± %.0f%%", what, got, want, 100*tolerance)
+	}
+}
+
+// wantTop checks the sources that Top returns, and returns their statistics.
+func wantTop(t *testing.T, talkers *Talkers, n int, now time.Time, want ...string) []Talker {
+	t.Helper()
+	list, _ := talkers.Top(n, now)
+
+	var got []string
+	for _, talker := range list {
+		got = append(got, talker.Source.String())
+	}
+	if !slices.Equal(got, want) {
+		t.Fatalf("Top(%d, %v) = %q, want %q", n, now, got, want)
+	}
+	return list
+}
 
 // Constant sources must yield correct rates by source and reason. After they stop, their rates must decay and they must
 // expire.
 func TestTalkerRatesRiseAndDecay(t *testing.T) {
-	x := NewTalkers(16)
-	a := netip.MustParseAddr("198.18.0.1")
-	b := netip.MustParseAddr("2001:db8:1:2::7")
+	talkers := NewTalkers(16)
+	ipv4 := netip.MustParseAddr("198.18.0.1")
+	ipv6 := netip.MustParseAddr("2001:db8:1:2::7")
 	now := testStartTime
 	for range 6000 { // simulates two minutes
 		now = now.Add(20 * time.Millisecond)
-		x.Add(a, "drop_exact", 25, now)
+		talkers.Add(ipv4, "drop_exact", 25, now)
 		if now.UnixMilli()%100 == 0 {
-			x.Add(b, "drop_cidr", 587, now)
-			x.Add(b, "drop_held", 25, now)
+			talkers.Add(ipv6, "drop_cidr", 587, now)
+			talkers.Add(ipv6, "drop_held", 25, now)
 		}
 	}
-	list, total := x.Top(10, now)
-	if len(list) != 2 || list[0].Source.String() != "198.18.0.1/32" || list[1].Source.String() != "2001:db8:1:2::/64" {
-		t.Fatalf("%+v", list)
+
+	list := wantTop(t, talkers, 10, now, "198.18.0.1/32", "2001:db8:1:2::/64")
+	wantRate(t, "rate of the IPv4 source", list[0].Rate, 50, rateTolerance)
+	wantRate(t, "error of the IPv4 source", list[0].Error, 0, 0)
+	wantRate(t, "rate of the IPv6 source", list[1].Rate, 20, rateTolerance)
+	wantRate(t, "drop_cidr rate of the IPv6 source", list[1].Reasons["drop_cidr"], 10, rateTolerance)
+	if want := []uint16{25, 587}; !slices.Equal(list[1].Ports, want) {
+		t.Errorf("ports of the IPv6 source = %v, want %v", list[1].Ports, want)
 	}
-	if !approxEqual(list[0].Rate, 50) || !approxEqual(list[1].Rate, 20) || !approxEqual(list[1].Reasons["drop_cidr"], 10) || list[0].Error != 0 {
-		t.Errorf("rates %+v", list)
-	}
-	if !approxEqual(total["drop_exact"], 50) || !approxEqual(total["drop_held"], 10) {
-		t.Errorf("total %v", total)
-	}
-	if p := list[1].Ports; len(p) != 2 || p[0] != 25 || p[1] != 587 {
-		t.Errorf("ports %v", p)
-	}
-	if l, _ := x.Top(1, now); len(l) != 1 || l[0].Source != list[0].Source {
-		t.Errorf("top source: %+v", l)
-	}
-	if l, _ := x.Top(10, now.Add(HalfLife)); !approxEqual(l[0].Rate, 25) {
-		t.Errorf("after a half-life: %+v", l)
-	}
-	if l, _ := x.Top(10, now.Add(TalkerTTL)); len(l) != 0 {
-		t.Errorf("sources did not expire: %+v", l)
-	}
-	if l, total := NewTalkers(4).Top(10, now); len(l) != 0 || len(total) != 0 {
-		t.Errorf("empty Talkers returned %v %v", l, total)
+
+	_, total := talkers.Top(10, now)
+	wantRate(t, "total drop_exact rate", total["drop_exact"], 50, rateTolerance)
+	wantRate(t, "total drop_held rate", total["drop_held"], 10, rateTolerance)
+
+	// Without new samples, the rates decay and the sources expire.
+	wantTop(t, talkers, 1, now, "198.18.0.1/32")
+	list = wantTop(t, talkers, 1, now.Add(HalfLife), "198.18.0.1/32")
+	wantRate(t, "rate after a half-life", list[0].Rate, 25, rateTolerance)
+	wantTop(t, talkers, 10, now.Add(TalkerTTL))
+
+	if list, total := NewTalkers(4).Top(10, now); len(list) != 0 || len(total) != 0 {
+		t.Errorf("Top without samples = %v, %v, want nothing", list, total)
 	}
 }
 
@@ -60,58 +82,65 @@ func TestTalkerRatesRiseAndDecay(t *testing.T) {
 // use.
 func TestSpoofedSourcesDoNotHideTopTalker(t *testing.T) {
 	seed := seeds.ForTest(t)
-	r := rand.New(rand.NewPCG(seed, 0))
-	const max = 64
-	x := NewTalkers(max)
+	rng := rand.New(rand.NewPCG(seed, 0))
+	const maxSources = 64
+	talkers := NewTalkers(maxSources)
+
 	loud := netip.MustParseAddr("192.0.2.1")
 	now := testStartTime
 	for i := range 200_000 {
-		now = now.Add(time.Duration(r.IntN(int(2 * time.Millisecond))))
+		now = now.Add(time.Duration(rng.IntN(int(2 * time.Millisecond))))
 		src := loud
 		if i%20 != 0 {
-			src = netip.AddrFrom4([4]byte{198, byte(r.Uint32()), byte(r.Uint32()), byte(r.Uint32())})
+			src = netip.AddrFrom4([4]byte{198, byte(rng.Uint32()), byte(rng.Uint32()), byte(rng.Uint32())})
 		}
-		x.Add(src, "drop_exact", uint16(r.Uint32()), now)
+		talkers.Add(src, "drop_exact", uint16(rng.Uint32()), now)
 	}
-	if n := len(x.sources.Counters()); n != max {
-		t.Errorf("%d sources are tracked", n)
+
+	if n := len(talkers.sources.Counters()); n != maxSources {
+		t.Errorf("%d sources are tracked, want %d", n, maxSources)
 	}
-	list, _ := x.Top(5, now)
-	if list[0].Source.Addr() != loud || !approxEqual(list[0].Rate+list[0].Error/2, 50) {
-		t.Errorf("%+v", list[0])
+
+	list, _ := talkers.Top(5, now)
+	if got := list[0].Source.Addr(); got != loud {
+		t.Errorf("top source = %s, want %s", got, loud)
 	}
-	for _, k := range list {
-		if len(k.Ports) > maxPorts {
-			t.Errorf("%d ports", len(k.Ports))
+	wantRate(t, "rate of the top source", list[0].Rate+list[0].Error/2, 50, rateTolerance)
+	for _, talker := range list {
+		if len(talker.Ports) > maxPorts {
+			t.Errorf("%s has %d ports, want at most %d", talker.Source, len(talker.Ports), maxPorts)
 		}
 	}
 }
 
 // Long gaps, late samples and invalid addresses must not produce NaN or negative rates.
 func TestTalkersTolerateLateAndInvalidSamples(t *testing.T) {
-	x := NewTalkers(4)
+	talkers := NewTalkers(4)
 	now := testStartTime
 	for range 2000 {
 		now = now.Add(HalfLife)
-		x.Add(netip.MustParseAddr("192.0.2.1"), "drop_exact", 25, now)
-		x.Add(netip.MustParseAddr("::ffff:192.0.2.1"), "drop_exact", 25, now.Add(-time.Minute))
+		talkers.Add(netip.MustParseAddr("192.0.2.1"), "drop_exact", 25, now)
+		talkers.Add(netip.MustParseAddr("::ffff:192.0.2.1"), "drop_exact", 25, now.Add(-time.Minute))
 	}
-	x.Add(netip.Addr{}, "drop_exact", 0, now)
-	x.Add(netip.MustParseAddr("fe80::1%eth0"), "drop_exact", 25, now)
-	x.Add(netip.MustParseAddr("192.0.2.9"), "drop_exact", 25, now.Add(10*365*24*time.Hour))
-	if l, _ := x.Top(9, now.Add(10*365*24*time.Hour)); len(l) != 1 || !approxEqual(l[0].Rate, math.Ln2/HalfLife.Seconds()) {
-		t.Errorf("after years: %+v", l)
-	}
+	talkers.Add(netip.Addr{}, "drop_exact", 0, now)
+	talkers.Add(netip.MustParseAddr("fe80::1%eth0"), "drop_exact", 25, now)
+
+	// A sample after ten years replaces all others.
+	later := now.Add(10 * 365 * 24 * time.Hour)
+	talkers.Add(netip.MustParseAddr("192.0.2.9"), "drop_exact", 25, later)
+	list := wantTop(t, talkers, 9, later, "192.0.2.9/32")
+	wantRate(t, "rate of a single sample", list[0].Rate, math.Ln2/HalfLife.Seconds(), rateTolerance)
+
 	for _, at := range []time.Time{testStartTime, now, now.Add(time.Hour), now.Add(11 * 365 * 24 * time.Hour)} {
-		list, total := x.Top(9, at)
-		for _, k := range list {
-			if math.IsNaN(k.Rate) || k.Rate < 0 {
-				t.Errorf("%+v", k)
+		list, total := talkers.Top(9, at)
+		for _, talker := range list {
+			if math.IsNaN(talker.Rate) || talker.Rate < 0 {
+				t.Errorf("Top at %v: rate of %s = %g, want at least 0", at, talker.Source, talker.Rate)
 			}
 		}
-		for _, v := range total {
-			if math.IsNaN(v) {
-				t.Errorf("%v", total)
+		for reason, rate := range total {
+			if math.IsNaN(rate) {
+				t.Errorf("Top at %v: total for %s is NaN, want a number", at, reason)
 			}
 		}
 	}
@@ -119,10 +148,13 @@ func TestTalkersTolerateLateAndInvalidSamples(t *testing.T) {
 
 // After the clock is set back by a day, only the new samples must be reported.
 func TestTalkersResetWhenClockIsSetBack(t *testing.T) {
-	x := NewTalkers(4)
-	x.Add(netip.MustParseAddr("192.0.2.1"), "drop_exact", 25, testStartTime)
-	x.Add(netip.MustParseAddr("192.0.2.2"), "drop_exact", 25, testStartTime.Add(-24*time.Hour))
-	if l, _ := x.Top(9, testStartTime.Add(-24*time.Hour)); len(l) != 1 || l[0].Source.String() != "192.0.2.2/32" || l[0].Rate < 0.05 {
-		t.Errorf("%+v", l)
+	talkers := NewTalkers(4)
+	talkers.Add(netip.MustParseAddr("192.0.2.1"), "drop_exact", 25, testStartTime)
+	yesterday := testStartTime.Add(-24 * time.Hour)
+	talkers.Add(netip.MustParseAddr("192.0.2.2"), "drop_exact", 25, yesterday)
+
+	list := wantTop(t, talkers, 9, yesterday, "192.0.2.2/32")
+	if list[0].Rate < 0.05 {
+		t.Errorf("rate of the new sample = %g, want at least 0.05", list[0].Rate)
 	}
 }

@@ -58,64 +58,73 @@ func processExists(pid int) bool { return pid > 0 && !errors.Is(syscall.Kill(pid
 
 // WatchStarted records the start of a watch request, and returns a function to call when the request ends. It
 // implements control.WatcherRegistry.
-func (t *Watchers) WatchStarted(w control.Watcher) (done func()) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	s := t.clients[w]
-	if s == nil {
-		s = &watcherState{firstRequest: time.Now()}
-		t.expireLocked(s.firstRequest)
-		if len(t.clients) < maxWatchers {
-			t.clients[w] = s
+func (ws *Watchers) WatchStarted(watcher control.Watcher) (done func()) {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+
+	state := ws.clients[watcher]
+	if state == nil {
+		state = &watcherState{firstRequest: time.Now()}
+		ws.expireLocked(state.firstRequest)
+		if len(ws.clients) < maxWatchers {
+			ws.clients[watcher] = state
 		}
 	}
-	s.activeRequests++
+	state.activeRequests++
+
 	return func() {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		s.activeRequests--
-		s.lastRequest = time.Now()
+		ws.mu.Lock()
+		defer ws.mu.Unlock()
+		state.activeRequests--
+		state.lastRequest = time.Now()
 	}
 }
 
 // WatchFailed records that the hook program of a watch client has failed. It implements control.WatcherRegistry.
-func (t *Watchers) WatchFailed(w control.Watcher, reason string) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+func (ws *Watchers) WatchFailed(watcher control.Watcher, reason string) {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+
 	now := time.Now()
-	t.expireLocked(now)
-	if _, ok := t.failures[w.Program]; ok || len(t.failures) < maxWatchers {
-		t.failures[w.Program] = hookFailure{now, reason}
+	ws.expireLocked(now)
+	if _, ok := ws.failures[watcher.Program]; ok || len(ws.failures) < maxWatchers {
+		ws.failures[watcher.Program] = hookFailure{now, reason}
 	}
 }
 
-func (t *Watchers) expireLocked(now time.Time) {
-	maps.DeleteFunc(t.failures, func(_ string, f hookFailure) bool { return now.Sub(f.failedAt) > hookFailureTTL })
-	maps.DeleteFunc(t.clients, func(w control.Watcher, s *watcherState) bool {
+func (ws *Watchers) expireLocked(now time.Time) {
+	maps.DeleteFunc(ws.failures, func(_ string, f hookFailure) bool { return now.Sub(f.failedAt) > hookFailureTTL })
+	maps.DeleteFunc(ws.clients, func(w control.Watcher, s *watcherState) bool {
 		switch {
 		case s.activeRequests > 0:
 			return false
-		case w.PID > 0 && !t.isRunning(w.PID):
+		case w.PID > 0 && !ws.isRunning(w.PID):
 			return true
 		}
-		return (w.Program == "" || w.PID == 0) && now.Sub(s.lastRequest) > watcherIdleTimeout
+		// A watcher that runs a hook may be busy for long, so it stays listed for as long as its process exists.
+		mayBeInHook := w.Program != "" && w.PID != 0
+		return !mayBeInHook && now.Sub(s.lastRequest) > watcherIdleTimeout
 	})
 }
 
 // addToStatus adds the watchers to the status, with a warning for each failing hook.
-func (t *Watchers) addToStatus(to *control.Status, warnings map[string]string) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+func (ws *Watchers) addToStatus(status *control.Status, warnings map[string]string) {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+
 	now := time.Now()
-	t.expireLocked(now)
-	for w, s := range t.clients {
-		w.Since = s.firstRequest.UTC().Truncate(time.Second)
-		to.Watchers = append(to.Watchers, w)
+	ws.expireLocked(now)
+	for watcher, state := range ws.clients {
+		watcher.Since = state.firstRequest.UTC().Truncate(time.Second)
+		status.Watchers = append(status.Watchers, watcher)
 	}
-	slices.SortFunc(to.Watchers, func(a, b control.Watcher) int {
+	slices.SortFunc(status.Watchers, func(a, b control.Watcher) int {
 		return cmp.Or(cmp.Compare(a.Program, b.Program), a.PID-b.PID)
 	})
-	for program, f := range t.failures {
-		warnings["watcher failed "+program] = fmt.Sprintf("watch hook %s failed and may have missed blocklist changes (%s); see `journalctl -u 'mxshield-watch@*'`", program, f.reason)
+
+	for program, failure := range ws.failures {
+		warnings["watcher failed "+program] = fmt.Sprintf(
+			"watch hook %s failed and may have missed blocklist changes (%s); see `journalctl -u 'mxshield-watch@*'`",
+			program, failure.reason)
 	}
 }
