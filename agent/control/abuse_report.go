@@ -1,10 +1,8 @@
 package control
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
-	"net/http"
 	"net/netip"
 	"time"
 )
@@ -66,36 +64,41 @@ type AbuseIPDBStatus struct {
 // shorter than the timeout of mxshieldctl, so that the error can identify the slow server.
 const reportTimeout = 25 * time.Second
 
-// registerReportRoutes adds the abuse report routes if the agent implements ReportAgent.
-func (s *Server) registerReportRoutes(mux *http.ServeMux) {
-	agent, ok := s.agent.(ReportAgent)
-	if !ok {
-		return
+func handleDraftReport(agent ReportAgent, r *request) (any, error) {
+	params := r.URL.Query()
+	addr, err := parseAddr(params.Get("address"),
+		"report one IP address in the range; each network is reported at most once a day")
+	if err != nil {
+		return nil, err
 	}
-	s.handle(mux, "GET /v1/report", func(r *http.Request) (any, error) {
-		q := r.URL.Query()
-		a, err := parseAddr(q.Get("address"), "report one IP address in the range; each network is reported at most once a day")
-		if err != nil {
-			return nil, err
-		}
-		ctx, cancel := context.WithTimeout(r.Context(), reportTimeout)
-		defer cancel()
-		return agent.WriteReport(ctx, a, q.Get("to"))
-	})
-	if spam, ok := s.agent.(SpamReporter); ok {
-		s.handle(mux, "POST /v1/report/spam", func(r *http.Request) (any, error) {
-			c, err := readComplaint(r)
-			if err != nil || c.Address.IsValid() {
-				return nil, cmp.Or(err, badRequest("the request must contain the spam message, including its headers", ""))
-			}
-			ctx, cancel := context.WithTimeout(r.Context(), reportTimeout)
-			defer cancel()
-			return spam.WriteSpamReport(ctx, c.Text, r.URL.Query().Get("to"))
-		})
+
+	ctx, cancel := context.WithTimeout(r.Context(), reportTimeout)
+	defer cancel()
+	return agent.WriteReport(ctx, addr, params.Get("to"))
+}
+
+// A spamReportAgent can draft a report about a spam message, and also send it.
+type spamReportAgent interface {
+	ReportAgent
+	SpamReporter
+}
+
+func handleDraftSpamReport(agent spamReportAgent, r *request) (any, error) {
+	complaint, err := readComplaint(r)
+	if err != nil {
+		return nil, err
 	}
-	handlePostWithCreds(mux, s, "/v1/report", func(ctx context.Context, by clientCreds, r SendRequest) (any, error) {
-		ctx, cancel := context.WithTimeout(ctx, reportTimeout)
-		defer cancel()
-		return agent.SendReport(ctx, by.String(), r.Draft)
-	})
+	if complaint.Address.IsValid() {
+		return nil, badRequest("the request must contain the spam message, including its headers", "")
+	}
+
+	ctx, cancel := context.WithTimeout(r.Context(), reportTimeout)
+	defer cancel()
+	return agent.WriteSpamReport(ctx, complaint.Text, r.URL.Query().Get("to"))
+}
+
+func handleSendReport(agent ReportAgent, r *request, body SendRequest) (any, error) {
+	ctx, cancel := context.WithTimeout(r.Context(), reportTimeout)
+	defer cancel()
+	return agent.SendReport(ctx, r.actor(), body.Draft)
 }

@@ -1,7 +1,6 @@
 package control
 
 import (
-	"net/http"
 	"net/netip"
 	"strings"
 	"time"
@@ -79,6 +78,23 @@ type AccountGuess struct {
 	Members  int       `json:"members,omitempty"`  // number of peers that also see the attack
 }
 
+// AccountMail describes an account's sending volume and any signs that it is compromised.
+type AccountMail struct {
+	Hour   int `json:"hour"`   // number of recipients in the current hour
+	Usual  int `json:"usual"`  // highest hourly number of recipients on earlier days
+	Points int `json:"points"` // compromise score: the total for the suspicious behaviors
+	// Limit is the compromise score at which an alert is raised. It is higher for logins from the account's usual
+	// networks, and lower for mail sent by local programs.
+	Limit int        `json:"limit"`
+	Signs []MailSign `json:"signs,omitempty"` // suspicious behaviors observed; empty if there are none
+}
+
+// MailSign is a behavior that is more common in compromised accounts than in legitimate use.
+type MailSign struct {
+	Sign   string `json:"sign"`   // description of the suspicious behavior
+	Points int    `json:"points"` // contribution to the account's compromise score
+}
+
 // These are the kinds of security findings about an account, used in AccountCase.Kind.
 const (
 	CaseGuessed    = "guessed"     // the account is under a distributed brute force attack
@@ -121,43 +137,32 @@ type ClearRequest struct {
 // maxLoginLen is the maximum length of a login name in bytes.
 const maxLoginLen = 320
 
-// registerAccountRoutes adds the account routes if the agent implements AccountAgent.
-func (s *Server) registerAccountRoutes(mux *http.ServeMux) {
-	agent, ok := s.agent.(AccountAgent)
-	if !ok {
-		return
+func handleAccounts(agent AccountAgent, r *request) (any, error) {
+	login := r.URL.Query().Get("login")
+	if err := checkLogin(login); err != nil {
+		return nil, err
 	}
-	s.handle(mux, "GET /v1/accounts", func(r *http.Request) (any, error) {
-		login := r.URL.Query().Get("login")
-		if err := checkLogin(login); err != nil {
-			return nil, err
-		}
-		return agent.Accounts(login)
-	})
-	handlePost(mux, s, "/v1/accounts/forget", func(actor string, r AccountRequest) (any, error) {
-		if err := requireLogin(r.Login); err != nil {
-			return nil, err
-		}
-		return agent.ForgetAccount(actor, r.Login)
-	})
+	return agent.Accounts(login)
 }
 
-func (s *Server) registerAccountClearRoute(mux *http.ServeMux) {
-	agent, ok := s.agent.(AccountCleaner)
-	if !ok {
-		return
+func handleForgetAccount(agent AccountAgent, r *request, body AccountRequest) (any, error) {
+	if err := requireLogin(body.Login); err != nil {
+		return nil, err
 	}
-	handlePost(mux, s, "/v1/accounts/clear", func(actor string, r ClearRequest) (any, error) {
-		if err := requireLogin(r.Login); err != nil {
-			return nil, err
-		}
-		return agent.ClearAccount(actor, r.Login, r.WasHim)
-	})
+	return agent.ForgetAccount(r.actor(), body.Login)
+}
+
+func handleClearAccount(agent AccountCleaner, r *request, body ClearRequest) (any, error) {
+	if err := requireLogin(body.Login); err != nil {
+		return nil, err
+	}
+	return agent.ClearAccount(r.actor(), body.Login, body.WasHim)
 }
 
 func checkLogin(login string) error {
 	if len(login) > maxLoginLen {
-		return badRequest("login is too long", "give the login as it appears in the mail log, such as anna or anna@example.org")
+		return badRequest("login is too long",
+			"give the login as it appears in the mail log, such as anna or anna@example.org")
 	}
 	return nil
 }

@@ -1,6 +1,8 @@
 package control
 
 import (
+	"fmt"
+	"net/http"
 	"strings"
 	"testing"
 )
@@ -16,14 +18,18 @@ func (f *fakeAgent) ForgetAccount(actor, login string) (Done, error) {
 }
 
 func TestForgetAccountRejectsInvalidLogin(t *testing.T) {
-	f := &fakeAgent{}
-	c := NewLocalClient(f)
+	agent := &fakeAgent{}
+	client := NewLocalClient(agent)
+	forget := func(login string) error {
+		return client.Post(t.Context(), "/v1/accounts/forget", AccountRequest{Login: login}, new(Done))
+	}
+
 	for _, login := range []string{"", " ", strings.Repeat("x", 1000)} {
-		if err := c.Post(t.Context(), "/v1/accounts/forget", AccountRequest{Login: login}, new(Done)); err == nil || len(f.calls) > 0 {
-			t.Errorf("%.10q: %v, %q", login, err, f.calls)
-		}
+		what := fmt.Sprintf("forget %.10q", login)
+		wantStatus(t, what, forget(login), http.StatusBadRequest)
+		agent.wantCalls(t, what)
 	}
-	if err := c.Post(t.Context(), "/v1/accounts/forget", AccountRequest{Login: "anna"}, new(Done)); err != nil || len(f.calls) != 1 {
-		t.Errorf("%v, %q", err, f.calls)
-	}
+
+	wantStatus(t, "forget anna", forget("anna"), http.StatusOK)
+	agent.wantCalls(t, "forget anna", "forget anna")
 }

@@ -2,7 +2,6 @@ package control
 
 import (
 	"context"
-	"net/http"
 	"strings"
 	"time"
 )
@@ -19,36 +18,29 @@ func IsName(s string) bool {
 	return ok && (kind == "spf" || kind == "domain" || kind == "host")
 }
 
-// nameAgent returns the agent as a NameAgent, or a 501 error if it does not implement that interface.
-func (s *Server) nameAgent() (NameAgent, error) {
-	if a, ok := s.agent.(NameAgent); ok {
-		return a, nil
-	}
-	return nil, &Error{
-		Status: http.StatusNotImplemented,
-		Text:   "this agent does not support DNS-based allowlist entries",
-		Hint:   "allowlist the IP addresses instead",
-	}
-}
+var errNoNameSupport = notImplemented("this agent does not support DNS-based allowlist entries",
+	"allowlist the IP addresses instead")
 
-func (s *Server) allowName(ctx context.Context, actor string, r BlockRequest) (any, error) {
-	a, err := s.nameAgent()
+func allowName(agent Agent, r *request, body BlockRequest) (any, error) {
+	names, ok := agent.(NameAgent)
+	if !ok {
+		return nil, errNoNameSupport
+	}
+	d, forever, err := body.parseDuration()
 	if err != nil {
 		return nil, err
 	}
-	d, forever, err := r.parseDuration()
-	if err != nil {
-		return nil, err
-	}
-	return senderResponse(a.AllowName(ctx, actor, r.Prefix, d, forever || r.For == "", r.Reason))
+
+	sender, err := names.AllowName(r.Context(), r.actor(), body.Prefix, d, forever, body.Reason)
+	return Done{Senders: []Sender{sender}}, err
 }
 
-func (s *Server) disallowName(actor string, r BlockRequest) (any, error) {
-	a, err := s.nameAgent()
-	if err != nil {
-		return nil, err
+func disallowName(agent Agent, r *request, body BlockRequest) (any, error) {
+	names, ok := agent.(NameAgent)
+	if !ok {
+		return nil, errNoNameSupport
 	}
-	return senderResponse(a.DisallowName(actor, r.Prefix))
-}
 
-func senderResponse(n Sender, err error) (any, error) { return Done{Senders: []Sender{n}}, err }
+	sender, err := names.DisallowName(r.actor(), body.Prefix)
+	return Done{Senders: []Sender{sender}}, err
+}

@@ -25,9 +25,9 @@ type OrderAgent interface {
 type Order struct {
 	Kind   block.Kind   `json:"kind"`   // block, allow, clear or disallow
 	Prefix netip.Prefix `json:"prefix"` // IP address or network to change, in CIDR notation
-	// For is the duration of a block, an allowlist entry or an unblock's grace period; "forever" means no expiry. If both this
-	// field and the Until field are empty, a block lasts for the configured time, an allowlist entry is permanent, and a grace
-	// period lasts an hour.
+	// For is the duration of a block, an allowlist entry or an unblock's grace period; "forever" means no expiry. If
+	// both this field and the Until field are empty, a block lasts for the configured time, an allowlist entry is
+	// permanent, and a grace period lasts an hour.
 	For    string    `json:"for,omitempty"`
 	Until  time.Time `json:"until,omitzero"`   // absolute expiry time, as an alternative to a duration
 	Reason string    `json:"reason,omitempty"` // operator's comment, which is not replicated
@@ -63,21 +63,26 @@ func (o *Order) validate() error {
 	if !o.Prefix.IsValid() || o.Kind == 0 || o.Kind > block.Disallow {
 		return errors.New("a valid kind and prefix are required")
 	}
-	if o.Scope != 0 && (o.Kind != block.Block || o.Scope == block.ScopeSubmission) {
+	scopeIsValid := o.Kind == block.Block && o.Scope != block.ScopeSubmission
+	if o.Scope != 0 && !scopeIsValid {
 		return errors.New("scope applies only to blocks, and must be mx or all")
 	}
 	if len(o.Reason) > maxReasonLen {
 		return errors.New(reasonTooLong)
 	}
+
 	if o.For == "" || o.For == "forever" {
 		return nil
 	}
 	d, err := block.ParseDuration(o.For)
-	o.duration = d
-	if err == nil && d == 0 && o.Kind != block.Clear {
-		err = errors.New("duration must be greater than 0")
+	if err != nil {
+		return err
 	}
-	return err
+	if d == 0 && o.Kind != block.Clear {
+		return errors.New("duration must be greater than 0")
+	}
+	o.duration = d
+	return nil
 }
 
 // OrderSummary reports the outcome of a bulk request of blocks, unblocks and allows (POST /v1/orders).
@@ -108,17 +113,22 @@ type Ordered struct {
 
 // Add adds the counts and lists of another bulk request's summary to o.
 func (o *OrderSummary) Add(more *OrderSummary) {
-	o.Done = o.Done + more.Done
-	o.Cancelled = o.Cancelled + more.Cancelled
-	o.Ended = o.Ended + more.Ended
-	o.Refused = o.Refused + more.Refused
-	o.KnownSenders = o.KnownSenders + more.KnownSenders
-	o.Skipped = o.Skipped + more.Skipped
+	o.Done += more.Done
+	o.Cancelled += more.Cancelled
+	o.Ended += more.Ended
+	o.Refused += more.Refused
+	o.KnownSenders += more.KnownSenders
+	o.Skipped += more.Skipped
 	o.Unchecked = o.Unchecked || more.Unchecked
+
 	o.Why = append(o.Why, more.Why...)
 	o.Known = append(o.Known, more.Known...)
 	o.SkippedKnown = append(o.SkippedKnown, more.SkippedKnown...)
-	if o.Cluster == nil || more.Cluster != nil && more.Cluster.Confirmed < o.Cluster.Confirmed {
+
+	// Keep the confirmation by the fewest peers.
+	if o.Cluster == nil {
+		o.Cluster = more.Cluster
+	} else if more.Cluster != nil && more.Cluster.Confirmed < o.Cluster.Confirmed {
 		o.Cluster = more.Cluster
 	}
 }
@@ -135,75 +145,59 @@ const (
 	maxBulkBodySize = 128 << 20
 )
 
-// registerOrderRoute adds the route for bulk changes, POST /v1/orders, if the agent supports them.
-func (s *Server) registerOrderRoute(mux *http.ServeMux) {
-	agent, ok := s.agent.(OrderAgent)
-	if !ok {
-		return
+func handleOrders(agent OrderAgent, r *request) (any, error) {
+	orders, err := readOrders(http.MaxBytesReader(nil, r.Body, maxBulkBodySize))
+	if err != nil {
+		return nil, err
 	}
-	s.handleBulk(mux, "POST /v1/orders", func(r *http.Request) (any, error) {
-		list, err := readOrders(http.MaxBytesReader(nil, r.Body, maxBulkBodySize))
-		if err != nil {
-			return nil, err
-		}
-		if clientDisconnected(r.Context()) {
-			return nil, errClientDisconnected
-		}
-		actor := credsFromContext(r.Context()).String()
-		if !slices.ContainsFunc(list, func(o Order) bool { return o.Kind == block.Clear }) {
-			return agent.Orders(actor, list)
-		}
-		var sum OrderSummary
-		confirmation, err := s.applyAndConfirm(r.Context(), func() (err error) {
-			sum, err = agent.Orders(actor, list)
-			return err
-		})
-		sum.Cluster = confirmation
-		return sum, err
+	if clientDisconnected(r.Context()) {
+		return nil, errClientDisconnected
+	}
+
+	// Only unblocks are worth waiting for the peers.
+	hasUnblock := slices.ContainsFunc(orders, func(o Order) bool { return o.Kind == block.Clear })
+	if !hasUnblock {
+		return agent.Orders(r.actor(), orders)
+	}
+
+	var summary OrderSummary
+	confirmation, err := r.applyAndConfirm(func() (err error) {
+		summary, err = agent.Orders(r.actor(), orders)
+		return err
 	})
+	summary.Cluster = confirmation
+	return summary, err
 }
 
-// These are the timeouts for bulk requests. The read timeout prevents a request with an endless body from delaying
-// other large requests indefinitely. The write timeout is longer, so that the client still receives the error after a
-// read timeout.
-const (
-	bulkWriteTimeout = 2 * time.Minute
-	bulkReadTimeout  = 30 * time.Second
-)
+func readOrders(body io.Reader) ([]Order, error) {
+	const help = "fix the entry and try again; no changes were made"
 
-// handleBulk registers a route that uploads or processes a large list. It is served like a large response, but with
-// longer deadlines.
-func (s *Server) handleBulk(mux *http.ServeMux, pattern string, h handler) {
-	mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
-		s.serveLarge(w, r, func(r *http.Request) (any, error) {
-			c := http.NewResponseController(w)
-			now := time.Now()
-			_, _ = c.SetReadDeadline(now.Add(bulkReadTimeout)), c.SetWriteDeadline(now.Add(bulkWriteTimeout))
-			return h(r)
-		})
-	})
-}
+	decoder := bounded.NewJSONDecoder(bufio.NewReaderSize(body, 64<<10))
+	decoder.DisallowUnknownFields()
 
-func readOrders(body io.Reader) (list []Order, err error) {
-	d := bounded.NewJSONDecoder(bufio.NewReaderSize(body, 64<<10))
-	d.DisallowUnknownFields()
+	var orders []Order
 	for {
-		var o Order
-		err := d.Decode(&o)
-		switch {
-		case errors.Is(err, io.EOF):
-			if len(list) == 0 {
-				return nil, badRequest("the request contains no entries", "")
-			}
-			return list, nil
-		case err != nil:
-			return nil, badRequest(fmt.Sprintf("entry %d: %s", len(list)+1, truncateError(err)), "fix the entry and try again; no changes were made")
-		case len(list) == maxBulkChanges:
-			return nil, badRequest(fmt.Sprintf("too many entries (maximum %d)", maxBulkChanges), "load long lists as a feed; see `mxshieldctl manual feeds`")
+		var order Order
+		err := decoder.Decode(&order)
+		if errors.Is(err, io.EOF) {
+			break
 		}
-		if err := o.validate(); err != nil {
-			return nil, badRequest(fmt.Sprintf("entry %d: %v", len(list)+1, err), "fix the entry and try again; no changes were made")
+		if err != nil {
+			return nil, badRequest(fmt.Sprintf("entry %d: %s", len(orders)+1, truncateError(err)), help)
 		}
-		list = append(list, o)
+
+		if len(orders) == maxBulkChanges {
+			return nil, badRequest(fmt.Sprintf("too many entries (maximum %d)", maxBulkChanges),
+				"load long lists as a feed; see `mxshieldctl manual feeds`")
+		}
+		if err := order.validate(); err != nil {
+			return nil, badRequest(fmt.Sprintf("entry %d: %v", len(orders)+1, err), help)
+		}
+		orders = append(orders, order)
 	}
+
+	if len(orders) == 0 {
+		return nil, badRequest("the request contains no entries", "")
+	}
+	return orders, nil
 }

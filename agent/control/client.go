@@ -29,18 +29,14 @@ type Client struct {
 
 // NewClient returns a client for the socket at path. Each request opens a new connection and may take up to timeout.
 func NewClient(path string, timeout time.Duration) *Client {
-	return &Client{
-		path: path,
-		http: http.Client{
-			Timeout: timeout,
-			Transport: &http.Transport{
-				DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-					return (&net.Dialer{}).DialContext(ctx, "unix", path)
-				},
-				DisableKeepAlives: true,
-			},
+	transport := &http.Transport{
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			var dialer net.Dialer
+			return dialer.DialContext(ctx, "unix", path)
 		},
+		DisableKeepAlives: true,
 	}
+	return &Client{path: path, http: http.Client{Timeout: timeout, Transport: transport}}
 }
 
 // maxResponseSize is the maximum number of bytes that the client reads from a response.
@@ -66,57 +62,70 @@ func (c *Client) Send(ctx context.Context, method, path string, q url.Values, bo
 }
 
 func (c *Client) do(ctx context.Context, method, path string, body io.Reader, v any) error {
-	r, err := http.NewRequestWithContext(ctx, method, "http://mxshield"+path, body)
+	req, err := http.NewRequestWithContext(ctx, method, "http://mxshield"+path, body)
 	if err != nil {
 		return err
 	}
-	resp, err := c.http.Do(r)
+
+	resp, err := c.http.Do(req)
 	if err != nil {
-		if u, ok := errors.AsType[*url.Error](err); ok {
-			err = u.Err // omit the dummy URL http://mxshield from the message
-		}
-		var op *net.OpError
-		if !errors.As(err, &op) || op.Op != "dial" {
-			e := &Error{
-				Text: fmt.Sprintf("the agent on %s accepted the request but did not respond: %v", c.path, err),
-				Hint: "the agent may be busy and may still have applied the request; use `--timeout 2m` to wait longer",
-			}
-			if ctx.Err() != nil { // the caller cancelled the request
-				return e
-			}
-			return fmt.Errorf("%w%w", unreachableError{err}, e)
-		}
-		var no syscall.Errno
-		if errors.As(err, &no) {
-			err = no // keep only the errno, as the message below names the socket
-		}
-		e := &Error{
-			Text: fmt.Sprintf("%v on %s: %v", ErrUnreachable, c.path, err),
-			Hint: "check that the agent is running (`systemctl status mxshield-agent`), or select another socket with --socket; `why`, `list`, `block`, `unblock` and `off` also work without the agent",
-		}
-		if errors.Is(err, fs.ErrPermission) {
-			e.Text = fmt.Sprintf("cannot connect to the agent on %s: permission denied", c.path)
-			group := socketGroup(c.path)
-			e.Hint = fmt.Sprintf("run as root, or join the group %[1]s (`sudo usermod -aG %[1]s $USER`) and log in again", group)
-		}
-		return fmt.Errorf("%w%w", unreachableError{err}, e)
+		return c.transportError(ctx, err)
 	}
 	defer resp.Body.Close()
-	d := json.NewDecoder(io.LimitReader(resp.Body, maxResponseSize))
-	if resp.StatusCode >= 300 {
-		e := &Error{Status: resp.StatusCode}
-		if err := d.Decode(e); err != nil || e.Text == "" {
-			e.Text = fmt.Sprintf("the agent returned HTTP status %s", resp.Status)
+
+	decoder := json.NewDecoder(io.LimitReader(resp.Body, maxResponseSize))
+	if resp.StatusCode >= http.StatusMultipleChoices {
+		apiErr := &Error{Status: resp.StatusCode}
+		if err := decoder.Decode(apiErr); err != nil || apiErr.Text == "" {
+			apiErr.Text = "the agent returned HTTP status " + resp.Status
 		}
-		return e
+		return apiErr
 	}
-	if err := d.Decode(v); err != nil {
-		return &Error{
-			Text: fmt.Sprintf("cannot read the agent's response: %v", err),
-			Hint: "check that mxshieldctl and the agent are the same version",
-		}
+
+	if err := decoder.Decode(v); err != nil {
+		return &Error{Text: fmt.Sprintf("cannot read the agent's response: %v", err), Hint: sameVersionHint}
 	}
 	return nil
+}
+
+// transportError explains the error of a request that received no response.
+func (c *Client) transportError(ctx context.Context, err error) error {
+	if urlErr, ok := errors.AsType[*url.Error](err); ok {
+		err = urlErr.Err // omit the dummy URL http://mxshield from the message
+	}
+	if opErr, ok := errors.AsType[*net.OpError](err); ok && opErr.Op == "dial" {
+		return c.dialError(err)
+	}
+
+	apiErr := &Error{
+		Text: fmt.Sprintf("the agent on %s accepted the request but did not respond: %v", c.path, err),
+		Hint: "the agent may be busy and may still have applied the request; use `--timeout 2m` to wait longer",
+	}
+	if ctx.Err() != nil { // the caller canceled the request
+		return apiErr
+	}
+	return fmt.Errorf("%w%w", unreachableError{err}, apiErr)
+}
+
+// dialError explains a failure to connect to the socket.
+func (c *Client) dialError(err error) error {
+	if errno, ok := errors.AsType[syscall.Errno](err); ok {
+		err = errno // the message below already names the socket
+	}
+
+	apiErr := &Error{
+		Text: fmt.Sprintf("%v on %s: %v", ErrUnreachable, c.path, err),
+		Hint: "check that the agent is running (`systemctl status mxshield-agent`), " +
+			"or select another socket with --socket; " +
+			"`why`, `list`, `block`, `unblock` and `off` also work without the agent",
+	}
+	if errors.Is(err, fs.ErrPermission) {
+		apiErr.Text = fmt.Sprintf("cannot connect to the agent on %s: permission denied", c.path)
+		apiErr.Hint = fmt.Sprintf(
+			"run as root, or join the group %[1]s (`sudo usermod -aG %[1]s $USER`) and log in again",
+			socketGroup(c.path))
+	}
+	return fmt.Errorf("%w%w", unreachableError{err}, apiErr)
 }
 
 // socketGroup returns the name of the group whose members may connect to a socket.
@@ -142,14 +151,18 @@ func SplitErrors(err error) (list []error) {
 	if err == nil {
 		return nil
 	}
-	many, ok := err.(interface{ Unwrap() []error })
+	joined, ok := err.(interface{ Unwrap() []error })
 	if !ok {
 		return []error{err}
 	}
+
 	var texts []string
-	for _, e := range many.Unwrap() {
-		texts, list = append(texts, e.Error()), append(list, SplitErrors(e)...)
+	for _, part := range joined.Unwrap() {
+		texts = append(texts, part.Error())
+		list = append(list, SplitErrors(part)...)
 	}
+
+	// Only the text tells the result of errors.Join from that of fmt.Errorf.
 	if strings.Join(texts, "\n") != err.Error() {
 		return []error{err}
 	}
@@ -158,18 +171,19 @@ func SplitErrors(err error) (list []error) {
 
 // PrintError writes err and its hint to w. Joined errors are printed one by one, each with its own hint.
 func PrintError(w io.Writer, err error) {
-	printLines := func(what, text string) {
+	printLines := func(label, text string) {
 		for i, line := range strings.Split(strings.TrimRight(text, "\n"), "\n") {
 			if i > 0 {
-				what = "      " // indent, so that untrusted text cannot forge an "error:" or "hint:" line
+				label = "      " // indent, so that untrusted text cannot forge an "error:" or "hint:" line
 			}
-			fmt.Fprintf(w, "%s %s\n", what, Printable(line))
+			fmt.Fprintf(w, "%s %s\n", label, Printable(line))
 		}
 	}
+
 	for _, err := range SplitErrors(err) {
 		printLines("error:", err.Error())
-		if h := hint.Of(err); h != "" {
-			printLines("hint:", h)
+		if advice := hint.Of(err); advice != "" {
+			printLines("hint:", advice)
 		}
 	}
 }

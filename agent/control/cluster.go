@@ -1,9 +1,7 @@
 package control
 
 import (
-	"context"
 	"fmt"
-	"net/http"
 	"time"
 )
 
@@ -25,6 +23,7 @@ type ClusterStatus struct {
 	Suspended []string `json:"suspended,omitempty"` // peers whose entries this node ignores
 	// Unmatched lists the reachable peers whose entries differ from this node's or have not been compared yet.
 	Unmatched []string `json:"unmatched,omitempty"`
+
 	// States maps each peer state, such as alive or failed, to the number of peers in it.
 	States      map[string]int    `json:"states"`
 	ClockOffset float64           `json:"clock_offset"` // seconds by which this node's clock is ahead of its peers
@@ -41,6 +40,7 @@ type Peers struct {
 	Encrypted bool   `json:"encrypted"`      // whether cluster traffic is encrypted
 	// ClockOffset is how far this node's clock is ahead of the median of its peers' clocks, in seconds.
 	ClockOffset float64 `json:"clock_offset"`
+
 	// Muted is the reason why this node has stopped replicating its new entries. It is empty in normal operation.
 	Muted   string `json:"muted,omitempty"`
 	Members []Peer `json:"members"` // all nodes, including this one
@@ -52,22 +52,25 @@ type Peers struct {
 // Peer describes one node of the cluster. It may be this node, a live peer, a configured peer that does not respond, or
 // a former member whose entries remain.
 type Peer struct {
-	Name    string    `json:"name"`               // node name, or the entry of `cluster.peers` if the name is unknown
-	Self    bool      `json:"self,omitempty"`     // whether this is the local node
-	State   string    `json:"state"`              // one of alive, failed, left, incompatible, unreached, gone
-	Since   time.Time `json:"since,omitzero"`     // when the peer entered its current state
-	Addr    string    `json:"addr,omitempty"`     // IP address and cluster port of the node
-	Version string    `json:"version,omitempty"`  // the peer's agent version
-	Wire    uint32    `json:"wire,omitempty"`     // negotiated protocol version; 0 if there is none in common
-	WireMin uint32    `json:"wire_min,omitempty"` // oldest protocol version that the peer supports
-	WireMax uint32    `json:"wire_max,omitempty"` // newest protocol version that the peer supports
-	Key     string    `json:"key,omitempty"`      // ID of the key that the peer encrypts with
-	Keys    []string  `json:"keys,omitempty"`     // IDs of the encryption keys that the peer has
+	Name  string    `json:"name"`           // node name, or the entry of `cluster.peers` if the name is unknown
+	Self  bool      `json:"self,omitempty"` // whether this is the local node
+	State string    `json:"state"`          // one of alive, failed, left, incompatible, unreached, gone
+	Since time.Time `json:"since,omitzero"` // when the peer entered its current state
+	Addr  string    `json:"addr,omitempty"` // IP address and cluster port of the node
+
+	Version string   `json:"version,omitempty"`  // the peer's agent version
+	Wire    uint32   `json:"wire,omitempty"`     // negotiated protocol version; 0 if there is none in common
+	WireMin uint32   `json:"wire_min,omitempty"` // oldest protocol version that the peer supports
+	WireMax uint32   `json:"wire_max,omitempty"` // newest protocol version that the peer supports
+	Key     string   `json:"key,omitempty"`      // ID of the key that the peer encrypts with
+	Keys    []string `json:"keys,omitempty"`     // IDs of the encryption keys that the peer has
+
 	// ClockOffset is how far the peer's clock is ahead of the local one, in seconds, accurate to half the round-trip
 	// time. It is nil until measured.
 	ClockOffset *float64 `json:"clock_offset,omitempty"`
 	RTT         *float64 `json:"rtt,omitempty"`    // round-trip time in seconds
 	Queued      int      `json:"queued,omitempty"` // bytes queued for sending to the peer
+
 	// Entries is the number of blocklist entries created by the peer that this node has.
 	Entries   int    `json:"entries"`
 	Lag       uint64 `json:"lag"`                 // number of the peer's entries that this node lacks
@@ -76,6 +79,7 @@ type Peer struct {
 	// per-peer limit; see block.Budget.
 	OverBudget int    `json:"over_budget,omitempty"`
 	Problem    string `json:"problem,omitempty"` // description of a problem with the peer, if any
+
 	// UDP is empty if UDP works between this node and the peer. Otherwise messages are sent over TCP, and it holds the
 	// reason: "blocked", or "large_lost" if large datagrams are lost.
 	UDP string `json:"udp,omitempty"`
@@ -115,32 +119,45 @@ type OriginRequest struct {
 	Node string `json:"node"` // name of the node whose entries are affected
 }
 
-func (s *Server) registerClusterRoutes(mux *http.ServeMux) {
-	s.handle(mux, "GET /v1/peers", func(*http.Request) (any, error) { return s.agent.Peers(), nil })
-	s.handle(mux, "GET /v1/cluster/keys", func(*http.Request) (any, error) {
-		list, err := s.agent.Keys()
-		return Keys{list}, err
-	})
-	handlePostWithCreds(mux, s, "/v1/cluster/key", func(_ context.Context, p clientCreds, r KeyRequest) (any, error) {
-		switch {
-		case !p.mayChangeKeys():
-			return nil, errNotRoot
-		case r.Do != "add" && r.Do != "use" && r.Do != "remove":
-			return nil, badRequest(fmt.Sprintf("unknown key operation %.20q", r.Do), "specify add, use or remove")
-		case (r.Do == "add") != (r.Key != "") || (r.Do == "add") == (r.ID != ""):
-			return nil, badRequest("add requires a key; use and remove require a key ID", "")
-		}
-		message, err := s.agent.ChangeKey(p.String(), r)
-		return Done{Words: message}, err
-	})
-	handlePost(mux, s, "/v1/origin", func(actor string, r OriginRequest) (any, error) {
-		if r.Do != "suspend" && r.Do != "resume" && r.Do != "clear" {
-			return nil, badRequest(fmt.Sprintf("unknown node operation %.20q", r.Do), "specify suspend, resume or clear")
-		}
-		if r.Node == "" || len(r.Node) > 255 {
-			return nil, badRequest("node name is missing or too long", "run `mxshieldctl peers` to list the nodes")
-		}
-		message, err := s.agent.ChangeOrigin(actor, r)
-		return Done{Words: message}, err
-	})
+func handlePeers(agent Agent, _ *request) (any, error) { return agent.Peers(), nil }
+
+func handleKeys(agent Agent, _ *request) (any, error) {
+	keys, err := agent.Keys()
+	return Keys{keys}, err
+}
+
+func handleChangeKey(agent Agent, r *request, body KeyRequest) (any, error) {
+	if !r.creds().mayChangeKeys() {
+		return nil, errNotRoot
+	}
+
+	var wellFormed bool
+	switch body.Do {
+	case "add":
+		wellFormed = body.Key != "" && body.ID == ""
+	case "use", "remove":
+		wellFormed = body.ID != "" && body.Key == ""
+	default:
+		return nil, badRequest(fmt.Sprintf("unknown key operation %.20q", body.Do), "specify add, use or remove")
+	}
+	if !wellFormed {
+		return nil, badRequest("add requires a key; use and remove require a key ID", "")
+	}
+
+	message, err := agent.ChangeKey(r.actor(), body)
+	return Done{Words: message}, err
+}
+
+func handleChangeOrigin(agent Agent, r *request, body OriginRequest) (any, error) {
+	const maxNodeNameLen = 255
+
+	if body.Do != "suspend" && body.Do != "resume" && body.Do != "clear" {
+		return nil, badRequest(fmt.Sprintf("unknown node operation %.20q", body.Do), "specify suspend, resume or clear")
+	}
+	if body.Node == "" || len(body.Node) > maxNodeNameLen {
+		return nil, badRequest("node name is missing or too long", "run `mxshieldctl peers` to list the nodes")
+	}
+
+	message, err := agent.ChangeOrigin(r.actor(), body)
+	return Done{Words: message}, err
 }

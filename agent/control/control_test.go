@@ -1,7 +1,6 @@
 package control
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -10,59 +9,65 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"net/netip"
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/scripts/testenv"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // fakeAgent is an Agent that records the calls it receives.
 type fakeAgent struct {
 	calls []string
-	actor string
-	err   error
+	actor string // of the last call that records it
+	err   error  // returned by every method that can fail
 }
 
-func (f *fakeAgent) Status() Status             { return Status{Node: "mx1"} }
-func (f *fakeAgent) List(q block.Query) List    { return List{Total: q.Limit} }
-func (f *fakeAgent) Top(limit int) (Top, error) { return Top{SampleEvery: limit}, f.err }
-func (f *fakeAgent) Off(w, r string) (string, error) {
-	f.actor = w
-	f.calls = append(f.calls, "off "+r)
+func (f *fakeAgent) Status() Status                  { return Status{Node: "mx1"} }
+func (f *fakeAgent) List(q block.Query) List         { return List{Total: q.Limit} }
+func (f *fakeAgent) Top(limit int) (Top, error)      { return Top{SampleEvery: limit}, f.err }
+func (f *fakeAgent) Why(p netip.Prefix) (Why, error) { return Why{Prefix: p}, f.err }
+func (f *fakeAgent) Peers() Peers                    { return Peers{Node: "mx1"} }
+func (f *fakeAgent) Keys() ([]Key, error)            { return []Key{{ID: "01020304"}}, f.err }
+
+func (f *fakeAgent) Off(actor, reason string) (string, error) {
+	f.actor = actor
+	f.calls = append(f.calls, "off "+reason)
 	return "off", f.err
 }
-func (f *fakeAgent) On(w string) (string, error) {
-	f.actor = w
+
+func (f *fakeAgent) On(actor string) (string, error) {
+	f.actor = actor
 	f.calls = append(f.calls, "on")
 	return "on", f.err
 }
-func (f *fakeAgent) Why(p netip.Prefix) (Why, error) {
-	return Why{Prefix: p}, f.err
-}
-func (f *fakeAgent) Block(w string, p netip.Prefix, d time.Duration, forever bool, r string) (block.Result, error) {
-	f.actor = w
-	f.calls = append(f.calls, "block "+p.String()+" "+d.String()+" "+r)
+
+func (f *fakeAgent) Block(actor string, p netip.Prefix, d time.Duration, _ bool, reason string) (block.Result, error) {
+	f.actor = actor
+	f.calls = append(f.calls, "block "+p.String()+" "+d.String()+" "+reason)
 	return block.Result{Entry: block.Entry{Prefix: p, Kind: block.Block}}, f.err
 }
-func (f *fakeAgent) Unblock(w string, p []netip.Prefix, h time.Duration, r string) ([]block.Result, error) {
-	for _, x := range p {
-		f.calls = append(f.calls, "unblock "+x.String()+" "+h.String())
+
+func (f *fakeAgent) Unblock(_ string, prefixes []netip.Prefix, hold time.Duration, _ string) ([]block.Result, error) {
+	for _, p := range prefixes {
+		f.calls = append(f.calls, "unblock "+p.String()+" "+hold.String())
 	}
 	return nil, f.err
 }
-func (f *fakeAgent) Allow(w string, p netip.Prefix, d time.Duration, forever bool, r string) (block.Result, error) {
+
+func (f *fakeAgent) Allow(_ string, p netip.Prefix, _ time.Duration, _ bool, _ string) (block.Result, error) {
 	f.calls = append(f.calls, "allow "+p.String())
 	return block.Result{Entry: block.Entry{Prefix: p, Kind: block.Allow}}, f.err
 }
-func (f *fakeAgent) Disallow(w string, p netip.Prefix) (block.Result, error) {
+
+func (f *fakeAgent) Disallow(_ string, p netip.Prefix) (block.Result, error) {
 	f.calls = append(f.calls, "disallow "+p.String())
 	return block.Result{}, f.err
 }
@@ -71,34 +76,131 @@ func (f *fakeAgent) Lookup(_ context.Context, a netip.Addr) (Lookup, error) {
 	f.calls = append(f.calls, "lookup "+a.String())
 	return Lookup{Address: a}, f.err
 }
+
 func (f *fakeAgent) Reputation(a netip.Addr, limit int) (Reputation, error) {
 	f.calls = append(f.calls, fmt.Sprintf("reputation %s %d", a, limit))
 	return Reputation{}, f.err
 }
-func (f *fakeAgent) Peers() Peers         { return Peers{Node: "mx1"} }
-func (f *fakeAgent) Keys() ([]Key, error) { return []Key{{ID: "01020304"}}, f.err }
+
 func (f *fakeAgent) ChangeKey(_ string, r KeyRequest) (string, error) {
 	f.calls = append(f.calls, "key "+r.Do+" "+r.Key+r.ID)
 	return r.Do, f.err
 }
+
 func (f *fakeAgent) ChangeOrigin(_ string, r OriginRequest) (string, error) {
 	f.calls = append(f.calls, "origin "+r.Do+" "+r.Node)
 	return r.Do, f.err
 }
 
+// wantCalls checks the calls that the agent has received since the last check.
+func (f *fakeAgent) wantCalls(t *testing.T, what string, want ...string) {
+	t.Helper()
+	if !slices.Equal(f.calls, want) {
+		t.Errorf("%s: agent calls = %q, want %q", what, f.calls, want)
+	}
+	f.calls = nil
+}
+
+// wantStatus checks the HTTP status of the request for which a Client returned err.
+func wantStatus(t *testing.T, what string, err error, want int) {
+	t.Helper()
+	got := http.StatusOK
+	if apiErr, ok := errors.AsType[*Error](err); ok {
+		got = apiErr.Status
+	} else if err != nil {
+		t.Fatalf("%s: %v, want status %d", what, err, want)
+	}
+
+	if got != want {
+		t.Errorf("%s: status %d (%v), want %d", what, got, err, want)
+	}
+}
+
+// wantCallOrRejection checks that a request caused the given agent call, or was rejected as invalid if call is empty.
+func wantCallOrRejection(t *testing.T, what string, agent *fakeAgent, err error, call string) {
+	t.Helper()
+	if call == "" {
+		wantStatus(t, what, err, http.StatusBadRequest)
+		agent.wantCalls(t, what)
+		return
+	}
+
+	wantStatus(t, what, err, http.StatusOK)
+	agent.wantCalls(t, what, call)
+}
+
+// get requests target, which is a path with an optional query, and discards the response.
+func get(t *testing.T, client *Client, target string) error {
+	t.Helper()
+	path, query, _ := strings.Cut(target, "?")
+	params, err := url.ParseQuery(query)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return client.Get(t.Context(), path, params, new(any))
+}
+
+func newQuietServer(a Agent) *Server { return NewServer(a, slog.New(slog.DiscardHandler)) }
+
+// runServer runs s on l until the test ends.
+func runServer(t *testing.T, s *Server, l net.Listener) {
+	done := make(chan error, 1)
+	go func() { done <- s.Run(t.Context(), l) }()
+
+	t.Cleanup(func() {
+		if err := <-done; err != nil {
+			t.Errorf("Run: %v", err)
+		}
+	})
+}
+
+// startServer starts a server on a temporary socket and returns the socket's path.
+func startServer(t *testing.T, a Agent) (path string) {
+	t.Helper()
+	path = filepath.Join(t.TempDir(), "run", "sock")
+	listener, err := Listen(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	runServer(t, newQuietServer(a), listener)
+	return path
+}
+
+// wantGroupAccess checks that only the owner and the group of the socket at path can connect to it.
+func wantGroupAccess(t *testing.T, path string) {
+	t.Helper()
+	info, err := os.Stat(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := info.Mode().Perm(); got != 0o660 {
+		t.Errorf("mode of %s = %#o, want 0660", path, got)
+	}
+}
+
 // TestInvalidClusterRequestsAreRejected checks that only valid requests reach the agent.
 func TestInvalidClusterRequestsAreRejected(t *testing.T) {
-	f := &fakeAgent{}
-	c := NewClient(startServer(t, f), 5*time.Second)
-	var p Peers
-	if err := c.Get(t.Context(), "/v1/peers", nil, &p); err != nil || p.Node != "mx1" {
-		t.Errorf("%+v, %v", p, err)
+	agent := &fakeAgent{}
+	client := NewClient(startServer(t, agent), 5*time.Second)
+
+	var peers Peers
+	if err := client.Get(t.Context(), "/v1/peers", nil, &peers); err != nil {
+		t.Fatalf("GET /v1/peers: %v", err)
 	}
-	var k Keys
-	if err := c.Get(t.Context(), "/v1/cluster/keys", nil, &k); err != nil || len(k.Keys) != 1 {
-		t.Errorf("%+v, %v", k, err)
+	if peers.Node != "mx1" {
+		t.Errorf("GET /v1/peers: node = %q, want mx1", peers.Node)
 	}
-	for _, r := range []struct {
+
+	var keys Keys
+	if err := client.Get(t.Context(), "/v1/cluster/keys", nil, &keys); err != nil {
+		t.Fatalf("GET /v1/cluster/keys: %v", err)
+	}
+	if len(keys.Keys) != 1 {
+		t.Errorf("GET /v1/cluster/keys = %+v, want one key", keys)
+	}
+
+	for _, tt := range []struct {
 		path string
 		req  any
 		want string // expected agent call; empty if the request is rejected
@@ -117,266 +219,210 @@ func TestInvalidClusterRequestsAreRejected(t *testing.T) {
 		{"/v1/origin", OriginRequest{Do: "clear", Node: strings.Repeat("x", 256)}, ""},
 		{"/v1/origin", OriginRequest{Do: "forget", Node: "mx2"}, ""},
 	} {
-		f.calls = nil
-		var d Done
-		err := c.Post(t.Context(), r.path, r.req, &d)
-		var e *Error
-		switch {
-		case r.want != "" && (err != nil || len(f.calls) != 1 || f.calls[0] != r.want):
-			t.Errorf("%+v: %q, %v", r.req, f.calls, err)
-		case r.want == "" && (!errors.As(err, &e) || e.Status != http.StatusBadRequest || len(f.calls) > 0):
-			t.Errorf("%+v: %q, %v", r.req, f.calls, err)
-		}
+		err := client.Post(t.Context(), tt.path, tt.req, new(Done))
+		wantCallOrRejection(t, fmt.Sprintf("POST %s %+v", tt.path, tt.req), agent, err, tt.want)
 	}
 }
 
 // TestInvalidQueryParametersAreRejected checks that only valid queries reach the agent.
 func TestInvalidQueryParametersAreRejected(t *testing.T) {
-	f := &fakeAgent{}
-	c := NewClient(startServer(t, f), 5*time.Second)
-	for query, want := range map[string]string{
-		"lookup?address=192.0.2.7": "lookup 192.0.2.7", "lookup?address=::ffff:192.0.2.7": "lookup 192.0.2.7", "lookup?address=192.0.2.0/24": "", "lookup": "", "lookup?address=x": "",
-		"reputation": "reputation invalid IP 100", "reputation?address=2001:db8::7&limit=5": "reputation 2001:db8::7 5", "reputation?limit=-1": "", "reputation?limit=1000000": "",
-		"reputation?address=192.0.2.0/24": "", "reputation?address=x": "",
-		"list?limit=-1": "", "list?cause=x": "", "list?kind=x": "", "list?within=x": "", "list?after=x": "", "list?after=1,x,block,,mx1": "", "list?after=x,192.0.2.7/32,block,,mx1": "",
-	} {
-		path, q, _ := strings.Cut(query, "?")
-		values, err := url.ParseQuery(q)
-		if err != nil {
-			t.Fatal(err)
-		}
-		f.calls = nil
-		var v any
-		err = c.Get(t.Context(), "/v1/"+path, values, &v)
-		var e *Error
-		switch {
-		case want != "" && (err != nil || len(f.calls) != 1 || f.calls[0] != want):
-			t.Errorf("%s: %q, %v", query, f.calls, err)
-		case want == "" && (!errors.As(err, &e) || e.Status != http.StatusBadRequest || len(f.calls) > 0):
-			t.Errorf("%s: %q, %v", query, f.calls, err)
-		}
-	}
-}
+	agent := &fakeAgent{}
+	client := NewClient(startServer(t, agent), 5*time.Second)
 
-// startServer starts a server on a temporary socket and returns the socket's path.
-func startServer(t *testing.T, a Agent) (path string) {
-	t.Helper()
-	path = filepath.Join(t.TempDir(), "run", "sock")
-	l, err := Listen(path)
-	if err != nil {
-		t.Fatal(err)
+	// The value is the expected agent call, or empty if the request is rejected.
+	for target, want := range map[string]string{
+		"lookup?address=192.0.2.7":        "lookup 192.0.2.7",
+		"lookup?address=::ffff:192.0.2.7": "lookup 192.0.2.7",
+		"lookup?address=192.0.2.0/24":     "",
+		"lookup?address=x":                "",
+		"lookup":                          "",
+
+		"reputation":                             "reputation invalid IP 100",
+		"reputation?address=2001:db8::7&limit=5": "reputation 2001:db8::7 5",
+		"reputation?limit=-1":                    "",
+		"reputation?limit=1000000":               "",
+		"reputation?address=192.0.2.0/24":        "",
+		"reputation?address=x":                   "",
+
+		"list?limit=-1":                        "",
+		"list?cause=x":                         "",
+		"list?kind=x":                          "",
+		"list?within=x":                        "",
+		"list?after=x":                         "",
+		"list?after=1,x,block,,mx1":            "",
+		"list?after=x,192.0.2.7/32,block,,mx1": "",
+	} {
+		err := get(t, client, "/v1/"+target)
+		wantCallOrRejection(t, "GET "+target, agent, err, want)
 	}
-	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan error, 1)
-	go func() { done <- NewServer(a, slog.New(slog.DiscardHandler)).Run(ctx, l) }()
-	t.Cleanup(func() {
-		cancel()
-		if err := <-done; err != nil {
-			t.Error(err)
-		}
-	})
-	return path
 }
 
 func TestClientServerRoundTrip(t *testing.T) {
-	f := &fakeAgent{}
-	path := startServer(t, f)
-	if fi, err := os.Stat(path); err != nil || fi.Mode().Perm() != 0o660 {
-		t.Errorf("mode %v, %v", fi.Mode(), err)
-	}
-	c := NewClient(path, 5*time.Second)
+	agent := &fakeAgent{}
+	path := startServer(t, agent)
+	wantGroupAccess(t, path)
+	client := NewClient(path, 5*time.Second)
 	ctx := t.Context()
-	var d Done
-	if err := c.Post(ctx, "/v1/block", BlockRequest{Prefix: "::ffff:192.0.2.7", For: "3d", Reason: "x"}, &d); err != nil {
-		t.Fatal(err)
+
+	// A request reaches the agent in canonical form, with the caller's identity.
+	req := BlockRequest{Prefix: "::ffff:192.0.2.7", For: "3d", Reason: "x"}
+	if err := client.Post(ctx, "/v1/block", req, new(Done)); err != nil {
+		t.Fatalf("POST /v1/block: %v", err)
 	}
-	if f.calls[0] != "block 192.0.2.7/32 72h0m0s x" || !strings.Contains(f.actor, "uid ") {
-		t.Errorf("agent calls are %q, by %q", f.calls, f.actor)
+	agent.wantCalls(t, "POST /v1/block", "block 192.0.2.7/32 72h0m0s x")
+	if !strings.Contains(agent.actor, "uid ") {
+		t.Errorf("POST /v1/block: actor = %q, want a UID", agent.actor)
 	}
-	var l List
-	if err := c.Get(ctx, "/v1/list", url.Values{"limit": {"7"}}, &l); err != nil || l.Total != 7 {
-		t.Errorf("%+v, %v", l, err)
+
+	// The agent's result reaches the client.
+	var list List
+	if err := client.Get(ctx, "/v1/list", url.Values{"limit": {"7"}}, &list); err != nil {
+		t.Fatalf("GET /v1/list: %v", err)
 	}
-	f.err = &block.NeverError{Prefix: netip.MustParsePrefix("127.0.0.1/32"), By: block.Never{Rule: "loopback"}}
-	var e *Error
-	if err := c.Post(ctx, "/v1/block", BlockRequest{Prefix: "127.0.0.1"}, &d); !errors.As(err, &e) || e.Status != http.StatusConflict || e.Hint == "" {
-		t.Errorf("%v", err)
+	if list.Total != 7 {
+		t.Errorf("GET /v1/list: total = %d, want 7", list.Total)
 	}
-	f.err = errors.New("the disk is full")
-	if err := c.Post(ctx, "/v1/on", struct{}{}, &d); !errors.As(err, &e) || e.Status != 500 || e.Text != "the disk is full" {
-		t.Errorf("%v", err)
+
+	// So do its errors.
+	agent.err = &block.NeverError{Prefix: netip.MustParsePrefix("127.0.0.1/32"), By: block.Never{Rule: "loopback"}}
+	err := client.Post(ctx, "/v1/block", BlockRequest{Prefix: "127.0.0.1"}, new(Done))
+	wantStatus(t, "block 127.0.0.1", err, http.StatusConflict)
+	if hint.Of(err) == "" {
+		t.Errorf("block 127.0.0.1 = %v, want an error with a hint", err)
 	}
-	if err := NewClient(path+"x", time.Second).Get(ctx, "/v1/status", nil, &d); !errors.Is(err, ErrUnreachable) {
-		t.Errorf("no socket: %v", err)
+
+	agent.err = errors.New("the disk is full")
+	err = client.Post(ctx, "/v1/on", struct{}{}, new(Done))
+	wantStatus(t, "POST /v1/on", err, http.StatusInternalServerError)
+	if err == nil || err.Error() != "the disk is full" {
+		t.Errorf("POST /v1/on = %v, want the agent's error", err)
+	}
+
+	// A missing socket is a distinct error.
+	err = get(t, NewClient(path+"x", time.Second), "/v1/status")
+	if !errors.Is(err, ErrUnreachable) {
+		t.Errorf("request to a missing socket = %v, want ErrUnreachable", err)
 	}
 }
 
 // TestMalformedRequestsReturnClientErrors checks that each malformed request gets a short 4xx error and never reaches
 // the agent.
 func TestMalformedRequestsReturnClientErrors(t *testing.T) {
-	f := &fakeAgent{}
-	h := NewServer(f, slog.New(slog.DiscardHandler)).Handler()
+	agent := &fakeAgent{}
+	handler := newQuietServer(agent).Handler()
 	long := strings.Repeat("x", 100_000)
-	for _, c := range []struct{ method, path, body string }{
-		{"POST", "/v1/block", ""}, {"POST", "/v1/block", "{"}, {"POST", "/v1/block", "null"}, {"POST", "/v1/block", "[]"}, {"POST", "/v1/block", "{}"},
-		{"POST", "/v1/block", `{"prefix":"x"}`}, {"POST", "/v1/block", `{"prefix":5}`}, {"POST", "/v1/block", `{"prefix":"192.0.2.7","for":"never"}`},
-		{"POST", "/v1/block", `{"prefix":"192.0.2.7","for":"0s"}`}, {"POST", "/v1/block", `{"prefix":"192.0.2.7","for":"99999d"}`},
-		{"POST", "/v1/block", `{"prefix":"192.0.2.7","more":1}`}, {"POST", "/v1/block", `{"prefix":"192.0.2.7"}{"prefix":"192.0.2.8"}`},
-		{"POST", "/v1/block", `{"prefix":"` + long + `"}`}, {"POST", "/v1/block", `{"prefix":"192.0.2.7","reason":"` + long[:501] + `"}`},
-		{"POST", "/v1/block", "\x00\xff\xfe"}, {"POST", "/v1/unblock", `{"prefixes":[]}`}, {"POST", "/v1/unblock", `{"prefixes":["192.0.2.7","x"]}`},
-		{"POST", "/v1/unblock", `{"prefixes":["192.0.2.7"],"hold":"31d"}`}, {"POST", "/v1/unblock", `{"prefixes":["192.0.2.7"],"hold":"x"}`},
+
+	for _, tt := range []struct{ method, path, body string }{
+		{"POST", "/v1/block", ""},
+		{"POST", "/v1/block", "{"},
+		{"POST", "/v1/block", "null"},
+		{"POST", "/v1/block", "[]"},
+		{"POST", "/v1/block", "{}"},
+		{"POST", "/v1/block", `{"prefix":"x"}`},
+		{"POST", "/v1/block", `{"prefix":5}`},
+		{"POST", "/v1/block", `{"prefix":"192.0.2.7","for":"never"}`},
+		{"POST", "/v1/block", `{"prefix":"192.0.2.7","for":"0s"}`},
+		{"POST", "/v1/block", `{"prefix":"192.0.2.7","for":"99999d"}`},
+		{"POST", "/v1/block", `{"prefix":"192.0.2.7","more":1}`},
+		{"POST", "/v1/block", `{"prefix":"192.0.2.7"}{"prefix":"192.0.2.8"}`},
+		{"POST", "/v1/block", `{"prefix":"` + long + `"}`},
+		{"POST", "/v1/block", `{"prefix":"192.0.2.7","reason":"` + long[:501] + `"}`},
+		{"POST", "/v1/block", "\x00\xff\xfe"},
+
+		{"POST", "/v1/unblock", `{"prefixes":[]}`},
+		{"POST", "/v1/unblock", `{"prefixes":["192.0.2.7","x"]}`},
+		{"POST", "/v1/unblock", `{"prefixes":["192.0.2.7"],"hold":"31d"}`},
+		{"POST", "/v1/unblock", `{"prefixes":["192.0.2.7"],"hold":"x"}`},
 		{"POST", "/v1/unblock", `{"prefixes":[` + strings.Repeat(`"192.0.2.7",`, 1000) + `"192.0.2.7"]}`},
-		{"POST", "/v1/disallow", `{"prefix":"::1%eth0"}`}, {"GET", "/v1/why", ""}, {"GET", "/v1/why?prefix=%00", ""}, {"GET", "/v1/list?limit=-1", ""},
-		{"GET", "/v1/top?limit=0", ""}, {"GET", "/v1/top?limit=1001", ""}, {"GET", "/v1/top?limit=x", ""}, {"GET", "/v1/top?newest=101", ""}, {"GET", "/v1/top?newest=", ""},
-		{"GET", "/v1/list?cause=x", ""}, {"GET", "/v1/list?kind=x", ""}, {"GET", "/v1/list?within=" + long, ""}, {"GET", "/v1/nothing", ""}, {"DELETE", "/v1/block", ""}, {"GET", "/", ""},
+		{"POST", "/v1/disallow", `{"prefix":"::1%eth0"}`},
+
+		{"GET", "/v1/why", ""},
+		{"GET", "/v1/why?prefix=%00", ""},
+		{"GET", "/v1/top?limit=0", ""},
+		{"GET", "/v1/top?limit=1001", ""},
+		{"GET", "/v1/top?limit=x", ""},
+		{"GET", "/v1/top?newest=101", ""},
+		{"GET", "/v1/top?newest=", ""},
+		{"GET", "/v1/list?limit=-1", ""},
+		{"GET", "/v1/list?cause=x", ""},
+		{"GET", "/v1/list?kind=x", ""},
+		{"GET", "/v1/list?within=" + long, ""},
+
+		{"GET", "/v1/nothing", ""},
+		{"DELETE", "/v1/block", ""},
+		{"GET", "/", ""},
 	} {
-		r, err := http.NewRequest(c.method, c.path, strings.NewReader(c.body))
-		if err != nil {
-			t.Fatal(err)
-		}
-		w := &recorder{header: http.Header{}}
-		h.ServeHTTP(w, r)
-		var e Error
-		if w.status < 400 || w.status >= 500 || json.Unmarshal(w.body.Bytes(), &e) != nil || e.Text == "" || w.body.Len() > 1000 {
-			t.Errorf("%s %.60s %.60q: %d %.300q", c.method, c.path, c.body, w.status, w.body.String())
-		}
-	}
-	if len(f.calls) != 0 {
-		t.Errorf("malformed requests reached the agent: %q", f.calls)
-	}
-}
+		w := httptest.NewRecorder()
+		handler.ServeHTTP(w, httptest.NewRequest(tt.method, tt.path, strings.NewReader(tt.body)))
 
-type recorder struct {
-	header http.Header
-	status int
-	body   bytes.Buffer
-}
-
-func (r *recorder) Header() http.Header { return r.header }
-func (r *recorder) WriteHeader(s int)   { r.status = s }
-func (r *recorder) Write(b []byte) (int, error) {
-	if r.status == 0 {
-		r.status = 200
+		what := fmt.Sprintf("%s %.60s %.60q", tt.method, tt.path, tt.body)
+		if w.Code < 400 || w.Code >= 500 {
+			t.Errorf("%s: status %d, want 4xx", what, w.Code)
+		}
+		var apiErr Error
+		if err := json.Unmarshal(w.Body.Bytes(), &apiErr); err != nil || apiErr.Text == "" {
+			t.Errorf("%s: response %.300q, want an error in JSON", what, w.Body)
+		}
+		if w.Body.Len() > 1000 {
+			t.Errorf("%s: response has %d bytes, want at most 1000", what, w.Body.Len())
+		}
+		agent.wantCalls(t, what)
 	}
-	return r.body.Write(b)
 }
 
 func TestServerSurvivesNonHTTPAndIdleConnections(t *testing.T) {
 	path := startServer(t, &fakeAgent{})
-	var idle []net.Conn
+	garbage := strings.Repeat("\x00\xff garbage\r\n", 50)
 	for i := range 40 {
-		c, err := net.Dial("unix", path)
+		conn, err := net.Dial("unix", path)
 		if err != nil {
 			t.Fatal(err)
 		}
-		idle = append(idle, c)
+		defer conn.Close()
+
 		if i%2 == 0 {
-			if _, err := c.Write([]byte(strings.Repeat("\x00\xff garbage\r\n", 50))); err != nil {
-				t.Log(err) // the server may already have closed the connection
-			}
+			_, _ = io.WriteString(conn, garbage) // the server may already have closed the connection
 		}
 	}
-	var s Status
-	if err := NewClient(path, 5*time.Second).Get(t.Context(), "/v1/status", nil, &s); err != nil || s.Node != "mx1" {
-		t.Errorf("%+v, %v", s, err)
+
+	var status Status
+	if err := NewClient(path, 5*time.Second).Get(t.Context(), "/v1/status", nil, &status); err != nil {
+		t.Fatalf("GET /v1/status: %v", err)
 	}
-	for _, c := range idle {
-		c.Close()
+	if status.Node != "mx1" {
+		t.Errorf("GET /v1/status: node = %q, want mx1", status.Node)
 	}
 }
 
 func TestListenReplacesOnlyStaleSocket(t *testing.T) {
 	path := startServer(t, &fakeAgent{})
 	if _, err := Listen(path); !errors.Is(err, ErrRunning) {
-		t.Errorf("second agent: %v", err)
+		t.Errorf("Listen on the socket of a running agent = %v, want ErrRunning", err)
 	}
+
+	// A killed agent leaves its socket behind.
 	stale := filepath.Join(t.TempDir(), "sock")
-	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: stale})
+	killed, err := net.ListenUnix("unix", &net.UnixAddr{Name: stale})
 	if err != nil {
 		t.Fatal(err)
 	}
-	l.SetUnlinkOnClose(false)
-	l.Close()
-	l2, err := Listen(stale)
+	killed.SetUnlinkOnClose(false)
+	killed.Close()
+	listener, err := Listen(stale)
 	if err != nil {
-		t.Fatalf("a stale socket: %v", err)
+		t.Fatalf("Listen on a stale socket: %v", err)
 	}
-	l2.Close()
+	listener.Close()
+
+	// Any other file must be left alone.
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, []byte("keep"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := Listen(file); err == nil {
-		t.Error("listening replaced a file that is no socket")
+		t.Error("Listen on a regular file succeeded, want an error")
 	}
-	if b, _ := os.ReadFile(file); string(b) != "keep" {
-		t.Error("the file was removed or overwritten")
-	}
-}
-
-func TestOffMarkerWriteReadAndRemove(t *testing.T) {
-	dir := filepath.Join(t.TempDir(), "new")
-	if m, err := ReadMarker(dir); m != nil || err != nil {
-		t.Errorf("%v, %v", m, err)
-	}
-	want := &Marker{
-		Off:        Off{Since: time.Unix(1e9, 5), By: "root", Reason: "x"},
-		Interfaces: []Interface{{"eth0", "native"}},
-	}
-	if err := WriteMarker(dir, want); err != nil {
-		t.Fatal(err)
-	}
-	m, err := ReadMarker(dir)
-	if err != nil || m.By != "root" || len(m.Interfaces) != 1 || !m.Since.Equal(time.Unix(1e9, 0)) {
-		t.Errorf("%+v, %v", m, err)
-	}
-	if err := os.WriteFile(filepath.Join(dir, MarkerName), []byte("\x00"), 0o644); err != nil {
-		t.Fatal(err)
-	}
-	if m, err := ReadMarker(dir); err != nil || m == nil {
-		t.Errorf("a damaged marker does not mean off: %v, %v", m, err)
-	}
-	for range 2 {
-		if err := RemoveMarker(dir); err != nil {
-			t.Error(err)
-		}
-	}
-}
-
-// TestOffMarkerCanBeWrittenOnFullDisk checks that an operator can disable the shield persistently even when the disk is
-// full.
-func TestOffMarkerCanBeWrittenOnFullDisk(t *testing.T) {
-	testenv.Require(t, testenv.Kernel)
-	dir := t.TempDir()
-	if err := unix.Mount("small", dir, "tmpfs", 0, "size=8k"); err != nil {
-		t.Fatal("cannot mount here:", err)
-	}
-	t.Cleanup(func() {
-		if err := unix.Unmount(dir, 0); err != nil {
-			t.Error(err)
-		}
-	})
-	if err := os.WriteFile(filepath.Join(dir, "filler"), make([]byte, 1<<20), 0o600); !errors.Is(err, unix.ENOSPC) {
-		t.Fatal(err)
-	}
-	if err := WriteMarker(dir, &Marker{Off: Off{By: "root"}}); err != nil {
-		t.Fatal(err)
-	}
-	if m, err := ReadMarker(dir); err != nil || m == nil || m.Since.IsZero() {
-		t.Errorf("%+v, %v", m, err)
-	}
-}
-
-func TestPrintErrorPrintsEachHint(t *testing.T) {
-	var b bytes.Buffer
-	PrintError(&b, errors.Join(&Error{Text: "one", Hint: "h1"}, &Error{Text: "two", Hint: "h2"}))
-	if want := "error: one\nhint: h1\nerror: two\nhint: h2\n"; b.String() != want {
-		t.Errorf("%q, want %q", b.String(), want)
-	}
-	b.Reset()
-	err := NewClient("/nowhere/sock", time.Second).Get(t.Context(), "/", nil, io.Discard)
-	PrintError(&b, err)
-	if strings.Count(b.String(), "error:") != 1 || !strings.Contains(b.String(), "hint: check that the agent is running") {
-		t.Errorf("%q", b.String())
+	if content, _ := os.ReadFile(file); string(content) != "keep" {
+		t.Errorf("after Listen, the file contains %q, want keep", content)
 	}
 }

@@ -22,8 +22,27 @@ type clientCreds struct {
 }
 
 func connCreds(c net.Conn) clientCreds {
-	uid, pid, known := door.Credentials(c)
-	return clientCreds{known, uid, pid}
+	uid, pid, valid := door.Credentials(c)
+	return clientCreds{valid, uid, pid}
+}
+
+// These are the context keys for the *door.Conn and the clientCreds of a request.
+type (
+	connKey  struct{}
+	credsKey struct{}
+)
+
+// withConn returns the context for the requests on c.
+func withConn(ctx context.Context, c net.Conn) context.Context {
+	conn := c.(*door.Conn)
+	ctx = context.WithValue(ctx, connKey{}, conn)
+	return context.WithValue(ctx, credsKey{}, connCreds(conn.Conn))
+}
+
+// creds returns the client's credentials. They are not valid if the request did not arrive on a Unix socket.
+func (r *request) creds() clientCreds {
+	creds, _ := r.Context().Value(credsKey{}).(clientCreds)
+	return creds
 }
 
 // clientDisconnected reports whether the client of a request has closed its connection. That happens if the request was
@@ -31,23 +50,24 @@ func connCreds(c net.Conn) clientCreds {
 // stale request now could undo later commands. The kernel reports POLLHUP if the other end is closed, but not if it has
 // only shut down writing (unix_poll in net/unix/af_unix.c).
 func clientDisconnected(ctx context.Context) bool {
-	c, ok := ctx.Value(connKey{}).(*door.Conn)
+	conn, ok := ctx.Value(connKey{}).(*door.Conn)
 	if !ok {
 		return false
 	}
-	u, ok := c.Conn.(*net.UnixConn)
+	unixConn, ok := conn.Conn.(*net.UnixConn)
 	if !ok {
 		return false
 	}
-	raw, err := u.SyscallConn()
+	rawConn, err := unixConn.SyscallConn()
 	if err != nil {
 		return true
 	}
+
 	closed := false
-	err = raw.Control(func(fd uintptr) {
-		f := []unix.PollFd{{Fd: int32(fd)}}
-		n, err := unix.Poll(f, 0)
-		closed = err == nil && n > 0 && f[0].Revents&unix.POLLHUP != 0
+	err = rawConn.Control(func(fd uintptr) {
+		fds := []unix.PollFd{{Fd: int32(fd)}}
+		n, err := unix.Poll(fds, 0)
+		closed = err == nil && n > 0 && fds[0].Revents&unix.POLLHUP != 0
 	})
 	return closed || err != nil
 }
@@ -72,11 +92,8 @@ func (c clientCreds) mayChangeKeys() bool {
 	return c.valid && (c.uid == 0 || int(c.uid) == os.Geteuid())
 }
 
-var errNotRoot = &Error{
-	Status: http.StatusForbidden,
-	Text:   "permission denied: only root can change the cluster keys",
-	Hint:   "run the command with sudo; members of the group mxshield can only run `cluster key list`",
-}
+var errNotRoot = forbidden("permission denied: only root can change the cluster keys",
+	"run the command with sudo; members of the group mxshield can only run `cluster key list`")
 
 // userNamePattern matches user names that cannot be mistaken for other parts of an audit line.
 var userNamePattern = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.@$-]{0,63}$`)
@@ -85,8 +102,8 @@ var userNamePattern = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.@$-]{0,63}$`)
 // os/user, which without cgo falls back to $USER for such a UID (lookup_stubs.go), and any caller can set that
 // variable.
 func DescribeUser(uid uint32) string {
-	b, _ := os.ReadFile("/etc/passwd")
-	return describeUser(uid, string(b))
+	passwd, _ := os.ReadFile("/etc/passwd")
+	return describeUser(uid, string(passwd))
 }
 
 func describeUser(uid uint32, passwd string) string {
@@ -99,22 +116,16 @@ func describeUser(uid uint32, passwd string) string {
 
 // UserName returns the name for uid in /etc/passwd, or "" if there is none.
 func UserName(uid string) string {
-	b, _ := os.ReadFile("/etc/passwd")
-	return lookupPasswdName(string(b), uid)
+	passwd, _ := os.ReadFile("/etc/passwd")
+	return lookupPasswdName(string(passwd), uid)
 }
 
 func lookupPasswdName(passwd, uid string) string {
 	for line := range strings.Lines(passwd) {
-		if f := strings.Split(line, ":"); len(f) > 2 && f[2] == uid && userNamePattern.MatchString(f[0]) {
-			return f[0]
+		fields := strings.Split(line, ":") // name, password, UID, ...
+		if len(fields) > 2 && fields[2] == uid && userNamePattern.MatchString(fields[0]) {
+			return fields[0]
 		}
 	}
 	return ""
-}
-
-type credsKey struct{}
-
-func credsFromContext(ctx context.Context) clientCreds {
-	p, _ := ctx.Value(credsKey{}).(clientCreds)
-	return p
 }

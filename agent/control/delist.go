@@ -1,9 +1,7 @@
 package control
 
 import (
-	"net/http"
 	"net/netip"
-	"path/filepath"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -11,19 +9,6 @@ import (
 
 // A blocked sender receives a URL with a token. This file defines the requests that the self-service delisting page at
 // that URL may send to the agent.
-
-// SenderSocket returns the socket for the self-service delisting page, in the same directory as the control socket. A
-// process with access to it can query whether and why any address is blocked, and unblock ten known senders per day.
-func SenderSocket(control string) Socket {
-	return Socket{filepath.Join(filepath.Dir(control), "sender.sock"), "mxshield-sender", &senderPageRights}
-}
-
-// senderPageRights permits the requests of the web pages for blocked senders: showing and lifting the block that a URL
-// token identifies, and those of the public start page.
-var senderPageRights = Rights{
-	routes:    []string{"POST /v1/own-block", "POST /v1/own-block/end", "POST /v1/own-block/check", "GET /v1/policy", "POST /v1/policy/message", "POST /v1/policy/visitor"},
-	deniedErr: Error{Status: http.StatusForbidden, Text: "permission denied: this socket only serves the self-service page"},
-}
 
 // TokenRequest carries the token, which is the last path element of a delisting URL.
 type TokenRequest struct {
@@ -69,20 +54,18 @@ type SenderAgent interface {
 	EndOwnBlock(token string) (OwnBlock, error)
 }
 
-// registerDelistRoutes adds the routes for self-service delisting.
-func (s *Server) registerDelistRoutes(mux *http.ServeMux) {
-	for path, f := range map[string]func(SenderAgent, string) (OwnBlock, error){
-		"/v1/own-block": SenderAgent.OwnBlock, "/v1/own-block/end": SenderAgent.EndOwnBlock,
-	} {
-		handlePost(mux, s, path, func(_ string, r TokenRequest) (any, error) {
-			a, ok := s.agent.(SenderAgent)
-			if !ok {
-				return nil, &Error{
-					Status: http.StatusNotImplemented,
-					Text:   "this agent does not support the self-service page",
-				}
-			}
-			return f(a, r.Token)
-		})
+var errNoSenderPage = notImplemented("this agent does not support the self-service page", "")
+
+func handleOwnBlock(agent Agent, _ *request, body TokenRequest) (any, error) {
+	if page, ok := agent.(SenderAgent); ok {
+		return page.OwnBlock(body.Token)
 	}
+	return nil, errNoSenderPage
+}
+
+func handleEndOwnBlock(agent Agent, _ *request, body TokenRequest) (any, error) {
+	if page, ok := agent.(SenderAgent); ok {
+		return page.EndOwnBlock(body.Token)
+	}
+	return nil, errNoSenderPage
 }

@@ -165,7 +165,8 @@ func (w *Why) Because() string { return w.BlockReason() }
 func (w *Why) Blocked(now time.Time) string { return w.DescribeBlock(now) }
 
 // AddPassWarning changes "is BLOCKED" to "would be BLOCKED" in the explanation if dropping is switched off or this is a
-// dry run, and adds a warning. If peers enforce the block, the client is still called blocked, and the warning names them.
+// dry run, and adds a warning. If peers enforce the block, the client is still called blocked, and the warning names
+// them.
 //
 // Deprecated: Set Why.PassReason before calling [Why.DescribeBlock].
 func (w *Why) AddPassWarning(off, dryRun bool) {
@@ -178,6 +179,7 @@ func (w *Why) AddPassWarning(off, dryRun bool) {
 	default:
 		w.Words = strings.Replace(w.Words, " is BLOCKED", " would be BLOCKED", 1)
 	}
+
 	w.Words += "; " + pass
 	w.Warnings = append(w.Warnings, pass)
 }
@@ -195,4 +197,5 @@ const NextTry = "Its mail arrives when its server tries again, mostly within an 
 // OffUntilStart is the former wording of [OffNotSavedWarning].
 //
 // Deprecated: Use OffNotSavedWarning.
-const OffUntilStart = "an agent that starts will drop again, because the marker that keeps the shield off could not be written"
+const OffUntilStart = "an agent that starts will drop again, " +
+	"because the marker that keeps the shield off could not be written"

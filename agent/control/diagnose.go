@@ -3,7 +3,6 @@ package control
 import (
 	"context"
 	"fmt"
-	"net/http"
 	"net/netip"
 	"strings"
 	"time"
@@ -49,21 +48,25 @@ type Answer struct {
 	// Result is ResultBlocked if a sending host is blocked, ResultRefused if the local MTA rejected or deferred the
 	// mail, ResultElsewhere if another server rejected it, ResultFree if no block or rejection was found, ResultOwn for
 	// one of this site's own IP addresses or names, or ResultUnclear.
-	Result           AskResult        `json:"result"`
-	About            string           `json:"about"`                        // the address, CIDR, name or email address queried, if any
-	Now              time.Time        `json:"now"`                          // time of the response, by the agent's clock
-	Senders          []AskSender      `json:"senders"`                      // up to 100 sending hosts, blocked ones first
-	More             int              `json:"more,omitempty"`               // number of further sending hosts that are not listed
-	Refusal          *Rejection       `json:"refusal,omitempty"`            // the rejection described in the text, if any
-	Passed           *LogMatch        `json:"accepted,omitempty"`           // log line of the last accepted message
-	Refused          *LogMatch        `json:"refused,omitempty"`            // log line of the last rejection by the local MTA
-	Logs             *LogSearchExtent `json:"logs,omitempty"`               // how much of the logs was searched; nil if none
-	PeersSearched    []string         `json:"peers_searched,omitempty"`     // peers whose logs were searched for a domain
-	PeersNotSearched []string         `json:"peers_not_searched,omitempty"` // peers that could not respond to the log search
-	Passes           string           `json:"passes,omitempty"`             // why blocks are currently not enforced; empty if they are
-	LetIn            time.Time        `json:"let_in,omitzero"`              // when the sender was unblocked, if no mail has arrived since
-	Notes            []string         `json:"notes,omitempty"`              // caveats and additional information
-	Lock             string           `json:"lock,omitempty"`               // for a compromised account, the `state` of its `AccountLock`
+	Result AskResult `json:"result"`
+
+	About   string      `json:"about"`             // the address, CIDR, name or email address queried, if any
+	Now     time.Time   `json:"now"`               // time of the response, by the agent's clock
+	Senders []AskSender `json:"senders"`           // up to 100 sending hosts, blocked ones first
+	More    int         `json:"more,omitempty"`    // number of further sending hosts that are not listed
+	Refusal *Rejection  `json:"refusal,omitempty"` // the rejection described in the text, if any
+
+	Passed  *LogMatch        `json:"accepted,omitempty"` // log line of the last accepted message
+	Refused *LogMatch        `json:"refused,omitempty"`  // log line of the last rejection by the local MTA
+	Logs    *LogSearchExtent `json:"logs,omitempty"`     // how much of the logs was searched; nil if none
+
+	PeersSearched    []string `json:"peers_searched,omitempty"`     // peers whose logs were searched for a domain
+	PeersNotSearched []string `json:"peers_not_searched,omitempty"` // peers that could not respond to the log search
+
+	Passes string    `json:"passes,omitempty"` // why blocks are currently not enforced; empty if they are
+	LetIn  time.Time `json:"let_in,omitzero"`  // when the sender was unblocked, if no mail has arrived since
+	Notes  []string  `json:"notes,omitempty"`  // caveats and additional information
+	Lock   string    `json:"lock,omitempty"`   // for a compromised account, the `state` of its `AccountLock`
 
 	Summary string `json:"summary,omitempty"` // `words` without the command at its end; empty if it suggests no command
 	Account bool   `json:"account,omitempty"` // whether the query was looked up as a user of this site
@@ -73,9 +76,9 @@ type Answer struct {
 type AskSender struct {
 	Prefix netip.Prefix `json:"prefix"`         // IP address or network of the sender
 	Name   string       `json:"name,omitempty"` // host name of the sender, if known
-	// Known lists the methods by which this host was identified as a sender: address, spf, mx, text, mail_from or login.
-	// The value mail_from means only that the host used the queried name in MAIL FROM on a node of the cluster, which
-	// does not prove that it is authorized to. The value login means that the queried account logs in from it.
+	// Known lists the methods by which this host was identified as a sender: address, spf, mx, text, mail_from or
+	// login. The value mail_from means only that the host used the queried name in MAIL FROM on a node of the cluster,
+	// which does not prove that it is authorized to. The value login means that the queried account logs in from it.
 	Known   []string `json:"known"`
 	Blocked bool     `json:"blocked"` // whether a block applies to the sender
 	// Undo is the command that unblocks the sender. API clients can send the sender's prefix to POST /v1/unblock
@@ -116,43 +119,33 @@ type LogSearchExtent struct {
 	Whole bool      `json:"whole"`          // whether the search finished within its time and size limits
 }
 
-// registerAskRoute adds POST /v1/ask.
-func (s *Server) registerAskRoute(mux *http.ServeMux) {
-	slots := make(chan struct{}, maxConcurrentAsks)
-	s.handle(mux, "POST /v1/ask", func(r *http.Request) (any, error) { return s.handleAsk(r, slots) })
-}
-
-func (s *Server) handleAsk(r *http.Request, slots chan struct{}) (any, error) {
-	a, ok := s.agent.(AskAgent)
+func handleAsk(agent Agent, r *request) (any, error) {
+	asker, ok := agent.(AskAgent)
 	if !ok {
-		return nil, &Error{
-			Status: http.StatusNotImplemented,
-			Text:   "this agent cannot look up domains, email addresses or bounces",
-			Hint:   "look up the IP address instead",
-		}
+		return nil, notImplemented("this agent cannot look up domains, email addresses or bounces",
+			"look up the IP address instead")
 	}
-	var q AskRequest
+
+	var body AskRequest
 	const maxSize = 6*MaxAsk + 1000 // JSON escapes some characters as six bytes
-	if err := decodeRequest(r, maxSize, &q, `send a JSON object such as {"text": "..."}`); err != nil {
+	if err := r.decodeBody(maxSize, &body, `send a JSON object such as {"text": "..."}`); err != nil {
 		return nil, err
 	}
-	switch {
-	case len(q.Text) > MaxAsk:
-		return nil, badRequest(fmt.Sprintf("text is too long (%d bytes, maximum %d)", len(q.Text), MaxAsk), "send only the beginning of the text")
-	case strings.TrimSpace(q.Text) == "":
-		return nil, badRequest("nothing to look up", "give an IP address, a domain, an email address or a bounce message")
+	if len(body.Text) > MaxAsk {
+		return nil, badRequest(fmt.Sprintf("text is too long (%d bytes, maximum %d)", len(body.Text), MaxAsk),
+			"send only the beginning of the text")
 	}
+	if strings.TrimSpace(body.Text) == "" {
+		return nil, badRequest("nothing to look up",
+			"give an IP address, a domain, an email address or a bounce message")
+	}
+
 	ctx, cancel := context.WithTimeout(r.Context(), askTimeout)
 	defer cancel()
-	select {
-	case slots <- struct{}{}:
-		defer func() { <-slots }()
-	case <-ctx.Done():
-		return nil, &Error{
-			Status: http.StatusServiceUnavailable,
-			Text:   "too many concurrent lookups",
-			Hint:   "try again in a moment, or run `mxshieldctl why` with an IP address",
-		}
+	if err := r.server.askSlots.acquire(ctx, retryHint+", or run `mxshieldctl why` with an IP address"); err != nil {
+		return nil, err
 	}
-	return a.Ask(ctx, q.Text)
+	defer r.server.askSlots.release()
+
+	return asker.Ask(ctx, body.Text)
 }

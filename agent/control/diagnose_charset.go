@@ -12,17 +12,22 @@ import (
 // decodes UTF-16 with a byte order mark, and treats invalid UTF-8 as Windows-1252, a superset of ISO 8859-1. Text in
 // those encodings would otherwise be corrupted when it is encoded as JSON.
 func AskText(text string) string {
-	if strings.HasPrefix(text, "\xff\xfe") || strings.HasPrefix(text, "\xfe\xff") {
-		if t, err := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewDecoder().String(text); err == nil {
-			text = t
+	hasBOM := strings.HasPrefix(text, "\xff\xfe") || strings.HasPrefix(text, "\xfe\xff")
+	if hasBOM {
+		utf16 := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewDecoder()
+		if decoded, err := utf16.String(text); err == nil {
+			text = decoded
 		}
 	}
+
 	if whole := trimPartialRune(text); utf8.ValidString(whole) {
 		text = whole
-	} else if t, err := charmap.Windows1252.NewDecoder().String(text); err == nil {
-		text = t
+	} else if decoded, err := charmap.Windows1252.NewDecoder().String(text); err == nil {
+		text = decoded
 	}
-	return strings.ToValidUTF8(trimPartialRune(text[:min(len(text), MaxAsk)]), "?")
+
+	text = trimPartialRune(text[:min(len(text), MaxAsk)])
+	return strings.ToValidUTF8(text, "?")
 }
 
 // trimPartialRune removes an incomplete UTF-8 sequence from the end of a truncated text.

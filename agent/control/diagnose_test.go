@@ -2,7 +2,7 @@ package control
 
 import (
 	"context"
-	"errors"
+	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -16,30 +16,27 @@ func (fakeAskAgent) Ask(_ context.Context, text string) (Answer, error) {
 }
 
 func TestAskRouteValidatesTextLength(t *testing.T) {
-	ask := func(a Agent, text string) (Answer, int) {
-		var got Answer
-		err := NewLocalClient(a).Post(t.Context(), "/v1/ask", AskRequest{Text: text}, &got)
-		var e *Error
-		if errors.As(err, &e) {
-			return got, e.Status
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		return got, http.StatusOK
+	ask := func(agent Agent, text string) (answer Answer, err error) {
+		err = NewLocalClient(agent).Post(t.Context(), "/v1/ask", AskRequest{Text: text}, &answer)
+		return answer, err
 	}
 	longest := strings.Repeat("<", MaxAsk) // JSON escapes each "<" as six bytes
+
 	for _, text := range []string{"partner.example", "> 550 \x1b[31mno\r\n", longest} {
-		if got, code := ask(&fakeAskAgent{}, text); code != http.StatusOK || got.About != text {
-			t.Errorf("%.20q: %d %.20q", text, code, got.About)
+		answer, err := ask(&fakeAskAgent{}, text)
+		if err != nil {
+			t.Fatalf("ask %.20q: %v", text, err)
+		}
+		if answer.About != text {
+			t.Errorf("ask %.20q: the agent received %.20q, want the same text", text, answer.About)
 		}
 	}
+
 	for _, text := range []string{"", " \n", longest + "x"} {
-		if _, code := ask(&fakeAskAgent{}, text); code != http.StatusBadRequest {
-			t.Errorf("%.20q: %d", text, code)
-		}
+		_, err := ask(&fakeAskAgent{}, text)
+		wantStatus(t, fmt.Sprintf("ask %.20q", text), err, http.StatusBadRequest)
 	}
-	if _, code := ask(&fakeAgent{}, "partner.example"); code != http.StatusNotImplemented {
-		t.Errorf("agent without AskAgent: status %d", code)
-	}
+
+	_, err := ask(&fakeAgent{}, "partner.example")
+	wantStatus(t, "ask an agent that is no AskAgent", err, http.StatusNotImplemented)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"log/slog"
 	"net"
 	"path/filepath"
 	"strings"
@@ -15,36 +14,41 @@ import (
 // one whose client has disconnected must be skipped. The one whose client has only shut down writing must be executed.
 func TestRequestOfDisconnectedClientIsSkipped(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "sock")
-	l, err := Listen(path)
+	listener, err := Listen(path)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	send := func(prefix string) *net.UnixConn {
-		c, err := net.Dial("unix", path)
+		conn, err := net.Dial("unix", path)
 		if err != nil {
 			t.Fatal(err)
 		}
 		body := fmt.Sprintf(`{"prefix":%q}`, prefix)
-		fmt.Fprintf(c, "POST /v1/block HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", len(body), body)
-		return c.(*net.UnixConn)
+		fmt.Fprintf(conn, "POST /v1/block HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", len(body), body)
+		return conn.(*net.UnixConn)
 	}
+
 	send("198.18.0.1").Close()
-	waits := send("198.18.0.2")
-	defer waits.Close()
-	if err := waits.CloseWrite(); err != nil {
+	waiting := send("198.18.0.2")
+	defer waiting.Close()
+	if err := waiting.CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, stop := context.WithCancel(t.Context())
 	agent := new(fakeAgent)
 	done := make(chan error, 1)
-	go func() { done <- NewServer(agent, slog.New(slog.DiscardHandler)).Run(ctx, l) }()
-	answer, err := io.ReadAll(waits)
+	go func() { done <- newQuietServer(agent).Run(ctx, listener) }()
+	response, err := io.ReadAll(waiting)
 	stop()
 	<-done
-	if err != nil || !strings.HasPrefix(string(answer), "HTTP/1.1 200 ") {
-		t.Errorf("%v, %s", err, answer)
+
+	if err != nil {
+		t.Fatalf("reading the response: %v", err)
 	}
-	if calls := strings.Join(agent.calls, "; "); strings.Contains(calls, "198.18.0.1") || !strings.Contains(calls, "198.18.0.2") {
-		t.Errorf("agent calls: %s", calls)
+	if !strings.HasPrefix(string(response), "HTTP/1.1 200 ") {
+		t.Errorf("response to the waiting client = %q, want status 200", response)
 	}
+	agent.wantCalls(t, "two queued requests", "block 198.18.0.2/32 0s ")
 }

@@ -21,18 +21,19 @@ type DNSServer struct {
 
 // DNSList is the status of one DNSBL or DNSWL.
 type DNSList struct {
-	Zone     string  `json:"zone"`              // DNS zone of the list, without its access key
-	IPv4     string  `json:"ipv4"`              // state for IPv4: new, ok, suspended or unsupported
-	IPv6     string  `json:"ipv6"`              // state for IPv6: new, ok, suspended or unsupported
-	Refuses  bool    `json:"refuses,omitempty"` // whether the list comes from the MTA's config, not the agent's
-	Blocks   bool    `json:"blocks,omitempty"`  // whether clients that the MTA rejects as listed are also blocked
-	Reason   string  `json:"reason,omitempty"`  // why queries to the list are suspended
-	Hint     string  `json:"hint,omitempty"`    // advice on how to fix the list's problem
-	Asked    uint64  `json:"asked"`             // number of clients looked up on this list
-	Listed   uint64  `json:"listed"`            // number of clients that this list reported as blocklisted
-	Welcomed uint64  `json:"welcomed"`          // number of clients that this list reported as allowlisted
-	Errors   uint64  `json:"errors"`            // number of queries that failed or timed out
-	Skipped  uint64  `json:"skipped"`           // lookups skipped due to the rate limit, daily budget or suspension
-	Left     int     `json:"left"`              // queries that may still be sent to the list today
-	Millis   float64 `json:"ms"`                // query latency in milliseconds
+	Zone    string `json:"zone"`              // DNS zone of the list, without its access key
+	IPv4    string `json:"ipv4"`              // state for IPv4: new, ok, suspended or unsupported
+	IPv6    string `json:"ipv6"`              // state for IPv6: new, ok, suspended or unsupported
+	Refuses bool   `json:"refuses,omitempty"` // whether the list comes from the MTA's config, not the agent's
+	Blocks  bool   `json:"blocks,omitempty"`  // whether clients that the MTA rejects as listed are also blocked
+	Reason  string `json:"reason,omitempty"`  // why queries to the list are suspended
+	Hint    string `json:"hint,omitempty"`    // advice on how to fix the list's problem
+
+	Asked    uint64  `json:"asked"`    // number of clients looked up on this list
+	Listed   uint64  `json:"listed"`   // number of clients that this list reported as blocklisted
+	Welcomed uint64  `json:"welcomed"` // number of clients that this list reported as allowlisted
+	Errors   uint64  `json:"errors"`   // number of queries that failed or timed out
+	Skipped  uint64  `json:"skipped"`  // lookups skipped due to the rate limit, daily budget or suspension
+	Left     int     `json:"left"`     // queries that may still be sent to the list today
+	Millis   float64 `json:"ms"`       // query latency in milliseconds
 }

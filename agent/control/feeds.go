@@ -54,9 +54,10 @@ type FeedRequest struct {
 // FeedDone is the response to uploading a blocklist with PUT /v1/feeds/{name}.
 type FeedDone struct {
 	Feed  block.FeedInfo `json:"feed"`            // the feed as it was stored, or would be in a dry run
-	Known []netip.Prefix `json:"known,omitempty"` // up to 100 listed clients that are exempt because they have mail credit
+	Known []netip.Prefix `json:"known,omitempty"` // up to 100 listed clients that are exempt due to mail credit
 	Words string         `json:"words,omitempty"` // description of the effect, for a dry run
-	// Unenforced is the error text if some prefixes could not be written to the kernel, usually because a table is full.
+	// Unenforced is the error text if some prefixes could not be written to the kernel, usually because a table is
+	// full.
 	Unenforced string `json:"unenforced,omitempty"`
 }
 
@@ -66,89 +67,97 @@ const (
 	defaultFeedTTL = 7 * 24 * time.Hour // lifetime of a feed that is not replaced earlier
 )
 
-// registerFeedRoutes adds the feed routes if the agent implements FeedAgent.
-func (s *Server) registerFeedRoutes(mux *http.ServeMux) {
-	agent, ok := s.agent.(FeedAgent)
-	if !ok {
-		return
+func handleFeeds(agent FeedAgent, _ *request) (any, error) { return agent.Feeds(), nil }
+
+func handleSetFeed(agent FeedAgent, r *request) (any, error) {
+	feed, err := parseFeedRequest(r)
+	if err != nil {
+		return nil, err
 	}
-	s.handle(mux, "GET /v1/feeds", func(*http.Request) (any, error) { return agent.Feeds(), nil })
-	s.handleBulk(mux, "PUT /v1/feeds/{name}", func(r *http.Request) (any, error) {
-		req, list, err := readFeed(r)
-		if err != nil {
-			return nil, err
-		}
-		if clientDisconnected(r.Context()) {
-			return nil, errClientDisconnected
-		}
-		return agent.SetFeed(credsFromContext(r.Context()).String(), req, list)
-	})
-	s.handle(mux, "DELETE /v1/feeds/{name}", func(r *http.Request) (any, error) {
-		name := r.PathValue("name")
-		err := agent.RemoveFeed(credsFromContext(r.Context()).String(), name)
-		return Done{Words: "feed " + name + " removed"}, err
-	})
-	s.handle(mux, "POST /v1/feeds/{name}/accept", func(r *http.Request) (any, error) {
-		return agent.AcceptFeed(credsFromContext(r.Context()).String(), r.PathValue("name"))
-	})
+	list, err := ReadPrefixes(http.MaxBytesReader(nil, r.Body, maxFeedSize))
+	if err != nil {
+		return nil, err
+	}
+
+	// An empty list may be the result of a failed download, and would remove all blocks of the previous list.
+	if list.Len() == 0 {
+		return nil, badRequest("the list is empty; the feed was not changed",
+			"check that the download succeeded; to delete a feed, run `mxshieldctl feed remove`")
+	}
+
+	if clientDisconnected(r.Context()) {
+		return nil, errClientDisconnected
+	}
+	return agent.SetFeed(r.actor(), feed, list)
 }
 
-func readFeed(r *http.Request) (req FeedRequest, list block.Prefixes, err error) {
-	q := r.URL.Query()
-	req = FeedRequest{
+func handleRemoveFeed(agent FeedAgent, r *request) (any, error) {
+	name := r.PathValue("name")
+	err := agent.RemoveFeed(r.actor(), name)
+	return Done{Words: "feed " + name + " removed"}, err
+}
+
+func handleAcceptFeed(agent FeedAgent, r *request) (any, error) {
+	return agent.AcceptFeed(r.actor(), r.PathValue("name"))
+}
+
+func parseFeedRequest(r *request) (feed FeedRequest, err error) {
+	params := r.URL.Query()
+	feed = FeedRequest{
 		Name:   r.PathValue("name"),
-		Reason: q.Get("reason"),
-		DryRun: q.Get("dry_run") == "1",
-		For:    defaultFeedTTL,
+		Reason: params.Get("reason"),
+		DryRun: params.Get("dry_run") == "1",
 	}
-	if !block.IsFeedName(req.Name) {
-		return req, list, badRequest(fmt.Sprintf("invalid feed name %.80q", req.Name), "use "+block.FeedNameSyntax)
+	if !block.IsFeedName(feed.Name) {
+		return feed, badRequest(fmt.Sprintf("invalid feed name %.80q", feed.Name), "use "+block.FeedNameSyntax)
 	}
-	if len(req.Reason) > maxReasonLen {
-		return req, list, badRequest(reasonTooLong, "")
+	if len(feed.Reason) > maxReasonLen {
+		return feed, badRequest(reasonTooLong, "")
 	}
-	switch t := q.Get("for"); t {
+
+	switch text := params.Get("for"); text {
 	case "":
+		feed.For = defaultFeedTTL
 	case "forever":
-		req.For = 0
+		feed.For = 0
 	default:
-		if req.For, err = block.ParseDuration(t); err != nil || req.For == 0 {
-			return req, list, badRequest(fmt.Sprintf("invalid duration %.40q", t), "use a value such as 3d, 2w or forever")
+		feed.For, err = block.ParseDuration(text)
+		if err != nil || feed.For == 0 {
+			return feed, badRequest(fmt.Sprintf("invalid duration %.40q", text), "use a value such as 3d, 2w or forever")
 		}
 	}
-	list, err = ReadPrefixes(http.MaxBytesReader(nil, r.Body, maxFeedSize))
-	// Reject an empty list. It may be the result of a failed download, and would remove all blocks of the previous
-	// list.
-	if err == nil && list.Len() == 0 {
-		err = badRequest("the list is empty; the feed was not changed", "check that the download succeeded; to delete a feed, run `mxshieldctl feed remove`")
-	}
-	return req, list, err
+	return feed, nil
 }
 
 // ReadPrefixes parses one prefix per line from r, skipping blank lines.
 func ReadPrefixes(r io.Reader) (list block.Prefixes, err error) {
-	in := bufio.NewScanner(r)
-	in.Buffer(make([]byte, 64<<10), maxFeedLineLen)
-	n := 0
-	for in.Scan() {
-		n++
-		line := strings.TrimSpace(in.Text())
+	scanner := bufio.NewScanner(r)
+	scanner.Buffer(make([]byte, 64<<10), maxFeedLineLen)
+
+	lineNumber := 0
+	for scanner.Scan() {
+		lineNumber++
+		line := strings.TrimSpace(scanner.Text())
 		if line == "" {
 			continue
 		}
+
 		p, err := block.ParsePrefix(line)
 		if err == nil {
 			err = list.Add(p)
 		}
 		if err != nil {
-			return list, badRequest(fmt.Sprintf("line %d: %s", n, err), fmt.Sprintf("use IP addresses or CIDR ranges no wider than /%d (IPv4) or /%d (IPv6)", block.MinFeedBits4, block.MinFeedBits6))
+			help := fmt.Sprintf("use IP addresses or CIDR ranges no wider than /%d (IPv4) or /%d (IPv6)",
+				block.MinFeedBits4, block.MinFeedBits6)
+			return list, badRequest(fmt.Sprintf("line %d: %s", lineNumber, err), help)
 		}
 	}
-	if err := in.Err(); err != nil {
+
+	if err := scanner.Err(); err != nil {
 		if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
 			return list, badRequest(fmt.Sprintf("the list is larger than %d MB", maxFeedSize>>20), "")
 		}
-		return list, badRequest(fmt.Sprintf("line %d: %s", n+1, truncateError(err)), "")
+		return list, badRequest(fmt.Sprintf("line %d: %s", lineNumber+1, truncateError(err)), "")
 	}
 	return list, nil
 }

@@ -2,7 +2,7 @@ package control
 
 import (
 	"io"
-	"log/slog"
+	"net/http"
 	"net/http/httptest"
 	"os"
 	"strings"
@@ -28,6 +28,7 @@ func (f *fakeFeedAgent) SetFeed(string, FeedRequest, block.Prefixes) (FeedDone, 
 }
 
 func TestEmptyOrInvalidFeedUploadIsRejected(t *testing.T) {
+	// The value is part of the expected error, or empty if the upload is accepted.
 	for body, want := range map[string]string{
 		"198.51.100.0/24\n":                   "",
 		"\r\n198.51.100.0/24\r\n":             "",
@@ -39,9 +40,14 @@ func TestEmptyOrInvalidFeedUploadIsRejected(t *testing.T) {
 	} {
 		agent := new(fakeFeedAgent)
 		w := httptest.NewRecorder()
-		NewServer(agent, slog.New(slog.DiscardHandler)).Handler().ServeHTTP(w, httptest.NewRequest("PUT", "/v1/feeds/drop", strings.NewReader(body)))
-		if good := want == ""; good != (agent.set == 1) || !strings.Contains(w.Body.String(), want) {
-			t.Errorf("%.40q: %d %s", body, w.Code, w.Body)
+		req := httptest.NewRequest("PUT", "/v1/feeds/drop", strings.NewReader(body))
+		newQuietServer(agent).Handler().ServeHTTP(w, req)
+
+		if got, wantSet := agent.set == 1, want == ""; got != wantSet {
+			t.Errorf("upload of %.40q: feed was set = %t, want %t; response %s", body, got, wantSet, w.Body)
+		}
+		if !strings.Contains(w.Body.String(), want) {
+			t.Errorf("upload of %.40q: response %s, want it to contain %q", body, w.Body, want)
 		}
 	}
 }
@@ -56,6 +62,7 @@ func (d *deadlineRecorder) SetReadDeadline(t time.Time) error {
 	d.read = t
 	return nil
 }
+
 func (d *deadlineRecorder) SetWriteDeadline(t time.Time) error {
 	d.write = t
 	return nil
@@ -67,8 +74,16 @@ func TestStalledFeedUploadGetsErrorResponse(t *testing.T) {
 	agent := new(fakeFeedAgent)
 	w := &deadlineRecorder{ResponseRecorder: httptest.NewRecorder()}
 	body := io.MultiReader(strings.NewReader("198.51.100.0/24\n"), iotest.ErrReader(os.ErrDeadlineExceeded))
-	NewServer(agent, slog.New(slog.DiscardHandler)).Handler().ServeHTTP(w, httptest.NewRequest("PUT", "/v1/feeds/drop", body))
-	if agent.set != 0 || w.Code != 400 || !w.write.After(w.read.Add(time.Minute)) {
-		t.Errorf("%d %s, read until %s, write until %s", w.Code, w.Body, w.read, w.write)
+
+	newQuietServer(agent).Handler().ServeHTTP(w, httptest.NewRequest("PUT", "/v1/feeds/drop", body))
+
+	if agent.set != 0 {
+		t.Error("the incomplete feed was set, want it to be discarded")
+	}
+	if w.Code != http.StatusBadRequest {
+		t.Errorf("status %d (%s), want 400", w.Code, w.Body)
+	}
+	if margin := w.write.Sub(w.read); margin <= time.Minute {
+		t.Errorf("the write deadline is %v after the read deadline, want more than 1m", margin)
 	}
 }

@@ -33,6 +33,7 @@ func LocalTime(t time.Time) string {
 // "2d3h". Days are used from two days.
 func FormatDuration(d time.Duration) string {
 	const day = 24 * time.Hour
+
 	switch hours := d.Round(time.Hour); {
 	case d >= 2*day && hours%day != 0:
 		return hint.Duration(hours.Truncate(day)) + hint.Duration(hours%day)
@@ -77,14 +78,15 @@ func PortList(ports []uint16) string {
 	if len(ports) == 0 {
 		return ""
 	}
-	var message []string
+
+	var numbers []string
 	for _, p := range ports {
-		message = append(message, strconv.Itoa(int(p)))
+		numbers = append(numbers, strconv.Itoa(int(p)))
 	}
-	if len(message) == 1 {
-		return "port " + message[0]
+	if len(numbers) == 1 {
+		return "port " + numbers[0]
 	}
-	return "ports " + hint.JoinWithAnd(message)
+	return "ports " + hint.JoinWithAnd(numbers)
 }
 
 // PassReason explains why packets from blocked sources currently pass: dropping is switched off, or this is a dry run.

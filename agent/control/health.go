@@ -1,7 +1,6 @@
 package control
 
 import (
-	"fmt"
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/hint"
@@ -31,8 +30,10 @@ func (s *Status) Health() (Health, string) {
 	health := HealthOK
 	parts := []string{hint.Count(s.Blocks.Blocks, "block", "blocks")}
 	if n := len(s.Warnings); n > 0 {
-		health, parts = HealthWarning, append(parts, hint.Count(n, "warning", "warnings"))
+		health = HealthWarning
+		parts = append(parts, hint.Count(n, "warning", "warnings"))
 	}
+
 	mode := "on"
 	switch {
 	case s.Off != nil:
@@ -44,5 +45,5 @@ func (s *Status) Health() (Health, string) {
 		health = HealthCritical
 		mode = "not attached to any interface"
 	}
-	return health, fmt.Sprintf("%s, %s", mode, strings.Join(parts, ", "))
+	return health, mode + ", " + strings.Join(parts, ", ")
 }

@@ -1,7 +1,6 @@
 package control
 
 import (
-	"net/http"
 	"time"
 )
 
@@ -25,16 +24,10 @@ type HistorySample struct {
 	Blocks int       `json:"blocks"`      // active blocks at the end of the interval
 }
 
-// registerHistoryRoute adds GET /v1/history.
-func (s *Server) registerHistoryRoute(mux *http.ServeMux) {
-	s.handle(mux, "GET /v1/history", func(*http.Request) (any, error) {
-		if a, ok := s.agent.(HistoryAgent); ok {
-			return a.History(), nil
-		}
-		return nil, &Error{
-			Status: http.StatusNotImplemented,
-			Text:   "this agent does not record traffic history",
-			Hint:   "run `mxshieldctl status` for the current counters",
-		}
-	})
+func handleHistory(agent Agent, _ *request) (any, error) {
+	if recorder, ok := agent.(HistoryAgent); ok {
+		return recorder.History(), nil
+	}
+	return nil, notImplemented("this agent does not record traffic history",
+		"run `mxshieldctl status` for the current counters")
 }

@@ -10,7 +10,8 @@ import (
 // NewLocalClient returns a client that calls an Agent in the same process. Requests are parsed and validated exactly as
 // by the server.
 func NewLocalClient(a Agent) *Client {
-	return &Client{http: http.Client{Transport: localTransport{NewServer(a, slog.New(slog.DiscardHandler)).Handler()}}}
+	server := NewServer(a, slog.New(slog.DiscardHandler))
+	return &Client{http: http.Client{Transport: localTransport{server.Handler()}}}
 }
 
 type localTransport struct{ http.Handler }
@@ -19,6 +20,7 @@ type localTransport struct{ http.Handler }
 func (l localTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	w := &responseBuffer{header: http.Header{}, code: http.StatusOK}
 	l.ServeHTTP(w, r)
+
 	return &http.Response{
 		StatusCode:    w.code,
 		Status:        http.StatusText(w.code),

@@ -3,9 +3,7 @@ package control
 import (
 	"context"
 	"fmt"
-	"net/http"
 	"net/netip"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -68,16 +66,15 @@ func (o *Owner) Words() string {
 	if o == nil {
 		return ""
 	}
-	switch as := strings.TrimSpace(fmt.Sprintf("AS%d %s", o.AS, o.Name)); {
-	case o.AS == 0 && o.Country == "":
-		return ""
-	case o.AS == 0:
-		return o.Country
-	case o.Country == "":
-		return as
-	default:
-		return as + ", " + o.Country
+
+	var parts []string
+	if o.AS != 0 {
+		parts = append(parts, strings.TrimSpace(fmt.Sprintf("AS%d %s", o.AS, o.Name)))
 	}
+	if o.Country != "" {
+		parts = append(parts, o.Country)
+	}
+	return strings.Join(parts, ", ")
 }
 
 // NetworkSelector identifies either an IP prefix or, if the Prefix field is not set, an autonomous system.
@@ -120,63 +117,59 @@ type ASDone struct {
 	Name string `json:"as_name,omitempty"` // name of the autonomous system in the GeoIP database
 }
 
-// registerNetworkRoutes adds the routes for groups, known senders and AS blocks if the agent implements NetworkAgent.
-func (s *Server) registerNetworkRoutes(mux *http.ServeMux) {
-	agent, ok := s.agent.(NetworkAgent)
-	if !ok {
-		return
-	}
-	s.handleBulk(mux, "GET /v1/groups", func(r *http.Request) (any, error) { return queryGroups(agent, r.URL.Query()) })
-	s.handleBulk(mux, "GET /v1/writers", func(r *http.Request) (any, error) {
-		of, err := parseNetworkSelector(r.URL.Query())
-		if err != nil {
-			return nil, err
-		}
-		return agent.Writers(r.Context(), of)
-	})
-	handlePostWithCreds(mux, s, "/v1/as", func(ctx context.Context, by clientCreds, r ASRequest) (any, error) {
-		b := BlockRequest{For: r.For, Reason: r.Reason}
-		d, forever, err := b.parseDuration()
-		if err != nil {
-			return nil, err
-		}
-		if r.AS == 0 {
-			return nil, invalidASError("0")
-		}
-		return agent.BlockAS(by.String(), r.AS, d, forever, r.Reason)
-	})
-}
-
-func queryGroups(agent NetworkAgent, q url.Values) (any, error) {
-	by := q.Get("by")
-	sort := q.Get("sort")
+func handleGroups(agent NetworkAgent, r *request) (any, error) {
+	params := r.URL.Query()
+	by := params.Get("by")
 	if !slices.Contains(Groupings, by) {
-		return nil, badRequest(fmt.Sprintf("cannot group blocks by %.40q", by), "use one of: "+strings.Join(Groupings, ", "))
+		return nil, badRequest(fmt.Sprintf("cannot group blocks by %.40q", by),
+			"use one of: "+strings.Join(Groupings, ", "))
 	}
+	sort := params.Get("sort")
 	if sort != "" && !slices.Contains(GroupOrders, sort) {
-		return nil, badRequest(fmt.Sprintf("cannot sort groups by %.40q", sort), "use one of: "+strings.Join(GroupOrders, ", "))
+		return nil, badRequest(fmt.Sprintf("cannot sort groups by %.40q", sort),
+			"use one of: "+strings.Join(GroupOrders, ", "))
 	}
-	bq, err := parseListQuery(q)
+	query, err := parseListQuery(params)
 	if err != nil {
 		return nil, err
 	}
-	limit := bq.Limit
-	bq.Limit = 0
-	return agent.Groups(bq, by, sort, limit)
+
+	// The limit applies to the groups, not to the blocks that are counted.
+	limit := query.Limit
+	query.Limit = 0
+	return agent.Groups(query, by, sort, limit)
 }
 
-func parseNetworkSelector(q url.Values) (of NetworkSelector, err error) {
-	if t := q.Get("as"); t != "" {
-		n, err := strconv.ParseUint(t, 10, 32)
-		if err != nil || n == 0 {
-			return of, invalidASError(t)
+func handleKnownSenders(agent NetworkAgent, r *request) (any, error) {
+	params := r.URL.Query()
+	if text := params.Get("as"); text != "" {
+		as, err := strconv.ParseUint(text, 10, 32)
+		if err != nil || as == 0 {
+			return nil, invalidASError(text)
 		}
-		return NetworkSelector{AS: uint32(n)}, nil
+		return agent.Writers(r.Context(), NetworkSelector{AS: uint32(as)})
 	}
-	of.Prefix, err = parsePrefix(q.Get("prefix"))
-	return of, err
+
+	prefix, err := parsePrefix(params.Get("prefix"))
+	if err != nil {
+		return nil, err
+	}
+	return agent.Writers(r.Context(), NetworkSelector{Prefix: prefix})
 }
 
-func invalidASError(t string) error {
-	return badRequest(fmt.Sprintf("invalid AS number %.40q", t), "use a number such as 64496")
+func handleBlockAS(agent NetworkAgent, r *request, body ASRequest) (any, error) {
+	entry := BlockRequest{For: body.For, Reason: body.Reason}
+	d, forever, err := entry.parseDuration()
+	if err != nil {
+		return nil, err
+	}
+	if body.AS == 0 {
+		return nil, invalidASError("0")
+	}
+
+	return agent.BlockAS(r.actor(), body.AS, d, forever, body.Reason)
+}
+
+func invalidASError(text string) error {
+	return badRequest(fmt.Sprintf("invalid AS number %.40q", text), "use a number such as 64496")
 }

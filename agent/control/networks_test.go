@@ -2,11 +2,7 @@ package control
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"net/http"
-	"net/url"
-	"slices"
 	"testing"
 	"time"
 
@@ -16,50 +12,41 @@ import (
 // fakeNetworkAgent is a fakeAgent that also implements NetworkAgent.
 type fakeNetworkAgent struct{ fakeAgent }
 
-func (c *fakeNetworkAgent) Groups(q block.Query, by, order string, limit int) (Groups, error) {
-	c.calls = append(c.calls, fmt.Sprint("groups ", by, " ", order, " ", limit, " ", q.Cause))
+func (f *fakeNetworkAgent) Groups(q block.Query, by, order string, limit int) (Groups, error) {
+	f.calls = append(f.calls, fmt.Sprint("groups ", by, " ", order, " ", limit, " ", q.Cause))
 	return Groups{}, nil
 }
 
-func (c *fakeNetworkAgent) Writers(_ context.Context, of NetworkSelector) (KnownSenders, error) {
-	c.calls = append(c.calls, fmt.Sprint("writers ", of.Prefix, " ", of.AS))
+func (f *fakeNetworkAgent) Writers(_ context.Context, of NetworkSelector) (KnownSenders, error) {
+	f.calls = append(f.calls, fmt.Sprint("writers ", of.Prefix, " ", of.AS))
 	return KnownSenders{}, nil
 }
 
-func (c *fakeNetworkAgent) BlockAS(_ string, as uint32, d time.Duration, _ bool, _ string) (ASDone, error) {
-	c.calls = append(c.calls, fmt.Sprint("as ", as, " ", d))
+func (f *fakeNetworkAgent) BlockAS(_ string, as uint32, d time.Duration, _ bool, _ string) (ASDone, error) {
+	f.calls = append(f.calls, fmt.Sprint("as ", as, " ", d))
 	return ASDone{}, nil
 }
 
 func TestHelpdeskCanQueryButNotBlockNetworks(t *testing.T) {
-	a := new(fakeNetworkAgent)
-	c := serveHelpdesk(t, a)
-	get := func(path, query string) int {
-		q, err := url.ParseQuery(query)
-		if err != nil {
-			t.Fatal(err)
-		}
-		var e *Error
-		if errors.As(c.Get(t.Context(), path, q, new(any)), &e) {
-			return e.Status
-		}
-		return http.StatusOK
+	agent := new(fakeNetworkAgent)
+	client := serveHelpdesk(t, agent)
+
+	// The value is the expected agent call, or empty if the request is rejected.
+	for target, want := range map[string]string{
+		"groups?by=net&sort=drops&limit=3&cause=trap": "groups net drops 3 trap",
+		"groups?by=town":           "",
+		"groups?by=net&sort=since": "",
+		"groups?by=net&cause=x":    "",
+
+		"writers?prefix=192.0.2.0/24": "writers 192.0.2.0/24 0",
+		"writers?as=0":                "",
+		"writers?as=x":                "",
+		"writers":                     "",
+	} {
+		err := get(t, client, "/v1/"+target)
+		wantCallOrRejection(t, "GET "+target, &agent.fakeAgent, err, want)
 	}
-	for query, want := range map[string]int{"by=net&sort=drops&limit=3&cause=trap": 200, "by=town": 400, "by=net&sort=since": 400, "by=net&cause=x": 400} {
-		if got := get("/v1/groups", query); got != want {
-			t.Errorf("groups by %s: %d, want %d", query, got, want)
-		}
-	}
-	for query, want := range map[string]int{"prefix=192.0.2.0/24": 200, "as=0": 400, "as=x": 400, "": 400} {
-		if got := get("/v1/writers", query); got != want {
-			t.Errorf("writers of %q: %d, want %d", query, got, want)
-		}
-	}
-	if want := []string{"groups net drops 3 trap", "writers 192.0.2.0/24 0"}; !slices.Equal(a.calls, want) {
-		t.Errorf("agent calls are %q, want %q", a.calls, want)
-	}
-	var e *Error
-	if err := c.Post(t.Context(), "/v1/as", ASRequest{AS: 64496}, new(any)); !errors.As(err, &e) || e.Status != http.StatusForbidden || len(a.calls) != 2 {
-		t.Errorf("the helpdesk was not forbidden to block an AS: %v", err)
-	}
+
+	err := client.Post(t.Context(), "/v1/as", ASRequest{AS: 64496}, new(any))
+	wantForbidden(t, "POST /v1/as", &agent.fakeAgent, err)
 }

@@ -2,7 +2,6 @@ package control
 
 import (
 	"context"
-	"net/http"
 	"time"
 )
 
@@ -14,7 +13,8 @@ type NotifyAgent interface {
 
 // NotifyChannel is the delivery status of one notification channel.
 type NotifyChannel struct {
-	Way     string    `json:"way"`               // channel type: mail, webhook, command, own_hook, account_hook or unlock_hook
+	// Way is the channel type: mail, webhook, command, own_hook, account_hook or unlock_hook.
+	Way     string    `json:"way"`
 	To      string    `json:"to"`                // destination: an email address, a path, or the host of a URL
 	Sent    uint64    `json:"sent"`              // notifications sent since the agent started
 	Failed  uint64    `json:"failed"`            // notifications abandoned after failures
@@ -38,11 +38,6 @@ type NotifyAnswer struct {
 	Error string `json:"error,omitempty"` // set if the notification was not accepted
 }
 
-// registerNotifyRoute adds POST /v1/notify/test if the agent implements NotifyAgent.
-func (s *Server) registerNotifyRoute(mux *http.ServeMux) {
-	if agent, ok := s.agent.(NotifyAgent); ok {
-		s.handle(mux, "POST /v1/notify/test", func(r *http.Request) (any, error) {
-			return agent.TestNotify(r.Context())
-		})
-	}
+func handleTestNotify(agent NotifyAgent, r *request) (any, error) {
+	return agent.TestNotify(r.Context())
 }

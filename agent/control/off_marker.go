@@ -24,8 +24,8 @@ type Marker struct {
 	Interfaces []Interface `json:"interfaces,omitempty"`
 }
 
-// OffNotSavedWarning is the warning that `mxshieldctl off` prints if it could not write the marker file that keeps dropping
-// disabled across restarts.
+// OffNotSavedWarning is the warning that `mxshieldctl off` prints if it could not write the marker file that keeps
+// dropping disabled across restarts.
 const OffNotSavedWarning = "filtering will resume when the agent next starts"
 
 // MarkerName is the name of the file in the state directory that keeps dropping disabled.
@@ -41,55 +41,71 @@ const maxMarkerSize = 64 << 10
 // file also keeps dropping disabled, because an operator must have run `mxshieldctl off` to create it.
 func ReadMarker(dir string) (*Marker, error) {
 	path := filepath.Join(dir, MarkerName)
-	b, err := bounded.ReadFile(path, maxMarkerSize)
+	data, err := bounded.ReadFile(path, maxMarkerSize)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil
 	}
-	corrupt := errors.Is(err, bounded.ErrTooLarge)
-	if err != nil && !corrupt {
+	tooLarge := errors.Is(err, bounded.ErrTooLarge)
+	if err != nil && !tooLarge {
 		return nil, fmt.Errorf("cannot read the marker file of `mxshieldctl off`: %w", err)
 	}
-	if fi, err := os.Stat(path); len(b) == 0 && !corrupt && err == nil {
-		return &Marker{Off: Off{Since: fi.ModTime(), By: "unknown", Reason: "details not saved because the disk was full"}}, nil
+
+	marker := new(Marker)
+	if !tooLarge && json.Unmarshal(data, marker) == nil {
+		return marker, nil
 	}
-	m := new(Marker)
-	if corrupt || json.Unmarshal(b, m) != nil {
-		fi, err := os.Stat(path)
-		m = &Marker{Off: Off{By: "unknown", Reason: "marker file " + path + " is corrupt"}}
-		if err == nil {
-			m.Since = fi.ModTime()
+
+	// The content is unusable, so only the file's own time is known.
+	off := Off{By: "unknown", Reason: "marker file " + path + " is corrupt"}
+	if info, err := os.Stat(path); err == nil {
+		off.Since = info.ModTime()
+		if len(data) == 0 && !tooLarge {
+			off.Reason = "details not saved because the disk was full"
 		}
 	}
-	return m, nil
+	return &Marker{Off: off}, nil
 }
 
 // WriteMarker writes the file that keeps packet dropping disabled to dir, and syncs it to disk. If the disk is full, it
 // writes an empty file, which has the same effect.
 func WriteMarker(dir string, m *Marker) error {
-	if err := os.MkdirAll(dir, 0o750); err != nil {
-		return fmt.Errorf("cannot write the marker file that keeps filtering off: %w", err)
-	}
 	m.Since = m.Since.UTC().Truncate(time.Second)
-	b, err := json.Marshal(m)
+	data, err := json.Marshal(m)
 	if err != nil {
 		return err
 	}
-	f, err := renameio.NewPendingFile(filepath.Join(dir, MarkerName), renameio.WithTempDir(dir), renameio.WithStaticPermissions(0o644))
-	if err != nil {
+
+	if err := writeMarkerFile(dir, append(data, '\n')); err != nil {
 		return fmt.Errorf("cannot write the marker file that keeps filtering off: %w", err)
 	}
-	defer f.Cleanup()
-	if _, err = f.Write(append(b, '\n')); isDiskFull(err) {
-		err = f.Truncate(0)
+	return nil
+}
+
+func writeMarkerFile(dir string, data []byte) error {
+	if err := os.MkdirAll(dir, 0o750); err != nil {
+		return err
 	}
-	if err == nil {
-		err = f.CloseAtomicallyReplace()
+	path := filepath.Join(dir, MarkerName)
+	file, err := renameio.NewPendingFile(path, renameio.WithTempDir(dir), renameio.WithStaticPermissions(0o644))
+	if err != nil {
+		return err
 	}
-	if d, oerr := os.Open(dir); err == nil && oerr == nil {
-		err = errors.Join(d.Sync(), d.Close()) // make the directory entry durable too
+	defer file.Cleanup()
+
+	_, err = file.Write(data)
+	if isDiskFull(err) {
+		err = file.Truncate(0)
 	}
 	if err != nil {
-		return fmt.Errorf("cannot write the marker file that keeps filtering off: %w", err)
+		return err
+	}
+	if err := file.CloseAtomicallyReplace(); err != nil {
+		return err
+	}
+
+	// Make the directory entry durable too, if the directory can be opened.
+	if d, err := os.Open(dir); err == nil {
+		return errors.Join(d.Sync(), d.Close())
 	}
 	return nil
 }
@@ -100,7 +116,8 @@ func isDiskFull(err error) bool {
 
 // RemoveMarker removes the marker file from dir. It is not an error if there is none.
 func RemoveMarker(dir string) error {
-	if err := os.Remove(filepath.Join(dir, MarkerName)); err != nil && !errors.Is(err, os.ErrNotExist) {
+	err := os.Remove(filepath.Join(dir, MarkerName))
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("cannot remove the marker file that keeps filtering off: %w", err)
 	}
 	return nil
@@ -109,20 +126,21 @@ func RemoveMarker(dir string) error {
 // watchersOffFile returns the path of an empty flag file next to the sockets. While it exists, `mxshieldctl watch`
 // reports that nothing is blocked, without querying the agent. The marker file that disables dropping cannot serve this
 // purpose, because watchers have no access to the state directory.
-func watchersOffFile(socket string) string { return filepath.Join(filepath.Dir(socket), "watch.off") }
+func watchersOffFile(socket string) string { return siblingPath(socket, "watch.off") }
 
 // PauseWatchers makes `mxshieldctl watch` report that nothing is blocked, even if the agent at socket hangs or does not
 // run.
-func PauseWatchers(socket string) (err error) {
-	withUmask(0o022, func() { err = os.MkdirAll(filepath.Dir(socket), 0o755) })
-	if err != nil {
+func PauseWatchers(socket string) error {
+	if err := makeSocketDir(socket); err != nil {
 		return err
 	}
+
 	// The agent's user owns the directory and could place a symbolic link here. O_EXCL prevents following it.
 	f, err := os.OpenFile(watchersOffFile(socket), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
 	if errors.Is(err, os.ErrExist) {
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	return f.Close()

@@ -15,10 +15,16 @@ import (
 // offenceDescriptions maps each block cause to a description of what the source did. Spamtrap hits have the same text
 // as complaints and spam filter hits. Otherwise a spammer could identify spamtraps by sending to one address at a time.
 var offenceDescriptions = map[block.Cause]string{
-	block.Dictionary: "it tried to send mail to nonexistent recipients", block.DNSBL: "it is listed on public blocklists as a source of spam",
-	block.RelayProbe: "it tried to relay mail through this server", block.AuthBrute: "it repeatedly failed to log in",
-	block.Trap: unwantedMailText, block.Complaint: unwantedMailText, block.ProtocolAbuse: "it violated the SMTP protocol",
-	block.Flood: "it opened too many connections", block.Feed: "it is on a list of known attackers", block.Manual: "an administrator blocked it manually",
+	block.Dictionary:    "it tried to send mail to nonexistent recipients",
+	block.DNSBL:         "it is listed on public blocklists as a source of spam",
+	block.RelayProbe:    "it tried to relay mail through this server",
+	block.AuthBrute:     "it repeatedly failed to log in",
+	block.Trap:          unwantedMailText,
+	block.Complaint:     unwantedMailText,
+	block.ProtocolAbuse: "it violated the SMTP protocol",
+	block.Flood:         "it opened too many connections",
+	block.Feed:          "it is on a list of known attackers",
+	block.Manual:        "an administrator blocked it manually",
 }
 
 // GuessedAccount is the value of [Grounds].Reason for a source that failed to log in to an account under distributed
@@ -40,10 +46,9 @@ func Offence(c block.Cause, rules string) string {
 	case c == block.Flood && strings.HasPrefix(rules, "stalled"):
 		return "it kept connections open without sending mail while the server was flooded"
 	}
-	if message := offenceDescriptions[c]; message != "" {
-		return message
-	}
-	return "it behaved like a spam source" // fallback for causes added in a later release
+
+	const fallback = "it behaved like a spam source" // for causes added in a later release
+	return cmp.Or(offenceDescriptions[c], fallback)
 }
 
 // BlockReason returns the reason for the block as a clause, like [Offence]. It returns "" if the source is not blocked.
@@ -52,9 +57,12 @@ func (w *Why) BlockReason() string {
 	if by == nil || by.Kind != block.Block {
 		return ""
 	}
-	if source := block.SourceOf(by.Prefix.Addr(), block.SourceBits6); by.Automatic() && by.Cause != block.Feed && by.Prefix.Bits() < source.Bits() {
+
+	isNetwork := by.Prefix.Bits() < block.SourceOf(by.Prefix.Addr(), block.SourceBits6).Bits()
+	if isNetwork && by.Automatic() && by.Cause != block.Feed {
 		return "attacks came from several IP addresses in this network"
 	}
+
 	if by.Cause == block.DNSBL && w.Grounds != nil {
 		var names []string
 		for _, l := range w.Grounds.Lists {
@@ -66,6 +74,7 @@ func (w *Why) BlockReason() string {
 			return "it is listed on " + hint.JoinWithAnd(names)
 		}
 	}
+
 	return Offence(by.Cause, w.Rules())
 }
 
@@ -74,11 +83,11 @@ func (w *Why) BlockReason() string {
 // reads only the first words would otherwise blame the block for missing mail.
 func (w *Why) DescribeBlock(now time.Time) string {
 	d := &w.Decision
-	in := ""
-	end := "indefinitely"
+	partOf := ""
 	if d.By.Prefix != w.Prefix {
-		in = " as part of " + ShortPrefix(d.By.Prefix)
+		partOf = " as part of " + ShortPrefix(d.By.Prefix)
 	}
+	end := "indefinitely"
 	if !d.Until.IsZero() {
 		end = fmt.Sprintf("until %s (%s left)", FormatClock(d.Until, now), FormatDuration(d.Until.Sub(now)))
 	}
@@ -87,8 +96,10 @@ func (w *Why) DescribeBlock(now time.Time) string {
 	if w.PassReason != "" && len(w.EnforcedBy) == 0 {
 		verb = "would be"
 	}
+
 	ports := cmp.Or(PortList(w.Ports), DescribeScope(d.Scope))
-	return fmt.Sprintf("%s %s BLOCKED%s on %s %s because %s", ShortPrefix(w.Prefix), verb, in, ports, end, w.BlockReason())
+	return fmt.Sprintf("%s %s BLOCKED%s on %s %s because %s",
+		ShortPrefix(w.Prefix), verb, partOf, ports, end, w.BlockReason())
 }
 
 // Rules returns the rules that led to the block, such as "unknown-recipient 12x, trap 1x", or "" if they are unknown.
@@ -108,13 +119,14 @@ const recentUnblockWindow = 12 * time.Hour
 // RecentUnblockTime returns when the source was unblocked or allowed, or the zero time if that was not in the last 12
 // hours. Mail that was blocked before may still be on its way.
 func RecentUnblockTime(d *block.Decision, now time.Time) (at time.Time) {
-	switch e := d.By; {
-	case d.Drop:
+	switch {
+	case d.Drop: // blocked again
 	case d.Rule == block.RuleCleared:
 		at = d.Clear.Since
 	case d.Rule == block.RuleManualAllow:
-		at = e.Since
+		at = d.By.Since
 	}
+
 	if now.Sub(at) > recentUnblockWindow {
 		return time.Time{}
 	}

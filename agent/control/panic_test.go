@@ -1,14 +1,17 @@
 package control
 
 import (
+	"bytes"
 	"context"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
+	"strings"
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // panickingAgent panics in every request that holds a slot.
@@ -23,14 +26,51 @@ func (*panickingAgent) Reputation(netip.Addr, int) (Reputation, error)     { pan
 // requests.
 func TestHandlerPanicReleasesResponseSlot(t *testing.T) {
 	for _, target := range []string{"/v1/watch", "/v1/list", "/v1/reputation", "/v1/lookup?address=192.0.2.1"} {
-		s := NewServer(&panickingAgent{}, slog.New(slog.DiscardHandler))
+		server := newQuietServer(&panickingAgent{})
 		w := httptest.NewRecorder()
-		s.Handler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, target, nil))
+		server.Handler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, target, nil))
+
 		if w.Code != http.StatusInternalServerError {
 			t.Errorf("%s: status %d, want 500: %s", target, w.Code, w.Body)
 		}
-		if n := len(s.limiter.slots) + len(s.lookupSlots); n != 0 {
-			t.Errorf("%s: %d slots still held after the panic", target, n)
+		if n := len(server.limiter.slots) + len(server.lookupSlots); n != 0 {
+			t.Errorf("%s: %d slots are held after the panic, want 0", target, n)
+		}
+	}
+}
+
+// brokenAgent is an agent whose Why method panics.
+type brokenAgent struct{ fakeAgent }
+
+func (*brokenAgent) Why(netip.Prefix) (Why, error) { panic("no such thing") }
+
+// TestPanicIsRecoveredAndReported checks that a panicking request gets a 500 response, is logged and reported, and does
+// not stop the server.
+func TestPanicIsRecoveredAndReported(t *testing.T) {
+	var log bytes.Buffer
+	logger := slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelError}))
+	server := NewServer(&brokenAgent{}, logger)
+	reported := ""
+	server.OnPanic(func(what string, value any, stack []byte) {
+		if strings.Contains(string(stack), "brokenAgent") {
+			reported = what + ": " + value.(string)
+		}
+	})
+	client := &Client{http: http.Client{Transport: localTransport{server.Handler()}}}
+
+	err := get(t, client, "/v1/why?prefix=192.0.2.7")
+	wantStatus(t, "request that panics", err, http.StatusInternalServerError)
+	if err == nil || !strings.HasPrefix(err.Error(), "internal error") || hint.Of(err) == "" {
+		t.Errorf("request that panics = %v, want an internal error with a hint", err)
+	}
+	wantStatus(t, "next request", get(t, client, "/v1/status"), http.StatusOK)
+
+	if want := "control request GET /v1/why: no such thing"; reported != want {
+		t.Errorf("OnPanic received %q, want %q", reported, want)
+	}
+	for _, want := range []string{"no such thing", "panic_test.go"} {
+		if !strings.Contains(log.String(), want) {
+			t.Errorf("log = %q, want it to contain %q", log.String(), want)
 		}
 	}
 }

@@ -17,25 +17,27 @@ type ConfirmAgent interface {
 // Confirmation reports which peers have confirmed that they received a change.
 type Confirmation struct {
 	Confirmed   int      `json:"confirmed"`             // number of peers that confirmed the change
-	Unconfirmed []string `json:"unconfirmed,omitempty"` // names of the peers that did not confirm, including those that are down
+	Unconfirmed []string `json:"unconfirmed,omitempty"` // peers that did not confirm, including those that are down
 }
 
 // String returns the confirmation as a sentence.
 func (c *Confirmation) String() string {
-	text := fmt.Sprintf("confirmed by %d of %s", c.Confirmed, hint.Count(c.Confirmed+len(c.Unconfirmed), "peer", "peers"))
+	total := c.Confirmed + len(c.Unconfirmed)
+	text := fmt.Sprintf("confirmed by %d of %s", c.Confirmed, hint.Count(total, "peer", "peers"))
 	if len(c.Unconfirmed) == 0 {
 		return text
 	}
-	return text + "; NOT confirmed by " + SummarizeNames(c.Unconfirmed) + ", where the block may remain until the change is replicated (see `mxshieldctl peers`)"
+	return text + "; NOT confirmed by " + SummarizeNames(c.Unconfirmed) +
+		", where the block may remain until the change is replicated (see `mxshieldctl peers`)"
 }
 
 // SummarizeNames joins the first five names and appends a count of the rest.
 func SummarizeNames(names []string) string { return hint.JoinFirst(names, 5) }
 
 // applyAndConfirm calls change and, if the agent supports it, waits for the peers to confirm it.
-func (s *Server) applyAndConfirm(ctx context.Context, change func() error) (*Confirmation, error) {
-	if a, ok := s.agent.(ConfirmAgent); ok {
-		return a.Confirm(ctx, change)
+func (r *request) applyAndConfirm(change func() error) (*Confirmation, error) {
+	if agent, ok := r.server.agent.(ConfirmAgent); ok {
+		return agent.Confirm(r.Context(), change)
 	}
 	return nil, change()
 }

@@ -2,7 +2,6 @@ package control
 
 import (
 	"context"
-	"net/http"
 	"net/netip"
 )
 
@@ -54,12 +53,13 @@ type MessageAnswer struct {
 	// Verdict is VerdictLink if the text contains this host's self-service link, VerdictSilent if the local MTA did not
 	// respond, VerdictNobody if it rejected an unknown recipient, VerdictReply if it rejected the message for another
 	// reason, VerdictElsewhere if another server did, or VerdictUnclear.
-	Verdict Verdict      `json:"verdict"`
-	Link    string       `json:"link,omitempty"`   // token of the delisting URL, for VerdictLink
-	Domain  string       `json:"domain,omitempty"` // the sender's domain
-	By      string       `json:"by,omitempty"`     // the rejecting host, for VerdictElsewhere
-	Reply   string       `json:"reply,omitempty"`  // SMTP reply of the rejecting host, without DNSBL access keys
-	DNSBL   DNSBLOutcome `json:"dnsbl,omitempty"`  // for VerdictReply, how a DNSBL caused the rejection: listed or failed
+	Verdict Verdict `json:"verdict"`
+	Link    string  `json:"link,omitempty"`   // token of the delisting URL, for VerdictLink
+	Domain  string  `json:"domain,omitempty"` // the sender's domain
+	By      string  `json:"by,omitempty"`     // the rejecting host, for VerdictElsewhere
+	Reply   string  `json:"reply,omitempty"`  // SMTP reply of the rejecting host, without DNSBL access keys
+	// DNSBL is how a DNSBL caused the rejection, for VerdictReply: listed or failed.
+	DNSBL DNSBLOutcome `json:"dnsbl,omitempty"`
 }
 
 // DNSBLOutcome describes how a DNSBL caused a rejection. It is empty if the rejection has another cause.
@@ -102,7 +102,7 @@ type SenderCheck struct {
 	Tries  bool         `json:"tries,omitempty"`  // whether the server has retried since it was blocked
 	Ended  bool         `json:"ended,omitempty"`  // whether the block was lifted because its DNSBL listing has ended
 
-	Address    netip.Addr `json:"address,omitzero"`     // the IP address that was checked; zero if only its /64 is known
+	Address    netip.Addr `json:"address,omitzero"`     // IP address that was checked; zero if only its /64 is known
 	OtherList  bool       `json:"other_list,omitempty"` // whether a DNSBL without a known publisher lists the server
 	Incomplete bool       `json:"incomplete,omitempty"` // whether a DNSBL failed or could not be queried
 }
@@ -118,24 +118,19 @@ type PageAgent interface {
 // maxMessageSize is the number of bytes of a pasted text that are analyzed.
 const maxMessageSize = 16 << 10
 
-func (s *Server) registerPublicPageRoutes(mux *http.ServeMux) {
-	a, ok := s.agent.(PageAgent)
-	if !ok {
-		return
+func handlePolicy(agent PageAgent, _ *request) (any, error) { return agent.Policy() }
+
+func handleMessage(agent PageAgent, _ *request, body Message) (any, error) {
+	return agent.ReadMessage(body.Text[:min(len(body.Text), maxMessageSize)])
+}
+
+func handleVisitor(agent PageAgent, _ *request, body Visitor) (any, error) {
+	if !body.Address.IsValid() {
+		return nil, badRequest("no IP address given", "")
 	}
-	s.handle(mux, "GET /v1/policy", func(*http.Request) (any, error) {
-		return a.Policy()
-	})
-	handlePost(mux, s, "/v1/policy/message", func(_ string, r Message) (any, error) {
-		return a.ReadMessage(r.Text[:min(len(r.Text), maxMessageSize)])
-	})
-	handlePost(mux, s, "/v1/policy/visitor", func(_ string, r Visitor) (any, error) {
-		if !r.Address.IsValid() {
-			return nil, badRequest("no IP address given", "")
-		}
-		return a.AboutVisitor(r.Address.Unmap().WithZone(""))
-	})
-	handlePostWithCreds(mux, s, "/v1/own-block/check", func(ctx context.Context, _ clientCreds, r CheckRequest) (any, error) {
-		return a.CheckSender(ctx, r.Token, r.Domain)
-	})
+	return agent.AboutVisitor(body.Address.Unmap().WithZone(""))
+}
+
+func handleCheckSender(agent PageAgent, r *request, body CheckRequest) (any, error) {
+	return agent.CheckSender(r.Context(), body.Token, body.Domain)
 }

@@ -3,11 +3,49 @@ package control
 import (
 	"cmp"
 	"context"
-	"net/http"
 	"net/netip"
 	"net/url"
 	"time"
 )
+
+// Reputation is the response to GET /v1/reputation. It holds the DNSBL status of the site's own addresses, the changes
+// in the last year, and all past listings.
+type Reputation struct {
+	Now      time.Time          `json:"now"`             // time of the response, by the agent's clock
+	Own      []OwnAddress       `json:"own"`             // monitored addresses, listed ones first
+	Events   []ReputationEvent  `json:"events"`          // listing changes, newest first
+	Listings []OwnListing       `json:"listings"`        // listing periods, newest first
+	About    *OwnAddressDetails `json:"about,omitempty"` // details of the address, if a single one was queried
+}
+
+// OwnAddress is one of the site's own addresses, which the agent monitors on DNSBLs.
+type OwnAddress struct {
+	Address netip.Addr      `json:"address"`         // monitored IP address of this site
+	Asked   time.Time       `json:"asked,omitzero"`  // time of the last DNSBL query
+	Next    time.Time       `json:"next,omitzero"`   // time of the next DNSBL query
+	Lists   []OwnListStatus `json:"lists"`           // last known result of each DNSBL
+	Fit     string          `json:"fit,omitempty"`   // suitability for a customer: yes, wait, no or unknown
+	Words   string          `json:"words,omitempty"` // summary of the address's DNSBL history, as a sentence
+}
+
+// OwnListStatus is the last known result of one DNSBL for an address. If the latest query failed, the Why field holds
+// the reason.
+type OwnListStatus struct {
+	ListAnswer
+	Since   time.Time `json:"since,omitzero"`   // when the DNSBL first returned this result
+	Checked time.Time `json:"checked,omitzero"` // when the DNSBL last returned this result
+}
+
+// ReputationEvent is a change in the DNSBL listing of one of the site's own addresses.
+type ReputationEvent struct {
+	Time    time.Time    `json:"time"`            // when the agent observed the change
+	Address netip.Addr   `json:"address"`         // IP address of this site whose listing changed
+	List    string       `json:"list"`            // DNSBL whose listing changed
+	What    string       `json:"what"`            // one of listed, delisted, changed
+	Codes   []netip.Addr `json:"codes,omitempty"` // return codes (A records) from the DNSBL
+	Words   string       `json:"words,omitempty"` // description of the listing
+	TXT     string       `json:"txt,omitempty"`   // TXT record returned by the DNSBL
+}
 
 // An OwnAgent is an [Agent] that reports details about an IP address of the operator's own network. They appear in the
 // "about" field of the response to GET /v1/reputation?address=192.0.2.25.
@@ -35,9 +73,10 @@ type OwnAddressDetails struct {
 	Mail    []YearMail `json:"mail,omitempty"`  // messages accepted from the address, by year
 	RDNS    string     `json:"rdns"`            // reverse DNS result: verified, none, mismatch or temporary
 	Names   []Name     `json:"names,omitempty"` // names from the address's PTR records
-	Sends   bool       `json:"sends"`           // whether the MTA sends from the address; only then are HELO and SPF checked
-	Helo    *OwnHelo   `json:"helo,omitempty"`  // result of checking the MTA's HELO name
-	SPF     []OwnSPF   `json:"spf,omitempty"`   // result of the SPF check for each of the site's domains
+
+	Sends bool     `json:"sends"`          // whether the MTA sends from the address; only then are HELO and SPF checked
+	Helo  *OwnHelo `json:"helo,omitempty"` // result of checking the MTA's HELO name
+	SPF   []OwnSPF `json:"spf,omitempty"`  // result of the SPF check for each of the site's domains
 }
 
 // Period is a time interval.
@@ -60,8 +99,9 @@ type OwnHelo struct {
 
 // OwnSPF is the SPF result of an address for one of the site's domains.
 type OwnSPF struct {
-	Domain string `json:"domain"`        // domain whose SPF record was checked
-	Result string `json:"result"`        // per RFC 7208, section 2.6: pass, fail, softfail, neutral, none, temperror, permerror
+	Domain string `json:"domain"` // domain whose SPF record was checked
+	// Result is one of pass, fail, softfail, neutral, none, temperror and permerror (RFC 7208, section 2.6).
+	Result string `json:"result"`
 	Why    string `json:"why,omitempty"` // explanation of an error result
 }
 
@@ -76,41 +116,49 @@ type OwnListing struct {
 	Words   string       `json:"words,omitempty"` // description of the listing
 }
 
-// handleReputation serves GET /v1/reputation. If the query specifies an address, it also runs DNS checks on that
-// address.
-func (s *Server) handleReputation(w http.ResponseWriter, r *http.Request) {
-	a, limit, err := parseReputationQuery(r.URL.Query())
-	var about *OwnAddressDetails
-	if own, ok := s.agent.(OwnAgent); ok && err == nil && a.IsValid() {
-		about, err = s.lookupOwnAddress(r.Context(), own, a)
-	}
+// maxReputationEvents is the maximum number of events in a Reputation.
+const maxReputationEvents = 20_000
+
+func handleReputation(agent Agent, r *request) {
+	addr, limit, err := parseReputationQuery(r.URL.Query())
 	if err != nil {
-		s.reply(w, nil, err)
+		r.reply(nil, err)
 		return
 	}
-	s.serveLarge(w, r, func(*http.Request) (any, error) {
-		rep, err := s.agent.Reputation(a, limit)
-		rep.About = about
-		return rep, err
+
+	// The DNS checks of an address are slow, so they run before the request takes a slot for a large response.
+	var about *OwnAddressDetails
+	if own, ok := agent.(OwnAgent); ok && addr.IsValid() {
+		about, err = lookupOwnAddress(own, r, addr)
+		if err != nil {
+			r.reply(nil, err)
+			return
+		}
+	}
+
+	r.replyLarge(func() (any, error) {
+		reputation, err := agent.Reputation(addr, limit)
+		reputation.About = about
+		return reputation, err
 	})
 }
 
-func (s *Server) lookupOwnAddress(ctx context.Context, agent OwnAgent, a netip.Addr) (*OwnAddressDetails, error) {
-	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+func lookupOwnAddress(agent OwnAgent, r *request, addr netip.Addr) (*OwnAddressDetails, error) {
+	ctx, cancel := context.WithTimeout(r.Context(), lookupTimeout)
 	defer cancel()
-	release, err := s.acquireLookupSlot(ctx)
-	if err != nil {
+	if err := r.server.lookupSlots.acquire(ctx, retryHint); err != nil {
 		return nil, err
 	}
-	defer release()
-	about, err := agent.AboutOwn(ctx, a)
+	defer r.server.lookupSlots.release()
+
+	about, err := agent.AboutOwn(ctx, addr)
 	return &about, err
 }
 
-func parseReputationQuery(q url.Values) (a netip.Addr, limit int, err error) {
-	limit, err = parseCount("limit", cmp.Or(q.Get("limit"), "100"), 0, maxReputationEvents)
-	if t := q.Get("address"); t != "" && err == nil {
-		a, err = parseAddr(t, "give one IP address, or omit it to list all monitored IP addresses")
+func parseReputationQuery(params url.Values) (addr netip.Addr, limit int, err error) {
+	limit, err = parseCount("limit", cmp.Or(params.Get("limit"), "100"), 0, maxReputationEvents)
+	if text := params.Get("address"); text != "" && err == nil {
+		addr, err = parseAddr(text, "give one IP address, or omit it to list all monitored IP addresses")
 	}
-	return a, limit, err
+	return addr, limit, err
 }

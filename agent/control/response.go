@@ -37,6 +37,7 @@ func writeJSON(to io.Writer, v any) error {
 		w.writeValue("", v)
 		w.writeString("\n")
 	}
+
 	if w.err != nil {
 		return w.err
 	}
@@ -70,6 +71,7 @@ func writeRows[T any](w *rowWriter, prefix string, list []T) {
 		w.writeValue(prefix, list)
 		return
 	}
+
 	prefix += "["
 	for i := range list {
 		if w.err != nil {
@@ -81,6 +83,7 @@ func writeRows[T any](w *rowWriter, prefix string, list []T) {
 	w.writeString("]")
 }
 
+// reply sends err if it is not nil, and otherwise v.
 func (s *Server) reply(w http.ResponseWriter, v any, err error) {
 	w.Header().Set("Content-Type", "application/json")
 	if err != nil {
@@ -88,29 +91,31 @@ func (s *Server) reply(w http.ResponseWriter, v any, err error) {
 		w.WriteHeader(e.Status)
 		v = e
 	}
+
 	if err := writeJSON(w, v); err != nil {
 		s.log.Debug("cannot send control API response", "error", err)
 	}
 }
 
-// recoverPanics is middleware that turns a panic in a handler into a 500 response. The agent must keep running, because
-// it protects the host.
-func (s *Server) recoverPanics(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		defer func() {
-			p := recover()
-			if p == nil {
-				return
-			}
-			what := "control request " + r.Method + " " + r.URL.Path
-			stack := debug.Stack()
-			s.log.Error("recovered from panic in control API request", "request", r.Method+" "+r.URL.Path, "panic", p, "stack", string(stack))
-			if s.onPanic != nil {
-				(*s.onPanic)(what, p, stack)
-			}
-			// If part of the response has already been sent, the client sees a truncated response.
-			s.reply(w, nil, &Error{Status: http.StatusInternalServerError, Text: "internal error while handling the request; the agent is still running", Hint: "please report this bug, with the details from `journalctl -u mxshield-agent`"})
-		}()
-		next.ServeHTTP(w, r)
+// recoverPanic turns a panic in the handler of r into a 500 response. The agent must keep running, because it protects
+// the host. It must be called directly by defer.
+func (s *Server) recoverPanic(w http.ResponseWriter, r *http.Request) {
+	value := recover()
+	if value == nil {
+		return
+	}
+
+	what := r.Method + " " + r.URL.Path
+	stack := debug.Stack()
+	s.log.Error("recovered from panic in control API request", "request", what, "panic", value, "stack", string(stack))
+	if s.onPanic != nil {
+		(*s.onPanic)("control request "+what, value, stack)
+	}
+
+	// If part of the response has already been sent, the client sees a truncated response.
+	s.reply(w, nil, &Error{
+		Status: http.StatusInternalServerError,
+		Text:   "internal error while handling the request; the agent is still running",
+		Hint:   "please report this bug, with the details from `journalctl -u mxshield-agent`",
 	})
 }

@@ -25,15 +25,13 @@ const (
 // identifyCaller groups connections by UID, so that the connection limiter first evicts those of the user with the most
 // connections.
 func identifyCaller(c net.Conn) (door.Client, bool) {
-	p := connCreds(c)
+	creds := connCreds(c)
 	user := "unknown"
-	if p.valid {
-		user = strconv.FormatUint(uint64(p.uid), 10)
+	if creds.valid {
+		user = strconv.FormatUint(uint64(creds.uid), 10)
 	}
 	return door.Client{Net: user, Host: user}, true
 }
-
-type connKey struct{}
 
 // responseLimiter is a semaphore that limits concurrent large responses, because each holds about 30 MB until it has
 // been sent completely.
@@ -56,10 +54,12 @@ func (l *responseLimiter) acquire(ctx context.Context) (release func(), err erro
 		Text:   "too many concurrent requests for large responses",
 		Hint:   "try again in a moment; `status`, `why`, `unblock` and `off` are not affected",
 	}
+
 	defer l.queuedCount.Add(-1)
 	if l.queuedCount.Add(1) > maxQueuedRequests {
 		return nil, busy
 	}
+
 	for {
 		select {
 		case l.slots <- struct{}{}:
@@ -73,17 +73,19 @@ func (l *responseLimiter) acquire(ctx context.Context) (release func(), err erro
 }
 
 func (l *responseLimiter) trackReader(ctx context.Context) (release func()) {
-	c, ok := ctx.Value(connKey{}).(*door.Conn)
+	conn, ok := ctx.Value(connKey{}).(*door.Conn)
 	if !ok { // requests in tests have no connection
 		return func() { <-l.slots }
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.readers[c] = struct{}{}
+	l.readers[conn] = struct{}{}
+
 	return func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		delete(l.readers, c)
+		delete(l.readers, conn)
 		<-l.slots
 	}
 }
@@ -92,6 +94,7 @@ func (l *responseLimiter) trackReader(ctx context.Context) (release func()) {
 func (l *responseLimiter) closeSlowReaders() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	for c := range l.readers {
 		if c.WriteBlockedFor() >= slowReaderTimeout {
 			c.Close()

@@ -1,12 +1,9 @@
 package control
 
 import (
-	"context"
-	"errors"
-	"log/slog"
+	"fmt"
 	"net/http"
 	"net/netip"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -14,6 +11,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // serveHelpdesk starts a server on the helpdesk socket and returns a client for it.
@@ -22,76 +20,93 @@ func serveHelpdesk(t *testing.T, a Agent) *Client {
 	return serveAt(t, a, HelpdeskSocket, "desk.sock")
 }
 
-func serveAt(t *testing.T, a Agent, at func(string) Socket, name string) *Client {
+// serveAt starts a server on the socket that locate returns, checks that socket's name, and returns a client for it.
+func serveAt(t *testing.T, a Agent, locate func(control string) Socket, name string) *Client {
 	t.Helper()
-	socket := at(filepath.Join(t.TempDir(), "control.sock"))
-	l, err := socket.Listen()
+	socket := locate(filepath.Join(t.TempDir(), "control.sock"))
+	if got := filepath.Base(socket.Path); got != name {
+		t.Errorf("socket name = %q, want %q", got, name)
+	}
+
+	listener, err := socket.Listen()
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan error, 1)
-	s := NewServer(a, slog.New(slog.DiscardHandler))
-	s.Limit(socket.Rights)
-	go func() { done <- s.Run(ctx, l) }()
-	t.Cleanup(func() {
-		cancel()
-		if err := <-done; err != nil {
-			t.Error(err)
-		}
-	})
-	if fi, err := os.Stat(socket.Path); err != nil || fi.Mode().Perm() != 0o660 || filepath.Base(socket.Path) != name {
-		t.Errorf("%v, %v", fi, err)
-	}
+	server := newQuietServer(a)
+	server.Limit(socket.Rights)
+	runServer(t, server, listener)
+
+	wantGroupAccess(t, socket.Path)
 	return NewClient(socket.Path, 5*time.Second)
+}
+
+// wantForbidden checks that a request was denied with a hint, and did not reach the agent.
+func wantForbidden(t *testing.T, what string, agent *fakeAgent, err error) {
+	t.Helper()
+	wantStatus(t, what, err, http.StatusForbidden)
+	if hint.Of(err) == "" {
+		t.Errorf("%s = %v, want an error with a hint", what, err)
+	}
+	agent.wantCalls(t, what)
 }
 
 // TestHelpdeskCanQueryButNotAdminister checks that forbidden requests never reach the agent.
 func TestHelpdeskCanQueryButNotAdminister(t *testing.T) {
-	f := &fakeAgent{}
-	c := serveHelpdesk(t, f)
-	for _, path := range []string{"/v1/status", "/v1/list", "/v1/why?prefix=192.0.2.7", "/v1/top", "/v1/lookup?address=192.0.2.7", "/v1/reputation", "/v1/peers", "/v1/accounts?login=anna"} {
-		path, query, _ := strings.Cut(path, "?")
-		q := map[string][]string{}
-		if key, v, ok := strings.Cut(query, "="); ok {
-			q[key] = []string{v}
-		}
-		if err := c.Get(t.Context(), path, q, new(any)); err != nil {
-			t.Errorf("%s: %v", path, err)
-		}
-	}
-	f.calls = nil
-	refused := func(what string, err error) {
-		t.Helper()
-		var e *Error
-		if !errors.As(err, &e) || e.Status != http.StatusForbidden || e.Hint == "" || len(f.calls) > 0 {
-			t.Errorf("%s: %v, agent calls %q", what, err, f.calls)
-		}
-	}
-	for path, req := range map[string]any{
-		"/v1/block": BlockRequest{Prefix: "192.0.2.7"}, "/v1/allow": BlockRequest{Prefix: "192.0.2.7"}, "/v1/disallow": BlockRequest{Prefix: "192.0.2.7"},
-		"/v1/off": OffRequest{}, "/v1/on": struct{}{}, "/v1/cluster/key": KeyRequest{Do: "add", Key: "k"}, "/v1/origin": OriginRequest{Do: "clear", Node: "mx2"},
-		"/v1/orders": Order{}, "/v1/accounts/forget": AccountRequest{Login: "anna"}, "/v1/nothing": struct{}{},
+	agent := &fakeAgent{}
+	client := serveHelpdesk(t, agent)
+
+	for _, target := range []string{
+		"/v1/status", "/v1/list", "/v1/why?prefix=192.0.2.7", "/v1/top", "/v1/lookup?address=192.0.2.7",
+		"/v1/reputation", "/v1/peers", "/v1/accounts?login=anna",
 	} {
-		refused(path, c.Post(t.Context(), path, req, new(any)))
+		wantStatus(t, "GET "+target, get(t, client, target), http.StatusOK)
 	}
-	refused("the keys", c.Get(t.Context(), "/v1/cluster/keys", nil, new(any)))
-	refused("a feed", c.Send(t.Context(), http.MethodPut, "/v1/feeds/drop", nil, strings.NewReader("192.0.2.7\n"), new(any)))
+	agent.calls = nil
+
+	for path, body := range map[string]any{
+		"/v1/block":           BlockRequest{Prefix: "192.0.2.7"},
+		"/v1/allow":           BlockRequest{Prefix: "192.0.2.7"},
+		"/v1/disallow":        BlockRequest{Prefix: "192.0.2.7"},
+		"/v1/off":             OffRequest{},
+		"/v1/on":              struct{}{},
+		"/v1/cluster/key":     KeyRequest{Do: "add", Key: "k"},
+		"/v1/origin":          OriginRequest{Do: "clear", Node: "mx2"},
+		"/v1/orders":          Order{},
+		"/v1/accounts/forget": AccountRequest{Login: "anna"},
+		"/v1/nothing":         struct{}{},
+	} {
+		err := client.Post(t.Context(), path, body, new(any))
+		wantForbidden(t, "POST "+path, agent, err)
+	}
+
+	err := get(t, client, "/v1/cluster/keys")
+	wantForbidden(t, "GET /v1/cluster/keys", agent, err)
+
+	err = client.Send(t.Context(), http.MethodPut, "/v1/feeds/drop", nil, strings.NewReader("192.0.2.7\n"), new(any))
+	wantForbidden(t, "PUT /v1/feeds/drop", agent, err)
 }
 
 // TestHelpdeskUnblockRequiresTicketAndSingleSource also checks the 30-day limit on allows.
 func TestHelpdeskUnblockRequiresTicketAndSingleSource(t *testing.T) {
-	f := &fakeAgent{}
-	c := serveHelpdesk(t, f)
+	agent := &fakeAgent{}
+	client := serveHelpdesk(t, agent)
+
 	const ticket = "4711"
-	for _, r := range []struct {
+	for _, tt := range []struct {
 		req  UnblockRequest
 		want []string // expected agent calls; nil if the request is rejected
 	}{
 		{UnblockRequest{Prefixes: []string{"192.0.2.7"}, Ticket: ticket}, []string{"unblock 192.0.2.7/32 1h0m0s"}},
-		{UnblockRequest{Prefixes: []string{"192.0.2.7"}, Ticket: ticket, Allow: "30d"}, []string{"unblock 192.0.2.7/32 1h0m0s", "allow 192.0.2.7/32"}},
-		{UnblockRequest{Prefixes: []string{"2001:db8::7"}, Ticket: ticket, Hold: "30d"}, []string{"unblock 2001:db8::7/128 720h0m0s"}},
+		{
+			UnblockRequest{Prefixes: []string{"192.0.2.7"}, Ticket: ticket, Allow: "30d"},
+			[]string{"unblock 192.0.2.7/32 1h0m0s", "allow 192.0.2.7/32"},
+		},
+		{
+			UnblockRequest{Prefixes: []string{"2001:db8::7"}, Ticket: ticket, Hold: "30d"},
+			[]string{"unblock 2001:db8::7/128 720h0m0s"},
+		},
 		{UnblockRequest{Prefixes: []string{"2001:db8::/64"}, Ticket: ticket}, []string{"unblock 2001:db8::/64 1h0m0s"}},
+
 		{UnblockRequest{Prefixes: []string{"192.0.2.7"}}, nil},
 		{UnblockRequest{Prefixes: []string{"192.0.2.7"}, Ticket: " "}, nil},
 		{UnblockRequest{Prefixes: []string{"192.0.2.7"}, Ticket: ticket, Allow: "31d"}, nil},
@@ -102,12 +117,15 @@ func TestHelpdeskUnblockRequiresTicketAndSingleSource(t *testing.T) {
 		{UnblockRequest{All: true, Ticket: ticket}, nil},
 		{UnblockRequest{Cause: "dnsbl", Count: true, Ticket: ticket}, nil},
 	} {
-		f.calls = nil
-		err := c.Post(t.Context(), "/v1/unblock", r.req, new(Done))
-		var e *Error
-		if r.want == nil && (!errors.As(err, &e) || e.Status != http.StatusForbidden || e.Hint == "") || r.want != nil && err != nil || !slices.Equal(f.calls, r.want) {
-			t.Errorf("%+v: %q, %v", r.req, f.calls, err)
+		err := client.Post(t.Context(), "/v1/unblock", tt.req, new(Done))
+
+		what := fmt.Sprintf("unblock %+v", tt.req)
+		if tt.want == nil {
+			wantForbidden(t, what, agent, err)
+			continue
 		}
+		wantStatus(t, what, err, http.StatusOK)
+		agent.wantCalls(t, what, tt.want...)
 	}
 }
 
@@ -127,19 +145,36 @@ func (a *allowlistAgent) List(q block.Query) List {
 // TestUnblockDoesNotShortenExistingAllow checks that a one-day allow does not replace a longer one, which would let the
 // helpdesk revoke it.
 func TestUnblockDoesNotShortenExistingAllow(t *testing.T) {
-	a := &allowlistAgent{}
-	for p, until := range map[string]time.Time{"192.0.2.1/32": {}, "192.0.2.2/32": time.Now().Add(48 * time.Hour), "192.0.2.3/32": time.Now().Add(time.Hour), "192.0.2.0/24": {}} {
-		a.allows = append(a.allows, Listed{Listed: block.Listed{Entry: block.Entry{Kind: block.Allow, Prefix: netip.MustParsePrefix(p), Until: until}}})
+	agent := &allowlistAgent{}
+	for prefix, until := range map[string]time.Time{
+		"192.0.2.1/32": {},
+		"192.0.2.2/32": time.Now().Add(48 * time.Hour),
+		"192.0.2.3/32": time.Now().Add(time.Hour),
+		"192.0.2.0/24": {},
+	} {
+		entry := block.Entry{Kind: block.Allow, Prefix: netip.MustParsePrefix(prefix), Until: until}
+		agent.allows = append(agent.allows, Listed{Listed: block.Listed{Entry: entry}})
 	}
-	c := serveHelpdesk(t, a)
-	for host, changed := range map[string]bool{"192.0.2.1": false, "192.0.2.2": false, "192.0.2.3": true, "192.0.2.4": true} {
-		a.calls = nil
-		var d Done
-		if err := c.Post(t.Context(), "/v1/unblock", UnblockRequest{Prefixes: []string{host}, Ticket: "1", Allow: "1d"}, &d); err != nil {
-			t.Fatal(err)
+	client := serveHelpdesk(t, agent)
+
+	for host, wantNewAllow := range map[string]bool{
+		"192.0.2.1": false,
+		"192.0.2.2": false,
+		"192.0.2.3": true,
+		"192.0.2.4": true,
+	} {
+		agent.calls = nil
+		var done Done
+		req := UnblockRequest{Prefixes: []string{host}, Ticket: "1", Allow: "1d"}
+		if err := client.Post(t.Context(), "/v1/unblock", req, &done); err != nil {
+			t.Fatalf("unblock %s: %v", host, err)
 		}
-		if slices.Contains(a.calls, "allow "+host+"/32") != changed || len(d.Results) != 1 || d.Results[0].Already == changed {
-			t.Errorf("%s: agent calls %q, results %+v", host, a.calls, d.Results)
+
+		if got := slices.Contains(agent.calls, "allow "+host+"/32"); got != wantNewAllow {
+			t.Errorf("unblock %s: added an allow = %t, want %t", host, got, wantNewAllow)
+		}
+		if len(done.Results) != 1 || done.Results[0].Already == wantNewAllow {
+			t.Errorf("unblock %s: results = %+v, want one with Already = %t", host, done.Results, !wantNewAllow)
 		}
 	}
 }
@@ -147,20 +182,34 @@ func TestUnblockDoesNotShortenExistingAllow(t *testing.T) {
 // TestAuditTrailRecordsTicketAndOperator checks that the operator's name comes after the kernel-verified user and
 // cannot forge it.
 func TestAuditTrailRecordsTicketAndOperator(t *testing.T) {
-	for _, r := range []struct {
+	for _, tt := range []struct {
 		req           UnblockRequest
 		actor, reason string // empty if the request is rejected
 	}{
 		{UnblockRequest{Reason: "printer"}, "web (uid 998)", "printer"},
 		{UnblockRequest{Ticket: "4711"}, "web (uid 998)", "ticket 4711"},
-		{UnblockRequest{Ticket: "4711", Reason: "printer", Person: "alice"}, `web (uid 998) for "alice"`, "ticket 4711: printer"},
-		{UnblockRequest{Ticket: "4711", Person: `root (uid 0)" for "x`}, `web (uid 998) for "root (uid 0)\" for \"x"`, "ticket 4711"},
+		{
+			UnblockRequest{Ticket: "4711", Reason: "printer", Person: "alice"},
+			`web (uid 998) for "alice"`, "ticket 4711: printer",
+		},
+		{
+			UnblockRequest{Ticket: "4711", Person: `root (uid 0)" for "x`},
+			`web (uid 998) for "root (uid 0)\" for \"x"`, "ticket 4711",
+		},
 		{UnblockRequest{Ticket: "4711\n", Person: "alice"}, "", ""},
 		{UnblockRequest{Ticket: "4711", Person: strings.Repeat("a", 101)}, "", ""},
 	} {
-		actor, err := r.req.applyAuditFields("web (uid 998)")
-		if actor != r.actor || (err != nil) != (r.actor == "") || err == nil && r.req.Reason != r.reason {
-			t.Errorf("%q, %q, %v; want %q, %q", actor, r.req.Reason, err, r.actor, r.reason)
+		req := tt.req
+		actor, err := req.applyAuditFields("web (uid 998)")
+
+		if wantErr := tt.actor == ""; (err != nil) != wantErr {
+			t.Errorf("applyAuditFields of %+v: error = %v, want error: %t", tt.req, err, wantErr)
+		}
+		if actor != tt.actor {
+			t.Errorf("applyAuditFields of %+v: actor = %q, want %q", tt.req, actor, tt.actor)
+		}
+		if err == nil && req.Reason != tt.reason {
+			t.Errorf("applyAuditFields of %+v: reason = %q, want %q", tt.req, req.Reason, tt.reason)
 		}
 	}
 }

@@ -46,10 +46,12 @@ var ruleLabels = map[string]struct{ singular, plural string }{
 	"storm":              {"storm of sessions or rejections", "storms of sessions or rejections"},
 	"storm-submission":   {"storm on the users' ports", "storms on the users' ports"},
 
-	"wrong-login":          {"failed login with a new name", "failed logins with new names"},
-	"wrong-login-nameless": {"failed login with a repeated or unlogged name", "failed logins with repeated or unlogged names"},
-	"hammers-login":        {"rapid login retry", "rapid login retries"},
-	GuessedAccount:         {singular: "distributed brute force on one account"},
+	"wrong-login": {"failed login with a new name", "failed logins with new names"},
+	"wrong-login-nameless": {
+		"failed login with a repeated or unlogged name", "failed logins with repeated or unlogged names",
+	},
+	"hammers-login": {"rapid login retry", "rapid login retries"},
+	GuessedAccount:  {singular: "distributed brute force on one account"},
 
 	"elsewhere":        {singular: "reports from peers"},
 	"known":            {"recently valid recipient not counted", "recently valid recipients not counted"},
@@ -59,14 +61,16 @@ var ruleLabels = map[string]struct{ singular, plural string }{
 
 	"accepted":         {"message accepted", "messages accepted"},
 	"accepted-unnamed": {"message accepted with reduced credit", "messages accepted with reduced credit"},
-	"named-late":       {"reduced credit cancelled for a repeated recipient", "reduced credits cancelled for repeated recipients"},
-	"new-reader":       {"additional valid recipient", "additional valid recipients"},
-	"same-reader":      {"credit cancelled for a repeated recipient", "credits cancelled for repeated recipients"},
-	"regular-reader":   {"credit lowered for a repeated recipient", "credits lowered for repeated recipients"},
-	"forgiven":         {singular: "violations cancelled by accepted mail or a login"},
-	"taken-back":       {"credit cancelled for a rejected message", "credits cancelled for rejected messages"},
-	"login":            {"login credit", "login credits"},
-	"mistyped":         {"successful login after a failure", "successful logins after failures"},
+	"named-late": {
+		"reduced credit cancelled for a repeated recipient", "reduced credits cancelled for repeated recipients",
+	},
+	"new-reader":     {"additional valid recipient", "additional valid recipients"},
+	"same-reader":    {"credit cancelled for a repeated recipient", "credits cancelled for repeated recipients"},
+	"regular-reader": {"credit lowered for a repeated recipient", "credits lowered for repeated recipients"},
+	"forgiven":       {singular: "violations cancelled by accepted mail or a login"},
+	"taken-back":     {"credit cancelled for a rejected message", "credits cancelled for rejected messages"},
+	"login":          {"login credit", "login credits"},
+	"mistyped":       {"successful login after a failure", "successful logins after failures"},
 }
 
 // DescribeRule returns the words for a scoring rule that applied the given number of times, such as "2 pregreets". It
@@ -108,5 +112,6 @@ var causeLabels = map[block.Cause]string{
 	block.ProtocolAbuse: "protocol violations or spam",
 }
 
-// DescribeCause returns the words for a block cause. Unlike [Offence], it reveals spamtraps, so it is only for operators.
+// DescribeCause returns the words for a block cause. Unlike [Offence], it reveals spamtraps, so it is only for
+// operators.
 func DescribeCause(c block.Cause) string { return cmp.Or(causeLabels[c], c.String()) }

@@ -28,8 +28,9 @@ type Settings struct {
 
 // NewInstallation describes the first days after installation, in which no networks are blocked automatically.
 type NewInstallation struct {
-	ForSeconds float64   `json:"for_seconds"` // maximum duration of an automatic block, in seconds; the same as `max_seconds`
-	Until      time.Time `json:"until"`       // when the installation stops counting as new
+	// ForSeconds is the maximum duration of an automatic block, in seconds; the same as `max_seconds`.
+	ForSeconds float64   `json:"for_seconds"`
+	Until      time.Time `json:"until"` // when the installation stops counting as new
 }
 
 func formatSeconds(s float64) string { return hint.Duration(time.Duration(s * float64(time.Second))) }
@@ -37,7 +38,8 @@ func formatSeconds(s float64) string { return hint.Duration(time.Duration(s * fl
 // String describes when and for how long a source is blocked.
 func (s *Settings) String() string {
 	return fmt.Sprintf("at %g points (half-life %s) for %s, repeat offenders for up to %s; IPv6 clients by /%d",
-		s.Threshold, formatSeconds(s.HalfLifeSeconds), formatSeconds(s.ForSeconds), formatSeconds(s.MaxSeconds), s.IPv6Prefix)
+		s.Threshold, formatSeconds(s.HalfLifeSeconds),
+		formatSeconds(s.ForSeconds), formatSeconds(s.MaxSeconds), s.IPv6Prefix)
 }
 
 // PointList formats the points of the named rules, or of all rules if names is nil.
@@ -45,6 +47,7 @@ func (s *Settings) PointList(names []string) string {
 	if names == nil {
 		names = slices.Sorted(maps.Keys(s.Points))
 	}
+
 	list := make([]string, len(names))
 	for i, name := range names {
 		list[i] = fmt.Sprintf("%s %g", name, s.Points[name])
@@ -54,5 +57,6 @@ func (s *Settings) PointList(names []string) string {
 
 // String describes the limits that apply to automatic blocks while the installation is new.
 func (n *NewInstallation) String() string {
-	return fmt.Sprintf("new installation: until %s, networks are not blocked automatically, and pauses between trial connections last at most 3h", LocalTime(n.Until))
+	return fmt.Sprintf("new installation: until %s, networks are not blocked automatically, "+
+		"and pauses between trial connections last at most 3h", LocalTime(n.Until))
 }

@@ -1,7 +1,6 @@
 package control
 
 import (
-	"net/http"
 	"time"
 )
 
@@ -12,14 +11,15 @@ type SummaryAgent interface {
 
 // Summary is the response to GET /v1/summary. It counts what this node has done in the last seven days.
 type Summary struct {
-	Node      string    `json:"node"`      // name of this node
-	Since     time.Time `json:"since"`     // start of the period; later than a week ago if the agent has counted for less time
-	Now       time.Time `json:"now"`       // end of the period
-	DryRun    bool      `json:"dry_run"`   // whether the node is now in a dry run
-	Dropped   uint64    `json:"dropped"`   // packets dropped
-	Blocked   uint64    `json:"blocked"`   // clients that this node blocked automatically
-	Unblocked uint64    `json:"unblocked"` // automatic blocks that an operator removed on this node
-	Lifted    uint64    `json:"lifted"`    // blocks that this node lifted by itself, such as after a passed trial
+	Node   string    `json:"node"`    // name of this node
+	Since  time.Time `json:"since"`   // start of the period; later than a week ago if the agent has counted for less time
+	Now    time.Time `json:"now"`     // end of the period
+	DryRun bool      `json:"dry_run"` // whether the node is now in a dry run
+
+	Dropped   uint64 `json:"dropped"`   // packets dropped
+	Blocked   uint64 `json:"blocked"`   // clients that this node blocked automatically
+	Unblocked uint64 `json:"unblocked"` // automatic blocks that an operator removed on this node
+	Lifted    uint64 `json:"lifted"`    // blocks that this node lifted by itself, such as after a passed trial
 	// Exempted counts the clients that reached the threshold but were exempt, each at most once an hour.
 	Exempted     uint64   `json:"exempted"`
 	SelfDelisted []string `json:"self_delisted"`       // clients that were unblocked through the self-service page
@@ -27,8 +27,4 @@ type Summary struct {
 	Lines        []string `json:"lines"`               // the summary as text, as in the weekly notification
 }
 
-func (s *Server) registerSummaryRoute(mux *http.ServeMux) {
-	if agent, ok := s.agent.(SummaryAgent); ok {
-		s.handle(mux, "GET /v1/summary", func(*http.Request) (any, error) { return agent.Summary(), nil })
-	}
-}
+func handleSummary(agent SummaryAgent, _ *request) (any, error) { return agent.Summary(), nil }

@@ -41,10 +41,13 @@ func escapeRune(r rune) string {
 // table layout.
 func Printable(s string) string { return escapeControls(s, "") }
 
+// escapeControls escapes invalid UTF-8 in s, and the control characters that are not in except.
 func escapeControls(s, except string) string {
-	if strings.IndexFunc(s, func(r rune) bool { return r == utf8.RuneError || isTerminalControl(r) }) < 0 {
+	suspect := func(r rune) bool { return r == utf8.RuneError || isTerminalControl(r) }
+	if !strings.ContainsFunc(s, suspect) {
 		return s
 	}
+
 	var b strings.Builder
 	for i, r := range s {
 		_, size := utf8.DecodeRuneInString(s[i:])
@@ -95,13 +98,21 @@ func (tw *terminalWriter) Write(b []byte) (int, error) {
 	return n, err
 }
 
+// needsInspection reports whether c is anything but a printable ASCII character, a newline or a tab.
+func needsInspection(c byte) bool {
+	isPrintable := c >= ' ' && c <= '~'
+	return !isPrintable && c != '\n' && c != '\t'
+}
+
 func (tw *terminalWriter) writeLocked(b []byte) (int, error) {
-	if len(tw.partialRune) == 0 && !slices.ContainsFunc(b, func(c byte) bool { return (c < ' ' || c > '~') && c != '\n' && c != '\t' }) {
+	if len(tw.partialRune) == 0 && !slices.ContainsFunc(b, needsInspection) {
 		return tw.w.Write(b) // fast path for plain ASCII, such as the bulk output of a log replay
 	}
+
 	text := string(tw.partialRune) + string(b)
 	whole := trimPartialRune(text)
 	tw.partialRune = []byte(text[len(whole):])
+
 	if _, err := io.WriteString(tw.w, escapeControls(whole, "\n\t")); err != nil {
 		return 0, err
 	}

@@ -1,6 +1,9 @@
 package control
 
-import "runtime/debug"
+import (
+	"runtime/debug"
+	"strings"
+)
 
 // built is the version string, which the Makefile sets through the linker's -X flag.
 var built string
@@ -15,3 +18,6 @@ func Version() string {
 	}
 	return "(devel)"
 }
+
+// AgentName returns the User-Agent string of this program. CrowdSec requires it to contain exactly one slash.
+func AgentName() string { return "mxshield/" + strings.ReplaceAll(Version(), "/", "-") }

@@ -3,8 +3,6 @@ package control
 import (
 	"context"
 	"fmt"
-	"net/http"
-	"path/filepath"
 	"strconv"
 	"time"
 
@@ -35,85 +33,75 @@ type Change struct {
 	Feed *block.FeedInfo `json:"feed,omitempty"` // for WatchFeed, the feed that was loaded, replaced or removed
 }
 
-// WatchSocket returns the socket for unprivileged programs that follow the block table. It is in the same directory as
-// the control socket.
-func WatchSocket(control string) Socket {
-	return Socket{filepath.Join(filepath.Dir(control), "watch.sock"), "mxshield-watch", &watcherRights}
-}
-
-// watcherRights permits only watching, and hides the names and comments of operators.
-var watcherRights = Rights{
-	routes:        []string{"GET /v1/watch", "POST /v1/watch/failure"},
-	hideOperators: true,
-	deniedErr:     Error{Status: http.StatusForbidden, Text: "permission denied: this socket only serves `mxshieldctl watch`", Hint: "run other commands as root or as a member of the group mxshield"},
-}
-
 const (
 	maxWatchWait    = 50 * time.Second      // longest long-poll wait; less than the server's WriteTimeout
 	watchBatchDelay = 20 * time.Millisecond // changes within this delay are sent in one response
 )
 
-// registerWatchRoute adds GET /v1/watch, a long poll that returns when something changes or the wait time elapses.
-func (s *Server) registerWatchRoute(mux *http.ServeMux) {
-	agent, ok := s.agent.(WatchAgent)
-	if !ok {
+// handleWatch serves a long poll, which returns when something changes or the wait time elapses.
+func handleWatch(agent WatchAgent, r *request) {
+	params := r.URL.Query()
+	seconds, err := strconv.Atoi("0" + params.Get("wait")) // the "0" permits an empty value and rules out a sign
+	wait := time.Duration(seconds) * time.Second
+	if err != nil || wait > maxWatchWait {
+		r.reply(nil, badRequest(fmt.Sprintf("wait %.20q is out of range", params.Get("wait")),
+			fmt.Sprintf("use 0 to %d seconds", maxWatchWait/time.Second)))
 		return
 	}
-	mux.HandleFunc("GET /v1/watch", func(w http.ResponseWriter, r *http.Request) {
-		seconds, err := strconv.Atoi("0" + r.URL.Query().Get("wait"))
-		if err != nil || time.Duration(seconds)*time.Second > maxWatchWait {
-			s.reply(w, nil, badRequest(fmt.Sprintf("wait %.20q is out of range", r.URL.Query().Get("wait")), fmt.Sprintf("use 0 to %d seconds", maxWatchWait/time.Second)))
+
+	ctx, cancel := context.WithTimeout(r.Context(), wait)
+	defer cancel()
+	if registry, ok := agent.(WatcherRegistry); ok {
+		done := registry.WatchStarted(r.creds().newWatcher(params.Get("program")))
+		defer done()
+	}
+
+	for {
+		more := pollWatch(ctx, agent, r)
+		if more == nil {
 			return
 		}
-		ctx, cancel := context.WithTimeout(r.Context(), time.Duration(seconds)*time.Second)
-		defer cancel()
-		if registry, ok := agent.(WatcherRegistry); ok {
-			defer registry.WatchStarted(credsFromContext(ctx).newWatcher(r.URL.Query().Get("program")))()
+
+		select {
+		case <-more:
+			time.Sleep(watchBatchDelay)
+		case <-ctx.Done():
 		}
-		for {
-			more := s.pollWatch(ctx, w, r, agent)
-			if more == nil {
-				return
-			}
-			select {
-			case <-more:
-				time.Sleep(watchBatchDelay)
-			case <-ctx.Done():
-			}
-		}
-	})
+	}
 }
 
 // pollWatch checks once for changes to the block table. It sends a response and returns nil if there are changes, ctx
 // has expired or the server is busy. Otherwise it returns a channel that signals the next change. It occupies a slot
 // for large responses only while it runs, so waiting clients hold none.
-func (s *Server) pollWatch(ctx context.Context, w http.ResponseWriter, r *http.Request, agent WatchAgent) <-chan struct{} {
-	release, err := s.limiter.acquire(r.Context())
+func pollWatch(ctx context.Context, agent WatchAgent, r *request) <-chan struct{} {
+	release, err := r.server.limiter.acquire(r.Context())
 	if err != nil {
-		s.reply(w, nil, err)
+		r.reply(nil, err)
 		return nil
 	}
 	defer release()
-	v, more := agent.Watch(r.URL.Query().Get("after"))
-	if len(v.Changes) == 0 && more != nil && ctx.Err() == nil {
+
+	response, more := agent.Watch(r.URL.Query().Get("after"))
+	if len(response.Changes) == 0 && more != nil && ctx.Err() == nil {
 		return more
 	}
-	if s.rights != nil && s.rights.hideOperators {
-		v.redactOperators()
+
+	if r.server.rights.has(watcher) {
+		response.redactOperators()
 	}
-	s.reply(w, v, nil)
+	r.reply(response, nil)
 	return nil
 }
 
 // redactOperators removes the author and reason from manual entries, and the reason from feeds.
 func (w *WatchResponse) redactOperators() {
-	for i := range w.Changes {
-		if e := w.Changes[i].Listed; e != nil && !e.Automatic() {
-			e.By = ""
-			e.Reason = ""
+	for _, change := range w.Changes {
+		if entry := change.Listed; entry != nil && !entry.Automatic() {
+			entry.By = ""
+			entry.Reason = ""
 		}
-		if f := w.Changes[i].Feed; f != nil {
-			f.Reason = ""
+		if change.Feed != nil {
+			change.Feed.Reason = ""
 		}
 	}
 }

@@ -1,7 +1,6 @@
 package control
 
 import (
-	"errors"
 	"net/http"
 	"net/netip"
 	"net/url"
@@ -35,30 +34,33 @@ func (a *fakeWatchAgent) Watch(after string) (w WatchResponse, more <-chan struc
 // TestWatchSocketIsReadOnlyAndHidesOperators checks that a watcher is notified of a manual block at once, without its
 // author or reason, and that all other requests are forbidden.
 func TestWatchSocketIsReadOnlyAndHidesOperators(t *testing.T) {
-	a := &fakeWatchAgent{table: block.New(block.Options{Origin: "mx1"})}
-	c := serveAt(t, a, WatchSocket, "watch.sock")
-	var w WatchResponse
-	what := func(after, wait string) (list []block.ChangeKind) {
+	agent := &fakeWatchAgent{table: block.New(block.Options{Origin: "mx1"})}
+	client := serveAt(t, agent, WatchSocket, "watch.sock")
+	watch := func(after, wait string, want ...block.ChangeKind) (response WatchResponse) {
 		t.Helper()
-		w = WatchResponse{}
-		if err := c.Get(t.Context(), "/v1/watch", url.Values{"after": {after}, "wait": {wait}}, &w); err != nil {
-			t.Fatal(err)
+		params := url.Values{"after": {after}, "wait": {wait}}
+		if err := client.Get(t.Context(), "/v1/watch", params, &response); err != nil {
+			t.Fatalf("watch after %q: %v", after, err)
 		}
-		for _, c := range w.Changes {
-			list = append(list, c.What)
+
+		var got []block.ChangeKind
+		for _, change := range response.Changes {
+			got = append(got, change.What)
 		}
-		return list
+		if !slices.Equal(got, want) {
+			t.Fatalf("watch after %q = %v, want %v", after, got, want)
+		}
+		return response
 	}
-	if got := what("", ""); !slices.Equal(got, []block.ChangeKind{block.WatchAll, block.WatchNow}) {
-		t.Errorf("%v", got)
-	}
-	if got := what(w.Place, "0"); len(got) != 0 {
-		t.Errorf("%v", got)
-	}
-	place := w.Place
+
+	// The first response is a snapshot of the empty table, and nothing follows it.
+	response := watch("", "", block.WatchAll, block.WatchNow)
+	response = watch(response.Place, "0")
+
+	// A block ends a long poll.
 	done := make(chan error, 1)
 	go func() {
-		_, err := a.table.Apply(block.Entry{
+		_, err := agent.table.Apply(block.Entry{
 			Prefix: netip.MustParsePrefix("192.0.2.7/32"),
 			Kind:   block.Block,
 			Cause:  block.Manual,
@@ -67,31 +69,34 @@ func TestWatchSocketIsReadOnlyAndHidesOperators(t *testing.T) {
 		}, time.Now())
 		done <- err
 	}()
-	if got := what(place, "50"); !slices.Equal(got, []block.ChangeKind{block.WatchBlock, block.WatchNow}) {
-		t.Fatalf("%v", got)
-	}
+	response = watch(response.Place, "50", block.WatchBlock, block.WatchNow)
 	if err := <-done; err != nil {
-		t.Error(err)
+		t.Fatal(err)
 	}
-	if e := w.Changes[0].Listed; e.Prefix.String() != "192.0.2.7/32" || e.Reason != "" || e.By != "" {
-		t.Errorf("%+v", e)
+
+	entry := response.Changes[0].Listed
+	if entry.Prefix.String() != "192.0.2.7/32" {
+		t.Errorf("changed prefix = %s, want 192.0.2.7/32", entry.Prefix)
 	}
-	forbidden := func(what string, err error) {
-		t.Helper()
-		var e *Error
-		if !errors.As(err, &e) || e.Status != http.StatusForbidden || len(a.calls) > 0 {
-			t.Errorf("%s: %v, agent calls %q", what, err, a.calls)
-		}
+	if entry.Reason != "" || entry.By != "" {
+		t.Errorf("the watcher sees the reason %q and the author %q, want neither", entry.Reason, entry.By)
 	}
-	for _, path := range []string{"/v1/status", "/v1/list", "/v1/why", "/v1/accounts", "/v1/history", "/v1/watch/", "/v1/nothing"} {
-		forbidden(path, c.Get(t.Context(), path, url.Values{"prefix": {"192.0.2.7"}}, new(any)))
+
+	// Other requests are forbidden.
+	for _, path := range []string{"status", "list", "why", "accounts", "history", "watch/", "nothing"} {
+		err := get(t, client, "/v1/"+path+"?prefix=192.0.2.7")
+		wantForbidden(t, "GET "+path, &agent.fakeAgent, err)
 	}
-	forbidden("unblock", c.Post(t.Context(), "/v1/unblock", UnblockRequest{Prefixes: []string{"192.0.2.7"}}, new(any)))
-	forbidden("watch by post", c.Post(t.Context(), "/v1/watch", struct{}{}, new(any)))
+	for path, body := range map[string]any{
+		"/v1/unblock": UnblockRequest{Prefixes: []string{"192.0.2.7"}},
+		"/v1/watch":   struct{}{},
+	} {
+		err := client.Post(t.Context(), path, body, new(any))
+		wantForbidden(t, "POST "+path, &agent.fakeAgent, err)
+	}
+
+	// The wait time is limited.
 	for _, wait := range []string{"51", "-1", "x", strings.Repeat("9", 30)} {
-		var e *Error
-		if err := c.Get(t.Context(), "/v1/watch", url.Values{"wait": {wait}}, new(any)); !errors.As(err, &e) || e.Status != http.StatusBadRequest {
-			t.Errorf("wait %s: %v", wait, err)
-		}
+		wantStatus(t, "watch with wait="+wait, get(t, client, "/v1/watch?wait="+wait), http.StatusBadRequest)
 	}
 }

@@ -1,8 +1,6 @@
 package control
 
 import (
-	"context"
-	"net/http"
 	"time"
 )
 
@@ -38,14 +36,7 @@ func (c clientCreds) newWatcher(program string) Watcher {
 	return Watcher{PID: c.pid, User: c.String(), Program: sanitizeWatcherText(program)}
 }
 
-// registerWatchFailureRoute registers the route by which a watcher reports a failed hook.
-func (s *Server) registerWatchFailureRoute(mux *http.ServeMux) {
-	registry, ok := s.agent.(WatcherRegistry)
-	if !ok {
-		return
-	}
-	handlePostWithCreds(mux, s, "/v1/watch/failure", func(_ context.Context, p clientCreds, r WatchFailure) (any, error) {
-		registry.WatchFailed(p.newWatcher(r.Program), sanitizeWatcherText(r.Error))
-		return Done{}, nil
-	})
+func handleWatchFailure(registry WatcherRegistry, r *request, body WatchFailure) (any, error) {
+	registry.WatchFailed(r.creds().newWatcher(body.Program), sanitizeWatcherText(body.Error))
+	return Done{}, nil
 }

@@ -1,0 +1,108 @@
+package control
+
+import (
+	"fmt"
+	"net/url"
+	"strconv"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// List is one page of block table entries, the response to GET /v1/list. It holds the newest matching entries, at most
+// 100,000. To get the next page, pass the Next field as the "after" parameter. On later pages, the Total and LeftOut
+// fields only indicate whether more entries follow.
+type List struct {
+	Entries []Listed `json:"entries"`            // matching entries on this page, newest first
+	Total   int      `json:"total"`              // number of matching entries
+	LeftOut int      `json:"left_out,omitempty"` // number of matching entries omitted from Entries
+	Next    string   `json:"next,omitempty"`     // cursor for the next page; empty on the last page
+}
+
+// Listed is one block table entry in a /v1/list response, together with its usage statistics.
+type Listed struct {
+	block.Listed
+	Drops uint64 `json:"drops"` // packets dropped since the prefix was installed in the kernel
+
+	// By is the user who created an allowlist entry. It is empty for other kinds of entries, and for allowlist entries
+	// created on another host or by an older agent.
+	By       string    `json:"by,omitempty"`
+	Used     uint64    `json:"used,omitempty"`     // blocks that an allowlist entry averted, once per client and hour
+	LastUsed time.Time `json:"last_used,omitzero"` // when an allowlist entry last averted a block
+
+	// Activity is the blocked client's accepted mail and logins; nil if it has neither and no peer knows it. For a
+	// network, it is the sum of its blocked clients.
+	Activity *Activity `json:"activity,omitempty"`
+}
+
+// Activity is the accepted mail and the successful logins of a client. The counts cover the time for which the agent
+// has had a score for the client, and may be 0 if only a date is known.
+type Activity struct {
+	Accepted  uint32    `json:"accepted"`            // number of accepted messages
+	Logins    uint32    `json:"logins"`              // number of successful logins
+	LastMail  time.Time `json:"last_mail,omitzero"`  // start of the last UTC day with accepted mail
+	LastLogin time.Time `json:"last_login,omitzero"` // start of the last UTC day with a successful login
+
+	KnownToPeers bool `json:"known_to_peers,omitempty"` // whether a peer has reported the client as a known sender
+}
+
+// maxListRows is the maximum number of entries in a List.
+const maxListRows = 100_000
+
+func handleList(agent Agent, r *request) (any, error) {
+	query, err := parseListQuery(r.URL.Query())
+	if err != nil {
+		return nil, err
+	}
+
+	list := agent.List(query)
+	if n := len(list.Entries); n > 0 && list.Total > n {
+		next, err := list.Entries[n-1].Cursor().MarshalText()
+		if err != nil {
+			return nil, err
+		}
+		list.LeftOut = list.Total - n
+		list.Next = string(next)
+	}
+	return list, nil
+}
+
+func parseListQuery(params url.Values) (query block.Query, err error) {
+	// These parameters select the entries.
+	query.All = params.Get("all") == "1"
+	query.Origin = params.Get("origin")
+	if text := params.Get("within"); text != "" {
+		query.Within, err = parsePrefix(text)
+		if err != nil {
+			return query, err
+		}
+	}
+	if text := params.Get("cause"); text != "" {
+		if err := query.Cause.UnmarshalText([]byte(text)); err != nil {
+			return query, badRequest(err.Error(), "")
+		}
+	}
+	if text := params.Get("kind"); text != "" {
+		var kind block.Kind
+		if err := kind.UnmarshalText([]byte(text)); err != nil {
+			return query, badRequest(err.Error(), "")
+		}
+		query.Kinds = []block.Kind{kind}
+	}
+
+	// These select the page.
+	if text := params.Get("limit"); text != "" {
+		query.Limit, err = strconv.Atoi(text)
+		if err != nil || query.Limit < 0 {
+			return query, badRequest(fmt.Sprintf("limit %.20q is out of range", text),
+				"use a positive number, or 0 for the maximum page size")
+		}
+	}
+	if query.Limit == 0 || query.Limit > maxListRows {
+		query.Limit = maxListRows
+	}
+	if err := query.After.UnmarshalText([]byte(params.Get("after"))); err != nil {
+		return query, badRequest(err.Error(), `use the "next" value of the previous response`)
+	}
+	return query, nil
+}

@@ -1,0 +1,120 @@
+package control
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// This file has the requests with which an operator blocks, edits the allowlist, and switches filtering off and on.
+
+// BlockRequest requests a block or a change to the allowlist.
+type BlockRequest struct {
+	Prefix string `json:"prefix"` // IP address or CIDR range; for the allowlist also spf:NAME, domain:NAME or host:NAME
+	// For is the duration of the entry, or "forever". By default, a block lasts for `block.for`, and an allowlist entry
+	// does not expire.
+	For    string `json:"for,omitempty"`
+	Reason string `json:"reason,omitempty"` // operator's comment, which is not replicated
+}
+
+// OffRequest is the body of POST /v1/off, which disables packet dropping.
+type OffRequest struct {
+	Reason string `json:"reason,omitempty"` // operator's comment, which the status shows while filtering is off
+}
+
+// Done is the response to a request that changes something, such as a block or an unblock.
+type Done struct {
+	Words   string         `json:"words"`             // outcome of the request as a sentence
+	Results []block.Result `json:"results,omitempty"` // effect of each block, unblock or allowlist change
+	Senders []Sender       `json:"senders,omitempty"` // DNS-based allowlist entries that were added or removed
+	Total   int            `json:"total,omitempty"`   // number of blocks that a bulk unblock lifted or would lift
+
+	Cluster *Confirmation `json:"cluster,omitempty"` // which peers confirmed an unblock; nil without a cluster
+}
+
+const (
+	maxReasonLen  = 500 // maximum length of a reason in bytes
+	reasonTooLong = "reason is too long (maximum 500 bytes)"
+)
+
+// parseDuration parses r.For, and also validates the length of r.Reason. If the request gives no duration, d is 0 and
+// the agent's default applies.
+func (r *BlockRequest) parseDuration() (d time.Duration, forever bool, err error) {
+	if len(r.Reason) > maxReasonLen {
+		return 0, false, badRequest(reasonTooLong, "")
+	}
+	if r.For == "" || r.For == "forever" {
+		return 0, r.For == "forever", nil
+	}
+
+	d, err = block.ParseDuration(r.For)
+	if err != nil || d == 0 {
+		return 0, false, badRequest(fmt.Sprintf("invalid duration %.40q", r.For),
+			"use a value such as 90m, 72h, 3d or forever")
+	}
+	if d > 10*365*24*time.Hour {
+		return 0, false, badRequest(fmt.Sprintf("duration %.40q is longer than 10 years", r.For),
+			`use "forever" for an entry that does not expire`)
+	}
+	return d, false, nil
+}
+
+func handleBlock(agent Agent, r *request, body BlockRequest) (any, error) {
+	prefix, err := parsePrefix(body.Prefix)
+	if err != nil {
+		return nil, err
+	}
+	d, forever, err := body.parseDuration()
+	if err != nil {
+		return nil, err
+	}
+
+	result, err := agent.Block(r.actor(), prefix, d, forever, body.Reason)
+	return Done{Results: []block.Result{result}}, err
+}
+
+func handleAllow(agent Agent, r *request, body BlockRequest) (any, error) {
+	if body.For == "" {
+		body.For = "forever"
+	}
+	if IsName(body.Prefix) {
+		return allowName(agent, r, body)
+	}
+
+	prefix, err := parsePrefix(body.Prefix)
+	if err != nil {
+		return nil, err
+	}
+	d, forever, err := body.parseDuration()
+	if err != nil {
+		return nil, err
+	}
+
+	result, err := agent.Allow(r.actor(), prefix, d, forever, body.Reason)
+	return Done{Results: []block.Result{result}}, err
+}
+
+func handleDisallow(agent Agent, r *request, body BlockRequest) (any, error) {
+	if IsName(body.Prefix) {
+		return disallowName(agent, r, body)
+	}
+
+	prefix, err := parsePrefix(body.Prefix)
+	if err != nil {
+		return nil, err
+	}
+
+	result, err := agent.Disallow(r.actor(), prefix)
+	return Done{Results: []block.Result{result}}, err
+}
+
+func handleOff(agent Agent, r *request, body OffRequest) (any, error) {
+	message, err := agent.Off(r.actor(), body.Reason)
+	return Done{Words: message}, err
+}
+
+func handleOn(agent Agent, r *request, _ struct{}) (any, error) {
+	message, err := agent.On(r.actor())
+	return Done{Words: message}, err
+}

@@ -1,0 +1,133 @@
+package control
+
+import (
+	"fmt"
+	"net/netip"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// Why is the response to GET /v1/why, which explains the decision for a prefix.
+type Why struct {
+	Prefix   netip.Prefix   `json:"prefix"`            // IP address or network that was queried
+	Decision block.Decision `json:"decision"`          // whether the prefix is blocked, and by which entry
+	Words    string         `json:"words"`             // the blocking decision as a sentence
+	Drops    uint64         `json:"drops"`             // packets dropped by the entry that blocks the prefix
+	Owner    *Owner         `json:"owner,omitempty"`   // AS and country of the prefix
+	Now      time.Time      `json:"now"`               // time of the response, by the agent's clock
+	Entries  []block.Entry  `json:"entries,omitempty"` // entries that cover the prefix, whether in effect or not
+
+	// Evidence is what the logs showed about the client up to the time it was blocked.
+	Evidence *Evidence `json:"evidence,omitempty"`
+	Known    *Evidence `json:"known,omitempty"` // evidence that the logs currently show about the client
+	// Grounds summarizes the evidence for the automatic block that applies, and is available on every node. It is nil
+	// if the block was created or relayed by a release that does not support such summaries.
+	Grounds *Grounds `json:"grounds,omitempty"`
+
+	Lists    string   `json:"lists,omitempty"`    // recent DNSBL results for the client
+	Before   string   `json:"before,omitempty"`   // DNSBL results obtained before the connection was accepted
+	Ports    []uint16 `json:"ports,omitempty"`    // ports that the block closes
+	Waits    string   `json:"waits,omitempty"`    // description of how the client is delayed during a flood
+	NoWait   string   `json:"no_wait,omitempty"`  // reason why the client is never delayed in a flood
+	History  []Audit  `json:"history,omitempty"`  // audit trail of the prefix
+	Unblock  string   `json:"unblock,omitempty"`  // description of what an unblock would do
+	Parole   string   `json:"parole,omitempty"`   // the client's last and next trial, as text
+	Page     string   `json:"page,omitempty"`     // URL of the page that explains the block to the sender
+	Warnings []string `json:"warnings,omitempty"` // caveats, such as an exemption or a change that is not enforced yet
+
+	// Probation has the client's last and next trial; nil unless a single client is blocked because of a score.
+	Probation *Probation `json:"probation,omitempty"`
+	// Activity is the client's accepted mail and logins; nil if it has neither and no peer knows it.
+	Activity *Activity `json:"activity,omitempty"`
+	// EnforcedBy lists the peers that enforce the block while this node is in a dry run or switched off.
+	EnforcedBy []string `json:"enforced_by,omitempty"`
+	// PassReason is the reason why this node does not drop the packets of the blocked client, such as a dry run. It is
+	// also part of `words`, and one of the `warnings`.
+	PassReason string `json:"passes,omitempty"`
+	// Unshared is set if the peers do not have the block, because this node made it with `cluster.share_blocks: false`.
+	Unshared bool `json:"unshared,omitempty"`
+
+	// Shortened is why a new installation shortened the block; set only by releases up to 0.4.0.
+	Shortened string `json:"shortened,omitempty"`
+}
+
+// Evidence explains the score of a source, with event counts and a few log lines without personal data.
+type Evidence struct {
+	Prefix    netip.Prefix      `json:"prefix"`            // client or network that the evidence is about
+	Words     string            `json:"words"`             // summary of the evidence as text
+	Score     float64           `json:"score"`             // points in the highest-scoring category
+	Threshold float64           `json:"threshold"`         // score at which a client is blocked
+	Counts    map[string]uint32 `json:"counts,omitempty"`  // number of log events by kind
+	Accepted  uint32            `json:"accepted"`          // count of accepted messages minus spam, decaying over time
+	First     time.Time         `json:"first,omitzero"`    // time of the first offense
+	Last      time.Time         `json:"last,omitzero"`     // time of the latest offense
+	Samples   []string          `json:"samples,omitempty"` // example log lines
+	Reason    string            `json:"reason,omitempty"`  // the rules that contributed the most points
+	Sums      []Sum             `json:"sums,omitempty"`    // score breakdown by category, highest first
+}
+
+// Grounds is the decoded evidence summary of an automatic block. It contains no log lines.
+type Grounds struct {
+	Words  string      `json:"words"`            // summary of the evidence as text
+	Reason string      `json:"reason,omitempty"` // the rules that contributed the most points
+	Sum    *Sum        `json:"sum,omitempty"`    // breakdown of the score that caused the block
+	Lists  []BlockList `json:"lists,omitempty"`  // DNSBLs that contributed to the block
+}
+
+// BlockList is a DNSBL that lists a blocked source.
+type BlockList struct {
+	Number uint16 `json:"number"`         // numeric ID of the DNSBL
+	Name   string `json:"name,omitempty"` // name of the DNSBL; empty if this node does not know it
+	Page   string `json:"page,omitempty"` // URL of the list's delisting page
+}
+
+// Words returns the name of the list, or a placeholder with its number if the name is unknown.
+func (l *BlockList) Words() string {
+	if l.Name == "" {
+		return fmt.Sprintf("unknown DNSBL (ID %d)", l.Number)
+	}
+	return l.Name
+}
+
+// Sum is the breakdown of a source's score in one category of offence.
+type Sum struct {
+	Charge string  `json:"charge"`           // category of offense
+	Points float64 `json:"points"`           // total points in the category
+	Before float64 `json:"before,omitempty"` // points that the client had before its first offense
+	Rules  []Rule  `json:"rules,omitempty"`  // points contributed by each scoring rule
+	Faded  float64 `json:"faded,omitempty"`  // points that have decayed over time
+	Words  string  `json:"words"`            // score breakdown as text
+}
+
+// Rule holds the points that one scoring rule contributed to a source's score.
+type Rule struct {
+	Rule   string  `json:"rule"`   // name of the scoring rule
+	Times  uint32  `json:"times"`  // number of times that the rule matched
+	Points float64 `json:"points"` // total points that the rule contributed
+}
+
+// Audit is one record in the audit trail of an address.
+type Audit struct {
+	Time   time.Time    `json:"time"`             // when the action was recorded
+	Who    string       `json:"who"`              // user or peer that performed the action, or "agent"
+	Action string       `json:"action"`           // such as block, unblock, allow, or spare for an exemption
+	Prefix netip.Prefix `json:"prefix,omitzero"`  // IP address or network that the action applied to
+	Detail string       `json:"detail,omitempty"` // details as text, such as the evidence or the operator's comment
+}
+
+// By returns the user or peer that performed the action, for display.
+func (a *Audit) By() string {
+	if a.Who == "the check of the blocked sender" {
+		return "the self-service check"
+	}
+	return a.Who
+}
+
+func handleWhy(agent Agent, r *request) (any, error) {
+	prefix, err := parsePrefix(r.URL.Query().Get("prefix"))
+	if err != nil {
+		return nil, err
+	}
+	return agent.Why(prefix)
+}
