@@ -183,6 +183,7 @@ func (x *Ops) Tasks(admin net.Listener) []Task {
 // Reload applies a reloaded config.
 func (x *Ops) Reload(cfg *config.Config) {
 	x.core.opts.Panics.Guard("reload of the feeds", func() { x.Feeds.Fetcher.Configure(cfg.Feeds) })
+	x.Server.PublicHandler.Configure(publicSettings(cfg))
 }
 
 // Flush forces the mail account data, which is normally saved with a delay, into the next commit of the state file.

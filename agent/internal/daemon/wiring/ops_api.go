@@ -140,33 +140,30 @@ func (x *Ops) initServer() {
 			Inbox:      x.ComplaintInbox,
 		}),
 		PublicHandler: api.NewPublicHandler(api.PublicOptions{
-			Policy:          publicPolicy(cfg),
-			Feeds:           cfg.Feeds,
-			Block:           cfg.Block,
-			ConfiguredLists: cfg.DNS.Lists,
-			DryRun:          cfg.DryRun,
-			Log:             o.Log,
-			State:           c.State,
-			Table:           c.Table,
-			Shield:          o.Shield,
-			Attachment:      c.Attachment,
-			History:         c.History,
-			Evidence:        c.Evidence,
-			Submit:          c.Driver.Submit,
-			Resolver:        o.Resolver,
-			Lists:           c.DNSLists,
-			MTARejects:      c.MTARejects,
-			MXs:             c.OwnMXs,
-			Page:            x.BlockedSenderPage,
-			Editor:          editor,
-			Cluster:         c.Cluster,
-		}),
+			Block:      cfg.Block,
+			DryRun:     cfg.DryRun,
+			Log:        o.Log,
+			State:      c.State,
+			Table:      c.Table,
+			Shield:     o.Shield,
+			Attachment: c.Attachment,
+			History:    c.History,
+			Evidence:   c.Evidence,
+			Submit:     c.Driver.Submit,
+			Resolver:   o.Resolver,
+			Lists:      c.DNSLists,
+			MTARejects: c.MTARejects,
+			MXs:        c.OwnMXs,
+			Page:       x.BlockedSenderPage,
+			Editor:     editor,
+			Cluster:    c.Cluster,
+		}, publicSettings(cfg)),
 	}
 }
 
-// publicPolicy returns what the self-service page says about the config.
-func publicPolicy(cfg *config.Config) control.Policy {
-	return control.Policy{
+// publicSettings returns what the self-service page says about the config.
+func publicSettings(cfg *config.Config) api.PublicSettings {
+	policy := control.Policy{
 		Page:    cfg.BlockedPage,
 		Contact: cfg.TellBlocked.Contact,
 		Spam:    cfg.Report.From,
@@ -175,4 +172,5 @@ func publicPolicy(cfg *config.Config) control.Policy {
 		Longest: int(cfg.Block.MaxDuration.Hours()),
 		Longer:  len(cfg.Feeds) > 0 || cfg.DNS.BeforeAccept,
 	}
+	return api.PublicSettings{Policy: policy, Feeds: cfg.Feeds, Lists: cfg.DNS.Lists}
 }

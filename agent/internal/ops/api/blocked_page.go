@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -28,13 +29,17 @@ import (
 // This file serves the public page for blocked senders. Its responses contain only what the operator configured for
 // that page and information that is public anyway.
 
+// PublicSettings holds the settings of a PublicHandler that a reload can change.
+type PublicSettings struct {
+	Policy control.Policy // without Passes and the lists
+	Feeds  []config.Feed
+	Lists  []dnsbl.List
+}
+
 // PublicOptions holds the dependencies of PublicHandler.
 type PublicOptions struct {
-	Policy          control.Policy // without Passes and the lists
-	Feeds           []config.Feed
-	Block           config.Block
-	ConfiguredLists []dnsbl.List
-	DryRun          bool
+	Block  config.Block
+	DryRun bool
 
 	Log        *slog.Logger
 	State      *store.Writer
@@ -54,10 +59,20 @@ type PublicOptions struct {
 }
 
 // PublicHandler serves the page for blocked senders.
-type PublicHandler struct{ opts PublicOptions }
+type PublicHandler struct {
+	opts     PublicOptions
+	settings atomic.Pointer[PublicSettings]
+}
 
 // NewPublicHandler returns a new PublicHandler that uses the dependencies in o.
-func NewPublicHandler(o PublicOptions) *PublicHandler { return &PublicHandler{o} }
+func NewPublicHandler(o PublicOptions, settings PublicSettings) *PublicHandler {
+	h := &PublicHandler{opts: o}
+	h.Configure(settings)
+	return h
+}
+
+// Configure replaces the settings after a config reload.
+func (h *PublicHandler) Configure(settings PublicSettings) { h.settings.Store(&settings) }
 
 func (h *PublicHandler) dropsNothing() bool {
 	return h.opts.Attachment.OffMarker() != nil || h.opts.DryRun
@@ -78,7 +93,8 @@ func (h *PublicHandler) Policy() (control.Policy, error) {
 		return control.Policy{}, err
 	}
 
-	policy := h.opts.Policy
+	settings := h.settings.Load()
+	policy := settings.Policy
 	policy.Passes = h.dropsNothing() && len(h.opts.Cluster.EnforcingPeers()) == 0
 
 	// Name each publisher of a list in use once. Lists without a known publisher may be private, and are not named.
@@ -100,7 +116,7 @@ func (h *PublicHandler) Policy() (control.Policy, error) {
 			addPublisher(dnsbl.Publisher(list.Zone))
 		}
 	}
-	for _, feed := range h.opts.Feeds {
+	for _, feed := range settings.Feeds {
 		name, url := config.FeedPublisher(feed)
 		addPublisher(name, url)
 		policy.OwnList = policy.OwnList || name == ""

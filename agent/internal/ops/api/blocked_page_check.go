@@ -135,7 +135,7 @@ func (h *PublicHandler) queryDNSBLs(ctx context.Context, a netip.Addr) (answers 
 
 // isDNSWL reports whether the configured list with the given name can only lower a score.
 func (h *PublicHandler) isDNSWL(name string) bool {
-	for _, list := range h.opts.ConfiguredLists {
+	for _, list := range h.settings.Load().Lists {
 		lowers := slices.ContainsFunc(list.Codes, func(c dnsbl.Code) bool { return c.Points < 0 })
 		raises := slices.ContainsFunc(list.Codes, func(c dnsbl.Code) bool { return c.Points > 0 })
 		if list.Name == name && lowers && !raises {

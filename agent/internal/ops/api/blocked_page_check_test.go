@@ -8,6 +8,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -305,6 +306,28 @@ func TestCheckSenderSummarizesDNSBLsWithoutSecrets(t *testing.T) {
 				t.Errorf("the result reveals a zone: %s", text)
 			}
 		})
+	}
+}
+
+// The failure of a DNSWL says nothing about a sender's listings, also if a reload has added that list.
+func TestCheckSenderIgnoresDNSWLAddedByReload(t *testing.T) {
+	t.Parallel()
+	const sender, zone = "198.18.0.1", "list.dnswl.org"
+	agent, dns := newDNSBLAgent(t, psblZone)
+	dns.Set(dnsblName(t, "127.0.0.2", zone), "A", "127.0.0.2")
+	dns.Set(dnsblName(t, sender, zone), "A", "127.0.0.255") // an error code
+
+	dnswl, err := dnsbl.NewList(zone)
+	if err != nil {
+		t.Fatal(err)
+	}
+	cfg := *agent.Config
+	cfg.DNS.Lists = append(slices.Clone(cfg.DNS.Lists), dnswl)
+	agent.DNSLists.Reload(cfg.DNS.Lists)
+	agent.Ops.Reload(&cfg)
+
+	if got := checkSender(t, agent, linkTo(agent, sender), ""); !got.Asked || got.Incomplete {
+		t.Errorf("CheckSender = %+v, want a complete result", got)
 	}
 }
 

@@ -110,6 +110,25 @@ dns:
 	}
 }
 
+func TestPolicyFollowsReloadedFeeds(t *testing.T) {
+	t.Parallel()
+	agent := newPageAgent(t)
+	cfg := *agent.Config
+
+	for _, feeds := range [][]config.Feed{{{Name: "local", File: filepath.Join(t.TempDir(), "list")}}, nil} {
+		cfg.Feeds = feeds
+		agent.Ops.Reload(&cfg)
+
+		policy, err := agent.Server.Policy()
+		if err != nil {
+			t.Fatalf("Policy: %v", err)
+		}
+		if want := len(feeds) > 0; policy.OwnList != want || policy.Longer != want {
+			t.Errorf("after a reload with %d feeds, Policy = %+v, want OwnList and Longer = %t", len(feeds), policy, want)
+		}
+	}
+}
+
 func TestOnlyBlockedVisitorGetsLink(t *testing.T) {
 	t.Parallel()
 	agent := newPageAgent(t)
