@@ -17,14 +17,14 @@ type kernelSink struct {
 }
 
 func openKernelSink(pins string) (*kernelSink, error) {
-	p, err := bpf.OpenPinned(pins)
+	pinned, err := bpf.OpenPinned(pins)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
 	if err != nil {
 		return nil, err
 	}
-	return &kernelSink{maps: p}, nil
+	return &kernelSink{maps: pinned}, nil
 }
 
 // errNotEnforced explains why a block is missing from the kernel. Only the agent adds blocks to the BPF maps.
@@ -39,7 +39,9 @@ func (k *kernelSink) Set(p netip.Prefix, scope uint8, until time.Time) error {
 	if scope == 0 {
 		return k.maps.Pass(p, until)
 	}
-	if r, found, err := k.maps.Lookup(p); err != nil || !found || r.Scope == 0 || isExpired(r.Until, time.Now()) {
+
+	rule, found := k.lookup(p)
+	if !found || rule.Scope == 0 || isExpired(rule.Until, time.Now()) {
 		return errNotEnforced
 	}
 	return nil
@@ -56,6 +58,7 @@ func (k *kernelSink) Remove(p netip.Prefix) error {
 // isExpired reports whether until has been reached. The zero time never expires.
 func isExpired(until, now time.Time) bool { return !until.IsZero() && !until.After(now) }
 
+// lookup returns the rule for exactly p in the BPF maps. A rule that cannot be read counts as missing.
 func (k *kernelSink) lookup(p netip.Prefix) (bpf.Rule, bool) {
 	if k == nil {
 		return bpf.Rule{}, false
@@ -79,19 +82,21 @@ func (k *kernelSink) countDropRules(now time.Time) (n int) {
 	if k == nil {
 		return 0
 	}
-	if on, err := k.maps.Attachments(); err == nil && len(on) == 0 {
+	if attachments, err := k.maps.Attachments(); err == nil && len(attachments) == 0 {
 		return 0
 	}
+
 	k.forEachDropRule(now, func(bpf.Rule) { n++ })
 	return n
 }
 
 // Dropped returns the number of sources that the kernel currently drops. pins is the directory of the pinned BPF maps.
 func Dropped(pins string) (int, error) {
-	k, err := openKernelSink(pins)
-	if err != nil || k == nil {
+	kernel, err := openKernelSink(pins)
+	if err != nil || kernel == nil {
 		return 0, err
 	}
-	defer k.maps.Close()
-	return k.countDropRules(time.Now()), nil
+	defer kernel.maps.Close()
+
+	return kernel.countDropRules(time.Now()), nil
 }

@@ -1,7 +1,6 @@
 package offline
 
 import (
-	"errors"
 	"net/netip"
 	"path/filepath"
 	"runtime"
@@ -21,8 +20,16 @@ func mountBPFFS(t *testing.T) string {
 	t.Helper()
 	testenv.Require(t, testenv.Kernel)
 	dir := t.TempDir()
+
 	runtime.LockOSThread() // The thread is never unlocked, so it exits with the test.
-	if err := errors.Join(unix.Unshare(unix.CLONE_NEWNS), unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""), unix.Mount("bpf", dir, "bpf", 0, "")); err != nil {
+	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
+		t.Fatal("cannot create a mount namespace:", err)
+	}
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
+		t.Fatal("cannot make the mounts private:", err)
+	}
+
+	if err := unix.Mount("bpf", dir, "bpf", 0, ""); err != nil {
 		t.Fatal("cannot mount a BPF file system:", err)
 	}
 	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
@@ -39,9 +46,12 @@ func TestAgentListsAndEndsKernelBlocks(t *testing.T) {
 		t.Fatal("BPF is unavailable:", err)
 	}
 	defer shield.Close()
-	until := time.Now().Add(time.Hour)
-	for _, p := range []string{"198.18.0.1/32", "198.18.0.3/32"} { // Only the first is in the state file.
-		if err := shield.Set(mustPrefix(p), bpf.ScopeMX, until); err != nil {
+
+	saved := mustPrefix("198.18.0.1/32")
+	unsaved := mustPrefix("198.18.0.3/32") // missing from the state file
+	blocked := []netip.Prefix{saved, unsaved}
+	for _, p := range blocked {
+		if err := shield.Set(p, bpf.ScopeMX, time.Now().Add(time.Hour)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -54,36 +64,50 @@ func TestAgentListsAndEndsKernelBlocks(t *testing.T) {
 		t.Cleanup(a.Close)
 		return a
 	}
-	for p, want := range map[string]string{
-		"198.18.0.1/32": "because it tried to send mail to nonexistent recipients", "198.18.0.3/32": "the eBPF filter drops its packets, but the state file has no record of the reason",
+
+	// Both blocks are explained and listed.
+	for p, want := range map[netip.Prefix]string{
+		saved:   "because it tried to send mail to nonexistent recipients",
+		unsaved: "the eBPF filter drops its packets, but the state file has no record of the reason",
 	} {
-		if w, err := reopen().Why(mustPrefix(p)); err != nil || !w.Decision.Drop || !strings.Contains(w.Words, want) {
-			t.Errorf("%s: %+v, %v", p, w, err)
+		if why := mustWhy(t, reopen(), p); !why.Decision.Drop || !strings.Contains(why.Words, want) {
+			t.Errorf("Why(%s) = %q, Drop = %t, want a block with %q", p, why.Words, why.Decision.Drop, want)
 		}
 	}
-	if l := reopen().List(block.Query{Limit: 10}); l.Total != 2 {
-		t.Errorf("list: %+v", l)
+	if list := reopen().List(block.Query{Limit: 10}); list.Total != 2 {
+		t.Errorf("List = %+v, want 2 blocks", list)
 	}
 	if n := reopen().Dropped(); n != 0 {
 		t.Errorf("Dropped() = %d, want 0 while no program is attached", n)
 	}
-	if _, err := reopen().Unblock("", []netip.Prefix{mustPrefix("198.18.0.1/32"), mustPrefix("198.18.0.3/32")}, time.Hour, ""); err != nil {
-		t.Fatal(err)
+
+	// An unblock reaches the kernel at once.
+	if _, err := reopen().Unblock("", blocked, time.Hour, ""); err != nil {
+		t.Fatalf("Unblock: %v", err)
 	}
-	for _, p := range []string{"198.18.0.1/32", "198.18.0.3/32"} {
-		if r, found, err := shield.Lookup(mustPrefix(p)); err != nil || !found || r.Until.After(time.Now().Add(time.Second)) {
-			t.Errorf("after unblocking %s, the kernel has %+v, %v, %v", p, r, found, err)
+	for _, p := range blocked {
+		rule, found, err := shield.Lookup(p)
+		if err != nil {
+			t.Fatal(err)
 		}
-		if w, _ := reopen().Why(mustPrefix(p)); w.Decision.Drop {
-			t.Errorf("after unblocking %s, Why returns: %s", p, w.Words)
+		if !found || rule.Until.After(time.Now().Add(time.Second)) {
+			t.Errorf("after unblocking %s, the kernel has %+v (found: %t), want an expired rule", p, rule, found)
+		}
+		if why := mustWhy(t, reopen(), p); why.Decision.Drop {
+			t.Errorf("after unblocking, Why(%s) = %q, want no block", p, why.Words)
 		}
 	}
+
 	// A new block is not enforced, and the result reports that.
-	r, err := reopen().Block("", mustPrefix("198.18.0.4/32"), time.Hour, false, "")
-	if err != nil || r.Unenforced == "" {
-		t.Errorf("block: %+v, %v", r, err)
+	added := mustPrefix("198.18.0.4/32")
+	result, err := reopen().Block("", added, time.Hour, false, "")
+	if err != nil {
+		t.Fatalf("Block: %v", err)
 	}
-	if _, found, _ := shield.Lookup(mustPrefix("198.18.0.4/32")); found {
+	if result.Unenforced == "" {
+		t.Errorf("Block = %+v, want Unenforced to be set", result)
+	}
+	if _, found, _ := shield.Lookup(added); found {
 		t.Error("a new block reached the kernel without an agent")
 	}
 }

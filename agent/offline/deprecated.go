@@ -13,12 +13,12 @@ type Waiting = OrderFile
 // Forget is the former name of [OrderFile.Remove].
 //
 // Deprecated: Use Remove.
-func (w *OrderFile) Forget() error { return w.Remove() }
+func (f *OrderFile) Forget() error { return f.Remove() }
 
 // SetAside is the former name of [OrderFile.Quarantine].
 //
 // Deprecated: Use Quarantine.
-func (w *OrderFile) SetAside() (string, error) { return w.Quarantine() }
+func (f *OrderFile) SetAside() (string, error) { return f.Quarantine() }
 
 // Waiting is the former name of [Agent.PendingChanges].
 //

@@ -17,14 +17,18 @@ import (
 // Ask checks whether mail from the sender that text identifies is blocked. text is a host name, domain, email address
 // or pasted message. Ask does not search the mail logs, because their location is unknown without the config.
 func (a *Agent) Ask(ctx context.Context, text string) (control.Answer, error) {
-	r, err := resolve.New(resolve.Options{})
+	resolver, err := resolve.New(resolve.Options{})
 	if err != nil {
 		return control.Answer{}, err
 	}
-	defer r.Close()
-	service := diagnose.Service{Blocklist: a, Resolver: r, Site: a.localIdentity(), Now: a.now}
-	if off, err := control.ReadMarker(a.stateDir); err == nil && off != nil {
-		service.PassReason = control.PassReason(true, false)
+	defer resolver.Close()
+
+	service := diagnose.Service{
+		Blocklist:  a,
+		Resolver:   resolver,
+		Site:       a.localIdentity(),
+		Now:        a.now,
+		PassReason: a.passReason(),
 	}
 	return service.Diagnose(ctx, text), nil
 }
@@ -34,7 +38,8 @@ func (a *Agent) Ask(ctx context.Context, text string) (control.Answer, error) {
 func (a *Agent) Decide(p netip.Prefix) block.Decision {
 	d := a.table.Decide(p, a.now())
 	if d.Drop && d.By != nil {
-		if r, found := a.kernel.lookup(d.By.Prefix); !found || isExpired(r.Until, a.now()) {
+		rule, found := a.kernel.lookup(d.By.Prefix)
+		if !found || isExpired(rule.Until, a.now()) {
 			d.Drop = false
 		}
 	}
@@ -51,21 +56,25 @@ func (a *Agent) Inside(p netip.Prefix, limit int) ([]block.Entry, int) {
 func (a *Agent) localIdentity() (identity diagnose.Site) {
 	host, _ := os.Hostname()
 	identity.Hosts = []string{strings.ToLower(host), strings.ToLower(a.node)}
+
 	own, _ := bpf.Addresses()
 	for _, addr := range own {
 		if addr.IsGlobalUnicast() {
 			identity.Addrs = append(identity.Addrs, addr)
 		}
 	}
+
 	if a.state == nil {
 		return identity
 	}
 	var mxs map[string][]netip.Addr // MX addresses of the local domains, as saved by the agent
-	if b, err := a.state.ComponentState("own_mx"); err == nil && json.Unmarshal(b, &mxs) == nil {
-		for domain, list := range mxs {
-			identity.Domains = append(identity.Domains, domain)
-			identity.Addrs = append(identity.Addrs, list...)
-		}
+	saved, err := a.state.ComponentState("own_mx")
+	if err != nil || json.Unmarshal(saved, &mxs) != nil {
+		return identity
+	}
+	for domain, addrs := range mxs {
+		identity.Domains = append(identity.Domains, domain)
+		identity.Addrs = append(identity.Addrs, addrs...)
 	}
 	return identity
 }

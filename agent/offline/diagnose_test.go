@@ -10,13 +10,25 @@ import (
 // TestAskDiagnosesPastedReply checks that a pasted SMTP reply is diagnosed without an agent, with a note that the logs
 // were not searched.
 func TestAskDiagnosesPastedReply(t *testing.T) {
-	a := openAgent(t, newStateDir(t))
-	got, err := a.Ask(t.Context(), "> 450 4.7.1 Client host rejected: [198.18.0.1]\r\n")
-	if err != nil || got.Result != control.ResultFree || got.About != "198.18.0.1" || !strings.Contains(strings.Join(got.Notes, " "), "logs were not searched") {
-		t.Errorf("%+v, %v", got, err)
+	agent := openAgent(t, newStateDir(t))
+
+	got, err := agent.Ask(t.Context(), "> 450 4.7.1 Client host rejected: [198.18.0.1]\r\n")
+	if err != nil {
+		t.Fatalf("Ask: %v", err)
 	}
-	got, err = a.Ask(t.Context(), "554 5.7.1 Service unavailable; Client host [203.0.113.5] blocked using bl.example")
-	if err != nil || got.Result != control.ResultElsewhere { // The state file lists this address as a local MX.
-		t.Errorf("%+v, %v", got, err)
+	if got.Result != control.ResultFree || got.About != "198.18.0.1" {
+		t.Errorf("Ask = %q about %q, want free about 198.18.0.1", got.Result, got.About)
+	}
+	if want := "logs were not searched"; !strings.Contains(strings.Join(got.Notes, " "), want) {
+		t.Errorf("Ask returned the notes %q, want %q in them", got.Notes, want)
+	}
+
+	// The state file lists this address as a local MX, so another server has rejected it.
+	got, err = agent.Ask(t.Context(), "554 5.7.1 Service unavailable; Client host [203.0.113.5] blocked using bl.example")
+	if err != nil {
+		t.Fatalf("Ask about the local MX: %v", err)
+	}
+	if got.Result != control.ResultElsewhere {
+		t.Errorf("Ask about the local MX = %q, want elsewhere", got.Result)
 	}
 }

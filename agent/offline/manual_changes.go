@@ -20,19 +20,19 @@ import (
 
 // Block queues a manual block of p, which takes effect when the agent next starts.
 func (a *Agent) Block(_ string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error) {
-	o := a.newOrder(Block, reason, p)
+	order := a.newOrder(Block, reason, p)
 	if !forever {
-		o.Until = o.Time.Add(cmp.Or(d, defaultBlockDuration))
+		order.Until = order.Time.Add(cmp.Or(d, defaultBlockDuration))
 	}
-	return firstResult(a.applyAndSave(o))
+	return firstResult(a.applyAndSave(order))
 }
 
 // Unblock lifts the blocks of the given prefixes in the kernel at once, and queues the change for the agent's next
 // start.
 func (a *Agent) Unblock(_ string, list []netip.Prefix, hold time.Duration, reason string) ([]block.Result, error) {
-	o := a.newOrder(Unblock, reason, list...)
-	o.Until = o.Time.Add(hold)
-	return a.applyAndSave(o)
+	order := a.newOrder(Unblock, reason, list...)
+	order.Until = order.Time.Add(hold)
+	return a.applyAndSave(order)
 }
 
 // UnblockAll lifts all blocks that match q, except those from feeds, and returns their number. If count is true, it
@@ -48,23 +48,25 @@ func (a *Agent) UnblockAll(_ string, q block.Query, hold time.Duration, reason s
 
 // Allow lets packets from p pass in the kernel at once, and queues the allow for the agent's next start.
 func (a *Agent) Allow(_ string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error) {
-	o := a.newOrder(Allow, reason, p)
+	order := a.newOrder(Allow, reason, p)
 	if !forever {
-		o.Until = o.Time.Add(d)
+		order.Until = order.Time.Add(d)
 	}
-	return firstResult(a.applyAndSave(o))
+	return firstResult(a.applyAndSave(order))
 }
 
 // Disallow queues the removal of the manual allow for p, which the agent applies at its next start.
 func (a *Agent) Disallow(_ string, p netip.Prefix) (block.Result, error) {
-	if a.table.Allowed(p, a.now()) {
-		return firstResult(a.applyAndSave(a.newOrder(Disallow, "", p)))
+	if !a.table.Allowed(p, a.now()) {
+		return block.Result{}, &control.Error{
+			Status: http.StatusNotFound,
+			Text:   fmt.Sprintf("%s has no manual allowlist entry in the state file; nothing was removed", p),
+			Hint:   "give the entry exactly as it was added; if it is in the config, remove it there",
+		}
 	}
-	return block.Result{}, &control.Error{
-		Status: http.StatusNotFound,
-		Text:   fmt.Sprintf("%s has no manual allowlist entry in the state file; nothing was removed", p),
-		Hint:   "give the entry exactly as it was added; if it is in the config, remove it there",
-	}
+
+	order := a.newOrder(Disallow, "", p)
+	return firstResult(a.applyAndSave(order))
 }
 
 func (a *Agent) newOrder(do Action, reason string, list ...netip.Prefix) *Order {
@@ -77,14 +79,15 @@ func (a *Agent) applyAndSave(o *Order) (results []block.Result, err error) {
 	var errs []error
 	var done []netip.Prefix
 	for _, p := range o.Prefixes {
-		r, err := a.table.Apply(o.Entry(p), o.Time)
+		result, err := a.table.Apply(o.Entry(p), o.Time)
 		if err != nil {
 			errs = append(errs, err)
 			continue
 		}
-		results = append(results, r)
+		results = append(results, result)
 		done = append(done, p)
 	}
+
 	o.Prefixes = done
 	if len(done) > 0 {
 		errs = append(errs, a.queue([]Order{*o}))
@@ -95,12 +98,13 @@ func (a *Agent) applyAndSave(o *Order) (results []block.Result, err error) {
 // handoverTimeout is how long a change waits for an agent that is running but may be hung.
 const handoverTimeout = 3 * time.Second
 
-// queue saves changes for the agent. An agent that starts later applies them before it writes to the BPF maps. One that has
-// started meanwhile may have replaced or rewritten the maps, so queue waits until it has applied the changes too.
+// queue saves changes for the agent. An agent that starts later applies them before it writes to the BPF maps. One that
+// has started meanwhile may have replaced or rewritten the maps, so queue waits until it has applied the changes too.
 func (a *Agent) queue(orders []Order) error {
 	if err := saveOrders(a.stateDir, orders); err != nil {
 		return err
 	}
+
 	deadline := time.Now().Add(handoverTimeout)
 	for errors.Is(bpf.InUse(a.pins), bpf.ErrInUse) && a.PendingChanges() > 0 && time.Now().Before(deadline) {
 		time.Sleep(50 * time.Millisecond)
@@ -114,15 +118,17 @@ const maxRejectionDetails = 100
 // Orders handles a bulk request of blocks, unblocks and allows. It applies them as far as is possible without an agent,
 // and queues them in a single file for the agent's next start.
 func (a *Agent) Orders(_ string, list []control.Order) (summary control.OrderSummary, _ error) {
-	if slices.ContainsFunc(list, func(o control.Order) bool { return o.SkipKnown }) {
-		return summary, hint.New("start the agent first: `systemctl start mxshield-agent`", "nothing was blocked: skipping clients with mail credit requires a running agent")
+	if slices.ContainsFunc(list, func(order control.Order) bool { return order.SkipKnown }) {
+		return summary, hint.New("start the agent first: `systemctl start mxshield-agent`",
+			"nothing was blocked: skipping clients with mail credit requires a running agent")
 	}
-	summary.Unchecked = slices.ContainsFunc(list, func(o control.Order) bool { return o.Kind == block.Block })
+	summary.Unchecked = slices.ContainsFunc(list, func(order control.Order) bool { return order.Kind == block.Block })
+
 	now := a.now().UTC()
 	var orders []Order
 	for i := range list {
 		from := &list[i]
-		o := Order{
+		order := Order{
 			Time:     now,
 			Who:      a.user,
 			Do:       actionForKind(from.Kind),
@@ -131,30 +137,40 @@ func (a *Agent) Orders(_ string, list []control.Order) (summary control.OrderSum
 			Reason:   from.Reason,
 			Scope:    from.Scope,
 		}
-		if o.Do != Unblock && isExpired(o.Until, now) {
+		if order.Do != Unblock && isExpired(order.Until, now) {
 			summary.Ended++
 			continue
 		}
-		r, err := a.table.Apply(o.Entry(from.Prefix), now)
+
+		result, err := a.table.Apply(order.Entry(from.Prefix), now)
 		if err != nil {
 			summary.Refused++
 			if len(summary.Why) < maxRejectionDetails {
-				summary.Why = append(summary.Why, control.Refusal{Prefix: from.Prefix, Error: err.Error(), Hint: hint.Of(err)})
+				refusal := control.Refusal{Prefix: from.Prefix, Error: err.Error(), Hint: hint.Of(err)}
+				summary.Why = append(summary.Why, refusal)
 			}
 			continue
 		}
 		summary.Done++
-		summary.Cancelled += r.CancelledTotal
-		if n := len(orders) - 1; n >= 0 && orders[n].Do == o.Do && orders[n].Until.Equal(o.Until) && orders[n].Reason == o.Reason && orders[n].Scope == o.Scope {
-			orders[n].Prefixes = append(orders[n].Prefixes, o.Prefixes...)
+		summary.Cancelled += result.CancelledTotal
+
+		if last := len(orders) - 1; last >= 0 && orders[last].isSameChange(&order) {
+			orders[last].Prefixes = append(orders[last].Prefixes, order.Prefixes...)
 		} else {
-			orders = append(orders, o)
+			orders = append(orders, order)
 		}
 	}
+
 	if len(orders) == 0 {
 		return summary, nil
 	}
 	return summary, a.queue(orders)
+}
+
+// isSameChange reports whether two orders of one command differ only in their prefixes.
+func (o *Order) isSameChange(other *Order) bool {
+	isSameEntry := o.Do == other.Do && o.Scope == other.Scope && o.Until.Equal(other.Until)
+	return isSameEntry && o.Reason == other.Reason
 }
 
 func actionForKind(k block.Kind) Action {

@@ -12,7 +12,7 @@ import (
 
 // An agent that has started during a command may have replaced the maps that the command wrote to.
 func TestChangeWaitsForRunningAgent(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, tt := range map[string]struct {
 		running    bool
 		applyAfter time.Duration
 		want       time.Duration
@@ -23,21 +23,26 @@ func TestChangeWaitsForRunningAgent(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				a := &Agent{stateDir: t.TempDir(), pins: t.TempDir(), now: time.Now}
-				if c.running {
-					lockPins(t, a.pins)
+				agent := &Agent{stateDir: t.TempDir(), pins: t.TempDir(), now: time.Now}
+				if tt.running {
+					lockPins(t, agent.pins)
 				}
-				apply := time.AfterFunc(c.applyAfter, func() {
-					files, _ := Orders(a.stateDir)
+
+				apply := time.AfterFunc(tt.applyAfter, func() {
+					files, _ := Orders(agent.stateDir)
 					for _, f := range files {
 						_ = f.Remove()
 					}
 				})
 				defer apply.Stop()
+
 				start := time.Now()
-				err := a.queue([]Order{*a.newOrder(Unblock, "", netip.MustParsePrefix("192.0.2.7/32"))})
-				if took := time.Since(start); err != nil || took != c.want {
-					t.Errorf("returned %v after %s, want %s", err, took, c.want)
+				err := agent.queue([]Order{*agent.newOrder(Unblock, "", netip.MustParsePrefix("192.0.2.7/32"))})
+				if err != nil {
+					t.Fatalf("queue: %v", err)
+				}
+				if took := time.Since(start); took != tt.want {
+					t.Errorf("queue returned after %s, want %s", took, tt.want)
 				}
 			})
 		})
@@ -51,6 +56,7 @@ func lockPins(t *testing.T, pins string) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { dir.Close() })
+
 	if err := unix.Flock(int(dir.Fd()), unix.LOCK_EX); err != nil {
 		t.Fatal(err)
 	}

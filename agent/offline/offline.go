@@ -11,9 +11,7 @@ package offline
 
 import (
 	"errors"
-	"fmt"
 	"io/fs"
-	"maps"
 	"net/netip"
 	"path/filepath"
 	"slices"
@@ -22,7 +20,6 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/internal/detect/evidence"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/bpf"
 )
@@ -46,34 +43,49 @@ type Agent struct {
 	Saved   time.Time
 	Trouble error // error from reading the saved state, if any
 
-	stateDir, pins, user string
-	node                 string
-	now                  func() time.Time
-	state                *store.Reader // nil if there is no state file
-	kernel               *kernelSink   // nil if no BPF maps are pinned
-	table                *block.Table
-	reasons              map[netip.Prefix]string // why each prefix was blocked automatically; loaded on first use
+	stateDir, pins string
+	user           string // author of the changes, for the audit trail
+	node           string
+	now            func() time.Time
+
+	state   *store.Reader // nil if there is no state file
+	kernel  *kernelSink   // nil if no BPF maps are pinned
+	table   *block.Table
+	reasons map[netip.Prefix]string // why each prefix was blocked automatically; loaded on first use
 }
 
 // Open loads the state file in stateDir and the pinned BPF maps in the directory pins. user is the name that the audit
 // history records for any changes.
 func Open(stateDir, pins, user string) (*Agent, error) {
-	a := &Agent{stateDir: stateDir, pins: pins, user: user, now: time.Now, node: "this host"}
-	var err error
-	if a.kernel, err = openKernelSink(pins); err != nil {
+	kernel, err := openKernelSink(pins)
+	if err != nil {
 		return nil, err
 	}
-	if a.state, err = store.OpenReader(filepath.Join(stateDir, StateFile)); errors.Is(err, fs.ErrPermission) {
+	a := &Agent{stateDir: stateDir, pins: pins, user: user, now: time.Now, node: "this host", kernel: kernel}
+
+	// A missing or corrupt state file is not fatal, because the BPF maps can still be used.
+	statePath := filepath.Join(stateDir, StateFile)
+	a.state, a.Trouble = store.OpenReader(statePath)
+	if errors.Is(a.Trouble, fs.ErrPermission) {
 		a.Close()
-		return nil, err
-	} else if err != nil {
-		a.Trouble = err
+		return nil, a.Trouble
 	}
 	if a.state == nil && a.kernel == nil {
-		return nil, hint.New("if the config sets state or pins to other paths, give their directories with --state-dir and --pins",
-			"no agent state found: neither %s nor %s exists", filepath.Join(stateDir, StateFile), pins)
+		return nil, hint.New(
+			"if the config sets state or pins to other paths, give their directories with --state-dir and --pins",
+			"no agent state found: neither %s nor %s exists", statePath, pins)
 	}
-	a.load()
+
+	if a.state != nil {
+		a.loadState()
+	} else {
+		a.resetTable()
+	}
+	a.loadFeeds()
+	if a.kernel != nil {
+		a.loadKernelOnlyBlocks()
+	}
+	a.replayPendingOrders()
 	return a, nil
 }
 
@@ -91,40 +103,48 @@ func (a *Agent) Close() {
 // an agent starts or resumes.
 const maxLoadAttempts = 5
 
-func (a *Agent) load() {
-	if a.state != nil {
-		if name, err := a.state.Node(); err == nil && name != "" {
-			a.node = name
-		}
-		for range maxLoadAttempts {
-			a.resetTable()
-			rejectingLists := map[uint16]bool{} // DNSBLs whose blocks the kernel currently enforces
-			a.Trouble = a.state.Entries(func(e block.Entry) {
-				_, _ = a.table.Load(e) // Skip invalid entries, as the agent would.
-				if e.List != 0 && !rejectingLists[e.List] {
-					_, rejectingLists[e.List] = a.kernel.lookup(e.Prefix)
-				}
-			})
-			maps.DeleteFunc(rejectingLists, func(_ uint16, yes bool) bool { return !yes })
-			a.table.SetRejectingLists(slices.Collect(maps.Keys(rejectingLists)), a.now())
-			if !errors.Is(a.Trouble, store.ErrConcurrentWrite) {
-				break
-			}
-		}
-		a.Saved = a.state.ModTime()
-	} else {
-		a.resetTable()
+// loadState creates the block table from the state file.
+func (a *Agent) loadState() {
+	if name, err := a.state.Node(); err == nil && name != "" {
+		a.node = name
 	}
-	a.loadFeeds()
-	if a.kernel != nil {
-		now := a.now()
-		a.kernel.forEachDropRule(now, func(r bpf.Rule) {
-			if a.table.Decide(r.Prefix, now).Rule == block.RuleNone {
-				_, _ = a.table.Load(a.kernelOnlyEntry(r))
-			}
-		})
+
+	for range maxLoadAttempts {
+		a.Trouble = a.loadEntries()
+		if !errors.Is(a.Trouble, store.ErrConcurrentWrite) {
+			break
+		}
 	}
-	a.replayPendingOrders()
+	a.Saved = a.state.ModTime()
+}
+
+// loadEntries replaces the block table with one that has the entries in the state file.
+func (a *Agent) loadEntries() error {
+	a.resetTable()
+
+	var rejectingLists []uint16 // DNSBLs whose blocks the kernel currently enforces
+	err := a.state.Entries(func(e block.Entry) {
+		_, _ = a.table.Load(e) // Skip invalid entries, as the agent would.
+		if e.List == 0 || slices.Contains(rejectingLists, e.List) {
+			return
+		}
+		if _, found := a.kernel.lookup(e.Prefix); found {
+			rejectingLists = append(rejectingLists, e.List)
+		}
+	})
+
+	a.table.SetRejectingLists(rejectingLists, a.now())
+	return err
+}
+
+// loadKernelOnlyBlocks adds the blocks that are in the BPF maps but not in the state file.
+func (a *Agent) loadKernelOnlyBlocks() {
+	now := a.now()
+	a.kernel.forEachDropRule(now, func(r bpf.Rule) {
+		if a.table.Decide(r.Prefix, now).Rule == block.RuleNone {
+			_, _ = a.table.Load(a.kernelOnlyEntry(r))
+		}
+	})
 }
 
 func (a *Agent) loadFeeds() {
@@ -147,14 +167,15 @@ func (a *Agent) replayPendingOrders() {
 		a.kernel.replaying = true
 		defer func() { a.kernel.replaying = false }()
 	}
-	list, _ := Orders(a.stateDir) // On error, continue without the queued changes.
-	for _, w := range list {
-		if w.Err != nil {
+
+	files, _ := Orders(a.stateDir) // On error, continue without the queued changes.
+	for _, file := range files {
+		if file.Err != nil {
 			continue
 		}
-		for _, o := range w.Orders {
-			for _, p := range o.Prefixes {
-				_, _ = a.table.Apply(o.Entry(p), o.Time)
+		for _, order := range file.Orders {
+			for _, p := range order.Prefixes {
+				_, _ = a.table.Apply(order.Entry(p), order.Time)
 			}
 		}
 	}
@@ -197,91 +218,11 @@ func (a *Agent) Attached() ([]bpf.Attachment, error) {
 
 // PendingChanges returns the number of changes that the agent will apply at its next start.
 func (a *Agent) PendingChanges() (n int) {
-	list, _ := Orders(a.stateDir) // Changes in unreadable files do not count as pending.
-	for _, w := range list {
-		for _, o := range w.Orders {
-			n += len(o.Prefixes)
+	files, _ := Orders(a.stateDir) // Changes in unreadable files do not count as pending.
+	for _, file := range files {
+		for _, order := range file.Orders {
+			n += len(order.Prefixes)
 		}
 	}
 	return n
-}
-
-// List returns the block table entries that match q, with their reasons and drop counts.
-func (a *Agent) List(q block.Query) control.List {
-	rows, total := a.table.List(q, a.now())
-	l := control.List{Total: total, Entries: make([]control.Listed, len(rows))}
-	if a.reasons == nil { // Load the block reasons once, because List is called for each page.
-		a.reasons = map[netip.Prefix]string{}
-		if a.state != nil {
-			// On error, list the blocks without their reasons.
-			_ = a.state.Evidence(func(p netip.Prefix, v []byte) { a.reasons[p] = decodeEvidence(v).Reason })
-		}
-	}
-	for i, row := range rows {
-		if g := evidence.Explain(&row.Entry, row.Prefix.Addr()); g != nil {
-			row.Reason = g.Reason
-		} else if row.Reason == "" && row.Automatic() && row.Origin == a.node {
-			row.Reason = a.reasons[row.Prefix]
-		}
-		r, _ := a.kernel.lookup(row.Prefix)
-		l.Entries[i] = control.Listed{Listed: row, Drops: r.Drops}
-	}
-	return l
-}
-
-func decodeEvidence(b []byte) *control.Evidence {
-	e := evidence.Decode(b)
-	if e == nil {
-		return new(control.Evidence) // The evidence is corrupt; show the block without it.
-	}
-	return e
-}
-
-// Why explains whether p is blocked, with the evidence and audit history from the state file.
-func (a *Agent) Why(p netip.Prefix) (control.Why, error) {
-	now := a.now()
-	w := control.Why{Prefix: p, Now: now.UTC(), Decision: a.table.Decide(p, now), Entries: a.table.CoveringEntries(p)}
-	d := &w.Decision
-	if a.state != nil {
-		a.addEvidenceAndHistory(&w)
-	}
-	if d.Drop && d.By != nil {
-		r, found := a.kernel.lookup(d.By.Prefix)
-		w.Drops = r.Drops
-		if !found || isExpired(r.Until, now) {
-			d.Drop, d.Unenforced = false, errNotEnforced.Error()
-		}
-	}
-	if off, err := control.ReadMarker(a.stateDir); err == nil && off != nil && d.Drop {
-		w.PassReason = control.PassReason(true, false)
-		w.Warnings = append(w.Warnings, w.PassReason)
-	}
-	w.Words = describeDecision(&w, now)
-	if w.PassReason != "" {
-		w.Words += "; " + w.PassReason
-	}
-	if d.Drop {
-		w.Unblock = fmt.Sprintf("run `mxshieldctl unblock %s` to end the block immediately; the agent records the change at its next start", control.ShortPrefix(p))
-	}
-	return w, nil
-}
-
-// addEvidenceAndHistory adds the evidence and the audit history from the state file to w.
-func (a *Agent) addEvidenceAndHistory(w *control.Why) {
-	by := w.Decision.By
-	if by != nil {
-		w.Grounds = evidence.Explain(by, w.Prefix.Addr())
-	}
-	if by != nil && by.Automatic() && by.Origin == a.node && by.List == 0 {
-		_ = a.state.Evidence(func(p netip.Prefix, v []byte) {
-			if p == by.Prefix {
-				w.Evidence = decodeEvidence(v)
-			}
-		})
-	}
-	history, err := a.state.History(w.Prefix, 20)
-	if err != nil {
-		w.Warnings = append(w.Warnings, "the block history may be incomplete: "+err.Error())
-	}
-	w.History = history
 }

@@ -3,11 +3,11 @@ package offline
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
 	"net/http"
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -25,35 +25,42 @@ func newStateDir(t *testing.T, peerEntries ...block.Entry) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
 	now := time.Now()
-	s, _, err := store.Open(filepath.Join(dir, StateFile), now)
+	state, _, err := store.Open(filepath.Join(dir, StateFile), now)
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { s.Close() })
-	if _, err := s.SetNode("mx1"); err != nil {
+	t.Cleanup(func() { state.Close() })
+	if _, err := state.SetNode("mx1"); err != nil {
 		t.Fatal(err)
 	}
+
 	table := block.New(block.Options{Origin: "mx1"})
 	for _, e := range peerEntries {
 		if _, err := table.Merge(e, now); err != nil {
 			t.Fatal(err)
 		}
 	}
-	for _, p := range []string{"198.18.0.1/32", "198.18.0.2/32"} {
-		if _, err := table.Apply(block.Entry{Prefix: mustPrefix(p), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: now.Add(time.Hour)}, now); err != nil {
+	blocked := mustPrefix("198.18.0.1/32")
+	unblocked := mustPrefix("198.18.0.2/32")
+	until := now.Add(time.Hour)
+	for _, e := range []block.Entry{
+		{Prefix: blocked, Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: until},
+		{Prefix: unblocked, Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: until},
+		{Prefix: unblocked, Kind: block.Clear},
+	} {
+		if _, err := table.Apply(e, now); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if _, err := table.Apply(block.Entry{Prefix: mustPrefix("198.18.0.2/32"), Kind: block.Clear}, now); err != nil {
-		t.Fatal(err)
-	}
-	b := store.Batch{
+
+	const evidence = `{"words": "10 unknown recipients", "reason": "unknown-recipient 10x"}`
+	batch := store.Batch{
 		Entries:  table.Drain(),
 		Extra:    map[string][]byte{"own_mx": []byte(`{"ours.example": ["203.0.113.5"]}`)},
-		Evidence: map[netip.Prefix][]byte{mustPrefix("198.18.0.1/32"): []byte(`{"words": "10 unknown recipients", "reason": "unknown-recipient 10x"}`)},
-		Audit:    []store.Audit{{Time: now, Who: "agent", Action: "block", Prefix: mustPrefix("198.18.0.1/32")}},
+		Evidence: map[netip.Prefix][]byte{blocked: []byte(evidence)},
+		Audit:    []store.Audit{{Time: now, Who: "agent", Action: "block", Prefix: blocked}},
 	}
-	if err := s.Commit(&b); err != nil {
+	if err := state.Commit(&batch); err != nil {
 		t.Fatal(err)
 	}
 	return dir
@@ -69,32 +76,56 @@ func openAgent(t *testing.T, dir string) *Agent {
 	return a
 }
 
+func mustWhy(t *testing.T, agent *Agent, p netip.Prefix) control.Why {
+	t.Helper()
+	why, err := agent.Why(p)
+	if err != nil {
+		t.Fatalf("Why(%s): %v", p, err)
+	}
+	return why
+}
+
+// wantOnlyEntry checks that q selects exactly one entry, which is for prefix and has the given reason.
+func wantOnlyEntry(t *testing.T, agent *Agent, q block.Query, prefix, reason string) {
+	t.Helper()
+	list := agent.List(q)
+	if list.Total != 1 {
+		t.Fatalf("List = %+v, want one entry", list)
+	}
+	if got := list.Entries[0]; got.Prefix != mustPrefix(prefix) || got.Reason != reason {
+		t.Errorf("List = %s with the reason %q, want %s with %q", got.Prefix, got.Reason, prefix, reason)
+	}
+}
+
 // TestAgentReadsLockedStateFile checks that the state file is readable while a hung agent holds its lock.
 func TestAgentReadsLockedStateFile(t *testing.T) {
-	a := openAgent(t, newStateDir(t))
-	if a.Trouble != nil || a.Saved.IsZero() {
-		t.Errorf("load error %v, saved at %v", a.Trouble, a.Saved)
+	agent := openAgent(t, newStateDir(t))
+	if agent.Trouble != nil {
+		t.Errorf("Trouble = %v, want nil", agent.Trouble)
 	}
-	l := a.List(block.Query{Limit: 10})
-	if l.Total != 1 || l.Entries[0].Prefix != mustPrefix("198.18.0.1/32") || l.Entries[0].Reason != "unknown-recipient 10x" {
-		t.Errorf("list: %+v", l)
+	if agent.Saved.IsZero() {
+		t.Error("Saved is zero, want the time of the last write")
 	}
-	w, err := a.Why(mustPrefix("198.18.0.1/32"))
-	if err != nil || w.Evidence == nil || len(w.History) != 1 {
-		t.Errorf("why: %+v, %v", w, err)
+	wantOnlyEntry(t, agent, block.Query{Limit: 10}, "198.18.0.1/32", "unknown-recipient 10x")
+
+	why := mustWhy(t, agent, mustPrefix("198.18.0.1/32"))
+	if why.Evidence == nil || len(why.History) != 1 {
+		t.Errorf("Why = %+v, want evidence and one audit record", why)
 	}
-	if w.Decision.Drop || !strings.Contains(w.Words, "but the eBPF filter does not") {
-		t.Errorf("without pinned maps, Why returns %q", w.Words)
+	if why.Decision.Drop || !strings.Contains(why.Words, "but the eBPF filter does not") {
+		t.Errorf("without pinned maps, Why = %q, want a block that is not enforced", why.Words)
 	}
-	if w, _ := a.Why(mustPrefix("198.18.0.2/32")); !strings.Contains(w.Words, "it was unblocked at") {
-		t.Errorf("for the unblocked address, Why returns %q", w.Words)
+
+	why = mustWhy(t, agent, mustPrefix("198.18.0.2/32"))
+	if want := "it was unblocked at"; !strings.Contains(why.Words, want) {
+		t.Errorf("for the unblocked address, Why = %q, want it to contain %q", why.Words, want)
 	}
 }
 
 func TestPeerBlocksIncludeReasons(t *testing.T) {
 	now := time.Now()
 	p := mustPrefix("2001:db8:7::/64")
-	a := openAgent(t, newStateDir(t, block.Entry{
+	agent := openAgent(t, newStateDir(t, block.Entry{
 		Origin:  "mx2",
 		Epoch:   7,
 		Seq:     1,
@@ -107,23 +138,32 @@ func TestPeerBlocksIncludeReasons(t *testing.T) {
 		Until:   now.Add(time.Hour),
 		Grounds: "\x00\x02\x0a",
 	}))
-	if l := a.List(block.Query{Origin: "mx2"}); l.Total != 1 || l.Entries[0].Reason != "unknown-recipient 10x" {
-		t.Errorf("%+v", l)
-	}
-	if w, err := a.Why(p); err != nil || w.Grounds == nil || w.Grounds.Words != "dictionary attack, 100 points: 10 unknown recipients [unknown-recipient] +100" {
-		t.Errorf("%+v, %v", w, err)
+
+	wantOnlyEntry(t, agent, block.Query{Origin: "mx2"}, p.String(), "unknown-recipient 10x")
+
+	const want = "dictionary attack, 100 points: 10 unknown recipients [unknown-recipient] +100"
+	if got := mustWhy(t, agent, p).Grounds; got == nil || got.Words != want {
+		t.Errorf("Why returned the grounds %+v, want %q", got, want)
 	}
 }
 
 func TestWhyReportsFeedBlocks(t *testing.T) {
 	dir := newStateDir(t)
 	feed := block.FeedList{Name: "drop", Since: time.Now(), Reason: "a list"}
-	if err := errors.Join(feed.List.Add(mustPrefix("198.18.7.0/24")), os.Mkdir(filepath.Join(dir, store.FeedDir), 0o700),
-		store.WriteFeed(filepath.Join(dir, store.FeedDir, "drop"+store.FeedSuffix), &feed)); err != nil {
+	if err := feed.List.Add(mustPrefix("198.18.7.0/24")); err != nil {
 		t.Fatal(err)
 	}
-	if w, err := openAgent(t, dir).Why(mustPrefix("198.18.7.7/32")); err != nil || w.Decision.By == nil || w.Decision.By.Cause != block.Feed {
-		t.Errorf("%+v, %v", w, err)
+	feedDir := filepath.Join(dir, store.FeedDir)
+	if err := os.Mkdir(feedDir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if err := store.WriteFeed(filepath.Join(feedDir, "drop"+store.FeedSuffix), &feed); err != nil {
+		t.Fatal(err)
+	}
+
+	why := mustWhy(t, openAgent(t, dir), mustPrefix("198.18.7.7/32"))
+	if by := why.Decision.By; by == nil || by.Cause != block.Feed {
+		t.Errorf("Why returned the entry %+v, want a block by a feed", by)
 	}
 }
 
@@ -135,37 +175,61 @@ func TestOrderIsSavedAfterStateDirIsDeleted(t *testing.T) {
 	if err := os.RemoveAll(dir); err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := a.Unblock("", []netip.Prefix{mustPrefix("198.18.0.1/32")}, time.Hour, ""); err != nil {
 		t.Fatal(err)
 	}
-	if list, err := Orders(dir); err != nil || len(list) != 1 || list[0].Err != nil {
-		t.Errorf("%+v, %v", list, err)
+
+	queuedOrders(t, dir)
+}
+
+// queuedOrders checks that dir has exactly one valid file of queued changes, and returns its content.
+func queuedOrders(t *testing.T, dir string) []Order {
+	t.Helper()
+	files, err := Orders(dir)
+	if err != nil {
+		t.Fatalf("Orders: %v", err)
 	}
+	if len(files) != 1 {
+		t.Fatalf("Orders returned %d files, want 1", len(files))
+	}
+	if files[0].Err != nil {
+		t.Fatalf("cannot read %s: %v", files[0].Path, files[0].Err)
+	}
+	return files[0].Orders
 }
 
 func TestListReflectsPendingOrders(t *testing.T) {
 	dir := newStateDir(t)
-	if _, err := openAgent(t, dir).Unblock("", []netip.Prefix{mustPrefix("198.18.0.1/32"), mustPrefix("0.0.0.0/0")}, time.Hour, ""); err == nil {
+
+	// The invalid prefix does not prevent the unblock of the other.
+	prefixes := []netip.Prefix{mustPrefix("198.18.0.1/32"), mustPrefix("0.0.0.0/0")}
+	if _, err := openAgent(t, dir).Unblock("", prefixes, time.Hour, ""); err == nil {
 		t.Error("unblocking 0.0.0.0/0 succeeded, want an error")
 	}
 	if _, err := openAgent(t, dir).Block("", mustPrefix("198.18.0.3/32"), 0, false, ""); err != nil {
 		t.Fatal(err)
 	}
-	if l := openAgent(t, dir).List(block.Query{Limit: 10}); l.Total != 1 || l.Entries[0].Prefix != mustPrefix("198.18.0.3/32") {
-		t.Errorf("list: %+v", l)
-	}
+
+	wantOnlyEntry(t, openAgent(t, dir), block.Query{Limit: 10}, "198.18.0.3/32", "")
 }
 
 func TestOpenWithMissingOrCorruptStateFile(t *testing.T) {
 	dir := t.TempDir()
 	if _, err := Open(dir, filepath.Join(dir, "no-pins"), ""); err == nil {
-		t.Error("Open succeeded on an empty directory")
+		t.Error("Open succeeded on an empty directory, want an error")
 	}
-	if err := os.WriteFile(filepath.Join(dir, StateFile), []byte(strings.Repeat("no state file ", 1000)), 0o600); err != nil {
+
+	garbage := strings.Repeat("no state file ", 1000)
+	if err := os.WriteFile(filepath.Join(dir, StateFile), []byte(garbage), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if a := openAgent(t, dir); a.Trouble == nil || a.List(block.Query{Limit: 10}).Total != 0 {
-		t.Errorf("with a corrupt state file: %v", a.Trouble)
+	agent := openAgent(t, dir)
+	if agent.Trouble == nil {
+		t.Error("with a corrupt state file, Trouble = nil, want an error")
+	}
+	if n := agent.List(block.Query{Limit: 10}).Total; n != 0 {
+		t.Errorf("with a corrupt state file, List has %d entries, want 0", n)
 	}
 }
 
@@ -174,7 +238,7 @@ func TestOpenWithMissingOrCorruptStateFile(t *testing.T) {
 func TestBulkOrdersAreSavedInOneFile(t *testing.T) {
 	dir := newStateDir(t)
 	var body bytes.Buffer
-	e := json.NewEncoder(&body)
+	encoder := json.NewEncoder(&body)
 	for i := range 3000 {
 		o := control.Order{
 			Kind:   block.Block,
@@ -186,23 +250,34 @@ func TestBulkOrdersAreSavedInOneFile(t *testing.T) {
 			o.For = ""
 			o.Reason = "partner"
 		}
-		if err := e.Encode(o); err != nil {
+		if err := encoder.Encode(o); err != nil {
 			t.Fatal(err)
 		}
 	}
-	body.WriteString(`{"kind":"clear","prefix":"198.18.0.1/32"} {"kind":"block","prefix":"0.0.0.0/0"} {"kind":"block","prefix":"198.18.0.7/32","until":"2020-01-01T00:00:00Z"}`)
+	body.WriteString(`{"kind":"clear","prefix":"198.18.0.1/32"}
+{"kind":"block","prefix":"0.0.0.0/0"}
+{"kind":"block","prefix":"198.18.0.7/32","until":"2020-01-01T00:00:00Z"}`)
+
 	var sum control.OrderSummary
-	if err := control.NewLocalClient(openAgent(t, dir)).Send(t.Context(), http.MethodPost, "/v1/orders", nil, &body, &sum); err != nil {
-		t.Fatal(err)
+	client := control.NewLocalClient(openAgent(t, dir))
+	if err := client.Send(t.Context(), http.MethodPost, "/v1/orders", nil, &body, &sum); err != nil {
+		t.Fatalf("POST /v1/orders: %v", err)
 	}
-	if sum.Done != 3001 || sum.Cancelled != 1 || sum.Refused != 1 || sum.Ended != 1 {
-		t.Errorf("%+v", sum)
+
+	got := [...]int{sum.Done, sum.Cancelled, sum.Refused, sum.Ended}
+	if want := [...]int{3001, 1, 1, 1}; got != want {
+		t.Errorf("done, canceled, rejected and expired = %v, want %v", got, want)
 	}
-	waiting, err := Orders(dir)
-	if err != nil || len(waiting) != 1 || waiting[0].Err != nil || len(waiting[0].Orders) != 3 || len(waiting[0].Orders[0].Prefixes) != 2000 {
-		t.Fatalf("%d files, %v", len(waiting), err)
+
+	var sizes []int
+	for _, order := range queuedOrders(t, dir) {
+		sizes = append(sizes, len(order.Prefixes))
 	}
-	if l := openAgent(t, dir).List(block.Query{Limit: 10}); l.Total != 2000 {
-		t.Errorf("got %d blocks after reopening, want 2000", l.Total)
+	if want := []int{2000, 1000, 1}; !slices.Equal(sizes, want) {
+		t.Errorf("the file has orders of %v prefixes, want %v", sizes, want)
+	}
+
+	if list := openAgent(t, dir).List(block.Query{Limit: 10}); list.Total != 2000 {
+		t.Errorf("got %d blocks after reopening, want 2000", list.Total)
 	}
 }

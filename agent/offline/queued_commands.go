@@ -48,14 +48,20 @@ const (
 	Disallow Action = "disallow"
 )
 
-var kindByAction = map[Action]block.Kind{Block: block.Block, Unblock: block.Clear, Allow: block.Allow, Disallow: block.Disallow}
+var kindByAction = map[Action]block.Kind{
+	Block:    block.Block,
+	Unblock:  block.Clear,
+	Allow:    block.Allow,
+	Disallow: block.Disallow,
+}
 
 // Entry returns the block table entry that applies the queued change to p, which must be one of o.Prefixes.
 func (o *Order) Entry(p netip.Prefix) block.Entry {
 	e := block.Entry{Prefix: p, Kind: kindByAction[o.Do], Until: o.Until, Reason: o.Reason}
 	switch o.Do {
 	case Block:
-		e.Cause, e.Scope = block.Manual, cmp.Or(o.Scope, block.Manual.Scope())
+		e.Cause = block.Manual
+		e.Scope = cmp.Or(o.Scope, block.Manual.Scope())
 	case Allow:
 		e.Cause = block.Manual
 	}
@@ -72,40 +78,48 @@ const (
 // saveOrders writes queued manual changes, which must all have the same time, to one file in dir. The write is atomic,
 // so the agent never reads a partial file.
 func saveOrders(dir string, orders []Order) error {
-	if err := os.MkdirAll(dir, 0o750); err != nil {
-		return wrapSaveError(dir, err)
-	}
 	var text bytes.Buffer
-	e := json.NewEncoder(&text)
+	encoder := json.NewEncoder(&text)
 	for i := range orders {
-		if err := e.Encode(&orders[i]); err != nil {
+		if err := encoder.Encode(&orders[i]); err != nil {
 			return err
 		}
 	}
+
 	// The zero-padded timestamp makes the file names sort chronologically.
 	name := fmt.Sprintf("%s%019d-%d%s", orderFilePrefix, orders[0].Time.UnixNano(), os.Getpid(), orderFileSuffix)
-	f, err := renameio.NewPendingFile(filepath.Join(dir, name), renameio.WithTempDir(dir), renameio.WithStaticPermissions(0o640))
-	if err != nil {
-		return wrapSaveError(dir, err)
-	}
-	defer f.Cleanup()
-	if _, err = f.Write(text.Bytes()); err == nil {
-		err = f.CloseAtomicallyReplace()
-	}
-	if d, oerr := os.Open(dir); err == nil && oerr == nil {
-		err = errors.Join(d.Sync(), d.Close()) // Make the directory entry durable too.
-	}
-	if err != nil {
-		return wrapSaveError(dir, err)
+	if err := writeDurably(dir, name, text.Bytes()); err != nil {
+		advice := "unblocks and allowlist entries last only until the agent starts; " +
+			"free some space in " + dir + " or start the agent, then run the command again"
+		return hint.New(advice, "cannot queue the command for the agent: %w", err)
 	}
 	return nil
 }
 
-// wrapSaveError wraps an error from queueing a manual change. Its hint explains that an unblock or allow then lasts
-// only until the agent starts.
-func wrapSaveError(dir string, err error) error {
-	return hint.New("unblocks and allowlist entries last only until the agent starts; free some space in "+dir+" or start the agent, then run the command again",
-		"cannot queue the command for the agent: %w", err)
+// writeDurably creates a file in dir atomically, and syncs it to disk.
+func writeDurably(dir, name string, data []byte) error {
+	if err := os.MkdirAll(dir, 0o750); err != nil {
+		return err
+	}
+	path := filepath.Join(dir, name)
+	file, err := renameio.NewPendingFile(path, renameio.WithTempDir(dir), renameio.WithStaticPermissions(0o640))
+	if err != nil {
+		return err
+	}
+	defer file.Cleanup()
+
+	if _, err := file.Write(data); err != nil {
+		return err
+	}
+	if err := file.CloseAtomicallyReplace(); err != nil {
+		return err
+	}
+
+	// Make the directory entry durable too, if the directory can be opened.
+	if d, err := os.Open(dir); err == nil {
+		return errors.Join(d.Sync(), d.Close())
+	}
+	return nil
 }
 
 // OrderFile is a file of manual changes that the agent has not yet applied.
@@ -124,58 +138,66 @@ func Orders(dir string) ([]OrderFile, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot list queued commands: %w", err)
 	}
-	var list []OrderFile
-	for _, e := range entries {
-		if !strings.HasPrefix(e.Name(), orderFilePrefix) || !strings.HasSuffix(e.Name(), orderFileSuffix) {
+
+	var files []OrderFile
+	for _, entry := range entries {
+		if !strings.HasPrefix(entry.Name(), orderFilePrefix) || !strings.HasSuffix(entry.Name(), orderFileSuffix) {
 			continue
 		}
-		w := OrderFile{Path: filepath.Join(dir, e.Name())}
-		w.Err = w.read()
-		if errors.Is(w.Err, fs.ErrNotExist) {
+
+		file := OrderFile{Path: filepath.Join(dir, entry.Name())}
+		file.Err = file.read()
+		if errors.Is(file.Err, fs.ErrNotExist) {
 			continue // The agent has just applied and removed the file.
 		}
-		list = append(list, w)
+		files = append(files, file)
 	}
-	return list, nil
+	return files, nil
 }
 
-func (w *OrderFile) read() error {
-	if fi, err := os.Lstat(w.Path); err != nil {
-		return err
-	} else if !fi.Mode().IsRegular() || fi.Size() > maxOrderFileBytes {
-		return errors.New("not a regular file, or too large")
-	}
-	f, err := os.Open(w.Path)
+func (f *OrderFile) read() error {
+	info, err := os.Lstat(f.Path)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	for d := json.NewDecoder(bufio.NewReader(f)); ; {
-		var o Order
-		err := d.Decode(&o)
+	if !info.Mode().IsRegular() || info.Size() > maxOrderFileBytes {
+		return errors.New("not a regular file, or too large")
+	}
+
+	file, err := os.Open(f.Path)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+
+	decoder := json.NewDecoder(bufio.NewReader(file))
+	for {
+		var order Order
+		err := decoder.Decode(&order)
 		switch {
-		case errors.Is(err, io.EOF) && len(w.Orders) > 0:
+		case errors.Is(err, io.EOF) && len(f.Orders) > 0:
 			return nil
 		case err != nil:
 			return fmt.Errorf("the file is corrupt: %w", err)
-		case !o.isValid():
+		case !order.isValid():
 			return errors.New("the file is corrupt or was written by a newer version")
 		}
-		w.Orders = append(w.Orders, o)
+		f.Orders = append(f.Orders, order)
 	}
 }
 
 func (o *Order) isValid() bool {
-	return kindByAction[o.Do] != 0 && !o.Time.IsZero() && len(o.Prefixes) > 0 &&
-		!slices.ContainsFunc(o.Prefixes, func(p netip.Prefix) bool { return !p.IsValid() || p != p.Masked() })
+	isMalformed := func(p netip.Prefix) bool { return !p.IsValid() || p != p.Masked() }
+	hasValidPrefixes := len(o.Prefixes) > 0 && !slices.ContainsFunc(o.Prefixes, isMalformed)
+	return hasValidPrefixes && kindByAction[o.Do] != 0 && !o.Time.IsZero()
 }
 
 // Remove deletes the file. Call it after its changes have been applied or rejected.
-func (w *OrderFile) Remove() error { return os.Remove(w.Path) }
+func (f *OrderFile) Remove() error { return os.Remove(f.Path) }
 
 // Quarantine renames a corrupt file so that an operator can inspect it and the agent does not read it again. It returns
 // the new path.
-func (w *OrderFile) Quarantine() (string, error) {
-	newPath := filepath.Join(filepath.Dir(w.Path), quarantineFilePrefix+filepath.Base(w.Path))
-	return newPath, os.Rename(w.Path, newPath)
+func (f *OrderFile) Quarantine() (string, error) {
+	newPath := filepath.Join(filepath.Dir(f.Path), quarantineFilePrefix+filepath.Base(f.Path))
+	return newPath, os.Rename(f.Path, newPath)
 }
