@@ -17,29 +17,31 @@ const queryTimeout = 5 * time.Second
 
 // fetchAgentStatus returns the status of the running agent.
 func fetchAgentStatus(ctx context.Context, cfg *config.Config) (*control.Status, error) {
-	var s control.Status
-	if err := control.NewClient(cfg.Socket, queryTimeout).Get(ctx, "/v1/status", nil, &s); err != nil {
+	var status control.Status
+	client := control.NewClient(cfg.Socket, queryTimeout)
+	if err := client.Get(ctx, "/v1/status", nil, &status); err != nil {
 		return nil, err
 	}
-	return &s, nil
+	return &status, nil
 }
 
-// printAgentStatus prints the result of fetchAgentStatus, including the running agent's warnings. They reveal problems
-// that appear only while packets and log lines arrive.
-func (c *checker) printAgentStatus(s *control.Status, err error) {
+// printAgentStatus prints the status of the running agent, or err if it could not be fetched. The agent's warnings
+// reveal problems that appear only while packets and log lines arrive.
+func (c *checker) printAgentStatus(err error) {
 	switch {
 	case errors.Is(err, fs.ErrPermission):
 		c.printLine("agent", "permission denied on the control socket; use sudo, or join the mxshield group")
-		return
 	case err != nil && control.IsListening(c.cfg.Socket):
-		c.printLine("agent", "not responding: %v; run `%s` (blocks stay in force)", err, hint.Adapt("systemctl restart mxshield-agent"))
-		return
+		c.printLine("agent", "not responding: %v; run `%s` (blocks stay in force)",
+			err, hint.Adapt("systemctl restart mxshield-agent"))
 	case err != nil:
 		c.printLine("agent", "not running; start it with `%s`", hint.Adapt("systemctl start mxshield-agent"))
-		return
-	}
-	c.printLine("agent", "version %s, running since %s, %s", s.Version, control.LocalTime(s.Started), hint.Count(len(s.Warnings), "warning", "warnings"))
-	for _, w := range s.Warnings {
-		c.warn("", strings.ReplaceAll(w, "\n", " "))
+	default:
+		status := c.agentStatus
+		c.printLine("agent", "version %s, running since %s, %s",
+			status.Version, control.LocalTime(status.Started), hint.Count(len(status.Warnings), "warning", "warnings"))
+		for _, warning := range status.Warnings {
+			c.warn("", strings.ReplaceAll(warning, "\n", " "))
+		}
 	}
 }

@@ -15,84 +15,99 @@ import (
 )
 
 // checkInputs prints which logs would be read and why, and which logs were found but would not be read.
-func (c *checker) checkInputs(ctx context.Context) error {
-	cfg := c.cfg
-	p := c.printLine
-	if cfg.Logs.None {
-		p("input", "none; blocks come only from peers, DNSBLs and manual commands")
-		return nil
+func (c *checker) checkInputs(ctx context.Context) {
+	logs := c.cfg.Logs
+	if logs.None {
+		c.printLine("input", "none; blocks come only from peers, DNSBLs and manual commands")
+		return
 	}
-	for _, f := range cfg.Logs.Formats.Formats {
-		if note := f.Note(); note != "" {
-			p("", "note: log format %s, %s", f.Name, note)
+	for _, format := range logs.Formats.Formats {
+		if note := format.Note(); note != "" {
+			c.printNotes("log format " + format.Name + ", " + note)
 		}
 	}
+
+	// These are the logs that the config names.
 	var named []string
 	var opened []stream.Input
-	for _, l := range append(inputs.CustomFormatLogs(cfg.Logs), cfg.Logs.Inputs...) {
-		in := inputs.OpenInput(l, tail.FileOptions{}, journal.Options{}, nil, nil)
-		p("input", "%s", in.ID())
-		c.checkInput(in)
-		checkProtectHome(ctx, l.File, p)
+	for _, log := range append(inputs.CustomFormatLogs(logs), logs.Inputs...) {
+		in := inputs.OpenInput(log, tail.FileOptions{}, journal.Options{}, nil, nil)
+		c.printLine("input", "%s", in.ID())
+		c.checkInput(ctx, in, log.File)
 		named = append(named, in.ID())
 		opened = append(opened, in)
 	}
-	found, err := discover.Logs(ctx, inputs.DiscoverOptions(cfg.Logs))
+
+	found, err := discover.Logs(ctx, inputs.DiscoverOptions(logs))
 	if err != nil {
-		return err
+		c.addError(err)
+		return
 	}
-	if len(cfg.Logs.Inputs) > 0 {
-		for _, f := range found.NotReadBy(named) {
-			p("", "not read: %s (%s): not listed under logs in the config", f.Name(), f.Reason)
+
+	// The discovered logs are read only if the config lists none.
+	if len(logs.Inputs) > 0 {
+		for _, log := range found.NotReadBy(named) {
+			c.printLine("", "not read: %s (%s): not listed under logs in the config", log.Name(), log.Reason)
 		}
-		inputs.CheckLoginNames(ctx, opened, p)
-		inputs.CheckFormats(ctx, cfg.Logs, opened, p)
-		return nil
+		c.checkContent(ctx, opened)
+		return
 	}
-	automatic := found.Open(tail.FileOptions{}, tail.GlobOptions{}, journal.Options{})
-	opened = append(opened, automatic...)
-	for i, in := range automatic {
-		p("input", "%s (%s)", in.ID(), found.Inputs[i].Reason)
-		c.checkInput(in)
-		checkProtectHome(ctx, found.Inputs[i].File, p)
+
+	for i, in := range found.Open(tail.FileOptions{}, tail.GlobOptions{}, journal.Options{}) {
+		c.printLine("input", "%s (%s)", in.ID(), found.Inputs[i].Reason)
+		c.checkInput(ctx, in, found.Inputs[i].File)
+		opened = append(opened, in)
 	}
-	inputs.CheckLoginNames(ctx, opened, p)
-	inputs.CheckFormats(ctx, cfg.Logs, opened, p)
-	for _, l := range found.Skipped {
-		p("", "not read: %s: %s", l.Name, l.Reason)
+	c.checkContent(ctx, opened)
+
+	for _, log := range found.Skipped {
+		c.printLine("", "not read: %s: %s", log.Name, log.Reason)
 	}
-	for _, n := range append(found.Warnings, found.Notes...) {
-		p("", "note: %s", n)
-	}
-	return nil
+	c.printNotes(found.Warnings...)
+	c.printNotes(found.Notes...)
 }
 
-func (c *checker) checkInput(in stream.Input) {
+// checkContent prints what is wrong with the lines in the logs.
+func (c *checker) checkContent(ctx context.Context, opened []stream.Input) {
+	inputs.CheckLoginNames(ctx, opened, c.printLine)
+	inputs.CheckFormats(ctx, c.cfg.Logs, opened, c.printLine)
+}
+
+// checkInput warns if the agent could not read a log. path is empty unless the log is a file.
+func (c *checker) checkInput(ctx context.Context, in stream.Input, path string) {
 	if checkable, ok := in.(interface{ Check() error }); ok {
 		if err := checkable.Check(); err != nil {
 			c.warn("", hint.OneLine(err)+"; the agent would wait until this log is available")
 		}
 	}
-}
 
-// checkProtectHome warns about a log in a home directory, which systemd's ProtectHome hides from the service although
-// the user who runs the check can read it.
-func checkProtectHome(ctx context.Context, path string, p func(name, format string, a ...any)) {
+	// The user who runs the check may be able to read a home directory that is hidden from the service.
 	home := tail.ProtectedHomeDir(path)
-	inImage := os.Getenv("MXSHIELD_CONTAINER") != ""
-	if path == "" || home == "" || inImage {
-		return
+	if path != "" && home != "" && serviceHidesHomes(ctx) {
+		c.printNotes(tail.ProtectHomeHint(home))
 	}
-	out, err := privsep.Command(ctx, "systemctl", "show", "--property=ProtectHome", "mxshield-agent.service").Output()
-	if set := strings.TrimSpace(string(out)); err == nil && (set == "ProtectHome=no" && isUnitInstalled(ctx) || set == "ProtectHome=read-only") {
-		return
-	}
-	p("", "note: %s", tail.ProtectHomeHint(home))
 }
 
-// isUnitInstalled reports whether systemd has loaded the agent's unit. Callers that read the unit's properties must
-// check this, because `systemctl show` prints defaults even for a unit that does not exist.
-func isUnitInstalled(ctx context.Context) bool {
-	out, err := privsep.Command(ctx, "systemctl", "show", "--property=LoadState", "mxshield-agent.service").Output()
-	return err == nil && strings.TrimSpace(string(out)) == "LoadState=loaded"
+// serviceHidesHomes reports whether systemd's ProtectHome hides the home directories from the agent.
+func serviceHidesHomes(ctx context.Context) bool {
+	if os.Getenv("MXSHIELD_CONTAINER") != "" {
+		return false
+	}
+
+	switch unitProperty(ctx, "ProtectHome") {
+	case "ProtectHome=read-only":
+		return false
+	case "ProtectHome=no": // `systemctl show` also prints this default for a unit that is not installed yet
+		return unitProperty(ctx, "LoadState") != "LoadState=loaded"
+	}
+	return true
+}
+
+// unitProperty returns a property of the agent's systemd unit as "NAME=VALUE", or "" on error.
+func unitProperty(ctx context.Context, name string) string {
+	out, err := privsep.Command(ctx, "systemctl", "show", "--property="+name, "mxshield-agent.service").Output()
+	if err != nil {
+		return ""
+	}
+	return strings.TrimSpace(string(out))
 }

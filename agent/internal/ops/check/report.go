@@ -2,7 +2,6 @@ package check
 
 import (
 	"encoding/json"
-	"fmt"
 	"io"
 
 	"github.com/mxshield/mxshield/agent/control"
@@ -11,8 +10,11 @@ import (
 
 // Report is the output of `check -o json`.
 type Report struct {
-	OK       bool              `json:"ok"`        // no errors were found
-	CanStart bool              `json:"can_start"` // no errors, and this user could load the BPF program; false with --config-only
+	// OK is set if no errors were found.
+	OK bool `json:"ok"`
+	// CanStart is set if this user could also load the BPF program. It is false with --config-only.
+	CanStart bool `json:"can_start"`
+
 	Errors   []control.Error   `json:"errors"`
 	Warnings []string          `json:"warnings"`
 	Settings *control.Settings `json:"settings,omitempty"` // absent if the config cannot be read
@@ -29,8 +31,15 @@ type Section struct {
 // sectionLabels maps section names, which scripts read from the JSON output, to their headings in the text output.
 // Other sections use their name as the heading.
 var sectionLabels = map[string]string{
-	"before": "pre-accept", "limit": "rate limit", "list": "DNSBL", "lists": "DNSBLs", "messages": "notify",
-	"never block": "allowlist", "own MXs": "own domains", "told": "reject message", "traps": "spamtraps",
+	"before":      "pre-accept",
+	"limit":       "rate limit",
+	"list":        "DNSBL",
+	"lists":       "DNSBLs",
+	"messages":    "notify",
+	"never block": "allowlist",
+	"own MXs":     "own domains",
+	"told":        "reject message",
+	"traps":       "spamtraps",
 }
 
 // add appends a line to the report. A non-empty name starts a new section, and an empty name continues the last one.
@@ -49,11 +58,12 @@ func (r Report) WriteJSON(w io.Writer, err error) error {
 	for _, e := range control.SplitErrors(err) {
 		r.Errors = append(r.Errors, control.Error{Text: e.Error(), Hint: hint.Of(e)})
 	}
+
+	// Empty lists must appear as [] and not as null.
 	r.Warnings = append([]string{}, r.Warnings...)
 	r.Sections = append([]Section{}, r.Sections...)
-	b, err := json.MarshalIndent(r, "", "  ")
-	if err == nil {
-		_, err = fmt.Fprintf(w, "%s\n", b)
-	}
-	return err
+
+	encoder := json.NewEncoder(w)
+	encoder.SetIndent("", "  ")
+	return encoder.Encode(r)
 }

@@ -6,36 +6,49 @@ import (
 	"os"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
 )
 
 // printScoring prints when and for how long a source is blocked.
 func (c *checker) printScoring() {
-	s := c.cfg.Settings()
-	c.report.Settings = &s
-	c.printLine("block", "%s", &s)
-	now := time.Now()
-	switch _, err := os.Stat(c.cfg.StatePath); {
-	case c.agentStatus != nil && c.agentStatus.Settings != nil:
-		s.NewInstallation = c.agentStatus.Settings.NewInstallation
-	case errors.Is(err, fs.ErrNotExist):
-		s.NewInstallation = history.NewInstallLimits(&s, now, now)
-	default:
-		installed, err := history.StoredInstallTime(c.cfg.StatePath)
-		if err != nil {
-			c.printLine("", "note: a new installation blocks no networks, but the installation date cannot be read from the state file: %s", hint.OneLine(err))
-		}
-		s.NewInstallation = history.NewInstallLimits(&s, installed, now)
+	settings := c.cfg.Settings()
+	c.report.Settings = &settings
+	c.printLine("block", "%s", &settings)
+
+	settings.NewInstallation = c.newInstallation(&settings)
+	if settings.NewInstallation != nil {
+		c.printNotes(settings.NewInstallation.String() +
+			"; this period ends earlier if the agent finds old logs at its first start")
 	}
-	if s.NewInstallation != nil {
-		c.printLine("", "note: %s; this period ends earlier if the agent finds old logs at its first start", s.NewInstallation)
+
+	c.printLine("points", "%s", settings.PointList(nil))
+	if len(settings.Changed) > 0 {
+		c.printLine("", "changed in the config: %s", settings.PointList(settings.Changed))
 	}
-	c.printLine("points", "%s", s.PointList(nil))
-	if len(s.Changed) > 0 {
-		c.printLine("", "changed in the config: %s", s.PointList(s.Changed))
-	}
+
 	if n := c.cfg.Traps.Len(); n > 0 {
-		c.printLine("traps", "%s; one hit scores %g (threshold %g)", hint.Count(n, "email address or domain", "email addresses or domains"), s.Points["trap"], s.Threshold)
+		traps := hint.Count(n, "email address or domain", "email addresses or domains")
+		c.printLine("traps", "%s; one hit scores %g (threshold %g)", traps, settings.Points["trap"], settings.Threshold)
 	}
+}
+
+// newInstallation returns the limits of the first days after installation, or nil if those days are over.
+func (c *checker) newInstallation(settings *control.Settings) *control.NewInstallation {
+	if c.agentStatus != nil && c.agentStatus.Settings != nil {
+		return c.agentStatus.Settings.NewInstallation
+	}
+
+	now := time.Now()
+	if _, err := os.Stat(c.cfg.StatePath); errors.Is(err, fs.ErrNotExist) {
+		return history.NewInstallLimits(settings, now, now)
+	}
+
+	installed, err := history.StoredInstallTime(c.cfg.StatePath)
+	if err != nil {
+		c.printNotes("a new installation blocks no networks, " +
+			"but the installation date cannot be read from the state file: " + hint.OneLine(err))
+	}
+	return history.NewInstallLimits(settings, installed, now)
 }

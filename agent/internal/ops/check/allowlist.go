@@ -1,0 +1,75 @@
+package check
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
+	"github.com/mxshield/mxshield/agent/internal/enforce/proxies"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
+)
+
+// checkAllowlist prints the sources that are never blocked.
+func (c *checker) checkAllowlist(ctx context.Context) {
+	nets, notes, err := mtaconf.MyNetworks(ctx, c.containers.MTA())
+	if err != nil && !mtaconf.IsNotInstalled(err) {
+		notes = append(notes, "cannot get mynetworks from Postfix: "+err.Error())
+	}
+	never, ruleNotes := allowlist.BaseRules(c.cfg.Allow, nets, c.cfg.DNS.Resolvers, c.cfg.Block.IncludePrivate)
+
+	settings, err := mtaconf.QueryProxies(ctx, c.containers.MTA())
+	if err != nil {
+		notes = append(notes, "cannot read which proxies the mail server trusts: "+err.Error())
+	}
+	never = append(never, proxies.TrustedRules(settings)...)
+	notes = append(notes, settings.Notes...)
+	if listeners := proxies.Listeners(settings); len(listeners) > 0 {
+		notes = append(notes, fmt.Sprintf(
+			"the PROXY protocol is required on %s, so the agent exempts the proxies that connect there", listeners))
+	}
+	for _, name := range settings.Unresolved {
+		notes = append(notes, "cannot find the IP addresses of "+name+
+			", where the PROXY protocol is required, so its proxies can be blocked")
+	}
+
+	c.printLine("never block", "%s:", hint.Count(len(never), "entry", "entries"))
+	for _, rule := range never {
+		c.printLine("", "%-24s %s", rule.Prefix, rule.Rule)
+	}
+	c.printNotes(notes...)
+	c.printNotes(ruleNotes...)
+
+	if problem := mtaconf.CheckOpenRelay(ctx, c.containers.MTA()); problem != "" {
+		c.warn("relay", problem)
+	}
+}
+
+// checkOwnDomains prints the domains for which this host receives mail. None of them may be a spamtrap.
+func (c *checker) checkOwnDomains(ctx context.Context) {
+	domains, notes, err := allowlist.LocalDomains(ctx, c.containers.MTA, c.cfg.OwnDomains)
+	if err != nil {
+		notes = append(notes, err.Error())
+	}
+
+	_, trapDomains := c.cfg.Traps.WithoutDomains(domains)
+	for _, domain := range trapDomains {
+		c.addError(&config.Error{
+			File: c.configPath,
+			Text: allowlist.OwnDomainTrapMessage(domain),
+			Hint: fmt.Sprintf(allowlist.TrapHint, domain),
+		})
+	}
+
+	c.printLine("own MXs", "%s", describeOwnDomains(domains))
+	c.printNotes(notes...)
+}
+
+// describeOwnDomains lists the domains whose MX hosts are exempt from automatic blocks.
+func describeOwnDomains(domains []string) string {
+	if len(domains) == 0 {
+		return "none found; set own_domains to exempt the MX hosts of your domains from automatic blocks"
+	}
+	return "the MX hosts of these domains are never blocked automatically: " + hint.JoinFirst(domains, 10)
+}

@@ -1,0 +1,56 @@
+package check
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
+	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
+	"github.com/mxshield/mxshield/agent/internal/enforce/preaccept"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// checkDNSBLs prints which DNSBLs and DNSWLs are queried.
+func (c *checker) checkDNSBLs(ctx context.Context) {
+	if c.cfg.DNS.DetectLists && c.cfg.Weights[maillog.DNSBLReject] > 0 {
+		c.printMTALists(ctx)
+	}
+	for _, list := range c.cfg.DNS.Lists {
+		c.printLine("list", "%s, at most %s per day", list.Name, hint.Count(list.DailyBudget, "query", "queries"))
+		c.addError(list.LoadKey())
+	}
+}
+
+// printMTALists prints the DNSBLs in the mail server's configuration.
+func (c *checker) printMTALists(ctx context.Context) {
+	settings, err := mtareject.ReadPostfixSettings(ctx, c.containers.MTA)
+	if err != nil {
+		c.printNotes(err.Error())
+	}
+
+	var zones []string
+	for _, site := range settings.Sites {
+		zones = append(zones, dnsbl.ZoneWithoutKey(site.Name))
+	}
+	slices.Sort(zones)
+	text := strings.Join(slices.Compact(zones), ", ")
+
+	const none = "none in its configuration; DNSBLs that appear in its log will be used"
+	c.printLine("lists", "from the mail server: %s", cmp.Or(text, none))
+}
+
+// printPreAccept describes the DNSBL lookups that the agent makes before a new client's connection is accepted.
+func (c *checker) printPreAccept() {
+	if !c.cfg.DNS.BeforeAccept {
+		return
+	}
+
+	threshold := c.cfg.DNS.BeforeAcceptThreshold(c.cfg.Block.Threshold)
+	c.printLine("before", "%s", preaccept.Describe(threshold, c.cfg.DNS.Lists))
+	if c.cfg.DryRun {
+		c.printNotes("disabled in a dry run, because it would delay clients")
+	}
+}
