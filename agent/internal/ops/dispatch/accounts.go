@@ -39,9 +39,8 @@ type AccountMonitor struct {
 
 // NewAccountMonitor returns an AccountMonitor. Call Restore before the first event.
 func NewAccountMonitor(o AccountOptions) *AccountMonitor {
-	m := &AccountMonitor{opts: o}
 	o.State.RegisterMany(o.Anomalies.Save)
-	return m
+	return &AccountMonitor{opts: o}
 }
 
 // Restore loads the account data that was saved before the agent restarted.
@@ -69,26 +68,41 @@ const (
 func (m *AccountMonitor) Status(_ *control.Status, warnings map[string]string) {
 	m.warnCompromised(warnings)
 	now := m.opts.Table.TrustedNow(time.Now())
-	var guessed, logins, entered []string
-	for _, a := range m.opts.Logins.AccountsUnderAttack(now) {
-		logins = append(logins, a.Login)
-		guessed = append(guessed, fmt.Sprintf("%s (from about %s)", a.Login, hint.Count(a.Guessed.Sources, "IP address", "IP addresses")))
+
+	var attacked, descriptions []string
+	for _, account := range m.opts.Logins.AccountsUnderAttack(now) {
+		sources := hint.Count(account.Guessed.Sources, "IP address", "IP addresses")
+		attacked = append(attacked, account.Login)
+		descriptions = append(descriptions, account.Login+" (from about "+sources+")")
 	}
-	for _, c := range m.opts.Logins.OpenCases(control.CaseNewNetwork, now.Add(-newNetworkWarningTTL)) {
-		entered = append(entered, c.Login)
+	if len(attacked) > 0 {
+		warnings["accounts guessed"] = fmt.Sprintf("distributed brute-force attack on %s; "+
+			"each attacking IP address is limited to one attempt per hour; run `%s`",
+			hint.JoinFirst(descriptions, maxNamesInWarning), accountsCommand(attacked))
 	}
-	if len(guessed) > 0 {
-		warnings["accounts guessed"] = "distributed brute-force attack on " + hint.JoinFirst(guessed, maxNamesInWarning) + "; each attacking IP address is limited to one attempt per hour; run `" + accountsCommand(logins) + "`"
+
+	var entered []string
+	for _, incident := range m.opts.Logins.OpenCases(control.CaseNewNetwork, now.Add(-newNetworkWarningTTL)) {
+		entered = append(entered, incident.Login)
 	}
 	if len(entered) > 0 {
-		warnings["accounts entered"] = "successful login from a new network during a brute-force attack on " + hint.JoinFirst(entered, maxNamesInWarning) + "; confirm the login with the account owner, and run `" + accountsCommand(entered) + "` to see the network"
+		warnings["accounts entered"] = fmt.Sprintf(
+			"successful login from a new network during a brute-force attack on %s; "+
+				"confirm the login with the account owner, and run `%s` to see the network",
+			hint.JoinFirst(entered, maxNamesInWarning), accountsCommand(entered))
 	}
 }
 
 // accountsCommand returns the command that shows details of the given accounts. It is safe to paste into a shell.
 func accountsCommand(logins []string) string {
-	if len(logins) != 1 || strings.Trim(strings.ToLower(logins[0]), "abcdefghijklmnopqrstuvwxyz0123456789-_.+@") != "" || strings.HasPrefix(logins[0], "-") {
-		return "mxshieldctl accounts"
+	if len(logins) == 1 && isSafeArgument(logins[0]) {
+		return "mxshieldctl accounts " + logins[0]
 	}
-	return "mxshieldctl accounts " + logins[0]
+	return "mxshieldctl accounts"
+}
+
+// isSafeArgument reports whether s needs no quoting in a shell, and cannot be mistaken for an option.
+func isSafeArgument(s string) bool {
+	const safeChars = "abcdefghijklmnopqrstuvwxyz0123456789-_.+@"
+	return strings.Trim(strings.ToLower(s), safeChars) == "" && !strings.HasPrefix(s, "-")
 }

@@ -1,6 +1,7 @@
 package dispatch
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -22,14 +23,15 @@ func (m *AccountMonitor) lock(login, reason string, now time.Time) {
 }
 
 // unlock runs unlock_hook for each name of the account, spelled as it was for account_hook.
-func (m *AccountMonitor) unlock(c *control.AccountCase, owner bool, now time.Time) {
+func (m *AccountMonitor) unlock(c *control.AccountCase, wasOwner bool, now time.Time) {
 	reason := unlockReasonFixed
-	if owner {
+	if wasOwner {
 		reason = unlockReasonFalsePositive
 	}
+
 	var names []string
-	for _, l := range c.Locks {
-		names = append(names, l.Login)
+	for _, lock := range c.Locks {
+		names = append(names, lock.Login)
 	}
 	for _, name := range m.withOtherNames(names, c.Login, now) {
 		if !m.opts.HasUnlockHook {
@@ -52,7 +54,9 @@ func (m *AccountMonitor) withOtherNames(names []string, login string, now time.T
 // awaitsUnlock reports whether an incident must stay open until an operator closes it. A locked account sends no mail,
 // so its alarm ends by itself, and nothing would then show the lock or run unlock_hook.
 func (m *AccountMonitor) awaitsUnlock(c *control.AccountCase) bool {
-	return c.LockState() == control.LockConfirmed || len(c.Locks) > 0 && m.opts.HasUnlockHook
+	hookHasRun := len(c.Locks) > 0
+	willRunUnlockHook := hookHasRun && m.opts.HasUnlockHook
+	return willRunUnlockHook || c.LockState() == control.LockConfirmed
 }
 
 // hasUncertainLock reports whether account_hook has run for the account, but the account is not known to be locked.
@@ -74,16 +78,23 @@ func (m *AccountMonitor) LockNotice(address string, isLocal bool, now time.Time)
 	if isLocal {
 		names = append(names, local)
 	}
+
 	for _, name := range names {
-		a := m.findAccount(name, now)
-		for _, c := range a.Cases {
-			switch state := c.LockState(); {
-			case state == control.LockConfirmed:
-				return "Account " + a.Login + " may be compromised and was " + c.DescribeLock() + ". Its owner cannot log in until an administrator unlocks it; see `" + accountsCommand([]string{a.Login}) + "`.", state
-			case state != "":
-				return "Account " + a.Login + " was reported as compromised (" + c.DescribeLock() + "); see `" + accountsCommand([]string{a.Login}) + "`.", state
+		account := m.findAccount(name, now)
+		for _, incident := range account.Cases {
+			if state := incident.LockState(); state != "" {
+				return lockNotice(account.Login, &incident), state
 			}
 		}
 	}
 	return "", ""
+}
+
+func lockNotice(login string, incident *control.AccountCase) string {
+	format := "Account %s was reported as compromised (%s); see `%s`."
+	if incident.LockState() == control.LockConfirmed {
+		format = "Account %s may be compromised and was %s. " +
+			"Its owner cannot log in until an administrator unlocks it; see `%s`."
+	}
+	return fmt.Sprintf(format, login, incident.DescribeLock(), accountsCommand([]string{login}))
 }

@@ -34,14 +34,14 @@ type lockRig struct {
 // newLockRig returns an agent whose hooks run the given shell commands. An empty command leaves the hook unset.
 func newLockRig(t *testing.T, lock, unlock string, more ...agenttest.Option) *lockRig {
 	r := &lockRig{t: t, dir: t.TempDir()}
-	r.Agent = agenttest.New(t, append(more, agenttest.Config(func(c *config.Config) {
-		c.OwnDomains, c.Hooks.Account, c.Hooks.Unlock = []string{"example.org"}, r.writeHook("lock", lock), r.writeHook("unlock", unlock)
-	}))...)
-	for day := 14; day > 0; day-- {
-		for i := range 5 {
-			r.log.Submit(time.Now().AddDate(0, 0, -day), lockedLogin, "203.0.113.7", fmt.Sprintf("friend%d@example.net", i), true)
-		}
-	}
+	hooks := agenttest.Config(func(c *config.Config) {
+		c.OwnDomains = []string{"example.org"}
+		c.Hooks.Account = r.writeHook("lock", lock)
+		c.Hooks.Unlock = r.writeHook("unlock", unlock)
+	})
+	r.Agent = agenttest.New(t, append(more, hooks)...)
+
+	logUsualMail(&r.log, lockedLogin)
 	r.ProcessLog(&r.log)
 	return r
 }
@@ -50,18 +50,17 @@ func (r *lockRig) writeHook(name, command string) (path string) {
 	if command == "" {
 		return ""
 	}
+
 	path = filepath.Join(r.dir, name)
-	if err := os.WriteFile(path, fmt.Appendf(nil, "#!/bin/sh\necho %s \"$1\" >>%s/calls\n%s\n", name, r.dir, command), 0o755); err != nil {
+	script := fmt.Sprintf("#!/bin/sh\necho %s \"$1\" >>%s/calls\n%s\n", name, r.dir, command)
+	if err := os.WriteFile(path, []byte(script), 0o755); err != nil {
 		r.t.Fatal(err)
 	}
 	return path
 }
 
 func (r *lockRig) sendSpam(login string) {
-	for i := range 50 {
-		r.sent++
-		r.log.Submit(time.Now(), login, fmt.Sprintf("198.51.%d.9", 100+i%7), fmt.Sprintf("r%d@example.net", r.sent), i%5 > 1)
-	}
+	logSpam(&r.log, login, time.Now(), &r.sent)
 	r.ProcessLog(&r.log)
 }
 
@@ -69,11 +68,21 @@ func (r *lockRig) sendSpam(login string) {
 func (r *lockRig) runHooks() string {
 	stop := agenttest.Go(r.t, r.Alerts.Notifier.Run)
 	agenttest.Eventually(r.t, "the hooks have run", func() bool {
-		return !slices.ContainsFunc(r.Alerts.Notifier.States(), func(s notify.ChannelState) bool { return s.Waiting > 0 })
+		isWaiting := func(s notify.ChannelState) bool { return s.Waiting > 0 }
+		return !slices.ContainsFunc(r.Alerts.Notifier.States(), isWaiting)
 	})
 	stop()
+
 	calls, _ := os.ReadFile(filepath.Join(r.dir, "calls")) // missing if no hook has run
 	return string(calls)
+}
+
+// wantCalls runs the queued hook calls, and checks all calls so far.
+func (r *lockRig) wantCalls(want ...string) {
+	r.t.Helper()
+	if got := strings.Split(strings.TrimSuffix(r.runHooks(), "\n"), "\n"); !slices.Equal(got, want) {
+		r.t.Errorf("hook calls = %q, want %q", got, want)
+	}
 }
 
 func (r *lockRig) restart() {
@@ -83,9 +92,11 @@ func (r *lockRig) restart() {
 
 func (r *lockRig) clear(want string) {
 	r.t.Helper()
-	if done, err := r.Server.ClearAccount("root", lockedLogin, false); err != nil || !strings.Contains(done.Words, want) {
-		r.t.Errorf("clear: %q, %v; want %q", done.Words, err, want)
+	done, err := r.Server.ClearAccount("root", lockedLogin, false)
+	if err != nil {
+		r.t.Fatalf("ClearAccount: %v", err)
 	}
+	wantContains(r.t, "response to ClearAccount", done.Words, want)
 }
 
 // expectState checks the lock state in the list of accounts that need attention, and that the status, the alert and the
@@ -97,20 +108,35 @@ func (r *lockRig) expectState(want string) {
 	if len(list.Accounts) > 0 {
 		got = list.Accounts[0].Cases[0].LockState()
 	}
-	answer, err := r.Server.Ask(r.t.Context(), "Anna@example.org")
-	if got != want || err != nil || answer.Lock != want {
-		r.t.Errorf("lock state %q, in the answer %q, %v; want %q", got, answer.Lock, err, want)
+	if got != want {
+		r.t.Errorf("lock state = %q, want %q", got, want)
 	}
+
+	answer, err := r.Server.Ask(r.t.Context(), "Anna@example.org")
+	if err != nil {
+		r.t.Fatalf("Ask: %v", err)
+	}
+	if answer.Lock != want {
+		r.t.Errorf("lock state in the response to Ask = %q, want %q", answer.Lock, want)
+	}
+
 	warnings := map[string]string{}
 	r.Accounts.Status(nil, warnings)
-	alert := ""
-	for _, a := range r.Alerts.CompromisedAlerts() {
-		alert += a.Text + a.Hint + a.Topic.Impact
+	alerts := ""
+	for _, alert := range r.Alerts.CompromisedAlerts() {
+		alerts += alert.Text + alert.Hint + alert.Topic.Impact
 	}
-	locked := want == control.LockConfirmed
-	for _, text := range []string{fmt.Sprint(warnings), alert, answer.Words} {
-		if strings.Contains(text, "was locked by account_hook") != locked || locked && (strings.Contains(text, "lock it") && !strings.Contains(text, "unlocks it") || strings.Contains(text, "sending mail")) {
-			r.t.Errorf("in state %q: %s", want, text)
+
+	isLocked := want == control.LockConfirmed
+	for _, text := range []string{fmt.Sprint(warnings), alerts, answer.Words} {
+		if got := strings.Contains(text, "was locked by account_hook"); got != isLocked {
+			r.t.Errorf("in state %q, %q claims a lock: %t, want %t", want, text, got, isLocked)
+		}
+
+		asksForLock := strings.Contains(text, "lock it") && !strings.Contains(text, "unlocks it")
+		suggestsNoLock := asksForLock || strings.Contains(text, "sending mail")
+		if isLocked && suggestsNoLock {
+			r.t.Errorf("the account is locked, but %q suggests that it is not", text)
 		}
 	}
 }
@@ -133,10 +159,13 @@ func TestLockIsClaimedOnlyIfHookReportsIt(t *testing.T) {
 			r.restart()
 			r.expectState(want)
 
+			// Only a confirmed lock keeps the incident open after the alarm has ended.
 			r.Accounts.Tick(time.Now().AddDate(0, 0, 10))
-			if open := len(r.Logins.OpenCases(control.CaseHacked, time.Time{})) == 1; open != (want == control.LockConfirmed) {
-				t.Fatalf("open after the alarm has ended: %v", open)
-			} else if open {
+			isOpen := len(r.Logins.OpenCases(control.CaseHacked, time.Time{})) == 1
+			if wantOpen := want == control.LockConfirmed; isOpen != wantOpen {
+				t.Fatalf("the incident is open after the alarm has ended: %t, want %t", isOpen, wantOpen)
+			}
+			if isOpen {
 				r.clear("stays locked")
 			}
 			r.expectState("")
@@ -148,25 +177,24 @@ func TestFailedUnlockCanBeRepeated(t *testing.T) {
 	r := newLockRig(t, "echo locked", "exit 1")
 	r.sendSpam("Anna@example.org")
 	r.runHooks()
+
 	r.clear("unlock_hook is unlocking")
 	r.runHooks()
 	r.restart()
 	r.expectState(control.LockUnlockFailed)
+
 	r.writeHook("unlock", "true")
 	r.clear("unlock_hook is unlocking")
-	if got, want := r.runHooks(), "lock Anna@example.org\nunlock Anna@example.org\nunlock Anna@example.org\n"; got != want {
-		t.Errorf("calls %q, want %q", got, want)
-	}
+	r.wantCalls("lock Anna@example.org", "unlock Anna@example.org", "unlock Anna@example.org")
 	r.expectState("")
 }
 
 func TestUnlockDoesNotOvertakeLock(t *testing.T) {
 	r := newLockRig(t, `sleep 0.1; echo done >>"${0%/*}/calls"; echo locked`, "true")
 	r.sendSpam(lockedLogin)
+
 	r.clear("closed")
-	if got, want := r.runHooks(), "lock anna@example.org\ndone\nunlock anna@example.org\n"; got != want {
-		t.Errorf("calls %q, want %q", got, want)
-	}
+	r.wantCalls("lock anna@example.org", "done", "unlock anna@example.org")
 	r.expectState("")
 }
 
@@ -176,19 +204,21 @@ func TestHooksRunForAllNamesOfAccount(t *testing.T) {
 		r.log.Login(time.Now().AddDate(0, 0, -day), lockedLogin, "203.0.113.7")
 		r.log.Login(time.Now().AddDate(0, 0, -day), "anna", "203.0.113.7")
 	}
+
 	r.sendSpam(lockedLogin)
 	r.runHooks()
 	r.expectState(control.LockConfirmed)
+
 	r.clear("closed")
-	if got, want := r.runHooks(), "lock anna@example.org\nlock anna\nunlock anna@example.org\nunlock anna\n"; got != want {
-		t.Errorf("calls %q, want %q", got, want)
-	}
+	r.wantCalls("lock anna@example.org", "lock anna", "unlock anna@example.org", "unlock anna")
 }
 
 func TestLoginAfterLockEndsClaim(t *testing.T) {
 	r := newLockRig(t, "echo locked", "true")
 	r.sendSpam(lockedLogin)
 	r.runHooks()
+
+	// None of these logins shows that the lock has failed.
 	lockedAt := time.Now().Add(-time.Hour)
 	r.Logins.RecordLock(lockedLogin, control.LockConfirmed, lockedAt)
 	r.log.Login(lockedAt.Add(10*time.Second), lockedLogin, "198.51.100.9") // in a session that was already open
@@ -197,6 +227,7 @@ func TestLoginAfterLockEndsClaim(t *testing.T) {
 	r.ProcessLog(&r.log)
 	r.expectState(control.LockConfirmed)
 
+	// A later successful login does.
 	r.log.Login(time.Now(), lockedLogin, "203.0.113.7")
 	r.ProcessLog(&r.log)
 	r.restart()
@@ -219,16 +250,20 @@ func TestAlertWaitsForAccountHook(t *testing.T) {
 	}))
 	defer server.Close()
 	r := newLockRig(t, "echo locked", "", agenttest.Config(func(c *config.Config) { c.Notify.Webhook = server.URL }))
+
 	now := time.Now()
 	r.sendSpam(lockedLogin)
 	r.Alerts.Collect(r.AlertSources(), now)
 	r.runHooks()
 	r.Alerts.Collect(r.AlertSources(), time.Now())
 	r.runHooks()
+
 	if len(texts) != 1 {
 		t.Fatalf("%d alerts, want 1", len(texts))
 	}
-	if text := <-texts; !strings.Contains(text, "It was locked by account_hook") || strings.Contains(text, "keep sending") {
-		t.Errorf("alert: %s", text)
+	text := <-texts
+	wantContains(t, "alert", text, "It was locked by account_hook")
+	if strings.Contains(text, "keep sending") {
+		t.Errorf("alert = %q, want no claim that the account can keep sending", text)
 	}
 }

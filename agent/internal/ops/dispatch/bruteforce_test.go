@@ -21,9 +21,11 @@ func TestBruteForceSourcesAreBlocked(t *testing.T) {
 	agent := agenttest.New(t)
 	agent.Table.SetNever([]block.Never{{Prefix: netip.MustParsePrefix(allowed + "/32"), Rule: "allow"}}, time.Now())
 	now := time.Now()
-	if _, err := agent.Table.Apply(block.Entry{Prefix: netip.MustParsePrefix(unblocked + "/32"), Kind: block.Clear, Until: now.Add(time.Hour)}, now); err != nil {
+	unblock := block.Entry{Prefix: netip.MustParsePrefix(unblocked + "/32"), Kind: block.Clear, Until: now.Add(time.Hour)}
+	if _, err := agent.Table.Apply(unblock, now); err != nil {
 		t.Fatal(err)
 	}
+
 	var log agenttest.MailLog
 	for i := range 40 {
 		log.Login(now.Add(-time.Hour), fmt.Sprintf("user%d@example.org", i), webmail)
@@ -31,27 +33,41 @@ func TestBruteForceSourcesAreBlocked(t *testing.T) {
 	log.Login(now.Add(-time.Hour), "anna@example.org", "203.0.113.7")
 	log.DistributedBruteForce(now, "anna@example.org", 500)
 	agent.ProcessLog(&log)
+
 	// 198.18.0.2 gets more attempts, because users log in from its network.
-	if n := agent.Table.Count(time.Now()).Blocks; n != 500-4 {
-		t.Errorf("%d blocks", n)
+	if got, want := agent.Table.Count(time.Now()).Blocks, 500-4; got != want {
+		t.Errorf("%d blocks, want %d", got, want)
 	}
-	w, err := agent.Server.Why(netip.MustParsePrefix("198.18.9.1/32"))
-	if b := w.Decision.By; err != nil || b == nil || b.Cause != block.AuthBrute || b.Scope != block.ScopeAll || b.Until.Sub(now) > time.Hour+time.Second {
-		t.Fatalf("%+v, %v", w.Decision, err)
-	}
-	if !strings.HasSuffix(w.Words, "because it failed to log in to an account that is under attack") || !strings.Contains(w.Evidence.Words, "1 failed login (1 name), distributed brute force on one account from about ") || strings.Contains(fmt.Sprintf("%+v %+v", w, w.Evidence), "anna") {
-		t.Errorf("%+v", w)
-	}
-	for _, a := range []string{webmail, allowed, unblocked} {
-		if agent.Table.Decide(netip.MustParsePrefix(a+"/32"), time.Now()).Drop {
-			t.Errorf("%s is blocked", a)
+	for _, addr := range []string{webmail, allowed, unblocked} {
+		if agent.Drops(addr) {
+			t.Errorf("%s is blocked, want it to be exempt", addr)
 		}
 	}
+
+	why, err := agent.Server.Why(netip.MustParsePrefix("198.18.9.1/32"))
+	if err != nil {
+		t.Fatalf("Why: %v", err)
+	}
+	by := why.Decision.By
+	if by == nil || by.Cause != block.AuthBrute || by.Scope != block.ScopeAll {
+		t.Fatalf("an attacker is blocked by %+v, want a block of all ports for brute force", by)
+	}
+	if d := by.Until.Sub(now); d > time.Hour+time.Second {
+		t.Errorf("the block lasts for %v, want 1h", d)
+	}
+
+	if want := "because it failed to log in to an account that is under attack"; !strings.HasSuffix(why.Words, want) {
+		t.Errorf("Why = %q, want it to end with %q", why.Words, want)
+	}
+	wantContains(t, "evidence", why.Evidence.Words,
+		"1 failed login (1 name), distributed brute force on one account from about ")
+	if all := fmt.Sprintf("%+v %+v", why, why.Evidence); strings.Contains(all, "anna") {
+		t.Errorf("Why reveals the account's name: %s", all)
+	}
+
 	warnings := map[string]string{}
 	agent.Accounts.Status(nil, warnings)
-	if !strings.Contains(warnings["accounts guessed"], "anna@example.org (from about ") {
-		t.Errorf("%q", warnings)
-	}
+	wantContains(t, "warning", warnings["accounts guessed"], "anna@example.org (from about ")
 }
 
 // Another node blocks a source after one failed login. Users log in here from its network, so it is exempt until it has
@@ -63,26 +79,33 @@ func TestUserNetworkIsExemptFromRemoteLoginBlock(t *testing.T) {
 	var log agenttest.MailLog
 	log.Login(now, "anna@example.org", "203.0.113.7")
 	agent.ProcessLog(&log)
-	e := func(source string, duration time.Duration) *block.Entry {
-		return &block.Entry{
+
+	for _, tt := range []struct {
+		prefix     string
+		duration   time.Duration
+		wantExempt bool
+	}{
+		{"203.0.113.9/32", time.Hour, true},
+		{"203.0.113.10/32", 72 * time.Hour, false},
+		{"198.18.0.1/32", time.Hour, false},
+	} {
+		entry := block.Entry{
 			Origin: "mx2",
 			Kind:   block.Block,
 			Cause:  block.AuthBrute,
-			Prefix: netip.MustParsePrefix(source),
+			Prefix: netip.MustParsePrefix(tt.prefix),
 			Since:  now,
-			Until:  now.Add(duration),
+			Until:  now.Add(tt.duration),
 		}
-	}
-	for _, c := range []struct {
-		entry *block.Entry
-		want  bool
-	}{{e("203.0.113.9/32", time.Hour), true}, {e("203.0.113.10/32", 72*time.Hour), false}, {e("198.18.0.1/32", time.Hour), false}} {
 		var effects engine.Effects
-		agent.Engine.Step(&engine.Clock{Now: now}, engine.PeerEntries{*c.entry}, &effects)
-		if got := len(effects.PeerBlocks) == 0; got != c.want {
-			t.Errorf("%s until %s: %v", c.entry.Prefix, c.entry.Until, got)
+		agent.Engine.Step(&engine.Clock{Now: now}, engine.PeerEntries{entry}, &effects)
+
+		if got := len(effects.PeerBlocks) == 0; got != tt.wantExempt {
+			t.Errorf("peer blocks %s for %v: exempt = %t, want %t", tt.prefix, tt.duration, got, tt.wantExempt)
 		}
 	}
+
+	// The exempt source uses up its attempts on an account that is under attack.
 	agent.AllowlistRules.Refresh(t.Context(), false)
 	log.DistributedBruteForce(now, "berta@example.org", 100)
 	for range 5 {
@@ -92,10 +115,11 @@ func TestUserNetworkIsExemptFromRemoteLoginBlock(t *testing.T) {
 	if rules := agent.Engine.Exemptions(now); len(rules) != 0 {
 		t.Errorf("exemptions after the last attempt = %v, want none", rules)
 	}
+
 	agent.AllowlistRules.Refresh(t.Context(), false)
 	log.FailedLogin(now, "berta@example.org", "203.0.113.9")
 	agent.ProcessLog(&log)
-	if !agent.Table.Decide(netip.MustParsePrefix("203.0.113.9/32"), time.Now()).Drop {
+	if !agent.Drops("203.0.113.9") {
 		t.Error("the source is not blocked after its exemption ended")
 	}
 }

@@ -13,93 +13,150 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 )
 
+func wantContains(t *testing.T, what, text string, parts ...string) {
+	t.Helper()
+	for _, part := range parts {
+		if !strings.Contains(text, part) {
+			t.Errorf("%s = %q, want it to contain %q", what, text, part)
+		}
+	}
+}
+
+// logUsualMail logs five messages a day from an account for the last two weeks.
+func logUsualMail(log *agenttest.MailLog, login string) {
+	for day := 14; day > 0; day-- {
+		at := time.Now().AddDate(0, 0, -day)
+		for i := range 5 {
+			log.Submit(at, login, "203.0.113.7", fmt.Sprintf("friend%d@example.net", i), true)
+		}
+	}
+}
+
+// logSpam logs 50 messages from several networks to new recipients, of which many bounce. sent counts the recipients.
+func logSpam(log *agenttest.MailLog, login string, at time.Time, sent *int) {
+	for i := range 50 {
+		*sent++
+		source := fmt.Sprintf("198.51.%d.9", 100+i%7)
+		isDelivered := i%5 > 1
+		log.Submit(at, login, source, fmt.Sprintf("r%d@example.net", *sent), isDelivered)
+	}
+}
+
+// writeRecordingHook creates a hook that appends each of its arguments and a "|" to the file output. Its caller must
+// not be a parallel test: a fork while the hook is being written would make it fail with ETXTBSY.
+func writeRecordingHook(t *testing.T) (hook, output string) {
+	t.Helper()
+	hook = filepath.Join(t.TempDir(), "hook")
+	output = filepath.Join(t.TempDir(), "output")
+	if err := os.WriteFile(hook, []byte("#!/bin/sh\nprintf '%s|' \"$@\" >>"+output+"\n"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	return hook, output
+}
+
+// awaitHookCalls runs the notifier until a recording hook has run n times, and returns what it has recorded.
+func awaitHookCalls(t *testing.T, agent *agenttest.Agent, output string, n uint64) string {
+	t.Helper()
+	stop := agenttest.Go(t, agent.Alerts.Notifier.Run)
+	agenttest.Eventually(t, "the hook has run", func() bool { return agent.Alerts.Notifier.States()[0].Sent == n })
+	stop()
+
+	arguments, err := os.ReadFile(output)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(arguments)
+}
+
 // An account that has sent little mail for two weeks begins to send spam. This raises an alert, and the hook receives
 // the unchanged login once, even across a restart. `accounts forget` deletes all records. The login looks like a
 // command-line option.
 func TestCompromisedAccountIsReportedOnce(t *testing.T) {
-	// Not parallel: a fork while the hook is being written would make it fail with ETXTBSY.
 	const login = "-rf"
-	output := filepath.Join(t.TempDir(), "output")
-	hook := filepath.Join(t.TempDir(), "hook")
-	if err := os.WriteFile(hook, []byte("#!/bin/sh\nprintf '%s|' \"$@\" >>"+output+"\n"), 0o755); err != nil {
-		t.Fatal(err)
-	}
+	hook, output := writeRecordingHook(t)
 	agent := agenttest.New(t, agenttest.Config(func(c *config.Config) { c.Hooks.Account = hook }))
-	now := time.Now()
-	var log agenttest.MailLog
-	for day := 14; day > 0; day-- {
-		for i := range 5 {
-			log.Submit(now.AddDate(0, 0, -day), login, "203.0.113.7", fmt.Sprintf("friend%d@example.net", i), true)
+	queryAccounts := func() control.Accounts {
+		t.Helper()
+		response, err := agent.Server.Accounts(login)
+		if err != nil {
+			t.Fatalf("Accounts: %v", err)
 		}
-	}
-	agent.ProcessLog(&log)
-	if a, err := agent.Server.Accounts(login); err != nil || len(a.Accounts) != 1 || a.Accounts[0].Mail == nil || a.Accounts[0].Mail.Usual != 5 || a.Accounts[0].Cases != nil || a.Server != "postfix" {
-		t.Fatalf("before: %+v, %v", a, err)
-	}
-	sent := 0
-	spam := func(agent *agenttest.Agent) {
-		for i := range 50 {
-			sent++
-			log.Submit(now, login, fmt.Sprintf("198.51.%d.9", 100+i%7), fmt.Sprintf("r%d@example.net", sent), i%5 > 1)
-		}
-		agent.ProcessLog(&log)
-	}
-	spam(agent)
-	warnings := map[string]string{}
-	agent.Accounts.Status(nil, warnings)
-	if text := warnings["accounts hacked"]; !strings.Contains(text, "is sending mail: -rf (") || !strings.Contains(text, "; run `mxshieldctl accounts` for") || !strings.Contains(text, "in one hour, usually at most 5") {
-		t.Errorf("%q", warnings)
-	}
-	if list := agent.Alerts.CompromisedAlerts(); len(list) != 1 || !strings.Contains(list[0].Text, "-rf") {
-		t.Errorf("%+v", list)
-	}
-	stop := agenttest.Go(t, agent.Alerts.Notifier.Run)
-	agenttest.Eventually(t, "the hook is called", func() bool { return agent.Alerts.Notifier.States()[0].Sent == 1 })
-	stop()
-	if b, err := os.ReadFile(output); err != nil || !strings.HasPrefix(string(b), "-rf|") || strings.Count(string(b), "|") != 2 {
-		t.Errorf("%q, %v", b, err)
+		return response
 	}
 
+	// The usual mail sets the baseline.
+	var log agenttest.MailLog
+	logUsualMail(&log, login)
+	agent.ProcessLog(&log)
+	before := queryAccounts()
+	if len(before.Accounts) != 1 || before.Server != "postfix" {
+		t.Fatalf("Accounts = %+v, want one account on postfix", before)
+	}
+	if got := before.Accounts[0]; got.Mail == nil || got.Mail.Usual != 5 || got.Cases != nil {
+		t.Fatalf("account = %+v with mail %+v, want 5 usual recipients and no incident", got, got.Mail)
+	}
+
+	// Spam causes a warning, an alert and a call of the hook.
+	now := time.Now()
+	sent := 0
+	logSpam(&log, login, now, &sent)
+	agent.ProcessLog(&log)
+	warnings := map[string]string{}
+	agent.Accounts.Status(nil, warnings)
+	wantContains(t, "warning", warnings["accounts hacked"],
+		"is sending mail: -rf (", "; run `mxshieldctl accounts` for", "in one hour, usually at most 5")
+	if alerts := agent.Alerts.CompromisedAlerts(); len(alerts) != 1 || !strings.Contains(alerts[0].Text, login) {
+		t.Errorf("alerts = %+v, want one about %s", alerts, login)
+	}
+	if got := awaitHookCalls(t, agent, output, 1); !strings.HasPrefix(got, "-rf|") || strings.Count(got, "|") != 2 {
+		t.Errorf("hook arguments = %q, want the login and a reason", got)
+	}
+
+	// After a restart, more spam extends the incident and does not call the hook again.
 	if err := agent.State.SyncAll(); err != nil {
 		t.Fatal(err)
 	}
-	was := agent.Logins.OpenCases(control.CaseHacked, time.Time{})
-	again := agent.Restart(t)
-	spam(again)
-	again.Accounts.Tick(now.Add(time.Minute))
-	c := again.Logins.OpenCases(control.CaseHacked, time.Time{})
-	if len(c) != 1 || len(was) != 1 || c[0].Text != was[0].Text || len(c[0].Queue) < 50 || again.Alerts.Notifier.States()[0].Waiting != 0 {
-		t.Errorf("after a restart: %+v, %+v", c, again.Alerts.Notifier.States())
+	earlier := agent.Logins.OpenCases(control.CaseHacked, time.Time{})
+	restarted := agent.Restart(t)
+	logSpam(&log, login, now, &sent)
+	restarted.ProcessLog(&log)
+	restarted.Accounts.Tick(now.Add(time.Minute))
+
+	later := restarted.Logins.OpenCases(control.CaseHacked, time.Time{})
+	if len(earlier) != 1 || len(later) != 1 {
+		t.Fatalf("%d open incidents before the restart and %d after it, want 1 and 1", len(earlier), len(later))
+	}
+	if later[0].Text != earlier[0].Text || len(later[0].Queue) < 50 {
+		t.Errorf("incident after a restart = %+v, want the text %q and at least 50 queue IDs", later[0], earlier[0].Text)
+	}
+	if n := restarted.Alerts.Notifier.States()[0].Waiting; n != 0 {
+		t.Errorf("%d hook calls are queued after a restart, want 0", n)
 	}
 
+	// Forgetting the account deletes its records in memory and on disk.
 	if _, err := agent.Server.ForgetAccount("root", login); err != nil {
-		t.Fatal(err)
+		t.Fatalf("ForgetAccount: %v", err)
 	}
 	agent.Accounts.Tick(now)
-	if a, err := agent.Server.Accounts(login); err != nil || len(a.Accounts) != 0 || agent.Restart(t).Accounts.Anomalies().MailStats(now, login) != nil {
-		t.Errorf("forgotten: %+v, %v", a, err)
+	if got := queryAccounts().Accounts; len(got) != 0 {
+		t.Errorf("accounts after ForgetAccount = %+v, want none", got)
+	}
+	if got := agent.Restart(t).Accounts.Anomalies().MailStats(now, login); got != nil {
+		t.Errorf("saved mail statistics after ForgetAccount = %+v, want none", got)
 	}
 }
 
 // Hooks may compare the reason that unlock_hook receives, so it must stay as released.
 func TestUnlockHookArguments(t *testing.T) {
-	// Not parallel: a fork while the hook is being written would make it fail with ETXTBSY.
-	output := filepath.Join(t.TempDir(), "output")
-	hook := filepath.Join(t.TempDir(), "hook")
-	if err := os.WriteFile(hook, []byte("#!/bin/sh\nprintf '%s|' \"$@\" >>"+output+"\n"), 0o755); err != nil {
-		t.Fatal(err)
-	}
+	hook, output := writeRecordingHook(t)
 	agent := agenttest.New(t, agenttest.Config(func(c *config.Config) { c.Hooks.Unlock = hook }))
+
 	agent.Accounts.CloseIncident(&control.AccountCase{Kind: control.CaseHacked, Login: "anna"}, true, time.Now())
 	agent.Accounts.CloseIncident(&control.AccountCase{Kind: control.CaseHacked, Login: "berta"}, false, time.Now())
-	stop := agenttest.Go(t, agent.Alerts.Notifier.Run)
-	agenttest.Eventually(t, "the hook has run twice", func() bool {
-		return agent.Alerts.Notifier.States()[0].Sent == 2
-	})
-	stop()
+
 	const want = "anna|nobody else has used it|berta|somebody else has used it, and cannot any more|"
-	if got, err := os.ReadFile(output); err != nil || string(got) != want {
-		t.Errorf("hook arguments = %q, %v; want %q", got, err, want)
+	if got := awaitHookCalls(t, agent, output, 2); got != want {
+		t.Errorf("hook arguments = %q, want %q", got, want)
 	}
 }
 
@@ -119,11 +176,17 @@ func TestInboundMailThroughProxyIsNotOutgoing(t *testing.T) {
 			}
 			log.Printf(now, "smtpd[7]: %s: client=unknown[172.19.0.1]", id)
 			log.Printf(now, "qmgr[8]: %s: from=<a@firm%d.example>, size=2000, nrcpt=1 (queue active)", id, i)
-			log.Printf(now, "smtp[9]: %s: to=<u%d@%s>, relay=inner[10.0.0.3]:25, delay=0.1, delays=0/0/0/0.1, dsn=2.0.0, status=%s", id, i, domain, status)
+			log.Printf(now, "smtp[9]: %s: to=<u%d@%s>, relay=inner[10.0.0.3]:25, "+
+				"delay=0.1, delays=0/0/0/0.1, dsn=2.0.0, status=%s", id, i, domain, status)
 		}
+
 		agent.ProcessLog(&log)
-		if c := agent.Logins.OpenCases(control.CaseHacked, time.Time{}); len(c) != alarms || alarms == 1 && c[0].Of != control.OfMachine {
-			t.Errorf("%s: %+v", domain, c)
+		incidents := agent.Logins.OpenCases(control.CaseHacked, time.Time{})
+		if len(incidents) != alarms {
+			t.Fatalf("mail to %s: incidents = %+v, want %d", domain, incidents, alarms)
+		}
+		if alarms == 1 && incidents[0].Of != control.OfMachine {
+			t.Errorf("mail to %s: the sender is of type %q, want %q", domain, incidents[0].Of, control.OfMachine)
 		}
 	}
 }

@@ -51,12 +51,12 @@ func (d *Dispatcher) OnCase(c *control.AccountCase, now time.Time) {
 }
 
 // OnBlock forwards a block to the alert collector and the abuse reporter.
-func (d *Dispatcher) OnBlock(x *engine.Decision, now time.Time) {
-	if !x.Result.Already {
-		d.opts.Alerts.RecordBlock(&x.Verdict, &x.Result.Entry, x.MayBeLegitimate, now)
+func (d *Dispatcher) OnBlock(decision *engine.Decision, now time.Time) {
+	if !decision.Result.Already {
+		d.opts.Alerts.RecordBlock(&decision.Verdict, &decision.Result.Entry, decision.MayBeLegitimate, now)
 	}
-	if !x.MayBeLegitimate {
-		d.opts.Reporter.ReportBlock(&x.Verdict, x.Client, &x.Result, now)
+	if !decision.MayBeLegitimate {
+		d.opts.Reporter.ReportBlock(&decision.Verdict, decision.Client, &decision.Result, now)
 	}
 }
 
