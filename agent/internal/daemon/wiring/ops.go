@@ -182,6 +182,7 @@ func (x *Ops) Tasks(admin net.Listener) []Task {
 
 // Reload applies a reloaded config.
 func (x *Ops) Reload(cfg *config.Config) {
+	x.Alerts.SetOwnDomains(cfg.OwnDomains)
 	x.core.opts.Panics.Guard("reload of the feeds", func() { x.Feeds.Fetcher.Configure(cfg.Feeds) })
 	x.Server.PublicHandler.Configure(publicSettings(cfg))
 }
