@@ -25,59 +25,72 @@ type namePair struct{ shortName, longName string }
 const maxAliasCandidates = 4096
 
 // observeLogin records a successful login and merges two accounts once they prove to be aliases.
-func (t *aliasDetector) observeLogin(p *accountSet, a *account, s source, at uint32) {
-	last := &t.lastLogins[(s^s>>16)%source(len(t.lastLogins))]
-	was := *last
+func (d *aliasDetector) observeLogin(accounts *accountSet, a *account, s source, at uint32) {
+	last := &d.lastLogins[(s^s>>16)%source(len(d.lastLogins))]
+	previous := *last
 	*last = lastLogin{s, at, a.Name}
-	if was.source != s || was.name == a.Name || max(at, was.unixTime)-min(at, was.unixTime) > maxAliasLoginGap || p.accountsPerSource[s] > 2 {
+
+	gap := max(at, previous.unixTime) - min(at, previous.unixTime)
+	isSameClient := previous.source == s && gap <= maxAliasLoginGap
+	if !isSameClient || previous.name == a.Name || accounts.accountsPerSource[s] > 2 {
 		return
 	}
-	x := namePair{a.Name, was.name}
-	if len(x.shortName) > len(x.longName) {
-		x.shortName, x.longName = x.longName, x.shortName
+
+	pair := namePair{a.Name, previous.name}
+	if len(pair.shortName) > len(pair.longName) {
+		pair.shortName, pair.longName = pair.longName, pair.shortName
 	}
-	if local, _, ok := strings.Cut(x.longName, "@"); !ok || local != x.shortName {
+	if local, _, ok := strings.Cut(pair.longName, "@"); !ok || local != pair.shortName {
 		return
 	}
-	if then, seen := t.candidates[x]; !seen || then == at/day {
-		if t.candidates == nil || len(t.candidates) >= maxAliasCandidates {
-			t.candidates = map[namePair]uint32{}
+
+	if firstDay, seen := d.candidates[pair]; !seen || firstDay == at/day {
+		if d.candidates == nil || len(d.candidates) >= maxAliasCandidates {
+			d.candidates = map[namePair]uint32{}
 		}
-		t.candidates[x] = at / day
+		d.candidates[pair] = at / day
 		return
 	}
-	delete(t.candidates, x)
-	*last = lastLogin{s, at, x.longName}
-	p.mergeAccounts(x.shortName, x.longName)
+
+	delete(d.candidates, pair)
+	*last = lastLogin{s, at, pair.longName}
+	accounts.mergeAccounts(pair.shortName, pair.longName)
 }
 
 // mergeAccounts merges two accounts that belong to one user. The short name, such as "anna", becomes an alias of the
 // long name, such as "anna@example.org".
-func (p *accountSet) mergeAccounts(short, long string) {
-	from, to := p.find(short), p.find(long)
+func (set *accountSet) mergeAccounts(short, long string) {
+	from, to := set.find(short), set.find(long)
 	if from == nil || to == nil || from == to {
 		return
 	}
-	p.remove(from)
-	p.remove(to)
-	to.Aliases = append(append(to.Aliases, from.Name), from.Aliases...)
+
+	set.remove(from)
+	set.remove(to)
+	to.Aliases = append(to.Aliases, from.Name)
+	to.Aliases = append(to.Aliases, from.Aliases...)
 	to.FirstLogin = min(from.FirstLogin, to.FirstLogin)
 	to.LastLogin = max(from.LastLogin, to.LastLogin)
-	for _, x := range from.Networks {
-		if y := to.findNetwork(x.Source); y == nil {
-			to.Networks = append(to.Networks, x)
+
+	for _, network := range from.Networks {
+		if existing := to.findNetwork(network.Source); existing == nil {
+			to.Networks = append(to.Networks, network)
 		} else {
-			y.FirstLogin = min(x.FirstLogin, y.FirstLogin)
-			y.LastLogin = max(x.LastLogin, y.LastLogin)
-			y.ActiveDays = max(x.ActiveDays, y.ActiveDays)
+			existing.FirstLogin = min(network.FirstLogin, existing.FirstLogin)
+			existing.LastLogin = max(network.LastLogin, existing.LastLogin)
+			existing.ActiveDays = max(network.ActiveDays, existing.ActiveDays)
 		}
 	}
 	to.EvictedNetworks = cmp.Or(to.EvictedNetworks, from.EvictedNetworks)
-	newest := func(a, b uint32) int { return int(int64(b) - int64(a)) }
-	slices.SortFunc(to.Networks, func(x, y loginNetwork) int { return newest(x.LastLogin, y.LastLogin) })
+
+	slices.SortFunc(to.Networks, func(a, b loginNetwork) int { return cmp.Compare(b.LastLogin, a.LastLogin) })
 	to.Networks = to.Networks[:min(len(to.Networks), maxLoginNetworks)]
+
 	to.FailingNetworks = append(to.FailingNetworks, from.FailingNetworks...)
-	slices.SortFunc(to.FailingNetworks, func(x, y failingNetwork) int { return newest(x.LastFailure, y.LastFailure) })
+	slices.SortFunc(to.FailingNetworks, func(a, b failingNetwork) int {
+		return cmp.Compare(b.LastFailure, a.LastFailure)
+	})
 	to.FailingNetworks = to.FailingNetworks[:min(len(to.FailingNetworks), maxFailingNetworks)]
-	p.add(to)
+
+	set.add(to)
 }

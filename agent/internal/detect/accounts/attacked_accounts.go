@@ -17,6 +17,7 @@ const (
 func (tr *Tracker) OpenCase(c control.AccountCase) (isNew bool) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	var result Result
 	tr.openCase(c, &result)
 	return len(result.Cases) > 0
@@ -27,8 +28,10 @@ func (tr *Tracker) OpenCase(c control.AccountCase) (isNew bool) {
 func (tr *Tracker) CloseCase(login, kind string) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	// The incident has its own name if that became an alias later.
-	if c := cmp.Or(tr.findOpenCase(login, kind), tr.findOpenCase(tr.canonicalName(login), kind)); c != nil {
+	c := cmp.Or(tr.findOpenCase(login, kind), tr.findOpenCase(tr.canonicalName(login), kind))
+	if c != nil {
 		c.Done = true
 		c.Locks = nil
 		tr.metadataDirty = true
@@ -58,19 +61,22 @@ func (tr *Tracker) openCase(c control.AccountCase, result *Result) {
 	if c.Login == "" {
 		return
 	}
+
 	tr.metadataDirty = true
 	c.Queue = validQueueIDs(c.Queue)
-	if was := tr.findOpenCase(c.Login, c.Kind); was != nil {
-		was.Text = cmp.Or(c.Text, was.Text)
-		was.Place = cmp.Or(c.Place, was.Place)
+
+	if existing := tr.findOpenCase(c.Login, c.Kind); existing != nil {
+		existing.Text = cmp.Or(c.Text, existing.Text)
+		existing.Place = cmp.Or(c.Place, existing.Place)
 		for _, id := range c.Queue {
-			if !slices.Contains(was.Queue, id) {
-				was.Queue = append(was.Queue, id)
+			if !slices.Contains(existing.Queue, id) {
+				existing.Queue = append(existing.Queue, id)
 			}
 		}
-		was.Queue = slices.Delete(was.Queue, 0, max(0, len(was.Queue)-maxQueueIDs))
+		existing.Queue = slices.Delete(existing.Queue, 0, max(0, len(existing.Queue)-maxQueueIDs))
 		return
 	}
+
 	if len(tr.cases) >= maxCases {
 		i := tr.caseToEvict()
 		tr.cases = slices.Delete(tr.cases, i, i+1)
@@ -94,29 +100,30 @@ func (tr *Tracker) caseToEvict() int {
 func (tr *Tracker) sweepCases(now uint32) {
 	for i := range tr.cases {
 		c := &tr.cases[i]
-		over := false
+		hasEnded := false
 		switch c.Kind {
 		case control.CaseGuessed:
-			t := tr.failures.find(c.Login)
-			over = t == nil || !t.attack.isActive(now)
+			count := tr.failures.find(c.Login)
+			hasEnded = count == nil || !count.attack.isActive(now)
 		case control.CaseNewNetwork:
-			over = !isRecent(unixSeconds(c.Since), now, newNetworkCaseTTL)
+			hasEnded = !isRecent(unixSeconds(c.Since), now, newNetworkCaseTTL)
 		}
-		if over && !c.Done {
+		if hasEnded && !c.Done {
 			c.Done = true
 			tr.metadataDirty = true
 		}
 	}
-	was := len(tr.cases)
+
+	before := len(tr.cases)
 	tr.cases = slices.DeleteFunc(tr.cases, func(c control.AccountCase) bool {
 		return !isRecent(unixSeconds(c.Since), now, tr.retention)
 	})
-	tr.metadataDirty = tr.metadataDirty || len(tr.cases) != was
+	tr.metadataDirty = tr.metadataDirty || len(tr.cases) != before
 }
 
 func (tr *Tracker) forgetCases(name string) bool {
-	was := len(tr.cases)
+	before := len(tr.cases)
 	tr.cases = slices.DeleteFunc(tr.cases, func(c control.AccountCase) bool { return c.Login == name })
-	tr.metadataDirty = tr.metadataDirty || len(tr.cases) != was
-	return len(tr.cases) != was
+	tr.metadataDirty = tr.metadataDirty || len(tr.cases) != before
+	return len(tr.cases) != before
 }

@@ -24,38 +24,37 @@ type attemptKey struct {
 }
 
 // consumeAttempts records n failures and reports whether the source has no attempts left.
-func (t *attemptLimiter) consumeAttempts(k attemptKey, kind, n int, now uint32) (over bool) {
-	a := &attemptLimits[kind]
-	if a.burst == 1 {
+func (l *attemptLimiter) consumeAttempts(key attemptKey, trust, n int, now uint32) (exhausted bool) {
+	limit := &attemptLimits[trust]
+	if limit.burst == 1 {
 		return true
 	}
-	if *t == nil {
-		*t = attemptLimiter{}
+	if *l == nil {
+		*l = attemptLimiter{}
 	}
-	free := max((*t)[k], now)
-	if free > now+uint32(a.burst)*a.refillInterval { // the clock was set back, or the source has become more trusted
-		free = now
+
+	fullIfEmpty := now + uint32(limit.burst)*limit.refillInterval
+	fullAt := max((*l)[key], now)
+	if fullAt > fullIfEmpty { // the clock was set back, or the source has become more trusted
+		fullAt = now
 	}
-	free += uint32(min(n, a.burst)) * a.refillInterval
-	over = free > now+uint32(a.burst-1)*a.refillInterval
-	if over {
-		free = min(free, now+uint32(a.burst)*a.refillInterval)
+	fullAt += uint32(min(n, limit.burst)) * limit.refillInterval
+
+	if len(*l) >= maxAttemptBuckets {
+		l.evict(now)
 	}
-	if len(*t) >= maxAttemptBuckets {
-		t.evict(now)
-	}
-	(*t)[k] = free
-	return over
+	(*l)[key] = min(fullAt, fullIfEmpty)
+	return fullAt > fullIfEmpty-limit.refillInterval
 }
 
 // evict removes the buckets that are full again, and then arbitrary ones if that frees too little space.
-func (t *attemptLimiter) evict(now uint32) {
-	maps.DeleteFunc(*t, func(_ attemptKey, free uint32) bool { return free <= now })
-	for k := range *t {
-		if len(*t) < maxAttemptBuckets*7/8 {
+func (l *attemptLimiter) evict(now uint32) {
+	maps.DeleteFunc(*l, func(_ attemptKey, fullAt uint32) bool { return fullAt <= now })
+	for k := range *l {
+		if len(*l) < maxAttemptBuckets*7/8 {
 			return
 		}
-		delete(*t, k)
+		delete(*l, k)
 	}
 }
 
@@ -71,8 +70,8 @@ func (tr *Tracker) HasLoginsFrom(a netip.Addr) bool {
 // because the attacker may have found the password.
 func (tr *Tracker) trustLevel(a *account, s source, attackStart, now uint32) int {
 	if a != nil {
-		if p := a.findNetwork(s); p != nil && isRecent(p.LastLogin, now, knownNetworkTTL) {
-			if attackStart != 0 && p.FirstLogin >= attackStart && !a.hasEvictedNetwork(s, now) {
+		if network := a.findNetwork(s); network != nil && isRecent(network.LastLogin, now, knownNetworkTTL) {
+			if attackStart != 0 && network.FirstLogin >= attackStart && !a.hasEvictedNetwork(s, now) {
 				return trustKnownNetwork
 			}
 			return trustOwnNetwork
@@ -81,10 +80,12 @@ func (tr *Tracker) trustLevel(a *account, s source, attackStart, now uint32) int
 			return trustOwnNetwork
 		}
 	}
+
+	isKnownNetwork := tr.accounts.usersPerNetwork[s.network()].accountCount > 0
 	switch {
-	case tr.accounts.accountsPerSource[s] > 0 && tr.accounts.usersPerNetwork[s.network()].accountCount > 0:
+	case isKnownNetwork && tr.accounts.accountsPerSource[s] > 0:
 		return trustOwnNetwork
-	case tr.accounts.usersPerNetwork[s.network()].accountCount > 0:
+	case isKnownNetwork:
 		return trustKnownNetwork
 	case a == nil:
 		return trustUnknownName

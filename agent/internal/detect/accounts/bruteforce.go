@@ -8,11 +8,12 @@ import (
 
 // An attack is a distributed brute-force attack on one account. Times are Unix times in seconds.
 type attack struct {
-	StartedAt        uint32 `json:"since"`
-	LastFailure      uint32 `json:"last"`
-	ExpiresAt        uint32 `json:"until"` // end of the attack unless more failures arrive
-	Failures         uint32 `json:"failures"`
-	SavedSourceCount uint32 `json:"sources,omitempty"` // number of attacking addresses counted before the agent last restarted
+	StartedAt   uint32 `json:"since"`
+	LastFailure uint32 `json:"last"`
+	ExpiresAt   uint32 `json:"until"` // end of the attack unless more failures arrive
+	Failures    uint32 `json:"failures"`
+	// SavedSourceCount is the number of attacking addresses counted before the agent last restarted.
+	SavedSourceCount uint32 `json:"sources,omitempty"`
 }
 
 // startTimeIfActive returns the start time of the attack, or 0 if it is not active.
@@ -49,63 +50,6 @@ func newFailureCount() *failureCount {
 	}
 }
 
-// A distinctWindow estimates the number of distinct values in a sliding time window, which consists of the current and
-// the previous fixed-length period. Its exported fields can be stored as JSON.
-type distinctWindow struct {
-	Period   uint32                 `json:"number"` // number of the current period since the Unix epoch
-	Current  sketch.DistinctCounter `json:"now"`
-	Previous sketch.DistinctCounter `json:"old"`
-
-	periodSeconds uint32 // length of a period in seconds
-	count         int    // cached number of distinct values; valid only if countValid is set
-	countValid    bool
-}
-
-func (w *distinctWindow) rotate(at uint32) {
-	n := at / w.periodSeconds
-	if n == w.Period {
-		return
-	}
-	w.countValid = false
-	switch {
-	case n == w.Period+1:
-		w.Previous = w.Current
-		w.Current = sketch.DistinctCounter{}
-		w.Period = n
-	case n > w.Period || n+2 < w.Period: // time jumped forward, or the clock was set back
-		w.Previous = sketch.DistinctCounter{}
-		w.Current = sketch.DistinctCounter{}
-		w.Period = n
-	}
-}
-
-func (w *distinctWindow) add(hash uint64, at uint32) {
-	w.rotate(at)
-	in := &w.Current
-	if at/w.periodSeconds != w.Period {
-		in = &w.Previous
-	}
-	if !in.Has(hash) {
-		in.Add(hash)
-		w.countValid = false
-	}
-}
-
-func (w *distinctWindow) has(hash uint64, at uint32) bool {
-	w.rotate(at)
-	return w.Current.Has(hash) || w.Previous.Has(hash)
-}
-
-func (w *distinctWindow) len(at uint32) int {
-	w.rotate(at)
-	if !w.countValid {
-		both := w.Current.Union(&w.Previous)
-		w.count = both.Len()
-		w.countValid = true
-	}
-	return w.count
-}
-
 // A failureTable tracks the login names with the most failed logins. Names that have never logged in successfully are
 // stored separately, so that nonexistent names cannot evict real accounts.
 type failureTable struct {
@@ -116,12 +60,14 @@ type failureTable struct {
 // add counts n more failures for name and returns its failureCount.
 func (t *failureTable) add(name string, isAccount bool, n int) *failureCount {
 	if t.accounts == nil {
-		t.accounts, t.otherNames = sketch.NewTopK[string, *failureCount](maxCountedAccounts), sketch.NewTopK[string, *failureCount](maxCountedOtherNames)
+		t.accounts = sketch.NewTopK[string, *failureCount](maxCountedAccounts)
+		t.otherNames = sketch.NewTopK[string, *failureCount](maxCountedOtherNames)
 	}
 	top := t.otherNames
 	if isAccount {
 		top = t.accounts
 	}
+
 	c, fresh := top.Add(name, float64(n))
 	if fresh || c.Value == nil {
 		c.Value = newFailureCount()
@@ -156,54 +102,60 @@ func (t *failureTable) decay(now uint32) {
 	if now/hour == t.lastDecayHour {
 		return
 	}
+
 	t.lastDecayHour = now / hour
 	for _, top := range []*sketch.TopK[string, *failureCount]{t.accounts, t.otherNames} {
 		for _, c := range top.Counters() {
-			c.Weight = c.Weight / 2
-			c.Error = c.Error / 2
+			c.Weight /= 2
+			c.Error /= 2
 		}
 	}
 }
 
 // countUntrustedFailure counts a failed login from a source that is not trusted for the account. If enough distinct
 // sources or networks have failed, it marks the account as under attack or extends the attack's expiry.
-func (tr *Tracker) countUntrustedFailure(t *failureCount, name string, s source, at uint32) {
-	t.sources.add(tr.seededHash(uint64(s)), at)
-	t.networks.add(tr.seededHash(uint64(s.network())), at)
-	n := t.sources.len(at)
-	g := &t.attack
-	all := n
-	if n >= minLocalFailingSources && n < attackSourceThreshold {
-		others, _ := tr.peerFailures.countFailingSources(tr.hashLogin, name, at)
-		all += others
+func (tr *Tracker) countUntrustedFailure(count *failureCount, name string, s source, at uint32) {
+	count.sources.add(tr.seededHash(uint64(s)), at)
+	count.networks.add(tr.seededHash(uint64(s.network())), at)
+
+	localSources := count.sources.len(at)
+	allSources := localSources
+	if localSources >= minLocalFailingSources && localSources < attackSourceThreshold {
+		peerSources, _ := tr.peerFailures.countFailingSources(tr.hashLogin, name, at)
+		allSources += peerSources
 	}
-	networks := t.networks.len(at)
+
+	current := &count.attack
+	wasActive := current.isActive(at)
+	reachesThreshold := allSources >= attackSourceThreshold || count.networks.len(at) >= attackNetworkThreshold
+	continues := wasActive && localSources >= ongoingAttackThreshold
 	switch {
-	case g.isActive(at) && (n >= ongoingAttackThreshold || networks >= attackNetworkThreshold), all >= attackSourceThreshold, networks >= attackNetworkThreshold:
-		if !g.isActive(at) {
-			*g = attack{StartedAt: at}
+	case reachesThreshold || continues:
+		if !wasActive {
+			*current = attack{StartedAt: at}
 		}
-		g.ExpiresAt = max(g.ExpiresAt, at+uint32(BlockDuration.Seconds()))
-	case !g.isActive(at):
-		t.addEarlyFailure(earlyFailure{s, at})
+		current.ExpiresAt = max(current.ExpiresAt, at+uint32(BlockDuration.Seconds()))
+	case !wasActive:
+		count.addEarlyFailure(earlyFailure{s, at})
 	}
-	if g.isActive(at) {
-		g.LastFailure = max(g.LastFailure, at)
+
+	if current.isActive(at) {
+		current.LastFailure = max(current.LastFailure, at)
 	}
 }
 
 // sourceCount returns the estimated number of addresses that take part in the attack.
-func (t *failureCount) sourceCount(now uint32) int {
-	return max(t.sources.len(now), int(t.attack.SavedSourceCount))
+func (c *failureCount) sourceCount(now uint32) int {
+	return max(c.sources.len(now), int(c.attack.SavedSourceCount))
 }
 
-func (t *failureCount) addEarlyFailure(e earlyFailure) {
-	if len(t.earlyFailures) < maxEarlyFailures {
-		t.earlyFailures = append(t.earlyFailures, e)
+func (c *failureCount) addEarlyFailure(e earlyFailure) {
+	if len(c.earlyFailures) < maxEarlyFailures {
+		c.earlyFailures = append(c.earlyFailures, e)
 		return
 	}
-	t.earlyFailures[t.oldestEarlyIndex] = e
-	t.oldestEarlyIndex = (t.oldestEarlyIndex + 1) % maxEarlyFailures
+	c.earlyFailures[c.oldestEarlyIndex] = e
+	c.oldestEarlyIndex = (c.oldestEarlyIndex + 1) % maxEarlyFailures
 }
 
 // all iterates over the names with failed logins, accounts first.
@@ -225,10 +177,12 @@ func (t *failureTable) promoteToAccount(name string) {
 	if c == nil {
 		return
 	}
-	was := c.Value
+
+	count := c.Value
 	weight := c.Weight - c.Error
 	c.Value = nil
 	t.otherNames.Remove(name, c.Weight)
-	a, _ := t.accounts.Add(name, max(weight, 1))
-	a.Value = was
+
+	promoted, _ := t.accounts.Add(name, max(weight, 1))
+	promoted.Value = count
 }

@@ -31,18 +31,21 @@ type peerReport struct {
 
 // countFailingSources returns the number of addresses that failed to log in as name on peers, and the number of peers
 // that reported such failures.
-func (m peerReports) countFailingSources(hashLogin func(string) LoginHash, name string, now uint32) (sources, members int) {
+func (m peerReports) countFailingSources(
+	hashLogin func(string) LoginHash, name string, now uint32,
+) (sources, members int) {
 	if hashLogin == nil || len(m) == 0 {
 		return 0, 0
 	}
+
 	hash := hashLogin(name)
-	for _, h := range m {
-		if !isRecent(h.receivedAt, now, peerReportTTL) {
+	for _, report := range m {
+		if !isRecent(report.receivedAt, now, peerReportTTL) {
 			continue
 		}
-		for _, t := range h.failures {
-			if t.Hash == hash {
-				sources += min(t.Sources, maxSourcesPerPeer)
+		for _, failures := range report.failures {
+			if failures.Hash == hash {
+				sources += min(failures.Sources, maxSourcesPerPeer)
 				members++
 				break
 			}
@@ -52,42 +55,48 @@ func (m peerReports) countFailingSources(hashLogin func(string) LoginHash, name 
 }
 
 func (m peerReports) sweep(now uint32) {
-	maps.DeleteFunc(m, func(_ string, h peerReport) bool { return !isRecent(h.receivedAt, now, peerReportTTL) })
+	maps.DeleteFunc(m, func(_ string, r peerReport) bool { return !isRecent(r.receivedAt, now, peerReportTTL) })
 }
 
 // MergeLoginFailures stores the failure counts of a peer, replacing its previous ones.
 func (tr *Tracker) MergeLoginFailures(peer string, list []LoginFailures, now time.Time) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	if tr.peerFailures == nil {
 		tr.peerFailures = peerReports{}
 	}
 	if _, ok := tr.peerFailures[peer]; !ok && len(tr.peerFailures) >= maxPeers {
 		return
 	}
-	tr.peerFailures[peer] = peerReport{unixSeconds(now), append([]LoginFailures(nil), list[:min(len(list), maxLoginsPerPeerMessage)]...)}
+
+	list = list[:min(len(list), maxLoginsPerPeerMessage)]
+	tr.peerFailures[peer] = peerReport{receivedAt: unixSeconds(now), failures: slices.Clone(list)}
 }
 
 // LoginFailures returns the counts to send to the peers: the logins that fail from many addresses on this node.
 func (tr *Tracker) LoginFailures(now time.Time) (list []LoginFailures) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	if tr.hashLogin == nil {
 		return nil
 	}
-	type tried struct {
+
+	type failingLogin struct {
 		name    string
 		sources int
 	}
-	var all []tried
-	for name, t := range tr.failures.all() {
-		if n := t.sources.len(unixSeconds(now)); n >= minLocalFailingSources {
-			all = append(all, tried{name, n})
+	var all []failingLogin
+	for name, count := range tr.failures.all() {
+		if n := count.sources.len(unixSeconds(now)); n >= minLocalFailingSources {
+			all = append(all, failingLogin{name, n})
 		}
 	}
-	slices.SortFunc(all, func(a, b tried) int { return b.sources - a.sources })
-	for _, t := range all[:min(len(all), maxLoginsPerPeerMessage)] {
-		list = append(list, LoginFailures{tr.hashLogin(t.name), t.sources})
+
+	slices.SortFunc(all, func(a, b failingLogin) int { return b.sources - a.sources })
+	for _, login := range all[:min(len(all), maxLoginsPerPeerMessage)] {
+		list = append(list, LoginFailures{tr.hashLogin(login.name), login.sources})
 	}
 	return list
 }

@@ -3,12 +3,14 @@ package accounts
 import (
 	"slices"
 	"strings"
+	"unicode"
 )
 
 // Forget deletes all records of a login. It returns the login name and its aliases, even if there were no records.
 func (tr *Tracker) Forget(login string) (names []string) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	name := normalizeLogin([]byte(login))
 	names = []string{name}
 	if a := tr.accounts.find(name); a != nil {
@@ -16,6 +18,7 @@ func (tr *Tracker) Forget(login string) (names []string) {
 		tr.accounts.remove(a)
 		tr.accounts.shardFor(a.Name).mustSaveNow = true
 	}
+
 	for _, name := range names {
 		tr.failures.forget(name)
 		tr.forgetCases(name)
@@ -25,7 +28,8 @@ func (tr *Tracker) Forget(login string) (names []string) {
 	return names
 }
 
-// redactedLogin replaces a login name in redacted text. It appears in JSON and in the state file, so it must not change.
+// redactedLogin replaces a login name in redacted text. It appears in JSON and in the state file, so it must not
+// change.
 const redactedLogin = "(forgotten)"
 
 // RedactLogins replaces the given logins in text with a placeholder. It leaves a login that is part of a longer name
@@ -44,6 +48,7 @@ func redactLogin(text, login string) string {
 	if login == "" || len(lower) != len(text) { // lowercasing changed the length, so offsets would not match
 		return strings.ReplaceAll(text, login, redactedLogin)
 	}
+
 	var b strings.Builder
 	for {
 		i := strings.Index(lower, login)
@@ -51,13 +56,16 @@ func redactLogin(text, login string) string {
 			b.WriteString(text)
 			return b.String()
 		}
+
 		end := i + len(login)
 		b.WriteString(text[:i])
-		if i > 0 && isNameChar(text[i-1]) || continuesName(text[end:]) {
+		startsMidName := i > 0 && isNameChar(text[i-1])
+		if startsMidName || continuesName(text[end:]) {
 			b.WriteString(text[i:end])
 		} else {
 			b.WriteString(redactedLogin)
 		}
+
 		text = text[end:]
 		lower = lower[end:]
 	}
@@ -66,9 +74,15 @@ func redactLogin(text, login string) string {
 // continuesName reports whether text is the continuation of a preceding name. A dot counts only if a name character
 // follows, because it may end a sentence.
 func continuesName(text string) bool {
-	return text != "" && (text[0] != '.' && isNameChar(text[0]) || text[0] == '.' && len(text) > 1 && isNameChar(text[1]))
+	text = strings.TrimPrefix(text, ".")
+	return text != "" && isNameChar(text[0])
 }
 
 func isNameChar(c byte) bool {
-	return c >= '0' && c <= '9' || c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= 0x80 || strings.IndexByte("@._+-", c) >= 0
+	return isAlphanumeric(rune(c)) || c >= 0x80 || strings.IndexByte("@._+-", c) >= 0
+}
+
+// isAlphanumeric reports whether r is an ASCII letter or digit.
+func isAlphanumeric(r rune) bool {
+	return r <= unicode.MaxASCII && (unicode.IsLetter(r) || unicode.IsDigit(r))
 }

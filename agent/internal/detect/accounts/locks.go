@@ -42,7 +42,8 @@ func (tr *Tracker) RecordUnlock(login string, succeeded bool, now time.Time) {
 func (tr *Tracker) discardLocks(login string) (latest *control.AccountCase) {
 	name := tr.canonicalName(login)
 	for i := range tr.cases {
-		if c := &tr.cases[i]; c.Kind == control.CaseHacked && c.Of == "" && tr.canonicalName(c.Login) == name {
+		c := &tr.cases[i]
+		if c.Kind == control.CaseHacked && c.Of == "" && tr.canonicalName(c.Login) == name {
 			tr.setLock(c, login, "", time.Time{})
 			latest = c
 		}
@@ -56,7 +57,8 @@ func (tr *Tracker) setLock(c *control.AccountCase, login, state string, now time
 		return strings.EqualFold(l.Login, login)
 	})
 	if state != "" {
-		c.Locks = append(c.Locks, control.AccountLock{Login: login, State: state, Time: now.UTC().Truncate(time.Second)})
+		lock := control.AccountLock{Login: login, State: state, Time: now.UTC().Truncate(time.Second)}
+		c.Locks = append(c.Locks, lock)
 	}
 	tr.metadataDirty = true
 }
@@ -68,15 +70,19 @@ func (tr *Tracker) checkLocks(login string, by maillog.MTA, at uint32) {
 	if by == maillog.Dovecot {
 		grace = loginGraceSeconds
 	}
+
 	for i := range tr.cases {
 		c := &tr.cases[i]
-		for _, l := range c.Locks {
+		for _, lock := range c.Locks {
+			if at <= unixSeconds(lock.Time)+grace || tr.canonicalName(lock.Login) != tr.canonicalName(login) {
+				continue
+			}
+
 			switch {
-			case at <= unixSeconds(l.Time)+grace || tr.canonicalName(l.Login) != tr.canonicalName(login):
-			case l.State == control.LockConfirmed:
-				tr.setLock(c, l.Login, control.LockUsed, l.Time)
-			case l.State == control.LockUnlockFailed && strings.EqualFold(l.Login, login):
-				tr.setLock(c, l.Login, "", l.Time)
+			case lock.State == control.LockConfirmed:
+				tr.setLock(c, lock.Login, control.LockUsed, lock.Time)
+			case lock.State == control.LockUnlockFailed && strings.EqualFold(lock.Login, login):
+				tr.setLock(c, lock.Login, "", lock.Time)
 			}
 		}
 	}

@@ -38,7 +38,8 @@ func (tr *Tracker) LoginSources(isWanted func(key string) bool) (list []LoginSou
 		// isWanted may compute a hash, so it runs without the lock.
 		for _, name := range tr.namesInShard(i) {
 			local, _, hasDomain := strings.Cut(name, "@")
-			if isWanted(name) || hasDomain && isWanted(local+"@") {
+			matches := isWanted(name) || (hasDomain && isWanted(local+"@"))
+			if matches {
 				list = append(list, tr.sourcesOf(name)...)
 				hasAccount = true
 			}
@@ -52,8 +53,10 @@ func (tr *Tracker) LoginSources(isWanted func(key string) bool) (list []LoginSou
 func (tr *Tracker) namesInShard(i int) (names []string) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	for _, a := range tr.accounts.shards[i].accounts {
-		names = append(append(names, a.Name), a.Aliases...)
+		names = append(names, a.Name)
+		names = append(names, a.Aliases...)
 	}
 	return names
 }

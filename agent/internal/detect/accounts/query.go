@@ -25,6 +25,7 @@ const (
 func (tr *Tracker) QueryAccounts(login string, now time.Time) control.Accounts {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	at := unixSeconds(now)
 	resp := control.Accounts{
 		Now:      now.UTC(),
@@ -32,6 +33,7 @@ func (tr *Tracker) QueryAccounts(login string, now time.Time) control.Accounts {
 		Known:    tr.accounts.count,
 		Accounts: []control.Account{},
 	}
+
 	names := tr.matchingNames(normalizeLogin([]byte(login)))
 	if login == "" {
 		names = tr.namesNeedingAttention(at)
@@ -47,11 +49,13 @@ func (tr *Tracker) matchingNames(login string) (names []string) {
 	if login == "" {
 		return nil
 	}
+
 	add := func(name string) {
 		if !slices.Contains(names, name) {
 			names = append(names, name)
 		}
 	}
+
 	if a := tr.accounts.find(login); a != nil {
 		add(a.Name)
 	} else if tr.failures.find(login) != nil {
@@ -62,9 +66,12 @@ func (tr *Tracker) matchingNames(login string) (names []string) {
 			add(login)
 		}
 	}
+
 	if strings.Contains(login, "@") {
 		return names
 	}
+
+	// A login without a domain matches that name in every domain.
 	first := len(names)
 	for i := range tr.accounts.shards {
 		for name := range tr.accounts.shards[i].accounts {
@@ -79,18 +86,21 @@ func (tr *Tracker) matchingNames(login string) (names []string) {
 
 // namesNeedingAttention returns the accounts that an operator should review, most recently affected first.
 func (tr *Tracker) namesNeedingAttention(now uint32) []string {
-	last := map[string]uint32{}
-	record := func(name string, at uint32) { last[name] = max(last[name], at) }
+	lastAffected := map[string]uint32{}
+	record := func(name string, at uint32) { lastAffected[name] = max(lastAffected[name], at) }
+
 	for _, c := range tr.cases {
 		if c.NeedsAttention() {
 			record(c.Login, unixSeconds(c.Since))
 		}
 	}
-	for name, t := range tr.failures.all() {
-		if t.attack.isActive(now) {
-			record(name, t.attack.LastFailure)
+
+	for name, count := range tr.failures.all() {
+		if count.attack.isActive(now) {
+			record(name, count.attack.LastFailure)
 		}
 	}
+
 	for i := range tr.accounts.shards {
 		for name, a := range tr.accounts.shards[i].accounts {
 			for _, f := range a.FailingNetworks {
@@ -100,35 +110,42 @@ func (tr *Tracker) namesNeedingAttention(now uint32) []string {
 			}
 		}
 	}
-	return slices.SortedFunc(maps.Keys(last), func(a, b string) int {
-		return cmp.Or(cmp.Compare(last[b], last[a]), cmp.Compare(a, b))
+
+	return slices.SortedFunc(maps.Keys(lastAffected), func(a, b string) int {
+		return cmp.Or(cmp.Compare(lastAffected[b], lastAffected[a]), cmp.Compare(a, b))
 	})
 }
 
 // looksLikeSavedPassword reports whether the failures look like an outdated saved password rather than a user who
 // mistypes.
 func (f *failingNetwork) looksLikeSavedPassword() bool {
-	return f.HasLogins && f.Count >= savedPasswordMinFailures && f.LastFailure-f.FirstFailure >= savedPasswordMinDuration
+	duration := f.LastFailure - f.FirstFailure
+	return f.HasLogins && f.Count >= savedPasswordMinFailures && duration >= savedPasswordMinDuration
 }
 
 // describeAccount returns the API view of an account, or of a name that has only failed logins.
 func (tr *Tracker) describeAccount(name string, now uint32) control.Account {
-	x := control.Account{Login: name}
+	view := control.Account{Login: name}
 	a := tr.accounts.find(name)
 	if a != nil {
-		x.Also, x.First, x.Last = slices.Clone(a.Aliases), timeFromUnix(a.FirstLogin), timeFromUnix(a.LastLogin)
-		for _, p := range a.Networks {
-			x.Networks = append(x.Networks, control.AccountNetwork{
-				Network: p.Source.networkPrefix(),
-				First:   timeFromUnix(p.FirstLogin),
-				Last:    timeFromUnix(p.LastLogin),
-				Days:    int(p.ActiveDays),
-				Others:  tr.countOtherAccounts(a, p.Source),
-				Source:  p.Source.prefix(),
+		view.Also = slices.Clone(a.Aliases)
+		view.First = timeFromUnix(a.FirstLogin)
+		view.Last = timeFromUnix(a.LastLogin)
+
+		for _, n := range a.Networks {
+			view.Networks = append(view.Networks, control.AccountNetwork{
+				Network: n.Source.networkPrefix(),
+				First:   timeFromUnix(n.FirstLogin),
+				Last:    timeFromUnix(n.LastLogin),
+				Days:    int(n.ActiveDays),
+				Others:  tr.countOtherAccounts(a, n.Source),
+				Source:  n.Source.prefix(),
 			})
 		}
+		slices.SortFunc(view.Networks, func(a, b control.AccountNetwork) int { return b.Last.Compare(a.Last) })
+
 		for _, f := range a.FailingNetworks {
-			x.Failures = append(x.Failures, control.AccountFailure{
+			view.Failures = append(view.Failures, control.AccountFailure{
 				Source: f.Source.prefix(),
 				Since:  timeFromUnix(f.FirstFailure),
 				Last:   timeFromUnix(f.LastFailure),
@@ -137,41 +154,42 @@ func (tr *Tracker) describeAccount(name string, now uint32) control.Account {
 				Others: tr.countOtherAccounts(a, f.Source),
 			})
 		}
-		slices.SortFunc(x.Networks, func(a, b control.AccountNetwork) int { return b.Last.Compare(a.Last) })
-		slices.SortFunc(x.Failures, func(a, b control.AccountFailure) int { return b.Last.Compare(a.Last) })
+		slices.SortFunc(view.Failures, func(a, b control.AccountFailure) int { return b.Last.Compare(a.Last) })
 	}
-	x.Guessed = tr.describeAttack(name, now)
+
+	view.Guessed = tr.describeAttack(name, now)
 	for _, c := range slices.Backward(tr.cases) {
 		if c.Login == name {
 			c.Queue = slices.Clone(c.Queue)
-			x.Cases = append(x.Cases, c)
+			view.Cases = append(view.Cases, c)
 		}
 	}
-	return x
+	return view
 }
 
 // countOtherAccounts returns the number of accounts that log in from the network of the source s, not counting the
 // account a.
 func (tr *Tracker) countOtherAccounts(a *account, s source) int {
-	n := tr.accounts.usersPerNetwork[s.network()].accountCount
-	if p := a.findNetwork(s); p != nil && p.isIndexed && !p.Untrusted {
-		n--
+	count := tr.accounts.usersPerNetwork[s.network()].accountCount
+	if own := a.findNetwork(s); own != nil && own.isIndexed && !own.Untrusted {
+		count--
 	}
-	return n
+	return count
 }
 
 // describeAttack returns the API view of the current brute-force attack on name, or nil if there is none.
 func (tr *Tracker) describeAttack(name string, now uint32) *control.AccountGuess {
-	t := tr.failures.find(name)
-	if t == nil || !t.attack.isActive(now) {
+	count := tr.failures.find(name)
+	if count == nil || !count.attack.isActive(now) {
 		return nil
 	}
+
 	_, members := tr.peerFailures.countFailingSources(tr.hashLogin, name, now)
 	return &control.AccountGuess{
-		Since:    timeFromUnix(t.attack.StartedAt),
-		Last:     timeFromUnix(t.attack.LastFailure),
-		Sources:  t.sourceCount(now),
-		Failures: int(t.attack.Failures),
+		Since:    timeFromUnix(count.attack.StartedAt),
+		Last:     timeFromUnix(count.attack.LastFailure),
+		Sources:  count.sourceCount(now),
+		Failures: int(count.attack.Failures),
 		Members:  members,
 	}
 }
@@ -181,12 +199,14 @@ func (tr *Tracker) describeAttack(name string, now uint32) *control.AccountGuess
 func (tr *Tracker) AccountsUnderAttack(now time.Time) (list []control.Account) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	at := unixSeconds(now)
 	for _, c := range tr.failures.accounts.Counters() {
 		if c.Value.attack.isActive(at) {
 			list = append(list, control.Account{Login: c.Key, Guessed: tr.describeAttack(c.Key, at)})
 		}
 	}
+
 	slices.SortFunc(list, func(a, b control.Account) int { return strings.Compare(a.Login, b.Login) })
 	return list
 }
@@ -195,6 +215,7 @@ func (tr *Tracker) AccountsUnderAttack(now time.Time) (list []control.Account) {
 func (tr *Tracker) OpenCases(kind string, since time.Time) (list []control.AccountCase) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	for _, c := range tr.cases {
 		if c.Kind == kind && !c.Done && c.Since.After(since) {
 			list = append(list, c)

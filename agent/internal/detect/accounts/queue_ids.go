@@ -5,12 +5,14 @@ import (
 	"strings"
 )
 
+const maxQueueIDLen = 64
+
 // validQueueIDs returns the elements of list that are well-formed MTA queue IDs. Other strings are dropped because
 // operators pass the IDs to commands such as xargs.
 func validQueueIDs(list []string) []string {
+	isInvalidChar := func(r rune) bool { return !isAlphanumeric(r) && r != '-' && r != '.' }
+
 	return slices.DeleteFunc(slices.Clone(list), func(id string) bool {
-		return id == "" || id[0] == '-' || len(id) > 64 || strings.ContainsFunc(id, func(r rune) bool {
-			return (r < '0' || r > '9') && (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && r != '-' && r != '.'
-		})
+		return id == "" || id[0] == '-' || len(id) > maxQueueIDLen || strings.ContainsFunc(id, isInvalidChar)
 	})
 }

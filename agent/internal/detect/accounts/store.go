@@ -34,27 +34,36 @@ func shardKey(n int) string { return fmt.Sprintf("accounts/%02x", n) }
 func (tr *Tracker) Save(put func(name string, val []byte), now time.Time) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	at := unixSeconds(now)
 	saved := 0
 	first := tr.nextShardToSave
 	for i := range numShards {
 		n := (first + i) % numShards
-		if x := &tr.accounts.shards[n]; x.dirty && (x.mustSaveNow || tr.forceSave || saved < maxShardsPerSave && !isRecent(x.lastSaved, at, x.saveInterval)) {
-			x.dirty = false
-			x.mustSaveNow = false
-			x.lastSaved = at
-			saved++
-			v := tr.encodeShard(x)
-			x.saveInterval = min(max(minSaveInterval, uint32(len(v)/saveBytesPerSecond)), maxSaveInterval)
-			put(shardKey(n), v)
-			tr.nextShardToSave = n + 1
+		sh := &tr.accounts.shards[n]
+		isUrgent := sh.mustSaveNow || tr.forceSave
+		isDue := saved < maxShardsPerSave && !isRecent(sh.lastSaved, at, sh.saveInterval)
+		mustSave := isUrgent || isDue
+		if !sh.dirty || !mustSave {
+			continue
 		}
+
+		record := tr.encodeShard(sh)
+		put(shardKey(n), record)
+		saved++
+
+		sh.dirty = false
+		sh.mustSaveNow = false
+		sh.lastSaved = at
+		sh.saveInterval = min(max(minSaveInterval, uint32(len(record)/saveBytesPerSecond)), maxSaveInterval)
+		tr.nextShardToSave = n + 1
 	}
+
 	if tr.metadataDirty {
 		tr.metadataDirty = false
-		v, err := json.Marshal(storedMetadata{tr.firstLogin, tr.cases})
+		metadata, err := json.Marshal(storedMetadata{tr.firstLogin, tr.cases})
 		if err == nil {
-			put(metadataKey, v)
+			put(metadataKey, metadata)
 		}
 	}
 }
@@ -66,25 +75,27 @@ func (tr *Tracker) ForceSave() {
 	tr.forceSave = true
 }
 
-func (tr *Tracker) encodeShard(x *shard) []byte {
-	if len(x.accounts) == 0 {
+func (tr *Tracker) encodeShard(sh *shard) []byte {
+	if len(sh.accounts) == 0 {
 		return nil
 	}
-	list := make([]*account, 0, len(x.accounts))
-	for name, a := range x.accounts {
+
+	list := make([]*account, 0, len(sh.accounts))
+	for name, a := range sh.accounts {
 		a.Attack = nil
 		if c := tr.failures.accounts.Get(name); c != nil && c.Value.attack.StartedAt != 0 {
-			g := c.Value.attack
-			g.SavedSourceCount = max(g.SavedSourceCount, uint32(c.Value.sources.count))
-			a.Attack = &g
+			ongoing := c.Value.attack
+			ongoing.SavedSourceCount = max(ongoing.SavedSourceCount, uint32(c.Value.sources.count))
+			a.Attack = &ongoing
 		}
 		list = append(list, a)
 	}
-	v, err := json.Marshal(list)
+
+	record, err := json.Marshal(list)
 	if err != nil {
 		return nil
 	}
-	return v
+	return record
 }
 
 // Restore loads the records that Save wrote. The saved callback returns a record by name, or nil if there is none. If a
@@ -92,37 +103,46 @@ func (tr *Tracker) encodeShard(x *shard) []byte {
 func (tr *Tracker) Restore(saved func(name string) []byte, now time.Time) (err error) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
+	// The next Save replaces a damaged record, so it is reported only once.
 	read := func(name string, to any) (damaged bool) {
-		if v := saved(name); v != nil {
-			if e := json.Unmarshal(v, to); e != nil {
-				err = fmt.Errorf("cannot decode saved account data: %w", e)
-				damaged = true
-			}
+		record := saved(name)
+		if record == nil {
+			return false
 		}
-		return damaged // the next Save replaces a damaged record, so it is reported only once
+		decodeErr := json.Unmarshal(record, to)
+		if decodeErr != nil {
+			err = fmt.Errorf("cannot decode saved account data: %w", decodeErr)
+		}
+		return decodeErr != nil
 	}
-	var r storedMetadata
-	tr.metadataDirty = read(metadataKey, &r)
-	tr.firstLogin = r.FirstLogin
-	tr.cases = r.Cases
+
+	var metadata storedMetadata
+	tr.metadataDirty = read(metadataKey, &metadata)
+	tr.firstLogin = metadata.FirstLogin
+	tr.cases = metadata.Cases
+
 	for n := range numShards {
 		var list []*account
 		damaged := read(shardKey(n), &list)
 		list = slices.DeleteFunc(list, func(a *account) bool {
 			return a == nil || a.Name == "" || tr.accounts.find(a.Name) != nil
 		})
+
 		for _, a := range list {
 			if a.EvictedNetworks != nil {
 				a.EvictedNetworks.periodSeconds = tr.accounts.evictedWindowSeconds
 			}
 			tr.accounts.add(a)
 			if a.Attack != nil && a.Attack.isActive(unixSeconds(now)) {
-				tr.failures.add(a.Name, true, max(1, int(a.Attack.Failures))).attack = *a.Attack
+				count := tr.failures.add(a.Name, true, max(1, int(a.Attack.Failures)))
+				count.attack = *a.Attack
 			}
 			a.Attack = nil
 		}
 		tr.accounts.shards[n].dirty = damaged
 	}
+
 	for i := range tr.accounts.shards {
 		tr.accounts.sweep(&tr.accounts.shards[i], unixSeconds(now), tr.retention)
 	}

@@ -13,36 +13,39 @@ import (
 // logged in is known.
 func TestNoFalseAttackDetectedInSyntheticMonthOfLogs(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	for _, o := range []month.Options{{Seed: 1}} {
-		m := month.New(o)
-		b := New(365 * 24 * time.Hour)
-		p := maillog.New(maillog.Options{Seed: 1})
-		var e maillog.Event
-		minute := int64(0)
-		failures := 0
-		for _, line := range m.Lines {
-			if !p.Parse([]byte(line), month.Start.AddDate(0, 1, 0), &e) {
-				continue
-			}
-			if e.Kind == maillog.AuthFailure {
-				failures += e.Count
-			}
-			if result := b.Observe(&e, e.Time); len(result.SourcesToBlock)+len(result.Cases) > 0 {
-				t.Fatalf("%s: %+v", line, result)
-			}
-			if now := e.Time.Unix() / 60; now != minute {
-				minute = now
-				b.Tick(e.Time)
-			}
+
+	logs := month.New(month.Options{Seed: 1})
+	tracker := New(365 * 24 * time.Hour)
+	parser := maillog.New(maillog.Options{Seed: 1})
+
+	var event maillog.Event
+	var lastMinute int64
+	failures := 0
+	for _, line := range logs.Lines {
+		if !parser.Parse([]byte(line), month.Start.AddDate(0, 1, 0), &event) {
+			continue
 		}
-		missing := 0
-		for _, login := range m.Logins {
-			if b.accounts.find(login) == nil {
-				missing++
-			}
+		if event.Kind == maillog.AuthFailure {
+			failures += event.Count
 		}
-		if missing > 0 || failures < 100 {
-			t.Errorf("%d of %d accounts are missing; %d logins failed", missing, len(m.Logins), failures)
+
+		result := tracker.Observe(&event, event.Time)
+		if len(result.SourcesToBlock) > 0 || len(result.Cases) > 0 {
+			t.Fatalf("Observe(%q) = %+v, want no block and no case", line, result)
+		}
+
+		if minute := event.Time.Unix() / 60; minute != lastMinute {
+			lastMinute = minute
+			tracker.Tick(event.Time)
+		}
+	}
+
+	if failures < 100 {
+		t.Errorf("the log has %d failed logins, want at least 100", failures)
+	}
+	for _, login := range logs.Logins {
+		if tracker.accounts.find(login) == nil {
+			t.Errorf("account %s is unknown, want it to be known after its login", login)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package accounts
 
 import (
+	"fmt"
 	"hash/maphash"
 	"net/netip"
 	"sync"
@@ -13,17 +14,18 @@ import (
 // A Tracker records the successful and failed logins of all accounts. It is safe for concurrent use.
 type Tracker struct {
 	hashLogin func(login string) LoginHash // hashes login names for peers; nil without a cluster
+	seed      maphash.Seed
+	retention uint32 // retention period in seconds
 
-	mu               sync.Mutex
-	seed             maphash.Seed
-	retention        uint32 // retention period in seconds
-	firstLogin       uint32 // time of the first login ever recorded
-	accounts         accountSet
-	failures         failureTable
-	attempts         attemptLimiter
-	aliases          aliasDetector
-	peerFailures     peerReports
-	cases            []control.AccountCase
+	mu           sync.Mutex
+	firstLogin   uint32 // time of the first login ever recorded
+	accounts     accountSet
+	failures     failureTable
+	attempts     attemptLimiter
+	aliases      aliasDetector
+	peerFailures peerReports
+	cases        []control.AccountCase
+
 	nextShardToSweep int  // index of the next shard to sweep
 	nextShardToSave  int  // index of the next shard to save
 	metadataDirty    bool // cases or firstLogin changed since the last Save
@@ -66,18 +68,21 @@ func (tr *Tracker) Observe(e *maillog.Event, now time.Time) (result Result) {
 	default:
 		return result
 	}
+
 	name := normalizeLogin(e.Login)
 	if name == "" {
 		return result
 	}
-	read := unixSeconds(now)
-	at := read
+
+	readAt := unixSeconds(now)
+	at := readAt
 	if !e.Time.IsZero() {
 		at = min(at, unixSeconds(e.Time))
 	}
-	if !isRecent(at, read, tr.retention) {
+	if !isRecent(at, readAt, tr.retention) {
 		return result
 	}
+
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	if e.Kind == maillog.AuthSuccess {
@@ -86,7 +91,8 @@ func (tr *Tracker) Observe(e *maillog.Event, now time.Time) (result Result) {
 	} else {
 		tr.recordFailures(name, sourceOf(e.Source), max(e.Count, 1), at, &result)
 	}
-	if read-at > uint32(BlockDuration/time.Second) {
+
+	if readAt-at > uint32(BlockDuration/time.Second) {
 		return Result{} // the event is too old to cause a block or notification
 	}
 	return result
@@ -99,6 +105,7 @@ func (tr *Tracker) recordLogin(name string, from netip.Addr, at uint32, result *
 		tr.firstLogin = at
 		tr.metadataDirty = true
 	}
+
 	a := tr.accounts.find(name)
 	isFirst := a == nil
 	if isFirst {
@@ -106,18 +113,26 @@ func (tr *Tracker) recordLogin(name string, from netip.Addr, at uint32, result *
 		tr.accounts.add(a)
 		tr.failures.promoteToAccount(name)
 	}
-	t := tr.failures.find(a.Name)
+
+	count := tr.failures.find(a.Name)
 	isNew := tr.accounts.recordLogin(a, from, at)
 	s := sourceOf(from)
 	delete(tr.attempts, tr.attemptKeyFor(a.Name, s))
-	if isNew && t != nil && t.attack.isActive(at) && (!isFirst || at > tr.firstLogin+learningPeriod) && !tr.isSharedNetwork(a, s, t.attack.StartedAt, at) {
+
+	// An attacker who has found the password logs in from a new network. During the learning period, every account's
+	// first network is new.
+	isUnderAttack := count != nil && count.attack.isActive(at)
+	isLearning := isFirst && at <= tr.firstLogin+learningPeriod
+	isSuspicious := isNew && isUnderAttack && !isLearning
+	if isSuspicious && !tr.isSharedNetwork(a, s, count.attack.StartedAt, at) {
 		tr.openCase(control.AccountCase{
 			Login: a.Name,
 			Kind:  control.CaseNewNetwork,
 			Since: timeFromUnix(at),
-			Text:  "successful login from a new network (" + s.networkPrefix().String() + ") during a brute-force attack",
+			Text:  fmt.Sprintf("successful login from a new network (%s) during a brute-force attack", s.networkPrefix()),
 		}, result)
 	}
+
 	tr.aliases.observeLogin(&tr.accounts, a, s, at)
 }
 
@@ -125,8 +140,9 @@ func (tr *Tracker) recordLogin(name string, from netip.Addr, at uint32, result *
 // or for a long time. That indicates a mobile network or an office, from which any user may log in. An attacker who has
 // only just started to use stolen passwords from one network does not meet this condition.
 func (tr *Tracker) isSharedNetwork(a *account, s source, attackStart, now uint32) bool {
-	c := tr.accounts.usersPerNetwork[s.network()]
-	return tr.countOtherAccounts(a, s) >= minSharedSourceAccounts && (c.firstLogin < attackStart || c.firstLogin+learningPeriod < now)
+	firstLogin := tr.accounts.usersPerNetwork[s.network()].firstLogin
+	isEstablished := firstLogin < attackStart || firstLogin+learningPeriod < now
+	return isEstablished && tr.countOtherAccounts(a, s) >= minSharedSourceAccounts
 }
 
 func (tr *Tracker) attemptKeyFor(name string, s source) attemptKey {
@@ -139,34 +155,41 @@ func (tr *Tracker) recordFailures(name string, s source, n int, at uint32, resul
 	if a != nil {
 		name = a.Name
 	}
-	t := tr.failures.add(name, a != nil, n)
-	was := t.attack.isActive(at)
-	kind := tr.trustLevel(a, s, t.attack.startTimeIfActive(at), at)
+
+	count := tr.failures.add(name, a != nil, n)
+	wasActive := count.attack.isActive(at)
+	trust := tr.trustLevel(a, s, count.attack.startTimeIfActive(at), at)
 	if a != nil {
-		a.recordFailures(s, n, at, kind != trustNone)
+		a.recordFailures(s, n, at, trust != trustNone)
 		tr.accounts.shardFor(name).dirty = true
 	}
-	if kind != trustOwnNetwork {
-		tr.countUntrustedFailure(t, name, s, at)
+
+	if trust != trustOwnNetwork {
+		tr.countUntrustedFailure(count, name, s, at)
 	}
-	if !t.attack.isActive(at) {
+	if !count.attack.isActive(at) {
 		return
 	}
-	t.attack.Failures += uint32(n)
-	result.AttackSources = t.sourceCount(at)
-	if tr.attempts.consumeAttempts(tr.attemptKeyFor(name, s), kind, n, at) {
+
+	count.attack.Failures += uint32(n)
+	result.AttackSources = count.sourceCount(at)
+	if tr.attempts.consumeAttempts(tr.attemptKeyFor(name, s), trust, n, at) {
 		tr.addSourceToBlock(s, result)
 	}
-	if was {
+
+	if wasActive {
 		return
 	}
-	for _, e := range t.earlyFailures { // also block the sources that failed before the attack was detected
+
+	// The attack has just been detected. Also block the sources that failed before that.
+	for _, e := range count.earlyFailures {
 		if isRecent(e.unixTime, at, hour) && e.source != s && tr.trustLevel(a, e.source, 0, at) == trustNone {
 			tr.addSourceToBlock(e.source, result)
 		}
 	}
-	t.earlyFailures = nil
-	t.oldestEarlyIndex = 0
+	count.earlyFailures = nil
+	count.oldestEarlyIndex = 0
+
 	if a != nil {
 		tr.accounts.shardFor(name).mustSaveNow = true
 		tr.openCase(control.AccountCase{
@@ -193,10 +216,12 @@ func (tr *Tracker) addSourceToBlock(s source, result *Result) {
 func (tr *Tracker) Tick(now time.Time) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	at := unixSeconds(now)
 	tr.failures.decay(at)
 	tr.peerFailures.sweep(at)
 	tr.sweepCases(at)
+
 	for range numShards / 16 {
 		tr.accounts.sweep(&tr.accounts.shards[tr.nextShardToSweep], at, tr.retention)
 		tr.nextShardToSweep = (tr.nextShardToSweep + 1) % numShards

@@ -9,6 +9,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
+
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -36,7 +39,9 @@ func (s *scenario) observe(kind maillog.Kind, login, from string) (stopped bool)
 }
 
 func (s *scenario) observeAddr(kind maillog.Kind, login string, from netip.Addr) (stopped bool) {
-	result := s.tracker.Observe(&maillog.Event{Kind: kind, Login: []byte(login), Source: from, Time: s.now, Count: 1}, s.now)
+	event := maillog.Event{Kind: kind, Login: []byte(login), Source: from, Time: s.now, Count: 1}
+	result := s.tracker.Observe(&event, s.now)
+
 	for _, a := range result.SourcesToBlock {
 		s.blocked[a]++
 	}
@@ -45,23 +50,53 @@ func (s *scenario) observeAddr(kind maillog.Kind, login string, from netip.Addr)
 }
 
 func (s *scenario) logIn(login, from string) { s.observe(maillog.AuthSuccess, login, from) }
+
 func (s *scenario) failLogin(login, from string) bool {
 	return s.observe(maillog.AuthFailure, login, from)
 }
+
 func (s *scenario) advance(d time.Duration) {
 	s.now = s.now.Add(d)
 	s.tracker.Tick(s.now)
 }
 
-// restart saves the Tracker and restores it into a new one.
-func (s *scenario) restart() {
+// A fakeStore holds the records that a Tracker has saved.
+type fakeStore map[string][]byte
+
+func (f fakeStore) get(name string) []byte { return f[name] }
+
+func (f fakeStore) put(name string, record []byte) {
+	f[name] = record
+	if record == nil {
+		delete(f, name)
+	}
+}
+
+// restore returns a new Tracker with the stored records.
+func (s *scenario) restore(stored fakeStore) *Tracker {
 	s.Helper()
-	stored := map[string][]byte{}
+	tracker := New(30 * 24 * time.Hour)
+	if err := tracker.Restore(stored.get, s.now); err != nil {
+		s.Fatalf("Restore: %v", err)
+	}
+	return tracker
+}
+
+// restart replaces the Tracker by one that is restored from its records, and returns the records.
+func (s *scenario) restart() fakeStore {
+	s.Helper()
+	stored := fakeStore{}
 	s.tracker.ForceSave()
-	s.tracker.Save(func(name string, v []byte) { stored[name] = v }, s.now)
-	s.tracker = New(30 * 24 * time.Hour)
-	if err := s.tracker.Restore(func(name string) []byte { return stored[name] }, s.now); err != nil {
-		s.Fatal(err)
+	s.tracker.Save(stored.put, s.now)
+	s.tracker = s.restore(stored)
+	return stored
+}
+
+// checkNoAccounts checks that the Tracker knows no account and has nothing to report.
+func (s *scenario) checkNoAccounts() {
+	s.Helper()
+	if got := s.tracker.QueryAccounts("", s.now); got.Known != 0 || len(got.Accounts) != 0 {
+		s.Errorf("QueryAccounts() = %+v, want no accounts", got)
 	}
 }
 
@@ -69,7 +104,7 @@ func (s *scenario) lookupAccount(login string) (a control.Account) {
 	s.Helper()
 	list := s.tracker.QueryAccounts(login, s.now).Accounts
 	if len(list) != 1 {
-		s.Fatalf("%q: %+v", login, list)
+		s.Fatalf("QueryAccounts(%q) = %+v, want one account", login, list)
 	}
 	return list[0]
 }
@@ -95,32 +130,50 @@ func TestDistributedBruteForceIsBlocked(t *testing.T) {
 		s.logIn("anna@example.org", "203.0.113.7")
 		s.advance(24 * time.Hour)
 	}
+
 	s.bruteForce("Anna@example.org", 0, 2000)
 	if len(s.blocked) != 2000 {
-		t.Errorf("%d of 2000 addresses are blocked after a minute", len(s.blocked))
+		t.Errorf("%d addresses are blocked after a minute, want all 2000", len(s.blocked))
 	}
-	if a := s.lookupAccount("anna@example.org"); a.Guessed == nil || a.Guessed.Sources < 1800 || a.Guessed.Sources > 2200 || len(a.Cases) != 1 || a.Cases[0].Kind != control.CaseGuessed {
-		t.Errorf("%+v", a)
+	got := s.lookupAccount("anna@example.org")
+	if got.Guessed == nil || got.Guessed.Sources < 1800 || got.Guessed.Sources > 2200 {
+		t.Errorf("attack = %+v, want one with 1800 to 2200 sources", got.Guessed)
+	}
+	if len(got.Cases) != 1 || got.Cases[0].Kind != control.CaseGuessed {
+		t.Errorf("cases = %+v, want one of kind %s", got.Cases, control.CaseGuessed)
 	}
 	if list := s.tracker.AccountsUnderAttack(s.now); len(list) != 1 || list[0].Login != "anna@example.org" {
-		t.Errorf("%+v", list)
+		t.Errorf("AccountsUnderAttack() = %+v, want only anna@example.org", list)
 	}
+
+	// The owner mistypes at home.
 	if s.failLogin("anna@example.org", "203.0.113.9") {
 		t.Error("one typo from the home network caused a block")
 	}
 	for range 4 {
 		s.failLogin("anna@example.org", "203.0.113.9")
 	}
-	s.logIn("anna@example.org", "192.0.2.200") // a login from a hotel
+
+	// The owner logs in from a hotel.
+	s.logIn("anna@example.org", "192.0.2.200")
 	if len(s.cases) != 2 || s.cases[1].Kind != control.CaseNewNetwork {
-		t.Errorf("%+v", s.cases)
+		t.Errorf("cases = %+v, want a second one of kind %s", s.cases, control.CaseNewNetwork)
 	}
 	if s.failLogin("anna@example.org", "192.0.2.200") {
 		t.Error("one typo after a successful login from the same address caused a block")
 	}
+
+	// The attack ends.
 	s.advance(3 * time.Hour)
-	if a := s.lookupAccount("anna@example.org"); a.Guessed != nil || !a.Cases[1].Done || s.failLogin("anna@example.org", "192.0.0.1") {
-		t.Errorf("three hours later: %+v", a)
+	got = s.lookupAccount("anna@example.org")
+	if got.Guessed != nil {
+		t.Errorf("attack after three hours = %+v, want none", got.Guessed)
+	}
+	if !got.Cases[1].Done {
+		t.Errorf("case after three hours = %+v, want it closed", got.Cases[1])
+	}
+	if s.failLogin("anna@example.org", "192.0.0.1") {
+		t.Error("a failure after the end of the attack caused a block")
 	}
 }
 
@@ -128,7 +181,7 @@ func TestDistributedBruteForceIsBlocked(t *testing.T) {
 func TestLegitimateFailuresAreNotBlocked(t *testing.T) {
 	home := "203.0.113.7"
 	office := "192.0.2.%d"
-	for name, live := range map[string]func(s *scenario, minute int){
+	tests := map[string]func(s *scenario, minute int){
 		"a family with five telephones and an old password, on mobile networks": func(s *scenario, minute int) {
 			if minute%5 == 0 {
 				for phone := range 5 {
@@ -156,7 +209,8 @@ func TestLegitimateFailuresAreNotBlocked(t *testing.T) {
 			}
 		},
 		"a monitor": func(s *scenario, minute int) { s.logIn("anna", "198.51.100.3") },
-	} {
+	}
+	for name, live := range tests {
 		t.Run(name, func(t *testing.T) {
 			s := newScenario(t)
 			for d := range 10 {
@@ -165,13 +219,15 @@ func TestLegitimateFailuresAreNotBlocked(t *testing.T) {
 				s.logIn("anna", fmt.Sprintf(office, d))
 				s.advance(24 * time.Hour)
 			}
+
 			for minute := range 3 * 24 * 60 {
 				live(s, minute)
 				s.advance(time.Minute)
 			}
 			if len(s.cases) > 0 || len(s.blocked) > 0 {
-				t.Fatalf("cases %+v, blocked %v", s.cases, s.blocked)
+				t.Fatalf("without an attack: got cases %+v and blocks %v, want none", s.cases, s.blocked)
 			}
+
 			for hour := range 12 {
 				s.bruteForce("anna", 5000*hour, 2000)
 				for minute := range 59 {
@@ -183,7 +239,7 @@ func TestLegitimateFailuresAreNotBlocked(t *testing.T) {
 				}
 			}
 			if n := s.blocked[netip.MustParseAddr(home)]; n > 0 {
-				t.Errorf("the home address was blocked %d times", n)
+				t.Errorf("the home address was blocked %d times during the attack, want 0", n)
 			}
 		})
 	}
@@ -193,10 +249,12 @@ func TestLegitimateFailuresAreNotBlocked(t *testing.T) {
 func TestAttackIsDetectedWhenNameIsLoggedSeparately(t *testing.T) {
 	s := newScenario(t)
 	const sources = attackSourceThreshold * 5 / 4 // the sketch may undercount slightly
+
 	for i := range sources {
 		s.observeAddr(maillog.AuthFailure, "", attacker(i))
 		s.observeAddr(maillog.Other, "anna", attacker(i))
 	}
+
 	if a := s.lookupAccount("anna"); a.Guessed == nil {
 		t.Errorf("%d addresses failed, but no attack was detected: %+v", sources, a)
 	}
@@ -206,12 +264,17 @@ func TestAttackIsDetectedWhenNameIsLoggedSeparately(t *testing.T) {
 func TestSlowBruteForceIsDetected(t *testing.T) {
 	s := newScenario(t)
 	s.logIn("anna", "203.0.113.7")
+
 	for i := range 300 {
 		s.observeAddr(maillog.AuthFailure, "anna", attacker(i<<8))
 		s.advance(90 * time.Second)
 	}
-	if a := s.lookupAccount("anna"); a.Guessed == nil || len(s.blocked) < 300-attackNetworkThreshold-10 {
-		t.Errorf("%d addresses are blocked: %+v", len(s.blocked), a)
+
+	if a := s.lookupAccount("anna"); a.Guessed == nil {
+		t.Errorf("account = %+v, want it to be under attack", a)
+	}
+	if got, want := len(s.blocked), 300-attackNetworkThreshold-10; got < want {
+		t.Errorf("%d addresses are blocked, want at least %d", got, want)
 	}
 }
 
@@ -222,18 +285,24 @@ func TestAttemptLimitDependsOnNetworkTrust(t *testing.T) {
 	s.logIn("berta", "192.0.2.7")
 	s.logIn("berta", "2001:db8:1:2::7")
 	s.bruteForce("anna", 0, 500)
-	for from, want := range map[string]int{"192.0.2.99": 5, "2001:db8:1:ffff::1": 5, "2001:db8:2::1": 1, "192.0.3.99": 1, "203.0.113.99": 20} {
+
+	wantAttempts := map[string]int{
+		"192.0.2.99":         5,
+		"2001:db8:1:ffff::1": 5,
+		"2001:db8:2::1":      1,
+		"192.0.3.99":         1,
+		"203.0.113.99":       20,
+	}
+	for from, want := range wantAttempts {
 		n := 1
-		for !s.failLogin("anna", from) {
+		for n <= 100 && !s.failLogin("anna", from) {
 			n++
-			if n > 100 {
-				break
-			}
 		}
 		if n != want {
 			t.Errorf("%s got %d attempts, want %d", from, n, want)
 		}
 	}
+
 	if s.failLogin("berta", "192.0.3.98") {
 		t.Error("a failure on an account that is not under attack caused a block")
 	}
@@ -247,8 +316,10 @@ func TestNamesWithControlCharactersAreIgnored(t *testing.T) {
 		s.bruteForce(login, 0, 200)
 		s.tracker.OpenCase(control.AccountCase{Login: login, Kind: control.CaseComplaint, Since: s.now})
 	}
-	if a := s.tracker.QueryAccounts("", s.now); a.Known != 0 || len(a.Accounts) != 0 || len(s.cases)+len(s.tracker.cases) != 0 {
-		t.Errorf("%+v, %+v", a, s.tracker.cases)
+
+	s.checkNoAccounts()
+	if len(s.cases) != 0 || len(s.tracker.cases) != 0 {
+		t.Errorf("reported cases %+v and stored cases %+v, want none", s.cases, s.tracker.cases)
 	}
 }
 
@@ -258,13 +329,18 @@ func TestWebmailServerIsNeverBlocked(t *testing.T) {
 	for _, login := range []string{"anna", "berta", "carl"} {
 		s.logIn(login, "192.0.2.80")
 	}
+
 	for i := range 3000 {
 		s.failLogin("anna", "192.0.2.80")
 		s.failLogin("dora", "192.0.2.80")
 		s.observeAddr(maillog.AuthFailure, "anna", attacker(i))
 	}
-	if n := s.blocked[netip.MustParseAddr("192.0.2.80")]; n > 0 || len(s.blocked) == 0 {
-		t.Errorf("the webmail server was blocked %d times; %d sources were blocked", n, len(s.blocked))
+
+	if n := s.blocked[netip.MustParseAddr("192.0.2.80")]; n > 0 {
+		t.Errorf("the webmail server was blocked %d times, want 0", n)
+	}
+	if len(s.blocked) == 0 {
+		t.Error("no source was blocked, want the attackers to be blocked")
 	}
 }
 
@@ -272,6 +348,7 @@ func TestWebmailServerIsNeverBlocked(t *testing.T) {
 func TestNonexistentNamesDoNotEvictAccounts(t *testing.T) {
 	s := newScenario(t)
 	s.logIn("anna", "203.0.113.7")
+
 	for i := range 40_000 {
 		for j := range 3 {
 			s.observeAddr(maillog.AuthFailure, fmt.Sprintf("made%dup", i), attacker(3*i+j))
@@ -280,11 +357,15 @@ func TestNonexistentNamesDoNotEvictAccounts(t *testing.T) {
 			s.observeAddr(maillog.AuthFailure, "anna", attacker(1<<17+i))
 		}
 	}
+
 	if a := s.lookupAccount("anna"); a.Guessed == nil || len(a.Networks) != 1 {
-		t.Errorf("%+v", a)
+		t.Errorf("account = %+v, want it to be under attack and to have one network", a)
 	}
-	if n := len(s.tracker.failures.otherNames.Counters()); n > maxCountedOtherNames || s.tracker.accounts.count != 1 {
-		t.Errorf("%d names, %d accounts", n, s.tracker.accounts.count)
+	if n := len(s.tracker.failures.otherNames.Counters()); n > maxCountedOtherNames {
+		t.Errorf("%d nonexistent names are counted, want at most %d", n, maxCountedOtherNames)
+	}
+	if n := s.tracker.accounts.count; n != 1 {
+		t.Errorf("the tracker has %d accounts, want 1", n)
 	}
 }
 
@@ -293,6 +374,7 @@ func TestValidAccountCannotMakeAllNetworksTrusted(t *testing.T) {
 	s := newScenario(t)
 	s.logIn("anna", "203.0.113.7")
 	s.bruteForce("anna", 0, 200)
+
 	twice := 0
 	for i := range 200 {
 		a := attacker(1<<16 + 256*i)
@@ -301,8 +383,9 @@ func TestValidAccountCannotMakeAllNetworksTrusted(t *testing.T) {
 			twice++
 		}
 	}
+
 	if twice > maxNewNetworksPerDay {
-		t.Errorf("%d of 200 addresses got more than one attempt", twice)
+		t.Errorf("%d of 200 addresses got more than one attempt, want at most %d", twice, maxNewNetworksPerDay)
 	}
 }
 
@@ -318,13 +401,15 @@ func TestLoginFromSharedNetworkOpensNoCase(t *testing.T) {
 	for i := range 5 {
 		s.bruteForce(fmt.Sprint("owner", i), 0, 200)
 	}
+
 	s.cases = nil
 	for i := range 5 {
 		s.logIn(fmt.Sprint("owner", i), "192.0.2.77")
 	}
 	if len(s.cases) > 0 {
-		t.Errorf("logins from a shared network opened cases: %+v", s.cases)
+		t.Errorf("cases after logins from a shared network = %+v, want none", s.cases)
 	}
+
 	for i := range 5 {
 		s.logIn(fmt.Sprint("owner", i), "198.51.100.7")
 	}
@@ -340,18 +425,24 @@ func TestFailingSavedPasswordIsReported(t *testing.T) {
 	s.logIn("anna@example.org", "203.0.113.7")
 	s.logIn("berta@example.org", "203.0.113.8")
 	s.advance(time.Hour)
+
 	since := s.now
 	for i := range 300 {
 		s.failLogin("anna@example.org", "203.0.113.7")
 		s.observeAddr(maillog.AuthFailure, "anna@example.org", attacker(i<<8))
 		s.advance(5 * time.Minute)
 	}
-	a := s.lookupAccount("anna")
-	if i := slices.IndexFunc(a.Failures, func(f control.AccountFailure) bool { return f.Known }); i < 0 || !a.Failures[i].Since.Equal(since) || a.Failures[i].Times != 300 || a.Failures[i].Others != 1 {
-		t.Errorf("%+v", a.Failures)
+
+	failures := s.lookupAccount("anna").Failures
+	i := slices.IndexFunc(failures, func(f control.AccountFailure) bool { return f.Known })
+	if i < 0 {
+		t.Fatalf("failures = %+v, want one from a known network", failures)
+	}
+	if got := failures[i]; !got.Since.Equal(since) || got.Times != 300 || got.Others != 1 {
+		t.Errorf("failure = %+v, want 300 times since %v, with 1 other account", got, since)
 	}
 	if list := s.tracker.QueryAccounts("", s.now).Accounts; len(list) != 1 || list[0].Login != "anna@example.org" {
-		t.Errorf("%+v", list)
+		t.Errorf("accounts that need attention = %+v, want only anna@example.org", list)
 	}
 }
 
@@ -366,11 +457,12 @@ func TestLoginAliasesAreMerged(t *testing.T) {
 		s.logIn("info@example.org", "203.0.113.8")
 		s.advance(24 * time.Hour)
 	}
+
 	if a := s.lookupAccount("anna"); a.Login != "anna@example.org" || !slices.Equal(a.Also, []string{"anna"}) {
-		t.Errorf("%+v", a)
+		t.Errorf("account = %+v, want anna@example.org with the alias anna", a)
 	}
 	if list := s.tracker.QueryAccounts("info", s.now).Accounts; len(list) != 2 {
-		t.Errorf("the two info accounts were merged: %+v", list)
+		t.Errorf("QueryAccounts(info) = %+v, want two separate accounts", list)
 	}
 }
 
@@ -380,47 +472,45 @@ func TestStateSurvivesRestartAndExpires(t *testing.T) {
 	s.logIn("anna", "203.0.113.7")
 	s.failLogin("anna", "203.0.113.7")
 	s.bruteForce("anna", 0, 500)
-	s.tracker.OpenCase(control.AccountCase{Login: "berta", Kind: control.CaseComplaint, Since: s.now, Text: "x", Queue: []string{"1"}})
-	stored := map[string][]byte{}
-	save := func() {
-		s.tracker.Save(func(name string, v []byte) {
-			stored[name] = v
-			if v == nil {
-				delete(stored, name)
-			}
-		}, s.now)
-	}
-	s.tracker.ForceSave()
-	save()
+	s.tracker.OpenCase(control.AccountCase{
+		Login: "berta",
+		Kind:  control.CaseComplaint,
+		Since: s.now,
+		Text:  "x",
+		Queue: []string{"1"},
+	})
 	want := s.lookupAccount("anna")
-	s.tracker = New(30 * 24 * time.Hour)
-	if err := s.tracker.Restore(func(name string) []byte { return stored[name] }, s.now); err != nil {
-		t.Fatal(err)
-	}
+
+	stored := s.restart()
 	got := s.lookupAccount("anna")
-	if got.Guessed == nil || *got.Guessed != *want.Guessed {
-		t.Errorf("%+v, want %+v", got.Guessed, want.Guessed)
+	if got.Guessed == nil {
+		t.Error("the attack was lost in the restart")
 	}
-	got.Guessed = nil
-	want.Guessed = nil
-	if fmt.Sprintf("%+v", got) != fmt.Sprintf("%+v", want) || len(s.lookupAccount("berta").Cases) != 1 {
-		t.Errorf("got  %+v\nwant %+v", got, want)
+	if diff := cmp.Diff(want, got, cmpopts.EquateComparable(netip.Prefix{})); diff != "" {
+		t.Errorf("account after a restart mismatch (-want +got):\n%s", diff)
 	}
+	if cases := s.lookupAccount("berta").Cases; len(cases) != 1 {
+		t.Errorf("cases of berta after a restart = %+v, want 1", cases)
+	}
+
+	// An erased account leaves the store with the next ordinary save.
 	s.tracker.Forget("anna")
-	s.tracker.forceSave = false
-	save()
+	s.tracker.Save(stored.put, s.now)
 	for name, v := range stored {
 		if bytes.Contains(v, []byte("anna")) {
 			t.Errorf("%s still contains the name: %s", name, v)
 		}
 	}
+
+	// All records expire after the retention period.
 	s.logIn("carl", "203.0.113.7")
 	s.now = s.now.Add(31 * 24 * time.Hour)
 	for range 32 {
 		s.advance(time.Minute)
 	}
-	if a := s.tracker.QueryAccounts("", s.now); a.Known != 0 || len(a.Accounts) != 0 || len(s.tracker.accounts.accountsPerSource)+len(s.tracker.accounts.usersPerNetwork) != 0 {
-		t.Errorf("after a month: %+v", a)
+	s.checkNoAccounts()
+	if n := len(s.tracker.accounts.accountsPerSource) + len(s.tracker.accounts.usersPerNetwork); n != 0 {
+		t.Errorf("the indexes have %d entries after a month, want 0", n)
 	}
 }
 
@@ -430,28 +520,24 @@ func TestDamagedRecordIsSkippedAndReportedOnce(t *testing.T) {
 	for i := range 100 {
 		s.logIn(fmt.Sprintf("user%d", i), "203.0.113.7")
 	}
-	stored := map[string][]byte{}
-	save := func() {
-		s.tracker.ForceSave()
-		s.tracker.Save(func(name string, v []byte) {
-			stored[name] = v
-			if v == nil {
-				delete(stored, name)
-			}
-		}, s.now)
-	}
-	save()
-	lost := shardKey(slices.IndexFunc(s.tracker.accounts.shards[:], func(x shard) bool { return len(x.accounts) > 0 }))
-	stored[lost], stored[metadataKey] = stored[lost][:len(stored[lost])/2], []byte("{")
-	for start, damaged := range []bool{true, false} {
+	stored := s.restart()
+
+	i := slices.IndexFunc(s.tracker.accounts.shards[:], func(sh shard) bool { return len(sh.accounts) > 0 })
+	record := stored[shardKey(i)]
+	stored[shardKey(i)] = record[:len(record)/2]
+	stored[metadataKey] = []byte("{")
+
+	for start, wantErr := range []bool{true, false} {
 		s.tracker = New(30 * 24 * time.Hour)
-		if err := s.tracker.Restore(func(name string) []byte { return stored[name] }, s.now); (err != nil) != damaged {
-			t.Errorf("start %d: %v", start, err)
+		if err := s.tracker.Restore(stored.get, s.now); (err != nil) != wantErr {
+			t.Errorf("start %d: Restore() = %v, want an error: %t", start, err, wantErr)
 		}
 		if n := s.tracker.QueryAccounts("", s.now).Known; n < 50 || n == 100 {
-			t.Errorf("start %d: %d of 100 accounts are known", start, n)
+			t.Errorf("start %d: %d accounts are known, want 50 to 99", start, n)
 		}
-		save()
+
+		s.tracker.ForceSave()
+		s.tracker.Save(stored.put, s.now)
 	}
 }
 
@@ -463,30 +549,26 @@ func TestAttacksAndDeletionsSurviveCrash(t *testing.T) {
 			s.observeAddr(maillog.AuthSuccess, fmt.Sprintf("user%d@example.org", i), attacker(j<<9))
 		}
 	}
-	stored := map[string][]byte{}
-	save := func() { s.tracker.Save(func(name string, v []byte) { stored[name] = v }, s.now) }
-	killed := func() *Tracker {
-		b := New(30 * 24 * time.Hour)
-		if err := b.Restore(func(name string) []byte { return stored[name] }, s.now); err != nil {
-			t.Fatal(err)
-		}
-		return b
-	}
+	stored := fakeStore{}
+	save := func() { s.tracker.Save(stored.put, s.now) }
+
 	s.bruteForce("user7@example.org", 1<<15, 200)
 	save()
-	if len(killed().AccountsUnderAttack(s.now)) != 1 {
+	if len(s.restore(stored).AccountsUnderAttack(s.now)) != 1 {
 		t.Error("the attack was not saved immediately")
 	}
+
 	for range 3 * 60 {
 		s.bruteForce("user7@example.org", 1<<15, 30)
 		save()
 	}
-	if b := killed(); len(b.AccountsUnderAttack(s.now)) != 1 {
+	if len(s.restore(stored).AccountsUnderAttack(s.now)) != 1 {
 		t.Error("the saved attack has expired after three hours")
 	}
+
 	s.tracker.Forget("user7@example.org")
 	save()
-	if len(killed().QueryAccounts("user7@example.org", s.now).Accounts) != 0 {
+	if len(s.restore(stored).QueryAccounts("user7@example.org", s.now).Accounts) != 0 {
 		t.Error("the deleted account reappeared")
 	}
 }
@@ -497,26 +579,30 @@ func TestPeersDetectAttackTogether(t *testing.T) {
 	var nodes [3]*scenario
 	for i := range nodes {
 		nodes[i] = newScenario(t)
-		nodes[i].tracker.hashLogin = func(login string) (m LoginHash) {
-			copy(m[:], login)
-			return m
+		nodes[i].tracker.hashLogin = func(login string) (hash LoginHash) {
+			copy(hash[:], login)
+			return hash
 		}
 		nodes[i].logIn("anna", "203.0.113.7")
 	}
+
 	for i := range 3 * (attackSourceThreshold/3 + 8) {
 		s := nodes[i%3]
 		s.observeAddr(maillog.AuthFailure, "anna", attacker(i))
-		for j, o := range nodes {
+		for j, peer := range nodes {
 			if j != i%3 {
-				o.tracker.MergeLoginFailures(fmt.Sprint(i%3), s.tracker.LoginFailures(s.now), o.now)
+				peer.tracker.MergeLoginFailures(fmt.Sprint(i%3), s.tracker.LoginFailures(s.now), peer.now)
 			}
 		}
 	}
+
 	for i, s := range nodes {
 		if a := s.lookupAccount("anna"); a.Guessed == nil || a.Guessed.Members != 2 {
-			t.Errorf("node %d: %+v", i, a)
+			t.Errorf("node %d: attack = %+v, want one that 2 peers report", i, a.Guessed)
 		}
 	}
+
+	// A peer reports a huge count.
 	s := newScenario(t)
 	s.tracker.hashLogin = nodes[0].tracker.hashLogin
 	s.logIn("anna", "203.0.113.7")
@@ -525,7 +611,7 @@ func TestPeersDetectAttackTogether(t *testing.T) {
 		s.observeAddr(maillog.AuthFailure, "anna", attacker(i))
 	}
 	if a := s.lookupAccount("anna"); a.Guessed != nil {
-		t.Errorf("a lying peer turned %d addresses into an attack", attackSourceThreshold/2-5)
+		t.Errorf("attack after a false report = %+v, want none", a.Guessed)
 	}
 }
 
@@ -540,7 +626,7 @@ func TestLoginSharedByManyNetworksIsNotBlocked(t *testing.T) {
 		}
 		s.advance(24 * time.Hour)
 	}
-	open := func() {
+	failInAllShops := func() {
 		for range 3 {
 			for i := range 300 {
 				s.observeAddr(maillog.AuthFailure, "tills@example.org", shop(i))
@@ -548,29 +634,38 @@ func TestLoginSharedByManyNetworksIsNotBlocked(t *testing.T) {
 			s.advance(5 * time.Minute)
 		}
 	}
-	open()
+
+	failInAllShops()
 	if len(s.cases) > 0 || len(s.blocked) > 0 {
-		t.Fatalf("without an attack: cases %+v, %d shops blocked", s.cases, len(s.blocked))
+		t.Fatalf("without an attack: got cases %+v and %d blocks, want none", s.cases, len(s.blocked))
 	}
+
+	// An attack begins after a restart.
 	s.restart()
 	for i := range 1000 {
 		s.observeAddr(maillog.AuthFailure, "tills@example.org", attacker(i<<8))
 	}
-	if n := len(s.blocked); n < 800 || s.lookupAccount("tills@example.org").Guessed == nil {
-		t.Errorf("only %d of 1000 attacking addresses are blocked", n)
+	if s.lookupAccount("tills@example.org").Guessed == nil {
+		t.Error("the attack was not detected")
 	}
+	if n := len(s.blocked); n < 800 {
+		t.Errorf("%d of 1000 attacking addresses are blocked, want at least 800", n)
+	}
+
 	clear(s.blocked)
-	open()
+	failInAllShops()
 	if len(s.blocked) > 0 {
-		t.Errorf("%d shops were blocked during the attack", len(s.blocked))
+		t.Errorf("%d shops were blocked during the attack, want 0", len(s.blocked))
 	}
+
+	// The networks of the shops expire.
 	s.now = s.now.Add(29 * 24 * time.Hour)
 	s.logIn("tills@example.org", "203.0.113.7")
 	for range 2 * numShards / 16 {
 		s.advance(time.Hour)
 	}
 	if a := s.tracker.accounts.find("tills@example.org"); len(a.Networks) > 1 || a.EvictedNetworks != nil {
-		t.Errorf("after a month: %d networks, evicted networks %v", len(a.Networks), a.EvictedNetworks)
+		t.Errorf("after a month: got %d networks and evicted networks %v, want 1 and nil", len(a.Networks), a.EvictedNetworks)
 	}
 }
 
@@ -578,6 +673,7 @@ func TestLoginSharedByManyNetworksIsNotBlocked(t *testing.T) {
 func TestBruteForceCasesDoNotEvictOtherCases(t *testing.T) {
 	s := newScenario(t)
 	s.tracker.OpenCase(control.AccountCase{Login: "anna", Kind: control.CaseHacked, Since: s.now, Text: "x"})
+
 	for i := range maxCases + 10 {
 		login := fmt.Sprint("user", i)
 		s.logIn(login, "203.0.113.7")
@@ -585,8 +681,12 @@ func TestBruteForceCasesDoNotEvictOtherCases(t *testing.T) {
 			s.observeAddr(maillog.AuthFailure, login, attacker(j))
 		}
 	}
-	if list := s.tracker.OpenCases(control.CaseHacked, time.Time{}); len(list) != 1 || len(s.tracker.cases) != maxCases {
-		t.Errorf("%d cases in total; cases of the compromised account: %v", len(s.tracker.cases), list)
+
+	if list := s.tracker.OpenCases(control.CaseHacked, time.Time{}); len(list) != 1 {
+		t.Errorf("OpenCases(%s) = %v, want 1 case", control.CaseHacked, list)
+	}
+	if n := len(s.tracker.cases); n != maxCases {
+		t.Errorf("the tracker has %d cases, want %d", n, maxCases)
 	}
 }
 
@@ -596,13 +696,14 @@ func TestNonexistentLoginGetsSeveralAttemptsBeforeBlock(t *testing.T) {
 	s := newScenario(t)
 	s.logIn("info@example.org", "203.0.113.7")
 	s.bruteForce("info", 0, 500)
+
 	for range 3 {
 		if s.failLogin("info", "192.0.2.7") {
 			t.Fatal("the user was blocked before being able to correct the name")
 		}
 	}
 	if !s.failLogin("info", "192.0.2.7") {
-		t.Error("the attempts are unlimited")
+		t.Error("the fourth failure caused no block, want one")
 	}
 }
 
@@ -614,13 +715,15 @@ func TestSaveRateIsBoundedOnLargeSite(t *testing.T) {
 			s.observeAddr(maillog.AuthSuccess, fmt.Sprintf("user%d@example.org", i), attacker(i%500+j<<10))
 		}
 	}
+
 	written := 0
 	save := func() { s.tracker.Save(func(_ string, v []byte) { written += len(v) }, s.now) }
 	for range 300 { // save every shard once
 		save()
 		s.now = s.now.Add(time.Second)
 	}
-	all := written
+
+	stateSize := written
 	written = 0
 	for sec := range 3600 {
 		for i := range 10 {
@@ -629,7 +732,9 @@ func TestSaveRateIsBoundedOnLargeSite(t *testing.T) {
 		save()
 		s.now = s.now.Add(time.Second)
 	}
-	if limit := 3600*numShards*saveBytesPerSecond + all; written > limit || written == 0 {
-		t.Errorf("%d MB written in an hour for a state of %d MB; the limit is %d MB", written>>20, all>>20, limit>>20)
+
+	limit := 3600*numShards*saveBytesPerSecond + stateSize
+	if written == 0 || written > limit {
+		t.Errorf("wrote %d bytes in an hour for a state of %d bytes, want 1 to %d", written, stateSize, limit)
 	}
 }

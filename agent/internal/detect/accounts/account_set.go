@@ -1,0 +1,228 @@
+package accounts
+
+import (
+	"hash/fnv"
+	"net/netip"
+	"slices"
+)
+
+// An accountSet holds all accounts, indexed by name, source and network.
+type accountSet struct {
+	shards               [numShards]shard
+	count                int
+	evictedWindowSeconds uint32                  // period length of each account's EvictedNetworks set, in seconds
+	aliases              map[string]string       // maps an alias to the account's name
+	accountsPerSource    map[source]int          // number of accounts that log in from each source
+	usersPerNetwork      map[source]networkUsers // accounts per network, excluding networks marked as untrusted
+}
+
+// networkUsers records how many accounts log in from a network, and since when.
+type networkUsers struct {
+	accountCount int
+	firstLogin   uint32
+}
+
+const numShards = 256
+
+// A shard is a group of accounts that is saved as one record.
+type shard struct {
+	accounts     map[string]*account
+	dirty        bool
+	mustSaveNow  bool   // the next Save must include the shard
+	lastSaved    uint32 // Unix time of the last save
+	saveInterval uint32 // minimum number of seconds between saves
+}
+
+func (set *accountSet) init(retention uint32) {
+	set.evictedWindowSeconds = min(retention, knownNetworkTTL) / 2
+	set.aliases = map[string]string{}
+	set.accountsPerSource = map[source]int{}
+	set.usersPerNetwork = map[source]networkUsers{}
+}
+
+func (set *accountSet) shardFor(name string) *shard {
+	h := fnv.New32a()
+	h.Write([]byte(name))
+	return &set.shards[h.Sum32()%numShards]
+}
+
+// find returns the account with the given name or alias, or nil if the name has no successful login.
+func (set *accountSet) find(name string) *account {
+	if primary, ok := set.aliases[name]; ok {
+		name = primary
+	}
+	return set.shardFor(name).accounts[name]
+}
+
+// add inserts an account. If its shard is full, the account with the oldest last login is evicted.
+func (set *accountSet) add(a *account) {
+	sh := set.shardFor(a.Name)
+	if sh.accounts == nil {
+		sh.accounts = map[string]*account{}
+	}
+	if len(sh.accounts) >= maxAccounts/numShards {
+		var oldest *account
+		for _, other := range sh.accounts {
+			if oldest == nil || other.LastLogin < oldest.LastLogin {
+				oldest = other
+			}
+		}
+		set.remove(oldest)
+	}
+
+	sh.accounts[a.Name] = a
+	sh.dirty = true
+	set.count++
+
+	for _, alias := range a.Aliases {
+		set.aliases[alias] = a.Name
+	}
+	for i := range a.Networks {
+		set.setIndexed(&a.Networks[i], true)
+	}
+}
+
+func (set *accountSet) remove(a *account) {
+	sh := set.shardFor(a.Name)
+	delete(sh.accounts, a.Name)
+	sh.dirty = true
+	set.count--
+
+	for _, alias := range a.Aliases {
+		delete(set.aliases, alias)
+	}
+	for i := range a.Networks {
+		set.setIndexed(&a.Networks[i], false)
+	}
+}
+
+// setIndexed adds n to the per-source and per-network counts, or removes it from them.
+func (set *accountSet) setIndexed(n *loginNetwork, indexed bool) {
+	if n.isIndexed == indexed {
+		return
+	}
+	n.isIndexed = indexed
+
+	delta := 1
+	if !indexed {
+		delta = -1
+	}
+	set.accountsPerSource[n.Source] += delta
+	if set.accountsPerSource[n.Source] <= 0 {
+		delete(set.accountsPerSource, n.Source)
+	}
+
+	if n.Untrusted {
+		return
+	}
+
+	network := n.Source.network()
+	users := set.usersPerNetwork[network]
+	users.accountCount += delta
+	if users.accountCount <= 0 {
+		delete(set.usersPerNetwork, network)
+		return
+	}
+
+	if users.firstLogin == 0 || n.FirstLogin < users.firstLogin {
+		users.firstLogin = n.FirstLogin
+	}
+	set.usersPerNetwork[network] = users
+}
+
+// evictNetwork moves the account's least recently used network into its approximate set of evicted networks. Some
+// accounts have hundreds of networks, such as a login shared by all cash registers of a retail chain.
+func (set *accountSet) evictNetwork(a *account, at uint32) {
+	oldest := 0
+	for i := range a.Networks {
+		if a.Networks[i].LastLogin < a.Networks[oldest].LastLogin {
+			oldest = i
+		}
+	}
+
+	network := &a.Networks[oldest]
+	if a.EvictedNetworks == nil {
+		a.EvictedNetworks = &distinctWindow{periodSeconds: set.evictedWindowSeconds}
+	}
+	if isRecent(network.LastLogin, at, 2*set.evictedWindowSeconds) {
+		a.EvictedNetworks.add(network.Source.networkHash(), at)
+	}
+
+	set.setIndexed(network, false)
+	a.Networks = slices.Delete(a.Networks, oldest, oldest+1)
+}
+
+// recordLogin records a successful login and reports whether its network is new for the account.
+func (set *accountSet) recordLogin(a *account, from netip.Addr, at uint32) (isNew bool) {
+	s := sourceOf(from)
+	network := a.findNetwork(s)
+	if network == nil {
+		isNew = !a.hasEvictedNetwork(s, at)
+		if len(a.Networks) >= maxLoginNetworks {
+			set.evictNetwork(a, at)
+		}
+
+		if a.currentDay != at/day {
+			a.currentDay = at / day
+			a.newNetworksToday = 0
+		}
+		a.newNetworksToday++
+		a.Networks = append(a.Networks, loginNetwork{
+			Source:     s,
+			FirstLogin: at,
+			Untrusted:  a.newNetworksToday > maxNewNetworksPerDay,
+		})
+		network = &a.Networks[len(a.Networks)-1]
+	}
+
+	// The counts depend on the fields that change here.
+	set.setIndexed(network, false)
+	if at/day > network.LastLogin/day {
+		network.ActiveDays++
+		network.Untrusted = network.Untrusted && network.ActiveDays < 2
+	}
+	network.setSource(from)
+	network.LastLogin = max(network.LastLogin, at)
+	set.setIndexed(network, true)
+
+	a.LastLogin = max(a.LastLogin, at)
+	if a.FirstLogin == 0 || at < a.FirstLogin {
+		a.FirstLogin = at
+	}
+	set.shardFor(a.Name).dirty = true
+	return isNew
+}
+
+// sweep deletes a shard's records that are older than retention. Networks without a login for knownNetworkTTL are
+// removed from the per-source and per-network account counts.
+func (set *accountSet) sweep(sh *shard, now, retention uint32) {
+	isExpired := func(at uint32) bool { return !isRecent(at, now, retention) }
+
+	for _, a := range sh.accounts {
+		for i := range a.Networks {
+			if !isRecent(a.Networks[i].LastLogin, now, min(retention, knownNetworkTTL)) {
+				set.setIndexed(&a.Networks[i], false)
+			}
+		}
+
+		recordsBefore := len(a.Networks) + len(a.FailingNetworks)
+		a.Networks = slices.DeleteFunc(a.Networks, func(n loginNetwork) bool { return isExpired(n.LastLogin) })
+		a.FailingNetworks = slices.DeleteFunc(a.FailingNetworks, func(f failingNetwork) bool {
+			return isExpired(f.LastFailure)
+		})
+
+		if a.EvictedNetworks != nil {
+			periodBefore := a.EvictedNetworks.Period
+			if a.EvictedNetworks.len(now) == 0 {
+				a.EvictedNetworks = nil
+			}
+			sh.dirty = sh.dirty || a.EvictedNetworks == nil || a.EvictedNetworks.Period != periodBefore
+		}
+
+		if len(a.Networks) == 0 {
+			set.remove(a)
+		} else if len(a.Networks)+len(a.FailingNetworks) != recordsBefore {
+			sh.dirty = true
+		}
+	}
+}
