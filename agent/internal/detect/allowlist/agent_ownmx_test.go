@@ -17,60 +17,86 @@ import (
 // and that `why` gives the reason. Their addresses survive a restart and a DNS failure. A host that is not such an MX
 // is blocked.
 func TestOwnMXIsNotBlocked(t *testing.T) {
-	n, r, ahead := resolvetest.Serve(t)
-	n.Set("example.org.", "MX", "10 mx2.example.org.")
-	n.Set("mx2.example.org.", "A", "198.18.0.2")
-	n.Set("mx2.example.org.", "AAAA", "2001:db8::2")
-	n.Set("bare.example.org.", "A", "198.18.0.3")
-	n.Set("nomail.example.org.", "MX", "0 .")
-	n.Set("nomail.example.org.", "A", "198.18.0.9")
-	n.Set("odd.example.org.", "MX", "0 odd.example.org.")
-	n.Set("odd.example.org.", "A", "127.0.0.1")
+	server, resolver, ahead := resolvetest.Serve(t)
+	server.Set("example.org.", "MX", "10 mx2.example.org.")
+	server.Set("mx2.example.org.", "A", "198.18.0.2")
+	server.Set("mx2.example.org.", "AAAA", "2001:db8::2")
+	server.Set("bare.example.org.", "A", "198.18.0.3")
+	server.Set("nomail.example.org.", "MX", "0 .")
+	server.Set("nomail.example.org.", "A", "198.18.0.9")
+	server.Set("odd.example.org.", "MX", "0 odd.example.org.")
+	server.Set("odd.example.org.", "A", "127.0.0.1")
+
 	t.Setenv("PATH", t.TempDir()) // hide postconf from the agent
 	own := []string{"example.org", "bare.example.org", "nomail.example.org", "odd.example.org", "gone.example.org"}
-	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"), agenttest.Config(func(c *config.Config) { c.OwnDomains = own }))
-	mxs := d.OwnMXs
+	agent := agenttest.New(t,
+		agenttest.Resolver(resolver),
+		agenttest.Allow("domain:yahoo.test"),
+		agenttest.Config(func(c *config.Config) { c.OwnDomains = own }),
+	)
+
+	mxs := agent.OwnMXs
 	if !mxs.Refresh(t.Context()) {
 		t.Error("Refresh reported a failed lookup")
 	}
-	d.AllowlistRules.Refresh(t.Context(), false)
-	stop := d.RunLookups(t)
-	for _, a := range []string{"198.18.0.2", "198.18.0.3", "198.18.0.9"} {
-		d.ProcessDictionaryAttack(a, 300)
+	agent.AllowlistRules.Refresh(t.Context(), false)
+
+	// Two MXs and another host relay a dictionary attack.
+	stop := agent.RunLookups(t)
+	for _, addr := range []string{"198.18.0.2", "198.18.0.3", "198.18.0.9"} {
+		agent.ProcessDictionaryAttack(addr, 300)
 	}
-	agenttest.Eventually(t, "the host that is not an MX is blocked", func() bool { return d.Drops("198.18.0.9") })
+	agenttest.Eventually(t, "the host that is not an MX is blocked", func() bool { return agent.Drops("198.18.0.9") })
 	stop()
-	for a, rule := range map[string]string{"198.18.0.2": "MX of example.org", "198.18.0.3": "MX of bare.example.org"} {
-		w, err := d.Server.Why(netip.PrefixFrom(netip.MustParseAddr(a), 32))
-		if err != nil || w.Decision.Drop || w.Decision.Rule != "sender_allow" || !strings.Contains(w.Words, "would be blocked because its score has reached the threshold (300 unknown recipients") || !strings.Contains(w.Words, rule) {
-			t.Errorf("%s: %v %s", a, err, w.Words)
+
+	for addr, rule := range map[string]string{"198.18.0.2": "MX of example.org", "198.18.0.3": "MX of bare.example.org"} {
+		why, err := agent.Server.Why(netip.PrefixFrom(netip.MustParseAddr(addr), 32))
+		if err != nil {
+			t.Fatalf("Why(%s): %v", addr, err)
+		}
+		if why.Decision.Drop || why.Decision.Rule != "sender_allow" {
+			t.Errorf("Why(%s) has decision %+v, want a pass by sender_allow", addr, why.Decision)
+		}
+		const cause = "would be blocked because its score has reached the threshold (300 unknown recipients"
+		if !strings.Contains(why.Words, cause) || !strings.Contains(why.Words, rule) {
+			t.Errorf("Why(%s) = %q, want it to contain %q and %q", addr, why.Words, cause, rule)
 		}
 	}
-	if got := d.Table.Decide(netip.MustParsePrefix("2001:db8::2/128"), time.Now()); got.Never == nil || got.Never.Rule != "MX of example.org" {
-		t.Errorf("%+v", got)
-	}
-	var mine []string
-	for _, rule := range d.Table.Never() {
-		if strings.HasPrefix(rule.Rule, "MX of ") {
-			mine = append(mine, rule.Prefix.String())
-		}
-	}
-	if want := []string{"198.18.0.2/32", "198.18.0.3/32", "2001:db8::2/128"}; !slices.Equal(mine, want) {
-		t.Errorf("%q", mine)
+	decision := agent.Table.Decide(netip.MustParsePrefix("2001:db8::2/128"), time.Now())
+	if decision.Never == nil || decision.Never.Rule != "MX of example.org" {
+		t.Errorf("Decide(2001:db8::2) = %+v, want the rule MX of example.org", decision)
 	}
 
-	d.Commit(t)
-	mxs = d.Restart(t, agenttest.Config(func(c *config.Config) { c.OwnDomains = own[:2] })).OwnMXs
-	n.DropQueries("example.org.")
-	n.Set("bare.example.org.", "A", "198.18.0.4")
+	var prefixes []string
+	for _, rule := range agent.Table.Never() {
+		if strings.HasPrefix(rule.Rule, "MX of ") {
+			prefixes = append(prefixes, rule.Prefix.String())
+		}
+	}
+	if want := []string{"198.18.0.2/32", "198.18.0.3/32", "2001:db8::2/128"}; !slices.Equal(prefixes, want) {
+		t.Errorf("prefixes of the MX rules = %q, want %q", prefixes, want)
+	}
+
+	// After a restart, one domain does not resolve and the other has a new address.
+	agent.Commit(t)
+	mxs = agent.Restart(t, agenttest.Config(func(c *config.Config) { c.OwnDomains = own[:2] })).OwnMXs
+	server.DropQueries("example.org.")
+	server.Set("bare.example.org.", "A", "198.18.0.4")
 	ahead.Store(int64(2 * time.Hour))
 	if mxs.Refresh(t.Context()) {
 		t.Error("Refresh reported success although a lookup timed out")
 	}
-	if domains, got := mxs.DomainsAndAddrs(); len(domains) != 2 || !slices.Contains(got, netip.MustParseAddr("198.18.0.2")) || !slices.Contains(got, netip.MustParseAddr("198.18.0.4")) {
-		t.Errorf("%v", got)
+	domains, addrs := mxs.DomainsAndAddrs()
+	if len(domains) != 2 {
+		t.Errorf("domains after a restart = %v, want 2", domains)
 	}
-	if d.Pipeline.Events()[maillog.Postfix][maillog.UnknownRecipient] != 900 {
-		t.Errorf("want 900 unknown-recipient events, got %v", d.Pipeline.Events())
+	for _, want := range []string{"198.18.0.2", "198.18.0.4"} {
+		if !slices.Contains(addrs, netip.MustParseAddr(want)) {
+			t.Errorf("MX addresses after a restart = %v, want them to include %s", addrs, want)
+		}
+	}
+
+	if got := agent.Pipeline.Events()[maillog.Postfix][maillog.UnknownRecipient]; got != 900 {
+		t.Errorf("got %d unknown-recipient events, want 900", got)
 	}
 }

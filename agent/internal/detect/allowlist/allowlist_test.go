@@ -43,6 +43,7 @@ func (f *fakeDNS) Lookup(_ context.Context, name string, qtype uint16) (resolve.
 	if f.down {
 		return resolve.Answer{}, errors.New("timeout")
 	}
+
 	ans := resolve.Answer{NXDomain: true}
 	for _, s := range f.records {
 		rr, err := dns.NewRR(s)
@@ -78,7 +79,8 @@ func newFixture(t *testing.T, records ...string) *fixture {
 }
 
 func (f *fixture) open() {
-	f.table, f.warnings = block.New(block.Options{Origin: "mx1"}), health.NewWarnings(discard)
+	f.table = block.New(block.Options{Origin: "mx1"})
+	f.warnings = health.NewWarnings(discard)
 	f.state = storetest.Open(f.t, f.dir)
 }
 
@@ -114,7 +116,9 @@ func (f *fixture) newNames(r *Registry, rules ...string) *DNSEntries {
 	return NewDNSEntries(list, r, f.dns, f.state, func() {}, discard)
 }
 
-func (f *fixture) newRules(cfg *config.Config, changed func(own, mxs []netip.Addr), others ...func() []block.Never) *Rules {
+func (f *fixture) newRules(
+	cfg *config.Config, changed func(own, mxs []netip.Addr), others ...func() []block.Never,
+) *Rules {
 	return New(Options{
 		Allow:          cfg.Allow,
 		Resolvers:      cfg.DNS.Resolvers,
@@ -148,21 +152,32 @@ func formatRules(rules []block.Never) string {
 	return strings.Join(list, "; ")
 }
 
+func checkRules(t *testing.T, when string, rules []block.Never, want string) {
+	t.Helper()
+	if got := formatRules(rules); got != want {
+		t.Errorf("rules %s = %q, want %q", when, got, want)
+	}
+}
+
 func TestRefreshPassesRulesToTable(t *testing.T) {
 	f := newFixture(t)
 	f.installPostconf(`[ "$3" != mynetworks ] || echo 45.9.30.0/24 32.0.0.0/4`)
 	cfg := f.parseConfig("allow:\n  - 45.9.20.0/24\ndns: {resolvers: [45.9.40.53]}\n")
 	mx := netip.MustParseAddr("45.9.50.25")
+
 	var changes int
 	var gotMXs []netip.Addr
-	r := f.newRules(cfg, func(_, mxs []netip.Addr) {
-		changes = changes + 1
+	onChange := func(_, mxs []netip.Addr) {
+		changes++
 		gotMXs = mxs
-	}, func() []block.Never {
+	}
+	extraRules := func() []block.Never {
 		rules, _ := MXRules(map[string][]netip.Addr{"example.org": {mx}})
 		return append(rules, block.Never{Prefix: cfg.Allow[0].Prefix, Rule: "duplicate"})
-	})
-	r.Refresh(t.Context(), true)
+	}
+	allowlist := f.newRules(cfg, onChange, extraRules)
+
+	allowlist.Refresh(t.Context(), true)
 	for prefix, want := range map[string]string{
 		"45.9.20.0/24":  "allowlist entry in config line 2",
 		"45.9.30.0/24":  "Postfix mynetworks",
@@ -174,15 +189,16 @@ func TestRefreshPassesRulesToTable(t *testing.T) {
 			t.Errorf("rule for %s is %q, want %q", prefix, got, want)
 		}
 	}
-	if w := f.warnings.All()["never"]; !strings.Contains(w, "32.0.0.0/4 in Postfix's mynetworks is too wide") {
-		t.Errorf("warning %q does not name the ignored network", w)
+
+	if warning := f.warnings.All()["never"]; !strings.Contains(warning, "32.0.0.0/4 in Postfix's mynetworks is too wide") {
+		t.Errorf("warning %q does not name the ignored network", warning)
 	}
 	if changes != 1 || !slices.Equal(gotMXs, []netip.Addr{mx}) {
-		t.Errorf("%d calls of Changed, with MXs %v", changes, gotMXs)
+		t.Errorf("OnChange was called %d times, with the MXs %v; want once, with %v", changes, gotMXs, mx)
 	}
 
-	r.Configure(nil)
-	r.RefreshIfStale(t.Context())
+	allowlist.Configure(nil)
+	allowlist.RefreshIfStale(t.Context())
 	if got := f.ruleFor("45.9.20.0/24"); got != "duplicate" {
 		t.Errorf("rule is %q after the entry was removed from the config, want the next rule for the prefix", got)
 	}
@@ -197,14 +213,20 @@ func TestMynetworksSurviveRestartAndPostconfFailure(t *testing.T) {
 	f.installPostconf("exit 1")
 	r := f.newRules(config.Default(), ignoreChange)
 	r.Refresh(t.Context(), true)
-	if f.ruleFor("45.9.30.0/24") == "" || f.warnings.All()["mynetworks"] == "" {
-		t.Errorf("want the saved network and a warning, got %s; %v", formatRules(f.table.Never()), f.warnings.All())
+	if f.ruleFor("45.9.30.0/24") == "" {
+		t.Errorf("rules after postconf failed = %s, want the saved network", formatRules(f.table.Never()))
+	}
+	if f.warnings.All()["mynetworks"] == "" {
+		t.Errorf("warnings after postconf failed = %v, want one about mynetworks", f.warnings.All())
 	}
 
 	f.installPostconf(`[ "$3" != mynetworks ] || echo 45.9.31.0/24`)
 	r.RefreshIfStale(t.Context())
-	if f.ruleFor("45.9.30.0/24") != "" || f.ruleFor("45.9.31.0/24") == "" || f.warnings.All()["mynetworks"] != "" {
-		t.Errorf("want only the new network and no warning, got %s; %v", formatRules(f.table.Never()), f.warnings.All())
+	if f.ruleFor("45.9.30.0/24") != "" || f.ruleFor("45.9.31.0/24") == "" {
+		t.Errorf("rules after postconf recovered = %s, want only the new network", formatRules(f.table.Never()))
+	}
+	if warning := f.warnings.All()["mynetworks"]; warning != "" {
+		t.Errorf("warning after postconf recovered = %q, want none", warning)
 	}
 }
 
@@ -215,40 +237,44 @@ func TestOwnMXsKeepAddressesWhenDNSFails(t *testing.T) {
 		"implicit.example. A 45.9.50.26", "null.example. MX 0 .", "null.example. A 45.9.50.27",
 	)
 	f.installPostconf("echo example.net")
-	named := []string{"example.org", "implicit.example", "null.example", "missing.example"}
+	configured := []string{"example.org", "implicit.example", "null.example", "missing.example"}
 	const want = "45.9.50.25/32 MX of example.net and 1 more; 45.9.50.26/32 MX of implicit.example"
+
 	changes := 0
-	o := NewOwnMXs(named, nil, f.dns, f.state, func() { changes++ }, discard)
+	mxs := NewOwnMXs(configured, nil, f.dns, f.state, func() { changes++ }, discard)
 	for range 2 {
-		if complete := o.Refresh(t.Context()); !complete || formatRules(o.Rules()) != want || changes != 1 {
-			t.Fatalf("complete: %v, %d changes, rules: %s", complete, changes, formatRules(o.Rules()))
+		if !mxs.Refresh(t.Context()) {
+			t.Fatal("Refresh() = false, want true")
+		}
+		checkRules(t, "after a refresh", mxs.Rules(), want)
+		if changes != 1 {
+			t.Fatalf("%d changes were reported, want 1", changes)
 		}
 	}
 
 	f.restart()
 	f.dns.down = true
-	o = NewOwnMXs(named, nil, f.dns, f.state, func() {}, discard)
-	if complete := o.Refresh(t.Context()); complete || formatRules(o.Rules()) != want {
-		t.Errorf("without DNS: complete: %v, rules: %s", complete, formatRules(o.Rules()))
+	mxs = NewOwnMXs(configured, nil, f.dns, f.state, func() {}, discard)
+	if mxs.Refresh(t.Context()) {
+		t.Error("Refresh() without DNS = true, want false")
 	}
+	checkRules(t, "without DNS", mxs.Rules(), want)
 
 	f.dns.down = false
-	o.Configure(nil)
-	o.Refresh(t.Context())
-	if formatRules(o.Rules()) != "45.9.50.25/32 MX of example.net" {
-		t.Errorf("rules after the domains were removed from the config: %s", formatRules(o.Rules()))
-	}
+	mxs.Configure(nil)
+	mxs.Refresh(t.Context())
+	checkRules(t, "without configured domains", mxs.Rules(), "45.9.50.25/32 MX of example.net")
 }
 
 func TestDNSEntriesResolveAndWarnOnFailure(t *testing.T) {
 	f := newFixture(t, `example.org. TXT "v=spf1 ip4:45.9.60.0/24 -all"`)
-	n := f.newNames(f.newRegistry(), "spf:example.org", "spf:missing.example")
-	tasktest.Start(t, n.Run)
-	tasktest.Await(t, "both lookups", func() bool { return len(n.Rules()) > 0 && n.unresolvedWarning() != "" })
-	if got := formatRules(n.Rules()); got != "45.9.60.0/24 spf:example.org" {
-		t.Errorf("rules: %s", got)
-	}
-	if w := n.unresolvedWarning(); !strings.Contains(w, "spf:missing.example") {
+	entries := f.newNames(f.newRegistry(), "spf:example.org", "spf:missing.example")
+
+	tasktest.Start(t, entries.Run)
+	tasktest.Await(t, "both lookups", func() bool { return len(entries.Rules()) > 0 && entries.unresolvedWarning() != "" })
+
+	checkRules(t, "after the lookups", entries.Rules(), "45.9.60.0/24 spf:example.org")
+	if w := entries.unresolvedWarning(); !strings.Contains(w, "spf:missing.example") {
 		t.Errorf("warning %q does not name the rule that failed", w)
 	}
 }
@@ -257,30 +283,38 @@ func TestManualDNSEntrySurvivesRestartAndExpires(t *testing.T) {
 	const rule = "domain:example.org"
 	f := newFixture(t)
 	now := time.Now()
-	r := f.newRegistry()
-	r.Edit(rule, func(n *Metadata) {
-		n.By, n.Manual = "root", &ManualDNSEntry{Reason: "partner", Since: now, Until: now.Add(time.Hour)}
+	registry := f.newRegistry()
+
+	registry.Edit(rule, func(m *Metadata) {
+		m.By = "root"
+		m.Manual = &ManualDNSEntry{Reason: "partner", Since: now, Until: now.Add(time.Hour)}
 	})
-	r.Save(now, true)
+	registry.Save(now, true)
 
 	f.restart()
-	r = f.newRegistry()
-	n := f.newNames(r)
-	if k := n.List(); len(k) != 1 || k[0].Rule != rule || k[0].By != "root" || k[0].Reason != "partner" {
-		t.Fatalf("after a restart: %+v", k)
+	registry = f.newRegistry()
+	entries := f.newNames(registry)
+	list := entries.List()
+	if len(list) != 1 {
+		t.Fatalf("List() after a restart = %+v, want one entry", list)
 	}
+	if got := list[0]; got.Rule != rule || got.By != "root" || got.Reason != "partner" {
+		t.Fatalf("entry after a restart = %+v, want %s by root with the reason partner", got, rule)
+	}
+
 	later := now.Add(2 * time.Hour)
-	n.Sync(later)
-	r.Prune(n, later)
-	if len(n.List()) != 0 || len(r.metadata) != 1 {
-		t.Errorf("after expiry: %+v, %d metadata records; want no rule and one record", n.List(), len(r.metadata))
+	entries.Sync(later)
+	registry.Prune(entries, later)
+	if len(entries.List()) != 0 || len(registry.metadata) != 1 {
+		t.Errorf("after expiry: %+v, %d metadata records; want no rule and one record", entries.List(), len(registry.metadata))
 	}
-	r.Prune(n, later.Add(expiredEntryRetention))
-	r.Save(now, true)
+
+	registry.Prune(entries, later.Add(expiredEntryRetention))
+	registry.Save(now, true)
 
 	f.restart()
 	if got := len(f.newRegistry().metadata); got != 0 {
-		t.Errorf("%d metadata records remain a week after expiry", got)
+		t.Errorf("%d metadata records remain a week after expiry, want 0", got)
 	}
 }
 
@@ -288,8 +322,9 @@ func TestRegistryCountsEachSourceOncePerHour(t *testing.T) {
 	f := newFixture(t)
 	now := time.Now()
 	f.newRules(f.parseConfig("allow: [45.9.20.0/24]\n"), ignoreChange).Refresh(t.Context(), false)
-	r := f.newRegistry()
-	for _, c := range []struct {
+	registry := f.newRegistry()
+
+	for _, tt := range []struct {
 		source string
 		after  time.Duration
 		want   uint64
@@ -300,27 +335,35 @@ func TestRegistryCountsEachSourceOncePerHour(t *testing.T) {
 		{"45.9.21.1/32", time.Minute, 2}, // not on the allowlist
 		{"45.9.20.1/32", 2 * time.Hour, 3},
 	} {
-		r.CountUse(netip.MustParsePrefix(c.source), now.Add(c.after))
-		if got := r.UsageCounts(f.table.Never())["45.9.20.0/24"]; got != c.want {
-			t.Errorf("%s after %v: %d uses, want %d", c.source, c.after, got, c.want)
+		registry.CountUse(netip.MustParsePrefix(tt.source), now.Add(tt.after))
+		if got := registry.UsageCounts(f.table.Never())["45.9.20.0/24"]; got != tt.want {
+			t.Errorf("%s after %v: %d uses, want %d", tt.source, tt.after, got, tt.want)
 		}
 	}
 }
 
 func TestAnnotateSetsAuthorOnlyForLocalEntries(t *testing.T) {
-	r := newFixture(t).newRegistry()
+	registry := newFixture(t).newRegistry()
 	p := netip.MustParsePrefix("45.9.20.0/24")
-	r.Edit(p.String(), func(n *Metadata) {
-		n.By = "root"
-		n.Used = 4
+	registry.Edit(p.String(), func(m *Metadata) {
+		m.By = "root"
+		m.Used = 4
 	})
+
 	rows := make([]control.Listed, 2)
 	for i, origin := range []string{"mx1", "mx2"} {
-		rows[i].Prefix, rows[i].Kind, rows[i].Origin = p, block.Allow, origin
+		rows[i].Prefix = p
+		rows[i].Kind = block.Allow
+		rows[i].Origin = origin
 	}
-	r.Annotate(rows)
-	if rows[0].By != "root" || rows[1].By != "" || rows[0].Used != 4 || rows[1].Used != 4 {
-		t.Errorf("rows: %+v", rows)
+
+	registry.Annotate(rows)
+
+	if got := rows[0]; got.By != "root" || got.Used != 4 {
+		t.Errorf("local entry has author %q and %d uses, want root and 4", got.By, got.Used)
+	}
+	if got := rows[1]; got.By != "" || got.Used != 4 {
+		t.Errorf("peer's entry has author %q and %d uses, want no author and 4", got.By, got.Used)
 	}
 }
 
@@ -328,18 +371,24 @@ func TestOwnDomainIsNotASpamtrap(t *testing.T) {
 	f := newFixture(t)
 	f.installPostconf("echo example.org")
 	cfg := f.parseConfig("traps: [example.org, unused.example, honeypot@example.org]\n")
+
 	traps, localDomains, err := ValidTraps(cfg.Traps, cfg.OwnDomains, nil)
-	if err != nil || traps.Len() != 2 || !slices.Equal(localDomains, []string{"example.org"}) {
-		t.Errorf("%d traps, removed %v, error %v", traps.Len(), localDomains, err)
+	if err != nil {
+		t.Fatalf("ValidTraps: %v", err)
+	}
+	if traps.Len() != 2 {
+		t.Errorf("ValidTraps kept %d traps, want 2", traps.Len())
+	}
+	if want := []string{"example.org"}; !slices.Equal(localDomains, want) {
+		t.Errorf("ValidTraps removed %v, want %v", localDomains, want)
 	}
 }
 
 func TestPeerRulesSkipHostNames(t *testing.T) {
-	got := formatRules(PeerRules(&config.Cluster{Peers: []string{"45.9.70.2:7946", "mx3.example.org"}}))
-	if want := "45.9.70.2/32 cluster peer 45.9.70.2:7946"; got != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
+	rules := PeerRules(&config.Cluster{Peers: []string{"45.9.70.2:7946", "mx3.example.org"}})
+	checkRules(t, "for two peers", rules, "45.9.70.2/32 cluster peer 45.9.70.2:7946")
+
 	if rules := PeerRules(nil); rules != nil {
-		t.Errorf("rules without a cluster: %v", rules)
+		t.Errorf("PeerRules(nil) = %v, want nil", rules)
 	}
 }

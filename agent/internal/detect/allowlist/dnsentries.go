@@ -28,40 +28,44 @@ type DNSEntries struct {
 	set      *dnsallow.Set
 	registry *Registry
 
-	mu                sync.Mutex        // guards the fields below; held while the entries in n.set are replaced
+	mu                sync.Mutex        // guards the fields below; held while the entries in set are replaced
 	configuredEntries []config.DNSAllow // entries from the config, and the built-in ones
 	activeEntries     []config.DNSAllow // entries currently being resolved: the configured ones plus the manual ones
 }
 
 // NewDNSEntries returns a DNSEntries that starts with the addresses saved in the state file. It calls changed whenever
 // the resolved addresses change.
-func NewDNSEntries(config []config.DNSAllow, registry *Registry, r dnsallow.Resolver, k *store.Writer, changed func(), log *slog.Logger) *DNSEntries {
-	n := &DNSEntries{
+func NewDNSEntries(
+	configured []config.DNSAllow, registry *Registry, r Resolver, state *store.Writer, changed func(), log *slog.Logger,
+) *DNSEntries {
+	d := &DNSEntries{
 		registry:          registry,
-		configuredEntries: config,
-		activeEntries:     slices.Concat(config, registry.ManualDNSEntries(time.Now())),
+		configuredEntries: configured,
+		activeEntries:     slices.Concat(configured, registry.ManualDNSEntries(time.Now())),
 	}
-	n.set = dnsallow.New(dnsallow.Options{
-		Senders:  n.activeEntries,
+
+	d.set = dnsallow.New(dnsallow.Options{
+		Senders:  d.activeEntries,
 		Resolver: r,
-		Saved:    k.TakePersistedValue(resolvedAddrsStateKey),
+		Saved:    state.TakePersistedValue(resolvedAddrsStateKey),
 		Log:      log,
 		OnChange: changed,
 		Now:      func() time.Time { return registry.table.TrustedNow(time.Now()) },
 	})
-	k.Register(resolvedAddrsStateKey, n.set.Save)
-	return n
+	state.Register(resolvedAddrsStateKey, d.set.Save)
+	return d
 }
 
 // Stop makes the last write to the state file before shutdown include all resolved addresses and allowlist metadata.
-func (n *DNSEntries) Stop() {
-	n.set.ForceSave()
-	n.registry.Save(time.Now(), true)
+func (d *DNSEntries) Stop() {
+	d.set.ForceSave()
+	d.registry.Save(time.Now(), true)
 }
 
 // Rules returns a never-block rule for each address range that the DNS-based entries resolve to.
-func (n *DNSEntries) Rules() []block.Never { return SenderRules(n.set) }
+func (d *DNSEntries) Rules() []block.Never { return SenderRules(d.set) }
 
+// SenderRules returns a never-block rule for each address range in s.
 func SenderRules(s *dnsallow.Set) (list []block.Never) {
 	for _, r := range s.Ranges() {
 		list = append(list, block.Never{Prefix: r.Prefix, Rule: r.Rule, Sender: true})
@@ -70,90 +74,91 @@ func SenderRules(s *dnsallow.Set) (list []block.Never) {
 }
 
 // Status adds the DNS-based allowlist entries to the status.
-func (n *DNSEntries) Status(to *control.Status, _ map[string]string) {
-	to.Senders = n.List()
+func (d *DNSEntries) Status(to *control.Status, _ map[string]string) {
+	to.Senders = d.List()
 }
 
 // unresolvedWarning returns a warning about entries that failed to resolve to any address, because mail from those
 // senders may be blocked. It returns "" if there are none.
-func (n *DNSEntries) unresolvedWarning() string {
-	count := 0
-	first := ""
-	for _, s := range n.set.Status() {
+func (d *DNSEntries) unresolvedWarning() string {
+	var failures []string
+	for _, s := range d.set.Status() {
 		if !s.Preset && s.Ranges == 0 && s.Error != "" {
-			count++
-			if count == 1 {
-				first = fmt.Sprintf("%s: %s", s.Rule, s.Error)
-			}
+			failures = append(failures, s.Rule+": "+s.Error)
 		}
 	}
-	switch count {
+
+	switch len(failures) {
 	case 0:
 		return ""
 	case 1:
-		return "a DNS-based allowlist entry has not been resolved and has no effect yet: " + first
+		return "a DNS-based allowlist entry has not been resolved and has no effect yet: " + failures[0]
 	}
-	return fmt.Sprintf("%d DNS-based allowlist entries have not been resolved and have no effect yet, for example %s", count, first)
+	return fmt.Sprintf("%d DNS-based allowlist entries have not been resolved and have no effect yet, for example %s",
+		len(failures), failures[0])
+
 }
 
 // Covers returns the DNS-based entry that exempts a from automatic blocks, and reports whether there is one.
-func (n *DNSEntries) Covers(a netip.Addr) (rule string, ok bool) { return n.set.Covers(a) }
+func (d *DNSEntries) Covers(a netip.Addr) (rule string, ok bool) { return d.set.Covers(a) }
 
 // Sync updates the set of entries to resolve, so that it holds those from the config and the unexpired manual ones.
-func (n *DNSEntries) Sync(now time.Time) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if list := slices.Concat(n.configuredEntries, n.registry.ManualDNSEntries(now)); !slices.Equal(list, n.activeEntries) {
-		n.activeEntries = list
-		n.set.SetRules(list)
+func (d *DNSEntries) Sync(now time.Time) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+
+	list := slices.Concat(d.configuredEntries, d.registry.ManualDNSEntries(now))
+	if !slices.Equal(list, d.activeEntries) {
+		d.activeEntries = list
+		d.set.SetRules(list)
 	}
 }
 
 // Configure applies the DNS-based allowlist entries of a reloaded config.
-func (n *DNSEntries) Configure(list []config.DNSAllow) {
-	n.mu.Lock()
-	n.configuredEntries = list
-	n.mu.Unlock()
-	n.Sync(time.Now())
+func (d *DNSEntries) Configure(list []config.DNSAllow) {
+	d.mu.Lock()
+	d.configuredEntries = list
+	d.mu.Unlock()
+	d.Sync(time.Now())
 }
 
 // List returns all DNS-based allowlist entries with their lookup status and usage counts.
-func (n *DNSEntries) List() (list []control.Sender) {
-	for _, s := range n.set.Status() {
-		meta := n.registry.Get(s.Rule)
-		c := control.Sender{
-			Rule:      s.Rule,
-			Preset:    s.Preset,
-			Ranges:    s.Ranges,
-			Refreshed: s.Refreshed,
-			Next:      s.NextRefresh,
-			Error:     s.Error,
-			Notes:     s.Warnings,
+func (d *DNSEntries) List() (list []control.Sender) {
+	for _, status := range d.set.Status() {
+		meta := d.registry.Get(status.Rule)
+		entry := control.Sender{
+			Rule:      status.Rule,
+			Preset:    status.Preset,
+			Ranges:    status.Ranges,
+			Refreshed: status.Refreshed,
+			Next:      status.NextRefresh,
+			Error:     status.Error,
+			Notes:     status.Warnings,
 			Used:      meta.Used,
 			LastUsed:  meta.LastUsed,
 		}
-		if o := meta.Manual; o != nil {
-			c.By = meta.By
-			c.Reason = o.Reason
-			c.Since = o.Since
-			c.Until = o.Until
+		if manual := meta.Manual; manual != nil {
+			entry.By = meta.By
+			entry.Reason = manual.Reason
+			entry.Since = manual.Since
+			entry.Until = manual.Until
 		}
-		list = append(list, c)
+		list = append(list, entry)
 	}
 	return list
 }
 
 // Run keeps the resolved addresses up to date until ctx is done.
-func (n *DNSEntries) Run(ctx context.Context) { n.set.Run(ctx) }
+func (d *DNSEntries) Run(ctx context.Context) { d.set.Run(ctx) }
 
 // Refresh resolves one entry immediately.
-func (n *DNSEntries) Refresh(ctx context.Context, rule string) { n.set.Refresh(ctx, rule) }
+func (d *DNSEntries) Refresh(ctx context.Context, rule string) { d.set.Refresh(ctx, rule) }
 
 // NeedsReverseDNS reports whether any entry is matched against the PTR names of clients.
-func (n *DNSEntries) NeedsReverseDNS() bool { return n.set.NeedsReverseDNS() }
+func (d *DNSEntries) NeedsReverseDNS() bool { return d.set.NeedsReverseDNS() }
 
 // ObservePTRNames records the PTR names of address a. It returns the domain: entry that they match, and reports whether
 // the match is new.
-func (n *DNSEntries) ObservePTRNames(a netip.Addr, names *resolve.Names) (rule string, added bool) {
-	return n.set.ObserveNames(a, names)
+func (d *DNSEntries) ObservePTRNames(a netip.Addr, names *resolve.Names) (rule string, added bool) {
+	return d.set.ObserveNames(a, names)
 }

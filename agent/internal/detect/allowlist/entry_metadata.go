@@ -40,14 +40,15 @@ type Metadata struct {
 	Manual   *ManualDNSEntry `json:"name,omitempty"` // nil unless this is a manual DNS-based entry
 }
 
+// A ManualDNSEntry holds the details of a DNS-based entry that an operator added with `allow add`.
 type ManualDNSEntry struct {
 	Reason string    `json:"reason,omitempty"`
 	Since  time.Time `json:"since"`
 	Until  time.Time `json:"until,omitzero"`
 }
 
-func (o *ManualDNSEntry) isActive(now time.Time) bool {
-	return o != nil && (o.Until.IsZero() || now.Before(o.Until))
+func (e *ManualDNSEntry) isActive(now time.Time) bool {
+	return e != nil && (e.Until.IsZero() || now.Before(e.Until))
 }
 
 const (
@@ -62,25 +63,26 @@ const (
 	expiredEntryRetention = 7 * 24 * time.Hour
 )
 
-func NewRegistry(node string, t *block.Table, k *store.Writer, a *health.Warnings) *Registry {
+// NewRegistry returns an empty Registry for the named cluster node. Call Load to restore its metadata.
+func NewRegistry(node string, table *block.Table, state *store.Writer, warnings *health.Warnings) *Registry {
 	r := &Registry{
 		node:     node,
-		table:    t,
-		state:    k,
-		warnings: a,
+		table:    table,
+		state:    state,
+		warnings: warnings,
 		metadata: map[string]*Metadata{},
 		dirty:    map[string]struct{}{},
 	}
-	k.OnRecreate(r.markAllDirty)
+	state.OnRecreate(r.markAllDirty)
 	return r
 }
 
 // Load restores the metadata from the state file.
 func (r *Registry) Load() {
-	for name, v := range r.state.TakePersistedValues(metadataKeyPrefix) {
-		n := new(Metadata)
-		if json.Unmarshal(v, n) == nil {
-			r.metadata[name] = n
+	for name, record := range r.state.TakePersistedValues(metadataKeyPrefix) {
+		m := new(Metadata)
+		if json.Unmarshal(record, m) == nil {
+			r.metadata[name] = m
 		}
 	}
 }
@@ -89,8 +91,8 @@ func (r *Registry) Load() {
 func (r *Registry) Get(name string) Metadata {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if n := r.metadata[name]; n != nil {
-		return *n
+	if m := r.metadata[name]; m != nil {
+		return *m
 	}
 	return Metadata{}
 }
@@ -99,12 +101,13 @@ func (r *Registry) Get(name string) Metadata {
 func (r *Registry) Edit(name string, change func(*Metadata)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	n := r.metadata[name]
-	if n == nil {
-		n = new(Metadata)
-		r.metadata[name] = n
+
+	m := r.metadata[name]
+	if m == nil {
+		m = new(Metadata)
+		r.metadata[name] = m
 	}
-	change(n)
+	change(m)
 	r.dirty[name] = struct{}{}
 }
 
@@ -112,34 +115,39 @@ func (r *Registry) Edit(name string, change func(*Metadata)) {
 func (r *Registry) Delete(name string) (wasManualName bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	n := r.metadata[name]
-	if n == nil {
+
+	m := r.metadata[name]
+	if m == nil {
 		return false
 	}
+
 	delete(r.metadata, name)
 	r.dirty[name] = struct{}{}
-	return n.Manual != nil
+	return m.Manual != nil
 }
 
 // Save passes the changed metadata to the state writer. Unless force is true, it does so at most once a minute.
 func (r *Registry) Save(now time.Time, force bool) {
 	r.mu.Lock()
-	if len(r.dirty) == 0 || !force && now.Sub(r.lastSaved).Abs() < metadataSaveInterval {
+	tooSoon := !force && now.Sub(r.lastSaved).Abs() < metadataSaveInterval
+	if len(r.dirty) == 0 || tooSoon {
 		r.mu.Unlock()
 		return
 	}
+
 	r.lastSaved = now
 	records := map[string][]byte{}
 	for name := range r.dirty {
 		records[name] = nil
-		if n := r.metadata[name]; n != nil {
-			records[name], _ = json.Marshal(n) // encoding a Metadata cannot fail
+		if m := r.metadata[name]; m != nil {
+			records[name], _ = json.Marshal(m) // encoding a Metadata cannot fail
 		}
 	}
 	clear(r.dirty)
 	r.mu.Unlock()
-	for name, v := range records {
-		r.state.Put(metadataKeyPrefix+name, v)
+
+	for name, record := range records {
+		r.state.Put(metadataKeyPrefix+name, record)
 	}
 }
 
@@ -165,6 +173,7 @@ func (r *Registry) expiryTime(now time.Time) time.Time {
 // ManualDNSEntries returns the manual DNS-based entries that have not expired.
 func (r *Registry) ManualDNSEntries(now time.Time) (list []config.DNSAllow) {
 	now = r.expiryTime(now)
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(r.metadata)) {
@@ -188,9 +197,13 @@ func (r *Registry) CountUse(p netip.Prefix, now time.Time) {
 	}
 }
 
+// CountUseOfEntry is like CountUse, for the entry with the given name.
 func (r *Registry) CountUseOfEntry(name string, p netip.Prefix, now time.Time) {
 	if r.warnings.ShouldLog("source allowed "+p.String(), time.Hour, now) {
-		r.Edit(name, func(n *Metadata) { n.Used, n.LastUsed = n.Used+1, now.UTC() })
+		r.Edit(name, func(m *Metadata) {
+			m.Used++
+			m.LastUsed = now.UTC()
+		})
 	}
 }
 
@@ -199,20 +212,25 @@ func (r *Registry) CountUseOfEntry(name string, p netip.Prefix, now time.Time) {
 func (r *Registry) Prune(names *DNSEntries, now time.Time) {
 	now = r.expiryTime(now)
 	allows, _ := r.table.List(block.Query{Kinds: []block.Kind{block.Allow}}, now)
+
 	exists := map[string]bool{}
 	for i := range allows {
 		exists[allows[i].Prefix.String()] = true
 	}
-	for _, n := range r.table.Never() {
-		exists[n.Prefix.String()] = exists[n.Prefix.String()] || n.Config
+	for _, rule := range r.table.Never() {
+		if rule.Config {
+			exists[rule.Prefix.String()] = true
+		}
 	}
 	for _, s := range names.set.Status() {
 		exists[s.Rule] = true
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for name, n := range r.metadata {
-		if !exists[name] && (n.Manual == nil || now.Sub(n.Manual.Until) > expiredEntryRetention) {
+	for name, m := range r.metadata {
+		isRetained := m.Manual != nil && now.Sub(m.Manual.Until) <= expiredEntryRetention
+		if !exists[name] && !isRetained {
 			delete(r.metadata, name)
 			r.dirty[name] = struct{}{}
 		}
@@ -223,13 +241,14 @@ func (r *Registry) Prune(names *DNSEntries, now time.Time) {
 func (r *Registry) Annotate(rows []control.Listed) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	for i := range rows {
 		row := &rows[i]
-		if n := r.metadata[row.Prefix.String()]; n != nil && row.Kind == block.Allow {
-			row.Used = n.Used
-			row.LastUsed = n.LastUsed
+		if m := r.metadata[row.Prefix.String()]; m != nil && row.Kind == block.Allow {
+			row.Used = m.Used
+			row.LastUsed = m.LastUsed
 			if row.Origin == r.node {
-				row.By = n.By
+				row.By = m.By
 			}
 		}
 	}
@@ -239,11 +258,12 @@ func (r *Registry) Annotate(rows []control.Listed) {
 func (r *Registry) UsageCounts(rules []block.Never) map[string]uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	uses := map[string]uint64{}
 	for i := range rules {
 		p := rules[i].Prefix.String()
-		if n := r.metadata[p]; n != nil && n.Used > 0 && rules[i].Config {
-			uses[p] = n.Used
+		if m := r.metadata[p]; m != nil && m.Used > 0 && rules[i].Config {
+			uses[p] = m.Used
 		}
 	}
 	return uses

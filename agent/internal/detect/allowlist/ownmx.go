@@ -57,20 +57,24 @@ type OwnMXs struct {
 }
 
 // NewOwnMXs returns an OwnMXs that starts with the addresses saved in the state file.
-func NewOwnMXs(configured []string, mta mtaconf.Locator, r Resolver, k *store.Writer, changed func(), log *slog.Logger) *OwnMXs {
+func NewOwnMXs(
+	configured []string, mta mtaconf.Locator, r Resolver, state *store.Writer, changed func(), log *slog.Logger,
+) *OwnMXs {
 	o := &OwnMXs{
 		mta:               mta,
 		configuredDomains: configured,
 		resolver:          r,
-		state:             k,
+		state:             state,
 		onChange:          changed,
 		log:               log,
 		refreshSignal:     wake.New(),
 		addrsByDomain:     map[string][]netip.Addr{},
 	}
-	if b := k.TakePersistedValue(ownMXKey); len(b) > 0 {
-		if err := json.Unmarshal(b, &o.addrsByDomain); err != nil {
-			log.Warn("cannot read the MX hosts of the local domains from the state file; looking them up again", "error", err)
+
+	if saved := state.TakePersistedValue(ownMXKey); len(saved) > 0 {
+		if err := json.Unmarshal(saved, &o.addrsByDomain); err != nil {
+			log.Warn("cannot read the MX hosts of the local domains from the state file; looking them up again",
+				"error", err)
 		}
 	}
 	for domain, list := range o.addrsByDomain {
@@ -83,7 +87,7 @@ func NewOwnMXs(configured []string, mta mtaconf.Locator, r Resolver, k *store.Wr
 func globalUnicastAddrs(list []netip.Addr) (out []netip.Addr) {
 	for _, a := range list {
 		a = a.Unmap().WithZone("")
-		if a.IsValid() && a.IsGlobalUnicast() && !slices.Contains(out, a) && len(out) < maxAddrsPerDomain {
+		if a.IsGlobalUnicast() && !slices.Contains(out, a) && len(out) < maxAddrsPerDomain {
 			out = append(out, a)
 		}
 	}
@@ -98,6 +102,7 @@ func (o *OwnMXs) Run(ctx context.Context) {
 		if !o.Refresh(ctx) {
 			wait = ownMXRetryInterval
 		}
+
 		select {
 		case <-ctx.Done():
 			return
@@ -143,9 +148,10 @@ func LocalDomains(ctx context.Context, mta mtaconf.Locator, configured []string)
 	if errors.Is(err, exec.ErrNotFound) {
 		err = nil
 	}
-	for _, n := range configured {
-		if !slices.Contains(domains, n) {
-			domains = append(domains, n)
+
+	for _, domain := range configured {
+		if !slices.Contains(domains, domain) {
+			domains = append(domains, domain)
 		}
 	}
 	return domains, notes, err
@@ -157,22 +163,26 @@ func (o *OwnMXs) Refresh(ctx context.Context) (complete bool) {
 	configured := o.configuredDomains
 	previous := o.addrsByDomain
 	o.mu.Unlock()
+
 	domains, notes, err := LocalDomains(ctx, o.mta, configured)
 	if err != nil {
 		o.log.Info("cannot get the local domains from Postfix; keeping the previous MX hosts", "error", err)
 	}
-	for _, n := range notes {
-		o.log.Debug("local domain discovery", "note", n)
+	for _, note := range notes {
+		o.log.Debug("local domain discovery", "note", note)
 	}
 	o.mu.Lock()
 	o.domains = domains
 	o.mu.Unlock()
+
 	current, hosts, complete := LookUpMXs(ctx, o.resolver, domains, previous)
 	if len(hosts) > 0 {
 		o.mu.Lock()
 		o.hosts = hosts
 		o.mu.Unlock()
 	}
+
+	// Without Postfix's answer the list of domains is incomplete, so the missing ones keep their addresses.
 	if err != nil {
 		complete = false
 		for name, list := range previous {
@@ -181,34 +191,42 @@ func (o *OwnMXs) Refresh(ctx context.Context) (complete bool) {
 			}
 		}
 	}
+
 	if ctx.Err() != nil || maps.EqualFunc(previous, current, slices.Equal) {
 		return complete
 	}
-	b, err := json.Marshal(current)
+
+	record, err := json.Marshal(current)
 	o.mu.Lock()
 	o.addrsByDomain = current
 	o.mu.Unlock()
 	if err == nil {
-		o.state.Put(ownMXKey, b)
+		o.state.Put(ownMXKey, record)
 	}
-	o.log.Info("MX hosts of the local domains exempted from automatic blocks", "domains", len(domains), "with_mx", len(current))
+
+	o.log.Info("MX hosts of the local domains exempted from automatic blocks",
+		"domains", len(domains), "with_mx", len(current))
 	o.onChange()
 	return complete
 }
 
 // LookUpMXs resolves the MX host names and addresses of all domains. If the lookup for a domain fails, it keeps that
 // domain's addresses from previous and sets complete to false.
-func LookUpMXs(ctx context.Context, r Resolver, domains []string, previous map[string][]netip.Addr) (current map[string][]netip.Addr, hosts []string, complete bool) {
+func LookUpMXs(
+	ctx context.Context, r Resolver, domains []string, previous map[string][]netip.Addr,
+) (current map[string][]netip.Addr, hosts []string, complete bool) {
 	current = map[string][]netip.Addr{}
 	complete = true
 	var mu sync.Mutex
-	var all task.Group
+	var lookups task.Group
 	slots := make(chan struct{}, maxConcurrentMXLookups)
+
 	for _, name := range domains {
 		slots <- struct{}{}
-		all.Go(func() {
+		lookups.Go(func() {
 			defer func() { <-slots }()
 			list, names, err := lookUpMX(ctx, r, name)
+
 			mu.Lock()
 			defer mu.Unlock()
 			hosts = append(hosts, names...)
@@ -222,7 +240,8 @@ func LookUpMXs(ctx context.Context, r Resolver, domains []string, previous map[s
 			}
 		})
 	}
-	all.Wait()
+
+	lookups.Wait()
 	return current, hosts, complete
 }
 
@@ -236,6 +255,7 @@ func lookUpMX(ctx context.Context, r Resolver, domain string) (list []netip.Addr
 	if err != nil {
 		return nil, nil, err
 	}
+
 	for _, rr := range ans.Records {
 		if mx, ok := rr.(*dns.MX); ok && len(hosts) < MaxMXHosts {
 			hosts = append(hosts, strings.ToLower(strings.TrimSuffix(mx.Mx, ".")))
@@ -244,14 +264,16 @@ func lookUpMX(ctx context.Context, r Resolver, domain string) (list []netip.Addr
 	if len(hosts) == 0 && !ans.NXDomain {
 		hosts = []string{domain}
 	}
-	var failed error
-	for _, h := range hosts {
-		if h == "" {
+
+	var firstErr error
+	recordFailure := func(err error) { firstErr = cmp.Or(firstErr, err) }
+	for _, host := range hosts {
+		if host == "" {
 			continue // null MX: the domain accepts no mail (RFC 7505)
 		}
-		list = append(list, dnsallow.LookupAddresses(ctx, r, h, func(err error) { failed = cmp.Or(failed, err) })...)
+		list = append(list, dnsallow.LookupAddresses(ctx, r, host, recordFailure)...)
 	}
-	return list, hosts, failed
+	return list, hosts, firstErr
 }
 
 // Rules returns the never-block rules for the MX addresses. Like the rules for DNS-based allowlist entries, they
@@ -265,14 +287,15 @@ func (o *OwnMXs) Rules() []block.Never {
 
 // ownMXAddrs returns the addresses of the rules in list that protect an MX of a local domain.
 func ownMXAddrs(list []block.Never) (addrs []netip.Addr) {
-	for _, n := range list {
-		if n.MX {
-			addrs = append(addrs, n.Prefix.Addr())
+	for _, rule := range list {
+		if rule.MX {
+			addrs = append(addrs, rule.Prefix.Addr())
 		}
 	}
 	return addrs
 }
 
+// MXRules returns the never-block rules for the MX addresses of the given domains, and those addresses, sorted.
 func MXRules(addrsByDomain map[string][]netip.Addr) (rules []block.Never, addrs []netip.Addr) {
 	domains := map[netip.Addr][]string{}
 	for _, name := range slices.Sorted(maps.Keys(addrsByDomain)) {
@@ -282,6 +305,7 @@ func MXRules(addrsByDomain map[string][]netip.Addr) (rules []block.Never, addrs 
 			}
 		}
 	}
+
 	addrs = slices.SortedFunc(maps.Keys(domains), netip.Addr.Compare)
 	for _, a := range addrs {
 		rule := "MX of " + domains[a][0]
@@ -298,8 +322,10 @@ func (o *OwnMXs) DomainsAndAddrs() (domains []string, addrs []netip.Addr) {
 	if o == nil {
 		return nil, nil
 	}
+
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	domains = slices.Concat(o.configuredDomains, o.domains)
 	for name, list := range o.addrsByDomain {
 		domains = append(domains, name)

@@ -9,13 +9,14 @@ import (
 )
 
 // PeerRules returns never-block rules for the cluster peers that are configured by IP address.
-func PeerRules(c *config.Cluster) (list []block.Never) {
-	if c == nil {
+func PeerRules(cluster *config.Cluster) (list []block.Never) {
+	if cluster == nil {
 		return nil
 	}
-	for _, p := range c.Peers {
-		if a, ok := gossip.PeerAddr(p); ok {
-			list = append(list, PeerRule(a, p))
+
+	for _, peer := range cluster.Peers {
+		if a, ok := gossip.PeerAddr(peer); ok {
+			list = append(list, PeerRule(a, peer))
 		}
 	}
 	return list

@@ -30,7 +30,8 @@ import (
 // Rules collects the never-block rules and installs them in the block table. It queries Postfix only when it is called
 // from the agent's maintenance loop.
 type Rules struct {
-	opts             Options
+	opts Options
+
 	mu               sync.Mutex // guards the fields below; held during a refresh
 	configuredAllows []config.Allow
 	mynetworks       []netip.Prefix // networks in Postfix's mynetworks setting
@@ -74,28 +75,33 @@ func New(o Options) *Rules {
 	}
 }
 
-// Refresh collects the never-block rules and installs them in the block table if they have changed. If the postfix
-// argument is true, it first runs postconf to read Postfix's mynetworks setting.
-func (r *Rules) Refresh(ctx context.Context, postfix bool) {
-	warnings := r.opts.Warnings
-	if postfix {
+// Refresh collects the never-block rules and installs them in the block table if they have changed. If queryPostfix is
+// true, it first runs postconf to read Postfix's mynetworks setting.
+func (r *Rules) Refresh(ctx context.Context, queryPostfix bool) {
+	if queryPostfix {
 		r.queryPostfix(ctx)
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	start := time.Now()
 	defer func() { r.nextRefresh = time.Now().Add(idleFactor * time.Since(start)) }()
+
 	list, notes := BaseRules(r.configuredAllows, r.mynetworks, r.opts.Resolvers, r.opts.IncludePrivate)
 	r.baseRules = slices.Clone(list)
 	for _, more := range r.opts.ExtraRules {
 		list = append(list, more()...)
 	}
-	warnings.Set("senders", r.opts.DNSEntries.unresolvedWarning(), nil)
-	warnings.Set("never", strings.Join(notes, "; "), nil)
+
+	r.opts.Warnings.Set("senders", r.opts.DNSEntries.unresolvedWarning(), nil)
+	r.opts.Warnings.Set("never", strings.Join(notes, "; "), nil)
+
 	if slices.Equal(r.opts.Table.Never(), normalizeRules(list)) {
 		return
 	}
-	warnings.WarnUnenforced(r.opts.Table.SetNever(list, time.Now()))
+
+	err := r.opts.Table.SetNever(list, time.Now())
+	r.opts.Warnings.WarnUnenforced(err)
 	r.opts.OnChange(OwnAddrs(list), ownMXAddrs(list))
 }
 
@@ -104,9 +110,10 @@ func (r *Rules) Refresh(ctx context.Context, postfix bool) {
 func (r *Rules) RefreshIfStale(ctx context.Context) {
 	r.mu.Lock()
 	list, _ := BaseRules(r.configuredAllows, r.mynetworks, r.opts.Resolvers, r.opts.IncludePrivate)
-	same := r.queriedPostfix && slices.Equal(list, r.baseRules) && time.Now().Before(r.nextRefresh)
+	isCurrent := r.queriedPostfix && slices.Equal(list, r.baseRules) && time.Now().Before(r.nextRefresh)
 	r.mu.Unlock()
-	if !same {
+
+	if !isCurrent {
 		r.Refresh(ctx, !r.queriedPostfix)
 	}
 }
@@ -128,6 +135,7 @@ func (r *Rules) setMynetworks(nets []netip.Prefix) {
 func (r *Rules) queryPostfix(ctx context.Context) {
 	warnings := r.opts.Warnings
 	mta := r.opts.MTA.Options()
+
 	nets, notes, err := mtaconf.MyNetworks(ctx, mta)
 	switch {
 	case errors.Is(err, exec.ErrNotFound) && mta.NotFoundYet:
@@ -135,28 +143,31 @@ func (r *Rules) queryPostfix(ctx context.Context) {
 	case errors.Is(err, exec.ErrNotFound):
 		r.setMynetworks(nil) // Postfix is not installed
 	case err != nil:
-		warnings.Warn("mynetworks", "cannot get mynetworks from Postfix, so the previous value is used until a retry succeeds", err)
+		warnings.Warn("mynetworks",
+			"cannot get mynetworks from Postfix, so the previous value is used until a retry succeeds", err)
 	default:
 		if !slices.Equal(nets, r.mynetworks) {
 			r.opts.State.Put(mynetworksKey, store.FormatPrefixes(nets))
 		}
+
 		r.setMynetworks(nets)
-		for _, x := range notes {
-			warnings.Warn("mynetworks", x, nil)
+		for _, note := range notes {
+			warnings.Warn("mynetworks", note, nil)
 		}
 		if len(notes) == 0 {
 			warnings.Clear("mynetworks")
 		}
 	}
+
 	warnings.Warn("open relay", mtaconf.CheckOpenRelay(ctx, mta), nil)
 }
 
 // OwnAddrs returns this host's addresses and gateways, taken from the never-block rules in list. Package engine uses
 // them to narrow a network block that would cover one of these addresses.
 func OwnAddrs(list []block.Never) (own []netip.Addr) {
-	for _, n := range list {
-		if a := n.Prefix.Addr(); n.Own {
-			own = append(own, a)
+	for _, rule := range list {
+		if rule.Own {
+			own = append(own, rule.Prefix.Addr())
 		}
 	}
 	return own
@@ -172,11 +183,11 @@ const (
 func normalizeRules(list []block.Never) []block.Never {
 	seen := map[netip.Prefix]bool{}
 	var out []block.Never
-	for _, n := range list {
-		n.Prefix = n.Prefix.Masked()
-		if !seen[n.Prefix] { // DNS-based entries come last, so other rules take precedence
-			seen[n.Prefix] = true
-			out = append(out, n)
+	for _, rule := range list {
+		rule.Prefix = rule.Prefix.Masked()
+		if !seen[rule.Prefix] { // DNS-based entries come last, so other rules take precedence
+			seen[rule.Prefix] = true
+			out = append(out, rule)
 		}
 	}
 	slices.SortFunc(out, func(a, b block.Never) int { return a.Prefix.Compare(b.Prefix) })
@@ -197,45 +208,55 @@ func BaseRules(
 		}
 		list = append(list, block.Never{Prefix: a.Prefix, Rule: rule, Config: true})
 	}
-	add := func(a netip.Addr, rule string) {
-		a = a.WithZone("").Unmap()
-		if a.IsValid() && !a.IsUnspecified() {
-			p := netip.PrefixFrom(a, a.BitLen())
-			own := rule == ruleOwnAddress || rule == ruleGateway
-			if i := slices.IndexFunc(list, func(n block.Never) bool { return n.Prefix == p }); i >= 0 {
-				list[i].Own = list[i].Own || own
-				return
-			}
-			list = append(list, block.Never{Prefix: p, Rule: rule, Own: own})
-		}
-	}
+
 	addrs, err := bpf.Addresses()
 	if err != nil {
-		notes = append(notes, fmt.Sprintf("cannot list this host's IP addresses, so they are not exempt from blocks: %v", err))
+		notes = append(notes,
+			fmt.Sprintf("cannot list this host's IP addresses, so they are not exempt from blocks: %v", err))
 	}
 	for _, a := range addrs {
-		add(a, ruleOwnAddress)
+		list = addHostRule(list, a, ruleOwnAddress)
 	}
+
 	gateways, err := bpf.Gateways()
 	if err != nil {
-		notes = append(notes, fmt.Sprintf("cannot list this host's gateways, so they are not exempt from blocks: %v", err))
+		notes = append(notes,
+			fmt.Sprintf("cannot list this host's gateways, so they are not exempt from blocks: %v", err))
 	}
 	for _, a := range gateways {
-		add(a, ruleGateway)
+		list = addHostRule(list, a, ruleGateway)
 	}
+
 	system, _ := resolve.ReadConf(resolve.ConfPath) // on error, there are no system resolvers to protect
 	for _, r := range slices.Concat(system, resolvers) {
-		add(r.Addr(), "resolver")
+		list = addHostRule(list, r.Addr(), "resolver")
 	}
+
 	list = append(list, block.BuiltinNever(includePrivate)...)
 	for _, p := range nets {
 		if mtaconf.IsOverbroadNetwork(p) { // a misconfigured mynetworks must not disable blocking
-			notes = append(notes, fmt.Sprintf("%s in Postfix's mynetworks is too wide and is not exempt from blocks", p))
+			notes = append(notes, p.String()+" in Postfix's mynetworks is too wide and is not exempt from blocks")
 			continue
 		}
 		list = append(list, block.Never{Prefix: p, Rule: "Postfix mynetworks"})
 	}
 	return list, notes
+}
+
+// addHostRule appends a rule for the address a, unless list already has one.
+func addHostRule(list []block.Never, a netip.Addr, rule string) []block.Never {
+	a = a.WithZone("").Unmap()
+	if !a.IsValid() || a.IsUnspecified() {
+		return list
+	}
+
+	p := netip.PrefixFrom(a, a.BitLen())
+	isOwn := rule == ruleOwnAddress || rule == ruleGateway
+	if i := slices.IndexFunc(list, func(n block.Never) bool { return n.Prefix == p }); i >= 0 {
+		list[i].Own = list[i].Own || isOwn
+		return list
+	}
+	return append(list, block.Never{Prefix: p, Rule: rule, Own: isOwn})
 }
 
 // IsNeverBlocked reports whether source is exempt from all automatic blocks, so that a DNSBL query would be useless.

@@ -14,9 +14,13 @@ import (
 // blocked. The `check` command rejects such a config. The agent only ignores the spamtrap and warns, because the domain
 // may have been added to Postfix after the config was checked.
 
-const TrapHint = "list individual unused email addresses instead (honeypot@%[1]s), or, if the domain has no mailboxes, remove it from the Postfix config and from own_domains"
+// TrapHint tells the operator what to do about a local domain that is listed as a spamtrap. It is a format string for
+// the domain.
+const TrapHint = "list individual unused email addresses instead (honeypot@%[1]s), " +
+	"or, if the domain has no mailboxes, remove it from the Postfix config and from own_domains"
 
-const localDomainTrapReason = "a local domain cannot be a spamtrap, because every client that sends mail to it would be blocked"
+const localDomainTrapReason = "a local domain cannot be a spamtrap, " +
+	"because every client that sends mail to it would be blocked"
 
 // OwnDomainTrapMessage returns the message that explains why a local domain cannot be a spamtrap.
 func OwnDomainTrapMessage(domain string) string {
@@ -30,8 +34,10 @@ func ValidTraps(
 	if !all.HasDomains() {
 		return all, nil, nil
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
+
 	domains, _, err := LocalDomains(ctx, mta, ownDomains)
 	traps, localDomains = all.WithoutDomains(domains)
 	return traps, localDomains, err
@@ -39,5 +45,6 @@ func ValidTraps(
 
 // TrapWarning returns the warning about local domains that were removed from the spamtraps.
 func TrapWarning(localDomains []string) string {
-	return "traps: ignoring " + strings.Join(localDomains, ", ") + ": " + localDomainTrapReason + "; " + fmt.Sprintf(TrapHint, localDomains[0])
+	hint := fmt.Sprintf(TrapHint, localDomains[0])
+	return "traps: ignoring " + strings.Join(localDomains, ", ") + ": " + localDomainTrapReason + "; " + hint
 }
