@@ -20,6 +20,7 @@ func LookupAddresses(ctx context.Context, r Resolver, name string, failed func(e
 			failed(err)
 			continue
 		}
+
 		for _, rr := range ans.Records[:min(len(ans.Records), maxAddresses)] {
 			if a, ok := resolve.RecordAddr(rr); ok && a.IsGlobalUnicast() {
 				list = append(list, a)

@@ -3,6 +3,7 @@ package dnsallow
 import (
 	"context"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 
@@ -12,9 +13,12 @@ import (
 // builtinRanges is a snapshot of the networks that the largest providers publish. It applies until the first successful
 // DNS lookup, so that the agent does not block these providers if DNS fails at startup, or if `replay` may not use DNS.
 var builtinRanges = map[string]string{
-	"spf:_spf.google.com": `74.125.0.0/16 209.85.128.0/17
-		2001:4860:4864::/56 2404:6800:4864::/56 2607:f8b0:4864::/56 2800:3f0:4864::/56 2a00:1450:4864::/56 2c0f:fb50:4864::/56`,
-	"spf:spf.protection.outlook.com": `40.92.0.0/15 40.107.0.0/16 52.100.0.0/15 52.102.0.0/16 52.103.0.0/17 104.47.0.0/17
+	"spf:_spf.google.com": `
+		74.125.0.0/16 209.85.128.0/17
+		2001:4860:4864::/56 2404:6800:4864::/56 2607:f8b0:4864::/56 2800:3f0:4864::/56 2a00:1450:4864::/56
+		2c0f:fb50:4864::/56`,
+	"spf:spf.protection.outlook.com": `
+		40.92.0.0/15 40.107.0.0/16 52.100.0.0/15 52.102.0.0/16 52.103.0.0/17 104.47.0.0/17
 		2a01:111:f400::/48 2a01:111:f403::/49 2a01:111:f403:8000::/51 2a01:111:f403:c000::/51 2a01:111:f403:f000::/52`,
 }
 
@@ -32,22 +36,19 @@ func (s *Set) RefreshAll(ctx context.Context) (complete bool) {
 	s.mu.Lock()
 	rules := s.rangeRules
 	s.mu.Unlock()
-	got := make([]bool, len(rules))
-	var all sync.WaitGroup
-	for i, e := range rules {
-		all.Go(func() {
-			found, err := ExpandRule(ctx, s.opts.Resolver, e.DNSAllow)
-			got[i] = !resolve.Temporary(err)
-			if got[i] {
-				s.applyExpansion(e, found, err)
+
+	answered := make([]bool, len(rules))
+	var lookups sync.WaitGroup
+	for i, rule := range rules {
+		lookups.Go(func() {
+			found, err := ExpandRule(ctx, s.opts.Resolver, rule.DNSAllow)
+			answered[i] = !resolve.Temporary(err)
+			if answered[i] {
+				s.applyExpansion(rule, found, err)
 			}
 		})
 	}
-	all.Wait()
-	for _, ok := range got {
-		if !ok {
-			return false
-		}
-	}
-	return true
+	lookups.Wait()
+
+	return !slices.Contains(answered, false)
 }

@@ -2,38 +2,42 @@ package dnsallow
 
 import (
 	"log/slog"
+	"maps"
 	"net/netip"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/internal/config"
 )
 
 func TestBuiltinRangesApplyUntilFirstDNSAnswer(t *testing.T) {
-	for rule, text := range builtinRanges {
-		if !slices.Contains(config.BuiltinDNSAllows(), config.DNSAllow{Rule: rule, Preset: true}) || len(builtinRangesFor(rule)) == 0 {
-			t.Errorf("%s: %d of %d networks are valid", rule, len(builtinRangesFor(rule)), len(strings.Fields(text)))
+	for rule := range builtinRanges {
+		if !slices.Contains(config.BuiltinDNSAllows(), config.DNSAllow{Rule: rule, Preset: true}) {
+			t.Errorf("%s has built-in ranges, but is not a built-in rule", rule)
+		}
+		if len(builtinRangesFor(rule)) == 0 {
+			t.Errorf("builtinRangesFor(%s) is empty, want valid networks", rule)
 		}
 	}
+
 	answers := fakeZone{}
 	s := New(Options{Senders: config.BuiltinDNSAllows(), Resolver: answers, Log: slog.New(slog.DiscardHandler)})
 	microsoft := netip.MustParseAddr("40.107.0.41")
 	if rule, ok := s.Covers(microsoft); !ok || rule != "spf:spf.protection.outlook.com" {
-		t.Errorf("before the first answer: %q", rule)
+		t.Errorf("Covers(%s) before the first answer = %q, %t; want the rule for Outlook", microsoft, rule, ok)
 	}
 	if _, saved := s.Save(); saved {
 		t.Error("the built-in ranges were saved to the state file")
 	}
+
 	if !s.RefreshAll(t.Context()) { // NXDOMAIN counts as an answer
 		t.Error("a lookup failed temporarily")
 	}
 	if _, ok := s.Covers(microsoft); !ok {
 		t.Error("a missing record removed the built-in ranges")
 	}
-	for k, v := range newZone(t, `spf.protection.outlook.com. 300 TXT "v=spf1 ip4:192.0.2.0/24 -all"`) {
-		answers[k] = v
-	}
+
+	maps.Copy(answers, newZone(t, `spf.protection.outlook.com. 300 TXT "v=spf1 ip4:192.0.2.0/24 -all"`))
 	s.RefreshAll(t.Context())
 	if _, ok := s.Covers(microsoft); ok {
 		t.Error("the first answer did not replace the built-in ranges")
@@ -44,6 +48,7 @@ func TestForwardingRangesOutlastDNSAnswers(t *testing.T) {
 	zone := newZone(t, `spf.protection.outlook.com. 300 TXT "v=spf1 ip4:192.0.2.0/24 -all"`)
 	s := New(Options{Senders: config.BuiltinDNSAllows(), Resolver: zone, Log: slog.New(slog.DiscardHandler)})
 	s.RefreshAll(t.Context())
+
 	for addr, want := range map[string]string{
 		"40.95.3.4":        "spf:spf.protection.outlook.com",
 		"108.177.17.9":     "spf:_spf.google.com",

@@ -37,9 +37,10 @@ var errNoAddress = errors.New("the host has no IP address")
 // expandHost resolves the addresses of a host. If the lookup for one address family fails, it returns the addresses of
 // the other.
 func expandHost(ctx context.Context, r Resolver, name string) (got Expansion, err error) {
-	var b netipx.IPSetBuilder
+	var addrs netipx.IPSetBuilder
 	var failed error
 	got.ttl = maxHostLookupInterval
+
 	for i, qtype := range []uint16{dns.TypeA, dns.TypeAAAA} {
 		ans, err := r.Lookup(ctx, dns.Fqdn(name), qtype)
 		got.Lookups++
@@ -49,25 +50,29 @@ func expandHost(ctx context.Context, r Resolver, name string) (got Expansion, er
 			continue
 		}
 		got.ttl = min(got.ttl, ans.TTL)
-		n := 0
+
+		count := 0
 		for _, rr := range ans.Records {
 			a, ok := resolve.RecordAddr(rr)
 			if !ok || a.Is4() != (qtype == dns.TypeA) || !a.IsGlobalUnicast() {
 				continue
 			}
-			n++
-			if n > maxHostAddrs {
+
+			count++
+			if count > maxHostAddrs {
 				return got, fmt.Errorf("the host has more than %d IP addresses", maxHostAddrs)
 			}
-			b.AddPrefix(sourcePrefix(a))
+			addrs.AddPrefix(sourcePrefix(a))
 		}
 	}
-	set, err := b.IPSet()
+
+	set, err := addrs.IPSet()
 	if err != nil {
 		return got, err
 	}
 	got.ttl = max(got.ttl, minHostLookupInterval)
 	got.Ranges = set.Prefixes()
+
 	if len(got.Ranges) > 0 {
 		return got, nil
 	}
@@ -78,34 +83,45 @@ func expandHost(ctx context.Context, r Resolver, name string) (got Expansion, er
 }
 
 // applyHostLocked applies the lookup result of a host: rule and reports whether its ranges changed.
-func (s *Set) applyHostLocked(e *rangeRule, got Expansion, err error) (changed bool) {
+func (s *Set) applyHostLocked(rule *rangeRule, got Expansion, err error) (changed bool) {
 	now := s.opts.Now()
 	if errors.Is(err, errNoAddress) {
-		e.shrinkCount++
-		if e.shrinkCount >= shrinkConfirmations && now.Sub(e.refreshedAt) >= deletedHostGracePeriod {
-			changed = len(e.ranges) > 0
-			e.ranges = nil
+		rule.shrinkCount++
+		if rule.shrinkCount >= shrinkConfirmations && now.Sub(rule.refreshedAt) >= deletedHostGracePeriod {
+			changed = len(rule.ranges) > 0
+			rule.ranges = nil
 			s.dirty = true
 		}
 	}
+
 	if err != nil {
-		e.retryDelay = min(max(2*e.retryDelay, minHostLookupInterval), maxHostLookupInterval)
-		e.nextRefresh = now.Add(e.retryDelay)
-		s.recordFailureLocked(e, err)
+		rule.retryDelay = min(max(2*rule.retryDelay, minHostLookupInterval), maxHostLookupInterval)
+		rule.nextRefresh = now.Add(rule.retryDelay)
+		s.recordFailureLocked(rule, err)
 		return changed
 	}
-	for _, p := range e.ranges {
+
+	// An address family whose lookup failed keeps its previous addresses.
+	for _, p := range rule.ranges {
 		if got.lookupFailed[familyIndex(p)] {
 			got.Ranges = append(got.Ranges, p)
 		}
 	}
 	slices.SortFunc(got.Ranges, netip.Prefix.Compare)
-	e.lastError, e.shrinkCount, e.retryDelay, e.refreshedAt, e.nextRefresh, s.dirty = "", 0, 0, now, now.Add(got.ttl), true
-	changed = !slices.Equal(e.ranges, got.Ranges)
-	e.ranges = got.Ranges
+
+	rule.lastError = ""
+	rule.shrinkCount = 0
+	rule.retryDelay = 0
+	rule.refreshedAt = now
+	rule.nextRefresh = now.Add(got.ttl)
+	s.dirty = true
+
+	changed = !slices.Equal(rule.ranges, got.Ranges)
+	rule.ranges = got.Ranges
 	return changed
 }
 
+// familyIndex returns the index of p's address family in Expansion.lookupFailed.
 func familyIndex(p netip.Prefix) int {
 	if p.Addr().Is4() {
 		return 0

@@ -27,21 +27,22 @@ type dynamicZone struct {
 	queries      int
 }
 
-func (m *dynamicZone) setRecords(t *testing.T, text string, fails ...uint16) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.zone = newZone(t, text)
-	m.failingTypes = fails
+func (z *dynamicZone) setRecords(t *testing.T, text string, fails ...uint16) {
+	z.mu.Lock()
+	defer z.mu.Unlock()
+	z.zone = newZone(t, text)
+	z.failingTypes = fails
 }
 
-func (m *dynamicZone) Lookup(ctx context.Context, name string, qtype uint16) (resolve.Answer, error) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.queries++
-	if slices.Contains(m.failingTypes, qtype) {
+func (z *dynamicZone) Lookup(ctx context.Context, name string, qtype uint16) (resolve.Answer, error) {
+	z.mu.Lock()
+	defer z.mu.Unlock()
+	z.queries++
+	if slices.Contains(z.failingTypes, qtype) {
 		return resolve.Answer{}, &resolve.Error{Kind: resolve.ServFail, Name: name, Type: qtype}
 	}
-	a, err := m.zone.Lookup(ctx, name, qtype)
+
+	a, err := z.zone.Lookup(ctx, name, qtype)
 	a.TTL = 5 * time.Minute
 	return a, err
 }
@@ -50,50 +51,54 @@ func (m *dynamicZone) Lookup(ctx context.Context, name string, qtype uint16) (re
 // finally deleted.
 func TestHostRuleFollowsAddressChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		z := &dynamicZone{}
-		z.setRecords(t, "home.test. 300 A 192.0.2.7\nhome.test. 300 AAAA 2001:db8:7:1:2:3:4:5")
-		o := Options{Senders: parseRules(t, "host:home.test"), Resolver: z, Log: slog.New(slog.DiscardHandler)}
-		s := New(o)
+		zone := &dynamicZone{}
+		zone.setRecords(t, "home.test. 300 A 192.0.2.7\nhome.test. 300 AAAA 2001:db8:7:1:2:3:4:5")
+		opts := Options{Senders: parseRules(t, "host:home.test"), Resolver: zone, Log: slog.New(slog.DiscardHandler)}
+		s := New(opts)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		go s.Run(ctx)
-		after := func(d time.Duration, what, want string) {
+
+		checkAfter := func(d time.Duration, what, want string) {
 			t.Helper()
 			time.Sleep(d)
 			synctest.Wait()
 			if got := strings.ReplaceAll(formatRanges(s), "=host:home.test", ""); got != want {
-				t.Errorf("%s: %q, want %q", what, got, want)
+				t.Errorf("%s: ranges = %q, want %q", what, got, want)
 			}
 		}
-		after(time.Second, "at once", "192.0.2.7/32 2001:db8:7:1::/64")
-		z.setRecords(t, "home.test. 300 A 192.0.2.8\nhome.test. 300 AAAA 2001:db8:8::1")
-		after(4*time.Minute, "before the TTL expires", "192.0.2.7/32 2001:db8:7:1::/64")
-		after(time.Minute, "it has moved", "192.0.2.8/32 2001:db8:8::/64")
+
+		checkAfter(time.Second, "at once", "192.0.2.7/32 2001:db8:7:1::/64")
+
+		zone.setRecords(t, "home.test. 300 A 192.0.2.8\nhome.test. 300 AAAA 2001:db8:8::1")
+		checkAfter(4*time.Minute, "before the TTL expires", "192.0.2.7/32 2001:db8:7:1::/64")
+		checkAfter(time.Minute, "after the TTL expires", "192.0.2.8/32 2001:db8:8::/64")
 		if _, ok := s.Covers(netip.MustParseAddr("2001:db8:8::99")); !ok {
 			t.Error("another address in the host's /64 is not covered, although a block would apply to the whole /64")
 		}
 		if _, ok := s.Covers(netip.MustParseAddr("192.0.2.7")); ok {
 			t.Error("the host's old address is still covered")
 		}
+
 		const last = "home.test. 300 A 192.0.2.9"
-		z.setRecords(t, last, dns.TypeAAAA)
-		after(5*time.Minute, "half of the DNS fails", "192.0.2.9/32 2001:db8:8::/64")
-		z.setRecords(t, last, dns.TypeA, dns.TypeAAAA)
-		after(48*time.Hour, "all lookups fail", "192.0.2.9/32 2001:db8:8::/64")
+		zone.setRecords(t, last, dns.TypeAAAA)
+		checkAfter(5*time.Minute, "the AAAA lookup fails", "192.0.2.9/32 2001:db8:8::/64")
+		zone.setRecords(t, last, dns.TypeA, dns.TypeAAAA)
+		checkAfter(48*time.Hour, "all lookups fail", "192.0.2.9/32 2001:db8:8::/64")
 		if st := s.Status()[0]; !strings.Contains(st.Error, "SERVFAIL") {
-			t.Errorf("unexpected status error %q", st.Error)
+			t.Errorf("status error = %q, want it to mention SERVFAIL", st.Error)
 		}
-		z.setRecords(t, last)
-		after(time.Hour, "lookups recover", "192.0.2.9/32")
+
+		zone.setRecords(t, last)
+		checkAfter(time.Hour, "lookups recover", "192.0.2.9/32")
 
 		saved, _ := s.Save()
-		z.setRecords(t, "")
-		after(55*time.Minute, "the name is gone", "192.0.2.9/32")
-		after(75*time.Minute, "the change persists", "")
-		o.Saved = saved
-		if got := formatRanges(New(o)); got != "192.0.2.9/32=host:home.test" {
-			t.Errorf("after a restart: %q", got)
-		}
+		zone.setRecords(t, "")
+		checkAfter(55*time.Minute, "the name is gone", "192.0.2.9/32")
+		checkAfter(75*time.Minute, "the change persists", "")
+
+		opts.Saved = saved
+		checkRanges(t, "after a restart", New(opts), "192.0.2.9/32=host:home.test")
 	})
 }
 
@@ -104,7 +109,7 @@ func TestHostRuleLimitsAddressesAndQueries(t *testing.T) {
 	for i := range 17 {
 		fmt.Fprintf(&many, "many.test. 0 A 198.51.100.%d\n", i)
 	}
-	m := &dynamicZone{zone: newZone(t, many.String()+`
+	resolver := &dynamicZone{zone: newZone(t, many.String()+`
 odd.test. 0 A 0.0.0.0
 odd.test. 0 A 127.0.0.1
 odd.test. 0 A 224.0.0.1
@@ -115,25 +120,35 @@ odd.test. 0 AAAA ::1
 odd.test. 0 AAAA fe80::1
 odd.test. 0 AAAA ::ffff:198.51.100.7
 `)}
-	for name, want := range map[string]string{"many.test": "more than 16", "odd.test": "no IP address", "none.test": "no IP address"} {
-		got, err := ExpandRule(t.Context(), m, parseRules(t, "host:"+name)[0])
-		if err == nil || !strings.Contains(err.Error(), want) || len(got.Ranges) > 0 {
-			t.Errorf("%s: %v, %v", name, got.Ranges, err)
+
+	for name, want := range map[string]string{
+		"many.test": "more than 16",
+		"odd.test":  "no IP address",
+		"none.test": "no IP address",
+	} {
+		got, err := ExpandRule(t.Context(), resolver, parseRules(t, "host:"+name)[0])
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("ExpandRule(host:%s) returned error %v, want %q", name, err, want)
+		}
+		if len(got.Ranges) > 0 {
+			t.Errorf("ExpandRule(host:%s) = %v, want no ranges", name, got.Ranges)
 		}
 		if resolve.Temporary(err) {
 			t.Errorf("%s: got a temporary error, want a permanent one", name)
 		}
 	}
+
 	synctest.Test(t, func(t *testing.T) {
-		m := &zeroTTLResolver{}
-		s := New(Options{Senders: parseRules(t, "host:a.test"), Resolver: m, Log: slog.New(slog.DiscardHandler)})
+		resolver := &zeroTTLResolver{}
+		s := New(Options{Senders: parseRules(t, "host:a.test"), Resolver: resolver, Log: slog.New(slog.DiscardHandler)})
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		go s.Run(ctx)
+
 		time.Sleep(time.Hour)
 		synctest.Wait()
-		if m.queries > 2*61 {
-			t.Errorf("a TTL of 0 caused %d queries in an hour", m.queries)
+		if limit := 2 * 61; resolver.queries > limit {
+			t.Errorf("a TTL of 0 caused %d queries in an hour, want at most %d", resolver.queries, limit)
 		}
 	})
 }
@@ -141,51 +156,58 @@ odd.test. 0 AAAA ::ffff:198.51.100.7
 // zeroTTLResolver returns a different address for each query, with a TTL of zero.
 type zeroTTLResolver struct{ queries int }
 
-func (m *zeroTTLResolver) Lookup(_ context.Context, name string, qtype uint16) (resolve.Answer, error) {
-	m.queries++
+func (r *zeroTTLResolver) Lookup(_ context.Context, name string, qtype uint16) (resolve.Answer, error) {
+	r.queries++
 	if qtype != dns.TypeA {
 		return resolve.Answer{NoData: true}, nil
 	}
-	rr, err := dns.NewRR(fmt.Sprintf("%s 0 A 198.51.100.%d", name, m.queries%200+1))
+	rr, err := dns.NewRR(fmt.Sprintf("%s 0 A 198.51.100.%d", name, r.queries%200+1))
 	return resolve.Answer{Records: []dns.RR{rr}}, err
 }
 
 func TestSetRulesKeepsStateOfUnchangedRules(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := &dynamicZone{zone: newZone(t, `
+		zone := &dynamicZone{zone: newZone(t, `
 a.test. 300 TXT "v=spf1 ip4:192.0.2.0/24 -all"
 b.test. 300 TXT "v=spf1 ip4:198.51.100.0/24 -all"
 `)}
+
 		var changes atomic.Int32
-		s := New(Options{Resolver: m, OnChange: func() { changes.Add(1) }, Log: slog.New(slog.DiscardHandler)})
+		s := New(Options{Resolver: zone, OnChange: func() { changes.Add(1) }, Log: slog.New(slog.DiscardHandler)})
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		go s.Run(ctx)
 		synctest.Wait()
-		use := func(want string, rules ...string) {
+
+		setRules := func(want string, rules ...string) {
 			t.Helper()
-			was := changes.Load()
+			changesBefore := changes.Load()
 			s.SetRules(parseRules(t, rules...))
 			synctest.Wait()
-			if got := formatRanges(s); got != want || changes.Load() == was {
-				t.Errorf("%s: %q after %d changes, want %q", rules, got, changes.Load()-was, want)
+
+			checkRanges(t, fmt.Sprintf("after SetRules(%s)", rules), s, want)
+			if changes.Load() == changesBefore {
+				t.Errorf("SetRules(%s) did not call OnChange", rules)
 			}
 		}
+
 		const a, b = "192.0.2.0/24=spf:a.test", "198.51.100.0/24=spf:b.test"
-		use(a, "spf:a.test", "domain:c.test")
-		member := netip.MustParseAddr("203.0.113.7")
-		if rule, _ := s.ObserveNames(member, &resolve.Names{State: resolve.StateVerified, Verified: []string{"mx.c.test."}}); rule != "domain:c.test" {
+		setRules(a, "spf:a.test", "domain:c.test")
+		client := netip.MustParseAddr("203.0.113.7")
+		if rule, _ := s.ObserveNames(client, verified("mx.c.test.")); rule != "domain:c.test" {
 			t.Errorf("matched rule %q, want domain:c.test", rule)
 		}
-		queriesBefore := m.queries
-		use(a+" "+b+" 203.0.113.7/32=domain:c.test", "spf:a.test", "spf:b.test", "domain:c.test", "spf:b.test")
-		if m.queries != queriesBefore+1 {
-			t.Errorf("%d queries for one new rule, want 1", m.queries-queriesBefore)
+
+		queriesBefore := zone.queries
+		setRules(a+" "+b+" 203.0.113.7/32=domain:c.test", "spf:a.test", "spf:b.test", "domain:c.test", "spf:b.test")
+		if zone.queries != queriesBefore+1 {
+			t.Errorf("%d queries for one new rule, want 1", zone.queries-queriesBefore)
 		}
-		use(b, "spf:b.test")
-		if _, ok := s.Covers(member); ok {
+
+		setRules(b, "spf:b.test")
+		if _, ok := s.Covers(client); ok {
 			t.Error("a host is still allowed by a removed domain: rule")
 		}
-		use("")
+		setRules("")
 	})
 }

@@ -2,7 +2,10 @@ package dnsallow
 
 import (
 	"encoding/json"
+	"log/slog"
 	"net/netip"
+	"slices"
+	"strings"
 	"time"
 
 	"go4.org/netipx"
@@ -40,29 +43,69 @@ func (s *Set) ForceSave() {
 func (s *Set) Save() ([]byte, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	now := s.opts.Now()
-	if since := now.Sub(s.savedAt); !s.dirty && (!s.verifiedDirty || since >= 0 && since < saveInterval) {
+	sinceSave := now.Sub(s.savedAt)
+	savedRecently := sinceSave >= 0 && sinceSave < saveInterval
+	matchesAreDue := s.verifiedDirty && !savedRecently
+	if !s.dirty && !matchesAreDue {
 		return nil, false
 	}
-	f := savedState{Version: stateFormatVersion, Senders: map[string]savedRule{}, Verified: map[netip.Addr]savedMatch{}}
-	for _, e := range s.rangeRules {
-		if !e.refreshedAt.IsZero() {
-			f.Senders[e.Rule] = savedRule{e.refreshedAt, e.shrinkCount, e.ranges}
+
+	state := savedState{
+		Version:  stateFormatVersion,
+		Senders:  map[string]savedRule{},
+		Verified: map[netip.Addr]savedMatch{},
+	}
+	for _, rule := range s.rangeRules {
+		if !rule.refreshedAt.IsZero() {
+			state.Senders[rule.Rule] = savedRule{rule.refreshedAt, rule.shrinkCount, rule.ranges}
 		}
 	}
-	for a, p := range s.verifiedAddrs {
-		if now.Before(p.expiresAt) {
-			f.Verified[a] = savedMatch{p.rule, p.expiresAt}
+	for a, match := range s.verifiedAddrs {
+		if now.Before(match.expiresAt) {
+			state.Verified[a] = savedMatch{match.rule, match.expiresAt}
 		}
 	}
-	b, err := json.Marshal(f)
+
+	data, err := json.Marshal(state)
 	if err != nil {
 		return nil, false
 	}
+
 	s.dirty = false
 	s.verifiedDirty = false
 	s.savedAt = now
-	return b, true
+	return data, true
+}
+
+// load returns the saved state, or an empty one if it cannot be read.
+func load(data []byte, log *slog.Logger) (state savedState) {
+	if len(data) == 0 {
+		return savedState{}
+	}
+
+	err := json.Unmarshal(data, &state)
+	if err != nil || state.Version != stateFormatVersion {
+		log.Warn("cannot read the resolved DNS-based allowlist entries from the state file; looking them up again",
+			"error", err)
+		return savedState{}
+	}
+	return state
+}
+
+// restoreMatch restores a saved FCrDNS match, if a configured rule could have produced it and it has not expired.
+func (s *Set) restoreMatch(a netip.Addr, saved savedMatch) {
+	domain, isDomainRule := strings.CutPrefix(saved.Rule, "domain:")
+	isConfigured := isDomainRule && slices.Contains(s.domains, domain)
+	isSource := a == sourcePrefix(a).Addr() && !a.Is4In6()
+
+	left := saved.ExpiresAt.Sub(s.opts.Now()) // slightly more than verifiedTTL if the clock was set back a little
+	isCurrent := left > 0 && left <= verifiedTTL+time.Hour
+
+	if isConfigured && isSource && isCurrent && len(s.verifiedAddrs) < maxVerifiedAddrs {
+		s.verifiedAddrs[a] = domainMatch{saved.Rule, saved.ExpiresAt}
+	}
 }
 
 // sanitizeRanges drops saved ranges that no SPF expansion could have produced, because the state file may have been
@@ -71,17 +114,26 @@ func (s *Set) Save() ([]byte, bool) {
 func sanitizeRanges(list []netip.Prefix) []netip.Prefix {
 	var b netipx.IPSetBuilder
 	for _, p := range list[:min(len(list), maxRanges)] {
-		if v4, v6 := countAddresses([]netip.Prefix{p}); p.IsValid() && p == p.Masked() && !p.Addr().Is4In6() && v4 <= maxTotalIPv4 && v6 <= maxTotalIPv6 {
+		isCanonical := p.IsValid() && p == p.Masked() && !p.Addr().Is4In6()
+		if isCanonical && !hasTooManyAddresses(p) {
 			b.AddPrefix(p)
 		}
 	}
+
 	set, err := b.IPSet()
 	if err != nil {
 		return nil
 	}
+
 	list = set.Prefixes()
-	if v4, v6 := countAddresses(list); v4 > maxTotalIPv4 || v6 > maxTotalIPv6 || len(list) > maxRanges {
+	if hasTooManyAddresses(list...) || len(list) > maxRanges {
 		return nil
 	}
 	return list
+}
+
+// hasTooManyAddresses reports whether the ranges exceed what one SPF record may authorize.
+func hasTooManyAddresses(ranges ...netip.Prefix) bool {
+	v4, v6 := countAddresses(ranges)
+	return v4 > maxTotalIPv4 || v6 > maxTotalIPv6
 }

@@ -18,11 +18,12 @@ import (
 func (s *Set) SetRules(list []config.DNSAllow) {
 	s.mu.Lock()
 	s.setRulesLocked(list, nil)
-	maps.DeleteFunc(s.verifiedAddrs, func(_ netip.Addr, p domainMatch) bool {
-		return !slices.Contains(s.domains, strings.TrimPrefix(p.rule, "domain:"))
+	maps.DeleteFunc(s.verifiedAddrs, func(_ netip.Addr, m domainMatch) bool {
+		return !slices.Contains(s.domains, strings.TrimPrefix(m.rule, "domain:"))
 	})
 	s.dirty = true
 	s.mu.Unlock()
+
 	select {
 	case s.wake <- struct{}{}:
 	default:
@@ -34,44 +35,52 @@ func (s *Set) SetRules(list []config.DNSAllow) {
 
 // setRulesLocked replaces the rules with those in list. A new rule starts with its saved ranges or, if there are none,
 // with its built-in ranges.
-func (s *Set) setRulesLocked(list []config.DNSAllow, known map[string]savedRule) {
-	was := s.rangeRules
+func (s *Set) setRulesLocked(list []config.DNSAllow, saved map[string]savedRule) {
+	previous := s.rangeRules
 	s.senders = nil
 	s.domains = nil
 	s.rangeRules = nil
+
 	for _, sender := range list {
 		if slices.ContainsFunc(s.senders, func(o config.DNSAllow) bool { return o.Rule == sender.Rule }) {
 			continue
 		}
 		s.senders = append(s.senders, sender)
-		if d, ok := sender.DomainName(); ok {
-			s.domains = append(s.domains, d)
+
+		if domain, ok := sender.DomainName(); ok {
+			s.domains = append(s.domains, domain)
 			continue
 		}
-		if i := slices.IndexFunc(was, func(e *rangeRule) bool { return e.Rule == sender.Rule }); i >= 0 {
-			was[i].Preset = sender.Preset
-			s.rangeRules = append(s.rangeRules, was[i])
+
+		if i := slices.IndexFunc(previous, func(r *rangeRule) bool { return r.Rule == sender.Rule }); i >= 0 {
+			previous[i].Preset = sender.Preset
+			s.rangeRules = append(s.rangeRules, previous[i])
 			continue
 		}
-		s.rangeRules = append(s.rangeRules, s.newRangeRule(sender, known))
+		s.rangeRules = append(s.rangeRules, s.newRangeRule(sender, saved))
 	}
 }
 
 // newRangeRule returns the state of a rule before its first DNS lookup.
-func (s *Set) newRangeRule(sender config.DNSAllow, known map[string]savedRule) *rangeRule {
+func (s *Set) newRangeRule(sender config.DNSAllow, saved map[string]savedRule) *rangeRule {
 	_, name, _ := strings.Cut(sender.Rule, ":")
-	e := &rangeRule{DNSAllow: sender, name: name}
-	was, ok := known[sender.Rule]
+	rule := &rangeRule{DNSAllow: sender, name: name}
+
+	state, ok := saved[sender.Rule]
 	if !ok {
-		e.ranges = builtinRangesFor(e.Rule)
-		return e
+		rule.ranges = builtinRangesFor(rule.Rule)
+		return rule
 	}
-	e.refreshedAt, e.shrinkCount, e.ranges = was.RefreshedAt, was.ShrinkCount, sanitizeRanges(was.Ranges)
+
+	rule.refreshedAt = state.RefreshedAt
+	rule.shrinkCount = state.ShrinkCount
+	rule.ranges = sanitizeRanges(state.Ranges)
+
 	// A rule is resolved at once if it is dated in the future, or if it names a host, whose address may have changed.
-	if _, host := sender.HostName(); !host && !was.RefreshedAt.After(s.opts.Now()) {
-		e.nextRefresh = was.RefreshedAt.Add(refreshInterval)
+	if _, isHost := sender.HostName(); !isHost && !state.RefreshedAt.After(s.opts.Now()) {
+		rule.nextRefresh = state.RefreshedAt.Add(refreshInterval)
 	}
-	return e
+	return rule
 }
 
 // ExpandRule resolves a rule to its address ranges. It returns an error if an spf: or host: rule yields no address. A
@@ -83,6 +92,7 @@ func ExpandRule(ctx context.Context, r Resolver, sender config.DNSAllow) (Expans
 	if name, ok := sender.HostName(); ok {
 		return expandHost(ctx, r, name)
 	}
+
 	name, _ := sender.SPFName()
 	got, err := Expand(ctx, r, name)
 	if err == nil && len(got.Ranges) == 0 {
@@ -99,13 +109,14 @@ var errEmptyRecord = errors.New("the SPF record contains no IP address")
 // Refresh resolves one rule now. It does nothing for a domain: rule or an unknown rule.
 func (s *Set) Refresh(ctx context.Context, rule string) {
 	s.mu.Lock()
-	i := slices.IndexFunc(s.rangeRules, func(e *rangeRule) bool { return e.Rule == rule })
-	var e *rangeRule
+	i := slices.IndexFunc(s.rangeRules, func(found *rangeRule) bool { return found.Rule == rule })
+	var found *rangeRule
 	if i >= 0 {
-		e = s.rangeRules[i]
+		found = s.rangeRules[i]
 	}
 	s.mu.Unlock()
-	if e != nil {
-		s.refresh(ctx, e)
+
+	if found != nil {
+		s.refresh(ctx, found)
 	}
 }

@@ -30,24 +30,63 @@ func parseRules(t testing.TB, rules ...string) (out []config.DNSAllow) {
 }
 
 func formatRanges(s *Set) string {
-	var l []string
+	var list []string
 	for _, r := range s.Ranges() {
-		l = append(l, r.Prefix.String()+"="+r.Rule)
+		list = append(list, r.Prefix.String()+"="+r.Rule)
 	}
-	return strings.Join(l, " ")
+	return strings.Join(list, " ")
+}
+
+func checkRanges(t *testing.T, when string, s *Set, want string) {
+	t.Helper()
+	if got := formatRanges(s); got != want {
+		t.Errorf("ranges %s = %q, want %q", when, got, want)
+	}
+}
+
+// saveOnce returns the state of s, and checks that a second Save has nothing to return.
+func saveOnce(t testing.TB, s *Set) []byte {
+	t.Helper()
+	saved, ok := s.Save()
+	if !ok {
+		t.Fatal("Save() after a change returned nothing, want the state")
+	}
+	if _, again := s.Save(); again {
+		t.Error("Save() without a change returned the state, want nothing")
+	}
+	return saved
+}
+
+// verified returns the result of a reverse lookup that confirmed name.
+func verified(name string) *resolve.Names {
+	return &resolve.Names{State: resolve.StateVerified, Verified: []string{name}}
 }
 
 func TestParseValidatesAndNormalizesRules(t *testing.T) {
+	tooLong := "domain:" + strings.Repeat("a.", 130) + "test"
 	for in, want := range map[string]string{
-		"spf:google.com": "spf:google.com", "spf:_SPF.Google.com.": "spf:_spf.google.com", "domain:Yahoo.com": "domain:yahoo.com",
-		"spf:com": "", "domain:": "", "spf:": "", "helo:x.test": "", "domain:*.x.test": "", "domain:x test": "", "domain:bücher.test": "", "spf:x.test..": "", "domain:x.test..": "",
-		"domain:" + strings.Repeat("a.", 130) + "test": "",
+		"spf:google.com":       "spf:google.com",
+		"spf:_SPF.Google.com.": "spf:_spf.google.com",
+		"domain:Yahoo.com":     "domain:yahoo.com",
+
+		// invalid rules
+		"spf:com":            "",
+		"domain:":            "",
+		"spf:":               "",
+		"helo:x.test":        "",
+		"domain:*.x.test":    "",
+		"domain:x test":      "",
+		"domain:bücher.test": "",
+		"spf:x.test..":       "",
+		"domain:x.test..":    "",
+		tooLong:              "",
 	} {
 		got, err := config.ParseDNSAllow(in)
-		if got.Rule != want || (err == nil) != (want != "") {
-			t.Errorf("%q: %q, %v", in, got.Rule, err)
+		if wantErr := want == ""; got.Rule != want || (err != nil) != wantErr {
+			t.Errorf("ParseDNSAllow(%q) = %q, %v; want %q, error: %t", in, got.Rule, err, want, wantErr)
 		}
 	}
+
 	for _, s := range config.BuiltinDNSAllows() {
 		if !s.Preset {
 			t.Errorf("%s is not marked as preset", s.Rule)
@@ -60,20 +99,22 @@ func TestParseValidatesAndNormalizesRules(t *testing.T) {
 func TestRefreshKeepsRangesUntilShrinkIsConfirmed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		answers := fakeZone{}
-		now := func(ip4 ...string) {
+		publish := func(ip4 ...string) {
 			clear(answers)
 			maps.Copy(answers, newZone(t, `a.test. 300 TXT "v=spf1 ip4:`+strings.Join(ip4, " ip4:")+` -all"`))
 		}
-		now("192.0.2.0/24", "198.51.100.0/24")
+		publish("192.0.2.0/24", "198.51.100.0/24")
+
 		changes := 0
-		o := Options{
+		opts := Options{
 			Senders:  parseRules(t, "spf:a.test", "spf:x.broken.test", "domain:b.test"),
 			Resolver: answers,
 			OnChange: func() { changes++ },
 			Log:      slog.New(slog.DiscardHandler),
 		}
-		s := New(o)
-		day := func(n int) {
+		s := New(opts)
+
+		advanceDays := func(n int) {
 			for range n {
 				time.Sleep(24 * time.Hour)
 				for _, e := range s.rangeRules {
@@ -81,65 +122,76 @@ func TestRefreshKeepsRangesUntilShrinkIsConfirmed(t *testing.T) {
 				}
 			}
 		}
-		day(1)
+
 		check := func(what, want string, n int) {
 			t.Helper()
 			if got := formatRanges(s); got != want || changes != n {
 				t.Errorf("%s: %s after %d changes, want %s after %d", what, got, changes, want, n)
 			}
 		}
+
 		const all = "192.0.2.0/24=spf:a.test 198.51.100.0/24=spf:a.test"
-		check("first", all, 1)
-		st := s.Status()
-		if st[0].Error != "" || st[0].Ranges != 2 || st[1].Error == "" || len(st) != 3 {
-			t.Errorf("status %+v", st)
+		advanceDays(1)
+		check("first refresh", all, 1)
+		status := s.Status()
+		if len(status) != 3 {
+			t.Fatalf("Status() = %+v, want 3 rules", status)
 		}
-		saved, ok := s.Save()
-		if _, again := s.Save(); !ok || again {
-			t.Error("Save must return the state once per change")
+		if status[0].Error != "" || status[0].Ranges != 2 {
+			t.Errorf("status of the working rule = %+v, want 2 ranges and no error", status[0])
 		}
+		if status[1].Error == "" {
+			t.Errorf("status of the failing rule = %+v, want an error", status[1])
+		}
+		saved := saveOnce(t, s)
+
 		clear(answers) // NXDOMAIN
-		day(2)
+		advanceDays(2)
 		check("record gone", all, 1)
-		now("192.0.2.0/25")
-		day(1)
-		check("a quarter of it", all, 1)
+
+		publish("192.0.2.0/25")
+		advanceDays(1)
+		check("record shrunk to a quarter", all, 1)
 		if e := s.Status()[0].Error; !strings.Contains(e, "less than half") {
-			t.Errorf("unexpected status error %q", e)
+			t.Errorf("status error = %q, want it to say that less than half of the addresses remain", e)
 		}
-		now("192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24")
-		day(1)
-		check("whole again", all+" 203.0.113.0/24=spf:a.test", 2)
-		now("192.0.2.0/24")
-		day(1)
-		day(1)
+
+		publish("192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24")
+		advanceDays(1)
+		check("record restored", all+" 203.0.113.0/24=spf:a.test", 2)
+
+		publish("192.0.2.0/24")
+		advanceDays(2)
 		check("small for two days", all+" 203.0.113.0/24=spf:a.test", 2)
-		day(1)
+		advanceDays(1)
 		check("small for three days", "192.0.2.0/24=spf:a.test", 3)
+
 		clear(answers)
 		maps.Copy(answers, newZone(t, `a.test. 300 TXT "v=spf1 -all"`))
-		day(2)
-		check("nobody for two days", "192.0.2.0/24=spf:a.test", 3)
-		day(1)
-		check("nobody for three days", "", 4)
+		advanceDays(2)
+		check("empty for two days", "192.0.2.0/24=spf:a.test", 3)
+		advanceDays(1)
+		check("empty for three days", "", 4)
 		if e := s.Status()[0].Error; !strings.Contains(e, "contains no IP address") {
-			t.Errorf("unexpected status error %q", e)
+			t.Errorf("status error = %q, want it to say that the record contains no IP address", e)
 		}
 
 		// The state saved on the first day applies immediately after a restart, before any lookup.
-		o.Saved = saved
-		if got := formatRanges(New(o)); got != all {
-			t.Errorf("after a restart: %s", got)
-		}
-		o.Saved = []byte(`{"version":1,"senders":{"spf:a.test":{"at":"2000-01-01T00:00:00Z","ranges":["0.0.0.0/0","192.0.2.9/24","192.0.2.0/25"]}}}`)
-		if got := formatRanges(New(o)); got != "192.0.2.0/25=spf:a.test" {
-			t.Errorf("ranges from an edited state file: %s", got)
-		}
-		for _, bad := range []string{"{", `{"version":9}`, `{"version":1,"senders":{"spf:a.test":{"at":"2000-01-01T00:00:00Z","ranges":["x"]}}}`, "null"} {
-			o.Saved = []byte(bad)
-			if got := formatRanges(New(o)); got != "" {
-				t.Errorf("%s: %s", bad, got)
-			}
+		opts.Saved = saved
+		checkRanges(t, "after a restart", New(opts), all)
+
+		opts.Saved = []byte(`{"version":1,"senders":{"spf:a.test":{"at":"2000-01-01T00:00:00Z",
+			"ranges":["0.0.0.0/0","192.0.2.9/24","192.0.2.0/25"]}}}`)
+		checkRanges(t, "from an edited state file", New(opts), "192.0.2.0/25=spf:a.test")
+
+		for _, bad := range []string{
+			"{",
+			"null",
+			`{"version":9}`,
+			`{"version":1,"senders":{"spf:a.test":{"at":"2000-01-01T00:00:00Z","ranges":["x"]}}}`,
+		} {
+			opts.Saved = []byte(bad)
+			checkRanges(t, "from the state "+bad, New(opts), "")
 		}
 	})
 }
@@ -154,16 +206,19 @@ func TestForceSavePersistsRecentMatches(t *testing.T) {
 		a := netip.MustParseAddr("192.0.2.1")
 		b := netip.MustParseAddr("192.0.2.2")
 		s := New(o)
-		s.ObserveNames(a, &resolve.Names{State: resolve.StateVerified, Verified: []string{"m1.yahoo.test"}})
+
+		s.ObserveNames(a, verified("m1.yahoo.test"))
 		if _, ok := s.Save(); !ok {
 			t.Fatal("the first address was not saved")
 		}
-		s.ObserveNames(b, &resolve.Names{State: resolve.StateVerified, Verified: []string{"m2.yahoo.test"}})
+		s.ObserveNames(b, verified("m2.yahoo.test"))
 		if _, ok := s.Save(); ok {
 			t.Fatal("test precondition failed: the second address was saved immediately")
 		}
+
 		s.ForceSave()
 		o.Saved, _ = s.Save()
+
 		for _, a := range []netip.Addr{a, b} {
 			if _, ok := New(o).Covers(a); !ok {
 				t.Errorf("%s is not covered after a restart", a)
@@ -180,28 +235,34 @@ func TestRunRefreshesRulesOnSchedule(t *testing.T) {
 			fakeZone: newZone(t, `a.test. 300 TXT "v=spf1 ip4:192.0.2.0/24 -all"`),
 			queries:  map[string]int{},
 		}
-		s := New(Options{Senders: parseRules(t, "spf:a.test", "spf:x.broken.test"), Resolver: z, Log: slog.New(slog.DiscardHandler)})
+		rules := parseRules(t, "spf:a.test", "spf:x.broken.test")
+		s := New(Options{Senders: rules, Resolver: z, Log: slog.New(slog.DiscardHandler)})
 		ctx, stop := context.WithCancel(t.Context())
 		done := make(chan struct{})
 		go func() {
 			s.Run(ctx)
 			close(done)
 		}()
+
 		time.Sleep(time.Second)
 		synctest.Wait()
 		if z.queryCount("a.test.") != 1 || z.queryCount("x.broken.test.") != 1 {
-			t.Errorf("queries at startup: %v", z.queries)
+			t.Errorf("queries at startup = %v, want one for each record", z.queries)
 		}
+
+		// Retries follow after 5, 10, 20 and 40 minutes, with 10% jitter.
 		time.Sleep(time.Hour)
 		synctest.Wait()
-		if n := z.queryCount("x.broken.test."); n < 3 || n > 6 { // retries after 5, 10, 20 and 40 minutes, with 10% jitter
-			t.Errorf("a failing record was queried %d times in an hour", n)
+		if n := z.queryCount("x.broken.test."); n < 3 || n > 6 {
+			t.Errorf("a failing record was queried %d times in an hour, want 3 to 6", n)
 		}
+
 		time.Sleep(10 * 24 * time.Hour)
 		synctest.Wait()
 		if n := z.queryCount("a.test."); n < 10 || n > 13 {
-			t.Errorf("the record was queried %d times in ten days", n)
+			t.Errorf("the record was queried %d times in ten days, want 10 to 13", n)
 		}
+
 		stop()
 		<-done
 	})
@@ -213,20 +274,25 @@ func TestRefreshFailuresAreLoggedOnce(t *testing.T) {
 		for i := range 13 {
 			rules = append(rules, fmt.Sprintf("spf:x%d.broken.test", i))
 		}
+
 		var log strings.Builder
-		s := New(Options{Senders: parseRules(t, rules...), Resolver: newZone(t, ""), Log: slog.New(slog.NewTextHandler(&log, nil))})
+		logger := slog.New(slog.NewTextHandler(&log, nil))
+		s := New(Options{Senders: parseRules(t, rules...), Resolver: newZone(t, ""), Log: logger})
 		ctx, stop := context.WithCancel(t.Context())
 		done := make(chan struct{})
 		go func() {
 			s.Run(ctx)
 			close(done)
 		}()
+
 		time.Sleep(24 * time.Hour)
 		synctest.Wait()
 		stop()
 		<-done
-		if got := log.String(); strings.Count(got, "\n") != 1 || !strings.Contains(got, "rules=13 of=13 first=spf:x0.broken.test") {
-			t.Errorf("%s", got)
+
+		const want = "rules=13 of=13 first=spf:x0.broken.test"
+		if got := log.String(); strings.Count(got, "\n") != 1 || !strings.Contains(got, want) {
+			t.Errorf("log = %q, want one line with %q", got, want)
 		}
 	})
 }
@@ -254,25 +320,44 @@ func TestCoversMatchesRangeBoundaries(t *testing.T) {
 	z := newZone(t, `a.test. 300 TXT "v=spf1 ip4:192.0.2.0/25 ip4:198.51.100.7 ip6:2001:db8:1::/48 -all"`)
 	s := New(Options{Senders: parseRules(t, "spf:a.test"), Resolver: z, Log: slog.New(slog.DiscardHandler)})
 	s.refresh(t.Context(), s.rangeRules[0])
+
 	for a, want := range map[string]bool{
-		"192.0.2.0": true, "192.0.2.127": true, "192.0.2.128": false, "192.0.1.255": false, "198.51.100.7": true, "198.51.100.8": false,
-		"2001:db8:1::": true, "2001:db8:1:ffff::1": true, "2001:db8:2::": false, "::ffff:192.0.2.1": false, "255.255.255.255": false, "0.0.0.0": false,
+		"192.0.2.0":          true,
+		"192.0.2.127":        true,
+		"192.0.2.128":        false,
+		"192.0.1.255":        false,
+		"198.51.100.7":       true,
+		"198.51.100.8":       false,
+		"2001:db8:1::":       true,
+		"2001:db8:1:ffff::1": true,
+		"2001:db8:2::":       false,
+		"::ffff:192.0.2.1":   false,
+		"255.255.255.255":    false,
+		"0.0.0.0":            false,
 	} {
 		rule, ok := s.Covers(netip.MustParseAddr(a))
-		if ok != want || ok && rule != "spf:a.test" {
-			t.Errorf("%s: %q %v", a, rule, ok)
+		if ok != want {
+			t.Errorf("Covers(%s) = %t, want %t", a, ok, want)
+		}
+		if ok && rule != "spf:a.test" {
+			t.Errorf("Covers(%s) returned the rule %q, want spf:a.test", a, rule)
 		}
 	}
 }
 
 func TestDomainRuleRequiresFCrDNS(t *testing.T) {
 	now := time.Date(2026, 11, 23, 12, 0, 0, 0, time.UTC)
-	s := New(Options{Senders: parseRules(t, "domain:yahoo.test", "domain:mx.example.test"), Now: func() time.Time { return now }, Log: slog.New(slog.DiscardHandler)})
+	s := New(Options{
+		Senders: parseRules(t, "domain:yahoo.test", "domain:mx.example.test"),
+		Now:     func() time.Time { return now },
+		Log:     slog.New(slog.DiscardHandler),
+	})
 	if !s.NeedsReverseDNS() {
 		t.Error("domain: rules must require reverse DNS")
 	}
+
 	a := netip.MustParseAddr("198.18.0.7")
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		state resolve.State
 		names []string
 		want  string
@@ -287,63 +372,79 @@ func TestDomainRuleRequiresFCrDNS(t *testing.T) {
 		{resolve.StateTemporary, nil, ""},
 	} {
 		clear(s.verifiedAddrs)
-		rule, isNew := s.ObserveNames(a, &resolve.Names{State: c.state, Verified: c.names, Claimed: []string{"mail.yahoo.test"}})
-		if rule != c.want || isNew != (c.want != "") {
-			t.Errorf("%v %v: %q %v", c.state, c.names, rule, isNew)
+		names := &resolve.Names{State: tt.state, Verified: tt.names, Claimed: []string{"mail.yahoo.test"}}
+		wantMatch := tt.want != ""
+
+		if rule, isNew := s.ObserveNames(a, names); rule != tt.want || isNew != wantMatch {
+			t.Errorf("ObserveNames(%+v) = %q, %t; want %q, %t", names, rule, isNew, tt.want, wantMatch)
 		}
-		if got, ok := s.Covers(a); ok != (c.want != "") || got != c.want {
-			t.Errorf("%v: covered by %q", c.names, got)
+		if got, ok := s.Covers(a); got != tt.want || ok != wantMatch {
+			t.Errorf("Covers() after %+v = %q, %t; want %q, %t", names, got, ok, tt.want, wantMatch)
 		}
 	}
-	s.ObserveNames(a, &resolve.Names{State: resolve.StateVerified, Verified: []string{"x.yahoo.test"}})
-	if _, isNew := s.ObserveNames(a, &resolve.Names{State: resolve.StateVerified, Verified: []string{"x.yahoo.test"}}); isNew {
+
+	// A match is new only once, and outlasts a DNS failure.
+	yahoo := verified("x.yahoo.test")
+	s.ObserveNames(a, yahoo)
+	if _, isNew := s.ObserveNames(a, yahoo); isNew {
 		t.Error("a repeated match was reported as new")
 	}
 	s.ObserveNames(a, &resolve.Names{State: resolve.StateTemporary})
 	if _, ok := s.Covers(a); !ok {
 		t.Error("a DNS failure removed a verified address")
 	}
+
 	// An IPv6 address stands for its /64. Both entries survive a restart as long as the rule is configured.
-	if rule, isNew := s.ObserveNames(netip.MustParseAddr("2001:db8::7"), &resolve.Names{State: resolve.StateVerified, Verified: []string{"x.yahoo.test"}}); rule == "" || !isNew {
+	if rule, isNew := s.ObserveNames(netip.MustParseAddr("2001:db8::7"), yahoo); rule == "" || !isNew {
 		t.Error("the IPv6 address was not recorded")
 	}
 	const both = "198.18.0.7/32=domain:yahoo.test 2001:db8::/64=domain:yahoo.test"
-	if _, ok := s.Covers(netip.MustParseAddr("2001:db8::8")); !ok || formatRanges(s) != both {
-		t.Errorf("%s", formatRanges(s))
+	checkRanges(t, "after two matches", s, both)
+	if _, ok := s.Covers(netip.MustParseAddr("2001:db8::8")); !ok {
+		t.Error("another address in the verified /64 is not covered")
 	}
-	saved, ok := s.Save()
-	if _, again := s.Save(); !ok || again {
-		t.Error("Save must return the state once per change")
-	}
-	s.ObserveNames(netip.MustParseAddr("198.18.0.8"), &resolve.Names{State: resolve.StateVerified, Verified: []string{"x.yahoo.test"}})
+
+	saved := saveOnce(t, s)
+	s.ObserveNames(netip.MustParseAddr("198.18.0.8"), yahoo)
+
 	if _, ok := s.Save(); ok {
 		t.Error("a newly verified address was saved before the save interval elapsed")
 	}
 	delete(s.verifiedAddrs, netip.MustParseAddr("198.18.0.8"))
+
 	next := Options{Senders: s.opts.Senders, Now: s.opts.Now, Log: s.opts.Log, Saved: saved}
-	if got := formatRanges(New(next)); got != both {
-		t.Errorf("after a restart: %s", got)
-	}
+	checkRanges(t, "after a restart", New(next), both)
+
 	next.Senders = parseRules(t, "domain:other.test")
-	if got := formatRanges(New(next)); got != "" {
-		t.Errorf("ranges after the rule was removed: %s", got)
-	}
+	checkRanges(t, "after the rule was removed", New(next), "")
+
 	next.Senders = s.opts.Senders
-	next.Saved = []byte(`{"version":1,"proved":{"192.0.2.1":{"rule":"domain:yahoo.test","until":"2099-01-01T00:00:00Z"},"2001:db8::1":{"rule":"domain:yahoo.test","until":"2026-11-23T13:00:00Z"},"192.0.2.2":{"rule":"domain:yahoo.test","until":"2026-11-23T13:00:00Z"}}}`)
-	if got := formatRanges(New(next)); got != "192.0.2.2/32=domain:yahoo.test" {
-		t.Errorf("ranges from an edited state file: %s", got)
-	}
+	next.Saved = []byte(`{"version":1,"proved":{
+		"192.0.2.1":{"rule":"domain:yahoo.test","until":"2099-01-01T00:00:00Z"},
+		"2001:db8::1":{"rule":"domain:yahoo.test","until":"2026-11-23T13:00:00Z"},
+		"192.0.2.2":{"rule":"domain:yahoo.test","until":"2026-11-23T13:00:00Z"}}}`)
+	checkRanges(t, "from an edited state file", New(next), "192.0.2.2/32=domain:yahoo.test")
+
+	// Matches expire.
 	now = now.Add(verifiedTTL)
-	if _, ok := s.Covers(a); ok || formatRanges(s) != "" {
+	checkRanges(t, "after a day", s, "")
+	if _, ok := s.Covers(a); ok {
 		t.Error("a verified address did not expire")
 	}
+
+	// The number of matches is limited, and the newest are kept.
+	var last netip.Addr
 	for i := range 3 * maxVerifiedAddrs {
 		now = now.Add(time.Millisecond)
-		s.ObserveNames(netip.AddrFrom4([4]byte{198, 18 + byte(i>>16), byte(i >> 8), byte(i)}), &resolve.Names{State: resolve.StateVerified, Verified: []string{fmt.Sprintf("m%d.yahoo.test", i)}})
+		last = netip.AddrFrom4([4]byte{198, 18 + byte(i>>16), byte(i >> 8), byte(i)})
+		s.ObserveNames(last, verified(fmt.Sprintf("m%d.yahoo.test", i)))
 	}
-	last := netip.AddrFrom4([4]byte{198, 18 + byte((3*maxVerifiedAddrs-1)>>16), byte((3*maxVerifiedAddrs - 1) >> 8 & 255), byte((3*maxVerifiedAddrs - 1) & 255)})
-	if n := len(s.Ranges()); n > maxVerifiedAddrs || n < maxVerifiedAddrs*9/10 || !slices.ContainsFunc(s.Ranges(), func(r Range) bool { return r.Prefix.Addr() == last }) {
-		t.Errorf("%d addresses are stored", n)
+	ranges := s.Ranges()
+	if n := len(ranges); n > maxVerifiedAddrs || n < maxVerifiedAddrs*9/10 {
+		t.Errorf("%d addresses are stored, want 90%% to 100%% of %d", n, maxVerifiedAddrs)
+	}
+	if !slices.ContainsFunc(ranges, func(r Range) bool { return r.Prefix.Addr() == last }) {
+		t.Errorf("the newest address %s was evicted", last)
 	}
 }
 
@@ -356,44 +457,55 @@ func FuzzSaved(f *testing.F) {
 		Now:     func() time.Time { return now },
 		Log:     slog.New(slog.DiscardHandler),
 	}
+	ranges := []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/48")}
+
 	s := New(o)
-	s.applyExpansion(s.rangeRules[0], Expansion{Ranges: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/48")}}, nil)
-	s.ObserveNames(netip.MustParseAddr("198.51.100.9"), &resolve.Names{State: resolve.StateVerified, Verified: []string{"x.b.test"}})
-	b, ok := s.Save()
-	if !ok {
-		f.Fatal("nothing to save")
-	}
-	f.Add(b)
+	s.applyExpansion(s.rangeRules[0], Expansion{Ranges: ranges}, nil)
+	s.ObserveNames(netip.MustParseAddr("198.51.100.9"), verified("x.b.test"))
+	f.Add(saveOnce(f, s))
 	for _, s := range []string{
-		"", "{", "null", `{"version":2}`, `{"version":1,"senders":{"spf:a.test":{"at":"2023-11-01T00:00:00Z","ranges":["0.0.0.0/0","::/0","10.0.0.1/8","::ffff:1.2.3.0/120",""]},"spf:c.test":{"ranges":["192.0.2.0/24"]}}}`,
-		`{"version":1,"senders":{"spf:a.test":{"at":"9999-12-31T23:59:59-12:00","fewer":-5}},"proved":{"198.51.100.9":{"rule":"domain:b.test","until":"9999-12-31T23:59:59Z"},"":{"rule":"domain:"},"::ffff:1.2.3.4":{"rule":"domain:b.test","until":"2023-11-14T23:00:00Z"}}}`,
-		`{"version":1,"senders":{"spf:a.test":{"at":"2023-11-01T00:00:00Z","ranges":["192.0.2.128/25","192.0.2.0/24","16.0.0.0/12","16.16.0.0/12","192.0.2.0/26"]}}}`,
+		"", "{", "null", `{"version":2}`,
+		`{"version":1,"senders":{
+			"spf:a.test":{"at":"2023-11-01T00:00:00Z","ranges":["0.0.0.0/0","::/0","10.0.0.1/8","::ffff:1.2.3.0/120",""]},
+			"spf:c.test":{"ranges":["192.0.2.0/24"]}}}`,
+		`{"version":1,"senders":{"spf:a.test":{"at":"9999-12-31T23:59:59-12:00","fewer":-5}},"proved":{
+			"198.51.100.9":{"rule":"domain:b.test","until":"9999-12-31T23:59:59Z"},
+			"":{"rule":"domain:"},
+			"::ffff:1.2.3.4":{"rule":"domain:b.test","until":"2023-11-14T23:00:00Z"}}}`,
+		`{"version":1,"senders":{"spf:a.test":{"at":"2023-11-01T00:00:00Z",
+			"ranges":["192.0.2.128/25","192.0.2.0/24","16.0.0.0/12","16.16.0.0/12","192.0.2.0/26"]}}}`,
 	} {
 		f.Add([]byte(s))
 	}
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		o := o
 		o.Saved = b
 		s := New(o)
+
 		var spf []netip.Prefix
 		for _, r := range s.Ranges() {
 			p := r.Prefix
 			switch {
 			case !p.IsValid() || p != p.Masked() || p.Addr().Is4In6():
-				t.Fatalf("%+v", r)
+				t.Fatalf("restored %+v, want a canonical prefix", r)
 			case r.Rule == "spf:a.test":
 				spf = append(spf, p)
 			case r.Rule != "domain:b.test" || p != sourcePrefix(p.Addr()):
-				t.Fatalf("%+v", r)
+				t.Fatalf("restored %+v, want a single source of domain:b.test", r)
 			}
-			if rule, ok := s.Covers(p.Addr()); !ok || rule != r.Rule && rule != "domain:b.test" {
-				t.Fatalf("%s is in %s, and covered by %q", p, r.Rule, rule)
+
+			rule, ok := s.Covers(p.Addr())
+			isExpectedRule := rule == r.Rule || rule == "domain:b.test"
+			if !ok || !isExpectedRule {
+				t.Fatalf("Covers(%s) = %q, %t; want %q or the domain rule", p.Addr(), rule, ok, r.Rule)
 			}
 		}
-		if v4, v6 := countAddresses(spf); v4 > maxTotalIPv4 || v6 > maxTotalIPv6 || len(spf) > maxRanges {
-			t.Fatalf("%v", spf)
+		if hasTooManyAddresses(spf...) || len(spf) > maxRanges {
+			t.Fatalf("restored %v, want no more than an SPF record may authorize", spf)
 		}
-		s.applyExpansion(s.rangeRules[0], Expansion{Ranges: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}, nil)
+
+		s.applyExpansion(s.rangeRules[0], Expansion{Ranges: ranges[:1]}, nil)
 		if _, ok := s.Save(); !ok {
 			t.Fatal("the state cannot be saved")
 		}

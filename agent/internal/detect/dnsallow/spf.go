@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -79,24 +78,29 @@ func expand(e *expander, domain string) (Expansion, error) {
 	if err != nil {
 		return out, err
 	}
+
 	out.Ranges = set.Prefixes()
 	if len(out.Ranges) > maxRanges {
-		return out, fmt.Errorf("the SPF record of %q has too many ranges (%d, the limit is %d)", domain, len(out.Ranges), maxRanges)
+		return out, fmt.Errorf("the SPF record of %q has too many ranges (%d, the limit is %d)",
+			domain, len(out.Ranges), maxRanges)
 	}
 	if v4, v6 := countAddresses(out.Ranges); v4 > maxTotalIPv4 || v6 > maxTotalIPv6 {
-		return out, fmt.Errorf("the SPF record of %q is implausibly wide (%.0f IPv4 addresses and %.0f IPv6 /64 networks)", domain, v4, v6)
+		return out, fmt.Errorf("the SPF record of %q is implausibly wide (%.0f IPv4 addresses and %.0f IPv6 /64 networks)",
+			domain, v4, v6)
 	}
 	return out, nil
 }
 
 type expander struct {
-	ctx             context.Context
-	resolver        Resolver
-	lookups         int
-	cache           map[string]*netipx.IPSet // results by domain, so that a record included twice is read once
+	ctx          context.Context
+	resolver     Resolver
+	allowPartial bool // skip terms that cannot be resolved
+
+	lookups int
+	cache   map[string]*netipx.IPSet // results by domain, so that a record included twice is read once
+
 	warnings        []string
 	incomplete      bool // whether an ignored SPF term may authorize addresses that are missing from the result
-	allowPartial    bool // skip terms that cannot be resolved
 	unresolvedTerms []string
 }
 
@@ -115,8 +119,9 @@ func (e *expander) ignoreTerm(format string, args ...any) {
 }
 
 func (e *expander) warnf(format string, args ...any) {
-	if n := fmt.Sprintf(format, args...); len(e.warnings) < maxWarnings && !slices.Contains(e.warnings, n) {
-		e.warnings = append(e.warnings, n)
+	warning := fmt.Sprintf(format, args...)
+	if len(e.warnings) < maxWarnings && !slices.Contains(e.warnings, warning) {
+		e.warnings = append(e.warnings, warning)
 	}
 }
 
@@ -138,20 +143,31 @@ func (e *expander) expandDomain(name string, path []string) (*netipx.IPSet, erro
 		return set, nil
 	}
 	if len(path) > maxIncludeDepth {
-		return nil, fmt.Errorf("%w: the SPF record of %q has more than %d levels of includes", errLimitExceeded, path[0], maxIncludeDepth)
+		return nil, fmt.Errorf("%w: the SPF record of %q has more than %d levels of includes",
+			errLimitExceeded, path[0], maxIncludeDepth)
 	}
+
 	record, err := e.lookupRecord(name)
 	if err != nil {
 		return nil, err
 	}
-	var pass, matched netipx.IPSetBuilder
-	path = append(slices.Clone(path), name)
-	redirect := ""
 	terms := strings.Fields(record)[1:]
 	if len(terms) > maxTerms {
 		return nil, fmt.Errorf("%w: the SPF record of %q has %d terms", errLimitExceeded, name, len(terms))
 	}
-	all := false
+
+	set, err := e.expandTerms(name, terms, append(slices.Clone(path), name))
+	if err != nil {
+		return nil, err
+	}
+	e.cache[name] = set
+	return set, nil
+}
+
+// expandTerms returns the addresses that pass the terms of the SPF record of name.
+func (e *expander) expandTerms(name string, terms, path []string) (*netipx.IPSet, error) {
+	var pass, matched netipx.IPSetBuilder
+	redirect := ""
 	for _, term := range terms {
 		if to, ok := cutPrefixFold(term, "redirect="); ok {
 			redirect = to
@@ -160,27 +176,18 @@ func (e *expander) expandDomain(name string, path []string) (*netipx.IPSet, erro
 		if i := strings.IndexAny(term, ":/="); i > 0 && term[i] == '=' {
 			continue // exp= and unknown modifiers (RFC 7208 section 6)
 		}
-		isPass := true
-		switch term[0] {
-		case '-', '~', '?':
-			isPass = false
-			fallthrough
-		case '+':
-			term = term[1:]
-		}
-		if strings.EqualFold(term, "all") {
+
+		mechanism, isPass := cutQualifier(term)
+		if strings.EqualFold(mechanism, "all") {
 			if isPass {
 				e.ignoreTerm("%q: ignoring +all, which authorizes every IP address", name)
 			}
-			all = true
-			break // SPF terms after "all" are never evaluated
+			return pass.IPSet() // later terms and the redirect are never evaluated
 		}
-		set, err := e.expandTerm(name, term, isPass, path)
+
+		set, err := e.expandTerm(name, mechanism, isPass, path)
 		if err != nil {
 			return nil, err
-		}
-		if set == nil {
-			continue
 		}
 		if isPass {
 			if err := addUnmatched(&pass, set, &matched); err != nil {
@@ -189,32 +196,27 @@ func (e *expander) expandDomain(name string, path []string) (*netipx.IPSet, erro
 		}
 		matched.AddSet(set)
 	}
-	if redirect != "" && !all {
+
+	if redirect != "" {
 		set, err := e.expandNested(name, redirect, "redirect", path)
 		if err != nil {
 			return nil, err
 		}
-		if set != nil {
-			if err := addUnmatched(&pass, set, &matched); err != nil {
-				return nil, err
-			}
+		if err := addUnmatched(&pass, set, &matched); err != nil {
+			return nil, err
 		}
 	}
-	set, err := pass.IPSet()
-	if err != nil {
-		return nil, err
-	}
-	e.cache[name] = set
-	return set, nil
+	return pass.IPSet()
 }
 
 // addUnmatched adds the addresses in set to the authorized addresses, except for those that an earlier SPF term has
-// already matched.
+// already matched. A nil set is empty.
 func addUnmatched(pass *netipx.IPSetBuilder, set *netipx.IPSet, matched *netipx.IPSetBuilder) error {
 	done, err := matched.IPSet()
 	if err != nil {
 		return err
 	}
+
 	var rest netipx.IPSetBuilder
 	rest.AddSet(set)
 	rest.RemoveSet(done)
@@ -232,28 +234,32 @@ func (e *expander) lookupRecord(name string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	var found []string
 	for _, rr := range ans.Records {
-		t, ok := rr.(*dns.TXT)
+		txt, ok := rr.(*dns.TXT)
 		if !ok {
 			continue
 		}
-		s := strings.Join(t.Txt, "")
-		if v, ok := cutPrefixFold(s, "v=spf1"); !ok || v != "" && v[0] != ' ' {
+
+		record := strings.Join(txt.Txt, "")
+		if _, isSPF := cutPrefixFold(record+" ", "v=spf1 "); !isSPF {
 			continue
 		}
-		if len(s) > maxRecordSize {
-			return "", fmt.Errorf("%w: the SPF record of %q is %d bytes long", errLimitExceeded, name, len(s))
+		if len(record) > maxRecordSize {
+			return "", fmt.Errorf("%w: the SPF record of %q is %d bytes long", errLimitExceeded, name, len(record))
 		}
-		found = append(found, s)
+		found = append(found, record)
 	}
+
 	switch len(found) {
 	case 1:
 		return found[0], nil
 	case 0:
 		return "", fmt.Errorf("%w: %q", ErrNoSPF, name)
 	}
-	return "", fmt.Errorf("%w: %q has %d SPF records, which makes all of them invalid (RFC 7208 section 4.5)", ErrNoSPF, name, len(found))
+	return "", fmt.Errorf("%w: %q has %d SPF records, which makes all of them invalid (RFC 7208 section 4.5)",
+		ErrNoSPF, name, len(found))
 }
 
 // expandNested expands an include or redirect. If the target has no record, only this term is ignored.
@@ -267,15 +273,18 @@ func (e *expander) expandNested(name, spec, what string, path []string) (*netipx
 		e.warnf("%s: ignoring %s:%s, which forms a loop", name, what, to)
 		return nil, nil
 	}
+
 	set, err := e.expandDomain(to, path)
-	if errors.Is(err, ErrNoSPF) || err != nil && !resolve.Temporary(err) && !errors.Is(err, errLimitExceeded) && e.ctx.Err() == nil {
+	switch {
+	case err == nil:
+		return set, nil
+	case errors.Is(err, ErrNoSPF) || !e.mustAbort(err):
 		e.ignoreTerm("%s: %s:%.80s: %v", name, what, to, err)
 		return nil, nil
-	}
-	if err != nil && e.skipUnresolved(what+":"+to, err) {
+	case e.skipUnresolved(what+":"+to, err):
 		return nil, nil
 	}
-	return set, err
+	return nil, err
 }
 
 // expandTerm returns the addresses that a mechanism matches, or nil if they cannot be determined. isPass is true if the
@@ -287,6 +296,7 @@ func (e *expander) expandTerm(name, term string, isPass bool, path []string) (*n
 		word = term[:i]
 		arg = term[i:]
 	}
+
 	spec, isSpec := strings.CutPrefix(arg, ":")
 	switch strings.ToLower(word) {
 	case "ip4", "ip6":
@@ -300,6 +310,7 @@ func (e *expander) expandTerm(name, term string, isPass bool, path []string) (*n
 			return nil, nil
 		}
 		return prefixSet(p)
+
 	case "a", "mx":
 		spec, bits4, bits6, err := parseDualCIDR(arg)
 		if err != nil {
@@ -315,12 +326,14 @@ func (e *expander) expandTerm(name, term string, isPass bool, path []string) (*n
 			}
 		}
 		return e.expandHosts(name, term, host, strings.EqualFold(word, "mx"), bits4, bits6, isPass)
+
 	case "include":
 		if !isSpec || spec == "" {
 			e.ignoreTerm("%s: ignoring %.80q, which has no domain", name, term)
 			return nil, nil
 		}
 		return e.expandNested(name, spec, "include", path)
+
 	case "exists", "ptr":
 		e.ignoreTerm("%s: ignoring %.80q, which cannot be expanded to IP addresses", name, term)
 		return nil, nil
@@ -349,29 +362,19 @@ func (e *expander) expandHosts(name, term, host string, mx bool, bits4, bits6 in
 			return nil, nil
 		}
 	}
+
 	var b netipx.IPSetBuilder
-	for _, h := range hosts {
+	for _, host := range hosts {
 		for _, qtype := range []uint16{dns.TypeA, dns.TypeAAAA} {
-			ans, err := e.lookup(h, qtype)
+			ans, err := e.lookup(host, qtype)
 			if err != nil {
 				if err := e.handleLookupError(err, name, term); err != nil {
 					return nil, err
 				}
 				continue
 			}
-			for _, rr := range ans.Records {
-				a, ok := resolve.RecordAddr(rr)
-				if !ok || a.Is4() != (qtype == dns.TypeA) {
-					continue
-				}
-				bits := bits6
-				if a.Is4() {
-					bits = bits4
-				}
-				p, err := a.Prefix(bits)
-				if err != nil {
-					continue
-				}
+
+			for _, p := range recordPrefixes(ans.Records, qtype, bits4, bits6) {
 				if isPass && tooWide(p) {
 					e.ignoreTerm("%s: ignoring %.80q, which is wider than /%d", name, term, minPrefixLen(p))
 					continue
@@ -383,17 +386,37 @@ func (e *expander) expandHosts(name, term, host string, mx bool, bits4, bits6 in
 	return b.IPSet()
 }
 
+// recordPrefixes returns the networks of the given lengths around the addresses in an answer of type A or AAAA.
+func recordPrefixes(records []dns.RR, qtype uint16, bits4, bits6 int) (list []netip.Prefix) {
+	bits := bits6
+	if qtype == dns.TypeA {
+		bits = bits4
+	}
+
+	for _, rr := range records {
+		if a, ok := resolve.RecordAddr(rr); ok && a.Is4() == (qtype == dns.TypeA) {
+			list = append(list, netip.PrefixFrom(a, bits).Masked())
+		}
+	}
+	return list
+}
+
+// mustAbort reports whether err leaves it unknown which addresses a term matches.
+func (e *expander) mustAbort(err error) bool {
+	return resolve.Temporary(err) || errors.Is(err, errLimitExceeded) || e.ctx.Err() != nil
+}
+
 // handleLookupError returns err if it must abort the expansion. Any other error becomes a warning, and only its term is
 // ignored.
 func (e *expander) handleLookupError(err error, name, term string) error {
-	if resolve.Temporary(err) || errors.Is(err, errLimitExceeded) || e.ctx.Err() != nil {
-		if e.skipUnresolved(term+" of "+name, err) {
-			return nil
-		}
-		return err
+	if !e.mustAbort(err) {
+		e.ignoreTerm("%s: %.80q: %v", name, term, err)
+		return nil
 	}
-	e.ignoreTerm("%s: %.80q: %v", name, term, err)
-	return nil
+	if e.skipUnresolved(term+" of "+name, err) {
+		return nil
+	}
+	return err
 }
 
 func prefixSet(p netip.Prefix) (*netipx.IPSet, error) {
@@ -410,74 +433,3 @@ func minPrefixLen(p netip.Prefix) int {
 }
 
 func tooWide(p netip.Prefix) bool { return p.Bits() < minPrefixLen(p) }
-
-// parseIPTerm parses the argument of ip4: or ip6:. It masks host bits, because large senders publish prefixes that have
-// them set.
-func parseIPTerm(s string, v4 bool) (netip.Prefix, error) {
-	var p netip.Prefix
-	if strings.Contains(s, "/") {
-		var err error
-		if p, err = netip.ParsePrefix(s); err != nil {
-			return p, errors.New("invalid CIDR range")
-		}
-	} else {
-		a, err := netip.ParseAddr(s)
-		if err != nil || a.Zone() != "" {
-			return p, errors.New("invalid IP address")
-		}
-		p = netip.PrefixFrom(a, a.BitLen())
-	}
-	if p.Addr().Is4() != v4 || p.Addr().Is4In6() {
-		return p, errors.New("wrong address family")
-	}
-	return p.Masked(), nil
-}
-
-// parseDualCIDR splits ":host/24//64" into the host and the prefix lengths for IPv4 and IPv6 (RFC 7208 section 5.6).
-func parseDualCIDR(arg string) (spec string, bits4, bits6 int, err error) {
-	spec = arg
-	bits4 = 32
-	bits6 = 128
-	length := func(s string, max int) (int, error) {
-		n, err := strconv.Atoi(s)
-		if err != nil || n < 0 || n > max || strconv.Itoa(n) != s {
-			return 0, errors.New("invalid prefix length")
-		}
-		return n, nil
-	}
-	if before, after, ok := strings.Cut(spec, "//"); ok {
-		if bits6, err = length(after, 128); err != nil {
-			return "", 0, 0, err
-		}
-		spec = before
-	}
-	if before, after, ok := strings.Cut(spec, "/"); ok {
-		if bits4, err = length(after, 32); err != nil {
-			return "", 0, 0, err
-		}
-		spec = before
-	}
-	if spec == ":" {
-		return "", 0, 0, errors.New("missing domain")
-	}
-	return strings.TrimPrefix(spec, ":"), bits4, bits6, nil
-}
-
-// expandDomainSpec expands the macros in an SPF domain-spec. It supports only %{d}, the domain of the record, because
-// the other macros depend on the message being evaluated.
-func expandDomainSpec(spec, domain string) (string, bool) {
-	spec = strings.ReplaceAll(strings.ReplaceAll(spec, "%{d}", domain), "%{D}", domain)
-	spec = strings.ToLower(strings.TrimSuffix(spec, "."))
-	if strings.Contains(spec, "%") || spec == "" || len(spec) > 253 {
-		return "", false
-	}
-	_, ok := dns.IsDomainName(spec)
-	return spec, ok
-}
-
-func cutPrefixFold(s, prefix string) (string, bool) {
-	if len(s) < len(prefix) || !strings.EqualFold(s[:len(prefix)], prefix) {
-		return "", false
-	}
-	return s[len(prefix):], true
-}

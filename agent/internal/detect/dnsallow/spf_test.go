@@ -2,7 +2,6 @@ package dnsallow
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
@@ -12,6 +11,8 @@ import (
 	"testing"
 
 	"blitiri.com.ar/go/spf"
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 	"github.com/miekg/dns"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
@@ -23,16 +24,17 @@ type fakeZone map[string][]dns.RR
 
 func newZone(t testing.TB, text string) fakeZone {
 	t.Helper()
-	z := fakeZone{}
-	p := dns.NewZoneParser(strings.NewReader(text), "", "")
-	for rr, ok := p.Next(); ok; rr, ok = p.Next() {
+
+	zone := fakeZone{}
+	parser := dns.NewZoneParser(strings.NewReader(text), "", "")
+	for rr, ok := parser.Next(); ok; rr, ok = parser.Next() {
 		name := strings.ToLower(rr.Header().Name)
-		z[name] = append(z[name], rr)
+		zone[name] = append(zone[name], rr)
 	}
-	if err := p.Err(); err != nil {
+	if err := parser.Err(); err != nil {
 		t.Fatal(err)
 	}
-	return z
+	return zone
 }
 
 func (z fakeZone) Lookup(_ context.Context, name string, qtype uint16) (resolve.Answer, error) {
@@ -40,6 +42,7 @@ func (z fakeZone) Lookup(_ context.Context, name string, qtype uint16) (resolve.
 	if strings.HasSuffix(name, ".broken.test.") {
 		return resolve.Answer{}, &resolve.Error{Kind: resolve.ServFail, Name: name, Type: qtype}
 	}
+
 	all, ok := z[name]
 	a := resolve.Answer{NXDomain: !ok}
 	for _, rr := range all {
@@ -98,6 +101,7 @@ func TestExpandSPFRecords(t *testing.T) {
 	for i := range 11 {
 		text += fmt.Sprintf("manymx.test. 300 MX %d mx.other.test.%d.test.\n", i, i)
 	}
+
 	// Twelve sequential includes exceed the RFC's lookup limit but are expanded. Twelve nested includes are an error.
 	text += "twelve.test. 300 TXT \"v=spf1"
 	for i := range 12 {
@@ -108,27 +112,34 @@ func TestExpandSPFRecords(t *testing.T) {
 		text += fmt.Sprintf("t%d.test. 300 TXT \"v=spf1 ip4:192.0.2.%d -all\"\n", i, 2*i)
 		text += fmt.Sprintf("deep%d.test. 300 TXT \"v=spf1 include:deep%d.test -all\"\n", i, i+1)
 	}
-	z := newZone(t, text)
+	zone := newZone(t, text)
+
 	var twelve []string
 	for i := range 12 {
 		twelve = append(twelve, fmt.Sprintf("192.0.2.%d/32", 2*i))
 	}
-	for _, c := range []struct {
-		domain string
-		want   []string
-		notes  int
-		err    error // compared with errors.Is; errAny matches any error
+
+	for _, tt := range []struct {
+		domain   string
+		want     []string
+		warnings int
+		err      error // compared with errors.Is; cmpopts.AnyError matches any error
 	}{
 		{"plain.test", []string{"192.0.2.0/24", "198.51.100.0/25", "2001:db8:1::/48"}, 0, nil}, // host bits masked
 		{"PLAIN.test.", []string{"192.0.2.0/24", "198.51.100.0/25", "2001:db8:1::/48"}, 0, nil},
 		{"split.test", []string{"192.0.2.0/24"}, 0, nil},
-		{"other.test", []string{"203.0.113.5/32", "203.0.113.25/32", "2001:db8:5::5/128", "2001:db8:5::25/128"}, 0, nil},
+		{"other.test", []string{
+			"203.0.113.5/32", "203.0.113.25/32", "2001:db8:5::5/128", "2001:db8:5::25/128",
+		}, 0, nil},
 		{"nets.test", []string{"203.0.113.16/28", "2001:db8:5::/56"}, 0, nil},
 		{"big.test", []string{"192.0.2.0/25", "198.51.100.0/25", "2001:db8:b::/48"}, 0, nil},
 		{"redir.test", []string{"192.0.2.0/24", "198.51.100.0/25", "2001:db8:1::/48"}, 0, nil},
 		{"deadredir.test", []string{"192.0.2.1/32"}, 1, nil},
 		{"unused.test", []string{"192.0.2.1/32"}, 0, nil},
-		{"minus.test", []string{"192.0.2.0/30", "192.0.2.4/31", "192.0.2.6/32", "192.0.2.8/29", "192.0.2.16/28", "192.0.2.32/27", "192.0.2.64/26"}, 0, nil},
+		{"minus.test", []string{
+			"192.0.2.0/30", "192.0.2.4/31", "192.0.2.6/32", "192.0.2.8/29", "192.0.2.16/28", "192.0.2.32/27",
+			"192.0.2.64/26",
+		}, 0, nil},
 		{"minusinc.test", []string{"198.51.100.128/25"}, 0, nil},
 		{"late.test", []string{"192.0.2.1/32"}, 0, nil},
 		{"loop.test", []string{"192.0.2.1/32", "192.0.2.2/32"}, 3, nil},
@@ -143,38 +154,37 @@ func TestExpandSPFRecords(t *testing.T) {
 		{"two.test", nil, 0, ErrNoSPF},
 		{"almost.test", nil, 0, ErrNoSPF},
 		{"junk.test", []string{"192.0.2.5/32"}, 11, nil},
-		{"bad.test", nil, 0, errAny},
-		{"badmx.test", nil, 0, errAny},
+		{"bad.test", nil, 0, cmpopts.AnyError},
+		{"badmx.test", nil, 0, cmpopts.AnyError},
 		{"manymx.test", []string{"192.0.2.8/32"}, 1, nil},
 		{"twelve.test", twelve, 0, nil},
 		{"deep0.test", nil, 0, errLimitExceeded},
 	} {
-		got, err := Expand(context.Background(), z, c.domain)
-		switch {
-		case c.err == nil && err != nil, c.err == errAny && err == nil, c.err != nil && c.err != errAny && !errors.Is(err, c.err):
-			t.Errorf("%s: error %v, want %v", c.domain, err, c.err)
-			continue
-		case c.err != nil:
+		got, err := Expand(context.Background(), zone, tt.domain)
+		if !cmp.Equal(tt.err, err, cmpopts.EquateErrors()) {
+			t.Errorf("Expand(%s) returned error %v, want %v", tt.domain, err, tt.err)
+		}
+		if err != nil || tt.err != nil {
 			continue
 		}
+
 		var ranges []string
 		for _, p := range got.Ranges {
 			ranges = append(ranges, p.String())
 		}
-		if !slices.Equal(ranges, c.want) {
-			t.Errorf("%s:\n got %v\nwant %v", c.domain, ranges, c.want)
+		if diff := cmp.Diff(tt.want, ranges); diff != "" {
+			t.Errorf("Expand(%s) mismatch (-want +got):\n%s", tt.domain, diff)
 		}
-		if len(got.Warnings) != c.notes {
-			t.Errorf("%s: %d warnings, want %d: %q", c.domain, len(got.Warnings), c.notes, got.Warnings)
+		if len(got.Warnings) != tt.warnings {
+			t.Errorf("Expand(%s) warned %q, want %d warnings", tt.domain, got.Warnings, tt.warnings)
 		}
 	}
 }
 
-var errAny = errors.New("any error")
-
 // TestExpandEnforcesLimits uses records that are designed to make the expansion expensive or too large.
 func TestExpandEnforcesLimits(t *testing.T) {
 	var b strings.Builder
+
 	// The records form a tree in which every node includes 12 others.
 	for i := range 400 {
 		fmt.Fprintf(&b, "n%d.test. 300 TXT \"v=spf1", i)
@@ -183,7 +193,13 @@ func TestExpandEnforcesLimits(t *testing.T) {
 		}
 		b.WriteString(" -all\"\n")
 	}
-	b.WriteString("ranges.test. 300 TXT \"v=spf1 include:r0.test include:r1.test include:r2.test include:r3.test include:r4.test include:r5.test include:r6.test include:r7.test include:r8.test include:r9.test include:r10.test include:r11.test include:r12.test -all\"\n")
+
+	// Thirteen records have 450 ranges each.
+	b.WriteString("ranges.test. 300 TXT \"v=spf1")
+	for i := range 13 {
+		fmt.Fprintf(&b, " include:r%d.test", i)
+	}
+	b.WriteString(" -all\"\n")
 	for i := range 13 {
 		fmt.Fprintf(&b, "r%d.test. 300 TXT \"v=spf1\"", i)
 		for j := range 450 {
@@ -191,17 +207,20 @@ func TestExpandEnforcesLimits(t *testing.T) {
 		}
 		b.WriteString("\n")
 	}
+
+	// Seventeen /12s exceed a /8.
 	b.WriteString("pieces.test. 300 TXT \"v=spf1\"")
 	for i := range 17 {
 		fmt.Fprintf(&b, " \" ip4:%d.%d.0.0/12\"", 20+i/16, i%16*16)
 	}
 	b.WriteString("\n")
+
 	z := newZone(t, b.String())
 	if _, err := Expand(context.Background(), z, "pieces.test"); err == nil {
 		t.Error("more than a /8, split into /12s, was accepted")
 	}
 	if got, err := Expand(context.Background(), z, "n0.test"); err == nil || got.Lookups > maxLookups+1 {
-		t.Errorf("a tree of 400 records: %d queries, error %v", got.Lookups, err)
+		t.Errorf("Expand(n0.test) made %d queries and returned %v, want at most %d and an error", got.Lookups, err, maxLookups+1)
 	}
 	if _, err := Expand(context.Background(), z, "ranges.test"); err == nil {
 		t.Error("5,850 ranges were accepted")
@@ -247,77 +266,121 @@ func notFoundIfEmpty[T any](name string, list []T) error {
 	return nil
 }
 
+// referencePasses reports whether the reference SPF library lets the address a send mail for the domain.
+func referencePasses(t *testing.T, zone fakeZone, domain string, a netip.Addr) bool {
+	t.Helper()
+	result, err := spf.CheckHostWithSender(a.AsSlice(), "x.test", "u@"+domain,
+		spf.WithResolver(oracleResolver{zone}), spf.OverrideLookupLimit(1000), spf.OverrideVoidLookupLimit(1000))
+	if result == spf.PermError || result == spf.TempError {
+		t.Fatalf("the reference cannot evaluate %s for %s: %v: %v\nzone: %v", domain, a, result, err, zone)
+	}
+	return result == spf.Pass
+}
+
+func containsAddr(ranges []netip.Prefix, a netip.Addr) bool {
+	return slices.ContainsFunc(ranges, func(p netip.Prefix) bool { return p.Contains(a) })
+}
+
+func pick[T any](r *rand.Rand, list ...T) T { return list[r.IntN(len(list))] }
+
+// randomTerm returns an SPF term for a record that may have depth levels of includes below it.
+func randomTerm(r *rand.Rand, depth int) string {
+	qualifier := pick(r, "", "", "", "+", "-", "~", "?")
+	switch r.IntN(6) {
+	case 0, 1:
+		return fmt.Sprintf("%sip4:198.18.%d.%d/%d", qualifier, r.IntN(2), r.IntN(256), 22+r.IntN(11))
+	case 2:
+		return fmt.Sprintf("%sip6:2001:db8:%x::%x/%d", qualifier, r.IntN(2), r.IntN(4), randomPrefixLen6(r))
+	case 3:
+		return fmt.Sprintf("%sa:h%d.test/%d//%d", qualifier, r.IntN(3), 24+r.IntN(9), randomPrefixLen6(r))
+	case 4:
+		return fmt.Sprintf("%smx:m.test/%d", qualifier, 24+r.IntN(9))
+	}
+
+	if depth == 0 {
+		return "ip4:198.18.3.3"
+	}
+	return fmt.Sprintf("%sinclude:s%d-%d.test", qualifier, depth-1, r.IntN(2))
+}
+
+// randomZoneText returns a zone file with three hosts and four levels of SPF records. The top record is s3-0.test.
+func randomZoneText(r *rand.Rand) string {
+	text := "m.test. 300 MX 10 h0.test.\nm.test. 300 MX 20 h1.test.\n"
+	for i := range 3 {
+		text += fmt.Sprintf("h%d.test. 300 A 198.18.%d.%d\n", i, r.IntN(2), r.IntN(256))
+		text += fmt.Sprintf("h%d.test. 300 AAAA 2001:db8:%x::%x\n", i, r.IntN(2), r.IntN(4))
+	}
+
+	for depth := range 4 {
+		for i := range 2 {
+			terms := make([]string, 1+r.IntN(4))
+			for j := range terms {
+				terms[j] = randomTerm(r, depth)
+			}
+			last := pick(r, "-all", "~all", "?all", "", "redirect=s0-0.test")
+			text += fmt.Sprintf("s%d-%d.test. 300 TXT \"v=spf1 %s %s\"\n", depth, i, strings.Join(terms, " "), last)
+		}
+	}
+
+	// Starting s0-0.test with -all prevents redirect loops.
+	return strings.ReplaceAll(text, "s0-0.test. 300 TXT \"v=spf1 ", "s0-0.test. 300 TXT \"v=spf1 -all ")
+}
+
 // TestExpandMatchesReferenceOnRandomRecords compares Expand with an SPF evaluator, using random addresses in and near
 // the ranges.
 func TestExpandMatchesReferenceOnRandomRecords(t *testing.T) {
-	seed := seeds.ForTest(t)
-	r := rand.New(rand.NewPCG(seed, 1))
-	pick := func(list ...string) string { return list[r.IntN(len(list))] }
-	term := func(depth int) string {
-		q := pick("", "", "", "+", "-", "~", "?")
-		switch r.IntN(6) {
-		case 0, 1:
-			return fmt.Sprintf("%sip4:198.18.%d.%d/%d", q, r.IntN(2), r.IntN(256), 22+r.IntN(11))
-		case 2:
-			return fmt.Sprintf("%sip6:2001:db8:%x::%x/%d", q, r.IntN(2), r.IntN(4), randomPrefixLen6(r))
-		case 3:
-			return fmt.Sprintf("%sa:h%d.test/%d//%d", q, r.IntN(3), 24+r.IntN(9), randomPrefixLen6(r))
-		case 4:
-			return fmt.Sprintf("%smx:m.test/%d", q, 24+r.IntN(9))
-		}
-		if depth == 0 {
-			return "ip4:198.18.3.3"
-		}
-		return fmt.Sprintf("%sinclude:s%d-%d.test", q, depth-1, r.IntN(2))
-	}
-	addrs := 0
+	r := rand.New(rand.NewPCG(seeds.ForTest(t), 1))
 	for round := range 40 {
-		text := "m.test. 300 MX 10 h0.test.\nm.test. 300 MX 20 h1.test.\n"
-		for i := range 3 {
-			text += fmt.Sprintf("h%d.test. 300 A 198.18.%d.%d\nh%d.test. 300 AAAA 2001:db8:%x::%x\n", i, r.IntN(2), r.IntN(256), i, r.IntN(2), r.IntN(4))
+		text := randomZoneText(r)
+		zone := newZone(t, text)
+
+		expansion, err := Expand(context.Background(), zone, "s3-0.test")
+		if err != nil || len(expansion.Warnings) > 0 {
+			t.Fatalf("round %d: got error %v and warnings %q, want none\n%s", round, err, expansion.Warnings, text)
 		}
-		for depth := range 4 {
-			for i := range 2 {
-				terms := make([]string, 1+r.IntN(4))
-				for j := range terms {
-					terms[j] = term(depth)
-				}
-				text += fmt.Sprintf("s%d-%d.test. 300 TXT \"v=spf1 %s %s\"\n", depth, i, strings.Join(terms, " "), pick("-all", "~all", "?all", "", "redirect=s0-0.test"))
-			}
-		}
-		// Starting s0-0.test with -all prevents redirect loops.
-		text = strings.ReplaceAll(text, "s0-0.test. 300 TXT \"v=spf1 ", "s0-0.test. 300 TXT \"v=spf1 -all ")
-		z := newZone(t, text)
-		got, err := Expand(context.Background(), z, "s3-0.test")
-		if err != nil || len(got.Warnings) > 0 {
-			t.Fatalf("round %d: %v %q\n%s", round, err, got.Warnings, text)
-		}
+
 		for range 50 {
 			a := netip.AddrFrom4([4]byte{198, 18, byte(r.IntN(3)), byte(r.IntN(256))})
 			if r.IntN(3) == 0 {
 				a = netip.MustParseAddr(fmt.Sprintf("2001:db8:%x::%x", r.IntN(3), r.IntN(6)))
 			}
-			addrs++
-			res, err := spf.CheckHostWithSender(a.AsSlice(), "x.test", "u@s3-0.test", spf.WithResolver(oracleResolver{z}), spf.OverrideLookupLimit(1000), spf.OverrideVoidLookupLimit(1000))
-			if res == spf.PermError || res == spf.TempError {
-				t.Fatalf("reference evaluator: %v %v\n%s", res, err, text)
-			}
-			mine := slices.ContainsFunc(got.Ranges, func(p netip.Prefix) bool { return p.Contains(a) })
-			if mine != (res == spf.Pass) {
-				t.Fatalf("round %d: %s listed %v, but the reference evaluator returns %s\n%s", round, a, mine, res, text)
+
+			want := referencePasses(t, zone, "s3-0.test", a)
+			if got := containsAddr(expansion.Ranges, a); got != want {
+				t.Fatalf("round %d: the ranges contain %s: %t, want %t\n%s", round, a, got, want, text)
 			}
 		}
 	}
-	if addrs < 1000 {
-		t.Fatalf("only %d addresses", addrs)
+}
+
+// randomAddrNear returns an address inside p, or near its first or last address.
+func randomAddrNear(r *rand.Rand, p netip.Prefix) netip.Addr {
+	b := p.Addr().AsSlice()
+	for i := p.Bits(); i < 8*len(b); i++ {
+		if r.IntN(4) == 0 {
+			b[i/8] ^= 1 << (7 - i%8)
+		}
 	}
+
+	a, _ := netip.AddrFromSlice(b)
+	for range r.IntN(4) {
+		a = a.Next()
+		if r.IntN(2) == 0 {
+			a = p.Addr().Prev()
+		}
+	}
+	return a
 }
 
 // TestExpandMatchesReferenceAtRangeEdges compares Expand with an SPF evaluator on 1,000 addresses for each well-formed
 // record of spfTestZone. It omits the records that Expand deliberately rejects (+all, overly wide ranges) or cannot
 // enumerate (macros).
 func TestExpandMatchesReferenceAtRangeEdges(t *testing.T) {
-	text := spfTestZone + "dmacro.test. TXT \"v=spf1 a:%{d} mx:%{D} -all\"\ndmacro.test. A 203.0.113.77\ndmacro.test. MX 10 mx2.other.test.\n"
+	text := spfTestZone + `
+dmacro.test. TXT "v=spf1 a:%{d} mx:%{D} -all"
+dmacro.test. A   203.0.113.77
+dmacro.test. MX  10 mx2.other.test.
+`
 	text += "twelve.test. TXT \"v=spf1"
 	for i := range 12 {
 		text += fmt.Sprintf(" include:t%d.test", i)
@@ -326,72 +389,72 @@ func TestExpandMatchesReferenceAtRangeEdges(t *testing.T) {
 	for i := range 12 {
 		text += fmt.Sprintf("t%d.test. TXT \"v=spf1 -ip4:192.0.2.%d ip4:192.0.2.%d/31 ~all\"\n", i, 4*i+1, 4*i)
 	}
+
 	z := newZone(t, text)
 	for _, domain := range []string{
-		"plain.test", "split.test", "other.test", "nets.test", "big.test", "redir.test", "unused.test", "minus.test", "minusinc.test", "late.test", "dmacro.test", "twelve.test",
+		"plain.test", "split.test", "other.test", "nets.test", "big.test", "redir.test", "unused.test",
+		"minus.test", "minusinc.test", "late.test", "dmacro.test", "twelve.test",
 	} {
 		seed := seeds.ForTest(t)
 		r := rand.New(rand.NewPCG(seed, 1))
 		got, err := Expand(t.Context(), z, domain)
 		if err != nil || len(got.Warnings) > 0 || len(got.Ranges) == 0 {
-			t.Errorf("%s: %v %+v", domain, err, got)
+			t.Errorf("Expand(%s) = %+v, %v; want ranges and no warnings", domain, got, err)
 			continue
 		}
+
 		pass := 0
 		for range 1000 {
-			// Pick an address inside a range or near its first or last address.
-			p := got.Ranges[r.IntN(len(got.Ranges))]
-			b := p.Addr().AsSlice()
-			for i := p.Bits(); i < 8*len(b); i++ {
-				if r.IntN(4) == 0 {
-					b[i/8] ^= 1 << (7 - i%8)
-				}
+			a := randomAddrNear(r, pick(r, got.Ranges...))
+			want := referencePasses(t, z, domain, a)
+			if listed := containsAddr(got.Ranges, a); listed != want {
+				t.Fatalf("%s, seed %d: %v contains %s: %t, want %t", domain, seed, got.Ranges, a, listed, want)
 			}
-			a, _ := netip.AddrFromSlice(b)
-			for range r.IntN(4) {
-				a = a.Next()
-				if r.IntN(2) == 0 {
-					a = p.Addr().Prev()
-				}
-			}
-			res, err := spf.CheckHostWithSender(a.AsSlice(), "x.test", "u@"+domain, spf.WithResolver(oracleResolver{z}), spf.OverrideLookupLimit(1000), spf.OverrideVoidLookupLimit(1000))
-			if res == spf.PermError || res == spf.TempError {
-				t.Fatalf("%s: reference evaluator: %v %v", domain, res, err)
-			}
-			if mine := slices.ContainsFunc(got.Ranges, func(p netip.Prefix) bool { return p.Contains(a) }); mine != (res == spf.Pass) {
-				t.Fatalf("%s, seed %d: %s listed %v, but the reference evaluator returns %s (%v)", domain, seed, a, mine, res, got.Ranges)
-			}
-			if res == spf.Pass {
+			if want {
 				pass++
 			}
 		}
 		if pass < 100 || pass > 990 {
-			t.Errorf("%s: %d of 1000 addresses pass, so the sample is too one-sided", domain, pass)
+			t.Errorf("%s: %d of 1000 addresses pass, want 100 to 990 for a useful sample", domain, pass)
 		}
 	}
 }
 
-func randomPrefixLen6(r *rand.Rand) int { return []int{48, 64, 126, 127, 128}[r.IntN(5)] }
+func randomPrefixLen6(r *rand.Rand) int { return pick(r, 48, 64, 126, 127, 128) }
 
 // FuzzRecord checks that the expansion of any record stays within its limits and returns no overly wide range.
 func FuzzRecord(f *testing.F) {
 	for _, s := range []string{
-		"v=spf1 ip4:192.0.2.0/24 a mx include:a.test -all", "v=spf1 +all", "v=spf1 redirect=%{d}", "v=spf1 a:%{d}/0//0",
-		"v=spf1 ip6:::ffff:192.0.2.1/96 ip4:1.2.3.4/011", "v=spf1 - + ~ ? : / = a/ mx//", "V=spf1 EXISTS:%{i} IP4:10.0.0.0/8",
+		"v=spf1 ip4:192.0.2.0/24 a mx include:a.test -all",
+		"v=spf1 +all",
+		"v=spf1 redirect=%{d}",
+		"v=spf1 a:%{d}/0//0",
+		"v=spf1 ip6:::ffff:192.0.2.1/96 ip4:1.2.3.4/011",
+		"v=spf1 - + ~ ? : / = a/ mx//",
+		"V=spf1 EXISTS:%{i} IP4:10.0.0.0/8",
 	} {
 		f.Add(s)
 	}
+
 	f.Fuzz(func(t *testing.T, record string) {
-		z := fakeZone{
-			"a.test.": {&dns.TXT{Hdr: dns.RR_Header{Name: "a.test.", Rrtype: dns.TypeTXT}, Txt: []string{record}}, &dns.A{Hdr: dns.RR_Header{Rrtype: dns.TypeA}, A: net.IPv4(192, 0, 2, 9)}},
-		}
+		z := fakeZone{"a.test.": {
+			&dns.TXT{Hdr: dns.RR_Header{Name: "a.test.", Rrtype: dns.TypeTXT}, Txt: []string{record}},
+			&dns.A{Hdr: dns.RR_Header{Rrtype: dns.TypeA}, A: net.IPv4(192, 0, 2, 9)},
+		}}
+
 		got, err := Expand(context.Background(), z, "a.test")
-		if err != nil && len(got.Ranges) > maxRanges || got.Lookups > maxLookups+1 || len(got.Warnings) > maxWarnings {
-			t.Fatalf("%v %+v", err, got)
+		if len(got.Ranges) > maxRanges {
+			t.Fatalf("%q yields %d ranges and error %v, want at most %d ranges", record, len(got.Ranges), err, maxRanges)
+		}
+		if got.Lookups > maxLookups+1 {
+			t.Fatalf("%q took %d queries, want at most %d", record, got.Lookups, maxLookups+1)
+		}
+		if len(got.Warnings) > maxWarnings {
+			t.Fatalf("%q yields %d warnings, want at most %d", record, len(got.Warnings), maxWarnings)
 		}
 		for _, p := range got.Ranges {
 			if p != p.Masked() || p.Bits() < minPrefixLen(p)-5 || p.Addr().Is4In6() {
-				t.Fatalf("%q lists %s", record, p)
+				t.Fatalf("%q yields %s, want a canonical prefix that is not overly wide", record, p)
 			}
 		}
 	})

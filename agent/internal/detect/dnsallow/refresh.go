@@ -1,0 +1,166 @@
+package dnsallow
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"time"
+)
+
+// This file refreshes the spf: and host: rules on schedule.
+
+// Run refreshes each rule when it is due, until ctx is done.
+func (s *Set) Run(ctx context.Context) {
+	for ctx.Err() == nil {
+		var due <-chan time.Time // nil while there is no rule to refresh
+		if rule, at := s.nextDueRule(); rule != nil {
+			wait := at.Sub(s.opts.Now())
+			if wait <= 0 {
+				s.refresh(ctx, rule)
+				continue
+			}
+
+			s.logFailures()
+			due = time.After(min(wait, time.Hour)) // wake hourly in case the system clock is changed
+		}
+
+		select {
+		case <-ctx.Done():
+		case <-s.wake:
+		case <-due:
+		}
+	}
+
+}
+
+// nextDueRule returns the rule to refresh next and the time at which it is due.
+func (s *Set) nextDueRule() (*rangeRule, time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if len(s.rangeRules) == 0 {
+		return nil, time.Time{}
+	}
+	next := slices.MinFunc(s.rangeRules, func(a, b *rangeRule) int { return a.nextRefresh.Compare(b.nextRefresh) })
+	return next, next.nextRefresh
+}
+
+func (s *Set) refresh(ctx context.Context, rule *rangeRule) {
+	lookupCtx, cancel := context.WithTimeout(ctx, expandTimeout)
+	got, err := ExpandRule(lookupCtx, s.opts.Resolver, rule.DNSAllow)
+	cancel()
+
+	if ctx.Err() != nil {
+		return
+	}
+
+	changed := s.applyExpansion(rule, got, err)
+	if changed && s.opts.OnChange != nil {
+		s.opts.OnChange()
+	}
+}
+
+// applyExpansion stores the result of a refresh if it is plausible, and reports whether the ranges changed.
+func (s *Set) applyExpansion(rule *rangeRule, got Expansion, err error) (changed bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	now := s.opts.Now()
+	rule.warnings = got.Warnings
+	if _, isHost := rule.HostName(); isHost {
+		return s.applyHostLocked(rule, got, err)
+	}
+
+	// If a rule was resolved before, accept that its SPF record no longer authorizes any address. If the rule has only
+	// its built-in ranges so far, treat an empty record as a failure, because the resolver may be faulty.
+	isEmptied := errors.Is(err, errEmptyRecord) && !rule.refreshedAt.IsZero() && len(rule.ranges) > 0
+	if err != nil && !isEmptied {
+		rule.retryDelay = min(max(2*rule.retryDelay, minRetryDelay), maxRetryDelay)
+		rule.nextRefresh = now.Add(jitter(rule.retryDelay))
+		s.recordFailureLocked(rule, err)
+		return false
+	}
+
+	rule.retryDelay = 0
+	rule.nextRefresh = now.Add(jitter(refreshInterval))
+
+	// Built-in ranges may be outdated, so they are not compared.
+	if !rule.refreshedAt.IsZero() && shrankByOverHalf(rule.ranges, got.Ranges) {
+		rule.shrinkCount++
+		if rule.shrinkCount < shrinkConfirmations {
+			rule.lastError = fmt.Sprintf("the last lookup returned less than half of the previous IP addresses "+
+				"(ranges: %d before, %d now); the change is applied if it persists for %d days",
+				len(rule.ranges), len(got.Ranges), shrinkConfirmations)
+			s.opts.Log.Warn(rule.lastError, "rule", rule.Rule)
+			s.dirty = true
+			return false
+		}
+	}
+
+	rule.lastError = ""
+	rule.shrinkCount = 0
+	rule.refreshedAt = now
+	s.dirty = true
+	if isEmptied {
+		rule.lastError = err.Error()
+	}
+
+	changed = !slices.Equal(rule.ranges, got.Ranges)
+	rule.ranges = got.Ranges
+	return changed
+}
+
+func (s *Set) recordFailureLocked(rule *rangeRule, err error) {
+	if text := err.Error(); rule.lastError != text {
+		rule.lastError = text
+		s.failures = append(s.failures, refreshFailure{rule.Rule, text})
+	}
+}
+
+// refreshFailure records a rule that could not be refreshed and the reason.
+type refreshFailure struct{ rule, reason string }
+
+// logFailures logs the rules that could not be refreshed. It writes a single line, because all rules fail when DNS is
+// down.
+func (s *Set) logFailures() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.failures) == 0 {
+		return
+	}
+
+	first := s.failures[0]
+	s.opts.Log.Info("cannot refresh some DNS-based allowlist entries; keeping their previous ranges",
+		"rules", len(s.failures), "of", len(s.rangeRules), "first", first.rule, "error", first.reason,
+		"hint", "run `mxshieldctl allow list` for details")
+	s.failures = nil
+}
+
+// jitter returns a random duration within 10% of d.
+func jitter(d time.Duration) time.Duration {
+	return d - d/10 + time.Duration(rand.Int64N(int64(d/5)+1))
+}
+
+// shrankByOverHalf reports whether the new ranges contain less than half as many IPv4 addresses, or less than half as
+// many IPv6 /64s, as the old ranges.
+func shrankByOverHalf(before, after []netip.Prefix) bool {
+	before4, before6 := countAddresses(before)
+	after4, after6 := countAddresses(after)
+	return after4 < before4/2 || after6 < before6/2
+}
+
+// countAddresses counts the IPv4 addresses and IPv6 /64s in list.
+func countAddresses(list []netip.Prefix) (v4, v6 float64) {
+	for _, p := range list {
+		if p.Addr().Is4() {
+			v4 += math.Exp2(float64(32 - p.Bits()))
+		} else {
+			v6 += math.Exp2(float64(max(64-p.Bits(), 0)))
+		}
+	}
+	return v4, v6
+}
