@@ -45,70 +45,83 @@ func (e *Engine) Report(ctx context.Context, a netip.Addr) []Answer {
 	if !e.isQueryable(a) {
 		return nil
 	}
+
 	zones := *e.zones.Load()
-	list := make([]Answer, len(zones))
-	var all task.Group
+	answers := make([]Answer, len(zones))
+	var lookups task.Group
 	for i, z := range zones {
-		all.Go(func() { list[i] = z.report(ctx, a) })
+		lookups.Go(func() { answers[i] = z.report(ctx, a) })
 	}
-	all.Wait()
-	return list
+	lookups.Wait()
+	return answers
 }
 
 func (z *zone) report(ctx context.Context, a netip.Addr) Answer {
-	o := z.lookupSource(ctx, a)
-	r := Answer{Zone: z.Name, Codes: o.codes}
+	result := z.lookupSource(ctx, a)
+	answer := Answer{Zone: z.Name, Codes: result.codes}
 	switch {
-	case o.err != nil:
-		r.Result, r.Reason = Unknown, o.err.Redacted()
-	case o.reason != "":
-		r.Result = Unknown
-		r.Reason = o.reason
-	case o.unsupported:
-		r.Result = NoIPv6
-	case len(o.codes) == 0:
-		r.Result = Clean
+	case result.err != nil:
+		answer.Result = Unknown
+		answer.Reason = result.err.Redacted()
+	case result.reason != "":
+		answer.Result = Unknown
+		answer.Reason = result.reason
+	case result.unsupported:
+		answer.Result = NoIPv6
+	case len(result.codes) == 0:
+		answer.Result = Clean
 	case z.UsedByMTA:
-		_, r.Description = z.WithPresetCodes().Points(o.codes)
-		r.Result, r.TXT = Listed, z.lookupTXT(ctx, a)
+		_, answer.Description = z.WithPresetCodes().Points(result.codes)
+		answer.Result = Listed
+		answer.TXT = z.lookupTXT(ctx, a)
 	default:
-		r.Points, r.Description = z.Points(o.codes)
+		answer.Points, answer.Description = z.Points(result.codes)
 		switch {
-		case r.Points > 0 || z.IsPolicyListing(o.codes):
-			r.Result = Listed
-		case r.Points < 0:
-			r.Result = Allowlisted
+		case answer.Points > 0 || z.IsPolicyListing(result.codes):
+			answer.Result = Listed
+		case answer.Points < 0:
+			answer.Result = Allowlisted
 		default:
-			r.Result = Neutral
+			answer.Result = Neutral
 		}
-		if r.Description == "" && r.Result == Neutral {
-			r.Description = "unknown return code"
+		if answer.Description == "" && answer.Result == Neutral {
+			answer.Description = "unknown return code"
 		}
-		r.TXT = z.lookupTXT(ctx, a)
+		answer.TXT = z.lookupTXT(ctx, a)
 	}
-	if r.Result == Listed {
-		r.DelistURL = strings.ReplaceAll(z.DelistURL, "{}", a.String())
+
+	if answer.Result == Listed {
+		answer.DelistURL = strings.ReplaceAll(z.DelistURL, "{}", a.String())
 	}
-	return r
+	return answer
 }
+
+const (
+	maxTXTRecords = 4
+	maxTXTLen     = 500 // in bytes
+)
 
 // lookupTXT returns the list's TXT record for an address.
 func (z *zone) lookupTXT(ctx context.Context, a netip.Addr) string {
-	if _, ok := z.reserveQuery(familyIndex(a), false); !ok {
+	if _, ok := z.reserveQuery(familyIndex(a), ordinaryQuery); !ok {
 		return ""
 	}
+
 	ans, err := z.engine.opts.Resolver.Lookup(ctx, dnsbl.QueryName(a, z.QuerySuffix()), dns.TypeTXT)
 	if err != nil {
 		return ""
 	}
-	var w []string
-	for _, rr := range ans.Records[:min(len(ans.Records), 4)] {
-		if t, ok := rr.(*dns.TXT); ok {
-			w = append(w, unescape(strings.Join(t.Txt, "")))
+
+	var texts []string
+	for _, rr := range ans.Records[:min(len(ans.Records), maxTXTRecords)] {
+		if txt, ok := rr.(*dns.TXT); ok {
+			texts = append(texts, unescape(strings.Join(txt.Txt, "")))
 		}
 	}
-	s := strings.ToValidUTF8(z.Redact(strings.Join(w, "; ")), "?")
-	return s[:min(len(s), 500)]
+
+	text := z.Redact(strings.Join(texts, "; "))
+	text = strings.ToValidUTF8(text, "?")
+	return text[:min(len(text), maxTXTLen)]
 }
 
 // unescape decodes the zone file escapes \" and \DDD, which package dns leaves in TXT strings.
@@ -119,8 +132,10 @@ func unescape(s string) string {
 			b = append(b, s[i])
 			continue
 		}
+
 		i++
-		if n, err := strconv.ParseUint(s[i:min(i+3, len(s))], 10, 8); err == nil && i+3 <= len(s) {
+		digits := s[i:min(i+3, len(s))]
+		if n, err := strconv.ParseUint(digits, 10, 8); err == nil && len(digits) == 3 {
 			b = append(b, byte(n))
 			i += 2
 			continue

@@ -11,6 +11,7 @@ const (
 	breakerSuspendDuration = 30 * time.Minute
 	breakerWindow          = 128 // number of a list's recent answers that the circuit breaker evaluates
 	breakerMinSamples      = 64  // answers needed before a list can be suspended for listing nearly all sources
+
 	// breakerListedRatio is the fraction of the queried sources that a list must list to be suspected of listing every
 	// address.
 	breakerListedRatio           = 0.95
@@ -31,32 +32,42 @@ type breakerSample struct {
 
 // recordSample adds an answer to the recent answers that the circuit breaker evaluates. If the list must be suspended,
 // it returns the reason and a hint for the operator.
-func (z *zone) recordSample(m breakerSample) (reason, hint string) {
+func (z *zone) recordSample(sample breakerSample) (reason, hint string) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
-	z.samples[z.sampleCount%breakerWindow] = m
+
+	z.samples[z.sampleCount%breakerWindow] = sample
 	z.sampleCount++
-	n := min(z.sampleCount, breakerWindow)
-	var listed, allowlisted, known, knownListedCount, agreed int
-	for _, s := range z.samples[:n] {
-		add := func(c *int, b bool) {
-			if b {
-				*c++
-			}
+	total := min(z.sampleCount, breakerWindow)
+
+	var listed, allowlisted, known, knownListed, agreed int
+	count := func(counter *int, applies bool) {
+		if applies {
+			*counter++
 		}
-		add(&listed, s.listed)
-		add(&allowlisted, s.allowlisted)
-		add(&known, s.knownSender)
-		add(&knownListedCount, s.knownSender && s.listed)
-		add(&agreed, s.listed && s.listedByOther)
+	}
+	for _, s := range z.samples[:total] {
+		count(&listed, s.listed)
+		count(&allowlisted, s.allowlisted)
+		count(&known, s.knownSender)
+		count(&knownListed, s.knownSender && s.listed)
+		count(&agreed, s.listed && s.listedByOther)
+	}
+
+	isNearlyAll := func(n int) bool {
+		return total >= breakerMinSamples && float64(n) >= breakerListedRatio*float64(total)
 	}
 	switch {
-	case knownListedCount >= breakerMinListedKnownSenders && float64(knownListedCount) > breakerKnownSenderRatio*float64(known):
-		return fmt.Sprintf("the list includes %d of the last %d known clients", knownListedCount, known), "check the list operator's announcements; a list that includes your legitimate senders is faulty or unsuitable"
-	case n >= breakerMinSamples && float64(listed) >= breakerListedRatio*float64(n) && float64(agreed) < breakerAgreeRatio*float64(listed):
-		return fmt.Sprintf("the list includes %d of the last %d clients, and no other list agrees", listed, n), "add a second DNSBL to find out whether this list is faulty or nearly all clients are bots"
-	case n >= breakerMinSamples && float64(allowlisted) >= breakerListedRatio*float64(n):
-		return fmt.Sprintf("the list allowlists %d of the last %d clients", allowlisted, n), "register with the list operator; some DNSWLs list every IP address once the query limit is exceeded"
+	case knownListed >= breakerMinListedKnownSenders && float64(knownListed) > breakerKnownSenderRatio*float64(known):
+		return fmt.Sprintf("the list includes %d of the last %d known clients", knownListed, known),
+			"check the list operator's announcements; " +
+				"a list that includes your legitimate senders is faulty or unsuitable"
+	case isNearlyAll(listed) && float64(agreed) < breakerAgreeRatio*float64(listed):
+		return fmt.Sprintf("the list includes %d of the last %d clients, and no other list agrees", listed, total),
+			"add a second DNSBL to find out whether this list is faulty or nearly all clients are bots"
+	case isNearlyAll(allowlisted):
+		return fmt.Sprintf("the list allowlists %d of the last %d clients", allowlisted, total),
+			"register with the list operator; some DNSWLs list every IP address once the query limit is exceeded"
 	}
 	return "", ""
 }

@@ -21,8 +21,9 @@ const (
 
 // Collector gathers the sources of log lines for an Engine. It is not safe for concurrent use.
 type Collector struct {
-	engine        *Engine
-	batch         []compactAddr
+	engine *Engine
+	batch  []compactAddr
+
 	lastAddr      compactAddr
 	currentSecond int64
 	salt          uint64              // random value that changes every second
@@ -46,10 +47,10 @@ func toCompactAddr(a netip.Addr) compactAddr {
 
 const ipv4MappedPrefix = 0xffff << 32
 
-func (n compactAddr) addr() netip.Addr {
+func (a compactAddr) addr() netip.Addr {
 	var b [16]byte
-	binary.BigEndian.PutUint64(b[:], n.hi)
-	binary.BigEndian.PutUint64(b[8:], n.lo)
+	binary.BigEndian.PutUint64(b[:], a.hi)
+	binary.BigEndian.PutUint64(b[8:], a.lo)
 	return netip.AddrFrom16(b).Unmap()
 }
 
@@ -61,29 +62,32 @@ func (e *Engine) NewCollector() *Collector {
 // Add adds a source to the batch, unless it was already added in the same second. The second argument is the current
 // Unix time.
 func (c *Collector) Add(a netip.Addr, second int64) {
-	n := toCompactAddr(a)
+	addr := toCompactAddr(a)
 	if second != c.currentSecond {
 		// Two sources may map to the same slot of c.recentSources. The salt is secret, so an attacker cannot use such
 		// collisions to keep a source from being queried.
-		c.currentSecond, c.salt = second, rand.Uint64()
-	} else if n == c.lastAddr {
+		c.currentSecond = second
+		c.salt = rand.Uint64()
+	} else if addr == c.lastAddr {
 		return
 	}
-	c.lastAddr = n
-	x := n.lo
-	if n.hi != 0 {
-		x = n.hi // an IPv6 /64 counts as one source
+	c.lastAddr = addr
+
+	key := addr.lo
+	if addr.hi != 0 {
+		key = addr.hi // an IPv6 /64 counts as one source
 	}
-	r := &c.recentSources[(x^x>>16^x>>32)%recentSlots]
-	x ^= c.salt
-	if *r == x || !a.IsValid() {
+	slot := &c.recentSources[(key^key>>16^key>>32)%recentSlots]
+	key ^= c.salt
+	if *slot == key || !a.IsValid() {
 		return
 	}
-	*r = x
+	*slot = key
+
 	if len(c.batch) == maxBatchSize {
 		c.Flush()
 	}
-	c.batch = append(c.batch, n)
+	c.batch = append(c.batch, addr)
 }
 
 // Flush passes the collected sources to the engine. It never blocks.
@@ -91,6 +95,7 @@ func (c *Collector) Flush() {
 	if len(c.batch) == 0 {
 		return
 	}
+
 	n := int64(len(c.batch))
 	c.engine.batchedCount.Add(n)
 	select {
@@ -108,24 +113,25 @@ func (c *Collector) Flush() {
 }
 
 // enqueueBatch queues the new sources of a batch.
-func (e *Engine) enqueueBatch(list []compactAddr) {
+func (e *Engine) enqueueBatch(batch []compactAddr) {
 	now := e.opts.Now()
-	for chunk := range slices.Chunk(list, sourcesPerLock) {
+	for chunk := range slices.Chunk(batch, sourcesPerLock) {
 		e.enqueueChunk(chunk, now)
 	}
+
 	select {
-	case e.freeBatches <- list:
+	case e.freeBatches <- batch:
 	default:
 	}
 }
 
-func (e *Engine) enqueueChunk(list []compactAddr, now time.Time) {
+func (e *Engine) enqueueChunk(chunk []compactAddr, now time.Time) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	for _, n := range list {
-		if a := n.addr(); e.isQueryable(a) {
+	for _, compact := range chunk {
+		if a := compact.addr(); e.isQueryable(a) {
 			e.enqueueLocked(a, now)
 		}
 	}
-	e.batchedCount.Add(-int64(len(list)))
+	e.batchedCount.Add(-int64(len(chunk)))
 }

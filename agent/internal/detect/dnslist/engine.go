@@ -14,8 +14,6 @@ package dnslist
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"log/slog"
 	"net/netip"
 	"reflect"
@@ -40,21 +38,26 @@ type Resolver interface {
 
 // Options configures an Engine. Lists (with their keys loaded) and Resolver must be set.
 type Options struct {
-	Lists           []dnsbl.List
-	Saved           []byte // today's query counts, as Save returned them before the restart
-	Resolver        Resolver
-	HasAcceptedMail func(netip.Addr) bool // reports whether mail from a source was accepted before; called by the workers
-	Skip            func(netip.Addr) bool // reports whether a source need not be queried; called by the workers
-	QueryPrivate    bool                  // also query private addresses
+	Lists    []dnsbl.List
+	Saved    []byte // today's query counts, as Save returned them before the restart
+	Resolver Resolver
+
+	// The workers call these functions for each source.
+	HasAcceptedMail func(netip.Addr) bool // reports whether mail from the source was accepted before
+	Skip            func(netip.Addr) bool // reports whether the source need not be queried
+
+	QueryPrivate bool // also query private addresses
 	// PublishedTXT is the TXT record that DNSBLs published by mxshield return for their RFC 5782 test entry. The engine
 	// uses it to recognize such lists; see checkMTAList.
 	PublishedTXT string
-	QueueSize    int           // maximum number of queued sources; default 10,000
-	Workers      int           // number of worker goroutines; default 32
-	MaxSources   int           // maximum number of cached sources, about 300 bytes each; default 32,768
-	Timeout      time.Duration // time limit for all queries about one source; default 5 s
-	Now          func() time.Time
-	Log          *slog.Logger
+
+	QueueSize  int           // maximum number of queued sources; default 10,000
+	Workers    int           // number of worker goroutines; default 32
+	MaxSources int           // maximum number of cached sources, about 300 bytes each; default 32,768
+	Timeout    time.Duration // time limit for all queries about one source; default 5 s
+
+	Now func() time.Time
+	Log *slog.Logger
 }
 
 // Engine queries the lists in the background. Create it with NewEngine and start it with Run.
@@ -70,6 +73,7 @@ type Engine struct {
 
 	setListsMu   sync.Mutex  // serializes SetLists
 	listsChanged wake.Signal // signals Run that the lists have changed
+
 	mu           sync.Mutex
 	queue        sourceQueue
 	sources      sourceCache
@@ -99,6 +103,7 @@ func NewEngine(o Options) *Engine {
 	if o.HasAcceptedMail == nil {
 		o.HasAcceptedMail = func(netip.Addr) bool { return false }
 	}
+
 	e := &Engine{
 		opts:         o,
 		queue:        newSourceQueue(o.QueueSize),
@@ -108,6 +113,7 @@ func NewEngine(o Options) *Engine {
 		freeBatches:  make(chan []compactAddr, 16),
 		listsChanged: wake.New(),
 	}
+
 	e.zones.Store(new([]*zone))
 	e.SetLists(o.Lists)
 	<-e.listsChanged // discard the signal from SetLists, because Run checks all lists at startup anyway
@@ -120,29 +126,32 @@ func NewEngine(o Options) *Engine {
 func (e *Engine) SetLists(lists []dnsbl.List) {
 	e.setListsMu.Lock()
 	defer e.setListsMu.Unlock()
-	was := *e.zones.Load()
-	now := make([]*zone, 0, len(lists))
+
+	previous := *e.zones.Load()
+	zones := make([]*zone, 0, len(lists))
 	unchanged := 0
-	for _, l := range lists {
-		l.Rate = cmp.Or(max(l.Rate, 0), dnsbl.DefaultRate)
-		l.DailyBudget = cmp.Or(max(l.DailyBudget, 0), dnsbl.DefaultDailyBudget)
-		z := &zone{List: l, engine: e}
+	for _, list := range lists {
+		list.Rate = cmp.Or(max(list.Rate, 0), dnsbl.DefaultRate)
+		list.DailyBudget = cmp.Or(max(list.DailyBudget, 0), dnsbl.DefaultDailyBudget)
+		z := &zone{List: list, engine: e}
 		for i := range z.families {
-			z.families[i].state, z.families[i].firstCheckDone = Untested, make(chan struct{})
+			z.families[i] = familyState{state: Untested, firstCheckDone: make(chan struct{})}
 		}
-		if i := slices.IndexFunc(was, func(o *zone) bool { return o.Zone == l.Zone }); i >= 0 {
-			if reflect.DeepEqual(was[i].List, l) {
-				z = was[i]
+
+		if i := slices.IndexFunc(previous, func(o *zone) bool { return o.Zone == list.Zone }); i >= 0 {
+			if reflect.DeepEqual(previous[i].List, list) {
+				z = previous[i]
 				unchanged++
 			} else {
-				z.restoreBudget(was[i].budgetUsage())
+				z.restoreBudget(previous[i].budgetUsage())
 			}
 		}
-		now = append(now, z)
+		zones = append(zones, z)
 	}
-	e.zones.Store(&now)
+
+	e.zones.Store(&zones)
 	e.listsChanged.Notify()
-	if unchanged < len(was) {
+	if unchanged < len(previous) {
 		e.invalidateFindings()
 	}
 }
@@ -152,79 +161,98 @@ func (e *Engine) SetLists(lists []dnsbl.List) {
 func (e *Engine) Run(ctx context.Context, onFinding func(Finding)) error {
 	var all sync.WaitGroup
 	for range e.opts.Workers {
-		all.Go(func() {
-			for {
-				select {
-				case <-ctx.Done():
-					return
-				case <-e.queue.ready:
-					e.processSource(ctx, e.pop(), onFinding)
-				}
-			}
-		})
+		all.Go(func() { e.runWorker(ctx, onFinding) })
 	}
-	all.Go(func() {
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case list := <-e.batches:
-				e.enqueueBatch(list)
-			}
-		}
-	})
-	all.Go(func() {
-		for {
-			for _, z := range *e.zones.Load() {
-				for fam := range z.families {
-					if z.isHealthCheckDue(fam, e.opts.Now()) {
-						all.Go(func() {
-							ctx, cancel := context.WithTimeout(ctx, healthCheckTimeout)
-							defer cancel()
-							z.runHealthCheck(ctx, fam)
-						})
-					}
-				}
-			}
-			select {
-			case <-ctx.Done():
-				return
-			case <-task.NextTick(10 * time.Second):
-			case <-e.listsChanged:
-			}
-		}
-	})
+	all.Go(func() { e.receiveBatches(ctx) })
+	all.Go(func() { e.runHealthChecks(ctx) })
 	all.Wait()
+
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.stopped = true
 	return nil
 }
 
-var cgnat = netip.MustParsePrefix("100.64.0.0/10")
+// runWorker processes queued sources until ctx is done.
+func (e *Engine) runWorker(ctx context.Context, onFinding func(Finding)) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-e.queue.ready:
+			e.processSource(ctx, e.pop(), onFinding)
+		}
+	}
+}
+
+// receiveBatches queues the sources that Collectors send, until ctx is done.
+func (e *Engine) receiveBatches(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case batch := <-e.batches:
+			e.enqueueBatch(batch)
+		}
+	}
+}
+
+// runHealthChecks starts each health check when it is due, until ctx is done.
+func (e *Engine) runHealthChecks(ctx context.Context) {
+	var checks sync.WaitGroup
+	defer checks.Wait()
+
+	for {
+		for _, z := range *e.zones.Load() {
+			for fam := range z.families {
+				if z.isHealthCheckDue(fam, e.opts.Now()) {
+					checks.Go(func() { z.runHealthCheck(ctx, fam) })
+				}
+			}
+		}
+
+		select {
+		case <-ctx.Done():
+			return
+		case <-task.NextTick(10 * time.Second):
+		case <-e.listsChanged:
+		}
+	}
+}
+
+var (
+	thisNetwork = netip.MustParsePrefix("0.0.0.0/8")
+	cgnat       = netip.MustParsePrefix("100.64.0.0/10")
+)
 
 // isQueryable reports whether a is an address that a DNSBL can list.
 func (e *Engine) isQueryable(a netip.Addr) bool {
-	if !a.IsValid() || !a.IsGlobalUnicast() || a.Is4() && a.As4()[0] == 0 {
+	if !a.IsGlobalUnicast() || thisNetwork.Contains(a) {
 		return false
 	}
-	return e.opts.QueryPrivate || !a.IsPrivate() && !cgnat.Contains(a)
+	return e.opts.QueryPrivate || !isPrivate(a)
+}
+
+func isPrivate(a netip.Addr) bool {
+	return a.IsPrivate() || cgnat.Contains(a)
 }
 
 // enqueueLocked queues a source unless it is already queued or has a valid cached finding. It never blocks. It returns
 // nil if the source was not queued.
 func (e *Engine) enqueueLocked(a netip.Addr, now time.Time) *cachedSource {
-	k := netkey.Of(a)
-	s := e.sources.get(k)
+	key := netkey.Of(a)
+	s := e.sources.get(key)
 	if s != nil {
 		outdated := s.epoch != e.findingEpoch && s.finding != nil && s.finding.Listed()
-		if s.pending || !outdated && s.isFresh(now) {
+		isCurrent := !outdated && s.isFresh(now)
+		if s.pending || isCurrent {
 			return nil
 		}
 	}
+
 	e.pushLocked(a)
 	if s == nil {
-		s = e.sources.add(k)
+		s = e.sources.add(key)
 	} else {
 		e.sources.touch(s)
 	}
@@ -264,6 +292,7 @@ func (e *Engine) ConfirmReject(a netip.Addr, n int) (confirmed bool) {
 	if !e.isQueryable(a) {
 		return false
 	}
+
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	now := e.opts.Now()
@@ -271,6 +300,7 @@ func (e *Engine) ConfirmReject(a netip.Addr, n int) (confirmed bool) {
 	if s != nil && !s.pending && e.hasValidFindingLocked(s, now) {
 		return s.finding.Listed()
 	}
+
 	if s == nil || !s.pending {
 		s = e.enqueueLocked(a, now)
 	}
@@ -287,11 +317,12 @@ func (e *Engine) hasValidFindingLocked(s *cachedSource, now time.Time) bool {
 // CachedFinding returns the cached finding for a source, if it is still valid.
 func (e *Engine) CachedFinding(a netip.Addr) (Finding, bool) {
 	a = a.Unmap().WithZone("")
-	e.mu.Lock()
-	defer e.mu.Unlock()
 	if !a.IsValid() {
 		return Finding{}, false
 	}
+
+	e.mu.Lock()
+	defer e.mu.Unlock()
 	if s := e.sources.get(netkey.Of(a)); s != nil && e.hasValidFindingLocked(s, e.opts.Now()) {
 		return *s.finding, true
 	}
@@ -310,6 +341,7 @@ func (e *Engine) processSource(ctx context.Context, a netip.Addr, onFinding func
 	e.mu.Lock()
 	epoch := e.findingEpoch
 	e.mu.Unlock()
+
 	f := Finding{TTL: suspendedTTL}
 	skip := e.opts.Skip(a)
 	if !skip {
@@ -318,29 +350,44 @@ func (e *Engine) processSource(ctx context.Context, a netip.Addr, onFinding func
 	if ctx.Err() != nil {
 		return
 	}
+
 	defer e.countDone() // runs after onFinding, so that a source counts as done only once its finding was handled
+
+	stale := e.storeFinding(a, &f, epoch, skip)
+	if skip {
+		return
+	}
+	if stale && f.Listed() {
+		// A list that lists the source may have been suspended during the queries. The source is queried again when it
+		// next appears in the log.
+		return
+	}
+	onFinding(f)
+}
+
+// storeFinding caches f, whose queries began in the given epoch, and fills in f.PendingRejects. For a skipped source it
+// stores only the expiry. It reports whether the findings were invalidated during the queries.
+func (e *Engine) storeFinding(a netip.Addr, f *Finding, epoch uint32, skipped bool) (stale bool) {
 	e.mu.Lock()
+	defer e.mu.Unlock()
+
 	s := e.sources.get(netkey.Of(a))
 	if s == nil { // evicted from the cache during the queries
 		s = e.sources.add(netkey.Of(a))
 	}
-	s.pending, s.expiresAt, s.epoch, s.finding = false, e.opts.Now().Add(f.TTL).Unix(), epoch, nil
-	f.PendingRejects = int(s.pendingRejects)
-	s.pendingRejects = 0
-	if !skip {
-		cached := f
-		cached.PendingRejects = 0
+	s.pending = false
+	s.expiresAt = e.opts.Now().Add(f.TTL).Unix()
+	s.epoch = epoch
+	s.finding = nil
+	if !skipped {
+		cached := *f
 		cached.FailedLists = nil
 		s.finding = &cached
 	}
-	stale := e.findingEpoch != epoch
-	e.mu.Unlock()
-	if skip || stale && f.Listed() {
-		// The source is skipped, or a list that lists it may have been suspended during the queries. In the second
-		// case, the source is queried again when it next appears in the log.
-		return
-	}
-	onFinding(f)
+
+	f.PendingRejects = int(s.pendingRejects)
+	s.pendingRejects = 0
+	return e.findingEpoch != epoch
 }
 
 func (e *Engine) countDone() {
@@ -349,152 +396,10 @@ func (e *Engine) countDone() {
 	e.doneCount++
 }
 
-// queryAll queries all lists and reverse DNS for one source.
-func (e *Engine) queryAll(ctx context.Context, a netip.Addr) Finding {
-	ctx, cancel := context.WithTimeout(ctx, e.opts.Timeout)
-	defer cancel()
-	zones := *e.zones.Load()
-	outs := make([]queryResult, len(zones))
-	var all sync.WaitGroup
-	for i, z := range zones {
-		all.Go(func() { outs[i] = z.lookupSource(ctx, a) })
-	}
-	names := e.lookupReverse(ctx, a)
-	all.Wait()
-
-	f := Finding{Source: a, TTL: maxTTL, RDNS: names.State, Names: names.Verified}
-	if names.State == resolve.StateTemporary {
-		f.TTL = rdnsFailedTTL
-	}
-	against := 0
-	listings := make([]*Listing, len(outs))
-	for i, o := range outs {
-		z := zones[i]
-		switch {
-		case o.err != nil:
-			f.FailedLists = append(f.FailedLists, z.Name+": "+o.err.Redacted())
-			f.TTL = min(f.TTL, queryFailedTTL)
-		case o.reason != "":
-			f.FailedLists = append(f.FailedLists, z.Name+": "+o.reason)
-			if o.suspended {
-				f.TTL = min(f.TTL, suspendedTTL)
-			} else {
-				f.TTL = min(f.TTL, queryFailedTTL)
-			}
-		default:
-			f.TTL = min(f.TTL, o.ttl)
-		}
-		if len(o.codes) == 0 {
-			continue
-		}
-		l := Listing{Zone: z.Name, Codes: o.codes}
-		l.Points, l.Description = z.Points(o.codes)
-		if l.Points > 0 {
-			against++
-		}
-		listings[i] = &l
-	}
-	known := e.opts.HasAcceptedMail(a)
-	for i, o := range outs {
-		if o.err != nil || o.reason != "" {
-			continue
-		}
-		z := zones[i]
-		l := listings[i]
-		m := breakerSample{knownSender: known}
-		if l != nil {
-			m.listed = l.Points > 0
-			m.allowlisted = l.Points < 0
-			m.listedByOther = against > 1
-		}
-		z.countAnswer(m.listed, m.allowlisted)
-		if reason, hint := z.recordSample(m); reason != "" {
-			z.suspend(-1, reason, hint, breakerSuspendDuration)
-			f.FailedLists = append(f.FailedLists, z.Name+": "+reason)
-			continue
-		}
-		if l == nil {
-			continue
-		}
-		f.Listings = append(f.Listings, *l)
-		f.TotalPoints += l.Points
-	}
-	f.TTL = max(minTTL, min(f.TTL, maxTTL))
-	return f
-}
-
-// A source may control its own reverse DNS zone, and an unresponsive zone must not delay the DNSBL queries. Reverse
-// lookups are therefore limited in number and time. If too many are already running, the source's name stays unknown,
-// which does not affect its score.
-const (
-	maxRDNSLookups = 16
-	rdnsTimeout    = 2 * time.Second
-)
-
-// lookupReverse returns the forward-confirmed reverse DNS names of a source.
-func (e *Engine) lookupReverse(ctx context.Context, a netip.Addr) resolve.Names {
-	select {
-	case e.rdnsSlots <- struct{}{}:
-		defer func() { <-e.rdnsSlots }()
-	default:
-		return resolve.Names{State: resolve.StateTemporary, Err: resolve.ErrBusy}
-	}
-	ctx, cancel := context.WithTimeout(ctx, rdnsTimeout)
-	defer cancel()
-	return e.opts.Resolver.FCrDNS(ctx, a)
-}
-
-// lookupSource queries one list for a source and suspends the list if it keeps failing or returns an error code.
-func (z *zone) lookupSource(ctx context.Context, a netip.Addr) queryResult {
-	fam := familyIndex(a)
-	if !z.waitUntilUsable(ctx, fam) {
-		z.mu.Lock()
-		defer z.mu.Unlock()
-		z.skippedCount++
-		f := &z.families[fam]
-		switch f.state {
-		case Unsupported:
-			return queryResult{unlisted: true, ttl: maxTTL, unsupported: true}
-		case Suspended:
-			return queryResult{reason: "suspended: " + f.reason, suspended: true}
-		}
-		return queryResult{reason: "not tested yet"}
-	}
-	o := z.query(ctx, a, false)
-	switch {
-	case o.err != nil:
-		if errors.Is(o.err, errOverBudget) || errors.Is(o.err, resolve.ErrBusy) || errors.Is(ctx.Err(), context.Canceled) {
-			return o // the query failed on this host's side, so it is not counted as an error of the list
-		}
-		z.mu.Lock()
-		z.errorCount++
-		z.consecutiveErrors++
-		bad := z.consecutiveErrors >= maxConsecutiveErrors
-		z.mu.Unlock()
-		if bad {
-			z.suspend(-1, fmt.Sprintf("%d consecutive queries failed, most recently with: %s", maxConsecutiveErrors, o.err.Redacted()), z.LookupErrorHint(o.err), 0)
-		}
-		return o
-	case o.reason != "":
-		z.mu.Lock()
-		z.errorCount++
-		z.mu.Unlock()
-		z.suspend(-1, o.reason, o.hint, 0)
-		return o
-	}
-	z.mu.Lock()
-	z.consecutiveErrors = 0
-	z.mu.Unlock()
-	if p, _ := z.Points(o.codes); (p != 0 || z.IsPolicyListing(o.codes)) && !z.isTrustworthy(ctx, fam) {
-		return queryResult{reason: "the list failed a health check, so its reply is ignored"}
-	}
-	return o
-}
-
 // ListNumbers returns the numbers of the lists that penalize the source.
 func (f *Finding) ListNumbers() (list []uint16) {
-	for i := range f.Listings {
-		if l := &f.Listings[i]; l.Points > 0 {
+	for _, l := range f.Listings {
+		if l.Points > 0 {
 			list = append(list, dnsbl.ListNumber(l.Zone))
 		}
 	}

@@ -31,12 +31,18 @@ var (
 func (z *zone) isHealthCheckDue(fam int, now time.Time) bool {
 	z.mu.Lock()
 	defer z.mu.Unlock()
+
 	f := &z.families[fam]
-	return !f.checkRunning && (f.state == Untested || !now.Before(f.nextCheckAt) || f.nextCheckAt.Sub(now) > maxBackoff)
+	clockWasSetBack := f.nextCheckAt.Sub(now) > maxBackoff
+	isDue := f.state == Untested || !now.Before(f.nextCheckAt) || clockWasSetBack
+	return isDue && !f.checkRunning
 }
 
 // runHealthCheck tests the list for an address family and updates its state.
 func (z *zone) runHealthCheck(ctx context.Context, fam int) {
+	ctx, cancel := context.WithTimeout(ctx, healthCheckTimeout)
+	defer cancel()
+
 	z.mu.Lock()
 	f := &z.families[fam]
 	if f.checkRunning {
@@ -44,7 +50,7 @@ func (z *zone) runHealthCheck(ctx context.Context, fam int) {
 		return
 	}
 	f.checkRunning = true
-	was := f.state
+	previous := f.state
 	z.mu.Unlock()
 	defer func() {
 		z.mu.Lock()
@@ -52,6 +58,7 @@ func (z *zone) runHealthCheck(ctx context.Context, fam int) {
 		f.signalChecked()
 		z.mu.Unlock()
 	}()
+
 	reason, hint, unsupported := z.checkTestEntries(ctx, fam)
 	if errors.Is(ctx.Err(), context.Canceled) && reason != "" {
 		return // the agent is shutting down
@@ -60,6 +67,7 @@ func (z *zone) runHealthCheck(ctx context.Context, fam int) {
 		z.suspend(fam, reason, hint, 0)
 		return
 	}
+
 	z.mu.Lock()
 	now := z.engine.opts.Now()
 	next := OK
@@ -69,9 +77,15 @@ func (z *zone) runHealthCheck(ctx context.Context, fam int) {
 	if f.state != next {
 		f.stateSince = now
 	}
-	f.state, f.reason, f.hint, f.backoff, f.nextCheckAt, f.lastCanaryAt = next, "", "", 0, now.Add(healthCheckInterval), now
+	f.state = next
+	f.reason = ""
+	f.hint = ""
+	f.backoff = 0
+	f.nextCheckAt = now.Add(healthCheckInterval)
+	f.lastCanaryAt = now
 	z.mu.Unlock()
-	if was == Suspended && next == OK {
+
+	if previous == Suspended && next == OK {
 		z.engine.opts.Log.Info("DNSBL recovered", "list", z.Name, "family", familyNames[fam])
 	}
 }
@@ -83,37 +97,36 @@ const testEntryNotListed = "the list's test entry 127.0.0.2 is not listed (RFC 5
 // checkTestEntries queries the list's test entries. It returns the reason if a test fails, or reports that the list
 // does not support the address family.
 func (z *zone) checkTestEntries(ctx context.Context, fam int) (reason, hint string, unsupported bool) {
-	at := func(a netip.Addr) netip.Addr {
-		if fam == 1 {
-			return toMappedIPv6(a)
-		}
-		return a
-	}
 	if !z.LacksListedTestEntry {
-		o := z.testQuery(ctx, at(listedTestAddr), "the query for the list's test entry")
+		result := z.testQuery(ctx, testAddr(listedTestAddr, fam), "the query for the list's test entry")
 		switch {
-		case o.reason != "":
-			return o.reason, o.hint, false
-		case o.unlisted && fam == 1:
+		case result.reason != "":
+			return result.reason, result.hint, false
+		case result.unlisted && fam == ipv6:
 			return "", "", true
-		case len(o.codes) == 0:
-			return testEntryNotListed, "check the zone name, that the list is still in operation, and that it accepts queries from your resolver", false
+		case len(result.codes) == 0:
+			return testEntryNotListed, "check the zone name, that the list is still in operation, " +
+				"and that it accepts queries from your resolver", false
 		}
 	}
+
 	reason, hint = z.checkCanary(ctx, fam)
 	if reason != "" || z.LacksUnlistedTestEntry {
 		return reason, hint, false
 	}
+
 	reason, hint = z.checkMTAList(ctx)
 	if reason != "" {
 		return reason, hint, false
 	}
-	o := z.testQuery(ctx, at(unlistedTestAddr), "the query for the list's test entry")
+
+	result := z.testQuery(ctx, testAddr(unlistedTestAddr, fam), "the query for the list's test entry")
 	switch {
-	case o.reason != "":
-		return o.reason, o.hint, false
-	case !o.unlisted:
-		return fmt.Sprintf("the list includes %s, which must never be listed (RFC 5782)", unlistedTestAddr), z.wildcardHint(), false
+	case result.reason != "":
+		return result.reason, result.hint, false
+	case !result.unlisted:
+		reason = fmt.Sprintf("the list includes %s, which must never be listed (RFC 5782)", unlistedTestAddr)
+		return reason, z.wildcardHint(), false
 	}
 	return "", "", false
 }
@@ -123,18 +136,18 @@ func (z *zone) checkCanary(ctx context.Context, fam int) (reason, hint string) {
 	if z.LacksUnlistedTestEntry {
 		return "", ""
 	}
+
 	var b [4]byte
 	binary.BigEndian.PutUint32(b[:], rand.Uint32())
-	b[0], b[1] = 127, 1+b[1]%254
-	a := netip.AddrFrom4(b)
-	if fam == 1 {
-		a = toMappedIPv6(a)
-	}
-	o := z.testQuery(ctx, a, "the list's health check")
+	b[0] = 127
+	b[1] = 1 + b[1]%254 // avoid the test entries in 127.0/16 and the error codes in 127.255/16
+	a := testAddr(netip.AddrFrom4(b), fam)
+
+	result := z.testQuery(ctx, a, "the list's health check")
 	switch {
-	case o.reason != "":
-		return o.reason, o.hint
-	case !o.unlisted:
+	case result.reason != "":
+		return result.reason, result.hint
+	case !result.unlisted:
 		return fmt.Sprintf("the list includes the loopback address %s", a), z.wildcardHint()
 	}
 	return "", ""
@@ -143,9 +156,11 @@ func (z *zone) checkCanary(ctx context.Context, fam int) (reason, hint string) {
 // wildcardHint returns advice for the operator about a list that lists every address.
 func (z *zone) wildcardHint() string {
 	if z.UsedByMTA {
-		return "remove the list from the mail server's config, or the server will reject every client; the list's domain may have expired, or its query limit may be exceeded"
+		return "remove the list from the mail server's config, or the server will reject every client; " +
+			"the list's domain may have expired, or its query limit may be exceeded"
 	}
-	return "check whether the list's domain has expired or its query limit is exceeded; it appears to list every IP address"
+	return "check whether the list's domain has expired or its query limit is exceeded; " +
+		"it appears to list every IP address"
 }
 
 // isTrustworthy reports whether listings from this list can currently be trusted. It first verifies that the list does
@@ -154,16 +169,23 @@ func (z *zone) isTrustworthy(ctx context.Context, fam int) bool {
 	if z.LacksUnlistedTestEntry {
 		return true
 	}
+
 	z.canaryMu.Lock() // concurrent callers wait here and share the result of one test query
 	defer z.canaryMu.Unlock()
+
 	z.mu.Lock()
 	f := &z.families[fam]
 	since := z.engine.opts.Now().Sub(f.lastCanaryAt)
 	state := f.state
 	z.mu.Unlock()
-	if state != OK || since >= 0 && since < canaryInterval {
-		return state == OK
+
+	if state != OK {
+		return false
 	}
+	if since >= 0 && since < canaryInterval {
+		return true
+	}
+
 	reason, hint := z.checkCanary(ctx, fam)
 	if reason == "" {
 		z.mu.Lock()
@@ -173,6 +195,7 @@ func (z *zone) isTrustworthy(ctx context.Context, fam int) bool {
 		}
 		return f.state == OK
 	}
+
 	if ctx.Err() == nil {
 		z.suspend(fam, reason, hint, 0)
 	}
@@ -181,12 +204,18 @@ func (z *zone) isTrustworthy(ctx context.Context, fam int) bool {
 
 // testQuery queries a test address, bypassing the cache. A failed query is reported in the result's reason and hint.
 func (z *zone) testQuery(ctx context.Context, a netip.Addr, what string) queryResult {
-	o := z.query(ctx, a, true)
-	if o.err != nil {
-		o.reason, o.hint = what+" failed: "+o.err.Redacted(), z.LookupErrorHint(o.err)
+	result := z.query(ctx, a, healthCheckQuery)
+	if result.err != nil {
+		result.reason = what + " failed: " + result.err.Redacted()
+		result.hint = z.LookupErrorHint(result.err)
 	}
-	return o
+	return result
 }
 
-// toMappedIPv6 returns an IPv4 address as ::ffff:a.b.c.d, the form that the test entries of IPv6 lists use.
-func toMappedIPv6(a netip.Addr) netip.Addr { return netip.AddrFrom16(a.As16()) }
+// testAddr returns the form in which a list is tested for the IPv4 address a. For IPv6, that is ::ffff:a.b.c.d.
+func testAddr(a netip.Addr, fam int) netip.Addr {
+	if fam == ipv6 {
+		return netip.AddrFrom16(a.As16())
+	}
+	return a
+}

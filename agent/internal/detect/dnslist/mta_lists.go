@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
-	"slices"
 )
 
 // This file handles the DNSBLs that the MTA itself uses to reject clients. They are queried only for rejected clients,
@@ -24,40 +23,46 @@ type ListResult struct {
 // used up its query budget. The known argument is true if mail from the source was accepted before; a list that lists
 // too many such sources is suspended.
 func (e *Engine) QueryList(ctx context.Context, name string, a netip.Addr, known bool) ListResult {
+	z := e.findZone(name)
+	if z == nil {
+		return ListResult{FailureReason: "the list is not in use"}
+	}
 	a = a.Unmap().WithZone("")
+	if !e.isQueryable(a) {
+		return ListResult{FailureReason: "DNSBLs do not cover this IP address"}
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, e.opts.Timeout)
 	defer cancel()
-	for _, z := range *e.zones.Load() {
-		if z.Zone != name {
-			continue
-		}
-		if !e.isQueryable(a) {
-			return ListResult{FailureReason: "DNSBLs do not cover this IP address"}
-		}
-		o := z.lookupSource(ctx, a)
-		switch {
-		case o.err != nil:
-			return ListResult{FailureReason: o.err.Redacted()}
-		case o.reason != "":
-			return ListResult{FailureReason: o.reason}
-		}
-		z.countAnswer(len(o.codes) > 0, false)
-		op := ListResult{Codes: o.codes, Residential: z.WithPresetCodes().IsPolicyListing(o.codes)}
-		_, op.Description = z.WithPresetCodes().Points(o.codes)
-		if known && len(o.codes) > 0 {
-			if reason, hint := z.recordSample(breakerSample{knownSender: true, listed: true}); reason != "" {
-				z.suspend(-1, reason, hint, breakerSuspendDuration)
-				return ListResult{FailureReason: reason}
-			}
-		}
-		return op
+	result := z.lookupSource(ctx, a)
+	if failure := result.failure(); failure != "" {
+		return ListResult{FailureReason: failure}
 	}
-	return ListResult{FailureReason: "the list is not in use"}
+
+	listed := len(result.codes) > 0
+	z.countAnswer(listed, false)
+	if known && listed {
+		if reason, hint := z.recordSample(breakerSample{knownSender: true, listed: true}); reason != "" {
+			z.suspend(bothFamilies, reason, hint, breakerSuspendDuration)
+			return ListResult{FailureReason: reason}
+		}
+	}
+
+	preset := z.WithPresetCodes()
+	_, description := preset.Points(result.codes)
+	return ListResult{Codes: result.codes, Residential: preset.IsPolicyListing(result.codes), Description: description}
 }
 
 // HasList reports whether the engine uses the list with the given zone.
-func (e *Engine) HasList(name string) bool {
-	return slices.ContainsFunc(*e.zones.Load(), func(z *zone) bool { return z.Zone == name })
+func (e *Engine) HasList(name string) bool { return e.findZone(name) != nil }
+
+func (e *Engine) findZone(name string) *zone {
+	for _, z := range *e.zones.Load() {
+		if z.Zone == name {
+			return z
+		}
+	}
+	return nil
 }
 
 // RecordAccepted records that the MTA accepted a message, which implies that none of the MTA's DNSBLs lists the sender.
@@ -79,15 +84,19 @@ func (z *zone) checkMTAList(ctx context.Context) (reason, hint string) {
 	if !z.UsedByMTA {
 		return "", ""
 	}
-	if z.engine.opts.PublishedTXT != "" && !z.HasPresetCodes() && z.lookupTXT(ctx, listedTestAddr) == z.engine.opts.PublishedTXT {
-		return "the list is published by mxshield, so blocks would confirm themselves", "no action is needed; the nodes of a cluster replicate their blocks directly"
+
+	publishedTXT := z.engine.opts.PublishedTXT
+	if publishedTXT != "" && !z.HasPresetCodes() && z.lookupTXT(ctx, listedTestAddr) == publishedTXT {
+		return "the list is published by mxshield, so blocks would confirm themselves",
+			"no action is needed; the nodes of a cluster replicate their blocks directly"
 	}
+
 	for range maxRandomListed {
-		o := z.testQuery(ctx, randomAddr(), "the list's health check")
+		result := z.testQuery(ctx, randomAddr(), "the list's health check")
 		switch {
-		case o.reason != "":
-			return o.reason, o.hint
-		case o.unlisted:
+		case result.reason != "":
+			return result.reason, result.hint
+		case result.unlisted:
 			return "", ""
 		}
 	}
@@ -99,7 +108,10 @@ func randomAddr() netip.Addr {
 	for {
 		var b [4]byte
 		binary.BigEndian.PutUint32(b[:], rand.Uint32())
-		if a := netip.AddrFrom4(b); b[0] < 224 && b[0] != 0 && a.IsGlobalUnicast() && !a.IsPrivate() && !cgnat.Contains(a) {
+		a := netip.AddrFrom4(b)
+
+		isReserved := b[0] == 0 || b[0] >= 224
+		if !isReserved && a.IsGlobalUnicast() && !isPrivate(a) {
 			return a
 		}
 	}

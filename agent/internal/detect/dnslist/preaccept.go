@@ -29,23 +29,28 @@ type preAcceptUsage struct {
 // minTTL.
 //
 // CheckBeforeAccept returns when all lists have answered, which may take up to the engine's Timeout.
-func (e *Engine) CheckBeforeAccept(ctx context.Context, a netip.Addr, deadline time.Time, threshold float64, decided func(f Finding, listed bool)) {
+func (e *Engine) CheckBeforeAccept(
+	ctx context.Context, a netip.Addr, deadline time.Time, threshold float64, decided func(f Finding, listed bool),
+) {
 	a = a.Unmap().WithZone("")
 	f := Finding{Source: a, TTL: maxTTL}
 	if !e.isQueryable(a) {
 		decided(f, false)
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, e.opts.Timeout)
 	defer cancel()
+
 	type answer struct {
 		z *zone
 		queryResult
 	}
 	zones := *e.zones.Load()
 	answers := make(chan answer, len(zones))
-	var all sync.WaitGroup
-	defer all.Wait()
+	var lookups sync.WaitGroup
+	defer lookups.Wait()
+
 	var highest, lowest float64 // upper and lower bound of the points that the outstanding answers can still add
 	waiting := 0
 	for _, z := range zones {
@@ -53,12 +58,14 @@ func (e *Engine) CheckBeforeAccept(ctx context.Context, a netip.Addr, deadline t
 			f.FailedLists = append(f.FailedLists, z.Name+": not queried")
 			continue
 		}
-		m, l := z.PointsRange()
-		highest = highest + m
-		lowest = lowest + l
+		most, least := z.PointsRange()
+		highest += most
+		lowest += least
 		waiting++
-		all.Go(func() { answers <- answer{z, z.lookupSource(ctx, a)} })
+		lookups.Go(func() { answers <- answer{z, z.lookupSource(ctx, a)} })
 	}
+
+	// Collect answers while the outstanding ones can still change the decision.
 	timer := time.NewTimer(deadline.Sub(e.opts.Now()))
 	defer timer.Stop()
 	for waiting > 0 && f.TotalPoints+lowest < threshold && f.TotalPoints+highest >= threshold {
@@ -67,24 +74,22 @@ func (e *Engine) CheckBeforeAccept(ctx context.Context, a netip.Addr, deadline t
 			f.FailedLists = append(f.FailedLists, "timed out")
 			decided(f, false)
 			return
-		case o := <-answers:
+		case got := <-answers:
 			waiting--
-			m, l := o.z.PointsRange()
-			switch {
-			case o.reason != "":
-				f.FailedLists = append(f.FailedLists, o.z.Name+": "+o.reason)
-				highest = highest - m
-				lowest = lowest - l
-			case o.err != nil:
-				f.FailedLists = append(f.FailedLists, o.z.Name+": "+o.err.Redacted())
-				highest -= m // lowest is unchanged, because the failed list might have allowlisted the source
-			default:
-				highest = highest - m
-				lowest = lowest - l
-				f.addListing(o.z, o.queryResult)
+			most, least := got.z.PointsRange()
+			highest -= most
+			if got.err == nil { // a list whose query failed might have allowlisted the source
+				lowest -= least
+			}
+
+			if failure := got.failure(); failure != "" {
+				f.FailedLists = append(f.FailedLists, got.z.Name+": "+failure)
+			} else {
+				f.addListing(got.z, got.queryResult)
 			}
 		}
 	}
+
 	decided(f, f.TotalPoints+lowest >= threshold)
 }
 
@@ -94,20 +99,23 @@ func (e *Engine) PointsBeforeAccept(ctx context.Context, a netip.Addr) float64 {
 	if e == nil || !e.isQueryable(a) {
 		return 0
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, e.opts.Timeout)
 	defer cancel()
+
 	zones := *e.zones.Load()
 	results := make([]queryResult, len(zones))
-	var all sync.WaitGroup
+	var lookups sync.WaitGroup
 	for i, z := range zones {
 		if z.reservePreAccept(familyIndex(a)) {
-			all.Go(func() { results[i] = z.lookupSource(ctx, a) })
+			lookups.Go(func() { results[i] = z.lookupSource(ctx, a) })
 		}
 	}
-	all.Wait()
+	lookups.Wait()
+
 	var f Finding
 	for i, r := range results {
-		if r.err == nil && r.reason == "" {
+		if r.failure() == "" {
 			f.addListing(zones[i], r)
 		}
 	}
@@ -119,6 +127,7 @@ func (e *Engine) PointsBeforeAccept(ctx context.Context, a netip.Addr) float64 {
 func (z *zone) reservePreAccept(fam int) bool {
 	z.mu.Lock()
 	defer z.mu.Unlock()
+
 	if !z.hasPreAcceptBudgetLocked(fam) {
 		return false
 	}
@@ -128,22 +137,15 @@ func (z *zone) reservePreAccept(fam int) bool {
 
 func (z *zone) hasPreAcceptBudgetLocked(fam int) bool {
 	now := z.engine.opts.Now()
-	if day := now.Unix() / 86400; day != z.preAcceptUsage.day {
+	if day := unixDay(now); day != z.preAcceptUsage.day {
 		z.preAcceptUsage = preAcceptUsage{day: day}
 	}
-	n := z.preAcceptUsage.used
-	if z.families[fam].state != OK || n[0]+n[1] >= z.DailyBudget/preAcceptBudgetDivisor || fam == 1 && n[1] >= z.DailyBudget/preAcceptBudgetDivisor/ipv6BudgetDivisor {
+
+	exhausted := isExhausted(z.preAcceptUsage.used, fam, z.DailyBudget/preAcceptBudgetDivisor)
+	if z.families[fam].state != OK || exhausted || z.budgetLeftLocked(now) == 0 {
 		return false
 	}
-	if now.Unix()/86400 == z.budgetDay && z.budgetUsed[0]+z.budgetUsed[1] >= z.DailyBudget {
-		return false
-	}
-	burst := max(1, 2*z.Rate)
-	tokens := burst
-	if !z.refilledAt.IsZero() {
-		tokens = min(burst, z.tokens+max(0, now.Sub(z.refilledAt).Seconds())*z.Rate)
-	}
-	return tokens-1 >= burst/2
+	return z.tokensLocked(now)-1 >= z.burst()/2
 }
 
 // CanCheckBeforeAccept reports, for IPv4 and for IPv6, whether the lists that are currently usable could together give
@@ -152,11 +154,12 @@ func (e *Engine) CanCheckBeforeAccept(threshold float64) (v4, v6 bool, why strin
 	var highest [2]float64
 	for _, z := range *e.zones.Load() {
 		best, _ := z.PointsRange()
+
 		z.mu.Lock()
 		for fam := range highest {
 			if z.hasPreAcceptBudgetLocked(fam) {
 				highest[fam] += best
-			} else if f := &z.families[fam]; fam == 0 && best > 0 && why == "" {
+			} else if f := &z.families[fam]; fam == ipv4 && best > 0 && why == "" {
 				switch f.state {
 				case Untested:
 					why = z.Name + " has not been tested yet"
@@ -169,8 +172,9 @@ func (e *Engine) CanCheckBeforeAccept(threshold float64) (v4, v6 bool, why strin
 		}
 		z.mu.Unlock()
 	}
-	v4 = highest[0] >= threshold
-	v6 = highest[1] >= threshold
+
+	v4 = highest[ipv4] >= threshold
+	v6 = highest[ipv6] >= threshold
 	if v4 || v6 {
 		why = ""
 	}
@@ -182,13 +186,8 @@ func (e *Engine) CanCheckBeforeAccept(threshold float64) (v4, v6 bool, why strin
 func (e *Engine) IsStillValid(f *Finding) bool {
 	for _, l := range f.Listings {
 		for _, z := range *e.zones.Load() {
-			if l.Points > 0 && z.Name == l.Zone {
-				z.mu.Lock()
-				off := z.families[familyIndex(f.Source)].state == Suspended
-				z.mu.Unlock()
-				if off {
-					return false
-				}
+			if l.Points > 0 && z.Name == l.Zone && z.state(familyIndex(f.Source)) == Suspended {
+				return false
 			}
 		}
 	}

@@ -3,6 +3,7 @@ package dnslist
 import (
 	"bytes"
 	"encoding/json"
+	"slices"
 	"time"
 )
 
@@ -17,12 +18,13 @@ type savedBudgets map[string]savedBudget
 type savedBudget struct {
 	Day       int64  `json:"day"`             // UTC day of the counts, in days since 1970
 	Used      [2]int `json:"used"`            // number of queries about IPv4 and about IPv6 addresses
-	PreAccept [2]int `json:"before,omitzero"` // number of queries by CheckBeforeAccept about IPv4 and about IPv6 addresses
+	PreAccept [2]int `json:"before,omitzero"` // the same for the queries of CheckBeforeAccept
 }
 
 func (z *zone) budgetUsage() savedBudget {
 	z.mu.Lock()
 	defer z.mu.Unlock()
+
 	s := savedBudget{Day: z.budgetDay, Used: z.budgetUsed}
 	if z.preAcceptUsage.day == z.budgetDay {
 		s.PreAccept = z.preAcceptUsage.used
@@ -39,22 +41,21 @@ func (z *zone) restoreBudget(s savedBudget) {
 // restoreBudgets restores today's query counts from the state file. It ignores data that is invalid or from another
 // day.
 func (e *Engine) restoreBudgets(saved []byte) {
-	var f savedBudgets
-	if json.Unmarshal(saved, &f) != nil {
+	var budgets savedBudgets
+	if json.Unmarshal(saved, &budgets) != nil {
 		return
 	}
-	today := e.opts.Now().Unix() / 86400
+
+	today := unixDay(e.opts.Now())
 	for _, z := range *e.zones.Load() {
-		s, ok := f[z.Zone]
-		if !ok || s.Day != today {
+		budget, ok := budgets[z.Zone]
+		if !ok || budget.Day != today {
 			continue
 		}
-		sane := true
-		for _, n := range [...]int{s.Used[0], s.Used[1], s.PreAccept[0], s.PreAccept[1]} {
-			sane = sane && n >= 0 && n < 1<<30
-		}
-		if sane {
-			z.restoreBudget(s)
+
+		counts := slices.Concat(budget.Used[:], budget.PreAccept[:])
+		if slices.Min(counts) >= 0 && slices.Max(counts) < 1<<30 {
+			z.restoreBudget(budget)
 		}
 	}
 }
@@ -65,25 +66,28 @@ func (e *Engine) Save() ([]byte, bool) {
 	now := e.opts.Now()
 	e.mu.Lock()
 	since := now.Sub(e.savedAt)
-	ended := e.stopped
+	stopped := e.stopped
 	e.mu.Unlock()
-	if !ended && since >= 0 && since < saveInterval {
+	if !stopped && since >= 0 && since < saveInterval {
 		return nil, false
 	}
-	f := savedBudgets{}
-	none := true
+
+	budgets := savedBudgets{}
+	allZero := true
 	for _, z := range *e.zones.Load() {
-		s := z.budgetUsage()
-		f[z.Zone] = s
-		none = none && s.Used == [2]int{}
+		budget := z.budgetUsage()
+		budgets[z.Zone] = budget
+		allZero = allZero && budget.Used == [2]int{}
 	}
-	b, err := json.Marshal(f)
+	state, err := json.Marshal(budgets)
+
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if err != nil || none && e.lastSavedState == nil || bytes.Equal(b, e.lastSavedState) {
+	neverUsed := allZero && e.lastSavedState == nil
+	if err != nil || neverUsed || bytes.Equal(state, e.lastSavedState) {
 		return nil, false
 	}
 	e.savedAt = now
-	e.lastSavedState = b
-	return b, true
+	e.lastSavedState = state
+	return state, true
 }

@@ -17,22 +17,23 @@ func newSourceQueue(capacity int) sourceQueue {
 }
 
 // push adds a source and returns the source that it evicted, if any.
-func (w *sourceQueue) push(a netip.Addr) (evicted netip.Addr) {
-	w.newest = (w.newest + 1) % len(w.ring)
-	evicted = w.ring[w.newest]
-	w.ring[w.newest] = a
-	if w.length == len(w.ring) {
+func (q *sourceQueue) push(a netip.Addr) (evicted netip.Addr) {
+	q.newest = (q.newest + 1) % len(q.ring)
+	evicted = q.ring[q.newest]
+	q.ring[q.newest] = a
+	if q.length == len(q.ring) {
 		return evicted
 	}
-	w.length++
-	w.ready <- struct{}{} // never blocks: the channel is as large as the ring
+
+	q.length++
+	q.ready <- struct{}{} // never blocks: the channel is as large as the ring
 	return netip.Addr{}
 }
 
-// pop removes and returns the newest source. The caller must first receive from w.ready.
-func (w *sourceQueue) pop() netip.Addr {
-	a := w.ring[w.newest]
-	w.newest = (w.newest + len(w.ring) - 1) % len(w.ring)
-	w.length--
+// pop removes and returns the newest source. The caller must first receive from q.ready.
+func (q *sourceQueue) pop() netip.Addr {
+	a := q.ring[q.newest]
+	q.newest = (q.newest + len(q.ring) - 1) % len(q.ring)
+	q.length--
 	return a
 }

@@ -7,26 +7,29 @@ import (
 
 func TestQueueServesNewestAndEvictsOldest(t *testing.T) {
 	e := NewEngine(Options{Resolver: &fakeDNS{}, QueueSize: 3, QueryPrivate: true})
-	a := func(i byte) netip.Addr { return netip.AddrFrom4([4]byte{198, 18, 0, i}) }
+	source := func(i byte) netip.Addr { return netip.AddrFrom4([4]byte{198, 18, 0, i}) }
+
 	for i := range byte(5) {
-		if !e.Enqueue(a(i)) {
-			t.Errorf("%v is not queued", a(i))
+		if !e.Enqueue(source(i)) {
+			t.Errorf("Enqueue(%v) = false, want true", source(i))
 		}
 	}
 	if s := e.Status(); s.Queued != 3 || s.Dropped != 2 || s.Waiting != 3 {
-		t.Errorf("%+v", s)
+		t.Errorf("Status() = %+v, want 3 sources queued, 2 dropped and 3 waiting", s)
 	}
-	if !e.Enqueue(a(0)) { // the evicted source appears again
+
+	if !e.Enqueue(source(0)) { // the evicted source appears again
 		t.Error("an evicted source cannot be queued again")
 	}
+
 	for _, want := range []byte{0, 4, 3} {
 		<-e.queue.ready
-		if e.pop() != a(want) {
-			t.Errorf("%v is not the next", a(want))
+		if got := e.pop(); got != source(want) {
+			t.Errorf("pop() = %v, want %v", got, source(want))
 		}
 	}
 	if len(e.queue.ready) > 0 || e.Status().Waiting != 0 {
-		t.Errorf("%+v", e.Status())
+		t.Errorf("%d sources are ready and %d are waiting, want none", len(e.queue.ready), e.Status().Waiting)
 	}
 }
 
@@ -36,6 +39,7 @@ func (e *Engine) Enqueue(a netip.Addr) bool {
 	if !e.isQueryable(a) {
 		return false
 	}
+
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.enqueueLocked(a, e.opts.Now()) != nil

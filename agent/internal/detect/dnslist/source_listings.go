@@ -14,7 +14,7 @@ import (
 type Listing struct {
 	Zone        string       `json:"zone"` // zone of the list, without the access key
 	Codes       []netip.Addr `json:"codes"`
-	Points      float64      `json:"points"` // points added to the source's score; negative if the list allowlists the source
+	Points      float64      `json:"points"` // added to the source's score; negative for an allowlisting
 	Description string       `json:"words,omitempty"`
 }
 
@@ -49,30 +49,40 @@ func (f *Finding) Listed() bool {
 
 // Describe formats the listings for display, as in "zen.spamhaus.org (SBL, XBL) +140".
 func (f *Finding) Describe() string {
-	var w []string
+	var parts []string
 	for _, l := range f.Listings {
 		if l.Points == 0 {
 			continue
 		}
-		s := l.Zone
+
+		name := l.Zone
 		if l.Description != "" {
-			s += " (" + l.Description + ")"
+			name += " (" + l.Description + ")"
 		}
-		w = append(w, fmt.Sprintf("%s %+g", s, l.Points))
+		parts = append(parts, fmt.Sprintf("%s %+g", name, l.Points))
 	}
-	return strings.Join(w, ", ")
+	return strings.Join(parts, ", ")
+}
+
+// listing returns the meaning of the list's return codes. It is the zero Listing if there are none.
+func (z *zone) listing(codes []netip.Addr) Listing {
+	if len(codes) == 0 {
+		return Listing{}
+	}
+	points, description := z.Points(codes)
+	return Listing{Zone: z.Name, Codes: codes, Points: points, Description: description}
 }
 
 // addListing adds the answer of one list to the finding.
-func (f *Finding) addListing(z *zone, o queryResult) {
-	if len(o.codes) == 0 {
+func (f *Finding) addListing(z *zone, result queryResult) {
+	if len(result.codes) == 0 {
 		return
 	}
-	l := Listing{Zone: z.Name, Codes: o.codes}
-	l.Points, l.Description = z.Points(o.codes)
-	f.Listings = append(f.Listings, l)
-	f.TotalPoints = f.TotalPoints + l.Points
-	if l.Points > 0 {
-		f.TTL = min(f.TTL, o.ttl)
+
+	listing := z.listing(result.codes)
+	f.Listings = append(f.Listings, listing)
+	f.TotalPoints += listing.Points
+	if listing.Points > 0 {
+		f.TTL = min(f.TTL, result.ttl)
 	}
 }

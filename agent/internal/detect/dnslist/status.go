@@ -5,7 +5,7 @@ import "time"
 // Status holds the counters of an Engine and the status of its lists.
 type Status struct {
 	Queued  uint64       `json:"asked"`   // total number of sources queued for queries, excluding those dropped later
-	Done    uint64       `json:"done"`    // total number of sources whose queries have finished and whose result was handled
+	Done    uint64       `json:"done"`    // total number of sources whose queries are finished and handled
 	Waiting int          `json:"waiting"` // sources currently in the queue
 	Dropped uint64       `json:"dropped"` // sources dropped because the queue was full
 	Cached  int          `json:"known"`   // sources in the cache
@@ -25,7 +25,7 @@ type ZoneStatus struct {
 	BudgetLeft    int          `json:"left"`    // queries left in today's budget
 	LatencyMillis float64      `json:"ms"`      // moving average of the response time
 	DailyBudget   int          `json:"-"`
-	Unresponsive  bool         `json:"-"` // whether the last IPv4 query to the list failed; its earlier answers remain valid
+	Unresponsive  bool         `json:"-"` // the last IPv4 query failed; earlier answers remain valid
 }
 
 // FamilyStatus is the state of a list for IPv4 or IPv6.
@@ -49,44 +49,47 @@ func (e *Engine) Status() Status {
 		Zones:   []ZoneStatus{},
 	}
 	e.mu.Unlock()
+
 	for _, z := range *e.zones.Load() {
-		z.mu.Lock()
-		fam := func(f *familyState) FamilyStatus {
-			return FamilyStatus{
-				State:           f.state,
-				Reason:          f.reason,
-				Hint:            f.hint,
-				Since:           f.stateSince,
-				NextHealthCheck: f.nextCheckAt,
-			}
-		}
-		left := z.DailyBudget
-		if z.budgetDay == e.opts.Now().Unix()/86400 {
-			left = max(0, left-z.budgetUsed[0]-z.budgetUsed[1])
-		}
-		s.Zones = append(s.Zones, ZoneStatus{
-			Zone:          z.Name,
-			IPv4:          fam(&z.families[0]),
-			IPv6:          fam(&z.families[1]),
-			Queried:       z.queriedCount,
-			Listed:        z.listedCount,
-			Allowlisted:   z.allowlistedCount,
-			Errors:        z.errorCount,
-			Skipped:       z.skippedCount,
-			BudgetLeft:    left,
-			DailyBudget:   z.DailyBudget,
-			LatencyMillis: z.latencyMillis,
-			Unresponsive:  z.lastQueryFailed[0],
-		})
-		z.mu.Unlock()
+		s.Zones = append(s.Zones, z.status())
 	}
 	return s
+}
+
+func (z *zone) status() ZoneStatus {
+	z.mu.Lock()
+	defer z.mu.Unlock()
+	return ZoneStatus{
+		Zone:          z.Name,
+		IPv4:          z.families[ipv4].status(),
+		IPv6:          z.families[ipv6].status(),
+		Queried:       z.queriedCount,
+		Listed:        z.listedCount,
+		Allowlisted:   z.allowlistedCount,
+		Errors:        z.errorCount,
+		Skipped:       z.skippedCount,
+		BudgetLeft:    z.budgetLeftLocked(z.engine.opts.Now()),
+		DailyBudget:   z.DailyBudget,
+		LatencyMillis: z.latencyMillis,
+		Unresponsive:  z.lastQueryFailed[ipv4],
+	}
+}
+
+func (f *familyState) status() FamilyStatus {
+	return FamilyStatus{
+		State:           f.state,
+		Reason:          f.reason,
+		Hint:            f.hint,
+		Since:           f.stateSince,
+		NextHealthCheck: f.nextCheckAt,
+	}
 }
 
 // countAnswer counts a list's answer about a source.
 func (z *zone) countAnswer(listed, allowlisted bool) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
+
 	z.queriedCount++
 	if listed {
 		z.listedCount++

@@ -1,6 +1,7 @@
 package dnslist
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -39,12 +40,13 @@ const (
 
 // familyState is the state of a list for IPv4 or IPv6.
 type familyState struct {
-	state          State
-	reason, hint   string
-	stateSince     time.Time
+	state        State
+	reason, hint string
+	stateSince   time.Time
+
 	nextCheckAt    time.Time // time of the list's next health check
 	backoff        time.Duration
-	lastCanaryAt   time.Time // time at which the list last answered correctly that a random address in 127/8 is not listed
+	lastCanaryAt   time.Time // time of the last correct answer to a canary query
 	checkRunning   bool
 	firstCheckDone chan struct{} // closed after the list's first health check
 }
@@ -54,32 +56,52 @@ type zone struct {
 	dnsbl.List
 	engine *Engine
 
-	canaryMu          sync.Mutex // serializes the test queries of isTrustworthy
-	mu                sync.Mutex
-	families          [2]familyState // state for IPv4 and for IPv6
-	tokens            float64
-	refilledAt        time.Time
-	budgetDay         int64
-	budgetUsed        [2]int // number of today's queries about IPv4 and about IPv6 addresses
-	queriedCount      uint64
-	listedCount       uint64
-	allowlistedCount  uint64
-	errorCount        uint64
-	skippedCount      uint64
+	canaryMu sync.Mutex // serializes the test queries of isTrustworthy
+
+	mu       sync.Mutex
+	families [2]familyState // state for IPv4 and for IPv6
+
+	tokens     float64
+	refilledAt time.Time
+	budgetDay  int64
+	budgetUsed [2]int // number of today's queries about IPv4 and about IPv6 addresses
+
+	preAcceptUsage   preAcceptUsage
+	queriedCount     uint64
+	listedCount      uint64
+	allowlistedCount uint64
+	errorCount       uint64
+	skippedCount     uint64
+
 	consecutiveErrors int     // number of consecutive failed queries
 	lastQueryFailed   [2]bool // whether the last IPv4 and the last IPv6 query failed
 	latencyMillis     float64
 	samples           [breakerWindow]breakerSample // ring buffer of recent answers; see recordSample
 	sampleCount       int
-	preAcceptUsage    preAcceptUsage
 }
+
+// Address families index the arrays of a zone.
+const (
+	ipv4 = iota
+	ipv6
+
+	bothFamilies = -1 // for zone.suspend
+)
 
 func familyIndex(a netip.Addr) int {
 	if a.Is4() {
-		return 0
+		return ipv4
 	}
-	return 1
+	return ipv6
 }
+
+// A queryKind tells why a list is queried.
+type queryKind int
+
+const (
+	ordinaryQuery    queryKind = iota
+	healthCheckQuery           // bypasses the cache, and is never denied
+)
 
 // signalChecked wakes the queries that wait for the list's first health check, if that check has finished. The caller
 // must hold the zone's lock.
@@ -105,16 +127,36 @@ type queryResult struct {
 	err          *resolve.Error
 }
 
+// failure returns the reason why there is no usable answer, or "" if there is one.
+func (r *queryResult) failure() string {
+	if r.err != nil {
+		return r.err.Redacted()
+	}
+	return r.reason
+}
+
+// findingTTL returns how long a Finding that depends on this result may be valid.
+func (r *queryResult) findingTTL() time.Duration {
+	switch {
+	case r.suspended:
+		return suspendedTTL
+	case r.failure() != "":
+		return queryFailedTTL
+	}
+	return r.ttl
+}
+
 // parseAnswer interprets a DNS answer as either unlisted or a set of return codes in 127/8. A single error code or
 // address outside 127/8 makes the whole answer an error.
-func parseAnswer(l *dnsbl.List, ans resolve.Answer) queryResult {
-	o := queryResult{ttl: ans.TTL, unlisted: ans.NXDomain || ans.NoData || len(ans.Records) == 0}
+func parseAnswer(list *dnsbl.List, ans resolve.Answer) queryResult {
 	if len(ans.Records) > maxCodesPerAnswer {
 		return queryResult{
 			reason: fmt.Sprintf("the list returned %d codes for one query", len(ans.Records)),
 			hint:   "check whether your resolver rewrites DNS responses",
 		}
 	}
+
+	result := queryResult{ttl: ans.TTL, unlisted: ans.NXDomain || ans.NoData || len(ans.Records) == 0}
 	for _, rr := range ans.Records {
 		a, ok := resolve.RecordAddr(rr)
 		if !ok || !a.Is4() {
@@ -123,91 +165,130 @@ func parseAnswer(l *dnsbl.List, ans resolve.Answer) queryResult {
 		if a.As4()[0] != 127 {
 			return queryResult{
 				reason: fmt.Sprintf("the list returned %s, which is outside 127.0.0.0/8", a),
-				hint:   "check whether the list's domain has expired or is parked, and whether your resolver rewrites DNS responses",
+				hint: "check whether the list's domain has expired or is parked, " +
+					"and whether your resolver rewrites DNS responses",
 			}
 		}
-		if reason, hint, bad := l.ErrorCode(a); bad {
+
+		if reason, hint, bad := list.ErrorCode(a); bad {
 			return queryResult{reason: reason, hint: hint}
 		}
+
 		// Use the record's own TTL, because the resolver raises the answer's TTL to at least a minute.
-		o.ttl = min(o.ttl, time.Duration(rr.Header().Ttl)*time.Second)
-		if !slices.Contains(o.codes, a) {
-			o.codes = append(o.codes, a)
+		result.ttl = min(result.ttl, time.Duration(rr.Header().Ttl)*time.Second)
+		if !slices.Contains(result.codes, a) {
+			result.codes = append(result.codes, a)
 		}
 	}
-	slices.SortFunc(o.codes, netip.Addr.Compare)
-	return o
+	slices.SortFunc(result.codes, netip.Addr.Compare)
+	return result
 }
 
 var errOverBudget = errors.New("query rate limit or daily query budget exceeded")
 
-// query queries the list for an address. It waits for the rate limiter until ctx is done. If fresh is true, it bypasses
-// the cache.
-func (z *zone) query(ctx context.Context, a netip.Addr, fresh bool) queryResult {
-	wait, ok := z.reserveQuery(familyIndex(a), fresh)
+// query queries the list for an address. It waits for the rate limiter until ctx is done.
+func (z *zone) query(ctx context.Context, a netip.Addr, kind queryKind) queryResult {
+	fam := familyIndex(a)
+	wait, ok := z.reserveQuery(fam, kind)
 	if !ok {
 		return queryResult{err: &resolve.Error{Kind: resolve.Stopped, Err: errOverBudget}}
 	}
 	if wait > 0 && !task.Sleep(ctx, wait) {
-		z.releaseQuery(familyIndex(a))
+		z.releaseQuery(fam)
 		return queryResult{err: &resolve.Error{Kind: resolve.Stopped, Err: errOverBudget}}
 	}
+
 	lookup := z.engine.opts.Resolver.Lookup
-	if fresh {
+	if kind == healthCheckQuery {
 		lookup = z.engine.opts.Resolver.Fresh
 	}
 	ans, err := lookup(ctx, dnsbl.QueryName(a, z.QuerySuffix()), dns.TypeA)
 	z.mu.Lock()
-	z.lastQueryFailed[familyIndex(a)] = err != nil
+	z.lastQueryFailed[fam] = err != nil
 	z.mu.Unlock()
 	if err != nil {
-		var e *resolve.Error
-		if !errors.As(err, &e) {
-			e = &resolve.Error{Kind: resolve.Network}
+		lookupErr, ok := errors.AsType[*resolve.Error](err)
+		if !ok {
+			lookupErr = &resolve.Error{Kind: resolve.Network}
 		}
-		return queryResult{err: e}
+		return queryResult{err: lookupErr}
 	}
-	if ans.Cached && !fresh {
-		z.releaseQuery(familyIndex(a)) // a cached answer uses no budget
+
+	if ans.Cached && kind == ordinaryQuery {
+		z.releaseQuery(fam) // a cached answer uses no budget
 	} else {
-		z.mu.Lock()
-		if ms := float64(ans.QueryDuration) / float64(time.Millisecond); z.latencyMillis == 0 {
-			z.latencyMillis = ms
-		} else {
-			z.latencyMillis += (ms - z.latencyMillis) / 16
-		}
-		z.mu.Unlock()
+		z.recordLatency(ans.QueryDuration)
 	}
 	return parseAnswer(&z.List, ans)
 }
 
-// reserveQuery takes one query from the daily budget and returns how long to wait for the rate limiter, a token bucket
-// that holds two seconds' worth of queries. Health check queries are counted but never denied, because a list is not
-// trusted without them.
-func (z *zone) reserveQuery(fam int, test bool) (wait time.Duration, ok bool) {
+// recordLatency adds a response time to the moving average.
+func (z *zone) recordLatency(d time.Duration) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
+
+	millis := float64(d) / float64(time.Millisecond)
+	if z.latencyMillis == 0 {
+		z.latencyMillis = millis
+	}
+	z.latencyMillis += (millis - z.latencyMillis) / 16
+}
+
+// unixDay returns the UTC day of t, in days since 1970.
+func unixDay(t time.Time) int64 { return t.Unix() / (24 * 60 * 60) }
+
+// isExhausted reports whether a daily budget allows no more queries about an address family, given the number of
+// queries about each family so far.
+func isExhausted(used [2]int, fam, budget int) bool {
+	if fam == ipv6 && used[ipv6] >= budget/ipv6BudgetDivisor {
+		return true
+	}
+	return used[ipv4]+used[ipv6] >= budget
+}
+
+// budgetLeftLocked returns the number of queries that remain of today's budget.
+func (z *zone) budgetLeftLocked(now time.Time) int {
+	if z.budgetDay != unixDay(now) {
+		return z.DailyBudget
+	}
+	return max(0, z.DailyBudget-z.budgetUsed[ipv4]-z.budgetUsed[ipv6])
+}
+
+// burst returns the size of the rate limiter's token bucket: two seconds' worth of queries.
+func (z *zone) burst() float64 { return max(1, 2*z.Rate) }
+
+// tokensLocked returns the content of the token bucket at the given time. It is negative while queries wait.
+func (z *zone) tokensLocked(now time.Time) float64 {
+	if z.refilledAt.IsZero() {
+		return z.burst()
+	}
+	elapsed := max(0, now.Sub(z.refilledAt).Seconds())
+	return min(z.burst(), z.tokens+elapsed*z.Rate)
+}
+
+// reserveQuery takes one query from the daily budget and returns how long to wait for the rate limiter. Health check
+// queries are counted but never denied, because a list is not trusted without them.
+func (z *zone) reserveQuery(fam int, kind queryKind) (wait time.Duration, ok bool) {
+	z.mu.Lock()
+	defer z.mu.Unlock()
+
 	now := z.engine.opts.Now()
-	if day := now.Unix() / 86400; day != z.budgetDay {
+	if day := unixDay(now); day != z.budgetDay {
 		z.budgetDay = day
 		z.budgetUsed = [2]int{}
 	}
-	if test {
+
+	if kind == healthCheckQuery {
 		z.budgetUsed[fam]++
 		return 0, true
 	}
-	if z.budgetUsed[0]+z.budgetUsed[1] >= z.DailyBudget || fam == 1 && z.budgetUsed[1] >= z.DailyBudget/ipv6BudgetDivisor {
+	if isExhausted(z.budgetUsed, fam, z.DailyBudget) {
 		z.skippedCount++
 		return 0, false
 	}
-	burst := max(1, 2*z.Rate)
-	if z.refilledAt.IsZero() {
-		z.tokens = burst
-	} else if dt := now.Sub(z.refilledAt).Seconds(); dt > 0 {
-		z.tokens = min(burst, z.tokens+dt*z.Rate)
-	}
+
+	z.tokens = z.tokensLocked(now) - 1
 	z.refilledAt = now
-	z.tokens--
 	if z.tokens < 0 {
 		wait = time.Duration(-z.tokens / z.Rate * float64(time.Second))
 		if wait > z.engine.opts.Timeout {
@@ -216,6 +297,7 @@ func (z *zone) reserveQuery(fam int, test bool) (wait time.Duration, ok bool) {
 			return 0, false
 		}
 	}
+
 	z.budgetUsed[fam]++
 	return wait, true
 }
@@ -231,29 +313,28 @@ func (z *zone) releaseQuery(fam int) {
 }
 
 // suspend stops using the list for the given duration or, if duration is 0, for a time that doubles with each
-// consecutive suspension. fam is 0 for IPv4, 1 for IPv6, or -1 for both.
+// consecutive suspension. fam is ipv4, ipv6 or bothFamilies.
 func (z *zone) suspend(fam int, reason, hint string, duration time.Duration) {
 	z.mu.Lock()
+
 	now := z.engine.opts.Now()
 	newlySuspended := false
 	for i := range z.families {
 		f := &z.families[i]
-		if fam >= 0 && i != fam || f.state == Unsupported {
+		isAffected := fam == bothFamilies || fam == i
+		if !isAffected || f.state == Unsupported {
 			continue
 		}
 		if f.state == Suspended && now.Before(f.nextCheckAt) {
 			continue // a concurrent query already suspended the list
 		}
+
 		if f.state != Suspended {
 			newlySuspended = true
 			f.stateSince = now
 		}
 		f.backoff = min(maxBackoff, max(minBackoff, 2*f.backoff))
-		if duration == 0 {
-			f.nextCheckAt = now.Add(f.backoff)
-		} else {
-			f.nextCheckAt = now.Add(duration)
-		}
+		f.nextCheckAt = now.Add(cmp.Or(duration, f.backoff))
 		f.state = Suspended
 		f.reason = reason
 		f.hint = hint
@@ -263,8 +344,10 @@ func (z *zone) suspend(fam int, reason, hint string, duration time.Duration) {
 	z.consecutiveErrors = 0
 	z.sampleCount = 0
 	z.mu.Unlock()
+
 	if newlySuspended {
-		z.engine.opts.Log.Warn("DNSBL suspended; its replies are ignored", "list", z.Name, "reason", reason, "hint", hint)
+		z.engine.opts.Log.Warn("DNSBL suspended; its replies are ignored",
+			"list", z.Name, "reason", reason, "hint", hint)
 		z.engine.invalidateFindings() // the list's earlier answers may be wrong too
 	}
 }
@@ -272,13 +355,16 @@ func (z *zone) suspend(fam int, reason, hint string, duration time.Duration) {
 // waitUntilUsable waits for the list's first health check and reports whether the list may be queried for an address
 // family.
 func (z *zone) waitUntilUsable(ctx context.Context, fam int) bool {
-	f := &z.families[fam]
 	select {
-	case <-f.firstCheckDone:
+	case <-z.families[fam].firstCheckDone:
+		return z.state(fam) == OK
 	case <-ctx.Done():
 		return false
 	}
+}
+
+func (z *zone) state(fam int) State {
 	z.mu.Lock()
 	defer z.mu.Unlock()
-	return f.state == OK
+	return z.families[fam].state
 }

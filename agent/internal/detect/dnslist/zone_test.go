@@ -21,11 +21,12 @@ func TestQueryNameReversesAddress(t *testing.T) {
 		"::ffff:127.0.0.2": "2.0.0.0.0.0.f.7.f.f.f.f." + strings.Repeat("0.", 20) + "bl.example.net.",
 	} {
 		if got := dnsbl.QueryName(addr(a), "bl.example.net"); got != want {
-			t.Errorf("%s: %s", a, got)
+			t.Errorf("QueryName(%s) = %s, want %s", a, got, want)
 		}
 	}
-	if m := toMappedIPv6(listedTestAddr); m.Is4() || m.String() != "::ffff:127.0.0.2" {
-		t.Errorf("%s", m)
+
+	if got, want := testAddr(listedTestAddr, ipv6), addr("::ffff:127.0.0.2"); got != want {
+		t.Errorf("the IPv6 test entry is %s, want %s", got, want)
 	}
 }
 
@@ -35,22 +36,33 @@ func FuzzAnswer(f *testing.F) {
 	f.Add([]byte{127, 0, 0, 2})
 	f.Add([]byte{127, 0, 0, 2, 127, 255, 255, 254})
 	f.Add([]byte{91, 195, 240, 87})
-	l, err := dnsbl.NewList("zen.spamhaus.org")
+	list, err := dnsbl.NewList("zen.spamhaus.org")
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var ans resolve.Answer
-		spoiled := len(b)/4 > maxCodesPerAnswer
+		isFaulty := len(b)/4 > maxCodesPerAnswer
 		for i := 0; i+4 <= len(b); i += 4 {
 			ans.Records = append(ans.Records, &dns.A{A: append([]byte(nil), b[i:i+4]...)})
 			a := netip.AddrFrom4([4]byte(b[i : i+4]))
-			_, _, bad := l.ErrorCode(a)
-			spoiled = spoiled || b[i] != 127 || bad
+			_, _, bad := list.ErrorCode(a)
+			isFaulty = isFaulty || b[i] != 127 || bad
 		}
-		o := parseAnswer(&l, ans)
-		if spoiled != (o.reason != "") || spoiled && len(o.codes) > 0 || len(o.codes) > maxCodesPerAnswer || o.unlisted != (len(ans.Records) == 0) {
-			t.Fatalf("%v: %+v", b, o)
+
+		got := parseAnswer(&list, ans)
+		if isFaulty != (got.reason != "") {
+			t.Fatalf("answer %v has the reason %q, want a reason: %t", b, got.reason, isFaulty)
+		}
+		if isFaulty && len(got.codes) > 0 {
+			t.Fatalf("faulty answer %v has the codes %v, want none", b, got.codes)
+		}
+		if len(got.codes) > maxCodesPerAnswer {
+			t.Fatalf("answer %v has %d codes, want at most %d", b, len(got.codes), maxCodesPerAnswer)
+		}
+		if want := len(ans.Records) == 0; got.unlisted != want {
+			t.Fatalf("answer %v: unlisted = %t, want %t", b, got.unlisted, want)
 		}
 	})
 }
