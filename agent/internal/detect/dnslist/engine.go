@@ -24,6 +24,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
+	"github.com/mxshield/mxshield/agent/internal/lib/recent"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
@@ -76,8 +77,8 @@ type Engine struct {
 
 	mu           sync.Mutex
 	queue        sourceQueue
-	sources      sourceCache
-	findingEpoch uint32 // incremented when a list is suspended or removed, which invalidates all cached results
+	sources      recent.LRU[uint64, cachedSource] // by netkey.Of
+	findingEpoch uint32                           // incremented when a list is suspended or removed, which invalidates all cached results
 	queuedCount  uint64
 	droppedCount uint64
 	doneCount    uint64
@@ -85,6 +86,16 @@ type Engine struct {
 	savedAt        time.Time
 	lastSavedState []byte // query counts as last returned by Save
 	stopped        bool   // whether Engine.Run has returned
+}
+
+// A cachedSource is the cache entry of one source. An IPv6 /64 has one entry, because DNSBLs do not list longer
+// prefixes, and an attacker may control a whole /64.
+type cachedSource struct {
+	finding        *Finding // nil until there is a result
+	expiresAt      int64    // Unix time at which the cached result expires
+	epoch          uint32   // Engine.findingEpoch when the queries began
+	pendingRejects uint16
+	pending        bool // the source is queued, or is being queried
 }
 
 // NewEngine returns an Engine, with defaults for unset options. It starts no goroutine.
@@ -108,7 +119,6 @@ func NewEngine(o Options) *Engine {
 		opts:         o,
 		queue:        newSourceQueue(o.QueueSize),
 		rdnsSlots:    make(chan struct{}, maxRDNSLookups),
-		sources:      newSourceCache(o.MaxSources),
 		batches:      make(chan []compactAddr, maxBatches),
 		freeBatches:  make(chan []compactAddr, 16),
 		listsChanged: wake.New(),
@@ -241,7 +251,7 @@ func isPrivate(a netip.Addr) bool {
 // nil if the source was not queued.
 func (e *Engine) enqueueLocked(a netip.Addr, now time.Time) *cachedSource {
 	key := netkey.Of(a)
-	s := e.sources.get(key)
+	s := e.sources.Get(key)
 	if s != nil {
 		outdated := s.epoch != e.findingEpoch && s.finding != nil && s.finding.Listed()
 		isCurrent := !outdated && s.isFresh(now)
@@ -251,11 +261,7 @@ func (e *Engine) enqueueLocked(a netip.Addr, now time.Time) *cachedSource {
 	}
 
 	e.pushLocked(a)
-	if s == nil {
-		s = e.sources.add(key)
-	} else {
-		e.sources.touch(s)
-	}
+	s = e.sources.Touch(key, e.opts.MaxSources)
 	s.pending = true
 	return s
 }
@@ -272,7 +278,7 @@ func (e *Engine) pushLocked(a netip.Addr) {
 	if evicted := e.queue.push(a); evicted.IsValid() {
 		e.queuedCount--
 		e.droppedCount++
-		if s := e.sources.get(netkey.Of(evicted)); s != nil {
+		if s := e.sources.Get(netkey.Of(evicted)); s != nil {
 			s.pending = false
 		}
 	}
@@ -296,7 +302,7 @@ func (e *Engine) ConfirmReject(a netip.Addr, n int) (confirmed bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	now := e.opts.Now()
-	s := e.sources.get(netkey.Of(a))
+	s := e.sources.Get(netkey.Of(a))
 	if s != nil && !s.pending && e.hasValidFindingLocked(s, now) {
 		return s.finding.Listed()
 	}
@@ -323,7 +329,7 @@ func (e *Engine) CachedFinding(a netip.Addr) (Finding, bool) {
 
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if s := e.sources.get(netkey.Of(a)); s != nil && e.hasValidFindingLocked(s, e.opts.Now()) {
+	if s := e.sources.Get(netkey.Of(a)); s != nil && e.hasValidFindingLocked(s, e.opts.Now()) {
 		return *s.finding, true
 	}
 	return Finding{}, false
@@ -371,9 +377,9 @@ func (e *Engine) storeFinding(a netip.Addr, f *Finding, epoch uint32, skipped bo
 	e.mu.Lock()
 	defer e.mu.Unlock()
 
-	s := e.sources.get(netkey.Of(a))
+	s := e.sources.Get(netkey.Of(a))
 	if s == nil { // evicted from the cache during the queries
-		s = e.sources.add(netkey.Of(a))
+		s = e.sources.Touch(netkey.Of(a), e.opts.MaxSources)
 	}
 	s.pending = false
 	s.expiresAt = e.opts.Now().Add(f.TTL).Unix()

@@ -45,7 +45,7 @@ func (e *Engine) Status() Status {
 		Done:    e.doneCount,
 		Waiting: e.queue.length + int(e.batchedCount.Load()),
 		Dropped: e.droppedCount + e.batchDropCount.Load(),
-		Cached:  len(e.sources.slots),
+		Cached:  e.sources.Len(),
 		Zones:   []ZoneStatus{},
 	}
 	e.mu.Unlock()
