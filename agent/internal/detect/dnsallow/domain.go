@@ -35,7 +35,7 @@ func (s *Set) ObserveNames(a netip.Addr, names *resolve.Names) (rule string, isN
 	}
 
 	rule, isNew = s.recordDomainMatch(sourcePrefix(a).Addr(), names.Verified)
-	if isNew && s.opts.OnChange != nil {
+	if isNew {
 		s.opts.OnChange()
 	}
 	return rule, isNew

@@ -88,8 +88,7 @@ func (s *Set) applyHostLocked(rule *rangeRule, got Expansion, err error) (change
 	if errors.Is(err, errNoAddress) {
 		rule.shrinkCount++
 		if rule.shrinkCount >= shrinkConfirmations && now.Sub(rule.refreshedAt) >= deletedHostGracePeriod {
-			changed = len(rule.ranges) > 0
-			rule.ranges = nil
+			changed = rule.setRanges(nil)
 			s.dirty = true
 		}
 	}
@@ -116,9 +115,7 @@ func (s *Set) applyHostLocked(rule *rangeRule, got Expansion, err error) (change
 	rule.nextRefresh = now.Add(got.ttl)
 	s.dirty = true
 
-	changed = !slices.Equal(rule.ranges, got.Ranges)
-	rule.ranges = got.Ranges
-	return changed
+	return rule.setRanges(got.Ranges)
 }
 
 // familyIndex returns the index of p's address family in Expansion.lookupFailed.

@@ -58,8 +58,7 @@ func (s *Set) refresh(ctx context.Context, rule *rangeRule) {
 		return
 	}
 
-	changed := s.applyExpansion(rule, got, err)
-	if changed && s.opts.OnChange != nil {
+	if s.applyExpansion(rule, got, err) {
 		s.opts.OnChange()
 	}
 }
@@ -109,9 +108,7 @@ func (s *Set) applyExpansion(rule *rangeRule, got Expansion, err error) (changed
 		rule.lastError = err.Error()
 	}
 
-	changed = !slices.Equal(rule.ranges, got.Ranges)
-	rule.ranges = got.Ranges
-	return changed
+	return rule.setRanges(got.Ranges)
 }
 
 func (s *Set) recordFailureLocked(rule *rangeRule, err error) {

@@ -24,13 +24,8 @@ func (s *Set) SetRules(list []config.DNSAllow) {
 	s.dirty = true
 	s.mu.Unlock()
 
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
-	if s.opts.OnChange != nil {
-		s.opts.OnChange()
-	}
+	s.wake.Notify()
+	s.opts.OnChange()
 }
 
 // setRulesLocked replaces the rules with those in list. A new rule starts with its saved ranges or, if there are none,
@@ -63,18 +58,17 @@ func (s *Set) setRulesLocked(list []config.DNSAllow, saved map[string]savedRule)
 
 // newRangeRule returns the state of a rule before its first DNS lookup.
 func (s *Set) newRangeRule(sender config.DNSAllow, saved map[string]savedRule) *rangeRule {
-	_, name, _ := strings.Cut(sender.Rule, ":")
-	rule := &rangeRule{DNSAllow: sender, name: name}
+	rule := &rangeRule{DNSAllow: sender}
 
 	state, ok := saved[sender.Rule]
 	if !ok {
-		rule.ranges = builtinRangesFor(rule.Rule)
+		rule.setRanges(builtinRangesFor(rule.Rule))
 		return rule
 	}
 
 	rule.refreshedAt = state.RefreshedAt
 	rule.shrinkCount = state.ShrinkCount
-	rule.ranges = sanitizeRanges(state.Ranges)
+	rule.setRanges(sanitizeRanges(state.Ranges))
 
 	// A rule is resolved at once if it is dated in the future, or if it names a host, whose address may have changed.
 	if _, isHost := sender.HostName(); !isHost && !state.RefreshedAt.After(s.opts.Now()) {

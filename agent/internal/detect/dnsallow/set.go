@@ -21,6 +21,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
+	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 )
 
 const (
@@ -57,7 +58,7 @@ type Options struct {
 // Set holds the allowlist rules and the networks that they resolve to. It is safe for concurrent use.
 type Set struct {
 	opts Options
-	wake chan struct{} // wakes Run when the rules change
+	wake wake.Signal // wakes Run when the rules change
 
 	mu            sync.Mutex // guards the fields below
 	senders       []config.DNSAllow
@@ -73,8 +74,8 @@ type Set struct {
 // rangeRule is an spf: or host: rule with the ranges that it last resolved to.
 type rangeRule struct {
 	config.DNSAllow
-	name   string
-	ranges []netip.Prefix
+	ranges []netip.Prefix    // set by setRanges
+	index  *netkey.PrefixSet // holds ranges and the forwardingRanges of the rule
 
 	refreshedAt time.Time // time of the last successful expansion
 	nextRefresh time.Time
@@ -82,6 +83,18 @@ type rangeRule struct {
 	shrinkCount int           // consecutive refreshes that returned less than half of the known addresses
 	lastError   string
 	warnings    []string
+}
+
+// setRanges replaces the ranges of the rule, and reports whether they changed.
+func (r *rangeRule) setRanges(ranges []netip.Prefix) (changed bool) {
+	changed = !slices.Equal(r.ranges, ranges)
+	r.ranges = ranges
+
+	r.index = new(netkey.PrefixSet)
+	for _, p := range slices.Concat(ranges, forwardingRanges[r.Rule]) {
+		r.index.Add(p)
+	}
+	return changed
 }
 
 // sourcePrefix returns the prefix under which a is stored: a /32 for IPv4 or a /64 for IPv6.
@@ -92,7 +105,10 @@ func New(o Options) *Set {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
-	s := &Set{opts: o, wake: make(chan struct{}, 1), verifiedAddrs: map[netip.Addr]domainMatch{}}
+	if o.OnChange == nil {
+		o.OnChange = func() {}
+	}
+	s := &Set{opts: o, wake: wake.New(), verifiedAddrs: map[netip.Addr]domainMatch{}}
 
 	saved := load(o.Saved, o.Log)
 	s.setRulesLocked(o.Senders, saved.Senders)
@@ -138,13 +154,9 @@ func (s *Set) Covers(a netip.Addr) (rule string, ok bool) {
 		return match.rule, true
 	}
 
-	for _, e := range s.rangeRules {
-		i, found := slices.BinarySearchFunc(e.ranges, a, func(match netip.Prefix, a netip.Addr) int { return match.Addr().Compare(a) })
-		if found || i > 0 && e.ranges[i-1].Contains(a) {
-			return e.Rule, true
-		}
-		if slices.ContainsFunc(forwardingRanges[e.Rule], func(match netip.Prefix) bool { return match.Contains(a) }) {
-			return e.Rule, true
+	for _, r := range s.rangeRules {
+		if _, ok := r.index.Covering(netip.PrefixFrom(a, a.BitLen())); ok {
+			return r.Rule, true
 		}
 	}
 	return "", false

@@ -220,7 +220,8 @@ func TestExpandEnforcesLimits(t *testing.T) {
 		t.Error("more than a /8, split into /12s, was accepted")
 	}
 	if got, err := Expand(context.Background(), z, "n0.test"); err == nil || got.Lookups > maxLookups+1 {
-		t.Errorf("Expand(n0.test) made %d queries and returned %v, want at most %d and an error", got.Lookups, err, maxLookups+1)
+		t.Errorf("Expand(n0.test) made %d queries and returned %v, want at most %d and an error",
+			got.Lookups, err, maxLookups+1)
 	}
 	if _, err := Expand(context.Background(), z, "ranges.test"); err == nil {
 		t.Error("5,850 ranges were accepted")
@@ -444,7 +445,8 @@ func FuzzRecord(f *testing.F) {
 
 		got, err := Expand(context.Background(), z, "a.test")
 		if len(got.Ranges) > maxRanges {
-			t.Fatalf("%q yields %d ranges and error %v, want at most %d ranges", record, len(got.Ranges), err, maxRanges)
+			t.Fatalf("%q yields %d ranges and error %v, want at most %d ranges",
+				record, len(got.Ranges), err, maxRanges)
 		}
 		if got.Lookups > maxLookups+1 {
 			t.Fatalf("%q took %d queries, want at most %d", record, got.Lookups, maxLookups+1)
