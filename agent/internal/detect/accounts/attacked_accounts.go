@@ -121,9 +121,8 @@ func (tr *Tracker) sweepCases(now uint32) {
 	tr.metadataDirty = tr.metadataDirty || len(tr.cases) != before
 }
 
-func (tr *Tracker) forgetCases(name string) bool {
+func (tr *Tracker) forgetCases(name string) {
 	before := len(tr.cases)
 	tr.cases = slices.DeleteFunc(tr.cases, func(c control.AccountCase) bool { return c.Login == name })
 	tr.metadataDirty = tr.metadataDirty || len(tr.cases) != before
-	return len(tr.cases) != before
 }

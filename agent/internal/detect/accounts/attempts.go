@@ -24,37 +24,34 @@ type attemptKey struct {
 }
 
 // consumeAttempts records n failures and reports whether the source has no attempts left.
-func (l *attemptLimiter) consumeAttempts(key attemptKey, trust, n int, now uint32) (exhausted bool) {
+func (l attemptLimiter) consumeAttempts(key attemptKey, trust, n int, now uint32) (exhausted bool) {
 	limit := &attemptLimits[trust]
 	if limit.burst == 1 {
 		return true
 	}
-	if *l == nil {
-		*l = attemptLimiter{}
-	}
 
 	fullIfEmpty := now + uint32(limit.burst)*limit.refillInterval
-	fullAt := max((*l)[key], now)
+	fullAt := max(l[key], now)
 	if fullAt > fullIfEmpty { // the clock was set back, or the source has become more trusted
 		fullAt = now
 	}
 	fullAt += uint32(min(n, limit.burst)) * limit.refillInterval
 
-	if len(*l) >= maxAttemptBuckets {
+	if len(l) >= maxAttemptBuckets {
 		l.evict(now)
 	}
-	(*l)[key] = min(fullAt, fullIfEmpty)
+	l[key] = min(fullAt, fullIfEmpty)
 	return fullAt > fullIfEmpty-limit.refillInterval
 }
 
 // evict removes the buckets that are full again, and then arbitrary ones if that frees too little space.
-func (l *attemptLimiter) evict(now uint32) {
-	maps.DeleteFunc(*l, func(_ attemptKey, fullAt uint32) bool { return fullAt <= now })
-	for k := range *l {
-		if len(*l) < maxAttemptBuckets*7/8 {
+func (l attemptLimiter) evict(now uint32) {
+	maps.DeleteFunc(l, func(_ attemptKey, fullAt uint32) bool { return fullAt <= now })
+	for k := range l {
+		if len(l) < maxAttemptBuckets*7/8 {
 			return
 		}
-		delete(*l, k)
+		delete(l, k)
 	}
 }
 

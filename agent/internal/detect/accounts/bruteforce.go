@@ -85,15 +85,13 @@ func (t *failureTable) find(name string) *failureCount {
 	return nil
 }
 
-func (t *failureTable) forget(name string) (any bool) {
+func (t *failureTable) forget(name string) {
 	for _, top := range []*sketch.TopK[string, *failureCount]{t.accounts, t.otherNames} {
 		if c := top.Get(name); c != nil {
 			c.Value = nil
-			any = true
 			top.Remove(name, c.Weight)
 		}
 	}
-	return any
 }
 
 // decay halves the failure count of each name once an hour, so that names with only old failures do not stay in the

@@ -63,9 +63,6 @@ func (tr *Tracker) MergeLoginFailures(peer string, list []LoginFailures, now tim
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 
-	if tr.peerFailures == nil {
-		tr.peerFailures = peerReports{}
-	}
 	if _, ok := tr.peerFailures[peer]; !ok && len(tr.peerFailures) >= maxPeers {
 		return
 	}

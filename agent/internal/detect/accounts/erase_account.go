@@ -23,7 +23,7 @@ func (tr *Tracker) Forget(login string) (names []string) {
 		tr.failures.forget(name)
 		tr.forgetCases(name)
 	}
-	tr.attempts = nil
+	tr.attempts = attemptLimiter{}
 	tr.aliases = aliasDetector{}
 	return names
 }

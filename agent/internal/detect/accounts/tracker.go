@@ -34,7 +34,12 @@ type Tracker struct {
 
 // New returns a Tracker that deletes personal data after the given retention period.
 func New(retention time.Duration) *Tracker {
-	tr := &Tracker{seed: maphash.MakeSeed(), retention: uint32(retention / time.Second)}
+	tr := &Tracker{
+		seed:         maphash.MakeSeed(),
+		retention:    uint32(retention / time.Second),
+		attempts:     attemptLimiter{},
+		peerFailures: peerReports{},
+	}
 	tr.accounts.init(tr.retention)
 	return tr
 }
@@ -129,7 +134,7 @@ func (tr *Tracker) recordLogin(name string, from netip.Addr, at uint32, result *
 			Login: a.Name,
 			Kind:  control.CaseNewNetwork,
 			Since: timeFromUnix(at),
-			Text:  fmt.Sprintf("successful login from a new network (%s) during a brute-force attack", s.networkPrefix()),
+			Text:  fmt.Sprintf(newNetworkCaseText, s.networkPrefix()),
 		}, result)
 	}
 
@@ -201,9 +206,12 @@ func (tr *Tracker) recordFailures(name string, s source, n int, at uint32, resul
 	}
 }
 
-// attackCaseText is the description of a brute-force incident that operators see. It omits the number of attacking
-// addresses, which would change every minute.
-const attackCaseText = "distributed brute-force attack on its password"
+// These are the descriptions of incidents that operators see. They omit the number of attacking addresses, which would
+// change every minute.
+const (
+	attackCaseText     = "distributed brute-force attack on its password"
+	newNetworkCaseText = "successful login from a new network (%s) during a brute-force attack"
+)
 
 // addSourceToBlock adds s to result.SourcesToBlock, unless many accounts log in from that source.
 func (tr *Tracker) addSourceToBlock(s source, result *Result) {

@@ -665,7 +665,8 @@ func TestLoginSharedByManyNetworksIsNotBlocked(t *testing.T) {
 		s.advance(time.Hour)
 	}
 	if a := s.tracker.accounts.find("tills@example.org"); len(a.Networks) > 1 || a.EvictedNetworks != nil {
-		t.Errorf("after a month: got %d networks and evicted networks %v, want 1 and nil", len(a.Networks), a.EvictedNetworks)
+		t.Errorf("after a month: got %d networks and evicted networks %v, want 1 and nil",
+			len(a.Networks), a.EvictedNetworks)
 	}
 }
 
