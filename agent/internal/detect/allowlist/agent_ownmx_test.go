@@ -49,7 +49,10 @@ func TestOwnMXIsNotBlocked(t *testing.T) {
 	agenttest.Eventually(t, "the host that is not an MX is blocked", func() bool { return agent.Drops("198.18.0.9") })
 	stop()
 
-	for addr, rule := range map[string]string{"198.18.0.2": "MX of example.org", "198.18.0.3": "MX of bare.example.org"} {
+	for addr, rule := range map[string]string{
+		"198.18.0.2": "MX of example.org",
+		"198.18.0.3": "MX of bare.example.org",
+	} {
 		why, err := agent.Server.Why(netip.PrefixFrom(netip.MustParseAddr(addr), 32))
 		if err != nil {
 			t.Fatalf("Why(%s): %v", addr, err)

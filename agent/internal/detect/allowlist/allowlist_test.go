@@ -190,7 +190,8 @@ func TestRefreshPassesRulesToTable(t *testing.T) {
 		}
 	}
 
-	if warning := f.warnings.All()["never"]; !strings.Contains(warning, "32.0.0.0/4 in Postfix's mynetworks is too wide") {
+	warning := f.warnings.All()["never"]
+	if !strings.Contains(warning, "32.0.0.0/4 in Postfix's mynetworks is too wide") {
 		t.Errorf("warning %q does not name the ignored network", warning)
 	}
 	if changes != 1 || !slices.Equal(gotMXs, []netip.Addr{mx}) {
@@ -271,7 +272,9 @@ func TestDNSEntriesResolveAndWarnOnFailure(t *testing.T) {
 	entries := f.newNames(f.newRegistry(), "spf:example.org", "spf:missing.example")
 
 	tasktest.Start(t, entries.Run)
-	tasktest.Await(t, "both lookups", func() bool { return len(entries.Rules()) > 0 && entries.unresolvedWarning() != "" })
+	tasktest.Await(t, "both lookups", func() bool {
+		return len(entries.Rules()) > 0 && entries.unresolvedWarning() != ""
+	})
 
 	checkRules(t, "after the lookups", entries.Rules(), "45.9.60.0/24 spf:example.org")
 	if w := entries.unresolvedWarning(); !strings.Contains(w, "spf:missing.example") {
@@ -306,7 +309,8 @@ func TestManualDNSEntrySurvivesRestartAndExpires(t *testing.T) {
 	entries.Sync(later)
 	registry.Prune(entries, later)
 	if len(entries.List()) != 0 || len(registry.metadata) != 1 {
-		t.Errorf("after expiry: %+v, %d metadata records; want no rule and one record", entries.List(), len(registry.metadata))
+		t.Errorf("after expiry: %+v, %d metadata records; want no rule and one record",
+			entries.List(), len(registry.metadata))
 	}
 
 	registry.Prune(entries, later.Add(expiredEntryRetention))

@@ -466,7 +466,8 @@ func FuzzSaved(f *testing.F) {
 	for _, s := range []string{
 		"", "{", "null", `{"version":2}`,
 		`{"version":1,"senders":{
-			"spf:a.test":{"at":"2023-11-01T00:00:00Z","ranges":["0.0.0.0/0","::/0","10.0.0.1/8","::ffff:1.2.3.0/120",""]},
+			"spf:a.test":{"at":"2023-11-01T00:00:00Z",
+				"ranges":["0.0.0.0/0","::/0","10.0.0.1/8","::ffff:1.2.3.0/120",""]},
 			"spf:c.test":{"ranges":["192.0.2.0/24"]}}}`,
 		`{"version":1,"senders":{"spf:a.test":{"at":"9999-12-31T23:59:59-12:00","fewer":-5}},"proved":{
 			"198.51.100.9":{"rule":"domain:b.test","until":"9999-12-31T23:59:59Z"},

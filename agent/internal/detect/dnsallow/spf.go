@@ -85,8 +85,8 @@ func expand(e *expander, domain string) (Expansion, error) {
 			domain, len(out.Ranges), maxRanges)
 	}
 	if v4, v6 := countAddresses(out.Ranges); v4 > maxTotalIPv4 || v6 > maxTotalIPv6 {
-		return out, fmt.Errorf("the SPF record of %q is implausibly wide (%.0f IPv4 addresses and %.0f IPv6 /64 networks)",
-			domain, v4, v6)
+		return out, fmt.Errorf("the SPF record of %q is implausibly wide "+
+			"(%.0f IPv4 addresses and %.0f IPv6 /64 networks)", domain, v4, v6)
 	}
 	return out, nil
 }
