@@ -35,8 +35,11 @@ type weightedFilter struct {
 
 // weigh returns the total weight of a list's answer.
 func (s *weightedSite) weigh(codes []netip.Addr) (sum int) {
+	if len(codes) == 0 {
+		return 0
+	}
 	for _, f := range s.filters {
-		if len(codes) > 0 && (f.codes == nil || slices.ContainsFunc(codes, f.codes.Match)) {
+		if f.codes == nil || slices.ContainsFunc(codes, f.codes.Match) {
 			sum += f.weight
 		}
 	}
@@ -47,17 +50,18 @@ func (s *weightedSite) maxWeight() int {
 	return slices.MaxFunc(s.filters, func(a, b weightedFilter) int { return cmp.Compare(a.weight, b.weight) }).weight
 }
 
-func (c *dnsblCheck) add(l *trackedList, x *Site) {
-	f := weightedFilter{weight: max(1, x.Weight)}
-	if p, err := dnsbl.ParsePattern(x.Filter); err == nil {
-		f.codes = &p
+func (c *dnsblCheck) add(list *trackedList, site *Site) {
+	filter := weightedFilter{weight: max(1, site.Weight)}
+	if pattern, err := dnsbl.ParsePattern(site.Filter); err == nil {
+		filter.codes = &pattern
 	}
-	i := c.index(l.Zone)
+
+	i := c.index(list.Zone)
 	if i < 0 {
 		i = len(c.sites)
-		c.sites = append(c.sites, weightedSite{list: l, zone: l.Zone})
+		c.sites = append(c.sites, weightedSite{list: list, zone: list.Zone})
 	}
-	c.sites[i].filters = append(c.sites[i].filters, f)
+	c.sites[i].filters = append(c.sites[i].filters, filter)
 }
 
 func (c *dnsblCheck) index(zone string) int {
@@ -69,53 +73,62 @@ type parsedSettings struct {
 	postscreen         dnsblCheck
 	smtpd              dnsblCheck // any one of its lists causes a rejection
 	postscreenLogsOnly bool
-	zones              map[string]bool // all configured zones, even unusable ones; nil until the settings have been read
+
+	// zones has all configured zones, even unusable ones. It is nil until the settings have been read.
+	zones map[string]bool
 }
 
 // readSettings loads the lists from the MTA's configuration, and returns the time until it must be read again.
 func (t *Tracker) readSettings(ctx context.Context) time.Duration {
-	s, err := t.opts.ReadSettings(ctx)
-	if err != nil && len(s.Sites) == 0 {
+	settings, err := t.opts.ReadSettings(ctx)
+	if err != nil && len(settings.Sites) == 0 {
 		return settingsRetryInterval // keep the previous settings; lists are also discovered from the log
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	p := parsedSettings{
-		postscreen:         dnsblCheck{threshold: max(1, s.Threshold)},
-		smtpd:              dnsblCheck{threshold: 1, renamed: s.CustomReplies},
-		postscreenLogsOnly: s.PostscreenLogsOnly && s.Threshold == 0,
+	parsed := parsedSettings{
+		postscreen:         dnsblCheck{threshold: max(1, settings.Threshold)},
+		smtpd:              dnsblCheck{threshold: 1, renamed: settings.CustomReplies},
+		postscreenLogsOnly: settings.PostscreenLogsOnly && settings.Threshold == 0,
 		zones:              map[string]bool{},
 	}
+
 	for _, l := range t.lists {
 		if l.configured && !l.healthy {
 			l.lastRejected = 0 // if the list has been removed, stop reporting its problem
 		}
 		l.configured = false
 	}
-	for _, x := range s.Sites {
-		p.zones[dnsbl.ZoneWithoutKey(x.Name)] = true
-		switch l := t.findOrAddListLocked(x.Name); {
-		case l == nil:
-		case x.Weight > 0:
-			p.postscreen.add(l, &x)
-		default:
-			p.smtpd.add(l, &x)
+
+	for _, site := range settings.Sites {
+		parsed.zones[dnsbl.ZoneWithoutKey(site.Name)] = true
+		list := t.findOrAddListLocked(site.Name)
+		if list == nil {
+			continue
+		}
+		if site.Weight > 0 {
+			parsed.postscreen.add(list, &site)
+		} else {
+			parsed.smtpd.add(list, &site)
 		}
 	}
-	slices.SortStableFunc(p.postscreen.sites, func(a, b weightedSite) int {
+	slices.SortStableFunc(parsed.postscreen.sites, func(a, b weightedSite) int {
 		return cmp.Compare(b.maxWeight(), a.maxWeight())
 	})
-	if len(p.zones) > len(t.settings.zones) {
-		t.unattributed.sources, t.unattributed.last = 0, 0 // the new lists may explain those rejections
+
+	if len(parsed.zones) > len(t.settings.zones) {
+		t.unattributed = unattributedRejections{} // the new lists may explain those rejections
 	}
-	t.settings = p
+	t.settings = parsed
 	for zone, l := range t.lists {
 		// An alias becomes a list if it is logged before the settings are known.
-		l.configured = p.zones[zone]
-		if p.isAlias(zone) {
+		l.configured = parsed.zones[zone]
+		if parsed.isAlias(zone) {
 			delete(t.lists, zone)
 		}
 	}
+
 	t.listsChanged.Notify() // a list may no longer be in use
 	return settingsReloadInterval
 }
@@ -126,7 +139,8 @@ func (c *dnsblCheck) isAlias(name string) bool {
 	operator, _ := dnsbl.Publisher(name)
 	return slices.ContainsFunc(c.sites, func(s weightedSite) bool {
 		other, _ := dnsbl.Publisher(s.zone)
-		return !strings.Contains(name, ".") || c.renamed || s.list.HasKey() && operator == other
+		hidesKey := s.list.HasKey() && operator == other
+		return !strings.Contains(name, ".") || c.renamed || hidesKey
 	})
 }
 
@@ -137,27 +151,29 @@ func (p *parsedSettings) isAlias(name string) bool {
 // attributeLocked returns the check that caused a rejection, or one without sites if that is unknown. It starts to
 // track a list that only the log names.
 func (t *Tracker) attributeLocked(r loggedRejection) dnsblCheck {
-	p := &t.settings
+	settings := &t.settings
 	zone := dnsbl.ZoneWithoutKey(r.name)
 	switch {
 	case r.kind == deferral, r.kind == postscreenIgnored, r.kind == noEvidence:
 		return dnsblCheck{}
-	case r.kind == byPostscreen && len(p.postscreen.sites) > 0:
-		return p.postscreen
+	case r.kind == byPostscreen && len(settings.postscreen.sites) > 0:
+		return settings.postscreen
 	case r.kind == byPostscreen, r.kind == byOtherMTA:
-	case p.smtpd.index(zone) >= 0:
-		i := p.smtpd.index(zone)
-		return dnsblCheck{sites: p.smtpd.sites[i : i+1], threshold: 1}
-	case r.kind == listError && p.isAlias(zone):
+		// Only the name in the log is known.
+	case settings.smtpd.index(zone) >= 0:
+		i := settings.smtpd.index(zone)
+		return dnsblCheck{sites: settings.smtpd.sites[i : i+1], threshold: 1}
+	case r.kind == listError && settings.isAlias(zone):
 		return dnsblCheck{} // do not blame the lists that work; the health checks find the one that fails
-	case !p.zones[zone] && p.smtpd.isAlias(zone):
-		return p.smtpd
+	case !settings.zones[zone] && settings.smtpd.isAlias(zone):
+		return settings.smtpd
 	}
-	c := dnsblCheck{threshold: 1}
-	if l := t.findOrAddListLocked(r.name); l != nil {
-		c.add(l, &Site{})
+
+	check := dnsblCheck{threshold: 1}
+	if list := t.findOrAddListLocked(r.name); list != nil {
+		check.add(list, &Site{})
 	}
-	return c
+	return check
 }
 
 func listsOf(c dnsblCheck) (lists []*trackedList) {

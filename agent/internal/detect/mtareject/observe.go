@@ -8,9 +8,10 @@ import (
 
 // Observe records a log event.
 func (t *Tracker) Observe(e *maillog.Event, now time.Time) {
-	if t == nil || e.MTA == maillog.Dovecot || e.MTA == maillog.Courier && e.Kind != maillog.DNSBLReject || e.Submission && e.Kind != maillog.DNSBLReject {
-		return // these events are not about port 25
+	if t == nil || !concernsPort25(e) {
+		return
 	}
+
 	at := e.Time
 	if at.IsZero() || at.After(now) {
 		at = now
@@ -20,6 +21,7 @@ func (t *Tracker) Observe(e *maillog.Event, now time.Time) {
 		t.recordRejection(e.Source, classify(e), logsSessionEnd, at, now)
 		return
 	}
+
 	switch e.Kind {
 	case maillog.Disconnect, maillog.LostConnection:
 		t.RecordSessionEnd(e.Source)
@@ -28,6 +30,17 @@ func (t *Tracker) Observe(e *maillog.Event, now time.Time) {
 			t.RecordAccepted(e.Source, e.Kind == maillog.AuthSuccess, at)
 		}
 	}
+}
+
+// concernsPort25 reports whether an event can be about the mail server on port 25.
+func concernsPort25(e *maillog.Event) bool {
+	if e.MTA == maillog.Dovecot {
+		return false
+	}
+	if e.MTA == maillog.Courier || e.Submission {
+		return e.Kind == maillog.DNSBLReject
+	}
+	return true
 }
 
 // A loggedRejection is what a log line tells about a DNSBL rejection.

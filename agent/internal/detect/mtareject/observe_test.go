@@ -10,7 +10,7 @@ import (
 
 func TestRejectedBouncesCauseNoBlock(t *testing.T) {
 	const rejection = `is in a black list at bl.example.net`
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		line string
 		due  bool
 	}{
@@ -20,24 +20,31 @@ func TestRejectedBouncesCauseNoBlock(t *testing.T) {
 		{postfixRejection(""), false},
 		{postfixRejection("postmaster@example.net"), false},
 	} {
-		b := New(Options{OnEnforcedChange: func([]string) {}})
-		p := maillog.New(maillog.Options{})
+		tracker := New(Options{OnEnforcedChange: func([]string) {}})
+		parser := maillog.New(maillog.Options{})
 		at := time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
+
 		for range 3 {
 			at = at.Add(10 * time.Minute)
 			var e maillog.Event
-			if !p.Parse([]byte(at.Format(time.RFC3339)+" mx1 "+c.line), at, &e) || e.DNSBLZone == nil {
-				t.Fatalf("no DNSBL rejection: %s", c.line)
+			if !parser.Parse([]byte(at.Format(time.RFC3339)+" mx1 "+tt.line), at, &e) || e.DNSBLZone == nil {
+				t.Fatalf("%q was not parsed as a DNSBL rejection", tt.line)
 			}
-			b.Observe(&e, at)
+			tracker.Observe(&e, at)
 		}
-		if r, due := b.NextAssumedRejection(); due != c.due || due && r.Source != netip.MustParseAddr("192.0.2.7") {
-			t.Errorf("due %v, want %v: %s", due, c.due, c.line)
+
+		got, due := tracker.NextAssumedRejection()
+		if due != tt.due {
+			t.Errorf("a rejection is due after %q: %t, want %t", tt.line, due, tt.due)
+		}
+		if due && got.Source != netip.MustParseAddr("192.0.2.7") {
+			t.Errorf("source for %q = %s, want 192.0.2.7", tt.line, got.Source)
 		}
 	}
 }
 
 func postfixRejection(sender string) string {
 	return "postfix/smtpd[7]: NOQUEUE: reject: RCPT from h[192.0.2.7]: 554 5.7.1 Service unavailable; " +
-		"Client host [192.0.2.7] blocked using bl.example.net; from=<" + sender + "> to=<b@example.org> proto=ESMTP helo=<h>"
+		"Client host [192.0.2.7] blocked using bl.example.net; " +
+		"from=<" + sender + "> to=<b@example.org> proto=ESMTP helo=<h>"
 }

@@ -28,64 +28,76 @@ type savedList struct {
 
 // Save returns the state to persist across restarts. It returns false if no save is due.
 func (t *Tracker) Save() ([]byte, bool) {
-	if budgets, ok := t.engine.Save(); ok {
-		t.mu.Lock()
-		t.budgets = budgets
-		t.mu.Unlock()
-	}
+	budgets, budgetsChanged := t.engine.Save()
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	now := t.opts.Now()
+	if budgetsChanged {
+		t.budgets = budgets
+	}
+
 	// If the set of lists that may cause blocks has changed, save it at once. Otherwise, a crash could lift their
 	// blocks.
 	blocking := strings.Join(t.enforcedZones, " ")
-	if since := now.Sub(t.savedAt); !t.stopped && since >= 0 && since < saveInterval && blocking == t.savedEnforcedZones || len(t.lists) == 0 && t.lastPort25Login == 0 {
+	now := t.opts.Now()
+	sinceSave := now.Sub(t.savedAt)
+	savedRecently := sinceSave >= 0 && sinceSave < saveInterval
+	canWait := savedRecently && !t.stopped && blocking == t.savedEnforcedZones
+	isEmpty := len(t.lists) == 0 && t.lastPort25Login == 0
+	if canWait || isEmpty {
 		return nil, false
 	}
-	s := savedState{
+
+	state := savedState{
 		Budgets:   t.budgets,
 		LastLogin: t.lastPort25Login,
 		HalvedAt:  t.countersHalvedAt,
 		Lists:     map[string]savedList{},
 	}
-	for zone, l := range t.lists {
-		s.Lists[zone] = savedList{
-			LastRejected: l.lastRejected,
-			Rejected:     l.rejectedCount,
-			Accepted:     l.acceptedCount,
-			OK:           l.healthy,
+	for zone, list := range t.lists {
+		state.Lists[zone] = savedList{
+			LastRejected: list.lastRejected,
+			Rejected:     list.rejectedCount,
+			Accepted:     list.acceptedCount,
+			OK:           list.healthy,
 		}
 	}
-	out, err := json.Marshal(s)
-	if err != nil || string(out) == t.lastSavedState {
+
+	data, err := json.Marshal(state)
+	if err != nil || string(data) == t.lastSavedState {
 		return nil, false
 	}
-	t.lastSavedState = string(out)
+
+	t.lastSavedState = string(data)
 	t.savedAt = now
 	t.savedEnforcedZones = blocking
-	return out, true
+	return data, true
 }
 
 // restore loads the valid parts of a state that Save returned, and returns the saved query budgets.
 func (t *Tracker) restore(from []byte) []byte {
-	var s savedState
-	if json.Unmarshal(from, &s) != nil {
+	var state savedState
+	if json.Unmarshal(from, &state) != nil {
 		return nil
 	}
-	t.lastPort25Login = s.LastLogin
-	t.countersHalvedAt = s.HalvedAt
-	t.budgets = s.Budgets
-	for zone, x := range s.Lists {
-		if l, err := dnsbl.NewMTAList(zone); err == nil && len(t.lists) < maxLists {
-			l.Rate = queryRate
-			t.lists[zone] = &trackedList{
-				List:          l,
-				lastRejected:  x.LastRejected,
-				rejectedCount: x.Rejected,
-				acceptedCount: x.Accepted,
-				healthy:       x.OK,
-			}
+
+	t.lastPort25Login = state.LastLogin
+	t.countersHalvedAt = state.HalvedAt
+	t.budgets = state.Budgets
+
+	for zone, saved := range state.Lists {
+		list, err := dnsbl.NewMTAList(zone)
+		if err != nil || len(t.lists) >= maxLists {
+			continue
+		}
+		list.Rate = queryRate
+		t.lists[zone] = &trackedList{
+			List:          list,
+			lastRejected:  saved.LastRejected,
+			rejectedCount: saved.Rejected,
+			acceptedCount: saved.Accepted,
+			healthy:       saved.OK,
 		}
 	}
-	return s.Budgets
+	return state.Budgets
 }

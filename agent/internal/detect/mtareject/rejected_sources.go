@@ -1,6 +1,7 @@
 package mtareject
 
 import (
+	"math"
 	"net/netip"
 	"strings"
 	"time"
@@ -12,17 +13,19 @@ import (
 
 // rejectedSource is an IPv4 address or IPv6 /64 that the MTA has rejected because of a DNSBL.
 type rejectedSource struct {
-	last          loggedRejection
-	confirmedBy   *trackedList // list that last confirmed a rejection
-	lastLogged    int64        // Unix time of last
-	firstRejected int64        // Unix time of the first rejection
+	last        loggedRejection
+	confirmedBy *trackedList // list that last confirmed a rejection
+	lastLogged  int64        // Unix time of last
+
+	firstRejected int64 // Unix time of the first rejection
 	lastRejected  int64
 	nextQueryAt   int64      // Unix time before which the source is not queried again
 	blockedAddr   netip.Addr // address last confirmed as listed; the first block in a /64 covers only this address
-	sessionCount  uint8      // number of sessions with a rejection
-	sessionEnded  bool       // the last session with a rejection has ended
-	accepted      bool       // the source delivered mail or logged in since its last rejection
-	exempt        bool       // the MTA accepted the source between two rejections, so a block could lose mail
+
+	sessionCount uint8 // number of sessions with a rejection
+	sessionEnded bool  // the last session with a rejection has ended
+	accepted     bool  // the source delivered mail or logged in since its last rejection
+	exempt       bool  // the MTA accepted the source between two rejections, so a block could lose mail
 
 	// These fields ensure that the statistics count each source once.
 	countedForLists, countedAsUnattributed, acceptanceUncounted bool
@@ -40,29 +43,30 @@ const (
 )
 
 // get returns the record of a source, or nil.
-func (s *sourceCache) get(a netip.Addr) *rejectedSource {
-	if s.records.Len() == 0 {
+func (c *sourceCache) get(a netip.Addr) *rejectedSource {
+	if c.records.Len() == 0 {
 		return nil
 	}
-	x, _ := s.records.Get(netkey.Of(a))
-	return x
+	source, _ := c.records.Get(netkey.Of(a))
+	return source
 }
 
 // getOrCreate returns the record of a source and creates it if necessary.
-func (s *sourceCache) getOrCreate(a netip.Addr, at int64) *rejectedSource {
+func (c *sourceCache) getOrCreate(a netip.Addr, at int64) *rejectedSource {
 	// The age is negative if the clock was set back.
-	if age := at - s.rotatedAt; age >= generationSeconds || age <= -generationSeconds {
-		s.records.Rotate()
-		s.rotatedAt = at
+	if age := at - c.rotatedAt; age >= generationSeconds || age <= -generationSeconds {
+		c.records.Rotate()
+		c.rotatedAt = at
 	}
-	x := s.get(a)
-	if x == nil {
-		x = &rejectedSource{firstRejected: at}
+
+	source := c.get(a)
+	if source == nil {
+		source = &rejectedSource{firstRejected: at}
 	}
-	if s.records.Put(netkey.Of(a), x, maxGenerationSize) {
-		s.rotatedAt = at
+	if c.records.Put(netkey.Of(a), source, maxGenerationSize) {
+		c.rotatedAt = at
 	}
-	return x
+	return source
 }
 
 const (
@@ -79,61 +83,83 @@ const (
 
 // recordRejection records that the MTA rejected a client, and requests a confirmation if that may lead to a block.
 // logsSessionEnd is true if the log reports the end of each session.
-func (t *Tracker) recordRejection(a netip.Addr, r loggedRejection, logsSessionEnd bool, at, now time.Time) {
+func (t *Tracker) recordRejection(a netip.Addr, rejection loggedRejection, logsSessionEnd bool, at, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	sec := at.Unix()
-	s := t.sources.getOrCreate(a, sec)
-	if r.kind == byPostscreen && r.name == "" && t.settings.postscreenLogsOnly {
-		r.kind = postscreenIgnored
+	source := t.sources.getOrCreate(a, sec)
+	if rejection.kind == byPostscreen && rejection.name == "" && t.settings.postscreenLogsOnly {
+		rejection.kind = postscreenIgnored
 	}
 	var lists []*trackedList
 	if !t.opts.RecordOnly {
-		lists = listsOf(t.attributeLocked(r))
+		lists = listsOf(t.attributeLocked(rejection))
 	}
-	r.name = dnsbl.ZoneWithoutKey(r.name)
-	s.last = r
-	s.lastLogged = sec
-	switch r.kind {
+
+	rejection.name = dnsbl.ZoneWithoutKey(rejection.name)
+	source.last = rejection
+	source.lastLogged = sec
+	switch rejection.kind {
 	case deferral:
 		t.lastDeferral = max(t.lastDeferral, sec)
 		return
 	case listError:
-		for _, l := range lists {
-			l.lastRejected = max(l.lastRejected, sec)
-			l.stats.lastErrorAt = max(l.stats.lastErrorAt, sec)
+		for _, list := range lists {
+			list.lastRejected = max(list.lastRejected, sec)
+			list.stats.lastErrorAt = max(list.stats.lastErrorAt, sec)
 		}
 		return
 	case noEvidence, postscreenIgnored:
 		return
 	}
-	if s.accepted && !s.exempt {
-		s.exempt = true
-		s.acceptanceUncounted = true
+
+	if source.accepted && !source.exempt {
+		source.exempt = true
+		source.acceptanceUncounted = true
 	}
-	s.accepted = false
-	t.countRejectionLocked(s, lists, r.name, sec)
-	idle := sec - s.lastRejected
-	if s.sessionCount == 0 || s.sessionEnded || idle >= maxSessionIdleSeconds || !logsSessionEnd && idle >= sessionGapSeconds {
-		s.sessionCount += min(1, 255-s.sessionCount)
+	source.accepted = false
+	t.countRejectionLocked(source, lists, rejection.name, sec)
+	source.recordSession(a, sec, logsSessionEnd)
+
+	// Until the MTA's settings have been read, any rejection may turn out to be by one of its lists.
+	awaitsSettings := t.settings.zones == nil && !t.opts.RecordOnly
+	isAttributable := len(lists) > 0 || awaitsSettings
+	if !isAttributable || !source.needsQuery(sec) || now.Unix()-sec > maxEventAgeSeconds {
+		return
 	}
-	s.lastRejected = max(s.lastRejected, sec)
+
+	source.nextQueryAt = sec + requeryDelaySeconds
+	select {
+	case t.confirmRequests <- confirmRequest{a, rejection}:
+	default:
+		t.droppedRequests++
+	}
+}
+
+// recordSession records a rejection of the address a, and counts a new session if the previous one has ended.
+func (s *rejectedSource) recordSession(a netip.Addr, at int64, logsSessionEnd bool) {
+	idleLimit := int64(sessionGapSeconds)
+	if logsSessionEnd {
+		idleLimit = maxSessionIdleSeconds
+	}
+	isNewSession := s.sessionCount == 0 || s.sessionEnded || at-s.lastRejected >= idleLimit
+	if isNewSession && s.sessionCount < math.MaxUint8 {
+		s.sessionCount++
+	}
+	s.lastRejected = max(s.lastRejected, at)
 	s.sessionEnded = false
+
+	// The block of another address in the same /64 does not cover this one.
 	if s.blockedAddr.IsValid() && s.blockedAddr != a {
 		s.blockedAddr = netip.Addr{}
 		s.nextQueryAt = 0
 	}
-	// Until the MTA's settings have been read, any rejection may turn out to be by one of its lists.
-	attributable := len(lists) > 0 || t.settings.zones == nil && !t.opts.RecordOnly
-	if !attributable || s.sessionCount < 2 || s.exempt || sec < s.nextQueryAt || now.Unix()-sec > maxEventAgeSeconds {
-		return
-	}
-	s.nextQueryAt = sec + requeryDelaySeconds
-	select {
-	case t.confirmRequests <- confirmRequest{a, r}:
-	default:
-		t.droppedRequests++
-	}
+}
+
+// needsQuery reports whether a confirmed listing would lead to a block, and the source is due for a query.
+func (s *rejectedSource) needsQuery(at int64) bool {
+	return s.sessionCount >= 2 && !s.exempt && at >= s.nextQueryAt
 }
 
 // countRejectionLocked updates the statistics of all lists that can have caused a rejection. If there is none, a later
@@ -149,12 +175,14 @@ func (t *Tracker) countRejectionLocked(s *rejectedSource, lists []*trackedList, 
 		}
 		return
 	}
+
 	if s.countedAsUnattributed {
 		t.unattributed.sources = max(0, t.unattributed.sources-1)
 	}
 	if len(lists) == 1 {
 		lists[0].lastRejected = max(lists[0].lastRejected, at)
 	}
+
 	for _, l := range lists {
 		if !s.countedForLists {
 			l.rejectedCount++
@@ -163,6 +191,7 @@ func (t *Tracker) countRejectionLocked(s *rejectedSource, lists []*trackedList, 
 			l.acceptedCount++
 		}
 	}
+
 	s.countedForLists = true
 	s.countedAsUnattributed = false
 	s.acceptanceUncounted = false
@@ -182,6 +211,7 @@ func (t *Tracker) RecordAccepted(a netip.Addr, login bool, at time.Time) {
 	if !login {
 		t.engine.RecordAccepted()
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if s := t.sources.get(a); s != nil && s.sessionCount > 0 {

@@ -13,7 +13,7 @@ import (
 
 // confirmationStats counts the answers of a list that confirmed or contradicted the MTA's rejections.
 type confirmationStats struct {
-	lastErrorAt            int64   // Unix time at which the MTA last rejected a client because the list returned an error
+	lastErrorAt            int64   // Unix time at which the MTA last took an error code for a listing
 	unconfirmed, confirmed float32 // numbers of answers that contradicted and that confirmed a rejection
 }
 
@@ -37,51 +37,60 @@ const (
 // DescribeRejection describes the MTA's DNSBL rejections of a source in the last 12 to 24 hours. It returns "" if there
 // were none.
 func (t *Tracker) DescribeRejection(a netip.Addr) string {
-	t.mu.Lock()
-	var s rejectedSource
-	if p := t.sources.get(a.Unmap()); p != nil && t.withinDay(p.lastLogged) {
-		s = *p
-	}
-	name := s.last.name
-	var zones []string
-	if !t.opts.RecordOnly && s.last.kind != 0 {
-		for _, site := range t.attributeLocked(s.last).sites {
-			if site.list == s.confirmedBy {
-				name = site.list.Name
-				zones = nil
-				break
-			}
-			zones = append(zones, site.zone)
-		}
-	}
-	t.mu.Unlock()
-	switch s.last.kind {
+	source, name, zones := t.lastRejection(a)
+	switch source.last.kind {
 	case 0:
 		return ""
 	case listError:
-		return "the mail server rejected it because " + s.last.name + " returned an error code; the client is not at fault"
+		return "the mail server rejected it because " + source.last.name + " returned an error code; " +
+			"the client is not at fault"
 	case deferral:
 		return "the mail server deferred its mail because of a DNSBL"
 	case postscreenIgnored:
 		return "it failed postscreen's DNSBL test, whose result Postfix is set to ignore"
 	case noEvidence:
-		return "the mail server rejected mail from it because of " + cmp.Or(s.last.name, "a DNSBL or a local blocklist")
+		return "the mail server rejected mail from it because of " + cmp.Or(source.last.name, "a DNSBL or a local blocklist")
 	}
-	sessions := hint.Count(int(s.sessionCount), "session", "sessions")
+
+	sessions := hint.Count(int(source.sessionCount), "session", "sessions")
 	text := fmt.Sprintf("the mail server rejected it as listed on %s in %s", cmp.Or(name, "a DNSBL"), sessions)
-	if name == "" && s.last.kind == byPostscreen {
+	if name == "" && source.last.kind == byPostscreen {
 		text = "it failed postscreen's DNSBL test in " + sessions
 	}
-	for _, l := range t.Status() {
-		switch {
-		case l.Problem == "" || !slices.Contains(zones, l.Zone):
-		case len(zones) == 1:
-			text += ", but the listing cannot be confirmed: " + l.Problem
-		default:
-			text += ", but " + l.Zone + " is not working: " + l.Problem
+
+	for _, list := range t.Status() {
+		if list.Problem == "" || !slices.Contains(zones, list.Zone) {
+			continue
+		}
+		if len(zones) == 1 {
+			text += ", but the listing cannot be confirmed: " + list.Problem
+		} else {
+			text += ", but " + list.Zone + " is not working: " + list.Problem
 		}
 	}
 	return text
+}
+
+// lastRejection returns a copy of the record of a source that was rejected in the last day, and the name of the list
+// that caused the rejection. If no list has confirmed it, zones has the lists that can have caused it.
+func (t *Tracker) lastRejection(a netip.Addr) (source rejectedSource, name string, zones []string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	record := t.sources.get(a.Unmap())
+	if record == nil || !t.withinDay(record.lastLogged) {
+		return rejectedSource{}, "", nil
+	}
+
+	if !t.opts.RecordOnly {
+		for _, site := range t.attributeLocked(record.last).sites {
+			if site.list == record.confirmedBy {
+				return *record, site.list.Name, nil
+			}
+			zones = append(zones, site.zone)
+		}
+	}
+	return *record, record.last.name, zones
 }
 
 // Confirms reports whether the Tracker confirms rejections, rather than only recording them.
@@ -96,9 +105,9 @@ const minUnattributedSources = 10
 func (t *Tracker) RejectsByUnknownLists() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	u := t.unattributed
-	return t.withinDay(u.last) && !slices.ContainsFunc(t.listsInUseLocked(), func(l *trackedList) bool {
-		return u.sources < minUnattributedSources || u.sources <= l.rejectedCount
+	unattributed := t.unattributed
+	return t.withinDay(unattributed.last) && !slices.ContainsFunc(t.listsInUseLocked(), func(l *trackedList) bool {
+		return unattributed.sources < minUnattributedSources || unattributed.sources <= l.rejectedCount
 	})
 }
 
@@ -112,35 +121,39 @@ func (t *Tracker) Status() (all []Status) {
 	for _, z := range t.engine.Status().Zones {
 		zones[z.Zone] = z
 	}
+
 	now := t.opts.Now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, l := range t.listsInUseLocked() {
-		s := Status{ZoneStatus: zones[l.Zone]}
-		s.Zone = l.Name
-		f := &l.stats
-		v4 := s.IPv4
+	for _, list := range t.listsInUseLocked() {
+		status := Status{ZoneStatus: zones[list.Zone]}
+		status.Zone = list.Name
+
+		stats := &list.stats
+		v4 := status.IPv4
 		switch {
-		case now.Unix()-f.lastErrorAt < int64(listErrorTTL/time.Second):
-			s.Problem = "the list returns an error code to the mail server, which then rejects every client"
-			s.Hint = fmt.Sprintf("give the mail server its own resolver, and reject only on valid return codes; in Postfix, use reject_rbl_client %s=127.0.0.[2..11]", l.Name)
-		case l.IsMissingKey():
-			s.Problem = "mxshield does not have the list's access key"
-			s.Hint = "add the list and its key_file to dns.lists"
-		case v4.State == dnslist.Suspended && !s.IsIPv6Only():
-			s.Problem = v4.Reason
-			s.Hint = v4.Hint
-		case f.unconfirmed >= minUnconfirmedRejections && f.unconfirmed > f.confirmed:
-			s.Problem = "mxshield's own queries do not confirm the listings"
-			s.Hint = "set dns.resolvers to the resolver that the mail server uses"
-		case l.hasExceptions():
-			s.NoBlockReason = "the mail server also accepts mail from clients on this list, possibly for other recipients"
-		case l.rejectedCount == 0 && t.withinDay(t.lastDeferral):
-			s.NoBlockReason = "the mail server defers listed clients (4xx) instead of rejecting them"
+		case now.Unix()-stats.lastErrorAt < int64(listErrorTTL/time.Second):
+			status.Problem = "the list returns an error code to the mail server, which then rejects every client"
+			status.Hint = "give the mail server its own resolver, and reject only on valid return codes; " +
+				"in Postfix, use reject_rbl_client " + list.Name + "=127.0.0.[2..11]"
+		case list.IsMissingKey():
+			status.Problem = "mxshield does not have the list's access key"
+			status.Hint = "add the list and its key_file to dns.lists"
+		case v4.State == dnslist.Suspended && !status.IsIPv6Only():
+			status.Problem = v4.Reason
+			status.Hint = v4.Hint
+		case stats.unconfirmed >= minUnconfirmedRejections && stats.unconfirmed > stats.confirmed:
+			status.Problem = "mxshield's own queries do not confirm the listings"
+			status.Hint = "set dns.resolvers to the resolver that the mail server uses"
+		case list.hasExceptions():
+			status.NoBlockReason = "the mail server also accepts mail from clients on this list, " +
+				"possibly for other recipients"
+		case list.rejectedCount == 0 && t.withinDay(t.lastDeferral):
+			status.NoBlockReason = "the mail server defers listed clients (4xx) instead of rejecting them"
 		default:
-			s.CanBlock = l.healthy
+			status.CanBlock = list.healthy
 		}
-		all = append(all, s)
+		all = append(all, status)
 	}
 	return all
 }

@@ -20,13 +20,11 @@ package mtareject
 import (
 	"context"
 	"log/slog"
-	"maps"
 	"net/netip"
 	"slices"
 	"sync"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
@@ -56,8 +54,9 @@ type Options struct {
 	// OnEnforcedChange is called when the set of DNSBLs that may cause blocks changes. The zones are named as in
 	// Rejection.List.
 	OnEnforcedChange func(zones []string)
-	Log              *slog.Logger
-	Now              func() time.Time
+
+	Log *slog.Logger
+	Now func() time.Time
 }
 
 // Tracker tracks and confirms the MTA's DNSBL rejections. It is safe for concurrent use, and its methods never block.
@@ -70,18 +69,14 @@ type Tracker struct {
 	settingsChanged wake.Signal // signals Run to reread the MTA's configuration
 
 	engineListsMu sync.Mutex // serializes updateEngineLists
+	enforceMu     sync.Mutex // serializes OnEnforcedChange, so that its last call reports the current lists
 
-	enforceMu sync.Mutex // serializes calls of Options.OnEnforcedChange, so that the last call reports the current lists
-
-	mu              sync.Mutex
-	lists           map[string]*trackedList // indexed by zone
-	settings        parsedSettings
-	sources         sourceCache
-	lastPort25Login int64    // Unix time of the last port 25 login from a public address
-	unattributed    struct { // rejections that could not be attributed to a list
-		sources float32 // halved weekly
-		last    int64   // Unix time
-	}
+	mu               sync.Mutex
+	lists            map[string]*trackedList // indexed by zone
+	settings         parsedSettings
+	sources          sourceCache
+	lastPort25Login  int64 // Unix time of the last port 25 login from a public address
+	unattributed     unattributedRejections
 	lastDeferral     int64 // Unix time of the last temporary rejection
 	countersHalvedAt int64 // Unix time at which the lists' counters were last halved
 	droppedRequests  uint64
@@ -92,6 +87,12 @@ type Tracker struct {
 	savedAt            time.Time
 	savedEnforcedZones string
 	budgets            []byte // daily query counts, as last returned by dnslist.Engine.Save
+}
+
+// unattributedRejections counts the rejections that could not be attributed to a list.
+type unattributedRejections struct {
+	sources float32 // halved weekly
+	last    int64   // Unix time
 }
 
 // Limits and intervals of a Tracker.
@@ -121,6 +122,7 @@ func New(o Options) *Tracker {
 		settingsChanged: wake.New(),
 		lists:           map[string]*trackedList{},
 	}
+
 	budgets := t.restore(o.Saved)
 	if t.countersHalvedAt == 0 {
 		t.countersHalvedAt = o.Now().Unix() // the first weekly halving of the counters is a week from now
@@ -128,6 +130,7 @@ func New(o Options) *Tracker {
 	if !o.RecordOnly {
 		t.opts.OnEnforcedChange(t.updateBlockingZonesLocked())
 	}
+
 	t.engine = dnslist.NewEngine(dnslist.Options{
 		Resolver:     o.Resolver,
 		QueryPrivate: o.QueryPrivate,
@@ -152,20 +155,14 @@ func (t *Tracker) Run(ctx context.Context, onConfirmed func(Rejection)) {
 		t.stopped = true
 	}()
 	all.Go(func() { _ = t.engine.Run(ctx, nil) })
-	settingsTimer := time.NewTimer(t.readSettings(ctx)) // before any query, because a name in the log may stand for another list
-	for range numWorkers {
-		all.Go(func() {
-			for {
-				select {
-				case <-ctx.Done():
-					return
-				case q := <-t.confirmRequests:
-					t.confirmRejection(ctx, &q, onConfirmed)
-				}
-			}
-		})
-	}
+
+	// Read the settings before any query, because a name in the log may stand for another list.
+	settingsTimer := time.NewTimer(t.readSettings(ctx))
 	defer settingsTimer.Stop()
+	for range numWorkers {
+		all.Go(func() { t.runWorker(ctx, onConfirmed) })
+	}
+
 	for {
 		t.publishEnforcedLists()
 		select {
@@ -182,27 +179,34 @@ func (t *Tracker) Run(ctx context.Context, onConfirmed func(Rejection)) {
 	}
 }
 
+// runWorker confirms queued rejections until ctx is done.
+func (t *Tracker) runWorker(ctx context.Context, onConfirmed func(Rejection)) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case request := <-t.confirmRequests:
+			t.confirmRejection(ctx, &request, onConfirmed)
+		}
+	}
+}
+
 // Report queries all of the MTA's lists for an address and returns their answers for display. An answer is neutral if
 // the MTA's filters ignore its return codes.
 func (t *Tracker) Report(ctx context.Context, a netip.Addr) []dnslist.Answer {
 	answers := t.engine.Report(ctx, a)
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	sites := slices.Concat(t.settings.postscreen.sites, t.settings.smtpd.sites)
-	for i, r := range answers {
-		counts := func(s weightedSite) bool { return s.zone == r.Zone && s.weigh(r.Codes) > 0 }
-		if r.Result == dnslist.Listed && t.settings.zones[r.Zone] && !slices.ContainsFunc(sites, counts) {
-			answers[i].Result, answers[i].DelistURL = dnslist.Neutral, ""
+	for i, answer := range answers {
+		causesRejection := func(s weightedSite) bool { return s.zone == answer.Zone && s.weigh(answer.Codes) > 0 }
+		if answer.Result == dnslist.Listed && t.settings.zones[answer.Zone] && !slices.ContainsFunc(sites, causesRejection) {
+			answers[i].Result = dnslist.Neutral
+			answers[i].DelistURL = ""
 		}
 	}
 	return answers
-}
-
-// updateEngineLists passes the lists that the MTA currently uses to the DNSBL engine.
-func (t *Tracker) updateEngineLists() {
-	t.engineListsMu.Lock() // prevents an older set of lists from replacing a newer one
-	defer t.engineListsMu.Unlock()
-	t.engine.SetLists(t.engineLists())
 }
 
 // ListByNumber returns the zone and the delisting URL of the MTA's list with number n. See
@@ -218,124 +222,5 @@ func (t *Tracker) ListByNumber(n uint16) (name, page string) {
 func (t *Tracker) ScheduleSettingsReload() {
 	if t != nil {
 		t.settingsChanged.Notify()
-	}
-}
-
-// trackedList is a DNSBL that the MTA uses, with its statistics.
-type trackedList struct {
-	dnsbl.List
-	configured    bool    // the list appears in the MTA's configuration
-	lastRejected  int64   // Unix time of the last rejection
-	rejectedCount float32 // number of sources rejected because of this list; halved weekly
-	acceptedCount float32 // number of rejected sources that later delivered mail or logged in; halved weekly
-	stats         confirmationStats
-	healthy       bool // the list passed its last health check
-}
-
-// findOrAddListLocked returns the list for a name from the MTA's configuration or log. It returns nil if the list
-// cannot confirm rejections. A key in the name replaces the list's key, unless that is from the configuration.
-func (t *Tracker) findOrAddListLocked(name string) *trackedList {
-	l := t.lists[dnsbl.ZoneWithoutKey(name)]
-	if l != nil && (l.configured || !l.IsOtherKey(name)) {
-		return l
-	}
-	n, err := dnsbl.NewMTAList(name)
-	if err != nil || n.Zone == t.opts.OwnZone || l == nil && len(t.lists) >= maxLists {
-		return nil
-	}
-	n.Rate = queryRate
-	if l == nil {
-		l = &trackedList{}
-		t.lists[n.Zone] = l
-	}
-	l.List = n
-	t.listsChanged.Notify()
-	return l
-}
-
-// maxAcceptedRatio limits the fraction of the sources rejected by a DNSBL from which the MTA later accepts mail. A few
-// are accepted by accident, for example after a DNS timeout. Above this fraction, the DNSBL causes no blocks.
-const maxAcceptedRatio = 0.01
-
-// hasExceptions reports whether the MTA accepts mail from sources that it also rejects because of this list, perhaps
-// because some recipients are exempt. A block would then lose mail.
-func (l *trackedList) hasExceptions() bool {
-	return l.acceptedCount >= 0.5 && l.acceptedCount > maxAcceptedRatio*l.rejectedCount
-}
-
-// listsInUseLocked returns the lists that are configured or recently caused a rejection, sorted by name.
-func (t *Tracker) listsInUseLocked() (all []*trackedList) {
-	now := t.opts.Now().Unix()
-	for _, zone := range slices.Sorted(maps.Keys(t.lists)) {
-		if l := t.lists[zone]; l.configured || now-l.lastRejected < int64(listInUseTTL/time.Second) {
-			all = append(all, l)
-		}
-	}
-	return all
-}
-
-// engineLists returns the lists that the engine must test and query.
-func (t *Tracker) engineLists() (all []dnsbl.List) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, l := range t.listsInUseLocked() {
-		if !l.IsMissingKey() {
-			all = append(all, l.List)
-		}
-	}
-	return all
-}
-
-// publishEnforcedLists calls Options.OnEnforcedChange if the set of lists that may cause blocks has changed.
-func (t *Tracker) publishEnforcedLists() {
-	t.enforceMu.Lock()
-	defer t.enforceMu.Unlock()
-	zones := t.engine.Status().Zones
-	t.mu.Lock()
-	t.decayCountersLocked()
-	for _, z := range zones {
-		// A list whose last query failed keeps its previous health status.
-		if l := t.lists[z.Zone]; l != nil && z.IPv4.State != dnslist.Untested && !z.Unresponsive {
-			l.healthy = z.IPv4.State == dnslist.OK || z.IsIPv6Only()
-		}
-	}
-	was := t.enforcedZones
-	now := t.updateBlockingZonesLocked()
-	t.mu.Unlock()
-	if !slices.Equal(now, was) {
-		t.opts.OnEnforcedChange(now)
-	}
-}
-
-// updateBlockingZonesLocked recomputes and returns the zones of the lists that may cause blocks.
-func (t *Tracker) updateBlockingZonesLocked() (zones []string) {
-	for _, l := range t.listsInUseLocked() {
-		if !l.healthy || l.hasExceptions() {
-			continue
-		}
-		residential := l.ResidentialZone()
-		if l.Zone != residential {
-			zones = append(zones, l.Zone)
-		}
-		if residential != "" && !t.hasPort25UsersLocked() && !slices.Contains(zones, residential) {
-			zones = append(zones, residential)
-		}
-	}
-	t.enforcedZones = zones
-	return zones
-}
-
-// decayCountersLocked halves the counters of all lists once a week.
-func (t *Tracker) decayCountersLocked() {
-	now := t.opts.Now().Unix()
-	if now-t.countersHalvedAt < int64(7*24*time.Hour/time.Second) {
-		return
-	}
-	t.countersHalvedAt = now
-	t.unattributed.sources /= 2
-	for _, l := range t.lists {
-		l.rejectedCount = l.rejectedCount / 2
-		l.acceptedCount = l.acceptedCount / 2
-		l.stats.confirmed, l.stats.unconfirmed = l.stats.confirmed/2, l.stats.unconfirmed/2
 	}
 }

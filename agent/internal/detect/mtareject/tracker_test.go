@@ -11,6 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 	"github.com/miekg/dns"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
@@ -27,28 +29,36 @@ type fakeDNSBL struct {
 	queries   map[netip.Addr]int
 }
 
-func (l *fakeDNSBL) Fresh(ctx context.Context, name string, t uint16) (resolve.Answer, error) {
-	return l.Lookup(ctx, name, t)
+func (f *fakeDNSBL) Fresh(ctx context.Context, name string, qtype uint16) (resolve.Answer, error) {
+	return f.Lookup(ctx, name, qtype)
 }
 
-func (l *fakeDNSBL) FCrDNS(context.Context, netip.Addr) resolve.Names {
+func (f *fakeDNSBL) FCrDNS(context.Context, netip.Addr) resolve.Names {
 	return resolve.Names{State: resolve.StateTemporary}
 }
 
-func (l *fakeDNSBL) Lookup(_ context.Context, name string, t uint16) (resolve.Answer, error) {
+func (f *fakeDNSBL) Lookup(_ context.Context, name string, qtype uint16) (resolve.Answer, error) {
 	labels := dns.SplitDomainName(name)
-	if len(labels) > 32 && !l.ipv6 || len(labels) <= 32 && l.noIPv4 {
+	isIPv6 := len(labels) > 32
+	isSupported := !f.noIPv4
+	if isIPv6 {
+		isSupported = f.ipv6
+	}
+	if !isSupported {
 		return resolve.Answer{NXDomain: true, TTL: time.Minute}, nil
 	}
+
 	a, zone := parseQuery(labels)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.queries[a]++
-	if t == dns.TypeTXT {
-		rr, _ := dns.NewRR(name + ` 60 IN TXT "` + l.txtRecord + `"`)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.queries[a]++
+
+	if qtype == dns.TypeTXT {
+		rr, _ := dns.NewRR(name + ` 60 IN TXT "` + f.txtRecord + `"`)
 		return resolve.Answer{Records: []dns.RR{rr}, TTL: time.Minute}, nil
 	}
-	code := l.code(zone, a)
+
+	code := f.code(zone, a)
 	if code == "" && a.Unmap() == netip.MustParseAddr("127.0.0.2") {
 		code = "127.0.0.2"
 	}
@@ -65,8 +75,10 @@ func (l *fakeDNSBL) Lookup(_ context.Context, name string, t uint16) (resolve.An
 // parseQuery splits the labels of a DNSBL query into the address and the zone.
 func parseQuery(labels []string) (netip.Addr, string) {
 	if len(labels) <= 32 {
-		return netip.MustParseAddr(labels[3] + "." + labels[2] + "." + labels[1] + "." + labels[0]), strings.Join(labels[4:], ".")
+		a := netip.MustParseAddr(labels[3] + "." + labels[2] + "." + labels[1] + "." + labels[0])
+		return a, strings.Join(labels[4:], ".")
 	}
+
 	nibbles := slices.Clone(labels[:32])
 	slices.Reverse(nibbles)
 	b, _ := hex.DecodeString(strings.Join(nibbles, ""))
@@ -89,7 +101,10 @@ type testHost struct {
 	stop     func()
 }
 
-const zenZone = "zen.spamhaus.org"
+const (
+	zenZone   = "zen.spamhaus.org"
+	zenAndPBL = zenZone + " pbl.spamhaus.org" // the enforced lists while zenZone is healthy
+)
 
 var botAddr = netip.MustParseAddr("198.18.0.7")
 
@@ -104,10 +119,10 @@ func listOnly(code string, list ...netip.Addr) func(string, netip.Addr) string {
 }
 
 // answerAllWith makes every later query return code.
-func (l *fakeDNSBL) answerAllWith(code string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.code = func(string, netip.Addr) string { return code }
+func (f *fakeDNSBL) answerAllWith(code string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.code = func(string, netip.Addr) string { return code }
 }
 
 func newTestHost(t *testing.T, code func(string, netip.Addr) string) *testHost {
@@ -134,17 +149,18 @@ func (h *testHost) start(saved []byte) *testHost {
 			h.enforced = zones
 		},
 	})
+
 	ctx, cancel := context.WithCancel(context.Background())
-	var all sync.WaitGroup
+	var running sync.WaitGroup
 	record := func(r Rejection) {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		h.blocked = append(h.blocked, r)
 	}
-	all.Go(func() { h.tracker.Run(ctx, record) })
+	running.Go(func() { h.tracker.Run(ctx, record) })
 	h.stop = func() {
 		cancel()
-		all.Wait()
+		running.Wait()
 	}
 	synctest.Wait()
 	return h
@@ -198,6 +214,39 @@ func (h *testHost) statusProblem() string {
 	return ""
 }
 
+func (h *testHost) checkBlockCount(when string, want int) {
+	h.t.Helper()
+	if got := h.blockCount(); got != want {
+		h.t.Fatalf("got %d blocks %s, want %d: %+v; problem: %q", got, when, want, h.blocked, h.statusProblem())
+	}
+}
+
+// checkEnforced checks the lists that may cause blocks, which want separates by spaces.
+func (h *testHost) checkEnforced(when, want string) {
+	h.t.Helper()
+	if got := h.enforcedZones(); got != want {
+		h.t.Errorf("enforced lists %s = %q, want %q", when, got, want)
+	}
+}
+
+// checkProblem checks that the status reports a problem whose text has all the given parts.
+func (h *testHost) checkProblem(when string, parts ...string) {
+	h.t.Helper()
+	got := h.statusProblem()
+	for _, part := range parts {
+		if !strings.Contains(got, part) {
+			h.t.Errorf("problem %s = %q, want it to contain %q", when, got, part)
+		}
+	}
+}
+
+func (h *testHost) checkNoProblem(when string) {
+	h.t.Helper()
+	if got := h.statusProblem(); got != "" {
+		h.t.Errorf("problem %s = %q, want none", when, got)
+	}
+}
+
 // A listed source is blocked after its second rejected session, and again if it returns after the block. Sources that
 // were not rejected twice are never queried.
 func TestBlockAfterSecondRejectedSession(t *testing.T) {
@@ -206,35 +255,36 @@ func TestBlockAfterSecondRejectedSession(t *testing.T) {
 		accepted := netip.MustParseAddr("198.18.0.9")
 		h := newTestHost(t, listOnly("127.0.0.4", botAddr)).start(nil)
 		defer h.stop()
+
+		// The sender must get the reason for the first rejection.
 		h.rejectSession(botAddr, zenZone, 5)
-		if h.blockCount() != 0 {
-			t.Fatal("blocked after the first session, in which the sender must get the reason")
-		}
+		h.checkBlockCount("after the first session", 0)
+
 		h.acceptSession(accepted)
 		h.rejectSession(clean, zenZone, 1)
 		h.rejectSession(clean, zenZone, 1)
 		h.rejectSession(botAddr, zenZone, 1)
-		if h.blockCount() != 1 {
-			t.Fatalf("blocked %d times after the second session", h.blockCount())
+		h.checkBlockCount("after the second session", 1)
+
+		got := h.blocked[0]
+		want := Rejection{Source: botAddr, List: zenZone, Description: "zen.spamhaus.org (XBL)", Sessions: 2}
+		ignoreTimes := cmpopts.IgnoreFields(Rejection{}, "First", "Last")
+		if diff := cmp.Diff(want, got, ignoreTimes, cmpopts.EquateComparable(netip.Addr{})); diff != "" {
+			t.Errorf("rejection mismatch (-want +got):\n%s", diff)
 		}
-		r := h.blocked[0]
-		if r.Source != botAddr || r.List != zenZone || r.Description != "zen.spamhaus.org (XBL)" || r.Sessions != 2 || !r.Last.After(r.First) {
-			t.Errorf("%+v", r)
+		if !got.Last.After(got.First) {
+			t.Errorf("the last rejection is at %v, want it after the first at %v", got.Last, got.First)
 		}
-		if got := h.enforcedZones(); got != "zen.spamhaus.org pbl.spamhaus.org" {
-			t.Errorf("lists that may block: %q", got)
-		}
+		h.checkEnforced("after a block", zenAndPBL)
+
 		time.Sleep(3 * time.Hour)
 		h.rejectSession(botAddr, zenZone, 1)
-		if h.blockCount() != 2 {
-			t.Error("a source that is still listed was not blocked again")
-		}
+		h.checkBlockCount("after the listed source returned", 2)
+
 		if h.dns.queries[accepted] != 0 || h.dns.queries[clean] == 0 {
-			t.Errorf("queried addresses: %v", h.dns.queries)
+			t.Errorf("queried addresses = %v, want %s but not %s", h.dns.queries, clean, accepted)
 		}
-		if h.statusProblem() != "" {
-			t.Error(h.statusProblem())
-		}
+		h.checkNoProblem("at the end")
 	})
 }
 
@@ -247,12 +297,12 @@ func TestEachRejectedAddressInIPv6PrefixIsConfirmed(t *testing.T) {
 		h := newTestHost(t, listOnly("127.0.0.4", first, second))
 		h.dns.ipv6 = true
 		defer h.start(nil).stop()
+
 		for range 4 {
 			h.rejectSession(first, zenZone, 1)
 		}
-		if n := h.blockCount(); n != 1 {
-			t.Fatalf("the first address was confirmed %d times, want once", n)
-		}
+		h.checkBlockCount("for the first address", 1)
+
 		time.Sleep(time.Minute)
 		h.rejectSession(second, zenZone, 1)
 		if h.blockCount() != 2 || h.blocked[1].Source != second {
@@ -269,24 +319,23 @@ func TestRejectionIsConfirmedWhileSettingsLoad(t *testing.T) {
 		h.settingsDelay = 3 * time.Second
 		h.start(nil)
 		defer h.stop()
+
 		twice := func(a netip.Addr) {
 			for range 2 {
 				h.reject(a, zenZone)
 				h.tracker.RecordSessionEnd(a)
 			}
 		}
+
 		twice(botAddr)
 		time.Sleep(h.settingsDelay)
-		if h.blockCount() != 1 {
-			t.Errorf("%d blocks", h.blockCount())
-		}
+		h.checkBlockCount("after the settings were read", 1)
+
 		for i := range byte(minUnconfirmedRejections + 2) {
 			twice(netip.AddrFrom4([4]byte{198, 18, 1, i}))
 		}
 		time.Sleep(2 * h.settingsDelay)
-		if !strings.Contains(h.statusProblem(), "dns.resolvers") {
-			t.Errorf("status problem is %q", h.statusProblem())
-		}
+		h.checkProblem("after negative answers", "dns.resolvers")
 	})
 }
 
@@ -299,24 +348,22 @@ func TestRejectionsInOneSessionCountOnce(t *testing.T) {
 			h.tracker.recordRejection(botAddr, loggedRejection{byOtherMTA, zenZone}, false, time.Now(), time.Now())
 			synctest.Wait()
 		}
+
 		for range 20 {
 			exim()
 			time.Sleep(500 * time.Millisecond)
 		}
-		if h.blockCount() != 0 {
-			t.Error("blocked in its first session")
-		}
+		h.checkBlockCount("in the first session", 0)
+
 		time.Sleep(5 * time.Second)
 		exim()
-		if h.blockCount() != 1 {
-			t.Errorf("%d blocks after a pause", h.blockCount())
-		}
+		h.checkBlockCount("after a pause", 1)
 	})
 }
 
 // A faulty list confirms no rejection, and its status includes a hint.
 func TestFaultyDNSBLCausesNoBlocks(t *testing.T) {
-	inNet := func(code string) func(string, netip.Addr) string {
+	exceptLoopback := func(code string) func(string, netip.Addr) string {
 		return func(_ string, a netip.Addr) string {
 			if a.IsLoopback() { // answer the test entries correctly
 				return ""
@@ -324,29 +371,33 @@ func TestFaultyDNSBLCausesNoBlocks(t *testing.T) {
 			return code
 		}
 	}
-	for name, c := range map[string]struct {
-		code   func(string, netip.Addr) string
-		result string
+
+	always := func(code string) func(string, netip.Addr) string {
+		return func(string, netip.Addr) string { return code }
+	}
+
+	for name, tt := range map[string]struct {
+		code    func(string, netip.Addr) string
+		problem string
 	}{
-		"rejects the resolver":           {func(string, netip.Addr) string { return "127.255.255.254" }, "rejects queries from public or open resolvers"},
-		"lists every IP address":         {func(string, netip.Addr) string { return "127.0.0.2" }, "includes the loopback address"},
-		"lists all but the test entries": {inNet("127.0.0.2"), "randomly chosen public IP addresses"},
-		"times out":                      {func(string, netip.Addr) string { return "silent" }, "query timed out"},
-		"expired domain":                 {func(string, netip.Addr) string { return "203.0.113.1" }, "outside 127.0.0.0/8"},
+		"rejects the resolver":           {always("127.255.255.254"), "rejects queries from public or open resolvers"},
+		"lists every IP address":         {always("127.0.0.2"), "includes the loopback address"},
+		"lists all but the test entries": {exceptLoopback("127.0.0.2"), "randomly chosen public IP addresses"},
+		"times out":                      {always("silent"), "query timed out"},
+		"expired domain":                 {always("203.0.113.1"), "outside 127.0.0.0/8"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				h := newTestHost(t, c.code).start(nil)
+				h := newTestHost(t, tt.code).start(nil)
 				defer h.stop()
+
 				for range 3 {
 					h.rejectSession(botAddr, zenZone, 1)
 				}
-				if h.blockCount() != 0 || h.enforcedZones() != "" {
-					t.Errorf("%d blocks; may block: %q", h.blockCount(), h.enforcedZones())
-				}
-				if got := h.statusProblem(); !strings.HasPrefix(got, zenZone) || !strings.Contains(got, c.result) {
-					t.Errorf("status problem is %q, want %q", got, c.result)
-				}
+
+				h.checkBlockCount("after three sessions", 0)
+				h.checkEnforced("after three sessions", "")
+				h.checkProblem("after three sessions", zenZone+": ", tt.problem)
 			})
 		})
 	}
@@ -357,18 +408,18 @@ func TestBlocksSurviveListTimeouts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newTestHost(t, listOnly("127.0.0.4", botAddr)).start(nil)
 		defer h.stop()
+
 		h.rejectSession(botAddr, zenZone, 1)
 		h.rejectSession(botAddr, zenZone, 1)
+
 		h.dns.answerAllWith("silent")
 		time.Sleep(20 * time.Minute)
-		if !strings.Contains(h.enforcedZones(), zenZone) || !strings.Contains(h.statusProblem(), "query timed out") {
-			t.Errorf("may block: %q; %s", h.enforcedZones(), h.statusProblem())
-		}
+		h.checkEnforced("while the list times out", zenAndPBL)
+		h.checkProblem("while the list times out", "query timed out")
+
 		h.dns.answerAllWith("127.0.0.2")
 		time.Sleep(time.Hour)
-		if h.enforcedZones() != "" {
-			t.Errorf("may block: %q", h.enforcedZones())
-		}
+		h.checkEnforced("after wrong answers", "")
 	})
 }
 
@@ -377,14 +428,12 @@ func TestLoggedListErrorAppearsInStatus(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newTestHost(t, listOnly("")).start(nil)
 		defer h.stop()
+
 		h.tracker.recordRejection(botAddr, loggedRejection{listError, zenZone}, true, time.Now(), time.Now())
-		if got := h.statusProblem(); !strings.Contains(got, "rejects every client") || !strings.Contains(got, "=127.0.0.[2..11]") {
-			t.Errorf("%q", got)
-		}
+		h.checkProblem("after a logged error", "rejects every client", "=127.0.0.[2..11]")
+
 		time.Sleep(2 * listErrorTTL)
-		if got := h.statusProblem(); got != "" {
-			t.Errorf("the problem is still reported: %q", got)
-		}
+		h.checkNoProblem("after the error has expired")
 	})
 }
 
@@ -399,29 +448,28 @@ func TestDNSBLCausesNoBlocksIfMTAAcceptsListedClients(t *testing.T) {
 			return "127.0.0.3"
 		}).start(nil)
 		defer h.stop()
+
 		h.rejectSession(botAddr, zenZone, 1)
 		h.rejectSession(botAddr, zenZone, 1)
-		if h.blockCount() != 1 || !strings.Contains(h.enforcedZones(), zenZone) {
-			t.Fatalf("%d blocks; may block: %q", h.blockCount(), h.enforcedZones())
-		}
+		h.checkBlockCount("after two sessions", 1)
+		h.checkEnforced("after two sessions", zenAndPBL)
+
 		legitimate := netip.MustParseAddr("198.18.1.1")
 		h.rejectSession(legitimate, zenZone, 1)
 		h.acceptSession(legitimate) // for example, mail to postmaster
 		h.rejectSession(legitimate, zenZone, 1)
 		h.rejectSession(legitimate, zenZone, 1)
-		if h.blockCount() != 1 || h.enforcedZones() != "" {
-			t.Errorf("%d blocks; may block: %q", h.blockCount(), h.enforcedZones())
-		}
+		h.checkBlockCount("after an exception", 1)
+		h.checkEnforced("after an exception", "")
 		if s := h.tracker.Status()[0]; s.CanBlock || s.NoBlockReason == "" || s.Problem != "" {
-			t.Errorf("%+v", s)
+			t.Errorf("status = %+v, want no problem, and a reason why the list causes no blocks", s)
 		}
+
 		// One accepted source in a thousand is not an exception. It can result from a DNS timeout at the MTA.
 		for i := range 1000 {
 			h.reject(netip.AddrFrom4([4]byte{198, 19, byte(i >> 8), byte(i)}), zenZone)
 		}
-		if got := h.enforcedZones(); !strings.Contains(got, zenZone) {
-			t.Errorf("may block: %q", got)
-		}
+		h.checkEnforced("after 1000 more sources", zenAndPBL)
 	})
 }
 
@@ -429,25 +477,22 @@ func TestPort25LoginDisablesResidentialBlocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newTestHost(t, listOnly("127.0.0.10", botAddr)).start(nil)
 		defer h.stop()
+
 		h.rejectSession(botAddr, zenZone, 1)
 		h.rejectSession(botAddr, zenZone, 1)
 		if h.blockCount() != 1 || h.blocked[0].List != "pbl.spamhaus.org" {
-			t.Fatalf("%+v", h.blocked)
+			t.Fatalf("blocks = %+v, want one by pbl.spamhaus.org", h.blocked)
 		}
+
 		h.tracker.RecordAccepted(netip.MustParseAddr("198.18.3.3"), true, time.Now())
-		if got := h.enforcedZones(); got != zenZone {
-			t.Errorf("may block: %q", got)
-		}
+		h.checkEnforced("after a login on port 25", zenZone)
 		time.Sleep(3 * time.Hour)
 		h.rejectSession(botAddr, zenZone, 1)
-		if h.blockCount() != 1 {
-			t.Errorf("a residential address was blocked: %+v", h.blocked)
-		}
+		h.checkBlockCount("after the residential address returned", 1)
 	})
 }
 
-// A list is suspended if it lists more known senders than the MTA accepts mail
-// from.
+// A list is suspended if it lists more known senders than the MTA accepts mail from.
 func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newTestHost(t, func(_ string, a netip.Addr) string {
@@ -457,42 +502,65 @@ func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 			return "127.0.0.4"
 		}).start(nil)
 		defer h.stop()
+
 		for i := range 13 {
-			if i == 3 {
-				if h.enforcedZones() == "" {
-					t.Fatal("the list was suspended for listing only a few known senders")
-				}
+			if i == 3 && h.enforcedZones() == "" {
+				t.Fatal("the list was suspended for listing only a few known senders")
 			}
+
 			a := netip.AddrFrom4([4]byte{198, 18, 9, byte(i)})
 			h.tracker.RecordAccepted(netip.AddrFrom4([4]byte{203, 0, 113, 1}), false, time.Now())
 			h.known[a] = true
 			h.rejectSession(a, zenZone, 1)
 			h.rejectSession(a, zenZone, 1)
 		}
-		if h.enforcedZones() != "" || !strings.Contains(h.statusProblem(), "known clients") {
-			t.Errorf("%d blocks; may block: %q; %s", h.blockCount(), h.enforcedZones(), h.statusProblem())
-		}
+
+		h.checkEnforced("after 13 known senders", "")
+		h.checkProblem("after 13 known senders", "known clients")
 	})
 }
 
 func TestConfirmationUsesPostfixFiltersAndWeights(t *testing.T) {
 	const other = "bl.example.net"
 	codes := map[string]string{zenZone: "127.0.0.10", other: "127.0.0.2"}
-	for name, c := range map[string]struct {
-		set    Settings
-		list   string // list name in the log line
-		blocks int
+	for name, tt := range map[string]struct {
+		sites     []Site
+		threshold int
+		list      string // list name in the log line
+		blocks    int
 	}{
-		"any answer":               {Settings{Sites: []Site{{Name: zenZone}}}, zenZone, 1},
-		"the filter leaves it out": {Settings{Sites: []Site{{Name: zenZone, Filter: "127.0.0.[2..9]"}}}, zenZone, 0},
-		"one of two filters":       {Settings{Sites: []Site{{Name: zenZone, Filter: "127.0.0.2"}, {Name: zenZone, Filter: "127.0.0.[10;11]"}}}, zenZone, 1},
+		"any answer": {
+			sites:  []Site{{Name: zenZone}},
+			list:   zenZone,
+			blocks: 1,
+		},
+		"the filter leaves it out": {
+			sites:  []Site{{Name: zenZone, Filter: "127.0.0.[2..9]"}},
+			list:   zenZone,
+			blocks: 0,
+		},
+		"one of two filters": {
+			sites:  []Site{{Name: zenZone, Filter: "127.0.0.2"}, {Name: zenZone, Filter: "127.0.0.[10;11]"}},
+			list:   zenZone,
+			blocks: 1,
+		},
 		"postscreen adds up": {
-			Settings{Sites: []Site{{Name: zenZone, Weight: 2}, {Name: other, Weight: 1}}, Threshold: 3}, zenZone, 1,
+			sites:     []Site{{Name: zenZone, Weight: 2}, {Name: other, Weight: 1}},
+			threshold: 3,
+			list:      zenZone,
+			blocks:    1,
 		},
 		"it is not enough": {
-			Settings{Sites: []Site{{Name: zenZone, Weight: 2}, {Name: other, Filter: "127.0.0.3", Weight: 1}}, Threshold: 3}, zenZone, 0,
+			sites:     []Site{{Name: zenZone, Weight: 2}, {Name: other, Filter: "127.0.0.3", Weight: 1}},
+			threshold: 3,
+			list:      zenZone,
+			blocks:    0,
 		},
-		"the log has only the sum": {Settings{Sites: []Site{{Name: other, Weight: 1}, {Name: zenZone, Weight: 2}}, Threshold: 3}, "", 1},
+		"the log has only the sum": {
+			sites:     []Site{{Name: other, Weight: 1}, {Name: zenZone, Weight: 2}},
+			threshold: 3,
+			blocks:    1,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -502,14 +570,13 @@ func TestConfirmationUsesPostfixFiltersAndWeights(t *testing.T) {
 					}
 					return ""
 				})
-				h.settings = c.set
+				h.settings = Settings{Sites: tt.sites, Threshold: tt.threshold}
 				h.start(nil)
 				defer h.stop()
-				h.rejectSession(botAddr, c.list, 1)
-				h.rejectSession(botAddr, c.list, 1)
-				if h.blockCount() != c.blocks {
-					t.Errorf("%d blocks, want %d; %s", h.blockCount(), c.blocks, h.statusProblem())
-				}
+
+				h.rejectSession(botAddr, tt.list, 1)
+				h.rejectSession(botAddr, tt.list, 1)
+				h.checkBlockCount("after two sessions", tt.blocks)
 			})
 		})
 	}
@@ -522,13 +589,15 @@ func TestSelfPublishedDefunctAndInvalidListsCauseNoBlocks(t *testing.T) {
 		h.dns.txtRecord = "published"
 		h.start(nil)
 		defer h.stop()
-		for _, name := range []string{"bl.example.org", "bl.other.example", "list.dnswl.org", "dnsbl.sorbs.net", "no zone", ""} {
+
+		names := []string{"bl.example.org", "bl.other.example", "list.dnswl.org", "dnsbl.sorbs.net", "no zone", ""}
+		for _, name := range names {
 			h.rejectSession(botAddr, name, 1)
 			h.rejectSession(botAddr, name, 1)
 		}
-		if h.blockCount() != 0 || h.enforcedZones() != "" {
-			t.Errorf("%+v; may block: %q", h.blocked, h.enforcedZones())
-		}
+
+		h.checkBlockCount("by unusable lists", 0)
+		h.checkEnforced("after all rejections", "")
 	})
 }
 
@@ -542,18 +611,21 @@ func TestAccessKeyIsUsedButNotExposed(t *testing.T) {
 			return ""
 		}).start(nil)
 		defer h.stop()
+
 		h.rejectSession(botAddr, "zen.dq.spamhaus.net", 1) // the MTA omits the key from its log
 		h.rejectSession(botAddr, "zen.dq.spamhaus.net", 1)
-		if got := h.statusProblem(); h.blockCount() != 0 || !strings.Contains(got, "key_file") {
-			t.Errorf("%d blocks, %q", h.blockCount(), got)
-		}
+		h.checkProblem("without the key", "key_file")
+		h.checkBlockCount("without the key", 0)
+
 		time.Sleep(2 * time.Minute)
 		h.rejectSession(botAddr, key+".zen.dq.spamhaus.net", 1)
 		time.Sleep(2 * time.Minute)
 		h.rejectSession(botAddr, "zen.dq.spamhaus.net", 1)
-		if h.blockCount() == 0 || h.blocked[0].Description != "zen.dq.spamhaus.net (XBL)" || h.statusProblem() != "" {
-			t.Errorf("%+v, %q", h.blocked, h.statusProblem())
+		if want := "zen.dq.spamhaus.net (XBL)"; h.blockCount() == 0 || h.blocked[0].Description != want {
+			t.Errorf("blocks = %+v, want one described as %q", h.blocked, want)
 		}
+		h.checkNoProblem("with the key")
+
 		if b, _ := h.tracker.Save(); strings.Contains(string(b), key) {
 			t.Errorf("the state file contains the key: %s", b)
 		}
@@ -571,18 +643,24 @@ func TestEnforcedListsSurviveRestart(t *testing.T) {
 		if !ok {
 			t.Fatal("nothing to save")
 		}
+
 		next := newTestHost(t, func(string, netip.Addr) string { return "silent" })
-		next.tracker = New(Options{Resolver: next.dns, Saved: saved, OnEnforcedChange: func(z []string) { next.enforced = z }})
-		if got := strings.Join(next.enforced, " "); got != "zen.spamhaus.org pbl.spamhaus.org" {
-			t.Errorf("may block: %q", got)
+		next.tracker = New(Options{
+			Resolver:         next.dns,
+			Saved:            saved,
+			OnEnforcedChange: func(zones []string) { next.enforced = zones },
+		})
+		if got := strings.Join(next.enforced, " "); got != zenAndPBL {
+			t.Errorf("enforced lists after a restart = %q, want %q", got, zenAndPBL)
 		}
+
 		for _, bad := range []string{"", "{", `{"lists":{"":{}, "x y":{"ok":true}}}`, "null"} {
 			New(Options{
 				Resolver: next.dns,
 				Saved:    []byte(bad),
-				OnEnforcedChange: func(z []string) {
-					if len(z) > 0 {
-						t.Errorf("%q: %v", bad, z)
+				OnEnforcedChange: func(enforced []string) {
+					if len(enforced) > 0 {
+						t.Errorf("enforced lists from the state %q = %v, want none", bad, enforced)
 					}
 				},
 			})
@@ -602,11 +680,15 @@ func TestFloodOfSourcesUsesBoundedMemory(t *testing.T) {
 			h.tracker.RecordSessionEnd(a)
 		}
 	}
+
 	if n := h.tracker.sources.records.Len(); n > 2*maxGenerationSize {
-		t.Errorf("%d sources are stored", n)
+		t.Errorf("%d sources are stored, want at most %d", n, 2*maxGenerationSize)
 	}
-	if len(h.tracker.confirmRequests) != maxPendingRequests || h.tracker.droppedRequests == 0 {
-		t.Errorf("%d requests are queued, %d were dropped", len(h.tracker.confirmRequests), h.tracker.droppedRequests)
+	if n := len(h.tracker.confirmRequests); n != maxPendingRequests {
+		t.Errorf("%d requests are queued, want %d", n, maxPendingRequests)
+	}
+	if h.tracker.droppedRequests == 0 {
+		t.Error("no request was dropped, want some")
 	}
 }
 
@@ -614,18 +696,23 @@ func TestRejectionByUnknownListIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newTestHost(t, listOnly("127.0.0.4", botAddr)).start(nil)
 		defer h.stop()
-		want := func(when string, want bool) {
+		check := func(when string, want bool) {
+			t.Helper()
 			if got := h.tracker.RejectsByUnknownLists(); got != want {
-				t.Errorf("%s: got %v, want %v", when, got, want)
+				t.Errorf("RejectsByUnknownLists() %s = %t, want %t", when, got, want)
 			}
 		}
-		want("before any rejection", false)
+
+		check("before any rejection", false)
+
 		h.rejectSession(botAddr, "", 1)
-		want("after a rejection without a list", true)
+		check("after a rejection without a list", true)
+
 		time.Sleep(24 * time.Hour)
-		want("a day later", false)
+		check("a day later", false)
+
 		h.rejectSession(botAddr, "", 1)
 		h.rejectSession(botAddr, zenZone, 1)
-		want("after the log has named a list", false)
+		check("after the log has named a list", false)
 	})
 }

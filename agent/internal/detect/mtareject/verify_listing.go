@@ -33,17 +33,19 @@ type confirmRequest struct {
 // confirmed it. It replaces Run when old logs are replayed, because a DNSBL cannot be queried about the past.
 func (t *Tracker) NextAssumedRejection() (r Rejection, ok bool) {
 	select {
-	case q := <-t.confirmRequests:
+	case request := <-t.confirmRequests:
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		s := t.sources.get(q.addr)
-		lists := listsOf(t.attributeLocked(q.rejection))
-		if s == nil || len(lists) == 0 || lists[0].hasExceptions() {
+
+		source := t.sources.get(request.addr)
+		lists := listsOf(t.attributeLocked(request.rejection))
+		if source == nil || len(lists) == 0 || lists[0].hasExceptions() {
 			return r, false
 		}
-		s.nextQueryAt = s.lastRejected + int64(block.DNSBLTrialInterval/time.Second)
-		s.blockedAddr = q.addr
-		return newRejection(q.addr, s, listing{list: lists[0]}), true
+
+		source.nextQueryAt = source.lastRejected + int64(block.DNSBLTrialInterval/time.Second)
+		source.blockedAddr = request.addr
+		return newRejection(request.addr, source, listing{list: lists[0]}), true
 	default:
 		return r, false
 	}
@@ -64,6 +66,7 @@ func newRejection(a netip.Addr, s *rejectedSource, l listing) Rejection {
 		First:       time.Unix(s.firstRejected, 0),
 		Last:        time.Unix(s.lastRejected, 0),
 	}
+
 	r.Description += control.Parenthesize(l.result.Description)
 	if l.result.Residential {
 		r.List = cmp.Or(l.list.ResidentialZone(), r.List)
@@ -73,51 +76,69 @@ func newRejection(a netip.Addr, s *rejectedSource, l listing) Rejection {
 
 // confirmRejection queries the lists for a source and calls onConfirmed if their answers justify the MTA's
 // rejection.
-func (t *Tracker) confirmRejection(ctx context.Context, q *confirmRequest, onConfirmed func(Rejection)) {
-	known := t.opts.IsKnown(q.addr)
+func (t *Tracker) confirmRejection(ctx context.Context, request *confirmRequest, onConfirmed func(Rejection)) {
+	known := t.opts.IsKnown(request.addr)
+
 	t.mu.Lock()
-	check := t.attributeLocked(q.rejection)
+	check := t.attributeLocked(request.rejection)
 	lists := listsOf(check)
 	t.mu.Unlock()
-	found, conclusive := t.queryLists(ctx, check, q.addr, known)
-	t.mu.Lock()
-	s := t.sources.get(q.addr)
-	if !conclusive || s == nil || s.exempt {
-		t.mu.Unlock()
+
+	found, conclusive := t.queryLists(ctx, check, request.addr, known)
+	if !conclusive {
 		return
 	}
-	for _, l := range lists {
-		if found.list == nil {
-			l.stats.unconfirmed++
-		} else {
-			l.stats.confirmed++
-		}
-	}
-	s.confirmedBy = found.list
-	if found.list == nil {
-		t.mu.Unlock()
+	rejection, ok := t.recordAnswer(request.addr, lists, found)
+	if !ok {
 		return
 	}
-	// Delay the next query, because in a dry run the source keeps connecting and the MTA keeps rejecting it.
-	s.nextQueryAt = s.lastRejected + int64(block.DNSBLTrialInterval/time.Second)/2
-	s.blockedAddr = q.addr
-	found.list.lastRejected = max(found.list.lastRejected, s.lastRejected)
-	r := newRejection(q.addr, s, found)
-	t.mu.Unlock()
+
 	// Update the set of lists that may cause blocks, which may not include this list yet.
 	t.publishEnforcedLists()
 	t.mu.Lock()
-	blocks := slices.Contains(t.enforcedZones, r.List)
+	isEnforced := slices.Contains(t.enforcedZones, rejection.List)
 	t.mu.Unlock()
-	if blocks {
-		onConfirmed(r)
+	if isEnforced {
+		onConfirmed(rejection)
 	}
+}
+
+// recordAnswer records what the lists answered about a source. It returns the Rejection if one of them confirmed it,
+// and the source may still be blocked.
+func (t *Tracker) recordAnswer(a netip.Addr, lists []*trackedList, found listing) (r Rejection, ok bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	source := t.sources.get(a)
+	if source == nil || source.exempt {
+		return Rejection{}, false
+	}
+
+	source.confirmedBy = found.list
+	if found.list == nil {
+		for _, list := range lists {
+			list.stats.unconfirmed++
+		}
+		return Rejection{}, false
+	}
+
+	for _, list := range lists {
+		list.stats.confirmed++
+	}
+	found.list.lastRejected = max(found.list.lastRejected, source.lastRejected)
+
+	// Delay the next query, because in a dry run the source keeps connecting and the MTA keeps rejecting it.
+	source.nextQueryAt = source.lastRejected + int64(block.DNSBLTrialInterval/time.Second)/2
+	source.blockedAddr = a
+	return newRejection(a, source, found), true
 }
 
 // queryLists repeats the MTA's check. It queries the lists in turn until their weights reach the threshold, and skips
 // those that fail. If the threshold is reached, found is the listing with the greatest weight, or a residential listing
 // if one was needed. conclusive is false if the threshold was not reached and an answer is missing.
-func (t *Tracker) queryLists(ctx context.Context, check dnsblCheck, a netip.Addr, known bool) (found listing, conclusive bool) {
+func (t *Tracker) queryLists(
+	ctx context.Context, check dnsblCheck, a netip.Addr, known bool,
+) (found listing, conclusive bool) {
 	sum, greatest := 0, 0
 	conclusive = len(check.sites) > 0
 	for _, site := range check.sites {
@@ -125,12 +146,15 @@ func (t *Tracker) queryLists(ctx context.Context, check dnsblCheck, a netip.Addr
 			t.updateEngineLists() // the list has just appeared, and Run may not have passed it to the engine yet
 		}
 		result := t.engine.QueryList(ctx, site.zone, a, known)
+
 		conclusive = conclusive && result.FailureReason == ""
 		weight := site.weigh(result.Codes)
 		if weight == 0 {
 			continue
 		}
-		if result.Residential || weight > greatest && !found.result.Residential {
+
+		isHeaviest := weight > greatest && !found.result.Residential
+		if result.Residential || isHeaviest {
 			found = listing{site.list, result}
 			greatest = weight
 		}

@@ -1,0 +1,147 @@
+package mtareject
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+)
+
+// This file tracks the lists that the MTA uses, and decides which of them may cause blocks.
+
+// trackedList is a DNSBL that the MTA uses, with its statistics.
+type trackedList struct {
+	dnsbl.List
+	configured    bool    // the list appears in the MTA's configuration
+	lastRejected  int64   // Unix time of the last rejection
+	rejectedCount float32 // number of sources rejected because of this list; halved weekly
+	acceptedCount float32 // number of rejected sources that later delivered mail or logged in; halved weekly
+	stats         confirmationStats
+	healthy       bool // the list passed its last health check
+}
+
+// findOrAddListLocked returns the list for a name from the MTA's configuration or log. It returns nil if the list
+// cannot confirm rejections. A key in the name replaces the list's key, unless that is from the configuration.
+func (t *Tracker) findOrAddListLocked(name string) *trackedList {
+	tracked := t.lists[dnsbl.ZoneWithoutKey(name)]
+	if tracked != nil && (tracked.configured || !tracked.IsOtherKey(name)) {
+		return tracked
+	}
+
+	list, err := dnsbl.NewMTAList(name)
+	isFull := tracked == nil && len(t.lists) >= maxLists
+	if err != nil || list.Zone == t.opts.OwnZone || isFull {
+		return nil
+	}
+	list.Rate = queryRate
+
+	if tracked == nil {
+		tracked = &trackedList{}
+		t.lists[list.Zone] = tracked
+	}
+	tracked.List = list
+	t.listsChanged.Notify()
+	return tracked
+}
+
+// maxAcceptedRatio limits the fraction of the sources rejected by a DNSBL from which the MTA later accepts mail. A few
+// are accepted by accident, for example after a DNS timeout. Above this fraction, the DNSBL causes no blocks.
+const maxAcceptedRatio = 0.01
+
+// hasExceptions reports whether the MTA accepts mail from sources that it also rejects because of this list, perhaps
+// because some recipients are exempt. A block would then lose mail.
+func (l *trackedList) hasExceptions() bool {
+	return l.acceptedCount >= 0.5 && l.acceptedCount > maxAcceptedRatio*l.rejectedCount
+}
+
+// listsInUseLocked returns the lists that are configured or recently caused a rejection, sorted by name.
+func (t *Tracker) listsInUseLocked() (all []*trackedList) {
+	now := t.opts.Now().Unix()
+	for _, zone := range slices.Sorted(maps.Keys(t.lists)) {
+		if l := t.lists[zone]; l.configured || now-l.lastRejected < int64(listInUseTTL/time.Second) {
+			all = append(all, l)
+		}
+	}
+	return all
+}
+
+// engineLists returns the lists that the engine must test and query.
+func (t *Tracker) engineLists() (all []dnsbl.List) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, l := range t.listsInUseLocked() {
+		if !l.IsMissingKey() {
+			all = append(all, l.List)
+		}
+	}
+	return all
+}
+
+// updateEngineLists passes the lists that the MTA currently uses to the DNSBL engine.
+func (t *Tracker) updateEngineLists() {
+	t.engineListsMu.Lock() // prevents an older set of lists from replacing a newer one
+	defer t.engineListsMu.Unlock()
+	t.engine.SetLists(t.engineLists())
+}
+
+// publishEnforcedLists calls Options.OnEnforcedChange if the set of lists that may cause blocks has changed.
+func (t *Tracker) publishEnforcedLists() {
+	t.enforceMu.Lock()
+	defer t.enforceMu.Unlock()
+
+	zones := t.engine.Status().Zones
+	t.mu.Lock()
+	t.decayCountersLocked()
+	for _, z := range zones {
+		// A list whose last query failed keeps its previous health status.
+		if l := t.lists[z.Zone]; l != nil && z.IPv4.State != dnslist.Untested && !z.Unresponsive {
+			l.healthy = z.IPv4.State == dnslist.OK || z.IsIPv6Only()
+		}
+	}
+
+	previous := t.enforcedZones
+	current := t.updateBlockingZonesLocked()
+	t.mu.Unlock()
+
+	if !slices.Equal(current, previous) {
+		t.opts.OnEnforcedChange(current)
+	}
+}
+
+// updateBlockingZonesLocked recomputes and returns the zones of the lists that may cause blocks.
+func (t *Tracker) updateBlockingZonesLocked() (zones []string) {
+	for _, l := range t.listsInUseLocked() {
+		if !l.healthy || l.hasExceptions() {
+			continue
+		}
+
+		residential := l.ResidentialZone()
+		if l.Zone != residential {
+			zones = append(zones, l.Zone)
+		}
+		if residential != "" && !t.hasPort25UsersLocked() && !slices.Contains(zones, residential) {
+			zones = append(zones, residential)
+		}
+	}
+	t.enforcedZones = zones
+	return zones
+}
+
+// decayCountersLocked halves the counters of all lists once a week.
+func (t *Tracker) decayCountersLocked() {
+	now := t.opts.Now().Unix()
+	if now-t.countersHalvedAt < int64(7*24*time.Hour/time.Second) {
+		return
+	}
+
+	t.countersHalvedAt = now
+	t.unattributed.sources /= 2
+	for _, l := range t.lists {
+		l.rejectedCount /= 2
+		l.acceptedCount /= 2
+		l.stats.confirmed /= 2
+		l.stats.unconfirmed /= 2
+	}
+}
