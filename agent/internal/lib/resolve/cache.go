@@ -25,53 +25,57 @@ type cacheEntry struct {
 
 const entryOverhead = 400 // approximate bytes per cache entry, excluding its DNS records
 
-func newCache(max int) cache {
-	return cache{maxBytes: max, entries: map[question]*list.Element{}, lru: list.New()}
+func newCache(maxBytes int) cache {
+	return cache{maxBytes: maxBytes, entries: map[question]*list.Element{}, lru: list.New()}
 }
 
 // get returns the cache entry for a query name and type, or nil if there is none or it has expired.
 func (c *cache) get(q question, now time.Time) *cacheEntry {
-	el := c.entries[q]
-	if el == nil {
+	element := c.entries[q]
+	if element == nil {
 		return nil
 	}
-	e := el.Value.(*cacheEntry)
-	left := e.expires.Sub(now)
-	if left <= 0 || left > e.ttl { // more than the full TTL remains if the clock was set back
-		c.remove(el)
+
+	entry := element.Value.(*cacheEntry)
+	left := entry.expires.Sub(now)
+	if left <= 0 || left > entry.ttl { // more than the full TTL remains if the clock was set back
+		c.remove(element)
 		return nil
 	}
-	c.lru.MoveToFront(el)
-	return e
+
+	c.lru.MoveToFront(element)
+	return entry
 }
 
-func (c *cache) put(q question, a Answer, err *Error, now time.Time, ttl time.Duration) {
-	if el := c.entries[q]; el != nil {
-		c.remove(el)
+func (c *cache) put(q question, answer Answer, err *Error, now time.Time, ttl time.Duration) {
+	if element := c.entries[q]; element != nil {
+		c.remove(element)
 	}
-	e := &cacheEntry{
+
+	entry := &cacheEntry{
 		question: q,
-		answer:   a,
+		answer:   answer,
 		err:      err,
 		expires:  now.Add(ttl),
 		ttl:      ttl,
 		bytes:    entryOverhead + len(q.name),
 	}
-	for _, rr := range a.Records {
-		e.bytes += 2*dns.Len(rr) + 64
+	for _, rr := range answer.Records {
+		entry.bytes += 2*dns.Len(rr) + 64
 	}
-	if e.bytes > c.maxBytes {
+	if entry.bytes > c.maxBytes {
 		return
 	}
-	c.bytes += e.bytes
-	c.entries[q] = c.lru.PushFront(e)
+
+	c.bytes += entry.bytes
+	c.entries[q] = c.lru.PushFront(entry)
 	for c.bytes > c.maxBytes {
 		c.remove(c.lru.Back())
 	}
 }
 
-func (c *cache) remove(el *list.Element) {
-	e := c.lru.Remove(el).(*cacheEntry)
-	delete(c.entries, e.question)
-	c.bytes -= e.bytes
+func (c *cache) remove(element *list.Element) {
+	entry := c.lru.Remove(element).(*cacheEntry)
+	delete(c.entries, entry.question)
+	c.bytes -= entry.bytes
 }

@@ -1,6 +1,7 @@
 package resolve
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -9,7 +10,6 @@ import (
 	"io"
 	"net"
 	"net/netip"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -24,31 +24,35 @@ func (r *Resolver) queryServers(ctx context.Context, q question, order []*server
 	if len(order) > 0 {
 		last.Kind = Timeout // this error is returned if ctx is done before any server is queried
 	}
-	for round := range 2 {
-		again := false
-		for _, s := range order {
+
+	for range 2 {
+		worthRetrying := false
+		for _, srv := range order {
 			if ctx.Err() != nil {
 				return Answer{}, r.finalError(q, last)
 			}
+
 			start := r.opts.Now()
-			ans, err := r.queryServer(ctx, q, s.addr)
+			ans, err := r.queryServer(ctx, q, srv.addr)
 			if err == nil {
 				ans.QueryDuration = r.opts.Now().Sub(start)
-				r.recordResult(s, nil, ans.QueryDuration)
+				r.recordResult(srv, nil, ans.QueryDuration)
 				return ans, nil
 			}
+
 			err.Name = q.name
 			err.Type = q.qtype
-			err.Server = s.addr
+			err.Server = srv.addr
 			if ctx.Err() == nil {
-				r.recordResult(s, err, 0)
+				r.recordResult(srv, err, 0)
 			}
+
 			if err.Kind != Timeout || !isInformative(last.Kind) { // a timeout is the least informative error
 				last = err
 			}
-			again = again || err.Kind == Timeout || err.Kind == Mismatch || err.Kind == Malformed
+			worthRetrying = worthRetrying || err.Kind == Timeout || err.Kind == Mismatch || err.Kind == Malformed
 		}
-		if round == 0 && !again {
+		if !worthRetrying {
 			break
 		}
 	}
@@ -68,132 +72,171 @@ func (r *Resolver) finalError(q question, last *Error) error {
 
 // queryServer queries one server. It uses EDNS if the server supports it, and retries over TCP if the answer was
 // truncated.
-func (r *Resolver) queryServer(total context.Context, q question, s netip.AddrPort) (Answer, *Error) {
+func (r *Resolver) queryServer(total context.Context, q question, addr netip.AddrPort) (Answer, *Error) {
 	ctx, cancel := context.WithTimeout(total, r.opts.Timeout)
 	defer cancel()
-	m, e := r.exchange(ctx, q, s, "udp", true)
-	if e == nil && (m.Rcode == dns.RcodeFormatError || m.Rcode == dns.RcodeNotImplemented) {
-		m, e = r.exchange(ctx, q, s, "udp", false)
+
+	response, err := r.exchange(ctx, q, addr, "udp", withEDNS)
+	if err == nil && rejectsEDNS(response.Rcode) {
+		response, err = r.exchange(ctx, q, addr, "udp", withoutEDNS)
 	}
-	if e == nil && m.Truncated {
+
+	if err == nil && response.Truncated {
 		// The TCP query gets a new timeout, because the UDP query may have used up most of the first one.
 		ctx, cancel := context.WithTimeout(total, r.opts.Timeout)
-		m, e = r.exchange(ctx, q, s, "tcp", true)
+		response, err = r.exchange(ctx, q, addr, "tcp", withEDNS)
 		cancel()
 		switch {
-		case e != nil && e.Kind != TooLarge:
-			return Answer{}, &Error{Kind: Truncated, Err: errors.New(e.Redacted())}
-		case e == nil && m.Truncated:
+		case err != nil && err.Kind != TooLarge:
+			return Answer{}, &Error{Kind: Truncated, Err: errors.New(err.Redacted())}
+		case err == nil && response.Truncated:
 			return Answer{}, &Error{Kind: Truncated, Err: errors.New("the TCP response was also truncated")}
 		}
 	}
-	if e != nil {
-		return Answer{}, e
+
+	if err != nil {
+		return Answer{}, err
 	}
-	return r.parseResponse(q, m)
+	return r.parseResponse(q, response)
 }
 
+// rejectsEDNS reports whether a response code may mean that the server does not support EDNS.
+func rejectsEDNS(rcode int) bool {
+	return rcode == dns.RcodeFormatError || rcode == dns.RcodeNotImplemented
+}
+
+// Values of the edns parameter.
+const (
+	withEDNS    = true
+	withoutEDNS = false
+)
+
 // exchange sends one query and waits for the response.
-func (r *Resolver) exchange(ctx context.Context, q question, s netip.AddrPort, network string, edns bool) (*dns.Msg, *Error) {
+func (r *Resolver) exchange(
+	ctx context.Context, q question, addr netip.AddrPort, network string, edns bool,
+) (*dns.Msg, *Error) {
 	r.mu.Lock()
 	r.queries++
 	r.mu.Unlock()
-	var id [2]byte
-	if _, err := rand.Read(id[:]); err != nil {
-		return nil, &Error{Kind: Network, Err: err}
-	}
-	m := new(dns.Msg)
-	m.Id = binary.BigEndian.Uint16(id[:])
-	m.RecursionDesired = true
-	name := q.name
-	if r.opts.MixCase {
-		name = mixCase(name)
-	}
-	m.Question = []dns.Question{{Name: name, Qtype: q.qtype, Qclass: dns.ClassINET}}
-	if edns {
-		m.SetEdns0(ednsSize, false)
-	}
-	out, err := m.Pack()
+
+	query := r.newQuery(q, edns)
+	packed, err := query.Pack()
 	if err != nil {
 		return nil, &Error{Kind: BadName}
 	}
+
 	// The socket is connected, so the kernel delivers only datagrams from the server's address and port.
-	conn, err := r.opts.Dial(ctx, network, s.String())
+	conn, err := r.opts.Dial(ctx, network, addr.String())
 	if err != nil {
 		return nil, netError(err)
 	}
 	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })()
+	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
+	defer stop()
+
 	if network == "tcp" {
-		return exchangeTCP(conn, out, m)
+		return exchangeTCP(conn, packed, query)
 	}
-	if _, err := conn.Write(out); err != nil {
+	return exchangeUDP(conn, packed, query)
+}
+
+// newQuery returns a recursive query with a random ID.
+func (r *Resolver) newQuery(q question, edns bool) *dns.Msg {
+	name := q.name
+	if r.opts.MixCase {
+		name = mixCase(name)
+	}
+
+	query := new(dns.Msg).SetQuestion(name, q.qtype) // takes the ID from crypto/rand
+	if edns {
+		query.SetEdns0(ednsSize, false)
+	}
+	return query
+}
+
+// exchangeUDP sends a packed query and skips the datagrams that are not a response to it.
+func exchangeUDP(conn net.Conn, packed []byte, query *dns.Msg) (*dns.Msg, *Error) {
+	if _, err := conn.Write(packed); err != nil {
 		return nil, netError(err)
 	}
+
 	buf := make([]byte, 4096)
 	var strayErr *Error
 	for range maxStrayDatagrams {
 		n, err := conn.Read(buf)
 		if err != nil {
-			if strayErr != nil {
-				return nil, strayErr
-			}
-			return nil, netError(err)
+			return nil, cmp.Or(strayErr, netError(err))
 		}
-		in, e := decode(buf[:n], m)
-		if e == nil || e.Kind == TooLarge {
-			return in, e
+
+		response, decodeErr := decode(buf[:n], query)
+		if decodeErr == nil || decodeErr.Kind == TooLarge {
+			return response, decodeErr
 		}
-		strayErr = e
+		strayErr = decodeErr
 	}
 	return nil, strayErr
 }
 
-func exchangeTCP(conn net.Conn, out []byte, m *dns.Msg) (*dns.Msg, *Error) {
-	if _, err := conn.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(out))), out...)); err != nil {
+// exchangeTCP sends a packed query and reads one response. Each is preceded by its length (RFC 1035 section 4.2.2).
+func exchangeTCP(conn net.Conn, packed []byte, query *dns.Msg) (*dns.Msg, *Error) {
+	framed := binary.BigEndian.AppendUint16(nil, uint16(len(packed)))
+	framed = append(framed, packed...)
+	if _, err := conn.Write(framed); err != nil {
 		return nil, netError(err)
 	}
-	var size [2]byte
-	if _, err := io.ReadFull(conn, size[:]); err != nil {
+
+	var size uint16
+	if err := binary.Read(conn, binary.BigEndian, &size); err != nil {
 		return nil, netError(err)
 	}
-	n := int(binary.BigEndian.Uint16(size[:]))
-	if n > maxTCPSize {
-		return nil, &Error{Kind: TooLarge, Err: fmt.Errorf("%d bytes", n)}
+	if size > maxTCPSize {
+		return nil, &Error{Kind: TooLarge, Err: fmt.Errorf("%d bytes", size)}
 	}
-	buf := make([]byte, n)
+
+	buf := make([]byte, size)
 	if _, err := io.ReadFull(conn, buf); err != nil {
 		return nil, netError(err)
 	}
-	return decode(buf, m)
+	return decode(buf, query)
 }
+
+// The layout of a message header (RFC 1035 section 4.1.1).
+const (
+	headerSize   = 12
+	responseFlag = 1 << 15
+	opcodeMask   = 0xf << 11
+	rcodeMask    = 0xf
+)
 
 // decode parses a message and checks that it is a response to query. It checks the header before it unpacks the rest.
 func decode(b []byte, query *dns.Msg) (*dns.Msg, *Error) {
-	if len(b) < 12 {
+	var header dns.Header
+	if _, err := binary.Decode(b, binary.BigEndian, &header); err != nil {
 		return nil, &Error{Kind: Malformed, Err: fmt.Errorf("%d octets", len(b))}
 	}
-	be := binary.BigEndian
-	const response, opcode = 1 << 15, 0xf << 11
-	if be.Uint16(b) != query.Id || be.Uint16(b[2:])&response == 0 || be.Uint16(b[2:])&opcode != 0 || be.Uint16(b[4:]) > 1 {
+
+	isQueryResponse := header.Bits&(responseFlag|opcodeMask) == responseFlag
+	if header.Id != query.Id || !isQueryResponse || header.Qdcount > 1 {
 		return nil, &Error{Kind: Mismatch}
 	}
-	if be.Uint16(b[6:]) > maxRecords || be.Uint16(b[8:]) > maxRecords || be.Uint16(b[10:]) > maxRecords {
+
+	if max(header.Ancount, header.Nscount, header.Arcount) > maxRecords {
 		if !echoesQuestion(b, query) {
 			return nil, &Error{Kind: Mismatch}
 		}
-		return nil, &Error{Kind: TooLarge, Err: fmt.Errorf("%d records", be.Uint16(b[6:]))}
+		return nil, &Error{Kind: TooLarge, Err: fmt.Errorf("%d records", header.Ancount)}
 	}
+
 	// An error response may omit the question section, because RFC 1035 does not require it and old servers leave it
 	// out. A successful response must include it.
-	rcode := int(be.Uint16(b[2:]) & 0xf)
-	if be.Uint16(b[4:]) == 0 {
-		if rcode != dns.RcodeFormatError && rcode != dns.RcodeNotImplemented {
+	if header.Qdcount == 0 {
+		if !rejectsEDNS(int(header.Bits & rcodeMask)) {
 			return nil, &Error{Kind: Mismatch}
 		}
 	} else if !echoesQuestion(b, query) {
 		return nil, &Error{Kind: Mismatch}
 	}
+
 	m := new(dns.Msg)
 	if err := m.Unpack(b); err != nil {
 		// A truncated response may end in the middle of a record. The retry over TCP fetches all of it.
@@ -209,15 +252,18 @@ func decode(b []byte, query *dns.Msg) (*dns.Msg, *Error) {
 // randomized case (0x20 encoding), the case must match too, because servers copy the question. Otherwise the comparison
 // ignores case.
 func echoesQuestion(b []byte, query *dns.Msg) bool {
-	name, off, err := dns.UnpackDomainName(b, 12)
+	name, off, err := dns.UnpackDomainName(b, headerSize)
 	if err != nil || len(b) < off+4 {
 		return false
 	}
+
 	q := query.Question[0]
-	be := binary.BigEndian
-	if be.Uint16(b[off:]) != q.Qtype || be.Uint16(b[off+2:]) != q.Qclass {
+	qtype := binary.BigEndian.Uint16(b[off:])
+	qclass := binary.BigEndian.Uint16(b[off+2:])
+	if qtype != q.Qtype || qclass != q.Qclass {
 		return false
 	}
+
 	if q.Name == strings.ToLower(q.Name) {
 		return strings.EqualFold(name, q.Name)
 	}
@@ -230,6 +276,7 @@ func mixCase(name string) string {
 	b := []byte(name)
 	randomBits := make([]byte, len(b))
 	_, _ = rand.Read(randomBits) // crypto/rand.Read never fails
+
 	for i, c := range b {
 		if c >= 'a' && c <= 'z' && randomBits[i]&1 == 1 {
 			b[i] = c - 'a' + 'A'
@@ -239,105 +286,14 @@ func mixCase(name string) string {
 }
 
 func netError(err error) *Error {
-	var ne net.Error
-	if errors.As(err, &ne) && ne.Timeout() || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
+	netErr, ok := errors.AsType[net.Error](err)
+	isTimeout := ok && netErr.Timeout()
+	if isTimeout || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
 		return &Error{Kind: Timeout}
 	}
-	var errno syscall.Errno
-	if errors.As(err, &errno) {
+
+	if errno, ok := errors.AsType[syscall.Errno](err); ok {
 		err = errno
 	}
 	return &Error{Kind: Network, Err: err}
-}
-
-// parseResponse converts a response to q into an Answer.
-func (r *Resolver) parseResponse(q question, m *dns.Msg) (Answer, *Error) {
-	if err := rcodeError(m.Rcode); err != nil {
-		return Answer{}, err
-	}
-	name, ttl, err := followCNAMEs(q, m.Answer)
-	if err != nil {
-		return Answer{}, err
-	}
-	if m.Rcode == dns.RcodeNameError { // RFC 6604: NXDOMAIN refers to the name at the end of the CNAME chain
-		negative, _ := negativeTTL(name, m.Ns)
-		return Answer{NXDomain: true, TTL: r.clampTTL(min(negative, ttl), true)}, nil
-	}
-	var a Answer
-	for _, rr := range m.Answer {
-		h := rr.Header()
-		if h.Rrtype == q.qtype && h.Class == dns.ClassINET && strings.EqualFold(h.Name, name) {
-			a.Records = append(a.Records, rr)
-			ttl = min(ttl, h.Ttl)
-		}
-	}
-	if len(a.Records) > 0 {
-		a.TTL = r.clampTTL(ttl, false)
-		return a, nil
-	}
-	negative, referral := negativeTTL(name, m.Ns)
-	if referral && !m.Authoritative && len(m.Answer) == 0 {
-		return Answer{}, &Error{Kind: Lame}
-	}
-	return Answer{NoData: true, TTL: r.clampTTL(min(negative, ttl), true)}, nil
-}
-
-// rcodeError returns the error for a response code, or nil for NOERROR and NXDOMAIN.
-func rcodeError(rcode int) *Error {
-	switch rcode {
-	case dns.RcodeSuccess, dns.RcodeNameError:
-		return nil
-	case dns.RcodeServerFailure:
-		return &Error{Kind: ServFail}
-	case dns.RcodeRefused:
-		return &Error{Kind: Refused}
-	}
-	word := dns.RcodeToString[rcode]
-	if word == "" {
-		word = fmt.Sprintf("rcode %d", rcode)
-	}
-	return &Error{Kind: Rcode, Err: errors.New(word)}
-}
-
-// followCNAMEs returns the name at the end of the CNAME chain and the lowest TTL in the chain.
-func followCNAMEs(q question, answer []dns.RR) (name string, ttl uint32, err *Error) {
-	name = q.name
-	ttl = 1<<31 - 1
-	if q.qtype == dns.TypeCNAME {
-		return name, ttl, nil
-	}
-	for range maxCNAMEChain + 1 {
-		i := slices.IndexFunc(answer, func(rr dns.RR) bool {
-			c, ok := rr.(*dns.CNAME)
-			return ok && strings.EqualFold(c.Hdr.Name, name)
-		})
-		if i < 0 {
-			return name, ttl, nil
-		}
-		alias := answer[i].(*dns.CNAME)
-		if alias.Hdr.Class != dns.ClassINET {
-			break
-		}
-		name = strings.ToLower(alias.Target)
-		ttl = min(ttl, alias.Hdr.Ttl)
-	}
-	return "", 0, &Error{Kind: BadCNAMEChain}
-}
-
-// negativeTTL returns the TTL of a negative answer, which comes from the SOA record of an enclosing zone (RFC 2308
-// section 5). referral is true if the authority section has NS records instead.
-func negativeTTL(name string, authority []dns.RR) (ttl uint32, referral bool) {
-	soa := false
-	for _, rr := range authority {
-		switch v := rr.(type) {
-		case *dns.SOA:
-			if dns.IsSubDomain(strings.ToLower(v.Hdr.Name), name) {
-				soa = true
-				ttl = min(v.Hdr.Ttl, v.Minttl)
-			}
-		case *dns.NS:
-			referral = true
-		}
-	}
-	return ttl, referral && !soa
 }

@@ -13,14 +13,20 @@ import (
 func FuzzDecode(f *testing.F) {
 	query := new(dns.Msg).SetQuestion("2.0.0.127.test.", dns.TypeA)
 	query.Id = 0x1234
-	for _, text := range [][]string{{"2.0.0.127.test. 300 IN A 127.0.0.2"}, {"2.0.0.127.test. 300 IN CNAME b.test.", "b.test. 1 IN A 127.0.0.2"}, {"b.test. 1 IN A 127.0.0.2"}, nil} {
-		m := new(dns.Msg).SetReply(query)
-		for _, s := range text {
-			m.Answer = append(m.Answer, mustRR(f, s))
+	for _, records := range [][]string{
+		{"2.0.0.127.test. 300 IN A 127.0.0.2"},
+		{"2.0.0.127.test. 300 IN CNAME b.test.", "b.test. 1 IN A 127.0.0.2"},
+		{"b.test. 1 IN A 127.0.0.2"},
+		nil,
+	} {
+		msg := new(dns.Msg).SetReply(query)
+		for _, s := range records {
+			msg.Answer = append(msg.Answer, mustRR(f, s))
 		}
-		m.Ns = []dns.RR{mustRR(f, "test. 900 IN SOA ns.test. root.test. 1 2 3 4 300")}
-		m.Compress = true
-		b, err := m.Pack()
+		msg.Ns = []dns.RR{mustRR(f, "test. 900 IN SOA ns.test. root.test. 1 2 3 4 300")}
+		msg.Compress = true
+
+		b, err := msg.Pack()
 		if err != nil {
 			f.Fatal(err)
 		}
@@ -28,41 +34,49 @@ func FuzzDecode(f *testing.F) {
 		f.Add(b[:len(b)-5])
 	}
 	f.Add([]byte{0x12, 0x34, 0x81, 0, 0, 1, 0xff, 0xff, 0, 0, 0, 0, 0xc0, 12})
+
 	r, err := New(Options{Servers: nil, ResolvConf: "/nonexistent"})
 	if err != nil {
 		f.Fatal(err)
 	}
 	q := question{"2.0.0.127.test.", dns.TypeA}
+
 	f.Fuzz(func(t *testing.T, b []byte) {
-		m, e := decode(b, query)
-		if e != nil {
-			if m != nil && e.Kind != TooLarge {
+		msg, lookupErr := decode(b, query)
+		if lookupErr != nil {
+			if msg != nil && lookupErr.Kind != TooLarge {
 				t.Fatal("decode returned both a message and an error")
 			}
 			return
 		}
-		if m.Truncated {
+		if msg.Truncated {
 			return // only the header of a truncated response is used
 		}
-		if m.Id != query.Id || !m.Response {
+		if msg.Id != query.Id || !msg.Response {
 			t.Fatal("accepted a message that is not a response to the query")
 		}
-		a, e := r.parseResponse(q, m)
-		if e != nil {
+
+		answer, lookupErr := r.parseResponse(q, msg)
+		if lookupErr != nil {
 			return
 		}
-		if (len(a.Records) > 0) == (a.NXDomain || a.NoData) || a.NXDomain && a.NoData {
-			t.Fatalf("%+v is inconsistent", a)
+		isNegative := answer.NXDomain || answer.NoData
+		isBothNegatives := answer.NXDomain && answer.NoData
+		if (len(answer.Records) > 0) == isNegative || isBothNegatives {
+			t.Fatalf("answer = %+v, want exactly one of records, NXDomain and NoData", answer)
 		}
-		if len(m.Question) != 1 || !strings.EqualFold(m.Question[0].Name, q.name) {
-			t.Fatalf("an answer to %v", m.Question)
+		if len(msg.Question) != 1 || !strings.EqualFold(msg.Question[0].Name, q.name) {
+			t.Fatalf("accepted an answer to %v, want only answers to %s", msg.Question, q.name)
 		}
-		if a.TTL < time.Minute || a.TTL > time.Hour {
-			t.Fatalf("TTL %s", a.TTL)
+		if answer.TTL < time.Minute || answer.TTL > time.Hour {
+			t.Fatalf("TTL = %s, want a minute to an hour", answer.TTL)
 		}
-		for _, rr := range a.Records {
-			if _, ok := rr.(*dns.A); !ok || len(a.Records) > maxRecords {
-				t.Fatalf("%v", rr)
+		if len(answer.Records) > maxRecords {
+			t.Fatalf("accepted %d records, want at most %d", len(answer.Records), maxRecords)
+		}
+		for _, rr := range answer.Records {
+			if _, ok := rr.(*dns.A); !ok {
+				t.Fatalf("accepted the record %v, want only A records", rr)
 			}
 		}
 	})

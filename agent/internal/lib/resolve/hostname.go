@@ -2,6 +2,7 @@ package resolve
 
 import (
 	"strings"
+	"unicode"
 
 	"golang.org/x/net/idna"
 )
@@ -13,23 +14,23 @@ func NormalizeHostName(s string) (string, bool) {
 	if len(s) > 253 || !strings.Contains(s, ".") {
 		return "", false
 	}
-	for i := range len(s) {
-		if s[i] >= 0x80 {
-			ascii, err := idna.Lookup.ToASCII(s)
-			if err != nil {
-				return "", false
-			}
-			s = ascii
-			break
+
+	if strings.ContainsFunc(s, func(r rune) bool { return r > unicode.MaxASCII }) {
+		ascii, err := idna.Lookup.ToASCII(s)
+		if err != nil {
+			return "", false
 		}
+		s = ascii
 	}
 	s = strings.ToLower(s)
+
 	labels := strings.Split(s, ".")
-	for _, l := range labels {
-		if l == "" || len(l) > 63 || strings.Trim(l, "abcdefghijklmnopqrstuvwxyz0123456789-_") != "" {
+	for _, label := range labels {
+		if label == "" || len(label) > 63 || strings.Trim(label, "abcdefghijklmnopqrstuvwxyz0123456789-_") != "" {
 			return "", false
 		}
 	}
+
 	top := labels[len(labels)-1] // an all-numeric last label indicates a partial IP address
 	return s, strings.Trim(top, "0123456789") != ""
 }

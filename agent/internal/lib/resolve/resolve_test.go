@@ -14,6 +14,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 	"github.com/miekg/dns"
 )
 
@@ -24,35 +26,41 @@ type fakeServer struct {
 	tcpQueries atomic.Int64
 }
 
-// startServer starts a fakeServer that passes each query to h.
-func startServer(t testing.TB, h func(w dns.ResponseWriter, m *dns.Msg)) *fakeServer {
+// listen opens a loopback port that is free for both UDP and TCP.
+func listen(t testing.TB) (net.PacketConn, net.Listener) {
 	t.Helper()
-	f := &fakeServer{}
-	var pc net.PacketConn
-	var l net.Listener
-	var err error
-	for range 20 { // retry until a port is free for both UDP and TCP
-		if pc, err = net.ListenPacket("udp", "127.0.0.1:0"); err != nil {
+	for attempt := 1; ; attempt++ {
+		udp, err := net.ListenPacket("udp", "127.0.0.1:0")
+		if err != nil {
 			t.Fatal(err)
 		}
-		if l, err = net.Listen("tcp", pc.LocalAddr().String()); err == nil {
-			break
+		tcp, err := net.Listen("tcp", udp.LocalAddr().String())
+		if err == nil {
+			return udp, tcp
 		}
-		pc.Close()
+
+		udp.Close()
+		if attempt == 20 {
+			t.Fatal(err)
+		}
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	f.addr = pc.LocalAddr().(*net.UDPAddr).AddrPort()
+}
+
+// startServer starts a fakeServer that passes each query to handle.
+func startServer(t testing.TB, handle dns.HandlerFunc) *fakeServer {
+	t.Helper()
+	udp, tcp := listen(t)
+	f := &fakeServer{addr: udp.LocalAddr().(*net.UDPAddr).AddrPort()}
 	mux := dns.HandlerFunc(func(w dns.ResponseWriter, m *dns.Msg) {
 		if w.LocalAddr().Network() == "tcp" {
 			f.tcpQueries.Add(1)
 		} else {
 			f.udpQueries.Add(1)
 		}
-		h(w, m)
+		handle(w, m)
 	})
-	for _, s := range []*dns.Server{{PacketConn: pc, Handler: mux}, {Listener: l, Handler: mux}} {
+
+	for _, s := range []*dns.Server{{PacketConn: udp, Handler: mux}, {Listener: tcp, Handler: mux}} {
 		up := make(chan struct{})
 		s.NotifyStartedFunc = func() { close(up) }
 		done := make(chan struct{})
@@ -69,6 +77,19 @@ func startServer(t testing.TB, h func(w dns.ResponseWriter, m *dns.Msg)) *fakeSe
 	return f
 }
 
+// checkQueries checks how many queries the server has received over UDP.
+func (f *fakeServer) checkQueries(t *testing.T, when string, want int64) {
+	t.Helper()
+	if got := f.udpQueries.Load(); got != want {
+		t.Fatalf("%s: the server got %d queries, want %d", when, got, want)
+	}
+}
+
+// rcodeHandler returns a handler that responds with an rcode and no records.
+func rcodeHandler(rcode int) dns.HandlerFunc {
+	return func(w dns.ResponseWriter, q *dns.Msg) { _ = w.WriteMsg(new(dns.Msg).SetRcode(q, rcode)) }
+}
+
 func mustRR(t testing.TB, s string) dns.RR {
 	t.Helper()
 	r, err := dns.NewRR(s)
@@ -79,23 +100,25 @@ func mustRR(t testing.TB, s string) dns.RR {
 }
 
 // zoneHandler returns a handler that serves the given records and returns NXDOMAIN for other names.
-func zoneHandler(t testing.TB, text ...string) func(dns.ResponseWriter, *dns.Msg) {
-	var all []dns.RR
+func zoneHandler(t testing.TB, text ...string) dns.HandlerFunc {
+	var records []dns.RR
 	for _, s := range text {
-		all = append(all, mustRR(t, s))
+		records = append(records, mustRR(t, s))
 	}
+
 	return func(w dns.ResponseWriter, q *dns.Msg) {
 		m := new(dns.Msg).SetReply(q)
 		name := strings.ToLower(q.Question[0].Name)
 		known := false
-		for _, r := range all {
-			if strings.ToLower(r.Header().Name) == name {
+		for _, rr := range records {
+			if strings.ToLower(rr.Header().Name) == name {
 				known = true
-				if r.Header().Rrtype == q.Question[0].Qtype {
-					m.Answer = append(m.Answer, r)
+				if rr.Header().Rrtype == q.Question[0].Qtype {
+					m.Answer = append(m.Answer, rr)
 				}
 			}
 		}
+
 		if !known {
 			m.Rcode = dns.RcodeNameError
 		}
@@ -136,6 +159,7 @@ func newTestResolver(t testing.TB, o Options, servers ...*fakeServer) *Resolver 
 	if o.TotalTimeout == 0 {
 		o.TotalTimeout = 30 * time.Second
 	}
+
 	r, err := New(o)
 	if err != nil {
 		t.Fatal(err)
@@ -144,47 +168,75 @@ func newTestResolver(t testing.TB, o Options, servers ...*fakeServer) *Resolver 
 	return r
 }
 
-func errorKind(err error) Kind {
-	var e *Error
-	if errors.As(err, &e) {
-		return e.Kind
+// checkErrorKind checks that an operation failed with an *Error of the given kind.
+func checkErrorKind(t *testing.T, what string, err error, want Kind) {
+	t.Helper()
+	if got, ok := errors.AsType[*Error](err); !ok || got.Kind != want {
+		t.Fatalf("%s returned error %v, want %q", what, err, want)
 	}
-	return 0
+}
+
+// lookupOneAddr looks up a name, and checks that its only address is 127.0.0.2.
+func lookupOneAddr(t *testing.T, r *Resolver, name string) Answer {
+	t.Helper()
+	answer, err := r.Lookup(t.Context(), name, dns.TypeA)
+	if err != nil {
+		t.Fatalf("Lookup(%s): %v", name, err)
+	}
+	if len(answer.Records) != 1 || answer.Records[0].(*dns.A).A.String() != "127.0.0.2" {
+		t.Fatalf("Lookup(%s) = %v, want only 127.0.0.2", name, answer.Records)
+	}
+	return answer
 }
 
 func TestLookupReturnsRecordsAndClampsTTL(t *testing.T) {
 	r := newTestResolver(t, Options{}, startServer(t, zoneHandler(t,
-		"a.test. 300 IN A 127.0.0.2", "a.test. 200 IN A 127.0.0.4", "short.test. 1 IN A 127.0.0.2", "long.test. 999999 IN A 127.0.0.2", "t.test. 300 IN TXT \"x\"")))
-	ctx := t.Context()
-	for _, c := range []struct {
-		name     string
-		n        int
-		nx, none bool
-		ttl      time.Duration
+		"a.test. 300 IN A 127.0.0.2",
+		"a.test. 200 IN A 127.0.0.4",
+		"short.test. 1 IN A 127.0.0.2",
+		"long.test. 999999 IN A 127.0.0.2",
+		`t.test. 300 IN TXT "x"`,
+	)))
+
+	for _, tt := range []struct {
+		name    string
+		records int
+		want    Answer // without the records
 	}{
-		{"a.test", 2, false, false, 200 * time.Second},
-		{"A.TEST.", 2, false, false, 200 * time.Second},
-		{"short.test", 1, false, false, time.Minute},
-		{"long.test", 1, false, false, time.Hour},
-		{"t.test", 0, false, true, 300 * time.Second},
-		{"nothing.test", 0, true, false, 300 * time.Second},
-		{"nothing.else", 0, true, false, time.Minute}, // the SOA record belongs to another zone
+		{"a.test", 2, Answer{TTL: 200 * time.Second}},
+		{"A.TEST.", 2, Answer{TTL: 200 * time.Second}},
+		{"short.test", 1, Answer{TTL: time.Minute}},
+		{"long.test", 1, Answer{TTL: time.Hour}},
+		{"t.test", 0, Answer{NoData: true, TTL: 300 * time.Second}},
+		{"nothing.test", 0, Answer{NXDomain: true, TTL: 300 * time.Second}},
+		{"nothing.else", 0, Answer{NXDomain: true, TTL: time.Minute}}, // the SOA record belongs to another zone
 	} {
-		a, err := r.Fresh(ctx, c.name, dns.TypeA)
-		if err != nil || len(a.Records) != c.n || a.NXDomain != c.nx || a.NoData != c.none || a.TTL != c.ttl {
-			t.Errorf("%s: %+v, %v, want %+v", c.name, a, err, c)
+		got, err := r.Fresh(t.Context(), tt.name, dns.TypeA)
+		if err != nil {
+			t.Fatalf("Fresh(%s): %v", tt.name, err)
+		}
+		if len(got.Records) != tt.records {
+			t.Errorf("Fresh(%s) returned %v, want %d records", tt.name, got.Records, tt.records)
+		}
+		if diff := cmp.Diff(tt.want, got, cmpopts.IgnoreFields(Answer{}, "Records", "QueryDuration")); diff != "" {
+			t.Errorf("Fresh(%s) mismatch (-want +got):\n%s", tt.name, diff)
 		}
 	}
-	for _, name := range []string{"", ".", strings.Repeat("a", 64) + ".test", strings.Repeat("a.", 130) + "test", "a..b"} {
-		if _, err := r.Lookup(ctx, name, dns.TypeA); errorKind(err) != BadName || Temporary(err) {
-			t.Errorf("%q: %v, want BadName", name, err)
+
+	longLabel := strings.Repeat("a", 64) + ".test"
+	longName := strings.Repeat("a.", 130) + "test"
+	for _, name := range []string{"", ".", longLabel, longName, "a..b"} {
+		_, err := r.Lookup(t.Context(), name, dns.TypeA)
+		checkErrorKind(t, fmt.Sprintf("Lookup(%q)", name), err, BadName)
+		if Temporary(err) {
+			t.Errorf("Lookup(%q) returned a temporary error, want a permanent one", name)
 		}
 	}
 }
 
 // Each kind of faulty response must produce the matching error kind and never an answer.
 func TestFaultyResponsesMapToErrorKinds(t *testing.T) {
-	reply := func(f func(w dns.ResponseWriter, m *dns.Msg)) func(dns.ResponseWriter, *dns.Msg) {
+	reply := func(f dns.HandlerFunc) dns.HandlerFunc {
 		return func(w dns.ResponseWriter, q *dns.Msg) {
 			m := new(dns.Msg).SetReply(q)
 			m.Answer = []dns.RR{mustRR(t, q.Question[0].Name+" 300 IN A 127.0.0.2")}
@@ -192,29 +244,35 @@ func TestFaultyResponsesMapToErrorKinds(t *testing.T) {
 		}
 	}
 	send := func(w dns.ResponseWriter, m *dns.Msg) { _ = w.WriteMsg(m) }
-	rcode := func(n int) func(dns.ResponseWriter, *dns.Msg) {
+	altered := func(change func(m *dns.Msg)) dns.HandlerFunc {
 		return reply(func(w dns.ResponseWriter, m *dns.Msg) {
-			m.Rcode = n
+			change(m)
 			send(w, m)
 		})
 	}
-	for _, c := range []struct {
-		name  string
-		h     func(dns.ResponseWriter, *dns.Msg)
-		want  Kind
-		waits bool // the test has to wait for the timeout
+	rcode := func(n int) dns.HandlerFunc { return altered(func(m *dns.Msg) { m.Rcode = n }) }
+	truncate := func(m *dns.Msg) {
+		m.Truncated = true
+		m.Answer = nil
+	}
+
+	for _, tt := range []struct {
+		name    string
+		handler dns.HandlerFunc
+		want    Kind
+		waits   bool // the test has to wait for the timeout
 	}{
 		{"silence", func(dns.ResponseWriter, *dns.Msg) {}, Timeout, true},
 		{"SERVFAIL", rcode(dns.RcodeServerFailure), ServFail, false},
 		{"REFUSED", rcode(dns.RcodeRefused), Refused, false},
 		{"NOTIMP", rcode(dns.RcodeNotImplemented), Rcode, false},
-		{"another id", reply(func(w dns.ResponseWriter, m *dns.Msg) { m.Id++; send(w, m) }), Mismatch, true},
-		{"another name", reply(func(w dns.ResponseWriter, m *dns.Msg) { m.Question[0].Name = "other.test."; send(w, m) }), Mismatch, true},
-		{"another type", reply(func(w dns.ResponseWriter, m *dns.Msg) { m.Question[0].Qtype = dns.TypeTXT; send(w, m) }), Mismatch, true},
-		{"another class", reply(func(w dns.ResponseWriter, m *dns.Msg) { m.Question[0].Qclass = dns.ClassCHAOS; send(w, m) }), Mismatch, true},
-		{"no question", reply(func(w dns.ResponseWriter, m *dns.Msg) { m.Question = nil; send(w, m) }), Mismatch, true},
-		{"a question", reply(func(w dns.ResponseWriter, m *dns.Msg) { m.Response = false; send(w, m) }), Mismatch, true},
-		{"an update", reply(func(w dns.ResponseWriter, m *dns.Msg) { m.Opcode = dns.OpcodeUpdate; send(w, m) }), Mismatch, true},
+		{"another id", altered(func(m *dns.Msg) { m.Id++ }), Mismatch, true},
+		{"another name", altered(func(m *dns.Msg) { m.Question[0].Name = "other.test." }), Mismatch, true},
+		{"another type", altered(func(m *dns.Msg) { m.Question[0].Qtype = dns.TypeTXT }), Mismatch, true},
+		{"another class", altered(func(m *dns.Msg) { m.Question[0].Qclass = dns.ClassCHAOS }), Mismatch, true},
+		{"no question", altered(func(m *dns.Msg) { m.Question = nil }), Mismatch, true},
+		{"a question", altered(func(m *dns.Msg) { m.Response = false }), Mismatch, true},
+		{"an update", altered(func(m *dns.Msg) { m.Opcode = dns.OpcodeUpdate }), Mismatch, true},
 		{"rubbish", func(w dns.ResponseWriter, m *dns.Msg) { _, _ = w.Write([]byte("rubbish")) }, Malformed, true},
 		{"half a record", reply(func(w dns.ResponseWriter, m *dns.Msg) {
 			b, _ := m.Pack()
@@ -225,10 +283,10 @@ func TestFaultyResponsesMapToErrorKinds(t *testing.T) {
 				w.Close()
 				return
 			}
-			m.Truncated, m.Answer = true, nil
+			truncate(m)
 			send(w, m)
 		}), Truncated, false},
-		{"also truncated over TCP", reply(func(w dns.ResponseWriter, m *dns.Msg) { m.Truncated, m.Answer = true, nil; send(w, m) }), Truncated, false},
+		{"also truncated over TCP", altered(truncate), Truncated, false},
 		{"another id over TCP", reply(func(w dns.ResponseWriter, m *dns.Msg) {
 			if w.LocalAddr().Network() == "tcp" {
 				m.Id++
@@ -238,11 +296,12 @@ func TestFaultyResponsesMapToErrorKinds(t *testing.T) {
 			send(w, m)
 		}), Truncated, false},
 		{"a thousand records over TCP", reply(func(w dns.ResponseWriter, m *dns.Msg) {
-			m.Truncated, m.Compress = true, true
-			if w.LocalAddr().Network() == "tcp" {
-				m.Truncated = false
+			m.Compress = true
+			m.Truncated = w.LocalAddr().Network() == "udp"
+			if !m.Truncated {
 				for i := range 900 {
-					m.Answer = append(m.Answer, mustRR(t, fmt.Sprintf("%s 300 IN A 127.0.%d.%d", m.Question[0].Name, i/250, i%250)))
+					record := fmt.Sprintf("%s 300 IN A 127.0.%d.%d", m.Question[0].Name, i/250, i%250)
+					m.Answer = append(m.Answer, mustRR(t, record))
 				}
 			}
 			send(w, m)
@@ -251,37 +310,40 @@ func TestFaultyResponsesMapToErrorKinds(t *testing.T) {
 			m.Truncated = w.LocalAddr().Network() == "udp"
 			if !m.Truncated {
 				for range 200 {
-					m.Answer = append(m.Answer, mustRR(t, fmt.Sprintf("%s 300 IN TXT %q", m.Question[0].Name, strings.Repeat("x", 250))))
+					record := fmt.Sprintf("%s 300 IN TXT %q", m.Question[0].Name, strings.Repeat("x", 250))
+					m.Answer = append(m.Answer, mustRR(t, record))
 				}
 			}
 			send(w, m)
 		}), TooLarge, false},
-		{"CNAME loop", reply(func(w dns.ResponseWriter, m *dns.Msg) {
-			n := m.Question[0].Name
-			m.Answer = []dns.RR{mustRR(t, n+" 300 IN CNAME b.test."), mustRR(t, "b.test. 300 IN CNAME "+n)}
-			send(w, m)
+		{"CNAME loop", altered(func(m *dns.Msg) {
+			name := m.Question[0].Name
+			m.Answer = []dns.RR{mustRR(t, name+" 300 IN CNAME b.test."), mustRR(t, "b.test. 300 IN CNAME "+name)}
 		}), BadCNAMEChain, false},
-		{"nine CNAMEs", reply(func(w dns.ResponseWriter, m *dns.Msg) {
+		{"nine CNAMEs", altered(func(m *dns.Msg) {
 			m.Answer = cnameChain(t, m.Question[0].Name, 9)
-			send(w, m)
 		}), BadCNAMEChain, false},
-		{"a referral", reply(func(w dns.ResponseWriter, m *dns.Msg) {
-			m.Answer, m.Ns = nil, []dns.RR{mustRR(t, "test. 300 IN NS ns.test.")}
-			send(w, m)
+		{"a referral", altered(func(m *dns.Msg) {
+			m.Answer = nil
+			m.Ns = []dns.RR{mustRR(t, "test. 300 IN NS ns.test.")}
 		}), Lame, false},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
 			o := Options{}
-			if c.waits {
+			if tt.waits {
 				o.Timeout = 300 * time.Millisecond
 				o.TotalTimeout = time.Minute
 			}
-			a, err := newTestResolver(t, o, startServer(t, c.h)).Lookup(t.Context(), "2.0.0.127.test", dns.TypeA)
-			if errorKind(err) != c.want || !Temporary(err) {
-				t.Fatalf("got %+v, %v; want %s", a, err, c.want)
+			r := newTestResolver(t, o, startServer(t, tt.handler))
+
+			_, err := r.Lookup(t.Context(), "2.0.0.127.test", dns.TypeA)
+
+			checkErrorKind(t, "Lookup", err, tt.want)
+			if !Temporary(err) {
+				t.Errorf("the error %v is permanent, want a temporary one", err)
 			}
-			if e := (*Error)(nil); errors.As(err, &e) && strings.Contains(e.Redacted(), "127.test") {
+			if e, _ := errors.AsType[*Error](err); strings.Contains(e.Redacted(), "127.test") {
 				t.Errorf("the redacted error contains the query name: %s", e.Redacted())
 			}
 		})
@@ -304,9 +366,9 @@ func TestLookupFollowsCNAMEChain(t *testing.T) {
 		m.Answer = cnameChain(t, q.Question[0].Name, 8)
 		_ = w.WriteMsg(m)
 	}))
-	a, err := r.Lookup(t.Context(), "deep.test", dns.TypeA)
-	if err != nil || len(a.Records) != 1 || a.Records[0].(*dns.A).A.String() != "127.0.0.2" || a.TTL != 2*time.Minute {
-		t.Fatalf("got %+v, %v", a, err)
+
+	if got := lookupOneAddr(t, r, "deep.test").TTL; got != 2*time.Minute {
+		t.Errorf("TTL = %v, want the lowest of the chain, 2m", got)
 	}
 }
 
@@ -322,10 +384,8 @@ func TestSpoofedResponsesAreIgnored(t *testing.T) {
 		_, _ = w.Write([]byte{1, 2, 3})
 		zoneHandler(t, "a.test. 300 IN A 127.0.0.2")(w, q)
 	}))
-	a, err := r.Lookup(t.Context(), "a.test", dns.TypeA)
-	if err != nil || len(a.Records) != 1 || a.Records[0].(*dns.A).A.String() != "127.0.0.2" {
-		t.Fatalf("got %+v, %v", a, err)
-	}
+
+	lookupOneAddr(t, r, "a.test")
 }
 
 // With 0x20 encoding, a response whose question differs in case is rejected.
@@ -337,23 +397,22 @@ func TestMixCaseRejectsCaseMismatch(t *testing.T) {
 		_ = w.WriteMsg(m)
 	}
 	const name = "abcdefghijklmnopqrstuvwxyzabcdefghijklmnopqrstuvwxyz.test" // 56 letters, each with a random case
+
 	r := newTestResolver(t, Options{MixCase: true, Timeout: 300 * time.Millisecond}, startServer(t, lower))
-	if _, err := r.Lookup(t.Context(), name, dns.TypeA); errorKind(err) != Mismatch {
-		t.Errorf("with 0x20: %v", err)
-	}
+	_, err := r.Lookup(t.Context(), name, dns.TypeA)
+	checkErrorKind(t, "Lookup with 0x20", err, Mismatch)
+
 	r = newTestResolver(t, Options{}, startServer(t, lower))
-	if _, err := r.Lookup(t.Context(), name, dns.TypeA); err != nil {
-		t.Errorf("without 0x20: %v", err)
-	}
+	lookupOneAddr(t, r, name)
 }
 
 func TestLookupRetriesWithoutEDNS(t *testing.T) {
 	good := zoneHandler(t, "a.test. 300 IN A 127.0.0.2")
-	for _, question := range []bool{true, false} {
-		f := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
+	for _, echoQuestion := range []bool{true, false} {
+		server := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
 			if q.IsEdns0() != nil {
 				m := new(dns.Msg).SetRcode(q, dns.RcodeFormatError)
-				if !question {
+				if !echoQuestion {
 					m.Question = nil
 				}
 				_ = w.WriteMsg(m)
@@ -361,14 +420,14 @@ func TestLookupRetriesWithoutEDNS(t *testing.T) {
 			}
 			good(w, q)
 		})
-		if a, err := newTestResolver(t, Options{}, f).Lookup(t.Context(), "a.test", dns.TypeA); err != nil || len(a.Records) != 1 {
-			t.Errorf("question sent back: %t: %+v, %v", question, a, err)
-		}
+
+		t.Logf("the error response repeats the question: %t", echoQuestion)
+		lookupOneAddr(t, newTestResolver(t, Options{}, server), "a.test")
 	}
 }
 
 func TestTruncatedResponseIsRetriedOverTCP(t *testing.T) {
-	f := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
+	server := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
 		m := new(dns.Msg).SetReply(q)
 		for i := range 200 {
 			m.Answer = append(m.Answer, mustRR(t, fmt.Sprintf("%s 300 IN A 127.0.0.%d", q.Question[0].Name, i)))
@@ -378,15 +437,23 @@ func TestTruncatedResponseIsRetriedOverTCP(t *testing.T) {
 		}
 		_ = w.WriteMsg(m)
 	})
-	a, err := newTestResolver(t, Options{}, f).Lookup(t.Context(), "big.test", dns.TypeA)
-	if err != nil || len(a.Records) != 200 || f.udpQueries.Load() != 1 || f.tcpQueries.Load() != 1 {
-		t.Fatalf("%d records, %v, %d over UDP, %d over TCP", len(a.Records), err, f.udpQueries.Load(), f.tcpQueries.Load())
+
+	answer, err := newTestResolver(t, Options{}, server).Lookup(t.Context(), "big.test", dns.TypeA)
+	if err != nil {
+		t.Fatalf("Lookup: %v", err)
+	}
+
+	if len(answer.Records) != 200 {
+		t.Errorf("got %d records, want 200", len(answer.Records))
+	}
+	if udp, tcp := server.udpQueries.Load(), server.tcpQueries.Load(); udp != 1 || tcp != 1 {
+		t.Errorf("got %d queries over UDP and %d over TCP, want 1 each", udp, tcp)
 	}
 }
 
 // A dead first server costs one timeout and is then tried last until its backoff ends.
 func TestFailoverToNextServer(t *testing.T) {
-	c := newFakeClock()
+	clock := newFakeClock()
 	var alive atomic.Bool
 	good := zoneHandler(t, "a.test. 300 IN A 127.0.0.2")
 	first := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
@@ -395,96 +462,101 @@ func TestFailoverToNextServer(t *testing.T) {
 		}
 	})
 	second := startServer(t, good)
-	r := newTestResolver(t, Options{Now: c.now, Timeout: 200 * time.Millisecond}, first, second)
+	r := newTestResolver(t, Options{Now: clock.now, Timeout: 200 * time.Millisecond}, first, second)
 	lookup := func() {
 		t.Helper()
 		if _, err := r.Fresh(t.Context(), "a.test", dns.TypeA); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	lookup()
-	if first.udpQueries.Load() != 1 || second.udpQueries.Load() != 1 {
-		t.Fatalf("%d and %d queries", first.udpQueries.Load(), second.udpQueries.Load())
-	}
+	first.checkQueries(t, "dead server, first lookup", 1)
+	second.checkQueries(t, "second server, first lookup", 1)
+
 	for range 5 {
 		lookup()
 	}
-	if first.udpQueries.Load() != 1 || !r.Status().Servers[0].Down {
-		t.Fatalf("the dead server was queried %d times: %+v", first.udpQueries.Load(), r.Status())
+	first.checkQueries(t, "dead server during its backoff", 1)
+	if s := r.Status().Servers[0]; !s.Down {
+		t.Fatalf("status of the dead server = %+v, want it down", s)
 	}
+
 	alive.Store(true)
-	c.add(2 * time.Minute)
+	clock.add(2 * time.Minute)
 	lookup()
-	if first.udpQueries.Load() != 2 || r.Status().Servers[0].Down {
-		t.Fatalf("the recovered server was queried %d times", first.udpQueries.Load())
+	first.checkQueries(t, "recovered server", 2)
+	if s := r.Status().Servers[0]; s.Down {
+		t.Fatalf("status of the recovered server = %+v, want it up", s)
 	}
+
 	// After SERVFAIL, the next server is tried, but the order of the servers does not change.
-	servfail := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
-		_ = w.WriteMsg(new(dns.Msg).SetRcode(q, dns.RcodeServerFailure))
-	})
-	r = newTestResolver(t, Options{Now: c.now}, servfail, second)
+	servfail := startServer(t, rcodeHandler(dns.RcodeServerFailure))
+	r = newTestResolver(t, Options{Now: clock.now}, servfail, second)
 	lookup()
 	lookup()
-	if servfail.udpQueries.Load() != 2 {
-		t.Errorf("%d queries to the first server", servfail.udpQueries.Load())
-	}
+	servfail.checkQueries(t, "server that returns SERVFAIL", 2)
 }
 
 func TestConcurrentLookupsShareOneQuery(t *testing.T) {
 	hold := make(chan struct{})
 	good := zoneHandler(t, "a.test. 300 IN A 127.0.0.2")
-	f := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
+	server := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
 		<-hold
 		good(w, q)
 	})
-	r := newTestResolver(t, Options{}, f)
-	var all sync.WaitGroup
+	r := newTestResolver(t, Options{}, server)
+
+	var lookups sync.WaitGroup
 	for range 50 {
-		all.Go(func() {
+		lookups.Go(func() {
 			if _, err := r.Lookup(t.Context(), "a.test", dns.TypeA); err != nil {
-				t.Error(err)
+				t.Errorf("Lookup: %v", err)
 			}
 		})
 	}
+
 	// A caller that cancels does not abort the query for the others.
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := r.Lookup(ctx, "a.test", dns.TypeA); errorKind(err) != Stopped {
-		t.Error(err)
-	}
+	_, err := r.Lookup(ctx, "a.test", dns.TypeA)
 	close(hold)
-	all.Wait()
-	if n := f.udpQueries.Load(); n != 1 {
-		t.Errorf("%d queries", n)
-	}
+	lookups.Wait()
+
+	checkErrorKind(t, "canceled Lookup", err, Stopped)
+	server.checkQueries(t, "after 50 concurrent lookups", 1)
+
 }
 
 func TestConcurrencyLimitIsEnforced(t *testing.T) {
-	var now, limit atomic.Int64
+	var active, peak atomic.Int64
 	hold := make(chan struct{})
 	var full sync.Once
-	f := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
-		n := now.Add(1)
+	server := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
+		n := active.Add(1)
 		for {
-			m := limit.Load()
-			if n <= m || limit.CompareAndSwap(m, n) {
+			highest := peak.Load()
+			if n <= highest || peak.CompareAndSwap(highest, n) {
 				break
 			}
 		}
+
 		if n == 4 {
 			full.Do(func() { close(hold) }) // all slots are taken
 		}
 		<-hold
-		now.Add(-1)
+		active.Add(-1)
 		_ = w.WriteMsg(new(dns.Msg).SetRcode(q, dns.RcodeNameError))
 	})
-	r := newTestResolver(t, Options{Concurrency: 4}, f)
-	var all sync.WaitGroup
+	r := newTestResolver(t, Options{Concurrency: 4}, server)
+
+	var lookups sync.WaitGroup
 	for i := range 100 {
-		all.Go(func() { _, _ = r.Lookup(t.Context(), fmt.Sprintf("n%d.test", i), dns.TypeA) })
+		lookups.Go(func() { _, _ = r.Lookup(t.Context(), fmt.Sprintf("n%d.test", i), dns.TypeA) })
 	}
-	all.Wait()
-	if n := limit.Load(); n > 4 {
+	lookups.Wait()
+
+	if n := peak.Load(); n > 4 {
 		t.Errorf("%d concurrent queries, want at most 4", n)
 	}
 }
@@ -493,98 +565,104 @@ func TestConcurrencyLimitIsEnforced(t *testing.T) {
 func TestLookupReturnsErrBusyWithoutFreeSlot(t *testing.T) {
 	query := make(chan struct{}, 1)
 	hold := make(chan struct{})
-	f := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
+	server := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
 		query <- struct{}{}
 		<-hold
 		_ = w.WriteMsg(new(dns.Msg).SetRcode(q, dns.RcodeNameError))
 	})
-	r := newTestResolver(t, Options{Concurrency: 1}, f)
-	var all sync.WaitGroup
-	all.Go(func() { _, _ = r.Lookup(t.Context(), "a.test", dns.TypeA) })
+	r := newTestResolver(t, Options{Concurrency: 1}, server)
+
+	var lookups sync.WaitGroup
+	lookups.Go(func() { _, _ = r.Lookup(t.Context(), "a.test", dns.TypeA) })
 	<-query
+
 	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 	defer cancel()
-	if _, err := r.Lookup(ctx, "b.test", dns.TypeA); !errors.Is(err, ErrBusy) || errorKind(err) != Stopped {
-		t.Error(err)
-	}
+	_, err := r.Lookup(ctx, "b.test", dns.TypeA)
 	close(hold)
-	all.Wait()
+	lookups.Wait()
+
+	checkErrorKind(t, "Lookup without a free slot", err, Stopped)
+	if !errors.Is(err, ErrBusy) {
+		t.Errorf("Lookup without a free slot returned %v, want ErrBusy", err)
+	}
 }
 
 func TestCacheHonorsTTLs(t *testing.T) {
-	c := newFakeClock()
-	f := startServer(t, zoneHandler(t, "a.test. 300 IN A 127.0.0.2"))
-	r := newTestResolver(t, Options{Now: c.now}, f)
+	clock := newFakeClock()
+	server := startServer(t, zoneHandler(t, "a.test. 300 IN A 127.0.0.2"))
+	r := newTestResolver(t, Options{Now: clock.now}, server)
 	lookup := func(name string, want int64) Answer {
 		t.Helper()
 		a, err := r.Lookup(t.Context(), name, dns.TypeA)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if n := f.udpQueries.Load(); n != want {
-			t.Fatalf("%d queries, want %d", n, want)
-		}
+		server.checkQueries(t, "after Lookup("+name+")", want)
 		return a
 	}
+
 	lookup("a.test", 1)
-	c.add(100 * time.Second)
+	clock.add(100 * time.Second)
 	if a := lookup("a.test", 1); !a.Cached || a.TTL != 200*time.Second {
-		t.Fatalf("%+v", a)
+		t.Fatalf("answer after 100 s = %+v, want it cached for another 200 s", a)
 	}
-	c.add(200 * time.Second)
+	clock.add(200 * time.Second)
 	lookup("a.test", 2)
+
 	lookup("no.test", 3)
-	c.add(299 * time.Second)
+	clock.add(299 * time.Second)
 	lookup("no.test", 3)
-	c.add(time.Second)
+	clock.add(time.Second)
 	lookup("no.test", 4)
-	c.add(-time.Hour) // setting the clock back must not extend a cached answer's lifetime
+	clock.add(-time.Hour) // setting the clock back must not extend a cached answer's lifetime
 	lookup("no.test", 5)
 
 	// Failures are cached for a few seconds.
-	g := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
-		_ = w.WriteMsg(new(dns.Msg).SetRcode(q, dns.RcodeServerFailure))
-	})
-	r = newTestResolver(t, Options{Now: c.now}, g)
+	failing := startServer(t, rcodeHandler(dns.RcodeServerFailure))
+	r = newTestResolver(t, Options{Now: clock.now}, failing)
 	for range 3 {
-		if _, err := r.Lookup(t.Context(), "a.test", dns.TypeA); errorKind(err) != ServFail {
-			t.Fatal(err)
-		}
+		_, err := r.Lookup(t.Context(), "a.test", dns.TypeA)
+		checkErrorKind(t, "Lookup", err, ServFail)
 	}
-	c.add(failureTTL)
+	clock.add(failureTTL)
 	_, _ = r.Lookup(t.Context(), "a.test", dns.TypeA)
-	if n := g.udpQueries.Load(); n != 2 {
-		t.Errorf("%d queries of a failing name", n)
-	}
+	failing.checkQueries(t, "after a cached failure has expired", 2)
 }
 
 func TestCacheSizeIsBounded(t *testing.T) {
 	const limit = 100_000
 	r := newTestResolver(t, Options{CacheBytes: limit}, startServer(t, zoneHandler(t)))
+
 	for i := range 1000 {
 		if _, err := r.Lookup(t.Context(), fmt.Sprintf("n%d.test", i), dns.TypeA); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	s := r.Status()
-	if s.CacheBytes > limit || s.Cached < 100 || s.Cached > limit/entryOverhead {
-		t.Errorf("%d names, %d bytes", s.Cached, s.CacheBytes)
+	if s.CacheBytes > limit {
+		t.Errorf("the cache has %d bytes, want at most %d", s.CacheBytes, limit)
+	}
+	if s.Cached < 100 || s.Cached > limit/entryOverhead {
+		t.Errorf("the cache has %d names, want 100 to %d", s.Cached, limit/entryOverhead)
 	}
 }
 
 func TestResolvConfIsReloadedOnChange(t *testing.T) {
-	c := newFakeClock()
+	clock := newFakeClock()
 	path := filepath.Join(t.TempDir(), "resolv.conf")
-	r, err := New(Options{ResolvConf: path, Now: c.now})
+	r, err := New(Options{ResolvConf: path, Now: clock.now})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer r.Close()
-	want := func(list ...string) {
+
+	checkServers := func(list ...string) {
 		t.Helper()
-		c.add(confCheckInterval)
+		clock.add(confCheckInterval)
 		if got := fmt.Sprint(r.Servers()); got != fmt.Sprint(list) {
-			t.Errorf("%s, want %s", got, list)
+			t.Errorf("Servers() = %s, want %s", got, list)
 		}
 	}
 	write := func(s string) {
@@ -593,27 +671,30 @@ func TestResolvConfIsReloadedOnChange(t *testing.T) {
 		if err := os.WriteFile(path+".new", []byte(s), 0o644); err != nil {
 			t.Fatal(err)
 		}
-		if err := os.Chtimes(path+".new", time.Time{}, c.now()); err != nil {
+		if err := os.Chtimes(path+".new", time.Time{}, clock.now()); err != nil {
 			t.Fatal(err)
 		}
 		if err := os.Rename(path+".new", path); err != nil {
 			t.Fatal(err)
 		}
 	}
-	want("127.0.0.1:53")
+
+	checkServers("127.0.0.1:53")
 	write("nameserver 192.0.2.1\nnameserver 2001:db8::1\nsearch example.org\n")
-	want("192.0.2.1:53", "[2001:db8::1]:53")
+	checkServers("192.0.2.1:53", "[2001:db8::1]:53")
 	write("# nothing\n")
-	want("127.0.0.1:53")
+	checkServers("127.0.0.1:53")
 	write("nameserver 192.0.2.2\nnameserver fe80::1%lo\nnameserver no\n")
-	want("192.0.2.2:53", "[fe80::1%lo]:53")
+	checkServers("192.0.2.2:53", "[fe80::1%lo]:53")
+
 	if err := os.Remove(path); err != nil {
 		t.Fatal(err)
 	}
-	want("192.0.2.2:53", "[fe80::1%lo]:53") // the servers are kept while the file is missing
+	checkServers("192.0.2.2:53", "[fe80::1%lo]:53") // the servers are kept while the file is missing
+
 	for _, bad := range []string{"0.0.0.0:53", "[::]:53", "192.0.2.1:0"} {
 		if _, err := New(Options{Servers: []netip.AddrPort{netip.MustParseAddrPort(bad)}}); err == nil {
-			t.Errorf("%s was accepted", bad)
+			t.Errorf("New accepted the server %s, want an error", bad)
 		}
 	}
 }
@@ -622,40 +703,58 @@ func TestCloseCancelsLookups(t *testing.T) {
 	query := make(chan struct{}, 10)
 	f := startServer(t, func(dns.ResponseWriter, *dns.Msg) { query <- struct{}{} })
 	r := newTestResolver(t, Options{}, f)
+
 	failed := make(chan error)
 	go func() {
 		_, err := r.Lookup(context.Background(), "a.test", dns.TypeA)
 		failed <- err
 	}()
 	<-query
+
 	r.Close()
-	if err := <-failed; errorKind(err) != Stopped {
-		t.Error(err)
-	}
-	if _, err := r.Lookup(t.Context(), "b.test", dns.TypeA); errorKind(err) != Stopped {
-		t.Error(err)
-	}
+
+	checkErrorKind(t, "Lookup during Close", <-failed, Stopped)
+	_, err := r.Lookup(t.Context(), "b.test", dns.TypeA)
+	checkErrorKind(t, "Lookup after Close", err, Stopped)
 }
 
 func TestFCrDNSVerifiesPTRNames(t *testing.T) {
-	many := []string{"7.2.0.192.in-addr.arpa. 300 IN PTR mail.Good.test.", "mail.good.test. 300 IN A 192.0.2.7", "mail.good.test. 300 IN A 192.0.2.8",
-		"8.2.0.192.in-addr.arpa. 300 IN PTR google.test.", "google.test. 300 IN A 192.0.2.1",
-		"9.2.0.192.in-addr.arpa. 300 IN PTR no.test.", "9.2.0.192.in-addr.arpa. 300 IN PTR mail9.test.", "mail9.test. 60 IN A 192.0.2.9",
-		"5.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.8.b.d.0.1.0.0.2.ip6.arpa. 300 IN PTR six.test.", "six.test. 300 IN AAAA 2001:db8::5", "six.test. 300 IN A 192.0.2.5",
-		"11.2.0.192.in-addr.arpa. 300 IN PTR fail.test.", "13.2.0.192.in-addr.arpa. 300 IN PTR mapped.test.", "mapped.test. 300 IN AAAA ::ffff:192.0.2.13"}
-	for i := range 20 {
-		many = append(many, fmt.Sprintf("12.2.0.192.in-addr.arpa. 300 IN PTR n%d.test.", i))
+	records := []string{
+		"7.2.0.192.in-addr.arpa. 300 IN PTR mail.Good.test.",
+		"mail.good.test. 300 IN A 192.0.2.7",
+		"mail.good.test. 300 IN A 192.0.2.8",
+
+		"8.2.0.192.in-addr.arpa. 300 IN PTR google.test.",
+		"google.test. 300 IN A 192.0.2.1",
+
+		"9.2.0.192.in-addr.arpa. 300 IN PTR no.test.",
+		"9.2.0.192.in-addr.arpa. 300 IN PTR mail9.test.",
+		"mail9.test. 60 IN A 192.0.2.9",
+
+		"5.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.8.b.d.0.1.0.0.2.ip6.arpa. 300 IN PTR six.test.",
+		"six.test. 300 IN AAAA 2001:db8::5",
+		"six.test. 300 IN A 192.0.2.5",
+
+		"11.2.0.192.in-addr.arpa. 300 IN PTR fail.test.",
+
+		"13.2.0.192.in-addr.arpa. 300 IN PTR mapped.test.",
+		"mapped.test. 300 IN AAAA ::ffff:192.0.2.13",
 	}
-	z := zoneHandler(t, many...)
-	f := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
+	for i := range 20 {
+		records = append(records, fmt.Sprintf("12.2.0.192.in-addr.arpa. 300 IN PTR n%d.test.", i))
+	}
+
+	serveZone := zoneHandler(t, records...)
+	server := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
 		if n := q.Question[0].Name; n == "fail.test." || strings.HasPrefix(n, "14.") {
 			_ = w.WriteMsg(new(dns.Msg).SetRcode(q, dns.RcodeServerFailure))
 			return
 		}
-		z(w, q)
+		serveZone(w, q)
 	})
-	r := newTestResolver(t, Options{}, f)
-	for _, c := range []struct {
+	r := newTestResolver(t, Options{}, server)
+
+	for _, tt := range []struct {
 		addr  string
 		state State
 		names string
@@ -672,13 +771,20 @@ func TestFCrDNSVerifiesPTRNames(t *testing.T) {
 		{"2001:db8::5", StateVerified, "[six.test]"},
 		{"2001:db8::6", StateNone, "[]"},
 	} {
-		n := r.FCrDNS(t.Context(), netip.MustParseAddr(c.addr))
-		if n.State != c.state || fmt.Sprint(n.Verified) != c.names || n.TTL <= 0 || (n.State == StateTemporary) != (n.Err != nil) {
-			t.Errorf("%s: %+v, want %s %s", c.addr, n, c.state, c.names)
+		got := r.FCrDNS(t.Context(), netip.MustParseAddr(tt.addr))
+		if got.State != tt.state || fmt.Sprint(got.Verified) != tt.names {
+			t.Errorf("FCrDNS(%s) = %s %v, want %s %s", tt.addr, got.State, got.Verified, tt.state, tt.names)
+		}
+		if got.TTL <= 0 {
+			t.Errorf("FCrDNS(%s) has the TTL %v, want a positive one", tt.addr, got.TTL)
+		}
+		if wantErr := tt.state == StateTemporary; (got.Err != nil) != wantErr {
+			t.Errorf("FCrDNS(%s) has the error %v, want an error: %t", tt.addr, got.Err, wantErr)
 		}
 	}
-	if n := f.udpQueries.Load(); n > 40 {
-		t.Errorf("%d queries: an address with 20 names must cost at most 9", n)
+
+	if n := server.udpQueries.Load(); n > 40 {
+		t.Errorf("got %d queries, want at most 40, of which 9 for the address with 20 names", n)
 	}
 }
 
@@ -694,9 +800,11 @@ func TestPanicFailsOnlyOneLookup(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer r.Close()
+
 	_, err = r.Lookup(t.Context(), "example.org.", dns.TypeA)
-	var e *Error
-	if !errors.As(err, &e) || e.Kind != Malformed || panics != 1 {
-		t.Errorf("%v, %d recovered panics", err, panics)
+
+	checkErrorKind(t, "Lookup", err, Malformed)
+	if panics != 1 {
+		t.Errorf("OnPanic was called %d times, want 1", panics)
 	}
 }

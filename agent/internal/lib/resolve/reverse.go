@@ -51,8 +51,10 @@ type Names struct {
 }
 
 // LookupPTR returns the unverified PTR names of an address, in lower case without the trailing dot. It returns at most
-// max names, and also the total number of names.
-func (r *Resolver) LookupPTR(ctx context.Context, a netip.Addr, max int) (names []string, all int, ttl time.Duration, err error) {
+// limit names, and also the total number of names.
+func (r *Resolver) LookupPTR(
+	ctx context.Context, a netip.Addr, limit int,
+) (names []string, total int, ttl time.Duration, err error) {
 	rev, err := dns.ReverseAddr(netkey.Untranslate(a).WithZone("").String())
 	if err != nil {
 		return nil, 0, 0, &Error{Kind: BadName, Type: dns.TypePTR}
@@ -61,21 +63,23 @@ func (r *Resolver) LookupPTR(ctx context.Context, a netip.Addr, max int) (names 
 	if err != nil {
 		return nil, 0, 0, err
 	}
+
 	for _, rr := range ans.Records {
-		p, ok := rr.(*dns.PTR)
+		ptr, ok := rr.(*dns.PTR)
 		if !ok {
 			continue
 		}
-		n := strings.ToLower(strings.TrimSuffix(p.Ptr, "."))
-		if n == "" || slices.Contains(names, n) {
+		name := strings.ToLower(strings.TrimSuffix(ptr.Ptr, "."))
+		if name == "" || slices.Contains(names, name) {
 			continue
 		}
-		all++
-		if len(names) < max {
-			names = append(names, n)
+
+		total++
+		if len(names) < limit {
+			names = append(names, name)
 		}
 	}
-	return names, all, ans.TTL, nil
+	return names, total, ans.TTL, nil
 }
 
 // FCrDNS looks up the PTR names of an address and checks which of them resolve to it. It treats IPv4-mapped and NAT64
@@ -86,59 +90,63 @@ func (r *Resolver) FCrDNS(ctx context.Context, a netip.Addr) Names {
 	if a.Is6() {
 		qtype = dns.TypeAAAA
 	}
-	claimed, all, ttl, err := r.LookupPTR(ctx, a, maxPTRNames)
-	n := Names{Claimed: claimed, TTL: ttl}
+
+	claimed, total, ttl, err := r.LookupPTR(ctx, a, maxPTRNames)
+	names := Names{Claimed: claimed, TTL: ttl}
 	if err != nil {
-		n.State = StateTemporary
-		n.Err = err
-		n.TTL = r.opts.MinTTL
-		return n
+		names.State = StateTemporary
+		names.Err = err
+		names.TTL = r.opts.MinTTL
+		return names
 	}
 	if len(claimed) == 0 {
-		n.State = StateNone
-		return n
+		names.State = StateNone
+		return names
 	}
+
 	for _, name := range claimed {
 		ans, err := r.Lookup(ctx, name, qtype)
 		if err != nil {
 			if Temporary(err) {
-				n.Err = err
+				names.Err = err
 			}
 			continue
 		}
-		n.TTL = min(n.TTL, ans.TTL)
+
+		names.TTL = min(names.TTL, ans.TTL)
 		for _, rr := range ans.Records {
 			if got, ok := RecordAddr(rr); ok && got == a {
-				n.Verified = append(n.Verified, name)
+				names.Verified = append(names.Verified, name)
 				break
 			}
 		}
 	}
+
 	switch {
-	case len(n.Verified) > 0:
-		n.State = StateVerified
-		n.Err = nil
-	case n.Err != nil:
-		n.State = StateTemporary
-		n.TTL = r.opts.MinTTL
-	case all > len(claimed):
-		n.State = StateTemporary
-		n.Err = errors.New("too many PTR records to verify")
+	case len(names.Verified) > 0:
+		names.State = StateVerified
+		names.Err = nil
+	case names.Err != nil:
+		names.State = StateTemporary
+		names.TTL = r.opts.MinTTL
+	case total > len(claimed):
+		names.State = StateTemporary
+		names.Err = errors.New("too many PTR records to verify")
 	default:
-		n.State = StateMismatch
+		names.State = StateMismatch
 	}
-	return n
+	return names
 }
 
 // RecordAddr returns the address of an A or AAAA record, unmapped.
 func RecordAddr(rr dns.RR) (netip.Addr, bool) {
-	var b []byte
-	switch v := rr.(type) {
+	var ip []byte
+	switch record := rr.(type) {
 	case *dns.A:
-		b = v.A.To4()
+		ip = record.A.To4()
 	case *dns.AAAA:
-		b = v.AAAA.To16()
+		ip = record.AAAA.To16()
 	}
-	a, ok := netip.AddrFromSlice(b)
+	a, ok := netip.AddrFromSlice(ip)
 	return a.Unmap(), ok
 }

@@ -2,6 +2,7 @@ package resolve
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"net/netip"
 	"os"
@@ -32,38 +33,37 @@ const (
 )
 
 func (s *server) isDown(now time.Time) bool {
-	return now.Before(s.downUntil) && s.downUntil.Sub(now) <= maxBackoff // setting the clock back must not extend the backoff
+	// Setting the clock back must not extend the backoff.
+	return now.Before(s.downUntil) && s.downUntil.Sub(now) <= maxBackoff
 }
 
 // recordResult updates a server's statistics after a query. Any answer, even SERVFAIL, shows that the server itself
 // works.
-func (r *Resolver) recordResult(s *server, e *Error, took time.Duration) {
+func (r *Resolver) recordResult(s *server, err *Error, took time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
+	now := r.opts.Now()
 	s.queries++
-	if e == nil || !e.indicatesServerDown() {
-		r.lastResponse = r.opts.Now()
+	if err == nil {
+		millis := float64(took) / float64(time.Millisecond)
+		s.rtt = cmp.Or(s.rtt, millis)
+		s.rtt += (millis - s.rtt) / 8
+	} else {
+		s.failures++
+		s.failureReason = err.Kind.String()
+		s.lastFailure = now
 	}
-	if e == nil {
-		if ms := float64(took) / float64(time.Millisecond); s.rtt == 0 {
-			s.rtt = ms
-		} else {
-			s.rtt += (ms - s.rtt) / 8
-		}
-		s.consecutiveFailures = 0
-		s.downUntil = time.Time{}
+
+	if err != nil && err.indicatesServerDown() {
+		backoff := min(maxBackoff, minBackoff<<min(s.consecutiveFailures, 6))
+		s.downUntil = now.Add(backoff)
+		s.consecutiveFailures++
 		return
 	}
-	s.failures++
-	s.failureReason, s.lastFailure = e.Kind.String(), r.opts.Now()
-	switch {
-	case e.indicatesServerDown():
-		s.downUntil = s.lastFailure.Add(min(maxBackoff, minBackoff<<min(s.consecutiveFailures, 6)))
-		s.consecutiveFailures++
-	default:
-		s.consecutiveFailures = 0
-		s.downUntil = time.Time{}
-	}
+	r.lastResponse = now
+	s.consecutiveFailures = 0
+	s.downUntil = time.Time{}
 }
 
 // indicatesServerDown reports whether the server did not respond, or did not respond as a working recursive server.
@@ -74,38 +74,33 @@ func (e *Error) indicatesServerDown() bool {
 // serverOrderLocked returns the servers in the order to try them: working servers in configured order, then the failed
 // ones, starting with the one whose backoff ends first.
 func (r *Resolver) serverOrderLocked(now time.Time) []*server {
-	order := slices.Clone(r.servers)
-	slices.SortStableFunc(order, func(a, b *server) int {
-		x, y := a.isDown(now), b.isDown(now)
-		switch {
-		case x && y:
-			return a.downUntil.Compare(b.downUntil)
-		case x:
-			return 1
-		case y:
-			return -1
+	downUntil := func(s *server) time.Time {
+		if s.isDown(now) {
+			return s.downUntil
 		}
-		return 0
-	})
+		return time.Time{}
+	}
+
+	order := slices.Clone(r.servers)
+	slices.SortStableFunc(order, func(a, b *server) int { return downUntil(a).Compare(downUntil(b)) })
 	return order
 }
 
+// setServersLocked replaces the servers. Those that remain keep their statistics.
 func (r *Resolver) setServersLocked(list []netip.AddrPort) {
 	old := r.servers
 	r.servers = nil
 	for _, a := range list {
-		if len(r.servers) == maxServers {
-			break
-		}
-		if slices.ContainsFunc(r.servers, func(s *server) bool { return s.addr == a }) {
+		hasAddr := func(s *server) bool { return s.addr == a }
+		if len(r.servers) == maxServers || slices.ContainsFunc(r.servers, hasAddr) {
 			continue
 		}
-		i := slices.IndexFunc(old, func(s *server) bool { return s.addr == a })
-		if i >= 0 {
-			r.servers = append(r.servers, old[i])
-			continue
+
+		next := &server{addr: a}
+		if i := slices.IndexFunc(old, hasAddr); i >= 0 {
+			next = old[i]
 		}
-		r.servers = append(r.servers, &server{addr: a})
+		r.servers = append(r.servers, next)
 	}
 }
 
@@ -127,37 +122,41 @@ func (r *Resolver) reloadConfLocked(now time.Time) {
 	if len(r.opts.Servers) > 0 {
 		return
 	}
-	c := &r.conf
-	if d := now.Sub(c.checkedAt); !c.checkedAt.IsZero() && d >= 0 && d < confCheckInterval {
+	sinceCheck := now.Sub(r.conf.checkedAt)
+	if !r.conf.checkedAt.IsZero() && sinceCheck >= 0 && sinceCheck < confCheckInterval {
 		return
 	}
-	c.checkedAt = now
-	fi, err := os.Stat(r.opts.ResolvConf)
-	switch {
-	case errors.Is(err, os.ErrNotExist):
-		c.modTime = time.Time{}
-		c.size = 0
-		c.problem = ""
-		if len(r.servers) == 0 {
-			r.setServersLocked([]netip.AddrPort{localServer}) // the default according to resolv.conf(5)
-		}
-		return
-	case err != nil:
-		c.problem = err.Error()
-	case fi.ModTime().Equal(c.modTime) && fi.Size() == c.size:
-		return
-	default:
-		list, err := ReadConf(r.opts.ResolvConf)
-		if err != nil {
-			c.problem = err.Error()
-			break
-		}
-		c.modTime, c.size, c.problem = fi.ModTime(), fi.Size(), ""
-		r.setServersLocked(list)
+	r.conf.checkedAt = now
+
+	if err := r.readChangedConfLocked(); err != nil {
+		r.conf.problem = err.Error()
 	}
 	if len(r.servers) == 0 {
-		r.setServersLocked([]netip.AddrPort{localServer})
+		r.setServersLocked([]netip.AddrPort{localServer}) // the default according to resolv.conf(5)
 	}
+}
+
+// readChangedConfLocked takes the servers from resolv.conf, unless the file is missing or unchanged.
+func (r *Resolver) readChangedConfLocked() error {
+	info, err := os.Stat(r.opts.ResolvConf)
+	if errors.Is(err, os.ErrNotExist) {
+		r.conf = confState{checkedAt: r.conf.checkedAt}
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if info.ModTime().Equal(r.conf.modTime) && info.Size() == r.conf.size {
+		return nil
+	}
+
+	list, err := ReadConf(r.opts.ResolvConf)
+	if err != nil {
+		return err
+	}
+	r.conf = confState{checkedAt: r.conf.checkedAt, modTime: info.ModTime(), size: info.Size()}
+	r.setServersLocked(list)
+	return nil
 }
 
 var localServer = netip.MustParseAddrPort("127.0.0.1:53")
@@ -173,6 +172,7 @@ func ReadConf(path string) ([]netip.AddrPort, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var list []netip.AddrPort
 	for _, s := range conf.Servers {
 		if a, err := netip.ParseAddr(s); err == nil {

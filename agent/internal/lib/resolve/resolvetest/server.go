@@ -25,53 +25,59 @@ type Server struct {
 }
 
 // Set sets the record of the given name and type.
-func (n *Server) Set(name, qtype, data string) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.records[name+" "+qtype] = data
-	delete(n.dropped, name)
+func (s *Server) Set(name, qtype, data string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.records[name+" "+qtype] = data
+	delete(s.dropped, name)
 }
 
 // DropQueries makes the server ignore queries for a name.
-func (n *Server) DropQueries(name string) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.dropped[name] = true
+func (s *Server) DropQueries(name string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.dropped[name] = true
 }
 
 // QueryCount returns the number of queries for a name, or for all names if name is empty.
-func (n *Server) QueryCount(name string) (times int) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for queried, x := range n.queries {
+func (s *Server) QueryCount(name string) (times int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for queried, count := range s.queries {
 		if name == "" || name == queried {
-			times += x
+			times += count
 		}
 	}
 	return times
 }
 
-func (n *Server) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
+// ServeDNS implements dns.Handler.
+func (s *Server) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 	name := strings.ToLower(q.Question[0].Name)
-	n.mu.Lock()
-	n.queries[name]++
-	data := n.records[name+" "+dns.TypeToString[q.Question[0].Qtype]]
-	silent := n.dropped[name]
+	qtype := dns.TypeToString[q.Question[0].Qtype]
+
+	s.mu.Lock()
+	s.queries[name]++
+	data := s.records[name+" "+qtype]
+	silent := s.dropped[name]
 	exists := false
-	for k := range n.records {
-		exists = exists || strings.HasPrefix(k, name+" ")
+	for key := range s.records {
+		exists = exists || strings.HasPrefix(key, name+" ")
 	}
-	n.mu.Unlock()
+	s.mu.Unlock()
+
 	if silent {
 		return
 	}
-	m := new(dns.Msg).SetReply(q)
-	if rr, err := dns.NewRR(fmt.Sprintf("%s 60 IN %s %s", name, dns.TypeToString[q.Question[0].Qtype], data)); data != "" && err == nil {
-		m.Answer = []dns.RR{rr}
+
+	reply := new(dns.Msg).SetReply(q)
+	rr, err := dns.NewRR(fmt.Sprintf("%s 60 IN %s %s", name, qtype, data))
+	if data != "" && err == nil {
+		reply.Answer = []dns.RR{rr}
 	} else if !exists {
-		m.Rcode = dns.RcodeNameError
+		reply.Rcode = dns.RcodeNameError
 	}
-	_ = w.WriteMsg(m)
+	_ = w.WriteMsg(reply)
 }
 
 // ReverseName returns the name of the PTR record for an address.
@@ -88,9 +94,10 @@ func ReverseName(t testing.TB, a string) string {
 // clock.
 func Serve(t testing.TB) (*Server, *resolve.Resolver, *atomic.Int64) {
 	t.Helper()
-	n := &Server{records: map[string]string{}, dropped: map[string]bool{}, queries: map[string]int{}}
+	server := &Server{records: map[string]string{}, dropped: map[string]bool{}, queries: map[string]int{}}
+
 	up := make(chan struct{})
-	srv := &dns.Server{Addr: "127.0.0.1:0", Net: "udp", Handler: n, NotifyStartedFunc: func() { close(up) }}
+	srv := &dns.Server{Addr: "127.0.0.1:0", Net: "udp", Handler: server, NotifyStartedFunc: func() { close(up) }}
 	done := make(chan error, 1)
 	go func() { done <- srv.ListenAndServe() }()
 	select {
@@ -102,14 +109,15 @@ func Serve(t testing.TB) (*Server, *resolve.Resolver, *atomic.Int64) {
 		_ = srv.Shutdown()
 		<-done
 	})
+
 	clockOffset := new(atomic.Int64)
-	r, err := resolve.New(resolve.Options{
+	resolver, err := resolve.New(resolve.Options{
 		Servers: []netip.AddrPort{netip.MustParseAddrPort(srv.PacketConn.LocalAddr().String())},
 		Now:     func() time.Time { return time.Now().Add(time.Duration(clockOffset.Load())) },
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(r.Close)
-	return n, r, clockOffset
+	t.Cleanup(resolver.Close)
+	return server, resolver, clockOffset
 }

@@ -1,0 +1,100 @@
+package resolve
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+)
+
+// Status holds the resolver's statistics for display.
+type Status struct {
+	Servers    []ServerStatus    `json:"servers"`
+	Queries    uint64            `json:"queries"` // queries sent, including retries
+	Hits       uint64            `json:"hits"`    // lookups answered from the cache
+	InFlight   int               `json:"in_flight"`
+	Cached     int               `json:"cached"` // number of cache entries
+	CacheBytes int               `json:"cache_bytes"`
+	Failures   map[string]uint64 `json:"failures"` // failed lookups, indexed by Kind.String
+	Problem    string            `json:"problem,omitempty"`
+}
+
+// ServerStatus holds the statistics of one DNS server.
+type ServerStatus struct {
+	Server        netip.AddrPort `json:"server"`
+	Queries       uint64         `json:"queries"`
+	Failures      uint64         `json:"failures"`
+	Down          bool           `json:"down"`            // the server failed recently and is tried after all others
+	FailureReason string         `json:"why,omitempty"`   // reason for the last failure
+	LatencyMillis float64        `json:"ms"`              // smoothed response time
+	LastFailure   time.Time      `json:"since,omitempty"` // time of the last failure
+}
+
+// Status returns the statistics of the servers and the cache.
+func (r *Resolver) Status() Status {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	now := r.opts.Now()
+	status := Status{
+		Queries:    r.queries,
+		Hits:       r.cacheHits,
+		InFlight:   len(r.inflight),
+		Cached:     len(r.cache.entries),
+		CacheBytes: r.cache.bytes,
+		Failures:   map[string]uint64{},
+		Problem:    r.conf.problem,
+	}
+
+	for kind, n := range r.failures {
+		if n > 0 {
+			status.Failures[Kind(kind).String()] = n
+		}
+	}
+
+	for _, srv := range r.servers {
+		status.Servers = append(status.Servers, ServerStatus{
+			Server:        srv.addr,
+			Queries:       srv.queries,
+			Failures:      srv.failures,
+			Down:          srv.isDown(now),
+			FailureReason: srv.failureReason,
+			LastFailure:   srv.lastFailure,
+			LatencyMillis: srv.rtt,
+		})
+	}
+	return status
+}
+
+// Unreachable reports whether every server has failed its last three queries. If so, callers that can do without an
+// answer should not wait for one.
+func (r *Resolver) Unreachable() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return !slices.ContainsFunc(r.servers, func(s *server) bool {
+		return s.consecutiveFailures < failuresUntilUnreachable
+	})
+}
+
+// UnreachableFor returns the time since any server last responded, or 0 if Unreachable is false.
+func (r *Resolver) UnreachableFor() time.Duration {
+	if !r.Unreachable() {
+		return 0
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.opts.Now().Sub(r.lastResponse)
+}
+
+// Servers returns the addresses of the servers in use.
+func (r *Resolver) Servers() []netip.AddrPort {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.reloadConfLocked(r.opts.Now())
+
+	var list []netip.AddrPort
+	for _, s := range r.servers {
+		list = append(list, s.addr)
+	}
+	return list
+}
