@@ -40,6 +40,7 @@ func (c *Cmd) Start() error {
 	if err := unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0); err != nil {
 		return os.NewSyscallError("prctl", err)
 	}
+
 	if filepath.Base(c.Path) == "journalctl" && os.Geteuid() != 0 && hasReadCapability() {
 		c.SysProcAttr.AmbientCaps = []uintptr{unix.CAP_DAC_READ_SEARCH}
 	}

@@ -19,20 +19,13 @@ const childEnvVar = "MXSHIELD_TEST_INSIDE"
 // A child of an agent with capabilities has none, except that journalctl keeps CAP_DAC_READ_SEARCH.
 func TestChildDropsCapabilities(t *testing.T) {
 	if os.Getenv(childEnvVar) != "" {
-		journalctl := filepath.Join(t.TempDir(), "journalctl")
-		if err := os.Symlink("/bin/sed", journalctl); err != nil {
-			t.Fatal(err)
-		}
-		for program, want := range map[string]string{"sed": "0", journalctl: "4"} { // 1<<CAP_DAC_READ_SEARCH
-			out, err := Command(t.Context(), program, "-n", `s/^CapEff:\s*0*\(.\)/\1/p`, "/proc/self/status").Output()
-			if got := strings.TrimSpace(string(out)); err != nil || got != want {
-				t.Errorf("%s has the capabilities %q, %v", program, got, err)
-			}
-		}
+		checkChildCapabilities(t)
 		return
 	}
 	testenv.Require(t, testenv.Kernel)
-	text, err := os.ReadFile("/proc/self/exe")
+
+	// Run this test again, as an unprivileged user with ambient capabilities.
+	binary, err := os.ReadFile("/proc/self/exe")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -42,9 +35,10 @@ func TestChildDropsCapabilities(t *testing.T) {
 	}
 	defer os.RemoveAll(dir)
 	self := filepath.Join(dir, "test")
-	if err := errors.Join(os.Chmod(dir, 0o755), os.WriteFile(self, text, 0o755)); err != nil {
+	if err := errors.Join(os.Chmod(dir, 0o755), os.WriteFile(self, binary, 0o755)); err != nil {
 		t.Fatal(err)
 	}
+
 	cmd := exec.Command(self, "-test.run=^TestChildDropsCapabilities$", "-test.v")
 	cmd.Env = append(os.Environ(), childEnvVar+"=1")
 	cmd.Dir = "/"
@@ -52,17 +46,39 @@ func TestChildDropsCapabilities(t *testing.T) {
 		Credential:  &syscall.Credential{Uid: 65534, Gid: 65534},
 		AmbientCaps: []uintptr{unix.CAP_DAC_READ_SEARCH, unix.CAP_NET_ADMIN},
 	}
-	if out, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(out), "--- PASS") {
-		t.Errorf("%v\n%s", err, out)
+	out, err := cmd.CombinedOutput()
+	if err != nil || !strings.Contains(string(out), "--- PASS") {
+		t.Errorf("the unprivileged test returned %v, want it to pass:\n%s", err, out)
+	}
+}
+
+func checkChildCapabilities(t *testing.T) {
+	journalctl := filepath.Join(t.TempDir(), "journalctl")
+	if err := os.Symlink("/bin/sed", journalctl); err != nil {
+		t.Fatal(err)
+	}
+
+	for program, want := range map[string]string{"sed": "0", journalctl: "4"} { // 1<<CAP_DAC_READ_SEARCH
+		out, err := Command(t.Context(), program, "-n", `s/^CapEff:\s*0*\(.\)/\1/p`, "/proc/self/status").Output()
+		if err != nil {
+			t.Fatalf("run %s: %v", program, err)
+		}
+		if got := strings.TrimSpace(string(out)); got != want {
+			t.Errorf("%s has the capabilities %q, want %q", program, got, want)
+		}
 	}
 }
 
 // Commands run in the C locale, and a missing program is an error.
 func TestCommandUsesCLocale(t *testing.T) {
-	c := Command(t.Context(), "sh", "-c", "echo $LC_ALL")
-	if out, err := c.Output(); err != nil || string(out) != "C\n" {
-		t.Errorf("%q, %v", out, err)
+	out, err := Command(t.Context(), "sh", "-c", "echo $LC_ALL").Output()
+	if err != nil {
+		t.Fatalf("run sh: %v", err)
 	}
+	if string(out) != "C\n" {
+		t.Errorf("the child printed LC_ALL as %q, want C", out)
+	}
+
 	if err := Command(t.Context(), "/no/such/program").Run(); err == nil {
 		t.Error("running a missing program returned no error")
 	}

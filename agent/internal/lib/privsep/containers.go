@@ -19,11 +19,12 @@ const maxPassedFiles = 253 // SCM_MAX_FD
 // InspectContainers makes the root helper search for mail servers in containers; see package containers. It decodes the
 // helper's report into the argument, and returns the files that the helper has opened.
 func InspectContainers(ctx context.Context, report any) ([]*os.File, error) {
-	response, files, err := (&HookCall{InspectContainers: true}).roundTrip(ctx, HookSocket)
-	if err == nil {
-		err = json.Unmarshal(response.Report, report)
+	call := HookCall{InspectContainers: true}
+	response, files, err := call.roundTrip(ctx, HookSocket)
+	if err != nil {
+		return files, err
 	}
-	return files, err
+	return files, json.Unmarshal(response.Report, report)
 }
 
 // sendFiles passes files over conn, which must be a Unix socket, and closes them.
@@ -36,20 +37,24 @@ func sendFiles(conn io.Writer, files []*os.File) error {
 	if len(fds) == 0 {
 		return nil
 	}
+
 	socket, ok := conn.(*os.File)
 	if !ok {
 		return errors.New("cannot pass files: the connection is not a socket")
 	}
-	return os.NewSyscallError("sendmsg", unix.Sendmsg(int(socket.Fd()), []byte(" "), unix.UnixRights(fds...), nil, 0))
+	err := unix.Sendmsg(int(socket.Fd()), []byte(" "), unix.UnixRights(fds...), nil, 0)
+	return os.NewSyscallError("sendmsg", err)
 }
 
 // receiveFiles reads the first byte of a response and the files that are attached to it.
 func receiveFiles(conn *net.UnixConn) (first []byte, files []*os.File, err error) {
-	first, control := make([]byte, 1), make([]byte, unix.CmsgSpace(4*maxPassedFiles))
+	first = make([]byte, 1)
+	control := make([]byte, unix.CmsgSpace(4*maxPassedFiles))
 	n, controlLen, _, _, err := conn.ReadMsgUnix(first, control)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	messages, err := unix.ParseSocketControlMessage(control[:controlLen])
 	for i := range messages {
 		fds, _ := unix.ParseUnixRights(&messages[i]) // fails for other kinds of message

@@ -34,29 +34,33 @@ func ChownTree(path string, uid, gid int, only func(name string) bool) error {
 
 func chownAt(parent int, name string, uid, gid int, only func(string) bool) error {
 	fail := func(err error) error { return &os.PathError{Op: "chown", Path: name, Err: err} }
-	f, err := unix.Openat(parent, name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+
+	fd, err := unix.Openat(parent, name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return fail(err)
 	}
-	defer unix.Close(f)
+	defer unix.Close(fd)
 	var st unix.Stat_t
-	if err := unix.Fstat(f, &st); err != nil {
+	if err := unix.Fstat(fd, &st); err != nil {
 		return fail(err)
 	}
+
 	foreign := ""
 	switch {
 	case st.Mode&unix.S_IFMT == unix.S_IFDIR:
-		foreign, err = chownEntries(f, name, uid, gid, only)
+		foreign, err = chownEntries(fd, name, uid, gid, only)
 	case st.Nlink > 1:
 		return nil
 	}
+
 	switch {
 	case int(st.Uid) == uid:
 	case foreign != "":
-		err = errors.Join(err, fmt.Errorf("cannot change the owner of %s because it also contains %s; use a dedicated directory for the agent", name, foreign))
+		err = errors.Join(err, fmt.Errorf("cannot change the owner of %s because it also contains %s; "+
+			"use a dedicated directory for the agent", name, foreign))
 	default:
-		if cerr := unix.Fchownat(f, "", uid, gid, unix.AT_EMPTY_PATH); cerr != nil {
-			err = errors.Join(err, fail(cerr))
+		if chownErr := unix.Fchownat(fd, "", uid, gid, unix.AT_EMPTY_PATH); chownErr != nil {
+			err = errors.Join(err, fail(chownErr))
 		}
 	}
 	return err
@@ -69,17 +73,22 @@ func chownEntries(dir int, name string, uid, gid int, only func(string) bool) (f
 	if err != nil {
 		return "unreadable entries", &os.PathError{Op: "chown", Path: name, Err: err}
 	}
-	d := os.NewFile(uintptr(fd), name)
-	defer d.Close()
-	names, err := d.Readdirnames(-1)
+	file := os.NewFile(uintptr(fd), name)
+	defer file.Close()
+
+	names, err := file.Readdirnames(-1)
 	slices.Sort(names)
-	for _, n := range names {
-		if only == nil || only(n) {
-			if gerr := chownAt(fd, n, uid, gid, nil); !errors.Is(gerr, fs.ErrNotExist) {
-				err = errors.Join(err, gerr)
+	for _, entry := range names {
+		if only != nil && !only(entry) {
+			if foreign == "" && entry != "lost+found" {
+				foreign = entry
 			}
-		} else if foreign == "" && n != "lost+found" {
-			foreign = n
+			continue
+		}
+
+		chownErr := chownAt(fd, entry, uid, gid, nil)
+		if !errors.Is(chownErr, fs.ErrNotExist) {
+			err = errors.Join(err, chownErr)
 		}
 	}
 	return foreign, err
@@ -92,9 +101,11 @@ func MkdirAll(path string, perm fs.FileMode) error {
 }
 
 func mkdirAll(path string, perm fs.FileMode) (resolved string, err error) {
-	if resolved, err = resolvePath(path, 0); !errors.Is(err, fs.ErrNotExist) {
+	resolved, err = resolvePath(path, 0)
+	if !errors.Is(err, fs.ErrNotExist) {
 		return resolved, err
 	}
+
 	parent, err := mkdirAll(filepath.Dir(path), 0o755)
 	if err == nil {
 		parent, err = ResolveTrusted(parent, 0)
@@ -102,6 +113,7 @@ func mkdirAll(path string, perm fs.FileMode) (resolved string, err error) {
 	if err != nil {
 		return "", err
 	}
+
 	resolved = filepath.Join(parent, filepath.Base(path))
 	return resolved, os.Mkdir(resolved, perm)
 }
@@ -113,6 +125,7 @@ func MakeGroupDir(path string, uid, gid int) error {
 	if err != nil {
 		return err
 	}
+
 	const flags = unix.O_RDONLY | unix.O_DIRECTORY | unix.O_NOFOLLOW | unix.O_CLOEXEC
 	fail := func(err error) error { return &os.PathError{Op: "create group directory", Path: path, Err: err} }
 	parent, err := unix.Open(dir, flags, 0)
@@ -120,7 +133,9 @@ func MakeGroupDir(path string, uid, gid int) error {
 		return fail(err)
 	}
 	defer unix.Close(parent)
-	if err := unix.Mkdirat(parent, filepath.Base(path), 0o700); err != nil && !errors.Is(err, unix.EEXIST) {
+
+	err = unix.Mkdirat(parent, filepath.Base(path), 0o700)
+	if err != nil && !errors.Is(err, unix.EEXIST) {
 		return fail(err)
 	}
 	fd, err := unix.Openat(parent, filepath.Base(path), flags, 0)
@@ -128,7 +143,9 @@ func MakeGroupDir(path string, uid, gid int) error {
 		return fail(err)
 	}
 	defer unix.Close(fd)
-	if err := errors.Join(unix.Fchown(fd, uid, gid), unix.Fchmod(fd, 0o700|unix.S_ISGID)); err != nil {
+
+	err = errors.Join(unix.Fchown(fd, uid, gid), unix.Fchmod(fd, 0o700|unix.S_ISGID))
+	if err != nil {
 		return fail(err)
 	}
 	return nil

@@ -41,9 +41,11 @@ type HookCall struct {
 	Node      string   `json:"node"`            // passed to the hook as MXSHIELD_NODE
 	CheckOnly bool     `json:"check,omitempty"` // only check that the hook could run
 
-	ClusterKeys string `json:"cluster_keys,omitempty"` // if set, written to the cluster key file instead of running a hook
+	// If ClusterKeys is set, it is written to the cluster key file instead of running a hook.
+	ClusterKeys string `json:"cluster_keys,omitempty"`
 
-	InspectContainers bool `json:"inspect_containers,omitempty"` // if set, containers are inspected instead
+	// If InspectContainers is set, containers are inspected instead.
+	InspectContainers bool `json:"inspect_containers,omitempty"`
 }
 
 // hookResponse is the helper's reply to a HookCall. Error is empty on success.
@@ -64,49 +66,59 @@ func (c *HookCall) Output(ctx context.Context) (string, error) {
 	if os.Geteuid() == 0 {
 		return c.run(ctx, 0)
 	}
-	if a, _, err := c.roundTrip(ctx, HookSocket); !errors.Is(err, errNoHelper) {
-		return a.Output, err
+
+	response, _, err := c.roundTrip(ctx, HookSocket)
+	if errors.Is(err, errNoHelper) {
+		return c.run(ctx, os.Geteuid())
 	}
-	return c.run(ctx, os.Geteuid())
+	return response.Output, err
 }
 
 var errNoHelper = errors.New(HookSocket + " does not exist")
 
 // SaveClusterKeys makes the root helper write text to the configured cluster key file.
 func SaveClusterKeys(ctx context.Context, text []byte) error {
-	if _, _, err := (&HookCall{ClusterKeys: string(text)}).roundTrip(ctx, HookSocket); err != nil {
-		return hint.New("start mxshield-hook.socket, or make the agent's user the owner of the key file", "cannot write the cluster key file as root: %w", err)
+	call := HookCall{ClusterKeys: string(text)}
+	if _, _, err := call.roundTrip(ctx, HookSocket); err != nil {
+		return hint.New("start mxshield-hook.socket, or make the agent's user the owner of the key file",
+			"cannot write the cluster key file as root: %w", err)
 	}
 	return nil
 }
 
 // roundTrip passes the call to the helper at a socket. The caller must close the returned files, also after an error.
-func (c *HookCall) roundTrip(ctx context.Context, socket string) (a hookResponse, files []*os.File, err error) {
+func (c *HookCall) roundTrip(ctx context.Context, socket string) (response hookResponse, files []*os.File, err error) {
 	conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: socket})
 	if errors.Is(err, os.ErrNotExist) {
-		return a, nil, errNoHelper
+		return response, nil, errNoHelper
 	}
 	if err != nil {
-		return a, nil, fmt.Errorf("cannot connect to the hook service: %w", err)
+		return response, nil, fmt.Errorf("cannot connect to the hook service: %w", err)
 	}
 	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { conn.Close() })()
+
+	stop := context.AfterFunc(ctx, func() { conn.Close() })
+	defer stop()
 	// Allow extra time for systemd to start the helper on a busy host.
 	_ = conn.SetDeadline(time.Now().Add(hookTimeout + 5*time.Second))
+
 	var first []byte
-	if err = json.NewEncoder(conn).Encode(c); err == nil {
+	err = json.NewEncoder(conn).Encode(c)
+	if err == nil {
 		first, files, err = receiveFiles(conn)
 	}
 	if err == nil {
-		err = json.NewDecoder(io.MultiReader(bytes.NewReader(first), io.LimitReader(conn, maxResponseSize))).Decode(&a)
+		body := io.MultiReader(bytes.NewReader(first), io.LimitReader(conn, maxResponseSize))
+		err = json.NewDecoder(body).Decode(&response)
 	}
+
 	switch {
 	case err != nil:
 		err = fmt.Errorf("no response from the hook service (see `journalctl -u 'mxshield-hook@*'`): %w", err)
-	case a.Error != "":
-		err = errors.New(a.Error)
+	case response.Error != "":
+		err = errors.New(response.Error)
 	}
-	return a, files, err
+	return response, files, err
 }
 
 // HookPermissions describes which programs and key writes the agent may request from the root helper, according to the
@@ -121,34 +133,42 @@ type HookPermissions struct {
 // ServeHook runs in the root helper. It reads one HookCall from conn, executes it if the config permits it, and writes
 // the response.
 func ServeHook(ctx context.Context, conn io.ReadWriter, permissions func() (HookPermissions, error)) error {
-	var c HookCall
-	if err := json.NewDecoder(io.LimitReader(conn, maxCallSize)).Decode(&c); err != nil {
+	var call HookCall
+	if err := json.NewDecoder(io.LimitReader(conn, maxCallSize)).Decode(&call); err != nil {
 		return fmt.Errorf("cannot read the hook request: %w", err)
 	}
-	var a hookResponse
+
+	var response hookResponse
 	allowed, err := permissions()
 	switch {
 	case err != nil:
-	case c.InspectContainers:
-		var report any
-		var files []*os.File
-		if report, files, err = allowed.InspectContainers(); err == nil {
-			a.Report, err = json.Marshal(report)
-			err = errors.Join(err, sendFiles(conn, files))
-		}
-	case c.ClusterKeys != "" && allowed.SaveKeys == nil:
+	case call.InspectContainers:
+		response.Report, err = serveInspection(conn, allowed)
+	case call.ClusterKeys != "" && allowed.SaveKeys == nil:
 		err = errors.New("cluster.key_file is not set in the config")
-	case c.ClusterKeys != "":
-		err = allowed.SaveKeys([]byte(c.ClusterKeys))
-	case c.Program == "" || !slices.Contains(allowed.Programs, c.Program):
-		err = fmt.Errorf("%.200q is not a configured hook", c.Program)
+	case call.ClusterKeys != "":
+		err = allowed.SaveKeys([]byte(call.ClusterKeys))
+	case call.Program == "" || !slices.Contains(allowed.Programs, call.Program):
+		err = fmt.Errorf("%.200q is not a configured hook", call.Program)
 	default:
-		a.Output, err = c.run(ctx, 0)
+		response.Output, err = call.run(ctx, 0)
 	}
+
 	if err != nil {
-		a.Error = err.Error()
+		response.Error = err.Error()
 	}
-	return json.NewEncoder(conn).Encode(a)
+	return json.NewEncoder(conn).Encode(response)
+}
+
+// serveInspection inspects the containers, passes their files over conn, and returns the encoded report.
+func serveInspection(conn io.Writer, allowed HookPermissions) ([]byte, error) {
+	report, files, err := allowed.InspectContainers()
+	if err != nil {
+		return nil, err
+	}
+
+	encoded, err := json.Marshal(report)
+	return encoded, errors.Join(err, sendFiles(conn, files))
 }
 
 // run executes the hook without a shell and kills it after hookTimeout.
@@ -157,15 +177,18 @@ func (c *HookCall) run(ctx context.Context, uid int) (output string, err error) 
 	if err != nil || c.CheckOnly {
 		return "", err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, hookTimeout)
 	defer cancel()
 	cmd := Command(ctx, path, c.Args...)
 	cmd.Env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C", "MXSHIELD_NODE=" + c.Node}
 	cmd.Dir = "/"
+
 	head := headBuffer{limit: 200}
 	var tail TailBuffer
 	cmd.Stdout = io.MultiWriter(&head, &tail)
 	cmd.Stderr = cmd.Stdout
+
 	if err := cmd.Run(); err != nil {
 		if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 			err = fmt.Errorf("timed out after %s", hint.Duration(hookTimeout))
@@ -184,9 +207,12 @@ func ResolveHookProgram(path string, uid int) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if fi, err := os.Stat(path); err != nil {
+
+	info, err := os.Stat(path)
+	if err != nil {
 		return "", err
-	} else if !fi.Mode().IsRegular() || fi.Mode().Perm()&0o111 == 0 {
+	}
+	if !info.Mode().IsRegular() || info.Mode().Perm()&0o111 == 0 {
 		return "", fmt.Errorf("%s is not an executable file; run chmod 755 on it", path)
 	}
 	return path, nil

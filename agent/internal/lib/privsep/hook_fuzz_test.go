@@ -16,14 +16,20 @@ import (
 func FuzzServeHook(f *testing.F) {
 	const configured = "/nonexistent/hook"
 	for _, seed := range []string{
-		`{"program": "/nonexistent/hook", "args": ["anna", ""], "node": "mx1"}`, `{"program": "/nonexistent/hook", "check": true}`,
-		`{"program": "/nonexistent/../nonexistent/hook"}`, `{"program": "/nonexistent/hook", "Program": "/nonexistent/other"}`, `{"program": ""}`,
-		`{"cluster_keys": "key\n"}`, `{"cluster_keys": "a", "program": "/nonexistent/hook"}{"cluster_keys": "b"}`,
-		`{"inspect_containers": true, "cluster_keys": "a"}`, `{"args": 1}`, `null`, `{"program`, "",
+		`{"program": "/nonexistent/hook", "args": ["anna", ""], "node": "mx1"}`,
+		`{"program": "/nonexistent/hook", "check": true}`,
+		`{"program": "/nonexistent/../nonexistent/hook"}`,
+		`{"program": "/nonexistent/hook", "Program": "/nonexistent/other"}`,
+		`{"program": ""}`,
+		`{"cluster_keys": "key\n"}`,
+		`{"cluster_keys": "a", "program": "/nonexistent/hook"}{"cluster_keys": "b"}`,
+		`{"inspect_containers": true, "cluster_keys": "a"}`,
+		`{"args": 1}`, `null`, `{"program`, "",
 	} {
 		f.Add([]byte(seed), true)
 		f.Add([]byte(seed), false)
 	}
+
 	f.Fuzz(func(t *testing.T, request []byte, hasKeyFile bool) {
 		var actions []string
 		allowed := HookPermissions{
@@ -39,23 +45,35 @@ func FuzzServeHook(f *testing.F) {
 				return nil
 			}
 		}
+
 		var reply bytes.Buffer
-		err := ServeHook(t.Context(), struct {
+		conn := struct {
 			io.Reader
 			io.Writer
-		}{bytes.NewReader(request), &reply}, func() (HookPermissions, error) { return allowed, nil })
+		}{bytes.NewReader(request), &reply}
+		err := ServeHook(t.Context(), conn, func() (HookPermissions, error) { return allowed, nil })
 
 		var call HookCall
-		if json.NewDecoder(bytes.NewReader(request[:min(len(request), maxCallSize)])).Decode(&call) != nil {
+		decoder := json.NewDecoder(io.LimitReader(bytes.NewReader(request), maxCallSize))
+		if decoder.Decode(&call) != nil {
 			if err == nil || len(actions) > 0 || reply.Len() > 0 {
-				t.Fatalf("invalid request: error %v, actions %q, reply %q", err, actions, &reply)
+				t.Fatalf("invalid request: got error %v, actions %q and reply %q; want only an error",
+					err, actions, &reply)
 			}
 			return
 		}
-		var response hookResponse
-		if err := errors.Join(err, json.Unmarshal(reply.Bytes(), &response)); err != nil || reply.Len() > 4096 {
-			t.Fatalf("reply %q: %v", &reply, err)
+
+		if err != nil {
+			t.Fatalf("ServeHook: %v", err)
 		}
+		var response hookResponse
+		if err := json.Unmarshal(reply.Bytes(), &response); err != nil {
+			t.Fatalf("cannot decode the reply %q: %v", &reply, err)
+		}
+		if reply.Len() > 4096 {
+			t.Fatalf("the reply has %d bytes, want at most 4096", reply.Len())
+		}
+
 		wantAction := ""
 		wantError := "is not a configured hook"
 		switch {
@@ -70,8 +88,15 @@ func FuzzServeHook(f *testing.F) {
 		case call.Program == configured:
 			wantError = "no such file"
 		}
-		if strings.Join(actions, "|") != wantAction || !strings.Contains(response.Error, wantError) || (response.Error == "") != (wantError == "") || response.Output != "" {
-			t.Errorf("actions %q, response %+v; want action %q, error %q", actions, response, wantAction, wantError)
+
+		if got := strings.Join(actions, "|"); got != wantAction {
+			t.Errorf("actions = %q, want %q", got, wantAction)
+		}
+		if !matchesError(response.Error, wantError) {
+			t.Errorf("error in the response = %q, want %q", response.Error, wantError)
+		}
+		if response.Output != "" {
+			t.Errorf("output in the response = %q, want none", response.Output)
 		}
 	})
 }

@@ -25,14 +25,17 @@ func ReadKeyFile(path string) (string, error) {
 	case info.Mode().Perm()&0o007 != 0:
 		return "", hint.New("run chmod 640 "+path, "%s is accessible to all users", path)
 	}
+
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return "", err
 	}
+
 	first, _, _ := strings.Cut(string(text), "\n")
 	key := strings.TrimSpace(first)
 	if key == "" || strings.ContainsFunc(key, func(r rune) bool { return r <= ' ' || r > '~' }) {
-		return "", hint.New("put the key, and nothing else, on the first line", "the first line of %s is not a valid key", path)
+		return "", hint.New("put the key, and nothing else, on the first line",
+			"the first line of %s is not a valid key", path)
 	}
 	return key, nil
 }

@@ -11,7 +11,8 @@ import (
 func TestReadKeyFileValidatesModeAndContent(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "key")
-	for text, c := range map[string]struct {
+	tooLong := strings.Repeat("s3cret", maxKeyFileSize/6+1)
+	for text, tt := range map[string]struct {
 		mode         os.FileMode
 		key, wantErr string
 	}{
@@ -21,22 +22,23 @@ func TestReadKeyFileValidatesModeAndContent(t *testing.T) {
 		"":                                 {0o600, "", "not a valid key"},
 		"\ns3cret\n":                       {0o600, "", "not a valid key"},
 		"key: s3cret\n":                    {0o600, "", "not a valid key"},
-		strings.Repeat("s3cret", maxKeyFileSize/6+1): {0o600, "", "not a key file"},
+		tooLong:                            {0o600, "", "not a key file"},
 	} {
-		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.Chmod(path, c.mode); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(path, []byte(text), 0o600), os.Chmod(path, tt.mode))
+
 		key, err := ReadKeyFile(path)
-		if key != c.key || (err == nil) != (c.wantErr == "") || err != nil && (!strings.Contains(err.Error(), c.wantErr) || strings.Contains(err.Error(), "s3cret")) {
-			t.Errorf("%.20q %o: %q, %v", text, c.mode, key, err)
+		if key != tt.key || !matchesError(errorText(err), tt.wantErr) {
+			t.Errorf("ReadKeyFile of %.20q with mode %o = %q, %v; want %q, %q",
+				text, tt.mode, key, err, tt.key, tt.wantErr)
+		}
+		if strings.Contains(errorText(err), "s3cret") {
+			t.Errorf("the error contains the key: %v", err)
 		}
 	}
+
 	for _, other := range []string{dir, filepath.Join(dir, "missing")} {
 		if key, err := ReadKeyFile(other); err == nil {
-			t.Errorf("%s: %q", other, key)
+			t.Errorf("ReadKeyFile(%s) = %q, want an error", other, key)
 		}
 	}
 }

@@ -13,11 +13,13 @@ import (
 func Output(ctx context.Context, name string, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
+
 	cmd := Command(ctx, name, args...)
 	out := headBuffer{limit: 64 << 10}
 	var stderr TailBuffer
 	cmd.Stdout = &out
 	cmd.Stderr = &stderr
+
 	if err := cmd.Run(); err != nil {
 		if ctx.Err() != nil {
 			err = ctx.Err()
@@ -37,12 +39,12 @@ type headBuffer struct {
 	limit int
 }
 
-func (f *headBuffer) Write(p []byte) (int, error) {
-	f.buf.Write(p[:min(len(p), f.limit-f.buf.Len())])
+func (b *headBuffer) Write(p []byte) (int, error) {
+	b.buf.Write(p[:min(len(p), b.limit-b.buf.Len())])
 	return len(p), nil
 }
 
-func (f *headBuffer) String() string { return f.buf.String() }
+func (b *headBuffer) String() string { return b.buf.String() }
 
 // TailBuffer keeps the last 2 KiB written to it. It is safe for concurrent use.
 type TailBuffer struct {
@@ -50,19 +52,20 @@ type TailBuffer struct {
 	buf []byte
 }
 
-func (l *TailBuffer) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (b *TailBuffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+
 	const limit = 2 << 10
-	l.buf = append(l.buf, p[max(0, len(p)-limit):]...)
-	if cut := len(l.buf) - limit; cut > 0 {
-		l.buf = append(l.buf[:0], l.buf[cut:]...)
+	b.buf = append(b.buf, p[max(0, len(p)-limit):]...)
+	if cut := len(b.buf) - limit; cut > 0 {
+		b.buf = append(b.buf[:0], b.buf[cut:]...)
 	}
 	return len(p), nil
 }
 
-func (l *TailBuffer) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return string(l.buf)
+func (b *TailBuffer) String() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return string(b.buf)
 }

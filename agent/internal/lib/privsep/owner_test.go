@@ -1,10 +1,8 @@
 package privsep
 
 import (
-	"errors"
 	"os"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"testing"
 
@@ -20,6 +18,13 @@ func ownerOf(path string) int {
 		return -1
 	}
 	return int(fi.Sys().(*syscall.Stat_t).Uid)
+}
+
+func checkOwnerIs(t *testing.T, path string, want int) {
+	t.Helper()
+	if got := ownerOf(path); got != want {
+		t.Errorf("the owner of %s is %d, want %d", path, got, want)
+	}
 }
 
 // rootOnlyDir returns a directory that only root can modify. t.TempDir is unsuitable because it is under /tmp.
@@ -38,50 +43,49 @@ func rootOnlyDir(t *testing.T) string {
 func TestChownTreeSkipsLinkTargets(t *testing.T) {
 	dir := rootOnlyDir(t)
 	at := func(name string) string { return filepath.Join(dir, name) }
-	for _, err := range []error{
-		os.MkdirAll(at("his/deep"), 0o700), os.MkdirAll(at("roots"), 0o700),
-		os.WriteFile(at("his/deep/state"), nil, 0o600), os.WriteFile(at("roots/shadow"), nil, 0o600), os.WriteFile(at("roots/passwd"), nil, 0o600),
-		os.Symlink(at("roots"), at("his/link")), os.Link(at("roots/passwd"), at("his/second-name")),
-	} {
-		if err != nil {
-			t.Fatal(err)
-		}
+	must(t,
+		os.MkdirAll(at("user/deep"), 0o700),
+		os.WriteFile(at("user/deep/state"), nil, 0o600),
+		os.MkdirAll(at("root"), 0o700),
+		os.WriteFile(at("root/shadow"), nil, 0o600),
+		os.WriteFile(at("root/passwd"), nil, 0o600),
+		os.Symlink(at("root"), at("user/link")),
+		os.Link(at("root/passwd"), at("user/second-name")),
+	)
+
+	if err := ChownTree(at("user"), unprivilegedID, unprivilegedID, nil); err != nil {
+		t.Errorf("ChownTree: %v", err)
 	}
-	if err := ChownTree(at("his"), unprivilegedID, unprivilegedID, nil); err != nil {
-		t.Error(err)
+	for _, name := range []string{"user", "user/deep", "user/deep/state", "user/link"} {
+		checkOwnerIs(t, at(name), unprivilegedID)
 	}
-	for name, want := range map[string]int{
-		"his": unprivilegedID, "his/deep": unprivilegedID, "his/deep/state": unprivilegedID, "his/link": unprivilegedID,
-		"roots": 0, "roots/shadow": 0, "roots/passwd": 0,
-	} {
-		if got := ownerOf(at(name)); got != want {
-			t.Errorf("%s belongs to %d, want %d", name, got, want)
-		}
+	for _, name := range []string{"root", "root/shadow", "root/passwd"} {
+		checkOwnerIs(t, at(name), 0)
 	}
+
 	if err := ChownTree(at("none"), unprivilegedID, unprivilegedID, nil); err != nil {
-		t.Error("missing path: ", err)
+		t.Errorf("ChownTree of a missing path = %v, want nil", err)
 	}
+
 	// The user could have planted a symbolic link inside the user's own directory.
-	if err := os.Symlink(at("roots"), at("his/deep/way")); err != nil {
-		t.Fatal(err)
+	must(t, os.Symlink(at("root"), at("user/deep/way")))
+	if err := ChownTree(at("user/deep/way/shadow"), unprivilegedID, unprivilegedID, nil); err == nil {
+		t.Error("ChownTree through the user's symbolic link succeeded, want an error")
 	}
-	if err := ChownTree(at("his/deep/way/shadow"), unprivilegedID, unprivilegedID, nil); err == nil || ownerOf(at("roots/shadow")) != 0 {
-		t.Errorf("a symbolic link controlled by the user was followed: %v", err)
-	}
+	checkOwnerIs(t, at("root/shadow"), 0)
 }
 
 // Other users must not be able to modify the file or any directory above it.
 func TestResolveTrustedChecksOwnerAndMode(t *testing.T) {
 	dir := rootOnlyDir(t)
 	path := filepath.Join(dir, "a/file")
-	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		t.Fatal(err)
-	}
-	for _, c := range []struct {
+	must(t, os.MkdirAll(filepath.Dir(path), 0o755))
+
+	for _, tt := range []struct {
 		name        string
 		dir, file   os.FileMode
 		owner, user int
-		wrong       string
+		wantErr     string
 	}{
 		{"owned by root", 0o755, 0o644, 0, 0, ""},
 		{"owned by the trusted user", 0o755, 0o644, unprivilegedID, unprivilegedID, ""},
@@ -92,14 +96,16 @@ func TestResolveTrustedChecksOwnerAndMode(t *testing.T) {
 		{"in a directory like /tmp", os.ModeSticky | 0o777, 0o644, 0, 0, ""},
 	} {
 		_ = os.Remove(path)
-		for _, err := range []error{os.WriteFile(path, nil, 0o600), os.Chmod(path, c.file), os.Chown(path, c.owner, 0), os.Chmod(filepath.Dir(path), c.dir)} {
-			if err != nil {
-				t.Fatal(err)
-			}
-		}
-		_, err := ResolveTrusted(path, c.user)
-		if (err == nil) != (c.wrong == "") || err != nil && !strings.Contains(err.Error(), c.wrong) {
-			t.Errorf("%s: %v", c.name, err)
+		must(t,
+			os.WriteFile(path, nil, 0o600),
+			os.Chmod(path, tt.file),
+			os.Chown(path, tt.owner, 0),
+			os.Chmod(filepath.Dir(path), tt.dir),
+		)
+
+		_, err := ResolveTrusted(path, tt.user)
+		if !matchesError(errorText(err), tt.wantErr) {
+			t.Errorf("ResolveTrusted of a file %s returned error %v, want %q", tt.name, err, tt.wantErr)
 		}
 	}
 }
@@ -109,39 +115,59 @@ func TestResolveTrustedChecksOwnerAndMode(t *testing.T) {
 func TestSymlinksOfOtherUsersAreNotFollowed(t *testing.T) {
 	dir := rootOnlyDir(t)
 	at := func(name string) string { return filepath.Join(dir, name) }
-	if err := errors.Join(
-		os.Mkdir(at("root"), 0o755), os.WriteFile(at("root/program"), nil, 0o755),
-		os.Mkdir(at("user"), 0o755), os.Chown(at("user"), unprivilegedID, unprivilegedID),
-		os.Mkdir(at("tmp"), 0o755), os.Chmod(at("tmp"), os.ModeSticky|0o777),
-		os.Symlink("../root/program", at("user/link")), os.Symlink("../root", at("user/dir")),
-		os.Symlink("../root/program", at("tmp/link")), os.Lchown(at("tmp/link"), unprivilegedID, unprivilegedID),
-		os.Symlink(at("user/link"), at("root/indirect")), os.Symlink("../root/./program", at("root/good")), os.Symlink("loop", at("root/loop")),
-	); err != nil {
-		t.Fatal(err)
-	}
+	must(t,
+		os.Mkdir(at("root"), 0o755),
+		os.WriteFile(at("root/program"), nil, 0o755),
+		os.Symlink("../root/./program", at("root/good")),
+		os.Symlink(at("user/link"), at("root/indirect")),
+		os.Symlink("loop", at("root/loop")),
+
+		os.Mkdir(at("user"), 0o755),
+		os.Chown(at("user"), unprivilegedID, unprivilegedID),
+		os.Symlink("../root/program", at("user/link")),
+		os.Symlink("../root", at("user/dir")),
+
+		os.Mkdir(at("tmp"), 0o755),
+		os.Chmod(at("tmp"), os.ModeSticky|0o777),
+		os.Symlink("../root/program", at("tmp/link")),
+		os.Lchown(at("tmp/link"), unprivilegedID, unprivilegedID),
+	)
+
 	if got, err := ResolveTrusted(at("root/good"), 0); err != nil || got != at("root/program") {
-		t.Errorf("root's own link: %q, %v", got, err)
+		t.Errorf("ResolveTrusted of root's own link = %q, %v; want %q", got, err, at("root/program"))
 	}
 	for _, name := range []string{"user/link", "user/dir/program", "tmp/link", "root/indirect", "root/loop"} {
 		if got, err := ResolveTrusted(at(name), 0); err == nil {
-			t.Errorf("ResolveTrusted follows %s to %s", name, got)
+			t.Errorf("ResolveTrusted(%s) = %s, want an error", name, got)
 		}
-		if err := ChownTree(at(name), unprivilegedID, unprivilegedID, nil); err == nil || ownerOf(at("root/program")) != 0 {
-			t.Errorf("ChownTree follows %s", name)
+		if err := ChownTree(at(name), unprivilegedID, unprivilegedID, nil); err == nil {
+			t.Errorf("ChownTree(%s) succeeded, want an error", name)
 		}
+		checkOwnerIs(t, at("root/program"), 0)
 	}
+
+	// No directory is created or changed through the user's link.
 	if err := MkdirAll(at("user/dir/new/pins"), 0o700); err == nil || ownerOf(at("root/new")) != -1 {
-		t.Error("MkdirAll follows a link")
+		t.Errorf("MkdirAll through a link returned %v, want an error and no new directory", err)
 	}
-	if err := MakeGroupDir(at("user/dir"), unprivilegedID, unprivilegedID); err == nil || ownerOf(at("root")) != 0 {
-		t.Error("MakeGroupDir follows a link")
+	if err := MakeGroupDir(at("user/dir"), unprivilegedID, unprivilegedID); err == nil {
+		t.Error("MakeGroupDir of a link succeeded, want an error")
 	}
-	if err := errors.Join(MkdirAll(at("root/new/pins"), 0o700), MakeGroupDir(at("user/group"), unprivilegedID, unprivilegedID)); err != nil {
-		t.Error(err)
+	checkOwnerIs(t, at("root"), 0)
+
+	// Without a link, both functions succeed.
+	if err := MkdirAll(at("root/new/pins"), 0o700); err != nil {
+		t.Errorf("MkdirAll: %v", err)
 	}
-	if fi, err := os.Stat(at("user/group")); err != nil || fi.Mode() != os.ModeDir|os.ModeSetgid|0o700 || ownerOf(at("user/group")) != unprivilegedID {
-		t.Errorf("the group directory: %v, %v", fi, err)
+	if err := MakeGroupDir(at("user/group"), unprivilegedID, unprivilegedID); err != nil {
+		t.Fatalf("MakeGroupDir: %v", err)
 	}
+	info, err := os.Stat(at("user/group"))
+	must(t, err)
+	if want := os.ModeDir | os.ModeSetgid | 0o700; info.Mode() != want {
+		t.Errorf("the group directory has mode %v, want %v", info.Mode(), want)
+	}
+	checkOwnerIs(t, at("user/group"), unprivilegedID)
 }
 
 // The owner of a directory can replace its entries, so a directory that contains programs keeps its owner.
@@ -149,14 +175,19 @@ func TestChownTreeKeepsOwnerOfSharedDirectory(t *testing.T) {
 	dir := rootOnlyDir(t)
 	state := filepath.Join(dir, "state.db")
 	programs := filepath.Join(dir, "sbin")
-	if err := errors.Join(os.WriteFile(state, nil, 0o600), os.Mkdir(programs, 0o755)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(state, nil, 0o600), os.Mkdir(programs, 0o755))
 	only := func(name string) bool { return name == "state.db" }
-	if err := ChownTree(dir, unprivilegedID, unprivilegedID, only); err == nil || ownerOf(dir) != 0 || ownerOf(programs) != 0 || ownerOf(state) != unprivilegedID {
-		t.Errorf("with programs: %v, owners %d, %d, %d", err, ownerOf(dir), ownerOf(programs), ownerOf(state))
+
+	if err := ChownTree(dir, unprivilegedID, unprivilegedID, only); err == nil {
+		t.Error("ChownTree of a directory with programs succeeded, want an error")
 	}
-	if err := errors.Join(os.Remove(programs), ChownTree(dir, unprivilegedID, unprivilegedID, only)); err != nil || ownerOf(dir) != unprivilegedID {
-		t.Errorf("without programs: %v, owner %d", err, ownerOf(dir))
+	checkOwnerIs(t, dir, 0)
+	checkOwnerIs(t, programs, 0)
+	checkOwnerIs(t, state, unprivilegedID)
+
+	must(t, os.Remove(programs))
+	if err := ChownTree(dir, unprivilegedID, unprivilegedID, only); err != nil {
+		t.Errorf("ChownTree of a directory without programs: %v", err)
 	}
+	checkOwnerIs(t, dir, unprivilegedID)
 }

@@ -19,11 +19,12 @@ func ResolveTrusted(path string, uid int) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	fi, err := os.Lstat(resolved)
+
+	info, err := os.Lstat(resolved)
 	if err != nil {
 		return "", err
 	}
-	return resolved, checkOwner(resolved, fi, uid)
+	return resolved, checkOwner(resolved, info, uid)
 }
 
 // resolvePath follows path one element at a time and returns a path without symbolic links. Only root and uid may
@@ -37,7 +38,8 @@ func resolvePath(path string, uid int) (string, error) {
 		}
 		path = wd + "/" + path
 	}
-	at := "/"
+
+	resolved := "/"
 	rest := path
 	for links := 0; rest != ""; {
 		var name string
@@ -45,15 +47,18 @@ func resolvePath(path string, uid int) (string, error) {
 		if name == "" {
 			continue
 		}
-		next := filepath.Join(at, name) // the path resolved so far has no symbolic links, so ".." can be resolved lexically
-		fi, err := lstatChecked(at, next, uid)
+
+		// The path resolved so far has no symbolic links, so ".." can be resolved lexically.
+		next := filepath.Join(resolved, name)
+		info, err := lstatChecked(resolved, next, uid)
 		if err != nil {
 			return "", err
 		}
-		if fi.Mode()&fs.ModeSymlink == 0 {
-			at = next
+		if info.Mode()&fs.ModeSymlink == 0 {
+			resolved = next
 			continue
 		}
+
 		links++
 		if links > maxSymlinks {
 			return "", &fs.PathError{Op: "resolve", Path: path, Err: syscall.ELOOP}
@@ -64,10 +69,10 @@ func resolvePath(path string, uid int) (string, error) {
 		}
 		rest = target + "/" + rest
 		if filepath.IsAbs(target) {
-			at = "/"
+			resolved = "/"
 		}
 	}
-	return at, nil
+	return resolved, nil
 }
 
 // lstatChecked returns the file info of path, an entry of dir. It checks the owner of dir, and of path if that is a
@@ -80,22 +85,31 @@ func lstatChecked(dir, path string, uid int) (fs.FileInfo, error) {
 	if err != nil {
 		return nil, err
 	}
-	fi, err := os.Lstat(path)
-	if err == nil && fi.Mode()&fs.ModeSymlink != 0 {
-		err = checkOwner(path, fi, uid)
+
+	info, err := os.Lstat(path)
+	if err == nil && info.Mode()&fs.ModeSymlink != 0 {
+		err = checkOwner(path, info, uid)
 	}
-	return fi, err
+	return info, err
 }
 
 // checkOwner returns an error if a user other than root and uid can change the file. It accepts a sticky directory such
 // as /tmp, in which users can replace only their own entries.
-func checkOwner(path string, fi fs.FileInfo, uid int) error {
-	st := fi.Sys().(*syscall.Stat_t)
-	writable := fi.Mode().Perm()&0o002 != 0 || fi.Mode().Perm()&0o020 != 0 && st.Gid != 0
-	switch {
-	case st.Uid != 0 && int(st.Uid) != uid:
-		return fmt.Errorf("%s is owned by UID %d, which is not trusted; run chown root on it", path, st.Uid)
-	case writable && fi.Mode()&fs.ModeSymlink == 0 && !(fi.IsDir() && fi.Mode()&fs.ModeSticky != 0):
+func checkOwner(path string, info fs.FileInfo, uid int) error {
+	stat := info.Sys().(*syscall.Stat_t)
+	if stat.Uid != 0 && int(stat.Uid) != uid {
+		return fmt.Errorf("%s is owned by UID %d, which is not trusted; run chown root on it", path, stat.Uid)
+	}
+
+	mode := info.Mode()
+	isStickyDir := mode.IsDir() && mode&fs.ModeSticky != 0
+	if isStickyDir || mode&fs.ModeSymlink != 0 {
+		return nil
+	}
+
+	othersCanWrite := mode&0o002 != 0
+	groupCanWrite := mode&0o020 != 0 && stat.Gid != 0
+	if othersCanWrite || groupCanWrite {
 		return fmt.Errorf("%s is writable by users other than its owner; run chmod go-w on it", path)
 	}
 	return nil
