@@ -78,20 +78,22 @@ type queuedCall struct {
 // known to hang. If Do returns ErrStalled, f stays queued.
 func (q *Queue) Do(path string, timeout time.Duration, f func() error) error {
 	q.mu.Lock()
-	i := slices.IndexFunc(q.waiting, func(c *queuedCall) bool { return c.path == path })
+	i := slices.IndexFunc(q.waiting, func(call *queuedCall) bool { return call.path == path })
 	if i < 0 {
 		i = len(q.waiting)
 		q.waiting = append(q.waiting, &queuedCall{Call: Call{done: make(chan struct{})}, path: path})
 	}
-	c := q.waiting[i]
-	c.f = f
+	call := q.waiting[i]
+	call.f = f
+
 	if q.runningSince.IsZero() {
 		q.runningSince = time.Now()
 		go q.drain()
 	}
 	timeout -= time.Since(q.runningSince)
 	q.mu.Unlock()
-	return c.Wait(timeout)
+
+	return call.Wait(timeout)
 }
 
 // Busy reports whether an operation is queued or running.
@@ -115,6 +117,7 @@ func (q *Queue) next() *queuedCall {
 		q.runningSince = time.Time{}
 		return nil
 	}
+
 	c := q.waiting[0]
 	q.waiting = slices.Delete(q.waiting, 0, 1)
 	q.runningSince = time.Now()

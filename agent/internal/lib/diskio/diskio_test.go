@@ -14,22 +14,37 @@ func TestQueueKeepsLatestOperationPerFileWhileDiskHangs(t *testing.T) {
 		var q Queue
 		var done []string
 		disk := make(chan struct{})
+
 		start := time.Now()
 		for _, op := range []string{"a write", "a remove", "b write", "a rewrite"} {
-			if err := q.Do(op[:1], time.Second, func() error { <-disk; done = append(done, op); return nil }); !errors.Is(err, ErrStalled) {
-				t.Errorf("%s: %v", op, err)
+			err := q.Do(op[:1], time.Second, func() error {
+				<-disk
+				done = append(done, op)
+				return nil
+			})
+			if !errors.Is(err, ErrStalled) {
+				t.Errorf("Do(%s) = %v, want ErrStalled", op, err)
 			}
 		}
-		if waited := time.Since(start); waited != time.Second || !q.Busy() {
-			t.Errorf("waited %s in total, busy %t", waited, q.Busy())
+		if waited := time.Since(start); waited != time.Second {
+			t.Errorf("the callers waited %s in total, want 1s", waited)
 		}
+		if !q.Busy() {
+			t.Error("Busy() = false while the disk hangs, want true")
+		}
+
 		close(disk)
 		synctest.Wait()
-		if want := []string{"a write", "a rewrite", "b write"}; q.Busy() || !slices.Equal(done, want) {
+		if want := []string{"a write", "a rewrite", "b write"}; !slices.Equal(done, want) {
 			t.Errorf("ran %q, want %q", done, want)
 		}
-		if err := q.Do("a", time.Second, func() error { panic("bug") }); err == nil || !strings.Contains(err.Error(), "bug") {
-			t.Errorf("a panic returned %v", err)
+		if q.Busy() {
+			t.Error("Busy() = true after the disk recovered, want false")
+		}
+
+		err := q.Do("a", time.Second, func() error { panic("bug") })
+		if err == nil || !strings.Contains(err.Error(), "bug") {
+			t.Errorf("Do of a function that panics = %v, want an error with the panic's value", err)
 		}
 	})
 }

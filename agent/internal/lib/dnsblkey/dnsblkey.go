@@ -23,19 +23,24 @@ func Required(zone string) bool {
 // Cut splits the lower-case name of a DNSBL into the key, if there is one, and the zone.
 func Cut(name string) (key, zone string) {
 	first, rest, _ := strings.Cut(name, ".")
-	if Required(rest) || looksLikeKey(first) && strings.Contains(rest, ".") {
+	isKeyOfOtherList := looksLikeKey(first) && strings.Contains(rest, ".")
+	if Required(rest) || isKeyOfOtherList {
 		return first, rest
 	}
 	return "", name
 }
 
 func looksLikeKey(label string) bool {
-	return len(label) >= minKeyLen && strings.ContainsAny(label, "0123456789") && strings.ContainsAny(label, "abcdefghijklmnopqrstuvwxyz")
+	return len(label) >= minKeyLen &&
+		strings.ContainsAny(label, "0123456789") &&
+		strings.ContainsAny(label, "abcdefghijklmnopqrstuvwxyz")
 }
 
 // zoneIntroducers are the lower-case words after which a rejection or a log line names a DNSBL.
-var zoneIntroducers = []string{"blocked using ", "blocked by ", "listed at ", "listed by ", "listed in ", "listed on ", "list at ",
-	"found in ", "rbl on ", "rbl at ", "rbl (", "by domain "}
+var zoneIntroducers = []string{
+	"blocked using ", "blocked by ", "listed at ", "listed by ", "listed in ", "listed on ", "list at ",
+	"found in ", "rbl on ", "rbl at ", "rbl (", "by domain ",
+}
 
 // reversedAddr matches the IPv4 or IPv6 address at the start of a query name.
 var reversedAddr = regexp.MustCompile(`^(?:(?:[0-9a-f]\.){32}|(?:\d{1,3}\.){4})`)
@@ -49,12 +54,15 @@ func Mask(text string) string {
 		for end < len(text) && isNameByte(text[end]) {
 			end++
 		}
-		if from, to := findKey(text[:start], text[start:end]); from < to {
+
+		from, to := findKey(text[:start], text[start:end])
+		if from < to {
 			out.WriteString(text[copied:start+from] + "***")
 			copied = start + to
 		}
 		start = end
 	}
+
 	if copied == 0 {
 		return text
 	}
@@ -68,18 +76,23 @@ func findKey(before, name string) (from, to int) {
 		return 0, 0
 	}
 	name = strings.ToLower(name)
+
+	// A name under one of the keyedDomains has the key in a fixed place.
 	for _, domain := range keyedDomains {
 		if i := strings.Index(name, domain); i >= 0 {
 			to = max(0, strings.LastIndexByte(name[:i], '.'))
 			return strings.LastIndexByte(name[:to], '.') + 1, to
 		}
 	}
+
+	// Any other name may have a key only if it is a query, or is introduced as a DNSBL.
 	if strings.Count(name, ".") > 5 {
 		if address := reversedAddr.FindString(name); address != "" {
 			key, _ := Cut(name[len(address):])
 			return len(address), len(address) + len(key)
 		}
 	}
+
 	before = strings.ToLower(before[max(0, len(before)-16):])
 	if slices.ContainsFunc(zoneIntroducers, func(words string) bool { return strings.HasSuffix(before, words) }) {
 		key, _ := Cut(name)
@@ -89,5 +102,7 @@ func findKey(before, name string) (from, to int) {
 }
 
 func isNameByte(c byte) bool {
-	return 'a' <= c|0x20 && c|0x20 <= 'z' || '0' <= c && c <= '9' || c == '.' || c == '-' || c == '_'
+	isLetter := 'a' <= c|0x20 && c|0x20 <= 'z'
+	isDigit := '0' <= c && c <= '9'
+	return isLetter || isDigit || c == '.' || c == '-' || c == '_'
 }

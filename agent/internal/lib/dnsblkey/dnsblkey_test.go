@@ -38,8 +38,10 @@ func TestCut(t *testing.T) {
 		"dnsbl-1.uceprotect.net":          "",
 		key + ".example":                  "",
 	} {
-		if got, zone := Cut(name); got != want || strings.TrimPrefix(got+"."+zone, ".") != name {
-			t.Errorf("Cut(%q) = %q, %q; want the key %q", name, got, zone, want)
+		got, zone := Cut(name)
+		wantZone := strings.TrimPrefix(name, want+".")
+		if got != want || zone != wantZone {
+			t.Errorf("Cut(%q) = %q, %q; want %q, %q", name, got, zone, want, wantZone)
 		}
 	}
 }

@@ -27,35 +27,36 @@ type heldSocket struct {
 	name      string // name of the socket in systemd
 }
 
-// matches reports whether k can be used in place of a new socket for the given network and address.
-func (k *heldSocket) matches(network string, at netip.AddrPort) bool {
-	if network[:len("tcp")] != k.network || at.Port() != k.addr.Port() {
+// matches reports whether s can be used in place of a new socket for the given network and address.
+func (s *heldSocket) matches(network string, at netip.AddrPort) bool {
+	if network[:len("tcp")] != s.network || at.Port() != s.addr.Port() {
 		return false
 	}
+
 	want := at.Addr().Unmap()
-	have := k.addr.Addr()
+	have := s.addr.Addr()
 	if want.IsUnspecified() && have.IsUnspecified() {
-		return k.dualStack || want.Is4() == have.Is4()
+		return s.dualStack || want.Is4() == have.Is4()
 	}
 	return want == have
 }
 
-func (k *heldSocket) matchesAddr(a net.Addr) bool {
+func (s *heldSocket) matchesAddr(a net.Addr) bool {
 	at, err := netip.ParseAddrPort(a.String())
-	return err == nil && k.matches(a.Network(), at)
+	return err == nil && s.matches(a.Network(), at)
 }
 
 // duplicate returns a new file descriptor for the same socket.
-func duplicate(k *heldSocket) (socket, error) {
-	f, err := k.File()
+func duplicate(held *heldSocket) (socket, error) {
+	f, err := held.File()
 	if err != nil {
 		return nil, err
 	}
-	d, err := socketFromFile(f)
+	copied, err := socketFromFile(f)
 	if err != nil {
 		return nil, err
 	}
-	return d.socket, nil
+	return copied.socket, nil
 }
 
 // socketFromFile checks that f is a listening TCP socket or an unconnected UDP socket, and returns it with its address.
@@ -63,41 +64,51 @@ func duplicate(k *heldSocket) (socket, error) {
 func socketFromFile(f *os.File) (*heldSocket, error) {
 	defer f.Close()
 	fd := int(f.Fd())
-	get := func(level, option int) int {
+	sockopt := func(level, option int) int {
 		n, err := unix.GetsockoptInt(fd, level, option)
 		if err != nil {
 			return -1
 		}
 		return n
 	}
-	k := &heldSocket{dualStack: get(unix.IPPROTO_IPV6, unix.IPV6_V6ONLY) == 0}
-	switch get(unix.SOL_SOCKET, unix.SO_PROTOCOL) {
+
+	held := &heldSocket{dualStack: sockopt(unix.IPPROTO_IPV6, unix.IPV6_V6ONLY) == 0}
+	switch sockopt(unix.SOL_SOCKET, unix.SO_PROTOCOL) {
 	case unix.IPPROTO_TCP, unix.IPPROTO_MPTCP: // Go listens with MPTCP if the kernel supports it
-		if get(unix.SOL_SOCKET, unix.SO_ACCEPTCONN) != 1 {
+		if sockopt(unix.SOL_SOCKET, unix.SO_ACCEPTCONN) != 1 {
 			return nil, errors.New("the TCP socket is not listening")
 		}
-		l, err := net.FileListener(f)
+		listener, err := net.FileListener(f)
 		if err != nil {
 			return nil, fmt.Errorf("cannot use the TCP socket: %w", err)
 		}
-		k.socket, k.network, k.addr = l.(*net.TCPListener), "tcp", l.Addr().(*net.TCPAddr).AddrPort()
+		held.socket = listener.(*net.TCPListener)
+		held.network = "tcp"
+		held.addr = listener.Addr().(*net.TCPAddr).AddrPort()
+
 	case unix.IPPROTO_UDP:
 		if _, err := unix.Getpeername(fd); err == nil {
 			return nil, errors.New("the UDP socket is connected")
 		}
+
 		// systemd sets SO_REUSEADDR on every socket of a .socket unit. With UDP, any user that also sets it could bind
 		// the same port and receive the datagrams (socket(7); udp_lib_lport_inuse in the kernel).
 		if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 0); err != nil {
 			return nil, fmt.Errorf("cannot clear SO_REUSEADDR on the UDP socket: %w", err)
 		}
-		c, err := net.FilePacketConn(f)
+
+		conn, err := net.FilePacketConn(f)
 		if err != nil {
 			return nil, fmt.Errorf("cannot use the UDP socket: %w", err)
 		}
-		k.socket, k.network, k.addr = c.(*net.UDPConn), "udp", c.LocalAddr().(*net.UDPAddr).AddrPort()
+		held.socket = conn.(*net.UDPConn)
+		held.network = "udp"
+		held.addr = conn.LocalAddr().(*net.UDPAddr).AddrPort()
+
 	default:
 		return nil, errors.New("not a TCP or UDP socket")
 	}
-	k.addr = netip.AddrPortFrom(k.addr.Addr().Unmap(), k.addr.Port())
-	return k, nil
+
+	held.addr = netip.AddrPortFrom(held.addr.Addr().Unmap(), held.addr.Port())
+	return held, nil
 }

@@ -45,23 +45,25 @@ func receive(log *slog.Logger, from notifySocket, files []*os.File, wanted []net
 	var unused []string
 	for _, f := range files {
 		name := f.Name()
-		k, err := socketFromFile(f)
-		if err == nil && !slices.ContainsFunc(wanted, k.matchesAddr) {
-			k.Close()
-			err = errors.New("the config has no listener on " + k.network + " " + k.addr.String())
+		held, err := socketFromFile(f)
+		if err == nil && !slices.ContainsFunc(wanted, held.matchesAddr) {
+			held.Close()
+			err = errors.New("the config has no listener on " + held.network + " " + held.addr.String())
 		}
+
 		switch {
 		case err == nil:
-			k.name = name
-			s.heldSockets = append(s.heldSockets, k)
-			log.Debug("received a socket from systemd", "network", k.network, "listen", k.addr)
+			held.name = name
+			s.heldSockets = append(s.heldSockets, held)
+			log.Debug("received a socket from systemd", "network", held.network, "listen", held.addr)
 		case isStoredName(name): // the config has changed since the socket was stored
 			unused = append(unused, name)
 		default:
-			log.Warn("ignoring a socket from systemd", "socket", name, "error", err,
-				"hint", "set ListenDatagram= and ListenStream= in the .socket unit to the listen addresses in mxshield.yaml")
+			log.Warn("ignoring a socket from systemd", "socket", name, "error", err, "hint",
+				"set ListenDatagram= and ListenStream= in the .socket unit to the listen addresses in mxshield.yaml")
 		}
 	}
+
 	s.removeFromStore(unused)
 	return s
 }
@@ -88,45 +90,50 @@ func (s *Sockets) listen(network string, at netip.AddrPort, open func() (socket,
 	if s == nil {
 		return open()
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, k := range s.heldSockets {
-		if k.matches(network, at) {
-			return duplicate(k)
+	for _, held := range s.heldSockets {
+		if held.matches(network, at) {
+			return duplicate(held)
 		}
 	}
-	l, err := open()
+
+	opened, err := open()
 	if err != nil {
 		// The agent serves a port over both TCP and UDP or not at all. If only one of the sockets stayed open, its
 		// clients would time out.
 		s.releaseLocked(at)
 		return nil, err
 	}
+
 	if s.systemd != "" && at.Port() != 0 {
-		if err := s.storeLocked(l); err != nil {
-			s.log.Warn("cannot store the socket in systemd; another process could take its port while the agent restarts", "listen", at, "error", err)
+		if err := s.storeLocked(opened); err != nil {
+			s.log.Warn("cannot store the socket in systemd; "+
+				"another process could take its port while the agent restarts", "listen", at, "error", err)
 		}
 	}
-	return l, nil
+	return opened, nil
 }
 
 // storeLocked passes a duplicate of a socket to systemd. It retains another duplicate in case this process opens the
 // port again.
-func (s *Sockets) storeLocked(l socket) error {
-	f, err := l.File()
+func (s *Sockets) storeLocked(opened socket) error {
+	f, err := opened.File()
 	if err != nil {
 		return err
 	}
-	k, err := socketFromFile(f)
+	held, err := socketFromFile(f)
 	if err != nil {
 		return err
 	}
-	k.name = storedName(k.network, k.addr)
-	if err := s.systemd.store(k, k.name); err != nil {
-		k.Close()
+
+	held.name = storedName(held.network, held.addr)
+	if err := s.systemd.store(held, held.name); err != nil {
+		held.Close()
 		return err
 	}
-	s.heldSockets = append(s.heldSockets, k)
+	s.heldSockets = append(s.heldSockets, held)
 	return nil
 }
 
@@ -134,12 +141,12 @@ func (s *Sockets) storeLocked(l socket) error {
 // sockets of a .socket unit always stay open.
 func (s *Sockets) releaseLocked(at netip.AddrPort) {
 	var unused []string
-	s.heldSockets = slices.DeleteFunc(s.heldSockets, func(k *heldSocket) bool {
-		if !isStoredName(k.name) || !k.matches(k.network, at) {
+	s.heldSockets = slices.DeleteFunc(s.heldSockets, func(held *heldSocket) bool {
+		if !isStoredName(held.name) || !held.matches(held.network, at) {
 			return false
 		}
-		k.Close()
-		unused = append(unused, k.name)
+		held.Close()
+		unused = append(unused, held.name)
 		return true
 	})
 	s.removeFromStore(unused)
@@ -151,7 +158,8 @@ func (s *Sockets) removeFromStore(names []string) {
 		return
 	}
 	if err := s.systemd.remove(names); err != nil {
-		s.log.Warn("cannot remove unused sockets from systemd; their ports may stay open", "sockets", strings.Join(names, ", "), "error", err,
+		s.log.Warn("cannot remove unused sockets from systemd; their ports may stay open",
+			"sockets", strings.Join(names, ", "), "error", err,
 			"hint", "run `systemctl stop mxshield-agent` to release them")
 	}
 }

@@ -23,6 +23,7 @@ type fakeSystemd struct {
 	t    *testing.T
 	path notifySocket
 	conn *net.UnixConn
+
 	mu   sync.Mutex
 	held []*os.File
 }
@@ -30,18 +31,19 @@ type fakeSystemd struct {
 func newFakeSystemd(t *testing.T) *fakeSystemd {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "notify")
-	c, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
+	conn, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &fakeSystemd{t: t, path: notifySocket(path), conn: c}
+
+	s := &fakeSystemd{t: t, path: notifySocket(path), conn: conn}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		s.serve()
 	}()
 	t.Cleanup(func() {
-		c.Close()
+		conn.Close()
 		<-done
 		s.remove(func(*os.File) bool { return true })
 	})
@@ -49,18 +51,20 @@ func newFakeSystemd(t *testing.T) *fakeSystemd {
 }
 
 func (s *fakeSystemd) serve() {
-	b := make([]byte, 4096)
+	buf := make([]byte, 4096)
 	oob := make([]byte, 256)
 	for {
-		n, on, _, _, err := s.conn.ReadMsgUnix(b, oob)
+		n, oobLen, _, _, err := s.conn.ReadMsgUnix(buf, oob)
 		if err != nil {
 			return
 		}
+
 		var fds []int
-		if msgs, err := unix.ParseSocketControlMessage(oob[:on]); err == nil && len(msgs) == 1 {
+		if msgs, err := unix.ParseSocketControlMessage(oob[:oobLen]); err == nil && len(msgs) == 1 {
 			fds, _ = unix.ParseUnixRights(&msgs[0])
 		}
-		text := string(b[:n])
+
+		text := string(buf[:n])
 		_, name, _ := strings.Cut(text, "FDNAME=")
 		switch {
 		case strings.HasPrefix(text, "FDSTORE=1\n"):
@@ -89,6 +93,7 @@ func (s *fakeSystemd) names() (list []string) {
 	if err := s.path.remove([]string{"nobody"}); err != nil {
 		s.t.Fatal(err)
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, f := range s.held {
@@ -100,7 +105,7 @@ func (s *fakeSystemd) names() (list []string) {
 
 // startAgent simulates the start of an agent that receives the stored sockets and those in more. The agent stops when
 // the test ends or when end is called.
-func (s *fakeSystemd) startAgent(log *slog.Logger, more []*os.File, wanted ...net.Addr) (a *Sockets, end func()) {
+func (s *fakeSystemd) startAgent(log *slog.Logger, more []*os.File, wanted ...net.Addr) (sockets *Sockets, end func()) {
 	s.t.Helper()
 	s.names()
 	files := more
@@ -109,15 +114,16 @@ func (s *fakeSystemd) startAgent(log *slog.Logger, more []*os.File, wanted ...ne
 		files = append(files, dup(s.t, f, f.Name()))
 	}
 	s.mu.Unlock()
-	a = receive(log, s.path, files, wanted)
+
+	sockets = receive(log, s.path, files, wanted)
 	end = func() {
-		for _, k := range a.heldSockets {
-			k.Close()
+		for _, held := range sockets.heldSockets {
+			held.Close()
 		}
-		a.heldSockets = nil
+		sockets.heldSockets = nil
 	}
 	s.t.Cleanup(end)
-	return a, end
+	return sockets, end
 }
 
 func dup(t *testing.T, f interface{ Fd() uintptr }, name string) *os.File {
@@ -140,6 +146,7 @@ func freePort(t *testing.T) uint16 {
 			t.Fatal(err)
 		}
 		defer c.Close()
+
 		port := c.LocalAddr().(*net.UDPAddr).AddrPort().Port()
 		if l, err := net.ListenTCP("tcp4", &net.TCPAddr{Port: int(port)}); err == nil {
 			l.Close()
@@ -160,13 +167,13 @@ func (p listenerPair) close() {
 	p.tcp.Close()
 }
 
-func listen(t *testing.T, a *Sockets, at netip.AddrPort) listenerPair {
+func listen(t *testing.T, sockets *Sockets, at netip.AddrPort) listenerPair {
 	t.Helper()
-	udp, err := a.ListenUDP("udp", net.UDPAddrFromAddrPort(at))
+	udp, err := sockets.ListenUDP("udp", net.UDPAddrFromAddrPort(at))
 	if err != nil {
 		t.Fatal(err)
 	}
-	tcp, err := a.ListenTCP("tcp", net.TCPAddrFromAddrPort(at))
+	tcp, err := sockets.ListenTCP("tcp", net.TCPAddrFromAddrPort(at))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -203,16 +210,17 @@ func TestPortsStayOpenAcrossRestart(t *testing.T) {
 			testenv.Require(t, testenv.Feature("the address "+host, err))
 			probe.Close()
 
-			s := newFakeSystemd(t)
+			systemd := newFakeSystemd(t)
 			at := netip.AddrPortFrom(netip.MustParseAddr(host), freePort(t))
 			target := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), at.Port())
 			if host == "::1" {
 				target = at
 			}
-			first, end := s.startAgent(discardLog, nil, udpAndTCPAddrs(at)...)
+			first, end := systemd.startAgent(discardLog, nil, udpAndTCPAddrs(at)...)
 			listen(t, first, at).close()
 			end() // the agent exits, which closes its sockets
 
+			// Clients arrive while no agent runs.
 			query, err := net.Dial("udp", target.String())
 			if err != nil {
 				t.Fatal(err)
@@ -230,27 +238,29 @@ func TestPortsStayOpenAcrossRestart(t *testing.T) {
 				t.Error("another program can bind the port")
 			}
 
-			next, _ := s.startAgent(discardLog, nil, udpAndTCPAddrs(at)...)
+			next, _ := systemd.startAgent(discardLog, nil, udpAndTCPAddrs(at)...)
 			if len(next.heldSockets) != 2 {
 				t.Fatalf("adopted %d sockets, want 2", len(next.heldSockets))
 			}
-			now := listen(t, next, at)
-			b := make([]byte, 100)
-			_ = now.udp.SetReadDeadline(time.Now().Add(10 * time.Second))
-			if n, _, err := now.udp.ReadFrom(b); err != nil || string(b[:n]) != "are you there" {
-				t.Errorf("the query: %q, %v", b[:n], err)
+			listeners := listen(t, next, at)
+			buf := make([]byte, 100)
+			_ = listeners.udp.SetReadDeadline(time.Now().Add(10 * time.Second))
+			if n, _, err := listeners.udp.ReadFrom(buf); err != nil || string(buf[:n]) != "are you there" {
+				t.Errorf("ReadFrom() = %q, %v; want the query that was sent during the restart", buf[:n], err)
 			}
-			_ = now.tcp.SetDeadline(time.Now().Add(10 * time.Second))
-			c, err := now.tcp.Accept()
+
+			_ = listeners.tcp.SetDeadline(time.Now().Add(10 * time.Second))
+			accepted, err := listeners.tcp.Accept()
 			if err != nil {
-				t.Fatal("the connection: ", err)
+				t.Fatalf("cannot accept the connection that was made during the restart: %v", err)
 			}
-			c.Close()
+			accepted.Close()
+
 			// A server may fail and then listen again in the same process.
-			now.close()
+			listeners.close()
 			listen(t, next, at)
-			if names := s.names(); len(names) != 2 {
-				t.Errorf("systemd holds %v", names)
+			if names := systemd.names(); len(names) != 2 {
+				t.Errorf("systemd holds %v, want 2 sockets", names)
 			}
 		})
 	}
@@ -259,39 +269,46 @@ func TestPortsStayOpenAcrossRestart(t *testing.T) {
 // Sockets that the new config does not need are closed, in systemd too, before any new one is opened. Otherwise,
 // binding 0.0.0.0 would conflict with 127.0.0.1.
 func TestUnusedSocketsAreClosedAfterAddressChange(t *testing.T) {
-	s := newFakeSystemd(t)
+	systemd := newFakeSystemd(t)
 	at := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), freePort(t))
-	old, end := s.startAgent(discardLog, nil, udpAndTCPAddrs(at)...)
+	old, end := systemd.startAgent(discardLog, nil, udpAndTCPAddrs(at)...)
 	listen(t, old, at).close()
 	end()
+
 	wide := netip.AddrPortFrom(netip.IPv4Unspecified(), at.Port())
-	next, end := s.startAgent(discardLog, nil, udpAndTCPAddrs(wide)...)
+	next, end := systemd.startAgent(discardLog, nil, udpAndTCPAddrs(wide)...)
 	listen(t, next, wide).close()
 	end()
-	_, end = s.startAgent(discardLog, nil)
-	if isPortInUse(at) || s.names() != nil {
-		t.Errorf("an agent without listeners keeps the port: %v", s.names())
+
+	_, end = systemd.startAgent(discardLog, nil)
+	if isPortInUse(at) {
+		t.Error("an agent without listeners keeps the port open")
+	}
+	if names := systemd.names(); names != nil {
+		t.Errorf("systemd holds %v for an agent without listeners, want nothing", names)
 	}
 	end()
 }
 
 // If only one of the TCP and UDP sockets can be opened, it is closed again, because the agent would not serve it.
 func TestFailedTCPListenReleasesUDPSocket(t *testing.T) {
-	s := newFakeSystemd(t)
+	systemd := newFakeSystemd(t)
 	at := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), freePort(t))
 	other, err := net.Listen("tcp4", at.String())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer other.Close()
-	a, _ := s.startAgent(discardLog, nil, udpAndTCPAddrs(at)...)
-	udp, err := a.ListenUDP("udp", net.UDPAddrFromAddrPort(at))
+
+	sockets, _ := systemd.startAgent(discardLog, nil, udpAndTCPAddrs(at)...)
+	udp, err := sockets.ListenUDP("udp", net.UDPAddrFromAddrPort(at))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := a.ListenTCP("tcp", net.TCPAddrFromAddrPort(at)); err == nil {
+	if _, err := sockets.ListenTCP("tcp", net.TCPAddrFromAddrPort(at)); err == nil {
 		t.Fatal("ListenTCP succeeded on a port that is in use")
 	}
+
 	udp.Close()
 	c, err := net.ListenPacket("udp4", at.String())
 	if err != nil {
@@ -304,13 +321,15 @@ func TestFailedTCPListenReleasesUDPSocket(t *testing.T) {
 // lets other programs share the UDP port, so the package clears that option.
 func TestSocketUnitSocketsAreAdopted(t *testing.T) {
 	at := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), freePort(t))
-	unit := func(kind, proto int, listen bool) *os.File {
+
+	unitSocket := func(kind, proto int, listen bool) *os.File {
 		t.Helper()
 		fd, err := unix.Socket(unix.AF_INET, kind|unix.SOCK_CLOEXEC, proto)
 		if err != nil {
 			t.Fatal(err)
 		}
 		f := os.NewFile(uintptr(fd), "mxshield-agent.socket")
+
 		if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1); err != nil {
 			t.Fatal(err)
 		}
@@ -324,25 +343,29 @@ func TestSocketUnitSocketsAreAdopted(t *testing.T) {
 		}
 		return f
 	}
-	s := newFakeSystemd(t)
-	udp := unit(unix.SOCK_DGRAM, 0, false)
-	tcp := unit(unix.SOCK_STREAM, 0, true)
+
+	systemd := newFakeSystemd(t)
+	udp := unitSocket(unix.SOCK_DGRAM, 0, false)
+	tcp := unitSocket(unix.SOCK_STREAM, 0, true)
 	defer udp.Close()
 	defer tcp.Close()
 	if isPortInUse(at) {
 		t.Fatal("test precondition failed: the UDP port cannot be shared")
 	}
-	a, end := s.startAgent(discardLog, []*os.File{dup(t, udp, udp.Name()), dup(t, tcp, tcp.Name())}, udpAndTCPAddrs(at)...)
-	listen(t, a, at).close()
+
+	passed := []*os.File{dup(t, udp, udp.Name()), dup(t, tcp, tcp.Name())}
+	sockets, end := systemd.startAgent(discardLog, passed, udpAndTCPAddrs(at)...)
+	listen(t, sockets, at).close()
 	end()
 	if !isPortInUse(at) {
 		t.Error("another program can share the port")
 	}
-	if names := s.names(); names != nil {
+	if names := systemd.names(); names != nil {
 		t.Errorf("the unit's sockets were also added to the store: %v", names)
 	}
 	tcp.Close()
 
+	// Unsuitable files are ignored with a warning.
 	var log bytes.Buffer
 	pipe, w, err := os.Pipe()
 	if err != nil {
@@ -358,12 +381,19 @@ func TestSocketUnitSocketsAreAdopted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	silent := unit(unix.SOCK_STREAM, 0, false)
-	a, _ = s.startAgent(slog.New(slog.NewTextHandler(&log, nil)), []*os.File{pipe, connected, silent, dup(t, udp, "other.socket")}, net.TCPAddrFromAddrPort(at))
-	if len(a.heldSockets) != 0 {
-		t.Errorf("adopted the unsuitable socket %v", a.heldSockets[0])
+	notListening := unitSocket(unix.SOCK_STREAM, 0, false)
+
+	passed = []*os.File{pipe, connected, notListening, dup(t, udp, "other.socket")}
+	sockets, _ = systemd.startAgent(slog.New(slog.NewTextHandler(&log, nil)), passed, net.TCPAddrFromAddrPort(at))
+	if len(sockets.heldSockets) != 0 {
+		t.Errorf("adopted the unsuitable socket %v", sockets.heldSockets[0])
 	}
-	for _, want := range []string{"not a TCP or UDP socket", "is connected", "is not listening", "other.socket error=\"the config has no listener on udp " + at.String()} {
+	for _, want := range []string{
+		"not a TCP or UDP socket",
+		"is connected",
+		"is not listening",
+		`other.socket error="the config has no listener on udp ` + at.String(),
+	} {
 		if !strings.Contains(log.String(), want) {
 			t.Errorf("the log does not contain %q:\n%s", want, &log)
 		}
@@ -372,8 +402,8 @@ func TestSocketUnitSocketsAreAdopted(t *testing.T) {
 
 func TestSocketsCloseWithoutSystemd(t *testing.T) {
 	at := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), freePort(t))
-	a := receive(discardLog, "", nil, udpAndTCPAddrs(at))
-	listen(t, a, at).close()
+	sockets := receive(discardLog, "", nil, udpAndTCPAddrs(at))
+	listen(t, sockets, at).close()
 	if isPortInUse(at) {
 		t.Error("the port is still in use")
 	}

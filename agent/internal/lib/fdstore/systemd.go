@@ -27,16 +27,18 @@ func isStoredName(name string) bool { return strings.HasPrefix(name, storedNameP
 
 // inheritedFiles returns the descriptors that systemd passed to this process, as sd_listen_fds_with_names(3) does.
 func inheritedFiles() (files []*os.File) {
-	pid, perr := strconv.Atoi(os.Getenv("LISTEN_PID"))
-	n, nerr := strconv.Atoi(os.Getenv("LISTEN_FDS"))
+	pid, pidErr := strconv.Atoi(os.Getenv("LISTEN_PID"))
+	count, countErr := strconv.Atoi(os.Getenv("LISTEN_FDS"))
 	names := strings.Split(os.Getenv("LISTEN_FDNAMES"), ":")
-	if perr != nil || nerr != nil || pid != os.Getpid() {
+	if pidErr != nil || countErr != nil || pid != os.Getpid() {
 		return nil
 	}
+
 	for _, key := range []string{"LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES"} {
 		os.Unsetenv(key) // child processes must not inherit these variables
 	}
-	for i := range n {
+
+	for i := range count {
 		name := "unknown"
 		if i < len(names) {
 			name = names[i]
@@ -52,25 +54,26 @@ func inheritedFiles() (files []*os.File) {
 type notifySocket string
 
 // store passes a socket to systemd. If the unit has no FileDescriptorStoreMax=, systemd silently ignores the socket.
-func (m notifySocket) store(s socket, name string) error {
+func (n notifySocket) store(s socket, name string) error {
 	raw, err := s.SyscallConn()
 	if err != nil {
 		return err
 	}
-	cerr := raw.Control(func(fd uintptr) {
+	controlErr := raw.Control(func(fd uintptr) {
 		// With FDPOLL=0 systemd keeps the socket even after an error on it.
-		err = m.send([]int{int(fd)}, "FDSTORE=1", "FDPOLL=0", "FDNAME="+name)
+		err = n.send([]int{int(fd)}, "FDSTORE=1", "FDPOLL=0", "FDNAME="+name)
 	})
-	return errors.Join(err, cerr)
+	return errors.Join(err, controlErr)
 }
 
 // remove makes systemd close stored sockets. Their ports are free when it returns.
-func (m notifySocket) remove(names []string) error {
+func (n notifySocket) remove(names []string) error {
 	for _, name := range names {
-		if err := m.send(nil, "FDSTOREREMOVE=1", "FDNAME="+name); err != nil {
+		if err := n.send(nil, "FDSTOREREMOVE=1", "FDNAME="+name); err != nil {
 			return err
 		}
 	}
+
 	// Wait for systemd with a BARRIER message: it closes its end of the pipe when it has processed all earlier
 	// messages.
 	r, w, err := os.Pipe()
@@ -78,11 +81,13 @@ func (m notifySocket) remove(names []string) error {
 		return err
 	}
 	defer r.Close()
-	err = m.send([]int{int(w.Fd())}, "BARRIER=1")
+
+	err = n.send([]int{int(w.Fd())}, "BARRIER=1")
 	w.Close()
 	if err != nil {
 		return err
 	}
+
 	if err := r.SetReadDeadline(time.Now().Add(barrierTimeout)); err != nil {
 		return err
 	}
@@ -92,17 +97,19 @@ func (m notifySocket) remove(names []string) error {
 	return nil
 }
 
-func (m notifySocket) send(fds []int, lines ...string) error {
-	c, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+func (n notifySocket) send(fds []int, lines ...string) error {
+	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return err
 	}
-	defer unix.Close(c)
+	defer unix.Close(fd)
+
 	var rights []byte
 	if fds != nil {
 		rights = unix.UnixRights(fds...)
 	}
-	if err := unix.Sendmsg(c, []byte(strings.Join(lines, "\n")), rights, &unix.SockaddrUnix{Name: string(m)}, 0); err != nil {
+	message := []byte(strings.Join(lines, "\n"))
+	if err := unix.Sendmsg(fd, message, rights, &unix.SockaddrUnix{Name: string(n)}, 0); err != nil {
 		return fmt.Errorf("cannot notify systemd: %w", err)
 	}
 	return nil

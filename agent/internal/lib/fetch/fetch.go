@@ -53,8 +53,8 @@ type Response struct {
 }
 
 // StatusText returns the status code with its name, as in "404 Not Found".
-func (a *Response) StatusText() string {
-	return strings.TrimSpace(fmt.Sprintf("%d %s", a.Status, http.StatusText(a.Status)))
+func (r *Response) StatusText() string {
+	return strings.TrimSpace(fmt.Sprintf("%d %s", r.Status, http.StatusText(r.Status)))
 }
 
 // New returns a client.
@@ -62,6 +62,7 @@ func New(o Options) *Client {
 	o.UserAgent = cmp.Or(o.UserAgent, "mxshield")
 	o.MaxBytes = cmp.Or(o.MaxBytes, defaultMaxBytes)
 	o.Timeout = cmp.Or(o.Timeout, defaultTimeout)
+
 	transport := http.DefaultTransport.(*http.Transport).Clone() // inherits the proxy settings
 	transport.MaxResponseHeaderBytes = maxHeaderBytes
 	c := &Client{opts: o}
@@ -110,6 +111,7 @@ func (c *Client) Stream(ctx context.Context, r *http.Request, read func(io.Reade
 	if r.Header.Get("User-Agent") == "" {
 		r.Header.Set("User-Agent", c.opts.UserAgent)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, c.opts.Timeout)
 	defer cancel()
 	resp, err := c.http.Do(r.WithContext(ctx))
@@ -117,24 +119,22 @@ func (c *Client) Stream(ctx context.Context, r *http.Request, read func(io.Reade
 		return nil, c.redactError(ctx, err)
 	}
 	defer resp.Body.Close()
-	a := &Response{Status: resp.StatusCode, Header: resp.Header}
+
+	response := &Response{Status: resp.StatusCode, Header: resp.Header}
 	var body []byte
-	from := &io.LimitedReader{R: resp.Body, N: c.opts.MaxBytes + 1}
-	if read != nil && a.Status == http.StatusOK {
-		err = read(from)
+	limited := &io.LimitedReader{R: resp.Body, N: c.opts.MaxBytes + 1}
+	if read != nil && response.Status == http.StatusOK {
+		err = read(limited)
 	} else {
-		body, err = io.ReadAll(from)
+		body, err = io.ReadAll(limited)
 	}
-	switch retryErr := checkRetryAfter(a, time.Now()); {
-	case from.N <= 0:
-		return a, fmt.Errorf("the response is larger than %d bytes", c.opts.MaxBytes)
-	case err != nil:
-		err = c.redactError(ctx, err)
-	case retryErr != nil:
-		a.Body = body
-		err = retryErr
-	default:
-		a.Body = body
+
+	if limited.N <= 0 {
+		return response, fmt.Errorf("the response is larger than %d bytes", c.opts.MaxBytes)
 	}
-	return a, err
+	if err != nil {
+		return response, c.redactError(ctx, err)
+	}
+	response.Body = body
+	return response, checkRetryAfter(response, time.Now())
 }

@@ -19,16 +19,18 @@ const secret = "s3cret+key"
 // getWithSecrets sends a request with secrets in the user info, the query string and a header.
 func getWithSecrets(t *testing.T, c *Client, base, path string) (*Response, error) {
 	t.Helper()
-	r, err := http.NewRequest(http.MethodGet, strings.Replace(base, "://", "://user:"+"s3cret-password@", 1)+path+"?key=s3cret-query", nil)
+	target := strings.Replace(base, "://", "://user:s3cret-password@", 1) + path + "?key=s3cret-query"
+	r, err := http.NewRequest(http.MethodGet, target, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	r.Header.Set("X-Api-Key", secret)
-	a, err := c.Do(t.Context(), r)
+
+	response, err := c.Do(t.Context(), r)
 	if err != nil && strings.Contains(err.Error(), "s3cret") {
 		t.Errorf("the error contains a secret: %v", err)
 	}
-	return a, err
+	return response, err
 }
 
 func startServer(t *testing.T, h http.HandlerFunc) string {
@@ -77,31 +79,51 @@ func TestClientEnforcesLimits(t *testing.T) {
 			http.NotFound(w, r)
 		}
 	})
-	c := New(Options{UserAgent: "mxshield/1", MaxBytes: 1000, Timeout: time.Minute, Secrets: []string{secret}, FollowRedirects: true})
-	if a, err := getWithSecrets(t, c, base, "/good"); err != nil || string(a.Body) != "mxshield/1" {
-		t.Errorf("%v %v", a, err)
+
+	client := New(Options{
+		UserAgent:       "mxshield/1",
+		MaxBytes:        1000,
+		Timeout:         time.Minute,
+		Secrets:         []string{secret},
+		FollowRedirects: true,
+	})
+	if got, err := getWithSecrets(t, client, base, "/good"); err != nil || string(got.Body) != "mxshield/1" {
+		t.Errorf("GET /good = %+v, %v; want the user agent as the body", got, err)
 	}
-	if a, err := getWithSecrets(t, c, base, "/missing"); err != nil || a.StatusText() != "404 Not Found" {
-		t.Errorf("%v %v", a, err)
+	if got, err := getWithSecrets(t, client, base, "/missing"); err != nil || got.StatusText() != "404 Not Found" {
+		t.Errorf("GET /missing = %+v, %v; want 404 Not Found", got, err)
 	}
+
 	for path, want := range map[string]string{
-		"/large": "larger than 1000 bytes", "/bomb": "larger than 1000 bytes", "/headers": "header", "/loop": "too many redirects", "/away": "another host",
-		"/nowhere": "invalid URL", "/short": "EOF",
+		"/large":   "larger than 1000 bytes",
+		"/bomb":    "larger than 1000 bytes",
+		"/headers": "header",
+		"/loop":    "too many redirects",
+		"/away":    "another host",
+		"/nowhere": "invalid URL",
+		"/short":   "EOF",
 	} {
-		if _, err := getWithSecrets(t, c, base, path); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: %v, want %q", path, err, want)
+		if _, err := getWithSecrets(t, client, base, path); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("GET %s returned error %v, want %q", path, err, want)
 		}
 	}
-	c.opts.Timeout = 50 * time.Millisecond
-	if _, err := getWithSecrets(t, c, base, "/endless"); !errors.Is(err, context.DeadlineExceeded) || err.Error() != "request timed out" {
-		t.Errorf("stalled response body: %v", err)
+
+	client.opts.Timeout = 50 * time.Millisecond
+	_, err := getWithSecrets(t, client, base, "/endless")
+	if !errors.Is(err, context.DeadlineExceeded) || err.Error() != "request timed out" {
+		t.Errorf("GET /endless returned error %v, want a timeout", err)
 	}
+
 	noRedirects := New(Options{})
-	if a, err := getWithSecrets(t, noRedirects, base, "/away"); err != nil || a.Status != http.StatusFound {
-		t.Errorf("redirects disabled: %v %v", a, err)
+	if got, err := getWithSecrets(t, noRedirects, base, "/away"); err != nil || got.Status != http.StatusFound {
+		t.Errorf("GET /away without following redirects = %+v, %v; want status 302", got, err)
 	}
-	if _, err := getWithSecrets(t, noRedirects, "http://127.0.0.1:1", "/"); !errors.Is(err, ErrNotReached) || !strings.Contains(err.Error(), "refused") {
-		t.Errorf("closed port: %v", err)
+
+	closed := httptest.NewServer(nil)
+	closed.Close()
+	_, err = getWithSecrets(t, noRedirects, closed.URL, "/")
+	if !errors.Is(err, ErrNotReached) || !strings.Contains(err.Error(), "refused") {
+		t.Errorf("GET from a closed port returned error %v, want ErrNotReached for a refused connection", err)
 	}
 }
 
@@ -110,7 +132,7 @@ func TestRetryAfterHeaderParsing(t *testing.T) {
 	now := time.Date(2026, 12, 23, 12, 0, 0, 0, time.UTC)
 	date := func(d time.Duration) string { return now.Add(d).Format(http.TimeFormat) }
 	unix := func(d time.Duration) string { return strconv.FormatInt(now.Add(d).Unix(), 10) }
-	for _, x := range []struct {
+	for _, tt := range []struct {
 		status  int
 		headers string // "name: value" pairs, separated by |
 		wait    time.Duration
@@ -118,7 +140,8 @@ func TestRetryAfterHeaderParsing(t *testing.T) {
 		{429, "", time.Hour},
 		{429, "Retry-After: 300", 5 * time.Minute},
 		{429, "Retry-After: " + date(2*time.Hour), 2 * time.Hour},
-		{429, "Retry-After: " + date(2*time.Hour) + "|Date: " + date(time.Hour), time.Hour}, // the server's clock is ahead
+		// The server's clock is ahead.
+		{429, "Retry-After: " + date(2*time.Hour) + "|Date: " + date(time.Hour), time.Hour},
 		{429, "X-RateLimit-Reset: " + unix(3*time.Hour), 3 * time.Hour},
 		{429, "X-RateLimit-Reset: 120", 2 * time.Minute},
 		{429, "Retry-After: 600|X-RateLimit-Reset: " + unix(3*time.Hour), 10 * time.Minute},
@@ -134,19 +157,21 @@ func TestRetryAfterHeaderParsing(t *testing.T) {
 		{500, "Retry-After: 300", 0},
 		{200, "X-RateLimit-Reset: 300", 0},
 	} {
-		h := http.Header{}
-		for line := range strings.SplitSeq(x.headers, "|") {
+		header := http.Header{}
+		for line := range strings.SplitSeq(tt.headers, "|") {
 			name, value, _ := strings.Cut(line, ": ")
-			h.Set(name, value)
+			header.Set(name, value)
 		}
-		err := checkRetryAfter(&Response{Status: x.status, Header: h}, now)
-		var l *RetryAfterError
-		if !errors.As(err, &l) {
-			l = &RetryAfterError{Until: now}
+
+		var got time.Duration
+		err := checkRetryAfter(&Response{Status: tt.status, Header: header}, now)
+		if retry, ok := errors.AsType[*RetryAfterError](err); ok {
+			got = retry.Until.Sub(now)
 		}
-		if got := l.Until.Sub(now); got != x.wait {
-			t.Errorf("%d %q: %v, want %v", x.status, x.headers, got, x.wait)
+		if got != tt.wait {
+			t.Errorf("delay after status %d with %q = %v, want %v", tt.status, tt.headers, got, tt.wait)
 		}
+
 	}
 }
 
@@ -156,10 +181,14 @@ func TestRateLimitedResponseKeepsBody(t *testing.T) {
 		w.WriteHeader(http.StatusTooManyRequests)
 		_, _ = io.WriteString(w, "daily limit")
 	})
-	a, err := getWithSecrets(t, New(Options{}), base, "/")
-	var l *RetryAfterError
-	if !errors.As(err, &l) || a == nil || string(a.Body) != "daily limit" || !strings.Contains(err.Error(), "429 Too Many Requests") {
-		t.Errorf("%v %v", a, err)
+
+	response, err := getWithSecrets(t, New(Options{}), base, "/")
+
+	if _, ok := errors.AsType[*RetryAfterError](err); !ok || !strings.Contains(err.Error(), "429 Too Many Requests") {
+		t.Errorf("got error %v, want a RetryAfterError with the status", err)
+	}
+	if response == nil || string(response.Body) != "daily limit" {
+		t.Errorf("got the response %+v, want its body", response)
 	}
 }
 
@@ -167,6 +196,6 @@ func TestRedactRemovesSecretsAndURLs(t *testing.T) {
 	c := New(Options{Secrets: []string{secret, ""}})
 	text := fmt.Sprintf("no %s, s3cret%%2Bkey at http://u:s3cret@a.example:81/s3cret?s3cret, (ftp://s3cret@/x)", secret)
 	if got, want := c.Redact(text), "no ***, *** at a.example:81 (***"; got != want {
-		t.Errorf("got %q, want %q", got, want)
+		t.Errorf("Redact(%q) = %q, want %q", text, got, want)
 	}
 }

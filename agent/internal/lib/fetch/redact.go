@@ -19,23 +19,26 @@ type redactedError struct {
 	kind error // ErrNotReached, context.Canceled, context.DeadlineExceeded or nil
 }
 
-func (f *redactedError) Error() string { return f.text }
-func (f *redactedError) Unwrap() error { return f.kind }
+func (e *redactedError) Error() string { return e.text }
+
+func (e *redactedError) Unwrap() error { return e.kind }
 
 // redactError returns a version of err that is safe to display. Errors from package http contain the whole URL, and
 // some contain the proxy's password.
 func (c *Client) redactError(ctx context.Context, err error) error {
-	if u, ok := errors.AsType[*url.Error](err); ok {
-		err = u.Err
+	if urlErr, ok := errors.AsType[*url.Error](err); ok {
+		err = urlErr.Err
 	}
 	if ctx.Err() == context.DeadlineExceeded {
 		return &redactedError{"request timed out", context.DeadlineExceeded}
 	}
+
 	text := c.Redact(err.Error())
 	// This net/http error quotes the redirect target, which may contain a secret.
 	if strings.HasPrefix(text, "failed to parse Location header") {
 		text = "redirect to an invalid URL"
 	}
+
 	kind := ctx.Err()
 	var op *net.OpError
 	if kind == nil && errors.As(err, &op) && op.Op == "dial" {
@@ -50,10 +53,10 @@ var urlPattern = regexp.MustCompile(`[A-Za-z][A-Za-z0-9+.-]*://[^\s"'<>]*`)
 
 // Redact removes Options.Secrets from text and reduces each URL to its host. Use it on error messages from a server.
 func (c *Client) Redact(text string) string {
-	for _, s := range c.opts.Secrets {
-		if s != "" {
-			text = strings.ReplaceAll(text, s, "***")
-			text = strings.ReplaceAll(text, url.QueryEscape(s), "***")
+	for _, secret := range c.opts.Secrets {
+		if secret != "" {
+			text = strings.ReplaceAll(text, secret, "***")
+			text = strings.ReplaceAll(text, url.QueryEscape(secret), "***")
 		}
 	}
 	return urlPattern.ReplaceAllStringFunc(text, HostOf)

@@ -13,8 +13,8 @@ type RetryAfterError struct {
 	Status string    // HTTP status, as in "429 Too Many Requests"
 }
 
-func (l *RetryAfterError) Error() string {
-	return "the server returned " + l.Status + "; retry after " + l.Until.UTC().Format("2006-01-02 15:04 MST")
+func (e *RetryAfterError) Error() string {
+	return "the server returned " + e.Status + "; retry after " + e.Until.UTC().Format("2006-01-02 15:04 MST")
 }
 
 // Limits for the retry delay that a server may request.
@@ -25,42 +25,45 @@ const (
 )
 
 // checkRetryAfter returns a RetryAfterError if the response requests a later retry, and nil otherwise.
-func checkRetryAfter(a *Response, now time.Time) error {
-	if a.Status != http.StatusTooManyRequests && a.Status != http.StatusServiceUnavailable {
+func checkRetryAfter(response *Response, now time.Time) error {
+	if response.Status != http.StatusTooManyRequests && response.Status != http.StatusServiceUnavailable {
 		return nil
 	}
-	wait, specified := parseRetryDelay(a.Header, now)
+
+	wait, specified := parseRetryDelay(response.Header, now)
 	switch {
 	case specified:
 		wait = min(max(wait, minRetryDelay), maxRetryDelay)
-	case a.Status == http.StatusServiceUnavailable:
+	case response.Status == http.StatusServiceUnavailable:
 		return nil
 	default:
 		wait = defaultRetryDelay
 	}
-	return &RetryAfterError{Until: now.Add(wait), Status: a.StatusText()}
+	return &RetryAfterError{Until: now.Add(wait), Status: response.StatusText()}
 }
 
 // parseRetryDelay returns the retry delay from the response headers. Retry-After holds seconds or a date (RFC 9110,
 // section 10.2.3). X-RateLimit-Reset is not standardized: most services send a Unix time (AbuseIPDB's API
 // documentation, "Daily Rate Limits"; GitHub), and some send seconds from now.
-func parseRetryDelay(h http.Header, now time.Time) (time.Duration, bool) {
-	server := now
-	if t, err := http.ParseTime(h.Get("Date")); err == nil {
-		server = t // the server's clock may differ from the local one
+func parseRetryDelay(header http.Header, now time.Time) (time.Duration, bool) {
+	serverNow := now
+	if t, err := http.ParseTime(header.Get("Date")); err == nil {
+		serverNow = t // the server's clock may differ from the local one
 	}
-	if text := strings.TrimSpace(h.Get("Retry-After")); text != "" {
+
+	if text := strings.TrimSpace(header.Get("Retry-After")); text != "" {
 		if wait, ok := parseSeconds(text); ok {
 			return wait, true
 		}
 		if t, err := http.ParseTime(text); err == nil {
-			return t.Sub(server), true
+			return t.Sub(serverNow), true
 		}
 	}
+
 	const unixTime = 1_000_000_000 // header values from this number on are Unix times, not delays in seconds
-	wait, ok := parseSeconds(strings.TrimSpace(h.Get("X-RateLimit-Reset")))
+	wait, ok := parseSeconds(strings.TrimSpace(header.Get("X-RateLimit-Reset")))
 	if ok && wait >= unixTime*time.Second {
-		return time.Unix(int64(wait/time.Second), 0).Sub(server), true
+		return time.Unix(int64(wait/time.Second), 0).Sub(serverNow), true
 	}
 	return wait, ok
 }
@@ -71,6 +74,7 @@ func parseSeconds(text string) (time.Duration, bool) {
 	if err != nil {
 		return 0, false
 	}
+
 	const maxSeconds = 1 << 33 // large enough for Unix times until after the year 2200
 	return time.Duration(min(n, maxSeconds)) * time.Second, true
 }

@@ -60,14 +60,19 @@ func (db *DB) Empty() bool { return len(db.files) == 0 }
 func (db *DB) Refresh() {
 	for i := range db.files {
 		f := &db.files[i] // no lock needed: only Refresh writes the file versions
-		now := statVersion(f.path)
-		settled := now == f.polledVersion
-		f.polledVersion = now
-		if !settled || now == f.lastAttemptedVersion && now != (fileVersion{}) {
+		version := statVersion(f.path)
+		settled := version == f.polledVersion
+		f.polledVersion = version
+
+		isMissing := version == fileVersion{}
+		wasAttempted := version == f.lastAttemptedVersion && !isMissing
+		if !settled || wasAttempted {
 			continue
 		}
+
 		next, err := readDatabase(f.path)
-		f.lastAttemptedVersion = now
+		f.lastAttemptedVersion = version
+
 		db.mu.Lock()
 		f.loadErr = err
 		if err == nil {
@@ -81,19 +86,22 @@ func (db *DB) Refresh() {
 func (db *DB) Problems(now time.Time) map[string]string {
 	db.mu.Lock()
 	defer db.mu.Unlock()
-	all := map[string]string{}
+
+	problems := map[string]string{}
 	for i := range db.files {
 		switch f := &db.files[i]; {
 		case f.loadErr == nil && f.loaded == nil: // not loaded yet
 		case f.loadErr != nil && f.loaded == nil:
-			all[f.path] = fmt.Sprintf("cannot load GeoIP database %s: %v", f.path, f.loadErr)
+			problems[f.path] = fmt.Sprintf("cannot load GeoIP database %s: %v", f.path, f.loadErr)
 		case f.loadErr != nil:
-			all[f.path] = fmt.Sprintf("cannot load GeoIP database %s, so the version built on %s stays in use: %v", f.path, formatDate(f.loaded.builtAt), f.loadErr)
+			problems[f.path] = fmt.Sprintf("cannot load GeoIP database %s, so the version built on %s stays in use: %v",
+				f.path, formatDate(f.loaded.builtAt), f.loadErr)
 		case now.Sub(f.loaded.builtAt) > staleAfter:
-			all[f.path] = fmt.Sprintf("%s is out of date (built on %s), so its data may be wrong; check the job that updates it", f.path, formatDate(f.loaded.builtAt))
+			problems[f.path] = fmt.Sprintf("%s is out of date (built on %s), so its data may be wrong; "+
+				"check the job that updates it", f.path, formatDate(f.loaded.builtAt))
 		}
 	}
-	return all
+	return problems
 }
 
 func formatDate(t time.Time) string { return t.UTC().Format(time.DateOnly) }
@@ -159,15 +167,16 @@ func (db *DB) Reader() *Reader {
 
 // Lookup returns the AS and country of an address, as far as they are known.
 func (r *Reader) Lookup(a netip.Addr) (n Network) {
-	for _, p := range r.readers {
-		found := p.reader.Lookup(a)
+	for _, cached := range r.readers {
+		found := cached.reader.Lookup(a)
 		if !found.Found() {
 			continue
 		}
-		network, known := p.decoded[found.Offset()]
+
+		network, known := cached.decoded[found.Offset()]
 		if !known {
-			network, _ = decodeNetwork(found) // cannot fail, because every record was decoded when the database was loaded
-			p.decoded[found.Offset()] = network
+			network, _ = decodeNetwork(found) // every record was decoded when the database was loaded
+			cached.decoded[found.Offset()] = network
 		}
 		n.fillMissing(network)
 	}

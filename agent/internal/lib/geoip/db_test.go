@@ -21,19 +21,25 @@ var buildTime = time.Date(2026, 12, 1, 0, 0, 0, 0, time.UTC)
 // buildDatabase returns a database file with the given records.
 func buildDatabase(t testing.TB, records map[string]mmdbtype.DataType) []byte {
 	t.Helper()
-	tree, err := mmdbwriter.New(mmdbwriter.Options{DatabaseType: "Test", BuildEpoch: buildTime.Unix(), IncludeReservedNetworks: true})
+	tree, err := mmdbwriter.New(mmdbwriter.Options{
+		DatabaseType:            "Test",
+		BuildEpoch:              buildTime.Unix(),
+		IncludeReservedNetworks: true,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for prefix, record := range records {
-		_, n, err := net.ParseCIDR(prefix)
+		_, network, err := net.ParseCIDR(prefix)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := tree.Insert(n, record); err != nil {
+		if err := tree.Insert(network, record); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	var b bytes.Buffer
 	if _, err := tree.WriteTo(&b); err != nil {
 		t.Fatal(err)
@@ -42,9 +48,9 @@ func buildDatabase(t testing.TB, records map[string]mmdbtype.DataType) []byte {
 }
 
 func openDB(paths []string) *DB {
-	b := New(paths)
-	b.Refresh()
-	return b
+	db := New(paths)
+	db.Refresh()
+	return db
 }
 
 func writeFileAt(t testing.TB, path string, b []byte, at time.Time) {
@@ -57,38 +63,56 @@ func writeFileAt(t testing.TB, path string, b []byte, at time.Time) {
 	}
 }
 
-type recordMap = mmdbtype.Map
+type (
+	recordMap = mmdbtype.Map
+	text      = mmdbtype.String
+)
 
 func asRecord(n uint32, name string) recordMap {
-	return recordMap{"autonomous_system_number": mmdbtype.Uint32(n), "autonomous_system_organization": mmdbtype.String(name)}
+	return recordMap{"autonomous_system_number": mmdbtype.Uint32(n), "autonomous_system_organization": text(name)}
 }
 
 func TestLookupReadsAllVendorFormats(t *testing.T) {
 	want := Network{64496, "Example Net", "DE"}
 	for name, files := range map[string][]recordMap{
-		"flat":                  {{"asn": mmdbtype.String("AS64496"), "as_name": mmdbtype.String("Example Net"), "country": mmdbtype.String("Germany"), "country_code": mmdbtype.String("DE")}},
-		"flat, bare country":    {{"asn": mmdbtype.Uint32(64496), "as_name": mmdbtype.String("Example Net"), "country": mmdbtype.String("DE")}},
-		"nested, in two files":  {asRecord(64496, "Example Net"), {"country": recordMap{"iso_code": mmdbtype.String("DE")}}},
-		"registered, two files": {{"registered_country": recordMap{"iso_code": mmdbtype.String("DE")}}, asRecord(64496, "Example Net")},
+		"flat": {{
+			"asn":          text("AS64496"),
+			"as_name":      text("Example Net"),
+			"country":      text("Germany"),
+			"country_code": text("DE"),
+		}},
+		"flat, bare country": {
+			{"asn": mmdbtype.Uint32(64496), "as_name": text("Example Net"), "country": text("DE")},
+		},
+		"nested, in two files": {
+			asRecord(64496, "Example Net"),
+			{"country": recordMap{"iso_code": text("DE")}},
+		},
+		"registered, two files": {
+			{"registered_country": recordMap{"iso_code": text("DE")}},
+			asRecord(64496, "Example Net"),
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var paths []string
 			for i, r := range files {
 				path := filepath.Join(t.TempDir(), fmt.Sprint(i))
-				writeFileAt(t, path, buildDatabase(t, map[string]mmdbtype.DataType{"198.51.100.0/24": r, "2001:db8::/32": r}), buildTime)
+				data := buildDatabase(t, map[string]mmdbtype.DataType{"198.51.100.0/24": r, "2001:db8::/32": r})
+				writeFileAt(t, path, data, buildTime)
 				paths = append(paths, path)
 			}
-			b := openDB(paths)
+
+			db := openDB(paths)
 			for _, a := range []string{"198.51.100.7", "2001:db8::7"} {
-				if got := b.Lookup(netip.MustParseAddr(a)); got != want {
-					t.Errorf("%s: %+v, want %+v", a, got, want)
+				if got := db.Lookup(netip.MustParseAddr(a)); got != want {
+					t.Errorf("Lookup(%s) = %+v, want %+v", a, got, want)
 				}
 			}
-			if got := b.Lookup(netip.MustParseAddr("192.0.2.1")); got != (Network{}) {
-				t.Errorf("unknown address: %+v", got)
+			if got := db.Lookup(netip.MustParseAddr("192.0.2.1")); got != (Network{}) {
+				t.Errorf("Lookup(192.0.2.1) = %+v, want nothing", got)
 			}
-			if all := b.Problems(buildTime); len(all) > 0 {
-				t.Error(all)
+			if problems := db.Problems(buildTime); len(problems) > 0 {
+				t.Errorf("Problems() = %v, want none", problems)
 			}
 		})
 	}
@@ -97,9 +121,13 @@ func TestLookupReadsAllVendorFormats(t *testing.T) {
 // Control characters are removed from names, and only two ASCII letters form a country code.
 func TestParseRecordSanitizesNameAndCountry(t *testing.T) {
 	for country, want := range map[string]string{"de": "DE", "\u0131": "", "\x1b[": "", "D1": "", "": ""} {
-		n := parseRecord(map[string]any{"asn": uint64(64496), "as_name": "Ex\x1b[31m\u202eample\n\xc3", "country_code": country})
-		if n.Name != "Ex[31mample" || n.Country != want {
-			t.Errorf("%q: %+v", country, n)
+		got := parseRecord(map[string]any{
+			"asn":          uint64(64496),
+			"as_name":      "Ex\x1b[31m\u202eample\n\xc3",
+			"country_code": country,
+		})
+		if want := (Network{AS: 64496, Name: "Ex[31mample", Country: want}); got != want {
+			t.Errorf("parseRecord with the country %q = %+v, want %+v", country, got, want)
 		}
 	}
 }
@@ -107,14 +135,21 @@ func TestParseRecordSanitizesNameAndCountry(t *testing.T) {
 func TestVisitPrefixesListsNetworksOfAS(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "as.mmdb")
 	writeFileAt(t, path, buildDatabase(t, map[string]mmdbtype.DataType{
-		"198.51.100.0/24": asRecord(64496, "Example Net"), "192.0.2.0/25": asRecord(64496, "Example Net"), "2001:db8:5::/48": asRecord(64496, "Example Net"),
-		"203.0.113.0/24": asRecord(64497, "Another"),
+		"198.51.100.0/24": asRecord(64496, "Example Net"),
+		"192.0.2.0/25":    asRecord(64496, "Example Net"),
+		"2001:db8:5::/48": asRecord(64496, "Example Net"),
+		"203.0.113.0/24":  asRecord(64497, "Another"),
 	}), buildTime)
+
 	var got []string
 	name := openDB([]string{path}).VisitPrefixes(64496, func(p netip.Prefix) { got = append(got, p.String()) })
 	slices.Sort(got)
-	if want := []string{"192.0.2.0/25", "198.51.100.0/24", "2001:db8:5::/48"}; name != "Example Net" || !slices.Equal(got, want) {
-		t.Errorf("%s: %v, want %v", name, got, want)
+
+	if name != "Example Net" {
+		t.Errorf("VisitPrefixes(64496) = %q, want Example Net", name)
+	}
+	if want := []string{"192.0.2.0/25", "198.51.100.0/24", "2001:db8:5::/48"}; !slices.Equal(got, want) {
+		t.Errorf("VisitPrefixes(64496) visited %v, want %v", got, want)
 	}
 }
 
@@ -135,10 +170,19 @@ func TestRefreshKeepsLastValidDatabase(t *testing.T) {
 	a := netip.MustParseAddr("198.51.100.7")
 	old := buildDatabase(t, map[string]mmdbtype.DataType{"198.51.100.0/24": asRecord(64496, "Old")})
 	next := buildDatabase(t, map[string]mmdbtype.DataType{"198.51.100.0/24": asRecord(64497, "New")})
-	b := openDB([]string{path})
-	if ases, _ := b.Coverage(); ases || !strings.Contains(b.Problems(buildTime)[path], "no such file") {
-		t.Errorf("without a file: %v", b.Problems(buildTime))
+
+	otherType := buildDatabase(t, map[string]mmdbtype.DataType{
+		"198.51.100.0/24": recordMap{"domain": text("example.net")},
+	})
+
+	db := openDB([]string{path})
+	if ases, _ := db.Coverage(); ases {
+		t.Error("Coverage() without a file reports AS numbers, want none")
 	}
+	if got := db.Problems(buildTime)[path]; !strings.Contains(got, "no such file") {
+		t.Errorf("problem without a file = %q, want it to say that the file is missing", got)
+	}
+
 	steps := []struct {
 		name    string
 		file    []byte
@@ -150,22 +194,28 @@ func TestRefreshKeepsLastValidDatabase(t *testing.T) {
 		{"it is being written", next[:len(next)/2], 1, 64496, ""},
 		{"the job died", next[:len(next)/2+1], 2, 64496, "the version built on 2026-12-01 stays in use"},
 		{"an HTML error page", []byte("<html>429 Too Many Requests</html>"), 2, 64496, "not a complete MaxMind DB"},
-		{"another database type", buildDatabase(t, map[string]mmdbtype.DataType{"198.51.100.0/24": recordMap{"domain": mmdbtype.String("example.net")}}), 2, 64496, "neither AS numbers nor countries"},
+		{"another database type", otherType, 2, 64496, "neither AS numbers nor countries"},
 		{"half written over", corruptTree(old), 2, 64496, "database is corrupt"},
 		{"a new one", next, 2, 64497, ""},
 	}
-	for i, s := range steps {
-		writeFileAt(t, path, s.file, buildTime.Add(time.Duration(i)*time.Hour))
-		for range s.polls {
-			b.Refresh()
+	for i, step := range steps {
+		writeFileAt(t, path, step.file, buildTime.Add(time.Duration(i)*time.Hour))
+		for range step.polls {
+			db.Refresh()
 		}
-		problem := b.Problems(buildTime)[path]
-		if got := b.Lookup(a).AS; got != s.as || s.problem == "" && problem != "" || !strings.Contains(problem, s.problem) {
-			t.Errorf("%s: AS%d, want AS%d; problem %q, want %q", s.name, got, s.as, problem, s.problem)
+
+		if got := db.Lookup(a).AS; got != step.as {
+			t.Errorf("%s: Lookup(%s) = AS%d, want AS%d", step.name, a, got, step.as)
+		}
+		problem := db.Problems(buildTime)[path]
+		if (problem == "") != (step.problem == "") || !strings.Contains(problem, step.problem) {
+			t.Errorf("%s: problem = %q, want %q", step.name, problem, step.problem)
 		}
 	}
-	if got := b.Problems(buildTime.Add(staleAfter + time.Hour))[path]; !strings.Contains(got, "is out of date (built on 2026-12-01)") {
-		t.Errorf("an old file: %q", got)
+
+	got := db.Problems(buildTime.Add(staleAfter + time.Hour))[path]
+	if want := "is out of date (built on 2026-12-01)"; !strings.Contains(got, want) {
+		t.Errorf("problem of an old file = %q, want it to contain %q", got, want)
 	}
 }
 
@@ -175,15 +225,20 @@ func FuzzDatabase(f *testing.F) {
 	f.Add(good)
 	f.Add(good[:len(good)/2])
 	f.Add([]byte("\xab\xcd\xefMaxMind.com"))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		path := filepath.Join(t.TempDir(), "x.mmdb")
 		writeFileAt(t, path, b, buildTime)
+
 		db := openDB([]string{path})
 		db.Lookup(netip.MustParseAddr("198.51.100.7"))
 		db.VisitPrefixes(64496, func(netip.Prefix) {})
+
 		ases, countries := db.Coverage()
-		if problem := db.Problems(buildTime)[path]; (ases || countries) == strings.Contains(problem, "cannot load") {
-			t.Errorf("coverage %v %v, problem %q", ases, countries, problem)
+		problem := db.Problems(buildTime)[path]
+		if loaded := ases || countries; loaded == strings.Contains(problem, "cannot load") {
+			t.Errorf("Coverage() = %t, %t with the problem %q; want either data or a load error",
+				ases, countries, problem)
 		}
 	})
 }

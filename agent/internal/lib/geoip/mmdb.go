@@ -23,20 +23,22 @@ type database struct {
 }
 
 func readDatabase(path string) (*database, error) {
-	b, err := bounded.ReadFile(path, maxDatabaseSize)
+	data, err := bounded.ReadFile(path, maxDatabaseSize)
 	if err != nil {
 		return nil, err
 	}
-	r, err := maxminddb.OpenBytes(b)
+	reader, err := maxminddb.OpenBytes(data)
 	if err != nil {
 		return nil, fmt.Errorf("not a complete MaxMind DB file: %w", err)
 	}
-	d := &database{reader: r, builtAt: time.Unix(int64(r.Metadata.BuildEpoch), 0)}
+
+	d := &database{reader: reader, builtAt: time.Unix(int64(reader.Metadata.BuildEpoch), 0)}
 	if err := d.validate(); err != nil {
 		return nil, fmt.Errorf("the database is corrupt: %w", err)
 	}
 	if !d.hasASNs && !d.hasCountries {
-		return nil, fmt.Errorf("database type %.40q contains neither AS numbers nor countries", r.Metadata.DatabaseType)
+		return nil, fmt.Errorf("database type %.40q contains neither AS numbers nor countries",
+			reader.Metadata.DatabaseType)
 	}
 	return d, nil
 }
@@ -44,28 +46,29 @@ func readDatabase(path string) (*database, error) {
 // validate decodes each record once and determines which kinds of data the database has. The library's Verify is not
 // used, because it also rejects intact databases that lack a description.
 func (d *database) validate() error {
-	read := map[uintptr]bool{}
+	decoded := map[uintptr]bool{}
+
 	// A valid search tree has one more leaf than it has inner nodes. Stop after that many leaves, because in a corrupt
 	// tree countless paths may lead to the same leaf.
-	left := d.reader.Metadata.NodeCount + 1
-	for r := range d.reader.Networks(maxminddb.IncludeNetworksWithoutData()) {
-		if left == 0 {
+	leavesLeft := d.reader.Metadata.NodeCount + 1
+	for result := range d.reader.Networks(maxminddb.IncludeNetworksWithoutData()) {
+		if leavesLeft == 0 {
 			return errors.New("the search tree has too many leaves")
 		}
-		left--
-		if r.Err() == nil && !r.Found() {
+		leavesLeft--
+
+		isEmptyOrKnown := result.Err() == nil && (!result.Found() || decoded[result.Offset()])
+		if isEmptyOrKnown {
 			continue
 		}
-		if r.Err() == nil && read[r.Offset()] {
-			continue
-		}
-		n, err := decodeNetwork(r)
+
+		network, err := decodeNetwork(result)
 		if err != nil {
 			return err
 		}
-		read[r.Offset()] = true
-		d.hasASNs = d.hasASNs || n.AS != 0
-		d.hasCountries = d.hasCountries || n.Country != ""
+		decoded[result.Offset()] = true
+		d.hasASNs = d.hasASNs || network.AS != 0
+		d.hasCountries = d.hasCountries || network.Country != ""
 	}
 	return nil
 }
@@ -82,18 +85,18 @@ func decodeNetwork(r maxminddb.Result) (Network, error) {
 // visitPrefixes calls visit for each prefix of an AS and returns the name of the AS.
 func (d *database) visitPrefixes(as uint32, visit func(netip.Prefix)) (name string) {
 	known := map[uintptr]bool{} // whether a record belongs to the AS, by record offset; many networks share a record
-	for r := range d.reader.Networks() {
-		matches, seen := known[r.Offset()]
+	for result := range d.reader.Networks() {
+		matches, seen := known[result.Offset()]
 		if !seen {
-			n, _ := decodeNetwork(r) // cannot fail, because every record was decoded when the database was loaded
-			matches = n.AS == as
+			network, _ := decodeNetwork(result) // every record was decoded when the database was loaded
+			matches = network.AS == as
 			if matches {
-				name = n.Name
+				name = network.Name
 			}
-			known[r.Offset()] = matches
+			known[result.Offset()] = matches
 		}
 		if matches {
-			visit(r.Prefix())
+			visit(result.Prefix())
 		}
 	}
 	return name

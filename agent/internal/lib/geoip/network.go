@@ -34,6 +34,7 @@ func parseRecord(record map[string]any) Network {
 	if n.AS != 0 {
 		n.Name = stringField(record, "autonomous_system_organization", "as_name", "as_org", "organization")
 	}
+
 	for _, key := range []string{"country", "registered_country"} {
 		if nested, ok := record[key].(map[string]any); ok && n.Country == "" {
 			n.Country = countryCode(stringField(nested, "iso_code"))

@@ -44,8 +44,8 @@ func (s *ByteSet) Has(b byte) bool { return s[b>>6]>>(b&63)&1 == 1 }
 
 // Len returns the number of bytes in the set.
 func (s *ByteSet) Len() (n int) {
-	for _, w := range s {
-		n += bits.OnesCount64(w)
+	for _, word := range s {
+		n += bits.OnesCount64(word)
 	}
 	return n
 }

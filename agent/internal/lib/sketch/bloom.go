@@ -1,6 +1,9 @@
 package sketch
 
-import "math/bits"
+import (
+	"math/bits"
+	"slices"
+)
 
 // A Bloom is a scalable Bloom filter of 32-bit keys. When its last layer is full, it adds a layer of twice the size. A
 // key sets four bits in one 64-bit word, so each Add changes at most one word. The fields are exported for callers that
@@ -20,10 +23,15 @@ type BloomParams struct {
 	WordMul, MaskMul     uint64
 }
 
+// goldenRatio is the multiplier of Knuth's multiplicative hashing for 64 bits.
+const goldenRatio = 0x9e3779b97f4a7c15
+
 // locate returns the index of the word that holds a key in a layer, and the mask of the key's bits.
 func (p *BloomParams) locate(key uint32, words int) (word int, mask uint64) {
-	h := (uint64(key) + 1) * 0x9e3779b97f4a7c15
+	h := (uint64(key) + 1) * goldenRatio
 	h = (h ^ h>>p.WordShift) * p.WordMul
+
+	// The upper half of the product selects the word, and the lower half yields four bit positions of six bits each.
 	hi, lo := bits.Mul64(h, uint64(words))
 	lo = (lo ^ lo>>p.MaskShift) * p.MaskMul
 	return int(hi), 1<<(lo>>58) | 1<<(lo>>52&63) | 1<<(lo>>46&63) | 1<<(lo>>40&63)
@@ -31,8 +39,9 @@ func (p *BloomParams) locate(key uint32, words int) (word int, mask uint64) {
 
 // Has reports whether the key was added. It may return a false positive.
 func (b *Bloom) Has(p *BloomParams, key uint32) bool {
-	for i := len(b.Layers) - 1; i >= 0; i-- {
-		if w, m := p.locate(key, len(b.Layers[i])); b.Layers[i][w]&m == m {
+	for _, layer := range slices.Backward(b.Layers) {
+		word, mask := p.locate(key, len(layer))
+		if layer[word]&mask == mask {
 			return true
 		}
 	}
@@ -44,10 +53,12 @@ func (b *Bloom) Add(p *BloomParams, key uint32) (layer, word int, ok bool) {
 	if b.Has(p, key) || b.Full(p) {
 		return 0, 0, false
 	}
+
 	if n := len(b.Layers); n == 0 || b.lastLayerFull(p) {
 		b.Layers = append(b.Layers, make([]uint64, p.FirstWords<<n))
 		b.Keys = 0
 	}
+
 	layer = len(b.Layers) - 1
 	word, mask := p.locate(key, len(b.Layers[layer]))
 	b.Layers[layer][word] |= mask

@@ -5,7 +5,7 @@ import (
 )
 
 func TestBloomGrowsUntilFull(t *testing.T) {
-	p := &BloomParams{
+	params := &BloomParams{
 		FirstWords: 4,
 		MaxLayers:  3,
 		KeyBits:    16,
@@ -14,22 +14,27 @@ func TestBloomGrowsUntilFull(t *testing.T) {
 		MaskShift:  29,
 		MaskMul:    0x9e3779b97f4a7c15,
 	}
-	var b Bloom
+
+	var filter Bloom
 	var added []uint32
 	for key := range uint32(1000) {
-		if layer, word, ok := b.Add(p, key); ok {
+		if layer, word, ok := filter.Add(params, key); ok {
 			added = append(added, key)
-			if b.Layers[layer][word] == 0 {
+			if filter.Layers[layer][word] == 0 {
 				t.Fatalf("key %d: Add returned an empty word", key)
 			}
 		}
 	}
-	if want := (4 + 8 + 16) * 64 / 16; len(added) != want || !b.Full(p) {
-		t.Errorf("added %d keys, want %d; full: %v", len(added), want, b.Full(p))
+
+	if want := (4 + 8 + 16) * 64 / 16; len(added) != want {
+		t.Errorf("added %d keys, want %d", len(added), want)
+	}
+	if !filter.Full(params) {
+		t.Error("Full() = false, want true")
 	}
 	for _, key := range added {
-		if !b.Has(p, key) {
-			t.Errorf("key %d is missing", key)
+		if !filter.Has(params, key) {
+			t.Errorf("Has(%d) = false after the key was added", key)
 		}
 	}
 }

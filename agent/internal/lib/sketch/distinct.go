@@ -30,8 +30,8 @@ func (s *DistinctCounter) Union(o *DistinctCounter) (union DistinctCounter) {
 // MarshalText returns the set as base64.
 func (s DistinctCounter) MarshalText() ([]byte, error) {
 	b := make([]byte, 0, 8*len(s))
-	for _, w := range s {
-		b = binary.BigEndian.AppendUint64(b, w)
+	for _, word := range s {
+		b = binary.BigEndian.AppendUint64(b, word)
 	}
 	return base64.StdEncoding.AppendEncode(nil, b), nil
 }
@@ -42,6 +42,7 @@ func (s *DistinctCounter) UnmarshalText(text []byte) error {
 	if err != nil || len(b) != 8*len(s) {
 		return errors.New("invalid encoding of a distinct counter")
 	}
+
 	for i := range s {
 		s[i] = binary.BigEndian.Uint64(b[8*i:])
 	}
@@ -52,8 +53,8 @@ func (s *DistinctCounter) UnmarshalText(text []byte) error {
 func (s *DistinctCounter) Len() int {
 	const slots = 64 * 32.0
 	free := slots
-	for _, w := range s {
-		free -= float64(bits.OnesCount64(w))
+	for _, word := range s {
+		free -= float64(bits.OnesCount64(word))
 	}
 	return int(math.Round(slots * math.Log(slots/max(free, 1))))
 }

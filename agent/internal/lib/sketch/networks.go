@@ -20,7 +20,7 @@ func networkIndex(client uint64) uint64 {
 	if network == 0xffff {
 		network = client >> 16 << 32 // distinct from all IPv6 networks
 	}
-	return network * 0x9e3779b97f4a7c15 >> (64 - networkCounterBits)
+	return network * goldenRatio >> (64 - networkCounterBits)
 }
 
 // Add counts a client.

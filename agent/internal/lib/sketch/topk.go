@@ -37,25 +37,33 @@ func (t *TopK[K, V]) Add(key K, weight float64) (c *Counter[K, V], fresh bool) {
 	c = t.index[key]
 	fresh = c == nil
 	if fresh {
-		if n := len(t.heap); n < cap(t.heap) {
-			t.heap = t.heap[:n+1]
-			c = t.heap[n]
-			c.Key = key
-			c.Weight = 0
-			c.Error = 0
-			c.heapIndex = n
-			t.siftUp(c)
-		} else {
-			c = t.heap[0]
-			delete(t.index, c.Key)
-			c.Key = key
-			c.Error = c.Weight
-		}
+		c = t.claimCounter()
+		c.Key = key
+		c.Error = c.Weight
 		t.index[key] = c
 	}
+
 	c.Weight += weight
 	t.siftDown(c)
 	return c, fresh
+}
+
+// claimCounter returns an unused counter with a weight of zero or, if there is none, evicts the lightest key and
+// returns its counter.
+func (t *TopK[K, V]) claimCounter() *Counter[K, V] {
+	n := len(t.heap)
+	if n == cap(t.heap) {
+		lightest := t.heap[0]
+		delete(t.index, lightest.Key)
+		return lightest
+	}
+
+	t.heap = t.heap[:n+1]
+	c := t.heap[n]
+	c.Weight = 0
+	c.heapIndex = n
+	t.siftUp(c)
+	return c
 }
 
 // Remove subtracts weight from a key and reports whether the key was tracked. A key whose weight drops to zero is
@@ -65,17 +73,21 @@ func (t *TopK[K, V]) Remove(key K, weight float64) (ok bool) {
 	if c == nil {
 		return false
 	}
+
 	c.Weight -= weight
 	t.siftUp(c)
-	if c.Weight <= 0 { // c is now the root of the heap
-		delete(t.index, key)
-		last := len(t.heap) - 1
-		t.setHeapEntry(t.heap[last], 0)
-		t.setHeapEntry(c, last)
-		t.heap = t.heap[:last]
-		if last > 0 {
-			t.siftDown(t.heap[0])
-		}
+	if c.Weight > 0 {
+		return true
+	}
+
+	// c is now the root of the heap. Move it to the spare capacity.
+	delete(t.index, key)
+	last := len(t.heap) - 1
+	t.setHeapEntry(t.heap[last], 0)
+	t.setHeapEntry(c, last)
+	t.heap = t.heap[:last]
+	if last > 0 {
+		t.siftDown(t.heap[0])
 	}
 	return true
 }
@@ -101,6 +113,7 @@ func (t *TopK[K, V]) siftDown(c *Counter[K, V]) {
 		if child+1 < len(t.heap) && t.heap[child+1].Weight < t.heap[child].Weight {
 			child++
 		}
+
 		if c.Weight <= t.heap[child].Weight {
 			break
 		}

@@ -13,9 +13,11 @@ func TestEveryCallsFuncUntilContextIsCanceled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 3500*time.Millisecond)
 		defer cancel()
+
 		start := time.Now()
 		var got []time.Duration
 		Every(ctx, time.Second, func(now time.Time) { got = append(got, now.Sub(start)) })
+
 		if want := []time.Duration{time.Second, 2 * time.Second, 3 * time.Second}; !slices.Equal(got, want) {
 			t.Errorf("ticks at %v, want %v", got, want)
 		}
@@ -26,25 +28,27 @@ func TestPeriodicJobsShareTicks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 10500*time.Millisecond)
 		defer cancel()
+
 		var mu sync.Mutex
-		var all sync.WaitGroup
+		var jobs sync.WaitGroup
 		wakeups := map[int64]bool{}
 		for _, interval := range []time.Duration{time.Second, 2 * time.Second, 5 * time.Second} {
 			time.Sleep(123 * time.Millisecond)
-			all.Go(func() {
+			jobs.Go(func() {
 				Every(ctx, interval, func(now time.Time) {
 					mu.Lock()
 					defer mu.Unlock()
 					wakeups[now.UnixNano()] = true
 					if now.Nanosecond() != 0 {
-						t.Errorf("tick at %v", now)
+						t.Errorf("tick at %v, want a whole second", now)
 					}
 				})
 			})
 		}
-		all.Wait()
+		jobs.Wait()
+
 		if len(wakeups) != 10 {
-			t.Errorf("%d wake-ups in 10 seconds", len(wakeups))
+			t.Errorf("got %d wake-ups in 10 seconds, want 10", len(wakeups))
 		}
 	})
 }

@@ -48,11 +48,13 @@ func (g *Group) Recover() {
 	if v == nil {
 		return
 	}
+
 	p, nested := v.(*Panic)
 	if !nested {
 		p = &Panic{v, debug.Stack()}
 	}
 	g.firstPanic.CompareAndSwap(nil, p)
+
 	if g.cancel != nil {
 		g.cancel()
 	}

@@ -12,6 +12,7 @@ func TestWaitReturnsAfterAllGoroutines(t *testing.T) {
 		g.Go(func() { done[i] = true })
 	}
 	g.Wait()
+
 	for i, ok := range done {
 		if !ok {
 			t.Errorf("goroutine %d had not finished", i)
@@ -29,6 +30,7 @@ func TestPanicCancelsSiblingsAndReachesWait(t *testing.T) {
 		inner.Go(explode)
 		inner.Wait()
 	})
+
 	defer func() {
 		p, ok := recover().(*Panic)
 		if !ok || p.Value != "injected" || !strings.Contains(p.Error(), "explode") {
@@ -45,6 +47,7 @@ func TestRecoverPassesPanicOfForeignGoroutine(t *testing.T) {
 		explode()
 	}()
 	<-ctx.Done()
+
 	defer func() {
 		if p, ok := recover().(*Panic); !ok || p.Value != "injected" {
 			t.Errorf("Wait panicked with %v, want the original value", p)

@@ -6,15 +6,16 @@ import (
 )
 
 func TestNotificationsCoalesce(t *testing.T) {
-	b := New()
-	if len(b) != 0 {
+	signal := New()
+	if len(signal) != 0 {
 		t.Fatal("a new Signal has a pending notification")
 	}
+
 	for range 2 { // a Signal is reusable
-		b.Notify()
-		b.Notify()
-		<-b
-		if len(b) != 0 {
+		signal.Notify()
+		signal.Notify()
+		<-signal
+		if len(signal) != 0 {
 			t.Fatal("two calls of Notify left two notifications")
 		}
 	}
@@ -22,17 +23,19 @@ func TestNotificationsCoalesce(t *testing.T) {
 
 func TestNotifyWakesReceiver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := New()
+		signal := New()
 		woken := false
 		go func() {
-			<-b
+			<-signal
 			woken = true
 		}()
+
 		synctest.Wait()
 		if woken {
 			t.Fatal("the receiver woke before Notify")
 		}
-		b.Notify()
+
+		signal.Notify()
 		synctest.Wait()
 		if !woken {
 			t.Error("the receiver did not wake")

@@ -30,7 +30,7 @@ func (f *Fault) Check() {
 
 // A Task is a function that runs in its own goroutine.
 type Task struct {
-	t     testing.TB
+	tb    testing.TB
 	done  chan struct{}
 	panic any // value that the task panicked with; set when done is closed, cleared by WantPanic
 }
@@ -38,36 +38,38 @@ type Task struct {
 // Start calls run in a new goroutine and stops it when the test ends. The test fails if run panics and WantPanic is not
 // called.
 func Start(t testing.TB, run func(context.Context)) *Task {
-	x := &Task{t: t, done: make(chan struct{})}
+	started := &Task{tb: t, done: make(chan struct{})}
 	go func() {
-		defer close(x.done)
-		defer func() { x.panic = recover() }()
+		defer close(started.done)
+		defer func() { started.panic = recover() }()
 		run(t.Context())
 	}()
+
 	t.Cleanup(func() {
-		<-x.done
-		if x.panic != nil {
-			t.Errorf("unexpected panic: %v", x.panic)
+		<-started.done
+		if started.panic != nil {
+			t.Errorf("unexpected panic: %v", started.panic)
 		}
 	})
-	return x
+	return started
 }
 
 // WantPanic waits for the task to end and fails the test unless it ended with the panic that a Fault injected.
-func (x *Task) WantPanic() {
-	x.t.Helper()
+func (t *Task) WantPanic() {
+	t.tb.Helper()
 	select {
-	case <-x.done:
+	case <-t.done:
 	case <-time.After(timeout):
-		x.t.Fatal("the task did not end")
+		t.tb.Fatal("the task did not end")
 	}
-	v := x.panic
-	x.panic = nil
-	if p, ok := v.(*task.Panic); ok && p.Value == injectedPanicValue {
-		return
+
+	value := t.panic
+	t.panic = nil
+	if p, ok := value.(*task.Panic); ok {
+		value = p.Value
 	}
-	if v != injectedPanicValue {
-		x.t.Fatalf("the task ended with %v, want the injected panic", v)
+	if value != injectedPanicValue {
+		t.tb.Fatalf("the task ended with %v, want the injected panic", value)
 	}
 }
 
