@@ -75,10 +75,11 @@ type Engine struct {
 	setListsMu   sync.Mutex  // serializes SetLists
 	listsChanged wake.Signal // signals Run that the lists have changed
 
-	mu           sync.Mutex
-	queue        sourceQueue
-	sources      recent.LRU[uint64, cachedSource] // by netkey.Of
-	findingEpoch uint32                           // incremented when a list is suspended or removed, which invalidates all cached results
+	mu      sync.Mutex
+	queue   sourceQueue
+	sources recent.LRU[uint64, cachedSource] // by netkey.Of
+	// findingEpoch is incremented when a list is suspended or removed, which invalidates all cached results.
+	findingEpoch uint32
 	queuedCount  uint64
 	droppedCount uint64
 	doneCount    uint64

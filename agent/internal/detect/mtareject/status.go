@@ -49,7 +49,8 @@ func (t *Tracker) DescribeRejection(a netip.Addr) string {
 	case postscreenIgnored:
 		return "it failed postscreen's DNSBL test, whose result Postfix is set to ignore"
 	case noEvidence:
-		return "the mail server rejected mail from it because of " + cmp.Or(source.last.name, "a DNSBL or a local blocklist")
+		cause := cmp.Or(source.last.name, "a DNSBL or a local blocklist")
+		return "the mail server rejected mail from it because of " + cause
 	}
 
 	sessions := hint.Count(int(source.sessionCount), "session", "sessions")

@@ -201,7 +201,8 @@ func (t *Tracker) Report(ctx context.Context, a netip.Addr) []dnslist.Answer {
 	sites := slices.Concat(t.settings.postscreen.sites, t.settings.smtpd.sites)
 	for i, answer := range answers {
 		causesRejection := func(s weightedSite) bool { return s.zone == answer.Zone && s.weigh(answer.Codes) > 0 }
-		if answer.Result == dnslist.Listed && t.settings.zones[answer.Zone] && !slices.ContainsFunc(sites, causesRejection) {
+		isFilteredOut := t.settings.zones[answer.Zone] && !slices.ContainsFunc(sites, causesRejection)
+		if answer.Result == dnslist.Listed && isFilteredOut {
 			answers[i].Result = dnslist.Neutral
 			answers[i].DelistURL = ""
 		}
