@@ -3,7 +3,6 @@ package resolve
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -119,7 +118,10 @@ func (r *Resolver) exchange(
 	r.queries++
 	r.mu.Unlock()
 
-	query := r.newQuery(q, edns)
+	query := new(dns.Msg).SetQuestion(q.name, q.qtype) // takes the ID from crypto/rand
+	if edns {
+		query.SetEdns0(ednsSize, false)
+	}
 	packed, err := query.Pack()
 	if err != nil {
 		return nil, &Error{Kind: BadName}
@@ -138,20 +140,6 @@ func (r *Resolver) exchange(
 		return exchangeTCP(conn, packed, query)
 	}
 	return exchangeUDP(conn, packed, query)
-}
-
-// newQuery returns a recursive query with a random ID.
-func (r *Resolver) newQuery(q question, edns bool) *dns.Msg {
-	name := q.name
-	if r.opts.MixCase {
-		name = mixCase(name)
-	}
-
-	query := new(dns.Msg).SetQuestion(name, q.qtype) // takes the ID from crypto/rand
-	if edns {
-		query.SetEdns0(ednsSize, false)
-	}
-	return query
 }
 
 // exchangeUDP sends a packed query and skips the datagrams that are not a response to it.
@@ -248,9 +236,7 @@ func decode(b []byte, query *dns.Msg) (*dns.Msg, *Error) {
 	return m, nil
 }
 
-// echoesQuestion reports whether a DNS message repeats the question section of the query. If the query name has
-// randomized case (0x20 encoding), the case must match too, because servers copy the question. Otherwise the comparison
-// ignores case.
+// echoesQuestion reports whether a DNS message repeats the question section of the query. It ignores case.
 func echoesQuestion(b []byte, query *dns.Msg) bool {
 	name, off, err := dns.UnpackDomainName(b, headerSize)
 	if err != nil || len(b) < off+4 {
@@ -260,29 +246,7 @@ func echoesQuestion(b []byte, query *dns.Msg) bool {
 	q := query.Question[0]
 	qtype := binary.BigEndian.Uint16(b[off:])
 	qclass := binary.BigEndian.Uint16(b[off+2:])
-	if qtype != q.Qtype || qclass != q.Qclass {
-		return false
-	}
-
-	if q.Name == strings.ToLower(q.Name) {
-		return strings.EqualFold(name, q.Name)
-	}
-	return name == q.Name
-}
-
-// mixCase randomizes the case of each letter (draft-vixie-dnsext-dns0x20). Escapes such as \065 contain no letters and
-// are unchanged.
-func mixCase(name string) string {
-	b := []byte(name)
-	randomBits := make([]byte, len(b))
-	_, _ = rand.Read(randomBits) // crypto/rand.Read never fails
-
-	for i, c := range b {
-		if c >= 'a' && c <= 'z' && randomBits[i]&1 == 1 {
-			b[i] = c - 'a' + 'A'
-		}
-	}
-	return string(b)
+	return qtype == q.Qtype && qclass == q.Qclass && strings.EqualFold(name, q.Name)
 }
 
 func netError(err error) *Error {

@@ -10,13 +10,13 @@
 //
 //   - The servers come from the config or from resolv.conf(5), which is reloaded when it changes. A server that times
 //     out or refuses queries is tried last for 1 s, doubling up to 1 min.
-//   - To resist spoofing, each query uses its own socket with a random port, a random ID and optionally random case in
-//     the name (0x20). Mismatched and malformed datagrams are ignored while the query waits for the real response.
+//   - To resist spoofing, each query uses its own socket with a random port and a random ID. Mismatched and malformed
+//     datagrams are ignored while the query waits for the real response.
 //   - EDNS0 is used with 1232 bytes (DNS flag day 2020), unless the server does not support it (RFC 6891, section 7).
 //     Truncated answers are fetched again over TCP, up to 16 KiB.
 //   - Concurrent lookups of the same name and type share one query. At most Concurrency queries are in flight.
-//   - Answers are cached for their TTL, clamped to MinTTL and MaxTTL. Negative answers are cached according to RFC
-//     2308, up to NegativeTTL, and failures for 5 s (RFC 9520). The cache size is limited in bytes.
+//   - Answers are cached for their TTL, but at least for MinTTL and at most for an hour. Negative answers are cached
+//     according to RFC 2308, and failures for 5 s (RFC 9520). The cache size is limited in bytes.
 //
 // New starts no goroutine. Lookup starts one for each query, and Close waits for them. All methods are safe for
 // concurrent use.
@@ -47,9 +47,6 @@ type Options struct {
 	Concurrency  int              // maximum queries in flight; default 128
 	CacheBytes   int              // approximate cache size; default 16 MiB
 	MinTTL       time.Duration    // minimum time for which an answer is cached; default 1 min
-	MaxTTL       time.Duration    // maximum time for which an answer is cached; default 1 h
-	NegativeTTL  time.Duration    // maximum TTL of a negative answer; default 1 h
-	MixCase      bool             // randomize the case of the query name and require it in the response (0x20)
 	Now          func() time.Time // clock; default time.Now
 
 	// OnPanic is called if a query panics in this package or a dependency. The lookup then fails as Malformed. If
@@ -67,6 +64,7 @@ const (
 	maxCNAMEChain     = 8        // maximum number of CNAMEs in one chain
 	maxStrayDatagrams = 64       // maximum number of mismatched or malformed datagrams ignored per query
 	maxServers        = 8
+	maxTTL            = time.Hour
 	failureTTL        = 5 * time.Second
 	confCheckInterval = 5 * time.Second // how often resolv.conf is checked for changes
 )
@@ -120,8 +118,6 @@ func New(o Options) (*Resolver, error) {
 	o.Timeout = cmp.Or(max(o.Timeout, 0), 2*time.Second)
 	o.TotalTimeout = cmp.Or(max(o.TotalTimeout, 0), 8*time.Second)
 	o.MinTTL = cmp.Or(max(o.MinTTL, 0), time.Minute)
-	o.MaxTTL = cmp.Or(max(o.MaxTTL, 0), time.Hour)
-	o.NegativeTTL = cmp.Or(max(o.NegativeTTL, 0), time.Hour)
 	o.Concurrency = cmp.Or(max(o.Concurrency, 0), 128)
 	o.CacheBytes = cmp.Or(max(o.CacheBytes, 0), 16<<20)
 	o.ResolvConf = cmp.Or(o.ResolvConf, ConfPath)
@@ -308,10 +304,10 @@ func (r *Resolver) finishQuery(q question, res *result) {
 	close(res.done)
 }
 
-// clampTTL converts a TTL in seconds to a duration between MinTTL and limit.
-func (r *Resolver) clampTTL(seconds uint32, limit time.Duration) time.Duration {
+// clampTTL converts a TTL in seconds to a duration between MinTTL and maxTTL.
+func (r *Resolver) clampTTL(seconds uint32) time.Duration {
 	if seconds > math.MaxInt32 { // RFC 2181 section 8: a TTL with the top bit set is treated as zero
 		seconds = 0
 	}
-	return max(r.opts.MinTTL, min(limit, time.Duration(seconds)*time.Second))
+	return max(r.opts.MinTTL, min(maxTTL, time.Duration(seconds)*time.Second))
 }

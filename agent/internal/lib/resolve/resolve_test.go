@@ -361,7 +361,7 @@ func cnameChain(t testing.TB, name string, n int) (list []dns.RR) {
 
 // A chain of eight CNAMEs is followed, and records for names outside the chain are ignored.
 func TestLookupFollowsCNAMEChain(t *testing.T) {
-	r := newTestResolver(t, Options{MixCase: true}, startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
+	r := newTestResolver(t, Options{}, startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
 		m := new(dns.Msg).SetReply(q)
 		m.Answer = cnameChain(t, q.Question[0].Name, 8)
 		_ = w.WriteMsg(m)
@@ -386,24 +386,6 @@ func TestSpoofedResponsesAreIgnored(t *testing.T) {
 	}))
 
 	lookupOneAddr(t, r, "a.test")
-}
-
-// With 0x20 encoding, a response whose question differs in case is rejected.
-func TestMixCaseRejectsCaseMismatch(t *testing.T) {
-	lower := func(w dns.ResponseWriter, q *dns.Msg) {
-		m := new(dns.Msg).SetReply(q)
-		m.Question[0].Name = strings.ToLower(m.Question[0].Name)
-		m.Answer = []dns.RR{mustRR(t, m.Question[0].Name+" 300 IN A 127.0.0.2")}
-		_ = w.WriteMsg(m)
-	}
-	const name = "abcdefghijklmnopqrstuvwxyzabcdefghijklmnopqrstuvwxyz.test" // 56 letters, each with a random case
-
-	r := newTestResolver(t, Options{MixCase: true, Timeout: 300 * time.Millisecond}, startServer(t, lower))
-	_, err := r.Lookup(t.Context(), name, dns.TypeA)
-	checkErrorKind(t, "Lookup with 0x20", err, Mismatch)
-
-	r = newTestResolver(t, Options{}, startServer(t, lower))
-	lookupOneAddr(t, r, name)
 }
 
 func TestLookupRetriesWithoutEDNS(t *testing.T) {

@@ -22,7 +22,7 @@ func (r *Resolver) parseResponse(q question, response *dns.Msg) (Answer, *Error)
 
 	if response.Rcode == dns.RcodeNameError { // RFC 6604: NXDOMAIN refers to the name at the end of the CNAME chain
 		negative, _ := negativeTTL(name, response.Ns)
-		return Answer{NXDomain: true, TTL: r.clampTTL(min(negative, ttl), r.opts.NegativeTTL)}, nil
+		return Answer{NXDomain: true, TTL: r.clampTTL(min(negative, ttl))}, nil
 	}
 
 	var answer Answer
@@ -34,7 +34,7 @@ func (r *Resolver) parseResponse(q question, response *dns.Msg) (Answer, *Error)
 		}
 	}
 	if len(answer.Records) > 0 {
-		answer.TTL = r.clampTTL(ttl, r.opts.MaxTTL)
+		answer.TTL = r.clampTTL(ttl)
 		return answer, nil
 	}
 
@@ -42,7 +42,7 @@ func (r *Resolver) parseResponse(q question, response *dns.Msg) (Answer, *Error)
 	if referral && !response.Authoritative && len(response.Answer) == 0 {
 		return Answer{}, &Error{Kind: Lame}
 	}
-	return Answer{NoData: true, TTL: r.clampTTL(min(negative, ttl), r.opts.NegativeTTL)}, nil
+	return Answer{NoData: true, TTL: r.clampTTL(min(negative, ttl))}, nil
 }
 
 // rcodeError returns the error for a response code, or nil for NOERROR and NXDOMAIN.
