@@ -71,6 +71,19 @@ func TestIntactFileIsReadCompletely(t *testing.T) {
 	wantTestRecords(t, newFile(t, testBucket))
 }
 
+// A bit flip in the length of the last bucket can leave a few bytes after the header of its empty inline page.
+func TestEmptyInlinePageWithTrailingBytesIsRead(t *testing.T) {
+	for extra := range 9 {
+		page := make([]byte, pageHeaderSize+extra)
+		nativeEndian.PutUint16(page[8:], leafPage)
+
+		count, leaf := new(pageWalker).parseHeader(page, keyRange{})
+		if count != 0 || !leaf {
+			t.Errorf("with %d trailing bytes, parseHeader = %d, %t, want an empty leaf", extra, count, leaf)
+		}
+	}
+}
+
 func TestSalvageRestoresDamagedBucketName(t *testing.T) {
 	damaged := newFile(t, []byte("entrier"))
 	if _, err := damaged.Verify(); !errors.Is(err, ErrDamaged) {

@@ -276,7 +276,7 @@ func (w *pageWalker) parseHeader(p []byte, in keyRange) (n int, leaf bool) {
 	flags := nativeEndian.Uint16(p[8:])
 	n = int(nativeEndian.Uint16(p[10:]))
 	leaf = flags == leafPage
-	empty := leaf && n == 0 && (len(p) == pageHeaderSize || nativeEndian.Uint64(p[pageHeaderSize:]) == 0)
+	empty := leaf && n == 0 && (len(p) < pageHeaderSize+8 || nativeEndian.Uint64(p[pageHeaderSize:]) == 0)
 	if empty || hasElementCount(p, n, leaf) {
 		return n, leaf
 	}
