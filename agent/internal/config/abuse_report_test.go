@@ -12,14 +12,26 @@ func TestParseAbuseReportSettings(t *testing.T) {
 		"contact: https://example.org/help":                            "",
 		"report: {name: Example}":                                      "",
 	} {
-		if c, err := Parse("f", []byte(src+"\n")); err != nil || c.Report.From != want || c.Notify.MailServer() != defaultSMTPAddr {
-			t.Errorf("%s: %v %+v", src, err, c)
+		cfg := mustParse(t, src+"\n")
+		if cfg.Report.From != want {
+			t.Errorf("Parse(%q): Report.From = %q, want %q", src, cfg.Report.From, want)
+		}
+		if got := cfg.Notify.MailServer(); got != defaultSMTPAddr {
+			t.Errorf("Parse(%q): MailServer() = %q, want %q", src, got, defaultSMTPAddr)
 		}
 	}
-	c, err := Parse("f", []byte("report: {from: abuse@example.org}\nnotify: {smtp: 'mail.example.org:25'}\nabuseipdb: {key_file: /etc/KEY}\n"))
-	if err != nil || c.Notify.MailServer() != "mail.example.org:25" || c.AbuseIPDB != (AbuseIPDB{KeyFile: "/etc/KEY"}) {
-		t.Errorf("%v %+v", err, c)
+
+	cfg := mustParse(t, `report: {from: abuse@example.org}
+notify: {smtp: 'mail.example.org:25'}
+abuseipdb: {key_file: /etc/KEY}
+`)
+	if got, want := cfg.Notify.MailServer(), "mail.example.org:25"; got != want {
+		t.Errorf("with notify.smtp, MailServer() = %q, want %q", got, want)
 	}
+	if want := (AbuseIPDB{KeyFile: "/etc/KEY"}); cfg.AbuseIPDB != want {
+		t.Errorf("AbuseIPDB = %+v, want %+v", cfg.AbuseIPDB, want)
+	}
+
 	for src, want := range map[string]string{
 		`report: {from: "a@example.org\r\nBcc: b@example.org"}`:  "invalid email address",
 		`report: {from: a@example.org, name: "x\r\nBcc: y"}`:     "contains control characters",
@@ -27,8 +39,6 @@ func TestParseAbuseReportSettings(t *testing.T) {
 		"abuseipdb: {report: true}":                              "key_file is missing",
 		"abuseipdb: {key_file: KEY}":                             "not an absolute path",
 	} {
-		if _, err := Parse("f", []byte(src+"\n")); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "KEY") {
-			t.Errorf("%.100s: %v", src, err)
-		}
+		wantErrorWithoutSecret(t, src+"\n", want, "KEY")
 	}
 }

@@ -14,42 +14,55 @@ import (
 const maxDNSAllows = 100
 
 // checkAllow validates the allow key, which lists the prefixes and DNS names that are never blocked automatically.
-func (c *checker) checkAllow(f *rawConfig) {
-	cfg := c.cfg
-	cfg.DNSAllows = nil
-	for i, a := range f.Allow {
+func (c *checker) checkAllow(raw *rawConfig) {
+	c.cfg.DNSAllows = nil
+	for i, entry := range raw.Allow {
 		at := fmt.Sprintf("$.allow[%d]", i)
-		if words := strings.Fields(a); len(words) > 1 && isAllowEntry(words[0]) { // as in fail2ban's ignoreip
-			c.errorf(at, "separate the entries with commas, as in allow: [192.0.2.0/24, 198.51.100.7]", "%.80q contains spaces", a)
-			continue
+		words := strings.Fields(entry)
+		switch {
+		case len(words) > 1 && isAllowEntry(words[0]): // as in fail2ban's ignoreip
+			c.errorf(at, "separate the entries with commas, as in allow: [192.0.2.0/24, 198.51.100.7]",
+				"%.80q contains spaces", entry)
+		case IsDNSAllow(entry):
+			c.checkDNSAllow(at, entry)
+		default:
+			c.checkAllowedPrefix(at, entry)
 		}
-		if IsDNSAllow(a) {
-			snd, err := ParseDNSAllow(a)
-			switch {
-			case err != nil:
-				c.errorf(at, "use spf:example.org (the networks in its SPF record), domain:example.org (clients with a verified hostname in that domain) or host:mx.example.org (its IP addresses)", "%v", err)
-			case slices.Contains(cfg.DNSAllows, snd):
-				c.errorf(at, duplicateHint, "duplicate entry %s", snd.Rule)
-			case len(cfg.DNSAllows) >= maxDNSAllows:
-				c.errorf(at, "replace some of them with CIDR ranges", "too many DNS-based allowlist entries (maximum %d)", maxDNSAllows)
-			default:
-				cfg.DNSAllows = append(cfg.DNSAllows, snd)
-			}
-			continue
-		}
-		p, err := block.ParsePrefix(a)
-		if err != nil {
-			c.errorf(at, "use an IP address, a CIDR range such as 192.0.2.0/24, spf:NAME, domain:NAME or host:NAME", "%v", err)
-			continue
-		}
-		if isTooWideToAllow(p) {
-			c.errorf(at, "list the networks individually", "%s is wider than /%d", p, minAllowBits(p))
-			continue
-		}
-		cfg.Allow = append(cfg.Allow, Allow{p, c.doc.lineForPath(at)})
 	}
-	if f.BigSenders == nil || *f.BigSenders {
-		cfg.DNSAllows = withBuiltinAllows(cfg.DNSAllows)
+
+	if raw.BigSenders == nil || *raw.BigSenders {
+		c.cfg.DNSAllows = withBuiltinAllows(c.cfg.DNSAllows)
+	}
+}
+
+func (c *checker) checkDNSAllow(at, entry string) {
+	allow, err := ParseDNSAllow(entry)
+	switch {
+	case err != nil:
+		const hint = "use spf:example.org (the networks in its SPF record), " +
+			"domain:example.org (clients with a verified hostname in that domain) " +
+			"or host:mx.example.org (its IP addresses)"
+		c.errorf(at, hint, "%v", err)
+	case slices.Contains(c.cfg.DNSAllows, allow):
+		c.errorf(at, duplicateHint, "duplicate entry %s", allow.Rule)
+	case len(c.cfg.DNSAllows) >= maxDNSAllows:
+		c.errorf(at, "replace some of them with CIDR ranges",
+			"too many DNS-based allowlist entries (maximum %d)", maxDNSAllows)
+	default:
+		c.cfg.DNSAllows = append(c.cfg.DNSAllows, allow)
+	}
+}
+
+func (c *checker) checkAllowedPrefix(at, entry string) {
+	prefix, err := block.ParsePrefix(entry)
+	switch {
+	case err != nil:
+		c.errorf(at, "use an IP address, a CIDR range such as 192.0.2.0/24, spf:NAME, domain:NAME or host:NAME",
+			"%v", err)
+	case isTooWideToAllow(prefix):
+		c.errorf(at, "list the networks individually", "%s is wider than /%d", prefix, minAllowBits(prefix))
+	default:
+		c.cfg.Allow = append(c.cfg.Allow, Allow{Prefix: prefix, Line: c.doc.lineForPath(at)})
 	}
 }
 
@@ -63,9 +76,9 @@ func isAllowEntry(s string) bool {
 
 // withBuiltinAllows appends the built-in allowlist entries that list does not already contain.
 func withBuiltinAllows(list []DNSAllow) []DNSAllow {
-	for _, p := range BuiltinDNSAllows() {
-		if !slices.ContainsFunc(list, func(s DNSAllow) bool { return s.Rule == p.Rule }) {
-			list = append(list, p)
+	for _, builtin := range BuiltinDNSAllows() {
+		if !slices.ContainsFunc(list, builtin.hasSameRule) {
+			list = append(list, builtin)
 		}
 	}
 	return list

@@ -12,7 +12,8 @@ func TestWideAllowEntryMustBeInBuiltinRange(t *testing.T) {
 	for prefix, want := range map[string]bool{
 		"10.0.0.0/8": true, "10.128.0.0/9": true, "172.16.0.0/12": true, "100.64.0.0/10": true, "127.0.0.0/8": true,
 		"fc00::/7": true, "fd00::/8": true, "fe80::/10": true,
-		"10.0.0.0/7": false, "172.0.0.0/8": false, "192.168.0.0/15": false, "0.0.0.0/0": false, "fc00::/6": false, "::/0": false,
+		"10.0.0.0/7": false, "172.0.0.0/8": false, "192.168.0.0/15": false,
+		"0.0.0.0/0": false, "fc00::/6": false, "::/0": false,
 	} {
 		// With block.private, the entry is what exempts the range.
 		text := fmt.Appendf(nil, "allow: [%q]\nblock: {private: true}\n", prefix)

@@ -15,23 +15,32 @@ const beforeAcceptHint = "use true, false (the default), or the DNSBL score at w
 
 // checkBeforeAccept validates dns.before_accept, which is true, false or a number of points.
 func (c *checker) checkBeforeAccept(v any) {
-	d := &c.cfg.DNS
-	switch n, isNumber := asNumber(v); {
+	dns := &c.cfg.DNS
+	points, isNumber := asNumber(v)
+	switch {
 	case v == nil, v == false:
 		return
 	case v == true:
-		d.BeforeAccept = true
-	case isNumber && n >= 1 && n <= dnsbl.MaxPoints:
-		d.BeforeAccept = true
-		d.BeforeAcceptPoints = n
+		dns.BeforeAccept = true
+	case isNumber && points >= 1 && points <= dnsbl.MaxPoints:
+		dns.BeforeAccept = true
+		dns.BeforeAcceptPoints = points
 	default:
-		c.errorf("$.dns.before_accept", beforeAcceptHint, "expected true, false or a score from 1 to %d, got %s", dnsbl.MaxPoints, describeValue(v))
+		c.errorf("$.dns.before_accept", beforeAcceptHint,
+			"expected true, false or a score from 1 to %d, got %s", dnsbl.MaxPoints, describeValue(v))
 		return
 	}
-	switch maxPoints, need := dnsbl.MaxTotalPoints(d.Lists), d.BeforeAcceptThreshold(c.cfg.Block.Threshold); {
-	case len(d.Lists) == 0:
-		c.errorf("$.dns.before_accept", "add DNSBLs to dns.lists, or remove before_accept", "no DNSBL to query: dns.lists is empty")
+
+	// The setting is useless unless the DNSBLs can reach the threshold.
+	maxPoints := dnsbl.MaxTotalPoints(dns.Lists)
+	need := dns.BeforeAcceptThreshold(c.cfg.Block.Threshold)
+	switch {
+	case len(dns.Lists) == 0:
+		c.errorf("$.dns.before_accept", "add DNSBLs to dns.lists, or remove before_accept",
+			"no DNSBL to query: dns.lists is empty")
 	case maxPoints < need:
-		c.errorf("$.dns.before_accept", "add DNSBLs, give their return codes more points, or set a lower score such as before_accept: 60", "the DNSBLs add up to a score of at most %g, but blocking a client requires %g", maxPoints, need)
+		c.errorf("$.dns.before_accept",
+			"add DNSBLs, give their return codes more points, or set a lower score such as before_accept: 60",
+			"the DNSBLs add up to a score of at most %g, but blocking a client requires %g", maxPoints, need)
 	}
 }

@@ -17,53 +17,63 @@ import (
 
 // This file validates the keys that determine when a source is blocked and for how long.
 
-func (c *checker) checkBlock(f *rawConfig) {
-	b := &c.cfg.Block
-	dur := func(key, val string, to *time.Duration, min, max time.Duration) {
-		if val == "" {
-			return
-		}
-		d, err := block.ParseDuration(val)
-		switch {
-		case err != nil:
-			c.errorf("$.block."+key, "use a duration such as 90m, 72h or 3d", "%v", err)
-		case d < min || d > max:
-			c.errorf("$.block."+key, fmt.Sprintf("use a duration from %s to %s", hint.Duration(min), hint.Duration(max)), "%s is out of range", val)
-		default:
-			*to = d
-		}
+func (c *checker) checkBlock(raw *rawConfig) {
+	settings := &c.cfg.Block
+	settings.IncludePrivate = raw.Block.Private
+
+	c.checkDuration("$.block.for", raw.Block.For, block.MaxAutomatic, &settings.Duration)
+	c.checkDuration("$.block.max", raw.Block.Max, block.MaxAutomatic, &settings.MaxDuration)
+	c.checkDuration("$.block.half_life", raw.Block.HalfLife, maxHalfLife, &settings.HalfLife)
+	if raw.Block.Max != "" && settings.MaxDuration < settings.Duration {
+		first := cmp.Or(raw.Block.For, hint.Duration(settings.Duration))
+		c.errorf("$.block.max", "raise block.max, the longest block for repeat offenders, or lower block.for",
+			"%s is shorter than block.for (%s)", raw.Block.Max, first)
 	}
-	dur("for", f.Block.For, &b.Duration, time.Minute, block.MaxAutomatic)
-	dur("max", f.Block.Max, &b.MaxDuration, time.Minute, block.MaxAutomatic)
-	dur("half_life", f.Block.HalfLife, &b.HalfLife, time.Minute, 7*24*time.Hour)
-	if b.MaxDuration < b.Duration {
-		if f.Block.Max != "" {
-			c.errorf("$.block.max", "raise block.max, the longest block for repeat offenders, or lower block.for", "%s is shorter than block.for (%s)", f.Block.Max, cmp.Or(f.Block.For, hint.Duration(b.Duration)))
-		} else {
-			b.MaxDuration = b.Duration
-		}
-	}
-	if t := f.Block.Threshold; t != nil {
+	settings.MaxDuration = max(settings.MaxDuration, settings.Duration)
+
+	if t := raw.Block.Threshold; t != nil {
 		if math.IsNaN(*t) || *t < 1 || *t > 1e6 {
-			c.errorf("$.block.threshold", "use a number from 1 to 1000000; the default is 100", "%s is out of range", describeValue(*t))
+			c.errorf("$.block.threshold", "use a number from 1 to 1000000; the default is 100",
+				"%s is out of range", describeValue(*t))
 		}
-		b.Threshold = *t
+		settings.Threshold = *t
 	}
-	if n := f.Block.IPv6Prefix; n != nil {
-		if *n != 64 && *n != 56 && *n != 48 {
-			c.errorf("$.block.ipv6_prefix", "use 64, 56 or 48", "%d is out of range", *n)
+
+	if bits := raw.Block.IPv6Prefix; bits != nil {
+		if *bits != 64 && *bits != 56 && *bits != 48 {
+			c.errorf("$.block.ipv6_prefix", "use 64, 56 or 48", "%d is out of range", *bits)
 		}
-		b.IPv6Prefix = *n
+		settings.IPv6Prefix = *bits
 	}
-	b.IncludePrivate = f.Block.Private
-	switch f.Block.Probation {
+
+	switch raw.Block.Probation {
 	case nil, true, "all":
 	case "known":
-		b.Probation = ProbationKnown
+		settings.Probation = ProbationKnown
 	case false:
-		b.Probation = ProbationOff
+		settings.Probation = ProbationOff
 	default:
-		c.errorf("$.block.probation", "write probation: all, known or off", "expected all, known or off, got %s", describeValue(f.Block.Probation))
+		c.errorf("$.block.probation", "write probation: all, known or off",
+			"expected all, known or off, got %s", describeValue(raw.Block.Probation))
+	}
+}
+
+const maxHalfLife = 7 * 24 * time.Hour
+
+// checkDuration stores a duration from one minute to longest in dst. An empty text leaves dst unchanged.
+func (c *checker) checkDuration(at, text string, longest time.Duration, dst *time.Duration) {
+	if text == "" {
+		return
+	}
+
+	d, err := block.ParseDuration(text)
+	switch {
+	case err != nil:
+		c.errorf(at, "use a duration such as 90m, 72h or 3d", "%v", err)
+	case d < time.Minute || d > longest:
+		c.errorf(at, "use a duration from 1m to "+hint.Duration(longest), "%s is out of range", text)
+	default:
+		*dst = d
 	}
 }
 
@@ -74,26 +84,30 @@ func (c *Config) GivesTrials() bool { return c.Block.Probation != ProbationOff &
 func (c *Config) GivesTrialsToAll() bool { return c.GivesTrials() && c.Block.Probation == ProbationAll }
 
 // checkWeights validates the weights key, which assigns points to event kinds and scoring rules.
-func (c *checker) checkWeights(list map[string]float64) {
-	cfg := c.cfg
-	for _, name := range slices.Sorted(maps.Keys(list)) {
-		w := list[name]
-		k, ok := maillog.ParseKind(name)
-		ok = ok && k != maillog.None
-		rule := !ok && slices.Contains(rules.Names(), name)
-		switch at := "$.weights." + name; {
-		case !ok && !rule:
-			c.errorf("$.weights", "use an event kind ("+strings.Join(weightNames(), ", ")+") or a rule ("+strings.Join(rules.Names(), ", ")+")", "unknown event kind or rule %q", name)
-		case !rule && !k.Has(maillog.Weighted):
+func (c *checker) checkWeights(weights map[string]float64) {
+	for _, name := range slices.Sorted(maps.Keys(weights)) {
+		at := "$.weights." + name
+		points := weights[name]
+		kind, isKind := maillog.ParseKind(name)
+		isKind = isKind && kind != maillog.None
+		isRule := !isKind && slices.Contains(rules.Names(), name)
+
+		switch {
+		case !isKind && !isRule:
+			advice := fmt.Sprintf("use an event kind (%s) or a rule (%s)",
+				strings.Join(weightNames(), ", "), strings.Join(rules.Names(), ", "))
+			c.errorf("$.weights", advice, "unknown event kind or rule %q", name)
+		case isKind && !kind.Has(maillog.Weighted):
 			c.errorf(at, "remove the entry", "events of kind %s have no weight", name)
-		case math.IsNaN(w) || w < 0 || w > 10000:
-			c.errorf(at, "use a number from 0 to 10000; 0 disables the event kind or rule", "%s is out of range", describeValue(w))
-		case rule:
-			cfg.setRulePoints(name, w)
+		case math.IsNaN(points) || points < 0 || points > 10000:
+			c.errorf(at, "use a number from 0 to 10000; 0 disables the event kind or rule",
+				"%s is out of range", describeValue(points))
+		case isRule:
+			c.cfg.setRulePoints(name, points)
 		default:
-			cfg.Weights[k] = w
-			if _, explicit := list[rules.PTRRejectedName]; k == maillog.NoRDNS && !explicit {
-				cfg.setRulePoints(rules.PTRRejectedName, w) // the rule has 1 point, so scaling it by w gives w
+			c.cfg.Weights[kind] = points
+			if _, explicit := weights[rules.PTRRejectedName]; kind == maillog.NoRDNS && !explicit {
+				c.cfg.setRulePoints(rules.PTRRejectedName, points) // the rule has 1 point, which the weight scales
 			}
 		}
 	}
@@ -106,14 +120,16 @@ func (c *Config) setRulePoints(rule string, points float64) {
 	c.RulePoints[rule] = points
 }
 
-func (c *checker) checkTraps(list []string) {
-	cfg := c.cfg
-	for i, s := range list {
-		if cfg.Traps == nil {
-			cfg.Traps = new(maillog.Traps)
-		}
-		if err := cfg.Traps.Add(s); err != nil {
-			c.errorf(fmt.Sprintf("$.traps[%d]", i), "use an email address such as honeypot@example.org or honeypot-*@example.org, or a whole domain such as \"@old.example.org\"", "%v", err)
+func (c *checker) checkTraps(traps []string) {
+	const advice = "use an email address such as honeypot@example.org or honeypot-*@example.org, " +
+		`or a whole domain such as "@old.example.org"`
+	if len(traps) > 0 {
+		c.cfg.Traps = new(maillog.Traps)
+	}
+
+	for i, trap := range traps {
+		if err := c.cfg.Traps.Add(trap); err != nil {
+			c.errorf(fmt.Sprintf("$.traps[%d]", i), advice, "%v", err)
 		}
 	}
 }

@@ -13,14 +13,20 @@ func (c *checker) checkBlockedPage(s string) {
 	if s == "" {
 		return
 	}
+
 	const example = "use a URL such as https://mx.example.org/blocked/"
 	u, err := url.Parse(s)
-	odd := strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`<>"'`, r) })
+	hasUnsafeChar := strings.ContainsFunc(s, func(r rune) bool {
+		return !isVisibleASCII(r) || strings.ContainsRune(`<>"'`, r)
+	})
+	isWebURL := err == nil && u.Host != "" && hasWebScheme(u)
+
 	switch {
-	case err != nil || odd || u.Host == "" || u.Scheme != "https" && u.Scheme != "http" || u.User != nil || u.RawQuery+u.Fragment != "":
+	case !isWebURL || hasUnsafeChar || u.User != nil || u.RawQuery+u.Fragment != "":
 		c.errorf("$.blocked_page", example, "invalid URL %.80q", s)
 	case len(s) > maxPageURLLength:
-		c.errorf("$.blocked_page", example, "the URL is too long for an SMTP reply: %d characters (maximum %d)", len(s), maxPageURLLength)
+		c.errorf("$.blocked_page", example,
+			"the URL is too long for an SMTP reply: %d characters (maximum %d)", len(s), maxPageURLLength)
 	default:
 		c.cfg.BlockedPage = strings.TrimSuffix(s, "/") + "/"
 	}

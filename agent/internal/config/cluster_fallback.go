@@ -24,18 +24,23 @@ func ReadStandalone(path string) (cfg *Config, ok bool) {
 	if err != nil {
 		return nil, false
 	}
+
 	var peers Fallback
 	rest := clusterSectionPattern.ReplaceAllStringFunc(normalizeText(src), func(section string) string {
-		for _, word := range addressPattern.FindAllString(commentPattern.ReplaceAllString(section, ""), -1) {
+		withoutComments := commentPattern.ReplaceAllString(section, "")
+		for _, word := range addressPattern.FindAllString(withoutComments, -1) {
 			if a, ok := gossip.PeerAddr(word); ok {
 				peers.addAllowEntries(a.String())
 			}
 		}
 		return strings.Repeat("\n", strings.Count(section, "\n")) // preserve line numbers
 	})
-	if cfg, err = Parse(path, []byte(rest)); err == nil {
-		cfg.ApplyFallback(peers)
-		cfg, err = cfg.withFormats(path)
+
+	cfg, err = Parse(path, []byte(rest))
+	if err != nil {
+		return nil, false
 	}
+	cfg.ApplyFallback(peers)
+	cfg, err = cfg.withFormats(path)
 	return cfg, err == nil
 }

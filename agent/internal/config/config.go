@@ -11,11 +11,9 @@ import (
 	"io/fs"
 	"net/netip"
 	"os"
-	"sort"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/bounded"
-	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/parse/format"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -34,26 +32,31 @@ type Config struct {
 	Ports      Ports
 	Logs       Logs
 	Scoring
-	Traps       *maillog.Traps // spamtraps; nil if there are none
-	Allow       []Allow
-	DNSAllows   []DNSAllow // DNS-based allowlist entries: configured first, then built-in
-	StatePath   string     // path of the state file
-	Socket      string     // path of the control socket
-	Pins        string     // directory of the pinned BPF objects
-	DryRun      bool
+
+	Traps     *maillog.Traps // spamtraps; nil if there are none
+	Allow     []Allow
+	DNSAllows []DNSAllow // DNS-based allowlist entries: configured first, then built-in
+
+	StatePath string // path of the state file
+	Socket    string // path of the control socket
+	Pins      string // directory of the pinned BPF objects
+	DryRun    bool
+
 	Cluster     *Cluster // nil for a standalone node
 	DNS         DNS
 	OwnDomains  []string // local mail domains in addition to those reported by Postfix
 	Limits      Limits
-	TellBlocked TellBlocked    // settings of the SMTP replies to blocked senders
-	Metrics     netip.AddrPort // address of the Prometheus endpoint; the zero value disables it
-	Notify      Notify
-	Feeds       []Feed
-	GeoIP       []string // paths of the ASN and country databases
-	Report      Report   // sender identity for abuse reports
-	AbuseIPDB   AbuseIPDB
-	Privacy     Privacy
-	Hooks       Hooks
+	TellBlocked TellBlocked // settings of the SMTP replies to blocked senders
+
+	Metrics   netip.AddrPort // address of the Prometheus endpoint; the zero value disables it
+	Notify    Notify
+	Feeds     []Feed
+	GeoIP     []string // paths of the ASN and country databases
+	Report    Report   // sender identity for abuse reports
+	AbuseIPDB AbuseIPDB
+	Privacy   Privacy
+	Hooks     Hooks
+
 	BlockedPage string // URL of the page for blocked senders, ending in a slash; may be empty
 	Frozen      bool   // whether the agent adds no blocks because its config is invalid
 
@@ -63,7 +66,7 @@ type Config struct {
 // Logs holds the settings that determine which logs are read.
 type Logs struct {
 	Inputs []Log
-	// None is set by "logs: none". The host then reads no logs and only enforces the blocks that it receives from peers.
+	// None is set by "logs: none". The host then reads no logs and only enforces the blocks that its peers send.
 	None    bool
 	Formats *format.Set // definitions of log formats that have no built-in parser
 }
@@ -168,27 +171,27 @@ type rawConfig struct {
 	Pins       string             `yaml:"pins"`
 	DNS        *rawDNS            `yaml:"dns"`
 	OwnDomains []string           `yaml:"own_domains"`
-	Cluster    *rawCluster        `yaml:"cluster"`
+	Cluster    *Cluster           `yaml:"cluster"`
 	DryRun     bool               `yaml:"dry_run"`
 	Limits     struct {
 		SYNPerSource int `yaml:"syn_per_source"`
 		SYNTotal     int `yaml:"syn_total"`
 		Flood        any `yaml:"flood"` // a boolean or "auto"
 	} `yaml:"limits"`
-	TellBlocked bool       `yaml:"tell_blocked"`
-	Contact     string     `yaml:"contact"`
-	Metrics     string     `yaml:"metrics"`
-	Notify      *rawNotify `yaml:"notify"`
-	Feeds       []any      `yaml:"feeds"`
-	BlockedPage string     `yaml:"blocked_page"`
-	GeoIP       []string   `yaml:"geoip"`
+	TellBlocked bool     `yaml:"tell_blocked"`
+	Contact     string   `yaml:"contact"`
+	Metrics     string   `yaml:"metrics"`
+	Notify      *Notify  `yaml:"notify"`
+	Feeds       []any    `yaml:"feeds"`
+	BlockedPage string   `yaml:"blocked_page"`
+	GeoIP       []string `yaml:"geoip"`
 
-	Report      *rawReport    `yaml:"report"`
-	AbuseIPDB   *rawAbuseIPDB `yaml:"abuseipdb"`
-	Privacy     rawPrivacy    `yaml:"privacy"`
-	AccountHook string        `yaml:"account_hook"`
-	UnlockHook  string        `yaml:"unlock_hook"`
-	Formats     string        `yaml:"formats"`
+	Report      *Report    `yaml:"report"`
+	AbuseIPDB   *AbuseIPDB `yaml:"abuseipdb"`
+	Privacy     rawPrivacy `yaml:"privacy"`
+	AccountHook string     `yaml:"account_hook"`
+	UnlockHook  string     `yaml:"unlock_hook"`
+	Formats     string     `yaml:"formats"`
 }
 
 type rawLog struct {
@@ -240,11 +243,12 @@ func Read(path string, explicit bool) (*Config, error) {
 	case err != nil:
 		return nil, newReadError(path, err)
 	}
-	c, err := Parse(path, src)
+
+	cfg, err := Parse(path, src)
 	if err != nil {
 		return nil, err
 	}
-	return c.withFormats(path)
+	return cfg.withFormats(path)
 }
 
 func newReadError(path string, err error) error {
@@ -254,6 +258,7 @@ func newReadError(path string, err error) error {
 		Hint: "check the path; without --config the agent uses the defaults if there is no config file",
 		err:  err,
 	}
+
 	var pathErr *fs.PathError
 	if errors.As(err, &pathErr) {
 		e.Text = pathErr.Err.Error() // omit the path, which e.File already holds
@@ -266,22 +271,16 @@ func newReadError(path string, err error) error {
 
 // Parse validates the config text src. The file name is used only in error messages.
 func Parse(name string, src []byte) (*Config, error) {
-	t, err := readYAML(name, src)
+	doc, err := readYAML(name, src)
 	if err != nil {
 		return nil, err
 	}
-	c := &checker{fileName: name, doc: t, cfg: Default(), errs: t.typeErrs}
-	c.checkAll(&t.raw)
+
+	c := &checker{fileName: name, doc: doc, cfg: Default(), errs: doc.typeErrs}
+	c.checkAll(&doc.raw)
 	if len(c.errs) > 0 {
-		sort.SliceStable(c.errs, func(i, j int) bool { return c.errs[i].Line < c.errs[j].Line })
-		all := make([]error, len(c.errs))
-		for i, e := range c.errs {
-			all[i] = e
-		}
-		if c.omittedErrCount > 0 {
-			all = append(all, &Error{File: name, Text: hint.Count(c.omittedErrCount, "more error", "more errors"), Hint: "fix the errors above first; the rest may have the same cause"})
-		}
-		return nil, errors.Join(all...)
+		return nil, c.joinErrors()
 	}
 	return c.cfg, nil
+
 }

@@ -2,7 +2,8 @@ package config
 
 import (
 	"errors"
-	"maps"
+	"fmt"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -12,20 +13,89 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// mustParse returns the config in src, which must be valid.
+func mustParse(t *testing.T, src string) *Config {
+	t.Helper()
+	cfg, err := Parse("f", []byte(src))
+	if err != nil {
+		t.Fatalf("Parse(%q): %v", src, err)
+	}
+	return cfg
+}
+
+// wantError checks that Parse rejects src with a message that contains wantText, and returns the error.
+func wantError(t *testing.T, src, wantText string) error {
+	t.Helper()
+	cfg, err := Parse("f", []byte(src))
+	if cfg != nil || err == nil {
+		t.Fatalf("Parse(%.100q) returned a config, want an error that contains %q", src, wantText)
+	}
+	if !strings.Contains(err.Error(), wantText) {
+		t.Errorf("Parse(%.100q) = %q, want an error that contains %q", src, err, wantText)
+	}
+	return err
+}
+
+// wantErrorAt is like wantError, and also checks that the first error is in the given line and has a hint. It returns
+// that error.
+func wantErrorAt(t *testing.T, src string, line int, wantText string) *Error {
+	t.Helper()
+	err := wantError(t, src, wantText)
+	first, ok := errors.AsType[*Error](err)
+	if !ok {
+		t.Fatalf("Parse(%.100q) = %#v, want an *Error", src, err)
+	}
+
+	if first.Line != line {
+		t.Errorf("Parse(%.100q) = %q, want an error in line %d", src, first, line)
+	}
+	if first.Hint == "" {
+		t.Errorf("Parse(%.100q) = %q without a hint, want a hint", src, first)
+	}
+	return first
+}
+
+// wantErrorWithoutSecret is like wantError, and also checks that the message does not reveal the secret.
+func wantErrorWithoutSecret(t *testing.T, src, wantText, secret string) {
+	t.Helper()
+	if err := wantError(t, src, wantText); strings.Contains(err.Error(), secret) {
+		t.Errorf("Parse(%.100q) = %q, want an error without the secret %q", src, err, secret)
+	}
+}
+
+// splitErrors returns the errors that err joins, or else err itself.
+func splitErrors(err error) []error {
+	if joined, ok := err.(interface{ Unwrap() []error }); ok {
+		return joined.Unwrap()
+	}
+	return []error{err}
+}
+
+// wantSameConfig compares two configs in every field. The failure names the keys that differ.
+func wantSameConfig(t *testing.T, what string, got, want *Config) {
+	t.Helper()
+	if !reflect.DeepEqual(got, want) {
+		t.Errorf("%s: the config differs in the keys %q, want no difference", what, got.ChangedKeys(want))
+	}
+}
+
 func TestEmptyFileYieldsDefaults(t *testing.T) {
 	for _, src := range []string{"", "\n", "# nothing\n", "---\n"} {
-		c, err := Parse("f", []byte(src))
-		if err != nil || !reflect.DeepEqual(c, Default()) {
-			t.Errorf("%q: %v, %+v", src, err, c)
-		}
+		wantSameConfig(t, fmt.Sprintf("Parse(%q)", src), mustParse(t, src), Default())
 	}
+
 	path := filepath.Join(t.TempDir(), "none.yaml")
-	if c, err := Read(path, false); err != nil || !reflect.DeepEqual(c, Default()) {
-		t.Errorf("missing default file: %v", err)
+	cfg, err := Read(path, false)
+	if err != nil {
+		t.Fatalf("Read of a missing default file: %v", err)
 	}
+	wantSameConfig(t, "missing default file", cfg, Default())
+
 	var e *Error
 	if _, err := Read(path, true); !errors.As(err, &e) || e.Hint == "" {
 		t.Errorf("missing explicit file: got %v, want an error with a hint", err)
@@ -35,26 +105,31 @@ func TestEmptyFileYieldsDefaults(t *testing.T) {
 // The first part of the installed sample config must hold the defaults, and the second part valid examples. Together
 // they must cover every key.
 func TestSampleConfigIsValidAndComplete(t *testing.T) {
-	b, err := os.ReadFile("../../../ctl/manual/mxshield.yaml")
+	sample, err := os.ReadFile("../../../ctl/manual/mxshield.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if c, err := Parse("sample", b); err != nil || !reflect.DeepEqual(c, Default()) {
-		t.Errorf("unmodified sample: %v, %+v", err, c)
-	}
-	text := regexp.MustCompile(`(?m)^#([^ \n]| {2}[^ ])`).ReplaceAllString(string(b), "$1")
+	wantSameConfig(t, "unmodified sample", mustParse(t, string(sample)), Default())
+
+	// Uncomment the settings, but not the prose.
+	text := regexp.MustCompile(`(?m)^#([^ \n]| {2}[^ ])`).ReplaceAllString(string(sample), "$1")
 	defaults, examples, ok := strings.Cut(text, "# ---- Examples\n")
-	c, err := Parse("defaults", []byte(defaults))
-	if err != nil || !ok {
-		t.Fatal(err)
+	if !ok {
+		t.Fatal("the sample has no Examples heading")
 	}
-	c.Ports.Explicit = false // listing the ports explicitly leaves the IMAP and POP3 ports unprotected
-	if !reflect.DeepEqual(c, Default()) {
-		t.Errorf("the defaults section changes these keys: %q", c.ChangedKeys(Default()))
+
+	cfg := mustParse(t, defaults)
+	cfg.Ports.Explicit = false // listing the ports explicitly leaves the IMAP and POP3 ports unprotected
+	wantSameConfig(t, "defaults section", cfg, Default())
+
+	cfg = mustParse(t, examples)
+	if got := len(cfg.Logs.Inputs); got != 6 {
+		t.Errorf("the examples have %d log inputs, want 6", got)
 	}
-	if c, err := Parse("examples", []byte(examples)); err != nil || len(c.Logs.Inputs) != 6 || c.Cluster == nil {
-		t.Errorf("examples: %v, %+v", err, c)
+	if cfg.Cluster == nil {
+		t.Error("the examples have no cluster section, want one")
 	}
+
 	forEachKey(reflect.TypeFor[rawConfig](), func(key string) {
 		if !regexp.MustCompile(`[\n{ ]` + key + `:`).MatchString(text) {
 			t.Errorf("key %s is missing from the sample", key)
@@ -70,6 +145,7 @@ func forEachKey(s reflect.Type, visit func(string)) {
 	if s.Kind() != reflect.Struct {
 		return
 	}
+
 	for f := range s.Fields() {
 		if key, _, _ := strings.Cut(f.Tag.Get("yaml"), ","); key != "" {
 			visit(key)
@@ -79,7 +155,7 @@ func forEachKey(s reflect.Type, visit func(string)) {
 }
 
 func TestParseFullConfig(t *testing.T) {
-	c, err := Parse("f", []byte(`interfaces: [eth0, "ens*"]
+	got := mustParse(t, `interfaces: [eth0, "ens*"]
 attach: generic
 ports: {mx: [25, 2525], submission: []}
 logs:
@@ -94,62 +170,97 @@ state: /tmp/s/state.db
 socket: /tmp/s/sock
 pins: /sys/fs/bpf/x
 dry_run: true
-`))
-	if err != nil {
-		t.Fatal(err)
+`)
+
+	want := Default()
+	want.Interfaces = []string{"eth0", "ens*"}
+	want.Attach = "generic"
+	want.Ports = Ports{MX: []uint16{25, 2525}, Submission: []uint16{}, Explicit: true}
+	want.Logs.Inputs = []Log{{File: "/var/log/mail.log", MTA: maillog.Postfix}, {Journal: "postfix@-.service"}}
+	want.Block = Block{
+		Duration:       24 * time.Hour,
+		MaxDuration:    168 * time.Hour,
+		Threshold:      50,
+		HalfLife:       30 * time.Minute,
+		IPv6Prefix:     56,
+		IncludePrivate: true,
 	}
-	w := Default().Weights
-	w[maillog.UnknownRecipient], w[maillog.Pregreet] = 5, 0
-	if c.Block.Duration != 24*time.Hour || c.Block.MaxDuration != 168*time.Hour || c.Weights != w || !c.DryRun || len(c.Logs.Inputs) != 2 ||
-		len(c.Allow) != 2 || c.Allow[0].Line != 10 || c.Allow[1].Prefix.String() != "2001:db8::1/128" || len(c.Ports.Submission) != 0 || c.Ports.MX[1] != 2525 {
-		t.Errorf("%+v", c)
+	want.Weights[maillog.UnknownRecipient] = 5
+	want.Weights[maillog.Pregreet] = 0
+	want.Allow = []Allow{
+		{Prefix: netip.MustParsePrefix("192.0.2.0/24"), Line: 10},
+		{Prefix: netip.MustParsePrefix("2001:db8::1/128"), Line: 11},
 	}
+	want.StatePath = "/tmp/s/state.db"
+	want.Socket = "/tmp/s/sock"
+	want.Pins = "/sys/fs/bpf/x"
+	want.DryRun = true
+	wantSameConfig(t, "Parse", got, want)
 }
 
 // Any half-life must apply exactly as written, and weights must accept rule names as well as event kinds.
 func TestParseHalfLifeAndRuleWeights(t *testing.T) {
 	for text, want := range map[string]time.Duration{"1h": time.Hour, "60m": time.Hour, "61m": 61 * time.Minute} {
-		c, err := Parse("f", []byte("block: {half_life: "+text+"}\n"))
-		if err != nil || c.Block.HalfLife != want {
-			t.Errorf("half_life %s: %v, %v", text, err, c)
+		if got := mustParse(t, "block: {half_life: "+text+"}\n").Block.HalfLife; got != want {
+			t.Errorf("half_life: %s gives %v, want %v", text, got, want)
 		}
 	}
-	c, err := Parse("f", []byte("weights: {unknown_recipient: 5, unknown-beside-good: 3, wrong-login: 0}\n"))
-	if err != nil || c.Weights[maillog.UnknownRecipient] != 5 || !maps.Equal(c.RulePoints, map[string]float64{"unknown-beside-good": 3, "wrong-login": 0}) {
-		t.Errorf("%v, %+v", err, c)
+
+	cfg := mustParse(t, "weights: {unknown_recipient: 5, unknown-beside-good: 3, wrong-login: 0}\n")
+	if got := cfg.Weights[maillog.UnknownRecipient]; got != 5 {
+		t.Errorf("weight of unknown_recipient = %v, want 5", got)
 	}
-	if keys := c.ChangedKeys(Default()); !slices.Equal(keys, []string{"weights"}) {
-		t.Errorf("%q", keys)
+	wantPoints := map[string]float64{"unknown-beside-good": 3, "wrong-login": 0}
+	if diff := cmp.Diff(wantPoints, cfg.RulePoints); diff != "" {
+		t.Errorf("RulePoints mismatch (-want +got):\n%s", diff)
+	}
+	if got := cfg.ChangedKeys(Default()); !slices.Equal(got, []string{"weights"}) {
+		t.Errorf("ChangedKeys = %q, want only weights", got)
 	}
 }
 
 func TestParseLogInputs(t *testing.T) {
-	c, err := Parse("f", []byte(`logs:
+	cfg := mustParse(t, `logs:
   - {file: /var/log/exim4/*log, mta: exim}
   - {syslog: "unixgram:/run/mxshield/log", users: [syslog, Debian-exim], group: adm}
   - {syslog: "udp:[::1]:5514"}
   - {journal: mail}
   - {docker: mail-server_1.x}
   - {stdin: true}
-`))
+`)
 	want := []Log{
 		{File: "/var/log/exim4/*log", MTA: maillog.Exim},
 		{Network: "unixgram", Syslog: "/run/mxshield/log", Users: []string{"syslog", "Debian-exim"}, Group: "adm"},
-		{Network: "udp", Syslog: "[::1]:5514"}, {Journal: "mail"}, {Docker: "mail-server_1.x"}, {Stdin: true},
+		{Network: "udp", Syslog: "[::1]:5514"},
+		{Journal: "mail"},
+		{Docker: "mail-server_1.x"},
+		{Stdin: true},
 	}
-	if err != nil || !reflect.DeepEqual(c.Logs.Inputs, want) || c.Logs.None {
-		t.Errorf("%v, %+v", err, c)
+	if diff := cmp.Diff(want, cfg.Logs.Inputs); diff != "" {
+		t.Errorf("log inputs mismatch (-want +got):\n%s", diff)
 	}
-	for text, want := range map[string]bool{"logs: none\n": true, "dry_run: true\nlogs:  none # a router\n": true, "logs: none": true, "logs: []\n": false} {
-		c, err := Parse("f", []byte(text))
-		if err != nil || c.Logs.None != want || len(c.Logs.Inputs) > 0 {
-			t.Errorf("%q: %v, %+v", text, err, c)
+	if cfg.Logs.None {
+		t.Error("with log inputs, Logs.None = true, want false")
+	}
+
+	for src, wantNone := range map[string]bool{
+		"logs: none\n": true,
+		"dry_run: true\nlogs:  none # a router\n": true,
+		"logs: none": true,
+		"logs: []\n": false,
+	} {
+		logs := mustParse(t, src).Logs
+		if logs.None != wantNone {
+			t.Errorf("Parse(%q): Logs.None = %t, want %t", src, logs.None, wantNone)
+		}
+		if len(logs.Inputs) > 0 {
+			t.Errorf("Parse(%q): Logs.Inputs = %+v, want none", src, logs.Inputs)
 		}
 	}
 }
 
 func TestErrorsHaveLineNumberAndHint(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		src      string
 		line     int
 		wantText string
@@ -253,21 +364,13 @@ func TestErrorsHaveLineNumberAndHint(t *testing.T) {
 		{"state: state.db\n", 1, "absolute"},
 		{"socket: /" + strings.Repeat("x", 120) + "\n", 1, "bytes"},
 	} {
-		cfg, err := Parse("f.yaml", []byte(c.src))
-		var e *Error
-		if cfg != nil || !errors.As(err, &e) {
-			t.Errorf("%q: %v, want an error", c.src, err)
-			continue
-		}
-		if c.line != 0 && e.Line != c.line || !strings.Contains(err.Error(), c.wantText) || e.Hint == "" {
-			t.Errorf("%q: line %d, %q, hint %q; want line %d and %q", c.src, e.Line, err, e.Hint, c.line, c.wantText)
-		}
+		wantErrorAt(t, tt.src, tt.line, tt.wantText)
 	}
 }
 
 // Settings copied from fail2ban must lead to the equivalent key, and ranges must be written as a user would type them.
 func TestHintsGiveTheFix(t *testing.T) {
-	for _, c := range []struct{ src, text, hint string }{
+	for _, tt := range []struct{ src, text, hint string }{
 		{"bantime: 1h", `unknown key "bantime"`, "block: {for: 72h}"},
 		{"block: {maxretry: 5}", `unknown key "maxretry"`, "block.threshold"},
 		{"findtime: 10m", `unknown key "findtime"`, "block.half_life"},
@@ -278,12 +381,15 @@ func TestHintsGiveTheFix(t *testing.T) {
 		{"block: {for: 30d}", "block.for: 30d is out of range", "from 1m to 7d"},
 		{"block: {max: 1d}", "block.max: 1d is shorter than block.for (3d)", "raise block.max"},
 		{"block: {threshold: 2000000}", "block.threshold: 2000000 is out of range", "1 to 1000000"},
-		{"dns: {lists: [{zone: zen.spamhaus.org, daily: 0}]}", "dns.lists[0].daily: 0 is out of range", "1 to 1000000000"},
+		{"dns: {lists: [{zone: zen.spamhaus.org, daily: 0}]}", "dns.lists[0].daily: 0 is out of range",
+			"1 to 1000000000"},
 	} {
-		_, err := Parse("f", []byte(c.src))
-		var e *Error
-		if !errors.As(err, &e) || e.Text != c.text || !strings.Contains(e.Hint, c.hint) {
-			t.Errorf("%s: got %#v, want %q with a hint that contains %q", c.src, e, c.text, c.hint)
+		got := wantErrorAt(t, tt.src, 1, tt.text)
+		if got.Text != tt.text {
+			t.Errorf("Parse(%q): error text = %q, want %q", tt.src, got.Text, tt.text)
+		}
+		if !strings.Contains(got.Hint, tt.hint) {
+			t.Errorf("Parse(%q): hint = %q, want one that contains %q", tt.src, got.Hint, tt.hint)
 		}
 	}
 }
@@ -296,24 +402,30 @@ func TestParseReportsAllErrorsTogether(t *testing.T) {
 }
 
 func FuzzParse(f *testing.F) {
-	for _, s := range []string{"", "allow: [192.0.2.1]\n", "block: {for: 1h}\n", "a: &a [*a]\n", "logs:\n - {file: /x}\n"} {
-		f.Add([]byte(s))
+	for _, src := range []string{
+		"", "allow: [192.0.2.1]\n", "block: {for: 1h}\n", "a: &a [*a]\n", "logs:\n - {file: /x}\n",
+	} {
+		f.Add([]byte(src))
 	}
 	for i := range yamlFragments {
 		f.Add([]byte("exempt: " + yamlFragments[i] + yamlFragments[(i+7)%len(yamlFragments)]))
 	}
+
 	f.Fuzz(checkParseInvariants)
 }
 
 func TestParseRateLimits(t *testing.T) {
 	for src, want := range map[string]Limits{
-		"": {Flood: true}, "limits: {}\n": {Flood: true}, "limits: {syn_per_source: 5, syn_total: 500}\n": {5, 500, true},
-		"limits: {syn_per_source: 7, flood: off}\n": {7, 0, false},
-		"limits: {flood: auto}\n":                   {Flood: true}, "limits: {flood: off}\n": {},
+		"":                        {Flood: true},
+		"limits: {}\n":            {Flood: true},
+		"limits: {flood: auto}\n": {Flood: true},
+		"limits: {flood: off}\n":  {},
+
+		"limits: {syn_per_source: 5, syn_total: 500}\n": {SYNPerSource: 5, SYNTotal: 500, Flood: true},
+		"limits: {syn_per_source: 7, flood: off}\n":     {SYNPerSource: 7},
 	} {
-		c, err := Parse("f", []byte(src))
-		if err != nil || c.Limits != want {
-			t.Errorf("%q: %+v, %v", src, c, err)
+		if got := mustParse(t, src).Limits; got != want {
+			t.Errorf("Parse(%q): Limits = %+v, want %+v", src, got, want)
 		}
 	}
 }
@@ -323,12 +435,14 @@ func TestErrorsOnOneLineHaveStableOrder(t *testing.T) {
 	if err == nil {
 		t.Fatal("unknown weight names were accepted")
 	}
-	var explicit string
+
+	var order string
 	for line := range strings.SplitSeq(err.Error(), "\n") {
 		_, rest, _ := strings.Cut(line, `"`)
-		explicit += rest[:1]
+		order += rest[:1]
 	}
-	if explicit != "abcde" {
-		t.Errorf("errors are in the order %s, want abcde:\n%v", explicit, err)
+
+	if order != "abcde" {
+		t.Errorf("errors are in the order %s, want abcde:\n%v", order, err)
 	}
 }

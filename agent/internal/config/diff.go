@@ -5,51 +5,59 @@ import (
 	"slices"
 )
 
-// ChangedKeys returns the config keys whose values differ between c and o.
-func (c *Config) ChangedKeys(o *Config) (keys []string) {
-	for _, k := range []struct {
-		key  string
-		a, b any
-	}{
-		{"interfaces", c.Interfaces, o.Interfaces},
-		{"attach", c.Attach, o.Attach},
-		{"ports", [3]any{c.Ports.MX, c.Ports.Submission, c.Ports.Explicit}, [3]any{o.Ports.MX, o.Ports.Submission, o.Ports.Explicit}},
-		{"exempt", c.Ports.Exempt, o.Ports.Exempt},
-		{"logs", [2]any{c.Logs.Inputs, c.Logs.None}, [2]any{o.Logs.Inputs, o.Logs.None}},
-		{"formats", c.Logs.Formats, o.Logs.Formats},
-		{"block", c.Block, o.Block},
-		{"weights", [2]any{c.Weights, c.RulePoints}, [2]any{o.Weights, o.RulePoints}},
-		{"traps", c.Traps, o.Traps},
-		{"allow", prefixStrings(c.Allow), prefixStrings(o.Allow)}, // ignore line numbers
-		{"allow (DNS-based entries or big_senders)", c.DNSAllows, o.DNSAllows},
-		{"dns.lists", [2]any{c.DNS.Lists, c.DNS.DetectLists}, [2]any{o.DNS.Lists, o.DNS.DetectLists}},
-		{"dns.before_accept", [2]any{c.DNS.BeforeAccept, c.DNS.BeforeAcceptPoints}, [2]any{o.DNS.BeforeAccept, o.DNS.BeforeAcceptPoints}},
-		{"dns.resolvers", c.DNS.Resolvers, o.DNS.Resolvers},
-		{"dns.publish", c.DNS.Publish, o.DNS.Publish},
-		{"dns.own", c.DNS.OwnPrefixes, o.DNS.OwnPrefixes},
-		{"dns.own_hook", c.Hooks.Listing, o.Hooks.Listing},
-		{"own_domains", c.OwnDomains, o.OwnDomains},
-		{"limits", c.Limits, o.Limits},
-		{"tell_blocked", c.TellBlocked.Enabled, o.TellBlocked.Enabled},
-		{"contact", c.TellBlocked.Contact, o.TellBlocked.Contact},
-		{"cluster", c.Cluster, o.Cluster},
-		{"metrics", c.Metrics, o.Metrics},
-		{"notify", c.Notify, o.Notify},
-		{"feeds", c.Feeds, o.Feeds},
-		{"report", c.Report, o.Report},
-		{"abuseipdb", c.AbuseIPDB, o.AbuseIPDB},
-		{"privacy", c.Privacy, o.Privacy},
-		{"account_hook", c.Hooks.Account, o.Hooks.Account},
-		{"unlock_hook", c.Hooks.Unlock, o.Hooks.Unlock},
-		{"blocked_page", c.BlockedPage, o.BlockedPage},
-		{"geoip", c.GeoIP, o.GeoIP},
-		{"dry_run", c.DryRun, o.DryRun},
-		{"state", c.StatePath, o.StatePath},
-		{"socket", c.Socket, o.Socket},
-		{"pins", c.Pins, o.Pins},
-	} {
-		if !reflect.DeepEqual(k.a, k.b) {
-			keys = append(keys, k.key)
+// comparedValues returns, for each config key, a value that is deeply equal in two configs if the key is unchanged.
+func (c *Config) comparedValues() []keyValue {
+	return []keyValue{
+		{"interfaces", c.Interfaces},
+		{"attach", c.Attach},
+		{"ports", []any{c.Ports.MX, c.Ports.Submission, c.Ports.Explicit}},
+		{"exempt", c.Ports.Exempt},
+		{"logs", []any{c.Logs.Inputs, c.Logs.None}},
+		{"formats", c.Logs.Formats},
+		{"block", c.Block},
+		{"weights", []any{c.Weights, c.RulePoints}},
+		{"traps", c.Traps},
+		{"allow", prefixStrings(c.Allow)}, // ignore line numbers
+		{"allow (DNS-based entries or big_senders)", c.DNSAllows},
+		{"dns.lists", []any{c.DNS.Lists, c.DNS.DetectLists}},
+		{"dns.before_accept", []any{c.DNS.BeforeAccept, c.DNS.BeforeAcceptPoints}},
+		{"dns.resolvers", c.DNS.Resolvers},
+		{"dns.publish", c.DNS.Publish},
+		{"dns.own", c.DNS.OwnPrefixes},
+		{"dns.own_hook", c.Hooks.Listing},
+		{"own_domains", c.OwnDomains},
+		{"limits", c.Limits},
+		{"tell_blocked", c.TellBlocked.Enabled},
+		{"contact", c.TellBlocked.Contact},
+		{"cluster", c.Cluster},
+		{"metrics", c.Metrics},
+		{"notify", c.Notify},
+		{"feeds", c.Feeds},
+		{"report", c.Report},
+		{"abuseipdb", c.AbuseIPDB},
+		{"privacy", c.Privacy},
+		{"account_hook", c.Hooks.Account},
+		{"unlock_hook", c.Hooks.Unlock},
+		{"blocked_page", c.BlockedPage},
+		{"geoip", c.GeoIP},
+		{"dry_run", c.DryRun},
+		{"state", c.StatePath},
+		{"socket", c.Socket},
+		{"pins", c.Pins},
+	}
+}
+
+type keyValue struct {
+	key   string
+	value any
+}
+
+// ChangedKeys returns the config keys whose values differ between c and other.
+func (c *Config) ChangedKeys(other *Config) (keys []string) {
+	theirs := other.comparedValues()
+	for i, ours := range c.comparedValues() {
+		if !reflect.DeepEqual(ours.value, theirs[i].value) {
+			keys = append(keys, ours.key)
 		}
 	}
 	return keys
@@ -67,7 +75,10 @@ func (c *Config) Reloaded(cfg *Config) *Config {
 	next.DryRun = cfg.DryRun
 	next.Feeds = cfg.Feeds
 	next.Logs.Formats = cfg.Logs.Formats
-	next.DNS.Lists, next.DNS.DetectLists = cfg.DNS.Lists, cfg.DNS.DetectLists
+	next.DNS.Lists = cfg.DNS.Lists
+	next.DNS.DetectLists = cfg.DNS.DetectLists
+
+	// Turning the pre-accept lookup on or off needs a restart, but its threshold can change.
 	if cfg.DNS.BeforeAccept == c.DNS.BeforeAccept {
 		next.DNS.BeforeAcceptPoints = cfg.DNS.BeforeAcceptPoints
 	}

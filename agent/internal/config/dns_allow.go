@@ -24,12 +24,14 @@ func ParseDNSAllow(s string) (DNSAllow, error) {
 	if !IsDNSAllow(s) {
 		return DNSAllow{}, fmt.Errorf("invalid allowlist entry %.80q: expected spf:NAME, domain:NAME or host:NAME", s)
 	}
+
 	kind, name, _ := strings.Cut(s, ":")
-	name = strings.ToLower(strings.TrimSuffix(name, "."))
-	switch labels, ok := dns.IsDomainName(name); {
-	case !ok || name == "" || strings.HasSuffix(name, ".") || strings.ContainsFunc(name, func(r rune) bool {
-		return !('a' <= r && r <= 'z' || '0' <= r && r <= '9' || r == '-' || r == '_' || r == '.')
-	}):
+	name = normalizeZone(name)
+	labels, ok := dns.IsDomainName(name)
+	hasInvalidChar := strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789-_.") != ""
+
+	switch {
+	case !ok || name == "" || strings.HasSuffix(name, ".") || hasInvalidChar:
 		return DNSAllow{}, fmt.Errorf("invalid DNS name %.80q", name)
 	case labels < 2:
 		return DNSAllow{}, fmt.Errorf("%q is a top-level domain", name)
@@ -37,8 +39,9 @@ func ParseDNSAllow(s string) (DNSAllow, error) {
 	return DNSAllow{Rule: kind + ":" + name}, nil
 }
 
-// builtinDNSAllows lists the mailbox providers that send mail for millions of users. Blocking one of their hosts would block
-// legitimate mail, even if that host also sends a lot of spam. Bulk mailers and hosting companies are not included.
+// builtinDNSAllows lists the mailbox providers that send mail for millions of users. Blocking one of their hosts would
+// block legitimate mail, even if that host also sends a lot of spam. Bulk mailers and hosting companies are not
+// included.
 var builtinDNSAllows = []string{
 	"spf:_spf.google.com",            // Gmail, Workspace
 	"spf:spf.protection.outlook.com", // Microsoft 365
@@ -63,22 +66,24 @@ var builtinDNSAllows = []string{
 // BuiltinDNSAllows returns the built-in rules for large mailbox providers.
 func BuiltinDNSAllows() []DNSAllow {
 	list := make([]DNSAllow, 0, len(builtinDNSAllows))
-	for _, p := range builtinDNSAllows {
-		s, err := ParseDNSAllow(p)
+	for _, rule := range builtinDNSAllows {
+		allow, err := ParseDNSAllow(rule)
 		if err != nil {
 			panic(err) // unreachable: a test parses every preset
 		}
-		s.Preset = true
-		list = append(list, s)
+		allow.Preset = true
+		list = append(list, allow)
 	}
 	return list
 }
 
-// SPFName returns the name in an spf: rule, and reports whether s is one.
-func (s DNSAllow) SPFName() (string, bool) { return strings.CutPrefix(s.Rule, "spf:") }
+func (a DNSAllow) hasSameRule(other DNSAllow) bool { return a.Rule == other.Rule }
 
-// HostName returns the name in a host: rule, and reports whether s is one.
-func (s DNSAllow) HostName() (string, bool) { return strings.CutPrefix(s.Rule, "host:") }
+// SPFName returns the name in an spf: rule, and reports whether a is one.
+func (a DNSAllow) SPFName() (string, bool) { return strings.CutPrefix(a.Rule, "spf:") }
 
-// DomainName returns the name in a domain: rule, and reports whether s is one.
-func (s DNSAllow) DomainName() (string, bool) { return strings.CutPrefix(s.Rule, "domain:") }
+// HostName returns the name in a host: rule, and reports whether a is one.
+func (a DNSAllow) HostName() (string, bool) { return strings.CutPrefix(a.Rule, "host:") }
+
+// DomainName returns the name in a domain: rule, and reports whether a is one.
+func (a DNSAllow) DomainName() (string, bool) { return strings.CutPrefix(a.Rule, "domain:") }

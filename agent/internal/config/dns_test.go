@@ -1,14 +1,13 @@
 package config
 
 import (
-	"errors"
+	"fmt"
 	"net/netip"
-	"strings"
 	"testing"
 )
 
 func TestParseResolversAndDNSBLs(t *testing.T) {
-	c, err := Parse("conf", []byte(`dns:
+	cfg := mustParse(t, `dns:
   resolvers: [127.0.0.1, "[::1]:5353"]
   before_accept: false
   lists:
@@ -17,37 +16,39 @@ func TestParseResolversAndDNSBLs(t *testing.T) {
     - "bl.example.org=127.0.0.[2..11]*2"
     - psbl.surriel.com
     - {zone: list.example.com, codes: {127.0.0.2: 1}, key_file: /etc/key}
-`))
-	if err != nil {
-		t.Fatal(err)
+`)
+
+	if got, want := fmt.Sprint(cfg.DNS.Resolvers), "[127.0.0.1:53 [::1]:5353]"; got != want {
+		t.Errorf("Resolvers = %s, want %s", got, want)
 	}
-	d := c.DNS
-	if len(d.Resolvers) != 2 || d.Resolvers[0].String() != "127.0.0.1:53" || d.Resolvers[1].String() != "[::1]:5353" || len(d.Lists) != 5 {
-		t.Fatalf("%+v", d)
+	lists := cfg.DNS.Lists
+	if len(lists) != 5 {
+		t.Fatalf("got %d DNSBLs, want 5", len(lists))
 	}
-	points := func(i int, code string) float64 {
-		p, _ := d.Lists[i].Points([]netip.Addr{netip.MustParseAddr(code)})
-		return p
-	}
-	for _, x := range []struct {
+
+	for _, tt := range []struct {
 		list int
 		code string
 		want float64
 	}{
 		{0, "127.0.0.2", 80}, {0, "127.0.0.10", 0}, {0, "127.0.0.11", 0}, {0, "127.0.0.99", 0},
-		{1, "127.0.0.2", 60}, {1, "127.0.0.5", -30.5}, {1, "127.0.0.8", 0}, {2, "127.0.0.11", 70}, {2, "127.0.0.12", 0}, {3, "127.0.0.2", 35},
+		{1, "127.0.0.2", 60}, {1, "127.0.0.5", -30.5}, {1, "127.0.0.8", 0},
+		{2, "127.0.0.11", 70}, {2, "127.0.0.12", 0},
+		{3, "127.0.0.2", 35},
 	} {
-		if got := points(x.list, x.code); got != x.want {
-			t.Errorf("%s of %s: %v points, want %v", x.code, d.Lists[x.list].Name, got, x.want)
+		list := &lists[tt.list]
+		if got, _ := list.Points([]netip.Addr{netip.MustParseAddr(tt.code)}); got != tt.want {
+			t.Errorf("%s of %s: %v points, want %v", tt.code, list.Name, got, tt.want)
 		}
 	}
-	if l := d.Lists[1]; l.Zone != "bl.example.net" || l.DailyBudget != 500 || l.Rate != 3 {
-		t.Errorf("%+v", l)
+
+	if l := lists[1]; l.Zone != "bl.example.net" || l.DailyBudget != 500 || l.Rate != 3 {
+		t.Errorf("zone, daily budget and rate = %s, %d, %v, want bl.example.net, 500, 3", l.Zone, l.DailyBudget, l.Rate)
 	}
 }
 
 func TestParseRejectsInvalidDNSSection(t *testing.T) {
-	for _, x := range []struct {
+	for _, tt := range []struct {
 		text string
 		line int
 		want string
@@ -68,43 +69,41 @@ func TestParseRejectsInvalidDNSSection(t *testing.T) {
 		{"dns:\n  lists:\n    - {zone: bl.example.net}\n", 3, "codes is required"},
 		{"dns:\n  lists:\n    - zone: bl.example.net\n      codes: {\"192.0.2.1\": 60}\n", 4, "must start with 127"},
 		{"dns:\n  lists:\n    - zone: bl.example.net\n      codes: {\"127.0.0.2\": much}\n", 4, "out of range"},
-		{"dns:\n  lists:\n    - zone: bl.example.net\n      codes: {\"127.0.0.[2..\": 1}\n", 4, "missing closing bracket"},
+		{"dns:\n  lists:\n    - zone: bl.example.net\n      codes: {\"127.0.0.[2..\": 1}\n",
+			4, "missing closing bracket"},
 		{"dns:\n  lists:\n    - {zone: zen.spamhaus.org, weight: 3}\n", 3, "unknown"},
 		{"dns:\n  lists:\n    - {zone: zen.dq.spamhaus.net}\n", 3, "key_file"},
 		{"dns:\n  lists:\n    - zen.spamhaus.org\n    - zen.spamhaus.org\n", 4, "duplicate"},
-		{"dns:\n  lists:\n    - zen.spamhaus.org\n    - {zone: xbl.spamhaus.org, codes: {\"127.0.0.4\": 1}}\n", 4, "is included in"},
+		{"dns:\n  lists:\n    - zen.spamhaus.org\n    - {zone: xbl.spamhaus.org, codes: {\"127.0.0.4\": 1}}\n",
+			4, "is included in"},
 		{"dns:\n  lists: [5]\n", 2, "expected a string or a mapping"},
 		{"dns:\n  lists: [\"bl.example.net*x\"]\n", 2, "invalid weight"},
 	} {
-		_, err := Parse("conf", []byte(x.text))
-		var e *Error
-		if !errors.As(err, &e) || !strings.Contains(err.Error(), x.want) {
-			t.Errorf("%q: %v, want %q", x.text, err, x.want)
-			continue
-		}
-		if e.Line != x.line {
-			t.Errorf("%q: line %d: %v", x.text, e.Line, err)
-		}
+		wantErrorAt(t, tt.text, tt.line, tt.want)
 	}
-	if _, err := Parse("conf", []byte("dns:\n  lists:\n    - {zone: zen.spamhaus.org}\n    - {zone: zen.dq.spamhaus.net, key_file: /etc/key}\n")); err == nil || !strings.Contains(err.Error(), "scored twice") {
-		t.Errorf("duplicate ZEN list: %v", err)
-	}
+
+	const twoZENs = `dns:
+  lists:
+    - {zone: zen.spamhaus.org}
+    - {zone: zen.dq.spamhaus.net, key_file: /etc/key}
+`
+	wantError(t, twoZENs, "scored twice")
+
 	const key = "secretkeyabcdefgh"
 	for _, text := range []string{"zone: " + key + ".zen.dq.spamhaus.net", key + ".zen.dq.spamhaus.net=127.0.0.2"} {
-		if _, err := Parse("conf", []byte("dns:\n  lists:\n    - "+text+"\n")); err == nil || strings.Contains(err.Error(), key) || !strings.Contains(err.Error(), "secret") {
-			t.Errorf("%s: %v", text, err)
-		}
+		wantErrorWithoutSecret(t, "dns:\n  lists:\n    - "+text+"\n", "secret", key)
 	}
 }
 
 func TestParseBeforeAcceptThreshold(t *testing.T) {
 	for text, want := range map[string]float64{"false": 0, "true": 90, "60": 60, "60.5": 60.5} {
-		c, err := Parse("conf", []byte("block: {threshold: 90}\ndns:\n  before_accept: "+text+"\n  lists: [zen.spamhaus.org]\n"))
-		if err != nil {
-			t.Fatal(err)
+		cfg := mustParse(t, "block: {threshold: 90}\ndns:\n  before_accept: "+text+"\n  lists: [zen.spamhaus.org]\n")
+
+		if cfg.DNS.BeforeAccept != (want > 0) {
+			t.Errorf("before_accept: %s gives BeforeAccept = %t, want %t", text, cfg.DNS.BeforeAccept, want > 0)
 		}
-		if d := c.DNS; d.BeforeAccept != (want > 0) || d.BeforeAccept && d.BeforeAcceptThreshold(c.Block.Threshold) != want {
-			t.Errorf("%s: %+v", text, d)
+		if got := cfg.DNS.BeforeAcceptThreshold(cfg.Block.Threshold); cfg.DNS.BeforeAccept && got != want {
+			t.Errorf("before_accept: %s gives the threshold %v, want %v", text, got, want)
 		}
 	}
 }

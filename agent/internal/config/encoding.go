@@ -31,6 +31,7 @@ func normalizeText(src []byte) string {
 	} else {
 		text = strings.ToValidUTF8(string(bytes.TrimPrefix(src, bomUTF8)), "\ufffd")
 	}
+
 	return strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)
 }
 

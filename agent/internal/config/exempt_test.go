@@ -1,25 +1,26 @@
 package config
 
 import (
-	"errors"
 	"fmt"
 	"strings"
 	"testing"
 )
 
 func TestParseExemptPrefixes(t *testing.T) {
-	c, err := Parse("x", []byte("exempt: [192.0.2.26, 198.51.100.0/28, \"2001:db8::/48\", \"::ffff:192.0.2.27\"]\n"))
-	if err != nil || fmt.Sprint(c.Ports.Exempt) != "[192.0.2.26/32 198.51.100.0/28 2001:db8::/48 192.0.2.27/32]" {
-		t.Errorf("%v, %v", c.Ports.Exempt, err)
+	cfg := mustParse(t, `exempt: [192.0.2.26, 198.51.100.0/28, "2001:db8::/48", "::ffff:192.0.2.27"]`)
+	want := "[192.0.2.26/32 198.51.100.0/28 2001:db8::/48 192.0.2.27/32]"
+	if got := fmt.Sprint(cfg.Ports.Exempt); got != want {
+		t.Errorf("Exempt = %s, want %s", got, want)
 	}
-	if c, err := Parse("x", []byte("exempt: []\n")); err != nil || len(c.Ports.Exempt) != 0 {
-		t.Errorf("empty: %v, %v", c.Ports.Exempt, err)
+	if got := mustParse(t, "exempt: []\n").Ports.Exempt; len(got) != 0 {
+		t.Errorf("an empty list gives Exempt = %v, want none", got)
 	}
+
 	many := "exempt:\n"
 	for i := range maxExemptPrefixes + 1 {
 		many += fmt.Sprintf("  - 192.0.2.%d\n", i)
 	}
-	for _, bad := range []struct {
+	for _, tt := range []struct {
 		text, wantText string
 		line           int
 	}{
@@ -28,12 +29,11 @@ func TestParseExemptPrefixes(t *testing.T) {
 		{"exempt: [0.0.0.0/0]\n", "every local IP address", 1},
 		{"exempt: [\"::/0\"]\n", "every local IP address", 1},
 		{"exempt: [192.0.2.26, 192.0.2.26/32]\n", "duplicate", 1},
-		{many, "IPv4 entries: 17", 1},
+		{many, "IPv4 entries: 17", 2},
 	} {
-		_, err := Parse("x", []byte(bad.text))
-		var e *Error
-		if !errors.As(err, &e) || !strings.Contains(e.Text, bad.wantText) || !strings.HasPrefix(e.Text, "exempt") || e.Hint == "" || bad.text != many && e.Line != bad.line {
-			t.Errorf("%q: %v", bad.text, err)
+		got := wantErrorAt(t, tt.text, tt.line, tt.wantText)
+		if !strings.HasPrefix(got.Text, "exempt") || !strings.Contains(got.Text, tt.wantText) {
+			t.Errorf("Parse(%q): first error = %q, want one about exempt with %q", tt.text, got.Text, tt.wantText)
 		}
 	}
 }

@@ -23,88 +23,101 @@ type Fallback struct {
 // ReadFallback extracts `dry_run: true` and the `allow` list from an invalid config file. It reads line by line,
 // because the file may not be valid YAML. It accepts the common list notations, and never allowlists an address that a
 // corrected file would not.
-func ReadFallback(path string) (m Fallback) {
+func ReadFallback(path string) (fallback Fallback) {
 	src, err := bounded.ReadFile(path, maxFileSize)
 	if err != nil {
-		return m
+		return fallback
 	}
-	inAllow := false
 	text := strings.TrimPrefix(string(src), "\ufeff")
-	for line := range strings.SplitSeq(strings.ReplaceAll(text, "\r", "\n"), "\n") {
+	text = strings.ReplaceAll(text, "\r", "\n")
+
+	inAllow := false
+	for line := range strings.SplitSeq(text, "\n") {
 		line, _, _ = strings.Cut(line, " #")
 		if line == "" || line[0] == '#' {
 			continue
 		}
-		if c := line[0]; c != ' ' && c != '\t' && c != '-' && c != ']' { // top-level key
+
+		isTopLevelKey := !strings.ContainsAny(line[:1], " \t-]")
+		if isTopLevelKey {
 			key, rest, _ := strings.Cut(line, ":")
-			line = rest
-			if strings.TrimSpace(key) == "dry_run" {
-				m.DryRun = containsFold(trueWords, strings.Trim(strings.TrimSpace(rest), `"'`))
+			key = strings.TrimSpace(key)
+			value := strings.Trim(strings.TrimSpace(rest), `"'`)
+			if key == "dry_run" {
+				fallback.DryRun = containsFold(trueWords, value)
 			}
-			inAllow = strings.TrimSpace(key) == "allow"
-			m.setPath(strings.TrimSpace(key), strings.Trim(strings.TrimSpace(rest), `"'`))
+			fallback.setPath(key, value)
+
+			inAllow = key == "allow"
+			line = rest
 		}
 		if inAllow {
-			m.addAllowEntries(line)
+			fallback.addAllowEntries(line)
 		}
 	}
-	return m
+	return fallback
 }
 
-func (m *Fallback) setPath(key, path string) {
+func (f *Fallback) setPath(key, path string) {
 	if !filepath.IsAbs(path) {
 		return
 	}
+
 	switch key {
 	case "state":
-		m.statePath = filepath.Clean(path)
+		f.statePath = filepath.Clean(path)
 	case "socket":
-		m.socketPath = filepath.Clean(path)
+		f.socketPath = filepath.Clean(path)
 	case "pins":
-		m.pinDir = filepath.Clean(path)
+		f.pinDir = filepath.Clean(path)
 	}
 }
 
 // FrozenConfig returns the config with which the agent runs if its config file is invalid. Such an agent keeps its
 // existing blocks and adds no new ones.
-func (m *Fallback) FrozenConfig() *Config {
-	c := Default()
-	c.Frozen = true
-	c.Logs.None = true
-	c.StatePath = cmp.Or(m.statePath, c.StatePath)
-	c.Socket = cmp.Or(m.socketPath, c.Socket)
-	c.Pins = cmp.Or(m.pinDir, c.Pins)
-	return c
+func (f *Fallback) FrozenConfig() *Config {
+	cfg := Default()
+	cfg.Frozen = true
+	cfg.Logs.None = true
+	cfg.StatePath = cmp.Or(f.statePath, cfg.StatePath)
+	cfg.Socket = cmp.Or(f.socketPath, cfg.Socket)
+	cfg.Pins = cmp.Or(f.pinDir, cfg.Pins)
+	return cfg
 }
 
-func (m *Fallback) addAllowEntries(line string) {
-	for _, word := range strings.FieldsFunc(line, func(r rune) bool { return strings.ContainsRune(" \t,[]\"'", r) }) {
-		if p, err := block.ParsePrefix(word); err == nil {
-			if !isTooWideToAllow(p) {
-				m.Allow = append(m.Allow, p)
-			}
-		} else if s, err := ParseDNSAllow(word); err == nil && len(m.DNSAllows) < maxDNSAllows && !slices.Contains(m.DNSAllows, s) {
-			m.DNSAllows = append(m.DNSAllows, s)
+func (f *Fallback) addAllowEntries(line string) {
+	isSeparator := func(r rune) bool { return strings.ContainsRune(" \t,[]\"'", r) }
+	for _, word := range strings.FieldsFunc(line, isSeparator) {
+		prefix, err := block.ParsePrefix(word)
+		if err == nil && !isTooWideToAllow(prefix) {
+			f.Allow = append(f.Allow, prefix)
+		}
+
+		allow, err := ParseDNSAllow(word)
+		if err == nil && len(f.DNSAllows) < maxDNSAllows && !slices.Contains(f.DNSAllows, allow) {
+			f.DNSAllows = append(f.DNSAllows, allow)
 		}
 	}
 }
 
-// ApplyFallback merges the dry-run setting and the allowlist entries of m into c.
-func (c *Config) ApplyFallback(m Fallback) {
-	c.DryRun = c.DryRun || m.DryRun
+// ApplyFallback merges the dry-run setting and the allowlist entries of fallback into c.
+func (c *Config) ApplyFallback(fallback Fallback) {
+	c.DryRun = c.DryRun || fallback.DryRun
+
 	allowed := map[netip.Prefix]bool{}
 	for _, a := range c.Allow {
 		allowed[a.Prefix] = true
 	}
-	for _, p := range m.Allow {
+	for _, p := range fallback.Allow {
 		if !allowed[p] {
 			allowed[p] = true
 			c.Allow = append(c.Allow, Allow{Prefix: p})
 		}
 	}
-	for _, s := range m.DNSAllows {
-		if !slices.ContainsFunc(c.DNSAllows, func(o DNSAllow) bool { return o.Rule == s.Rule }) {
-			c.DNSAllows = append([]DNSAllow{s}, c.DNSAllows...)
+
+	for _, allow := range fallback.DNSAllows {
+		if !slices.ContainsFunc(c.DNSAllows, allow.hasSameRule) {
+			c.DNSAllows = append([]DNSAllow{allow}, c.DNSAllows...)
 		}
 	}
 }

@@ -3,6 +3,7 @@ package config
 import (
 	"crypto/sha256"
 	"encoding/hex"
+	"maps"
 	"net/url"
 	"slices"
 	"time"
@@ -43,13 +44,7 @@ var feedPresets = map[string][]Feed{
 func FeedPreset(name string) []Feed { return slices.Clone(feedPresets[name]) }
 
 // FeedPresets returns the names of the presets.
-func FeedPresets() (names []string) {
-	for name := range feedPresets {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	return names
-}
+func FeedPresets() []string { return slices.Sorted(maps.Keys(feedPresets)) }
 
 // FeedPublisher returns the name and website of the publisher of a preset feed. Both are empty for other feeds.
 func FeedPublisher(f Feed) (name, site string) {

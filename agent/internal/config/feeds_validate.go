@@ -3,7 +3,6 @@ package config
 import (
 	"fmt"
 	"maps"
-	"net/url"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -16,61 +15,70 @@ import (
 // operators upload manually.
 const maxFeeds = block.MaxFeeds / 2
 
-const feedHint = `use spamhaus-drop, {name: bad, url: "https://lists.example.org/bad.txt"}, {name: own, file: /etc/mxshield/bad.txt} or {crowdsec: "http://127.0.0.1:8080", key_file: /etc/mxshield/crowdsec.key}`
+const feedHint = `use spamhaus-drop, {name: bad, url: "https://lists.example.org/bad.txt"}, ` +
+	`{name: own, file: /etc/mxshield/bad.txt} ` +
+	`or {crowdsec: "http://127.0.0.1:8080", key_file: /etc/mxshield/crowdsec.key}`
 
 // checkFeeds validates the feeds key. Its errors never quote a URL, which may contain an API key.
 func (c *checker) checkFeeds(list []any) {
 	if len(list) > maxFeeds {
-		c.errorf("$.feeds", "merge some of the feeds into one file", "too many feeds: %d (maximum %d)", len(list), maxFeeds)
+		c.errorf("$.feeds", "merge some of the feeds into one file",
+			"too many feeds: %d (maximum %d)", len(list), maxFeeds)
 		return
 	}
+
 	for i, item := range list {
 		at := fmt.Sprintf("$.feeds[%d]", i)
-		var parsed []Feed
-		switch v := item.(type) {
+		switch item := item.(type) {
 		case string:
-			parsed = FeedPreset(v)
-			if parsed == nil {
+			preset := FeedPreset(item)
+			if preset == nil {
 				c.errorf(at, feedHint, "unknown feed preset (available: %s)", strings.Join(FeedPresets(), ", "))
 			}
+			for _, feed := range preset {
+				c.addFeed(at, feed)
+			}
 		case map[string]any:
-			if f, ok := c.parseFeed(at, v); ok {
-				parsed = append(parsed, f)
+			if feed, ok := c.parseFeed(at, item); ok {
+				c.addFeed(at, feed)
 			}
 		default:
 			c.errorf(at, feedHint, "expected a preset name or a mapping")
 		}
-		for _, f := range parsed {
-			same := slices.IndexFunc(c.cfg.Feeds, func(o Feed) bool {
-				return o.Name == f.Name || o.URL == f.URL && o.File == f.File && o.LAPI == f.LAPI
-			})
-			if same >= 0 {
-				c.errorf(at, "give each feed its own name and its own URL or file", "duplicate of feed %s", c.cfg.Feeds[same].Name)
-				continue
-			}
-			c.cfg.Feeds = append(c.cfg.Feeds, f)
+	}
+}
+
+// addFeed adds a feed to the config unless an earlier one has the same name or source.
+func (c *checker) addFeed(at string, feed Feed) {
+	for _, other := range c.cfg.Feeds {
+		sameSource := other.URL == feed.URL && other.File == feed.File && other.LAPI == feed.LAPI
+		if other.Name == feed.Name || sameSource {
+			c.errorf(at, "give each feed its own name and its own URL or file", "duplicate of feed %s", other.Name)
+			return
 		}
 	}
+	c.cfg.Feeds = append(c.cfg.Feeds, feed)
 }
 
 // feedKeys holds the keys of a feeds item.
 var feedKeys = []string{"name", "url", "file", "crowdsec", "every", "key_file", "key_env"}
 
-func (c *checker) parseFeed(at string, m map[string]any) (f Feed, ok bool) {
+func (c *checker) parseFeed(at string, mapping map[string]any) (feed Feed, ok bool) {
 	errsBefore := len(c.errs)
 	texts := map[string]string{}
-	for _, k := range slices.Sorted(maps.Keys(m)) {
+	for _, k := range slices.Sorted(maps.Keys(mapping)) {
 		if !slices.Contains(feedKeys, k) {
 			c.errorf(at, "use one of these keys: "+strings.Join(feedKeys, ", "), "unknown key %.40q", k)
 			continue
 		}
-		text, isText := m[k].(string)
+		text, isText := mapping[k].(string)
 		if !isText || text == "" {
 			c.errorf(at, feedHint, "%s must be a non-empty string", k)
 		}
 		texts[k] = text
 	}
-	f = Feed{
+
+	feed = Feed{
 		Name:    texts["name"],
 		URL:     texts["url"],
 		File:    texts["file"],
@@ -78,56 +86,60 @@ func (c *checker) parseFeed(at string, m map[string]any) (f Feed, ok bool) {
 		KeyFile: texts["key_file"],
 		KeyEnv:  texts["key_env"],
 	}
-	if f.LAPI != "" && f.Name == "" {
-		f.Name = "crowdsec"
+	if feed.LAPI != "" && feed.Name == "" {
+		feed.Name = "crowdsec"
 	}
-	if !block.IsFeedName(f.Name) {
-		c.errorf(at, "use "+block.FeedNameSyntax, "invalid feed name %.80q", f.Name)
+	if !block.IsFeedName(feed.Name) {
+		c.errorf(at, "use "+block.FeedNameSyntax, "invalid feed name %.80q", feed.Name)
 	}
-	sources := 0
-	for _, source := range []string{f.URL, f.File, f.LAPI} {
-		if source != "" {
-			sources++
-		}
-	}
-	if sources != 1 {
+	if countTrue(feed.URL != "", feed.File != "", feed.LAPI != "") != 1 {
 		c.errorf(at, feedHint, "exactly one of url, file and crowdsec is required")
-		return f, false
+		return feed, false
 	}
-	for key, s := range map[string]string{"url": f.URL, "crowdsec": f.LAPI} {
-		if u, err := url.Parse(s); s != "" && (err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Hostname() == "") {
+
+	for key, s := range map[string]string{"url": feed.URL, "crowdsec": feed.LAPI} {
+		if s != "" && !isWebURL(s) {
 			c.errorf(at, "use a URL that starts with https:// or http://", "%s is not a valid URL", key)
 		}
 	}
-	for key, s := range map[string]string{"file": f.File, "key_file": f.KeyFile} {
+	for key, s := range map[string]string{"file": feed.File, "key_file": feed.KeyFile} {
 		if s != "" && !filepath.IsAbs(s) {
 			c.errorf(at, absolutePathHint, "%s: %.100q is not an absolute path", key, s)
 		}
 	}
-	if f.LAPI != "" && (f.KeyFile == "") == (f.KeyEnv == "") {
-		c.errorf(at, "run `cscli bouncers add mxshield`, save the key in /etc/mxshield/crowdsec.key, and set key_file to that path", "exactly one of key_file and key_env is required")
+
+	if feed.LAPI != "" && (feed.KeyFile == "") == (feed.KeyEnv == "") {
+		c.errorf(at,
+			"run `cscli bouncers add mxshield`, save the key in /etc/mxshield/crowdsec.key, "+
+				"and set key_file to that path",
+			"exactly one of key_file and key_env is required")
 	}
-	if f.LAPI == "" && f.KeyFile+f.KeyEnv != "" {
+	if feed.LAPI == "" && feed.KeyFile+feed.KeyEnv != "" {
 		c.errorf(at, "remove key_file and key_env", "key_file and key_env apply only to a crowdsec feed")
 	}
-	f.Interval = c.parseFeedInterval(at, texts["every"], f.URL != "")
-	return f, len(c.errs) == errsBefore
+
+	feed.Interval = c.parseFeedInterval(at, texts["every"], feed.URL != "")
+	return feed, len(c.errs) == errsBefore
 }
 
 // parseFeedInterval parses a feed's "every" key, the time between downloads of its URL.
-func (c *checker) parseFeedInterval(at, text string, url bool) time.Duration {
+func (c *checker) parseFeedInterval(at, text string, hasURL bool) time.Duration {
 	switch {
-	case text == "" && url:
+	case text == "" && hasURL:
 		return DefaultFeedInterval
 	case text == "":
 		return 0
-	case !url:
-		c.errorf(at, "remove the key \"every\"; a file is reread when it changes, and CrowdSec is polled every 10 seconds", "\"every\" applies only to a feed with a url")
+	case !hasURL:
+		c.errorf(at,
+			"remove the key \"every\"; a file is reread when it changes, and CrowdSec is polled every 10 seconds",
+			"\"every\" applies only to a feed with a url")
 		return 0
 	}
+
 	d, err := block.ParseDuration(text)
 	if err != nil || d < MinFeedInterval || d > MaxFeedInterval {
-		c.errorf(at, "use an interval such as 12h; publishers ban clients that download more than once an hour", "every: %.40q is not a duration from 1h to 2d", text)
+		c.errorf(at, "use an interval such as 12h; publishers ban clients that download more than once an hour",
+			"every: %.40q is not a duration from 1h to 2d", text)
 	}
 	return d
 }

@@ -23,6 +23,7 @@ func readFileOrPipe(path string) ([]byte, error) {
 		return nil, err
 	}
 	defer f.Close()
+
 	ready := waitReadable(f, writerTimeout)
 	src, err := io.ReadAll(bounded.NewReader(f, maxFileSize))
 	if err == nil && len(src) == 0 && !ready {
@@ -34,8 +35,10 @@ func readFileOrPipe(path string) ([]byte, error) {
 // waitReadable reports whether f has data, or reaches its end, within the timeout.
 func waitReadable(f *os.File, timeout time.Duration) bool {
 	fds := []unix.PollFd{{Fd: int32(f.Fd()), Events: unix.POLLIN}}
-	for deadline := time.Now().Add(timeout); ; {
-		n, err := unix.Poll(fds, int(max(time.Until(deadline).Milliseconds(), 0)))
+	deadline := time.Now().Add(timeout)
+	for {
+		remaining := max(time.Until(deadline), 0)
+		n, err := unix.Poll(fds, int(remaining.Milliseconds()))
 		if !errors.Is(err, unix.EINTR) {
 			return n > 0
 		}

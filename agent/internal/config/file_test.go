@@ -14,7 +14,8 @@ func TestReadRejectsUnboundedFiles(t *testing.T) {
 	huge := func(path string) error { return errors.Join(os.WriteFile(path, nil, 0o600), os.Truncate(path, 1<<40)) }
 	fifo := func(path string) error { return syscall.Mkfifo(path, 0o600) }
 	device := func(path string) error { return os.Symlink("/dev/zero", path) }
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		file   string
 		create func(string) error
 		want   string
@@ -27,16 +28,21 @@ func TestReadRejectsUnboundedFiles(t *testing.T) {
 		{"formats/a", fifo, "formats/a: not a regular file"},
 	} {
 		dir := t.TempDir()
-		if err := errors.Join(os.Mkdir(filepath.Join(dir, "formats"), 0o700), c.create(filepath.Join(dir, c.file))); err != nil {
+		if err := os.Mkdir(filepath.Join(dir, "formats"), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		path := filepath.Join(dir, "conf.yaml")
-		if _, err := Read(path, false); err == nil || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("Read returned the error %v, want %q", err, c.want)
+		if err := tt.create(filepath.Join(dir, tt.file)); err != nil {
+			t.Fatal(err)
 		}
+
+		path := filepath.Join(dir, "conf.yaml")
+		if _, err := Read(path, false); err == nil || !strings.Contains(err.Error(), tt.want) {
+			t.Errorf("Read returned the error %v, want %q", err, tt.want)
+		}
+
 		// The agent tries these next.
 		if _, ok := ReadStandalone(path); ok || ReadFallback(path).DryRun {
-			t.Errorf("after %q, a fallback returned settings, want none", c.want)
+			t.Errorf("after %q, a fallback returned settings, want none", tt.want)
 		}
 	}
 }
@@ -52,9 +58,13 @@ func TestReadAcceptsPipe(t *testing.T) {
 			fmt.Fprint(w, text)
 			w.Close()
 		}()
-		c, err := Read(fmt.Sprint("/proc/self/fd/", r.Fd()), true)
-		if err != nil || c.DryRun != wantDryRun {
-			t.Errorf("reading %q from a pipe returned the error %v, want a config with dry_run %t", text, err, wantDryRun)
+
+		cfg, err := Read(fmt.Sprint("/proc/self/fd/", r.Fd()), true)
+		if err != nil {
+			t.Fatalf("reading %q from a pipe: %v", text, err)
+		}
+		if cfg.DryRun != wantDryRun {
+			t.Errorf("reading %q from a pipe gives DryRun = %t, want %t", text, cfg.DryRun, wantDryRun)
 		}
 	}
 }

@@ -30,6 +30,7 @@ var shippedFormats = sync.OnceValue(func() *format.Set {
 		if !format.IsBuiltIn(name) {
 			continue
 		}
+
 		f, errs := maillog.ReadFormat(name, text)
 		if len(errs) > 0 {
 			panic(errs[0].Text) // a test verifies that the embedded formats are valid
@@ -48,6 +49,7 @@ func (c *Config) withFormats(path string) (*Config, error) {
 	if !explicit {
 		dir = filepath.Join(filepath.Dir(path), "formats")
 	}
+
 	var err error
 	if c.Logs.Formats, err = readFormats(dir, explicit); err != nil {
 		return nil, err
@@ -59,24 +61,30 @@ func (c *Config) withFormats(path string) (*Config, error) {
 // same name.
 func readFormats(dir string, explicit bool) (*format.Set, error) {
 	files, err := os.ReadDir(dir)
+	isOptionalAndMissing := !explicit && errors.Is(err, fs.ErrNotExist)
+	isEmpty := err == nil && len(files) == 0
 	switch {
-	case errors.Is(err, fs.ErrNotExist) && !explicit || err == nil && len(files) == 0:
+	case isOptionalAndMissing || isEmpty:
 		return shippedFormats(), nil
 	case err != nil:
 		return nil, newReadError(dir, err)
 	}
+
 	var list []*format.Format
 	var errs []error
 	for _, file := range files {
 		path := filepath.Join(dir, file.Name())
-		fi, err := os.Stat(path)
-		if !formatNamePattern.MatchString(file.Name()) || err == nil && fi.IsDir() {
+		info, err := os.Stat(path)
+		isDir := err == nil && info.IsDir()
+		if isDir || !formatNamePattern.MatchString(file.Name()) {
 			continue
 		}
 		if len(list)+len(errs) >= maxFormats {
-			errs = append(errs, &Error{File: dir, Text: "too many log formats", Hint: fmt.Sprintf("keep at most %d format files in this directory", maxFormats)})
+			advice := fmt.Sprintf("keep at most %d format files in this directory", maxFormats)
+			errs = append(errs, &Error{File: dir, Text: "too many log formats", Hint: advice})
 			break
 		}
+
 		f, err := readFormat(path)
 		if err != nil {
 			errs = append(errs, err)
@@ -84,6 +92,7 @@ func readFormats(dir string, explicit bool) (*format.Set, error) {
 		}
 		list = append(list, f)
 	}
+
 	for _, f := range shippedFormats().Formats {
 		if !slices.ContainsFunc(list, func(o *format.Format) bool { return o.Name == f.Name }) {
 			list = append(list, f)
@@ -103,11 +112,12 @@ func readFormat(path string) (*format.Format, error) {
 	case err != nil:
 		return nil, newReadError(path, err)
 	}
+
 	name, _, _ := strings.Cut(filepath.Base(path), ".")
 	f, problems := maillog.ReadFormat(name, normalizeText(src))
 	var errs []error
-	for _, w := range problems {
-		errs = append(errs, &Error{File: path, Line: w.Line, Text: w.Text, Hint: w.Hint})
+	for _, problem := range problems {
+		errs = append(errs, &Error{File: path, Line: problem.Line, Text: problem.Text, Hint: problem.Hint})
 	}
 	return f, errors.Join(errs...)
 }

@@ -12,6 +12,7 @@ func (c *checker) checkGeoIP(paths []string) {
 	if len(paths) > maxGeoIPDatabases {
 		c.errorf("$.geoip", example, "too many databases: %d (maximum %d)", len(paths), maxGeoIPDatabases)
 	}
+
 	for _, p := range paths {
 		if !filepath.IsAbs(p) {
 			c.errorf("$.geoip", example, "%.80q is not an absolute path", p)

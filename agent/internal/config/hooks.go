@@ -16,5 +16,6 @@ func (c *checker) checkAccountHooks(lock, unlock string) {
 			c.errorf("$."+key, hookPathHint, "%.100q is not an absolute path", path)
 		}
 	}
-	c.cfg.Hooks.Account, c.cfg.Hooks.Unlock = lock, unlock
+	c.cfg.Hooks.Account = lock
+	c.cfg.Hooks.Unlock = unlock
 }

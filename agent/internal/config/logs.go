@@ -18,27 +18,31 @@ var userNamePattern = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_-]{0,31}$`)
 var containerNamePattern = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}$`)
 
 // checkLogs validates the logs key, which lists the log inputs.
-func (c *checker) checkLogs(f *rawConfig) {
+func (c *checker) checkLogs(raw *rawConfig) {
 	c.cfg.Logs.None = c.doc.keysSetToNone["logs"]
+
 	seen := map[string]bool{}
-	for i := range f.Logs {
+	for i := range raw.Logs {
 		at := fmt.Sprintf("$.logs[%d]", i)
-		l, ok := c.parseLog(at, &f.Logs[i])
+		input, ok := c.parseLog(at, &raw.Logs[i])
 		if !ok {
 			continue
 		}
-		if seen[l.sourceKey()] {
+
+		if seen[input.sourceKey()] {
 			c.errorf(at, "remove the duplicate; otherwise its lines would be counted twice", "duplicate log input")
 			continue
 		}
-		seen[l.sourceKey()] = true
-		if mta := f.Logs[i].MTA; mta != "" {
-			if l.MTA, ok = maillog.ParseMTA(mta); !ok {
+		seen[input.sourceKey()] = true
+
+		if mta := raw.Logs[i].MTA; mta != "" {
+			if input.MTA, ok = maillog.ParseMTA(mta); !ok {
 				c.errorf(at+".mta", "use "+maillog.MTAChoices(), "unknown mail server %.40q", mta)
 			}
 		}
-		c.cfg.Logs.Inputs = append(c.cfg.Logs.Inputs, l)
+		c.cfg.Logs.Inputs = append(c.cfg.Logs.Inputs, input)
 	}
+
 	c.checkOverlappingLogs()
 }
 
@@ -49,59 +53,65 @@ func (l *Log) sourceKey() string {
 
 // checkOverlappingLogs reports log files that also match a configured pattern and would therefore be read twice.
 func (c *checker) checkOverlappingLogs() {
-	patterns := slices.DeleteFunc(slices.Clone(c.cfg.Logs.Inputs), func(l Log) bool { return !isGlob(l.File) })
-	for _, l := range c.cfg.Logs.Inputs {
-		if l.File == "" || isGlob(l.File) {
+	patterns := slices.DeleteFunc(slices.Clone(c.cfg.Logs.Inputs), func(input Log) bool { return !isGlob(input.File) })
+	for _, input := range c.cfg.Logs.Inputs {
+		if input.File == "" || isGlob(input.File) {
 			continue
 		}
-		for _, o := range patterns {
-			if ok, _ := filepath.Match(o.File, l.File); ok {
-				c.errorf("$.logs", "remove one of the two entries; otherwise the lines would be counted twice", "%s is also matched by %s", l.File, o.File)
+		for _, pattern := range patterns {
+			if ok, _ := filepath.Match(pattern.File, input.File); ok {
+				c.errorf("$.logs", "remove one of the two entries; otherwise the lines would be counted twice",
+					"%s is also matched by %s", input.File, pattern.File)
 			}
 		}
 	}
 }
 
 // parseLog validates one log input, except for its mta key.
-func (c *checker) parseLog(at string, l *rawLog) (out Log, ok bool) {
-	set := 0
-	for _, is := range []bool{l.File != "", l.Journal != "", l.Docker != "", l.Syslog != "", l.Stdin} {
-		if is {
-			set++
-		}
+func (c *checker) parseLog(at string, raw *rawLog) (input Log, ok bool) {
+	if countTrue(raw.File != "", raw.Journal != "", raw.Docker != "", raw.Syslog != "", raw.Stdin) != 1 {
+		const hint = "use an entry such as {file: /var/log/mail.log}, {file: /var/log/exim4/*log}, {journal: mail}, " +
+			`{journal: "postfix@-.service"}, {docker: mailserver}, {syslog: "unixgram:/run/mxshield/log"} ` +
+			"or {stdin: true}"
+		c.errorf(at, hint, "exactly one of file, journal, docker, syslog and stdin is required")
+		return input, false
 	}
-	if set != 1 {
-		c.errorf(at, "use an entry such as {file: /var/log/mail.log}, {file: /var/log/exim4/*log}, {journal: mail}, {journal: \"postfix@-.service\"}, {docker: mailserver}, {syslog: \"unixgram:/run/mxshield/log\"} or {stdin: true}", "exactly one of file, journal, docker, syslog and stdin is required")
-		return out, false
+
+	hasPermissions := raw.Users != nil || raw.Group != ""
+	if hasPermissions && !strings.HasPrefix(raw.Syslog, "unixgram:") {
+		c.errorf(at, "remove them, or use an entry such as {syslog: \"unixgram:/run/mxshield/log\", users: [syslog]}",
+			"users and group apply only to a Unix syslog socket")
+		return input, false
 	}
-	if (l.Users != nil || l.Group != "") && !strings.HasPrefix(l.Syslog, "unixgram:") {
-		c.errorf(at, "remove them, or use an entry such as {syslog: \"unixgram:/run/mxshield/log\", users: [syslog]}", "users and group apply only to a Unix syslog socket")
-		return out, false
-	}
-	out = Log{Journal: l.Journal, Docker: l.Docker, Users: l.Users, Group: l.Group, Stdin: l.Stdin}
+
+	input = Log{Journal: raw.Journal, Docker: raw.Docker, Users: raw.Users, Group: raw.Group, Stdin: raw.Stdin}
 	switch {
-	case l.File != "":
-		out.File = filepath.Clean(l.File)
-		return out, c.checkFilePattern(at, l.File)
-	case strings.HasPrefix(l.Journal, "-"):
-		c.errorf(at+".journal", "use a unit name such as postfix@-.service, or \"mail\" for the units of all mail servers", "invalid unit name %q", l.Journal)
-		return out, false
-	case l.Docker != "" && !containerNamePattern.MatchString(l.Docker):
-		c.errorf(at+".docker", "use the name that `docker ps` shows, such as mailserver", "invalid container name %.120q", l.Docker)
-		return out, false
-	case l.Syslog != "":
-		out.Network, out.Syslog, ok = c.parseSyslogAddr(at, l.Syslog)
-		return out, c.checkUserNames(at, append([]string{l.Group}, l.Users...)) && ok
+	case raw.File != "":
+		input.File = filepath.Clean(raw.File)
+		return input, c.checkFilePattern(at, raw.File)
+	case strings.HasPrefix(raw.Journal, "-"):
+		c.errorf(at+".journal",
+			"use a unit name such as postfix@-.service, or \"mail\" for the units of all mail servers",
+			"invalid unit name %q", raw.Journal)
+		return input, false
+	case raw.Docker != "" && !containerNamePattern.MatchString(raw.Docker):
+		c.errorf(at+".docker", "use the name that `docker ps` shows, such as mailserver",
+			"invalid container name %.120q", raw.Docker)
+		return input, false
+	case raw.Syslog != "":
+		input.Network, input.Syslog, ok = c.parseSyslogAddr(at, raw.Syslog)
+		namesOK := c.checkUserNames(at, append([]string{raw.Group}, raw.Users...))
+		return input, ok && namesOK
 	}
-	return out, true
+	return input, true
 }
 
 // checkUserNames reports whether all user and group names are valid. It ignores empty names.
 func (c *checker) checkUserNames(at string, names []string) (ok bool) {
 	ok = true
-	for _, u := range names {
-		if u != "" && !userNamePattern.MatchString(u) {
-			c.errorf(at, "use names from /etc/passwd and /etc/group", "invalid user or group name %.40q", u)
+	for _, name := range names {
+		if name != "" && !userNamePattern.MatchString(name) {
+			c.errorf(at, "use names from /etc/passwd and /etc/group", "invalid user or group name %.40q", name)
 			ok = false
 		}
 	}
@@ -112,11 +122,13 @@ func isGlob(path string) bool { return strings.ContainsAny(path, "*?[") }
 
 func (c *checker) checkFilePattern(at, path string) bool {
 	if !filepath.IsAbs(path) {
-		c.errorf(at+".file", "write logs: [/var/log/mail.log] for a file, or logs: [{journal: mail}] for the journal", "%q is not an absolute path", path)
+		c.errorf(at+".file", "write logs: [/var/log/mail.log] for a file, or logs: [{journal: mail}] for the journal",
+			"%q is not an absolute path", path)
 		return false
 	}
 	if _, err := filepath.Match(path, ""); err != nil {
-		c.errorf(at+".file", "use *, ? and [a-z] as in the shell, and escape a literal one with \\", "invalid file pattern %q", path)
+		c.errorf(at+".file", "use *, ? and [a-z] as in the shell, and escape a literal one with \\",
+			"invalid file pattern %q", path)
 		return false
 	}
 	return true
@@ -129,26 +141,35 @@ func (c *checker) parseSyslogAddr(at, s string) (network, address string, ok boo
 	case "unixgram":
 		switch {
 		case !filepath.IsAbs(address):
-			c.errorf(at+".syslog", "use an address such as unixgram:/run/mxshield/log", "%.120q is not an absolute path", address)
-		case len(filepath.Clean(address)) > 107:
+			c.errorf(at+".syslog", "use an address such as unixgram:/run/mxshield/log",
+				"%.120q is not an absolute path", address)
+		case len(filepath.Clean(address)) > maxSocketPathLength:
 			c.errorf(at+".syslog", socketPathHint, "the path is too long: %d bytes", len(address))
 		case filepath.Clean(address) == "/dev/log":
-			c.errorf(at+".syslog", "have the syslog daemon forward the mail log to unixgram:/run/mxshield/log; see `mxshieldctl manual logs` for rsyslog and syslog-ng", "/dev/log belongs to the syslog daemon or journald")
+			c.errorf(at+".syslog",
+				"have the syslog daemon forward the mail log to unixgram:/run/mxshield/log; "+
+					"see `mxshieldctl manual logs` for rsyslog and syslog-ng",
+				"/dev/log belongs to the syslog daemon or journald")
 		default:
 			return network, filepath.Clean(address), true
 		}
 	case "udp":
-		a, err := netip.ParseAddrPort(address)
+		addrPort, err := netip.ParseAddrPort(address)
 		switch {
-		case err != nil || a.Port() == 0 || a.Addr().Zone() != "":
-			c.errorf(at+".syslog", "use an address such as udp:127.0.0.1:5514 or udp:[::1]:5514", "invalid IP address and port %.120q", address)
-		case !a.Addr().IsLoopback():
-			c.errorf(at+".syslog", "use udp:127.0.0.1:5514 and have a local syslog daemon forward remote logs to it, because syslog packets from the network can be spoofed", "%s is not a loopback address", a.Addr())
+		case err != nil || addrPort.Port() == 0 || addrPort.Addr().Zone() != "":
+			c.errorf(at+".syslog", "use an address such as udp:127.0.0.1:5514 or udp:[::1]:5514",
+				"invalid IP address and port %.120q", address)
+		case !addrPort.Addr().IsLoopback():
+			c.errorf(at+".syslog",
+				"use udp:127.0.0.1:5514 and have a local syslog daemon forward remote logs to it, "+
+					"because syslog packets from the network can be spoofed",
+				"%s is not a loopback address", addrPort.Addr())
 		default:
-			return network, a.String(), true
+			return network, addrPort.String(), true
 		}
 	default:
-		c.errorf(at+".syslog", "use an address such as unixgram:/run/mxshield/log", "%.120q must start with unixgram: or udp:", s)
+		c.errorf(at+".syslog", "use an address such as unixgram:/run/mxshield/log",
+			"%.120q must start with unixgram: or udp:", s)
 	}
 	return "", "", false
 }

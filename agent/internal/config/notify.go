@@ -2,9 +2,9 @@ package config
 
 import (
 	"cmp"
+	"fmt"
 	"net"
 	"net/mail"
-	"net/url"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -13,19 +13,11 @@ import (
 
 // Notify holds the destinations of notifications. None are sent unless Mail, Webhook or Command is set.
 type Notify struct {
-	Mail    []string // recipient email addresses
-	From    string   // sender address; if empty, the agent chooses one
-	SMTP    string   // host:port of the SMTP relay
-	Webhook string   // webhook URL; it is a secret, so display only its host
-	Command string   // path of a program to run for each notification
-}
-
-type rawNotify struct {
-	Mail    []string `yaml:"mail" alone:"yes"`
-	From    string   `yaml:"from"`
-	SMTP    string   `yaml:"smtp"`
-	Webhook string   `yaml:"webhook"`
-	Command string   `yaml:"command"`
+	Mail    []string `yaml:"mail" alone:"yes"` // recipient email addresses
+	From    string   `yaml:"from"`             // sender address; if empty, the agent chooses one
+	SMTP    string   `yaml:"smtp"`             // host:port of the SMTP relay
+	Webhook string   `yaml:"webhook"`          // webhook URL; it is a secret, so display only its host
+	Command string   `yaml:"command"`          // path of a program to run for each notification
 }
 
 const (
@@ -37,49 +29,65 @@ const (
 func (n *Notify) MailServer() string { return cmp.Or(n.SMTP, defaultSMTPAddr) }
 
 // checkNotify validates the notify section.
-func (c *checker) checkNotify(f *rawNotify) {
-	if f == nil {
+func (c *checker) checkNotify(raw *Notify) {
+	if raw == nil {
 		return
 	}
-	n := &c.cfg.Notify
-	if len(f.Mail) > maxNotifyRecipients {
-		c.errorf("$.notify.mail", "use a mailing list", "too many recipients: %d (maximum %d)", len(f.Mail), maxNotifyRecipients)
+
+	notify := &c.cfg.Notify
+	if len(raw.Mail) > maxNotifyRecipients {
+		c.errorf("$.notify.mail", "use a mailing list",
+			"too many recipients: %d (maximum %d)", len(raw.Mail), maxNotifyRecipients)
 		return
 	}
-	for i, s := range f.Mail {
-		at := "$.notify.mail[" + strconv.Itoa(i) + "]"
-		if slices.Contains(n.Mail, s) {
-			c.errorf(at, duplicateHint, "duplicate recipient %s", s)
-		} else if c.checkMailAddress(at, s) {
-			n.Mail = append(n.Mail, s)
+	for i, recipient := range raw.Mail {
+		at := fmt.Sprintf("$.notify.mail[%d]", i)
+		if slices.Contains(notify.Mail, recipient) {
+			c.errorf(at, duplicateHint, "duplicate recipient %s", recipient)
+		} else if c.checkMailAddress(at, recipient) {
+			notify.Mail = append(notify.Mail, recipient)
 		}
 	}
-	if f.From != "" && c.checkMailAddress("$.notify.from", f.From) {
-		n.From = f.From
+
+	if raw.From != "" && c.checkMailAddress("$.notify.from", raw.From) {
+		notify.From = raw.From
 	}
+
 	// notify.smtp is valid without notification recipients if abuse reports use it.
-	if len(f.Mail) == 0 && (f.From != "" || f.SMTP != "" && c.cfg.Report.From == "") {
-		c.errorf("$.notify", "add recipients, as in mail: [postmaster@example.org]", "from and smtp have no effect without recipients in notify.mail")
+	isSMTPUnused := raw.SMTP != "" && c.cfg.Report.From == ""
+	if len(raw.Mail) == 0 && (raw.From != "" || isSMTPUnused) {
+		c.errorf("$.notify", "add recipients, as in mail: [postmaster@example.org]",
+			"from and smtp have no effect without recipients in notify.mail")
 	}
-	n.SMTP = defaultSMTPAddr
-	if f.SMTP != "" {
-		host, port, err := net.SplitHostPort(f.SMTP)
-		if p, perr := strconv.ParseUint(port, 10, 16); err != nil || perr != nil || p == 0 || host == "" {
-			c.errorf("$.notify.smtp", "use a host and port such as mail.example.org:25", "invalid mail server address %.80q", f.SMTP)
-		}
-		n.SMTP = f.SMTP
+
+	notify.SMTP = cmp.Or(raw.SMTP, defaultSMTPAddr)
+	if !isHostPort(notify.SMTP) {
+		c.errorf("$.notify.smtp", "use a host and port such as mail.example.org:25",
+			"invalid mail server address %.80q", raw.SMTP)
 	}
-	if f.Webhook != "" {
+
+	notify.Webhook = raw.Webhook
+	if raw.Webhook != "" && !isWebURL(raw.Webhook) {
 		// The error omits the URL, because the output of the check command may be shared.
-		if u, err := url.Parse(f.Webhook); err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Hostname() == "" {
-			c.errorf("$.notify.webhook", "copy the URL from the webhook settings of your chat service; it starts with https://", "invalid webhook URL")
-		}
-		n.Webhook = f.Webhook
+		c.errorf("$.notify.webhook",
+			"copy the URL from the webhook settings of your chat service; it starts with https://",
+			"invalid webhook URL")
 	}
-	if f.Command != "" && !filepath.IsAbs(f.Command) {
-		c.errorf("$.notify.command", hookPathHint, "%.100q is not an absolute path", f.Command)
+
+	if raw.Command != "" && !filepath.IsAbs(raw.Command) {
+		c.errorf("$.notify.command", hookPathHint, "%.100q is not an absolute path", raw.Command)
 	}
-	n.Command = f.Command
+	notify.Command = raw.Command
+}
+
+// isHostPort reports whether s consists of a host and a nonzero port number.
+func isHostPort(s string) bool {
+	host, portText, err := net.SplitHostPort(s)
+	if err != nil || host == "" {
+		return false
+	}
+	port, err := strconv.ParseUint(portText, 10, 16)
+	return err == nil && port != 0
 }
 
 // checkMailAddress reports whether s is a bare email address, and records an error if it is not.
@@ -94,7 +102,12 @@ func (c *checker) checkMailAddress(at, s string) bool {
 // isMailAddress reports whether s is a bare ASCII email address. A non-ASCII address would require SMTPUTF8 on every
 // hop.
 func isMailAddress(s string) bool {
-	a, err := mail.ParseAddress(s)
-	odd := strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`<>"`, r) })
-	return err == nil && a.Address == s && !odd && len(s) <= 254
+	const maxLength = 254 // RFC 5321 4.5.3.1.3, without the angle brackets
+
+	parsed, err := mail.ParseAddress(s)
+	isBare := err == nil && parsed.Address == s
+	hasUnsafeChar := strings.ContainsFunc(s, func(r rune) bool {
+		return !isVisibleASCII(r) || strings.ContainsRune(`<>"`, r)
+	})
+	return isBare && !hasUnsafeChar && len(s) <= maxLength
 }

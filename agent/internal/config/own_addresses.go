@@ -12,21 +12,24 @@ const MaxOwnAddresses = 8192
 // there are more than MaxOwnAddresses.
 func OwnAddresses(own []netip.Prefix) ([]netip.Addr, error) {
 	var list []netip.Addr
-	known := map[netip.Addr]bool{}
-	for _, p := range own {
-		step := p.Addr().BitLen()
-		if p.Addr().Is6() && p.Bits() < 128 {
-			step = max(64, p.Bits())
+	seen := map[netip.Addr]bool{}
+	for _, network := range own {
+		unitBits := network.Addr().BitLen() // prefix length of what counts as one address
+		if network.Addr().Is6() && !network.IsSingleIP() {
+			unitBits = max(64, network.Bits())
 		}
-		if step-p.Bits() > 13 || len(list)+1<<(step-p.Bits()) > MaxOwnAddresses {
+		count := 1 << min(unitBits-network.Bits(), 30) // the limit prevents an overflow
+		if len(list)+count > MaxOwnAddresses {
 			return nil, fmt.Errorf("more than %d IP addresses to monitor (an IPv6 /64 counts as one)", MaxOwnAddresses)
 		}
-		for a, i := p.Masked().Addr(), 0; i < 1<<(step-p.Bits()); i++ {
-			if !known[a] {
-				known[a] = true
-				list = append(list, a)
+
+		addr := network.Masked().Addr()
+		for range count {
+			if !seen[addr] {
+				seen[addr] = true
+				list = append(list, addr)
 			}
-			a = firstAddrAfter(netip.PrefixFrom(a, step))
+			addr = firstAddrAfter(netip.PrefixFrom(addr, unitBits))
 		}
 	}
 	return list, nil
@@ -34,19 +37,17 @@ func OwnAddresses(own []netip.Prefix) ([]netip.Addr, error) {
 
 // firstAddrAfter returns the first address after the end of p.
 func firstAddrAfter(p netip.Prefix) netip.Addr {
-	b := p.Addr().As16()
-	bits := p.Bits()
-	if p.Addr().Is4() {
-		bits += 96
-	}
-	for i := bits - 1; i >= 0; i-- {
-		b[i/8] ^= 1 << (7 - i%8)
-		if b[i/8]&(1<<(7-i%8)) != 0 {
+	octets := p.Addr().AsSlice()
+
+	// Add one to the last bit of the prefix, and carry to the left.
+	for i := p.Bits() - 1; i >= 0; i-- {
+		mask := byte(0x80) >> (i % 8)
+		octets[i/8] ^= mask
+		if octets[i/8]&mask != 0 {
 			break
 		}
 	}
-	if p.Addr().Is4() {
-		return netip.AddrFrom16(b).Unmap()
-	}
-	return netip.AddrFrom16(b)
+
+	next, _ := netip.AddrFromSlice(octets)
+	return next
 }

@@ -41,70 +41,77 @@ func (p *Ports) IsExempt(local netip.Addr) bool {
 	return slices.ContainsFunc(p.Exempt, func(exempt netip.Prefix) bool { return exempt.Contains(local) })
 }
 
-func (c *checker) checkInterfaces(f *rawConfig) {
+func (c *checker) checkInterfaces(raw *rawConfig) {
 	cfg := c.cfg
-	if f.Interfaces != nil {
-		if len(f.Interfaces) == 0 {
-			c.errorf("$.interfaces", "remove the key to protect the interfaces that have a default route", "the list is empty, so no interface would be protected")
+	if raw.Interfaces != nil {
+		if len(raw.Interfaces) == 0 {
+			c.errorf("$.interfaces", "remove the key to protect the interfaces that have a default route",
+				"the list is empty, so no interface would be protected")
 		}
-		for i, n := range f.Interfaces {
-			if _, err := filepath.Match(n, "eth0"); err != nil || n == "" || len(n) > 64 || strings.ContainsAny(n, "/ \t") {
-				c.errorf(fmt.Sprintf("$.interfaces[%d]", i), "use a name such as eth0, or a pattern such as ens*", "invalid interface name %q", n)
+		for i, name := range raw.Interfaces {
+			_, err := filepath.Match(name, "eth0")
+			isPlausible := name != "" && len(name) <= 64 && !strings.ContainsAny(name, "/ \t")
+			if err != nil || !isPlausible {
+				c.errorf(fmt.Sprintf("$.interfaces[%d]", i), "use a name such as eth0, or a pattern such as ens*",
+					"invalid interface name %q", name)
 			}
 		}
-		cfg.Interfaces = f.Interfaces
+		cfg.Interfaces = raw.Interfaces
 	}
-	if f.Attach != "" {
-		if !slices.Contains([]string{"auto", "native", "tcx", "clsact", "generic"}, f.Attach) {
-			c.errorf("$.attach", "use auto, native, tcx, clsact or generic", "unknown attach mode %q", f.Attach)
+
+	if raw.Attach != "" {
+		if !slices.Contains([]string{"auto", "native", "tcx", "clsact", "generic"}, raw.Attach) {
+			c.errorf("$.attach", "use auto, native, tcx, clsact or generic", "unknown attach mode %q", raw.Attach)
 		}
-		cfg.Attach = f.Attach
+		cfg.Attach = raw.Attach
 	}
 }
 
 // checkPorts validates the MX and submission port groups.
-func (c *checker) checkPorts(f *rawConfig) {
-	if f.Ports == nil {
+func (c *checker) checkPorts(raw *rawConfig) {
+	if raw.Ports == nil {
 		return
 	}
+
 	cfg := c.cfg
 	cfg.Ports.Explicit = true
-	if f.Ports.MX != nil {
-		cfg.Ports.MX = c.parsePortList("$.ports.mx", f.Ports.MX)
+	if raw.Ports.MX != nil {
+		cfg.Ports.MX = c.parsePortList("$.ports.mx", raw.Ports.MX)
 	}
-	if f.Ports.Submission != nil {
-		cfg.Ports.Submission = c.parsePortList("$.ports.submission", f.Ports.Submission)
+	if raw.Ports.Submission != nil {
+		cfg.Ports.Submission = c.parsePortList("$.ports.submission", raw.Ports.Submission)
 	}
-	switch n := len(cfg.Ports.MX) + len(cfg.Ports.Submission); {
-	case n == 0:
+
+	switch count := len(cfg.Ports.MX) + len(cfg.Ports.Submission); {
+	case count == 0:
 		c.errorf("$.ports", "remove the key to protect ports 25, 465 and 587", "no port would be protected")
-	case n > 16:
-		c.errorf("$.ports", "list at most 16 ports, which is the limit of the eBPF filter", "too many ports: %d", n)
+	case count > 16:
+		c.errorf("$.ports", "list at most 16 ports, which is the limit of the eBPF filter", "too many ports: %d", count)
 		return
 	}
-	for _, p := range cfg.Ports.Submission {
-		if slices.Contains(cfg.Ports.MX, p) {
-			c.errorf("$.ports.submission", "list each port in one group only; DNSBL blocks apply only to the mx ports", "port %d is also in ports.mx", p)
+
+	for _, port := range cfg.Ports.Submission {
+		if slices.Contains(cfg.Ports.MX, port) {
+			c.errorf("$.ports.submission", "list each port in one group only; DNSBL blocks apply only to the mx ports",
+				"port %d is also in ports.mx", port)
 		}
 	}
 }
 
-func (c *checker) parsePortList(path string, list []int) (out []uint16) {
-	out = []uint16{}
-	seen := map[int]bool{}
-	for i, p := range list {
+func (c *checker) parsePortList(path string, list []int) (ports []uint16) {
+	ports = []uint16{}
+	for i, port := range list {
 		at := fmt.Sprintf("%s[%d]", path, i)
 		switch {
-		case p < 1 || p > 65535:
-			c.errorf(at, "use a port from 1 to 65535", "invalid port %d", p)
-		case seen[p]:
-			c.errorf(at, duplicateHint, "duplicate port %d", p)
+		case port < 1 || port > 65535:
+			c.errorf(at, "use a port from 1 to 65535", "invalid port %d", port)
+		case slices.Contains(ports, uint16(port)):
+			c.errorf(at, duplicateHint, "duplicate port %d", port)
 		default:
-			seen[p] = true
-			out = append(out, uint16(p))
+			ports = append(ports, uint16(port))
 		}
 	}
-	return out
+	return ports
 }
 
 // maxExemptPrefixes is the maximum number of exempt prefixes per address family that the eBPF program supports.
@@ -113,27 +120,28 @@ const maxExemptPrefixes = 16
 func (c *checker) checkExempt(list []string) {
 	var families [2]int // prefix counts for IPv4 and IPv6
 	seen := map[netip.Prefix]bool{}
-	for i, a := range list {
+	for i, text := range list {
 		at := fmt.Sprintf("$.exempt[%d]", i)
-		p, err := block.ParsePrefix(a)
+		prefix, err := block.ParsePrefix(text)
 		switch {
 		case err != nil:
 			c.errorf(at, "use a local IP address or CIDR range, such as 192.0.2.26", "%v", err)
-			continue
-		case p.Bits() == 0:
-			c.errorf(at, "run `mxshieldctl off` to stop filtering altogether", "%s would exempt every local IP address", p)
-			continue
-		case seen[p]:
-			c.errorf(at, duplicateHint, "duplicate entry %s", p)
-			continue
+		case prefix.Bits() == 0:
+			c.errorf(at, "run `mxshieldctl off` to stop filtering altogether",
+				"%s would exempt every local IP address", prefix)
+		case seen[prefix]:
+			c.errorf(at, duplicateHint, "duplicate entry %s", prefix)
+		default:
+			seen[prefix] = true
+			c.cfg.Ports.Exempt = append(c.cfg.Ports.Exempt, prefix)
+			families[prefix.Addr().BitLen()/128]++
 		}
-		seen[p] = true
-		c.cfg.Ports.Exempt = append(c.cfg.Ports.Exempt, p)
-		families[p.Addr().BitLen()/128]++
 	}
+
 	for i, name := range []string{"IPv4", "IPv6"} {
 		if families[i] > maxExemptPrefixes {
-			c.errorf("$.exempt", "use CIDR ranges instead of single IP addresses", "too many %s entries: %d (maximum %d)", name, families[i], maxExemptPrefixes)
+			c.errorf("$.exempt", "use CIDR ranges instead of single IP addresses",
+				"too many %s entries: %d (maximum %d)", name, families[i], maxExemptPrefixes)
 		}
 	}
 }

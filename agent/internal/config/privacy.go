@@ -22,16 +22,17 @@ const (
 )
 
 // checkPrivacy validates the privacy section.
-func (c *checker) checkPrivacy(f rawPrivacy) {
-	if f.Keep == "" {
+func (c *checker) checkPrivacy(raw rawPrivacy) {
+	if raw.Keep == "" {
 		return
 	}
-	keep, err := block.ParseDuration(f.Keep)
+
+	keep, err := block.ParseDuration(raw.Keep)
 	switch {
 	case err != nil:
 		c.errorf("$.privacy.keep", "use a duration such as 30d", "%v", err)
 	case keep < minRetention || keep > maxRetention:
-		c.errorf("$.privacy.keep", "use a duration from 1d to 366d", "%s is out of range", f.Keep)
+		c.errorf("$.privacy.keep", "use a duration from 1d to 366d", "%s is out of range", raw.Keep)
 	default:
 		c.cfg.Privacy.Retention = keep
 	}

@@ -45,7 +45,11 @@ type limit struct {
 var absolutePath = limit{"absolute path", []string{"/a"}, []string{"a"}}
 
 func integers(lo, hi int) limit {
-	return limit{fmt.Sprintf("%d to %d", lo, hi), []string{strconv.Itoa(lo), strconv.Itoa(hi)}, []string{strconv.Itoa(lo - 1), strconv.Itoa(hi + 1)}}
+	return limit{
+		text:   fmt.Sprintf("%d to %d", lo, hi),
+		accept: []string{strconv.Itoa(lo), strconv.Itoa(hi)},
+		reject: []string{strconv.Itoa(lo - 1), strconv.Itoa(hi + 1)},
+	}
 }
 
 func numbers(lo, hi int) limit {
@@ -60,8 +64,13 @@ func durations(lo, hi string) limit {
 		}
 		return (d + by).String()
 	}
+
 	// The bounds are also written in the notation of the rejected values, to show that only the range rejects those.
-	return limit{lo + " to " + hi, []string{lo, hi, shift(lo, 0), shift(hi, 0)}, []string{shift(lo, -time.Second), shift(hi, time.Second)}}
+	return limit{
+		text:   lo + " to " + hi,
+		accept: []string{lo, hi, shift(lo, 0), shift(hi, 0)},
+		reject: []string{shift(lo, -time.Second), shift(hi, time.Second)},
+	}
 }
 
 func oneOf(values ...string) limit {
@@ -133,6 +142,8 @@ func (d *keyDoc) read(t *testing.T, value string) (*Config, error) {
 			writeTestFile(t, filepath.Join(value, name), text)
 		}
 	}
+
+	// Build the innermost mapping, and wrap it in those of the parent keys.
 	path := strings.Split(d.key, ".")
 	pairs := []string{d.with}
 	if value != "" {
@@ -146,6 +157,7 @@ func (d *keyDoc) read(t *testing.T, value string) (*Config, error) {
 		}
 		text = "{" + parent + ": " + text + "}"
 	}
+
 	file := filepath.Join(dir, "mxshield.yaml")
 	writeTestFile(t, file, text)
 	return Read(file, true)
@@ -153,14 +165,14 @@ func (d *keyDoc) read(t *testing.T, value string) (*Config, error) {
 
 func (d *keyDoc) mustRead(t *testing.T, value string) *Config {
 	t.Helper()
-	c, err := d.read(t, value)
+	cfg, err := d.read(t, value)
 	if err != nil {
-		t.Fatalf("%s: %.80s: %v", d.key, value, err)
+		t.Fatalf("Read with %s set to %.80q: %v", d.key, value, err)
 	}
-	if cl := c.Cluster; cl != nil { // package gossip fills in this default
-		cl.Bind = cmp.Or(cl.Bind, fmt.Sprintf("0.0.0.0:%d", gossip.DefaultPort))
+	if cluster := cfg.Cluster; cluster != nil { // package gossip fills in this default
+		cluster.Bind = cmp.Or(cluster.Bind, fmt.Sprintf("0.0.0.0:%d", gossip.DefaultPort))
 	}
-	return c
+	return cfg
 }
 
 func writeTestFile(t *testing.T, path, text string) {
@@ -177,6 +189,7 @@ func keyTypes() map[string]string {
 		reflect.Bool: "boolean", reflect.Int: "integer", reflect.Float64: "number", reflect.String: "string",
 		reflect.Slice: "list", reflect.Map: "mapping", reflect.Struct: "section",
 	}
+
 	var walk func(prefix string, s reflect.Type)
 	walk = func(prefix string, s reflect.Type) {
 		for f := range s.Fields() {
@@ -186,15 +199,19 @@ func keyTypes() map[string]string {
 				typ = typ.Elem()
 			}
 			types[key] = names[typ.Kind()]
+
 			if typ.Kind() == reflect.Slice {
-				key, typ = key+"[]", typ.Elem()
+				key += "[]"
+				typ = typ.Elem()
 			}
 			if typ.Kind() == reflect.Struct {
 				walk(key+".", typ)
 			}
 		}
 	}
+
 	walk("", reflect.TypeFor[rawConfig]())
+
 	// The items of these lists have no struct, because they may also be strings.
 	for list, keys := range map[string][]string{"dns.lists": dnsblKeys, "feeds": feedKeys} {
 		for _, key := range keys {
@@ -207,13 +224,18 @@ func keyTypes() map[string]string {
 func TestEveryKeyIsDocumented(t *testing.T) {
 	undocumented := keyTypes()
 	for _, d := range keyDocs {
-		if typ, ok := undocumented[d.key]; !ok {
+		typ, ok := undocumented[d.key]
+		delete(undocumented, d.key)
+
+		isSection := typ == "section"
+		switch {
+		case !ok:
 			t.Errorf("%s is documented twice or does not exist", d.key)
-		} else if d.meaning == "" || cmp.Or(d.typ, typ) == "" || (d.example == "") != (typ == "section") {
+		case d.meaning == "" || cmp.Or(d.typ, typ) == "" || (d.example == "") != isSection:
 			t.Errorf("%s needs a meaning, a type and, unless it is a section, an example", d.key)
 		}
-		delete(undocumented, d.key)
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(undocumented)) {
 		t.Errorf("%s is missing from keyDocs", key)
 	}
@@ -222,14 +244,14 @@ func TestEveryKeyIsDocumented(t *testing.T) {
 func TestDocumentedDefaultsEqualOmittedKeys(t *testing.T) {
 	for _, d := range keyDocs {
 		if _, err := d.read(t, ""); (err != nil) != d.needed {
-			t.Errorf("without %s: error %v, but needed is %t", d.key, err, d.needed)
+			t.Errorf("Read without %s returned the error %v, want an error: %t", d.key, err, d.needed)
 		}
+
 		if d.def == "" {
 			continue
 		}
-		if set, omitted := d.mustRead(t, d.def), d.mustRead(t, ""); !reflect.DeepEqual(set, omitted) {
-			t.Errorf("%s: %s is not the default; it changes %q", d.key, d.def, set.ChangedKeys(omitted))
-		}
+		what := fmt.Sprintf("%s set to its documented default %s", d.key, d.def)
+		wantSameConfig(t, what, d.mustRead(t, d.def), d.mustRead(t, ""))
 	}
 }
 
@@ -253,10 +275,12 @@ func (d *keyDoc) appliedBy(t *testing.T, from, to string) string {
 	if from != "" || !d.needed {
 		running = d.mustRead(t, from)
 	}
+
 	reload, restart := running.SplitChanges(d.mustRead(t, to))
 	if (len(reload) > 0) == (len(restart) > 0) {
 		t.Errorf("%s: %s: a reload applies %q and leaves %q; want exactly one of the two", d.key, to, reload, restart)
 	}
+
 	if len(reload) > 0 {
 		return "reload"
 	}
@@ -268,17 +292,21 @@ func TestReferenceOfConfigKeys(t *testing.T) {
 	var rows [][]string
 	for _, d := range keyDocs {
 		def := d.unset
-		applied := ""
 		if d.def != "" {
 			def = "`" + d.def + "`"
 		}
+		applied := ""
 		if d.example != "" {
 			applied = d.appliedBy(t, "", d.example)
 		}
 		if c := d.special; c.text != "" {
 			applied += "; " + d.appliedBy(t, c.from, c.to) + " " + c.text
 		}
-		rows = append(rows, []string{"`" + d.key + "`", cmp.Or(d.typ, types[d.key]), def, d.limit.text, applied, d.meaning})
+
+		typ := cmp.Or(d.typ, types[d.key])
+		rows = append(rows, []string{"`" + d.key + "`", typ, def, d.limit.text, applied, d.meaning})
 	}
-	reference.Check(t, "config", "keys", reference.Table([]string{"Key", "Type", "Default", "Range", "Applied by", "Meaning"}, rows))
+
+	header := []string{"Key", "Type", "Default", "Range", "Applied by", "Meaning"}
+	reference.Check(t, "config", "keys", reference.Table(header, rows))
 }

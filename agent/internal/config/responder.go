@@ -12,13 +12,17 @@ type TellBlocked struct {
 // one SMTP reply line.
 const maxContactLength = 150
 
-func (c *checker) checkTellBlocked(f *rawConfig) {
-	t := TellBlocked{Enabled: f.TellBlocked, Contact: strings.TrimSpace(f.Contact)}
-	switch odd := strings.IndexFunc(t.Contact, func(r rune) bool { return r < ' ' || r > '~' }); {
-	case odd >= 0:
-		c.errorf("$.contact", "use only printable ASCII, because the text is sent in an SMTP reply", "invalid character %.1q", t.Contact[odd:])
-	case len(t.Contact) > maxContactLength:
-		c.errorf("$.contact", "shorten the text, or use the URL of a web page with the details", "the text is too long: %d characters (maximum %d)", len(t.Contact), maxContactLength)
+func (c *checker) checkTellBlocked(raw *rawConfig) {
+	contact := strings.TrimSpace(raw.Contact)
+	c.cfg.TellBlocked = TellBlocked{Enabled: raw.TellBlocked, Contact: contact}
+
+	invalidAt := strings.IndexFunc(contact, func(r rune) bool { return r != ' ' && !isVisibleASCII(r) })
+	switch {
+	case invalidAt >= 0:
+		c.errorf("$.contact", "use only printable ASCII, because the text is sent in an SMTP reply",
+			"invalid character %.1q", contact[invalidAt:])
+	case len(contact) > maxContactLength:
+		c.errorf("$.contact", "shorten the text, or use the URL of a web page with the details",
+			"the text is too long: %d characters (maximum %d)", len(contact), maxContactLength)
 	}
-	c.cfg.TellBlocked = t
 }

@@ -8,9 +8,8 @@ func TestParseResponderSettings(t *testing.T) {
 		"tell_blocked: off\n": {},
 		"tell_blocked: on\ncontact: https://example.org/mail\n": {Enabled: true, Contact: "https://example.org/mail"},
 	} {
-		c, err := Parse("f", []byte(text))
-		if err != nil || c.TellBlocked != want {
-			t.Errorf("%q: %v, %+v", text, err, c)
+		if got := mustParse(t, text).TellBlocked; got != want {
+			t.Errorf("Parse(%q): TellBlocked = %+v, want %+v", text, got, want)
 		}
 	}
 }

@@ -33,7 +33,7 @@ func DefaultBlock() Block {
 // Settings returns the effective scoring settings.
 func (c *Scoring) Settings() control.Settings {
 	b := c.Block
-	s := control.Settings{
+	settings := control.Settings{
 		Threshold:       b.Threshold,
 		HalfLifeSeconds: b.HalfLife.Seconds(),
 		ForSeconds:      b.Duration.Seconds(),
@@ -41,18 +41,21 @@ func (c *Scoring) Settings() control.Settings {
 		IPv6Prefix:      b.IPv6Prefix,
 		Points:          rules.EffectivePoints(c.Weights, c.RulePoints),
 	}
+
+	// List every name that has default points, also if the config has disabled it.
 	defaults := rules.EffectivePoints(defaultWeights(), nil)
 	for name := range defaults {
-		if _, ok := s.Points[name]; !ok {
-			s.Points[name] = 0
+		if _, ok := settings.Points[name]; !ok {
+			settings.Points[name] = 0
 		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(s.Points)) {
-		if s.Points[name] != defaults[name] {
-			s.Changed = append(s.Changed, name)
+
+	for _, name := range slices.Sorted(maps.Keys(settings.Points)) {
+		if settings.Points[name] != defaults[name] {
+			settings.Changed = append(settings.Changed, name)
 		}
 	}
-	return s
+	return settings
 }
 
 func defaultWeights() [maillog.NumKinds]float64 {

@@ -1,12 +1,15 @@
 package config
 
 import (
+	"errors"
 	"fmt"
 	"net/netip"
+	"net/url"
 	"path/filepath"
 	"slices"
 	"strings"
 
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/dnsblkey"
 )
 
@@ -32,83 +35,114 @@ const (
 	socketPathHint    = "use a path of at most 107 bytes, which is the limit for Unix sockets"
 )
 
-func (c *checker) errorf(path, hint, format string, args ...any) {
+// errorf records an error for the value at a path such as "$.block.for".
+func (c *checker) errorf(path, advice, format string, args ...any) {
 	if len(c.errs) >= maxErrors {
 		c.omittedErrCount++
 		return
 	}
+
 	c.errs = append(c.errs, &Error{
 		File: c.fileName,
 		Line: c.doc.lineForPath(path),
 		Text: strings.TrimPrefix(path, "$.") + ": " + dnsblkey.Mask(fmt.Sprintf(format, args...)),
-		Hint: hint,
+		Hint: advice,
 	})
 }
 
-// checkAll validates every key of the file.
-func (c *checker) checkAll(f *rawConfig) {
-	c.checkInterfaces(f)
-	c.checkPorts(f)
-	c.checkExempt(f.Exempt)
-	c.checkLogs(f)
-	c.checkBlock(f)
-	c.checkDNS(f.DNS)
-	c.checkWeights(f.Weights)
-	c.checkTraps(f.Traps)
-	c.checkAllow(f)
-	c.checkOwnDomains(f.OwnDomains)
-	c.checkPaths(f)
-	c.cfg.DryRun = f.DryRun
-	c.checkLimits(f)
-	c.checkTellBlocked(f)
-	if f.Metrics != "" {
-		c.cfg.Metrics = c.parseListenAddr("$.metrics", f.Metrics, "127.0.0.1:9725")
+// joinErrors returns the recorded errors in the order of their lines.
+func (c *checker) joinErrors() error {
+	slices.SortStableFunc(c.errs, func(a, b *Error) int { return a.Line - b.Line })
+	var all []error
+	for _, err := range c.errs {
+		all = append(all, err)
 	}
-	c.checkCluster(f.Cluster)
-	c.checkReport(f)
-	c.checkNotify(f.Notify)
-	c.checkFeeds(f.Feeds)
-	c.checkBlockedPage(f.BlockedPage)
-	c.checkGeoIP(f.GeoIP)
-	c.checkPrivacy(f.Privacy)
-	c.checkAccountHooks(f.AccountHook, f.UnlockHook)
-	c.cfg.formatsDir = f.Formats
-	if f.Formats != "" && !filepath.IsAbs(f.Formats) {
-		c.errorf("$.formats", absolutePathHint, "%.80q is not an absolute path", f.Formats)
+
+	if c.omittedErrCount > 0 {
+		all = append(all, &Error{
+			File: c.fileName,
+			Text: hint.Count(c.omittedErrCount, "more error", "more errors"),
+			Hint: "fix the errors above first; the rest may have the same cause",
+		})
+	}
+	return errors.Join(all...)
+}
+
+// checkAll validates every key of the file.
+func (c *checker) checkAll(raw *rawConfig) {
+	c.checkInterfaces(raw)
+	c.checkPorts(raw)
+	c.checkExempt(raw.Exempt)
+	c.checkLogs(raw)
+
+	c.checkBlock(raw)
+	c.checkDNS(raw.DNS)
+	c.checkWeights(raw.Weights)
+	c.checkTraps(raw.Traps)
+	c.checkAllow(raw)
+	c.checkOwnDomains(raw.OwnDomains)
+	c.checkPaths(raw)
+	c.cfg.DryRun = raw.DryRun
+
+	c.checkLimits(raw)
+	c.checkTellBlocked(raw)
+	if raw.Metrics != "" {
+		c.cfg.Metrics = c.parseListenAddr("$.metrics", raw.Metrics, "127.0.0.1:9725")
+	}
+
+	c.checkCluster(raw.Cluster)
+
+	c.checkReport(raw.Report)
+	c.checkAbuseIPDB(raw.AbuseIPDB)
+	c.checkNotify(raw.Notify)
+	c.checkFeeds(raw.Feeds)
+	c.checkBlockedPage(raw.BlockedPage)
+	c.checkGeoIP(raw.GeoIP)
+	c.checkPrivacy(raw.Privacy)
+	c.checkAccountHooks(raw.AccountHook, raw.UnlockHook)
+
+	c.cfg.formatsDir = raw.Formats
+	if raw.Formats != "" && !filepath.IsAbs(raw.Formats) {
+		c.errorf("$.formats", absolutePathHint, "%.80q is not an absolute path", raw.Formats)
 	}
 }
 
+// maxSocketPathLength is the size of sun_path in unix(7), without the terminating NUL byte.
+const maxSocketPathLength = 107
+
 // checkPaths validates the paths of the state file, the control socket and the BPF pins.
-func (c *checker) checkPaths(f *rawConfig) {
-	cfg := c.cfg
-	for _, s := range []struct {
-		key, val string
-		to       *string
-	}{{"state", f.State, &cfg.StatePath}, {"socket", f.Socket, &cfg.Socket}, {"pins", f.Pins, &cfg.Pins}} {
-		if s.val == "" {
-			continue
-		}
-		if !filepath.IsAbs(s.val) {
-			c.errorf("$."+s.key, absolutePathHint, "%q is not an absolute path", s.val)
-		}
-		*s.to = filepath.Clean(s.val)
+func (c *checker) checkPaths(raw *rawConfig) {
+	c.checkPath("$.state", raw.State, &c.cfg.StatePath)
+	c.checkPath("$.socket", raw.Socket, &c.cfg.Socket)
+	c.checkPath("$.pins", raw.Pins, &c.cfg.Pins)
+	if len(c.cfg.Socket) > maxSocketPathLength {
+		c.errorf("$.socket", socketPathHint, "the path is too long: %d bytes", len(c.cfg.Socket))
 	}
-	if len(cfg.Socket) > 107 {
-		c.errorf("$.socket", socketPathHint, "the path is too long: %d bytes", len(cfg.Socket))
+}
+
+// checkPath stores an absolute path in dst. An empty path leaves dst unchanged.
+func (c *checker) checkPath(at, path string, dst *string) {
+	if path == "" {
+		return
 	}
+	if !filepath.IsAbs(path) {
+		c.errorf(at, absolutePathHint, "%q is not an absolute path", path)
+	}
+	*dst = filepath.Clean(path)
 }
 
 // parseListenAddr parses a listen address. ":PORT" means all local addresses.
 func (c *checker) parseListenAddr(at, s, example string) netip.AddrPort {
-	l, err := netip.ParseAddrPort(s)
+	listen, err := netip.ParseAddrPort(s)
 	if strings.HasPrefix(s, ":") && err != nil {
-		l, err = netip.ParseAddrPort("0.0.0.0" + s) // package net also listens on IPv6 if the host supports it
+		listen, err = netip.ParseAddrPort("0.0.0.0" + s) // package net also listens on IPv6 if the host supports it
 	}
-	if err != nil || l.Port() == 0 || l.Addr().Zone() != "" || l.Addr().IsMulticast() {
+
+	if err != nil || listen.Port() == 0 || listen.Addr().Zone() != "" || listen.Addr().IsMulticast() {
 		c.errorf(at, "use an IP address and port such as "+example, "invalid listen address %.80q", s)
 		return netip.AddrPort{}
 	}
-	return netip.AddrPortFrom(l.Addr().Unmap(), l.Port())
+	return netip.AddrPortFrom(listen.Addr().Unmap(), listen.Port())
 }
 
 // maxOwnDomains limits the number of domains whose MX records are looked up.
@@ -116,12 +150,14 @@ const maxOwnDomains = 1000
 
 func (c *checker) checkOwnDomains(list []string) {
 	if len(list) > maxOwnDomains {
-		c.errorf("$.own_domains", "list only one domain for each set of MX hosts", "too many domains: %d (maximum %d)", len(list), maxOwnDomains)
+		c.errorf("$.own_domains", "list only one domain for each set of MX hosts",
+			"too many domains: %d (maximum %d)", len(list), maxOwnDomains)
 		return
 	}
+
 	for i, s := range list {
 		at := fmt.Sprintf("$.own_domains[%d]", i)
-		name := strings.ToLower(strings.TrimSuffix(s, "."))
+		name := normalizeZone(s)
 		switch err := CheckZoneName(name); {
 		case err != nil:
 			c.errorf(at, "use a domain that this host accepts mail for, such as example.org", "%v", err)
@@ -131,4 +167,25 @@ func (c *checker) checkOwnDomains(list []string) {
 			c.cfg.OwnDomains = append(c.cfg.OwnDomains, name)
 		}
 	}
+}
+
+// countTrue returns the number of conditions that are true.
+func countTrue(conditions ...bool) (n int) {
+	for _, condition := range conditions {
+		if condition {
+			n++
+		}
+	}
+	return n
+}
+
+// isVisibleASCII reports whether r is a printable ASCII character other than a space.
+func isVisibleASCII(r rune) bool { return r > ' ' && r <= '~' }
+
+func hasWebScheme(u *url.URL) bool { return u.Scheme == "https" || u.Scheme == "http" }
+
+// isWebURL reports whether s is an HTTP or HTTPS URL with a hostname.
+func isWebURL(s string) bool {
+	u, err := url.Parse(s)
+	return err == nil && hasWebScheme(u) && u.Hostname() != ""
 }

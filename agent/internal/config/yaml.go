@@ -16,37 +16,43 @@ import (
 // This file wraps the YAML library so that any input yields either the decoded keys or an *Error.
 
 const (
-	keysHint = "see `mxshieldctl manual config` for all keys; nested keys, such as those of dns and block, must be indented"
+	keysHint = "see `mxshieldctl manual config` for all keys; " +
+		"nested keys, such as those of dns and block, must be indented"
 	yamlHint = "check the YAML syntax, and indent with spaces, not tabs; see `mxshieldctl manual config` for examples"
 )
 
 // readYAML decodes src without validating the values.
 func readYAML(name string, src []byte) (*document, error) {
 	text := normalizeText(src)
-	t, err := decodeYAML(text)
-	var p *panicError
-	if errors.As(err, &p) {
-		lines := strings.SplitAfter(text, "\n")
-		// A panic carries no line number. Search for the shortest prefix of the file that causes it: its last line is
-		// the offending one.
-		n := sort.Search(len(lines)-1, func(n int) bool {
-			_, err := decodeYAML(strings.Join(lines[:n+1], ""))
-			return errors.As(err, &p)
-		})
-		return nil, &Error{
-			File: name,
-			Line: n + 1,
-			Text: fmt.Sprintf("cannot parse this line as YAML (%.100v)", p.value),
-			Hint: "quote the values on this line; " + keysHint,
-		}
+	doc, err := decodeYAML(text)
+	if p, ok := errors.AsType[*panicError](err); ok {
+		return nil, locatePanic(name, text, p)
 	}
 	if err != nil {
 		return nil, yamlError(name, err)
 	}
-	for _, e := range t.typeErrs {
+
+	for _, e := range doc.typeErrs {
 		e.File = name
 	}
-	return t, nil
+	return doc, nil
+}
+
+// locatePanic converts a panic in the YAML library to an *Error. A panic carries no line number, so locatePanic
+// searches for the shortest prefix of the text that causes one. Its last line is the offending one.
+func locatePanic(name, text string, p *panicError) *Error {
+	lines := strings.SplitAfter(text, "\n")
+	last := sort.Search(len(lines)-1, func(n int) bool {
+		_, err := decodeYAML(strings.Join(lines[:n+1], ""))
+		return errors.As(err, &p)
+	})
+
+	return &Error{
+		File: name,
+		Line: last + 1,
+		Text: fmt.Sprintf("cannot parse this line as YAML (%.100v)", p.value),
+		Hint: "quote the values on this line; " + keysHint,
+	}
 }
 
 // A panicError wraps a panic in the YAML library. Version 1.19.2 panics, for example, on a tag without a value in a
@@ -56,75 +62,81 @@ type panicError struct{ value any }
 func (p *panicError) Error() string { return fmt.Sprint(p.value) }
 
 // decodeYAML checks the tokens of text and then decodes it with the YAML library.
-func decodeYAML(text string) (t *document, err error) {
+func decodeYAML(text string) (doc *document, err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			t = nil
+			doc = nil
 			err = &panicError{p}
 		}
 	}()
+
 	tokens := lexer.Tokenize(text)
 	if err := newTokenChecker(text).check(tokens); err != nil {
 		return nil, err
 	}
-	f, err := parser.Parse(tokens, 0)
+	file, err := parser.Parse(tokens, 0)
 	if err != nil {
 		return nil, err
 	}
-	if t, err = newDocument(f); err != nil {
+
+	if doc, err = newDocument(file); err != nil {
 		return nil, err
 	}
-	if t.root == nil {
-		return t, nil
+	if doc.root == nil {
+		return doc, nil
 	}
-	return t, yaml.NodeToValue(t.coerce("", t.root, reflect.TypeFor[rawConfig]()), &t.raw, yaml.Strict())
+	root := doc.coerce("", doc.root, reflect.TypeFor[rawConfig]())
+	return doc, yaml.NodeToValue(root, &doc.raw, yaml.Strict())
 }
 
 // yamlError converts an error from the YAML library to an *Error with a clearer message and a hint.
 func yamlError(name string, err error) error {
-	var configErr *Error
-	if errors.As(err, &configErr) {
+	if configErr, ok := errors.AsType[*Error](err); ok {
 		configErr.File = name
 		return configErr
 	}
-	e := &Error{File: name, Hint: yamlHint}
-	var y yaml.Error
-	if !errors.As(err, &y) {
-		e.Text, _, _ = strings.Cut(err.Error(), "\n")
-		return e
+
+	result := &Error{File: name, Hint: yamlHint}
+	libErr, ok := errors.AsType[yaml.Error](err)
+	if !ok {
+		result.Text, _, _ = strings.Cut(err.Error(), "\n")
+		return result
 	}
-	if t := y.GetToken(); t != nil && t.Position != nil {
-		e.Line = t.Position.Line
+	if t := libErr.GetToken(); t != nil && t.Position != nil {
+		result.Line = t.Position.Line
 	}
-	e.Text = y.GetMessage()
+	result.Text = libErr.GetMessage()
+
 	var typeErr *yaml.TypeError
 	var node *yaml.UnexpectedNodeTypeError
 	var unknown *yaml.UnknownFieldError
 	switch {
 	case errors.As(err, &typeErr):
-		key := keyPrefixForError(y)
+		key := keyPrefixForError(libErr)
 		want := describeType(typeErr.DstType)
-		e.Text = key + fmt.Sprintf("expected %s, got %s", want, describeType(typeErr.SrcType))
-		e.Hint = keysHint
+		result.Text = key + fmt.Sprintf("expected %s, got %s", want, describeType(typeErr.SrcType))
+		result.Hint = keysHint
 		switch want {
 		case "a number":
-			e.Hint = "use a number, as in " + key + "10"
+			result.Hint = "use a number, as in " + key + "10"
 		case "a string":
-			e.Hint = "use a single value, as in " + key + "VALUE, without brackets or braces"
+			result.Hint = "use a single value, as in " + key + "VALUE, without brackets or braces"
 		}
 	case errors.As(err, &node):
-		e.Hint = keysHint
-		e.Text = keyPrefixForError(y) + strings.ReplaceAll(e.Text, "sequence", "list")
+		result.Hint = keysHint
+		result.Text = keyPrefixForError(libErr) + strings.ReplaceAll(result.Text, "sequence", "list")
 	case errors.As(err, &unknown) && unknown.Token != nil:
-		e.Text = fmt.Sprintf("unknown key %.40q", unknown.Token.Value)
-		e.Hint = unknownKeyHint(unknown.Token.Value)
+		result.Text = fmt.Sprintf("unknown key %.40q", unknown.Token.Value)
+		result.Hint = unknownKeyHint(unknown.Token.Value)
 	}
-	return e
+	return result
 }
 
 // keyPrefixForError returns "key: " for the key of the invalid value if both are on the same line, and otherwise "".
 func keyPrefixForError(err yaml.Error) string {
-	if t := err.GetToken(); t != nil && t.Prev != nil && t.Prev.Prev != nil && t.Prev.Value == ":" {
+	t := err.GetToken()
+	followsColon := t != nil && t.Prev != nil && t.Prev.Value == ":"
+	if followsColon && t.Prev.Prev != nil {
 		return fmt.Sprintf("%.40s: ", t.Prev.Prev.Value)
 	}
 	return ""
@@ -135,6 +147,7 @@ func describeType(t reflect.Type) string {
 	if t == nil {
 		return "nothing"
 	}
+
 	switch t.Kind() {
 	case reflect.Slice, reflect.Array:
 		return "a list"
@@ -155,6 +168,7 @@ func describeValue(v any) string {
 	case "a list", "a mapping (key: value)", "nothing":
 		return describeType(t)
 	}
+
 	switch v := v.(type) {
 	case string:
 		return fmt.Sprintf("%.40q", v)
@@ -175,7 +189,7 @@ type document struct {
 	typeErrs      []*Error        // errors for values of the wrong type
 }
 
-// An yamlAnchor is a YAML value that is named with & and referenced with *.
+// A yamlAnchor is a YAML value that is named with & and referenced with *.
 type yamlAnchor struct {
 	value ast.Node
 	size  int // number of values in the anchored node; 0 while being counted
@@ -185,29 +199,30 @@ type yamlAnchor struct {
 // about a billion.
 const maxAliasedValues = 100_000
 
-func newDocument(f *ast.File) (*document, error) {
-	t := &document{anchors: map[string]*yamlAnchor{}, keysSetToNone: map[string]bool{}}
-	for _, d := range f.Docs {
+func newDocument(file *ast.File) (*document, error) {
+	doc := &document{anchors: map[string]*yamlAnchor{}, keysSetToNone: map[string]bool{}}
+	for _, d := range file.Docs {
 		if _, directive := d.Body.(*ast.DirectiveNode); directive || d.Body == nil {
 			continue
 		}
-		t.root = d.Body
+		doc.root = d.Body
 	}
-	_, err := t.countValues(t.root)
-	return t, err
+	_, err := doc.countValues(doc.root)
+	return doc, err
 }
 
 // countValues returns the number of values in n, with aliases expanded.
-func (t *document) countValues(n ast.Node) (size int, err error) {
+func (d *document) countValues(n ast.Node) (size int, err error) {
 	add := func(list ...ast.Node) {
 		for _, n := range list {
 			if err == nil && n != nil {
 				var more int
-				more, err = t.countValues(n)
+				more, err = d.countValues(n)
 				size += more
 			}
 		}
 	}
+
 	switch n := n.(type) {
 	case *ast.MappingNode:
 		for _, v := range n.Values {
@@ -221,11 +236,11 @@ func (t *document) countValues(n ast.Node) (size int, err error) {
 		add(n.Value)
 	case *ast.AnchorNode:
 		a := &yamlAnchor{value: n.Value}
-		t.anchors[n.Name.GetToken().Value] = a
+		d.anchors[n.Name.GetToken().Value] = a
 		add(n.Value)
 		a.size = size + 1
 	case *ast.AliasNode:
-		a := t.anchors[n.Value.GetToken().Value]
+		a := d.anchors[n.Value.GetToken().Value]
 		switch {
 		case a == nil: // the library reports the undefined alias
 		case a.size == 0:
@@ -236,9 +251,10 @@ func (t *document) countValues(n ast.Node) (size int, err error) {
 			}
 		default:
 			size = a.size
-			t.aliasedValueCount += size
+			d.aliasedValueCount += size
 		}
-		if t.aliasedValueCount > maxAliasedValues {
+
+		if d.aliasedValueCount > maxAliasedValues {
 			return 0, &Error{
 				Line: lineOf(n),
 				Text: fmt.Sprintf("the aliases (*NAME) in this file expand to more than %d values", maxAliasedValues),
@@ -258,29 +274,30 @@ func lineOf(n ast.Node) int {
 
 // lineForPath returns the line number of the value at a path such as "$.block.for" or "$.dns.lists[2]". If the value is
 // absent, it returns the line of the nearest enclosing one.
-func (t *document) lineForPath(path string) (line int) {
+func (d *document) lineForPath(path string) (line int) {
 	defer func() { _ = recover() }() // if the library left a node incomplete, keep the line of its parent
-	n := t.root
+
+	n := d.root
 	for _, part := range strings.FieldsFunc(path, func(r rune) bool { return strings.ContainsRune("$.[]", r) }) {
-		n = t.child(n, part)
-		l := lineOf(n)
-		if l == 0 {
+		n = d.child(n, part)
+		childLine := lineOf(n)
+		if childLine == 0 {
 			break
 		}
-		line = l
+		line = childLine
 	}
 	return line
 }
 
 // child returns the element of n with the given key or index.
-func (t *document) child(n ast.Node, part string) ast.Node {
+func (d *document) child(n ast.Node, part string) ast.Node {
 	switch n := n.(type) {
 	case *ast.AnchorNode:
-		return t.child(n.Value, part)
+		return d.child(n.Value, part)
 	case *ast.AliasNode:
-		return t.child(t.anchors[n.Value.GetToken().Value].value, part)
+		return d.child(d.anchors[n.Value.GetToken().Value].value, part)
 	case *ast.TagNode:
-		return t.child(n.Value, part)
+		return d.child(n.Value, part)
 	case *ast.SequenceNode:
 		var i int
 		if _, err := fmt.Sscan(part, &i); err == nil && i < len(n.Values) {

@@ -3,6 +3,7 @@ package config
 import (
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 
 	"github.com/goccy/go-yaml/ast"
@@ -26,40 +27,37 @@ var (
 
 // containsFold reports whether words contains value, ignoring case.
 func containsFold(words []string, value string) bool {
-	for _, w := range words {
-		if strings.EqualFold(w, value) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(words, func(word string) bool { return strings.EqualFold(word, value) })
 }
 
 // coerce converts n, the value of key, to the form that the target type requires. If that is impossible, it records an
 // error and returns a null node.
-func (t *document) coerce(key string, n ast.Node, to reflect.Type) ast.Node {
+func (d *document) coerce(key string, n ast.Node, to reflect.Type) ast.Node {
 	if a, ok := n.(*ast.AnchorNode); ok {
-		a.Value = t.coerce(key, a.Value, to)
+		a.Value = d.coerce(key, a.Value, to)
 		return a
 	}
+
 	value := n // n with any alias resolved
-	if a, ok := n.(*ast.AliasNode); ok && t.anchors[a.Value.GetToken().Value] != nil {
-		value = t.anchors[a.Value.GetToken().Value].value
+	if a, ok := n.(*ast.AliasNode); ok && d.anchors[a.Value.GetToken().Value] != nil {
+		value = d.anchors[a.Value.GetToken().Value].value
 	}
 	if to.Kind() == reflect.Pointer {
 		to = to.Elem()
 	}
+
 	switch to.Kind() {
 	case reflect.Bool, reflect.Interface:
-		return t.coerceBool(key, n, value, to)
+		return d.coerceBool(key, n, value, to)
 	case reflect.Slice:
-		return t.coerceList(key, n, value, to.Elem())
+		return d.coerceList(key, n, value, to.Elem())
 	case reflect.Struct:
-		return t.coerceMapping(key, n, value, to)
+		return d.coerceMapping(key, n, value, to)
 	}
 	return n
 }
 
-func (t *document) coerceBool(key string, n, value ast.Node, to reflect.Type) ast.Node {
+func (d *document) coerceBool(key string, n, value ast.Node, to reflect.Type) ast.Node {
 	text, isText := scalarText(value)
 	switch {
 	case isText && containsFold(trueWords, text):
@@ -69,72 +67,85 @@ func (t *document) coerceBool(key string, n, value ast.Node, to reflect.Type) as
 	case to.Kind() == reflect.Interface || skipsCoercion(value):
 		return n
 	}
-	return t.rejectValue(n, fmt.Sprintf("write %s: true or %[1]s: false", lastKeyPart(key)), "%s: expected true or false, got %s", key, quoteNode(value))
+
+	hint := fmt.Sprintf("write %s: true or %[1]s: false", lastKeyPart(key))
+	return d.rejectValue(n, hint, "%s: expected true or false, got %s", key, quoteNode(value))
 }
 
-func (t *document) coerceList(key string, n, value ast.Node, item reflect.Type) ast.Node {
+func (d *document) coerceList(key string, n, value ast.Node, item reflect.Type) ast.Node {
 	if list, ok := value.(*ast.SequenceNode); ok {
 		if value == n { // an aliased list was already coerced at its anchor
 			for i, v := range list.Values {
-				list.Values[i] = t.coerce(key, v, item)
+				list.Values[i] = d.coerce(key, v, item)
 			}
 		}
 		return n
 	}
+
 	text, isText := scalarText(value)
-	if skipsCoercion(value) || !isText && !isMapping(value) {
+	isCoercible := isText || isMapping(value)
+	if !isCoercible {
 		return n
 	}
+
 	list := ast.Sequence(value.GetToken(), true)
 	switch {
 	case isText && containsFold(emptyListWords, text):
-		t.keysSetToNone[key] = true
+		d.keysSetToNone[key] = true
 	case isText:
 		for _, v := range splitScalar(value) {
-			list.Values = append(list.Values, t.coerce(key, v, item))
+			list.Values = append(list.Values, d.coerce(key, v, item))
 		}
 	case item.Kind() == reflect.Struct || item.Kind() == reflect.Interface:
-		list.Values = append(list.Values, t.coerce(key, n, item))
+		list.Values = append(list.Values, d.coerce(key, n, item))
 	default: // the list items lack hyphens and end in colons, so they parsed as a mapping
-		return t.rejectValue(n, fmt.Sprintf("write %s: [%s]", lastKeyPart(key), strings.Join(firstKeys(value), ", ")), "%s: expected a list, got a mapping", key)
+		hint := fmt.Sprintf("write %s: [%s]", lastKeyPart(key), strings.Join(firstKeys(value), ", "))
+		return d.rejectValue(n, hint, "%s: expected a list, got a mapping", key)
 	}
 	return list
 }
 
-func (t *document) coerceMapping(key string, n, value ast.Node, to reflect.Type) ast.Node {
-	if m, ok := value.(*ast.MappingNode); ok {
-		for _, v := range m.Values {
-			if f, ok := fieldForKey(to, v.Key.GetToken().Value); ok && value == n {
-				v.Value = t.coerce(strings.TrimPrefix(key+"."+f.Tag.Get("yaml"), "."), v.Value, f.Type)
+func (d *document) coerceMapping(key string, n, value ast.Node, to reflect.Type) ast.Node {
+	if mapping, ok := value.(*ast.MappingNode); ok {
+		for _, v := range mapping.Values {
+			if field, ok := fieldForKey(to, v.Key.GetToken().Value); ok && value == n {
+				fieldKey := strings.TrimPrefix(key+"."+field.Tag.Get("yaml"), ".")
+				v.Value = d.coerce(fieldKey, v.Value, field.Type)
 			}
 		}
 		return n
 	}
+
 	if skipsCoercion(value) || key == "" {
 		return n
 	}
+
+	// The value is not a mapping. Wrap it in one if a field may stand alone.
 	var keys []string
-	for i := range to.NumField() {
-		f := to.Field(i)
-		name := f.Tag.Get("yaml")
-		if f.Tag.Get("alone") != "" {
+	for field := range to.Fields() {
+		name := field.Tag.Get("yaml")
+		if field.Tag.Get("alone") != "" {
 			at := value.GetToken()
-			m := ast.Mapping(at, true, ast.MappingValue(at, ast.String(token.New(name, name, at.Position)), n))
-			return t.coerce(key, m, to)
+			keyNode := ast.String(token.New(name, name, at.Position))
+			mapping := ast.Mapping(at, true, ast.MappingValue(at, keyNode, n))
+			return d.coerce(key, mapping, to)
 		}
 		keys = append(keys, name)
 	}
+
 	example := "..."
 	if text, ok := scalarText(value); ok {
 		example = fmt.Sprintf("%.60s", text)
 	}
-	return t.rejectValue(n, fmt.Sprintf("write %s: {KEY: %s}, where KEY is one of %s", lastKeyPart(key), example, strings.Join(keys, ", ")), "%s: expected a mapping, got %s", key, quoteNode(value))
+	hint := fmt.Sprintf("write %s: {KEY: %s}, where KEY is one of %s",
+		lastKeyPart(key), example, strings.Join(keys, ", "))
+	return d.rejectValue(n, hint, "%s: expected a mapping, got %s", key, quoteNode(value))
 }
 
 // rejectValue records a type error for n and returns a null node, which leaves the key unset.
-func (t *document) rejectValue(n ast.Node, hint, format string, args ...any) ast.Node {
-	if len(t.typeErrs) < maxErrors {
-		t.typeErrs = append(t.typeErrs, &Error{Line: lineOf(n), Text: fmt.Sprintf(format, args...), Hint: hint})
+func (d *document) rejectValue(n ast.Node, hint, format string, args ...any) ast.Node {
+	if len(d.typeErrs) < maxErrors {
+		d.typeErrs = append(d.typeErrs, &Error{Line: lineOf(n), Text: fmt.Sprintf(format, args...), Hint: hint})
 	}
 	return ast.Null(token.New("null", "null", n.GetToken().Position))
 }
@@ -197,13 +208,14 @@ func splitScalar(n ast.Node) (list []ast.Node) {
 		line = at.Prev.Position.Line + strings.Count(strings.TrimSuffix(at.Origin, text), "\n")
 	}
 
-	for l := range strings.Lines(text) {
-		for v := range strings.SplitSeq(l, ",") {
-			v = strings.TrimSpace(v)
-			if v == "" {
+	for lineText := range strings.Lines(text) {
+		for item := range strings.SplitSeq(lineText, ",") {
+			item = strings.TrimSpace(item)
+			if item == "" {
 				continue
 			}
-			tk := token.New(v, v, &token.Position{Line: line, Column: at.Position.Column})
+
+			tk := token.New(item, item, &token.Position{Line: line, Column: at.Position.Column})
 			if tk.Type == token.IntegerType {
 				list = append(list, ast.Integer(tk))
 			} else {
@@ -216,14 +228,13 @@ func splitScalar(n ast.Node) (list []ast.Node) {
 }
 
 // fieldForKey returns the field of struct type t whose yaml tag is key.
-func fieldForKey(t reflect.Type, key string) (f reflect.StructField, ok bool) {
-	for i := range t.NumField() {
-		f = t.Field(i)
-		if f.Tag.Get("yaml") == key {
-			return f, true
+func fieldForKey(t reflect.Type, key string) (reflect.StructField, bool) {
+	for field := range t.Fields() {
+		if field.Tag.Get("yaml") == key {
+			return field, true
 		}
 	}
-	return f, false
+	return reflect.StructField{}, false
 }
 
 // lastKeyPart returns the last component of a dotted key, which is the name written in the file.

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"reflect"
 	"runtime"
 	"strings"
 	"testing"
@@ -26,35 +25,30 @@ func encodeUTF16(order binary.AppendByteOrder, s string) []byte {
 
 // The encoding and line endings of a file must affect neither its meaning nor the line numbers of its errors.
 func TestParseAcceptsCommonEncodings(t *testing.T) {
-	const good, bad = "# Überschrift\nattach: tcx\nallow:\n  - 192.0.2.1\n  - 192.0.2.2\n", "# Überschrift\nattach: tcx\n\nallow:\n  - 192.0.2.1\n  - 192.0.2.300\n"
-	want, err := Parse("f", []byte(good))
-	if err != nil {
-		t.Fatal(err)
-	}
+	const good = "# Überschrift\nattach: tcx\nallow:\n  - 192.0.2.1\n  - 192.0.2.2\n"
+	const bad = "# Überschrift\nattach: tcx\n\nallow:\n  - 192.0.2.1\n  - 192.0.2.300\n"
+	want := mustParse(t, good)
+	crlf := func(s string) string { return strings.ReplaceAll(s, "\n", "\r\n") }
+
 	for name, save := range map[string]func(s string) []byte{
 		"unchanged":                   func(s string) []byte { return []byte(s) },
 		"UTF-8 with BOM":              func(s string) []byte { return append([]byte("\ufeff"), s...) },
 		"UTF-16 LE":                   func(s string) []byte { return encodeUTF16(binary.LittleEndian, s) },
-		"UTF-16 BE":                   func(s string) []byte { return encodeUTF16(binary.BigEndian, strings.ReplaceAll(s, "\n", "\r\n")) },
-		"CRLF":                        func(s string) []byte { return []byte(strings.ReplaceAll(s, "\n", "\r\n")) },
+		"UTF-16 BE":                   func(s string) []byte { return encodeUTF16(binary.BigEndian, crlf(s)) },
+		"CRLF":                        func(s string) []byte { return []byte(crlf(s)) },
 		"CR":                          func(s string) []byte { return []byte(strings.ReplaceAll(s, "\n", "\r")) },
 		"trailing spaces":             func(s string) []byte { return []byte(strings.ReplaceAll(s, "\n", " \t\n")) },
 		"no last newline":             func(s string) []byte { return []byte(strings.TrimSuffix(s, "\n")) },
 		"Latin-1 comment":             func(s string) []byte { return []byte(strings.ReplaceAll(s, "Ü", "\xdc")) },
 		"no-break space in a comment": func(s string) []byte { return []byte(strings.ReplaceAll(s, "Ü", "\u00a0")) },
 	} {
-		if got, err := Parse("f", save(good)); err != nil || !reflect.DeepEqual(got, want) {
-			t.Errorf("%s: %v", name, err)
-		}
-		var e *Error
-		if _, err := Parse("f", save(bad)); !errors.As(err, &e) || e.Line != 6 {
-			t.Errorf("%s: %v, want line 6", name, err)
-		}
+		wantSameConfig(t, name, mustParse(t, string(save(good))), want)
+		wantErrorAt(t, string(save(bad)), 6, "192.0.2.300")
 	}
 }
 
 func TestYAMLSyntaxMistakesGetHints(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		src            string
 		line           int
 		wantText, hint string
@@ -77,28 +71,32 @@ func TestYAMLSyntaxMistakesGetHints(t *testing.T) {
 		{"attach: tcx\n---\nattach: native\n", 3, "second YAML document", "---"},
 		{"dns: {lists: &a [*a]}\n", 1, "itself", "replace the alias"},
 	} {
-		_, err := Parse("f", []byte(c.src))
-		var e *Error
-		if !errors.As(err, &e) || e.File != "f" || e.Line != c.line || !strings.Contains(e.Text, c.wantText) || !strings.Contains(e.Hint, c.hint) {
-			t.Errorf("%q: %#v", c.src, err)
+		got := wantErrorAt(t, tt.src, tt.line, tt.wantText)
+		if got.File != "f" || !strings.Contains(got.Text, tt.wantText) {
+			t.Errorf("Parse(%q): first error = %q, want one in file f that contains %q", tt.src, got, tt.wantText)
+		}
+		if !strings.Contains(got.Hint, tt.hint) {
+			t.Errorf("Parse(%q): hint = %q, want one that contains %q", tt.src, got.Hint, tt.hint)
 		}
 	}
+
+	// The same characters are accepted where they are valid YAML.
 	for _, src := range []string{
 		"attach: !!str tcx\n", "attach: \"tcx\"\n---\n", "%YAML 1.2\n---\nattach: tcx\n...\n", "attach: &a tcx\n",
 		"state: &s /s\nattach: tcx\n", "interfaces: &i [lo]\nattach: tcx\nown_domains: []\n",
 	} {
-		if c, err := Parse("f", []byte(src)); err != nil || c.Attach != "tcx" {
-			t.Errorf("%q: %v", src, err)
+		if got := mustParse(t, src).Attach; got != "tcx" {
+			t.Errorf("Parse(%q): Attach = %q, want tcx", src, got)
 		}
 	}
-	c, err := Parse("f", []byte("allow: &own [192.0.2.0/24, 198.51.100.0/24]\ndns: {publish: {zone: bl.example.org, clients: *own}}\n"))
-	if err != nil || len(c.Allow) != 2 || len(c.DNS.Publish.Clients) != 2 {
-		t.Errorf("alias: %+v, %v", c, err)
+
+	// An alias has the value of its anchor, and an error in it has the line of the anchor.
+	const publishOwn = "dns: {publish: {zone: bl.example.org, clients: *own}}\n"
+	cfg := mustParse(t, "allow: &own [192.0.2.0/24, 198.51.100.0/24]\n"+publishOwn)
+	if len(cfg.Allow) != 2 || len(cfg.DNS.Publish.Clients) != 2 {
+		t.Errorf("with an alias, allow = %v and clients = %v, want 2 entries each", cfg.Allow, cfg.DNS.Publish.Clients)
 	}
-	var e *Error
-	if _, err = Parse("f", []byte("allow: &own\n  - 192.0.2.0/24\n  - 0.0.0.0/0\ndns: {publish: {zone: bl.example.org, clients: *own}}\n")); !errors.As(err, &e) || e.Line != 3 {
-		t.Errorf("error in an aliased value: %v", err)
-	}
+	wantErrorAt(t, "allow: &own\n  - 192.0.2.0/24\n  - 0.0.0.0/0\n"+publishOwn, 3, "0.0.0.0/0")
 }
 
 // allocatedBytes returns the number of bytes that f allocates, including those freed again.
@@ -126,43 +124,63 @@ func TestPathologicalYAMLUsesBoundedMemory(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}
+
 	laughs := "x: &a0 [x,x,x,x,x,x,x,x,x]\n"
 	for i := range 9 {
-		laughs += fmt.Sprintf("x%d: &a%d [%s]\n", i, i+1, strings.TrimSuffix(strings.Repeat(fmt.Sprintf("*a%d,", i), 9), ","))
+		aliases := strings.Repeat(fmt.Sprintf("*a%d,", i), 9)
+		laughs += fmt.Sprintf("x%d: &a%d [%s]\n", i, i+1, strings.TrimSuffix(aliases, ","))
 	}
 	deep := ""
 	for i := range 1000 {
 		deep += strings.Repeat(" ", i) + "a:\n"
 	}
+
+	aliasedUsers := "traps: &t [" + repeatToSize("a,", 50_000) + "]\nlogs:\n" + repeatToSize("- {users: *t}\n", 50_000)
 	const size = 100_000
-	for name, c := range map[string]struct{ src, wantText string }{
-		"[": {repeatToSize("[", size), "deep"}, "{": {repeatToSize("{", size), "deep"}, "{a: ": {repeatToSize("{a: ", size), "deep"}, "- ": {repeatToSize("- ", size), "deep"},
-		"? ": {repeatToSize("? ", size), "deep"}, "indentation": {deep, "deep"}, "laughs": {laughs, "expand to more than"},
-		"keys": {repeatToSize("k%d: 1\n", size), "more than 1000 keys"}, "keys in braces": {"a: {" + repeatToSize("k%d: 1,", size) + "}", ""},
-		"users":  {"traps: &t [" + repeatToSize("a,", 50_000) + "]\nlogs:\n" + repeatToSize("- {users: *t}\n", 50_000), "expand to more than"},
-		"commas": {"allow: [" + repeatToSize(",", size), ""}, "colons": {repeatToSize(": ", size), ""}, "a: a: ": {repeatToSize("a: ", size), ""},
-		"tags": {"a: " + repeatToSize("!!str ", size), ""}, "anchors": {"a: " + repeatToSize("&a ", size), ""}, "quotes": {repeatToSize("'", size), ""},
-		"bars": {repeatToSize("|\n", size), ""}, "documents": {repeatToSize("--- a\n", size), "second YAML document"},
-		"errors":     {"allow: [" + repeatToSize("a,", size) + "]", "allow[0]"},
-		"addresses":  {"exempt:\n" + repeatToSize("- 2001:db8::%d\n", 100_000), "too many"},
-		"traps":      {"traps:\n" + repeatToSize("- a%d@example.org\n", size), ""},
-		"long value": {"dns: {before_accept: &a [" + repeatToSize("1,", 100_000) + "]}", "got a list"},
+	for name, tt := range map[string]struct{ src, wantText string }{
+		"[":              {repeatToSize("[", size), "deep"},
+		"{":              {repeatToSize("{", size), "deep"},
+		"{a: ":           {repeatToSize("{a: ", size), "deep"},
+		"- ":             {repeatToSize("- ", size), "deep"},
+		"? ":             {repeatToSize("? ", size), "deep"},
+		"indentation":    {deep, "deep"},
+		"laughs":         {laughs, "expand to more than"},
+		"keys":           {repeatToSize("k%d: 1\n", size), "more than 1000 keys"},
+		"keys in braces": {"a: {" + repeatToSize("k%d: 1,", size) + "}", ""},
+		"users":          {aliasedUsers, "expand to more than"},
+		"commas":         {"allow: [" + repeatToSize(",", size), ""},
+		"colons":         {repeatToSize(": ", size), ""},
+		"a: a: ":         {repeatToSize("a: ", size), ""},
+		"tags":           {"a: " + repeatToSize("!!str ", size), ""},
+		"anchors":        {"a: " + repeatToSize("&a ", size), ""},
+		"quotes":         {repeatToSize("'", size), ""},
+		"bars":           {repeatToSize("|\n", size), ""},
+		"documents":      {repeatToSize("--- a\n", size), "second YAML document"},
+		"errors":         {"allow: [" + repeatToSize("a,", size) + "]", "allow[0]"},
+		"addresses":      {"exempt:\n" + repeatToSize("- 2001:db8::%d\n", 100_000), "too many"},
+		"traps":          {"traps:\n" + repeatToSize("- a%d@example.org\n", size), ""},
+		"long value":     {"dns: {before_accept: &a [" + repeatToSize("1,", 100_000) + "]}", "got a list"},
 	} {
 		var err error
-		if n := allocatedBytes(func() { _, err = Parse("f", []byte(c.src)) }); n > 200<<20 {
-			t.Errorf("%s: %d MB", name, n>>20)
+		allocated := allocatedBytes(func() { _, err = Parse("f", []byte(tt.src)) })
+
+		if allocated > 200<<20 {
+			t.Errorf("%s: Parse allocated %d MB, want at most 200", name, allocated>>20)
 		}
-		if c.wantText != "" && (err == nil || !strings.Contains(err.Error(), c.wantText)) {
-			t.Errorf("%s: %.200v, want %q", name, err, c.wantText)
+		if tt.wantText != "" && !strings.Contains(fmt.Sprint(err), tt.wantText) {
+			t.Errorf("%s: Parse = %.200v, want an error that contains %q", name, err, tt.wantText)
 		}
 	}
 }
 
 // yamlFragments holds typical parts of config files, and inputs that the YAML library has mishandled.
 var yamlFragments = []string{
-	"a", "192.0.2.7", "-", "- ", ":", ": ", ",", "\n", "\n  ", "\n    ", "\r\n", "\r", "\t", " ", "[", "]", "{", "}", "!", "!x", "!!str ", "!!map ", "!!set ", "!!binary ", "!!null ",
-	"&a ", "*a", "<<: *a", "<<: ", "? ", "|", ">", "|-\n", "'", "\"", "#", " # x\n", "%YAML 1.2\n", "---\n", "...\n", "@", "`", "~", "null", "true", "5", ".nan", "0x1f", "\ufeff", "\u00a0", "\x00", "\xff",
-	"exempt: ", "interfaces: ", "allow: ", "logs:\n  - ", "{file: /a}", "dns: ", "lists: ", "block:\n  ", "for: 1h", "weights: {", "ports: ", "mx: ", "before_accept: ", "cluster: ",
+	"a", "192.0.2.7", "-", "- ", ":", ": ", ",", "\n", "\n  ", "\n    ", "\r\n", "\r", "\t", " ", "[", "]", "{", "}",
+	"!", "!x", "!!str ", "!!map ", "!!set ", "!!binary ", "!!null ",
+	"&a ", "*a", "<<: *a", "<<: ", "? ", "|", ">", "|-\n", "'", "\"", "#", " # x\n", "%YAML 1.2\n", "---\n", "...\n",
+	"@", "`", "~", "null", "true", "5", ".nan", "0x1f", "\ufeff", "\u00a0", "\x00", "\xff",
+	"exempt: ", "interfaces: ", "allow: ", "logs:\n  - ", "{file: /a}", "dns: ", "lists: ", "block:\n  ", "for: 1h",
+	"weights: {", "ports: ", "mx: ", "before_accept: ", "cluster: ",
 }
 
 // Any combination of fragments must yield either a config or errors that can be shown to the user.
@@ -184,32 +202,34 @@ func TestErrorInListOfSeveralLinesNamesItsLine(t *testing.T) {
 		"allow:\n\n  192.0.2.1\n  - 192.0.2.2\n":        4,
 		"allow:\n  192.0.2.1\n  bad\n\ndry_run: true\n": 3,
 	} {
-		_, err := Parse("f", []byte(src))
-		var got *Error
-		if !errors.As(err, &got) || got.Line != want {
-			t.Errorf("Parse(%q) = %v, want an error in line %d", src, err, want)
-		}
+		wantErrorAt(t, src, want, "")
 	}
 }
 
 // checkParseInvariants verifies the properties that Parse must satisfy for any input.
 func checkParseInvariants(t *testing.T, src []byte) {
 	t.Helper()
-	c, err := Parse("f", src)
-	if (c == nil) == (err == nil) {
-		t.Fatalf("%q: %v, %v", src, c, err)
+	cfg, err := Parse("f", src)
+	if (cfg == nil) == (err == nil) {
+		t.Fatalf("Parse(%q) = %v, %v, want either a config or an error", src, cfg, err)
 	}
-	if c != nil && (len(c.Interfaces) == 0 || len(c.Ports.MX)+len(c.Ports.Submission) == 0 || c.Block.Duration <= 0 || c.Block.MaxDuration < c.Block.Duration) {
-		t.Fatalf("%q: %+v", src, c)
+
+	if cfg != nil {
+		if len(cfg.Interfaces) == 0 || len(cfg.Ports.Configured()) == 0 {
+			t.Fatalf("Parse(%q) protects %v on %q, want a port and an interface", src, cfg.Ports, cfg.Interfaces)
+		}
+		if b := cfg.Block; b.Duration <= 0 || b.MaxDuration < b.Duration {
+			t.Fatalf("Parse(%q) blocks for %v to %v, want a positive range", src, b.Duration, b.MaxDuration)
+		}
+		return
 	}
-	all := []error{err}
-	if many, ok := err.(interface{ Unwrap() []error }); ok {
-		all = many.Unwrap()
-	}
-	for _, err := range all {
-		var e *Error
-		if err != nil && (!errors.As(err, &e) || e.File != "f" || e.Text == "" || e.Hint == "" || e.Line > bytes.Count(src, []byte("\n"))+bytes.Count(src, []byte("\r"))+1) {
-			t.Fatalf("%q: %#v", src, err)
+
+	lastLine := bytes.Count(src, []byte("\n")) + bytes.Count(src, []byte("\r")) + 1
+	for _, err := range splitErrors(err) {
+		e, ok := errors.AsType[*Error](err)
+		isComplete := ok && e.File == "f" && e.Text != "" && e.Hint != ""
+		if !isComplete || e.Line > lastLine {
+			t.Fatalf("Parse(%q) = %#v, want an *Error with a text, a hint and a line of the file", src, err)
 		}
 	}
 }

@@ -87,12 +87,15 @@ func (tc *tokenChecker) checkCharacters(t *token.Token) error {
 	case token.CommentType:
 		return nil
 	case token.SingleQuoteType, token.DoubleQuoteType:
-		text = strings.Join(strings.FieldsFunc(t.Origin, func(r rune) bool { return r != 0 && r != '\ufffd' }), "")
+		isAllowedInQuotes := func(r rune) bool { return r != 0 && r != '\ufffd' }
+		text = strings.Join(strings.FieldsFunc(t.Origin, isAllowedInQuotes), "")
 	}
+
 	r, what := findInvisibleChar(text)
 	if what == "" {
 		return nil
 	}
+
 	line := t.Position.Line
 	for i := line - 1; i < len(tc.lines); i++ { // a token may span several lines
 		if strings.ContainsRune(tc.lines[i], r) {
@@ -132,6 +135,7 @@ func (tc *tokenChecker) checkSpecialFirstChar(t *token.Token) error {
 	default:
 		return nil
 	}
+
 	word := tc.wordAt(t.Position)
 	hint := fmt.Sprintf("quote the value if you mean it literally: \"%s\"", word)
 	if indicator[0] == '!' {
@@ -149,6 +153,7 @@ func (tc *tokenChecker) wordAt(at *token.Position) string {
 	if at.Line > len(tc.lines) {
 		return ""
 	}
+
 	line := []rune(tc.lines[at.Line-1])
 	word := strings.TrimLeft(string(line[min(len(line), at.Column-1):]), " \t")
 	if i := strings.IndexAny(word, " \t,]}"); i > 0 {
@@ -174,9 +179,10 @@ func (tc *tokenChecker) checkNesting(t *token.Token) error {
 		if t.Prev != nil && t.Prev.Position.Line == t.Position.Line {
 			column = t.Prev.Position.Column // use the column of the key
 		}
-		n := tc.levelAt(column)
-		n.keys++
-		if n.keys > maxMappingKeys {
+
+		level := tc.levelAt(column)
+		level.keys++
+		if level.keys > maxMappingKeys {
 			return &Error{
 				Line: t.Position.Line,
 				Text: fmt.Sprintf("a mapping has more than %d keys", maxMappingKeys),
@@ -184,6 +190,7 @@ func (tc *tokenChecker) checkNesting(t *token.Token) error {
 			}
 		}
 	}
+
 	if tc.flowDepth+len(tc.levels) > maxNestingDepth {
 		return &Error{
 			Line: t.Position.Line,

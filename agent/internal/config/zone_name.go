@@ -14,13 +14,16 @@ const maxZoneNameLen = 253 - 64
 // CheckZoneName returns an error if name is not usable as a zone name.
 func CheckZoneName(name string) error {
 	labels, ok := dns.IsDomainName(name)
+	hasInvalidChar := strings.ContainsFunc(name, func(r rune) bool { return !isVisibleASCII(r) || r == '\\' })
+
 	switch {
-	case !ok || name == "" || strings.ContainsFunc(name, func(r rune) bool { return r <= ' ' || r > '~' || r == '\\' }):
+	case !ok || name == "" || hasInvalidChar:
 		return fmt.Errorf("invalid DNS name %.80q", name)
 	case labels < 2:
 		return fmt.Errorf("%.80q is a top-level domain", name)
 	case len(name) > maxZoneNameLen:
-		return fmt.Errorf("zone name %.80q... is too long (%d bytes) to leave room for a reversed IPv6 address", name, len(name))
+		return fmt.Errorf("zone name %.80q... is too long (%d bytes) to leave room for a reversed IPv6 address",
+			name, len(name))
 	}
 	return nil
 }

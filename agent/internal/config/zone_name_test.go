@@ -6,12 +6,18 @@ import (
 )
 
 func TestCheckNameRejectsInvalidZoneNames(t *testing.T) {
-	for name, ok := range map[string]bool{
-		"bl.example.org": true, "bl.example.org.": true, "": false, "org": false, "bl..example.org": false,
-		`bl\032.example.org`: false, "bl.exämple.org": false, strings.Repeat("a.", 95) + "org": false,
+	for name, wantValid := range map[string]bool{
+		"bl.example.org":                 true,
+		"bl.example.org.":                true,
+		"":                               false,
+		"org":                            false,
+		"bl..example.org":                false,
+		`bl\032.example.org`:             false,
+		"bl.exämple.org":                 false,
+		strings.Repeat("a.", 95) + "org": false,
 	} {
-		if err := CheckZoneName(name); (err == nil) != ok {
-			t.Errorf("%q: %v", name, err)
+		if err := CheckZoneName(name); (err == nil) != wantValid {
+			t.Errorf("CheckZoneName(%q) = %v, want valid: %t", name, err, wantValid)
 		}
 	}
 }

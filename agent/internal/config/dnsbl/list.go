@@ -30,17 +30,20 @@ type List struct {
 	Rate        float64 // maximum number of queries per second
 	DailyBudget int     // maximum number of queries per day (UTC)
 
-	key                    string
 	UsedByMTA              bool   // the MTA uses this list to reject clients; see NewMTAList
-	presetCodes            []Code // built-in return codes for this zone; only set if UsedByMTA is true
-	errorCodes             []errorCode
-	nonErrorCodes          Pattern // codes that are valid answers here but errors on other lists
-	LacksUnlistedTestEntry bool    // the list has no address that is guaranteed to be unlisted
-	LacksListedTestEntry   bool    // the list has no listed test entry
-	needsKey               bool
-	hint                   string // advice shown when the list returns an error code
-	needsRegistration      bool   // the list ignores unregistered resolvers, so the hint field is also shown after a timeout
+	LacksUnlistedTestEntry bool   // the list has no address that is guaranteed to be unlisted
+	LacksListedTestEntry   bool   // the list has no listed test entry
 	DelistURL              string // URL of the lookup and delisting page; {} stands for the address
+
+	key      string
+	needsKey bool
+
+	presetCodes   []Code // built-in return codes for this zone; only set if UsedByMTA is true
+	errorCodes    []errorCode
+	nonErrorCodes Pattern // codes that are valid answers here but errors on other lists
+
+	hint              string // advice shown when the list returns an error code
+	needsRegistration bool   // the list ignores unregistered resolvers, so the hint is also shown after a timeout
 }
 
 // A Code assigns points to the return codes that match a pattern. The points count only once per source, even if
@@ -68,28 +71,33 @@ const MaxPoints = 1000
 
 // NewList returns the built-in List for a zone or, for any other zone, a List without return codes.
 func NewList(zone string) (List, error) {
-	z, err := normalizeZone(zone)
+	name, err := normalizeZone(zone)
 	switch {
-	case strings.HasSuffix(z, ".dq.spamhaus.net") && strings.Count(z, ".") > 3:
-		return List{}, errors.New("the Spamhaus DQS zone name contains the secret access key; move the key to a file and set key_file")
+	case strings.HasSuffix(name, ".dq.spamhaus.net") && strings.Count(name, ".") > 3:
+		return List{}, errors.New("the Spamhaus DQS zone name contains the secret access key; " +
+			"move the key to a file and set key_file")
 	case err != nil:
 		return List{}, fmt.Errorf("%.100q %w", zone, err)
 	}
+
+	// Abusix users put the key in the zone name, as in the MTA's configuration.
 	key := ""
-	if strings.HasSuffix(z, ".mail.abusix.zone") { // Abusix users put the key in the zone name, as in the MTA's configuration
-		key, z = dnsblkey.Cut(z)
+	if strings.HasSuffix(name, ".mail.abusix.zone") {
+		key, name = dnsblkey.Cut(name)
 	}
-	l := List{Name: z, Zone: z}
-	if i := slices.IndexFunc(presets, func(p List) bool { return p.Zone == z }); i >= 0 {
-		l = presets[i]
-		l.Name = z
-		l.Codes = slices.Clone(l.Codes)
+
+	list := List{Name: name, Zone: name}
+	if i := slices.IndexFunc(presets, func(p List) bool { return p.Zone == name }); i >= 0 {
+		list = presets[i]
+		list.Name = name
+		list.Codes = slices.Clone(list.Codes)
 	}
-	l.key = key
-	l.Rate = DefaultRate
-	l.DailyBudget = cmp.Or(l.DailyBudget, DefaultDailyBudget)
-	l.errorCodes = slices.Concat(l.errorCodes, commonErrors)
-	return l, nil
+
+	list.key = key
+	list.Rate = DefaultRate
+	list.DailyBudget = cmp.Or(list.DailyBudget, DefaultDailyBudget)
+	list.errorCodes = slices.Concat(list.errorCodes, commonErrors)
+	return list, nil
 }
 
 // PointsPerWeight is the score for a listing on a DNSBL that has weight 1 in postscreen's syntax. By default,
@@ -104,10 +112,11 @@ func ParseSite(s string) (List, error) {
 	if len(s) > 1024 {
 		return List{}, errors.New("the entry is longer than 1024 bytes")
 	}
-	rest, weight, weighed := strings.Cut(s, "*")
-	zone, filter, filtered := strings.Cut(rest, "=")
+	rest, weight, hasWeight := strings.Cut(s, "*")
+	zone, filter, hasFilter := strings.Cut(rest, "=")
+
 	points := float64(PointsPerWeight)
-	if weighed {
+	if hasWeight {
 		n, err := strconv.Atoi(weight)
 		if err != nil || n == 0 {
 			return List{}, fmt.Errorf("invalid weight %q: expected a nonzero integer such as 2 or -1", weight)
@@ -117,41 +126,48 @@ func ParseSite(s string) (List, error) {
 			return List{}, fmt.Errorf("weight %d is out of range (the limit is %d)", n, MaxPoints/PointsPerWeight)
 		}
 	}
-	l, err := NewList(zone)
+
+	list, err := NewList(zone)
 	if err != nil {
 		return List{}, err
 	}
-	if !filtered && !weighed && len(l.Codes) > 0 {
-		return l, nil
+	if !hasFilter && !hasWeight && len(list.Codes) > 0 {
+		return list, nil
 	}
-	if !filtered {
-		l.Codes = []Code{{Pattern: anyNonErrorCode, Points: points}}
-		return l, nil
+
+	pattern := anyNonErrorCode
+	if hasFilter {
+		pattern, err = ParsePattern(filter)
+		if err != nil {
+			return List{}, err
+		}
 	}
-	p, err := ParsePattern(filter)
-	if err != nil {
-		return List{}, err
-	}
-	l.Codes = []Code{{Pattern: p, Points: points}}
-	return l, nil
+	list.Codes = []Code{{Pattern: pattern, Points: points}}
+	return list, nil
 }
 
 var errInvalidZone = errors.New("is not a valid domain name")
 
 // normalizeZone validates the zone name of a list and returns it in lower case without a trailing dot.
 func normalizeZone(s string) (string, error) {
-	z := strings.ToLower(strings.TrimSuffix(s, "."))
-	labels := dns.SplitDomainName(z)
+	zone := canonicalName(s)
+	labels := dns.SplitDomainName(zone)
 	// Leave room in front of the zone for a reversed IPv6 address (64 octets) and an access key.
-	if len(labels) < 2 || len(z) > 150 || strings.HasSuffix(z, ".") {
+	if len(labels) < 2 || len(zone) > 150 || strings.HasSuffix(zone, ".") {
 		return "", errInvalidZone
 	}
-	for _, l := range labels {
-		if len(l) == 0 || len(l) > 63 || strings.Trim(l, "abcdefghijklmnopqrstuvwxyz0123456789-_") != "" {
+
+	for _, label := range labels {
+		if !isLabel(label) {
 			return "", errInvalidZone
 		}
 	}
-	return z, nil
+	return zone, nil
+}
+
+// isLabel reports whether s is a DNS label of lower-case letters, digits, hyphens and underscores.
+func isLabel(s string) bool {
+	return s != "" && len(s) <= 63 && strings.Trim(s, "abcdefghijklmnopqrstuvwxyz0123456789-_") == ""
 }
 
 // IsPolicyListing reports whether one of the return codes marks a policy listing, such as an end-user range in the
@@ -166,7 +182,7 @@ func (l *List) IsPolicyListing(codes []netip.Addr) bool {
 // positive points of its return codes, and the lowest is the most negative value.
 func (l *List) PointsRange() (highest, lowest float64) {
 	for _, c := range l.Codes {
-		highest = highest + max(0, c.Points)
+		highest += max(0, c.Points)
 		lowest = min(lowest, c.Points)
 	}
 	return highest, lowest
@@ -217,12 +233,13 @@ func (l *List) LoadKey() error {
 		}
 		return nil
 	}
+
 	key, err := privsep.ReadKeyFile(l.KeyFile)
 	if err != nil {
 		return err
 	}
 	key = strings.ToLower(key)
-	if len(key) < 4 || len(key) > 63 || strings.Trim(key, "abcdefghijklmnopqrstuvwxyz0123456789-_") != "" {
+	if len(key) < 4 || !isLabel(key) {
 		return fmt.Errorf("%s: the first line is not a valid access key (4 to 63 letters and digits)", l.KeyFile)
 	}
 	l.key = key
@@ -242,6 +259,7 @@ func (l *List) Redact(s string) string {
 	if l.key == "" {
 		return s
 	}
+
 	for {
 		i := strings.Index(strings.ToLower(s), l.key)
 		if i < 0 {
@@ -256,18 +274,19 @@ func (l *List) Redact(s string) string {
 func QueryName(a netip.Addr, zone string) string {
 	var b strings.Builder
 	if a.Is4() {
-		o := a.As4()
-		fmt.Fprintf(&b, "%d.%d.%d.%d.", o[3], o[2], o[1], o[0])
+		octets := a.As4()
+		fmt.Fprintf(&b, "%d.%d.%d.%d.", octets[3], octets[2], octets[1], octets[0])
 	} else {
 		const hex = "0123456789abcdef"
-		o := a.As16()
+		octets := a.As16()
 		for i := 15; i >= 0; i-- {
-			b.WriteByte(hex[o[i]&15])
+			b.WriteByte(hex[octets[i]&15])
 			b.WriteByte('.')
-			b.WriteByte(hex[o[i]>>4])
+			b.WriteByte(hex[octets[i]>>4])
 			b.WriteByte('.')
 		}
 	}
+
 	b.WriteString(zone)
 	b.WriteByte('.')
 	return b.String()
@@ -276,15 +295,15 @@ func QueryName(a netip.Addr, zone string) string {
 // Points returns the total points of the return codes and their description. Codes that match no pattern have no
 // points.
 func (l *List) Points(codes []netip.Addr) (points float64, description string) {
-	var w []string
+	var descriptions []string
 	for i := range l.Codes {
-		c := &l.Codes[i]
-		if slices.ContainsFunc(codes, c.Pattern.Match) {
-			points += c.Points
-			if c.Description != "" {
-				w = append(w, c.Description)
+		code := &l.Codes[i]
+		if slices.ContainsFunc(codes, code.Pattern.Match) {
+			points += code.Points
+			if code.Description != "" {
+				descriptions = append(descriptions, code.Description)
 			}
 		}
 	}
-	return points, strings.Join(w, ", ")
+	return points, strings.Join(descriptions, ", ")
 }

@@ -14,38 +14,43 @@ import (
 func addr(s string) netip.Addr { return netip.MustParseAddr(s) }
 
 func TestPatternMatchesReturnCodes(t *testing.T) {
-	for _, c := range []struct{ pattern, listed, no string }{
+	for _, tt := range []struct{ pattern, listed, other string }{
 		{"127.0.0.2", "127.0.0.2", "127.0.0.3 127.0.1.2 ::ffff:127.0.0.2"},
 		{"127.0.0.[2..11]", "127.0.0.2 127.0.0.11", "127.0.0.1 127.0.0.12"},
 		{"127.0.[1;3].[0..3;7]", "127.0.1.0 127.0.3.7", "127.0.2.0 127.0.1.4"},
 		{"127.[0..255].[0..255].[0..255]", "127.255.255.255", "128.0.0.1"},
 	} {
-		p, err := ParsePattern(c.pattern)
+		p, err := ParsePattern(tt.pattern)
 		if err != nil {
-			t.Errorf("%s: %v", c.pattern, err)
+			t.Errorf("ParsePattern(%q): %v", tt.pattern, err)
 			continue
 		}
-		for _, a := range strings.Fields(c.listed) {
+
+		for _, a := range strings.Fields(tt.listed) {
 			if !p.Match(addr(a)) {
-				t.Errorf("%s does not match %s", c.pattern, a)
+				t.Errorf("%s does not match %s, want a match", tt.pattern, a)
 			}
 		}
-		for _, a := range strings.Fields(c.no) {
+		for _, a := range strings.Fields(tt.other) {
 			if p.Match(addr(a)) {
-				t.Errorf("%s matches %s", c.pattern, a)
+				t.Errorf("%s matches %s, want no match", tt.pattern, a)
 			}
 		}
 	}
-	for _, s := range []string{"", "127", "127.0.0", "127.0.0.2.3", "127.0.0.256", "127.0.0.[2..", "127.0.0.[]", "127.0.0.[5..2]", "127.0.0.[1;]", "127.0.0.-1", "1.2.3.4",
-		"[126..127].0.0.2", "127.0.0.2 ", "127.0.0.+2", "127.0.0.[2..3..4]", strings.Repeat("1", 600)} {
+
+	for _, s := range []string{
+		"", "127", "127.0.0", "127.0.0.2.3", "127.0.0.256", "127.0.0.[2..", "127.0.0.[]", "127.0.0.[5..2]",
+		"127.0.0.[1;]", "127.0.0.-1", "1.2.3.4", "[126..127].0.0.2", "127.0.0.2 ", "127.0.0.+2", "127.0.0.[2..3..4]",
+		strings.Repeat("1", 600),
+	} {
 		if _, err := ParsePattern(s); err == nil {
-			t.Errorf("%.40q was accepted", s)
+			t.Errorf("ParsePattern(%.40q) succeeded, want an error", s)
 		}
 	}
 }
 
 func TestParseSiteAppliesFilterAndWeight(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		text, code string
 		want       float64
 	}{
@@ -59,143 +64,195 @@ func TestParseSiteAppliesFilterAndWeight(t *testing.T) {
 		{"zen.spamhaus.org", "127.0.0.4", 60},
 		{"zen.spamhaus.org=127.0.0.[10..11]", "127.0.0.10", 35}, // an explicit filter gives points to PBL codes
 	} {
-		l, err := ParseSite(c.text)
+		list, err := ParseSite(tt.text)
 		if err != nil {
-			t.Errorf("%s: %v", c.text, err)
+			t.Errorf("ParseSite(%q): %v", tt.text, err)
 			continue
 		}
-		if got, _ := l.Points([]netip.Addr{addr(c.code)}); got != c.want {
-			t.Errorf("%s: %s counts %v, want %v", c.text, c.code, got, c.want)
+
+		if got, _ := list.Points([]netip.Addr{addr(tt.code)}); got != tt.want {
+			t.Errorf("%s: %s counts %v, want %v", tt.text, tt.code, got, tt.want)
 		}
 	}
-	for _, s := range []string{"", "example", "bl.example.net*", "bl.example.net*0", "bl.example.net*1.5", "bl.example.net*99", "bl.example.net=", "bl..net", "bl.exa mple.net", strings.Repeat("a.", 600)} {
-		if l, err := ParseSite(s); err == nil {
-			t.Errorf("%.40q was accepted: %+v", s, l.Zone)
+
+	for _, s := range []string{
+		"", "example", "bl.example.net*", "bl.example.net*0", "bl.example.net*1.5", "bl.example.net*99",
+		"bl.example.net=", "bl..net", "bl.exa mple.net", strings.Repeat("a.", 600),
+	} {
+		if list, err := ParseSite(s); err == nil {
+			t.Errorf("ParseSite(%.40q) returned the zone %q, want an error", s, list.Zone)
 		}
 	}
+}
+
+func mustNewList(t *testing.T, zone string) *List {
+	t.Helper()
+	list, err := NewList(zone)
+	if err != nil {
+		t.Fatalf("NewList(%q): %v", zone, err)
+	}
+	return &list
+}
+
+// classify returns "e" if code is an error code of the list, and otherwise the sign of its points: "+", "-" or "0".
+func classify(list *List, code netip.Addr) string {
+	_, _, isError := list.ErrorCode(code)
+	points, _ := list.Points([]netip.Addr{code})
+	switch {
+	case isError:
+		return "e"
+	case points > 0:
+		return "+"
+	case points < 0:
+		return "-"
+	}
+	return "0"
 }
 
 // Every preset must recognize its error codes, describe its return codes, and count no code twice.
 func TestPresetReturnCodes(t *testing.T) {
+	usualErrors := []string{
+		"127.255.255.250", "127.255.255.251", "127.255.255.252", "127.255.255.253", "127.255.255.254",
+		"127.255.255.255", "127.0.0.255", "127.0.1.255", "127.0.2.255", "127.0.0.1",
+	}
+	validAnswers := map[string][]string{
+		"dnsbl.dronebl.org":             {"127.0.0.1", "127.0.0.255"},
+		"hostkarma.junkemailfilter.com": {"127.0.0.1"},
+		"bl.score.senderscore.com":      {"127.0.0.1"},
+	}
 	for _, name := range Presets() {
-		l, err := NewList(name)
-		if err != nil {
-			t.Fatal(err)
-		}
-		answers := map[string]string{"dnsbl.dronebl.org": "127.0.0.1 127.0.0.255", "hostkarma.junkemailfilter.com": "127.0.0.1", "bl.score.senderscore.com": "127.0.0.1"}[name]
-		for _, e := range []string{"127.255.255.250", "127.255.255.251", "127.255.255.252", "127.255.255.253", "127.255.255.254", "127.255.255.255", "127.0.0.255", "127.0.1.255", "127.0.2.255", "127.0.0.1"} {
-			if _, hint, bad := l.ErrorCode(addr(e)); bad == slices.Contains(strings.Fields(answers), e) || bad && hint == "" {
-				t.Errorf("%s: %s is an error: %t", name, e, bad)
+		list := mustNewList(t, name)
+		for _, code := range usualErrors {
+			_, hint, isError := list.ErrorCode(addr(code))
+			if want := !slices.Contains(validAnswers[name], code); isError != want {
+				t.Errorf("%s: %s is an error code: %t, want %t", name, code, isError, want)
+			}
+			if isError && hint == "" {
+				t.Errorf("%s: the error code %s has no hint, want one", name, code)
 			}
 		}
+
 		for b := range 256 {
 			n := 0
-			for i := range l.Codes {
-				if l.Codes[i].Pattern.Match(netip.AddrFrom4([4]byte{127, 0, 0, byte(b)})) {
+			for i := range list.Codes {
+				if list.Codes[i].Pattern.Match(netip.AddrFrom4([4]byte{127, 0, 0, byte(b)})) {
 					n++
 				}
 			}
 			if n > 1 {
-				t.Errorf("%s: 127.0.0.%d matches %d codes", name, b, n)
+				t.Errorf("%s: 127.0.0.%d matches %d codes, want at most one", name, b, n)
 			}
 		}
 	}
+
 	// The sign of each code must match the list's documentation (docs.spamhaus.com zones; mailspike.org; dnswl.org;
 	// dronebl.org/classes).
 	for name, want := range map[string]string{
-		"zen.spamhaus.org": "1:e 2:+ 3:+ 4:+ 5:0 7:0 9:+ 10:0 11:0 30:+ 255:e", "zen.dq.spamhaus.net": "2:+ 3:+ 4:+ 9:+ 10:0 11:0 30:+", "authbl.dq.spamhaus.net": "20:+ 2:0",
-		"bl.spamcop.net": "2:+ 3:0", "psbl.surriel.com": "2:+", "b.barracudacentral.org": "2:+", "dnsbl-1.uceprotect.net": "2:+", "bl.blocklist.de": "2:+ 15:+ 22:+",
-		"rep.mailspike.net": "10:+ 11:+ 12:+ 13:0 14:0 15:0 16:0 17:- 18:- 19:- 20:-", "dnsbl.dronebl.org": "1:0 3:+ 5:0 8:+ 9:+ 13:+ 14:0 255:0",
-		"list.dnswl.org": "0.255:e 2.0:0 2.1:- 5.2:- 10.0:0 10.3:e 15.0:0 16.3:0 20.1:- 1.3:0", "score.senderscore.com": "4.5:+ 4.20:+ 4.50:0 4.85:- 4.100:-",
+		"zen.spamhaus.org":       "1:e 2:+ 3:+ 4:+ 5:0 7:0 9:+ 10:0 11:0 30:+ 255:e",
+		"zen.dq.spamhaus.net":    "2:+ 3:+ 4:+ 9:+ 10:0 11:0 30:+",
+		"authbl.dq.spamhaus.net": "20:+ 2:0",
+		"bl.spamcop.net":         "2:+ 3:0",
+		"psbl.surriel.com":       "2:+",
+		"b.barracudacentral.org": "2:+",
+		"dnsbl-1.uceprotect.net": "2:+",
+		"bl.blocklist.de":        "2:+ 15:+ 22:+",
+		"rep.mailspike.net":      "10:+ 11:+ 12:+ 13:0 14:0 15:0 16:0 17:- 18:- 19:- 20:-",
+		"dnsbl.dronebl.org":      "1:0 3:+ 5:0 8:+ 9:+ 13:+ 14:0 255:0",
+		"list.dnswl.org":         "0.255:e 2.0:0 2.1:- 5.2:- 10.0:0 10.3:e 15.0:0 16.3:0 20.1:- 1.3:0",
+		"score.senderscore.com":  "4.5:+ 4.20:+ 4.50:0 4.85:- 4.100:-",
 	} {
-		l, err := NewList(name)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, w := range strings.Fields(want) {
-			tail, sign, _ := strings.Cut(w, ":")
+		list := mustNewList(t, name)
+
+		for _, item := range strings.Fields(want) {
+			tail, sign, _ := strings.Cut(item, ":")
 			if !strings.Contains(tail, ".") {
 				tail = "0." + tail
 			}
-			a := addr("127.0." + tail)
-			is := "0"
-			if _, _, bad := l.ErrorCode(a); bad {
-				is = "e"
-			} else if p, _ := l.Points([]netip.Addr{a}); p > 0 {
-				is = "+"
-			} else if p < 0 {
-				is = "-"
-			}
-			if is != sign {
-				t.Errorf("%s: %s is %s, want %s", name, a, is, sign)
+			code := addr("127.0." + tail)
+			if got := classify(list, code); got != sign {
+				t.Errorf("%s: %s is %s, want %s", name, code, got, sign)
 			}
 		}
 	}
-	zen, _ := NewList("zen.spamhaus.org")
-	if p, w := zen.Points([]netip.Addr{addr("127.0.0.2"), addr("127.0.0.4"), addr("127.0.0.10"), addr("127.0.0.77")}); p != 140 || w != "SBL, XBL, PBL" {
-		t.Errorf("%v %q", p, w)
+
+	// The points of several codes add up.
+	codes := []netip.Addr{addr("127.0.0.2"), addr("127.0.0.4"), addr("127.0.0.10"), addr("127.0.0.77")}
+	points, description := mustNewList(t, "zen.spamhaus.org").Points(codes)
+	if points != 140 || description != "SBL, XBL, PBL" {
+		t.Errorf(`Points(%v) = %v, %q, want 140, "SBL, XBL, PBL"`, codes, points, description)
 	}
+
 }
 
 func TestLoadKeyValidatesKeyFile(t *testing.T) {
-	l, err := NewList("zen.dq.spamhaus.net")
-	if err != nil {
-		t.Fatal(err)
+	list := mustNewList(t, "zen.dq.spamhaus.net")
+	if err := list.LoadKey(); err == nil {
+		t.Error("LoadKey succeeded without a key file, want an error")
 	}
-	if err := l.LoadKey(); err == nil {
-		t.Error("LoadKey succeeded without a key file")
-	}
-	l.KeyFile = filepath.Join(t.TempDir(), "key")
-	write := func(s string, mode os.FileMode) error {
-		if err := os.WriteFile(l.KeyFile, []byte(s), mode); err != nil {
+
+	list.KeyFile = filepath.Join(t.TempDir(), "key")
+	loadFrom := func(s string, mode os.FileMode) error {
+		if err := os.WriteFile(list.KeyFile, []byte(s), mode); err != nil {
 			t.Fatal(err)
 		}
-		if err := os.Chmod(l.KeyFile, mode); err != nil {
+		if err := os.Chmod(list.KeyFile, mode); err != nil {
 			t.Fatal(err)
 		}
-		return l.LoadKey()
+		return list.LoadKey()
 	}
 	const key = "abcdefghijklmnopqrstuvwxyz"
+
 	for _, bad := range []string{"", "a.b.c.d", "ab", "key with blanks", strings.Repeat("k", 64)} {
-		if err := write(bad, 0o600); err == nil {
-			t.Errorf("%q was accepted", bad)
+		if err := loadFrom(bad, 0o600); err == nil {
+			t.Errorf("LoadKey accepted %q, want an error", bad)
 		}
 	}
-	if err := write(key, 0o644); err == nil || strings.Contains(err.Error(), key) {
-		t.Errorf("world-readable key file: %v", err)
+
+	if err := loadFrom(key, 0o644); err == nil || strings.Contains(err.Error(), key) {
+		t.Errorf("LoadKey of a world-readable file = %v, want an error without the key", err)
 	}
-	if err := write(" "+strings.ToUpper(key)+"\nsecond line\n", 0o640); err != nil {
+
+	if err := loadFrom(" "+strings.ToUpper(key)+"\nsecond line\n", 0o640); err != nil {
 		t.Fatal(err)
 	}
-	if l.QuerySuffix() != key+".zen.dq.spamhaus.net" || strings.Contains(l.Name, key) {
-		t.Errorf("%s", l.QuerySuffix())
+	if got, want := list.QuerySuffix(), key+".zen.dq.spamhaus.net"; got != want {
+		t.Errorf("QuerySuffix() = %q, want %q", got, want)
 	}
-	if s := l.Redact("see " + strings.ToUpper(key) + ".zen and " + key); s != "see ***.zen and ***" {
-		t.Errorf("%q", s)
+	if strings.Contains(list.Name, key) {
+		t.Errorf("Name = %q, want it without the key", list.Name)
+	}
+	text := "see " + strings.ToUpper(key) + ".zen and " + key
+	if got, want := list.Redact(text), "see ***.zen and ***"; got != want {
+		t.Errorf("Redact(%q) = %q, want %q", text, got, want)
 	}
 }
 
 // FuzzSite checks that the parsers never panic, and that no accepted site scores an error code or an address outside
 // 127/8.
 func FuzzSite(f *testing.F) {
-	for _, s := range []string{"zen.spamhaus.org", "bl.example.net=127.0.0.[2..11]*3", "bl.example.net=127.[0..255].[0;1].[2..3;9]*-2", "x.y*1", "a.b=[127].0.0.1"} {
+	for _, s := range []string{
+		"zen.spamhaus.org", "bl.example.net=127.0.0.[2..11]*3", "bl.example.net=127.[0..255].[0;1].[2..3;9]*-2",
+		"x.y*1", "a.b=[127].0.0.1",
+	} {
 		f.Add(s)
 	}
+
 	outside := []netip.Addr{addr("1.2.3.4"), addr("126.0.0.2"), addr("128.0.0.2"), addr("0.0.0.0"), addr("::1")}
 	f.Fuzz(func(t *testing.T, s string) {
-		l, err := ParseSite(s)
+		list, err := ParseSite(s)
 		if err != nil {
 			return
 		}
-		if _, ok := dns.IsDomainName(QueryName(addr("2001:db8::1"), l.QuerySuffix())); !ok {
-			t.Fatalf("%q: the zone %q gives an invalid query name", s, l.Zone)
+
+		if _, ok := dns.IsDomainName(QueryName(addr("2001:db8::1"), list.QuerySuffix())); !ok {
+			t.Fatalf("%q: the zone %q gives an invalid query name", s, list.Zone)
 		}
-		if p, _ := l.Points(outside); p != 0 {
-			t.Fatalf("%q: %v points outside 127/8", s, p)
+		if p, _ := list.Points(outside); p != 0 {
+			t.Fatalf("%q: %v points outside 127/8, want 0", s, p)
 		}
-		for _, e := range []string{"127.255.255.254", "127.0.0.255"} {
-			if _, _, bad := l.ErrorCode(addr(e)); !bad {
-				t.Fatalf("%q: %s is not treated as an error code", s, e)
+		for _, code := range []string{"127.255.255.254", "127.0.0.255"} {
+			if _, _, isError := list.ErrorCode(addr(code)); !isError {
+				t.Fatalf("%q: %s is not treated as an error code", s, code)
 			}
 		}
 	})
@@ -205,16 +262,30 @@ func FuzzSite(f *testing.F) {
 // budget stays within its free tier.
 func TestNewListHandlesDefunctKeyedAndMeteredLists(t *testing.T) {
 	for _, zone := range []string{"dnsbl.sorbs.net", "spam.dnsbl.sorbs.net", "db.wpbl.info"} {
-		if l, err := NewList(zone); err != nil || l.DefunctReason() == "" || l.LoadKey() == nil {
-			t.Errorf("%s: %v, %q", zone, err, l.DefunctReason())
+		list := mustNewList(t, zone)
+		if list.DefunctReason() == "" {
+			t.Errorf("%s: DefunctReason is empty, want a reason", zone)
+		}
+		if list.LoadKey() == nil {
+			t.Errorf("%s: LoadKey succeeded, want an error", zone)
 		}
 	}
+
 	const key = "0123456789abcdef0123456789abcdef"
-	l, err := NewList(key + ".combined.mail.abusix.zone")
-	if err != nil || strings.Contains(l.Name+l.Zone, key) || l.QuerySuffix() != key+".combined.mail.abusix.zone" || l.LoadKey() != nil {
-		t.Errorf("%v: %q %q", err, l.Name, l.Zone)
+	const keyedZone = key + ".combined.mail.abusix.zone"
+	list := mustNewList(t, keyedZone)
+	if strings.Contains(list.Name+list.Zone, key) {
+		t.Errorf("Name = %q and Zone = %q, want both without the key", list.Name, list.Zone)
 	}
-	if l, _ := NewList("score.senderscore.com"); l.DailyBudget*30 > 10_000 {
-		t.Errorf("%d queries a day", l.DailyBudget)
+	if got := list.QuerySuffix(); got != keyedZone {
+		t.Errorf("QuerySuffix() = %q, want %q", got, keyedZone)
 	}
+	if err := list.LoadKey(); err != nil {
+		t.Errorf("LoadKey with the key in the zone name: %v", err)
+	}
+
+	if got := 30 * mustNewList(t, "score.senderscore.com").DailyBudget; got > 10_000 {
+		t.Errorf("Sender Score gets %d queries in 30 days, want at most 10000", got)
+	}
+
 }

@@ -11,29 +11,33 @@ import (
 // NewMTAList returns the List for a DNSBL name from the MTA's configuration or log. The name may start with a secret
 // access key.
 func NewMTAList(name string) (List, error) {
-	key, zone := dnsblkey.Cut(strings.ToLower(strings.TrimSuffix(name, ".")))
-	l, err := NewList(zone)
+	key, zone := dnsblkey.Cut(canonicalName(name))
+	list, err := NewList(zone)
 	if err != nil {
-		return l, err
+		return list, err
 	}
-	if why := l.DefunctReason(); why != "" {
-		return l, fmt.Errorf("%s: %s", l.Name, why)
+
+	if why := list.DefunctReason(); why != "" {
+		return list, fmt.Errorf("%s: %s", list.Name, why)
 	}
-	if len(l.Codes) > 0 && !slices.ContainsFunc(l.Codes, func(c Code) bool { return c.Points > 0 || c.isPolicy }) {
-		return l, fmt.Errorf("%s is a DNSWL, not a DNSBL", l.Name)
+	listsSenders := slices.ContainsFunc(list.Codes, func(c Code) bool { return c.Points > 0 || c.isPolicy })
+	if len(list.Codes) > 0 && !listsSenders {
+		return list, fmt.Errorf("%s is a DNSWL, not a DNSBL", list.Name)
 	}
-	if slices.ContainsFunc(strings.Split(l.Zone, "."), func(label string) bool { return slices.Contains(domainListLabels, label) }) {
-		return l, fmt.Errorf("%s lists domains, not IP addresses", l.Name)
+	isDomainListLabel := func(label string) bool { return slices.Contains(domainListLabels, label) }
+	if slices.ContainsFunc(strings.Split(list.Zone, "."), isDomainListLabel) {
+		return list, fmt.Errorf("%s lists domains, not IP addresses", list.Name)
 	}
-	if l.Zone == "pbl.dq.spamhaus.net" {
-		l.Codes = pblCodes
+
+	if list.Zone == "pbl.dq.spamhaus.net" {
+		list.Codes = pblCodes
 	}
-	l.needsKey = dnsblkey.Required(l.Zone)
-	l.key = key
-	l.UsedByMTA = true
-	l.presetCodes = l.Codes
-	l.Codes = []Code{{Pattern: anyLoopbackCode, Points: 1}}
-	return l, nil
+	list.needsKey = dnsblkey.Required(list.Zone)
+	list.key = key
+	list.UsedByMTA = true
+	list.presetCodes = list.Codes
+	list.Codes = []Code{{Pattern: anyLoopbackCode, Points: 1}}
+	return list, nil
 }
 
 // domainListLabels occur in the zones of well-known lists of domain names.
@@ -44,9 +48,12 @@ var anyLoopbackCode = mustPattern("127.[0..255].[0..255].[0..255]")
 
 // ZoneWithoutKey returns the zone of a DNSBL name that may start with an access key.
 func ZoneWithoutKey(name string) string {
-	_, zone := dnsblkey.Cut(strings.ToLower(strings.TrimSuffix(name, ".")))
+	_, zone := dnsblkey.Cut(canonicalName(name))
 	return zone
 }
+
+// canonicalName returns a DNS name in lower case and without a trailing dot.
+func canonicalName(name string) string { return strings.ToLower(strings.TrimSuffix(name, ".")) }
 
 // HasPresetCodes reports whether a list from NewMTAList is built in.
 func (l *List) HasPresetCodes() bool { return l.presetCodes != nil }

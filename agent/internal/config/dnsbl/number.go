@@ -12,9 +12,20 @@ import (
 // zonesByNumber holds the zones of the presets, indexed by list number. Only append to it, because state files and
 // other releases use the numbers.
 var zonesByNumber = []string{
-	1: "zen.spamhaus.org", "bl.spamcop.net", "psbl.surriel.com", "b.barracudacentral.org", "bl.blocklist.de", "dnsbl-1.uceprotect.net",
-	"rep.mailspike.net", "dnsbl.dronebl.org", "list.dnswl.org", "hostkarma.junkemailfilter.com", "bl.score.senderscore.com", "score.senderscore.com",
-	"authbl.dq.spamhaus.net", pblZone,
+	1:  "zen.spamhaus.org",
+	2:  "bl.spamcop.net",
+	3:  "psbl.surriel.com",
+	4:  "b.barracudacentral.org",
+	5:  "bl.blocklist.de",
+	6:  "dnsbl-1.uceprotect.net",
+	7:  "rep.mailspike.net",
+	8:  "dnsbl.dronebl.org",
+	9:  "list.dnswl.org",
+	10: "hostkarma.junkemailfilter.com",
+	11: "bl.score.senderscore.com",
+	12: "score.senderscore.com",
+	13: "authbl.dq.spamhaus.net",
+	14: pblZone,
 }
 
 // firstHashedNumber is the lowest number that a DNSBL can get from the hash of its zone. Lower numbers are reserved for
@@ -24,15 +35,17 @@ const firstHashedNumber = 256
 // ListNumber returns the nonzero number that identifies a DNSBL in block entries. For a built-in list, zone may start
 // with an access key. For any other list, the caller must remove the key first.
 func ListNumber(zone string) uint16 {
-	zone = strings.ToLower(strings.TrimSuffix(zone, "."))
-	if strings.HasSuffix(zone, "zen.dq.spamhaus.net") { // Spamhaus ZEN under the name for subscribers with an access key
+	zone = canonicalName(zone)
+	if strings.HasSuffix(zone, "zen.dq.spamhaus.net") { // the name of ZEN for subscribers with an access key
 		zone = "zen.spamhaus.org"
 	}
-	for n, z := range zonesByNumber {
-		if n > 0 && (z == zone || strings.HasSuffix(zone, "."+z)) {
+
+	for n, preset := range zonesByNumber {
+		if n > 0 && strings.HasSuffix("."+zone, "."+preset) {
 			return uint16(n)
 		}
 	}
+
 	h := fnv.New32a()
 	_, _ = h.Write([]byte(zone))
 	return uint16(firstHashedNumber + h.Sum32()%(1<<16-firstHashedNumber))
@@ -44,6 +57,7 @@ func ListByNumber(n uint16) (name, page string, ok bool) {
 	if n == 0 || int(n) >= len(zonesByNumber) {
 		return "", "", false
 	}
+
 	for i := range presets {
 		if presets[i].Zone == zonesByNumber[n] {
 			page = presets[i].DelistURL

@@ -14,21 +14,32 @@ func TestListNumbersAreStable(t *testing.T) {
 		if zone == "zen.dq.spamhaus.net" {
 			zone = "zen.spamhaus.org" // both zones serve the same list
 		}
-		if n == 0 || n >= firstHashedNumber || !ok || name != zone || page != presets[i].DelistURL {
-			t.Errorf("%s has number %d, which is %q with the page %q: append it to zonesByNumber", zone, n, name, page)
+
+		if n == 0 || n >= firstHashedNumber || !ok {
+			t.Errorf("%s has number %d, want that of a preset: append it to zonesByNumber", zone, n)
+		}
+		if name != zone || page != presets[i].DelistURL {
+			t.Errorf("ListByNumber(%d) = %q, %q, want %q, %q", n, name, page, zone, presets[i].DelistURL)
 		}
 	}
+
 	for zone, want := range map[string]uint16{
-		"zen.spamhaus.org": 1, "ZEN.spamhaus.org.": 1, "authbl.dq.spamhaus.net": 13, "pbl.spamhaus.org": 14, "somekey123.zen.dq.spamhaus.net": 1,
-		"dnsbl.example.org": 0xd8b2, "Dnsbl.Example.org.": 0xd8b2,
+		"zen.spamhaus.org":               1,
+		"ZEN.spamhaus.org.":              1,
+		"somekey123.zen.dq.spamhaus.net": 1,
+		"authbl.dq.spamhaus.net":         13,
+		"pbl.spamhaus.org":               14,
+		"dnsbl.example.org":              0xd8b2,
+		"Dnsbl.Example.org.":             0xd8b2,
 	} {
 		if n := ListNumber(zone); n != want {
 			t.Errorf("%s has number %#x, want %#x", zone, n, want)
 		}
 	}
+
 	for _, n := range []uint16{0, uint16(len(zonesByNumber)), 255, firstHashedNumber, 1<<16 - 1} {
 		if name, page, ok := ListByNumber(n); name != "" || page != "" || ok {
-			t.Errorf("%d is %q", n, name)
+			t.Errorf("ListByNumber(%d) = %q, %q, %t, want no list", n, name, page, ok)
 		}
 	}
 }

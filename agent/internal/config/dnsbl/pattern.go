@@ -1,6 +1,7 @@
 package dnsbl
 
 import (
+	"errors"
 	"fmt"
 	"net/netip"
 	"strconv"
@@ -40,46 +41,27 @@ func ParsePattern(s string) (Pattern, error) {
 	if len(s) > maxPatternLen {
 		return p, fmt.Errorf("the return code filter is longer than %d bytes", maxPatternLen)
 	}
+
 	rest := s
 	for i := range p.octets {
-		var part string
-		if strings.HasPrefix(rest, "[") {
-			end := strings.IndexByte(rest, ']')
-			if end < 0 {
-				return p, fmt.Errorf("%q: missing closing bracket", s)
-			}
-			part = rest[1:end]
-			rest = rest[end+1:]
-			for _, r := range strings.Split(part, ";") {
-				lo, hi, isRange := strings.Cut(r, "..")
-				if !isRange {
-					hi = lo
-				}
-				if err := p.addRange(i, lo, hi); err != nil {
-					return p, fmt.Errorf("%q: %w", s, err)
-				}
-			}
-		} else {
-			end := strings.IndexByte(rest, '.')
-			if end < 0 {
-				end = len(rest)
-			}
-			part = rest[:end]
-			rest = rest[end:]
-			if err := p.addRange(i, part, part); err != nil {
-				return p, fmt.Errorf("%q: %w", s, err)
+		if i > 0 {
+			var hasDot bool
+			rest, hasDot = strings.CutPrefix(rest, ".")
+			if !hasDot {
+				return p, fmt.Errorf("%q: expected 4 octets, found %d", s, i)
 			}
 		}
-		if i < 3 {
-			if !strings.HasPrefix(rest, ".") {
-				return p, fmt.Errorf("%q: expected 4 octets, found %d", s, i+1)
-			}
-			rest = rest[1:]
+
+		var err error
+		rest, err = p.parsePart(i, rest)
+		if err != nil {
+			return p, fmt.Errorf("%q: %w", s, err)
 		}
 	}
 	if rest != "" {
 		return p, fmt.Errorf("%q: unexpected %q at the end", s, rest)
 	}
+
 	for b := range 256 {
 		if b != 127 && p.octets[0].Has(byte(b)) {
 			return p, fmt.Errorf("%q: DNSBL return codes must start with 127 (RFC 5782)", s)
@@ -88,19 +70,43 @@ func ParsePattern(s string) (Pattern, error) {
 	return p, nil
 }
 
+// parsePart adds the number or the list in brackets at the start of s to octet i, and returns the rest of s.
+func (p *Pattern) parsePart(i int, s string) (rest string, err error) {
+	if !strings.HasPrefix(s, "[") {
+		number, _, _ := strings.Cut(s, ".")
+		return s[len(number):], p.addRange(i, number, number)
+	}
+
+	list, rest, closed := strings.Cut(s[1:], "]")
+	if !closed {
+		return "", errors.New("missing closing bracket")
+	}
+	for item := range strings.SplitSeq(list, ";") {
+		lo, hi, isRange := strings.Cut(item, "..")
+		if !isRange {
+			hi = lo
+		}
+		if err := p.addRange(i, lo, hi); err != nil {
+			return "", err
+		}
+	}
+	return rest, nil
+}
+
 func (p *Pattern) addRange(i int, lo, hi string) error {
-	a, err := parseOctet(lo)
+	first, err := parseOctet(lo)
 	if err != nil {
 		return err
 	}
-	b, err := parseOctet(hi)
+	last, err := parseOctet(hi)
 	if err != nil {
 		return err
 	}
-	if a > b {
-		return fmt.Errorf("the range %d..%d is empty", a, b)
+	if first > last {
+		return fmt.Errorf("the range %d..%d is empty", first, last)
 	}
-	for v := a; v <= b; v++ {
+
+	for v := first; v <= last; v++ {
 		p.octets[i].Add(byte(v))
 	}
 	return nil

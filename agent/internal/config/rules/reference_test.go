@@ -25,13 +25,16 @@ func TestReferenceRules(t *testing.T) {
 		if words == "" {
 			t.Errorf("rule %s has no label in package control", r.Name)
 		}
+
 		kind := "-"
 		if r.Kind != maillog.None {
 			kind = code(r.Kind)
 		}
 		rows = append(rows, []string{words, code(r.Name), cmp.Or(r.Points, "0"), kind, r.Description})
 	}
-	reference.Check(t, "rules", "rules", reference.Table([]string{"Shown as", "Rule name", "Points", "Event kind", "When it applies"}, rows))
+
+	header := []string{"Shown as", "Rule name", "Points", "Event kind", "When it applies"}
+	reference.Check(t, "rules", "rules", reference.Table(header, rows))
 }
 
 func TestRuleAndEventKindHaveSameLabel(t *testing.T) {
@@ -52,17 +55,21 @@ func TestReferenceCategories(t *testing.T) {
 	for i, label := range labels {
 		rows = append(rows, []string{label, code(names[i])})
 	}
-	reference.Check(t, "rules", "categories", reference.Table([]string{"Category", "Value of `charge` in JSON"}, rows))
+
+	header := []string{"Category", "Value of `charge` in JSON"}
+	reference.Check(t, "rules", "categories", reference.Table(header, rows))
 }
 
 func TestReferenceEventKinds(t *testing.T) {
 	var rows [][]string
 	defaults := config.Default().Weights
 	defaults[maillog.NoRDNS] = config.Default().Settings().Points[rules.PTRRejectedName]
+
 	for k := maillog.None + 1; k < maillog.NumKinds; k++ {
 		if k.Info().Meaning == "" {
 			t.Errorf("event kind %s has no description", k)
 		}
+
 		weight := "-"
 		if _, err := config.Parse("test.yaml", fmt.Appendf(nil, "weights: {%s: 1}\n", k)); err == nil {
 			weight = fmt.Sprint(defaults[k])
@@ -73,7 +80,9 @@ func TestReferenceEventKinds(t *testing.T) {
 		}
 		rows = append(rows, []string{code(k), weight, inFormats, k.Info().Meaning})
 	}
-	reference.Check(t, "rules", "kinds", reference.Table([]string{"Event kind", "Default weight", "In log formats", "Meaning"}, rows))
+
+	header := []string{"Event kind", "Default weight", "In log formats", "Meaning"}
+	reference.Check(t, "rules", "kinds", reference.Table(header, rows))
 }
 
 var causeMeanings = map[block.Cause]string{
@@ -84,9 +93,11 @@ var causeMeanings = map[block.Cause]string{
 	block.Trap:          "Mail to a spamtrap.",
 	block.Complaint:     "Local users [reported](complaints.md) the client's mail as spam.",
 	block.ProtocolAbuse: "Protocol violations such as pregreet, or mail that a content filter rejected as spam.",
-	block.Flood:         "The client repeatedly exceeded the mail server's per-client limits, caused a [storm](#storms), or its sessions stalled in a [flood](flood.md#stalled-sessions). A storm or stalled sessions on the users' ports close all ports.",
-	block.Feed:          "The client is on a [feed](feeds.md).",
-	block.Manual:        "A manual block, as made by `mxshieldctl block`.",
+	block.Flood: "The client repeatedly exceeded the mail server's per-client limits, caused a [storm](#storms), " +
+		"or its sessions stalled in a [flood](flood.md#stalled-sessions). " +
+		"A storm or stalled sessions on the users' ports close all ports.",
+	block.Feed:   "The client is on a [feed](feeds.md).",
+	block.Manual: "A manual block, as made by `mxshieldctl block`.",
 }
 
 func TestReferenceCauses(t *testing.T) {
@@ -101,5 +112,7 @@ func TestReferenceCauses(t *testing.T) {
 		}
 		rows = append(rows, []string{control.DescribeCause(c), code(c), ports, causeMeanings[c]})
 	}
-	reference.Check(t, "rules", "causes", reference.Table([]string{"Shown as", "Cause", "Ports", "Meaning"}, rows))
+
+	header := []string{"Shown as", "Cause", "Ports", "Meaning"}
+	reference.Check(t, "rules", "causes", reference.Table(header, rows))
 }

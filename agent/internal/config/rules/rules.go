@@ -122,68 +122,349 @@ type Def struct {
 	description string
 }
 
-// These are the values of Def.IsForgivable.
-const forgivable, retained = true, false
-
 // Defaults defines all scoring rules. Before adding a rule, use `make bench-score` to show that it improves the
 // results for three unrelated kinds of mail host. The explicit type makes a new constant without a row a compile error.
 // Each rule also needs a label for text output; see control.DescribeRule.
 var Defaults [Count]Def = [...]Def{
-	UnknownRecipient:          {"unknown-recipient", PointsIn(CategoryDictionary, 10), maillog.UnknownRecipient, block.Dictionary, retained, "The client sends to a recipient that does not exist."},
-	UnknownWithValidRecipient: {"unknown-beside-good", PointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, retained, "The client sends to an unknown recipient in a message that also has a valid recipient."},
-	FormerRecipient:           {"unknown-former", PointsIn(CategoryDictionary, 3), maillog.UnknownRecipient, block.Dictionary, retained, "The client sends to an unknown recipient that a client with over 80 points of dictionary credit has also tried (probably a deleted mailbox)."},
-	BounceToUnknown:           {"unknown-to-bounce", PointsIn(CategoryDictionary, 0.5), maillog.UnknownRecipient, block.Dictionary, retained, "A bounce or a sender verification callout is addressed to an unknown recipient."},
-	UnknownFromCorrespondent:  {"unknown-from-correspondent", PointsIn(CategoryDictionary, 0.5), maillog.UnknownRecipient, block.Dictionary, retained, "A correspondent (a client to which three local users have sent mail, on three days) sends to an unknown recipient."},
-	BounceBurst:               {"unknown-in-a-rush", PointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, retained, "A burst of bounces or callouts goes to more than three unknown recipients, and the client has little or no recently accepted mail."},
-	Spamtrap:                  {"trap", PointsIn(CategoryDictionary, 1000), maillog.Trap, block.Trap, retained, "The client sends to a spamtrap, and its accepted mail does not [protect it](#spamtraps)."},
+	UnknownRecipient: {
+		Name:        "unknown-recipient",
+		Points:      PointsIn(CategoryDictionary, 10),
+		Kind:        maillog.UnknownRecipient,
+		Cause:       block.Dictionary,
+		description: "The client sends to a recipient that does not exist.",
+	},
+	UnknownWithValidRecipient: {
+		Name:        "unknown-beside-good",
+		Points:      PointsIn(CategoryDictionary, 5),
+		Kind:        maillog.UnknownRecipient,
+		Cause:       block.Dictionary,
+		description: "The client sends to an unknown recipient in a message that also has a valid recipient.",
+	},
+	FormerRecipient: {
+		Name:   "unknown-former",
+		Points: PointsIn(CategoryDictionary, 3),
+		Kind:   maillog.UnknownRecipient,
+		Cause:  block.Dictionary,
+		description: "The client sends to an unknown recipient " +
+			"that a client with over 80 points of dictionary credit has also tried (probably a deleted mailbox).",
+	},
+	BounceToUnknown: {
+		Name:        "unknown-to-bounce",
+		Points:      PointsIn(CategoryDictionary, 0.5),
+		Kind:        maillog.UnknownRecipient,
+		Cause:       block.Dictionary,
+		description: "A bounce or a sender verification callout is addressed to an unknown recipient.",
+	},
+	UnknownFromCorrespondent: {
+		Name:   "unknown-from-correspondent",
+		Points: PointsIn(CategoryDictionary, 0.5),
+		Kind:   maillog.UnknownRecipient,
+		Cause:  block.Dictionary,
+		description: "A correspondent (a client to which three local users have sent mail, " +
+			"on three days) sends to an unknown recipient.",
+	},
+	BounceBurst: {
+		Name:   "unknown-in-a-rush",
+		Points: PointsIn(CategoryDictionary, 5),
+		Kind:   maillog.UnknownRecipient,
+		Cause:  block.Dictionary,
+		description: "A burst of bounces or callouts goes to more than three unknown recipients, " +
+			"and the client has little or no recently accepted mail.",
+	},
+	Spamtrap: {
+		Name:        "trap",
+		Points:      PointsIn(CategoryDictionary, 1000),
+		Kind:        maillog.Trap,
+		Cause:       block.Trap,
+		description: "The client sends to a spamtrap, and its accepted mail does not [protect it](#spamtraps).",
+	},
 
-	Spam:        {"spam", PointsIn(CategorySpam, 10), maillog.SpamReject, block.ProtocolAbuse, retained, "A content filter rejects or discards a message from the client."},
-	DNSBLListed: {"listed", PointsIn(CategorySpam, 1), maillog.None, block.DNSBL, retained, "The client is listed on a DNSBL. The points are multiplied by those of the listing, or by the weight of `dnsbl_reject`."},
+	Spam: {
+		Name:        "spam",
+		Points:      PointsIn(CategorySpam, 10),
+		Kind:        maillog.SpamReject,
+		Cause:       block.ProtocolAbuse,
+		description: "A content filter rejects or discards a message from the client.",
+	},
+	DNSBLListed: {
+		Name:   "listed",
+		Points: PointsIn(CategorySpam, 1),
+		Cause:  block.DNSBL,
+		description: "The client is listed on a DNSBL. " +
+			"The points are multiplied by those of the listing, or by the weight of `dnsbl_reject`.",
+	},
 
-	Pregreet:          {"talks-first", PointsIn(CategoryProtocol, 50), maillog.Pregreet, block.ProtocolAbuse, forgivable, "The client sends before the server's greeting (pregreet)."},
-	RelayAttempt:      {"relay", PointsIn(CategoryProtocol, 15), maillog.RelayDenied, block.RelayProbe, retained, "The client is denied relaying to a new domain, or tries one recipient with a [series of senders](#relay-attempts)."},
-	RelaySameDomain:   {"relay-same-domain", PointsIn(CategoryProtocol, 0.25), maillog.RelayDenied, block.RelayProbe, retained, "A relay attempt is for a domain that the client has already tried, or for a further recipient of the same message."},
-	RelayFormerDomain: {"relay-former", PointsIn(CategoryProtocol, 1), maillog.RelayDenied, block.RelayProbe, retained, "A relay attempt is for a domain that a client with over 80 points of dictionary credit has also tried (its MX record may still point here)."},
-	TooManyErrors:     {"too-many-errors", PointsIn(CategoryProtocol, 20), maillog.TooManyErrors, block.ProtocolAbuse, forgivable, "The mail server disconnects the client after too many errors outside a mail transaction."},
-	ProtocolError:     {"protocol-error", PointsIn(CategoryProtocol, 10), maillog.ProtocolError, block.ProtocolAbuse, forgivable, "The client violates the SMTP protocol."},
-	MissingPTR:        {"no-reverse-name", PointsIn(CategoryProtocol, 1), maillog.None, block.ProtocolAbuse, retained, "The agent's own lookup finds no FCrDNS for the client. The points count five times without a PTR record, and three times for a mismatch. This lookup is made only with `dns.lists`."},
-	PTRRejected:       {PTRRejectedName, PointsIn(CategoryProtocol, 1), maillog.None, block.ProtocolAbuse, forgivable, "The mail server rejects the client because of its PTR record."},
-	HeloRejected:      {"greeting-refused", PointsIn(CategoryProtocol, 1), maillog.HeloReject, block.ProtocolAbuse, forgivable, "The mail server rejects the client's HELO name."},
-	SenderRejected:    {"sender-refused", PointsIn(CategoryProtocol, 1), maillog.SenderReject, block.ProtocolAbuse, forgivable, "The mail server rejects the sender address."},
-	RateLimit:         {"over-limit", PointsIn(CategoryProtocol, 0.5), maillog.RateLimit, block.Flood, forgivable, "The client exceeds a per-client connection or rate limit of the mail server."},
-	AuthNotOffered:    {"login-not-offered", PointsIn(CategoryProtocol, 15), maillog.AuthFailure, block.ProtocolAbuse, forgivable, "The client sends AUTH where it is not offered."},
-	AuthBeforeTLS:     {"login-too-early", PointsIn(CategoryProtocol, 2), maillog.AuthFailure, block.ProtocolAbuse, retained, "The client sends AUTH on a submission port before STARTTLS, within 45 seconds of its previous offence."},
-	CustomWeight:      {"weighted", PointsIn(CategoryProtocol, 1), maillog.None, block.ProtocolAbuse, retained, "An event has no rule of its own, but its kind has a weight in the config. The points are multiplied by that weight."},
+	Pregreet: {
+		Name:         "talks-first",
+		Points:       PointsIn(CategoryProtocol, 50),
+		Kind:         maillog.Pregreet,
+		Cause:        block.ProtocolAbuse,
+		IsForgivable: true,
+		description:  "The client sends before the server's greeting (pregreet).",
+	},
+	RelayAttempt: {
+		Name:   "relay",
+		Points: PointsIn(CategoryProtocol, 15),
+		Kind:   maillog.RelayDenied,
+		Cause:  block.RelayProbe,
+		description: "The client is denied relaying to a new domain, " +
+			"or tries one recipient with a [series of senders](#relay-attempts).",
+	},
+	RelaySameDomain: {
+		Name:   "relay-same-domain",
+		Points: PointsIn(CategoryProtocol, 0.25),
+		Kind:   maillog.RelayDenied,
+		Cause:  block.RelayProbe,
+		description: "A relay attempt is for a domain that the client has already tried, " +
+			"or for a further recipient of the same message.",
+	},
+	RelayFormerDomain: {
+		Name:   "relay-former",
+		Points: PointsIn(CategoryProtocol, 1),
+		Kind:   maillog.RelayDenied,
+		Cause:  block.RelayProbe,
+		description: "A relay attempt is for a domain " +
+			"that a client with over 80 points of dictionary credit has also tried " +
+			"(its MX record may still point here).",
+	},
+	TooManyErrors: {
+		Name:         "too-many-errors",
+		Points:       PointsIn(CategoryProtocol, 20),
+		Kind:         maillog.TooManyErrors,
+		Cause:        block.ProtocolAbuse,
+		IsForgivable: true,
+		description:  "The mail server disconnects the client after too many errors outside a mail transaction.",
+	},
+	ProtocolError: {
+		Name:         "protocol-error",
+		Points:       PointsIn(CategoryProtocol, 10),
+		Kind:         maillog.ProtocolError,
+		Cause:        block.ProtocolAbuse,
+		IsForgivable: true,
+		description:  "The client violates the SMTP protocol.",
+	},
+	MissingPTR: {
+		Name:   "no-reverse-name",
+		Points: PointsIn(CategoryProtocol, 1),
+		Cause:  block.ProtocolAbuse,
+		description: "The agent's own lookup finds no FCrDNS for the client. " +
+			"The points count five times without a PTR record, and three times for a mismatch. " +
+			"This lookup is made only with `dns.lists`.",
+	},
+	PTRRejected: {
+		Name:         PTRRejectedName,
+		Points:       PointsIn(CategoryProtocol, 1),
+		Cause:        block.ProtocolAbuse,
+		IsForgivable: true,
+		description:  "The mail server rejects the client because of its PTR record.",
+	},
+	HeloRejected: {
+		Name:         "greeting-refused",
+		Points:       PointsIn(CategoryProtocol, 1),
+		Kind:         maillog.HeloReject,
+		Cause:        block.ProtocolAbuse,
+		IsForgivable: true,
+		description:  "The mail server rejects the client's HELO name.",
+	},
+	SenderRejected: {
+		Name:         "sender-refused",
+		Points:       PointsIn(CategoryProtocol, 1),
+		Kind:         maillog.SenderReject,
+		Cause:        block.ProtocolAbuse,
+		IsForgivable: true,
+		description:  "The mail server rejects the sender address.",
+	},
+	RateLimit: {
+		Name:         "over-limit",
+		Points:       PointsIn(CategoryProtocol, 0.5),
+		Kind:         maillog.RateLimit,
+		Cause:        block.Flood,
+		IsForgivable: true,
+		description:  "The client exceeds a per-client connection or rate limit of the mail server.",
+	},
+	AuthNotOffered: {
+		Name:         "login-not-offered",
+		Points:       PointsIn(CategoryProtocol, 15),
+		Kind:         maillog.AuthFailure,
+		Cause:        block.ProtocolAbuse,
+		IsForgivable: true,
+		description:  "The client sends AUTH where it is not offered.",
+	},
+	AuthBeforeTLS: {
+		Name:   "login-too-early",
+		Points: PointsIn(CategoryProtocol, 2),
+		Kind:   maillog.AuthFailure,
+		Cause:  block.ProtocolAbuse,
+		description: "The client sends AUTH on a submission port before STARTTLS, " +
+			"within 45 seconds of its previous offence.",
+	},
+	CustomWeight: {
+		Name:   "weighted",
+		Points: PointsIn(CategoryProtocol, 1),
+		Cause:  block.ProtocolAbuse,
+		description: "An event has no rule of its own, but its kind has a weight in the config. " +
+			"The points are multiplied by that weight.",
+	},
 
-	Stalled:           {"stalled", PointsIn(CategoryProtocol, 40), maillog.None, block.Flood, forgivable, "During a [flood](flood.md#stalled-sessions), an unknown client keeps the server waiting, and neither delivers mail nor logs in."},
-	StalledNoName:     {"stalled-no-name", PointsIn(CategoryProtocol, 60), maillog.None, block.Flood, forgivable, "Replaces `stalled` if DNS shows that the client has no mail server's name."},
-	StalledSubmission: {"stalled-submission", PointsIn(CategoryProtocol, 40), maillog.None, block.Flood, retained, "Replaces `stalled` on a submission port. The block then closes all protected ports."},
-	Storm:             {"storm", PointsIn(CategoryProtocol, 100), maillog.None, block.Flood, retained, "A client without accepted mail or logins causes a [storm](#storms) of fruitless sessions or rejections."},
-	StormSubmission:   {"storm-submission", PointsIn(CategoryProtocol, 100), maillog.None, block.Flood, retained, "Replaces `storm` on the submission and mailbox ports. The block then closes all protected ports."},
+	Stalled: {
+		Name:         "stalled",
+		Points:       PointsIn(CategoryProtocol, 40),
+		Cause:        block.Flood,
+		IsForgivable: true,
+		description: "During a [flood](flood.md#stalled-sessions), an unknown client keeps the server waiting, " +
+			"and neither delivers mail nor logs in.",
+	},
+	StalledNoName: {
+		Name:         "stalled-no-name",
+		Points:       PointsIn(CategoryProtocol, 60),
+		Cause:        block.Flood,
+		IsForgivable: true,
+		description:  "Replaces `stalled` if DNS shows that the client has no mail server's name.",
+	},
+	StalledSubmission: {
+		Name:        "stalled-submission",
+		Points:      PointsIn(CategoryProtocol, 40),
+		Cause:       block.Flood,
+		description: "Replaces `stalled` on a submission port. The block then closes all protected ports.",
+	},
+	Storm: {
+		Name:   "storm",
+		Points: PointsIn(CategoryProtocol, 100),
+		Cause:  block.Flood,
+		description: "A client without accepted mail or logins causes a [storm](#storms) of fruitless sessions " +
+			"or rejections.",
+	},
+	StormSubmission: {
+		Name:   "storm-submission",
+		Points: PointsIn(CategoryProtocol, 100),
+		Cause:  block.Flood,
+		description: "Replaces `storm` on the submission and mailbox ports. " +
+			"The block then closes all protected ports.",
+	},
 
-	FailedLogin:         {"wrong-login", PointsIn(CategoryBruteForce, 15), maillog.AuthFailure, block.AuthBrute, retained, "A login fails with a username that the client has not tried in the last 14 days."},
-	FailedLoginNoName:   {"wrong-login-nameless", PointsIn(CategoryBruteForce, 0.7), maillog.AuthFailure, block.AuthBrute, retained, "A login fails, and the username is not logged or was tried before. [Repeats](#repeats) has the conditions."},
-	RapidLoginRetry:     {"hammers-login", PointsIn(CategoryBruteForce, 7), maillog.AuthFailure, block.AuthBrute, retained, "A login with a repeated or unlogged username fails [rapidly](#repeats)."},
-	RapidRecipientRetry: {"hammers-recipient", PointsIn(CategoryDictionary, 5), maillog.UnknownRecipient, block.Dictionary, retained, "An unknown client retries an unknown recipient [rapidly](#repeats)."},
+	FailedLogin: {
+		Name:        "wrong-login",
+		Points:      PointsIn(CategoryBruteForce, 15),
+		Kind:        maillog.AuthFailure,
+		Cause:       block.AuthBrute,
+		description: "A login fails with a username that the client has not tried in the last 14 days.",
+	},
+	FailedLoginNoName: {
+		Name:   "wrong-login-nameless",
+		Points: PointsIn(CategoryBruteForce, 0.7),
+		Kind:   maillog.AuthFailure,
+		Cause:  block.AuthBrute,
+		description: "A login fails, and the username is not logged or was tried before. " +
+			"[Repeats](#repeats) has the conditions.",
+	},
+	RapidLoginRetry: {
+		Name:        "hammers-login",
+		Points:      PointsIn(CategoryBruteForce, 7),
+		Kind:        maillog.AuthFailure,
+		Cause:       block.AuthBrute,
+		description: "A login with a repeated or unlogged username fails [rapidly](#repeats).",
+	},
+	RapidRecipientRetry: {
+		Name:        "hammers-recipient",
+		Points:      PointsIn(CategoryDictionary, 5),
+		Kind:        maillog.UnknownRecipient,
+		Cause:       block.Dictionary,
+		description: "An unknown client retries an unknown recipient [rapidly](#repeats).",
+	},
 
-	PeerScore:           {"elsewhere", [NumCategories]float32{CategoryDictionary: 1, CategorySpam: 1, CategoryProtocol: 1}, maillog.None, block.Dictionary, retained, "Cluster peers have scored the client. Their points are added to the highest of these three scores: at most 50 from one peer, and 75 from all peers together."},
-	RecentRecipient:     {"known", PointsIn(CategoryDictionary, 0), maillog.None, block.NoCause, retained, "Not counted: the rejected recipient has recently received mail, so the fault is probably the server's."},
-	GreylistedRecipient: {"greylisted-valid", PointsIn(CategoryDictionary, 0), maillog.None, block.NoCause, retained, "A recipient that is known to exist is greylisted. It offsets the next two unknown recipients."},
-	OffsetRecipient:     {"unknown-offset", PointsIn(CategoryDictionary, 0), maillog.None, block.NoCause, retained, "Not counted: a greylisted valid recipient offsets this unknown one."},
-	RepeatedMistake:     {"again", PointsIn(CategoryDictionary, 0), maillog.None, block.NoCause, retained, "Not counted: the event repeats an earlier mistake, is the mistake of a local user, or is a temporary rejection of a HELO name, sender or PTR record."},
+	PeerScore: {
+		Name:   "elsewhere",
+		Points: [NumCategories]float32{CategoryDictionary: 1, CategorySpam: 1, CategoryProtocol: 1},
+		Cause:  block.Dictionary,
+		description: "Cluster peers have scored the client. " +
+			"Their points are added to the highest of these three scores: " +
+			"at most 50 from one peer, and 75 from all peers together.",
+	},
+	RecentRecipient: {
+		Name:   "known",
+		Points: PointsIn(CategoryDictionary, 0),
+		description: "Not counted: the rejected recipient has recently received mail, " +
+			"so the fault is probably the server's.",
+	},
+	GreylistedRecipient: {
+		Name:        "greylisted-valid",
+		Points:      PointsIn(CategoryDictionary, 0),
+		description: "A recipient that is known to exist is greylisted. It offsets the next two unknown recipients.",
+	},
+	OffsetRecipient: {
+		Name:        "unknown-offset",
+		Points:      PointsIn(CategoryDictionary, 0),
+		description: "Not counted: a greylisted valid recipient offsets this unknown one.",
+	},
+	RepeatedMistake: {
+		Name:   "again",
+		Points: PointsIn(CategoryDictionary, 0),
+		description: "Not counted: the event repeats an earlier mistake, is the mistake of a local user, " +
+			"or is a temporary rejection of a HELO name, sender or PTR record.",
+	},
 
-	MessageAccepted:           {"accepted", [NumCategories]float32{CategoryDictionary: -24, CategorySpam: -20, CategoryProtocol: -15}, maillog.None, block.NoCause, retained, "The mail server accepts a message from the client."},
-	AcceptedAwaitingRecipient: {"accepted-unnamed", [NumCategories]float32{CategoryDictionary: -8, CategorySpam: -20}, maillog.None, block.NoCause, retained, "Replaces `accepted` while the recipients of three earlier messages have not been logged yet."},
-	RecipientLoggedLate:       {"named-late", PointsIn(CategoryDictionary, 8), maillog.None, block.NoCause, retained, "Cancels the `accepted-unnamed` credit if the recipient has recently had mail from the client."},
-	NewRecipient:              {"new-reader", [NumCategories]float32{CategoryDictionary: -24, CategoryProtocol: -15}, maillog.None, block.NoCause, retained, "An accepted message is delivered to a further recipient that has not recently had mail from the client."},
-	SameRecipient:             {"same-reader", [NumCategories]float32{CategoryDictionary: 24, CategoryProtocol: 15}, maillog.None, block.NoCause, retained, "Cancels the `accepted` credit if the recipient has recently had mail from the client."},
-	RegularRecipient:          {"regular-reader", [NumCategories]float32{CategoryDictionary: 22, CategoryProtocol: 14}, maillog.None, block.NoCause, retained, "Replaces `same-reader` for a client that sends to six or more recipients, so that a small credit remains."},
-	ViolationForgiven:         {"forgiven", PointsIn(CategoryProtocol, -1), maillog.None, block.NoCause, retained, "An accepted message cancels the points for earlier protocol violations. The rule applies once per point."},
-	CreditRevoked:             {"taken-back", [NumCategories]float32{CategoryDictionary: 24, CategorySpam: 20, CategoryProtocol: 15}, maillog.None, block.NoCause, retained, "Cancels the `accepted` credit if the message is later rejected or discarded."},
-	LoginSuccess:              {"login", PointsIn(CategoryBruteForce, -20), maillog.None, block.NoCause, retained, "A user logs in from the client for the first time. The credit is also given once per user on each day with a login."},
-	MistypedPassword:          {"mistyped", PointsIn(CategoryBruteForce, -15), maillog.None, block.NoCause, retained, "A login succeeds with a username that failed before."},
+	MessageAccepted: {
+		Name:        "accepted",
+		Points:      [NumCategories]float32{CategoryDictionary: -24, CategorySpam: -20, CategoryProtocol: -15},
+		description: "The mail server accepts a message from the client.",
+	},
+	AcceptedAwaitingRecipient: {
+		Name:        "accepted-unnamed",
+		Points:      [NumCategories]float32{CategoryDictionary: -8, CategorySpam: -20},
+		description: "Replaces `accepted` while the recipients of three earlier messages have not been logged yet.",
+	},
+	RecipientLoggedLate: {
+		Name:        "named-late",
+		Points:      PointsIn(CategoryDictionary, 8),
+		description: "Cancels the `accepted-unnamed` credit if the recipient has recently had mail from the client.",
+	},
+	NewRecipient: {
+		Name:   "new-reader",
+		Points: [NumCategories]float32{CategoryDictionary: -24, CategoryProtocol: -15},
+		description: "An accepted message is delivered to a further recipient " +
+			"that has not recently had mail from the client.",
+	},
+	SameRecipient: {
+		Name:        "same-reader",
+		Points:      [NumCategories]float32{CategoryDictionary: 24, CategoryProtocol: 15},
+		description: "Cancels the `accepted` credit if the recipient has recently had mail from the client.",
+	},
+	RegularRecipient: {
+		Name:   "regular-reader",
+		Points: [NumCategories]float32{CategoryDictionary: 22, CategoryProtocol: 14},
+		description: "Replaces `same-reader` for a client that sends to six or more recipients, " +
+			"so that a small credit remains.",
+	},
+	ViolationForgiven: {
+		Name:   "forgiven",
+		Points: PointsIn(CategoryProtocol, -1),
+		description: "An accepted message cancels the points for earlier protocol violations. " +
+			"The rule applies once per point.",
+	},
+	CreditRevoked: {
+		Name:        "taken-back",
+		Points:      [NumCategories]float32{CategoryDictionary: 24, CategorySpam: 20, CategoryProtocol: 15},
+		description: "Cancels the `accepted` credit if the message is later rejected or discarded.",
+	},
+	LoginSuccess: {
+		Name:   "login",
+		Points: PointsIn(CategoryBruteForce, -20),
+		description: "A user logs in from the client for the first time. " +
+			"The credit is also given once per user on each day with a login.",
+	},
+	MistypedPassword: {
+		Name:        "mistyped",
+		Points:      PointsIn(CategoryBruteForce, -15),
+		description: "A login succeeds with a username that failed before.",
+	},
 
-	Complaint: {"complaint", PointsIn(CategorySpam, 5), maillog.None, block.Complaint, retained, "A local user [reports](complaints.md) the client's mail as spam. A known sender gets at most 50 points from complaints."},
+	Complaint: {
+		Name:   "complaint",
+		Points: PointsIn(CategorySpam, 5),
+		Cause:  block.Complaint,
+		description: "A local user [reports](complaints.md) the client's mail as spam. " +
+			"A known sender gets at most 50 points from complaints.",
+	},
 }
 
 // PointsIn returns a points array in which only category c is set.
@@ -202,29 +483,37 @@ func (r Rule) String() string {
 // Configure returns the scoring rules with the config applied. If the weight of an event kind differs from
 // DefaultWeights, the points of that kind's rules are scaled by the same ratio. Points that are configured under a
 // rule's name replace that rule's points.
-func Configure(w [maillog.NumKinds]float64, points map[string]float64) [Count]Def {
-	t := Defaults
-	was := DefaultWeights()
-	for i := range t {
-		r := &t[i]
-		if r.Kind != maillog.None {
-			for c := range r.Points {
-				r.Points[c] *= float32(w[r.Kind] / was[r.Kind])
-			}
-		}
-		p, ok := points[r.Name]
-		for c, was := range Defaults[i].Points {
-			if ok && was != 0 {
-				r.Points[c] = float32(math.Copysign(p, float64(was)))
+func Configure(weights [maillog.NumKinds]float64, points map[string]float64) [Count]Def {
+	defs := Defaults
+	defaultWeights := DefaultWeights()
+	for i := range defs {
+		def := &defs[i]
+		configured, isConfigured := points[def.Name]
+		for category, builtin := range Defaults[i].Points {
+			switch {
+			case isConfigured && builtin != 0:
+				def.Points[category] = float32(math.Copysign(configured, float64(builtin)))
+			case def.Kind != maillog.None:
+				def.Points[category] *= float32(weights[def.Kind] / defaultWeights[def.Kind])
 			}
 		}
 	}
-	for back, gave := range map[Rule]Rule{SameRecipient: MessageAccepted, RegularRecipient: MessageAccepted, CreditRevoked: MessageAccepted, RecipientLoggedLate: AcceptedAwaitingRecipient} {
-		for c, p := range t[gave].Points { // never cancel more credit than was given, or accepted mail would be penalized
-			t[back].Points[c] = min(t[back].Points[c], max(0, -p))
+
+	// Never cancel more credit than was given, or accepted mail would be penalized.
+	for canceling, credit := range canceledCredits {
+		for category, given := range defs[credit].Points {
+			defs[canceling].Points[category] = min(defs[canceling].Points[category], max(0, -given))
 		}
 	}
-	return t
+	return defs
+}
+
+// canceledCredits maps each rule that cancels a credit to the rule that gave it.
+var canceledCredits = map[Rule]Rule{
+	SameRecipient:       MessageAccepted,
+	RegularRecipient:    MessageAccepted,
+	CreditRevoked:       MessageAccepted,
+	RecipientLoggedLate: AcceptedAwaitingRecipient,
 }
 
 // DefaultWeights returns the default weight of each event kind. A configured weight scales the rules for its kind by
@@ -267,8 +556,10 @@ func EffectivePoints(weights [maillog.NumKinds]float64, points map[string]float6
 			continue
 		}
 		largest := slices.MaxFunc(r.Points[:], func(a, b float32) int { return cmp.Compare(max(a, -a), max(b, -b)) })
-		all[r.Name] = float64(int64(math.Round(float64(largest)*1e4))) / 1e4 // removes float32 rounding errors and negative zero
+		// Remove float32 rounding errors and negative zero.
+		all[r.Name] = float64(int64(math.Round(float64(largest)*1e4))) / 1e4
 	}
+
 	for k, w := range weights {
 		if ForKind[k] == None && w > 0 {
 			all[maillog.Kind(k).String()] = w

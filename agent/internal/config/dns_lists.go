@@ -1,0 +1,186 @@
+package config
+
+import (
+	"fmt"
+	"maps"
+	"math"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
+)
+
+// This file validates dns.lists.
+
+const dnsblHint = `use an entry such as {zone: zen.spamhaus.org}, {zone: bl.example.net, codes: {"127.0.0.2": 60}} ` +
+	`or "bl.example.net=127.0.0.[2..11]*2"`
+
+// checkDNSBLs validates dns.lists.
+func (c *checker) checkDNSBLs(items []any) {
+	dns := &c.cfg.DNS
+	dns.DetectLists = items == nil
+
+	for i, item := range items {
+		at := fmt.Sprintf("$.dns.lists[%d]", i)
+		var list dnsbl.List
+		ok := false
+		switch item := item.(type) {
+		case string:
+			list, ok = c.parseDNSBLString(at, item)
+		case map[string]any:
+			list, ok = c.parseDNSBLMapping(at, item)
+		default:
+			c.errorf(at, dnsblHint, "expected a string or a mapping")
+		}
+		if !ok {
+			continue
+		}
+
+		if slices.ContainsFunc(dns.Lists, func(other dnsbl.List) bool { return other.Zone == list.Zone }) {
+			c.errorf(at, "put all of its return codes in one entry", "duplicate DNSBL %s", list.Name)
+			continue
+		}
+		dns.Lists = append(dns.Lists, list)
+	}
+}
+
+// zenParts holds the first labels of the Spamhaus zones that ZEN includes.
+var zenParts = []string{"zen", "sbl", "xbl", "pbl", "css", "sbl-xbl"}
+
+// checkZENOverlap reports the DNSBLs that are configured in addition to Spamhaus ZEN, although it includes them.
+func (c *checker) checkZENOverlap() {
+	lists := c.cfg.DNS.Lists
+	zen := slices.IndexFunc(lists, func(l dnsbl.List) bool {
+		return l.Zone == "zen.spamhaus.org" || l.Zone == "zen.dq.spamhaus.net"
+	})
+	if zen < 0 {
+		return
+	}
+
+	for i, list := range lists {
+		label, _, _ := strings.Cut(list.Zone, ".")
+		if i != zen && strings.Contains(list.Zone, "spamhaus.") && slices.Contains(zenParts, label) {
+			c.errorf(fmt.Sprintf("$.dns.lists[%d]", i), "remove this entry",
+				"%s is included in %s, so a listed client would be scored twice", list.Name, lists[zen].Name)
+		}
+	}
+}
+
+// parseDNSBLString parses a dns.lists item that is a string: either an entry in postscreen_dnsbl_sites syntax or the
+// zone name of a preset.
+func (c *checker) parseDNSBLString(at, s string) (dnsbl.List, bool) {
+	list, err := dnsbl.ParseSite(s)
+	switch {
+	case err != nil:
+		c.errorf(at, dnsblHint, "%v", err)
+		return list, false
+	case list.NeedsKey():
+		c.errorf(at, "write {zone: "+list.Zone+", key_file: /etc/mxshield/dqs.key}", "%s requires key_file", list.Name)
+		return list, false
+	}
+	return list, true
+}
+
+// dnsblKeys holds the keys of a dns.lists item.
+var dnsblKeys = []string{"zone", "codes", "key_file", "rate", "daily"}
+
+func (c *checker) parseDNSBLMapping(at string, mapping map[string]any) (list dnsbl.List, ok bool) {
+	errsBefore := len(c.errs)
+	for _, k := range slices.Sorted(maps.Keys(mapping)) {
+		if !slices.Contains(dnsblKeys, k) {
+			c.errorf(at, "use one of these keys: "+strings.Join(dnsblKeys, ", "), "unknown key %.40q", k)
+		}
+	}
+
+	zone, _ := mapping["zone"].(string)
+	if zone == "" {
+		c.errorf(at, dnsblHint, "zone is missing")
+		return list, false
+	}
+	list, err := dnsbl.NewList(zone)
+	if err != nil {
+		c.errorf(at+".zone", dnsblHint, "%v", err)
+		return list, false
+	}
+
+	if v, has := mapping["codes"]; has {
+		list.Codes = c.parseDNSBLCodes(at, v)
+	} else if len(list.Codes) == 0 && list.DefunctReason() == "" {
+		advice := `assign points to its return codes, as in codes: {"127.0.0.2": 60}, or use a preset: ` +
+			strings.Join(dnsbl.Presets(), ", ")
+		c.errorf(at, advice, "codes is required because %s is not a preset", list.Name)
+	}
+
+	if v, has := mapping["key_file"]; has {
+		path, isText := v.(string)
+		if !isText || !filepath.IsAbs(path) {
+			c.errorf(at+".key_file", absolutePathHint, "not an absolute path")
+		}
+		list.KeyFile = path
+	}
+	if list.NeedsKey() && list.KeyFile == "" {
+		c.errorf(at, "add key_file: /etc/mxshield/dqs.key", "%s requires key_file", list.Name)
+	}
+
+	if v, has := mapping["rate"]; has {
+		list.Rate = c.parseQueryLimit(at+".rate", v, 10_000)
+	}
+	if v, has := mapping["daily"]; has {
+		list.DailyBudget = int(c.parseQueryLimit(at+".daily", v, 1e9))
+	}
+
+	return list, len(c.errs) == errsBefore
+}
+
+// parseQueryLimit returns v if it is a number from 1 to upper.
+func (c *checker) parseQueryLimit(at string, v any, upper float64) float64 {
+	n, isNumber := asNumber(v)
+	if isNumber && n >= 1 && n <= upper {
+		return n
+	}
+	c.errorf(at, fmt.Sprintf("use a number from 1 to %.0f", upper), "%s is out of range", describeValue(v))
+	return 0
+}
+
+func (c *checker) parseDNSBLCodes(at string, v any) (codes []dnsbl.Code) {
+	at += ".codes"
+	mapping, ok := v.(map[string]any)
+	if !ok || len(mapping) == 0 || len(mapping) > maxDNSBLCodes {
+		c.errorf(at, `write codes: {"127.0.0.2": 60, "127.0.0.[4..7]": 30}`,
+			"expected a mapping of 1 to %d return code patterns to points", maxDNSBLCodes)
+		return nil
+	}
+
+	for _, code := range slices.Sorted(maps.Keys(mapping)) {
+		pattern, err := dnsbl.ParsePattern(code)
+		if err != nil {
+			c.errorf(at, "use a return code such as 127.0.0.2, or a pattern such as 127.0.0.[4..7]", "%v", err)
+			continue
+		}
+
+		points, isNumber := asNumber(mapping[code])
+		if !isNumber || math.IsNaN(points) || math.Abs(points) > dnsbl.MaxPoints {
+			advice := fmt.Sprintf("use points from -%d to %[1]d; negative points are for DNSWLs, "+
+				"and a client is blocked at block.threshold", dnsbl.MaxPoints)
+			c.errorf(at, advice, "%.40q: %s is out of range", code, describeValue(mapping[code]))
+			continue
+		}
+		codes = append(codes, dnsbl.Code{Pattern: pattern, Points: points})
+	}
+	return codes
+}
+
+func asNumber(v any) (float64, bool) {
+	switch n := v.(type) {
+	case int:
+		return float64(n), true
+	case int64:
+		return float64(n), true
+	case uint64:
+		return float64(n), true
+	case float64:
+		return n, true
+	}
+	return 0, false
+}
