@@ -60,31 +60,34 @@ func (a *storedAudit) isBefore(t time.Time) bool {
 	return a.Written.Before(t)
 }
 
-func auditKey(n uint64, p netip.Prefix) []byte {
-	k := seqKey(n)
+func auditKey(seq uint64, p netip.Prefix) []byte {
+	key := seqKey(seq)
 	if !p.IsValid() {
-		return k
+		return key
 	}
-	a := p.Addr().As16()
+
+	addr := p.Addr().As16()
 	bits := p.Bits()
 	if p.Addr().Is4() {
 		bits += 96
 	}
-	return append(append(k, byte(bits)), a[:]...)
+	key = append(key, byte(bits))
+	return append(key, addr[:]...)
 }
 
 // auditPrefix decodes the IP prefix in the key of an audit record. known is false if the key does not contain one.
-func auditPrefix(k []byte) (p netip.Prefix, known bool) {
-	if len(k) != 8+1+16 {
+func auditPrefix(key []byte) (p netip.Prefix, known bool) {
+	if len(key) != 8+1+16 {
 		return p, false
 	}
-	a := netip.AddrFrom16([16]byte(k[9:]))
-	bits := int(k[8])
-	if a.Is4In6() && bits >= 96 {
-		a = a.Unmap()
-		bits = bits - 96
+
+	addr := netip.AddrFrom16([16]byte(key[9:]))
+	bits := int(key[8])
+	if addr.Is4In6() && bits >= 96 {
+		addr = addr.Unmap()
+		bits -= 96
 	}
-	return netip.PrefixFrom(a, bits), true
+	return netip.PrefixFrom(addr, bits), true
 }
 
 func auditBucketIndex(a *Audit) int {
@@ -101,44 +104,53 @@ func writeAudit(tx *bolt.Tx, list []Audit, counts [2]int, trustedNow time.Time) 
 	for i := range list {
 		remaining[auditBucketIndex(&list[i])]++
 	}
+
 	for i := range list {
-		a := &list[i]
-		which := auditBucketIndex(a)
+		record := &list[i]
+		which := auditBucketIndex(record)
 		remaining[which]--
 		if remaining[which] >= maxAuditRecords {
 			continue // newer records in this batch would evict it immediately
 		}
-		v, err := json.Marshal(newStoredAudit(a, trustedNow))
+
+		value, err := json.Marshal(newStoredAudit(record, trustedNow))
 		if err != nil {
 			return counts, err
 		}
-		n, err := tx.Bucket(auditBuckets[manualAudit]).NextSequence()
+		seq, err := tx.Bucket(auditBuckets[manualAudit]).NextSequence()
 		if err != nil {
 			return counts, err
 		}
-		b := tx.Bucket(auditBuckets[which])
-		b.FillPercent = 0.95
-		if err := b.Put(auditKey(n, a.Prefix), v); err != nil {
+
+		bucket := tx.Bucket(auditBuckets[which])
+		bucket.FillPercent = 0.95
+		if err := bucket.Put(auditKey(seq, record.Prefix), value); err != nil {
 			return counts, err
 		}
 		counts[which]++
 	}
+
 	for which, name := range auditBuckets {
 		if counts[which] <= maxAuditRecords {
 			continue
 		}
-		b := tx.Bucket(name)
-		evicted := map[string][]byte{}
-		c := b.Cursor()
-		for k, _ := c.First(); k != nil && counts[which] > maxAuditRecords; k, _ = c.Next() {
-			evicted[string(k)] = nil
-			counts[which]--
-		}
-		if err := putAll(b, evicted); err != nil {
+		evicted, err := evictOldest(tx.Bucket(name), counts[which]-maxAuditRecords)
+		if err != nil {
 			return counts, err
 		}
+		counts[which] -= evicted
 	}
 	return counts, nil
+}
+
+// evictOldest deletes the first n records of a bucket, and returns how many there were.
+func evictOldest(bucket *bolt.Bucket, n int) (int, error) {
+	evicted := map[string][]byte{}
+	cursor := bucket.Cursor()
+	for k, _ := cursor.First(); k != nil && len(evicted) < n; k, _ = cursor.Next() {
+		evicted[string(k)] = nil
+	}
+	return len(evicted), putAll(bucket, evicted)
 }
 
 // History returns up to limit audit records whose prefix overlaps p, newest first. If p is invalid, all records match.
@@ -150,26 +162,41 @@ func (s *Store) History(p netip.Prefix, limit int) (list []Audit, err error) {
 			cursors[i] = tx.Bucket(name).Cursor()
 			keys[i], vals[i] = cursors[i].Last()
 		}
+
+		// Merge the two buckets by their common sequence numbers.
 		for len(list) < limit {
-			i := manualAudit
-			switch {
-			case keys[manualAudit] == nil && keys[automaticAudit] == nil:
-				return nil
-			case keys[manualAudit] == nil, keys[automaticAudit] != nil && keySeq(keys[automaticAudit]) > keySeq(keys[manualAudit]):
-				i = automaticAudit
+			manual, automatic := keys[manualAudit], keys[automaticAudit]
+			if manual == nil && automatic == nil {
+				break
 			}
-			if of, known := auditPrefix(keys[i]); !p.IsValid() || !known || of.Overlaps(p) {
-				var a Audit
-				// A record that cannot be decoded is skipped.
-				if json.Unmarshal(vals[i], &a) == nil && (!p.IsValid() || a.Prefix.IsValid() && a.Prefix.Overlaps(p)) {
-					list = append(list, a)
-				}
+			newest := manualAudit
+			if manual == nil || keySeq(automatic) > keySeq(manual) {
+				newest = automaticAudit
 			}
-			keys[i], vals[i] = cursors[i].Prev()
+
+			if record, ok := decodeMatchingAudit(keys[newest], vals[newest], p); ok {
+				list = append(list, record)
+			}
+			keys[newest], vals[newest] = cursors[newest].Prev()
 		}
 		return nil
 	})
 	return list, err
+}
+
+// decodeMatchingAudit decodes an audit record if its prefix overlaps p, or if p is invalid. ok is false for other
+// records, and for those that cannot be decoded.
+func decodeMatchingAudit(key, value []byte, p netip.Prefix) (_ Audit, ok bool) {
+	matchesAll := !p.IsValid()
+	if inKey, known := auditPrefix(key); known && !matchesAll && !inKey.Overlaps(p) {
+		return Audit{}, false
+	}
+
+	var record Audit
+	if json.Unmarshal(value, &record) != nil {
+		return Audit{}, false
+	}
+	return record, matchesAll || record.Prefix.Overlaps(p)
 }
 
 // keySeq returns the sequence number at the start of a key, or 0 if the key is too short.

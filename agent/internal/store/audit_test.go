@@ -22,9 +22,7 @@ func addAuditRecords(t *testing.T, s *Store, who string, n int) {
 			b.Audit = append(b.Audit, Audit{Time: t0, Who: who, Action: "block", Prefix: netip.PrefixFrom(a, 32)})
 			n--
 		}
-		if err := s.Commit(&b); err != nil {
-			t.Fatal(err)
-		}
+		mustCommit(t, s, &b)
 	}
 }
 
@@ -36,34 +34,32 @@ func TestAutomaticBlocksDoNotEvictManualAuditRecords(t *testing.T) {
 	s := mustOpen(t, path)
 	p := netip.MustParsePrefix("203.0.113.7/32")
 	manual := Audit{Time: t0, Who: "postmaster (uid 1000)", Action: "unblock", Prefix: p, Detail: "customer called"}
-	if err := s.Commit(&Batch{Audit: []Audit{manual}}); err != nil {
-		t.Fatal(err)
-	}
+
+	mustCommit(t, s, &Batch{Audit: []Audit{manual}})
 	addAuditRecords(t, s, "agent", maxAuditRecords/2)
 	s.Close()
 	s = mustOpen(t, path) // reopening recounts the stored records
 	addAuditRecords(t, s, "agent", maxAuditRecords/2+20_000)
+
+	// A search for one address must not decode all records.
 	one := testing.AllocsPerRun(1, func() {
-		h, err := s.History(p, 20)
-		if err != nil || len(h) != 1 || h[0] != manual {
-			t.Errorf("%+v, %v", h, err)
+		if got := mustHistory(t, s, p, 20); len(got) != 1 || got[0] != manual {
+			t.Errorf("History(%s) = %+v, want only %+v", p, got, manual)
 		}
 	})
 	all := testing.AllocsPerRun(1, func() {
-		if h, err := s.History(netip.Prefix{}, 3*maxAuditRecords); err != nil || len(h) != maxAuditRecords+1 {
-			t.Errorf("%d records, %v; want %d", len(h), err, maxAuditRecords+1)
+		if got := len(mustHistory(t, s, netip.Prefix{}, 3*maxAuditRecords)); got != maxAuditRecords+1 {
+			t.Errorf("the whole history has %d records, want %d", got, maxAuditRecords+1)
 		}
 	})
-	// A search for one address must not decode all records.
 	if one > all/100 {
-		t.Errorf("searching for one address among %d records allocates %.0f times, reading them all %.0f times", maxAuditRecords, one, all)
-	} else {
-		t.Logf("search allocates %.4f of what reading all does", one/all)
+		t.Errorf("a search for one address allocates %.0f times, want at most 1%% of the %.0f for all", one, all)
 	}
+
 	s.Close()
 	s = mustOpen(t, path)
-	if s.auditCounts != [2]int{1, maxAuditRecords} {
-		t.Errorf("audit record counts: %v", s.auditCounts)
+	if want := [2]int{1, maxAuditRecords}; s.auditCounts != want {
+		t.Errorf("audit record counts after reopening = %v, want %v", s.auditCounts, want)
 	}
 }
 
@@ -71,8 +67,10 @@ func TestAutomaticBlocksDoNotEvictManualAuditRecords(t *testing.T) {
 // from older files, which had one bucket and no prefix in the key.
 func TestHistoryMergesAuditBucketsInWriteOrder(t *testing.T) {
 	s := mustOpen(t, filepath.Join(t.TempDir(), "state.db"))
+
+	// Write record 0 in the old format.
 	old := Audit{Time: t0, Who: "agent", Action: "block", Prefix: netip.MustParsePrefix("2001:db8::/64"), Detail: "0"}
-	if err := s.update(func(tx *bolt.Tx) error {
+	err := s.update(func(tx *bolt.Tx) error {
 		b := tx.Bucket(auditBuckets[manualAudit])
 		n, err := b.NextSequence()
 		if err != nil {
@@ -83,9 +81,12 @@ func TestHistoryMergesAuditBucketsInWriteOrder(t *testing.T) {
 			return err
 		}
 		return b.Put(seqKey(n), v)
-	}); err != nil {
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
+
+	// Write records 1 to 9, each with an earlier time than the one before.
 	for i := 1; i < 10; i++ {
 		a := Audit{
 			Time:   t0.Add(-time.Duration(i) * time.Hour),
@@ -98,27 +99,28 @@ func TestHistoryMergesAuditBucketsInWriteOrder(t *testing.T) {
 			a.Action = "off"
 			a.Prefix = netip.Prefix{}
 		}
-		if err := s.Commit(&Batch{Audit: []Audit{a}}); err != nil {
-			t.Fatal(err)
-		}
+		mustCommit(t, s, &Batch{Audit: []Audit{a}})
 	}
-	for p, want := range map[string]string{
-		"": "9876543210", "2001:db8::1/128": "986320", "192.0.2.0/24": "741", "2001:db8:0:1::/64": "82", "::/0": "986320", "198.51.100.1/32": "",
+
+	for text, want := range map[string]string{
+		"":                  "9876543210",
+		"2001:db8::1/128":   "986320",
+		"192.0.2.0/24":      "741",
+		"2001:db8:0:1::/64": "82",
+		"::/0":              "986320",
+		"198.51.100.1/32":   "",
 	} {
-		var of netip.Prefix
-		if p != "" {
-			of = netip.MustParsePrefix(p)
-		}
-		h, err := s.History(of, 100)
+		prefix, _ := netip.ParsePrefix(text) // the empty text gives an invalid prefix, which matches all records
 		got := ""
-		for _, a := range h {
-			got += a.Detail
+		for _, record := range mustHistory(t, s, prefix, 100) {
+			got += record.Detail
 		}
-		if got != want || err != nil {
-			t.Errorf("%s: %q, %v; want %q", p, got, err, want)
+		if got != want {
+			t.Errorf("History(%q) has the records %q, want %q", text, got, want)
 		}
-		if h, _ := s.History(of, 2); len(h) != min(2, len(want)) {
-			t.Errorf("%s: %d with a limit of 2", p, len(h))
+
+		if got := len(mustHistory(t, s, prefix, 2)); got != min(2, len(want)) {
+			t.Errorf("History(%q) with a limit of 2 has %d records, want %d", text, got, min(2, len(want)))
 		}
 	}
 }

@@ -34,13 +34,18 @@ var minShrinkSize = int64(4 << 20)
 func (s *Store) Shrink(ctx context.Context) error {
 	s.compactMu.Lock()
 	defer s.compactMu.Unlock()
+
 	var free int64
 	err := s.view(func(*bolt.Tx) error {
 		free = int64(s.db.Stats().FreePageN) * int64(s.db.Info().PageSize)
 		return nil
 	})
-	if size := s.Size(); err != nil || size < minShrinkSize || free <= size/2 {
+	if err != nil {
 		return err
+	}
+
+	if size := s.Size(); size < minShrinkSize || free <= size/2 {
+		return nil
 	}
 	return s.replaceWithCopy(ctx)
 }
@@ -56,6 +61,7 @@ func (s *Store) replaceWithCopy(ctx context.Context) (err error) {
 			err = fmt.Errorf("cannot copy the state file: %w", err)
 		}
 	}()
+
 	if err := os.Remove(tmp); err != nil && !os.IsNotExist(err) { // a killed agent may have left the file
 		return err
 	}
@@ -65,26 +71,32 @@ func (s *Store) replaceWithCopy(ctx context.Context) (err error) {
 	}
 	defer dst.Close() // on success this closes the old file, which is slow because it frees the disk space
 	dst.db.NoSync = true
+
 	c := fileCopy{src: s, dst: dst, lastKeys: map[string][]byte{}}
 	s.trackChanges(changedKeys{})
 	defer s.trackChanges(nil)
 	if err := c.copyAllBuckets(ctx); err != nil {
 		return err
 	}
+
+	// Catch up with the commits that happened meanwhile, until little is left for the last step.
 	for range maxCatchUpPasses {
 		before := c.copiedBytes
-		if err := errors.Join(c.catchUp(ctx, s.trackChanges(changedKeys{})), dst.db.Sync()); err != nil {
+		changed := s.trackChanges(changedKeys{})
+		if err := c.catchUpAndSync(ctx, changed); err != nil {
 			return err
 		}
 		if c.copiedBytes-before < copyChunkSize {
 			break
 		}
 	}
+
 	dst.releasePages()
 	return c.finish(ctx)
 }
 
-// changedKeys holds the keys that commits have written or deleted, by bucket. It omits the buckets that are appended to.
+// changedKeys holds the keys that commits have written or deleted, by bucket. It omits the buckets that are only
+// appended to.
 type changedKeys map[string]map[string]struct{}
 
 // add records the keys of the given records. It does nothing if c is nil.
@@ -92,6 +104,7 @@ func (c changedKeys) add(bucket []byte, records map[string][]byte) {
 	if c == nil {
 		return
 	}
+
 	keys := c[string(bucket)]
 	if keys == nil {
 		keys = map[string]struct{}{}
@@ -123,11 +136,16 @@ type copiedRecord struct{ key, value []byte }
 
 func (c *fileCopy) copyAllBuckets(ctx context.Context) error {
 	var names [][]byte
-	if err := c.src.view(func(tx *bolt.Tx) error {
-		return tx.ForEach(func(name []byte, _ *bolt.Bucket) error { names = append(names, bytes.Clone(name)); return nil })
-	}); err != nil {
+	err := c.src.view(func(tx *bolt.Tx) error {
+		return tx.ForEach(func(name []byte, _ *bolt.Bucket) error {
+			names = append(names, bytes.Clone(name))
+			return nil
+		})
+	})
+	if err != nil {
 		return err
 	}
+
 	for _, name := range names {
 		if err := c.copyTail(ctx, name); err != nil {
 			return err
@@ -145,6 +163,7 @@ func (c *fileCopy) copyTail(ctx context.Context, bucket []byte) error {
 		if k != nil && bytes.Equal(k, last) {
 			k, v = cursor.Next()
 		}
+
 		for ; k != nil && add(k, v); k, v = cursor.Next() {
 			last = append(last[:0], k...)
 		}
@@ -153,37 +172,42 @@ func (c *fileCopy) copyTail(ctx context.Context, bucket []byte) error {
 	})
 }
 
-// catchUp repeats in the copy what commits have changed since the records were copied.
-func (c *fileCopy) catchUp(ctx context.Context, changed changedKeys) error {
+// catchUpAndSync repeats in the copy what commits have changed since the records were copied.
+func (c *fileCopy) catchUpAndSync(ctx context.Context, changed changedKeys) error {
 	for bucket, set := range changed {
 		keys := slices.Sorted(maps.Keys(set))
-		if err := c.copyRecords(ctx, []byte(bucket), func(b *bolt.Bucket, add func(k, v []byte) bool) (done bool) {
+		err := c.copyRecords(ctx, []byte(bucket), func(b *bolt.Bucket, add func(k, v []byte) bool) (done bool) {
 			for len(keys) > 0 && add([]byte(keys[0]), b.Get([]byte(keys[0]))) {
 				keys = keys[1:]
 			}
 			return len(keys) == 0
-		}); err != nil {
+		})
+		if err != nil {
 			return err
 		}
 	}
+
 	for _, bucket := range [][]byte{bucketEntries, auditBuckets[manualAudit], auditBuckets[automaticAudit]} {
 		if err := errors.Join(c.copyTail(ctx, bucket), c.trimHead(bucket)); err != nil {
 			return err
 		}
 	}
-	return nil
+	return c.dst.db.Sync()
 }
 
-// trimHead deletes the records that precede the first one in the source, because commits evict the oldest audit records.
+// trimHead deletes the records that precede the first one in the source, because commits evict the oldest audit
+// records.
 func (c *fileCopy) trimHead(bucket []byte) error {
 	var first []byte
-	if err := c.src.view(func(tx *bolt.Tx) error {
+	err := c.src.view(func(tx *bolt.Tx) error {
 		k, _ := tx.Bucket(bucket).Cursor().First()
 		first = bytes.Clone(k)
 		return nil
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
+
 	return c.dst.update(func(tx *bolt.Tx) error {
 		evicted := map[string][]byte{}
 		cursor := tx.Bucket(bucket).Cursor()
@@ -194,15 +218,18 @@ func (c *fileCopy) trimHead(bucket []byte) error {
 	})
 }
 
-// copyRecords calls read in one transaction after another until it is done, and writes the records that it adds. add
-// returns false, without adding the record, if the transaction has enough records.
-func (c *fileCopy) copyRecords(ctx context.Context, bucket []byte, read func(b *bolt.Bucket, add func(k, v []byte) bool) (done bool)) error {
+// A chunkReader passes the next records of a bucket to add, and reports whether they were the last ones. add returns
+// false, without adding the record, if the transaction has enough records.
+type chunkReader func(b *bolt.Bucket, add func(k, v []byte) bool) (done bool)
+
+// copyRecords calls read in one transaction after another until it is done, and writes the records that it adds.
+func (c *fileCopy) copyRecords(ctx context.Context, bucket []byte, read chunkReader) error {
 	var records []copiedRecord
 	for done := false; !done; {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		var sequence uint64
+
 		records = records[:0]
 		end := c.copiedBytes + copyChunkSize
 		add := func(k, v []byte) bool {
@@ -213,16 +240,22 @@ func (c *fileCopy) copyRecords(ctx context.Context, bucket []byte, read func(b *
 			c.copiedBytes += len(k) + len(v)
 			return true
 		}
-		if err := c.src.view(func(tx *bolt.Tx) error {
+
+		var sequence uint64
+		err := c.src.view(func(tx *bolt.Tx) error {
 			b := tx.Bucket(bucket)
-			done = b == nil
-			if !done { // the commit that would have created the bucket may have failed
-				done, sequence = read(b, add), b.Sequence()
+			if b == nil { // the commit that would have created the bucket may have failed
+				done = true
+				return nil
 			}
+			done = read(b, add)
+			sequence = b.Sequence()
 			return nil
-		}); err != nil {
+		})
+		if err != nil {
 			return err
 		}
+
 		if err := c.write(bucket, sequence, records); err != nil {
 			return err
 		}
@@ -236,22 +269,20 @@ func (c *fileCopy) write(bucket []byte, sequence uint64, records []copiedRecord)
 		if err != nil {
 			return err
 		}
+
 		b.FillPercent = 1
 		for _, r := range records {
-			if r.value == nil {
-				err = b.Delete(r.key)
-			} else {
-				err = b.Put(r.key, r.value)
-			}
-			if err != nil {
+			if err := putOrDelete(b, r.key, r.value); err != nil {
 				return err
 			}
 		}
 		return b.SetSequence(sequence)
 	})
+
 	if err != nil || c.copiedBytes-c.syncedBytes < copySyncSize {
 		return err
 	}
+
 	c.syncedBytes = c.copiedBytes
 	c.src.releasePages() // otherwise both files become resident
 	c.dst.releasePages()
@@ -262,18 +293,21 @@ func (c *fileCopy) write(bucket []byte, sequence uint64, records []copiedRecord)
 func (c *fileCopy) finish(ctx context.Context) error {
 	s := c.src
 	defer s.lockCommits()()
-	if err := errors.Join(c.catchUp(ctx, s.changed), c.dst.db.Sync()); err != nil {
+	if err := c.catchUpAndSync(ctx, s.changed); err != nil {
 		return err
 	}
+
 	if s.wasReplaced() {
 		return errors.New("the file was removed or replaced")
 	}
+
 	// Rename while the old file is still locked, so that a process waiting for that lock finds a different file at the
 	// path.
 	if err := os.Rename(c.dst.path, s.path); err != nil {
 		return err
 	}
 	syncParentDir(s.path) // before the next commit, which a power loss would otherwise undo
+
 	c.dst.db.NoSync = false
 	s.dbMu.Lock()
 	defer s.dbMu.Unlock()
@@ -285,8 +319,8 @@ func (c *fileCopy) finish(ctx context.Context) error {
 
 // syncParentDir syncs the directory that contains path, so that a rename is durable.
 func syncParentDir(path string) {
-	if d, err := os.Open(filepath.Dir(path)); err == nil {
-		_ = d.Sync()
-		d.Close()
+	if dir, err := os.Open(filepath.Dir(path)); err == nil {
+		_ = dir.Sync()
+		dir.Close()
 	}
 }

@@ -9,7 +9,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"reflect"
 	"syscall"
 	"testing"
 	"time"
@@ -20,28 +19,35 @@ import (
 )
 
 // makeMostlyFreeFile creates a closed state file in which most pages are free. It returns the path, size and records.
-func makeMostlyFreeFile(t *testing.T) (path string, size int64, c fileContents) {
+func makeMostlyFreeFile(t *testing.T) (path string, size int64, contents fileContents) {
 	t.Helper()
 	was := minShrinkSize
 	minShrinkSize = 1 << 18
 	t.Cleanup(func() { minShrinkSize = was })
+
 	path = filepath.Join(t.TempDir(), "state.db")
 	s := mustOpen(t, path)
 	s.now = func() time.Time { return t0.Add(73 * time.Hour) }
 	addGarbage(t, s, 1000, 13)
-	if err := s.Commit(&Batch{
-		Checkpoints: map[string][]byte{"file:/x": []byte("m")}, Extra: map[string][]byte{"seed": []byte("s")},
-		Audit: []Audit{{Time: t0, Who: "root", Action: "block", Prefix: testEntry(1).Prefix}, {Time: t0, Who: "agent", Action: "block", Prefix: testEntry(2).Prefix}},
-	}); err != nil {
+	mustCommit(t, s, &Batch{
+		Checkpoints: map[string][]byte{"file:/x": []byte("m")},
+		Extra:       map[string][]byte{"seed": []byte("s")},
+		Audit: []Audit{
+			{Time: t0, Who: "root", Action: "block", Prefix: testEntry(1).Prefix},
+			{Time: t0, Who: "agent", Action: "block", Prefix: testEntry(2).Prefix},
+		},
+	})
+
+	inTable := func(e *block.Entry) bool { return e.Prefix.Addr().As4()[3] < 10 }
+	if _, err := s.Compact(100, inTable, func(netip.Prefix) bool { return false }); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.Compact(100, func(e *block.Entry) bool { return e.Prefix.Addr().As4()[3] < 10 }, func(netip.Prefix) bool { return false }); err != nil {
-		t.Fatal(err)
-	}
-	c = loadAll(t, s)
+
+	contents = loadAll(t, s)
+
 	size = s.Size()
 	s.Close()
-	return path, size, c
+	return path, size, contents
 }
 
 func TestShrinkReplacesMostlyFreeFile(t *testing.T) {
@@ -49,38 +55,47 @@ func TestShrinkReplacesMostlyFreeFile(t *testing.T) {
 	if err := os.WriteFile(path+".new", []byte("what a killed agent left"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	s := mustOpen(t, path)
-	if err := s.Shrink(t.Context()); err != nil || s.Size() > size/4 {
-		t.Errorf("%d bytes of %d are left, %v", s.Size(), size, err)
+	if err := s.Shrink(t.Context()); err != nil {
+		t.Fatalf("Shrink: %v", err)
 	}
-	if got := loadAll(t, s); !reflect.DeepEqual(got, want) {
-		t.Errorf("%d entries and %d scores, want %d and %d", len(got.entries), len(got.scores), len(want.entries), len(want.scores))
+
+	if s.Size() > size/4 {
+		t.Errorf("after Shrink, the file has %d bytes, want at most %d", s.Size(), size/4)
 	}
-	if h, err := s.History(netip.Prefix{}, 9); err != nil || len(h) != 2 || h[0].Who != "agent" {
-		t.Errorf("history %+v, %v", h, err)
+	wantContents(t, "after Shrink", s, want)
+	if got := mustHistory(t, s, netip.Prefix{}, 9); len(got) != 2 || got[0].Who != "agent" {
+		t.Errorf("history after Shrink = %+v, want 2 records, the agent's first", got)
 	}
+
 	// Sequence numbers must continue, so that a new record does not overwrite an old one.
-	if err := s.Commit(&Batch{Entries: []block.Entry{testEntry(5000)}, Audit: []Audit{{Time: t0, Who: "root", Action: "off"}}}); err != nil {
-		t.Fatal(err)
+	mustCommit(t, s, &Batch{
+		Entries: []block.Entry{testEntry(5000)},
+		Audit:   []Audit{{Time: t0, Who: "root", Action: "off"}},
+	})
+	want.entries = append(want.entries, testEntry(5000))
+	wantContents(t, "after one more commit", s, want)
+	if got := mustHistory(t, s, netip.Prefix{}, 9); len(got) != 3 {
+		t.Errorf("history after one more commit = %+v, want 3 records", got)
 	}
-	if got := loadAll(t, s); len(got.entries) != len(want.entries)+1 || got.entries[len(want.entries)] != testEntry(5000) {
-		t.Errorf("%d entries after one more", len(got.entries))
-	}
-	if h, err := s.History(netip.Prefix{}, 9); err != nil || len(h) != 3 {
-		t.Errorf("history %+v, %v", h, err)
-	}
-	if fi, err := os.Stat(path); err != nil || fi.Mode().Perm() != 0o600 {
-		t.Errorf("%v, %v", fi.Mode(), err)
-	}
+
+	wantPrivateFile(t, path)
 	if _, err := os.Stat(path + ".new"); !os.IsNotExist(err) {
-		t.Errorf("the copy is still there: %v", err)
+		t.Errorf("Stat of the copy = %v, want it to be gone", err)
 	}
+
+	// The new file is not shrunk again.
 	size = s.Size()
 	s.Close()
 	s = mustOpen(t, path)
-	if s.Shrink(t.Context()) != nil || s.Size() != size {
-		t.Errorf("shrunk again: %d of %d", s.Size(), size)
+	if err := s.Shrink(t.Context()); err != nil {
+		t.Fatalf("second Shrink: %v", err)
 	}
+	if s.Size() != size {
+		t.Errorf("after the second Shrink, the file has %d bytes, want %d", s.Size(), size)
+	}
+
 }
 
 // If there is no space for the copy, the original file stays unchanged and usable.
@@ -88,15 +103,16 @@ func TestFailedShrinkKeepsOriginalFile(t *testing.T) {
 	path, size, want := makeMostlyFreeFile(t)
 	failOpen(t, 1, syscall.ENOSPC) // the file itself can be opened, the copy cannot
 	s := mustOpen(t, path)
+
 	if err := s.Shrink(t.Context()); !errors.Is(err, syscall.ENOSPC) {
-		t.Errorf("Shrink returned %v", err)
+		t.Errorf("Shrink = %v, want %v", err, syscall.ENOSPC)
 	}
-	if got := loadAll(t, s); s.Size() != size || !reflect.DeepEqual(got, want) {
-		t.Errorf("%d bytes of %d, %d entries", s.Size(), size, len(got.entries))
+
+	if s.Size() != size {
+		t.Errorf("after the failed Shrink, the file has %d bytes, want %d", s.Size(), size)
 	}
-	if err := s.Commit(&Batch{Entries: []block.Entry{testEntry(1)}}); err != nil {
-		t.Error(err)
-	}
+	wantContents(t, "after the failed Shrink", s, want)
+	commitEntries(t, s, testEntry(1))
 }
 
 // If the file is replaced while Open waits for its lock, Open must not use the old file.
@@ -116,9 +132,8 @@ func TestOpenFailsIfFileIsReplacedBeforeLocking(t *testing.T) {
 		}
 		return f, err
 	}
-	if s, quarantined, err := Open(path, t0); s != nil || quarantined != "" || err == nil {
-		t.Errorf("store %v, quarantined %q, %v", s != nil, quarantined, err)
-	}
+
+	wantOpenFails(t, path)
 }
 
 // stepContext calls step before each part of a copy.
@@ -133,12 +148,16 @@ func (c stepContext) Err() error { return c.step() }
 func dumpBuckets(t *testing.T, s *Store) map[string]string {
 	t.Helper()
 	all := map[string]string{}
-	if err := s.view(func(tx *bolt.Tx) error {
+	err := s.view(func(tx *bolt.Tx) error {
 		return tx.ForEach(func(name []byte, b *bolt.Bucket) error {
 			all[string(name)] = fmt.Sprint(b.Sequence())
-			return b.ForEach(func(k, v []byte) error { all[string(name)+"/"+string(k)] = string(v); return nil })
+			return b.ForEach(func(k, v []byte) error {
+				all[string(name)+"/"+string(k)] = string(v)
+				return nil
+			})
 		})
-	}); err != nil {
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
 	return all
@@ -154,10 +173,11 @@ func TestCommitsContinueDuringCopy(t *testing.T) {
 		s.now = func() time.Time { return t0 } // audit records are dated by it
 		uncopied.now = s.now
 		commit := func(b *Batch) {
-			if err := errors.Join(s.Commit(b), uncopied.Commit(b)); err != nil {
-				t.Fatal(err)
-			}
+			mustCommit(t, s, b)
+			mustCommit(t, uncopied, b)
 		}
+
+		// Fill the file with enough data for several steps.
 		const records = 30
 		first := Batch{}
 		for i := range records {
@@ -165,9 +185,13 @@ func TestCommitsContinueDuringCopy(t *testing.T) {
 			first.Audit = append(first.Audit, Audit{Time: t0, Who: agentName, Detail: fmt.Sprint(i)})
 		}
 		commit(&first)
-		s.auditCounts[automaticAudit], uncopied.auditCounts[automaticAudit] = maxAuditRecords, maxAuditRecords // each new record evicts one
+		s.auditCounts[automaticAudit] = maxAuditRecords // each new record evicts one
+		uncopied.auditCounts[automaticAudit] = maxAuditRecords
+
+		// Commit and read before each step of the copy.
 		steps := 0
-		err := s.Purge(stepContext{t.Context(), func() error {
+		step := func() error {
+
 			if s.commitStart.Load() != nil {
 				return nil // the last step
 			}
@@ -176,24 +200,37 @@ func TestCommitsContinueDuringCopy(t *testing.T) {
 				return context.Canceled
 			}
 			commit(&Batch{
-				Entries:      []block.Entry{testEntry(steps)},
-				Audit:        []Audit{{Time: t0, Who: agentName}, {Time: t0, Who: "root"}},
-				Extra:        map[string][]byte{fmt.Sprint("record ", steps): nil, "record 0": fmt.Append(nil, steps), "empty": {}},
+				Entries: []block.Entry{testEntry(steps)},
+				Audit:   []Audit{{Time: t0, Who: agentName}, {Time: t0, Who: "root"}},
+				Extra: map[string][]byte{
+					fmt.Sprint("record ", steps): nil,
+					"record 0":                   fmt.Append(nil, steps),
+					"empty":                      {},
+				},
 				ScoreRecords: map[string][]byte{fmt.Sprint(1000 - steps): {1}},
 			})
 			_, err := s.History(netip.Prefix{}, 1)
 			return err
-		}}, t0)
-		if (err != nil) != (cancelAt > 0) || steps < 8 {
-			t.Fatalf("Purge returned %v after %d steps", err, steps)
 		}
+		err := s.Purge(stepContext{t.Context(), step}, t0)
+		if wantErr := cancelAt > 0; (err != nil) != wantErr || steps < 8 {
+			t.Fatalf("Purge = %v after %d steps, want at least 8 steps and an error: %t", err, steps, wantErr)
+		}
+
 		commit(&Batch{Entries: []block.Entry{testEntry(1000)}})
-		if s.db.NoSync || exists(path+".new") {
-			t.Errorf("commits are not synced (%t), or the copy was left behind", s.db.NoSync)
+		if s.db.NoSync {
+			t.Error("after Purge, NoSync = true, want commits to be synced")
 		}
+		if exists(path + ".new") {
+			t.Error("after Purge, the copy still exists, want it removed")
+		}
+
 		s.Close()
-		if got, want := dumpBuckets(t, mustOpen(t, path)), dumpBuckets(t, uncopied); !maps.Equal(got, want) {
-			t.Errorf("canceled at step %d: the file has %d records and differs from the reference, which has %d", cancelAt, len(got), len(want))
+		got := dumpBuckets(t, mustOpen(t, path))
+		want := dumpBuckets(t, uncopied)
+		if !maps.Equal(got, want) {
+			t.Errorf("canceled at step %d: the file's %d records differ from the reference, want its %d records",
+				cancelAt, len(got), len(want))
 		}
 	}
 }

@@ -30,8 +30,8 @@ func makePopulatedFile(t *testing.T, entries int) ([]byte, fileContents) {
 			LegacyScores: map[string][]byte{},
 			Evidence:     map[netip.Prefix][]byte{},
 			Checkpoints:  map[string][]byte{"file:/var/log/mail.log": fmt.Appendf(nil, "mark %d", from)},
+			Extra:        map[string][]byte{"parser": bytes.Repeat([]byte{byte(from)}, 6000)},
 		}
-		b.Extra = map[string][]byte{"parser": bytes.Repeat([]byte{byte(from)}, 6000)}
 		for i := from; i < min(from+100, entries); i++ {
 			e := testEntry(i)
 			b.Entries = append(b.Entries, e)
@@ -39,52 +39,66 @@ func makePopulatedFile(t *testing.T, entries int) ([]byte, fileContents) {
 			b.Evidence[e.Prefix] = []byte(`{"counts":{"unknown_recipient":10}}`)
 			b.Audit = append(b.Audit, Audit{Time: t0, Who: "agent", Action: "block", Prefix: e.Prefix})
 		}
-		if err := s.Commit(&b); err != nil {
-			t.Fatal(err)
-		}
+		mustCommit(t, s, &b)
 	}
-	c := loadAll(t, s)
+
+	contents := loadAll(t, s)
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	file, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return file, c
+	return mustReadFile(t, path), contents
 }
 
 // openAndExercise opens a state file with the given bytes, then loads, writes and compacts it.
-func openAndExercise(t *testing.T, file []byte) (s *Store, c fileContents, quarantined string) {
+func openAndExercise(t *testing.T, file []byte) (s *Store, contents fileContents, quarantined string) {
 	t.Helper()
-	path := filepath.Join(t.TempDir(), "state.db")
-	if err := os.WriteFile(path, file, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	path := writeStateFile(t, file)
 	s, quarantined, err := Open(path, t0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { s.Close() })
+
 	if _, err := s.SetNode("mx1"); err != nil {
 		t.Fatal(err)
 	}
-	c = loadAll(t, s)
+	contents = loadAll(t, s)
 	if _, err := s.History(netip.Prefix{}, 1<<30); err != nil {
 		t.Fatal(err)
 	}
+
 	e := testEntry(60_000)
-	if err := s.Commit(&Batch{Entries: []block.Entry{e}, LegacyScores: map[string][]byte{"new": {1}}, Audit: []Audit{{Time: t0, Who: "root"}}}); err != nil {
-		t.Fatal(err)
-	}
+	mustCommit(t, s, &Batch{
+		Entries:      []block.Entry{e},
+		LegacyScores: map[string][]byte{"new": {1}},
+		Audit:        []Audit{{Time: t0, Who: "root"}},
+	})
+
 	s.obsoleteCount.Store(100_000)
-	if _, err := s.Compact(0, func(*block.Entry) bool { return true }, func(netip.Prefix) bool { return true }); err != nil {
+	_, err = s.Compact(0, func(*block.Entry) bool { return true }, func(netip.Prefix) bool { return true })
+	if err != nil {
 		t.Fatal(err)
 	}
-	if got := loadAll(t, s); !slices.ContainsFunc(got.entries, func(o block.Entry) bool { return o.Prefix == e.Prefix }) {
-		t.Fatal("the committed entry is missing")
+
+	if !slices.ContainsFunc(loadAll(t, s).entries, func(o block.Entry) bool { return o.Prefix == e.Prefix }) {
+		t.Fatalf("after a commit and a compaction, the entry for %s is missing, want it in the file", e.Prefix)
 	}
-	return s, c, quarantined
+	return s, contents, quarantined
+}
+
+// wantSmallLoss checks that a repair has lost at most one page or the last transaction of a populated file.
+func wantSmallLoss(t *testing.T, s *Store, got, before fileContents) {
+	t.Helper()
+	const maxLost = 100
+	if want := len(before.entries) - maxLost; len(got.entries) < want {
+		t.Errorf("%d entries are left (%s), want at least %d", len(got.entries), s.LossSummary(), want)
+	}
+	if want := len(before.scores) - maxLost; len(got.scores) < want {
+		t.Errorf("%d scores are left (%s), want at least %d", len(got.scores), s.LossSummary(), want)
+	}
+	if len(got.checkpoints) == 0 {
+		t.Errorf("no checkpoint is left (%s), want one", s.LossSummary())
+	}
 }
 
 // After one to three random bit flips, the file must still open and lose only a few records.
@@ -96,18 +110,21 @@ func TestOpenRecoversFromRandomBitFlips(t *testing.T) {
 	if testenv.Long.IsMet() {
 		rounds = 10_000
 	}
-	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
+
+	rng := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	file, want := makePopulatedFile(t, 1500)
 	repaired := 0
 	for i := range rounds {
 		damaged := slices.Clone(file)
 		var where []int
-		for range 1 + r.IntN(3) {
-			bit := r.IntN(8 * len(file))
+		for range 1 + rng.IntN(3) {
+			bit := rng.IntN(8 * len(file))
 			damaged[bit/8] ^= 1 << (bit % 8)
 			where = append(where, bit)
 		}
+
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
+			t.Logf("flipped the bits %v", where)
 			s, got, quarantined := openAndExercise(t, damaged)
 			if quarantined != "" {
 				repaired++
@@ -115,15 +132,11 @@ func TestOpenRecoversFromRandomBitFlips(t *testing.T) {
 					t.Error("the loss summary is empty after a repair")
 				}
 			}
-			// At most one page or the last transaction may be lost.
-			if n := len(want.entries) - len(got.entries); n > 100 {
-				t.Errorf("bits %v: %d of %d entries were lost (%s)", where, n, len(want.entries), s.LossSummary())
-			}
-			if len(got.scores) < len(want.scores)-100 || len(got.checkpoints) == 0 {
-				t.Errorf("bits %v: %d of %d scores, %d checkpoints (%s)", where, len(got.scores), len(want.scores), len(got.checkpoints), s.LossSummary())
-			}
+
+			wantSmallLoss(t, s, got, want)
 		})
 	}
+
 	if repaired == 0 {
 		t.Error("no file needed repair, so the bit flips had no effect")
 	}
@@ -136,10 +149,7 @@ const pageHeaderSize, elementSize = 16, 16
 // viewFile calls view with a transaction on an intact file that has the given content.
 func viewFile(t *testing.T, file []byte, view func(*bolt.Tx)) {
 	t.Helper()
-	path := filepath.Join(t.TempDir(), "state.db")
-	if err := os.WriteFile(path, file, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	path := writeStateFile(t, file)
 	db, err := bolt.Open(path, 0o600, &bolt.Options{ReadOnly: true})
 	if err != nil {
 		t.Fatal(err)
@@ -174,6 +184,7 @@ func findPage(t *testing.T, file []byte, bucket string, below bool) (id uint64) 
 		}
 		id = uint64(b.Root())
 	})
+
 	if below {
 		return binary.NativeEndian.Uint64(file[int(id)*os.Getpagesize()+pageHeaderSize+8:])
 	}
@@ -184,23 +195,26 @@ func findPage(t *testing.T, file []byte, bucket string, below bool) (id uint64) 
 func TestOpenSalvagesRecordsAroundDestroyedPages(t *testing.T) {
 	file, want := makePopulatedFile(t, 6000)
 	const size = 4096
-	fill := func(b []byte) []byte { // overwrites a page with garbage
-		for i := range b {
-			b[i] = 0xa5
-		}
-		return b
+	// destroy overwrites a page with garbage, and returns the file.
+	destroy := func(file []byte, page int) []byte {
+		copy(file[page*size:], bytes.Repeat([]byte{0xa5}, size))
+		return file
 	}
+
 	for _, test := range []struct {
 		name    string
 		damage  func([]byte) []byte
 		maxLost int // maximum number of lost entries
 	}{
-		{"the page above all entries", func(b []byte) []byte { fill(b[findPage(t, b, "entries", false)*size:][:size]); return b }, 0},
-		{"a page with entries", func(b []byte) []byte { fill(b[findPage(t, b, "entries", true)*size:][:size]); return b }, size / 40},
+		{"the page above all entries", func(b []byte) []byte {
+			return destroy(b, int(findPage(t, b, "entries", false)))
+		}, 0},
+		{"a page with entries", func(b []byte) []byte {
+			return destroy(b, int(findPage(t, b, "entries", true)))
+		}, size / 40},
 		{"the page above all buckets", func(b []byte) []byte {
 			_, root := findTopPages(t, b)
-			fill(b[root*size:][:size])
-			return b
+			return destroy(b, root)
 		}, 100}, // the entries of the last transaction may be lost
 		{"a page that references itself", func(b []byte) []byte {
 			id := findPage(t, b, "entries", false)
@@ -209,18 +223,18 @@ func TestOpenSalvagesRecordsAroundDestroyedPages(t *testing.T) {
 		}, 0},
 		{"the newest state's beginning", func(b []byte) []byte {
 			meta, _ := findTopPages(t, b)
-			fill(b[meta*size:][:size])
-			return b
+			return destroy(b, meta)
 		}, 100},
-		{"both beginnings", func(b []byte) []byte { fill(b[:2*size]); return b }, len(want.entries)},
+		{"both beginnings", func(b []byte) []byte { return destroy(destroy(b, 0), 1) }, len(want.entries)},
 		{"the second half cut off", func(b []byte) []byte { return b[:len(b)/2] }, len(want.entries)},
 		{"cut in the first page", func(b []byte) []byte { return b[:100] }, len(want.entries)},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			s, got, quarantined := openAndExercise(t, test.damage(slices.Clone(file)))
+
 			t.Logf("%d of %d entries; lost: %s", len(got.entries), len(want.entries), s.LossSummary())
 			if lost := len(want.entries) - len(got.entries); lost > test.maxLost {
-				t.Errorf("%d entries were lost", lost)
+				t.Errorf("%d entries were lost, want at most %d", lost, test.maxLost)
 			}
 			// A partial write of the newest meta page is normal after a power loss and does not count as damage.
 			if quarantined == "" && test.name != "the newest state's beginning" {
@@ -233,34 +247,30 @@ func TestOpenSalvagesRecordsAroundDestroyedPages(t *testing.T) {
 // Reading a truncated part of the mapped file must return an error instead of crashing the agent.
 func TestTruncationWhileOpenIsDetectedAndRepaired(t *testing.T) {
 	file, _ := makePopulatedFile(t, 3000)
-	path := filepath.Join(t.TempDir(), "state.db")
-	if err := os.WriteFile(path, file, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	path := writeStateFile(t, file)
 	s := mustOpen(t, path)
 	if err := os.Truncate(path, 8192); err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := s.Evidence(testEntry(1).Prefix); err == nil {
-		t.Error("Evidence succeeded on a truncated file")
+		t.Error("Evidence succeeded on a truncated file, want an error")
 	}
 	if _, err := s.History(netip.Prefix{}, 10); err == nil {
-		t.Error("History succeeded on a truncated file")
+		t.Error("History succeeded on a truncated file, want an error")
 	}
 	if err := s.Commit(&Batch{Entries: []block.Entry{testEntry(1)}}); !errors.Is(err, ErrDamaged) {
 		t.Errorf("Commit on a truncated file returned %v, want ErrDamaged", err)
 	}
+
 	if repaired, quarantined, err := s.Repair(t0); !repaired || quarantined == "" || err != nil {
-		t.Fatalf("repaired: %v, quarantined: %q, error: %v", repaired, quarantined, err)
+		t.Fatalf("Repair = %t, %q, %v, want a repair with a quarantined file", repaired, quarantined, err)
 	}
-	if err := s.Commit(&Batch{Entries: []block.Entry{testEntry(1)}}); err != nil {
-		t.Error(err)
-	}
-	if c := loadAll(t, s); len(c.entries) != 1 {
-		t.Errorf("%d entries", len(c.entries))
-	}
+	commitEntries(t, s, testEntry(1))
+	wantEntryCount(t, "after the repair", s, 1)
+
 	if repaired, _, err := s.Repair(t0); repaired || err != nil {
-		t.Errorf("an intact file was repaired: %v, %v", repaired, err)
+		t.Errorf("Repair of an intact file = %t, %v, want false, nil", repaired, err)
 	}
 }
 
@@ -268,25 +278,21 @@ func TestTruncationWhileOpenIsDetectedAndRepaired(t *testing.T) {
 func TestRemovalWhileOpenIsDetectedAndRepaired(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
 	s := mustOpen(t, path)
-	if err := s.Commit(&Batch{Entries: []block.Entry{testEntry(1)}}); err != nil {
-		t.Fatal(err)
-	}
+	commitEntries(t, s, testEntry(1))
+
 	if err := os.Remove(path); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Commit(new(Batch)); !errors.Is(err, ErrDamaged) { // even an empty batch detects the removal
-		t.Fatal("the removal was not detected: ", err)
+		t.Fatalf("Commit to a removed file = %v, want %v", err, ErrDamaged)
 	}
+
 	if repaired, quarantined, err := s.Repair(t0); !repaired || quarantined != "" || err != nil {
-		t.Fatalf("repaired: %v, quarantined: %q, error: %v", repaired, quarantined, err)
+		t.Fatalf("Repair = %t, %q, %v, want a repair without a quarantined file", repaired, quarantined, err)
 	}
-	if err := s.Commit(&Batch{Entries: []block.Entry{testEntry(2)}}); err != nil {
-		t.Fatal(err)
-	}
+	commitEntries(t, s, testEntry(2))
 	s.Close()
-	if c := loadAll(t, mustOpen(t, path)); len(c.entries) != 1 {
-		t.Errorf("%d entries", len(c.entries))
-	}
+	wantEntryCount(t, "after the repair and a restart", mustOpen(t, path), 1)
 }
 
 // A page whose overflow count is too high claims the pages after it, which are intact.
@@ -305,7 +311,8 @@ func TestWrongOverflowCountLosesNoOtherPages(t *testing.T) {
 	}
 }
 
-// A bit flip in the page that lists the buckets can affect a whole bucket, but at most the last transaction may be lost.
+// A bit flip in the page that lists the buckets can affect a whole bucket, but at most the last transaction may be
+// lost.
 func TestBitFlipInRootPageLosesNoBucket(t *testing.T) {
 	file, want := makePopulatedFile(t, 300)
 	_, rootID := findTopPages(t, file)
@@ -333,10 +340,7 @@ func TestBitFlipInRootPageLosesNoBucket(t *testing.T) {
 
 			t.Run(fmt.Sprintf("byte %d, bit %d", position, bit), func(t *testing.T) {
 				s, got, _ := openAndExercise(t, damaged)
-				if len(got.entries) < len(want.entries)-100 || len(got.scores) < len(want.scores)-100 || len(got.checkpoints) == 0 {
-					t.Errorf("got %d entries, %d scores and %d checkpoints (%s), want at least 200, 200 and 1",
-						len(got.entries), len(got.scores), len(got.checkpoints), s.LossSummary())
-				}
+				wantSmallLoss(t, s, got, want)
 			})
 		}
 	}

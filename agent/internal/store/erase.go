@@ -31,18 +31,23 @@ func (s *Store) Purge(ctx context.Context, before time.Time) error {
 func (s *Store) editAuditAndCopyFile(ctx context.Context, edit func(*storedAudit) (keep bool)) error {
 	s.compactMu.Lock()
 	defer s.compactMu.Unlock()
+
 	editRecord := func(k, v []byte, changes map[string][]byte) (err error) {
-		var a storedAudit
-		if json.Unmarshal(v, &a) != nil {
+		var record storedAudit
+		if json.Unmarshal(v, &record) != nil {
 			return nil
 		}
-		if detail := a.Detail; !edit(&a) {
+
+		detail := record.Detail
+		keep := edit(&record)
+		if !keep {
 			changes[string(k)] = nil
-		} else if a.Detail != detail {
-			changes[string(k)], err = json.Marshal(a)
+		} else if record.Detail != detail {
+			changes[string(k)], err = json.Marshal(record)
 		}
 		return err
 	}
+
 	for which, bucket := range auditBuckets {
 		write := func(changes map[string][]byte) error { return s.writeAuditChanges(which, changes) }
 		if err := s.findChanges(ctx, bucket, editRecord, write); err != nil {
@@ -54,6 +59,7 @@ func (s *Store) editAuditAndCopyFile(ctx context.Context, edit func(*storedAudit
 
 func (s *Store) writeAuditChanges(which int, changes map[string][]byte) error {
 	defer s.lockCommits()()
+
 	deleted := 0
 	err := s.update(func(tx *bolt.Tx) error {
 		b := tx.Bucket(auditBuckets[which])

@@ -16,6 +16,7 @@ const evidenceLinesKey = "samples"
 func (s *Store) editEvidence(ctx context.Context, edit func(line string) string) error {
 	s.compactMu.Lock()
 	defer s.compactMu.Unlock()
+
 	editRecord := func(k, v []byte, changes map[string][]byte) error {
 		if edited := editEvidenceRecord(v, edit); edited != nil {
 			changes[string(k)] = edited
@@ -29,6 +30,7 @@ func (s *Store) editEvidence(ctx context.Context, edit func(line string) string)
 // writeEvidenceChanges reads the records again, because a commit may have replaced them meanwhile.
 func (s *Store) writeEvidenceChanges(keys iter.Seq[string], edit func(string) string) error {
 	defer s.lockCommits()()
+
 	return s.update(func(tx *bolt.Tx) error {
 		b := tx.Bucket(bucketEvidence)
 		changes := map[string][]byte{}
@@ -48,6 +50,7 @@ func editEvidenceRecord(record []byte, edit func(string) string) []byte {
 	if json.Unmarshal(record, &fields) != nil || json.Unmarshal(fields[evidenceLinesKey], &lines) != nil {
 		return nil
 	}
+
 	changed := false
 	for i, line := range lines {
 		lines[i] = edit(line)
@@ -56,6 +59,7 @@ func editEvidenceRecord(record []byte, edit func(string) string) []byte {
 	if !changed {
 		return nil
 	}
+
 	fields[evidenceLinesKey], _ = json.Marshal(lines) // encoding strings cannot fail
 	edited, _ := json.Marshal(fields)                 // all fields are valid JSON
 	return edited

@@ -3,7 +3,6 @@ package store
 import (
 	"bytes"
 	"net/netip"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -12,42 +11,45 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
+// wantErased checks that the file at path contains the name berta, but not the deleted name anna.
+func wantErased(t *testing.T, path string) {
+	t.Helper()
+	file := mustReadFile(t, path)
+	if bytes.Contains(file, []byte("anna")) {
+		t.Error("the file contains the deleted name anna, want it erased")
+	}
+	if !bytes.Contains(file, []byte("berta")) {
+		t.Error("the file lacks the name berta, want it kept")
+	}
+}
+
 // After Erase, a deleted name appears nowhere in the file, not even in free pages, and all other data is intact.
 func TestEraseLeavesNoDeletedDataInFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
 	s := mustOpen(t, path)
-	commit := func(b *Batch) {
-		t.Helper()
-		if err := s.Commit(b); err != nil {
-			t.Fatal(err)
-		}
-	}
-	commit(&Batch{
+	mustCommit(t, s, &Batch{
 		Entries: []block.Entry{testEntry(1)},
 		Extra:   map[string][]byte{"a": []byte("of anna"), "b": []byte("of berta")},
 		Audit:   []Audit{{Time: t0, Who: "root", Action: "block", Prefix: testEntry(1).Prefix, Detail: "guesses anna"}},
 	})
-	commit(&Batch{Extra: map[string][]byte{"a": nil}})
-	if b, err := os.ReadFile(path); err != nil || !bytes.Contains(b, []byte("anna")) {
-		t.Fatalf("the name is not in the file before Erase: %v", err)
+	mustCommit(t, s, &Batch{Extra: map[string][]byte{"a": nil}})
+	if !bytes.Contains(mustReadFile(t, path), []byte("anna")) {
+		t.Fatal("the name is not in the file before Erase")
 	}
-	if err := s.Erase(t.Context(), func(d string) string { return strings.ReplaceAll(d, "anna", "x") }); err != nil {
+
+	anonymize := func(text string) string { return strings.ReplaceAll(text, "anna", "x") }
+	if err := s.Erase(t.Context(), anonymize); err != nil {
 		t.Fatal(err)
 	}
-	commit(&Batch{Entries: []block.Entry{testEntry(2)}})
-	if b, err := os.ReadFile(path); err != nil || bytes.Contains(b, []byte("anna")) || !bytes.Contains(b, []byte("berta")) {
-		t.Errorf("the deleted name is still in the file, or other data was lost; %v", err)
+	commitEntries(t, s, testEntry(2))
+
+	wantErased(t, path)
+	if got := mustHistory(t, s, netip.Prefix{}, 9); len(got) != 1 || got[0].Detail != "guesses x" {
+		t.Errorf(`history after Erase = %+v, want one record with the detail "guesses x"`, got)
 	}
-	if h, err := s.History(netip.Prefix{}, 9); err != nil || len(h) != 1 || h[0].Detail != "guesses x" {
-		t.Errorf("%+v, %v", h, err)
-	}
-	if got := loadAll(t, s); len(got.entries) != 2 {
-		t.Errorf("%d entries", len(got.entries))
-	}
+	wantEntryCount(t, "after Erase", s, 2)
 	s.Close()
-	if got := loadAll(t, mustOpen(t, path)); len(got.entries) != 2 {
-		t.Errorf("%d entries after a restart", len(got.entries))
-	}
+	wantEntryCount(t, "after a restart", mustOpen(t, path), 2)
 }
 
 // After Purge, neither deleted records nor old audit records appear anywhere in the file.
@@ -55,24 +57,25 @@ func TestPurgeRemovesDeletedDataAndOldAuditRecords(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
 	s := mustOpen(t, path)
 	s.now = func() time.Time { return t0 }
-	for _, b := range []Batch{
-		{
-			Extra: map[string][]byte{"a": []byte("of anna"), "b": []byte("of berta")},
-			Audit: []Audit{{Time: t0.Add(-time.Hour), Who: "agent", Action: "block", Detail: "guesses anna"}, {Time: t0.Add(-time.Hour), Who: "root", Action: "block", Detail: "anna's"}, {Time: t0, Who: "root", Action: "off"}},
+	mustCommit(t, s, &Batch{
+		Extra: map[string][]byte{"a": []byte("of anna"), "b": []byte("of berta")},
+		Audit: []Audit{
+			{Time: t0.Add(-time.Hour), Who: "agent", Action: "block", Detail: "guesses anna"},
+			{Time: t0.Add(-time.Hour), Who: "root", Action: "block", Detail: "anna's"},
+			{Time: t0, Who: "root", Action: "off"},
 		},
-		{Extra: map[string][]byte{"a": nil}},
-	} {
-		if err := s.Commit(&b); err != nil {
-			t.Fatal(err)
-		}
-	}
+	})
+	mustCommit(t, s, &Batch{Extra: map[string][]byte{"a": nil}})
+
 	if err := s.Purge(t.Context(), t0); err != nil {
 		t.Fatal(err)
 	}
-	if b, err := os.ReadFile(path); err != nil || bytes.Contains(b, []byte("anna")) || !bytes.Contains(b, []byte("berta")) {
-		t.Errorf("the deleted name is still in the file, or other data was lost; %v", err)
+
+	wantErased(t, path)
+	if got := mustHistory(t, s, netip.Prefix{}, 9); len(got) != 1 || got[0].Action != "off" {
+		t.Errorf("history after Purge = %+v, want only the record of the action off", got)
 	}
-	if h, err := s.History(netip.Prefix{}, 9); err != nil || len(h) != 1 || h[0].Action != "off" || s.auditCounts != [2]int{1, 0} {
-		t.Errorf("%+v, %v, counted %v", h, err, s.auditCounts)
+	if want := [2]int{1, 0}; s.auditCounts != want {
+		t.Errorf("audit record counts after Purge = %v, want %v", s.auditCounts, want)
 	}
 }

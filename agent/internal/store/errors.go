@@ -3,6 +3,7 @@ package store
 import (
 	"errors"
 	"os"
+	"slices"
 	"syscall"
 
 	bolterrors "go.etcd.io/bbolt/errors"
@@ -19,13 +20,13 @@ var ErrDamaged = boltfile.ErrDamaged
 // caused, such as I/O errors, do not count, because quarantining a good file would lose all blocks, scores and log
 // checkpoints.
 func isCorruption(err error, path string) bool {
-	for _, proof := range []error{ErrDamaged, bolterrors.ErrInvalid, bolterrors.ErrChecksum, bolterrors.ErrVersionMismatch} {
-		if errors.Is(err, proof) {
-			fi, serr := os.Stat(path)
-			return serr == nil && fi.Mode().IsRegular()
-		}
+	proofs := []error{ErrDamaged, bolterrors.ErrInvalid, bolterrors.ErrChecksum, bolterrors.ErrVersionMismatch}
+	if !slices.ContainsFunc(proofs, func(proof error) bool { return errors.Is(err, proof) }) {
+		return false
 	}
-	return false
+
+	info, err := os.Stat(path)
+	return err == nil && info.Mode().IsRegular()
 }
 
 var errorHints = []struct {
@@ -42,15 +43,18 @@ var errorHints = []struct {
 	{syscall.EDQUOT, "free some space in the disk quota of the state file's owner"},
 	{syscall.EROFS, "remount the file system of the state file read-write, or set state to a different path"},
 	{syscall.EACCES, "make the agent's user the owner of the state file and its directory"},
-	{syscall.EPERM, "make the agent's user the owner of the state file and its directory, and check them for protective attributes (lsattr)"},
+	{syscall.EPERM, "make the agent's user the owner of the state file and its directory, " +
+		"and check them for protective attributes (lsattr)"},
 }
 
 // withHint adds advice for the operator to an error that left the state file unchanged.
 func withHint(err error) error {
+	advice := "try again, or move the file away to start without blocks and scores"
 	for _, h := range errorHints {
 		if errors.Is(err, h.err) {
-			return hint.Add(err, h.hint+"; the file was not modified")
+			advice = h.hint
+			break
 		}
 	}
-	return hint.Add(err, "try again, or move the file away to start without blocks and scores; the file was not modified")
+	return hint.Add(err, advice+"; the file was not modified")
 }

@@ -31,8 +31,8 @@ type feedMetadata struct {
 	Until  time.Time `json:"until,omitzero"`
 	Reason string    `json:"reason,omitempty"`
 	Source string    `json:"source,omitempty"`
-	// Expiries is block.FeedList.Expiries. It is in the header because releases up to 0.5.0 ignore unknown fields there,
-	// but reject a line that has more than a prefix.
+	// Expiries is block.FeedList.Expiries. It is in the header because releases up to 0.5.0 ignore unknown fields
+	// there, but reject a line that has more than a prefix.
 	Expiries []int64 `json:"expiries,omitempty"`
 }
 
@@ -49,6 +49,7 @@ func ReadFeed(path string) (list block.FeedList, err error) {
 		return list, err
 	}
 	defer file.Close()
+
 	in := bufio.NewReaderSize(file, 1<<16)
 	first, err := in.ReadString('\n')
 	var head feedMetadata
@@ -63,16 +64,18 @@ func ReadFeed(path string) (list block.FeedList, err error) {
 		Reason: head.Reason,
 		Source: head.Source,
 	}
+
 	lines := bufio.NewScanner(in)
 	for lines.Scan() {
-		to := &list.List
+		section := &list.List
 		line, known := strings.CutPrefix(lines.Text(), "!")
 		if known {
-			to = &list.Known
+			section = &list.Known
 		}
-		p, err := netip.ParsePrefix(line)
+
+		prefix, err := netip.ParsePrefix(line)
 		if err == nil {
-			err = to.Add(p)
+			err = section.Add(prefix)
 		}
 		if err != nil {
 			return list, fmt.Errorf("cannot read %s: %w", path, err)
@@ -108,6 +111,7 @@ func WriteFeed(path string, list *block.FeedList) error {
 	if err != nil {
 		return err
 	}
+
 	return WriteAtomically(path, func(out io.Writer) {
 		fmt.Fprintf(out, "%s%s\n", feedHeader, head)
 		writePrefixLines(out, "", &list.List)
@@ -118,14 +122,17 @@ func WriteFeed(path string, list *block.FeedList) error {
 // WriteAtomically replaces the file at path with the output of write, either completely or not at all. The write
 // function does not need to check for errors.
 func WriteAtomically(path string, write func(io.Writer)) error {
-	if err := os.MkdirAll(filepath.Dir(path), 0o750); err != nil {
+	dir := filepath.Dir(path)
+	if err := os.MkdirAll(dir, 0o750); err != nil {
 		return err
 	}
-	file, err := renameio.NewPendingFile(path, renameio.WithTempDir(filepath.Dir(path)), renameio.WithPermissions(0o600))
+
+	file, err := renameio.NewPendingFile(path, renameio.WithTempDir(dir), renameio.WithPermissions(0o600))
 	if err != nil {
 		return err
 	}
 	defer file.Cleanup()
+
 	out := bufio.NewWriterSize(file, 1<<16)
 	write(out)
 	if err := out.Flush(); err != nil {
@@ -135,10 +142,11 @@ func WriteAtomically(path string, write func(io.Writer)) error {
 }
 
 func writePrefixLines(to io.Writer, linePrefix string, list *block.Prefixes) {
-	var b []byte
+	var line []byte
 	list.Each(func(p netip.Prefix) bool {
-		b = append(p.AppendTo(append(b[:0], linePrefix...)), '\n')
-		_, err := to.Write(b)
+		line = append(line[:0], linePrefix...)
+		line = append(p.AppendTo(line), '\n')
+		_, err := to.Write(line)
 		return err == nil // Flush in WriteAtomically reports the error
 	})
 }

@@ -18,9 +18,11 @@ func TestRemoveTempFilesKeepsFeeds(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, ".new-123"), []byte("half"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	RemoveTempFiles(dir)
+
 	if left, err := os.ReadDir(dir); err != nil || len(left) != 1 || left[0].Name() != filepath.Base(feed) {
-		t.Errorf("%v, %v", left, err)
+		t.Errorf("after RemoveTempFiles, the directory has %v (error %v), want only the feed", left, err)
 	}
 }
 
@@ -31,8 +33,12 @@ func TestRemoveTempFilesMatchesAtomicWriteNames(t *testing.T) {
 	_ = WriteAtomically(filepath.Join(dir, "drop"+FeedSuffix), func(io.Writer) {
 		before, _ := os.ReadDir(dir)
 		RemoveTempFiles(dir)
-		if after, err := os.ReadDir(dir); err != nil || len(before) != 1 || len(after) != 0 {
-			t.Errorf("before: %v, after: %v, %v", before, after, err)
+		after, err := os.ReadDir(dir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(before) != 1 || len(after) != 0 {
+			t.Errorf("RemoveTempFiles left %v of %v, want none of one file", after, before)
 		}
 	})
 }

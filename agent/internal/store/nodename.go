@@ -24,47 +24,54 @@ func (s *Store) SetNode(name string) (renamed int, err error) {
 	if name == "" || len(name) > 255 || strings.Contains(name, "\x00") {
 		return 0, fmt.Errorf("invalid node name %.40q: must be 1 to 255 bytes without NUL", name)
 	}
-	fail := func(err error) (int, error) {
+
+	renamed, err = s.renameNode(name)
+	if err != nil {
 		return renamed, withHint(fmt.Errorf("cannot update the node name in state file %s: %w", s.path, err))
 	}
+	return renamed, nil
+}
+
+func (s *Store) renameNode(name string) (renamed int, err error) {
 	var names []string
-	if err := s.view(func(tx *bolt.Tx) error {
+	err = s.view(func(tx *bolt.Tx) error {
 		if v := tx.Bucket(bucketMeta).Get(nodeNameKey); v != nil {
 			names = strings.Split(string(v), "\x00")
 		}
 		return nil
-	}); err != nil {
-		return fail(err)
+	})
+	if err != nil || slices.Equal(names, []string{name}) {
+		return 0, err
 	}
-	if slices.Equal(names, []string{name}) {
-		return 0, nil
-	}
-	put := func(names ...string) error {
-		return s.update(func(tx *bolt.Tx) error {
-			return tx.Bucket(bucketMeta).Put(nodeNameKey, []byte(strings.Join(names, "\x00")))
-		})
-	}
+
 	// Store the new node name next to the old one before updating any entry. If the process is killed halfway and the
 	// node is renamed again, the entries under both earlier names can still be found.
 	if names != nil && !slices.Contains(names, name) {
 		names = append(names, name)
-		if err := put(names...); err != nil {
-			return fail(err)
+		if err := s.putNodeNames(names...); err != nil {
+			return 0, err
 		}
 	}
+
 	renamed, err = s.rewrite(bucketEntries, 1, func(k, v []byte, changes map[string][]byte) (err error) {
 		var e block.Entry
-		if e.UnmarshalBinary(v) == nil && e.Origin != name && (names == nil || slices.Contains(names, e.Origin)) {
+		if e.UnmarshalBinary(v) != nil || e.Origin == name {
+			return nil
+		}
+		if names == nil || slices.Contains(names, e.Origin) {
 			e.Origin = name
 			changes[string(k)], err = e.MarshalBinary()
 		}
 		return err
 	})
 	if err != nil {
-		return fail(err)
+		return renamed, err
 	}
-	if err := put(name); err != nil {
-		return fail(err)
-	}
-	return renamed, nil
+	return renamed, s.putNodeNames(name)
+}
+
+func (s *Store) putNodeNames(names ...string) error {
+	return s.update(func(tx *bolt.Tx) error {
+		return tx.Bucket(bucketMeta).Put(nodeNameKey, []byte(strings.Join(names, "\x00")))
+	})
 }

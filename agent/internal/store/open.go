@@ -4,8 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 
@@ -24,6 +26,7 @@ func Open(path string, now time.Time) (s *Store, quarantined string, err error) 
 	if err := os.MkdirAll(filepath.Dir(path), 0o750); err != nil {
 		return nil, "", withHint(fmt.Errorf("cannot create the state directory: %w", err))
 	}
+
 	s, err = open(path)
 	if err == nil {
 		return s, "", nil
@@ -31,6 +34,7 @@ func Open(path string, now time.Time) (s *Store, quarantined string, err error) 
 	if !isCorruption(err, path) {
 		return nil, "", withHint(err)
 	}
+
 	lost, quarantined, err := repairFile(path, now)
 	if err == nil {
 		s, err = open(path)
@@ -51,21 +55,23 @@ func IsReadOnly(err error) bool {
 // unlinked and disappears on Close. Every Commit fails with ErrDamaged, as if the file had been replaced, until Repair
 // can open the original.
 func OpenCopy(path string) (*Store, error) {
-	to, err := os.CreateTemp("", "mxshield-state")
+	temp, err := os.CreateTemp("", "mxshield-state")
 	if err != nil {
 		return nil, withHint(fmt.Errorf("cannot copy the state file: %w", err))
 	}
-	defer os.Remove(to.Name())
-	defer to.Close()
-	from, err := os.Open(path)
+	defer os.Remove(temp.Name())
+	defer temp.Close()
+
+	original, err := os.Open(path)
 	if err == nil {
-		_, err = io.Copy(to, from)
-		from.Close()
+		_, err = io.Copy(temp, original)
+		original.Close()
 	}
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, withHint(fmt.Errorf("cannot copy the state file: %w", err))
 	}
-	s, err := open(to.Name())
+
+	s, err := open(temp.Name())
 	if err != nil {
 		return nil, withHint(err)
 	}
@@ -75,27 +81,32 @@ func OpenCopy(path string) (*Store, error) {
 
 // repairFile replaces a damaged file with a new one that contains all readable data.
 func repairFile(path string, now time.Time) (lost, quarantined string, err error) {
-	f, err := lockFile(path) // keeps other processes out until the new file is in place
+	file, err := lockFile(path) // keeps other processes out until the new file is in place
 	if err != nil {
 		return "", "", err
 	}
-	defer f.Close()
+	defer file.Close()
+
 	fresh := path + ".new"
-	lost, serr := salvage(f, fresh)
-	if serr != nil {
+	lost, salvageErr := salvage(file, fresh)
+	if salvageErr != nil {
 		os.Remove(fresh)
 		// Salvaging failed with an I/O error. The file may become readable again, so leave it in place.
-		if errors.Is(serr, syscall.EIO) {
-			return "", "", fmt.Errorf("cannot read state file %s: %w", path, serr)
+		if errors.Is(salvageErr, syscall.EIO) {
+			return "", "", fmt.Errorf("cannot read state file %s: %w", path, salvageErr)
 		}
 	}
+
 	if quarantined, err = quarantine(path, now); err != nil {
 		os.Remove(fresh)
 		return "", "", fmt.Errorf("cannot rename corrupt state file %s: %w", path, err)
 	}
-	if serr != nil {
-		return fmt.Sprintf("no records could be recovered (%v), so the agent started without blocks, scores and log positions", serr), quarantined, nil
+	if salvageErr != nil {
+		lost = fmt.Sprintf("no records could be recovered (%v), "+
+			"so the agent started without blocks, scores and log positions", salvageErr)
+		return lost, quarantined, nil
 	}
+
 	if err := os.Rename(fresh, path); err != nil {
 		return "", quarantined, fmt.Errorf("cannot move the repaired state file into place: %w", err)
 	}
@@ -116,32 +127,52 @@ func lockFile(path string) (*os.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot open state file %s: %w", path, err)
 	}
-	for end := time.Now().Add(lockTimeout); ; time.Sleep(50 * time.Millisecond) {
-		err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
-		if err == nil {
-			break
-		}
-		if !errors.Is(err, syscall.EWOULDBLOCK) && !errors.Is(err, syscall.EINTR) || time.Now().After(end) {
-			f.Close()
-			if errors.Is(err, syscall.EWOULDBLOCK) {
-				return nil, fmt.Errorf("cannot open %s: %w", path, ErrLocked)
-			}
-			return nil, fmt.Errorf("cannot lock state file %s: %w", path, err)
-		}
+
+	if err := waitForLock(f, path); err != nil {
+		f.Close()
+		return nil, err
 	}
+
 	// The previous holder of the lock may have replaced the file while this process was waiting.
-	onDisk, err := os.Stat(path)
-	if err == nil {
-		var opened os.FileInfo
-		if opened, err = f.Stat(); err == nil && !os.SameFile(onDisk, opened) {
-			err = ErrLocked
-		}
-	}
-	if err != nil {
+	if err := checkSameFile(f, path); err != nil {
 		f.Close()
 		return nil, fmt.Errorf("cannot open state file %s: %w", path, err)
 	}
 	return f, nil
+}
+
+// waitForLock tries to lock f for lockTimeout.
+func waitForLock(f *os.File, path string) error {
+	deadline := time.Now().Add(lockTimeout)
+	for {
+		err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+		isHeld := errors.Is(err, syscall.EWOULDBLOCK)
+		isTemporary := isHeld || errors.Is(err, syscall.EINTR)
+
+		switch {
+		case err == nil:
+			return nil
+		case isTemporary && time.Now().Before(deadline):
+			time.Sleep(50 * time.Millisecond)
+		case isHeld:
+			return fmt.Errorf("cannot open %s: %w", path, ErrLocked)
+		default:
+			return fmt.Errorf("cannot lock state file %s: %w", path, err)
+		}
+	}
+}
+
+// checkSameFile returns ErrLocked if path no longer refers to f.
+func checkSameFile(f *os.File, path string) error {
+	onDisk, err := os.Stat(path)
+	if err != nil {
+		return err
+	}
+	opened, err := f.Stat()
+	if err == nil && !os.SameFile(onDisk, opened) {
+		return ErrLocked
+	}
+	return err
 }
 
 func open(path string) (*Store, error) {
@@ -149,23 +180,29 @@ func open(path string) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	records, err := pagesOf(f).Verify()
 	if err != nil {
 		f.Close()
 		return nil, fmt.Errorf("state file %s: %w", path, err)
 	}
+
 	s := &Store{
 		path:           path,
 		file:           f,
 		maxCompactKeys: maxKeysPerPass,
 		now:            time.Now,
-		auditCounts:    [2]int{records[string(auditBuckets[manualAudit])], records[string(auditBuckets[automaticAudit])]},
 	}
+	for which, name := range auditBuckets {
+		s.auditCounts[which] = records[string(name)]
+	}
+
 	err = catchFaults(func() (err error) {
 		// The freelist is stored in the file, because bbolt would otherwise scan all pages at startup.
 		s.db, err = bolt.Open(path, 0o600, &bolt.Options{
-			Timeout: lockTimeout, FreelistType: bolt.FreelistMapType,
-			OpenFile: func(string, int, os.FileMode) (*os.File, error) { return f, nil }, // reuse the locked file
+			Timeout:      lockTimeout,
+			FreelistType: bolt.FreelistMapType,
+			OpenFile:     func(string, int, os.FileMode) (*os.File, error) { return f, nil }, // reuse the locked file
 		})
 		return err
 	})
@@ -173,6 +210,7 @@ func open(path string) (*Store, error) {
 		f.Close()
 		return nil, fmt.Errorf("cannot open state file %s: %w", path, err)
 	}
+
 	if err := s.initBuckets(); err != nil {
 		s.db.Close()
 		return nil, err
@@ -183,39 +221,34 @@ func open(path string) (*Store, error) {
 // initBuckets creates missing buckets and repairs bucket sequence numbers that a bit flip has lowered. It does not
 // write to an intact file, because the agent must be able to start when the disk is full.
 func (s *Store) initBuckets() error {
-	complete := true
+	isComplete := false
 	err := s.view(func(tx *bolt.Tx) error {
-		for _, b := range buckets {
-			complete = complete && tx.Bucket(b) != nil
-		}
-		if complete {
-			entries, audit := highestSeqs(tx)
-			complete = tx.Bucket(bucketEntries).Sequence() >= entries && tx.Bucket(auditBuckets[manualAudit]).Sequence() >= audit
-		}
+		var stored []byte
 		if meta := tx.Bucket(bucketMeta); meta != nil {
-			v := meta.Get(formatVersionKey)
-			complete = complete && string(v) == version
-			if len(v) > 0 && string(v) != version && !boltfile.IsOneBitOff(v, version) {
-				return fmt.Errorf("cannot open %s: %w (found %.20q, expected %q)", s.path, ErrVersion, v, version)
-			}
+			stored = meta.Get(formatVersionKey)
 		}
+		isCurrent := string(stored) == version
+		if len(stored) > 0 && !isCurrent && !boltfile.IsOneBitOff(stored, version) {
+			return fmt.Errorf("cannot open %s: %w (found %.20q, expected %q)", s.path, ErrVersion, stored, version)
+		}
+
+		lacksBucket := slices.ContainsFunc(buckets, func(name []byte) bool { return tx.Bucket(name) == nil })
+		isComplete = isCurrent && !lacksBucket && len(loweredSequences(tx)) == 0
 		return nil
 	})
-	if err != nil || complete {
+	if err != nil || isComplete {
 		return err
 	}
+
 	err = s.update(func(tx *bolt.Tx) error {
-		for _, b := range buckets {
-			if _, err := tx.CreateBucketIfNotExists(b); err != nil {
+		for _, name := range buckets {
+			if _, err := tx.CreateBucketIfNotExists(name); err != nil {
 				return err
 			}
 		}
-		entries, audit := highestSeqs(tx)
-		for b, n := range map[*bolt.Bucket]uint64{tx.Bucket(bucketEntries): entries, tx.Bucket(auditBuckets[manualAudit]): audit} {
-			if b.Sequence() < n { // a sequence number below the highest key would make new records overwrite old ones
-				if err := b.SetSequence(n); err != nil {
-					return err
-				}
+		for bucket, highest := range loweredSequences(tx) {
+			if err := bucket.SetSequence(highest); err != nil {
+				return err
 			}
 		}
 		return tx.Bucket(bucketMeta).Put(formatVersionKey, []byte(version))
@@ -226,13 +259,20 @@ func (s *Store) initBuckets() error {
 	return nil
 }
 
-// highestSeqs returns the highest sequence numbers in the entries bucket and in the two audit buckets.
-func highestSeqs(tx *bolt.Tx) (entries, audit uint64) {
+// loweredSequences returns the buckets whose sequence number is below the highest one in use, together with that
+// number. New records would overwrite old ones there.
+func loweredSequences(tx *bolt.Tx) map[*bolt.Bucket]uint64 {
 	last := func(name []byte) uint64 {
 		k, _ := tx.Bucket(name).Cursor().Last()
 		return keySeq(k)
 	}
-	return last(bucketEntries), max(last(auditBuckets[manualAudit]), last(auditBuckets[automaticAudit]))
+	highest := map[*bolt.Bucket]uint64{
+		tx.Bucket(bucketEntries):             last(bucketEntries),
+		tx.Bucket(auditBuckets[manualAudit]): max(last(auditBuckets[manualAudit]), last(auditBuckets[automaticAudit])),
+	}
+
+	maps.DeleteFunc(highest, func(b *bolt.Bucket, seq uint64) bool { return b.Sequence() >= seq })
+	return highest
 }
 
 // pagesOf returns a state file for reading without bbolt.

@@ -3,7 +3,6 @@ package store
 import (
 	"bytes"
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"net/netip"
 	"os"
@@ -89,24 +88,22 @@ func (r *Reader) Evidence(f func(p netip.Prefix, v []byte)) error {
 // a valid prefix.
 func (r *Reader) History(p netip.Prefix, limit int) ([]Audit, error) {
 	type numbered struct {
-		n uint64
+		seq uint64
 		Audit
 	}
+
 	var found []numbered
 	var errs error
 	for _, bucket := range auditBuckets {
 		err := r.forEachRecord(bucket, func(k, v []byte) {
-			if of, known := auditPrefix(k); known && !of.Overlaps(p) {
-				return
-			}
-			a := numbered{n: keySeq(k)}
-			if json.Unmarshal(v, &a.Audit) == nil && a.Prefix.IsValid() && a.Prefix.Overlaps(p) {
-				found = append(found, a)
+			if record, ok := decodeMatchingAudit(k, v, p); ok && p.IsValid() {
+				found = append(found, numbered{keySeq(k), record})
 			}
 		})
 		errs = cmp.Or(errs, err)
 	}
-	slices.SortFunc(found, func(a, b numbered) int { return cmp.Compare(b.n, a.n) })
+
+	slices.SortFunc(found, func(a, b numbered) int { return cmp.Compare(b.seq, a.seq) })
 	list := make([]Audit, min(limit, len(found)))
 	for i := range list {
 		list[i] = found[i].Audit

@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"reflect"
+	"slices"
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -19,73 +19,82 @@ func TestReaderReadsFileLockedByAgent(t *testing.T) {
 		t.Fatal(err)
 	}
 	p := netip.MustParsePrefix("198.18.0.7/32")
-	b := &Batch{Evidence: map[netip.Prefix][]byte{p: []byte("because")}}
+	batch := &Batch{Evidence: map[netip.Prefix][]byte{p: []byte("because")}}
 	for i := range 3000 {
-		b.Entries = append(b.Entries, testEntry(i))
-		b.Audit = append(b.Audit, Audit{Time: t0, Who: "agent", Action: "block", Prefix: testEntry(i).Prefix})
+		batch.Entries = append(batch.Entries, testEntry(i))
+		batch.Audit = append(batch.Audit, Audit{Time: t0, Who: "agent", Action: "block", Prefix: testEntry(i).Prefix})
 	}
-	b.Audit = append(b.Audit, Audit{Time: t0, Who: "root (uid 0)", Action: "unblock", Prefix: p})
-	if err := s.Commit(b); err != nil {
-		t.Fatal(err)
-	}
+	batch.Audit = append(batch.Audit, Audit{Time: t0, Who: "root (uid 0)", Action: "unblock", Prefix: p})
+	mustCommit(t, s, batch)
 
-	r, err := OpenReader(path)
+	reader, err := OpenReader(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer r.Close()
+	defer reader.Close()
+
 	var got []block.Entry
-	if err := r.Entries(func(e block.Entry) { got = append(got, e) }); err != nil {
+	if err := reader.Entries(func(e block.Entry) { got = append(got, e) }); err != nil {
 		t.Fatal(err)
 	}
-	if want := loadAll(t, s).entries; !reflect.DeepEqual(got, want) {
-		t.Errorf("%d entries, want %d", len(got), len(want))
+	if want := loadAll(t, s).entries; !slices.Equal(got, want) {
+		t.Errorf("the Reader's %d entries differ from those of the Store, want the same %d", len(got), len(want))
 	}
-	if node, err := r.Node(); node != "mx1" || err != nil {
-		t.Errorf("node %q, %v", node, err)
+
+	if node, err := reader.Node(); node != "mx1" || err != nil {
+		t.Errorf("Node() = %q, %v, want mx1", node, err)
 	}
-	why := map[netip.Prefix]string{}
-	if err := r.Evidence(func(p netip.Prefix, v []byte) { why[p] = string(v) }); err != nil || len(why) != 1 || why[p] != "because" {
-		t.Errorf("evidence %v, %v", why, err)
+
+	evidence := map[netip.Prefix]string{}
+	if err := reader.Evidence(func(p netip.Prefix, v []byte) { evidence[p] = string(v) }); err != nil {
+		t.Fatalf("Evidence: %v", err)
 	}
-	want, _ := s.History(p, 20)
-	if list, err := r.History(p, 20); err != nil || len(list) != 2 || !reflect.DeepEqual(list, want) {
-		t.Errorf("history %v, %v, want %v", list, err, want)
+	if len(evidence) != 1 || evidence[p] != "because" {
+		t.Errorf(`evidence = %v, want only "because" for %s`, evidence, p)
 	}
+
+	history, err := reader.History(p, 20)
+	if err != nil {
+		t.Fatalf("History: %v", err)
+	}
+	if want := mustHistory(t, s, p, 20); len(history) != 2 || !slices.Equal(history, want) {
+		t.Errorf("History(%s) = %v, want the Store's 2 records %v", p, history, want)
+	}
+
 }
 
 func TestReaderDetectsTruncationAndConcurrentWrites(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
 	s := mustOpen(t, path)
-	b := new(Batch)
+	batch := new(Batch)
 	for i := range 3000 {
-		b.Entries = append(b.Entries, testEntry(i))
+		batch.Entries = append(batch.Entries, testEntry(i))
 	}
-	if err := s.Commit(b); err != nil {
-		t.Fatal(err)
-	}
-	r, err := OpenReader(path)
+	mustCommit(t, s, batch)
+
+	reader, err := OpenReader(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer r.Close()
+	defer reader.Close()
+
+	// Commit twice while the entries are being read.
 	n := 0
-	err = r.Entries(func(block.Entry) {
+	err = reader.Entries(func(block.Entry) {
 		n++
 		if n <= 2 {
-			if err := s.Commit(&Batch{Entries: []block.Entry{testEntry(5000 + n)}}); err != nil {
-				t.Error(err)
-			}
+			commitEntries(t, s, testEntry(5000+n))
 		}
 	})
 	if !errors.Is(err, ErrConcurrentWrite) {
 		t.Errorf("after two concurrent transactions: %v, want %v", err, ErrConcurrentWrite)
 	}
+
 	s.Close()
 	if err := os.Truncate(path, s.Size()/2); err != nil {
 		t.Fatal(err)
 	}
-	if err := r.Entries(func(block.Entry) {}); !errors.Is(err, ErrDamaged) {
+	if err := reader.Entries(func(block.Entry) {}); !errors.Is(err, ErrDamaged) {
 		t.Errorf("truncated file: %v, want %v", err, ErrDamaged)
 	}
 }

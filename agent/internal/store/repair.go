@@ -38,9 +38,11 @@ func (s *Store) update(f func(*bolt.Tx) error) error {
 func (s *Store) withDB(f func() error) error {
 	s.dbMu.RLock()
 	defer s.dbMu.RUnlock()
+
 	if s.broken.Load() {
 		return fmt.Errorf("state file %s: %w", s.path, ErrDamaged)
 	}
+
 	err := catchFaults(f)
 	if errors.Is(err, ErrDamaged) {
 		s.broken.Store(true)
@@ -52,6 +54,7 @@ func (s *Store) withDB(f func() error) error {
 func (s *Store) wasReplaced() bool {
 	s.dbMu.RLock()
 	defer s.dbMu.RUnlock()
+
 	onDisk, err := os.Stat(s.path)
 	if err != nil {
 		return errors.Is(err, os.ErrNotExist)
@@ -67,6 +70,7 @@ func (s *Store) Repair(now time.Time) (repaired bool, quarantined string, err er
 	if !s.broken.Load() {
 		return false, "", nil
 	}
+
 	s.compactMu.Lock() // a compaction or a copy ends at its next read of the damaged file
 	defer s.compactMu.Unlock()
 	defer s.lockCommits()()
@@ -75,15 +79,17 @@ func (s *Store) Repair(now time.Time) (repaired bool, quarantined string, err er
 	if !s.broken.Load() {
 		return false, "", nil
 	}
+
 	s.abandonFile()
-	n, quarantined, err := Open(s.path, now)
+	fresh, quarantined, err := Open(s.path, now)
 	if err != nil {
 		return false, quarantined, err
 	}
-	s.db = n.db
-	s.file = n.file
-	s.lossSummary = n.lossSummary
-	s.auditCounts = n.auditCounts
+
+	s.db = fresh.db
+	s.file = fresh.file
+	s.lossSummary = fresh.lossSummary
+	s.auditCounts = fresh.auditCounts
 	s.obsoleteCount.Store(1 << 20) // assume many obsolete records, so that the next Compact runs and counts them
 	s.broken.Store(false)
 	return true, quarantined, nil
@@ -104,6 +110,7 @@ func (s *Store) Close() error {
 	defer s.lockCommits()() // a copy must not replace the file after its lock is released
 	s.dbMu.Lock()
 	defer s.dbMu.Unlock()
+
 	if s.broken.Load() {
 		s.abandonFile()
 		return nil

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -35,14 +36,24 @@ func salvage(f *os.File, path string) (lost string, err error) {
 
 // bucketDescriptions maps bucket names to descriptions of their content for messages.
 var bucketDescriptions = map[string]string{
-	"entries": "blocks and allowlist entries", "scores": "scores", "balances": "scores", "marks": "log positions", "evidence": "evidence", "extra": "internal state",
-	"audit": "history", "audit_agent": "history",
+	"entries":     "blocks and allowlist entries",
+	"scores":      "scores",
+	"balances":    "scores",
+	"marks":       "log positions",
+	"evidence":    "evidence",
+	"extra":       "internal state",
+	"audit":       "history",
+	"audit_agent": "history",
 }
 
 func describeLoss(incomplete []string, recovered int) string {
 	if len(incomplete) == 0 {
 		return fmt.Sprintf("recovered all records (%d)", recovered)
 	}
+	if recovered == 0 {
+		return "no records could be recovered, so the agent started without blocks, scores and log positions"
+	}
+
 	var what []string
 	for _, bucket := range incomplete {
 		word := bucketDescriptions[bucket]
@@ -53,13 +64,9 @@ func describeLoss(incomplete []string, recovered int) string {
 			what = append(what, word)
 		}
 	}
-	if recovered == 0 {
-		return "no records could be recovered, so the agent started without blocks, scores and log positions"
-	}
-	if len(what) == 0 {
-		what = []string{"internal state"}
-	}
-	return fmt.Sprintf("recovered %s; possibly incomplete: %s", hint.Count(recovered, "record", "records"), strings.Join(what, ", "))
+
+	summary := cmp.Or(strings.Join(what, ", "), "internal state")
+	return fmt.Sprintf("recovered %s; possibly incomplete: %s", hint.Count(recovered, "record", "records"), summary)
 }
 
 // maxQuarantinedFiles is the number of damaged files that are retained. Each may be as large as the state file.
@@ -71,11 +78,12 @@ func quarantine(path string, now time.Time) (quarantined string, err error) {
 	if err := os.Rename(path, quarantined); err != nil {
 		return "", err
 	}
-	if old, err := filepath.Glob(escapeGlob(path) + ".corrupt-*"); err == nil {
-		slices.Sort(old)
-		for _, name := range old[:max(0, len(old)-maxQuarantinedFiles)] {
-			os.Remove(name)
-		}
+
+	// The names sort by time. A file that cannot be removed only wastes space.
+	old, _ := filepath.Glob(escapeGlob(path) + ".corrupt-*")
+	slices.Sort(old)
+	for _, name := range old[:max(0, len(old)-maxQuarantinedFiles)] {
+		os.Remove(name)
 	}
 	return quarantined, nil
 }

@@ -33,6 +33,7 @@ func (s *Store) rewrite(bucket []byte, fillPercent float64, edit recordEditor) (
 			if err != nil {
 				return err
 			}
+
 			changed += len(changes)
 			return putAll(b, changes)
 		})
@@ -42,11 +43,14 @@ func (s *Store) rewrite(bucket []byte, fillPercent float64, edit recordEditor) (
 
 // findChanges is like rewrite, but uses read transactions, which do not delay commits. After each transaction, it
 // passes the changes, if there are any, to write.
-func (s *Store) findChanges(ctx context.Context, bucket []byte, edit recordEditor, write func(map[string][]byte) error) error {
+func (s *Store) findChanges(
+	ctx context.Context, bucket []byte, edit recordEditor, write func(map[string][]byte) error,
+) error {
 	for from := []byte{}; from != nil; {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
+
 		changes := map[string][]byte{}
 		err := s.view(func(tx *bolt.Tx) (err error) {
 			from, err = scanBatch(tx.Bucket(bucket), from, func(k, v []byte) error { return edit(k, v, changes) })

@@ -1,6 +1,8 @@
 package store
 
 import (
+	"bufio"
+	"bytes"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -9,9 +11,10 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 
 	"github.com/mxshield/mxshield/agent/block"
 )
@@ -59,6 +62,97 @@ func loadAll(t *testing.T, s *Store) fileContents {
 	return c
 }
 
+// wantContents compares all records of a store.
+func wantContents(t *testing.T, when string, s *Store, want fileContents) {
+	t.Helper()
+	sameEntry := cmp.Comparer(func(a, b block.Entry) bool { return a == b })
+	if diff := cmp.Diff(want, loadAll(t, s), cmp.AllowUnexported(fileContents{}), sameEntry); diff != "" {
+		t.Errorf("%s: contents mismatch (-want +got):\n%s", when, diff)
+	}
+}
+
+func wantEntryCount(t *testing.T, when string, s *Store, want int) {
+	t.Helper()
+	if got := len(loadAll(t, s).entries); got != want {
+		t.Errorf("%s: the file has %d entries, want %d", when, got, want)
+	}
+}
+
+func mustOpen(t *testing.T, path string) *Store {
+	t.Helper()
+	s, quarantined, err := Open(path, t0)
+	if err != nil || quarantined != "" {
+		t.Fatalf("Open returned the error %v and quarantined %q, want neither", err, quarantined)
+	}
+	t.Cleanup(func() { s.Close() })
+	return s
+}
+
+// wantOpenFails checks that Open fails without quarantining the file, and returns the error.
+func wantOpenFails(t *testing.T, path string) error {
+	t.Helper()
+	s, quarantined, err := Open(path, t0)
+	if s != nil || err == nil {
+		t.Fatalf("Open returned a store and the error %v, want only an error", err)
+	}
+	if quarantined != "" {
+		t.Errorf("Open moved the file to %s, want it left in place", quarantined)
+	}
+	return err
+}
+
+func mustCommit(t *testing.T, s *Store, b *Batch) {
+	t.Helper()
+	if err := s.Commit(b); err != nil {
+		t.Fatalf("Commit: %v", err)
+	}
+}
+
+func commitEntries(t *testing.T, s *Store, entries ...block.Entry) {
+	t.Helper()
+	mustCommit(t, s, &Batch{Entries: entries})
+}
+
+func mustHistory(t *testing.T, s *Store, p netip.Prefix, limit int) []Audit {
+	t.Helper()
+	records, err := s.History(p, limit)
+	if err != nil {
+		t.Fatalf("History(%s): %v", p, err)
+	}
+	return records
+}
+
+// writeStateFile creates a file with the given content in a temporary directory, and returns its path.
+func writeStateFile(t *testing.T, content []byte) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "state.db")
+	if err := os.WriteFile(path, content, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+func mustReadFile(t *testing.T, path string) []byte {
+	t.Helper()
+	content, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return content
+}
+
+// wantPrivateFile checks that only the owner can read the file.
+func wantPrivateFile(t *testing.T, path string) {
+	t.Helper()
+	info, err := os.Stat(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := info.Mode().Perm(); got != 0o600 {
+		t.Errorf("mode of %s = %#o, want 0600", path, got)
+	}
+}
+
 // If the file has more blocks than the table can hold, the newest ones are loaded.
 func TestLoadKeepsNewestEntriesWhenTableIsFull(t *testing.T) {
 	s := mustOpen(t, filepath.Join(t.TempDir(), "state.db"))
@@ -66,9 +160,8 @@ func TestLoadKeepsNewestEntriesWhenTableIsFull(t *testing.T) {
 	for i := range 300 {
 		b.Entries = append(b.Entries, testEntry(i))
 	}
-	if err := s.Commit(&b); err != nil {
-		t.Fatal(err)
-	}
+	mustCommit(t, s, &b)
+
 	table := block.New(block.Options{Origin: "mx1", MaxEntries: 100})
 	full := 0
 	err := s.Load(LoadFuncs{
@@ -80,26 +173,25 @@ func TestLoadKeepsNewestEntriesWhenTableIsFull(t *testing.T) {
 		Extra:      func(string, []byte) {},
 		Checkpoint: func(string, []byte) {},
 	})
-	if err != nil || full != 200 || !table.Contains(&b.Entries[299]) || !table.Contains(&b.Entries[200]) || table.Contains(&b.Entries[199]) {
-		t.Errorf("%v, %d did not fit", err, full)
+	if err != nil {
+		t.Fatalf("Load: %v", err)
 	}
-}
 
-func mustOpen(t *testing.T, path string) *Store {
-	t.Helper()
-	s, quarantined, err := Open(path, t0)
-	if err != nil || quarantined != "" {
-		t.Fatalf("open: %v, quarantined %q", err, quarantined)
+	if full != 200 {
+		t.Errorf("%d entries did not fit into the table, want 200", full)
 	}
-	t.Cleanup(func() { s.Close() })
-	return s
+	for i, want := range map[int]bool{299: true, 200: true, 199: false} {
+		if got := table.Contains(&b.Entries[i]); got != want {
+			t.Errorf("the table contains entry %d: %t, want %t", i, got, want)
+		}
+	}
 }
 
 func TestCommittedBatchIsLoadedAfterReopen(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "deep", "state.db")
 	s := mustOpen(t, path)
 	p := netip.MustParsePrefix("198.18.0.1/32")
-	err := s.Commit(&Batch{
+	mustCommit(t, s, &Batch{
 		Entries:      []block.Entry{testEntry(1), testEntry(2)},
 		LegacyScores: map[string][]byte{"k": []byte("v")},
 		Checkpoints:  map[string][]byte{"file:/x": []byte("m1")},
@@ -107,48 +199,47 @@ func TestCommittedBatchIsLoadedAfterReopen(t *testing.T) {
 		Evidence:     map[netip.Prefix][]byte{p: []byte("{}")},
 		Audit:        []Audit{{Time: t0, Who: "root", Action: "block", Prefix: p}},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
 	size := s.Size()
-	if err := s.Commit(&Batch{}); err != nil || s.Size() != size {
-		t.Errorf("an empty batch wrote something: %v", err)
+	mustCommit(t, s, &Batch{})
+	if s.Size() != size {
+		t.Errorf("after an empty batch, the file has %d bytes, want %d", s.Size(), size)
 	}
 	s.Close()
-	if fi, err := os.Stat(path); err != nil || fi.Mode().Perm() != 0o600 {
-		t.Errorf("the file's mode is %v, %v", fi.Mode(), err)
-	}
+	wantPrivateFile(t, path)
+
+	// Every part of the batch is read back.
 	s = mustOpen(t, path)
-	c := loadAll(t, s)
-	if len(c.entries) != 2 || c.entries[0] != testEntry(1) || c.scores["k"] != "v" || c.checkpoints["file:/x"] != "m1" || c.extra["seed"] != "s" {
-		t.Errorf("read back %+v", c)
+	want := fileContents{
+		entries:     []block.Entry{testEntry(1), testEntry(2)},
+		scores:      map[string]string{"k": "v"},
+		checkpoints: map[string]string{"file:/x": "m1"},
+		extra:       map[string]string{"seed": "s"},
 	}
-	if e, err := s.Evidence(p); err != nil || string(e) != "{}" {
-		t.Errorf("evidence %q, %v", e, err)
+	wantContents(t, "after reopening", s, want)
+	if got, err := s.Evidence(p); err != nil || string(got) != "{}" {
+		t.Errorf("Evidence(%s) = %q, %v, want {}", p, got, err)
 	}
-	h, err := s.History(netip.MustParsePrefix("198.18.0.0/16"), 10)
-	if err != nil || len(h) != 1 || h[0].Who != "root" {
-		t.Errorf("history %+v, %v", h, err)
+	if got := mustHistory(t, s, netip.MustParsePrefix("198.18.0.0/16"), 10); len(got) != 1 || got[0].Who != "root" {
+		t.Errorf("history of the network = %+v, want one record by root", got)
 	}
-	if h, _ := s.History(netip.MustParsePrefix("203.0.113.1/32"), 10); len(h) != 0 {
-		t.Errorf("history of another address: %+v", h)
+	if got := mustHistory(t, s, netip.MustParsePrefix("203.0.113.1/32"), 10); len(got) != 0 {
+		t.Errorf("history of another address = %+v, want none", got)
 	}
-	if err := s.Commit(&Batch{Checkpoints: map[string][]byte{"file:/x": nil}, Extra: map[string][]byte{"seed": nil}}); err != nil {
-		t.Fatal(err)
-	}
-	if c := loadAll(t, s); len(c.checkpoints) != 0 || len(c.extra) != 0 {
-		t.Errorf("not deleted: %+v", c)
-	}
+
+	// A nil value deletes its record.
+	mustCommit(t, s, &Batch{Checkpoints: map[string][]byte{"file:/x": nil}, Extra: map[string][]byte{"seed": nil}})
+	clear(want.checkpoints)
+	clear(want.extra)
+	wantContents(t, "after deleting", s, want)
 }
 
 func TestSecondOpenReturnsErrLocked(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
 	s := mustOpen(t, path)
-	if err := s.Commit(&Batch{Entries: []block.Entry{testEntry(1)}}); err != nil {
-		t.Fatal(err)
-	}
-	if _, quarantined, err := Open(path, t0); !errors.Is(err, ErrLocked) || quarantined != "" {
-		t.Errorf("second open: %v, quarantined %q", err, quarantined)
+	commitEntries(t, s, testEntry(1))
+
+	if err := wantOpenFails(t, path); !errors.Is(err, ErrLocked) {
+		t.Errorf("second Open = %v, want %v", err, ErrLocked)
 	}
 }
 
@@ -156,59 +247,44 @@ func TestDamagedFileIsQuarantined(t *testing.T) {
 	whole := filepath.Join(t.TempDir(), "whole.db")
 	s := mustOpen(t, whole)
 	for i := range 200 {
-		if err := s.Commit(&Batch{Entries: []block.Entry{testEntry(i)}}); err != nil {
-			t.Fatal(err)
-		}
+		commitEntries(t, s, testEntry(i))
 	}
 	s.Close()
-	good, err := os.ReadFile(whole)
-	if err != nil {
-		t.Fatal(err)
+	good := mustReadFile(t, whole)
+	noise := slices.Clone(good)
+	for i := 2 * 4096; i < len(noise); i += 7 {
+		noise[i] ^= 0x5a
 	}
-	damage := map[string]func() []byte{
-		"text":     func() []byte { return []byte("this is no state file\n") },
+
+	for name, content := range map[string][]byte{
+		"text":     []byte("this is no state file\n"),
 		"empty":    nil,
-		"cut":      func() []byte { return good[:len(good)/2] },
-		"cut page": func() []byte { return good[:len(good)-4096*2] },
-		"zeroes":   func() []byte { return make([]byte, len(good)) },
-		"noise": func() []byte {
-			b := append([]byte(nil), good...)
-			for i := 2 * 4096; i < len(b); i += 7 {
-				b[i] ^= 0x5a
-			}
-			return b
-		},
-	}
-	for name, f := range damage {
+		"cut":      good[:len(good)/2],
+		"cut page": good[:len(good)-4096*2],
+		"zeroes":   make([]byte, len(good)),
+		"noise":    noise,
+	} {
 		t.Run(name, func(t *testing.T) {
-			path := filepath.Join(t.TempDir(), "state.db")
-			var b []byte
-			if f != nil {
-				b = f()
-			}
-			if err := os.WriteFile(path, b, 0o600); err != nil {
-				t.Fatal(err)
-			}
-			s, quarantined, err := Open(path, t0)
+			s, quarantined, err := Open(writeStateFile(t, content), t0)
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer s.Close()
-			if f == nil { // an agent that is killed during its first start leaves an empty file
+
+			if content == nil { // an agent that is killed during its first start leaves an empty file
 				if quarantined != "" {
-					t.Errorf("an empty file was quarantined as %s", quarantined)
+					t.Errorf("an empty file was quarantined as %s, want it used", quarantined)
 				}
 				return
 			}
 			if name == "cut page" && quarantined == "" {
 				return // the truncated pages may have been free
 			}
-			if kept, err := os.ReadFile(quarantined); err != nil || string(kept) != string(b) {
-				t.Errorf("the damaged file was not kept: %v", err)
+
+			if kept, err := os.ReadFile(quarantined); err != nil || !bytes.Equal(kept, content) {
+				t.Errorf("the quarantined file %q differs (error %v), want the damaged file unchanged", quarantined, err)
 			}
-			if err := s.Commit(&Batch{Entries: []block.Entry{testEntry(1)}}); err != nil {
-				t.Error(err)
-			}
+			commitEntries(t, s, testEntry(1))
 		})
 	}
 }
@@ -220,8 +296,9 @@ func TestFileOfOtherVersionIsNotQuarantined(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.Close()
-	if _, quarantined, err := Open(path, t0); !errors.Is(err, ErrVersion) || quarantined != "" {
-		t.Errorf("%v, quarantined %q", err, quarantined)
+
+	if err := wantOpenFails(t, path); !errors.Is(err, ErrVersion) {
+		t.Errorf("Open = %v, want %v", err, ErrVersion)
 	}
 }
 
@@ -237,9 +314,7 @@ func addGarbage(t *testing.T, s *Store, n, rounds int) {
 			b.LegacyScores[strconv.Itoa(i)] = []byte{1}
 			b.Evidence[e.Prefix] = []byte("{}")
 		}
-		if err := s.Commit(&b); err != nil {
-			t.Fatal(err)
-		}
+		mustCommit(t, s, &b)
 	}
 }
 
@@ -248,28 +323,35 @@ func TestCompactRemovesSupersededAndExpiredRecords(t *testing.T) {
 	s.maxCompactKeys = 700 // forces several passes
 	s.now = func() time.Time { return t0.Add(73 * time.Hour) }
 	addGarbage(t, s, 1000, 13)
-	n, err := s.Compact(1000, func(e *block.Entry) bool { return e.Prefix != testEntry(3).Prefix },
-		func(p netip.Prefix) bool { return p != testEntry(7).Prefix })
-	if want := 12*1000 + 2; err != nil || n != want {
-		t.Errorf("removed %d, %v; want %d", n, err, want)
+
+	inTable := func(e *block.Entry) bool { return e.Prefix != testEntry(3).Prefix }
+	keepEvidence := func(p netip.Prefix) bool { return p != testEntry(7).Prefix }
+	removed, err := s.Compact(1000, inTable, keepEvidence)
+	if want := 12*1000 + 2; err != nil || removed != want {
+		t.Errorf("Compact = %d, %v, want %d removed records", removed, err, want)
 	}
-	if err := s.Commit(&Batch{LegacyScores: map[string][]byte{"7": nil}}); err != nil {
-		t.Fatal(err)
+	mustCommit(t, s, &Batch{LegacyScores: map[string][]byte{"7": nil}})
+
+	left := loadAll(t, s)
+	if len(left.entries) != 999 || len(left.scores) != 999 {
+		t.Errorf("%d entries and %d scores are left, want 999 of each", len(left.entries), len(left.scores))
 	}
-	c := loadAll(t, s)
-	if len(c.entries) != 999 || len(c.scores) != 999 {
-		t.Errorf("left %d entries and %d scores", len(c.entries), len(c.scores))
-	}
-	for _, e := range c.entries {
-		if e.Seq <= 12*1000 || e.Prefix == testEntry(3).Prefix {
-			t.Fatalf("left %+v", e)
+	for _, e := range left.entries {
+		if e.Seq <= 12*1000 || !inTable(&e) {
+			t.Fatalf("the entry %+v is left, want only the newest versions of those in the table", e)
 		}
 	}
-	if e, _ := s.Evidence(testEntry(7).Prefix); e != nil {
-		t.Error("unwanted evidence was not removed")
+	if got, _ := s.Evidence(testEntry(7).Prefix); got != nil {
+		t.Errorf("the evidence %q is left, want it removed", got)
 	}
-	if n, err := s.Compact(1000, func(*block.Entry) bool { t.Error("compacted again"); return true }, nil); n != 0 || err != nil {
-		t.Errorf("second time: %d, %v", n, err)
+
+	// No compaction is due now.
+	removed, err = s.Compact(1000, func(*block.Entry) bool {
+		t.Error("the second Compact examined an entry, want it to do nothing")
+		return true
+	}, nil)
+	if removed != 0 || err != nil {
+		t.Errorf("second Compact = %d, %v, want 0, nil", removed, err)
 	}
 }
 
@@ -279,29 +361,31 @@ func TestCompactIgnoresUncommittedEntries(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
 	s := mustOpen(t, path)
 	s.now = func() time.Time { return t0.Add(time.Hour) }
-	tab := block.New(block.Options{Origin: "mx1"})
+	table := block.New(block.Options{Origin: "mx1"})
+
 	manual := block.Entry{
 		Prefix: netip.MustParsePrefix("203.0.113.7/32"),
 		Kind:   block.Block,
 		Cause:  block.Manual,
 		Scope:  block.ScopeAll,
 	}
-	if _, err := tab.Apply(manual, t0); err != nil {
+	if _, err := table.Apply(manual, t0); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.Commit(&Batch{Entries: tab.Drain()}); err != nil { // this version is acknowledged as durable
-		t.Fatal(err)
-	}
+	commitEntries(t, s, table.Drain()...) // this version is acknowledged as durable
 	addGarbage(t, s, 1000, 13)
+
 	manual.Until = t0.Add(time.Minute)
-	if _, err := tab.Apply(manual, t0.Add(time.Second)); err != nil { // this version is never committed
+	if _, err := table.Apply(manual, t0.Add(time.Second)); err != nil { // this version is never committed
 		t.Fatal(err)
 	}
-	for _, knows := range []func(*block.Entry) bool{tab.Contains, func(*block.Entry) bool { return false }} {
+
+	for _, inTable := range []func(*block.Entry) bool{table.Contains, func(*block.Entry) bool { return false }} {
 		s.obsoleteCount.Store(13_000)
-		if _, err := s.Compact(100, knows, func(netip.Prefix) bool { return true }); err != nil {
+		if _, err := s.Compact(100, inTable, func(netip.Prefix) bool { return true }); err != nil {
 			t.Fatal(err)
 		}
+
 		found := 0
 		for _, e := range loadAll(t, s).entries {
 			if e.Prefix == manual.Prefix {
@@ -323,11 +407,10 @@ func TestCompactNeverResurrectsOlderEntry(t *testing.T) {
 	older.Until = t0.Add(160 * time.Hour)
 	// A failed commit is retried after later ones, so the order of the records can differ from that of their HLC
 	// timestamps.
-	if err := s.Commit(&Batch{Entries: []block.Entry{newer, older}}); err != nil {
-		t.Fatal(err)
-	}
+	commitEntries(t, s, newer, older)
 	addGarbage(t, s, 1, 0)
 	s.obsoleteCount.Store(1 << 20)
+
 	ended := 0
 	_, err := s.Compact(1, func(e *block.Entry) bool {
 		ended++
@@ -336,15 +419,21 @@ func TestCompactNeverResurrectsOlderEntry(t *testing.T) {
 		}
 		return false
 	}, nil)
-	if err != nil || ended != 1 || len(loadAll(t, s).entries) != 0 {
-		t.Errorf("%v; %d expired, left %+v", err, ended, loadAll(t, s).entries)
+	if err != nil {
+		t.Fatalf("Compact: %v", err)
 	}
+
+	if ended != 1 {
+		t.Errorf("Compact examined %d expired entries, want 1", ended)
+	}
+	wantEntryCount(t, "after Compact", s, 0)
 }
 
 func TestAuditTrailSizeIsBounded(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped: long")
 	}
+
 	s := mustOpen(t, filepath.Join(t.TempDir(), "state.db"))
 	p := netip.MustParsePrefix("198.18.0.1/32")
 	for range 11 {
@@ -352,12 +441,11 @@ func TestAuditTrailSizeIsBounded(t *testing.T) {
 		for range maxAuditRecords / 10 {
 			b.Audit = append(b.Audit, Audit{Time: t0, Who: "agent", Action: "block", Prefix: p})
 		}
-		if err := s.Commit(&b); err != nil {
-			t.Fatal(err)
-		}
+		mustCommit(t, s, &b)
 	}
-	if h, err := s.History(p, 2*maxAuditRecords); err != nil || len(h) != maxAuditRecords {
-		t.Errorf("%d records, %v; want %d", len(h), err, maxAuditRecords)
+
+	if got := len(mustHistory(t, s, p, 2*maxAuditRecords)); got != maxAuditRecords {
+		t.Errorf("the history has %d records, want %d", got, maxAuditRecords)
 	}
 }
 
@@ -365,75 +453,90 @@ func TestAuditTrailSizeIsBounded(t *testing.T) {
 // no batch may be partial.
 func TestCommitsAreAtomicAndDurableAcrossKill(t *testing.T) {
 	if path := os.Getenv("MXSHIELD_STORE_CHILD"); path != "" {
-		s, _, err := Open(path, t0)
-		if err != nil {
-			fmt.Println("error", err)
-			os.Exit(1)
-		}
-		for i := 0; ; i++ {
-			b := Batch{Checkpoints: map[string][]byte{"file:/x": []byte(strconv.Itoa(i))}}
-			for j := range 5 {
-				b.Entries = append(b.Entries, testEntry(i*5+j))
-			}
-			if err := s.Commit(&b); err != nil {
-				fmt.Println("error", err)
-				os.Exit(1)
-			}
-			fmt.Println(i)
-		}
+		err := commitUntilKilled(path)
+		fmt.Println("error", err)
+		os.Exit(1)
 	}
+
 	path := filepath.Join(t.TempDir(), "state.db")
 	for round := range 5 {
 		os.Remove(path)
-		cmd := exec.Command(os.Args[0], "-test.run=^TestCommitsAreAtomicAndDurableAcrossKill$")
-		cmd.Env = append(os.Environ(), "MXSHIELD_STORE_CHILD="+path)
-		out, err := cmd.StdoutPipe()
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := cmd.Start(); err != nil {
-			t.Fatal(err)
-		}
-		acked := -1
-		buf := make([]byte, 4096)
-		var text strings.Builder
-		for acked < 10+round*7 {
-			n, err := out.Read(buf)
-			if err != nil {
-				t.Fatalf("the child ended early: %v %s", err, text.String())
-			}
-			text.Write(buf[:n])
-			for line := range strings.Lines(text.String()) {
-				if i, err := strconv.Atoi(strings.TrimSpace(line)); err == nil && strings.HasSuffix(line, "\n") {
-					acked = max(acked, i)
-				}
-			}
-		}
-		if err := cmd.Process.Kill(); err != nil {
-			t.Fatal(err)
-		}
-		_ = cmd.Wait() // the error only reports the kill
+		acknowledged := 10 + round*7
+		killChildAfter(t, path, acknowledged)
+
 		s := mustOpen(t, path)
-		c := loadAll(t, s)
-		checkpoint, err := strconv.Atoi(c.checkpoints["file:/x"])
-		if err != nil || checkpoint < acked || len(c.entries) != (checkpoint+1)*5 || c.badEntries != 0 {
-			t.Errorf("round %d: acknowledged %d, checkpoint %q, %d entries, %d bad", round, acked, c.checkpoints["file:/x"], len(c.entries), c.badEntries)
-		}
+		got := loadAll(t, s)
 		s.Close()
+
+		checkpoint, err := strconv.Atoi(got.checkpoints["file:/x"])
+		if err != nil || checkpoint < acknowledged {
+			t.Errorf("round %d: checkpoint = %q, want at least %d", round, got.checkpoints["file:/x"], acknowledged)
+		}
+		if want := (checkpoint + 1) * childBatchSize; len(got.entries) != want || got.badEntries != 0 {
+			t.Errorf("round %d: %d valid and %d invalid entries, want %d and 0",
+				round, len(got.entries), got.badEntries, want)
+		}
 	}
+}
+
+// childBatchSize is the number of entries in each batch of commitUntilKilled.
+const childBatchSize = 5
+
+// commitUntilKilled commits numbered batches, and acknowledges each by printing its number.
+func commitUntilKilled(path string) error {
+	s, _, err := Open(path, t0)
+	if err != nil {
+		return err
+	}
+
+	for i := 0; ; i++ {
+		b := Batch{Checkpoints: map[string][]byte{"file:/x": []byte(strconv.Itoa(i))}}
+		for j := range childBatchSize {
+			b.Entries = append(b.Entries, testEntry(i*childBatchSize+j))
+		}
+		if err := s.Commit(&b); err != nil {
+			return err
+		}
+		fmt.Println(i)
+	}
+}
+
+// killChildAfter runs commitUntilKilled in a child process, and kills it once it has acknowledged the given batch.
+func killChildAfter(t *testing.T, path string, batch int) {
+	t.Helper()
+	cmd := exec.Command(os.Args[0], "-test.run=^TestCommitsAreAtomicAndDurableAcrossKill$")
+	cmd.Env = append(os.Environ(), "MXSHIELD_STORE_CHILD="+path)
+	out, err := cmd.StdoutPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+
+	lines := bufio.NewScanner(out)
+	for last := ""; last != strconv.Itoa(batch); last = lines.Text() {
+		if !lines.Scan() {
+			t.Fatalf("the child ended after printing %q, want it to acknowledge batch %d", last, batch)
+		}
+	}
+
+	if err := cmd.Process.Kill(); err != nil {
+		t.Fatal(err)
+	}
+	_ = cmd.Wait() // the error only reports the kill
 }
 
 func TestCompactKeepsUnblockBesideLifts(t *testing.T) {
 	s := mustOpen(t, filepath.Join(t.TempDir(), "state.db"))
 	table := block.New(block.Options{Origin: "mx1"})
 	for _, cause := range []block.Cause{block.NoCause, block.Dictionary, block.AuthBrute, block.Dictionary} {
-		if _, err := table.Apply(block.Entry{Prefix: testEntry(1).Prefix, Kind: block.Clear, Cause: cause}, t0); err != nil {
+		entry := block.Entry{Prefix: testEntry(1).Prefix, Kind: block.Clear, Cause: cause}
+		if _, err := table.Apply(entry, t0); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := s.Commit(&Batch{Entries: table.Drain()}); err != nil {
-		t.Fatal(err)
-	}
+	commitEntries(t, s, table.Drain()...)
 
 	if _, err := s.compactNow(3, table.Contains, nil); err != nil {
 		t.Fatal(err)

@@ -37,13 +37,15 @@ type Writer struct {
 	file             *Store
 	seed             uint64            // hash seed of the scorer; set by Load
 	unclaimedRecords map[string][]byte // records read by Load that no component has claimed yet
-	savers           map[string]func() ([]byte, bool)
-	scores           Scores
-	multiKeySavers   []func(put func(string, []byte))
-	recreateHooks    []func() error
-	commitRequested  wake.Signal // signals that a commit was requested
-	blockAdded       wake.Signal // see ScheduleBlockCommit
-	queueShrank      wake.Signal // signals that the queue has become shorter
+
+	savers         map[string]func() ([]byte, bool)
+	scores         Scores
+	multiKeySavers []func(put func(string, []byte))
+	recreateHooks  []func() error
+
+	commitRequested wake.Signal // signals that a commit was requested
+	blockAdded      wake.Signal // see ScheduleBlockCommit
+	queueShrank     wake.Signal // signals that the queue has become shorter
 
 	nextPurge time.Time // time of the next Purge; used only by RunHousekeeping
 
@@ -69,7 +71,11 @@ type Writer struct {
 	lastErr         error          // error of the last write, or nil
 }
 
-const scoreResetKey = "reset"
+// These are the keys of the Writer's own records.
+const (
+	scoreResetKey = "reset"
+	seedKey       = "seed"
+)
 
 // Scores is the history of clients, which can have more changes than one transaction holds.
 type Scores interface {
@@ -106,41 +112,47 @@ func (w *Writer) RegisterMany(save func(put func(name string, v []byte))) {
 
 // OpenWriter opens the state file. renamed reports whether this node's name has changed and its stored block entries
 // were updated to the new name.
-func OpenWriter(o WriterOptions) (w *Writer, renamed bool, err error) {
-	s, quarantined, err := Open(o.Path, time.Now())
+func OpenWriter(opts WriterOptions) (w *Writer, renamed bool, err error) {
+	file, quarantined, err := Open(opts.Path, time.Now())
 	if IsReadOnly(err) {
-		o.Log.Error("state file is not writable; starting anyway, but changes will be lost when the agent stops", "error", err)
-		if c, cerr := OpenCopy(o.Path); cerr == nil { // run on a temporary copy; the first failed write raises a status warning
-			s = c
+		opts.Log.Error("state file is not writable; starting anyway, but changes will be lost when the agent stops",
+			"error", err)
+		// Run on a temporary copy. The first failed write raises a status warning.
+		if tempCopy, copyErr := OpenCopy(opts.Path); copyErr == nil {
+			file = tempCopy
 			err = nil
 		}
 	}
 	if err != nil {
 		return nil, false, err
 	}
-	s.now = func() time.Time { return o.Table.TrustedNow(time.Now()) }
-	n, err := s.SetNode(o.Node)
+
+	file.now = func() time.Time { return opts.Table.TrustedNow(time.Now()) }
+	moved, err := file.SetNode(opts.Node)
 	if err != nil {
-		s.Close()
+		file.Close()
 		return nil, false, err
 	}
-	if n > 0 {
-		o.Log.Info("node name changed; stored entries moved to the new name", "node", o.Node, "entries", n)
+
+	if moved > 0 {
+		opts.Log.Info("node name changed; stored entries moved to the new name", "node", opts.Node, "entries", moved)
 	}
 	if quarantined != "" {
-		o.Warnings.Warn("state", "the state file was corrupt and has been moved to "+quarantined+"; "+s.LossSummary(), nil)
+		text := "the state file was corrupt and has been moved to " + quarantined + "; " + file.LossSummary()
+		opts.Warnings.Warn("state", text, nil)
 	}
+
 	return &Writer{
-		opts:             o,
-		log:              o.Log,
-		warnings:         o.Warnings,
-		file:             s,
+		opts:             opts,
+		log:              opts.Log,
+		warnings:         opts.Warnings,
+		file:             file,
 		unclaimedRecords: map[string][]byte{},
 		savers:           map[string]func() ([]byte, bool){},
 		commitRequested:  wake.New(),
 		blockAdded:       wake.New(),
 		queueShrank:      wake.New(),
-	}, n > 0, nil
+	}, moved > 0, nil
 }
 
 // Close closes the state file without a commit.
@@ -153,10 +165,10 @@ func (w *Writer) Seed() uint64 { return w.seed }
 // retains the records of other components until they call TakePersistedValue.
 func (w *Writer) Load(to LoadFuncs) (checkpoints map[string][]byte, err error) {
 	checkpoints = map[string][]byte{}
-	to.Checkpoint = func(id string, m []byte) { checkpoints[id] = slices.Clone(m) }
+	to.Checkpoint = func(id string, checkpoint []byte) { checkpoints[id] = slices.Clone(checkpoint) }
 	to.Extra = func(name string, v []byte) {
 		switch {
-		case name == "seed" && len(v) == 8:
+		case name == seedKey && len(v) == 8:
 			w.seed = binary.BigEndian.Uint64(v)
 		case name == scoreResetKey:
 			w.scoreResets = ParsePrefixes(v)
@@ -164,15 +176,18 @@ func (w *Writer) Load(to LoadFuncs) (checkpoints map[string][]byte, err error) {
 			w.unclaimedRecords[name] = slices.Clone(v)
 		}
 	}
+
 	if err := w.file.Load(to); err != nil {
 		return nil, err
 	}
+
 	if w.seed == 0 {
 		var b [8]byte
 		_, _ = rand.Read(b[:]) // never fails
 		w.seed = binary.BigEndian.Uint64(b[:])
-		w.Put("seed", b[:])
+		w.Put(seedKey, b[:])
 	}
+
 	if last := decodeTime(w.TakePersistedValue(clockKey)); !last.IsZero() {
 		w.opts.Table.RestoreClock(last, time.Now())
 	}
@@ -182,10 +197,13 @@ func (w *Writer) Load(to LoadFuncs) (checkpoints map[string][]byte, err error) {
 	return checkpoints, nil
 }
 
-// LoadScores passes the stored scores to the callbacks; see LoadFuncs. It is separate from Load because the scorer needs
-// the seed first.
+// LoadScores passes the stored scores to the callbacks; see LoadFuncs. It is separate from Load because the scorer
+// needs the seed first.
 func (w *Writer) LoadScores(legacy, current func(key, val []byte)) error {
-	return w.file.view(func(tx *bolt.Tx) error { return w.file.loadScores(tx, legacy, current) })
+	return w.file.view(func(tx *bolt.Tx) error {
+		w.file.loadScores(tx, legacy, current)
+		return nil
+	})
 }
 
 // TakePersistedValue returns the value that a previous agent stored under name. Later calls with the same name return
@@ -235,7 +253,9 @@ func (w *Writer) EndLines(input string, checkpoint []byte) {
 func (w *Writer) PutEvidence(p netip.Prefix, evidence []byte) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if len(w.batch.Evidence) < maxPendingEvidence || len(w.queue) == 0 && w.file.commitDuration() < maxBackpressure {
+
+	diskKeepsUp := len(w.queue) == 0 && w.file.commitDuration() < maxBackpressure
+	if diskKeepsUp || len(w.batch.Evidence) < maxPendingEvidence {
 		w.batch.Evidence = setInMap(w.batch.Evidence, p, evidence)
 	}
 }
@@ -307,14 +327,17 @@ func (w *Writer) Sync(entries ...block.Entry) error {
 // StartSync is like Sync, but does not wait for the write.
 func (w *Writer) StartSync(entries ...block.Entry) *diskio.Call {
 	w.opts.Publish()
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if w.isWriteStalled() {
 		// Sync fails, so the list may drop old entries. A regular batch saves them later.
 		w.pendingManual.Entries = appendPending(w.pendingManual.Entries, entries...)
 	} else {
 		w.pendingManual.Entries = append(w.pendingManual.Entries, entries...)
 	}
+
 	if w.nextSync == nil {
 		w.nextSync = diskio.Go(w.writeManual)
 	}
@@ -325,6 +348,7 @@ func (w *Writer) StartSync(entries ...block.Entry) *diskio.Call {
 func (w *Writer) writeManual() error {
 	w.manualMu.Lock()
 	defer w.manualMu.Unlock()
+
 	w.mu.Lock()
 	b := w.pendingManual
 	w.pendingManual = Batch{}
@@ -334,13 +358,17 @@ func (w *Writer) writeManual() error {
 	}
 	w.manualInFlight = append(w.manualInFlight, &b)
 	w.mu.Unlock()
+
 	err := w.write(&b)
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.manualInFlight = nil
 	if err == nil {
 		return nil
 	}
+
+	// Leave the changes to a regular batch.
 	w.lastErr = err
 	w.batch.Entries = appendPending(w.batch.Entries, b.Entries...)
 	w.batch.Audit = appendPending(w.batch.Audit, b.Audit...)
@@ -369,15 +397,18 @@ func (w *Writer) WrapWriteError(err error) error {
 
 // writeErrorHint returns advice for the operator about a state file that cannot be written.
 func (w *Writer) writeErrorHint(err error) string {
+
 	if errors.Is(err, diskio.ErrStalled) {
 		return "check the storage of " + w.file.Path() + "; saving resumes automatically when the disk responds"
 	}
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 		return "free some disk space for " + w.file.Path() + ", and saving resumes automatically"
 	}
+
 	if dir := filepath.Dir(w.file.Path()); !exists(dir) {
 		// systemd makes a recreated directory visible to the service only when the service restarts.
-		return dir + " no longer exists: run `mxshieldctl export >blocks.json`, restart the agent, then run `mxshieldctl import blocks.json`"
+		return dir + " no longer exists: run `mxshieldctl export >blocks.json`, restart the agent, " +
+			"then run `mxshieldctl import blocks.json`"
 	}
 	return "saving resumes automatically when " + w.file.Path() + " is writable again"
 }
@@ -401,18 +432,19 @@ func (w *Writer) unwrittenLocked() []*Batch {
 // Evidence returns the stored or pending evidence for the block of p, or nil if there is none.
 func (w *Writer) Evidence(p netip.Prefix) []byte {
 	w.mu.Lock()
-	for _, u := range w.unwrittenLocked() {
-		if b := u.Evidence[p]; b != nil {
+	for _, batch := range w.unwrittenLocked() {
+		if evidence := batch.Evidence[p]; evidence != nil {
 			w.mu.Unlock()
-			return b
+			return evidence
 		}
 	}
 	w.mu.Unlock()
-	b, err := readFile(w, func() ([]byte, error) { return w.file.Evidence(p) })
+
+	evidence, err := readFile(w, func() ([]byte, error) { return w.file.Evidence(p) })
 	if err != nil {
 		return nil // callers fall back to the summary in the block entry
 	}
-	return b
+	return evidence
 }
 
 // History returns the audit records about p, the newest first, including those that are not on disk yet.
@@ -421,22 +453,27 @@ func (w *Writer) History(p netip.Prefix, limit int) ([]Audit, error) {
 	w.mu.Lock()
 	for _, b := range w.unwrittenLocked() {
 		for _, a := range slices.Backward(b.Audit) {
-			if a.Prefix.IsValid() && a.Prefix.Overlaps(p) && len(list) < limit {
+			if a.Prefix.Overlaps(p) && len(list) < limit {
 				list = append(list, a)
 			}
 		}
 	}
 	w.mu.Unlock()
+
 	if len(list) == limit {
 		return list, nil
 	}
+
 	missing := limit - len(list)
 	old, err := readFile(w, func() ([]Audit, error) { return w.file.History(p, missing) })
-	fresh := list
-	for _, a := range old { // skip records that were written to disk since the pending ones were listed
-		if !slices.ContainsFunc(fresh, func(b Audit) bool {
+
+	pending := list
+	for _, a := range old {
+		// Skip records that were written to disk since the pending ones were listed.
+		isSame := func(b Audit) bool {
 			return a.Time.Equal(b.Time) && a.Who == b.Who && a.Action == b.Action && a.Prefix == b.Prefix
-		}) {
+		}
+		if !slices.ContainsFunc(pending, isSame) {
 			list = append(list, a)
 		}
 	}
@@ -453,7 +490,8 @@ const maxAuditReorder = time.Minute
 func fixAuditOrder(list []Audit) {
 	for i := range list {
 		for ; i > 0; i-- {
-			if ahead := list[i].Time.Sub(list[i-1].Time); ahead <= 0 || ahead > maxAuditReorder {
+			ahead := list[i].Time.Sub(list[i-1].Time)
+			if ahead <= 0 || ahead > maxAuditReorder {
 				break
 			}
 			list[i], list[i-1] = list[i-1], list[i]
@@ -463,19 +501,21 @@ func fixAuditOrder(list []Audit) {
 
 // Status adds the path, size and last write error of the state file to the status.
 func (w *Writer) Status(to *control.Status, warnings map[string]string) {
-	if size, err := readFile(w, func() (int64, error) { return w.file.Size(), nil }); err == nil {
+	size, err := readFile(w, func() (int64, error) { return w.file.Size(), nil })
+	if err == nil {
 		w.lastSize.Store(size)
 	}
 	to.State = control.State{Path: w.file.Path(), Bytes: w.lastSize.Load()}
+
 	if err := w.writeError(); err != nil {
 		to.State.Error = err.Error()
-		warnings["unsaved"] = "blocks and allowlist entries are not being saved, so a restart would lose recent changes: " + to.State.Error + "; " + w.writeErrorHint(err)
+		warnings["unsaved"] = "blocks and allowlist entries are not being saved, " +
+			"so a restart would lose recent changes: " + to.State.Error + "; " + w.writeErrorHint(err)
 	}
 }
 
-// FormatPrefixes encodes IP prefixes for the state file, one per line, and ParsePrefixes decodes them. For example, the
-// agent saves Postfix's mynetworks this way, so that it can exempt them even if Postfix does not respond at the next
-// start.
+// FormatPrefixes encodes IP prefixes for the state file, one per line. For example, the agent saves Postfix's
+// mynetworks this way, so that it can exempt them even if Postfix does not respond at the next start.
 func FormatPrefixes(nets []netip.Prefix) []byte {
 	var b []byte
 	for _, p := range nets {
@@ -484,6 +524,7 @@ func FormatPrefixes(nets []netip.Prefix) []byte {
 	return b
 }
 
+// ParsePrefixes decodes the result of FormatPrefixes. It skips invalid lines.
 func ParsePrefixes(b []byte) (nets []netip.Prefix) {
 	for line := range strings.Lines(string(b)) {
 		if p, err := netip.ParsePrefix(strings.TrimSpace(line)); err == nil {

@@ -29,11 +29,11 @@ func TestBacklogIsWrittenInPartsAndTheCheckpointLast(t *testing.T) {
 	w := openTestWriter(t)
 	source := &backlog{scores: scores}
 	w.RegisterScores(source)
+
 	now := time.Now()
 	for i := range entries {
-		p := netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32)
 		e := block.Entry{
-			Prefix: p,
+			Prefix: testEntry(i).Prefix,
 			Kind:   block.Block,
 			Cause:  block.Trap,
 			Scope:  block.ScopeMX,
@@ -43,6 +43,7 @@ func TestBacklogIsWrittenInPartsAndTheCheckpointLast(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	w.BeginLines()
 	w.EndLines("log", []byte("end"))
 	w.RecordScoreReset(netip.MustParsePrefix("192.0.2.1/32"))
@@ -55,14 +56,20 @@ func TestBacklogIsWrittenInPartsAndTheCheckpointLast(t *testing.T) {
 			t.Errorf("the checkpoint is in batch %d of %d, want it in the last", i+1, len(w.queue))
 		}
 	}
-	if inMemory > 2*batchSize || !w.isQueueFull() || len(w.PendingScoreResets()) != 1 {
-		t.Errorf("the queue holds %d entries, full = %v, %d resets pending; want at most %d, true and 1",
-			inMemory, w.isQueueFull(), len(w.PendingScoreResets()), 2*batchSize)
+	if inMemory > 2*batchSize {
+		t.Errorf("the queue holds %d entries, want at most %d", inMemory, 2*batchSize)
+	}
+	if !w.isQueueFull() {
+		t.Error("isQueueFull() = false, want true")
+	}
+	if got := w.PendingScoreResets(); len(got) != 1 {
+		t.Errorf("before Commit, PendingScoreResets() = %v, want one prefix", got)
 	}
 
 	if err := w.Commit(); err != nil {
 		t.Fatal(err)
 	}
+
 	var gotEntries, gotScores int
 	err := w.file.Load(LoadFuncs{
 		Entry:       func(block.Entry) { gotEntries++ },
@@ -70,8 +77,13 @@ func TestBacklogIsWrittenInPartsAndTheCheckpointLast(t *testing.T) {
 		Extra:       func(string, []byte) {},
 		Checkpoint:  func(string, []byte) {},
 	})
-	if err != nil || gotEntries != entries || gotScores != scores || len(w.PendingScoreResets()) != 0 {
-		t.Errorf("after Commit, the file has %d entries and %d scores, with %d resets pending (%v); want %d, %d and 0",
-			gotEntries, gotScores, len(w.PendingScoreResets()), err, entries, scores)
+	if err != nil {
+		t.Fatalf("Load: %v", err)
+	}
+	if gotEntries != entries || gotScores != scores {
+		t.Errorf("the file has %d entries and %d scores, want %d and %d", gotEntries, gotScores, entries, scores)
+	}
+	if got := w.PendingScoreResets(); len(got) != 0 {
+		t.Errorf("after Commit, PendingScoreResets() = %v, want none", got)
 	}
 }

@@ -31,8 +31,8 @@ const (
 	batchSize        = 500
 	maxQueuedBatches = 40
 
-	// MaxTransactionRecords limits the scores in a batch, and the batches that are merged. bbolt holds every page that a
-	// transaction changes in memory, which is up to 10 kB for each score.
+	// MaxTransactionRecords limits the scores in a batch, and the batches that are merged. bbolt holds every page that
+	// a transaction changes in memory, which is up to 10 kB for each score.
 	MaxTransactionRecords = 10_000
 
 	// maxCatchUpTime is how long Commit keeps collecting omitted scores.
@@ -78,9 +78,11 @@ func (w *Writer) commitPriority() {
 	w.mu.Lock()
 	list := w.priorityEntries
 	w.mu.Unlock()
+
 	if len(list) == 0 || w.write(&Batch{Entries: list}) != nil {
 		return // the next batch also contains the entries and reports the error
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.priorityEntries = w.priorityEntries[len(list):]
@@ -88,16 +90,17 @@ func (w *Writer) commitPriority() {
 
 // Run commits changes to the state file until ctx is canceled.
 func (w *Writer) Run(ctx context.Context) {
-	for last := (time.Time{}); w.waitForCommit(ctx, last); last = time.Now() {
+	var last time.Time
+	for w.waitForCommit(ctx, last) {
 		done, err := w.commitOnce()
 		if err == nil && !done {
 			w.ScheduleCommit()
 		}
-		if err != nil {
-			if w.warnings.ShouldLog("commit", time.Minute, time.Now()) {
-				w.log.Error("cannot write the state file; blocks are still enforced, but a restart would lose recent changes", "error", err)
-			}
+		if err != nil && w.warnings.ShouldLog("commit", time.Minute, time.Now()) {
+			w.log.Error("cannot write the state file; blocks are still enforced, "+
+				"but a restart would lose recent changes", "error", err)
 		}
+		last = time.Now()
 	}
 }
 
@@ -106,7 +109,11 @@ func (w *Writer) waitForCommit(ctx context.Context, last time.Time) bool {
 	due := task.TickAfter(time.Now(), idleCommitInterval)
 	timer := time.NewTimer(time.Until(due))
 	defer timer.Stop()
-	for requested, blockAdded := w.commitRequested, w.blockAdded; ; {
+
+	// The first signal of each kind may bring the commit forward. Later ones are left for the next commit.
+	requested := w.commitRequested
+	blockAdded := w.blockAdded
+	for {
 		var interval time.Duration
 		select {
 		case <-ctx.Done():
@@ -120,7 +127,9 @@ func (w *Writer) waitForCommit(ctx context.Context, last time.Time) bool {
 			blockAdded = nil
 			interval = blockCommitInterval
 		}
-		if delay := max(commitDelay, interval-time.Since(last)); delay < time.Until(due) {
+
+		delay := max(commitDelay, interval-time.Since(last))
+		if delay < time.Until(due) {
 			due = time.Now().Add(delay)
 			timer.Reset(delay)
 		}
@@ -128,8 +137,8 @@ func (w *Writer) waitForCommit(ctx context.Context, last time.Time) bool {
 }
 
 // WaitForDisk applies backpressure to the log reader. If many changes have accumulated, it queues them as a batch and
-// waits while the queue is full. It does not wait while writes fail or hang, so that the agent keeps working without the
-// disk.
+// waits while the queue is full. It does not wait while writes fail or hang, so that the agent keeps working without
+// the disk.
 func (w *Writer) WaitForDisk(ctx context.Context) {
 	if w.scores.Unsaved() < batchSize {
 		return
@@ -137,6 +146,7 @@ func (w *Writer) WaitForDisk(ctx context.Context) {
 	if !w.isQueueFull() {
 		w.QueueBatch()
 	}
+
 	for {
 		w.ScheduleCommit()
 		timeout := maxBackpressure - w.file.commitDuration()
@@ -155,6 +165,7 @@ func (w *Writer) WaitForDisk(ctx context.Context) {
 func (w *Writer) isQueueFull() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	scores := 0
 	for _, b := range w.queue {
 		scores += len(b.ScoreRecords)
@@ -180,6 +191,7 @@ func (w *Writer) QueueBatch() {
 	defer w.linesMu.Unlock()
 	w.changesMu.Lock()
 	defer w.changesMu.Unlock()
+
 	resets := len(w.PendingScoreResets())
 	var saved Batch
 	for name, save := range w.savers {
@@ -195,6 +207,7 @@ func (w *Writer) QueueBatch() {
 	if w.scores != nil {
 		w.scores.SaveChanges(&saved, time.Now())
 	}
+
 	w.enqueue(&saved, resets)
 }
 
@@ -206,31 +219,34 @@ const savePanicLabel = "state record"
 func (w *Writer) enqueue(saved *Batch, resets int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	b := w.batch
+
+	batch := w.batch
 	w.batch = Batch{}
-	b.AddEntries(w.opts.Table.DrainInParts())
-	b.Extra = mergeMaps(b.Extra, saved.Extra)
-	b.ScoreRecords = saved.ScoreRecords
-	b.LegacyScores = saved.LegacyScores
-	b.OmitsScores = saved.OmitsScores
-	w.scoresOmitted = b.OmitsScores
-	savesAllResets := resets > 0 && resets == len(w.scoreResets) && !b.OmitsScores
+	batch.AddEntries(w.opts.Table.DrainInParts())
+	batch.Extra = mergeMaps(batch.Extra, saved.Extra)
+	batch.ScoreRecords = saved.ScoreRecords
+	batch.LegacyScores = saved.LegacyScores
+	batch.OmitsScores = saved.OmitsScores
+	w.scoresOmitted = batch.OmitsScores
+
+	savesAllResets := resets > 0 && resets == len(w.scoreResets) && !batch.OmitsScores
 	if savesAllResets {
-		b.Put(scoreResetKey, nil)
+		batch.Put(scoreResetKey, nil)
 		w.scoreResets = nil
 	}
-	if b.Empty() {
+	if batch.Empty() {
 		return
 	}
-	b.Put(clockKey, encodeTime(w.opts.Table.TrustedNow(time.Now())))
+
+	batch.Put(clockKey, encodeTime(w.opts.Table.TrustedNow(time.Now())))
 	// Peers can send 100,000 entries at once, so they take several transactions. These come first, because the log
 	// checkpoints and the replication state must not be ahead of the entries.
-	if b.moreEntries != nil {
-		w.queue = append(w.queue, &Batch{Entries: b.Entries}, &Batch{moreEntries: b.moreEntries})
-		b.Entries = nil
-		b.moreEntries = nil
+	if batch.moreEntries != nil {
+		w.queue = append(w.queue, &Batch{Entries: batch.Entries}, &Batch{moreEntries: batch.moreEntries})
+		batch.Entries = nil
+		batch.moreEntries = nil
 	}
-	w.queue = append(w.queue, &b)
+	w.queue = append(w.queue, &batch)
 }
 
 // Commit writes all changes so far. If it fails, the next commit retries them. On a slow disk, it leaves the scores
@@ -249,14 +265,17 @@ func (w *Writer) Commit() error {
 func (w *Writer) commitOnce() (done bool, err error) {
 	w.commitMu.Lock()
 	defer w.commitMu.Unlock()
+
 	w.commitPriority()
 	if w.isQueueFull() { // the queue must not grow while the disk is full, which may last for days
 		if err := w.writeQueue(); err != nil {
 			return false, err
 		}
 	}
+
 	w.QueueBatch()
 	err = w.writeQueue()
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return !w.scoresOmitted, err
@@ -266,34 +285,43 @@ func (w *Writer) commitOnce() (done bool, err error) {
 func (w *Writer) writeQueue() error {
 	for {
 		w.mu.Lock()
-		b, n := w.nextBatchLocked()
+		batch, merged := w.nextBatchLocked()
 		w.mu.Unlock()
-		if n == 0 {
+		if merged == 0 {
 			err := w.write(new(Batch)) // an empty write detects whether the file still exists
 			w.mu.Lock()
 			w.lastErr = err
 			w.mu.Unlock()
 			return err
 		}
+
 		start := time.Now()
-		err := w.write(b)
-		if records := countRecords(b); err == nil && records > 0 {
-			took := time.Since(start)
-			w.timePerRecord = (3*w.timePerRecord + took/time.Duration(records)) / 4
-			if records <= 3*batchSize {
-				w.smallCommitTime = took
-			}
+		err := w.write(batch)
+		if err == nil {
+			w.recordCommitTime(countRecords(batch), time.Since(start))
 		}
+
 		w.mu.Lock()
 		w.lastErr = err
 		if err == nil {
-			w.queue = slices.Delete(w.queue, 0, n)
+			w.queue = slices.Delete(w.queue, 0, merged)
 		}
 		w.mu.Unlock()
 		w.queueShrank.Notify()
 		if err != nil {
 			return err
 		}
+	}
+}
+
+// recordCommitTime updates the estimates that determine how many batches are merged.
+func (w *Writer) recordCommitTime(records int, took time.Duration) {
+	if records == 0 {
+		return
+	}
+	w.timePerRecord = (3*w.timePerRecord + took/time.Duration(records)) / 4
+	if records <= 3*batchSize {
+		w.smallCommitTime = took
 	}
 }
 
@@ -304,21 +332,27 @@ func (w *Writer) nextBatchLocked() (*Batch, int) {
 	// On a disk on which even a small transaction misses the target, most of the time does not depend on the size.
 	target := max(targetCommitTime, 2*w.smallCommitTime)
 	n, records := 0, 0
+
 	for n < len(w.queue) {
+		// Expand the next part of the entries that are still in their compact form.
 		if more := w.queue[n].moreEntries; more != nil {
-			if part := more(batchSize); len(part) > 0 {
-				w.queue = slices.Insert(w.queue, n, &Batch{Entries: part})
-			} else {
+			part := more(batchSize)
+			if len(part) == 0 {
 				w.queue = slices.Delete(w.queue, n, n+1)
 				continue
 			}
+			w.queue = slices.Insert(w.queue, n, &Batch{Entries: part})
 		}
+
 		records += countRecords(w.queue[n])
-		if n > 0 && (time.Duration(records)*w.timePerRecord > target || records > MaxTransactionRecords) {
+		isTooLarge := time.Duration(records)*w.timePerRecord > target || records > MaxTransactionRecords
+		if n > 0 && isTooLarge {
+
 			break
 		}
 		n++
 	}
+
 	if n == 1 {
 		return w.queue[0], 1
 	}
@@ -326,21 +360,23 @@ func (w *Writer) nextBatchLocked() (*Batch, int) {
 }
 
 func countRecords(b *Batch) int {
-	return len(b.Entries) + len(b.ScoreRecords) + len(b.LegacyScores) + len(b.Evidence) + len(b.Audit) + len(b.Checkpoints) + len(b.Extra)
+	return len(b.Entries) + len(b.ScoreRecords) + len(b.LegacyScores) + len(b.Evidence) +
+		len(b.Audit) + len(b.Checkpoints) + len(b.Extra)
 }
 
 // mergeBatches returns a new batch with the combined content of the given ones.
 func mergeBatches(list []*Batch) *Batch {
-	var j Batch
+	var merged Batch
 	for _, b := range list {
-		j.Entries = append(j.Entries, b.Entries...)
-		j.Audit = append(j.Audit, b.Audit...)
-		j.ScoreRecords, j.LegacyScores = mergeMaps(j.ScoreRecords, b.ScoreRecords), mergeMaps(j.LegacyScores, b.LegacyScores)
-		j.Checkpoints = mergeMaps(j.Checkpoints, b.Checkpoints)
-		j.Extra = mergeMaps(j.Extra, b.Extra)
-		j.Evidence = mergeMaps(j.Evidence, b.Evidence)
+		merged.Entries = append(merged.Entries, b.Entries...)
+		merged.Audit = append(merged.Audit, b.Audit...)
+		merged.ScoreRecords = mergeMaps(merged.ScoreRecords, b.ScoreRecords)
+		merged.LegacyScores = mergeMaps(merged.LegacyScores, b.LegacyScores)
+		merged.Checkpoints = mergeMaps(merged.Checkpoints, b.Checkpoints)
+		merged.Extra = mergeMaps(merged.Extra, b.Extra)
+		merged.Evidence = mergeMaps(merged.Evidence, b.Evidence)
 	}
-	return &j
+	return &merged
 }
 
 // mergeMaps returns the union of both maps, in which the values of newer take precedence. It may modify older.
@@ -358,14 +394,18 @@ func (w *Writer) write(b *Batch) error {
 	if !errors.Is(err, ErrDamaged) {
 		return err
 	}
-	repaired, quarantined, merr := w.file.Repair(time.Now())
-	if merr != nil {
-		return merr
+
+	repaired, quarantined, err := w.file.Repair(time.Now())
+	if err != nil {
+		return err
 	}
 	if repaired {
-		text := "the state file was removed, replaced or read-only; the current file has all blocks, but evidence and history may be missing"
+		text := "the state file was removed, replaced or read-only; " +
+			"the current file has all blocks, but evidence and history may be missing"
 		if quarantined != "" {
-			text = "the state file was corrupt and has been moved to " + quarantined + "; " + w.file.LossSummary() + "; no blocks were lost"
+			text = "the state file was corrupt and has been moved to " + quarantined + "; " +
+				w.file.LossSummary() + "; no blocks were lost"
+
 		}
 		w.warnings.Warn("state", text, nil)
 		if err := w.rewriteAll(); err != nil {
@@ -378,10 +418,11 @@ func (w *Writer) write(b *Batch) error {
 // rewriteAll fills a recreated state file with the records that are normally written only at startup and with all
 // entries of the block table.
 func (w *Writer) rewriteAll() error {
-	seed := Batch{Extra: map[string][]byte{"seed": binary.BigEndian.AppendUint64(nil, w.seed)}}
+	seed := Batch{Extra: map[string][]byte{seedKey: binary.BigEndian.AppendUint64(nil, w.seed)}}
 	if err := w.file.Commit(&seed); err != nil {
 		return err
 	}
+
 	for _, write := range w.recreateHooks {
 		var err error
 		w.opts.Panics.Guard(savePanicLabel, func() { err = write() })
@@ -389,6 +430,7 @@ func (w *Writer) rewriteAll() error {
 			return err
 		}
 	}
+
 	for from := uint32(0); ; {
 		var b Batch
 		b.Entries, from = w.opts.Table.Entries(from, 10*batchSize)

@@ -42,16 +42,17 @@ func (w *Writer) Erase(edit func(string) string) error {
 // compactWith calls Store.Compact or Store.compactNow with the current state of the block table, and raises a warning
 // if that fails.
 func (w *Writer) compactWith(compact func(int, func(*block.Entry) bool, func(netip.Prefix) bool) (int, error)) {
-	n, err := compact(w.opts.Table.Count(time.Now()).Entries, w.opts.Table.Contains,
-		func(p netip.Prefix) bool {
-			return w.opts.Table.Decide(p, w.opts.Table.TrustedNow(time.Now())).Drop
-		})
+	table := w.opts.Table
+	isBlocked := func(p netip.Prefix) bool { return table.Decide(p, table.TrustedNow(time.Now())).Drop }
+	liveEntries := table.Count(time.Now()).Entries
+
+	removed, err := compact(liveEntries, table.Contains, isBlocked)
 	if err != nil {
 		w.warnings.Warn("compact", "cannot compact the state file, so it may keep growing", err)
 		return
 	}
-	if n > 0 {
-		w.log.Debug("state file compacted", "removed", n)
+	if removed > 0 {
+		w.log.Debug("state file compacted", "removed", removed)
 	}
 }
 
@@ -61,19 +62,23 @@ func (w *Writer) PurgeIfDue(ctx context.Context, now time.Time) {
 		return
 	}
 	w.nextPurge = now.Add(purgeRetryInterval)
+
 	err := w.Commit()
 	if err == nil {
 		// A quiet host may never reach the threshold of Compact, and would keep the log lines of ended blocks.
 		w.compactWith(w.file.compactNow)
 		err = w.file.Purge(ctx, now.Add(-auditRetention))
 	}
+
 	if ctx.Err() != nil {
 		return // the next agent repeats the purge
 	}
 	if err != nil {
-		w.warnings.Warn("renew", "cannot rewrite the state file, so it may still contain personal data older than privacy.keep", err)
+		const text = "cannot rewrite the state file, so it may still contain personal data older than privacy.keep"
+		w.warnings.Warn("renew", text, err)
 		return
 	}
+
 	w.warnings.Clear("renew")
 	w.Put(lastPurgeKey, encodeTime(now))
 	w.nextPurge = now.Add(purgeInterval)

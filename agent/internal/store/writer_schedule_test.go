@@ -7,11 +7,12 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 )
 
 func TestCommitSchedule(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		name    string
 		request func(w *Writer, elapsed time.Duration) // called every 10 ms
 		want    []int64                                // times of the first commits, in milliseconds
@@ -31,25 +32,23 @@ func TestCommitSchedule(t *testing.T) {
 			w := &Writer{commitRequested: wake.New(), blockAdded: wake.New()}
 			start := time.Now()
 			go func() {
-				for ; ctx.Err() == nil; sleep(ctx, 10*time.Millisecond) {
-					c.request(w, time.Since(start))
+				for ctx.Err() == nil {
+					tt.request(w, time.Since(start))
+					task.Sleep(ctx, 10*time.Millisecond)
 				}
 			}()
+
 			var got []int64
-			for last := (time.Time{}); len(got) < len(c.want) && w.waitForCommit(ctx, last); last = time.Now() {
-				got = append(got, time.Since(start).Milliseconds())
+			var last time.Time
+			for len(got) < len(tt.want) && w.waitForCommit(ctx, last) {
+				last = time.Now()
+				got = append(got, last.Sub(start).Milliseconds())
 			}
 			cancel()
-			if !slices.Equal(got, c.want) {
-				t.Errorf("%s: commits at %v, want %v", c.name, got, c.want)
+
+			if !slices.Equal(got, tt.want) {
+				t.Errorf("%s: commits at %v, want %v", tt.name, got, tt.want)
 			}
 		})
-	}
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
 	}
 }

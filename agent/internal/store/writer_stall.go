@@ -16,15 +16,16 @@ const (
 	readTimeout = time.Second
 )
 
-// await returns the result of c. It waits as long as commits make progress, and returns diskio.ErrStalled once one of
+// await returns the result of call. It waits as long as commits make progress, and returns diskio.ErrStalled once one of
 // them has taken StallTimeout.
-func (w *Writer) await(c *diskio.Call) error {
-	for !c.Done() {
-		if err := c.Wait(StallTimeout - w.file.commitDuration()); w.isWriteStalled() {
+func (w *Writer) await(call *diskio.Call) error {
+	for !call.Done() {
+		err := call.Wait(StallTimeout - w.file.commitDuration())
+		if w.isWriteStalled() {
 			return err
 		}
 	}
-	return c.Wait(0)
+	return call.Wait(0)
 }
 
 func (w *Writer) isWriteStalled() bool { return w.file.commitDuration() >= StallTimeout }
@@ -43,17 +44,21 @@ func (w *Writer) writeError() error {
 // known to hang: the file is memory-mapped, and a goroutine that waits for a page blocks the garbage collector, which
 // then stops all other goroutines.
 func readFile[T any](w *Writer, read func() (T, error)) (result T, err error) {
-	if last := w.stalledRead.Load(); last != nil && !last.Done() || w.isWriteStalled() {
+	last := w.stalledRead.Load()
+	isReadStalled := last != nil && !last.Done()
+	if isReadStalled || w.isWriteStalled() {
 		return result, diskio.ErrStalled
 	}
-	var v T
-	c := diskio.Go(func() (err error) {
-		v, err = read()
+
+	var value T
+	call := diskio.Go(func() (err error) {
+		value, err = read()
 		return err
 	})
-	if err = c.Wait(readTimeout); errors.Is(err, diskio.ErrStalled) {
-		w.stalledRead.Store(c)
+	err = call.Wait(readTimeout)
+	if errors.Is(err, diskio.ErrStalled) {
+		w.stalledRead.Store(call)
 		return result, err
 	}
-	return v, err
+	return value, err
 }

@@ -31,14 +31,20 @@ func TestSyncWaitsForDiskUntilStallTimeout(t *testing.T) {
 	for delay, wantSaved := range map[time.Duration]bool{StallTimeout - time.Second: true, time.Hour: false} {
 		synctest.Test(t, func(t *testing.T) {
 			w := openTestWriter(t)
-			w.file.now = func() time.Time {
+			w.file.now = func() time.Time { // called within each commit
 				time.Sleep(delay)
 				return t0
-			} // called within each commit
+			}
+
 			start := time.Now()
 			err := w.Sync(testEntry(1))
-			if waited := time.Since(start); (err == nil) != wantSaved || waited != min(delay, StallTimeout) {
-				t.Errorf("a write of %s: Sync returned %v after %s", delay, err, waited)
+			waited := time.Since(start)
+
+			if (err == nil) != wantSaved {
+				t.Errorf("with a write of %s, Sync = %v, want success: %t", delay, err, wantSaved)
+			}
+			if want := min(delay, StallTimeout); waited != want {
+				t.Errorf("with a write of %s, Sync waited %s, want %s", delay, waited, want)
 			}
 			time.Sleep(delay)
 		})
@@ -48,53 +54,67 @@ func TestSyncWaitsForDiskUntilStallTimeout(t *testing.T) {
 func TestCommandsReturnAndAreSavedLaterWhileDiskHangs(t *testing.T) {
 	w := openTestWriter(t)
 	p := testEntry(1).Prefix
+
 	resume := w.hang()
+	const wantText = "was applied but could not be saved to the state file: the disk is not responding"
 	for i := range 3 {
 		w.RecordManual("root", "block", p, "")
-		if err := w.Sync(testEntry(i)); err == nil || !strings.Contains(err.Error(), "was applied but could not be saved to the state file: the disk is not responding") {
-			t.Errorf("Sync: %v", err)
+		if err := w.Sync(testEntry(i)); err == nil || !strings.Contains(err.Error(), wantText) {
+			t.Errorf("Sync = %v, want an error that contains %q", err, wantText)
 		}
 	}
 	if err := w.SyncAll(); err == nil {
-		t.Error("SyncAll succeeded")
+		t.Error("SyncAll succeeded, want an error")
 	}
-	if h, err := w.History(p, 10); len(h) != 3 || !errors.Is(err, diskio.ErrStalled) {
-		t.Errorf("history: %v, %v", h, err)
+	if got, err := w.History(p, 10); len(got) != 3 || !errors.Is(err, diskio.ErrStalled) {
+		t.Errorf("History = %v, %v, want the 3 pending records and %v", got, err, diskio.ErrStalled)
 	}
 	if text := w.unsavedWarning(); !strings.Contains(text, "the disk is not responding") {
-		t.Errorf("warning: %q", text)
+		t.Errorf("warning = %q, want one that says that the disk is not responding", text)
 	}
+
 	resume()
 	if err := w.StartSync().Wait(time.Minute); err != nil {
 		t.Fatal(err)
 	}
-	if n, text := len(loadAll(t, w.file).entries), w.unsavedWarning(); n != 3 || text != "" {
-		t.Errorf("after the disk has recovered: %d entries, warning %q", n, text)
+	wantEntryCount(t, "after the disk has recovered", w.file, 3)
+	if text := w.unsavedWarning(); text != "" {
+		t.Errorf("after the disk has recovered, the warning is %q, want none", text)
 	}
 }
 
 func TestLogReadingContinuesWithBoundedQueueWhileDiskHangs(t *testing.T) {
 	w := openTestWriter(t)
 	resume := w.hang()
+
 	const batches = maxQueuedBatches + 5
 	for range batches {
 		w.changed += batchSize
 		w.WaitForDisk(t.Context())
 	}
 	for i := range 2 * maxPendingRecords {
-		w.PutEvidence(netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(i >> 16), byte(i >> 8), byte(i)}), 32), []byte("{}"))
+		addr := netip.AddrFrom4([4]byte{10, byte(i >> 16), byte(i >> 8), byte(i)})
+		w.PutEvidence(netip.PrefixFrom(addr, 32), []byte("{}"))
 		w.Audit(Audit{})
 	}
-	if len(w.queue) != maxQueuedBatches || len(w.batch.Evidence) != maxPendingEvidence || len(w.batch.Audit) >= 2*maxPendingRecords {
-		t.Errorf("%d batches, %d evidence records and %d audit records are in memory", len(w.queue), len(w.batch.Evidence), len(w.batch.Audit))
+
+	if got := len(w.queue); got != maxQueuedBatches {
+		t.Errorf("%d batches are queued, want %d", got, maxQueuedBatches)
 	}
+	if got := len(w.batch.Evidence); got != maxPendingEvidence {
+		t.Errorf("%d evidence records are in memory, want %d", got, maxPendingEvidence)
+	}
+	if got := len(w.batch.Audit); got >= 2*maxPendingRecords {
+		t.Errorf("%d audit records are in memory, want fewer than %d", got, 2*maxPendingRecords)
+	}
+
 	w.batch = Batch{} // writing those records would only slow the test down
 	resume()
 	if err := w.Commit(); err != nil {
 		t.Fatal(err)
 	}
 	if n := w.countOnDisk(t); n != batches*batchSize {
-		t.Errorf("%d of %d changes were written", n, batches*batchSize)
+		t.Errorf("%d changes were written, want %d", n, batches*batchSize)
 	}
 }
 
@@ -107,15 +127,20 @@ func TestOnlyOneReadWaitsForHungDisk(t *testing.T) {
 			<-disk
 			return 1, nil
 		}
+
 		for range 3 {
-			if _, err := readFile(w.Writer, read); !errors.Is(err, diskio.ErrStalled) || time.Since(start) != readTimeout {
-				t.Errorf("%v after %s", err, time.Since(start))
+			if _, err := readFile(w.Writer, read); !errors.Is(err, diskio.ErrStalled) {
+				t.Errorf("readFile = %v, want %v", err, diskio.ErrStalled)
+			}
+			if waited := time.Since(start); waited != readTimeout {
+				t.Errorf("the reads have waited %s in total, want %s", waited, readTimeout)
 			}
 		}
+
 		close(disk)
 		synctest.Wait()
 		if v, err := readFile(w.Writer, read); v != 1 || err != nil {
-			t.Errorf("after the disk has recovered: %d, %v", v, err)
+			t.Errorf("after the disk has recovered, readFile = %d, %v, want 1, nil", v, err)
 		}
 	})
 }
@@ -124,15 +149,15 @@ func TestSyncSavesMoreEntriesThanQueueLimit(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped: it writes a large state file")
 	}
+
 	w := openTestWriter(t)
 	entries := make([]block.Entry, maxPendingRecords+maxPendingRecords/4+1)
 	for i := range entries {
 		entries[i] = testEntry(i)
 	}
+
 	if err := w.StartSync(entries...).Wait(time.Minute); err != nil {
 		t.Fatal(err)
 	}
-	if n := len(loadAll(t, w.file).entries); n != len(entries) {
-		t.Errorf("%d of %d entries were saved", n, len(entries))
-	}
+	wantEntryCount(t, "after the sync", w.file, len(entries))
 }

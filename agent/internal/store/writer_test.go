@@ -46,6 +46,7 @@ func openTestWriter(t *testing.T) *testWriter {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	w.RegisterScores(w)
 	t.Cleanup(func() { w.Close() })
 	return w
@@ -57,7 +58,8 @@ func (w *testWriter) countOnDisk(t *testing.T) int {
 	next := openTestWriter(t)
 	next.file.Close()
 	next.file = w.file
-	if _, err := next.Load(LoadFuncs{Entry: func(block.Entry) {}, BadEntry: func(err error) { t.Error(err) }}); err != nil {
+	discard := LoadFuncs{Entry: func(block.Entry) {}, BadEntry: func(err error) { t.Error(err) }}
+	if _, err := next.Load(discard); err != nil {
 		t.Fatal(err)
 	}
 	return len(next.TakePersistedValues("source "))
@@ -70,12 +72,15 @@ func TestLogReaderBlocksWhileCommitQueueIsFull(t *testing.T) {
 		w.changed = 1
 		w.QueueBatch()
 	}
+
 	synctest.Test(t, func(t *testing.T) {
 		// The channels must belong to the synctest bubble.
 		w.queueShrank = make(chan struct{}, 1)
 		w.commitRequested = make(chan struct{}, 1)
+
 		w.changed = 10
 		w.WaitForDisk(t.Context()) // with few changes, this does not wait even if the queue is full
+
 		w.changed += batchSize
 		done := false
 		go func() {
@@ -86,6 +91,7 @@ func TestLogReaderBlocksWhileCommitQueueIsFull(t *testing.T) {
 		if done {
 			t.Fatal("WaitForDisk did not wait for the full queue")
 		}
+
 		if err := w.Commit(); err != nil {
 			t.Fatal(err)
 		}
@@ -94,8 +100,9 @@ func TestLogReaderBlocksWhileCommitQueueIsFull(t *testing.T) {
 			t.Error("WaitForDisk still waits after the queue has drained")
 		}
 	})
-	if n := w.countOnDisk(t); n != maxQueuedBatches-1+batchSize+10 {
-		t.Errorf("%d changes were written", n)
+
+	if got, want := w.countOnDisk(t), maxQueuedBatches-1+batchSize+10; got != want {
+		t.Errorf("%d changes were written, want %d", got, want)
 	}
 }
 
@@ -106,33 +113,41 @@ func TestWriterRetainsChangesWhileDiskFails(t *testing.T) {
 	good := w.file
 	dead.file.Close()
 	w.file = dead.file // every write fails
+
 	for range 3 {
 		w.changed = batchSize
 		if err := w.Commit(); err == nil {
-			t.Fatal("a closed file was written")
+			t.Fatal("Commit to a closed file succeeded, want an error")
 		}
 		w.WaitForDisk(t.Context())
 	}
-	w.RecordManual("root", "block", netip.MustParsePrefix("198.18.0.1/32"), "")
+
+	prefix := netip.MustParsePrefix("198.18.0.1/32")
+	w.RecordManual("root", "block", prefix, "")
 	if err := w.Sync(); err == nil {
 		t.Error("Sync succeeded although the write failed")
 	}
+
 	w.file = good
 	if err := w.Commit(); err != nil {
 		t.Fatal(err)
 	}
 	if n := w.countOnDisk(t); n != 3*batchSize {
-		t.Errorf("%d changes were written", n)
+		t.Errorf("%d changes were written, want %d", n, 3*batchSize)
 	}
-	if h, err := w.History(netip.MustParsePrefix("198.18.0.1/32"), 10); err != nil || len(h) != 1 || time.Since(h[0].Time) > time.Minute {
-		t.Errorf("the audit trail has %v, %v", h, err)
+	history, err := w.History(prefix, 10)
+	if err != nil {
+		t.Fatalf("History: %v", err)
+	}
+	if len(history) != 1 || time.Since(history[0].Time) > time.Minute {
+		t.Errorf("History(%s) = %v, want one recent record", prefix, history)
 	}
 }
 
 // An entry passed to WritePriority reaches the disk on its own.
 func TestWritePriorityBypassesQueuedBatches(t *testing.T) {
 	w := openTestWriter(t)
-	r, err := w.opts.Table.Apply(block.Entry{
+	applied, err := w.opts.Table.Apply(block.Entry{
 		Prefix: netip.MustParsePrefix("192.0.2.7/32"),
 		Kind:   block.Clear,
 		Cause:  block.Dictionary,
@@ -141,14 +156,22 @@ func TestWritePriorityBypassesQueuedBatches(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.WritePriority(r.Entry)
+
+	w.WritePriority(applied.Entry)
 	w.opts.Table = block.New(block.Options{}) // so that no regular batch has the entry
-	if err := w.Commit(); err != nil || len(w.priorityEntries) > 0 {
-		t.Fatalf("%v, %d entries still wait", err, len(w.priorityEntries))
+	if err := w.Commit(); err != nil {
+		t.Fatalf("Commit: %v", err)
 	}
-	var stored []block.Entry
-	_, err = w.Load(LoadFuncs{Entry: func(e block.Entry) { stored = append(stored, e) }, BadEntry: func(err error) { t.Error(err) }})
-	if err != nil || len(stored) != 1 || stored[0].Prefix != r.Entry.Prefix || stored[0].SelfService() {
-		t.Errorf("stored %+v, %v", stored, err)
+
+	if len(w.priorityEntries) > 0 {
+		t.Errorf("after Commit, %d priority entries are waiting, want none", len(w.priorityEntries))
 	}
+	stored := loadAll(t, w.file)
+	if len(stored.entries) != 1 || stored.badEntries > 0 {
+		t.Fatalf("the file has the entries %+v and %d invalid ones, want one entry", stored.entries, stored.badEntries)
+	}
+	if got := stored.entries[0]; got.Prefix != applied.Entry.Prefix || got.SelfService() {
+		t.Errorf("stored entry = %+v, want %+v", got, applied.Entry)
+	}
+
 }

@@ -29,32 +29,32 @@ type File struct {
 // Verify checks the whole file. Call it before bbolt opens the file, so that corruption is found while the intact data
 // can still be salvaged. It returns the number of records in each bucket.
 func (f File) Verify() (records map[string]int, err error) {
-	fi, err := f.File.Stat()
-	if err != nil || fi.Size() == 0 { // an empty file is a new database
+	info, err := f.File.Stat()
+	if err != nil || info.Size() == 0 { // an empty file is a new database
 		return nil, err
 	}
 
-	w, err := f.newestWalker()
+	walker, err := f.newestWalker()
 	if err != nil {
 		return nil, err
 	}
-	w.walk()
-	if w.firstErr != nil {
-		return nil, fmt.Errorf("%w: %w", ErrDamaged, w.firstErr)
+	walker.walk()
+	if walker.firstErr != nil {
+		return nil, fmt.Errorf("%w: %w", ErrDamaged, walker.firstErr)
 	}
-	return w.recordCounts, nil
+	return walker.recordCounts, nil
 }
 
 // ForEach calls visit for each record of a bucket. k and v are valid only during the call. Another process may have the
 // file open for writing. An error means that records may be missing or wrong.
 func (f File) ForEach(bucket []byte, visit func(k, v []byte)) error {
-	w, err := f.newestWalker()
+	walker, err := f.newestWalker()
 	if err != nil {
 		return err
 	}
-	w.onlyBucket = string(bucket)
-	w.onRecord = func(_ string, k, v []byte) { visit(k, v) }
-	w.visitSubtree(nil, w.root, keyRange{}, 0)
+	walker.onlyBucket = string(bucket)
+	walker.onRecord = func(_ string, k, v []byte) { visit(k, v) }
+	walker.visitSubtree(nil, walker.root, keyRange{}, 0)
 
 	// bbolt leaves the pages just read intact during the next write transaction, but the one after that may overwrite
 	// them.
@@ -62,10 +62,10 @@ func (f File) ForEach(bucket []byte, visit func(k, v []byte)) error {
 	switch {
 	case err != nil:
 		return err
-	case newest.txid > w.txid+1:
+	case newest.txid > walker.txid+1:
 		return ErrConcurrentWrite
-	case w.firstErr != nil:
-		return fmt.Errorf("%w: %w", ErrDamaged, w.firstErr)
+	case walker.firstErr != nil:
+		return fmt.Errorf("%w: %w", ErrDamaged, walker.firstErr)
 	}
 	return nil
 }

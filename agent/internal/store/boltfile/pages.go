@@ -24,7 +24,13 @@ const (
 	// freelist page, high-water mark, transaction ID and checksum (8 each).
 	metaSize = 64
 
-	branchPage, leafPage, metaPage, freelistPage = 1, 2, 4, 0x10
+	// These are the flags of the page types. A meta page has 4.
+	branchPage   = 1
+	leafPage     = 2
+	freelistPage = 0x10
+
+	minPageSize = 1 << 10
+	maxPageSize = 1 << 16
 
 	bucketLeafFlag = 1 // marks a leaf element as a bucket
 	maxKeySize     = 32768
@@ -48,47 +54,64 @@ type snapshot struct {
 // readSnapshots returns the snapshots in the file, newest first. A meta page with a wrong checksum is listed last,
 // because it may still be usable.
 func readSnapshots(f io.ReaderAt) (list []snapshot, err error) {
-	var b [pageHeaderSize + metaSize]byte
-	at := []int64{0}
 	// The second meta page starts at the page size, which is not yet known, so try each possible size.
-	for size := int64(1024); size <= 1<<16; size *= 2 {
-		at = append(at, size)
+	offsets := []int64{0}
+	for size := int64(minPageSize); size <= maxPageSize; size *= 2 {
+		offsets = append(offsets, size)
 	}
-	for _, off := range at {
-		if _, err := f.ReadAt(b[:], off); err != nil {
-			if errors.Is(err, io.EOF) {
-				break
-			}
+
+	var page [pageHeaderSize + metaSize]byte
+	for _, offset := range offsets {
+		_, err := f.ReadAt(page[:], offset)
+		if errors.Is(err, io.EOF) {
+			break
+		}
+		if err != nil {
 			return nil, err
 		}
-		m := b[pageHeaderSize:]
-		t := snapshot{
-			pageSize:  int64(nativeEndian.Uint32(m[8:])),
-			root:      nativeEndian.Uint64(m[16:]),
-			freelist:  nativeEndian.Uint64(m[32:]),
-			highWater: nativeEndian.Uint64(m[40:]),
-			txid:      nativeEndian.Uint64(m[48:]),
-		}
-		h := fnv.New64a()
-		h.Write(m[:56])
-		t.checksumOK = h.Sum64() == nativeEndian.Uint64(m[56:])
-		plausible := nativeEndian.Uint32(m) == boltMagic && t.pageSize >= 1024 && t.pageSize <= 1<<16 && bits.OnesCount64(uint64(t.pageSize)) == 1 && (off == 0 || off == t.pageSize)
-		if plausible && t.root < t.highWater && t.highWater < 1<<40 {
-			list = append(list, t)
+
+		snap, ok := parseMeta(page[pageHeaderSize:])
+		if ok && (offset == 0 || offset == snap.pageSize) {
+			list = append(list, snap)
 		}
 	}
+
 	slices.SortStableFunc(list, func(a, b snapshot) int {
-		return cmp.Or(boolToInt(b.checksumOK)-boolToInt(a.checksumOK), cmp.Compare(b.txid, a.txid))
+		switch {
+		case a.checksumOK == b.checksumOK:
+			return cmp.Compare(b.txid, a.txid)
+		case a.checksumOK:
+			return -1
+		}
+		return 1
 	})
 	return list, nil
 }
 
-func boolToInt(b bool) int {
-	if b {
-		return 1
+// parseMeta decodes a meta page without its page header, and reports whether the values are plausible.
+func parseMeta(meta []byte) (snap snapshot, ok bool) {
+	hash := fnv.New64a()
+	hash.Write(meta[:56])
+	snap = snapshot{
+		pageSize:   int64(nativeEndian.Uint32(meta[8:])),
+		root:       nativeEndian.Uint64(meta[16:]),
+		freelist:   nativeEndian.Uint64(meta[32:]),
+		highWater:  nativeEndian.Uint64(meta[40:]),
+		txid:       nativeEndian.Uint64(meta[48:]),
+		checksumOK: hash.Sum64() == nativeEndian.Uint64(meta[56:]),
 	}
-	return 0
+
+	isPowerOfTwo := bits.OnesCount64(uint64(snap.pageSize)) == 1
+	validPageSize := isPowerOfTwo && snap.pageSize >= minPageSize && snap.pageSize <= maxPageSize
+	validPageIDs := snap.root < snap.highWater && snap.highWater < 1<<40
+	return snap, nativeEndian.Uint32(meta) == boltMagic && validPageSize && validPageIDs
 }
+
+// These functions return the fields of a page's header.
+func pageID(page []byte) uint64        { return nativeEndian.Uint64(page) }
+func pageFlags(page []byte) uint16     { return nativeEndian.Uint16(page[8:]) }
+func elementCount(page []byte) int     { return int(nativeEndian.Uint16(page[10:])) }
+func overflowCount(page []byte) uint64 { return uint64(nativeEndian.Uint32(page[12:])) }
 
 // A keyRange is a range of keys in a bucket, from lo up to but not including hi. A nil hi means no upper bound. The
 // pageWalker uses it to describe unreadable parts.
@@ -97,35 +120,40 @@ type keyRange struct {
 	lo, hi []byte
 }
 
-func (g *keyRange) contains(k []byte) bool {
-	return string(k) >= string(g.lo) && (g.hi == nil || string(k) < string(g.hi))
-}
+func (r *keyRange) contains(key []byte) bool { return string(key) >= string(r.lo) && r.endsAfter(key) }
+
+func (r *keyRange) endsAfter(key []byte) bool { return r.hi == nil || string(key) < string(r.hi) }
 
 // pageWalker visits all records of a bbolt snapshot and collects the key ranges that cannot be read.
 type pageWalker struct {
 	snapshot
-	file             io.ReaderAt
-	knownBuckets     [][]byte
-	visited          pageSet
-	firstPages       pageSet // the visited pages that were not only overflow pages
-	buffers          [maxTreeDepth][]byte
-	onRecord         func(visitBucket string, k, v []byte) // optional; k and v are valid only during the call
-	onBucket         func(visitBucket string, sequence uint64)
-	onlyBucket       string // name of the only bucket to visit; empty means all
+	file         io.ReaderAt
+	knownBuckets [][]byte
+
+	visited    pageSet
+	firstPages pageSet // the visited pages that were not only overflow pages
+	buffers    [maxTreeDepth][]byte
+
+	onRecord   func(bucket string, k, v []byte) // optional; k and v are valid only during the call
+	onBucket   func(bucket string, sequence uint64)
+	onlyBucket string // name of the only bucket to visit; empty means all
+
 	unreadableRanges []keyRange
 	firstErr         error // first inconsistency found
 	recordCounts     map[string]int
 }
 
-func newPageWalker(f File, t snapshot) (*pageWalker, error) {
-	fi, err := f.File.Stat()
+func newPageWalker(f File, snap snapshot) (*pageWalker, error) {
+	info, err := f.File.Stat()
 	if err != nil {
 		return nil, err
 	}
-	t.highWater = min(t.highWater, uint64(fi.Size()/t.pageSize)+1) // a truncated file has fewer pages than its meta page claims
-	words := t.highWater/64 + 1
+
+	// A truncated file has fewer pages than its meta page claims.
+	snap.highWater = min(snap.highWater, uint64(info.Size()/snap.pageSize)+1)
+	words := snap.highWater/64 + 1
 	return &pageWalker{
-		snapshot:     t,
+		snapshot:     snap,
 		file:         f.File,
 		knownBuckets: f.Buckets,
 		visited:      make(pageSet, words),
@@ -154,9 +182,9 @@ func (w *pageWalker) recordError(err error) {
 }
 
 // recordUnreadableRange records a key range that cannot be read.
-func (w *pageWalker) recordUnreadableRange(g keyRange, err error) {
+func (w *pageWalker) recordUnreadableRange(keys keyRange, err error) {
 	w.recordError(err)
-	w.unreadableRanges = append(w.unreadableRanges, keyRange{g.bucket, slices.Clone(g.lo), slices.Clone(g.hi)})
+	w.unreadableRanges = append(w.unreadableRanges, keyRange{keys.bucket, slices.Clone(keys.lo), slices.Clone(keys.hi)})
 }
 
 // A pageSet is a bitmap of page IDs.
@@ -171,9 +199,12 @@ func (s pageSet) add(id uint64) bool {
 	return was
 }
 
+// isDataPage reports whether the page exists and is not one of the two meta pages.
+func (w *pageWalker) isDataPage(id uint64) bool { return id >= 2 && id < w.highWater }
+
 // readPage reads a page and its overflow pages into the buffer for the given tree depth.
 func (w *pageWalker) readPage(id uint64, depth int) ([]byte, error) {
-	if id < 2 || id >= w.highWater {
+	if !w.isDataPage(id) {
 		return nil, fmt.Errorf("%w: page %d does not exist", errDamagedPage, id)
 	}
 	if depth >= maxTreeDepth {
@@ -186,127 +217,142 @@ func (w *pageWalker) readPage(id uint64, depth int) ([]byte, error) {
 		w.recordError(fmt.Errorf("%w: page %d is also an overflow page", errDamagedPage, id))
 	}
 
-	b := slices.Grow(w.buffers[depth][:0], int(w.pageSize))[:w.pageSize]
-	w.buffers[depth] = b
-	if _, err := w.file.ReadAt(b, int64(id)*w.pageSize); err != nil {
+	page := slices.Grow(w.buffers[depth][:0], int(w.pageSize))[:w.pageSize]
+	w.buffers[depth] = page
+	if _, err := w.file.ReadAt(page, int64(id)*w.pageSize); err != nil {
 		return nil, fmt.Errorf("%w %d: %w", errDamagedPage, id, err)
 	}
-	more := uint64(nativeEndian.Uint32(b[12:]))
+
 	// The damage may be limited to the page header, so the rest of the page is still used.
-	if nativeEndian.Uint64(b) != id || more >= w.highWater-id {
-		w.recordError(fmt.Errorf("%w %d: header has page ID %d and overflow count %d", errDamagedPage, id, nativeEndian.Uint64(b), more))
-		return b, nil
+	overflow := overflowCount(page)
+	if pageID(page) != id || overflow >= w.highWater-id {
+		w.recordError(fmt.Errorf("%w %d: header has page ID %d and overflow count %d",
+			errDamagedPage, id, pageID(page), overflow))
+		return page, nil
 	}
-	if more == 0 {
-		return b, nil
+	if overflow == 0 {
+		return page, nil
 	}
-	for i := range more {
+
+	for i := range overflow {
 		if w.visited.add(id + 1 + i) {
 			w.recordError(fmt.Errorf("%w: page %d is referenced twice", errDamagedPage, id+1+i))
-			more = i
+			overflow = i
 			break
 		}
 	}
-	b = slices.Grow(b, int(more)*int(w.pageSize))[:int(more+1)*int(w.pageSize)]
-	w.buffers[depth] = b
-	if _, err := w.file.ReadAt(b[w.pageSize:], int64(id+1)*w.pageSize); err != nil {
+
+	page = slices.Grow(page, int(overflow)*int(w.pageSize))[:int(overflow+1)*int(w.pageSize)]
+	w.buffers[depth] = page
+	if _, err := w.file.ReadAt(page[w.pageSize:], int64(id+1)*w.pageSize); err != nil {
 		return nil, fmt.Errorf("%w %d: %w", errDamagedPage, id, err)
 	}
-	return b, nil
+	return page, nil
 }
 
-// visitSubtree visits the B+tree below the page with the given ID, whose keys should lie in the given range. b is the
-// bucket's name, or nil in the root tree that lists the buckets.
-func (w *pageWalker) visitSubtree(b *string, id uint64, in keyRange, depth int) {
+// visitSubtree visits the B+tree below the page with the given ID, whose keys should lie in the given range. bucket is
+// the bucket's name, or nil in the root tree that lists the buckets.
+func (w *pageWalker) visitSubtree(bucket *string, id uint64, in keyRange, depth int) {
 	if id < w.highWater && w.firstPages.has(id) { // the other reference may be the corrupt one, in any bucket
 		w.unreadableRanges = append(w.unreadableRanges, keyRange{})
 	}
 
-	p, err := w.readPage(id, depth)
+	page, err := w.readPage(id, depth)
 	if err != nil {
 		w.recordUnreadableRange(in, err)
 		return
 	}
-	w.visitElements(b, p, in, depth)
+	w.visitElements(bucket, page, in, depth)
 }
 
-func (w *pageWalker) visitElements(b *string, p []byte, in keyRange, depth int) {
-	n, leaf := w.parseHeader(p, in)
-	// end is the offset at which the previous element's data ends, and last is that element's key.
-	end := pageHeaderSize + n*elementSize
-	last := in.lo
-	for i := range n {
-		e, ok := elementAt(p, i, leaf)
-		next, more := elementAt(p, i+1, leaf)
-		more = more && i+1 < n
-		part := keyRange{in.bucket, last, in.hi}
-		if more {
+// visitElements visits the records in a leaf page, or the subtrees below a branch page.
+func (w *pageWalker) visitElements(bucket *string, page []byte, in keyRange, depth int) {
+	count, leaf := w.parseHeader(page, in)
+	prevEnd := pageHeaderSize + count*elementSize // offset at which the previous element's data ends
+	prevKey := in.lo
+
+	for i := range count {
+		elem, ok := elementAt(page, i, leaf)
+		next, hasNext := elementAt(page, i+1, leaf)
+		hasNext = hasNext && i+1 < count
+		part := keyRange{in.bucket, prevKey, in.hi}
+		if hasNext {
 			part.hi = next.key
 		}
-		switch {
+
 		// A corrupt size or offset makes the element's data overlap its neighbours or leave a gap.
-		case !ok || e.start != end || more && next.start != e.end:
-			w.recordUnreadableRange(part, fmt.Errorf("%w %d: invalid element %d", errDamagedPage, nativeEndian.Uint64(p), i))
-			end = e.end
-			if more {
-				end = next.start
+		followsPrev := ok && elem.start == prevEnd
+		precedesNext := !hasNext || next.start == elem.end
+		prevEnd = elem.end
+
+		switch {
+		case !followsPrev || !precedesNext:
+			w.recordUnreadableRange(part, fmt.Errorf("%w %d: invalid element %d", errDamagedPage, pageID(page), i))
+			if hasNext {
+				prevEnd = next.start
 			}
 			if leaf || !ok {
 				continue
 			}
-		case !in.isInOrder(e.key, last, i == 0): // the key is corrupt, but its value or subtree is still usable
-			w.recordUnreadableRange(keyRange{in.bucket, last, last}, fmt.Errorf("%w %d: keys out of order", errDamagedPage, nativeEndian.Uint64(p)))
-			end = e.end
+		case !in.isInOrder(elem.key, prevKey, i == 0): // the key is corrupt, but its value or subtree is still usable
+			err := fmt.Errorf("%w %d: keys out of order", errDamagedPage, pageID(page))
+			w.recordUnreadableRange(keyRange{in.bucket, prevKey, prevKey}, err)
 		default:
-			end = e.end
-			last = e.key
+			prevKey = elem.key
 		}
+
 		if leaf {
-			w.visitLeafElement(b, &e, part, nativeEndian.Uint64(p), depth)
-			continue
+			w.visitLeafElement(bucket, &elem, part, pageID(page), depth)
+		} else {
+			part.lo = elem.key
+			w.visitSubtree(bucket, elem.page, part, depth+1)
 		}
-		part.lo = e.key
-		w.visitSubtree(b, e.page, part, depth+1)
 	}
 }
 
 // parseHeader returns the number of elements in a page and whether it is a leaf. If the header is corrupt, it infers
 // both from the elements.
-func (w *pageWalker) parseHeader(p []byte, in keyRange) (n int, leaf bool) {
-	flags := nativeEndian.Uint16(p[8:])
-	n = int(nativeEndian.Uint16(p[10:]))
+func (w *pageWalker) parseHeader(page []byte, in keyRange) (count int, leaf bool) {
+	flags := pageFlags(page)
+	count = elementCount(page)
 	leaf = flags == leafPage
-	empty := leaf && n == 0 && (len(p) < pageHeaderSize+8 || nativeEndian.Uint64(p[pageHeaderSize:]) == 0)
-	if empty || hasElementCount(p, n, leaf) {
-		return n, leaf
+	hasNoData := len(page) < pageHeaderSize+8 || nativeEndian.Uint64(page[pageHeaderSize:]) == 0
+	isEmptyLeaf := leaf && count == 0 && hasNoData
+	if isEmptyLeaf || hasElementCount(page, count, leaf) {
+		return count, leaf
 	}
-	err := fmt.Errorf("%w %d: invalid element count %d or flags %x", errDamagedPage, nativeEndian.Uint64(p), n, flags)
-	n, leaf = guessElements(p)
-	if n == 0 {
+
+	err := fmt.Errorf("%w %d: invalid element count %d or flags %x", errDamagedPage, pageID(page), count, flags)
+	count, leaf = guessElements(page)
+	if count == 0 {
 		w.recordUnreadableRange(in, err)
 	} else {
 		w.recordError(err)
 	}
-	return n, leaf
+	return count, leaf
 }
 
-// isInOrder reports whether key k lies in the range and sorts after the previous key. For the first key of a page, the
-// start of the range serves as the previous key, and k may equal it.
-func (g *keyRange) isInOrder(k, last []byte, first bool) bool {
-	return (string(k) > string(last) || first && string(k) == string(last)) && (g.hi == nil || string(k) < string(g.hi))
+// isInOrder reports whether key lies in the range and sorts after the previous key. For the first key of a page, the
+// start of the range serves as the previous key, and key may equal it.
+func (r *keyRange) isInOrder(key, prev []byte, isFirst bool) bool {
+	if string(key) == string(prev) {
+		return isFirst && r.endsAfter(key)
+	}
+	return string(key) > string(prev) && r.endsAfter(key)
 }
 
-// visitLeafElement visits one element of a leaf page: a bucket if b is nil, and otherwise a record of bucket b.
-func (w *pageWalker) visitLeafElement(b *string, e *element, part keyRange, page uint64, depth int) {
+// visitLeafElement visits one element of a leaf page: a bucket if bucket is nil, and otherwise one of its records.
+func (w *pageWalker) visitLeafElement(bucket *string, e *element, part keyRange, page uint64, depth int) {
 	switch {
-	case b == nil:
+	case bucket == nil:
 		w.visitRootElement(e, depth)
 	case e.flags != 0:
-		w.recordUnreadableRange(part, fmt.Errorf("%w %d: unexpected nested bucket in %.20q", errDamagedPage, page, *b))
+		err := fmt.Errorf("%w %d: unexpected nested bucket in %.20q", errDamagedPage, page, *bucket)
+		w.recordUnreadableRange(part, err)
 	default:
-		w.recordCounts[*b]++
+		w.recordCounts[*bucket]++
 		if w.onRecord != nil {
-			w.onRecord(*b, e.key, e.value)
+			w.onRecord(*bucket, e.key, e.value)
 		}
 	}
 }
@@ -336,46 +382,55 @@ func (w *pageWalker) visitBucket(name string, e *element, depth int) {
 	if w.onlyBucket != "" && name != w.onlyBucket {
 		return
 	}
+
 	in := keyRange{bucket: name}
 	if e.flags != bucketLeafFlag || len(e.value) < 16 {
 		w.recordUnreadableRange(in, fmt.Errorf("%w: %.20q is not a bucket", errDamagedPage, name))
 		return
 	}
+
 	root := nativeEndian.Uint64(e.value)
 	sequence := nativeEndian.Uint64(e.value[8:])
 	if w.onBucket != nil {
 		w.onBucket(name, sequence)
 	}
-	if root != 0 {
+
+	inline := e.value[16:] // a small bucket stores its only page here
+	switch {
+	case root != 0:
 		w.visitSubtree(&name, root, in, depth+1)
-	} else if p := e.value[16:]; len(p) < pageHeaderSize || nativeEndian.Uint16(p[8:]) != leafPage {
+	case len(inline) < pageHeaderSize || pageFlags(inline) != leafPage:
 		w.recordUnreadableRange(in, fmt.Errorf("%w: invalid inline bucket %.20q", errDamagedPage, name))
-	} else {
-		w.visitElements(&name, p, in, depth+1) // a small bucket stores its only page inline
+	default:
+		w.visitElements(&name, inline, in, depth+1)
 	}
 }
 
 // hasElementCount reports whether a page is consistent with having n elements, that is, whether the first key starts
 // directly after the n element headers.
-func hasElementCount(p []byte, n int, leaf bool) bool {
-	flags := nativeEndian.Uint16(p[8:])
-	e, ok := elementAt(p, 0, leaf)
-	return (flags == leafPage || flags == branchPage) && n > 0 && ok && e.start == pageHeaderSize+n*elementSize
+func hasElementCount(page []byte, n int, leaf bool) bool {
+	isTreePage := pageFlags(page) == leafPage || pageFlags(page) == branchPage
+	first, ok := elementAt(page, 0, leaf)
+	return isTreePage && n > 0 && ok && first.start == pageHeaderSize+n*elementSize
 }
 
 // guessElements infers the number of elements in a page with a corrupt header, and whether the page is a leaf.
-func guessElements(p []byte) (n int, leaf bool) {
+func guessElements(page []byte) (n int, leaf bool) {
 	for _, leaf := range []bool{true, false} {
-		e, ok := elementAt(p, 0, leaf)
-		next, more := elementAt(p, 1, leaf)
-		n := (e.start - pageHeaderSize) / elementSize
-		if ok && e.start%elementSize == 0 && n > 0 && (n == 1 || more && next.start == e.end) {
+		first, ok := elementAt(page, 0, leaf)
+		second, hasSecond := elementAt(page, 1, leaf)
+		n := (first.start - pageHeaderSize) / elementSize
+
+		followsHeaders := ok && first.start%elementSize == 0 && n > 0
+		precedesSecond := hasSecond && second.start == first.end
+		if followsHeaders && (n == 1 || precedesSecond) {
 			return n, leaf
 		}
 	}
 	return 0, false
 }
 
+// An element is a record in a leaf page, or a key and the page below it in a branch page.
 type element struct {
 	flags      uint32
 	key, value []byte
@@ -383,63 +438,76 @@ type element struct {
 	start, end int // offsets of the element's key and value data in the page
 }
 
-func elementAt(p []byte, i int, leaf bool) (e element, ok bool) {
+// elementAt decodes element i of a page. ok is false if the element or its data lies outside the page.
+func elementAt(page []byte, i int, leaf bool) (e element, ok bool) {
 	at := pageHeaderSize + i*elementSize
-	if at+elementSize > len(p) {
+	if at+elementSize > len(page) {
 		return e, false
 	}
-	h := p[at : at+elementSize]
+
+	header := page[at : at+elementSize]
 	var keySize, valueSize uint32
 	if leaf {
-		e.flags, keySize, valueSize = nativeEndian.Uint32(h), nativeEndian.Uint32(h[8:]), nativeEndian.Uint32(h[12:])
-		h = h[4:]
+		e.flags = nativeEndian.Uint32(header)
+		keySize = nativeEndian.Uint32(header[8:])
+		valueSize = nativeEndian.Uint32(header[12:])
+		header = header[4:]
 	} else {
-		keySize, e.page = nativeEndian.Uint32(h[4:]), nativeEndian.Uint64(h[8:])
+		keySize = nativeEndian.Uint32(header[4:])
+		e.page = nativeEndian.Uint64(header[8:])
 	}
-	start := int64(at) + int64(nativeEndian.Uint32(h))
+
+	start := int64(at) + int64(nativeEndian.Uint32(header))
 	middle := start + int64(keySize)
 	end := middle + int64(valueSize)
-	if keySize == 0 || keySize > maxKeySize || end > int64(len(p)) {
+	if keySize == 0 || keySize > maxKeySize || end > int64(len(page)) {
 		return e, false
 	}
+
 	e.start = int(start)
 	e.end = int(end)
-	e.key = p[start:middle:middle]
-	e.value = p[middle:end:end]
+	e.key = page[start:middle:middle]
+	e.value = page[middle:end:end]
 	return e, true
 }
 
 // checkFreelist verifies that no page in use is on the freelist, where bbolt would overwrite it.
 func (w *pageWalker) checkFreelist() {
 	ids, err := w.readFreelist()
-	for _, id := range ids {
-		if err == nil && (id < 2 || id >= w.highWater || w.visited.add(id)) {
-			err = fmt.Errorf("%w: freelist contains page %d, which is in use or out of range", errDamagedPage, id)
-		}
-	}
 	if err != nil {
 		w.recordError(err)
+		return
+	}
+
+	for _, id := range ids {
+		if !w.isDataPage(id) || w.visited.add(id) {
+			w.recordError(fmt.Errorf("%w: freelist contains page %d, which is in use or out of range",
+				errDamagedPage, id))
+			return
+		}
 	}
 }
 
 // readFreelist returns the IDs of the free pages.
 func (w *pageWalker) readFreelist() ([]uint64, error) {
-	p, err := w.readPage(w.freelist, 0)
+	page, err := w.readPage(w.freelist, 0)
 	if err != nil {
 		return nil, err
 	}
-	n := uint64(nativeEndian.Uint16(p[10:]))
+
+	count := uint64(elementCount(page))
 	at := pageHeaderSize
-	if n == 0xFFFF {
-		n = nativeEndian.Uint64(p[at:])
-		at = at + 8
+	if count == 0xFFFF { // the count does not fit into the header, and precedes the IDs
+		count = nativeEndian.Uint64(page[at:])
+		at += 8
 	}
-	if nativeEndian.Uint16(p[8:]) != freelistPage || n > uint64(len(p)-at)/8 {
+	if pageFlags(page) != freelistPage || count > uint64(len(page)-at)/8 {
 		return nil, fmt.Errorf("%w %d: invalid freelist", errDamagedPage, w.freelist)
 	}
-	ids := make([]uint64, n)
+
+	ids := make([]uint64, count)
 	for i := range ids {
-		ids[i] = nativeEndian.Uint64(p[at+8*i:])
+		ids[i] = nativeEndian.Uint64(page[at+8*i:])
 	}
 	return ids, nil
 }

@@ -17,7 +17,7 @@ const salvageBatchSize = 20_000
 // It returns the number of copied records, and the bucket of each key range that may be incomplete. An empty name
 // stands for any bucket.
 func (f File) Salvage(create func() (*bolt.DB, error)) (copied int, incomplete []string, err error) {
-	states, err := readSnapshots(f.File)
+	snapshots, err := readSnapshots(f.File)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -28,55 +28,73 @@ func (f File) Salvage(create func() (*bolt.DB, error)) (copied int, incomplete [
 	}
 	defer db.Close()
 
-	c := salvageWriter{db: db, sequences: map[string]uint64{}}
-	var gaps []keyRange
-	if len(states) == 0 {
-		gaps = []keyRange{{}}
-	}
-	for i, t := range states[:min(2, len(states))] {
-		w, err := newPageWalker(f, t)
-		if err != nil {
-			return 0, nil, err
-		}
-		w.onBucket = c.addBucket
-		w.onRecord = c.addRecord
-		if i > 0 {
-			c.ranges = gaps
-		}
-		whole := w.excludeFreePages()
-		w.visitSubtree(nil, w.root, keyRange{}, 0)
-		if i == 0 {
-			gaps = w.unreadableRanges
-			c.ranges = gaps
-			if whole && !w.visitOrphans() {
-				gaps = append(gaps, keyRange{})
-			}
-			if len(gaps) == 0 {
-				break // no records are missing
-			}
-		}
+	out := salvageWriter{db: db, sequences: map[string]uint64{}}
+	gaps, err := f.copyRecords(snapshots, &out)
+	if err != nil {
+		return 0, nil, err
 	}
 
-	if err := c.flush(); err != nil {
+	if err := out.flush(); err != nil {
 		return 0, nil, err
 	}
 	if err := db.Sync(); err != nil {
 		return 0, nil, err
 	}
 
-	for _, g := range gaps {
-		incomplete = append(incomplete, g.bucket)
+	for _, gap := range gaps {
+		incomplete = append(incomplete, gap.bucket)
 	}
-	return c.copiedCount, incomplete, nil
+	return out.copiedCount, incomplete, nil
+}
+
+// copyRecords passes the readable records to out, and returns the key ranges that the newest snapshot lacks.
+func (f File) copyRecords(snapshots []snapshot, out *salvageWriter) (gaps []keyRange, err error) {
+	wholeFile := keyRange{}
+	if len(snapshots) == 0 {
+		return []keyRange{wholeFile}, nil
+	}
+
+	newest, isFreelistIntact, err := f.copySnapshot(snapshots[0], out)
+	if err != nil {
+		return nil, err
+	}
+	gaps = newest.unreadableRanges
+
+	// Fill the gaps from unreachable pages, and then from the previous snapshot.
+	out.ranges = gaps
+	if isFreelistIntact && !newest.visitOrphans() {
+		gaps = append(gaps, wholeFile)
+	}
+	if len(gaps) > 0 && len(snapshots) > 1 {
+		out.ranges = gaps
+		_, _, err = f.copySnapshot(snapshots[1], out)
+	}
+	return gaps, err
+}
+
+// copySnapshot passes the records that are reachable from the root of a snapshot to out.
+func (f File) copySnapshot(snap snapshot, out *salvageWriter) (w *pageWalker, isFreelistIntact bool, err error) {
+	w, err = newPageWalker(f, snap)
+	if err != nil {
+		return nil, false, err
+	}
+	w.onBucket = out.addBucket
+	w.onRecord = out.addRecord
+
+	isFreelistIntact = w.excludeFreePages()
+	w.visitSubtree(nil, w.root, keyRange{}, 0)
+	return w, isFreelistIntact, nil
 }
 
 // excludeFreePages marks the free pages as visited, so that a corrupt page pointer cannot lead to stale data. It
 // returns false if the freelist itself is corrupt.
 func (w *pageWalker) excludeFreePages() bool {
 	ids, err := w.readFreelist()
-	if err != nil || !slices.IsSorted(ids) || len(ids) > 0 && (ids[0] < 2 || ids[len(ids)-1] >= w.highWater) {
+	isInvalid := func(id uint64) bool { return !w.isDataPage(id) }
+	if err != nil || !slices.IsSorted(ids) || slices.ContainsFunc(ids, isInvalid) {
 		return false
 	}
+
 	for _, id := range ids {
 		w.visited.add(id)
 		w.firstPages.add(id)
@@ -93,24 +111,26 @@ func (w *pageWalker) visitOrphans() (allAssigned bool) {
 		if w.visited.has(id) {
 			continue
 		}
-		p, err := w.readPage(id, 0)
-		if err != nil || nativeEndian.Uint16(p[8:]) != leafPage {
+
+		page, err := w.readPage(id, 0)
+		if err != nil || pageFlags(page) != leafPage {
 			continue
 		}
-		n := int(nativeEndian.Uint16(p[10:]))
-		first, ok := elementAt(p, 0, true)
-		last, ok2 := elementAt(p, n-1, true)
-		if n == 0 || !ok || !ok2 {
+		count := elementCount(page)
+		first, hasFirst := elementAt(page, 0, true)
+		last, hasLast := elementAt(page, count-1, true)
+		if count == 0 || !hasFirst || !hasLast {
 			continue
 		}
-		i := slices.IndexFunc(gaps, func(g keyRange) bool {
-			return g.bucket != "" && g.contains(first.key) && g.contains(last.key)
+
+		i := slices.IndexFunc(gaps, func(gap keyRange) bool {
+			return gap.bucket != "" && gap.contains(first.key) && gap.contains(last.key)
 		})
 		if i < 0 {
 			allAssigned = false
 			continue
 		}
-		w.visitElements(&gaps[i].bucket, p, keyRange{bucket: gaps[i].bucket}, 0)
+		w.visitElements(&gaps[i].bucket, page, keyRange{bucket: gaps[i].bucket}, 0)
 	}
 	return allAssigned
 }
@@ -130,49 +150,58 @@ type salvagedRecord struct {
 	k, v   []byte
 }
 
-func (c *salvageWriter) addBucket(bucket string, sequence uint64) {
-	c.sequences[bucket] = max(c.sequences[bucket], sequence)
+func (w *salvageWriter) addBucket(bucket string, sequence uint64) {
+	w.sequences[bucket] = max(w.sequences[bucket], sequence)
 }
 
-func (c *salvageWriter) addRecord(bucket string, k, v []byte) {
-	if c.ranges != nil && !slices.ContainsFunc(c.ranges, func(g keyRange) bool { return g.bucket == "" || g.bucket == bucket && g.contains(k) }) {
+func (w *salvageWriter) addRecord(bucket string, k, v []byte) {
+	isInRange := func(r keyRange) bool {
+		if r.bucket == "" {
+			return true
+		}
+		return r.bucket == bucket && r.contains(k)
+	}
+	if w.ranges != nil && !slices.ContainsFunc(w.ranges, isInRange) {
 		return
 	}
-	c.pending = append(c.pending, salvagedRecord{bucket, slices.Clone(k), slices.Clone(v)})
-	if len(c.pending) >= salvageBatchSize {
-		c.err = errors.Join(c.err, c.flush())
+
+	w.pending = append(w.pending, salvagedRecord{bucket, slices.Clone(k), slices.Clone(v)})
+	if len(w.pending) >= salvageBatchSize {
+		w.err = errors.Join(w.err, w.flush())
 	}
 }
 
 // flush writes the pending records. If two records have the same key, the first one wins, because the newest snapshot
 // is salvaged first.
-func (c *salvageWriter) flush() error {
-	err := c.db.Update(func(tx *bolt.Tx) error {
-		for name, n := range c.sequences {
+func (w *salvageWriter) flush() error {
+	err := w.db.Update(func(tx *bolt.Tx) error {
+		for name, sequence := range w.sequences {
 			b, err := tx.CreateBucketIfNotExists([]byte(name))
 			if err != nil {
 				return err
 			}
-			if err := b.SetSequence(max(n, b.Sequence())); err != nil {
+			if err := b.SetSequence(max(sequence, b.Sequence())); err != nil {
 				return err
 			}
 		}
-		for _, r := range c.pending {
+
+		for _, r := range w.pending {
 			b, err := tx.CreateBucketIfNotExists([]byte(r.bucket))
 			if err != nil {
 				return err
 			}
 			b.FillPercent = 0.95
+
 			if b.Get(r.k) != nil {
 				continue
 			}
 			if err := b.Put(r.k, r.v); err != nil {
 				return err
 			}
-			c.copiedCount++
+			w.copiedCount++
 		}
 		return nil
 	})
-	c.pending = c.pending[:0]
-	return errors.Join(c.err, err)
+	w.pending = w.pending[:0]
+	return errors.Join(w.err, err)
 }

@@ -29,7 +29,9 @@ func Open(t testing.TB, dir string) *store.Writer {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { w.Close() })
-	if _, err := w.Load(store.LoadFuncs{Entry: func(block.Entry) {}, BadEntry: func(err error) { t.Error(err) }}); err != nil {
+
+	discard := store.LoadFuncs{Entry: func(block.Entry) {}, BadEntry: func(err error) { t.Error(err) }}
+	if _, err := w.Load(discard); err != nil {
 		t.Fatal(err)
 	}
 	return w

@@ -1,0 +1,181 @@
+package store
+
+import (
+	"cmp"
+	"fmt"
+	"hash/maphash"
+	"net/netip"
+	"unique"
+
+	bolt "go.etcd.io/bbolt"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// This file removes obsolete records from the state file.
+
+// compactBatchSize is the number of records per compaction transaction, which bounds how long other writers wait.
+const compactBatchSize = 5000
+
+// maxKeysPerPass is the number of distinct block entry keys that Compact holds in memory at once, at about 100 bytes
+// each.
+const maxKeysPerPass = 1 << 18
+
+// Compact removes obsolete records in small transactions, so that commits can run in between. In order, it removes:
+//
+//   - Block entries replaced by a committed entry with the same creating node, prefix and kind. A newer entry that
+//     exists only in memory does not count, because it may never reach the disk.
+//   - Expired entries for which inTable returns false.
+//   - The evidence of prefixes for which keepEvidence returns false.
+//
+// Compact does nothing until there may be as many obsolete records as live ones.
+func (s *Store) Compact(
+	liveEntries int, inTable func(*block.Entry) bool, keepEvidence func(netip.Prefix) bool,
+) (removed int, err error) {
+	if s.obsoleteCount.Load() < int64(2*liveEntries+10_000) {
+		return 0, nil
+	}
+	return s.compactNow(liveEntries, inTable, keepEvidence)
+}
+
+// compactNow is like Compact, but runs however few records are obsolete.
+func (s *Store) compactNow(
+	liveEntries int, inTable func(*block.Entry) bool, keepEvidence func(netip.Prefix) bool,
+) (removed int, err error) {
+	s.compactMu.Lock()
+	defer s.compactMu.Unlock()
+	before := s.obsoleteCount.Load()
+
+	superseded, err := s.removeSuperseded(uint64(max(before, 0))/s.maxCompactKeys + 1)
+	if err != nil {
+		return superseded, err
+	}
+
+	// Remove expired records last, when only the newest record of each key remains. Otherwise a crash right after
+	// removing an expired record could resurrect an older one.
+	now := s.now()
+	expired, err := s.removeIf(bucketEntries, func(_, v []byte) bool {
+		var e block.Entry
+		if e.UnmarshalBinary(v) != nil {
+			return true
+		}
+		hasExpired := !e.Until.IsZero() && !e.Until.After(now)
+		return hasExpired && !inTable(&e)
+	})
+	if err != nil {
+		return superseded + expired, err
+	}
+
+	evidence, err := s.removeIf(bucketEvidence, func(k, _ []byte) bool {
+		prefix, err := netip.ParsePrefix(string(k))
+		return err != nil || !keepEvidence(prefix)
+	})
+	if err == nil {
+		s.obsoleteCount.Add(int64(liveEntries) - before)
+	}
+	return superseded + expired + evidence, err
+}
+
+// removeSuperseded removes all but the newest record of each block entry. It processes the keys in the given number of
+// hash partitions, so that memory use does not grow with the file.
+func (s *Store) removeSuperseded(partitions uint64) (removed int, err error) {
+	seed := maphash.MakeSeed()
+	for partition := range partitions {
+		newest := map[entryKey]recordVersion{}
+		err := s.view(func(tx *bolt.Tx) error {
+			visitRecords(tx, bucketEntries, func(k, v []byte) {
+				key, version, ok := decodeVersion(k, v)
+				inPartition := ok && maphash.Comparable(seed, key.prefix)%partitions == partition
+				if inPartition && newest[key].before(version) {
+					newest[key] = version
+				}
+			})
+			return nil
+		})
+		if err != nil {
+			return removed, fmt.Errorf("cannot compact state file %s: %w", s.path, err)
+		}
+
+		// A record committed after the scan above is at least as new as any version that the scan found, so it is not
+		// deleted here. Keys outside the partition are not in the map, so their records are kept too.
+		n, err := s.removeIf(bucketEntries, func(k, v []byte) bool {
+			key, version, ok := decodeVersion(k, v)
+			return !ok || version.before(newest[key])
+		})
+		removed += n
+		if err != nil {
+			return removed, err
+		}
+	}
+	return removed, nil
+}
+
+// removeIf deletes the obsolete records of a bucket, and returns their number.
+func (s *Store) removeIf(bucket []byte, isObsolete func(k, v []byte) bool) (removed int, err error) {
+	removed, err = s.rewrite(bucket, bolt.DefaultFillPercent, func(k, v []byte, changes map[string][]byte) error {
+		if isObsolete(k, v) {
+			changes[string(k)] = nil
+		}
+		return nil
+	})
+	if err != nil {
+		return removed, fmt.Errorf("cannot compact state file %s: %w", s.path, err)
+	}
+	return removed, nil
+}
+
+// decodeVersion identifies the block entry in a record of the entries bucket. ok is false if it cannot be decoded.
+func decodeVersion(k, v []byte) (key entryKey, version recordVersion, ok bool) {
+	var e block.Entry
+	if e.UnmarshalBinary(v) != nil {
+		return key, version, false
+	}
+	return entryKeyOf(&e), recordVersion{e.Stamp, e.Epoch, e.Seq, keySeq(k)}, true
+}
+
+// An entryKey is equal for the records that are versions of the same block entry.
+type entryKey struct {
+	origin     unique.Handle[string]
+	prefix     netip.Prefix
+	kind       block.Kind
+	automatic  bool
+	unshared   bool                  // see block.Options.Unshared
+	listNumber uint16                // number of the DNSBL that caused the block; see block.Entry.List
+	target     unique.Handle[string] // for a command that withdraws all of one node's entries, that node
+	liftCause  block.Cause
+	liftScope  block.Scope
+}
+
+func entryKeyOf(e *block.Entry) entryKey {
+	k := entryKey{
+		origin:     unique.Make(e.Origin),
+		prefix:     e.Prefix,
+		kind:       e.Kind,
+		automatic:  e.Automatic(),
+		unshared:   e.Seq == 0 && e.Cause != block.Feed,
+		listNumber: e.List,
+		target:     unique.Make(e.Target),
+	}
+	if e.IsDelisting() {
+		k.liftCause = e.Cause
+		k.liftScope = e.Scope
+	}
+	return k
+}
+
+// recordVersion determines which of several stored versions of the same block entry is the newest.
+type recordVersion struct {
+	timestamp block.Stamp
+	epoch     uint64
+	seq       uint64
+	position  uint64 // sequence number in the bucket; breaks the tie when a manual change is written twice
+}
+
+func (a recordVersion) before(b recordVersion) bool {
+	return cmp.Or(
+		cmp.Compare(a.timestamp, b.timestamp),
+		cmp.Compare(a.epoch, b.epoch),
+		cmp.Compare(a.seq, b.seq),
+		cmp.Compare(a.position, b.position),
+	) < 0
+}
