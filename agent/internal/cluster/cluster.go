@@ -8,8 +8,6 @@ package cluster
 
 import (
 	"context"
-	cryptorand "crypto/rand"
-	"encoding/binary"
 	"errors"
 	"log/slog"
 	"math/rand/v2"
@@ -47,15 +45,17 @@ const (
 
 // Cluster connects this node to its peers. The replica and transport fields are nil if no cluster is configured.
 type Cluster struct {
-	opts       Options
-	cfg        *config.Cluster
-	log        *slog.Logger
-	warnings   *health.Warnings
-	state      *store.Writer
+	opts     Options
+	cfg      *config.Cluster
+	log      *slog.Logger
+	warnings *health.Warnings
+	state    *store.Writer
+
 	auditLimit auditLimiter
 	sockets    *fdstore.Sockets
-	replica    *replica.Node
-	transport  *Transport
+
+	replica   *replica.Node
+	transport *Transport
 	// savedState is the replication state that was last passed to the state file. It needs no lock, because only the
 	// state writer calls changedState.
 	savedState []byte
@@ -69,6 +69,7 @@ type Transport struct {
 	Gossip atomic.Pointer[gossip.Cluster]
 }
 
+// Peers and the following methods are those of replica.Net.
 func (t *Transport) Peers() []string {
 	if c := t.Gossip.Load(); c != nil {
 		return c.Peers()
@@ -126,48 +127,60 @@ type Options struct {
 
 // New creates the Cluster and its replica, which starts to assign sequence numbers to local entries. It does not open
 // the cluster port.
-func New(o Options) (*Cluster, error) {
-	c := &Cluster{opts: o, sockets: o.Sockets, cfg: o.Config, log: o.Log, warnings: o.Warnings, state: o.State}
+func New(opts Options) (*Cluster, error) {
+	c := &Cluster{
+		opts:     opts,
+		sockets:  opts.Sockets,
+		cfg:      opts.Config,
+		log:      opts.Log,
+		warnings: opts.Warnings,
+		state:    opts.State,
+	}
 	if c.cfg == nil {
 		// Delete the saved replication state and members, which would be stale if this node later joined a cluster.
 		c.state.Delete(ReplicaKey)
 		c.state.Delete(membersKey)
 		return c, nil
 	}
-	saved := c.state.TakePersistedValue(ReplicaKey)
-	var seed [16]byte
-	_, _ = cryptorand.Read(seed[:]) // crypto/rand.Read never fails
-	c.transport, c.membersSignal = o.Transport, wake.New()
+
+	c.transport = opts.Transport
+	c.membersSignal = wake.New()
 	c.loadMembers()
-	r := replica.Options{
-		Node:     o.Node,
+
+	saved := c.state.TakePersistedValue(ReplicaKey)
+	replicaOpts := replica.Options{
+		Node:     opts.Node,
 		Clock:    time.Now,
 		Net:      c.transport,
-		Table:    o.Table,
+		Table:    opts.Table,
 		State:    saved,
 		Datagram: maxDatagramSize,
-		Rand:     rand.New(rand.NewPCG(binary.BigEndian.Uint64(seed[:]), binary.BigEndian.Uint64(seed[8:]))),
+		Rand:     rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64())),
 		Accepted: func(p netip.Prefix) replica.MailVolume {
-			return o.History.Standing(p.Addr(), time.Now()).MailVolume()
+			return opts.History.Standing(p.Addr(), time.Now()).MailVolume()
 		},
-		Senders:      o.History.SenderCount,
+		Senders:      opts.History.SenderCount,
 		News:         c.handleEntries,
 		Heard:        c.handleScores,
-		Evidence:     evidenceOptions(o.Block, o.Config.SharesBlocks()),
+		Evidence:     evidenceOptions(opts.Block, opts.Config.SharesBlocks()),
 		Known:        c.knownSendersShard,
 		HeardKnown:   c.mergeKnownSenders,
 		Guessed:      c.loginFailures,
 		HeardGuessed: c.mergeLoginFailures,
 	}
+
 	var err error
-	if c.replica, err = replica.New(r); err != nil && saved != nil {
-		c.warnings.Warn("replica", "cannot read the saved replication state; entries are fetched from the peers again, and suspended peers are no longer suspended", err)
-		r.State = nil
-		c.replica, err = replica.New(r)
+	c.replica, err = replica.New(replicaOpts)
+	if err != nil && saved != nil {
+		c.warnings.Warn("replica", "cannot read the saved replication state; "+
+			"entries are fetched from the peers again, and suspended peers are no longer suspended", err)
+		replicaOpts.State = nil
+		c.replica, err = replica.New(replicaOpts)
 	}
 	if err != nil {
 		return nil, err
 	}
+
 	c.state.Register(ReplicaKey, c.changedState)
 	return c, nil
 }
@@ -188,10 +201,12 @@ func (c *Cluster) RunReplication(ctx context.Context) {
 	if c.replica == nil {
 		return
 	}
+
 	ticker := time.NewTicker(tickInterval)
 	defer ticker.Stop()
 	var publish <-chan time.Time
-	var last time.Time
+	var lastFlush time.Time
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -202,12 +217,12 @@ func (c *Cluster) RunReplication(ctx context.Context) {
 		case <-c.opts.NewEntries:
 			// The first block of an attack is sent immediately. Later blocks are sent in batches.
 			if publish == nil {
-				publish = time.After(max(0, publishDelay-time.Since(last)))
+				publish = time.After(max(0, publishDelay-time.Since(lastFlush)))
 			}
 		case <-publish:
 			publish = nil
-			last = time.Now()
-			c.replica.Flush(last)
+			lastFlush = time.Now()
+			c.replica.Flush(lastFlush)
 		}
 	}
 }
@@ -229,6 +244,7 @@ func (c *Cluster) PeerRules() (list []block.Never) {
 	if c.replica == nil {
 		return nil
 	}
+
 	if g := c.transport.Gossip.Load(); g != nil {
 		for a, name := range g.Addrs() {
 			list = append(list, allowlist.PeerRule(a, name))
@@ -243,6 +259,7 @@ func (c *Cluster) PeerRules() (list []block.Never) {
 func (c *Cluster) knownSendersShard(n int) ([]netip.Addr, int) {
 	return c.opts.History.Senders.LocallyKnownInShard(n, c.opts.Table.TrustedNow(time.Now()))
 }
+
 func (c *Cluster) mergeKnownSenders(list []netip.Addr) {
 	c.opts.History.Senders.MergeFromPeer(list, c.opts.Table.TrustedNow(time.Now()))
 }

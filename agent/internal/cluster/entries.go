@@ -10,9 +10,11 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// MaxRemoteAudits and maxRemoteLogLines limit the audit records and log lines per second that describe manual changes
-// on other nodes.
-const MaxRemoteAudits, maxRemoteLogLines = 200, 20
+// These constants limit the audit records and log lines per second that describe manual changes on other nodes.
+const (
+	MaxRemoteAudits   = 200
+	maxRemoteLogLines = 20
+)
 
 // An auditLimiter counts the manual changes from peers in the current second.
 type auditLimiter struct {
@@ -21,9 +23,11 @@ type auditLimiter struct {
 	count  int
 }
 
+// add counts a change, and returns the number of changes in this second.
 func (l *auditLimiter) add(now time.Time) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if now.Unix() != l.second {
 		l.second = now.Unix()
 		l.count = 0
@@ -40,12 +44,14 @@ func (c *Cluster) handleEntries(list []block.Entry) {
 		})
 	}
 	c.opts.Submit(engine.PeerEntries(list))
+
 	now := time.Now()
 	for i := range list {
 		e := &list[i]
 		if e.Automatic() {
 			continue
 		}
+
 		count := c.auditLimit.add(now)
 		if count <= MaxRemoteAudits {
 			c.state.Audit(remoteAuditRecord(e, now))
@@ -71,14 +77,14 @@ func auditAction(e *block.Entry) string {
 const SelfServiceReason = "unblocked through the self-service page"
 
 func remoteAuditRecord(e *block.Entry, now time.Time) store.Audit {
-	a := store.Audit{Time: now.UTC(), Who: "node " + e.Origin, Action: auditAction(e), Prefix: e.Prefix}
+	record := store.Audit{Time: now.UTC(), Who: "node " + e.Origin, Action: auditAction(e), Prefix: e.Prefix}
 	switch {
 	case e.Target != "":
-		a.Detail = "all entries of node " + e.Target
+		record.Detail = "all entries of node " + e.Target
 	case e.SelfService(): // releases up to 0.3.0 do not distinguish probation from self-service
-		a.Detail = SelfServiceReason + ", or after its mail was accepted on probation"
+		record.Detail = SelfServiceReason + ", or after its mail was accepted on probation"
 	case e.IsDelisting():
-		a.Detail = "its mail or login was accepted on probation, or a DNSBL no longer lists it"
+		record.Detail = "its mail or login was accepted on probation, or a DNSBL no longer lists it"
 	}
-	return a
+	return record
 }

@@ -29,7 +29,7 @@ func evidenceOptions(b config.Block, sharesBlocks bool) replica.EvidenceOptions 
 
 func sharedPrefix(client netip.Addr) netip.Prefix { return block.SourceOf(client, block.SourceBits6) }
 
-func roundPoints(x float64) uint32 { return uint32(math.Round(min(max(x, 0), 1e6))) }
+func roundPoints(points float64) uint32 { return uint32(math.Round(min(max(points, 0), 1e6))) }
 
 // ShareScore sends the score of a client to the peers if it has changed enough.
 func (c *Cluster) ShareScore(client netip.Addr, now time.Time) {
@@ -49,6 +49,7 @@ func (c *Cluster) submitPeerScore(client netip.Addr, justAsked bool) {
 func (c *Cluster) RunDeferredVerdicts(ctx context.Context) {
 	awaitsPeers := c.opts.AwaitsPeers
 	var due <-chan time.Time
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -56,10 +57,13 @@ func (c *Cluster) RunDeferredVerdicts(ctx context.Context) {
 		case <-awaitsPeers:
 		case <-due:
 		}
+
 		clients, next := c.opts.Engine.DueVerdicts(time.Now())
 		for _, client := range clients {
 			c.submitPeerScore(client, false)
 		}
+
+		// While verdicts are pending, a new one cannot be due before them, so the timer is enough.
 		awaitsPeers = c.opts.AwaitsPeers
 		if next > 0 {
 			awaitsPeers = nil
@@ -71,16 +75,18 @@ func (c *Cluster) RunDeferredVerdicts(ctx context.Context) {
 // handleScores submits the scores that peers have just reported, and replies with this node's scores where requested.
 func (c *Cluster) handleScores(list []replica.EvidenceUpdate) {
 	now := time.Now()
-	for _, x := range list {
-		client := x.Source.Addr()
-		if !c.opts.Engine.SharesScoreOf(client) || sharedPrefix(client) != x.Source {
+	for _, update := range list {
+		client := update.Source.Addr()
+		if !c.opts.Engine.SharesScoreOf(client) || sharedPrefix(client) != update.Source {
 			continue
 		}
 		points, accepted, ok := c.opts.History.LocalScore(client, now)
 		if !ok {
 			continue
 		}
-		if x.Asks && accepted >= 0.5 && c.replica.ReplyWithEvidence(x.Source, roundPoints(points), roundPoints(accepted)) {
+
+		shouldReply := update.Asks && accepted >= 0.5
+		if shouldReply && c.replica.ReplyWithEvidence(update.Source, roundPoints(points), roundPoints(accepted)) {
 			c.opts.NewEntries.Notify()
 		}
 		c.submitPeerScore(client, false)

@@ -21,37 +21,45 @@ type LoginHasher struct {
 
 // NewLoginHasher returns a LoginHasher for the cluster key in keyFile, which may be empty.
 func NewLoginHasher(keyFile string) *LoginHasher {
-	m := &LoginHasher{keyFile: keyFile}
-	m.refresh()
-	return m
+	hasher := &LoginHasher{keyFile: keyFile}
+	hasher.refresh()
+	return hasher
 }
 
 // refresh rereads the cluster key, which may have changed.
-func (m *LoginHasher) refresh() {
-	if m == nil {
+func (h *LoginHasher) refresh() {
+	if h == nil {
 		return
 	}
+
 	var key []byte // the key stays empty for a cluster that uses loopback only
-	if file := m.keyFile; file != "" {
-		keys, err := gossip.DeriveKeys(file, "login names")
+	if h.keyFile != "" {
+		keys, err := gossip.DeriveKeys(h.keyFile, "login names")
 		if err != nil {
 			return // keep using the previous key
 		}
 		key = keys[0]
 	}
-	m.key.Store(&key)
+	h.key.Store(&key)
 }
 
 // Hash returns the hash of a login name.
-func (m *LoginHasher) Hash(login string) (hash accounts.LoginHash) {
-	key := m.key.Load()
+func (h *LoginHasher) Hash(login string) (hash accounts.LoginHash) {
+	key := h.key.Load()
 	if key == nil {
 		return hash
 	}
-	h := hmac.New(sha256.New, *key)
-	h.Write([]byte(login))
-	copy(hash[:], h.Sum(nil))
+
+	mac := hmac.New(sha256.New, *key)
+	mac.Write([]byte(login))
+	copy(hash[:], mac.Sum(nil))
+
 	return hash
+}
+
+// Run rereads the cluster key once a minute until ctx is done.
+func (h *LoginHasher) Run(ctx context.Context) {
+	task.Every(ctx, time.Minute, func(time.Time) { h.refresh() })
 }
 
 // loginFailures returns the logins that fail from many addresses, for replication to the peers.
@@ -59,8 +67,8 @@ func (c *Cluster) loginFailures() (list []replica.LoginFailures) {
 	if !c.cfg.SharesBlocks() {
 		return nil
 	}
-	for _, t := range c.opts.Logins.LoginFailures(c.opts.Table.TrustedNow(time.Now())) {
-		list = append(list, replica.LoginFailures{Mark: t.Hash, Sources: t.Sources})
+	for _, failures := range c.opts.Logins.LoginFailures(c.opts.Table.TrustedNow(time.Now())) {
+		list = append(list, replica.LoginFailures{Mark: failures.Hash, Sources: failures.Sources})
 	}
 	return list
 }
@@ -68,13 +76,8 @@ func (c *Cluster) loginFailures() (list []replica.LoginFailures) {
 // mergeLoginFailures stores a peer's counts of the addresses that fail to log in under each name.
 func (c *Cluster) mergeLoginFailures(peer string, list []replica.LoginFailures) {
 	tried := make([]accounts.LoginFailures, 0, len(list))
-	for _, g := range list {
-		tried = append(tried, accounts.LoginFailures{Hash: g.Mark, Sources: g.Sources})
+	for _, failures := range list {
+		tried = append(tried, accounts.LoginFailures{Hash: failures.Mark, Sources: failures.Sources})
 	}
 	c.opts.Logins.MergeLoginFailures(peer, tried, c.opts.Table.TrustedNow(time.Now()))
-}
-
-// Run rereads the cluster key once a minute until ctx is done.
-func (m *LoginHasher) Run(ctx context.Context) {
-	task.Every(ctx, time.Minute, func(time.Time) { m.refresh() })
 }

@@ -31,22 +31,23 @@ func (c *Cluster) RunMembership(ctx context.Context, respond QueryHandler) error
 	if c.replica == nil {
 		return nil
 	}
+
 	for {
-		g := c.openGossip(ctx, respond)
-		if g == nil {
+		conn := c.openGossip(ctx, respond)
+		if conn == nil {
 			return nil
 		}
-		c.transport.Gossip.Store(g)
-		c.log.Info("cluster listener started", "node", c.cfg.Name, "address", g.Addr(), "peers", len(c.cfg.Peers))
+		c.transport.Gossip.Store(conn)
+		c.log.Info("cluster listener started", "node", c.cfg.Name, "address", conn.Addr(), "peers", len(c.cfg.Peers))
 		c.opts.OnPeersChanged()
-		c.watchMembership(ctx, g)
+		c.watchMembership(ctx, conn)
 
-		c.saveMembers(g)
+		c.saveMembers(conn)
 		c.replica.Flush(time.Now())
-		if err := g.Leave(leaveTimeout); err != nil {
+		if err := conn.Leave(leaveTimeout); err != nil {
 			c.log.Debug("cannot announce departure to the peers", "error", err)
 		}
-		err := g.Close()
+		err := conn.Close()
 		if ctx.Err() != nil {
 			return err
 		}
@@ -56,7 +57,7 @@ func (c *Cluster) RunMembership(ctx context.Context, respond QueryHandler) error
 
 // openGossip opens the gossip connection, and retries until that succeeds. It returns nil if ctx is canceled first.
 func (c *Cluster) openGossip(ctx context.Context, respond QueryHandler) *gossip.Cluster {
-	o := gossip.Options{
+	opts := gossip.Options{
 		Name:       c.cfg.Name,
 		Bind:       c.cfg.Bind,
 		Advertise:  c.cfg.Advertise,
@@ -79,11 +80,12 @@ func (c *Cluster) openGossip(ctx context.Context, respond QueryHandler) *gossip.
 		ListenTCP:  c.sockets.ListenTCP,
 		ListenUDP:  c.sockets.ListenUDP,
 	}
+
 	for {
-		g, err := gossip.Open(o)
+		conn, err := gossip.Open(opts)
 		if err == nil {
 			c.warnings.Clear("cluster")
-			return g
+			return conn
 		}
 		c.warnings.Warn("cluster", "this node cannot join the cluster; it runs standalone and keeps retrying", err)
 		if !task.Sleep(ctx, joinRetryInterval) {
@@ -99,35 +101,34 @@ func (c *Cluster) onMembersChanged() {
 
 // watchMembership saves the members whenever they change. It returns when ctx is canceled or this node must advertise
 // another address.
-func (c *Cluster) watchMembership(ctx context.Context, g *gossip.Cluster) {
+func (c *Cluster) watchMembership(ctx context.Context, conn *gossip.Cluster) {
 	ticker := time.NewTicker(membershipCheckInterval)
 	defer ticker.Stop()
+
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-c.membersSignal:
 		case <-ticker.C:
-			switch err := g.CheckAddr(); {
-			case errors.Is(err, gossip.ErrAddrChanged):
+			err := conn.CheckAddr()
+			if errors.Is(err, gossip.ErrAddrChanged) {
 				c.log.Info("rejoining the cluster", "reason", err)
 				return
-			case err != nil:
-				c.warnings.Warn("cluster address", "peers cannot reach this node at its configured cluster address", err)
-			default:
-				c.warnings.Clear("cluster address")
 			}
+			c.warnings.Check("cluster address", "peers cannot reach this node at its configured cluster address", err)
 		}
-		c.saveMembers(g)
+		c.saveMembers(conn)
 	}
 }
 
 // saveMembers passes the addresses of the members to the state file if they have changed.
-func (c *Cluster) saveMembers(g *gossip.Cluster) {
-	members := g.State()
+func (c *Cluster) saveMembers(conn *gossip.Cluster) {
+	members := conn.State()
 	if bytes.Equal(members, *c.savedMembers.Load()) {
 		return
 	}
+
 	c.savedMembers.Store(&members)
 	c.state.Put(membersKey, members)
 	c.state.ScheduleCommit()

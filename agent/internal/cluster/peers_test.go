@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"maps"
+	"slices"
 	"strings"
 	"testing"
 
@@ -9,7 +11,7 @@ import (
 )
 
 func TestLagAndUDPWarnings(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		peer control.Peer
 		want string
 	}{
@@ -18,17 +20,17 @@ func TestLagAndUDPWarnings(t *testing.T) {
 		{control.Peer{UDP: "blocked"}, "mx2 (192.0.2.2:7000), so this node uses TCP; open UDP port 7000"},
 		{control.Peer{UDP: "large_lost"}, "large UDP packets to mx2"},
 	} {
-		c.peer.Name, c.peer.State, c.peer.Addr = "mx2", "alive", "192.0.2.2:7000"
-		peers := control.Peers{Members: []control.Peer{{Name: "mx1", Self: true, Addr: "192.0.2.1:7000"}, c.peer}}
+		tt.peer.Name = "mx2"
+		tt.peer.State = "alive"
+		tt.peer.Addr = "192.0.2.2:7000"
+		peers := control.Peers{Members: []control.Peer{{Name: "mx1", Self: true, Addr: "192.0.2.1:7000"}, tt.peer}}
+
 		warnings := map[string]string{}
-		got := ""
-		cluster := &Cluster{}
-		cluster.addWarnings(&peers, &replica.Stats{}, warnings)
-		for _, w := range warnings {
-			got += w
-		}
-		if !strings.Contains(got, c.want) || c.want == "" && got != "" {
-			t.Errorf("%+v: got %q, want %q", c.peer, got, c.want)
+		new(Cluster).addWarnings(&peers, &replica.Stats{}, warnings)
+
+		got := strings.Join(slices.Collect(maps.Values(warnings)), "\n")
+		if !strings.Contains(got, tt.want) || (got == "") != (tt.want == "") {
+			t.Errorf("warnings about %+v = %q, want %q", tt.peer, got, tt.want)
 		}
 	}
 }

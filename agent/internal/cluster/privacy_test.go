@@ -3,13 +3,13 @@ package cluster_test
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"net"
 	"net/netip"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -31,23 +31,31 @@ func TestNoPersonalDataOnWire(t *testing.T) {
 	b := c.Add("traps: [\"honeypot@trap.example.org\"]")
 	d := c.Add("")
 	c.AwaitMembers()
-	now := time.Now().UTC().Format("2006-01-02T15:04:05.000000Z")
+
+	// Cause automatic blocks with log lines that are full of names.
+	now := logTime()
 	a.AppendLog(strings.Join([]string{
 		now + " mx postfix/smtpd[7]: connect from evil.helo.example.net[198.18.3.3]",
-		now + " mx postfix/submission/smtpd[7]: warning: unknown[198.18.3.3]: SASL LOGIN authentication failed: UGFzc3dvcmQ6, sasl_username=sasluser@example.org",
+		now + " mx postfix/submission/smtpd[7]: warning: unknown[198.18.3.3]: SASL LOGIN authentication failed: " +
+			"UGFzc3dvcmQ6, sasl_username=sasluser@example.org",
 		now + " mx postfix/smtpd[7]: 4000000001: client=evil.helo.example.net[198.18.3.3]",
 		now + " mx postfix/qmgr[8]: 4000000001: from=<thesender@example.com>, size=300, nrcpt=1 (queue active)",
-		now + " mx postfix/smtp[9]: 4000000001: to=<therecipient@example.org>, relay=inner.example.org[10.0.0.1]:25, delay=1, dsn=2.0.0, status=sent (250 ok)",
+		now + " mx postfix/smtp[9]: 4000000001: to=<therecipient@example.org>, relay=inner.example.org[10.0.0.1]:25, " +
+			"delay=1, dsn=2.0.0, status=sent (250 ok)",
 		"",
 	}, "\n"))
 	a.LogDictionaryAttack("198.18.0.1", 20)
 	// Neither node sees enough to block on its own. Some of the recipients may be counted as repeats.
 	b.LogDictionaryAttack("198.18.0.2", 8)
 	d.LogDictionaryAttack("198.18.0.2", 8)
-	b.AppendLog(now + " mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.0.4]: 550 5.1.1 <honeypot@trap.example.org>: Recipient address rejected: User unknown; from=<trapped@example.net> to=<honeypot@trap.example.org> proto=ESMTP helo=<evil.helo.example.net>\n")
+	b.AppendLog(now + " mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.0.4]: " +
+		"550 5.1.1 <honeypot@trap.example.org>: Recipient address rejected: User unknown; " +
+		"from=<trapped@example.net> to=<honeypot@trap.example.org> proto=ESMTP helo=<evil.helo.example.net>\n")
 	for _, p := range []string{"198.18.0.1", "198.18.0.2", "198.18.0.4"} {
 		c.AwaitRule(p, block.RuleBlock)
 	}
+
+	// Make manual changes with reasons.
 	var done control.Done
 	a.Post("/v1/block", control.BlockRequest{Prefix: "198.18.1.0/24", Reason: "theboss said so"}, &done)
 	b.Post("/v1/allow", control.BlockRequest{Prefix: "198.18.1.7", Reason: "ticket of theclerk"}, &done)
@@ -55,6 +63,7 @@ func TestNoPersonalDataOnWire(t *testing.T) {
 	c.AwaitRule("198.18.1.7", block.RuleManualAllow)
 	c.AwaitRule("198.18.0.1", block.RuleCleared)
 	awaitSameEntries(t, c)
+
 	d.Stop()
 	d.Start() // the restarted node fetches all entries again
 	d.AwaitRule("198.18.1.77", block.RuleManualBlock)
@@ -64,8 +73,8 @@ func TestNoPersonalDataOnWire(t *testing.T) {
 		t.Fatalf("the capture of %d bytes lacks the expected node name or address", len(seen))
 	}
 	for _, word := range []string{
-		"example", "secret", "honeypot", "trapped", "helo", "sasluser", "thesender", "therecipient", "inner", "postfix", "unknown",
-		"theboss", "theclerk", "thecustomer", "ticket",
+		"example", "secret", "honeypot", "trapped", "helo", "sasluser", "thesender", "therecipient", "inner",
+		"postfix", "unknown", "theboss", "theclerk", "thecustomer", "ticket",
 	} {
 		if i := bytes.Index(seen, []byte(word)); i >= 0 {
 			t.Errorf("%q was sent over the wire: %q", word, seen[max(0, i-40):min(len(seen), i+40)])
@@ -73,47 +82,60 @@ func TestNoPersonalDataOnWire(t *testing.T) {
 	}
 }
 
-// captureLoopback captures all packets between addresses in network, which must be a /24. The returned function stops
-// the capture and returns the packets. Capturing requires root.
-func captureLoopback(t *testing.T, network netip.Prefix) func() []byte {
+const ether = 14 // size of the Ethernet header
+
+// openCaptureSocket returns a packet socket that receives the packets on loopback to network, which must be a /24.
+func openCaptureSocket(t *testing.T, network netip.Prefix) (fd int) {
 	t.Helper()
-	testenv.Require(t, testenv.Kernel)
 	lo, err := net.InterfaceByName("lo")
 	if err != nil {
 		t.Fatalf("no loopback: %v", err)
 	}
-	const ip4 = 0x0008                                                         // ETH_P_IP, big-endian
-	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0) // receives nothing until it is bound
+	fd, err = unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0) // receives nothing until it is bound
 	if err != nil {
 		t.Fatalf("cannot capture packets: %v", err)
 	}
-	const ether = 14
-	filter := []unix.SockFilter{ // accepts packets to network, so that the traffic of other tests cannot fill the buffer
+
+	// The filter keeps the traffic of other tests from filling the buffer.
+	filter := []unix.SockFilter{
 		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: ether + 16},
 		{Code: unix.BPF_ALU | unix.BPF_AND | unix.BPF_K, K: 0xffffff00},
 		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: binary.BigEndian.Uint32(network.Addr().AsSlice()), Jf: 1},
 		{Code: unix.BPF_RET | unix.BPF_K, K: 1 << 17},
 		{Code: unix.BPF_RET | unix.BPF_K},
 	}
-	for _, err := range []error{
-		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}),
+	program := &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
+
+	const ip4 = 0x0008 // ETH_P_IP, big-endian
+	err = errors.Join(
+		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, program),
 		unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: ip4, Ifindex: lo.Index}),
 		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 64<<20),
 		unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Usec: 100_000}),
-	} {
-		if err != nil {
-			t.Fatal(err)
-		}
+	)
+	if err != nil {
+		t.Fatal(err)
 	}
+	return fd
+}
+
+// captureLoopback captures all packets between addresses in network, which must be a /24. The returned function stops
+// the capture and returns the packets. Capturing requires root.
+func captureLoopback(t *testing.T, network netip.Prefix) func() []byte {
+	t.Helper()
+	testenv.Require(t, testenv.Kernel)
+	fd := openCaptureSocket(t, network)
+
 	var captured []byte
 	var stop atomic.Bool
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		defer unix.Close(fd)
-		b := make([]byte, 1<<17)
+
+		packet := make([]byte, 1<<17)
 		for {
-			n, _, err := unix.Recvfrom(fd, b, 0)
+			n, _, err := unix.Recvfrom(fd, packet, 0)
 			if err != nil {
 				if stop.Load() { // the socket buffer has been drained
 					return
@@ -123,13 +145,15 @@ func captureLoopback(t *testing.T, network netip.Prefix) func() []byte {
 			if n < ether+20 || len(captured) > 256<<20 {
 				continue
 			}
-			src := [4]byte(b[ether+12:])
-			dst := [4]byte(b[ether+16:])
+
+			src := [4]byte(packet[ether+12:])
+			dst := [4]byte(packet[ether+16:])
 			if network.Contains(netip.AddrFrom4(src)) && network.Contains(netip.AddrFrom4(dst)) {
-				captured = append(captured, b[:n]...)
+				captured = append(captured, packet[:n]...)
 			}
 		}
 	}()
+
 	end := sync.OnceFunc(func() {
 		stop.Store(true)
 		<-done

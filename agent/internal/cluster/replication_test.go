@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/daemon"
@@ -20,6 +22,48 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
+
+// awaitScoreReset waits until the node has no score for the client, or one below a point.
+func awaitScoreReset(node *agenttest.Node, client string) {
+	node.Await("resets the score of "+client, func() bool {
+		known := node.Why(client).Known
+		return known == nil || known.Score < 1
+	})
+}
+
+// awaitAccepted waits until the node has credited the client with at least the given number of messages.
+func awaitAccepted(node *agenttest.Node, client string, messages float64) {
+	node.Await("credits the mail of "+client, func() bool {
+		known := node.Why(client).Known
+		return known != nil && float64(known.Accepted) >= messages
+	})
+}
+
+// checkExplanations compares how the node that made a dictionary block and one of its peers explain it.
+func checkExplanations(t *testing.T, atOrigin, atPeer control.Why) {
+	t.Helper()
+	if by := atPeer.Decision.By; by.Origin != "mx1" || by.Cause != block.Dictionary {
+		t.Errorf("the peer has the block %+v, want one by mx1 for a dictionary attack", by)
+	}
+	if atPeer.Evidence != nil {
+		t.Errorf("the peer has the evidence %+v, want none", atPeer.Evidence)
+	}
+	wantContains(t, "the peer's answer", atPeer.Words, "because it tried to send mail to nonexistent recipients")
+	const wantGrounds = "dictionary attack, 100 points: 10 unknown recipients [unknown-recipient] +100"
+	if got := atPeer.Grounds.Words; got != wantGrounds {
+		t.Errorf("the peer's grounds = %q, want %q", got, wantGrounds)
+	}
+
+	if diff := cmp.Diff(atOrigin.Grounds, atPeer.Grounds); diff != "" {
+		t.Errorf("grounds mismatch (-origin +peer):\n%s", diff)
+	}
+	if atOrigin.Evidence == nil || atOrigin.Evidence.Reason != atPeer.Grounds.Reason {
+		t.Errorf("the origin's evidence = %+v, want the reason %v", atOrigin.Evidence, atPeer.Grounds.Reason)
+	}
+	if strings.Contains(atOrigin.Words, "node") {
+		t.Errorf("the origin's answer = %q, want it to name no node", atOrigin.Words)
+	}
+}
 
 // Automatic and manual blocks on one node apply on all nodes. So do unblocks, and both survive a restart.
 func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
@@ -33,26 +77,19 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 	b := c.Add("allow: [198.18.9.0/24]")
 	d := c.Add("")
 	c.AwaitRule("198.18.0.1", block.RuleBlock)
-	w := b.Why("198.18.0.1")
-	if w.Decision.By.Origin != "mx1" || w.Decision.By.Cause != block.Dictionary || w.Evidence != nil || !strings.Contains(w.Words, "because it tried to send mail to nonexistent recipients") || w.Grounds.Words != "dictionary attack, 100 points: 10 unknown recipients [unknown-recipient] +100" {
-		t.Errorf("%+v", w)
-	}
-	there := a.Why("198.18.0.1")
-	if there.Evidence == nil || strings.Contains(there.Words, "node") || !reflect.DeepEqual(there.Grounds, w.Grounds) || there.Evidence.Reason != w.Grounds.Reason {
-		t.Errorf("got %+v, but the originating node has %+v", there, w)
-	}
+	checkExplanations(t, a.Why("198.18.0.1"), b.Why("198.18.0.1"))
 
 	// Any node can lift the block, which also resets the score on the node that created it.
 	d.Unblock("198.18.0.1")
 	c.AwaitRule("198.18.0.1", block.RuleCleared)
-	a.Await("resets the score", func() bool {
-		k := a.Why("198.18.0.1").Known
-		return k == nil || k.Score < 1
-	})
-	w = a.Why("198.18.0.1")
-	if !strings.Contains(w.Words, "unblocked on node mx3") || !slices.ContainsFunc(w.History, func(h control.Audit) bool { return h.Who == "node mx3" && h.Action == "unblock" }) {
-		t.Errorf("%q %+v", w.Words, w.History)
+	awaitScoreReset(a, "198.18.0.1")
+	why := a.Why("198.18.0.1")
+	wantContains(t, "answer after the unblock", why.Words, "unblocked on node mx3")
+	isUnblock := func(h control.Audit) bool { return h.Who == "node mx3" && h.Action == "unblock" }
+	if !slices.ContainsFunc(why.History, isUnblock) {
+		t.Errorf("history after the unblock = %+v, want an unblock by node mx3", why.History)
 	}
+
 	// The grace period after an unblock also applies on the other nodes.
 	b.LogDictionaryAttack("198.18.0.1", 30)
 	b.Await("reads on", func() bool { return b.Status().Events["unknown_recipient"] >= 30 })
@@ -73,10 +110,7 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 	b.LogDictionaryAttack("198.18.2.5", 6)
 	b.Await("scores", func() bool { return b.Why("198.18.2.5").Known != nil })
 	d.Unblock("198.18.2.0/24")
-	b.Await("resets the score", func() bool {
-		k := b.Why("198.18.2.5").Known
-		return k == nil || k.Score < 1
-	})
+	awaitScoreReset(b, "198.18.2.5")
 
 	// The allowlist in a node's config applies only on that node.
 	a.Block("198.18.9.7")
@@ -96,9 +130,11 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 	// A node that was down keeps its stored entries and catches up on the new ones.
 	a.LogDictionaryAttack("198.18.0.2", 20)
 	c.AwaitRule("198.18.0.2", block.RuleBlock)
-	if here, there := a.Why("198.18.0.2").Grounds, b.Why("198.18.0.2").Grounds; here == nil || !reflect.DeepEqual(here, there) {
-		t.Errorf("reason %+v, on the other node %+v", here, there)
+	here, there := a.Why("198.18.0.2").Grounds, b.Why("198.18.0.2").Grounds
+	if here == nil || !reflect.DeepEqual(here, there) {
+		t.Errorf("the nodes have the grounds %+v and %+v, want the same ones", here, there)
 	}
+
 	known := len(listEntries(t, b))
 	b.Await("has written all", func() bool { return entriesOnDisk(t, b) >= known })
 	b.Stop()
@@ -112,13 +148,13 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 }
 
 // listEntries returns a sorted description of all entries that a node has.
-func listEntries(t *testing.T, a *agenttest.Node) (list []string) {
+func listEntries(t *testing.T, node *agenttest.Node) (list []string) {
 	t.Helper()
 	for _, kind := range []string{"block", "allow", "clear", "disallow"} {
-		var l control.List
-		a.Get("/v1/list", url.Values{"kind": {kind}, "all": {"1"}, "limit": {"0"}}, &l)
-		for _, e := range l.Entries {
-			list = append(list, fmt.Sprint(e.Origin, " ", e.Kind, " ", e.Prefix, " ", e.Cause, " ", e.Until.Unix(), " ", uint64(e.Stamp)))
+		var page control.List
+		node.Get("/v1/list", url.Values{"kind": {kind}, "all": {"1"}, "limit": {"0"}}, &page)
+		for _, e := range page.Entries {
+			list = append(list, fmt.Sprintln(e.Origin, e.Kind, e.Prefix, e.Cause, e.Until.Unix(), uint64(e.Stamp)))
 		}
 	}
 	slices.Sort(list)
@@ -127,31 +163,34 @@ func listEntries(t *testing.T, a *agenttest.Node) (list []string) {
 
 // entriesOnDisk returns the number of entries that would survive a crash of the agent. It reads a copy of the state
 // file.
-func entriesOnDisk(t *testing.T, a *agenttest.Node) int {
+func entriesOnDisk(t *testing.T, node *agenttest.Node) int {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "copy")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	b, err := os.ReadFile(a.Path("state.db"))
+
+	content, err := os.ReadFile(node.Path("state.db"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	path := filepath.Join(dir, "state.db")
-	if err := os.WriteFile(path, b, 0o600); err != nil {
+	if err := os.WriteFile(path, content, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s, quarantined, err := store.Open(path, time.Now())
+
+	file, quarantined, err := store.Open(path, time.Now())
 	if err != nil {
 		return 0
 	}
-	defer s.Close()
+	defer file.Close()
 	if quarantined != "" {
 		return 0 // the file was copied during a commit
 	}
+
 	keys := map[string]bool{}
-	err = s.Load(store.LoadFuncs{
+	err = file.Load(store.LoadFuncs{
 		Entry:      func(e block.Entry) { keys[fmt.Sprint(e.Origin, e.Kind, e.Prefix, e.Automatic())] = true },
 		BadEntry:   func(err error) { t.Error(err) },
 		Checkpoint: func(string, []byte) {},
@@ -181,12 +220,14 @@ func TestSuspendResumeAndClearOrigin(t *testing.T) {
 	a := c.Add("")
 	b := c.Add("")
 	d := c.Add("")
+
 	var done control.Done
 	a.LogDictionaryAttack("198.18.0.1", 20)
 	a.Post("/v1/allow", control.BlockRequest{Prefix: "198.18.5.5"}, &done)
 	c.AwaitRule("198.18.0.1", block.RuleBlock)
 	c.AwaitRule("198.18.5.5", block.RuleManualAllow)
 
+	// A suspension applies only on the node that has ordered it.
 	b.Post("/v1/origin", control.OriginRequest{Do: "suspend", Node: "mx1"}, &done)
 	b.AwaitRule("198.18.0.1", block.RuleNone)
 	b.AwaitRule("198.18.5.5", block.RuleNone)
@@ -195,20 +236,26 @@ func TestSuspendResumeAndClearOrigin(t *testing.T) {
 			return strings.Contains(w, `"mx1" is suspended`) && strings.Contains(w, "origin clear mx1")
 		})
 	}
-	if !warned() || !b.Peer("mx1").Suspended || d.Peer("mx1").Suspended {
-		t.Errorf("%q %+v", b.Status().Warnings, b.Peer("mx1"))
+	if !warned() {
+		t.Errorf("mx2 has the warnings %q, want one about the suspension of mx1", b.Status().Warnings)
 	}
+	if onB, onD := b.Peer("mx1").Suspended, d.Peer("mx1").Suspended; !onB || onD {
+		t.Errorf("mx1 is suspended on mx2: %t, on mx3: %t, want true, false", onB, onD)
+	}
+
 	d.AwaitRule("198.18.0.1", block.RuleBlock)
 	a.LogDictionaryAttack("198.18.0.2", 20)
 	d.AwaitRule("198.18.0.2", block.RuleBlock)
 	b.Await("has the entry too", func() bool { return len(b.Why("198.18.0.2").Entries) > 0 })
 	b.AwaitRule("198.18.0.2", block.RuleNone)
+
 	b.Stop()
 	b.Start()
 	if !warned() {
 		t.Error("the suspension was lost on restart")
 	}
 	b.AwaitRule("198.18.0.2", block.RuleNone)
+
 	b.Post("/v1/origin", control.OriginRequest{Do: "resume", Node: "mx1"}, &done)
 	c.AwaitRule("198.18.0.1", block.RuleBlock)
 	c.AwaitRule("198.18.0.2", block.RuleBlock)
@@ -218,10 +265,8 @@ func TestSuspendResumeAndClearOrigin(t *testing.T) {
 	for _, p := range []string{"198.18.0.1", "198.18.0.2", "198.18.5.5"} {
 		c.AwaitRule(p, block.RuleNone)
 	}
-	a.Await("forgets the scores", func() bool {
-		k := a.Why("198.18.0.1").Known
-		return k == nil || k.Score < 1
-	})
+	awaitScoreReset(a, "198.18.0.1")
+
 	a.LogDictionaryAttack("198.18.0.1", 20)
 	c.AwaitRule("198.18.0.1", block.RuleBlock)
 	awaitSameEntries(t, c)
@@ -238,14 +283,13 @@ func TestNodeThatBlocksKnownSendersIsSuspended(t *testing.T) {
 	a := c.Add("")
 	b := c.Add("")
 	d := c.Add("")
+
 	good := func(i int) string { return fmt.Sprintf("101.%d.7.1", i) }
 	for i := range 12 {
 		b.Deliver(good(i), 3)
 	}
-	b.Await("the known senders are loaded", func() bool {
-		k := b.Why(good(11)).Known
-		return k != nil && k.Accepted >= 3
-	})
+	awaitAccepted(b, good(11), 3)
+
 	for i := range 12 {
 		a.LogDictionaryAttack(good(i), 30) // these offences outweigh the mail that b has accepted
 	}
@@ -256,9 +300,8 @@ func TestNodeThatBlocksKnownSendersIsSuspended(t *testing.T) {
 	for i := range 12 {
 		b.AwaitRule(good(i), block.RuleNone)
 	}
-	if w := b.Status().Warnings; !slices.ContainsFunc(w, func(w string) bool { return strings.Contains(w, `"mx1" is suspended because it blocked 1`) }) {
-		t.Errorf("%q", w)
-	}
+	wantWarning(t, b, `"mx1" is suspended because it blocked 1`)
+
 	// Wait until all lines are read, so that only later events count below.
 	a.Await("has read all", func() bool { return a.Status().Events["unknown_recipient"] == 12*30 })
 	var done control.Done
@@ -276,20 +319,20 @@ func TestPeerSendingManyFalseBlocksIsSuspended(t *testing.T) {
 	if testenv.Long.IsMet() {
 		flood = 300_000
 	}
+
 	c := agenttest.NewCluster(t, daemon.Serve)
 	a, b := c.Add(""), c.Add("")
 	good := func(i int) string { return fmt.Sprintf("101.%d.7.1", i) }
 	bogus := func(i int) string { return fmt.Sprintf("102.%d.%d.%d", i>>16, i>>8&255, i&255) }
+
 	for i := range 12 {
 		a.Deliver(good(i), 3)
 		b.Deliver(good(i), 3)
 	}
-	for _, x := range c.Nodes {
-		x.Await("the known senders are loaded", func() bool {
-			k := x.Why(good(11)).Known
-			return k != nil && k.Accepted >= 3
-		})
+	for _, node := range c.Nodes {
+		awaitAccepted(node, good(11), 3)
 	}
+
 	faulty := c.AddReplica("mx8", gossip.Wire{Min: 1, Max: 1}, a.Bind)
 	now := time.Now()
 	apply := func(p string) {
@@ -305,39 +348,43 @@ func TestPeerSendingManyFalseBlocksIsSuspended(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	for i := range flood {
 		apply(bogus(i))
 		if i < 12 {
 			apply(good(i))
 		}
 	}
-	for _, x := range c.Nodes {
-		x.Await("suspends the liar", func() bool { return x.Peer("mx8").Suspended })
-		x.Await("has the same entries", func() bool {
-			p := x.Peer("mx8")
+
+	for _, node := range c.Nodes {
+		node.Await("suspends the faulty peer", func() bool { return node.Peer("mx8").Suspended })
+		node.Await("has the same entries", func() bool {
+			p := node.Peer("mx8")
 			return p.Entries == flood+12 && p.Lag == 0
 		})
 		for i := range 12 {
-			x.AwaitRule(good(i), block.RuleNone)
+			node.AwaitRule(good(i), block.RuleNone)
 		}
-		if s := x.Status(); s.Blocks.Blocks != 0 {
-			t.Errorf("%s enforces %d blocks", x.Name, s.Blocks.Blocks)
+		if s := node.Status(); s.Blocks.Blocks != 0 {
+			t.Errorf("%s enforces %d blocks, want 0", node.Name, s.Blocks.Blocks)
 		}
 	}
+
 	b.LogDictionaryAttack("198.18.0.1", 20) // the other nodes keep replicating normally
 	a.AwaitRule("198.18.0.1", block.RuleBlock)
 
 	var done control.Done
 	a.Post("/v1/origin", control.OriginRequest{Do: "clear", Node: "mx8"}, &done)
-	for _, x := range c.Nodes {
-		x.Await("the change is replicated", func() bool {
+	for _, node := range c.Nodes {
+		node.Await("the change is replicated", func() bool {
 			var d control.Done
-			x.Post("/v1/origin", control.OriginRequest{Do: "resume", Node: "mx8"}, &d)
-			return x.Status().Blocks.Blocks == 1
+			node.Post("/v1/origin", control.OriginRequest{Do: "resume", Node: "mx8"}, &d)
+			return node.Status().Blocks.Blocks == 1
 		})
-		x.AwaitRule(bogus(7), block.RuleNone)
-		x.AwaitRule(good(7), block.RuleNone)
+		node.AwaitRule(bogus(7), block.RuleNone)
+		node.AwaitRule(good(7), block.RuleNone)
 	}
+
 	apply("103.0.0.1") // new entries of the cleared node are enforced again
 	c.AwaitRule("103.0.0.1", block.RuleBlock)
 }
@@ -350,12 +397,13 @@ func TestUnblockReportsUnconfirmedPeers(t *testing.T) {
 	stopped := c.Add("")
 	c.AwaitMembers()
 	stopped.Stop()
+
 	a.Block("198.18.0.1")
 	b.AwaitRule("198.18.0.1", block.RuleManualBlock)
 	a.Await("mx2 confirms", func() bool { // a busy machine may need more than one attempt
 		got := a.Unblock("198.18.0.1").Cluster
 		if got == nil || !slices.Contains(got.Unconfirmed, "mx3") {
-			t.Fatalf("confirmation %+v", got)
+			t.Fatalf("confirmation = %+v, want the stopped mx3 as unconfirmed", got)
 		}
 		return got.Confirmed == 1
 	})
@@ -369,17 +417,29 @@ func TestSenderLookupSearchesLogsOfPeers(t *testing.T) {
 	c := agenttest.NewCluster(t, daemon.Serve)
 	a, b := c.Add(""), c.Add("")
 	c.AwaitMembers()
+
 	a.LogDictionaryAttack("198.18.0.1", 20) // the envelope sender is s@example.net
 	c.AwaitRule("198.18.0.1", block.RuleBlock)
 	ask := func(at *agenttest.Node) (answer control.Answer) {
 		at.Post("/v1/ask", control.AskRequest{Text: "s@example.net"}, &answer)
 		return answer
 	}
-	if here, there := ask(a), ask(b); here.Result != control.ResultBlocked || there.Words != here.Words || !slices.Equal(there.PeersSearched, []string{"mx1"}) {
-		t.Errorf("mx1 reports %q\nmx2 reports %q", here.Words, there.Words)
+	here, there := ask(a), ask(b)
+	if here.Result != control.ResultBlocked {
+		t.Errorf("mx1 answers %q, want a block", here.Words)
 	}
+	if there.Words != here.Words {
+		t.Errorf("mx2 answers %q, want the answer of mx1, %q", there.Words, here.Words)
+	}
+	if !slices.Equal(there.PeersSearched, []string{"mx1"}) {
+		t.Errorf("mx2 has searched the peers %q, want mx1", there.PeersSearched)
+	}
+
 	a.Stop()
-	if got := ask(b); !slices.Equal(got.PeersNotSearched, []string{"mx1"}) || !strings.Contains(strings.Join(got.Notes, ""), "mx1 were not searched") {
-		t.Errorf("with mx1 stopped: %+v", got)
+	got := ask(b)
+	if !slices.Equal(got.PeersNotSearched, []string{"mx1"}) {
+		t.Errorf("with mx1 stopped, the peers not searched are %q, want mx1", got.PeersNotSearched)
 	}
+	wantContains(t, "notes with mx1 stopped", strings.Join(got.Notes, ""), "mx1 were not searched")
+
 }

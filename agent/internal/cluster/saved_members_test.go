@@ -30,6 +30,7 @@ func savedMembers(t *testing.T, n *agenttest.Node) (members []byte) {
 		t.Fatal(err)
 	}
 	defer file.Close()
+
 	err = file.Load(store.LoadFuncs{
 		Entry:      func(block.Entry) {},
 		Checkpoint: func(string, []byte) {},
@@ -54,11 +55,13 @@ func TestNodesRestartWhileConfiguredPeerIsDown(t *testing.T) {
 	startWithPeer(b, seed)
 	b.Bind = b.Status().Cluster.Addr
 	c.AwaitMembers()
+
 	for _, n := range c.Nodes {
 		n.Stop()
 	}
 	startWithPeer(a, seed)
 	startWithPeer(b, seed)
+
 	a.Block("198.18.0.1")
 	b.AwaitRule("198.18.0.1", block.RuleManualBlock)
 }
@@ -80,6 +83,7 @@ func TestConfiguredPeerThatIsDownIsListedOnce(t *testing.T) {
 	if p := a.Peer(seed.Bind); p.Name != "" {
 		t.Errorf("after a restart, the stopped peer is also listed as %s, want only its name", p.Name)
 	}
+
 	a.Post("/v1/origin", control.OriginRequest{Do: "suspend", Node: seed.Name}, new(control.Done))
 	if !a.Peer(seed.Name).Suspended {
 		t.Error("after `origin suspend`, the stopped peer is not suspended")
@@ -92,6 +96,7 @@ func TestRemovedNodeIsForgotten(t *testing.T) {
 	c := agenttest.NewCluster(t, daemon.Serve)
 	b, a, removed := c.Add(""), c.Add(""), c.Add("") // b is the only configured peer of a
 	c.AwaitMembers()
+
 	removed.Stop()
 	cfg := removed.Config()
 	cfg.Cluster = nil
@@ -114,6 +119,7 @@ func TestRemovedNodeIsForgotten(t *testing.T) {
 			}
 			return true
 		}
+
 		startWithPeer(a, b)
 		a.Await("has measured its peer's clock", func() bool { return a.Peer(b.Name).ClockOffset != nil })
 		if p := a.Peer(removed.Name); p.Name != "" {

@@ -24,6 +24,7 @@ func (c *Cluster) Confirm(ctx context.Context, change func() error) (*control.Co
 	if c.replica == nil {
 		return nil, change()
 	}
+
 	from := c.replica.Position()
 	if err := change(); err != nil {
 		return nil, err
@@ -32,14 +33,18 @@ func (c *Cluster) Confirm(ctx context.Context, change func() error) (*control.Co
 	if to == from {
 		return nil, nil
 	}
+
 	c.replica.Flush(time.Now())
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
 	confirmed := c.replica.Confirmed(from, to)
-	for pause := minConfirmInterval; len(confirmed) < len(c.transport.Peers()) && ctx.Err() == nil; pause = min(2*pause, maxConfirmInterval) {
+	pause := minConfirmInterval
+	for len(confirmed) < len(c.transport.Peers()) && ctx.Err() == nil {
 		task.Sleep(ctx, pause)
+		pause = min(2*pause, maxConfirmInterval)
 		confirmed = c.replica.Confirmed(from, to)
 	}
+
 	result := &control.Confirmation{Confirmed: len(confirmed)}
 	for _, name := range c.PeerNames() {
 		if !slices.Contains(confirmed, name) {
@@ -55,11 +60,13 @@ func (c *Cluster) PeerNames() (names []string) {
 	if c.replica == nil {
 		return nil
 	}
-	g := c.transport.Gossip.Load()
-	if g == nil {
+
+	conn := c.transport.Gossip.Load()
+	if conn == nil {
 		return slices.DeleteFunc(slices.Clone(c.cfg.Peers), func(name string) bool { return name == c.opts.Node })
 	}
-	for _, m := range g.Members() {
+
+	for _, m := range conn.Members() {
 		if !m.Self {
 			names = append(names, m.Name)
 		}

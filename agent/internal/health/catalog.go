@@ -49,13 +49,16 @@ func TopicOf(key string) (topic string) {
 	for _, row := range Catalog() {
 		for _, pattern := range row.Keys {
 			prefix, isVariable := strings.CutSuffix(pattern, "*")
-			matches := key == pattern || isVariable && strings.HasPrefix(key, prefix)
+			matchesPrefix := isVariable && strings.HasPrefix(key, prefix)
+			matches := key == pattern || matchesPrefix
 			if matches && len(prefix) > longest {
 				topic = row.Topic
 				longest = len(prefix)
 			}
 		}
 	}
+
+	// A topic in parentheses is that of an alert which is raised in another way.
 	if topic == "none" || strings.HasPrefix(topic, "(") {
 		return ""
 	}

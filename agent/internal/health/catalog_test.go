@@ -22,6 +22,7 @@ func TestCatalogRowsAreComplete(t *testing.T) {
 
 func TestCatalogMatchesWarningsInSource(t *testing.T) {
 	source, raised := scanSource(t)
+
 	hasRow := map[string]bool{}
 	for _, row := range Catalog() {
 		if !strings.Contains(source, row.Excerpt) {
@@ -34,6 +35,7 @@ func TestCatalogMatchesWarningsInSource(t *testing.T) {
 			}
 		}
 	}
+
 	for key, position := range raised {
 		if !hasRow[key] {
 			t.Errorf("%s: the warning with the key %q has no row in catalog.txt", position, key)

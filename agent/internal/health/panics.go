@@ -6,6 +6,7 @@ import (
 	"maps"
 	"runtime/debug"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -23,6 +24,7 @@ type Panics struct {
 	lastLogged time.Time
 }
 
+// NewPanics returns a Panics that writes stack traces to log.
 func NewPanics(log *slog.Logger) *Panics { return &Panics{log: log, counts: map[string]uint64{}} }
 
 // panicLogInterval is the minimum time between two logged stack traces.
@@ -33,7 +35,8 @@ const panicLogInterval = time.Minute
 func (p *Panics) Recover(what string, text []byte) {
 	if r := recover(); r != nil {
 		p.Record(what, r, debug.Stack())
-		p.log.Debug("input that caused the internal error", "in", what, "text", fmt.Sprintf("%.1000q", dnsblkey.Mask(string(text))))
+		masked := dnsblkey.Mask(string(text))
+		p.log.Debug("input that caused the internal error", "in", what, "text", fmt.Sprintf("%.1000q", masked))
 	}
 }
 
@@ -51,7 +54,8 @@ func (p *Panics) Guard(what string, f func()) {
 // Record counts a panic that the caller has already recovered, and logs it unless another was logged recently.
 func (p *Panics) Record(what string, value any, stack []byte) {
 	if p.Add(what, time.Now()) {
-		p.log.Error("internal error; input skipped", "in", what, "error", value, "stack", string(stack), "hint", "please report this bug")
+		p.log.Error("internal error; input skipped",
+			"in", what, "error", value, "stack", string(stack), "hint", "please report this bug")
 	}
 }
 
@@ -59,6 +63,7 @@ func (p *Panics) Record(what string, value any, stack []byte) {
 func (p *Panics) Add(what string, now time.Time) (shouldLog bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.counts[what]++
 	shouldLog = now.Sub(p.lastLogged) >= panicLogInterval
 	if shouldLog {
@@ -80,11 +85,14 @@ func (p *Panics) Counts() map[string]uint64 {
 // Status adds the panic counts and a warning about them to the status.
 func (p *Panics) Status(to *control.Status, warnings map[string]string) {
 	to.Skipped = p.Counts()
-	text := ""
+	if len(to.Skipped) == 0 {
+		return
+	}
+
+	var counts []string
 	for _, what := range slices.Sorted(maps.Keys(to.Skipped)) {
-		text += fmt.Sprintf(", %s (%d)", what, to.Skipped[what])
+		counts = append(counts, fmt.Sprintf("%s (%d)", what, to.Skipped[what]))
 	}
-	if text != "" {
-		warnings["skipped"] = "the agent skipped work because of internal errors: " + text[2:] + "; please report this bug with the details from the agent's log"
-	}
+	warnings["skipped"] = "the agent skipped work because of internal errors: " + strings.Join(counts, ", ") +
+		"; please report this bug with the details from the agent's log"
 }

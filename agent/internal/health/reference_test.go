@@ -21,10 +21,12 @@ func TestReferenceListsWarnings(t *testing.T) {
 		}
 		rows[row.Section] = append(rows[row.Section], slices.Concat([]string{row.Excerpt}, row.Help, []string{alert}))
 	}
+
+	header := []string{"The warning contains", "Meaning", "Remedy", "Alert"}
 	var text strings.Builder
 	for _, section := range sections {
 		text.WriteString("## " + section + "\n\n")
-		text.WriteString(reference.Table([]string{"The warning contains", "Meaning", "Remedy", "Alert"}, rows[section]) + "\n")
+		text.WriteString(reference.Table(header, rows[section]) + "\n")
 	}
 	reference.Check(t, "warnings", "warnings", text.String())
 }

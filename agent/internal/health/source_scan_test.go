@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,6 +18,9 @@ import (
 // forwardedKeys are the keys of statements that pass on the warnings of another component. findKey finds the origins.
 var forwardedKeys = []string{"blind *", "cluster *", "verdict *"}
 
+// literalJoint matches the place at which a long string literal is continued on the next line.
+var literalJoint = regexp.MustCompile(`" ?\+\n\s*"`)
+
 // scanSource returns the agent's source without tests, and a position for each warning key in it. The keys are in the
 // notation of catalog.txt, so a key without a constant start is "*".
 func scanSource(t *testing.T) (string, map[string]token.Position) {
@@ -24,6 +28,7 @@ func scanSource(t *testing.T) (string, map[string]token.Position) {
 	var source strings.Builder
 	fset := token.NewFileSet()
 	packages := map[string][]*ast.File{}
+
 	for _, dir := range []string{"../../../agent", "../../../gossip"} {
 		err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
 			if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
@@ -33,7 +38,8 @@ func scanSource(t *testing.T) (string, map[string]token.Position) {
 			if err != nil {
 				return err
 			}
-			source.Write(text)
+			source.Write(literalJoint.ReplaceAll(text, nil))
+
 			file, err := parser.ParseFile(fset, path, text, parser.SkipObjectResolution)
 			packages[filepath.Dir(path)] = append(packages[filepath.Dir(path)], file)
 			return err
@@ -42,6 +48,7 @@ func scanSource(t *testing.T) (string, map[string]token.Position) {
 			t.Fatal(err)
 		}
 	}
+
 	raised := map[string]token.Position{}
 	for _, files := range packages {
 		scanPackage(files, func(key string, at token.Pos) { raised[key] = fset.Position(at) })
@@ -60,11 +67,13 @@ func scanPackage(files []*ast.File, found func(key string, at token.Pos)) {
 			defs.record(n) // constants and functions may be declared after their use
 		}
 	}
+
 	for _, file := range files {
 		ast.Inspect(file, func(n ast.Node) bool {
 			if f, ok := n.(*ast.FuncDecl); ok && f.Recv != nil && types.ExprString(f.Recv.List[0].Type) == "*Warnings" {
 				return false
 			}
+
 			defs.record(n)
 			if prefix, key := findKey(file.Name.Name, n); key != nil {
 				pattern := prefix + defs.evaluate(key, 0)
@@ -76,40 +85,40 @@ func scanPackage(files []*ast.File, found func(key string, at token.Pos)) {
 	}
 }
 
-// findKey returns the key of the warning that n raises, or nil. The prefix is added to the key when it is forwarded.
-func findKey(pkg string, n ast.Node) (prefix string, key ast.Expr) {
+// findKey returns the key of the warning that node raises, or nil. Forwarding adds the prefix to the key.
+func findKey(pkg string, node ast.Node) (prefix string, key ast.Expr) {
 	isWarnings := func(e ast.Expr) bool { return strings.HasSuffix(strings.ToLower(types.ExprString(e)), "warnings") }
-	switch n := n.(type) {
+	switch node := node.(type) {
 	case *ast.AssignStmt:
-		element, ok := n.Lhs[0].(*ast.IndexExpr)
+		element, ok := node.Lhs[0].(*ast.IndexExpr)
 		switch {
 		case !ok:
 		case isWarnings(element.X):
 			return "", element.Index
 		case pkg == "datapath" && types.ExprString(element.X) == "all":
 			return "blind ", element.Index
-		case pkg == "cluster" && types.ExprString(element.X) == "by":
+		case pkg == "cluster" && types.ExprString(element.X) == "affected":
 			return "cluster ", element.Index
 		}
 	case *ast.CallExpr:
-		name := types.ExprString(n.Fun)
-		method, ok := n.Fun.(*ast.SelectorExpr)
+		name := types.ExprString(node.Fun)
+		method, ok := node.Fun.(*ast.SelectorExpr)
 		onWarnings := ok && isWarnings(method.X)
 		switch {
 		case onWarnings && slices.Contains([]string{"Warn", "Set", "Check"}, method.Sel.Name):
-			return "", n.Args[0]
+			return "", node.Args[0]
 		case onWarnings && method.Sel.Name == "WarnAll":
-			return "", &ast.BinaryExpr{X: n.Args[0], Op: token.ADD, Y: &ast.BadExpr{}}
+			return "", &ast.BinaryExpr{X: node.Args[0], Op: token.ADD, Y: &ast.BadExpr{}}
 		case name == "ServeWithRetry" || name == "export.ServeWithRetry":
-			return "", n.Args[2]
+			return "", node.Args[2]
 		case pkg == "wiring" && name == "socket":
-			return "", n.Args[0]
+			return "", node.Args[0]
 		case strings.HasSuffix(name, "alarms.raise"):
-			return "cluster ", n.Args[0]
+			return "cluster ", node.Args[0]
 		}
 	case *ast.KeyValueExpr:
-		if pkg == "score" && types.ExprString(n.Key) == "Key" { // a field of Notice
-			return "verdict ", n.Value
+		if pkg == "score" && types.ExprString(node.Key) == "Key" { // a field of Notice
+			return "verdict ", node.Value
 		}
 	}
 	return "", nil

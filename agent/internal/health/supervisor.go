@@ -36,8 +36,10 @@ func (s *Supervisor) Run(ctx context.Context, name string, task func(context.Con
 		if !panicked {
 			return err
 		}
+
 		s.warnings.Set("task "+name, fmt.Sprintf("task %q was restarted after an internal error (%d so far); "+
 			"blocking is not affected; please report this bug with the details from the agent's log", name, count), nil)
+
 		if time.Since(start) >= maxBackoff {
 			backoff = minBackoff
 		}
@@ -50,13 +52,17 @@ func (s *Supervisor) Run(ctx context.Context, name string, task func(context.Con
 	}
 }
 
-func (s *Supervisor) runOnce(ctx context.Context, name string, task func(context.Context) error) (panicked bool, err error) {
+func (s *Supervisor) runOnce(
+	ctx context.Context, name string, task func(context.Context) error,
+) (panicked bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // stops the goroutines that a panicking task leaves behind
+
 	defer func() {
 		if v := recover(); v != nil {
 			panicked = true
-			s.log.Error("internal error; restarting task", "task", name, "error", v, "stack", string(debug.Stack()), "hint", "please report this bug")
+			s.log.Error("internal error; restarting task",
+				"task", name, "error", v, "stack", string(debug.Stack()), "hint", "please report this bug")
 		}
 	}()
 	return false, task(ctx)

@@ -17,6 +17,7 @@ func TestSupervisorRestartsWithBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		warnings := NewWarnings(discard)
 		done := errors.New("done")
+
 		var delays []int
 		failed := time.Now()
 		err := NewSupervisor(warnings, discard).Run(t.Context(), "feeds", func(context.Context) error {
@@ -30,6 +31,7 @@ func TestSupervisorRestartsWithBackoff(t *testing.T) {
 			failed = time.Now()
 			panic("injected")
 		})
+
 		if err != done {
 			t.Errorf("Run returned %v, want the task's error", err)
 		}
@@ -37,7 +39,7 @@ func TestSupervisorRestartsWithBackoff(t *testing.T) {
 			t.Errorf("delays in seconds: %v, want %v", delays, want)
 		}
 		if w := warnings.All()["task feeds"]; !strings.Contains(w, `"feeds"`) || !strings.Contains(w, "9 so far") {
-			t.Errorf("warning: %q", w)
+			t.Errorf("warning = %q, want one that names the task and counts 9 restarts", w)
 		}
 	})
 }
@@ -46,6 +48,7 @@ func TestSupervisorStopsDuringBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), minBackoff/2)
 		defer cancel()
+
 		var first context.Context
 		err := NewSupervisor(NewWarnings(discard), discard).Run(ctx, "feeds", func(ctx context.Context) error {
 			if first != nil {
@@ -54,6 +57,7 @@ func TestSupervisorStopsDuringBackoff(t *testing.T) {
 			first = ctx
 			panic("injected")
 		})
+
 		if err != nil || first.Err() != context.Canceled {
 			t.Errorf("Run returned %v, and the failed task's context has %v; want nil and canceled", err, first.Err())
 		}
@@ -64,6 +68,6 @@ func TestSupervisorDoesNotWarnAboutNormalReturn(t *testing.T) {
 	warnings := NewWarnings(discard)
 	err := NewSupervisor(warnings, discard).Run(t.Context(), "feeds", func(context.Context) error { return nil })
 	if err != nil || len(warnings.All()) != 0 {
-		t.Errorf("error %v, warnings %v", err, warnings.All())
+		t.Errorf("Run = %v with the warnings %v, want neither", err, warnings.All())
 	}
 }

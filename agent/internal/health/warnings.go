@@ -22,28 +22,33 @@ type Warnings struct {
 	warnings   map[string]string
 	lastLogged map[string]time.Time // time at which each rate-limited message was last logged
 	lastSweep  time.Time            // time at which old entries were last removed from lastLogged
+
 	// blockSecond is the Unix time, in seconds, of the last call to LogBlock. blockCount is the number of calls during
 	// that second.
 	blockSecond int64
 	blockCount  int
 }
 
+// NewWarnings returns an empty set of warnings that logs new ones to log.
 func NewWarnings(log *slog.Logger) *Warnings {
 	return &Warnings{log: log, warnings: map[string]string{}, lastLogged: map[string]time.Time{}}
 }
 
 // Warn raises a persistent warning in the status, and logs it if its text has changed. An empty text removes it.
 func (w *Warnings) Warn(key, text string, err error) {
-	if w.Set(key, text, err) && text != "" {
-		args := []any{}
-		if err != nil {
-			args = append(args, "error", err)
-			if h := hint.Of(err); h != "" {
-				args = append(args, "hint", h)
-			}
-		}
-		w.log.Warn(text, args...)
+	changed := w.Set(key, text, err)
+	if !changed || text == "" {
+		return
 	}
+
+	var args []any
+	if err != nil {
+		args = append(args, "error", err)
+		if advice := hint.Of(err); advice != "" {
+			args = append(args, "hint", advice)
+		}
+	}
+	w.log.Warn(text, args...)
 }
 
 // WarnUnenforced raises the warning for a failed update of the BPF maps, unless err is nil. The block table retries
@@ -60,6 +65,7 @@ func (w *Warnings) Set(key, text string, err error) bool {
 	if err != nil {
 		text += ": " + hint.Text(err)
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.warnings[key] == text {
@@ -96,6 +102,7 @@ func (w *Warnings) WarnAll(prefix string, all map[string]string) {
 		}
 	}
 	w.mu.Unlock()
+
 	for key, text := range all {
 		w.Warn(prefix+key, text, nil)
 	}
@@ -122,6 +129,7 @@ func (w *Warnings) ShouldLog(key string, interval time.Duration, now time.Time) 
 	if now.Sub(w.lastLogged[key]) < interval {
 		return false
 	}
+
 	if _, known := w.lastLogged[key]; !known && len(w.lastLogged) >= maxTrackedMessages {
 		if now.Sub(w.lastSweep) >= time.Minute {
 			w.lastSweep = now
@@ -133,6 +141,7 @@ func (w *Warnings) ShouldLog(key string, interval time.Duration, now time.Time) 
 			return false
 		}
 	}
+
 	w.lastLogged[key] = now
 	return true
 }
@@ -145,6 +154,7 @@ const maxBlockLogsPerSecond = 20
 func (w *Warnings) LogBlock(e block.Entry, evidence, rules string, now time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if s := now.Unix(); s != w.blockSecond {
 		if w.blockCount > maxBlockLogsPerSecond {
 			w.log.Info("block log messages suppressed by rate limiting", "more", w.blockCount-maxBlockLogsPerSecond)
@@ -152,8 +162,10 @@ func (w *Warnings) LogBlock(e block.Entry, evidence, rules string, now time.Time
 		w.blockSecond = s
 		w.blockCount = 0
 	}
+
 	w.blockCount++
 	if w.blockCount <= maxBlockLogsPerSecond {
-		w.log.Info("client blocked", "prefix", e.Prefix, "cause", e.Cause, "scope", e.Scope, "until", e.Until, "evidence", evidence, "rules", rules)
+		w.log.Info("client blocked", "prefix", e.Prefix, "cause", e.Cause, "scope", e.Scope, "until", e.Until,
+			"evidence", evidence, "rules", rules)
 	}
 }

@@ -16,15 +16,20 @@ import (
 func TestWarningIsLoggedOnceUntilCleared(t *testing.T) {
 	var log strings.Builder
 	w := NewWarnings(slog.New(slog.NewTextHandler(&log, nil)))
+
 	for range 3 {
 		w.Check("disk", "cannot write", errors.New("full"))
 	}
-	if got := w.All()["disk"]; got != "cannot write: full" || strings.Count(log.String(), "\n") != 1 {
-		t.Errorf("warning %q, log %q", got, log.String())
+	if got, want := w.All()["disk"], "cannot write: full"; got != want {
+		t.Errorf("warning = %q, want %q", got, want)
 	}
+	if strings.Count(log.String(), "\n") != 1 {
+		t.Errorf("log after three identical errors = %q, want one line", log.String())
+	}
+
 	w.Check("disk", "cannot write", nil)
 	if len(w.All()) != 0 {
-		t.Errorf("warnings after success: %v", w.All())
+		t.Errorf("warnings after success = %v, want none", w.All())
 	}
 }
 
@@ -33,22 +38,32 @@ func TestWarnAllReplacesOnlyKeysWithItsPrefix(t *testing.T) {
 	w.Warn("clock", "wrong", nil)
 	w.WarnAll("list ", map[string]string{"a": "1", "b": "2"})
 	w.WarnAll("list ", map[string]string{"b": "3"})
+
 	if want := map[string]string{"clock": "wrong", "list b": "3"}; !maps.Equal(w.All(), want) {
-		t.Errorf("got %v, want %v", w.All(), want)
+		t.Errorf("All() = %v, want %v", w.All(), want)
 	}
 }
 
 func TestShouldLogLimitsRepeatsAndMemory(t *testing.T) {
 	w := NewWarnings(discard)
 	now := time.Now()
-	if !w.ShouldLog("x", time.Minute, now) || w.ShouldLog("x", time.Minute, now.Add(time.Second)) || !w.ShouldLog("x", time.Minute, now.Add(time.Minute)) {
-		t.Error("a message must be due once in each interval")
+	for _, step := range []struct {
+		after time.Duration
+		want  bool
+	}{{0, true}, {time.Second, false}, {time.Minute, true}} {
+		if got := w.ShouldLog("x", time.Minute, now.Add(step.after)); got != step.want {
+			t.Errorf("ShouldLog after %v = %t, want %t", step.after, got, step.want)
+		}
 	}
+
 	for i := range 2 * maxTrackedMessages {
 		w.ShouldLog(fmt.Sprint("source ", i), time.Hour, now)
 	}
-	if len(w.lastLogged) > maxTrackedMessages || !w.ShouldLog("commit", time.Minute, now) {
-		t.Errorf("%d messages are remembered, or those about sources suppress another one", len(w.lastLogged))
+	if got := len(w.lastLogged); got > maxTrackedMessages {
+		t.Errorf("%d messages are remembered, want at most %d", got, maxTrackedMessages)
+	}
+	if !w.ShouldLog("commit", time.Minute, now) {
+		t.Error("after many messages about sources, ShouldLog of another message = false, want true")
 	}
 }
 
@@ -56,30 +71,41 @@ func TestLogBlockSummarizesAFlood(t *testing.T) {
 	var log strings.Builder
 	w := NewWarnings(slog.New(slog.NewTextHandler(&log, nil)))
 	now := time.Now()
+
 	for range maxBlockLogsPerSecond + 7 {
 		w.LogBlock(block.Entry{}, "", "", now)
 	}
 	w.LogBlock(block.Entry{}, "", "", now.Add(time.Second))
-	if n := strings.Count(log.String(), "\n"); n != maxBlockLogsPerSecond+2 || !strings.Contains(log.String(), "more=7") {
-		t.Errorf("%d lines:\n%s", n, log.String())
+
+	if got, want := strings.Count(log.String(), "\n"), maxBlockLogsPerSecond+2; got != want {
+		t.Errorf("the log has %d lines, want %d:\n%s", got, want, &log)
+	}
+	if !strings.Contains(log.String(), "more=7") {
+		t.Errorf("the log has no summary, want more=7:\n%s", &log)
 	}
 }
 
 func TestRecoveredPanicsAppearInStatus(t *testing.T) {
 	p := NewPanics(discard)
+
 	p.Guard("notification", func() {})
 	if p.Counts() != nil {
-		t.Fatalf("counts without a panic: %v", p.Counts())
+		t.Fatalf("counts without a panic = %v, want nil", p.Counts())
 	}
+
 	p.Guard("notification", func() { panic("injected") })
 	func() {
 		defer p.Recover("log line", []byte("text"))
 		panic("injected")
 	}()
+
 	var s control.Status
 	warnings := map[string]string{}
 	p.Status(&s, warnings)
-	if s.Skipped["notification"] != 1 || !strings.Contains(warnings["skipped"], "log line (1), notification (1)") {
-		t.Errorf("skipped %v, warnings %v", s.Skipped, warnings)
+	if got := s.Skipped["notification"]; got != 1 {
+		t.Errorf("the status counts %d panics in notifications, want 1", got)
+	}
+	if got, want := warnings["skipped"], "log line (1), notification (1)"; !strings.Contains(got, want) {
+		t.Errorf("warning = %q, want it to contain %q", got, want)
 	}
 }

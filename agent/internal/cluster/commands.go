@@ -1,0 +1,227 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
+	"github.com/mxshield/mxshield/gossip"
+)
+
+// This file implements control.ClusterAgent, which serves the cluster commands of mxshieldctl.
+
+// errNoCluster is returned for requests that require a cluster if none is configured.
+var errNoCluster = &control.Error{
+	Status: http.StatusConflict,
+	Text:   "this host is not part of a cluster: the config has no cluster section",
+	Hint:   "see `mxshieldctl manual cluster` to set up a cluster",
+}
+
+// toConflictError converts a gossip error that has a hint to an API error with status 409. It returns other errors
+// unchanged.
+func toConflictError(err error) error {
+	if h, ok := errors.AsType[*gossip.HintError](err); ok {
+		return &control.Error{Status: http.StatusConflict, Text: err.Error(), Hint: h.Hint}
+	}
+	return err
+}
+
+// Gossip returns the open gossip connection, or an error that explains why there is none.
+func (c *Cluster) Gossip() (*gossip.Cluster, error) {
+	if c.replica == nil {
+		return nil, errNoCluster
+	}
+
+	conn := c.transport.Gossip.Load()
+	if conn == nil {
+		return nil, &control.Error{
+			Status: http.StatusConflict,
+			Text:   "this node has not joined the cluster yet",
+			Hint:   "run `mxshieldctl status` to see why",
+		}
+	}
+	return conn, nil
+}
+
+// Keys returns the cluster keys for `mxshieldctl cluster key list`.
+func (c *Cluster) Keys() ([]control.Key, error) {
+	conn, err := c.Gossip()
+	if err != nil {
+		return nil, err
+	}
+
+	list := []control.Key{}
+	for _, k := range conn.Keys() {
+		list = append(list, control.Key{
+			ID:      k.Name,
+			Held:    k.Held,
+			Used:    k.Used,
+			HeldBy:  k.HeldBy,
+			UsedBy:  k.UsedBy,
+			Missing: k.Missing,
+		})
+	}
+	return list, nil
+}
+
+// ChangeKey implements `mxshieldctl cluster key add`, `use` and `remove`. It affects only this node, because keys are
+// never sent to peers.
+func (c *Cluster) ChangeKey(user string, req control.KeyRequest) (msg string, err error) {
+	conn, err := c.Gossip()
+	if err != nil {
+		return "", err
+	}
+
+	id, err := applyKeyRequest(conn, req)
+	if err != nil {
+		return "", toConflictError(err)
+	}
+
+	c.state.RecordManual(user, "key "+req.Do, netip.Prefix{}, id.String())
+	return describeKeyChange(conn, req.Do, id), c.state.Sync()
+}
+
+// applyKeyRequest adds, uses or removes a key, and returns its ID.
+func applyKeyRequest(conn *gossip.Cluster, req control.KeyRequest) (id gossip.KeyID, err error) {
+	if req.Do == "add" {
+		return conn.AddKey(req.Key)
+	}
+
+	keys := conn.Keys()
+	i := slices.IndexFunc(keys, func(k gossip.Key) bool { return k.Name == strings.ToLower(req.ID) })
+	if i < 0 {
+		return id, &control.Error{
+			Status: http.StatusNotFound,
+			Text:   fmt.Sprintf("unknown key ID %.20q", req.ID),
+			Hint:   "run `mxshieldctl cluster key list` to see the key IDs",
+		}
+	}
+
+	id = keys[i].ID
+	switch req.Do {
+	case "use":
+		err = conn.UseKey(id, req.Force)
+	case "remove":
+		err = conn.RemoveKey(id, req.Force)
+	}
+	return id, err
+}
+
+// describeKeyChange tells the operator what an action has done, and what the next step of the rotation is.
+func describeKeyChange(conn *gossip.Cluster, action string, id gossip.KeyID) string {
+	var lacking, notUsing []string
+	for _, key := range conn.Keys() {
+		if key.ID != id {
+			continue
+		}
+		lacking = key.Missing
+		for _, m := range conn.Members() {
+			if m.State != gossip.Left && !slices.Contains(key.UsedBy, m.Name) {
+				notUsing = append(notUsing, m.Name)
+			}
+		}
+	}
+
+	switch {
+	case action == "add" && len(lacking) > 0:
+		return fmt.Sprintf("key %s added on this node; not yet confirmed on %s: "+
+			"add it there, then run `mxshieldctl cluster key use %[1]s` on every node",
+			id, control.SummarizeNames(lacking))
+	case action == "add":
+		return fmt.Sprintf("key %s added on this node; all nodes have it: "+
+			"run `mxshieldctl cluster key use %[1]s` on every node", id)
+	case action == "use" && len(notUsing) > 0:
+		return fmt.Sprintf("this node now encrypts with key %s; not yet confirmed on %s",
+			id, control.SummarizeNames(notUsing))
+	case action == "use":
+		return fmt.Sprintf("this node now encrypts with key %s; all nodes use it: "+
+			"wait 30 seconds, then remove the old key on every node", id)
+	}
+	return fmt.Sprintf("key %s removed from this node", id)
+}
+
+// ChangeOrigin implements `mxshieldctl origin suspend`, `resume` and `clear`, which stop enforcing, enforce again, or
+// undo the entries that one node has created.
+func (c *Cluster) ChangeOrigin(user string, req control.OriginRequest) (string, error) {
+	if c.replica == nil {
+		return "", errNoCluster
+	}
+
+	members := c.Peers().Members
+	i := slices.IndexFunc(members, func(m control.Peer) bool {
+		// The name of an unreached peer may be only an entry of cluster.peers.
+		hasReplicated := m.Entries > 0 || m.Lag > 0 || m.Suspended
+		isNodeName := m.State != string(gossip.Unreached) || m.Addr != "" || hasReplicated
+		return m.Name == req.Node && isNodeName
+	})
+	if i < 0 {
+		return "", &control.Error{
+			Status: http.StatusNotFound,
+			Text:   fmt.Sprintf("unknown node %.64q", req.Node),
+			Hint:   "run `mxshieldctl peers` to see the node names",
+		}
+	}
+
+	switch req.Do {
+	case "suspend":
+		return c.suspendOrigin(user, &members[i])
+	case "resume":
+		return c.resumeOrigin(user, &members[i])
+	}
+	return c.clearOrigin(user, &members[i])
+}
+
+func (c *Cluster) suspendOrigin(user string, node *control.Peer) (string, error) {
+	if node.Name == c.opts.Node {
+		return "", &control.Error{
+			Status: http.StatusConflict,
+			Text:   "a node cannot suspend itself",
+			Hint:   "suspend this node on its peers, or run `mxshieldctl off` to stop filtering here",
+		}
+	}
+	if !c.replica.Suspend(node.Name) {
+		return fmt.Sprintf("peer %s is already suspended on this node", node.Name), nil
+	}
+
+	c.state.RecordManual(user, "origin suspend", netip.Prefix{}, node.Name)
+	msg := fmt.Sprintf("peer %s suspended: this node stops enforcing its %s "+
+		"until you run `mxshieldctl origin resume %[1]s`", node.Name, countEntries(node))
+	return msg, c.state.SyncAll()
+}
+
+func (c *Cluster) resumeOrigin(user string, node *control.Peer) (string, error) {
+	if !c.replica.Resume(node.Name) {
+		return fmt.Sprintf("peer %s is not suspended on this node", node.Name), nil
+	}
+
+	c.state.RecordManual(user, "origin resume", netip.Prefix{}, node.Name)
+	msg := fmt.Sprintf("peer %s resumed: this node enforces its %s again", node.Name, countEntries(node))
+	return msg, c.state.SyncAll()
+}
+
+func (c *Cluster) clearOrigin(user string, node *control.Peer) (string, error) {
+	entry, err := c.opts.Table.ClearOrigin(node.Name, time.Now())
+	if err != nil {
+		return "", err
+	}
+	if node.Name == c.opts.Node {
+		c.opts.Submit(engine.AllUnblocked())
+	}
+	c.state.RecordManual(user, "origin clear", netip.Prefix{}, node.Name)
+
+	outlook := "its new entries will be enforced"
+	if node.Suspended {
+		outlook = "it stays suspended on this node until you run `mxshieldctl origin resume " + node.Name + "`"
+	}
+	msg := fmt.Sprintf("entries of node %s cleared on all nodes (%s); %s", node.Name, countEntries(node), outlook)
+	return msg, c.state.Sync(entry)
+}
+
+func countEntries(node *control.Peer) string { return hint.Count(node.Entries, "entry", "entries") }
