@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -29,53 +28,56 @@ func TestUnblockDuringAttackWave(t *testing.T) {
 	}
 }
 
-func runAttackWave(t *testing.T, n int) {
+func runAttackWave(t *testing.T, attackers int) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "mail.log")
-	if err := os.WriteFile(path, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, path, "")
 	conf := fmt.Sprintf("  - {file: %s}\ntraps: [trap@example.org]\nbig_senders: false\n", path)
-	a := startAgent(t, dir, conf)
-	a.awaitStatus("reading", func(s *control.Status) bool {
+	agent := startAgent(t, dir, conf)
+	agent.awaitStatus("reading", func(s *control.Status) bool {
 		return len(s.Inputs) == 1 && s.Inputs[0].State == "following"
 	})
+
 	startTime := time.Now()
 	written := make(chan error, 1)
-	go func() { written <- appendAttackLines(path, n) }()
+	go func() { written <- appendAttackLines(path, attackers) }()
 
+	// Unblock addresses until the agent has read all lines.
 	client := control.NewClient(filepath.Join(dir, "sock"), time.Minute)
 	var took []time.Duration
 	unblocked := map[string]bool{}
 	for i := 0; ; i += 7919 {
-		addr := agenttest.Attacker(i % n).String()
+		addr := agenttest.Attacker(i % attackers).String()
 		at := time.Now()
-		var done control.Done
-		if err := client.Post(t.Context(), "/v1/unblock", control.UnblockRequest{Prefixes: []string{addr}}, &done); err != nil {
+		req := control.UnblockRequest{Prefixes: []string{addr}}
+		if err := client.Post(t.Context(), "/v1/unblock", req, new(control.Done)); err != nil {
 			t.Fatal(err)
 		}
 		took = append(took, time.Since(at))
 		unblocked[addr] = true
-		if s, err := a.status(); err == nil && s.Inputs[0].Lines >= uint64(n) {
+
+		if s, err := agent.status(); err == nil && s.Inputs[0].Lines >= uint64(attackers) {
 			break
 		}
 	}
+
 	if err := <-written; err != nil {
 		t.Fatal(err)
 	}
+
 	read := time.Since(startTime)
-	memory := a.memoryUsage()
+	memory := agent.memoryUsage()
 	at := time.Now()
-	if err := a.signalAndWait(syscall.SIGTERM); err != nil {
-		t.Fatal(err)
-	}
+	agent.stop()
+
 	slices.Sort(took)
 	t.Logf("%d attackers: read in %s, stopped in %s, memory %s; %d responses: median %s, maximum %s",
-		n, read.Round(time.Millisecond), time.Since(at).Round(time.Millisecond), memory, len(took), took[len(took)/2], took[len(took)-1])
+		attackers, read.Round(time.Millisecond), time.Since(at).Round(time.Millisecond), memory,
+		len(took), took[len(took)/2], took[len(took)-1])
 
-	a = startAgent(t, dir, conf)
-	a.awaitStatus(fmt.Sprintf("%d blocks", n-len(unblocked)), func(s *control.Status) bool {
-		return s.Blocks.Blocks == n-len(unblocked)
+	agent = startAgent(t, dir, conf)
+	agent.awaitStatus(fmt.Sprintf("%d blocks", attackers-len(unblocked)), func(s *control.Status) bool {
+		return s.Blocks.Blocks == attackers-len(unblocked)
 	})
 }
 
@@ -85,8 +87,10 @@ func appendAttackLines(path string, n int) error {
 		return err
 	}
 	defer f.Close()
+
 	for from := 0; from < n; from += 1000 {
-		if _, err := f.Write(append(bytes.Join(agenttest.AttackLines(from, min(1000, n-from)), []byte("\n")), '\n')); err != nil {
+		lines := agenttest.AttackLines(from, min(1000, n-from))
+		if _, err := fmt.Fprintf(f, "%s\n", bytes.Join(lines, []byte("\n"))); err != nil {
 			return err
 		}
 	}
@@ -95,9 +99,9 @@ func appendAttackLines(path string, n int) error {
 
 // memoryUsage describes the agent's resident memory, both anonymous and file-backed (the mapped state file).
 func (a *agentProcess) memoryUsage() string {
-	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", a.cmd.Process.Pid))
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", a.cmd.Process.Pid))
 	var words []string
-	for line := range strings.Lines(string(b)) {
+	for line := range strings.Lines(string(status)) {
 		if strings.HasPrefix(line, "RssAnon") || strings.HasPrefix(line, "RssFile") {
 			words = append(words, strings.Join(strings.Fields(line), " "))
 		}

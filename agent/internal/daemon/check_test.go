@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -19,7 +18,13 @@ import (
 // minimalConfig returns a config that reads no logs and keeps its files in dir.
 func minimalConfig(t *testing.T, dir string) string {
 	t.Helper()
-	const format = "interfaces: [lo]\nlogs: none\nstate: %[1]s/state.db\nsocket: %[1]s/sock\npins: %[1]s/pins\ndns: {resolvers: [%[2]q]}\n"
+	const format = `interfaces: [lo]
+logs: none
+state: %[1]s/state.db
+socket: %[1]s/sock
+pins: %[1]s/pins
+dns: {resolvers: [%[2]q]}
+`
 	return fmt.Sprintf(format, dir, agenttest.EmptyDNS(t))
 }
 
@@ -28,42 +33,59 @@ func TestCheckCommandReportsJSON(t *testing.T) {
 	checkWith := func(config string) (report check.Report, code int) {
 		t.Helper()
 		path := filepath.Join(dir, "conf.yaml")
-		base := minimalConfig(t, dir)
-		if err := os.WriteFile(path, []byte(base+config), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		writeFile(t, path, minimalConfig(t, dir)+config)
+
 		var out, errs bytes.Buffer
 		code = run(t.Context(), []string{"mxshield-agent", "check", "-o", "json", "--config", path}, &out, &errs)
 		if err := json.Unmarshal(out.Bytes(), &report); err != nil {
-			t.Fatalf("%v: %s%s", err, &out, &errs)
+			t.Fatalf("decoding the output of check: %v\n%s%s", err, &out, &errs)
 		}
 		return report, code
 	}
-	r, code := checkWith("dry_run: true\nweights: {auth_failure: 40}\n")
-	if code != exitOK || !r.OK || !r.CanStart || r.Settings.Points["wrong-login"] != 30 || r.Settings.NewInstallation == nil || !slices.Equal(r.Ports.MX, []uint16{25}) {
-		t.Errorf("valid config: exit code %d, %+v", code, r)
+
+	report, code := checkWith("dry_run: true\nweights: {auth_failure: 40}\n")
+	if code != exitOK || !report.OK || !report.CanStart {
+		t.Errorf("valid config: exit code %d and %+v, want success and a config that can start", code, report)
 	}
-	r, code = checkWith("block: {for: soon, threshold: 0}\n")
-	if code != exitUsage || r.OK || len(r.Errors) != 2 || r.Errors[0].Hint == "" {
-		t.Errorf("invalid config: exit code %d, %+v", code, r)
+	if got := report.Settings.Points["wrong-login"]; got != 30 {
+		t.Errorf("valid config: wrong-login has %v points, want 30", got)
 	}
-	r, code = checkWith("")
-	if code != exitOK || r.CanStart || !strings.Contains(fmt.Sprint(r.Warnings), "not on a BPF file system") {
-		t.Errorf("pins outside bpffs: exit %d, %+v", code, r)
+	if report.Settings.NewInstallation == nil {
+		t.Error("valid config: NewInstallation is nil, want it set")
 	}
+	if got := report.Ports.MX; !slices.Equal(got, []uint16{25}) {
+		t.Errorf("valid config: MX ports = %v, want 25", got)
+	}
+
+	report, code = checkWith("block: {for: soon, threshold: 0}\n")
+	if code != exitUsage || report.OK {
+		t.Errorf("invalid config: exit code %d and OK = %t, want %d and false", code, report.OK, exitUsage)
+	}
+	if len(report.Errors) != 2 || report.Errors[0].Hint == "" {
+		t.Errorf("invalid config: errors = %+v, want two with hints", report.Errors)
+	}
+
+	report, code = checkWith("")
+	if code != exitOK || report.CanStart {
+		t.Errorf("pins outside bpffs: exit code %d and CanStart = %t, want 0 and false", code, report.CanStart)
+	}
+	wantContains(t, "warnings with pins outside bpffs", fmt.Sprint(report.Warnings), "not on a BPF file system")
 }
 
 func TestCheckRejectsOwnDomainAsSpamtrap(t *testing.T) {
 	conf := filepath.Join(t.TempDir(), "conf.yaml")
-	if err := os.WriteFile(conf, []byte("own_domains: [example.org]\ntraps: [\"@example.org\", honeypot@example.org]\n"+minimalConfig(t, filepath.Dir(conf))), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	const traps = "own_domains: [example.org]\ntraps: [\"@example.org\", honeypot@example.org]\n"
+	writeFile(t, conf, traps+minimalConfig(t, filepath.Dir(conf)))
+
 	var stdout, errs bytes.Buffer
 	code := run(t.Context(), []string{"mxshield-agent", "--config", conf, "check"}, &stdout, &errs)
-	if strings.Contains(stdout.String(), "OK:") || !strings.Contains(stdout.String(), "1 error to fix:") {
-		t.Errorf("the summary of check contradicts its errors: %s%s", &stdout, &errs)
+
+	if code == exitOK {
+		t.Error("check succeeded, want it to fail")
 	}
-	if code == 0 || !strings.Contains(errs.String(), "a local domain cannot be a spamtrap") || !strings.Contains(errs.String(), "honeypot@example.org") {
-		t.Errorf("check: exit %d, %s%s", code, &stdout, &errs)
+	if strings.Contains(stdout.String(), "OK:") {
+		t.Errorf("output of check = %q, want no OK", &stdout)
 	}
+	wantContains(t, "output of check", stdout.String(), "1 error to fix:")
+	wantContains(t, "errors of check", errs.String(), "a local domain cannot be a spamtrap", "honeypot@example.org")
 }

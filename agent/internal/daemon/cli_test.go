@@ -9,13 +9,21 @@ import (
 
 func TestPrintsManPageAndCompletions(t *testing.T) {
 	for args, want := range map[string]string{
-		"man": `.TH "MXSHIELD\-AGENT" 8 `, "completion": "complete -F _mxshield_agent mxshield-agent", "completion zsh": "#compdef mxshield-agent", "completion fish": "complete -c mxshield-agent",
-		"__complete replay --mta po": "postfix\t\n", "__complete replay ": ":files\t\n", "__complete --log-level w": "warn\t\n",
+		"man":                        `.TH "MXSHIELD\-AGENT" 8 `,
+		"completion":                 "complete -F _mxshield_agent mxshield-agent",
+		"completion zsh":             "#compdef mxshield-agent",
+		"completion fish":            "complete -c mxshield-agent",
+		"__complete replay --mta po": "postfix\t\n",
+		"__complete replay ":         ":files\t\n",
+		"__complete --log-level w":   "warn\t\n",
 	} {
 		var out bytes.Buffer
-		if code := run(t.Context(), append([]string{"mxshield-agent"}, strings.Split(args, " ")...), &out, &out); code != exitOK || !strings.Contains(out.String(), want) {
-			t.Errorf("%s: exit code %d, want %q in %.300s", args, code, want, out.String())
+		code := run(t.Context(), strings.Split("mxshield-agent "+args, " "), &out, &out)
+
+		if code != exitOK {
+			t.Errorf("%s: exit code %d, want %d", args, code, exitOK)
 		}
+		wantContains(t, "output of "+args, out.String(), want)
 	}
 }
 
@@ -29,7 +37,7 @@ func TestGlobalFlagsMayFollowSubcommand(t *testing.T) {
 		"a run --config":                      "a --config",
 	} {
 		if got := strings.Join(moveGlobalFlagsFirst(strings.Fields(in)), " "); got != want {
-			t.Errorf("%q: %q, want %q", in, got, want)
+			t.Errorf("moveGlobalFlagsFirst(%q) = %q, want %q", in, got, want)
 		}
 	}
 }

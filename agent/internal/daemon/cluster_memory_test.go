@@ -1,16 +1,13 @@
 package daemon
 
 import (
-	"context"
 	"fmt"
 	"net/netip"
 	"net/url"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -27,12 +24,13 @@ func TestJoiningLargeClusterStaysWithinMemoryLimit(t *testing.T) {
 	const origins, each = 5, 200_000
 	testenv.Require(t, testenv.Long)
 	dir := t.TempDir()
+
 	// The peers are populated before the agent starts, and keep trying to contact it.
 	c := agenttest.NewCluster(t, Serve)
 	bind := c.Addr(91) + ":7946"
 	startTime := time.Now().Add(-2 * time.Hour)
 	for i := range origins {
-		o := c.AddReplica(fmt.Sprintf("mx%d", i+2), gossip.Wire{Min: 1, Max: 1}, bind)
+		peer := c.AddReplica(fmt.Sprintf("mx%d", i+2), gossip.Wire{Min: 1, Max: 1}, bind)
 		for k := range each {
 			n := uint32(i*each + k)
 			p := netip.PrefixFrom(netip.AddrFrom4([4]byte{101, byte(n >> 16), byte(n >> 8), byte(n)}), 32)
@@ -44,60 +42,63 @@ func TestJoiningLargeClusterStaysWithinMemoryLimit(t *testing.T) {
 				Until:  startTime.Add(72 * time.Hour),
 				Hits:   12,
 			}
-			if _, err := o.Table.Apply(e, startTime.Add(time.Duration(k)*5*time.Millisecond)); err != nil {
+			if _, err := peer.Table.Apply(e, startTime.Add(time.Duration(k)*5*time.Millisecond)); err != nil {
 				t.Fatal(err)
 			}
 		}
 	}
-	for name, text := range map[string]string{
-		"cluster.key": agenttest.ClusterKey + "\n", "mail.log": "",
-		"conf.yaml": fmt.Sprintf("logs: [{file: %[1]s/mail.log}]\ndry_run: true\nbig_senders: false\nstate: %[1]s/state.db\nsocket: %[1]s/sock\npins: %[1]s/pins\ncluster: {name: mx1, bind: %[2]q, key_file: %[1]s/cluster.key}\ndns: {resolvers: [%[3]q]}\n", dir, bind, agenttest.EmptyDNS(t)),
-	} {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	self, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
-	a := &agentProcess{t: t, dir: dir, cmd: exec.Command(self, "-test.run=^TestAgentChild$", "-test.timeout=0")}
-	a.cmd.Env = append(os.Environ(), "AGENT_TEST_RUN="+filepath.Join(dir, "conf.yaml"))
-	a.cmd.Stdout, a.cmd.Stderr = &a.output, &a.output
-	if err := a.cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = a.signalAndWait(syscall.SIGKILL) })
-	a.awaitStatus("in the cluster", func(s *control.Status) bool { return s.Cluster != nil && s.Cluster.Addr != "" })
-	empty := residentKB(t, a.cmd.Process.Pid)
 
-	a.awaitStatus("one has called", func(s *control.Status) bool { return s.Cluster.Alive > 0 })
+	writeFile(t, filepath.Join(dir, "cluster.key"), agenttest.ClusterKey+"\n")
+	writeFile(t, filepath.Join(dir, "mail.log"), "")
+	agent := startAgentWithConfig(t, dir, fmt.Sprintf(`logs: [{file: %[1]s/mail.log}]
+dry_run: true
+big_senders: false
+state: %[1]s/state.db
+socket: %[1]s/sock
+pins: %[1]s/pins
+cluster: {name: mx1, bind: %[2]q, key_file: %[1]s/cluster.key}
+dns: {resolvers: [%[3]q]}
+`, dir, bind, agenttest.EmptyDNS(t)))
+	agent.awaitStatus("in the cluster", func(s *control.Status) bool { return s.Cluster != nil && s.Cluster.Addr != "" })
+	empty := residentKB(t, agent.cmd.Process.Pid)
+
+	agent.awaitStatus("a peer has connected", func(s *control.Status) bool { return s.Cluster.Alive > 0 })
 	joined := time.Now()
 	end := time.Now().Add(5 * time.Minute)
 	for {
-		s, err := a.status()
+		s, err := agent.status()
 		if err == nil && s.Blocks.Blocks == origins*each {
 			break
 		}
 		if time.Now().After(end) {
-			t.Fatalf("%d blocks, %v\n%s", s.Blocks.Blocks, err, a.output.b)
+			t.Fatalf("the agent has %d blocks (error %v), want %d\n%s", s.Blocks.Blocks, err, origins*each, agent.output.b)
 		}
 		time.Sleep(500 * time.Millisecond) // polling also uses the agent's CPU time
 	}
-	t.Logf("received all entries %s after the first contact, using %s of CPU time", time.Since(joined).Round(100*time.Millisecond), cpuTime(t, a.cmd.Process.Pid))
-	last := int64(-1) // previous size of the state file, polled until it stops growing
-	for last != stateSize(t, dir) {
-		last = stateSize(t, dir)
+	t.Logf("received all entries %s after the first contact, using %s of CPU time",
+		time.Since(joined).Round(100*time.Millisecond), cpuTime(t, agent.cmd.Process.Pid))
+
+	fileSize := int64(-1) // previous size of the state file, polled until it stops growing
+	for fileSize != stateSize(t, dir) {
+		fileSize = stateSize(t, dir)
 		time.Sleep(5 * time.Second)
 	}
-	full := residentKB(t, a.cmd.Process.Pid)
-	var l control.List
-	if err := control.NewClient(filepath.Join(dir, "sock"), time.Minute).Get(context.Background(), "/v1/list", url.Values{"limit": {"1"}}, &l); err != nil || l.Total != origins*each {
-		t.Errorf("%d entries, %v", l.Total, err)
+	full := residentKB(t, agent.cmd.Process.Pid)
+
+	var list control.List
+	client := control.NewClient(filepath.Join(dir, "sock"), time.Minute)
+	if err := client.Get(t.Context(), "/v1/list", url.Values{"limit": {"1"}}, &list); err != nil {
+		t.Fatalf("GET /v1/list: %v", err)
 	}
-	t.Logf("%d MB resident, %d MB before the join; %d bytes per entry; state file %d MB", full/1024, empty/1024, (full-empty)*1024/(origins*each), last>>20)
+	if list.Total != origins*each {
+		t.Errorf("the list has %d entries, want %d", list.Total, origins*each)
+	}
+
+	t.Logf("%d MB resident, %d MB before the join; %d bytes per entry; state file %d MB",
+		full/1024, empty/1024, (full-empty)*1024/(origins*each), fileSize>>20)
 	if full > 500*1024 {
-		t.Errorf("resident memory exceeds 500 MB")
+		t.Errorf("resident memory = %d MB, want at most 500", full/1024)
+
 	}
 }
 
@@ -113,25 +114,27 @@ func stateSize(t *testing.T, dir string) int64 {
 // cpuTime returns the user and system CPU time of a process.
 func cpuTime(t *testing.T, pid int) time.Duration {
 	t.Helper()
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, rest, _ := strings.Cut(string(b), ") ")
-	f := strings.Fields(rest)
-	user, _ := strconv.Atoi(f[11])
-	system, _ := strconv.Atoi(f[12])
+
+	_, rest, _ := strings.Cut(string(stat), ") ")
+	fields := strings.Fields(rest)
+	user, _ := strconv.Atoi(fields[11])
+	system, _ := strconv.Atoi(fields[12])
 	return time.Duration(user+system) * 10 * time.Millisecond
 }
 
 // residentKB returns the resident set size of a process in kB, including its mapped state file.
 func residentKB(t *testing.T, pid int) int {
 	t.Helper()
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, rest, _ := strings.Cut(string(b), "VmRSS:")
+
+	_, rest, _ := strings.Cut(string(status), "VmRSS:")
 	n, err := strconv.Atoi(strings.Fields(rest)[0])
 	if err != nil {
 		t.Fatal(err)

@@ -40,10 +40,16 @@ type configFile struct {
 // unavailable when the config is invalid.
 func newConfigFile(path string, explicit bool) *configFile {
 	f := &configFile{path: path, explicitPath: explicit}
-	if dir, _, _ := strings.Cut(os.Getenv("STATE_DIRECTORY"), ":"); filepath.IsAbs(dir) && isUnattended() {
+	if dir := stateDirectory(); filepath.IsAbs(dir) && isUnattended() {
 		f.backupPath = filepath.Join(dir, "config.good")
 	}
 	return f
+}
+
+// stateDirectory returns the first state directory of the systemd unit, or "" if there is none.
+func stateDirectory() string {
+	dir, _, _ := strings.Cut(os.Getenv("STATE_DIRECTORY"), ":")
+	return dir
 }
 
 // isUnattended reports whether the agent runs as a systemd service (Type=notify) or in the container image.
@@ -55,34 +61,40 @@ func (f *configFile) read() (*config.Config, error) { return config.Read(f.path,
 
 // loadForStart returns the config to start the agent with. If the config file is invalid, it returns a fallback config
 // and records the reason in f.fallbackReason.
-func (f *configFile) loadForStart() (cfg *config.Config, err error) {
-	defer func() {
-		if err == nil {
-			running := *cfg
-			f.runningConfig = &running
-		}
-	}()
-	cfg, err = f.read()
-	var broken *config.Error
-	if err == nil || !errors.As(err, &broken) {
-		return cfg, err
+func (f *configFile) loadForStart() (*config.Config, error) {
+	cfg, err := f.read()
+	if _, isInvalid := errors.AsType[*config.Error](err); isInvalid {
+		cfg, err = f.loadFallback(err)
 	}
+	if err != nil {
+		return nil, err
+	}
+
+	running := *cfg
+	f.runningConfig = &running
+	return cfg, nil
+}
+
+// loadFallback returns the best substitute for a config file that has failed with readErr, or else that error.
+func (f *configFile) loadFallback(readErr error) (cfg *config.Config, err error) {
 	fallback := config.ReadFallback(f.path)
-	what := "THE CONFIG IS INVALID: " + firstLine(err.Error())
-	if good, gerr := config.Read(f.backupPath, true); gerr == nil {
-		cfg = good
-		what += fmt.Sprintf("; the agent is using the last valid config (saved %s)", f.backupDate())
+	var remedy string
+	if backup, err := config.Read(f.backupPath, true); err == nil {
+		cfg = backup
+		remedy = fmt.Sprintf("the agent is using the last valid config (saved %s)", f.backupDate())
 	} else if standalone, ok := config.ReadStandalone(f.path); ok {
 		cfg = standalone
-		what += "; the agent is ignoring the cluster section and running standalone"
-	} else if f.backupPath == "" {
-		return nil, err
-	} else {
+		remedy = "the agent is ignoring the cluster section and running standalone"
+	} else if f.backupPath != "" {
 		cfg = fallback.FrozenConfig()
-		what += "; there is no copy of a valid config, so the agent keeps its existing blocks and adds no new ones"
+		remedy = "there is no copy of a valid config, so the agent keeps its existing blocks and adds no new ones"
+	} else {
+		return nil, readErr
 	}
+
 	cfg.ApplyFallback(fallback)
-	f.fallbackReason = what + "; fix the config, run `mxshield-agent check`, and restart the agent"
+	f.fallbackReason = "THE CONFIG IS INVALID: " + firstLine(readErr.Error()) + "; " + remedy +
+		"; fix the config, run `mxshield-agent check`, and restart the agent"
 	return cfg, nil
 }
 
@@ -106,22 +118,23 @@ func (f *configFile) saveBackup() error {
 	if f.backupPath == "" {
 		return nil
 	}
-	b, err := os.ReadFile(f.path)
-	if errors.Is(err, fs.ErrNotExist) {
-		b, err = nil, nil // a missing file is equivalent to an empty one
-	}
-	if err != nil {
+
+	text, err := os.ReadFile(f.path)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) { // a missing file is equivalent to an empty one
 		return err
 	}
-	if old, err := os.ReadFile(f.backupPath); err == nil && bytes.Equal(old, b) {
+
+	if old, err := os.ReadFile(f.backupPath); err == nil && bytes.Equal(old, text) {
 		return nil
 	}
-	return replacePrivateFile(f.backupPath, b)
+	return replacePrivateFile(f.backupPath, text)
 }
 
 // replacePrivateFile atomically replaces path with a file of mode 0600.
 func replacePrivateFile(path string, data []byte) error {
-	return store.WriteAtomically(path, func(w io.Writer) { _, _ = w.Write(data) }) // WriteAtomically reports write errors
+	return store.WriteAtomically(path, func(w io.Writer) {
+		_, _ = w.Write(data) // WriteAtomically reports write errors
+	})
 }
 
 // onStarted is called once the agent is running. It saves the backup, or warns that the agent is running on a fallback
@@ -156,7 +169,10 @@ type fileState struct {
 // recordReload copies the reloadable settings of cfg into f.runningConfig, and keeps the previous config for a
 // rollback.
 func (f *configFile) recordReload(cfg *config.Config) {
-	f.previousConfig, f.runningConfig, f.lastStat, f.reloadFailure = f.runningConfig, f.runningConfig.Reloaded(cfg), fileState{}, ""
+	f.previousConfig = f.runningConfig
+	f.runningConfig = f.runningConfig.Reloaded(cfg)
+	f.lastStat = fileState{}
+	f.reloadFailure = ""
 }
 
 // warnIfOutdated sets a status warning if the config on disk differs from the running one. The warning names the
@@ -165,6 +181,7 @@ func (f *configFile) warnIfOutdated(warnings *health.Warnings) {
 	if !f.changedOnDisk() {
 		return
 	}
+
 	cfg, err := f.read()
 	if err != nil && f.fallbackReason != "" {
 		return // the warning about the fallback config already reports this error
@@ -173,13 +190,17 @@ func (f *configFile) warnIfOutdated(warnings *health.Warnings) {
 		warnings.Warn("config on disk", "the config file has an error, so the agent keeps its running config", err)
 		return
 	}
-	switch reload, restart := f.runningConfig.SplitChanges(cfg); {
+
+	const format = "the config file has changes that are not in effect: %s; run %s"
+	reload, restart := f.runningConfig.SplitChanges(cfg)
+	switch {
 	case len(restart) > 0:
-		const format = "the config file has changes that are not in effect: %s; run `systemctl restart mxshield-agent` (blocks stay in force)"
-		warnings.Warn("config on disk", fmt.Sprintf(format, hint.List(f.runningConfig.ChangedKeys(cfg))), nil)
+		keys := hint.List(f.runningConfig.ChangedKeys(cfg))
+		const command = "`systemctl restart mxshield-agent` (blocks stay in force)"
+		warnings.Warn("config on disk", fmt.Sprintf(format, keys, command), nil)
 	case len(reload) > 0:
-		const format = "the config file has changes that are not in effect: %s; run `systemctl reload mxshield-agent`"
-		warnings.Warn("config on disk", fmt.Sprintf(format, hint.List(reload)), nil)
+		const command = "`systemctl reload mxshield-agent`"
+		warnings.Warn("config on disk", fmt.Sprintf(format, hint.List(reload), command), nil)
 	default:
 		warnings.Clear("config on disk")
 	}

@@ -1,9 +1,8 @@
 package daemon
 
 import (
-	"slices"
-	"strings"
 	"testing"
+	"time"
 )
 
 func TestInvalidClusterConfigIsIgnored(t *testing.T) {
@@ -15,26 +14,26 @@ func TestInvalidClusterConfigIsIgnored(t *testing.T) {
 	} {
 		file, write := systemdConfigFile(t)
 		write("logs: [{file: /var/log/mail.log}]\n" + section + "block: {for: 5h}\n")
-		f := file()
-		cfg, err := f.loadForStart()
-		if err != nil || cfg.Frozen || cfg.Cluster != nil || len(cfg.Logs.Inputs) != 1 || cfg.Block.Duration.Hours() != 5 || !strings.Contains(f.fallbackReason, "running standalone") {
-			t.Errorf("%q: %v, problem %q", section, err, f.fallbackReason)
+
+		conf := file()
+		cfg := mustLoad(t, conf)
+
+		if cfg.Frozen || cfg.Cluster != nil {
+			t.Errorf("%q: Frozen = %t and Cluster = %+v, want a normal standalone node", section, cfg.Frozen, cfg.Cluster)
 		}
+		if len(cfg.Logs.Inputs) != 1 || cfg.Block.Duration != 5*time.Hour {
+			t.Errorf("%q: logs = %+v and block.for = %v, want one log and 5h", section, cfg.Logs.Inputs, cfg.Block.Duration)
+		}
+		wantContains(t, "fallback reason", conf.fallbackReason, "running standalone")
 	}
 }
 
 func TestPeersStayAllowlistedWithInvalidClusterConfig(t *testing.T) {
 	file, write := systemdConfigFile(t)
-	write("cluster:\n  bind: 0.0.0.0\n  peer: [192.0.2.7:7000, mx3, \"[2001:db8::7]:7946\", 2001:db8::8] # not 192.0.2.9\n")
-	cfg, err := file().loadForStart()
-	if err != nil {
-		t.Fatal(err)
-	}
-	var got []string
-	for _, a := range cfg.Allow {
-		got = append(got, a.Prefix.String())
-	}
-	if want := []string{"192.0.2.7/32", "2001:db8::7/128", "2001:db8::8/128"}; !slices.Equal(got, want) {
-		t.Errorf("allowed %q, want %q", got, want)
-	}
+	write(`cluster:
+  bind: 0.0.0.0
+  peer: [192.0.2.7:7000, mx3, "[2001:db8::7]:7946", 2001:db8::8] # not 192.0.2.9
+`)
+
+	wantAllowed(t, mustLoad(t, file()), "192.0.2.7/32", "2001:db8::7/128", "2001:db8::8/128")
 }

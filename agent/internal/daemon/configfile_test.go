@@ -2,7 +2,6 @@ package daemon
 
 import (
 	"log/slog"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -16,21 +15,43 @@ import (
 )
 
 // systemdConfigFile simulates a start by systemd. It returns functions that open and write the config file.
-func systemdConfigFile(t *testing.T) (f func() *configFile, write func(string)) {
+func systemdConfigFile(t *testing.T) (open func() *configFile, write func(string)) {
 	t.Helper()
 	dir := t.TempDir()
 	t.Setenv("STATE_DIRECTORY", dir)
 	t.Setenv("NOTIFY_SOCKET", filepath.Join(dir, "notify"))
 	path := filepath.Join(dir, "mxshield.yaml")
-	age := time.Now().Add(-time.Hour)
-	return func() *configFile { return newConfigFile(path, true) }, func(text string) {
-		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+
+	open = func() *configFile { return newConfigFile(path, true) }
+	modified := time.Now().Add(-time.Hour)
+	write = func(text string) {
+		writeFile(t, path, text)
+		modified = modified.Add(time.Second) // makes changes within one clock tick detectable
+		if err := os.Chtimes(path, modified, modified); err != nil {
 			t.Fatal(err)
 		}
-		age = age.Add(time.Second) // makes changes within one clock tick detectable
-		if err := os.Chtimes(path, age, age); err != nil {
-			t.Fatal(err)
-		}
+	}
+	return open, write
+}
+
+func mustLoad(t *testing.T, conf *configFile) *config.Config {
+	t.Helper()
+	cfg, err := conf.loadForStart()
+	if err != nil {
+		t.Fatalf("loadForStart: %v", err)
+	}
+	return cfg
+}
+
+// wantAllowed checks the prefixes in the allowlist of cfg.
+func wantAllowed(t *testing.T, cfg *config.Config, want ...string) {
+	t.Helper()
+	var got []string
+	for _, allow := range cfg.Allow {
+		got = append(got, allow.Prefix.String())
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("allowlist = %q, want %q", got, want)
 	}
 }
 
@@ -39,35 +60,41 @@ func systemdConfigFile(t *testing.T) (f func() *configFile, write func(string)) 
 func TestUnattendedStartUsesConfigBackup(t *testing.T) {
 	file, write := systemdConfigFile(t)
 	write("block: {for: 5h}\nallow: [198.18.0.0/24]\n")
-	f := file()
-	if _, err := f.loadForStart(); err != nil || f.fallbackReason != "" {
-		t.Fatal(err, f.fallbackReason)
+	conf := file()
+	mustLoad(t, conf)
+	if conf.fallbackReason != "" {
+		t.Fatalf("fallback reason with a valid config = %q, want none", conf.fallbackReason)
 	}
-	if err := f.saveBackup(); err != nil {
+	if err := conf.saveBackup(); err != nil {
 		t.Fatal(err)
 	}
 
-	const broken = "block: {for: 5h\nallow:\n  - 198.18.1.0/24  # the university\n  - \"spf:example.org\"\n  - 10.0.0.0/1\ndry_run: true\n"
-	write(broken)
-	f = file()
-	cfg, err := f.loadForStart()
-	if err != nil {
-		t.Fatal(err)
+	write(`block: {for: 5h
+allow:
+  - 198.18.1.0/24  # the university
+  - "spf:example.org"
+  - 10.0.0.0/1
+dry_run: true
+`)
+	conf = file()
+	cfg := mustLoad(t, conf)
+
+	if cfg.Block.Duration != 5*time.Hour {
+		t.Errorf("block.for = %v, want the 5h of the backup", cfg.Block.Duration)
 	}
-	allowed := func(s string) bool {
-		return slices.ContainsFunc(cfg.Allow, func(a config.Allow) bool { return a.Prefix == netip.MustParsePrefix(s) })
+	if !cfg.DryRun {
+		t.Error("DryRun = false, want true as in the invalid file")
 	}
-	if cfg.Block.Duration != 5*time.Hour || !allowed("198.18.0.0/24") || !allowed("198.18.1.0/24") || len(cfg.Allow) != 2 || !cfg.DryRun || cfg.DNSAllows[0].Rule != "spf:example.org" {
-		t.Errorf("%+v", cfg)
+	wantAllowed(t, cfg, "198.18.0.0/24", "198.18.1.0/24")
+	if got := cfg.DNSAllows[0].Rule; got != "spf:example.org" {
+		t.Errorf("first DNS-based allowlist entry = %q, want spf:example.org", got)
 	}
-	if !strings.Contains(f.fallbackReason, "mxshield.yaml") || !strings.Contains(f.fallbackReason, "last valid config") {
-		t.Errorf("fallback reason = %q", f.fallbackReason)
-	}
+	wantContains(t, "fallback reason", conf.fallbackReason, "mxshield.yaml", "last valid config")
 
 	// When the agent is started manually, the same file is an error.
 	t.Setenv("NOTIFY_SOCKET", "")
 	if _, err := file().loadForStart(); err == nil {
-		t.Error("a manual start with an invalid config succeeded")
+		t.Error("a manual start with an invalid config succeeded, want an error")
 	}
 }
 
@@ -75,19 +102,21 @@ func TestUnattendedStartUsesConfigBackup(t *testing.T) {
 func TestInvalidConfigWithoutBackupFreezesBlocklist(t *testing.T) {
 	file, write := systemdConfigFile(t)
 	write("state: /srv/state.db\nlogs: [{file: /var/log/mail.log}]\n]]\nallow: 198.18.0.1\n")
-	f := file()
-	cfg, err := f.loadForStart()
-	if err != nil {
-		t.Fatal(err)
+
+	conf := file()
+	cfg := mustLoad(t, conf)
+
+	if !cfg.Frozen || cfg.StatePath != "/srv/state.db" {
+		t.Errorf("Frozen = %t and StatePath = %q, want true and /srv/state.db", cfg.Frozen, cfg.StatePath)
 	}
-	if !cfg.Frozen || cfg.StatePath != "/srv/state.db" || len(cfg.Allow) != 1 || !strings.Contains(f.fallbackReason, "adds no new ones") {
-		t.Errorf("%+v, fallback reason = %q", cfg, f.fallbackReason)
-	}
+	wantAllowed(t, cfg, "198.18.0.1/32")
+	wantContains(t, "fallback reason", conf.fallbackReason, "adds no new ones")
+
 	log := slog.New(slog.DiscardHandler)
 	logs := inputs.New(cfg.Logs, nil, log, health.NewWarnings(log))
 	logs.Open(t.Context(), nil, 0)
 	if len(logs.All) > 0 {
-		t.Error("a frozen agent opened log inputs")
+		t.Error("a frozen agent opened log inputs, want none")
 	}
 }
 
@@ -98,9 +127,8 @@ func TestStatusWarnsOfUnappliedConfigChanges(t *testing.T) {
 	log := slog.New(slog.DiscardHandler)
 	warnings := health.NewWarnings(log)
 	conf := file()
-	if _, err := conf.loadForStart(); err != nil {
-		t.Fatal(err)
-	}
+	mustLoad(t, conf)
+
 	for _, step := range []struct{ text, wantText string }{
 		{"allow: [198.18.0.0/24]\n", ""},
 		{"# a remark\n\nallow:\n- 198.18.0.0/24\n", ""},
@@ -111,8 +139,10 @@ func TestStatusWarnsOfUnappliedConfigChanges(t *testing.T) {
 	} {
 		write(step.text)
 		conf.warnIfOutdated(warnings)
-		if w := warnings.All()["config on disk"]; step.wantText == "" && w != "" || !strings.Contains(w, step.wantText) {
-			t.Errorf("%q: status warning = %q", step.text, w)
+
+		got := warnings.All()["config on disk"]
+		if !strings.Contains(got, step.wantText) || (got == "") != (step.wantText == "") {
+			t.Errorf("with the config %q, the warning is %q, want %q", step.text, got, step.wantText)
 		}
 	}
 }
@@ -122,11 +152,8 @@ func TestImageStartsWithInvalidFirstConfig(t *testing.T) {
 	t.Setenv("NOTIFY_SOCKET", "")
 	t.Setenv("MXSHIELD_CONTAINER", "mxshield")
 	write("dry_rnu: true\n")
-	cfg, err := file().loadForStart()
-	if err != nil {
-		t.Fatalf("start with an invalid config: %v", err)
-	}
-	if !cfg.Frozen {
+
+	if cfg := mustLoad(t, file()); !cfg.Frozen {
 		t.Error("the agent would add blocks although it has never had a valid config")
 	}
 }

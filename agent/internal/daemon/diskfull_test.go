@@ -35,23 +35,25 @@ func TestFullDiskLosesNoState(t *testing.T) {
 	mountSmallDisk(t, disk, 0)
 
 	seed := seeds.ForTest(t)
-	h := agenttest.NewBusyHost(logs, rand.New(rand.NewPCG(seed, 2)))
+	host := agenttest.NewBusyHost(logs, rand.New(rand.NewPCG(seed, 2)))
 	sessions := func(n int) {
 		t.Helper()
 		for range n {
-			if err := h.Session(); err != nil {
+			if err := host.Session(); err != nil {
 				t.Fatal(err)
 			}
 		}
 	}
+
 	sessions(50)
 	inputs := fmt.Sprintf("  - {file: %s/*.log}\n", logs)
 	start := func() *agentProcess { return startAgentAt(t, dir, filepath.Join(disk, "state.db"), inputs) }
-	a := start()
-	a.awaitStatus("following", func(s *control.Status) bool {
+	agent := start()
+	agent.awaitStatus("following", func(s *control.Status) bool {
 		return len(s.Inputs) == 3 && s.Inputs[1].Lines > 0 && s.Inputs[2].Lines > 0 && s.State.Error == ""
 	})
 
+	// Fill the disk.
 	filler, err := os.Create(filepath.Join(disk, "filler"))
 	if err != nil {
 		t.Fatal(err)
@@ -63,32 +65,37 @@ func TestFullDiskLosesNoState(t *testing.T) {
 	if !errors.Is(err, syscall.ENOSPC) {
 		t.Fatal(err)
 	}
+
 	full := func(s *control.Status) bool {
 		sessions(20) // use up the free pages in the state file
 		return strings.Contains(s.State.Error, "no space left on device")
 	}
-	a.awaitStatus("reporting that the disk is full", full)
-	before := a.awaitStatus("available", func(*control.Status) bool { return true }).Inputs[0].Lines
+	agent.awaitStatus("reporting that the disk is full", full)
+	before := agent.awaitStatus("available", func(*control.Status) bool { return true }).Inputs[0].Lines
 	sessions(100)
-	a.awaitStatus("still reading the log", func(s *control.Status) bool { return s.Inputs[0].Lines >= before+100 })
+	agent.awaitStatus("still reading the log", func(s *control.Status) bool { return s.Inputs[0].Lines >= before+100 })
+
+	// Kill and stop the agent while the disk is full.
 	for range 3 {
-		_ = a.signalAndWait(syscall.SIGKILL)
-		a = start()
-		a.awaitStatus("saying that the disk is full, after a restart", full)
+		_ = agent.signalAndWait(syscall.SIGKILL)
+		agent = start()
+		agent.awaitStatus("saying that the disk is full, after a restart", full)
 	}
-	if err := a.signalAndWait(syscall.SIGTERM); err == nil {
+
+	if err := agent.signalAndWait(syscall.SIGTERM); err == nil {
 		t.Error("the agent exited successfully although it could not save its state")
 	}
-	a = start()
-	a.awaitStatus("saying that the disk is full, after a stop", full)
+	agent = start()
+	agent.awaitStatus("saying that the disk is full, after a stop", full)
 
+	// Free the space.
 	if err := os.Remove(filler.Name()); err != nil {
 		t.Fatal(err)
 	}
 	filler.Close()
-	a.awaitStatus("well again", func(s *control.Status) bool { return s.State.Error == "" })
+	agent.awaitStatus("saving again", func(s *control.Status) bool { return s.State.Error == "" })
 	sessions(100)
-	stopAndCompareScores(t, h, a)
+	stopAndCompareScores(t, host, agent)
 }
 
 // smallDiskOptions gives the disk several times the space that the tests need, so that only a filler makes it full.
@@ -101,6 +108,7 @@ func mountSmallDisk(t *testing.T, path string, flags uintptr) {
 	if err := os.Mkdir(path, 0o700); err != nil {
 		t.Fatal(err)
 	}
+
 	// The mount namespace belongs to this thread and the agents that it starts, and is destroyed when the test ends.
 	runtime.LockOSThread()
 	err := unix.Unshare(unix.CLONE_NEWNS)
@@ -111,8 +119,9 @@ func mountSmallDisk(t *testing.T, path string, flags uintptr) {
 		err = unix.Mount("small", path, "tmpfs", flags, smallDiskOptions)
 	}
 	if err != nil {
-		t.Fatal("cannot mount here:", err)
+		t.Fatalf("cannot mount a tmpfs: %v", err)
 	}
+
 	t.Cleanup(func() {
 		if err := unix.Unmount(path, 0); err != nil {
 			t.Error(err)
@@ -126,26 +135,22 @@ func TestAgentBlocksWithReadOnlyStateDirectory(t *testing.T) {
 	dir := t.TempDir()
 	disk := filepath.Join(dir, "disk")
 	mountSmallDisk(t, disk, unix.MS_RDONLY)
+
 	remount := func(flags uintptr) {
 		t.Helper()
 		if err := unix.Mount("small", disk, "tmpfs", unix.MS_REMOUNT|flags, smallDiskOptions); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	path := filepath.Join(dir, "mail.log")
 	attack := func(source string) {
 		t.Helper()
 		var log mailLog
 		log.addDictionaryAttack(time.Now().Add(-2*time.Minute), source, 100)
-		f, err := os.OpenFile(path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600)
-		if err == nil {
-			_, err = f.WriteString(log.String())
-			f.Close()
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		appendFile(t, path, log.String())
 	}
+
 	start := func() *agentProcess {
 		return startAgentAt(t, dir, filepath.Join(disk, "state.db"), fmt.Sprintf("  - {file: %s}\n", path))
 	}
@@ -154,22 +159,20 @@ func TestAgentBlocksWithReadOnlyStateDirectory(t *testing.T) {
 			return s.Blocks.Blocks == n && strings.Contains(s.State.Error, "read-only file system") == readOnly
 		}
 	}
+
 	attack("198.18.0.1")
-	a := start() // the state file does not exist yet
-	a.awaitStatus("blocking without a file", blocks(1, true))
+	agent := start() // the state file does not exist yet
+	agent.awaitStatus("blocking without a file", blocks(1, true))
 	remount(0)
-	a.awaitStatus("saving", blocks(1, false))
-	if err := a.signalAndWait(syscall.SIGTERM); err != nil {
-		t.Fatal(err)
-	}
+	agent.awaitStatus("saving", blocks(1, false))
+	agent.stop()
+
 	remount(unix.MS_RDONLY)
-	a = start()
+	agent = start()
 	attack("198.18.1.1")
-	a.awaitStatus("blocking with the old blocks", blocks(2, true))
+	agent.awaitStatus("blocking with the old blocks", blocks(2, true))
 	remount(0)
-	a.awaitStatus("saving again", blocks(2, false))
-	if err := a.signalAndWait(syscall.SIGTERM); err != nil {
-		t.Fatal(err)
-	}
+	agent.awaitStatus("saving again", blocks(2, false))
+	agent.stop()
 	start().awaitStatus("available", blocks(2, false))
 }

@@ -8,9 +8,18 @@ import (
 // filterOptions returns the options of the filter that the config determines.
 func filterOptions(cfg *config.Config) bpf.Options {
 	return bpf.Options{
-		Pins: cfg.Pins, Interfaces: cfg.Interfaces, Attach: bpf.Mode(cfg.Attach),
-		MXPorts: cfg.Ports.MX, SubmissionPorts: cfg.Ports.Submission, Exempt: cfg.Ports.Exempt,
-		SYNPerSource: cfg.Limits.SYNPerSource, SYNTotal: cfg.Limits.SYNTotal, Flood: cfg.Limits.Flood,
+		Pins:       cfg.Pins,
+		Interfaces: cfg.Interfaces,
+		Attach:     bpf.Mode(cfg.Attach),
+
+		MXPorts:         cfg.Ports.MX,
+		SubmissionPorts: cfg.Ports.Submission,
+		Exempt:          cfg.Ports.Exempt,
+
+		SYNPerSource: cfg.Limits.SYNPerSource,
+		SYNTotal:     cfg.Limits.SYNTotal,
+		Flood:        cfg.Limits.Flood,
+
 		Answers: cfg.TellBlocked.Enabled,
 		Trials:  true, // closing connections needs it too
 		Hold:    cfg.DNS.BeforeAccept,

@@ -19,6 +19,7 @@ func (g *gcTuner) adjust() {
 	if os.Getenv("GOGC") != "" {
 		return
 	}
+
 	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	metrics.Read(live)
 	percent := gcPercent(live[0].Value.Uint64())

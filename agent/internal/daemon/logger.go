@@ -15,18 +15,20 @@ import (
 // newLogger returns the agent's logger, which writes records of the given level and above to w.
 func newLogger(w io.Writer, level slog.Level) *slog.Logger {
 	toJournal := os.Getenv("JOURNAL_STREAM") != ""
-	return slog.New(slog.NewTextHandler(w, &slog.HandlerOptions{Level: level, ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
-		if toJournal && len(groups) == 0 && a.Key == slog.TimeKey {
+	rewrite := func(groups []string, attr slog.Attr) slog.Attr {
+		if toJournal && len(groups) == 0 && attr.Key == slog.TimeKey {
 			return slog.Attr{} // the journal adds its own timestamp
 		}
-		if a.Key == slog.MessageKey || a.Key == "hint" {
-			return slog.String(a.Key, hint.Adapt(a.Value.String()))
+		if attr.Key == slog.MessageKey || attr.Key == "hint" {
+			return slog.String(attr.Key, hint.Adapt(attr.Value.String()))
 		}
-		if k := a.Value.Kind(); k == slog.KindDuration || k == slog.KindAny {
-			a.Value = slog.AnyValue(readableValue(a.Value.Any()))
+		if kind := attr.Value.Kind(); kind == slog.KindDuration || kind == slog.KindAny {
+			attr.Value = slog.AnyValue(readableValue(attr.Value.Any()))
 		}
-		return a
-	}}))
+		return attr
+	}
+
+	return slog.New(slog.NewTextHandler(w, &slog.HandlerOptions{Level: level, ReplaceAttr: rewrite}))
 }
 
 // readableValue formats a duration as in the config, and a slice with commas. It returns other values unchanged.
@@ -37,6 +39,7 @@ func readableValue(v any) any {
 	case []byte, error, fmt.Stringer, encoding.TextMarshaler: // these have their own text form
 		return v
 	}
+
 	slice := reflect.ValueOf(v)
 	if slice.Kind() != reflect.Slice {
 		return v

@@ -12,7 +12,7 @@ import (
 
 func TestLoggerFormatsDurationsAndSlices(t *testing.T) {
 	t.Setenv("JOURNAL_STREAM", "8:1") // omits the time
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		value any
 		want  string
 	}{
@@ -27,9 +27,9 @@ func TestLoggerFormatsDurationsAndSlices(t *testing.T) {
 		{7, "7"},
 	} {
 		var out strings.Builder
-		newLogger(&out, slog.LevelInfo).Info("test", "v", c.value)
-		if want := "level=INFO msg=test v=" + c.want + "\n"; out.String() != want {
-			t.Errorf("got %q, want %q", out.String(), want)
+		newLogger(&out, slog.LevelInfo).Info("test", "v", tt.value)
+		if want := "level=INFO msg=test v=" + tt.want + "\n"; out.String() != want {
+			t.Errorf("logging %#v wrote %q, want %q", tt.value, out.String(), want)
 		}
 	}
 }

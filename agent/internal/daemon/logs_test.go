@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -31,13 +30,17 @@ func (l *mailLog) addDelivery(at time.Time, source string) {
 	id := fmt.Sprintf("4ZkQ%dz", l.deliveries)
 	l.printf(at, "smtpd[7]: %s: client=mail.example.net[%s]", id, source)
 	l.printf(at, "qmgr[8]: %s: from=<news%d@example.net>, size=2000, nrcpt=1 (queue active)", id, l.deliveries)
-	l.printf(at, "lmtp[9]: %s: to=<reader%d@example.org>, relay=mx1[private/lmtp], delay=0.1, delays=0/0/0/0.1, dsn=2.0.0, status=sent (250 2.0.0 ok)", id, l.deliveries%30)
+	l.printf(at, "lmtp[9]: %s: to=<reader%d@example.org>, relay=mx1[private/lmtp], delay=0.1, delays=0/0/0/0.1, "+
+		"dsn=2.0.0, status=sent (250 2.0.0 ok)", id, l.deliveries%30)
 }
 
 // addDictionaryAttack logs n unknown recipients from source, one per second.
 func (l *mailLog) addDictionaryAttack(at time.Time, source string, n int) {
+	const format = "smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <%s>: Recipient address rejected: " +
+		"User unknown in local recipient table; from=<a@example.com> to=<%[2]s> proto=ESMTP helo=<x>"
 	for i := range n {
-		l.printf(at.Add(time.Duration(i)*time.Second), "smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <%s@example.org>: Recipient address rejected: User unknown in local recipient table; from=<a@example.com> to=<%[2]s@example.org> proto=ESMTP helo=<x>", source, fmt.Sprintf("nobody%d.%s", i, source))
+		recipient := fmt.Sprintf("nobody%d.%s@example.org", i, source)
+		l.printf(at.Add(time.Duration(i)*time.Second), format, source, recipient)
 	}
 }
 
@@ -47,6 +50,7 @@ func TestFirstStartReadsRotatedLogs(t *testing.T) {
 	t.Parallel()
 	const knownSender, attacker, unknownClient, recentAttacker = "198.18.0.1", "198.18.1.1", "198.18.2.1", "198.18.3.1"
 	dir := t.TempDir()
+
 	now := time.Now()
 	var older, old, log mailLog
 	for i := range 60 {
@@ -56,56 +60,48 @@ func TestFirstStartReadsRotatedLogs(t *testing.T) {
 	old.addDictionaryAttack(now.Add(-29*time.Hour), attacker, 200)
 	log.addDictionaryAttack(now.Add(-time.Hour), attacker, 200)
 	log.addDictionaryAttack(now.Add(-4*time.Minute), recentAttacker, 200)
-	z, err := os.Create(filepath.Join(dir, "mail.log.2.gz"))
-	if err != nil {
+
+	var compressed strings.Builder
+	zw := gzip.NewWriter(&compressed)
+	fmt.Fprint(zw, older.String())
+	if err := zw.Close(); err != nil {
 		t.Fatal(err)
-	}
-	w := gzip.NewWriter(z)
-	fmt.Fprint(w, older.String())
-	if err := w.Close(); err != nil {
-		t.Fatal(err)
-	}
-	for name, text := range map[string]string{"mail.log.1": old.String(), "mail.log": log.String()} {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
 	}
 	path := filepath.Join(dir, "mail.log")
-	a := startAgent(t, dir, fmt.Sprintf("  - {file: %s}\n", path))
+	writeFile(t, path+".2.gz", compressed.String())
+	writeFile(t, path+".1", old.String())
+	writeFile(t, path, log.String())
+
+	inputs := fmt.Sprintf("  - {file: %s}\n", path)
+	agent := startAgent(t, dir, inputs)
 	lines := uint64(strings.Count(log.String(), "\n"))
-	s := a.awaitStatus("the log read", func(s *control.Status) bool {
-		return s.Events["unknown_recipient"] == lines && s.Blocks.Blocks > 0
+	status := agent.awaitStatus("the log read", func(status *control.Status) bool {
+		return status.Events["unknown_recipient"] == lines && status.Blocks.Blocks > 0
 	})
-	if s.KnownSenders != 1 || s.Blocks.Blocks != 1 {
-		t.Errorf("%d known senders, %d blocks", s.KnownSenders, s.Blocks.Blocks)
+	if status.KnownSenders != 1 || status.Blocks.Blocks != 1 {
+		t.Errorf("after the first start: %d known senders and %d blocks, want 1 and 1", status.KnownSenders, status.Blocks.Blocks)
 	}
 
 	// This many unknown recipients cause a block for an unknown client, but not for a known sender. startAgent sets the
 	// weights to a fifth of their defaults.
-	f, err := os.OpenFile(path, os.O_APPEND|os.O_WRONLY, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
 	log = mailLog{}
 	log.addDictionaryAttack(time.Now().Add(-2*time.Minute), knownSender, 100)
 	log.addDictionaryAttack(time.Now().Add(-2*time.Minute), unknownClient, 100)
 	log.addDictionaryAttack(time.Now().Add(-2*time.Minute), attacker, 100)
-	fmt.Fprint(f, log.String())
-	f.Close()
-	s = a.awaitStatus("the new lines read", func(s *control.Status) bool {
-		return s.Events["unknown_recipient"] == lines+300 && s.Blocks.Blocks > 2
+	appendFile(t, path, log.String())
+	status = agent.awaitStatus("the new lines read", func(status *control.Status) bool {
+		return status.Events["unknown_recipient"] == lines+300 && status.Blocks.Blocks > 2
 	})
-	if s.Blocks.Blocks != 3 {
-		t.Errorf("%d blocks", s.Blocks.Blocks)
+	if status.Blocks.Blocks != 3 {
+		t.Errorf("after the new attacks: %d blocks, want 3", status.Blocks.Blocks)
 	}
 
-	if err := a.signalAndWait(syscall.SIGTERM); err != nil {
-		t.Fatal(err)
-	}
-	before := s.KnownSenders
-	s = startAgent(t, dir, fmt.Sprintf("  - {file: %s}\n", path)).awaitStatus("started", func(s *control.Status) bool { return s.KnownSenders > 0 })
-	if s.KnownSenders != before || s.Blocks.Blocks != 3 {
-		t.Errorf("after a restart %d known senders, %d blocks", s.KnownSenders, s.Blocks.Blocks)
+	agent.stop()
+	before := status.KnownSenders
+	agent = startAgent(t, dir, inputs)
+	status = agent.awaitStatus("started", func(status *control.Status) bool { return status.KnownSenders > 0 })
+	if status.KnownSenders != before || status.Blocks.Blocks != 3 {
+		t.Errorf("after a restart: %d known senders and %d blocks, want %d and 3", status.KnownSenders, status.Blocks.Blocks, before)
 	}
 }
 
@@ -118,33 +114,36 @@ func TestLoginFailureInTwoLogsCountsOnce(t *testing.T) {
 	if err := os.Mkdir(logs, 0o700); err != nil {
 		t.Fatal(err)
 	}
+
 	var mail, dovecot strings.Builder
 	const n = 6000
 	at := time.Now().Add(-n * 10 * time.Second)
 	for i := range n {
-		a := fmt.Sprintf("101.%d.%d.7", i%90/16, i%90%16*16)
+		client := fmt.Sprintf("101.%d.%d.7", i%90/16, i%90%16*16)
 		stamp := at.Add(time.Duration(i) * 10 * time.Second).UTC().Format("2006-01-02T15:04:05.000000Z")
-		fmt.Fprintf(&mail, "%s mx1 postfix/submission/smtpd[7]: warning: unknown[%s]: SASL LOGIN authentication failed: UGFzc3dvcmQ6, sasl_username=user%d@example.org\n", stamp, a, i)
-		fmt.Fprintf(&dovecot, "%s mx1 dovecot: auth: passwd-file(user%d@example.org,%s): Password mismatch\n", stamp, i, a)
+		fmt.Fprintf(&mail, "%s mx1 postfix/submission/smtpd[7]: warning: unknown[%s]: "+
+			"SASL LOGIN authentication failed: UGFzc3dvcmQ6, sasl_username=user%d@example.org\n", stamp, client, i)
+		fmt.Fprintf(&dovecot, "%s mx1 dovecot: auth: passwd-file(user%d@example.org,%s): Password mismatch\n",
+			stamp, i, client)
 		for range 7 {
 			fmt.Fprintf(&mail, "%s mx1 postfix/anvil[9]: statistics: max cache size 3\n", stamp)
 		}
 	}
+
 	// An input counts its lines before they are processed, so a last event in each log marks the end.
 	for i, log := range []*strings.Builder{&mail, &dovecot} {
-		fmt.Fprintf(log, "%s mx1 postfix/smtpd[%d]: connect from unknown[198.18.0.%[2]d]\n", time.Now().UTC().Format(time.RFC3339), i+1)
+		fmt.Fprintf(log, "%s mx1 postfix/smtpd[%d]: connect from unknown[198.18.0.%[2]d]\n",
+			time.Now().UTC().Format(time.RFC3339), i+1)
 	}
-	for name, text := range map[string]string{"mail.log": mail.String(), "dovecot.log": dovecot.String()} {
-		if err := os.WriteFile(filepath.Join(logs, name), []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	a := startAgent(t, dir, fmt.Sprintf("  - {file: %s/*.log}\n", logs))
-	s := a.awaitStatus("at the end", func(s *control.Status) bool {
+	writeFile(t, filepath.Join(logs, "mail.log"), mail.String())
+	writeFile(t, filepath.Join(logs, "dovecot.log"), dovecot.String())
+
+	agent := startAgent(t, dir, fmt.Sprintf("  - {file: %s/*.log}\n", logs))
+	s := agent.awaitStatus("at the end", func(s *control.Status) bool {
 		return len(s.Inputs) == 3 && s.Inputs[0].Lines == 9*n+2 && s.Events["connect"] == 2
 	})
 	if got := s.Events["auth_failure"]; got != n {
-		t.Errorf("%d failed logins were counted as %d", n, got)
+		t.Errorf("the agent counted %d failed logins, want %d", got, n)
 	}
 }
 
@@ -153,27 +152,35 @@ func TestSyslogInputAppearsInStatus(t *testing.T) {
 	testenv.Require(t, testenv.Root)
 	dir := t.TempDir()
 	path := filepath.Join(dir, "log")
-	a := startAgent(t, dir, fmt.Sprintf("  - {syslog: \"unixgram:%s\", users: [nobody]}\n  - {file: %s/none.log}\n", path, dir))
-	a.awaitStatus("listening", func(s *control.Status) bool { return s.Inputs[0].State == "following" })
-	c, err := net.Dial("unixgram", path)
+	inputs := fmt.Sprintf("  - {syslog: \"unixgram:%s\", users: [nobody]}\n  - {file: %s/none.log}\n", path, dir)
+	agent := startAgent(t, dir, inputs)
+	agent.awaitStatus("listening", func(s *control.Status) bool { return s.Inputs[0].State == "following" })
+
+	conn, err := net.Dial("unixgram", path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer c.Close()
+	defer conn.Close()
 	for range 7 {
-		line := "<22>" + time.Now().Format(time.Stamp) + " mx1 postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.0.1]: 550 5.1.1 <x@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.net> to=<x@example.org> proto=ESMTP helo=<h>"
-		if _, err := c.Write([]byte(line)); err != nil {
+		line := "<22>" + time.Now().Format(time.Stamp) + " mx1 postfix/smtpd[7]: NOQUEUE: reject: " +
+			"RCPT from unknown[198.18.0.1]: 550 5.1.1 <x@example.org>: Recipient address rejected: " +
+			"User unknown in virtual mailbox table; from=<s@example.net> to=<x@example.org> proto=ESMTP helo=<h>"
+		if _, err := conn.Write([]byte(line)); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	// The status reads the input's counters and the events at different moments.
-	s := a.awaitStatus("counted", func(s *control.Status) bool {
+	s := agent.awaitStatus("counted", func(s *control.Status) bool {
 		return min(s.Events["unknown_recipient"], s.Inputs[0].Lines)+s.Inputs[0].Untrusted >= 7
 	})
 	if got := s.Events["unknown_recipient"]; got != 7 {
 		t.Errorf("%d events, want 7", got)
 	}
-	if in := s.Inputs[0]; in.ID != "syslog:unixgram:"+path || in.Untrusted != 0 || in.Lines != 7 || s.Inputs[1].State != "waiting" {
-		t.Errorf("inputs %+v", s.Inputs)
+	if got := s.Inputs[0]; got.ID != "syslog:unixgram:"+path || got.Untrusted != 0 || got.Lines != 7 {
+		t.Errorf("syslog input = %+v, want the socket %s with 7 trusted lines", got, path)
+	}
+	if got := s.Inputs[1].State; got != "waiting" {
+		t.Errorf("state of the missing file = %q, want waiting", got)
 	}
 }

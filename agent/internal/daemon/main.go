@@ -11,6 +11,7 @@
 //	privileged.go         commands that run as root
 //	logger.go             format of the agent's log
 //	run.go                startup and shutdown
+//	filter_options.go     options of the BPF filter that the config determines
 //	operator_features.go  interface to the operator features, which ops.go implements
 //	maintenance.go        periodic work
 //	gc.go                 tuning of the garbage collector

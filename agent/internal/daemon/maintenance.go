@@ -29,35 +29,34 @@ const (
 
 // maintenance runs the agent's periodic jobs, such as expiry, one at a time. It also handles config reloads.
 type maintenance struct {
-	core            *wiring.Core
-	features        runningFeatures
-	cfg             *config.Config // config in use, including the changes of the last reload
-	configFile      *configFile    // nil in tests
-	shield          *bpf.Shield    // nil in dry-run mode
-	log             *slog.Logger
-	warnings        *health.Warnings
+	core       *wiring.Core
+	features   runningFeatures
+	cfg        *config.Config // config in use, including the changes of the last reload
+	configFile *configFile    // nil in tests
+	shield     *bpf.Shield    // nil in dry-run mode
+	log        *slog.Logger
+	warnings   *health.Warnings
+
 	watchdogProbe   <-chan struct{}     // the watchdog sends on this channel to check that the loop is running
 	restartRequests chan *config.Config // receives the config with which the agent must restart
+
+	gc         gcTuner
+	lastExpire time.Time // has no monotonic reading, so comparisons use the wall clock
 }
 
 // run performs the periodic work until ctx is done. A signal on hup reloads the config.
 func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 	expire := task.NextTick(expireInterval)
 	inspect := task.NextTick(hostCheckInterval)
-	postfix := time.NewTicker(postfixRefreshInterval)
-	prune := time.NewTicker(pruneInterval)
-	compare := time.NewTicker(datapath.SelfCheckInterval)
-	defer func() {
-		for _, t := range []*time.Ticker{postfix, prune, compare} {
-			t.Stop()
-		}
-	}()
+	postfix := time.Tick(postfixRefreshInterval)
+	prune := time.Tick(pruneInterval)
+	compare := time.Tick(datapath.SelfCheckInterval)
+
 	defer m.core.SelfCheck.Close()
 	var resyncs sync.WaitGroup
 	defer resyncs.Wait()
-	var gc gcTuner
 	orphansRemoved := false
-	var lastExpire time.Time // has no monotonic reading, so comparisons use the wall clock
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -65,17 +64,8 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 		case <-m.watchdogProbe:
 		case now := <-expire:
 			expire = task.NextTick(expireInterval)
-			m.core.Table.Expire(now)
-			if now.Before(lastExpire) && m.shield != nil {
-				m.resyncAfterClockStep(true)
-			}
-			lastExpire = now.Round(0)
-			m.core.Driver.Submit(engine.Tick{})
-			gc.adjust()
-			m.warnings.Warn("clock", m.core.Table.ClockProblem(), nil)
-			if !orphansRemoved && !m.cfg.Frozen && !m.features.IsLoadingFeeds() && (m.core.Inputs.AllCaughtUp() && m.cfg.Cluster == nil || now.Sub(m.core.StartTime) > maxOrphanCleanupDelay) {
-				// By now, the log lines from before a crash have been reread and the peers have resent their blocks, so
-				// the block table is complete. BPF map entries that are missing from the block table can be removed.
+			m.expire(now)
+			if !orphansRemoved && m.isTableComplete(now) {
 				orphansRemoved = true
 				resyncs.Go(func() { m.core.Resync(true) })
 			}
@@ -86,11 +76,11 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 			m.core.RefreshExemptions(ctx, false)
 		case <-m.core.ContainersChanged:
 			m.core.AdoptContainers(ctx, m.cfg)
-		case <-compare.C:
+		case <-compare:
 			m.core.SelfCheck.CompareCounters()
-		case <-postfix.C:
+		case <-postfix:
 			m.core.RereadMTASettings(ctx)
-		case <-prune.C:
+		case <-prune:
 			m.core.AllowlistRegistry.Prune(m.core.DNSAllowlist, time.Now())
 			m.core.History.Expire(time.Now())
 		case <-hup:
@@ -99,16 +89,41 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 	}
 }
 
+// expire removes the expired blocks, and does the other work that is due every second.
+func (m *maintenance) expire(now time.Time) {
+	m.core.Table.Expire(now)
+	if now.Before(m.lastExpire) && m.shield != nil {
+		m.resyncAfterClockStep(true)
+	}
+	m.lastExpire = now.Round(0)
+
+	m.core.Driver.Submit(engine.Tick{})
+	m.gc.adjust()
+	m.warnings.Warn("clock", m.core.Table.ClockProblem(), nil)
+}
+
+// isTableComplete reports whether the log lines from before a crash have been reread and the peers have resent their
+// blocks. BPF map entries that are missing from the block table can then be removed.
+func (m *maintenance) isTableComplete(now time.Time) bool {
+	if m.cfg.Frozen || m.features.IsLoadingFeeds() {
+		return false
+	}
+	hasCaughtUp := m.core.Inputs.AllCaughtUp() && m.cfg.Cluster == nil
+	return hasCaughtUp || now.Sub(m.core.StartTime) > maxOrphanCleanupDelay
+}
+
 // checkHost adapts to changes in the config file, local addresses, clock, interfaces and ports.
 func (m *maintenance) checkHost(ctx context.Context) {
 	if m.configFile != nil {
 		m.configFile.warnIfOutdated(m.warnings)
 	}
+
 	now := time.Now()
 	m.core.SelfCheck.UpdateWarnings(now)
 	m.core.DNSAllowlist.Sync(now)
 	m.core.AllowlistRegistry.Save(now, false)
 	m.core.AllowlistRules.RefreshIfStale(ctx)
+
 	if m.shield == nil {
 		return
 	}

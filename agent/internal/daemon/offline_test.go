@@ -1,14 +1,12 @@
 package daemon
 
 import (
-	"context"
 	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/offline"
@@ -19,13 +17,16 @@ import (
 func TestOfflineCommandsApplyAtNextStart(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	ctx := context.Background()
-	running := func() *control.Client { return control.NewClient(filepath.Join(dir, "sock"), 5*time.Second) }
-	first := startAgent(t, dir, "  - file: "+filepath.Join(dir, "mail.log")+"\n")
+	ctx := t.Context()
+	inputs := "  - file: " + filepath.Join(dir, "mail.log") + "\n"
+
+	// Block three prefixes, and kill the agent.
+	first := startAgent(t, dir, inputs)
 	first.awaitStatus("up", func(*control.Status) bool { return true })
 	var done control.Done
 	for _, p := range []string{"198.18.0.1", "198.18.0.2", "198.18.1.0/24"} {
-		if err := running().Post(ctx, "/v1/block", control.BlockRequest{Prefix: p, For: "3h"}, &done); err != nil {
+		req := control.BlockRequest{Prefix: p, For: "3h"}
+		if err := first.client().Post(ctx, "/v1/block", req, &done); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -33,17 +34,19 @@ func TestOfflineCommandsApplyAtNextStart(t *testing.T) {
 		t.Fatal("the agent exited cleanly, want it killed")
 	}
 
-	a, err := offline.Open(dir, filepath.Join(dir, "pins"), "ann (uid 7)")
+	// Issue commands without an agent.
+	stopped, err := offline.Open(dir, filepath.Join(dir, "pins"), "ann (uid 7)")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer a.Close()
-	offlineClient := control.NewLocalClient(a)
-	var l control.List
-	if err := offlineClient.Get(ctx, "/v1/list", url.Values{}, &l); err != nil || l.Total != 3 {
-		t.Errorf("list without an agent: %+v, %v", l, err)
+	defer stopped.Close()
+	offlineClient := control.NewLocalClient(stopped)
+	var list control.List
+	if err := offlineClient.Get(ctx, "/v1/list", url.Values{}, &list); err != nil || list.Total != 3 {
+		t.Errorf("list without an agent = %+v, %v, want 3 entries", list, err)
 	}
-	for _, o := range []struct {
+
+	for _, order := range []struct {
 		path string
 		req  any
 	}{
@@ -53,40 +56,47 @@ func TestOfflineCommandsApplyAtNextStart(t *testing.T) {
 		{"/v1/disallow", control.BlockRequest{Prefix: "198.18.5.0/24"}},
 		{"/v1/block", control.BlockRequest{Prefix: "127.0.0.1"}}, // the agent rejects a block of loopback
 	} {
-		if err := offlineClient.Post(ctx, o.path, o.req, &done); err != nil {
-			t.Errorf("%s: %v", o.path, err)
+		if err := offlineClient.Post(ctx, order.path, order.req, &done); err != nil {
+			t.Errorf("POST %s without an agent: %v", order.path, err)
 		}
 	}
+
+	// Add a truncated copy of one of the command files.
 	waiting, err := offline.Orders(dir)
 	if err != nil || len(waiting) != 5 {
 		t.Fatalf("got %d pending commands, want 5: %v", len(waiting), err)
 	}
 	half, err := os.ReadFile(waiting[1].Path)
-	if err == nil {
-		err = os.WriteFile(filepath.Join(dir, "order-1.json"), half[:len(half)/2], 0o600)
-	}
 	if err != nil {
 		t.Fatal(err)
 	}
+	writeFile(t, filepath.Join(dir, "order-1.json"), string(half[:len(half)/2]))
 
-	second := startAgent(t, dir, "  - file: "+filepath.Join(dir, "mail.log")+"\n")
-	s := second.awaitStatus("up", func(*control.Status) bool { return true })
-	warnings := strings.Join(s.Warnings, "\n")
-	for _, want := range []string{`"block 127.0.0.1" (run by ann (uid 7) at `, "damaged-order-1.json"} {
-		if !strings.Contains(warnings, want) {
-			t.Errorf("status does not warn of %q:\n%s", want, warnings)
+	second := startAgent(t, dir, inputs)
+	status := second.awaitStatus("up", func(*control.Status) bool { return true })
+	wantContains(t, "warnings", strings.Join(status.Warnings, "\n"),
+		`"block 127.0.0.1" (run by ann (uid 7) at `, "damaged-order-1.json")
+
+	for addr, wantDrop := range map[string]bool{
+		"198.18.0.1": false, "198.18.0.2": true, "198.18.1.7": false, "198.18.1.8": true, "198.18.0.9": true,
+	} {
+		why, err := second.why(addr)
+		if err != nil {
+			t.Fatalf("why %s: %v", addr, err)
+		}
+		if why.Decision.Drop != wantDrop {
+			t.Errorf("why %s answers %q, want a drop: %t", addr, why.Words, wantDrop)
 		}
 	}
-	for addr, drop := range map[string]bool{"198.18.0.1": false, "198.18.0.2": true, "198.18.1.7": false, "198.18.1.8": true, "198.18.0.9": true} {
-		var w control.Why
-		if err := running().Get(ctx, "/v1/why", url.Values{"prefix": {addr}}, &w); err != nil || w.Decision.Drop != drop {
-			t.Errorf("%s: drop %v, want %v: %s, %v", addr, w.Decision.Drop, drop, w.Words, err)
-		}
-		if addr == "198.18.0.1" && (len(w.History) < 2 || w.History[0].Who != "ann (uid 7)" || w.History[0].Action != "unblock" || w.History[0].Detail != "a customer") {
-			t.Errorf("history: %+v", w.History)
-		}
+
+	why, err := second.why("198.18.0.1")
+	if err != nil || len(why.History) < 2 {
+		t.Fatalf("history = %+v, %v, want a block and an unblock", why.History, err)
+	}
+	if got := why.History[0]; got.Who != "ann (uid 7)" || got.Action != "unblock" || got.Detail != "a customer" {
+		t.Errorf("newest audit record = %+v, want ann's unblock for a customer", got)
 	}
 	if left, err := offline.Orders(dir); err != nil || len(left) > 0 {
-		t.Errorf("commands are still pending: %v, %v", left, err)
+		t.Errorf("pending commands = %v, %v, want none", left, err)
 	}
 }

@@ -3,14 +3,12 @@ package daemon
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"io"
 	"net"
 	"net/netip"
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/mxshield/mxshield/agent/cmdline"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
 	"github.com/mxshield/mxshield/agent/internal/ops/check"
@@ -33,34 +31,46 @@ func init() {
 }
 
 func operatorCommands(stdout, terminal io.Writer, onUsage cli.OnUsageErrorFunc) []*cli.Command {
-	return []*cli.Command{
-		{Name: "check", Usage: "validate the config and show the effective settings, without changing anything", OnUsageError: onUsage, Flags: []cli.Flag{
+	checkCommand := &cli.Command{
+		Name:  "check",
+		Usage: "validate the config and show the effective settings, without changing anything",
+		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "config-only", Usage: "validate only the config file, and print nothing if it is valid"},
-			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Value: "table", Usage: "print the result as `FORMAT`: table or json"},
-		}, Action: func(x *cli.Context) error { return runCheck(x, stdout) }},
-		replay.Command(stdout, terminal, onUsage),
+			&cli.StringFlag{
+				Name:    "output",
+				Aliases: []string{"o"},
+				Value:   "table",
+				Usage:   "print the result as `FORMAT`: table or json",
+			},
+		},
+		OnUsageError: onUsage,
+		Action:       func(c *cli.Context) error { return runCheck(c, stdout) },
 	}
+	return []*cli.Command{checkCommand, replay.Command(stdout, terminal, onUsage)}
 }
 
 // runCheck implements the check command.
-func runCheck(x *cli.Context, stdout io.Writer) error {
+func runCheck(c *cli.Context, stdout io.Writer) error {
 	text := stdout
-	switch format := x.String("output"); {
-	case x.NArg() > 0:
-		return unknownCommandError(x)
+	format := c.String("output")
+	switch {
+	case c.NArg() > 0:
+		return unknownCommandError(c)
 	case format == "json":
 		text = io.Discard
 	case format != "table":
-		return cmdline.UsageError{Err: fmt.Errorf("invalid output format %.20q: use table or json", format)}
+		return usageErrorf("invalid output format %.20q: use table or json", format)
 	}
+
 	var report check.Report
-	cfg, err := config.Read(x.String("config"), x.IsSet("config"))
-	if err == nil && !x.Bool("config-only") {
-		report, err = check.Run(x.Context, cfg, x.String("config"), text)
+	cfg, err := config.Read(c.String("config"), c.IsSet("config"))
+	if err == nil && !c.Bool("config-only") {
+		report, err = check.Run(c.Context, cfg, c.String("config"), text)
 	}
-	if x.String("output") == "json" {
-		if werr := report.WriteJSON(stdout, err); werr != nil {
-			return werr
+
+	if format == "json" {
+		if writeErr := report.WriteJSON(stdout, err); writeErr != nil {
+			return writeErr
 		}
 	}
 	return err
@@ -71,16 +81,17 @@ func listenAddrs(cfg *config.Config) (list []net.Addr) {
 	both := func(addr netip.AddrPort) {
 		list = append(list, net.UDPAddrFromAddrPort(addr), net.TCPAddrFromAddrPort(addr))
 	}
-	if p := cfg.DNS.Publish; p != nil {
-		both(p.Listen)
+
+	if publish := cfg.DNS.Publish; publish != nil {
+		both(publish.Listen)
 	}
-	if c := cfg.Cluster; c != nil {
-		if addr, err := gossip.ParseBind(cmp.Or(c.Bind, "0.0.0.0")); err == nil { // cannot fail: the config is validated
-			both(addr)
-		}
+	if cluster := cfg.Cluster; cluster != nil {
+		addr, _ := gossip.ParseBind(cmp.Or(cluster.Bind, "0.0.0.0")) // cannot fail: the config is validated
+		both(addr)
 	}
-	for _, l := range cfg.Logs.Inputs {
-		if addr, err := netip.ParseAddrPort(l.Syslog); err == nil { // other syslog addresses are Unix socket paths
+
+	for _, input := range cfg.Logs.Inputs {
+		if addr, err := netip.ParseAddrPort(input.Syslog); err == nil { // other syslog addresses are Unix socket paths
 			list = append(list, net.UDPAddrFromAddrPort(addr))
 		}
 	}

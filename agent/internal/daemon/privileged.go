@@ -1,8 +1,3 @@
-// This file implements the two commands that the systemd units run as root, outside the agent's sandbox.
-// `mxshield-agent own` transfers ownership of the agent's files to the agent's user. `mxshield-agent hook` runs a
-// configured hook, writes the cluster key or inspects containers; see package privsep.
-//
-// Both commands trust only the root-owned config, and nothing that the agent can write.
 package daemon
 
 import (
@@ -18,6 +13,8 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/urfave/cli/v2"
+
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
@@ -29,6 +26,29 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
+// This file implements the two commands that the systemd units run as root, outside the agent's sandbox.
+// `mxshield-agent own` transfers ownership of the agent's files to the agent's user. `mxshield-agent hook` runs a
+// configured hook, writes the cluster key or inspects containers; see package privsep.
+//
+// Both commands trust only the root-owned config, and nothing that the agent can write.
+
+func privilegedCommands() []*cli.Command {
+	return []*cli.Command{
+		{
+			Name:   "own",
+			Hidden: true,
+			Usage:  "make the agent's user the owner of the state files and pinned BPF objects",
+			Action: func(c *cli.Context) error { return chownAgentFiles(c.String("config"), c.IsSet("config")) },
+		},
+		{
+			Name:   "hook",
+			Hidden: true,
+			Usage:  "run a configured hook on behalf of the agent, reading the request from standard input",
+			Action: func(c *cli.Context) error { return serveHook(c.Context, os.Stdin, c.String("config")) },
+		},
+	}
+}
+
 // rootConfigBackup is the path of a root-owned copy of the last valid config. The commands that run as root use it if
 // the config file becomes invalid. The unprivileged agent keeps its own, separate backup.
 const rootConfigBackup = "/var/lib/mxshield-hook/mxshield.yaml"
@@ -37,30 +57,35 @@ const rootConfigBackup = "/var/lib/mxshield-hook/mxshield.yaml"
 // from the owner of the systemd unit's state directory. The files belong to root after an upgrade from 0.2.0 or after
 // the agent was run manually. The cluster key file keeps its owner, which configuration management may set.
 func chownAgentFiles(path string, explicit bool) error {
-	state, _, _ := strings.Cut(os.Getenv("STATE_DIRECTORY"), ":")
-	fi, err := os.Stat(state)
+	state := stateDirectory()
+	info, err := os.Stat(state)
 	if err != nil {
-		return hint.New("do not run this command manually; the systemd unit runs it", "cannot determine the agent's user: %w", err)
+		return hint.New("do not run this command manually; the systemd unit runs it",
+			"cannot determine the agent's user: %w", err)
 	}
-	uid := int(fi.Sys().(*syscall.Stat_t).Uid)
-	gid := int(fi.Sys().(*syscall.Stat_t).Gid)
+	uid := int(info.Sys().(*syscall.Stat_t).Uid)
+	gid := int(info.Sys().(*syscall.Stat_t).Gid)
+
 	cfg, valid, err := readTrustedConfig(path, explicit)
 	if valid != nil {
 		err = saveRootConfigBackup(valid)
 	}
+
 	err = errors.Join(err,
 		privsep.MkdirAll(cfg.Pins, 0o700), // the agent lacks permission to create this directory
 		privsep.ChownTree(cfg.Pins, uid, gid, bpf.IsPin),
 		privsep.ChownTree(state, uid, gid, nil),
 		makeSyslogGroupDirs(cfg.Logs.Inputs, uid),
 	)
-	switch dir := filepath.Dir(cfg.StatePath); {
+
+	// The state file may be outside the unit's state directory.
+	dir := filepath.Dir(cfg.StatePath)
+	switch {
 	case strings.HasPrefix(dir+"/", state+"/"):
 		return err
 	case strings.Contains(filepath.Base(dir), "mxshield"): // a dedicated directory, not a shared one such as /srv
-		return errors.Join(err, privsep.ChownTree(dir, uid, gid, func(name string) bool {
-			return isStateFile(name, filepath.Base(cfg.StatePath))
-		}))
+		isOurs := func(name string) bool { return isStateFile(name, filepath.Base(cfg.StatePath)) }
+		return errors.Join(err, privsep.ChownTree(dir, uid, gid, isOurs))
 	}
 	return errors.Join(err, privsep.ChownTree(cfg.StatePath, uid, gid, nil))
 }
@@ -74,29 +99,32 @@ var markerTempFile = regexp.MustCompile(`^(\.` + control.MarkerName + `[0-9]+$|`
 
 // isStateFile reports whether the agent or mxshieldctl creates a directory entry with this name next to the state file.
 func isStateFile(name, state string) bool {
-	if name == state || name == state+".new" || name == control.MarkerName || name == store.FeedDir {
+	switch name {
+	case state, state + ".new", control.MarkerName, store.FeedDir:
 		return true
 	}
-	return strings.HasPrefix(name, state+".corrupt-") || markerTempFile.MatchString(name) || offlineCommandFile.MatchString(name)
+	isQuarantined := strings.HasPrefix(name, state+".corrupt-")
+	return isQuarantined || markerTempFile.MatchString(name) || offlineCommandFile.MatchString(name)
 }
 
 // makeSyslogGroupDirs creates a directory for each syslog socket that must belong to a configured group. In that
 // directory, the agent can create such a socket without being a member of the group; see syslog.GroupDir. Granting the
 // agent CAP_CHOWN instead would be equivalent to granting it root, because it could then take over files in /sys.
 func makeSyslogGroupDirs(logs []config.Log, uid int) (err error) {
-	for _, l := range logs {
-		if l.Group == "" || filepath.Dir(l.Syslog) != os.Getenv("RUNTIME_DIRECTORY") {
+	for _, input := range logs {
+		if input.Group == "" || filepath.Dir(input.Syslog) != os.Getenv("RUNTIME_DIRECTORY") {
 			continue
 		}
-		g, gerr := user.LookupGroup(l.Group)
-		if gerr != nil {
+
+		group, groupErr := user.LookupGroup(input.Group)
+		if groupErr != nil {
 			continue // the agent reports the unknown group
 		}
-		gid, gerr := strconv.Atoi(g.Gid)
-		if gerr == nil {
-			gerr = privsep.MakeGroupDir(syslog.GroupDir(l.Syslog, l.Group), uid, gid)
+		gid, groupErr := strconv.Atoi(group.Gid)
+		if groupErr == nil {
+			groupErr = privsep.MakeGroupDir(syslog.GroupDir(input.Syslog, input.Group), uid, gid)
 		}
-		err = errors.Join(err, gerr)
+		err = errors.Join(err, groupErr)
 	}
 	return err
 }
@@ -109,6 +137,7 @@ func serveHook(ctx context.Context, conn io.ReadWriter, path string) error {
 		if err != nil {
 			return perms, err
 		}
+
 		perms.Programs = []string{cfg.Notify.Command, cfg.Hooks.Listing, cfg.Hooks.Account, cfg.Hooks.Unlock}
 		perms.InspectContainers = func() (any, []*os.File, error) { return containers.Inspect(ctx, cfg.Ports) }
 		if cfg.Cluster != nil && cfg.Cluster.KeyFile != "" {
@@ -128,7 +157,8 @@ func serveHook(ctx context.Context, conn io.ReadWriter, path string) error {
 // invalid, it uses the same fallbacks as the agent. The second result is the text of the file, or nil if the file is
 // invalid.
 func readTrustedConfig(path string, explicit bool) (cfg *config.Config, valid []byte, err error) {
-	if _, err = privsep.ResolveTrusted(path, 0); errors.Is(err, os.ErrNotExist) {
+	_, err = privsep.ResolveTrusted(path, 0)
+	if errors.Is(err, os.ErrNotExist) {
 		path = "" // ignore a file created after the ownership check
 	} else if err != nil {
 		return config.Default(), nil, fmt.Errorf("the config must be writable only by root: %w", err)
@@ -136,10 +166,13 @@ func readTrustedConfig(path string, explicit bool) (cfg *config.Config, valid []
 	if path == "" && !explicit {
 		return config.Default(), []byte{}, nil
 	}
+
 	if cfg, err = config.Read(path, true); err == nil {
 		valid, err = os.ReadFile(path)
 		return cfg, valid, err
 	}
+
+	// The file is invalid.
 	if cfg, err = config.Read(rootConfigBackup, true); err == nil {
 		return cfg, nil, nil
 	}

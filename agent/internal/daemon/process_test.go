@@ -3,10 +3,12 @@ package daemon
 import (
 	"context"
 	"fmt"
+	"net/url"
 	"os"
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -21,10 +23,42 @@ func TestAgentChild(t *testing.T) {
 	if conf == "" {
 		return // this is not the child process of another test
 	}
+
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
 	if code := run(ctx, []string{"mxshield-agent", "--config", conf, "run"}, os.Stdout, os.Stderr); code != 0 {
-		t.Errorf("exit %d", code)
+		t.Errorf("the agent exited with code %d, want 0", code)
+	}
+}
+
+func writeFile(t *testing.T, path, text string) {
+	t.Helper()
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// appendFile appends text to a file, which it creates if necessary.
+func appendFile(t *testing.T, path, text string) {
+	t.Helper()
+	f, err := os.OpenFile(path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+
+	if _, err := f.WriteString(text); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// wantContains checks that text contains each of the parts.
+func wantContains(t *testing.T, what, text string, parts ...string) {
+	t.Helper()
+	for _, part := range parts {
+		if !strings.Contains(text, part) {
+			t.Errorf("%s = %q, want it to contain %q", what, text, part)
+		}
 	}
 }
 
@@ -37,30 +71,41 @@ type agentProcess struct {
 	output tailBuffer
 }
 
+// startAgent starts an agent that keeps its files in dir. logs holds the YAML items of its logs key.
 func startAgent(t *testing.T, dir, logs string) *agentProcess {
 	t.Helper()
 	return startAgentAt(t, dir, filepath.Join(dir, "state.db"), logs)
 }
 
+// startAgentAt is like startAgent, with the state file at another path.
 func startAgentAt(t *testing.T, dir, state, logs string) *agentProcess {
 	t.Helper()
+	const format = `dry_run: true
+weights: {unknown_recipient: 2, auth_failure: 2}
+state: %[1]s
+socket: %[2]s/sock
+pins: %[2]s/pins
+dns: {resolvers: [%[3]q]}
+`
+	a := startAgentWithConfig(t, dir, "logs:\n"+logs+fmt.Sprintf(format, state, dir, agenttest.EmptyDNS(t)))
+	a.state = state
+	return a
+}
+
+// startAgentWithConfig starts an agent whose config must put the control socket at dir/sock.
+func startAgentWithConfig(t *testing.T, dir, text string) *agentProcess {
+	t.Helper()
 	conf := filepath.Join(dir, "conf.yaml")
-	text := fmt.Sprintf("logs:\n%sdry_run: true\nweights: {unknown_recipient: 2, auth_failure: 2}\nstate: %s\nsocket: %s/sock\npins: %s/pins\ndns: {resolvers: [%q]}\n", logs, state, dir, dir, agenttest.EmptyDNS(t))
-	if err := os.WriteFile(conf, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, conf, text)
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
-	a := &agentProcess{
-		t:     t,
-		dir:   dir,
-		state: state,
-		cmd:   exec.Command(self, "-test.run=^TestAgentChild$", "-test.timeout=0"),
-	}
+
+	a := &agentProcess{t: t, dir: dir, cmd: exec.Command(self, "-test.run=^TestAgentChild$", "-test.timeout=0")}
 	a.cmd.Env = append(os.Environ(), "AGENT_TEST_RUN="+conf)
-	a.cmd.Stdout, a.cmd.Stderr = &a.output, &a.output
+	a.cmd.Stdout = &a.output
+	a.cmd.Stderr = &a.output
 	if err := a.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -77,9 +122,26 @@ func (a *agentProcess) signalAndWait(s os.Signal) error {
 	return a.cmd.Wait()
 }
 
+// stop ends the agent with SIGTERM, and checks that it exits successfully.
+func (a *agentProcess) stop() {
+	a.t.Helper()
+	if err := a.signalAndWait(syscall.SIGTERM); err != nil {
+		a.t.Fatalf("stopping the agent: %v\n%s", err, a.output.b)
+	}
+}
+
+func (a *agentProcess) client() *control.Client {
+	return control.NewClient(filepath.Join(a.dir, "sock"), 5*time.Second)
+}
+
 func (a *agentProcess) status() (s control.Status, err error) {
-	err = control.NewClient(filepath.Join(a.dir, "sock"), 5*time.Second).Get(context.Background(), "/v1/status", nil, &s)
+	err = a.client().Get(context.Background(), "/v1/status", nil, &s)
 	return s, err
+}
+
+func (a *agentProcess) why(prefix string) (w control.Why, err error) {
+	err = a.client().Get(context.Background(), "/v1/why", url.Values{"prefix": {prefix}}, &w)
+	return w, err
 }
 
 // awaitStatus polls the status until ok returns true.
@@ -101,10 +163,10 @@ func (a *agentProcess) awaitStatus(what string, ok func(*control.Status) bool) c
 // A tailBuffer keeps the last 1200 bytes written to it.
 type tailBuffer struct{ b []byte }
 
-func (l *tailBuffer) Write(p []byte) (int, error) {
-	l.b = append(l.b, p...)
-	if cut := len(l.b) - 1200; cut > 0 {
-		l.b = append(l.b[:0], l.b[cut:]...)
+func (tb *tailBuffer) Write(p []byte) (int, error) {
+	tb.b = append(tb.b, p...)
+	if cut := len(tb.b) - 1200; cut > 0 {
+		tb.b = append(tb.b[:0], tb.b[cut:]...)
 	}
 	return len(p), nil
 }

@@ -3,7 +3,6 @@ package daemon
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"reflect"
 	"slices"
 	"strings"
@@ -22,19 +21,23 @@ import (
 func (m *maintenance) reload(ctx context.Context) {
 	sdNotify(m.log, sdnotify.Reloading)
 	defer sdNotify(m.log, sdnotify.Ready)
+
 	cfg, err := m.configFile.read()
 	if err != nil {
 		m.warnings.Warn("config", "config reload failed, so the agent keeps its running config", err)
 		return
 	}
+
 	m.warnings.Set("config", m.configFile.fallbackReason, nil) // only a restart clears the fallback warning
 	m.warnings.Clear("reload")
-	summary := describeReload(m.configFile.runningConfig.SplitChanges(cfg))
+	applied, needRestart := m.configFile.runningConfig.SplitChanges(cfg)
+	summary := describeReload(applied, needRestart)
 	m.configFile.recordReload(cfg)
 	m.log.Info(summary)
 	sdNotify(m.log, sdnotify.Statusf("%s", summary))
+
 	next := m.cfg.Reloaded(cfg)
-	if next.Limits != m.cfg.Limits || !reflect.DeepEqual(next.Logs.Formats, m.cfg.Logs.Formats) || next.DryRun != m.cfg.DryRun || next.DNS.DetectLists != m.cfg.DNS.DetectLists || m.core.DNSLists.Engine() == nil && len(next.DNS.Lists) > 0 {
+	if m.needsInProcessRestart(next) {
 		m.log.Info("restarting in-process to apply the config; blocks stay in force")
 		select {
 		case m.restartRequests <- next:
@@ -44,6 +47,15 @@ func (m *maintenance) reload(ctx context.Context) {
 	}
 	m.applyConfig(ctx, next)
 	m.configFile.warnIfOutdated(m.warnings)
+}
+
+// needsInProcessRestart reports whether next has changes that the running components cannot take over.
+func (m *maintenance) needsInProcessRestart(next *config.Config) bool {
+	changesFilter := next.Limits != m.cfg.Limits || next.DryRun != m.cfg.DryRun
+	changesFormats := !reflect.DeepEqual(next.Logs.Formats, m.cfg.Logs.Formats)
+	changesDetection := next.DNS.DetectLists != m.cfg.DNS.DetectLists
+	addsFirstDNSBL := m.core.DNSLists.Engine() == nil && len(next.DNS.Lists) > 0
+	return changesFilter || changesFormats || changesDetection || addsFirstDNSBL
 }
 
 // describeReload lists the keys that a reload applied and those that need a restart.
@@ -62,15 +74,19 @@ func describeReload(applied, needRestart []string) string {
 func (m *maintenance) applyConfig(ctx context.Context, next *config.Config) {
 	was := m.cfg
 	m.cfg = next
+
 	m.core.AllowlistRules.Configure(next.Allow)
 	m.core.DNSAllowlist.Configure(next.DNSAllows)
-	if !slices.Equal(was.OwnDomains, next.OwnDomains) {
+
+	ownDomainsChanged := !slices.Equal(was.OwnDomains, next.OwnDomains)
+	if ownDomainsChanged {
 		m.core.OwnMXs.Configure(next.OwnDomains)
 		m.core.Containers.SetOwnDomains(next.OwnDomains)
 	}
-	if !slices.Equal(was.OwnDomains, next.OwnDomains) || !reflect.DeepEqual(was.Traps, next.Traps) {
+	if ownDomainsChanged || !reflect.DeepEqual(was.Traps, next.Traps) {
 		m.core.Pipeline.SetTraps(next.Traps, next.OwnDomains)
 	}
+
 	m.core.RereadMTASettings(ctx)
 	m.core.DNSLists.Reload(next.DNS.Lists)
 	m.features.Reload(next)
@@ -81,6 +97,7 @@ func (m *maintenance) applyConfig(ctx context.Context, next *config.Config) {
 
 // rollBackReload records that the agent could not start with the reloaded config, and reverts to the previous one.
 func (f *configFile) rollBackReload(err error) {
-	f.reloadFailure = fmt.Sprintf("the agent could not start with the reloaded config and has reverted to the previous config: %s", hint.Text(err))
+	f.reloadFailure = "the agent could not start with the reloaded config and has reverted to the previous config: " +
+		hint.Text(err)
 	f.runningConfig = f.previousConfig
 }

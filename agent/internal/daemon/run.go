@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -35,9 +36,11 @@ func Serve(ctx context.Context, cfg *config.Config, log *slog.Logger) error {
 // and reverts to the previous one if the restart fails.
 func serve(ctx context.Context, cfg *config.Config, conf *configFile, log *slog.Logger) error {
 	defer signals.DelayExit()() // saving the state can take longer than a second
+
 	hup := make(chan os.Signal, 1)
 	signal.Notify(hup, syscall.SIGHUP) // register for SIGHUP first, because it terminates the process by default
 	defer signal.Stop(hup)
+
 	// Take over the sockets passed by systemd before starting any child process, which would otherwise inherit them.
 	sockets := fdstore.Receive(log, operations.listenAddrs(cfg)...)
 	var previous *config.Config
@@ -52,7 +55,8 @@ func serve(ctx context.Context, cfg *config.Config, conf *configFile, log *slog.
 			cfg = inst.nextConfig
 		case err != nil && !inst.started && previous != nil:
 			conf.rollBackReload(err)
-			previous, cfg = nil, previous
+			cfg = previous
+			previous = nil
 		default:
 			return err
 		}
@@ -69,36 +73,42 @@ type instance struct {
 
 // acquireExclusiveResources opens the resources that only one agent can hold: the control socket and the BPF objects.
 // The caller must close the listener, and the Shield if it is not nil.
-func acquireExclusiveResources(cfg *config.Config, sockets *fdstore.Sockets, log *slog.Logger) (o wiring.Options, admin net.Listener, err error) {
-	o = wiring.Options{
+func acquireExclusiveResources(
+	cfg *config.Config, sockets *fdstore.Sockets, log *slog.Logger,
+) (opts wiring.Options, admin net.Listener, err error) {
+	opts = wiring.Options{
 		Config:   cfg,
 		Log:      log,
 		Warnings: health.NewWarnings(log),
 		Panics:   health.NewPanics(log),
 		Sockets:  sockets,
 	}
-	if o.Node, err = os.Hostname(); err != nil || o.Node == "" {
-		o.Node = "localhost"
-	}
+
+	hostname, _ := os.Hostname()
+	opts.Node = cmp.Or(hostname, "localhost")
 	if cfg.Cluster != nil {
-		o.Node = cfg.Cluster.Name
+		opts.Node = cfg.Cluster.Name
 	}
+
 	// The control socket is opened first, because a second agent fails to open it and thus exits before changing
 	// anything.
-	if admin, err = control.Listen(cfg.Socket); err != nil {
-		return o, nil, err
+	admin, err = control.Listen(cfg.Socket)
+	if err != nil {
+		return opts, nil, err
 	}
-	if o.OffMarker, err = control.ReadMarker(filepath.Dir(cfg.StatePath)); err == nil {
+
+	opts.OffMarker, err = control.ReadMarker(filepath.Dir(cfg.StatePath))
+	if err == nil {
 		filter := filterOptions(cfg)
 		filter.Log = log
 		filter.HoldBudget = preaccept.HoldBudget(cfg.DNS.Lists)
-		o.Shield, err = datapath.OpenShield(filter, cfg.DryRun, o.Warnings)
+		opts.Shield, err = datapath.OpenShield(filter, cfg.DryRun, opts.Warnings)
 	}
 	if err != nil {
 		admin.Close()
-		return o, nil, err
+		return opts, nil, err
 	}
-	return o, admin, nil
+	return opts, admin, nil
 }
 
 // run constructs the components, restores the state that the previous agent saved, and starts the tasks. It returns
@@ -112,6 +122,8 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 	if o.Shield != nil {
 		defer o.Shield.Close()
 	}
+
+	// Construct the components.
 	panics := o.Panics
 	o.Resolver, err = resolve.New(resolve.Options{
 		Servers: cfg.DNS.Resolvers,
@@ -128,6 +140,7 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 		DiscoversLogs: cfg.Logs.AreDiscovered(),
 	})
 	defer o.Containers.Close()
+
 	base, err := wiring.NewBase(o)
 	if err != nil {
 		return err
@@ -137,6 +150,8 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 	if err != nil {
 		return err
 	}
+
+	// Restore the saved state, and only then attach the filter.
 	ops.LoadFeeds()
 	core.Resume(ctx)
 	ops.Resume()
@@ -146,6 +161,16 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 		return err
 	}
 
+	return inst.runTasks(ctx, core, ops, admin, &o, conf)
+
+}
+
+// runTasks runs the goroutines of the constructed agent until it must stop or restart, and then saves its state.
+func (inst *instance) runTasks(
+	ctx context.Context, core *wiring.Core, ops runningFeatures, admin net.Listener, o *wiring.Options, conf *configFile,
+) (err error) {
+	cfg := o.Config
+	log := o.Log
 	watchdog := newWatchdog(os.Getenv, func() { sdNotify(log, "WATCHDOG=1") })
 	maint := &maintenance{
 		core:            core,
@@ -158,7 +183,8 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 		watchdogProbe:   watchdog.maintenanceProbe,
 		restartRequests: make(chan *config.Config, 1),
 	}
-	running, stop := context.WithCancel(ctx)
+
+	// A panic in an operator feature restarts only that feature.
 	all := core.Tasks(watchdog.pipelineProbe, ops.RespondToPeer)
 	supervisor := health.NewSupervisor(o.Warnings, log)
 	for _, t := range ops.Tasks(admin) {
@@ -166,6 +192,8 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 			return supervisor.Run(ctx, t.Name, t.Run)
 		}})
 	}
+
+	running, stop := context.WithCancel(ctx)
 	var tasks sync.WaitGroup
 	failed := make(chan error, len(all))
 	for _, t := range all {
@@ -177,17 +205,21 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 	}
 	tasks.Go(func() { maint.run(running, inst.sighup) })
 	tasks.Go(func() { watchdog.run(running) })
+
 	sdNotify(log, sdnotify.Ready)
 	if conf != nil {
 		conf.onStarted(o.Warnings, log)
 	}
-	log.Info("agent started", "node", o.Node, "version", control.Version(), "blocks", core.Table.Count(time.Now()).Blocks, "dry_run", cfg.DryRun)
+	blocks := core.Table.Count(time.Now()).Blocks
+	log.Info("agent started", "node", o.Node, "version", control.Version(), "blocks", blocks, "dry_run", cfg.DryRun)
 	inst.started = true
+
 	select {
 	case <-ctx.Done():
 	case inst.nextConfig = <-maint.restartRequests:
 	case err = <-failed:
 	}
+
 	if inst.nextConfig == nil {
 		sdNotify(log, sdnotify.Stopping)
 	}
@@ -197,6 +229,7 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 	case inst.nextConfig = <-maint.restartRequests: // a second reload arrived during shutdown
 	default:
 	}
+
 	ops.Flush()
 	err = errors.Join(err, core.Save())
 	log.Info("agent stopped; blocks stay in force", "pins", cfg.Pins)

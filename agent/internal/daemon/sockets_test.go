@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"strings"
 	"testing"
 	"time"
 
@@ -18,31 +17,39 @@ import (
 func TestHelpdeskCanUnblockButNotBlock(t *testing.T) {
 	t.Parallel()
 	_, resolver, _ := resolvetest.Serve(t)
-	r := &reloadableAgent{t: t, dir: t.TempDir(), resolverAddr: resolver.Servers()[0].String()}
-	r.start("dry_run: true\n")
-	admin := control.NewClient(r.path("sock"), 30*time.Second)
-	helpdesk := control.NewClient(r.path("desk.sock"), 30*time.Second)
+	agent := &reloadableAgent{t: t, dir: t.TempDir(), resolverAddr: resolver.Servers()[0].String()}
+	agent.start("dry_run: true\n")
+
+	admin := control.NewClient(agent.path("sock"), 30*time.Second)
+	helpdesk := control.NewClient(agent.path("desk.sock"), 30*time.Second)
 	agenttest.Eventually(t, "the helpdesk socket is open", func() bool {
-		return control.IsListening(r.path("desk.sock"))
+		return control.IsListening(agent.path("desk.sock"))
 	})
+
 	block := control.BlockRequest{Prefix: "198.18.0.1"}
-	var refused *control.Error
-	if err := helpdesk.Post(t.Context(), "/v1/block", block, new(control.Done)); !errors.As(err, &refused) || refused.Status != http.StatusForbidden {
+	err := helpdesk.Post(t.Context(), "/v1/block", block, new(control.Done))
+	if rejection, ok := errors.AsType[*control.Error](err); !ok || rejection.Status != http.StatusForbidden {
 		t.Fatalf("block from the helpdesk socket: got %v, want status 403", err)
 	}
 	if err := admin.Post(t.Context(), "/v1/block", block, new(control.Done)); err != nil {
 		t.Fatal(err)
 	}
+
 	unblock := control.UnblockRequest{Prefixes: []string{"198.18.0.1"}, Allow: "30d", Ticket: "4711", Person: "alice"}
 	if err := helpdesk.Post(t.Context(), "/v1/unblock", unblock, new(control.Done)); err != nil {
 		t.Fatal(err)
 	}
-	var w control.Why
-	if err := helpdesk.Get(t.Context(), "/v1/why", url.Values{"prefix": {"198.18.0.1"}}, &w); err != nil {
+
+	var why control.Why
+	if err := helpdesk.Get(t.Context(), "/v1/why", url.Values{"prefix": {"198.18.0.1"}}, &why); err != nil {
 		t.Fatal(err)
 	}
 	who := control.DescribeUser(uint32(os.Getuid())) + ` for "alice"`
-	if w.Decision.Drop || len(w.History) != 3 || w.History[0].Who != who || !strings.Contains(w.History[0].Detail, "ticket 4711") {
-		t.Errorf("%s; history %+v", w.Words, w.History)
+	if why.Decision.Drop {
+		t.Errorf("after the unblock, why answers %q, want no block", why.Words)
 	}
+	if len(why.History) != 3 || why.History[0].Who != who {
+		t.Fatalf("history = %+v, want 3 records, the newest by %s", why.History, who)
+	}
+	wantContains(t, "detail of the newest record", why.History[0].Detail, "ticket 4711")
 }

@@ -24,10 +24,12 @@ type watchdog struct {
 // newWatchdog configures a watchdog from the environment variables described in sd_watchdog_enabled(3).
 func newWatchdog(getenv func(string) string, notify func()) watchdog {
 	w := watchdog{pipelineProbe: make(chan struct{}), maintenanceProbe: make(chan struct{}), sendKeepAlive: notify}
+
 	if pid := getenv("WATCHDOG_PID"); pid != "" && pid != strconv.Itoa(os.Getpid()) {
 		return w
 	}
-	if usec, err := strconv.ParseInt(getenv("WATCHDOG_USEC"), 10, 64); err == nil && usec > 0 {
+	usec, err := strconv.ParseInt(getenv("WATCHDOG_USEC"), 10, 64)
+	if err == nil && usec > 0 {
 		w.interval = time.Duration(usec) * time.Microsecond / 4
 	}
 	return w
@@ -37,6 +39,7 @@ func (w *watchdog) run(ctx context.Context) {
 	if w.interval == 0 {
 		return
 	}
+
 	tick := time.NewTicker(w.interval)
 	defer tick.Stop()
 	for {
@@ -45,6 +48,7 @@ func (w *watchdog) run(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
+
 		for _, loop := range []chan struct{}{w.pipelineProbe, w.maintenanceProbe} {
 			select {
 			case <-ctx.Done():
@@ -63,6 +67,7 @@ func sdNotify(log *slog.Logger, states ...string) {
 		return // systemd did not start the agent
 	}
 	defer n.Close()
+
 	if err := n.Notify(states...); err != nil {
 		log.Warn("cannot notify systemd", "error", err)
 	}

@@ -17,12 +17,14 @@ func TestWatchdogStopsNotifyingWhileLoopHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
+
 		var beats atomic.Int32
 		env := map[string]string{"WATCHDOG_USEC": "120000000", "WATCHDOG_PID": strconv.Itoa(os.Getpid())}
 		watchdog := newWatchdog(func(name string) string { return env[name] }, func() { beats.Add(1) })
 		go watchdog.run(ctx)
 		go new(pipeline.Pipeline).Run(ctx, make(chan stream.Batch), watchdog.pipelineProbe)
-		work := func() (hang func()) { // simulates the maintenance loop
+
+		startLoop := func() (hang func()) { // simulates the maintenance loop
 			ctx, hang := context.WithCancel(ctx)
 			go func() {
 				for {
@@ -35,23 +37,26 @@ func TestWatchdogStopsNotifyingWhileLoopHangs(t *testing.T) {
 			}()
 			return hang
 		}
-		in := func(pause time.Duration) int32 {
+		beatsIn := func(pause time.Duration) int32 {
 			beats.Store(0)
 			time.Sleep(pause)
 			synctest.Wait()
 			return beats.Load()
 		}
-		hang := work()
-		if n := in(10 * time.Minute); n < 10 {
-			t.Errorf("got %d notifications in ten minutes, too few for a two-minute timeout", n)
+
+		hang := startLoop()
+		if n := beatsIn(10 * time.Minute); n < 10 {
+			t.Errorf("got %d notifications in ten minutes, want at least 10 for a two-minute timeout", n)
 		}
+
 		hang()
-		if n := in(10 * time.Minute); n > 0 {
-			t.Errorf("got %d notifications while the maintenance loop hung", n)
+		if n := beatsIn(10 * time.Minute); n > 0 {
+			t.Errorf("got %d notifications while the maintenance loop hung, want none", n)
 		}
-		work()
-		if in(2*time.Minute) == 0 {
-			t.Error("no notification after the maintenance loop resumed")
+
+		startLoop()
+		if beatsIn(2*time.Minute) == 0 {
+			t.Error("no notification after the maintenance loop resumed, want one")
 		}
 	})
 }
@@ -59,9 +64,13 @@ func TestWatchdogStopsNotifyingWhileLoopHangs(t *testing.T) {
 // The watchdog must do nothing without systemd, or in a child process of the agent.
 func TestWatchdogIsOffWithoutSystemd(t *testing.T) {
 	t.Parallel()
-	for _, env := range []map[string]string{{}, {"WATCHDOG_USEC": "1000000", "WATCHDOG_PID": "1"}, {"WATCHDOG_USEC": "x"}} {
+	for _, env := range []map[string]string{
+		{},
+		{"WATCHDOG_USEC": "1000000", "WATCHDOG_PID": "1"},
+		{"WATCHDOG_USEC": "x"},
+	} {
 		w := newWatchdog(func(name string) string { return env[name] }, func() {
-			t.Error("the watchdog sent a notification")
+			t.Errorf("with the environment %v, the watchdog sent a notification, want none", env)
 		})
 		w.run(t.Context()) // must return immediately
 	}

@@ -54,6 +54,7 @@ func Open(t testing.TB, state []byte, options ...Option) *Agent {
 			t.Fatal(err)
 		}
 	}
+
 	dir := t.TempDir()
 	log := slog.New(slog.DiscardHandler)
 	cfg := config.Default()
@@ -62,7 +63,8 @@ func Open(t testing.TB, state []byte, options ...Option) *Agent {
 	cfg.Socket = filepath.Join(dir, "sock")
 	cfg.Logs.Inputs = []config.Log{{File: filepath.Join(dir, "mail.log")}}
 	must(os.WriteFile(cfg.Logs.Inputs[0].File, nil, 0o600))
-	o := wiring.Options{
+
+	opts := wiring.Options{
 		Config:   cfg,
 		Node:     "test",
 		Log:      log,
@@ -70,22 +72,26 @@ func Open(t testing.TB, state []byte, options ...Option) *Agent {
 		Panics:   health.NewPanics(log),
 	}
 	for _, apply := range options {
-		apply(&o)
+		apply(&opts)
 	}
+
 	if state != nil {
-		must(os.WriteFile(o.Config.StatePath, state, 0o600))
+		must(os.WriteFile(opts.Config.StatePath, state, 0o600))
 	}
+
 	var err error
-	if o.Resolver == nil {
-		o.Resolver, err = resolve.New(resolve.Options{Servers: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:1")}})
+	if opts.Resolver == nil {
+		unreachable := netip.MustParseAddrPort("127.0.0.1:1")
+		opts.Resolver, err = resolve.New(resolve.Options{Servers: []netip.AddrPort{unreachable}})
 		must(err)
-		t.Cleanup(o.Resolver.Close)
+		t.Cleanup(opts.Resolver.Close)
 	}
-	if o.Querier == nil {
-		o.Querier = o.Resolver
+	if opts.Querier == nil {
+		opts.Querier = opts.Resolver
 	}
-	a := &Agent{Options: o, options: options}
-	base, err := wiring.NewBase(o)
+
+	a := &Agent{Options: opts, options: options}
+	base, err := wiring.NewBase(opts)
 	must(err)
 	t.Cleanup(func() { base.State.Close() })
 	a.Core, a.Ops, err = wiring.NewWithOps(t.Context(), base)
@@ -123,6 +129,7 @@ func (a *Agent) Drops(addr string) bool {
 func (a *Agent) RunLookups(t testing.TB) (stop func()) {
 	ptr := func(ctx context.Context) { a.PTRLookups.Run(ctx, a.Driver.Submit) }
 	lists := func(ctx context.Context) { _ = a.DNSLists.Run(ctx, a.Driver.Submit) }
+
 	return Go(t, a.DNSAllowlist.Run, ptr, lists, func(ctx context.Context) {
 		for {
 			select {
@@ -142,6 +149,7 @@ func Go(t testing.TB, tasks ...func(context.Context)) (stop func()) {
 	for _, run := range tasks {
 		all.Go(func() { run(ctx) })
 	}
+
 	stop = sync.OnceFunc(func() {
 		cancel()
 		all.Wait()
@@ -150,8 +158,7 @@ func Go(t testing.TB, tasks ...func(context.Context)) (stop func()) {
 	return stop
 }
 
-// Eventually waits until ok reports true, and fails the test after a minute. The parameter named "what" describes the
-// condition in the failure message.
+// Eventually waits until ok reports true, and fails the test after a minute. what describes the condition.
 func Eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(time.Minute); !ok(); time.Sleep(5 * time.Millisecond) {

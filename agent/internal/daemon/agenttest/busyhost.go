@@ -3,6 +3,7 @@ package agenttest
 import (
 	"fmt"
 	"io"
+	"math"
 	"math/rand/v2"
 	"net/netip"
 	"os"
@@ -47,12 +48,13 @@ func (h *BusyHost) Close() {
 
 // Write appends a line to the named log. If the BusyHost has no directory, the line is only kept in memory.
 func (h *BusyHost) Write(log, text string) error {
-	line := time.Now().UTC().Format("2006-01-02T15:04:05.000000Z") + " mx1 " + text
+	line := time.Now().UTC().Format(timestampLayout) + " mx1 " + text
 	if h.dir == "" {
 		h.Lines = append(h.Lines, line)
 		h.Logs = append(h.Logs, log)
 		return nil
 	}
+
 	path := filepath.Join(h.dir, log)
 	if h.files[log] == nil {
 		f, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -66,6 +68,7 @@ func (h *BusyHost) Write(log, text string) error {
 	}
 	h.Lines = append(h.Lines, line)
 	h.Logs = append(h.Logs, log)
+
 	if h.Rotate && h.rnd.IntN(150) == 0 {
 		h.Rotations[log]++
 		err := os.Rename(path, fmt.Sprintf("%s.%d", path, 10_000-h.Rotations[log]))
@@ -94,40 +97,49 @@ func (h *BusyHost) Session() error {
 	// and on the login name of a failure. Also, if all known senders are rejected at the same time, the scorer assumes
 	// a problem on this host.
 	kind := h.rnd.IntN(4)
-	a := busySource(200*kind + h.rnd.IntN(200))
+	client := busySource(200*kind + h.rnd.IntN(200))
 	h.Sessions++
+
 	var err error
 	put := func(log, format string, args ...any) {
 		if err == nil {
 			err = h.Write(log, fmt.Sprintf(format, args...))
 		}
 	}
+
 	switch kind {
 	case 0:
 		for range 1 + h.rnd.IntN(3) {
-			put("mail.log", "postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <x@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.net> to=<x@example.org> proto=ESMTP helo=<h>", a)
+			put("mail.log", "postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <x@example.org>: "+
+				"Recipient address rejected: User unknown in virtual mailbox table; "+
+				"from=<s@example.net> to=<x@example.org> proto=ESMTP helo=<h>", client)
 		}
 		if h.rnd.IntN(3) == 0 {
 			put("mail.log", "last message repeated %d times", 1+h.rnd.IntN(3))
 		}
 	case 1:
-		put("mail.log", "postfix/smtpd[7]: 4%09X: client=unknown[%s]", h.Sessions, a)
+		put("mail.log", "postfix/smtpd[7]: 4%09X: client=unknown[%s]", h.Sessions, client)
 		// Many messages are in progress at once, so that whenever a test kills the agent, some message is only partly
 		// logged.
 		h.pendingMessages = append(h.pendingMessages, h.Sessions)
 		if len(h.pendingMessages) > 30 {
-			put("mail.log", "postfix/qmgr[8]: 4%09X: from=<s@example.net>, size=300, nrcpt=1 (queue active)", h.pendingMessages[0])
+			put("mail.log", "postfix/qmgr[8]: 4%09X: from=<s@example.net>, size=300, nrcpt=1 (queue active)",
+				h.pendingMessages[0])
 			h.pendingMessages = h.pendingMessages[1:]
 		}
 	case 2:
-		put("mail.log", "postfix/submission/smtpd[7]: warning: unknown[%s]: SASL LOGIN authentication failed: UGFzc3dvcmQ6, sasl_username=user%d@example.org", a, h.Sessions)
-		put("dovecot.log", "dovecot: auth: passwd-file(user%d@example.org,%s): Password mismatch", h.Sessions, a)
-		put("mail.log", "postfix/submission/smtpd[7]: disconnect from unknown[%s] ehlo=1 auth=0/1 quit=1 commands=2/3", a)
+		put("mail.log", "postfix/submission/smtpd[7]: warning: unknown[%s]: SASL LOGIN authentication failed: "+
+			"UGFzc3dvcmQ6, sasl_username=user%d@example.org", client, h.Sessions)
+		put("dovecot.log", "dovecot: auth: passwd-file(user%d@example.org,%s): Password mismatch", h.Sessions, client)
+		put("mail.log", "postfix/submission/smtpd[7]: disconnect from unknown[%s] "+
+			"ehlo=1 auth=0/1 quit=1 commands=2/3", client)
 	case 3:
 		for range 2 {
-			put("dovecot.log", "dovecot: auth: passwd-file(user%d@example.org,%s): Password mismatch", h.Sessions, a)
+			put("dovecot.log", "dovecot: auth: passwd-file(user%d@example.org,%s): Password mismatch",
+				h.Sessions, client)
 		}
-		put("dovecot.log", "dovecot: imap-login: Disconnected (auth failed, 2 attempts in 9 secs): user=<user%d@example.org>, method=PLAIN, rip=%s, lip=192.0.2.25, session=<abcd>", h.Sessions, a)
+		put("dovecot.log", "dovecot: imap-login: Disconnected (auth failed, 2 attempts in 9 secs): "+
+			"user=<user%d@example.org>, method=PLAIN, rip=%s, lip=192.0.2.25, session=<abcd>", h.Sessions, client)
 	}
 	return err
 }
@@ -137,46 +149,56 @@ func (h *BusyHost) Session() error {
 // interleaved.
 func BusyConfig() *config.Config {
 	cfg := config.Default()
-	cfg.Weights[maillog.UnknownRecipient], cfg.Weights[maillog.AuthFailure] = 2, 2
+	cfg.Weights[maillog.UnknownRecipient] = 2
+	cfg.Weights[maillog.AuthFailure] = 2
 	return cfg
 }
 
 // ScoreInOnePass scores all log lines in the order written and without restarts, as a reference for CompareScores.
 func (h *BusyHost) ScoreInOnePass(cfg *config.Config, seed uint64, now time.Time) *score.Scorer {
-	s := score.New(score.NewConfig(cfg.Scoring, seed))
-	p := maillog.New(maillog.Options{Seed: seed, MultipleLogs: true})
+	scorer := score.New(score.NewConfig(cfg.Scoring, seed))
+	parser := maillog.New(maillog.Options{Seed: seed, MultipleLogs: true})
+
 	var e maillog.Event
-	for i, l := range h.Lines {
-		p.SwitchLog(h.Logs[i], maillog.Auto)
-		if p.Parse([]byte(l), now, &e) {
-			s.Observe(&e, now)
+	for i, line := range h.Lines {
+		parser.SwitchLog(h.Logs[i], maillog.Auto)
+		if parser.Parse([]byte(line), now, &e) {
+			scorer.Observe(&e, now)
 		}
 	}
-	return s
+	return scorer
 }
 
-// CompareScores checks that got and want have the same scores for all sources. It returns the number of events in want.
-func CompareScores(t *testing.T, got func(netip.Addr, time.Time) (score.SourceStatus, bool), want *score.Scorer, now time.Time) (events int) {
+// CompareScores checks that lookup and the reference have the same scores for all sources. It returns the number of
+// events in the reference.
+func CompareScores(
+	t *testing.T, lookup func(netip.Addr, time.Time) (score.SourceStatus, bool), reference *score.Scorer, now time.Time,
+) (events int) {
 	t.Helper()
 	var differing []string
 	for i := range BusySources {
-		a := busySource(i)
-		g, gok := got(a, now)
-		w, wok := want.Lookup(a, now)
-		for _, n := range w.Evidence.Counts {
+		source := busySource(i)
+		gotStatus, gotScored := lookup(source, now)
+		wantStatus, wantScored := reference.Lookup(source, now)
+		got, want := gotStatus.Evidence, wantStatus.Evidence
+		for _, n := range want.Counts {
 			events += int(n)
 		}
-		if gok != wok || g.Evidence.Counts != w.Evidence.Counts || g.Evidence.Accepted != w.Evidence.Accepted {
-			t.Errorf("%s: got %+v, %d accepted; want %+v, %d accepted", a, g.Evidence.Counts, g.Evidence.Accepted, w.Evidence.Counts, w.Evidence.Accepted)
+
+		if gotScored != wantScored || got.Counts != want.Counts || got.Accepted != want.Accepted {
+			t.Errorf("%s: got %+v, %d accepted; want %+v, %d accepted",
+				source, got.Counts, got.Accepted, want.Counts, want.Accepted)
 		}
-		if d := g.Evidence.Score - w.Evidence.Score; d > 0.02*w.Evidence.Score+0.02 || d < -0.02*w.Evidence.Score-0.02 {
-			differing = append(differing, fmt.Sprintf("%s: %.2f points; in one clean pass %.2f", a, g.Evidence.Score, w.Evidence.Score))
+		if math.Abs(got.Score-want.Score) > 0.02*want.Score+0.02 {
+			differing = append(differing, fmt.Sprintf("%s: %.2f points, want %.2f", source, got.Score, want.Score))
 		}
 	}
+
 	// Scores may differ for a few sources, because what the scorer has learned about the site depends on how the
 	// logs are interleaved. The event counts must always be equal.
 	if len(differing) > 2 {
-		t.Error(strings.Join(differing, "\n"))
+		t.Errorf("%d scores differ from one clean pass, want at most 2:\n%s",
+			len(differing), strings.Join(differing, "\n"))
 	}
 	return events
 }

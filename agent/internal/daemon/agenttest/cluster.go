@@ -73,9 +73,11 @@ func NewCluster(t *testing.T, serve ServeFunc) *Cluster {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	i := firstNetwork + networkCount.Add(1)
 	network := netip.PrefixFrom(netip.AddrFrom4([4]byte{127, 64 + byte(i>>8)%128, byte(i), 0}), 24)
 	c := &Cluster{Key: ClusterKey, Network: network, t: t, serve: serve, dir: dir, resolver: EmptyDNS(t)}
+
 	t.Cleanup(func() {
 		for _, n := range c.Nodes {
 			n.Stop()
@@ -114,6 +116,7 @@ func (c *Cluster) NewNode(extraConfig string) *Node {
 		extraConfig: extraConfig,
 		key:         c.Key,
 	}
+
 	if err := os.MkdirAll(n.Path(""), 0o755); err != nil {
 		c.t.Fatal(err)
 	}
@@ -153,6 +156,7 @@ func (n *Node) Serve(cfg *config.Config) {
 	done := make(chan error, 1)
 	n.stop = stop
 	n.done = done
+
 	log := slog.New(slog.NewTextHandler(&n.log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	go func() { done <- n.cluster.serve(ctx, cfg, log) }()
 }
@@ -207,10 +211,12 @@ func (n *Node) AppendLog(lines string) {
 // LogDictionaryAttack appends a dictionary attack from source, with count unknown recipients, to the node's mail log.
 func (n *Node) LogDictionaryAttack(source string, count int) {
 	n.t.Helper()
-	now := time.Now().UTC().Format("2006-01-02T15:04:05.000000Z")
+	now := time.Now().UTC().Format(timestampLayout)
 	var b strings.Builder
 	for i := range count {
-		fmt.Fprintf(&b, "%s mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <secret%d@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.net> to=<secret%d@example.org> proto=ESMTP helo=<h>\n", now, source, i, i)
+		fmt.Fprintf(&b, "%s mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: "+
+			"550 5.1.1 <secret%d@example.org>: Recipient address rejected: User unknown in virtual mailbox table; "+
+			"from=<s@example.net> to=<secret%[3]d@example.org> proto=ESMTP helo=<h>\n", now, source, i)
 	}
 	n.AppendLog(b.String())
 }
@@ -218,7 +224,7 @@ func (n *Node) LogDictionaryAttack(source string, count int) {
 // Deliver appends count accepted messages from source to the node's mail log.
 func (n *Node) Deliver(source string, count int) {
 	n.t.Helper()
-	now := time.Now().UTC().Format("2006-01-02T15:04:05.000000Z")
+	now := time.Now().UTC().Format(timestampLayout)
 	var b strings.Builder
 	for i := range count {
 		id := fmt.Sprintf("4%09X", i+1)
@@ -233,11 +239,21 @@ func (n *Node) Deliver(source string, count int) {
 func (n *Node) Config() *config.Config {
 	t := n.t
 	t.Helper()
-	text := fmt.Sprintf("logs: [{file: %s}]\ndry_run: true\nbig_senders: false\nstate: %s\nsocket: %s\npins: %s\ndns: {resolvers: [%q]}\n%s\n", n.Path("mail.log"), n.Path("state.db"), n.Path("sock"), n.Path("pins"), n.cluster.resolver, n.extraConfig)
+	const format = `logs: [{file: %[1]s/mail.log}]
+dry_run: true
+big_senders: false
+state: %[1]s/state.db
+socket: %[1]s/sock
+pins: %[1]s/pins
+dns: {resolvers: [%[2]q]}
+%[3]s
+`
+	text := fmt.Sprintf(format, n.Path(""), n.cluster.resolver, n.extraConfig)
 	cfg, err := config.Parse("test", []byte(text))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	cfg.Cluster = &config.Cluster{Name: n.Name, Bind: n.Bind, ShareBlocks: n.ShareBlocks}
 	if n.key != "" {
 		cfg.Cluster.KeyFile = n.Path("cluster.key")
@@ -247,9 +263,10 @@ func (n *Node) Config() *config.Config {
 			}
 		}
 	}
-	for _, o := range n.cluster.Nodes {
-		if o != n && !strings.HasSuffix(o.Bind, ":0") {
-			cfg.Cluster.Peers = append(cfg.Cluster.Peers, o.Bind)
+
+	for _, other := range n.cluster.Nodes {
+		if other != n && !strings.HasSuffix(other.Bind, ":0") {
+			cfg.Cluster.Peers = append(cfg.Cluster.Peers, other.Bind)
 		}
 	}
 	return cfg
@@ -261,10 +278,11 @@ func (n *Node) Stop() {
 	if n.stop == nil {
 		return
 	}
+
 	n.stop()
 	n.stop = nil
 	if err := <-n.done; err != nil {
-		n.t.Errorf("%s: %v", n.Name, err)
+		n.t.Errorf("%s: the agent stopped with the error %v, want none", n.Name, err)
 	}
 }
 
@@ -284,7 +302,7 @@ func (n *Node) Status() control.Status {
 	n.t.Helper()
 	s, err := n.TryStatus()
 	if err != nil {
-		n.t.Fatalf("%s: %v", n.Name, err)
+		n.t.Fatalf("%s: GET /v1/status: %v", n.Name, err)
 	}
 	return s
 }
@@ -293,7 +311,7 @@ func (n *Node) Status() control.Status {
 func (n *Node) Get(path string, q url.Values, v any) {
 	n.t.Helper()
 	if err := n.Client().Get(context.Background(), path, q, v); err != nil {
-		n.t.Fatalf("%s: %s: %v", n.Name, path, err)
+		n.t.Fatalf("%s: GET %s: %v", n.Name, path, err)
 	}
 }
 
@@ -301,7 +319,7 @@ func (n *Node) Get(path string, q url.Values, v any) {
 func (n *Node) Post(path string, req, v any) {
 	n.t.Helper()
 	if err := n.Client().Post(context.Background(), path, req, v); err != nil {
-		n.t.Fatalf("%s: %s: %v", n.Name, path, err)
+		n.t.Fatalf("%s: POST %s: %v", n.Name, path, err)
 	}
 }
 
@@ -349,14 +367,13 @@ func (n *Node) Await(what string, ok func() bool) {
 	n.t.Helper()
 	end := time.Now().Add(60 * time.Second)
 	for !ok() {
-		if n.done != nil {
-			select {
-			case err := <-n.done:
-				n.stop = nil
-				n.t.Fatalf("%s exited: %v", n.Name, err)
-			default:
-			}
+		select {
+		case err := <-n.done: // a nil channel, before the first start, is never ready
+			n.stop = nil
+			n.t.Fatalf("%s exited while waiting for %s: %v", n.Name, what, err)
+		default:
 		}
+
 		if time.Now().After(end) {
 			n.t.Fatalf("%s: timed out waiting for: %s", n.Name, what)
 		}

@@ -24,11 +24,11 @@ func WithSpamtrap(o *wiring.Options) {
 func Allow(rules ...string) Option {
 	return func(o *wiring.Options) {
 		for _, rule := range rules {
-			s, err := config.ParseDNSAllow(rule)
+			allow, err := config.ParseDNSAllow(rule)
 			if err != nil {
 				panic(err)
 			}
-			o.Config.DNSAllows = append(o.Config.DNSAllows, s)
+			o.Config.DNSAllows = append(o.Config.DNSAllows, allow)
 		}
 	}
 }
@@ -36,7 +36,8 @@ func Allow(rules ...string) Option {
 // Attacker returns the IP address of attacker number i in the lines from AttackLines. Each address is in a different
 // /24.
 func Attacker(i int) netip.Addr {
-	return netip.AddrFrom4([4]byte{byte(20 + i%60), byte(i / 60 % 251), byte(i / 60 / 251 % 251), byte(i / 60 / 251 / 251)})
+	rest := i / 60
+	return netip.AddrFrom4([4]byte{byte(20 + i%60), byte(rest % 251), byte(rest / 251 % 251), byte(rest / 251 / 251)})
 }
 
 // AttackLines returns one log line with a spamtrap hit for each of the n attackers that start at Attacker(from). One
@@ -44,7 +45,8 @@ func Attacker(i int) netip.Addr {
 func AttackLines(from, n int) (lines [][]byte) {
 	now := time.Now().UTC().Format("2006-01-02T15:04:05.000000+00:00")
 	for i := from; i < from+n; i++ {
-		lines = append(lines, fmt.Appendf(nil, "%s mx1 postfix/smtpd[9]: %s", now, rejectedRecipient(Attacker(i).String(), "trap")))
+		message := rejectedRecipient(Attacker(i).String(), "trap")
+		lines = append(lines, fmt.Appendf(nil, "%s mx1 postfix/smtpd[9]: %s", now, message))
 	}
 	return lines
 }
@@ -53,8 +55,9 @@ func AttackLines(from, n int) (lines [][]byte) {
 func UnknownRecipient(client string) string { return rejectedRecipient(client, "x") }
 
 func rejectedRecipient(client, user string) string {
-	return fmt.Sprintf("NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <%s@example.org>: Recipient address rejected: "+
-		"User unknown in virtual mailbox table; from=<s@example.com> to=<%[2]s@example.org> proto=ESMTP helo=<h>", client, user)
+	return fmt.Sprintf("NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <%s@example.org>: "+
+		"Recipient address rejected: User unknown in virtual mailbox table; "+
+		"from=<s@example.com> to=<%[2]s@example.org> proto=ESMTP helo=<h>", client, user)
 }
 
 // ProcessSMTPD processes the given Postfix smtpd messages as one batch of log lines with the current time.

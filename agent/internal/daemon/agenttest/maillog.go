@@ -7,6 +7,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
+// timestampLayout is the format of the timestamps in the generated logs, for times in UTC.
+const timestampLayout = "2006-01-02T15:04:05.000000Z"
+
 // A MailLog collects Postfix log lines for Agent.ProcessLog. The zero value is ready to use.
 type MailLog struct {
 	lines  [][]byte
@@ -15,7 +18,7 @@ type MailLog struct {
 
 // Printf adds a line. format begins with the name of the Postfix daemon, as in "smtpd[7]: ...".
 func (l *MailLog) Printf(at time.Time, format string, args ...any) {
-	line := at.UTC().AppendFormat(nil, "2006-01-02T15:04:05.000000Z")
+	line := at.UTC().AppendFormat(nil, timestampLayout)
 	l.lines = append(l.lines, fmt.Appendf(append(line, " mx1 postfix/"...), format, args...))
 }
 
@@ -49,8 +52,10 @@ func (l *MailLog) Submit(at time.Time, login, source, to string, delivered bool)
 		status = "dsn=5.1.1, status=bounced (host mail.example.net[192.0.2.25] said: 550 5.1.1 User unknown " +
 			"(in reply to RCPT TO command))"
 	}
+
 	l.Printf(at, "qmgr[8]: %s: from=<%s>, size=2000, nrcpt=1 (queue active)", id, login)
-	l.Printf(at, "smtp[9]: %s: to=<%s>, relay=mail.example.net[192.0.2.25]:25, delay=0.1, delays=0/0/0/0.1, %s", id, to, status)
+	l.Printf(at, "smtp[9]: %s: to=<%s>, relay=mail.example.net[192.0.2.25]:25, delay=0.1, delays=0/0/0/0.1, %s",
+		id, to, status)
 }
 
 // ProcessLog processes the lines of l as one batch, and removes them from l.

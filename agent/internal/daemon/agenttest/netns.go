@@ -15,26 +15,28 @@ import (
 func NewNetns(t *testing.T) {
 	t.Helper()
 	testenv.Require(t, testenv.Kernel)
+
 	runtime.LockOSThread() // never unlocked, so the thread and its namespace end with the goroutine
 	ns, err := netns.New()
 	if err != nil {
 		t.Fatal("cannot create a network namespace:", err)
 	}
 	t.Cleanup(func() { ns.Close() })
+
 	LinkUp(t, "lo")
 }
 
 // LinkUp brings the named interface up.
 func LinkUp(t *testing.T, name string) netlink.Link {
 	t.Helper()
-	l, err := netlink.LinkByName(name)
+	link, err := netlink.LinkByName(name)
 	if err == nil {
-		err = netlink.LinkSetUp(l)
+		err = netlink.LinkSetUp(link)
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	return l
+	return link
 }
 
 // MountBPFFS mounts a BPF file system in which a test can pin BPF objects, and returns the mount point.
@@ -45,6 +47,7 @@ func MountBPFFS(t *testing.T) string {
 	if err := unix.Mount("bpf", dir, "bpf", 0, ""); err != nil {
 		t.Fatal("cannot mount a bpf file system:", err)
 	}
+
 	t.Cleanup(func() {
 		if err := unix.Unmount(dir, 0); err != nil {
 			t.Error(err)
@@ -60,6 +63,7 @@ func Veth(t *testing.T, name string) (send func([]byte) error) {
 		t.Fatal(err)
 	}
 	peer := LinkUp(t, "peer0").Attrs().Index
+
 	wire, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		t.Fatal(err)

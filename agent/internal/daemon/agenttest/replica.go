@@ -6,7 +6,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"sync"
 	"testing"
 	"time"
 
@@ -30,58 +29,56 @@ type Replica struct {
 // AddReplica starts a Replica that joins the node at the address peer.
 func (c *Cluster) AddReplica(name string, wire gossip.Wire, peer string) *Replica {
 	c.t.Helper()
-	o := &Replica{t: c.t, Table: block.New(block.Options{Origin: name})}
+	r := &Replica{t: c.t, Table: block.New(block.Options{Origin: name})}
 	key := filepath.Join(c.dir, name+".key")
 	err := os.WriteFile(key, []byte(ClusterKey+"\n"), 0o600)
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	o.Node, err = replica.New(replica.Options{
+
+	r.Node, err = replica.New(replica.Options{
 		Node:  name,
 		Clock: time.Now,
 		Rand:  rand.New(rand.NewPCG(1, 2)),
-		Net:   &o.net,
-		Table: o.Table,
+		Net:   &r.net,
+		Table: r.Table,
 		Wire:  wire.Max,
 	})
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	o.Gossip, err = gossip.Open(gossip.Options{
+
+	r.Gossip, err = gossip.Open(gossip.Options{
 		Name:    name,
 		Bind:    c.Addr(99) + ":0",
 		KeyFile: key,
 		Wire:    wire,
 		Version: "from the future",
 		Peers:   []string{peer},
-		Handler: o.Node.Receive,
-		Digest:  o.Node.Digest,
-		Merge:   o.Node.Receive,
+		Handler: r.Node.Receive,
+		Digest:  r.Node.Digest,
+		Merge:   r.Node.Receive,
 	})
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	o.net.Gossip.Store(o.Gossip)
-	ctx, stop := context.WithCancel(context.Background())
-	var wg sync.WaitGroup
-	wg.Go(func() {
+	r.net.Gossip.Store(r.Gossip)
+	c.t.Cleanup(func() { r.Gossip.Close() })
+
+	Go(c.t, func(ctx context.Context) {
 		for ctx.Err() == nil {
-			o.Node.Tick(time.Now())
+			r.Node.Tick(time.Now())
 			time.Sleep(50 * time.Millisecond)
 		}
 	})
-	c.t.Cleanup(func() {
-		stop()
-		wg.Wait()
-		o.Gossip.Close()
-	})
-	return o
+	return r
 }
 
 // Block adds a manual block of the prefix p.
-func (o *Replica) Block(p string) {
-	o.t.Helper()
-	if _, err := o.Table.Apply(block.Entry{Prefix: netip.MustParsePrefix(p), Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll}, time.Now()); err != nil {
-		o.t.Fatal(err)
+func (r *Replica) Block(p string) {
+	r.t.Helper()
+	entry := block.Entry{Prefix: netip.MustParsePrefix(p), Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll}
+	if _, err := r.Table.Apply(entry, time.Now()); err != nil {
+		r.t.Fatal(err)
 	}
 }

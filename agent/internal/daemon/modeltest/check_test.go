@@ -29,7 +29,8 @@ func (n *node) check() error {
 func (n *node) checkAddress(a netip.Addr) error {
 	got := n.filter.closedPorts(a)
 	want, mayBeOpen := n.model.closedPorts(single(a))
-	if got != want && !(mayBeOpen && got == noPorts) {
+	isPermittedOpen := mayBeOpen && got == noPorts
+	if got != want && !isPermittedOpen {
 		return fmt.Errorf("the filter closes %v to %v, want %v", got, a, want)
 	}
 
@@ -60,6 +61,7 @@ func (n *node) checkList() error {
 			got = append(got, describeBlock(row.Origin, row.Prefix, portsOf(row.Scope), row.Until))
 		}
 	}
+
 	for _, e := range n.model.entries {
 		closed, mayBeOpen := n.model.closedPorts(e.prefix)
 		if e.isBlock() && n.model.applies(e, e.prefix) && closed != noPorts && !mayBeOpen {

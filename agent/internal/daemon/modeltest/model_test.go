@@ -52,6 +52,14 @@ func (e *entry) isBlock() bool { return e.kind == manualBlock || e.isAutomatic()
 
 func (e *entry) isLive() bool { return e.until.IsZero() || time.Now().Before(e.until) }
 
+// takesPrecedenceOver reports whether e is more specific than other or, for the same prefix, newer.
+func (e *entry) takesPrecedenceOver(other *entry) bool {
+	if e.prefix == other.prefix {
+		return e.created.After(other.created)
+	}
+	return e.prefix.Bits() > other.prefix.Bits()
+}
+
 // cancels reports whether e ends old for the addresses that both cover (replication.md).
 func (e *entry) cancels(old *entry) bool {
 	isNewer := e.created.After(old.created)
@@ -210,7 +218,7 @@ func (m *model) manualEntry(p netip.Prefix) (best *entry) {
 		if !m.applies(e, p) {
 			continue
 		}
-		if best == nil || e.prefix.Bits() > best.prefix.Bits() || e.prefix == best.prefix && e.created.After(best.created) {
+		if best == nil || e.takesPrecedenceOver(best) {
 			best = e
 		}
 	}
@@ -265,7 +273,7 @@ func (m *model) closedPorts(p netip.Prefix) (closed ports, mayBeOpen bool) {
 	return closed, m.isNamed(p, domainRule)
 }
 
-// isExempt reports whether an address must cause no block (scoring.md, Exemptions).
+// isExempt reports whether an address must cause no block (rules.md, Exemptions).
 func (m *model) isExempt(a netip.Addr) bool {
 	p := single(a)
 	manual := m.manualEntry(p)
@@ -280,31 +288,31 @@ func (m *model) needsBlock(a netip.Addr, wanted ports) bool {
 	return closed < wanted && !m.isExempt(a)
 }
 
-// offend records enough offences of a client to reach the threshold (scoring.md, Block duration).
+// offend records enough offences of a client to reach the threshold (rules.md, Block duration).
 func (m *model) offend(a netip.Addr, closes ports) {
-	r := m.record(sourceOf(a))
+	client := m.record(sourceOf(a))
 	if closes == port25 {
-		r.lastDictionary = time.Now()
+		client.lastDictionary = time.Now()
 		m.hasRejectedRecipient = true
 	} else {
-		r.hasFailedLogins = true
+		client.hasFailedLogins = true
 	}
 	if !m.needsBlock(a, closes) {
 		return
 	}
 
-	b := entry{kind: scoredBlock, prefix: sourceOf(a), ports: closes}
-	if closed, _ := m.closedPorts(b.prefix); m.isKnown(a) || closed >= closes {
-		b.prefix = single(a) // the scenarios have too few addresses for a block of a shared /64
+	blocked := entry{kind: scoredBlock, prefix: sourceOf(a), ports: closes}
+	if closed, _ := m.closedPorts(blocked.prefix); m.isKnown(a) || closed >= closes {
+		blocked.prefix = single(a) // the scenarios have too few addresses for a block of a shared /64
 	}
-	b.until = time.Now().Add(min(3*day<<r.blocks, 7*day))
+	blocked.until = time.Now().Add(min(3*day<<client.blocks, 7*day))
 
-	if lifted := m.liftedBlock(b.prefix); lifted == nil || lifted.ports < closes {
-		r.blocks++
-	} else if lifted.until.Before(b.until) {
-		b.until = lifted.until // probation.md: the original block resumes
+	if lifted := m.liftedBlock(blocked.prefix); lifted == nil || lifted.ports < closes {
+		client.blocks++
+	} else if lifted.until.Before(blocked.until) {
+		blocked.until = lifted.until // probation.md: the original block resumes
 	}
-	m.block(b, m.isKnown(a))
+	m.block(blocked, m.isKnown(a))
 }
 
 // block adds a block from scoring, which may extend one of the same prefix.
@@ -333,14 +341,15 @@ func (m *model) liftedBlock(p netip.Prefix) (longest *entry) {
 	for _, b := range m.find(p, (*entry).isLive) {
 		isLifted := m.has(p, func(e *entry) bool { return e.kind == lift && e.cancels(b) })
 		isUnblocked := m.has(p, func(e *entry) bool { return e.kind == unblock && e.cancels(b) })
-		if isLifted && !isUnblocked && (longest == nil || !b.until.Before(longest.until)) {
+		isLongest := longest == nil || !b.until.Before(longest.until)
+		if isLifted && !isUnblocked && isLongest {
 			longest = b
 		}
 	}
 	return longest
 }
 
-// offendTogether records offences from enough addresses, such as attacker, to block their network (scoring.md, Network
+// offendTogether records offences from enough addresses, such as attacker, to block their network (rules.md, Network
 // blocks and IPv6). neighbor is the only other client in the network.
 func (m *model) offendTogether(network netip.Prefix, attacker, neighbor netip.Addr) {
 	m.hasRejectedRecipient = true
@@ -393,7 +402,8 @@ func (m *model) trial(a netip.Addr) *entry {
 			by = e
 		}
 	}
-	if by == nil || closed == port25 && m.isInFeed(p) {
+	isHeldByFeed := closed == port25 && m.isInFeed(p)
+	if by == nil || isHeldByFeed {
 		return nil
 	}
 

@@ -110,7 +110,8 @@ func (w *world) run(steps []step) error {
 
 		err := s.action.run(w.nodes[s.node], s)
 		w.replicate()
-		if err := cmp.Or(err, errors.Join(w.nodes[0].check(), w.nodes[1].check())); err != nil {
+		mismatch := errors.Join(w.nodes[0].check(), w.nodes[1].check())
+		if err := cmp.Or(err, mismatch); err != nil {
 			return fmt.Errorf("%w\nafter these steps with %v:%s", err, w.scenario, &history)
 		}
 	}

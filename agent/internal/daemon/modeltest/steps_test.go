@@ -98,8 +98,9 @@ func (w *world) newName() string {
 
 func (w *world) logUnknownRecipients(log *agenttest.MailLog, client netip.Addr, count int) {
 	for range count {
-		log.Printf(time.Now(), "smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <%s>: Recipient address rejected: "+
-			"User unknown in virtual mailbox table; from=<s@example.com> to=<%[2]s> proto=ESMTP helo=<h>", client, w.newName())
+		log.Printf(time.Now(), "smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <%s>: "+
+			"Recipient address rejected: User unknown in virtual mailbox table; "+
+			"from=<s@example.com> to=<%[2]s> proto=ESMTP helo=<h>", client, w.newName())
 	}
 }
 
@@ -201,13 +202,13 @@ func (n *node) passTrial(s step) error {
 		return nil
 	}
 
-	c := trials.Connection{Peer: netip.AddrPortFrom(s.client, 40000), Port: 25, Service: maillog.ServiceMX}
+	conn := trials.Connection{Peer: netip.AddrPortFrom(s.client, 40000), Port: 25, Service: maillog.ServiceMX}
 	if closed == allPorts {
-		c.Port = 587
-		c.Service = maillog.ServiceSubmission
+		conn.Port = 587
+		conn.Service = maillog.ServiceSubmission
 	}
 	var effects engine.Effects
-	n.Engine.Step(&engine.Clock{Now: time.Now()}, engine.Attempt{Connection: c, IsOpen: true}, &effects)
+	n.Engine.Step(&engine.Clock{Now: time.Now()}, engine.Attempt{Connection: conn, IsOpen: true}, &effects)
 	isAdmitted := slices.ContainsFunc(effects.Trials.Grants, func(g trials.Grant) bool { return g.Duration > 0 })
 
 	earned := n.model.trial(s.client)
@@ -219,7 +220,7 @@ func (n *node) passTrial(s step) error {
 	}
 
 	n.logSuccess(s.client, closed)
-	n.Driver.Submit(engine.ConnectionsEnded{c})
+	n.Driver.Submit(engine.ConnectionsEnded{conn})
 	n.model.create(*earned)
 	if closed == allPorts {
 		n.model.record(sourceOf(s.client)).logins++

@@ -101,9 +101,12 @@ func NewBase(o Options) (*Base, error) {
 	if err := b.loadState(); err != nil {
 		return nil, err
 	}
+
+	// Construct what exempts clients from blocks.
 	b.AllowlistRegistry = allowlist.NewRegistry(o.Node, b.Table, b.State, o.Warnings)
 	b.AllowlistRegistry.Load()
-	b.DNSAllowlist = allowlist.NewDNSEntries(cfg.DNSAllows, b.AllowlistRegistry, o.Resolver, b.State, b.RulesChanged.Notify, o.Log)
+	b.DNSAllowlist = allowlist.NewDNSEntries(cfg.DNSAllows, b.AllowlistRegistry, o.Resolver, b.State,
+		b.RulesChanged.Notify, o.Log)
 	b.OwnMXs = allowlist.NewOwnMXs(cfg.OwnDomains, o.Containers.MTA, o.Resolver, b.State, b.RulesChanged.Notify, o.Log)
 	b.Proxies = proxies.New(proxies.Options{
 		Ports:      cfg.Ports,
@@ -118,6 +121,8 @@ func NewBase(o Options) (*Base, error) {
 		TrustedNow: b.Table.TrustedNow,
 		OnChange:   b.RulesChanged.Notify,
 	})
+
+	// Construct the DNS clients, and the reader of the evidence, which names their lists.
 	b.MTARejects = b.newMTARejects()
 	b.DNSLists = pipeline.NewDNSLists(pipeline.DNSListsOptions{
 		Lists:          cfg.DNS.Lists,
@@ -141,6 +146,7 @@ func NewBase(o Options) (*Base, error) {
 		History:  b.History,
 		Lists:    []evidence.ListNamer{b.DNSLists.Engine(), b.MTARejects},
 	}
+
 	b.Engine = engine.New(engine.Options{
 		Scoring:     cfg.Scoring,
 		GivesTrials: cfg.GivesTrials(),
@@ -153,6 +159,7 @@ func NewBase(o Options) (*Base, error) {
 		Allowlist:   b.DNSAllowlist,
 		Listings:    b.DNSLists,
 	})
+
 	b.Attachment, b.Ports, b.SelfCheck = datapath.New(datapath.Options{
 		Ports:         cfg.Ports,
 		Attach:        bpf.Mode(cfg.Attach),
@@ -182,6 +189,7 @@ func (b *Base) loadState() error {
 		table.Sink = datapath.Sink{Shield: o.Shield, Changed: b.blocksChanged}
 	}
 	b.Table = block.New(table)
+
 	state, renamed, err := store.OpenWriter(store.WriterOptions{
 		Path:     cfg.StatePath,
 		Node:     o.Node,
@@ -195,6 +203,7 @@ func (b *Base) loadState() error {
 		return err
 	}
 	b.State = state
+
 	load := pipeline.LoadOptions{
 		StatePath:        cfg.StatePath,
 		Scoring:          cfg.Scoring,
@@ -211,11 +220,13 @@ func (b *Base) loadState() error {
 		b.hashLogin = b.loginHasher.Hash
 		load.HashLogin = b.hashLogin
 	}
+
 	b.LoadedState, err = pipeline.Load(load)
 	if err != nil {
 		state.Close()
 		return err
 	}
+
 	if renamed {
 		state.Delete(cluster.ReplicaKey) // the saved replication state refers to this node's old name
 	}
@@ -232,15 +243,16 @@ func (b *Base) newMTARejects() *mtareject.Tracker {
 		b.Table.SetRejectingLists(nil, time.Now())
 		return mtareject.New(mtareject.Options{RecordOnly: true})
 	}
-	own := ""
+
+	ownZone := ""
 	if cfg.DNS.Publish != nil {
-		own = cfg.DNS.Publish.Zone
+		ownZone = cfg.DNS.Publish.Zone
 	}
 	tracker := mtareject.New(mtareject.Options{
 		Resolver:     o.Querier,
 		QueryPrivate: cfg.Block.IncludePrivate,
 		PublishedTXT: dnszone.TestEntryTXT,
-		OwnZone:      own,
+		OwnZone:      ownZone,
 		Saved:        b.State.TakePersistedValue(MTARejectsKey),
 		Log:          o.Log,
 		Now:          b.trustedNow,
@@ -250,8 +262,8 @@ func (b *Base) newMTARejects() *mtareject.Tracker {
 		IsKnown: func(a netip.Addr) bool { return b.History.Activity(a, time.Now()).IsKnown() },
 		OnEnforcedChange: func(zones []string) {
 			var numbers []uint16
-			for _, z := range zones {
-				numbers = append(numbers, dnsbl.ListNumber(z))
+			for _, zone := range zones {
+				numbers = append(numbers, dnsbl.ListNumber(zone))
 			}
 			b.Table.SetRejectingLists(numbers, time.Now())
 		},

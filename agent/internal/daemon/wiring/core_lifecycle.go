@@ -60,9 +60,8 @@ func (c *Core) RefreshExemptions(ctx context.Context, postfix bool) {
 
 // Resync updates the BPF maps to match the blocklist, and raises a warning if that fails; see datapath.Resync.
 func (c *Core) Resync(orphans bool) {
-	if err := datapath.Resync(c.opts.Shield, c.Table, orphans, c.opts.Log); err != nil {
-		c.opts.Warnings.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
-	}
+	err := datapath.Resync(c.opts.Shield, c.Table, orphans, c.opts.Log)
+	c.opts.Warnings.WarnUnenforced(err)
 }
 
 // fillTimeout is how long the start waits for the BPF maps to be filled. It is enough unless the blocklist is large.
@@ -76,6 +75,7 @@ func (c *Core) Attach() (wait func(), err error) {
 		defer close(filled)
 		c.Resync(false)
 	}()
+
 	select {
 	case <-filled:
 	case <-time.After(fillTimeout):
@@ -93,6 +93,8 @@ func (c *Core) Tasks(probe <-chan struct{}, respond cluster.QueryHandler) (tasks
 			return in.Run(ctx, c.Checkpoints[in.ID()], lines)
 		}})
 	}
+
+	// Add the tasks that only some configurations need.
 	if c.opts.Shield != nil {
 		tasks = append(tasks,
 			Task{"ports", c.Ports.Closer().Run},
@@ -113,6 +115,7 @@ func (c *Core) Tasks(probe <-chan struct{}, respond cluster.QueryHandler) (tasks
 			c.MTARejects.Run(ctx, submit)
 		}))
 	}
+
 	return append(tasks,
 		NewTask("pipeline", func(ctx context.Context) {
 			c.opts.Panics.Guard("log line", func() { c.Pipeline.Backfill(ctx) })
@@ -142,9 +145,11 @@ func (c *Core) Tasks(probe <-chan struct{}, respond cluster.QueryHandler) (tasks
 // followProcessLimit passes the mail server's process limit to the Closer, in place of flood control.
 func (c *Core) followProcessLimit(ctx context.Context) {
 	for {
-		if r, err := mtaconf.QueryProcessLimit(ctx, c.opts.Config.Ports.MX, c.Containers.MTA()); err == nil {
-			c.Ports.Closer().SetProcessLimit(r.Limit)
+		processes, err := mtaconf.QueryProcessLimit(ctx, c.opts.Config.Ports.MX, c.Containers.MTA())
+		if err == nil {
+			c.Ports.Closer().SetProcessLimit(processes.Limit)
 		}
+
 		select {
 		case <-ctx.Done():
 			return

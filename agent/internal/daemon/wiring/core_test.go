@@ -45,6 +45,7 @@ func newBase(t *testing.T, name string, edit func(*config.Config)) *Base {
 	t.Helper()
 	dir := t.TempDir()
 	log := slog.New(slog.DiscardHandler)
+
 	cfg := config.Default()
 	cfg.DNSAllows = nil
 	cfg.StatePath = filepath.Join(dir, "state.db")
@@ -54,20 +55,21 @@ func newBase(t *testing.T, name string, edit func(*config.Config)) *Base {
 	must(t, os.WriteFile(cfg.Logs.Inputs[0].File, nil, 0o600))
 	must(t, os.WriteFile(cfg.Cluster.KeyFile, []byte("AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=\n"), 0o600))
 	edit(cfg)
-	r, err := resolve.New(resolve.Options{Servers: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:1")}})
+
+	resolver, err := resolve.New(resolve.Options{Servers: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:1")}})
 	must(t, err)
-	c, err := NewBase(Options{
+	base, err := NewBase(Options{
 		Config:   cfg,
 		Node:     name,
 		Log:      log,
 		Warnings: health.NewWarnings(log),
 		Panics:   health.NewPanics(log),
-		Resolver: r,
-		Querier:  r,
+		Resolver: resolver,
+		Querier:  resolver,
 	})
 	must(t, err)
-	t.Cleanup(func() { c.State.Close() })
-	return c
+	t.Cleanup(func() { base.State.Close() })
+	return base
 }
 
 // startTasks runs tasks until the test ends.
@@ -89,7 +91,8 @@ func logDictionaryAttack(t *testing.T, c *Core, addr string) {
 	must(t, err)
 	for i := range 30 {
 		fmt.Fprintf(f, "%s mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <x%d@example.org>: "+
-			"Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.net> to=<x%[3]d@example.org> proto=ESMTP helo=<h>\n",
+			"Recipient address rejected: User unknown in virtual mailbox table; "+
+			"from=<s@example.net> to=<x%[3]d@example.org> proto=ESMTP helo=<h>\n",
 			time.Now().UTC().Format("2006-01-02T15:04:05.000000Z"), addr, i)
 	}
 	must(t, f.Close())
@@ -104,13 +107,15 @@ func awaitBlock(t *testing.T, c *Core, addr string) {
 
 // startPeer starts a second node without operator features, which joins first.
 func startPeer(t *testing.T, first *Core) *Core {
-	var g *gossip.Cluster
+	var conn *gossip.Cluster
 	eventually(t, "the first node is up", func() bool {
-		g, _ = first.Cluster.Gossip()
-		return g != nil
+		conn, _ = first.Cluster.Gossip()
+		return conn != nil
 	})
+
 	c := newCore(t, "mx2", func(cfg *config.Config) {
-		cfg.Cluster.Bind, cfg.Cluster.Peers = "127.0.0.72:0", []string{g.Addr().String()}
+		cfg.Cluster.Bind = "127.0.0.72:0"
+		cfg.Cluster.Peers = []string{conn.Addr().String()}
 	})
 	c.Resume(t.Context())
 	startTasks(t, c.Tasks(nil, nil))
@@ -123,6 +128,7 @@ func TestAgentBlocksAndGossipsWithoutOperatorFeatures(t *testing.T) {
 	first.Resume(t.Context())
 	startTasks(t, first.Tasks(nil, nil))
 	second := startPeer(t, first)
+
 	logDictionaryAttack(t, first, "198.18.0.1")
 	awaitBlock(t, first, "198.18.0.1")
 	awaitBlock(t, second, "198.18.0.1")
@@ -138,9 +144,11 @@ func TestPanickingCallbacksDoNotStopTheCore(t *testing.T) {
 	c.State.Register("a", func() ([]byte, bool) { panic("injected") })
 	c.State.Register("b", func() ([]byte, bool) { panic("injected") })
 	c.State.RegisterMany(func(func(string, []byte)) { panic("injected") })
+
 	c.Resume(t.Context())
 	startTasks(t, c.Tasks(nil, nil))
 	peer := startPeer(t, c)
+
 	logDictionaryAttack(t, c, "198.18.0.1")
 	logDictionaryAttack(t, peer, "198.18.1.1")
 	awaitBlock(t, peer, "198.18.0.1")
@@ -153,8 +161,9 @@ func TestPanickingCallbacksDoNotStopTheCore(t *testing.T) {
 	if n := next.Table.Count(time.Now()).Blocks; n != 2 {
 		t.Errorf("the state file has %d blocks, want 2", n)
 	}
+
 	counts := c.opts.Panics.Counts()
 	if counts["notification"] < 30 || counts["state record"] < 3 || counts["log line"] != 0 {
-		t.Errorf("recovered panics: %v", counts)
+		t.Errorf("recovered panics = %v, want at least 30 in notifications, 3 in state records and none in log lines", counts)
 	}
 }

@@ -24,11 +24,12 @@ type Observers struct {
 	dispatcher *dispatch.Dispatcher
 }
 
-func newObservers(b *Base) (x *Observers, err error) {
+func newObservers(b *Base) (obs *Observers, err error) {
 	o := &b.opts
 	cfg := o.Config
-	x = &Observers{complaints: complaints.NewCounter()}
-	x.Alerts = notify.NewCollector(notify.CollectorOptions{
+	obs = &Observers{complaints: complaints.NewCounter()}
+
+	obs.Alerts = notify.NewCollector(notify.CollectorOptions{
 		Destinations: notify.Destinations{Notify: cfg.Notify, Hooks: cfg.Hooks, OwnDomains: cfg.OwnDomains},
 		Node:         o.Node,
 		State:        b.State,
@@ -37,22 +38,24 @@ func newObservers(b *Base) (x *Observers, err error) {
 		Log:          o.Log,
 		Cluster:      b.transport.Gossip.Load,
 	})
-	x.Accounts = dispatch.NewAccountMonitor(dispatch.AccountOptions{
+
+	obs.Accounts = dispatch.NewAccountMonitor(dispatch.AccountOptions{
 		HasUnlockHook: cfg.Hooks.Unlock != "",
 		Table:         b.Table,
 		State:         b.State,
 		Log:           o.Log,
 		Logins:        b.Logins,
-		Alerts:        x.Alerts,
-		Users:         &x.users,
+		Alerts:        obs.Alerts,
+		Users:         &obs.users,
 		Anomalies:     anomaly.New(anomaly.Options{Seed: b.State.Seed(), Retention: cfg.Privacy.Retention}),
 	})
 	o.Panics.Guard("state record", func() {
-		if err := x.Accounts.Restore(); err != nil {
+		if err := obs.Accounts.Restore(); err != nil {
 			o.Warnings.Warn("state", "skipped 1 invalid record in the state file", err)
 		}
 	})
-	x.AbuseReporter, err = abusereport.New(abusereport.Options{
+
+	obs.AbuseReporter, err = abusereport.New(abusereport.Options{
 		Report:         cfg.Report,
 		AbuseIPDB:      cfg.AbuseIPDB,
 		Block:          cfg.Block,
@@ -71,12 +74,14 @@ func newObservers(b *Base) (x *Observers, err error) {
 	if err != nil {
 		return nil, err
 	}
-	x.Reputation, err = reputation.NewMonitor(
-		&cfg.DNS, b.DNSLists.Engine(), o.Resolver, b.OwnMXs, b.State, b.trustedNow, x.Alerts.CallListingHook, o.Log)
+
+	obs.Reputation, err = reputation.NewMonitor(
+		&cfg.DNS, b.DNSLists.Engine(), o.Resolver, b.OwnMXs, b.State, b.trustedNow, obs.Alerts.CallListingHook, o.Log)
 	if err != nil {
 		return nil, err
 	}
-	x.BlockedSenderPage = responder.NewPage(responder.PageOptions{
+
+	obs.BlockedSenderPage = responder.NewPage(responder.PageOptions{
 		URL:      cfg.BlockedPage,
 		Contact:  cfg.TellBlocked.Contact,
 		Cluster:  cfg.Cluster,
@@ -85,14 +90,15 @@ func newObservers(b *Base) (x *Observers, err error) {
 		History:  b.History,
 		Warnings: o.Warnings,
 	})
-	x.dispatcher = dispatch.New(dispatch.Options{
-		Accounts:      x.Accounts,
-		Alerts:        x.Alerts,
-		Reporter:      x.AbuseReporter,
-		Complaints:    x.complaints,
-		UserEstimator: &x.readers,
-		Page:          x.BlockedSenderPage,
-		CountOwnMail:  x.Reputation.MailCounter(),
+
+	obs.dispatcher = dispatch.New(dispatch.Options{
+		Accounts:      obs.Accounts,
+		Alerts:        obs.Alerts,
+		Reporter:      obs.AbuseReporter,
+		Complaints:    obs.complaints,
+		UserEstimator: &obs.readers,
+		Page:          obs.BlockedSenderPage,
+		CountOwnMail:  obs.Reputation.MailCounter(),
 	})
-	return x, nil
+	return obs, nil
 }

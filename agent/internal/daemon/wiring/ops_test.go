@@ -20,16 +20,16 @@ import (
 func TestAgentSurvivesPanicInEachOpsTask(t *testing.T) {
 	t.Parallel()
 	b := newBase(t, "mx1", func(cfg *config.Config) { cfg.BlockedPage = "https://mx.example.org/blocked/" })
-	c, x, err := NewWithOps(t.Context(), b)
+	core, ops, err := NewWithOps(t.Context(), b)
 	must(t, err)
-	admin, err := control.Listen(c.opts.Config.Socket)
+	admin, err := control.Listen(core.opts.Config.Socket)
 	must(t, err)
-	c.Resume(t.Context())
-	x.Resume()
-	startTasks(t, c.Tasks(nil, nil))
+	core.Resume(t.Context())
+	ops.Resume()
+	startTasks(t, core.Tasks(nil, nil))
 
-	supervisor := health.NewSupervisor(c.opts.Warnings, c.opts.Log)
-	tasks := x.Tasks(admin)
+	supervisor := health.NewSupervisor(core.opts.Warnings, core.opts.Log)
+	tasks := ops.Tasks(admin)
 	var restarted atomic.Int32
 	for i, task := range tasks {
 		failed := false
@@ -44,23 +44,26 @@ func TestAgentSurvivesPanicInEachOpsTask(t *testing.T) {
 			})
 		}}})
 		eventually(t, "status warns about "+task.Name, func() bool {
-			return slices.ContainsFunc(x.Server.Status().Warnings, func(w string) bool {
+			return slices.ContainsFunc(ops.Server.Status().Warnings, func(w string) bool {
 				return strings.Contains(w, `"`+task.Name+`"`)
 			})
 		})
+
 		attacker := fmt.Sprintf("198.18.%d.1", i)
-		logDictionaryAttack(t, c, attacker)
-		awaitBlock(t, c, attacker)
+		logDictionaryAttack(t, core, attacker)
+		awaitBlock(t, core, attacker)
 	}
 	eventually(t, "all tasks are restarted", func() bool { return int(restarted.Load()) == len(tasks) })
 
-	var s control.Status
-	must(t, control.NewClient(c.opts.Config.Socket, time.Minute).Get(t.Context(), "/v1/status", nil, &s))
-	if s.Blocks.Blocks != len(tasks) {
-		t.Errorf("the control socket reports %d blocks, want %d", s.Blocks.Blocks, len(tasks))
+	var status control.Status
+	must(t, control.NewClient(core.opts.Config.Socket, time.Minute).Get(t.Context(), "/v1/status", nil, &status))
+	if status.Blocks.Blocks != len(tasks) {
+		t.Errorf("the control socket reports %d blocks, want %d", status.Blocks.Blocks, len(tasks))
 	}
-	for _, socket := range []func(string) control.Socket{control.HelpdeskSocket, control.ComplainSocket, control.WatchSocket, control.SenderSocket} {
-		path := socket(c.opts.Config.Socket).Path
+	for _, socket := range []func(string) control.Socket{
+		control.HelpdeskSocket, control.ComplainSocket, control.WatchSocket, control.SenderSocket,
+	} {
+		path := socket(core.opts.Config.Socket).Path
 		eventually(t, path+" accepts connections", func() bool {
 			conn, err := net.Dial("unix", path)
 			return err == nil && conn.Close() == nil
