@@ -15,6 +15,7 @@ import (
 	"github.com/mxshield/mxshield/agent/cmdline"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/ops/replay"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/bpf"
 )
@@ -39,7 +40,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		return exitOK
 	}
 
-	args = operations.rewriteArgs(moveGlobalFlagsFirst(args))
+	args = replay.RewriteArgs(moveGlobalFlagsFirst(args))
 	err := app.RunContext(ctx, args)
 	if err == nil {
 		err = control.OutputError(stdout)
@@ -94,8 +95,7 @@ func newApp(stdout, stderr, terminal io.Writer) *cli.App {
 			},
 		},
 		Commands: slices.Concat(
-			[]*cli.Command{runCommand},
-			operations.commands(stdout, terminal, onUsage),
+			[]*cli.Command{runCommand, checkCommand(stdout, onUsage), replay.Command(stdout, terminal, onUsage)},
 			privilegedCommands(),
 			packagingCommands(stdout),
 		),

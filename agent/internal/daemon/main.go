@@ -6,19 +6,19 @@
 //
 // # Files
 //
-//	cli.go                command line
-//	completion.go         shell completion and the man page
-//	privileged.go         commands that run as root
-//	logger.go             format of the agent's log
-//	run.go                startup and shutdown
-//	filter_options.go     options of the BPF filter that the config determines
-//	operator_features.go  interface to the operator features, which ops.go implements
-//	maintenance.go        periodic work
-//	gc.go                 tuning of the garbage collector
-//	watchdog.go           systemd watchdog notifications
-//	timerslack.go         precision of the timers
-//	configfile.go         the config file and the backup of its last valid version
-//	reload.go             config reload
+//	cli.go             command line
+//	check.go           the check command
+//	completion.go      shell completion and the man page
+//	privileged.go      commands that run as root
+//	logger.go          format of the agent's log
+//	run.go             startup and shutdown
+//	filter_options.go  options of the BPF filter that the config determines
+//	maintenance.go     periodic work
+//	gc.go              tuning of the garbage collector
+//	watchdog.go        systemd watchdog notifications
+//	timerslack.go      precision of the timers
+//	configfile.go      the config file and the backup of its last valid version
+//	reload.go          config reload
 package daemon
 
 import (

@@ -30,7 +30,7 @@ const (
 // maintenance runs the agent's periodic jobs, such as expiry, one at a time. It also handles config reloads.
 type maintenance struct {
 	core       *wiring.Core
-	features   runningFeatures
+	ops        *wiring.Ops
 	cfg        *config.Config // config in use, including the changes of the last reload
 	configFile *configFile    // nil in tests
 	shield     *bpf.Shield    // nil in dry-run mode
@@ -105,7 +105,7 @@ func (m *maintenance) expire(now time.Time) {
 // isTableComplete reports whether the log lines from before a crash have been reread and the peers have resent their
 // blocks. BPF map entries that are missing from the block table can then be removed.
 func (m *maintenance) isTableComplete(now time.Time) bool {
-	if m.cfg.Frozen || m.features.IsLoadingFeeds() {
+	if m.cfg.Frozen || m.ops.IsLoadingFeeds() {
 		return false
 	}
 	hasCaughtUp := m.core.Inputs.AllCaughtUp() && m.cfg.Cluster == nil

@@ -89,7 +89,7 @@ func (m *maintenance) applyConfig(ctx context.Context, next *config.Config) {
 
 	m.core.RereadMTASettings(ctx)
 	m.core.DNSLists.Reload(next.DNS.Lists)
-	m.features.Reload(next)
+	m.ops.Reload(next)
 	if m.core.Preaccept != nil {
 		m.core.Preaccept.Reconfigure(&next.DNS)
 	}

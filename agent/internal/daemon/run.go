@@ -6,6 +6,7 @@ import (
 	"errors"
 	"log/slog"
 	"net"
+	"net/netip"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -25,6 +26,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/fdstore"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/signals"
+	"github.com/mxshield/mxshield/gossip"
 )
 
 // Serve runs an agent with cfg until ctx is done. The agent has no config file, so it cannot reload.
@@ -42,7 +44,7 @@ func serve(ctx context.Context, cfg *config.Config, conf *configFile, log *slog.
 	defer signal.Stop(hup)
 
 	// Take over the sockets passed by systemd before starting any child process, which would otherwise inherit them.
-	sockets := fdstore.Receive(log, operations.listenAddrs(cfg)...)
+	sockets := fdstore.Receive(log, listenAddrs(cfg)...)
 	var previous *config.Config
 	for {
 		inst := instance{sighup: hup, sockets: sockets}
@@ -61,6 +63,31 @@ func serve(ctx context.Context, cfg *config.Config, conf *configFile, log *slog.
 			return err
 		}
 	}
+}
+
+// listenAddrs returns the addresses on which the agent listens. systemd keeps these sockets open across restarts.
+func listenAddrs(cfg *config.Config) (list []net.Addr) {
+	both := func(addr netip.AddrPort) {
+		list = append(list, net.UDPAddrFromAddrPort(addr), net.TCPAddrFromAddrPort(addr))
+	}
+
+	if publish := cfg.DNS.Publish; publish != nil {
+		both(publish.Listen)
+	}
+	if cluster := cfg.Cluster; cluster != nil {
+		addr, _ := gossip.ParseBind(cmp.Or(cluster.Bind, "0.0.0.0")) // cannot fail: the config is validated
+		both(addr)
+	}
+
+	for _, input := range cfg.Logs.Inputs {
+		if addr, err := netip.ParseAddrPort(input.Syslog); err == nil { // other syslog addresses are Unix socket paths
+			list = append(list, net.UDPAddrFromAddrPort(addr))
+		}
+	}
+	if cfg.Metrics.IsValid() {
+		list = append(list, net.TCPAddrFromAddrPort(cfg.Metrics))
+	}
+	return list
 }
 
 // An instance is one run of the agent within the process, from startup until it stops or restarts.
@@ -146,7 +173,7 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 		return err
 	}
 	defer base.State.Close()
-	core, ops, err := operations.open(ctx, base)
+	core, ops, err := wiring.NewWithOps(ctx, base)
 	if err != nil {
 		return err
 	}
@@ -167,14 +194,14 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 
 // runTasks runs the goroutines of the constructed agent until it must stop or restart, and then saves its state.
 func (inst *instance) runTasks(
-	ctx context.Context, core *wiring.Core, ops runningFeatures, admin net.Listener, o *wiring.Options, conf *configFile,
+	ctx context.Context, core *wiring.Core, ops *wiring.Ops, admin net.Listener, o *wiring.Options, conf *configFile,
 ) (err error) {
 	cfg := o.Config
 	log := o.Log
 	watchdog := newWatchdog(os.Getenv, func() { sdNotify(log, "WATCHDOG=1") })
 	maint := &maintenance{
 		core:            core,
-		features:        ops,
+		ops:             ops,
 		cfg:             cfg,
 		configFile:      conf,
 		shield:          o.Shield,
