@@ -21,25 +21,18 @@ const compactBatchSize = 5000
 // each.
 const maxKeysPerPass = 1 << 18
 
+// isCompactionDue reports whether there may be as many obsolete records as live ones.
+func (s *Store) isCompactionDue(liveEntries int) bool {
+	return s.obsoleteCount.Load() >= int64(2*liveEntries+10_000)
+}
+
 // Compact removes obsolete records in small transactions, so that commits can run in between. In order, it removes:
 //
 //   - Block entries replaced by a committed entry with the same creating node, prefix and kind. A newer entry that
 //     exists only in memory does not count, because it may never reach the disk.
 //   - Expired entries for which inTable returns false.
 //   - The evidence of prefixes for which keepEvidence returns false.
-//
-// Compact does nothing until there may be as many obsolete records as live ones.
 func (s *Store) Compact(
-	liveEntries int, inTable func(*block.Entry) bool, keepEvidence func(netip.Prefix) bool,
-) (removed int, err error) {
-	if s.obsoleteCount.Load() < int64(2*liveEntries+10_000) {
-		return 0, nil
-	}
-	return s.compactNow(liveEntries, inTable, keepEvidence)
-}
-
-// compactNow is like Compact, but runs however few records are obsolete.
-func (s *Store) compactNow(
 	liveEntries int, inTable func(*block.Entry) bool, keepEvidence func(netip.Prefix) bool,
 ) (removed int, err error) {
 	s.compactMu.Lock()

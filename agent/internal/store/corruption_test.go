@@ -74,7 +74,6 @@ func openAndExercise(t *testing.T, file []byte) (s *Store, contents fileContents
 		Audit:        []Audit{{Time: t0, Who: "root"}},
 	})
 
-	s.obsoleteCount.Store(100_000)
 	_, err = s.Compact(0, func(*block.Entry) bool { return true }, func(netip.Prefix) bool { return true })
 	if err != nil {
 		t.Fatal(err)

@@ -90,7 +90,7 @@ func (s *Store) Repair(now time.Time) (repaired bool, quarantined string, err er
 	s.file = fresh.file
 	s.lossSummary = fresh.lossSummary
 	s.auditCounts = fresh.auditCounts
-	s.obsoleteCount.Store(1 << 20) // assume many obsolete records, so that the next Compact runs and counts them
+	s.obsoleteCount.Store(1 << 20) // assume many obsolete records, so that a compaction is due and counts them
 	s.broken.Store(false)
 	return true, quarantined, nil
 }

@@ -323,6 +323,9 @@ func TestCompactRemovesSupersededAndExpiredRecords(t *testing.T) {
 	s.maxCompactKeys = 700 // forces several passes
 	s.now = func() time.Time { return t0.Add(73 * time.Hour) }
 	addGarbage(t, s, 1000, 13)
+	if !s.isCompactionDue(1000) {
+		t.Error("with 13 versions of each entry, isCompactionDue = false, want true")
+	}
 
 	inTable := func(e *block.Entry) bool { return e.Prefix != testEntry(3).Prefix }
 	keepEvidence := func(p netip.Prefix) bool { return p != testEntry(7).Prefix }
@@ -345,13 +348,8 @@ func TestCompactRemovesSupersededAndExpiredRecords(t *testing.T) {
 		t.Errorf("the evidence %q is left, want it removed", got)
 	}
 
-	// No compaction is due now.
-	removed, err = s.Compact(1000, func(*block.Entry) bool {
-		t.Error("the second Compact examined an entry, want it to do nothing")
-		return true
-	}, nil)
-	if removed != 0 || err != nil {
-		t.Errorf("second Compact = %d, %v, want 0, nil", removed, err)
+	if s.isCompactionDue(1000) {
+		t.Error("after Compact, isCompactionDue = true, want false")
 	}
 }
 
@@ -381,7 +379,6 @@ func TestCompactIgnoresUncommittedEntries(t *testing.T) {
 	}
 
 	for _, inTable := range []func(*block.Entry) bool{table.Contains, func(*block.Entry) bool { return false }} {
-		s.obsoleteCount.Store(13_000)
 		if _, err := s.Compact(100, inTable, func(netip.Prefix) bool { return true }); err != nil {
 			t.Fatal(err)
 		}
@@ -409,7 +406,6 @@ func TestCompactNeverResurrectsOlderEntry(t *testing.T) {
 	// timestamps.
 	commitEntries(t, s, newer, older)
 	addGarbage(t, s, 1, 0)
-	s.obsoleteCount.Store(1 << 20)
 
 	ended := 0
 	_, err := s.Compact(1, func(e *block.Entry) bool {
@@ -538,7 +534,7 @@ func TestCompactKeepsUnblockBesideLifts(t *testing.T) {
 	}
 	commitEntries(t, s, table.Drain()...)
 
-	if _, err := s.compactNow(3, table.Contains, nil); err != nil {
+	if _, err := s.Compact(3, table.Contains, nil); err != nil {
 		t.Fatal(err)
 	}
 	if got := loadAll(t, s).entries; len(got) != 3 {

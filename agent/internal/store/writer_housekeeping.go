@@ -5,7 +5,6 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/lib/diskio"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
@@ -28,7 +27,9 @@ func (w *Writer) RunHousekeeping(ctx context.Context) {
 		w.log.Info("cannot shrink the state file", "error", err)
 	}
 	task.Every(ctx, compactInterval, func(now time.Time) {
-		w.compactWith(w.file.Compact)
+		if w.file.isCompactionDue(w.opts.Table.Count(time.Now()).Entries) {
+			w.compact()
+		}
 		w.PurgeIfDue(ctx, w.opts.Table.TrustedNow(now))
 	})
 }
@@ -39,14 +40,13 @@ func (w *Writer) Erase(edit func(string) string) error {
 	return w.await(diskio.Go(func() error { return w.file.Erase(context.Background(), edit) }))
 }
 
-// compactWith calls Store.Compact or Store.compactNow with the current state of the block table, and raises a warning
-// if that fails.
-func (w *Writer) compactWith(compact func(int, func(*block.Entry) bool, func(netip.Prefix) bool) (int, error)) {
+// compact removes the records that the block table no longer needs, and raises a warning if that fails.
+func (w *Writer) compact() {
 	table := w.opts.Table
 	isBlocked := func(p netip.Prefix) bool { return table.Decide(p, table.TrustedNow(time.Now())).Drop }
 	liveEntries := table.Count(time.Now()).Entries
 
-	removed, err := compact(liveEntries, table.Contains, isBlocked)
+	removed, err := w.file.Compact(liveEntries, table.Contains, isBlocked)
 	if err != nil {
 		w.warnings.Warn("compact", "cannot compact the state file, so it may keep growing", err)
 		return
@@ -65,8 +65,8 @@ func (w *Writer) PurgeIfDue(ctx context.Context, now time.Time) {
 
 	err := w.Commit()
 	if err == nil {
-		// A quiet host may never reach the threshold of Compact, and would keep the log lines of ended blocks.
-		w.compactWith(w.file.compactNow)
+		// A quiet host may never reach the threshold for a compaction, and would keep the log lines of ended blocks.
+		w.compact()
 		err = w.file.Purge(ctx, now.Add(-auditRetention))
 	}
 
