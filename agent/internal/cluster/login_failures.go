@@ -53,7 +53,6 @@ func (h *LoginHasher) Hash(login string) (hash accounts.LoginHash) {
 	mac := hmac.New(sha256.New, *key)
 	mac.Write([]byte(login))
 	copy(hash[:], mac.Sum(nil))
-
 	return hash
 }
 

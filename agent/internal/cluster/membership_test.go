@@ -235,7 +235,6 @@ func TestNodesWithDifferentWireVersionsInteroperate(t *testing.T) {
 	if got := a.Why("198.18.9.1").Entries; len(got) > 0 {
 		t.Errorf("mx1 has the entries %+v of the incompatible node, want none", got)
 	}
-
 }
 
 // A peer can send arbitrary origin names. Names with control characters, spaces or invalid UTF-8 must be rejected.

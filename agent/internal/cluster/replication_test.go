@@ -441,5 +441,4 @@ func TestSenderLookupSearchesLogsOfPeers(t *testing.T) {
 		t.Errorf("with mx1 stopped, the peers not searched are %q, want mx1", got.PeersNotSearched)
 	}
 	wantContains(t, "notes with mx1 stopped", strings.Join(got.Notes, ""), "mx1 were not searched")
-
 }

@@ -282,5 +282,4 @@ func Parse(name string, src []byte) (*Config, error) {
 		return nil, c.joinErrors()
 	}
 	return c.cfg, nil
-
 }

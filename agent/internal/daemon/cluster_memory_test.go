@@ -98,7 +98,6 @@ dns: {resolvers: [%[3]q]}
 		full/1024, empty/1024, (full-empty)*1024/(origins*each), fileSize>>20)
 	if full > 500*1024 {
 		t.Errorf("resident memory = %d MB, want at most 500", full/1024)
-
 	}
 }
 

@@ -126,7 +126,6 @@ func stopAndCompareScores(t *testing.T, host *agenttest.BusyHost, agent *agentPr
 // compareSavedScores compares the scores in a state file with those of a single pass over all lines.
 func compareSavedScores(t *testing.T, state string, host *agenttest.BusyHost) {
 	t.Helper()
-
 	now := time.Now()
 	file, _, err := store.Open(state, now)
 	if err != nil {

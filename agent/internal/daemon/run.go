@@ -189,7 +189,6 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 	}
 
 	return inst.runTasks(ctx, core, ops, admin, &o, conf)
-
 }
 
 // runTasks runs the goroutines of the constructed agent until it must stop or restart, and then saves its state.

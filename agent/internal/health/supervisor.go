@@ -57,7 +57,6 @@ func (s *Supervisor) runOnce(
 ) (panicked bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // stops the goroutines that a panicking task leaves behind
-
 	defer func() {
 		if v := recover(); v != nil {
 			panicked = true

@@ -95,7 +95,6 @@ func TestShrinkReplacesMostlyFreeFile(t *testing.T) {
 	if s.Size() != size {
 		t.Errorf("after the second Shrink, the file has %d bytes, want %d", s.Size(), size)
 	}
-
 }
 
 // If there is no space for the copy, the original file stays unchanged and usable.
@@ -191,7 +190,6 @@ func TestCommitsContinueDuringCopy(t *testing.T) {
 		// Commit and read before each step of the copy.
 		steps := 0
 		step := func() error {
-
 			if s.commitStart.Load() != nil {
 				return nil // the last step
 			}

@@ -30,7 +30,6 @@ func (s *Store) editEvidence(ctx context.Context, edit func(line string) string)
 // writeEvidenceChanges reads the records again, because a commit may have replaced them meanwhile.
 func (s *Store) writeEvidenceChanges(keys iter.Seq[string], edit func(string) string) error {
 	defer s.lockCommits()()
-
 	return s.update(func(tx *bolt.Tx) error {
 		b := tx.Bucket(bucketEvidence)
 		changes := map[string][]byte{}

@@ -60,7 +60,6 @@ func TestReaderReadsFileLockedByAgent(t *testing.T) {
 	if want := mustHistory(t, s, p, 20); len(history) != 2 || !slices.Equal(history, want) {
 		t.Errorf("History(%s) = %v, want the Store's 2 records %v", p, history, want)
 	}
-
 }
 
 func TestReaderDetectsTruncationAndConcurrentWrites(t *testing.T) {

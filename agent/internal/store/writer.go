@@ -397,7 +397,6 @@ func (w *Writer) WrapWriteError(err error) error {
 
 // writeErrorHint returns advice for the operator about a state file that cannot be written.
 func (w *Writer) writeErrorHint(err error) string {
-
 	if errors.Is(err, diskio.ErrStalled) {
 		return "check the storage of " + w.file.Path() + "; saving resumes automatically when the disk responds"
 	}

@@ -347,7 +347,6 @@ func (w *Writer) nextBatchLocked() (*Batch, int) {
 		records += countRecords(w.queue[n])
 		isTooLarge := time.Duration(records)*w.timePerRecord > target || records > MaxTransactionRecords
 		if n > 0 && isTooLarge {
-
 			break
 		}
 		n++
@@ -405,7 +404,6 @@ func (w *Writer) write(b *Batch) error {
 		if quarantined != "" {
 			text = "the state file was corrupt and has been moved to " + quarantined + "; " +
 				w.file.LossSummary() + "; no blocks were lost"
-
 		}
 		w.warnings.Warn("state", text, nil)
 		if err := w.rewriteAll(); err != nil {

@@ -173,5 +173,4 @@ func TestWritePriorityBypassesQueuedBatches(t *testing.T) {
 	if got := stored.entries[0]; got.Prefix != applied.Entry.Prefix || got.SelfService() {
 		t.Errorf("stored entry = %+v, want %+v", got, applied.Entry)
 	}
-
 }

@@ -181,7 +181,6 @@ func TestPresetReturnCodes(t *testing.T) {
 	if points != 140 || description != "SBL, XBL, PBL" {
 		t.Errorf(`Points(%v) = %v, %q, want 140, "SBL, XBL, PBL"`, codes, points, description)
 	}
-
 }
 
 func TestLoadKeyValidatesKeyFile(t *testing.T) {
@@ -287,5 +286,4 @@ func TestNewListHandlesDefunctKeyedAndMeteredLists(t *testing.T) {
 	if got := 30 * mustNewList(t, "score.senderscore.com").DailyBudget; got > 10_000 {
 		t.Errorf("Sender Score gets %d queries in 30 days, want at most 10000", got)
 	}
-
 }
