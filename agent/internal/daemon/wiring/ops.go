@@ -41,13 +41,15 @@ func NewWithOps(ctx context.Context, b *Base) (*Core, *Ops, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	c, err := NewCore(ctx, b, observers.dispatcher)
+	core, err := NewCore(ctx, b, observers.dispatcher)
 	if err != nil {
 		return nil, nil, err
 	}
-	o := &c.opts
-	cfg := o.Config
-	x := &Ops{Observers: observers, core: c, GeoIP: geoip.New(cfg.GeoIP)}
+
+	opts := &core.opts
+	cfg := opts.Config
+	x := &Ops{Observers: observers, core: core, GeoIP: geoip.New(cfg.GeoIP)}
+
 	x.Responder = responder.New(responder.Options{
 		TellBlocked: cfg.TellBlocked,
 		Block:       cfg.Block,
@@ -55,60 +57,65 @@ func NewWithOps(ctx context.Context, b *Base) (*Core, *Ops, error) {
 		OwnPrefixes: cfg.DNS.OwnPrefixes,
 		Clustered:   cfg.Cluster != nil,
 		DryRun:      cfg.DryRun,
-		Node:        o.Node,
-		Shield:      o.Shield,
-		Resolver:    o.Resolver,
-		Warnings:    o.Warnings,
-		Panics:      o.Panics,
-		Log:         o.Log,
-		Table:       c.Table,
-		History:     c.History,
-		Evidence:    c.Evidence,
-		MXs:         c.OwnMXs,
-		Sessions:    &c.redirected,
-		IsShieldOff: c.isSwitchedOff,
-		IsFlooded:   c.FloodControl.Active,
-		IsTrialDue:  c.Engine.IsTrialDue,
-		Peers:       c.Cluster.PeerRules,
-		OwnAddrs:    c.Engine.HostAddrs,
+		Node:        opts.Node,
+		Shield:      opts.Shield,
+		Resolver:    opts.Resolver,
+		Warnings:    opts.Warnings,
+		Panics:      opts.Panics,
+		Log:         opts.Log,
+		Table:       core.Table,
+		History:     core.History,
+		Evidence:    core.Evidence,
+		MXs:         core.OwnMXs,
+		Sessions:    &core.redirected,
+		IsShieldOff: core.isSwitchedOff,
+		IsFlooded:   core.FloodControl.Active,
+		IsTrialDue:  core.Engine.IsTrialDue,
+		Peers:       core.Cluster.PeerRules,
+		OwnAddrs:    core.Engine.HostAddrs,
 		Link:        x.BlockedSenderPage.Link,
 	})
+
 	x.ComplaintInbox = complaints.NewInbox(complaints.InboxOptions{
 		Block:         cfg.Block,
-		Table:         c.Table,
-		State:         c.State,
-		History:       c.History,
-		Accounts:      c.Logins,
+		Table:         core.Table,
+		State:         core.State,
+		History:       core.History,
+		Accounts:      core.Logins,
 		Counter:       x.complaints,
 		UserEstimator: &x.readers,
-		Warnings:      o.Warnings,
-		Log:           o.Log,
-		Logs:          c.Inputs.ActiveInputs,
-		Submit:        c.Driver.Submit,
+		Warnings:      opts.Warnings,
+		Log:           opts.Log,
+		Logs:          core.Inputs.ActiveInputs,
+		Submit:        core.Driver.Submit,
 		UserName:      func(logged string) string { return string(x.users.Name([]byte(logged))) },
 	})
+
 	x.Feeds = feeds.NewStore(feeds.StoreOptions{
 		Feeds:       cfg.Feeds,
 		Block:       cfg.Block,
 		StateDir:    filepath.Dir(cfg.StatePath),
 		Frozen:      cfg.Frozen,
-		Table:       c.Table,
-		State:       c.State,
-		Warnings:    o.Warnings,
-		Panics:      o.Panics,
-		Log:         o.Log,
-		Shield:      o.Shield,
-		History:     c.History,
-		KernelRules: datapath.KernelRules(o.Shield),
+		Table:       core.Table,
+		State:       core.State,
+		Warnings:    opts.Warnings,
+		Panics:      opts.Panics,
+		Log:         opts.Log,
+		Shield:      opts.Shield,
+		History:     core.History,
+		KernelRules: datapath.KernelRules(opts.Shield),
 		ReadFeed:    store.ReadFeed,
 	})
-	passes := func() bool { return cfg.DryRun || c.isSwitchedOff() }
+
+	dropsNothing := func() bool { return cfg.DryRun || core.isSwitchedOff() }
 	x.DNSBLPublisher = export.NewDNSBLPublisher(
-		cfg.DNS.Publish, o.Node, c.Table, c.History.Senders, passes, o.Sockets, o.Log, o.Warnings)
-	x.Metrics = export.NewMetricsServer(cfg.Metrics, o.Sockets, o.Log, o.Warnings)
+		cfg.DNS.Publish, opts.Node, core.Table, core.History.Senders, dropsNothing, opts.Sockets, opts.Log, opts.Warnings)
+	x.Metrics = export.NewMetricsServer(cfg.Metrics, opts.Sockets, opts.Log, opts.Warnings)
+
+	// The control API comes last, because it uses all other components.
 	x.initServer()
-	x.OfflineCommands = api.NewOfflineCommands(x.Server.Editor, filepath.Dir(cfg.StatePath), o.Warnings, o.Log)
-	return c, x, nil
+	x.OfflineCommands = api.NewOfflineCommands(x.Server.Editor, filepath.Dir(cfg.StatePath), opts.Warnings, opts.Log)
+	return core, x, nil
 }
 
 // RespondToPeer is the cluster.QueryHandler for Core.Tasks.
@@ -139,26 +146,19 @@ func (x *Ops) Resume() { x.core.opts.Panics.Guard("state record", x.OfflineComma
 func (x *Ops) Tasks(admin net.Listener) []Task {
 	o := &x.core.opts
 	cfg := o.Config
+
 	sockets := api.NewSockets(x.Server, o.Warnings, o.Panics, o.Log)
-	socket := func(key, name string, s control.Socket) Task {
+	serveSocket := func(key, name string, s control.Socket) Task {
 		return NewTask(key+" socket", func(ctx context.Context) { sockets.ServeWithRetry(ctx, key, name, s) })
 	}
+
 	tasks := []Task{
 		{"control socket", func(ctx context.Context) error { return sockets.Serve(ctx, admin, nil) }},
-		socket("desk", "the helpdesk socket", control.HelpdeskSocket(cfg.Socket)),
-		socket("complain", "the complaint socket", control.ComplainSocket(cfg.Socket)),
-		socket("watch", "the socket for `mxshieldctl watch`", control.WatchSocket(cfg.Socket)),
+		serveSocket("desk", "the helpdesk socket", control.HelpdeskSocket(cfg.Socket)),
+		serveSocket("complain", "the complaint socket", control.ComplainSocket(cfg.Socket)),
+		serveSocket("watch", "the socket for `mxshieldctl watch`", control.WatchSocket(cfg.Socket)),
 		{"metrics", func(ctx context.Context) error { return x.Metrics.Run(ctx, x.Server.QuickStatus) }},
-		NewTask("feeds", func(ctx context.Context) {
-			if x.Feeds.FinishLoading(ctx) {
-				x.core.Resync(false)
-			}
-			// Feeds are checked against the known senders, so wait until those have been learned from the rotated logs.
-			<-x.core.backfillDone
-			if ctx.Err() == nil {
-				x.Feeds.Run(ctx)
-			}
-		}),
+		NewTask("feeds", x.runFeeds),
 		NewTask("feed expiry", x.Feeds.RunExpiry),
 		NewTask("queued commands", x.OfflineCommands.Run),
 		NewTask("SMTP responder", x.Responder.Run),
@@ -171,13 +171,31 @@ func (x *Ops) Tasks(admin net.Listener) []Task {
 		NewTask("DNSBL zone", x.DNSBLPublisher.Run),
 		NewTask("notifications", func(ctx context.Context) { x.Alerts.Run(ctx, x.AlertSources()) }),
 	}
+
 	if x.BlockedSenderPage != nil {
-		tasks = append(tasks, socket("sender", "the socket of the self-service page", control.SenderSocket(cfg.Socket)))
+		socket := control.SenderSocket(cfg.Socket)
+		tasks = append(tasks, serveSocket("sender", "the socket of the self-service page", socket))
 	}
 	if o.Shield != nil {
-		tasks = append(tasks, NewTask("drop samples", x.Server.RunSamples), NewTask("drop counters", x.Server.RunCounters))
+		tasks = append(tasks,
+			NewTask("drop samples", x.Server.RunSamples),
+			NewTask("drop counters", x.Server.RunCounters),
+		)
 	}
 	return tasks
+}
+
+// runFeeds finishes loading the saved feeds, and then keeps them current.
+func (x *Ops) runFeeds(ctx context.Context) {
+	if x.Feeds.FinishLoading(ctx) {
+		x.core.Resync(false)
+	}
+
+	// Feeds are checked against the known senders, so wait until those have been learned from the rotated logs.
+	<-x.core.backfillDone
+	if ctx.Err() == nil {
+		x.Feeds.Run(ctx)
+	}
 }
 
 // Reload applies a reloaded config.
