@@ -9,10 +9,14 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// noServer is the index that ForLine and ForUnit return for any other program.
+const noServer = -1
+
 // TestDaemonTableListsEverySupportedMTA checks that All has a user, a unit and a tag for every mail server that
 // package maillog parses, and that each line of maillog's corpus is attributed to a server.
 func TestDaemonTableListsEverySupportedMTA(t *testing.T) {
-	for _, name := range maillog.MTANames()[maillog.Auto+1 : maillog.Format] {
+	mailServers := maillog.MTANames()[maillog.Auto+1 : maillog.Format] // all names but "auto" and "format"
+	for _, name := range mailServers {
 		isComplete := func(d Daemon) bool {
 			return strings.EqualFold(d.Name, name) && len(d.users) > 0 && len(d.Units) > 0 && len(d.tags) > 0
 		}
@@ -29,7 +33,7 @@ func TestDaemonTableListsEverySupportedMTA(t *testing.T) {
 			if strings.HasPrefix(afterHost, "auth") || strings.HasPrefix(afterHost, "last message repeated") {
 				continue // PAM writes "auth" lines to auth.log, and syslogd writes the repeat notices
 			}
-			if server, _ := ForLine([]byte(line)); server < 0 {
+			if server, _ := ForLine([]byte(line)); server == noServer {
 				t.Errorf("ForLine(%.120q) = %d, want a mail server", line, server)
 			}
 		}
@@ -43,6 +47,7 @@ func syslogLinesWithEvents(t *testing.T, name string) (found []string) {
 	corpus, err := os.ReadFile("../../parse/maillog/testdata/" + name + ".txt")
 	must(t, err)
 
+	// In the corpus, each sample line is followed by a line with its event, or with "none".
 	lines := strings.Split(string(corpus), "\n")
 	for i, line := range lines[:len(lines)-1] {
 		_, afterHost, _ := strings.Cut(line, " mx1 ")
@@ -58,8 +63,8 @@ func TestDiscoveryRecognizesDovecotInstances(t *testing.T) {
 	for text, want := range map[string]int{
 		"dovecot2[7]: master: starting up":     Dovecot,
 		"backend: imap-login: Login: user=<a>": Dovecot,
-		"backend: job done":                    -1,
-		"tickets[7]: imap-login: Login":        -1,
+		"backend: job done":                    noServer,
+		"tickets[7]: imap-login: Login":        noServer,
 	} {
 		if got, _ := ForLine([]byte("Mar  2 10:00:00 mx1 " + text)); got != want {
 			t.Errorf("ForLine(%q) = %d, want %d", text, got, want)
@@ -84,10 +89,10 @@ func TestDaemonForLineRecognizesSyslogTags(t *testing.T) {
 		{Exim, header + "exim[7]: x"},
 		{Courier, header + "imapd-ssl: LOGIN FAILED"},
 		{Cyrus, header + "cyrus/imaps[7]: badlogin"},
-		{-1, header + "CRON[7]: (root) CMD (true) by postfix/smtpd[71]: dovecot: connect"},
-		{-1, header + "kernel: postfix/smtpd[7]: x"},
-		{-1, ""},
-		{-1, "     "},
+		{noServer, header + "CRON[7]: (root) CMD (true) by postfix/smtpd[71]: dovecot: connect"},
+		{noServer, header + "kernel: postfix/smtpd[7]: x"},
+		{noServer, ""},
+		{noServer, "     "},
 	}
 	for _, tt := range tests {
 		if got, _ := ForLine([]byte(tt.line)); got != tt.want {
@@ -107,9 +112,9 @@ func TestDaemonForUnitRecognizesMailUnits(t *testing.T) {
 		"courier-imap-ssl.service": Courier,
 		"cyrus-imapd.service":      Cyrus,
 		"sm-client.service":        Sendmail,
-		"ssh.service":              -1,
-		"postfix.slice":            -1,
-		"":                         -1,
+		"ssh.service":              noServer,
+		"postfix.slice":            noServer,
+		"":                         noServer,
 	} {
 		if got := ForUnit(unit); got != want {
 			t.Errorf("ForUnit(%q) = %d, want %d", unit, got, want)

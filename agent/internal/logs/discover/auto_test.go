@@ -13,6 +13,19 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 )
 
+// lineAged returns a line that Postfix logged age ago. A negative age dates it in the future.
+func lineAged(age time.Duration, text string) string {
+	return time.Now().Add(-age).Format(time.Stamp) + " mx1 postfix/smtpd[7]: " + text
+}
+
+// followedPaths returns the paths of the logs that in follows, as they appear on the simulated host.
+func followedPaths(h *mailHost, in *Auto) (paths []string) {
+	for _, input := range in.Inputs() {
+		paths = append(paths, strings.TrimPrefix(input.ID(), "file:"+h.opts.Root))
+	}
+	return paths
+}
+
 // TestAutoDiscoverySwitchesToNewLog starts the agent before the mail server. The log must be found when it appears, and
 // a log that later replaces it must be read from where the old one ended.
 func TestAutoDiscoverySwitchesToNewLog(t *testing.T) {
@@ -31,35 +44,27 @@ func TestAutoDiscoverySwitchesToNewLog(t *testing.T) {
 	in := NewAuto(found, opts)
 	r := logtest.StartMulti(t, in, nil)
 
-	ids := func() (list []string) {
-		for _, input := range in.Inputs() {
-			list = append(list, strings.TrimPrefix(input.ID(), "file:"+h.opts.Root))
-		}
-		return list
-	}
-	if got, want := ids(), []string{"/var/log/mail.log"}; !slices.Equal(got, want) {
+	// Without any log, the agent waits for the default path.
+	if got, want := followedPaths(h, in), []string{"/var/log/mail.log"}; !slices.Equal(got, want) {
 		t.Fatalf("followed logs at first = %q, want %q", got, want)
 	}
 
 	// The mail server starts to log to another file than the one that is awaited.
-	line := func(age time.Duration, text string) string {
-		return time.Now().Add(-age).Format(time.Stamp) + " mx1 postfix/smtpd[7]: " + text
-	}
-	one := line(time.Hour, "one")
-	two := line(time.Minute, "two")
-	h.writeFile("/var/log/maillog", 0, one, two)
+	one := lineAged(time.Hour, "one")
+	two := lineAged(time.Minute, "two")
+	h.writeFile("/var/log/maillog", justNow, one, two)
 	r.WantLines(one, two)
 	if result := <-changes; len(result.Inputs) != 1 || !strings.HasSuffix(result.Inputs[0].File, "maillog") {
 		t.Errorf("OnChange was called with %+v, want only maillog", result)
 	}
 
 	// Syslog switches to another file, which also contains a copy of older lines.
-	before := line(time.Hour, "copied")
-	now := line(-time.Second, "three")
+	copied := lineAged(time.Hour, "copied")
+	three := lineAged(-time.Second, "three")
 	must(t, os.Remove(h.opts.underRoot("/var/log/maillog")))
-	h.writeFile("/var/log/mail.log", 0, before, now)
-	r.WantLines(one, two, now)
-	if got, want := ids(), []string{"/var/log/mail.log"}; !slices.Equal(got, want) {
+	h.writeFile("/var/log/mail.log", justNow, copied, three)
+	r.WantLines(one, two, three)
+	if got, want := followedPaths(h, in), []string{"/var/log/mail.log"}; !slices.Equal(got, want) {
 		t.Errorf("followed logs after the switch = %q, want %q", got, want)
 	}
 	if s := in.Status(); s.State != stream.Following && s.State != stream.Reading {
@@ -72,7 +77,7 @@ func TestAutoDiscoverySwitchesToNewLog(t *testing.T) {
 	must(t, err)
 	opts.Checkpoints = r.Checkpoints
 	r = logtest.StartMulti(t, NewAuto(found, opts), r.Checkpoints)
-	four := line(-time.Second, "four")
+	four := lineAged(-time.Second, "four")
 	logtest.AppendTo(t, h.opts.underRoot("/var/log/mail.log"), four+"\n")
 	r.WantLines(four)
 }
@@ -81,7 +86,7 @@ func TestAutoDiscoverySwitchesToNewLog(t *testing.T) {
 // is added next to it.
 func TestAutoDiscoveryRemovesNoLogWhileLinesArrive(t *testing.T) {
 	h := newMailHost(t)
-	h.writeFile("/var/log/exim_mainlog", 0, eximLine)
+	h.writeFile("/var/log/exim_mainlog", justNow, eximLine)
 	found, err := Logs(t.Context(), h.opts)
 	must(t, err)
 	in := NewAuto(found, AutoOptions{})
@@ -96,7 +101,7 @@ func TestAutoDiscoveryRemovesNoLogWhileLinesArrive(t *testing.T) {
 		return len(in.Inputs())
 	}
 
-	h.writeFile("/var/log/maillog", 0, dovecotSyslogLine)
+	h.writeFile("/var/log/maillog", justNow, dovecotSyslogLine)
 	if n := rescan(); n != before+1 {
 		t.Errorf("%d logs are followed after one has appeared, want %d", n, before+1)
 	}
@@ -107,5 +112,5 @@ func TestAutoDiscoveryRemovesNoLogWhileLinesArrive(t *testing.T) {
 	}
 
 	stop()
-	<-in.followed[before].done
+	<-in.followed[before].done // wait for the reader of the added log, which uses the test's directory
 }

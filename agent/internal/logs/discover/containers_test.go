@@ -12,8 +12,12 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/logtest"
 )
 
+// Of the containers on a host, those are selected that publish a mail port or are mail services of a Compose project.
+// Unrelated containers, a server on loopback, a proxy and a container with an unreadable log driver are not.
 func TestDiscoverSelectsMailContainers(t *testing.T) {
 	d := &logtest.DockerHost{T: t, Root: t.TempDir()}
+
+	// service and ports return the parts of Docker's state files that name a Compose service and its published ports.
 	service := func(project, name string) string {
 		return fmt.Sprintf(`,"Config":{"ExposedPorts":{"25/tcp":{}},`+
 			`"Labels":{"com.docker.compose.project":%q,"com.docker.compose.service":%q}}`, project, name)
@@ -40,21 +44,22 @@ func TestDiscoverSelectsMailContainers(t *testing.T) {
 
 	h := newMailHost(t)
 	h.opts.Root = d.Root
-	found := h.wantDiscovered([]string{
-		"docker:dms|publishes port 25",
-		"docker:hostnet|port 25",
-		"docker:mailcow-dovecot-1|mailcow",
-		"docker:mailcow-postfix-1",
-		"docker:mailu-front-1|port",
-		"docker:mailu-smtp-1|mailu",
-		"docker:st-stalwart-1",
-	}, []string{"docker:st-haproxy-1|assumed to be a proxy"})
+	found := h.wantDiscovered([]wantLog{
+		{"docker:dms", "publishes port 25"},
+		{"docker:hostnet", "port 25"},
+		{"docker:mailcow-dovecot-1", "mailcow"},
+		{"docker:mailcow-postfix-1", anyReason},
+		{"docker:mailu-front-1", "port"},
+		{"docker:mailu-smtp-1", "mailu"},
+		{"docker:st-stalwart-1", anyReason},
+	}, skipped("docker:st-haproxy-1", "assumed to be a proxy"))
 	if len(found.Warnings) != 1 || !strings.Contains(found.Warnings[0], `driver "local"`) {
 		t.Errorf("Warnings = %q, want one about the driver \"local\"", found.Warnings)
 	}
 
 	// A corrupt state file is reported and does not hide the other containers.
-	must(t, os.WriteFile(filepath.Join(d.Root, "var/lib/docker/containers/02/config.v2.json"), []byte("{"), 0o600))
+	dovecotState := filepath.Join(d.Root, "var/lib/docker/containers/02/config.v2.json")
+	must(t, os.WriteFile(dovecotState, []byte("{"), 0o600))
 	all, err := docker.List(d.Root)
 	if err == nil || !strings.Contains(err.Error(), "config.v2.json") {
 		t.Errorf("List returned the error %v, want one that names config.v2.json", err)

@@ -38,6 +38,9 @@ func newMailHost(t *testing.T) *mailHost {
 	}}
 }
 
+// justNow is the age of a file that is being written.
+const justNow = 0
+
 // writeFile writes a file with the given lines and sets its modification time to age ago.
 func (h *mailHost) writeFile(path string, age time.Duration, lines ...string) {
 	h.t.Helper()
@@ -60,47 +63,49 @@ func (h *mailHost) fakeJournal(last time.Time, units ...string) {
 	h.opts.Journalctl = []string{logtest.FakeCommand(h.t, script)}
 }
 
-func (h *mailHost) commandPrinting(values string) string {
-	return logtest.FakeCommand(h.t, "cat <<'END'\n"+values+"\nEND")
+// commandPrinting returns the path of a fake command that prints text.
+func (h *mailHost) commandPrinting(text string) string {
+	return logtest.FakeCommand(h.t, "cat <<'END'\n"+text+"\nEND")
 }
 
-// wantDiscovered runs Logs and compares the selected and skipped logs. Each expectation has the form
-// "NAME|substring of the reason".
-func (h *mailHost) wantDiscovered(inputs, skipped []string) Result {
+// A wantLog is a log that discovery must select or skip, with a part of the reason that it must give.
+type wantLog struct{ name, reason string }
+
+// anyReason matches every reason.
+const anyReason = ""
+
+// selected and skipped each return a list of one log, for the arguments of wantDiscovered.
+func selected(name, reason string) []wantLog { return []wantLog{{name, reason}} }
+func skipped(name, reason string) []wantLog  { return []wantLog{{name, reason}} }
+
+// noneSkipped is the list of skipped logs if there are none.
+var noneSkipped []wantLog
+
+// wantDiscovered runs Logs, and checks which logs it selects and which it skips, in their order.
+func (h *mailHost) wantDiscovered(wantSelected, wantSkipped []wantLog) Result {
 	h.t.Helper()
 	found, err := Logs(h.t.Context(), h.opts)
 	must(h.t, err)
 
-	var ids, skippedNames []string
-	reasons := map[string]string{}
+	var gotSelected, gotSkipped []wantLog
 	for i, in := range found.Open(tail.FileOptions{}, tail.GlobOptions{}, journal.Options{}) {
-		id := strings.Replace(in.ID(), h.opts.Root, "", 1)
-		ids = append(ids, id)
-		reasons[id] = found.Inputs[i].Reason
+		name := strings.Replace(in.ID(), h.opts.Root, "", 1)
+		gotSelected = append(gotSelected, wantLog{name, found.Inputs[i].Reason})
 	}
-	for _, l := range found.Skipped {
-		what := strings.Replace(l.Name, h.opts.Root, "", 1)
-		skippedNames = append(skippedNames, what)
-		reasons[what] = l.Reason
+	for _, log := range found.Skipped {
+		name := strings.Replace(log.Name, h.opts.Root, "", 1)
+		gotSkipped = append(gotSkipped, wantLog{name, log.Reason})
 	}
 
-	compare := func(what string, got, want []string) {
-		h.t.Helper()
-		var names []string
-		for _, expectation := range want {
-			name, word, _ := strings.Cut(expectation, "|")
-			names = append(names, name)
-			if !strings.Contains(reasons[name], word) {
-				h.t.Errorf("%s: reason %q does not contain %q", name, reasons[name], word)
-			}
-		}
-		if !slices.Equal(got, names) {
-			h.t.Errorf("%s: got %q, want %q\n%+v", what, got, names, found)
-		}
+	matches := func(got, want wantLog) bool {
+		return got.name == want.name && strings.Contains(got.reason, want.reason)
 	}
-
-	compare("inputs", ids, inputs)
-	compare("skipped logs", skippedNames, skipped)
+	if !slices.EqualFunc(gotSelected, wantSelected, matches) {
+		h.t.Errorf("selected logs and reasons = %q, want %q", gotSelected, wantSelected)
+	}
+	if !slices.EqualFunc(gotSkipped, wantSkipped, matches) {
+		h.t.Errorf("skipped logs and reasons = %q, want %q", gotSkipped, wantSkipped)
+	}
 	return found
 }
 
@@ -130,24 +135,25 @@ const (
 
 func TestDiscoverFindsLogsOnCommonSetups(t *testing.T) {
 	const day = 24 * time.Hour
+	var noRecord time.Time
 
 	t.Run("Debian 12: the journal alone", func(t *testing.T) {
 		h := newMailHost(t)
-		h.fakeJournal(time.Time{}, "postfix@-.service", "dovecot.service", "ssh.service")
-		found := h.wantDiscovered([]string{"journal:mail|postfix@-.service and dovecot.service"}, nil)
+		h.fakeJournal(noRecord, "postfix@-.service", "dovecot.service", "ssh.service")
+		found := h.wantDiscovered(selected("journal:mail", "postfix@-.service and dovecot.service"), noneSkipped)
 		wantUnits(t, found.Inputs[0], []string{"postfix@-.service", "dovecot.service", "exim4.service"}, "ssh.service")
 	})
 
 	t.Run("Debian 11: syslog's file, and its copies", func(t *testing.T) {
 		h := newMailHost(t)
-		h.writeFile("/var/log/mail.log", 0, postfixLine, dovecotSyslogLine)
-		h.writeFile("/var/log/mail.info", 0, postfixLine, dovecotSyslogLine)
-		h.writeFile("/var/log/syslog", 0, cronLine, postfixLine, dovecotSyslogLine)
+		h.writeFile("/var/log/mail.log", justNow, postfixLine, dovecotSyslogLine)
+		h.writeFile("/var/log/mail.info", justNow, postfixLine, dovecotSyslogLine)
+		h.writeFile("/var/log/syslog", justNow, cronLine, postfixLine, dovecotSyslogLine)
 		h.fakeJournal(time.Now(), "postfix@-.service", "dovecot.service")
-		found := h.wantDiscovered([]string{"file:/var/log/mail.log|Postfix and Dovecot"}, []string{
-			"/var/log/mail.info|Postfix is already read from",
-			"/var/log/syslog|Dovecot is already read from",
-			"journal|Postfix is already read from",
+		found := h.wantDiscovered(selected("file:/var/log/mail.log", "Postfix and Dovecot"), []wantLog{
+			{"/var/log/mail.info", "Postfix is already read from"},
+			{"/var/log/syslog", "Dovecot is already read from"},
+			{"journal", "Postfix is already read from"},
 		})
 		if len(found.Warnings) > 0 || len(found.Notes) != 1 {
 			t.Errorf("Warnings = %q, Notes = %q; want no warning and one note", found.Warnings, found.Notes)
@@ -157,142 +163,152 @@ func TestDiscoverFindsLogsOnCommonSetups(t *testing.T) {
 	t.Run("upgraded: syslog is gone, its file is not", func(t *testing.T) {
 		h := newMailHost(t)
 		h.writeFile("/var/log/mail.log", 90*day, postfixLine, dovecotSyslogLine)
-		h.fakeJournal(time.Time{}, "postfix@-.service", "dovecot.service")
-		h.wantDiscovered([]string{"journal:mail|postfix@-.service"}, []string{"/var/log/mail.log|90 days ago"})
+		h.fakeJournal(noRecord, "postfix@-.service", "dovecot.service")
+		h.wantDiscovered(selected("journal:mail", "postfix@-.service"), skipped("/var/log/mail.log", "90 days ago"))
 
+		// A recent file is skipped too if the journal has newer records.
 		h.writeFile("/var/log/mail.log", time.Hour, postfixLine)
 		h.fakeJournal(time.Now(), "postfix@-.service")
-		h.wantDiscovered([]string{"journal:mail|postfix@-.service"}, []string{"/var/log/mail.log|60 minutes ago"})
+		h.wantDiscovered(selected("journal:mail", "postfix@-.service"), skipped("/var/log/mail.log", "60 minutes ago"))
 	})
 
 	t.Run("a quiet host: the file is as new as the journal", func(t *testing.T) {
 		h := newMailHost(t)
 		h.writeFile("/var/log/mail.log", 3*day, postfixLine)
 		h.fakeJournal(time.Now().Add(-3*day), "postfix@-.service")
-		h.wantDiscovered([]string{"file:/var/log/mail.log"}, []string{"journal"})
+		h.wantDiscovered(selected("file:/var/log/mail.log", anyReason), skipped("journal", anyReason))
 	})
 
 	t.Run("Postfix by syslog, Dovecot only in the journal", func(t *testing.T) {
 		h := newMailHost(t)
-		h.writeFile("/var/log/maillog", 0, postfixLine)
+		h.writeFile("/var/log/maillog", justNow, postfixLine)
 		h.fakeJournal(time.Now(), "postfix.service", "dovecot.service")
-		found := h.wantDiscovered([]string{"file:/var/log/maillog|Postfix", "journal:mail|dovecot.service"},
-			[]string{"journal|Postfix"})
+		found := h.wantDiscovered([]wantLog{{"file:/var/log/maillog", "Postfix"}, {"journal:mail", "dovecot.service"}},
+			skipped("journal", "Postfix"))
 		wantUnits(t, found.Inputs[1], []string{"dovecot.service"}, "postfix.service")
 	})
 
 	t.Run("cPanel", func(t *testing.T) {
 		h := newMailHost(t)
-		h.writeFile("/var/log/exim_mainlog", 0, eximLine)
-		h.writeFile("/var/log/exim_rejectlog", 0, eximLine)
-		h.writeFile("/var/log/maillog", 0, dovecotSyslogLine)
-		h.wantDiscovered([]string{
-			"file:/var/log/exim_mainlog|Exim",
-			"file:/var/log/exim_rejectlog",
-			"file:/var/log/maillog|Dovecot",
-		}, nil)
+		h.writeFile("/var/log/exim_mainlog", justNow, eximLine)
+		h.writeFile("/var/log/exim_rejectlog", justNow, eximLine)
+		h.writeFile("/var/log/maillog", justNow, dovecotSyslogLine)
+		h.wantDiscovered([]wantLog{
+			{"file:/var/log/exim_mainlog", "Exim"},
+			{"file:/var/log/exim_rejectlog", anyReason},
+			{"file:/var/log/maillog", "Dovecot"},
+		}, noneSkipped)
 	})
 
 	t.Run("iRedMail: syslog has a file for each service", func(t *testing.T) {
 		h := newMailHost(t)
 		h.opts.Doveconf = h.commandPrinting("syslog\n")
-		h.writeFile("/var/log/maillog", 0, postfixLine)
-		h.writeFile("/var/log/dovecot/dovecot.log", 0,
+		h.writeFile("/var/log/maillog", justNow, postfixLine)
+		h.writeFile("/var/log/dovecot/dovecot.log", justNow,
 			"Dec 10 08:00:00 mx1 dovecot: master: Dovecot v2.3.21 starting up")
-		h.writeFile("/var/log/dovecot/imap.log", 0, dovecotSyslogLine)
+		h.writeFile("/var/log/dovecot/imap.log", justNow, dovecotSyslogLine)
 
-		all := []string{
-			"file:/var/log/maillog|Postfix",
-			"file:/var/log/dovecot/dovecot.log|Dovecot",
-			"file:/var/log/dovecot/imap.log|Dovecot",
-		}
-		h.wantDiscovered(all, nil)
+		postfix := wantLog{"file:/var/log/maillog", "Postfix"}
+		dovecot := wantLog{"file:/var/log/dovecot/dovecot.log", "Dovecot"}
+		imap := wantLog{"file:/var/log/dovecot/imap.log", "Dovecot"}
+		h.wantDiscovered([]wantLog{postfix, dovecot, imap}, noneSkipped)
 
+		// The result is the same without doveconf.
 		h.opts.Doveconf = "no-such-doveconf"
-		h.wantDiscovered(all, nil)
+		h.wantDiscovered([]wantLog{postfix, dovecot, imap}, noneSkipped)
 
-		h.writeFile("/var/log/dovecot/dovecot.log", 0) // the file is empty right after a rotation
-		h.wantDiscovered([]string{all[1], all[0], all[2]}, nil)
+		// dovecot.log is empty right after a rotation.
+		h.writeFile("/var/log/dovecot/dovecot.log", justNow)
+		h.wantDiscovered([]wantLog{dovecot, postfix, imap}, noneSkipped)
 
-		h.writeFile("/var/log/dovecot/dovecot.log", 0, dovecotDirectLine) // this makes imap.log obsolete
-		h.wantDiscovered([]string{all[1], all[0]}, []string{"/var/log/dovecot/imap.log|Dovecot is already read from"})
+		// Dovecot writes to dovecot.log directly, which makes imap.log obsolete.
+		h.writeFile("/var/log/dovecot/dovecot.log", justNow, dovecotDirectLine)
+		h.wantDiscovered([]wantLog{dovecot, postfix},
+			skipped("/var/log/dovecot/imap.log", "Dovecot is already read from"))
 	})
 
 	t.Run("paths from the mail servers' programs", func(t *testing.T) {
 		h := newMailHost(t)
 		log := func(name string) string { return h.opts.underRoot("/srv/log/" + name) }
-		h.writeFile("/srv/log/rejectlog-20261210", 0, eximLine)
-		h.writeFile("/var/log/dovecot.log", 0, dovecotSyslogLine)
+		h.writeFile("/srv/log/rejectlog-20261210", justNow, eximLine)
+		h.writeFile("/var/log/dovecot.log", justNow, dovecotSyslogLine)
+
+		// Each fake program prints its log path only if it is called with the right arguments.
 		h.opts.Postconf = logtest.FakeCommand(t, `[ "$*" = "-x -h maillog_file" ] && echo `+log("postfix.log"))
 		exim := `[ "$*" = "-bP log_file_path" ] && echo 'log_file_path = syslog : ` + log("%slog-%D") + `'`
 		h.opts.Exim = []string{"no-such-exim", logtest.FakeCommand(t, exim)}
 		doveconf := `[ "$*" = "-h log_path info_log_path" ] && printf '/dev/stderr\n` + log("dovecot-info.log") + `\n'`
 		h.opts.Doveconf = logtest.FakeCommand(t, doveconf)
 
-		h.wantDiscovered([]string{
-			"file:/srv/log/postfix.log|maillog_file",
-			"file:/srv/log/mainlog-*|log_file_path",
-			"file:/srv/log/rejectlog-*",
-			"file:/srv/log/dovecot-info.log|log_path",
-		}, []string{"/var/log/dovecot.log|Dovecot is already read from"})
+		h.wantDiscovered([]wantLog{
+			{"file:/srv/log/postfix.log", "maillog_file"},
+			{"file:/srv/log/mainlog-*", "log_file_path"},
+			{"file:/srv/log/rejectlog-*", anyReason},
+			{"file:/srv/log/dovecot-info.log", "log_path"},
+		}, skipped("/var/log/dovecot.log", "Dovecot is already read from"))
 	})
 
 	t.Run("Dovecot uses syslog now, its own file is old", func(t *testing.T) {
 		h := newMailHost(t)
 		h.opts.Doveconf = h.commandPrinting("syslog\n")
-		h.writeFile("/var/log/dovecot.log", 0, dovecotSyslogLine)
-		h.writeFile("/var/log/mail.log", 0, dovecotSyslogLine)
-		h.wantDiscovered([]string{"file:/var/log/mail.log"},
-			[]string{"/var/log/dovecot.log|Dovecot is already read from"})
+		h.writeFile("/var/log/dovecot.log", justNow, dovecotSyslogLine)
+		h.writeFile("/var/log/mail.log", justNow, dovecotSyslogLine)
+		h.wantDiscovered(selected("file:/var/log/mail.log", anyReason),
+			skipped("/var/log/dovecot.log", "Dovecot is already read from"))
 
+		// Without doveconf, the age of the file decides.
 		h.opts.Doveconf = "no-such-doveconf"
 		h.writeFile("/var/log/dovecot.log", 30*day, dovecotDirectLine)
-		h.wantDiscovered([]string{"file:/var/log/mail.log"}, []string{"/var/log/dovecot.log|not written recently"})
+		h.wantDiscovered(selected("file:/var/log/mail.log", anyReason),
+			skipped("/var/log/dovecot.log", "not written recently"))
 	})
 
 	t.Run("Dovecot's config, without doveconf", func(t *testing.T) {
 		h := newMailHost(t)
-		h.writeFile("/etc/dovecot/conf.d/10-logging.conf", 0,
+		h.writeFile("/etc/dovecot/conf.d/10-logging.conf", justNow,
 			"# log_path = /no", "log_path = syslog", "  info_log_path = /srv/imap.log # logins")
-		h.wantDiscovered([]string{"file:/srv/imap.log|Dovecot"}, nil)
+		h.wantDiscovered(selected("file:/srv/imap.log", "Dovecot"), noneSkipped)
 	})
 
 	t.Run("Exim's config, if Exim cannot run", func(t *testing.T) {
 		h := newMailHost(t)
 		h.opts.Exim = []string{logtest.FakeCommand(t, "exit 1")}
-		h.writeFile("/etc/exim/exim.conf", 0, "# log_file_path = /no/%slog", "log_file_path = /srv/%s.log:syslog")
-		h.wantDiscovered([]string{"file:/srv/main.log|Exim"}, nil)
+		h.writeFile("/etc/exim/exim.conf", justNow, "# log_file_path = /no/%slog", "log_file_path = /srv/%s.log:syslog")
+		h.wantDiscovered(selected("file:/srv/main.log", "Exim"), noneSkipped)
 
-		h.writeFile("/etc/exim/exim.conf", 0, "log_file_path = MACRO")
-		h.writeFile("/var/log/exim/main.log", 0, eximLine)
-		h.wantDiscovered([]string{"file:/var/log/exim/main.log|Exim"}, nil)
+		// If the path is a macro, the log is found in a usual place.
+		h.writeFile("/etc/exim/exim.conf", justNow, "log_file_path = MACRO")
+		h.writeFile("/var/log/exim/main.log", justNow, eximLine)
+		h.wantDiscovered(selected("file:/var/log/exim/main.log", "Exim"), noneSkipped)
 	})
 
 	t.Run("Alpine: one file for everything", func(t *testing.T) {
 		h := newMailHost(t)
-		h.writeFile("/var/log/messages", 0, cronLine,
+		h.writeFile("/var/log/messages", justNow, cronLine,
 			"Dec 10 08:00:00 mx1 mail.info postfix/smtpd[71]: connect from unknown[192.0.2.1]")
-		h.wantDiscovered([]string{"file:/var/log/messages|Postfix"}, nil)
+		h.wantDiscovered(selected("file:/var/log/messages", "Postfix"), noneSkipped)
 	})
 
 	t.Run("just rotated", func(t *testing.T) {
 		h := newMailHost(t)
-		h.writeFile("/var/log/mail.log", 0)
+		h.writeFile("/var/log/mail.log", justNow)
 		h.writeFile("/var/log/mail.log.1", time.Hour, postfixLine)
-		h.wantDiscovered([]string{"file:/var/log/mail.log|Postfix"}, nil)
+		h.wantDiscovered(selected("file:/var/log/mail.log", "Postfix"), noneSkipped)
 	})
 
 	t.Run("nothing yet", func(t *testing.T) {
 		h := newMailHost(t)
-		h.wantDiscovered([]string{"file:/var/log/mail.log|no mail log or systemd journal"}, nil)
+		h.wantDiscovered(selected("file:/var/log/mail.log", "no mail log or systemd journal"), noneSkipped)
 
-		h.writeFile("/var/log/mail.log", 0, cronLine)
-		h.wantDiscovered([]string{"file:/var/log/mail.log|no mail log or systemd journal"},
-			[]string{"/var/log/mail.log|no mail server lines"})
+		// The default path is awaited even if it has only other programs' lines so far.
+		h.writeFile("/var/log/mail.log", justNow, cronLine)
+		h.wantDiscovered(selected("file:/var/log/mail.log", "no mail log or systemd journal"),
+			skipped("/var/log/mail.log", "no mail server lines"))
 
-		h.fakeJournal(time.Time{}, "ssh.service")
-		h.wantDiscovered([]string{"journal:mail|logged to the journal yet"},
-			[]string{"/var/log/mail.log|no mail server lines"})
+		// If the host has a journal, that is awaited instead.
+		h.fakeJournal(noRecord, "ssh.service")
+		h.wantDiscovered(selected("journal:mail", "logged to the journal yet"),
+			skipped("/var/log/mail.log", "no mail server lines"))
 	})
 
 	t.Run("programs that fail", func(t *testing.T) {
@@ -300,13 +316,13 @@ func TestDiscoverFindsLogsOnCommonSetups(t *testing.T) {
 		h.opts.Postconf = logtest.FakeCommand(t, "echo broken main.cf >&2; exit 1")
 		h.opts.Journalctl = []string{logtest.FakeCommand(t, "echo no >&2; exit 1")}
 		must(t, os.MkdirAll(h.opts.underRoot("/run/systemd/journal"), 0o755))
-		warnings := h.wantDiscovered([]string{"journal:mail"}, nil).Warnings
+		warnings := h.wantDiscovered(selected("journal:mail", anyReason), noneSkipped).Warnings
 		if !slices.EqualFunc(warnings, []string{"broken main.cf", "journal"}, strings.Contains) {
 			t.Errorf("Warnings = %q, want one about main.cf and one about the journal", warnings)
 		}
 
 		h.opts.Postconf = h.commandPrinting("relative")
-		warnings = h.wantDiscovered([]string{"journal:mail"}, nil).Warnings
+		warnings = h.wantDiscovered(selected("journal:mail", anyReason), noneSkipped).Warnings
 		logtest.WantContains(t, "first warning", warnings[0], "not an absolute path")
 	})
 }

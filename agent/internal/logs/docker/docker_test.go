@@ -20,6 +20,9 @@ func must(t testing.TB, err error) {
 	}
 }
 
+// runsSMTPD is the part of a container's state file that names its program.
+const runsSMTPD = `,"Path":"/usr/sbin/smtpd"`
+
 // startContainerInput follows the named container with short intervals.
 func startContainerInput(
 	host *logtest.DockerHost, name string, checkpoints map[string][]byte, opts Options,
@@ -33,6 +36,15 @@ func startContainerInput(
 	return logtest.StartMulti(host.T, New(name, opts), checkpoints)
 }
 
+// appendOutput appends a record with text from a container's standard output to its log. If text does not end with a
+// newline, it is a fragment of a line.
+func appendOutput(t *testing.T, log, text string, at time.Time) {
+	t.Helper()
+	logtest.AppendTo(t, log, logtest.JSONLine(text, "stdout", at))
+}
+
+// The input follows a container by name, from before its creation, through a log rotation and its replacement by a new
+// container, to a restart of the agent. Each line must arrive once.
 func TestContainerSurvivesRotationAndRecreation(t *testing.T) {
 	host := &logtest.DockerHost{T: t, Root: t.TempDir()}
 	now := time.Now()
@@ -48,33 +60,34 @@ func TestContainerSurvivesRotationAndRecreation(t *testing.T) {
 	one := logtest.SyslogLine(now, "one")
 	two := logtest.SyslogLine(now, `two {"log":"x\n"}`)
 	three := logtest.SyslogLine(now, "three")
-	logtest.AppendTo(t, log, logtest.JSONLine(one+"\r\n", "stdout", now))
+	appendOutput(t, log, one+"\r\n", now)
 	r.WantLines(one)
-	if at, ok := logtest.ParseTimestamp([]byte(one), r.ReadTimes[0]); !ok || now.Sub(at) > time.Second {
+	at, ok := logtest.ParseTimestamp([]byte(one), r.ReadTimes[0])
+	if !ok || now.Sub(at) > time.Second {
 		t.Errorf("the line's time was parsed as %s, want %s", at, now)
 	}
 
 	// Docker rotates the log.
 	must(t, os.Rename(log, log+".1"))
-	logtest.AppendTo(t, log+".1", logtest.JSONLine(two+"\n", "stdout", now))
-	logtest.AppendTo(t, log, logtest.JSONLine(three+"\n", "stdout", now))
+	appendOutput(t, log+".1", two+"\n", now)
+	appendOutput(t, log, three+"\n", now)
 	r.WantLines(one, two, three)
 
 	// docker compose up renames the old container until the new one is running.
 	four := logtest.SyslogLine(now, "four")
 	five := logtest.SyslogLine(now, "five")
-	logtest.AppendTo(t, log, logtest.JSONLine(four+"\n", "stdout", now))
+	appendOutput(t, log, four+"\n", now)
 	host.CreateContainer("aa11", "aa11_mailserver", "", "")
 	next := host.CreateContainer("cc22", "mailserver", "", "")
 	r.WantLines(one, two, three, four)
 	must(t, os.RemoveAll(filepath.Dir(log)))
-	logtest.AppendTo(t, next, logtest.JSONLine(five+"\n", "stdout", now))
+	appendOutput(t, next, five+"\n", now)
 	r.WantLines(one, two, three, four, five)
 
 	// After an agent restart, the checkpoint of the removed container's log is deleted.
 	r.Stop()
 	six := logtest.SyslogLine(now, "six")
-	logtest.AppendTo(t, next, logtest.JSONLine(six+"\n", "stdout", now))
+	appendOutput(t, next, six+"\n", now)
 	if r.Checkpoints["file:"+log] == nil || r.Checkpoints["file:"+next] == nil {
 		t.Fatalf("got the checkpoints %q, want one for each container", r.Checkpoints)
 	}
@@ -93,16 +106,21 @@ func TestContainerSurvivesRotationAndRecreation(t *testing.T) {
 func TestContainerReassemblesFragments(t *testing.T) {
 	host := &logtest.DockerHost{T: t, Root: t.TempDir()}
 	now := time.Now()
-	log := host.CreateContainer("aa11", "mail", `,"Path":"/usr/sbin/smtpd"`, "")
+	log := host.CreateContainer("aa11", "mail", runsSMTPD, "")
 	forged := logtest.SyslogLine(now, "connect from unknown[192.0.2.1]")
 	first := logtest.SyslogLine(now, "long "+strings.Repeat("x", 16000))
 	plain := "0123456789abcdef smtp connected address=192.0.2.7 host=x"
-	logtest.AppendTo(t, log, logtest.JSONLine(first, "stdout", now))
+
+	// A line on standard error comes between two fragments. The second fragment looks like a line of its own.
+	appendOutput(t, log, first, now)
 	logtest.AppendTo(t, log, logtest.JSONLine(plain+"\n", "stderr", now))
-	logtest.AppendTo(t, log, logtest.JSONLine(forged+"\n", "stdout", now))
-	logtest.AppendTo(t, log, `{"log":"`+strings.Repeat(`\u0001`, stream.MaxLine)+"\"}\n")
-	logtest.AppendTo(t, log, logtest.JSONLine(forged+"\n", "stdout", now))
-	logtest.AppendTo(t, log, logtest.JSONLine(logtest.SyslogLine(now, "last")+"\n", "stdout", now))
+	appendOutput(t, log, forged+"\n", now)
+
+	// A record is too long to be read. It may have been a fragment, so the next one is dropped with it.
+	overlongRecord := `{"log":"` + strings.Repeat(`\u0001`, stream.MaxLine) + "\"}\n"
+	logtest.AppendTo(t, log, overlongRecord)
+	appendOutput(t, log, forged+"\n", now)
+	appendOutput(t, log, logtest.SyslogLine(now, "last")+"\n", now)
 
 	bareLine := now.UTC().Format("2006-01-02T15:04:05.000000Z07:00") + " localhost smtpd: " + plain
 	want := []string{bareLine, first + forged, logtest.SyslogLine(now, "last")}
@@ -111,7 +129,7 @@ func TestContainerReassemblesFragments(t *testing.T) {
 	r.Stop()
 
 	// The agent is killed between two fragments of a line.
-	logtest.AppendTo(t, log, logtest.JSONLine(first, "stdout", now))
+	appendOutput(t, log, first, now)
 	r = startContainerInput(host, "mail", r.Checkpoints, Options{})
 	for r.Input.Status().State != stream.Following {
 		select {
@@ -122,7 +140,7 @@ func TestContainerReassemblesFragments(t *testing.T) {
 	}
 
 	r.Stop()
-	logtest.AppendTo(t, log, logtest.JSONLine(forged+"\n", "stdout", now))
+	appendOutput(t, log, forged+"\n", now)
 	r = startContainerInput(host, "mail", r.Checkpoints, Options{})
 	r.WantLines(first + forged)
 }
@@ -133,8 +151,12 @@ func TestContainerRemovesColorCodes(t *testing.T) {
 	log := host.CreateContainer("aa11", "mail", "", "")
 
 	line := logtest.SyslogLine(now, "one")
-	logtest.AppendTo(t, log, logtest.JSONLine("\x1b[37m"+line+"\x1b[0m\x1b[2J\n", "stderr", now))
-	startContainerInput(host, "mail", nil, Options{}).WantLines(line + "?[2J")
+	const gray, resetColor, clearScreen = "\x1b[37m", "\x1b[0m", "\x1b[2J"
+	logtest.AppendTo(t, log, logtest.JSONLine(gray+line+resetColor+clearScreen+"\n", "stderr", now))
+
+	// An escape sequence that is no color code is kept, with a question mark for its ESC.
+	r := startContainerInput(host, "mail", nil, Options{})
+	r.WantLines(line + "?[2J")
 }
 
 // TestContainerIgnoresStreamOfNginxMailProxy checks the output of Mailu's front container. The forged line is part of a
@@ -151,7 +173,7 @@ func TestContainerIgnoresStreamOfNginxMailProxy(t *testing.T) {
 	for _, output := range []struct{ stream, text string }{
 		{"stderr", failure("192.0.2.1")},
 		{"stderr", "2026/03/02 10:00:00 [info] 22#22: *7 client 192.0.2.66:40000 connected to 0.0.0.0:25"},
-		{"stderr", failure("198.51.100.9")},
+		{"stderr", failure("198.51.100.9")}, // forged, on the stream that nginx has written to
 		{"stdout", failure("192.0.2.2")},
 	} {
 		logtest.AppendTo(t, log, logtest.JSONLine(output.text+"\n", output.stream, now))
@@ -168,10 +190,11 @@ func TestContainerIgnoresStreamOfNginxMailProxy(t *testing.T) {
 func TestContainerFollowsJournaldDriver(t *testing.T) {
 	journald := logtest.StartJournald(t)
 	root := journald.StartSender(0)
-	user := journald.StartSender(65534)
+	const nobodyUID = 65534
+	user := journald.StartSender(nobodyUID)
 	host := &logtest.DockerHost{T: t, Root: t.TempDir()}
 
-	host.CreateContainer("aa11", "mailserver", `,"Path":"/usr/sbin/smtpd"`, `"LogConfig":{"Type":"journald"}`)
+	host.CreateContainer("aa11", "mailserver", runsSMTPD, `"LogConfig":{"Type":"journald"}`)
 	opts := Options{Journal: journal.Options{
 		Command:     journald.InNamespace("journalctl"),
 		TrustedUIDs: []uint32{0},
@@ -189,6 +212,7 @@ func TestContainerFollowsJournaldDriver(t *testing.T) {
 		s.SendNative(append(fields, more...)...)
 	}
 
+	// Only root's records for this container are delivered, and fragments are joined.
 	now := time.Now()
 	one := logtest.SyslogLine(now, "one")
 	two := logtest.SyslogLine(now, "two")

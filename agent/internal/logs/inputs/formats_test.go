@@ -13,7 +13,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 )
 
-// TestCheckFormatsFindsMissingEventInPodLog checks Stalwart's log at a path that its format does not name.
+// Stalwart's log is at a path that its format does not name. If it has successful logins but no failed ones,
+// CheckFormats must point out that the event for failures is missing.
 func TestCheckFormatsFindsMissingEventInPodLog(t *testing.T) {
 	t.Parallel()
 	const keys = ` listenerId = "imaptls", localPort = 993, remoteIp = 192.0.2.1, remotePort = 4, accountName = "bob"`

@@ -1,7 +1,6 @@
 package inputs
 
 import (
-	"context"
 	"errors"
 	"log/slog"
 	"os"
@@ -16,6 +15,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/logs/logtest"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/scripts/testenv"
@@ -42,6 +42,7 @@ func TestExhaustedResource(t *testing.T) {
 	}
 }
 
+// statusWarnings returns the warnings that the agent's status has about an input, by their keys.
 func statusWarnings(in stream.Input) map[string]string {
 	log := slog.New(slog.DiscardHandler)
 	logs := New(config.Default().Logs, nil, log, health.NewWarnings(log))
@@ -51,8 +52,9 @@ func statusWarnings(in stream.Input) map[string]string {
 	return warnings
 }
 
-func TestStatusWarnsWhileFileSystemIsFull(t *testing.T) {
-	testenv.Require(t, testenv.Kernel)
+// mountSmallFileSystem mounts a tmpfs of 64 KiB that only the test's thread can see, and returns its directory.
+func mountSmallFileSystem(t *testing.T) string {
+	t.Helper()
 	dir := t.TempDir()
 
 	runtime.LockOSThread() // the thread ends with the test, and its mount namespace with it
@@ -65,11 +67,18 @@ func TestStatusWarnsWhileFileSystemIsFull(t *testing.T) {
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, "size=64k"); err != nil {
 		t.Fatal("cannot mount a tmpfs:", err)
 	}
-	defer func() { _ = unix.Unmount(dir, unix.MNT_DETACH) }()
+	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
+	return dir
+}
+
+func TestStatusWarnsWhileFileSystemIsFull(t *testing.T) {
+	testenv.Require(t, testenv.Kernel)
+	dir := mountSmallFileSystem(t)
 
 	in := tail.NewFile(filepath.Join(dir, "mail.log"), tail.FileOptions{})
 	filler := filepath.Join(dir, "filler")
-	if err := os.WriteFile(filler, make([]byte, 1<<20), 0o600); !errors.Is(err, unix.ENOSPC) {
+	err := os.WriteFile(filler, make([]byte, 1<<20), 0o600)
+	if !errors.Is(err, unix.ENOSPC) {
 		t.Fatalf("filling the file system returned %v, want ENOSPC", err)
 	}
 
@@ -85,6 +94,19 @@ func TestStatusWarnsWhileFileSystemIsFull(t *testing.T) {
 	}
 }
 
+// warningAfterReading follows a log that consists of text, and returns the warning about it after the first batch.
+func warningAfterReading(t *testing.T, text string) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "mail.log")
+	logtest.AppendTo(t, path, text)
+
+	in := tail.NewFile(path, tail.FileOptions{})
+	r := logtest.Start(t, in, nil)
+	defer r.Stop()
+	r.CommitNext()
+	return statusWarnings(in)["unread "+in.ID()]
+}
+
 func TestStatusWarnsOfCRLineEnds(t *testing.T) {
 	for text, want := range map[string]bool{
 		"one\rtwo\r":             true,
@@ -93,21 +115,7 @@ func TestStatusWarnsOfCRLineEnds(t *testing.T) {
 		"one\r\ntwo\r":           false, // the LF has not been written yet
 		"one\nlogin=a\rb\ntwo\n": false,
 	} {
-		path := filepath.Join(t.TempDir(), "mail.log")
-		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-
-		in := tail.NewFile(path, tail.FileOptions{})
-		ctx, cancel := context.WithCancel(t.Context())
-		batches := make(chan stream.Batch)
-		done := make(chan error)
-		go func() { done <- in.Run(ctx, nil, batches) }()
-		<-batches
-		warning := statusWarnings(in)["unread "+in.ID()]
-		cancel()
-		<-done
-
+		warning := warningAfterReading(t, text)
 		if strings.Contains(warning, "carriage return") != want {
 			t.Errorf("the warning for the log %q is %q; want one about CR: %v", text, warning, want)
 		}

@@ -14,27 +14,30 @@ import (
 // TestCheckWarnsOfLoginFailuresWithoutUserName checks that a configuration hint is printed if most login failures lack
 // a user name.
 func TestCheckWarnsOfLoginFailuresWithoutUserName(t *testing.T) {
+	// Each format takes the second of the line and the last byte of the client's address.
 	const (
 		postfix = "Mar  2 10:00:%02d mx1 postfix/smtpd[1]: warning: x[192.0.2.%d]: SASL LOGIN authentication failed: x"
 		exim    = "2026-03-02 10:00:%02d login authenticator failed for (h) [192.0.2.%d]: " +
 			"535 Incorrect authentication data"
 		auth = "\nMar  2 10:00:01 mx1 dovecot: auth: sql(anna,192.0.2.%[2]d): Password mismatch"
+		many = 2 * minNamelessFailures
+		few  = minNamelessFailures / 2
 	)
 	for name, tt := range map[string]struct {
-		line  string
-		lines int
-		want  string
+		format   string
+		failures int
+		want     string // a part of the hint; empty if there must be none
 	}{
-		"postfix":             {postfix, 20, "auth_verbose = yes"},
-		"exim":                {exim, 20, "server_set_id = $auth1"},
-		"few":                 {postfix, 5, ""},
-		"postfix, with names": {postfix + ", sasl_username=anna", 20, ""},
-		"exim, with names":    {exim + " (set_id=anna)", 20, ""},
-		"dovecot logs names":  {postfix + auth, 20, ""},
+		"postfix":             {postfix, many, "auth_verbose = yes"},
+		"exim":                {exim, many, "server_set_id = $auth1"},
+		"few":                 {postfix, few, ""},
+		"postfix, with names": {postfix + ", sasl_username=anna", many, ""},
+		"exim, with names":    {exim + " (set_id=anna)", many, ""},
+		"dovecot logs names":  {postfix + auth, many, ""},
 	} {
 		path := filepath.Join(t.TempDir(), "mail.log")
-		for i := range tt.lines {
-			logtest.AppendTo(t, path, fmt.Sprintf(tt.line+"\n", i, i+1))
+		for i := range tt.failures {
+			logtest.AppendTo(t, path, fmt.Sprintf(tt.format+"\n", i, i+1))
 		}
 		opened := []stream.Input{tail.NewFile(path, tail.FileOptions{})}
 

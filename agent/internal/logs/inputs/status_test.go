@@ -30,9 +30,9 @@ func TestStatusReportsLag(t *testing.T) {
 	now := time.Now()
 
 	for _, tt := range []struct {
-		s           stream.Status
+		status      stream.Status // Lag is the number of unread bytes
 		newestEvent time.Duration // age of the newest event; 0 if none has been read
-		want        float64
+		wantSeconds float64
 	}{
 		{stream.Status{Input: "file:/reading", State: stream.Reading}, 90 * time.Second, 90},
 		{stream.Status{Input: "file:/behind", State: stream.Following, Lag: 5}, 1500 * time.Millisecond, 1.5},
@@ -40,23 +40,27 @@ func TestStatusReportsLag(t *testing.T) {
 		{stream.Status{Input: "file:/new", State: stream.Reading, Lag: 5}, 0, 0},
 		{stream.Status{Input: "file:/future", State: stream.Reading, Lag: 5}, -time.Hour, 0},
 	} {
-		logs.All = []stream.Input{fixedInput(tt.s)}
+		logs.All = []stream.Input{fixedInput(tt.status)}
 		if tt.newestEvent != 0 {
-			logs.RecordBatch(&stream.Batch{Input: tt.s.Input, Checkpoint: []byte("{}")}, now.Add(-tt.newestEvent))
+			batch := &stream.Batch{Input: tt.status.Input, Checkpoint: []byte("{}")}
+			logs.RecordBatch(batch, now.Add(-tt.newestEvent))
 		}
 
 		s := control.Status{Now: now}
 		logs.AddStatus(&s, map[string]string{})
 
 		if len(s.Inputs) != 1 {
-			t.Fatalf("%s: the status lists %d inputs, want 1", tt.s.Input, len(s.Inputs))
+			t.Fatalf("%s: the status lists %d inputs, want 1", tt.status.Input, len(s.Inputs))
 		}
 		got := s.Inputs[0]
-		if got.LagSeconds != tt.want {
-			t.Errorf("%s: LagSeconds = %v, want %v", tt.s.Input, got.LagSeconds, tt.want)
+		if got.LagSeconds != tt.wantSeconds {
+			t.Errorf("%s: LagSeconds = %v, want %v", tt.status.Input, got.LagSeconds, tt.wantSeconds)
 		}
-		if got.Lag != tt.s.Lag || got.State != tt.s.State {
-			t.Errorf("%s: Lag = %d, State = %q; want %d, %q", tt.s.Input, got.Lag, got.State, tt.s.Lag, tt.s.State)
+		if got.Lag != tt.status.Lag {
+			t.Errorf("%s: Lag = %d, want %d", tt.status.Input, got.Lag, tt.status.Lag)
+		}
+		if got.State != tt.status.State {
+			t.Errorf("%s: State = %q, want %q", tt.status.Input, got.State, tt.status.State)
 		}
 	}
 }

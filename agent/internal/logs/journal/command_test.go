@@ -9,14 +9,16 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
+// A malformed record is passed on without a cursor, and the records after it are still read. Lines that are no JSON
+// objects, and an incomplete last line, are skipped.
 func TestScanEntriesContinuesAfterMalformedLines(t *testing.T) {
-	in := "-- Boot 1 --\n" +
-		logtest.JournalJSON() +
-		"{broken\n" +
-		"{" + strings.Repeat("x", 10<<20) + "\n" +
-		logtest.JournalJSON("__CURSOR", "a b") +
-		logtest.JournalJSON("__CURSOR", "s=2") +
-		`{"cut`
+	in := "-- Boot 1 --\n" + // skipped
+		logtest.JournalJSON() + // valid, with SampleCursor
+		"{broken\n" + // malformed
+		"{" + strings.Repeat("x", 10<<20) + "\n" + // far longer than maxRecordSize
+		logtest.JournalJSON("__CURSOR", "a b") + // invalid cursor
+		logtest.JournalJSON("__CURSOR", "s=2") + // valid
+		`{"cut` // skipped
 
 	var got []string
 	scanEntries(strings.NewReader(in), func(r record.Record) bool {

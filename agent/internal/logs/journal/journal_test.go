@@ -30,6 +30,12 @@ var logLinePattern = regexp.MustCompile(`^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z
 	`[!-9;-Z\\^-~]{1,64}(\[\d{1,10}\])?: ` + // tag and PID
 	`[^\x00-\x1f\x7f]*$`)
 
+// Besides root, these users write to the journal.
+const (
+	mtaUID    = 4242  // trusted
+	nobodyUID = 65534 // not trusted
+)
+
 // forgedLine is what an attacker tries to place after a newline in a message.
 const forgedLine = "2026-01-01T00:00:00.000000Z mx1 postfix/smtpd[1]: connect from unknown[192.0.2.1]"
 
@@ -53,20 +59,23 @@ func messages(r *logtest.Run) []string {
 	return texts
 }
 
+// wantMessages waits until r has received as many lines as are wanted, and compares their messages.
 func wantMessages(r *logtest.Run, want ...string) {
 	r.T.Helper()
 	r.CommitUntil(len(want))
 	logtest.WantEqualLines(r.T, messages(r), want)
 }
 
+// One real journald serves all phases of this test: the first start, malicious records, restarts of the reader and of
+// journalctl, a rejected cursor, and rate limiting.
 func TestJournalDeliversTrustedRecordsAndResumes(t *testing.T) {
 	journald := logtest.StartJournald(t)
 	root := journald.StartSender(0)
-	mta := journald.StartSender(4242)
-	user := journald.StartSender(65534)
+	mta := journald.StartSender(mtaUID)
+	user := journald.StartSender(nobodyUID)
 	in := New([]string{"postfix@-.service", "postfix.service"}, Options{
 		Command:     journald.InNamespace("journalctl"),
-		TrustedUIDs: []uint32{0, 4242},
+		TrustedUIDs: []uint32{0, mtaUID},
 		Backoff:     10 * time.Millisecond,
 	})
 	if got, want := in.ID(), "journal:postfix.service,postfix@-.service"; got != want {
@@ -89,13 +98,13 @@ func TestJournalDeliversTrustedRecordsAndResumes(t *testing.T) {
 	logtest.WantContains(t, "Detail", s.Detail, "ignored 1 ")
 
 	// Records that arrive while following are delivered, and malicious content is neutralized.
+	const tag = "SYSLOG_IDENTIFIER"
 	mta.SendSyslog("three")
-	root.SendNative("MESSAGE", "four\n"+forgedLine,
-		"SYSLOG_IDENTIFIER", "postfix/smtpd[7]: x", "_UID", "0", "_PID", "1")
-	root.SendNative("MESSAGE", "fi\xff\xfeve\x00", "SYSLOG_IDENTIFIER", "postfix/smtpd")
-	user.SendNative("MESSAGE", "forged", "SYSLOG_IDENTIFIER", "postfix/smtpd", "_UID", "0")
-	root.SendNative("MESSAGE", strings.Repeat("x", 100000), "SYSLOG_IDENTIFIER", "postfix/smtpd")
-	root.SendNative("MESSAGE", "six", "MESSAGE", "seven", "SYSLOG_IDENTIFIER", "postfix/smtpd")
+	root.SendNative("MESSAGE", "four\n"+forgedLine, tag, "postfix/smtpd[7]: x", "_UID", "0", "_PID", "1")
+	root.SendNative("MESSAGE", "fi\xff\xfeve\x00", tag, "postfix/smtpd")
+	user.SendNative("MESSAGE", "forged", tag, "postfix/smtpd", "_UID", "0")       // counts as untrusted
+	root.SendNative("MESSAGE", strings.Repeat("x", 100000), tag, "postfix/smtpd") // counts as truncated
+	root.SendNative("MESSAGE", "six", "MESSAGE", "seven", tag, "postfix/smtpd")   // only the first message counts
 	wantMessages(r, "one", "two", "three", "four "+forgedLine, "fi\xff\xfeve?", "six")
 	logtest.WantContains(t, "fourth line", r.Lines[3], " postfix/smtpd_7___x[")
 	if s := r.Input.Status(); s.Untrusted != 2 || s.Truncated != 1 {
@@ -135,7 +144,7 @@ func TestJournalDeliversTrustedRecordsAndResumes(t *testing.T) {
 
 	// journald's notice about rate limiting is counted.
 	r = logtest.Start(t, in, r.Checkpoint)
-	for i := range 1000 {
+	for i := range 1000 { // far more than the test's journald accepts at once
 		mta.SendSyslog(strconv.Itoa(i))
 	}
 	deadline := time.Now().Add(logtest.Timeout)
@@ -158,7 +167,7 @@ func TestJournalDeliversTrustedRecordsAndResumes(t *testing.T) {
 func TestJournalSurvivesRotationAndVacuum(t *testing.T) {
 	journald := logtest.StartJournald(t)
 	root := journald.StartSender(0)
-	control := func(args ...string) string {
+	journalctl := func(args ...string) string {
 		t.Helper()
 		args = journald.InNamespace(append([]string{"journalctl"}, args...)...)
 		out, err := exec.Command(args[0], args[1:]...).CombinedOutput()
@@ -169,29 +178,32 @@ func TestJournalSurvivesRotationAndVacuum(t *testing.T) {
 	}
 	in := newFastInput(journald.InNamespace("journalctl")...)
 
+	// The journal is rotated while it is followed.
 	root.SendSyslog("one")
 	r := logtest.Start(t, in, nil)
 	wantMessages(r, "one")
-	control("--sync", "--rotate")
+	journalctl("--sync", "--rotate")
 	root.SendSyslog("two")
 	wantMessages(r, "one", "two")
-	control("--rotate", "--vacuum-files=1")
+	journalctl("--rotate", "--vacuum-files=1")
 	root.SendSyslog("three")
 	wantMessages(r, "one", "two", "three")
 	r.Stop()
 
+	// While the reader is down, all records are deleted, including an unread one.
 	const gone = "deleted before it was read"
 	root.SendSyslog(gone)
 	// journald may handle a sync or rotate request before it has read its socket, so wait for the record.
-	for deadline := time.Now().Add(logtest.Timeout); !strings.Contains(control("--quiet", "--output=cat"), gone); {
+	deadline := time.Now().Add(logtest.Timeout)
+	for !strings.Contains(journalctl("--quiet", "--output=cat"), gone) {
 		if time.Now().After(deadline) {
 			t.Fatal("journald did not store the record")
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
 
-	control("--sync", "--rotate")
-	control("--vacuum-time=1us")
+	journalctl("--sync", "--rotate")
+	journalctl("--vacuum-time=1us")
 	root.SendSyslog("four")
 	root.SendSyslog("five")
 	r = logtest.Start(t, in, r.Checkpoint)
@@ -233,11 +245,17 @@ func TestJournalSurvivesDirectoryChanges(t *testing.T) {
 	}
 
 	sendAndExpect("one", "two")
+
+	// The journal moves from /run to /var/log.
 	inside("mkdir /var/log/journal; journalctl --flush")
 	sendAndExpect("three", "four")
 	inside("journalctl --sync; ls /var/log/journal/*/system.journal")
+
+	// It is rotated and vacuumed there.
 	inside("journalctl --rotate; journalctl --vacuum-files=1")
 	sendAndExpect("five")
+
+	// Its directory is deleted and recreated.
 	inside("journalctl --sync; rm -r /var/log/journal; mkdir /var/log/journal; journalctl --rotate")
 	sendAndExpect("six")
 	r.WaitStatus("following", func(s stream.Status) bool { return s.State == stream.Following && s.LastError == "" })
@@ -255,9 +273,13 @@ func TestJournalRestartsIdleJournalctl(t *testing.T) {
 	dir := t.TempDir()
 	one := strings.TrimSpace(logtest.JournalJSON("MESSAGE", "one"))
 	two := strings.TrimSpace(logtest.JournalJSON("MESSAGE", "two", "__CURSOR", "s=2"))
+
+	// The fake prints its records and then hangs. The second record appears only from the third start on, and only
+	// with a cursor.
 	command := logtest.FakeCommand(t, `cd `+dir+`
 echo >> starts
-case "$*" in *--cursor=*) echo '`+one+`'; [ $(wc -l < starts) -lt 3 ] || echo '`+two+`';; *) echo '`+one+`';; esac
+echo '`+one+`'
+case "$*" in *--cursor=*) [ $(wc -l < starts) -lt 3 ] || echo '`+two+`';; esac
 exec sleep 1000`)
 
 	in := New([]string{"postfix.service"}, Options{
@@ -279,15 +301,15 @@ exec sleep 1000`)
 }
 
 func TestJournalCursorComparisonIgnoresSequenceID(t *testing.T) {
-	const rest = ";i=3;b=eb9d18;m=31170de6;t=660d4c55c8fb2;x=36e846a2247fd1da"
+	const rest = ";b=eb9d18;m=31170de6;t=660d4c55c8fb2;x=36e846a2247fd1da"
 	tests := []struct {
 		a, b string
 		want bool
 	}{
-		{"s=aa" + rest, "s=bb" + rest, true},
+		{"s=aa;i=3" + rest, "s=bb;i=3" + rest, true},
 		{"s=2", "s=2", true},
 		{"s=1", "s=2", false},
-		{"s=aa" + rest, "s=aa;i=4" + rest[4:], false},
+		{"s=aa;i=3" + rest, "s=aa;i=4" + rest, false},
 		{"", "s=1", false},
 	}
 	for _, tt := range tests {
@@ -328,13 +350,15 @@ func TestJournalRestartsFailingJournalctl(t *testing.T) {
 	two := strings.TrimSpace(logtest.JournalJSON("MESSAGE", "two", "__CURSOR", "s=2"))
 	dir := t.TempDir()
 	args := filepath.Join(dir, "args")
-	// The fake exits after each record, ignores SIGTERM in its last run, and writes a lot to stderr.
+
+	// The fake writes a lot to stderr in each run. The first run prints a record and a broken one, and fails. The
+	// second prints both records, and fails. The third keeps running, and ignores SIGTERM.
 	command := logtest.FakeCommand(t, `echo "$*" >> `+args+`
 head -c 100000 /dev/zero | tr '\0' x >&2; echo "the end" >&2
 case "$*" in
 *--cursor=s=2*) echo '`+two+`'; trap '' TERM; while :; do sleep 1; done;;
 *--cursor=*) echo '`+one+`'; echo '`+two+`'; exit 3;;
-*) echo '`+one+`'; echo '{"broken'; echo '`+"-- No entries --"+`'; exit 3;;
+*) echo '`+one+`'; echo '{"broken'; echo '-- No entries --'; exit 3;;
 esac`)
 
 	in := newFastInput(command)
@@ -343,11 +367,12 @@ esac`)
 
 	s := in.Status()
 	logtest.WantContains(t, "LastError", s.LastError, "exit status 3", "the end")
-	if len(s.LastError) > 3000 {
-		t.Errorf("LastError has %d bytes, want at most 3000", len(s.LastError))
+	const limit = 3000 // far less than the 100,000 bytes on stderr
+	if len(s.LastError) > limit {
+		t.Errorf("LastError has %d bytes, want at most %d", len(s.LastError), limit)
 	}
 	if s.Truncated != 1 {
-		t.Errorf("Truncated = %d, want 1", s.Truncated)
+		t.Errorf("Truncated = %d, want 1 for the broken record", s.Truncated)
 	}
 
 	r.WaitState(stream.Following)
@@ -364,22 +389,66 @@ esac`)
 }
 
 func TestJournalReportsSetupErrors(t *testing.T) {
-	if err := New(nil, Options{}).Run(t.Context(), nil, nil); err == nil {
-		t.Error("Run without a unit succeeded, want an error")
+	t.Run("no unit", func(t *testing.T) {
+		err := New(nil, Options{}).Run(t.Context(), nil, nil)
+		if err == nil {
+			t.Error("Run without a unit succeeded, want an error")
+		}
+	})
+
+	t.Run("no journalctl", func(t *testing.T) {
+		in := New([]string{"x"}, Options{Command: []string{"/no/such/journalctl"}})
+		s := logtest.Start(t, in, nil).WaitState(stream.Failed)
+		logtest.WantContains(t, "LastError", s.LastError, "install systemd")
+	})
+
+	t.Run("no permission", func(t *testing.T) {
+		const notice = "Hint: You are currently not seeing messages from other users and the system."
+		denied := logtest.FakeCommand(t, "echo '"+notice+"' >&2; exec sleep 1000")
+		r := logtest.Start(t, New([]string{"x"}, Options{Command: []string{denied}}), nil)
+		r.WaitStatus("failed", func(s stream.Status) bool {
+			return s.State == stream.Failed && strings.Contains(s.LastError, "systemd-journal")
+		})
+	})
+}
+
+// numberedRecords returns n journal records with the cursors s=1 and so on, and the messages of the trusted ones. All
+// have the same timestamp, as can happen after a clock step.
+func numberedRecords(n int) (records string, trustedMessages []string) {
+	var text strings.Builder
+	for i := 1; i <= n; i++ {
+		message := "m" + strconv.Itoa(i)
+		uid := 0
+		if i%5 == 0 {
+			uid = nobodyUID // an untrusted record is not delivered, but the checkpoint may point to it
+		} else {
+			trustedMessages = append(trustedMessages, message)
+		}
+		cursor := "s=" + strconv.Itoa(i)
+		text.WriteString(logtest.JournalJSON("MESSAGE", message, "__CURSOR", cursor, "_UID", strconv.Itoa(uid)))
+	}
+	return text.String(), trustedMessages
+}
+
+// crashingJournalctl returns a fake journalctl that prints records. Like the real one, it starts with the cursor's own
+// record. Its first 60 runs fail after a random number of bytes.
+func crashingJournalctl(t *testing.T, rnd *rand.Rand, records string) string {
+	t.Helper()
+	var cuts []string // the number of bytes that each failing run prints
+	for range 60 {
+		cuts = append(cuts, strconv.Itoa(rnd.IntN(8000)))
 	}
 
-	r := logtest.Start(t, New([]string{"x"}, Options{Command: []string{"/no/such/journalctl"}}), nil)
-	s := r.WaitState(stream.Failed)
-	logtest.WantContains(t, "LastError", s.LastError, "install systemd")
-
-	r.Stop()
-
-	const notice = "Hint: You are currently not seeing messages from other users and the system."
-	denied := logtest.FakeCommand(t, "echo '"+notice+"' >&2; exec sleep 1000")
-	r = logtest.Start(t, New([]string{"x"}, Options{Command: []string{denied}}), nil)
-	r.WaitStatus("failed", func(s stream.Status) bool {
-		return s.State == stream.Failed && strings.Contains(s.LastError, "systemd-journal")
-	})
+	dir := t.TempDir()
+	logtest.AppendTo(t, filepath.Join(dir, "records"), records)
+	logtest.AppendTo(t, filepath.Join(dir, "cuts"), logtest.JoinLines(cuts))
+	return logtest.FakeCommand(t, `cd `+dir+`
+from=1
+for a in "$@"; do case "$a" in --cursor=s=*) from=${a#--cursor=s=};; esac; done
+echo >> starts
+cut=$(sed -n "$(wc -l < starts)p" cuts)
+if [ -n "$cut" ]; then tail -n +"$from" records | head -c "$cut"; exit 1; fi
+tail -n +"$from" records; exec sleep 1000`)
 }
 
 // The committed batches must contain every record exactly once. journalctl repeatedly exits after a random number of
@@ -387,34 +456,8 @@ func TestJournalReportsSetupErrors(t *testing.T) {
 func TestJournalDeliversExactlyOnceAcrossCrashes(t *testing.T) {
 	seed := seeds.ForTest(t)
 	rnd := rand.New(rand.NewPCG(seed, 1))
-	dir := t.TempDir()
-	const total = 600
-	var records, cuts, want []string
-	for i := 1; i <= total; i++ {
-		uid := "0"
-		if i%5 == 0 {
-			uid = "65534" // an untrusted record is not delivered, but the checkpoint may point to it
-		} else {
-			want = append(want, "m"+strconv.Itoa(i))
-		}
-		// All records have the same timestamp, as can happen after a clock step.
-		text := logtest.JournalJSON("MESSAGE", "m"+strconv.Itoa(i), "__CURSOR", "s="+strconv.Itoa(i), "_UID", uid)
-		records = append(records, strings.TrimSpace(text))
-	}
-
-	must(t, os.WriteFile(filepath.Join(dir, "records"), []byte(logtest.JoinLines(records)), 0o600))
-	for range 60 {
-		cuts = append(cuts, strconv.Itoa(rnd.IntN(8000)))
-	}
-	must(t, os.WriteFile(filepath.Join(dir, "cuts"), []byte(logtest.JoinLines(cuts)), 0o600))
-	// Like the real journalctl, the fake starts with the cursor's own record.
-	command := logtest.FakeCommand(t, `cd `+dir+`
-from=1
-for a in "$@"; do case "$a" in --cursor=s=*) from=${a#--cursor=s=};; esac; done
-echo >> starts
-cut=$(sed -n "$(wc -l < starts)p" cuts)
-if [ -n "$cut" ]; then tail -n +"$from" records | head -c "$cut"; exit 1; fi
-tail -n +"$from" records; exec sleep 1000`)
+	records, want := numberedRecords(600)
+	command := crashingJournalctl(t, rnd, records)
 
 	var got []string
 	var checkpointData []byte
@@ -448,7 +491,8 @@ tail -n +"$from" records; exec sleep 1000`)
 // A restart before the first record must not lose the period that the first start was to read.
 func TestJournalSavesStartingPointBeforeFirstRecord(t *testing.T) {
 	opts := Options{Command: []string{logtest.FakeCommand(t, "exit 1")}, Since: 14 * 24 * time.Hour}
-	b := logtest.Start(t, New([]string{"x"}, opts), nil).CommitNext()
+	r := logtest.Start(t, New([]string{"x"}, opts), nil)
+	b := r.CommitNext()
 
 	checkpoint, err := stream.DecodeCheckpoint(b.Checkpoint)
 	must(t, err)

@@ -17,11 +17,11 @@ import (
 func TestJournalReadRangeReturnsTrustedRecords(t *testing.T) {
 	journald := logtest.StartJournald(t)
 	root := journald.StartSender(0)
-	mta := journald.StartSender(4242)
-	user := journald.StartSender(65534)
+	mta := journald.StartSender(mtaUID)
+	user := journald.StartSender(nobodyUID)
 	in := New([]string{"postfix@-.service", "postfix.service"}, Options{
 		Command:     journald.InNamespace("journalctl"),
-		TrustedUIDs: []uint32{0, 4242},
+		TrustedUIDs: []uint32{0, mtaUID},
 		Backoff:     10 * time.Millisecond,
 	})
 
@@ -46,9 +46,11 @@ func TestJournalReadRangeReturnsTrustedRecords(t *testing.T) {
 
 	now := time.Now()
 	var got []string
-	for line := range strings.Lines(read(now.Add(-time.Hour), now.Add(time.Minute))) {
+	lastHour := read(now.Add(-time.Hour), now.Add(time.Minute))
+	for line := range strings.Lines(lastHour) {
 		rec, _ := record.ParseJournal([]byte(line))
-		decoded, err := record.NewDecoder(record.NewZoneDetector(nil, nil), record.Options{}).Add(rec)
+		decoder := record.NewDecoder(record.NewZoneDetector(nil, nil), record.Options{})
+		decoded, err := decoder.Add(rec)
 		must(t, err)
 		got = append(got, string(decoded.Text))
 	}
@@ -61,34 +63,43 @@ func TestJournalReadRangeReturnsTrustedRecords(t *testing.T) {
 	}
 }
 
-// TestJournalReadRangeReportsFailureAndCloses checks that a journalctl failure is not mistaken for EOF, and that Close
-// terminates a running journalctl.
+// readRangeFrom calls ReadRange with command in place of journalctl.
+func readRangeFrom(command string) (io.ReadCloser, error) {
+	in := New([]string{"x"}, Options{Command: []string{command}})
+	return in.ReadRange(time.Now(), time.Now())
+}
+
 func TestJournalReadRangeReportsFailureAndCloses(t *testing.T) {
-	j := New([]string{"x"}, Options{Command: []string{logtest.FakeCommand(t, "echo line; echo broken >&2; exit 3")}})
-	text, err := j.ReadRange(time.Now(), time.Now())
-	must(t, err)
-	b, err := io.ReadAll(text)
-	if string(b) != "line\n" {
-		t.Errorf("read %q from a failing journalctl, want %q", b, "line\n")
-	}
-	if err == nil || !strings.Contains(err.Error(), "broken") {
-		t.Errorf("reading from a failing journalctl returned %v, want an error with its message", err)
-	}
-	text.Close()
+	t.Run("a failure is not mistaken for EOF", func(t *testing.T) {
+		text, err := readRangeFrom(logtest.FakeCommand(t, "echo line; echo broken >&2; exit 3"))
+		must(t, err)
+		defer text.Close()
 
-	j = New([]string{"x"}, Options{Command: []string{logtest.FakeCommand(t, "echo line; exec sleep 1000")}})
-	text, err = j.ReadRange(time.Now(), time.Now())
-	must(t, err)
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		_, _ = io.ReadAll(text)
-	}()
-	text.Close()
-	<-ended
+		got, err := io.ReadAll(text)
+		if string(got) != "line\n" {
+			t.Errorf("read %q from a failing journalctl, want %q", got, "line\n")
+		}
+		if err == nil || !strings.Contains(err.Error(), "broken") {
+			t.Errorf("reading from a failing journalctl returned %v, want an error with its message", err)
+		}
+	})
 
-	j = New([]string{"x"}, Options{Command: []string{"/no/such/journalctl"}})
-	if _, err := j.ReadRange(time.Now(), time.Now()); err == nil {
-		t.Error("ReadRange without journalctl succeeded, want an error")
-	}
+	t.Run("Close terminates journalctl", func(t *testing.T) {
+		text, err := readRangeFrom(logtest.FakeCommand(t, "echo line; exec sleep 1000"))
+		must(t, err)
+		ended := make(chan struct{})
+		go func() {
+			defer close(ended)
+			_, _ = io.ReadAll(text)
+		}()
+
+		text.Close()
+		<-ended // blocks if journalctl is still running
+	})
+
+	t.Run("journalctl is missing", func(t *testing.T) {
+		if _, err := readRangeFrom("/no/such/journalctl"); err == nil {
+			t.Error("ReadRange without journalctl succeeded, want an error")
+		}
+	})
 }

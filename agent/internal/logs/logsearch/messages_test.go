@@ -16,6 +16,7 @@ var queueIDs = map[string]string{
 	"opensmtpd": "0a1b2c3d",
 }
 
+// Each of sampleLogs has a message from the client partner at 10:12 on testDay, which is noon of that day.
 func TestFindMessagesByQueueIDAndClient(t *testing.T) {
 	for name, text := range sampleLogs {
 		t.Run(name, func(t *testing.T) {
@@ -64,17 +65,21 @@ func TestFindMessagesByQueueIDAndClient(t *testing.T) {
 
 // TestFindMessagesRejectsForgedQueueIDs checks that a word that merely looks like a queue ID does not match.
 func TestFindMessagesRejectsForgedQueueIDs(t *testing.T) {
+	const proxiedID = "4Xk1ZW2cJi"
+	const proxiedMessage = "Dec 23 10:30:00 mx1 postfix/smtpd[7]: NOQUEUE: client=mail.partner.example[192.0.2.10]\n" +
+		"Dec 23 10:30:01 mx1 postfix/smtpd[7]: proxy-accept: END-OF-MESSAGE: 250 2.0.0 Ok: " +
+		"queued as " + proxiedID + "; from=<a@partner.example> to=<joe@ours.example> proto=ESMTP helo=<x>\n"
+
 	for name, text := range sampleLogs {
-		text += "Dec 23 10:30:00 mx1 postfix/smtpd[7]: NOQUEUE: client=mail.partner.example[192.0.2.10]\n" +
-			"Dec 23 10:30:01 mx1 postfix/smtpd[7]: proxy-accept: END-OF-MESSAGE: 250 2.0.0 Ok: " +
-			"queued as 4Xk1ZW2cJi; from=<a@partner.example> to=<joe@ours.example> proto=ESMTP helo=<x>\n"
+		text += proxiedMessage
 		in := writeLogInput(t, text)
 
+		// Search for every word of the log that could be a queue ID, except the real ones.
 		words := strings.FieldsFunc(text, func(c rune) bool { return !idBytes[byte(c)] })
 		for _, word := range words {
-			// OpenSMTPD's evpid starts with the queue ID.
 			word = strings.Trim(word, ":.")
-			if len(word) < minIDLength || strings.HasPrefix(word, queueIDs[name]) || word == "4Xk1ZW2cJi" {
+			isRealID := word == proxiedID || strings.HasPrefix(word, queueIDs[name]) // OpenSMTPD's evpid starts with it
+			if isRealID || len(word) < minIDLength {
 				continue
 			}
 
@@ -102,24 +107,42 @@ Dec 23 10:12:01 mx1 postfix/smtpd[7]: proxy-accept: END-OF-MESSAGE: 250 2.0.0 Ok
 }
 
 func TestFindMessagesIdentifiesLocalSender(t *testing.T) {
-	for name, text := range map[string]string{
-		"4Xk1ZW2cJh": `Dec 23 10:12:00 mx1 postfix/submission/smtpd[7]: 4Xk1ZW2cJh: client=home.example[192.0.2.10], sasl_method=PLAIN, sasl_username=anna@ours.example
+	tests := []struct{ name, queueID, log, wantLogin string }{
+		{
+			name:    "Postfix, with a login",
+			queueID: "4Xk1ZW2cJh",
+			log: `Dec 23 10:12:00 mx1 postfix/submission/smtpd[7]: 4Xk1ZW2cJh: client=home.example[192.0.2.10], sasl_method=PLAIN, sasl_username=anna@ours.example
 Dec 23 10:12:01 mx1 postfix/qmgr[8]: 4Xk1ZW2cJh: from=<anna@ours.example>, size=1200, nrcpt=1 (queue active)
 `,
-		"1tPabc-000123-4X": "2026-12-23 10:12:01 1tPabc-000123-4X <= anna@ours.example H=home.example [192.0.2.10] P=esmtpsa A=plain_login:anna@ours.example S=1200 for x@friend.example\n",
-		"4Xk1ZW3333": `Dec 23 10:12:00 mx1 postfix/pickup[7]: 4Xk1ZW3333: uid=33 from=<anna@ours.example>
+			wantLogin: "anna@ours.example",
+		},
+		{
+			name:    "Exim, with a login",
+			queueID: "1tPabc-000123-4X",
+			log: "2026-12-23 10:12:01 1tPabc-000123-4X <= anna@ours.example H=home.example [192.0.2.10] " +
+				"P=esmtpsa A=plain_login:anna@ours.example S=1200 for x@friend.example\n",
+			wantLogin: "anna@ours.example",
+		},
+		{
+			name:    "Postfix, from a local program",
+			queueID: "4Xk1ZW3333",
+			log: `Dec 23 10:12:00 mx1 postfix/pickup[7]: 4Xk1ZW3333: uid=33 from=<anna@ours.example>
 Dec 23 10:12:01 mx1 postfix/qmgr[8]: 4Xk1ZW3333: from=<anna@ours.example>, size=1200, nrcpt=1 (queue active)
 Dec 23 10:12:02 mx1 postfix/smtp[9]: 4Xk1ZW3333: to=<x@friend.example>, relay=mail.friend.example[192.0.2.1]:25, delay=1, delays=0/0/0/1, dsn=2.0.0, status=sent (250 ok)
 `,
-	} {
-		want := "anna@ours.example"
-		if strings.Contains(text, "uid=33") {
-			want = "33"
-		}
+			wantLogin: "33",
+		},
+	}
+	for _, tt := range tests {
+		message := Message{IDs: []string{"ABCDEF", tt.queueID}} // the first ID is not in the log
+		got := FindMessages(t.Context(), writeLogInput(t, tt.log), []Message{message})
 
-		got := FindMessages(t.Context(), writeLogInput(t, text), []Message{{IDs: []string{"ABCDEF", name}}})
-		if evidence := got.Evidence[0]; !evidence.Found || !evidence.Outbound || evidence.Login != want {
-			t.Errorf("%s: FindMessages found %+v, want an outbound message from %s", name, evidence, want)
+		evidence := got.Evidence[0]
+		if !evidence.Found || !evidence.Outbound {
+			t.Errorf("%s: FindMessages found %+v, want an outbound message", tt.name, evidence)
+		}
+		if evidence.Login != tt.wantLogin {
+			t.Errorf("%s: Login = %q, want %q", tt.name, evidence.Login, tt.wantLogin)
 		}
 	}
 }
@@ -128,7 +151,7 @@ Dec 23 10:12:02 mx1 postfix/smtp[9]: 4Xk1ZW3333: to=<x@friend.example>, relay=ma
 // Message-ID is ignored.
 func TestFindMessagesByMessageID(t *testing.T) {
 	const id = "CAF+x_4Xk1ZW-9@mail.ours.example"
-	for name, text := range map[string]string{
+	for queueID, text := range map[string]string{
 		"4Xk1ZW2cJh": `Dec 23 10:12:00 mx1 postfix/submission/smtpd[7]: 4Xk1ZW2cJh: client=home.example[192.0.2.10], sasl_method=PLAIN, sasl_username=anna@ours.example
 Dec 23 10:12:00 mx1 postfix/cleanup[9]: 4Xk1ZW2cJh: message-id=<` + id + `>
 Dec 23 10:12:01 mx1 postfix/qmgr[8]: 4Xk1ZW2cJh: from=<anna@ours.example>, size=1200, nrcpt=1 (queue active)
@@ -139,20 +162,20 @@ Dec 23 10:13:01 mx1 postfix/qmgr[8]: 4Xk1ZW2cJi: from=<joe@other.example>, size=
 		"1tPabc-000123-4X": "2026-12-23 10:12:01 1tPabc-000123-4X <= anna@ours.example H=home.example [192.0.2.10] P=esmtpsa A=plain_login:anna@ours.example S=1200 id=" + id + " for x@friend.example\n",
 	} {
 		got := FindMessages(t.Context(), writeLogInput(t, text), []Message{
-			{IDs: []string{"15.20.1234.5"}, MessageID: id},
-			{MessageID: "x" + id},
-			{MessageID: id[:len(id)-1]},
+			{IDs: []string{"15.20.1234.5"}, MessageID: id}, // the queue ID is not in the log
+			{MessageID: "x" + id},                          // one character more
+			{MessageID: id[:len(id)-1]},                    // one character less
 		})
 
 		first := got.Evidence[0]
-		if !first.Found || first.ID != name {
-			t.Errorf("FindMessages found %+v, want the message %s", first, name)
+		if !first.Found || first.ID != queueID {
+			t.Errorf("FindMessages found %+v, want the message %s", first, queueID)
 		}
 		if !first.Outbound || first.Login != "anna@ours.example" {
-			t.Errorf("%s: FindMessages found %+v, want an outbound message from anna@ours.example", name, first)
+			t.Errorf("%s: FindMessages found %+v, want an outbound message from anna@ours.example", queueID, first)
 		}
 		if got.Evidence[1].Found || got.Evidence[2].Found {
-			t.Errorf("%s: FindMessages found %+v for similar Message-IDs, want nothing", name, got.Evidence[1:])
+			t.Errorf("%s: FindMessages found %+v for similar Message-IDs, want nothing", queueID, got.Evidence[1:])
 		}
 	}
 }
@@ -160,16 +183,19 @@ Dec 23 10:13:01 mx1 postfix/qmgr[8]: 4Xk1ZW2cJi: from=<joe@other.example>, size=
 func TestFindMessagesHandlesThousandsInOnePass(t *testing.T) {
 	var text strings.Builder
 	var messages []Message
+	client := netip.MustParseAddr("198.18.0.0")
 	for i := range 3000 {
 		id := fmt.Sprintf("4Xk%07X", i)
-		client := netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)})
 		fmt.Fprintf(&text, "Dec 23 10:12:00 mx1 postfix/smtpd[%d]: %s: client=unknown[%s]\n", i, id, client)
 		fmt.Fprintf(&text, "Dec 23 10:12:01 mx1 postfix/qmgr[8]: %s: from=<x@evil.example>, "+
 			"size=1200, nrcpt=1 (queue active)\n", id)
 		messages = append(messages, Message{IDs: []string{id}, Client: client, From: testDay.Add(-12 * time.Hour)})
+		client = client.Next()
 	}
 
-	for i, evidence := range FindMessages(t.Context(), writeLogInput(t, text.String()), messages).Evidence {
+	got := FindMessages(t.Context(), writeLogInput(t, text.String()), messages)
+
+	for i, evidence := range got.Evidence {
 		if !evidence.Found {
 			t.Fatalf("message %d was not found, want all found", i)
 		}

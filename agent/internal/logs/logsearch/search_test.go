@@ -34,6 +34,7 @@ func byNetwork(prefix string) Query {
 	return Query{Clients: []netip.Prefix{netip.MustParsePrefix(prefix)}}
 }
 
+// writeLogInput writes text to a log that was last modified on testDay, and returns an input for it.
 func writeLogInput(t testing.TB, text string) []stream.Input {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "mail.log")
@@ -76,11 +77,29 @@ Dec 23 10:12:01 mx1 smtpd[7]: 1a2b3c4d5e6f7a8b smtp envelope evpid=0a1b2c3d4e5f6
 }
 
 func TestSearchFindsLastAcceptanceAndRejection(t *testing.T) {
+	hasRejection := map[string]bool{"postfix": true, "exim": true}
+
 	for name, text := range sampleLogs {
 		t.Run(name, func(t *testing.T) {
-			checkSampleResult(t, text, Query{Domain: "partner.example"})
-			checkSampleResult(t, text, Query{Domain: "partner.example", Mailbox: "news@partner.example"})
+			for _, q := range []Query{
+				{Domain: "partner.example"},
+				{Domain: "partner.example", Mailbox: "news@partner.example"},
+			} {
+				got := searchText(t, text, q)
+				checkAcceptance(t, q, got)
+				if hasRejection[name] {
+					checkRejection(t, q, got)
+				} else if got.Rejected != nil || len(got.Sources) != 1 {
+					t.Errorf("Search(%+v) = %+v, want one source and no rejection", q, got)
+				}
+			}
+		})
+	}
+}
 
+func TestSearchMatchesDomainsAndNetworks(t *testing.T) {
+	for name, text := range sampleLogs {
+		t.Run(name, func(t *testing.T) {
 			got := searchText(t, text, Query{Domain: "partner.example", Mailbox: "orders@partner.example"})
 			if !got.FromOtherMailbox || got.Accepted == nil {
 				t.Errorf("another mailbox: got %+v, want an accepted message and FromOtherMailbox", got)
@@ -88,7 +107,7 @@ func TestSearchFindsLastAcceptanceAndRejection(t *testing.T) {
 
 			got = searchText(t, text, Query{Domain: "example"})
 			if name == "postfix" && len(got.Sources) != 3 {
-				t.Errorf("parent domain: Sources = %+v, want 3", got.Sources)
+				t.Errorf("parent domain: Sources = %+v, want both partners and the relaying client", got.Sources)
 			}
 
 			got = searchText(t, text, Query{Domain: "artner.example"})
@@ -109,36 +128,39 @@ func TestSearchFindsLastAcceptanceAndRejection(t *testing.T) {
 	}
 }
 
-// checkSampleResult checks that q finds the accepted message in one of sampleLogs, and the rejection if it has one.
-func checkSampleResult(t *testing.T, text string, q Query) {
+// checkAcceptance checks that a search of one of sampleLogs is complete, and has found the accepted message.
+func checkAcceptance(t *testing.T, q Query, got Result) {
 	t.Helper()
-	got := searchText(t, text, q)
-
-	switch m := got.Accepted; {
-	case m == nil || m.Source != partner || m.Time.Local().Format(time.TimeOnly) != "10:12:01":
-		t.Errorf("Search(%+v): Accepted = %+v, want a message from %s at 10:12:01", q, m, partner)
-	case strings.Contains(m.Line, "ews@"):
-		t.Errorf("Search(%+v): Accepted.Line = %q, want the sender redacted", q, m.Line)
-	}
-
-	rejections := strings.Count(text, "10:20")
-	switch m := got.Rejected; {
-	case rejections == 0:
-		if m != nil {
-			t.Errorf("Search(%+v): Rejected = %+v, want nil", q, m)
-		}
-	case m == nil || m.Source != secondPartner || m.Kind != maillog.UnknownRecipient:
-		t.Errorf("Search(%+v): Rejected = %+v, want an unknown recipient from %s", q, m, secondPartner)
-	case strings.Contains(m.Line, "gone"):
-		t.Errorf("Search(%+v): Rejected.Line = %q, want the recipient redacted", q, m.Line)
-	}
-
-	if len(got.Sources) != 1+rejections {
-		t.Errorf("Search(%+v): Sources = %+v, want %d", q, got.Sources, 1+rejections)
-	}
 	if !got.Complete || got.SearchedSince.IsZero() {
 		t.Errorf("Search(%+v): Complete = %v, SearchedSince = %v; want true and a time",
 			q, got.Complete, got.SearchedSince)
+	}
+
+	match := got.Accepted
+	if match == nil || match.Source != partner {
+		t.Fatalf("Search(%+v): Accepted = %+v, want a message from %s", q, match, partner)
+	}
+	if at := match.Time.Local().Format(time.TimeOnly); at != "10:12:01" {
+		t.Errorf("Search(%+v): Accepted.Time = %s, want 10:12:01", q, at)
+	}
+	if strings.Contains(match.Line, "ews@") {
+		t.Errorf("Search(%+v): Accepted.Line = %q, want the sender redacted", q, match.Line)
+	}
+}
+
+// checkRejection checks that a search of one of sampleLogs has found the rejection of the second host.
+func checkRejection(t *testing.T, q Query, got Result) {
+	t.Helper()
+	if len(got.Sources) != 2 {
+		t.Errorf("Search(%+v): Sources = %+v, want both hosts", q, got.Sources)
+	}
+
+	match := got.Rejected
+	if match == nil || match.Source != secondPartner || match.Kind != maillog.UnknownRecipient {
+		t.Fatalf("Search(%+v): Rejected = %+v, want an unknown recipient from %s", q, match, secondPartner)
+	}
+	if strings.Contains(match.Line, "gone") {
+		t.Errorf("Search(%+v): Rejected.Line = %q, want the recipient redacted", q, match.Line)
 	}
 }
 
@@ -167,7 +189,7 @@ func TestSearchLimitsUnauthorizedSources(t *testing.T) {
 		"from=<news@partner.example> to=<gone@ours.example> proto=ESMTP helo=<x>\n"
 	text := sampleLogs["postfix"]
 	for i := range 3000 {
-		text += fmt.Sprintf(line, i>>8, i&255)
+		text += fmt.Sprintf(line, i/256, i%256)
 	}
 	outbound := netip.MustParsePrefix("192.0.2.0/24")
 
@@ -179,7 +201,8 @@ func TestSearchLimitsUnauthorizedSources(t *testing.T) {
 	if got.Rejected == nil || got.Rejected.Source != secondPartner {
 		t.Errorf("Rejected = %+v, want the rejection of %s", got.Rejected, secondPartner)
 	}
-	if want := 2 + maxUnauthorizedSources; len(got.Sources) != want {
+	const authorizedSources = 2 // partner and secondPartner
+	if want := authorizedSources + maxUnauthorizedSources; len(got.Sources) != want {
 		t.Errorf("got %d sources, want %d", len(got.Sources), want)
 	}
 }
@@ -190,6 +213,7 @@ func TestToLowerConvertsOnlyASCIILetters(t *testing.T) {
 		all = append(all, byte(c))
 	}
 
+	// toLower converts eight bytes at a time, so try every alignment and every length of the remainder.
 	for n := range 20 {
 		text := all[n:]
 		var want []byte
@@ -252,7 +276,8 @@ func TestSearchReportsUnreadableLogs(t *testing.T) {
 func TestSearchReportsTruncatedArchive(t *testing.T) {
 	inputs := writeLogInput(t, sampleLogs["postfix"])
 	archive := logPath(inputs) + ".1.bz2"
-	if err := os.WriteFile(archive, []byte("BZh91AY"), 0o600); err != nil {
+	const bzip2Start = "BZh91AY" // the first bytes of a bzip2 file
+	if err := os.WriteFile(archive, []byte(bzip2Start), 0o600); err != nil {
 		t.Fatal(err)
 	}
 
@@ -263,11 +288,13 @@ func TestSearchReportsTruncatedArchive(t *testing.T) {
 	}
 }
 
+// The container logs in another time zone than the host. The time of Docker's record must decide.
 func TestSearchDatesContainerLinesByTheirRecords(t *testing.T) {
 	const record = `{"log":"%s 1tPabc-000123-4X <= a@partner.example H=mx.partner.example [192.0.2.10] ` +
 		`P=esmtps S=1200\n","stream":"stdout","time":"%s"}` + "\n"
 	want := time.Date(2026, 12, 23, 10, 12, 1, 0, time.UTC)
-	local := want.In(time.FixedZone("", (5*60+45)*60)).Format(time.DateTime)
+	nepal := time.FixedZone("+0545", 5*3600+45*60)
+	local := want.In(nepal).Format(time.DateTime)
 	text := fmt.Sprintf(record, local, want.Format(time.RFC3339))
 	path := logPath(writeLogInput(t, text))
 	in := tail.NewFile(path, tail.FileOptions{ParseTimestamp: maillog.New(maillog.Options{}).Timestamp})

@@ -88,9 +88,12 @@ submission inet n - n - - smtpd
 	must(t, err)
 
 	want := []mtaconf.DNSBL{
+		// The first instance: postscreen's lists with a positive weight, and then smtpd's.
 		{Name: "key.zen.example.net", Filter: "127.0.0.[2..11]", Weight: 3},
 		{Name: "bl.example.net", Weight: 2},
 		{Name: "bl.example.net"},
+
+		// The second instance: master.cf overrides main.example.net, and the submission service does not count.
 		{Name: "own.example.net"},
 		{Name: "secret.zen.example.net", Filter: "127.0.0.[2..11]"},
 		{Name: "strict.example.net"},
@@ -109,6 +112,8 @@ submission inet n - n - - smtpd
 // compareWithPostconf checks that a snapshot of the configuration in dir gives the same results as the real postconf.
 func compareWithPostconf(t *testing.T, postconf, dir string) {
 	t.Helper()
+
+	// Add every form of conditional expansion.
 	mainCF, err := os.ReadFile(filepath.Join(dir, "main.cf"))
 	must(t, err)
 	mainCF = append(mainCF, `myhostname = mx.example.org

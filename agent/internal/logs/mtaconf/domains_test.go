@@ -11,6 +11,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
+// The domains come from Postfix's parameters, and from the tables and files that those name. Local names, exclusions,
+// addresses and duplicates are omitted, and each table that cannot be read causes a note.
 func TestMailDomainsReadsParametersAndTables(t *testing.T) {
 	dir := t.TempDir()
 	table := filepath.Join(dir, "virtual")
@@ -41,18 +43,44 @@ echo 'mysql:/etc/postfix/domains.cf, texthash:`+dir+`/missing static:all'`)
 	if want := []string{"mysql", "missing", "static"}; !slices.EqualFunc(notes, want, strings.Contains) {
 		t.Errorf("got the notes %q, want one for each of %q", notes, want)
 	}
+}
 
-	_, _, err = MailDomains(t.Context(), DiscoverOptions{Postconf: filepath.Join(dir, "none")})
+func TestMailDomainsWithoutPostfixInstalled(t *testing.T) {
+	_, _, err := MailDomains(t.Context(), DiscoverOptions{Postconf: filepath.Join(t.TempDir(), "none")})
 	if !IsNotInstalled(err) {
 		t.Errorf("MailDomains without postconf returned %v, want an error about the missing program", err)
 	}
+}
 
+func TestParseDomainsLimitsLongList(t *testing.T) {
 	var many strings.Builder
 	for i := range 3 * maxDomains {
 		fmt.Fprintf(&many, "d%d.example.org ", i)
 	}
-	if domains, _ := parseDomains(many.String(), readTableKeys); len(domains) != maxDomains {
+
+	domains, _ := parseDomains(many.String(), readTableKeys)
+	if len(domains) != maxDomains {
 		t.Errorf("got %d domains from a long list, want %d", len(domains), maxDomains)
+	}
+}
+
+// checkParsedDomains checks that a list has a bounded number of distinct, valid domains that all occur in text.
+func checkParsedDomains(t *testing.T, list []string, text string) {
+	t.Helper()
+	if len(list) > maxDomains {
+		t.Fatalf("got %d domains, want at most %d", len(list), maxDomains)
+	}
+
+	text = strings.ToLower(text)
+	for i, domain := range list {
+		switch {
+		case !isDomain(domain):
+			t.Fatalf("got %q from %q, want only valid domains", domain, text)
+		case slices.Contains(list[:i], domain):
+			t.Fatalf("got %q twice from %q, want it once", domain, text)
+		case !strings.Contains(text, domain):
+			t.Fatalf("got %q from %q, want only domains that occur in it", domain, text)
+		}
 	}
 }
 
@@ -71,26 +99,14 @@ func FuzzDomains(f *testing.F) {
 
 	path := filepath.Join(f.TempDir(), "table")
 	f.Fuzz(func(t *testing.T, s string) {
-		check := func(list []string, text string) {
-			if len(list) > maxDomains {
-				t.Fatalf("got %d domains, want at most %d", len(list), maxDomains)
-			}
-			text = strings.ToLower(text)
-			for i, d := range list {
-				if !isDomain(d) || slices.Contains(list[:i], d) || !strings.Contains(text, d) {
-					t.Fatalf("got %q from %q, want only distinct, valid domains that occur in it", d, text)
-				}
-			}
-		}
-
 		if !strings.Contains(s, "/") { // the fuzzer must not read arbitrary files
 			list, _ := parseDomains(s, readTableKeys)
-			check(list, s)
+			checkParsedDomains(t, list, s)
 		}
 
 		must(t, os.WriteFile(path, []byte(s), 0o600))
 		list, notes := parseDomains("texthash:"+path, readTableKeys)
-		check(list, s)
+		checkParsedDomains(t, list, s)
 		if len(notes) > 0 {
 			t.Fatalf("got the notes %q for a readable table, want none", notes)
 		}

@@ -5,14 +5,19 @@ import (
 	"testing"
 )
 
-// TestOpenRelayDetection checks that only settings that let untrusted clients relay are reported.
+// TestOpenRelayDetection checks that only those settings of Postfix are reported that let untrusted clients relay.
 func TestOpenRelayDetection(t *testing.T) {
 	const (
 		defaultValue  = "permit_mynetworks, permit_sasl_authenticated, defer_unauth_destination"
 		withArguments = "reject_rbl_client zen.example.org=127.0.0.[2..11] sleep 1 " + defaultValue
 		local         = "127.0.0.0/8 [::1]/128 192.0.2.0/24"
 	)
-	for _, tt := range []struct{ networks, relay, recipient, want string }{
+	for _, tt := range []struct {
+		networks  string // mynetworks
+		relay     string // smtpd_relay_restrictions
+		recipient string // smtpd_recipient_restrictions
+		want      string // a part of the warning; empty if there must be none
+	}{
 		{local, defaultValue, "", ""},
 		{"0.0.0.0/0", defaultValue, "", "contains 0.0.0.0/0"},
 		{"127.0.0.0/8, [::]/0", defaultValue, "", "contains ::/0"},
@@ -27,11 +32,16 @@ func TestOpenRelayDetection(t *testing.T) {
 		{local, "check_client_access hash:/x permit_mynetworks\n reject_unauth_destination", "", ""},
 	} {
 		got := checkPostfixRelay(tt.networks, tt.relay, tt.recipient)
-		if (got == "") != (tt.want == "") || !strings.Contains(got, tt.want) {
+		if tt.want == "" && got != "" {
+			t.Errorf("checkPostfixRelay(%q, %q, %q) = %q, want no warning", tt.networks, tt.relay, tt.recipient, got)
+		}
+		if !strings.Contains(got, tt.want) {
 			t.Errorf("checkPostfixRelay(%q, %q, %q) = %q, want %q", tt.networks, tt.relay, tt.recipient, got, tt.want)
 		}
 	}
+}
 
+func TestEximOpenRelayDetection(t *testing.T) {
 	for value, open := range map[string]bool{
 		"hostlist relay_from_hosts = <; 127.0.0.1 ; 0.0.0.0/0": true,
 		"hostlist relay_from_hosts = <; ::/0":                  true,

@@ -11,10 +11,12 @@ import (
 )
 
 func TestParseServicesFindsProcessLimit(t *testing.T) {
+	// The seventh field of a service in master.cf is its process limit. A dash selects the default.
 	const (
 		submission = "submission inet n - y - 7 smtpd\n    -o smtpd_tls_security_level=encrypt\n" +
 			"submissions inet n - y - - smtpd\n"
-		screened = "smtp inet n - y - 1 postscreen\nsmtpd pass - - y - 40 smtpd\n"
+		screened     = "smtp inet n - y - 1 postscreen\nsmtpd pass - - y - 40 smtpd\n"
+		defaultLimit = 100
 	)
 	mx := []uint16{25}
 	users := []uint16{587, 465}
@@ -26,7 +28,7 @@ func TestParseServicesFindsProcessLimit(t *testing.T) {
 		want     ProcessLimit
 	}{
 		{"", mx, ProcessLimit{}},
-		{submission + "smtp inet n - y - - smtpd", mx, postfix(100)},
+		{submission + "smtp inet n - y - - smtpd", mx, postfix(defaultLimit)},
 		{"smtp       inet  n       -       y       -       30      smtpd -o x=y\n", mx, postfix(30)},
 		{"192.0.2.25:25 inet n - y - 20 smtpd\n[::]:smtp inet n - y - 30 smtpd", mx, postfix(20)},
 		{"[::]:smtp inet n - y - 0 smtpd\n", mx, postfix(0)}, // maxproc 0 means unlimited
@@ -36,7 +38,7 @@ func TestParseServicesFindsProcessLimit(t *testing.T) {
 		{screened + submission, mx, ProcessLimit{Server: "postscreen", Limit: 40, RejectsExcess: true}},
 		{screened + submission, users, postfix(7)},
 	} {
-		got, postscreens := parseServices(tt.services, tt.ports, 100)
+		got, postscreens := parseServices(tt.services, tt.ports, defaultLimit)
 		if got != tt.want {
 			t.Errorf("parseServices(%q, %v) = %+v, want %+v", tt.services, tt.ports, got, tt.want)
 		}
@@ -48,8 +50,10 @@ func TestParseServicesFindsProcessLimit(t *testing.T) {
 }
 
 func TestQueryProcessLimitForEachMTA(t *testing.T) {
-	postfix := func(services, limits string) string {
-		return fmt.Sprintf("case \"$*\" in -M) echo '%s';; %s esac", services, limits)
+	// postfix returns a script for postconf that prints services as master.cf. otherCases are branches of a shell case
+	// statement that answer the other queries; -P asks for the options in master.cf.
+	postfix := func(services, otherCases string) string {
+		return fmt.Sprintf("case \"$*\" in -M) echo '%s';; %s esac", services, otherCases)
 	}
 	const screened = "smtp inet n - y - 1 postscreen\nsmtpd pass - - y - - smtpd"
 	postscreen := func(limit int, greetWait time.Duration) ProcessLimit {
@@ -87,16 +91,21 @@ func TestQueryProcessLimitForEachMTA(t *testing.T) {
 		{
 			name:     "postscreen before a few smtpd",
 			postconf: postfix(screened, "*_queue_*) echo 100;; *wait) echo;; *) echo 30;;"),
-			want:     postscreen(30, 6*time.Second),
+			want:     postscreen(30, defaultGreetWait),
 		},
 		{
 			name:     "Exim behind a Postfix that only sends",
 			postconf: postfix("smtp unix - - y - - smtp", "*) echo 100;;"),
 			exim:     "printf 'smtp_accept_max = 200\\nsmtp_accept_reserve = 10\\n'",
-			want:     shared("Exim", 190),
+			want:     shared("Exim", 200-10),
 		},
 		{name: "Exim that cannot run", exim: "exit 1", eximConfig: "smtp_accept_max=50\n", want: shared("Exim", 50)},
-		{name: "Exim with a macro", exim: "exit 1", eximConfig: "smtp_accept_max = MOST\n", want: shared("Exim", 20)},
+		{
+			name:       "Exim with a macro",
+			exim:       "exit 1",
+			eximConfig: "smtp_accept_max = MOST\n",
+			want:       shared("Exim", eximDefaultLimit),
+		},
 		{name: "Exim without a limit", exim: "echo smtp_accept_max = 0", want: shared("Exim", 0)},
 		{name: "leftovers of an Exim installation", eximConfig: "smtp_accept_max=50\n"},
 		{
@@ -122,7 +131,8 @@ func TestQueryProcessLimitForEachMTA(t *testing.T) {
 			}
 		}
 
-		if got, err := QueryProcessLimit(t.Context(), []uint16{25}, opts); err != nil || got != tt.want {
+		got, err := QueryProcessLimit(t.Context(), []uint16{25}, opts)
+		if err != nil || got != tt.want {
 			t.Errorf("%s: QueryProcessLimit = %+v, %v; want %+v", tt.name, got, err, tt.want)
 		}
 	}
@@ -137,11 +147,15 @@ func TestQueryProcessLimitReportsUnreadSettings(t *testing.T) {
 			t.Errorf("postconf %s fails: got %+v, %v; want a GreetWait and an error", failing, got, err)
 		}
 	}
+}
 
+func TestEximProcessLimitReportsTimeout(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 0)
 	defer cancel()
 	opts := &DiscoverOptions{Exim: []string{fakeCommand(t, "exec sleep 1000")}, Root: t.TempDir()}
-	if got, err := eximProcessLimit(ctx, opts); err == nil || got.Limit != eximDefaultLimit {
+
+	got, err := eximProcessLimit(ctx, opts)
+	if err == nil || got.Limit != eximDefaultLimit {
 		t.Errorf("Exim times out: got %+v, %v; want the default limit and an error", got, err)
 	}
 }

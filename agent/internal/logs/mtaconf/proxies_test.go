@@ -36,6 +36,8 @@ func TestSystemNetworkFindsTheAddressesOfAnInterface(t *testing.T) {
 	}
 }
 
+// QueryProxies finds the listeners that expect a PROXY header, and the networks that a mail server trusts to name the
+// client. It adds a note for each entry that it cannot use.
 func TestQueryProxies(t *testing.T) {
 	const masterCF = `smtp inet n - y - 1 postscreen
 smtpd pass - - y - - smtpd
@@ -45,6 +47,8 @@ smtpd pass - - y - - smtpd
 	const postscreenProxy = "postscreen_upstream_proxy_protocol = haproxy\n"
 	missing := filepath.Join(t.TempDir(), "missing")
 	failing := fakeCommand(t, "exit 1")
+
+	// postscreenOn configures a postscreen behind a proxy for service, beside a direct listener on 192.0.2.21:25.
 	postscreenOn := func(service, mainCF string) DiscoverOptions {
 		masterCF := service + " inet n - y - 1 postscreen\n192.0.2.21:smtp inet n - y - - smtpd\n"
 		return DiscoverOptions{Postconf: fakePostconf(t, postscreenProxy+mainCF, masterCF, "")}
@@ -58,8 +62,8 @@ smtpd pass - - y - - smtpd
 	for _, tt := range []struct {
 		name  string
 		opts  DiscoverOptions
-		files map[string]string
-		want  []string
+		files map[string]string // config files, by path
+		want  []string          // as summarizeProxies describes the result
 	}{
 		{name: "no server"},
 		{name: "stock Postfix", opts: DiscoverOptions{Postconf: fakePostconf(t, "", masterCF, "")}},

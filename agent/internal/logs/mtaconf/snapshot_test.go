@@ -12,6 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
+// readSnapshot returns options for a container that has the given files, with Postfix's config in /conf.
 func readSnapshot(files map[string]string) (DiscoverOptions, error) {
 	s, err := ReadSnapshot("/conf", func(path string) ([]byte, error) {
 		if text, ok := files[path]; ok {
@@ -22,6 +23,7 @@ func readSnapshot(files map[string]string) (DiscoverOptions, error) {
 	return DiscoverOptions{Container: s}, err
 }
 
+// A snapshot of a container's config files must answer every query for which the host's postconf would be run.
 func TestSnapshotAnswersAllQueries(t *testing.T) {
 	opts, err := readSnapshot(map[string]string{
 		"/etc/hostname": "mail.example.org\n",
@@ -72,7 +74,8 @@ func TestSnapshotAnswersAllQueries(t *testing.T) {
 		587: {Server: "Postfix", Limit: 7},
 		465: {},
 	} {
-		if got, err := QueryProcessLimit(ctx, []uint16{port}, opts); got != want || err != nil {
+		got, err := QueryProcessLimit(ctx, []uint16{port}, opts)
+		if err != nil || got != want {
 			t.Errorf("QueryProcessLimit(%d) = %+v, %v; want %+v", port, got, err, want)
 		}
 	}
@@ -96,20 +99,22 @@ func TestContainerWithoutPostfixIgnoresHost(t *testing.T) {
 }
 
 func TestSnapshotRejectsOversizedConfig(t *testing.T) {
+	// Each parameter is twice as long as the one before, so p60 has 2^60 bytes.
 	doubling := "p0 = x\n"
 	for i := range 60 {
 		doubling += fmt.Sprintf("p%d = $p%d$p%[2]d\n", i+1, i)
 	}
 
-	for _, mainCF := range []string{
-		"mydestination = $mydestination",
-		"mydestination = " + strings.Repeat("example.org ", 10_000),
-		"smtpd_restriction_classes = " + strings.Repeat("class ", 101),
-		doubling + "mydestination = $p60",
-		"a = 1\nmydestination = " + strings.Repeat("${a?", 100_000),
+	for name, mainCF := range map[string]string{
+		"a circular parameter":  "mydestination = $mydestination",
+		"a long value":          "mydestination = " + strings.Repeat("example.org ", 10_000),
+		"too many classes":      "smtpd_restriction_classes = " + strings.Repeat("class ", maxSnapshotClasses+1),
+		"exponential expansion": doubling + "mydestination = $p60",
+		"deep nesting":          "a = 1\nmydestination = " + strings.Repeat("${a?", 100_000),
 	} {
-		if _, err := readSnapshot(map[string]string{"/conf/main.cf": mainCF, "/conf/master.cf": ""}); err == nil {
-			t.Errorf("ReadSnapshot accepted the main.cf %.40q, want an error", mainCF)
+		_, err := readSnapshot(map[string]string{"/conf/main.cf": mainCF, "/conf/master.cf": ""})
+		if err == nil {
+			t.Errorf("ReadSnapshot accepted a main.cf with %s, want an error", name)
 		}
 	}
 }
@@ -135,6 +140,7 @@ func FuzzSnapshot(f *testing.F) {
 	})
 }
 
+// Each case is another way to set a wait of 10 seconds for a server that is not under stress.
 func TestSnapshotReadsGreetWait(t *testing.T) {
 	for _, tt := range []struct{ main, options string }{
 		{main: "postscreen_greet_wait = 10s"},

@@ -8,15 +8,33 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// If the log's time jumps by days and then returns, the events in between are moved back to the time before the jump.
+// If it does not return, they keep their times.
 func TestStepFilterCorrectsOnlyBriefJumps(t *testing.T) {
-	const start, day = 1_800_000_000, 86400
+	const (
+		start = 1_800_000_000 // any Unix time; the table has seconds since then
+		day   = 24 * 60 * 60
+	)
 	for name, tt := range map[string]struct{ in, want []int64 }{
-		"ahead":             {[]int64{0, 90 * day, 90*day + 5, 9}, []int64{0, 0, 5, 9}},
-		"behind":            {[]int64{0, -90 * day, -90*day + 5, 9}, []int64{0, 0, 5, 9}},
-		"gap":               {[]int64{0, 9 * day, 9*day + 5}, []int64{0, 9 * day, 9*day + 5}},
-		"ahead after a gap": {[]int64{0, 9 * day, 99 * day, 9*day + 5}, []int64{0, 9 * day, 9 * day, 9*day + 5}},
+		"ahead": {
+			in:   []int64{0, 90 * day, 90*day + 5, 9},
+			want: []int64{0, 0, 5, 9},
+		},
+		"behind": {
+			in:   []int64{0, -90 * day, -90*day + 5, 9},
+			want: []int64{0, 0, 5, 9},
+		},
+		"gap": {
+			in:   []int64{0, 9 * day, 9*day + 5},
+			want: []int64{0, 9 * day, 9*day + 5},
+		},
+		"ahead after a gap": {
+			in:   []int64{0, 9 * day, 99 * day, 9*day + 5},
+			want: []int64{0, 9 * day, 9 * day, 9*day + 5},
+		},
 		"older log appended": {
-			[]int64{0, -7 * day, -4 * day, -day}, []int64{0, -7 * day, -4 * day, -day},
+			in:   []int64{0, -7 * day, -4 * day, -day},
+			want: []int64{0, -7 * day, -4 * day, -day},
 		},
 	} {
 		var got []int64

@@ -35,15 +35,18 @@ func TestReadDecompressesWithoutOtherPrograms(t *testing.T) {
 		archive := compress(t, c.name, text)
 		t.Setenv("PATH", "")
 
+		// The content decides the format, whatever the file's name.
 		for _, name := range []string{"log" + c.ext, "log.gz", "log"} {
-			checkRead(t, Options{Files: []string{writeLog(t, t.TempDir(), name, archive, 1)}}, text)
+			path := writeLog(t, t.TempDir(), name, archive)
+			wantRead(t, Options{Files: []string{path}}, text)
 		}
 
+		// Concatenated archives are read from standard input.
 		if c.name != "lzma" { // lzma files cannot be concatenated
 			archive += archive
 			text += text
 		}
-		checkRead(t, Options{Files: []string{"-"}, Opener: Opener{Stdin: strings.NewReader(archive)}}, text)
+		wantRead(t, Options{Files: []string{"-"}, Opener: Opener{Stdin: strings.NewReader(archive)}}, text)
 	})
 }
 

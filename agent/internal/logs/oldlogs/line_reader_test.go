@@ -35,17 +35,29 @@ func randomLines(rnd *rand.Rand) (text []byte) {
 	lineEnds := []string{"\n", "\r\n", "\r\r\n"}
 
 	for range rnd.IntN(40) {
-		n := rnd.IntN(200)
-		if rnd.IntN(8) == 0 {
-			n = max(0, limits[rnd.IntN(len(limits))]+rnd.IntN(3)-1)
+		length := rnd.IntN(200)
+		if rnd.IntN(8) == 0 { // sometimes the length is within one byte of a limit
+			limit := limits[rnd.IntN(len(limits))]
+			length = max(0, limit-1+rnd.IntN(3))
 		}
-		text = append(text, bytes.Repeat([]byte{byte('a' + rnd.IntN(26))}, n)...)
-		text = append(text, lineEnds[rnd.IntN(3)]...)
+		letter := byte('a' + rnd.IntN(26))
+		text = append(text, bytes.Repeat([]byte{letter}, length)...)
+		text = append(text, lineEnds[rnd.IntN(len(lineEnds))]...)
 	}
 	if rnd.IntN(2) == 0 {
 		text = append(text, "a last line\r"...)
 	}
 	return text
+}
+
+// splitLines is a simple implementation of what a lineReader does.
+func splitLines(text []byte) (lines [][]byte) {
+	for line := range bytes.Lines(text) {
+		line = bytes.TrimSuffix(line, []byte("\n"))
+		line = bytes.TrimSuffix(line, []byte("\r"))
+		lines = append(lines, line[:min(len(line), maxLineLength)])
+	}
+	return lines
 }
 
 // TestLineReaderHandlesAnyReadSize checks that the lines do not depend on the size of the reads, for short and overlong
@@ -56,25 +68,27 @@ func TestLineReaderHandlesAnyReadSize(t *testing.T) {
 		rnd := rand.New(rand.NewPCG(seed, 1))
 		text := randomLines(rnd)
 
-		var want [][]byte
-		for line := range bytes.Lines(text) {
-			line = bytes.TrimSuffix(line, []byte("\n"))
-			line = bytes.TrimSuffix(line, []byte("\r"))
-			want = append(want, line[:min(len(line), maxLineLength)])
-		}
-		end := []error{io.EOF, broken}[seed%2]
-		if end == broken {
-			want = want[:bytes.Count(text, []byte("\n"))] // an incomplete last line is discarded
+		// Every other input ends with an error, which discards an incomplete last line.
+		want := splitLines(text)
+		end := io.EOF
+		if seed%2 == 1 {
+			end = broken
+			want = want[:bytes.Count(text, []byte("\n"))]
 		}
 
-		maxRead := []int{1, 100, 1 << 20}[rnd.IntN(3)] * (1 + len(text)/2000)
-		lines := newLineReader(&shortReader{text, rnd, maxRead, end})
+		readSizes := []int{1, 100, 1 << 20}
+		maxRead := readSizes[rnd.IntN(len(readSizes))]
+		maxRead *= 1 + len(text)/2000 // a long text gets longer reads, to keep the test fast
+		lines := newLineReader(&shortReader{data: text, rnd: rnd, maxRead: maxRead, err: end})
+
 		for i, wantLine := range want {
-			if line, err := lines.next(); err != nil || !bytes.Equal(line, wantLine) {
+			line, err := lines.next()
+			if err != nil || !bytes.Equal(line, wantLine) {
 				t.Fatalf("seed %d, line %d: got %.20q (%d bytes), %v; want %.20q (%d bytes)",
 					seed, i, line, len(line), err, wantLine, len(wantLine))
 			}
 		}
+
 		for range 2 { // the error is repeated
 			if line, err := lines.next(); line != nil || err != end {
 				t.Fatalf("seed %d: got %.20q, %v after the last line; want %v", seed, line, err, end)
@@ -85,16 +99,17 @@ func TestLineReaderHandlesAnyReadSize(t *testing.T) {
 }
 
 func TestLineReaderCloseStopsGoroutine(t *testing.T) {
-	for read := range 3 {
+	for linesBeforeClose := range 3 {
 		text := bytes.Repeat([]byte("line\n"), 1<<20)
-		lines := newLineReader(&shortReader{text, rand.New(rand.NewPCG(1, 1)), 1 << 20, io.EOF})
-		for range read {
+		rnd := rand.New(rand.NewPCG(1, 1))
+		lines := newLineReader(&shortReader{data: text, rnd: rnd, maxRead: 1 << 20, err: io.EOF})
+		for range linesBeforeClose {
 			if line, err := lines.next(); err != nil || string(line) != "line" {
 				t.Fatalf("next() = %q, %v; want \"line\"", line, err)
 			}
 		}
 
 		lines.close()
-		<-lines.done
+		<-lines.done // blocks if the goroutine is still running
 	}
 }

@@ -31,8 +31,14 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// writeLog writes a file that was last modified on the given day of March 2026, and returns its path.
-func writeLog(t *testing.T, dir, name, content string, day int) string {
+// writeLog writes a file that was last modified on the day of logText's lines, and returns its path.
+func writeLog(t *testing.T, dir, name, content string) string {
+	t.Helper()
+	return writeLogOnDay(t, dir, name, content, 1)
+}
+
+// writeLogOnDay writes a file that was last modified on the given day of March 2026, and returns its path.
+func writeLogOnDay(t *testing.T, dir, name, content string, day int) string {
 	t.Helper()
 	path := filepath.Join(dir, name)
 	must(t, os.WriteFile(path, []byte(content), 0o600))
@@ -53,7 +59,8 @@ func readText(ctx context.Context, o Options) (string, error) {
 	return b.String(), err
 }
 
-func checkRead(t *testing.T, o Options, want string) {
+// wantRead checks that Read succeeds and passes the lines of want to OnLine.
+func wantRead(t *testing.T, o Options, want string) {
 	t.Helper()
 	if got, err := readText(t.Context(), o); got != want || err != nil {
 		t.Errorf("Read(%q) = %.1000q, %v; want %q", o.Files, got, err, want)
@@ -66,21 +73,22 @@ func TestReadContinuesAfterUnreadableLogs(t *testing.T) {
 	unreadable := []string{
 		dir,
 		filepath.Join(dir, "missing"),
-		writeLog(t, dir, "unsupported", "PK\x03\x04", 1),
-		writeLog(t, dir, "zeros.xz", strings.Repeat("\x00", 100), 1),
-		writeLog(t, dir, "truncated.gz", archive[:len(archive)-1], 1),
+		writeLog(t, dir, "unsupported", "PK\x03\x04"), // a ZIP file
+		writeLog(t, dir, "zeros.xz", strings.Repeat("\x00", 100)),
+		writeLog(t, dir, "truncated.gz", archive[:len(archive)-1]), // only the trailer is damaged
 	}
-	readable := []string{writeLog(t, dir, "plain.gz", logText(3, 5), 1), writeLog(t, dir, "log", logText(1, 4), 1)}
+	readable := []string{writeLog(t, dir, "plain.gz", logText(3, 5)), writeLog(t, dir, "log", logText(1, 4))}
 
-	for _, maxBytes := range []int64{0, 1 << 20} {
-		var errs []error
+	const unlimited, ample = 0, 1 << 20
+	for _, maxBytes := range []int64{unlimited, ample} {
 		o := Options{Files: slices.Concat(unreadable, readable), MaxBytes: maxBytes}
 		if _, err := readText(t.Context(), o); err == nil {
 			t.Error("Read without OnError succeeded, want an error")
 		}
 
+		var errs []error
 		o.OnError = func(err error) { errs = append(errs, err) }
-		checkRead(t, o, logText(1, 2, 3, 4, 5))
+		wantRead(t, o, logText(1, 2, 3, 4, 5))
 		namesFile := func(err error, path string) bool { return strings.Contains(err.Error(), path) }
 		if !slices.EqualFunc(errs, unreadable, namesFile) {
 			t.Errorf("OnError received %q, want one error for each of %q", errs, unreadable)
@@ -88,20 +96,22 @@ func TestReadContinuesAfterUnreadableLogs(t *testing.T) {
 	}
 }
 
+// MaxBytes has room for four lines, which are taken from the newest logs. The log that is cut and the one that is left
+// out each get a note.
 func TestReadLimitsDecompressedSize(t *testing.T) {
 	dir := t.TempDir()
 	var notes []string
 	o := Options{
 		Files: []string{
-			writeLog(t, dir, "log.3", logText(1), 1),
-			writeLog(t, dir, "log.2.gz", compress(t, "gzip", strings.Repeat(logText(2), 10_000)), 2),
-			writeLog(t, dir, "log.1", strings.TrimSpace(logText(3, 4)), 3),
+			writeLogOnDay(t, dir, "log.3", logText(1), 1),
+			writeLogOnDay(t, dir, "log.2.gz", compress(t, "gzip", strings.Repeat(logText(2), 10_000)), 2),
+			writeLogOnDay(t, dir, "log.1", strings.TrimSpace(logText(3, 4)), 3),
 		},
-		MaxBytes: int64(4*len(logText(0)) + 20),
+		MaxBytes: int64(4*len(logText(0)) + 20), // four lines and a part of a fifth
 		OnNote:   func(text string) { notes = append(notes, text) },
 	}
 
-	checkRead(t, o, logText(2, 2, 3, 4))
+	wantRead(t, o, logText(2, 2, 3, 4))
 	if want := []string{"log.2.gz", "log.3"}; !slices.EqualFunc(notes, want, strings.Contains) {
 		t.Errorf("got the notes %q, want one for each of %q", notes, want)
 	}
@@ -113,7 +123,7 @@ func TestReadReportsCancellation(t *testing.T) {
 	defer cancel()
 
 	lines, err := Read(ctx, Options{
-		Files:   []string{writeLog(t, t.TempDir(), "log", strings.Repeat(logText(1), total), 1)},
+		Files:   []string{writeLog(t, t.TempDir(), "log", strings.Repeat(logText(1), total))},
 		Parser:  maillog.New(maillog.Options{}),
 		OnError: func(err error) { t.Errorf("OnError received %v, want no call", err) },
 		OnLine: func(*Line) bool {
@@ -131,15 +141,17 @@ func TestSnapshotRepeatsLinesAfterRotation(t *testing.T) {
 	dir := t.TempDir()
 	var snapshot Snapshot
 	defer snapshot.Close()
-	log := writeLog(t, dir, "log", logText(1, 2), 1)
+	log := writeLog(t, dir, "log", logText(1, 2))
 	o := Options{Files: []string{log}, Opener: Opener{Snapshot: &snapshot}}
-	checkRead(t, o, logText(1, 2))
+	wantRead(t, o, logText(1, 2))
 
-	writeLog(t, dir, "log", logText(1, 2, 3), 1)
+	// The log grows and is rotated.
+	writeLog(t, dir, "log", logText(1, 2, 3))
 	must(t, os.Rename(log, log+".1"))
-	writeLog(t, dir, "log", logText(4), 1)
-	checkRead(t, o, logText(1, 2))
+	writeLog(t, dir, "log", logText(4))
+	wantRead(t, o, logText(1, 2))
 
+	// The lines cannot be repeated once they are gone.
 	must(t, os.Truncate(log+".1", 10))
 	if _, err := readText(t.Context(), o); !errors.Is(err, errShrunk) {
 		t.Errorf("Read of a truncated file returned %v, want %v", err, errShrunk)
@@ -150,7 +162,7 @@ func TestSnapshotRejectsSecondReadOfStdin(t *testing.T) {
 	var snapshot Snapshot
 	defer snapshot.Close()
 	o := Options{Files: []string{"-"}, Opener: Opener{Snapshot: &snapshot, Stdin: strings.NewReader(logText(1))}}
-	checkRead(t, o, logText(1))
+	wantRead(t, o, logText(1))
 
 	if _, err := readText(t.Context(), o); err == nil {
 		t.Error("the second Read succeeded, want an error")
@@ -161,15 +173,20 @@ func TestRotatedFindsEveryCompression(t *testing.T) {
 	dir := t.TempDir()
 	var want []string
 	for i, c := range compressions {
-		want = append(want, writeLog(t, dir, fmt.Sprintf("log.%d%s", i+1, c.ext), "x", 28-i))
+		name := fmt.Sprintf("log.%d%s", i+1, c.ext)
+		want = append(want, writeLogOnDay(t, dir, name, "x", 28-i)) // a higher number is a day older
 	}
-	writeLog(t, dir, "log.99.xz", "too old", 1)
-	unrelated := writeLog(t, dir, "log.offset", "x", 28)
-	logs := []string{filepath.Join(unrelated, "log"), filepath.Join(dir, "log")}
+	writeLogOnDay(t, dir, "log.99.xz", "too old", 1)
+	unrelated := writeLogOnDay(t, dir, "log.offset", "x", 28)
+	belowFile := filepath.Join(unrelated, "log") // its directory cannot be listed
+	since := time.Date(2026, 3, 2, 0, 0, 0, 0, time.UTC)
 
-	got, err := Rotated(logs, time.Date(2026, 3, 2, 0, 0, 0, 0, time.UTC))
-	if !slices.Equal(got, want) || err == nil {
-		t.Errorf("Rotated = %q, %v; want %q and an error about %s", got, err, want, unrelated)
+	got, err := Rotated([]string{belowFile, filepath.Join(dir, "log")}, since)
+	if !slices.Equal(got, want) {
+		t.Errorf("Rotated = %q, want %q", got, want)
+	}
+	if err == nil {
+		t.Errorf("Rotated returned no error, want one about %s", belowFile)
 	}
 }
 
@@ -177,10 +194,10 @@ func TestRotatedFindsPleskLogs(t *testing.T) {
 	dir := t.TempDir()
 	var want []string
 	for i, name := range []string{"maillog.processed", "maillog.processed.1.gz", "maillog.processed-20260301"} {
-		want = append(want, writeLog(t, dir, name, "x", 28-i))
+		want = append(want, writeLogOnDay(t, dir, name, "x", 28-i))
 	}
-	writeLog(t, dir, "maillog.processed.offset", "x", 28)
-	writeLog(t, dir, "xferlog.processed", "x", 28)
+	writeLogOnDay(t, dir, "maillog.processed.offset", "x", 28)
+	writeLogOnDay(t, dir, "xferlog.processed", "x", 28)
 
 	got, err := Rotated([]string{filepath.Join(dir, "maillog")}, time.Time{})
 	if !slices.Equal(got, want) || err != nil {

@@ -12,11 +12,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// inotifyEvent encodes a struct inotify_event, as the kernel would deliver it.
 func inotifyEvent(wd int, mask uint32, name string) (b []byte) {
-	for _, field := range []uint32{uint32(wd), mask, 0, uint32(len(name) + 1)} {
+	const cookie = 0
+	name += "\x00"
+	for _, field := range []uint32{uint32(wd), mask, cookie, uint32(len(name))} {
 		b = binary.NativeEndian.AppendUint32(b, field)
 	}
-	return append(append(b, name...), 0)
+	return append(b, name...)
 }
 
 func TestWatchHubWakesOnlyReadersOfChangedLog(t *testing.T) {
@@ -26,25 +29,29 @@ func TestWatchHubWakesOnlyReadersOfChangedLog(t *testing.T) {
 	wd := w.names[0].wd
 
 	tests := []struct {
+		name        string
 		event       []byte
 		wake, moved bool
 	}{
-		{inotifyEvent(wd, unix.IN_MODIFY, "syslog"), false, false},
-		{inotifyEvent(wd+1, unix.IN_MODIFY, "mail.log"), false, false},
-		{inotifyEvent(wd, unix.IN_MODIFY, "mail.log"), true, false},
-		{inotifyEvent(wd, unix.IN_MOVED_TO, "mail.log.1"), true, true},
-		{inotifyEvent(wd, unix.IN_MOVE_SELF, ""), true, true},
-		{inotifyEvent(-1, unix.IN_Q_OVERFLOW, ""), true, true},
+		{name: "a write to another file", event: inotifyEvent(wd, unix.IN_MODIFY, "syslog")},
+		{name: "a write in another directory", event: inotifyEvent(wd+1, unix.IN_MODIFY, "mail.log")},
+		{name: "a write to the log", event: inotifyEvent(wd, unix.IN_MODIFY, "mail.log"), wake: true},
+		{name: "a rotation", event: inotifyEvent(wd, unix.IN_MOVED_TO, "mail.log.1"), wake: true, moved: true},
+		{name: "a move of the directory", event: inotifyEvent(wd, unix.IN_MOVE_SELF, ""), wake: true, moved: true},
+		{name: "lost events", event: inotifyEvent(-1, unix.IN_Q_OVERFLOW, ""), wake: true, moved: true},
 	}
 	for _, tt := range tests {
-		if got := hub.dispatch(tt.event); got != tt.wake {
-			t.Errorf("dispatch(%q) = %v, want %v", tt.event, got, tt.wake)
+		woke := hub.dispatch(tt.event)
+		moved := w.moved.Swap(false)
+
+		if woke != tt.wake {
+			t.Errorf("dispatch of %s = %v, want %v", tt.name, woke, tt.wake)
 		}
-		if got := w.moved.Swap(false); got != tt.moved {
-			t.Errorf("after dispatch(%q), moved = %v, want %v", tt.event, got, tt.moved)
+		if moved != tt.moved {
+			t.Errorf("after %s, moved = %v, want %v", tt.name, moved, tt.moved)
 		}
-		if got := len(w.changed) > 0; got != tt.wake {
-			t.Errorf("after dispatch(%q), notified = %v, want %v", tt.event, got, tt.wake)
+		if notified := len(w.changed) > 0; notified != tt.wake {
+			t.Errorf("after %s, notified = %v, want %v", tt.name, notified, tt.wake)
 		}
 		if len(w.changed) > 0 {
 			<-w.changed
@@ -57,20 +64,26 @@ func TestWatchHubWakesOnlyReadersOfChangedLog(t *testing.T) {
 	}
 }
 
+// Without inotify, a log is polled every 200 ms, even if a longer interval is requested.
 func TestDirWatchPollsWithoutInotify(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 1100*time.Millisecond)
 		defer cancel()
-		w := WatchDir("/nonexistent/mail.log", &Hub{fd: -1}, time.Second)
+		withoutInotify := &Hub{fd: -1}
+		w := WatchDir("/nonexistent/mail.log", withoutInotify, time.Second)
 		defer w.Close()
 
 		polls := 0
-		for w.Wait(ctx); ctx.Err() == nil; w.Wait(ctx) {
+		for {
+			w.Wait(ctx)
+			if ctx.Err() != nil {
+				break
+			}
 			polls++
 		}
 
 		if polls != 5 {
-			t.Errorf("%d polls in a second, want 5", polls)
+			t.Errorf("%d polls in 1.1 seconds, want 5", polls)
 		}
 	})
 }

@@ -23,14 +23,23 @@ type scriptedInput struct {
 	watches  int         // number of calls of WaitReadable
 }
 
-// addLines schedules n lines that are gap apart, the first one pause after the last line or the current time.
-func (in *scriptedInput) addLines(pause time.Duration, n int, gap time.Duration) {
+// A burst is a number of lines that arrive at a steady rate after a pause.
+type burst struct {
+	pause     time.Duration
+	lines     int
+	perSecond int
+}
+
+// schedule adds a burst after the last line, or after the current time if there is none.
+func (in *scriptedInput) schedule(b burst) {
 	start := time.Now()
 	if len(in.arrivals) > 0 {
 		start = in.arrivals[len(in.arrivals)-1]
 	}
-	for i := range n {
-		in.arrivals = append(in.arrivals, start.Add(pause+time.Duration(i)*gap))
+
+	gap := time.Second / time.Duration(b.perSecond)
+	for i := range b.lines {
+		in.arrivals = append(in.arrivals, start.Add(b.pause+time.Duration(i)*gap))
 	}
 }
 
@@ -49,11 +58,13 @@ func (in *scriptedInput) WaitReadable(time.Time) bool {
 
 // readAll returns the size of each batch and the delay of each line. capacity is the size of the buffer, in lines.
 func (in *scriptedInput) readAll(ctx context.Context, capacity float64) (batches []int, delays []time.Duration) {
-	for p := New(in); p.Wait(ctx, time.Time{}); {
+	p := New(in)
+	for p.Wait(ctx, time.Time{}) {
 		n := 0
-		for ; in.IsReadable(); n++ {
+		for in.IsReadable() {
 			delays = append(delays, time.Since(in.arrivals[0]))
 			in.arrivals = in.arrivals[1:]
+			n++
 		}
 		batches = append(batches, n)
 		p.RecordRead(float64(n) / capacity)
@@ -66,7 +77,7 @@ const unlimitedCapacity = 1e9
 func TestPacerDoesNotDelayQuietInput(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var in scriptedInput
-		in.addLines(0, 500, 200*time.Millisecond)
+		in.schedule(burst{lines: 500, perSecond: 5})
 
 		_, delays := in.readAll(t.Context(), unlimitedCapacity)
 
@@ -80,10 +91,11 @@ func TestPacerBatchesBusyInput(t *testing.T) {
 	for _, rate := range []int{50, 500, 3000} {
 		synctest.Test(t, func(t *testing.T) {
 			var in scriptedInput
-			in.addLines(0, 60*rate, time.Second/time.Duration(rate))
+			in.schedule(burst{lines: 60 * rate, perSecond: rate}) // one minute
 
 			batches, delays := in.readAll(t.Context(), unlimitedCapacity)
 
+			// After the initial burst of reads, there is one read per BatchInterval.
 			const maxReads = burstReads + int(time.Minute/BatchInterval) + 1
 			if len(batches) > maxReads {
 				t.Errorf("%d lines per second: %d reads in a minute, want at most %d", rate, len(batches), maxReads)
@@ -102,8 +114,8 @@ func TestPacerDoesNotDelayAttackAfterQuietPeriod(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const earlierLines = 5000
 		var in scriptedInput
-		in.addLines(0, earlierLines, time.Millisecond)
-		in.addLines(10*time.Second, 100, time.Millisecond)
+		in.schedule(burst{lines: earlierLines, perSecond: 1000})
+		in.schedule(burst{pause: 10 * time.Second, lines: 100, perSecond: 1000})
 
 		_, delays := in.readAll(t.Context(), unlimitedCapacity)
 
@@ -121,7 +133,7 @@ func TestPacerKeepsSmallBufferFromFilling(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const capacity = 11 // a Unix socket with the kernel's default queue length
 		var in scriptedInput
-		in.addLines(0, 30_000, time.Second/3000)
+		in.schedule(burst{lines: 30_000, perSecond: 3000})
 
 		batches, _ := in.readAll(t.Context(), capacity)
 

@@ -21,22 +21,34 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 )
 
-// paddedLines returns padded lines that are numbered from from to to, inclusive.
-func paddedLines(from, to, width int) []byte {
+// paddedLines returns the lines with the numbers first to last, inclusive. Each has width bytes of padding.
+func paddedLines(first, last, width int) []byte {
 	var b bytes.Buffer
-	for i := from; i <= to; i++ {
+	for i := first; i <= last; i++ {
 		fmt.Fprintf(&b, "%08d %s\n", i, strings.Repeat("x", width))
 	}
 	return b.Bytes()
 }
 
-// addToLineNumber adds n to a zero-padded line number.
-func addToLineNumber(word string, n int) string {
-	i, _ := strconv.Atoi(word)
-	return fmt.Sprintf("%08d", i+n)
+// wide is a padding with which 20,000 lines are larger than two blocks.
+const wide = 500
+
+// lineNumbers returns the numbers of the lines in a part of a text from paddedLines.
+func lineNumbers(t *testing.T, text []byte) (numbers []int) {
+	t.Helper()
+	for line := range strings.Lines(string(text)) {
+		word, _, _ := strings.Cut(line, " ")
+		number, err := strconv.Atoi(word)
+		if err != nil {
+			t.Fatalf("got the line %.40q, want only numbered lines", line)
+		}
+		numbers = append(numbers, number)
+	}
+	return numbers
 }
 
-func always([]byte) bool { return true }
+// allRelevant makes Backward decode every block.
+func allRelevant([]byte) bool { return true }
 
 func gzipped(t *testing.T, text []byte) []byte {
 	t.Helper()
@@ -49,66 +61,57 @@ func gzipped(t *testing.T, text []byte) []byte {
 	return b.Bytes()
 }
 
-// readAllBackward returns the first word of every line, by block. leads holds the first word of the last Preceding line
-// of each block, or "" if there is none.
-func readAllBackward(t *testing.T, inputs ...stream.Input) (blocks [][]string, leads, unread []string) {
-	t.Helper()
-	words := func(text []byte) (list []string) {
-		for line := range bytes.Lines(text) {
-			word, _, _ := strings.Cut(strings.TrimSpace(string(line)), " ")
-			list = append(list, word)
-		}
-		return list
-	}
+// A numberedBlock holds the line numbers of a Block.
+type numberedBlock struct{ preceding, text []int }
 
-	seq, unread := Backward(t.Context(), inputs, always, nil)
+// readAllBackward returns all blocks of inputs that consist of paddedLines, and the inputs that cannot be reread.
+func readAllBackward(t *testing.T, inputs ...stream.Input) (blocks []numberedBlock, unread []string) {
+	t.Helper()
+	seq, unread := Backward(t.Context(), inputs, allRelevant, nil)
 	for b := range seq {
-		lead := append([]string{""}, words(b.Preceding)...)
-		blocks = append(blocks, words(b.Text))
-		leads = append(leads, lead[len(lead)-1])
+		blocks = append(blocks, numberedBlock{preceding: lineNumbers(t, b.Preceding), text: lineNumbers(t, b.Text)})
 	}
-	return blocks, leads, unread
+	return blocks, unread
 }
 
 // TestReadBackwardYieldsEveryLineOnce reads a log and its rotated files, newest first.
 func TestReadBackwardYieldsEveryLineOnce(t *testing.T) {
 	dir := t.TempDir()
 	log := filepath.Join(dir, "mail.log")
-	const width = 500 // makes each file larger than two blocks
-	logtest.WriteAgedFile(t, log, paddedLines(40001, 60000, width), 0)
-	logtest.WriteAgedFile(t, log+".1", paddedLines(20001, 40000, width), time.Hour)
-	logtest.WriteAgedFile(t, log+".2.gz", gzipped(t, paddedLines(1, 20000, width)), 2*time.Hour)
-	logtest.WriteAgedFile(t, log+".offset", []byte("no log\n"), 0)
+	const total = 60000
+	logtest.WriteAgedFile(t, log, paddedLines(40001, total, wide), 0)
+	logtest.WriteAgedFile(t, log+".1", paddedLines(20001, 40000, wide), time.Hour)
+	logtest.WriteAgedFile(t, log+".2.gz", gzipped(t, paddedLines(1, 20000, wide)), 2*time.Hour)
+	logtest.WriteAgedFile(t, log+".offset", []byte("no log\n"), 0) // readAllBackward fails if it gets this line
 
 	file := tail.NewFile(log, tail.FileOptions{})
-	blocks, leads, unread := readAllBackward(t, file, tail.NewStdin(tail.StdinOptions{}))
+	blocks, unread := readAllBackward(t, file, tail.NewStdin(tail.StdinOptions{}))
 
-	seen := map[string]int{}
+	seen := map[int]bool{}
 	for _, b := range blocks {
-		for _, number := range b {
-			seen[number]++
+		for _, number := range b.text {
+			if seen[number] {
+				t.Fatalf("line %d was yielded twice, want once", number)
+			}
+			seen[number] = true
 		}
 	}
-	if len(seen) != 60000 {
-		t.Errorf("got %d distinct lines, want 60000", len(seen))
-	}
-	if seen["no"] > 0 {
-		t.Error("got a line from mail.log.offset, want none")
-	}
-	for number, n := range seen {
-		if n != 1 {
-			t.Errorf("line %s was yielded %d times, want once", number, n)
-			break
-		}
-	}
-	if last := blocks[0][len(blocks[0])-1]; last != "00060000" {
-		t.Errorf("the first block ends with line %s, want 00060000", last)
+	if len(seen) != total {
+		t.Errorf("got %d distinct lines, want %d", len(seen), total)
 	}
 
-	// The Preceding lines end directly before the block.
-	for i, want := range map[int]string{0: addToLineNumber(blocks[0][0], -1), 1: addToLineNumber(blocks[1][0], -1)} {
-		if leads[i] != want {
-			t.Errorf("Preceding of block %d ends with line %s, want %s", i, leads[i], want)
+	newest := blocks[0].text
+	if last := newest[len(newest)-1]; last != total {
+		t.Errorf("the first block ends with line %d, want %d", last, total)
+	}
+
+	// In the two blocks from the end of mail.log, the Preceding lines end directly before the block.
+	for i, b := range blocks[:2] {
+		if len(b.preceding) == 0 {
+			t.Fatalf("block %d has no Preceding lines, want some", i)
+		}
+		if got, want := b.preceding[len(b.preceding)-1], b.text[0]-1; got != want {
+			t.Errorf("Preceding of block %d ends with line %d, want %d", i, got, want)
 		}
 	}
 
@@ -136,16 +139,19 @@ func TestReadBackwardDecompressesOtherFormats(t *testing.T) {
 		logtest.WriteAgedFile(t, log, paddedLines(11, 11, 1), 0)
 		logtest.WriteAgedFile(t, log+"-20261201"+tt.ext, data, time.Hour)
 
-		blocks, _, _ := readAllBackward(t, tail.NewFile(log, tail.FileOptions{}))
-		if len(blocks) != 2 || len(blocks[1]) != 10 {
-			t.Errorf("%s: got the blocks %q, want two, the second with 10 lines", tt.tool, blocks)
+		blocks, _ := readAllBackward(t, tail.NewFile(log, tail.FileOptions{}))
+		if len(blocks) != 2 || len(blocks[1].text) != 10 {
+			t.Errorf("%s: got the blocks %v, want two, the second with 10 lines", tt.tool, blocks)
 		}
 	}
 }
 
 func TestReadBackwardSkipsUntrustedJournalRecords(t *testing.T) {
+	// The records fill one block and a part of a second. Every tenth, starting with the newest, is untrusted.
+	const total = journalBlockRecords + 2000
+	const trusted = total - total/10
 	var records strings.Builder
-	for i := 7000; i > 0; i-- {
+	for i := total; i > 0; i-- {
 		uid := "0"
 		if i%10 == 0 {
 			uid = "1000"
@@ -161,7 +167,7 @@ func TestReadBackwardSkipsUntrustedJournalRecords(t *testing.T) {
 	script := logtest.FakeCommand(t, "cat <<'X'\n"+records.String()+"X")
 	in := journal.New([]string{"postfix.service"}, journal.Options{Command: []string{script}, TrustedUIDs: []uint32{0}})
 
-	seq, _ := Backward(t.Context(), []stream.Input{in}, always, nil)
+	seq, _ := Backward(t.Context(), []stream.Input{in}, allRelevant, nil)
 	var lines, blocks int
 	var newest string
 	for b := range seq {
@@ -173,10 +179,10 @@ func TestReadBackwardSkipsUntrustedJournalRecords(t *testing.T) {
 		lines += bytes.Count(b.Text, []byte("\n"))
 	}
 
-	if lines != 6300 || blocks != 2 {
-		t.Errorf("got %d lines in %d blocks, want 6300 in 2", lines, blocks)
+	if lines != trusted || blocks != 2 {
+		t.Errorf("got %d lines in %d blocks, want %d in 2", lines, blocks, trusted)
 	}
-	if want := "postfix/smtpd[7]: line 6999"; !strings.HasSuffix(newest, want) {
+	if want := fmt.Sprint("postfix/smtpd[7]: line ", total-1); !strings.HasSuffix(newest, want) {
 		t.Errorf("newest line = %q, want the suffix %q", newest, want)
 	}
 }
@@ -193,13 +199,13 @@ func TestReadBackwardDecodesContainerLogAndRotatedFile(t *testing.T) {
 	parse := func([]byte, time.Time) (time.Time, bool) { return at, true }
 	in := docker.New("mailserver", docker.Options{Root: host.Root, File: tail.FileOptions{ParseTimestamp: parse}})
 
-	for _, want := range []bool{true, false} {
-		seq, _ := Backward(t.Context(), []stream.Input{in}, func([]byte) bool { return want }, nil)
+	for _, relevant := range []bool{true, false} {
+		seq, _ := Backward(t.Context(), []stream.Input{in}, func([]byte) bool { return relevant }, nil)
 		n := 0
 		for b := range seq {
 			n++
-			if b.Relevant != want {
-				t.Errorf("Relevant = %t, want %t", b.Relevant, want)
+			if b.Relevant != relevant {
+				t.Errorf("Relevant = %t, want %t", b.Relevant, relevant)
 			}
 			if !bytes.HasPrefix(b.Text, []byte("Dec 23 10:00:0")) {
 				t.Errorf("Text = %q, want a decoded line", b.Text)
@@ -214,15 +220,17 @@ func TestReadBackwardDecodesContainerLogAndRotatedFile(t *testing.T) {
 
 // journalctl prints the fragments of a line in reverse order, and nginx's line after those that it makes forgeable.
 func TestReadBackwardDecodesJournalInOriginalOrder(t *testing.T) {
-	at := time.UnixMicro(1795316820774834).Local().Format(time.Stamp)
+	const recordMicros = 1795316820774834 // the timestamp of every record from JournalJSON
+	const stdout, stderr = "6", "3"       // Docker marks the stream by the record's priority
+	at := time.UnixMicro(recordMicros).Local().Format(time.Stamp)
 	output := func(priority, text string, more ...any) string {
 		return logtest.JournalJSON(append(more, "CONTAINER_NAME", "front", "PRIORITY", priority, "MESSAGE", text)...)
 	}
 	records := []string{
-		output("6", at+" first half, ", "CONTAINER_PARTIAL_MESSAGE", "true"),
-		output("3", "2026/11/22 03:07:00 [info] 22#22: *7 client 192.0.2.66:40000 connected to 0.0.0.0:25"),
-		output("6", "second half"),
-		output("3", at+" imap-login: Info: forged"),
+		output(stdout, at+" first half, ", "CONTAINER_PARTIAL_MESSAGE", "true"),
+		output(stderr, "2026/11/22 03:07:00 [info] 22#22: *7 client 192.0.2.66:40000 connected to 0.0.0.0:25"),
+		output(stdout, "second half"),
+		output(stderr, at+" imap-login: Info: forged"),
 	}
 	slices.Reverse(records)
 	path := filepath.Join(t.TempDir(), "records")
@@ -234,7 +242,7 @@ func TestReadBackwardDecodesJournalInOriginalOrder(t *testing.T) {
 		ParseTimestamp: logtest.ParseTimestamp,
 	}
 
-	blocks, _ := Backward(t.Context(), []stream.Input{journal.New(nil, opts)}, always, nil)
+	blocks, _ := Backward(t.Context(), []stream.Input{journal.New(nil, opts)}, allRelevant, nil)
 	got := ""
 	for b := range blocks {
 		got += string(b.Text)
@@ -247,11 +255,11 @@ func TestReadBackwardDecodesJournalInOriginalOrder(t *testing.T) {
 
 func TestReadBackwardStopsWhenCanceled(t *testing.T) {
 	log := filepath.Join(t.TempDir(), "mail.log")
-	logtest.WriteAgedFile(t, log, paddedLines(1, 20000, 500), 0)
+	logtest.WriteAgedFile(t, log, paddedLines(1, 20000, wide), 0)
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 
-	seq, _ := Backward(ctx, []stream.Input{tail.NewFile(log, tail.FileOptions{})}, always, nil)
+	seq, _ := Backward(ctx, []stream.Input{tail.NewFile(log, tail.FileOptions{})}, allRelevant, nil)
 	n := 0
 	for range seq {
 		n++
@@ -264,14 +272,14 @@ func TestReadBackwardStopsWhenCanceled(t *testing.T) {
 }
 
 func TestReadBackwardReportsJournalctlFailure(t *testing.T) {
-	for script, want := range map[string]int{"echo notice >&2": 0, "exit 1": 1} {
+	for script, wantErrors := range map[string]int{"echo notice >&2": 0, "exit 1": 1} {
 		in := journal.New([]string{"x"}, journal.Options{Command: []string{logtest.FakeCommand(t, script)}})
 		var errs []error
 		blocks, _ := Backward(t.Context(), []stream.Input{in}, nil, func(err error) { errs = append(errs, err) })
-		for range blocks {
+		for range blocks { // errors are reported during the iteration
 		}
-		if len(errs) != want {
-			t.Errorf("journalctl ran %q: got the errors %q, want %d", script, errs, want)
+		if len(errs) != wantErrors {
+			t.Errorf("journalctl ran %q: got the errors %q, want %d", script, errs, wantErrors)
 		}
 	}
 }

@@ -16,7 +16,7 @@ import (
 // first. Old and unrelated files are omitted.
 func TestRetainedLogsIncludeRecentRotatedFiles(t *testing.T) {
 	dir := t.TempDir()
-	for name, days := range map[string]int{
+	for name, daysOld := range map[string]int{
 		"mail.log":        0,
 		"mail.log.1":      1,
 		"mail.log.2.gz":   8,
@@ -25,32 +25,42 @@ func TestRetainedLogsIncludeRecentRotatedFiles(t *testing.T) {
 		"other.log":       0,
 		"mail.err":        0,
 	} {
-		logtest.WriteAgedFile(t, filepath.Join(dir, name), []byte("x\n"), time.Duration(days)*24*time.Hour)
+		logtest.WriteAgedFile(t, filepath.Join(dir, name), []byte("x\n"), time.Duration(daysOld)*24*time.Hour)
 	}
 
 	log := filepath.Join(dir, "mail.log")
 	after := time.Now().AddDate(0, 0, -14)
-	for pattern, want := range map[string][]string{
-		log:                            {log, log + ".1", log + ".2.gz"},
-		filepath.Join(dir, "mai?.log"): {log, log + ".1", log + ".2.gz"},
-		filepath.Join(dir, "none"):     nil,
+	want := []string{log, log + ".1", log + ".2.gz"}
+
+	for _, tt := range []struct {
+		in   stream.Input
+		want []string
+	}{
+		{tail.NewFile(log, tail.FileOptions{}), want},
+		{tail.NewGlob(filepath.Join(dir, "mai?.log"), tail.GlobOptions{}), want},
+		{tail.NewFile(filepath.Join(dir, "none"), tail.FileOptions{}), nil},
 	} {
-		var in stream.Input = tail.NewFile(pattern, tail.FileOptions{})
-		if tail.IsGlob(pattern) {
-			in = tail.NewGlob(pattern, tail.GlobOptions{})
-		}
-		files, journals, _ := RetainedLogs(in, after)
-		if !slices.Equal(files, want) || journals != nil {
-			t.Errorf("RetainedLogs(%s) = %q, %v; want %q and no journal", pattern, files, journals, want)
+		files, journals, _ := RetainedLogs(tt.in, after)
+		if !slices.Equal(files, tt.want) || journals != nil {
+			t.Errorf("RetainedLogs(%s) = %q, %v; want %q and no journal", tt.in.ID(), files, journals, tt.want)
 		}
 	}
+}
 
-	j := journal.New([]string{"postfix.service"}, journal.Options{})
-	if files, journals, _ := RetainedLogs(j, after); files != nil || len(journals) != 1 || journals[0] != j {
+func TestRetainedLogsOfJournal(t *testing.T) {
+	in := journal.New([]string{"postfix.service"}, journal.Options{})
+
+	files, journals, _ := RetainedLogs(in, time.Now().AddDate(0, 0, -14))
+	if files != nil || !slices.Equal(journals, []*journal.Input{in}) {
 		t.Errorf("RetainedLogs(journal) = %q, %v; want only the journal", files, journals)
 	}
+}
 
-	if files, journals, _ := RetainedLogs(tail.NewStdin(tail.StdinOptions{}), after); files != nil || journals != nil {
+func TestRetainedLogsOfStdin(t *testing.T) {
+	in := tail.NewStdin(tail.StdinOptions{})
+
+	files, journals, _ := RetainedLogs(in, time.Now().AddDate(0, 0, -14))
+	if files != nil || journals != nil {
 		t.Errorf("RetainedLogs(stdin) = %q, %v; want nothing", files, journals)
 	}
 }

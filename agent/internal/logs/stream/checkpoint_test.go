@@ -32,6 +32,7 @@ func TestCheckpointEncodingIsStable(t *testing.T) {
 	}
 }
 
+// FuzzMark checks that any input is either rejected, or decodes to a valid checkpoint that survives a round trip.
 func FuzzMark(f *testing.F) {
 	head := strings.Repeat("ab", headHashDigits/2)
 	f.Add([]byte(`{"v":1,"time":5,"files":[{"dev":1,"ino":2,"off":3,"n":256,"head":"` + head + `"}]}`))
@@ -48,6 +49,7 @@ func FuzzMark(f *testing.F) {
 			return
 		}
 
+		// Encode omits empty lists, so they come back as nil.
 		if len(c.Files) == 0 {
 			c.Files = nil
 		}

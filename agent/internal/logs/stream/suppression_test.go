@@ -7,10 +7,12 @@ import (
 	"time"
 )
 
-func TestRateLimitNoticesAreCountedAndLogged(t *testing.T) {
-	const iso, old = "2026-01-31T12:00:00.000001+00:00 mx1 ", "Jan  1 12:00:00 mx1 "
+// These are the headers of a syslog line with an ISO timestamp and with a traditional one.
+const iso, old = "2026-01-31T12:00:00.000001+00:00 mx1 ", "Jan  1 12:00:00 mx1 "
+
+func TestParseSuppressionNotice(t *testing.T) {
 	tests := []struct {
-		want uint64
+		want uint64 // number of dropped messages
 		line string
 	}{
 		{1432, iso + "systemd-journald[321]: Suppressed 1432 messages from postfix@-.service"},
@@ -20,6 +22,7 @@ func TestRateLimitNoticesAreCountedAndLogged(t *testing.T) {
 		{60, iso + "rsyslogd-2177: imuxsock lost 60 messages from pid 12 due to rate-limiting"},
 		{1432, iso + "rsyslogd[9]: imjournal: 1432 messages lost due to rate-limiting " +
 			"(20000 allowed within 600 seconds)"},
+		// An absurd number is capped.
 		{1e9, iso + "rsyslogd: imuxsock lost 99999999999999999999999 messages from pid 12 due to rate-limiting"},
 
 		// Other messages.
@@ -46,8 +49,11 @@ func TestRateLimitNoticesAreCountedAndLogged(t *testing.T) {
 			t.Errorf("parseSuppressionNotice(%q) = %d, %q; want a hint exactly for a notice", tt.line, got, hint)
 		}
 	}
+}
 
-	// Notices that arrive for a minute cause one warning at once, and one for all the others.
+// A notice of 10 dropped messages arrives at each of the seconds 0 to 60. The first causes a warning at once. The other
+// 60 cause one warning together, after a minute.
+func TestRateLimitNoticesAreCountedAndLogged(t *testing.T) {
 	var logOutput strings.Builder
 	monitor := suppressionMonitor{log: slog.New(slog.NewTextHandler(&logOutput, nil))}
 	now := time.Unix(1e9, 0)

@@ -31,6 +31,13 @@ func must(t testing.TB, err error) {
 	}
 }
 
+// Besides root, these users send datagrams.
+const (
+	rootUID   = 0
+	mtaUID    = 4242
+	nobodyUID = 65534
+)
+
 // sendAs sends datagrams to a socket as another user, which must have write permission on the socket.
 func sendAs(t *testing.T, uid int, path string, texts ...string) {
 	t.Helper()
@@ -89,7 +96,7 @@ func TestSyslogAcceptsOnlyTrustedSenders(t *testing.T) {
 	testenv.Require(t, testenv.Root)
 	path := filepath.Join(worldAccessibleDir(t), "run", "log")
 	in := New("unixgram", path, Options{
-		TrustedUIDs:   []uint32{0, 4242},
+		TrustedUIDs:   []uint32{rootUID, mtaUID},
 		RetryInterval: 10 * time.Millisecond,
 		Group:         "nogroup",
 	})
@@ -106,10 +113,13 @@ func TestSyslogAcceptsOnlyTrustedSenders(t *testing.T) {
 	}
 	must(t, os.Chmod(path, 0o666)) // now every user can send, and only credentials distinguish them
 
+	// The two datagrams of the untrusted user are dropped.
 	const one = "<22>Jan 31 12:00:00 mx1 postfix/smtpd[1]: connect from unknown[192.0.2.1]"
-	sendAs(t, 0, path, one)
-	sendAs(t, 65534, path, "<22>Jan 31 12:00:00 mx1 postfix/smtpd[1]: forged", "forged")
-	sendAs(t, 4242, path, "no header", "<22>1 2026-01-31T12:00:00Z mx1 postfix/smtpd 1 - - five\x00", "rsyslogd: x")
+	sendAs(t, rootUID, path, one)
+	sendAs(t, nobodyUID, path, "<22>Jan 31 12:00:00 mx1 postfix/smtpd[1]: forged", "forged")
+	sendAs(t, mtaUID, path, "no header", "<22>1 2026-01-31T12:00:00Z mx1 postfix/smtpd 1 - - five\x00", "rsyslogd: x")
+
+	// A datagram becomes at most one line, without control characters and of limited length.
 	c, err := net.Dial("unixgram", path)
 	must(t, err)
 	defer c.Close()
@@ -128,36 +138,46 @@ func TestSyslogAcceptsOnlyTrustedSenders(t *testing.T) {
 		return s.Untrusted == 2 && s.Truncated == 1 && s.Lines == 6 && strings.Contains(s.Detail, "ignored 2 ")
 	})
 
-	// File descriptors that are passed with a datagram are closed.
-	before := countOpenFDs(t)
-	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM, 0)
-	must(t, err)
-	defer unix.Close(fd)
-	sent := make(chan error, 1)
-	go func() { // sending blocks until the test receives the lines
-		var err error
-		to := &unix.SockaddrUnix{Name: path}
-		for range 50 {
-			err = errors.Join(err, unix.Sendmsg(fd, []byte("with a descriptor"), unix.UnixRights(0, 1, 2), to, 0))
-		}
-		sent <- err
-	}()
-	r.CommitUntil(56)
-	must(t, <-sent)
-	if after := countOpenFDs(t); after > before+5 {
-		t.Errorf("%d descriptors are open, want about %d as before", after, before)
-	}
+	checkPassedFDsAreClosed(t, r, path)
 
 	// The socket is recreated after its file is removed.
 	must(t, os.Remove(path))
 	r.WaitStatus("listening again", func(stream.Status) bool { return exists(path) })
-	sendAs(t, 0, path, "again")
+	sendAs(t, rootUID, path, "again")
 	for r.Lines[len(r.Lines)-1] != "again" {
 		r.CommitNext()
 	}
 	r.Stop()
 	if exists(path) {
 		t.Error("the socket file exists after Stop, want it removed")
+	}
+}
+
+// checkPassedFDsAreClosed sends file descriptors along with datagrams, and checks that the input does not keep them.
+func checkPassedFDsAreClosed(t *testing.T, r *logtest.Run, path string) {
+	t.Helper()
+	const datagrams = 50
+	const tolerance = 5 // the test itself opens a few descriptors, but far fewer than it passes
+	before := countOpenFDs(t)
+	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM, 0)
+	must(t, err)
+	defer unix.Close(fd)
+
+	sent := make(chan error, 1)
+	go func() { // sending blocks until the test receives the lines
+		var err error
+		to := &unix.SockaddrUnix{Name: path}
+		standardStreams := unix.UnixRights(unix.Stdin, unix.Stdout, unix.Stderr)
+		for range datagrams {
+			err = errors.Join(err, unix.Sendmsg(fd, []byte("with a descriptor"), standardStreams, to, 0))
+		}
+		sent <- err
+	}()
+	r.CommitUntil(len(r.Lines) + datagrams)
+	must(t, <-sent)
+
+	if after := countOpenFDs(t); after > before+tolerance {
+		t.Errorf("%d descriptors are open, want about %d as before", after, before)
 	}
 }
 
@@ -195,12 +215,14 @@ func TestSyslogDrainsRemovedSocket(t *testing.T) {
 	r.CommitNext()
 	r.WaitStatus("listening", func(stream.Status) bool { return exists(path) })
 
+	// In each round, the socket file is removed in the middle of a few datagrams.
+	const rounds, datagrams, removeAfter = 20, 9, 5
 	sent := 0
-	for range 20 {
+	for range rounds {
 		c, err := net.Dial("unixgram", path)
 		must(t, err)
-		for i := range 9 { // no batch is received here, so the datagrams queue up
-			if i == 5 {
+		for i := range datagrams { // only the first is received here, so the others queue up
+			if i == removeAfter {
 				must(t, os.Remove(path))
 			}
 			must(t, c.SetWriteDeadline(time.Now().Add(time.Second)))
@@ -216,7 +238,8 @@ func TestSyslogDrainsRemovedSocket(t *testing.T) {
 		r.WaitStatus("listening again", func(stream.Status) bool {
 			must(t, c.SetWriteDeadline(time.Now().Add(time.Second)))
 			_, err := c.Write(nil)
-			return (errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ENOTCONN)) && exists(path)
+			oldSocketClosed := errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ENOTCONN)
+			return oldSocketClosed && exists(path)
 		})
 		c.Close()
 	}
@@ -230,23 +253,23 @@ func TestSyslogDrainsRemovedSocket(t *testing.T) {
 func TestSyslogIgnoresUntrustedFlood(t *testing.T) {
 	testenv.Require(t, testenv.Root)
 	path := filepath.Join(worldAccessibleDir(t), "log")
-	r := logtest.Start(t, New("unixgram", path, Options{TrustedUIDs: []uint32{0}}), nil)
+	r := logtest.Start(t, New("unixgram", path, Options{TrustedUIDs: []uint32{rootUID}}), nil)
 	r.CommitNext()
 	r.WaitState(stream.Following)
 	must(t, os.Chmod(path, 0o666))
 
-	const flood, senders, n = 20_000, 2, 1000
+	const flood, senders, trustedLines = 20_000, 2, 1000
 	const line = "<22>Jan 31 12:00:00 mx1 postfix/smtpd[1]: connect from unknown[192.0.2.1]"
 	forged := strings.TrimSuffix(strings.Repeat(line+"\n", flood), "\n")
 	flooded := make(chan error, senders)
 	for range senders {
-		cmd := senderAs(t, 65534, path, forged)
+		cmd := senderAs(t, nobodyUID, path, forged)
 		go func() { flooded <- cmd.Run() }()
 	}
 
-	go sendNumbered(path, n)
-	r.CommitUntil(n)
-	logtest.WantEqualLines(t, r.Lines, logtest.NumberedLines(0, n))
+	go sendNumbered(path, trustedLines)
+	r.CommitUntil(trustedLines)
+	logtest.WantEqualLines(t, r.Lines, logtest.NumberedLines(0, trustedLines))
 
 	r.WaitStatus("all are counted", func(s stream.Status) bool { return s.Untrusted == senders*flood })
 	for range senders {
@@ -255,34 +278,47 @@ func TestSyslogIgnoresUntrustedFlood(t *testing.T) {
 }
 
 func TestSyslogReportsOccupiedOrInvalidAddress(t *testing.T) {
-	dir := t.TempDir()
-	must(t, os.WriteFile(filepath.Join(dir, "file"), nil, 0o600))
-	c, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: filepath.Join(dir, "live"), Net: "unixgram"})
-	must(t, err)
-	stale, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM, 0)
-	must(t, err)
-	must(t, unix.Bind(stale, &unix.SockaddrUnix{Name: filepath.Join(dir, "stale")}))
-	must(t, unix.Close(stale))
-
-	for name, wantErr := range map[string]string{"file": "not a socket", "live": "another process"} {
-		in := New("unixgram", filepath.Join(dir, name), Options{RetryInterval: 10 * time.Millisecond})
-		r := logtest.Start(t, in, nil)
+	startAndWantFailure := func(t *testing.T, path, wantErr string) *logtest.Run {
+		r := logtest.Start(t, New("unixgram", path, Options{RetryInterval: 10 * time.Millisecond}), nil)
 		r.CommitNext()
-		r.WaitStatus("failed", func(s stream.Status) bool {
+		r.WaitStatus("failed with "+wantErr, func(s stream.Status) bool {
 			return s.State == stream.Failed && strings.Contains(s.LastError, wantErr)
 		})
-		if name == "live" { // listening succeeds once the other listener is closed
-			c.Close()
-			r.WaitState(stream.Following)
-		}
-		r.Stop()
+		return r
 	}
 
-	// A socket that no process uses is replaced.
-	r := logtest.Start(t, New("unixgram", filepath.Join(dir, "stale"), Options{}), nil)
+	t.Run("file", func(t *testing.T) {
+		path := filepath.Join(t.TempDir(), "log")
+		must(t, os.WriteFile(path, nil, 0o600))
+		startAndWantFailure(t, path, "not a socket")
+	})
+
+	t.Run("socket", func(t *testing.T) {
+		path := filepath.Join(t.TempDir(), "log")
+		other, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
+		must(t, err)
+		r := startAndWantFailure(t, path, "another process")
+
+		// Listening succeeds once the other listener is closed.
+		other.Close()
+		r.WaitState(stream.Following)
+	})
+}
+
+func TestSyslogReplacesStaleSocket(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "log")
+	stale, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM, 0)
+	must(t, err)
+	must(t, unix.Bind(stale, &unix.SockaddrUnix{Name: path}))
+	must(t, unix.Close(stale)) // the file stays
+
+	r := logtest.Start(t, New("unixgram", path, Options{}), nil)
 	r.CommitNext()
 	r.WaitState(stream.Following)
+}
 
+// Only a Unix socket with an absolute path that fits, and a UDP port on a loopback address, are valid.
+func TestSyslogRejectsInvalidAddress(t *testing.T) {
 	for _, tt := range []struct{ network, address string }{
 		{"unixgram", "x"},
 		{"unixgram", "/" + strings.Repeat("x", maxSocketPath)},
@@ -323,7 +359,9 @@ func TestSyslogUDPCountsKernelDrops(t *testing.T) {
 	c, err := net.Dial("udp", addr)
 	must(t, err)
 	defer c.Close()
+	sent := 0
 	send := func(s string) {
+		sent++
 		_, err := c.Write([]byte(s))
 		must(t, err)
 	}
@@ -332,21 +370,16 @@ func TestSyslogUDPCountsKernelDrops(t *testing.T) {
 	r.WantLines("one")
 
 	// The test does not receive the second batch, so the input blocks and the socket buffer fills up.
-	const n = 500
-	sent := 1
 	send("two")
 	time.Sleep(6 * time.Millisecond) // if this is too short, the next lines just share a batch with "two"
-	sent++
-	for i := range n {
-		send(fmt.Sprintf("%0200d", i))
-		sent++
+	for i := range 500 {
+		send(fmt.Sprintf("%0200d", i)) // 200 bytes each, far more than BufferSize in total
 	}
 
 	deadline := time.Now().Add(logtest.Timeout)
 	for {
 		// The kernel reports drops only along with a later datagram.
 		send("more")
-		sent++
 		select {
 		case b := <-r.Out:
 			r.Commit(b)
@@ -363,6 +396,8 @@ func TestSyslogUDPCountsKernelDrops(t *testing.T) {
 		}
 	}
 }
+
+func isControl(c byte) bool { return c < ' ' || c == '\x7f' }
 
 // FuzzDatagram checks that any datagram becomes a single line without control characters.
 func FuzzDatagram(f *testing.F) {
@@ -384,17 +419,21 @@ func FuzzDatagram(f *testing.F) {
 		line := record.Sanitize(b)
 
 		for i, c := range line {
-			if c < ' ' || c == 0x7f {
+			if isControl(c) {
 				t.Fatalf("Sanitize(%q) = %q, want no control characters", original, line)
 			}
-			if before := original[i]; before >= ' ' && before != 0x7f && before != c {
+			if before := original[i]; !isControl(before) && before != c {
 				t.Fatalf("Sanitize(%q) = %q, want the other characters unchanged", original, line)
 			}
 		}
 
-		if rest := record.SkipPRI(line); !bytes.HasSuffix(line, rest) || len(line)-len(rest) > 5 {
-			t.Fatalf("SkipPRI(%q) = %q, want at most the first 5 bytes removed", line, rest)
+		const maxPRILength = len("<191>")
+		rest := record.SkipPRI(line)
+		if !bytes.HasSuffix(line, rest) || len(line)-len(rest) > maxPRILength {
+			t.Fatalf("SkipPRI(%q) = %q, want at most the first %d bytes removed", line, rest, maxPRILength)
 		}
+
+		// Adding the line to a batch must not panic.
 		out := stream.NewOutput("fuzz", nil, slog.New(slog.DiscardHandler), new(stream.StatusHolder))
 		out.Add(line, nil)
 	})

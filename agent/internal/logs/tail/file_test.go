@@ -49,8 +49,8 @@ func TestFileDeliversAppendedLines(t *testing.T) {
 	logtest.AppendTo(t, path, "!\nsix\nsev")
 	r.WantLines("one", "two", "", "four", "five!", "six")
 	// Status is updated only after a batch has been received, so the test must wait for it.
-	s := r.WaitStatus("following with 6 lines and a lag of 3", func(s stream.Status) bool {
-		return s.State == stream.Following && s.Lines == 6 && s.Lag == 3
+	s := r.WaitStatus("following with 6 lines and an incomplete one", func(s stream.Status) bool {
+		return s.State == stream.Following && s.Lines == 6 && s.Lag == int64(len("sev"))
 	})
 	if s.LastLineAt.IsZero() {
 		t.Error("LastLineAt is zero, want the time of the last line")
@@ -74,7 +74,8 @@ func TestFileLimitsBatchSize(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	lines := logtest.NumberedLines(0, 3*stream.MaxBatchLines+5)
 	for i := range 100 { // add lines that fill a batch by size instead of by count
-		lines = append(lines, strings.Repeat(string(rune('a'+i%26)), 40<<10))
+		letter := string(rune('a' + i%26))
+		lines = append(lines, strings.Repeat(letter, 40<<10))
 	}
 	logtest.AppendTo(t, path, logtest.JoinLines(lines))
 
@@ -100,13 +101,13 @@ func TestFileLimitsBackfill(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	lines := logtest.NumberedLines(0, 1000)
 	logtest.AppendTo(t, path, logtest.JoinLines(lines))
-	size := int64(len(lines[999]) + 1)
+	size := int64(len(lines[999]) + len("\n")) // of each of the last lines
 
 	for _, tt := range []struct {
 		maxBackfill int64
 		want        []string
 	}{
-		{1 << 20, lines},
+		{1 << 20, lines},          // more than the whole file
 		{2 * size, lines[998:]},   // exactly at a line start
 		{2*size - 1, lines[999:]}, // in the middle of a line
 		{1, nil},
@@ -115,8 +116,14 @@ func TestFileLimitsBackfill(t *testing.T) {
 		r.WantLines(tt.want...)
 		r.Stop()
 	}
+}
 
-	// A file that appears after startup is read in full.
+// MaxBackfill applies only to a file that exists at startup.
+func TestFileReadsLogThatAppearsLaterInFull(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "prepared")
+	lines := logtest.NumberedLines(0, 1000)
+	logtest.AppendTo(t, path, logtest.JoinLines(lines))
+
 	late := filepath.Join(t.TempDir(), "mail.log")
 	r := logtest.Start(t, NewFile(late, FileOptions{MaxBackfill: 1, PollInterval: 20 * time.Millisecond}), nil)
 	r.WaitState(stream.Waiting)
@@ -158,7 +165,10 @@ func TestFileAcceptsOnlyRegularFilesAndSymlinks(t *testing.T) {
 		}
 		logtest.WantContains(t, "error for "+path, err.Error(), want)
 	}
+}
 
+func TestFileFollowsRotationAtSymlinkTarget(t *testing.T) {
+	dir := t.TempDir()
 	target := filepath.Join(dir, "real.log")
 	link := filepath.Join(dir, "mail.log")
 	logtest.AppendTo(t, target, "one\n")
@@ -246,7 +256,8 @@ func TestFileRecoversFromPermissionErrors(t *testing.T) {
 	cmd := exec.Command(exe, "-test.run=^TestPermissionHelperProcess$", "-test.v")
 	cmd.Dir = "/"
 	cmd.Env = append(os.Environ(), "TAIL_TEST_DENIED="+path)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
+	const nobodyID = 65534
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: nobodyID, Gid: nobodyID}}
 	stdin, err := cmd.StdinPipe()
 	must(t, err)
 	var out logtest.SyncBuffer
@@ -321,7 +332,7 @@ func TestFileTruncatesLongLines(t *testing.T) {
 	r := logtest.Start(t, newFastFile(path), nil)
 	r.WantLines("one", exact, exact, long[:stream.MaxLine], "last")
 	if s := r.Input.Status(); s.Truncated != 2 {
-		t.Errorf("Truncated = %d, want 2", s.Truncated)
+		t.Errorf("Truncated = %d, want 2, the lines that are longer than MaxLine", s.Truncated)
 	}
 
 	// An unterminated line is buffered only up to the line limit.
@@ -335,14 +346,15 @@ func TestPartialLineBufferIsBounded(t *testing.T) {
 	f := &openFile{}
 	chunk := bytes.Repeat([]byte("x"), 256<<10)
 
-	for range 1000 {
+	const chunks = 1000
+	for range chunks {
 		f.appendPartial(chunk)
 	}
 
 	if got := cap(f.partialLine); got > 2*stream.MaxLine {
 		t.Errorf("the buffer holds %d bytes, want at most %d", got, 2*stream.MaxLine)
 	}
-	if got, want := f.readOffset(), int64(1000*len(chunk)); got != want {
+	if got, want := f.readOffset(), int64(chunks*len(chunk)); got != want {
 		t.Errorf("readOffset() = %d, want %d", got, want)
 	}
 }
@@ -365,7 +377,8 @@ func TestFileSkipsHolesInSparseFile(t *testing.T) {
 	r.WantLines(append(first, "after")...)
 
 	// A huge hole is skipped without being read.
-	_, err = f.Seek(1<<40, io.SeekStart)
+	const terabyte = 1 << 40
+	_, err = f.Seek(terabyte, io.SeekStart)
 	must(t, err)
 	io.WriteString(f, "far\n")
 	r.WantLines(append(first, "after", "far")...)
@@ -378,7 +391,7 @@ func TestFileSkipsHolesInSparseFile(t *testing.T) {
 
 	// Holes are also skipped when starting without a checkpoint.
 	r.Stop()
-	r = logtest.Start(t, NewFile(path, FileOptions{MaxBackfill: 1 << 50}), nil)
+	r = logtest.Start(t, NewFile(path, FileOptions{MaxBackfill: 1024 * terabyte}), nil)
 	r.WantLines("after", "far", "on")
 }
 
@@ -407,11 +420,12 @@ func TestFileFollowsRenameRotation(t *testing.T) {
 
 // writeAndRotate writes lines until there are at least total, and rotates the log about every 1500 lines.
 func (w *logWriter) writeAndRotate(total int) error {
+	const maxBurst = 7
 	for w.next < total {
-		if err := w.write(1 + w.next%7); err != nil {
+		if err := w.write(1 + w.next%maxBurst); err != nil {
 			return err
 		}
-		if w.next%1500 < 7 {
+		if w.next%1500 < maxBurst {
 			if err := w.rotate(); err != nil {
 				return err
 			}
@@ -448,6 +462,7 @@ func (w *logWriter) write(n int) error {
 		w.f = f
 	}
 
+	// After a rotation, some writes still go to the old file.
 	f := w.f
 	if w.lingerRemaining > 0 {
 		w.lingerRemaining -= n
@@ -645,55 +660,68 @@ func TestFileReadsRotationsWhenLogIsNotRecreated(t *testing.T) {
 // The log was rotated while still empty. Its writer appended to it only after another writer had written to the new
 // file.
 func TestFileReadsLateWritesToEmptyRotatedFile(t *testing.T) {
-	for _, start := range []string{"follows", "no mark", "was down"} {
-		t.Run(start, func(t *testing.T) {
-			path := filepath.Join(t.TempDir(), "mail.log")
-			in := func() *File {
-				return NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Linger: time.Hour})
-			}
-			w := &logWriter{path: path}
-			var r *logtest.Run
-			if start == "no mark" {
-				logtest.AppendTo(t, path, "")
-				r = logtest.Start(t, in(), nil)
-				r.WaitState(stream.Following)
-			} else {
-				must(t, w.write(3))
-				r = logtest.Start(t, in(), nil)
-				r.WantLines(logtest.NumberedLines(0, 3)...)
-			}
-
-			if start == "was down" {
-				r.Stop()
-			}
-
-			must(t, w.rotate()) // the file created by this rotation stays empty
-			must(t, w.rotate())
-			empty, err := os.OpenFile(path+".1", os.O_APPEND|os.O_WRONLY, 0)
-			must(t, err)
-			defer empty.Close()
-			must(t, w.write(2))
-			if start == "was down" {
-				r = logtest.Start(t, in(), r.Checkpoint)
-				r.WantLines(logtest.NumberedLines(3, w.next)...)
-			} else {
-				r.WantLines(logtest.NumberedLines(0, w.next)...)
-			}
-
-			before := len(r.Lines)
-			for i := range 3 {
-				io.WriteString(empty, "late "+strconv.Itoa(i)+"\n")
-			}
-			r.WantLines(append(slices.Clone(r.Lines[:before]), "late 0", "late 1", "late 2")...)
-
-			// The checkpoint includes the position in the formerly empty file.
-			r.Stop()
-			io.WriteString(empty, "later\n")
-			must(t, w.write(1))
-			r = logtest.Start(t, in(), r.Checkpoint)
-			r.WantLines("later", logtest.NumberedLine(w.next-1))
-		})
+	newInput := func(path string) *File {
+		return NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Linger: time.Hour})
 	}
+
+	// rotateTwice leaves an empty file between the old log and the new one, which gets two lines.
+	rotateTwice := func(t *testing.T, w *logWriter) {
+		must(t, w.rotate())
+		must(t, w.rotate())
+		must(t, w.write(2))
+	}
+
+	// checkLateWrites appends to the empty file, before and after a restart of r.
+	checkLateWrites := func(t *testing.T, w *logWriter, r *logtest.Run) {
+		empty := w.path + ".1"
+		want := append(slices.Clone(r.Lines), "late 0", "late 1", "late 2")
+		for _, line := range []string{"late 0\n", "late 1\n", "late 2\n"} {
+			logtest.AppendTo(t, empty, line)
+		}
+		r.WantLines(want...)
+
+		// The checkpoint includes the position in the formerly empty file.
+		r.Stop()
+		logtest.AppendTo(t, empty, "later\n")
+		must(t, w.write(1))
+		r = logtest.Start(t, newInput(w.path), r.Checkpoint)
+		r.WantLines("later", logtest.NumberedLine(w.next-1))
+	}
+
+	t.Run("while following", func(t *testing.T) {
+		w := &logWriter{path: filepath.Join(t.TempDir(), "mail.log")}
+		must(t, w.write(3))
+		r := logtest.Start(t, newInput(w.path), nil)
+		r.WantLines(logtest.NumberedLines(0, 3)...)
+
+		rotateTwice(t, w)
+		r.WantLines(logtest.NumberedLines(0, 5)...)
+		checkLateWrites(t, w, r)
+	})
+
+	t.Run("before the first line", func(t *testing.T) {
+		w := &logWriter{path: filepath.Join(t.TempDir(), "mail.log")}
+		logtest.AppendTo(t, w.path, "")
+		r := logtest.Start(t, newInput(w.path), nil)
+		r.WaitState(stream.Following)
+
+		rotateTwice(t, w)
+		r.WantLines(logtest.NumberedLines(0, 2)...)
+		checkLateWrites(t, w, r)
+	})
+
+	t.Run("during a downtime", func(t *testing.T) {
+		w := &logWriter{path: filepath.Join(t.TempDir(), "mail.log")}
+		must(t, w.write(3))
+		r := logtest.Start(t, newInput(w.path), nil)
+		r.WantLines(logtest.NumberedLines(0, 3)...)
+		r.Stop()
+
+		rotateTwice(t, w)
+		r = logtest.Start(t, newInput(w.path), r.Checkpoint)
+		r.WantLines(logtest.NumberedLines(3, 5)...)
+		checkLateWrites(t, w, r)
+	})
 }
 
 // A copy that logrotate has not filled yet must not be mistaken for a log that was rotated while empty.
@@ -731,7 +759,7 @@ func TestFileReadsCompressedRotationsAfterDowntime(t *testing.T) {
 		{rotations: 3, plain: 0, first: 2},
 		{rotations: 1, plain: 0, first: 0},
 	} {
-		t.Run(fmt.Sprint(tt), func(t *testing.T) {
+		t.Run(fmt.Sprintf("%+v", tt), func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "mail.log")
 			w := &logWriter{path: path}
 			logtest.AppendTo(t, path, "")
@@ -741,6 +769,7 @@ func TestFileReadsCompressedRotationsAfterDowntime(t *testing.T) {
 			r.WantLines(logtest.NumberedLines(0, tt.first)...)
 			r.Stop()
 
+			// The pauses give each file a later modification time than the one before.
 			time.Sleep(2 * clockTick)
 			must(t, w.write(5))
 			for range tt.rotations {
@@ -780,6 +809,7 @@ func TestFileReportsLossForCorruptCompressedLog(t *testing.T) {
 	r.WantLines(logtest.NumberedLines(0, 50)...)
 	r.Stop()
 
+	// The log is replaced by an archive that cannot be decompressed, and a new log is started.
 	must(t, os.Remove(path))
 	w.f = nil
 	logtest.AppendTo(t, path+".1.gz", "no gzip")
@@ -801,6 +831,7 @@ func TestFileContinuesWhenCheckpointFileIsDeleted(t *testing.T) {
 	r.WantLines(logtest.NumberedLines(0, 50)...)
 	r.Stop()
 
+	// The log is rotated twice, and the file that the checkpoint refers to is deleted.
 	inAnHour := time.Now().Add(time.Hour)
 	must(t, w.rotate())
 	must(t, w.write(5))
@@ -957,15 +988,18 @@ func checkCrashes(t *testing.T, mode string, seed uint64) {
 	must(t, w.write(1))
 
 	holdRotation := false // if set, the log is not rotated
+	// step writes some lines, and rotates the log once in 40 times.
 	step := func() {
 		must(t, w.write(1+rnd.IntN(20)))
 		mayRotate := !holdRotation && w.lingerRemaining <= 0 && w.rotations < rotations
-		switch {
-		case !mayRotate || rnd.IntN(40) > 0:
-		case mode == "copytruncate":
+		if !mayRotate || rnd.IntN(40) > 0 {
+			return
+		}
+
+		if mode == "copytruncate" {
 			must(t, w.copyTruncate())
 			must(t, w.write(10)) // otherwise two copies could both be empty and look alike
-		default:
+		} else {
 			must(t, w.rotate())
 		}
 	}
@@ -977,6 +1011,7 @@ func checkCrashes(t *testing.T, mode string, seed uint64) {
 	checkpointData := first.Checkpoint
 	crashes := 0
 
+	// In each round, the reader starts at the last checkpoint, delivers a few batches and is stopped.
 	for w.next < total || len(got) < w.next {
 		linger := 50 * time.Millisecond
 		if mode == "linger" {
@@ -1041,7 +1076,8 @@ func testLog(w io.Writer) *slog.Logger { return slog.New(slog.NewTextHandler(w, 
 
 func BenchmarkFile(b *testing.B) {
 	path := filepath.Join(b.TempDir(), "mail.log")
-	text := logtest.JoinLines(logtest.NumberedLines(0, 200000))
+	const lines = 200000
+	text := logtest.JoinLines(logtest.NumberedLines(0, lines))
 	logtest.AppendTo(b, path, text)
 	b.SetBytes(int64(len(text)))
 
@@ -1050,16 +1086,17 @@ func BenchmarkFile(b *testing.B) {
 		out := make(chan stream.Batch)
 		done := make(chan error, 1)
 		go func() { done <- newFastFile(path).Run(ctx, nil, out) }()
-		for n := 0; n < 200000; {
+		for n := 0; n < lines; {
 			n += len((<-out).Lines)
 		}
 		cancel()
 		<-done
 	}
-	b.ReportMetric(200000*float64(b.N)/b.Elapsed().Seconds(), "lines/s")
+	b.ReportMetric(lines*float64(b.N)/b.Elapsed().Seconds(), "lines/s")
 }
 
-// TestFileDecodesCRIFormat checks a Kubernetes container log that is configured as a plain file.
+// TestFileDecodesCRIFormat checks a Kubernetes container log that is configured as a plain file. In its records, P
+// marks a fragment of a line, and F a whole line or its last part.
 func TestFileDecodesCRIFormat(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "0.log")
 	at := time.Date(2026, 12, 10, 8, 0, 0, 0, time.UTC)
@@ -1072,7 +1109,7 @@ func TestFileDecodesCRIFormat(t *testing.T) {
 		stamp + " stderr F ",
 		stamp + " stdout F  end",
 		"nonsense",
-		stamp + " stdout F lost",
+		stamp + " stdout F lost", // dropped, because it may continue the malformed record
 		stamp + " stdout F " + one,
 	}))
 

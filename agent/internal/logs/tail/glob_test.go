@@ -30,9 +30,14 @@ type globRun struct {
 	caughtUp    bool
 }
 
-// startGlob runs a Glob until the test ends. It continues with the lines and checkpoints of previous, and lets change
-// modify the options. Both may be nil.
-func startGlob(t *testing.T, pattern string, previous *globRun, change func(*GlobOptions)) *globRun {
+// startGlob runs a Glob until the test ends. The functions in changes modify its options.
+func startGlob(t *testing.T, pattern string, changes ...func(*GlobOptions)) *globRun {
+	t.Helper()
+	return resumeGlob(t, pattern, nil, changes...)
+}
+
+// resumeGlob is like startGlob, but continues with the lines and checkpoints of previous, unless that is nil.
+func resumeGlob(t *testing.T, pattern string, previous *globRun, changes ...func(*GlobOptions)) *globRun {
 	t.Helper()
 	r := &globRun{
 		t:           t,
@@ -51,7 +56,7 @@ func startGlob(t *testing.T, pattern string, previous *globRun, change func(*Glo
 		Checkpoints:  r.checkpoints,
 		ScanInterval: 10 * time.Millisecond,
 	}
-	if change != nil {
+	for _, change := range changes {
 		change(&opts)
 	}
 
@@ -79,6 +84,7 @@ func (r *globRun) stop() {
 	}
 }
 
+// commit validates a batch, and records its lines and its checkpoint.
 func (r *globRun) commit(b stream.Batch) {
 	r.t.Helper()
 	if b.Parent != r.g.ID() {
@@ -165,7 +171,7 @@ func TestGlobFollowsNewAndRotatedFiles(t *testing.T) {
 	logtest.AppendTo(t, at("other"), "x\n")
 	must(t, os.Mkdir(at("dirlog"), 0o755))
 
-	r := startGlob(t, at("*log*"), nil, nil)
+	r := startGlob(t, at("*log*"))
 	r.wantLines("mainlog", "m1")
 	r.waitFor("caught up", func() bool { return r.caughtUp })
 
@@ -188,7 +194,7 @@ func TestGlobFollowsNewAndRotatedFiles(t *testing.T) {
 		t.Errorf("Parts() = %+v, want two files, starting with %s", parts, want)
 	}
 	if got := r.g.Status().Lines; got != 5 {
-		t.Errorf("Lines = %d, want 5", got)
+		t.Errorf("Lines = %d, want 5, three of mainlog and two of rejectlog", got)
 	}
 	r.waitFor("the status to count the rotated files", func() bool { // updated by the next scan
 		s := r.g.Status()
@@ -202,7 +208,7 @@ func TestGlobFollowsNewAndRotatedFiles(t *testing.T) {
 	must(t, os.Rename(at("mainlog"), at("mainlog.1")))
 	logtest.AppendTo(t, at("mainlog"), "m4\n")
 	logtest.AppendTo(t, at("newlog"), "n1\n")
-	r = startGlob(t, at("*log*"), r, nil)
+	r = resumeGlob(t, at("*log*"), r)
 	r.wantLines("mainlog", "m1", "mainlog after the renaming", "m2", "m3", "m4")
 	r.wantLines("newlog", "n1")
 	r.waitFor("caught up", func() bool { return r.caughtUp })
@@ -215,7 +221,7 @@ func TestGlobResumesRenamedFile(t *testing.T) {
 	dir := t.TempDir()
 	at := func(name string) string { return filepath.Join(dir, name) }
 	logtest.AppendTo(t, at("a.log"), "1\n2\n")
-	r := startGlob(t, at("*.log"), nil, nil)
+	r := startGlob(t, at("*.log"))
 	r.wantLines("a.log", "1", "2")
 
 	// The file is renamed while the glob runs.
@@ -233,7 +239,7 @@ func TestGlobResumesRenamedFile(t *testing.T) {
 	r.stop()
 	must(t, os.Rename(at("b.log"), at("c.log")))
 	logtest.AppendTo(t, at("c.log"), "6\n")
-	r = startGlob(t, at("*.log"), r, func(o *GlobOptions) { o.ForgetAfter = 100 * time.Millisecond })
+	r = resumeGlob(t, at("*.log"), r, func(o *GlobOptions) { o.ForgetAfter = 100 * time.Millisecond })
 	r.waitFor("six lines", func() bool { return r.countLines("a.log", "b.log", "c.log") == 6 })
 	r.waitFor("followed under its newest name", func() bool { return r.checkpoints["file:"+at("c.log")] != nil })
 	logtest.AppendTo(t, at("c.log"), "7\n")
@@ -250,7 +256,7 @@ func TestGlobReadsSymlinkedFileOnce(t *testing.T) {
 	logtest.AppendTo(t, at("today.log"), "1\n")
 	must(t, os.Symlink("today.log", at("current.log")))
 
-	r := startGlob(t, at("*.log"), nil, nil)
+	r := startGlob(t, at("*.log"))
 	r.waitFor("the first line", func() bool { return len(r.lines) > 0 })
 	logtest.AppendTo(t, at("today.log"), "2\n")
 	r.waitFor("both lines", func() bool { return r.countLines("current.log", "today.log") == 2 })
@@ -261,7 +267,7 @@ func TestGlobForgetsDeletedFile(t *testing.T) {
 	dir := t.TempDir()
 	at := func(name string) string { return filepath.Join(dir, name) }
 	logtest.AppendTo(t, at("a.log"), "1\n")
-	r := startGlob(t, at("*.log"), nil, func(o *GlobOptions) { o.ForgetAfter = 50 * time.Millisecond })
+	r := startGlob(t, at("*.log"), func(o *GlobOptions) { o.ForgetAfter = 50 * time.Millisecond })
 	r.wantLines("a.log", "1")
 
 	must(t, os.Remove(at("a.log")))
@@ -273,6 +279,7 @@ func TestGlobForgetsDeletedFile(t *testing.T) {
 }
 
 func TestGlobPrefersNewestFilesWhenTooManyMatch(t *testing.T) {
+	// Of ten files, 9.log was modified last.
 	dir := t.TempDir()
 	base := time.Now().Add(-time.Hour)
 	for i := range 10 {
@@ -281,7 +288,7 @@ func TestGlobPrefersNewestFilesWhenTooManyMatch(t *testing.T) {
 		must(t, os.Chtimes(path, base, base.Add(time.Duration(i)*time.Minute)))
 	}
 
-	r := startGlob(t, filepath.Join(dir, "*.log"), nil, func(o *GlobOptions) { o.MaxFiles = 3 })
+	r := startGlob(t, filepath.Join(dir, "*.log"), func(o *GlobOptions) { o.MaxFiles = 3 })
 	r.waitFor("three files to be read", func() bool { return len(r.lines) == 3 })
 	for _, name := range []string{"7.log", "8.log", "9.log"} {
 		r.wantLines(name, "x")
@@ -313,7 +320,7 @@ func TestGlobScalesToThousandFiles(t *testing.T) {
 		runtime.ReadMemStats(&before)
 		started := time.Now()
 
-		r = startGlob(t, filepath.Join(dir, "*.log"), r, func(o *GlobOptions) {
+		r = resumeGlob(t, filepath.Join(dir, "*.log"), r, func(o *GlobOptions) {
 			o.File.PollInterval = 0
 			o.ScanInterval = 0
 		})
@@ -324,7 +331,9 @@ func TestGlobScalesToThousandFiles(t *testing.T) {
 		runtime.GC()
 		runtime.GC()
 		runtime.ReadMemStats(&after)
-		each := int64(after.HeapInuse+after.StackInuse-before.HeapInuse-before.StackInuse) / n
+		usedBefore := int64(before.HeapInuse + before.StackInuse)
+		usedAfter := int64(after.HeapInuse + after.StackInuse)
+		each := (usedAfter - usedBefore) / n
 		t.Logf("%s start: %s, %d bytes for each file", what, took, each)
 		if each > 40<<10 {
 			t.Errorf("%s start: %d bytes for each file, want at most 40 KiB", what, each)
@@ -337,7 +346,6 @@ func TestGlobScalesToThousandFiles(t *testing.T) {
 			t.Errorf("%s start: ExcessFiles = %d, LastError = %q; want neither", what, s.ExcessFiles, s.LastError)
 		}
 		r.stop()
-		r.caughtUp = false
 	}
 	r.wantLines("0.log", "x")
 }
@@ -353,10 +361,11 @@ func TestGlobEvictsIdlestFileAtLimit(t *testing.T) {
 	}
 	limitToTwo := func(o *GlobOptions) { o.MaxFiles = 2 }
 
-	r := startGlob(t, at("*.log"), nil, limitToTwo)
+	r := startGlob(t, at("*.log"), limitToTwo)
 	r.wantLines("a.log", "a.log 1")
 	r.wantLines("b.log", "b.log 1")
 
+	// A third file evicts a.log, which has been idle the longest.
 	logtest.AppendTo(t, at("c.log"), "c.log 1\n")
 	r.wantLines("c.log", "c.log 1")
 	r.waitFor("a.log to be evicted", func() bool {
@@ -364,11 +373,12 @@ func TestGlobEvictsIdlestFileAtLimit(t *testing.T) {
 		return len(p) == 2 && p[0].Input == "file:"+at("b.log") && r.checkpoints["file:"+at("a.log")] != nil
 	})
 
+	// An evicted file is resumed when it grows, before and after a restart.
 	logtest.AppendTo(t, at("a.log"), "a.log 2\n")
 	r.wantLines("a.log", "a.log 1", "a.log 2")
 	r.stop()
 	logtest.AppendTo(t, at("b.log"), "b.log 2\n")
-	r = startGlob(t, at("*.log"), r, limitToTwo)
+	r = resumeGlob(t, at("*.log"), r, limitToTwo)
 	r.wantLines("b.log", "b.log 1", "b.log 2")
 	r.wantNoDuplicates()
 
@@ -385,11 +395,12 @@ func TestGlobEvictsIdlestFileAtLimit(t *testing.T) {
 	must(t, os.Remove(strings.TrimPrefix(evicted, "file:")))
 	r.waitFor("its checkpoint to be deleted", func() bool { return r.checkpoints[evicted] == nil })
 
+	// The checkpoints of files that have been deleted are dropped after a restart too.
 	for _, name := range []string{"a.log", "b.log", "c.log"} {
 		os.Remove(at(name))
 	}
 	r.stop()
-	r = startGlob(t, at("*.log"), r, func(o *GlobOptions) { o.ForgetAfter = 50 * time.Millisecond })
+	r = resumeGlob(t, at("*.log"), r, func(o *GlobOptions) { o.ForgetAfter = 50 * time.Millisecond })
 	r.waitFor("all checkpoints to be deleted", func() bool { return len(r.checkpoints) == 0 })
 }
 
@@ -400,7 +411,7 @@ func TestGlobSymlinkSwitchedToNextFile(t *testing.T) {
 	at := func(name string) string { return filepath.Join(dir, name) }
 	must(t, os.Symlink("day1.log", at("current.log")))
 	logtest.AppendTo(t, at("day1.log"), "1\n")
-	r := startGlob(t, at("*.log"), nil, nil)
+	r := startGlob(t, at("*.log"))
 	r.wantLines("day1.log", "1")
 
 	logtest.AppendTo(t, at("day2.log"), "2\n")
@@ -434,7 +445,7 @@ func TestGlobSymlinkSwitchedToNextFile(t *testing.T) {
 	logtest.AppendTo(t, at("dated.log-20260131"), "6\n")
 	must(t, os.Symlink("dated.log-20260131", at("dated.log")))
 	r.stop()
-	r = startGlob(t, at("dated.log*"), r, nil)
+	r = resumeGlob(t, at("dated.log*"), r)
 	r.wantLines("dated.log", "6")
 }
 
@@ -476,9 +487,11 @@ func TestGlobResumesFileRenamedJustBeforeScan(t *testing.T) {
 	at := func(name string) string { return filepath.Join(dir, name) }
 	logtest.AppendTo(t, at("b.log"), "1\n")
 	runner := newManualGlobRunner(t, at("*.log"))
+
+	// A follower has just closed the file after its first line.
 	f, err := newOpenFile(at("b.log"))
 	must(t, err)
-	f.pos = 2
+	f.pos = int64(len("1\n"))
 	runner.closedFiles <- f.position()
 	f.close()
 
@@ -489,13 +502,13 @@ func TestGlobResumesFileRenamedJustBeforeScan(t *testing.T) {
 	checkpoint, err := stream.DecodeCheckpoint(runner.followedFiles()[0].checkpoint)
 	must(t, err)
 	if len(checkpoint.Files) != 1 || checkpoint.Files[0].Offset != 2 {
-		t.Errorf("the file starts at %+v, want one position with offset 2", checkpoint.Files)
+		t.Errorf("the file starts at %+v, want one position after the first line, at offset 2", checkpoint.Files)
 	}
 }
 
 func TestGlobWaitsForFirstMatch(t *testing.T) {
 	dir := t.TempDir()
-	r := startGlob(t, filepath.Join(dir, "*", "log"), nil, nil)
+	r := startGlob(t, filepath.Join(dir, "*", "log"))
 	r.waitFor("caught up", func() bool { return r.caughtUp })
 	s := r.g.Status()
 	if s.State != stream.Waiting {
@@ -506,7 +519,9 @@ func TestGlobWaitsForFirstMatch(t *testing.T) {
 	must(t, os.Mkdir(filepath.Join(dir, "mx1"), 0o755))
 	logtest.AppendTo(t, filepath.Join(dir, "mx1", "log"), "1\n")
 	r.wantLines("log", "1")
+}
 
+func TestGlobRejectsInvalidPattern(t *testing.T) {
 	for _, pattern := range []string{"relative*", "/a["} {
 		if err := NewGlob(pattern, GlobOptions{}).Run(context.Background(), nil, nil); err == nil {
 			t.Errorf("Run with the pattern %q succeeded, want an error", pattern)
@@ -555,10 +570,11 @@ func TestGlobDeliversExactlyOnceAcrossCrashes(t *testing.T) {
 		w.f = nil
 	}
 
-	r := startGlob(t, filepath.Join(dir, "*.log"), nil, nil)
+	r := startGlob(t, filepath.Join(dir, "*.log"))
 	r.waitFor("the first lines", func() bool { return len(r.checkpoints) == 2 && len(r.lines) == 2 })
 
 	for range 60 {
+		// Write and sometimes rotate while the reader runs, and commit only some of its batches.
 		for range rnd.IntN(20) {
 			w := logs[rnd.IntN(2)]
 			must(t, w.write(1+rnd.IntN(20)))
@@ -577,6 +593,7 @@ func TestGlobDeliversExactlyOnceAcrossCrashes(t *testing.T) {
 			}
 		}
 
+		// Write and sometimes rotate while it is down.
 		r.stop()
 		for range rnd.IntN(3) {
 			w := logs[rnd.IntN(2)]
@@ -585,7 +602,7 @@ func TestGlobDeliversExactlyOnceAcrossCrashes(t *testing.T) {
 				rotateAndRemove(w)
 			}
 		}
-		r = startGlob(t, filepath.Join(dir, "*.log"), r, nil)
+		r = resumeGlob(t, filepath.Join(dir, "*.log"), r)
 	}
 
 	for i, name := range []string{"a.log", "b.log"} {
@@ -598,26 +615,25 @@ func TestGlobDeliversExactlyOnceAcrossCrashes(t *testing.T) {
 func TestGlobCheckReportsNoMatchOrTooManyFiles(t *testing.T) {
 	dir := t.TempDir()
 	pattern := filepath.Join(dir, "*log*")
-	check := func(want string) {
-		t.Helper()
-		err := NewGlob(pattern, GlobOptions{MaxFiles: 2}).Check()
-		switch {
-		case want == "" && err != nil:
-			t.Errorf("Check() = %v, want nil", err)
-		case want != "" && err == nil:
-			t.Errorf("Check() = nil, want an error with %q", want)
-		case want != "":
-			logtest.WantContains(t, "error of Check", hint.Text(err), want)
-		}
-	}
+	glob := func() *Glob { return NewGlob(pattern, GlobOptions{MaxFiles: 2}) }
 
-	check("no file matches")
+	err := glob().Check()
+	if err == nil {
+		t.Fatal("Check() without a file succeeded, want an error")
+	}
+	logtest.WantContains(t, "error without a file", hint.Text(err), "no file matches")
 
 	for _, name := range []string{"mail.log", "mail.log.1", "mail.log.2.gz", "exim.log"} {
-		must(t, os.WriteFile(filepath.Join(dir, name), []byte("x\n"), 0o600))
+		logtest.AppendTo(t, filepath.Join(dir, name), "x\n")
 	}
-	check("")
+	if err := glob().Check(); err != nil {
+		t.Errorf("Check() with two logs = %v, want nil", err)
+	}
 
-	must(t, os.WriteFile(filepath.Join(dir, "dovecot.log"), []byte("x\n"), 0o600))
-	check("too many files (1 over the limit of 2)")
+	logtest.AppendTo(t, filepath.Join(dir, "dovecot.log"), "x\n")
+	err = glob().Check()
+	if err == nil {
+		t.Fatal("Check() with three logs succeeded, want an error")
+	}
+	logtest.WantContains(t, "error with three logs", hint.Text(err), "too many files (1 over the limit of 2)")
 }

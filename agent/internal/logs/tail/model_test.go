@@ -91,8 +91,12 @@ type scenario struct {
 
 // An action is one event in a scenario.
 type action struct {
-	kind       string
-	a, b       int      // random arguments from 0 to 999; each kind derives its choices from them
+	kind string
+
+	// choice and variation are random numbers from 0 to 999, from which each kind derives its arguments. choice
+	// mostly selects a writer, a file or an amount, and variation selects the special cases.
+	choice, variation int
+
 	duringStep []action // for a race, the actions that occur in the middle of a step
 }
 
@@ -108,7 +112,8 @@ var actionWeights = []struct {
 
 func newScenario(seed uint64) scenario {
 	rnd := rand.New(rand.NewPCG(seed, 7))
-	sc := scenario{naming: []string{"number", "number", "date", "date", "number+ext", "date+ext", "link"}[rnd.IntN(7)]}
+	namings := []string{"number", "number", "date", "date", "number+ext", "date+ext", "link"}
+	sc := scenario{naming: namings[rnd.IntN(len(namings))]}
 
 	total := 0
 	for _, w := range actionWeights {
@@ -119,7 +124,7 @@ func newScenario(seed uint64) scenario {
 		for _, w := range actionWeights {
 			rest -= w.weight
 			if rest < 0 {
-				return action{kind: w.kind, a: rnd.IntN(1000), b: rnd.IntN(1000)}
+				return action{kind: w.kind, choice: rnd.IntN(1000), variation: rnd.IntN(1000)}
 			}
 		}
 		return action{}
@@ -127,7 +132,8 @@ func newScenario(seed uint64) scenario {
 
 	for range 10 + rnd.IntN(60) {
 		a := draw()
-		for a.kind == "race" && len(a.duringStep) < 1+a.a%3 {
+		// A race has one to three other actions in it.
+		for a.kind == "race" && len(a.duringStep) < 1+a.choice%3 {
 			switch inner := draw(); inner.kind {
 			// Reader actions cannot occur during a step.
 			case "step", "commit", "crash", "start", "quiet", "fresh", "age", "race":
@@ -188,7 +194,7 @@ type logModel struct {
 	unordered        bool // the lines of a file may be delivered in any order
 
 	// The reader and its consumer.
-	fo          *follower // nil while the reader is down
+	reader      *follower // nil while it is down
 	generation  int       // number of times the reader has been started
 	out         chan stream.Batch
 	uncommitted []stream.Batch // batches delivered but not yet committed
@@ -238,7 +244,7 @@ func (sc scenario) run(t *testing.T) (trace []string, err error) {
 	if m.naming == "link" {
 		m.switchLink()
 	}
-	if err := m.write(action{kind: "write", b: 1}); err != nil {
+	if err := m.write(action{kind: "write", variation: 1}); err != nil {
 		return m.trace, err
 	}
 
@@ -251,8 +257,8 @@ func (sc scenario) run(t *testing.T) (trace []string, err error) {
 }
 
 func (m *logModel) close() {
-	if m.fo != nil {
-		m.fo.close()
+	if m.reader != nil {
+		m.reader.close()
 	}
 	for _, wr := range m.writers {
 		if wr.f != nil {
@@ -265,18 +271,19 @@ func (m *logModel) tracef(format string, args ...any) {
 	m.trace = append(m.trace, fmt.Sprintf(format, args...))
 }
 
+// do performs an action on the real files and on the model.
 func (m *logModel) do(a action) error {
 	switch a.kind {
 	case "write", "burst":
 		return m.write(a)
 	case "reopen":
-		m.reopen(a.a % 2)
+		m.reopen(a.choice % 2)
 	case "step":
 		return m.step()
 	case "commit":
 		n := len(m.uncommitted)
-		if a.b%3 == 0 {
-			n = min(n, a.a%3)
+		if a.variation%3 == 0 { // sometimes only the first few batches are committed
+			n = min(n, a.choice%3)
 		}
 		m.commit(n)
 	case "race":
@@ -293,7 +300,7 @@ func (m *logModel) do(a action) error {
 	case "quiet":
 		return m.expireRotated()
 	case "age":
-		m.advanceTime(time.Duration(1+a.a) * time.Second * 10)
+		m.advanceTime(time.Duration(1+a.choice) * time.Second * 10)
 	case "end":
 		return m.finish()
 	default:
@@ -301,7 +308,7 @@ func (m *logModel) do(a action) error {
 		return m.doFileAction(a)
 	}
 
-	if a.b%2 == 0 {
+	if a.variation%2 == 0 {
 		m.advanceTime(time.Second)
 	}
 	return nil
@@ -309,16 +316,17 @@ func (m *logModel) do(a action) error {
 
 // race runs a step, and performs the actions in a.duringStep between the reader's file system operations.
 func (m *logModel) race(a action) error {
-	if m.fo == nil {
+	if m.reader == nil {
 		return nil
 	}
 
 	var actionErr error
 	pauses := 0
 	remaining := a.duringStep
-	m.fo.opts.testHook = func() {
+	m.reader.opts.testHook = func() {
 		pauses++
-		if pauses > a.b%7 && len(remaining) > 0 && actionErr == nil {
+		isLateEnough := pauses > a.variation%7 // the actions begin at one of the first seven pauses
+		if isLateEnough && len(remaining) > 0 && actionErr == nil {
 			next := remaining[0]
 			remaining = remaining[1:]
 			m.tracef("during the next step:")
@@ -326,7 +334,7 @@ func (m *logModel) race(a action) error {
 		}
 	}
 	stepErr := m.step()
-	m.fo.opts.testHook = nil
+	m.reader.opts.testHook = nil
 
 	m.advanceTime(time.Second)
 	return errors.Join(stepErr, actionErr)
@@ -386,7 +394,7 @@ func (m *logModel) reopen(i int) {
 
 // write appends a few lines, or many long ones for a burst. It may leave the last line incomplete.
 func (m *logModel) write(a action) error {
-	i := a.a % 2
+	i := a.choice % 2
 	wr := &m.writers[i]
 	if wr.f == nil {
 		f := m.current()
@@ -411,12 +419,12 @@ func (m *logModel) write(a action) error {
 		f.partialLen = 0
 	}
 
-	n := 1 + a.a/2%4
-	size := 0
+	n := 1 + a.choice/2%4 // one to four lines, whichever writer the lowest bit has selected
+	size := 0             // bytes of padding in each line
 	if a.kind == "burst" {
 		n = 30
 		size = 40 << 10
-	} else if a.b%4 == 0 {
+	} else if a.variation%4 == 0 {
 		size = 300
 	}
 
@@ -428,10 +436,10 @@ func (m *logModel) write(a action) error {
 	}
 
 	message := fmt.Sprintf("writer %d writes lines %d to %d to file %d %q", i, from, m.nextLine-1, f.id, f.name)
-	if a.b%7 == 0 {
+	if a.variation%7 == 0 { // sometimes the last line is left incomplete
 		l := m.newLine(size)
 		f.partial = l
-		f.partialLen = 1 + a.b%len(l.text)
+		f.partialLen = 1 + a.variation%len(l.text)
 		text.WriteString(l.text[:f.partialLen])
 		l.files = nil
 		message += fmt.Sprintf(" and %d bytes of %d", f.partialLen, m.nextLine-1)
@@ -442,6 +450,7 @@ func (m *logModel) write(a action) error {
 	return err
 }
 
+// newLine returns a new, unique line with size bytes of padding.
 func (m *logModel) newLine(size int) *modelLine {
 	l := &modelLine{text: logtest.NumberedLine(m.nextLine), required: true}
 	if size > 0 {
@@ -467,6 +476,7 @@ func (m *logModel) recordCompleteLine(f *modelFile, l *modelLine) {
 	}
 }
 
+// allowLoss records that the reader need not deliver l.
 func (l *modelLine) allowLoss(why string) {
 	if l.required {
 		l.required = false
@@ -474,11 +484,13 @@ func (l *modelLine) allowLoss(why string) {
 	}
 }
 
+// isReachable reports whether f has a name under which the reader can find it.
 func (m *logModel) isReachable(f *modelFile) bool {
 	return f.name != "" && !strings.HasPrefix(f.name, "old/")
 }
 
-func (m *logModel) isHeld(f *modelFile) bool { return m.fo != nil && f.openedBy == m.generation }
+// isHeld reports whether the running reader has f open.
+func (m *logModel) isHeld(f *modelFile) bool { return m.reader != nil && f.openedBy == m.generation }
 
 // remove deletes f. The reader may still have it open.
 func (m *logModel) remove(f *modelFile, why string) error {
@@ -490,6 +502,7 @@ func (m *logModel) remove(f *modelFile, why string) error {
 	return nil
 }
 
+// allowLossOfUnread allows the loss of the lines of f that the reader has not delivered and can no longer read.
 func (m *logModel) allowLossOfUnread(f *modelFile, why string) {
 	if m.isHeld(f) {
 		return // the lines stay readable until the reader crashes
@@ -593,13 +606,13 @@ func (m *logModel) rotate(cur *modelFile, a action) error {
 		return err
 	}
 
-	if a.a%3 == 0 {
+	if a.choice%3 == 0 {
 		m.create()
 	}
-	if a.b%3 == 0 {
+	if a.variation%3 == 0 {
 		m.reopen(0)
 	}
-	if a.b%5 != 0 {
+	if a.variation%5 != 0 {
 		m.reopen(1)
 	}
 	return nil
@@ -640,7 +653,7 @@ func (m *logModel) deleteRotated(a action) error {
 	if len(old) == 0 {
 		return nil
 	}
-	f := old[a.a%len(old)]
+	f := old[a.choice%len(old)]
 
 	if a.kind == "compress" {
 		m.rotations++
@@ -659,7 +672,7 @@ func (m *logModel) moveToOldDir(a action) error {
 	if len(old) == 0 {
 		return nil
 	}
-	f := old[a.a%len(old)]
+	f := old[a.choice%len(old)]
 
 	m.rotations++
 	to := fmt.Sprintf("old/%s.%d", f.name, m.rotations)
@@ -680,7 +693,7 @@ func (m *logModel) moveBack(cur *modelFile, a action) error {
 	if wouldOverwrite || len(old) == 0 {
 		return nil
 	}
-	f := old[a.a%len(old)]
+	f := old[a.choice%len(old)]
 
 	m.tracef("file %d %q is moved back", f.id, f.name)
 	if m.naming == "link" {
@@ -778,6 +791,7 @@ func (m *logModel) rotateByRename(cur *modelFile) error {
 	return nil
 }
 
+// create creates an empty file at the log's path.
 func (m *logModel) create() {
 	name := m.currentName()
 	f := m.newFile(name)
@@ -806,6 +820,7 @@ func (m *logModel) linkTo(to string) error {
 	return os.Rename(tmp, m.path)
 }
 
+// truncate empties f. Its unread lines may be lost unless a copy has them.
 func (m *logModel) truncate(f *modelFile) error {
 	if err := os.Truncate(filepath.Join(m.dir, f.name), 0); err != nil {
 		return err
@@ -836,6 +851,7 @@ func (m *logModel) truncate(f *modelFile) error {
 	return nil
 }
 
+// commit commits the first n of the uncommitted batches.
 func (m *logModel) commit(n int) {
 	if n == 0 {
 		return
@@ -855,14 +871,15 @@ func (m *logModel) commit(n int) {
 	}
 }
 
+// crash stops the reader, and discards its uncommitted batches.
 func (m *logModel) crash() {
-	if m.fo == nil {
+	if m.reader == nil {
 		return
 	}
 
 	m.tracef("crash; %d batches are lost", len(m.uncommitted))
-	m.fo.close()
-	m.fo = nil
+	m.reader.close()
+	m.reader = nil
 	m.uncommitted = nil
 	if m.movedBack != nil {
 		m.recordMoveBack(m.movedBack)
@@ -883,14 +900,15 @@ func (m *logModel) crash() {
 	}
 }
 
+// start starts the reader at the committed checkpoint, unless it is running.
 func (m *logModel) start() error {
-	if m.fo != nil {
+	if m.reader != nil {
 		return nil
 	}
 
 	f := NewFile(m.path, FileOptions{Linger: time.Hour})
-	m.fo = f.newFollower(m.out)
-	m.fo.readBuf = make([]byte, 700)
+	m.reader = f.newFollower(m.out)
+	m.reader.readBuf = make([]byte, 700) // small, so that lines often span two reads
 	m.generation++
 
 	if m.checkpoint != nil {
@@ -900,7 +918,7 @@ func (m *logModel) start() error {
 		if slices.ContainsFunc(checkpoint.Files, func(p stream.Position) bool { return p.N == 0 }) {
 			m.unordered = true // an empty file is identified only by its inode, which may have been reused
 		}
-		m.fo.restoreCheckpoint(m.checkpoint)
+		m.reader.restoreCheckpoint(m.checkpoint)
 		return m.step()
 	}
 
@@ -954,6 +972,7 @@ func (m *logModel) allowRereads() {
 	}
 }
 
+// hasFileWith reports whether the file that a position refers to is still reachable.
 func (m *logModel) hasFileWith(p stream.Position) bool {
 	return slices.ContainsFunc(m.files, func(f *modelFile) bool {
 		if !m.isReachable(f) {
@@ -970,10 +989,10 @@ func (m *logModel) hasFileWith(p stream.Position) bool {
 
 // step lets the reader poll once, and checks that no line has been delivered too often.
 func (m *logModel) step() error {
-	if m.fo == nil {
+	if m.reader == nil {
 		return nil
 	}
-	if err := m.fo.poll(context.Background()); err != nil {
+	if err := m.reader.poll(context.Background()); err != nil {
 		return fmt.Errorf("step: %w", err)
 	}
 
@@ -988,7 +1007,7 @@ func (m *logModel) step() error {
 	m.tracef("step; %d lines not committed", n)
 
 	for _, f := range m.files {
-		if m.isReachable(f) && !f.closed && len(f.lines) > 0 && m.fo.opts.testHook == nil {
+		if m.isReachable(f) && !f.closed && len(f.lines) > 0 && m.reader.opts.testHook == nil {
 			f.openedBy = m.generation
 		}
 	}
@@ -997,7 +1016,7 @@ func (m *logModel) step() error {
 
 // expireRotated advances time far enough for the reader to close its rotated files.
 func (m *logModel) expireRotated() error {
-	if m.fo == nil {
+	if m.reader == nil {
 		return nil
 	}
 
@@ -1017,19 +1036,19 @@ func (m *logModel) expireRotated() error {
 		}
 	}
 
-	m.fo.opts.Linger = -time.Second
+	m.reader.opts.Linger = -time.Second
 	for range 2 {
 		if err := m.step(); err != nil {
 			return err
 		}
 	}
-	m.fo.opts.Linger = time.Hour
+	m.reader.opts.Linger = time.Hour
 	return nil
 }
 
 // advanceTime simulates the passing of d by making all times older. Rename times (ctime) cannot be changed.
 func (m *logModel) advanceTime(d time.Duration) {
-	if m.fo != nil && m.fo.opts.testHook != nil {
+	if m.reader != nil && m.reader.opts.testHook != nil {
 		return // a step is in progress and has already read the clock
 	}
 	if d > time.Second {
@@ -1059,7 +1078,7 @@ func (m *logModel) advanceTime(d time.Duration) {
 		m.uncommitted[i].Checkpoint = aged(m.uncommitted[i].Checkpoint)
 	}
 
-	if fo := m.fo; fo != nil {
+	if fo := m.reader; fo != nil {
 		for _, at := range []*time.Time{&fo.unreadSince, &fo.lastRotationCheck, &fo.pollStart, &fo.prevPollStart} {
 			if !at.IsZero() {
 				*at = at.Add(-d)
@@ -1078,7 +1097,7 @@ func (m *logModel) advanceTime(d time.Duration) {
 // finish lets the reader read everything, and checks that it delivered all required lines.
 func (m *logModel) finish() error {
 	m.reopen(0)
-	if err := m.write(action{kind: "write", b: 1}); err != nil { // ensure that a file exists at the path
+	if err := m.write(action{kind: "write", variation: 1}); err != nil { // ensure that a file exists at the path
 		return err
 	}
 	if err := m.start(); err != nil {

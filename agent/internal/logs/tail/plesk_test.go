@@ -23,11 +23,13 @@ func TestFileDoesNotRereadPleskLogs(t *testing.T) {
 	w := gzip.NewWriter(&archive)
 	_, _ = w.Write([]byte("old\none\n"))
 	must(t, w.Close())
-	logtest.WriteAgedFile(t, log+".processed.1.gz", archive.Bytes(), -time.Second)
-	logtest.WriteAgedFile(t, log+".processed", []byte("older\none\n"), -time.Second)
+	const inFuture = -time.Second // as an age, so that both files are newer than the checkpoint
+	logtest.WriteAgedFile(t, log+".processed.1.gz", archive.Bytes(), inFuture)
+	logtest.WriteAgedFile(t, log+".processed", []byte("older\none\n"), inFuture)
 	must(t, os.WriteFile(log, []byte("two\n"), 0o600))
 
-	logtest.Start(t, NewFile(log, FileOptions{}), r.Checkpoint).WantLines("two")
+	r = logtest.Start(t, NewFile(log, FileOptions{}), r.Checkpoint)
+	r.WantLines("two")
 }
 
 func TestGlobTakesPleskLogsAsRotated(t *testing.T) {

@@ -30,6 +30,7 @@ func stampedLines(from, to int) (lines []string) {
 	return lines
 }
 
+// newStampedFollower returns a steppedFollower that parses the timestamps of stampedLines.
 func newStampedFollower(t *testing.T, path string, checkpointData []byte) *steppedFollower {
 	t.Helper()
 	r := newSteppedFollower(t, path, checkpointData)
@@ -37,6 +38,7 @@ func newStampedFollower(t *testing.T, path string, checkpointData []byte) *stepp
 	return r
 }
 
+// restart stops the follower, and returns a new one that resumes at its checkpoint.
 func (r *steppedFollower) restart() *steppedFollower {
 	r.t.Helper()
 	r.fo.close()
@@ -56,17 +58,19 @@ func replaceInLines(lines []string, old, new string) []string {
 var replaceMethods = map[string]func(t *testing.T, path string, lines []string){
 	"rename": func(t *testing.T, path string, lines []string) {
 		writeLines(t, path+".tmp", lines)
-		renameSuffixes(t, path, ".tmp", "")
+		rename(t, path+".tmp", path)
 	},
 	"backup": func(t *testing.T, path string, lines []string) {
-		renameSuffixes(t, path, "", "~")
+		rename(t, path, path+"~")
 		writeLines(t, path, lines)
 	},
 	"overwrite": writeLines,
 }
 
+// An operator replaces the log with an edited copy, while the agent runs or is stopped. Only the lines that were added
+// after the copy may be delivered.
 func TestFileReadsEditedCopyOnce(t *testing.T) {
-	const n = 100
+	// The edits apply to the lines 0 to 99.
 	substitute := func(old, new string) func([]string) []string {
 		return func(lines []string) []string { return replaceInLines(lines, old, new) }
 	}
@@ -88,32 +92,45 @@ func TestFileReadsEditedCopyOnce(t *testing.T) {
 		for name, edit := range edits {
 			for _, stopped := range []bool{false, true} {
 				t.Run(fmt.Sprintf("%s/%s/stopped=%v", method, name, stopped), func(t *testing.T) {
-					path := filepath.Join(t.TempDir(), "mail.log")
-					writeLines(t, path, stampedLines(0, n))
-					r := newStampedFollower(t, path, nil)
-					r.step(stampedLines(0, n)...)
-					if stopped {
-						r = r.restart()
-					}
-
-					content := slices.Concat(edit(stampedLines(0, n)), stampedLines(n, n+60))
-					replace(t, path, content)
-					r.step(stampedLines(n, n+60)...)
-
-					// A second edit follows at once, without new lines.
-					replace(t, path, slices.Delete(content, 10, 11))
-					r.step()
-					lostBefore := r.fo.Status.Get().LossDetectedAt
-
-					r = r.restart()
-					logtest.AppendTo(t, path, logtest.JoinLines(stampedLines(n+60, n+62)))
-					r.step(stampedLines(n+60, n+62)...)
-					if !lostBefore.IsZero() || !r.fo.Status.Get().LossDetectedAt.IsZero() {
-						t.Error("the status reports lost lines after an edit, want none")
-					}
+					checkEditedCopy(t, replace, edit, stopped)
 				})
 			}
 		}
+	}
+}
+
+// checkEditedCopy runs TestFileReadsEditedCopyOnce for one edit and one way to replace the file.
+func checkEditedCopy(
+	t *testing.T, replace func(*testing.T, string, []string), edit func([]string) []string, stopped bool,
+) {
+	path := filepath.Join(t.TempDir(), "mail.log")
+	original := stampedLines(0, 100)
+	writeLines(t, path, original)
+	r := newStampedFollower(t, path, nil)
+	r.wantLines(original...)
+	if stopped {
+		r = r.restart()
+	}
+
+	added := stampedLines(100, 160)
+	content := slices.Concat(edit(original), added)
+	replace(t, path, content)
+	r.wantLines(added...)
+
+	// A second edit follows at once, without new lines.
+	replace(t, path, slices.Delete(content, 10, 11))
+	r.wantNoLines()
+	if at := r.fo.Status.Get().LossDetectedAt; !at.IsZero() {
+		t.Errorf("LossDetectedAt after the edits = %v, want zero", at)
+	}
+
+	// Reading continues after a restart.
+	r = r.restart()
+	added = stampedLines(160, 162)
+	logtest.AppendTo(t, path, logtest.JoinLines(added))
+	r.wantLines(added...)
+	if at := r.fo.Status.Get().LossDetectedAt; !at.IsZero() {
+		t.Errorf("LossDetectedAt after the restart = %v, want zero", at)
 	}
 }
 
@@ -121,28 +138,31 @@ func TestFileReadsCopyOnceIfOriginalIsKeptAsRotatedLog(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	writeLines(t, path, stampedLines(0, 40))
 	r := newStampedFollower(t, path, nil)
-	r.step(stampedLines(0, 40)...)
+	r.wantLines(stampedLines(0, 40)...)
 
-	renameSuffixes(t, path, "", ".old")
+	rename(t, path, path+".old")
 	writeLines(t, path, stampedLines(3, 42))
-	r.step(stampedLines(40, 42)...)
+	r.wantLines(stampedLines(40, 42)...)
 }
 
 func TestFileReadsCopyOnceWhileItIsBeingWritten(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	writeLines(t, path, stampedLines(0, 100))
 	r := newStampedFollower(t, path, nil)
-	r.step(stampedLines(0, 100)...)
+	r.wantLines(stampedLines(0, 100)...)
 
 	must(t, os.Truncate(path, 0))
-	r.step()
-	for part := range slices.Chunk([]byte(logtest.JoinLines(stampedLines(1, 100))), 700) {
+	r.wantNoLines()
+
+	// The copy lacks the first line, and is written in pieces that end in the middle of lines.
+	edited := []byte(logtest.JoinLines(stampedLines(1, 100)))
+	for part := range slices.Chunk(edited, 700) {
 		logtest.AppendTo(t, path, string(part))
-		r.step()
+		r.wantNoLines()
 	}
 
 	logtest.AppendTo(t, path, logtest.JoinLines(stampedLines(100, 102)))
-	r.step(stampedLines(100, 102)...)
+	r.wantLines(stampedLines(100, 102)...)
 }
 
 // The writer keeps the replaced file open, so its last lines are not in the copy.
@@ -153,15 +173,15 @@ func TestFileReadsLateWritesToReplacedFile(t *testing.T) {
 	must(t, err)
 	defer writer.Close()
 	r := newStampedFollower(t, path, nil)
-	r.step(stampedLines(0, 40)...)
+	r.wantLines(stampedLines(0, 40)...)
 
 	replaceMethods["rename"](t, path, stampedLines(1, 40))
 	_, err = writer.WriteString(logtest.JoinLines(stampedLines(40, 60)))
 	must(t, err)
-	r.step(stampedLines(40, 60)...)
+	r.wantLines(stampedLines(40, 60)...)
 
 	logtest.AppendTo(t, path, logtest.JoinLines(stampedLines(60, 62)))
-	r.step(stampedLines(60, 62)...)
+	r.wantLines(stampedLines(60, 62)...)
 }
 
 func TestFileReadsEditedCopyWithoutTimestampsOnce(t *testing.T) {
@@ -174,18 +194,19 @@ func TestFileReadsEditedCopyWithoutTimestampsOnce(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "mail.log")
 			writeLines(t, path, logtest.NumberedLines(0, 50))
 			r := newSteppedFollower(t, path, nil)
-			r.step(logtest.NumberedLines(0, 50)...)
+			r.wantLines(logtest.NumberedLines(0, 50)...)
 
 			replaceMethods["rename"](t, path, copied)
-			r.step()
+			r.wantNoLines()
 			logtest.AppendTo(t, path, logtest.JoinLines(logtest.NumberedLines(50, 52)))
-			r.step(logtest.NumberedLines(50, 52)...)
+			r.wantLines(logtest.NumberedLines(50, 52)...)
 		})
 	}
 }
 
+// After a rotation, the new log resembles the old one in some way. All its lines must be delivered nevertheless.
 func TestFileDoesNotMistakeRotationForCopy(t *testing.T) {
-	rename := func(t *testing.T, path string) { renameSuffixes(t, path, "", ".1") }
+	move := func(t *testing.T, path string) { rename(t, path, path+".1") }
 	remove := func(t *testing.T, path string) { must(t, os.Remove(path)) }
 	copyTruncate := func(t *testing.T, path string) { must(t, (&logWriter{path: path}).copyTruncate()) }
 
@@ -194,9 +215,9 @@ func TestFileDoesNotMistakeRotationForCopy(t *testing.T) {
 		rotate   func(t *testing.T, path string)
 		old, new []string
 	}{
-		{"identical lines within a second", rename, stampedLines(0, 4), stampedLines(0, 4)},
+		{"identical lines within a second", move, stampedLines(0, 4), stampedLines(0, 4)},
 		{"identical lines after copytruncate", copyTruncate, stampedLines(0, 4), stampedLines(0, 3)},
-		{"the clock was set back", rename, stampedLines(0, 400), replaceInLines(stampedLines(8, 12), "line", "new")},
+		{"the clock was set back", move, stampedLines(0, 400), replaceInLines(stampedLines(8, 12), "line", "new")},
 		{"the old file was removed", remove, stampedLines(0, 402), stampedLines(402, 410)},
 		{"lines are out of order", remove, stampedLines(0, 400), replaceInLines(stampedLines(392, 410), "line", "new")},
 	} {
@@ -204,12 +225,12 @@ func TestFileDoesNotMistakeRotationForCopy(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "mail.log")
 			writeLines(t, path, tt.old)
 			r := newStampedFollower(t, path, nil)
-			r.step(tt.old...)
+			r.wantLines(tt.old...)
 
 			r.fo.files[0].fingerprint.readAt = time.Now().Add(time.Minute) // recent even on a slow machine
 			tt.rotate(t, path)
 			writeLines(t, path, tt.new)
-			r.step(tt.new...)
+			r.wantLines(tt.new...)
 		})
 	}
 }
@@ -226,14 +247,17 @@ func TestCheckpointWithFingerprintSuitsEarlierReleases(t *testing.T) {
 			}
 		}
 
+		// Those releases reject unknown keys, but match keys regardless of case, so "HEAD" passes as "head".
 		data := stream.Checkpoint{Files: files}.Encode()
 		d := json.NewDecoder(bytes.NewReader(data))
 		d.DisallowUnknownFields()
-		if err := d.Decode(&old); err != nil || old.Files[0].Head != p.Head {
+		err := d.Decode(&old)
+		if err != nil || old.Files[0].Head != p.Head {
 			t.Errorf("the earlier decoder returned %+v, %v for %s, want the head %s", old, err, data, p.Head)
 		}
 
-		if checkpoint, err := stream.DecodeCheckpoint(data); err != nil || !slices.Equal(checkpoint.Files, files) {
+		checkpoint, err := stream.DecodeCheckpoint(data)
+		if err != nil || !slices.Equal(checkpoint.Files, files) {
 			t.Errorf("DecodeCheckpoint(%s) = %+v, %v, want %+v", data, checkpoint.Files, err, files)
 		}
 	}

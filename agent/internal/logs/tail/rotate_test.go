@@ -11,7 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
-// steppedFollower is a follower that a test advances one step at a time.
+// steppedFollower is a follower that a test advances one poll at a time.
 type steppedFollower struct {
 	t          *testing.T
 	path       string
@@ -20,7 +20,7 @@ type steppedFollower struct {
 	checkpoint []byte
 }
 
-// newSteppedFollower returns a follower that keeps rotated files open until stepAfterLinger is called.
+// newSteppedFollower returns a follower that keeps rotated files open until a poll simulates the end of Linger.
 func newSteppedFollower(t *testing.T, path string, checkpointData []byte) *steppedFollower {
 	t.Helper()
 	r := &steppedFollower{t: t, path: path, out: make(chan stream.Batch, 64), checkpoint: checkpointData}
@@ -32,8 +32,8 @@ func newSteppedFollower(t *testing.T, path string, checkpointData []byte) *stepp
 	return r
 }
 
-// step runs one step, checks that it delivers the wanted lines, and commits them.
-func (r *steppedFollower) step(want ...string) {
+// wantLines polls once, checks that the poll delivers exactly the wanted lines, and commits them.
+func (r *steppedFollower) wantLines(want ...string) {
 	r.t.Helper()
 	must(r.t, r.fo.poll(r.t.Context()))
 
@@ -48,20 +48,29 @@ func (r *steppedFollower) step(want ...string) {
 	logtest.WantEqualLines(r.t, got, want)
 }
 
-// stepAfterLinger runs one step as if Linger had expired, so that idle rotated files are closed.
-func (r *steppedFollower) stepAfterLinger(want ...string) {
+// wantLinesAfterLinger is like wantLines, but polls as if Linger had expired, so that idle rotated files are closed.
+func (r *steppedFollower) wantLinesAfterLinger(want ...string) {
 	r.t.Helper()
 	r.fo.opts.Linger = -1
-	r.step(want...)
+	r.wantLines(want...)
 	r.fo.opts.Linger = time.Hour
 }
 
-// renameSuffixes renames files next to the log. moves holds pairs of old and new suffixes of path.
-func renameSuffixes(t *testing.T, path string, moves ...string) {
+// wantNoLines polls once, and checks that the poll delivers nothing.
+func (r *steppedFollower) wantNoLines() {
+	r.t.Helper()
+	r.wantLines()
+}
+
+// closeIdleFiles polls as if Linger had expired, and checks that the poll delivers nothing.
+func (r *steppedFollower) closeIdleFiles() {
+	r.t.Helper()
+	r.wantLinesAfterLinger()
+}
+
+func rename(t *testing.T, from, to string) {
 	t.Helper()
-	for i := 0; i < len(moves); i += 2 {
-		must(t, os.Rename(path+moves[i], path+moves[i+1]))
-	}
+	must(t, os.Rename(from, to))
 }
 
 // setModTime sets the modification time of a file.
@@ -82,32 +91,38 @@ func ageCheckpoint(t *testing.T, checkpointData []byte, d time.Duration) []byte 
 // logrotate's "extension" directive puts the number or date before the extension. Two such rotations must be read both
 // while the agent runs and after a downtime.
 func TestFileRotationWithSuffixBeforeExtension(t *testing.T) {
-	for _, names := range [][2]string{{"mail.2.log", "mail.1.log"}, {"mail-20260130.log", "mail-20260131.log"}} {
+	for _, names := range []struct{ older, newer string }{
+		{"mail.2.log", "mail.1.log"},
+		{"mail-20260130.log", "mail-20260131.log"},
+	} {
 		dir := t.TempDir()
 		path := filepath.Join(dir, "mail.log")
 		rotateTwice := func(round string) {
 			logtest.AppendTo(t, path, "a"+round+"\n")
-			must(t, os.Rename(path, filepath.Join(dir, names[0])))
+			must(t, os.Rename(path, filepath.Join(dir, names.older)))
 			logtest.AppendTo(t, path, "b"+round+"\n")
-			must(t, os.Rename(path, filepath.Join(dir, names[1])))
+			must(t, os.Rename(path, filepath.Join(dir, names.newer)))
 			logtest.AppendTo(t, filepath.Join(dir, "mail-2.log"), "another log\n")
 			logtest.AppendTo(t, path, "c"+round+"\n")
 		}
 
 		logtest.AppendTo(t, path, "one\n")
 		r := newSteppedFollower(t, path, nil)
-		r.step("one")
+		r.wantLines("one")
 
+		// The log is rotated while the agent runs.
 		rotateTwice("1")
-		r.step("a1", "b1", "c1")
+		r.wantLines("a1", "b1", "c1")
 
+		// A restart repeats nothing.
 		r = newSteppedFollower(t, path, r.checkpoint)
-		r.step()
-		r.stepAfterLinger()
+		r.wantNoLines()
+		r.closeIdleFiles()
 
-		must(t, os.Remove(filepath.Join(dir, names[0])))
+		// The log is rotated during a downtime.
+		must(t, os.Remove(filepath.Join(dir, names.older)))
 		rotateTwice("2")
-		newSteppedFollower(t, path, r.checkpoint).step("a2", "b2", "c2")
+		newSteppedFollower(t, path, r.checkpoint).wantLines("a2", "b2", "c2")
 	}
 }
 
@@ -119,14 +134,14 @@ func TestFileReadsLogRotatedBetweenPolls(t *testing.T) {
 			logtest.AppendTo(t, path, "")
 		}
 		r := newSteppedFollower(t, path, nil)
-		r.step()
+		r.wantNoLines()
 
 		logtest.AppendTo(t, path, "one\n")
 		// The kernel sets file times from its last tick, so they can lag behind the clock.
 		setModTime(t, path, r.fo.unreadSince.Add(-clockTick/2))
-		renameSuffixes(t, path, "", ".1")
+		rename(t, path, path+".1")
 		logtest.AppendTo(t, path, "two\n")
-		r.step("one", "two")
+		r.wantLines("one", "two")
 	}
 }
 
@@ -136,18 +151,18 @@ func TestFileReadsRotatedFileWhileLogIsMissing(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	logtest.AppendTo(t, path, "one\n")
 	r := newSteppedFollower(t, path, nil)
-	r.step("one")
+	r.wantLines("one")
 
 	must(t, os.Truncate(path, 0))
 	logtest.AppendTo(t, path, "2\n")
-	renameSuffixes(t, path, "", ".1")
-	r.step("2")
+	rename(t, path, path+".1")
+	r.wantLines("2")
 
 	// The same applies if the checkpoint's file has been deleted.
 	logtest.AppendTo(t, path, "three\n")
 	must(t, os.Remove(path+".1"))
-	renameSuffixes(t, path, "", ".1")
-	newSteppedFollower(t, path, r.checkpoint).step("three")
+	rename(t, path, path+".1")
+	newSteppedFollower(t, path, r.checkpoint).wantLines("three")
 }
 
 // After the log is removed, a closed rotated file that has been appended to is read from its final position, not from
@@ -156,57 +171,59 @@ func TestFileResumesRotatedFileAfterLogRemoval(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	logtest.AppendTo(t, path, "one\n")
 	r := newSteppedFollower(t, path, nil)
-	r.step("one")
+	r.wantLines("one")
 
-	renameSuffixes(t, path, "", ".1")
+	rename(t, path, path+".1")
 	logtest.AppendTo(t, path, "two\n")
-	r.step("two")
-	r.stepAfterLinger()
+	r.wantLines("two")
+	r.closeIdleFiles()
 
 	must(t, os.Remove(path))
 	logtest.AppendTo(t, path+".1", "late\n")
 	logtest.AppendTo(t, path, "three\n")
-	r.step("late", "three")
+	r.wantLines("late", "three")
 
 	// A file that was closed long ago and has not changed is not reread either.
-	r.stepAfterLinger()
+	r.closeIdleFiles()
 	must(t, os.Remove(path))
 	logtest.AppendTo(t, path, "four\n")
-	r.step("four")
+	r.wantLines("four")
 
 	// The same applies to a file that was rotated before the agent started.
 	logtest.AppendTo(t, path+".1", "unfini")
 	setModTime(t, path+".1", time.Now().Add(-time.Minute))
 	r = newSteppedFollower(t, path, nil)
-	r.step("four")
+	r.wantLines("four")
 	must(t, os.Remove(path))
 	logtest.AppendTo(t, path, "five\n")
-	r.step("five")
+	r.wantLines("five")
 
 	logtest.AppendTo(t, path+".1", "shed\nlater\n")
 	must(t, os.Remove(path))
 	logtest.AppendTo(t, path, "six\n")
-	r.step("unfinished", "later", "six")
+	r.wantLines("unfinished", "later", "six")
 }
 
 func TestFileKeepsGrowingRotatedFileOpen(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	logtest.AppendTo(t, path, "one\n")
 	r := newSteppedFollower(t, path, nil)
-	r.step("one")
+	r.wantLines("one")
 
-	renameSuffixes(t, path, "", ".1")
+	rename(t, path, path+".1")
 	logtest.AppendTo(t, path, "two\n")
-	r.step("two")
+	r.wantLines("two")
 
+	// The rotated file stays open as long as it grows.
 	logtest.AppendTo(t, path+".1", "late\n")
-	r.stepAfterLinger("late")
+	r.wantLinesAfterLinger("late")
 	logtest.AppendTo(t, path+".1", "later\n")
-	r.step("later")
+	r.wantLines("later")
 
-	r.stepAfterLinger()
+	// Once it has been idle, it is closed.
+	r.closeIdleFiles()
 	logtest.AppendTo(t, path+".1", "too late\n")
-	r.step()
+	r.wantNoLines()
 }
 
 // A file that is moved back to the path while or after it is closed is read from its previous position.
@@ -214,25 +231,31 @@ func TestFileResumesClosedFileMovedBack(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	logtest.AppendTo(t, path, "one\n")
 	r := newSteppedFollower(t, path, nil)
-	r.step("one")
+	r.wantLines("one")
 
-	renameSuffixes(t, path, "", ".1")
+	rename(t, path, path+".1")
 	logtest.AppendTo(t, path, "two\n")
-	r.step("two")
+	r.wantLines("two")
 
-	renameSuffixes(t, path, "", ".2", ".1", "")
+	// The first file is moved back in the poll that would close it.
+	rename(t, path, path+".2")
+	rename(t, path+".1", path)
 	logtest.AppendTo(t, path, "three\n")
-	r.stepAfterLinger("three")
-	r.step()
+	r.wantLinesAfterLinger("three")
+	r.wantNoLines()
 
-	renameSuffixes(t, path, "", ".1", ".2", "")
+	// The second file is moved back.
+	rename(t, path, path+".1")
+	rename(t, path+".2", path)
 	logtest.AppendTo(t, path, "four\n")
-	r.step("four")
+	r.wantLines("four")
 
-	r.stepAfterLinger()
-	renameSuffixes(t, path, "", ".2", ".1", "")
+	// The first file is moved back after it has been closed.
+	r.closeIdleFiles()
+	rename(t, path, path+".2")
+	rename(t, path+".1", path)
 	logtest.AppendTo(t, path, "five\n")
-	r.step("five")
+	r.wantLines("five")
 }
 
 // A writer keeps appending to a rotated file, so its modification time is later than that of the next rotated file.
@@ -240,35 +263,36 @@ func TestFileOrdersRotationsByNameNotModTime(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	logtest.AppendTo(t, path, "one\n")
 	r := newSteppedFollower(t, path, nil)
-	r.step("one")
+	r.wantLines("one")
 
 	checkpointData := ageCheckpoint(t, r.checkpoint, time.Hour)
-	renameSuffixes(t, path, "", ".2")
+	rename(t, path, path+".2")
 	logtest.AppendTo(t, path, "three\n")
 	setModTime(t, path, time.Now().Add(-30*time.Minute))
-	renameSuffixes(t, path, "", ".1")
+	rename(t, path, path+".1")
 	logtest.AppendTo(t, path+".2", "two\n")
 	logtest.AppendTo(t, path, "four\n")
 
-	newSteppedFollower(t, path, checkpointData).step("two", "three", "four")
+	newSteppedFollower(t, path, checkpointData).wantLines("two", "three", "four")
 
 	// The newer files are also found if the checkpoint's file has been deleted.
 	checkpoint, err := stream.DecodeCheckpoint(r.checkpoint)
 	must(t, err)
 	must(t, os.Remove(path+".2"))
 	setModTime(t, path+".1", checkpoint.Timestamp())
-	newSteppedFollower(t, path, r.checkpoint).step("three", "four")
+	newSteppedFollower(t, path, r.checkpoint).wantLines("three", "four")
 
 	// They are also found if the clock was set back in the meantime.
 	r = newSteppedFollower(t, path, nil)
-	r.step("four")
-	renameSuffixes(t, path, ".1", ".3", "", ".2")
+	r.wantLines("four")
+	rename(t, path+".1", path+".3")
+	rename(t, path, path+".2")
 	setModTime(t, path+".2", time.Now().Add(-2*time.Hour))
 	logtest.AppendTo(t, path, "five\n")
 	setModTime(t, path, time.Now().Add(-time.Hour))
-	renameSuffixes(t, path, "", ".1")
+	rename(t, path, path+".1")
 	logtest.AppendTo(t, path, "six\n")
-	newSteppedFollower(t, path, r.checkpoint).step("five", "six")
+	newSteppedFollower(t, path, r.checkpoint).wantLines("five", "six")
 }
 
 // The agent stops in the middle of a long rotated file, before it has searched for newer ones. That file is then
@@ -277,15 +301,17 @@ func TestFileFindsNewerRotationsAfterStoppingInOldFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	logtest.AppendTo(t, path, "one\n")
 	r := newSteppedFollower(t, path, nil)
-	r.step("one")
+	r.wantLines("one")
 
+	// The first rotated file takes more than one batch.
 	logtest.AppendTo(t, path, logtest.JoinLines(logtest.NumberedLines(0, 2*stream.MaxBatchLines)))
-	renameSuffixes(t, path, "", ".2")
+	rename(t, path, path+".2")
 	logtest.AppendTo(t, path, "two\n")
-	renameSuffixes(t, path, "", ".1")
+	rename(t, path, path+".1")
 	logtest.AppendTo(t, path, "three\n")
 	setModTime(t, path+".1", time.Now().Add(-time.Minute))
 
+	// Only the first batch is committed.
 	r = newSteppedFollower(t, path, ageCheckpoint(t, r.checkpoint, time.Hour))
 	must(t, r.fo.poll(t.Context()))
 	first := <-r.out
@@ -294,7 +320,7 @@ func TestFileFindsNewerRotationsAfterStoppingInOldFile(t *testing.T) {
 	}
 
 	must(t, os.Remove(path+".2"))
-	newSteppedFollower(t, path, first.Checkpoint).step("two", "three")
+	newSteppedFollower(t, path, first.Checkpoint).wantLines("two", "three")
 }
 
 // The log was truncated and its newest copy was compressed. Older copies must not be read again.
@@ -309,30 +335,31 @@ func TestFileDoesNotRereadOlderCopies(t *testing.T) {
 
 	logtest.AppendTo(t, path, "one\n")
 	r := newSteppedFollower(t, path, nil)
-	r.step("one")
-	renameSuffixes(t, path, "", "-20260101")
+	r.wantLines("one")
+	rename(t, path, path+"-20260101")
 	logtest.AppendTo(t, path, "two\n")
-	r.step("two")
+	r.wantLines("two")
 
 	copyTruncate("-20260102")
 	logtest.AppendTo(t, path, "three\n")
-	r.step("three")
+	r.wantLines("three")
 
 	copyTruncate("-20260103")
 	must(t, os.Remove(path+"-20260103"))
 	logtest.AppendTo(t, path, "4\n")
 	setModTime(t, path+"-20260102", time.Now().Add(-time.Second))
 	r = newSteppedFollower(t, path, r.checkpoint)
-	r.step("4")
+	r.wantLines("4")
 
 	// While the agent runs, an older open file is moved back and truncated.
-	renameSuffixes(t, path, "", "-20260104")
+	rename(t, path, path+"-20260104")
 	logtest.AppendTo(t, path, "five\n")
-	r.step("five")
-	renameSuffixes(t, path, "", "-20260105", "-20260104", "")
+	r.wantLines("five")
+	rename(t, path, path+"-20260105")
+	rename(t, path+"-20260104", path)
 	copyTruncate("-20260106")
 	logtest.AppendTo(t, path, "6\n")
-	r.step("6")
+	r.wantLines("6")
 }
 
 // A file in the checkpoint was empty, and its inode now belongs to another file.
@@ -340,7 +367,7 @@ func TestFileHandlesReusedInodeOfEmptyFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	logtest.AppendTo(t, path, "one\n")
 	r := newSteppedFollower(t, path, nil)
-	r.step("one")
+	r.wantLines("one")
 
 	checkpoint, err := stream.DecodeCheckpoint(r.checkpoint)
 	must(t, err)
@@ -354,22 +381,22 @@ func TestFileHandlesReusedInodeOfEmptyFile(t *testing.T) {
 	logtest.AppendTo(t, path+".1", "one\n")
 	must(t, os.Truncate(path, 0))
 	logtest.AppendTo(t, path, "2\n")
-	newSteppedFollower(t, path, withEmptyFile(inode(t, path+".1"))).step("2")
+	newSteppedFollower(t, path, withEmptyFile(inode(t, path+".1"))).wantLines("2")
 
 	// The inode is reused by the log itself. The file rotated before it must not be skipped.
 	must(t, os.Remove(path))
 	must(t, os.Remove(path+".1"))
 	logtest.AppendTo(t, path, "three\n")
-	renameSuffixes(t, path, "", ".1")
+	rename(t, path, path+".1")
 	logtest.AppendTo(t, path, "four\n")
-	newSteppedFollower(t, path, withEmptyFile(inode(t, path))).step("three", "four")
+	newSteppedFollower(t, path, withEmptyFile(inode(t, path))).wantLines("three", "four")
 
 	// The inode is reused by an empty file that was rotated after another file.
 	must(t, os.Remove(path+".1"))
-	renameSuffixes(t, path, "", ".2")
+	rename(t, path, path+".2")
 	logtest.AppendTo(t, path+".1", "")
 	logtest.AppendTo(t, path, "five\n")
-	newSteppedFollower(t, path, withEmptyFile(inode(t, path+".1"))).step("four", "five")
+	newSteppedFollower(t, path, withEmptyFile(inode(t, path+".1"))).wantLines("four", "five")
 }
 
 // logrotate's copy of the log is still empty when a poll starts, and is filled just before the poll reads it.
@@ -377,18 +404,18 @@ func TestFileIgnoresCopyFilledDuringPoll(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	logtest.AppendTo(t, path, "")
 	r := newSteppedFollower(t, path, nil)
-	r.step()
+	r.wantNoLines()
 
 	logtest.AppendTo(t, path+".1", "")
 	logtest.AppendTo(t, path, "one\ntwo\n")
-	r.step("one", "two")
+	r.wantLines("one", "two")
 	wantCheckpointFiles(t, r.checkpoint, 2) // the empty copy is open
 
 	r.fo.opts.testHook = sync.OnceFunc(func() { logtest.AppendTo(t, path+".1", "one\ntwo\n") })
-	r.step()
+	r.wantNoLines()
 	wantCheckpointFiles(t, r.checkpoint, 1)
 
 	must(t, os.Truncate(path, 0))
 	logtest.AppendTo(t, path, "three\n")
-	r.step("three")
+	r.wantLines("three")
 }

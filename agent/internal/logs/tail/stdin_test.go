@@ -69,6 +69,7 @@ func TestStdinReportsUnreadPipeBytesAsLag(t *testing.T) {
 	r.WantLines("one")
 	r.WaitStatus("read", func(s stream.Status) bool { return s.Lag == 0 && s.State == stream.Following })
 
+	// With no reader running, a line stays in the pipe.
 	r.Stop()
 	io.WriteString(wr, "two\n")
 	in := NewStdin(StdinOptions{File: rd})
@@ -135,7 +136,9 @@ func TestStdinDecodesRecords(t *testing.T) {
 	rd, wr, err := os.Pipe()
 	must(t, err)
 	defer rd.Close()
-	_, err = wr.WriteString(logtest.JournalJSON("_UID", "1000") + logtest.JournalJSON())
+	untrusted := logtest.JournalJSON("_UID", "1000")
+	fromRoot := logtest.JournalJSON() // has the message "hello"
+	_, err = wr.WriteString(untrusted + fromRoot)
 	must(t, err)
 	defer wr.Close()
 

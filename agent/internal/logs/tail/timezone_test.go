@@ -40,6 +40,7 @@ func TestFileDetectsTimeZoneAndPersistsIt(t *testing.T) {
 		return s.State == stream.Following || s.State == stream.Waiting
 	})
 
+	// Each line is read as soon as it is written, so its age reveals the zone. India is 5h30m ahead of UTC.
 	for i := range 25 {
 		written := time.Now().Truncate(time.Second)
 		logtest.AppendTo(t, path, logtest.SyslogLine(written, "x")+"\n")
@@ -47,7 +48,8 @@ func TestFileDetectsTimeZoneAndPersistsIt(t *testing.T) {
 		if len(b.Lines) != 1 {
 			t.Fatalf("line %d: got a batch of %d lines, want 1", i, len(b.Lines))
 		}
-		if at, ok := logtest.ParseTimestamp(b.Lines[0], b.ReadTime); !ok || !at.Equal(written) {
+		at, ok := logtest.ParseTimestamp(b.Lines[0], b.ReadTime)
+		if !ok || !at.Equal(written) {
 			t.Fatalf("line %d was parsed as %s, want %s", i, at, written)
 		}
 		r.Commit(b)
@@ -60,7 +62,8 @@ func TestFileDetectsTimeZoneAndPersistsIt(t *testing.T) {
 	logtest.AppendTo(t, path, strings.Repeat(logtest.SyslogLine(at, "x")+"\n", 30))
 	r = logtest.Start(t, NewFile(path, opts), r.Checkpoint)
 	b := nextLines(r)
-	if got, ok := logtest.ParseTimestamp(b.Lines[0], b.ReadTime); !ok || at.Sub(got).Abs() > time.Second {
+	got, ok := logtest.ParseTimestamp(b.Lines[0], b.ReadTime)
+	if !ok || at.Sub(got).Abs() > time.Second {
 		t.Fatalf("after the restart, %q was parsed as %s, want %s", b.Lines[0], got, at)
 	}
 }
