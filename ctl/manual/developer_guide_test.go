@@ -12,6 +12,9 @@ import (
 	"testing"
 )
 
+// These tests search the documentation and the sources with patterns. Each requires a minimum number of matches, so
+// that it fails if its pattern no longer finds anything.
+
 const repoRoot = "../.."
 
 func readDeveloperGuide(t *testing.T) string {

@@ -11,7 +11,8 @@ import (
 )
 
 // These tests take the supported programs and logs from the agent's sources, which this package may not import. Names
-// that only comments mention, such as those of distributions, are in testdata/searches.txt.
+// that only comments mention, such as those of distributions, are in testdata/searches.txt. Each test requires a
+// minimum number of names, so that it fails if its pattern no longer finds them.
 
 // findInLogSources returns the first group of each match of pattern in the packages that find and read logs.
 func findInLogSources(t *testing.T, pattern string) (found []string) {

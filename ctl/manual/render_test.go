@@ -10,6 +10,7 @@ import (
 	"github.com/mxshield/mxshield/ctl/internal/screen"
 )
 
+// sgrRE matches the escape sequences that switch bold type on and off.
 var sgrRE = regexp.MustCompile("\x1b\\[1?m")
 
 func TestTerminalRendersMarkdownElements(t *testing.T) {
@@ -66,9 +67,10 @@ x
 `
 
 	// Angle brackets stand for bold type.
-	got := strings.NewReplacer(sgrBold, "<", sgrReset, ">").Replace(p.Terminal(42))
+	const width = 42
+	got := strings.NewReplacer(sgrBold, "<", sgrReset, ">").Replace(p.Terminal(width))
 	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("Terminal(42) mismatch (-want +got):\n%s", diff)
+		t.Errorf("Terminal(%d) mismatch (-want +got):\n%s", width, diff)
 	}
 }
 

@@ -105,6 +105,8 @@ func TestFindMatchesPhrasesAndRowNames(t *testing.T) {
 	}
 }
 
+// Each line of testdata/searches.txt has the form "topic topic: search; search". Each search must lead to one of the
+// topics.
 func TestFindRanksExpectedPageFirst(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
@@ -144,6 +146,7 @@ func TestKeywordsBelongToPages(t *testing.T) {
 	}
 }
 
+// A search for a config key, metric, flag, route or warning must lead to the reference page that defines it.
 func TestFindRanksDefinitionFirst(t *testing.T) {
 	// Each pattern matches the name at the start of a table row.
 	patternsByTopic := map[string]string{
@@ -165,7 +168,7 @@ func TestFindRanksDefinitionFirst(t *testing.T) {
 
 		const sampleEvery = 5 // keeps the test fast
 		for sample := range slices.Chunk(rows, sampleEvery) {
-			name := sample[0][1]
+			name := sample[0][1] // the pattern's group in the first row of the chunk
 			if got := firstTopics(manual, name, 1); !slices.Contains(got, topic) {
 				t.Errorf("find(%q): the first result is %q, want %q", name, got, topic)
 			}

@@ -14,7 +14,7 @@ import (
 )
 
 // TestOnlyReadOnlyCommandsAcceptHostNames checks that queries expand a host name to its addresses, and that commands
-// that make changes reject it.
+// that make changes reject it. The fake resolver knows only mail.example.org.
 func TestOnlyReadOnlyCommandsAcceptHostNames(t *testing.T) {
 	var output bytes.Buffer
 	c := &ctl{
@@ -47,6 +47,7 @@ func TestOnlyReadOnlyCommandsAcceptHostNames(t *testing.T) {
 		t.Errorf("resolveNames printed %q, want %q", &output, want)
 	}
 
+	// A query fails for a name that does not resolve.
 	for _, unknown := range []string{"mail.example.net", "x.y"} {
 		got, err := c.resolveNames(t.Context(), []string{unknown})
 		if err == nil || hint.Of(err) == "" {
@@ -64,10 +65,12 @@ func TestOnlyReadOnlyCommandsAcceptHostNames(t *testing.T) {
 		t.Errorf("requireAddrs(%q) = %q, want %q", args, got, want)
 	}
 
+	// For a name, its hint suggests the command with the addresses, or else a diagnosis.
 	_, err = c.requireAddrs(t.Context(), "unblock", []string{"mail.example.org"})
 	if want := "mxshieldctl unblock 192.0.2.7 2001:db8::7`"; !strings.HasSuffix(hint.Of(err), want) {
 		t.Errorf("a resolvable name gives the error %v with the hint %q, want the suffix %q", err, hint.Of(err), want)
 	}
+
 	_, err = c.requireAddrs(t.Context(), "unblock", []string{"x.y"})
 	if want := "run `mxshieldctl why x.y`"; !strings.HasPrefix(hint.Of(err), want) {
 		t.Errorf("an unknown name gives the error %v with the hint %q, want the prefix %q", err, hint.Of(err), want)

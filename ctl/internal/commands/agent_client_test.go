@@ -4,54 +4,71 @@ import (
 	"context"
 	"net"
 	"net/http"
-	"os"
 	"path/filepath"
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// TestClientWaitsForStartingAgent checks that a command waits for an agent that is restarting because of a reload.
-func TestClientWaitsForStartingAgent(t *testing.T) {
-	dir := t.TempDir()
-	defer func(path string) { serviceSocket = path }(serviceSocket)
-	serviceSocket = filepath.Join(dir, "control.sock")
-	a := &agentClient{socket: serviceSocket, client: control.NewClient(serviceSocket, slowRequestTimeout)}
+// newServiceClient returns a client for a socket in dir, which counts as that of the systemd service during the test.
+func newServiceClient(t *testing.T, dir string) *agentClient {
+	original := serviceSocket
+	t.Cleanup(func() { serviceSocket = original })
 
-	attempts := 0
-	send := func(ctx context.Context, c *control.Client) error {
-		attempts++
-		if attempts == 2 { // The socket appears only for the second attempt.
-			l, err := net.Listen("unix", serviceSocket)
-			if err != nil {
-				t.Fatal(err)
-			}
-			s := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-				_, _ = w.Write([]byte("{}"))
-			})}
-			go func() { _ = s.Serve(l) }()
-			t.Cleanup(func() { s.Close() })
-		}
-		return c.Get(ctx, "/v1/status", nil, new(struct{}))
+	serviceSocket = filepath.Join(dir, "control.sock")
+	return &agentClient{socket: serviceSocket, client: control.NewClient(serviceSocket, slowRequestTimeout)}
+}
+
+// serveEmptyResponses answers every request on a new socket with an empty JSON object, until the test ends.
+func serveEmptyResponses(t *testing.T, socket string) {
+	t.Helper()
+	l, err := net.Listen("unix", socket)
+	if err != nil {
+		t.Fatal(err)
 	}
 
-	if err := a.sendWithRetry(t.Context(), send); err != nil {
+	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		_, _ = w.Write([]byte("{}"))
+	})}
+	go func() { _ = server.Serve(l) }()
+	t.Cleanup(func() { server.Close() })
+}
+
+// While the agent restarts because of a reload, its directory exists but its socket does not. A command must wait.
+func TestClientWaitsForStartingAgent(t *testing.T) {
+	client := newServiceClient(t, t.TempDir())
+
+	attempts := 0
+	err := client.sendWithRetry(t.Context(), func(ctx context.Context, c *control.Client) error {
+		attempts++
+		if attempts == 2 {
+			serveEmptyResponses(t, client.socket)
+		}
+		return c.Get(ctx, "/v1/status", nil, new(struct{}))
+	})
+
+	if err != nil {
 		t.Errorf("request to a starting agent: %v", err)
 	}
 	if attempts != 2 {
 		t.Errorf("request to a starting agent took %d attempts, want 2", attempts)
 	}
+}
 
-	// A stopped agent has no socket directory, so the client must not retry.
-	if err := os.RemoveAll(dir); err != nil {
-		t.Fatal(err)
-	}
-	const earlier = 2 // so that send does not create the socket again
-	attempts = earlier
-	if err := a.sendWithRetry(t.Context(), send); err == nil {
+// A stopped agent has no socket directory, so a command must fail at once.
+func TestClientDoesNotWaitForStoppedAgent(t *testing.T) {
+	client := newServiceClient(t, filepath.Join(t.TempDir(), "missing"))
+
+	attempts := 0
+	err := client.sendWithRetry(t.Context(), func(ctx context.Context, c *control.Client) error {
+		attempts++
+		return c.Get(ctx, "/v1/status", nil, new(struct{}))
+	})
+
+	if err == nil {
 		t.Error("request to a stopped agent succeeded, want an error")
 	}
-	if got := attempts - earlier; got != 1 {
-		t.Errorf("request to a stopped agent took %d attempts, want 1", got)
+	if attempts != 1 {
+		t.Errorf("request to a stopped agent took %d attempts, want 1", attempts)
 	}
 }

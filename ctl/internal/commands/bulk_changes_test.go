@@ -11,6 +11,7 @@ import (
 // TestFeedNameIsUniqueForStandardInput checks that a list from standard input gets a new feed name, whereas a file
 // always maps to the same name.
 func TestFeedNameIsUniqueForStandardInput(t *testing.T) {
+	// name returns the feed name for the values of the flags --file and --name.
 	name := func(file, given string) string {
 		f := flag.NewFlagSet("block", flag.ContinueOnError)
 		f.String("file", file, "")

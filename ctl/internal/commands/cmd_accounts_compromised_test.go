@@ -61,8 +61,9 @@ func TestQuoteShellOperand(t *testing.T) {
 // TestRemediationMatchesSenderType checks that a password change is suggested only for logins, and that script paths
 // from the log are shell-quoted.
 func TestRemediationMatchesSenderType(t *testing.T) {
+	const login = "" // the sender type of an ordinary account
 	for _, tt := range []struct{ senderType, script, want string }{
-		{"", "", "change its password"},
+		{login, "", "change its password"},
 		{control.OfMachine, "", "from that host"},
 		{control.OfProgram, "", "web form"},
 		{control.OfProgram, "contact.php", "find the script contact.php"},
@@ -80,7 +81,7 @@ func TestRemediationMatchesSenderType(t *testing.T) {
 			t.Fatalf("%s = %q, want 3 steps", what, steps)
 		}
 		wantContains(t, what, steps[0], tt.want)
-		if isLogin := tt.senderType == ""; isLogin {
+		if tt.senderType == login {
 			wantContains(t, what, steps[0], "password")
 		} else {
 			wantLacks(t, what, steps[0], "password")
@@ -100,7 +101,7 @@ func TestAccountsShowLockState(t *testing.T) {
 		accounts := compromisedAccount("anna", now)
 		incident := &accounts.Accounts[0].Cases[0]
 		incident.Locks = []control.AccountLock{{Login: "anna", State: tt.state, Time: now}}
-		incident.Done = tt.state == control.LockUnlockFailed
+		incident.Done = tt.state == control.LockUnlockFailed // an account is unlocked when its incident is closed
 
 		var list, details strings.Builder
 		printAccounts(&terminal{out: &list}, &accounts)

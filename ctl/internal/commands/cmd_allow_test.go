@@ -3,6 +3,7 @@ package commands
 import (
 	"bytes"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 
@@ -23,29 +24,41 @@ func TestPrintAllowsListsManualEntriesFirst(t *testing.T) {
 			{Rule: "host:hand.example", By: "alice"},
 		},
 	}
-	never := []block.Never{
-		{Prefix: netip.MustParsePrefix("127.0.0.0/8"), Rule: "loopback"},
-		{Prefix: netip.MustParsePrefix("192.0.2.0/24"), Config: true},
-	}
+	loopback := block.Never{Prefix: netip.MustParsePrefix("127.0.0.0/8"), Rule: "loopback"}
+	configured := block.Never{Prefix: netip.MustParsePrefix("192.0.2.0/24"), Config: true}
 
-	for all, want := range map[bool]string{
-		false: "host:hand.example spf:config.example 192.0.2.0/24 2",
-		true:  "host:hand.example spf:config.example 192.0.2.0/24 spf:big.example spf:large.example 127.0.0.0/8",
+	for _, tt := range []struct {
+		all      bool
+		networks []block.Never
+		want     []string // the first word of each line below the header
+	}{
+		{
+			all:      false,
+			networks: []block.Never{configured},
+			want: []string{
+				"host:hand.example", "spf:config.example", "192.0.2.0/24",
+				"2", // the summary starts with the number of providers
+			},
+		},
+		{
+			all:      true,
+			networks: []block.Never{loopback, configured},
+			want: []string{
+				"host:hand.example", "spf:config.example", "192.0.2.0/24",
+				"spf:big.example", "spf:large.example", "127.0.0.0/8",
+			},
+		},
 	} {
 		var out bytes.Buffer
-		config := never
-		if !all {
-			config = never[1:]
-		}
+		printAllows(newTerminal(&out, &out), &status, nil, tt.networks, tt.all)
 
-		printAllows(newTerminal(&out, &out), &status, nil, config, all)
-
-		var firstWords []string
-		for line := range strings.Lines(out.String()) {
-			firstWords = append(firstWords, strings.Fields(line)[0])
+		_, rows, _ := strings.Cut(out.String(), "\n")
+		var got []string
+		for row := range strings.Lines(rows) {
+			got = append(got, strings.Fields(row)[0])
 		}
-		if got := strings.Join(firstWords[1:], " "); got != want {
-			t.Errorf("with --all=%t, the lines begin with %q, want %q; output:\n%s", all, got, want, &out)
+		if !slices.Equal(got, tt.want) {
+			t.Errorf("with --all=%t, the lines begin with %q, want %q; output:\n%s", tt.all, got, tt.want, &out)
 		}
 	}
 }

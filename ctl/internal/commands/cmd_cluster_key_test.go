@@ -11,7 +11,7 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-// runKeyNew runs `cluster key new` without an agent, and returns the exit code and standard error.
+// runKeyNew runs `cluster key new` without an agent, with out as standard output. It returns standard error.
 func runKeyNew(t *testing.T, out *os.File, args ...string) (code int, output string) {
 	t.Helper()
 	var stderr bytes.Buffer
@@ -112,51 +112,63 @@ func wantMode(t *testing.T, path string, want os.FileMode) {
 // TestKeyNewRejectsExposedOutputFile checks that a key is written to redirected output only if no other user can have
 // the file open.
 func TestKeyNewRejectsExposedOutputFile(t *testing.T) {
-	for mode, want := range map[os.FileMode]int{
-		0o600: exitOK, 0o400: exitOK,
-		0o644: exitRejected, 0o620: exitRejected, 0o604: exitRejected,
-	} {
-		path := filepath.Join(t.TempDir(), "cluster.key")
-		f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY, mode)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := f.Chmod(mode); err != nil { // OpenFile's mode is reduced by the umask.
-			t.Fatal(err)
-		}
+	for _, mode := range []os.FileMode{0o644, 0o620, 0o604} {
+		f := createOutputFile(t, mode)
+		path := f.Name()
 
 		code, output := runKeyNew(t, f)
-		f.Close()
 
-		switch {
-		case code != want:
-			t.Errorf("output file with mode %o: exit %d with %q, want exit %d", mode, code, output, want)
-		case code == exitOK:
-			readValidKey(t, path)
-		default:
-			wantContains(t, "error", output, "rm "+path+"; mxshieldctl cluster key new "+path)
-			wantMode(t, path, mode)
-			if text, err := os.ReadFile(path); err != nil || len(text) > 0 {
-				t.Errorf("reading the output file with mode %o returned %q, %v; want it empty", mode, text, err)
-			}
+		if code != exitRejected {
+			t.Errorf("output file with mode %o: exit %d with %q, want exit %d", mode, code, output, exitRejected)
+		}
+		wantContains(t, "error", output, "rm "+path+"; mxshieldctl cluster key new "+path)
+		wantMode(t, path, mode)
+		if text, err := os.ReadFile(path); err != nil || len(text) > 0 {
+			t.Errorf("reading the output file with mode %o returned %q, %v; want it empty", mode, text, err)
 		}
 	}
+}
 
-	// A file of another user is exposed whatever its mode.
-	testenv.Require(t, testenv.Root)
-	path := filepath.Join(t.TempDir(), "cluster.key")
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY, 0o600)
-	if err != nil {
-		t.Fatal(err)
+func TestKeyNewWritesToPrivateOutputFile(t *testing.T) {
+	for _, mode := range []os.FileMode{0o600, 0o400} {
+		f := createOutputFile(t, mode)
+
+		code, output := runKeyNew(t, f)
+
+		if code != exitOK {
+			t.Fatalf("output file with mode %o: exit %d with %q, want success", mode, code, output)
+		}
+		readValidKey(t, f.Name())
 	}
-	defer f.Close()
+}
+
+// A file of another user is exposed whatever its mode.
+func TestKeyNewRejectsOutputFileOfAnotherUser(t *testing.T) {
+	testenv.Require(t, testenv.Root)
+	f := createOutputFile(t, 0o600)
 	if err := f.Chown(nobodyID, nobodyID); err != nil {
 		t.Fatal(err)
 	}
 
 	code, output := runKeyNew(t, f)
+
 	if code != exitRejected {
 		t.Errorf("output file of another user: exit %d, want %d", code, exitRejected)
 	}
 	wantContains(t, "error for another user's file", output, "is owned by")
+}
+
+// createOutputFile opens a new file with the given mode, as a shell does for a redirection.
+func createOutputFile(t *testing.T, mode os.FileMode) *os.File {
+	t.Helper()
+	f, err := os.OpenFile(filepath.Join(t.TempDir(), "cluster.key"), os.O_CREATE|os.O_WRONLY, mode)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { f.Close() })
+
+	if err := f.Chmod(mode); err != nil { // OpenFile's mode is reduced by the umask.
+		t.Fatal(err)
+	}
+	return f
 }

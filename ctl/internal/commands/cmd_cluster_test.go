@@ -8,11 +8,11 @@ import (
 )
 
 func TestPeersReportsMissingEncryptionOnlyForOpenPort(t *testing.T) {
-	for addr, want := range map[string]bool{"": false, "127.0.0.1:7946": true} {
-		var out strings.Builder
-		printPeers(&terminal{out: &out}, &control.Peers{Clustered: true, Addr: addr})
-		if got := strings.Contains(out.String(), "not encrypted"); got != want {
-			t.Errorf("with the address %q, the output says \"not encrypted\": %t, want %t:\n%s", addr, got, want, &out)
-		}
-	}
+	var open strings.Builder
+	printPeers(&terminal{out: &open}, &control.Peers{Clustered: true, Addr: "127.0.0.1:7946"})
+	wantContains(t, "output with an open port", open.String(), "not encrypted")
+
+	var closed strings.Builder
+	printPeers(&terminal{out: &closed}, &control.Peers{Clustered: true})
+	wantLacks(t, "output without a port", closed.String(), "not encrypted")
 }

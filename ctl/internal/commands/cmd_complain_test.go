@@ -41,12 +41,14 @@ type overloadedListener struct {
 }
 
 func (l *overloadedListener) Accept() (net.Conn, error) {
-	c, err := l.Listener.Accept()
-	for ; err == nil && l.remainingDrops > 0; l.remainingDrops-- {
+	for {
+		c, err := l.Listener.Accept()
+		if err != nil || l.remainingDrops == 0 {
+			return c, err
+		}
 		c.Close()
-		c, err = l.Listener.Accept()
+		l.remainingDrops--
 	}
-	return c, err
 }
 
 // TestComplainRetriesDroppedConnections checks that no complaint is lost when a user moves hundreds of messages to Junk
@@ -54,14 +56,18 @@ func (l *overloadedListener) Accept() (net.Conn, error) {
 func TestComplainRetriesDroppedConnections(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "sock")
 	mail := filepath.Join(t.TempDir(), "mail")
-	if err := os.WriteFile(mail, bytes.Repeat([]byte("Subject: spam\n"), 1<<15), 0o600); err != nil {
+	largeMessage := bytes.Repeat([]byte("Subject: spam\n"), 1<<15)
+	if err := os.WriteFile(mail, largeMessage, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	l, err := control.Listen(socket)
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(startServer(t, newControlServer(newFakeAgent()), &overloadedListener{Listener: l, remainingDrops: 3}))
+	overloaded := &overloadedListener{Listener: l, remainingDrops: 3}
+	stop := startServer(t, newControlServer(newFakeAgent()), overloaded)
+	defer stop()
 
 	got := runCtl(t, "--socket", socket, "complain", "--later", mail)
 

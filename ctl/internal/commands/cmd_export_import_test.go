@@ -5,7 +5,15 @@ import (
 	"testing"
 )
 
+// importError returns the error from importing text.
+func importError(text string) error {
+	const skipKnown = false
+	_, err := convertExportToOrders(strings.NewReader(text), skipKnown)
+	return err
+}
+
 func TestImportErrorsDescribeTheFile(t *testing.T) {
+	// Each invalid entry follows a valid one, which has a byte order mark and a Windows line end.
 	const valid = "\ufeff" + `{"kind":"block","prefix":"192.0.2.7/32"}` + "\r\n"
 	for text, want := range map[string]string{
 		`[{"ip":"192.0.2.7"}]`:                  "found a JSON array, but an export has one JSON object per line",
@@ -17,7 +25,7 @@ func TestImportErrorsDescribeTheFile(t *testing.T) {
 		`{"ip":"192.0.2.7"}`:                    "not a block or an allowlist entry",
 	} {
 		want = "entry 2: " + want
-		_, err := convertExportToOrders(strings.NewReader(valid+text), false)
+		err := importError(valid + text)
 		if err == nil || err.Error() != want {
 			t.Errorf("importing %s returned %v, want %s", text, err, want)
 		}
@@ -27,7 +35,7 @@ func TestImportErrorsDescribeTheFile(t *testing.T) {
 func TestImportRejectsOverlongEntry(t *testing.T) {
 	text := `{"kind":"block","reason":"` + strings.Repeat("x", 2<<20)
 
-	_, err := convertExportToOrders(strings.NewReader(text), false)
+	err := importError(text)
 
 	const want = "entry 1: a JSON value is larger than the limit of 1 MB"
 	if err == nil || err.Error() != want {

@@ -48,7 +48,7 @@ func TestFeedOutputShowsExemptSendersAndErrors(t *testing.T) {
 		"the server returned 404 Not Found; next attempt at ")
 
 	// The status command reports the other details as warnings.
-	wantContains(t, "status", statusText(&control.Status{Feeds: feeds, Now: now}, false),
+	wantContains(t, "status", shortStatus(&control.Status{Feeds: feeds, Now: now}),
 		"bad, 500 prefixes, checked 3h ago, 14 clients with mail credit exempt",
 		"the server returned 404 Not Found; next attempt at ")
 }

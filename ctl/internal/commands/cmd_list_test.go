@@ -7,6 +7,8 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
+// The list command translates the rule names in a reason into words, and watch keeps them. Both leave a feed's name
+// alone, and quote any other text, even if it is spelled like the rule "spam".
 func TestOnlyRulesAreDescribedInWords(t *testing.T) {
 	for _, tt := range []struct {
 		cause                   block.Cause

@@ -45,8 +45,7 @@ func headingAnchors(text string) (anchors []string) {
 	return anchors
 }
 
-// TestDocLinksResolve checks that every link in the README and the manual has a target, and that every topic named in
-// the sample config exists.
+// TestDocLinksResolve checks that every link in the README and the manual has a target.
 func TestDocLinksResolve(t *testing.T) {
 	docs := readDocs(t)
 
@@ -67,17 +66,22 @@ func TestDocLinksResolve(t *testing.T) {
 				continue
 			}
 
+			// A link from the README reaches the manual by another path than the one that docs has as its key.
 			target := docs[strings.Replace(to, "../../../ctl/", "../../", 1)]
 			if anchor != "" && !slices.Contains(headingAnchors(target), anchor) {
 				t.Errorf("%s has a broken link: %s has no heading %s", from, to, anchor)
 			}
 		}
 	}
+}
 
+func TestSampleConfigRefersToExistingTopics(t *testing.T) {
+	docs := readDocs(t)
 	sample, err := os.ReadFile("../../manual/mxshield.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	reference := regexp.MustCompile("`mxshieldctl manual ([a-z0-9-]+)`")
 	for _, match := range reference.FindAllStringSubmatch(string(sample), -1) {
 		if topic := match[1]; docs["../../manual/"+topic+".md"] == "" {

@@ -2,6 +2,7 @@ package commands
 
 import (
 	"bytes"
+	"fmt"
 	"net/netip"
 	"strings"
 	"testing"
@@ -12,15 +13,18 @@ import (
 // TestReputationSummarizesUnlistedAddresses checks that, with thousands of own addresses, only the listed ones get a
 // row.
 func TestReputationSummarizesUnlistedAddresses(t *testing.T) {
+	const total, checked = 4096, 4000
+	listed := netip.MustParseAddr("198.18.0.7")
+
 	reputation := control.Reputation{}
 	addr := netip.MustParseAddr("198.18.0.0")
-	for i := range 4096 {
+	for i := range total {
 		own := control.OwnAddress{Address: addr}
-		if i < 4000 {
+		if i < checked {
 			own.Asked = fixedNow
 			own.Lists = []control.OwnListStatus{{ListAnswer: control.ListAnswer{Zone: "bl.example.net", Says: "clean"}}}
 		}
-		if i == 7 {
+		if addr == listed {
 			own.Lists[0].Says = "listed"
 		}
 		reputation.Own = append(reputation.Own, own)
@@ -28,10 +32,12 @@ func TestReputationSummarizesUnlistedAddresses(t *testing.T) {
 	}
 
 	var out bytes.Buffer
-	printReputation(newTerminal(&out, &out), &reputation, false)
+	const showAllDNSBLs = false
+	printReputation(newTerminal(&out, &out), &reputation, showAllDNSBLs)
 
 	if lines := strings.Count(out.String(), "\n"); lines != 3 {
 		t.Errorf("the output has %d lines, want a header, one row and a summary:\n%s", lines, &out)
 	}
-	wantContains(t, "output", out.String(), "198.18.0.7", "3999 other IP addresses not listed, 96 not checked yet")
+	summary := fmt.Sprintf("%d other IP addresses not listed, %d not checked yet", checked-1, total-checked)
+	wantContains(t, "output", out.String(), listed.String(), summary)
 }

@@ -11,14 +11,18 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
+// NRPE, which runs checks for Nagios, gives up after ten seconds. The check must report a hung agent before that.
 func TestHealthCheckReportsHungAgentBeforeNRPETimeout(t *testing.T) {
 	const nrpeTimeout = 10 * time.Second
 	if healthCheckTimeout >= nrpeTimeout {
 		t.Errorf("the timeout is %v, want less than %v", healthCheckTimeout, nrpeTimeout)
 	}
+
+	// Shorten the timeout, so that the test need not wait for it.
 	defer func(d time.Duration) { healthCheckTimeout = d }(healthCheckTimeout)
 	healthCheckTimeout = time.Nanosecond
 
+	// The kernel accepts connections to this socket, but nothing responds.
 	hung, err := net.Listen("unix", filepath.Join(t.TempDir(), "sock"))
 	if err != nil {
 		t.Fatal(err)

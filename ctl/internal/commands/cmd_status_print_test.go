@@ -54,14 +54,17 @@ func typicalStatus() *control.Status {
 	}
 	s.AttachNotes = s.Notes
 
-	for i := range 15 {
-		s.Senders = append(s.Senders, control.Sender{Preset: true, Ranges: 1})
-		if i > 0 {
-			s.Senders[i].Error = "timeout"
-		}
+	// Of 15 large providers, the DNS lookup has failed for all but one.
+	s.Senders = []control.Sender{{Preset: true, Ranges: 1}}
+	for range 14 {
+		s.Senders = append(s.Senders, control.Sender{Preset: true, Ranges: 1, Error: "timeout"})
 	}
 	return s
 }
+
+// shortStatus and longStatus return what the status command prints without and with --long.
+func shortStatus(s *control.Status) string { return statusText(s, false) }
+func longStatus(s *control.Status) string  { return statusText(s, true) }
 
 func statusText(s *control.Status, long bool) string {
 	var out bytes.Buffer
@@ -86,13 +89,13 @@ cluster      1 of 1 peer reachable; in sync
 hook         account_hook /usr/local/bin/lock-account, ran 1 time
 notify       command /usr/local/bin/page, ran 2 times
 `
-	if diff := cmp.Diff(want, statusText(typicalStatus(), false)); diff != "" {
+	if diff := cmp.Diff(want, shortStatus(typicalStatus())); diff != "" {
 		t.Errorf("status of a typical host mismatch (-want +got):\n%s", diff)
 	}
 }
 
 func TestLongStatusShowsInternals(t *testing.T) {
-	got := statusText(typicalStatus(), true)
+	got := longStatus(typicalStatus())
 	wantContains(t, "long status", got,
 		"pid 7", "attach mode tcx", "no native XDP", "pass_not_ip", "state.db", "127.0.0.1:53, ok, 3 ms",
 		"rate limit", "none; 2 known senders exempt", "on, 0 sent", "for 3d, repeat offenders for up to 7d")
@@ -108,7 +111,7 @@ func TestShortStatusShowsProblems(t *testing.T) {
 		control.Input{ID: "file:/broken.log", Of: "file:/*.log", State: "following", LastError: "permission denied"})
 	s.Warnings = []string{"the disk is full"}
 
-	got := statusText(s, false)
+	got := shortStatus(s)
 
 	wantContains(t, "status", got, "DOWN: timeout", "0 of 1 peer reachable\n", "/broken.log",
 		"WARNING      the disk is full\nhint         see `mxshieldctl manual warnings`")
@@ -118,5 +121,5 @@ func TestShortStatusShowsProblems(t *testing.T) {
 func TestStatusShowsUnsharedBlocks(t *testing.T) {
 	s := typicalStatus()
 	s.Cluster.Unshared = true
-	wantContains(t, "status", statusText(s, false), "cluster.share_blocks: false")
+	wantContains(t, "status", shortStatus(s), "cluster.share_blocks: false")
 }

@@ -24,10 +24,12 @@ type floodedAgent struct {
 	requestCount atomic.Int64
 }
 
+// now advances by one second with each call of Top.
 func (a *floodedAgent) now() time.Time {
 	return fixedNow.Add(time.Duration(a.requestCount.Load()) * time.Second)
 }
 
+// Top returns eight blocked sources. The nth has 1/n of the first one's rate and drops.
 func (a *floodedAgent) Top(limit int) (control.Top, error) {
 	a.requestCount.Add(1)
 	top := control.Top{Now: a.now(), SampleEvery: 1024, Reasons: map[string]float64{"drop_exact": 3000}}
@@ -51,6 +53,8 @@ func (a *floodedAgent) Top(limit int) (control.Top, error) {
 	return top, nil
 }
 
+// Live reports 8000 dropped packets per second. Of the newest blocks, number i is for 198.19.0.i, is i minutes old and
+// has dropped i packets. Number 1 has a long address and a hostile reason instead, and number 2 is permanent.
 func (a *floodedAgent) Live(newest int) control.Live {
 	live := control.Live{
 		Node:    "mx1",
@@ -185,7 +189,8 @@ func TestTopRequiresTicketFromHelpdesk(t *testing.T) {
 	}
 	server := newControlServer(agent)
 	server.Limit(socket.Rights)
-	defer startServer(t, server, l)()
+	stop := startServer(t, server, l)
+	defer stop()
 
 	pane := newTmuxPane(t, 100, 24, "MXSHIELD_SOCKET="+socket.Path)
 	pane.sendKeys("mxshieldctl top", "Enter")
@@ -230,6 +235,8 @@ func TestTopRequiresTicketFromHelpdesk(t *testing.T) {
 // TestTopRestoresTerminalOnExit checks that the terminal settings and the scrollback are intact however top exits.
 func TestTopRestoresTerminalOnExit(t *testing.T) {
 	pane := newTmuxPane(t, 80, 24, "MXSHIELD_SOCKET="+serveAgent(t, &floodedAgent{fakeAgent: newFakeAgent()}))
+
+	// settings returns the output of stty and the terminal's modes. It echoes name in upper case to mark the end.
 	settings := func(name string) string {
 		t.Helper()
 		pane.sendKeys("clear; stty -g; echo "+name+" | tr a-z A-Z", "Enter")
@@ -369,24 +376,29 @@ func TestTopSelectionFollowsSource(t *testing.T) {
 	first := control.Top{Now: fixedNow, Live: &live}
 	second := first
 	second.Talkers = []control.Talker{{Source: netip.MustParsePrefix("203.0.113.9/32")}}
-	selected := func(p *topPage, answer *control.Top) string {
-		p.update(answer, fixedNow)
+	// selected shows a response on the page, and returns the source that is then selected.
+	selected := func(p *topPage, response *control.Top) string {
+		p.update(response, fixedNow)
 		p.draw(80, 24, fixedNow)
 		return p.rows[p.selectedRow].prefix.String()
 	}
+	const oldFirstRow, newFirstRow = "198.19.0.0/32", "203.0.113.9/32"
 
-	for key, want := range map[screen.Key]string{0: "203.0.113.9/32", 'w': "198.19.0.0/32"} {
-		p := topPage{}
-		if got := selected(&p, &first); got != "198.19.0.0/32" {
-			t.Errorf("the initial selection is %s, want 198.19.0.0/32", got)
-		}
+	// Until a key is pressed, the first row is selected.
+	var untouched topPage
+	if got := selected(&untouched, &first); got != oldFirstRow {
+		t.Errorf("the initial selection is %s, want %s", got, oldFirstRow)
+	}
+	if got := selected(&untouched, &second); got != newFirstRow {
+		t.Errorf("after a new first row, the selection is %s, want %s", got, newFirstRow)
+	}
 
-		if key != 0 {
-			p.handleKey(key, 24)
-		}
-		if got := selected(&p, &second); got != want {
-			t.Errorf("after the key %q and a new first row, the selection is %s, want %s", rune(key), got, want)
-		}
+	// After a key, the selection stays with its source.
+	var touched topPage
+	selected(&touched, &first)
+	touched.handleKey('w', 24)
+	if got := selected(&touched, &second); got != oldFirstRow {
+		t.Errorf("after a key and a new first row, the selection is %s, want %s", got, oldFirstRow)
 	}
 }
 
@@ -398,8 +410,9 @@ func TestTopPageFillsScreenHeight(t *testing.T) {
 	busy, _ := a.Top(10)
 	live := a.Live(100)
 	busy.Live = &live
+	hostile := newHostileValue[control.Top]().(*control.Top)
 
-	for _, answer := range []*control.Top{&empty, &busy, newHostileValue[control.Top]().(*control.Top)} {
+	for _, answer := range []*control.Top{&empty, &busy, hostile} {
 		p := topPage{}
 		p.update(answer, fixedNow)
 		for height := 1; height < 60; height++ {

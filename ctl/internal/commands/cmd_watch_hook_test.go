@@ -10,6 +10,7 @@ import (
 	"time"
 )
 
+// The hook never reads its input. It exits with status 7 once a file exists, which only the report of a stall creates.
 func TestHookThatDoesNotReadIsReported(t *testing.T) {
 	release := filepath.Join(t.TempDir(), "release")
 	h := watchHook{
@@ -34,10 +35,11 @@ func TestHookThatDoesNotReadIsReported(t *testing.T) {
 // TestHookThatExitsEarlyIsAnError checks that the hook's exit status is reported even though the write to its input
 // fails first.
 func TestHookThatExitsEarlyIsAnError(t *testing.T) {
+	// The hook closes its input at once, and exits a little later.
 	h := watchHook{args: []string{"sh", "-c", "exec <&-; sleep 0.1; exit 3"}, stallTimeout: time.Hour}
 
 	err := h.run(t.Context(), func(_ context.Context, to io.Writer) error {
-		_, err := to.Write(make([]byte, 4<<20))
+		_, err := to.Write(make([]byte, 4<<20)) // more than a pipe can hold
 		return err
 	})
 

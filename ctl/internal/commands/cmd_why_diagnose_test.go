@@ -56,7 +56,7 @@ func (fa *fakeAgent) Ask(_ context.Context, text string) (control.Answer, error)
 
 // TestWhyEscapesUntrustedDiagnosis checks that untrusted text from bounces and logs is escaped in the output of why.
 func TestWhyEscapesUntrustedDiagnosis(t *testing.T) {
-	socket := serveHostileAgent(t, false)
+	socket := serveHostileAgent(t)
 	for _, format := range []string{"table", "json"} {
 		got := runCtl(t, "--socket", socket, "-o", format, "why", "news@partner.example")
 

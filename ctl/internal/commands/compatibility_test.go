@@ -30,7 +30,7 @@ func TestFlagsAndJSONFieldsStayCompatible(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	now := collectCLISurface(t, serveHostileAgent(t, false))
+	now := collectCLISurface(t, serveHostileAgent(t))
 
 	for command, flags := range old.Flags {
 		for _, f := range flags {

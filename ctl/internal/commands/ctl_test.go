@@ -79,7 +79,7 @@ func setUpScript(t *testing.T, env *testscript.Env) error {
 	// This list is long enough to become a feed.
 	var long bytes.Buffer
 	for i := range feedThreshold + 1 {
-		fmt.Fprintf(&long, "198.18.%d.%d\n", i>>8, i&255)
+		fmt.Fprintf(&long, "198.18.%d.%d\n", i/256, i%256)
 	}
 	if err := os.WriteFile(filepath.Join(env.WorkDir, "long"), long.Bytes(), 0o600); err != nil {
 		return err

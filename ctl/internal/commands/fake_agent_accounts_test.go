@@ -8,8 +8,8 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// Accounts returns an account, anna, that is under a brute-force attack and whose old phone still tries an outdated
-// password.
+// Accounts returns two accounts. anna is under a brute-force attack, and her old phone still tries an outdated
+// password; berta has only such failures. The login "-rf", which looks like a flag, selects a compromised account.
 func (fa *fakeAgent) Accounts(login string) (control.Accounts, error) {
 	at := func(hour int) time.Time { return time.Date(2026, 12, 1, hour, 0, 0, 0, time.UTC) }
 	accounts := control.Accounts{Now: at(12), Days: 30, Known: 2}

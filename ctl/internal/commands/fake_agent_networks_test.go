@@ -12,6 +12,7 @@ import (
 
 // This file implements the fakeAgent's answers about networks and autonomous systems.
 
+// Groups divides 40 blocks with 900 drops by cause, AS or network. It has no data about countries.
 func (fa *fakeAgent) Groups(q block.Query, by, order string, limit int) (control.Groups, error) {
 	g := control.Groups{By: by, Groups: []control.Group{}, Blocks: 40, Drops: 900}
 	switch by {
@@ -48,6 +49,7 @@ func (fa *fakeAgent) Groups(q block.Query, by, order string, limit int) (control
 	return g, nil
 }
 
+// Writers reports two known senders for every AS, and for each network that contains 192.0.2.7.
 func (fa *fakeAgent) Writers(_ context.Context, selector control.NetworkSelector) (control.KnownSenders, error) {
 	known := control.KnownSenders{
 		Senders: 2,
@@ -65,6 +67,7 @@ func (fa *fakeAgent) Writers(_ context.Context, selector control.NetworkSelector
 	return known, nil
 }
 
+// BlockAS reports a feed of three prefixes, without changing the block table.
 func (fa *fakeAgent) BlockAS(_ string, as uint32, dur time.Duration, _ bool, _ string) (control.ASDone, error) {
 	f := control.FeedDone{Feed: block.FeedInfo{Name: "as64496", Until: fixedNow.Add(dur), Prefixes: 3, Known: 2}}
 	return control.ASDone{FeedDone: f, AS: as, Name: "Example Net"}, nil

@@ -26,6 +26,8 @@ type fakeAgent struct {
 
 var fixedNow = time.Date(2026, 11, 22, 12, 0, 0, 0, time.UTC)
 
+// newFakeAgent returns an agent that has allowlisted 203.0.113.0/24 in its config, and that blocked three sources for
+// 72 hours an hour ago.
 func newFakeAgent() *fakeAgent {
 	fa := &fakeAgent{table: block.New(block.Options{Origin: "mx1"})}
 	configured := block.Never{
@@ -145,6 +147,7 @@ func (fa *fakeAgent) Top(limit int) (control.Top, error) {
 	return top, nil
 }
 
+// Lookup returns every kind of DNSBL answer for an IPv4 address, and none for an IPv6 address.
 func (fa *fakeAgent) Lookup(_ context.Context, addr netip.Addr) (control.Lookup, error) {
 	if !addr.Is4() {
 		return control.Lookup{
@@ -192,6 +195,7 @@ func (fa *fakeAgent) Lookup(_ context.Context, addr netip.Addr) (control.Lookup,
 	}, nil
 }
 
+// Reputation returns three own addresses: one listed, one clean and one unchecked. For addr, it adds past listings.
 func (fa *fakeAgent) Reputation(addr netip.Addr, limit int) (control.Reputation, error) {
 	code := []netip.Addr{netip.MustParseAddr("127.0.0.4")}
 	listed := control.OwnListStatus{
@@ -285,6 +289,7 @@ func (fa *fakeAgent) List(q block.Query) control.List {
 	return l
 }
 
+// Why returns the block table's decision, with canned evidence if p is blocked.
 func (fa *fakeAgent) Why(p netip.Prefix) (control.Why, error) {
 	why := control.Why{
 		Prefix:   p,
@@ -415,6 +420,7 @@ func (fa *fakeAgent) RemoveFeed(_, name string) error {
 	return &control.Error{Status: http.StatusNotFound, Text: "unknown feed " + strconv.Quote(name)}
 }
 
+// Peers returns a cluster of this node, a suspended peer and an unreachable one.
 func (fa *fakeAgent) Peers() control.Peers {
 	return control.Peers{
 		Node:      "mx1",
@@ -466,6 +472,7 @@ func (fa *fakeAgent) Keys() ([]control.Key, error) {
 	}, nil
 }
 
+// ChangeKey echoes the request. It rejects the use of a key unless that is forced.
 func (fa *fakeAgent) ChangeKey(_ string, r control.KeyRequest) (string, error) {
 	if r.Do == "use" && !r.Force {
 		return "", &control.Error{
@@ -477,6 +484,7 @@ func (fa *fakeAgent) ChangeKey(_ string, r control.KeyRequest) (string, error) {
 	return fmt.Sprintf("%s %s%d bytes", r.Do, r.ID, len(r.Key)), nil
 }
 
+// ChangeOrigin echoes the request, and knows only the node mx2.
 func (fa *fakeAgent) ChangeOrigin(_ string, r control.OriginRequest) (string, error) {
 	if r.Node != "mx2" {
 		return "", &control.Error{

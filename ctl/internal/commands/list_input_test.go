@@ -16,7 +16,10 @@ import (
 func TestOpenListRejectsLargeFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "list")
 	for size, want := range map[int64]error{bounded.MaxInput: nil, bounded.MaxInput + 1: bounded.ErrTooLarge} {
-		if err := errors.Join(os.WriteFile(path, nil, 0o600), os.Truncate(path, size)); err != nil {
+		if err := os.WriteFile(path, nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.Truncate(path, size); err != nil { // extends the file without writing to it
 			t.Fatal(err)
 		}
 
@@ -30,6 +33,7 @@ func TestOpenListRejectsLargeFile(t *testing.T) {
 	}
 }
 
+// The input is read ahead in the background. If that has already failed, the first Read must return the error.
 func TestReadAheadReportsErrorsBeforeData(t *testing.T) {
 	text := strings.Repeat("192.0.2.7\n", 20_000)
 	for _, tt := range []struct {
@@ -45,7 +49,8 @@ func TestReadAheadReportsErrorsBeforeData(t *testing.T) {
 		{"failed read", iotest.TimeoutReader(strings.NewReader(text)), "", iotest.ErrTimeout},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			r := startReadAhead(io.NopCloser(tt.in), int64(len(text)))
+			limit := int64(len(text))
+			r := startReadAhead(io.NopCloser(tt.in), limit)
 			defer r.Close()
 			synctest.Wait()
 

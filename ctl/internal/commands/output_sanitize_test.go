@@ -11,6 +11,7 @@ import (
 	"reflect"
 	"regexp"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -91,15 +92,15 @@ func fillWithHostileText(v reflect.Value) {
 	}
 }
 
+// newHostileValue returns a *T that fillWithHostileText has filled.
 func newHostileValue[T any]() any {
 	v := new(T)
 	fillWithHostileText(reflect.ValueOf(v).Elem())
 	return v
 }
 
-// serveHostileAgent starts a fake agent that puts hostileText in every response. If reject is set, every response is an
-// error.
-func serveHostileAgent(t *testing.T, reject bool) (socket string) {
+// serveHostileAgent starts a fake agent that puts hostileText in every response.
+func serveHostileAgent(t *testing.T) (socket string) {
 	t.Helper()
 	responses := map[string]any{
 		"/v1/accounts":     newHostileValue[control.Accounts](),
@@ -133,21 +134,31 @@ func serveHostileAgent(t *testing.T, reject bool) (socket string) {
 		},
 	}
 
+	return serveJSON(t, http.StatusOK, func(path string) any {
+		if response, ok := responses[path]; ok {
+			return response
+		}
+		return newHostileValue[control.Done]()
+	})
+}
+
+// serveRejectingAgent starts a fake agent that rejects every request with hostileText.
+func serveRejectingAgent(t *testing.T) (socket string) {
+	t.Helper()
+	return serveJSON(t, http.StatusForbidden, func(string) any { return newHostileValue[control.Error]() })
+}
+
+// serveJSON answers each request on a new socket with status and the value that responseTo returns for its path.
+func serveJSON(t *testing.T, status int, responseTo func(path string) any) (socket string) {
+	t.Helper()
 	socket = filepath.Join(t.TempDir(), "sock")
 	l, err := net.Listen("unix", socket)
 	if err != nil {
 		t.Fatal(err)
 	}
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		response := responses[r.URL.Path]
-		if response == nil {
-			response = newHostileValue[control.Done]()
-		}
-		if reject {
-			response = newHostileValue[control.Error]()
-			w.WriteHeader(http.StatusForbidden)
-		}
-		if err := json.NewEncoder(w).Encode(response); err != nil {
+		w.WriteHeader(status)
+		if err := json.NewEncoder(w).Encode(responseTo(r.URL.Path)); err != nil {
 			t.Errorf("encoding the response to %s: %v", r.URL.Path, err)
 		}
 	})}
@@ -227,45 +238,58 @@ func leafCommands(list []*cli.Command) map[string]*cli.Command {
 	return all
 }
 
-// TestAllCommandsEscapeUntrustedText checks that untrusted names, reasons and errors can neither inject terminal
-// escapes nor forge output lines, and that JSON output keeps the original values.
-func TestAllCommandsEscapeUntrustedText(t *testing.T) {
-	arguments := commandArguments(t)
-	for _, reject := range []bool{false, true} {
-		socket := serveHostileAgent(t, reject)
-		for command := range leafCommands(newTestApp().Commands) {
-			if command == "web" { // The web command never exits.
-				continue
-			}
-			wantCode := exitOK
-			if reject && !needsNoAgent(command) && command != "off" { // off succeeds even if the agent rejects it.
-				wantCode = exitRejected
-			}
-
-			for _, format := range []string{"table", "json"} {
-				line := "-o " + format + " " + command + " " + arguments[command]
-				got := runCommandLine(t, socket, line)
-				// The off command pauses the watchers if the agent rejects the request.
-				if err := control.ResumeWatchers(socket); err != nil {
-					t.Fatal(err)
-				}
-
-				if got.code != wantCode {
-					t.Errorf("%s: exit %d with %q, want exit %d", line, got.code, got.stderr, wantCode)
-				}
-				if command != "completion" {
-					wantEscaped(t, line, got.stdout)
-					wantEscaped(t, line, got.stderr)
-				}
-				if !reject && !needsNoAgent(command) {
-					wantContains(t, line, got.stdout, hostileTextTrace)
-				}
-			}
-		}
+// runAndWantEscaped runs a command line, and checks its exit code and that hostileText has had no effect on its output.
+// It returns standard output.
+func runAndWantEscaped(t *testing.T, socket, line string, wantCode int) string {
+	t.Helper()
+	got := runCommandLine(t, socket, line)
+	// The off command pauses the watchers if the agent rejects the request.
+	if err := control.ResumeWatchers(socket); err != nil {
+		t.Fatal(err)
 	}
 
-	// JSON output decodes to the agent's response.
-	output := mustRunCtl(t, "--socket", serveHostileAgent(t, false), "status", "-o", "json")
+	if got.code != wantCode {
+		t.Errorf("%s: exit %d with %q, want exit %d", line, got.code, got.stderr, wantCode)
+	}
+	if !slices.Contains(strings.Fields(line), "completion") { // It prints a shell script.
+		wantEscaped(t, line, got.stdout)
+		wantEscaped(t, line, got.stderr)
+	}
+	return got.stdout
+}
+
+// TestAllCommandsEscapeUntrustedText checks that untrusted names, reasons and errors can neither inject terminal
+// escapes nor forge output lines.
+func TestAllCommandsEscapeUntrustedText(t *testing.T) {
+	arguments := commandArguments(t)
+	hostile := serveHostileAgent(t)
+	rejecting := serveRejectingAgent(t)
+
+	for command := range leafCommands(newTestApp().Commands) {
+		if command == "web" { // The web command never exits.
+			continue
+		}
+		codeIfRejected := exitRejected
+		if needsNoAgent(command) || command == "off" { // off succeeds even if the agent rejects it.
+			codeIfRejected = exitOK
+		}
+
+		for _, format := range []string{"table", "json"} {
+			line := "-o " + format + " " + command + " " + arguments[command]
+
+			output := runAndWantEscaped(t, hostile, line, exitOK)
+			if !needsNoAgent(command) {
+				wantContains(t, line, output, hostileTextTrace)
+			}
+
+			runAndWantEscaped(t, rejecting, line, codeIfRejected)
+		}
+	}
+}
+
+func TestJSONOutputKeepsUntrustedText(t *testing.T) {
+	output := mustRunCtl(t, "--socket", serveHostileAgent(t), "status", "-o", "json")
+
 	var status control.Status
 	if err := json.Unmarshal([]byte(output), &status); err != nil {
 		t.Fatalf("decoding the JSON status: %v", err)
@@ -274,8 +298,9 @@ func TestAllCommandsEscapeUntrustedText(t *testing.T) {
 	if diff := cmp.Diff(newHostileValue[control.Status](), &status, equateAddrs); diff != "" {
 		t.Errorf("JSON status mismatch (-want +got):\n%s", diff)
 	}
+}
 
-	// Error messages escape the arguments that they repeat.
+func TestErrorMessagesEscapeArguments(t *testing.T) {
 	for _, args := range [][]string{
 		{hostileText},
 		{"--" + hostileText},
@@ -296,7 +321,9 @@ func TestAllCommandsEscapeUntrustedText(t *testing.T) {
 // TestOutputUsesSingularForOne checks that no command prints a plural such as "1 warnings" when every count is 1.
 func TestOutputUsesSingularForOne(t *testing.T) {
 	arguments := commandArguments(t)
-	socket := serveHostileAgent(t, false)
+	socket := serveHostileAgent(t)
+
+	// This matches "1", an optional adjective, and a word that ends in a single s.
 	plural := regexp.MustCompile(`\b1 (?:(?:known|new|other|own|rotated) )?[a-z]{2,}[^s\W]s[ ,;:.)\n]`)
 
 	for command := range leafCommands(newTestApp().Commands) {

@@ -23,7 +23,8 @@ func TestTableFoldsToTerminalWidth(t *testing.T) {
 	}
 
 	// A pipe and a wide terminal get the whole table.
-	whole := format(0)
+	const pipeWidth = 0 // Only a terminal has a width.
+	whole := format(pipeWidth)
 	wantContains(t, "table for a pipe", whole, "2026-11-25 11:00:00")
 	if lines := strings.Count(whole, "\n"); lines != 3 {
 		t.Errorf("the table for a pipe has %d lines, want 3:\n%s", lines, whole)

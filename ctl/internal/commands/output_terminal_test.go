@@ -15,7 +15,7 @@ type failingWriter struct{ err error }
 func (w failingWriter) Write([]byte) (int, error) { return 0, w.err }
 
 func TestLostOutputIsFailure(t *testing.T) {
-	socket := serveHostileAgent(t, false)
+	socket := serveHostileAgent(t)
 	for command, want := range map[string]int{
 		"status":                    exitFailed,
 		"summary":                   exitFailed,

@@ -12,6 +12,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
+// A DNSBL from the MTA's config has no points, so the lookup must not mention any.
 func TestLookupOmitsPointsOfMTAList(t *testing.T) {
 	lookup := &control.Lookup{Threshold: 100, Lists: []control.ListAnswer{{Zone: "bl.example.net", Says: "listed"}}}
 
@@ -22,6 +23,7 @@ func TestLookupOmitsPointsOfMTAList(t *testing.T) {
 	wantLacks(t, "lookup", out.String(), "point")
 }
 
+// The total drop rate is that of the last second, or the sum of the rows if that is higher.
 func TestTopTotalIsNotBelowItsRows(t *testing.T) {
 	for _, tt := range []struct {
 		lastSecond float64
@@ -55,6 +57,7 @@ func TestWhyOmitsCategoriesWithoutPenalties(t *testing.T) {
 	wantLacks(t, "why --long", out.String(), "only credit", "decayed")
 }
 
+// Every flag with a value names its placeholder, and every command in the help has a category.
 func TestHelpConventions(t *testing.T) {
 	// The help prints the placeholder after the flag's name, so a usage text that starts with it would repeat it.
 	placeholderInPhrase := regexp.MustCompile("^[a-z][^`]*`[A-Z]+`")
@@ -109,7 +112,8 @@ func TestDiagnosisShowsProbation(t *testing.T) {
 	}
 
 	var out strings.Builder
-	printDiagnosis(&terminal{out: &out}, &control.Answer{Senders: []control.AskSender{sender}}, false)
+	const long = false
+	printDiagnosis(&terminal{out: &out}, &control.Answer{Senders: []control.AskSender{sender}}, long)
 
 	wantContains(t, "diagnosis", out.String(), "probation  192.0.2.7: the last trial failed")
 }

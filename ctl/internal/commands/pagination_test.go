@@ -15,45 +15,59 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
+// serveAgentWithBlocks serves an agent that has n manual blocks.
+func serveAgentWithBlocks(t *testing.T, n int) (socket string) {
+	t.Helper()
+	agent := &fakeAgent{table: block.New(block.Options{Origin: "mx1"})}
+	addr := netip.MustParseAddr("198.18.0.0")
+	for range n {
+		e := block.Entry{
+			Kind:   block.Block,
+			Cause:  block.Manual,
+			Scope:  block.ScopeAll,
+			Until:  fixedNow.Add(time.Hour),
+			Prefix: netip.PrefixFrom(addr, 32),
+		}
+		if _, err := agent.table.Apply(e, fixedNow); err != nil {
+			t.Fatal(err)
+		}
+		addr = addr.Next()
+	}
+	return serveAgent(t, agent)
+}
+
+func splitLines(text string) []string { return strings.Split(strings.TrimSuffix(text, "\n"), "\n") }
+
+func wantDistinctRows(t *testing.T, command string, rows []string, want int) {
+	t.Helper()
+	distinct := slices.Compact(slices.Sorted(slices.Values(rows)))
+	if len(distinct) != want {
+		t.Errorf("%s: got %d distinct rows, want %d", command, len(distinct), want)
+	}
+}
+
 // TestListPaginatesLongLists checks that a list of several pages prints every entry once, keeps its columns aligned,
 // and counts the omitted entries.
 func TestListPaginatesLongLists(t *testing.T) {
 	defer func(was int) { entriesPerPage = was }(entriesPerPage)
 	entriesPerPage = 100
 	total := 2*entriesPerPage + 3
-	agent := &fakeAgent{table: block.New(block.Options{Origin: "mx1"})}
-	for i := range total {
-		e := block.Entry{
-			Kind:   block.Block,
-			Cause:  block.Manual,
-			Scope:  block.ScopeAll,
-			Until:  fixedNow.Add(time.Hour),
-			Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32),
-		}
-		if _, err := agent.table.Apply(e, fixedNow); err != nil {
-			t.Fatal(err)
-		}
-	}
-	socket := serveAgent(t, agent)
+	socket := serveAgentWithBlocks(t, total)
 	output := func(line string) string {
 		t.Helper()
 		return mustRunCtl(t, append([]string{"--socket", socket}, strings.Fields(line)...)...)
 	}
 
 	// Without a limit, every entry is printed once.
-	for _, command := range []string{"list --limit 0", "list --limit 0 --sort prefix", "export"} {
-		rows := strings.Split(strings.TrimSuffix(output(command), "\n"), "\n")
-		if command != "export" {
-			got, want := strings.Index(rows[total], "manual"), strings.Index(rows[0], "CAUSE")
-			if got != want {
-				t.Errorf("%s: the cause in the last row is in column %d, want %d: %q", command, got, want, rows[total])
-			}
-			rows = rows[1:]
-		}
+	wantDistinctRows(t, "export", splitLines(output("export")), total)
+	for _, command := range []string{"list --limit 0", "list --limit 0 --sort prefix"} {
+		lines := splitLines(output(command))
+		header, rows := lines[0], lines[1:]
+		wantDistinctRows(t, command, rows, total)
 
-		slices.Sort(rows)
-		if got := len(slices.Compact(rows)); got != total {
-			t.Errorf("%s: got %d distinct rows, want %d", command, got, total)
+		lastRow := rows[len(rows)-1]
+		if got, want := strings.Index(lastRow, "manual"), strings.Index(header, "CAUSE"); got != want {
+			t.Errorf("%s: the cause in the last row is in column %d, want %d: %q", command, got, want, lastRow)
 		}
 	}
 
@@ -69,10 +83,15 @@ func TestListPaginatesLongLists(t *testing.T) {
 	}
 
 	// The JSON output is the same as if the list had been encoded at once.
-	for limit, omitted := range map[int]int{0: 0, total: 0, 7: total - 7, entriesPerPage: entriesPerPage + 3} {
+	for _, tt := range []struct{ limit, omitted int }{
+		{limit: 0, omitted: 0},
+		{limit: total, omitted: 0},
+		{limit: 7, omitted: total - 7},
+		{limit: entriesPerPage, omitted: total - entriesPerPage},
+	} {
 		for _, column := range []string{"since", "drops"} {
-			command := fmt.Sprintf("list -o json --sort %s --limit %d", column, limit)
-			checkJSONList(t, command, output(command), total, omitted)
+			command := fmt.Sprintf("list -o json --sort %s --limit %d", column, tt.limit)
+			checkJSONList(t, command, output(command), total, tt.omitted)
 		}
 	}
 }

@@ -14,26 +14,34 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// runInPTY runs a command as the session leader on a pseudo-terminal, types input, and returns the terminal's output.
-func runInPTY(t *testing.T, input, command string, args ...string) string {
+// openPTY creates a pseudo-terminal. A program uses tty, and the test types into and reads from screen.
+func openPTY(t *testing.T) (screen, tty *os.File) {
 	t.Helper()
-
 	screen, err := os.OpenFile("/dev/ptmx", os.O_RDWR|syscall.O_NOCTTY, 0)
 	if err != nil {
 		t.Skip("skipped: cannot create a pseudo-terminal: ", err)
 	}
-	defer screen.Close()
-	n, err := unix.IoctlGetInt(int(screen.Fd()), unix.TIOCGPTN)
+	t.Cleanup(func() { screen.Close() })
+
+	// Get the number of the other end, unlock it and open it.
+	number, err := unix.IoctlGetInt(int(screen.Fd()), unix.TIOCGPTN)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := unix.IoctlSetPointerInt(int(screen.Fd()), unix.TIOCSPTLCK, 0); err != nil {
 		t.Fatal(err)
 	}
-	tty, err := os.OpenFile(fmt.Sprintf("/dev/pts/%d", n), os.O_RDWR|syscall.O_NOCTTY, 0)
+	tty, err = os.OpenFile(fmt.Sprintf("/dev/pts/%d", number), os.O_RDWR|syscall.O_NOCTTY, 0)
 	if err != nil {
 		t.Skip("skipped: cannot create a pseudo-terminal: ", err)
 	}
+	return screen, tty
+}
+
+// runInPTY runs a command as the session leader on a pseudo-terminal, types input, and returns the terminal's output.
+func runInPTY(t *testing.T, input, command string, args ...string) string {
+	t.Helper()
+	screen, tty := openPTY(t)
 
 	cmd := exec.Command(command, args...)
 	cmd.Stdin = tty
@@ -62,12 +70,14 @@ func TestNetworkBlockPromptsOnlyInteractively(t *testing.T) {
 	agent := newFakeAgent()
 	socket := serveAgent(t, agent)
 
+	// The fake agent knows two senders in 192.0.2.0/24.
 	shown := runInPTY(t, "n\n", "mxshieldctl", "--socket", socket, "block", "192.0.2.0/24")
 	wantContains(t, "interactive output", shown, "Mail from 2 senders", "Nothing was blocked.")
 	if agent.isBlocked("192.0.2.1") {
 		t.Error("the network was blocked although the user replied no")
 	}
 
+	// The trailing exit keeps the shell from replacing itself with mxshieldctl.
 	shown = runInPTY(t, "n\n", "sh", "-c", `mxshieldctl --socket "$1" block 192.0.2.0/24; exit $?`, "sh", socket)
 	wantContains(t, "output in a script", shown, "Mail from 2 senders")
 	wantLacks(t, "output in a script", shown, "[Y/n]")

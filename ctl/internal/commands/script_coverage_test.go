@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -23,25 +24,14 @@ func TestEveryCommandIsCoveredByTestScript(t *testing.T) {
 		t.Fatal("found no scripts in testdata/script")
 	}
 
-	type coverage struct{ command, scenario string }
 	covered := map[coverage]bool{}
 	for _, path := range files {
 		archive, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
 		}
-
-		script, _, _ := strings.Cut(string(archive), "\n-- ")
-		noAgent := false // whether the script has pointed mxshieldctl away from the agent
-		for line := range strings.Lines(script) {
-			words := strings.Fields(line)
-			if len(words) == 2 && words[0] == "env" && strings.HasPrefix(words[1], "MXSHIELD_SOCKET=") {
-				noAgent = true
-			}
-			for _, scenario := range scenariosCovered(line, words, noAgent) {
-				covered[coverage{invokedCommand(words, commands), scenario}] = true
-			}
-		}
+		script, _, _ := strings.Cut(string(archive), "\n-- ") // The script's files follow it.
+		maps.Copy(covered, scriptCoverage(script, commands))
 	}
 
 	for _, command := range slices.Sorted(maps.Keys(commands)) {
@@ -57,6 +47,28 @@ func TestEveryCommandIsCoveredByTestScript(t *testing.T) {
 	}
 }
 
+// A coverage is a kind of test case for one command.
+type coverage struct{ command, scenario string }
+
+// scriptCoverage returns the set of test cases in a script.
+func scriptCoverage(script string, commands map[string]*cli.Command) map[coverage]bool {
+	covered := map[coverage]bool{}
+	noAgent := false // whether the script has pointed mxshieldctl away from the agent
+
+	for line := range strings.Lines(script) {
+		words := strings.Fields(line)
+		if len(words) == 2 && words[0] == "env" && strings.HasPrefix(words[1], "MXSHIELD_SOCKET=") {
+			noAgent = true
+		}
+
+		command := invokedCommand(words, commands)
+		for _, scenario := range scenariosCovered(line, words, noAgent) {
+			covered[coverage{command, scenario}] = true
+		}
+	}
+	return covered
+}
+
 // scenariosCovered returns the kinds of test case that a script line covers.
 func scenariosCovered(line string, words []string, noAgent bool) (list []string) {
 	switch {
@@ -66,7 +78,7 @@ func scenariosCovered(line string, words []string, noAgent bool) (list []string)
 		return []string{"no permission"}
 	case noAgent, strings.Contains(line, "--socket $WORK/none"):
 		return []string{"no agent"}
-	case words[0] == "exits" && words[1] == "2":
+	case words[0] == "exits" && words[1] == strconv.Itoa(exitUsage):
 		return []string{"wrong argument"}
 	case words[0] == "exec", words[0] == "mxshieldctl":
 		list = []string{"success"}
@@ -79,7 +91,8 @@ func scenariosCovered(line string, words []string, noAgent bool) (list []string)
 
 // invokedCommand returns the longest command name that a script line invokes.
 func invokedCommand(words []string, commands map[string]*cli.Command) (found string) {
-	i := slices.IndexFunc(words, func(w string) bool { return w == "mxshieldctl" || w == "impatient" || w == "nobody" })
+	programs := []string{"mxshieldctl", "impatient", "nobody"} // mxshieldctl and its variants for tests
+	i := slices.IndexFunc(words, func(word string) bool { return slices.Contains(programs, word) })
 	if i < 0 {
 		return ""
 	}

@@ -71,8 +71,11 @@ func TestClosestCommandCorrectsTypos(t *testing.T) {
 			t.Errorf("closestCommand(%.40q) = %q, want %q", word, got, want)
 		}
 	}
+}
 
-	// A synonym must lead to a command, and must not be one itself.
+// A synonym must lead to a command, and must not be one itself.
+func TestSynonymsLeadToCommands(t *testing.T) {
+	app := newTestApp()
 	for synonym, target := range commandSynonyms {
 		if app.Command(synonym) != nil {
 			t.Errorf("synonym %s is itself a command", synonym)

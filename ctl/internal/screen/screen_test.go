@@ -37,7 +37,7 @@ func TestWidthAndClipHandleWideCharacters(t *testing.T) {
 	for _, tt := range []struct {
 		in    string
 		width int
-		clip5 string
+		clip5 string // the text clipped to five columns
 	}{
 		{"", 0, ""},
 		{"abcde", 5, "abcde"},
@@ -60,7 +60,9 @@ func TestWidthAndClipHandleWideCharacters(t *testing.T) {
 			t.Errorf("Clip(%q, 5) = %q, want %q", tt.in, got, tt.clip5)
 		}
 	}
+}
 
+func TestPadCountsColumns(t *testing.T) {
 	got := Pad("客", 4) + PadLeft("户", 4) + Pad("long", 2)
 	if want := "客    户long"; got != want {
 		t.Errorf("padded cells = %q, want %q", got, want)
@@ -101,9 +103,10 @@ func TestRenderFrameRedrawsOnlyChangedLines(t *testing.T) {
 
 	first := s.renderFrame(page)
 	for _, want := range []string{
-		"\x1b[2J",
-		"\x1b[1;1H\x1b[1mone\x1b[0m\x1b[K",
-		"\x1b[3;1H\x1b[7mthree" + strings.Repeat(" ", 15) + "\x1b[0m\x1b[3;6H",
+		"\x1b[2J",                          // clear the screen
+		"\x1b[1;1H\x1b[1mone\x1b[0m\x1b[K", // row 1 in bold, and erase the rest of it
+		// Row 3 in reverse video over the whole width, and then the cursor after its text.
+		"\x1b[3;1H\x1b[7mthree" + strings.Repeat(" ", s.Width-len("three")) + "\x1b[0m\x1b[3;6H",
 	} {
 		if !strings.Contains(first, want) {
 			t.Errorf("first frame = %q, want it to contain %q", first, want)

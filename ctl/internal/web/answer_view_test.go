@@ -56,6 +56,7 @@ func TestForgedSenderIsNotOfferedForUnblock(t *testing.T) {
 // TestLookupShowsThatTrafficPassesWhileShieldIsOff checks that the page does not claim that mail is blocked while the
 // shield is off.
 func TestLookupShowsThatTrafficPassesWhileShieldIsOff(t *testing.T) {
+	const off, dryRun = true, false
 	now := time.Now()
 	by := block.Entry{Kind: block.Block, Cause: block.Dictionary, Prefix: netip.MustParsePrefix("2001:db8::/48")}
 	sender := control.AskSender{
@@ -67,7 +68,7 @@ func TestLookupShowsThatTrafficPassesWhileShieldIsOff(t *testing.T) {
 	answer := control.Answer{
 		Result:  control.ResultBlocked,
 		Senders: []control.AskSender{sender},
-		Passes:  control.PassReason(true, false),
+		Passes:  control.PassReason(off, dryRun),
 	}
 
 	view := newAnswerView(&answer, visitor{})
@@ -108,6 +109,8 @@ func TestLookupShowsSenderDelayedByFlood(t *testing.T) {
 	}
 }
 
+// The view is chosen by the fields of an answer, not by its sentences. It shows the summary instead of the full words
+// only if there is an unblock button and the agent has sent a summary.
 func TestLookupDoesNotDependOnWording(t *testing.T) {
 	blocked := control.AskSender{
 		Prefix:  attackerPrefix,
@@ -187,6 +190,8 @@ func TestLookupConfirmsUnblock(t *testing.T) {
 	wantContains(t, "advice after a pasted bounce", view.NextStep, "the most recent error message")
 }
 
+// The page shows the state of a blocked sender's probation. A block that the agent has lifted itself is not described
+// as an operator's unblock, and its evidence is not shown.
 func TestAnswerPageShowsTrialsAndLifts(t *testing.T) {
 	blocked := &control.Why{Decision: block.Decision{Drop: true}, Parole: "the last trial failed"}
 	lifted := &control.Why{

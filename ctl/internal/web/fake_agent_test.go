@@ -37,6 +37,7 @@ var (
 	phonePrefix    = netip.MustParsePrefix("2001:db8:1:2::/64")
 )
 
+// newFakeAgent returns an agent that blocked a dictionary attacker, a phone and a listed network an hour ago.
 func newFakeAgent(t *testing.T) *fakeAgent {
 	a := &fakeAgent{table: block.New(block.Options{Origin: "mx1"})}
 	now := time.Now()
@@ -76,6 +77,7 @@ func (a *fakeAgent) Status() control.Status {
 	}
 }
 
+// History returns a sample for each minute of a day and each hour of a month.
 func (a *fakeAgent) History() control.History {
 	const minutes, hours = 24 * 60, 31 * 24
 	h := control.History{Now: time.Now()}
@@ -90,6 +92,7 @@ func (a *fakeAgent) History() control.History {
 	return h
 }
 
+// historySample returns sample number i of a wave. Its numbers are arbitrary, and only give the charts a shape.
 func historySample(t time.Time, i int) control.HistorySample {
 	wave := 1 + math.Sin(float64(i)/90)
 	return control.HistorySample{
@@ -120,6 +123,7 @@ func (a *fakeAgent) Peers() control.Peers {
 	}
 }
 
+// Why returns the block table's decision. If p is blocked, it adds canned evidence that contains xssPayload.
 func (a *fakeAgent) Why(p netip.Prefix) (control.Why, error) {
 	now := time.Now()
 	why := control.Why{

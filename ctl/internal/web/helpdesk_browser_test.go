@@ -14,6 +14,8 @@ func TestHelpdeskLooksUpAndUnblocksSender(t *testing.T) {
 	b := openBrowser(t)
 	agent := newFakeAgent(t)
 	socket, stop := runAgent(t, agent)
+
+	// The home page shows the fake agent's problems. The HTML in its warning appears as text.
 	b.open(startServer(t, Options{Listen: freePort(t), Socket: socket}))
 	b.wantText("Whose mail is not arriving?", "Blocking is on", "off.example.net", "mx2", "<script>")
 	b.screenshot("home")

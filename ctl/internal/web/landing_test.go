@@ -89,6 +89,7 @@ func (a *landingAgent) ReadMessage(text string) (control.MessageAnswer, error) {
 	return m, nil
 }
 
+// AboutVisitor records the query. Only the visitor 198.51.100.7 is blocked.
 func (a *landingAgent) AboutVisitor(from netip.Addr) (v control.VisitorAnswer, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -190,13 +191,19 @@ func TestLandingPageExplainsPastedBounce(t *testing.T) {
 	wantContains(t, "request body", mailto.Query().Get("body"), "https://mx.example.org/blocked/stranger\r\n")
 }
 
-// serveLandingSite serves the landing page on a Unix socket. If trusted is true, the current user counts as the reverse
-// proxy.
-func serveLandingSite(t *testing.T, a control.Agent, trusted bool) *testClient {
+// serveLandingSite serves the landing page on a Unix socket, and returns a client in the role of its reverse proxy.
+func serveLandingSite(t *testing.T, a control.Agent) *testClient {
+	return serveLandingSiteTrusting(t, a, []uint32{uint32(os.Getuid())})
+}
+
+// serveLandingSiteTrusting is like serveLandingSite, but only the given users count as the reverse proxy.
+func serveLandingSiteTrusting(t *testing.T, a control.Agent, proxyUIDs []uint32) *testClient {
 	socket, _ := runAgent(t, a)
-	o := Options{Listen: filepath.Join(t.TempDir(), "web.sock"), Socket: socket, Log: slog.New(slog.DiscardHandler)}
-	if trusted {
-		o.ProxyUIDs = []uint32{uint32(os.Getuid())}
+	o := Options{
+		Listen:    filepath.Join(t.TempDir(), "web.sock"),
+		Socket:    socket,
+		ProxyUIDs: proxyUIDs,
+		Log:       slog.New(slog.DiscardHandler),
 	}
 	runUntilCleanup(t, o.Listen, NewSenderServer(o).Run)
 	return &testClient{t, o.Listen, http.Header{}}
@@ -207,30 +214,33 @@ func (c *testClient) forwardedFor(addresses string) *testClient {
 	return c.withHeader(http.Header{"X-Forwarded-For": {addresses}})
 }
 
-// TestLandingPageReportsBlockToCurl checks the plain-text report for a blocked server, and that a forged
-// X-Forwarded-For header reveals nothing.
+// TestLandingPageReportsBlockToCurl checks the plain-text report for a blocked server.
 func TestLandingPageReportsBlockToCurl(t *testing.T) {
 	agent := newLandingAgent()
-	proxy := serveLandingSite(t, agent, true)
+	proxy := serveLandingSite(t, agent)
 
 	// The last address in the header counts.
 	proxy.forwardedFor("192.0.2.1, 198.51.100.7").
-		wantResponse(http.StatusOK, "We are blocking mail from 198.51.100.7\n", "/blocked/", nil)
+		get("/blocked/").want(http.StatusOK, "We are blocking mail from 198.51.100.7\n")
 
-	_, text := proxy.forwardedFor("198.51.100.7").do("/blocked/", nil)
+	text := proxy.forwardedFor("198.51.100.7").get("/blocked/").text
 	wantContains(t, "report", text,
 		"Spamhaus (https://check.spamhaus.org/)", "https://mx.example.org/blocked/stranger\n", "curl -4")
 	wantLacks(t, "report", text, "\x1b", "\u202e")
 
-	proxy.forwardedFor("198.51.100.8").wantResponse(http.StatusOK, "We are not blocking that IP address", "/", nil)
+	proxy.forwardedFor("198.51.100.8").get("/").want(http.StatusOK, "We are not blocking that IP address")
 	if len(agent.visitors) != 3 {
 		t.Errorf("the agent was queried for %v, want 3 queries", agent.visitors)
 	}
+}
 
-	// The header of another local user is ignored.
-	agent.visitors = nil
-	untrusted := serveLandingSite(t, agent, false)
-	_, text = untrusted.forwardedFor("198.51.100.7").do("/blocked/", nil)
+func TestLandingPageIgnoresForwardedForFromOtherUsers(t *testing.T) {
+	agent := newLandingAgent()
+	var noProxy []uint32
+	untrusted := serveLandingSiteTrusting(t, agent, noProxy)
+
+	text := untrusted.forwardedFor("198.51.100.7").get("/blocked/").text
+
 	wantLacks(t, "report for a forged header", text, "198.51.100.7")
 	if len(agent.visitors) > 0 {
 		t.Errorf("a forged header caused queries for %v, want none", agent.visitors)
@@ -242,11 +252,11 @@ func TestLandingPageReflectsPolicy(t *testing.T) {
 	whole := newLandingAgent()
 	whole.policy.Passes = true
 	bare := newLandingAgent()
-	bare.policy = control.Policy{Page: whole.policy.Page, First: 1, Longest: 24}
+	bare.policy = control.Policy{Page: whole.policy.Page, First: 1, Longest: 24} // durations in hours
 
 	html := http.Header{"Accept": {"text/html"}}
-	_, with := serveLandingSite(t, whole, true).withHeader(html).do("/blocked/", nil)
-	_, without := serveLandingSite(t, bare, true).withHeader(html).do("/blocked/", nil)
+	with := serveLandingSite(t, whole).withHeader(html).get("/blocked/").text
+	without := serveLandingSite(t, bare).withHeader(html).get("/blocked/").text
 
 	optional := []string{
 		"Spamhaus</a>", "PSBL</a>", "our own list of attackers", "based on a list can last longer",
@@ -287,25 +297,29 @@ func TestLandingPageIsAvailableAsSoonAsAgentStarts(t *testing.T) {
 	path := control.SenderSocket(socket).Path
 	s := NewSenderServer(Options{Socket: socket, Log: slog.New(slog.DiscardHandler)})
 
-	for _, step := range []struct {
-		name     string
-		from, to string // how the agent's socket is renamed
-		want     int
-	}{
-		{"before the agent starts", path, path + "~", http.StatusServiceUnavailable},
-		{"after the agent has started", path + "~", path, http.StatusOK},
-	} {
-		if err := os.Rename(step.from, step.to); err != nil {
-			t.Fatal(err)
-		}
+	getStatus := func() int {
 		w := httptest.NewRecorder()
 		s.Handler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/blocked/", nil))
-		if w.Code != step.want {
-			t.Errorf("status %s = %d, want %d", step.name, w.Code, step.want)
-		}
+		return w.Code
+	}
+
+	// Hide the agent's socket, as if the agent had not started yet.
+	if err := os.Rename(path, path+"~"); err != nil {
+		t.Fatal(err)
+	}
+	if got := getStatus(); got != http.StatusServiceUnavailable {
+		t.Errorf("status before the agent starts = %d, want %d", got, http.StatusServiceUnavailable)
+	}
+
+	if err := os.Rename(path+"~", path); err != nil {
+		t.Fatal(err)
+	}
+	if got := getStatus(); got != http.StatusOK {
+		t.Errorf("status after the agent has started = %d, want %d", got, http.StatusOK)
 	}
 }
 
+// The row about DNSBLs must not call a sender unlisted when a listing has caused its block.
 func TestDNSBLRowAgreesWithBlock(t *testing.T) {
 	for _, l := range languages {
 		texts := l.landing
@@ -362,7 +376,7 @@ func TestCurlReportOmitsLiftedBlock(t *testing.T) {
 	agent := newLandingAgent()
 	agent.check.Ended = true
 
-	_, text := serveLandingSite(t, agent, true).forwardedFor("198.51.100.7").do("/blocked/", nil)
+	text := serveLandingSite(t, agent).forwardedFor("198.51.100.7").get("/blocked/").text
 
 	if want := "We are not blocking 198.51.100.7\n"; !strings.HasPrefix(text, want) {
 		t.Errorf("report = %q, want the prefix %q", text, want)
@@ -373,12 +387,12 @@ func TestCurlReportOmitsLiftedBlock(t *testing.T) {
 
 // TestLandingPageRateLimitsPerVisitor checks that one visitor cannot overload the agent or lock out others.
 func TestLandingPageRateLimitsPerVisitor(t *testing.T) {
-	from := serveLandingSite(t, newLandingAgent(), true).forwardedFor
+	from := serveLandingSite(t, newLandingAgent()).forwardedFor
 	bounce := url.Values{"message": {"nobody"}}
 
 	counts := map[int]int{}
 	for range 100 {
-		status, _ := from("192.0.2.1").do("/blocked/", bounce)
+		status := from("192.0.2.1").post("/blocked/", bounce).status
 		counts[status]++
 	}
 	// The loop may span two rate limit windows.
@@ -388,10 +402,10 @@ func TestLandingPageRateLimitsPerVisitor(t *testing.T) {
 	}
 
 	// Other visitors, and other requests of the same visitor, are not affected.
-	from("192.0.2.2").wantResponse(http.StatusOK, "This email address does not exist here", "/blocked/", bounce)
-	from("192.0.2.1").wantResponse(http.StatusOK, "We are blocking mail", "/blocked/stranger", nil)
+	from("192.0.2.2").post("/blocked/", bounce).want(http.StatusOK, "This email address does not exist here")
+	from("192.0.2.1").get("/blocked/stranger").want(http.StatusOK, "We are blocking mail")
 
-	status, _ := from("192.0.2.3").do("/blocked/", url.Values{"message": {strings.Repeat("x", 10<<20)}})
+	status := from("192.0.2.3").post("/blocked/", url.Values{"message": {strings.Repeat("x", 10<<20)}}).status
 	if status != http.StatusOK && status != http.StatusRequestEntityTooLarge {
 		t.Errorf("status for a 10 MB message = %d, want 200 or 413", status)
 	}

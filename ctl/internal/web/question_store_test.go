@@ -13,15 +13,15 @@ func TestQuestionStoreEvictsOldest(t *testing.T) {
 	}
 
 	const evicted = 2 * maxQuestions
-	for i, id := range ids {
-		text, err := store.get(id)
-		switch {
-		case i < evicted && err == nil:
+	for i := range evicted {
+		if _, err := store.get(ids[i]); err == nil {
 			t.Errorf("question %d is still stored, want it evicted", i)
-		case i >= evicted && err != nil:
-			t.Errorf("getting question %d: %v", i, err)
-		case i >= evicted && text != fmt.Sprint(i):
-			t.Errorf("question %d = %q, want \"%[1]d\"", i, text)
+		}
+	}
+	for i := evicted; i < len(ids); i++ {
+		text, err := store.get(ids[i])
+		if want := fmt.Sprint(i); err != nil || text != want {
+			t.Errorf("question %d = %q, %v; want %q", i, text, err, want)
 		}
 	}
 	if len(store.recent) != maxQuestions {
@@ -50,6 +50,7 @@ func TestBackButtonWorksWithoutEmailAddressInURL(t *testing.T) {
 	b.open("http://" + at + "/?q=192.0.2.25")
 	wantPage("No, we are not blocking this sender")
 
+	// The first page is shown again, and can also be reloaded.
 	b.back()
 	b.waitUntil(`document.readyState == "complete" && document.body.innerText.includes("` + blocked + `")`)
 	b.callAndWaitForLoad("Page.reload", nil)

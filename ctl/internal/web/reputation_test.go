@@ -12,7 +12,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// Reputation returns a customer network in which two addresses are listed now and many were listed before.
+// Reputation returns 300 addresses from 198.51.100.0 on, of which two are listed now and many were listed before.
 func (a *fakeAgent) Reputation(only netip.Addr, _ int) (control.Reputation, error) {
 	r := control.Reputation{Now: time.Now()}
 	addr := netip.MustParseAddr("198.51.100.0")
@@ -31,6 +31,7 @@ func (a *fakeAgent) Reputation(only netip.Addr, _ int) (control.Reputation, erro
 
 // addOwnAddress adds addr to r, with a current state and past listings that vary with its index i.
 func addOwnAddress(r *control.Reputation, addr netip.Addr, i int) {
+	isListedNow := i == 25 || i == 175
 	own := control.OwnAddress{Address: addr, Asked: r.Now, Fit: control.FitYes}
 	for _, zone := range []string{"zen.spamhaus.org", "bl.example.net"} {
 		status := control.OwnListStatus{
@@ -38,7 +39,7 @@ func addOwnAddress(r *control.Reputation, addr netip.Addr, i int) {
 			Since:      r.Now.AddDate(0, -3, 0),
 			Checked:    r.Now,
 		}
-		if i%150 == 25 && zone == "zen.spamhaus.org" {
+		if isListedNow && zone == "zen.spamhaus.org" {
 			status.Says = "listed"
 			status.Words = "XBL"
 			status.TXT = xssPayload
@@ -56,18 +57,25 @@ func addOwnAddress(r *control.Reputation, addr netip.Addr, i int) {
 	}
 	r.Own = append(r.Own, own)
 
+	// An address has up to four past listings, on two lists in turn. Their dates are arbitrary, and only spread them
+	// over the chart.
+	lists := []string{"zen.spamhaus.org", "old.example.org"}
 	for n := range i % 5 {
-		until := r.Now.AddDate(0, -7*n-i%13, -i%20)
+		monthsAgo := 7*n + i%13
+		daysAgo := i % 20
+		daysListed := 9*n + 2
+		until := r.Now.AddDate(0, -monthsAgo, -daysAgo)
 		r.Listings = append(r.Listings, control.OwnListing{
 			Address: addr,
-			List:    []string{"zen.spamhaus.org", "old.example.org"}[n%2],
-			From:    until.AddDate(0, 0, -9*n-2),
+			List:    lists[n%2],
+			From:    until.AddDate(0, 0, -daysListed),
 			Until:   until,
 			Words:   "XBL",
 		})
 	}
 }
 
+// AboutOwn describes 198.51.100.25 as a listed sender, and every other address as one that was listed recently.
 func (a *fakeAgent) AboutOwn(_ context.Context, addr netip.Addr) (control.OwnAddressDetails, error) {
 	now := time.Now()
 	about := control.OwnAddressDetails{
@@ -110,7 +118,7 @@ func TestReputationPageShowsListingHistory(t *testing.T) {
 	b.wantText("Our own IP addresses on spam blocklists: 2 of 300", "198.51.100.25", "Listed IP addresses per month")
 	b.screenshot("own")
 
-	// An address that was listed in the past.
+	// An address with four past listings, two on each list.
 	b.fill("[name=address]", "198.51.100.49")
 	b.pressEnter()
 	b.wantText("Not yet", "should not be used until", "old-customer.", "<script>", "12,345 in 2026",
@@ -129,10 +137,10 @@ func TestReputationPageShowsTablesAndInputErrors(t *testing.T) {
 	socket, _ := runAgent(t, newFakeAgent(t))
 	page := serveBehindProxy(t, socket, os.Getuid()).asUser("helpdesk", "alice")
 
-	page.wantResponse(http.StatusOK, "Show as a table", "/own", nil)
-	page.wantResponse(http.StatusOK, "Past listings", "/own?address=198.51.100.49", nil)
-	page.wantResponse(http.StatusNotFound, "never been monitored", "/own?address=192.0.2.1", nil)
-	page.wantResponse(http.StatusBadRequest, "not a single IP address", "/own?address=198.51.100.0/24", nil)
+	page.get("/own").want(http.StatusOK, "Show as a table")
+	page.get("/own?address=198.51.100.49").want(http.StatusOK, "Past listings")
+	page.get("/own?address=192.0.2.1").want(http.StatusNotFound, "never been monitored")
+	page.get("/own?address=198.51.100.0/24").want(http.StatusBadRequest, "not a single IP address")
 }
 
 // TestUnansweredDNSBLIsNotShownAsClean checks the reputation page for an address whose DNSBL status is unknown.

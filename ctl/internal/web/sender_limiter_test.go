@@ -16,9 +16,17 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
+// Thousands of requests come from different addresses in one network. The limiter admits a multiple of one visitor's
+// limit, which grows with the size of the network (see limitLevels).
 func TestRateLimiterCountsNetworksTogether(t *testing.T) {
 	const requests = 5000
-	now := time.Unix(60, 0)
+	const fromProxy, fromOtherUser = true, false
+	perVisitor := maxRequests[landingView]
+	if perVisitor != 30 {
+		t.Errorf("one visitor may view the landing page %d times a minute, want 30", perVisitor)
+	}
+	now := time.Unix(60, 0) // the start of a minute
+
 	for _, tt := range []struct {
 		name         string
 		addr         func(i int) string // source of request i
@@ -30,7 +38,7 @@ func TestRateLimiterCountsNetworksTogether(t *testing.T) {
 		{
 			name:         "a /64",
 			addr:         func(i int) string { return fmt.Sprintf("2001:db8:1:2::%x", i) },
-			wantAdmitted: 30,
+			wantAdmitted: perVisitor,
 			wantRest:     overLimit,
 			other:        "2001:db8:1:3::1",
 			wantOther:    admitted,
@@ -38,7 +46,7 @@ func TestRateLimiterCountsNetworksTogether(t *testing.T) {
 		{
 			name:         "a /48",
 			addr:         func(i int) string { return fmt.Sprintf("2001:db8:1:%x::1", i) },
-			wantAdmitted: 120,
+			wantAdmitted: 4 * perVisitor,
 			wantRest:     overLimit,
 			other:        "2001:db8:2::1",
 			wantOther:    admitted,
@@ -46,7 +54,7 @@ func TestRateLimiterCountsNetworksTogether(t *testing.T) {
 		{
 			name:         "a /24",
 			addr:         func(i int) string { return fmt.Sprint("192.0.2.", i%256) },
-			wantAdmitted: 120,
+			wantAdmitted: 4 * perVisitor,
 			wantRest:     overLimit,
 			other:        "192.0.3.1",
 			wantOther:    admitted,
@@ -54,7 +62,7 @@ func TestRateLimiterCountsNetworksTogether(t *testing.T) {
 		{
 			name:         "a /32",
 			addr:         func(i int) string { return fmt.Sprintf("2001:db8:%x::1", i) },
-			wantAdmitted: 300,
+			wantAdmitted: 10 * perVisitor,
 			wantRest:     reduced,
 			other:        "192.0.2.1",
 			wantOther:    admitted,
@@ -62,7 +70,7 @@ func TestRateLimiterCountsNetworksTogether(t *testing.T) {
 		{
 			name:         "everywhere",
 			addr:         func(i int) string { return fmt.Sprintf("10.%d.%d.1", i%256, i/256) },
-			wantAdmitted: 1200,
+			wantAdmitted: 40 * perVisitor,
 			wantRest:     reduced,
 			other:        "2001:db8::1",
 			wantOther:    reduced,
@@ -75,7 +83,8 @@ func TestRateLimiterCountsNetworksTogether(t *testing.T) {
 
 		got := map[admission]int{}
 		for i := range requests {
-			got[admit(tt.addr(i), true, now)]++
+			decision := admit(tt.addr(i), fromProxy, now)
+			got[decision]++
 		}
 
 		want := map[admission]int{admitted: tt.wantAdmitted, tt.wantRest: requests - tt.wantAdmitted}
@@ -86,14 +95,14 @@ func TestRateLimiterCountsNetworksTogether(t *testing.T) {
 			t.Errorf("%s: the limiter has %d counters, want at most %d", tt.name, len(limiter.counts), limit)
 		}
 
-		if got := admit(tt.other, true, now); got != tt.wantOther {
+		if got := admit(tt.other, fromProxy, now); got != tt.wantOther {
 			t.Errorf("%s: decision for %s = %v, want %v", tt.name, tt.other, got, tt.wantOther)
 		}
-		if admit(tt.addr(0), false, now) != admitted {
-			t.Errorf("%s: the proxy and other local users share a limit", tt.name)
+		if got := admit(tt.addr(0), fromOtherUser, now); got != admitted {
+			t.Errorf("%s: decision for another local user = %v, want %v", tt.name, got, admitted)
 		}
-		if admit(tt.addr(0), true, now.Add(time.Minute)) != admitted {
-			t.Errorf("%s: the limit still applies after a minute", tt.name)
+		if got := admit(tt.addr(0), fromProxy, now.Add(time.Minute)); got != admitted {
+			t.Errorf("%s: decision a minute later = %v, want %v", tt.name, got, admitted)
 		}
 	}
 }
@@ -124,7 +133,7 @@ func TestForgedAddressesAreLimitedAndLockNobodyOut(t *testing.T) {
 	// Use up the limits for all visitors with forged addresses.
 	for kind := range maxRequests {
 		for i := range 2000 {
-			forged := netip.AddrFrom4([4]byte{10, byte(i), byte(i >> 8), 1})
+			forged := netip.AddrFrom4([4]byte{10, byte(i % 256), byte(i / 256), 1}) // each in its own /24
 			s.limiter.admit(requestKind(kind), publicVisitor{addr: forged, trusted: true}, now)
 		}
 	}
@@ -163,21 +172,26 @@ func TestLinkViewsAreLimitedPerVisitor(t *testing.T) {
 	s := NewSenderServer(Options{Socket: socket, ProxyUIDs: []uint32{0}, Log: slog.New(slog.DiscardHandler)})
 	s.now = func() time.Time { return time.Unix(60, 0) }
 
-	for i := range maxRequests[linkView] + 1 {
-		want := http.StatusOK
-		if i == maxRequests[linkView] {
-			want = http.StatusTooManyRequests
-		}
-		if w := viaProxy(s, http.MethodGet, "/known", fmt.Sprintf("2001:db8::%x", i)); w.Code != want {
-			t.Fatalf("view %d from one /64: status %d, want %d", i, w.Code, want)
+	limit := maxRequests[linkView]
+	for i := range limit {
+		w := viaProxy(s, http.MethodGet, "/known", fmt.Sprintf("2001:db8::%x", i))
+		if w.Code != http.StatusOK {
+			t.Fatalf("view %d from one /64: status %d, want %d", i, w.Code, http.StatusOK)
 		}
 	}
 
-	if w := viaProxy(s, http.MethodGet, "/known", "192.0.2.1"); w.Code != http.StatusOK {
+	w := viaProxy(s, http.MethodGet, "/known", fmt.Sprintf("2001:db8::%x", limit))
+	if w.Code != http.StatusTooManyRequests {
+		t.Errorf("one more view from that /64: status %d, want %d", w.Code, http.StatusTooManyRequests)
+	}
+
+	w = viaProxy(s, http.MethodGet, "/known", "192.0.2.1")
+	if w.Code != http.StatusOK {
 		t.Errorf("another visitor of the same link: status %d, want %d", w.Code, http.StatusOK)
 	}
 }
 
+// Requests without an address are served one at a time. While the slot is taken, another one waits until it times out.
 func TestRequestsWithoutAddressWaitForEachOther(t *testing.T) {
 	for _, path := range []string{"/", "/known"} {
 		synctest.Test(t, func(t *testing.T) {

@@ -24,6 +24,8 @@ type senderAgent struct {
 	cases map[string]control.OwnBlock
 }
 
+// newSenderAgent returns an agent with variants of a block of 198.51.100.7. The sender can lift the block "known"
+// itself. In the others, Stays gives the reason why it cannot, or the agent is in a dry run.
 func newSenderAgent() *senderAgent {
 	now := time.Now()
 	blocked := control.OwnBlock{
@@ -155,22 +157,22 @@ func TestSenderPageUnblocksOnlyOnSameOriginPost(t *testing.T) {
 
 	// The routes of the helpdesk count as invalid tokens.
 	for _, path := range []string{"/", "/?q=198.18.0.1", "/let-in", "/block", "/enter.js", "/blocked/"} {
-		page.wantResponse(http.StatusNotFound, "This link is not valid", path, nil)
+		page.get(path).want(http.StatusNotFound, "This link is not valid")
 	}
 	unblock := url.Values{"prefix": {"198.18.0.1"}, "ticket": {"1"}}
-	page.wantResponse(http.StatusNotFound, "This link is not valid", "/let-in", unblock)
+	page.post("/let-in", unblock).want(http.StatusNotFound, "This link is not valid")
 
 	// Neither GET requests nor a form on another site lift the block.
 	for range 3 {
-		page.wantResponse(http.StatusOK, "Unblock 198.51.100.7 now", "/blocked/known?button=1", nil)
+		page.get("/blocked/known?button=1").want(http.StatusOK, "Unblock 198.51.100.7 now")
 	}
 	evil := &testClient{t, at, http.Header{"Sec-Fetch-Site": {"cross-site"}, "Accept-Language": {"fr"}}}
-	evil.wantResponse(http.StatusForbidden, "Aucune modification n’a été effectuée", "/blocked/known", url.Values{})
+	evil.post("/blocked/known", url.Values{}).want(http.StatusForbidden, "Aucune modification n’a été effectuée")
 	if !agent.cases["known"].Blocked {
 		t.Error("the block was lifted by a GET or cross-site request")
 	}
 
-	page.wantResponse(http.StatusSeeOther, "", "/blocked/known", url.Values{})
+	page.post("/blocked/known", url.Values{}).want(http.StatusSeeOther)
 	if agent.cases["known"].Blocked {
 		t.Error("the block was not lifted by a same-origin POST")
 	}
@@ -225,7 +227,7 @@ func TestSenderPageHidesSpamtrap(t *testing.T) {
 func TestInvalidTokensDoNotLockOutValidOnes(t *testing.T) {
 	socket, _ := runAgent(t, newSenderAgent())
 	s := NewSenderServer(Options{Socket: socket, Log: slog.New(slog.DiscardHandler)})
-	want := func(status int, link, from string) {
+	wantStatus := func(status int, link, from string) {
 		t.Helper()
 		r := httptest.NewRequest(http.MethodGet, "/blocked/"+link, nil)
 		w := httptest.NewRecorder()
@@ -236,15 +238,15 @@ func TestInvalidTokensDoNotLockOutValidOnes(t *testing.T) {
 		}
 	}
 
+	// Guess tokens from 198.51.100.0/24. The last address in the header is the visitor's.
 	for i := range 300 {
-		want(http.StatusNotFound, fmt.Sprint("wrong", i), fmt.Sprintf("192.0.2.1, 198.51.100.%d", i%256))
+		wantStatus(http.StatusNotFound, fmt.Sprint("wrong", i), fmt.Sprintf("192.0.2.1, 198.51.100.%d", i%256))
 	}
-	want(http.StatusOK, "known", "198.51.100.1, 192.0.2.1")
-	want(http.StatusOK, "known", "198.51.100.1")
+	wantStatus(http.StatusOK, "known", "198.51.100.1, 192.0.2.1")
+	wantStatus(http.StatusOK, "known", "198.51.100.1")
 }
 
-// TestSenderTranslationsAreComplete checks that each language has all texts with valid format verbs, and checks
-// language negotiation.
+// TestSenderTranslationsAreComplete checks that each language has all texts with valid format verbs.
 func TestSenderTranslationsAreComplete(t *testing.T) {
 	for _, l := range languages {
 		for cause := block.NoCause + 1; cause <= block.Manual; cause++ {
@@ -274,7 +276,9 @@ func TestSenderTranslationsAreComplete(t *testing.T) {
 			wantLacks(t, fmt.Sprintf("%s page for a block of %v", l.code, d), text, "%!")
 		}
 	}
+}
 
+func TestNegotiateLanguage(t *testing.T) {
 	for accept, want := range map[string]string{
 		"":                     "en",
 		"*":                    "en",

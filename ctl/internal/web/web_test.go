@@ -112,18 +112,38 @@ func (c *testClient) do(path string, form url.Values) (status int, text string) 
 	return resp.StatusCode, string(page)
 }
 
-// wantResponse sends a request like do, and checks that the response has the given status and contains words.
-func (c *testClient) wantResponse(status int, words, path string, form url.Values) {
-	c.t.Helper()
-	got, text := c.do(path, form)
-	if got != status {
-		c.t.Errorf("request for %s with the form %.200q: status %d, want %d", path, form.Encode(), got, status)
-	}
-	wantContains(c.t, "response to "+path, text, words)
+// A response is the answer to a testClient's request.
+type response struct {
+	t       *testing.T
+	request string // describes the request in failures
+	status  int
+	text    string
 }
 
-// TestRolesAreEnforced checks that the agent denies admin actions to the helpdesk, and that the reverse proxy must
-// identify the user.
+// get requests a page.
+func (c *testClient) get(path string) response {
+	c.t.Helper()
+	status, text := c.do(path, nil)
+	return response{c.t, "GET " + path, status, text}
+}
+
+// post submits a form.
+func (c *testClient) post(path string, form url.Values) response {
+	c.t.Helper()
+	status, text := c.do(path, form)
+	return response{c.t, fmt.Sprintf("POST %s with %.200q", path, form.Encode()), status, text}
+}
+
+// want checks that the response has the given status and contains all parts.
+func (r response) want(status int, parts ...string) {
+	r.t.Helper()
+	if r.status != status {
+		r.t.Errorf("%s: status %d, want %d", r.request, r.status, status)
+	}
+	wantContains(r.t, r.request, r.text, parts...)
+}
+
+// TestRolesAreEnforced checks that the agent denies admin actions to the helpdesk.
 func TestRolesAreEnforced(t *testing.T) {
 	agent := newFakeAgent(t)
 	socket, _ := runAgent(t, agent)
@@ -135,18 +155,18 @@ func TestRolesAreEnforced(t *testing.T) {
 	forever := url.Values{"prefix": {"198.18.0.1"}, "for": {"forever"}, "ticket": {"1"}}
 
 	// The helpdesk cannot exceed its rights.
-	helpdesk.wantResponse(http.StatusForbidden, "not available to the helpdesk", "/block", block)
-	helpdesk.wantResponse(http.StatusForbidden, "the helpdesk can only unblock a single IP address", "/let-in", network)
-	helpdesk.wantResponse(http.StatusForbidden, "at most 30 days", "/let-in", forever)
+	helpdesk.post("/block", block).want(http.StatusForbidden, "not available to the helpdesk")
+	helpdesk.post("/let-in", network).want(http.StatusForbidden, "the helpdesk can only unblock a single IP address")
+	helpdesk.post("/let-in", forever).want(http.StatusForbidden, "at most 30 days")
 	noTicket := url.Values{"prefix": {"198.18.0.1"}}
-	helpdesk.wantResponse(http.StatusForbidden, "needs a ticket number", "/let-in", noTicket)
+	helpdesk.post("/let-in", noTicket).want(http.StatusForbidden, "needs a ticket number")
 	if len(agent.history) > 0 {
 		t.Errorf("history after the helpdesk's requests = %+v, want no changes", agent.history)
 	}
 
-	// An admin can make the same changes, and is named in the history.
-	admin.wantResponse(http.StatusSeeOther, "", "/block", block)
-	admin.wantResponse(http.StatusSeeOther, "", "/let-in", network)
+	// An admin can make the same changes, and is named in the history, which has the newest change first.
+	admin.post("/block", block).want(http.StatusSeeOther)
+	admin.post("/let-in", network).want(http.StatusSeeOther)
 	if len(agent.history) != 3 {
 		t.Fatalf("history = %+v, want a block, an unblock and an allowlist entry", agent.history)
 	}
@@ -158,19 +178,26 @@ func TestRolesAreEnforced(t *testing.T) {
 	}
 
 	// Only an admin sees the block form.
-	admin.wantResponse(http.StatusOK, "Block 198.18.3.3", "/?q=198.18.3.3", nil)
-	_, text := helpdesk.do("/?q=198.18.3.3", nil)
+	admin.get("/?q=198.18.3.3").want(http.StatusOK, "Block 198.18.3.3")
+	text := helpdesk.get("/?q=198.18.3.3").text
 	wantLacks(t, "page for the helpdesk", text, "Block 198.18.3.3")
+}
 
-	// The user must be identified unambiguously, and by the trusted proxy.
-	page.wantResponse(http.StatusForbidden, "exactly one Mxshield-Role header", "/", nil)
-	page.asUser("root", "eve").wantResponse(http.StatusForbidden, "must be helpdesk or admin", "/", nil)
-	page.asUser("admin", "").wantResponse(http.StatusForbidden, "did not authenticate the user", "/", nil)
+// The user must be identified unambiguously, and by the trusted proxy.
+func TestReverseProxyMustIdentifyUser(t *testing.T) {
+	socket, _ := runAgent(t, newFakeAgent(t))
+	page := serveBehindProxy(t, socket, os.Getuid())
+
+	page.get("/").want(http.StatusForbidden, "exactly one Mxshield-Role header")
+	page.asUser("root", "eve").get("/").want(http.StatusForbidden, "must be helpdesk or admin")
+	page.asUser("admin", "").get("/").want(http.StatusForbidden, "did not authenticate the user")
+
 	twice := page.asUser("helpdesk", "alice")
 	twice.header.Add(roleHeader, "admin")
-	twice.wantResponse(http.StatusForbidden, "exactly one Mxshield-Role header", "/", nil)
+	twice.get("/").want(http.StatusForbidden, "exactly one Mxshield-Role header")
+
 	untrusted := serveBehindProxy(t, socket, os.Getuid()+1).asUser("admin", "eve")
-	untrusted.wantResponse(http.StatusForbidden, "not a trusted reverse proxy user", "/", nil)
+	untrusted.get("/").want(http.StatusForbidden, "not a trusted reverse proxy user")
 }
 
 // TestLongOrNonUTF8UserNameIsAccepted covers reverse proxies that send a certificate subject or use another character
@@ -181,7 +208,7 @@ func TestLongOrNonUTF8UserNameIsAccepted(t *testing.T) {
 	form := url.Values{"prefix": {"198.18.0.1"}, "ticket": {"1"}, "for": {"1d"}}
 
 	for _, name := range []string{"CN=" + strings.Repeat("é", 150), "J\xfcrgen"} {
-		page.asUser("helpdesk", name).wantResponse(http.StatusSeeOther, "", "/let-in", form)
+		page.asUser("helpdesk", name).post("/let-in", form).want(http.StatusSeeOther)
 	}
 }
 
@@ -195,10 +222,11 @@ func TestLoopbackPortRequiresAccessKey(t *testing.T) {
 	// Requests without a key, or with the key of another server, are rejected.
 	unknownClient := &testClient{t, at, http.Header{}}
 	form := url.Values{"prefix": {"198.18.0.1"}, "for": {"1d"}, "ticket": {"1"}}
-	_, otherKey, _ := strings.Cut(startServer(t, Options{Listen: freePort(t), Socket: socket}), "/key/")
-	unknownClient.wantResponse(http.StatusForbidden, "must use the Unix socket", "/", nil)
-	unknownClient.wantResponse(http.StatusForbidden, "must use the Unix socket", "/let-in", form)
-	unknownClient.wantResponse(http.StatusForbidden, "printed when it last started", "/key/"+otherKey, nil)
+	otherAddress := startServer(t, Options{Listen: freePort(t), Socket: socket})
+	_, otherKey, _ := strings.Cut(otherAddress, "/key/")
+	unknownClient.get("/").want(http.StatusForbidden, "must use the Unix socket")
+	unknownClient.post("/let-in", form).want(http.StatusForbidden, "must use the Unix socket")
+	unknownClient.get("/key/"+otherKey).want(http.StatusForbidden, "printed when it last started")
 
 	// The login URL grants access to all pages, and the key disappears from the address bar.
 	jar, err := cookiejar.New(nil)
@@ -243,14 +271,14 @@ func TestCrossOriginRequestsAreRejected(t *testing.T) {
 	for name, value := range map[string]string{"Sec-Fetch-Site": "cross-site", "Origin": "https://evil.example"} {
 		evil := page.asUser("admin", "bob")
 		evil.header.Set(name, value)
-		evil.wantResponse(http.StatusForbidden, "another website", "/let-in", form)
+		evil.post("/let-in", form).want(http.StatusForbidden, "another website")
 	}
 	if len(agent.history) > 0 {
 		t.Errorf("a cross-site request made changes: %+v", agent.history)
 	}
 
 	page.header.Set("Origin", "http://mx.example.org")
-	page.wantResponse(http.StatusSeeOther, "", "/let-in", form)
+	page.post("/let-in", form).want(http.StatusSeeOther)
 }
 
 // countingAgent counts the calls to Status.
@@ -275,8 +303,9 @@ func TestServerEnforcesResourceLimits(t *testing.T) {
 	page := serveBehindProxy(t, socket, os.Getuid()).asUser("helpdesk", "alice")
 
 	oversized := url.Values{"text": {strings.Repeat("x y ", maxFormSize)}}
-	page.wantResponse(http.StatusRequestEntityTooLarge, "too long", "/", oversized)
-	page.wantResponse(http.StatusSeeOther, "", "/", url.Values{"text": {strings.Repeat("é ", maxTextSize/3)}})
+	page.post("/", oversized).want(http.StatusRequestEntityTooLarge, "too long")
+	longest := url.Values{"text": {strings.Repeat("é ", maxTextSize/len("é "))}}
+	page.post("/", longest).want(http.StatusSeeOther)
 
 	// These clients never send the body that they announce.
 	for range 3 * maxConns {
@@ -291,10 +320,11 @@ func TestServerEnforcesResourceLimits(t *testing.T) {
 	start := time.Now()
 	var requests sync.WaitGroup
 	for range 30 {
-		requests.Go(func() { page.wantResponse(http.StatusOK, "Blocking is on", "/", nil) })
+		requests.Go(func() { page.get("/").want(http.StatusOK, "Blocking is on") })
 	}
 	requests.Wait()
 
+	// The status is cached for statusTTL.
 	if limit := 1 + int(time.Since(start)/statusTTL); agent.calls > limit {
 		t.Errorf("the agent was queried %d times, want at most %d", agent.calls, limit)
 	}
@@ -363,8 +393,10 @@ func TestListenAcceptsOnlyLoopbackAndUnixSockets(t *testing.T) {
 			t.Errorf("listen accepted %q, want an error", at)
 		}
 	}
+}
 
-	// The socket that a killed server has left behind is replaced.
+// A server that is killed leaves its socket file behind.
+func TestListenReplacesStaleSocket(t *testing.T) {
 	stale := filepath.Join(t.TempDir(), "sock")
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: stale})
 	if err != nil {
