@@ -13,41 +13,42 @@ import (
 
 // A node that blocks legitimate senders is suspended by the peers that accepted their mail, before the offending blocks
 // are enforced. All its entries are then ignored until an operator resumes it.
+// In the simulated cluster, it takes three such blocks.
 func TestBreakerSuspendsNodeThatBlocksLegitimateSenders(t *testing.T) {
-	sim := newSimCluster(1, 3)
+	sim := newSimCluster(3)
 	for i := range 3 {
 		sim.legitimate[mustPrefix(fmt.Sprintf("198.51.100.%d/32", i))] = true
 	}
 	sim.startAll()
 	sim.run(time.Second)
-	a, b := sim.hosts[0], sim.hosts[1]
+	faulty, peer := sim.hosts[0], sim.hosts[1] // mx1 and mx2
 
 	// One legitimate sender is not enough.
-	a.applyEntry(t, autoBlock("203.0.113.1/32", time.Hour, a.clock()))
-	b.applyEntry(t, autoBlock("203.0.113.2/32", time.Hour, b.clock()))
-	a.applyEntry(t, autoBlock("198.51.100.0/32", time.Hour, a.clock()))
+	faulty.addBlock(t, "203.0.113.1/32", time.Hour)
+	peer.addBlock(t, "203.0.113.2/32", time.Hour)
+	faulty.addBlock(t, "198.51.100.0/32", time.Hour)
 	sim.run(time.Second)
-	b.wantSuspended(t, "after one legitimate sender")
-	b.wantDrops(t, "after one legitimate sender", true, "203.0.113.1/32")
+	peer.wantNoneSuspended(t, "after one legitimate sender")
+	peer.wantBlocked(t, "after one legitimate sender", "203.0.113.1/32")
 
 	// Blocking the same source again does not count.
-	a.applyEntry(t, autoBlock("198.51.100.0/32", 2*time.Hour, a.clock()))
-	a.applyEntry(t, block.Entry{Prefix: mustPrefix("203.0.113.2/32"), Kind: block.Allow, Cause: block.Manual})
+	faulty.addBlock(t, "198.51.100.0/32", 2*time.Hour)
+	faulty.applyEntry(t, block.Entry{Prefix: mustPrefix("203.0.113.2/32"), Kind: block.Allow, Cause: block.Manual})
 	sim.run(time.Second)
-	b.wantSuspended(t, "after a repeated block")
-	b.wantDrops(t, "after a repeated block", false, "203.0.113.2/32")
+	peer.wantNoneSuspended(t, "after a repeated block")
+	peer.wantNotBlocked(t, "after a repeated block", "203.0.113.2/32")
 
 	// Three legitimate senders trip the breaker.
 	for i := range 3 {
-		a.applyEntry(t, autoBlock(fmt.Sprintf("198.51.100.%d/32", i), time.Hour, a.clock()))
+		faulty.addBlock(t, fmt.Sprintf("198.51.100.%d/32", i), time.Hour)
 	}
 	sim.run(time.Second)
 	for _, h := range sim.hosts[1:] {
 		h.wantSuspended(t, "after three legitimate senders", "mx1")
-		h.wantDrops(t, "after the suspension", false, "198.51.100.2/32", "203.0.113.1/32")
-		h.wantDrops(t, "after the suspension", true, "203.0.113.2/32")
+		h.wantNotBlocked(t, "after the suspension", "198.51.100.2/32", "203.0.113.1/32")
+		h.wantBlocked(t, "after the suspension", "203.0.113.2/32")
 	}
-	stats := b.node.Stats()
+	stats := peer.node.Stats()
 	if stats.Suspensions != 1 {
 		t.Errorf("Suspensions = %d, want 1", stats.Suspensions)
 	}
@@ -57,157 +58,187 @@ func TestBreakerSuspendsNodeThatBlocksLegitimateSenders(t *testing.T) {
 	}
 
 	// The suspension survives a restart, and Resume ends it.
-	b.commit()
-	b.crash(false)
-	b.start()
+	peer.restart()
 	sim.run(3 * time.Second)
-	b.wantDrops(t, "after the restart", false, "203.0.113.1/32")
-	if resumed := b.node.Resume("mx1"); !resumed {
+	peer.wantNotBlocked(t, "after the restart", "203.0.113.1/32")
+	if resumed := peer.node.Resume("mx1"); !resumed {
 		t.Error("Resume(mx1) = false, want true")
 	}
-	b.wantDrops(t, "after Resume", true, "203.0.113.1/32")
+	peer.wantBlocked(t, "after Resume", "203.0.113.1/32")
 
 	// ClearOrigin undoes the entries of mx1.
-	if _, err := b.table.ClearOrigin("mx1", b.clock()); err != nil {
+	if _, err := peer.table.ClearOrigin("mx1", peer.clock()); err != nil {
 		t.Fatal(err)
 	}
 	sim.run(time.Second)
 	for _, h := range sim.hosts {
-		h.wantDrops(t, "after the origin clear", false, "198.51.100.2/32", "203.0.113.1/32")
-		h.wantDrops(t, "after the origin clear", true, "203.0.113.2/32")
+		h.wantNotBlocked(t, "after the origin clear", "198.51.100.2/32", "203.0.113.1/32")
+		h.wantBlocked(t, "after the origin clear", "203.0.113.2/32")
 	}
 }
 
-// Blocking a botnet in which a few hosts once delivered mail does not trip the breaker. Blocking many of the local
-// senders, or high-volume senders, does.
+// mx1 blocks many clients, some of which have delivered mail to mx2. mx2 suspends mx1 only if there are at least ten
+// such senders, and they are high-volume senders, or 5% of the blocks, or 10% of all senders of mx2.
 func TestBreakerWeighsShareOfLegitimateSenders(t *testing.T) {
 	for _, tt := range []struct {
-		name                        string
-		blocks, some, much, senders int
-		suspended                   bool
+		name          string
+		blocks        int // clients that mx1 blocks
+		lowVolume     int // blocked clients that delivered some mail to mx2
+		highVolume    int // blocked clients that delivered much mail to mx2
+		allSenders    int // clients that deliver to mx2, blocked or not
+		wantSuspended bool
 	}{
-		{"a botnet", 5000, 100, 0, 10_000, false},
-		{"a flood that hits all small senders", 5000, 12, 0, 40, true},
-		{"blocks of senders only", 12, 12, 0, 10_000, true},
-		{"a flood that hits large senders among many", 5000, 0, 12, 10_000, true},
-		{"too few", 5000, 5, 4, 10, false},
+		{name: "a botnet", blocks: 5000, lowVolume: 100, allSenders: 10_000, wantSuspended: false},
+		{name: "many of the senders", blocks: 5000, lowVolume: 12, allSenders: 40, wantSuspended: true},
+		{name: "senders only", blocks: 12, lowVolume: 12, allSenders: 10_000, wantSuspended: true},
+		{name: "high-volume senders", blocks: 5000, highVolume: 12, allSenders: 10_000, wantSuspended: true},
+		{name: "nine senders", blocks: 5000, lowVolume: 5, highVolume: 4, allSenders: 10, wantSuspended: false},
 	} {
-		now := simStart.Add(time.Minute)
-		volume := func(p netip.Prefix) MailVolume {
-			a := p.Addr().As4()
-			i := int(a[2])<<8 | int(a[3])
-			each := tt.blocks / (tt.some + tt.much)
-			switch {
-			case i%each != 0:
-			case i/each < tt.some:
-				return SomeMail
-			case i/each < tt.some+tt.much:
-				return MuchMail
+		t.Run(tt.name, func(t *testing.T) {
+			// The senders are spread evenly over the blocked clients.
+			volumes := map[netip.Prefix]MailVolume{}
+			senders := tt.lowVolume + tt.highVolume
+			spacing := tt.blocks / senders
+			for i := range tt.lowVolume {
+				volumes[testPrefix(i*spacing)] = SomeMail
 			}
-			return NoMail
-		}
-		n, _ := newStandaloneNode(t, "mx2", &now, Options{Accepted: volume, Senders: func() int { return tt.senders }})
-
-		var list []block.Entry
-		for i := range tt.blocks {
-			list = append(list, block.Entry{
-				Origin: "mx1",
-				Epoch:  block.NewEpoch(simStart, 1),
-				Seq:    uint64(i + 1),
-				Stamp:  block.StampAt(simStart) + block.Stamp(i),
-				Kind:   block.Block,
-				Cause:  block.Dictionary,
-				Scope:  block.ScopeMX,
-				Since:  simStart,
-				Until:  simStart.Add(time.Hour),
-				Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32),
+			for i := tt.lowVolume; i < senders; i++ {
+				volumes[testPrefix(i*spacing)] = MuchMail
+			}
+			now := simStart.Add(time.Minute)
+			node, _ := newStandaloneNode(t, "mx2", &now, Options{
+				Accepted: func(p netip.Prefix) MailVolume { return volumes[p] },
+				Senders:  func() int { return tt.allSenders },
 			})
-		}
 
-		for part := range slices.Chunk(list, 40) {
-			n.Receive("mx1", recordsMessage(part))
-			now = now.Add(time.Second)
-		}
+			const blocksPerDatagram = 40
+			for part := range slices.Chunk(blocksCreatedBy("mx1", tt.blocks), blocksPerDatagram) {
+				node.Receive("mx1", recordsMessage(part))
+				now = now.Add(time.Second)
+			}
 
-		stats := n.Stats()
-		if int(stats.Merged) != tt.blocks {
-			t.Errorf("%s: %d entries merged, want %d", tt.name, stats.Merged, tt.blocks)
-		}
-		if got := len(n.table.Suspended()) > 0; got != tt.suspended {
-			t.Errorf("%s: suspended = %v, want %v; alarms: %v", tt.name, got, tt.suspended, stats.Alarms)
-		}
+			stats := node.Stats()
+			if int(stats.Merged) != tt.blocks {
+				t.Errorf("%d entries merged, want %d", stats.Merged, tt.blocks)
+			}
+			if got := len(node.table.Suspended()) > 0; got != tt.wantSuspended {
+				t.Errorf("suspended = %v, want %v; alarms: %v", got, tt.wantSuspended, stats.Alarms)
+			}
+		})
 	}
+}
+
+// blocksCreatedBy returns automatic blocks of the first n test prefixes, as the named node would number them.
+func blocksCreatedBy(origin string, n int) (list []block.Entry) {
+	for i := range n {
+		list = append(list, block.Entry{
+			Origin: origin,
+			Epoch:  block.NewEpoch(simStart, 1),
+			Seq:    uint64(i + 1),
+			Stamp:  block.StampAt(simStart) + block.Stamp(i),
+			Kind:   block.Block,
+			Cause:  block.Dictionary,
+			Scope:  block.ScopeMX,
+			Since:  simStart,
+			Until:  simStart.Add(time.Hour),
+			Prefix: testPrefix(i),
+		})
+	}
+	return list
+}
+
+// unblock unblocks a prefix with a grace period of an hour.
+func (h *simHost) unblock(t *testing.T, prefix string) {
+	t.Helper()
+	h.applyEntry(t, block.Entry{Prefix: mustPrefix(prefix), Kind: block.Clear, Until: h.clock().Add(time.Hour)})
 }
 
 // A mass unblock by one member, by any method, raises an alarm on all its peers but still takes effect. An occasional
 // unblock raises no alarm.
 func TestMassUnblockRaisesAlarm(t *testing.T) {
-	unblockOf := func(h *simHost, p string) block.Entry {
-		return block.Entry{Prefix: mustPrefix(p), Kind: block.Clear, Until: h.clock().Add(time.Hour)}
+	t.Run("wide unblocks", func(t *testing.T) {
+		sim, mx3 := newClusterWithBlocks(t)
+		mx3.unblock(t, "198.18.0.0/16")
+		mx3.unblock(t, "198.19.0.0/16")
+		checkMassUnblockByMx3(t, sim)
+	})
+
+	t.Run("allowlist entry", func(t *testing.T) {
+		sim, mx3 := newClusterWithBlocks(t)
+		mx3.applyEntry(t, block.Entry{Prefix: mustPrefix("198.18.0.0/16"), Kind: block.Allow, Cause: block.Manual})
+		checkMassUnblockByMx3(t, sim)
+	})
+
+	t.Run("single unblocks", func(t *testing.T) {
+		sim, mx3 := newClusterWithBlocks(t)
+		for i := range 150 {
+			mx3.unblock(t, fmt.Sprintf("198.18.0.%d/32", i))
+		}
+		checkMassUnblockByMx3(t, sim)
+	})
+
+	t.Run("origin clear", func(t *testing.T) {
+		sim, mx3 := newClusterWithBlocks(t)
+		if _, err := mx3.table.ClearOrigin("mx1", mx3.clock()); err != nil {
+			t.Fatal(err)
+		}
+		mx3.scheduleFlush()
+		checkMassUnblockByMx3(t, sim)
+	})
+}
+
+// newClusterWithBlocks returns a cluster of three hosts, in which mx1 has blocked 200 addresses in 198.18.0.0/24 and
+// mx2 100 others. mx2 has also unblocked 8 of those of mx1, which must raise no alarm.
+func newClusterWithBlocks(t *testing.T) (sim *simCluster, mx3 *simHost) {
+	t.Helper()
+	sim = newSimCluster(3)
+	sim.startAll()
+	sim.run(time.Second)
+	mx1, mx2 := sim.hosts[0], sim.hosts[1]
+
+	for i := range 200 {
+		mx1.addBlock(t, fmt.Sprintf("198.18.0.%d/32", i), 72*time.Hour)
 	}
-	for name, massUnblock := range map[string]func(*simHost){
-		"clears": func(h *simHost) {
-			h.applyEntry(t, unblockOf(h, "198.18.0.0/16"))
-			h.applyEntry(t, unblockOf(h, "198.19.0.0/16"))
-		},
-		"allows": func(h *simHost) {
-			h.applyEntry(t, block.Entry{Prefix: mustPrefix("198.18.0.0/16"), Kind: block.Allow, Cause: block.Manual})
-		},
-		"singles": func(h *simHost) {
-			for i := range 150 {
-				h.applyEntry(t, unblockOf(h, fmt.Sprintf("198.18.0.%d/32", i)))
-			}
-		},
-		"origin clear": func(h *simHost) {
-			if _, err := h.table.ClearOrigin("mx1", h.clock()); err != nil {
-				t.Fatal(err)
-			}
-			h.scheduleFlush()
-		},
-	} {
-		sim := newSimCluster(1, 3)
-		sim.startAll()
-		sim.run(time.Second)
-		a, b, attacker := sim.hosts[0], sim.hosts[1], sim.hosts[2]
+	for i := range 100 {
+		mx2.addBlock(t, fmt.Sprintf("198.51.100.%d/32", i), 72*time.Hour)
+	}
+	sim.run(time.Second)
 
-		for i := range 200 {
-			a.applyEntry(t, autoBlock(fmt.Sprintf("198.18.0.%d/32", i), 72*time.Hour, a.clock()))
-		}
-		for i := range 100 {
-			b.applyEntry(t, autoBlock(fmt.Sprintf("198.51.100.%d/32", i), 72*time.Hour, b.clock()))
-		}
-		sim.run(time.Second)
+	mx2.unblock(t, "198.18.0.192/29")
+	sim.run(time.Second)
+	if text := alarmText(mx1.node, "opened mx2"); text != "" {
+		t.Errorf("a small unblock raised the alarm %q, want none", text)
+	}
+	return sim, sim.hosts[2]
+}
 
-		// This is a normal unblock by an operator.
-		b.applyEntry(t, unblockOf(b, "198.18.0.192/29"))
-		sim.run(time.Second)
-		if text := alarmText(a.node, "opened mx2"); text != "" {
-			t.Errorf("%s: a small unblock raised the alarm %q, want none", name, text)
-		}
+// checkMassUnblockByMx3 checks what follows when mx3 has unblocked between 100 and 199 of the blocks of mx1.
+func checkMassUnblockByMx3(t *testing.T, sim *simCluster) {
+	mx1, mx2, mx3 := sim.hosts[0], sim.hosts[1], sim.hosts[2]
+	const alarmKey = "opened mx3"
 
-		massUnblock(attacker)
-		sim.run(time.Second)
-		for _, h := range sim.hosts[:2] {
-			const want = `node "mx3" unblocked or allowlisted 1`
-			if text := alarmText(h.node, "opened mx3"); !strings.Contains(text, want) {
-				t.Errorf("%s: %s has the alarm %q, want it to contain %q", name, h.name, text, want)
-			}
-			h.wantDrops(t, name, false, "198.18.0.1/32")
+	// The peers raise an alarm, but honor the unblock.
+	sim.run(time.Second)
+	for _, peer := range []*simHost{mx1, mx2} {
+		const want = `node "mx3" unblocked or allowlisted 1` // the first digit of the count
+		if text := alarmText(peer.node, alarmKey); !strings.Contains(text, want) {
+			t.Errorf("%s has the alarm %q, want it to contain %q", peer.name, text, want)
 		}
-		if alarmText(attacker.node, "opened mx3") != "" {
-			t.Errorf("%s: the node raised an alarm about itself", name)
-		}
+		peer.wantNotBlocked(t, "after the mass unblock", "198.18.0.1/32")
+	}
+	if text := alarmText(mx3.node, alarmKey); text != "" {
+		t.Errorf("mx3 raised the alarm %q about itself, want none", text)
+	}
 
-		a.node.Suspend("mx3")
-		if !a.drops("198.18.0.1/32") {
-			t.Errorf("%s: the source is still unblocked after the suspension", name)
-		}
+	// Suspending mx3 restores the blocks.
+	mx1.node.Suspend("mx3")
+	mx1.wantBlocked(t, "after mx3 was suspended", "198.18.0.1/32")
 
-		sim.fastForward(11*time.Minute, 2)
-		attacker.applyEntry(t, unblockOf(attacker, "198.51.100.0/32")) // a single unblock after the window has passed
-		sim.run(90 * time.Second)
-		if text := alarmText(b.node, "opened mx3"); text != "" {
-			t.Errorf("%s: after the window, the alarm is %q, want none", name, text)
-		}
+	// Unblocks are counted for ten minutes. A single one after that time raises no alarm.
+	sim.fastForwardInSteps(11*time.Minute, 2)
+	mx3.unblock(t, "198.51.100.0/32")
+	sim.run(90 * time.Second)
+	if text := alarmText(mx2.node, alarmKey); text != "" {
+		t.Errorf("after the window, the alarm is %q, want none", text)
 	}
 }

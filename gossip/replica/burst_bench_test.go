@@ -20,7 +20,7 @@ func cpuTime() time.Duration {
 // BenchmarkBurst measures how long a burst of 100,000 blocks from one member takes to reach the simulated kernel maps
 // of all members.
 func BenchmarkBurst(b *testing.B) {
-	burst := block.DefaultBudget.Minute
+	burst := block.DefaultBudget.Minute // the most that peers accept from one member in a minute
 	for _, nodes := range []int{5, 20, 50} {
 		b.Run(fmt.Sprintf("nodes=%d", nodes), func(b *testing.B) {
 			var took, cpu time.Duration

@@ -12,21 +12,24 @@ func TestNodeWithSkewedClockStopsPublishing(t *testing.T) {
 	for _, tt := range []struct {
 		skew      time.Duration
 		wantMuted string
+		// defersPeerBlocks is set if the clock is so slow that the entries of peers seem to come from the future.
+		defersPeerBlocks bool
 	}{
-		{-10 * time.Minute, "clock is 10m behind"},
-		{-40 * time.Second, "clock is 40s behind"},
-		{40 * time.Second, "clock is 40s ahead of"},
-		{10 * time.Minute, "clock is 10m ahead of"},
+		{skew: -10 * time.Minute, wantMuted: "clock is 10m behind", defersPeerBlocks: true},
+		{skew: -40 * time.Second, wantMuted: "clock is 40s behind"},
+		{skew: 40 * time.Second, wantMuted: "clock is 40s ahead of"},
+		{skew: 10 * time.Minute, wantMuted: "clock is 10m ahead of"},
 	} {
 		t.Run(tt.skew.String(), func(t *testing.T) {
-			sim := newSimCluster(1, 4)
+			sim := newSimCluster(4)
 			sim.startAll()
 			sim.run(3 * time.Second)
 
-			a, b := sim.hosts[0], sim.hosts[1]
-			a.skew = tt.skew
+			// The clock of one host goes wrong by more than the limit of 30 seconds.
+			skewed, peer := sim.hosts[0], sim.hosts[1]
+			skewed.skew = tt.skew
 			sim.run(5 * time.Second)
-			stats := a.node.Stats()
+			stats := skewed.node.Stats()
 			if !strings.Contains(stats.Muted, tt.wantMuted) {
 				t.Fatalf("Muted = %q, want it to contain %q", stats.Muted, tt.wantMuted)
 			}
@@ -38,23 +41,24 @@ func TestNodeWithSkewedClockStopsPublishing(t *testing.T) {
 			}
 
 			// The node enforces its blocks only locally, and still enforces those of its peers.
-			a.applyEntry(t, autoBlock("198.51.100.1/32", time.Hour, a.clock()))
-			b.applyEntry(t, autoBlock("198.51.100.2/32", time.Hour, b.clock()))
+			skewed.addBlock(t, "198.51.100.1/32", time.Hour)
+			peer.addBlock(t, "198.51.100.2/32", time.Hour)
 			sim.run(5 * time.Second)
-			a.wantDrops(t, "while muted", true, "198.51.100.1/32")
-			b.wantDrops(t, "while muted", false, "198.51.100.1/32")
-			if tt.skew > -time.Minute { // on a slower clock, the entry is deferred as a future one
-				a.wantDrops(t, "while muted", true, "198.51.100.2/32")
+			skewed.wantBlocked(t, "while muted", "198.51.100.1/32")
+			peer.wantNotBlocked(t, "while muted", "198.51.100.1/32")
+			if !tt.defersPeerBlocks {
+				skewed.wantBlocked(t, "while muted", "198.51.100.2/32")
 			}
 			if reason := sim.hosts[2].node.Stats().Muted; reason != "" {
 				t.Errorf("another node has Muted = %q, want it empty", reason)
 			}
 
-			a.skew = 0
+			// The clock is fixed. Timestamps that were up to ten minutes ahead take that long to become valid.
+			skewed.skew = 0
 			sim.run(20 * time.Second)
-			sim.fastForward(11*time.Minute, 30)
+			sim.fastForwardInSteps(11*time.Minute, 30)
 			for _, h := range sim.hosts {
-				h.wantDrops(t, "after the clock was fixed", true, "198.51.100.1/32", "198.51.100.2/32")
+				h.wantBlocked(t, "after the clock was fixed", "198.51.100.1/32", "198.51.100.2/32")
 				if reason := h.node.Stats().Muted; reason != "" {
 					t.Errorf("after the clock was fixed, %s has Muted = %q, want it empty", h.name, reason)
 				}
@@ -63,18 +67,21 @@ func TestNodeWithSkewedClockStopsPublishing(t *testing.T) {
 	}
 }
 
+// Old packets of a peer, replayed by an attacker, must not make a node believe that its own clock is ahead.
 func TestReplayedPacketsDoNotAffectClockOffset(t *testing.T) {
 	now := simStart.Add(time.Hour)
 	n, _ := newStandaloneNode(t, "mx2", &now, Options{})
 	peer, net := newStandaloneNode(t, "mx1", &now, Options{})
 	net.peers = []string{"mx2"}
 
+	// Record 80 seconds of the peer's packets, which is well beyond maxClockSkew.
 	var old [][]byte
 	for range 40 {
 		old = append(old, peer.Digest())
 		now = now.Add(2 * time.Second)
 	}
 
+	// The node gets a current packet, and then each old one three times.
 	n.Receive("mx1", peer.Digest())
 	for _, msg := range old {
 		for range 3 {
@@ -82,8 +89,12 @@ func TestReplayedPacketsDoNotAffectClockOffset(t *testing.T) {
 		}
 		now = now.Add(time.Second)
 		n.Tick(now)
-		if s := n.Stats(); s.Muted != "" || s.Offset != 0 {
-			t.Fatalf("after a replay, Muted = %q and Offset = %s, want neither", s.Muted, s.Offset)
+		stats := n.Stats()
+		if stats.Muted != "" {
+			t.Fatalf("after a replay, Muted = %q, want it empty", stats.Muted)
+		}
+		if stats.Offset != 0 {
+			t.Fatalf("after a replay, Offset = %s, want 0", stats.Offset)
 		}
 	}
 

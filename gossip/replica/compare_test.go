@@ -1,7 +1,6 @@
 package replica
 
 import (
-	"strings"
 	"testing"
 	"time"
 
@@ -12,7 +11,7 @@ import (
 // replication state still counts them as known.
 func (h *simHost) restartWithout(lose func(e block.Entry) bool) {
 	h.commit()
-	h.crash(false)
+	h.crash()
 	for k, e := range h.disk {
 		if lose(e) {
 			delete(h.disk, k)
@@ -42,84 +41,105 @@ func (h *simHost) wantInSync(t *testing.T) {
 // A host may have lost blocks or unblocks, of its own or of a peer, while it counts them as known. Release 0.4.0 leaves
 // such state files behind.
 func TestLostEntriesAreRepaired(t *testing.T) {
-	const blocks, unblocks = 3000, 240
-	for name, lose := range map[string]func(e block.Entry) bool{
-		"one block":    func(e block.Entry) bool { return e.Prefix == testPrefix(blocks-1) },
+	const lastBlock = blocksBeforeLoss - 1
+	for name, isLost := range map[string]func(e block.Entry) bool{
+		"one block":    func(e block.Entry) bool { return e.Prefix == testPrefix(lastBlock) },
 		"all unblocks": func(e block.Entry) bool { return e.Kind == block.Clear },
 		"all blocks":   func(e block.Entry) bool { return e.Kind == block.Block },
 	} {
-		for victim, role := range []string{"origin", "peer"} {
-			t.Run(role+" loses "+name, func(t *testing.T) {
-				sim := newSimCluster(1, 2)
-				sim.startAll()
-				origin := sim.hosts[0]
-				origin.addBlocks(t, 0, blocks)
-				for i := range unblocks {
-					// These unblocks have no grace period.
-					origin.applyEntry(t, block.Entry{Prefix: testPrefix(i), Kind: block.Clear})
-				}
-				sim.run(time.Minute)
+		t.Run("origin loses "+name, func(t *testing.T) {
+			sim, origin, peer := newPairWithBlocksAndUnblocks(t)
+			origin.restartWithout(isLost)
+			checkRepair(t, sim, origin, peer)
+		})
+		t.Run("peer loses "+name, func(t *testing.T) {
+			sim, origin, peer := newPairWithBlocksAndUnblocks(t)
+			peer.restartWithout(isLost)
+			checkRepair(t, sim, peer, origin)
+		})
+	}
+}
 
-				h, other := sim.hosts[victim], sim.hosts[1-victim]
-				h.restartWithout(lose)
-				restartedAt := sim.now
-				for h.table.Count(sim.now).Entries < blocks+unblocks {
-					elapsed := sim.now.Sub(restartedAt)
-					if elapsed > time.Second && (h.reportsInSync() || other.reportsInSync()) {
-						t.Fatalf("a host reports being in sync %s after the restart, but entries are missing", elapsed)
-					}
-					if elapsed > 15*time.Second {
-						got := h.table.Count(sim.now).Entries
-						t.Fatalf("after 15 s, the host has %d entries, want %d", got, blocks+unblocks)
-					}
-					if other.table.Decide(testPrefix(0), sim.now).Drop {
-						t.Fatal("the repair has undone an unblock")
-					}
-					sim.run(50 * time.Millisecond)
-				}
+const (
+	blocksBeforeLoss   = 3000
+	unblocksBeforeLoss = 240 // they cancel the first blocks, and have no grace period
+)
 
-				sim.run(5 * time.Second)
-				for _, host := range sim.hosts {
-					if got := host.table.Count(sim.now).Blocks; got != blocks-unblocks {
-						t.Errorf("%s has %d blocks, want %d", host.name, got, blocks-unblocks)
-					}
-					host.wantInSync(t)
-				}
-			})
+// newPairWithBlocksAndUnblocks returns two hosts that are in sync. One of them is the origin of all entries.
+func newPairWithBlocksAndUnblocks(t *testing.T) (sim *simCluster, origin, peer *simHost) {
+	sim = newSimCluster(2)
+	sim.startAll()
+	origin, peer = sim.hosts[0], sim.hosts[1]
+
+	origin.addBlocks(t, blocksBeforeLoss)
+	for i := range unblocksBeforeLoss {
+		origin.applyEntry(t, block.Entry{Prefix: testPrefix(i), Kind: block.Clear})
+	}
+	sim.run(time.Minute)
+	return sim, origin, peer
+}
+
+// checkRepair checks that the damaged host, which has just restarted, gets its entries back within 15 seconds.
+func checkRepair(t *testing.T, sim *simCluster, damaged, intact *simHost) {
+	const wantEntries = blocksBeforeLoss + unblocksBeforeLoss
+	restartedAt := sim.now
+	for damaged.entryCount() < wantEntries {
+		elapsed := sim.now.Sub(restartedAt)
+		for _, h := range sim.hosts {
+			if elapsed > time.Second && h.reportsInSync() { // the first comparison may take a second
+				t.Fatalf("%s reports being in sync %s after the restart, but entries are missing", h.name, elapsed)
+			}
 		}
+		if elapsed > 15*time.Second {
+			t.Fatalf("after 15 s, %s has %d entries, want %d", damaged.name, damaged.entryCount(), wantEntries)
+		}
+		if intact.table.Decide(testPrefix(0), sim.now).Drop {
+			t.Fatalf("the repair has undone an unblock on %s", intact.name)
+		}
+		sim.run(50 * time.Millisecond)
+	}
+
+	sim.run(5 * time.Second)
+	const wantBlocks = blocksBeforeLoss - unblocksBeforeLoss
+	for _, h := range sim.hosts {
+		if got := h.table.Count(sim.now).Blocks; got != wantBlocks {
+			t.Errorf("%s has %d blocks, want %d", h.name, got, wantBlocks)
+		}
+		h.wantInSync(t)
 	}
 }
 
 // On a full disk, a large change fails and a later small one fits. Version 3 has no checksums to hide a wrong state.
 func TestOwnEntriesAreFetchedAgainAfterASmallWriteOvertookThem(t *testing.T) {
-	sim := newSimCluster(1, 2)
+	const savedBlocks, lostBlocks, unblocks = 200, 250, 1
+	sim := newSimCluster(2)
 	h := sim.hosts[0]
-	h.wire = 3
+	h.wireVersion = 3
 	sim.startAll()
-	h.addBlocks(t, 0, 200)
+	h.addBlocks(t, savedBlocks)
 	sim.run(5 * time.Second)
 	h.commit()
 
-	// Only the last of these entries reaches the disk.
-	h.addBlocks(t, 200, 250)
+	// All of these entries reach the peer, but only the last, the unblock, reaches the disk.
+	h.addBlocks(t, lostBlocks)
 	h.applyEntry(t, block.Entry{Prefix: testPrefix(0), Kind: block.Clear})
 	unsaved := h.table.Drain()
 	h.write(simBatch{entries: unsaved[len(unsaved)-1:]})
 	h.node.Flush(sim.now)
 
-	h.crash(false)
+	h.crash()
 	sim.run(time.Second)
 	h.start()
-	sim.runUntilConverged(t, 451, time.Minute)
+	sim.runUntilConverged(t, savedBlocks+lostBlocks+unblocks, time.Minute)
 }
 
 // Entries in flight and entries that expire must not look like a lasting difference, or cause much traffic.
 func TestBusyClusterFindsNoLastingDifference(t *testing.T) {
-	sim := newSimCluster(2, 3)
+	sim := newSimCluster(3)
 	sim.hosts[1].skew = 5 * time.Second
 	repairBytes := 0
-	sim.onWire = func(_, _ string, msg []byte, _ bool) {
-		if msg[1] == kindChecksums || msg[1] == kindBundle {
+	sim.onWire = func(_, _ string, msg []byte) {
+		if messageKind(msg) == kindChecksums || messageKind(msg) == kindBundle {
 			repairBytes += len(msg)
 		}
 	}
@@ -129,13 +149,15 @@ func TestBusyClusterFindsNoLastingDifference(t *testing.T) {
 	if testing.Short() {
 		seconds = 130 // two periodic comparisons
 	}
-	for range 20 * seconds {
+	// In each step, a random host blocks one of 300 clients for up to five minutes.
+	const stepsPerSecond = 20
+	for range stepsPerSecond * seconds {
 		h := pick(sim.rng, sim.hosts)
 		prefix := testPrefix(sim.rng.IntN(300))
 		duration := time.Duration(1+sim.rng.IntN(300)) * time.Second
-		h.applyEntry(t, autoBlock(prefix.String(), duration, h.clock()))
+		h.addBlock(t, prefix.String(), duration)
 		h.scheduleFlush()
-		sim.run(50 * time.Millisecond)
+		sim.run(time.Second / stepsPerSecond)
 
 		for _, u := range h.node.comparer.unmatchedPeers() {
 			if age := h.clock().Sub(u.DiffersSince); !u.DiffersSince.IsZero() && age > 30*time.Second {
@@ -154,11 +176,12 @@ func TestPrunedManualEntriesAreNoDifference(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}
-	sim := newSimCluster(3, 2)
+	sim := newSimCluster(2)
 	sim.startAll()
 
-	const permanent = block.MaxManual/2 + 1
-	for i := range permanent + 100 {
+	const permanent = block.MaxManual/2 + 1 // just beyond the limit
+	const temporary = 100
+	for i := range permanent + temporary {
 		e := block.Entry{Prefix: testPrefix(i), Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll}
 		if i >= permanent {
 			e.Until = sim.now.Add(time.Minute)
@@ -171,25 +194,26 @@ func TestPrunedManualEntriesAreNoDifference(t *testing.T) {
 	sim.hosts[1].skew = 20 * time.Second
 	sim.run(45 * time.Second)
 	for _, h := range sim.hosts {
-		h.node.comparer.nextRandom = time.Time{}
+		h.node.comparer.nextRandom = time.Time{} // compare at once
 	}
 	sim.run(3 * time.Second)
 
-	for i, h := range sim.hosts {
-		want := permanent + 100*(1-i)
-		if got := h.table.Count(h.clock()).Entries; got != want {
+	for i, want := range []int{permanent + temporary, permanent} {
+		h := sim.hosts[i]
+		if got := h.entryCount(); got != want {
 			t.Errorf("%s has %d entries, want %d", h.name, got, want)
 		}
 		h.wantInSync(t)
 	}
 }
 
+// mx1 supports only protocol version 3, which has no message kinds from kindChecksums on.
 func TestOldPeersGetNoChecksums(t *testing.T) {
-	sim := newSimCluster(4, 3)
-	sim.hosts[0].wire = 3
-	sim.onWire = func(from, to string, msg []byte, _ bool) {
-		if msg[1] >= kindChecksums && strings.Contains(from+to, "mx1") {
-			t.Errorf("%s sends a message of kind %d to %s, want only kinds of version 3", from, msg[1], to)
+	sim := newSimCluster(3)
+	sim.hosts[0].wireVersion = 3
+	sim.onWire = func(from, to string, msg []byte) {
+		if messageKind(msg) >= kindChecksums && (from == "mx1" || to == "mx1") {
+			t.Errorf("%s sends a message of kind %d to %s, want only kinds of version 3", from, messageKind(msg), to)
 		}
 	}
 
@@ -220,35 +244,46 @@ func TestChecksumIsStable(t *testing.T) {
 
 // Release 0.5.0 keeps lifts forever, and would send the expired ones in a repair after every comparison.
 func TestExpiredLiftOfAPeerIsLeftOutOfComparisons(t *testing.T) {
-	sim := newSimCluster(5, 2)
+	sim := newSimCluster(2)
 	sim.startAll()
 	origin, receiver := sim.hosts[0], sim.hosts[1]
+
+	// Create a lift, save a repair message that contains it, and let it expire.
 	origin.applyEntry(t, block.Entry{Prefix: testPrefix(0), Kind: block.Clear, Cause: block.Dictionary, Hits: 1})
 	repair := encodeRepair(origin.table.CoveringEntries(testPrefix(0)))[0]
 	sim.run(time.Minute)
-	sim.fastForward(block.MaxAutomatic+time.Hour, 10)
+	sim.fastForwardInSteps(block.MaxAutomatic+time.Hour, 10)
 
+	// The pruning flag asks the peer to leave expired lifts out of its checksums.
 	var isPruning bool
-	sim.onWire = func(from, _ string, msg []byte, _ bool) {
-		if from == receiver.name && msg[1] == kindChecksums {
-			isPruning = msg[3]&checksumsPruning != 0
-		}
-	}
-	check := func(wantPruning bool) {
-		t.Helper()
-		sim.run(2 * compareInterval)
-		if isPruning != wantPruning {
-			t.Errorf("checksums have the pruning flag: %v, want %v", isPruning, wantPruning)
-		}
-		for _, h := range sim.hosts {
-			if got := h.table.Count(sim.now).Entries; got != 0 {
-				t.Errorf("%s has %d entries, want 0", h.name, got)
-			}
-			h.wantInSync(t)
+	sim.onWire = func(from, _ string, msg []byte) {
+		if from == receiver.name && messageKind(msg) == kindChecksums {
+			flags := msg[headerSize]
+			isPruning = flags&checksumsPruning != 0
 		}
 	}
 
-	check(false)
+	sim.run(2 * compareInterval)
+	if isPruning {
+		t.Error("before the repair, checksums have the pruning flag, want it unset")
+	}
+	wantEmptyAndInSync(t, sim)
+
+	// The origin sends the expired lift, as release 0.5.0 would.
 	receiver.node.Receive(origin.name, repair)
-	check(true)
+	sim.run(2 * compareInterval)
+	if !isPruning {
+		t.Error("after the repair, checksums lack the pruning flag, want it set")
+	}
+	wantEmptyAndInSync(t, sim)
+}
+
+func wantEmptyAndInSync(t *testing.T, sim *simCluster) {
+	t.Helper()
+	for _, h := range sim.hosts {
+		if got := h.entryCount(); got != 0 {
+			t.Errorf("%s has %d entries, want 0", h.name, got)
+		}
+		h.wantInSync(t)
+	}
 }

@@ -10,97 +10,105 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-// addDNSBLBlocks creates n blocks based on DNSBL 5 alone, and n regular blocks.
-func (h *simHost) addDNSBLBlocks(t *testing.T, from, n int) {
+// These are the IDs of two DNSBLs.
+const testDNSBL, otherDNSBL = 5, 6
+
+// addDNSBLAndRegularBlocks blocks the first n test prefixes because of testDNSBL alone, and the next n for another
+// cause.
+func (h *simHost) addDNSBLAndRegularBlocks(t *testing.T, n int) {
 	t.Helper()
 	for i := range n {
 		h.applyEntry(t, block.Entry{
-			Prefix: testPrefix(from + i),
+			Prefix: testPrefix(i),
 			Kind:   block.Block,
 			Cause:  block.DNSBL,
 			Scope:  block.ScopeMX,
 			Until:  h.clock().Add(4 * time.Hour),
 			Hits:   3,
-			List:   5,
+			List:   testDNSBL,
 		})
-		h.applyEntry(t, autoBlock(testPrefix(from+n+i).String(), time.Hour, h.clock()))
+		h.addBlock(t, testPrefix(n+i).String(), time.Hour)
 	}
 }
+
+// wantBlockCounts checks how many single-DNSBL blocks and how many other entries the host has.
+func (h *simHost) wantBlockCounts(t *testing.T, want blockCounts) {
+	t.Helper()
+	var got blockCounts
+	for _, e := range entriesOf(h.table) {
+		if e.List != 0 {
+			got.dnsbl++
+		} else {
+			got.regular++
+		}
+	}
+	if got != want {
+		t.Errorf("%s has the blocks %+v, want %+v", h.name, got, want)
+	}
+}
+
+type blockCounts struct{ dnsbl, regular int }
 
 // Single-DNSBL blocks reach all version 3 members, even if their origin is gone and only a version 2 member was up the
 // whole time. The version 2 member neither receives nor requests them.
 func TestDNSBLBlocksSkipVersion2Peers(t *testing.T) {
 	const n = 500
-	sim := newSimCluster(1, 4)
+	sim := newSimCluster(4)
 	origin, old, witness, late := sim.hosts[0], sim.hosts[1], sim.hosts[2], sim.hosts[3]
 	for _, h := range sim.hosts {
-		h.rejectingDNSBLs = []uint16{5}
+		h.rejectingDNSBLs = []uint16{testDNSBL}
 	}
-	origin.rejectingDNSBLs = []uint16{5, 6}
+	origin.rejectingDNSBLs = []uint16{testDNSBL, otherDNSBL}
 	late.rejectingDNSBLs = nil
-	old.wire = 2
+	old.wireVersion = 2
 
+	// The origin creates the blocks while one host is down, and is gone when that host returns.
 	sim.startAll()
-	late.crash(false)
+	late.crash()
 	sim.run(time.Second)
-	origin.addDNSBLBlocks(t, 0, n)
+	origin.addDNSBLAndRegularBlocks(t, n)
 	sim.run(5 * time.Second)
-	origin.crash(true)
+	origin.crashAndLoseDisk()
 	late.start()
 	sim.run(20 * time.Second)
 
-	count := func(h *simHost) (listed, others int) {
-		for _, e := range entriesOf(h.table) {
-			if e.List != 0 {
-				listed++
-			} else {
-				others++
-			}
-		}
-		return listed, others
-	}
-	for h, want := range map[*simHost]int{old: 0, witness: n, late: n} {
-		if listed, others := count(h); listed != want || others != n {
-			t.Errorf("%s has %d DNSBL blocks and %d others, want %d and %d", h.name, listed, others, want, n)
-		}
-		if st := h.node.Stats(); st.UnknownRecords+st.UnknownVersion+st.Malformed+st.Refused > 0 {
-			t.Errorf("%s: Stats() = %+v, want no unknown, malformed or rejected input", h.name, st)
+	old.wantBlockCounts(t, blockCounts{dnsbl: 0, regular: n})
+	witness.wantBlockCounts(t, blockCounts{dnsbl: n, regular: n})
+	late.wantBlockCounts(t, blockCounts{dnsbl: n, regular: n})
+	for _, h := range []*simHost{old, witness, late} {
+		h.wantAllInputUnderstood(t)
+		if got := h.node.Stats().Refused; got > 0 {
+			t.Errorf("%s rejected %d entries, want 0", h.name, got)
 		}
 	}
-	if !witness.drops(testPrefix(0).String()) {
-		t.Error("a host whose MTA rejects by the DNSBL does not enforce the block")
-	}
-	if late.drops(testPrefix(0).String()) {
-		t.Error("a host whose MTA does not reject by the DNSBL enforces the block")
-	}
+	listed := testPrefix(0).String()
+	witness.wantBlocked(t, "with an MTA that rejects by the DNSBL", listed)
+	late.wantNotBlocked(t, "with an MTA that does not reject by the DNSBL", listed)
 
 	// The replication state covers these blocks, so restarts cause no further transfers.
-	for _, h := range []*simHost{witness, late} {
-		h.commit()
-		h.crash(false)
-		h.start()
-	}
+	witness.restart()
+	late.restart()
 	sim.run(5 * time.Second)
+
+	const idleSeconds, liveHosts = 20, 3
 	sim.sentBytes = 0
-	sim.run(20 * time.Second)
-	if idle := sim.sentBytes / 20 / 3; idle > 1000 {
+	sim.run(idleSeconds * time.Second)
+	if idle := sim.sentBytes / idleSeconds / liveHosts; idle > 1000 {
 		t.Errorf("idle traffic is %d bytes per second and host, want at most 1000", idle)
 	}
-	if listed, _ := count(late); listed != n {
-		t.Errorf("%d DNSBL blocks are left after a restart, want %d", listed, n)
-	}
+	late.wantBlockCounts(t, blockCounts{dnsbl: n, regular: n})
 }
 
 // A peer may give no trials, so it holds the block for three hours. That must not make the checksums differ.
 func TestPeersHoldDNSBLBlockForThreeHours(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	sim := newSimCluster(1, 3)
+	sim := newSimCluster(3)
 	origin, peer, late := sim.hosts[0], sim.hosts[1], sim.hosts[2]
 	for _, h := range sim.hosts {
-		h.rejectingDNSBLs = []uint16{5}
+		h.rejectingDNSBLs = []uint16{testDNSBL}
 	}
 	sim.startAll()
-	late.crash(false)
+	late.crash()
 	sim.run(time.Second)
 
 	client := testPrefix(0)
@@ -110,7 +118,7 @@ func TestPeersHoldDNSBLBlockForThreeHours(t *testing.T) {
 		Cause:  block.DNSBL,
 		Scope:  block.ScopeMX,
 		Until:  origin.clock().Add(72 * time.Hour),
-		List:   5,
+		List:   testDNSBL,
 	})
 	sim.run(3*time.Hour - time.Minute)
 	if !peer.drops(client.String()) {
@@ -138,33 +146,42 @@ func TestDNSBLRecordEncoding(t *testing.T) {
 
 	var w recordWriter
 	w.start(0, e.Stamp)
-	at := len(w.buf)
+	recordStart := len(w.buf)
 	w.add(&e, MaxDatagram)
-	const want = "10010001" + "6112c6336407" + "80d21f" + "00" + "0c" + "b424"
-	if got := hex.EncodeToString(w.buf[at:]); got != want {
+
+	const want = "10" + // 16 bytes follow
+		"010001" + // sequence number and timestamp, relative to the start of the run
+		"6112" + // a block with an expiry and a DNSBL ID; its cause and scope
+		"c6336407" + // 198.51.100.7
+		"80d21f" + // expires after 72 hours
+		"00" + // begins at its timestamp
+		"0c" + // 12 hits
+		"b424" // DNSBL ID 0x1234 as a varint
+	if got := hex.EncodeToString(w.buf[recordStart:]); got != want {
 		t.Errorf("encoded record = %s, want %s", got, want)
 	}
 
-	decoded := (&reader{buf: w.buf}).readRecords(e.Origin, e.Epoch, nil)
-	if len(decoded.entries) != 1 || decoded.entries[0] != e {
+	r := &reader{buf: w.buf}
+	decoded := r.readRecords(e.Origin, e.Epoch, nil)
+	if !slices.Equal(decoded.entries, []block.Entry{e}) {
 		t.Errorf("readRecords = %+v, want only %+v", decoded.entries, e)
 	}
 
-	for _, bad := range []string{"00", "808004", "80"} { // invalid DNSBL IDs: 0, 65536 and a truncated varint
-		b := append(slices.Clone(w.buf[:len(w.buf)-2]), must(hex.DecodeString(bad))...)
-		b[at] = byte(len(b) - at - 1)
-		decoded := (&reader{buf: b}).readRecords(e.Origin, e.Epoch, nil)
+	for name, id := range map[string][]byte{
+		"ID 0":         {0x00},
+		"ID 65536":     {0x80, 0x80, 0x04},
+		"truncated ID": {0x80},
+	} {
+		// Replace the two bytes of the ID, and correct the length byte of the record.
+		damaged := slices.Concat(w.buf[:len(w.buf)-2], id)
+		damaged[recordStart] = byte(len(damaged) - recordStart - 1)
+
+		r := &reader{buf: damaged}
+		decoded := r.readRecords(e.Origin, e.Epoch, nil)
 		if len(decoded.entries) != 0 || len(decoded.unsupportedSeqs) != 1 {
-			t.Errorf("readRecords with DNSBL ID %s = %+v, want one unsupported record", bad, decoded)
+			t.Errorf("%s: readRecords = %+v, want one unsupported record", name, decoded)
 		}
 	}
-}
-
-func must[T any](v T, err error) T {
-	if err != nil {
-		panic(err)
-	}
-	return v
 }
 
 // A single-DNSBL block in a regular epoch is rejected, because version 2 members would see a gap at its sequence
@@ -172,15 +189,18 @@ func must[T any](v T, err error) T {
 func TestDNSBLBlockInRegularEpochIsRejected(t *testing.T) {
 	now := simStart.Add(2 * time.Second)
 	n, _ := newStandaloneNode(t, "mx2", &now, Options{})
-	list := slices.Clone(sampleEntries()[:2])
+
+	// The first block is a regular one, and the second is based on a DNSBL.
+	list := sampleEntries()[:2]
 	list[1].Cause = block.DNSBL
-	list[1].List = 7
+	list[1].List = testDNSBL
 
 	n.Receive("mx1", recordsMessage(list))
 	if s := n.Stats(); s.Merged != 1 || s.Refused != 1 {
 		t.Errorf("in a regular epoch, %d entries were merged and %d rejected, want 1 and 1", s.Merged, s.Refused)
 	}
 
+	// In the epoch for DNSBL blocks it is the other way around, so each total grows by one.
 	for i := range list {
 		list[i].Epoch = block.ListEpoch(list[i].Epoch)
 	}

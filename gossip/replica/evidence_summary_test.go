@@ -8,68 +8,70 @@ import (
 )
 
 // addBlocksWithSummaries creates n blocks, each with its own evidence summary.
-func (h *simHost) addBlocksWithSummaries(t *testing.T, from, n int) {
+func (h *simHost) addBlocksWithSummaries(t *testing.T, n int) {
 	t.Helper()
 	for i := range n {
-		e := autoBlock(testPrefix(from+i).String(), 5*time.Hour, h.clock())
+		e := autoBlock(testPrefix(i).String(), 5*time.Hour, h.clock())
 		e.Grounds = block.Grounds([]byte{1, byte(i), byte(i >> 8)})
 		h.applyEntry(t, e)
 	}
 }
 
-// countWithoutSummary returns how many of the host's entries lack an evidence summary, and how many it has in total.
-func (h *simHost) countWithoutSummary() (missing, all int) {
+// summaryCounts is how many entries have an evidence summary, and how many lack one.
+type summaryCounts struct{ with, without int }
+
+func (h *simHost) countSummaries() (counts summaryCounts) {
 	for _, e := range entriesOf(h.table) {
-		all++
 		if e.Grounds == "" {
-			missing++
+			counts.without++
+		} else {
+			counts.with++
 		}
 	}
-	return missing, all
+	return counts
 }
 
-func (h *simHost) wantWithoutSummary(t *testing.T, wantMissing, wantAll int) {
+func (h *simHost) wantSummaries(t *testing.T, want summaryCounts) {
 	t.Helper()
-	if missing, all := h.countWithoutSummary(); missing != wantMissing || all != wantAll {
-		t.Fatalf("%s: %d of %d blocks have no summary, want %d of %d", h.name, missing, all, wantMissing, wantAll)
+	if got := h.countSummaries(); got != want {
+		t.Fatalf("%s has the summary counts %+v, want %+v", h.name, got, want)
 	}
 }
 
 // Evidence summaries reach every version 3 member, even one that received the block from a version 2 member.
 func TestEvidenceSummariesAreFetchedAfterRelayByOldPeer(t *testing.T) {
 	const n = 300
-	sim := newSimCluster(1, 4)
+	sim := newSimCluster(4)
 	origin, old, witness, late := sim.hosts[0], sim.hosts[1], sim.hosts[2], sim.hosts[3]
-	old.wire = 2
+	old.wireVersion = 2
 	sim.startAll()
-	late.crash(false)
+	late.crash()
 	sim.run(time.Second)
 
-	origin.addBlocksWithSummaries(t, 0, n)
-	old.applyEntry(t, autoBlock("203.0.113.1/32", 5*time.Hour, old.clock())) // this block has no evidence summary
+	origin.addBlocksWithSummaries(t, n)
+	old.addBlock(t, "203.0.113.1/32", 5*time.Hour) // this block has no evidence summary
 	sim.run(2 * time.Second)
-	witness.wantWithoutSummary(t, 1, n+1)
+	witness.wantSummaries(t, summaryCounts{with: n, without: 1})
 
 	// The origin of the blocks is gone, and the new member can at first reach only the version 2 member.
-	origin.crash(true)
+	origin.crashAndLoseDisk()
 	late.partition = 1
 	old.partition = 1
 	late.start()
 	sim.run(5 * time.Second)
-	late.wantWithoutSummary(t, n+1, n+1)
+	late.wantSummaries(t, summaryCounts{with: 0, without: n + 1})
 
-	late.commit()
-	late.crash(false) // after a restart, the host must rediscover which summaries it lacks
-	late.start()
+	// The partition ends. Even after a restart, the new member finds out which summaries it lacks, and fetches them.
+	late.restart()
 	late.partition = 0
 	old.partition = 0
 	sim.run(5 * time.Second)
-	late.wantWithoutSummary(t, 1, n+1)
+	late.wantSummaries(t, summaryCounts{with: n, without: 1})
 
 	// A summary that does not exist is not requested again.
 	requests := 0
-	sim.onWire = func(_, _ string, msg []byte, _ bool) {
-		if msg[1] == kindSummaryRequest {
+	sim.onWire = func(_, _ string, msg []byte) {
+		if messageKind(msg) == kindSummaryRequest {
 			requests++
 		}
 	}
@@ -79,17 +81,15 @@ func TestEvidenceSummariesAreFetchedAfterRelayByOldPeer(t *testing.T) {
 	}
 
 	for _, h := range []*simHost{old, witness, late} {
-		if st := h.node.Stats(); st.UnknownKind+st.UnknownVersion+st.UnknownRecords+st.Malformed > 0 {
-			t.Errorf("%s: Stats() = %+v, want no unknown or malformed input", h.name, st)
-		}
+		h.wantAllInputUnderstood(t)
 	}
 }
 
 // If no member has the summaries, each member is queried once a minute.
 func TestUnavailableEvidenceSummariesAreRequestedOncePerMinute(t *testing.T) {
-	sim := newSimCluster(1, 5)
+	sim := newSimCluster(5)
 	origin, old := sim.hosts[0], sim.hosts[1]
-	old.wire = 2
+	old.wireVersion = 2
 	sim.startAll()
 
 	// Only the version 2 member receives the blocks before their origin is gone.
@@ -97,26 +97,27 @@ func TestUnavailableEvidenceSummariesAreRequestedOncePerMinute(t *testing.T) {
 		h.partition = 1
 	}
 	sim.run(time.Second)
-	origin.addBlocksWithSummaries(t, 0, 100)
+	origin.addBlocksWithSummaries(t, 100)
 	sim.run(2 * time.Second)
 
-	origin.crash(true)
+	origin.crashAndLoseDisk()
 	for _, h := range sim.hosts {
 		h.partition = 0
 	}
 	sim.run(5 * time.Second)
 
 	messages, bytes := 0, 0
-	sim.onWire = func(_, _ string, msg []byte, _ bool) {
-		if msg[1] == kindSummaryRequest || msg[1] == kindSummaryReply {
+	sim.onWire = func(_, _ string, msg []byte) {
+		if messageKind(msg) == kindSummaryRequest || messageKind(msg) == kindSummaryReply {
 			messages++
 			bytes += len(msg)
 		}
 	}
 	sim.run(10 * time.Minute)
 
-	sim.hosts[4].wantWithoutSummary(t, 100, 100)
-	const maxMessages = 3 * 2 * 11 // three members ask two others, once a minute
+	sim.hosts[4].wantSummaries(t, summaryCounts{with: 0, without: 100})
+	const askers, askedEach, rounds = 3, 2, 11 // mx3 to mx5 ask each other in the minutes 0 to 10
+	const maxMessages = askers * askedEach * rounds
 	if messages == 0 || messages > maxMessages {
 		t.Errorf("%d summary messages in ten minutes, want 1 to %d", messages, maxMessages)
 	}
@@ -125,34 +126,36 @@ func TestUnavailableEvidenceSummariesAreRequestedOncePerMinute(t *testing.T) {
 	}
 }
 
+// A member that is upgraded from version 2 fetches the summaries of all its blocks, which takes many replies.
 func TestManyEvidenceSummariesAreFetchedInParts(t *testing.T) {
 	n := byScale(200_000, 20_000)
-	sim := newSimCluster(1, 3)
+	sim := newSimCluster(3)
 	origin, witness, late := sim.hosts[0], sim.hosts[1], sim.hosts[2]
-	late.wire = 2
+	late.wireVersion = 2
 	sim.startAll()
 	sim.run(time.Second)
-	origin.addBlocksWithSummaries(t, 0, n)
+	origin.addBlocksWithSummaries(t, n)
 	sim.runUntilConverged(t, n, time.Minute)
 
 	// The version 2 member is upgraded while the origin is down.
 	for _, h := range []*simHost{origin, late} {
 		h.commit()
-		h.crash(false)
+		h.crash()
 	}
 	for k, e := range late.disk { // release 0.2.0 persisted blocks without summaries
 		e.Grounds = ""
 		late.disk[k] = e
 	}
-	late.wire = 0
+	late.wireVersion = WireVersion
 	late.start()
 
 	sim.sentBytes = 0
 	startedAt := sim.now
-	for missing := n; missing > 0; missing, _ = late.countWithoutSummary() {
+	for late.countSummaries().without > 0 {
 		sim.run(time.Second)
 		if sim.now.Sub(startedAt) > time.Minute {
-			t.Fatalf("%d blocks have no summary after a minute, want 0; the peer has %+v", missing, witness.node.Stats())
+			t.Fatalf("%d blocks have no summary after a minute, want 0; the peer has %+v",
+				late.countSummaries().without, witness.node.Stats())
 		}
 	}
 	bytesEach := float64(sim.sentBytes) / float64(n)

@@ -3,6 +3,7 @@ package replica
 import (
 	"encoding/binary"
 	"encoding/hex"
+	"fmt"
 	"math/rand/v2"
 	"net/netip"
 	"slices"
@@ -10,113 +11,128 @@ import (
 	"time"
 )
 
-// knownSendersPart implements Options.Known with parts of 300 addresses.
-func (h *simHost) knownSendersPart(n int) (list []netip.Addr, next int) {
-	const size = 300
-	start := min(n*size, len(h.knownSenders))
-	end := min(start+size, len(h.knownSenders))
-	list = h.knownSenders[start:end]
-	if end < len(h.knownSenders) {
-		next = n + 1
-	}
-	return list, next
-}
+// A node sends its known senders, the clients that have delivered legitimate mail, to each peer once an hour. A message
+// has 4 bytes for an IPv4 address and 8 bytes for an IPv6 /64. Nodes of protocol version 1 do not support the exchange.
 
-func (h *simHost) recordKnownSenders(list []netip.Addr) {
-	if h.peerKnownSenders == nil {
-		h.peerKnownSenders = map[netip.Addr]bool{}
-	}
-	for _, a := range list {
-		h.peerKnownSenders[a] = true
-	}
-}
-
-func (h *simHost) setKnownSenders(n int) {
-	h.knownSenders = nil
+// makeSenders returns n different addresses, of which every fifth is an IPv6 /64.
+func makeSenders(n int) (list []netip.Addr) {
 	for i := range n {
-		a := netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, 10<<24+uint32(i))))
+		text := fmt.Sprintf("10.0.%d.%d", i/256, i%256)
 		if i%5 == 0 {
-			a = netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 6: byte(i >> 8), 7: byte(i)})
+			text = fmt.Sprintf("2001:db8:0:%x::", i)
 		}
-		h.knownSenders = append(h.knownSenders, a)
+		list = append(list, netip.MustParseAddr(text))
+	}
+	return list
+}
+
+// wantSenders checks that the host has received all the given senders from its peers.
+func (h *simHost) wantSenders(t *testing.T, senders []netip.Addr) {
+	t.Helper()
+	missing := 0
+	for _, addr := range senders {
+		if !h.peerKnownSenders[addr] {
+			missing++
+		}
+	}
+	if missing > 0 {
+		t.Errorf("%s lacks %d of %d known senders, want all of them", h.name, missing, len(senders))
 	}
 }
 
-func (h *simHost) countMissingSenders(of *simHost) (n int) {
-	for _, a := range of.knownSenders {
-		if !h.peerKnownSenders[a] {
-			n++
+// knownSendersTraffic counts the known-senders messages in a cluster.
+type knownSendersTraffic struct{ messages, bytes int }
+
+// watchKnownSenders counts the known-senders messages from now on. Each must be a datagram from mx1.
+func watchKnownSenders(t *testing.T, sim *simCluster) *knownSendersTraffic {
+	traffic := new(knownSendersTraffic)
+	sim.onWire = func(from, _ string, msg []byte) {
+		if messageKind(msg) != kindKnownSenders {
+			return
+		}
+		traffic.messages++
+		traffic.bytes += len(msg)
+
+		if from != "mx1" {
+			t.Errorf("%s sends known senders, want only mx1 to do so", from)
+		}
+		if len(msg) > MaxDatagram {
+			t.Errorf("a message has %d bytes, want at most %d", len(msg), MaxDatagram)
 		}
 	}
-	return n
+	return traffic
 }
 
-// Peers receive a node's known senders at one datagram per second, and lost parts are resent an hour later. A node of
-// protocol version 1 receives none of these messages.
 func TestKnownSendersAreReplicated(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode: slow")
-	}
-
-	sim := newSimCluster(1, 4)
-	sim.hosts[3].wire = 1
-	sim.hosts[0].setKnownSenders(5000)
-	sent, bytes := 0, 0
-	sim.onWire = func(from, _ string, msg []byte, _ bool) {
-		if msg[1] == kindKnownSenders {
-			sent++
-			bytes += len(msg)
-			if from != "mx1" || len(msg) > MaxDatagram {
-				t.Errorf("%s sends %d bytes, want only mx1 and at most %d", from, len(msg), MaxDatagram)
-			}
-		}
-	}
+	const senders, receivers = 5000, 2
+	sim := newSimCluster(4)
+	mx1, mx2, mx3, old := sim.hosts[0], sim.hosts[1], sim.hosts[2], sim.hosts[3]
+	mx1.knownSenders = makeSenders(senders)
+	old.wireVersion = 1
+	traffic := watchKnownSenders(t, sim)
 
 	sim.startAll()
 	sim.run(2 * time.Minute)
 
-	for _, h := range sim.hosts[1:3] {
-		if n := h.countMissingSenders(sim.hosts[0]); n > 0 {
-			t.Errorf("%s lacks %d senders, want 0", h.name, n)
-		}
+	mx2.wantSenders(t, mx1.knownSenders)
+	mx3.wantSenders(t, mx1.knownSenders)
+	if got := len(old.peerKnownSenders); got > 0 {
+		t.Errorf("a version 1 node received %d known senders, want none", got)
 	}
-	if each := float64(bytes) / 10_000; each > 5 || sent > 60 {
-		t.Errorf("%.1f bytes per sender, %d messages, want at most 5 and 60", each, sent)
-	}
-	old := sim.hosts[3]
-	if old.peerKnownSenders != nil {
-		t.Errorf("a version 1 node received %d known senders, want none", len(old.peerKnownSenders))
-	}
-	if st := old.node.Stats(); st.UnknownKind+st.UnknownVersion > 0 {
-		t.Errorf("a version 1 node has Stats() = %+v, want no unknown messages", st)
-	}
+	old.wantAllInputUnderstood(t)
 
-	// A new sender is not sent before the next pass.
-	late := netip.MustParseAddr("198.51.100.200")
-	sim.hosts[0].knownSenders = append(sim.hosts[0].knownSenders, late)
-	sentBefore := sent
-	sim.run(30 * time.Minute)
-	if sent != sentBefore || sim.hosts[1].peerKnownSenders[late] {
-		t.Errorf("%d messages before the hour is over, want 0 and the new sender unknown", sent-sentBefore)
+	// An address takes 4.8 bytes on average, so each receiver needs about 21 datagrams of 1200 bytes.
+	if each := float64(traffic.bytes) / (senders * receivers); each > 5 {
+		t.Errorf("%.1f bytes per sender and receiver, want at most 5", each)
 	}
-
-	// The second pass suffers from packet loss, which the third one repairs.
-	sim.net.lossRate = 0.3
-	sim.run(time.Hour)
-	sim.net.lossRate = 0
-	if sim.hosts[1].countMissingSenders(sim.hosts[0]) > 1 {
-		t.Error("previously received senders are missing")
-	}
-	sim.run(time.Hour)
-	if sim.hosts[1].countMissingSenders(sim.hosts[0]) > 0 {
-		t.Error("a sender that became known later was not replicated")
+	if limit := 30 * receivers; traffic.messages > limit {
+		t.Errorf("%d messages, want at most %d", traffic.messages, limit)
 	}
 }
 
-// Two nodes do not learn of each other at the same moment, and a node discards the messages of an unknown one.
+// A sender that becomes known after the first pass waits for a later one. Each pass also repairs the losses of the
+// previous one.
+func TestKnownSendersAreResentEveryHour(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
+
+	sim := newSimCluster(2)
+	mx1, mx2 := sim.hosts[0], sim.hosts[1]
+	earlySenders := makeSenders(5000)
+	mx1.knownSenders = earlySenders
+	sim.startAll()
+	sim.run(2 * time.Minute)
+
+	// Nothing is sent before the hour is over.
+	lateSender := netip.MustParseAddr("198.51.100.200")
+	mx1.knownSenders = append(mx1.knownSenders, lateSender)
+	traffic := watchKnownSenders(t, sim)
+	sim.run(30 * time.Minute)
+	if traffic.messages > 0 {
+		t.Errorf("%d messages before the hour is over, want 0", traffic.messages)
+	}
+	if mx2.peerKnownSenders[lateSender] {
+		t.Errorf("mx2 knows %s before the hour is over, want it unknown", lateSender)
+	}
+
+	// The second pass suffers from packet loss, which takes nothing away.
+	sim.net.lossRate = 0.3
+	sim.run(time.Hour)
+	mx2.wantSenders(t, earlySenders)
+
+	// The third pass completes the list.
+	sim.net.lossRate = 0
+	sim.run(time.Hour)
+	mx2.wantSenders(t, mx1.knownSenders)
+}
+
+// Two nodes do not learn of each other at the same moment, and a node discards the messages of an unknown one. Here,
+// all messages of the first seconds are lost. The senders must still arrive without the wait of an hour.
 func TestKnownSendersWaitUntilPeerKnowsThisNode(t *testing.T) {
-	sim := newSimCluster(1, 2)
-	sim.hosts[0].setKnownSenders(10)
+	sim := newSimCluster(2)
+	mx1, mx2 := sim.hosts[0], sim.hosts[1]
+	mx1.knownSenders = makeSenders(10)
 
 	sim.net.lossRate = 1
 	sim.startAll()
@@ -124,78 +140,111 @@ func TestKnownSendersWaitUntilPeerKnowsThisNode(t *testing.T) {
 	sim.net.lossRate = 0
 	sim.run(10 * time.Second)
 
-	if n := sim.hosts[1].countMissingSenders(sim.hosts[0]); n > 0 {
-		t.Errorf("mx2 lacks %d known senders, want 0", n)
-	}
+	mx2.wantSenders(t, mx1.knownSenders)
 }
 
-// Members that do not support the exchange of known senders must not slow it down for those that do.
+// A node sends one datagram per second, so 5000 senders take about 21 seconds. They would take four minutes if the ten
+// version 1 members got a turn too.
 func TestOldPeersDoNotDelayKnownSenders(t *testing.T) {
-	sim := newSimCluster(1, 12)
+	sim := newSimCluster(12)
+	mx1, mx2 := sim.hosts[0], sim.hosts[1]
+	mx1.knownSenders = makeSenders(5000)
 	for _, h := range sim.hosts[2:] {
-		h.wire = 1
+		h.wireVersion = 1
 	}
-	sim.hosts[0].setKnownSenders(5000)
 
 	sim.startAll()
 	sim.run(time.Minute)
-	if n := sim.hosts[1].countMissingSenders(sim.hosts[0]); n > 0 {
-		t.Errorf("mx2 lacks %d senders, want 0", n)
-	}
+
+	mx2.wantSenders(t, mx1.knownSenders)
+}
+
+// newKnownSendersReceiver returns a node that appends the known senders of its peers to *received.
+func newKnownSendersReceiver(t *testing.T, now *time.Time, received *[]netip.Addr) *Node {
+	record := func(list []netip.Addr) { *received = append(*received, list...) }
+	node, _ := newStandaloneNode(t, "mx2", now, Options{HeardKnown: record})
+	return node
 }
 
 func TestKnownSendersMessageEncoding(t *testing.T) {
-	list := []netip.Addr{
-		netip.MustParseAddr("192.0.2.1"),
-		netip.MustParseAddr("2001:db8:1:2::"),
-		netip.MustParseAddr("192.0.2.9"),
-	}
-	msg := withVersion(encodeKnownSenders(list), 2)
-	if got, want := hex.EncodeToString(msg), "020800"+"02"+"c0000201"+"c0000209"+"20010db800010002"; got != want {
-		t.Errorf("version 2 encoding = %s, want %s", got, want)
+	firstIPv4 := netip.MustParseAddr("192.0.2.1")
+	secondIPv4 := netip.MustParseAddr("192.0.2.9")
+	ipv6 := netip.MustParseAddr("2001:db8:1:2::")
+
+	msg := encodeKnownSenders([]netip.Addr{firstIPv4, ipv6, secondIPv4})
+	msg = withVersion(msg, 2)
+
+	const wantHex = "020800" + // version 2, kind 8, no signature
+		"02" + "c0000201" + "c0000209" + // two IPv4 addresses
+		"20010db800010002" // the IPv6 network
+	if got := hex.EncodeToString(msg); got != wantHex {
+		t.Errorf("version 2 encoding = %s, want %s", got, wantHex)
 	}
 
 	now := simStart
 	var received []netip.Addr
-	n, _ := newStandaloneNode(t, "mx2", &now, Options{HeardKnown: func(list []netip.Addr) { received = list }})
-	n.Receive("mx1", msg)
-	if want := []netip.Addr{list[0], list[2], list[1]}; !slices.Equal(received, want) {
+	node := newKnownSendersReceiver(t, &now, &received)
+	node.Receive("mx1", msg)
+	if want := []netip.Addr{firstIPv4, secondIPv4, ipv6}; !slices.Equal(received, want) {
 		t.Errorf("received %v, want %v", received, want)
 	}
 }
 
-// Messages beyond the rate limit or from a suspended member are ignored, and random data is harmless.
 func TestKnownSendersMessagesAreRateLimited(t *testing.T) {
-	now := simStart.Add(2 * time.Second)
-	received := 0
-	n, _ := newStandaloneNode(t, "mx2", &now, Options{HeardKnown: func(list []netip.Addr) { received += len(list) }})
-	h := new(simHost)
-	h.setKnownSenders(200)
-	msg := encodeKnownSenders(h.knownSenders)
+	const sendersPerMessage = 200
+	now := simStart
+	var received []netip.Addr
+	node := newKnownSendersReceiver(t, &now, &received)
+	msg := encodeKnownSenders(makeSenders(sendersPerMessage))
 
 	for range 1000 {
-		n.Receive("mx1", msg)
-	}
-	if want := 200 * int(knownSendersBurstWindow/minKnownSendersInterval+1); received != want {
-		t.Errorf("%d senders at once, want %d", received, want)
+		node.Receive("mx1", msg)
 	}
 
-	now = now.Add(time.Minute)
-	n.table.Suspend("mx1", true, now)
-	before := received
-	n.Receive("mx1", msg)
-	n.Receive("mx3", msg)
-	if received != before+200 {
-		t.Errorf("%d senders were accepted, want 200 from mx3", received-before)
+	// The node accepts one message, and as many as may have accumulated during a network stall.
+	wantMessages := 1 + int(knownSendersBurstWindow/minKnownSendersInterval)
+	if want := wantMessages * sendersPerMessage; len(received) != want {
+		t.Errorf("%d senders were accepted at once, want %d", len(received), want)
+	}
+}
+
+func TestKnownSendersOfSuspendedMemberAreIgnored(t *testing.T) {
+	now := simStart
+	var received []netip.Addr
+	node := newKnownSendersReceiver(t, &now, &received)
+	msg := encodeKnownSenders(makeSenders(200))
+	node.Suspend("mx1")
+
+	node.Receive("mx1", msg)
+	if len(received) != 0 {
+		t.Errorf("%d senders were accepted from the suspended mx1, want 0", len(received))
 	}
 
+	node.Receive("mx3", msg)
+	if len(received) != 200 {
+		t.Errorf("%d senders were accepted from mx3, want 200", len(received))
+	}
+}
+
+func TestMalformedKnownSendersMessagesDoNotPanic(t *testing.T) {
+	now := simStart
+	var received []netip.Addr
+	node := newKnownSendersReceiver(t, &now, &received)
+
+	// A message is cut off at every possible length.
+	msg := encodeKnownSenders(makeSenders(200))
+	for length := range len(msg) {
+		now = now.Add(time.Second) // stay within the rate limit
+		node.Receive("mx1", msg[:length])
+	}
+
+	// A message announces a random number of addresses, of any magnitude, and contains none.
 	rng := rand.New(rand.NewPCG(1, 1))
-	for range 10_000 {
+	for range 5000 {
+		shift := rng.IntN(64)
+		count := rng.Uint64() >> shift
+		header := appendHeader(nil, kindKnownSenders)
 		now = now.Add(time.Second)
-		b := msg[:rng.IntN(len(msg))]
-		if rng.IntN(2) == 0 {
-			b = append(appendHeader(nil, kindKnownSenders), binary.AppendUvarint(nil, rng.Uint64()>>rng.IntN(64))...)
-		}
-		n.Receive("mx3", b)
+		node.Receive("mx1", binary.AppendUvarint(header, count))
 	}
 }

@@ -10,23 +10,16 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func (h *simHost) recordLoginFailures(from string, list []LoginFailures) {
-	if h.peerLoginFailures == nil {
-		h.peerLoginFailures = map[string][]LoginFailures{}
-	}
-	h.peerLoginFailures[from] = list
-}
-
 // Peers learn which accounts are under attack on one node, and when the attack ends. A node of protocol version 1
 // receives none of these messages.
 func TestLoginFailuresAreReplicated(t *testing.T) {
-	sim := newSimCluster(1, 3)
-	sim.hosts[2].wire = 1
+	sim := newSimCluster(3)
+	sim.hosts[2].wireVersion = 1
 	attacked := []LoginFailures{{Mark: [16]byte{1}, Sources: 900}, {Mark: [16]byte{2}, Sources: 30}}
 	sim.hosts[0].loginFailures = func() []LoginFailures { return attacked }
 	sent := 0
-	sim.onWire = func(from, to string, msg []byte, _ bool) {
-		if msg[1] == kindLoginFailures {
+	sim.onWire = func(from, to string, msg []byte) {
+		if messageKind(msg) == kindLoginFailures {
 			sent++
 			if from != "mx1" || to != "mx2" {
 				t.Errorf("message from %s to %s, want only from mx1 to mx2", from, to)
@@ -45,49 +38,74 @@ func TestLoginFailuresAreReplicated(t *testing.T) {
 	if got := sim.hosts[1].peerLoginFailures["mx1"]; len(got) > 0 {
 		t.Errorf("received %v after the attack ended, want an empty list", got)
 	}
-	if sent > 14 {
-		t.Errorf("%d messages were sent, want at most 14", sent)
+	// There is a report every 5 seconds from second 0 to second 60, and an empty one at the end.
+	const maxMessages = 13 + 1
+	if sent > maxMessages {
+		t.Errorf("%d messages were sent, want at most %d", sent, maxMessages)
 	}
-	if st := sim.hosts[2].node.Stats(); st.UnknownKind+st.UnknownVersion > 0 {
-		t.Errorf("a version 1 node has Stats() = %+v, want no unknown messages", st)
+	sim.hosts[2].wantAllInputUnderstood(t)
+}
+
+// oneAccount reports an account to which 300 addresses failed to log in.
+var oneAccount = []LoginFailures{{Mark: [16]byte{0xaa, 15: 0xbb}, Sources: 300}}
+
+// newLoginFailuresReceiver returns a node that appends each report of a peer to *received.
+func newLoginFailuresReceiver(t *testing.T, now *time.Time, received *[][]LoginFailures) *Node {
+	record := func(_ string, list []LoginFailures) { *received = append(*received, list) }
+	node, _ := newStandaloneNode(t, "mx2", now, Options{HeardGuessed: record})
+	return node
+}
+
+func TestLoginFailureMessageEncodingAndRateLimit(t *testing.T) {
+	msg := withVersion(encodeLoginFailures(oneAccount), 2)
+	const wantHex = "020900" + // version 2, kind 9, no signature
+		"aa0000000000000000000000000000bb" + // the hash of the login name
+		"ac02" // 300 as a varint
+	if got := hex.EncodeToString(msg); got != wantHex {
+		t.Errorf("version 2 encoding = %s, want %s", got, wantHex)
+	}
+
+	// A node accepts one message per second from a member.
+	now := simStart
+	var received [][]LoginFailures
+	node := newLoginFailuresReceiver(t, &now, &received)
+	for range 100 {
+		node.Receive("mx1", msg)
+	}
+	if diff := cmp.Diff([][]LoginFailures{oneAccount}, received); diff != "" {
+		t.Errorf("lists received from 100 messages mismatch (-want +got):\n%s", diff)
 	}
 }
 
-// The test checks the version 2 encoding. Messages that are too frequent or come from a suspended member are ignored,
-// and random data is harmless.
-func TestLoginFailureMessageEncodingAndRateLimit(t *testing.T) {
-	list := []LoginFailures{{Mark: [16]byte{0xaa, 15: 0xbb}, Sources: 300}}
-	msg := withVersion(encodeLoginFailures(list), 2)
-	if got, want := hex.EncodeToString(msg), "020900"+"aa0000000000000000000000000000bb"+"ac02"; got != want {
-		t.Errorf("version 2 encoding = %s, want %s", got, want)
-	}
-
-	now := simStart.Add(2 * time.Second)
+func TestLoginFailuresOfSuspendedMemberAreIgnored(t *testing.T) {
+	now := simStart
 	var received [][]LoginFailures
-	n, _ := newStandaloneNode(t, "mx2", &now, Options{HeardGuessed: func(_ string, list []LoginFailures) {
-		received = append(received, list)
-	}})
-	for range 100 {
-		n.Receive("mx1", msg)
-	}
-	if diff := cmp.Diff([][]LoginFailures{list}, received); diff != "" {
-		t.Errorf("lists received from 100 messages mismatch (-want +got):\n%s", diff)
-	}
+	node := newLoginFailuresReceiver(t, &now, &received)
+	node.Suspend("mx1")
 
-	now = now.Add(time.Minute)
-	n.table.Suspend("mx1", true, now)
-	n.Receive("mx1", msg)
-	if len(received) != 1 {
-		t.Error("a message from a suspended member was accepted")
-	}
+	node.Receive("mx1", encodeLoginFailures(oneAccount))
 
+	if len(received) != 0 {
+		t.Errorf("received %v from a suspended member, want nothing", received)
+	}
+}
+
+func TestMalformedLoginFailureMessagesDoNotPanic(t *testing.T) {
+	now := simStart
+	var received [][]LoginFailures
+	node := newLoginFailuresReceiver(t, &now, &received)
+	valid := encodeLoginFailures(oneAccount)
 	rng := rand.New(rand.NewPCG(1, 1))
+
 	for range 10_000 {
-		now = now.Add(time.Second)
-		b := slices.Clone(msg[:rng.IntN(len(msg)+1)])
-		for i := 3; i < len(b); i++ {
-			b[i] = byte(rng.Uint32())
+		// Cut the message off at a random length, and fill its body with random bytes.
+		length := rng.IntN(len(valid) + 1)
+		msg := slices.Clone(valid[:length])
+		for i := headerSize; i < length; i++ {
+			msg[i] = byte(rng.Uint32())
 		}
-		n.Receive("mx3", b)
+
+		now = now.Add(time.Second) // stay within the rate limit
+		node.Receive("mx1", msg)
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math"
-	"net/netip"
 	"testing"
 	"time"
 
@@ -34,8 +33,8 @@ func (p *maliciousPeer) send(e block.Entry) {
 	p.target.Receive("mx1", recordsMessage([]block.Entry{e}))
 }
 
-// drops reports whether the target blocks a prefix.
-func (p *maliciousPeer) drops(prefix string) bool {
+// targetDrops reports whether the target blocks a prefix.
+func (p *maliciousPeer) targetDrops(prefix string) bool {
 	return p.target.table.Decide(mustPrefix(prefix), *p.now).Drop
 }
 
@@ -74,17 +73,30 @@ func TestOverlyWidePrefixesAreRejected(t *testing.T) {
 		}
 	}
 
-	// A prefix that an operator may block manually is not enforced if the block is automatic.
+	for _, p := range []string{"198.51.100.1/32", "2001:db8:1:2::/64"} {
+		if peer.targetDrops(p) {
+			t.Errorf("%s is dropped because of a wide manual block, want it passed", p)
+		}
+	}
+	if !peer.targetDrops("198.51.100.9/32") {
+		t.Error("the node's own block of 198.51.100.9 is not enforced, want the wide unblocks ignored")
+	}
+}
+
+// A prefix that an operator may block manually is not enforced if the block is automatic.
+func TestWideAutomaticBlocksAreNotEnforced(t *testing.T) {
+	now := simStart.Add(time.Second)
+	n, _ := newStandaloneNode(t, "mx2", &now, Options{})
+	peer := maliciousPeer{target: n, now: &now}
+
 	for _, p := range []string{"198.51.100.0/24", "198.51.100.0/31", "2001:db8:1::/48", "2001:db8:1:1::25/127"} {
 		peer.send(autoBlock(p, time.Hour, now))
 	}
+
 	for _, p := range []string{"198.51.100.1/32", "2001:db8:1:2::/64"} {
-		if peer.drops(p) {
+		if peer.targetDrops(p) {
 			t.Errorf("%s is dropped because of a wide block, want it passed", p)
 		}
-	}
-	if !peer.drops("198.51.100.9/32") {
-		t.Error("an excessively wide unblock took effect")
 	}
 }
 
@@ -98,6 +110,7 @@ func TestExcessiveExpiryIsCapped(t *testing.T) {
 	const day = 24 * time.Hour
 	const decades = 50 * 365 * day
 
+	// The peer sends two blocks and an unblock that covers the first. All claim to last for decades.
 	peer.send(autoBlock("198.51.100.1/32", decades, now))
 	peer.send(block.Entry{
 		Prefix: mustPrefix("198.51.0.0/16"),
@@ -111,20 +124,20 @@ func TestExcessiveExpiryIsCapped(t *testing.T) {
 		after                  time.Duration
 		inGracePeriod, blocked bool
 	}{
-		{0, true, true},
-		{block.MaxAutomatic - 2*time.Second, true, true},
-		{block.MaxAutomatic + 2*time.Second, true, false},
-		{block.MaxHold - 2*time.Minute, true, false},
-		{block.MaxHold + 2*time.Second, false, false},
+		{after: 0, inGracePeriod: true, blocked: true},
+		{after: block.MaxAutomatic - 2*time.Second, inGracePeriod: true, blocked: true},
+		{after: block.MaxAutomatic + 2*time.Second, inGracePeriod: true, blocked: false},
+		{after: block.MaxHold - 2*time.Minute, inGracePeriod: true, blocked: false},
+		{after: block.MaxHold + 2*time.Second, inGracePeriod: false, blocked: false},
 	} {
 		now = begin.Add(tt.after)
 		n.table.Expire(now)
 		n.Tick(now)
 
-		if got := peer.drops("203.0.113.1/32"); got != tt.blocked {
+		if got := peer.targetDrops("203.0.113.1/32"); got != tt.blocked {
 			t.Errorf("after %s: dropped = %v, want %v", tt.after, got, tt.blocked)
 		}
-		if peer.drops("198.51.100.1/32") {
+		if peer.targetDrops("198.51.100.1/32") {
 			t.Errorf("after %s: an unblocked address is dropped", tt.after)
 		}
 
@@ -134,7 +147,7 @@ func TestExcessiveExpiryIsCapped(t *testing.T) {
 		if err != nil && !tt.inGracePeriod {
 			t.Errorf("after %s: Apply(%s): %v", tt.after, prefix, err)
 		}
-		if got, want := peer.drops(prefix), !tt.inGracePeriod; got != want {
+		if got, want := peer.targetDrops(prefix), !tt.inGracePeriod; got != want {
 			t.Errorf("after %s: the new block of %s is enforced: %v, want %v", tt.after, prefix, got, want)
 		}
 	}
@@ -150,10 +163,11 @@ func TestEntriesWithFutureTimestampsAreDeferred(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	// For each of these times, the peer sends an automatic block, a manual block, and an unblock of the local block.
 	for i, ahead := range []time.Duration{2 * time.Minute, time.Hour, 24 * time.Hour, 80 * 365 * 24 * time.Hour} {
 		at := now.Add(ahead)
 		peer.send(block.Entry{
-			Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}), 32),
+			Prefix: mustPrefix(fmt.Sprintf("203.0.113.%d/32", i)),
 			Kind:   block.Block,
 			Cause:  block.Dictionary,
 			Scope:  block.ScopeMX,
@@ -161,7 +175,7 @@ func TestEntriesWithFutureTimestampsAreDeferred(t *testing.T) {
 			Until:  at.Add(time.Hour),
 		})
 		peer.send(block.Entry{
-			Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{203, 0, 112, byte(i)}), 32),
+			Prefix: mustPrefix(fmt.Sprintf("203.0.112.%d/32", i)),
 			Kind:   block.Block,
 			Cause:  block.Manual,
 			Scope:  block.ScopeAll,
@@ -177,15 +191,16 @@ func TestEntriesWithFutureTimestampsAreDeferred(t *testing.T) {
 
 	for i := range 4 {
 		for _, p := range []string{fmt.Sprintf("203.0.113.%d/32", i), fmt.Sprintf("203.0.112.%d/32", i)} {
-			if peer.drops(p) {
+			if peer.targetDrops(p) {
 				t.Errorf("%s is dropped before the block's timestamp", p)
 			}
 		}
 	}
-	if !peer.drops("198.51.100.9/32") {
+	if !peer.targetDrops("198.51.100.9/32") {
 		t.Error("a future unblock took effect")
 	}
 
+	// A new local block still gets the current time.
 	e := autoBlock("198.51.100.8/32", time.Hour, now)
 	if _, err := n.table.Apply(e, now); err != nil {
 		t.Fatal(err)
@@ -208,18 +223,18 @@ func TestFakeOriginsAreBoundedAndEvicted(t *testing.T) {
 	now := simStart.Add(time.Second)
 	n, _ := newStandaloneNode(t, "mx2", &now, Options{})
 
-	for from := 0; from < 2*maxOriginLogs; from += 200 {
-		b := binary.AppendUvarint(append(appendHeader(nil, kindDigest), 0), unixMillis(now))
+	// Announce twice as many origins as the node tracks.
+	const originsPerDigest = 200
+	for first := 0; first < 2*maxOriginLogs; first += originsPerDigest {
 		var list []digestEntry
-		for i := range 200 {
+		for i := range originsPerDigest {
 			list = append(list, digestEntry{
-				origin: fmt.Sprintf("fake%d", from+i),
+				origin: fmt.Sprintf("fake%d", first+i),
 				epoch:  block.NewEpoch(simStart, uint64(i)),
 				known:  rangeSet{{1, 5}},
 			})
 		}
-		b, _ = appendDigest(b, list, math.MaxInt)
-		n.Receive("mx1", b)
+		n.Receive("mx1", digestMessage(list, now))
 	}
 
 	if len(n.logs) > maxOriginLogs {
@@ -229,7 +244,8 @@ func TestFakeOriginsAreBoundedAndEvicted(t *testing.T) {
 		t.Errorf("the digest has %d bytes, want at most %d", len(d), maxDigest)
 	}
 
-	for range 40 { // pulls for the announced entries time out meanwhile
+	// For 20 minutes, the pulls for the announced entries time out. Then there is room for a real node.
+	for range 40 {
 		now = now.Add(30 * time.Second)
 		n.Tick(now)
 	}
@@ -241,15 +257,35 @@ func TestFakeOriginsAreBoundedAndEvicted(t *testing.T) {
 	}
 }
 
-// evidenceMessage returns an evidence message about n sources.
-func evidenceMessage(origin string, first, n int, penalty, accepted uint64, now time.Time) []byte {
-	b := binary.AppendUvarint(appendString(appendHeader(nil, kindEvidence), origin), unixMillis(now))
-	b = binary.BigEndian.AppendUint64(b, unixMillis(now))
-	for i := range n {
-		b = binary.BigEndian.AppendUint32(append(b, 4), uint32(198<<24|18<<16)+uint32(first+i))
-		b = binary.AppendVarint(b, 0)
-		b = binary.AppendUvarint(b, penalty)
-		b = binary.AppendUvarint(b, accepted)
+// digestMessage returns a digest that announces the given sequence numbers.
+func digestMessage(list []digestEntry, now time.Time) []byte {
+	const noFlags = 0
+	b := append(appendHeader(nil, kindDigest), noFlags)
+	b = binary.AppendUvarint(b, unixMillis(now))
+	b, _ = appendDigest(b, list, math.MaxInt)
+	return b
+}
+
+// evidenceReport describes an evidence message with the same values for consecutive test prefixes.
+type evidenceReport struct {
+	origin               string
+	firstSource, sources int
+	points, accepted     uint64
+}
+
+func (r evidenceReport) encode(now time.Time) []byte {
+	b := appendHeader(nil, kindEvidence)
+	b = appendString(b, r.origin)
+	b = binary.AppendUvarint(b, unixMillis(now))          // the sender's clock
+	b = binary.BigEndian.AppendUint64(b, unixMillis(now)) // the base of the timestamps
+
+	for i := range r.sources {
+		source := testPrefix(r.firstSource + i).Addr()
+		b = append(b, 4) // an IPv4 address follows
+		b = append(b, source.AsSlice()...)
+		b = binary.AppendVarint(b, 0) // milliseconds since the base
+		b = binary.AppendUvarint(b, r.points)
+		b = binary.AppendUvarint(b, r.accepted)
 	}
 	return b
 }
@@ -257,52 +293,68 @@ func evidenceMessage(origin string, first, n int, penalty, accepted uint64, now 
 // A malicious node cannot get a source blocked by itself, can add only limited credit to a source, and cannot crowd out
 // the evidence of other nodes.
 func TestMaliciousEvidenceHasLimitedEffect(t *testing.T) {
+	const capacity = 400
+	const limitPerPeer, limitForAllPeers = capacity / 4, capacity * 3 / 4
+	const maxPointsPerPeer = 50 // half the default threshold
 	now := simStart.Add(time.Second)
-	n, _ := newStandaloneNode(t, "mx2", &now, Options{Evidence: EvidenceOptions{Max: 400}})
-	source := func(i int) netip.Prefix {
-		return netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32)
-	}
+	n, _ := newStandaloneNode(t, "mx2", &now, Options{Evidence: EvidenceOptions{Max: capacity}})
 
-	for range 3 { // repeat the message with a newer timestamp each time
-		n.Receive("mx1", evidenceMessage("mx1", 0, 1000, 1<<40, 1<<40, now))
+	// mx1 reports huge values for 1000 sources, three times with a newer timestamp.
+	huge := evidenceReport{origin: "mx1", sources: 1000, points: 1 << 40, accepted: 1 << 40}
+	for range 3 {
+		n.Receive("mx1", huge.encode(now))
 		now = now.Add(time.Second)
 	}
-	if s := n.Stats(); s.Evidence != 100 {
-		t.Errorf("one node fills %d records, want 100", s.Evidence)
+	if got := n.Stats().Evidence; got != limitPerPeer {
+		t.Errorf("one node fills %d records, want %d", got, limitPerPeer)
 	}
-	if points, accepted := n.RemoteEvidence(source(5)); points > 50 || accepted != maxAcceptedMessages {
-		t.Errorf("RemoteEvidence = %.1f, %d, want at most 50 and exactly %d", points, accepted, maxAcceptedMessages)
+	points, accepted := n.RemoteEvidence(testPrefix(5))
+	if points > maxPointsPerPeer {
+		t.Errorf("one node contributes %.1f points, want at most %d", points, maxPointsPerPeer)
+	}
+	if accepted != maxAcceptedMessages {
+		t.Errorf("one node contributes %d accepted messages, want %d", accepted, maxAcceptedMessages)
 	}
 
-	if !n.ShareEvidence(source(5000), 50, 0) {
+	// There is still room for the evidence of this node and of mx3 about another source.
+	const otherSource = 5000
+	if queued := n.ShareEvidence(testPrefix(otherSource), 50, 0); !queued {
 		t.Error("no capacity for this node's own evidence")
 	}
-	n.Receive("mx3", evidenceMessage("mx3", 5000, 1, 30, 0, now))
-	if points, _ := n.RemoteEvidence(source(5000)); points < 29 {
-		t.Error("no capacity for a legitimate peer's evidence")
+	legitimate := evidenceReport{origin: "mx3", firstSource: otherSource, sources: 1, points: 30}
+	n.Receive("mx3", legitimate.encode(now))
+	if points, _ := n.RemoteEvidence(testPrefix(otherSource)); points < 29 {
+		t.Errorf("the legitimate peer contributes %.1f points, want about 30", points)
 	}
 
-	n.Receive("mx1", evidenceMessage("mx3", 5000, 1, 0, 4000, now.Add(time.Second)))
-	if _, accepted := n.RemoteEvidence(source(5000)); accepted != 0 {
-		t.Error("evidence with a forged origin was accepted")
+	// mx1 cannot replace that evidence in the name of mx3.
+	forged := evidenceReport{origin: "mx3", firstSource: otherSource, sources: 1, accepted: 4000}
+	n.Receive("mx1", forged.encode(now.Add(time.Second)))
+	if _, accepted := n.RemoteEvidence(testPrefix(otherSource)); accepted != 0 {
+		t.Errorf("%d accepted messages after a forged report, want 0", accepted)
 	}
 
-	for i := range 9 { // the attacker uses many node names
-		name := fmt.Sprintf("fake%d", i)
-		n.Receive(name, evidenceMessage(name, 0, 1000, 40, 0, now))
+	// Even an attacker with many node names leaves a quarter of the records to this node, which has used one.
+	for i := range 9 {
+		report := evidenceReport{origin: fmt.Sprintf("fake%d", i), sources: 1000, points: 40}
+		n.Receive(report.origin, report.encode(now))
 	}
-	if s := n.Stats(); s.Evidence > 301 {
-		t.Errorf("other nodes fill %d records, want at most 301", s.Evidence)
+	if ofPeers := n.Stats().Evidence - 1; ofPeers > limitForAllPeers {
+		t.Errorf("other nodes fill %d records, want at most %d", ofPeers, limitForAllPeers)
 	}
 	for i := range 90 {
-		if !n.ShareEvidence(source(6000+i), 50, 0) {
-			t.Fatal("no capacity for this node's own evidence")
+		if queued := n.ShareEvidence(testPrefix(otherSource+1+i), 50, 0); !queued {
+			t.Fatalf("this node had room for %d more records, want at least 90", i)
 		}
 	}
 
+	// When the records have expired, the names are forgotten too.
 	now = now.Add(3 * time.Hour)
 	n.Tick(now)
-	if store := &n.evidence; len(store.originIDs) > 0 || len(store.recordCounts) > 0 {
-		t.Errorf("after expiry, the IDs %v and counts %v remain, want none", store.originIDs, store.recordCounts)
+	if ids := n.evidence.originIDs; len(ids) > 0 {
+		t.Errorf("after expiry, the IDs %v remain, want none", ids)
+	}
+	if counts := n.evidence.recordCounts; len(counts) > 0 {
+		t.Errorf("after expiry, the counts %v remain, want none", counts)
 	}
 }

@@ -25,10 +25,12 @@ func entriesOf(t *block.Table) (list []block.Entry) {
 	return list
 }
 
+// formatEntries returns one line for each entry, with all replicated fields.
 func formatEntries(list []block.Entry) string {
 	var b strings.Builder
 	for _, e := range list {
-		fmt.Fprintf(&b, "%s/%x/%d %s %s%s %s %s ", e.Origin, e.Epoch, e.Seq, e.Kind, e.Prefix, e.Target, e.Cause, e.Scope)
+		fmt.Fprintf(&b, "%s/%x/%d ", e.Origin, e.Epoch, e.Seq)
+		fmt.Fprintf(&b, "%s %s%s %s %s ", e.Kind, e.Prefix, e.Target, e.Cause, e.Scope)
 		fmt.Fprintf(&b, "since %d until %d stamp %d ", e.Since.Unix(), e.Until.Unix(), e.Stamp)
 		fmt.Fprintf(&b, "hits %d list %d because %x\n", e.Hits, e.List, string(e.Grounds))
 	}
@@ -48,12 +50,14 @@ type referenceModel struct {
 	newestFirst bool // injected fault that spends the budget on the newest blocks
 }
 
-func (v *referenceModel) isFuture(e *block.Entry) bool {
-	return e.Origin != v.self && e.Stamp.Time().After(v.now.Add(time.Minute))
+// isFuture reports whether e is a peer's entry whose timestamp is too far ahead to take effect yet.
+func (m *referenceModel) isFuture(e *block.Entry) bool {
+	return e.Origin != m.self && e.Stamp.Time().After(m.now.Add(block.MaxAhead))
 }
 
-func (v *referenceModel) isSuspended(origin string) bool { return slices.Contains(v.suspended, origin) }
+func (m *referenceModel) isSuspended(origin string) bool { return slices.Contains(m.suspended, origin) }
 
+// clearedUpTo returns the latest timestamp of the entries that the origin clear c undoes.
 func clearedUpTo(c *block.Entry) block.Stamp {
 	if c.Until.IsZero() {
 		return c.Stamp
@@ -68,12 +72,12 @@ func clearCovers(c, e *block.Entry) bool {
 
 // originClearApplies reports whether the origin clear c is in effect, which requires that no later effective one
 // revokes it.
-func (v *referenceModel) originClearApplies(c *block.Entry) bool {
-	if v.isSuspended(c.Origin) || v.isFuture(c) {
+func (m *referenceModel) originClearApplies(c *block.Entry) bool {
+	if m.isSuspended(c.Origin) || m.isFuture(c) {
 		return false
 	}
-	return !slices.ContainsFunc(v.entries, func(d block.Entry) bool {
-		return revokes(&d, c) && v.originClearApplies(&d)
+	return !slices.ContainsFunc(m.entries, func(d block.Entry) bool {
+		return revokes(&d, c) && m.originClearApplies(&d)
 	})
 }
 
@@ -84,30 +88,41 @@ func revokes(d, c *block.Entry) bool {
 	return later && clearCovers(d, c)
 }
 
-// originClearMayApply reports whether the origin clear c may be in effect after the clock was set back, or, if surely
-// is set, whether it must be. An entry with a future timestamp is in effect if it arrived before the clock change, and
-// is deferred if it arrived afterwards.
-func (v *referenceModel) originClearMayApply(c *block.Entry, surely bool) bool {
-	mayBeDeferred := surely && v.isFuture(c)
-	if v.isSuspended(c.Origin) || mayBeDeferred {
+// After a clock was set back, the model cannot tell whether an origin clear with a future timestamp is in effect. It is
+// if it arrived before the clock change, and is deferred if it arrived afterwards. The next two methods give the bounds.
+
+// originClearMayApply reports whether the origin clear c is in effect for some order of arrival.
+func (m *referenceModel) originClearMayApply(c *block.Entry) bool {
+	if m.isSuspended(c.Origin) {
 		return false
 	}
-	return !slices.ContainsFunc(v.entries, func(d block.Entry) bool {
-		return revokes(&d, c) && v.originClearMayApply(&d, !surely)
+	return !slices.ContainsFunc(m.entries, func(d block.Entry) bool {
+		return revokes(&d, c) && m.originClearMustApply(&d)
+	})
+}
+
+// originClearMustApply reports whether the origin clear c is in effect for every order of arrival.
+func (m *referenceModel) originClearMustApply(c *block.Entry) bool {
+	if m.isSuspended(c.Origin) || m.isFuture(c) {
+		return false
+	}
+	return !slices.ContainsFunc(m.entries, func(d block.Entry) bool {
+		return revokes(&d, c) && m.originClearMayApply(&d)
 	})
 }
 
 // mayBeVoid reports whether an origin clear may have voided e, allowing for a clock that was set back.
-func (v *referenceModel) mayBeVoid(e *block.Entry) bool {
-	return slices.ContainsFunc(v.entries, func(c block.Entry) bool {
-		return clearCovers(&c, e) && v.originClearMayApply(&c, false)
+func (m *referenceModel) mayBeVoid(e *block.Entry) bool {
+	return slices.ContainsFunc(m.entries, func(c block.Entry) bool {
+		return clearCovers(&c, e) && m.originClearMayApply(&c)
 	})
 }
 
-func (v *referenceModel) isVoid(e *block.Entry) bool {
-	for i := range v.entries {
-		c := &v.entries[i]
-		if clearCovers(c, e) && v.originClearApplies(c) {
+// isVoid reports whether an origin clear that is in effect undoes e.
+func (m *referenceModel) isVoid(e *block.Entry) bool {
+	for i := range m.entries {
+		c := &m.entries[i]
+		if clearCovers(c, e) && m.originClearApplies(c) {
 			return true
 		}
 	}
@@ -115,35 +130,37 @@ func (v *referenceModel) isVoid(e *block.Entry) bool {
 }
 
 // honorsDNSBL reports whether e is a regular entry or is based on a DNSBL by which the MTA rejects mail.
-func (v *referenceModel) honorsDNSBL(e *block.Entry) bool {
-	return e.List == 0 || slices.Contains(v.rejectingDNSBLs, e.List)
+func (m *referenceModel) honorsDNSBL(e *block.Entry) bool {
+	return e.List == 0 || slices.Contains(m.rejectingDNSBLs, e.List)
 }
 
 // effectiveEntries returns the entries that are in effect.
-func (v *referenceModel) effectiveEntries() (list []block.Entry) {
+func (m *referenceModel) effectiveEntries() (list []block.Entry) {
 	blocks := map[string][]block.Entry{}
-	for _, e := range v.entries {
+	for _, e := range m.entries {
 		switch {
-		case e.Kind == block.OriginClear || v.isVoid(&e):
-		case e.Automatic() && e.Origin != v.self:
+		case e.Kind == block.OriginClear || m.isVoid(&e):
+			// Neither has an effect of its own.
+		case e.Automatic() && e.Origin != m.self:
 			blocks[e.Origin] = append(blocks[e.Origin], e) // even blocks that are not in effect use the budget
-		case !v.isFuture(&e) && !v.isSuspended(e.Origin) && v.honorsDNSBL(&e):
+		case !m.isFuture(&e) && !m.isSuspended(e.Origin) && m.honorsDNSBL(&e):
 			list = append(list, e)
 		}
 	}
 
+	// Of each peer's automatic blocks, the oldest ones fill its budget.
 	for _, origin := range sortedKeys(blocks) {
 		ordered := blocks[origin]
 		slices.SortFunc(ordered, func(a, b block.Entry) int {
 			return cmp.Or(cmp.Compare(a.Stamp, b.Stamp), cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.Seq, b.Seq))
 		})
-		if v.newestFirst {
+		if m.newestFirst {
 			slices.Reverse(ordered)
 		}
 
 		// Enough time has passed for the rate limit to admit all blocks within the budget.
-		for _, e := range ordered[:min(len(ordered), v.budget.Live)] {
-			ignored := v.isFuture(&e) || v.isSuspended(origin) || !v.honorsDNSBL(&e)
+		for _, e := range ordered[:min(len(ordered), m.budget.Live)] {
+			ignored := m.isFuture(&e) || m.isSuspended(origin) || !m.honorsDNSBL(&e)
 			if isSingleSource(e.Prefix) && !ignored {
 				list = append(list, e)
 			}
@@ -159,6 +176,7 @@ func isSingleSource(p netip.Prefix) bool {
 	return p.Bits() >= 64
 }
 
+// cancelsBlock reports whether the unblock c cancels the block b, provided that their prefixes overlap.
 func cancelsBlock(c, b *block.Entry) bool {
 	inGracePeriod := b.Automatic() && block.StampAt(c.Until) > b.Stamp
 	return c.Stamp >= b.Stamp || inGracePeriod
@@ -194,21 +212,23 @@ func overrides(e, other *block.Entry) bool {
 }
 
 // decide returns the scope with which the address a must be blocked.
-func (v *referenceModel) decide(visible []block.Entry, a netip.Addr) block.Scope {
-	for _, never := range v.neverBlock {
+func (m *referenceModel) decide(visible []block.Entry, a netip.Addr) block.Scope {
+	for _, never := range m.neverBlock {
 		if never.Prefix.Contains(a) {
 			return block.ScopeNone
 		}
 	}
 
+	// Find the widest scope of the automatic blocks, and the manual entry that takes precedence.
 	var automatic block.Scope
 	var manual *block.Entry
 	for i := range visible {
 		e := &visible[i]
-		expired := !e.Until.IsZero() && !e.Until.After(v.now)
+		expired := !e.Until.IsZero() && !e.Until.After(m.now)
 		isCancellation := e.Kind == block.Clear || e.Kind == block.Disallow
 		switch {
 		case !e.Prefix.Contains(a), expired, isCancellation, isCanceled(e, visible, a):
+			// The entry does not apply.
 		case e.Automatic():
 			automatic = max(automatic, e.Scope)
 		case manual == nil || overrides(e, manual):

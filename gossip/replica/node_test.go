@@ -12,6 +12,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
+// autoBlock returns a block such as the scorer creates for a dictionary attack.
 func autoBlock(p string, life time.Duration, now time.Time) block.Entry {
 	return block.Entry{
 		Prefix: mustPrefix(p),
@@ -33,6 +34,7 @@ func createdBy(origin string, epoch, seq uint64, now time.Time, e block.Entry) b
 	return e
 }
 
+// applyEntry creates an entry on the host, which then sends it to its peers.
 func (h *simHost) applyEntry(t testing.TB, e block.Entry) block.Entry {
 	t.Helper()
 	result, err := h.table.Apply(e, h.clock())
@@ -45,14 +47,59 @@ func (h *simHost) applyEntry(t testing.TB, e block.Entry) block.Entry {
 
 func (h *simHost) drops(p string) bool { return h.table.Decide(mustPrefix(p), h.clock()).Drop }
 
-// wantDrops checks whether the host blocks each of the prefixes.
-func (h *simHost) wantDrops(t *testing.T, when string, want bool, prefixes ...string) {
+// addBlock creates an automatic block on the host.
+func (h *simHost) addBlock(t *testing.T, prefix string, duration time.Duration) {
+	t.Helper()
+	e := autoBlock(prefix, duration, h.clock())
+	h.applyEntry(t, e)
+}
+
+func (h *simHost) entryCount() int { return h.table.Count(h.clock()).Entries }
+
+func (h *simHost) wantBlocked(t *testing.T, when string, prefixes ...string) {
 	t.Helper()
 	for _, p := range prefixes {
-		if got := h.drops(p); got != want {
-			t.Errorf("%s: %s drops %s = %v, want %v", when, h.name, p, got, want)
+		if !h.drops(p) {
+			t.Errorf("%s: %s passes %s, want it blocked", when, h.name, p)
 		}
 	}
+}
+
+func (h *simHost) wantNotBlocked(t *testing.T, when string, prefixes ...string) {
+	t.Helper()
+	for _, p := range prefixes {
+		if h.drops(p) {
+			t.Errorf("%s: %s blocks %s, want it passed", when, h.name, p)
+		}
+	}
+}
+
+// wantAllInputUnderstood checks that the host has received nothing that is malformed or of a later version.
+func (h *simHost) wantAllInputUnderstood(t *testing.T) {
+	t.Helper()
+	stats := h.node.Stats()
+	for what, count := range map[string]uint64{
+		"messages of an unknown version": stats.UnknownVersion,
+		"messages of an unknown kind":    stats.UnknownKind,
+		"unknown records":                stats.UnknownRecords,
+		"malformed messages":             stats.Malformed,
+	} {
+		if count > 0 {
+			t.Errorf("%s received %d %s, want 0", h.name, count, what)
+		}
+	}
+}
+
+// upgrade restarts the host with a release that supports the given protocol version.
+func (h *simHost) upgrade(version uint32) {
+	h.crash()
+	h.wireVersion = version
+	h.start()
+}
+
+func (h *simHost) wantNoneSuspended(t *testing.T, when string) {
+	t.Helper()
+	h.wantSuspended(t, when)
 }
 
 func (h *simHost) wantSuspended(t *testing.T, when string, want ...string) {
@@ -81,43 +128,33 @@ func wantAlarm(t *testing.T, n *Node, key string) {
 
 // Nodes of version 1 and of later versions stay in sync while they are upgraded one by one.
 func TestRollingUpgrade(t *testing.T) {
-	sim := newSimCluster(1, 4)
-	versionUsed := map[[2]string]byte{}
-	sim.onWire = func(from, to string, msg []byte, _ bool) { versionUsed[[2]string{from, to}] = msg[0] }
+	const futureVersion = WireVersion + 1
+	type link struct{ from, to string }
+	sim := newSimCluster(4)
+	versionUsed := map[link]byte{}
+	sim.onWire = func(from, to string, msg []byte) { versionUsed[link{from, to}] = msg[versionOffset] }
 	for _, h := range sim.hosts {
-		h.wire = 1
+		h.wireVersion = 1
 		h.knownSenders = []netip.Addr{netip.MustParseAddr("192.0.2.1")}
 	}
 
-	// Two hosts are upgraded, to different versions.
+	// mx3 and mx4 are upgraded, to different versions. Then each host blocks an address.
 	sim.startAll()
-	sim.hosts[2].crash(false)
-	sim.hosts[2].wire = 2
-	sim.hosts[2].start()
-	sim.hosts[3].crash(false)
-	sim.hosts[3].wire = WireVersion + 1
-	sim.hosts[3].start()
+	sim.hosts[2].upgrade(2)
+	sim.hosts[3].upgrade(futureVersion)
 	sim.run(2 * time.Second)
+	blocked := []string{"198.51.100.1/32", "198.51.100.2/32", "198.51.100.3/32", "198.51.100.4/32"}
 	for i, h := range sim.hosts {
-		h.applyEntry(t, autoBlock(fmt.Sprintf("198.51.100.%d/32", i), time.Hour, h.clock()))
+		h.addBlock(t, blocked[i], time.Hour)
 	}
 	sim.run(3 * time.Second)
 
-	check := func() {
-		t.Helper()
-		for _, h := range sim.hosts {
-			for i := range sim.hosts {
-				if !h.drops(fmt.Sprintf("198.51.100.%d/32", i)) {
-					t.Errorf("%s lacks the entry of mx%d", h.name, i+1)
-				}
-			}
-			if st := h.node.Stats(); st.UnknownVersion+st.UnknownKind+st.UnknownRecords+st.Malformed > 0 {
-				t.Errorf("%s: Stats() = %+v, want no unknown or malformed input", h.name, st)
-			}
-		}
+	for _, h := range sim.hosts {
+		h.wantBlocked(t, "with mixed versions", blocked...)
+		h.wantAllInputUnderstood(t)
 	}
 
-	check()
+	// Each pair uses the highest version that both support.
 	for _, tt := range []struct {
 		from, to string
 		version  byte
@@ -129,124 +166,155 @@ func TestRollingUpgrade(t *testing.T) {
 		{"mx4", "mx3", 2},
 		{"mx4", "mx1", 1},
 	} {
-		if got := versionUsed[[2]string{tt.from, tt.to}]; got != tt.version {
+		if got := versionUsed[link{tt.from, tt.to}]; got != tt.version {
 			t.Errorf("%s uses version %d with %s, want %d", tt.from, got, tt.to, tt.version)
 		}
 	}
 
 	// All hosts are upgraded, one by one.
 	for _, h := range sim.hosts {
-		h.crash(false)
-		h.wire = WireVersion + 1
-		h.start()
+		h.upgrade(futureVersion)
 		sim.run(3 * time.Second)
 	}
-	check()
-	if got := versionUsed[[2]string{"mx1", "mx2"}]; got != WireVersion+1 {
-		t.Errorf("version %d is used after the upgrade, want %d", got, WireVersion+1)
+	for _, h := range sim.hosts {
+		h.wantBlocked(t, "after the upgrade", blocked...)
+		h.wantAllInputUnderstood(t)
 	}
-
-	// A message with an unsupported version or kind is counted and has no other effect.
-	node := sim.hosts[0].node
-	before := node.Stats()
-	node.Receive("mx2", []byte{WireVersion + 2, kindHello, 0})
-	node.Receive("mx2", []byte{0, kindHello, 0})
-	node.Receive("mx2", []byte{WireVersion + 1, 99, 0})
-	after := node.Stats()
-	if got := after.UnknownVersion - before.UnknownVersion; got != 2 {
-		t.Errorf("UnknownVersion grew by %d, want 2", got)
-	}
-	if got := after.UnknownKind - before.UnknownKind; got != 1 {
-		t.Errorf("UnknownKind grew by %d, want 1", got)
+	if got := versionUsed[link{"mx1", "mx2"}]; got != futureVersion {
+		t.Errorf("version %d is used after the upgrade, want %d", got, futureVersion)
 	}
 }
 
-// The test covers future epochs, sequence number jumps, feed entries, forged origins and excessively wide prefixes.
+func TestUnsupportedVersionsAndKindsAreCounted(t *testing.T) {
+	const supportedVersion, unknownKind, noSignature = WireVersion + 1, 99, 0
+	now := simStart
+	node, _ := newStandaloneNode(t, "mx1", &now, Options{Wire: supportedVersion})
+
+	node.Receive("mx2", []byte{supportedVersion + 1, kindHello, noSignature})
+	node.Receive("mx2", []byte{WireMin - 1, kindHello, noSignature})
+	node.Receive("mx2", []byte{supportedVersion, unknownKind, noSignature})
+
+	stats := node.Stats()
+	if stats.UnknownVersion != 2 {
+		t.Errorf("UnknownVersion = %d, want 2", stats.UnknownVersion)
+	}
+	if stats.UnknownKind != 1 {
+		t.Errorf("UnknownKind = %d, want 1", stats.UnknownKind)
+	}
+}
+
+// A node has merged two entries of mx1, and receives a third that is invalid. It must not merge it, and raises an
+// alarm about the sender.
 func TestReceiveRejectsInvalidEntries(t *testing.T) {
 	now := simStart.Add(2 * time.Second)
-	n, _ := newStandaloneNode(t, "mx2", &now, Options{})
-	n.Receive("mx1", recordsMessage(sampleEntries()[:2]))
-
-	wantNoneMerged := func(what string) {
-		t.Helper()
-		if got := n.Stats().Merged; got != 2 {
-			t.Errorf("%s: %d entries merged, want only the 2 valid ones", what, got)
-		}
-	}
-
-	e := sampleEntries()[2]
-	for alarm, change := range map[string]func(*block.Entry){
-		"epoch mx1": func(e *block.Entry) { e.Epoch = block.NewEpoch(now.Add(2*time.Minute), 1) },
-		"jump mx1":  func(e *block.Entry) { e.Seq = maxSeqJump + 100 }, // large enough in any order of the cases
-		"refused mx1": func(e *block.Entry) {
-			e.Cause = block.Feed
-			e.Scope = block.ScopeMX
-			e.Until = now.Add(time.Hour)
+	for _, tt := range []struct {
+		name      string
+		sender    string
+		change    func(*block.Entry)
+		wantAlarm string
+	}{
+		{
+			name:      "future epoch",
+			sender:    "mx1",
+			change:    func(e *block.Entry) { e.Epoch = block.NewEpoch(now.Add(2*time.Minute), 1) },
+			wantAlarm: "epoch mx1",
+		},
+		{
+			name:      "sequence number jump",
+			sender:    "mx1",
+			change:    func(e *block.Entry) { e.Seq = maxSeqJump + 100 },
+			wantAlarm: "jump mx1",
+		},
+		{
+			name:   "feed entry",
+			sender: "mx1",
+			change: func(e *block.Entry) {
+				e.Cause = block.Feed
+				e.Scope = block.ScopeMX
+				e.Until = now.Add(time.Hour)
+			},
+			wantAlarm: "refused mx1",
+		},
+		{
+			name:      "wide prefix",
+			sender:    "mx1",
+			change:    func(e *block.Entry) { e.Prefix = mustPrefix("198.0.0.0/8") },
+			wantAlarm: "refused mx1",
+		},
+		{
+			name:      "sent by another node",
+			sender:    "mx3",
+			change:    func(*block.Entry) {},
+			wantAlarm: "forged mx3",
 		},
 	} {
-		invalid := e
-		change(&invalid)
-		n.Receive("mx1", recordsMessage([]block.Entry{invalid}))
-		wantNoneMerged(alarm)
-		wantAlarm(t, n, alarm)
+		t.Run(tt.name, func(t *testing.T) {
+			node, _ := newStandaloneNode(t, "mx2", &now, Options{})
+			node.Receive("mx1", recordsMessage(sampleEntries()[:2]))
+			third := sampleEntries()[2]
+			tt.change(&third)
+
+			node.Receive(tt.sender, recordsMessage([]block.Entry{third}))
+
+			if got := node.Stats().Merged; got != 2 {
+				t.Errorf("%d entries merged, want only the 2 valid ones", got)
+			}
+			wantAlarm(t, node, tt.wantAlarm)
+		})
 	}
-
-	n.Receive("mx3", recordsMessage([]block.Entry{e}))
-	wantNoneMerged("forged origin")
-	wantAlarm(t, n, "forged mx3")
-
-	wide := e
-	wide.Seq = 4
-	wide.Prefix = mustPrefix("198.0.0.0/8")
-	n.Receive("mx1", recordsMessage([]block.Entry{wide}))
-	wantNoneMerged("wide prefix")
 }
 
 // If peers know sequence numbers that this node never assigned, it renumbers its entries into a new epoch.
 func TestSequenceConflictStartsNewEpoch(t *testing.T) {
-	sim := newSimCluster(1, 3)
+	sim := newSimCluster(3)
 	sim.startAll()
 	sim.run(time.Second)
-	a := sim.hosts[0]
-	epoch, _ := a.table.LastSeq()
+	mx1 := sim.hosts[0]
+	epoch, _ := mx1.table.LastSeq()
 
 	// Another machine with the same name and epoch sends mx2 a sequence number that mx1 has not reached.
-	now := a.clock()
-	e := createdBy("mx1", epoch, 5, now, autoBlock("203.0.113.9/32", time.Hour, now))
+	now := mx1.clock()
+	const unreachedSeq = 5
+	e := createdBy("mx1", epoch, unreachedSeq, now, autoBlock("203.0.113.9/32", time.Hour, now))
 	sim.hosts[1].node.Receive("mx1", recordsMessage([]block.Entry{e}))
-	a.applyEntry(t, autoBlock("198.51.100.1/32", time.Hour, now))
+	mx1.applyEntry(t, autoBlock("198.51.100.1/32", time.Hour, now))
 	sim.run(10 * time.Second)
 
-	if next, n := a.table.LastSeq(); next == epoch || n != 1 {
-		t.Errorf("LastSeq() = %x, %d, want an epoch other than %x and 1", next, n, epoch)
+	newEpoch, seq := mx1.table.LastSeq()
+	if newEpoch == epoch {
+		t.Errorf("the epoch is still %x, want a new one", epoch)
+	}
+	if seq != 1 {
+		t.Errorf("the last sequence number is %d, want 1 for the renumbered block", seq)
 	}
 	for _, h := range sim.hosts {
-		h.wantDrops(t, "after the conflict", true, "198.51.100.1/32", "203.0.113.9/32")
+		h.wantBlocked(t, "after the conflict", "198.51.100.1/32", "203.0.113.9/32")
 	}
-	if s := a.node.Stats(); s.Conflicts != 1 {
+	if s := mx1.node.Stats(); s.Conflicts != 1 {
 		t.Errorf("Conflicts = %d, want 1", s.Conflicts)
 	}
 }
 
 // Node names are the only text on the wire.
 func TestNoPersonalDataOnTheWire(t *testing.T) {
-	sim := newSimCluster(1, 3)
+	sim := newSimCluster(3)
 	secrets := []string{"alice@example.org", "mail.sender.example", "status=bounced", "ticket 4711"}
 	var all strings.Builder
-	sim.onWire = func(_, _ string, msg []byte, _ bool) { all.Write(msg) }
+	sim.onWire = func(_, _ string, msg []byte) { all.Write(msg) }
 	sim.startAll()
 	sim.run(time.Second)
 
-	a := sim.hosts[0]
+	// Create three blocks and three unblocks whose reasons contain the secrets.
+	mx1 := sim.hosts[0]
 	for i, p := range []string{"198.51.100.1/32", "198.51.100.0/24", "2001:db8::1/128"} {
-		a.applyEntry(t, block.Entry{
+		mx1.applyEntry(t, block.Entry{
 			Prefix: mustPrefix(p),
 			Kind:   block.Block,
 			Cause:  block.Manual,
 			Scope:  block.ScopeAll,
 			Reason: strings.Join(secrets, " "),
 		})
-		a.applyEntry(t, block.Entry{
+		mx1.applyEntry(t, block.Entry{
 			Prefix: mustPrefix(p),
 			Kind:   block.Clear,
 			Until:  sim.now.Add(time.Hour),
@@ -256,7 +324,7 @@ func TestNoPersonalDataOnTheWire(t *testing.T) {
 
 	// Transfer the entries by push, and again by pull.
 	sim.run(2 * time.Second)
-	sim.hosts[2].crash(true)
+	sim.hosts[2].crashAndLoseDisk()
 	sim.hosts[2].start()
 	sim.run(5 * time.Second)
 
@@ -275,35 +343,43 @@ func TestNoPersonalDataOnTheWire(t *testing.T) {
 	}
 }
 
+// This test has no assertions. It is for the race detector.
 func TestNodeIsSafeForConcurrentUse(t *testing.T) {
 	now := simStart.Add(2 * time.Second)
 	n, _ := newStandaloneNode(t, "mx2", &now, Options{})
 	n.opts.Net = discardNet{}
 	messages := goldenMessages(t)
 
+	const rounds = 200
 	var wg sync.WaitGroup
-	for i := range 4 {
-		wg.Go(func() {
-			for j := range 200 {
-				switch i {
-				case 0:
-					n.Receive("mx1", messages["records"])
-					n.Receive("mx3", messages["pull"])
-				case 1:
-					n.Tick(now.Add(time.Duration(j) * tickInterval))
-				case 2:
-					_, _ = n.table.Apply(autoBlock(fmt.Sprintf("198.51.100.%d/32", j), time.Hour, now), now)
-					n.Flush(now)
-				case 3:
-					n.Stats()
-					n.State()
-					n.Digest()
-					n.ShareEvidence(mustPrefix("198.51.100.1/32"), uint32(j), 0)
-					n.RemoteEvidence(mustPrefix("198.51.100.1/32"))
-				}
-			}
-		})
-	}
+	wg.Go(func() {
+		for range rounds {
+			n.Receive("mx1", messages["records"])
+			n.Receive("mx3", messages["pull"])
+		}
+	})
+	wg.Go(func() {
+		for i := range rounds {
+			n.Tick(now.Add(time.Duration(i) * tickInterval))
+		}
+	})
+	wg.Go(func() {
+		for i := range rounds {
+			e := autoBlock(fmt.Sprintf("198.51.100.%d/32", i), time.Hour, now)
+			_, _ = n.table.Apply(e, now)
+			n.Flush(now)
+		}
+	})
+	wg.Go(func() {
+		source := mustPrefix("198.51.100.1/32")
+		for points := range uint32(rounds) {
+			n.Stats()
+			n.State()
+			n.Digest()
+			n.ShareEvidence(source, points, 0)
+			n.RemoteEvidence(source)
+		}
+	})
 	wg.Wait()
 }
 

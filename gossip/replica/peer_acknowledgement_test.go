@@ -8,75 +8,85 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
+// pollConfirmed asks for five seconds which peers have the host's entries between two positions, and returns the last
+// answer. Each call of Confirmed sends a request to the peers that have not confirmed yet.
+func (h *simHost) pollConfirmed(from, to Position) []string {
+	for range 5 * time.Second / tickInterval {
+		h.node.Confirmed(from, to)
+		h.sim.run(tickInterval)
+	}
+	return h.node.Confirmed(from, to)
+}
+
+// A peer of any protocol version confirms an entry, but only after it has received it.
 func TestConfirmedListsPeersThatReceivedEntries(t *testing.T) {
-	sim := newSimCluster(1, 4)
-	sim.hosts[1].wire = 1
+	sim := newSimCluster(4)
+	sim.hosts[1].wireVersion = 1
 	sim.startAll()
 	sim.run(3 * time.Second)
 	origin, isolated := sim.hosts[0], sim.hosts[3]
-	origin.addBlocks(t, 0, 5)
+	origin.addBlocks(t, 5)
 	sim.run(time.Second)
 
+	// mx4 is cut off, and the origin creates one more entry.
 	isolated.partition = 1
 	from := origin.node.Position()
 	origin.applyEntry(t, block.Entry{Prefix: mustPrefix("192.0.2.7/32"), Kind: block.Clear})
 	to := origin.node.Position()
-	expect := func(want ...string) {
-		t.Helper()
-		for range 20 {
-			origin.node.Confirmed(from, to)
-			sim.run(tickInterval)
-		}
-		if got := origin.node.Confirmed(from, to); !slices.Equal(got, want) {
-			t.Errorf("confirmed by %q, want %q", got, want)
-		}
-	}
-
 	if got := origin.node.Confirmed(from, to); len(got) > 0 {
 		t.Errorf("confirmed by %q before it was sent, want nobody", got)
 	}
-	expect("mx2", "mx3")
+
+	got := origin.pollConfirmed(from, to)
+	if want := []string{"mx2", "mx3"}; !slices.Equal(got, want) {
+		t.Errorf("during the partition, confirmed by %q, want %q", got, want)
+	}
 
 	isolated.partition = 0
-	expect("mx2", "mx3", "mx4")
+	got = origin.pollConfirmed(from, to)
+	if want := []string{"mx2", "mx3", "mx4"}; !slices.Equal(got, want) {
+		t.Errorf("after the partition, confirmed by %q, want %q", got, want)
+	}
+}
+
+// lagAge returns for how long the host has lacked entries that it knows of, or 0 if it lacks none.
+func (h *simHost) lagAge() (oldest time.Duration) {
+	for _, origin := range h.node.Stats().Origins {
+		if !origin.LagSince.IsZero() {
+			oldest = max(oldest, h.clock().Sub(origin.LagSince))
+		}
+	}
+	return oldest
 }
 
 func TestLagAgeGrowsOnlyWhileReplicationStalls(t *testing.T) {
-	sim := newSimCluster(1, 2)
+	sim := newSimCluster(2)
 	sim.startAll()
 	sim.run(3 * time.Second)
 	origin, receiver := sim.hosts[0], sim.hosts[1]
-	age := func() (oldest time.Duration) {
-		for _, o := range receiver.node.Stats().Origins {
-			if !o.LagSince.IsZero() {
-				oldest = max(oldest, sim.now.Sub(o.LagSince))
-			}
-		}
-		return oldest
-	}
 
 	// Under steady traffic with packet loss, some entry is missing most of the time, but never for long.
 	sim.net.lossRate = 0.2
-	for i := range 1000 {
-		origin.addBlocks(t, i, 1)
+	for range 1000 {
+		origin.addBlocks(t, 1)
 		sim.run(200 * time.Millisecond)
-		if age() > 30*time.Second {
-			t.Fatalf("a lag of %s while entries arrive, want at most 30s", age())
+		if age := receiver.lagAge(); age > 30*time.Second {
+			t.Fatalf("a lag of %s while entries arrive, want at most 30s", age)
 		}
 	}
 
 	// Datagrams arrive and streams do not, so a large burst is announced and never received.
 	sim.net.lossRate = 0
 	sim.net.streamFailureRate = 1
-	origin.addBlocks(t, 1000, 30_000)
+	origin.addBlocks(t, 30_000)
 	sim.run(70 * time.Second)
-	if age() < time.Minute {
-		t.Errorf("the lag is %s old, want more than a minute", age())
+	if age := receiver.lagAge(); age < time.Minute {
+		t.Errorf("the lag is %s old, want more than a minute", age)
 	}
 
 	sim.net.streamFailureRate = 0
 	sim.run(30 * time.Second)
-	if age() != 0 {
-		t.Errorf("a lag of %s remains after streams work again, want 0", age())
+	if age := receiver.lagAge(); age != 0 {
+		t.Errorf("a lag of %s remains after streams work again, want 0", age)
 	}
 }

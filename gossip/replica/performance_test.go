@@ -17,6 +17,7 @@ import (
 // These tests measure the cluster's performance in virtual time and bytes, which do not depend on the machine. They run
 // at reduced scale by default, and at full scale with MXSHIELD_TEST_LONG=1.
 
+// byScale returns the value for the scale at which the tests run.
 func byScale(full, reduced int) int {
 	if testenv.Long.IsMet() {
 		return full
@@ -24,6 +25,7 @@ func byScale(full, reduced int) int {
 	return reduced
 }
 
+// testPrefix returns the IPv4 address with the index i, counted from 20.0.0.0.
 func testPrefix(i int) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom4([4]byte{byte(20 + i>>24), byte(i >> 16), byte(i >> 8), byte(i)}), 32)
 }
@@ -31,8 +33,15 @@ func testPrefix(i int) netip.Prefix {
 // typicalSummary is the evidence summary of a typical block: ten unknown recipients.
 const typicalSummary = block.Grounds("\x00\x02\x0a")
 
-// addBlocks creates n blocks at once, for the test prefixes starting at index from.
-func (h *simHost) addBlocks(t testing.TB, from, n int) {
+// addBlocks blocks the next n test prefixes that no host of the cluster has blocked this way, starting at index 0.
+func (h *simHost) addBlocks(t testing.TB, n int) {
+	t.Helper()
+	h.addBlocksFrom(t, h.sim.addedBlocks, n)
+	h.sim.addedBlocks += n
+}
+
+// addBlocksFrom creates n blocks at once, for the test prefixes starting at index from.
+func (h *simHost) addBlocksFrom(t testing.TB, from, n int) {
 	t.Helper()
 	now := h.clock()
 	for i := range n {
@@ -59,7 +68,7 @@ func (sim *simCluster) runUntilConverged(t testing.TB, n int, timeout time.Durat
 	for {
 		converged := true
 		for _, h := range sim.hosts {
-			converged = converged && h.up && h.table.Count(h.clock()).Entries == n
+			converged = converged && h.up && h.entryCount() == n
 		}
 		if converged {
 			return sim.now.Sub(start)
@@ -67,7 +76,7 @@ func (sim *simCluster) runUntilConverged(t testing.TB, n int, timeout time.Durat
 
 		if sim.now.Sub(start) > timeout {
 			for _, h := range sim.hosts {
-				t.Logf("%s: %d entries; %+v", h.name, h.table.Count(h.clock()).Entries, h.node.Stats())
+				t.Logf("%s: %d entries; %+v", h.name, h.entryCount(), h.node.Stats())
 			}
 			t.Fatalf("the hosts have not converged after %s, want %d entries on each", timeout, n)
 		}
@@ -79,9 +88,9 @@ func (sim *simCluster) runUntilConverged(t testing.TB, n int, timeout time.Durat
 // simulation batches the entries created within 25 ms. The packet delay of 1 to 3 ms is typical within a data center.
 func TestMeasureSingleBlockLatency(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	limits := map[int]time.Duration{50: 100 * time.Millisecond, byScale(200, 100): 250 * time.Millisecond}
+	limits := map[int]time.Duration{50: 100 * time.Millisecond, byScale(200, 100): 250 * time.Millisecond} // by size
 	for hosts, limit := range limits {
-		sim := newSimCluster(1, hosts)
+		sim := newSimCluster(hosts)
 		sim.net = networkConditions{lossRate: 0.001, delay: 2 * time.Millisecond}
 		sim.startAll()
 		sim.run(2 * time.Second)
@@ -89,7 +98,7 @@ func TestMeasureSingleBlockLatency(t *testing.T) {
 		var took []time.Duration
 		for i := range byScale(100, 20) {
 			origin := sim.hosts[i%hosts]
-			origin.addBlocks(t, i, 1)
+			origin.addBlocks(t, 1)
 			createdAt := sim.now
 			waiting := map[*simHost]bool{}
 			for _, h := range sim.hosts {
@@ -133,23 +142,26 @@ func TestMeasureConvergenceUnderSustainedLoad(t *testing.T) {
 	seconds := byScale(60, 3)
 	rate := byScale(5000, 2000)
 	hosts := byScale(20, 8)
-	sim := newSimCluster(1, hosts)
+	sim := newSimCluster(hosts)
 	sim.net = networkConditions{lossRate: 0.05, delay: 5 * time.Millisecond}
 	sim.startAll()
 	sim.run(2 * time.Second)
 
+	// In each step, the hosts share the new blocks as evenly as possible.
+	const stepsPerSecond = 20
+	blocksPerStep := rate / stepsPerSecond
 	sim.sentBytes = 0
 	made := 0
-	for range seconds * 20 {
+	for range seconds * stepsPerSecond {
 		for i, h := range sim.hosts {
-			n := rate / 20 / hosts
-			if i < rate/20%hosts {
+			n := blocksPerStep / hosts
+			if i < blocksPerStep%hosts {
 				n++
 			}
-			h.addBlocks(t, made, n)
+			h.addBlocks(t, n)
 			made += n
 		}
-		sim.run(50 * time.Millisecond)
+		sim.run(time.Second / stepsPerSecond)
 	}
 
 	took := sim.runUntilConverged(t, made, 20*time.Second)
@@ -167,13 +179,13 @@ func TestMeasureConvergenceAfterBurst(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	for hosts, limit := range map[int]time.Duration{5: 2 * time.Second, 20: 5 * time.Second} {
 		n := byScale(100_000, 10_000)
-		sim := newSimCluster(1, hosts)
+		sim := newSimCluster(hosts)
 		sim.net = networkConditions{lossRate: 0.01, delay: 2 * time.Millisecond}
 		sim.startAll()
 		sim.run(2 * time.Second)
 
 		sim.sentBytes = 0
-		sim.hosts[0].addBlocks(t, 0, n)
+		sim.hosts[0].addBlocks(t, n)
 		took := sim.runUntilConverged(t, n, 20*time.Second)
 
 		bytesEach := float64(sim.sentBytes) / float64(n) / float64(hosts-1)
@@ -187,18 +199,19 @@ func TestMeasureConvergenceAfterBurst(t *testing.T) {
 func TestMeasureConvergenceAfterPartition(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	n := byScale(100_000, 5000)
-	sim := newSimCluster(1, 6)
+	sim := newSimCluster(6)
 	sim.net = networkConditions{lossRate: 0.01, delay: 5 * time.Millisecond}
 	sim.startAll()
 	sim.run(2 * time.Second)
 
+	// The cluster is split in half for an hour. Each side creates n blocks, a tenth every six minutes.
 	for i, h := range sim.hosts {
 		h.partition = i % 2
 	}
 	for i := range 10 {
-		sim.hosts[0].addBlocks(t, i*n/10, n/10)
-		sim.hosts[1].addBlocks(t, n+i*n/10, n/10)
-		sim.fastForward(6*time.Minute, 6)
+		sim.hosts[0].addBlocksFrom(t, i*n/10, n/10)
+		sim.hosts[1].addBlocksFrom(t, n+i*n/10, n/10)
+		sim.fastForwardInSteps(6*time.Minute, 6)
 	}
 
 	for _, h := range sim.hosts {
@@ -214,34 +227,37 @@ func TestMeasureConvergenceAfterPartition(t *testing.T) {
 func TestMeasureJoinTimeAndIdleTraffic(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	n := byScale(1_000_000, 50_000)
-	sim := newSimCluster(1, 6)
+	sim := newSimCluster(6)
 	sim.net = networkConditions{lossRate: 0.01, delay: 2 * time.Millisecond}
 	fresh := sim.hosts[5]
 
 	// Fill the tables of five hosts while the sixth is down.
 	sim.startAll()
 	sim.run(2 * time.Second)
-	fresh.crash(true)
-	for i, h := range sim.hosts[:5] {
-		for j := range 10 {
-			h.addBlocks(t, i*n/5+j*n/50, n/50)
+	fresh.crashAndLoseDisk()
+	const creators, batches = 5, 10
+	for _, h := range sim.hosts[:creators] {
+		for range batches {
+			h.addBlocks(t, n/creators/batches)
 			sim.run(100 * time.Millisecond)
 		}
 	}
 
-	sim.hosts[5].up = false
-	sim.hosts = sim.hosts[:5]
+	fresh.up = false
+	sim.hosts = sim.hosts[:creators]
 	sim.runUntilConverged(t, n, time.Minute)
 	sim.run(10 * time.Second)
 
 	// Measure the idle cluster.
+	const idleSeconds = 20
 	runtime.GC()
 	sim.sentBytes = 0
 	cpu := cpuTime()
-	sim.run(20 * time.Second)
+	sim.run(idleSeconds * time.Second)
 	cpu = cpuTime() - cpu
-	idle := float64(sim.sentBytes) / 20 / 5
-	t.Logf("idle at %d entries: %.0f bytes/s and %.2f%% of a core per host", n, idle, 100*cpu.Seconds()/20/5)
+	idle := float64(sim.sentBytes) / idleSeconds / creators
+	cpuPercent := 100 * cpu.Seconds() / idleSeconds / creators
+	t.Logf("idle at %d entries: %.0f bytes/s and %.2f%% of a core per host", n, idle, cpuPercent)
 	if idle > 3000 {
 		t.Errorf("%.0f bytes/s, want at most 3000", idle)
 	}
@@ -275,6 +291,7 @@ func TestMeasureMemoryPerEntry(t *testing.T) {
 		return m.HeapAlloc
 	}
 
+	// build fills a table with n entries of five origins, and returns it with its bytes per entry.
 	build := func(numbered bool) (*block.Table, float64) {
 		before := heap()
 		table := block.New(block.Options{Origin: "me"})
@@ -297,6 +314,7 @@ func TestMeasureMemoryPerEntry(t *testing.T) {
 				t.Fatal(err)
 			}
 			if i%1000 == 0 {
+				// Discard the changes that wait to be saved, as the agent does by saving them.
 				table.Drain()
 			}
 		}
@@ -354,7 +372,7 @@ func newReceiver(b *testing.B, now *time.Time, sink block.Sink, n int) *Node {
 			Origin: fmt.Sprintf("old%d", i%5),
 			Epoch:  5,
 			Seq:    uint64(i/5 + 1),
-			Prefix: testPrefix(1<<24 + i),
+			Prefix: testPrefix(1<<24 + i), // in 21.0.0.0/8, apart from the blocks that it will receive
 			Kind:   block.Block,
 			Cause:  block.Dictionary,
 			Scope:  block.ScopeMX,

@@ -112,6 +112,7 @@ func newBlockEntry(p netip.Prefix) block.Entry {
 	}
 }
 
+// lastHost counts the addresses that nextLoopbackAddr has assigned.
 var lastHost atomic.Uint32
 
 // nextLoopbackAddr gives each node its own address in 127.0.0.0/8, all of which is local.
@@ -163,6 +164,7 @@ func (n *replicaNode) runLoop() {
 	}
 }
 
+// startNode starts a node that joins the first one, and stops it when the benchmark ends.
 func (c *replicaCluster) startNode(name string) *replicaNode {
 	n := &replicaNode{
 		kernel:      newFakeKernel(),
@@ -172,6 +174,7 @@ func (c *replicaCluster) startNode(name string) *replicaNode {
 	}
 	n.table = block.New(block.Options{Origin: name, Sink: n.kernel})
 
+	// The callbacks can be called before n.node exists, so they wait for it.
 	ready := make(chan struct{})
 	opts := gossip.Options{
 		Name:    name,
@@ -297,6 +300,7 @@ func (n *memberlistNode) NotifyMsg(m []byte) {
 	}
 }
 
+// merge adds an entry to the table and to the push/pull state, and reports whether it is new.
 func (n *memberlistNode) merge(e block.Entry) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -321,14 +325,16 @@ func (n *memberlistNode) LocalState(bool) []byte {
 	return slices.Clone(n.state)
 }
 
+// MergeRemoteState merges the entries of a peer's state, in which each entry follows a byte with its length.
 func (n *memberlistNode) MergeRemoteState(b []byte, _ bool) {
 	n.receivedBytes.Add(uint64(len(b)))
 	for len(b) > 0 && len(b) > int(b[0]) {
+		end := 1 + int(b[0])
 		var e block.Entry
-		if e.UnmarshalBinary(b[1:1+b[0]]) == nil {
+		if err := e.UnmarshalBinary(b[1:end]); err == nil {
 			n.merge(e)
 		}
-		b = b[1+b[0]:]
+		b = b[end:]
 	}
 }
 
@@ -435,6 +441,7 @@ func waitFor(t testing.TB, what string, ok func() bool) {
 	}
 }
 
+// benchPrefix returns the IPv4 address with the index i, counted from 20.0.0.0.
 func benchPrefix(i int) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom4([4]byte{20 + byte(i>>24), byte(i >> 16), byte(i >> 8), byte(i)}), 32)
 }

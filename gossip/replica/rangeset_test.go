@@ -7,12 +7,17 @@ import (
 	"pgregory.net/rapid"
 )
 
+// maxDrawn is the highest number in a random set. It is small, so that the ranges often overlap or touch.
+const maxDrawn = maxRangeStart + maxRangeLength
+
+const maxRangeStart, maxRangeLength = 60, 8
+
 // drawRangeSet returns a random set, and the same numbers as a map.
 func drawRangeSet(t *rapid.T, name string) (set rangeSet, model map[uint64]bool) {
 	model = map[uint64]bool{}
 	for range rapid.IntRange(0, 20).Draw(t, name) {
-		from := rapid.Uint64Range(1, 60).Draw(t, "from")
-		to := from + rapid.Uint64Range(0, 8).Draw(t, "length")
+		from := rapid.Uint64Range(1, maxRangeStart).Draw(t, "from")
+		to := from + rapid.Uint64Range(0, maxRangeLength).Draw(t, "length")
 		set = set.add(from, to)
 		for n := from; n <= to; n++ {
 			model[n] = true
@@ -32,7 +37,7 @@ func checkRangeSet(t *rapid.T, what string, set rangeSet, want func(uint64) bool
 	}
 
 	var count uint64
-	for n := uint64(1); n < 80; n++ {
+	for n := uint64(1); n <= maxDrawn+10; n++ {
 		if got := set.contains(n); got != want(n) {
 			t.Fatalf("%s: %v.contains(%d) = %v, want %v", what, set, n, got, want(n))
 		}
@@ -49,13 +54,14 @@ func TestRangeSetMatchesMapModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a, inA := drawRangeSet(t, "a")
 		b, inB := drawRangeSet(t, "b")
-		limit := rapid.Uint64Range(0, 70).Draw(t, "limit")
+		limit := rapid.Uint64Range(0, maxDrawn+2).Draw(t, "limit")
 
 		checkRangeSet(t, "add", a, func(n uint64) bool { return inA[n] })
 		checkRangeSet(t, "minus", a.minus(b), func(n uint64) bool { return inA[n] && !inB[n] })
 		checkRangeSet(t, "intersect", a.intersect(b), func(n uint64) bool { return inA[n] && inB[n] })
 		checkRangeSet(t, "upTo", a.upTo(limit), func(n uint64) bool { return inA[n] && n <= limit })
 
+		// The set survives the wire encoding.
 		r := &reader{buf: appendRanges(nil, a)}
 		got := r.readRanges()
 		if r.failed || len(r.buf) > 0 {

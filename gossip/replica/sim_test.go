@@ -1,7 +1,6 @@
 package replica
 
 import (
-	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
@@ -112,9 +111,10 @@ type injectedFault struct {
 // simulate runs the history that the seed determines.
 func simulate(seed uint64, fault injectedFault) *history {
 	rng := rand.New(rand.NewPCG(seed, 99))
-	h := &history{simCluster: newSimCluster(seed, 3+rng.IntN(3)), seed: seed}
+	hosts := 3 + rng.IntN(3)
+	h := &history{simCluster: newSimClusterWithSeed(seed, hosts), seed: seed}
 	h.corruptEntry = fault.disk
-	h.budget = block.Budget{Minute: 6, Live: 12}
+	h.budget = block.Budget{Minute: 6, Live: 12} // below the number of sources, so that a burst exceeds it
 	h.simCluster.neverBlock = simNeverBlock
 	h.net = networkConditions{
 		lossRate:          pick(rng, []float64{0, 0.05, 0.3}),
@@ -124,7 +124,8 @@ func simulate(seed uint64, fault injectedFault) *history {
 		delay:             50 * time.Millisecond,
 	}
 
-	h.legitimate[simPrefixes[11]] = true
+	// The hosts have accepted mail from one client, and possibly from the first four too.
+	h.legitimate[mustPrefix("203.0.113.9/32")] = true
 	for i := range 4 {
 		h.legitimate[simPrefixes[i]] = rng.IntN(3) == 0
 	}
@@ -134,8 +135,9 @@ func simulate(seed uint64, fault injectedFault) *history {
 	for _, host := range h.hosts {
 		lacksChecksums := !h.canRepair && rng.IntN(4) > 0
 		if lacksChecksums || fault.noChecksums {
-			host.wire = 3
+			host.wireVersion = 3
 		}
+		// There are three DNSBLs, with the IDs 1 to 3.
 		host.rejectingDNSBLs = []uint16{uint16(1 + rng.IntN(3)), uint16(1 + rng.IntN(3))}
 	}
 
@@ -144,6 +146,7 @@ func simulate(seed uint64, fault injectedFault) *history {
 		h.malicious = pick(rng, h.hosts)
 	}
 
+	// Run 20 to 49 random steps.
 	h.run(time.Second)
 	for range 20 + h.rng.IntN(30) {
 		h.randomStep()
@@ -178,8 +181,71 @@ func (h *history) apply(host *simHost, e block.Entry) {
 	host.scheduleFlush()
 }
 
-// randomStep performs a random action or injects a random fault on a live host. The bounds in the cases of
-// createRandomEntry and changeConditions give the probabilities.
+// These are the kinds of steps in a history.
+type stepKind int
+
+const (
+	stepChangeDNSBLs stepKind = iota
+
+	stepBlock
+	stepDNSBLBlock
+	stepBurst
+	stepUnblock
+	stepManualBlock
+	stepAllow
+	stepDisallow
+	stepClearOrigin
+
+	stepSuspend
+	stepResume
+	stepPartition
+	stepEndPartition
+	stepCrash
+	stepSkewClock
+	stepFixClocks
+	stepPassTime
+	stepFillDisk
+	stepRestart
+
+	stepMaliciousMessage
+)
+
+// stepWeights holds the relative frequency of each kind of step.
+var stepWeights = [...]int{
+	stepChangeDNSBLs:     2,
+	stepBlock:            22,
+	stepDNSBLBlock:       8,
+	stepBurst:            2,
+	stepUnblock:          14,
+	stepManualBlock:      6,
+	stepAllow:            4,
+	stepDisallow:         3,
+	stepClearOrigin:      2,
+	stepSuspend:          3,
+	stepResume:           2,
+	stepPartition:        6,
+	stepEndPartition:     4,
+	stepCrash:            6,
+	stepSkewClock:        5,
+	stepFixClocks:        3,
+	stepPassTime:         3,
+	stepFillDisk:         8,
+	stepRestart:          4,
+	stepMaliciousMessage: 5,
+}
+
+// drawStepKind returns a random kind of step, according to stepWeights.
+func (h *history) drawStepKind() stepKind {
+	var urn []stepKind
+	for kind, weight := range stepWeights {
+		for range weight {
+			urn = append(urn, stepKind(kind))
+		}
+	}
+	return pick(h.rng, urn)
+}
+
+// randomStep performs a random action or injects a random fault on a live host.
 func (h *history) randomStep() {
 	host := h.randomLiveHost()
 	i := h.rng.IntN(len(simPrefixes))
@@ -188,28 +254,29 @@ func (h *history) randomStep() {
 		prefix = pick(h.rng, simWidePrefixes)
 	}
 
-	switch roll := h.rng.IntN(112); {
-	case roll < 2:
+	kind := h.drawStepKind()
+	switch {
+	case kind == stepChangeDNSBLs:
 		host.rejectingDNSBLs = pick(h.rng, [][]uint16{{1}, {2}, {1, 2}, {1, 2, 3}})
 		h.tracef("the mail server of %s rejects by the DNSBLs %v", host.name, host.rejectingDNSBLs)
 		host.table.SetRejectingLists(host.rejectingDNSBLs, host.clock())
-	case roll < 63:
-		h.createRandomEntry(host, roll, prefix, i)
-	case roll < 107:
-		h.changeConditions(host, roll)
+	case kind <= stepClearOrigin:
+		h.createRandomEntry(host, kind, prefix, i)
+	case kind <= stepRestart:
+		h.changeConditions(host, kind)
 	case h.malicious != nil && h.malicious.up:
 		h.sendMaliciousMessage()
 	}
 }
 
-// createRandomEntry creates the kind of entry that roll selects. A burst blocks all of simPrefixes except the one at
-// the index omitted.
-func (h *history) createRandomEntry(host *simHost, roll int, prefix netip.Prefix, omitted int) {
+// createRandomEntry performs a step that creates entries. A burst blocks all of simPrefixes except the one at the index
+// omitted.
+func (h *history) createRandomEntry(host *simHost, kind stepKind, prefix netip.Prefix, omitted int) {
 	now := host.clock()
 	hours := func(list ...int) time.Time { return now.Add(time.Duration(pick(h.rng, list)) * time.Hour) }
 
-	switch {
-	case roll < 24:
+	switch kind {
+	case stepBlock:
 		cause := pick(h.rng, []block.Cause{block.Dictionary, block.AuthBrute, block.DNSBL})
 		h.apply(host, block.Entry{
 			Prefix:  prefix,
@@ -220,14 +287,14 @@ func (h *history) createRandomEntry(host *simHost, roll int, prefix netip.Prefix
 			Hits:    uint32(h.rng.IntN(100)),
 			Grounds: pick(h.rng, []block.Grounds{"", "a", "b"}),
 		})
-	case roll < 32: // a block based on a single DNSBL
+	case stepDNSBLBlock:
 		list := uint16(1 + h.rng.IntN(3))
 		if slices.Contains(host.rejectingDNSBLs, list) {
 			e := block.Entry{Prefix: prefix, Kind: block.Block, Cause: block.DNSBL, Scope: block.ScopeMX, List: list}
 			e.Until = hours(1, 3)
 			h.apply(host, e)
 		}
-	case roll < 34: // a burst of blocks
+	case stepBurst:
 		for i, p := range simPrefixes {
 			if i != omitted {
 				e := block.Entry{Prefix: p, Kind: block.Block, Cause: block.Trap, Scope: block.ScopeMX, Hits: 1}
@@ -235,23 +302,23 @@ func (h *history) createRandomEntry(host *simHost, roll int, prefix netip.Prefix
 				h.apply(host, e)
 			}
 		}
-	case roll < 48:
+	case stepUnblock:
 		e := block.Entry{Prefix: prefix, Kind: block.Clear, Until: hours(1, 24, 24*12, 24*30)}
 		if h.rng.IntN(8) == 0 {
 			e.Until = time.Time{}
 		}
 		h.apply(host, e)
-	case roll < 54:
+	case stepManualBlock:
 		e := block.Entry{Prefix: prefix, Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll}
 		if h.rng.IntN(2) == 0 {
 			e.Until = hours(1, 50)
 		}
 		h.apply(host, e)
-	case roll < 58:
+	case stepAllow:
 		h.apply(host, block.Entry{Prefix: prefix, Kind: block.Allow, Cause: block.Manual})
-	case roll < 61:
+	case stepDisallow:
 		h.apply(host, block.Entry{Prefix: prefix, Kind: block.Disallow})
-	default:
+	case stepClearOrigin:
 		target := pick(h.rng, h.hosts)
 		e, err := host.table.ClearOrigin(target.name, now)
 		if err == nil {
@@ -262,51 +329,51 @@ func (h *history) createRandomEntry(host *simHost, roll int, prefix netip.Prefix
 	}
 }
 
-// changeConditions suspends or resumes a node, or begins or ends the fault that roll selects.
-func (h *history) changeConditions(host *simHost, roll int) {
-	switch {
-	case roll < 66:
+// changeConditions performs a step that suspends or resumes a node, or begins or ends a fault.
+func (h *history) changeConditions(host *simHost, kind stepKind) {
+	switch kind {
+	case stepSuspend:
 		if other := pick(h.rng, h.hosts); other != host {
 			h.tracef("%s suspends %s", host.name, other.name)
 			host.node.Suspend(other.name)
 		}
-	case roll < 68:
+	case stepResume:
 		for _, name := range host.table.Suspended() {
 			h.tracef("%s resumes %s", host.name, name)
 			host.node.Resume(name)
 		}
-	case roll < 74:
+	case stepPartition:
 		for _, other := range h.hosts {
 			other.partition = h.rng.IntN(2)
 		}
 		h.tracef("partition: %s", h.formatPartition())
-	case roll < 78:
+	case stepEndPartition:
 		for _, other := range h.hosts {
 			other.partition = 0
 		}
 		h.tracef("no partition")
-	case roll < 84:
+	case stepCrash:
 		h.crashTemporarily(host)
-	case roll < 89:
+	case stepSkewClock:
 		host.skew = h.randomDuration(20*time.Minute) - 10*time.Minute
 		if h.rng.IntN(3) == 0 {
-			host.skew /= 40
+			host.skew /= 40 // at most 15 seconds, which does not mute the host
 		}
 		h.tracef("the clock of %s is off by %s", host.name, host.skew)
-	case roll < 92:
+	case stepFixClocks:
 		for _, other := range h.hosts {
 			other.skew = 0
 		}
 		h.tracef("clocks are right")
-	case roll < 95:
+	case stepPassTime:
 		d := time.Duration(pick(h.rng, []int{1, 12, 24 * 6, 24 * 8, 24 * 11})) * time.Hour
 		h.tracef("%s pass", d)
-		h.fastForward(d, 6)
-	case roll < 103:
+		h.fastForwardInSteps(d, 6)
+	case stepFillDisk:
 		host.diskFull = !host.diskFull || h.rng.IntN(2) == 0
 		h.tracef("the disk of %s is full: %v", host.name, host.diskFull)
-	default:
-		host.crash(false)
+	case stepRestart:
+		host.crash()
 		if h.canRepair && h.rng.IntN(2) == 0 {
 			h.damageDisk(host)
 		}
@@ -320,7 +387,11 @@ func (h *history) changeConditions(host *simHost, roll int) {
 func (h *history) crashTemporarily(host *simHost) {
 	wipe := h.rng.IntN(3) == 0
 	h.tracef("%s crashes, disk lost: %v", host.name, wipe)
-	host.crash(wipe)
+	if wipe {
+		host.crashAndLoseDisk()
+	} else {
+		host.crash()
+	}
 	h.markLostEntries()
 
 	h.after(h.randomDuration(20*time.Second), func() {
@@ -458,24 +529,17 @@ func (h *history) forgedDigest(now time.Time) []byte {
 	top := uint64(1000 + h.rng.IntN(1<<20))
 	entry := digestEntry{origin: victim.name, epoch: victim.node.ownLogs[0].epoch, known: rangeSet{{1, top}}}
 
-	b := append(appendHeader(nil, kindDigest), 0)
-	b = binary.AppendUvarint(b, unixMillis(now))
-	b, _ = appendDigest(b, []digestEntry{entry}, 1000)
-	return b
+	return digestMessage([]digestEntry{entry}, now)
 }
 
 func formatEntry(e block.Entry) string { return strings.TrimSpace(formatEntries([]block.Entry{e})) }
 
-// requiredUnblocks returns the newest unblock records that must be in effect on a host. These are the ones that it
-// created since its start or, if all is set, that any host created.
-func (h *history) requiredUnblocks(host *simHost, all bool) (list []block.Entry) {
+// requiredUnblocks returns the newest unblock records that must be in effect, out of the entries for which
+// hasArrived returns true.
+func (h *history) requiredUnblocks(hasArrived func(createdEntry) bool) (list []block.Entry) {
 	newest := map[string]block.Entry{}
 	for _, created := range h.created {
-		if created.Kind != block.Clear || created.lost {
-			continue
-		}
-		isOwn := h.hosts[created.hostIndex] == host && created.incarnation == host.incarnation
-		if !all && !isOwn {
+		if created.Kind != block.Clear || created.lost || !hasArrived(created) {
 			continue
 		}
 		key := fmt.Sprint(created.Origin, created.Prefix)
@@ -495,16 +559,27 @@ func hostPrefix(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen
 // checkInvariants checks the properties that must hold at all times.
 func (h *history) checkInvariants() {
 	for _, host := range h.hosts {
-		if host.up {
-			host.table.Expire(host.clock()) // Expire makes the table notice a clock change
-			h.checkHostInvariants(host, h.requiredUnblocks(host, false))
+		if !host.up {
+			continue
 		}
+		host.table.Expire(host.clock()) // Expire makes the table notice a clock change
+
+		// Before convergence, a host is only sure to have the entries that it created since its start.
+		unblocks := h.requiredUnblocks(func(e createdEntry) bool {
+			return h.hosts[e.hostIndex] == host && e.incarnation == host.incarnation
+		})
+		h.checkHostInvariants(host, unblocks)
 	}
 }
 
 func (h *history) checkHostInvariants(host *simHost, unblocks []block.Entry) {
 	now := host.clock()
-	model := &referenceModel{self: host.name, entries: host.table.OriginClears(), suspended: host.table.Suspended(), now: now}
+	model := &referenceModel{
+		self:      host.name,
+		entries:   host.table.OriginClears(),
+		suspended: host.table.Suspended(),
+		now:       now,
+	}
 	for _, a := range simAddrs {
 		if decision := host.table.Decide(hostPrefix(a), now); decision.Drop {
 			h.checkDrop(model, a, decision.By, unblocks)
@@ -575,7 +650,7 @@ func (h *history) heal() {
 	}
 
 	h.run(30 * time.Second)
-	h.fastForward(71*time.Minute, 71) // outlasts future timestamps and the hour in which a table distrusts its clock
+	h.fastForwardInSteps(71*time.Minute, 71) // outlasts future timestamps and the hour in which a table distrusts its clock
 	h.run(30 * time.Second)
 }
 
@@ -589,7 +664,7 @@ func (h *history) checkConvergence(corrupt func(*referenceModel)) {
 	}
 	h.now = h.now.Add(2 * time.Minute)
 
-	unblocks := h.requiredUnblocks(nil, true)
+	unblocks := h.requiredUnblocks(func(createdEntry) bool { return true })
 	first := formatEntries(h.withoutSuperseded(entriesOf(h.hosts[0].table)))
 	for _, host := range h.hosts {
 		if stats := host.node.Stats(); stats.Muted != "" {
@@ -669,6 +744,7 @@ func (h *history) withoutSuperseded(list []block.Entry) []block.Entry {
 	})
 }
 
+// simSeed returns the seed of the first history.
 func simSeed(t *testing.T) uint64 {
 	if s := os.Getenv("MXSHIELD_SIM_SEED"); s != "" {
 		n, err := strconv.ParseUint(s, 10, 64)
@@ -715,10 +791,10 @@ func TestSimulatorFindsInjectedFaults(t *testing.T) {
 		"unblocks expire after 7 days":  {model: expireUnblocksEarly},
 		"no grace period":               {model: dropGracePeriods},
 		"expiry of the last writer":     {model: useLastWriterExpiry},
-		"budgets for the newest":        {model: func(v *referenceModel) { v.newestFirst = true }},
+		"budgets for the newest":        {model: func(m *referenceModel) { m.newestFirst = true }},
 		"a restart ends grace periods":  {disk: dropGracePeriod},
 		"no checksums":                  {noChecksums: true},
-		"all hosts reject by all lists": {model: func(v *referenceModel) { v.rejectingDNSBLs = []uint16{1, 2, 3} }},
+		"all hosts reject by all lists": {model: func(m *referenceModel) { m.rejectingDNSBLs = []uint16{1, 2, 3} }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -733,9 +809,9 @@ func TestSimulatorFindsInjectedFaults(t *testing.T) {
 	}
 }
 
-func dropGracePeriods(v *referenceModel) {
-	for i := range v.entries {
-		dropGracePeriod(&v.entries[i])
+func dropGracePeriods(m *referenceModel) {
+	for i := range m.entries {
+		dropGracePeriod(&m.entries[i])
 	}
 }
 
@@ -748,23 +824,23 @@ func dropGracePeriod(e *block.Entry) {
 
 // expireUnblocksEarly removes unblock records 7 days after their timestamp, although their grace period may last 30
 // days.
-func expireUnblocksEarly(v *referenceModel) {
-	v.entries = slices.DeleteFunc(v.entries, func(e block.Entry) bool {
-		return e.Kind == block.Clear && e.Stamp.Time().Add(block.MaxAutomatic).Before(v.now)
+func expireUnblocksEarly(m *referenceModel) {
+	m.entries = slices.DeleteFunc(m.entries, func(e block.Entry) bool {
+		return e.Kind == block.Clear && e.Stamp.Time().Add(block.MaxAutomatic).Before(m.now)
 	})
 }
 
 // useLastWriterExpiry gives all automatic blocks of a prefix, across origins, the timestamp and expiry of the newest
 // one.
-func useLastWriterExpiry(v *referenceModel) {
+func useLastWriterExpiry(m *referenceModel) {
 	last := map[netip.Prefix]block.Entry{}
-	for _, e := range v.entries {
+	for _, e := range m.entries {
 		if e.Automatic() && e.Stamp > last[e.Prefix].Stamp {
 			last[e.Prefix] = e
 		}
 	}
-	for i := range v.entries {
-		if e := &v.entries[i]; e.Automatic() {
+	for i := range m.entries {
+		if e := &m.entries[i]; e.Automatic() {
 			e.Stamp = last[e.Prefix].Stamp
 			e.Until = last[e.Prefix].Until
 		}

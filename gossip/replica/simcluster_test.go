@@ -17,12 +17,14 @@ import (
 
 var simStart = time.Date(2026, 11, 22, 12, 0, 0, 0, time.UTC)
 
+// event is an action that is due at a virtual time. Events with the same time run in the order of seq.
 type event struct {
 	at     time.Time
 	seq    uint64
 	action func()
 }
 
+// eventQueue implements heap.Interface, with the earliest event first.
 type eventQueue []event
 
 func (q eventQueue) Len() int      { return len(q) }
@@ -43,11 +45,16 @@ func (q *eventQueue) Pop() any {
 	return e
 }
 
+// networkConditions describes the simulated network. The rates are probabilities per message.
 type networkConditions struct {
-	lossRate, duplicateRate, slowRate, streamFailureRate float64
-	delay                                                time.Duration // maximum delay of a normal message
+	lossRate          float64       // a datagram is lost
+	duplicateRate     float64       // a datagram is delivered twice
+	slowRate          float64       // a datagram is delayed by up to three more seconds
+	streamFailureRate float64       // a stream cannot be opened
+	delay             time.Duration // maximum delay of a normal message
 }
 
+// simCluster is a simulated cluster. It runs in one goroutine, and its seed determines everything that happens.
 type simCluster struct {
 	now      time.Time
 	rng      *rand.Rand
@@ -62,8 +69,9 @@ type simCluster struct {
 	neverBlock   []block.Never
 	legitimate   map[netip.Prefix]bool // sources whose mail the hosts have accepted
 
-	sentBytes uint64
-	onWire    func(from, to string, msg []byte, stream bool)
+	addedBlocks int // number of test prefixes that addBlocks has used
+	sentBytes   uint64
+	onWire      func(from, to string, msg []byte) // if set, it is called for every message that is sent
 }
 
 // simHost is one host of the simulated cluster.
@@ -90,7 +98,7 @@ type simHost struct {
 	peerLoginFailures map[string][]LoginFailures
 
 	rejectingDNSBLs []uint16 // DNSBLs by which the host's MTA rejects mail
-	wire            uint32   // highest supported protocol version; 0 means WireVersion
+	wireVersion     uint32   // highest supported protocol version; 0 means WireVersion
 
 	costPerKiB time.Duration // processing time per KiB received
 	inbox      []queuedMessage
@@ -103,7 +111,10 @@ type queuedMessage struct {
 	arrivedAt time.Time
 }
 
-func newSimCluster(seed uint64, hosts int) *simCluster {
+// newSimCluster returns a cluster of hosts named mx1, mx2 and so on, which have not started yet.
+func newSimCluster(hosts int) *simCluster { return newSimClusterWithSeed(1, hosts) }
+
+func newSimClusterWithSeed(seed uint64, hosts int) *simCluster {
 	sim := &simCluster{
 		now:        simStart,
 		rng:        rand.New(rand.NewPCG(seed, 7)),
@@ -111,7 +122,8 @@ func newSimCluster(seed uint64, hosts int) *simCluster {
 		legitimate: map[netip.Prefix]bool{},
 	}
 	for i := range hosts {
-		sim.hosts = append(sim.hosts, &simHost{sim: sim, name: fmt.Sprintf("mx%d", i+1), disk: map[string]block.Entry{}})
+		host := &simHost{sim: sim, name: fmt.Sprintf("mx%d", i+1), disk: map[string]block.Entry{}}
+		sim.hosts = append(sim.hosts, host)
 	}
 	return sim
 }
@@ -122,6 +134,7 @@ func (sim *simCluster) startAll() {
 	}
 }
 
+// after schedules an action.
 func (sim *simCluster) after(d time.Duration, do func()) {
 	sim.eventSeq++
 	heap.Push(&sim.events, event{sim.now.Add(d), sim.eventSeq, do})
@@ -150,8 +163,8 @@ func (sim *simCluster) run(d time.Duration) {
 	sim.now = end
 }
 
-// fastForward advances virtual time by d in a few large steps.
-func (sim *simCluster) fastForward(d time.Duration, steps int) {
+// fastForwardInSteps advances virtual time by d in a few large steps.
+func (sim *simCluster) fastForwardInSteps(d time.Duration, steps int) {
 	for range steps {
 		sim.now = sim.now.Add(d / time.Duration(steps))
 		sim.run(600 * time.Millisecond)
@@ -160,6 +173,7 @@ func (sim *simCluster) fastForward(d time.Duration, steps int) {
 
 func (h *simHost) clock() time.Time { return h.sim.now.Add(h.skew) }
 
+// start loads the host's disk into a new table and node, and starts their periodic work.
 func (h *simHost) start() {
 	h.up = true
 	h.bootTime = h.sim.now
@@ -202,7 +216,7 @@ func (h *simHost) start() {
 		},
 		BreakerHosts: 3,
 		Heard:        h.onEvidence,
-		Wire:         h.wire,
+		Wire:         h.wireVersion,
 		Known:        h.knownSendersPart,
 		HeardKnown:   h.recordKnownSenders,
 		Guessed:      h.loginFailures,
@@ -217,6 +231,35 @@ func (h *simHost) start() {
 	h.commitLoop(h.incarnation)
 }
 
+// knownSendersPart implements Options.Known with parts of 300 addresses.
+func (h *simHost) knownSendersPart(n int) (list []netip.Addr, next int) {
+	const size = 300
+	start := min(n*size, len(h.knownSenders))
+	end := min(start+size, len(h.knownSenders))
+	list = h.knownSenders[start:end]
+	if end < len(h.knownSenders) {
+		next = n + 1
+	}
+	return list, next
+}
+
+func (h *simHost) recordKnownSenders(list []netip.Addr) {
+	if h.peerKnownSenders == nil {
+		h.peerKnownSenders = map[netip.Addr]bool{}
+	}
+	for _, a := range list {
+		h.peerKnownSenders[a] = true
+	}
+}
+
+func (h *simHost) recordLoginFailures(from string, list []LoginFailures) {
+	if h.peerLoginFailures == nil {
+		h.peerLoginFailures = map[string][]LoginFailures{}
+	}
+	h.peerLoginFailures[from] = list
+}
+
+// isRunning reports whether the host has been up ever since the start with the given number.
 func (h *simHost) isRunning(incarnation int) bool { return h.up && h.incarnation == incarnation }
 
 func (h *simHost) tickLoop(incarnation int) {
@@ -224,7 +267,7 @@ func (h *simHost) tickLoop(incarnation int) {
 		return
 	}
 	h.node.Tick(h.clock())
-	if h.sim.rng.IntN(4) == 0 {
+	if h.sim.rng.IntN(4) == 0 { // about once a second
 		h.table.Expire(h.clock())
 	}
 	h.sim.after(tickInterval, func() { h.tickLoop(incarnation) })
@@ -250,11 +293,13 @@ type simBatch struct {
 func (h *simHost) commit() {
 	state := h.node.State()
 	entries := h.table.Drain()
-	for ; len(entries) > 4; entries = entries[4:] {
-		h.unsaved = append(h.unsaved, simBatch{entries: entries[:4]})
+	const batchSize = 4
+	for ; len(entries) > batchSize; entries = entries[batchSize:] {
+		h.unsaved = append(h.unsaved, simBatch{entries: entries[:batchSize]})
 	}
 	h.unsaved = append(h.unsaved, simBatch{entries, state})
 
+	// On a full disk, one write in 20 succeeds.
 	for len(h.unsaved) > 0 && (!h.diskFull || h.sim.rng.IntN(20) == 0) {
 		h.write(h.unsaved[0])
 		h.unsaved = h.unsaved[1:]
@@ -263,11 +308,12 @@ func (h *simHost) commit() {
 
 // commitManual saves a manual change as the agent does: in a small transaction that overtakes the queued ones.
 func (h *simHost) commitManual(e block.Entry) {
-	if !h.diskFull || h.sim.rng.IntN(4) > 0 {
+	if !h.diskFull || h.sim.rng.IntN(4) > 0 { // on a full disk, three in four of them succeed
 		h.write(simBatch{entries: []block.Entry{e}})
 	}
 }
 
+// write stores a batch on the disk. Each entry passes through its encoding, and replaces only an older version.
 func (h *simHost) write(batch simBatch) {
 	for _, e := range batch.entries {
 		b, err := e.MarshalBinary()
@@ -303,15 +349,24 @@ func (h *simHost) scheduleFlush() {
 	})
 }
 
-// crash stops the host. If wipe is true, it also loses its disk.
-func (h *simHost) crash(wipe bool) {
+// crash stops the host. What it has not saved is lost.
+func (h *simHost) crash() {
 	h.up = false
 	h.inbox = nil
 	h.unsaved = nil
-	if wipe {
-		h.disk = map[string]block.Entry{}
-		h.state = nil
-	}
+}
+
+func (h *simHost) crashAndLoseDisk() {
+	h.crash()
+	h.disk = map[string]block.Entry{}
+	h.state = nil
+}
+
+// restart saves everything, stops the host and starts it again.
+func (h *simHost) restart() {
+	h.commit()
+	h.crash()
+	h.start()
 }
 
 // Peers implements Net.
@@ -324,8 +379,9 @@ func (h *simHost) Peers() (list []string) {
 	return list
 }
 
-func (h *simHost) maxWireVersion() uint32 { return cmp.Or(h.wire, WireVersion) }
+func (h *simHost) maxWireVersion() uint32 { return cmp.Or(h.wireVersion, WireVersion) }
 
+// WireVersion implements Net.
 func (h *simHost) WireVersion(to string) uint32 {
 	for _, other := range h.sim.hosts {
 		if other.name == to {
@@ -335,6 +391,7 @@ func (h *simHost) WireVersion(to string) uint32 {
 	return 0
 }
 
+// Send implements Net. A datagram can be lost, duplicated and delayed.
 func (h *simHost) Send(to string, msg []byte) bool {
 	if len(msg) > MaxDatagram {
 		panic("datagram too long")
@@ -343,7 +400,7 @@ func (h *simHost) Send(to string, msg []byte) bool {
 	sim := h.sim
 	sim.sentBytes += uint64(len(msg))
 	if sim.onWire != nil {
-		sim.onWire(h.name, to, msg, false)
+		sim.onWire(h.name, to, msg)
 	}
 
 	times := 1
@@ -369,6 +426,7 @@ func (h *simHost) sendToAll(msg []byte) {
 	}
 }
 
+// Stream implements Net. A stream can fail, but then the sender notices.
 func (h *simHost) Stream(to string, msg []byte) bool {
 	if len(msg) > MaxMessage {
 		panic("message too long")
@@ -377,7 +435,7 @@ func (h *simHost) Stream(to string, msg []byte) bool {
 	sim := h.sim
 	sim.sentBytes += uint64(len(msg))
 	if sim.onWire != nil {
-		sim.onWire(h.name, to, msg, true)
+		sim.onWire(h.name, to, msg)
 	}
 
 	if sim.happens(sim.net.streamFailureRate) {
@@ -388,6 +446,7 @@ func (h *simHost) Stream(to string, msg []byte) bool {
 	return true
 }
 
+// deliver puts a message into a host's inbox after a delay, unless the host is then down or cut off.
 func (sim *simCluster) deliver(from *simHost, to string, msg []byte, delay time.Duration) {
 	i := slices.IndexFunc(sim.hosts, func(host *simHost) bool { return host.name == to })
 	if i < 0 {

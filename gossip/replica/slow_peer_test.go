@@ -8,15 +8,15 @@ import (
 // newPopulatedCluster returns a converged cluster in which each host has created n entries, and an extra host that has
 // not started yet.
 func newPopulatedCluster(t *testing.T, hosts, n int) (sim *simCluster, fresh *simHost) {
-	sim = newSimCluster(1, hosts+1)
+	sim = newSimCluster(hosts + 1)
 	sim.net = networkConditions{delay: 2 * time.Millisecond}
 	fresh = sim.hosts[hosts]
 	sim.hosts = sim.hosts[:hosts]
 	sim.startAll()
 	sim.run(2 * time.Second)
 
-	for i, h := range sim.hosts {
-		h.addBlocks(t, i*n, n)
+	for _, h := range sim.hosts {
+		h.addBlocks(t, n)
 	}
 	sim.runUntilConverged(t, hosts*n, time.Minute)
 	sim.run(10 * time.Second)
@@ -44,8 +44,11 @@ func TestSlowReceiverDoesNotRepeatPulls(t *testing.T) {
 	work := time.Duration(stats.ReceivedBytes/1024) * fresh.costPerKiB
 	t.Logf("%s for %s of work, %d pulls, %d timeouts, %d late, %.1f bytes per entry",
 		took, work, stats.Pulls, stats.Timeouts, stats.Late, float64(sim.sentBytes)/hosts/each)
-	if stats.Timeouts > 0 || stats.Late > 0 {
-		t.Errorf("%d of %d pulls timed out and %d replies were late, want none", stats.Timeouts, stats.Pulls, stats.Late)
+	if stats.Timeouts > 0 {
+		t.Errorf("%d of %d pulls timed out, want none", stats.Timeouts, stats.Pulls)
+	}
+	if stats.Late > 0 {
+		t.Errorf("%d replies were late, want none", stats.Late)
 	}
 	if sim.sentBytes > 25*hosts*each {
 		t.Errorf("%d bytes for %d entries, want at most 25 each", sim.sentBytes, hosts*each)
@@ -66,8 +69,8 @@ func TestPullTimeoutAdaptsToSlowPeers(t *testing.T) {
 		cost     time.Duration // processing time per KiB; a pull is about 60 bytes
 		timeouts uint64        // expected per peer before its RTT is known: after 0.5, 1.5 and 3.5 s
 	}{
-		{cost: 20 * time.Second, timeouts: 1},
-		{cost: 40 * time.Second, timeouts: 3},
+		{cost: 20 * time.Second, timeouts: 1}, // a reply after about 1.2 s
+		{cost: 40 * time.Second, timeouts: 3}, // about 2.4 s, and more for a pull that waits behind another
 	} {
 		const hosts, each = 2, 24_000 // two replies from each peer cover its entries
 		sim, fresh := newPopulatedCluster(t, hosts, each)
@@ -81,8 +84,12 @@ func TestPullTimeoutAdaptsToSlowPeers(t *testing.T) {
 		stats := fresh.node.Stats()
 		t.Logf("%s, %d pulls, %d timeouts, %d late, %.1f bytes per entry",
 			took, stats.Pulls, stats.Timeouts, stats.Late, float64(sim.sentBytes)/hosts/each)
-		if limit := tt.timeouts * hosts; stats.Timeouts > limit || stats.Late > limit {
-			t.Errorf("%d pulls timed out and %d replies were late, want at most %d each", stats.Timeouts, stats.Late, limit)
+		limit := tt.timeouts * hosts
+		if stats.Timeouts > limit {
+			t.Errorf("at %s per KiB, %d pulls timed out, want at most %d", tt.cost, stats.Timeouts, limit)
+		}
+		if stats.Late > limit {
+			t.Errorf("at %s per KiB, %d replies were late, want at most %d", tt.cost, stats.Late, limit)
 		}
 	}
 }

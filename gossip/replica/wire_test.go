@@ -23,9 +23,19 @@ var update = flag.Bool("update", false, "rewrite testdata")
 
 func mustPrefix(s string) netip.Prefix { return netip.MustParsePrefix(s) }
 
+// The header of a message has three bytes: the version, the kind, and the length of the signature.
+const (
+	versionOffset = 0
+	kindOffset    = 1
+	headerSize    = 3
+)
+
+func messageKind(msg []byte) byte { return msg[kindOffset] }
+
 // sampleEntries returns entries that cover every form of record on the wire.
 func sampleEntries() []block.Entry {
 	at := simStart.Add(1234 * time.Millisecond)
+	// A life of 0 means that the entry does not expire.
 	entry := func(seq uint64, p string, k block.Kind, c block.Cause, life time.Duration, hits uint32) block.Entry {
 		e := block.Entry{
 			Origin: "mx1",
@@ -83,6 +93,7 @@ func encodeRecords(list []block.Entry, now time.Time) (msg []byte, complete bool
 	return w.buf, true
 }
 
+// recordsMessage returns the datagram in which the origin of the entries publishes them.
 func recordsMessage(list []block.Entry) []byte {
 	msg, complete := encodeRecords(list, simStart)
 	if !complete {
@@ -133,10 +144,12 @@ func goldenMessages(t testing.TB) map[string][]byte {
 	now := simStart.Add(1500 * time.Millisecond)
 	n, net := newStandaloneNode(t, "mx2", &now, Options{Wire: 1})
 
+	// The node mx2 receives the sample entries, and produces the other messages from them.
 	n.Receive("mx1", messages["records"])
 	messages["digest"] = n.Digest()
 
-	messages["pull"] = encodePull(77, "mx1", sampleEntries()[0].Epoch, rangeSet{{1, 9}, {300, 400}})
+	const pullID = 77
+	messages["pull"] = encodePull(pullID, "mx1", sampleEntries()[0].Epoch, rangeSet{{1, 9}, {300, 400}})
 	n.Receive("mx3", messages["pull"])
 	messages["reply"] = net.msgs[len(net.msgs)-1]
 
@@ -198,8 +211,14 @@ func TestRecordsRoundTrip(t *testing.T) {
 		t.Fatal("the reader failed, want the whole message decoded")
 	}
 
-	if origin != "mx1" || !at.Equal(simStart) || top != 301 {
-		t.Errorf("origin, clock and highest number = %s, %v, %d, want mx1, %v, 301", origin, at, top, simStart)
+	if origin != "mx1" {
+		t.Errorf("origin = %q, want mx1", origin)
+	}
+	if !at.Equal(simStart) {
+		t.Errorf("clock = %v, want %v", at, simStart)
+	}
+	if wantTop := want[len(want)-1].Seq; top != wantTop {
+		t.Errorf("highest sequence number = %d, want %d", top, wantTop)
 	}
 	if len(decoded.unsupportedSeqs) > 0 {
 		t.Errorf("the records %v are unsupported, want none", decoded.unsupportedSeqs)
@@ -211,18 +230,15 @@ func TestRecordsRoundTrip(t *testing.T) {
 
 // The limit of 25 bytes per block includes all headers.
 func TestBlockTakesAtMost25BytesOnTheWire(t *testing.T) {
+	const blocks = 20_000
 	for name, prefix := range map[string]func(i int) netip.Prefix{
-		"IPv4": func(i int) netip.Prefix {
-			return netip.PrefixFrom(netip.AddrFrom4([4]byte{198, byte(18 + i>>16), byte(i >> 8), byte(i)}), 32)
-		},
-		"IPv6 /64": func(i int) netip.Prefix {
-			return netip.PrefixFrom(netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 0, 0, byte(i >> 8), byte(i)}), 64)
-		},
+		"IPv4":     testPrefix,
+		"IPv6 /64": func(i int) netip.Prefix { return mustPrefix(fmt.Sprintf("2001:db8:0:%x::/64", i)) },
 	} {
 		now := simStart
 		n, net := newStandaloneNode(t, "mx2.example.org", &now, Options{})
 
-		for i := range 20_000 {
+		for i := range blocks {
 			now = now.Add(7 * time.Millisecond)
 			e := block.Entry{
 				Prefix:  prefix(i),
@@ -239,13 +255,14 @@ func TestBlockTakesAtMost25BytesOnTheWire(t *testing.T) {
 		}
 		n.Flush(now)
 
+		// Count what one of the node's two peers receives.
 		total := 0
 		for i, msg := range net.msgs {
 			if net.recipients[i] == "mx8" {
 				total += len(msg)
 			}
 		}
-		perBlock := float64(total) / 20_000
+		perBlock := float64(total) / blocks
 		t.Logf("%s: %.1f bytes per block", name, perBlock)
 		if perBlock > 25 {
 			t.Errorf("%s: %.1f bytes per block, want at most 25", name, perBlock)
@@ -253,74 +270,107 @@ func TestBlockTakesAtMost25BytesOnTheWire(t *testing.T) {
 	}
 }
 
-// Messages and records of later versions are counted and skipped, and the records around them are still decoded. A
-// skipped record is neither requested again nor claimed in replies.
+// Messages of later versions are counted and skipped.
+func TestUnknownMessagesAreSkipped(t *testing.T) {
+	now := simStart.Add(2 * time.Second)
+	n, _ := newStandaloneNode(t, "mx2", &now, Options{})
+	laterVersion := recordsMessage(sampleEntries()[:3])
+	laterVersion[versionOffset] = WireVersion + 1
+	unknownKind := recordsMessage(sampleEntries()[:3])
+	unknownKind[kindOffset] = 99
+
+	n.Receive("mx1", laterVersion)
+	n.Receive("mx1", unknownKind)
+
+	if s := n.Stats(); s.UnknownVersion != 1 || s.UnknownKind != 1 || s.Merged != 0 {
+		t.Errorf("Stats() = %+v, want one unknown version, one unknown kind and nothing merged", s)
+	}
+}
+
+// recordsOfLaterVersion returns a message of mx1 with four records, as a later release might send it. Record 1 is a
+// normal one, 2 has an unknown kind, 3 has an unknown flag, and 4 has an additional field at its end.
+func recordsOfLaterVersion() []byte {
+	first, last := sampleEntries()[0], sampleEntries()[1]
+	const highestSeq = 5
+	b := logHeader(kindRecords, "mx1", first.Epoch)
+	b = binary.AppendUvarint(b, unixMillis(simStart))
+	b = binary.AppendUvarint(b, highestSeq)
+
+	w := recordWriter{buf: b}
+	w.start(0, first.Stamp)
+	w.add(&first, MaxDatagram)
+
+	// The bytes are the length, the step of the sequence number, two for the timestamp, the head, and arbitrary data.
+	const unknownKind, unknownFlag = 7, flagReserved | byte(block.Block)
+	w.buf = append(w.buf, 6, 1, 0, 5, unknownKind, 0xaa, 0xbb)
+	w.buf = append(w.buf, 5, 1, 0, 6, unknownFlag, 0xcc)
+	w.prevSeq += 2
+
+	last.Seq = 4
+	last.Stamp = w.prevTimestamp + 4
+	lengthOffset := len(w.buf)
+	w.add(&last, MaxDatagram)
+	w.buf = append(w.buf, 0xdd) // the additional field
+	w.buf[lengthOffset]++
+	return w.buf
+}
+
+// completeRanges returns the sequence numbers for which the reply to a pull claims to be complete.
+func completeRanges(t *testing.T, reply []byte) rangeSet {
+	t.Helper()
+	_, r, err := parseHeader(reply, WireVersion)
+	if err != nil {
+		t.Fatalf("parseHeader: %v", err)
+	}
+
+	r.readUvarint() // ID of the pull
+	r.readName()    // origin
+	r.readUint64()  // epoch
+	r.readTime()
+	r.readKnownByEpoch()
+	return r.readRanges()
+}
+
+// Records of later versions are counted and skipped, and the records around them are still decoded. A skipped record
+// is neither requested again nor claimed in replies.
 func TestUnknownMessagesAndRecordsAreSkipped(t *testing.T) {
 	now := simStart.Add(2 * time.Second)
 	n, net := newStandaloneNode(t, "mx2", &now, Options{})
 
-	msg := recordsMessage(sampleEntries()[:3])
-	laterVersion := slices.Clone(msg)
-	laterVersion[0] = WireVersion + 1
-	n.Receive("mx1", laterVersion)
-	unknownKind := slices.Clone(msg)
-	unknownKind[1] = 99
-	n.Receive("mx1", unknownKind)
-	if s := n.Stats(); s.UnknownVersion != 1 || s.UnknownKind != 1 || s.Merged != 0 {
-		t.Errorf("Stats() = %+v, want one unknown version, one unknown kind and nothing merged", s)
-	}
+	n.Receive("mx1", recordsOfLaterVersion())
 
-	// Between two valid records, insert one of kind 7 and one with an unknown flag. The last record also has an extra
-	// trailing field.
-	list := sampleEntries()[:2]
-	b := logHeader(kindRecords, "mx1", list[0].Epoch)
-	b = binary.AppendUvarint(b, unixMillis(simStart))
-	b = binary.AppendUvarint(b, 5)
-	w := recordWriter{buf: b}
-	w.start(0, list[0].Stamp)
-	w.add(&list[0], MaxDatagram)
-	w.buf = append(w.buf, 6, 1, 0, 5, 7, 0xaa, 0xbb)
-	w.buf = append(w.buf, 5, 1, 0, 6, 0x81, 0xcc)
-	list[1].Seq = 4
-	list[1].Stamp = w.prevTimestamp + 4
-	w.prevSeq += 2
-	at := len(w.buf)
-	w.add(&list[1], MaxDatagram)
-	w.buf = append(w.buf, 0xdd)
-	w.buf[at]++
-
-	n.Receive("mx1", w.buf)
 	if s := n.Stats(); s.UnknownRecords != 2 || s.Merged != 2 || s.Malformed != 0 {
 		t.Errorf("Stats() = %+v, want two unknown records, two merged and nothing malformed", s)
 	}
-
-	l := n.logs[logKey{"mx1", list[0].Epoch}]
+	log := n.logs[logKey{"mx1", sampleEntries()[0].Epoch}]
 	wantKnown := rangeSet{{1, 1}, {4, 4}}
-	if !slices.Equal(l.known, wantKnown) {
-		t.Errorf("known = %v, want %v", l.known, wantKnown)
+	wantSkipped := rangeSet{{2, 3}}
+	if !slices.Equal(log.known, wantKnown) {
+		t.Errorf("known = %v, want %v", log.known, wantKnown)
 	}
-	if want := (rangeSet{{2, 3}}); !slices.Equal(l.skipped, want) {
-		t.Errorf("skipped = %v, want %v", l.skipped, want)
+	if !slices.Equal(log.skipped, wantSkipped) {
+		t.Errorf("skipped = %v, want %v", log.skipped, wantSkipped)
 	}
 
-	// A reply does not claim the skipped records.
+	// A peer pulls all four records.
 	n.Receive("mx3", goldenMessages(t)["pull"])
-	_, r, _ := parseHeader(net.msgs[len(net.msgs)-1], WireVersion)
-	r.readUvarint()
-	r.readName()
-	r.readUint64()
-	r.readTime()
-	r.readKnownByEpoch()
-	if got := r.readRanges(); !slices.Equal(got, wantKnown) {
+	reply := net.msgs[len(net.msgs)-1]
+	if got := completeRanges(t, reply); !slices.Equal(got, wantKnown) {
 		t.Errorf("the reply claims to be complete for %v, want %v", got, wantKnown)
 	}
+}
 
-	// The signature field is ignored.
-	signed := append([]byte{WireVersion, kindRecords, 64}, bytes.Repeat([]byte{1}, 64)...)
-	signed = append(signed, recordsMessage(sampleEntries()[3:4])[3:]...)
-	n.Receive("mx1", signed)
-	if s := n.Stats(); s.Merged != 3 {
-		t.Errorf("after a signed message, %d entries are merged, want 3", s.Merged)
+func TestSignatureIsIgnored(t *testing.T) {
+	now := simStart.Add(2 * time.Second)
+	n, _ := newStandaloneNode(t, "mx2", &now, Options{})
+	header := []byte{WireVersion, kindRecords, maxSignatureLen}
+	signature := bytes.Repeat([]byte{1}, maxSignatureLen)
+	body := recordsMessage(sampleEntries()[:1])[headerSize:]
+
+	n.Receive("mx1", slices.Concat(header, signature, body))
+
+	if got := n.Stats().Merged; got != 1 {
+		t.Errorf("%d entries of a signed message were merged, want 1", got)
 	}
 }
 
@@ -331,6 +381,7 @@ func FuzzReceive(f *testing.F) {
 		f.Add(msg, msg)
 	}
 
+	// The other seeds cover what later versions added: DNSBL blocks, summaries, checksums and known senders.
 	onList := sampleEntries()[:2]
 	for i := range onList {
 		onList[i].List = uint16(i + 1)
@@ -382,14 +433,18 @@ func FuzzReceive(f *testing.F) {
 		}
 
 		for i, msg := range net.msgs {
-			if _, _, err := parseHeader(msg, WireVersion); err != nil || len(msg) > MaxMessage {
-				t.Fatalf("sent %d bytes to %s with the header error %v, want a valid message", len(msg), net.recipients[i], err)
+			if _, _, err := parseHeader(msg, WireVersion); err != nil {
+				t.Fatalf("sent %d bytes to %s, want a valid header: %v", len(msg), net.recipients[i], err)
+			}
+			if len(msg) > MaxMessage {
+				t.Fatalf("sent %d bytes to %s, want at most %d", len(msg), net.recipients[i], MaxMessage)
 			}
 		}
 
 		for _, l := range n.logs {
 			if len(l.known) > maxRanges || len(l.skipped) > maxRanges {
-				t.Fatalf("%d known and %d skipped ranges, want at most %d each", len(l.known), len(l.skipped), maxRanges)
+				t.Fatalf("%d known and %d skipped ranges, want at most %d each",
+					len(l.known), len(l.skipped), maxRanges)
 			}
 		}
 	})
