@@ -6,94 +6,125 @@ import (
 	"time"
 )
 
-// TestLocalBlockIsEnforcedButNotPersistedOrReplicated also checks that a local block can be unblocked, and that it is
-// independent of a regular block of the same prefix.
-func TestLocalBlockIsEnforcedButNotPersistedOrReplicated(t *testing.T) {
-	const client = "198.18.0.1"
-	sink := newFakeSink()
-	tab := New(Options{Origin: "mx1", Sink: sink, Epoch: 7})
-	now := t0
-	mustApplyLocal := func(p string, d time.Duration) Result {
-		t.Helper()
-		result, err := tab.ApplyLocal(autoBlock(p, DNSBL, d, now), now)
-		if err != nil {
-			t.Fatalf("ApplyLocal(%s): %v", p, err)
-		}
-		return result
+// A local block is one that a node derives from a DNSBL response for itself. It exists only in memory and in the
+// kernel.
+
+const localClient = "198.18.0.1"
+
+func mustApplyLocal(t *testing.T, tab *Table, prefix string, d time.Duration, now time.Time) Result {
+	t.Helper()
+	result, err := tab.ApplyLocal(autoBlock(prefix, DNSBL, d, now), now)
+	if err != nil {
+		t.Fatalf("ApplyLocal(%s): %v", prefix, err)
 	}
+	return result
+}
+
+func TestLocalBlockIsEnforcedButNotPersistedOrReplicated(t *testing.T) {
+	const epoch = 7
+	sink := newFakeSink()
+	tab := New(Options{Origin: "mx1", Sink: sink, Epoch: epoch})
+
+	result := mustApplyLocal(t, tab, localClient, time.Hour, t0)
 
 	// The block is enforced.
-	result := mustApplyLocal(client, time.Hour)
 	local := result.Entry
 	wantEqual(t, "Entry.Local", local.Local, true)
 	wantEqual(t, "Result.Already", result.Already, false)
-	wantScope(t, sink, client, now, ScopeMX)
-	wantDecidedScope(t, tab, client, now, ScopeMX)
-	wantEqual(t, "deciding entry", decidingEntry(t, tab.Decide(local.Prefix, now)), local)
+	wantKernelScope(t, sink, localClient, t0, ScopeMX)
+	wantDecidedScope(t, tab, localClient, t0, ScopeMX)
+	wantEqual(t, "deciding entry", decidingEntry(t, tab.Decide(local.Prefix, t0)), local)
 	wantEqual(t, "Contains", tab.Contains(&local), true)
-	wantEqual(t, "Counts.Blocks", tab.Count(now).Blocks, 1)
+	wantEqual(t, "Counts.Blocks", tab.Count(t0).Blocks, 1)
 
 	// It reaches neither the state file nor a replication log.
 	wantEqual(t, "Entry.Seq", local.Seq, 0)
 	wantEqual(t, "entries to persist", tab.Drain(), nil)
-	wantEqual(t, "replication logs", tab.Logs(), []LogInfo{{Origin: "mx1", Epoch: 7}})
-	tab.Log("mx1", 7, 0, math.MaxUint64, func(e *Entry) bool {
+	wantEqual(t, "replication logs", tab.Logs(), []LogInfo{{Origin: "mx1", Epoch: epoch}})
+	tab.Log("mx1", epoch, 0, math.MaxUint64, func(e *Entry) bool {
 		t.Errorf("the replication log contains %+v, want it empty", e)
 		return true
 	})
-	wantEqual(t, "renumbered entries", tab.Renumber(8, func(LogInfo) uint64 { return 0 }), nil)
+	wantEqual(t, "renumbered entries", tab.Renumber(epoch+1, moveAllEntries), nil)
+}
+
+func TestLocalBlockCannotBeEncodedMergedOrLoaded(t *testing.T) {
+	tab, _ := newTable(t)
+	local := mustApplyLocal(t, tab, localClient, time.Hour, t0).Entry
 
 	_, err := local.MarshalBinary()
 	wantError(t, "MarshalBinary of a local block", err, errMalformedEntry)
-	_, err = tab.Merge(local, now)
+	_, err = tab.Merge(local, t0)
 	wantError(t, "Merge of a local block", err, errMalformedEntry)
 	_, err = tab.Load(local)
 	wantError(t, "Load of a local block", err, errMalformedEntry)
+}
 
-	// A new DNSBL response replaces the expiry, even with an earlier one.
-	now = now.Add(time.Minute)
-	result = mustApplyLocal(client, 10*time.Minute)
-	wantEqual(t, "Already of the renewed block", result.Already, true)
-	wantEqual(t, "Since of the renewed block", result.Entry.Since, t0)
-	wantEqual(t, "Until of the renewed block", result.Entry.Until, now.Add(10*time.Minute))
+// A new DNSBL response replaces the expiry, even with an earlier one.
+func TestRenewalCanShortenLocalBlock(t *testing.T) {
+	tab, _ := newTable(t)
+	mustApplyLocal(t, tab, localClient, time.Hour, t0)
 
-	// A regular block coexists with the local one, and neither changes the other.
-	regular := mustApply(t, tab, autoBlock(client, AuthBrute, 5*time.Minute, now), now).Entry
+	now := t0.Add(time.Minute)
+	result := mustApplyLocal(t, tab, localClient, 10*time.Minute, now)
+
+	wantEqual(t, "Result.Already", result.Already, true)
+	wantEqual(t, "Entry.Since", result.Entry.Since, t0)
+	wantEqual(t, "Entry.Until", result.Entry.Until, now.Add(10*time.Minute))
+}
+
+func TestLocalAndRegularBlockOfOneClientAreIndependent(t *testing.T) {
+	const epoch = 7
+	sink := newFakeSink()
+	tab := New(Options{Origin: "mx1", Sink: sink, Epoch: epoch})
+	mustApplyLocal(t, tab, localClient, 10*time.Minute, t0)
+
+	// The regular block takes nothing over from the local one.
+	now := t0.Add(time.Minute)
+	regular := mustApply(t, tab, autoBlock(localClient, AuthBrute, 5*time.Minute, now), now).Entry
 	wantEqual(t, "Local of the regular block", regular.Local, false)
 	wantEqual(t, "Seq of the regular block", regular.Seq, 1)
 	wantEqual(t, "Since of the regular block", regular.Since, now)
 	wantEqual(t, "Until of the regular block", regular.Until, now.Add(5*time.Minute))
-	wantScope(t, sink, client, now, ScopeAll)
+	wantKernelScope(t, sink, localClient, now, ScopeAll)
 
-	result = mustApplyLocal(client, 20*time.Minute)
-	wantEqual(t, "Local of the renewed block", result.Entry.Local, true)
-	wantEqual(t, "length of the replication log", tab.LogLen("mx1", 8), 1)
+	// Renewing the local block leaves the regular one alone.
+	renewed := mustApplyLocal(t, tab, localClient, 20*time.Minute, now).Entry
+	wantEqual(t, "Local of the renewed block", renewed.Local, true)
+	wantEqual(t, "length of the replication log", tab.LogLen("mx1", epoch), 1)
 	wantEqual(t, "entries to persist", tab.Drain(), []Entry{regular})
 
 	// The regular block expires first, and then the local one.
 	now = now.Add(6 * time.Minute)
 	tab.Expire(now)
-	wantScope(t, sink, client, now, ScopeMX)
+	wantKernelScope(t, sink, localClient, now, ScopeMX)
 
 	now = now.Add(15 * time.Minute)
 	tab.Expire(now)
 	wantEqual(t, "Counts.Entries", tab.Count(now).Entries, 0)
 	wantRuleCount(t, sink, 0)
+}
 
-	// An unblock cancels a local block.
-	mustApplyLocal("198.18.0.3", time.Hour)
-	mustApply(t, tab, manualUnblock("198.18.0.3", now.Add(time.Hour)), now)
-	wantScope(t, sink, "198.18.0.3", now, ScopeNone)
+func TestUnblockCancelsLocalBlock(t *testing.T) {
+	tab, sink := newTable(t)
+	mustApplyLocal(t, tab, localClient, time.Hour, t0)
 
-	// After a restart, the table does not know a local block and removes it from the kernel.
-	mustApply(t, tab, manualBlock("198.18.0.2", now.Add(time.Hour)), now)
-	mustApplyLocal("2001:db8:9::/64", time.Hour)
+	mustApply(t, tab, manualUnblock(localClient, t0.Add(time.Hour)), t0)
+
+	wantKernelScope(t, sink, localClient, t0, ScopeNone)
+}
+
+func TestRestartRemovesLocalBlockFromKernel(t *testing.T) {
+	tab, sink := newTable(t)
+	mustApply(t, tab, manualBlock("198.18.0.2", t0.Add(time.Hour)), t0)
+	mustApplyLocal(t, tab, "2001:db8:9::/64", time.Hour, t0)
 
 	restarted := New(Options{Origin: "mx1", Sink: sink})
 	mustLoad(t, restarted, tab.Drain()...)
-	mustResync(t, restarted, sink, now)
-	wantScope(t, sink, "2001:db8:9::", now, ScopeNone)
-	wantScope(t, sink, "198.18.0.2", now, ScopeAll)
+	mustResync(t, restarted, sink, t0)
+
+	wantKernelScope(t, sink, "2001:db8:9::", t0, ScopeNone)
+	wantKernelScope(t, sink, "198.18.0.2", t0, ScopeAll)
 }
 
 func TestLocalBlockIsSubjectToSameChecks(t *testing.T) {

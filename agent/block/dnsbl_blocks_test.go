@@ -8,6 +8,9 @@ import (
 	"time"
 )
 
+// These are the IDs of two DNSBLs.
+const listA, listB = 3, 300
+
 // dnsblBlock returns a block that is based only on a listing on the given DNSBL.
 func dnsblBlock(p string, list uint16, d time.Duration, at time.Time) Entry {
 	e := autoBlock(p, DNSBL, d, at)
@@ -18,7 +21,7 @@ func dnsblBlock(p string, list uint16, d time.Duration, at time.Time) Entry {
 // TestDNSBLBlockAppliesOnlyIfMTAUsesList covers DNSBL-only blocks from both this node and a peer.
 func TestDNSBLBlockAppliesOnlyIfMTAUsesList(t *testing.T) {
 	const own, peers = "198.51.100.1", "198.51.100.2"
-	const ownList, peersList = 3, 300
+	const ownList, peersList = listA, listB
 	tab, sink := newTable(t)
 	wantBlocked := func(want ...string) {
 		t.Helper()
@@ -30,16 +33,18 @@ func TestDNSBLBlockAppliesOnlyIfMTAUsesList(t *testing.T) {
 				scope = ScopeMX
 				wantPrefixes = append(wantPrefixes, mustPrefix(addr))
 			}
-			wantScope(t, sink, addr, t0, scope)
+			wantKernelScope(t, sink, addr, t0, scope)
 			wantEqual(t, "Decision.Unenforced", tab.Decide(mustPrefix(addr), t0).Unenforced, "")
 		}
 		wantEqual(t, "Prefixes", tab.Prefixes(Query{}, t0), wantPrefixes)
 		wantEqual(t, "Counts.Blocks", tab.Count(t0).Blocks, len(want))
 	}
 
+	// Each block is enforced while the MTA rejects mail by its list.
 	tab.SetRejectingLists([]uint16{ownList}, t0)
 	mustApply(t, tab, dnsblBlock(own, ownList, time.Hour, t0), t0)
-	mustMerge(t, tab, fromPeer(dnsblBlock(peers, peersList, time.Hour, t0), "mx2", 1, t0), t0)
+	peerBlock := dnsblBlock(peers, peersList, time.Hour, t0)
+	mustMerge(t, tab, fromPeer(peerBlock, "mx2", 1, t0), t0)
 	wantBlocked(own)
 
 	tab.SetRejectingLists([]uint16{ownList, peersList}, t0)
@@ -47,7 +52,8 @@ func TestDNSBLBlockAppliesOnlyIfMTAUsesList(t *testing.T) {
 
 	tab.SetRejectingLists([]uint16{peersList}, t0)
 	wantBlocked(peers)
-	if rows, _ := tab.List(Query{All: true}, t0); len(rows) != 2 || rows[0].Effective == rows[1].Effective {
+	rows, _ := tab.List(Query{All: true}, t0)
+	if len(rows) != 2 || rows[0].Effective == rows[1].Effective {
 		t.Errorf("List = %+v, want one effective and one ineffective block", rows)
 	}
 
@@ -59,7 +65,8 @@ func TestDNSBLBlockAppliesOnlyIfMTAUsesList(t *testing.T) {
 	}
 	sink.ops = nil
 	tab.SetRejectingLists([]uint16{peersList}, t0)
-	wantEqual(t, "changes by the resync", mustResync(t, tab, sink, t0), 0)
+	changes := mustResync(t, tab, sink, t0)
+	wantEqual(t, "changes by the resync", changes, 0)
 	wantEqual(t, "changes to the Sink after a restart", sink.ops, nil)
 	wantBlocked(peers)
 
@@ -75,14 +82,14 @@ func TestDNSBLBlockAppliesOnlyIfMTAUsesList(t *testing.T) {
 func TestDNSBLBlockIsIndependentOfOtherBlocks(t *testing.T) {
 	const client = "198.51.100.1"
 	tab, sink := newTable(t)
-	tab.SetRejectingLists([]uint16{3, 4}, t0)
-	mustApply(t, tab, dnsblBlock(client, 3, 4*time.Hour, t0), t0)
-	mustApply(t, tab, dnsblBlock(client, 4, 3*time.Hour, t0), t0)
+	tab.SetRejectingLists([]uint16{listA, listB}, t0)
+	mustApply(t, tab, dnsblBlock(client, listA, 4*time.Hour, t0), t0)
+	mustApply(t, tab, dnsblBlock(client, listB, 3*time.Hour, t0), t0)
 	mustApply(t, tab, autoBlock(client, AuthBrute, 30*time.Minute, t0), t0)
 
 	// A renewal keeps the start time, but has its own expiry and scope.
 	now := t0.Add(time.Minute)
-	renewal := dnsblBlock(client, 3, time.Hour, now)
+	renewal := dnsblBlock(client, listA, time.Hour, now)
 	renewal.Hits = 100_000
 	result := mustApply(t, tab, renewal, now)
 	wantEqual(t, "Result.Already", result.Already, true)
@@ -96,11 +103,12 @@ func TestDNSBLBlockIsIndependentOfOtherBlocks(t *testing.T) {
 		Until:  now.Add(time.Hour),
 		Stamp:  StampAt(now),
 		Epoch:  ListEpoch(0),
-		Seq:    3,
-		Hits:   math.MaxUint16,
-		List:   3,
+		Seq:    3,              // after the two first DNSBL blocks
+		Hits:   math.MaxUint16, // the most that a DNSBL block can store
+		List:   listA,
 	})
 
+	// DNSBL blocks are numbered apart from others. The renewal has replaced the first of three.
 	listEpoch, listSeq := tab.LastListSeq()
 	_, seq := tab.LastSeq()
 	wantEqual(t, "last sequence number of the DNSBL log", listSeq, 3)
@@ -113,13 +121,13 @@ func TestDNSBLBlockIsIndependentOfOtherBlocks(t *testing.T) {
 		wantScope   Scope
 		wantEntries int
 	}{
-		{31 * time.Minute, ScopeMX, 2},
-		{2 * time.Hour, ScopeMX, 1},
-		{3*time.Hour + time.Minute, ScopeNone, 0},
+		{31 * time.Minute, ScopeMX, 2},            // the brute-force block has expired
+		{2 * time.Hour, ScopeMX, 1},               // and that for list A
+		{3*time.Hour + time.Minute, ScopeNone, 0}, // and that for list B
 	} {
 		now = t0.Add(step.after)
 		tab.Expire(now)
-		wantScope(t, sink, client, now, step.wantScope)
+		wantKernelScope(t, sink, client, now, step.wantScope)
 		wantEqual(t, "entries after "+step.after.String(), tab.Count(now).Entries, step.wantEntries)
 	}
 }
@@ -129,39 +137,40 @@ func TestOnlyReplicatedAutomaticBlockMayHaveList(t *testing.T) {
 	tab, _ := newTable(t)
 
 	for _, e := range []Entry{manualBlock(client, forever), manualAllow(client, forever)} {
-		e.List = 3
+		e.List = listA
 		_, err := tab.Apply(e, t0)
 		wantError(t, "Apply of a manual "+e.Kind.String()+" with a list", err, errMalformedEntry)
 	}
 
-	_, err := tab.ApplyLocal(dnsblBlock(client, 3, time.Hour, t0), t0)
+	_, err := tab.ApplyLocal(dnsblBlock(client, listA, time.Hour, t0), t0)
 	wantError(t, "ApplyLocal of a DNSBL-only block", err, errMalformedEntry)
 
-	e := fromPeer(dnsblBlock(client, 3, time.Hour, t0), "mx2", 1, t0)
-	e.Epoch = 7
+	e := fromPeer(dnsblBlock(client, listA, time.Hour, t0), "mx2", 1, t0)
+	e.Epoch = 7 // not a ListEpoch
 	_, err = tab.Merge(e, t0)
 	wantError(t, "Merge of a DNSBL-only block in a regular epoch", err, errMalformedEntry)
 }
 
 func TestRenumberKeepsDNSBLBlocksInSeparateLog(t *testing.T) {
 	tab, _ := newTable(t)
-	mustApply(t, tab, dnsblBlock("198.51.100.1", 3, time.Hour, t0), t0)
+	mustApply(t, tab, dnsblBlock("198.51.100.1", listA, time.Hour, t0), t0)
 	mustApply(t, tab, autoBlock("198.51.100.1", Dictionary, time.Hour, t0), t0)
-	mustApply(t, tab, dnsblBlock("198.51.100.2", 3, time.Hour, t0), t0)
+	mustApply(t, tab, dnsblBlock("198.51.100.2", listA, time.Hour, t0), t0)
 
-	moved := tab.Renumber(9, func(LogInfo) uint64 { return 0 })
+	const newEpoch = 9
+	moved := tab.Renumber(newEpoch, moveAllEntries)
 
 	wantEqual(t, "number of renumbered entries", len(moved), 3)
 	wantEqual(t, "replication logs", tab.Logs(), []LogInfo{
-		{Origin: "mx1", Epoch: 9, Live: 1, Top: 1},
-		{Origin: "mx1", Epoch: ListEpoch(9), Live: 2, Top: 2},
+		{Origin: "mx1", Epoch: newEpoch, Live: 1, Top: 1},
+		{Origin: "mx1", Epoch: ListEpoch(newEpoch), Live: 2, Top: 2},
 	})
 }
 
 func TestWatchersHoldDNSBLBlockForThreeHours(t *testing.T) {
 	table, _ := newTable(t)
-	table.SetRejectingLists([]uint16{3}, t0)
-	mustApply(t, table, dnsblBlock("198.51.100.1", 3, 72*time.Hour, t0), t0)
+	table.SetRejectingLists([]uint16{listA}, t0)
+	mustApply(t, table, dnsblBlock("198.51.100.1", listA, 72*time.Hour, t0), t0)
 
 	watchedExpiries := func(now time.Time) (list []time.Time) {
 		changes, _, _ := table.Watch("", 100, now)

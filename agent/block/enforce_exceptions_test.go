@@ -20,6 +20,8 @@ func (s *limitedSink) Set(p netip.Prefix, scope uint8, until time.Time) error {
 	return s.fakeSink.Set(p, scope, until)
 }
 
+// Unblocking one address of a blocked network takes an additional kernel rule, the exception. If the kernel is full,
+// the network must pass, so that the unblocked address is never dropped.
 func TestBlockIsWithheldUntilItsExceptionFits(t *testing.T) {
 	const exempt, neighbor = "203.0.113.7", "203.0.113.8"
 	sink := &limitedSink{fakeSink: newFakeSink(), capacity: 2}
@@ -28,12 +30,12 @@ func TestBlockIsWithheldUntilItsExceptionFits(t *testing.T) {
 	mustApply(t, tab, manualBlock("198.51.100.0/24", forever), t0)
 
 	// The exception does not fit, so the block around it is removed. Retries do not change that.
-	result := mustApply(t, tab, manualUnblock(exempt, time.Time{}), t0)
+	result := mustApply(t, tab, manualUnblock(exempt, noGracePeriod), t0)
 	wantEqual(t, "Unenforced of the unblock", result.Unenforced, "")
 	for range 3 {
-		wantScope(t, sink.fakeSink, exempt, t0, ScopeNone)
-		wantScope(t, sink.fakeSink, neighbor, t0, ScopeNone)
-		wantScope(t, sink.fakeSink, "198.51.100.1", t0, ScopeAll)
+		wantKernelScope(t, sink.fakeSink, exempt, t0, ScopeNone)
+		wantKernelScope(t, sink.fakeSink, neighbor, t0, ScopeNone)
+		wantKernelScope(t, sink.fakeSink, "198.51.100.1", t0, ScopeAll)
 		wantEqual(t, "Unenforced of the exempt address", tab.Decide(mustPrefix(exempt), t0).Unenforced, "")
 		if d := tab.Decide(mustPrefix(neighbor), t0); d.Unenforced == "" {
 			t.Errorf("Decide(%s) = %+v, want it reported as not enforced", neighbor, d)
@@ -44,7 +46,7 @@ func TestBlockIsWithheldUntilItsExceptionFits(t *testing.T) {
 	// With room for both rules, the block returns.
 	sink.capacity = 3
 	tab.Expire(t0)
-	wantScope(t, sink.fakeSink, exempt, t0, ScopeNone)
-	wantScope(t, sink.fakeSink, neighbor, t0, ScopeAll)
+	wantKernelScope(t, sink.fakeSink, exempt, t0, ScopeNone)
+	wantKernelScope(t, sink.fakeSink, neighbor, t0, ScopeAll)
 	wantEqual(t, "Counts.Unenforced", tab.Count(t0).Unenforced, 0)
 }

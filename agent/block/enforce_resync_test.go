@@ -20,6 +20,11 @@ func largeFeed(t *testing.T) FeedList {
 	return feed
 }
 
+// mxRule returns a kernel rule that closes the MX ports to a prefix.
+func mxRule(prefix string, until time.Time) Enforced {
+	return Enforced{Prefix: mustPrefix(prefix), Scope: uint8(ScopeMX), Until: until}
+}
+
 // The table is unlocked between the steps of a resync, and the resync undoes no change that is made meanwhile.
 func TestResyncKeepsConcurrentChanges(t *testing.T) {
 	tab, sink := newTable(t)
@@ -32,40 +37,45 @@ func TestResyncKeepsConcurrentChanges(t *testing.T) {
 		delete(sink.set, mustPrefix(p))
 	}
 	wrong := []Enforced{
-		{mustPrefix("198.18.0.1"), uint8(ScopeMX), t0.Add(time.Minute)},
-		{mustPrefix("203.0.113.1"), uint8(ScopeMX), t0.Add(time.Hour)},
-		{mustPrefix("203.0.113.9"), uint8(ScopeMX), t0.Add(time.Hour)},
+		mxRule("198.18.0.1", t0.Add(time.Minute)),
+		mxRule("203.0.113.1", t0.Add(time.Hour)),
+		mxRule("203.0.113.9", t0.Add(time.Hour)),
 	}
 	kernel := slices.Concat(wrong, sink.all())
 	for _, rule := range wrong {
 		sink.set[rule.Prefix] = rule
 	}
 
+	// After the resync has read the kernel, and before it writes, an operator makes changes and a block expires.
 	readAndChange := func(yield func(Enforced) bool) error {
-		slices.Values(kernel)(yield)
+		for _, rule := range kernel {
+			if !yield(rule) {
+				break
+			}
+		}
 
 		for _, p := range []string{"198.18.0.1", "198.18.0.2", "198.51.100.7"} {
-			mustApply(t, tab, manualUnblock(p, time.Time{}), t0.Add(time.Second))
+			mustApply(t, tab, manualUnblock(p, noGracePeriod), t0.Add(time.Second))
 		}
 		mustApply(t, tab, manualBlock("203.0.113.1", forever), t0.Add(time.Second))
 		tab.Expire(t0.Add(2 * time.Minute))
 		return nil
 	}
-	if _, err := tab.ResyncEach(readAndChange, t0, true); err != nil {
+	if _, err := tab.ResyncEach(readAndChange, t0, removeOrphans); err != nil {
 		t.Fatal(err)
 	}
 
 	for addr, want := range map[string]Scope{
-		"198.18.0.1":   ScopeNone,
-		"198.18.0.2":   ScopeNone,
-		"198.18.0.3":   ScopeMX,
-		"198.51.100.7": ScopeNone,
-		"198.51.100.8": ScopeMX,
-		"203.0.113.1":  ScopeAll,
-		"203.0.113.2":  ScopeNone,
-		"203.0.113.9":  ScopeNone,
+		"198.18.0.1":   ScopeNone, // unblocked meanwhile
+		"198.18.0.2":   ScopeNone, // unblocked meanwhile
+		"198.18.0.3":   ScopeMX,   // restored
+		"198.51.100.7": ScopeNone, // unblocked meanwhile
+		"198.51.100.8": ScopeMX,   // restored with its network
+		"203.0.113.1":  ScopeAll,  // blocked meanwhile
+		"203.0.113.2":  ScopeNone, // expired meanwhile
+		"203.0.113.9":  ScopeNone, // an orphan
 	} {
-		wantScope(t, sink, addr, t0, want)
+		wantKernelScope(t, sink, addr, t0, want)
 	}
 }
 
@@ -87,7 +97,7 @@ func TestFeedIsWrittenInSmallBatches(t *testing.T) {
 	feed := largeFeed(t)
 
 	mustSetFeed(t, tab, feed, t0)
-	if _, err := resync(tab, nil, t0, false); err != nil {
+	if _, err := resync(tab, nil, t0, keepOrphans); err != nil {
 		t.Fatal(err)
 	}
 
@@ -97,6 +107,8 @@ func TestFeedIsWrittenInSmallBatches(t *testing.T) {
 	}
 }
 
+// A restarted agent knows the names of its feeds but not yet their contents. It takes them from the rules that the
+// previous process left in the kernel, so that the first resync does not remove those.
 func TestAdoptedFeedsKeepKernelRules(t *testing.T) {
 	large := largeFeed(t)
 	mustAdd(t, &large.Known, mustPrefix("198.51.100.5"))
@@ -113,12 +125,13 @@ func TestAdoptedFeedsKeepKernelRules(t *testing.T) {
 			previous, sink := newTable(t)
 			mustSetFeed(t, previous, large, t0)
 			mustSetFeed(t, previous, small, t0)
-			mustApply(t, previous, manualUnblock("198.51.100.6", time.Time{}), t0.Add(time.Second))
+			mustApply(t, previous, manualUnblock("198.51.100.6", noGracePeriod), t0.Add(time.Second))
 			mustApply(t, previous, autoBlock("203.0.113.1", Dictionary, time.Hour, t0), t0)
 			wantRules := maps.Clone(sink.set)
 			orphan := Enforced{mustPrefix("203.0.113.9"), uint8(ScopeAll), large.Until}
 			sink.set[orphan.Prefix] = orphan
 
+			// The new process adopts the feeds and resyncs.
 			now := t0.Add(time.Minute)
 			tab := New(Options{Origin: "mx1", Sink: sink})
 			mustLoad(t, tab, previous.Drain()...)
@@ -128,12 +141,14 @@ func TestAdoptedFeedsKeepKernelRules(t *testing.T) {
 			mustResync(t, tab, sink, now)
 
 			wantEqual(t, "rules in the kernel", sink.set, wantRules)
-			wantEqual(t, "Counts.Blocks", tab.Count(now).Blocks, large.List.Len()+2)
+			const otherBlocks = 2 // the small feed and the automatic block
+			wantEqual(t, "Counts.Blocks", tab.Count(now).Blocks, large.List.Len()+otherBlocks)
 
 			wantFeeds := map[string]string{"192.0.2.1": "small", "198.18.0.1": "drop", "198.51.100.9": "drop"}
 			for addr, feed := range wantFeeds {
 				wantDecidedScope(t, tab, addr, now, ScopeMX)
-				wantEqual(t, "feed that blocks "+addr, decidingEntry(t, tab.Decide(mustPrefix(addr), now)).Reason, feed)
+				decision := tab.Decide(mustPrefix(addr), now)
+				wantEqual(t, "feed that blocks "+addr, decidingEntry(t, decision).Reason, feed)
 			}
 		})
 	}
@@ -148,19 +163,21 @@ func TestResyncRemovesUnknownPrefixesOnlyOnRequest(t *testing.T) {
 	rulesFor := func(addrs ...string) map[netip.Prefix]Enforced {
 		rules := map[netip.Prefix]Enforced{}
 		for _, addr := range addrs {
-			rules[mustPrefix(addr)] = Enforced{mustPrefix(addr), uint8(ScopeMX), t0.Add(time.Hour)}
+			rules[mustPrefix(addr)] = mxRule(addr, t0.Add(time.Hour))
 		}
 		return rules
 	}
 	sink.set = rulesFor(unblocked, unknown, exempt)
 
-	if _, err := resync(tab, sink.all(), t0, false); err != nil {
+	if _, err := resync(tab, sink.all(), t0, keepOrphans); err != nil {
 		t.Fatal(err)
 	}
 	wantEqual(t, "rules after a resync that keeps orphans", sink.set, rulesFor(blocked, unknown))
 
-	wantEqual(t, "changes by a resync that removes orphans", mustResync(t, tab, sink, t0), 1)
+	changes := mustResync(t, tab, sink, t0)
+	wantEqual(t, "changes by a resync that removes orphans", changes, 1)
 	wantEqual(t, "rules after a resync that removes orphans", sink.set, rulesFor(blocked))
 
-	wantEqual(t, "changes to an up-to-date Sink", mustResync(t, tab, sink, t0), 0)
+	changes = mustResync(t, tab, sink, t0)
+	wantEqual(t, "changes to an up-to-date Sink", changes, 0)
 }

@@ -29,7 +29,7 @@ func TestDecisionReportsSinkErrors(t *testing.T) {
 	wantUnenforced("203.0.113.8", "")
 
 	// The Sink fails to remove the block, so it keeps dropping packets.
-	mustApply(t, tab, manualUnblock("203.0.113.0/24", time.Time{}), t0)
+	mustApply(t, tab, manualUnblock("203.0.113.0/24", noGracePeriod), t0)
 	wantDecidedScope(t, tab, "203.0.113.8", t0, ScopeNone)
 	wantUnenforced("203.0.113.8", "no room")
 
@@ -51,7 +51,7 @@ func TestSinkFailureIsRetried(t *testing.T) {
 
 	sink.fail = nil
 	tab.Expire(t0.Add(time.Second))
-	wantScope(t, sink, "198.51.100.7", t0, ScopeMX)
+	wantKernelScope(t, sink, "198.51.100.7", t0, ScopeMX)
 	wantEqual(t, "Counts.Unenforced after the retry", tab.Count(t0).Unenforced, 0)
 }
 
@@ -83,32 +83,44 @@ func (s *fakeBatchSink) SetMany(_ int, entries ruleSeq, failed func(netip.Prefix
 	}
 }
 
+// newTableWithRules returns a table whose entries take tableRuleCount kernel rules: 40 blocked addresses, a blocked
+// network, and an exception for 203.0.113.7 inside it.
+func newTableWithRules(t *testing.T, sink Sink) *Table {
+	tab := New(Options{Origin: "mx1", Sink: sink})
+	for i := range 40 {
+		mustApply(t, tab, autoBlock(fmt.Sprintf("198.51.100.%d", i), Dictionary, time.Hour, t0), t0)
+	}
+	mustApply(t, tab, manualBlock("203.0.113.0/24", forever), t0)
+	mustApply(t, tab, manualUnblock("203.0.113.7", t0.Add(time.Hour)), t0)
+	return tab
+}
+
+const tableRuleCount = 40 + 1 + 1
+
+// loseAllRules simulates a reboot.
+func (s *fakeSink) loseAllRules() {
+	clear(s.set)
+	s.ops = nil
+}
+
 // TestBatchResyncMatchesSingleWrites checks that a resync through SetMany installs the same prefixes in an equally safe
 // order, and that failed updates are retried.
 func TestBatchResyncMatchesSingleWrites(t *testing.T) {
 	now := t0.Add(time.Minute)
-	refill := func(sink Sink, rules *fakeSink) (*Table, error) {
-		tab := New(Options{Origin: "mx1", Sink: sink})
-		for i := range 40 {
-			mustApply(t, tab, autoBlock(fmt.Sprintf("198.51.100.%d", i), Dictionary, time.Hour, t0), t0)
-		}
-		mustApply(t, tab, manualBlock("203.0.113.0/24", forever), t0)
-		mustApply(t, tab, manualUnblock("203.0.113.7", t0.Add(time.Hour)), t0)
 
-		clear(rules.set)
-		rules.ops = nil
-		changed, err := resync(tab, nil, now, true)
-		wantEqual(t, fmt.Sprintf("changes to an empty %T", sink), changed, 42)
-		return tab, err
-	}
-
+	// Refill an empty kernel with single writes.
 	single := newFakeSink()
-	if _, err := refill(single, single); err != nil {
-		t.Errorf("ResyncEach with single writes: %v", err)
-	}
+	tab := newTableWithRules(t, single)
+	single.loseAllRules()
+	changes := mustResync(t, tab, single, now)
+	wantEqual(t, "changes with single writes", changes, tableRuleCount)
 
+	// Refill it in batches, while it rejects one prefix.
 	batch := &fakeBatchSink{fakeSink: newFakeSink(), failPrefix: mustPrefix("198.51.100.3")}
-	tab, err := refill(batch, batch.fakeSink)
+	tab = newTableWithRules(t, batch)
+	batch.loseAllRules()
+	changes, err := resync(tab, nil, now, removeOrphans)
+	wantEqual(t, "changes with batches", changes, tableRuleCount)
 	if err == nil {
 		t.Error("ResyncEach with a rejected prefix succeeded, want an error")
 	}
@@ -117,8 +129,8 @@ func TestBatchResyncMatchesSingleWrites(t *testing.T) {
 	}
 	wantEqual(t, "Counts.Unenforced", tab.Count(now).Unenforced, 1)
 
-	exception := slices.Index(batch.ops, "set 203.0.113.7/32 0")
-	block := slices.Index(batch.ops, "set 203.0.113.0/24 3")
+	exception := slices.Index(batch.ops, "set 203.0.113.7/32 none")
+	block := slices.Index(batch.ops, "set 203.0.113.0/24 all")
 	if exception < 0 || block < exception {
 		t.Errorf("changes = %q, want the exception for 203.0.113.7 before the block of its network", batch.ops)
 	}
@@ -140,8 +152,8 @@ func TestExceptionsAreWrittenBeforeEnclosingBlock(t *testing.T) {
 	mustApply(t, tab, manualUnblock("198.51.100.0/24", t0.Add(time.Hour)), t0)
 
 	wantEqual(t, "changes to the Sink", sink.ops, []string{
-		"set 198.51.100.7/32 0",
-		"set 198.51.100.0/24 3",
+		"set 198.51.100.7/32 none",
+		"set 198.51.100.0/24 all",
 		"remove 198.51.100.0/24",
 		"remove 198.51.100.7/32",
 	})

@@ -29,21 +29,23 @@ func mustRoundTrip(t testingT, e Entry) Entry {
 func TestEntryBinaryEncodingRoundTrips(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		e := drawEntry(t, t0)
-		if e.Automatic() {
+		if e.Automatic() { // the drawn prefix may be too wide for an automatic block
 			e.Prefix = mustPrefix("2001:db8:1:2::/64")
 		}
 		e.Origin = rapid.StringN(1, 20, 60).Draw(t, "origin")
-		e.Stamp = 7 << 16
+		e.Stamp = StampAt(t0)
 		e.Seq = 9
-		if e.Grounds == "" {
+		if e.Grounds == "" { // an entry has either an evidence summary or a reason
 			e.Reason = rapid.StringMatching(`[ -~ä]{0,40}`).Draw(t, "reason")
 		}
-		e.setEpoch(uint64(rapid.IntRange(0, 1).Draw(t, "epoch")))
+		epoch := rapid.Uint64Range(0, 1).Draw(t, "epoch")
+		e.setEpoch(epoch)
 
 		mustRoundTrip(t, e)
 	})
 }
 
+// FuzzEntry checks that whatever UnmarshalBinary accepts has a valid prefix and is encoded to the same bytes again.
 func FuzzEntry(f *testing.F) {
 	withEvidence := autoBlock("198.51.100.7", Dictionary, time.Hour, t0)
 	withEvidence.Grounds = "\x00\x01"

@@ -5,6 +5,7 @@ import (
 	"time"
 )
 
+// A clock that is earlier than the newest stored entry is probably wrong, so it must not cause removals.
 func TestExpireWaitsWhileClockLagsTimestamps(t *testing.T) {
 	tab, _ := newTable(t)
 	longAgo := t0.Add(-48 * time.Hour)
@@ -12,10 +13,14 @@ func TestExpireWaitsWhileClockLagsTimestamps(t *testing.T) {
 	expired := createdBy(autoBlock("198.51.100.8", Dictionary, time.Second, longAgo), "mx1", longAgo)
 	mustLoad(t, tab, current, expired)
 
-	wantEqual(t, "entries removed while the clock lags", tab.Expire(t0.Add(-time.Hour)), 0)
-	wantEqual(t, "entries removed once it has caught up", tab.Expire(t0.Add(time.Second)), 1)
+	removed := tab.Expire(t0.Add(-time.Hour))
+	wantEqual(t, "entries removed while the clock lags", removed, 0)
+
+	removed = tab.Expire(t0.Add(time.Second))
+	wantEqual(t, "entries removed once it has caught up", removed, 1)
 }
 
+// Of two old unblock records, only the first lies inside a permanent block and is still needed.
 func TestUnblockRecordIsRetainedWhileItCancelsBlock(t *testing.T) {
 	tab, _ := newTable(t)
 	mustMerge(t, tab, createdBy(manualBlock("198.51.100.0/24", forever), "mx2", t0), t0)
@@ -23,13 +28,15 @@ func TestUnblockRecordIsRetainedWhileItCancelsBlock(t *testing.T) {
 	mustApply(t, tab, manualUnblock("203.0.113.7", t0.Add(time.Hour)), t0.Add(time.Second))
 
 	now := t0.Add(60 * 24 * time.Hour)
-	wantEqual(t, "unblock records removed below the retention limit", tab.Expire(now), 0)
+	removed := tab.Expire(now)
+	wantEqual(t, "unblock records removed below the retention limit", removed, 0)
 
 	// Above the limit, only the record that cancels nothing is removed.
 	tab.maxRetainedManual = 1
-	tab.store.nextSweep.schedule(1) // force a sweep
+	tab.store.nextSweep.schedule(1) // a Unix time in the past, which forces a sweep
 	now = now.Add(25 * time.Hour)
-	wantEqual(t, "unblock records removed above the retention limit", tab.Expire(now), 1)
+	removed = tab.Expire(now)
+	wantEqual(t, "unblock records removed above the retention limit", removed, 1)
 	wantDecidedScope(t, tab, "198.51.100.7", now, ScopeNone)
 }
 
@@ -44,6 +51,7 @@ func TestExpireUpdatesSinkEvenIfCountRanFirst(t *testing.T) {
 		"merge": func(t *testing.T, tab *Table) { mustMerge(t, tab, peerUnblock, now) },
 	} {
 		t.Run(name, func(t *testing.T) {
+			// The manual block hides the automatic one, until it expires after a minute.
 			sink := newFakeSink()
 			tab := New(Options{Origin: "mx1", Sink: sink})
 			mustApply(t, tab, autoBlock("198.51.100.0/24", Dictionary, time.Hour, t0), t0)
@@ -54,16 +62,16 @@ func TestExpireUpdatesSinkEvenIfCountRanFirst(t *testing.T) {
 			noticeExpiry(t, tab)
 			tab.Expire(now)
 
-			wantScope(t, sink, "198.51.100.7", now, ScopeMX)
+			wantKernelScope(t, sink, "198.51.100.7", now, ScopeMX)
 		})
 	}
 }
 
 func TestExpireLimitsRemovalsPerCall(t *testing.T) {
 	if testing.Short() {
-		t.Skip("short")
+		t.Skip("skipped in short mode: slow")
 	}
-	tab := newFilledTable(t, nil, maxExpirePerCall+10)
+	tab := newTableWithBlocks(t, nil, maxExpirePerCall+10)
 	end := t0.Add(7 * 24 * time.Hour)
 
 	for i, want := range []int{maxExpirePerCall, 10, 0} {

@@ -24,6 +24,12 @@ func (s *discardBatchSink) SetMany(_ int, entries ruleSeq, _ func(netip.Prefix, 
 	})
 }
 
+// randomHost returns a random IPv4 address between 11.0.0.0 and 190.255.255.255.
+func randomHost(rng *rand.Rand) netip.Prefix {
+	first := byte(11 + rng.IntN(180))
+	return hostPrefix(first, byte(rng.Uint32()), byte(rng.Uint32()), byte(rng.Uint32()))
+}
+
 // BenchmarkFeed resyncs a feed of a million addresses, both with a kernel that already has it, as after a restart, and
 // with an empty one. It reports the time per prefix.
 func BenchmarkFeed(b *testing.B) {
@@ -31,8 +37,7 @@ func BenchmarkFeed(b *testing.B) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	rules := make([]Enforced, size)
 	for i := range rules {
-		p := hostPrefix(byte(11+rng.IntN(180)), byte(rng.Uint32()), byte(rng.Uint32()), byte(rng.Uint32()))
-		rules[i] = Enforced{p, uint8(ScopeMX), t0.Add(time.Hour)}
+		rules[i] = Enforced{Prefix: randomHost(rng), Scope: uint8(ScopeMX), Until: t0.Add(time.Hour)}
 	}
 
 	for _, tt := range []struct {
@@ -40,8 +45,8 @@ func BenchmarkFeed(b *testing.B) {
 		kernel     []Enforced
 		wantWrites bool
 	}{
-		{"full", rules, false},
-		{"empty", nil, true},
+		{name: "full", kernel: rules, wantWrites: false},
+		{name: "empty", kernel: nil, wantWrites: true},
 	} {
 		b.Run(tt.name, func(b *testing.B) {
 			for b.Loop() {
@@ -57,7 +62,7 @@ func BenchmarkFeed(b *testing.B) {
 				if err := tab.LoadFeed(feed); err != nil {
 					b.Fatal(err)
 				}
-				if _, err := resync(tab, tt.kernel, t0, false); err != nil {
+				if _, err := resync(tab, tt.kernel, t0, keepOrphans); err != nil {
 					b.Fatal(err)
 				}
 				wantEqual(b, "whether the resync wrote rules", sink.written > 0, tt.wantWrites)
@@ -77,6 +82,7 @@ func TestSlowFeedLoadDoesNotRestoreExpiredEntries(t *testing.T) {
 	later := t0.Add(2 * time.Minute)
 	tab.Expire(later)
 
+	// The feed is set with the time at which its load began, when both entries were still in effect.
 	feed := FeedList{Name: "drop", Until: t0.Add(time.Hour)}
 	mustAdd(t, &feed.List, mustPrefix("198.51.100.0/24"))
 	mustSetFeed(t, tab, feed, t0)
@@ -84,7 +90,7 @@ func TestSlowFeedLoadDoesNotRestoreExpiredEntries(t *testing.T) {
 
 	for _, addr := range []string{"198.51.100.1", "198.51.100.2", "198.51.100.3"} {
 		wantDecidedScope(t, tab, addr, later, ScopeMX)
-		wantScope(t, sink, addr, later, ScopeMX)
+		wantKernelScope(t, sink, addr, later, ScopeMX)
 	}
 }
 
@@ -101,5 +107,5 @@ func TestDelayedApplyDoesNotRestoreExpiredEntries(t *testing.T) {
 	tab.Expire(later)
 
 	wantDecidedScope(t, tab, "198.51.100.2", later, ScopeAll)
-	wantScope(t, sink, "198.51.100.2", later, ScopeAll)
+	wantKernelScope(t, sink, "198.51.100.2", later, ScopeAll)
 }

@@ -15,8 +15,17 @@ import (
 
 var t0 = time.Date(2026, 11, 22, 12, 0, 0, 0, time.UTC)
 
-// forever is the expiry of an entry that does not expire.
-var forever time.Time
+// forever is the expiry of an entry that does not expire, and noGracePeriod that of an unblock without a grace period.
+var forever, noGracePeriod time.Time
+
+// These are the values for the last argument of ResyncEach. Orphans are kernel rules that the table does not know.
+const keepOrphans, removeOrphans = false, true
+
+// builtinNeverRules returns the built-in never-block rules, including those for the private ranges.
+func builtinNeverRules() []Never { return BuiltinNever(false) }
+
+// moveAllEntries is a callback for Renumber.
+func moveAllEntries(LogInfo) uint64 { return 0 }
 
 // fakeSink is a naive Sink implementation: the longest prefix that contains an address decides.
 type fakeSink struct {
@@ -31,7 +40,7 @@ func (s *fakeSink) Set(p netip.Prefix, scope uint8, until time.Time) error {
 	if s.fail != nil {
 		return s.fail
 	}
-	s.ops = append(s.ops, fmt.Sprintf("set %s %d", p, scope))
+	s.ops = append(s.ops, fmt.Sprintf("set %s %s", p, Scope(scope)))
 	s.set[p] = Enforced{p, scope, until}
 	return nil
 }
@@ -77,8 +86,34 @@ func hostPrefix(a, b, c, d byte) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom4([4]byte{a, b, c, d}), 32)
 }
 
+// autoBlockHits is the number of events behind a block from autoBlock.
+const autoBlockHits = 10
+
+// autoBlock returns a block such as the scorer creates.
 func autoBlock(p string, cause Cause, d time.Duration, now time.Time) Entry {
-	return Entry{Prefix: mustPrefix(p), Kind: Block, Cause: cause, Scope: cause.Scope(), Until: now.Add(d), Hits: 10}
+	return Entry{
+		Prefix: mustPrefix(p),
+		Kind:   Block,
+		Cause:  cause,
+		Scope:  cause.Scope(),
+		Until:  now.Add(d),
+		Hits:   autoBlockHits,
+	}
+}
+
+// nthIPv4 returns the address at offset i from 198.18.0.0.
+func nthIPv4(i int) netip.Prefix { return hostPrefix(198, byte(18+i>>16), byte(i>>8), byte(i)) }
+
+// blockOfNthIPv4 returns an automatic block of nthIPv4(i) for a dictionary attack.
+func blockOfNthIPv4(i int, d time.Duration, now time.Time) Entry {
+	return Entry{
+		Prefix: nthIPv4(i),
+		Kind:   Block,
+		Cause:  Dictionary,
+		Scope:  ScopeMX,
+		Until:  now.Add(d),
+		Hits:   autoBlockHits,
+	}
 }
 
 func manualBlock(p string, until time.Time) Entry {
@@ -106,7 +141,7 @@ func createdBy(e Entry, origin string, at time.Time) Entry {
 func newTable(t *testing.T, ownAddrs ...string) (*Table, *fakeSink) {
 	t.Helper()
 
-	rules := BuiltinNever(false)
+	rules := builtinNeverRules()
 	for _, addr := range ownAddrs {
 		rules = append(rules, Never{Prefix: mustPrefix(addr), Rule: "own address"})
 	}
@@ -118,8 +153,8 @@ func newTable(t *testing.T, ownAddrs ...string) (*Table, *fakeSink) {
 }
 
 // resync calls ResyncEach with the given slice as the contents of the Sink.
-func resync(tab *Table, kernel []Enforced, now time.Time, removeOrphans bool) (int, error) {
-	return tab.ResyncEach(eachOf(kernel), now, removeOrphans)
+func resync(tab *Table, kernel []Enforced, now time.Time, remove bool) (int, error) {
+	return tab.ResyncEach(eachOf(kernel), now, remove)
 }
 
 // testingT is the part of testing.TB that rapid.T has too.
@@ -132,7 +167,7 @@ type testingT interface {
 // mustResync makes the Sink match the table, and returns the number of changes.
 func mustResync(t testingT, tab *Table, sink *fakeSink, now time.Time) int {
 	t.Helper()
-	changed, err := resync(tab, sink.all(), now, true)
+	changed, err := resync(tab, sink.all(), now, removeOrphans)
 	if err != nil {
 		t.Fatalf("ResyncEach: %v", err)
 	}
@@ -213,8 +248,8 @@ func wantErrorAs[E error](t testingT, what string, err error) E {
 	return typed
 }
 
-// wantScope checks which ports the Sink closes to an address.
-func wantScope(t testingT, sink *fakeSink, addr string, now time.Time, want Scope) {
+// wantKernelScope checks which ports the Sink closes to an address.
+func wantKernelScope(t testingT, sink *fakeSink, addr string, now time.Time, want Scope) {
 	t.Helper()
 	if got := sink.scope(netip.MustParseAddr(addr), now); got != want {
 		t.Errorf("ports that the kernel closes to %s at %s = %s, want %s", addr, now, got, want)
@@ -249,6 +284,7 @@ func decidingEntry(t testingT, d Decision) Entry {
 // ruleSeq is the type of the iterator that batchSink.SetMany receives.
 type ruleSeq = func(yield func(p netip.Prefix, scope uint8, until time.Time) bool)
 
+// hostAddr returns a different IPv4 address for each i, starting at 198.51.0.1.
 func hostAddr(i int) string { return fmt.Sprintf("198.51.%d.%d", i/250, 1+i%250) }
 
 // fromPeer returns e as if the given peer had created it at the given time.
@@ -258,6 +294,18 @@ func fromPeer(e Entry, origin string, seq uint64, at time.Time) Entry {
 	e.Stamp += Stamp(seq)
 	e.setEpoch(7)
 	return e
+}
+
+// fakePeer is another node of the cluster, which numbers its entries from 1.
+type fakePeer struct {
+	name string
+	seq  uint64
+}
+
+// create returns e as the peer's next entry, created at the given time.
+func (p *fakePeer) create(e Entry, at time.Time) Entry {
+	p.seq++
+	return fromPeer(e, p.name, p.seq, at)
 }
 
 // setEpoch sets the epoch of e, using the matching ListEpoch for a DNSBL-only block.

@@ -6,6 +6,9 @@ import (
 	"time"
 )
 
+// A lift is an unblock that a client earns with a trial. It cancels only the blocks that need the same proof: a
+// delivered message, a login, or the end of a DNSBL listing. Its cause and scope say which proof it stands for.
+
 const liftedClient = "198.51.100.7"
 
 func liftFor(cause Cause, scope Scope) Entry {
@@ -26,12 +29,11 @@ func TestLiftCancelsOneClassOfBlocksInAnyOrder(t *testing.T) {
 		"flood of all ports":   {Cause: Flood, Scope: ScopeAll},
 		"brute force":          {Cause: AuthBrute, Scope: ScopeAll},
 		"extended brute force": {Cause: Dictionary, Scope: ScopeAll},
-		"listing":              {Cause: DNSBL, Scope: ScopeMX, List: 3},
+		"listing":              {Cause: DNSBL, Scope: ScopeMX, List: listA},
 		"manual":               {Cause: Manual, Scope: ScopeMX},
 	}
 	endedByMail := []string{"dictionary", "scored DNSBL", "flood of all ports"}
 	endedByLogin := []string{"brute force", "extended brute force"}
-	now := t0.Add(time.Minute)
 
 	for _, tt := range []struct {
 		name string
@@ -52,27 +54,32 @@ func TestLiftCancelsOneClassOfBlocksInAnyOrder(t *testing.T) {
 				block.Kind = Block
 				block.Until = t0.Add(time.Hour)
 				blocked := mustApply(t, New(Options{Origin: "mx2"}), block, t0).Entry
-				lift := mustApply(t, New(Options{Origin: "mx3"}), tt.lift, now).Entry
+				lift := mustApply(t, New(Options{Origin: "mx3"}), tt.lift, t0.Add(time.Minute)).Entry
 				want := block.Scope
 				if slices.Contains(tt.ends, name) {
 					want = ScopeNone
 				}
 
-				for _, order := range [][]Entry{{blocked, lift}, {lift, blocked}} {
-					table, sink := newTable(t)
-					table.SetRejectingLists([]uint16{3}, now)
-					for _, e := range order {
-						mustMerge(t, table, e, now)
-					}
-
-					wantScope(t, sink, liftedClient, now, want)
-					if got := table.CoveringBlocks(block.Prefix, now); (len(got) == 0) != (want == ScopeNone) {
-						t.Errorf("CoveringBlocks = %v, want blocks with scope %v", got, want)
-					}
-				}
+				wantScopeAfterMerging(t, want, blocked, lift)
+				wantScopeAfterMerging(t, want, lift, blocked)
 			})
 		}
 	}
+}
+
+// wantScopeAfterMerging merges the entries into a new table, in order, and checks what is closed to liftedClient.
+func wantScopeAfterMerging(t *testing.T, want Scope, entries ...Entry) {
+	t.Helper()
+	now := t0.Add(time.Minute)
+	table, sink := newTable(t)
+	table.SetRejectingLists([]uint16{listA}, now)
+	for _, e := range entries {
+		mustMerge(t, table, e, now)
+	}
+
+	wantKernelScope(t, sink, liftedClient, now, want)
+	blocks := table.CoveringBlocks(mustPrefix(liftedClient), now)
+	wantEqual(t, "whether CoveringBlocks finds a block", len(blocks) > 0, want != ScopeNone)
 }
 
 func TestLiftFreesOneClientOfANetworkWithoutGracePeriod(t *testing.T) {
@@ -81,15 +88,17 @@ func TestLiftFreesOneClientOfANetworkWithoutGracePeriod(t *testing.T) {
 	mustApply(t, table, autoBlock("198.51.100.0/24", RelayProbe, time.Hour, t0), t0)
 
 	mustApply(t, table, liftFor(Dictionary, ScopeMX), now)
-	wantScope(t, sink, liftedClient, now, ScopeNone)
+	wantKernelScope(t, sink, liftedClient, now, ScopeNone)
 	if !table.Blocks(mustPrefix("198.51.100.8"), ScopeMX, now) {
 		t.Error("another address of the network passes, want it blocked")
 	}
 
+	// The client can be blocked again at once.
 	mustApply(t, table, autoBlock(liftedClient, Dictionary, time.Hour, now), now)
-	wantScope(t, sink, liftedClient, now, ScopeMX)
+	wantKernelScope(t, sink, liftedClient, now, ScopeMX)
 }
 
+// A client is blocked for both brute force and flooding, in either order. A lift for mail is then not enough.
 func TestExtendedBruteForceBlockNeedsLogin(t *testing.T) {
 	for _, causes := range [][]Cause{{AuthBrute, Flood}, {Flood, AuthBrute}} {
 		table, sink := newTable(t)
@@ -97,23 +106,23 @@ func TestExtendedBruteForceBlockNeedsLogin(t *testing.T) {
 			mustApply(t, table, autoBlock(liftedClient, cause, time.Hour, t0), t0)
 		}
 		mustApply(t, table, liftFor(Flood, ScopeMX), t0)
-		wantScope(t, sink, liftedClient, t0, ScopeAll)
+		wantKernelScope(t, sink, liftedClient, t0, ScopeAll)
 
 		mustApply(t, table, liftFor(AuthBrute, ScopeAll), t0)
-		wantScope(t, sink, liftedClient, t0, ScopeNone)
+		wantKernelScope(t, sink, liftedClient, t0, ScopeNone)
 	}
 }
 
+// A lift does not affect a feed. It is kept for as long as an automatic block can last, and then removed.
 func TestLiftLeavesFeedAndExpires(t *testing.T) {
 	table, sink := newTable(t)
 	setFeedAroundClient(t, table)
 	mustApply(t, table, autoBlock(liftedClient, Dictionary, MaxAutomatic, t0), t0)
 
 	result := mustApply(t, table, liftFor(Dictionary, ScopeMX), t0.Add(time.Second))
-	if result.CancelledTotal != 1 || result.RemainingTotal != 1 {
-		t.Errorf("the lift cancels %v and leaves %v, want the block and the feed", result.Cancelled, result.Remaining)
-	}
-	wantScope(t, sink, liftedClient, t0, ScopeMX)
+	wantEqual(t, "blocks that the lift cancels", result.CancelledTotal, 1)
+	wantEqual(t, "blocks that remain, namely the feed", result.RemainingTotal, 1)
+	wantKernelScope(t, sink, liftedClient, t0, ScopeMX)
 
 	table.Expire(t0.Add(MaxAutomatic))
 	if !table.Contains(&result.Entry) {
@@ -125,12 +134,13 @@ func TestLiftLeavesFeedAndExpires(t *testing.T) {
 	if table.Contains(&result.Entry) {
 		t.Error("the lift is stored after a week, want it removed")
 	}
-	wantScope(t, sink, liftedClient, later, ScopeMX)
-	if isNew, err := table.Merge(result.Entry, later); isNew || err != nil {
-		t.Errorf("Merge of the expired lift = %v, %v, want false and no error", isNew, err)
-	}
+	wantKernelScope(t, sink, liftedClient, later, ScopeMX)
+	isNew, err := table.Merge(result.Entry, later)
+	wantError(t, "Merge of the expired lift", err, nil)
+	wantEqual(t, "whether the expired lift is new", isNew, false)
 }
 
+// An operator's unblock exempts the client from a feed and a manual block. Later lifts must not replace that record.
 func TestLiftKeepsOtherUnblockRecords(t *testing.T) {
 	table, sink := newTable(t)
 	client := mustPrefix(liftedClient)
@@ -143,18 +153,20 @@ func TestLiftKeepsOtherUnblockRecords(t *testing.T) {
 		t.Errorf("a lift in the grace period tells older peers that it ends at %v, want %v", early.Until, unblock.Until)
 	}
 
+	// After the grace period, the client is blocked with its network, and earns two lifts.
 	now := t0.Add(2 * time.Hour)
 	mustApply(t, table, autoBlock("198.51.100.0/24", Dictionary, time.Hour, now), now)
 	mustApply(t, table, liftFor(Dictionary, ScopeMX), now)
 	mustApply(t, table, liftFor(AuthBrute, ScopeAll), now)
-	wantScope(t, sink, liftedClient, now, ScopeNone)
+	wantKernelScope(t, sink, liftedClient, now, ScopeNone)
 	if got := table.store.manualCount; got != 2 {
-		t.Errorf("%d entries count towards the removal of manual entries, want 2", got)
+		t.Errorf("%d entries count towards the removal of manual entries, want the block and the unblock", got)
 	}
 
+	// The lifts expire, and the unblock still applies.
 	now = now.Add(2 * MaxAutomatic)
 	table.Expire(now)
-	wantScope(t, sink, liftedClient, now, ScopeNone)
+	wantKernelScope(t, sink, liftedClient, now, ScopeNone)
 	wantEqual(t, "unblock record", table.Decide(client, now).Clear, &unblock)
 }
 
@@ -165,11 +177,9 @@ func TestOnlyNewestUnblockOfANodeIsCompared(t *testing.T) {
 	mustApply(t, table, liftFor(Dictionary, ScopeMX), t0)
 	lift := mustApply(t, table, liftFor(AuthBrute, ScopeAll), t0).Entry
 
+	// The newest lift is compared while it lasts, and then the operator's unblock.
 	for age, want := range map[time.Duration]Entry{time.Hour: lift, MaxAutomatic: unblock} {
-		var got []Entry
-		table.EachCompared(Comparison{At: t0.Add(age)}, func(_ uint64, entry func() Entry) {
-			got = append(got, entry())
-		})
+		got := comparedEntries(table, t0.Add(age))
 		wantEqual(t, "entries compared after "+age.String(), got, []Entry{want})
 	}
 }

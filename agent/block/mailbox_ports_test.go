@@ -20,9 +20,10 @@ func TestOlderManualBlocksLeaveMailboxPortsOpen(t *testing.T) {
 	tab.ShieldMailboxes(upgrade)
 	mustResync(t, tab, sink, later)
 
-	wantScope(t, sink, "198.18.0.1", later, ScopeSubmission)
-	wantScope(t, sink, "198.18.0.2", later, ScopeAll)
-	wantScope(t, sink, "198.18.0.3", later, ScopeMX)
-	wantScope(t, sink, "198.18.0.4", later, ScopeAll)
+	// In the kernel, ScopeSubmission stands for all SMTP ports without the mailbox ports.
+	wantKernelScope(t, sink, "198.18.0.1", later, ScopeSubmission)
+	wantKernelScope(t, sink, "198.18.0.2", later, ScopeAll)
+	wantKernelScope(t, sink, "198.18.0.3", later, ScopeMX)
+	wantKernelScope(t, sink, "198.18.0.4", later, ScopeAll)
 	wantDecidedScope(t, tab, "198.18.0.1", later, ScopeAll)
 }

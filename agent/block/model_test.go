@@ -23,6 +23,7 @@ type referenceModel struct {
 
 // scope returns the ports that are closed to addr.
 func (m *referenceModel) scope(addr netip.Addr, now time.Time) Scope {
+	// Apply the never-block rules. Of the sender rules that are limited to some ports, the widest one counts.
 	isSender := false
 	var portLimited Never
 	for _, rule := range m.never {
@@ -37,6 +38,7 @@ func (m *referenceModel) scope(addr netip.Addr, now time.Time) Scope {
 		}
 	}
 
+	// Find the manual entry that takes precedence, and the widest scope of the automatic blocks.
 	entries := m.currentEntries(addr)
 	var manual *Entry
 	automatic := ScopeNone
@@ -51,7 +53,7 @@ func (m *referenceModel) scope(addr netip.Addr, now time.Time) Scope {
 			if manual == nil || referenceOverrides(e, *manual) {
 				manual = &e
 			}
-		case isSingleHost || e.Origin == "mx1":
+		case isSingleHost || e.Origin == "mx1": // a peer cannot block a network automatically
 			automatic = max(automatic, e.Scope)
 		}
 	}
@@ -59,6 +61,7 @@ func (m *referenceModel) scope(addr netip.Addr, now time.Time) Scope {
 		automatic = max(automatic, ScopeMX)
 	}
 
+	// A manual entry decides. Otherwise, the automatic blocks apply to the ports that no sender rule keeps open.
 	switch {
 	case manual != nil && manual.Kind == Block:
 		return manual.Scope
@@ -139,10 +142,10 @@ func drawFeed(t *rapid.T, now time.Time) FeedList {
 
 	networks := []string{"198.48.0.0/13", "198.51.0.0/16", "198.51.100.0/24", "2001:db8::/32", "2001:db8:1:1::/64"}
 	for _, p := range slices.Concat(probeAddrs, networks) {
-		switch rapid.IntRange(0, 5).Draw(t, p) {
-		case 0, 1:
+		switch rapid.SampledFrom([]string{"listed", "listed", "known", "none", "none", "none"}).Draw(t, p) {
+		case "listed":
 			mustAdd(t, &feed.List, mustPrefix(p))
-		case 2:
+		case "known":
 			mustAdd(t, &feed.Known, mustPrefix(p))
 		}
 	}
@@ -177,13 +180,11 @@ func drawEntry(t *rapid.T, now time.Time) Entry {
 		"2001:db8::/32", "2001:db8:1::/48", "2001:db8:1:1::/64", "2001:db8:1:2::/64", "2001:db8:1:1::/80",
 		"2001:db8:1:1::1/128", "2001:db8:1:2::1/128",
 	}
-	e := Entry{
-		Prefix: netip.MustParsePrefix(rapid.SampledFrom(prefixes).Draw(t, "prefix")),
-		Kind:   Kind(rapid.IntRange(1, 4).Draw(t, "kind")),
-		Since:  now,
-		Hits:   1,
-	}
-	duration := time.Duration(rapid.IntRange(1, 90).Draw(t, "minutes")) * time.Minute
+	prefix := rapid.SampledFrom(prefixes).Draw(t, "prefix")
+	kind := rapid.SampledFrom([]Kind{Block, Allow, Clear, Disallow}).Draw(t, "kind")
+	minutes := rapid.IntRange(1, 90).Draw(t, "minutes")
+	e := Entry{Prefix: netip.MustParsePrefix(prefix), Kind: kind, Since: now, Hits: 1}
+	duration := time.Duration(minutes) * time.Minute
 
 	switch e.Kind {
 	case Block:
@@ -225,35 +226,44 @@ type modelRun struct {
 	peerStamp Stamp  // timestamp of the peer's last entry
 }
 
-func (r *modelRun) step(t *rapid.T) {
-	r.now = r.now.Add(time.Duration(rapid.IntRange(1, 1200).Draw(t, "seconds")) * time.Second)
+// modelSteps are the possible changes. The repeated ones are more likely.
+var modelSteps = []string{
+	"never-block rules", "restart", "peer entry", "peer entry",
+	"own entry", "own entry", "own entry", "own entry", "own entry", "own entry",
+	"set feed", "remove feed", "DNSBLs",
+}
 
-	switch rapid.IntRange(0, 12).Draw(t, "step") {
-	case 0:
+// step lets up to 20 minutes pass, and makes one random change.
+func (r *modelRun) step(t *rapid.T) {
+	seconds := rapid.IntRange(1, 20*60).Draw(t, "seconds")
+	r.now = r.now.Add(time.Duration(seconds) * time.Second)
+
+	switch rapid.SampledFrom(modelSteps).Draw(t, "step") {
+	case "never-block rules":
 		r.model.never = drawNeverRules(t)
 		mustSetNever(t, r.tab, r.now, r.model.never...)
-	case 1:
+	case "restart":
 		r.restart(t)
-	case 2, 3:
+	case "peer entry":
 		r.mergePeerEntry(t)
-	case 10:
+	case "set feed":
 		feed := drawFeed(t, r.now)
 		feed.Since = mustSetFeed(t, r.tab, feed, r.now).Since
 		r.model.feed = &feed
-	case 11:
+	case "remove feed":
 		if _, err := r.tab.RemoveFeed("drop", r.now); err != nil {
 			t.Fatal(err)
 		}
 		r.model.feed = nil
-	case 12:
+	case "DNSBLs":
 		r.model.rejecting = map[uint16]bool{}
-		for list := range uint16(3) {
+		for _, list := range []uint16{1, 2, 3} {
 			if rapid.Bool().Draw(t, "rejects") {
-				r.model.rejecting[list+1] = true
+				r.model.rejecting[list] = true
 			}
 		}
 		r.setRejectingLists()
-	default:
+	case "own entry":
 		r.applyOwnEntry(t)
 	}
 
@@ -315,7 +325,7 @@ func (r *modelRun) applyOwnEntry(t *rapid.T) {
 // check compares the counts with a recount, and the decisions and the Sink with the model.
 func (r *modelRun) check(t *rapid.T) {
 	counts := r.tab.Count(r.now)
-	r.tab.counter.stale = true
+	r.tab.counter.stale = true // forces a full recount
 	if recounted := r.tab.Count(r.now); !reflect.DeepEqual(counts, recounted) {
 		t.Fatalf("incremental counts = %+v, want those of a full recount, %+v", counts, recounted)
 	}
@@ -324,7 +334,7 @@ func (r *modelRun) check(t *rapid.T) {
 	for _, addr := range probeAddrs {
 		want := r.model.scope(netip.MustParseAddr(addr), r.now)
 		wantDecidedScope(t, r.tab, addr, r.now, want)
-		wantScope(t, r.sink, addr, r.now, want)
+		wantKernelScope(t, r.sink, addr, r.now, want)
 		if t.Failed() {
 			entries := r.tab.CoveringEntries(mustPrefix(addr))
 			t.Fatalf("the table differs from the model for %s\nentries: %+v\nkernel: %v", addr, entries, r.sink.set)

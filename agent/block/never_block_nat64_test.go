@@ -11,6 +11,8 @@ const (
 	translatedNeighbor = "64:ff9b::c633:6408"
 )
 
+// Behind NAT64, each IPv4 client appears as one address in 64:ff9b::/96. A block of the range around it must not hit
+// all of them, and no part of it that is wider than one client, or stands for a private address, can be blocked.
 func TestTranslatedClientsAreBlockedOneByOne(t *testing.T) {
 	tab, sink := newTable(t)
 
@@ -31,6 +33,7 @@ func TestTranslatedClientsAreBlockedOneByOne(t *testing.T) {
 	}
 }
 
+// A rule for either form of the address, IPv4 or translated, exempts the client.
 func TestExemptionsHoldForTranslatedClients(t *testing.T) {
 	tab, sink := newTable(t)
 	mustApply(t, tab, autoBlock(translatedClient, Dictionary, 9*time.Hour, t0), t0)
@@ -42,10 +45,10 @@ func TestExemptionsHoldForTranslatedClients(t *testing.T) {
 		{Prefix: mustPrefix("64:ff9b::/64"), Rule: "config", Config: true},
 	} {
 		t.Run(rule.Rule+" "+rule.Prefix.String(), func(t *testing.T) {
-			mustSetNever(t, tab, t0, append(BuiltinNever(false), rule)...)
+			mustSetNever(t, tab, t0, append(builtinNeverRules(), rule)...)
 			wantTranslatedScope(t, tab, sink, translatedClient, t0, ScopeNone)
 
-			mustSetNever(t, tab, t0, BuiltinNever(false)...)
+			mustSetNever(t, tab, t0, builtinNeverRules()...)
 			wantTranslatedScope(t, tab, sink, translatedClient, t0, ScopeMX)
 		})
 	}
@@ -64,7 +67,7 @@ func wantTranslatedScope(t *testing.T, tab *Table, sink *fakeSink, addr string, 
 	t.Helper()
 	source := SourceOf(netip.MustParseAddr(addr), SourceBits6)
 	wantDecidedScope(t, tab, source.String(), now, want)
-	wantScope(t, sink, addr, now, want)
+	wantKernelScope(t, sink, addr, now, want)
 }
 
 // TestNAT64PrefixesAreNeverBlocked protects the /64 into which NAT64 maps all IPv4 addresses. Adjacent networks can be
@@ -75,11 +78,11 @@ func TestNAT64PrefixesAreNeverBlocked(t *testing.T) {
 	for _, network := range []string{"64:ff9b::", "64:ff9b:1:7::"} {
 		_, err := tab.Apply(autoBlock(network+"/64", Dictionary, time.Hour, t0), t0)
 		_ = wantErrorAs[*NeverError](t, "a block of "+network+"/64", err)
-		wantScope(t, sink, network+"c633:6407", t0, ScopeNone) // 198.51.100.7
+		wantKernelScope(t, sink, network+"c633:6407", t0, ScopeNone) // 198.51.100.7
 	}
 
 	for _, network := range []string{"64:ff9b:0:1::", "64:ff9b:2::"} {
 		mustApply(t, tab, autoBlock(network+"/64", Dictionary, time.Hour, t0), t0)
-		wantScope(t, sink, network+"1", t0, ScopeMX)
+		wantKernelScope(t, sink, network+"1", t0, ScopeMX)
 	}
 }

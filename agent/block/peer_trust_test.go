@@ -31,12 +31,15 @@ func TestSuspendAndOriginClearDisablePeerEntries(t *testing.T) {
 		wantEqual(t, "addresses that the kernel blocks", enforced, want)
 	}
 
+	// mx2 overrides two manual blocks of this node, and each peer blocks one address.
+	mx2 := fakePeer{name: "mx2"}
+	mx3 := fakePeer{name: "mx3"}
 	mustApply(t, tab, manualBlock(unblockedByMX2, forever), t0)
 	mustApply(t, tab, manualBlock(allowedByMX2, forever), t0)
-	mustMerge(t, tab, fromPeer(autoBlock(blockedByMX2, Dictionary, time.Hour, now), "mx2", 1, t0), now)
-	mustMerge(t, tab, fromPeer(manualUnblock(unblockedByMX2, now.Add(time.Hour)), "mx2", 2, now), now)
-	mustMerge(t, tab, fromPeer(manualAllow(allowedByMX2, forever), "mx2", 3, now), now)
-	mustMerge(t, tab, fromPeer(autoBlock(blockedByMX3, Dictionary, time.Hour, now), "mx3", 1, t0), now)
+	mustMerge(t, tab, mx2.create(autoBlock(blockedByMX2, Dictionary, time.Hour, now), t0), now)
+	mustMerge(t, tab, mx2.create(manualUnblock(unblockedByMX2, now.Add(time.Hour)), now), now)
+	mustMerge(t, tab, mx2.create(manualAllow(allowedByMX2, forever), now), now)
+	mustMerge(t, tab, mx3.create(autoBlock(blockedByMX3, Dictionary, time.Hour, now), t0), now)
 	wantDropped(blockedByMX2, blockedByMX3)
 
 	// A suspension disables the entries of mx2, but leaves them stored.
@@ -56,26 +59,28 @@ func TestSuspendAndOriginClearDisablePeerEntries(t *testing.T) {
 	wantDropped(unblockedByMX2, allowedByMX2, blockedByMX3)
 
 	later := now.Add(time.Second)
-	mustMerge(t, tab, fromPeer(autoBlock(blockedByMX2, Dictionary, time.Hour, now), "mx2", 4, later), later)
+	mustMerge(t, tab, mx2.create(autoBlock(blockedByMX2, Dictionary, time.Hour, now), later), later)
 	wantDropped(unblockedByMX2, allowedByMX2, blockedByMX2, blockedByMX3)
 
 	// An OriginClear entry has no effect while its node is suspended.
-	mustMerge(t, tab, fromPeer(Entry{Kind: OriginClear, Target: "mx3"}, "mx2", 5, later), later)
+	mustMerge(t, tab, mx2.create(Entry{Kind: OriginClear, Target: "mx3"}, later), later)
 	wantDropped(unblockedByMX2, allowedByMX2, blockedByMX2)
 
 	tab.Suspend("mx2", true, later)
 	wantDropped(unblockedByMX2, allowedByMX2, blockedByMX3)
 }
 
+// A peer blocks a client on the MX ports. Then, with a clock that is ten minutes fast, it widens the block to all ports.
 func TestEntriesWithFutureTimestampsAreDeferred(t *testing.T) {
 	client := hostAddr(1)
 	tab, _ := newTable(t)
-	mustMerge(t, tab, fromPeer(autoBlock(client, Dictionary, time.Hour, t0), "mx2", 1, t0), t0)
+	mx2 := fakePeer{name: "mx2"}
+	mustMerge(t, tab, mx2.create(autoBlock(client, Dictionary, time.Hour, t0), t0), t0)
 
 	// Future-dated entries change neither the decision nor the hybrid clock.
 	ahead := t0.Add(10 * time.Minute)
-	mustMerge(t, tab, fromPeer(manualUnblock(client, ahead), "mx2", 2, ahead), t0)
-	mustMerge(t, tab, fromPeer(autoBlock(client, AuthBrute, 3*time.Hour, ahead), "mx2", 3, ahead), t0)
+	mustMerge(t, tab, mx2.create(manualUnblock(client, ahead), ahead), t0)
+	mustMerge(t, tab, mx2.create(autoBlock(client, AuthBrute, 3*time.Hour, ahead), ahead), t0)
 	wantDecidedScope(t, tab, client, t0, ScopeMX)
 
 	own := mustApply(t, tab, autoBlock(hostAddr(2), Dictionary, time.Hour, t0), t0).Entry

@@ -17,6 +17,7 @@ func checkCounts(t *rapid.T, tab *Table, got Counts, now time.Time) {
 		return f
 	}
 
+	// Count the active blocks by cause.
 	causes := map[Cause]Families{}
 	active, _ := tab.List(Query{}, now)
 	for _, e := range active {
@@ -28,6 +29,7 @@ func checkCounts(t *rapid.T, tab *Table, got Counts, now time.Time) {
 		t.Fatalf("Counts.Causes = %v, want %v as in List", got.Causes, causes)
 	}
 
+	// Count all entries by origin.
 	origins := map[string]Families{}
 	all, _ := tab.List(Query{All: true, Kinds: []Kind{Block, Allow, Clear, Disallow}}, now)
 	for _, e := range all {
@@ -48,29 +50,35 @@ func checkCounts(t *rapid.T, tab *Table, got Counts, now time.Time) {
 func TestOriginCountsAreBounded(t *testing.T) {
 	tab := New(Options{Origin: "me"})
 	const nodes = 3 * maxOriginCounts
+	entries := 0
 	for i := range nodes {
-		for j := range 1 + i%2 { // every second node has two blocks
-			block := autoBlock(hostAddr(2*i+j), Dictionary, time.Hour, t0)
-			mustMerge(t, tab, fromPeer(block, fmt.Sprintf("mx%d", i), uint64(j+1), t0), t0)
+		peer := fakePeer{name: fmt.Sprintf("mx%d", i)}
+		for range 1 + i%2 { // every second node has two blocks
+			block := autoBlock(hostAddr(entries), Dictionary, time.Hour, t0)
+			mustMerge(t, tab, peer.create(block, t0), t0)
+			entries++
 		}
 	}
 
 	rows := tab.Count(t0).Origins
 
+	// The rows are this node, the peers with the most entries, and one without a name for all others.
 	if len(rows) != maxOriginCounts+1 {
 		t.Fatalf("Counts.Origins has %d rows, want %d", len(rows), maxOriginCounts+1)
 	}
 	wantEqual(t, "first row", rows[0], OriginCount{Origin: "me"})
 	wantEqual(t, "IPv4 entries of the first peer", rows[1].IPv4, 2)
 
-	sum := 0
-	for i, row := range rows {
-		sum += row.Sum()
-		if isLast := i == maxOriginCounts; (row.Origin == "") != isLast {
-			t.Errorf("row %d = %+v, want a node name in all rows but the last", i, row)
+	wantEqual(t, "name of the last row", rows[maxOriginCounts].Origin, "")
+	for i, row := range rows[:maxOriginCounts] {
+		if row.Origin == "" {
+			t.Errorf("row %d = %+v, want a node name", i, row)
 		}
 	}
-	if want := nodes * 3 / 2; sum != want {
-		t.Errorf("%d entries are counted, want %d", sum, want)
+
+	sum := 0
+	for _, row := range rows {
+		sum += row.Sum()
 	}
+	wantEqual(t, "sum of all rows", sum, entries)
 }

@@ -12,27 +12,35 @@ import (
 func TestLatestReturnsSameNewestBlocksAsList(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	tab, _ := newTable(t)
+	mx2 := fakePeer{name: "mx2"}
 	now := t0
+
+	// The repeated actions are more likely.
+	actions := []string{
+		"unblock", "allow", "expire", "suspend or resume", "peer block", "peer block", "peer block",
+		"block", "block", "block", "block", "block",
+	}
+	const clients = 600 // few enough that many blocks are renewed
 
 	for step := range 4000 {
 		now = now.Add(time.Duration(rng.IntN(3)) * time.Second)
-		e := autoBlock("198.18.0.1", Dictionary, time.Duration(1+rng.IntN(3000))*time.Second, now)
-		e.Prefix = nthIPv4(rng.IntN(600))
+		duration := time.Duration(1+rng.IntN(3000)) * time.Second
+		e := blockOfNthIPv4(rng.IntN(clients), duration, now)
 
-		switch rng.IntN(12) {
-		case 0:
+		switch actions[rng.IntN(len(actions))] {
+		case "unblock":
 			e = Entry{Prefix: e.Prefix, Kind: Clear, Until: now}
-		case 1:
+		case "allow":
 			e = Entry{Prefix: e.Prefix, Kind: Allow, Until: e.Until}
-		case 2:
+		case "expire":
 			tab.Expire(now)
 			continue
-		case 3:
+		case "suspend or resume":
 			tab.Suspend("mx2", step%2 == 0, now)
 			continue
-		case 4, 5, 6:
+		case "peer block":
 			age := time.Duration(rng.IntN(100)) * time.Second
-			mustMerge(t, tab, fromPeer(e, "mx2", uint64(step+1), now.Add(-age)), now)
+			mustMerge(t, tab, mx2.create(e, now.Add(-age)), now)
 			continue
 		}
 
@@ -41,7 +49,8 @@ func TestLatestReturnsSameNewestBlocksAsList(t *testing.T) {
 			t.Fatalf("step %d: Apply(%+v): %v", step, e, err)
 		}
 
-		limit := []int{1, 10, MaxLatest}[step%3]
+		limits := []int{1, 10, MaxLatest}
+		limit := limits[step%len(limits)]
 		want, _ := tab.List(Query{Limit: limit}, now)
 		if got := tab.Latest(limit, now); !reflect.DeepEqual(got, want) {
 			t.Fatalf("step %d: Latest(%d) = %+v, want %+v as from List", step, limit, got, want)
@@ -51,10 +60,11 @@ func TestLatestReturnsSameNewestBlocksAsList(t *testing.T) {
 
 // BenchmarkLatest measures the cost of repeatedly polling Latest on a table with a million blocks.
 func BenchmarkLatest(b *testing.B) {
-	tab := newFilledTable(b, nil, 1<<20)
-	tab.Latest(40, t0)
+	const limit = 40
+	tab := newTableWithBlocks(b, nil, 1<<20)
+	tab.Latest(limit, t0)
 
 	for b.Loop() {
-		tab.Latest(40, t0)
+		tab.Latest(limit, t0)
 	}
 }

@@ -36,9 +36,10 @@ func listPaged(t *testing.T, tab *Table, q Query, now time.Time) (all []Listed) 
 // TestPagedListReturnsEveryEntry includes entries with equal timestamps and the boundary between entries and feeds.
 func TestPagedListReturnsEveryEntry(t *testing.T) {
 	tab, _ := newTable(t)
-	for i := range 300 {
-		e := autoBlock("198.18.0.1", Dictionary, time.Hour, t0)
-		e.Prefix = nthIPv4(i * 7 % 300)
+	const blocks = 300
+	for i := range blocks {
+		host := i * 7 % blocks // visits each address once, out of order
+		e := blockOfNthIPv4(host, time.Hour, t0)
 		mustApply(t, tab, e, t0)
 
 		// All of the peer's entries share one timestamp.
@@ -48,10 +49,10 @@ func TestPagedListReturnsEveryEntry(t *testing.T) {
 		mustMerge(t, tab, e, t0)
 	}
 
-	for _, name := range []string{"a", "b"} {
+	for name, lastOctet := range map[string]byte{"a": 97, "b": 98} {
 		feed := FeedList{Name: name, Since: t0}
-		for i := range 50 {
-			mustAdd(t, &feed.List, hostPrefix(203, 0, byte(i), name[0]))
+		for i := range byte(50) {
+			mustAdd(t, &feed.List, hostPrefix(203, 0, i, lastOctet))
 		}
 		mustSetFeed(t, tab, feed, t0)
 	}
@@ -69,7 +70,7 @@ func TestPagedListReturnsEveryEntry(t *testing.T) {
 			t.Errorf("List(%+v) returned %d of %d entries, want all and at least one", q, len(want), total)
 		}
 
-		for _, limit := range []int{1, 7, 50, 100, 299, 1000} {
+		for _, limit := range []int{1, 7, 50, 100, blocks - 1, 1000} {
 			q.Limit = limit
 			if got := listPaged(t, tab, q, t0); !slices.Equal(got, want) {
 				wantEqual(t, fmt.Sprintf("pages of %+v", q), got, want)
@@ -80,7 +81,7 @@ func TestPagedListReturnsEveryEntry(t *testing.T) {
 
 func TestListOrderIsIndependentOfInsertionOrder(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
-	want, _ := newFilledTable(t, nil, 2000).List(Query{}, t0)
+	want, _ := newTableWithBlocks(t, nil, 2000).List(Query{}, t0)
 
 	for range 5 {
 		tab := New(Options{Origin: "mx1"})
@@ -103,25 +104,21 @@ func TestAllowedReportsOverriddenManualAllow(t *testing.T) {
 	p := mustPrefix("198.51.100.7")
 	now := t0
 
+	until := t0.Add(time.Hour)
 	for _, step := range []struct {
-		kind Kind
-		want bool
+		entry       Entry
+		wantAllowed bool
 	}{
-		{Allow, true},
-		{Block, true},
-		{Disallow, false},
-		{Allow, true},
+		{Entry{Prefix: p, Kind: Allow, Until: until}, true},
+		{manualBlock(p.String(), until), true},
+		{Entry{Prefix: p, Kind: Disallow, Until: until}, false},
+		{Entry{Prefix: p, Kind: Allow, Until: until}, true},
 	} {
 		now = now.Add(time.Second)
-		e := Entry{Prefix: p, Kind: step.kind, Until: now.Add(time.Hour)}
-		if step.kind == Block {
-			e.Cause = Manual
-			e.Scope = ScopeAll
-		}
-		mustApply(t, tab, e, now)
+		mustApply(t, tab, step.entry, now)
 
-		if got := tab.Allowed(p, now); got != step.want {
-			t.Errorf("Allowed after an entry of kind %s = %t, want %t", step.kind, got, step.want)
+		if got := tab.Allowed(p, now); got != step.wantAllowed {
+			t.Errorf("Allowed after an entry of kind %s = %t, want %t", step.entry.Kind, got, step.wantAllowed)
 		}
 	}
 
@@ -133,7 +130,7 @@ func TestAllowedReportsOverriddenManualAllow(t *testing.T) {
 // oldest first or newest first.
 func BenchmarkListAll(b *testing.B) {
 	const n = 1 << 20
-	oldestFirst := newFilledTable(b, new(discardSink), n)
+	oldestFirst := newTableWithBlocks(b, new(discardSink), n)
 	all, _ := oldestFirst.List(Query{}, t0)
 	newestFirst := New(Options{Origin: "mx1"})
 	for _, row := range all {
@@ -168,11 +165,14 @@ func TestInsideReturnsActiveBlocksWithinPrefix(t *testing.T) {
 	for i, p := range blocked {
 		mustApply(t, tab, manualBlock(p, forever), t0.Add(time.Duration(i)*time.Second))
 	}
+
+	// One more block has expired by now, and one is cancelled.
 	mustApply(t, tab, autoBlock("203.0.113.200", Dictionary, time.Minute, t0), t0.Add(time.Minute))
 	mustApply(t, tab, manualUnblock("203.0.113.8", t0.Add(time.Hour)), t0.Add(time.Minute))
 	now := t0.Add(2 * time.Minute)
 
-	all, total := tab.Inside(mustPrefix("203.0.112.0/23"), 0, now)
+	const noLimit = 0
+	all, total := tab.Inside(mustPrefix("203.0.112.0/23"), noLimit, now)
 	wantBlocks(t, "blocks inside the /23", all, total, "203.0.112.9/32", "203.0.113.0/25", "203.0.113.7/32")
 
 	newest, total := tab.Inside(mustPrefix("203.0.112.0/23"), 1, now)
@@ -186,10 +186,9 @@ func TestInsideReturnsActiveBlocksWithinPrefix(t *testing.T) {
 func TestListLimitReturnsNewestEntriesAndTotal(t *testing.T) {
 	tab, _ := newTable(t)
 	rng := rand.New(rand.NewPCG(1, 2))
-	e := autoBlock("198.51.100.1", Dictionary, time.Hour, t0)
 	for range 2000 {
-		e.Prefix = hostPrefix(198, 18, byte(rng.IntN(8)), byte(rng.IntN(256)))
-		mustApply(t, tab, e, t0)
+		host := rng.IntN(2048) // some addresses are blocked repeatedly
+		mustApply(t, tab, blockOfNthIPv4(host, time.Hour, t0), t0)
 	}
 	all, wantTotal := tab.List(Query{}, t0)
 

@@ -10,12 +10,13 @@ import (
 // TestWalkVisitsSameBlocksAsList checks, for several queries, that Walk reports each prefix exactly once per cause.
 func TestWalkVisitsSameBlocksAsList(t *testing.T) {
 	tab, _ := newTable(t)
+
+	// Create several batches of blocks, with two causes and two origins, and cancel one of them.
 	for i := range 3 * walkBatchSize {
-		e := autoBlock("198.18.0.1", Dictionary, time.Hour, t0)
+		e := blockOfNthIPv4(i, time.Hour, t0)
 		if i%5 == 0 {
 			e.Cause = AuthBrute
 		}
-		e.Prefix = nthIPv4(i)
 		mustApply(t, tab, e, t0)
 
 		if i%3 == 0 { // a peer blocks every third prefix too
@@ -27,6 +28,7 @@ func TestWalkVisitsSameBlocksAsList(t *testing.T) {
 	}
 	mustApply(t, tab, Entry{Prefix: nthIPv4(7), Kind: Clear, Until: t0.Add(time.Hour)}, t0)
 
+	// Add a feed in 203.0.0.0/16 that ends just after a batch.
 	feed := FeedList{Name: "drop", Since: t0}
 	for i := range 2*walkBatchSize + 1 {
 		mustAdd(t, &feed.List, hostPrefix(203, byte(i>>16), byte(i>>8), byte(i)))

@@ -10,8 +10,11 @@ import (
 )
 
 func TestRenumberMovesEntriesToNewEpoch(t *testing.T) {
-	tab := New(Options{Origin: "mx1", Epoch: 5})
+	const oldEpoch, newEpoch = 5, 6
+	tab := New(Options{Origin: "mx1", Epoch: oldEpoch})
 	peer := New(Options{Origin: "mx2"})
+
+	// Create five entries, of which a peer has the first four.
 	var entries []Entry
 	for i := range 4 {
 		block := mustApply(t, tab, autoBlock(hostAddr(i), Dictionary, time.Hour, t0), t0).Entry
@@ -25,29 +28,32 @@ func TestRenumberMovesEntriesToNewEpoch(t *testing.T) {
 	entries = append(entries, originClear)
 
 	// The entries after the second get new numbers and are otherwise unchanged.
-	moved := tab.Renumber(6, func(LogInfo) uint64 { return 2 })
+	const kept, renumbered = 2, 3
+	moved := tab.Renumber(newEpoch, func(LogInfo) uint64 { return kept })
 
-	want := entries[2:]
+	want := entries[kept:]
 	for i := range want {
-		want[i].Epoch = 6
+		want[i].Epoch = newEpoch
 		want[i].Seq = uint64(i + 1)
 	}
 	wantEqual(t, "renumbered entries", moved, want)
 
 	epoch, seq := tab.LastSeq()
-	wantEqual(t, "current epoch", epoch, 6)
-	wantEqual(t, "last sequence number", seq, 3)
-	wantEqual(t, "length of the old log", tab.LogLen("mx1", 5), 2)
-	wantEqual(t, "length of the new log", tab.LogLen("mx1", 6), 3)
+	wantEqual(t, "current epoch", epoch, newEpoch)
+	wantEqual(t, "last sequence number", seq, renumbered)
+	wantEqual(t, "length of the old log", tab.LogLen("mx1", oldEpoch), kept)
+	wantEqual(t, "length of the new log", tab.LogLen("mx1", newEpoch), renumbered)
 
 	// A peer that has the old entries replaces them with the renumbered ones.
 	for _, e := range moved {
-		if isNew, err := peer.Merge(e, t0); !isNew || err != nil {
+		isNew, err := peer.Merge(e, t0)
+		if !isNew || err != nil {
 			t.Errorf("Merge(%+v) = %t, %v, want true and no error", e, isNew, err)
 		}
 	}
 }
 
+// A seqIndex maps sequence numbers to record IDs. After random changes, it must agree with a plain map.
 func TestSeqIndexMatchesMap(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var index seqIndex
@@ -61,6 +67,7 @@ func TestSeqIndexMatchesMap(t *testing.T) {
 				continue
 			}
 
+			// remove has an effect only if the ID matches.
 			index.remove(seq, id)
 			if model[seq] == id {
 				delete(model, seq)
@@ -68,6 +75,7 @@ func TestSeqIndexMatchesMap(t *testing.T) {
 		}
 		wantEqual(t, "count", index.count, len(model))
 
+		// Iterate over a random range.
 		from := rapid.Uint64Range(0, 5000).Draw(t, "from")
 		to := rapid.Uint64Range(0, 6000).Draw(t, "to")
 		var got []uint64

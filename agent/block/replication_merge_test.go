@@ -21,21 +21,28 @@ func TestRenumberedOrderIsStoredButNotNew(t *testing.T) {
 		{Kind: Block, Prefix: p, Cause: Manual, Scope: ScopeAll},
 		{Kind: OriginClear, Target: "mx3"},
 	} {
-		table, _ := newTable(t)
-		e = createdBy(e, "mx2", t0)
-		e.Seq = 1
-		e.Until = t0.Add(time.Hour)
+		t.Run(e.Kind.String(), func(t *testing.T) {
+			const firstEpoch, secondEpoch = 5, 6
+			table, _ := newTable(t)
+			e = createdBy(e, "mx2", t0)
+			e.Seq = 1
+			e.Until = t0.Add(time.Hour)
 
-		for i, want := range []bool{true, false} {
-			e.Epoch = uint64(5 + i)
-			if isNew, err := table.Merge(e, t0); err != nil || isNew != want {
-				t.Errorf("Merge(%v in epoch %d) = %t, %v; want %t", e.Kind, e.Epoch, isNew, err, want)
+			e.Epoch = firstEpoch
+			isNew, err := table.Merge(e, t0)
+			wantError(t, "Merge in the first epoch", err, nil)
+			wantEqual(t, "whether the entry is new in the first epoch", isNew, true)
+
+			e.Epoch = secondEpoch
+			isNew, err = table.Merge(e, t0)
+			wantError(t, "Merge in the second epoch", err, nil)
+			wantEqual(t, "whether the entry is new in the second epoch", isNew, false)
+
+			hasEntry := func(l LogInfo) bool { return l.Epoch == secondEpoch && l.Top == e.Seq }
+			if logs := table.Logs(); !slices.ContainsFunc(logs, hasEntry) {
+				t.Errorf("the logs are %+v, want the entry in epoch %d", logs, secondEpoch)
 			}
-		}
-
-		if !slices.ContainsFunc(table.Logs(), func(l LogInfo) bool { return l.Epoch == e.Epoch && l.Top == 1 }) {
-			t.Errorf("%v: the logs are %+v, want the entry in epoch %d", e.Kind, table.Logs(), e.Epoch)
-		}
+		})
 	}
 }
 
@@ -76,7 +83,7 @@ func TestMergeAllMatchesRepeatedMerge(t *testing.T) {
 	now := t0.Add(time.Minute)
 
 	for round := range 200 {
-		entries := make([]Entry, 3*mergeBatchSize/2)
+		entries := make([]Entry, 3*mergeBatchSize/2) // more than one batch
 		for i := range entries {
 			entries[i] = randomPeerEntry(rng, uint64(i+1))
 		}
@@ -104,8 +111,11 @@ func TestMergeAllMatchesRepeatedMerge(t *testing.T) {
 		wantEqual(t, "counts after MergeAll", batch.Count(now), single.Count(now))
 
 		gotSaved, wantSaved := batch.Drain(), single.Drain()
-		if len(gotSaved) == 0 || !slices.Equal(gotSaved, wantSaved) {
-			t.Errorf("Drain after MergeAll = %v, want %v and at least one entry", gotSaved, wantSaved)
+		if len(gotSaved) == 0 {
+			t.Error("Drain after MergeAll is empty, want at least one entry")
+		}
+		if !slices.Equal(gotSaved, wantSaved) {
+			t.Errorf("Drain after MergeAll = %v, want %v", gotSaved, wantSaved)
 		}
 
 		for _, name := range []string{"mx2", "mx3"} {
@@ -136,16 +146,16 @@ func BenchmarkLocked(b *testing.B) {
 			defer runtime.UnlockOSThread()
 
 			entries := make([]Entry, burst)
+			mx2 := fakePeer{name: "mx2"}
 			for i := range entries {
-				e := autoBlock("198.51.100.7", Dictionary, time.Hour, t0)
-				e.Prefix = nthIPv4(have + i)
-				entries[i] = fromPeer(e, "mx2", uint64(i+1), t0.Add(time.Duration(i)*time.Millisecond/2))
+				created := t0.Add(time.Duration(i) * 500 * time.Microsecond)
+				entries[i] = mx2.create(blockOfNthIPv4(have+i, time.Hour, t0), created)
 			}
 
 			var longest, p999 []time.Duration
 			for b.Loop() {
 				b.StopTimer()
-				tab := newFilledTable(b, new(discardSink), have)
+				tab := newTableWithBlocks(b, new(discardSink), have)
 				runtime.GC()
 				b.StartTimer()
 
@@ -170,6 +180,15 @@ func BenchmarkLocked(b *testing.B) {
 		})
 	}
 }
+
+// drawStamp returns one of a few timestamps between two numbers of minutes after base, so that ties are common.
+func drawStamp(t *rapid.T, base time.Time, minMinutes, maxMinutes int) Stamp {
+	minutes := rapid.IntRange(minMinutes, maxMinutes).Draw(t, "minutes of the timestamp")
+	return StampAt(base.Add(time.Duration(minutes) * time.Minute))
+}
+
+// drawRarely returns true in about one of ten cases.
+func drawRarely(t *rapid.T, label string) bool { return rapid.IntRange(0, 9).Draw(t, label) == 0 }
 
 // drawShuffled returns the concatenation of the lists in random order.
 func drawShuffled(t *rapid.T, lists ...[]Entry) []Entry {
@@ -199,13 +218,14 @@ func TestMergeIsCommutativeAndIdempotent(t *testing.T) {
 				e.Prefix = mustPrefix("198.51.100.1")
 			}
 			e.Origin = rapid.SampledFrom([]string{"mx1", "mx2", "mx3"}).Draw(t, "origin")
-			e.Stamp = StampAt(t0.Add(time.Duration(rapid.IntRange(0, 5).Draw(t, "stamp")) * time.Minute))
+			e.Stamp = drawStamp(t, t0, 0, 5)
 			e.Seq = uint64(i)
 			e.setEpoch(0)
 			entries = append(entries, e)
 		}
 		now := t0.Add(10 * time.Minute)
 
+		// drawEntry uses the DNSBLs 1 to 3, so one of them does not apply.
 		inOrder := New(Options{Origin: "me"})
 		inOrder.SetRejectingLists([]uint16{1, 2}, t0)
 		for _, e := range entries {
@@ -246,15 +266,16 @@ func drawPeerEntry(t *rapid.T, now time.Time) Entry {
 	if isWideIPv6 || checkWidth(e.Prefix, e.Automatic()) != nil {
 		e.Prefix = mustPrefix("198.51.100.1")
 	}
-	if rapid.IntRange(0, 9).Draw(t, "clears an origin") == 0 {
+	if drawRarely(t, "clears an origin") {
 		e = Entry{Kind: OriginClear, Target: origins.Draw(t, "target"), Since: t0}
 	}
 
 	e.Origin = origins.Draw(t, "origin")
-	e.setEpoch(uint64(rapid.IntRange(0, 1).Draw(t, "epoch")))
-	e.Stamp = StampAt(t0.Add(time.Duration(rapid.IntRange(0, 5).Draw(t, "stamp")) * time.Minute))
-	if rapid.IntRange(0, 9).Draw(t, "ahead") == 0 {
-		e.Stamp = StampAt(now.Add(time.Duration(rapid.IntRange(2, 5).Draw(t, "by")) * time.Minute))
+	epoch := rapid.Uint64Range(0, 1).Draw(t, "epoch")
+	e.setEpoch(epoch)
+	e.Stamp = drawStamp(t, t0, 0, 5)
+	if drawRarely(t, "ahead") {
+		e.Stamp = drawStamp(t, now, 2, 5)
 	}
 	return e
 }
@@ -270,6 +291,7 @@ func TestReplicatedStateConvergesInAnyMergeOrder(t *testing.T) {
 			entries[i].Seq = uint64(i + 1)
 		}
 
+		// The second table receives the entries in another order, and half of them twice.
 		opts := Options{Origin: "me", Budget: Budget{Minute: 3, Live: 5}}
 		inOrder, shuffled := New(opts), New(opts)
 		for _, e := range entries {

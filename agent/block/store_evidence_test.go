@@ -8,27 +8,27 @@ import (
 	"time"
 )
 
-// TestEvidenceSummarySurvivesApplyDrainAndMerge includes the case in which a 0.2.0 node relays the block without its
-// summary.
+// blockWithSummary returns an automatic block with an evidence summary, which records why the client was blocked.
+func blockWithSummary(summary Grounds) Entry {
+	e := autoBlock("198.51.100.1", Dictionary, time.Hour, t0)
+	e.Grounds = summary
+	return e
+}
+
 func TestEvidenceSummarySurvivesApplyDrainAndMerge(t *testing.T) {
-	wantEvidence := func(what string, e Entry, grounds Grounds, hits uint32) {
-		t.Helper()
-		if e.Grounds != grounds || e.Hits != hits {
-			t.Errorf("%s has summary %q and %d hits, want %q and %d", what, e.Grounds, e.Hits, grounds, hits)
-		}
-	}
+	tab, _ := newTable(t)
+	e := blockWithSummary("because")
+	e.Hits = 10
+	first := mustApply(t, tab, e, t0).Entry
+	wantEqual(t, "summary of the first block", first.Grounds, "because")
+	wantEqual(t, "hits of the first block", first.Hits, 10)
 
 	// A renewed block has the new summary and the higher hit count.
-	tab, _ := newTable(t)
-	e := autoBlock("198.51.100.1", Dictionary, time.Hour, t0)
-	e.Grounds = "because"
-	first := mustApply(t, tab, e, t0).Entry
-	wantEvidence("the first block", first, "because", 10)
-
+	e = blockWithSummary("more")
 	e.Hits = 3
-	e.Grounds = "more"
 	renewed := mustApply(t, tab, e, t0.Add(time.Second)).Entry
-	wantEvidence("the renewed block", renewed, "more", 10)
+	wantEqual(t, "summary of the renewed block", renewed.Grounds, "more")
+	wantEqual(t, "hits of the renewed block", renewed.Hits, 10)
 	wantEqual(t, "entries to persist", tab.Drain(), []Entry{first, renewed})
 
 	// Expiry releases the evidence.
@@ -36,28 +36,36 @@ func TestEvidenceSummarySurvivesApplyDrainAndMerge(t *testing.T) {
 	pool := &tab.records.evidencePool
 	wantEqual(t, "evidence values in use after the expiry", len(pool.ids), 0)
 	wantEqual(t, "free evidence IDs after the expiry", len(pool.free), len(pool.list))
+}
 
-	// The copy with a summary wins in any order.
-	whole := fromPeer(e, "mx2", 1, t0)
+// A node of release 0.2.0 relays a block without its summary, so both copies may arrive.
+func TestCopyWithSummaryWinsInAnyOrder(t *testing.T) {
+	mx2 := fakePeer{name: "mx2"}
+	whole := mx2.create(blockWithSummary("because"), t0)
 	bare := whole
 	bare.Grounds = ""
+
 	for _, order := range [][]Entry{{whole, bare}, {bare, whole}, {bare, whole, bare}} {
 		receiver, _ := newTable(t)
 		for _, version := range order {
 			mustMerge(t, receiver, version, t0)
 		}
-		wantEqual(t, "merged entries", receiver.CoveringEntries(e.Prefix), []Entry{whole})
-		wantEqual(t, "evidence values in use", len(receiver.records.ids), 1)
+		wantEqual(t, "merged entries", receiver.CoveringEntries(whole.Prefix), []Entry{whole})
+		wantEqual(t, "evidence values in use", len(receiver.records.evidencePool.ids), 1)
 	}
+}
 
-	// Only an automatic block can have a summary, and only a short one.
+// Only an automatic block can have a summary, and only a short one.
+func TestInvalidSummariesAreRejected(t *testing.T) {
+	tab, _ := newTable(t)
+
 	allow := manualAllow("198.51.100.1", forever)
 	allow.Grounds = "x"
 	_, err := tab.Apply(allow, t0)
 	wantError(t, "Apply of an allow with a summary", err, errMalformedEntry)
 
-	e.Grounds = Grounds(strings.Repeat("x", MaxGrounds+1))
-	_, err = tab.Apply(e, t0)
+	tooLong := Grounds(strings.Repeat("x", MaxGrounds+1))
+	_, err = tab.Apply(blockWithSummary(tooLong), t0)
 	wantError(t, "Apply of a block with a long summary", err, errMalformedEntry)
 }
 
@@ -65,18 +73,18 @@ func TestEvidenceSummarySurvivesApplyDrainAndMerge(t *testing.T) {
 // memory, and that its blocks are still stored.
 func TestEvidencePoolSizeIsBounded(t *testing.T) {
 	if testing.Short() {
-		t.Skip("short")
+		t.Skip("skipped in short mode: slow")
 	}
 
 	tab := New(Options{Origin: "mx1"})
+	mx2 := fakePeer{name: "mx2"}
 	const n = maxEvidenceValues + 1000
 	for i := range n {
-		e := fromPeer(autoBlock("198.51.100.1", Dictionary, time.Hour, t0), "mx2", uint64(i+1), t0)
-		e.Prefix = nthIPv4(i)
+		e := mx2.create(blockOfNthIPv4(i, time.Hour, t0), t0)
 		e.Grounds = Grounds(fmt.Sprint(i))
 		mustMerge(t, tab, e, t0)
 		if i%1000 == 0 {
-			tab.Drain()
+			tab.Drain() // as the agent does when it saves the changes
 		}
 	}
 
@@ -85,7 +93,7 @@ func TestEvidencePoolSizeIsBounded(t *testing.T) {
 	wantEqual(t, "size of the evidence pool", len(tab.records.list), maxEvidenceValues)
 	wantEqual(t, "summary of the first block", first.Grounds, "0")
 	wantEqual(t, "summary of the last block", last.Grounds, "")
-	wantEqual(t, "hits of the last block", last.Hits, 10)
+	wantEqual(t, "hits of the last block", last.Hits, autoBlockHits)
 }
 
 // BenchmarkGroundsMemory measures the memory of a table with a million blocks, for various numbers of distinct evidence
@@ -97,9 +105,9 @@ func BenchmarkGroundsMemory(b *testing.B) {
 			for b.Loop() {
 				before := liveHeap()
 				tab := New(Options{Origin: "mx1"})
+				mx2 := fakePeer{name: "mx2"}
 				for i := range n {
-					e := fromPeer(autoBlock("198.51.100.1", Dictionary, time.Hour, t0), "mx2", uint64(i+1), t0)
-					e.Prefix = nthIPv4(i)
+					e := mx2.create(blockOfNthIPv4(i, time.Hour, t0), t0)
 					if different > 0 {
 						e.Grounds = Grounds(fmt.Sprintf("%08d", i%different))
 					}

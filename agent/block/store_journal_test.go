@@ -10,6 +10,7 @@ func TestJournalIsBounded(t *testing.T) {
 	tab := New(Options{Origin: "mx1"})
 	manual := mustApply(t, tab, manualBlock("192.0.2.1", forever), t0).Entry
 
+	// Renew one block more often than the journal can record. It then falls back to the current entries.
 	e := autoBlock("192.0.2.2", Dictionary, time.Hour, t0)
 	var latest Entry
 	for range maxJournalExcess + 10 {

@@ -17,9 +17,9 @@ func TestUnblockExemptsAddressInsideBlockedCIDR(t *testing.T) {
 	wantEqual(t, "CancelledTotal", result.CancelledTotal, 1)
 
 	now := t0.Add(2 * time.Second)
-	wantScope(t, sink, "198.51.100.7", now, ScopeNone)
-	wantScope(t, sink, "198.51.100.8", now, ScopeAll)
-	wantScope(t, sink, "198.51.101.1", now, ScopeNone)
+	wantKernelScope(t, sink, "198.51.100.7", now, ScopeNone)
+	wantKernelScope(t, sink, "198.51.100.8", now, ScopeAll)
+	wantKernelScope(t, sink, "198.51.101.1", now, ScopeNone)
 
 	d := tab.Decide(mustPrefix("198.51.100.7"), now)
 	wantEqual(t, "Decision.Drop", d.Drop, false)
@@ -29,7 +29,7 @@ func TestUnblockExemptsAddressInsideBlockedCIDR(t *testing.T) {
 
 	// A block that is newer than the unblock takes effect.
 	mustApply(t, tab, manualBlock("198.51.100.7", forever), now)
-	wantScope(t, sink, "198.51.100.7", now, ScopeAll)
+	wantKernelScope(t, sink, "198.51.100.7", now, ScopeAll)
 }
 
 func TestUnblockCIDRCancelsBlocksInsideIt(t *testing.T) {
@@ -44,7 +44,7 @@ func TestUnblockCIDRCancelsBlocksInsideIt(t *testing.T) {
 	now := t0.Add(time.Second)
 	result := mustApply(t, tab, manualUnblock("198.51.100.0/24", t0.Add(time.Hour)), now)
 	wantEqual(t, "CancelledTotal", result.CancelledTotal, 100)
-	wantRuleCount(t, sink, 5)
+	wantRuleCount(t, sink, 5) // the IPv6 blocks
 
 	mustApply(t, tab, manualUnblock("2001:db8::/32", t0.Add(time.Hour)), now)
 	wantRuleCount(t, sink, 0)
@@ -60,12 +60,14 @@ func TestGracePeriodPreventsAutomaticBlocks(t *testing.T) {
 	_ = wantErrorAs[*HeldError](t, "an automatic block during the grace period", err)
 	wantRuleCount(t, sink, 0)
 
+	// After the grace period, the client can be blocked again.
 	later := t0.Add(61 * time.Minute)
 	mustApply(t, tab, autoBlock(client, Dictionary, 72*time.Hour, later), later)
-	wantScope(t, sink, client, later, ScopeMX)
+	wantKernelScope(t, sink, client, later, ScopeMX)
 
 	// An unblock cancels a block that a peer created during the grace period, even after that period has ended.
-	peerBlock := fromPeer(autoBlock(client, AuthBrute, 100*time.Hour, t0), "mx2", 1, t0.Add(20*time.Minute))
+	mx2 := fakePeer{name: "mx2"}
+	peerBlock := mx2.create(autoBlock(client, AuthBrute, 100*time.Hour, t0), t0.Add(20*time.Minute))
 	mustMerge(t, tab, peerBlock, later)
 
 	d := tab.Decide(mustPrefix(client), later)
@@ -79,7 +81,7 @@ func TestIPv6UnblockDoesNotAffectIPv4(t *testing.T) {
 	mustApply(t, tab, manualUnblock("::/32", t0.Add(time.Hour)), t0)
 	mustApply(t, tab, autoBlock("198.51.100.7", Dictionary, time.Hour, t0), t0)
 
-	wantScope(t, sink, "198.51.100.7", t0, ScopeMX)
+	wantKernelScope(t, sink, "198.51.100.7", t0, ScopeMX)
 }
 
 func TestManualEntriesOverrideAutomaticBlocks(t *testing.T) {
@@ -89,15 +91,16 @@ func TestManualEntriesOverrideAutomaticBlocks(t *testing.T) {
 	// An allow overrides an automatic block, and a more specific manual block overrides the allow.
 	mustApply(t, tab, autoBlock(client, Dictionary, time.Hour, t0), t0)
 	mustApply(t, tab, manualAllow("198.51.100.0/24", forever), t0)
-	wantScope(t, sink, client, t0, ScopeNone)
+	wantKernelScope(t, sink, client, t0, ScopeNone)
 
 	manual := mustApply(t, tab, manualBlock(client, t0.Add(time.Hour)), t0).Entry
-	wantScope(t, sink, client, t0, ScopeAll)
+	wantKernelScope(t, sink, client, t0, ScopeAll)
 
 	// An automatic block does not replace the manual one.
 	result := mustApply(t, tab, autoBlock(client, Dictionary, 2*time.Hour, t0), t0.Add(time.Minute))
 	wantEqual(t, "result of another automatic block", result, Result{Entry: manual, Already: true})
 
+	// Nothing is left once the allow is revoked and the blocks have expired.
 	mustApply(t, tab, Entry{Prefix: mustPrefix("198.51.100.0/24"), Kind: Disallow}, t0.Add(time.Minute))
 	tab.Expire(t0.Add(2 * time.Hour))
 	wantRuleCount(t, sink, 0)
@@ -125,23 +128,23 @@ func TestAllowOverridesBlocksWithoutCancellingThem(t *testing.T) {
 	mustApply(t, tab, autoBlock("203.0.113.8", Dictionary, 72*time.Hour, t0), t0)
 	mustApply(t, tab, manualBlock("203.0.0.0/16", forever), t0)
 
-	r := mustApply(t, tab, manualAllow("203.0.113.0/24", t0.Add(time.Hour)), t0)
-	wantBlocks(t, "Cancelled", r.Cancelled, r.CancelledTotal)
-	wantBlocks(t, "Overridden", r.Overridden, r.OverriddenTotal, "203.0.0.0/16", "203.0.113.8/32")
-	wantBlocks(t, "Remaining", r.Remaining, r.RemainingTotal, "203.0.113.7/32")
-	wantEqual(t, "grace period of an allow", r.Held, time.Time{})
+	result := mustApply(t, tab, manualAllow("203.0.113.0/24", t0.Add(time.Hour)), t0)
+	wantBlocks(t, "Cancelled", result.Cancelled, result.CancelledTotal)
+	wantBlocks(t, "Overridden", result.Overridden, result.OverriddenTotal, "203.0.0.0/16", "203.0.113.8/32")
+	wantBlocks(t, "Remaining", result.Remaining, result.RemainingTotal, "203.0.113.7/32")
+	wantEqual(t, "grace period of an allow", result.Held, time.Time{})
 	wantDecidedScope(t, tab, "203.0.113.8", t0.Add(2*time.Hour), ScopeAll)
 
 	// A second allow overrides nothing more.
-	r = mustApply(t, tab, manualAllow("203.0.113.8", forever), t0)
-	wantBlocks(t, "Overridden", r.Overridden, r.OverriddenTotal)
-	wantBlocks(t, "Remaining", r.Remaining, r.RemainingTotal)
+	result = mustApply(t, tab, manualAllow("203.0.113.8", forever), t0)
+	wantBlocks(t, "Overridden", result.Overridden, result.OverriddenTotal)
+	wantBlocks(t, "Remaining", result.Remaining, result.RemainingTotal)
 
 	// An unblock cancels all of the blocks.
-	r = mustApply(t, tab, manualUnblock("203.0.113.0/24", t0.Add(time.Hour)), t0)
-	wantBlocks(t, "Cancelled", r.Cancelled, r.CancelledTotal, "203.0.0.0/16", "203.0.113.7/32", "203.0.113.8/32")
-	wantBlocks(t, "Overridden", r.Overridden, r.OverriddenTotal)
-	wantBlocks(t, "Remaining", r.Remaining, r.RemainingTotal)
+	result = mustApply(t, tab, manualUnblock("203.0.113.0/24", t0.Add(time.Hour)), t0)
+	wantBlocks(t, "Cancelled", result.Cancelled, result.CancelledTotal, "203.0.0.0/16", "203.0.113.7/32", "203.0.113.8/32")
+	wantBlocks(t, "Overridden", result.Overridden, result.OverriddenTotal)
+	wantBlocks(t, "Remaining", result.Remaining, result.RemainingTotal)
 }
 
 // TestSecondUnblockDoesNotShortenGracePeriod follows an unblock for 30 days with one that has the default grace period.
@@ -160,7 +163,7 @@ func TestSecondUnblockDoesNotShortenGracePeriod(t *testing.T) {
 	_ = wantErrorAs[*HeldError](t, "an automatic block in the first grace period", err)
 
 	// An unblock with a zero Until explicitly ends the grace period.
-	result = mustApply(t, tab, manualUnblock(client, time.Time{}), now)
+	result = mustApply(t, tab, manualUnblock(client, noGracePeriod), now)
 	wantEqual(t, "Held of an unblock without a grace period", result.Held, now)
 	mustApply(t, tab, autoBlock(client, Dictionary, time.Hour, now.Add(time.Minute)), now.Add(time.Minute))
 
@@ -177,9 +180,10 @@ func TestRenewedBlockKeepsMaximumHitCount(t *testing.T) {
 	tab, _ := newTable(t)
 	e := autoBlock("203.0.113.7", Dictionary, time.Hour, t0)
 
-	for _, tt := range []struct{ hits, want uint32 }{{10, 10}, {50, 50}, {20, 50}} {
+	for _, tt := range []struct{ hits, want uint32 }{{hits: 10, want: 10}, {hits: 50, want: 50}, {hits: 20, want: 50}} {
 		e.Hits = tt.hits
-		if got := mustApply(t, tab, e, t0).Entry.Hits; got != tt.want {
+		got := mustApply(t, tab, e, t0).Entry.Hits
+		if got != tt.want {
 			t.Errorf("Hits after a verdict with %d hits = %d, want %d", tt.hits, got, tt.want)
 		}
 	}
@@ -196,18 +200,19 @@ func TestWidestScopeOfOverlappingBlocksApplies(t *testing.T) {
 	result := mustApply(t, tab, wider, t0.Add(time.Second))
 	wantEqual(t, "Result.Already", result.Already, true)
 	wantEqual(t, "expiry of the combined block", result.Entry.Until, longer.Until)
-	wantEqual(t, "hits of the combined block", result.Entry.Hits, 10)
-	wantScope(t, sink, client, t0.Add(time.Second), ScopeAll)
+	wantEqual(t, "hits of the combined block", result.Entry.Hits, autoBlockHits)
+	wantKernelScope(t, sink, client, t0.Add(time.Second), ScopeAll)
 
 	// Of the blocks of two nodes, the one with the wider scope applies until it expires, and then the other.
 	tab, sink = newTable(t)
 	mustApply(t, tab, wider, t0)
 	mustMerge(t, tab, createdBy(longer, "mx2", t0), t0)
-	wantScope(t, sink, client, t0, ScopeAll)
+	wantKernelScope(t, sink, client, t0, ScopeAll)
 
 	later := t0.Add(61 * time.Minute)
-	wantEqual(t, "entries that Expire removed", tab.Expire(later), 1)
-	wantScope(t, sink, client, later, ScopeMX)
+	removed := tab.Expire(later)
+	wantEqual(t, "entries that Expire removed", removed, 1)
+	wantKernelScope(t, sink, client, later, ScopeMX)
 }
 
 func TestFullTableRejectsOnlyAutomaticBlocks(t *testing.T) {
@@ -224,13 +229,14 @@ func TestFullTableRejectsOnlyAutomaticBlocks(t *testing.T) {
 
 func BenchmarkApply(b *testing.B) {
 	tab := New(Options{Origin: "mx1", MaxEntries: 1 << 30})
-	mustSetNever(b, tab, t0, BuiltinNever(false)...)
+	mustSetNever(b, tab, t0, builtinNeverRules()...)
 	rng := rand.New(rand.NewPCG(1, 2))
 	e := autoBlock("198.51.100.7", Dictionary, time.Hour, t0)
 
 	for b.Loop() {
 		bits := rng.Uint32()
-		e.Prefix = hostPrefix(byte(bits>>24)&0x3f|0x80, byte(bits>>16), byte(bits>>8), byte(bits))
+		first := 128 + byte(bits>>24)%64 // in 128.0.0.0/2
+		e.Prefix = hostPrefix(first, byte(bits>>16), byte(bits>>8), byte(bits))
 		_, _ = tab.Apply(e, t0) // a few of these addresses are private and are rejected
 		if tab.store.unsaved.len > 1000 {
 			tab.Drain()
@@ -240,7 +246,7 @@ func BenchmarkApply(b *testing.B) {
 
 func TestMaxManualDoesNotLimitAutomaticBlocks(t *testing.T) {
 	tab, _ := newTable(t)
-	tab.store.manualRuleCount = MaxManual
+	tab.store.manualRuleCount = MaxManual // as if that many manual entries existed
 
 	_, err := tab.Apply(manualBlock(hostAddr(1), forever), t0)
 	if err == nil || !strings.Contains(err.Error(), "manual") {

@@ -6,8 +6,11 @@ import (
 	"time"
 )
 
-// newHourlyTable returns a table with 48 loaded blocks that expire at hourly intervals, and a function that advances
-// its monotonic clock.
+// The wall clock is untrusted at startup if it is earlier than the newest stored entry or more than an hour later, and
+// afterwards if it steps by more than an hour. It is trusted again when it steps back, or has run steadily for an hour.
+
+// newHourlyTable returns a table with 48 blocks from t0, of which one expires at each full hour, and a function that
+// advances its monotonic clock.
 func newHourlyTable(t *testing.T) (tab *Table, sleep func(time.Duration)) {
 	t.Helper()
 
@@ -22,46 +25,107 @@ func newHourlyTable(t *testing.T) (tab *Table, sleep func(time.Duration)) {
 
 func TestExpiryPausesAfterClockStep(t *testing.T) {
 	type step struct {
-		run         time.Duration // monotonic time elapsed since the previous step
-		wall        time.Duration // wall clock reading, relative to t0
+		sleep       time.Duration // monotonic time since the previous step
+		clock       time.Duration // wall clock reading, relative to t0
 		wantExpired int
 	}
-	const s, m, h, year = time.Second, time.Minute, time.Hour, 365 * 24 * time.Hour
+	const second, minute, hour, year = time.Second, time.Minute, time.Hour, 365 * 24 * time.Hour
 
 	for name, steps := range map[string][]step{
-		"correct":                 {{0, m, 0}, {59 * m, h, 1}, {h, 2 * h, 1}},
-		"slewed, and small steps": {{0, m, 0}, {h, h + 30*m, 1}, {h, 3 * h, 2}, {h, 4*h + 30*m, 1}},
-		"briefly suspended":       {{0, m, 0}, {m, h, 1}},
+		"correct": {
+			{clock: minute},
+			{sleep: 59 * minute, clock: hour, wantExpired: 1},
+			{sleep: hour, clock: 2 * hour, wantExpired: 1},
+		},
+		"slewed, and small steps": {
+			{clock: minute},
+			{sleep: hour, clock: 90 * minute, wantExpired: 1},
+			{sleep: hour, clock: 3 * hour, wantExpired: 2},
+			{sleep: hour, clock: 4*hour + 30*minute, wantExpired: 1},
+		},
+		"briefly suspended": {
+			{clock: minute},
+			{sleep: minute, clock: hour, wantExpired: 1},
+		},
 
 		// The clock does not match the state file at startup.
-		"behind, then correct":   {{0, -30 * h, 0}, {m, -30*h + m, 0}, {m, h / 2, 0}, {h, h + h/2, 1}},
-		"behind, then far ahead": {{0, -30 * h, 0}, {m, year, 0}, {3 * s, 5 * m, 0}, {h, h + 5*m, 1}},
-		"permanently behind":     {{0, -30 * h, 0}, {59 * m, -29*h - m, 0}, {m, -29 * h, 0}, {31 * h, 2 * h, 2}},
-		"ahead, then correct":    {{0, 47 * h, 0}, {m, 47*h + m, 0}, {m, h / 2, 0}, {h, h + h/2, 1}},
-		"off for a day":          {{0, 24 * h, 0}, {59 * m, 25*h - m, 0}, {m, 25 * h, 25}},
+		"behind, then correct": {
+			{clock: -30 * hour},
+			{sleep: minute, clock: -30*hour + minute},
+			{sleep: minute, clock: 30 * minute},
+			{sleep: hour, clock: 90 * minute, wantExpired: 1},
+		},
+		"behind, then far ahead": {
+			{clock: -30 * hour},
+			{sleep: minute, clock: year},
+			{sleep: 3 * second, clock: 5 * minute},
+			{sleep: hour, clock: 65 * minute, wantExpired: 1},
+		},
+		"permanently behind": {
+			{clock: -30 * hour},
+			{sleep: 59 * minute, clock: -29*hour - minute},
+			{sleep: minute, clock: -29 * hour},
+			{sleep: 31 * hour, clock: 2 * hour, wantExpired: 2},
+		},
+		"ahead, then correct": {
+			{clock: 47 * hour},
+			{sleep: minute, clock: 47*hour + minute},
+			{sleep: minute, clock: 30 * minute},
+			{sleep: hour, clock: 90 * minute, wantExpired: 1},
+		},
+		"off for a day": {
+			{clock: 24 * hour},
+			{sleep: 59 * minute, clock: 25*hour - minute},
+			{sleep: minute, clock: 25 * hour, wantExpired: 25},
+		},
 
 		// The clock steps while the agent runs.
-		"briefly ahead":           {{0, m, 0}, {m, 40 * h, 0}, {m, 40*h + m, 0}, {m, 4 * m, 0}, {h, h + 4*m, 1}},
-		"briefly a year ahead":    {{0, m, 0}, {m, year, 0}, {3 * s, 2*m + 3*s, 0}, {h, h + 2*m, 1}},
-		"briefly behind":          {{0, 30 * m, 0}, {m, -40 * h, 0}, {m, 32 * m, 0}, {h, h + 32*m, 1}},
-		"set forward permanently": {{0, m, 0}, {m, 10 * h, 0}, {59 * m, 11*h - m, 0}, {m, 11 * h, 11}},
+		"briefly ahead": {
+			{clock: minute},
+			{sleep: minute, clock: 40 * hour},
+			{sleep: minute, clock: 40*hour + minute},
+			{sleep: minute, clock: 4 * minute},
+			{sleep: hour, clock: 64 * minute, wantExpired: 1},
+		},
+		"briefly a year ahead": {
+			{clock: minute},
+			{sleep: minute, clock: year},
+			{sleep: 3 * second, clock: 2*minute + 3*second},
+			{sleep: hour, clock: 62 * minute, wantExpired: 1},
+		},
+		"briefly behind": {
+			{clock: 30 * minute},
+			{sleep: minute, clock: -40 * hour},
+			{sleep: minute, clock: 32 * minute},
+			{sleep: hour, clock: 92 * minute, wantExpired: 1},
+		},
+		"set forward permanently": {
+			{clock: minute},
+			{sleep: minute, clock: 10 * hour},
+			{sleep: 59 * minute, clock: 11*hour - minute},
+			{sleep: minute, clock: 11 * hour, wantExpired: 11},
+		},
 		"set forward repeatedly": {
-			{0, m, 0}, {10 * m, 10 * h, 0}, {10 * m, 20 * h, 0}, {10 * m, 30 * h, 0}, {h, 31 * h, 31},
+			{clock: minute},
+			{sleep: 10 * minute, clock: 10 * hour},
+			{sleep: 10 * minute, clock: 20 * hour},
+			{sleep: 10 * minute, clock: 30 * hour},
+			{sleep: hour, clock: 31 * hour, wantExpired: 31},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			tab, sleep := newHourlyTable(t)
 
 			for i, step := range steps {
-				sleep(step.run)
-				if got := tab.Expire(t0.Add(step.wall)); got != step.wantExpired {
-					t.Fatalf("step %d: Expire at t0%+v removed %d entries, want %d; clock problem %q",
-						i, step.wall, got, step.wantExpired, tab.ClockProblem())
+				sleep(step.sleep)
+				expired := tab.Expire(t0.Add(step.clock))
+				if expired != step.wantExpired {
+					t.Fatalf("step %d: Expire at t0 + %s removed %d entries, want %d; clock problem %q",
+						i, step.clock, expired, step.wantExpired, tab.ClockProblem())
 				}
 			}
 
 			wantEqual(t, "ClockProblem at the end", tab.ClockProblem(), "")
-
 		})
 	}
 }
@@ -73,9 +137,10 @@ func TestFutureDatedBlockDoesNotStopExpiry(t *testing.T) {
 	tab := New(Options{Origin: "mx1"})
 	futureDated := mustApply(t, tab, autoBlock("198.51.100.1", Dictionary, time.Hour, far), far).Entry
 	mustApply(t, tab, autoBlock("198.51.100.2", Dictionary, time.Hour, t0), t0)
-	wantEqual(t, "entries that Expire removed", tab.Expire(t0.Add(2*time.Hour)), 1)
+	removed := tab.Expire(t0.Add(2 * time.Hour))
+	wantEqual(t, "entries that Expire removed", removed, 1)
 
-	// After a restart, only the future-dated block remains.
+	// After a restart, the clock is trusted again after an hour. Then only the future-dated block remains.
 	restarted := New(Options{Origin: "mx1"})
 	mustLoad(t, restarted, futureDated)
 	mustApply(t, restarted, autoBlock("198.51.100.2", Dictionary, time.Minute, t0), t0)
@@ -89,7 +154,6 @@ func TestFutureDatedBlockDoesNotStopExpiry(t *testing.T) {
 	if limit := t0.Add(MaxAutomatic + time.Second); renewed.Until.After(limit) {
 		t.Errorf("the renewed block lasts until %s, want at most %s", renewed.Until, limit)
 	}
-
 }
 
 // TestExpiredBlocksPassWhileClockIsUntrusted checks that expired blocks neither drop packets nor are counted while
@@ -106,55 +170,83 @@ func TestExpiredBlocksPassWhileClockIsUntrusted(t *testing.T) {
 	// The clock jumps past the expiry of the block and the allow.
 	wrong := t0.Add(100 * time.Hour)
 	up += time.Second
-	wantEqual(t, "entries that Expire removed", tab.Expire(wrong), 0)
+	removed := tab.Expire(wrong)
+	wantEqual(t, "entries that Expire removed", removed, 0)
 	counts := tab.Count(wrong)
 	wantEqual(t, "Counts.Blocks", counts.Blocks, 1)
 	wantEqual(t, "Counts.Allows", counts.Allows, 0)
 	wantEqual(t, "Counts.Entries", counts.Entries, 3)
-	wantScope(t, sink, "203.0.113.7", wrong, ScopeAll)
+	wantKernelScope(t, sink, "203.0.113.7", wrong, ScopeAll)
 
 	// The clock is corrected.
 	now := t0.Add(2 * time.Second)
 	mustResync(t, tab, sink, now)
-	wantScope(t, sink, "198.51.100.7", now, ScopeMX)
-	wantScope(t, sink, "203.0.113.7", now, ScopeNone)
-	wantScope(t, sink, "203.0.113.8", now, ScopeAll)
-
+	wantKernelScope(t, sink, "198.51.100.7", now, ScopeMX)
+	wantKernelScope(t, sink, "203.0.113.7", now, ScopeNone)
+	wantKernelScope(t, sink, "203.0.113.8", now, ScopeAll)
 }
 
 // TestTrustedNowIgnoresBriefClockErrors checks that age-based expiry is shielded from clock errors shorter than an
 // hour.
 func TestTrustedNowIgnoresBriefClockErrors(t *testing.T) {
-	const h, day = time.Hour, 24 * time.Hour
-	type step struct{ up, wall, want time.Duration } // wall and want are relative to t0
+	const second, hour, day, year = time.Second, time.Hour, 24 * time.Hour, 365 * 24 * time.Hour
+	type step struct{ uptime, clock, want time.Duration }
 
-	for name, tt := range map[string]struct {
-		last  time.Duration // time saved in the state file; 0 for a first run
-		entry time.Duration // newest entry timestamp in the state file
-		steps []step
+	// All times except uptime are relative to t0.
+	for _, tt := range []struct {
+		name        string
+		isFirstRun  bool          // there is no state file
+		savedAt     time.Duration // when the state file was last written
+		newestEntry time.Duration // newest timestamp in the state file
+		steps       []step
 	}{
-		"a year ahead, and back":           {h, h, []step{{0, h, h}, {1, 365 * day, h + 1}, {4, h + 4, h + 4}}},
-		"a year behind, and back":          {h, h, []step{{0, h, h}, {1, -365 * day, h + 1}, {4, h + 4, h + 4}}},
-		"wrong at the start":               {h, h, []step{{0, 365 * day, h}, {5, h + 9, h + 9}}},
-		"entry written with a wrong clock": {h, 365 * day, []step{{0, h, h}, {5, h + 5, h + 5}}},
-		"an older release ran meanwhile":   {h, 9 * day, []step{{0, 30 * day, 9 * day}, {h, 30*day + h, 30*day + h}}},
-		"ahead soon after the first start": {0, 0, []step{{0, h, h}, {5, 365 * day, h + 5}, {9, h + 9, h + 9}}},
-		"set permanently": {h, h, []step{
-			{0, h, h}, {1, day, h + 1}, {h, day + h, 2 * h}, {h + 1, day + h, day + h},
+		{name: "a year ahead, and back", savedAt: hour, newestEntry: hour, steps: []step{
+			{uptime: 0, clock: hour, want: hour},
+			{uptime: second, clock: year, want: hour + second},
+			{uptime: 4 * second, clock: hour + 4*second, want: hour + 4*second},
+		}},
+		{name: "a year behind, and back", savedAt: hour, newestEntry: hour, steps: []step{
+			{uptime: 0, clock: hour, want: hour},
+			{uptime: second, clock: -year, want: hour + second},
+			{uptime: 4 * second, clock: hour + 4*second, want: hour + 4*second},
+		}},
+		{name: "wrong at the start", savedAt: hour, newestEntry: hour, steps: []step{
+			{uptime: 0, clock: year, want: hour},
+			{uptime: 5 * second, clock: hour + 9*second, want: hour + 9*second},
+		}},
+		{name: "entry written with a wrong clock", savedAt: hour, newestEntry: year, steps: []step{
+			{uptime: 0, clock: hour, want: hour},
+			{uptime: 5 * second, clock: hour + 5*second, want: hour + 5*second},
+		}},
+		{name: "an older release ran meanwhile", savedAt: hour, newestEntry: 9 * day, steps: []step{
+			{uptime: 0, clock: 30 * day, want: 9 * day},
+			{uptime: hour, clock: 30*day + hour, want: 30*day + hour},
+		}},
+		{name: "ahead soon after the first start", isFirstRun: true, steps: []step{
+			{uptime: 0, clock: hour, want: hour},
+			{uptime: 5 * second, clock: year, want: hour + 5*second},
+			{uptime: 9 * second, clock: hour + 9*second, want: hour + 9*second},
+		}},
+		{name: "set permanently", savedAt: hour, newestEntry: hour, steps: []step{
+			{uptime: 0, clock: hour, want: hour},
+			{uptime: 1, clock: day, want: hour + 1},
+			{uptime: hour, clock: day + hour, want: 2 * hour}, // a nanosecond before it has been steady for an hour
+			{uptime: hour + 1, clock: day + hour, want: day + hour},
 		}},
 	} {
-		t.Run(name, func(t *testing.T) {
-			var up time.Duration
-			tab := New(Options{Origin: "mx1", Uptime: func() time.Duration { return up }})
-			if tt.last != 0 {
-				tab.wallClock.observePersisted(t0.Add(tt.entry))
-				tab.RestoreClock(t0.Add(tt.last), t0.Add(tt.steps[0].wall))
+		t.Run(tt.name, func(t *testing.T) {
+			var uptime time.Duration
+			tab := New(Options{Origin: "mx1", Uptime: func() time.Duration { return uptime }})
+			if !tt.isFirstRun {
+				tab.wallClock.observePersisted(t0.Add(tt.newestEntry))
+				tab.RestoreClock(t0.Add(tt.savedAt), t0.Add(tt.steps[0].clock))
 			}
 
-			for i, s := range tt.steps {
-				up = s.up
-				if got := tab.TrustedNow(t0.Add(s.wall)).Sub(t0); got != s.want {
-					t.Errorf("step %d: TrustedNow(t0 + %s) = t0 + %s, want t0 + %s", i, s.wall, got, s.want)
+			for i, step := range tt.steps {
+				uptime = step.uptime
+				got := tab.TrustedNow(t0.Add(step.clock)).Sub(t0)
+				if got != step.want {
+					t.Errorf("step %d: TrustedNow(t0 + %s) = t0 + %s, want t0 + %s", i, step.clock, got, step.want)
 				}
 			}
 		})
@@ -176,7 +268,8 @@ func TestClockStepIsDescribedWithDirection(t *testing.T) {
 func TestTrustedNowAcceptsItsOwnResult(t *testing.T) {
 	tab := New(Options{Origin: "mx1"})
 	now := time.Now()
-	tab.RestoreClock(now.Round(0).Add(90*24*time.Hour), now)
+	savedAt := now.Round(0).Add(90 * 24 * time.Hour) // far ahead, so that the clock is untrusted
+	tab.RestoreClock(savedAt, now)
 
 	trusted := tab.TrustedNow(now)
 	if again := tab.TrustedNow(trusted); !again.Equal(trusted) {

@@ -3,7 +3,7 @@ package block
 import (
 	"fmt"
 	"slices"
-	"strings"
+	"strconv"
 	"testing"
 	"time"
 )
@@ -11,12 +11,15 @@ import (
 // FuzzWatchCursor checks that a watcher catches up from any cursor. It either starts over and receives all blocks, or
 // its cursor belongs to the table and it misses no later change.
 func FuzzWatchCursor(f *testing.F) {
-	session := strings.TrimSuffix(watchCursor{sessionID: uint64(t0.UnixNano())}.String(), "0")
+	// A cursor is SESSION.CHANGE, or SESSION.CHANGE.RECORD during a snapshot, with numbers in base 36. The session of
+	// the table below is the time of its first Watch call.
+	session := strconv.FormatInt(t0.UnixNano(), 36) + "."
+	const maxUint32, aboveUint32, maxUint64 = "1z141z3", "1z141z4", "3w5e11264sgsf"
 	for _, seed := range []string{"", pausedCursor, "1.1", "1..", "-1.1"} {
 		f.Add(seed, uint8(1))
 	}
 	for _, rest := range []string{
-		"", "0", "2", "5", "6", "2.3", "2.0", "0.1z141z3", "0.1z141z4", "3w5e11264sgsf", "1.1.1",
+		"", "0", "2", "5", "6", "2.3", "2.0", "0." + maxUint32, "0." + aboveUint32, maxUint64, "1.1.1",
 	} {
 		f.Add(session+rest, uint8(1))
 	}
@@ -29,6 +32,7 @@ func FuzzWatchCursor(f *testing.F) {
 			}
 		}
 
+		// Start a session and make five changes.
 		table := New(Options{Origin: "mx1"})
 		_, start, _ := table.Watch("", 1, t0)
 		own, _ := parseWatchCursor(start)
@@ -41,8 +45,10 @@ func FuzzWatchCursor(f *testing.F) {
 
 		got := watchUntilIdle(t, table, cursor, int(limit)+1)
 
+		// A cursor of this session resumes after its change. Any other causes a full snapshot.
 		want := append([]string{"all"}, changes...)
-		if valid && pos.sessionID == own.sessionID && pos.seq <= uint64(len(changes)) {
+		canResume := valid && pos.sessionID == own.sessionID && pos.seq <= uint64(len(changes))
+		if canResume {
 			want = changes[pos.seq:]
 			if pos.nextRecord != 0 { // the rest of a snapshot comes first
 				delivered := min(uint64(pos.nextRecord)-1, uint64(len(changes)))

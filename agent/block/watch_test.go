@@ -9,6 +9,9 @@ import (
 	"time"
 )
 
+// batchLimit is the number of changes that a test requests in one call of Watch.
+const batchLimit = 100
+
 // watchClient consumes Watch as documented for Change: it keeps the last Change for each prefix and resets its state at
 // WatchAll.
 type watchClient struct {
@@ -32,6 +35,7 @@ func (wc *watchClient) readBatch(tab *Table, limit int, now time.Time) (more boo
 		case WatchAll:
 			wc.resets++
 			wc.state = map[netip.Prefix]Change{}
+			// This marks the end of the pending changes.
 		case WatchNow:
 		case WatchFeed:
 			line += fmt.Sprintf(" %s %d", c.Feed.Name, c.Feed.Prefixes)
@@ -54,7 +58,7 @@ func (wc *watchClient) readBatch(tab *Table, limit int, now time.Time) (more boo
 // that enclose it.
 func (wc *watchClient) blockedScope(addr netip.Addr, now time.Time) Scope {
 	closed := ScopeNone
-	for bits := range 33 {
+	for bits := range addr.BitLen() + 1 { // from the widest prefix to the narrowest
 		p, _ := addr.Prefix(bits)
 		switch c := wc.state[p]; {
 		case !c.Entry.Until.IsZero() && !c.Entry.Until.After(now):
@@ -68,6 +72,7 @@ func (wc *watchClient) blockedScope(addr netip.Addr, now time.Time) Scope {
 	return closed
 }
 
+// wantChanges lists what the watcher receives: "all" begins a snapshot, and "now" says that the watcher has caught up.
 func TestWatchReportsEachKindOfChange(t *testing.T) {
 	tab := New(Options{Origin: "mx1"})
 	client := &watchClient{}
@@ -76,7 +81,7 @@ func TestWatchReportsEachKindOfChange(t *testing.T) {
 		t.Helper()
 		tab.Expire(now)
 		client.lines = nil
-		client.readAll(tab, 100, now)
+		client.readAll(tab, batchLimit, now)
 		if got := strings.Join(client.lines, " "); got != want {
 			t.Errorf("the watcher received %q, want %q", got, want)
 		}
@@ -131,11 +136,11 @@ func TestWatchReportsEachKindOfChange(t *testing.T) {
 	wantChanges("feed drop 0 now")
 
 	// A change wakes a waiting watcher.
-	_, _, more := tab.Watch(client.cursor, 100, now)
+	_, _, more := tab.Watch(client.cursor, batchLimit, now)
 	mustApply(t, tab, autoBlock("198.18.0.5", Dictionary, time.Hour, now), now)
 	wantWoken(t, more)
 
-	// After the idle timeout, the watcher starts over.
+	// After the idle timeout of an hour, the watcher starts over.
 	now = now.Add(2 * time.Hour)
 	wantChanges("all now")
 }
@@ -153,48 +158,57 @@ func wantWoken(t *testing.T, more <-chan struct{}) {
 // wantStartOver checks that Watch does not resume at the given cursor.
 func wantStartOver(t *testing.T, tab *Table, cursor string) {
 	t.Helper()
-	if list, _, _ := tab.Watch(cursor, 10, t0); len(list) == 0 || list[0].What != WatchAll {
+	if list, _, _ := tab.Watch(cursor, batchLimit, t0); len(list) == 0 || list[0].What != WatchAll {
 		t.Errorf("Watch(%q) = %+v, want WatchAll first", cursor, list)
 	}
 }
 
-// makeRandomChange changes tab within 198.18.0.0/22, or lets time pass, and returns the new time. It ignores errors,
-// because the table rejects some of the entries. seq is the sequence number for an entry of a peer.
+// randomWatchedPrefix returns one of a few overlapping prefixes in 198.18.0.0/22.
+func randomWatchedPrefix(rng *rand.Rand) netip.Prefix {
+	addr := netip.AddrFrom4([4]byte{198, 18, byte(rng.IntN(3)), byte(rng.IntN(6))})
+	lengths := []int{32, 32, 32, 32, 30, 24, 22}
+	bits := lengths[rng.IntN(len(lengths))]
+	return netip.PrefixFrom(addr, bits).Masked()
+}
+
+// randomChanges are the changes that makeRandomChange chooses from. The repeated one is more likely.
+var randomChanges = []string{
+	"block", "block", "block", "block", "brute-force block", "manual block", "unblock", "allow", "disallow",
+	"never-block rules", "peer block", "time passes",
+}
+
+// makeRandomChange changes tab, or lets time pass, and returns the new time. It ignores errors, because the table
+// rejects some of the entries. seq is the sequence number for an entry of a peer.
 func makeRandomChange(rng *rand.Rand, tab *Table, seq uint64, now time.Time) time.Time {
-	randomPrefix := func() netip.Prefix {
-		addr := netip.AddrFrom4([4]byte{198, 18, byte(rng.IntN(3)), byte(rng.IntN(6))})
-		lengths := []int{32, 32, 32, 32, 30, 24, 22}
-		return netip.PrefixFrom(addr, lengths[rng.IntN(len(lengths))]).Masked()
-	}
-	p := randomPrefix()
+	p := randomWatchedPrefix(rng)
 	end := now.Add(time.Duration(rng.IntN(3600)) * time.Second)
 	block := func(cause Cause) Entry {
 		return Entry{Prefix: p, Kind: Block, Cause: cause, Scope: cause.Scope(), Until: end}
 	}
 
-	switch rng.IntN(12) {
-	case 0, 1, 2, 3:
+	switch randomChanges[rng.IntN(len(randomChanges))] {
+	case "block":
 		_, _ = tab.Apply(block(Dictionary), now)
-	case 4:
+	case "brute-force block":
 		_, _ = tab.Apply(block(AuthBrute), now)
-	case 5:
+	case "manual block":
 		_, _ = tab.Apply(block(Manual), now)
-	case 6:
+	case "unblock":
 		_, _ = tab.Apply(Entry{Prefix: p, Kind: Clear, Until: end}, now)
-	case 7:
+	case "allow":
 		_, _ = tab.Apply(Entry{Prefix: p, Kind: Allow, Until: end}, now)
-	case 8:
+	case "disallow":
 		_, _ = tab.Apply(Entry{Prefix: p, Kind: Disallow}, now)
-	case 9:
+	case "never-block rules":
 		_ = tab.SetNever([]Never{
 			{Prefix: p, Rule: "config", Config: true},
-			{Prefix: randomPrefix(), Rule: "spf:example.org", Sender: true},
+			{Prefix: randomWatchedPrefix(rng), Rule: "spf:example.org", Sender: true},
 		}, now)
-	case 10:
+	case "peer block":
 		e := createdBy(block(Dictionary), "mx2", now)
 		e.Seq = seq
 		_, _ = tab.Merge(e, now)
-	case 11:
+	case "time passes":
 		now = now.Add(time.Duration(rng.IntN(600)) * time.Second)
 		tab.Expire(now)
 	}
@@ -218,7 +232,7 @@ func TestWatcherStateMatchesKernel(t *testing.T) {
 			}
 		}
 		tab.Expire(now)
-		client.readAll(tab, 7, now)
+		client.readAll(tab, 7, now) // in small batches
 
 		want := map[netip.Prefix]bool{}
 		rows, _ := tab.List(Query{}, now)
@@ -233,9 +247,11 @@ func TestWatcherStateMatchesKernel(t *testing.T) {
 		}
 		wantEqual(t, fmt.Sprintf("seed %d: blocks of the watcher", seed), got, want)
 
-		for i := range 3 * 256 {
+		for i := range 3 * 256 { // 198.18.0.0 to 198.18.2.255
 			p := nthIPv4(i)
-			if got, want := client.blockedScope(p.Addr(), now), sink.scope(p.Addr(), now); got != want {
+			got := client.blockedScope(p.Addr(), now)
+			want := sink.scope(p.Addr(), now)
+			if got != want {
 				t.Errorf("seed %d: a firewall closes %s to %s, want %s like the kernel; decision %+v",
 					seed, got, p, want, tab.Decide(p, now))
 				break
@@ -247,14 +263,12 @@ func TestWatcherStateMatchesKernel(t *testing.T) {
 func TestLaggingWatcherRestartsFromSnapshot(t *testing.T) {
 	tab := New(Options{Origin: "mx1"})
 	client := &watchClient{}
-	client.readAll(tab, 100, t0)
+	client.readAll(tab, batchLimit, t0)
 
 	blocked := 0
 	addBlocks := func(n int) {
-		e := autoBlock("198.18.0.0", Dictionary, time.Hour, t0)
 		for range n {
-			e.Prefix = nthIPv4(blocked)
-			mustApply(t, tab, e, t0)
+			mustApply(t, tab, blockOfNthIPv4(blocked, time.Hour, t0), t0)
 			blocked++
 		}
 	}
@@ -271,40 +285,54 @@ func TestLaggingWatcherRestartsFromSnapshot(t *testing.T) {
 	wantEqual(t, "snapshots received", client.resets, 2)
 	wantEqual(t, "blocks of the watcher", len(client.state), blocked)
 
+	// A malformed cursor, or one from the future, also causes a snapshot.
 	for _, invalid := range []string{"x", "1.1", client.cursor + ".1.1", "1..", client.cursor + "0", "-1.1", ""} {
 		wantStartOver(t, tab, invalid)
+	}
+}
+
+// wait returns the channel on which the client would wait for the next change.
+func (wc *watchClient) wait(tab *Table) <-chan struct{} {
+	_, _, more := tab.Watch(wc.cursor, batchLimit, t0)
+	return more
+}
+
+// wantBlockCount reads all pending changes, and checks how many blocks the client then has.
+func (wc *watchClient) wantBlockCount(t *testing.T, tab *Table, want int) {
+	t.Helper()
+	wc.readAll(tab, batchLimit, t0)
+	if len(wc.state) != want {
+		t.Errorf("the watcher has %d blocks, want %d: %q", len(wc.state), want, wc.lines)
 	}
 }
 
 func TestPausedWatchReportsEmptySet(t *testing.T) {
 	tab := New(Options{Origin: "mx1"})
 	client := &watchClient{}
-	client.readAll(tab, 10, t0)
+	client.readAll(tab, batchLimit, t0)
 
-	// wantBlocksAfter makes a change while the client is waiting.
-	wantBlocksAfter := func(want int, change func()) {
-		t.Helper()
-		_, _, more := tab.Watch(client.cursor, 10, t0)
-		change()
-		wantWoken(t, more)
-
-		client.readAll(tab, 10, t0)
-		if len(client.state) != want {
-			t.Errorf("the watcher has %d blocks, want %d: %q", len(client.state), want, client.lines)
-		}
-	}
-
-	wantBlocksAfter(1, func() { mustApply(t, tab, manualBlock("192.0.2.1", forever), t0) })
+	more := client.wait(tab)
+	mustApply(t, tab, manualBlock("192.0.2.1", forever), t0)
+	wantWoken(t, more)
+	client.wantBlockCount(t, tab, 1)
 	beforePause := client.cursor
-	wantBlocksAfter(0, func() { tab.PauseWatch(true) })
+
+	// The pause withdraws the block.
+	more = client.wait(tab)
+	tab.PauseWatch(true)
+	wantWoken(t, more)
+	client.wantBlockCount(t, tab, 0)
 
 	// Neither a block nor a second pause is reported.
 	mustApply(t, tab, manualBlock("192.0.2.2", forever), t0)
 	tab.PauseWatch(true)
-	changes, _, _ := tab.Watch(client.cursor, 10, t0)
+	changes, _, _ := tab.Watch(client.cursor, batchLimit, t0)
 	wantEqual(t, "changes while paused", changes, nil)
 
 	// All blocks are reported afterwards, also to a watcher that missed the pause.
-	wantBlocksAfter(2, func() { tab.PauseWatch(false) })
+	more = client.wait(tab)
+	tab.PauseWatch(false)
+	wantWoken(t, more)
+	client.wantBlockCount(t, tab, 2)
 	wantStartOver(t, tab, beforePause)
 }
