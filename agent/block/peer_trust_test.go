@@ -70,7 +70,7 @@ func TestSuspendAndOriginClearDisablePeerEntries(t *testing.T) {
 	wantDropped(unblockedByMX2, allowedByMX2, blockedByMX3)
 }
 
-// A peer blocks a client on the MX ports. Then, with a clock that is ten minutes fast, it widens the block to all ports.
+// A peer blocks a client on the MX ports. Then, with a clock that is ten minutes fast, it blocks all ports.
 func TestEntriesWithFutureTimestampsAreDeferred(t *testing.T) {
 	client := hostAddr(1)
 	tab, _ := newTable(t)

@@ -142,7 +142,8 @@ func TestAllowOverridesBlocksWithoutCancellingThem(t *testing.T) {
 
 	// An unblock cancels all of the blocks.
 	result = mustApply(t, tab, manualUnblock("203.0.113.0/24", t0.Add(time.Hour)), t0)
-	wantBlocks(t, "Cancelled", result.Cancelled, result.CancelledTotal, "203.0.0.0/16", "203.0.113.7/32", "203.0.113.8/32")
+	wantBlocks(t, "Cancelled", result.Cancelled, result.CancelledTotal,
+		"203.0.0.0/16", "203.0.113.7/32", "203.0.113.8/32")
 	wantBlocks(t, "Overridden", result.Overridden, result.OverriddenTotal)
 	wantBlocks(t, "Remaining", result.Remaining, result.RemainingTotal)
 }

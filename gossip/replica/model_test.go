@@ -89,7 +89,7 @@ func revokes(d, c *block.Entry) bool {
 }
 
 // After a clock was set back, the model cannot tell whether an origin clear with a future timestamp is in effect. It is
-// if it arrived before the clock change, and is deferred if it arrived afterwards. The next two methods give the bounds.
+// if it arrived before the clock change, and is deferred if it arrived afterwards. Two methods give the bounds.
 
 // originClearMayApply reports whether the origin clear c is in effect for some order of arrival.
 func (m *referenceModel) originClearMayApply(c *block.Entry) bool {

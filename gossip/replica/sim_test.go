@@ -650,7 +650,9 @@ func (h *history) heal() {
 	}
 
 	h.run(30 * time.Second)
-	h.fastForwardInSteps(71*time.Minute, 71) // outlasts future timestamps and the hour in which a table distrusts its clock
+
+	// Outlast future timestamps and the hour in which a table distrusts its clock.
+	h.fastForwardInSteps(71*time.Minute, 71)
 	h.run(30 * time.Second)
 }
 
