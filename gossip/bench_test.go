@@ -91,6 +91,7 @@ type fanoutResult struct {
 // measureFanout first sends single messages, waiting up to 3 s for each to arrive, and then a burst.
 func measureFanout(recorder *latencyRecorder, receivers, singles, burst int, send func([]byte)) (r fanoutResult) {
 	for i := range singles {
+		// Each message is its number, padded to the size of a block record.
 		id := fmt.Sprintf("%-*d", blockRecordSize, i)
 		recorder.recordSend(id)
 		send([]byte(id))
@@ -103,6 +104,7 @@ func measureFanout(recorder *latencyRecorder, receivers, singles, burst int, sen
 	r.p50 = recorder.latencies[n/2]
 	r.p99 = recorder.latencies[n*99/100]
 
+	// The messages of the burst have the prefix "b".
 	startedAt := time.Now()
 	for i := range burst {
 		id := fmt.Sprintf("b%-*d", blockRecordSize-1, i)
@@ -182,7 +184,7 @@ func (b broadcast) UniqueBroadcast()                      {}
 
 // startQueueCluster starts a plain memberlist node for each name, and returns the delegate of the first.
 func startQueueCluster(b *testing.B, names []string, recorder *latencyRecorder) (first *queueDelegate) {
-	key, _ := ParseKey(testKey(1))
+	key, _ := ParseKey(clusterKey)
 	var lists []*memberlist.Memberlist
 	for i, name := range names {
 		config := memberlist.DefaultLANConfig()
@@ -227,6 +229,7 @@ func startQueueCluster(b *testing.B, names []string, recorder *latencyRecorder) 
 func BenchmarkFanout(b *testing.B) {
 	for _, nodes := range []int{5, 20} {
 		b.Run(fmt.Sprintf("nodes=%d", nodes), func(b *testing.B) {
+			// Start one cluster for each method.
 			var names []string
 			ours := newLatencyRecorder()
 			theirs := newLatencyRecorder()
@@ -234,8 +237,8 @@ func BenchmarkFanout(b *testing.B) {
 			for i := range nodes {
 				name := fmt.Sprintf("n%d", i)
 				names = append(names, name)
-				members = append(members, startNode(b, name, testKey(1), func(o *Options) {
-					o.tuning = tuning{}
+				members = append(members, startNode(b, name, clusterKey, func(o *Options) {
+					o.tuning = tuning{} // the production intervals
 					o.Handler = func(_ string, m []byte) { ours.recordArrival(name, m) }
 					if i > 0 {
 						o.Peers = []string{members[0].Addr().String()}

@@ -29,6 +29,18 @@ func testKey(n byte) string {
 	return encodeKey(k)
 }
 
+// clusterKey is the key of most test clusters, and replacementKey the one that they rotate to.
+var clusterKey, replacementKey = testKey(1), testKey(50)
+
+// noKey starts a node without encryption.
+const noKey = ""
+
+// noProbes is a probe interval so long that no probe is sent during a test.
+const noProbes = time.Hour
+
+// wireV1 describes a node that supports only version 1 of the replication protocol.
+var wireV1 = Wire{Min: 1, Max: 1}
+
 func writeKeyFile(t testing.TB, keys ...string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "cluster.key")
@@ -75,13 +87,11 @@ func startNode(t testing.TB, name string, key string, configure func(*Options)) 
 		Bind:    nextLoopbackAddr() + ":0",
 		Version: "test",
 		tuning:  fastTuning,
-		Handler: func(p string, m []byte) { n.withLock(func() { n.received[p+": "+string(m)]++ }) },
+		Handler: n.recordMessage,
 		Digest:  func() []byte { return []byte("digest of " + name) },
-		Merge:   func(p string, m []byte) { n.withLock(func() { n.digests[p] = string(m) }) },
-		Join:    func(p string) { n.withLock(func() { n.events = append(n.events, "join "+p) }) },
-		Leave: func(p string, left bool) {
-			n.withLock(func() { n.events = append(n.events, fmt.Sprintf("leave %s %v", p, left)) })
-		},
+		Merge:   n.recordDigest,
+		Join:    func(peer string) { n.recordEvent(peer + " joined") },
+		Leave:   n.recordLeave,
 	}
 
 	if key != "" {
@@ -103,12 +113,38 @@ func startNode(t testing.TB, name string, key string, configure func(*Options)) 
 	return n
 }
 
+// withPeer returns an option for startNode that makes the node join peer.
+func withPeer(peer *testNode) func(*Options) {
+	return func(o *Options) { o.Peers = []string{peer.Addr().String()} }
+}
+
+func (n *testNode) recordMessage(peer string, msg []byte) {
+	n.withLock(func() { n.received[peer+": "+string(msg)]++ })
+}
+
+func (n *testNode) recordDigest(peer string, digest []byte) {
+	n.withLock(func() { n.digests[peer] = string(digest) })
+}
+
+func (n *testNode) recordEvent(event string) {
+	n.withLock(func() { n.events = append(n.events, event) })
+}
+
+func (n *testNode) recordLeave(peer string, graceful bool) {
+	if graceful {
+		n.recordEvent(peer + " left")
+	} else {
+		n.recordEvent(peer + " failed")
+	}
+}
+
 func (n *testNode) withLock(f func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	f()
 }
 
+// receivedCount returns how often the node has received a message, which is given as "sender: text".
 func (n *testNode) receivedCount(what string) (c int) {
 	n.withLock(func() { c = n.received[what] })
 	return c
@@ -119,6 +155,7 @@ func (n *testNode) sawEvent(event string) (ok bool) {
 	return ok
 }
 
+// member returns the node's view of the named member, or the zero value if it lists none.
 func (n *testNode) member(name string) Member {
 	for _, m := range n.Members() {
 		if m.Name == name {
@@ -189,8 +226,8 @@ func (n *testNode) mustStream(peer, msg string) {
 }
 
 func TestMembersExchangeMessagesAndDigests(t *testing.T) {
-	for _, key := range []string{testKey(1), ""} {
-		nodes := startClusterWithProbeInterval(t, time.Hour, key, "a", "b", "c")
+	for _, key := range []string{clusterKey, noKey} {
+		nodes := startClusterWithProbeInterval(t, noProbes, key, "a", "b", "c")
 		a, b := nodes[0], nodes[1]
 
 		checkDatagrams(t, a, b)
@@ -209,7 +246,7 @@ func TestMembersExchangeMessagesAndDigests(t *testing.T) {
 			}
 		}
 
-		checkMemberDetails(t, a, b, key != "")
+		checkMemberDetails(t, a, b, key != noKey)
 	}
 }
 
@@ -242,7 +279,7 @@ func checkStreams(t *testing.T, a, b *testNode) {
 	}
 
 	waitFor(t, "a counts all messages as sent", func() bool { return a.Counters().SentMessages == count+1 })
-	if got := a.Counters().SentBatches; got > 400 {
+	if got := a.Counters().SentBatches; got > 400 { // the number depends on timing, but some must share a batch
 		t.Errorf("%d messages were sent in %d batches, want at most 400", count+1, got)
 	}
 }
@@ -295,7 +332,7 @@ func checkMemberDetails(t *testing.T, a, b *testNode, encrypted bool) {
 // another address.
 func TestLeftAndFailedMembersRejoin(t *testing.T) {
 	t.Parallel()
-	nodes := startCluster(t, testKey(1), "a", "b", "c")
+	nodes := startCluster(t, clusterKey, "a", "b", "c")
 	a, b, c := nodes[0], nodes[1], nodes[2]
 
 	// b leaves gracefully.
@@ -304,38 +341,41 @@ func TestLeftAndFailedMembersRejoin(t *testing.T) {
 	}
 	b.Close()
 	waitFor(t, "a sees that b left", func() bool { return a.member("b").State == Left })
-	waitFor(t, "c sees that b left", func() bool { return c.member("b").State == Left && c.sawEvent("leave b true") })
+	waitFor(t, "c sees that b left", func() bool { return c.member("b").State == Left && c.sawEvent("b left") })
 
 	// c fails.
 	at := c.Addr().String()
 	c.Close()
 	waitFor(t, "a sees that c failed", func() bool {
-		return a.member("c").State == Failed && a.sawEvent("leave c false")
+		return a.member("c").State == Failed && a.sawEvent("c failed")
 	})
 	waitFor(t, "memberlist forgets c", func() bool { return a.memberlist.NumMembers() == 1 })
-	if a.Send("c", []byte("x")) || a.Stream("c", []byte("x")) {
-		t.Error("a accepted a message for the failed member c, want it rejected")
+	if a.Send("c", []byte("x")) {
+		t.Error("Send to the failed member c = true, want false")
+	}
+	if a.Stream("c", []byte("x")) {
+		t.Error("Stream to the failed member c = true, want false")
 	}
 
 	// c restarts without configured peers, so a must contact it.
-	c = startNode(t, "c", testKey(1), func(o *Options) { o.Bind = at })
+	c = startNode(t, "c", clusterKey, func(o *Options) { o.Bind = at })
 	waitForMembership(t, a, c)
 
 	// b restarts at another address.
-	b = startNode(t, "b", testKey(1), func(o *Options) { o.Peers = []string{at} })
+	b = startNode(t, "b", clusterKey, func(o *Options) { o.Peers = []string{at} })
 	waitForMembership(t, a, b, c)
 	waitFor(t, "a has b's new address", func() bool { return a.member("b").Addr == b.Addr().String() })
 }
 
 func TestFailedMemberRejoinsAtNewAddress(t *testing.T) {
 	t.Parallel()
-	nodes := startCluster(t, testKey(1), "a", "b")
+	nodes := startCluster(t, clusterKey, "a", "b")
 	a := nodes[0]
 
 	nodes[1].Close()
 	waitFor(t, "b is marked as failed", func() bool { return a.member("b").State == Failed })
 
-	b := startNode(t, "b", testKey(1), func(o *Options) { o.Peers = []string{a.Addr().String()} })
+	b := startNode(t, "b", clusterKey, withPeer(a))
 	waitForMembership(t, a, b)
 
 	if got := a.member("b").Addr; got != b.Addr().String() {
@@ -351,7 +391,7 @@ func TestClusterRecoversWhenAllSeedsRestart(t *testing.T) {
 	t.Parallel()
 	seeds := []string{nextLoopbackAddr() + ":7946", nextLoopbackAddr() + ":7946"}
 	start := func(name, at string) *testNode {
-		return startNode(t, name, testKey(1), func(o *Options) {
+		return startNode(t, name, clusterKey, func(o *Options) {
 			o.Bind = at
 			o.Peers = seeds
 			o.tuning = tuning{pushPullInterval: time.Hour}
@@ -375,44 +415,62 @@ func TestClusterRecoversWhenAllSeedsRestart(t *testing.T) {
 	waitForMembership(t, nodes...)
 	for _, n := range nodes[2:] {
 		for i := range seeds {
-			waitFor(t, n.Name()+" knows the new session", func() bool {
-				n.members.mu.Lock()
-				defer n.members.mu.Unlock()
-				return n.members.members[nodes[i].Name()].meta.session == nodes[i].session
+			seed := nodes[i]
+			waitFor(t, n.Name()+" knows the new session of "+seed.Name(), func() bool {
+				return n.sessionOf(seed.Name()) == seed.session
 			})
 		}
+	}
+}
+
+// sessionOf returns the ID of the run of a member that this node knows.
+func (n *testNode) sessionOf(name string) sessionID {
+	n.members.mu.Lock()
+	defer n.members.mu.Unlock()
+	return n.members.members[name].meta.session
+}
+
+// nodeInSession returns a member as memberlist reports it. Each run of a member has its own session ID.
+func nodeInSession(name string, session sessionID) *memberlist.Node {
+	meta := nodeMeta{session: session, wireVersions: wireV1}
+	return &memberlist.Node{Name: name, Addr: []byte{192, 0, 2, 7}, Port: DefaultPort, Meta: meta.appendTo(nil)}
+}
+
+// wantMembersToContact checks how many members are due to be contacted, regardless of the rate limit. They then count
+// as contacted.
+func wantMembersToContact(t *testing.T, table *memberTable, when string, want int) {
+	t.Helper()
+	if got := len(table.takeUnsyncedMembers(0)); got != want {
+		t.Errorf("%s: %d members are to be contacted, want %d", when, got, want)
 	}
 }
 
 // A member that reports a new session in every ping acknowledgement is contacted only once per interval. A non-member
 // is never contacted.
 func TestRejoinOfRestartedMemberIsRateLimited(t *testing.T) {
-	table := newMemberTable("self", Wire{1, 1}, time.Now)
-	liar := memberlist.Node{
-		Name: "liar",
-		Addr: []byte{192, 0, 2, 7},
-		Port: 7946,
-		Meta: nodeMeta{session: sessionID{1}, wireVersions: Wire{1, 1}}.appendTo(nil),
-	}
-	table.update(&liar, Alive)
+	table := newMemberTable("self", wireV1, time.Now)
+	table.update(nodeInSession("liar", sessionID{1}), Alive)
 
 	for _, tt := range []struct {
 		name    string
 		session sessionID
 	}{
-		{"liar", sessionID{1}},
-		{"liar", sessionID{}},
+		{"liar", sessionID{1}}, // the known session
+		{"liar", sessionID{}},  // no session
 		{"nobody", sessionID{2}},
 		{"self", sessionID{2}},
 	} {
-		if table.recordAckSession(tt.name, tt.session) {
+		if restarted := table.recordAckSession(tt.name, tt.session); restarted {
 			t.Errorf("recordAckSession(%s, %v) reported a restart, want none", tt.name, tt.session)
 		}
 	}
 
+	// The member claims a thousand restarts within the interval of an hour.
+	var session sessionID
 	calls := 0
 	for i := range 1000 {
-		if !table.recordAckSession("liar", sessionID{2, byte(i), byte(i >> 8)}) {
+		session = sessionID{2, byte(i), byte(i >> 8)}
+		if restarted := table.recordAckSession("liar", session); !restarted {
 			t.Fatalf("recordAckSession with new session %d reported no restart, want one", i)
 		}
 		calls += len(table.takeUnsyncedMembers(time.Hour))
@@ -420,53 +478,35 @@ func TestRejoinOfRestartedMemberIsRateLimited(t *testing.T) {
 	if calls != 1 {
 		t.Errorf("%d join attempts, want 1", calls)
 	}
+	wantMembersToContact(t, table, "after the interval", 1)
 
-	if n := len(table.takeUnsyncedMembers(0)); n != 1 {
-		t.Errorf("%d join attempts after the interval, want 1", n)
-	}
-
-	liar.Meta = nodeMeta{session: sessionID{2, 231, 3}, wireVersions: Wire{1, 1}}.appendTo(nil)
-	table.update(&liar, Alive)
-	table.update(&liar, Failed)
-	if list := table.takeUnsyncedMembers(0); len(list) != 0 {
-		t.Errorf("a member that announced its session and then failed is contacted: got %v, want none", list)
-	}
+	// It announces its last session, and then fails.
+	table.update(nodeInSession("liar", session), Alive)
+	table.update(nodeInSession("liar", session), Failed)
+	wantMembersToContact(t, table, "after the failure", 0)
 }
 
 // A restarted member that refutes a suspicion announces its new session before it acknowledges a ping. It still knows
 // only its configured peers, so it must be contacted.
 func TestMemberWithNewSessionIsContactedOnce(t *testing.T) {
-	table := newMemberTable("self", Wire{1, 1}, time.Now)
-	put := func(name string, s sessionID, state State) {
-		table.update(&memberlist.Node{
-			Name: name,
-			Addr: []byte{192, 0, 2, 7},
-			Port: 7946,
-			Meta: nodeMeta{session: s, wireVersions: Wire{1, 1}}.appendTo(nil),
-		}, state)
-	}
-	wantCalls := func(when string, want int) {
-		t.Helper()
-		if got := len(table.takeUnsyncedMembers(0)); got != want {
-			t.Errorf("%s: %d join attempts, want %d", when, got, want)
-		}
-	}
+	table := newMemberTable("self", wireV1, time.Now)
+	first, second, third := sessionID{1}, sessionID{2}, sessionID{3}
 
-	put("peer", sessionID{1}, Alive)
-	put("peer", sessionID{1}, Alive)
-	put("self", sessionID{1}, Alive)
-	put("self", sessionID{2}, Alive)
-	wantCalls("without a restart", 0)
+	table.update(nodeInSession("peer", first), Alive)
+	table.update(nodeInSession("peer", first), Alive)
+	table.update(nodeInSession("self", first), Alive)
+	table.update(nodeInSession("self", second), Alive)
+	wantMembersToContact(t, table, "without a restart", 0)
 
-	put("peer", sessionID{2}, Alive)
-	put("peer", sessionID{2}, Alive)
-	table.recordAckSession("peer", sessionID{2})
-	wantCalls("after a restart", 1)
-	wantCalls("after the call", 0)
+	table.update(nodeInSession("peer", second), Alive)
+	table.update(nodeInSession("peer", second), Alive)
+	table.recordAckSession("peer", second)
+	wantMembersToContact(t, table, "after a restart", 1)
+	wantMembersToContact(t, table, "after the contact", 0)
 
-	put("peer", sessionID{3}, Alive)
-	put("peer", sessionID{3}, Failed)
-	wantCalls("after a failure", 0)
+	table.update(nodeInSession("peer", third), Alive)
+	table.update(nodeInSession("peer", third), Failed)
+	wantMembersToContact(t, table, "after a failure", 0)
 }
 
 // Host names of peers are resolved repeatedly, and a node does not contact its own name.
@@ -487,7 +527,7 @@ func TestPeerHostNamesAreResolvedRepeatedly(t *testing.T) {
 	hostB := nextLoopbackAddr()
 	// Both nodes listen on the same port, as in production. Node a chooses it.
 	start := func(name, host, port string) *testNode {
-		return startNode(t, name, testKey(1), func(o *Options) {
+		return startNode(t, name, clusterKey, func(o *Options) {
 			o.Bind = host + ":" + port
 			o.tuning.lookupHost = lookup
 			o.Peers = []string{"mx1.example.org", "mx2.example.org"}
@@ -526,68 +566,76 @@ func TestPeerHostNamesAreResolvedRepeatedly(t *testing.T) {
 	mu.Unlock()
 
 	// The new b has no configured peers.
-	b = startNode(t, "b", testKey(1), func(o *Options) { o.Bind = fmt.Sprintf("%s:%d", hostB, a.Addr().Port()) })
+	b = startNode(t, "b", clusterKey, func(o *Options) { o.Bind = fmt.Sprintf("%s:%d", hostB, a.Addr().Port()) })
 	waitForMembership(t, a, b)
 }
 
 // A node with a wrong key or label can neither send to the cluster nor receive from it, whichever side connects.
 func TestNodeWithWrongKeyCannotJoin(t *testing.T) {
 	t.Parallel()
-	var answered atomic.Uint64
 	for _, tt := range []struct {
-		name, key string
-		configure func(*Options)
+		name, key, label string
+		wantProblem      string // part of what the node reports about a member; any text if empty
 	}{
-		{"other", testKey(99), nil},
-		{"none", "", nil},
-		{"label", testKey(1), func(o *Options) { o.Label = "another" }},
+		{name: "another key", key: testKey(99), wantProblem: "closed the connection"},
+		{name: "no key", key: noKey},
+		{name: "another label", key: clusterKey, label: "another", wantProblem: "closed the connection"},
 	} {
-		nodes := startCluster(t, testKey(1), "a", "b")
-		a, b := nodes[0], nodes[1]
-		wrong := startNode(t, "wrong", tt.key, func(o *Options) {
-			o.Peers = []string{a.Addr().String(), b.Addr().String()}
-			if tt.configure != nil {
-				tt.configure(o)
-			}
-			o.tuning.onPacket = func([]byte) { answered.Add(1) }
-		})
+		t.Run(tt.name, func(t *testing.T) {
+			nodes := startCluster(t, clusterKey, "a", "b")
+			a, b := nodes[0], nodes[1]
+			var packetsReceived atomic.Uint64
+			wrong := startNode(t, "wrong", tt.key, func(o *Options) {
+				o.Peers = []string{a.Addr().String(), b.Addr().String()}
+				o.Label = tt.label
+				o.tuning.onPacket = func([]byte) { packetsReceived.Add(1) }
+			})
 
-		// A member also tries to contact the misconfigured node.
-		third := startNode(t, "third", testKey(1), func(o *Options) {
-			o.Peers = []string{a.Addr().String(), wrong.Addr().String()}
-		})
-		waitForMembership(t, a, b, third)
+			// A member also tries to contact the misconfigured node.
+			third := startNode(t, "third", clusterKey, func(o *Options) {
+				o.Peers = []string{a.Addr().String(), wrong.Addr().String()}
+			})
+			waitForMembership(t, a, b, third)
 
-		before := a.Counters().Refused
-		waitFor(t, tt.name+": a rejects the node", func() bool { return a.Counters().Refused > before+2 })
-		waitFor(t, tt.name+": the node sees that it is rejected", func() bool {
-			problem := wrong.member(a.Addr().String()).Problem
-			if tt.key == "" {
-				return problem != ""
-			}
-			return strings.Contains(problem, "closed the connection")
-		})
-		waitFor(t, tt.name+": third cannot reach it", func() bool {
-			return third.member(wrong.Addr().String()).Problem != ""
-		})
+			// Both sides notice the problem.
+			before := a.Counters().Refused
+			waitFor(t, "a has rejected three more attempts", func() bool { return a.Counters().Refused >= before+3 })
+			waitFor(t, "the node sees that it is rejected", func() bool {
+				problem := wrong.member(a.Addr().String()).Problem
+				return problem != "" && strings.Contains(problem, tt.wantProblem)
+			})
+			waitFor(t, "third cannot reach it", func() bool {
+				return third.member(wrong.Addr().String()).Problem != ""
+			})
 
-		if n := answered.Load(); n != 0 {
-			t.Errorf("%s: the node received %d packets, want 0", tt.name, n)
-		}
-		if peers := wrong.Peers(); len(peers) != 0 {
-			t.Errorf("%s: the node has the peers %v, want none", tt.name, peers)
-		}
-		if got := wrong.Counters(); got.Packets+got.Streams > 0 {
-			t.Errorf("%s: the node accepted %d packets and %d streams, want none", tt.name, got.Packets, got.Streams)
-		}
-		for _, n := range []*testNode{a, b, third} {
-			if m := n.member("wrong"); m.Name != "" {
-				t.Errorf("%s: %s lists %+v, want no such member", tt.name, n.Name(), m)
+			// Nothing has passed in either direction.
+			if n := packetsReceived.Load(); n != 0 {
+				t.Errorf("the node received %d packets, want 0", n)
 			}
-		}
-		if len(wrong.digests)+len(wrong.received) > 0 {
-			t.Errorf("%s: the node received digests %v and messages %v, want none", tt.name, wrong.digests, wrong.received)
-		}
+			wantNoInput(t, wrong)
+			for _, n := range []*testNode{a, b, third} {
+				if m := n.member("wrong"); m.Name != "" {
+					t.Errorf("%s lists %+v, want no such member", n.Name(), m)
+				}
+			}
+		})
+	}
+}
+
+// wantNoInput checks that a node has no peers and has accepted nothing.
+func wantNoInput(t *testing.T, n *testNode) {
+	t.Helper()
+	if peers := n.Peers(); len(peers) != 0 {
+		t.Errorf("%s has the peers %v, want none", n.Name(), peers)
+	}
+	if got := n.Counters(); got.Packets+got.Streams > 0 {
+		t.Errorf("%s accepted %d packets and %d streams, want none", n.Name(), got.Packets, got.Streams)
+	}
+	if len(n.digests) > 0 {
+		t.Errorf("%s received the digests %v, want none", n.Name(), n.digests)
+	}
+	if len(n.received) > 0 {
+		t.Errorf("%s received the messages %v, want none", n.Name(), n.received)
 	}
 }
 
@@ -595,10 +643,10 @@ func TestNodeWithWrongKeyCannotJoin(t *testing.T) {
 func TestClockOffsetIsMeasured(t *testing.T) {
 	t.Parallel()
 	const off = 45 * time.Second
-	a := startNode(t, "a", testKey(1), func(o *Options) { o.tuning.probeInterval = time.Second })
+	a := startNode(t, "a", clusterKey, func(o *Options) { o.tuning.probeInterval = time.Second })
 	nodes := []*testNode{a}
 	for _, name := range []string{"b", "c", "wrong"} {
-		nodes = append(nodes, startNode(t, name, testKey(1), func(o *Options) {
+		nodes = append(nodes, startNode(t, name, clusterKey, func(o *Options) {
 			o.Peers = []string{a.Addr().String()}
 			o.tuning.probeInterval = time.Second // clocks are compared only by probes that are acknowledged in time
 			if name == "wrong" {
@@ -615,24 +663,25 @@ func TestClockOffsetIsMeasured(t *testing.T) {
 		if m.ClockOffset == nil || m.RTT == nil {
 			return false
 		}
-		return near(time.Duration(*m.ClockOffset*1e9), off) && *m.RTT >= 0
+		offset := time.Duration(*m.ClockOffset * float64(time.Second))
+		return near(offset, off) && *m.RTT >= 0
 	})
 	waitFor(t, "the node with the wrong clock sees that it is ahead", func() bool {
-		d, n := nodes[3].ClockOffset()
-		return n == 3 && near(d, off)
+		offset, peersCompared := nodes[3].ClockOffset()
+		return peersCompared == 3 && near(offset, off)
 	})
 	waitFor(t, "a's clock agrees with the median", func() bool {
-		d, n := a.ClockOffset()
-		return n == 3 && near(d, 0)
+		offset, peersCompared := a.ClockOffset()
+		return peersCompared == 3 && near(offset, 0)
 	})
 }
 
 // Nodes without a common protocol version list each other as members but exchange no messages.
 func TestWireVersionNegotiation(t *testing.T) {
 	t.Parallel()
-	a := startNode(t, "a", testKey(1), func(o *Options) { o.Wire = Wire{1, 2} })
+	a := startNode(t, "a", clusterKey, func(o *Options) { o.Wire = Wire{1, 2} })
 	start := func(name string, wire Wire) *testNode {
-		return startNode(t, name, testKey(1), func(o *Options) {
+		return startNode(t, name, clusterKey, func(o *Options) {
 			o.Wire = wire
 			o.Peers = []string{a.Addr().String()}
 		})
@@ -647,7 +696,14 @@ func TestWireVersionNegotiation(t *testing.T) {
 		n    *testNode
 		peer string
 		want uint32
-	}{{a, "b", 2}, {b, "a", 2}, {b, "c", 3}, {c, "b", 3}, {a, "c", 0}, {c, "a", 0}} {
+	}{
+		{a, "b", 2},
+		{b, "a", 2},
+		{b, "c", 3},
+		{c, "b", 3},
+		{a, "c", 0}, // no common version
+		{c, "a", 0},
+	} {
 		if got := tt.n.WireVersion(tt.peer); got != tt.want {
 			t.Errorf("%s uses version %d with %s, want %d", tt.n.Name(), got, tt.peer, tt.want)
 		}
@@ -656,8 +712,11 @@ func TestWireVersionNegotiation(t *testing.T) {
 	if m := a.member("c"); m.State != Incompatible || m.Problem == "" {
 		t.Errorf("a lists c as %q with the problem %q, want %q with a problem", m.State, m.Problem, Incompatible)
 	}
-	if a.Send("c", []byte("x")) || slices.Contains(a.Peers(), "c") {
-		t.Error("a treats the incompatible node c as a peer")
+	if a.Send("c", []byte("x")) {
+		t.Error("Send to the incompatible node c = true, want false")
+	}
+	if peers := a.Peers(); slices.Contains(peers, "c") {
+		t.Errorf("a has the peers %v, want c left out", peers)
 	}
 
 	// A message from an incompatible node is not passed to the handler.
@@ -675,9 +734,9 @@ func TestWireVersionNegotiation(t *testing.T) {
 
 func TestDuplicateNodeNameIsReported(t *testing.T) {
 	t.Parallel()
-	nodes := startCluster(t, testKey(1), "a", "b")
+	nodes := startCluster(t, clusterKey, "a", "b")
 
-	twin := startNode(t, "b", testKey(1), func(o *Options) { o.Peers = []string{nodes[0].Addr().String()} })
+	twin := startNode(t, "b", clusterKey, withPeer(nodes[0]))
 	waitFor(t, "a reports the name conflict", func() bool {
 		m := nodes[0].member("b")
 		return strings.Contains(m.Problem, "same name") && strings.Contains(m.Problem, twin.Addr().String())
@@ -690,12 +749,12 @@ func TestDuplicateNodeNameIsReported(t *testing.T) {
 }
 
 func TestOpenRejectsInvalidOptions(t *testing.T) {
-	loose := writeKeyFile(t, testKey(1))
+	loose := writeKeyFile(t, clusterKey)
 	if err := os.Chmod(loose, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	used := startNode(t, "used", testKey(1), nil)
-	good := writeKeyFile(t, testKey(1))
+	used := startNode(t, "used", clusterKey, nil)
+	good := writeKeyFile(t, clusterKey)
 
 	for _, tt := range []struct {
 		wantErr string
@@ -737,7 +796,7 @@ func TestOpenRejectsInvalidOptions(t *testing.T) {
 // Close is called twice while messages are being sent, and Leave is called afterwards.
 func TestCloseIsIdempotentUnderTraffic(t *testing.T) {
 	t.Parallel()
-	nodes := startCluster(t, testKey(1), "a", "b")
+	nodes := startCluster(t, clusterKey, "a", "b")
 	a, b := nodes[0], nodes[1]
 
 	stop := make(chan struct{})

@@ -11,14 +11,18 @@ import (
 
 func TestEnvelopeEncodingIsStable(t *testing.T) {
 	b := append(appendEnvelope(nil, kindMessage, "mx1"), "hi"...)
-	const golden = "01" + "01" + "03" + "6d7831" + "6869"
+	const golden = "01" + // version
+		"01" + // kind
+		"03" + "6d7831" + // the sender's name, "mx1"
+		"6869" // the payload, "hi"
 	if got := hex.EncodeToString(b); got != golden {
 		t.Errorf("encoded envelope = %s, want %s", got, golden)
 	}
+}
 
-	// A batch is split into the messages that were appended.
+func TestBatchIsSplitIntoItsMessages(t *testing.T) {
 	want := [][]byte{[]byte("one"), bytes.Repeat([]byte("x"), 200)}
-	b = appendEnvelope(nil, kindBatch, "mx1")
+	b := appendEnvelope(nil, kindBatch, "mx1")
 	for _, msg := range want {
 		b = appendToBatch(b, msg)
 	}
@@ -37,11 +41,14 @@ func TestEnvelopeEncodingIsStable(t *testing.T) {
 		t.Fatalf("splitBatch mismatch (-want +got):\n%s", diff)
 	}
 
+	// The messages share a buffer, but appending to one must not reach the next.
 	_ = append(got[0], "overwrites the next?"...)
 	if got[1][0] != 'x' {
 		t.Error("appending to one message of a batch overwrote the next")
 	}
+}
 
+func TestInvalidEnvelopesAreRejected(t *testing.T) {
 	for name, invalid := range map[string]string{
 		"empty":               "",
 		"unknown version":     "\x02\x01\x01a",
@@ -54,6 +61,10 @@ func TestEnvelopeEncodingIsStable(t *testing.T) {
 			t.Errorf("%s: parseEnvelope = %+v, want an error", name, env)
 		}
 	}
+}
+
+// In a batch, each message follows its length as a varint.
+func TestInvalidBatchesAreRejected(t *testing.T) {
 	for name, invalid := range map[string]string{
 		"truncated":           "\x05abc",
 		"zero length":         "\x00",
@@ -78,7 +89,8 @@ func FuzzEnvelope(f *testing.F) {
 		if !validName(env.from) {
 			t.Fatalf("parseEnvelope accepted the invalid name %q", env.from)
 		}
-		if encoded := append(appendEnvelope(nil, env.kind, env.from), env.payload...); !bytes.Equal(encoded, b) {
+		encoded := append(appendEnvelope(nil, env.kind, env.from), env.payload...)
+		if !bytes.Equal(encoded, b) {
 			t.Fatalf("the parsed envelope is encoded as %x, want %x", encoded, b)
 		}
 
@@ -90,8 +102,11 @@ func FuzzEnvelope(f *testing.F) {
 		for _, m := range list {
 			total += len(m)
 		}
-		if total > len(b) || len(list) > maxBatchMessages {
-			t.Fatalf("splitBatch returned %d messages of %d bytes, want at most %d and %d", len(list), total, maxBatchMessages, len(b))
+		if total > len(b) {
+			t.Fatalf("splitBatch returned %d bytes, want at most the %d of the input", total, len(b))
+		}
+		if len(list) > maxBatchMessages {
+			t.Fatalf("splitBatch returned %d messages, want at most %d", len(list), maxBatchMessages)
 		}
 	})
 }

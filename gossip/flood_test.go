@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"encoding/binary"
 	"fmt"
 	"net"
 	"net/netip"
@@ -22,27 +23,8 @@ func JoinOnce(c *Cluster, peer netip.AddrPort) error { return c.rejoiner.join("p
 // returns once all of them have connected.
 func FloodConnections(t testing.TB, n int, dial func(i int) (net.Conn, error)) {
 	t.Helper()
-	header := withLabel(defaultLabel, []byte{typeEncrypt, 0, 0, 16, 0})
-	conns := make([]net.Conn, n)
-	round := func() error {
-		for i, c := range conns {
-			if c != nil {
-				if _, err := c.Write([]byte{0}); err == nil {
-					continue
-				}
-				c.Close()
-			}
-
-			c, err := dial(i)
-			if err != nil {
-				return fmt.Errorf("connection %d: %w", i, err)
-			}
-			conns[i] = c
-			_, _ = c.Write(header) // the node may already have closed the connection
-		}
-		return nil
-	}
-	if err := round(); err != nil {
+	flood := &connectionFlood{conns: make([]net.Conn, n), dial: dial}
+	if err := flood.refresh(); err != nil {
 		t.Fatal(err)
 	}
 
@@ -56,7 +38,7 @@ func FloodConnections(t testing.TB, n int, dial func(i int) (net.Conn, error)) {
 				return
 			case <-time.After(5 * time.Millisecond): // leave CPU time for the nodes under test
 			}
-			if err := round(); err != nil {
+			if err := flood.refresh(); err != nil {
 				done <- err
 				return
 			}
@@ -68,10 +50,44 @@ func FloodConnections(t testing.TB, n int, dial func(i int) (net.Conn, error)) {
 		if err := <-done; err != nil {
 			t.Errorf("connection flood: %v", err)
 		}
-		for _, c := range conns {
+		for _, c := range flood.conns {
 			c.Close()
 		}
 	})
+}
+
+type connectionFlood struct {
+	conns []net.Conn // nil before the first connect
+	dial  func(i int) (net.Conn, error)
+}
+
+// refresh sends one byte on each open connection, and reopens the others.
+func (f *connectionFlood) refresh() error {
+	const announcedLength = 4096
+	header := binary.BigEndian.AppendUint32([]byte{typeEncrypt}, announcedLength)
+	header = withLabel(defaultLabel, header)
+
+	for i, conn := range f.conns {
+		if conn != nil {
+			if _, err := conn.Write([]byte{0}); err == nil {
+				continue
+			}
+			conn.Close()
+		}
+
+		conn, err := f.dial(i)
+		if err != nil {
+			return fmt.Errorf("connection %d: %w", i, err)
+		}
+		f.conns[i] = conn
+		_, _ = conn.Write(header) // the node may already have closed the connection
+	}
+	return nil
+}
+
+// floodSource returns a different loopback address for each i, with 100 addresses in each /24.
+func floodSource(i int) netip.Addr {
+	return netip.AddrFrom4([4]byte{127, 99, byte(i / 100), byte(1 + i%100)})
 }
 
 // dialFrom opens a TCP connection from the local address a.
@@ -82,13 +98,11 @@ func dialFrom(a netip.Addr, to netip.AddrPort) (net.Conn, error) {
 
 // Hundreds of unauthenticated connections from as many addresses lock out neither existing nor new members.
 func TestConnectionFloodDoesNotLockOutMembers(t *testing.T) {
-	nodes := startCluster(t, testKey(1), "a", "b")
+	nodes := startCluster(t, clusterKey, "a", "b")
 	a, b := nodes[0], nodes[1]
-	FloodConnections(t, 300, func(i int) (net.Conn, error) {
-		return dialFrom(netip.AddrFrom4([4]byte{127, 99, byte(i / 100), byte(1 + i%100)}), a.Addr())
-	})
+	FloodConnections(t, 300, func(i int) (net.Conn, error) { return dialFrom(floodSource(i), a.Addr()) })
 
-	c := startNode(t, "c", testKey(1), nil)
+	c := startNode(t, "c", clusterKey, nil)
 	if err := JoinOnce(c.Cluster, a.Addr()); err != nil {
 		t.Fatalf("join during the flood: %v, want success at the first attempt", err)
 	}
@@ -105,7 +119,7 @@ func TestConnectionFloodDoesNotLockOutMembers(t *testing.T) {
 // Attackers that share a member's address, for example behind a NAT, occupy the member slots. The member must still get
 // through.
 func TestMemberSurvivesFloodFromItsOwnAddress(t *testing.T) {
-	nodes := startCluster(t, testKey(1), "a", "b")
+	nodes := startCluster(t, clusterKey, "a", "b")
 	a, b := nodes[0], nodes[1]
 
 	FloodConnections(t, 150, func(int) (net.Conn, error) { return dialFrom(b.Addr().Addr(), a.Addr()) })
@@ -118,9 +132,10 @@ func TestMemberSurvivesFloodFromItsOwnAddress(t *testing.T) {
 
 // If a stream is closed unread because no slot is free, the sender notices and retries.
 func TestStreamIsRetriedWhenPeerHasNoFreeSlot(t *testing.T) {
-	nodes := startCluster(t, testKey(1), "a", "b")
+	nodes := startCluster(t, clusterKey, "a", "b")
 	a, b := nodes[0], nodes[1]
 
+	// Occupy all slots of a.
 	var held []*door.Slot
 	capacities := map[*door.Limiter]int{
 		a.transport.memberSlots:    maxMemberStreams,
@@ -140,6 +155,7 @@ func TestStreamIsRetriedWhenPeerHasNoFreeSlot(t *testing.T) {
 	b.mustStream("a", "hello")
 	waitFor(t, "the stream is denied a slot", func() bool { return a.Counters().Busy > busy })
 
+	// Once there is room, the retry succeeds.
 	for _, slot := range held {
 		slot.Release()
 	}
@@ -175,7 +191,7 @@ func expectStreamsDelivered(t *testing.T, from, to *testNode) {
 
 // Connections that send nothing, or an incomplete header, time out and release their slots.
 func TestIdleConnectionsReleaseTheirSlots(t *testing.T) {
-	a := startNode(t, "a", testKey(1), nil)
+	a := startNode(t, "a", clusterKey, nil)
 
 	var open []net.Conn
 	defer func() {
@@ -184,8 +200,10 @@ func TestIdleConnectionsReleaseTheirSlots(t *testing.T) {
 		}
 	}()
 
-	for i := range 100 {
-		c, err := dialFrom(netip.AddrFrom4([4]byte{127, 99, 0, byte(1 + i/3)}), a.Addr())
+	// Each connection sends only the first byte of a header.
+	const connections, connectionsPerHost = 100, 3
+	for i := range connections {
+		c, err := dialFrom(floodSource(i/connectionsPerHost), a.Addr())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -197,7 +215,7 @@ func TestIdleConnectionsReleaseTheirSlots(t *testing.T) {
 	// machine, the first ones time out before the last ones connect.
 	waitFor(t, "all connections are closed", func() bool {
 		c := a.Counters()
-		return c.Busy+c.Refused == 100
+		return c.Busy+c.Refused == connections
 	})
 	if c := a.Counters(); c.Refused < maxNonMemberStreams {
 		t.Errorf("%d connections timed out, want at least %d", c.Refused, maxNonMemberStreams)
@@ -215,7 +233,7 @@ func TestIdleConnectionsReleaseTheirSlots(t *testing.T) {
 func TestMembershipSurvivesUDPFlood(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	const probe = time.Second // the production default
-	nodes := startClusterWithProbeInterval(t, probe, testKey(1), "a", "b")
+	nodes := startClusterWithProbeInterval(t, probe, clusterKey, "a", "b")
 	a, b := nodes[0], nodes[1]
 
 	// Flood a until the test ends.
@@ -260,7 +278,7 @@ func TestMembershipSurvivesUDPFlood(t *testing.T) {
 	}
 
 	for _, n := range []*testNode{a, b} {
-		if slices.ContainsFunc([]string{"leave a false", "leave b false"}, n.sawEvent) {
+		if slices.ContainsFunc([]string{"a failed", "b failed"}, n.sawEvent) {
 			t.Errorf("%s declared a member failed, want both to stay alive", n.Name())
 		}
 	}

@@ -11,7 +11,7 @@ import (
 
 // Valid packets and streams pass, and a single defect in any layer causes a rejection.
 func TestFrameValidation(t *testing.T) {
-	key, _ := ParseKey(testKey(1))
+	key, _ := ParseKey(clusterKey)
 	c := &frameCodec{label: defaultLabel}
 	if err := c.setKeys([][]byte{key}); err != nil {
 		t.Fatal(err)
@@ -24,6 +24,7 @@ func TestFrameValidation(t *testing.T) {
 // plainMessage returns an unencrypted memberlist message.
 func plainMessage(msgType byte, body string) []byte { return append([]byte{msgType}, body...) }
 
+// compound returns a memberlist message that contains several others.
 func compound(parts ...[]byte) []byte {
 	b := []byte{typeCompound, byte(len(parts))}
 	for _, p := range parts {
@@ -32,17 +33,23 @@ func compound(parts ...[]byte) []byte {
 	return append(b, bytes.Join(parts, nil)...)
 }
 
-// seqNoMap is the msgpack body of a ping or an acknowledgement.
+// seqNoMap is the msgpack body of a ping or an acknowledgement: a map with the field SeqNo = 1.
 const seqNoMap = "\x81\xa5SeqNo\x01"
 
+// memberlist supports compressed messages and an older encryption version with padding. This package rejects both.
+const typeCompressed, oldEncryptionVersion = 9, 0
+
+// paddedPlaintext is two AES blocks with valid padding for oldEncryptionVersion.
+var paddedPlaintext = bytes.Repeat([]byte{16}, 32)
+
 func checkPacketValidation(t *testing.T, c *frameCodec) {
-	encrypt := func(plain []byte) []byte { return encryptedPacket(testKey(1), encryptionVersion, plain) }
+	encrypt := func(plain []byte) []byte { return encryptedPacket(clusterKey, encryptionVersion, plain) }
 	user := []byte{typeUser, 1, 2, 3}
 	ping := plainMessage(typePing, seqNoMap)
-	compressed := []byte{9, 0}
-	hugeMeta := plainMessage(typeAlive, "\x81\xa4Meta\xc6\x7f\xff\xff\xff")
+	compressed := []byte{typeCompressed, 0}
+	hugeMeta := plainMessage(typeAlive, "\x81\xa4Meta\xc6\x7f\xff\xff\xff") // the field Meta claims to have 2 GiB
 	good := encrypt(ping)
-	unlabelled := good[2+len(defaultLabel):]
+	unlabelled := bytes.TrimPrefix(good, withLabel(defaultLabel, nil))
 
 	for _, tt := range []struct {
 		name   string
@@ -59,11 +66,11 @@ func checkPacketValidation(t *testing.T, c *frameCodec) {
 		{"another label", withLabel("other", unlabelled), errWrongLabel},
 		{"another label of the same length", withLabel("mxshielD", unlabelled), errWrongLabel},
 
-		{"another key", encryptedPacket(testKey(2), 1, ping), errDecrypt},
+		{"another key", encryptedPacket(testKey(2), encryptionVersion, ping), errDecrypt},
 		{"not encrypted", withLabel(defaultLabel, ping), errDecrypt},
 		{"truncated", good[:len(good)-1], errDecrypt},
 		{"empty", encrypt(nil), errDecrypt},
-		{"old version", encryptedPacket(testKey(1), 0, bytes.Repeat([]byte{16}, 32)), errDecrypt},
+		{"old version", encryptedPacket(clusterKey, oldEncryptionVersion, paddedPlaintext), errDecrypt},
 		{"too long", encrypt(slices.Concat(user, make([]byte, maxUDPPayload))), errTooLong},
 
 		{"compressed", encrypt(compressed), errMalformed},
@@ -87,7 +94,7 @@ func checkPacketValidation(t *testing.T, c *frameCodec) {
 func checkStreamValidation(t *testing.T, c *frameCodec) {
 	const request, response = true, false
 	encrypt := func(msgType byte, body string) []byte {
-		return encryptedStream(testKey(1), encryptionVersion, plainMessage(msgType, body))
+		return encryptedStream(clusterKey, encryptionVersion, plainMessage(msgType, body))
 	}
 	// The numbers in the header of a push/pull are given in msgpack.
 	pushPull := func(nodes, stateLen, rest string) []byte {
@@ -95,6 +102,10 @@ func checkStreamValidation(t *testing.T, c *frameCodec) {
 	}
 	const zero, two, million = "\x00", "\x02", "\xce\x00\x0f\x42\x40"
 	ping := plainMessage(typePing, seqNoMap)
+	userMessage := func(length, data string) []byte { return encrypt(typeUser, "\x81\xaaUserMsgLen"+length+data) }
+	const three, oneTwentySeven, minusOne = "\x03", "\x7f", "\xff"
+
+	// The frame gets another byte, and the length in its header, which is authenticated, is raised to match.
 	lengthChanged := append(encrypt(typePing, seqNoMap), 0)
 	lengthChanged[frameHeaderSize-1]++
 
@@ -109,24 +120,24 @@ func checkStreamValidation(t *testing.T, c *frameCodec) {
 		{"ping", encrypt(typePing, seqNoMap), request, nil},
 		{"ack", encrypt(typeAck, seqNoMap), response, nil},
 		{"error", encrypt(typeError, "\x81\xa5Error\xa3why"), response, nil},
-		{"user", encrypt(typeUser, "\x81\xaaUserMsgLen\x03abc"), request, nil},
+		{"user", userMessage(three, "abc"), request, nil},
 
 		{"ping as a response", encrypt(typePing, seqNoMap), response, errMalformed},
 		{"ack without a number", encrypt(typeAck, ""), response, errMalformed},
 		{"ack as a request", encrypt(typeAck, seqNoMap), request, errMalformed},
-		{"user shorter than declared", encrypt(typeUser, "\x81\xaaUserMsgLen\x7fabc"), request, errMalformed},
-		{"user with a negative length", encrypt(typeUser, "\x81\xaaUserMsgLen\xffabc"), request, errMalformed},
+		{"user shorter than declared", userMessage(oneTwentySeven, "abc"), request, errMalformed},
+		{"user with a negative length", userMessage(minusOne, "abc"), request, errMalformed},
 		{"a million nodes", pushPull(million, zero, ""), request, errMalformed},
 		{"a million bytes of state", pushPull(zero, million, ""), request, errMalformed},
 		{"fewer nodes than declared", pushPull(two, zero, "\x81\xa4Name\xa1x"), request, errMalformed},
 		{"more state than declared", pushPull(zero, zero, "\x00"), request, errMalformed},
 		{"no header", encrypt(typePushPull, "\xc1"), request, errMalformed},
-		{"compressed", encrypt(9, "\x00"), request, errMalformed},
+		{"compressed", encrypt(typeCompressed, "\x00"), request, errMalformed},
 		{"alive", encrypt(typeAlive, "\x00"), request, errMalformed},
-		{"empty", encryptedStream(testKey(1), 1, nil), request, errMalformed},
+		{"empty", encryptedStream(clusterKey, encryptionVersion, nil), request, errMalformed},
 
-		{"another key", encryptedStream(testKey(2), 1, ping), request, errDecrypt},
-		{"old version", encryptedStream(testKey(1), 0, bytes.Repeat([]byte{16}, 32)), request, errDecrypt},
+		{"another key", encryptedStream(testKey(2), encryptionVersion, ping), request, errDecrypt},
+		{"old version", encryptedStream(clusterKey, oldEncryptionVersion, paddedPlaintext), request, errDecrypt},
 		{"not encrypted", ping, request, errDecrypt},
 		{"length changed", lengthChanged, request, errDecrypt},
 		{"too long", binary.BigEndian.AppendUint32([]byte{typeEncrypt}, maxFrame+1), request, errTooLong},
@@ -158,7 +169,7 @@ func TestOnlyFlatMsgpackMapsAreAccepted(t *testing.T) {
 		"\xa0", "\xa3abc", "\xd9\x03abc", "\xda\x01\x2c" + long, // strings
 		"\xc4\x00", "\xc6\x00\x00\x01\x2c" + long, // bytes
 	} {
-		b := []byte("\x82\xa1a" + v + "\xa1b\x01")
+		b := []byte("\x82\xa1a" + v + "\xa1b\x01") // the map {"a": v, "b": 1}
 		if !isSingleMap(b) {
 			t.Errorf("isSingleMap(%.20q) = false, want true", b)
 		}
@@ -169,6 +180,7 @@ func TestOnlyFlatMsgpackMapsAreAccepted(t *testing.T) {
 		}
 	}
 
+	// "\x81\xa1a" begins a map with the single field "a".
 	for _, b := range []string{
 		"", "\x00", "\xc0", "\x91\x01", "\xde\x00\x01\xa1a\x01", // not a fixmap
 		"\x81\xa0\x01", "\x81\x01\x01", // invalid field name

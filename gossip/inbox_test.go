@@ -3,26 +3,36 @@ package gossip
 import (
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 )
+
+// These are the values for the last argument of inbox.push, which says what happens if the inbox is full.
+const failIfFull, waitIfFull = false, true
+
+func messageFrom(peer string, payload []byte) delivery {
+	return delivery{kind: kindMessage, peer: peer, msg: payload}
+}
 
 func TestInboxIsBoundedAndOrdered(t *testing.T) {
 	box := newInbox()
 	big := make([]byte, 1<<20)
+
+	// Fill the inbox. Membership events are accepted even then.
 	accepted := 0
-	for box.push(delivery{kind: kindMessage, peer: "a", msg: big}, false) {
+	for box.push(messageFrom("a", big), failIfFull) {
 		accepted++
 	}
 	if want := maxInboxBytes / (len(big) + deliveryOverhead); accepted != want {
 		t.Errorf("the inbox accepted %d messages, want %d", accepted, want)
 	}
-	if !box.push(delivery{kind: kindJoin, peer: "a"}, false) {
+	if ok := box.push(delivery{kind: kindJoin, peer: "a"}, failIfFull); !ok {
 		t.Error("a full inbox rejected a join event")
 	}
 
 	// A blocking push succeeds once the callback makes room.
 	waited := make(chan bool)
-	go func() { waited <- box.push(delivery{kind: kindMessage, peer: "late", msg: big}, true) }()
+	go func() { waited <- box.push(messageFrom("late", big), waitIfFull) }()
 	var order []string
 	var mu sync.Mutex
 	go box.run(func(d delivery) {
@@ -33,62 +43,72 @@ func TestInboxIsBoundedAndOrdered(t *testing.T) {
 	if !<-waited {
 		t.Error("a blocking push failed")
 	}
+	wantDeliveries := accepted + 2 // with the join event and the late message
 	waitFor(t, "all deliveries are handled, with the blocked one last", func() bool {
 		mu.Lock()
 		defer mu.Unlock()
-		return len(order) == accepted+2 && order[accepted+1] == "late"
+		return len(order) == wantDeliveries && order[wantDeliveries-1] == "late"
 	})
 
 	box.close()
-	if box.push(delivery{kind: kindMessage, peer: "a"}, true) || box.push(delivery{kind: kindLeave, peer: "a"}, true) {
-		t.Error("push succeeded after close")
+}
+
+func TestClosedInboxAcceptsNothing(t *testing.T) {
+	box := newInbox()
+	box.close()
+
+	if ok := box.push(messageFrom("a", nil), waitIfFull); ok {
+		t.Error("push of a message = true after close, want false")
+	}
+	if ok := box.push(delivery{kind: kindLeave, peer: "a"}, waitIfFull); ok {
+		t.Error("push of a leave event = true after close, want false")
 	}
 }
 
 // The inbox age is that of the oldest message whose handler has not returned, and 0 if the inbox is empty.
 func TestInboxReportsAgeOfOldestMessage(t *testing.T) {
-	box := newInbox()
-	handling := make(chan string)
-	next := make(chan bool)
-	startedAt := time.Now()
-	if age := box.oldestAge(startedAt.Add(time.Hour)); age != 0 {
-		t.Errorf("oldestAge of an empty inbox = %s, want 0", age)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		box := newInbox()
+		defer box.close()
+		handling := make(chan string) // receives the sender of each message that the handler begins
+		finish := make(chan struct{}) // lets the handler return
 
-	for _, name := range []string{"a", "b"} {
-		box.push(delivery{kind: kindMessage, peer: name}, false)
-	}
-	go box.run(func(current delivery) {
-		handling <- current.peer
-		<-next
+		time.Sleep(time.Hour)
+		wantOldestAge(t, box, "while empty", 0)
+
+		// Messages arrive from a, b and c, a minute apart. The last arrives while the first is being handled.
+		box.push(messageFrom("a", nil), failIfFull)
+		time.Sleep(time.Minute)
+		box.push(messageFrom("b", nil), failIfFull)
+		go box.run(func(current delivery) {
+			handling <- current.peer
+			<-finish
+		})
+		<-handling
+		time.Sleep(time.Minute)
+		box.push(messageFrom("c", nil), failIfFull)
+		time.Sleep(time.Minute)
+		wantOldestAge(t, box, "while handling a", 3*time.Minute)
+
+		finish <- struct{}{}
+		<-handling
+		wantOldestAge(t, box, "while handling b", 2*time.Minute)
+
+		finish <- struct{}{}
+		if peer := <-handling; peer != "c" {
+			t.Errorf("the third message is from %s, want c", peer)
+		}
+		wantOldestAge(t, box, "while handling c", time.Minute)
+
+		finish <- struct{}{}
+		synctest.Wait()
+		wantOldestAge(t, box, "at the end", 0)
 	})
-	<-handling
-	box.push(delivery{kind: kindMessage, peer: "c"}, false) // queued while the first two are being handled
+}
 
-	box.mu.Lock()
-	now := time.Now()
-	box.oldestArrival = now.Add(-time.Hour)
-	box.queue[0].arrivedAt = now.Add(-time.Minute)
-	box.mu.Unlock()
-	if age := box.oldestAge(now); age != time.Hour {
-		t.Errorf("oldestAge while handling the first message = %s, want 1h", age)
+func wantOldestAge(t *testing.T, box *inbox, when string, want time.Duration) {
+	t.Helper()
+	if got := box.oldestAge(time.Now()); got != want {
+		t.Errorf("oldestAge %s = %s, want %s", when, got, want)
 	}
-
-	next <- true
-	<-handling
-	if age := box.oldestAge(now); age > time.Since(startedAt) { // message b arrived at the start of the test
-		t.Errorf("oldestAge while handling the second message = %s, want at most the age of the test", age)
-	}
-
-	next <- true
-	if peer := <-handling; peer != "c" {
-		t.Errorf("the third message is from %s, want c", peer)
-	}
-	if age := box.oldestAge(now); age != time.Minute {
-		t.Errorf("oldestAge while handling the third message = %s, want 1m", age)
-	}
-
-	next <- true
-	waitFor(t, "the inbox is empty", func() bool { return box.oldestAge(now.Add(time.Hour)) == 0 })
-	box.close()
 }

@@ -15,44 +15,83 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
+// These are the values for the last argument of UseKey and RemoveKey. Force skips the checks of the other members.
+const withoutForce, withForce = false, true
+
+func mustParseKey(t *testing.T, text string) []byte {
+	t.Helper()
+	key, err := ParseKey(text)
+	if err != nil {
+		t.Fatalf("ParseKey(%s): %v", text, err)
+	}
+	return key
+}
+
+// addKeyToAll adds a key to each node, and returns its ID.
+func addKeyToAll(t *testing.T, key string, nodes ...*testNode) KeyID {
+	t.Helper()
+	for _, n := range nodes {
+		if _, err := n.AddKey(key); err != nil {
+			t.Fatalf("%s: AddKey: %v", n.Name(), err)
+		}
+	}
+	return keyID(mustParseKey(t, key))
+}
+
+// useKeyWhenAllowed retries UseKey until the node has learned that all members hold the key.
+func (n *testNode) useKeyWhenAllowed(id KeyID) {
+	n.t.Helper()
+	waitFor(n.t, n.Name()+" may use the new key", func() bool { return n.UseKey(id, withoutForce) == nil })
+}
+
+// removeKeyWhenAllowed retries RemoveKey until the node has learned that no member uses the key.
+func (n *testNode) removeKeyWhenAllowed(id KeyID) {
+	n.t.Helper()
+	waitFor(n.t, n.Name()+" may remove the old key", func() bool { return n.RemoveKey(id, withoutForce) == nil })
+}
+
 func TestKeyFileParsingAndPermissions(t *testing.T) {
 	k1, k2, k3 := testKey(1), testKey(2), testKey(3)
 
-	t.Run("parse", func(t *testing.T) {
-		for _, tt := range []struct {
-			text string
-			keys int // 0 if the text is invalid
-		}{
-			{k1, 1},
-			{k1 + "\n", 1},
-			{k1 + "\n" + k2 + "\n", 2},
-			{" " + k1 + " \r\n\n" + k2, 2},
-			{"", 0},
-			{"\n\n", 0},
-			{k1 + "\n" + k1, 0},
-			{k1 + "\n" + k2 + "\n" + k3, 0},
-			{"secret", 0},
-			{k1[:20], 0},
-			{k1 + k2, 0},
-			{"AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=", 0},
-			{strings.Repeat("\n", maxKeyFileSize+1), 0},
+	t.Run("valid files", func(t *testing.T) {
+		for text, want := range map[string]int{
+			k1:                        1,
+			k1 + "\n":                 1,
+			k1 + "\n" + k2 + "\n":     2,
+			" " + k1 + " \r\n\n" + k2: 2,
 		} {
-			keys, err := parseKeys([]byte(tt.text))
-			if wantErr := tt.keys == 0; (err != nil) != wantErr {
-				t.Errorf("parseKeys(%.60q) error = %v, want an error: %v", tt.text, err, wantErr)
+			keys, err := parseKeys([]byte(text))
+			if err != nil {
+				t.Errorf("parseKeys(%q): %v", text, err)
 			}
-			if len(keys) != tt.keys {
-				t.Errorf("parseKeys(%.60q) returned %d keys, want %d", tt.text, len(keys), tt.keys)
+			if len(keys) != want {
+				t.Errorf("parseKeys(%q) returned %d keys, want %d", text, len(keys), want)
 			}
+		}
+	})
 
-			if err == nil {
+	t.Run("invalid files", func(t *testing.T) {
+		for name, text := range map[string]string{
+			"empty":              "",
+			"blank lines":        "\n\n",
+			"a key twice":        k1 + "\n" + k1,
+			"three keys":         k1 + "\n" + k2 + "\n" + k3,
+			"a password":         "secret",
+			"truncated key":      k1[:20],
+			"two keys on a line": k1 + k2,
+			"only zero bytes":    "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=",
+			"too large":          strings.Repeat("\n", maxKeyFileSize+1),
+		} {
+			keys, err := parseKeys([]byte(text))
+			if !hasHint(err) {
+				t.Errorf("%s: parseKeys error = %v, want one with a hint", name, err)
 				continue
 			}
-			if !hasHint(err) {
-				t.Errorf("parseKeys(%.60q) = %v, want an error with a hint", tt.text, err)
+			if len(keys) != 0 {
+				t.Errorf("%s: parseKeys returned %d keys, want none", name, len(keys))
 			}
 			if strings.Contains(err.Error(), "secret") {
-				t.Errorf("parseKeys(%.60q) = %v, want an error that does not reveal the key", tt.text, err)
+				t.Errorf("%s: parseKeys error = %v, want one that does not reveal the key", name, err)
 			}
 		}
 	})
@@ -108,9 +147,12 @@ func TestKeyFileParsingAndPermissions(t *testing.T) {
 	})
 
 	t.Run("key ID", func(t *testing.T) {
-		key, _ := ParseKey(k2)
-		if id := keyID(key).String(); len(id) != 8 || strings.Contains(k2, id) {
-			t.Errorf("keyID(%s) = %s, want 8 digits that are not part of the key", k2, id)
+		id := keyID(mustParseKey(t, k2)).String()
+		if len(id) != 8 {
+			t.Errorf("keyID(%s) = %s, want 8 digits", k2, id)
+		}
+		if strings.Contains(k2, id) {
+			t.Errorf("keyID(%s) = %s, want digits that are not part of the key", k2, id)
 		}
 	})
 }
@@ -131,8 +173,8 @@ func hasHint(err error) bool {
 	return errors.As(err, &hinted) && hinted.HintText() != ""
 }
 
-// expectRejected checks that a key operation failed with a hint, and that the error contains each of the given strings.
-func expectRejected(t *testing.T, err error, substrings ...string) {
+// wantKeyError checks that a key operation failed with a hint, and that the error contains each of the given strings.
+func wantKeyError(t *testing.T, err error, substrings ...string) {
 	t.Helper()
 	if !hasHint(err) {
 		t.Fatalf("got %v, want an error with a hint", err)
@@ -175,13 +217,9 @@ func sendUntilStopped(t *testing.T, from, to *testNode, sent *atomic.Int64, stop
 
 // The key is rotated while all nodes exchange messages. Every premature step is rejected, and no message is lost.
 func TestKeyRotationLosesNoMessages(t *testing.T) {
-	nodes := startClusterWithProbeInterval(t, time.Hour, testKey(1), "a", "b", "c")
+	nodes := startClusterWithProbeInterval(t, noProbes, clusterKey, "a", "b", "c")
 	a, b, c := nodes[0], nodes[1], nodes[2]
-	old := testKey(1)
-	newKey := testKey(50)
-	third := testKey(90)
-	oldKey, _ := ParseKey(old)
-	oldID := keyID(oldKey)
+	oldID := keyID(mustParseKey(t, clusterKey))
 
 	// Each node keeps sending to the next one.
 	stop := make(chan struct{})
@@ -194,6 +232,7 @@ func TestKeyRotationLosesNoMessages(t *testing.T) {
 	defer wg.Wait()
 	defer close(stop)
 
+	// waitForTraffic waits until each node has delivered several more messages.
 	waitForTraffic := func() {
 		t.Helper()
 		for i := range nodes {
@@ -204,51 +243,44 @@ func TestKeyRotationLosesNoMessages(t *testing.T) {
 	waitForTraffic()
 
 	// Add the new key to one node after the other. It cannot be used until all hold it.
-	id, err := a.AddKey(newKey)
+	id, err := a.AddKey(replacementKey)
 	if err != nil {
 		t.Fatalf("AddKey: %v", err)
 	}
-	if again, err := a.AddKey(newKey); err != nil || again != id {
+	again, err := a.AddKey(replacementKey)
+	if err != nil || again != id {
 		t.Errorf("second AddKey of the same key = %s, %v, want %s, nil", again, err, id)
 	}
-	_, err = a.AddKey(third)
-	expectRejected(t, err, "two keys")
-	expectRejected(t, a.UseKey(id, false), "b, c")
-	expectRejected(t, b.UseKey(id, false), "not in the keyring")
-	expectRejected(t, a.RemoveKey(oldID, false), "active key on this node")
+	_, err = a.AddKey(testKey(90))
+	wantKeyError(t, err, "two keys")
+	wantKeyError(t, a.UseKey(id, withoutForce), "b, c")
+	wantKeyError(t, b.UseKey(id, withoutForce), "not in the keyring")
+	wantKeyError(t, a.RemoveKey(oldID, withoutForce), "active key on this node")
 
-	if _, err := b.AddKey(newKey); err != nil {
-		t.Fatal(err)
-	}
+	addKeyToAll(t, replacementKey, b)
 	waitFor(t, "a sees that b holds the key", func() bool { return slices.Contains(a.member("b").Keys, id.String()) })
-	expectRejected(t, a.UseKey(id, false), "missing on c")
+	wantKeyError(t, a.UseKey(id, withoutForce), "missing on c")
 
-	if _, err := c.AddKey(newKey); err != nil {
-		t.Fatal(err)
-	}
+	addKeyToAll(t, replacementKey, c)
 	waitForTraffic()
 
-	// Switch to the new key.
-	for _, n := range nodes {
-		waitFor(t, n.Name()+" may use it", func() bool { return n.UseKey(id, false) == nil })
-		if n == a {
-			waitForTraffic() // one node uses the new key, and two use the old one
-			expectRejected(t, a.RemoveKey(oldID, false), "b", "c")
-		}
-	}
+	// Switch to the new key. The old one cannot be removed while b and c use it.
+	a.useKeyWhenAllowed(id)
+	waitForTraffic()
+	wantKeyError(t, a.RemoveKey(oldID, withoutForce), "b", "c")
+	b.useKeyWhenAllowed(id)
+	c.useKeyWhenAllowed(id)
 	waitForTraffic()
 
 	// Remove the old key.
-	for _, n := range nodes {
-		waitFor(t, n.Name()+" may remove the old one", func() bool { return n.RemoveKey(oldID, false) == nil })
-		if n == a {
-			waitForTraffic()
-		}
-	}
+	a.removeKeyWhenAllowed(oldID)
+	waitForTraffic()
+	b.removeKeyWhenAllowed(oldID)
+	c.removeKeyWhenAllowed(oldID)
 	waitForTraffic()
 
 	// Each node has only the new key, and has lost nothing.
-	wantKey, _ := ParseKey(newKey)
+	wantKey := mustParseKey(t, replacementKey)
 	for _, n := range nodes {
 		wantKeyFile(t, n.opts.KeyFile, wantKey)
 		if diff := cmp.Diff([][]byte{wantKey}, n.keyring.GetKeys()); diff != "" {
@@ -264,7 +296,7 @@ func TestKeyRotationLosesNoMessages(t *testing.T) {
 	}
 
 	// A node that has only the old key cannot join.
-	stale := startNode(t, "stale", old, func(o *Options) { o.Peers = []string{a.Addr().String()} })
+	stale := startNode(t, "stale", clusterKey, withPeer(a))
 	waitFor(t, "the node with the old key is rejected", func() bool { return a.Counters().Refused > 2 })
 	if peers := stale.Peers(); len(peers) != 0 {
 		t.Errorf("the node with the old key has the peers %v, want none", peers)
@@ -274,7 +306,7 @@ func TestKeyRotationLosesNoMessages(t *testing.T) {
 func TestPacketsWithRemovedKeyAreRejected(t *testing.T) {
 	t.Parallel()
 	var rec packetRecorder
-	a := startNode(t, "a", testKey(1), func(o *Options) { o.tuning.onPacket = rec.record })
+	a := startNode(t, "a", clusterKey, func(o *Options) { o.tuning.onPacket = rec.record })
 	b := startNodeJoining(t, "b", a)
 	waitForMembership(t, a, b)
 
@@ -285,19 +317,12 @@ func TestPacketsWithRemovedKeyAreRejected(t *testing.T) {
 	recorded := slices.Clip(rec.packets())
 
 	// Replace the key.
-	oldKey, _ := ParseKey(testKey(1))
-	for _, n := range []*testNode{a, b} {
-		if _, err := n.AddKey(testKey(50)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	key, _ := ParseKey(testKey(50))
-	for _, n := range []*testNode{a, b} {
-		waitFor(t, n.Name()+" may use it", func() bool { return n.UseKey(keyID(key), false) == nil })
-	}
-	for _, n := range []*testNode{a, b} {
-		waitFor(t, n.Name()+" may remove the old one", func() bool { return n.RemoveKey(keyID(oldKey), false) == nil })
-	}
+	oldID := keyID(mustParseKey(t, clusterKey))
+	newID := addKeyToAll(t, replacementKey, a, b)
+	a.useKeyWhenAllowed(newID)
+	b.useKeyWhenAllowed(newID)
+	a.removeKeyWhenAllowed(oldID)
+	b.removeKeyWhenAllowed(oldID)
 
 	// Replay the packets that were encrypted with the old key.
 	before := a.Counters().Refused
@@ -312,35 +337,18 @@ func TestPacketsWithRemovedKeyAreRejected(t *testing.T) {
 // The old key cannot be removed while messages encrypted with it may still be in flight.
 func TestRemoveKeyWaitsForMessagesInFlight(t *testing.T) {
 	t.Parallel()
-	var nodes []*testNode
-	for _, name := range []string{"a", "b"} {
-		nodes = append(nodes, startNode(t, name, testKey(1), func(o *Options) {
-			o.tuning.keyRemovalDelay = time.Hour
-			if len(nodes) > 0 {
-				o.Peers = []string{nodes[0].Addr().String()}
-			}
-		}))
-	}
-	waitForMembership(t, nodes...)
+	a := startNode(t, "a", clusterKey, func(o *Options) { o.tuning.keyRemovalDelay = time.Hour })
+	b := startNodeJoining(t, "b", a)
+	waitForMembership(t, a, b)
 
-	a, b := nodes[0], nodes[1]
 	old := a.Keys()[0].ID
-	var id KeyID
-	for _, n := range nodes {
-		var err error
-		id, err = n.AddKey(testKey(50))
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	for _, n := range nodes {
-		waitFor(t, "the new key can be used", func() bool { return n.UseKey(id, false) == nil })
-	}
+	id := addKeyToAll(t, replacementKey, a, b)
+	a.useKeyWhenAllowed(id)
+	b.useKeyWhenAllowed(id)
 	waitFor(t, "a sees that b uses the new key", func() bool { return a.member("b").Key == id.String() })
 
-	expectRejected(t, a.RemoveKey(old, false), "very recently")
-	if err := a.RemoveKey(old, true); err != nil {
+	wantKeyError(t, a.RemoveKey(old, withoutForce), "very recently")
+	if err := a.RemoveKey(old, withForce); err != nil {
 		t.Errorf("RemoveKey with force = %v, want nil", err)
 	}
 	waitFor(t, "b sees one key", func() bool { return len(b.member("a").Keys) == 1 })
@@ -349,37 +357,34 @@ func TestRemoveKeyWaitsForMessagesInFlight(t *testing.T) {
 // A key change must not accidentally lock out a member that is down or a peer that was never reached.
 func TestKeyRotationWaitsForUnreachableMembers(t *testing.T) {
 	t.Parallel()
-	a := startNode(t, "a", testKey(1), func(o *Options) { o.Peers = []string{"127.66.0.1:1"} })
+	const unreachedPeer = "127.66.0.1:1" // nothing listens here
+	a := startNode(t, "a", clusterKey, func(o *Options) { o.Peers = []string{unreachedPeer} })
 	b := startNodeJoining(t, "b", a)
 	waitForMembership(t, a, b)
 
-	for _, n := range []*testNode{a, b} {
-		if _, err := n.AddKey(testKey(50)); err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	key, _ := ParseKey(testKey(50))
-	id := keyID(key)
+	// The new key cannot be used, because the unreached peer may not hold it.
+	id := addKeyToAll(t, replacementKey, a, b)
 	waitFor(t, "b holds the new key", func() bool { return slices.Contains(a.member("b").Keys, id.String()) })
-	expectRejected(t, a.UseKey(id, false), "127.66.0.1:1")
+	wantKeyError(t, a.UseKey(id, withoutForce), unreachedPeer)
 
 	b.Close()
 	waitFor(t, "b is marked as failed", func() bool { return a.member("b").State == Failed })
-	if err := a.UseKey(id, true); err != nil {
+	if err := a.UseKey(id, withForce); err != nil {
 		t.Fatal(err)
 	}
+
 	// b failed while using the old key, and may return with it.
-	expectRejected(t, a.RemoveKey(a.Keys()[1].ID, false), "b")
+	oldID := a.Keys()[1].ID
+	wantKeyError(t, a.RemoveKey(oldID, withoutForce), "b")
 }
 
 func TestKeyOperationsFailWithoutEncryption(t *testing.T) {
-	a := startNode(t, "a", "", nil)
+	a := startNode(t, "a", noKey, nil)
 
-	_, err := a.AddKey(testKey(1))
-	expectRejected(t, err, "no cluster key is configured")
-	expectRejected(t, a.UseKey(KeyID{}, true), "no cluster key is configured")
-	expectRejected(t, a.RemoveKey(KeyID{}, true), "no cluster key is configured")
+	_, err := a.AddKey(clusterKey)
+	wantKeyError(t, err, "no cluster key is configured")
+	wantKeyError(t, a.UseKey(KeyID{}, withForce), "no cluster key is configured")
+	wantKeyError(t, a.RemoveKey(KeyID{}, withForce), "no cluster key is configured")
 
 	if keys := a.Keys(); len(keys) != 0 {
 		t.Errorf("Keys() = %+v, want none", keys)
@@ -387,13 +392,13 @@ func TestKeyOperationsFailWithoutEncryption(t *testing.T) {
 }
 
 func TestAddKeyFailsIfKeyFileCannotBeWritten(t *testing.T) {
-	a := startNode(t, "a", testKey(1), nil)
+	a := startNode(t, "a", clusterKey, nil)
 	if err := os.RemoveAll(filepath.Dir(a.opts.KeyFile)); err != nil {
 		t.Fatal(err)
 	}
 
-	_, err := a.AddKey(testKey(50))
-	expectRejected(t, err, "write the cluster key")
+	_, err := a.AddKey(replacementKey)
+	wantKeyError(t, err, "write the cluster key")
 
 	if n := len(a.Keys()); n != 1 {
 		t.Errorf("after a failed AddKey, Keys() lists %d keys, want 1", n)
@@ -404,7 +409,7 @@ func TestAddKeyFailsIfKeyFileCannotBeWritten(t *testing.T) {
 }
 
 func FuzzKeyFile(f *testing.F) {
-	f.Add([]byte(testKey(1) + "\n" + testKey(2)))
+	f.Add([]byte(clusterKey + "\n" + testKey(2)))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		keys, err := parseKeys(b)
 		if err != nil && len(keys) > 0 {

@@ -14,31 +14,26 @@ import (
 )
 
 func TestGoodbyeOfEndedSessionIsIgnoredAfterReplayedAliveMessage(t *testing.T) {
-	members := newMemberTable("a", Wire{1, 1}, time.Now)
-	node := func(s sessionID) *memberlist.Node {
-		return &memberlist.Node{
-			Name: "b",
-			Addr: []byte{127, 0, 0, 2},
-			Port: 7946,
-			Meta: nodeMeta{session: s, wireVersions: Wire{1, 1}}.appendTo(nil),
-		}
-	}
+	members := newMemberTable("a", wireV1, time.Now)
 	first := sessionID{1}
 	second := sessionID{2}
 
-	members.update(node(first), Alive)
+	// b leaves, returns in a second session, and fails.
+	members.update(nodeInSession("b", first), Alive)
 	members.recordGoodbye("b", first)
-	members.update(node(first), Left)
-	members.update(node(second), Alive)
-	members.update(node(second), Failed)
+	members.update(nodeInSession("b", first), Left)
+	members.update(nodeInSession("b", second), Alive)
+	members.update(nodeInSession("b", second), Failed)
 
-	members.update(node(first), Alive)
+	// An attacker replays the messages of the first session.
+	members.update(nodeInSession("b", first), Alive)
 	members.recordGoodbye("b", first)
 	if members.hasSentGoodbye("b") {
 		t.Error("the goodbye of an ended session was accepted")
 	}
 
-	members.update(node(second), Alive)
+	// b itself can still leave.
+	members.update(nodeInSession("b", second), Alive)
 	members.recordGoodbye("b", second)
 	if !members.hasSentGoodbye("b") {
 		t.Error("the goodbye of the current session was ignored")
@@ -55,7 +50,7 @@ func announceFakeMembers(t *testing.T, to *testNode, first, count int) {
 		Meta        []byte
 		Vsn         []uint8
 	}
-	meta := nodeMeta{session: sessionID{1}, wireVersions: Wire{1, 1}}.appendTo(nil)
+	meta := nodeMeta{session: sessionID{1}, wireVersions: wireV1}.appendTo(nil)
 
 	for i := first; i < first+count; i++ {
 		alive := aliveMessage{
@@ -64,13 +59,13 @@ func announceFakeMembers(t *testing.T, to *testNode, first, count int) {
 			Addr:        []byte{127, 99, byte(i >> 8), byte(i)},
 			Port:        DefaultPort,
 			Meta:        meta,
-			Vsn:         []uint8{1, 5, 2, 0, 0, 0},
+			Vsn:         []uint8{1, 5, 2, 0, 0, 0}, // memberlist's lowest, highest and current version
 		}
 		msg := bytes.NewBuffer([]byte{typeAlive})
 		if err := codec.NewEncoder(msg, &codec.MsgpackHandle{}).Encode(alive); err != nil {
 			t.Fatal(err)
 		}
-		to.injectPacket(encryptedPacket(testKey(1), encryptionVersion, msg.Bytes()))
+		to.injectPacket(encryptedPacket(clusterKey, encryptionVersion, msg.Bytes()))
 	}
 }
 
@@ -78,7 +73,7 @@ func announceFakeMembers(t *testing.T, to *testNode, first, count int) {
 // Real members can rejoin and new hosts can join, even while the flood continues.
 func TestFakeMemberFloodDoesNotLockOutRealHosts(t *testing.T) {
 	t.Parallel()
-	a := startNode(t, "a", testKey(1), nil)
+	a := startNode(t, "a", clusterKey, nil)
 	b := startNodeJoining(t, "b", a)
 	waitForMembership(t, a, b)
 	since := a.member("b").Since
@@ -97,7 +92,7 @@ func TestFakeMemberFloodDoesNotLockOutRealHosts(t *testing.T) {
 
 	// The real member is unaffected by the flood.
 	flood(1000)
-	waitFor(t, "a lists the fake members", func() bool { return len(a.Members()) > 200 })
+	waitFor(t, "the table is nearly full", func() bool { return len(a.Members()) > maxMembers*4/5 })
 	flood(1000)
 	wantAtMost("after the flood", maxMembers)
 	if m := a.member("b"); m.State != Alive || !m.Since.Equal(since) {
@@ -109,7 +104,7 @@ func TestFakeMemberFloodDoesNotLockOutRealHosts(t *testing.T) {
 	// It can restart.
 	at := b.Addr().String()
 	b.Close()
-	b = startNode(t, "b", testKey(1), func(o *Options) {
+	b = startNode(t, "b", clusterKey, func(o *Options) {
 		o.Bind = at
 		o.Peers = []string{a.Addr().String()}
 	})
@@ -131,26 +126,28 @@ func TestFakeMemberFloodDoesNotLockOutRealHosts(t *testing.T) {
 	wantAtMost("after c joined", maxMembers+maxOverflowPerHost)
 }
 
+// tryToAdmit adds a member at an address to the table if the table accepts it, and reports whether it did.
+func tryToAdmit(table *memberTable, name, addr string) bool {
+	node := &memberlist.Node{Name: name, Addr: net.ParseIP(addr), Port: DefaultPort, PMin: 1, PMax: 5, PCur: 2}
+	if err := table.checkAdmission(node); err != nil {
+		return false
+	}
+	table.update(node, Alive)
+	return true
+}
+
 // A full member table accepts additional members only from authenticated hosts, and only a few per host.
 func TestFullMemberTableAdmitsAuthenticatedHosts(t *testing.T) {
-	table := newMemberTable("me", Wire{1, 1}, time.Now)
-	node := func(name string, addr string) *memberlist.Node {
-		return &memberlist.Node{Name: name, Addr: net.ParseIP(addr), Port: 7946, PMin: 1, PMax: 5, PCur: 2}
-	}
-	add := func(n *memberlist.Node) bool {
-		if table.checkAdmission(n) != nil {
-			return false
-		}
-		table.update(n, Alive)
-		return true
-	}
+	table := newMemberTable("me", wireV1, time.Now)
 
 	for i := range maxMembers {
-		if !add(node(fmt.Sprintf("fake%d", i), fmt.Sprintf("192.0.2.%d", i%250+1))) {
+		addr := fmt.Sprintf("192.0.2.%d", i%250+1)
+		if ok := tryToAdmit(table, fmt.Sprintf("fake%d", i), addr); !ok {
 			t.Fatalf("the table is full with %d members, want room for %d", i, maxMembers)
 		}
 	}
 
+	// Two hosts prove that they hold the key. An IPv6 host stands for its /64. Each address tries to add 20 members.
 	table.recordAuthenticated(netip.MustParseAddr("198.51.100.1"))
 	table.recordAuthenticated(netip.MustParseAddr("2001:db8::1"))
 	for _, tt := range []struct {
@@ -166,7 +163,7 @@ func TestFullMemberTableAdmitsAuthenticatedHosts(t *testing.T) {
 		admitted := 0
 		for i := range 20 {
 			name := fmt.Sprintf("at%s-%d", strings.ReplaceAll(tt.addr, ":", "-"), i)
-			if add(node(name, tt.addr)) {
+			if ok := tryToAdmit(table, name, tt.addr); ok {
 				admitted++
 			}
 		}
@@ -175,11 +172,11 @@ func TestFullMemberTableAdmitsAuthenticatedHosts(t *testing.T) {
 		}
 	}
 
-	// An attacker controls a whole network.
+	// Even an attacker with the key and a whole network can at most double the table.
 	for i := range 10_000 {
 		a := netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)})
 		table.recordAuthenticated(a)
-		add(node(fmt.Sprintf("net%d", i), a.String()))
+		tryToAdmit(table, fmt.Sprintf("net%d", i), a.String())
 	}
 	if got := len(table.members); got != 2*maxMembers {
 		t.Errorf("the table has %d members, want %d", got, 2*maxMembers)

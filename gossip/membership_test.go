@@ -41,6 +41,7 @@ func savedNames(t *testing.T, state []byte) (names []string) {
 	return names
 }
 
+// waitForAddr waits until the peers list n as alive at its current address.
 func waitForAddr(t *testing.T, n *testNode, peers ...*testNode) {
 	t.Helper()
 	for _, p := range peers {
@@ -51,6 +52,7 @@ func waitForAddr(t *testing.T, n *testNode, peers ...*testNode) {
 	}
 }
 
+// hasConflicts reports whether n knows of a name that is claimed from two addresses.
 func hasConflicts(n *testNode) bool {
 	return len(n.members.dueConflicts(time.Now().Add(time.Hour))) > 0
 }
@@ -59,7 +61,7 @@ func hasConflicts(n *testNode) bool {
 // stopped. The other one has stopped first, so it is saved as a member that left.
 func TestRestartedNodesFindEachOtherWithoutConfiguredPeer(t *testing.T) {
 	t.Parallel()
-	for _, key := range []string{testKey(1), ""} {
+	for _, key := range []string{clusterKey, noKey} {
 		nodes := startCluster(t, key, "seed", "b", "c")
 		seed, b, c := nodes[0], nodes[1], nodes[2]
 
@@ -86,23 +88,23 @@ func TestRestartedNodesFindEachOtherWithoutConfiguredPeer(t *testing.T) {
 // A node that has saved no addresses, as in release 0.4.0, is contacted by the members that it left.
 func TestMemberThatLeftIsContacted(t *testing.T) {
 	t.Parallel()
-	nodes := startCluster(t, testKey(1), "a", "b")
+	nodes := startCluster(t, clusterKey, "a", "b")
 	a, b := nodes[0], nodes[1]
 
 	b.stop()
 	waitFor(t, "a sees that b left", func() bool { return a.member("b").State == Left })
 
-	b = startNode(t, "b", testKey(1), func(o *Options) { o.Bind = b.Addr().String() })
+	b = startNode(t, "b", clusterKey, func(o *Options) { o.Bind = b.Addr().String() })
 	waitForMembership(t, a, b)
 }
 
 // A node of another cluster with the same key and label gets the address of a former member.
 func TestReusedAddressDoesNotMergeClusters(t *testing.T) {
 	t.Parallel()
-	other := startNode(t, "other", testKey(1), nil)
+	other := startNode(t, "other", clusterKey, nil)
 	state, _ := json.Marshal([]savedMember{{Name: "b", Addr: other.Addr(), Config: configHash("a", nil)}})
 
-	a := startNode(t, "a", testKey(1), func(o *Options) { o.State = state })
+	a := startNode(t, "a", clusterKey, func(o *Options) { o.State = state })
 	waitFor(t, "a has contacted the address three times", func() bool {
 		return other.Counters().Streams >= 3 || len(a.Peers()) > 0
 	})
@@ -119,21 +121,26 @@ func TestSavedMembersApplyOnlyToTheirConfig(t *testing.T) {
 	seed := nextLoopbackAddr() + ":1"
 	second := nextLoopbackAddr() + ":1"
 	other := nextLoopbackAddr() + ":1"
+	// open runs a node with a saved state, and returns the state that it saves.
 	open := func(name string, state []byte, peers ...string) []byte {
-		return startNode(t, name, testKey(1), func(o *Options) {
+		n := startNode(t, name, clusterKey, func(o *Options) {
 			o.Peers = peers
 			o.State = state
-		}).stop()
+		})
+		return n.stop()
 	}
+
+	// Both states list two members. That of release 0.5.0 does not record the config, and the current one is of a node
+	// named "a" with both members as its configured peers.
 	released := fmt.Appendf(nil, `[{"name":"seed","addr":%q},{"name":"second","addr":%q}]`, seed, second)
 	current := open("a", released, seed, second)
 
 	for _, tt := range []struct {
-		change string
-		state  []byte
-		name   string
-		peers  []string
-		want   int
+		change   string
+		state    []byte
+		name     string
+		peers    []string
+		wantKept int
 	}{
 		{"nothing", current, "a", []string{seed, second}, 2},
 		{"order of the peers", current, "a", []string{second, seed}, 2},
@@ -147,28 +154,31 @@ func TestSavedMembersApplyOnlyToTheirConfig(t *testing.T) {
 		{"upgrade from 0.5.0 without peers", released, "a", nil, 0},
 	} {
 		state := open(tt.name, tt.state, tt.peers...)
-		if got := savedNames(t, state); len(got) != tt.want {
-			t.Errorf("%s: kept the members %v, want %d members", tt.change, got, tt.want)
+		if got := savedNames(t, state); len(got) != tt.wantKept {
+			t.Errorf("%s: kept the members %v, want %d members", tt.change, got, tt.wantKept)
 		}
 	}
 }
 
+// tableNode returns a member at the address 192.0.2.host.
 func tableNode(name string, host byte) *memberlist.Node {
-	meta := nodeMeta{session: sessionID{1}, wireVersions: Wire{1, 1}}
+	meta := nodeMeta{session: sessionID{1}, wireVersions: wireV1}
 	return &memberlist.Node{Name: name, Addr: []byte{192, 0, 2, host}, Port: DefaultPort, Meta: meta.appendTo(nil)}
 }
 
-// Missing members age by the trusted time, also across restarts. A live member does not age while this node is stopped.
+// Missing members are forgotten after a week. They age by the trusted time, also across restarts. A live member does
+// not age while this node is stopped.
 func TestMissingMembersExpire(t *testing.T) {
 	const day = 24 * time.Hour
 	trusted := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 	wall := trusted
 	newTable := func() *memberTable {
-		table := newMemberTable("self", Wire{1, 1}, func() time.Time { return wall })
+		table := newMemberTable("self", wireV1, func() time.Time { return wall })
 		table.trustedNow = func() time.Time { return trusted }
 		return table
 	}
-	check := func(when string, table *memberTable, want ...string) []byte {
+	// expireAndWantSaved removes the expired members, checks the names of the others, and returns the saved state.
+	expireAndWantSaved := func(when string, table *memberTable, want ...string) []byte {
 		t.Helper()
 		table.expireMissing()
 		state, _ := json.Marshal(table.save())
@@ -179,29 +189,29 @@ func TestMissingMembersExpire(t *testing.T) {
 	}
 
 	running := newTable()
-	for i, state := range []State{Alive, Failed, Left} {
-		running.update(tableNode(string(state), byte(1+i)), state)
-	}
+	running.update(tableNode("alive", 1), Alive)
+	running.update(tableNode("failed", 2), Failed)
+	running.update(tableNode("left", 3), Left)
 	running.update(tableNode("self", 9), Alive)
 
 	wall = wall.Add(90 * day)
-	state := check("after a clock step of 90 days", running, "alive", "failed", "left")
+	state := expireAndWantSaved("after a clock step of 90 days", running, "alive", "failed", "left")
 
 	trusted = trusted.Add(6 * day)
 	restarted := newTable()
 	restarted.restore(decodeState(t, state))
-	check("after a restart on day 6", restarted, "alive", "failed", "left")
+	expireAndWantSaved("after a restart on day 6", restarted, "alive", "failed", "left")
 
 	trusted = trusted.Add(2 * day)
-	check("on day 8 without a restart", running, "alive")
-	check("on day 8 after the restart", restarted, "alive")
+	expireAndWantSaved("on day 8 without a restart", running, "alive")
+	expireAndWantSaved("on day 8 after the restart", restarted, "alive")
 
 	trusted = trusted.Add(6 * day)
-	check("8 days after the restart", restarted)
+	expireAndWantSaved("8 days after the restart", restarted)
 }
 
 func TestSavedMembersAreValidatedAndLimited(t *testing.T) {
-	table := newMemberTable("self", Wire{1, 1}, time.Now)
+	table := newMemberTable("self", wireV1, time.Now)
 	const invalid = `[{"name":"self","addr":"192.0.2.1:1"},{"name":"a b","addr":"192.0.2.1:1"},{"name":"a"},
 		{"name":"b","addr":"0.0.0.0:1"},{"name":"c","addr":"192.0.2.1:0"},{"name":"d","addr":"[ff02::1]:1"}]`
 	table.restore(decodeState(t, []byte(invalid)))
@@ -209,6 +219,7 @@ func TestSavedMembersAreValidatedAndLimited(t *testing.T) {
 		t.Errorf("restoring invalid members: got %v, want none", got)
 	}
 
+	// Of too many members, the live ones are saved first.
 	var many []savedMember
 	for i := range 2 * maxSavedMembers {
 		many = append(many, savedMember{Name: fmt.Sprint("n", i), Addr: netip.MustParseAddrPort("[2001:db8::1]:7946")})
@@ -219,8 +230,10 @@ func TestSavedMembersAreValidatedAndLimited(t *testing.T) {
 		t.Errorf("saved %d members starting with %s, want %d starting with the live member z",
 			len(got), got[0].Name, maxSavedMembers)
 	}
+}
 
-	n := startNode(t, "a", testKey(1), func(o *Options) { o.State = []byte("{damaged") })
+func TestDamagedStateIsIgnored(t *testing.T) {
+	n := startNode(t, "a", clusterKey, func(o *Options) { o.State = []byte("{damaged") })
 	if got := savedNames(t, n.State()); len(got) != 0 {
 		t.Errorf("opening with a damaged state: saved %v, want no members", got)
 	}
@@ -229,18 +242,20 @@ func TestSavedMembersAreValidatedAndLimited(t *testing.T) {
 // A node crashes and returns on another address. No probes are sent, so the peers never detect the failure.
 func TestNodeReclaimsNameAtNewAddress(t *testing.T) {
 	t.Parallel()
-	for _, key := range []string{testKey(1), ""} {
-		nodes := startClusterWithProbeInterval(t, time.Hour, key, "a", "b", "c")
-		nodes[2].AdvertiseAlerts([]uint32{1}) // raises the incarnation number above that of a new node
-		waitFor(t, "a has the new metadata of c", func() bool { return nodes[0].member("c").Told != nil })
+	for _, key := range []string{clusterKey, noKey} {
+		nodes := startClusterWithProbeInterval(t, noProbes, key, "a", "b", "c")
+		a, oldC := nodes[0], nodes[2]
+		oldC.AdvertiseAlerts([]uint32{1}) // raises the incarnation number above that of a new node
+		waitFor(t, "a has the new metadata of c", func() bool { return a.member("c").Told != nil })
 
-		state := nodes[2].State()
-		nodes[2].Close()
-		nodes[2] = startNode(t, "c", key, func(o *Options) {
-			o.Peers = []string{nodes[0].Addr().String()}
+		state := oldC.State()
+		oldC.Close()
+		newC := startNode(t, "c", key, func(o *Options) {
+			o.Peers = []string{a.Addr().String()}
 			o.State = state
-			o.tuning.probeInterval = time.Hour
+			o.tuning.probeInterval = noProbes
 		})
+		nodes[2] = newC
 
 		waitFor(t, "all nodes have resolved the conflict", func() bool {
 			resolved := true
@@ -249,7 +264,7 @@ func TestNodeReclaimsNameAtNewAddress(t *testing.T) {
 				if m.Problem != "" {
 					t.Fatalf("after c moved, %s reports %q, want no problem", n.Name(), m.Problem)
 				}
-				moved := m.State == Alive && m.Addr == nodes[2].Addr().String()
+				moved := m.State == Alive && m.Addr == newC.Addr().String()
 				resolved = resolved && moved && !hasConflicts(n)
 			}
 			return resolved
@@ -260,9 +275,9 @@ func TestNodeReclaimsNameAtNewAddress(t *testing.T) {
 // A node that has changed only its advertised address still responds at the old one.
 func TestNodeReclaimsNameFromAnotherAddressOfItsHost(t *testing.T) {
 	t.Parallel()
-	a := startNode(t, "a", testKey(1), nil)
+	a := startNode(t, "a", clusterKey, nil)
 	start := func(bind string) *testNode {
-		return startNode(t, "b", testKey(1), func(o *Options) {
+		return startNode(t, "b", clusterKey, func(o *Options) {
 			o.Bind = bind
 			o.Advertise = nextLoopbackAddr()
 			o.Peers = []string{a.Addr().String()}
@@ -281,11 +296,11 @@ func TestNodeReclaimsNameFromAnotherAddressOfItsHost(t *testing.T) {
 // A node of release 0.4.0 announces its new address once and does not reclaim its name.
 func TestNewAddressIsContactedAfterOldOneFails(t *testing.T) {
 	t.Parallel()
-	nodes := startCluster(t, testKey(1), "a", "b")
+	nodes := startCluster(t, clusterKey, "a", "b")
 	a := nodes[0]
 
 	nodes[1].Close()
-	b := startNode(t, "b", testKey(1), nil)
+	b := startNode(t, "b", clusterKey, nil)
 	a.members.recordConflict("b", b.Addr())
 	waitForAddr(t, b, a)
 }
@@ -293,10 +308,10 @@ func TestNewAddressIsContactedAfterOldOneFails(t *testing.T) {
 // The second node with a name and its peer report the duplicate. When the first node stops, the second replaces it.
 func TestDuplicateNameIsReportedUntilOneNodeStops(t *testing.T) {
 	t.Parallel()
-	nodes := startCluster(t, testKey(1), "a", "b")
+	nodes := startCluster(t, clusterKey, "a", "b")
 	a, first := nodes[0], nodes[1]
 
-	second := startNode(t, "b", testKey(1), func(o *Options) { o.Peers = []string{a.Addr().String()} })
+	second := startNode(t, "b", clusterKey, withPeer(a))
 	for _, n := range []*testNode{a, second} {
 		waitFor(t, n.Addr().String()+" reports the duplicate", func() bool {
 			return strings.Contains(n.member("b").Problem, "same name")
@@ -318,7 +333,7 @@ func TestMissedJoinsAreRepaired(t *testing.T) {
 	t.Parallel()
 	var nodes []*testNode
 	for i := range 8 {
-		nodes = append(nodes, startNode(t, fmt.Sprint("n", i), testKey(1), func(o *Options) {
+		nodes = append(nodes, startNode(t, fmt.Sprint("n", i), clusterKey, func(o *Options) {
 			o.tuning.noRetransmits = true
 			o.tuning.pushPullInterval = time.Hour
 			if i > 0 {
@@ -330,40 +345,43 @@ func TestMissedJoinsAreRepaired(t *testing.T) {
 	waitForMembership(t, nodes...)
 }
 
+// Nodes compare a checksum of their member lists in each ping, and exchange the lists once for each new difference.
 func TestLastingListDifferenceCausesOneExchange(t *testing.T) {
-	ours := newMemberTable("a", Wire{1, 1}, time.Now)
-	theirs := newMemberTable("b", Wire{1, 1}, time.Now)
-	check := func(when string, want int) {
+	ours := newMemberTable("a", wireV1, time.Now)
+	theirs := newMemberTable("b", wireV1, time.Now)
+	pingAndWantExchanges := func(when string, want int) {
 		t.Helper()
 		ours.recordAckChecksum("b", theirs.checksum())
-		if got := len(ours.takeUnsyncedMembers(0)); got != want {
-			t.Errorf("%s: %d exchanges, want %d", when, got, want)
-		}
+		wantMembersToContact(t, ours, when, want)
 	}
 
 	ours.update(tableNode("a", 1), Alive)
 	ours.update(tableNode("b", 2), Alive)
 	theirs.update(tableNode("b", 2), Alive)
 	theirs.update(tableNode("a", 1), Alive)
-	check("with equal lists", 0)
+	pingAndWantExchanges("with equal lists", 0)
 
 	theirs.update(tableNode("c", 3), Alive)
-	check("with a member missing", 1)
-	check("with the same member missing", 0)
+	pingAndWantExchanges("with a member missing", 1)
+	pingAndWantExchanges("with the same member missing", 0)
 
 	ours.update(tableNode("c", 4), Alive)
-	check("with different addresses", 1)
+	pingAndWantExchanges("with different addresses", 1)
 
 	ours.update(tableNode("c", 4), Failed)
 	theirs.update(tableNode("c", 3), Left)
-	check("after the member is gone", 0)
+	pingAndWantExchanges("after the member is gone", 0)
 }
 
 func TestStateChangesOnlyWithMembership(t *testing.T) {
 	now := time.Now()
-	c := &Cluster{members: newMemberTable("self", Wire{1, 1}, func() time.Time { return now })}
+	c := &Cluster{members: newMemberTable("self", wireV1, func() time.Time { return now })}
 	for i := range 20 {
-		c.members.update(tableNode(fmt.Sprint("n", i), byte(1+i)), []State{Alive, Failed}[i%2])
+		state := Alive
+		if i%2 == 1 {
+			state = Failed
+		}
+		c.members.update(tableNode(fmt.Sprint("n", i), byte(1+i)), state)
 	}
 
 	before := c.State()
@@ -378,7 +396,7 @@ func TestFiftyNodesFormCluster(t *testing.T) {
 	testenv.Require(t, testenv.Long)
 	var nodes []*testNode
 	for i := range 50 {
-		nodes = append(nodes, startNode(t, fmt.Sprint("n", i), testKey(1), func(o *Options) {
+		nodes = append(nodes, startNode(t, fmt.Sprint("n", i), clusterKey, func(o *Options) {
 			o.tuning = tuning{}
 			o.Log = nil
 			if i > 0 {

@@ -9,56 +9,82 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// Metadata written by older agents must remain readable.
-func TestMetadataEncodingIsStable(t *testing.T) {
-	m := nodeMeta{
+func sampleMeta() nodeMeta {
+	return nodeMeta{
 		session:      sessionID{1, 2, 3, 4, 5, 6, 7, 8},
 		wireVersions: Wire{1, 300},
 		keys:         []KeyID{{0xde, 0xad, 0xbe, 0xef}, {1, 2, 3, 4}},
 		version:      "1.2.3",
 	}
-	const golden = "01" + "0102030405060708" + "01" + "ac02" + "02" + "deadbeef" + "01020304" + "05" + "312e322e33"
+}
 
-	if got := hex.EncodeToString(m.appendTo(nil)); got != golden {
-		t.Errorf("encoded metadata = %s, want %s", got, golden)
+// These are the parts of the encoding of sampleMeta, in hexadecimal.
+const (
+	hexFormat  = "01"
+	hexSession = "0102030405060708"
+	hexWire    = "01" + "ac02" // the varints 1 and 300
+	hexKeys    = "02" + "deadbeef" + "01020304"
+	hexVersion = "05" + "312e322e33"
+
+	hexSampleMeta = hexFormat + hexSession + hexWire + hexKeys + hexVersion
+)
+
+// Metadata written by older agents must remain readable.
+func TestMetadataEncodingIsStable(t *testing.T) {
+	meta := sampleMeta()
+	encoded := meta.appendTo(nil)
+
+	if got := hex.EncodeToString(encoded); got != hexSampleMeta {
+		t.Errorf("encoded metadata = %s, want %s", got, hexSampleMeta)
 	}
-	b, _ := hex.DecodeString(golden)
-	wantParsedMeta(t, b, m)
-	wantParsedMeta(t, slices.Concat(b, []byte("a later field")), m)
+	wantParsedMeta(t, encoded, meta)
+	wantParsedMeta(t, slices.Concat(encoded, []byte("a later field")), meta)
+}
 
-	for n := range len(b) {
-		if _, err := parseMeta(b[:n]); err == nil {
+func TestInvalidMetadataIsRejected(t *testing.T) {
+	encoded := sampleMeta().appendTo(nil)
+	for n := range len(encoded) {
+		if _, err := parseMeta(encoded[:n]); err == nil {
 			t.Errorf("parseMeta of the first %d bytes succeeded, want an error", n)
 		}
 	}
+
 	for name, invalid := range map[string]string{
-		"version 2":          "02" + golden[2:],
-		"wire 0":             strings.Replace(golden, "01ac02", "00ac02", 1),
-		"min over max":       strings.Replace(golden, "01ac02", "0201", 1),
-		"three keys":         strings.Replace(golden, "ac0202", "ac0203", 1),
-		"a key twice":        strings.Replace(golden, "deadbeef01020304", "deadbeefdeadbeef", 1),
-		"control characters": strings.Replace(golden, "31", "1b", 1),
+		"format 2":           "02" + hexSession + hexWire + hexKeys + hexVersion,
+		"wire 0":             hexFormat + hexSession + "00ac02" + hexKeys + hexVersion,
+		"min over max":       hexFormat + hexSession + "0201" + hexKeys + hexVersion,
+		"three keys":         hexFormat + hexSession + hexWire + "03deadbeef01020304" + hexVersion,
+		"a key twice":        hexFormat + hexSession + hexWire + "02deadbeefdeadbeef" + hexVersion,
+		"control characters": hexFormat + hexSession + hexWire + hexKeys + "051b2e322e33",
 	} {
 		b, _ := hex.DecodeString(invalid)
 		if got, err := parseMeta(b); err == nil {
 			t.Errorf("%s: parseMeta = %+v, want an error", name, got)
 		}
 	}
+}
 
-	// Alert IDs are appended.
-	m.sentAlerts = []uint32{7, 0xdeadbeef}
-	const withAlerts = golden + "0102" + "00000007" + "deadbeef"
-	if got := hex.EncodeToString(m.appendTo(nil)); got != withAlerts {
-		t.Errorf("encoded metadata with alert IDs = %s, want %s", got, withAlerts)
+func TestAlertIDsAreAppendedToMetadata(t *testing.T) {
+	meta := sampleMeta()
+	meta.sentAlerts = []uint32{7, 0xdeadbeef}
+
+	const want = hexSampleMeta + "01" + "02" + "00000007" + "deadbeef" // tag, count and IDs
+	if got := hex.EncodeToString(meta.appendTo(nil)); got != want {
+		t.Errorf("encoded metadata with alert IDs = %s, want %s", got, want)
 	}
+
 	for _, alerts := range [][]uint32{nil, {}, {1}, make([]uint32, maxSentAlerts)} {
-		m.sentAlerts = alerts
-		wantParsedMeta(t, m.appendTo(nil), m)
+		meta.sentAlerts = alerts
+		wantParsedMeta(t, meta.appendTo(nil), meta)
 	}
+}
 
-	// The longest possible metadata must fit memberlist's limit.
-	m.version = strings.Repeat("v", 1000)
-	if n := len(m.appendTo(nil)); n > maxMetaSize {
+func TestLongestMetadataFitsMemberlistLimit(t *testing.T) {
+	meta := sampleMeta()
+	meta.sentAlerts = make([]uint32, maxSentAlerts)
+	meta.version = strings.Repeat("v", 1000)
+
+	if n := len(meta.appendTo(nil)); n > maxMetaSize {
 		t.Errorf("the longest metadata has %d bytes, want at most %d", n, maxMetaSize)
 	}
 }
@@ -116,13 +142,6 @@ func FuzzMeta(f *testing.F) {
 func TestMetadataFeatureFlagsRoundTrip(t *testing.T) {
 	for _, alerts := range [][]uint32{nil, {}, {7, 8}} {
 		meta := nodeMeta{wireVersions: Wire{1, 3}, sentAlerts: alerts, features: featureQuery}
-
-		got, err := parseMeta(meta.appendTo(nil))
-		if err != nil {
-			t.Fatalf("parseMeta(%+v): %v", meta, err)
-		}
-		if diff := cmp.Diff(meta, got, cmp.AllowUnexported(nodeMeta{})); diff != "" {
-			t.Errorf("metadata round trip mismatch (-want +got):\n%s", diff)
-		}
+		wantParsedMeta(t, meta.appendTo(nil), meta)
 	}
 }

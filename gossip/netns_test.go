@@ -46,16 +46,19 @@ type nodeOptions struct {
 	Peers               []string
 }
 
+// nodeResponse holds the result of a command, and the status of the node after it.
 type nodeResponse struct {
 	OK             bool
 	Members        []gossip.Member
 	Peers          []string
-	Got            map[string]int
+	Got            map[string]int // delivery counts, keyed by "sender: message"
 	Counters       gossip.Counters
 	Addr           string
 	SafePacketSize int
 }
 
+// serveNode runs a node until its standard input is closed. The commands are "leave", "join ADDRESS", "send PEER TEXT"
+// and "stream PEER TEXT". Any other line only reports the status.
 func serveNode(options string) error {
 	var node nodeOptions
 	if err := json.Unmarshal([]byte(options), &node); err != nil {
@@ -113,6 +116,7 @@ func serveNode(options string) error {
 	return in.Err()
 }
 
+// nodeProcess controls a node that runs serveNode in a child process.
 type nodeProcess struct {
 	t    *testing.T
 	name string
@@ -162,6 +166,7 @@ func (p *nodeProcess) kill() {
 	}
 }
 
+// command sends a line to the node and returns its response.
 func (p *nodeProcess) command(format string, args ...any) (response nodeResponse) {
 	p.t.Helper()
 	if _, err := fmt.Fprintf(p.in, format+"\n", args...); err != nil {
@@ -289,6 +294,7 @@ func changePartition(t *testing.T, hosts []*lab.Host, change func(*netlink.Neigh
 	}
 }
 
+// onSameSide reports whether the hosts with the indexes i and j are on the same side of the partition.
 func onSameSide(i, j int) bool { return (i < 2) == (j < 2) }
 
 // Nodes run in separate network namespaces and listen on all addresses. The test covers a host with the wrong key, a
@@ -301,7 +307,8 @@ func TestClusterRecoversFromPartitionAndCrashes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	key := newKeyFile(t, l, 1)
+	const rightKey, wrongKey = 1, 101
+	key := newKeyFile(t, l, rightKey)
 
 	// Five nodes form a cluster.
 	seeds := []string{lab.MXAddr4(0).String(), lab.MXAddr4(1).String()}
@@ -335,7 +342,7 @@ func TestClusterRecoversFromPartitionAndCrashes(t *testing.T) {
 	wrong := startNodeProcess(t, topology.MX[5], nodeOptions{
 		Name:    "mx6",
 		Bind:    "0.0.0.0:7946",
-		KeyFile: newKeyFile(t, l, 101),
+		KeyFile: newKeyFile(t, l, wrongKey),
 		Peers:   all,
 	})
 	waitFor(t, "all members reject the host with the wrong key", func() bool {
@@ -387,19 +394,19 @@ func TestClusterRecoversFromPartitionAndCrashes(t *testing.T) {
 	exchangeMessages(t, "reconnected", nodes...)
 
 	// Kill two nodes. They restart without configured peers, so the other members must contact them.
-	for _, i := range []int{0, 3} {
-		nodes[i].kill()
-	}
+	nodes[0].kill()
+	nodes[3].kill()
 	waitFor(t, "both killed nodes are marked as failed", func() bool {
 		return nodes[1].memberState("mx1") == gossip.Failed && nodes[1].memberState("mx4") == gossip.Failed
 	})
 
-	nodes[0], nodes[3] = open(0, nil), open(3, nil)
+	nodes[0] = open(0, nil)
+	nodes[3] = open(3, nil)
 	waitForMembership(t, nodes...)
 	exchangeMessages(t, "restarted", nodes...)
 
 	// One node leaves gracefully.
-	if !nodes[4].command("leave").OK {
+	if response := nodes[4].command("leave"); !response.OK {
 		t.Error("Leave on mx5 failed, want success")
 	}
 
@@ -415,10 +422,14 @@ func TestClusterRecoversFromPartitionAndCrashes(t *testing.T) {
 		n.kill()
 	}
 
-	// Repeat the join and message exchange over IPv6.
+	checkClusterOverIPv6(t, topology.MX[:2], key)
+}
+
+// checkClusterOverIPv6 repeats the join and the message exchange over IPv6, with the first two hosts of a lab.
+func checkClusterOverIPv6(t *testing.T, hosts []*lab.Host, key string) {
 	var nodes6 []*nodeProcess
-	for i := range 2 {
-		nodes6 = append(nodes6, startNodeProcess(t, topology.MX[i], nodeOptions{
+	for i, host := range hosts {
+		nodes6 = append(nodes6, startNodeProcess(t, host, nodeOptions{
 			Name:    fmt.Sprintf("mx%d", i+1),
 			Bind:    "[::]:7946",
 			KeyFile: key,
@@ -429,7 +440,7 @@ func TestClusterRecoversFromPartitionAndCrashes(t *testing.T) {
 	waitForMembership(t, nodes6...)
 	exchangeMessages(t, "IPv6", nodes6...)
 
-	status = nodes6[0].command("status")
+	status := nodes6[0].command("status")
 	if at, err := netip.ParseAddrPort(status.Addr); err != nil || at.Addr() != lab.MXAddr6(0) {
 		t.Errorf("over IPv6, the node advertises %s, want %s", status.Addr, lab.MXAddr6(0))
 	}
@@ -477,7 +488,7 @@ func TestConnectionFloodFromOnePrefixDoesNotBlockJoin(t *testing.T) {
 			name := fmt.Sprintf("b%d", members)
 			bind := fmt.Sprintf("[2001:db8:2::%d]:7946", members)
 			b := startNodeProcess(t, host, nodeOptions{Name: name, Bind: bind, KeyFile: key})
-			if !b.command("join %s", at).OK {
+			if response := b.command("join %s", at); !response.OK {
 				t.Fatal("the join during the flood failed, want success at the first attempt")
 			}
 			waitFor(t, "a receives a message from the new member", func() bool {

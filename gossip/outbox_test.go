@@ -11,37 +11,42 @@ import (
 	"time"
 )
 
-func TestOutboxBatchesAndBoundsQueues(t *testing.T) {
-	t.Parallel()
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
-	var count counters
-	gate := make(chan error, 100) // each send waits for its result
-	var mu sync.Mutex
-	var batches [][]byte
-	alive := true
-
-	box := &outbox{
-		batchDelay: func(string) time.Duration { return 0 },
-		send: func(_ string, b []byte) error {
-			err := <-gate
-			mu.Lock()
-			defer mu.Unlock()
-			if err == nil {
-				batches = append(batches, b)
-			}
-			return err
-		},
-		isAlive: func(string) bool {
-			mu.Lock()
-			defer mu.Unlock()
-			return alive
-		},
+// newTestOutbox returns an outbox that passes each batch to send without delay. All peers count as alive.
+func newTestOutbox(ctx context.Context, send func(peer string, batch []byte) error) *outbox {
+	return &outbox{
+		batchDelay:  func(string) time.Duration { return 0 },
+		send:        send,
+		isAlive:     func(string) bool { return true },
 		batchHeader: appendEnvelope(nil, kindBatch, "me"),
-		counters:    &count,
+		counters:    new(counters),
 		ctx:         ctx,
 		queues:      map[string]*sendQueue{},
 	}
+}
+
+func discardBatch(string, []byte) error { return nil }
+
+// wantEmpty waits until the outbox has stopped sending, and checks that it holds nothing.
+func wantEmpty(t *testing.T, box *outbox) {
+	t.Helper()
+	box.wg.Wait()
+	if box.totalBytes != 0 || len(box.queues) != 0 {
+		t.Errorf("%d bytes remain in %d queues, want none", box.totalBytes, len(box.queues))
+	}
+}
+
+func TestOutboxBatchesAndBoundsQueues(t *testing.T) {
+	t.Parallel()
+	unblock := make(chan struct{}) // each send waits until this is closed
+	var mu sync.Mutex
+	var batches [][]byte
+	box := newTestOutbox(t.Context(), func(_ string, batch []byte) error {
+		<-unblock
+		mu.Lock()
+		defer mu.Unlock()
+		batches = append(batches, batch)
+		return nil
+	})
 
 	// Fill the queue of one peer.
 	msg := make([]byte, 100<<10)
@@ -52,55 +57,60 @@ func TestOutboxBatchesAndBoundsQueues(t *testing.T) {
 	if want := maxQueueBytes / len(msg); accepted != want {
 		t.Errorf("the outbox accepted %d messages, want %d", accepted, want)
 	}
-	if got := count.queueFull.Load(); got != 1 {
+	if got := box.counters.queueFull.Load(); got != 1 {
 		t.Errorf("queueFull = %d, want 1", got)
 	}
 	if got, want := box.queuedBytes("slow"), accepted*len(msg); got != want {
 		t.Errorf("queuedBytes = %d, want %d", got, want)
 	}
-	if !box.push("other", []byte("x")) {
-		t.Error("one peer's full queue blocks another peer")
+
+	// Another peer is unaffected.
+	if ok := box.push("other", []byte("x")); !ok {
+		t.Error("push for another peer = false, want true")
 	}
+	wantSent := accepted + 1
 
 	// Let the sends succeed.
-	for range 40 {
-		gate <- nil
+	close(unblock)
+	wantEmpty(t, box)
+	if got := box.counters.sentMessages.Load(); got != uint64(wantSent) {
+		t.Errorf("sentMessages = %d, want %d", got, wantSent)
 	}
-	waitFor(t, "all messages are sent", func() bool {
-		return box.queuedBytes("slow") == 0 && count.sentMessages.Load() == uint64(accepted+1)
-	})
 
+	const headerAllowance = 1000
 	total := 0
-	for _, b := range batches {
-		if limit := maxBatchBytes + 1000; len(b) > limit {
-			t.Fatalf("a batch has %d bytes, want at most %d", len(b), limit)
+	for _, batch := range batches {
+		if limit := maxBatchBytes + headerAllowance; len(batch) > limit {
+			t.Fatalf("a batch has %d bytes, want at most %d", len(batch), limit)
 		}
-		total += len(messagesInBatch(t, b))
+		total += len(messagesInBatch(t, batch))
 	}
-	if total != accepted+1 {
-		t.Errorf("the batches contain %d messages, want %d", total, accepted+1)
+	if total != wantSent {
+		t.Errorf("the batches contain %d messages, want %d", total, wantSent)
 	}
+}
 
-	// The peer fails.
-	for len(gate) > 0 {
-		<-gate
-	}
-	mu.Lock()
-	alive = false
-	mu.Unlock()
-	box.push("slow", []byte("gone"))
-	waitFor(t, "the messages for a dead peer are dropped", func() bool {
-		return count.unsent.Load() == 1 && box.queuedBytes("slow") == 0
-	})
+func TestOutboxDropsMessagesForFailedPeer(t *testing.T) {
+	box := newTestOutbox(t.Context(), discardBatch)
+	box.isAlive = func(string) bool { return false }
 
+	box.push("peer", []byte("x"))
+
+	wantEmpty(t, box)
+	if got := box.counters.unsent.Load(); got != 1 {
+		t.Errorf("%d messages were dropped, want 1", got)
+	}
+}
+
+func TestCanceledOutboxAcceptsNothing(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	box := newTestOutbox(ctx, discardBatch)
 	cancel()
-	if box.push("slow", []byte("x")) {
-		t.Error("push succeeded after cancellation")
+
+	if ok := box.push("peer", []byte("x")); ok {
+		t.Error("push = true after cancellation, want false")
 	}
-	box.wg.Wait()
-	if box.totalBytes != 0 || len(box.queues) != 0 {
-		t.Errorf("%d bytes remain in %d queues, want none", box.totalBytes, len(box.queues))
-	}
+	wantEmpty(t, box)
 }
 
 func messagesInBatch(t *testing.T, batch []byte) [][]byte {
@@ -120,31 +130,22 @@ func messagesInBatch(t *testing.T, batch []byte) [][]byte {
 // sent.
 func TestOutboxRetriesUntilTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var count counters
 		startedAt := time.Now()
 		rejectedFor := map[string]time.Duration{"soon": sendTimeout / 2, "never": time.Hour, "next": 0}
 		var arrived []string
 
-		box := &outbox{
-			batchDelay: func(string) time.Duration { return 0 },
-			send: func(_ string, b []byte) error {
-				list := messagesInBatch(t, b)
-				if len(list) != 1 {
-					t.Fatalf("the batch has %d messages, want 1", len(list))
-				}
-				msg := strings.TrimSpace(string(list[0]))
-				if time.Since(startedAt) < rejectedFor[msg] {
-					return errors.New("no free slot")
-				}
-				arrived = append(arrived, msg)
-				return nil
-			},
-			isAlive:     func(string) bool { return true },
-			batchHeader: appendEnvelope(nil, kindBatch, "me"),
-			counters:    &count,
-			ctx:         t.Context(),
-			queues:      map[string]*sendQueue{},
-		}
+		box := newTestOutbox(t.Context(), func(_ string, batch []byte) error {
+			list := messagesInBatch(t, batch)
+			if len(list) != 1 {
+				t.Fatalf("the batch has %d messages, want 1", len(list))
+			}
+			msg := strings.TrimSpace(string(list[0]))
+			if time.Since(startedAt) < rejectedFor[msg] {
+				return errors.New("no free slot")
+			}
+			arrived = append(arrived, msg)
+			return nil
+		})
 
 		for _, msg := range []string{"soon", "never", "next"} {
 			box.push("peer", []byte(msg+strings.Repeat(" ", maxBatchBytes))) // large enough to need its own batch
@@ -154,7 +155,7 @@ func TestOutboxRetriesUntilTimeout(t *testing.T) {
 		if want := []string{"soon", "next"}; !slices.Equal(arrived, want) {
 			t.Errorf("the messages %q arrived, want %q", arrived, want)
 		}
-		if got := count.unsent.Load(); got != 1 {
+		if got := box.counters.unsent.Load(); got != 1 {
 			t.Errorf("%d messages were dropped, want 1", got)
 		}
 		if took := time.Since(startedAt); took > 2*sendTimeout {

@@ -37,7 +37,8 @@ func (l *logBuffer) String() string {
 func TestCallbackPanicLosesOnlyOneMessage(t *testing.T) {
 	t.Parallel()
 	var log logBuffer
-	a := startNode(t, "a", testKey(1), func(o *Options) {
+	// Handler panics for the message "bad", Digest at its first call, and Merge and Join always.
+	a := startNode(t, "a", clusterKey, func(o *Options) {
 		handled := o.Handler
 		var digest atomic.Int32
 		o.Handler = func(peer string, msg []byte) {
@@ -60,6 +61,7 @@ func TestCallbackPanicLosesOnlyOneMessage(t *testing.T) {
 	waitForMembership(t, a, b)
 	waitFor(t, "Digest, Merge and Join have panicked", func() bool { return a.Counters().Crashed >= 3 })
 
+	// Good and bad messages alternate.
 	before := a.Counters().Crashed
 	for i := range 10 {
 		b.mustStream("a", "bad")
@@ -76,6 +78,7 @@ func TestCallbackPanicLosesOnlyOneMessage(t *testing.T) {
 		t.Errorf("%d panics counted, want at least 10", n)
 	}
 
+	// A new member can still join.
 	c := startNodeJoining(t, "c", a)
 	waitForMembership(t, a, b, c)
 
@@ -95,7 +98,7 @@ func TestCallbackPanicLosesOnlyOneMessage(t *testing.T) {
 func TestPanicInDelegateReleasesLocks(t *testing.T) {
 	t.Parallel()
 	var broken atomic.Bool
-	a := startNode(t, "a", testKey(1), func(o *Options) {
+	a := startNode(t, "a", clusterKey, func(o *Options) {
 		o.Now = func() time.Time {
 			if broken.Load() {
 				panic("clock")
@@ -145,11 +148,16 @@ func TestTransportRecoversFromPanic(t *testing.T) {
 	tr.start()
 	defer tr.Shutdown()
 
-	sendTo(t, tcp.Addr().String(), false, encryptedPacket(testKey(1), 1, []byte{typePing}))
-	for range 2 * maxNonMemberStreams { // sendTo waits until the stream is closed without a response
-		sendTo(t, tcp.Addr().String(), true, withLabel(defaultLabel, encryptedStream(testKey(1), 1, []byte{typePing})))
+	// Send one packet, and more streams than there are slots.
+	const packets, streams = 1, 2 * maxNonMemberStreams
+	ping := []byte{typePing}
+	packet := encryptedPacket(clusterKey, encryptionVersion, ping)
+	stream := withLabel(defaultLabel, encryptedStream(clusterKey, encryptionVersion, ping))
+	sendTo(t, "udp", tcp.Addr().String(), packet)
+	for range streams { // sendTo waits until the stream is closed without a response
+		sendTo(t, "tcp", tcp.Addr().String(), stream)
 	}
-	waitFor(t, "all panics are counted", func() bool { return count.panics.Load() == 1+2*maxNonMemberStreams })
+	waitFor(t, "all panics are counted", func() bool { return count.panics.Load() == packets+streams })
 	waitFor(t, "all slots are free", func() bool { return tr.nonMemberSlots.InUse() == 0 })
 
 	// The response on an outgoing stream is read in memberlist's goroutine, which must get an error rather than endless
@@ -157,7 +165,7 @@ func TestTransportRecoversFromPanic(t *testing.T) {
 	ours, theirs := net.Pipe()
 	defer ours.Close()
 	go func() {
-		_, _ = theirs.Write(encryptedStream(testKey(1), 1, []byte{typeAck}))
+		_, _ = theirs.Write(encryptedStream(clusterKey, encryptionVersion, []byte{typeAck}))
 		theirs.Close()
 	}()
 	got, err := io.ReadAll(&streamConn{Conn: ours, transport: tr, awaitingResponse: true})
@@ -166,6 +174,7 @@ func TestTransportRecoversFromPanic(t *testing.T) {
 	}
 }
 
+// With one panic per second for 150 seconds, those at 0, 60 and 120 seconds are logged, and the 59 in between are not.
 func TestPanicLogIsRateLimited(t *testing.T) {
 	var out bytes.Buffer
 	var count atomic.Uint64
@@ -196,7 +205,8 @@ func TestPanicLogIsRateLimited(t *testing.T) {
 	if got := strings.Count(text, "left_out=59"); got != 2 {
 		t.Errorf("%d lines report 59 suppressed panics, want 2:\n%.2000s", got, text)
 	}
-	if limit := 3 * (maxStackBytes*2 + 1000); len(text) > limit {
+	const maxLineLen = 2*maxStackBytes + 1000 // quoting can double the stack trace
+	if limit := 3 * maxLineLen; len(text) > limit {
 		t.Errorf("the log has %d bytes, want at most %d", len(text), limit)
 	}
 }

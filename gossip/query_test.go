@@ -9,9 +9,12 @@ import (
 func TestQueryReturnsResponseOrError(t *testing.T) {
 	started := make(chan struct{})
 	release := make(chan struct{})
+
 	// Use the default interval, so that a busy machine does not make a member fail.
 	slowProbes := func(o *Options) { o.tuning.probeInterval = 0 }
-	server := startNode(t, "server", testKey(1), func(o *Options) {
+
+	// The server echoes each request. It holds the request "wait" until release is closed.
+	server := startNode(t, "server", clusterKey, func(o *Options) {
 		slowProbes(o)
 		o.Query = func(_ context.Context, peer string, request []byte) []byte {
 			if string(request) == "wait" {
@@ -21,7 +24,7 @@ func TestQueryReturnsResponseOrError(t *testing.T) {
 			return []byte(peer + " asked " + string(request))
 		}
 	})
-	client := startNode(t, "client", testKey(1), func(o *Options) {
+	client := startNode(t, "client", clusterKey, func(o *Options) {
 		slowProbes(o)
 		o.Peers = []string{server.Addr().String()}
 	})
@@ -57,6 +60,7 @@ func TestQueryReturnsResponseOrError(t *testing.T) {
 		t.Errorf("Query with all handlers in use = %v, want %v", err, ErrBusy)
 	}
 
+	// The waiting queries end when their context is canceled.
 	cancel()
 	for range maxQueryHandlers {
 		if err := <-results; !errors.Is(err, context.Canceled) {

@@ -43,6 +43,7 @@ func encryptWith(key string, version byte, plain, additionalData []byte) []byte 
 	return gcm.Seal(append([]byte{version}, nonce...), nonce, plain, additionalData)
 }
 
+// withLabel prefixes b with the header that names the cluster.
 func withLabel(label string, b []byte) []byte {
 	return slices.Concat([]byte{typeLabel, byte(len(label))}, []byte(label), b)
 }
@@ -53,41 +54,41 @@ func encryptedPacket(key string, version byte, plain []byte) []byte {
 
 // encryptedStream returns an encrypted stream frame without the label header.
 func encryptedStream(key string, version byte, plain []byte) []byte {
-	head := binary.BigEndian.AppendUint32([]byte{typeEncrypt}, uint32(1+nonceSize+len(plain)+tagSize))
+	length := encryptionOverhead + len(plain)
+	head := binary.BigEndian.AppendUint32([]byte{typeEncrypt}, uint32(length))
 	additionalData := slices.Concat(head, []byte(defaultLabel))
 	return append(head, encryptWith(key, version, plain, additionalData)...)
 }
 
+// badPadding is an AES block whose last byte claims 255 bytes of padding, which oldEncryptionVersion does not check.
+var badPadding = bytes.Repeat([]byte{255}, 16)
+
 // poisonFrames are inputs with which a holder of the key can crash an unprotected memberlist node.
 var poisonFrames = map[string]struct {
-	stream    bool
+	network   string
 	frame     []byte
 	wantPanic string // expected panic message
 }{
 	"empty stream": {
-		stream:    true,
-		frame:     withLabel(defaultLabel, encryptedStream(testKey(1), 1, nil)),
+		network:   "tcp",
+		frame:     withLabel(defaultLabel, encryptedStream(clusterKey, encryptionVersion, nil)),
 		wantPanic: "index out of range",
 	},
 	"padding": {
-		frame:     encryptedPacket(testKey(1), 0, bytes.Repeat([]byte{255}, 16)),
+		network:   "udp",
+		frame:     encryptedPacket(clusterKey, oldEncryptionVersion, badPadding),
 		wantPanic: "slice bounds out of range",
 	},
 	"stream padding": {
-		stream:    true,
-		frame:     withLabel(defaultLabel, encryptedStream(testKey(1), 0, bytes.Repeat([]byte{255}, 16))),
+		network:   "tcp",
+		frame:     withLabel(defaultLabel, encryptedStream(clusterKey, oldEncryptionVersion, badPadding)),
 		wantPanic: "slice bounds out of range",
 	},
 }
 
 // sendTo sends a datagram or a stream. For a stream, it waits for the end and checks that there is no response.
-func sendTo(t testing.TB, addr string, stream bool, b []byte) {
+func sendTo(t testing.TB, network, addr string, b []byte) {
 	t.Helper()
-	network := "udp"
-	if stream {
-		network = "tcp"
-	}
-
 	conn, err := net.Dial(network, addr)
 	if err != nil {
 		t.Fatal(err)
@@ -97,7 +98,7 @@ func sendTo(t testing.TB, addr string, stream bool, b []byte) {
 	if _, err := conn.Write(b); err != nil {
 		t.Fatal(err)
 	}
-	if stream {
+	if network == "tcp" {
 		_ = conn.SetReadDeadline(time.Now().Add(20 * time.Second))
 		response, err := io.ReadAll(conn)
 		if len(response) > 0 {
@@ -114,7 +115,7 @@ func TestBareMemberlistHelperProcess(t *testing.T) {
 		return // this is not the child process of another test
 	}
 
-	key, _ := ParseKey(testKey(1))
+	key, _ := ParseKey(clusterKey)
 	config := memberlist.DefaultLANConfig()
 	config.Name = "victim"
 	config.BindAddr = "127.0.0.1"
@@ -129,11 +130,7 @@ func TestBareMemberlistHelperProcess(t *testing.T) {
 	}
 
 	poison := poisonFrames[what]
-	network := "udp"
-	if poison.stream {
-		network = "tcp"
-	}
-	conn, err := net.Dial(network, list.LocalNode().Address())
+	conn, err := net.Dial(poison.network, list.LocalNode().Address())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -149,45 +146,24 @@ func TestBareMemberlistHelperProcess(t *testing.T) {
 // validation in the transport can be simplified.
 func TestNodeSurvivesFramesThatCrashMemberlist(t *testing.T) {
 	t.Parallel()
-	nodes := startCluster(t, testKey(1), "a", "b")
+	nodes := startCluster(t, clusterKey, "a", "b")
 	a, b := nodes[0], nodes[1]
 
 	for what, poison := range poisonFrames {
-		cmd := exec.Command(os.Args[0], "-test.run", "^TestBareMemberlistHelperProcess$")
-		cmd.Env = append(os.Environ(), "MXSHIELD_TEST_POISON="+what)
-		out, err := cmd.CombinedOutput()
-		if err == nil || !strings.Contains(string(out), "panic: ") || !strings.Contains(string(out), poison.wantPanic) {
-			t.Errorf("%s: memberlist alone ended with %v, want the panic %q:\n%.2000s", what, err, poison.wantPanic, out)
-		}
+		wantMemberlistToCrash(t, what)
 
 		before := a.Counters()
-		sendTo(t, a.Addr().String(), poison.stream, poison.frame)
+		sendTo(t, poison.network, a.Addr().String(), poison.frame)
 		waitFor(t, "the rejection is counted", func() bool {
 			c := a.Counters()
 			return c.Malformed+c.Refused > before.Malformed+before.Refused
 		})
 	}
 
-	// A response can be malicious too. Node a connects to a listener that responds with such a frame.
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer listener.Close()
-	go func() {
-		for {
-			c, err := listener.Accept()
-			if err != nil {
-				return
-			}
-			_, _ = c.Write(poisonFrames["empty stream"].frame[2+len(defaultLabel):])
-			_, _ = io.Copy(io.Discard, c)
-			c.Close()
-		}
-	}()
-
+	// A response can be malicious too. Node a connects to a listener that responds with an empty frame.
+	maliciousAddr := startResponder(t, encryptedStream(clusterKey, encryptionVersion, nil))
 	before := a.Counters().Malformed
-	if _, err := a.memberlist.Join([]string{"x/" + listener.Addr().String()}); err == nil {
+	if _, err := a.memberlist.Join([]string{"x/" + maliciousAddr}); err == nil {
 		t.Error("Join with a malicious response succeeded, want an error")
 	}
 	if a.Counters().Malformed == before {
@@ -198,8 +174,45 @@ func TestNodeSurvivesFramesThatCrashMemberlist(t *testing.T) {
 	waitFor(t, "a still receives messages", func() bool { return a.receivedCount("b: alive?") > 0 })
 }
 
+// wantMemberlistToCrash checks that the named poison frame crashes a plain memberlist node in a child process.
+func wantMemberlistToCrash(t *testing.T, what string) {
+	t.Helper()
+	cmd := exec.Command(os.Args[0], "-test.run", "^TestBareMemberlistHelperProcess$")
+	cmd.Env = append(os.Environ(), "MXSHIELD_TEST_POISON="+what)
+	out, err := cmd.CombinedOutput()
+
+	want := poisonFrames[what].wantPanic
+	panicked := err != nil && strings.Contains(string(out), "panic: ")
+	if !panicked || !strings.Contains(string(out), want) {
+		t.Errorf("%s: memberlist alone ended with %v, want the panic %q:\n%.2000s", what, err, want, out)
+	}
+}
+
+// startResponder starts a TCP server that sends response to each client, and returns its address.
+func startResponder(t *testing.T, response []byte) string {
+	t.Helper()
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { listener.Close() })
+
+	go func() {
+		for {
+			conn, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			_, _ = conn.Write(response)
+			_, _ = io.Copy(io.Discard, conn)
+			conn.Close()
+		}
+	}()
+	return listener.Addr().String()
+}
+
 func startNodeJoining(t testing.TB, name string, to *testNode) *testNode {
-	return startNode(t, name, testKey(1), func(o *Options) { o.Peers = []string{to.Addr().String()} })
+	return startNode(t, name, clusterKey, withPeer(to))
 }
 
 // injectPacket passes a packet to the node as if it came from an unknown host. The UDP read loop has its own buffer, so
@@ -209,7 +222,7 @@ func (n *testNode) injectPacket(packet []byte) {
 	n.transport.handlePacket(packet, make([]byte, 0, maxUDPPayload), from)
 }
 
-// packetRecorder captures incoming packets.
+// packetRecorder captures the first 5000 incoming packets.
 type packetRecorder struct {
 	mu   sync.Mutex
 	list [][]byte
@@ -244,16 +257,17 @@ func stableMembers(n *testNode) (list []Member) {
 func corruptRandomly(rng *mrand.Rand, original []byte) (packet []byte, corrupted bool) {
 	packet = bytes.Clone(original)
 	switch rng.IntN(5) {
-	case 0:
+	case 0: // random bytes
 		packet = make([]byte, rng.IntN(1500))
 		for i := range packet {
 			packet[i] = byte(rng.Uint32())
 		}
-	case 1:
+	case 1: // truncated
 		packet = packet[:rng.IntN(len(packet))]
-	case 2:
-		packet[rng.IntN(len(packet))] ^= 1 << rng.IntN(8)
-	case 3:
+	case 2: // one bit flipped
+		at := rng.IntN(len(packet))
+		packet[at] ^= 1 << rng.IntN(8)
+	case 3: // one byte added
 		packet = append(packet, byte(rng.Uint32()))
 	default:
 		return packet, false
@@ -274,7 +288,7 @@ func TestCorruptedAndReplayedPacketsAreHarmless(t *testing.T) {
 
 	// The default probe interval keeps a busy machine from triggering failure detection.
 	var rec packetRecorder
-	a := startNode(t, "a", testKey(1), func(o *Options) {
+	a := startNode(t, "a", clusterKey, func(o *Options) {
 		o.tuning.probeInterval = 0
 		o.tuning.onPacket = rec.record
 	})
@@ -282,8 +296,8 @@ func TestCorruptedAndReplayedPacketsAreHarmless(t *testing.T) {
 		o.tuning.probeInterval = 0
 		o.Peers = []string{a.Addr().String()}
 	}
-	b := startNode(t, "b", testKey(1), joinA)
-	c := startNode(t, "c", testKey(1), joinA)
+	b := startNode(t, "b", clusterKey, joinA)
+	c := startNode(t, "c", clusterKey, joinA)
 	waitForMembership(t, a, b, c)
 
 	// Record normal traffic, and the state after it.
@@ -294,7 +308,8 @@ func TestCorruptedAndReplayedPacketsAreHarmless(t *testing.T) {
 	waitFor(t, "the messages have arrived", func() bool {
 		return a.receivedCount("b: message 49") > 0 && a.receivedCount("c: message 49") > 0
 	})
-	waitFor(t, "pings have been recorded", func() bool { return len(rec.packets()) > 105 })
+	const messages = 2 * 50
+	waitFor(t, "some pings have been recorded too", func() bool { return len(rec.packets()) > messages+5 })
 	recorded := rec.packets()
 	before := stableMembers(a)
 	var handled map[string]int
@@ -311,7 +326,8 @@ func TestCorruptedAndReplayedPacketsAreHarmless(t *testing.T) {
 
 	var wantRejected uint64
 	for i := range total {
-		packet, corrupted := corruptRandomly(rng, recorded[rng.IntN(len(recorded))])
+		original := recorded[rng.IntN(len(recorded))]
+		packet, corrupted := corruptRandomly(rng, original)
 		if i%100 == 0 {
 			if _, err := sock.Write(packet); err != nil && len(packet) > 0 {
 				t.Fatal(err)
@@ -347,10 +363,11 @@ func TestCorruptedAndReplayedPacketsAreHarmless(t *testing.T) {
 func TestReplayedGoodbyeIsIgnored(t *testing.T) {
 	t.Parallel()
 	var rec packetRecorder
-	a := startNode(t, "a", testKey(1), func(o *Options) { o.tuning.onPacket = rec.record })
+	a := startNode(t, "a", clusterKey, func(o *Options) { o.tuning.onPacket = rec.record })
 	b := startNodeJoining(t, "b", a)
 	waitForMembership(t, a, b)
 
+	// Record the goodbye of b, and let b return.
 	if err := b.Leave(10 * time.Second); err != nil {
 		t.Fatal(err)
 	}
@@ -371,6 +388,7 @@ func TestReplayedGoodbyeIsIgnored(t *testing.T) {
 		t.Error("a replayed goodbye was accepted")
 	}
 
+	// Nor does the replay turn a later failure into a graceful leave.
 	waitForMembership(t, a, b)
 	b.Close()
 	waitFor(t, "b is marked as failed", func() bool { return a.member("b").State == Failed })
@@ -389,7 +407,7 @@ var fuzzNode struct {
 // process.
 func fuzzTarget(f *testing.F) *Cluster {
 	fuzzNode.once.Do(func() {
-		path := writeKeyFile(f, testKey(1))
+		path := writeKeyFile(f, clusterKey)
 		c, err := Open(Options{
 			Name:    "fuzz",
 			Bind:    nextLoopbackAddr() + ":0",
@@ -418,12 +436,13 @@ func FuzzPacket(f *testing.F) {
 
 	from := netip.MustParseAddrPort("127.0.0.1:9")
 	f.Fuzz(func(t *testing.T, b []byte) {
-		defer startWatchdog()()
+		stop := startWatchdog()
+		defer stop()
 
 		scratch := make([]byte, 0, maxUDPPayload)
 		c.transport.handlePacket(b, scratch, from)
-		c.transport.handlePacket(encryptedPacket(testKey(1), 1, b), scratch, from)
-		c.transport.handlePacket(encryptedPacket(testKey(1), 0, b), scratch, from)
+		c.transport.handlePacket(encryptedPacket(clusterKey, encryptionVersion, b), scratch, from)
+		c.transport.handlePacket(encryptedPacket(clusterKey, oldEncryptionVersion, b), scratch, from)
 
 		if n := len(c.Members()); n > maxMembers {
 			t.Fatalf("the node lists %d members, want at most %d", n, maxMembers)
@@ -441,14 +460,15 @@ func FuzzStream(f *testing.F) {
 	f.Add(append([]byte{typeUser}, "\x81\xaaUserMsgLen\x03abc"...))
 
 	f.Fuzz(func(t *testing.T, b []byte) {
-		defer startWatchdog()()
+		stop := startWatchdog()
+		defer stop()
 
-		encrypted := encryptedStream(testKey(1), 1, b)
+		encrypted := encryptedStream(clusterKey, encryptionVersion, b)
 		for _, frame := range [][]byte{
 			b,
 			withLabel(defaultLabel, b),
 			withLabel(defaultLabel, encrypted),
-			withLabel(defaultLabel, encryptedStream(testKey(1), 0, b)),
+			withLabel(defaultLabel, encryptedStream(clusterKey, oldEncryptionVersion, b)),
 		} {
 			ours, theirs := net.Pipe()
 			done := make(chan struct{})
@@ -463,7 +483,8 @@ func FuzzStream(f *testing.F) {
 			<-done
 		}
 
-		frame, err := c.codec.readFrame(bytes.NewReader(encrypted), false, nil)
+		const fromInitiator = false // a response
+		frame, err := c.codec.readFrame(bytes.NewReader(encrypted), fromInitiator, nil)
 		if err == nil && len(frame) == 0 {
 			t.Fatal("readFrame returned an empty frame, want an error")
 		}
@@ -478,15 +499,19 @@ func startWatchdog() func() bool {
 	}).Stop
 }
 
+// packetSeeds returns memberlist messages: a type byte, and in most cases a msgpack map.
 func packetSeeds() (list [][]byte) {
 	for _, s := range []string{
-		"\x00\x82\xa5SeqNo\x01\xa4Node\xa4fuzz",
+		"\x00\x82\xa5SeqNo\x01\xa4Node\xa4fuzz", // ping
 		"\x04\x86\xabIncarnation\x01\xa4Node\xa1x\xa4Addr\xc4\x04\x7f\x00\x00\x01\xa4Port\xcd\x1f\x0a" +
-			"\xa4Meta\xc0\xa3Vsn\xa6\x01\x05\x02\x00\x00\x00",
-		"\x05\x83\xabIncarnation\x01\xa4Node\xa1x\xa4From\xa1x",
-		"\x03\x83\xabIncarnation\x01\xa4Node\xa4fuzz\xa4From\xa1x",
-		"\x07\x01\x00\x05\x00\x81\xa5Seq",
-		"\x08\x01\x01\x01xhello", "\x09\x00", "\x0c\x00\x00\x00\x00\x00", "",
+			"\xa4Meta\xc0\xa3Vsn\xa6\x01\x05\x02\x00\x00\x00", // alive
+		"\x05\x83\xabIncarnation\x01\xa4Node\xa1x\xa4From\xa1x",    // dead
+		"\x03\x83\xabIncarnation\x01\xa4Node\xa4fuzz\xa4From\xa1x", // suspect
+		"\x07\x01\x00\x05\x00\x81\xa5Seq",                          // compound
+		"\x08\x01\x01\x01xhello",                                   // user message
+		"\x09\x00",                                                 // compressed
+		"\x0c\x00\x00\x00\x00\x00",                                 // checksum
+		"",
 	} {
 		list = append(list, []byte(s))
 	}
