@@ -12,16 +12,25 @@ import (
 )
 
 func TestReaderFailsOnlyBeyondTheLimit(t *testing.T) {
-	const text = "0123456789"
-	for limit, want := range map[int64]error{9: ErrTooLarge, 10: nil, 11: nil} {
-		got, err := io.ReadAll(NewReader(iotest.DataErrReader(strings.NewReader(text)), limit))
-		if wantText := text[:min(limit, 10)]; string(got) != wantText || !errors.Is(err, want) {
-			t.Errorf("reading with a limit of %d returned %q, %v; want %q, %v", limit, got, err, wantText, want)
+	for _, tt := range []struct {
+		limit    int64
+		wantText string
+		wantErr  error
+	}{
+		{9, "012345678", ErrTooLarge},
+		{10, "0123456789", nil},
+		{11, "0123456789", nil},
+	} {
+		source := iotest.DataErrReader(strings.NewReader("0123456789")) // returns io.EOF with the last data
+		got, err := io.ReadAll(NewReader(source, tt.limit))
+		if string(got) != tt.wantText || !errors.Is(err, tt.wantErr) {
+			t.Errorf("with a limit of %d, read %q, %v; want %q, %v", tt.limit, got, err, tt.wantText, tt.wantErr)
 		}
 	}
 }
 
 func TestReadFile(t *testing.T) {
+	const limit = 4
 	t.Chdir(t.TempDir())
 	err := errors.Join(
 		os.WriteFile("full", []byte("1234"), 0o600),
@@ -46,13 +55,14 @@ func TestReadFile(t *testing.T) {
 		{".", "", ErrNotRegular},
 		{"missing", "", fs.ErrNotExist},
 	} {
-		got, err := ReadFile(tt.path, 4)
+		got, err := ReadFile(tt.path, limit)
 		if string(got) != tt.text || !errors.Is(err, tt.err) {
 			t.Errorf("ReadFile(%q) = %q, %v; want %q, %v", tt.path, got, err, tt.text, tt.err)
 		}
 	}
 }
 
+// Both Decode and Token read values until the input ends or one value exceeds the limit.
 func TestJSONDecoderLimitsEachValue(t *testing.T) {
 	const limit = 4 << 10
 	longest := `"` + strings.Repeat("x", limit-10) + `"`
@@ -79,7 +89,6 @@ func TestJSONDecoderLimitsEachValue(t *testing.T) {
 		for tokenErr == nil {
 			_, tokenErr = tokens.Token()
 		}
-
 		if !errors.Is(tokenErr, tt.want) {
 			t.Errorf("%s: Token returned %v, want %v", tt.name, tokenErr, tt.want)
 		}

@@ -81,7 +81,8 @@ func TestCompletionCandidatesForPartialLines(t *testing.T) {
 		},
 	}
 
-	// The only candidate for a value describes the request.
+	// The only candidate for a value describes the request, as WANTED/COMMAND/ARGUMENTS/CONFIG. The word to complete is
+	// the last one of each line, and is empty after a space.
 	values := func(r *Request) []Value {
 		return Words(r.Wants + "/" + r.Command + "/" + strings.Join(r.Args, ",") + "/" + r.Flags["config"])
 	}
@@ -102,8 +103,10 @@ func TestCompletionCandidatesForPartialLines(t *testing.T) {
 		"--conf":                "--config",
 		"--unknown get --as=as": "--as=as/get//",
 	} {
+		candidates := completionCandidates(app, strings.Split(line, " "), values)
+
 		var got []string
-		for _, v := range completionCandidates(app, strings.Split(line, " "), values) {
+		for _, v := range candidates {
 			got = append(got, v.Word)
 		}
 		if strings.Join(got, " ") != want {

@@ -29,32 +29,93 @@ func (c *namedClients) connect(name string) {
 	}
 }
 
-// Each case fills three slots and then adds a fourth client. In the setup steps, "?a/1" means that a/1 sent a request
-// and "!a/1" that it received the response.
+// Each case fills three slots and adds a fourth client. Clients are named NETWORK/HOST, or NETWORK/HOST#CONNECTION.
 func TestEvictionOrder(t *testing.T) {
-	for _, tt := range []struct{ name, setup, newClient, wantEvicted string }{
-		{"the oldest connection has been idle longest", "a/1 b/1 c/1", "d/1", "a/1"},
-		{"a response resets the idle time", "a/1 b/1 c/1 ?a/1 !a/1", "d/1", "b/1"},
-		{"a connection that awaits a response is kept", "a/1 b/1 c/1 ?a/1 ?b/1", "d/1", "c/1"},
-		{"one of the largest network", "a/1 b/1 b/2", "c/1", "b/1"},
-		{"the new one may make it the largest", "a/1 b/1 c/1", "b/2", "b/1"},
-		{"one of the largest host in it", "b/1 b/2#1 b/2#2", "b/3", "b/2#1"},
-		{"no host of a smaller network, however many connections it has", "a/1#1 b/1 b/2", "b/3", "b/1"},
-		{"a waiting connection is kept although its network is large", "a/1 b/1 b/2 ?b/1 ?b/2", "c/1", "a/1"},
-		{"if all are waiting, the new connection is evicted", "a/1 b/1 c/1 ?a/1 ?b/1 ?c/1", "d/1", "d/1"},
-		{"if all are waiting, the largest network loses its newest", "a/1 a/2 a/3 ?a/3 ?a/2 ?a/1", "d/1", "a/1"},
+	for _, tt := range []struct {
+		name        string
+		connected   []string // oldest first
+		requested   []string // clients that then send a request, in order, and wait for the response
+		responded   []string // clients that then receive their response
+		newClient   string
+		wantEvicted string
+	}{
+		{
+			name:        "the oldest connection has been idle longest",
+			connected:   []string{"a/1", "b/1", "c/1"},
+			newClient:   "d/1",
+			wantEvicted: "a/1",
+		},
+		{
+			name:        "a response resets the idle time",
+			connected:   []string{"a/1", "b/1", "c/1"},
+			requested:   []string{"a/1"},
+			responded:   []string{"a/1"},
+			newClient:   "d/1",
+			wantEvicted: "b/1",
+		},
+		{
+			name:        "a connection that awaits a response is kept",
+			connected:   []string{"a/1", "b/1", "c/1"},
+			requested:   []string{"a/1", "b/1"},
+			newClient:   "d/1",
+			wantEvicted: "c/1",
+		},
+		{
+			name:        "one of the largest network",
+			connected:   []string{"a/1", "b/1", "b/2"},
+			newClient:   "c/1",
+			wantEvicted: "b/1",
+		},
+		{
+			name:        "the new one may make it the largest",
+			connected:   []string{"a/1", "b/1", "c/1"},
+			newClient:   "b/2",
+			wantEvicted: "b/1",
+		},
+		{
+			name:        "one of the largest host in it",
+			connected:   []string{"b/1", "b/2#1", "b/2#2"},
+			newClient:   "b/3",
+			wantEvicted: "b/2#1",
+		},
+		{
+			name:        "no host of a smaller network, however many connections it has",
+			connected:   []string{"a/1#1", "b/1", "b/2"},
+			newClient:   "b/3",
+			wantEvicted: "b/1",
+		},
+		{
+			name:        "a waiting connection is kept although its network is large",
+			connected:   []string{"a/1", "b/1", "b/2"},
+			requested:   []string{"b/1", "b/2"},
+			newClient:   "c/1",
+			wantEvicted: "a/1",
+		},
+		{
+			name:        "if all are waiting, the new connection is evicted",
+			connected:   []string{"a/1", "b/1", "c/1"},
+			requested:   []string{"a/1", "b/1", "c/1"},
+			newClient:   "d/1",
+			wantEvicted: "d/1",
+		},
+		{
+			name:        "if all are waiting, the largest network loses its newest",
+			connected:   []string{"a/1", "a/2", "a/3"},
+			requested:   []string{"a/3", "a/2", "a/1"},
+			newClient:   "d/1",
+			wantEvicted: "a/1",
+		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			clients := newNamedClients(3)
-			for step := range strings.FieldsSeq(tt.setup) {
-				switch step[0] {
-				case '?':
-					clients.slotByName[step[1:]].MarkRequestReceived()
-				case '!':
-					clients.slotByName[step[1:]].MarkResponded()
-				default:
-					clients.connect(step)
-				}
+			for _, name := range tt.connected {
+				clients.connect(name)
+			}
+			for _, name := range tt.requested {
+				clients.slotByName[name].MarkRequestReceived()
+			}
+			for _, name := range tt.responded {
+				clients.slotByName[name].MarkResponded()
 			}
 			if len(clients.evicted) > 0 {
 				t.Errorf("the setup evicted %v, want no eviction below the limit", clients.evicted)
@@ -71,6 +132,7 @@ func TestEvictionOrder(t *testing.T) {
 
 // An attacker that uses many addresses of its networks evicts only its own connections.
 func TestAttackerCannotEvictLegitimateClient(t *testing.T) {
+	const slots = 32
 	legitimate := netip.MustParseAddr("2001:db8:1::25")
 	for what, addr := range map[string]func(i int) string{
 		"one address":        func(int) string { return "198.51.100.7" },
@@ -80,10 +142,11 @@ func TestAttackerCannotEvictLegitimateClient(t *testing.T) {
 		"a /48 full of /64s": func(i int) string { return fmt.Sprintf("2001:db8:2:%x::1", i%65536) },
 		"eight /48s":         func(i int) string { return fmt.Sprintf("2001:db8:%x:%x::1", 2+i%8, i) },
 	} {
-		limiter := New(32)
+		limiter := New(slots)
 		attack := func() {
 			for i := range 1000 {
-				limiter.Acquire(ClientAt(netip.MustParseAddr(addr(i))), func() {})
+				attacker := ClientAt(netip.MustParseAddr(addr(i)))
+				limiter.Acquire(attacker, func() {})
 			}
 		}
 
@@ -98,21 +161,24 @@ func TestAttackerCannotEvictLegitimateClient(t *testing.T) {
 		if evicted {
 			t.Errorf("%s: the legitimate client was evicted, want it kept", what)
 		}
-		if n := limiter.InUse(); n != 32 {
-			t.Errorf("%s: %d slots in use, want 32", what, n)
+		if n := limiter.InUse(); n != slots {
+			t.Errorf("%s: %d slots in use, want %d", what, n, slots)
 		}
 	}
 }
 
 func TestReleaseLeavesNoState(t *testing.T) {
-	clients := newNamedClients(10)
-	for i := range 100 {
-		clients.connect(fmt.Sprintf("%d/%d#%d", i%7, i%13, i))
+	const slots, connections = 10, 100
+	clients := newNamedClients(slots)
+	for i := range connections {
+		network, host := i%7, i%13
+		clients.connect(fmt.Sprintf("%d/%d#%d", network, host, i))
 	}
-	if len(clients.evicted) != 90 {
-		t.Errorf("%d evictions, want 90", len(clients.evicted))
+	if want := connections - slots; len(clients.evicted) != want {
+		t.Errorf("%d evictions, want %d", len(clients.evicted), want)
 	}
 
+	// A second release, and a response after the release, must have no effect.
 	for _, slot := range clients.slotByName {
 		if slot != nil {
 			slot.Release()

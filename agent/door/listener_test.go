@@ -93,8 +93,8 @@ func expectResponse(t *testing.T, what string, c net.Conn) {
 // The server has two slots. The connection that awaits a response keeps its slot however many others arrive, and the
 // other slot goes to the newest connection.
 func TestServeKeepsConnectionAwaitingResponse(t *testing.T) {
-
-	server := startServer(t, 2, nil)
+	const slots = 2
+	server := startServer(t, slots, nil)
 	waitingClient := dial(t, server.addr)
 	send(t, waitingClient, "GET /wait HTTP/1.0\r\n\r\n")
 	<-server.requested
@@ -111,6 +111,7 @@ func TestServeKeepsConnectionAwaitingResponse(t *testing.T) {
 		send(t, slowClient, "G")
 	}
 
+	// A client with a complete request takes the second slot, and both are served.
 	newClient := dial(t, server.addr)
 	send(t, newClient, "GET / HTTP/1.0\r\n\r\n")
 	expectResponse(t, "new client", newClient)
@@ -125,7 +126,8 @@ func TestDisallowedConnectionUsesNoSlot(t *testing.T) {
 		accepted++
 		return Client{}, accepted == 1
 	}
-	server := startServer(t, 1, allowOnlyFirst)
+	const slots = 1
+	server := startServer(t, slots, allowOnlyFirst)
 
 	allowedClient := dial(t, server.addr)
 	for range 10 {

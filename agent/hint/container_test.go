@@ -12,6 +12,7 @@ import (
 	"testing"
 )
 
+// The image sets MXSHIELD_CONTAINER to the container's name, and Podman sets the variable "container".
 func TestHintNamesContainerRuntime(t *testing.T) {
 	err := New("run `systemctl restart mxshield-agent`", "failed")
 	for _, tt := range []struct{ name, runtime, want string }{
@@ -77,6 +78,8 @@ func stringLiterals(path string, src []byte) (literals []string) {
 	}
 }
 
+// Adapt rewrites advice about systemd with the table containerAdvice. The table must cover each such message of the
+// programs, and have no unused row.
 func TestContainerAdviceMatchesMessages(t *testing.T) {
 	t.Setenv("MXSHIELD_CONTAINER", "mxshield")
 	systemdCommand := regexp.MustCompile(`systemctl \w|journalctl -u`)

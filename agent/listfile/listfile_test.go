@@ -158,9 +158,9 @@ func TestReadBoundsMemoryUse(t *testing.T) {
 	const size = 4 << 20
 	const maxGrowth = 36 * size
 	for _, text := range []string{
-		"[" + strings.Repeat(`{"":0},`, size/7) + "0]",
-		strings.Repeat("x", 10*size),
-		`{"":` + strings.Repeat("[", size),
+		"[" + strings.Repeat(`{"":0},`, size/len(`{"":0},`)) + "0]", // many small objects
+		strings.Repeat("x", 10*size),                                // one long line
+		`{"":` + strings.Repeat("[", size),                          // deep nesting
 	} {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
@@ -239,7 +239,7 @@ func FuzzRead(f *testing.F) {
 // TestReadLimitsPrefixCount checks that a short file of wide ranges cannot exhaust memory.
 func TestReadLimitsPrefixCount(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	line := "2001:db8::1-2001:db8:ffff:ffff:ffff:ffff:ffff:fffe\n"
+	line := "2001:db8::1-2001:db8:ffff:ffff:ffff:ffff:ffff:fffe\n" // about 190 prefixes
 
 	list, err := Read(strings.NewReader(strings.Repeat(line, 25_000)))
 
@@ -263,33 +263,46 @@ func (e *endless) Read(p []byte) (int, error) {
 	return n, nil
 }
 
+// Each input begins with start, and then repeats a text forever. Read must give up soon after the limit that applies.
 func TestReadRejectsEndlessInput(t *testing.T) {
+	type limit struct {
+		megabytes int
+		err       string
+	}
+	valueLimit := limit{1, "a JSON value is larger than the limit of 1 MB"}
+	noEntryLimit := limit{32, errNoEntry.Error()}
+	inputLimit := limit{256, "the input is larger than the limit of 256 MB"}
+	filler := strings.Repeat("x", 1000)
+
 	for _, tt := range []struct {
-		start, repeated, want string
-		maxMB                 int
+		name, start, repeated string
+		limit                 limit
 	}{
-		{`["`, "x", "a JSON value is larger than the limit of 1 MB", 2},
-		{`[{"ip":1`, "1", "a JSON value is larger than the limit of 1 MB", 2},
-		{`["192.0.2.7",`, " ", "a JSON value is larger than the limit of 1 MB", 2},
-		{`["192.0.2.7",`, `"` + strings.Repeat("x", 1000) + `",`, errNoEntry.Error(), 33},
-		{"192.0.2.7 ", "x", errNoEntry.Error(), 33},
-		{"192.0.2.7\n", "#" + strings.Repeat("x", 1000) + "\n", errNoEntry.Error(), 33},
-		{"", "192.0.2.7\n#" + strings.Repeat("x", 10_000) + "\n", "the input is larger than the limit of 256 MB", 257},
+		{"JSON string", `["`, "x", valueLimit},
+		{"JSON number", `[{"ip":1`, "1", valueLimit},
+		{"JSON whitespace", `["192.0.2.7",`, " ", valueLimit},
+		{"JSON strings without addresses", `["192.0.2.7",`, `"` + filler + `",`, noEntryLimit},
+		{"line", "192.0.2.7 ", "x", noEntryLimit},
+		{"comments", "192.0.2.7\n", "#" + filler + "\n", noEntryLimit},
+		{"entries with long comments", "", "192.0.2.7\n#" + strings.Repeat(filler, 10) + "\n", inputLimit},
 	} {
-		if testing.Short() && tt.maxMB > 2 {
-			continue
-		}
+		t.Run(tt.name, func(t *testing.T) {
+			if testing.Short() && tt.limit != valueLimit {
+				t.Skip("skipped in short mode: slow")
+			}
+			const minChunkSize = 4096 // tiny reads would be slow
+			chunk := strings.Repeat(tt.repeated, 1+minChunkSize/len(tt.repeated))
+			in := &endless{text: chunk}
 
-		in := &endless{text: strings.Repeat(tt.repeated, 1+4096/len(tt.repeated))}
-		_, err := Read(io.MultiReader(strings.NewReader(tt.start), in))
+			_, err := Read(io.MultiReader(strings.NewReader(tt.start), in))
 
-		if err == nil || !strings.Contains(err.Error(), tt.want) {
-			t.Errorf("Read of %q and endless %.20q returned %v, want %q", tt.start, tt.repeated, err, tt.want)
-		}
-		if in.count > tt.maxMB<<20 {
-			t.Errorf("Read of %q and endless %.20q consumed %d MB, want at most %d MB",
-				tt.start, tt.repeated, in.count>>20, tt.maxMB)
-		}
+			if err == nil || !strings.Contains(err.Error(), tt.limit.err) {
+				t.Errorf("Read returned %v, want %q", err, tt.limit.err)
+			}
+			if maxBytes := (tt.limit.megabytes + 1) << 20; in.count > maxBytes {
+				t.Errorf("Read consumed %d bytes, want at most %d", in.count, maxBytes)
+			}
+		})
 	}
 }
 
@@ -310,6 +323,7 @@ func BenchmarkRead(b *testing.B) {
 	}
 }
 
+// The range consists of ::ffff:0:0/96, which holds the IPv4-mapped addresses, and one address on each side.
 func TestRangeAroundMappedAddressesYieldsNoInvalidPrefix(t *testing.T) {
 	const text = "::fffe:ffff:ffff-::1:0:0:0"
 

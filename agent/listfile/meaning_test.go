@@ -12,22 +12,34 @@ import (
 // expand replaces $A, $B and $C with addresses and $N with the network that contains them.
 var expand = strings.NewReplacer("$A", "192.0.2.1", "$B", "192.0.2.2", "$C", "192.0.2.3", "$N", "192.0.2.0/30").Replace
 
-// checkLists compares what read returns for each text with a list of prefixes, or with the start of an error.
-func checkLists(t *testing.T, read func(io.Reader) (List, error), cases map[string]string) {
-	t.Helper()
+type readFunc = func(io.Reader) (List, error)
 
+// wantPrefixes checks the prefixes that read returns for each text. Single addresses are written without "/32".
+func wantPrefixes(t *testing.T, read readFunc, cases map[string]string) {
+	t.Helper()
 	for text, want := range cases {
 		text, want = expand(text), expand(want)
 		list, err := read(strings.NewReader(text))
-		got := strings.ReplaceAll(formatPrefixes(list.Prefixes), "/32", "")
-
-		wantsError := strings.HasPrefix(want, "line ")
-		switch {
-		case wantsError && err != nil && strings.HasPrefix(err.Error(), want):
-		case err != nil:
+		if err != nil {
 			t.Errorf("reading %q failed with %q, want %q", text, err, want)
-		case got != want:
+			continue
+		}
+
+		got := strings.ReplaceAll(formatPrefixes(list.Prefixes), "/32", "")
+		if got != want {
 			t.Errorf("reading %q returned %q, want %q", text, got, want)
+		}
+	}
+}
+
+// wantErrors checks the start of the error that Read returns for each text.
+func wantErrors(t *testing.T, cases map[string]string) {
+	t.Helper()
+	for text, want := range cases {
+		text = expand(text)
+		list, err := Read(strings.NewReader(text))
+		if err == nil || !strings.HasPrefix(err.Error(), want) {
+			t.Errorf("Read(%q) = %v, %v, want an error that starts with %q", text, list.Prefixes, err, want)
 		}
 	}
 }
@@ -67,22 +79,22 @@ func TestAccessMapActions(t *testing.T) {
 		for _, action := range tt.actions {
 			for _, layout := range []string{"$A %s", "$A\t\t%s", "$A\n  %s", "$A %s\n  more text"} {
 				text := fmt.Sprintf(layout, action) + "\n$B REJECT\n$C OK\n"
-				checkLists(t, Read, map[string]string{text: tt.wantBlocked})
-				checkLists(t, ReadAllowlist, map[string]string{text: tt.wantAllowed})
+				wantPrefixes(t, Read, map[string]string{text: tt.wantBlocked})
+				wantPrefixes(t, ReadAllowlist, map[string]string{text: tt.wantAllowed})
 			}
 
 			// Postfix ignores case.
 			isSendmail := strings.Contains(action, "ERROR") || strings.Contains(action, "QUARANTINE")
 			if !isSendmail {
 				text := "$A " + strings.ToLower(action) + "\n$B reject\n"
-				checkLists(t, Read, map[string]string{text: tt.wantBlocked})
+				wantPrefixes(t, Read, map[string]string{text: tt.wantBlocked})
 			}
 		}
 	}
 }
 
 func TestAccessMapStructure(t *testing.T) {
-	checkLists(t, Read, map[string]string{
+	wantPrefixes(t, Read, map[string]string{
 		"$A REJECT\n$N OK\n":           "$A",
 		"$A REJECT\n0.0.0.0/0 DUNNO\n": "$A",
 		"$N OK\n$A REJECT\n":           "",
@@ -91,7 +103,9 @@ func TestAccessMapStructure(t *testing.T) {
 		"$N\n$A - $C OK\n":             "192.0.2.0",
 		"  $A REJECT\n  $B OK\n":       "$A",
 		"$A OK\r$B REJECT\r":           "$B",
+	})
 
+	wantErrors(t, map[string]string{
 		"$A REJECT\n$B partners\n":             `line 2: "partners" is not a known action`,
 		"\n\n$B 1700000000\n$A 550 go away\n":  `line 3: "1700000000" is not a known action`,
 		"$A REJECT write to\n  $B\n":           "line 2: ambiguous line",
@@ -105,7 +119,7 @@ func TestAccessMapStructure(t *testing.T) {
 }
 
 func TestRemarksAreNotActions(t *testing.T) {
-	checkLists(t, Read, map[string]string{
+	wantPrefixes(t, Read, map[string]string{
 		"$A relay probes\n$B filter evasion\n$C skip tracer\n": "$A $B $C",
 		"$A spam run\n$B info stealer\n$C relay\n":             "$A $B $C",
 		"$A,spam run\n$B,relay probes\n$C,ok to block\n":       "$A $B $C",
@@ -115,18 +129,20 @@ func TestRemarksAreNotActions(t *testing.T) {
 		"$A 550 attempts\n$B 17 attempts\n":                    "$A $B",
 		"$A 29.10.2026 21:59:41\n$B 2.2.0.192.example.net\n":   "$A $B",
 		"ip,reason\n$A,OK\n$B,relay\n$C,\"$A, allow\"\n":       "$A $B $C",
+	})
 
+	wantErrors(t, map[string]string{
 		"$A info stealer\n":          `line 1: "info stealer" may be an action or a remark`,
 		"$A spam\n$B ok since May\n": `line 2: "ok since May" may be an action or a remark`,
 	})
 
-	checkLists(t, ReadAllowlist, map[string]string{
+	wantPrefixes(t, ReadAllowlist, map[string]string{
 		"$A monitor\n$B blocked by mistake\n$C relay for the branch\n": "$A $B $C",
 	})
 }
 
 func TestTables(t *testing.T) {
-	checkLists(t, Read, map[string]string{
+	wantPrefixes(t, Read, map[string]string{
 		"$A,block\n$B,allow\n$C,log\n":                           "$A",
 		"$A;spam;deny\n$B;partner;allow\n":                       "$A",
 		"$A\tspam run\tdrop\n$B\tpartner\taccept\n":              "$A",
@@ -141,7 +157,9 @@ func TestTables(t *testing.T) {
 		"ip,port,target\n$A,25,$B\n":                             "$A",
 		"ip,reason\n\"$A, $B\",spam\n":                           "$A $B",
 		"PREFIX  CAUSE  PORTS  REASON\n$A  relay  25  not ok\n":  "$A",
+	})
 
+	wantErrors(t, map[string]string{
 		"$A,spam\n$B,allow\n":              `line 1: "spam" is not a known action`,
 		"ip,action\n$A,block\n$B,review\n": "line 3: unknown action",
 		"ip,reason,action\n$A,spam\n":      `line 2: column "action" is empty`,
@@ -153,13 +171,13 @@ func TestTables(t *testing.T) {
 }
 
 func TestNoLineIsReadInPart(t *testing.T) {
-	cases := map[string]string{
+	wantPrefixes(t, Read, map[string]string{
 		"$A; $B; $C":           "$A $B $C",
 		"$A, $B;$C, # three":   "$A $B $C",
 		"$A : $B : \\\n  $C":   "$A $B $C",
 		"$A-$A $B - $C":        "$A $B/31",
 		"\"$A\",\"$B\",\"$C\"": "$A $B $C",
-	}
+	})
 
 	for _, line := range []string{
 		"$A $B spam", "$A; spam; $B", "$A and $B", "$A to $C", "$A – $C", "$A|$B", "$A timeout 1h, $B timeout 1h",
@@ -173,25 +191,26 @@ func TestNoLineIsReadInPart(t *testing.T) {
 		"-A INPUT -s $A/32 -j DROP", "*filter", "table inet filter {",
 		"elements = { $A, $B }", "add element inet filter bad { $A }", "hostlist bad = $A : $B", "del bad $A",
 	} {
-		cases["# comment\n"+line] = "line 2: "
+		wantErrors(t, map[string]string{"# comment\n" + line: "line 2: "})
 	}
-
-	checkLists(t, Read, cases)
 }
 
 func TestIPSets(t *testing.T) {
 	const twoSets = "add f2b-postfix $A\nadd whitelist $B\nadd not_allowed $C\n"
-	checkLists(t, Read, map[string]string{
+	wantPrefixes(t, Read, map[string]string{
 		twoSets:                        "$A $C",
 		"add s $N nomatch\nadd s $A\n": "$A",
 		"add s $A comment \"a nomatch | b\"\nadd s $B comment \"#1\" nomatch\n": "$A",
 		"create s hash:ip family inet netmask 24\nadd s 192.0.2.0\n":            "192.0.2.0/24",
 		"add s $A,tcp:25\n": "$A",
+	})
+
+	wantErrors(t, map[string]string{
 		"add s $A,tcp:80\n": "line 1: ipset element",
 		"add s $A,$B\n":     "line 1: ipset element",
 	})
 
-	checkLists(t, ReadAllowlist, map[string]string{twoSets: "$A $B"})
+	wantPrefixes(t, ReadAllowlist, map[string]string{twoSets: "$A $B"})
 }
 
 func TestJSON(t *testing.T) {
@@ -211,7 +230,7 @@ func TestJSON(t *testing.T) {
 			{"decisions":[{"value":"$C"}],"simulated":true}]`
 	)
 
-	checkLists(t, Read, map[string]string{
+	wantPrefixes(t, Read, map[string]string{
 		mailcow:        "198.51.100.0/24 $A",
 		export:         "$B",
 		crowdSecAlerts: "$A",
@@ -221,7 +240,9 @@ func TestJSON(t *testing.T) {
 		`[{"action":"allow","ips":["$A"]},{"ip":"$B","action":"deny"},{"ip":"$C","active":0}]`: "$B",
 		`{"status":"ok","expired":1,"data":[{"ip":"$A","network":"Example","seen_by":"$B"}]}`:  "$A",
 		`[{"ipAddress":"$A","isWhitelisted":true},{"address":"$B"}]`:                           "$B",
+	})
 
+	wantErrors(t, map[string]string{
 		"[\"$A\",\n\"192.0.2.777\"]":                   "line 2: cannot tell",
 		"[\"$A\",\n\"mx.example.org\"]":                "line 2: cannot tell",
 		"\n{\"v4\":[\"$A\"],\n\"more\":{\"$B\":true}}": "line 3: cannot tell",
@@ -232,7 +253,7 @@ func TestJSON(t *testing.T) {
 		`{"ip":"$A","nameservers":["$B"]}`:             "line 1: ambiguous entry",
 	})
 
-	checkLists(t, ReadAllowlist, map[string]string{export: "$A"})
+	wantPrefixes(t, ReadAllowlist, map[string]string{export: "$A"})
 }
 
 func TestSkippedLinesAreReported(t *testing.T) {
@@ -246,6 +267,44 @@ func TestSkippedLinesAreReported(t *testing.T) {
 	}
 }
 
+// accessRule is a row of a Postfix cidr table.
+type accessRule struct {
+	prefix netip.Prefix
+	action string
+}
+
+const rejectAction = "REJECT relay probes"
+
+// decodeAccessRules turns fuzz input into at most 50 rules for 192.0.2.0/24. Each takes three bytes: the last octet of
+// the address, the number of host bits, and the action.
+func decodeAccessRules(data []byte) (rules []accessRule) {
+	actions := []string{rejectAction, "OK", "WARN", "permit_auth_destination"}
+	for ; len(data) >= 3 && len(rules) < 50; data = data[3:] {
+		addr := netip.AddrFrom4([4]byte{192, 0, 2, data[0]})
+		hostBits := int(data[1]) % 9
+		action := actions[int(data[2])%len(actions)]
+		rules = append(rules, accessRule{netip.PrefixFrom(addr, 32-hostBits).Masked(), action})
+	}
+	return rules
+}
+
+// lookUp reports whether the first rule that matches addr rejects it, and if so, whether a later rule that is at least
+// as specific makes an exception for it.
+func lookUp(rules []accessRule, addr netip.Addr) (rejected, overridden bool) {
+	first := slices.IndexFunc(rules, func(r accessRule) bool { return r.prefix.Contains(addr) })
+	if first < 0 || rules[first].action != rejectAction {
+		return false, false
+	}
+
+	for _, rule := range rules[first+1:] {
+		isException := rule.action != rejectAction && rule.prefix.Contains(addr)
+		if isException && rule.prefix.Bits() >= rules[first].prefix.Bits() {
+			return true, true
+		}
+	}
+	return true, false
+}
+
 // FuzzAccessMap compares Read with a first-match lookup in a cidr table. Read must never block an address that the
 // table does not reject, and must block a rejected one unless a later exception overrides its entry.
 func FuzzAccessMap(f *testing.F) {
@@ -253,35 +312,19 @@ func FuzzAccessMap(f *testing.F) {
 	f.Add([]byte{0, 3, 0, 5, 0, 1, 0, 3, 0, 255, 0, 0})
 
 	f.Fuzz(func(t *testing.T, data []byte) {
-		// Each row takes three bytes: the address, the prefix length and the action.
-		actions := []string{"REJECT relay probes", "OK", "WARN", "permit_auth_destination"}
+		rules := decodeAccessRules(data)
 		var text strings.Builder
-		var prefixes []netip.Prefix
-		var rejects []bool
-		for row := range slices.Chunk(data[:min(len(data)/3, 50)*3], 3) {
-			p := netip.PrefixFrom(netip.AddrFrom4([4]byte{192, 0, 2, row[0]}), 32-int(row[1]%9)).Masked()
-			prefixes = append(prefixes, p)
-			rejects = append(rejects, row[2]%4 == 0)
-			fmt.Fprintln(&text, p, actions[row[2]%4])
+		for _, rule := range rules {
+			fmt.Fprintln(&text, rule.prefix, rule.action)
 		}
 
 		list := mustRead(t, text.String())
 
 		for host := range 256 {
 			addr := netip.AddrFrom4([4]byte{192, 0, 2, byte(host)})
-			contains := func(p netip.Prefix) bool { return p.Contains(addr) }
-			first := slices.IndexFunc(prefixes, contains)
-			rejected := first >= 0 && rejects[first]
-
-			overridden := false
-			for i, p := range prefixes {
-				isException := !rejects[i] && contains(p)
-				if rejected && isException && p.Bits() >= prefixes[first].Bits() {
-					overridden = true
-				}
-			}
-
-			if blocked := slices.ContainsFunc(list.Prefixes, contains); blocked != rejected && !overridden {
+			rejected, overridden := lookUp(rules, addr)
+			blocked := slices.ContainsFunc(list.Prefixes, func(p netip.Prefix) bool { return p.Contains(addr) })
+			if blocked != rejected && !overridden {
 				t.Fatalf("%s is blocked: %t, want %t for\n%s", addr, blocked, rejected, &text)
 			}
 		}

@@ -13,22 +13,34 @@ import (
 const behaviorEnv = "MXSHIELD_TEST_BEHAVIOR"
 
 func TestMain(m *testing.M) {
-	behavior := os.Getenv(behaviorEnv)
-	if behavior == "" {
+	switch os.Getenv(behaviorEnv) {
+	case "blocked":
+		runBlockedProgram()
+	case "saving":
+		runSavingProgram()
+	default:
 		os.Exit(m.Run())
 	}
+}
 
+// runBlockedProgram has finished its work under DelayExit, and then hangs. The signal must terminate it.
+func runBlockedProgram() {
 	ctx := Context()
 	release := DelayExit()
-	if behavior == "blocked" {
-		release()
-	}
+	release()
 	fmt.Println("ready")
 
 	<-ctx.Done()
-	if behavior == "blocked" {
-		time.Sleep(time.Minute)
-	}
+	time.Sleep(time.Minute)
+}
+
+// runSavingProgram works under DelayExit for longer than the grace period. It must be allowed to finish.
+func runSavingProgram() {
+	ctx := Context()
+	DelayExit()
+	fmt.Println("ready")
+
+	<-ctx.Done()
 	time.Sleep(gracePeriod * 3 / 2)
 }
 
