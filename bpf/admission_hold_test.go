@@ -15,58 +15,43 @@ import (
 // The delay is enabled per address family. Sources marked as seen are not held, and forgotten ones are held again.
 func TestFirstSYNDelaySkipsSeenSources(t *testing.T) {
 	filter := newAdmissionFixture(t, Options{Hold: true, HoldBudget: 1 << 10}, nil).onlyProgram("xdp")
-	leaseEnd := time.Now().Add(10 * time.Second)
-	held := func(src string) bool {
-		t.Helper()
-		r, _ := filter.run(t, "xdp", synPacket(src))
-		if r != DropHeld && r != PassNotBlocked {
-			t.Fatalf("SYN from %s: got %s, want %s or %s", src, r, DropHeld, PassNotBlocked)
-		}
-		return r == DropHeld
-	}
+	enabled := time.Now().Add(10 * time.Second)
+	disabled := time.Time{}
 
-	must(t, filter.shield.HoldAlive(time.Time{}, leaseEnd))
-	if held("192.0.2.1") || !held("2001:db8:1::1") {
-		t.Error("want only IPv6 sources to be held")
-	}
+	// The delay is enabled only for IPv6.
+	must(t, filter.shield.HoldAlive(disabled, enabled))
+	filter.wantSYNVerdict(t, PassNotBlocked, "192.0.2.1")
+	filter.wantSYNVerdict(t, DropHeld, "2001:db8:1::1")
 
-	must(t, filter.shield.HoldAlive(leaseEnd, time.Time{}))
-	if !held("192.0.2.1") || held("2001:db8:2::1") || held("2001:db8:1::1") {
-		t.Error("want only IPv4 sources to be held")
-	}
+	// The delay is enabled only for IPv4.
+	must(t, filter.shield.HoldAlive(enabled, disabled))
+	filter.wantSYNVerdict(t, DropHeld, "192.0.2.1")
+	filter.wantSYNVerdict(t, PassNotBlocked, "2001:db8:2::1", "2001:db8:1::1")
 
-	must(t, filter.shield.HoldAlive(leaseEnd, leaseEnd))
+	// Sources that the agent has marked as seen are not held. In IPv6, that applies to the whole /64.
+	must(t, filter.shield.HoldAlive(enabled, enabled))
 	must(t, filter.shield.MarkSeen([]netip.Addr{
 		netip.MustParseAddr("192.0.2.2"),
 		netip.MustParseAddr("2001:db8:3::1"),
 		netip.MustParseAddr("::ffff:192.0.2.3"),
 	}))
-	for src, want := range map[string]bool{
-		"192.0.2.2": false, "2001:db8:3::2": false, "192.0.2.3": false,
-		"192.0.2.4": true, "2001:db8:4::1": true,
-	} {
-		if got := held(src); got != want {
-			t.Errorf("SYN from %s is held: %t, want %t", src, got, want)
-		}
-	}
+	filter.wantSYNVerdict(t, PassNotBlocked, "192.0.2.2", "2001:db8:3::2", "192.0.2.3")
+	filter.wantSYNVerdict(t, DropHeld, "192.0.2.4", "2001:db8:4::1")
 
-	filter.advanceClock(filter.model.hz)
-	must(t, filter.shield.HoldAlive(leaseEnd, leaseEnd))
-	if held("192.0.2.4") {
-		t.Fatal("held a second time")
-	}
+	// A held source passes a second later.
+	filter.advanceClock(time.Second)
+	must(t, filter.shield.HoldAlive(enabled, enabled))
+	filter.wantSYNVerdict(t, PassNotBlocked, "192.0.2.4")
 
+	// A forgotten source is held again.
 	must(t, filter.shield.Forget(netip.MustParseAddr("192.0.2.4")))
 	must(t, filter.shield.Forget(netip.MustParseAddr("192.0.2.99"))) // an unknown source is not an error
-	if !held("192.0.2.4") {
-		t.Error("a forgotten source was not held")
-	}
+	filter.wantSYNVerdict(t, DropHeld, "192.0.2.4")
 
-	filter.advanceClock(24 * 3600 * filter.model.hz)
-	must(t, filter.shield.HoldAlive(leaseEnd, leaseEnd))
-	if !held("192.0.2.2") {
-		t.Error("a source last seen a day ago was not held")
-	}
+	// So is a source that was last seen a day ago.
+	filter.advanceClock(24 * time.Hour)
+	must(t, filter.shield.HoldAlive(enabled, enabled))
+	filter.wantSYNVerdict(t, DropHeld, "192.0.2.2")
 }
 
 // A source that is held while the tables grow stays held and passes after its delay. The agent can still release or
@@ -76,32 +61,31 @@ func TestFirstSYNDelaySurvivesTableGrowth(t *testing.T) {
 	filter.renewHoldLease(t, 5*time.Second)
 	const waits, released, blocked = "192.0.2.1", "192.0.2.2", "192.0.2.3"
 	for _, a := range []string{waits, released, blocked} {
-		filter.expect(t, DropHeld, synPacket(a))
+		filter.wantVerdict(t, DropHeld, synPacket(a))
 	}
 
-	must(t, filter.shield.growTable(true, 0))
-	filter.progs["xdp"] = xdpProgram(filter.shield)
-	filter.expect(t, DropHeld, synPacket(waits))
+	filter.forceNewGeneration(t)
+	filter.wantVerdict(t, DropHeld, synPacket(waits))
 
-	must(t, filter.shield.Release(netip.MustParseAddr(released)))
-	filter.model.seen[clientPrefix(netip.MustParseAddr(released))] = seenModel{filter.model.now, 0}
-	filter.expect(t, PassNotBlocked, synPacket(released))
+	filter.releaseHeld(t, released)
+	filter.wantVerdict(t, PassNotBlocked, synPacket(released))
 
-	must(t, filter.shield.Set(netip.MustParsePrefix(blocked+"/32"), ScopeAll, futureTime))
-	filter.ref.rules = append(filter.ref.rules, rule(blocked+"/32", ScopeAll, futureTime))
-	filter.advanceClock(filter.model.hz)
-	filter.expect(t, DropExact, synPacket(blocked))
-	filter.expect(t, PassNotBlocked, synPacket(waits))
+	filter.blockAddr(t, blocked)
+	filter.advanceClock(time.Second)
+	filter.wantVerdict(t, DropExact, synPacket(blocked))
+	filter.wantVerdict(t, PassNotBlocked, synPacket(waits))
 }
 
 // The reported end of the delay is correct even if the agent reads the event late.
 func TestHeldSYNReportsEndOfDelay(t *testing.T) {
 	filter := newAdmissionFixture(t, Options{Hold: true}, nil).onlyProgram("xdp")
-	// Make the low 32 bits of jiffies wrap during the test.
-	filter.advanceClock(1<<32 - filter.model.now&(1<<32-1) - filter.model.hz/2)
+
+	// Make the low 32 bits of jiffies wrap half a second after the SYN, during its delay.
+	jiffiesUntilWrap := 1<<32 - filter.model.now%(1<<32)
+	filter.advanceJiffies(jiffiesUntilWrap - filter.model.hz/2)
 	filter.renewHoldLease(t, 5*time.Second)
-	filter.expect(t, DropHeld, synPacket("192.0.2.1"))
-	filter.advanceClock(2 * filter.model.hz)
+	filter.wantVerdict(t, DropHeld, synPacket("192.0.2.1"))
+	filter.advanceClock(2 * time.Second)
 
 	ctx, cancel := context.WithCancel(t.Context())
 	got := make(chan HeldSYN, 1)
@@ -111,8 +95,11 @@ func TestHeldSYNReportsEndOfDelay(t *testing.T) {
 	if held.Source.String() != "192.0.2.1" {
 		t.Errorf("reported source = %s, want 192.0.2.1", held.Source)
 	}
-	if ago := time.Since(held.Until); ago < 1090*time.Millisecond {
-		t.Errorf("the delay is reported to have ended %s ago, want at least 1.09s", ago)
+
+	// The delay lasted 0.9 of the 2 seconds, so it ended 1.1 s ago. A jiffy, at most 10 ms, is allowed for rounding.
+	const wantAgo = 1100*time.Millisecond - 10*time.Millisecond
+	if ago := time.Since(held.Until); ago < wantAgo {
+		t.Errorf("the delay is reported to have ended %s ago, want at least %s", ago, wantAgo)
 	}
 
 	cancel()
@@ -129,7 +116,7 @@ func TestSeenSourcesAreNotEvictedWithinADay(t *testing.T) {
 	filter := newAdmissionFixture(t, Options{Hold: true, HoldBudget: maxSYNRate}, nil).onlyProgram("xdp")
 	prog := filter.progs["xdp"]
 	pkt := synPacket("10.0.0.1")
-	sourceOffset := 14 + 12
+	const sourceOffset = ethHeaderLen + 12 // of the IPv4 source address
 	sendFrom := func(i uint32) {
 		binary.BigEndian.PutUint32(pkt[sourceOffset:], i)
 		if _, _, err := prog.Test(pkt); err != nil {
@@ -142,8 +129,11 @@ func TestSeenSourcesAreNotEvictedWithinADay(t *testing.T) {
 	done := make(chan error, 1)
 	go func() { done <- filter.shield.FirstSeen(ctx, func(HeldSYN) { reported.Add(1) }) }()
 
-	hour := 3600 * filter.model.hz
 	const legitimate = 1000
+	// These are the first addresses of separate ranges of sources: 10.0.0.0, 11.0.0.0 and so on.
+	const oldBase, legitimateBase, burstBase, hourlyBase = 10 << 24, 11 << 24, 13 << 24, 14 << 24
+
+	// holdSources makes n consecutive addresses, from base on, enter the map of seen sources.
 	holdSources := func(base uint32, n int) {
 		if !testenv.Long.IsMet() && n > legitimate {
 			flood := make([]netip.Addr, n)
@@ -157,7 +147,7 @@ func TestSeenSourcesAreNotEvictedWithinADay(t *testing.T) {
 		for i := range n {
 			if i%1000 == 0 {
 				eventually(t, "the ring buffer is drained", func() bool { return reported.Load() == sent.Load() })
-				filter.advanceClock(filter.model.hz / 100)
+				filter.advanceClock(10 * time.Millisecond)
 				must(t, filter.shield.HoldAlive(time.Now().Add(time.Minute), time.Time{}))
 			}
 			sendFrom(base + uint32(i))
@@ -165,23 +155,25 @@ func TestSeenSourcesAreNotEvictedWithinADay(t *testing.T) {
 		}
 	}
 
-	holdSources(10<<24, maxSeenSources) // fills the map with sources from earlier days
-	filter.advanceClock(30 * hour)
-	holdSources(11<<24, legitimate)
-	filter.advanceClock(hour)
+	// Fill the map with sources from earlier days. Then add the sources that must not be evicted.
+	holdSources(oldBase, maxSeenSources)
+	filter.advanceClock(30 * time.Hour)
+	holdSources(legitimateBase, legitimate)
+	filter.advanceClock(time.Hour)
 
 	var known []netip.Addr
 	for i := range KnownSources {
-		known = append(known, netip.AddrFrom4([4]byte{12, byte(i >> 16), byte(i >> 8), byte(i)}))
+		known = append(known, nthAddr("12.0.0.0", i))
 	}
 	must(t, filter.shield.MarkSeen(known))
 
-	holdSources(13<<24, DailyHolds)
+	// The flood uses a day's budget at once, and another over 20 hours. The legitimate sources are then 22 hours old.
+	holdSources(burstBase, DailyHolds)
 	for i := range 20 {
-		filter.advanceClock(hour)
-		holdSources(14<<24+uint32(i)<<16, DailyHolds/20)
+		filter.advanceClock(time.Hour)
+		holdSources(hourlyBase+uint32(i)<<16, DailyHolds/20)
 	}
-	filter.advanceClock(hour)
+	filter.advanceClock(time.Hour)
 
 	isEvicted := func(a netip.Addr) bool {
 		key := sourceKey(a)
@@ -189,7 +181,7 @@ func TestSeenSourcesAreNotEvictedWithinADay(t *testing.T) {
 		return filter.shield.tables.gen.maps[shieldMapSeen].Lookup(&key, &value) != nil
 	}
 	for i := range legitimate {
-		if a := netip.AddrFrom4([4]byte{11, 0, byte(i >> 8), byte(i)}); isEvicted(a) {
+		if a := nthAddr("11.0.0.0", i); isEvicted(a) {
 			t.Fatalf("the held source %s was evicted within a day", a)
 		}
 	}

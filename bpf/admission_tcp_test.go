@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"net/netip"
 	"runtime"
 	"sync/atomic"
 	"testing"
@@ -50,23 +49,33 @@ func newTCPTestbed(t *testing.T, opts Options) *tcpTestbed {
 	listener, err := net.Listen("tcp", "198.18.255.1:25")
 	must(t, err)
 	t.Cleanup(func() { listener.Close() })
-	go func() {
-		for {
-			conn, err := listener.Accept()
-			if err != nil {
-				return
-			}
-			go func() {
-				defer conn.Close()
-				_, _ = io.Copy(conn, struct{ io.Reader }{conn}) // hides WriteTo, so that no splice is used
-			}()
-		}
-	}()
+	go serveEcho(listener)
 
 	opts.Interfaces = []string{hostDev}
 	bed := &tcpTestbed{pair, openTestShield(t, opts)}
 	must(t, bed.shield.Attach())
 	return bed
+}
+
+// serveEcho returns each client's input to it, until the listener is closed.
+func serveEcho(listener net.Listener) {
+	for {
+		conn, err := listener.Accept()
+		if err != nil {
+			return
+		}
+		go func() {
+			defer conn.Close()
+			_, _ = io.Copy(conn, struct{ io.Reader }{conn}) // hides WriteTo, so that no splice is used
+		}()
+	}
+}
+
+// renewHoldLease sends the agent's heartbeat, which enables the first-SYN delay for ten seconds.
+func (bed *tcpTestbed) renewHoldLease(t *testing.T) {
+	t.Helper()
+	until := time.Now().Add(10 * time.Second)
+	must(t, bed.shield.HoldAlive(until, until))
 }
 
 // dial connects to the server from the given address in the client namespace.
@@ -114,11 +123,11 @@ func checkEcho(c net.Conn) error {
 	return err
 }
 
-// flood sends n SYNs as fast as possible, from the sources that f returns.
-func (bed *tcpTestbed) flood(t *testing.T, n int, f func(i int) string) {
+// flood sends n SYNs from src as fast as possible.
+func (bed *tcpTestbed) flood(t *testing.T, src string, n int) {
 	t.Helper()
 	for i := range n {
-		must(t, bed.send(f(i), uint32(2*i)))
+		must(t, bed.send(src, uint32(2*i)))
 	}
 }
 
@@ -145,8 +154,19 @@ func (p *pacedSender) send(src string) error {
 	return p.testbed.send(src, uint32(2*p.sent))
 }
 
+// sendSpoofed sends n SYNs, each from another source.
+func (p *pacedSender) sendSpoofed(n int) error {
+	for i := range n {
+		if err := p.send(spoofedAddr(i)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 const maxPacketsInFlight = 64
 
+// awaitReceiver waits until the shield has counted all but maxPacketsInFlight of the packets sent.
 func (p *pacedSender) awaitReceiver() error {
 	for deadline := time.Now().Add(30 * time.Second); ; runtime.Gosched() {
 		counters, err := p.testbed.shield.Counters()
@@ -164,20 +184,22 @@ func (p *pacedSender) awaitReceiver() error {
 	}
 }
 
+// spoofedAddr cycles through the addresses of 198.19.0.0/16.
 func spoofedAddr(i int) string {
-	return netip.AddrFrom4([4]byte{198, 19, byte(i >> 8), byte(i)}).String()
+	return nthAddr("198.19.0.0", i%(1<<16)).String()
 }
 
 // A flooding source is rate limited, but its open session continues and other sources connect without delay.
 func TestSourceRateLimitWithRealTCP(t *testing.T) {
 	bed := newTCPTestbed(t, Options{SYNPerSource: 2})
-	bed.shield.admission.freeze(1 << 40) // stops token refills, so that a slow machine cannot affect the result
+	bed.shield.admission.freeze(frozenJiffies) // stops token refills, so that a slow machine cannot affect the result
 	open, err := bed.dial(t, attackerIP, 10*time.Second)
 	must(t, err)
 
-	bed.flood(t, 5000, func(int) string { return attackerIP })
+	bed.flood(t, attackerIP, 5000)
+	_, err = bed.dial(t, attackerIP, 150*time.Millisecond)
 	var netErr net.Error
-	if _, err := bed.dial(t, attackerIP, 150*time.Millisecond); !errors.As(err, &netErr) || !netErr.Timeout() {
+	if !errors.As(err, &netErr) || !netErr.Timeout() {
 		t.Errorf("dial from the flooding source: %v, want a timeout", err)
 	}
 	must(t, checkEcho(open))
@@ -238,7 +260,7 @@ func TestFirstSYNDelayWithRealTCP(t *testing.T) {
 		})
 	}()
 
-	must(t, bed.shield.HoldAlive(time.Now().Add(10*time.Second), time.Now().Add(10*time.Second)))
+	bed.renewHoldLease(t)
 	// Two retransmissions are possible if a busy machine processes the first SYN a tenth of a second late.
 	if n := bed.connectRetransmits(t, clientIP); n < 1 || n > 2 {
 		t.Errorf("a new source needed %d retransmissions, want 1 or 2", n)
@@ -259,27 +281,16 @@ func TestFirstSYNDelayWithRealTCP(t *testing.T) {
 
 	// During a spoofed flood, legitimate clients connect and are delayed at most once.
 	const flood = 30_000
-	must(t, bed.shield.HoldAlive(time.Now().Add(10*time.Second), time.Now().Add(10*time.Second)))
+	bed.renewHoldLease(t)
 	sender := bed.newPacedSender(t)
-	go func() {
-		for i := range flood {
-			if err := sender.send(spoofedAddr(i)); err != nil {
-				done <- err
-				return
-			}
-		}
-		done <- nil
-	}()
+	go func() { done <- sender.sendSpoofed(flood) }()
 
+	maxRetransmits := map[string]uint32{clientIP: 0, clientIP2: 2, otherIP: 2} // only clientIP was held before
 	for range 3 {
 		for _, src := range []string{clientIP, clientIP2, otherIP} {
-			must(t, bed.shield.HoldAlive(time.Now().Add(10*time.Second), time.Now().Add(10*time.Second)))
-			limit := uint32(2)
-			if src == clientIP {
-				limit = 0 // it was seen before
-			}
-			if n := bed.connectRetransmits(t, src); n > limit {
-				t.Errorf("%s needed %d retransmissions, want at most %d", src, n, limit)
+			bed.renewHoldLease(t)
+			if n := bed.connectRetransmits(t, src); n > maxRetransmits[src] {
+				t.Errorf("%s needed %d retransmissions, want at most %d", src, n, maxRetransmits[src])
 			}
 		}
 	}

@@ -31,10 +31,12 @@ type admissionModel struct {
 	reported    []netip.Addr
 }
 
+// bucketModel is a token bucket. A rate of 0 means no limit.
 type bucketModel struct {
 	rate, burst, tokens, lastRefill uint64
 }
 
+// seenModel holds the times, in jiffies, at which a source was last seen and at which its delay ends.
 type seenModel struct{ last, until uint64 }
 
 func (b *bucketModel) refill(hz, now uint64) {
@@ -53,6 +55,7 @@ func (b *bucketModel) consumeToken(hz uint64) {
 	}
 }
 
+// clientPrefix returns the prefix that counts as one source: a /32 or a /64.
 func clientPrefix(a netip.Addr) netip.Prefix {
 	bits := 32
 	if a.Is6() {
@@ -61,6 +64,7 @@ func clientPrefix(a netip.Addr) netip.Prefix {
 	return netip.PrefixFrom(a, bits).Masked()
 }
 
+// admit returns the reason for which a SYN is dropped, or else pass. A nil model admits everything.
 func (m *admissionModel) admit(src netip.Addr, scope uint8, pass Reason) Reason {
 	if m == nil {
 		return pass
@@ -98,11 +102,12 @@ func (m *admissionModel) admit(src netip.Addr, scope uint8, pass Reason) Reason 
 	if !m.hold || m.now >= m.leaseExpiry || scope != ScopeMX {
 		return pass
 	}
-	if s, ok := m.seen[key]; ok && m.now-s.last < 24*3600*m.hz {
+	day := 24 * 3600 * m.hz
+	if s, ok := m.seen[key]; ok && m.now-s.last < day {
 		if m.now < s.until {
 			return DropHeld
 		}
-		m.seen[key] = seenModel{m.now, s.until}
+		m.seen[key] = seenModel{last: m.now, until: s.until}
 		return pass
 	}
 
@@ -111,9 +116,13 @@ func (m *admissionModel) admit(src netip.Addr, scope uint8, pass Reason) Reason 
 	}
 	m.budget.consumeToken(m.hz)
 	m.reported = append(m.reported, src)
-	m.seen[key] = seenModel{m.now, m.now + m.hz*9/10}
+	delay := m.hz * 9 / 10 // 0.9 s
+	m.seen[key] = seenModel{last: m.now, until: m.now + delay}
 	return DropHeld
 }
+
+// frozenJiffies is an arbitrary time at which tests freeze the clock.
+const frozenJiffies = 1 << 40
 
 // freeze fixes the time that the programs use for rate limits and the first-SYN delay.
 func (a *admission) freeze(jiffies uint64) { atomic.StoreUint64(&a.kernelState.Frozen, jiffies) }
@@ -146,13 +155,49 @@ func newAdmissionFixture(t testing.TB, opts Options, rules []Rule) *admissionFix
 
 	filter.ref.admit = m
 	a := &admissionFixture{filter, m}
-	a.advanceClock(0)
+	a.advanceJiffies(0) // freezes the clock
 	return a
 }
 
-func (f *admissionFixture) advanceClock(jiffies uint64) {
+func (f *admissionFixture) advanceJiffies(jiffies uint64) {
 	f.model.now += jiffies
 	f.shield.admission.freeze(f.model.now)
+}
+
+// advanceClock advances the clock of the shield and of the model by d, rounded down to a jiffy.
+func (f *admissionFixture) advanceClock(d time.Duration) {
+	f.advanceJiffies(mulDiv(uint64(d), f.model.hz, uint64(time.Second)))
+}
+
+// releaseHeld ends the delay of a source, in both the shield and the model.
+func (f *admissionFixture) releaseHeld(t testing.TB, src string) {
+	t.Helper()
+	addr := netip.MustParseAddr(src)
+	must(t, f.shield.Release(addr))
+	f.model.seen[clientPrefix(addr)] = seenModel{last: f.model.now}
+}
+
+// blockAddr blocks an IPv4 address, in both the shield and the model.
+func (f *admissionFixture) blockAddr(t testing.TB, src string) {
+	t.Helper()
+	block := rule(src+"/32", ScopeAll, futureTime)
+	must(t, f.shield.Set(block.Prefix, block.Scope, block.Until))
+	f.ref.rules = append(f.ref.rules, block)
+}
+
+// setHoldBudget sets the number of sources that may be held per second, in both the shield and the model.
+func (f *admissionFixture) setHoldBudget(t testing.TB, perSecond int) {
+	t.Helper()
+	must(t, f.shield.SetHoldBudget(perSecond))
+	n := uint64(perSecond)
+	f.model.budget = bucketModel{rate: n, burst: n, tokens: n * f.model.hz, lastRefill: f.model.now}
+}
+
+// forceNewGeneration replaces the maps and programs, as when a table grows, and uses the new XDP program.
+func (f *admissionFixture) forceNewGeneration(t testing.TB) {
+	t.Helper()
+	forceNewGeneration(t, f.shield)
+	f.progs["xdp"] = xdpProgram(f.shield)
 }
 
 func (f *admissionFixture) setAllowlist(t testing.TB, list ...string) {
@@ -161,6 +206,7 @@ func (f *admissionFixture) setAllowlist(t testing.TB, list ...string) {
 	must(t, f.shield.SetAllowed(f.model.allowed))
 }
 
+// renewHoldLease sends the agent's heartbeat, which enables the first-SYN delay for d.
 func (f *admissionFixture) renewHoldLease(t testing.TB, d time.Duration) {
 	t.Helper()
 	must(t, f.shield.HoldAlive(time.Now().Add(d), time.Now().Add(d)))
@@ -179,64 +225,67 @@ func (f *admissionFixture) onlyProgram(name string) *admissionFixture {
 
 // The burst size is exact, tokens refill at the configured rate, and only SYNs to protected ports consume one.
 func TestSourceRateLimitBurstAndRefill(t *testing.T) {
-	for _, name := range []string{"xdp", "tc", "ip"} {
+	for _, name := range allPrograms {
 		t.Run(name, func(t *testing.T) {
-			filter := newAdmissionFixture(t, Options{SYNPerSource: 5}, testRules).onlyProgram(name)
+			const perSecond = 5
+			const burst = SourceBurst * perSecond
+			filter := newAdmissionFixture(t, Options{SYNPerSource: perSecond}, testRules).onlyProgram(name)
 			const a, b = "192.0.2.1", "192.0.2.2"
 			const a6, same6, b6 = "2001:db8:ffff::1", "2001:db8:ffff::2", "2001:db8:fffe::1"
 
-			for range 25 {
-				filter.expect(t, PassNotBlocked, synPacket(a))
+			for range burst {
+				filter.wantVerdict(t, PassNotBlocked, synPacket(a))
 			}
 			for range 3 {
-				filter.expect(t, DropLimitedSource, synPacket(a))
+				filter.wantVerdict(t, DropLimitedSource, synPacket(a))
 			}
 
 			// The source's open sessions, its traffic to other ports and other sources are unaffected.
-			for _, flags := range []byte{tcpACK, tcpSYN | tcpACK, tcpRST, tcpFIN | tcpACK, 0x18} {
-				filter.expect(t, PassNotBlocked, frame{src: a, port: 25, flags: flags}.bytes())
+			for _, flags := range []byte{tcpACK, tcpSYN | tcpACK, tcpRST, tcpFIN | tcpACK, tcpPSH | tcpACK} {
+				filter.wantVerdict(t, PassNotBlocked, frame{src: a, port: 25, flags: flags}.bytes())
 			}
-			filter.expect(t, PassOtherPort, frame{src: a, port: 443}.bytes())
-			filter.expect(t, DropLimitedSource, frame{src: a, port: 587}.bytes())
-			const ecnFlags = 0xc0
-			filter.expect(t, DropLimitedSource, frame{src: a, port: 25, flags: tcpSYN | ecnFlags}.bytes())
-			filter.expect(t, PassNotBlocked, synPacket(b))
+			filter.wantVerdict(t, PassOtherPort, frame{src: a, port: 443}.bytes())
+			filter.wantVerdict(t, DropLimitedSource, frame{src: a, port: 587}.bytes())
+			filter.wantVerdict(t, DropLimitedSource, frame{src: a, port: 25, flags: tcpSYN | tcpECE | tcpCWR}.bytes())
+			filter.wantVerdict(t, PassNotBlocked, synPacket(b))
 
 			// Neither a first fragment that ends before the flags nor a long header chain bypasses the limit.
-			tiny := frame{src: a, port: 25, frag: 0x2000}.bytes()[:14+20+8]
-			filter.expect(t, DropLimitedSource, tiny)
+			fragment := frame{src: a, port: 25, frag: moreFragments}.bytes()
+			filter.wantVerdict(t, DropLimitedSource, fragment[:ethHeaderLen+ipv4HeaderLen+8])
 
 			// In IPv6, a whole /64 counts as one source.
-			for i := range 25 {
-				filter.expect(t, PassNotBlocked, synPacket([]string{a6, same6}[i%2]))
+			for i := range burst {
+				filter.wantVerdict(t, PassNotBlocked, synPacket([]string{a6, same6}[i%2]))
 			}
-			filter.expect(t, DropLimitedSource, synPacket(a6))
-			filter.expect(t, DropLimitedSource, synPacket(same6))
-			filter.expect(t, DropLimitedSource, frame{src: a6, port: 25, exts: destOptions(7)}.bytes())
-			filter.expect(t, PassNotBlocked, synPacket(b6))
+			filter.wantVerdict(t, DropLimitedSource, synPacket(a6))
+			filter.wantVerdict(t, DropLimitedSource, synPacket(same6))
+			longChain := frame{src: a6, port: 25, exts: destOptions(maxExtHeaders + 1)}
+			filter.wantVerdict(t, DropLimitedSource, longChain.bytes())
+			filter.wantVerdict(t, PassNotBlocked, synPacket(b6))
 
-			// A fifth of a second refills one token, eight fifths refill eight, and ten seconds refill only the burst
-			// size.
-			fifth := filter.model.hz / 5
-			filter.advanceClock(fifth - 1)
-			filter.expect(t, DropLimitedSource, synPacket(a))
-			filter.advanceClock(1)
-			filter.expect(t, PassNotBlocked, synPacket(a))
-			filter.expect(t, DropLimitedSource, synPacket(a))
+			// One token is added every fifth of a second, and not a jiffy earlier.
+			jiffiesPerToken := filter.model.hz / perSecond
+			filter.advanceJiffies(jiffiesPerToken - 1)
+			filter.wantVerdict(t, DropLimitedSource, synPacket(a))
+			filter.advanceJiffies(1)
+			filter.wantVerdict(t, PassNotBlocked, synPacket(a))
+			filter.wantVerdict(t, DropLimitedSource, synPacket(a))
 
-			filter.advanceClock(8 * fifth)
+			filter.advanceJiffies(8 * jiffiesPerToken)
 			for range 8 {
-				filter.expect(t, PassNotBlocked, synPacket(a))
+				filter.wantVerdict(t, PassNotBlocked, synPacket(a))
 			}
-			filter.expect(t, DropLimitedSource, synPacket(a))
-			filter.advanceClock(10 * filter.model.hz)
-			for range 25 {
-				filter.expect(t, PassNotBlocked, synPacket(a))
+			filter.wantVerdict(t, DropLimitedSource, synPacket(a))
+
+			// A long pause refills only the burst size.
+			filter.advanceClock(10 * time.Second)
+			for range burst {
+				filter.wantVerdict(t, PassNotBlocked, synPacket(a))
 			}
-			filter.expect(t, DropLimitedSource, synPacket(a))
+			filter.wantVerdict(t, DropLimitedSource, synPacket(a))
 
 			// A blocked source is still dropped by the blocklist.
-			filter.expect(t, DropExact, synPacket("198.18.0.2"))
+			filter.wantVerdict(t, DropExact, synPacket(blockedIPv4))
 		})
 	}
 }
@@ -244,41 +293,43 @@ func TestSourceRateLimitBurstAndRefill(t *testing.T) {
 // An IPv4 address and an IPv6 /64 with the same leading bytes are separate sources.
 func TestSourceRateLimitSeparatesIPv4AndIPv6(t *testing.T) {
 	filter := newAdmissionFixture(t, Options{SYNPerSource: 1}, nil).onlyProgram("xdp")
-	for range 5 {
-		filter.expect(t, PassNotBlocked, synPacket("32.1.13.184")) // same bytes as 2001:db8
+	for range SourceBurst {
+		filter.wantVerdict(t, PassNotBlocked, synPacket("32.1.13.184")) // same bytes as 2001:db8
 	}
-	filter.expect(t, DropLimitedSource, synPacket("32.1.13.184"))
-	filter.expect(t, PassNotBlocked, synPacket("2001:db8::1"))
+	filter.wantVerdict(t, DropLimitedSource, synPacket("32.1.13.184"))
+	filter.wantVerdict(t, PassNotBlocked, synPacket("2001:db8::1"))
 }
 
 // A spoofed flood that exhausts the total limit affects only new connections of sources that are not allowlisted.
 func TestTotalRateLimitDropsOnlyNewConnections(t *testing.T) {
-	filter := newAdmissionFixture(t, Options{SYNTotal: 32, SYNPerSource: 4}, nil).onlyProgram("xdp")
+	const total, perSource = 32, 4 // SYNs per second
+	const totalBurst, sourceBurst = TotalBurst * total, SourceBurst * perSource
+	filter := newAdmissionFixture(t, Options{SYNTotal: total, SYNPerSource: perSource}, nil).onlyProgram("xdp")
 	filter.setAllowlist(t, "203.0.113.0/24")
 
-	for i := range 32 {
-		filter.expect(t, PassNotBlocked, synPacket(netip.AddrFrom4([4]byte{198, 18, 0, byte(i)}).String()))
+	for i := range totalBurst {
+		filter.wantVerdict(t, PassNotBlocked, synPacket(nthAddr("198.18.0.0", i).String()))
 	}
-	filter.expect(t, DropLimitedTotal, synPacket("198.18.0.0"))
-	filter.expect(t, DropLimitedTotal, synPacket("192.0.2.1"))
-	filter.expect(t, PassNotBlocked, frame{src: "192.0.2.1", port: 25, flags: tcpACK}.bytes())
+	filter.wantVerdict(t, DropLimitedTotal, synPacket("198.18.0.0"))
+	filter.wantVerdict(t, DropLimitedTotal, synPacket("192.0.2.1"))
+	filter.wantVerdict(t, PassNotBlocked, frame{src: "192.0.2.1", port: 25, flags: tcpACK}.bytes())
 
 	for range 100 {
-		filter.expect(t, PassNotBlocked, synPacket("203.0.113.7"))
+		filter.wantVerdict(t, PassNotBlocked, synPacket("203.0.113.7"))
 	}
 
 	// SYNs dropped by the per-source limit do not consume tokens of the total limit.
-	filter.advanceClock(10 * filter.model.hz)
-	for range 20 {
-		filter.expect(t, PassNotBlocked, synPacket("192.0.2.9"))
+	filter.advanceClock(10 * time.Second)
+	for range sourceBurst {
+		filter.wantVerdict(t, PassNotBlocked, synPacket("192.0.2.9"))
 	}
 	for range 50 {
-		filter.expect(t, DropLimitedSource, synPacket("192.0.2.9"))
+		filter.wantVerdict(t, DropLimitedSource, synPacket("192.0.2.9"))
 	}
-	for i := range 12 {
-		filter.expect(t, PassNotBlocked, synPacket(netip.AddrFrom4([4]byte{198, 18, 1, byte(i)}).String()))
+	for i := range totalBurst - sourceBurst {
+		filter.wantVerdict(t, PassNotBlocked, synPacket(nthAddr("198.18.1.0", i).String()))
 	}
-	filter.expect(t, DropLimitedTotal, synPacket("198.18.1.200"))
+	filter.wantVerdict(t, DropLimitedTotal, synPacket("198.18.1.200"))
 }
 
 // Allowlisted addresses and CIDRs are not rate limited until they are removed from the allowlist.
@@ -287,37 +338,31 @@ func TestAllowlistBypassesRateLimit(t *testing.T) {
 	filter.setAllowlist(t,
 		"192.0.2.1/32", "203.0.113.0/24", "203.0.113.64/26", "2001:db8:600d::/48", "2001:db8:ffff::7/128")
 
-	limited := func(src string) bool {
+	// Each source sends three SYNs more than its burst size.
+	const excess = 3
+	wantLimited := func(want int, sources ...string) {
 		t.Helper()
-		n := 0
-		for range 8 {
-			if filter.check(t, synPacket(src)) == DropLimitedSource {
-				n++
+		for _, src := range sources {
+			got := 0
+			for range SourceBurst + excess {
+				if filter.checkAgainstModel(t, synPacket(src)) == DropLimitedSource {
+					got++
+				}
+			}
+			if got != want {
+				t.Errorf("%s: %d of %d SYNs were rate limited, want %d", src, got, SourceBurst+excess, want)
 			}
 		}
-		if n != 0 && n != 3 {
-			t.Errorf("%s: %d of 8 SYNs were limited, want 0 or 3", src, n)
-		}
-		return n > 0
 	}
 
-	for src, want := range map[string]bool{
-		"192.0.2.1": false, "192.0.2.2": true, "203.0.113.1": false, "203.0.113.65": false, "203.0.114.1": true,
-		"2001:db8:600d:1::1": false, "2001:db8:600e::1": true, "2001:db8:ffff::7": false, "2001:db8:ffff::8": true,
-	} {
-		if got := limited(src); got != want {
-			t.Errorf("%s is rate limited: %t, want %t", src, got, want)
-		}
-	}
+	wantLimited(0, "192.0.2.1", "203.0.113.1", "203.0.113.65", "2001:db8:600d:1::1", "2001:db8:ffff::7")
+	wantLimited(excess, "192.0.2.2", "203.0.114.1", "2001:db8:600e::1", "2001:db8:ffff::8")
 
 	filter.setAllowlist(t, "203.0.113.64/26")
-	for src, want := range map[string]bool{"192.0.2.1": true, "203.0.113.1": true, "203.0.113.65": false} {
-		if got := limited(src); got != want {
-			t.Errorf("after the change, %s is rate limited: %t, want %t", src, got, want)
-		}
-	}
+	wantLimited(0, "203.0.113.65")
+	wantLimited(excess, "192.0.2.1", "203.0.113.1")
 
-	filter.expect(t, DropExact, synPacket("198.18.0.2"))
+	filter.wantVerdict(t, DropExact, synPacket(blockedIPv4))
 	wantHint(t, filter.shield.SetAllowed(prefixes("203.0.113.0/24", "::ffff:192.0.2.0/120")), "plain IPv4")
 
 	filter.shield.Close()
@@ -331,8 +376,8 @@ func randomMailPacket(r *rand.Rand) []byte {
 	if r.IntN(2) == 0 {
 		return randomPacket(r)
 	}
-	flags := []byte{tcpSYN, tcpACK}[r.IntN(2)]
-	return frame{src: testSources[r.IntN(len(testSources))], port: 25, flags: flags}.bytes()
+	flags := pick[byte](r, tcpSYN, tcpACK)
+	return frame{src: pick(r, testSources...), port: 25, flags: flags}.bytes()
 }
 
 // Random packets at random times must match the reference model, with rate limits, delay and blocklist combined.
@@ -357,20 +402,21 @@ func TestAdmissionMatchesModel(t *testing.T) {
 		n = 200_000
 	}
 	for i := 0; i < n && !t.Failed(); i++ {
+		// Before some packets, let up to a second, up to ten seconds or a day pass, or send a heartbeat.
 		switch r.IntN(40) {
 		case 0, 1, 2:
-			filter.advanceClock(r.Uint64N(filter.model.hz))
+			filter.advanceJiffies(r.Uint64N(filter.model.hz))
 		case 3:
-			filter.advanceClock(r.Uint64N(10 * filter.model.hz))
+			filter.advanceJiffies(r.Uint64N(10 * filter.model.hz))
 		case 4:
 			filter.renewHoldLease(t, 5*time.Second)
 		case 5:
 			if r.IntN(20) == 0 {
-				filter.advanceClock(24 * 3600 * filter.model.hz)
+				filter.advanceClock(24 * time.Hour)
 			}
 		}
 
-		seen[filter.check(t, randomMailPacket(r))]++
+		seen[filter.checkAgainstModel(t, randomMailPacket(r))]++
 	}
 	t.Logf("%d packets: %v", n, seen)
 
@@ -381,6 +427,7 @@ func TestAdmissionMatchesModel(t *testing.T) {
 		}
 	}
 
+	// The held SYNs must be reported in the model's order.
 	for len(reported) < len(filter.model.reported) {
 		select {
 		case a := <-events:
@@ -410,59 +457,59 @@ func TestFirstSYNIsDelayedOncePerDay(t *testing.T) {
 	const a, b = "192.0.2.1", "192.0.2.2"
 
 	// Without the agent's heartbeat, every SYN passes and is not recorded.
-	filter.expect(t, PassNotBlocked, synPacket(a))
-	filter.renewHoldLease(t, 5*time.Second)
-	filter.expect(t, DropHeld, synPacket(a))
-	filter.expect(t, PassNotBlocked, frame{src: a, port: 25, flags: tcpACK}.bytes())
-	filter.expect(t, PassOtherPort, frame{src: a, port: 443}.bytes())
-	filter.expect(t, PassNotBlocked, frame{src: a, port: 587}.bytes()) // submission is not delayed
-	filter.expect(t, PassNotBlocked, synPacket("203.0.113.1"))
-	filter.expect(t, DropExact, synPacket("198.18.0.2"))
+	filter.wantVerdict(t, PassNotBlocked, synPacket(a))
 
-	filter.advanceClock(hz/2 + 1)
-	filter.expect(t, DropHeld, synPacket(a)) // a second connection within the delay
-	filter.expect(t, DropHeld, synPacket(b))
-	filter.expect(t, DropHeld, synPacket("2001:db8:ffff::1"))
-	filter.expect(t, DropHeld, synPacket("2001:db8:ffff::2")) // same /64 as the previous source
-	filter.advanceClock(hz * 9 / 10 / 2)
-	filter.expect(t, PassNotBlocked, synPacket(a)) // retransmission after a second
-	filter.expect(t, DropHeld, synPacket(b))
+	// With it, only SYNs to port 25 are held, unless the source is allowlisted or blocked.
+	filter.renewHoldLease(t, 5*time.Second)
+	filter.wantVerdict(t, DropHeld, synPacket(a))
+	filter.wantVerdict(t, PassNotBlocked, frame{src: a, port: 25, flags: tcpACK}.bytes())
+	filter.wantVerdict(t, PassOtherPort, frame{src: a, port: 443}.bytes())
+	filter.wantVerdict(t, PassNotBlocked, frame{src: a, port: 587}.bytes()) // submission is not delayed
+	filter.wantVerdict(t, PassNotBlocked, synPacket("203.0.113.1"))
+	filter.wantVerdict(t, DropExact, synPacket(blockedIPv4))
+
+	// Half a second later, further sources arrive. The delay of a ends before theirs.
+	filter.advanceJiffies(hz/2 + 1)
+	filter.wantVerdict(t, DropHeld, synPacket(a)) // a second connection within the delay
+	filter.wantVerdict(t, DropHeld, synPacket(b))
+	filter.wantVerdict(t, DropHeld, synPacket("2001:db8:ffff::1"))
+	filter.wantVerdict(t, DropHeld, synPacket("2001:db8:ffff::2")) // same /64 as the previous source
+	filter.advanceClock(450 * time.Millisecond)
+	filter.wantVerdict(t, PassNotBlocked, synPacket(a)) // retransmission after a second
+	filter.wantVerdict(t, DropHeld, synPacket(b))
 
 	// The agent can end the delay early.
-	must(t, filter.shield.Release(netip.MustParseAddr(b)))
-	filter.model.seen[clientPrefix(netip.MustParseAddr(b))] = seenModel{filter.model.now, 0}
-	filter.expect(t, PassNotBlocked, synPacket(b))
+	filter.releaseHeld(t, b)
+	filter.wantVerdict(t, PassNotBlocked, synPacket(b))
 	must(t, filter.shield.Release(netip.MustParseAddr("192.0.2.99"))) // an unknown source is not an error
-	must(t, filter.shield.Release(netip.MustParseAddr("2001:db8:ffff::ff")))
-	filter.model.seen[clientPrefix(netip.MustParseAddr("2001:db8:ffff::"))] = seenModel{filter.model.now, 0}
-	filter.expect(t, PassNotBlocked, synPacket("2001:db8:ffff::1"))
+	filter.releaseHeld(t, "2001:db8:ffff::ff")
+	filter.wantVerdict(t, PassNotBlocked, synPacket("2001:db8:ffff::1"))
 
 	// A source that connects every hour is not delayed again.
 	for range 23 {
-		filter.advanceClock(hz * 3600)
+		filter.advanceClock(time.Hour)
 		filter.renewHoldLease(t, 5*time.Second)
-		filter.expect(t, PassNotBlocked, synPacket(a))
+		filter.wantVerdict(t, PassNotBlocked, synPacket(a))
 	}
-	filter.advanceClock(hz * 3600)
+	filter.advanceClock(time.Hour)
 	filter.renewHoldLease(t, 5*time.Second)
-	filter.expect(t, PassNotBlocked, synPacket(a)) // last seen an hour ago
-	filter.expect(t, DropHeld, synPacket(b))       // last seen more than a day ago
+	filter.wantVerdict(t, PassNotBlocked, synPacket(a)) // last seen an hour ago
+	filter.wantVerdict(t, DropHeld, synPacket(b))       // last seen more than a day ago
 
 	// A block that is added during the delay applies afterwards.
-	must(t, filter.shield.Set(netip.MustParsePrefix(b+"/32"), ScopeAll, futureTime))
-	filter.ref.rules = append(filter.ref.rules, rule(b+"/32", ScopeAll, futureTime))
-	filter.advanceClock(hz)
-	filter.expect(t, DropExact, synPacket(b))
+	filter.blockAddr(t, b)
+	filter.advanceClock(time.Second)
+	filter.wantVerdict(t, DropExact, synPacket(b))
 
 	// When the heartbeat ends, all SYNs pass immediately, including those of held sources.
-	filter.expect(t, DropHeld, synPacket("192.0.2.3"))
-	filter.advanceClock(5 * hz)
-	filter.expect(t, PassNotBlocked, synPacket("192.0.2.4"))
+	filter.wantVerdict(t, DropHeld, synPacket("192.0.2.3"))
+	filter.advanceClock(5 * time.Second)
+	filter.wantVerdict(t, PassNotBlocked, synPacket("192.0.2.4"))
 	filter.renewHoldLease(t, 5*time.Second)
-	filter.expect(t, DropHeld, synPacket("192.0.2.5"))
+	filter.wantVerdict(t, DropHeld, synPacket("192.0.2.5"))
 	must(t, filter.shield.HoldAlive(time.Time{}, time.Time{}))
 	filter.model.leaseExpiry = 0
-	filter.expect(t, PassNotBlocked, synPacket("192.0.2.5"))
+	filter.wantVerdict(t, PassNotBlocked, synPacket("192.0.2.5"))
 
 	// The heartbeat is capped at ten seconds.
 	filter.renewHoldLease(t, time.Hour)
@@ -473,15 +520,22 @@ func TestFirstSYNIsDelayedOncePerDay(t *testing.T) {
 
 // SYNs pass if they exceed the budget or do not fit into the ring buffer.
 func TestFirstSYNIsNotDelayedOverRateLimitOrWithFullRingBuffer(t *testing.T) {
+	t.Run("full ring buffer", testHoldWithFullRingBuffer)
+	t.Run("budget", testHoldBudget)
+}
+
+func testHoldWithFullRingBuffer(t *testing.T) {
 	filter := newAdmissionFixture(t, Options{Hold: true, HoldBudget: 1 << 12}, nil).onlyProgram("xdp")
 	filter.renewHoldLease(t, 10*time.Second)
 
-	addr := func(i int) string { return netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}).String() }
-	// With no reader, the ring buffer fills up before the budget is exhausted. Each event takes 32 bytes.
-	ringCapacity := heldSYNRingSize / 32
+	// With no reader, the ring buffer fills up before the budget is exhausted. Its last slot may stay unused.
+	const eventSize = 32
+	const ringCapacity = heldSYNRingSize / eventSize
+	const sent = ringCapacity + 100
 	held := 0
-	for i := range ringCapacity + 100 {
-		if got, _ := filter.run(t, "xdp", synPacket(addr(i))); got == DropHeld {
+	for i := range sent {
+		got := filter.runProgram(t, "xdp", synFromSource(i))
+		if got == DropHeld {
 			held++
 		} else if i < ringCapacity-1 {
 			t.Fatalf("SYN %d: got %s, want %s", i, got, DropHeld)
@@ -491,51 +545,49 @@ func TestFirstSYNIsNotDelayedOverRateLimitOrWithFullRingBuffer(t *testing.T) {
 	if held != ringCapacity && held != ringCapacity-1 {
 		t.Errorf("%d SYNs were held, want the ring buffer's capacity of %d", held, ringCapacity)
 	}
-	if n := filter.shield.UnreportedSYNs(); n != uint64(ringCapacity+100-held) {
-		t.Errorf("%d unreported SYNs, want %d", n, ringCapacity+100-held)
+	if n := filter.shield.UnreportedSYNs(); n != uint64(sent-held) {
+		t.Errorf("%d unreported SYNs, want %d", n, sent-held)
 	}
+}
 
-	// With a small budget, the budget is exhausted first.
-	filter = newAdmissionFixture(t, Options{Hold: true, HoldBudget: 16}, nil).onlyProgram("xdp")
+// synFromSource returns a SYN from the source with the given number.
+func synFromSource(n int) []byte { return synPacket(nthAddr("198.18.0.0", n).String()) }
+
+// Only as many new sources are held per second as the budget permits. The budget can be changed at any time.
+func testHoldBudget(t *testing.T) {
+	const budget = 16
+	filter := newAdmissionFixture(t, Options{Hold: true, HoldBudget: budget}, nil).onlyProgram("xdp")
 	filter.renewHoldLease(t, 10*time.Second)
-	for i := range 16 {
-		filter.expect(t, DropHeld, synPacket(addr(i)))
-	}
-	filter.expect(t, PassNotBlocked, synPacket(addr(100)))
-	filter.expect(t, DropHeld, synPacket(addr(3)))
 
-	filter.advanceClock(filter.model.hz)
-	filter.expect(t, PassNotBlocked, synPacket(addr(3)))
-	filter.expect(t, DropHeld, synPacket(addr(100))) // the source was not recorded earlier, so it is held now
-
-	// A new budget takes effect immediately and carries over to the next generation.
-	budget := func(n int) {
+	// wantHeldSources sends SYNs from n+1 new sources, of which only the last must pass.
+	next := 0
+	wantHeldSources := func(n int) {
 		t.Helper()
-		must(t, filter.shield.SetHoldBudget(n))
-		filter.model.budget = bucketModel{
-			rate:       uint64(n),
-			burst:      uint64(n),
-			tokens:     uint64(n) * filter.model.hz,
-			lastRefill: filter.model.now,
+		for i := range n {
+			filter.wantVerdict(t, DropHeld, synFromSource(next+i))
 		}
+		filter.wantVerdict(t, PassNotBlocked, synFromSource(next+n))
+		next += n + 1
 	}
 
-	filter.advanceClock(5 * filter.model.hz)
-	budget(4)
-	for i := range 4 {
-		filter.expect(t, DropHeld, synPacket(addr(200+i)))
-	}
-	filter.expect(t, PassNotBlocked, synPacket(addr(204)))
+	wantHeldSources(budget)
+	withinBudget, overBudget := synFromSource(0), synFromSource(budget)
+	filter.wantVerdict(t, DropHeld, withinBudget)
 
-	must(t, filter.shield.growTable(true, 0))
-	filter.progs["xdp"] = xdpProgram(filter.shield)
-	filter.advanceClock(5 * filter.model.hz)
+	filter.advanceClock(time.Second)
+	filter.wantVerdict(t, PassNotBlocked, withinBudget)
+	filter.wantVerdict(t, DropHeld, overBudget) // the source was not recorded earlier, so it is held now
+
+	// A new budget takes effect immediately, also in the next generation.
+	filter.advanceClock(5 * time.Second)
+	filter.setHoldBudget(t, 4)
+	wantHeldSources(4)
+
+	filter.forceNewGeneration(t)
+	filter.advanceClock(5 * time.Second)
 	filter.renewHoldLease(t, 10*time.Second)
-	budget(32)
-	for i := range 32 {
-		filter.expect(t, DropHeld, synPacket(addr(300+i)))
-	}
-	filter.expect(t, PassNotBlocked, synPacket(addr(332)))
+	filter.setHoldBudget(t, 32)
+	wantHeldSources(32)
 
 	for _, n := range []int{-1, maxSYNRate + 1} {
 		if filter.shield.SetHoldBudget(n) == nil {
@@ -548,80 +600,88 @@ func TestFirstSYNIsNotDelayedOverRateLimitOrWithFullRingBuffer(t *testing.T) {
 func TestSeenSourcesSurviveRestart(t *testing.T) {
 	opts := Options{Hold: true, Pins: testPins(t)}
 	s := openTestShield(t, opts)
-	held := func(s *Shield, src string) bool {
+	isHeldAt := func(second uint64, src string) bool {
 		t.Helper()
-		must(t, s.HoldAlive(time.Now().Add(10*time.Second), time.Now().Add(10*time.Second)))
-		got, _ := fixtureFor(t, s).run(t, "xdp", synPacket(src))
+		s.admission.freeze(frozenJiffies + second*s.jiffies.hz)
+		leaseEnd := time.Now().Add(10 * time.Second)
+		must(t, s.HoldAlive(leaseEnd, leaseEnd))
+		got := newXDPFixture(t, s).runProgram(t, "xdp", synPacket(src))
 		return got == DropHeld
 	}
 
-	s.admission.freeze(1 << 40)
-	if !held(s, "192.0.2.1") {
-		t.Fatal("the first SYN passed")
+	if !isHeldAt(0, "192.0.2.1") {
+		t.Fatal("the first SYN passed, want it held")
 	}
 
-	must(t, s.growTable(true, 0))
-	s.admission.freeze(1<<40 + s.jiffies.hz)
-	if held(s, "192.0.2.1") {
-		t.Error("held again in the new generation")
+	forceNewGeneration(t, s)
+	if isHeldAt(1, "192.0.2.1") {
+		t.Error("the source was held again in the new generation")
 	}
 
 	s.Close()
 	s = openTestShield(t, opts)
-	s.admission.freeze(1<<40 + 2*s.jiffies.hz)
-	if held(s, "192.0.2.1") {
-		t.Error("held again by the next agent")
+	if isHeldAt(2, "192.0.2.1") {
+		t.Error("the source was held again by the next agent")
 	}
-	if !held(s, "192.0.2.2") {
-		t.Error("the first SYN passed")
+	if !isHeldAt(2, "192.0.2.2") {
+		t.Error("after the restart, the first SYN of a new source passed, want it held")
+	}
+	s.Close()
+
+	// If the map of seen sources is lost, the next agent pins an empty one.
+	seenPin := func() string { return s.tables.gen.pinPath(pinName(shieldMapSeen)) }
+	wantEmptyMapAfterStart := func(when string) {
+		t.Helper()
+		s = openTestShield(t, opts)
+		defer s.Close()
+		if !isHeldAt(3, "192.0.2.1") {
+			t.Errorf("%s: the SYN passed, want it held", when)
+		}
+		if _, err := os.Lstat(seenPin()); err != nil {
+			t.Errorf("%s: the map is not pinned again: %v", when, err)
+		}
 	}
 
-	pin := func() string { return s.tables.gen.pinPath(pinName(shieldMapSeen)) }
-	s.Close()
-	for name, change := range map[string]func(){
-		"a pin that is missing": func() { must(t, os.Remove(pin())) },
-		"a config without it": func() {
-			s := openTestShield(t, Options{Pins: opts.Pins})
-			s.Close()
-		},
-	} {
-		change()
-		s = openTestShield(t, opts)
-		s.admission.freeze(1<<40 + 3*s.jiffies.hz)
-		if !held(s, "192.0.2.1") {
-			t.Errorf("%s: the first SYN passed", name)
-		}
-		if _, err := os.Lstat(pin()); err != nil {
-			t.Errorf("%s: the map is not pinned again: %v", name, err)
-		}
-		s.Close()
-	}
+	must(t, os.Remove(seenPin()))
+	wantEmptyMapAfterStart("after the pin was removed")
+
+	openTestShield(t, Options{Pins: opts.Pins}).Close()
+	wantEmptyMapAfterStart("after a run without the delay")
 }
 
 // The allowlist and the token buckets are preserved when the tables grow.
 func TestRateLimitStateSurvivesTableGrowth(t *testing.T) {
 	filter := newAdmissionFixture(t, Options{SYNPerSource: 1}, nil).onlyProgram("xdp")
 	filter.setAllowlist(t, "203.0.113.7/32")
-	for range 5 {
-		filter.expect(t, PassNotBlocked, synPacket("192.0.2.1"))
+	for range SourceBurst {
+		filter.wantVerdict(t, PassNotBlocked, synPacket("192.0.2.1"))
 	}
-	must(t, filter.shield.growTable(true, 0))
-	filter.progs["xdp"] = xdpProgram(filter.shield)
-	for range 6 {
-		filter.expect(t, PassNotBlocked, synPacket("203.0.113.7"))
+
+	filter.forceNewGeneration(t)
+
+	for range SourceBurst + 1 {
+		filter.wantVerdict(t, PassNotBlocked, synPacket("203.0.113.7"))
 	}
-	filter.expect(t, DropLimitedSource, synPacket("192.0.2.1"))
+	filter.wantVerdict(t, DropLimitedSource, synPacket("192.0.2.1"))
 }
 
 func TestCheckLimitsRejectsInvalidRates(t *testing.T) {
 	must(t, CheckLimits(0, 0))
-	must(t, CheckLimits(1_000_000, 1_000_000))
+	must(t, CheckLimits(maxSYNRate, maxSYNRate))
 	must(t, CheckLimits(5, 0))
-	for _, rates := range [][2]int{{-1, 0}, {0, -1}, {1_000_001, 0}, {0, 1_000_001}} {
-		wantHint(t, CheckLimits(rates[0], rates[1]), "per second")
+	for _, tt := range []struct {
+		perSource, total int
+		want             string
+	}{
+		{-1, 0, "per second"},
+		{0, -1, "per second"},
+		{maxSYNRate + 1, 0, "per second"},
+		{0, maxSYNRate + 1, "per second"},
+		{6, 5, "raise the total"},
+	} {
+		wantHint(t, CheckLimits(tt.perSource, tt.total), tt.want)
 	}
 
-	wantHint(t, CheckLimits(6, 5), "raise the total")
 	if _, err := Open(Options{SYNPerSource: -1, Log: slog.New(slog.DiscardHandler)}); err == nil {
 		t.Error("Open succeeded with a negative limit, want an error")
 	}
@@ -634,7 +694,7 @@ func TestCheckLimitsRejectsInvalidRates(t *testing.T) {
 func TestDisabledRateLimitsPassAllSYNs(t *testing.T) {
 	filter := newVerdictFixture(t, nil)
 	for range 100 {
-		filter.expect(t, PassNotBlocked, synPacket("192.0.2.1"))
+		filter.wantVerdict(t, PassNotBlocked, synPacket("192.0.2.1"))
 	}
 	for _, name := range []string{shieldMapBuckets, shieldMapSeen} {
 		if n := filter.shield.tables.gen.maps[name].MaxEntries(); n != 1 {

@@ -31,28 +31,28 @@ func TestRealDriversKeepDroppingAfterNICChanges(t *testing.T) {
 	requireBPF(t)
 
 	for _, tt := range []struct {
-		name   string
-		index  int // index in testedNICs in scripts/kernels
-		mtu    int
-		native bool
+		name         string
+		index        int // index in testedNICs in scripts/kernels
+		mtu          int
+		startsNative bool // an earlier agent has attached natively, as version 0.1.0 did
+		wantNative   bool
 	}{
-		{"vmxnet3", 0, 1500, false},
-		{"vmxnet3 after native XDP", 0, 1500, false},
-		{"virtio_net", 1, 1500, true},
-		{"virtio_net with jumbo frames", 1, 9000, kernel.AtLeast(6, 3)},
-		{"virtio_net without mergeable buffers", 2, 1500, false},
-		{"igb", 3, 1500, true},
-		{"igb with jumbo frames", 3, 9000, false},
+		{name: "vmxnet3", index: 0, mtu: 1500},
+		{name: "vmxnet3 after native XDP", index: 0, mtu: 1500, startsNative: kernel.AtLeast(6, 6)},
+		{name: "virtio_net", index: 1, mtu: 1500, wantNative: true},
+		{name: "virtio_net with jumbo frames", index: 1, mtu: 9000, wantNative: kernel.AtLeast(6, 3)},
+		{name: "virtio_net without mergeable buffers", index: 2, mtu: 1500},
+		{name: "igb", index: 3, mtu: 1500, wantNative: true},
+		{name: "igb with jumbo frames", index: 3, mtu: 9000},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			pair := newNICPair(t, emulatedNIC(t, tt.index, 1), emulatedNIC(t, tt.index, 2))
+			pair := newNICPair(t, emulatedNIC(t, tt.index, testedEnd), emulatedNIC(t, tt.index, peerEnd))
 			must(t, pair.setMTU(t, tt.mtu))
 
 			opts := Options{Pins: testPins(t), Interfaces: []string{pair.dev.Attrs().Name}}
 			largeMTU := 9000
-			if tt.name == "vmxnet3 after native XDP" && kernel.AtLeast(6, 6) {
+			if tt.startsNative {
 				largeMTU = 1500 // the emulated NIC loses jumbo frames once native XDP has been attached
-				// Start from a native attachment, as version 0.1.0 left it.
 				old := openTestShield(t, Options{Pins: opts.Pins, Interfaces: opts.Interfaces, Attach: Native})
 				must(t, old.Attach())
 				if at := singleAttachment(t, old); at.Mode != Native || at.Note == "" {
@@ -66,15 +66,21 @@ func TestRealDriversKeepDroppingAfterNICChanges(t *testing.T) {
 			must(t, s.Attach())
 
 			at := singleAttachment(t, s)
-			if (at.Mode == Native) != tt.native || (at.Note == "") != tt.native {
-				t.Errorf("attachment = %+v, want native XDP without a note: %t", at, tt.native)
+			if isNative := at.Mode == Native; isNative != tt.wantNative {
+				t.Errorf("attachment = %+v, want native XDP: %t", at, tt.wantNative)
+			}
+			if hasNote := at.Note != ""; hasNote == tt.wantNative {
+				t.Errorf("attachment = %+v, want a note only in a fallback mode", at)
 			}
 			checkFilterAcrossNICChanges(t, pair, s, largeMTU)
 		})
 	}
 }
 
-// emulatedNIC returns a NIC under test (end 1) or its peer (end 2).
+// These are the last bytes of the MAC addresses of a NIC under test and of its peer.
+const testedEnd, peerEnd = 1, 2
+
+// emulatedNIC returns one end of the link with the given index.
 func emulatedNIC(t *testing.T, index, end int) netlink.Link {
 	t.Helper()
 	links, err := iface.All()

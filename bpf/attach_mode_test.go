@@ -5,11 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/netip"
 	"os"
-	"strings"
 	"testing"
-	"time"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -20,11 +17,14 @@ import (
 
 // No packet of a blocked source passes while a new agent changes the attach mode.
 func TestModeChangeLeaksNoPackets(t *testing.T) {
-	for _, tt := range []struct{ from, to Mode }{
-		{Generic, Auto}, {Generic, Clsact},
-		{Native, Clsact}, {Native, TCX},
-		{Clsact, Auto}, {Clsact, TCX},
-		{TCX, Clsact},
+	for _, tt := range []struct{ from, to, want Mode }{
+		{from: Generic, to: Auto, want: Native},
+		{from: Generic, to: Clsact, want: Clsact},
+		{from: Native, to: Clsact, want: Clsact},
+		{from: Native, to: TCX, want: TCX},
+		{from: Clsact, to: Auto, want: Native},
+		{from: Clsact, to: TCX, want: TCX},
+		{from: TCX, to: Clsact, want: Clsact},
 	} {
 		t.Run(string(tt.from+" to "+tt.to), func(t *testing.T) {
 			if tt.from == TCX || tt.to == TCX {
@@ -46,11 +46,7 @@ func TestModeChangeLeaksNoPackets(t *testing.T) {
 			must(t, stop())
 
 			pair.checkNoLeaks(t)
-			want := tt.to
-			if tt.to == Auto {
-				want = Native
-			}
-			wantMode(t, s, want)
+			wantMode(t, s, tt.want)
 		})
 	}
 }
@@ -60,32 +56,33 @@ func TestModeChangeLeaksNoPackets(t *testing.T) {
 func TestAutoAvoidsNativeXDPOnVeth(t *testing.T) {
 	pair := newVethPair(t)
 	opts := Options{Pins: testPins(t), Interfaces: []string{hostDev}}
-	for i, want := range []Mode{Native, fallbackMode()} {
-		if i > 0 {
-			restoreVethDrawback(t)
-		}
 
-		s := openTestShield(t, opts)
-		blockAttacker(t, s)
-		must(t, s.Attach())
+	// By default the tests treat a veth like a real NIC, as the earlier version did.
+	earlier := openTestShield(t, opts)
+	blockAttacker(t, earlier)
+	must(t, earlier.Attach())
+	wantNote(t, wantMode(t, earlier, Native), "")
+	if pair.passes(t, attackerIP) {
+		t.Error("with native XDP, a packet of the blocked source passed")
+	}
+	earlier.Close()
 
-		at := wantMode(t, s, want)
-		if hasNote := strings.Contains(at.Note, "segmentation offload"); hasNote != (i > 0) {
-			t.Errorf("%s: note = %q, want a mention of segmentation offload: %t", want, at.Note, i > 0)
-		}
-		if pair.passes(t, attackerIP) {
-			t.Errorf("%s: a packet of the blocked source passed", want)
-		}
-		s.Close()
+	restoreVethDrawback(t)
+	s := openTestShield(t, opts)
+	blockAttacker(t, s)
+	must(t, s.Attach())
+	wantNote(t, wantMode(t, s, fallbackMode()), "segmentation offload")
+	if pair.passes(t, attackerIP) {
+		t.Error("in the fallback mode, a packet of the blocked source passed")
 	}
 }
 
 // Some drivers accept an MTU at which native XDP drops packets. The interface then changes its mode and keeps the MTU.
 func TestAutoLeavesNativeXDPWhenMTUExceedsLimit(t *testing.T) {
 	pair := newVethPair(t)
-	nic.Drivers["veth"] = nic.Driver{MTU: 1500}
-
+	nic.Drivers["veth"] = nic.Driver{MTU: 1500} // simulates a driver with that limit
 	t.Cleanup(func() { nic.Drivers["veth"] = nic.Driver{} })
+
 	s := openTestShield(t, Options{Interfaces: []string{hostDev}})
 	blockAttacker(t, s)
 	must(t, s.Attach())
@@ -111,7 +108,13 @@ func TestAutoLeavesNativeXDPWhenMTUExceedsLimit(t *testing.T) {
 // After LeaveNative, an interface switches to the fallback mode and keeps it, unless the config requests native XDP.
 func TestLeaveNativeSwitchesToFallbackMode(t *testing.T) {
 	pair := newVethPair(t)
-	for _, tt := range []struct{ attach, want Mode }{{Auto, fallbackMode()}, {Native, Native}} {
+	for _, tt := range []struct {
+		attach, want Mode
+		wantNote     string
+	}{
+		{attach: Auto, want: fallbackMode(), wantNote: "native XDP was disabled"},
+		{attach: Native, want: Native, wantNote: ""},
+	} {
 		s := openTestShield(t, Options{Interfaces: []string{hostDev}, Attach: tt.attach})
 		blockAttacker(t, s)
 		must(t, s.Attach())
@@ -120,11 +123,7 @@ func TestLeaveNativeSwitchesToFallbackMode(t *testing.T) {
 		s.LeaveNative([]string{hostDev, "gone0"})
 		for range 2 {
 			must(t, s.Attach())
-			at := wantMode(t, s, tt.want)
-			if hasNote := strings.Contains(at.Note, "native XDP was disabled"); hasNote != (tt.want != Native) {
-				t.Errorf("%s: note = %q, want a mention of disabled native XDP only in the fallback mode",
-					tt.attach, at.Note)
-			}
+			wantNote(t, wantMode(t, s, tt.want), tt.wantNote)
 			if pair.passes(t, attackerIP) {
 				t.Errorf("%s: a packet of the blocked source passed", tt.attach)
 			}
@@ -150,18 +149,16 @@ func TestTunDeviceIsProtected(t *testing.T) {
 	wire := tun.Fds[0]
 	defer wire.Close()
 	must(t, netlink.LinkSetUp(nettest.Link(t, "ppp0")))
-	defaultRoute(t, "ppp0", 1)
+	addDefaultRoute(t, "ppp0", 1)
 
-	for _, mode := range []Mode{Auto, Clsact} {
+	// The tc modes protect the device.
+	for _, tt := range []struct{ mode, want Mode }{{Auto, fallbackMode()}, {Clsact, Clsact}} {
+		mode, want := tt.mode, tt.want
 		s := openTestShield(t, Options{Attach: mode, Interfaces: []string{"auto"}})
 		plans, err := Plans([]string{"auto"}, mode)
 		must(t, err)
 		must(t, s.Attach())
 
-		want := Clsact
-		if mode == Auto {
-			want = fallbackMode()
-		}
 		wantInterface(t, s, "ppp0")
 		wantMode(t, s, want)
 		if len(plans) != 1 || plans[0].Interface != "ppp0" || plans[0].Ways[0] != want {
@@ -169,13 +166,14 @@ func TestTunDeviceIsProtected(t *testing.T) {
 		}
 
 		wantDrops(t, s, []string{attackerIP, legitimateIP, attackerIPv6, legitimateIPv6}, func(src string) {
-			_, err := wire.Write(frame{src: src, port: 25}.bytes()[14:])
+			_, err := wire.Write(synPacket(src)[ethHeaderLen:])
 			must(t, err)
 		})
 		must(t, s.Detach())
 		s.Close()
 	}
 
+	// The XDP modes are rejected, with a hint.
 	for _, mode := range []Mode{Native, Generic} {
 		s := openTestShield(t, Options{Interfaces: []string{"ppp0"}, Attach: mode})
 		wantHint(t, s.Attach(), "ppp0", "Ethernet", "attach: auto")
@@ -187,11 +185,12 @@ func TestTunDeviceIsProtected(t *testing.T) {
 
 const attackerIPv6, legitimateIPv6 = "2001:db8:bad::66", "2001:db8::5"
 
-// wantDrops checks that packets of blocked sources are dropped, and others counted as passed.
+// wantDrops blocks the attacker's addresses, and sends a packet from each of the sources. The attacker's must be
+// counted as dropped, and the others as passed.
 func wantDrops(t *testing.T, s *Shield, sources []string, send func(src string)) {
 	t.Helper()
 	blockAttacker(t, s)
-	must(t, s.Set(netip.MustParsePrefix("2001:db8:bad::/64"), ScopeMX, time.Time{}))
+	setPermanent(t, s, "2001:db8:bad::/64", ScopeMX)
 
 	for _, src := range sources {
 		want := PassNotBlocked
@@ -246,7 +245,7 @@ func TestGREAnd6in4TunnelsAreProtected(t *testing.T) {
 				singleAttachment(t, s)
 
 				wantDrops(t, s, tt.sources, func(src string) {
-					inner := frame{src: src, port: 25}.bytes()[14:]
+					inner := synPacket(src)[ethHeaderLen:]
 					payload := append(tt.header(inner), inner...)
 					_, err := unix.Write(pair.tx, pair.encapsulate(tt.proto, remote, local, payload))
 					must(t, err)
@@ -260,19 +259,21 @@ func TestGREAnd6in4TunnelsAreProtected(t *testing.T) {
 
 // greHeader returns the GRE header for an IPv4 or IPv6 packet.
 func greHeader(inner []byte) []byte {
-	if inner[0]>>4 == 4 {
-		return []byte{0, 0, 0x08, 0x00}
+	const noFlags = 0
+	etherType := uint16(unix.ETH_P_IPV6)
+	if ipVersion := inner[0] >> 4; ipVersion == 4 {
+		etherType = unix.ETH_P_IP
 	}
-	return []byte{0, 0, 0x86, 0xdd}
+	return binary.BigEndian.AppendUint16([]byte{noFlags, noFlags}, etherType)
 }
 
 // encapsulate returns an Ethernet frame for the mail host, with an IPv4 packet that carries the payload.
 func (p *linkPair) encapsulate(proto byte, src, dst net.IP, payload []byte) []byte {
-	headers := make([]byte, 14+20)
+	headers := make([]byte, ethHeaderLen+ipv4HeaderLen)
 	copy(headers, p.dev.Attrs().HardwareAddr)
 	binary.BigEndian.PutUint16(headers[12:], unix.ETH_P_IP)
 
-	ip := headers[14:]
+	ip := headers[ethHeaderLen:]
 	ip[0] = 4<<4 | 5 // version and header length
 	ip[8] = 64       // TTL
 	ip[9] = proto
@@ -297,6 +298,7 @@ func TestClsactKeepsForeignFilters(t *testing.T) {
 	s := openTestShield(t, opts)
 	blockAttacker(t, s)
 
+	// Add a filter under another name, with the first priority. Any tc program will do.
 	tc, err := s.program(tcProgramPin)
 	must(t, err)
 	other := &netlink.BpfFilter{
@@ -313,6 +315,7 @@ func TestClsactKeepsForeignFilters(t *testing.T) {
 	}
 	must(t, netlink.FilterAdd(other))
 
+	// A repeated Attach must not add a second filter.
 	for range 2 {
 		must(t, s.Attach())
 		if pair.passes(t, attackerIP) {
@@ -332,11 +335,14 @@ func TestClsactKeepsForeignFilters(t *testing.T) {
 	if got := filterNames(t, index); fmt.Sprint(got) != "[somebody_else]" {
 		t.Errorf("filters after Detach = %q, want only somebody_else", got)
 	}
+}
 
-	// A priority can be shared only with BPF filters for all protocols.
+// A priority can be shared only with BPF filters for all protocols.
+func TestLowestUsablePrioritySkipsIncompatibleFilters(t *testing.T) {
+	const ethPIPNetOrder = 0x0008
 	others := []*tcFilter{
 		{priority: 1, kind: "u32"},
-		{priority: 2, kind: "bpf", protocol: 8},
+		{priority: 2, kind: "bpf", protocol: ethPIPNetOrder},
 		{priority: 3, kind: "bpf", protocol: ethPAllNetOrder},
 	}
 	if got := lowestUsablePriority(others); got != 3 {
@@ -371,7 +377,7 @@ func TestOffFindsClsactFilterWithoutPins(t *testing.T) {
 		t.Fatal("the filter stopped dropping when the pins were removed")
 	}
 
-	detached, err := Off(s.builder.opts.Pins+"/", false)
+	detached, err := Off(s.builder.opts.Pins+"/", withoutPurge)
 	must(t, err)
 	if len(detached) != 1 || detached[0].Mode != Clsact {
 		t.Errorf("Off() = %+v, want one clsact filter", detached)
@@ -381,6 +387,7 @@ func TestOffFindsClsactFilterWithoutPins(t *testing.T) {
 	}
 }
 
+// The note is shown when the mode is already auto, so it keeps every hint except the advice to use that mode.
 func TestFallbackNoteDoesNotRecommendAuto(t *testing.T) {
 	rejected := errors.New("rejected")
 	for want, err := range map[string]error{

@@ -28,6 +28,7 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
+// singleAttachment returns the only attachment of a shield, and ends the test if there is not exactly one.
 func singleAttachment(t *testing.T, s *Shield) Attachment {
 	t.Helper()
 	all, err := s.Attachments()
@@ -71,6 +72,7 @@ func wantNote(t *testing.T, at Attachment, want string) {
 func TestEveryAttachModeDropsPackets(t *testing.T) {
 	pair := newVethPair(t)
 	pins := testPins(t)
+	// Each mode takes over from the one before it.
 	modes := []Mode{TCX, Native, Generic, TCX, Generic, Native, Clsact, Generic, TCX, Auto, Clsact, Native}
 	index := pair.dev.Attrs().Index
 
@@ -111,48 +113,60 @@ func TestEveryAttachModeDropsPackets(t *testing.T) {
 // backgroundTraffic sends packets of the blocked and the legitimate source, and counts those that arrive.
 type backgroundTraffic struct {
 	sent, legitimate, leaked atomic.Uint64
+	lost                     uint64 // legitimate packets for which the sender has stopped waiting
 	stop                     func()
 }
 
+// startTraffic starts sending. One packet in legitimateEvery is legitimate, and the others are the attacker's.
 func startTraffic(t *testing.T, pair *linkPair) *backgroundTraffic {
-	const window = 32 // limits legitimate packets in flight, so that a slow machine keeps up
+	const legitimateEvery = 16
 	traffic := new(backgroundTraffic)
 
-	var lost uint64
 	stopSender := repeatInBackground(func() error {
 		seq := traffic.sent.Load()
 		src := attackerIP
-		if seq%16 == 0 {
+		if seq%legitimateEvery == 0 {
 			src = legitimateIP
-			deadline := time.Now().Add(20 * time.Millisecond) // after this, packets count as lost
-			for seq/16 > traffic.legitimate.Load()+lost+window {
-				if time.Now().After(deadline) {
-					lost = seq/16 - traffic.legitimate.Load()
-				}
-				runtime.Gosched()
-			}
+			traffic.awaitReceiver(seq / legitimateEvery)
 		}
 
 		traffic.sent.Add(1)
 		return pair.send(src, uint32(seq))
 	})
-
 	stopReceiver := repeatInBackground(func() error {
-		for {
-			src, _, ok := pair.receive(50 * time.Millisecond)
-			switch {
-			case !ok:
-				return nil
-			case src.String() == attackerIP:
-				traffic.leaked.Add(1)
-			default:
-				traffic.legitimate.Add(1)
-			}
-		}
+		traffic.countArrivals(pair)
+		return nil
 	})
 
 	traffic.stop = func() { must(t, errors.Join(stopSender(), stopReceiver())) }
 	return traffic
+}
+
+// awaitReceiver waits until few of the legitimate packets sent are in flight, so that a slow machine keeps up.
+func (b *backgroundTraffic) awaitReceiver(legitimateSent uint64) {
+	const maxInFlight = 32
+	deadline := time.Now().Add(20 * time.Millisecond) // after this, packets count as lost
+	for legitimateSent > b.legitimate.Load()+b.lost+maxInFlight {
+		if time.Now().After(deadline) {
+			b.lost = legitimateSent - b.legitimate.Load()
+		}
+		runtime.Gosched()
+	}
+}
+
+// countArrivals counts the packets that reach the mail host, until there is a pause.
+func (b *backgroundTraffic) countArrivals(pair *linkPair) {
+	for {
+		src, _, ok := pair.receive(50 * time.Millisecond)
+		switch {
+		case !ok:
+			return
+		case src.String() == attackerIP:
+			b.leaked.Add(1)
+		default:
+			b.legitimate.Add(1)
+		}
+	}
 }
 
 // awaitFlow waits until further legitimate packets have arrived.
@@ -189,7 +203,7 @@ func TestRestartLeaksNoPackets(t *testing.T) {
 			for i := range restarts {
 				s.Close()
 				traffic.awaitFlow(t)
-				opts.SubmissionPorts = []uint16{uint16(1000 + i)}
+				opts.SubmissionPorts = []uint16{uint16(1000 + i)} // other ports need another program
 				s = openTestShield(t, opts)
 				must(t, s.Attach())
 				last = singleAttachment(t, s)
@@ -224,19 +238,21 @@ func TestRestartLeaksNoPackets(t *testing.T) {
 	}
 }
 
+// loadForeignXDP loads an XDP program that passes every packet, in place of one of other software.
 func loadForeignXDP(t *testing.T, name string) *ebpf.Program {
 	t.Helper()
 	prog, err := ebpf.NewProgram(&ebpf.ProgramSpec{
 		Name:         name,
 		Type:         ebpf.XDP,
 		License:      "GPL",
-		Instructions: asm.Instructions{asm.LoadImm(asm.R0, 2, asm.DWord), asm.Return()},
+		Instructions: asm.Instructions{asm.LoadImm(asm.R0, xdpPass, asm.DWord), asm.Return()},
 	})
 	must(t, err)
 	t.Cleanup(func() { prog.Close() })
 	return prog
 }
 
+// While other software has an XDP program on the interface, the XDP modes fail and name it, and Auto uses tc.
 func TestAttachAlongsideForeignXDPProgram(t *testing.T) {
 	pair := newVethPair(t)
 	other := loadForeignXDP(t, "somebody_else")
@@ -288,6 +304,7 @@ func TestOpenRejectsLockedPinDirectory(t *testing.T) {
 	wantHint(t, err, "another agent", pins)
 }
 
+// Open rejects a foreign object in place of one of its maps, and tolerates one that has another name.
 func TestOpenHandlesForeignPins(t *testing.T) {
 	pins := testPins(t)
 	openTestShield(t, Options{Pins: pins}).Close()
@@ -315,7 +332,7 @@ func TestOpenHandlesForeignPins(t *testing.T) {
 	_, err := Open(Options{Pins: pins, MaxExact: 1024})
 	wantHint(t, err, path, "mxshieldctl off --purge && mxshieldctl on")
 	must(t, prog.Unpin())
-	_, err = Off(pins, true) // the purge that the hints recommend
+	_, err = Off(pins, withPurge) // the purge that the hints recommend
 	must(t, err)
 	must(t, os.Mkdir(pins, 0o700))
 
@@ -331,15 +348,17 @@ func TestOpenHandlesForeignPins(t *testing.T) {
 	// A pinned map of a different size is kept, with a warning.
 	log.Reset()
 	s = openTestShield(t, Options{Pins: pins, MaxCIDRs: 7, Log: slog.New(slog.NewTextHandler(&log, nil))})
-	if got := s.tables.gen.maps[shieldMapCidrV4].MaxEntries(); got != 1024+1 {
-		t.Errorf("size of the CIDR table = %d, want 1025 as before", got)
+	const wantSize = 1024 + 1 // the trie has one slot more than the MaxCIDRs of openTestShield
+	if got := s.tables.gen.maps[shieldMapCidrV4].MaxEntries(); got != wantSize {
+		t.Errorf("size of the CIDR table = %d, want %d as before", got, wantSize)
 	}
 	if want := "differs from the configured size"; !strings.Contains(log.String(), want) {
 		t.Errorf("log = %q, want it to contain %q", log.String(), want)
 	}
 	s.Close()
 
-	if _, err := Off(pins, true); err != nil {
+	// A purge leaves the foreign pin too.
+	if _, err := Off(pins, withPurge); err != nil {
 		t.Error(err)
 	}
 	if names, _ := os.ReadDir(pins); len(names) != 1 || names[0].Name() != "visitor" {
@@ -420,7 +439,8 @@ func TestOffDetachesAndOnReattaches(t *testing.T) {
 				t.Fatal("a packet of the blocked source passed")
 			}
 
-			detached, err := Off(opts.Pins, false)
+			// Off detaches the program, and can be repeated.
+			detached, err := Off(opts.Pins, withoutPurge)
 			must(t, err)
 			if len(detached) != 1 || detached[0].Interface != hostDev || detached[0].Mode != mode {
 				t.Errorf("Off() = %+v, want %s on %s", detached, mode, hostDev)
@@ -428,10 +448,11 @@ func TestOffDetachesAndOnReattaches(t *testing.T) {
 			if !pair.passes(t, attackerIP) {
 				t.Error("still dropping after Off")
 			}
-			if again, err := Off(opts.Pins, false); err != nil || len(again) != 0 {
+			if again, err := Off(opts.Pins, withoutPurge); err != nil || len(again) != 0 {
 				t.Errorf("second Off() = %+v, %v; want nothing detached", again, err)
 			}
 
+			// On attaches it again without an agent, and can be repeated.
 			s.Close()
 			now, err := On(opts.Pins, detached)
 			must(t, err)
@@ -461,7 +482,7 @@ func TestOffDetachesAndOnReattaches(t *testing.T) {
 			must(t, s.Attach())
 
 			// After a purge, On has no programs to attach.
-			_, err = Off(opts.Pins, true)
+			_, err = Off(opts.Pins, withPurge)
 			must(t, err)
 
 			if _, err := os.Lstat(opts.Pins); !errors.Is(err, os.ErrNotExist) {
@@ -514,12 +535,14 @@ func TestAutoFallsBackWithoutNativeXDP(t *testing.T) {
 		}
 		s.Close()
 
+		// If the config requests native XDP, Attach fails.
 		opts.Attach = Native
 		s = openTestShield(t, opts)
 		wantHint(t, s.Attach(), name, "attach: auto")
 		wantMode(t, s, fallbackMode()) // the working attachment is kept
 		s.Close()
 
+		// If it requests generic XDP, the note recommends Auto.
 		opts.Attach = Generic
 		s = openTestShield(t, opts)
 		must(t, s.Attach())
@@ -540,11 +563,12 @@ func TestAutoFallsBackWithoutNativeXDP(t *testing.T) {
 		wantMode(t, s, fallbackMode())
 		s.Close()
 
-		_, err := Off(opts.Pins, true)
+		_, err := Off(opts.Pins, withPurge)
 		must(t, err)
 	}
 }
 
+// The interfaces of the config are given as names, as globs, or as "auto" for those with a default route.
 func TestResolveInterfaceNamesAndGlobs(t *testing.T) {
 	nettest.Enter(t)
 	_, err := DefaultInterfaces()
@@ -554,6 +578,7 @@ func TestResolveInterfaceNamesAndGlobs(t *testing.T) {
 	_, err = DefaultInterfaces()
 	wantHint(t, err, "interfaces: [eth-a, eth-b, other0]")
 
+	// Only default routes select an interface, whatever their metric.
 	nettest.AddRoute(t, netlink.Route{Priority: 1}, "eth-b", "0.0.0.0/0")
 	nettest.AddRoute(t, netlink.Route{Priority: 2}, "eth-a", "0.0.0.0/0")
 	nettest.AddRoute(t, netlink.Route{Priority: 1}, "other0", "10.0.0.0/8")
@@ -580,6 +605,7 @@ func TestResolveInterfaceNamesAndGlobs(t *testing.T) {
 		}
 	}
 
+	// A name or a glob without a match is an error.
 	got, err := ResolveInterfaces([]string{"eth-a", "nowhere0"})
 	if fmt.Sprint(got) != "[eth-a]" {
 		t.Errorf("ResolveInterfaces(eth-a nowhere0) = %v, want [eth-a]", got)
@@ -612,7 +638,8 @@ func TestNativeXDPDropsJumboFrames(t *testing.T) {
 
 	s := openTestShield(t, Options{Interfaces: []string{hostDev}, Attach: Native})
 	blockAttacker(t, s)
-	if v, err := features.LinuxVersionCode(); err == nil && v < 5<<16|18<<8 {
+	const linux518 = 5<<16 | 18<<8 // the first kernel that supports xdp.frags
+	if version, err := features.LinuxVersionCode(); err == nil && version < linux518 {
 		wantHint(t, s.Attach(), "MTU 9000", "ip link set dev "+hostDev+" mtu 1500")
 		return
 	}
@@ -622,7 +649,7 @@ func TestNativeXDPDropsJumboFrames(t *testing.T) {
 		t.Error("a packet of the blocked source passed")
 	}
 
-	big := append(frame{src: attackerIP, port: 25}.bytes(), make([]byte, 8000)...)
+	big := append(synPacket(attackerIP), make([]byte, 8000)...)
 	before := mustCounters(t, s)
 	_, err := unix.Write(pair.tx, big)
 	must(t, err)
@@ -649,15 +676,9 @@ func TestAttachRecoversFromInterruptedLinkSwap(t *testing.T) {
 	blockAttacker(t, s)
 	must(t, s.Attach())
 
-	// Leave a second link under a temporary pin, as a killed process would.
 	pin := filepath.Join(opts.Pins, linkPinName(hostDev))
 	tmp := filepath.Join(opts.Pins, tempPinPrefix+linkPinName(hostDev))
-	tc, err := s.program(tcProgramPin)
-	must(t, err)
-	l, err := s.interfaces.createLink(pair.dev, TCX, tc)
-	must(t, err)
-	must(t, l.Pin(tmp))
-	l.Close()
+	pinTCXLink(t, s, pair.dev, tmp)
 	s.Close()
 
 	// If both links exist, the old one is kept.
@@ -669,12 +690,7 @@ func TestAttachRecoversFromInterruptedLinkSwap(t *testing.T) {
 	}
 
 	// If only the new link exists, it is adopted.
-	tc, err = s.program(tcProgramPin)
-	must(t, err)
-	l, err = s.interfaces.createLink(pair.dev, TCX, tc)
-	must(t, err)
-	must(t, l.Pin(tmp))
-	l.Close()
+	pinTCXLink(t, s, pair.dev, tmp)
 	must(t, os.Remove(pin))
 
 	s.Close()
@@ -685,6 +701,17 @@ func TestAttachRecoversFromInterruptedLinkSwap(t *testing.T) {
 	if pair.passes(t, attackerIP) {
 		t.Error("a packet of the blocked source passed")
 	}
+}
+
+// pinTCXLink attaches a further link and pins it at path, as a process does that is killed during a mode change.
+func pinTCXLink(t *testing.T, s *Shield, dev netlink.Link, path string) {
+	t.Helper()
+	prog, err := s.program(tcProgramPin)
+	must(t, err)
+	tcx, err := s.interfaces.createLink(dev, TCX, prog)
+	must(t, err)
+	defer tcx.Close()
+	must(t, tcx.Pin(path))
 }
 
 func TestAddressesIncludesThoseOfAllInterfaces(t *testing.T) {

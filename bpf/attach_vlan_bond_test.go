@@ -53,10 +53,10 @@ func TestAttachChoosesVLANDeviceOrParent(t *testing.T) {
 		return addDevice(t, &netlink.Vlan{LinkAttrs: attrs, VlanId: id, VlanProtocol: netlink.VLAN_PROTOCOL_8021Q})
 	}
 
-	v42 := vlan("v42", 42) // the VLAN ID that test frames use
+	v42 := vlan("v42", frameVLANID)
 	pair.moveAddr(t, v42)
-	pair.tags = []uint16{0x8100}
-	defaultRoute(t, "v42", 1)
+	pair.tags = []uint16{tag8021Q}
+	addDefaultRoute(t, "v42", 1)
 
 	wantDropped := func(s *Shield) {
 		t.Helper()
@@ -66,9 +66,12 @@ func TestAttachChoosesVLANDeviceOrParent(t *testing.T) {
 		}
 	}
 
-	// "auto" selects the parent.
-	for _, mode := range []Mode{Auto, Native} {
-		s := openTestShield(t, Options{Interfaces: []string{"auto"}, Attach: mode})
+	// "auto" selects the parent. Once the parent must leave native XDP, the mode Auto selects the VLAN device.
+	for _, tt := range []struct {
+		mode                 Mode
+		wantAfterLeaveNative string
+	}{{Auto, "v42"}, {Native, hostDev}} {
+		s := openTestShield(t, Options{Interfaces: []string{"auto"}, Attach: tt.mode})
 		for range 2 {
 			must(t, s.Attach())
 			wantInterface(t, s, hostDev)
@@ -78,29 +81,30 @@ func TestAttachChoosesVLANDeviceOrParent(t *testing.T) {
 		wantDropped(s)
 		s.LeaveNative([]string{hostDev}) // simulates a driver that loses the program
 		must(t, s.Attach())
-		if at := singleAttachment(t, s); (at.Interface == "v42") != (mode == Auto) {
-			t.Errorf("%s: attachment after LeaveNative = %+v, want v42 only in mode auto", mode, at)
-		}
+		wantInterface(t, s, tt.wantAfterLeaveNative)
 		wantDropped(s)
 		must(t, s.Detach())
 		s.Close()
 	}
 
 	// A configured name, or a mode other than native XDP, selects the VLAN device.
-	for _, opts := range []Options{{Interfaces: []string{"v42"}}, {Interfaces: []string{"auto"}, Attach: Generic}} {
-		s := openTestShield(t, opts)
+	for _, tt := range []struct {
+		opts Options
+		want Mode
+	}{
+		{Options{Interfaces: []string{"v42"}}, fallbackMode()},
+		{Options{Interfaces: []string{"auto"}, Attach: Generic}, Generic},
+	} {
+		s := openTestShield(t, tt.opts)
 		must(t, s.Attach())
-		want := fallbackMode()
-		if opts.Attach == Generic {
-			want = Generic
-		}
 		wantInterface(t, s, "v42")
-		wantMode(t, s, want)
+		wantMode(t, s, tt.want)
 		wantDropped(s)
 		must(t, s.Detach())
 		s.Close()
 	}
 
+	// The VLAN device itself has no native XDP.
 	s := openTestShield(t, Options{Interfaces: []string{"v42"}, Attach: Native})
 	wantHint(t, s.Attach(), "v42", "the parent interface")
 	s.Close()
@@ -128,7 +132,7 @@ func TestAttachMovesFromPortToBond(t *testing.T) {
 	pair := newVethPair(t)
 	s := openTestShield(t, Options{Interfaces: []string{"auto"}})
 	blockAttacker(t, s)
-	defaultRoute(t, hostDev, 1)
+	addDefaultRoute(t, hostDev, 1)
 	must(t, s.Attach())
 	wantInterface(t, s, hostDev)
 
@@ -150,8 +154,9 @@ func TestAttachMovesFromPortToBond(t *testing.T) {
 	eventually(t, "the bond is up", func() bool {
 		return nettest.Link(t, "bond0").Attrs().OperState == netlink.OperUp
 	})
-	defaultRoute(t, "bond0", 1)
+	addDefaultRoute(t, "bond0", 1)
 
+	// The first Attach moves the program, and the second leaves it there.
 	for range 2 {
 		must(t, s.Attach())
 		wantInterface(t, s, "bond0")
@@ -163,6 +168,7 @@ func TestAttachMovesFromPortToBond(t *testing.T) {
 	must(t, s.Detach())
 	s.Close()
 
+	// "*" matches both the bond and its port.
 	s = openTestShield(t, Options{Interfaces: []string{"*"}})
 	must(t, s.Attach())
 	if got := fmt.Sprint(attachedTo(t, s)); got != "[bond0]" {

@@ -59,8 +59,8 @@ func (l *logBuffer) logger() *slog.Logger {
 	return slog.New(slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelDebug}))
 }
 
-// inNS runs f on a thread in the namespace until the test ends.
-func inNS(t *testing.T, ns netns.NsHandle, f func(ctx context.Context)) {
+// runInNamespace runs f on a thread in the namespace until the test ends.
+func runInNamespace(t *testing.T, ns netns.NsHandle, f func(ctx context.Context)) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
@@ -84,7 +84,7 @@ func inNS(t *testing.T, ns netns.NsHandle, f func(ctx context.Context)) {
 func attachOnChange(t *testing.T, ns netns.NsHandle, s *Shield, log *logBuffer) *atomic.Int64 {
 	t.Helper()
 	var calls atomic.Int64
-	inNS(t, ns, func(ctx context.Context) {
+	runInNamespace(t, ns, func(ctx context.Context) {
 		Watch(ctx, log.logger(), func() {
 			calls.Add(1)
 			if err := s.Attach(); err != nil {
@@ -95,6 +95,7 @@ func attachOnChange(t *testing.T, ns netns.NsHandle, s *Shield, log *logBuffer) 
 	return &calls
 }
 
+// attachedTo returns the sorted names of the protected interfaces.
 func attachedTo(t *testing.T, s *Shield) (names []string) {
 	t.Helper()
 	all, err := s.Attachments()
@@ -106,6 +107,20 @@ func attachedTo(t *testing.T, s *Shield) (names []string) {
 	return names
 }
 
+// linkIDs returns the ID of the BPF link on each protected interface.
+func linkIDs(t *testing.T, s *Shield) map[string]uint32 {
+	t.Helper()
+	all, err := s.Attachments()
+	must(t, err)
+
+	ids := map[string]uint32{}
+	for _, a := range all {
+		ids[a.Interface] = a.LinkID
+	}
+	return ids
+}
+
+// pinNames returns the names of the link pins in dir.
 func pinNames(t *testing.T, dir string) (names []string) {
 	t.Helper()
 	entries, err := os.ReadDir(dir)
@@ -166,9 +181,7 @@ func TestWatchFollowsAddedRemovedAndRenamedInterfaces(t *testing.T) {
 				return slices.Contains(attachedTo(t, s), hostDev)
 			})
 
-			all, err := s.Attachments()
-			must(t, err)
-			was := all[slices.IndexFunc(all, func(a Attachment) bool { return a.Interface == hostDev })]
+			wantID := linkIDs(t, s)[hostDev]
 			for _, name := range []string{"wan0", "wan.1", hostDev, "uplink"} {
 				must(t, netlink.LinkSetDown(pair.dev)) // kernels before 6.2 rename only interfaces that are down
 				must(t, netlink.LinkSetName(pair.dev, name))
@@ -184,11 +197,9 @@ func TestWatchFollowsAddedRemovedAndRenamedInterfaces(t *testing.T) {
 					_, err := os.Lstat(filepath.Join(s.builder.opts.Pins, linkPinName(name)))
 					return err == nil && len(pinNames(t, s.builder.opts.Pins)) == 2
 				})
-				all, err := s.Attachments()
-				must(t, err)
-				i := slices.IndexFunc(all, func(a Attachment) bool { return a.Interface == name })
-				if i < 0 || all[i].LinkID != was.LinkID {
-					t.Errorf("attachments after renaming to %s = %+v, want link %d on it", name, all, was.LinkID)
+				ids := linkIDs(t, s)
+				if id, ok := ids[name]; !ok || id != wantID {
+					t.Errorf("link IDs after renaming to %s = %v, want %d on it", name, ids, wantID)
 				}
 			}
 
@@ -215,11 +226,13 @@ func TestWatchFollowsAddedRemovedAndRenamedInterfaces(t *testing.T) {
 	}
 }
 
+// An interface can be deleted and recreated after Attach has looked it up. The next Attach then protects the new one.
 func TestInterfaceReplacedDuringAttachIsNoError(t *testing.T) {
 	pair := newVethPair(t)
 	s := openTestShield(t, Options{Interfaces: []string{hostDev}})
 	blockAttacker(t, s)
 
+	// Replace the interface when Attach loads its first program.
 	load := s.interfaces.program
 	replaced := false
 	s.interfaces.program = func(pin string) (*ebpf.Program, error) {
@@ -252,17 +265,7 @@ func TestAttachFollowsSwappedInterfaceNames(t *testing.T) {
 	s := openTestShield(t, Options{Interfaces: []string{"a0", "b0"}})
 	must(t, s.Attach())
 
-	links := func() map[string]uint32 {
-		m := map[string]uint32{}
-		all, err := s.Attachments()
-		must(t, err)
-		for _, a := range all {
-			m[a.Interface] = a.LinkID
-		}
-		return m
-	}
-
-	was := links()
+	was := linkIDs(t, s)
 	a := nettest.Link(t, "a0")
 	b := nettest.Link(t, "b0")
 	must(t, netlink.LinkSetName(a, "tmp"))
@@ -270,7 +273,8 @@ func TestAttachFollowsSwappedInterfaceNames(t *testing.T) {
 	must(t, netlink.LinkSetName(a, "b0"))
 
 	must(t, s.Attach())
-	if now := links(); len(now) != 2 || now["a0"] != was["b0"] || now["b0"] != was["a0"] {
+	now := linkIDs(t, s)
+	if len(now) != 2 || now["a0"] != was["b0"] || now["b0"] != was["a0"] {
 		t.Errorf("link IDs after the swap = %v, want those of %v exchanged", now, was)
 	}
 	if got := pinNames(t, s.builder.opts.Pins); len(got) != 2 {
@@ -278,7 +282,8 @@ func TestAttachFollowsSwappedInterfaceNames(t *testing.T) {
 	}
 }
 
-func defaultRoute(t *testing.T, dev string, metric int) *netlink.Route {
+// addDefaultRoute adds an IPv4 default route through dev.
+func addDefaultRoute(t *testing.T, dev string, metric int) *netlink.Route {
 	t.Helper()
 	_, all, _ := net.ParseCIDR("0.0.0.0/0")
 	r := &netlink.Route{
@@ -303,7 +308,7 @@ func TestInterfaceStaysProtectedWithoutDefaultRoute(t *testing.T) {
 		must(t, netlink.LinkSetUp(nettest.Link(t, name)))
 		must(t, netlink.LinkSetUp(nettest.Link(t, "peer-"+name)))
 	}
-	route := defaultRoute(t, "eth0", 1)
+	route := addDefaultRoute(t, "eth0", 1)
 
 	var log logBuffer
 	pins := testPins(t)
@@ -325,14 +330,16 @@ func TestInterfaceStaysProtectedWithoutDefaultRoute(t *testing.T) {
 		t.Errorf("attachment after a start without a default route = %+v, want link %d", at, first.LinkID)
 	}
 
-	defaultRoute(t, "eth0", 1)
+	// The route returns, and a second interface gets one.
+	addDefaultRoute(t, "eth0", 1)
 	calls := attachOnChange(t, host, s, &log)
 	eventually(t, "Watch has started", func() bool { return calls.Load() > 0 })
-	defaultRoute(t, "eth1", 2)
+	addDefaultRoute(t, "eth1", 2)
 	eventually(t, "the second interface is protected", func() bool {
 		return fmt.Sprint(attachedTo(t, s)) == "[eth0 eth1]"
 	})
 
+	// The first interface loses its route while another has one.
 	must(t, netlink.RouteDel(route))
 	n := calls.Load()
 	eventually(t, "the change is seen", func() bool { return calls.Load() > n })
@@ -355,7 +362,7 @@ func TestRestartDetachesUnconfiguredInterface(t *testing.T) {
 	must(t, s.Attach())
 	s.Close()
 
-	defaultRoute(t, "eth1", 1)
+	addDefaultRoute(t, "eth1", 1)
 	s = openTestShield(t, Options{Pins: pins, Interfaces: []string{"auto"}})
 	must(t, s.Attach())
 	wantInterface(t, s, "eth1")
@@ -384,32 +391,18 @@ func TestWatcherResubscribes(t *testing.T) {
 	defer host.Close()
 
 	var log logBuffer
-	var calls, opens atomic.Int64
-	var mu sync.Mutex
-	var last *os.File
-	gate := make(chan struct{}) // onChange blocks until this channel is closed
-	close(gate)
-
+	var sockets flakySockets
+	var calls atomic.Int64
+	var isPaused atomic.Bool // makes onChange block until resumed is closed
+	resumed := make(chan struct{})
 	watcher := linkWatcher{
-		openSocket: func() (*os.File, error) {
-			if opens.Add(1) < 3 {
-				return nil, errors.New("simulated failure")
-			}
-			socket, err := subscribeToLinkChanges()
-			if err == nil {
-				err = shrinkReceiveBuffer(socket)
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			last = socket
-			return socket, err
-		},
+		openSocket: sockets.open,
 		onChange: func() {
+			mustBlock := isPaused.Load()
 			calls.Add(1)
-			mu.Lock()
-			closedGate := gate
-			mu.Unlock()
-			<-closedGate
+			if mustBlock {
+				<-resumed
+			}
 		},
 		log:           log.logger(),
 		debounce:      20 * time.Millisecond,
@@ -417,42 +410,60 @@ func TestWatcherResubscribes(t *testing.T) {
 		retryInterval: time.Millisecond,
 	}
 
-	inNS(t, host, watcher.run)
+	// The first attempts to open a socket fail.
+	runInNamespace(t, host, watcher.run)
 	eventually(t, "the watcher has subscribed", func() bool { return calls.Load() == 1 })
-	if opensBefore := len(log.warnings()); opensBefore != 1 {
-		t.Errorf("%d warnings for consecutive failures, want 1:\n%s", opensBefore, log.String())
+	if n := len(log.warnings()); n != 1 {
+		t.Errorf("%d warnings for consecutive failures, want 1:\n%s", n, log.String())
 	}
 
 	// Overflow the socket buffer while onChange is blocked.
-	closedGate := make(chan struct{})
-	mu.Lock()
-	gate = closedGate
-	mu.Unlock()
-	openGate := sync.OnceFunc(func() { close(closedGate) })
-	t.Cleanup(openGate) // keeps a failing test from deadlocking
+	isPaused.Store(true)
+	resume := sync.OnceFunc(func() { close(resumed) })
+	t.Cleanup(resume) // keeps a failing test from deadlocking
 	must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "a0"}, PeerName: "a1"}))
 	eventually(t, "onChange is blocked", func() bool { return calls.Load() == 2 })
-	for i := range 200 {
+	for i := range 200 { // each change of the MTU causes a notification
 		must(t, netlink.LinkSetMTU(nettest.Link(t, "a0"), 1400+i%2))
 	}
 
-	opensBefore := opens.Load()
-	openGate()
+	opensBefore := sockets.opens.Load()
+	resume()
 	eventually(t, "a new socket is opened after the overflow", func() bool {
-		return opens.Load() > opensBefore && calls.Load() > 2
+		return sockets.opens.Load() > opensBefore && calls.Load() > 2
 	})
 
 	// Close the socket while the watcher is using it.
-	opensBefore = opens.Load()
-	mu.Lock()
-	last.Close()
-	mu.Unlock()
-	eventually(t, "a new socket is opened after the close", func() bool { return opens.Load() > opensBefore })
+	opensBefore = sockets.opens.Load()
+	sockets.last.Load().Close()
+	eventually(t, "a new socket is opened after the close", func() bool { return sockets.opens.Load() > opensBefore })
+
+	// The new socket causes one call by itself, so only a second call shows that it receives notifications.
 	callsBefore := calls.Load()
 	eventually(t, "changes are reported", func() bool {
-		_ = netlink.LinkSetMTU(nettest.Link(t, "a0"), 1300+int(time.Now().UnixMilli()%100))
+		changingMTU := 1300 + int(time.Now().UnixMilli()%100)
+		_ = netlink.LinkSetMTU(nettest.Link(t, "a0"), changingMTU)
 		return calls.Load() > callsBefore+1
 	})
+}
+
+// flakySockets opens the sockets of a linkWatcher. The first two attempts fail, and the sockets overflow easily.
+type flakySockets struct {
+	opens atomic.Int64 // number of attempts
+	last  atomic.Pointer[os.File]
+}
+
+func (f *flakySockets) open() (*os.File, error) {
+	if f.opens.Add(1) <= 2 {
+		return nil, errors.New("simulated failure")
+	}
+
+	socket, err := subscribeToLinkChanges()
+	if err != nil {
+		return nil, err
+	}
+	f.last.Store(socket)
+	return socket, shrinkReceiveBuffer(socket)
 }
 
 // shrinkReceiveBuffer makes a socket overflow after a few messages.
@@ -487,22 +498,14 @@ func TestWatcherIgnoresNonDefaultRoutes(t *testing.T) {
 	}
 
 	must(t, netlink.LinkSetUp(nettest.Link(t, "br0")))
-	for buf := make([]byte, 64<<10); ; { // discards the notifications about the link
-		must(t, socket.SetReadDeadline(time.Now().Add(300*time.Millisecond)))
-		_, err := socket.Read(buf)
-		if errors.Is(err, os.ErrDeadlineExceeded) {
-			break
-		}
-		must(t, err)
-	}
+	discardNotifications(t, socket)
 
 	nettest.AddRoute(t, netlink.Route{}, "br0", "10.0.0.0/8")
-
 	if isNextRelevant() {
 		t.Error("a non-default route was not ignored")
 	}
 
-	route := defaultRoute(t, "br0", 1)
+	route := addDefaultRoute(t, "br0", 1)
 	if !isNextRelevant() {
 		t.Error("a new default route was ignored")
 	}
@@ -510,7 +513,23 @@ func TestWatcherIgnoresNonDefaultRoutes(t *testing.T) {
 	if !isNextRelevant() {
 		t.Error("a deleted default route was ignored")
 	}
+}
 
+// discardNotifications reads from the socket until there is a pause.
+func discardNotifications(t *testing.T, socket *os.File) {
+	t.Helper()
+	buf := make([]byte, 64<<10)
+	for {
+		must(t, socket.SetReadDeadline(time.Now().Add(300*time.Millisecond)))
+		_, err := socket.Read(buf)
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			return
+		}
+		must(t, err)
+	}
+}
+
+func TestWatcherTreatsUnparsableDatagramAsChange(t *testing.T) {
 	if !isRelevantChange(bytes.Repeat([]byte{0xff}, 40)) {
 		t.Error("an unparsable datagram was ignored")
 	}

@@ -22,6 +22,7 @@ type benchFilter struct {
 // An installFunc blocks the prefixes on hostDev, in the thread's namespace.
 type installFunc func(b *testing.B, traffic benchTraffic, blocked []netip.Prefix) (installedFilter, error)
 
+// An installedFilter is a benchFilter that is ready to be measured.
 type installedFilter struct {
 	prog     *ebpf.Program // nil for nftables
 	flags    uint32        // with which prog is loaded
@@ -80,7 +81,7 @@ func openAgentShield(b *testing.B, blocked []netip.Prefix) *Shield {
 // floodExemptions returns the 300 allowlisted networks and the 10,000 known senders of a host in flood mode.
 func floodExemptions(b *testing.B) (allowed, known []netip.Prefix) {
 	for i := range uint32(10_000) {
-		known = append(known, sourcePrefix(^i))
+		known = append(known, generatedPrefix(^i)) // counts down from the last source, so that none is blocked
 	}
 	return benchNetworks(b, "adjacent", 300), known
 }
@@ -109,6 +110,7 @@ func shieldInstaller(pin, objectPath string) installFunc {
 			spec = configureEarlierObject(b, objectPath, name, spec)
 		}
 
+		// Give the program the shield's filled maps, as far as its object has maps of the same layout.
 		tables := map[string]*ebpf.Map{}
 		for name, m := range s.tables.gen.maps {
 			if spec.Maps[name] == nil { // release 0.5.0 declares its variables as maps
@@ -172,13 +174,15 @@ func installNftables(b *testing.B, traffic benchTraffic, blocked []netip.Prefix)
 
 // checkFilter fails the benchmark unless the installed filter drops a blocked source and passes another.
 func (p *linkPair) checkFilter(b *testing.B, blocked []netip.Prefix) {
-	for want, next := range map[bool]func() netip.Addr{false: randomAddrIn(blocked), true: randomAddrOutside(blocked)} {
+	sources := map[bool]func() netip.Addr{false: randomAddrIn(blocked), true: randomAddrOutside(blocked)}
+	for wantPass, next := range sources {
+		// Skip 0.0.0.0/8, loopback, multicast and reserved addresses, which are no ordinary sources.
 		a := next()
 		for first := a.As4()[0]; first == 0 || first == 127 || first >= 224; first = a.As4()[0] {
 			a = next()
 		}
-		if got := p.passes(b, a.String()); got != want {
-			b.Fatalf("a packet from %s passes: %t, want %t", a, got, want)
+		if got := p.passes(b, a.String()); got != wantPass {
+			b.Fatalf("a packet from %s passes: %t, want %t", a, got, wantPass)
 		}
 	}
 }

@@ -38,6 +38,7 @@ func BenchmarkHold(b *testing.B) {
 	}
 }
 
+// A holdCell is one measurement of BenchmarkHold. With the hold "none", only the source generator runs.
 type holdCell struct{ hold, source string }
 
 var holdCells = []holdCell{
@@ -54,6 +55,7 @@ func (c holdCell) generator() holdCell {
 	return holdCell{"none", "new"}
 }
 
+// measureHold measures all cells, interleaved, and returns the median nanoseconds per packet.
 func measureHold(b *testing.B) map[holdCell]float64 {
 	const (
 		blocked         = 1_000_000
@@ -64,6 +66,7 @@ func measureHold(b *testing.B) map[holdCell]float64 {
 	progs := map[holdCell]*ebpf.Program{}
 	shields := map[holdCell]*Shield{}
 	var ring *ringbuf.Reader
+	// Give each cell a shield and a program of its own.
 	for _, c := range cells {
 		opts := Options{
 			MaxExact:   blocked,
@@ -72,13 +75,13 @@ func measureHold(b *testing.B) map[holdCell]float64 {
 			HoldBudget: maxSYNRate,
 		}
 		if c.source == "new" {
-			opts.HoldBudget = 1
+			opts.HoldBudget = 1 // is exhausted at once
 		}
 
 		s := openTestShield(b, opts)
 		shields[c] = s
 		// Block a range of sources that is disjoint from the known ones.
-		blockSources(b, s, blocked, func(i uint32) netip.Prefix { return sourcePrefix(i + 1<<31) })
+		blockSources(b, s, blocked, func(i uint32) netip.Prefix { return generatedPrefix(i + 1<<31) })
 
 		spec, err := bench.LoadBench()
 		must(b, err)
@@ -99,7 +102,7 @@ func measureHold(b *testing.B) map[holdCell]float64 {
 		if c == (holdCell{"on", "known"}) {
 			var known []netip.Addr
 			for i := range uint32(KnownSources) {
-				known = append(known, sourcePrefix(i).Addr())
+				known = append(known, generatedPrefix(i).Addr())
 			}
 			must(b, s.MarkSeen(known))
 		}
@@ -122,6 +125,7 @@ func measureHold(b *testing.B) map[holdCell]float64 {
 		}
 	}
 
+	// run sends n packets, and returns the nanoseconds per packet.
 	run := func(c holdCell, n int) float64 {
 		if c.hold == "on" {
 			drain()
@@ -155,7 +159,7 @@ func measureHold(b *testing.B) map[holdCell]float64 {
 	samples := map[holdCell][]float64{}
 	for range rounds {
 		for _, c := range cells {
-			run(c, packets/3)
+			run(c, packets/3) // warms the cache
 			samples[c] = append(samples[c], run(c, packets))
 		}
 	}

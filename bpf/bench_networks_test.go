@@ -49,6 +49,7 @@ func benchmarkNetworks(b *testing.B, size benchSize) {
 	}
 }
 
+// A networkCell is one measurement: a set of networks, and "hit" or "miss". The sets "clients" have no networks.
 type networkCell struct{ set, kind string }
 
 func (c networkCell) isBaseline() bool { return strings.HasPrefix(c.set, "clients") }
@@ -79,6 +80,7 @@ var (
 	networkLengthsV6 = [...]int{29: 150, 32: 400, 36: 30, 40: 50, 44: 50, 48: 320}
 )
 
+// randomLength draws a prefix length from a table of shares.
 func randomLength(r *rand.Rand, shares []int) int {
 	n := r.IntN(1000)
 	for length, share := range shares {
@@ -90,11 +92,13 @@ func randomLength(r *rand.Rand, shares []int) int {
 	panic("the shares do not add up to 1000")
 }
 
+// addrV4 returns the IPv4 address with the given number.
 func addrV4(host uint32) netip.Addr { return exactV4Prefix(bits.ReverseBytes32(host)).Addr() }
 
 // randomAddr returns a random IPv4 address, or a random /64 in 2000::/3.
 func randomAddr(r *rand.Rand, v6 bool) netip.Addr {
 	if v6 {
+		// The key's low byte is the first of the address, and must begin with the bits 001.
 		return exactV6Prefix(r.Uint64()&^0xe0 | 0x20).Addr()
 	}
 	return addrV4(r.Uint32())
@@ -128,8 +132,9 @@ func benchNetworks(b *testing.B, set string, n int) (list []netip.Prefix) {
 			if set == "adjacent" && length > 24 {
 				continue // registries hardly allocate such networks
 			}
+			// Place the network after the previous one, or at random. A run of adjacent networks has eight on average.
 			size := uint32(1) << (32 - length)
-			next = (next + size - 1) &^ (size - 1)
+			next = (next + size - 1) &^ (size - 1) // rounds up to a multiple of the size
 			if set != "adjacent" || r.IntN(8) == 0 {
 				next = r.Uint32() &^ (size - 1)
 			}
@@ -177,6 +182,7 @@ func randomAddrIn(list []netip.Prefix) func() netip.Addr {
 		p := list[r.IntN(len(list))]
 		var a [16]byte
 		n := copy(a[:], p.Addr().AsSlice())
+		// Randomize the bits after the prefix, within the first 64.
 		binary.BigEndian.PutUint64(a[:], binary.BigEndian.Uint64(a[:])|r.Uint64()>>p.Bits())
 		addr, _ := netip.AddrFromSlice(a[:n])
 		return addr
@@ -198,9 +204,11 @@ func randomAddrOutside(list []netip.Prefix) func() netip.Addr {
 
 type networkCost struct{ ns, ratio float64 }
 
+// measureNetworks measures all cells of one size, interleaved.
 func measureNetworks(b *testing.B, size int) map[networkCell]networkCost {
 	progs := map[networkCell]*ebpf.Program{}
 	var cells []networkCell
+	// The two cells of each set share a shield.
 	for pair := range slices.Chunk(networkCells(), 2) {
 		hit := pair[0]
 		miss := pair[1]
@@ -208,7 +216,7 @@ func measureNetworks(b *testing.B, size int) map[networkCell]networkCost {
 		blocked := make([]netip.Prefix, size)
 		r := rand.New(rand.NewPCG(7, 8))
 		for i := range blocked {
-			blocked[i] = sourcePrefix(uint32(i))
+			blocked[i] = generatedPrefix(uint32(i))
 			if hit.v6() {
 				blocked[i] = netip.PrefixFrom(randomAddr(r, true), 64)
 			}

@@ -34,7 +34,7 @@ const lineRate = 14.88
 // measured in the same rounds, as the filters "before" and "before_tc".
 func BenchmarkPacketRate(b *testing.B) {
 	requireBPF(b)
-	for _, size := range benchSizes()[:3] {
+	for _, size := range benchSizes()[:3] { // up to 1M
 		for _, traffic := range benchTraffics {
 			if !traffic.isMain() && size.name != "100k" {
 				continue
@@ -86,7 +86,7 @@ func (t benchTraffic) randomSource(b *testing.B, blocked []netip.Prefix) func() 
 func benchAddresses(_ *testing.B, n int) []netip.Prefix {
 	list := make([]netip.Prefix, n)
 	for i := range list {
-		list[i] = sourcePrefix(uint32(i))
+		list[i] = generatedPrefix(uint32(i))
 	}
 	return list
 }
@@ -130,7 +130,8 @@ func measurePacketRates(b *testing.B, traffic benchTraffic, blocked []netip.Pref
 	all := prepareMeasurements(b, traffic, blocked)
 
 	samples := map[string]map[string][]float64{}
-	for range 11 {
+	const rounds = 11
+	for range rounds {
 		for _, m := range all {
 			if samples[m.filter] == nil {
 				samples[m.filter] = map[string][]float64{}
@@ -182,6 +183,7 @@ func prepareMeasurements(b *testing.B, traffic benchTraffic, blocked []netip.Pre
 			continue
 		}
 
+		// add adds a measurement of the program alone, on the given number of cores.
 		add := func(metric string, cores int, sources *ebpf.Map) {
 			var generators []*ebpf.Program
 			for core := range min(cores, runtime.NumCPU()) {

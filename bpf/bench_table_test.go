@@ -63,6 +63,7 @@ type tableCosts struct {
 	rss   float64 // resident set size, in MB
 }
 
+// measureTables measures all tables of one size, interleaved, and returns their median costs by name.
 func measureTables(b *testing.B, size int) map[string]tableCosts {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -71,12 +72,13 @@ func measureTables(b *testing.B, size int) map[string]tableCosts {
 		rounds = 1
 	}
 
-	all := map[string]map[string][]float64{"cacheline": {}, "cacheline_v6": {}, "hash": {}}
+	// The samples are in nanoseconds, by table and operation.
+	samples := map[string]map[string][]float64{"cacheline": {}, "cacheline_v6": {}, "hash": {}}
 	costs := map[string]tableCosts{}
 	timed := func(name, op string, f func()) {
 		start := threadTime(b)
 		f()
-		all[name][op] = append(all[name][op], float64((threadTime(b) - start).Nanoseconds()))
+		samples[name][op] = append(samples[name][op], float64((threadTime(b) - start).Nanoseconds()))
 	}
 
 	for range rounds {
@@ -100,11 +102,11 @@ func measureTables(b *testing.B, size int) map[string]tableCosts {
 		m.Close()
 	}
 
-	for name, ops := range all {
+	for name, ops := range samples {
 		c := costs[name]
 		c.ns = map[string]float64{}
-		for op, samples := range ops {
-			c.ns[op] = median(samples)
+		for op, times := range ops {
+			c.ns[op] = median(times)
 		}
 		costs[name] = c
 	}
@@ -113,11 +115,11 @@ func measureTables(b *testing.B, size int) map[string]tableCosts {
 
 // measureShield times each operation on a Shield with the given number of entries.
 func measureShield(b *testing.B, size int, v6 bool, timed func(op string, f func())) (costs tableCosts) {
-	prefix := sourcePrefix
+	prefix := generatedPrefix
 	exact := shieldMapExactV4
 	bloom := shieldMapBloomV4
 	if v6 {
-		prefix = sourcePrefixV6
+		prefix = generatedPrefixV6
 		exact = shieldMapExactV6
 		bloom = shieldMapBloomV6
 	}
@@ -133,10 +135,11 @@ func measureShield(b *testing.B, size int, v6 bool, timed func(op string, f func
 		}
 	}
 
+	// Set is timed on a shield of its own, because SetMany needs an empty one too.
 	s := openTestShield(b, opts)
 	timed("set", set(s, time.Time{}))
 	s.Close()
-	_, err := Off(s.builder.opts.Pins, true)
+	_, err := Off(s.builder.opts.Pins, withPurge)
 	must(b, err)
 
 	s = openTestShield(b, opts)
@@ -175,7 +178,7 @@ func measureShield(b *testing.B, size int, v6 bool, timed func(op string, f func
 	})
 
 	s.Close()
-	_, err = Off(s.builder.opts.Pins, true)
+	_, err = Off(s.builder.opts.Pins, withPurge)
 	must(b, err)
 	return costs
 }

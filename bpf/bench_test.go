@@ -72,6 +72,7 @@ func BenchmarkVerdict(b *testing.B) {
 	}
 }
 
+// A benchCell is one measurement of BenchmarkVerdict: a variant of the table, and a case.
 type benchCell struct{ table, kind string }
 
 func (c benchCell) v6() bool   { return strings.HasSuffix(c.kind, "_v6") }
@@ -89,6 +90,7 @@ func (c benchCell) generator() benchCell {
 	return benchCell{"drop", kind}
 }
 
+// benchCells returns the cells that are measured with the given number of entries.
 func benchCells(size int) []benchCell {
 	both := func(cells []benchCell, table, suffix string) []benchCell {
 		return append(cells, benchCell{table, "hit" + suffix}, benchCell{table, "miss" + suffix})
@@ -134,12 +136,16 @@ func benchSource(x uint32) uint32 {
 	return x
 }
 
-func sourcePrefix(i uint32) netip.Prefix { return exactV4Prefix(benchSource(i)) }
+// generatedPrefix returns the /32 of the generated source with the number i. Sources with different numbers differ.
+func generatedPrefix(i uint32) netip.Prefix { return exactV4Prefix(benchSource(i)) }
+
+// generatedKey returns the key of generatedPrefix(i) in the exact table.
+func generatedKey(i int) uint64 { return uint64(benchSource(uint32(i))) }
 
 // benchNet is 2001:db8::/32 in packet byte order. The generated source forms the other half of the /64.
 const benchNet = 0xb80d0120
 
-func sourcePrefixV6(i uint32) netip.Prefix {
+func generatedPrefixV6(i uint32) netip.Prefix {
 	return exactV6Prefix(uint64(benchSource(i))<<32 | benchNet)
 }
 
@@ -147,7 +153,7 @@ func sourcePrefixV6(i uint32) netip.Prefix {
 func blockSources(tb testing.TB, s *Shield, size int, prefix func(uint32) netip.Prefix) {
 	s.SetMany(size, func(yield func(netip.Prefix, uint8, time.Time) bool) {
 		for i := range size {
-			yield(prefix(uint32(i)), ScopeAll, time.Time{})
+			yield(prefix(uint32(i)), ScopeAll, noExpiry)
 		}
 	}, func(_ netip.Prefix, err error) { tb.Fatal(err) })
 }
@@ -169,8 +175,10 @@ func newLegacyMaps(tb testing.TB, size int) legacyMaps {
 	return made
 }
 
+// hashValue is a permanent block in the legacy maps.
 var hashValue = bench.HashEntry{Until: ^uint64(0), Scope: ScopeAll}
 
+// fillHash blocks the first size keys in a legacy hash map.
 func fillHash[K any](tb testing.TB, m *ebpf.Map, size int, key func(i uint32) K) {
 	keys := make([]K, size)
 	values := make([]bench.HashEntry, size)
@@ -186,6 +194,7 @@ func fillHash[K any](tb testing.TB, m *ebpf.Map, size int, key func(i uint32) K)
 	}
 }
 
+// fillTrie blocks the first size generated sources in a legacy trie.
 func fillTrie(tb testing.TB, m *ebpf.Map, size int, bits, mask uint32) {
 	for i := range size {
 		must(tb, putMapEntry(m, bench.HashCidrV4Key{Bits: bits, Addr: benchSource(uint32(i)) & mask}, &hashValue, ""))
@@ -200,16 +209,17 @@ func measureVerdicts(b *testing.B, size int) map[benchCell]float64 {
 	s := openTestShield(b, Options{MaxExact: size, Log: quiet})
 	old := newLegacyMaps(b, size)
 
-	blockSources(b, s, size, sourcePrefix)
+	blockSources(b, s, size, generatedPrefix)
 	fillHash(b, old["exact_v4"], size, benchSource)
 	if has("cacheline", "hit_v6") {
-		blockSources(b, s, size, sourcePrefixV6)
+		blockSources(b, s, size, generatedPrefixV6)
 		fillHash(b, old["exact_v6"], size, func(i uint32) uint64 { return uint64(benchSource(i))<<32 | benchNet })
 	}
 	if has("lpm", "hit") {
 		fillTrie(b, old["cidr_v4"], size, 32, 0xffffffff)
 	}
 
+	// load returns the program of a cell, which uses the maps of the cell's table.
 	load := func(c benchCell) *ebpf.Program {
 		read := bench.LoadBench
 		replace := s.tables.gen.maps
@@ -237,6 +247,7 @@ func measureVerdicts(b *testing.B, size int) map[benchCell]float64 {
 
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
+	// run sends n packets, checks the verdict, and returns the nanoseconds per packet.
 	run := func(c benchCell, n int) float64 {
 		f := frame{src: "192.0.2.1", port: 25}
 		if c.v6() {

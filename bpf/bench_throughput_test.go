@@ -27,6 +27,7 @@ func BenchmarkNonMailThroughput(b *testing.B) {
 	}
 }
 
+// measureThroughput reports the throughput with the program, and its ratio to that without, as medians of nine samples.
 func measureThroughput(b *testing.B, mode Mode) {
 	const rounds, slice = 12, 50 * time.Millisecond
 	runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
@@ -109,6 +110,7 @@ func (p *linkPair) startStream(t testing.TB) (read func(duration time.Duration) 
 	return read, hangUp
 }
 
+// processTime returns the CPU time of the whole process.
 func processTime(t testing.TB) time.Duration {
 	t.Helper()
 	var now unix.Timespec

@@ -13,6 +13,7 @@ import (
 func BenchmarkTrials(b *testing.B) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
+	const packets = 300_000 // in each run
 	names := []string{"off", "suspended", "active"}
 	took := map[string]time.Duration{}
 	fixtures := map[string]*admissionFixture{}
@@ -24,7 +25,7 @@ func BenchmarkTrials(b *testing.B) {
 	for range b.N {
 		for _, name := range names {
 			start := threadTime(b)
-			_, err := fixtures[name].progs["xdp"].Run(&ebpf.RunOptions{Data: synPacket("198.18.0.2"), Repeat: 300_000})
+			_, err := fixtures[name].progs["xdp"].Run(&ebpf.RunOptions{Data: synPacket(blockedIPv4), Repeat: packets})
 			must(b, err)
 			took[name] += threadTime(b) - start
 		}
@@ -32,6 +33,6 @@ func BenchmarkTrials(b *testing.B) {
 
 	b.ReportMetric(0, "ns/op")
 	for _, name := range names {
-		b.ReportMetric(float64(took[name].Nanoseconds())/float64(b.N)/300_000, name+"-ns/pkt")
+		b.ReportMetric(float64(took[name].Nanoseconds())/float64(b.N)/packets, name+"-ns/pkt")
 	}
 }

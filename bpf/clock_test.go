@@ -25,7 +25,7 @@ func expiryMatches(s *Shield, got, set time.Time) bool {
 func TestBlockExpiresOnTime(t *testing.T) {
 	filter := newVerdictFixture(t, nil)
 	p := netip.MustParsePrefix("198.18.0.1/32")
-	pkt := frame{src: "198.18.0.1", port: 25}.bytes()
+	pkt := synPacket("198.18.0.1")
 
 	for _, tt := range []struct {
 		name  string
@@ -40,13 +40,12 @@ func TestBlockExpiresOnTime(t *testing.T) {
 		{"year 9999", time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC), DropExact},
 	} {
 		must(t, filter.shield.Set(p, ScopeMX, tt.until))
-		if got, _ := filter.run(t, "xdp", pkt); got != tt.want {
+		if got := filter.runProgram(t, "xdp", pkt); got != tt.want {
 			t.Errorf("expiry %s: got %s, want %s", tt.name, got, tt.want)
 		}
 	}
 
-	// Expiry must be accurate to two seconds. The test first skews the programs' clock past an entry's expiry, and then
-	// checks a short block against the real clock.
+	// Skew the programs' clock to just before and just after an entry's expiry. Two clock units are less than 2 s.
 	until := time.Now().Add(time.Hour)
 	must(t, filter.shield.Set(p, ScopeMX, until))
 	if r, _, _ := filter.shield.Lookup(p); !expiryMatches(filter.shield, r.Until, until) {
@@ -56,20 +55,21 @@ func TestBlockExpiresOnTime(t *testing.T) {
 	skew := &filter.shield.tables.gen.state.Skew
 	units := uint64(time.Hour / clockUnit(filter.shield))
 	atomic.StoreUint64(skew, units-2)
-	if got, _ := filter.run(t, "xdp", pkt); got != DropExact {
+	if got := filter.runProgram(t, "xdp", pkt); got != DropExact {
 		t.Errorf("two units before the expiry: got %s, want %s", got, DropExact)
 	}
 	atomic.StoreUint64(skew, units+2)
-	if got, _ := filter.run(t, "xdp", pkt); got != PassExpired {
+	if got := filter.runProgram(t, "xdp", pkt); got != PassExpired {
 		t.Errorf("two units after the expiry: got %s, want %s", got, PassExpired)
 	}
 	atomic.StoreUint64(skew, 0)
 
+	// Check a short block against the real clock. It must not end early, nor more than two seconds late.
 	until = time.Now().Add(300 * time.Millisecond)
 	must(t, filter.shield.Set(p, ScopeMX, until))
 	for {
 		before := time.Now()
-		got, _ := filter.run(t, "xdp", pkt)
+		got := filter.runProgram(t, "xdp", pkt)
 		after := time.Now()
 		if got == PassExpired {
 			if early := until.Sub(after); early > 0 {
@@ -83,69 +83,116 @@ func TestBlockExpiresOnTime(t *testing.T) {
 	}
 }
 
-func TestClockConversionAndStepDetection(t *testing.T) {
-	const offset = 1_700_000_000_000_000_000
-	// The table maps each HZ value to its expected shift.
-	for hz, shift := range map[uint64]uint32{100: 6, 128: 6, 250: 7, 300: 8, 500: 8, 600: 9, 750: 9, 1000: 9} {
-		clock := &jiffyClock{hz: hz, shift: unitShift(hz)}
-		if clock.shift != shift {
-			t.Errorf("HZ %d: shift %d, want %d", hz, clock.shift, shift)
-		}
+// testedHZ maps tick rates to the expected shift: 1<<shift jiffies must last from half a second to a second.
+var testedHZ = map[uint64]uint32{100: 6, 128: 6, 250: 7, 300: 8, 500: 8, 600: 9, 750: 9, 1000: 9}
 
-		unit := uint64(1e9) << shift / hz
+func TestUnitShift(t *testing.T) {
+	for hz, want := range testedHZ {
+		if got := unitShift(hz); got != want {
+			t.Errorf("unitShift(%d) = %d, want %d", hz, got, want)
+		}
+	}
+}
+
+// bootTime is an arbitrary wall time of the boot, in Unix nanoseconds.
+const bootTime = 1_700_000_000_000_000_000
+
+// A wall time is converted to clock units since the boot, rounded up and limited to the clock's range.
+func TestToClockUnits(t *testing.T) {
+	const lastUnit = timeNoExpiry - 1
+	boot := time.Unix(0, bootTime)
+
+	for hz, shift := range testedHZ {
+		clock := &jiffyClock{hz: hz, shift: shift}
+		unit := time.Second << shift / time.Duration(hz)
 		for _, tt := range []struct {
-			t     time.Time
-			units uint32
+			at   time.Time
+			want uint32
 		}{
 			{time.Time{}, timeNoExpiry},
-			{time.Unix(0, offset), 0},
-			{time.Unix(0, offset+1), 1},
-			{time.Unix(0, offset+int64(unit)), 1},
-			{time.Unix(0, offset+int64(unit)+1), 2},
-			{time.Unix(0, offset-5), 0},
+			{boot, 0},
+			{boot.Add(time.Nanosecond), 1},
+			{boot.Add(unit), 1},
+			{boot.Add(unit + time.Nanosecond), 2},
+			{boot.Add(-5 * time.Nanosecond), 0},
 			{time.Unix(0, math.MinInt64), 0},
-			{time.Unix(0, math.MaxInt64), timeNoExpiry - 1},
-			{time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC), timeNoExpiry - 1},
+			{time.Unix(0, math.MaxInt64), lastUnit},
+			{time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC), lastUnit},
 			{time.Date(1, 1, 2, 0, 0, 0, 0, time.UTC), 0},
 		} {
-			if got := clock.toClockUnits(tt.t, offset); got != tt.units {
-				t.Errorf("HZ %d: toClockUnits(%s) = %d, want %d", hz, tt.t, got, tt.units)
+			if got := clock.toClockUnits(tt.at, bootTime); got != tt.want {
+				t.Errorf("HZ %d: toClockUnits(%s) = %d, want %d", hz, tt.at, got, tt.want)
 			}
 		}
-		if got := clock.toClockUnits(time.Unix(0, math.MaxInt64), math.MinInt64+1); got != timeNoExpiry-1 {
-			t.Errorf("HZ %d: toClockUnits with an overflow = %d, want %d", hz, got, timeNoExpiry-1)
-		}
 
+		// The time since the earliest possible boot does not fit into an int64.
+		if got := clock.toClockUnits(time.Unix(0, math.MaxInt64), math.MinInt64+1); got != lastUnit {
+			t.Errorf("HZ %d: toClockUnits with an overflow = %d, want %d", hz, got, lastUnit)
+		}
+	}
+}
+
+func TestToWallTimeInvertsToClockUnits(t *testing.T) {
+	for hz, shift := range testedHZ {
+		clock := &jiffyClock{hz: hz, shift: shift}
 		for range 1000 {
-			units := uint32(rand.Uint64N(timeNoExpiry))
-			if back := clock.toClockUnits(clock.toWallTime(units, offset), offset); back != units {
+			units := rand.Uint32N(timeNoExpiry)
+			wall := clock.toWallTime(units, bootTime)
+			if back := clock.toClockUnits(wall, bootTime); back != units {
 				t.Fatalf("HZ %d: %d units come back as %d", hz, units, back)
 			}
 		}
-		if !clock.toWallTime(timeNoExpiry, offset).IsZero() {
-			t.Error("timeNoExpiry did not convert to the zero time")
-		}
 
-		// HZ is derived from the uptime both before and after the low 32 bits of jiffies wrap. Near the wrap, the
-		// result must be flagged as unreliable.
-		for _, up := range []float64{1, 30, 200, 290, 300, 301, 400, 600, 86400, 1e8} {
-			j := bootJiffies(hz) + uint64(up*float64(hz))
-			ns := uint64(up * 1e9)
-			got, relErr := hzFromUptime(j, ns+200e6)
+		if got := clock.toWallTime(timeNoExpiry, bootTime); !got.IsZero() {
+			t.Errorf("HZ %d: toWallTime(timeNoExpiry) = %s, want the zero time", hz, got)
+		}
+	}
+}
+
+// HZ is derived from jiffies and the uptime. At 300 s after the boot, jiffies has the same value for every HZ, so a
+// result from around that time must be flagged as unreliable.
+func TestHZIsDerivedFromUptime(t *testing.T) {
+	const jiffiesStartDelay = 200 * time.Millisecond // jiffies start counting a little after the boot
+	const day = 86400
+
+	for hz := range testedHZ {
+		for _, tt := range []struct {
+			uptime       uint64 // in seconds
+			wantReliable bool
+		}{
+			{1, true}, {30, true},
+			{200, false}, {290, false}, {300, false}, {301, false}, {400, false},
+			{600, true}, {day, true}, {1e8, true},
+		} {
+			jiffies := bootJiffies(hz) + tt.uptime*hz
+			monotonic := time.Duration(tt.uptime)*time.Second + jiffiesStartDelay
+
+			measured, relErr := hzFromUptime(jiffies, uint64(monotonic))
 			isReliable := relErr <= maxHZError
-			if want := up < 50 || up > 550; isReliable != want {
-				t.Errorf("HZ %d after %.0f s: relative error %g, want a reliable result: %t", hz, up, relErr, want)
+			if isReliable != tt.wantReliable {
+				t.Errorf("HZ %d after %d s: relative error %g, want a reliable result: %t",
+					hz, tt.uptime, relErr, tt.wantReliable)
 			}
-			mustBeExact := isReliable && (hz%50 == 0 || up > 86000)
-			if rounded := roundHZ(got, relErr); mustBeExact && rounded != hz {
-				t.Errorf("after %.0f s: roundHZ(%g) = %d, want %d", up, got, rounded, hz)
+
+			// Rounding prefers multiples of 50, so another HZ is exact only after a long time.
+			mustBeExact := isReliable && (hz%50 == 0 || tt.uptime >= day)
+			if rounded := roundHZ(measured, relErr); mustBeExact && rounded != hz {
+				t.Errorf("after %d s: roundHZ(%g) = %d, want %d", tt.uptime, measured, rounded, hz)
 			}
 		}
-		if got := roundHZ(float64(hz)*1.015, maxHZError); hz%50 == 0 && got != hz {
+	}
+}
+
+func TestRoundHZCorrectsSmallError(t *testing.T) {
+	for _, hz := range []uint64{100, 250, 300, 500, 600, 750, 1000} {
+		if got := roundHZ(float64(hz)*1.015, maxHZError); got != hz {
 			t.Errorf("roundHZ with an error of 1.5%% = %d, want %d", got, hz)
 		}
 	}
+}
 
+// The running kernel's jiffies convert to its uptime, and each step of the wall clock is reported once.
+func TestClockConversionAndStepDetection(t *testing.T) {
 	s := openTestShield(t, Options{})
 	jiffies, mono, err := s.jiffies.read()
 	must(t, err)
@@ -160,16 +207,21 @@ func TestClockConversionAndStepDetection(t *testing.T) {
 	p := netip.MustParsePrefix("198.18.0.1/32")
 	must(t, s.Set(p, ScopeMX, futureTime))
 
-	for _, step := range []time.Duration{time.Hour, -2 * time.Hour} {
-		was := s.tables.clockOffset
-		if s.tables.updateClockOffset(was + int64(step)/int64(time.Hour)*int64(900*time.Millisecond)/2) {
-			t.Error("half a second was reported as a step")
+	// Simulate steps by passing other offsets between the wall clock and jiffies.
+	for _, tt := range []struct{ drift, step time.Duration }{
+		{drift: 450 * time.Millisecond, step: time.Hour},
+		{drift: -900 * time.Millisecond, step: -2 * time.Hour},
+	} {
+		drifted := s.tables.clockOffset + int64(tt.drift)
+		stepped := s.tables.clockOffset + int64(tt.step)
+		if s.tables.updateClockOffset(drifted) {
+			t.Errorf("a drift of %s was reported as a step", tt.drift)
 		}
-		if !s.tables.updateClockOffset(was + int64(step)) {
-			t.Errorf("a step of %s was not seen", step)
+		if !s.tables.updateClockOffset(stepped) {
+			t.Errorf("a step of %s was not reported", tt.step)
 		}
-		if s.tables.updateClockOffset(was + int64(step)) {
-			t.Error("one step was seen twice")
+		if s.tables.updateClockOffset(stepped) {
+			t.Errorf("a step of %s was reported twice", tt.step)
 		}
 	}
 
@@ -178,10 +230,13 @@ func TestClockConversionAndStepDetection(t *testing.T) {
 		t.Errorf("expiry after the step = %s, want %s", r.Until, futureTime)
 	}
 
-	// A clock step or a suspend while no agent was running is reported once by the next agent.
+	// The stored offset is now wrong, as after a step while no agent was running. The next agent reports that once.
 	s.Close()
 	s = openTestShield(t, s.builder.opts)
-	if !s.ClockStepped() || s.ClockStepped() {
-		t.Error("a step between two processes must be reported once")
+	if !s.ClockStepped() {
+		t.Error("the next agent did not report the step")
+	}
+	if s.ClockStepped() {
+		t.Error("the next agent reported the step twice")
 	}
 }

@@ -5,13 +5,13 @@ import (
 	"runtime"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
 )
 
-// These constants match c/drop_count.h.
+// In each clock unit, a CPU adds the first exactDrops packets of an entry to its counter singly. It collects further
+// ones in a tally, which it adds dropStep at a time. These constants match c/drop_count.h.
 const (
 	exactDrops = 4096
 	dropStep   = 256
@@ -33,10 +33,8 @@ type dropCounter struct {
 	sent   uint64
 }
 
-// newDropCounters blocks both prefixes. All packets of the test are processed on one CPU.
-func newDropCounters(t *testing.T, prefixes [2]string) (first, second *dropCounter) {
-	s := openTestShield(t, Options{})
-
+// pinToOneCPU makes all further packets of the test be processed on one CPU.
+func pinToOneCPU(t *testing.T) {
 	runtime.LockOSThread() // never unlocked, so the pinned thread exits with the goroutine
 	var allowed, one unix.CPUSet
 	must(t, unix.SchedGetaffinity(0, &allowed))
@@ -46,10 +44,16 @@ func newDropCounters(t *testing.T, prefixes [2]string) (first, second *dropCount
 		}
 	}
 	must(t, unix.SchedSetaffinity(0, &one))
+}
+
+// newDropCounters blocks both prefixes in one shield.
+func newDropCounters(t *testing.T, prefixes [2]string) (first, second *dropCounter) {
+	s := openTestShield(t, Options{})
+	pinToOneCPU(t)
 
 	block := func(prefix string) *dropCounter {
 		p := netip.MustParsePrefix(prefix)
-		must(t, s.Set(p, ScopeMX, time.Time{}))
+		must(t, s.Set(p, ScopeMX, noExpiry))
 		return &dropCounter{t: t, shield: s, prefix: p}
 	}
 	return block(prefixes[0]), block(prefixes[1])
@@ -59,7 +63,7 @@ func newDropCounters(t *testing.T, prefixes [2]string) (first, second *dropCount
 func (c *dropCounter) send(n int) {
 	before := mustCounters(c.t, c.shield)
 
-	packet := frame{src: c.prefix.Addr().String(), port: 25}.bytes()
+	packet := synPacket(c.prefix.Addr().String())
 	_, err := xdpProgram(c.shield).Run(&ebpf.RunOptions{Data: packet, Repeat: uint32(n)})
 	must(c.t, err)
 
@@ -75,6 +79,7 @@ func (c *dropCounter) missing() int {
 	return int(c.sent - mustLookup(c.t, c.shield, c.prefix).Drops)
 }
 
+// clockUnit returns the number of the current unit of the real clock.
 func (c *dropCounter) clockUnit() uint64 {
 	now, _, err := c.shield.jiffies.read()
 	must(c.t, err)
@@ -82,8 +87,10 @@ func (c *dropCounter) clockUnit() uint64 {
 	return (now - clock.Base) >> clock.Shift
 }
 
+// advanceClock moves the programs' clock to the next unit.
 func (c *dropCounter) advanceClock() { atomic.AddUint64(&c.shield.tables.gen.state.Skew, 1) }
 
+// The counter of a flooding source lags by less than dropStep, and catches up in the next clock unit.
 func TestHotEntryIsWrittenInSteps(t *testing.T) {
 	for name, prefixes := range dropCountKinds {
 		t.Run(name, func(t *testing.T) {
@@ -91,7 +98,8 @@ func TestHotEntryIsWrittenInSteps(t *testing.T) {
 			// The last packet stamps the tally with the time. An unused one looks current in one unit of 256.
 			hot.send(exactDrops + 1)
 
-			// A new clock unit restarts the exact counting, so repeat the attempt if one has begun.
+			// Beyond exactDrops, a packet goes to the tally. A new clock unit restarts the exact counting, so repeat
+			// the attempt if one has begun.
 			var grown int
 			for isSameUnit := false; !isSameUnit; {
 				unit := hot.clockUnit()
@@ -99,7 +107,7 @@ func TestHotEntryIsWrittenInSteps(t *testing.T) {
 				hot.send(exactDrops + 100)
 				before := hot.missing()
 				hot.send(1)
-				grown = (hot.missing() - before + dropStep) % dropStep
+				grown = (hot.missing() - before + dropStep) % dropStep // the packet may complete a step
 				isSameUnit = hot.clockUnit() == unit
 			}
 			if grown != 1 {
@@ -120,6 +128,7 @@ func TestHotEntryIsWrittenInSteps(t *testing.T) {
 	}
 }
 
+// A client that stays below exactDrops in each clock unit is counted exactly, although another uses the tally.
 func TestSlowClientIsCountedExactlyDuringFlood(t *testing.T) {
 	for name, prefixes := range dropCountKinds {
 		t.Run(name, func(t *testing.T) {

@@ -6,7 +6,6 @@ import (
 	"net/netip"
 	"slices"
 	"testing"
-	"time"
 	"unsafe"
 )
 
@@ -20,8 +19,12 @@ func prefixes(list ...string) (out []netip.Prefix) {
 // Packets of a blocked source pass if they are addressed to an exempt prefix, but not to the addresses on either side
 // of it. Packets that pass at an earlier check keep that reason.
 func TestExemptDestinationPassesBlockedSource(t *testing.T) {
-	filter := newVerdictFixtureWith(t, Options{Exempt: testExempt}, testRules)
-	const bad4, good4, bad6 = "198.18.0.2", "198.18.0.5", "2001:db8:0:2::1"
+	exempt := prefixes(
+		"198.18.255.7/32", "198.18.240.0/22",
+		"2001:db8:25::7/128", "2001:db8:26::/47", "2001:db8:99:8000::/49",
+	)
+	filter := newVerdictFixtureWith(t, Options{Exempt: exempt}, testRules)
+	const bad4, good4, bad6 = blockedIPv4, "198.18.0.5", "2001:db8:0:2::1" // testRules block the bad ones
 
 	for _, tt := range []struct {
 		src, dst string
@@ -49,13 +52,13 @@ func TestExemptDestinationPassesBlockedSource(t *testing.T) {
 		{bad6, "2001:db8:99:7fff::1", 25, DropExact},
 		{bad6, "2001:db8:25::7", 443, PassOtherPort},
 	} {
-		filter.expect(t, tt.want, frame{src: tt.src, dst: tt.dst, port: tt.port}.bytes())
+		filter.wantVerdict(t, tt.want, frame{src: tt.src, dst: tt.dst, port: tt.port}.bytes())
 	}
 
 	// With too many extension headers the port is unknown, but the destination can still be exempt.
-	exts := destOptions(7)
+	exts := destOptions(maxExtHeaders + 1)
 	for dst, want := range map[string]Reason{"2001:db8:25::7": PassExempt, "2001:db8:25::8": DropExtHeaders} {
-		filter.expect(t, want, frame{src: bad6, dst: dst, port: 25, exts: exts}.bytes())
+		filter.wantVerdict(t, want, frame{src: bad6, dst: dst, port: 25, exts: exts}.bytes())
 	}
 }
 
@@ -63,16 +66,16 @@ func TestUnfilteredListenerLeavesOtherAddressesAndPortsFiltered(t *testing.T) {
 	const blocked4, blocked6 = "198.18.0.2", "2001:db8:0:2::1"
 	s := openTestShield(t, Options{})
 	for _, p := range prefixes(blocked4+"/32", "2001:db8:0:2::/64") {
-		must(t, s.Set(p, ScopeAll, time.Time{}))
+		must(t, s.Set(p, ScopeAll, noExpiry))
 	}
 	must(t, s.SetUnfilteredListeners([]netip.AddrPort{
 		netip.MustParseAddrPort("192.0.2.99:25"),
 		netip.MustParseAddrPort("[2001:db8:25::99]:25"),
-		netip.MustParseAddrPort("0.0.0.0:465"),
-		netip.MustParseAddrPort("192.0.2.21:0"),
+		netip.MustParseAddrPort("0.0.0.0:465"),  // any IPv4 address
+		netip.MustParseAddrPort("192.0.2.21:0"), // port 0 exempts nothing
 	}))
 
-	filter := fixtureFor(t, s)
+	filter := newXDPFixture(t, s)
 	for _, tt := range []struct {
 		src, dst string
 		port     uint16
@@ -86,7 +89,7 @@ func TestUnfilteredListenerLeavesOtherAddressesAndPortsFiltered(t *testing.T) {
 		{blocked6, "2001:db8:25::99", 465, DropExact},
 		{blocked6, "2001:db8:25::21", 25, DropExact},
 	} {
-		if got, _ := filter.run(t, "xdp", frame{src: tt.src, dst: tt.dst, port: tt.port}.bytes()); got != tt.want {
+		if got := filter.runProgram(t, "xdp", frame{src: tt.src, dst: tt.dst, port: tt.port}.bytes()); got != tt.want {
 			t.Errorf("packet to port %d of %s: got %s, want %s", tt.port, tt.dst, got, tt.want)
 		}
 	}
@@ -101,22 +104,28 @@ func TestUnfilteredListenerLeavesOtherAddressesAndPortsFiltered(t *testing.T) {
 func TestExemptListCapacity(t *testing.T) {
 	var list []netip.Prefix
 	for i := range maxExemptPrefixes {
-		list = append(list, prefixes(fmt.Sprintf("198.18.%d.0/24", 100+i), fmt.Sprintf("2001:db8:%x::/48", 0x100+i))...)
+		v4 := fmt.Sprintf("198.18.%d.0/24", 100+i)
+		v6 := fmt.Sprintf("2001:db8:%x::/48", 0x100+i)
+		list = append(list, prefixes(v4, v6)...)
 	}
 	filter := newVerdictFixtureWith(t, Options{Exempt: list}, testRules)
 
 	for i := range maxExemptPrefixes {
-		filter.expect(t, PassExempt, frame{src: "198.18.0.2", dst: fmt.Sprintf("198.18.%d.9", 100+i), port: 25}.bytes())
+		dst4 := fmt.Sprintf("198.18.%d.9", 100+i)
+		filter.wantVerdict(t, PassExempt, frame{src: blockedIPv4, dst: dst4, port: 25}.bytes())
 		dst6 := fmt.Sprintf("2001:db8:%x::9", 0x100+i)
-		filter.expect(t, PassExempt, frame{src: "2001:db8:0:2::1", dst: dst6, port: 25}.bytes())
+		filter.wantVerdict(t, PassExempt, frame{src: "2001:db8:0:2::1", dst: dst6, port: 25}.bytes())
 	}
 
 	_, err := Open(Options{Pins: testPins(t), Exempt: append(list, prefixes("192.0.2.1/32")...)})
 	wantHint(t, err, "limit is 16", "CIDR")
+}
+
+func TestCheckExemptRejectsInvalidPrefixes(t *testing.T) {
 	wantHint(t, CheckExempt(prefixes("0.0.0.0/0")), "mxshieldctl off")
 	for _, p := range []netip.Prefix{
 		{},
-		netip.PrefixFrom(netip.MustParseAddr("192.0.2.1"), 24),
+		netip.PrefixFrom(netip.MustParseAddr("192.0.2.1"), 24), // host bits are set
 		netip.MustParsePrefix("::ffff:192.0.2.1/128"),
 	} {
 		if CheckExempt([]netip.Prefix{p}) == nil {

@@ -14,36 +14,39 @@ import (
 
 // While four connections are in the accept queue, unknown clients are dropped on that port and known senders pass.
 func TestFullAcceptQueueAdmitsOnlyKnownSenders(t *testing.T) {
+	const knownSender, queueLimit, noQueueLimit = "192.0.2.7", 4, 0
 	nettest.Enter(t)
 	fd, err := unix.Socket(unix.AF_INET6, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	must(t, err)
 	defer unix.Close(fd)
 	must(t, unix.Bind(fd, &unix.SockaddrInet6{Port: 25}))
-	must(t, unix.Listen(fd, 8)) // never accepts, so that the queue fills up
+	must(t, unix.Listen(fd, 2*queueLimit)) // connections stay in the queue until the test accepts them
 	if kernelOffsets().acceptBacklog == 0 {
 		t.Skip("skipped: this kernel has no BTF")
 	}
 
-	for _, name := range []string{"xdp", "tc", "ip"} {
+	for _, name := range allPrograms {
 		filter := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram(name)
-		filter.setKnownSenders(t, "192.0.2.7")
+		filter.setKnownSenders(t, knownSender)
 		expect := func(want Reason, pkt []byte) {
 			t.Helper()
-			if got, _ := filter.run(t, name, pkt); got != want {
-				t.Errorf("%s: got %s, want %s", name, got, want)
+			if got := filter.runProgram(t, name, pkt); got != want {
+				t.Errorf("%s: SYN %x: got %s, want %s", name, pkt, got, want)
 			}
 		}
 
-		must(t, filter.shield.Admit(ScopeMX, 1, 4, time.Now().Add(5*time.Second)))
+		// Add one connection after another to the queue.
+		must(t, filter.shield.Admit(ScopeMX, admitAll, queueLimit, time.Now().Add(5*time.Second)))
 		var queue []net.Conn
-		for i := range 7 {
+		for len(queue) < queueLimit+3 {
 			want := PassNotBlocked
-			if i >= 4 {
+			if len(queue) >= queueLimit {
 				want = DropStranger
 			}
 			expect(want, synPacket("192.0.2.1"))
 			expect(want, synPacket("2001:db8::1"))
-			expect(PassNotBlocked, synPacket("192.0.2.7"))
+			expect(PassNotBlocked, synPacket(knownSender))
+
 			conn, err := net.Dial("tcp", "127.0.0.1:25")
 			must(t, err)
 			queue = append(queue, conn)
@@ -51,9 +54,10 @@ func TestFullAcceptQueueAdmitsOnlyKnownSenders(t *testing.T) {
 		expect(PassNotBlocked, frame{src: "192.0.2.1", port: 465}.bytes()) // this port has no listener
 
 		// Without a limit, the length of the queue does not matter.
-		must(t, filter.shield.Admit(ScopeMX, 1, 0, time.Now().Add(5*time.Second)))
+		must(t, filter.shield.Admit(ScopeMX, admitAll, noQueueLimit, time.Now().Add(5*time.Second)))
 		expect(PassNotBlocked, synPacket("192.0.2.1"))
 
+		// Empty the queue for the next program.
 		for _, conn := range queue {
 			served, _, err := unix.Accept(fd)
 			must(t, err)
@@ -70,6 +74,7 @@ func TestAcceptQueueInOtherNamespaceLimitsUnknownClients(t *testing.T) {
 		t.Skip("skipped: this kernel has no BTF")
 	}
 
+	// The container's listener has one connection in its queue.
 	container, err := netns.Get()
 	must(t, err)
 	defer container.Close()
@@ -80,18 +85,19 @@ func TestAcceptQueueInOtherNamespaceLimitsUnknownClients(t *testing.T) {
 	must(t, err)
 	defer queued.Close()
 
+	// The shield runs in a second namespace, which knows the first by an ID.
 	nettest.Enter(t)
-	const containerID = 7
+	const containerID, unusedID, queueLimit = 7, 8, 1
 	must(t, netlink.SetNetNsIdByFd(int(container), containerID))
 	filter := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")
 	for id, want := range map[int]Reason{
-		-1:              PassNotBlocked,
-		containerID:     DropStranger,
-		containerID + 1: PassNotBlocked,
+		ownNamespace: PassNotBlocked,
+		containerID:  DropStranger,
+		unusedID:     PassNotBlocked,
 	} {
 		must(t, filter.shield.SetListenerNamespace(id))
-		must(t, filter.shield.Admit(ScopeMX, 1, 1, time.Now().Add(10*time.Second)))
-		if got, _ := filter.run(t, "xdp", synPacket("192.0.2.1")); got != want {
+		must(t, filter.shield.Admit(ScopeMX, admitAll, queueLimit, time.Now().Add(10*time.Second)))
+		if got := filter.runProgram(t, "xdp", synPacket("192.0.2.1")); got != want {
 			t.Errorf("namespace %d: got %s, want %s", id, got, want)
 		}
 	}

@@ -3,6 +3,7 @@ package bpf
 import (
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"math"
 	"math/rand/v2"
 	"net/netip"
@@ -16,6 +17,9 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
+// These are the extreme shares of unknown clients that admission control admits.
+const admitNone, admitAll = 0, 1
+
 // floodModel is the reference model for admission control. It computes the hash for each source and second
 // independently, from the same inputs as the BPF program.
 type floodModel struct {
@@ -27,17 +31,19 @@ type floodModel struct {
 }
 
 type portGroupModel struct {
-	until   uint64
+	until   uint64 // in jiffies
 	limits  [Priorities]AdmissionLimit
-	favored int
+	favored int // number of SYNs that were admitted because of their weight
 }
 
+// shouldDrop reports whether admission control drops a SYN of source at the time now, in jiffies.
 func (m *floodModel) shouldDrop(source netip.Prefix, scope uint8, now, hz uint64) bool {
 	group := m.groups[scope]
 	if group == nil || now >= group.until || m.known[source] {
 		return false
 	}
 
+	// The priority of a source overrides that of its network.
 	priority := PriorityNormal
 	for _, p := range []netip.Prefix{networkPrefix(source), source} {
 		if v := m.priorities[p]; now < v.Until {
@@ -53,7 +59,7 @@ func (m *floodModel) shouldDrop(source netip.Prefix, scope uint8, now, hz uint64
 		weight = max(weight, 1)
 	}
 
-	drawn := float64(m.admissionHash(source, now/hz)) / (1 << 32)
+	drawn := float64(m.admissionHash(source, now/hz)) / (1 << 32) // from 0 to 1
 	switch {
 	case weight == 0 || limit.Retries == 0:
 		return drawn >= min(limit.Share, group.limits[PriorityNormal].Share)
@@ -64,44 +70,70 @@ func (m *floodModel) shouldDrop(source netip.Prefix, scope uint8, now, hz uint64
 	return true
 }
 
+// These constants match c/waiting.h.
+const (
+	favoredSeconds       = 15
+	lateWeightPerSecond  = 8
+	maxPauseSeconds      = 128
+	maxFirstPauseSeconds = 7
+)
+
+// isStillRetrying reports whether a SYN in the given second continues the wait of a client with these attempts.
+// TCP doubles the pause each time, so a pause may exceed the wait so far by only the length of the first.
+func isStillRetrying(attempts []uint64, second uint64) bool {
+	if len(attempts) == 0 {
+		return false
+	}
+	first, last := attempts[0], attempts[len(attempts)-1]
+	return second-last <= min(last-first+maxFirstPauseSeconds, maxPauseSeconds)
+}
+
+// weightOfSecond returns the weight that a client gains in the given second of its wait.
+func weightOfSecond(waited uint64) float64 {
+	if waited > favoredSeconds {
+		return lateWeightPerSecond
+	}
+	return float64(2*waited + 1) // the difference between (waited+1)² and waited²
+}
+
 // recordAttempt returns the weight of a SYN: the sum of the weights of the seconds since the previous one.
 func (m *floodModel) recordAttempt(source netip.Prefix, second uint64) (weight float64) {
-	tries := m.attempts[source]
-	if n := len(tries); n > 0 && second-tries[n-1] <= min(tries[n-1]-tries[0]+7, 128) {
-		for waited := tries[n-1] - tries[0] + 1; waited <= second-tries[0]; waited++ {
-			if waited <= 15 {
-				weight += float64(2*waited + 1)
-			} else {
-				weight += 8
-			}
+	attempts := m.attempts[source]
+	if isStillRetrying(attempts, second) {
+		first, last := attempts[0], attempts[len(attempts)-1]
+		for s := last + 1; s <= second; s++ {
+			weight += weightOfSecond(s - first)
 		}
 	} else {
-		tries = nil
+		attempts = nil
 	}
 
 	if m.attempts == nil {
 		m.attempts = map[netip.Prefix][]uint64{}
 	}
-	m.attempts[source] = append(tries, second)
+	m.attempts[source] = append(attempts, second)
 	return weight
 }
 
+// admissionHash returns the pseudorandom number that a source draws in the given second.
 func (m *floodModel) admissionHash(source netip.Prefix, second uint64) uint32 {
-	b := append(source.Addr().AsSlice(), make([]byte, 8)...)
-	number := binary.LittleEndian.Uint64(b)
+	var firstBytes [8]byte
+	copy(firstBytes[:], source.Addr().AsSlice())
+	number := binary.LittleEndian.Uint64(firstBytes[:])
 	family := uint64(0)
 	if source.Addr().Is6() {
 		family = 1
 	}
-	return uint32(splitMix(splitMix(number^m.secret)+2*second+family) >> 32)
+
+	sourceHash := splitMix(number ^ m.secret)
+	return uint32(splitMix(sourceHash+2*second+family) >> 32)
 }
 
+// splitMix is the finalizer of the SplitMix64 generator.
 func splitMix(x uint64) uint64 {
-	for _, step := range []struct{ shift, factor uint64 }{{30, 0xbf58476d1ce4e5b9}, {27, 0x94d049bb133111eb}, {31, 1}} {
-		x ^= x >> step.shift
-		x *= step.factor
-	}
-	return x
+	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
+	x = (x ^ x>>27) * 0x94d049bb133111eb
+	return x ^ x>>31
 }
 
 // admitMX enables admission control for the MX ports, in both the shield and the model.
@@ -129,6 +161,7 @@ func (f *admissionFixture) admitSubmission(t testing.TB, share float64, d time.D
 	f.syncFloodModel(ScopeSubmission, [Priorities]AdmissionLimit{limit, limit, limit})
 }
 
+// syncFloodModel gives the model the limits, and the secret and expiry that the shield has chosen.
 func (f *admissionFixture) syncFloodModel(scope uint8, limits [Priorities]AdmissionLimit) {
 	control := &f.shield.tables.gen.state.Strangers
 	model := &f.model.flood
@@ -159,6 +192,7 @@ func (f *admissionFixture) setKnownSenders(t testing.TB, list ...string) {
 	must(t, f.shield.SetKnownSenders(addrs))
 }
 
+// networkPrefix returns the /24 or /48 of a source's /32 or /64.
 func networkPrefix(source netip.Prefix) netip.Prefix {
 	return netip.PrefixFrom(source.Addr(), source.Bits()*3/4).Masked()
 }
@@ -194,13 +228,15 @@ func (f *admissionFixture) syncPriority(t testing.TB, p netip.Prefix, priority P
 // removed.
 func TestPenalizedSourceIsNotAdmitted(t *testing.T) {
 	filter := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")
-	const almostAll = 1 - 1e-9
+	const almostAll = 1 - 1e-9 // the share of unknown clients that is admitted
 	prefix := netip.MustParsePrefix
 	filter.penalize(t, prefix("192.0.2.1/32"), time.Minute)
 	filter.penalize(t, prefix("2001:db8:1::/64"), time.Hour)
 	filter.penalize(t, prefix("198.51.100.0/24"), time.Hour)
 	filter.penalize(t, prefix("2001:db8:2::/48"), time.Hour)
-	filter.expect(t, PassNotBlocked, synPacket("192.0.2.1"))
+
+	// A penalty has no effect outside a flood.
+	filter.wantVerdict(t, PassNotBlocked, synPacket("192.0.2.1"))
 
 	filter.admitMX(t, almostAll, 5*time.Second)
 	for source, want := range map[string]Reason{
@@ -209,58 +245,61 @@ func TestPenalizedSourceIsNotAdmitted(t *testing.T) {
 		"2001:db8:1::ff": DropStranger, "2001:db8:1:1::1": PassNotBlocked,
 		"2001:db8:2:ffff::1": DropStranger, "2001:db8:3::1": PassNotBlocked,
 	} {
-		filter.expect(t, want, synPacket(source))
+		filter.wantVerdict(t, want, synPacket(source))
 	}
 
 	// A known sender is admitted despite its penalty.
 	filter.setKnownSenders(t, "192.0.2.1")
-	filter.expect(t, PassNotBlocked, synPacket("192.0.2.1"))
+	filter.wantVerdict(t, PassNotBlocked, synPacket("192.0.2.1"))
 	filter.setKnownSenders(t)
 
 	// The shortest penalty expires.
-	filter.advanceClock(61 * filter.model.hz)
+	filter.advanceClock(61 * time.Second)
 	filter.admitMX(t, almostAll, 5*time.Second)
-	filter.expect(t, PassNotBlocked, synPacket("192.0.2.1"))
-	filter.expect(t, DropStranger, synPacket("2001:db8:1::1"))
+	filter.wantVerdict(t, PassNotBlocked, synPacket("192.0.2.1"))
+	filter.wantVerdict(t, DropStranger, synPacket("2001:db8:1::1"))
 
 	must(t, filter.shield.RemovePenalties(prefixes("2001:db8:1::/64", "198.51.100.0/24", "192.0.2.3/32")))
 	filter.model.flood.priorities = nil
-	filter.expect(t, PassNotBlocked, synPacket("2001:db8:1::1"))
-	filter.expect(t, PassNotBlocked, synPacket("198.51.100.7"))
+	filter.wantVerdict(t, PassNotBlocked, synPacket("2001:db8:1::1"))
+	filter.wantVerdict(t, PassNotBlocked, synPacket("198.51.100.7"))
 }
 
 // With a share of 0, exactly the SYNs of unknown clients are dropped.
 func TestZeroAdmissionRateDropsOnlyUnknownClients(t *testing.T) {
-	for _, name := range []string{"xdp", "tc", "ip"} {
+	for _, name := range allPrograms {
 		t.Run(name, func(t *testing.T) {
 			filter := newAdmissionFixture(t, Options{Flood: true}, testRules).onlyProgram(name)
-			filter.expect(t, PassNotBlocked, synPacket("192.0.2.1"))
+			filter.wantVerdict(t, PassNotBlocked, synPacket("192.0.2.1"))
 
 			filter.setKnownSenders(t, "192.0.2.7", "2001:db8:7::1")
 			filter.setAllowlist(t, "203.0.113.0/24")
-			filter.admitMX(t, 0, 5*time.Second)
+			filter.admitMX(t, admitNone, 5*time.Second)
 			const unknownClient = "192.0.2.1"
-			filter.expect(t, DropStranger, synPacket(unknownClient))
-			filter.expect(t, DropStranger, synPacket("2001:db8:8::1"))
-			filter.expect(t, PassNotBlocked, synPacket("192.0.2.7"))
-			filter.expect(t, PassNotBlocked, synPacket("2001:db8:7::ff")) // same /64 as a known sender
-			filter.expect(t, PassNotBlocked, synPacket("203.0.113.9"))
-			filter.expect(t, PassNotBlocked, frame{src: unknownClient, port: 587}.bytes())
-			filter.expect(t, PassOtherPort, frame{src: unknownClient, port: 443}.bytes())
-			filter.expect(t, PassNotBlocked, frame{src: unknownClient, port: 25, flags: tcpACK}.bytes()) // open session
-			filter.expect(t, DropExact, synPacket("198.18.0.2"))
+			filter.wantVerdict(t, DropStranger, synPacket(unknownClient))
+			filter.wantVerdict(t, DropStranger, synPacket("2001:db8:8::1"))
+			filter.wantVerdict(t, PassNotBlocked, synPacket("192.0.2.7"))
+			filter.wantVerdict(t, PassNotBlocked, synPacket("2001:db8:7::ff")) // same /64 as a known sender
+			filter.wantVerdict(t, PassNotBlocked, synPacket("203.0.113.9"))
+			filter.wantVerdict(t, PassNotBlocked, frame{src: unknownClient, port: 587}.bytes())
+			filter.wantVerdict(t, PassOtherPort, frame{src: unknownClient, port: 443}.bytes())
+			openSession := frame{src: unknownClient, port: 25, flags: tcpACK}
+			filter.wantVerdict(t, PassNotBlocked, openSession.bytes())
+			filter.wantVerdict(t, DropExact, synPacket(blockedIPv4))
 
+			// A new list of known senders replaces the old one.
 			filter.setKnownSenders(t, unknownClient)
-			filter.expect(t, PassNotBlocked, synPacket(unknownClient))
-			filter.expect(t, DropStranger, synPacket("192.0.2.7"))
+			filter.wantVerdict(t, PassNotBlocked, synPacket(unknownClient))
+			filter.wantVerdict(t, DropStranger, synPacket("192.0.2.7"))
 
-			filter.admitMX(t, 1, 0)
-			filter.admitSubmission(t, 0, 5*time.Second)
-			filter.expect(t, PassNotBlocked, synPacket("192.0.2.7"))
-			filter.expect(t, DropStranger, frame{src: "192.0.2.7", port: 587}.bytes())
-			filter.expect(t, PassNotBlocked, frame{src: unknownClient, port: 587}.bytes()) // now a known sender
-			filter.admitSubmission(t, 1, 0)
-			filter.expect(t, PassNotBlocked, frame{src: "192.0.2.7", port: 587}.bytes())
+			// The submission ports are controlled separately.
+			filter.admitMX(t, admitAll, 0)
+			filter.admitSubmission(t, admitNone, 5*time.Second)
+			filter.wantVerdict(t, PassNotBlocked, synPacket("192.0.2.7"))
+			filter.wantVerdict(t, DropStranger, frame{src: "192.0.2.7", port: 587}.bytes())
+			filter.wantVerdict(t, PassNotBlocked, frame{src: unknownClient, port: 587}.bytes()) // now a known sender
+			filter.admitSubmission(t, admitAll, 0)
+			filter.wantVerdict(t, PassNotBlocked, frame{src: "192.0.2.7", port: 587}.bytes())
 		})
 	}
 }
@@ -268,33 +307,45 @@ func TestZeroAdmissionRateDropsOnlyUnknownClients(t *testing.T) {
 // The configured share of sources is admitted each second. The probability grows with each retransmission.
 func TestAdmissionProbabilityGrowsWithRetries(t *testing.T) {
 	filter := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")
-	const sources, share0 = 2000, 1. / 100
+	const sources, baseShare = 2000, 1. / 100
 	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
+
+	// Half of the sources are IPv6 addresses, each with a random host part in a /64 of its own.
 	waiting := make([]string, sources)
 	for i := range waiting {
-		waiting[i] = netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}).String()
+		waiting[i] = nthAddr("198.18.0.0", i).String()
 		if i%2 == 0 {
-			addr := [16]byte{0x20, 1, 0xd, 0xb8, 5: byte(i >> 8), 7: byte(i), 15: byte(r.Uint32())}
-			waiting[i] = netip.AddrFrom16(addr).String()
+			waiting[i] = fmt.Sprintf("2001:db8:%x:%x::%x", i/256, i%256, r.IntN(256))
 		}
 	}
 
-	for i, after := range []uint64{0, 1, 2, 4, 8} { // retransmissions after 1, 3, 7 and 15 seconds
-		share := min(share0*[]float64{1, 3, 12, 48, 192}[i], 1)
-		filter.advanceClock(after * filter.model.hz)
-		filter.admitMX(t, share0, 5*time.Second)
+	// The weights of a client's SYNs add up to (1 + seconds waited)².
+	for _, attempt := range []struct {
+		pause  time.Duration
+		weight float64
+	}{
+		{0, 1},
+		{1 * time.Second, 2*2 - 1},
+		{2 * time.Second, 4*4 - 2*2},
+		{4 * time.Second, 8*8 - 4*4},
+		{8 * time.Second, 16*16 - 8*8},
+	} {
+		share := min(baseShare*attempt.weight, 1)
+		filter.advanceClock(attempt.pause)
+		filter.admitMX(t, baseShare, 5*time.Second)
 		var still []string
 		for _, a := range waiting {
-			if filter.check(t, synPacket(a)) == DropStranger {
+			if filter.checkAgainstModel(t, synPacket(a)) == DropStranger {
 				still = append(still, a)
 			}
 		}
 
+		// Allow five standard deviations of the binomial distribution.
 		n := float64(len(waiting))
 		passed := n - float64(len(still))
 		sigma := math.Sqrt(n * share * (1 - share))
 		if math.Abs(passed-n*share) > 5*sigma {
-			t.Errorf("after %d s more %.0f of %.0f passed, want a share of %g", after, passed, n, share)
+			t.Errorf("after a pause of %s, %.0f of %.0f passed, want a share of %g", attempt.pause, passed, n, share)
 		}
 		waiting = still
 	}
@@ -315,27 +366,8 @@ func TestFloodAdmissionMatchesModel(t *testing.T) {
 		n = 200_000
 	}
 	for i := 0; i < n && !t.Failed(); i++ {
-		switch r.IntN(20) {
-		case 0:
-			filter.advanceClock(r.Uint64N(3 * filter.model.hz))
-		case 1:
-			filter.admitMX(t, float64(r.IntN(5))/4, time.Duration(r.IntN(5))*time.Second)
-		case 2:
-			filter.admitSubmission(t, float64(r.IntN(5))/4, time.Duration(r.IntN(5))*time.Second)
-		case 3:
-			p := clientPrefix(netip.MustParseAddr(testSources[r.IntN(len(testSources))]))
-			if r.IntN(2) == 0 {
-				p = networkPrefix(p)
-			}
-			filter.setPriority(t, p, Priority(r.IntN(Priorities)), time.Duration(r.IntN(5))*time.Second)
-		case 4:
-			var limits [Priorities]AdmissionLimit
-			for p := range limits {
-				limits[p] = AdmissionLimit{Share: []float64{0, 1. / 64, 1. / 8, 1}[r.IntN(4)], Retries: r.IntN(3)}
-			}
-			filter.admitByPriority(t, ScopeMX, limits, time.Duration(r.IntN(10))*time.Second)
-		}
-		seen[filter.check(t, randomMailPacket(r))]++
+		filter.maybeChangeAdmission(t, r)
+		seen[filter.checkAgainstModel(t, randomMailPacket(r))]++
 	}
 
 	t.Logf("%d packets: %v", n, seen)
@@ -343,6 +375,32 @@ func TestFloodAdmissionMatchesModel(t *testing.T) {
 		if seen[reason] == 0 {
 			t.Errorf("no packet had the reason %s", reason)
 		}
+	}
+}
+
+// maybeChangeAdmission advances the clock or changes a random setting, in one of four calls.
+func (f *admissionFixture) maybeChangeAdmission(t *testing.T, r *rand.Rand) {
+	t.Helper()
+	share := pick(r, 0, 0.25, 0.5, 0.75, 1)
+	duration := time.Duration(r.IntN(5)) * time.Second
+
+	switch r.IntN(20) {
+	case 0:
+		f.advanceJiffies(r.Uint64N(3 * f.model.hz))
+	case 1:
+		f.admitMX(t, share, duration)
+	case 2:
+		f.admitSubmission(t, share, duration)
+	case 3:
+		source := clientPrefix(netip.MustParseAddr(pick(r, testSources...)))
+		prefix := pick(r, source, networkPrefix(source))
+		f.setPriority(t, prefix, Priority(r.IntN(Priorities)), duration)
+	case 4:
+		var limits [Priorities]AdmissionLimit
+		for priority := range limits {
+			limits[priority] = AdmissionLimit{Share: pick(r, 0, 1./64, 1./8, 1), Retries: r.IntN(3)}
+		}
+		f.admitByPriority(t, ScopeMX, limits, time.Duration(r.IntN(10))*time.Second)
 	}
 }
 
@@ -354,37 +412,38 @@ func TestAdmissionControlExpires(t *testing.T) {
 	hz := filter.model.hz
 	const unknownClient = "192.0.2.1"
 
-	filter.admitMX(t, 0, time.Hour)
+	filter.admitMX(t, admitNone, time.Hour)
 	if ahead := filter.model.flood.groups[ScopeMX].until - filter.model.now; ahead < 9*hz || ahead > 10*hz+1 {
 		t.Errorf("admission control lasts %d jiffies at HZ %d, want ten seconds", ahead, hz)
 	}
 
-	filter.admitMX(t, 0, 5*time.Second)
-	filter.expect(t, DropStranger, synPacket(unknownClient))
-	must(t, filter.shield.growTable(true, 0))
-	filter.progs["xdp"] = xdpProgram(filter.shield)
-	filter.expect(t, DropStranger, synPacket(unknownClient))
+	filter.admitMX(t, admitNone, 5*time.Second)
+	filter.wantVerdict(t, DropStranger, synPacket(unknownClient))
+	filter.forceNewGeneration(t)
+	filter.wantVerdict(t, DropStranger, synPacket(unknownClient))
 
-	filter.advanceClock(5*hz + 2) // lets the setting expire
-	filter.expect(t, PassNotBlocked, synPacket(unknownClient))
+	filter.advanceJiffies(5*hz + 2) // lets the setting expire, which is rounded up to a jiffy
+	filter.wantVerdict(t, PassNotBlocked, synPacket(unknownClient))
 
-	// A share of 1, or a time in the past, ends it at once.
-	for _, end := range []func(){
-		func() { filter.admitMX(t, 1, 5*time.Second) },
-		func() { filter.admitMX(t, 0, -time.Second) },
-	} {
-		filter.admitMX(t, 0, 5*time.Second)
-		filter.expect(t, DropStranger, synPacket(unknownClient))
-		end()
-		filter.expect(t, PassNotBlocked, synPacket(unknownClient))
-	}
+	// A share of 1 ends it at once.
+	filter.admitMX(t, admitNone, 5*time.Second)
+	filter.wantVerdict(t, DropStranger, synPacket(unknownClient))
+	filter.admitMX(t, admitAll, 5*time.Second)
+	filter.wantVerdict(t, PassNotBlocked, synPacket(unknownClient))
 
-	filter.admitMX(t, 0, 5*time.Second)
+	// So does a time in the past.
+	filter.admitMX(t, admitNone, 5*time.Second)
+	filter.wantVerdict(t, DropStranger, synPacket(unknownClient))
+	filter.admitMX(t, admitNone, -time.Second)
+	filter.wantVerdict(t, PassNotBlocked, synPacket(unknownClient))
+
+	// So does a restart, with or without flood protection.
+	filter.admitMX(t, admitNone, 5*time.Second)
 	filter.shield.Close()
 	for _, opts := range []Options{{Flood: true, Pins: pins}, {Pins: pins}} {
 		s := openTestShield(t, opts)
 		s.admission.freeze(filter.model.now)
-		if got, _ := fixtureFor(t, s).run(t, "xdp", synPacket(unknownClient)); got != PassNotBlocked {
+		if got := newXDPFixture(t, s).runProgram(t, "xdp", synPacket(unknownClient)); got != PassNotBlocked {
 			t.Errorf("SYN after a restart: got %s, want %s", got, PassNotBlocked)
 		}
 		s.Close()
@@ -403,7 +462,7 @@ func TestAdmissionControlRejectsInvalidArguments(t *testing.T) {
 
 	many := make([]netip.Addr, KnownSenders+1)
 	for i := range many {
-		many[i] = netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, 10<<24+uint32(i))))
+		many[i] = nthAddr("10.0.0.0", i)
 	}
 	err := s.SetKnownSenders(many)
 	if !errors.Is(err, ErrFull) {
@@ -451,15 +510,16 @@ func TestKnownSenderMapGrows(t *testing.T) {
 		t.Errorf("ChangeKnownSenders before SetKnownSenders: %v, want ErrFull", err)
 	}
 
-	filter.admitMX(t, 0, 5*time.Second)
-	filter.expect(t, DropStranger, synPacket("192.0.2.1"))
+	filter.admitMX(t, admitNone, 5*time.Second)
+	filter.wantVerdict(t, DropStranger, synPacket("192.0.2.1"))
 	all := []netip.Addr{netip.MustParseAddr("192.0.2.1")}
 	must(t, s.SetKnownSenders(all))
 	filter.model.flood.known = map[netip.Prefix]bool{clientPrefix(all[0]): true}
-	filter.expect(t, PassNotBlocked, synPacket("192.0.2.1"))
+	filter.wantVerdict(t, PassNotBlocked, synPacket("192.0.2.1"))
 
+	// Add senders singly, and pass the whole list whenever the map is full, as the agent does.
 	for i := range 3 * minSenderMapSize {
-		a := netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, 10<<24+uint32(i))))
+		a := nthAddr("10.0.0.0", i)
 		all = append(all, a)
 		filter.model.flood.known[clientPrefix(a)] = true
 		err := s.ChangeKnownSenders(nil, all[len(all)-1:])
@@ -470,11 +530,13 @@ func TestKnownSenderMapGrows(t *testing.T) {
 	}
 
 	for _, i := range []int{0, 1, minSenderMapSize, 3 * minSenderMapSize} {
-		filter.expect(t, PassNotBlocked, synPacket(all[i].String()))
+		filter.wantVerdict(t, PassNotBlocked, synPacket(all[i].String()))
 	}
 
-	must(t, s.ChangeKnownSenders(all[:2], all[1:2]))
+	// Removals are applied before additions, so the second sender stays.
+	removed, added := all[:2], all[1:2]
+	must(t, s.ChangeKnownSenders(removed, added))
 	delete(filter.model.flood.known, clientPrefix(all[0]))
-	filter.expect(t, DropStranger, synPacket("192.0.2.1"))
-	filter.expect(t, PassNotBlocked, synPacket(all[1].String()))
+	filter.wantVerdict(t, DropStranger, synPacket("192.0.2.1"))
+	filter.wantVerdict(t, PassNotBlocked, synPacket(all[1].String()))
 }

@@ -29,29 +29,32 @@ func (f *admissionFixture) waitingClientsUntil(t *testing.T, last string) (list 
 	return list
 }
 
+// Three mail servers retransmit their SYNs, but the limit admits only two. The third passes once the limit is renewed.
 func TestPriorityAdmitsRetransmissionsUpToLimit(t *testing.T) {
-	for _, name := range []string{"xdp", "tc", "ip"} {
+	for _, name := range allPrograms {
 		filter := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram(name)
 		filter.admitByPriority(t, ScopeMX, onlyMailServers(2), 10*time.Second)
+		// The priority of a server must override the low one of its network.
 		filter.setPriority(t, netip.MustParsePrefix("2001:db8:1::/48"), PriorityLow, time.Minute)
 		servers := []string{"192.0.2.1", "2001:db8:1::1", "192.0.2.3"}
 		for _, a := range servers {
-			filter.expect(t, DropStranger, synPacket(a))
+			filter.wantVerdict(t, DropStranger, synPacket(a))
 			filter.setPriority(t, clientPrefix(netip.MustParseAddr(a)), PriorityHighest, time.Minute)
 		}
 
-		filter.advanceClock(filter.model.hz)
-		filter.expect(t, PassNotBlocked, synPacket(servers[0]))
-		filter.expect(t, DropStranger, synPacket(servers[0])) // one spoofed source cannot use up the limit
-		filter.expect(t, PassNotBlocked, synPacket(servers[1]))
-		filter.expect(t, DropStranger, synPacket(servers[2]))
+		filter.advanceClock(time.Second)
+		filter.wantVerdict(t, PassNotBlocked, synPacket(servers[0]))
+		filter.wantVerdict(t, DropStranger, synPacket(servers[0])) // one spoofed source cannot use up the limit
+		filter.wantVerdict(t, PassNotBlocked, synPacket(servers[1]))
+		filter.wantVerdict(t, DropStranger, synPacket(servers[2]))
 
 		filter.admitByPriority(t, ScopeMX, onlyMailServers(2), 10*time.Second)
-		filter.advanceClock(2 * filter.model.hz)
-		filter.expect(t, PassNotBlocked, synPacket(servers[2]))
+		filter.advanceClock(2 * time.Second)
+		filter.wantVerdict(t, PassNotBlocked, synPacket(servers[2]))
 	}
 }
 
+// A mail server with the highest priority passes whenever it sends its SYNs, also several in one second.
 func TestPriorityAppliesToAnyScheduleAndToParallelConnections(t *testing.T) {
 	const server = "192.0.2.1"
 	filter := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")
@@ -59,11 +62,11 @@ func TestPriorityAppliesToAnyScheduleAndToParallelConnections(t *testing.T) {
 	limits := onlyMailServers(100)
 	limits[PriorityHighest].Queue = 50
 
-	for _, pause := range []uint64{6, 18} {
-		filter.advanceClock(pause * filter.model.hz)
+	for _, pause := range []time.Duration{6 * time.Second, 18 * time.Second} {
+		filter.advanceClock(pause)
 		filter.admitByPriority(t, ScopeMX, limits, 10*time.Second)
 		for range 5 {
-			filter.expect(t, PassNotBlocked, synPacket(server))
+			filter.wantVerdict(t, PassNotBlocked, synPacket(server))
 		}
 	}
 }
@@ -71,27 +74,27 @@ func TestPriorityAppliesToAnyScheduleAndToParallelConnections(t *testing.T) {
 // Clients that began to wait together retransmit together, so a high share must not let them exceed the limit.
 func TestEveryRetransmissionCountsTowardsLimit(t *testing.T) {
 	filter := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")
-	filter.admitMX(t, 0, 10*time.Second)
-	filter.expect(t, DropStranger, synPacket("192.0.2.1"))
-	filter.expect(t, DropStranger, synPacket("192.0.2.2"))
+	filter.admitMX(t, admitNone, 10*time.Second)
+	filter.wantVerdict(t, DropStranger, synPacket("192.0.2.1"))
+	filter.wantVerdict(t, DropStranger, synPacket("192.0.2.2"))
 
-	filter.advanceClock(filter.model.hz)
+	filter.advanceClock(time.Second)
 	limits := [Priorities]AdmissionLimit{PriorityNormal: {Share: 1, Retries: 1}}
 	filter.admitByPriority(t, ScopeMX, limits, 10*time.Second)
-	filter.expect(t, PassNotBlocked, synPacket("192.0.2.1"))
-	filter.expect(t, DropStranger, synPacket("192.0.2.2"))
-	filter.expect(t, PassNotBlocked, synPacket("192.0.2.3")) // a first SYN
+	filter.wantVerdict(t, PassNotBlocked, synPacket("192.0.2.1"))
+	filter.wantVerdict(t, DropStranger, synPacket("192.0.2.2"))
+	filter.wantVerdict(t, PassNotBlocked, synPacket("192.0.2.3")) // a first SYN
 }
 
 func TestDroppedSYNsAreReportedOncePerSecond(t *testing.T) {
 	filter := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")
-	filter.admitMX(t, 0, 10*time.Second)
-	filter.admitSubmission(t, 0, 10*time.Second)
-	filter.expect(t, DropStranger, synPacket("2001:db8::25"))
-	filter.expect(t, DropStranger, synPacket("2001:db8::25"))
-	filter.advanceClock(3 * filter.model.hz)
-	filter.expect(t, DropStranger, synPacket("2001:db8::25"))
-	filter.expect(t, DropStranger, frame{src: "192.0.2.9", port: 587}.bytes())
+	filter.admitMX(t, admitNone, 10*time.Second)
+	filter.admitSubmission(t, admitNone, 10*time.Second)
+	filter.wantVerdict(t, DropStranger, synPacket("2001:db8::25"))
+	filter.wantVerdict(t, DropStranger, synPacket("2001:db8::25"))
+	filter.advanceClock(3 * time.Second)
+	filter.wantVerdict(t, DropStranger, synPacket("2001:db8::25"))
+	filter.wantVerdict(t, DropStranger, frame{src: "192.0.2.9", port: 587}.bytes())
 
 	server := netip.MustParseAddr("2001:db8::25")
 	want := []WaitingClient{
@@ -109,24 +112,27 @@ func TestDroppedSYNsAreReportedOncePerSecond(t *testing.T) {
 func TestSpoofedSYNsDoNotHideWaitingClient(t *testing.T) {
 	filter := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")
 	const server = "192.0.2.1"
-	filter.admitMX(t, 0, 10*time.Second)
-	filter.expect(t, DropStranger, synPacket(server))
-	filter.advanceClock(filter.model.hz)
+	filter.admitMX(t, admitNone, 10*time.Second)
+	filter.wantVerdict(t, DropStranger, synPacket(server))
+	filter.advanceClock(time.Second)
 
-	for i := range 2 * waitingReportRate {
-		spoofed := netip.AddrFrom4([4]byte{198, 19, byte(i >> 8), byte(i)})
-		filter.expect(t, DropStranger, synPacket(spoofed.String()))
-		if i == 0 {
-			filter.waitingClientsUntil(t, spoofed.String())
-			filter.expect(t, DropStranger, synPacket(server))
-			filter.waitingClientsUntil(t, server)
-			filter.advanceClock(2 * filter.model.hz)
-		}
+	// The server retransmits among spoofed SYNs. Read the reports so far, and let the report budget refill.
+	spoofed := func(i int) string { return nthAddr("198.19.0.0", i).String() }
+	filter.wantVerdict(t, DropStranger, synPacket(spoofed(0)))
+	filter.waitingClientsUntil(t, spoofed(0))
+	filter.wantVerdict(t, DropStranger, synPacket(server))
+	filter.waitingClientsUntil(t, server)
+	filter.advanceClock(2 * time.Second)
+
+	// The spoofed SYNs would need twice the budget. Then the server retransmits again, 3 s after its first SYN.
+	for i := 1; i < 2*waitingReportRate; i++ {
+		filter.wantVerdict(t, DropStranger, synPacket(spoofed(i)))
 	}
-	filter.expect(t, DropStranger, synPacket(server))
+	filter.wantVerdict(t, DropStranger, synPacket(server))
 
 	got := filter.waitingClientsUntil(t, server)
-	if want := waitingReportRate/2 + 1; len(got) != want {
+	const wantSpoofed = waitingReportRate / 2
+	if want := wantSpoofed + 1; len(got) != want {
 		t.Fatalf("got %d reports, want %d", len(got), want)
 	}
 	if last := got[len(got)-1]; last.Waited != 3*time.Second {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -28,6 +29,20 @@ import (
 const bpffs = "/sys/fs/bpf"
 
 var must = nettest.Must
+
+// These name positional arguments of the package's functions.
+const (
+	withPurge, withoutPurge = true, false // for Off
+	ipv4Table, ipv6Table    = true, false // for growTable
+	scopeException          = 0           // for Set: the prefix is an exception to wider blocks
+	ownNamespace            = -1          // for SetListenerNamespace and ProcessProbe.State
+)
+
+// noExpiry is the expiry time of a permanent entry.
+var noExpiry time.Time
+
+// permanentBlock is the packed expiry and scope of a permanent block of all ports, as the tables store it.
+const permanentBlock = timeNoExpiry<<timeShift | uint32(ScopeAll)
 
 // TestMain provides a bpf file system. If none is mounted, it reruns the tests in a private mount namespace and mounts
 // one there, leaving the host unchanged.
@@ -70,6 +85,7 @@ func mountBPFFS() {
 	}
 }
 
+// realVeth is the description of the veth driver that TestMain replaces.
 var realVeth = nic.Drivers["veth"]
 
 // restoreVethDrawback makes Auto avoid native XDP on veths, as in production, until the test ends.
@@ -136,6 +152,25 @@ func openTestShield(t testing.TB, opts Options) *Shield {
 	return s
 }
 
+// setPermanent adds an entry that never expires.
+func setPermanent(t testing.TB, s *Shield, prefix string, scope uint8) {
+	t.Helper()
+	must(t, s.Set(netip.MustParsePrefix(prefix), scope, noExpiry))
+}
+
+// forceNewGeneration makes a shield replace its maps and programs, as it does when a table grows.
+func forceNewGeneration(t testing.TB, s *Shield) {
+	t.Helper()
+	must(t, s.growTable(ipv4Table, 0))
+}
+
+// runMaintenance makes a shield collect large drop counts and resize its tables, which are side effects of
+// ClockStepped.
+func runMaintenance(s *Shield) { s.ClockStepped() }
+
+// pick returns a random one of the choices.
+func pick[T any](r *rand.Rand, choices ...T) T { return choices[r.IntN(len(choices))] }
+
 // xdpProgram returns the XDP program of a shield.
 func xdpProgram(s *Shield) *ebpf.Program { return s.tables.gen.progs[xdpProgramPin] }
 
@@ -184,6 +219,7 @@ func (w testWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
+// eventually waits until f returns true, and ends the test if that takes more than a minute.
 func eventually(t testing.TB, what string, f func() bool) {
 	t.Helper()
 	deadline := time.Now().Add(time.Minute)

@@ -1,8 +1,8 @@
 package bpf
 
 import (
-	"encoding/binary"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"net/netip"
 	"os"
@@ -16,34 +16,47 @@ import (
 
 // randomRule returns a random valid or invalid rule, from an address range so small that rules often overlap.
 func randomRule(r *rand.Rand) Rule {
-	rule := Rule{Scope: uint8(r.IntN(4)), Until: time.Now().Add(time.Duration(1+r.IntN(100)) * time.Hour)}
+	lifetime := time.Duration(1+r.IntN(100)) * time.Hour
+	rule := Rule{Scope: randomScope(r), Until: time.Now().Add(lifetime)}
 	if r.IntN(4) == 0 {
-		rule.Until = time.Time{}
+		rule.Until = noExpiry
 	}
 
-	v4 := [4]byte{198, 18, 0, 0}
-	v6 := [16]byte{0x20, 1, 0xd, 0xb8}
-	binary.BigEndian.PutUint16(v4[2:], uint16(r.IntN(1<<11)))
-	v6[7], v6[15] = byte(r.IntN(64)), byte(r.IntN(4))
+	v4 := nthAddr("198.18.0.0", r.IntN(2048))
+	v6 := netip.MustParseAddr(fmt.Sprintf("2001:db8:0:%x::%x", r.IntN(64), r.IntN(4)))
 
 	switch percent := r.IntN(100); {
 	case percent < 1:
 		rule.Prefix = netip.Prefix{}
 	case percent < 2:
-		rule.Prefix = netip.PrefixFrom(netip.AddrFrom4(v4), 31) // may have host bits set, which is invalid
+		rule.Prefix = netip.PrefixFrom(v4, 31) // may have host bits set, which is invalid
 	case percent < 3:
-		rule.Prefix = sourcePrefix(r.Uint32())
-		rule.Scope = 4
+		rule.Prefix = generatedPrefix(r.Uint32())
+		rule.Scope = ScopeAll + 1 // invalid
 	case percent < 50:
-		rule.Prefix = netip.PrefixFrom(netip.AddrFrom4(v4), 32)
+		rule.Prefix = netip.PrefixFrom(v4, 32)
 	case percent < 60:
-		rule.Prefix = netip.PrefixFrom(netip.AddrFrom4(v4), 24+r.IntN(8)).Masked()
+		rule.Prefix = netip.PrefixFrom(v4, 24+r.IntN(8)).Masked()
 	case percent < 70:
-		rule.Prefix = netip.PrefixFrom(netip.AddrFrom16(v6), 128)
+		rule.Prefix = netip.PrefixFrom(v6, 128)
 	default:
-		rule.Prefix = netip.PrefixFrom(netip.AddrFrom16(v6), 64).Masked()
+		rule.Prefix = netip.PrefixFrom(v6, 64).Masked()
 	}
 	return rule
+}
+
+// randomScope returns the scope of a block or of an exception.
+func randomScope(r *rand.Rand) uint8 {
+	return pick(r, scopeException, ScopeMX, ScopeSubmission, ScopeAll)
+}
+
+// entriesOf returns rules in the form that SetMany takes.
+func entriesOf(rules []Rule) func(yield func(netip.Prefix, uint8, time.Time) bool) {
+	return func(yield func(netip.Prefix, uint8, time.Time) bool) {
+		for _, r := range rules {
+			yield(r.Prefix, r.Scope, r.Until)
+		}
+	}
 }
 
 // SetMany produces the same tables and errors as Set, including for growth, moves between tables, a full table and
@@ -65,16 +78,14 @@ func TestSetManyMatchesSet(t *testing.T) {
 				want = append(want, err.Error())
 			}
 		}
-		many.SetMany(r.IntN(2)*len(all), func(yield func(netip.Prefix, uint8, time.Time) bool) {
-			for _, e := range all {
-				yield(e.Prefix, e.Scope, e.Until)
-			}
-		}, func(_ netip.Prefix, err error) { got = append(got, err.Error()) })
+		sizeHint := pick(r, 0, len(all)) // 0 means unknown
+		many.SetMany(sizeHint, entriesOf(all), func(_ netip.Prefix, err error) { got = append(got, err.Error()) })
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Fatalf("errors mismatch (-Set +SetMany):\n%s", diff)
 		}
 	}
 
+	// Each shield rounds expiry times to its own clock, so they may differ a little.
 	want, got := collectRules(t, one), collectRules(t, many)
 	if len(got) != len(want) {
 		t.Errorf("SetMany stored %d rules, want %d as Set did", len(got), len(want))
@@ -91,33 +102,29 @@ func TestSetManyMatchesSet(t *testing.T) {
 func TestSetManyGrowsTableOnce(t *testing.T) {
 	s := openTestShield(t, Options{MaxExact: 1 << 20})
 	gen := s.tables.gen.number
-	n := 3 * initialCapacity
-
-	entries := func(yield func(netip.Prefix, uint8, time.Time) bool) {
-		for i := range n {
-			yield(sourcePrefix(uint32(i)), ScopeAll, time.Time{})
-		}
-	}
-	s.SetMany(n, entries, func(_ netip.Prefix, err error) { t.Fatal(err) })
-
-	if got := s.tables.gen.number - gen; got != 1 || s.tables.gen.v4.entryCount != n {
-		t.Errorf("%d new generations for %d entries (%d stored), want 1", got, n, s.tables.gen.v4.entryCount)
-	}
+	rules := make([]Rule, 3*initialCapacity)
 	want := map[uint64]uint32{}
-	for i := range n {
-		want[uint64(benchSource(uint32(i)))] = timeNoExpiry<<timeShift | uint32(ScopeAll)
+	for i := range rules {
+		rules[i] = Rule{Prefix: generatedPrefix(uint32(i)), Scope: ScopeAll}
+		want[generatedKey(i)] = permanentBlock
 	}
-	s.tables.gen.v4.check(t, want)
+
+	s.SetMany(len(rules), entriesOf(rules), func(_ netip.Prefix, err error) { t.Fatal(err) })
+
+	if got := s.tables.gen.number - gen; got != 1 {
+		t.Errorf("%d new generations for %d entries, want 1", got, len(rules))
+	}
+	s.tables.gen.v4.wantContents(t, want)
 
 	s.Close()
-	n = 300
+	late := rules[:300]
 	rejected := 0
-	s.SetMany(n, entries, func(_ netip.Prefix, err error) {
+	s.SetMany(len(late), entriesOf(late), func(_ netip.Prefix, err error) {
 		if errors.Is(err, os.ErrClosed) {
 			rejected++
 		}
 	})
-	if rejected != n {
-		t.Errorf("%d of %d entries were rejected after Close, want all", rejected, n)
+	if rejected != len(late) {
+		t.Errorf("%d of %d entries were rejected after Close, want all", rejected, len(late))
 	}
 }

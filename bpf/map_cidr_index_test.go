@@ -16,10 +16,11 @@ import (
 func (f *verdictFixture) verdictFor(t *testing.T, src string) Reason {
 	t.Helper()
 	f.progs = map[string]*ebpf.Program{"xdp": xdpProgram(f.shield)}
-	reason, _ := f.run(t, "xdp", frame{src: src, port: 25}.bytes())
+	reason := f.runProgram(t, "xdp", synPacket(src))
 	return reason
 }
 
+// restart closes the shield, and opens a new one on the same pins.
 func (f *verdictFixture) restart(t *testing.T) {
 	f.shield.Close()
 	f.shield = openTestShield(t, f.shield.builder.opts)
@@ -33,6 +34,7 @@ func indexedDrops(s *Shield, p netip.Prefix) uint32 {
 	return 0
 }
 
+// markedBits returns the number of marks in the index. A /24 sets two bits: one in the bitmap, and one for its class.
 func markedBits(s *Shield) (n int) {
 	for _, w := range s.tables.gen.cidrIndex.regions[bitmapV4Start:] {
 		n += bits.OnesCount64(w)
@@ -49,6 +51,7 @@ func lastAddr(p netip.Prefix) netip.Addr {
 	return a
 }
 
+// For each prefix length, the first and last address of a blocked CIDR are dropped, and their neighbors pass.
 func TestCIDROfAnyLengthCoversExactlyItsAddresses(t *testing.T) {
 	filter := newVerdictFixture(t, nil)
 	s := filter.shield
@@ -60,7 +63,7 @@ func TestCIDROfAnyLengthCoversExactlyItsAddresses(t *testing.T) {
 				continue
 			}
 
-			must(t, s.Set(p, ScopeAll, time.Time{}))
+			must(t, s.Set(p, ScopeAll, noExpiry))
 			for src, want := range map[netip.Addr]Reason{
 				p.Addr().Prev():    PassNotBlocked,
 				p.Addr():           DropCIDR,
@@ -75,6 +78,7 @@ func TestCIDROfAnyLengthCoversExactlyItsAddresses(t *testing.T) {
 				}
 			}
 
+			// The index holds these lengths. The trie decides for the others.
 			isIndexed := length >= 6
 			if a.Is6() {
 				isIndexed = length >= 22 && length <= 48
@@ -92,36 +96,46 @@ func TestCIDROfAnyLengthCoversExactlyItsAddresses(t *testing.T) {
 	}
 }
 
+// Nested prefixes of even length are blocks, and those of odd length are exceptions.
 func TestLongestOfNestedCIDRsDecides(t *testing.T) {
 	filter := newVerdictFixture(t, nil)
-	for length := 18; length < 32; length++ {
-		p := netip.PrefixFrom(netip.MustParseAddr("198.18.0.0"), length)
-		must(t, filter.shield.Set(p, uint8(1-length%2), time.Time{})) // blocks alternate with exceptions
+	prefix := func(length int) netip.Prefix { return netip.PrefixFrom(netip.MustParseAddr("198.18.0.0"), length) }
+	for length := 18; length < 32; length += 2 {
+		must(t, filter.shield.Set(prefix(length), ScopeMX, noExpiry))
+		must(t, filter.shield.Set(prefix(length+1), scopeException, noExpiry))
 	}
 
 	for length := 18; length < 31; length++ {
-		src := lastAddr(netip.PrefixFrom(netip.MustParseAddr("198.18.0.0"), length))
-		if got, want := filter.verdictFor(t, src.String()), []Reason{DropCIDR, PassHole}[length%2]; got != want {
-			t.Errorf("%s: got %s, want %s", src, got, want)
+		src := lastAddr(prefix(length)) // is in no longer prefix
+		want := DropCIDR
+		if length%2 == 1 {
+			want = PassHole
+		}
+		if got := filter.verdictFor(t, src.String()); got != want {
+			t.Errorf("last address of %s: got %s, want %s", prefix(length), got, want)
 		}
 	}
 }
 
+// A removed CIDR leaves its marks in the index until about 256 regions are stale. Then all stale marks are cleared.
 func TestMarksOfRemovedCIDRsAreCleared(t *testing.T) {
 	filter := newVerdictFixture(t, nil)
 	s := filter.shield
-	must(t, s.Set(netip.MustParsePrefix("198.18.3.0/24"), ScopeAll, time.Time{}))
+	setPermanent(t, s, "198.18.3.0/24", ScopeAll)
+
+	// Without clearing, these prefixes in separate regions would leave two bits each, and 2000 in all.
 	for i := range 1000 {
-		p := netip.PrefixFrom(netip.AddrFrom4([4]byte{10 + byte(i>>8), byte(i), 0, 0}), 24)
-		must(t, errors.Join(s.Set(p, ScopeMX, time.Time{}), s.Remove(p)))
+		p := netip.PrefixFrom(nthNetwork("10.0.0.0", 16, i).Addr(), 24)
+		must(t, errors.Join(s.Set(p, ScopeMX, noExpiry), s.Remove(p)))
 	}
 
 	if n := markedBits(s); n > 600 {
 		t.Errorf("%d bits are set for one prefix, want at most 600", n)
 	}
 
+	// A /8 covers so many regions that its removal clears the marks at once.
 	wide := netip.MustParsePrefix("64.0.0.0/8")
-	must(t, errors.Join(s.Set(wide, ScopeMX, time.Time{}), s.Remove(wide)))
+	must(t, errors.Join(s.Set(wide, ScopeMX, noExpiry), s.Remove(wide)))
 	if n := markedBits(s); n != 2 {
 		t.Errorf("%d bits are set after a wide prefix was removed, want 2", n)
 	}
@@ -135,12 +149,13 @@ func TestExactEntriesAreFoundBesideCIDRs(t *testing.T) {
 	filter := newVerdictFixtureWith(t, Options{MaxExact: 4 * initialCapacity, MaxCIDRs: 10_000}, nil)
 	var clients []netip.Prefix
 	r := rand.New(rand.NewPCG(1, 2))
+	// check blocks one more client of each address family, and checks all clients so far.
 	check := func(when string) {
 		t.Helper()
 		v4 := netip.PrefixFrom(randomAddr(r, false), 32)
 		v6 := netip.PrefixFrom(randomAddr(r, true), 64)
 		for _, p := range []netip.Prefix{v4, v6} {
-			must(t, filter.shield.Set(p, ScopeAll, time.Time{}))
+			must(t, filter.shield.Set(p, ScopeAll, noExpiry))
 			clients = append(clients, p)
 		}
 		for _, p := range clients {
@@ -152,23 +167,24 @@ func TestExactEntriesAreFoundBesideCIDRs(t *testing.T) {
 
 	check("without networks")
 	for _, network := range []string{"198.18.0.0/24", "2001:db8::/32"} {
-		must(t, filter.shield.Set(netip.MustParsePrefix(network), ScopeAll, time.Time{}))
+		setPermanent(t, filter.shield, network, ScopeAll)
 	}
 	check("with networks")
 
 	filter.restart(t)
 	check("after a restart")
-	must(t, filter.shield.growTable(true, 2*initialCapacity))
-	must(t, filter.shield.growTable(false, 2*initialCapacity))
+	must(t, filter.shield.growTable(ipv4Table, 2*initialCapacity))
+	must(t, filter.shield.growTable(ipv6Table, 2*initialCapacity))
 	check("after the exact tables have grown")
 
 	blockSources(t, filter.shield, 4*minCIDRIndexCapacity, func(i uint32) netip.Prefix {
-		return netip.PrefixFrom(addrV4(10<<24|i<<8), 24)
+		return nthNetwork("10.0.0.0", 24, int(i))
 	})
 	check("after the index has grown")
 	filter.shield.tables.gen.cidrIndex.clearStaleMarks(filter.shield.tables.cidrs.prefixes)
 	check("after stale marks were cleared")
 
+	// The marks of removed clients are cleared together with the Bloom filters.
 	marked := markedBits(filter.shield)
 	must(t, errors.Join(filter.shield.Remove(clients[0]), filter.shield.Remove(clients[1])))
 	clients = clients[2:]
@@ -183,9 +199,11 @@ func TestExactEntriesAreFoundBesideCIDRs(t *testing.T) {
 func TestCIDRIndexKeepsVerdictsAndDropsAcrossResizesAndRestarts(t *testing.T) {
 	filter := newVerdictFixtureWith(t, Options{MaxCIDRs: 10_000}, nil)
 	first := netip.MustParsePrefix("198.18.0.0/22")
-	must(t, filter.shield.Set(first, ScopeAll, time.Time{}))
+	must(t, filter.shield.Set(first, ScopeAll, noExpiry))
+
+	// check sends a packet from the first prefix. The index must drop and count it, and have a suitable capacity.
 	var drops uint64
-	check := func(when string, capacity func(int) bool) {
+	check := func(when string, isWantedCapacity func(int) bool) {
 		t.Helper()
 		before := indexedDrops(filter.shield, first)
 		if got := filter.verdictFor(t, "198.18.1.1"); got != DropCIDR {
@@ -199,25 +217,26 @@ func TestCIDRIndexKeepsVerdictsAndDropsAcrossResizesAndRestarts(t *testing.T) {
 		if got := indexedDrops(filter.shield, first); got != before+1 {
 			t.Fatalf("%s: the index counts %d drops, want %d", when, got, before+1)
 		}
-		if index := filter.shield.tables.gen.cidrIndex; index.isFull() || !capacity(index.capacity()) {
-			t.Fatalf("%s: the index has capacity %d and %d used slots, want it to fit the entries",
-				when, index.capacity(), index.usedSlots)
+		index := filter.shield.tables.gen.cidrIndex
+		if index.isFull() {
+			t.Fatalf("%s: the index has %d used slots, want at most %d", when, index.usedSlots, index.capacity())
+		}
+		if !isWantedCapacity(index.capacity()) {
+			t.Fatalf("%s: the index has capacity %d, want it to fit the entries", when, index.capacity())
 		}
 	}
 
 	const n = 4 * minCIDRIndexCapacity
 	small := func(c int) bool { return c < 2*minCIDRIndexCapacity }
 	large := func(c int) bool { return c >= n }
-	network := func(i uint32) netip.Prefix {
-		return netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(i >> 8), byte(i), 0}), 24)
-	}
+	network := func(i uint32) netip.Prefix { return nthNetwork("10.0.0.0", 24, int(i)) }
 
 	check("at first", small)
 	blockSources(t, filter.shield, n, network)
 	check("after growing", large)
 	filter.restart(t)
 	check("after a restart", large)
-	must(t, filter.shield.Set(first, ScopeMX, time.Time{}))
+	must(t, filter.shield.Set(first, ScopeMX, noExpiry))
 	check("after an update", large)
 
 	for i := range uint32(n) {
@@ -226,9 +245,10 @@ func TestCIDRIndexKeepsVerdictsAndDropsAcrossResizesAndRestarts(t *testing.T) {
 		}
 		must(t, filter.shield.Remove(network(i)))
 	}
-	filter.shield.ClockStepped()
+	runMaintenance(filter.shield)
 	check("after shrinking", small)
 
+	// Simulate so many drops that the agent drains the kernel's counter.
 	*filter.shield.tables.gen.cidrIndex.dropCounter(first) += maxKernelDrops
 	drops += maxKernelDrops
 	filter.shield.tables.collectDrops(time.Now().Add(time.Hour))
@@ -246,43 +266,49 @@ func TestCIDRIndexKeepsVerdictsAndDropsAcrossResizesAndRestarts(t *testing.T) {
 	}
 }
 
+// Exceptions that find no slot in the index must still apply, and they must survive its later resize.
 func TestTrieDecidesWhereCIDRIndexIsFull(t *testing.T) {
 	filter := newVerdictFixtureWith(t, Options{MaxCIDRs: 10_000}, nil)
 	s := filter.shield
 	s.tables.cidrIndexFailed = true // prevents the resize
 
-	must(t, s.Set(netip.MustParsePrefix("10.0.0.0/8"), ScopeAll, time.Time{}))
-	exception := func(i int) netip.Prefix {
-		return netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(i >> 5), byte(i << 3), 0}), 24)
+	setPermanent(t, s, "10.0.0.0/8", ScopeAll)
+	exception := func(i int) netip.Prefix { // the first /24 of each /21, which leaves blocked addresses between them
+		return netip.PrefixFrom(nthNetwork("10.0.0.0", 21, i).Addr(), 24)
 	}
 	const n = 3 * minCIDRIndexCapacity // more than there are slots
 	for i := range n {
-		must(t, s.Set(exception(i), 0, time.Time{}))
+		must(t, s.Set(exception(i), scopeException, noExpiry))
 	}
 
-	for _, full := range []bool{true, false} {
-		if got := s.tables.gen.cidrIndex.isFull(); got != full {
-			t.Fatalf("isFull() = %t, want %t", got, full)
+	check := func(when string, wantFull bool) {
+		t.Helper()
+		if got := s.tables.gen.cidrIndex.isFull(); got != wantFull {
+			t.Fatalf("%s: isFull() = %t, want %t", when, got, wantFull)
 		}
-		for i := 0; i < n; i += 97 {
+		for i := 0; i < n; i += 97 { // a sample
 			p := exception(i)
 			if got := filter.verdictFor(t, p.Addr().String()); got != PassHole {
-				t.Errorf("full: %t: packet from %s: got %s, want %s", full, p, got, PassHole)
+				t.Errorf("%s: packet from %s: got %s, want %s", when, p, got, PassHole)
 			}
 			if got := filter.verdictFor(t, lastAddr(p).Next().String()); got != DropCIDR {
-				t.Errorf("full: %t: packet from beside %s: got %s, want %s", full, p, got, DropCIDR)
+				t.Errorf("%s: packet from beside %s: got %s, want %s", when, p, got, DropCIDR)
 			}
 		}
-		s.ClockStepped()
 	}
+
+	check("before the resize", true)
+	runMaintenance(s)
+	check("after the resize", false)
 }
 
 // Deleted prefixes keep their slots, so a table that never has many entries must be rebuilt too.
 func TestCIDRIndexIsRebuiltAfterManyDeletions(t *testing.T) {
 	s := openTestShield(t, Options{})
-	for i := range uint32(2*minCIDRIndexCapacity + 100) {
-		p := netip.PrefixFrom(addrV4(10<<24|i<<10), 22)
-		must(t, errors.Join(s.Set(p, ScopeMX, time.Time{}), s.Remove(p)))
+	// The index is rebuilt twice, and about 100 prefixes follow.
+	for i := range 2*minCIDRIndexCapacity + 100 {
+		p := nthNetwork("10.0.0.0", 22, i)
+		must(t, errors.Join(s.Set(p, ScopeMX, noExpiry), s.Remove(p)))
 	}
 
 	if index := s.tables.gen.cidrIndex; index.usedSlots > 200 || index.capacity() != minCIDRIndexCapacity {
@@ -298,32 +324,33 @@ func TestExceptionHoldsDuringHandover(t *testing.T) {
 	wide := netip.MustParsePrefix("10.0.0.0/8")
 	outer := netip.MustParsePrefix("10.1.0.0/22")
 	inner := netip.MustParsePrefix("10.1.1.0/24")
-	must(t, errors.Join(s.Set(wide, ScopeAll, time.Time{}), s.Set(outer, 0, time.Time{})))
-	for i := range uint32(8) { // separates the slots of the two exceptions, so that a lookup takes longer to read both
-		must(t, s.Set(netip.PrefixFrom(addrV4(0x0a010000|i<<7), 25), 0, time.Time{}))
-		must(t, s.Remove(netip.PrefixFrom(addrV4(0x0a010000|i<<7), 25)))
-	}
-	must(t, s.Set(inner, 0, time.Time{}))
+	must(t, errors.Join(s.Set(wide, ScopeAll, noExpiry), s.Set(outer, scopeException, noExpiry)))
 
-	done := make(chan error)
+	// Separate the slots of the two exceptions by those of deleted ones, so that a lookup takes longer to read both.
+	for i := range 8 {
+		filler := nthNetwork("10.1.0.0", 25, i)
+		must(t, s.Set(filler, scopeException, noExpiry))
+		must(t, s.Remove(filler))
+	}
+	must(t, s.Set(inner, scopeException, noExpiry))
+
+	done := make(chan error, 1)
 	go func() {
-		_, err := xdpProgram(s).Run(&ebpf.RunOptions{Data: frame{src: "10.1.1.1", port: 25}.bytes(), Repeat: 1_000_000})
+		_, err := xdpProgram(s).Run(&ebpf.RunOptions{Data: synPacket("10.1.1.1"), Repeat: 1_000_000})
 		done <- err
 	}()
 
-	key, _ := cidrKey(inner)
-	for index := s.tables.gen.cidrIndex; ; {
-		select {
-		case err := <-done:
-			must(t, err)
-			if r := mustLookup(t, s, wide); r.Drops > 0 {
-				t.Errorf("the wider block dropped %d packets, want none", r.Drops)
-			}
-			return
-		default:
-			index.assignEighths(key, key)
-			index.assignEighths(key, 0)
-		}
+	// While the packets run, hand their address from the inner exception to the outer one and back.
+	index := s.tables.gen.cidrIndex
+	innerKey, _ := cidrKey(inner)
+	for len(done) == 0 {
+		index.assignEighths(innerKey, innerKey) // as if inner were removed
+		index.assignEighths(innerKey, 0)        // as if it were added again
+	}
+	must(t, <-done)
+
+	if r := mustLookup(t, s, wide); r.Drops > 0 {
+		t.Errorf("the wider block dropped %d packets, want none", r.Drops)
 	}
 }
 
@@ -340,11 +367,12 @@ func TestStartKeepsEntryOfTrieVisibleToEarlierProgram(t *testing.T) {
 	filter.restart(t)
 
 	filter.progs = map[string]*ebpf.Program{"xdp": earlier}
-	if got, _ := filter.run(t, "xdp", frame{src: "2001:db8:1:2::1", port: 25}.bytes()); got != DropCIDR {
+	if got := filter.runProgram(t, "xdp", synPacket("2001:db8:1:2::1")); got != DropCIDR {
 		t.Errorf("the earlier program returns %s, want %s", got, DropCIDR)
 	}
 }
 
+// Pinned.Pass unblocks an address without the agent, even if the CIDR index is missing or disagrees with the trie.
 func TestOfflineUnblockWithDamagedIndex(t *testing.T) {
 	p := netip.MustParsePrefix("10.0.0.0/8")
 	for _, tt := range []struct {
@@ -369,7 +397,7 @@ func TestOfflineUnblockWithDamagedIndex(t *testing.T) {
 			pinned, err := OpenPinned(filter.shield.builder.opts.Pins)
 			must(t, err)
 			defer pinned.Close()
-			must(t, pinned.Pass(netip.MustParsePrefix("10.1.1.1/32"), time.Time{}))
+			must(t, pinned.Pass(netip.MustParsePrefix("10.1.1.1/32"), noExpiry))
 			if got := filter.verdictFor(t, "10.1.1.1"); got != tt.want {
 				t.Errorf("packet after Pass: got %s, want %s", got, tt.want)
 			}

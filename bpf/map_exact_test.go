@@ -21,8 +21,8 @@ func newHeapTable(v6 bool, entries int) *exactTable {
 	return t
 }
 
-// check compares the table's contents with want.
-func (t *exactTable) check(tb testing.TB, want map[uint64]uint32) {
+// wantContents compares the table's contents with want.
+func (t *exactTable) wantContents(tb testing.TB, want map[uint64]uint32) {
 	tb.Helper()
 	have := map[uint64]uint32{}
 	t.forEach(func(line, slot int, key uint64, word uint32) {
@@ -48,79 +48,104 @@ func (t *exactTable) check(tb testing.TB, want map[uint64]uint32) {
 	}
 }
 
+// Random inserts and removals keep a nearly full table consistent, and so does a repair after a simulated kill.
 func TestExactTableInsertRemoveAndRepair(t *testing.T) {
 	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
-	for _, v6 := range []bool{false, true} {
-		table := newHeapTable(v6, 3000)
-		want := map[uint64]uint32{}
-		var keys []uint64
+	for family, v6 := range map[string]bool{"IPv4": false, "IPv6": true} {
+		t.Run(family, func(t *testing.T) {
+			table := newHeapTable(v6, 3000)
+			want := insertAndRemoveRandomKeys(t, table, r)
+			table.wantContents(t, want)
 
-		for step := range 60_000 {
-			key := r.Uint64()
-			if !v6 {
-				key = uint64(r.Uint32())
+			table.rebuildBloom()
+			table.wantContents(t, want)
+			checkFalsePositiveRate(t, table, r)
+
+			duplicates := duplicateEntries(table, want)
+			if duplicates == 0 {
+				t.Fatal("no entry could be duplicated, want some")
 			}
+			clear(table.bloom[:10]) // the bits of some entries are missing too
 
-			mustRemove := r.IntN(8) == 0 || table.entryCount >= table.capacity()
-			if len(keys) > 0 && mustRemove {
-				i := r.IntN(len(keys))
-				_, there := want[keys[i]]
-				if got := table.remove(keys[i]); got != there {
-					t.Fatalf("remove(%#x) = %t, want %t", keys[i], got, there)
-				}
-				delete(want, keys[i])
-				keys[i] = keys[len(keys)-1]
-				keys = keys[:len(keys)-1]
-				continue
+			if repaired := table.recountAndRepair(); repaired < duplicates {
+				t.Errorf("recountAndRepair() = %d, want at least the %d duplicates", repaired, duplicates)
 			}
-
-			if _, there := want[key]; !there {
-				word := r.Uint32() | 1
-				if !table.add(key, word, 0) {
-					t.Fatalf("step %d: no room at load %d of %d", step, table.entryCount, table.capacity())
-				}
-				want[key] = word
-				keys = append(keys, key)
-			}
-		}
-
-		table.check(t, want)
-		table.rebuildBloom()
-		table.check(t, want)
-
-		wrong := 0
-		const lookups = 100_000
-		for range lookups {
-			if table.mayContain(table.locate(r.Uint64() >> 32)) {
-				wrong++
-			}
-		}
-		t.Logf("v6 %v: %d of %d slots, false positive rate %.2f%%",
-			v6, table.entryCount, table.lineCount()*table.slotsPerLine(), 100*float64(wrong)/lookups)
-		if wrong > lookups/50 {
-			t.Errorf("the Bloom filter has %d false positives in %d lookups, want at most 2%%", wrong, lookups)
-		}
-
-		// Simulate duplicates left by a kill during a move, and entries whose Bloom filter bits are missing.
-		duplicates := 0
-		for key, word := range want {
-			first, second := table.candidateLines(key)
-			line, slot, _ := table.find(key)
-			other := first + second - line
-			if empty := table.findFreeSlot(other); other != line && empty >= 0 {
-				*table.dropCounter(line, slot) = 3
-				*table.dropCounter(other, empty) = 4
-				table.set(other, empty, key, word)
-				duplicates++
-			}
-		}
-		clear(table.bloom[:10])
-		if repaired := table.recountAndRepair(); repaired < duplicates || duplicates == 0 {
-			t.Errorf("recountAndRepair() = %d with %d duplicates, want at least as many and more than 0",
-				repaired, duplicates)
-		}
-		table.check(t, want)
+			table.wantContents(t, want)
+		})
 	}
+}
+
+// insertAndRemoveRandomKeys fills a table and keeps changing it at its capacity. It returns the expected contents.
+func insertAndRemoveRandomKeys(t *testing.T, table *exactTable, r *rand.Rand) map[uint64]uint32 {
+	want := map[uint64]uint32{}
+	var keys []uint64
+	for step := range 60_000 {
+		mustRemove := r.IntN(8) == 0 || table.entryCount >= table.capacity()
+		if len(keys) > 0 && mustRemove {
+			i := r.IntN(len(keys))
+			if !table.remove(keys[i]) {
+				t.Fatalf("step %d: remove(%#x) = false, want true", step, keys[i])
+			}
+			delete(want, keys[i])
+			keys[i] = keys[len(keys)-1]
+			keys = keys[:len(keys)-1]
+			continue
+		}
+
+		key := r.Uint64()
+		if table.v6 == nil {
+			key = uint64(r.Uint32())
+		}
+		if _, exists := want[key]; exists {
+			continue
+		}
+
+		word := r.Uint32() | 1 // never 0, which marks an empty slot
+		if !table.add(key, word, 0) {
+			t.Fatalf("step %d: no room at load %d of %d", step, table.entryCount, table.capacity())
+		}
+		want[key] = word
+		keys = append(keys, key)
+	}
+	return want
+}
+
+// checkFalsePositiveRate checks that the Bloom filter rejects at least 98% of random keys.
+func checkFalsePositiveRate(t *testing.T, table *exactTable, r *rand.Rand) {
+	const lookups = 100_000
+	wrong := 0
+	for range lookups {
+		key := uint64(r.Uint32())
+		if table.mayContain(table.locate(key)) {
+			wrong++
+		}
+	}
+
+	t.Logf("%d of %d slots are used, false positive rate %.2f%%",
+		table.entryCount, table.lineCount()*table.slotsPerLine(), 100*float64(wrong)/lookups)
+	if wrong > lookups/50 {
+		t.Errorf("the Bloom filter has %d false positives in %d lookups, want at most 2%%", wrong, lookups)
+	}
+}
+
+// duplicateEntries copies entries to their other line, as a kill during a move leaves them. It returns their number.
+func duplicateEntries(table *exactTable, entries map[uint64]uint32) (duplicates int) {
+	for key, word := range entries {
+		first, second := table.candidateLines(key)
+		line, slot, _ := table.find(key)
+		otherLine := first + second - line
+		freeSlot := table.findFreeSlot(otherLine)
+		if otherLine == line || freeSlot < 0 {
+			continue
+		}
+
+		// Both copies have counted some drops.
+		*table.dropCounter(line, slot) = 3
+		*table.dropCounter(otherLine, freeSlot) = 4
+		table.set(otherLine, freeSlot, key, word)
+		duplicates++
+	}
+	return duplicates
 }
 
 // The owner of an IPv6 /32 can choose any of its 2^32 networks as sources. Without the seeds, no pattern of keys may
@@ -149,27 +174,29 @@ func TestExactTableResistsHashCollisionAttack(t *testing.T) {
 	for name, key := range patterns {
 		for range draws {
 			table := newHeapTable(true, n)
-			want := 0
 			seen := map[uint64]bool{}
 			for i := range uint64(n) {
-				if k := key(i); !seen[k] {
-					seen[k] = true
-					want++
-					if !table.add(k, 1, 0) {
-						t.Fatalf("%s: no room for number %d", name, i)
-					}
+				k := key(i)
+				if seen[k] {
+					continue
+				}
+				seen[k] = true
+				if !table.add(k, permanentBlock, 0) {
+					t.Fatalf("%s: no room for number %d", name, i)
 				}
 			}
-			if table.entryCount != want {
-				t.Errorf("%s: the table has %d entries, want %d", name, table.entryCount, want)
+			if table.entryCount != len(seen) {
+				t.Errorf("%s: the table has %d entries, want %d", name, table.entryCount, len(seen))
 			}
 		}
 	}
 
-	// Repeat the check with as many IPv4 addresses as a /15 has.
-	table := newHeapTable(false, 1<<17)
-	for i := range uint64(1 << 17) {
-		if !table.add(i<<15&0xffffffff|i>>17, 1, 0) {
+	// Repeat the check with as many IPv4 addresses as a /15 has. Their keys differ only in the upper bits.
+	const hostBits = 17
+	table := newHeapTable(false, 1<<hostBits)
+	for i := range uint64(1 << hostBits) {
+		key := i << (32 - hostBits)
+		if !table.add(key, permanentBlock, 0) {
 			t.Fatalf("IPv4: no room for number %d", i)
 		}
 	}

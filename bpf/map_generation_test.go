@@ -56,25 +56,21 @@ func TestTableGrowthPreservesBlocksAndCounters(t *testing.T) {
 			opts := Options{Pins: testPins(t), Interfaces: []string{hostDev}, Attach: mode, MaxExact: 1000}
 			s := openTestShield(t, opts)
 			blockAttacker(t, s)
-			must(t, s.Set(netip.MustParsePrefix("198.18.7.0/24"), ScopeMX, time.Time{}))
+			setPermanent(t, s, "198.18.7.0/24", ScopeMX)
 			must(t, s.Attach())
 			if pair.passes(t, attackerIP) {
 				t.Fatal("a packet of the blocked source passed")
 			}
 			first := singleAttachment(t, s)
 
+			// Add nearly four times the tables' size, and send the attacker's packets in between.
+			const perFamily = 3900
 			s.tables.maxExactEntries = 4000
-			n := 1
-			for _, v6 := range []bool{false, true} {
-				for i := range 3900 {
-					p := sourcePrefix(uint32(i))
-					if v6 {
-						p = exactV6Prefix(uint64(benchSource(uint32(i)))<<32 | 0x20)
-					}
-					must(t, s.Set(p, ScopeMX, futureTime))
-					n++
+			for _, nthPrefix := range []func(uint32) netip.Prefix{generatedPrefix, generatedPrefixV6} {
+				for i := range uint32(perFamily) {
+					must(t, s.Set(nthPrefix(i), ScopeMX, futureTime))
 					if i%1000 == 500 && pair.passes(t, attackerIP) {
-						t.Fatalf("with %d entries a packet of the blocked source passed", n)
+						t.Fatalf("after %s was added, a packet of the blocked source passed", nthPrefix(i))
 					}
 				}
 			}
@@ -86,23 +82,27 @@ func TestTableGrowthPreservesBlocksAndCounters(t *testing.T) {
 			if at := singleAttachment(t, s); at.LinkID != first.LinkID || at.ProgramID == first.ProgramID {
 				t.Errorf("attachment = %+v, want the link of %+v with another program", at, first)
 			}
-			if pair.passes(t, attackerIP) || pair.passes(t, "198.18.7.9") {
-				t.Error("a packet of a blocked source passed")
+			for _, src := range []string{attackerIP, "198.18.7.9"} {
+				if pair.passes(t, src) {
+					t.Errorf("after the growth, a packet of the blocked source %s passed", src)
+				}
 			}
 
+			// The attacker has sent four packets during the growth of each table.
 			total := mustCounters(t, s)[DropExact]
 			if r := mustLookup(t, s, netip.MustParsePrefix(attackerIP+"/32")); r.Drops != total || r.Drops < 8 {
 				t.Errorf("the entry counts %d drops, want the total of %d, and at least 8", r.Drops, total)
 			}
 
 			before := collectRules(t, s)
-			if len(before) != n+1 {
-				t.Errorf("%d rules, want %d", len(before), n+1)
+			const wantRules = 2*perFamily + 2 // with the attacker and the CIDR
+			if len(before) != wantRules {
+				t.Errorf("%d rules, want %d", len(before), wantRules)
 			}
 			s.Close()
 
 			// Off and On must find the current generation.
-			_, err := Off(opts.Pins, false)
+			_, err := Off(opts.Pins, withoutPurge)
 			must(t, err)
 			_, err = On(opts.Pins, []Attachment{{Interface: hostDev, Mode: mode}})
 			must(t, err)
@@ -131,13 +131,16 @@ func TestMostlyEmptyTableShrinks(t *testing.T) {
 	s := openTestShield(t, opts)
 	blockAttacker(t, s)
 	must(t, s.Attach())
-	const wave, left = 300_000, 20_000
-	blockSources(t, s, wave, sourcePrefix)
-	blockSources(t, s, 1000, sourcePrefixV6)
+	const wave, left = 300_000, 20_000 // IPv4 blocks at the peak, and after most are removed
+	const ipv6Blocks = 1000
+	const others = ipv6Blocks + 1 // with the attacker
+	blockSources(t, s, wave, generatedPrefix)
+	blockSources(t, s, ipv6Blocks, generatedPrefixV6)
 	large := s.tables.gen.v4.capacity()
 	capacityV6 := s.tables.gen.v6.capacity()
 	link := singleAttachment(t, s).LinkID
 
+	// checkShrink runs the maintenance at the given time after the start, and checks the IPv4 capacity.
 	start := time.Now()
 	checkShrink := func(after time.Duration, want int) {
 		t.Helper()
@@ -157,17 +160,18 @@ func TestMostlyEmptyTableShrinks(t *testing.T) {
 	checkShrink(0, large)
 	checkShrink(time.Hour, large) // the table is still full
 
+	// A mostly empty table keeps its size until shrinkDelay has passed.
 	for i := left; i < wave; i++ {
-		must(t, s.Remove(sourcePrefix(uint32(i))))
+		must(t, s.Remove(generatedPrefix(uint32(i))))
 	}
 	checkShrink(2*time.Hour, large)
 	checkShrink(2*time.Hour+shrinkDelay-1, large)
 
 	// Refilling the table restarts the delay.
-	blockSources(t, s, wave/2, sourcePrefix)
+	blockSources(t, s, wave/2, generatedPrefix)
 	checkShrink(3*time.Hour, large)
 	for i := left; i < wave/2; i++ {
-		must(t, s.Remove(sourcePrefix(uint32(i))))
+		must(t, s.Remove(generatedPrefix(uint32(i))))
 	}
 	checkShrink(3*time.Hour+shrinkDelay, large)
 
@@ -181,8 +185,8 @@ func TestMostlyEmptyTableShrinks(t *testing.T) {
 		t.Errorf("link ID = %d, want %d as before", at.LinkID, link)
 	}
 	checkSingleGeneration(t, opts.Pins)
-	if n := len(collectRules(t, s)); n != left+1+1000 {
-		t.Errorf("%d rules are left, want %d", n, left+1+1000)
+	if n := len(collectRules(t, s)); n != left+others {
+		t.Errorf("%d rules are left, want %d", n, left+others)
 	}
 
 	total := mustCounters(t, s)[DropExact]
@@ -198,10 +202,10 @@ func TestMostlyEmptyTableShrinks(t *testing.T) {
 		t.Error("the table shrank again")
 	}
 
-	blockSources(t, s, wave, sourcePrefix)
+	blockSources(t, s, wave, generatedPrefix)
 	s.Close()
-	if n := len(collectRules(t, openTestShield(t, opts))); n != wave+1+1000 {
-		t.Errorf("after a restart %d rules, want %d", n, wave+1+1000)
+	if n := len(collectRules(t, openTestShield(t, opts))); n != wave+others {
+		t.Errorf("after a restart %d rules, want %d", n, wave+others)
 	}
 }
 
@@ -209,15 +213,17 @@ func TestMostlyEmptyTableShrinks(t *testing.T) {
 func TestDropCountExceeds32Bits(t *testing.T) {
 	s := openTestShield(t, Options{})
 	p := netip.MustParsePrefix("198.18.0.1/32")
-	must(t, s.Set(p, ScopeMX, time.Time{}))
+	must(t, s.Set(p, ScopeMX, noExpiry))
 
+	// Each round simulates a burst that is written directly to the kernel's counter. Four of them exceed 32 bits.
+	const burst = 5 << 28
 	want := uint64(0)
 	for range 5 {
 		line, slot, _ := s.tables.gen.v4.find(exactKey(p))
-		*s.tables.gen.v4.dropCounter(line, slot) += 5 << 28
-		want += 5 << 28
-		s.tables.dropsCollectedAt = time.Time{}
-		s.ClockStepped()
+		*s.tables.gen.v4.dropCounter(line, slot) += burst
+		want += burst
+		s.tables.dropsCollectedAt = time.Time{} // makes the next collection due
+		runMaintenance(s)
 
 		if r := mustLookup(t, s, p); r.Drops != want {
 			t.Fatalf("Lookup reports %d drops, want %d", r.Drops, want)
@@ -228,12 +234,12 @@ func TestDropCountExceeds32Bits(t *testing.T) {
 	}
 
 	// The drop count survives a move to the trie and back.
-	must(t, errors.Join(s.Set(p, 0, time.Time{}), s.Set(p, ScopeMX, time.Time{})))
+	must(t, errors.Join(s.Set(p, scopeException, noExpiry), s.Set(p, ScopeMX, noExpiry)))
 	if r := mustLookup(t, s, p); r.Drops != want {
 		t.Errorf("the entry counts %d drops after a move, want %d", r.Drops, want)
 	}
 
-	must(t, errors.Join(s.Remove(p), s.Set(p, ScopeMX, time.Time{})))
+	must(t, errors.Join(s.Remove(p), s.Set(p, ScopeMX, noExpiry)))
 	if r := mustLookup(t, s, p); r.Drops != 0 {
 		t.Errorf("a new entry begins with %d drops, want 0", r.Drops)
 	}
@@ -266,10 +272,10 @@ func runKillVictim(t *testing.T, pins string) {
 	}
 
 	for i := from; ; i++ {
-		must(t, s.Set(sourcePrefix(uint32(i)), ScopeMX, time.Time{}))
+		must(t, s.Set(generatedPrefix(uint32(i)), ScopeMX, noExpiry))
 		fmt.Println("SET", i)
 		if i%8 == 0 {
-			must(t, s.growTable(true, 0))
+			forceNewGeneration(t, s)
 		}
 	}
 }
@@ -296,6 +302,7 @@ func TestTableRebuildSurvivesProcessKill(t *testing.T) {
 	}
 }
 
+// runKillRounds kills one victim after another, and checks after each kill that a new shield recovers.
 func runKillRounds(t *testing.T, mode Mode) {
 	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	pair := newVethPair(t)
@@ -309,7 +316,7 @@ func runKillRounds(t *testing.T, mode Mode) {
 	// Count the steps of one generation switch.
 	steps := 0
 	testHookStep = func() { steps++ }
-	must(t, s.growTable(true, 0))
+	forceNewGeneration(t, s)
 	testHookStep = func() {}
 	s.Close()
 
@@ -444,7 +451,7 @@ func checkRecovery(t *testing.T, s *Shield, blocks int) {
 	checkSingleGeneration(t, pins)
 
 	for i := range blocks {
-		mustLookup(t, s, sourcePrefix(uint32(i)))
+		mustLookup(t, s, generatedPrefix(uint32(i)))
 	}
 	// The attacker is blocked too, and one more block may have been set but not yet printed.
 	if n := len(collectRules(t, s)); n < blocks+1 || n > blocks+2 {
@@ -465,21 +472,28 @@ func checkRecovery(t *testing.T, s *Shield, blocks int) {
 // A new mailbox port is protected from the next packet on, and the other ports stay protected.
 func TestPortChangesTakeEffectImmediately(t *testing.T) {
 	s := openTestShield(t, Options{})
-	must(t, s.Set(netip.MustParsePrefix("198.18.0.1/32"), ScopeAll, time.Time{}))
+	setPermanent(t, s, "198.18.0.1/32", ScopeAll)
 	verdict := func(port uint16) Reason {
 		t.Helper()
-		r, _ := fixtureFor(t, s).run(t, "xdp", frame{src: "198.18.0.1", port: port}.bytes())
+		r := newXDPFixture(t, s).runProgram(t, "xdp", frame{src: "198.18.0.1", port: port}.bytes())
 		return r
 	}
 
 	if r := verdict(143); r != PassOtherPort {
 		t.Errorf("unprotected port 143: got %s, want %s", r, PassOtherPort)
 	}
-	for _, ports := range [][]uint16{{143, 993}, {143, 993}, {993}} {
-		must(t, s.SetMailboxPorts(ports))
-		for port, want := range map[uint16]bool{25: true, 587: true, 143: slices.Contains(ports, 143), 993: true} {
+	for _, tt := range []struct {
+		mailboxPorts []uint16
+		want143      bool
+	}{
+		{[]uint16{143, 993}, true},
+		{[]uint16{143, 993}, true}, // no change
+		{[]uint16{993}, false},
+	} {
+		must(t, s.SetMailboxPorts(tt.mailboxPorts))
+		for port, want := range map[uint16]bool{25: true, 587: true, 143: tt.want143, 993: true} {
 			if r := verdict(port); r.Drop() != want {
-				t.Errorf("mailbox ports %v: port %d: got %s, want a drop: %t", ports, port, r, want)
+				t.Errorf("mailbox ports %v: port %d: got %s, want a drop: %t", tt.mailboxPorts, port, r, want)
 			}
 		}
 	}
@@ -491,6 +505,7 @@ func TestPortChangesTakeEffectImmediately(t *testing.T) {
 		t.Errorf("mailbox ports after the failed change = %v, want [993]", got)
 	}
 
+	// Exactly the unfiltered ports let the blocked source pass.
 	for _, unfiltered := range [][]uint16{{25}, {25, 465, 587, 993}, {587, 2525}, nil} {
 		must(t, s.SetUnfilteredPorts(unfiltered))
 		for _, port := range []uint16{25, 587, 993} {
@@ -501,7 +516,9 @@ func TestPortChangesTakeEffectImmediately(t *testing.T) {
 	}
 }
 
+// The state map must be unpinned first, so that a partly removed generation is not mistaken for a complete one.
 func TestRemoveGenerationUnpinsStateFirst(t *testing.T) {
+	// Ordinary files stand in for the pins.
 	dir := filepath.Join(t.TempDir(), generationDirName(1))
 	must(t, os.Mkdir(dir, 0o700))
 	for _, name := range slices.Concat(mapNames, slices.Collect(maps.Keys(programNames))) {
@@ -510,6 +527,7 @@ func TestRemoveGenerationUnpinsStateFirst(t *testing.T) {
 		}
 	}
 
+	// The hook runs after each step of the removal.
 	defer func(hook func()) { testHookStep = hook }(testHookStep)
 	testHookStep = func() {
 		if _, err := os.Lstat(filepath.Join(dir, pinName(stateMap))); err == nil {

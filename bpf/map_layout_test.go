@@ -19,7 +19,7 @@ func checkReasonEnum(t *testing.T, spec *ebpf.CollectionSpec) {
 	}
 
 	for _, v := range enum.Values {
-		if v.Name == "REASONS" {
+		if v.Name == "REASONS" { // the last value is the number of reasons
 			continue
 		}
 		if got := Reason(v.Value).String(); got != strings.ToLower(v.Name) {
@@ -36,21 +36,22 @@ func TestGoStructsMatchCLayout(t *testing.T) {
 	spec, err := loadShield()
 	must(t, err)
 
+	const indexSize, wordSize = 4, 8 // the key of an array, and a uint64
 	for _, tt := range []struct {
 		name       string
 		key, value uintptr
 	}{
-		{shieldMapExactV4, 4, unsafe.Sizeof(shieldLineV4{})},
-		{shieldMapExactV6, 4, unsafe.Sizeof(shieldLineV6{})},
-		{shieldMapBloomV4, 4, 8},
-		{shieldMapBloomV6, 4, 8},
+		{shieldMapExactV4, indexSize, unsafe.Sizeof(shieldLineV4{})},
+		{shieldMapExactV6, indexSize, unsafe.Sizeof(shieldLineV6{})},
+		{shieldMapBloomV4, indexSize, wordSize},
+		{shieldMapBloomV6, indexSize, wordSize},
 		{shieldMapCidrV4, unsafe.Sizeof(shieldCidrV4Key{}), unsafe.Sizeof(shieldCidrValue{})},
 		{shieldMapCidrV6, unsafe.Sizeof(shieldCidrV6Key{}), unsafe.Sizeof(shieldCidrValue{})},
-		{shieldMapCidrNear, 4, 8},
-		{cidrRegionsMap, 4, 8 * regionsEnd},
-		{shieldMapCidrHash, 4, unsafe.Sizeof(shieldLineV6{})},
-		{stateMap, 4, unsafe.Sizeof(shieldStateValue{})},
-		{shieldMapCounters, unsafe.Sizeof(shieldReason(0)), 8},
+		{shieldMapCidrNear, indexSize, wordSize},
+		{cidrRegionsMap, indexSize, wordSize * regionsEnd},
+		{shieldMapCidrHash, indexSize, unsafe.Sizeof(shieldLineV6{})},
+		{stateMap, indexSize, unsafe.Sizeof(shieldStateValue{})},
+		{shieldMapCounters, unsafe.Sizeof(shieldReason(0)), wordSize},
 	} {
 		m := spec.Maps[tt.name]
 		if uintptr(m.KeySize) != tt.key || uintptr(m.ValueSize) != tt.value {

@@ -2,6 +2,7 @@ package bpf
 
 import (
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"net/netip"
 	"slices"
@@ -38,16 +39,17 @@ func (m prefixModel) longestMatch(a netip.Addr) (best netip.Prefix) {
 // randomPrefix returns a prefix from a small address range, so that prefixes often nest.
 func randomPrefix(r *rand.Rand) netip.Prefix {
 	if r.IntN(2) == 0 {
-		a := [4]byte{198, 18, byte(r.IntN(2)), byte(r.IntN(4) * 37)}
-		return netip.PrefixFrom(netip.AddrFrom4(a), []int{32, 32, 32, 31, 28, 24, 24, 16}[r.IntN(8)]).Masked()
+		addr := netip.AddrFrom4([4]byte{198, 18, pick[byte](r, 0, 1), pick[byte](r, 0, 37, 74, 111)})
+		length := pick(r, 32, 32, 32, 31, 28, 24, 24, 16)
+		return netip.PrefixFrom(addr, length).Masked()
 	}
 
-	a := netip.MustParseAddr("2001:db8::").As16()
-	a[5], a[7] = byte(r.IntN(2)), byte(r.IntN(3))
-	a[8], a[15] = byte(r.IntN(2)*0x80), byte(r.IntN(3))
-	return netip.PrefixFrom(netip.AddrFrom16(a), []int{64, 64, 64, 128, 127, 65, 80, 63, 48, 40}[r.IntN(10)]).Masked()
+	text := fmt.Sprintf("2001:db8:%d:%d:%s::%d", r.IntN(2), r.IntN(3), pick(r, "0", "8000"), r.IntN(3))
+	length := pick(r, 64, 64, 64, 128, 127, 65, 80, 63, 48, 40)
+	return netip.PrefixFrom(netip.MustParseAddr(text), length).Masked()
 }
 
+// Random prefixes are set and removed. Verdicts, stored rules and drop counts must agree with the model throughout.
 func TestLongestMatchingPrefixDeterminesVerdict(t *testing.T) {
 	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	filter := newVerdictFixture(t, nil)
@@ -68,7 +70,7 @@ func TestLongestMatchingPrefixDeterminesVerdict(t *testing.T) {
 			delete(untils, p)
 			delete(drops, p)
 		} else {
-			scope := uint8(r.IntN(4))
+			scope := randomScope(r)
 			until := time.Time{}
 			if r.IntN(2) == 0 {
 				until = futureTime.Add(time.Duration(r.IntN(1e9)))
@@ -82,9 +84,9 @@ func TestLongestMatchingPrefixDeterminesVerdict(t *testing.T) {
 		for range 2 {
 			a := randomPrefix(r).Addr()
 			for _, port := range []uint16{25, 587, 143} {
-				got, _ := filter.run(t, "xdp", frame{src: a.String(), port: port}.bytes())
+				got := filter.runProgram(t, "xdp", frame{src: a.String(), port: port}.bytes())
 				best := model.longestMatch(a)
-				want := model[best] >= testPorts[port]
+				want := model[best] >= testPorts[port] // a scope also blocks the ports of lower scopes
 				if got.Drop() != want {
 					t.Fatalf("step %d: %s to port %d: got %s, want a drop: %t\nmodel: %v",
 						step, a, port, got, want, model)
@@ -95,6 +97,7 @@ func TestLongestMatchingPrefixDeterminesVerdict(t *testing.T) {
 			}
 		}
 
+		// Compare the stored rules now and then.
 		if step%20 != 0 {
 			continue
 		}
@@ -134,6 +137,7 @@ func TestLongestMatchingPrefixDeterminesVerdict(t *testing.T) {
 		t.Errorf("CIDR bookkeeping mismatch after a restart (-want +got):\n%s", diff)
 	}
 
+	// Removing all rules leaves nothing behind.
 	for p := range model {
 		must(t, again.Remove(p))
 	}
@@ -193,15 +197,18 @@ func TestMoveBetweenTablesLeaksNoPackets(t *testing.T) {
 	s := filter.shield
 	p := netip.MustParsePrefix("2001:db8:0:1::/64")
 	hole := netip.MustParsePrefix("2001:db8:0:1::7/128")
-	must(t, s.Set(p, ScopeAll, time.Time{}))
+	must(t, s.Set(p, ScopeAll, noExpiry))
 
-	pkt := frame{src: "2001:db8:0:1::1", port: 25}.bytes()
-	stop := repeatInBackground(func() error { return errors.Join(s.Set(hole, 0, time.Time{}), s.Remove(hole)) })
+	pkt := synPacket("2001:db8:0:1::1")
+	// Adding the exception moves the /64 to the trie, and removing it moves the /64 back.
+	stop := repeatInBackground(func() error {
+		return errors.Join(s.Set(hole, scopeException, noExpiry), s.Remove(hole))
+	})
 
 	// Run many packets per system call, so that they hit every phase of a move. The counters record each verdict.
-	const packets = 2_000_000
-	for range 40 {
-		_, err := xdpProgram(s).Run(&ebpf.RunOptions{Data: pkt, Repeat: packets / 40})
+	const packets, calls = 2_000_000, 40
+	for range calls {
+		_, err := xdpProgram(s).Run(&ebpf.RunOptions{Data: pkt, Repeat: packets / calls})
 		must(t, err)
 	}
 	must(t, stop())
@@ -222,18 +229,14 @@ func TestMoveBetweenTablesLeaksNoPackets(t *testing.T) {
 func TestOpenRepairsInterruptedMoveBetweenTables(t *testing.T) {
 	filter := newVerdictFixture(t, nil)
 	s := filter.shield
-	set := func(p string, scope uint8) {
-		t.Helper()
-		must(t, s.Set(netip.MustParsePrefix(p), scope, time.Time{}))
-	}
 
-	set("2001:db8:0:1::/64", ScopeAll)
-	set("2001:db8:0:1::7/128", 0) // moves the /64 to the trie
-	set("2001:db8:0:2::/64", ScopeAll)
-	set("198.18.0.1/32", 0)
+	setPermanent(t, s, "2001:db8:0:1::/64", ScopeAll)
+	setPermanent(t, s, "2001:db8:0:1::7/128", scopeException) // moves the /64 to the trie
+	setPermanent(t, s, "2001:db8:0:2::/64", ScopeAll)
+	setPermanent(t, s, "198.18.0.1/32", scopeException)
 
 	// Write the copies that an interrupted move leaves.
-	block := entry{expiryAndScope: timeNoExpiry<<timeShift | uint32(ScopeAll)}
+	block := entry{expiryAndScope: permanentBlock}
 	exception := entry{expiryAndScope: timeNoExpiry << timeShift}
 	must(t, s.tables.putExact(netip.MustParsePrefix("2001:db8:0:1::/64"), block))
 	must(t, s.tables.putCIDR(netip.MustParsePrefix("2001:db8:0:2::/64"), block))
@@ -265,7 +268,7 @@ func TestInvalidPrefixIsRejected(t *testing.T) {
 		netip.PrefixFrom(netip.MustParseAddr("::ffff:192.0.2.1"), 128),
 		netip.PrefixFrom(netip.MustParseAddr("::ffff:192.0.2.1"), 32),
 	} {
-		wantHint(t, s.Set(p, ScopeMX, time.Time{}), "prefix")
+		wantHint(t, s.Set(p, ScopeMX, noExpiry), "prefix")
 		if err := s.Remove(p); err == nil {
 			t.Errorf("Remove(%v) succeeded, want an error", p)
 		}
@@ -274,7 +277,7 @@ func TestInvalidPrefixIsRejected(t *testing.T) {
 		}
 	}
 
-	if err := s.Set(netip.MustParsePrefix("192.0.2.1/32"), 4, time.Time{}); err == nil {
+	if err := s.Set(netip.MustParsePrefix("192.0.2.1/32"), ScopeAll+1, noExpiry); err == nil {
 		t.Error("Set accepted an unknown scope")
 	}
 	if err := s.Remove(netip.MustParsePrefix("192.0.2.0/24")); err != nil {
@@ -287,23 +290,24 @@ func TestInvalidPrefixIsRejected(t *testing.T) {
 	// The shortest and the longest prefixes are valid.
 	extremes := []string{"0.0.0.0/0", "::/0", "255.255.255.255/32", "ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff/128"}
 	for _, p := range extremes {
-		must(t, s.Set(netip.MustParsePrefix(p), ScopeMX, time.Time{}))
+		setPermanent(t, s, p, ScopeMX)
 	}
-	if n := len(collectRules(t, s)); n != 4 {
-		t.Errorf("%d extreme prefixes are stored, want 4", n)
+	if n := len(collectRules(t, s)); n != len(extremes) {
+		t.Errorf("%d extreme prefixes are stored, want %d", n, len(extremes))
 	}
 }
 
 func TestFullTableReturnsErrFull(t *testing.T) {
 	s := openTestShield(t, Options{MaxExact: 4, MaxCIDRs: 4})
+	// fill blocks consecutive prefixes, and returns the first error.
 	fill := func(bits int, base string) error {
 		a := netip.MustParseAddr(base)
 		for range 64 { // a table may accept a few more entries than configured
-			if err := s.Set(netip.PrefixFrom(a, bits), ScopeMX, time.Time{}); err != nil {
+			if err := s.Set(netip.PrefixFrom(a, bits), ScopeMX, noExpiry); err != nil {
 				return err
 			}
 			b := a.AsSlice()
-			b[bits/8-1]++
+			b[bits/8-1]++ // the last byte of the prefix
 			a, _ = netip.AddrFromSlice(b)
 		}
 		return nil
@@ -319,7 +323,7 @@ func TestFullTableReturnsErrFull(t *testing.T) {
 
 	// A longer prefix inside an exact /64 needs two slots in the full trie, so it must fail without changing anything.
 	before := collectRules(t, s)
-	if err := s.Set(netip.MustParsePrefix("2001:db8::7/128"), 0, time.Time{}); !errors.Is(err, ErrFull) {
+	if err := s.Set(netip.MustParsePrefix("2001:db8::7/128"), scopeException, noExpiry); !errors.Is(err, ErrFull) {
 		t.Errorf("Set of an exception inside a /64: %v, want ErrFull", err)
 	}
 	if diff := cmp.Diff(before, collectRules(t, s), cmpopts.EquateComparable(netip.Prefix{})); diff != "" {
@@ -329,7 +333,7 @@ func TestFullTableReturnsErrFull(t *testing.T) {
 
 	// Existing entries can be changed in a full table.
 	for p := range before {
-		must(t, s.Set(p, ScopeAll, time.Time{}))
+		must(t, s.Set(p, ScopeAll, noExpiry))
 	}
 }
 
@@ -338,12 +342,12 @@ func TestConcurrentReadsAndWrites(t *testing.T) {
 	filter := newVerdictFixture(t, nil)
 	s := filter.shield
 	fixed := netip.MustParsePrefix("192.0.2.1/32")
-	must(t, s.Set(fixed, ScopeMX, time.Time{}))
+	must(t, s.Set(fixed, ScopeMX, noExpiry))
 
 	startWriter := func(seed uint64) (stop func() error) {
 		r := rand.New(rand.NewPCG(seed, 0))
 		return repeatInBackground(func() error {
-			errSet := s.Set(randomPrefix(r), uint8(r.IntN(4)), time.Time{})
+			errSet := s.Set(randomPrefix(r), randomScope(r), noExpiry)
 			return errors.Join(errSet, s.Remove(randomPrefix(r)))
 		})
 	}
@@ -365,6 +369,7 @@ func TestConcurrentReadsAndWrites(t *testing.T) {
 
 	checkTablePlacement(t, s)
 
+	// Each stops when the function returns false.
 	calls := 0
 	must(t, s.Each(func(Rule) bool {
 		calls++
@@ -375,21 +380,22 @@ func TestConcurrentReadsAndWrites(t *testing.T) {
 	}
 }
 
+// The last 1/64 of a CIDR table is reserved for exceptions.
 func TestFullCIDRTableStillAcceptsExceptions(t *testing.T) {
-	const capacity, reserved = 1 << 16, 1024
+	const capacity = 1 << 16
+	const reserved = capacity / 64
 	s := openTestShield(t, Options{MaxCIDRs: capacity})
-	network := func(i int) netip.Prefix {
-		return netip.PrefixFrom(netip.AddrFrom4([4]byte{11, byte(i >> 8), byte(i), 0}), 24)
-	}
+	network := func(i int) netip.Prefix { return nthNetwork("11.0.0.0", 24, i) }
 
 	for i := range capacity - reserved {
-		must(t, s.Set(network(i), ScopeMX, time.Time{}))
+		must(t, s.Set(network(i), ScopeMX, noExpiry))
 	}
-	if err := s.Set(network(capacity-1), ScopeMX, time.Time{}); !errors.Is(err, ErrFull) {
+	if err := s.Set(network(capacity-1), ScopeMX, noExpiry); !errors.Is(err, ErrFull) {
 		t.Errorf("a block in the reserved part: %v, want ErrFull", err)
 	}
 	for i := range reserved {
-		must(t, s.Set(netip.PrefixFrom(network(i).Addr().Next(), 32), 0, time.Time{}))
+		exception := netip.PrefixFrom(network(i).Addr().Next(), 32)
+		must(t, s.Set(exception, scopeException, noExpiry))
 	}
-	must(t, s.Set(network(0), ScopeAll, time.Time{})) // an existing block can still be changed
+	must(t, s.Set(network(0), ScopeAll, noExpiry)) // an existing block can still be changed
 }

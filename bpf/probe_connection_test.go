@@ -10,47 +10,48 @@ import (
 
 // A probe lets exactly one connection of a blocked source pass, from its SYN to its FIN.
 func TestProbeAllowsOneConnection(t *testing.T) {
-	for _, prog := range []string{"xdp", "tc", "ip"} {
-		for _, src := range []string{"198.18.0.1", "198.18.1.1", "2001:db8:0:1::9", "2001:db8:1::9"} {
+	for _, prog := range allPrograms {
+		for _, src := range blockedInEachTable {
 			t.Run(prog+" "+src, func(t *testing.T) {
 				filter := newAdmissionFixture(t, Options{Chances: true}, testRules).onlyProgram(prog)
-				client := &blockedClient{filter, prog, src, 40001}
-				other := &blockedClient{filter, prog, src, 40002}
-				blocked := client.send(t, tcpSYN)
+				client := &blockedClient{fixture: filter, prog: prog, src: src, port: 40001}
+				other := &blockedClient{fixture: filter, prog: prog, src: src, port: 40002}
+				blocked := client.send(t, tcpSYN) // the reason for a drop depends on the source's table
 
 				must(t, filter.shield.AllowProbe(client.peer().Addr(), time.Minute))
-				client.expectVerdict(t, tcpSYN, blocked) // dropped without the agent's heartbeat
+				client.wantVerdict(t, tcpSYN, blocked) // dropped without the agent's heartbeat
 				must(t, filter.shield.Answering(time.Now().Add(30*time.Second)))
-				other.expectVerdict(t, tcpACK, blocked) // no SYN has been sent yet
+				other.wantVerdict(t, tcpACK, blocked) // no SYN has been sent yet
 				if found, err := filter.shield.ProbeUsed(client.peer().Addr()); found || err != nil {
 					t.Errorf("ProbeUsed before the SYN = %t, %v; want false", found, err)
 				}
 
-				none := &blockedClient{filter, prog, src, 0}
-				none.expectVerdict(t, tcpSYN, blocked) // port 0 marks an unused probe and must not match
-				none.expectVerdict(t, tcpACK, blocked)
+				portZero := &blockedClient{fixture: filter, prog: prog, src: src, port: 0}
+				portZero.wantVerdict(t, tcpSYN, blocked) // port 0 marks an unused probe and must not match
+				portZero.wantVerdict(t, tcpACK, blocked)
 
 				// The first SYN takes the probe.
-				client.expectVerdict(t, tcpSYN, PassHole)
-				other.expectVerdict(t, tcpSYN, blocked)
+				client.wantVerdict(t, tcpSYN, PassHole)
+				other.wantVerdict(t, tcpSYN, blocked)
 				if found, err := filter.shield.ProbeUsed(client.peer().Addr()); !found || err != nil {
 					t.Errorf("ProbeUsed after the SYN = %t, %v; want true", found, err)
 				}
 
-				client.expectVerdict(t, tcpSYN, PassHole) // retransmission after a lost SYN-ACK
-				client.expectVerdict(t, tcpACK, PassHole)
-				other.expectVerdict(t, tcpACK, blocked)
-				client.expectVerdict(t, tcpACK|tcpFIN, PassHole)
+				client.wantVerdict(t, tcpSYN, PassHole) // retransmission after a lost SYN-ACK
+				client.wantVerdict(t, tcpACK, PassHole)
+				other.wantVerdict(t, tcpACK, blocked)
+				client.wantVerdict(t, tcpACK|tcpFIN, PassHole)
 
 				// Ignore ends the permission.
 				must(t, filter.shield.Ignore(client.peer().Addr(), time.Hour))
-				client.expectVerdict(t, tcpACK, blocked)
-				client.expectVerdict(t, tcpSYN, blocked)
+				client.wantVerdict(t, tcpACK, blocked)
+				client.wantVerdict(t, tcpSYN, blocked)
 
+				// A probe that is not used in time expires.
 				must(t, filter.shield.AllowProbe(client.peer().Addr(), time.Second))
-				filter.advanceClock(2 * filter.model.hz)
-				client.expectVerdict(t, tcpSYN, blocked) // the probe has expired
-				filter.run(t, prog, synPacket("192.0.2.1"))
+				filter.advanceClock(2 * time.Second)
+				client.wantVerdict(t, tcpSYN, blocked)
+				filter.runProgram(t, prog, synPacket("192.0.2.1"))
 
 				if filter.shield.AnswerAt(nil, nil) == nil {
 					t.Error("AnswerAt succeeded without Options.Answers")

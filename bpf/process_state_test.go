@@ -42,33 +42,41 @@ func acceptBlocking(t *testing.T, address string) (fd int, client net.Conn) {
 	return fd, client
 }
 
-func TestProcessProbeTellsWhetherServerWaitsForClient(t *testing.T) {
-	poll := func(events int16) func(int) error {
-		return func(fd int) error {
-			_, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: events}}, -1)
-			return err
-		}
+// waitInPoll returns a function that polls a socket for the given events.
+func waitInPoll(events int16) func(fd int) error {
+	return func(fd int) error {
+		_, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: events}}, noTimeout)
+		return err
 	}
+}
 
+func waitInRead(fd int) error {
+	_, err := unix.Read(fd, make([]byte, 1))
+	return err
+}
+
+func waitInEpoll(fd int) error {
+	epoll, _ := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
+	defer unix.Close(epoll)
+	_ = unix.EpollCtl(epoll, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{Events: unix.EPOLLIN})
+	_, err := unix.EpollWait(epoll, make([]unix.EpollEvent, 1), noTimeout)
+	return err
+}
+
+const noTimeout = -1
+
+// A server blocks on a connection in various system calls. The probe must tell whether it waits for the client's data.
+func TestProcessProbeTellsWhetherServerWaitsForClient(t *testing.T) {
 	for name, tt := range map[string]struct {
 		address string
 		wait    func(fd int) error // returns when the client has disconnected
 		want    ProcessState
 	}{
-		"poll, as in Postfix": {"127.0.0.1:25", poll(unix.POLLIN), ProcessWaiting},
-		"poll, IPv6":          {"[::1]:25", poll(unix.POLLIN), ProcessWaiting},
-		"read": {"127.0.0.1:25", func(fd int) error {
-			_, err := unix.Read(fd, make([]byte, 1))
-			return err
-		}, ProcessWaiting},
-		"delay in Exim's ACL": {"127.0.0.1:25", poll(unix.POLLRDHUP), ProcessBusy},
-		"epoll": {"127.0.0.1:25", func(fd int) error {
-			epoll, _ := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
-			defer unix.Close(epoll)
-			_ = unix.EpollCtl(epoll, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{Events: unix.EPOLLIN})
-			_, err := unix.EpollWait(epoll, make([]unix.EpollEvent, 1), -1)
-			return err
-		}, ProcessUnknown},
+		"poll, as in Postfix": {"127.0.0.1:25", waitInPoll(unix.POLLIN), ProcessWaiting},
+		"poll, IPv6":          {"[::1]:25", waitInPoll(unix.POLLIN), ProcessWaiting},
+		"read":                {"127.0.0.1:25", waitInRead, ProcessWaiting},
+		"delay in Exim's ACL": {"127.0.0.1:25", waitInPoll(unix.POLLRDHUP), ProcessBusy},
+		"epoll":               {"127.0.0.1:25", waitInEpoll, ProcessUnknown},
 	} {
 		t.Run(name, func(t *testing.T) {
 			nettest.Enter(t)
@@ -77,17 +85,18 @@ func TestProcessProbeTellsWhetherServerWaitsForClient(t *testing.T) {
 			local := netip.MustParseAddrPort(tt.address)
 			peer := netip.MustParseAddrPort(client.LocalAddr().String())
 
-			if got := probe.State(-1, local, peer); got != ProcessBusy {
+			if got := probe.State(ownNamespace, local, peer); got != ProcessBusy {
 				t.Errorf("before the wait: state %d, want %d", got, ProcessBusy)
 			}
-			if got := probe.State(-1, local, netip.AddrPortFrom(peer.Addr(), 1)); got != ProcessUnknown {
+			otherPeer := netip.AddrPortFrom(peer.Addr(), 1)
+			if got := probe.State(ownNamespace, local, otherPeer); got != ProcessUnknown {
 				t.Errorf("connection that does not exist: state %d, want %d", got, ProcessUnknown)
 			}
 
 			done := make(chan struct{})
 			go func() {
 				defer close(done)
-				for tt.wait(fd) == unix.EINTR {
+				for tt.wait(fd) == unix.EINTR { // a signal has interrupted the wait
 				}
 			}()
 			defer func() {
@@ -95,21 +104,25 @@ func TestProcessProbeTellsWhetherServerWaitsForClient(t *testing.T) {
 				<-done
 			}()
 
-			// The state must last, because the goroutine may not have started waiting yet.
-			for start, matches := time.Now(), 0; matches < 20; time.Sleep(time.Millisecond) {
-				got := probe.State(-1, local, peer)
-				matches++
-				if got != tt.want {
+			// Require the state 20 times in a row, because the goroutine may not have started waiting yet.
+			deadline := time.Now().Add(time.Minute)
+			for matches := 0; matches < 20; {
+				got := probe.State(ownNamespace, local, peer)
+				if got == tt.want {
+					matches++
+				} else {
 					matches = 0
 				}
-				if time.Since(start) > time.Minute {
+				if time.Now().After(deadline) {
 					t.Fatalf("during the wait: state %d, want %d", got, tt.want)
 				}
+				time.Sleep(time.Millisecond)
 			}
 		})
 	}
 }
 
+// A connection in another network namespace is found only through that namespace's ID.
 func TestProcessProbeFindsConnectionInContainer(t *testing.T) {
 	nettest.Enter(t)
 	probe := newTestProbe(t)
@@ -123,7 +136,7 @@ func TestProcessProbeFindsConnectionInContainer(t *testing.T) {
 	nettest.Enter(t)
 	const containerID = 7
 	must(t, netlink.SetNetNsIdByFd(int(container), containerID))
-	for id, want := range map[int]ProcessState{-1: ProcessUnknown, containerID: ProcessBusy} {
+	for id, want := range map[int]ProcessState{ownNamespace: ProcessUnknown, containerID: ProcessBusy} {
 		if got := probe.State(id, local, peer); got != want {
 			t.Errorf("namespace %d: state %d, want %d", id, got, want)
 		}

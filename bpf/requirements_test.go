@@ -13,8 +13,24 @@ import (
 	"github.com/mxshield/mxshield/bpf/internal/kernel"
 )
 
-// The error names exactly the missing capability. Capabilities are per thread, so the test drops them on a locked
-// thread that it never unlocks.
+// dropCapabilities removes effective capabilities until restore is called. Capabilities are per thread, so it locks the
+// goroutine to a thread that it never unlocks.
+func dropCapabilities(t *testing.T, capabilities ...int) (restore func()) {
+	t.Helper()
+	runtime.LockOSThread()
+	header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
+	var original [2]unix.CapUserData // 32 capabilities in each
+	must(t, unix.Capget(&header, &original[0]))
+
+	reduced := original
+	for _, c := range capabilities {
+		reduced[c/32].Effective &^= 1 << (c % 32)
+	}
+	must(t, unix.Capset(&header, &reduced[0]))
+	return func() { must(t, unix.Capset(&header, &original[0])) }
+}
+
+// The errors of Open, Off and On name exactly the missing capability.
 func TestErrorNamesMissingCapability(t *testing.T) {
 	requireBPF(t)
 	names := map[int]string{
@@ -26,21 +42,13 @@ func TestErrorNamesMissingCapability(t *testing.T) {
 	for missing := range names {
 		t.Run(names[missing], func(t *testing.T) {
 			pins := testPins(t)
-			runtime.LockOSThread()
-			hdr := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
-			var was, data [2]unix.CapUserData
-			must(t, unix.Capget(&hdr, &was[0]))
-			data = was
-			for _, c := range []int{missing, unix.CAP_SYS_ADMIN} {
-				data[c/32].Effective &^= 1 << (c % 32)
-			}
-			must(t, unix.Capset(&hdr, &data[0]))
+			restore := dropCapabilities(t, missing, unix.CAP_SYS_ADMIN) // the latter could stand in for the missing one
 
 			_, openErr := Open(Options{Pins: pins})
 			must(t, os.MkdirAll(pins, 0o700))
-			_, offErr := Off(pins, false)
+			_, offErr := Off(pins, withoutPurge)
 			_, onErr := On(pins, nil)
-			must(t, unix.Capset(&hdr, &was[0])) // restores the capabilities for the cleanup
+			restore() // for the cleanup
 
 			for _, err := range []error{openErr, offErr, onErr} {
 				wantHint(t, err, "missing "+names[missing], "AmbientCapabilities", "setcap")
@@ -56,6 +64,7 @@ func TestErrorNamesMissingCapability(t *testing.T) {
 
 // CAP_BPF, CAP_NET_ADMIN and CAP_PERFMON are sufficient for a user other than root.
 func TestOpenWorksWithMinimalCapabilities(t *testing.T) {
+	// The test reruns itself through setpriv. This is the part of the child process.
 	if os.Getenv("MXSHIELD_TEST_LEAST") != "" {
 		s, err := Open(Options{Pins: os.Getenv("MXSHIELD_TEST_LEAST")})
 		must(t, err)
@@ -76,7 +85,7 @@ func TestOpenWorksWithMinimalCapabilities(t *testing.T) {
 		t.Skip("skipped: this setpriv cannot change the user")
 	}
 
-	// The directory belongs to the agent's user, as it would under systemd.
+	// The directory belongs to the agent's user, here nobody (65534), as it would under systemd.
 	must(t, os.Mkdir(pins, 0o700))
 	must(t, os.Chown(pins, 65534, 65534))
 
@@ -102,14 +111,12 @@ func TestOpenWorksWithMinimalCapabilities(t *testing.T) {
 }
 
 func TestCheckMachineRejects32BitKernels(t *testing.T) {
-	for machine, ok := range map[string]bool{
-		"x86_64": true, "aarch64": true, "armv8l": true, "riscv64": true, "mips64": true,
-		"i686": false, "i386": false, "armv7l": false, "armv6l": false, "armv5tel": false,
-	} {
-		if err := checkMachineIs64Bit(machine); ok != (err == nil) {
-			t.Errorf("checkMachineIs64Bit(%s) = %v, want success: %t", machine, err, ok)
-		} else if !ok {
-			wantHint(t, err, machine, "64-bit kernel")
+	for _, machine := range []string{"x86_64", "aarch64", "armv8l", "riscv64", "mips64"} {
+		if err := checkMachineIs64Bit(machine); err != nil {
+			t.Errorf("checkMachineIs64Bit(%s) = %v, want no error", machine, err)
 		}
+	}
+	for _, machine := range []string{"i686", "i386", "armv7l", "armv6l", "armv5tel"} {
+		wantHint(t, checkMachineIs64Bit(machine), machine, "64-bit kernel")
 	}
 }

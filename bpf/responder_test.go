@@ -23,20 +23,16 @@ type blockedClient struct {
 	port    uint16
 }
 
+// send runs a segment with the given TCP flags to port 25 through the program, and returns its reason.
 func (c *blockedClient) send(t *testing.T, flags byte) Reason {
 	t.Helper()
 	pkt := frame{src: c.src, port: 25, flags: flags}.bytes()
-	at := 14 + 20
-	if netip.MustParseAddr(c.src).Is6() {
-		at = 14 + 40
-	}
-	binary.BigEndian.PutUint16(pkt[at:], c.port)
-
-	r, _ := c.fixture.run(t, c.prog, pkt)
-	return r
+	tcpHeader := pkt[len(pkt)-tcpHeaderLen:]
+	binary.BigEndian.PutUint16(tcpHeader, c.port) // the source port
+	return c.fixture.runProgram(t, c.prog, pkt)
 }
 
-func (c *blockedClient) expectVerdict(t *testing.T, flags byte, want Reason) {
+func (c *blockedClient) wantVerdict(t *testing.T, flags byte, want Reason) {
 	t.Helper()
 	if got := c.send(t, flags); got != want {
 		t.Errorf("%s: flags %#x from %s port %d: %s, want %s", c.prog, flags, c.src, c.port, got, want)
@@ -75,11 +71,11 @@ func collectBlockedSYNs(t *testing.T, s *Shield) <-chan netip.AddrPort {
 // The first SYN is reported and dropped, the retransmission passes if the connection was permitted, and later packets
 // pass only after the connection was redirected to the responder.
 func TestResponderConnectionLifecycle(t *testing.T) {
-	for _, prog := range []string{"xdp", "tc", "ip"} {
-		for _, src := range []string{"198.18.0.1", "198.18.1.1", "2001:db8:0:1::9", "2001:db8:1::9"} {
+	for _, prog := range allPrograms {
+		for _, src := range blockedInEachTable {
 			t.Run(prog+" "+src, func(t *testing.T) {
 				filter := newAdmissionFixture(t, Options{Answers: true}, testRules).onlyProgram(prog)
-				client := &blockedClient{filter, prog, src, 40001}
+				client := &blockedClient{fixture: filter, prog: prog, src: src, port: 40001}
 				blocked := client.send(t, tcpSYN)
 				if !blocked.Drop() {
 					t.Fatalf("%s is not blocked: %s", src, blocked)
@@ -88,19 +84,19 @@ func TestResponderConnectionLifecycle(t *testing.T) {
 				// The SYN is reported.
 				reports := collectBlockedSYNs(t, filter.shield)
 				must(t, filter.shield.Answering(time.Now().Add(30*time.Second)))
-				client.expectVerdict(t, tcpSYN, blocked)
+				client.wantVerdict(t, tcpSYN, blocked)
 				if got := <-reports; got != client.peer() {
 					t.Errorf("reported %s, want %s", got, client.peer())
 				}
 
 				// The retransmission passes once it is permitted.
 				must(t, filter.shield.Invite(client.peer(), 5*time.Second))
-				client.expectVerdict(t, tcpACK, blocked) // no SYN has been sent yet
+				client.wantVerdict(t, tcpACK, blocked) // no SYN has been sent yet
 				other := *client
 				other.port++
-				other.expectVerdict(t, tcpSYN, blocked)
-				client.expectVerdict(t, tcpSYN, PassAnswered)
-				client.expectVerdict(t, tcpACK, blocked) // not redirected, as when forwarded to a container
+				other.wantVerdict(t, tcpSYN, blocked)
+				client.wantVerdict(t, tcpSYN, PassAnswered)
+				client.wantVerdict(t, tcpACK, blocked) // not redirected, as when forwarded to a container
 				if found, err := filter.shield.HasRedirected(); found || err != nil {
 					t.Errorf("HasRedirected before the redirection = %t, %v; want false", found, err)
 				}
@@ -109,23 +105,24 @@ func TestResponderConnectionLifecycle(t *testing.T) {
 				if found, err := filter.shield.HasRedirected(); !found || err != nil {
 					t.Errorf("HasRedirected after the redirection = %t, %v; want true", found, err)
 				}
-				client.expectVerdict(t, tcpACK, PassAnswered)
-				client.expectVerdict(t, tcpACK|tcpFIN, PassAnswered)
-				client.expectVerdict(t, tcpSYN, blocked)
-				other.expectVerdict(t, tcpACK, blocked)
+				client.wantVerdict(t, tcpACK, PassAnswered)
+				client.wantVerdict(t, tcpACK|tcpFIN, PassAnswered)
+				client.wantVerdict(t, tcpSYN, blocked)
+				other.wantVerdict(t, tcpACK, blocked)
 
 				// The permission can be prolonged, but expires.
-				must(t, filter.shield.Prolong(client.peer(), 10*time.Second, time.Hour))
-				filter.advanceClock(9 * filter.model.hz)
-				client.expectVerdict(t, tcpACK, PassAnswered)
-				filter.advanceClock(2 * filter.model.hz)
-				client.expectVerdict(t, tcpACK, blocked) // the permission has expired
+				const quietPeriod = time.Hour // during which the source is not reported again
+				must(t, filter.shield.Prolong(client.peer(), 10*time.Second, quietPeriod))
+				filter.advanceClock(9 * time.Second)
+				client.wantVerdict(t, tcpACK, PassAnswered)
+				filter.advanceClock(2 * time.Second)
+				client.wantVerdict(t, tcpACK, blocked) // the permission has expired
 				must(t, filter.shield.Answering(time.Now().Add(30*time.Second)))
-				client.expectVerdict(t, tcpSYN, blocked)
+				client.wantVerdict(t, tcpSYN, blocked)
 
-				filter.advanceClock(3600 * filter.model.hz)
+				filter.advanceClock(quietPeriod)
 				must(t, filter.shield.Answering(time.Now().Add(30*time.Second)))
-				other.expectVerdict(t, tcpSYN, blocked) // reported again after the quiet period
+				other.wantVerdict(t, tcpSYN, blocked) // reported again after the quiet period
 				if got := <-reports; got != other.peer() {
 					t.Errorf("reported %s, want %s: a source is reported once an hour", got, other.peer())
 				}
@@ -137,29 +134,36 @@ func TestResponderConnectionLifecycle(t *testing.T) {
 // SYNs are reported only for blocked sources, only on MX ports, and only while the agent's heartbeat is current.
 func TestBlockedSYNReportsRequireHeartbeatAndMXPort(t *testing.T) {
 	filter := newAdmissionFixture(t, Options{Answers: true}, testRules).onlyProgram("xdp")
-	client := &blockedClient{filter, "xdp", "198.18.0.2", 40001}
-	client.expectVerdict(t, tcpSYN, DropExact) // no heartbeat yet, so the SYN is not reported
-	must(t, filter.shield.Invite(client.peer(), time.Minute))
-	client.expectVerdict(t, tcpSYN, DropExact)
+	client := &blockedClient{fixture: filter, prog: "xdp", src: "198.18.0.2", port: 40001}
 
+	// Without a heartbeat, the SYN is not reported, and a permission has no effect.
+	client.wantVerdict(t, tcpSYN, DropExact)
+	must(t, filter.shield.Invite(client.peer(), time.Minute))
+	client.wantVerdict(t, tcpSYN, DropExact)
+
+	// With a heartbeat, the permission applies. Neither another port nor an unblocked source is reported.
 	reports := collectBlockedSYNs(t, filter.shield)
 	must(t, filter.shield.Answering(time.Now().Add(3*time.Second)))
-	filter.expect(t, DropExact, frame{src: "198.18.0.2", port: 587}.bytes())
-	filter.expect(t, PassNotBlocked, synPacket("192.0.2.1"))
-	client.expectVerdict(t, tcpSYN, PassAnswered)
+	filter.wantVerdict(t, DropExact, frame{src: "198.18.0.2", port: 587}.bytes())
+	filter.wantVerdict(t, PassNotBlocked, synPacket("192.0.2.1"))
+	client.wantVerdict(t, tcpSYN, PassAnswered)
 
-	filter.advanceClock(4 * filter.model.hz) // lets the heartbeat expire, as if the agent hung
-	client.expectVerdict(t, tcpSYN, DropExact)
+	// The permission ends with the heartbeat, whether that expires or is withdrawn.
+	filter.advanceClock(4 * time.Second)
+	client.wantVerdict(t, tcpSYN, DropExact)
 	must(t, filter.shield.Answering(time.Now().Add(3*time.Second)))
-	client.expectVerdict(t, tcpSYN, PassAnswered)
+	client.wantVerdict(t, tcpSYN, PassAnswered)
 	must(t, filter.shield.Answering(time.Time{}))
-	client.expectVerdict(t, tcpSYN, DropExact)
+	client.wantVerdict(t, tcpSYN, DropExact)
 	must(t, filter.shield.Answering(time.Now().Add(3*time.Second)))
 
+	// An ignored source is not reported.
 	must(t, filter.shield.Ignore(client.peer().Addr(), time.Hour))
-	client.expectVerdict(t, tcpSYN, DropExact)
-	last := &blockedClient{filter, "xdp", "198.18.0.1", 5}
-	last.expectVerdict(t, tcpSYN, DropExact)
+	client.wantVerdict(t, tcpSYN, DropExact)
+
+	// Reports arrive in order, so if this SYN is the first, none of the earlier ones was reported.
+	last := &blockedClient{fixture: filter, prog: "xdp", src: "198.18.0.1", port: 5}
+	last.wantVerdict(t, tcpSYN, DropExact)
 	if got := <-reports; got != last.peer() {
 		t.Errorf("first report = %s, want %s", got, last.peer())
 	}
@@ -169,21 +173,25 @@ func TestBlockedSYNReportsRequireHeartbeatAndMXPort(t *testing.T) {
 func TestBlockedSYNReportsAreRateLimited(t *testing.T) {
 	rules := []Rule{rule("198.19.0.0/16", ScopeMX, futureTime)}
 	filter := newAdmissionFixture(t, Options{Answers: true}, rules).onlyProgram("xdp")
-	filter.advanceClock(filter.model.hz) // lets the token bucket fill up
+	filter.advanceClock(time.Second) // lets the token bucket fill up
 	reports := collectBlockedSYNs(t, filter.shield)
 	must(t, filter.shield.Answering(time.Now().Add(30*time.Second)))
 
+	// Send far more SYNs than can be reported, from a new /24 in each second.
 	const seconds = 5
 	for second := range seconds {
 		for i := range 500 {
-			filter.run(t, "xdp", synPacket(netip.AddrFrom4([4]byte{198, 19, byte(second), byte(i)}).String()))
+			src := netip.AddrFrom4([4]byte{198, 19, byte(second), byte(i % 256)})
+			filter.runProgram(t, "xdp", synPacket(src.String()))
 		}
-		filter.advanceClock(filter.model.hz)
+		filter.advanceClock(time.Second)
 	}
 
-	filter.run(t, "xdp", synPacket("198.19.255.255"))
+	// Count the reports up to that of a final SYN.
+	const marker = "198.19.255.255"
+	filter.runProgram(t, "xdp", synPacket(marker))
 	n := 0
-	for (<-reports).Addr().String() != "198.19.255.255" {
+	for (<-reports).Addr().String() != marker {
 		n++
 	}
 	if n < seconds*AnswersPerSecond-1 || n > seconds*AnswersPerSecond {
@@ -231,19 +239,7 @@ func newResponderTestbed(t *testing.T) *responderTestbed {
 	t.Cleanup(func() { listener.Close() })
 	bed.agent = listener.(*net.TCPListener)
 
-	go func() {
-		for {
-			conn, err := listener.Accept()
-			if err != nil {
-				return
-			}
-			peer := conn.RemoteAddr().(*net.TCPAddr).AddrPort()
-			bed.accepted <- peer
-			_ = bed.shield.Prolong(peer, 10*time.Second, time.Hour)
-			_, _ = conn.Write([]byte(greeting))
-			conn.Close()
-		}
-	}()
+	go bed.serveResponder()
 
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
@@ -256,6 +252,21 @@ func newResponderTestbed(t *testing.T) *responderTestbed {
 	})
 	must(t, bed.shield.Answering(time.Now().Add(time.Minute)))
 	return bed
+}
+
+// serveResponder records and greets each redirected client, until the listener is closed.
+func (bed *responderTestbed) serveResponder() {
+	for {
+		conn, err := bed.agent.Accept()
+		if err != nil {
+			return
+		}
+		peer := conn.RemoteAddr().(*net.TCPAddr).AddrPort()
+		bed.accepted <- peer
+		_ = bed.shield.Prolong(peer, 10*time.Second, time.Hour)
+		_, _ = conn.Write([]byte(greeting))
+		conn.Close()
+	}
 }
 
 // serverReached connects and returns which server replied: "agent", "mail server" or "nobody".
@@ -285,12 +296,15 @@ func (bed *responderTestbed) serverReached(t *testing.T, from string, timeout ti
 func TestBlockedSourceIsRedirectedToResponder(t *testing.T) {
 	t.Parallel()
 	const timeout = 3500 * time.Millisecond // allows for a SYN retransmission after a second
+
+	// The kernel sends SYN cookies only when the queue overflows (1), or always (2).
 	for _, cookies := range []string{"1", "2"} {
 		t.Run("tcp_syncookies="+cookies, func(t *testing.T) {
 			t.Parallel()
 			bed := newResponderTestbed(t)
 			must(t, os.WriteFile("/proc/sys/net/ipv4/tcp_syncookies", []byte(cookies), 0))
 
+			// The testbed blocks attackerIP and otherIP.
 			if got := bed.serverReached(t, attackerIP, timeout); got != "nobody" {
 				t.Errorf("before AnswerAt, a blocked source reached %s, want nobody", got)
 			}

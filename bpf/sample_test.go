@@ -3,6 +3,7 @@ package bpf
 import (
 	"context"
 	"math"
+	"slices"
 	"testing"
 	"time"
 
@@ -11,35 +12,80 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-// One packet in 1024 is sampled on average, and m alternating sources each get an equal share of the samples.
+// isSampled reports whether the nth dropped packet is sampled. It matches should_sample in c/sample.h.
+func isSampled(n uint64) bool {
+	const goldenRatio, sampleBits = 0x9e3779b97f4a7c15, 10
+	return n*goldenRatio>>(64-sampleBits) == 0
+}
+
+// One packet in 1024 is sampled on average, and sources whose packets alternate each get an equal share of the samples.
 func TestSamplingIsUnbiased(t *testing.T) {
-	const n, all = 1 << 22, 1 << 12
-	var picks []uint64
-	for i := uint64(1); i <= n; i++ {
-		if i*0x9e3779b97f4a7c15>>54 == 0 { // should_sample in c/sample.h
-			picks = append(picks, i)
+	const wantSamples = 4096
+	const packets = wantSamples * SampleEvery
+	var sampled []uint64
+	for n := uint64(1); n <= packets; n++ {
+		if isSampled(n) {
+			sampled = append(sampled, n)
 		}
 	}
-	if len(picks) < all-8 || len(picks) > all+8 {
-		t.Errorf("%d samples of %d packets, want %d", len(picks), n, all)
+	if len(sampled) < wantSamples-8 || len(sampled) > wantSamples+8 {
+		t.Errorf("%d samples of %d packets, want about %d", len(sampled), packets, wantSamples)
 	}
 
-	for _, m := range []uint64{2, 3, 4, 7, 8, 16, 50, 64, 100, 128, 256} {
-		count := make([]float64, m)
-		for _, i := range picks {
-			count[i%m]++
+	for _, sources := range []uint64{2, 3, 4, 7, 8, 16, 50, 64, 100, 128, 256} {
+		samplesBySource := make([]float64, sources)
+		for _, n := range sampled {
+			samplesBySource[n%sources]++
 		}
-		fair := float64(len(picks)) / float64(m)
-		for i, c := range count {
-			if math.Abs(c-fair) > 2+fair/4 {
-				t.Errorf("%d alternating sources: source %d has %.0f samples, want about %.0f", m, i, c, fair)
+
+		want := float64(len(sampled)) / float64(sources)
+		tolerance := 2 + want/4
+		for source, got := range samplesBySource {
+			if math.Abs(got-want) > tolerance {
+				t.Errorf("source %d of %d has %.0f samples, want about %.0f", source, sources, got, want)
 			}
 		}
 	}
 
-	for i := 1; i < len(picks); i++ {
-		if d := picks[i] - picks[i-1]; d != 610 && d != 987 && d != 1597 {
-			t.Fatalf("%d packets between two samples, want 610, 987 or 1597", d)
+	// With the golden ratio, the gaps are three consecutive Fibonacci numbers.
+	for i := 1; i < len(sampled); i++ {
+		if gap := sampled[i] - sampled[i-1]; gap != 610 && gap != 987 && gap != 1597 {
+			t.Fatalf("%d packets between two samples, want 610, 987 or 1597", gap)
+		}
+	}
+}
+
+// sampledDrop is the part of a Sample that describes the packet.
+type sampledDrop struct {
+	src    string
+	port   uint16
+	reason Reason
+}
+
+// awaitSamples reads samples until each of the wanted drops has occurred. All samples must be of those drops, and must
+// have been taken since start.
+func awaitSamples(t *testing.T, prog string, samples <-chan Sample, want []sampledDrop, start time.Time) {
+	t.Helper()
+	missing := slices.Clone(want)
+	timeout := time.After(time.Minute)
+	for len(missing) > 0 {
+		var s Sample
+		select {
+		case s = <-samples:
+		case <-timeout:
+			t.Fatalf("%s: samples are missing: %+v", prog, missing)
+		}
+
+		got := sampledDrop{src: s.Source.String(), port: s.Port, reason: s.Reason}
+		missing = slices.DeleteFunc(missing, func(d sampledDrop) bool { return d == got })
+		if !slices.Contains(want, got) {
+			t.Errorf("%s: unexpected sample %+v", prog, got)
+		}
+		if s.Time.Before(start.Add(-time.Second)) || s.Time.After(time.Now().Add(time.Second)) {
+			t.Errorf("%s: sample time = %s, want it between %s and now", prog, s.Time, start)
+		}
+		if s.Interface == 0 {
+			t.Errorf("%s: sample = %+v, want an interface index", prog, s)
 		}
 	}
 }
@@ -59,54 +105,20 @@ func TestSamplesDescribeDroppedPackets(t *testing.T) {
 		must(t, err)
 	}
 
-	type what struct {
-		src    string
-		reason Reason
-		port   uint16
-	}
-	chain := destOptions(7)
-
 	for name := range filter.progs {
-		before := time.Now()
-		missing := map[what]bool{}
-		repeat(name, frame{src: "192.0.2.1", port: 25})
+		start := time.Now()
+		repeat(name, frame{src: "192.0.2.1", port: 25}) // passes
+		repeat(name, frame{src: "198.18.0.2", port: 587})
+		repeat(name, frame{src: "2001:db8:0:2::9", port: 25})
+		repeat(name, frame{src: "198.18.1.1", port: 465})
+		repeat(name, frame{src: "2001:db8:0:2::9", port: 25, exts: destOptions(maxExtHeaders + 1)})
 
-		for _, tt := range []struct {
-			f      frame
-			reason Reason
-			port   uint16
-		}{
-			{frame{src: "198.18.0.2", port: 587}, DropExact, 587},
-			{frame{src: "2001:db8:0:2::9", port: 25}, DropExact, 25},
-			{frame{src: "198.18.1.1", port: 465}, DropCIDR, 465},
-			{frame{src: "2001:db8:0:2::9", port: 25, exts: chain}, DropExtHeaders, 0},
-		} {
-			repeat(name, tt.f)
-			missing[what{tt.f.src, tt.reason, tt.port}] = true
-		}
-
-		late := time.After(time.Minute)
-		for seen := 0; seen < len(missing); {
-			select {
-			case s := <-got:
-				key := what{s.Source.String(), s.Reason, s.Port}
-				if first, expected := missing[key]; !expected {
-					t.Errorf("%s: unexpected sample %+v", name, key)
-				} else if first {
-					missing[key] = false
-					seen++
-				}
-
-				if s.Time.Before(before.Add(-time.Second)) || s.Time.After(time.Now().Add(time.Second)) {
-					t.Errorf("%s: sample time = %s, want it between %s and now", name, s.Time, before)
-				}
-				if s.Interface == 0 {
-					t.Errorf("%s: sample = %+v, want an interface index", name, s)
-				}
-			case <-late:
-				t.Fatalf("%s: samples are missing: %v", name, missing)
-			}
-		}
+		awaitSamples(t, name, got, []sampledDrop{
+			{"198.18.0.2", 587, DropExact},
+			{"2001:db8:0:2::9", 25, DropExact},
+			{"198.18.1.1", 465, DropCIDR},
+			{"2001:db8:0:2::9", 0, DropExtHeaders}, // the port is hidden
+		}, start)
 	}
 
 	cancel()
@@ -121,12 +133,12 @@ func TestSamplesLostToFullRingBufferAreCounted(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	filter := newVerdictFixture(t, testRules)
 
-	// Each ring buffer record has an 8-byte header.
-	const ringCapacity = 1 << 18 / (sampleSize + 8)
-	const more = 500
+	const ringSize, recordHeaderSize = 1 << 18, 8 // see c/sample.h
+	const ringCapacity = ringSize / (sampleSize + recordHeaderSize)
+	const more = 500 // samples beyond the capacity
 	const packets = (ringCapacity + more) * SampleEvery
 	for range 10 {
-		_, err := filter.progs["xdp"].Run(&ebpf.RunOptions{Data: synPacket("198.18.0.2"), Repeat: packets / 10})
+		_, err := filter.progs["xdp"].Run(&ebpf.RunOptions{Data: synPacket(blockedIPv4), Repeat: packets / 10})
 		must(t, err)
 	}
 

@@ -2,6 +2,7 @@ package bpf
 
 import (
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"net/netip"
 	"runtime"
@@ -21,7 +22,11 @@ type specLoader func() (*ebpf.CollectionSpec, error)
 // stressProgram is a program of c/test/bench.h that runs in stress mode on a shield's tables.
 type stressProgram struct{ coll *ebpf.Collection }
 
+// benchStress is BENCH_STRESS in c/test/bench.h.
+const benchStress = 4
+
 // loadStressProgram loads a stressProgram. It holds the shield's lock, so that the tables are not replaced meanwhile.
+// The program takes the generated sources below blocked to be blocked, and those from firstUnblocked on not to be.
 func loadStressProgram(t testing.TB, s *Shield, load specLoader, blocked, firstUnblocked int) *stressProgram {
 	t.Helper()
 	s.mu.Lock()
@@ -37,7 +42,7 @@ func loadStressProgram(t testing.TB, s *Shield, load specLoader, blocked, firstU
 	must(t, errors.Join(
 		setPortConstants(spec, s.builder.opts),
 		spec.Variables["clock"].Set(s.jiffies.constants()),
-		spec.Variables["bench_what"].Set(uint32(4)), // BENCH_STRESS
+		spec.Variables["bench_what"].Set(uint32(benchStress)),
 		spec.Variables["bench_size"].Set(uint32(blocked)),
 		spec.Variables["bench_innocent"].Set(uint32(firstUnblocked)),
 		spec.Variables["bench_run"].Set(rand.Uint32()),
@@ -86,7 +91,10 @@ func TestVerdictsStayCorrectDuringWrites(t *testing.T) {
 		size = 1_000_000
 		period = 60 * time.Second
 	}
-	if missed, falseDrops := runStress(t, bench.LoadBench, size, size/10, period); missed > 0 || falseDrops > 0 {
+	opts := stressOptions{size: size, rebuildEvery: size / 10, period: period}
+
+	missed, falseDrops := runStress(t, bench.LoadBench, opts)
+	if missed > 0 || falseDrops > 0 {
 		t.Errorf("%d packets of blocked sources passed and %d of unblocked sources were dropped, want none",
 			missed, falseDrops)
 	}
@@ -96,19 +104,24 @@ func TestVerdictsStayCorrectDuringWrites(t *testing.T) {
 // moves often. TestLookupRetryFindsMovingEntry shows the same for a single entry.
 func TestStressTestFailsWithoutLookupRetry(t *testing.T) {
 	testenv.Require(t, testenv.Long)
-	missed, falseDrops := runStress(t, bench.LoadBroken, 200, 1_000_000, time.Minute)
+	opts := stressOptions{size: 200, rebuildEvery: 1_000_000, period: time.Minute}
+	missed, falseDrops := runStress(t, bench.LoadBroken, opts)
 	if missed == 0 || falseDrops > 0 {
 		t.Errorf("without the retry, %d packets of blocked sources passed and %d of unblocked sources were dropped; "+
 			"want some and none", missed, falseDrops)
 	}
 }
 
-// runStress runs until a verdict is wrong or the period has passed. Once per rebuildEvery writes, it may rebuild the
-// Bloom filter or the generation.
-func runStress(
-	t *testing.T, load specLoader, size, rebuildEvery int, period time.Duration,
-) (missed, falseDrops uint64) {
+type stressOptions struct {
+	size         int // number of entries that change
+	rebuildEvery int // once in this many writes, the Bloom filter or the generation may be rebuilt
+	period       time.Duration
+}
+
+// runStress runs until a verdict is wrong or the period has passed.
+func runStress(t *testing.T, load specLoader, opts stressOptions) (missed, falseDrops uint64) {
 	t.Helper()
+	size, rebuildEvery, period := opts.size, opts.rebuildEvery, opts.period
 	if runtime.NumCPU() < 2 {
 		t.Skip("skipped: needs two CPUs")
 	}
@@ -117,32 +130,33 @@ func runStress(
 	s := openTestShield(t, Options{MaxExact: 4 * size})
 	stay, churn := size/2, size // numbers of permanent and of constantly changing entries
 	for i := range stay {
-		must(t, s.Set(sourcePrefix(uint32(i)), ScopeAll, time.Time{}))
+		must(t, s.Set(generatedPrefix(uint32(i)), ScopeAll, noExpiry))
 	}
-	model := make([]bool, churn)
+	isSet := make([]bool, churn)
 
+	// Half of the writes add or remove an entry. Nearly all others move a permanent entry to its other line.
 	var writes, rebuilds int
 	stop := repeatInBackground(func() (err error) {
 		i := r.IntN(churn)
-		p := sourcePrefix(uint32(stay + i))
+		p := generatedPrefix(uint32(stay + i))
 
 		switch percent := r.IntN(100); {
-		case percent < 50 && !model[i]:
-			err = s.Set(p, ScopeAll, time.Time{})
-			model[i] = true
+		case percent < 50 && !isSet[i]:
+			err = s.Set(p, ScopeAll, noExpiry)
+			isSet[i] = true
 		case percent < 50:
 			err = s.Remove(p)
-			model[i] = false
+			isSet[i] = false
 		case percent < 95 || writes%rebuildEvery != 0:
 			s.mu.Lock()
-			s.tables.gen.v4.moveToAlternateLine(uint64(benchSource(uint32(r.IntN(stay)))))
+			s.tables.gen.v4.moveToAlternateLine(generatedKey(r.IntN(stay)))
 			s.mu.Unlock()
 		case percent < 97:
 			s.mu.Lock()
 			s.tables.gen.v4.rebuildBloom()
 			s.mu.Unlock()
 		default:
-			err = s.growTable(true, 0)
+			err = s.growTable(ipv4Table, 0)
 			rebuilds++
 		}
 
@@ -161,8 +175,11 @@ func runStress(
 	packets := 0
 	for !isDone() {
 		prog := loadStressProgram(t, s, load, stay, stay+churn)
-		for gen := generation(); generation() == gen && !isDone(); packets += 50_000 {
-			missed, falseDrops = prog.run(t, 50_000)
+		const batch = 50_000
+		gen := generation()
+		for generation() == gen && !isDone() {
+			missed, falseDrops = prog.run(t, batch)
+			packets += batch
 		}
 		prog.coll.Close()
 	}
@@ -171,17 +188,17 @@ func runStress(
 	t.Logf("%d packets, %d writes, %d new generations, %d moves in the last",
 		packets, writes, rebuilds, s.tables.gen.state.Moves)
 
+	// The table must hold exactly the entries that were set.
 	want := map[uint64]uint32{}
-	word := uint32(timeNoExpiry<<timeShift | uint32(ScopeAll))
 	for i := range stay {
-		want[uint64(benchSource(uint32(i)))] = word
+		want[generatedKey(i)] = permanentBlock
 	}
-	for i, in := range model {
-		if in {
-			want[uint64(benchSource(uint32(stay+i)))] = word
+	for i := range churn {
+		if isSet[i] {
+			want[generatedKey(stay+i)] = permanentBlock
 		}
 	}
-	s.tables.gen.v4.check(t, want)
+	s.tables.gen.v4.wantContents(t, want)
 	return missed, falseDrops
 }
 
@@ -199,10 +216,10 @@ func TestLookupRetryFindsMovingEntry(t *testing.T) {
 	}
 
 	s := openTestShield(t, Options{})
-	key := uint64(benchSource(0))
-	must(t, s.Set(sourcePrefix(0), ScopeAll, time.Time{}))
+	key := generatedKey(0)
+	must(t, s.Set(generatedPrefix(0), ScopeAll, noExpiry))
 	for !s.tables.gen.v4.moveToAlternateLine(key) {
-		must(t, s.growTable(true, 0)) // both lines of the key are the same, so reseed the table
+		forceNewGeneration(t, s) // both lines of the key are the same, so reseed the table
 	}
 
 	stop := repeatInBackground(func() error {
@@ -213,28 +230,33 @@ func TestLookupRetryFindsMovingEntry(t *testing.T) {
 	})
 	defer func() { _ = stop() }()
 
-	broken := loadStressProgram(t, s, bench.LoadBroken, 1, 1000)
+	// Without the retry, run until a few packets have passed.
+	const blockedSources, firstUnblocked = 1, 1000
+	broken := loadStressProgram(t, s, bench.LoadBroken, blockedSources, firstUnblocked)
 	defer broken.coll.Close()
 	var packets, missed uint64
 	for deadline := time.Now().Add(20 * time.Second); missed < 5 && time.Now().Before(deadline); {
 		missed, _ = broken.run(t, 100_000)
-		packets += 50_000
+		packets += 50_000 // half of the packets come from the blocked source
 	}
 	if missed == 0 {
 		t.Errorf("none of %d packets passed without the retry, so this test detects nothing", packets)
 	}
 	t.Logf("without the retry, %d of %d packets of a blocked source passed", missed, packets)
 
-	good := loadStressProgram(t, s, bench.LoadBench, 1, 1000)
+	// With the retry, send at least four times as many.
+	good := loadStressProgram(t, s, bench.LoadBench, blockedSources, firstUnblocked)
 	defer good.coll.Close()
 	n := max(packets*4, 2_000_000)
 	if testenv.Long.IsMet() {
 		n *= 50
 	}
-	for done := uint64(0); done < n; done += 500_000 {
-		if missed, falseDrops := good.run(t, 1_000_000); missed > 500_000/packetsPerAllowedMiss || falseDrops > 0 {
+	const batch = 500_000 // packets of the blocked source
+	for done := uint64(0); done < n; done += batch {
+		missed, falseDrops := good.run(t, 2*batch)
+		if missed > batch/packetsPerAllowedMiss || falseDrops > 0 {
 			t.Fatalf("with the retry, %d of %d blocked packets passed, %d unblocked ones were dropped",
-				missed, done+500_000, falseDrops)
+				missed, done+batch, falseDrops)
 		}
 	}
 }
@@ -249,13 +271,13 @@ func TestIPv6VerdictsStayCorrectDuringWrites(t *testing.T) {
 
 	s := openTestShield(t, Options{MaxExact: 12}) // only 16 lines, so entries often share a line
 	p := netip.MustParsePrefix("2001:db8:0:1::/64")
-	must(t, s.Set(p, ScopeAll, time.Time{}))
+	must(t, s.Set(p, ScopeAll, noExpiry))
 	_, key := s.tables.gen.exactTable(p)
 
 	r := rand.New(rand.NewPCG(1, 2))
 	stop := repeatInBackground(func() error {
 		// The neighbors have a narrower scope than p, so a read that mixes up two slots changes the verdict.
-		other := netip.PrefixFrom(netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 1, 0, 0, byte(r.IntN(11))}), 64)
+		other := netip.MustParsePrefix(fmt.Sprintf("2001:db8:100:%x::/64", r.IntN(11)))
 		err := errors.Join(
 			s.Set(other, ScopeMX, time.Now().Add(time.Hour)),
 			s.Set(p, ScopeAll, time.Now().Add(time.Duration(1+r.IntN(100))*time.Hour)),
@@ -293,5 +315,4 @@ func TestIPv6VerdictsStayCorrectDuringWrites(t *testing.T) {
 
 	must(t, stop())
 	t.Logf("%d packets, %d moves", 2*rounds*repeat, s.tables.gen.state.Moves)
-
 }

@@ -7,10 +7,11 @@ import (
 	"time"
 )
 
+// trialSYN holds the arguments with which TrialSYNs reports a SYN.
 type trialSYN struct {
 	peer   netip.AddrPort
 	port   uint16
-	isOpen bool
+	isOpen bool // the SYN has passed because of an offer
 }
 
 // collectTrialSYNs returns a channel that receives the reported SYNs until the test ends.
@@ -31,6 +32,9 @@ func collectTrialSYNs(t *testing.T, s *Shield) <-chan trialSYN {
 	return reports
 }
 
+// These are the values of trialSYN.isOpen.
+const synPassed, synDropped = true, false
+
 // wantReport checks the next reported SYN. Reports arrive in order, so this also shows that none was made in between.
 func wantReport(t *testing.T, reports <-chan trialSYN, from *blockedClient, isOpen bool) {
 	t.Helper()
@@ -45,39 +49,42 @@ func wantReport(t *testing.T, reports <-chan trialSYN, from *blockedClient, isOp
 	}
 }
 
+// A trial lets chosen connections of a blocked source pass. All its other connections stay blocked.
 func TestTrialAdmitsOnlyItsConnection(t *testing.T) {
-	for _, prog := range []string{"xdp", "tc", "ip"} {
+	for _, prog := range allPrograms {
 		t.Run(prog, func(t *testing.T) {
-			filter := newAdmissionFixture(t, Options{Trials: true, Answers: prog == "tc"}, testRules).onlyProgram(prog)
+			opts := Options{Trials: true, Answers: prog == "tc"} // one program also runs with the responder
+			filter := newAdmissionFixture(t, opts, testRules).onlyProgram(prog)
 			reports := collectTrialSYNs(t, filter.shield)
-			for _, src := range []string{"198.18.0.1", "198.18.1.1", "2001:db8:0:1::9", "2001:db8:1::9"} {
-				client := &blockedClient{filter, prog, src, 40001}
-				other := &blockedClient{filter, prog, src, 40002}
+			for _, src := range blockedInEachTable {
+				client := &blockedClient{fixture: filter, prog: prog, src: src, port: 40001}
+				other := &blockedClient{fixture: filter, prog: prog, src: src, port: 40002}
 				blocked := other.send(t, tcpSYN) // not reported, because trials are inactive
 				must(t, filter.shield.ActivateTrials(true))
-				other.expectVerdict(t, tcpACK, blocked) // not reported, because it is no SYN
-				client.expectVerdict(t, tcpSYN, blocked)
-				wantReport(t, reports, client, false)
+				other.wantVerdict(t, tcpACK, blocked) // not reported, because it is no SYN
+				client.wantVerdict(t, tcpSYN, blocked)
+				wantReport(t, reports, client, synDropped)
 
 				// An offer admits the next two connections.
 				must(t, filter.shield.OfferTrial(client.peer().Addr(), 2, time.Minute))
-				third := &blockedClient{filter, prog, src, 40003}
+				third := &blockedClient{fixture: filter, prog: prog, src: src, port: 40003}
 				for _, c := range []*blockedClient{third, client} {
-					c.expectVerdict(t, tcpACK, blocked)
-					c.expectVerdict(t, tcpSYN, PassHole)
-					c.expectVerdict(t, tcpACK, PassHole)
-					wantReport(t, reports, c, true)
+					c.wantVerdict(t, tcpACK, blocked)
+					c.wantVerdict(t, tcpSYN, PassHole)
+					c.wantVerdict(t, tcpACK, PassHole)
+					wantReport(t, reports, c, synPassed)
 				}
 
-				must(t, filter.shield.OfferTrial(client.peer().Addr(), 2, time.Minute)) // for a late report
-				other.expectVerdict(t, tcpSYN, blocked)
+				// Repeating the offer, as the agent does for a late report, admits no further connection.
+				must(t, filter.shield.OfferTrial(client.peer().Addr(), 2, time.Minute))
+				other.wantVerdict(t, tcpSYN, blocked)
 
 				// After the offer, only an admitted connection to the right port passes.
 				must(t, filter.shield.DeferTrial(client.peer().Addr(), time.Minute))
 				must(t, filter.shield.AdmitTrial(client.peer(), 25, time.Minute))
 				must(t, filter.shield.AdmitTrial(third.peer(), 587, time.Minute))
-				filter.advanceClock(trialLeaseSeconds * filter.model.hz)
-				third.expectVerdict(t, tcpACK, blocked)
+				filter.advanceClock(trialLeaseSeconds * time.Second)
+				third.wantVerdict(t, tcpACK, blocked)
 				for c, want := range map[*blockedClient]bool{client: true, third: false, other: false} {
 					if got := filter.shield.IsAdmitted(c.peer(), 25); got != want {
 						t.Errorf("IsAdmitted(%s) = %t, want %t", c.peer(), got, want)
@@ -85,23 +92,24 @@ func TestTrialAdmitsOnlyItsConnection(t *testing.T) {
 				}
 
 				for _, flags := range []byte{tcpSYN, tcpACK, tcpACK | tcpFIN} {
-					client.expectVerdict(t, flags, PassHole)
-					other.expectVerdict(t, flags, blocked)
+					client.wantVerdict(t, flags, PassHole)
+					other.wantVerdict(t, flags, blocked)
 				}
-				client.expectVerdict(t, tcpSYN, blocked) // a new connection from the same port needs an offer
-				(&blockedClient{filter, prog, src, 0}).expectVerdict(t, tcpACK, blocked)
+				client.wantVerdict(t, tcpSYN, blocked) // a new connection from the same port needs an offer
+				portZero := &blockedClient{fixture: filter, prog: prog, src: src, port: 0}
+				portZero.wantVerdict(t, tcpACK, blocked)
 
 				// The admission ends when it is revoked, when it expires, and when trials become inactive.
 				must(t, filter.shield.AdmitTrial(client.peer(), 25, 0))
-				client.expectVerdict(t, tcpACK, blocked)
+				client.wantVerdict(t, tcpACK, blocked)
 				must(t, filter.shield.AdmitTrial(client.peer(), 25, time.Minute))
-				filter.advanceClock(61 * filter.model.hz)
-				client.expectVerdict(t, tcpSYN, blocked)
-				wantReport(t, reports, client, false)
+				filter.advanceClock(61 * time.Second)
+				client.wantVerdict(t, tcpSYN, blocked)
+				wantReport(t, reports, client, synDropped)
 
 				must(t, filter.shield.AdmitTrial(client.peer(), 25, time.Minute))
 				must(t, filter.shield.ActivateTrials(false))
-				client.expectVerdict(t, tcpACK, blocked)
+				client.wantVerdict(t, tcpACK, blocked)
 			}
 		})
 	}
@@ -109,17 +117,19 @@ func TestTrialAdmitsOnlyItsConnection(t *testing.T) {
 
 // withData returns a packet with one byte of TCP data.
 func withData(f frame) []byte {
+	const ipv4LengthLowByte, ipv6LengthLowByte = ethHeaderLen + 3, ethHeaderLen + 5
 	packet := append(f.bytes(), 'x')
 	if netip.MustParseAddr(f.src).Is4() {
-		packet[14+3]++
+		packet[ipv4LengthLowByte]++
 	} else {
-		packet[14+5]++
+		packet[ipv6LengthLowByte]++
 	}
 	return packet
 }
 
+// While a connection is drained, the client can acknowledge replies but send no data, whether it is blocked or not.
 func TestDrainedConnectionPassesOnlySegmentsWithoutData(t *testing.T) {
-	for _, prog := range []string{"xdp", "tc", "ip"} {
+	for _, prog := range allPrograms {
 		filter := newAdmissionFixture(t, Options{Trials: true, Flood: true}, testRules).onlyProgram(prog)
 		must(t, filter.shield.ActivateDraining(true))
 		must(t, filter.shield.AdmitByPriority(ScopeMX, [Priorities]AdmissionLimit{}, time.Now().Add(time.Minute)))
@@ -130,17 +140,17 @@ func TestDrainedConnectionPassesOnlySegmentsWithoutData(t *testing.T) {
 		} {
 			wantPass := func(what string, packet []byte, want bool) {
 				t.Helper()
-				if reason, _ := filter.run(t, prog, packet); reason.Drop() == want {
+				if reason := filter.runProgram(t, prog, packet); reason.Drop() == want {
 					t.Errorf("%s, %s: %s gets %s, want it to pass: %t", prog, src, what, reason, want)
 				}
 			}
-			peer := netip.AddrPortFrom(netip.MustParseAddr(src), 40000)
-			ack := frame{src: src, port: 25, flags: tcpACK, ihl: 6}
+			peer := netip.AddrPortFrom(netip.MustParseAddr(src), frameSourcePort)
+			ack := frame{src: src, port: 25, flags: tcpACK, ihl: 6} // in IPv4, with an option
 			fragment := frame{
 				src:   src,
 				port:  25,
 				flags: tcpACK,
-				frag:  0x2000,
+				frag:  moreFragments,
 				exts:  []extHeader{{typ: protoFragment, frag: 1}},
 			}
 
@@ -153,6 +163,7 @@ func TestDrainedConnectionPassesOnlySegmentsWithoutData(t *testing.T) {
 				t.Errorf("%s, %s: a drained connection counts as admitted", prog, src)
 			}
 
+			// A duration of 0 ends the draining.
 			must(t, filter.shield.Drain(peer, 25, 0))
 			wantPass("an ACK after the draining", ack.bytes(), !isBlocked)
 			wantPass("data after the draining", withData(ack), !isBlocked)
@@ -160,21 +171,22 @@ func TestDrainedConnectionPassesOnlySegmentsWithoutData(t *testing.T) {
 	}
 }
 
+// Of twice the permitted SYNs, only the first half is reported. A second later, reports resume.
 func TestTrialReportsAreRateLimited(t *testing.T) {
 	filter := newAdmissionFixture(t, Options{Trials: true}, testRules).onlyProgram("xdp")
 	reports := collectTrialSYNs(t, filter.shield)
 	must(t, filter.shield.ActivateTrials(true))
-	flooder := &blockedClient{filter, "xdp", "198.18.0.1", 40001}
-	later := &blockedClient{filter, "xdp", "198.18.1.1", 40002}
+	flooder := &blockedClient{fixture: filter, prog: "xdp", src: "198.18.0.1", port: 40001}
+	later := &blockedClient{fixture: filter, prog: "xdp", src: "198.18.1.1", port: 40002}
 
 	for range 2 * trialSYNsPerSecond {
 		flooder.send(t, tcpSYN)
 	}
-	filter.advanceClock(filter.model.hz)
+	filter.advanceClock(time.Second)
 	later.send(t, tcpSYN)
 
 	for range trialSYNsPerSecond {
-		wantReport(t, reports, flooder, false)
+		wantReport(t, reports, flooder, synDropped)
 	}
-	wantReport(t, reports, later, false)
+	wantReport(t, reports, later, synDropped)
 }

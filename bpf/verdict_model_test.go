@@ -5,6 +5,8 @@ import (
 	"net/netip"
 	"slices"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // referenceFilter is a slow, simple model of the expected verdict, written from the design rather than from the C code.
@@ -17,113 +19,136 @@ type referenceFilter struct {
 }
 
 func (r referenceFilter) verdict(pkt []byte) Reason {
-	if len(pkt) < 14 {
+	if len(pkt) < ethHeaderLen {
 		return PassTruncated
 	}
 
 	ethertype := binary.BigEndian.Uint16(pkt[12:])
-	rest := pkt[14:]
-	for range 2 {
+	rest := pkt[ethHeaderLen:]
+	for range 2 { // at most two VLAN tags are skipped
 		if isVLANTag(ethertype) {
-			if len(rest) < 4 {
+			if len(rest) < vlanTagLen {
 				return PassTruncated
 			}
 			ethertype = binary.BigEndian.Uint16(rest[2:])
-			rest = rest[4:]
+			rest = rest[vlanTagLen:]
 		}
 	}
 
 	switch ethertype {
-	case 0x0800:
+	case unix.ETH_P_IP:
 		return r.ipv4Verdict(rest)
-	case 0x86dd:
+	case unix.ETH_P_IPV6:
 		return r.ipv6Verdict(rest)
 	}
 	return PassNotIP
 }
 
 func isVLANTag(ethertype uint16) bool {
-	return ethertype == 0x8100 || ethertype == 0x88a8 || ethertype == 0x9100
+	return ethertype == tag8021Q || ethertype == tag8021AD || ethertype == tagQinQ
 }
 
-func (r referenceFilter) ipv4Verdict(b []byte) Reason {
-	if len(b) < 20 {
+// tcpPortsLen is the size of the two ports, which are all that a verdict needs of the TCP header.
+const tcpPortsLen = 4
+
+func (r referenceFilter) ipv4Verdict(ip []byte) Reason {
+	if len(ip) < ipv4HeaderLen {
 		return PassTruncated
 	}
 
-	ihl := int(b[0]&15) * 4
+	version := ip[0] >> 4
+	headerLen := int(ip[0]&0x0f) * 4
+	fragmentOffset := binary.BigEndian.Uint16(ip[6:]) & 0x1fff
+	protocol := ip[9]
+	src := netip.AddrFrom4([4]byte(ip[12:16]))
+	dst := netip.AddrFrom4([4]byte(ip[16:20]))
+
 	switch {
-	case b[0]>>4 != 4 || ihl < 20:
+	case version != 4 || headerLen < ipv4HeaderLen:
 		return PassMalformed
-	case b[9] != protoTCP:
+	case protocol != protoTCP:
 		return PassNotTCP
-	case binary.BigEndian.Uint16(b[6:])&0x1fff != 0:
+	case fragmentOffset != 0:
 		return PassFragment
-	case len(b) < ihl+4:
+	case len(ip) < headerLen+tcpPortsLen:
 		return PassTruncated
 	}
-
-	src := netip.AddrFrom4([4]byte(b[12:16]))
-	return r.tcpVerdict(src, netip.AddrFrom4([4]byte(b[16:20])), b[ihl:])
+	return r.tcpVerdict(src, dst, ip[headerLen:])
 }
 
-func (r referenceFilter) ipv6Verdict(b []byte) Reason {
-	if len(b) < 40 {
+func (r referenceFilter) ipv6Verdict(ip []byte) Reason {
+	if len(ip) < ipv6HeaderLen {
 		return PassTruncated
 	}
-	if b[0]>>4 != 6 {
+	if version := ip[0] >> 4; version != 6 {
 		return PassMalformed
 	}
 
-	src := netip.AddrFrom16([16]byte(b[8:24]))
-	dst := netip.AddrFrom16([16]byte(b[24:40]))
-	hidden := func() Reason {
-		if r.isExempt(dst) {
-			return PassExempt
+	src := netip.AddrFrom16([16]byte(ip[8:24]))
+	dst := netip.AddrFrom16([16]byte(ip[24:40]))
+	nextHeader := ip[6]
+	rest := ip[ipv6HeaderLen:]
+
+	skipped := 0
+	for isExtHeader(nextHeader) {
+		if skipped == maxExtHeaders || len(rest) < minExtHeaderLen {
+			return r.hiddenPortVerdict(src, dst)
 		}
-		if r.lookupBlocklist(src, ScopeMX).Drop() {
-			return DropExtHeaders
+		if nextHeader == protoFragment {
+			if offset := binary.BigEndian.Uint16(rest[2:]) >> 3; offset != 0 {
+				return PassFragment
+			}
 		}
-		return r.admit.admit(src, ScopeMX, PassExtHeaders)
+
+		size := extHeaderLen(nextHeader, rest)
+		nextHeader = rest[0]
+		rest = rest[min(size, len(rest)):]
+		skipped++
 	}
 
-	next := b[6]
-	rest := b[40:]
-	for headers := 0; ; headers++ {
-		size := 0
-		switch next {
-		case protoTCP:
-			if len(rest) < 4 && headers == 0 {
-				return PassTruncated
-			}
-			if len(rest) < 4 {
-				return hidden()
-			}
-			return r.tcpVerdict(src, dst, rest)
-		case protoHopByHop, protoRouting, protoDestOpts, protoFragment, protoAH:
-			if headers == 6 || len(rest) < 8 {
-				return hidden()
-			}
-			size = 8 + 8*int(rest[1])
-			if next == protoAH {
-				size = 8 + 4*int(rest[1])
-			}
-			if next == protoFragment {
-				if binary.BigEndian.Uint16(rest[2:])>>3 != 0 {
-					return PassFragment
-				}
-				size = 8
-			}
-		default:
-			return PassNotTCP
-		}
-		next = rest[0]
-		rest = rest[min(size, len(rest)):]
+	switch {
+	case nextHeader != protoTCP:
+		return PassNotTCP
+	case len(rest) >= tcpPortsLen:
+		return r.tcpVerdict(src, dst, rest)
+	case skipped == 0:
+		return PassTruncated
 	}
+	return r.hiddenPortVerdict(src, dst)
+}
+
+func isExtHeader(proto byte) bool {
+	return slices.Contains([]byte{protoHopByHop, protoRouting, protoDestOpts, protoFragment, protoAH}, proto)
+}
+
+const minExtHeaderLen = 8
+
+// extHeaderLen returns the size in bytes of an extension header of the given type.
+func extHeaderLen(proto byte, header []byte) int {
+	length := int(header[1])
+	switch proto {
+	case protoFragment:
+		return minExtHeaderLen
+	case protoAH:
+		return minExtHeaderLen + 4*length
+	}
+	return minExtHeaderLen + 8*length
+}
+
+// hiddenPortVerdict treats a packet whose extension headers hide its port like a SYN to an MX port.
+func (r referenceFilter) hiddenPortVerdict(src, dst netip.Addr) Reason {
+	if r.isExempt(dst) {
+		return PassExempt
+	}
+	if r.lookupBlocklist(src, ScopeMX).Drop() {
+		return DropExtHeaders
+	}
+	return r.admit.admit(src, ScopeMX, PassExtHeaders)
 }
 
 func (r referenceFilter) tcpVerdict(src, dst netip.Addr, tcp []byte) Reason {
-	scope := r.ports[binary.BigEndian.Uint16(tcp[2:])]
+	dstPort := binary.BigEndian.Uint16(tcp[2:])
+	scope := r.ports[dstPort]
 	if scope == 0 {
 		return PassOtherPort
 	}
@@ -132,7 +157,9 @@ func (r referenceFilter) tcpVerdict(src, dst netip.Addr, tcp []byte) Reason {
 	}
 
 	reason := r.lookupBlocklist(src, scope)
-	isSYN := len(tcp) < 14 || tcp[13]&(tcpSYN|tcpACK) == tcpSYN // a packet that ends before the flags may be one
+	// A packet that ends before the flags may be a SYN.
+	const flagsOffset = 13
+	isSYN := len(tcp) <= flagsOffset || tcp[flagsOffset]&(tcpSYN|tcpACK) == tcpSYN
 	if reason.Drop() || !isSYN {
 		return reason
 	}
@@ -163,7 +190,7 @@ func (r referenceFilter) lookupBlocklist(src netip.Addr, scope uint8) Reason {
 		return PassExpired
 	case !found:
 		return PassNotBlocked
-	case best.Scope == 0:
+	case best.Scope == scopeException:
 		return PassHole
 	case r.isExpired(best):
 		return PassExpired
@@ -185,7 +212,7 @@ func (r referenceFilter) isExpired(rule Rule) bool {
 
 // isExact reports whether a rule belongs in the exact table: it is a /32 or /64 block that contains no longer prefix.
 func (r referenceFilter) isExact(rule Rule) bool {
-	if rule.Scope == 0 {
+	if rule.Scope == scopeException {
 		return false
 	}
 	if rule.Prefix.Addr().Is4() {

@@ -17,7 +17,9 @@ import (
 func (f *verdictFixture) splitPackets(t *testing.T) *uint32 {
 	t.Helper()
 	prog := f.progs["xdp"]
-	_, err := prog.Run(&ebpf.RunOptions{Data: frame{src: "192.0.2.1", port: 80}.bytes(), Context: [6]uint32{}})
+	var emptyFirstBuffer [6]uint32 // struct xdp_md with a data_end of 0
+	packet := frame{src: "192.0.2.1", port: 80}.bytes()
+	_, err := prog.Run(&ebpf.RunOptions{Data: packet, Context: emptyFirstBuffer})
 	if errors.Is(err, unix.EINVAL) {
 		t.Skip("skipped: this kernel cannot run a program on a packet with a short first buffer")
 	}
@@ -34,17 +36,19 @@ func TestVerdictDoesNotDependOnFirstBuffer(t *testing.T) {
 	length := filter.splitPackets(t)
 	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 
+	// Random packets must match the model. The first buffer is empty for half of them.
 	for i := 0; i < 3000 && !t.Failed(); i++ {
 		pkt := randomPacket(r)
-		*length = uint32(r.IntN(2) * r.IntN(len(pkt)))
-		filter.check(t, pkt)
+		*length = uint32(pick(r, 0, r.IntN(len(pkt))))
+		filter.checkAgainstModel(t, pkt)
 	}
 
+	// The SYN of a blocked source is dropped wherever it is split.
 	for _, src := range []string{"198.18.0.2", "2001:db8:0:2::1"} {
-		pkt := frame{src: src, port: 25}.bytes()
+		pkt := synPacket(src)
 		for n := range pkt {
 			*length = uint32(n)
-			filter.expect(t, DropExact, pkt)
+			filter.wantVerdict(t, DropExact, pkt)
 		}
 	}
 }
@@ -53,14 +57,14 @@ func TestVerdictDoesNotDependOnFirstBuffer(t *testing.T) {
 func TestAdmissionDoesNotDependOnFirstBuffer(t *testing.T) {
 	filter := newAdmissionFixture(t, Options{Flood: true}, nil)
 	length := filter.splitPackets(t)
-	filter.admitMX(t, 0, 10*time.Second)
+	filter.admitMX(t, admitNone, 10*time.Second)
 
 	for _, src := range []string{"192.0.2.1", "2001:db8::25"} {
 		syn := synPacket(src)
 		for n := range syn {
 			*length = uint32(n)
-			filter.expect(t, DropStranger, syn)
-			filter.expect(t, PassNotBlocked, frame{src: src, port: 25, flags: tcpACK}.bytes())
+			filter.wantVerdict(t, DropStranger, syn)
+			filter.wantVerdict(t, PassNotBlocked, frame{src: src, port: 25, flags: tcpACK}.bytes())
 		}
 	}
 }

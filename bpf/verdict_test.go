@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -25,6 +24,9 @@ const (
 	tcxDrop, tcxNext = 2, -1
 )
 
+// allPrograms names the fixture's programs: for XDP, for tc, and for tc on interfaces without an Ethernet header.
+var allPrograms = []string{"xdp", "tc", "ip"}
+
 // verdictFixture holds a shield with rules, its programs, and the reference model to compare them with.
 type verdictFixture struct {
 	shield       *Shield
@@ -34,10 +36,11 @@ type verdictFixture struct {
 	firstBuffer  *uint32 // if set, the number of bytes in the first buffer of an XDP packet
 }
 
+// testPorts gives the lowest scope that blocks each protected port.
 var testPorts = map[uint16]uint8{25: ScopeMX, 465: ScopeSubmission, 587: ScopeSubmission, 143: ScopeAll}
 
-// fixtureFor returns a fixture that runs the current XDP program of s. It has no reference model.
-func fixtureFor(t testing.TB, s *Shield) *verdictFixture {
+// newXDPFixture returns a fixture that runs the current XDP program of s. It has no reference model.
+func newXDPFixture(t testing.TB, s *Shield) *verdictFixture {
 	t.Helper()
 	return &verdictFixture{
 		shield:       s,
@@ -59,7 +62,7 @@ func newVerdictFixtureWith(t testing.TB, opts Options, rules []Rule) *verdictFix
 		must(t, s.Set(r.Prefix, r.Scope, r.Until))
 	}
 
-	filter := fixtureFor(t, s)
+	filter := newXDPFixture(t, s)
 	filter.ref = referenceFilter{ports: testPorts, exempt: opts.Exempt, rules: rules, now: time.Now()}
 	for name, pin := range map[string]string{"tc": tcProgramPin, "ip": rawIPProgramPin} {
 		prog, err := s.program(pin)
@@ -72,21 +75,38 @@ func newVerdictFixtureWith(t testing.TB, opts Options, rules []Rule) *verdictFix
 // tooShortForTC reports whether BPF_PROG_TEST_RUN cannot build an skb from pkt, because it has no payload after the
 // Ethernet header or an incomplete IP header. XDP test runs accept such packets.
 func tooShortForTC(pkt []byte) bool {
-	payload := len(pkt) - 14
+	payload := len(pkt) - ethHeaderLen
 	switch binary.BigEndian.Uint16(pkt[12:]) {
 	case unix.ETH_P_IP:
-		return payload < 20
+		return payload < ipv4HeaderLen
 	case unix.ETH_P_IPV6:
-		return payload < 40
+		return payload < ipv6HeaderLen
 	}
 	return payload == 0
 }
 
-// run passes a packet through one program and returns the reason under which it was counted. It returns false if the
-// program cannot be run with this packet.
-func (f *verdictFixture) run(t testing.TB, name string, pkt []byte) (Reason, bool) {
+// runProgram passes a packet through one program, without the model, and returns the reason.
+func (f *verdictFixture) runProgram(t testing.TB, name string, pkt []byte) Reason {
 	t.Helper()
-	if name == "ip" && len(pkt) >= 14 && isVLANTag(binary.BigEndian.Uint16(pkt[12:])) {
+	reason, _ := f.tryProgram(t, name, pkt)
+	return reason
+}
+
+// wantSYNVerdict checks the reason that the XDP program gives for a SYN from each source, without the model.
+func (f *verdictFixture) wantSYNVerdict(t testing.TB, want Reason, sources ...string) {
+	t.Helper()
+	for _, src := range sources {
+		if got := f.runProgram(t, "xdp", synPacket(src)); got != want {
+			t.Errorf("SYN from %s: got %s, want %s", src, got, want)
+		}
+	}
+}
+
+// tryProgram passes a packet through one program and returns the reason under which it was counted. It returns false
+// if the program cannot be run with this packet.
+func (f *verdictFixture) tryProgram(t testing.TB, name string, pkt []byte) (Reason, bool) {
+	t.Helper()
+	if name == "ip" && len(pkt) >= ethHeaderLen && isVLANTag(binary.BigEndian.Uint16(pkt[12:])) {
 		return 0, false // interfaces without an Ethernet header have no VLAN tags
 	}
 
@@ -102,6 +122,7 @@ func (f *verdictFixture) run(t testing.TB, name string, pkt []byte) (Reason, boo
 		t.Fatalf("%s: test run with %d bytes: %v", name, len(pkt), err)
 	}
 
+	// Exactly one counter must have grown, and it gives the reason.
 	now := mustCounters(t, f.shield)
 	reason := Reason(0)
 	n := uint64(0)
@@ -116,6 +137,7 @@ func (f *verdictFixture) run(t testing.TB, name string, pkt []byte) (Reason, boo
 		t.Fatalf("%s: packet was counted %d times, want once: %x", name, n, pkt)
 	}
 
+	// The return code must agree with the reason.
 	drop, want := int32(xdpDrop), int32(xdpPass)
 	if name != "xdp" {
 		drop, want = tcxDrop, tcxNext
@@ -129,12 +151,12 @@ func (f *verdictFixture) run(t testing.TB, name string, pkt []byte) (Reason, boo
 	return reason, true
 }
 
-// check compares each program's verdict with the reference model and returns the reason.
-func (f *verdictFixture) check(t testing.TB, pkt []byte) Reason {
+// checkAgainstModel compares each program's verdict with the reference model and returns the reason.
+func (f *verdictFixture) checkAgainstModel(t testing.TB, pkt []byte) Reason {
 	t.Helper()
 	var want Reason
 	for name := range f.progs {
-		got, ok := f.run(t, name, pkt)
+		got, ok := f.tryProgram(t, name, pkt)
 		if !ok && f.ref.admit != nil {
 			continue // the program did not run, so the model must not consume a token
 		}
@@ -146,9 +168,10 @@ func (f *verdictFixture) check(t testing.TB, pkt []byte) Reason {
 	return want
 }
 
-func (f *verdictFixture) expect(t testing.TB, want Reason, pkt []byte) {
+// wantVerdict checks that the reference model and each program give the wanted reason for a packet.
+func (f *verdictFixture) wantVerdict(t testing.TB, want Reason, pkt []byte) {
 	t.Helper()
-	if got := f.check(t, pkt); got != want {
+	if got := f.checkAgainstModel(t, pkt); got != want {
 		t.Errorf("the reference model returns %s, want %s: %x", got, want, pkt)
 	}
 }
@@ -159,30 +182,37 @@ func rule(prefix string, scope uint8, until time.Time) Rule {
 	return Rule{Prefix: netip.MustParsePrefix(prefix), Scope: scope, Until: until}
 }
 
+// testRules block these sources permanently and on all ports.
+const blockedIPv4, blockedIPv6 = "198.18.0.2", "2001:db8:0:2::9"
+
+// blockedInEachTable has an exactly blocked source and one in a blocked CIDR of testRules, for each address family.
+var blockedInEachTable = []string{"198.18.0.1", "198.18.1.1", "2001:db8:0:1::9", "2001:db8:1::9"}
+
 var testRules = []Rule{
 	rule("198.18.0.1/32", ScopeMX, futureTime),
-	rule("198.18.0.2/32", ScopeAll, time.Time{}),
+	rule("198.18.0.2/32", ScopeAll, noExpiry),
 	rule("198.18.0.3/32", ScopeAll, pastTime),
 	rule("198.18.0.4/32", ScopeSubmission, futureTime),
 	rule("198.18.1.0/24", ScopeAll, futureTime),
-	rule("198.18.1.7/32", 0, time.Time{}),        // exception to the /24
-	rule("198.18.1.9/32", ScopeAll, pastTime),    // expired, so the /24 applies
-	rule("198.18.1.10/32", ScopeMX, futureTime),  // narrower scope than its /24, and the longest match
-	rule("198.18.1.128/25", ScopeMX, futureTime), // CIDR nested in another CIDR
+	rule("198.18.1.7/32", scopeException, noExpiry), // exception to the /24
+	rule("198.18.1.9/32", ScopeAll, pastTime),       // expired, so the /24 applies
+	rule("198.18.1.10/32", ScopeMX, futureTime),     // narrower scope than its /24, and the longest match
+	rule("198.18.1.128/25", ScopeMX, futureTime),    // CIDR nested in another CIDR
 	rule("198.18.2.0/24", ScopeMX, pastTime),
-	rule("198.18.3.0/24", 0, time.Time{}),
+	rule("198.18.3.0/24", scopeException, noExpiry),
 	rule("2001:db8:0:1::/64", ScopeMX, futureTime),
-	rule("2001:db8:0:2::/64", ScopeAll, time.Time{}),
+	rule("2001:db8:0:2::/64", ScopeAll, noExpiry),
 	rule("2001:db8:0:3::/64", ScopeAll, pastTime),
 	rule("2001:db8:0:4::/64", ScopeAll, futureTime), // contains longer prefixes, so it is in the trie
-	rule("2001:db8:0:4::7/128", 0, time.Time{}),
+	rule("2001:db8:0:4::7/128", scopeException, noExpiry),
 	rule("2001:db8:0:4:8000::/65", ScopeMX, futureTime),
 	rule("2001:db8:1::/48", ScopeAll, futureTime),
-	rule("2001:db8:1:1::/64", 0, time.Time{}),
+	rule("2001:db8:1:1::/64", scopeException, noExpiry),
 	rule("2001:db8:1:2::/64", ScopeAll, pastTime),
 	rule("2001:db8:2::/48", ScopeAll, pastTime),
 }
 
+// testSources has addresses that match each of testRules, and some that match none.
 var testSources = []string{
 	"198.18.0.1", "198.18.0.2", "198.18.0.3", "198.18.0.4", "198.18.0.5", "198.18.1.1", "198.18.1.7", "198.18.1.9",
 	"198.18.1.10", "198.18.1.200", "198.18.2.1", "198.18.3.1", "192.0.2.1",
@@ -196,7 +226,7 @@ var testExempt = prefixes(
 	"2001:db8:25::7/128", "2001:db8:26::/47", "2001:db8:99:8000::/49",
 )
 
-var tagSets = [][]uint16{nil, {0x8100}, {0x88a8}, {0x9100}, {0x88a8, 0x8100}}
+var tagSets = [][]uint16{nil, {tag8021Q}, {tag8021AD}, {tagQinQ}, {tag8021AD, tag8021Q}}
 
 // Every combination of source, port and VLAN tags must be counted under the same reason as in the reference model.
 func TestVerdictMatchesModelForSourcesPortsAndVLANs(t *testing.T) {
@@ -205,7 +235,7 @@ func TestVerdictMatchesModelForSourcesPortsAndVLANs(t *testing.T) {
 	for _, src := range testSources {
 		for _, port := range []uint16{25, 465, 587, 143, 443} {
 			for _, tags := range tagSets {
-				seen[filter.check(t, frame{src: src, port: port, tags: tags}.bytes())] = true
+				seen[filter.checkAgainstModel(t, frame{src: src, port: port, tags: tags}.bytes())] = true
 			}
 		}
 	}
@@ -219,19 +249,29 @@ func TestVerdictMatchesModelForSourcesPortsAndVLANs(t *testing.T) {
 	}
 }
 
-// The test covers all ports that are false positives of maybe_protected(), and a sample of the others.
+// maybe_protected() in the C code compares only the low six bits of a port. The test covers all ports that pass this
+// first check, and a sample of the others.
 func TestVerdictPassesUnprotectedPorts(t *testing.T) {
 	filter := newVerdictFixture(t, testRules)
 	seen := map[Reason]int{}
 	for port := range 1 << 16 {
-		alike := slices.Contains([]int{25 & 63, 465 & 63, 587 & 63}, port&63)
-		if alike || port%97 == 0 {
-			src := []string{"198.18.0.2", "2001:db8:0:2::9"}[port>>6&1]
-			seen[filter.check(t, frame{src: src, port: uint16(port)}.bytes())]++
+		lowBits := port % 64
+		passesFirstCheck := lowBits == 25%64 || lowBits == 465%64 || lowBits == 587%64
+		if !passesFirstCheck && port%97 != 0 {
+			continue
 		}
+
+		src := blockedIPv4
+		if port/64%2 == 1 {
+			src = blockedIPv6
+		}
+		reason := filter.checkAgainstModel(t, frame{src: src, port: uint16(port)}.bytes())
+		seen[reason]++
 	}
-	if len(seen) != 2 || seen[DropExact] != 3 {
-		t.Errorf("reasons %v, want 3 of %s and otherwise %s", seen, DropExact, PassOtherPort)
+
+	const protectedPorts = 3 // 25, 465 and 587
+	if len(seen) != 2 || seen[DropExact] != protectedPorts {
+		t.Errorf("reasons %v, want %d of %s and otherwise %s", seen, protectedPorts, DropExact, PassOtherPort)
 	}
 }
 
@@ -239,7 +279,7 @@ func TestVerdictPassesUnprotectedPorts(t *testing.T) {
 // model.
 func TestVerdictForValidAndMalformedPackets(t *testing.T) {
 	filter := newVerdictFixture(t, testRules)
-	const v4, v6, legitimate4, legitimate6 = "198.18.0.2", "2001:db8:0:2::9", "192.0.2.1", "2001:db8:ffff::1"
+	const v4, v6, legitimate4, legitimate6 = blockedIPv4, blockedIPv6, "192.0.2.1", "2001:db8:ffff::1"
 
 	for _, tt := range []struct {
 		name string
@@ -268,11 +308,11 @@ func TestVerdictForValidAndMalformedPackets(t *testing.T) {
 		{"icmp", frame{src: v4, port: 25, proto: protoICMP}, PassNotTCP},
 		{"udp v6", frame{src: v6, port: 25, proto: protoUDP}, PassNotTCP},
 		{"esp", frame{src: v6, port: 25, proto: protoESP}, PassNotTCP},
-		{"first fragment", frame{src: v4, port: 25, frag: 0x2000}, DropExact},
-		{"do not fragment", frame{src: v4, port: 25, frag: 0x4000}, DropExact},
-		{"second fragment", frame{src: v4, port: 25, frag: 0x2001}, PassFragment},
-		{"last fragment", frame{src: v4, port: 25, frag: 0x0100}, PassFragment},
-		{"three tags", frame{src: v4, port: 25, tags: []uint16{0x88a8, 0x8100, 0x8100}}, PassNotIP},
+		{"first fragment", frame{src: v4, port: 25, frag: moreFragments}, DropExact},
+		{"do not fragment", frame{src: v4, port: 25, frag: dontFragment}, DropExact},
+		{"second fragment", frame{src: v4, port: 25, frag: moreFragments | 1}, PassFragment},
+		{"last fragment", frame{src: v4, port: 25, frag: 256}, PassFragment},
+		{"three tags", frame{src: v4, port: 25, tags: []uint16{tag8021AD, tag8021Q, tag8021Q}}, PassNotIP},
 		{"hop by hop", frame{src: v6, port: 25, exts: []extHeader{{typ: protoHopByHop, size: 8}}}, DropExact},
 		{"long header", frame{src: v6, port: 25, exts: []extHeader{{typ: protoDestOpts, size: 512}}}, DropExact},
 		{"routing", frame{src: v6, port: 25, exts: []extHeader{{typ: protoRouting, size: 24}}}, DropExact},
@@ -289,39 +329,47 @@ func TestVerdictForValidAndMalformedPackets(t *testing.T) {
 		{"seven headers, mx only", frame{src: "2001:db8:0:1::1", port: 443, exts: destOptions(7)}, DropExtHeaders},
 		{"seven headers, hole", frame{src: "2001:db8:0:4::7", port: 25, exts: destOptions(7)}, PassExtHeaders},
 	} {
-		t.Run(tt.name, func(t *testing.T) { filter.expect(t, tt.want, tt.f.bytes()) })
+		t.Run(tt.name, func(t *testing.T) { filter.wantVerdict(t, tt.want, tt.f.bytes()) })
 	}
 
+	// IPv4 options of any length are skipped.
 	for ihl := 5; ihl <= 15; ihl++ {
-		filter.expect(t, DropExact, frame{src: v4, port: 25, ihl: ihl}.bytes())
-		filter.expect(t, PassNotBlocked, frame{src: legitimate4, port: 25, ihl: ihl}.bytes())
-		filter.expect(t, PassOtherPort, frame{src: v4, port: 443, ihl: ihl}.bytes())
+		filter.wantVerdict(t, DropExact, frame{src: v4, port: 25, ihl: ihl}.bytes())
+		filter.wantVerdict(t, PassNotBlocked, frame{src: legitimate4, port: 25, ihl: ihl}.bytes())
+		filter.wantVerdict(t, PassOtherPort, frame{src: v4, port: 443, ihl: ihl}.bytes())
 	}
 
-	packet4 := frame{src: v4, port: 25}.bytes()
-	packet6 := frame{src: v6, port: 25}.bytes()
+	// Each of these cases overwrites some bytes of a blocked source's SYN.
+	const (
+		etherType = 12
+		ip        = ethHeaderLen
+		tcp       = ip + ipv4HeaderLen
+	)
+	packet4 := synPacket(v4)
+	packet6 := synPacket(v6)
 	for _, tt := range []struct {
 		name   string
 		pkt    []byte
-		mutate func(b []byte)
+		offset int
+		bytes  []byte
 		want   Reason
 	}{
-		{"ihl 4", packet4, func(b []byte) { b[14] = 0x44 }, PassMalformed},
-		{"ihl 0", packet4, func(b []byte) { b[14] = 0x40 }, PassMalformed},
-		{"version 6 in IPv4", packet4, func(b []byte) { b[14] = 0x65 }, PassMalformed},
-		{"version 4 in IPv6", packet6, func(b []byte) { b[14] = 0x40 }, PassMalformed},
-		{"arp", packet4, func(b []byte) { b[12], b[13] = 8, 6 }, PassNotIP},
-		{"802.3 length", packet4, func(b []byte) { b[12], b[13] = 0, 46 }, PassNotIP},
-		{"source port 25", packet4, func(b []byte) { copy(b[34:], []byte{0, 25, 200, 0}) }, PassOtherPort},
-		{"port in the wrong byte order", packet4, func(b []byte) { b[36], b[37] = 25, 0 }, PassOtherPort},
-		{"blocked destination", packet4, func(b []byte) { copy(b[30:], b[26:30]); b[26] = 10 }, PassNotBlocked},
-		{"wrong total length", packet4, func(b []byte) { b[16], b[17] = 0, 0 }, DropExact},
-		{"no next header", packet6, func(b []byte) { b[20] = 59 }, PassNotTCP},
+		{"ihl 4", packet4, ip, []byte{0x44}, PassMalformed},
+		{"ihl 0", packet4, ip, []byte{0x40}, PassMalformed},
+		{"version 6 in IPv4", packet4, ip, []byte{0x65}, PassMalformed},
+		{"version 4 in IPv6", packet6, ip, []byte{0x40}, PassMalformed},
+		{"arp", packet4, etherType, []byte{0x08, 0x06}, PassNotIP},
+		{"802.3 length", packet4, etherType, []byte{0, 46}, PassNotIP},
+		{"source port 25", packet4, tcp, []byte{0, 25, 200, 0}, PassOtherPort},
+		{"port in the wrong byte order", packet4, tcp + 2, []byte{25, 0}, PassOtherPort},
+		{"blocked destination", packet4, ip + 12, []byte{10, 18, 0, 2, 198, 18, 0, 2}, PassNotBlocked},
+		{"wrong total length", packet4, ip + 2, []byte{0, 0}, DropExact},
+		{"no next header", packet6, ip + 6, []byte{unix.IPPROTO_NONE}, PassNotTCP},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			b := bytes.Clone(tt.pkt)
-			tt.mutate(b)
-			filter.expect(t, tt.want, b)
+			copy(b[tt.offset:], tt.bytes)
+			filter.wantVerdict(t, tt.want, b)
 		})
 	}
 }
@@ -343,8 +391,8 @@ func TestVerdictForTruncatedPackets(t *testing.T) {
 		} {
 			f.tags = tags
 			pkt := f.bytes()
-			for n := 14; n <= len(pkt); n++ {
-				filter.check(t, pkt[:n])
+			for n := ethHeaderLen; n <= len(pkt); n++ {
+				filter.checkAgainstModel(t, pkt[:n])
 			}
 		}
 	}
@@ -354,14 +402,15 @@ func TestVerdictForTruncatedPackets(t *testing.T) {
 func randomPacket(r *rand.Rand) []byte {
 	extTypes := []byte{protoHopByHop, protoRouting, protoDestOpts, protoFragment, protoAH, protoAH, protoUDP, protoESP}
 	f := frame{
-		src:  testSources[r.IntN(len(testSources))],
-		port: []uint16{25, 465, 587, 143, 443}[r.IntN(5)],
-		tags: tagSets[r.IntN(len(tagSets))],
-		ihl:  5 + r.IntN(11)*r.IntN(2),
+		src:  pick(r, testSources...),
+		port: pick[uint16](r, 25, 465, 587, 143, 443),
+		tags: pick(r, tagSets...),
+		ihl:  pick(r, 5, 5+r.IntN(11)), // half of the packets may have IPv4 options
 	}
 
-	for range r.IntN(9) * r.IntN(2) {
-		e := extHeader{typ: extTypes[r.IntN(len(extTypes))], size: 8 * (1 + r.IntN(6))}
+	extCount := pick(r, 0, r.IntN(maxExtHeaders+3))
+	for range extCount {
+		e := extHeader{typ: pick(r, extTypes...), size: 8 * (1 + r.IntN(6))}
 		if e.typ == protoFragment {
 			e.size = 8
 			e.frag = uint16(r.IntN(2))
@@ -369,6 +418,7 @@ func randomPacket(r *rand.Rand) []byte {
 		f.exts = append(f.exts, e)
 	}
 
+	// Address some packets to testExempt.
 	if r.IntN(8) == 0 {
 		f.dst = "198.18.255.7"
 		if netip.MustParseAddr(f.src).Is6() {
@@ -376,14 +426,18 @@ func randomPacket(r *rand.Rand) []byte {
 		}
 	}
 
-	b := f.bytes()
+	// Corrupt up to two bytes after the MAC addresses, and truncate some packets after the Ethernet header.
+	const macAddressesLen = 12
+	packet := f.bytes()
 	for range r.IntN(3) {
-		b[12+r.IntN(len(b)-12)] = byte(r.Uint32())
+		offset := macAddressesLen + r.IntN(len(packet)-macAddressesLen)
+		packet[offset] = byte(r.Uint32())
 	}
 	if r.IntN(4) == 0 {
-		b = b[:14+r.IntN(len(b)-13)]
+		payloadLen := r.IntN(len(packet) - ethHeaderLen + 1)
+		packet = packet[:ethHeaderLen+payloadLen]
 	}
-	return b
+	return packet
 }
 
 func TestVerdictMatchesModelForRandomPackets(t *testing.T) {
@@ -395,7 +449,7 @@ func TestVerdictMatchesModelForRandomPackets(t *testing.T) {
 		n = 200_000
 	}
 	for i := 0; i < n && !t.Failed(); i++ {
-		seen[filter.check(t, randomPacket(r))]++
+		seen[filter.checkAgainstModel(t, randomPacket(r))]++
 	}
 
 	t.Logf("%d packets: %v", n, seen)
@@ -408,18 +462,18 @@ func TestVerdictMatchesModelForRandomPackets(t *testing.T) {
 
 func FuzzVerdict(f *testing.F) {
 	for _, src := range testSources {
-		f.Add(frame{src: src, port: 25}.bytes())
+		f.Add(synPacket(src))
 	}
-	f.Add(frame{src: "198.18.0.2", port: 25, ihl: 15, tags: []uint16{0x88a8, 0x8100}}.bytes())
+	f.Add(frame{src: "198.18.0.2", port: 25, ihl: 15, tags: []uint16{tag8021AD, tag8021Q}}.bytes())
 	chain := []extHeader{{typ: protoAH, size: 20}, {typ: protoFragment, frag: 1}}
 	f.Add(frame{src: "2001:db8:0:2::1", port: 25, exts: chain}.bytes())
 
 	filter := newVerdictFixtureWith(f, Options{Exempt: testExempt}, testRules)
 	f.Fuzz(func(t *testing.T, pkt []byte) {
-		if len(pkt) < 14 || len(pkt) > 2000 {
+		if len(pkt) < ethHeaderLen || len(pkt) > 2000 {
 			t.Skip("BPF_PROG_TEST_RUN takes 14 bytes to a page")
 		}
-		filter.check(t, pkt)
+		filter.checkAgainstModel(t, pkt)
 	})
 }
 
@@ -477,7 +531,7 @@ func TestReasonNamesMatchCEnum(t *testing.T) {
 			t.Errorf("reason %d is called %q, want a unique name", i, name)
 		}
 		seen[name] = true
-		if want := name[:5] == "drop_"; Reason(i).Drop() != want {
+		if want := strings.HasPrefix(name, "drop_"); Reason(i).Drop() != want {
 			t.Errorf("%s: Drop() = %t, want %t", name, !want, want)
 		}
 	}

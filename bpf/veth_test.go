@@ -21,8 +21,8 @@ type linkPair struct {
 	dev            netlink.Link // the mail host's end of the veth pair
 	peer           netlink.Link // the attacker's end; set only for real NICs
 	tx, rx         int          // AF_PACKET socket of the attacker; raw TCP socket of the mail host
-	seq            uint32
-	tags           []uint16 // VLAN EtherTypes of outgoing frames
+	seq            uint32       // sequence number of the last packet that passes has tested
+	tags           []uint16     // VLAN EtherTypes of outgoing frames
 }
 
 const hostDev, peerDev = "mx0.25", "attacker0" // the name contains a dot, like that of a VLAN interface
@@ -82,7 +82,8 @@ func (p *linkPair) createVeth(t testing.TB) {
 func (p *linkPair) send(src string, seq uint32) error {
 	pkt := frame{src: src, port: 25, tags: p.tags}.bytes()
 	copy(pkt, p.dev.Attrs().HardwareAddr)
-	binary.BigEndian.PutUint32(pkt[14+4*len(p.tags)+20+4:], seq)
+	tcpHeader := pkt[len(pkt)-tcpHeaderLen:]
+	binary.BigEndian.PutUint32(tcpHeader[4:], seq)
 
 	for {
 		_, err := unix.Write(p.tx, pkt)
@@ -99,12 +100,15 @@ func (p *linkPair) receive(timeout time.Duration) (src netip.Addr, seq uint32, o
 	tv := unix.NsecToTimeval(int64(max(timeout, time.Microsecond)))
 	_ = unix.SetsockoptTimeval(p.rx, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &tv)
 
-	b := make([]byte, 256)
-	n, _, err := unix.Recvfrom(p.rx, b, 0)
-	if err != nil || n < 40 {
+	packet := make([]byte, 256)
+	n, _, err := unix.Recvfrom(p.rx, packet, 0)
+	if err != nil || n < ipv4HeaderLen+tcpHeaderLen {
 		return netip.Addr{}, 0, false
 	}
-	return netip.AddrFrom4([4]byte(b[12:16])), binary.BigEndian.Uint32(b[24:]), true
+
+	src = netip.AddrFrom4([4]byte(packet[12:16]))
+	tcpHeader := packet[ipv4HeaderLen:]
+	return src, binary.BigEndian.Uint32(tcpHeader[4:]), true
 }
 
 // passes reports whether a packet from src reaches the mail host. It then sends a marker packet from a legitimate
@@ -112,21 +116,22 @@ func (p *linkPair) receive(timeout time.Duration) (src netip.Addr, seq uint32, o
 func (p *linkPair) passes(t testing.TB, src string) bool {
 	t.Helper()
 	p.seq += 2
-	must(t, p.send(src, p.seq))
+	testedSeq, markerSeq := p.seq, p.seq+1
+	must(t, p.send(src, testedSeq))
 
 	deadline := time.Now().Add(time.Minute)
 	passed := false
 	for time.Now().Before(deadline) {
-		must(t, p.send(legitimateIP, p.seq+1))
+		must(t, p.send(legitimateIP, markerSeq))
 		for {
 			from, seq, ok := p.receive(200 * time.Millisecond)
 			if !ok {
 				break // the marker was lost while the carrier came up, so resend it
 			}
-			if from.String() == src && seq == p.seq {
+			if from.String() == src && seq == testedSeq {
 				passed = true
 			}
-			if from.String() == legitimateIP && seq == p.seq+1 {
+			if from.String() == legitimateIP && seq == markerSeq {
 				return passed
 			}
 		}
@@ -138,7 +143,7 @@ func (p *linkPair) passes(t testing.TB, src string) bool {
 // checkNoLeaks sends a marker packet from a legitimate source and fails if a blocked packet arrived before it.
 func (p *linkPair) checkNoLeaks(t *testing.T) {
 	t.Helper()
-	const mark = 1 << 30
+	const mark = 1 << 30 // a sequence number that no other packet has
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
 		must(t, p.send(legitimateIP, mark))
 		for {
@@ -157,7 +162,8 @@ func (p *linkPair) checkNoLeaks(t *testing.T) {
 	t.Fatal("packets of the legitimate source do not arrive")
 }
 
+// blockAttacker blocks attackerIP permanently on the MX ports.
 func blockAttacker(t testing.TB, s *Shield) {
 	t.Helper()
-	must(t, s.Set(netip.MustParsePrefix(attackerIP+"/32"), ScopeMX, time.Time{}))
+	setPermanent(t, s, attackerIP+"/32", ScopeMX)
 }

@@ -8,15 +8,22 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// fakeLink returns a link as netlink would list it, so that the tests need no drivers.
-func fakeLink(kind, name string, index, parent, master int) netlink.Link {
-	a := netlink.NewLinkAttrs()
-	a.Name = name
-	a.Index = index
-	a.ParentIndex = parent
-	a.MasterIndex = master
+// linkSpec describes a link. The parent and the master are indexes of other links.
+type linkSpec struct {
+	kind                  string // empty for a physical device
+	name                  string
+	index, parent, master int
+}
 
-	switch kind {
+// fakeLink returns a link as netlink would list it, so that the tests need no drivers.
+func fakeLink(spec linkSpec) netlink.Link {
+	a := netlink.NewLinkAttrs()
+	a.Name = spec.name
+	a.Index = spec.index
+	a.ParentIndex = spec.parent
+	a.MasterIndex = spec.master
+
+	switch spec.kind {
 	case "vlan":
 		return &netlink.Vlan{LinkAttrs: a}
 	case "bond":
@@ -33,24 +40,25 @@ func fakeLink(kind, name string, index, parent, master int) netlink.Link {
 	return &netlink.Device{LinkAttrs: a}
 }
 
+// The program may be attached to a VLAN's parent only if the parent carries no traffic for other hosts.
 func TestVLANParentSelection(t *testing.T) {
-	eth0 := fakeLink("", "eth0", 2, 0, 0)
-	v100 := fakeLink("vlan", "eth0.100", 3, 2, 0)
-	foreignVLAN := fakeLink("vlan", "eth9.1", 20, 2, 0)
+	eth0 := fakeLink(linkSpec{name: "eth0", index: 2})
+	v100 := fakeLink(linkSpec{kind: "vlan", name: "eth0.100", index: 3, parent: 2})
+	foreignVLAN := fakeLink(linkSpec{kind: "vlan", name: "eth9.1", index: 20, parent: 2})
 	foreignVLAN.Attrs().NetNsID = 1
-	doubleTagged := fakeLink("vlan", "eth0.100.5", 6, 3, 0)
-	tripleTagged := fakeLink("vlan", "eth0.100.5.7", 7, 6, 0)
-	v200 := fakeLink("vlan", "eth0.200", 4, 2, 0)
-	macvlan := fakeLink("macvlan", "mv0", 5, 2, 0)
-	veth := fakeLink("veth", "veth0", 5, 2, 0)
+	doubleTagged := fakeLink(linkSpec{kind: "vlan", name: "eth0.100.5", index: 6, parent: 3})
+	tripleTagged := fakeLink(linkSpec{kind: "vlan", name: "eth0.100.5.7", index: 7, parent: 6})
+	v200 := fakeLink(linkSpec{kind: "vlan", name: "eth0.200", index: 4, parent: 2})
+	macvlan := fakeLink(linkSpec{kind: "macvlan", name: "mv0", index: 5, parent: 2})
+	veth := fakeLink(linkSpec{kind: "veth", name: "veth0", index: 5, parent: 2})
 
-	bridge := fakeLink("bridge", "br0", 9, 0, 0)
-	bridgedEth0 := fakeLink("", "eth0", 2, 0, 9)
-	bridgedV100 := fakeLink("vlan", "eth0.100", 3, 2, 9)
-	bridgedV200 := fakeLink("vlan", "eth0.200", 4, 2, 9)
+	bridge := fakeLink(linkSpec{kind: "bridge", name: "br0", index: 9})
+	bridgedEth0 := fakeLink(linkSpec{name: "eth0", index: 2, master: 9})
+	bridgedV100 := fakeLink(linkSpec{kind: "vlan", name: "eth0.100", index: 3, parent: 2, master: 9})
+	bridgedV200 := fakeLink(linkSpec{kind: "vlan", name: "eth0.200", index: 4, parent: 2, master: 9})
 
-	bond := fakeLink("bond", "bond0", 2, 0, 0)
-	bondPort := fakeLink("", "eth0", 8, 0, 2)
+	bond := fakeLink(linkSpec{kind: "bond", name: "bond0", index: 2})
+	bondPort := fakeLink(linkSpec{name: "eth0", index: 8, master: 2})
 
 	for _, tt := range []struct {
 		name  string
@@ -84,9 +92,12 @@ func TestVLANParentSelection(t *testing.T) {
 func TestGlobSkipsPortsOfMatchedBond(t *testing.T) {
 	for _, kind := range []string{"bond", "team"} {
 		links := List{
-			fakeLink(kind, "bond0", 10, 0, 0), fakeLink("", "eth0", 2, 0, 10), fakeLink("", "eth1", 3, 0, 10),
-			fakeLink("", "eth2", 4, 0, 0),
-			fakeLink("bridge", "br0", 11, 0, 0), fakeLink("", "eth3", 5, 0, 11),
+			fakeLink(linkSpec{kind: kind, name: "bond0", index: 10}),
+			fakeLink(linkSpec{name: "eth0", index: 2, master: 10}),
+			fakeLink(linkSpec{name: "eth1", index: 3, master: 10}),
+			fakeLink(linkSpec{name: "eth2", index: 4}),
+			fakeLink(linkSpec{kind: "bridge", name: "br0", index: 11}),
+			fakeLink(linkSpec{name: "eth3", index: 5, master: 11}),
 		}
 
 		for specs, want := range map[string]string{

@@ -13,9 +13,9 @@ import (
 
 func TestAutoUsesNativeXDPOnlyWhereItIsKnownToBeSafe(t *testing.T) {
 	for _, tt := range []struct {
-		settings Settings
-		native   bool
-		reason   string
+		settings   Settings
+		wantNative bool
+		wantReason string // part of the drawback, if native XDP is not used
 	}{
 		{Settings{Driver: "virtio_net", mtu: 1500}, true, ""},
 		{Settings{Driver: "virtio_net", mtu: 3487}, kernel.AtLeast(6, 3), "ip link set dev eth0 mtu 3486"},
@@ -34,11 +34,11 @@ func TestAutoUsesNativeXDPOnlyWhereItIsKnownToBeSafe(t *testing.T) {
 		tt.settings.name = "eth0"
 		got := tt.settings.Drawback()
 
-		if tt.native && got != "" {
+		if tt.wantNative && got != "" {
 			t.Errorf("%+v: Drawback() = %q, want none", tt.settings, got)
 		}
-		if !tt.native && !strings.Contains(got, tt.reason) {
-			t.Errorf("%+v: Drawback() = %q, want it to contain %q", tt.settings, got, tt.reason)
+		if !tt.wantNative && !strings.Contains(got, tt.wantReason) {
+			t.Errorf("%+v: Drawback() = %q, want it to contain %q", tt.settings, got, tt.wantReason)
 		}
 	}
 }
@@ -48,7 +48,7 @@ func TestDriverRejectionIsDiagnosed(t *testing.T) {
 	for _, tt := range []struct {
 		settings        Settings
 		err             error
-		cause, commands string
+		cause, commands string // parts of the wanted results; without a cause, there must be none
 	}{
 		{
 			settings: Settings{Driver: "ena", mtu: 9001, channels: 8, maxChannels: 8},
@@ -142,10 +142,11 @@ func TestDriverRejectionIsDiagnosed(t *testing.T) {
 	}
 }
 
+// Which settings make a driver reject XDP depends on the versions of the driver and of the kernel.
 func TestPredictedRejectionDependsOnVersions(t *testing.T) {
 	for _, tt := range []struct {
 		settings           Settings
-		mtu, channels, lro bool
+		mtu, channels, lro bool // whether the predicted cause names the setting
 	}{
 		{settings: Settings{Driver: "ena", version: "6.17.0-1-aws", mtu: 9001}, mtu: true, channels: true},
 		{settings: Settings{Driver: "ena", version: "2.13.3g", mtu: 9001}, mtu: true, channels: true},
@@ -154,7 +155,7 @@ func TestPredictedRejectionDependsOnVersions(t *testing.T) {
 		{settings: Settings{Driver: "hv_netvsc", mtu: 3506, lro: true}, lro: !kernel.AtLeast(7, 3)},
 		{settings: Settings{Driver: "hv_netvsc", mtu: 3507}, mtu: true},
 	} {
-		tt.settings.channels, tt.settings.maxChannels = 8, 8
+		tt.settings.channels, tt.settings.maxChannels = 8, 8 // leaves no channel for XDP
 		cause, _ := tt.settings.Diagnose(nil)
 
 		for word, want := range map[string]bool{"MTU": tt.mtu, "channels": tt.channels, "LRO": tt.lro} {
@@ -178,6 +179,7 @@ func TestReadNICSettings(t *testing.T) {
 	}
 }
 
+// Drivers count XDP drops for each queue, in total, or both. In every case here, there were seven.
 func TestXDPDropsAreCountedOnce(t *testing.T) {
 	for name, stats := range map[string]map[string]uint64{
 		"queues":           {"rx_queue_0_xdp_drops": 3, "rx_queue_1_xdp_drops": 4, "rx_queue_0_drops": 9},

@@ -13,6 +13,7 @@ import (
 // testedDrivers lists the drivers that the tests and make kernels run.
 var testedDrivers = []string{"bonding", "igb", "tun", "veth", "virtio_net", "vmxnet3"}
 
+// The manual's table of drivers must agree with Drivers.
 func TestReferenceDrivers(t *testing.T) {
 	var rows [][]string
 	for _, name := range slices.Sorted(maps.Keys(Drivers)) {

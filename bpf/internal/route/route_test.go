@@ -23,6 +23,7 @@ var must = nettest.Must
 // Default routes are found in extra routing tables, as the /1 routes of VPNs, and in multipath routes.
 func TestDefaultRoutesAreFoundInAllTables(t *testing.T) {
 	nettest.Enter(t)
+	// Neither the route to a private network nor the unreachable one makes an uplink.
 	nettest.AddBridges(t, "eth0", "eth1", "eth2", "eth3", "wg0", "vpn0", "inner0", "six0")
 	nettest.AddRoute(t, netlink.Route{}, "eth0", "0.0.0.0/0")
 	nettest.AddRoute(t, netlink.Route{Table: 100}, "eth1", "0.0.0.0/0")
@@ -31,6 +32,7 @@ func TestDefaultRoutesAreFoundInAllTables(t *testing.T) {
 	nettest.AddRoute(t, netlink.Route{}, "inner0", "10.0.0.0/8")
 	nettest.AddRoute(t, netlink.Route{Table: 7, Type: unix.RTN_UNREACHABLE}, "", "0.0.0.0/0")
 
+	// Both next hops of a multipath route count.
 	for dev, addr := range map[string]string{"eth2": "192.0.2.2/24", "eth3": "198.51.100.2/24"} {
 		a, err := netlink.ParseAddr(addr)
 		must(t, err)
@@ -94,12 +96,13 @@ func addManyRoutes(t *testing.T, family uint8, index, n int) {
 
 	var batch []byte
 	for i := range n {
-		dst := binary.BigEndian.AppendUint32(nil, 0x0b000000+uint32(i)<<8)
+		// The destinations are consecutive /24s from 11.0.0.0, or consecutive /64s in 2001:db8::/32.
+		dst := binary.BigEndian.AppendUint32(nil, 11<<24+uint32(i)<<8)
 		bits := byte(24)
 		if family == unix.AF_INET6 {
-			dst = binary.BigEndian.AppendUint32([]byte{0x20, 0x01, 0x0d, 0xb8}, uint32(i))
+			dst = netip.MustParseAddr("2001:db8::").AsSlice()
+			binary.BigEndian.PutUint32(dst[4:], uint32(i))
 			bits = 64
-			dst = append(dst, make([]byte, 8)...)
 		}
 
 		// The message is a struct rtmsg and two attributes.
@@ -150,6 +153,7 @@ func TestDefaultRouteLookupIsFastWithManyRoutes(t *testing.T) {
 		want = "[eth0 eth1 six0]"
 	}
 
+	// Measure reading the whole table, as the baseline.
 	all := averageCPUTime(t, 1, func() {
 		if r, err := readRoutes(unix.AF_INET, 0, nil); err != nil || r.routeCount < n {
 			t.Fatalf("read %d routes (error %v), want at least %d", r.routeCount, err, n)
@@ -168,6 +172,7 @@ func TestDefaultRouteLookupIsFastWithManyRoutes(t *testing.T) {
 
 	each := averageCPUTime(t, 20, lookup)
 	t.Logf("%s of CPU time per lookup with %d routes, %s to read them all", each, n, all)
+	// A lookup must take less than half of that. The smaller table of -short is not compared.
 	if 2*each > all && n >= 100_000 {
 		t.Errorf("a lookup with %d routes takes %s, close to the %s of reading them all", n, each, all)
 	}
