@@ -15,8 +15,14 @@ import (
 func TestReadRequiredModulesOrdersDependenciesFirst(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "kernel")
 	must(t, os.Mkdir(dir, 0o755))
+	// Of these modules, the machines require bridge and 8021q. "-" and "_" are equivalent in names, and a dependency
+	// without a file is built into the kernel.
 	for name, depends := range map[string]string{
-		"bridge": "stp,llc-core", "stp": "llc_core", "llc-core": "", "8021q": "stp,built_in", "other": "",
+		"bridge":   "stp,llc-core",
+		"stp":      "llc_core",
+		"llc-core": "",
+		"8021q":    "stp,built_in",
+		"other":    "",
 	} {
 		module := fakeModule(t, "license=GPL\x00depends="+depends+"\x00")
 		must(t, os.WriteFile(filepath.Join(dir, name+".ko"), module, 0o644))
@@ -45,6 +51,7 @@ func fakeModule(t *testing.T, modinfo string) []byte {
 	file, err := binary.Append(nil, binary.LittleEndian, header)
 	must(t, err)
 
+	// Section 0 is empty, section 1 has the section names, and section 2 is .modinfo. Their data follows the headers.
 	file, err = binary.Append(file, binary.LittleEndian, [sections]elf.Section64{
 		1: {Type: uint32(elf.SHT_STRTAB), Off: data, Size: uint64(len(names))},
 		2: {Name: 1, Type: uint32(elf.SHT_PROGBITS), Off: data + uint64(len(names)), Size: uint64(len(modinfo))},

@@ -80,6 +80,7 @@ func (p *programs) mustCtl(args ...string) []byte {
 	return out
 }
 
+// The packaged agent blocks clients from its log and by command, and the blocks outlast it until they are purged.
 func TestShippedProgramsDropBlockedClients(t *testing.T) {
 	p := newPrograms(t)
 	network, err := lab.New()
@@ -108,8 +109,8 @@ func TestShippedProgramsDropBlockedClients(t *testing.T) {
 		eventually(t, legitimate.String()+" gets a response", func() bool { return !isDropped(legitimate) })
 	}
 
+	// A client that tries many unknown recipients is blocked automatically.
 	automatic := lab.Sources(lab.Attack4, 1)[0]
-	manual := lab.Sources(lab.Attack6, 1)[0]
 	for i := range 50 {
 		_, err := fmt.Fprintf(p.mailLog, "%s mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 "+
 			"<user%[3]d@example.org>: Recipient address rejected: User unknown in virtual mailbox table; "+
@@ -123,11 +124,14 @@ func TestShippedProgramsDropBlockedClients(t *testing.T) {
 	p.mustCtl("block", "198.18.9.0/24")
 	checkBlocked(netip.MustParseAddr("198.18.9.1"), lab.Legitimate4)
 
+	// An IPv6 client is blocked and unblocked by command.
+	manual := lab.Sources(lab.Attack6, 1)[0]
 	p.mustCtl("block", manual.String())
 	checkBlocked(manual, lab.Legitimate6)
 	p.mustCtl("unblock", manual.String())
 	eventually(t, "the unblocked client gets a response", func() bool { return !isDropped(manual) })
 
+	// Stop the agent, and then remove its program.
 	must(t, p.agent.Process.Signal(syscall.SIGTERM))
 	must(t, p.agent.Wait())
 	if !isDropped(automatic) {

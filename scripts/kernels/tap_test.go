@@ -22,6 +22,7 @@ import (
 )
 
 // With native XDP, virtio_net drops the frames that use a receive offload, so it turns the offloads off.
+// If a hypervisor keeps sending such frames, the agent must leave native XDP and warn.
 func TestVirtioWithOffloads(t *testing.T) {
 	p := newPrograms(t)
 	nic := setUpTapNIC(t)
@@ -43,7 +44,7 @@ func TestVirtioWithOffloads(t *testing.T) {
 	}
 
 	// One download lasts through several attaches and detaches.
-	const part = 1 << 20
+	const mebibyte = 1 << 20
 	body, err := get(t.Context(), fmt.Sprint("/data?size=", 1<<30))
 	must(t, err)
 	defer body.Close()
@@ -53,19 +54,21 @@ func TestVirtioWithOffloads(t *testing.T) {
 		must(t, ctl.Start())
 		exited := make(chan error, 1)
 		go func() { exited <- ctl.Wait() }()
+		// Keep reading while the command runs.
 		for len(exited) == 0 {
 			must(t, compareData(body, want, 64<<10))
 		}
 		must(t, <-exited)
 
 		before := receiveStats(t, nic)
-		must(t, compareData(body, want, 16*part)) // more than the socket buffers hold
+		must(t, compareData(body, want, 16*mebibyte)) // more than the socket buffers hold
 		after := receiveStats(t, nic)
 		frameSize := (after.RxBytes - before.RxBytes) / (after.RxPackets - before.RxPackets)
 		t.Logf("%s: %d bytes a frame, %d frames dropped so far", command, frameSize, after.RxDropped)
 
 		isOn := command == "on"
-		if isCoalesced := frameSize > 2000; isCoalesced == isOn {
+		isCoalesced := frameSize > 2000 // more than fits into the MTU
+		if isCoalesced == isOn {
 			t.Errorf("%s: frames have %d bytes, want coalesced ones only without the filter", command, frameSize)
 		}
 		if got := isNative(); got != isOn {
@@ -92,17 +95,18 @@ func TestVirtioWithOffloads(t *testing.T) {
 	}
 	_ = download(t.Context(), "/offloads", 0, 5*time.Second) // the response is lost
 
+	// Request data on one connection after another, until the agent notices the dropped frames.
 	for ; isNative(); connections = connections[1:] {
 		if len(connections) == 0 {
 			t.Fatalf("native XDP is still attached after %d dropped frames, want tc", receiveStats(t, nic).RxDropped)
 		}
-		_, err := fmt.Fprintf(connections[0], "GET /data?size=%d HTTP/1.0\r\n\r\n", part)
+		_, err := fmt.Fprintf(connections[0], "GET /data?size=%d HTTP/1.0\r\n\r\n", mebibyte)
 		must(t, err)
 		time.Sleep(2 * time.Second)
 	}
 
 	eventually(t, "status warns about the lost packets", hasLossWarning)
-	if err := download(t.Context(), fmt.Sprint("/data?size=", part), part, time.Minute); err != nil {
+	if err := download(t.Context(), fmt.Sprint("/data?size=", mebibyte), mebibyte, time.Minute); err != nil {
 		t.Errorf("download after the agent has left native XDP: %v", err)
 	}
 	if !isPort25Dropped() {
@@ -146,6 +150,7 @@ func isPort25Dropped() bool {
 	return false
 }
 
+// get requests a path from the server on the hypervisor, and returns the response body.
 func get(ctx context.Context, path string) (io.ReadCloser, error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+tapServerAddr+path, nil)
 	if err != nil {
@@ -160,6 +165,7 @@ func get(ctx context.Context, path string) (io.ReadCloser, error) {
 	return response.Body, nil
 }
 
+// download requests a path, and checks the first size bytes of the response.
 func download(ctx context.Context, path string, size int, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -171,7 +177,7 @@ func download(ctx context.Context, path string, size int, timeout time.Duration)
 	return compareData(body, tapData(), size)
 }
 
-// compareData reads size bytes from both streams.
+// compareData reads size bytes from both streams, and returns an error if they differ.
 func compareData(got, want io.Reader, size int) error {
 	gotData := make([]byte, size)
 	wantData := make([]byte, size)

@@ -10,8 +10,8 @@ import (
 func TestRunPostfixAcceptsTheArgumentsOfBothReleases(t *testing.T) {
 	docker := Docker{postfixRoot: t.TempDir()} // StartPostfix fails because this directory is empty
 	for _, tt := range []struct {
-		args []any
-		want bool
+		args         []any
+		wantAccepted bool
 	}{
 		{[]any{Options{}}, true},
 		{[]any{"mail", Options{}}, true},
@@ -19,15 +19,16 @@ func TestRunPostfixAcceptsTheArgumentsOfBothReleases(t *testing.T) {
 		{nil, false},
 	} {
 		err := docker.RunPostfix("mx", tt.args...)
-		if got := errors.Is(err, os.ErrNotExist); got != tt.want {
-			t.Errorf("RunPostfix(%v): %v; arguments accepted = %v, want %v", tt.args, err, got, tt.want)
+		isAccepted := errors.Is(err, os.ErrNotExist) // the call got as far as StartPostfix
+		if isAccepted != tt.wantAccepted {
+			t.Errorf("RunPostfix(%v): %v; arguments accepted = %v, want %v", tt.args, err, isAccepted, tt.wantAccepted)
 		}
 	}
 }
 
 func TestStartFallsBackWithoutPostfix(t *testing.T) {
 	l, topology := newTopology(t)
-	t.Setenv("MXSHIELD_LAB_CACHE", os.DevNull)
+	t.Setenv("MXSHIELD_LAB_CACHE", os.DevNull) // Postfix cannot be installed there
 
 	server, err := Start(t.Context(), topology.MX[0], filepath.Join(l.Dir(), "mta"), Options{}, nil)
 	if err != nil {

@@ -117,13 +117,15 @@ func awaitFile(t *testing.T, path string, want int, pattern string) []string {
 	return nil
 }
 
-// wantCounts ends the test unless the client had the given numbers of accepted and rejected recipients, messages or
-// logins.
-func wantCounts(t *testing.T, what string, r Result, accepted, rejected int) {
+// counts holds the numbers of a client's accepted and rejected recipients, messages or logins.
+type counts struct{ accepted, rejected int }
+
+// wantCounts ends the test unless the client had the wanted counts.
+func wantCounts(t *testing.T, what string, r Result, want counts) {
 	t.Helper()
-	if r.Accepted != accepted || r.Rejected != rejected {
+	if r.Accepted != want.accepted || r.Rejected != want.rejected {
 		t.Fatalf("%s: %d accepted and %d rejected, want %d and %d; result: %+v",
-			what, r.Accepted, r.Rejected, accepted, rejected, r)
+			what, r.Accepted, r.Rejected, want.accepted, want.rejected, r)
 	}
 }
 
@@ -139,9 +141,10 @@ func wantSessions(t *testing.T, what string, r Result, want int) {
 func deliverOne(t *testing.T, h *Host, from netip.Addr, to netip.AddrPort) {
 	t.Helper()
 	r := SendLegitimateMail(t.Context(), h, from, to, LegitimateOptions{})
-	wantCounts(t, fmt.Sprintf("message from %s to %s", from, to), r.Result, 1, 0)
+	wantCounts(t, fmt.Sprintf("message from %s to %s", from, to), r.Result, counts{accepted: 1})
 }
 
+// Three messages are sent, each to two users and one unknown recipient. The log must show them in Postfix's format.
 func TestLegitimateMailIsLogged(t *testing.T) {
 	t.Parallel()
 	forEachMTA(t, Options{}, func(t *testing.T, top *Topology, mta MTA) {
@@ -154,17 +157,16 @@ func TestLegitimateMailIsLogged(t *testing.T) {
 				Unknown:  1,
 				To:       []string{"user1@example.org", "user50@example.org"},
 			})
-			wantCounts(t, "mail from "+tt.from.String(), r.Result, 3, 0)
+			wantCounts(t, "mail from "+tt.from.String(), r.Result, counts{accepted: 3})
 			if len(r.Latencies) != 3 || r.Quantile(1) <= 0 {
 				t.Fatalf("mail from %s: latencies = %v, want three, with a positive maximum", tt.from, r.Latencies)
 			}
 
 			from := regexp.QuoteMeta(tt.from.String())
-			id := ""
-			for _, line := range awaitLog(t, mta, 3, `postfix/smtpd\[\d+\]: [A-Za-z0-9]+: client=unknown\[`+from+`\]`) {
-				id = regexp.MustCompile(`: ([A-Za-z0-9]+): client=`).FindStringSubmatch(line)[1]
-			}
-			awaitLog(t, mta, 1, `postfix/qmgr\[\d+\]: `+id+
+			clientLines := awaitLog(t, mta, 3, `postfix/smtpd\[\d+\]: [A-Za-z0-9]+: client=unknown\[`+from+`\]`)
+			lastLine := clientLines[len(clientLines)-1]
+			queueID := regexp.MustCompile(`: ([A-Za-z0-9]+): client=`).FindStringSubmatch(lastLine)[1]
+			awaitLog(t, mta, 1, `postfix/qmgr\[\d+\]: `+queueID+
 				`: from=<sender@example\.net>, size=\d+, nrcpt=2 \(queue active\)`)
 			awaitLog(t, mta, 3, `: reject: RCPT from unknown\[`+from+`\]: `+
 				`550 5\.1\.1 <left\d\.0@example\.org>: Recipient address rejected: User unknown`)
@@ -177,8 +179,8 @@ func TestUnknownRecipientsAndRelayAttemptsAreRejected(t *testing.T) {
 	forEachMTA(t, Options{}, func(t *testing.T, top *Topology, mta MTA) {
 		from := Sources(Attack4, 1)[0]
 		r := RunDictionaryAttack(t.Context(), top.Net, from, mx25, DictionaryOptions{Recipients: 7, PerSession: 3})
-		wantSessions(t, "dictionary attack", r, 3)
-		wantCounts(t, "dictionary attack", r, 0, 7)
+		wantSessions(t, "dictionary attack", r, 3) // of 3, 3 and 1 recipients
+		wantCounts(t, "dictionary attack", r, counts{rejected: 7})
 		if r.FirstOffence.IsZero() {
 			t.Fatal("dictionary attack: FirstOffence is zero, want the time of the first rejection")
 		}
@@ -192,12 +194,13 @@ func TestUnknownRecipientsAndRelayAttemptsAreRejected(t *testing.T) {
 		awaitLog(t, mta, 3, `postfix/smtpd\[\d+\]: disconnect from unknown\[198\.18\.0\.1\].* rcpt=0/\d`)
 
 		r = RelayProbe(t.Context(), top.Net, from, mx25, RelayOptions{})
-		wantCounts(t, "relay probe", r, 0, 1)
+		wantCounts(t, "relay probe", r, counts{rejected: 1})
 		awaitLog(t, mta, 1, `NOQUEUE: reject: RCPT from unknown\[198\.18\.0\.1\]: `+
 			`554 5\.7\.1 <victim@example\.com>: Relay access denied; from=`)
 	})
 }
 
+// A client puts text that looks like other log messages into its HELO and addresses. Postfix must log that text.
 func TestHostileClientStringsReachPostfixLog(t *testing.T) {
 	t.Parallel()
 	l, top := newTopology(t)
@@ -209,7 +212,7 @@ func TestHostileClientStringsReachPostfixLog(t *testing.T) {
 		Recipients: 1,
 		Rcpt:       []string{`<"x> from mx[192.0.2.1]: 550 5.1.1"@example.org>`},
 	})
-	wantCounts(t, "session with hostile strings", r, 0, 1)
+	wantCounts(t, "session with hostile strings", r, counts{rejected: 1})
 
 	line := awaitLog(t, mta, 1, `NOQUEUE: reject: RCPT from unknown\[2001:db8:bad:1::1\]: `)[0]
 	for _, want := range []string{
@@ -241,8 +244,8 @@ func TestSASLLoginsAreCheckedAndLogged(t *testing.T) {
 				PerSession: 2,
 				Mechanism:  tt.mechanism,
 			})
-			wantSessions(t, what+" with a wrong password", r, 3)
-			wantCounts(t, what+" with a wrong password", r, 0, 5)
+			wantSessions(t, what+" with a wrong password", r, 3) // of 2, 2 and 1 attempts
+			wantCounts(t, what+" with a wrong password", r, counts{rejected: 5})
 			awaitLog(t, mta, 5, tt.daemon+`\[\d+\]: warning: unknown\[198\.18\.0\.1\]: `+
 				`SASL `+tt.mechanism+` authentication failed`)
 			awaitLog(t, mta, 1, tt.daemon+`\[\d+\]: disconnect from unknown\[198\.18\.0\.1\].* auth=0/2 `)
@@ -253,7 +256,7 @@ func TestSASLLoginsAreCheckedAndLogged(t *testing.T) {
 				Password:  "secret",
 				Mechanism: tt.mechanism,
 			})
-			wantCounts(t, what+" with the right password", r, 1, 0)
+			wantCounts(t, what+" with the right password", r, counts{accepted: 1})
 		}
 
 		// An authenticated user may send mail to any domain.
@@ -262,7 +265,7 @@ func TestSASLLoginsAreCheckedAndLogged(t *testing.T) {
 			Password: "secret",
 			To:       []string{"friend@example.com"},
 		})
-		wantCounts(t, "submission", r.Result, 1, 0)
+		wantCounts(t, "submission", r.Result, counts{accepted: 1})
 		awaitLog(t, mta, 1, `postfix/submission/smtpd\[\d+\]: [A-Za-z0-9]+: client=unknown\[203\.0\.113\.10\], `+
 			`sasl_method=PLAIN, sasl_username=user7@example\.org`)
 	})
@@ -275,15 +278,16 @@ func TestPostscreenRejectsPregreetAndPassesLegitimateClient(t *testing.T) {
 
 	from := Sources(Attack4, 1)[0]
 	r := Pregreet(t.Context(), top.Net, from, mx25, PregreetOptions{})
-	wantCounts(t, "pregreet", r, 0, 1)
+	wantCounts(t, "pregreet", r, counts{rejected: 1})
 	awaitLog(t, mta, 1, `postfix/postscreen\[\d+\]: PREGREET 25 after [0-9.]+ from \[198\.18\.0\.1\]:\d+: `+
 		`EHLO client\.example\.net`)
 	awaitLog(t, mta, 1, `postfix/postscreen\[\d+\]: NOQUEUE: reject: RCPT from \[198\.18\.0\.1\]:\d+: `+
 		`550 5\.5\.1 Protocol error`)
 
 	mail := SendLegitimateMail(t.Context(), top.Net, Legitimate4, mx25, LegitimateOptions{Messages: 2})
-	wantCounts(t, "legitimate mail", mail.Result, 2, 0)
-	if mail.Quantile(1) < 2*time.Second || mail.Quantile(0) > time.Second {
+	wantCounts(t, "legitimate mail", mail.Result, counts{accepted: 2})
+	slowest, fastest := mail.Quantile(1), mail.Quantile(0)
+	if slowest < 2*time.Second || fastest > time.Second {
 		t.Fatalf("latencies = %v, want a greeting delay for the first message only", mail.Latencies)
 	}
 	awaitLog(t, mta, 1, `postfix/postscreen\[\d+\]: PASS NEW \[203\.0\.113\.10\]:\d+`)
@@ -359,7 +363,7 @@ func TestDictionaryAttackFromFiftySourcesIsLogged(t *testing.T) {
 		total := SumResults(all)
 		what := "attack on " + tt.to.String()
 		wantSessions(t, what, total, 50)
-		wantCounts(t, what, total, 0, 250)
+		wantCounts(t, what, total, counts{rejected: 50 * 5})
 		if total.Blocked() || total.ConnectErrors != 0 {
 			t.Fatalf("%s: result = %+v, want no timeouts and no connection errors", what, total)
 		}
@@ -376,8 +380,9 @@ func TestConnectTimesOutOnlyWhenPacketsAreDropped(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	from := Sources(Attack4, 2)
-	hole := &net.IPNet{IP: from[0].AsSlice(), Mask: net.CIDRMask(32, 32)}
+	sources := Sources(Attack4, 2)
+	blocked, reachable := sources[0], sources[1]
+	hole := &net.IPNet{IP: blocked.AsSlice(), Mask: net.CIDRMask(32, 32)}
 	err := top.MX[0].Do(func() error {
 		return netlink.RouteAdd(&netlink.Route{Dst: hole, Type: unix.RTN_BLACKHOLE})
 	})
@@ -385,19 +390,20 @@ func TestConnectTimesOutOnlyWhenPacketsAreDropped(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	for i, want := range []bool{true, false} {
-		if got := ConnectTimesOut(t.Context(), top.Net, from[i], mx25, 300*time.Millisecond); got != want {
-			t.Errorf("ConnectTimesOut from %s = %v, want %v", from[i], got, want)
-		}
+	if !ConnectTimesOut(t.Context(), top.Net, blocked, mx25, 300*time.Millisecond) {
+		t.Error("ConnectTimesOut from the blocked source = false, want true")
+	}
+	if ConnectTimesOut(t.Context(), top.Net, reachable, mx25, 300*time.Millisecond) {
+		t.Error("ConnectTimesOut from another source = true, want false")
 	}
 
 	// A refused connection is a response, not a timeout.
-	if ConnectTimesOut(t.Context(), top.Net, from[1], netip.AddrPortFrom(MX4, 26), 300*time.Millisecond) {
+	if ConnectTimesOut(t.Context(), top.Net, reachable, netip.AddrPortFrom(MX4, 26), 300*time.Millisecond) {
 		t.Error("a refused connection was reported as a timeout")
 	}
 
 	shortTimeout := DictionaryOptions{Talk: Talk{Connect: 200 * time.Millisecond}}
-	r := RunDictionaryAttack(t.Context(), top.Net, from[0], mx25, shortTimeout)
+	r := RunDictionaryAttack(t.Context(), top.Net, blocked, mx25, shortTimeout)
 	if r.ConnectTimeouts != 1 || !r.Blocked() {
 		t.Errorf("blocked client: ConnectTimeouts = %d and Blocked() = %v, want 1 and true",
 			r.ConnectTimeouts, r.Blocked())
@@ -410,7 +416,7 @@ func TestConnectTimesOutOnlyWhenPacketsAreDropped(t *testing.T) {
 	// Canceling the context stops the client and must not be counted as a block.
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	r = RunDictionaryAttack(ctx, top.Net, from[0], mx25, DictionaryOptions{Talk: Talk{Persist: true}, Recipients: 1000})
+	r = RunDictionaryAttack(ctx, top.Net, blocked, mx25, DictionaryOptions{Talk: Talk{Persist: true}, Recipients: 1000})
 	if r.Blocked() {
 		t.Errorf("canceled client: Blocked() = true, want false; result: %+v", r)
 	}
@@ -446,20 +452,30 @@ func TestPartitionDropsOnlyTrafficBetweenSides(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// No server is listening, so a reachable host responds with a reset.
-	lost := func(from, to int, ipv6 bool) bool {
-		src, dst := MXAddr4(from), MXAddr4(to)
-		if ipv6 {
-			src, dst = MXAddr6(from), MXAddr6(to)
-		}
-		return ConnectTimesOut(t.Context(), top.MX[from], src, netip.AddrPortFrom(dst, 25), 300*time.Millisecond)
+	// wrongPaths describes the paths that lose packets and should not, or the reverse. No server is listening, so a
+	// reachable host responds with a reset.
+	type path struct {
+		from, to int // indexes of mail hosts
+		wantLost bool
 	}
-	both := func(ok func(ipv6 bool) bool) bool { return ok(false) && ok(true) }
+	wrongPaths := func(paths ...path) (wrong []string) {
+		for _, hostAddr := range []func(int) netip.Addr{MXAddr4, MXAddr6} {
+			for _, p := range paths {
+				src := hostAddr(p.from)
+				dst := netip.AddrPortFrom(hostAddr(p.to), 25)
+				isLost := ConnectTimesOut(t.Context(), top.MX[p.from], src, dst, 300*time.Millisecond)
+				if isLost != p.wantLost {
+					wrong = append(wrong, fmt.Sprintf("%s to %s is lost: %t", src, dst, isLost))
+				}
+			}
+		}
+		return wrong
+	}
 
 	waitConnected := func() {
 		t.Helper()
 		end := time.Now().Add(30 * time.Second) // links and neighbor entries may take a moment to come up
-		for !both(func(ipv6 bool) bool { return !lost(0, 2, ipv6) && !lost(2, 1, ipv6) && !lost(0, 1, ipv6) }) {
+		for len(wrongPaths(path{from: 0, to: 2}, path{from: 2, to: 1}, path{from: 0, to: 1})) > 0 {
 			if time.Now().After(end) {
 				t.Fatal("packets are lost although there is no partition")
 			}
@@ -485,11 +501,14 @@ func TestPartitionDropsOnlyTrafficBetweenSides(t *testing.T) {
 		t.Fatal(err)
 	}
 	cut := time.Now()
-	isPartitioned := func(ipv6 bool) bool {
-		return lost(0, 2, ipv6) && lost(1, 2, ipv6) && lost(2, 0, ipv6) && !lost(0, 1, ipv6)
-	}
-	if !both(isPartitioned) {
-		t.Error("the partition does not separate exactly the given hosts")
+	wrong := wrongPaths(
+		path{from: 0, to: 2, wantLost: true},
+		path{from: 1, to: 2, wantLost: true},
+		path{from: 2, to: 0, wantLost: true},
+		path{from: 0, to: 1, wantLost: false},
+	)
+	if len(wrong) > 0 {
+		t.Errorf("the partition does not separate exactly the given hosts: %q", wrong)
 	}
 
 	for i := range top.MX {
@@ -588,7 +607,9 @@ func findLeftovers(t *testing.T, pid int, namespaces []unix.Stat_t) (leftovers [
 			continue
 		}
 		stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", other))
-		fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
+		// The command name in parentheses is followed by the state and the parent's PID.
+		afterName := string(stat[strings.LastIndexByte(string(stat), ')')+1:])
+		fields := strings.Fields(afterName)
 		isChild := len(fields) > 1 && fields[1] == strconv.Itoa(pid)
 		if isChild || inNamespaces(other, namespaces) {
 			cmdline, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", other))
@@ -696,6 +717,7 @@ func exitOnError(err error) {
 	}
 }
 
+// A child process starts a lab with Postfix and is killed. RemoveOrphanedLabs must remove all that it leaves.
 func TestSweepCleansUpAfterKilledProcess(t *testing.T) {
 	newLab(t)
 	postfixRoot(t)
@@ -768,6 +790,7 @@ func TestCloseRemovesShadowedNamespaces(t *testing.T) {
 		t.Errorf("namespaces after Close = %q, want none", names)
 	}
 
+	// Simulate a leftover that cannot be removed: a directory with content, named after a dead process.
 	stuck := filepath.Join(netnsDir, namePrefix+"999999999-1-mx")
 	exitOnError(os.MkdirAll(filepath.Join(stuck, "full"), 0o755))
 	if err := RemoveOrphanedLabs(); err == nil {
@@ -822,6 +845,7 @@ func TestInterruptedDownloadLeavesNoPartialRootFS(t *testing.T) {
 	}
 }
 
+// The name of a lab's resource begins with the PID of its process. No process has the PID 999999999.
 func TestIsOrphanedMatchesOnlyLabsOfDeadProcesses(t *testing.T) {
 	for name, want := range map[string]bool{
 		fmt.Sprintf("%s%d-1-mx", namePrefix, os.Getpid()): false,
@@ -844,7 +868,7 @@ func TestSourcesSpreadsAddressesOverNetworks(t *testing.T) {
 		n, want int
 		last    string
 	}{
-		{Attack4, 257, 257, "198.18.0.2"},
+		{Attack4, 257, 257, "198.18.0.2"}, // after one address from each /24, a second from the first
 		{Attack6, 257, 257, "2001:db8:bad:100::1"},
 		{netip.MustParsePrefix("198.18.0.0/30"), 10, 3, "198.18.0.3"},
 		{netip.MustParsePrefix("2001:db8:bad::/63"), 10, 2, "2001:db8:bad:1::1"},

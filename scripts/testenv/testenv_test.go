@@ -26,8 +26,8 @@ func TestRequireSkipsUnlessTheRunIsStrict(t *testing.T) {
 	offline := Packages(errors.New("no network"))
 	for _, tt := range []struct {
 		requirement Requirement
-		variable    string
-		want        string
+		variable    string // the one MXSHIELD_TEST_ variable that is set
+		want        string // the outcome of a test with the requirement
 	}{
 		{Packages(nil), "STRICT", "ran"},
 		{offline, "LONG", "skipped"},
@@ -43,6 +43,7 @@ func TestRequireSkipsUnlessTheRunIsStrict(t *testing.T) {
 		}
 		t.Setenv("MXSHIELD_TEST_"+tt.variable, "1")
 
+		// Require ends the goroutine of a test that must not run, so it gets one of its own.
 		r := &recorder{TB: t, outcome: "ran"}
 		var test sync.WaitGroup
 		test.Go(func() { Require(r, Packages(nil), tt.requirement) })

@@ -17,7 +17,7 @@ func TestReportFailsUnlessBothRunsDeliverOnce(t *testing.T) {
 
 	for _, tt := range []struct {
 		with, without delivery.Outcome
-		want          string
+		want          string // the failure; empty if there is none
 	}{
 		{delivery.Once, delivery.Once, ""},
 		{delivery.Duplicated, delivery.Once, "1 duplicated instead of delivered once"},
@@ -35,6 +35,7 @@ func TestReportFailsUnlessBothRunsDeliverOnce(t *testing.T) {
 	}
 }
 
+// Without mxshield, 300 messages are delivered at the first attempt. With it, that may be at most 2% fewer.
 func TestBusyReportFailsOnDuplicatesBlocksAndDeferrals(t *testing.T) {
 	without := []delivery.BusyResult{{QueueCounts: harness.QueueCounts{FirstAttempt: 300}}}
 	for _, tt := range []struct {
@@ -42,11 +43,11 @@ func TestBusyReportFailsOnDuplicatesBlocksAndDeferrals(t *testing.T) {
 		blocks  int
 		wantErr bool
 	}{
-		{harness.QueueCounts{FirstAttempt: 294}, 0, false},
-		{harness.QueueCounts{FirstAttempt: 293}, 0, true},
-		{harness.QueueCounts{FirstAttempt: 299, Duplicated: 1}, 0, true},
-		{harness.QueueCounts{FirstAttempt: 299, Undelivered: 1}, 0, true},
-		{harness.QueueCounts{FirstAttempt: 300}, 1, true},
+		{counts: harness.QueueCounts{FirstAttempt: 294}, wantErr: false},
+		{counts: harness.QueueCounts{FirstAttempt: 293}, wantErr: true},
+		{counts: harness.QueueCounts{FirstAttempt: 299, Duplicated: 1}, wantErr: true},
+		{counts: harness.QueueCounts{FirstAttempt: 299, Undelivered: 1}, wantErr: true},
+		{counts: harness.QueueCounts{FirstAttempt: 300}, blocks: 1, wantErr: true},
 	} {
 		with := []delivery.BusyResult{{QueueCounts: tt.counts, Blocks: tt.blocks}}
 		err := reportBusy(io.Discard, []*busyComparison{{name: "backlog", with: with, without: without}})

@@ -31,6 +31,7 @@ func confirmedName(r *resolver, a netip.Addr) string {
 	return name
 }
 
+// The simulated DNS gives forward-confirmed names to the configured shares of legitimate senders and of bots.
 func TestResolverServesAssumedSharesOfNames(t *testing.T) {
 	for _, isIPv6 := range []bool{false, true} {
 		f := flood{Sources: 4000, IPv6: isIPv6, NamedPercent: 20, Port: 25}
@@ -41,8 +42,9 @@ func TestResolverServesAssumedSharesOfNames(t *testing.T) {
 		percentNamed := func(count int, addr func(int) netip.Addr) int {
 			domains := map[string]bool{}
 			for n := range count {
-				_, domain, _ := strings.Cut(confirmedName(r, addr(n)), ".")
-				if strings.Count(domain, ".") == 2 {
+				name := confirmedName(r, addr(n))
+				_, domain, _ := strings.Cut(name, ".")
+				if strings.Count(domain, ".") == 2 { // two labels, each followed by a dot
 					domains[domain] = true
 				}
 			}

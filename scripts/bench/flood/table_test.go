@@ -10,6 +10,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
+// Each defense gets a row. For each group of senders, it shows the share of messages that were delivered, and two
+// quantiles of their delay in seconds.
 func TestTableSummarizesResults(t *testing.T) {
 	cells, _, err := selection{floods: "idle", defenses: "none,fail2ban,mxshield", duration: time.Minute}.cells()
 	if err != nil {
@@ -31,7 +33,7 @@ func TestTableSummarizesResults(t *testing.T) {
 			BlockedBots:    1200,
 			KeptOut:        30,
 			BlockedSenders: 1,
-			FloodMode:      []period{{time.Second, 40 * time.Second}, {50 * time.Second, 0}},
+			FloodMode:      []period{{time.Second, 40 * time.Second}, {50 * time.Second, 0}}, // 0: has not ended
 			MTAQueries:     queryCounts{Total: 70},
 			AgentQueries:   queryCounts{Total: 4000, Peak: 200},
 		}},
@@ -56,12 +58,20 @@ func TestTableShowsMedianAndRangeOfRuns(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	// One run has failed. In each of the others, the failed delivery began in the skipped time and does not count.
 	runs := row{{Cell: cells[0], Error: "the agent did not start"}}
-	for i := range 3 {
-		r := result{Cell: cells[0], AllBlocked: time.Duration(i) * 20 * time.Second}
+	for _, run := range []struct {
+		allBlocked               time.Duration // 0 means never
+		firstAttempt, duplicated int           // of 2x5 messages
+	}{
+		{allBlocked: 0, firstAttempt: 10},
+		{allBlocked: 20 * time.Second, firstAttempt: 9},
+		{allBlocked: 40 * time.Second, firstAttempt: 8, duplicated: 1},
+	} {
+		r := result{Cell: cells[0], AllBlocked: run.allBlocked}
 		r.Deliveries = []delivery{{Error: "no greeting"}, {Start: s.skip, Delay: time.Second}}
-		r.Queues.FirstAttempt = 10 - i
-		r.Drained.Duplicated = i / 2
+		r.Queues.FirstAttempt = run.firstAttempt
+		r.Drained.Duplicated = run.duplicated
 		runs = append(runs, r)
 	}
 

@@ -10,12 +10,13 @@ import (
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 )
 
-const hour = 3600
+const hour = 3600 // seconds
 
 func newHost(addr string) traffic.Host {
 	return traffic.Host{Prefix: traffic.SourcePrefix(netip.MustParseAddr(addr))}
 }
 
+// An address and a network are blocked at second 10. The cases run in order, because Enter uses up a trial.
 func TestBlocklistHonoursTrialsAndLifts(t *testing.T) {
 	const single, freed, neighbor = "198.18.0.1", "198.18.1.1", "198.18.1.2"
 	blocks, err := parseReplayOutput(strings.NewReader(`
@@ -59,6 +60,7 @@ func TestBlocklistHonoursTrialsAndLifts(t *testing.T) {
 	}
 }
 
+// A dropped attempt appears in the log as a synthetic session, called a probe. A trial keeps its real lines.
 func TestProbesReplaceOnlyDroppedSessions(t *testing.T) {
 	addr := netip.MustParseAddr("198.18.0.1")
 	line := func(second int, text string) string { return traffic.LineHeader(logTime(second)) + text }
@@ -86,6 +88,7 @@ func TestProbesReplaceOnlyDroppedSessions(t *testing.T) {
 	}
 }
 
+// Hours 24 to 96 are measured. A host is locked out in each of them in which at least one block applies to it.
 func TestLockoutCountsEachMeasuredHourOnce(t *testing.T) {
 	const address, network = "198.18.0.1/32", "198.18.0.0/24"
 	sender := newHost("198.18.0.1")
@@ -114,7 +117,8 @@ func TestLockoutCountsEachMeasuredHourOnce(t *testing.T) {
 		{"mail on two earlier days", []replayBlock{block(address, 50, 60)}, 10, 0},
 		{"spamtrap", []replayBlock{trap}, 10, 10},
 	} {
-		s := evaluateHost(sender, sender, tt.blocks, 1, 4)
+		const firstMeasuredDay, days = 1, 4
+		s := evaluateHost(sender, sender, tt.blocks, firstMeasuredDay, days)
 		if got := s.lockedOut.Hours(); got != tt.want {
 			t.Errorf("%s: locked out for %g hours, want %g", tt.name, got, tt.want)
 		}
@@ -132,6 +136,7 @@ func (b *buildPair) checkProbes(t *testing.T) {
 	blocked := netip.MustParseAddr("198.18.0.1")
 	other := netip.MustParseAddr("198.18.0.2")
 
+	// One client gets blocked for trying 30 unknown recipients.
 	var lines []string
 	for i := range 30 {
 		recipient := strings.Repeat("x", i+1) + "@example.org"
@@ -141,6 +146,7 @@ func (b *buildPair) checkProbes(t *testing.T) {
 			"from=<s@example.net> to=<"+recipient+"> proto=ESMTP helo=<example.net>")
 	}
 
+	// Then it and an unblocked client probe every ten seconds for two hours.
 	var attempts []blockedAttempt
 	for at := 60; at < 2*hour; at += 10 {
 		attempts = append(attempts,

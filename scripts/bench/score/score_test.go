@@ -32,10 +32,12 @@ func TestDifferenceSignRequiresTwoStandardErrors(t *testing.T) {
 	}
 }
 
+// newBlock returns a block whose times are given in seconds since the start of the log.
 func newBlock(prefix, scope string, from, until int) replayBlock {
 	return replayBlock{Prefix: netip.MustParsePrefix(prefix), Scope: scope, At: logTime(from), Until: logTime(until)}
 }
 
+// Each case has one host and one block. All times are in seconds since the start of the log.
 func TestMeasureCountsFalsePositivesAndMissedAttackers(t *testing.T) {
 	host := netip.MustParsePrefix("198.18.0.1/32")
 	server := traffic.Host{Prefix: host, Role: "k", Messages: []int{10, 20, 30, 40}}
@@ -64,9 +66,13 @@ func TestMeasureCountsFalsePositivesAndMissedAttackers(t *testing.T) {
 		{
 			name:   "delayed mail",
 			before: server,
-			after:  traffic.Host{Prefix: host, Late: []traffic.Delay{{By: 300}, {By: 4 * hour}, {By: 5 * secondsPerDay}}},
-			block:  newBlock("198.18.0.1/32", "mx", 15, 35),
-			want:   stats{legitimateHosts: 1, falsePositives: 1, delayedMessages: [3]int{3, 2, 1}},
+			after: traffic.Host{
+				Prefix: host,
+				Late:   []traffic.Delay{{By: 300}, {By: 4 * hour}, {By: 5 * secondsPerDay}},
+			},
+			block: newBlock("198.18.0.1/32", "mx", 15, 35),
+			// A message counts for each of the three thresholds in delayHours that its delay reaches.
+			want: stats{legitimateHosts: 1, falsePositives: 1, delayedMessages: [3]int{3, 2, 1}},
 		},
 		{
 			name:   "a network block applies to its hosts",
@@ -158,7 +164,7 @@ func TestReportFlagsOnlyHarmfulRegressions(t *testing.T) {
 		{"is slower", stats{falsePositives: 1, missedAttackers: 1, offencesBeforeBlock: []int{9}}, false},
 		{"is better", stats{offencesBeforeBlock: []int{5}}, false},
 	} {
-
+		// Both builds have the same results on each of three logs, so that any difference is significant.
 		var comp comparison
 		for range 3 {
 			comp.statsByLog[oldBuild] = append(comp.statsByLog[oldBuild], map[string]stats{"k": old})

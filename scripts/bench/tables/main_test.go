@@ -23,6 +23,7 @@ BenchmarkOther-2	100	12 ns/op
 PASS
 `
 
+// Each result is shown with its ratio to a baseline, in most cases that of table=cacheline.
 func TestRunRendersTablesWithRatios(t *testing.T) {
 	var out strings.Builder
 	if err := run(strings.NewReader(sampleBenchOutput), &out, io.Discard); err != nil {

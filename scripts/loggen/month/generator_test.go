@@ -22,7 +22,9 @@ func TestMonthIsDeterministicAndContainsCompromisedAccounts(t *testing.T) {
 		if slices.Equal(month.Lines, other.Lines) {
 			t.Errorf("%+v: a different seed produced the same log", o)
 		}
-		byTimestamp := func(a, b string) int { return strings.Compare(a[:23], b[:23]) }
+
+		const timestampLen = len("2006-01-02 15:04:05.000") // the part that the formats of both servers have
+		byTimestamp := func(a, b string) int { return strings.Compare(a[:timestampLen], b[:timestampLen]) }
 		if !slices.IsSortedFunc(month.Lines, byTimestamp) {
 			t.Errorf("%+v: lines are not sorted by time", o)
 		}

@@ -14,10 +14,11 @@ import (
 type timedFirewall struct {
 	hosts    map[netip.Prefix]bool
 	from, to time.Duration
-	last     time.Duration
+	last     time.Duration // time of the previous call of Enter
 	t        *testing.T
 }
 
+// Enter reports whether a session may begin. Its calls must be in the order of time.
 func (f *timedFirewall) Enter(addr netip.Addr, _ bool, now time.Duration) bool {
 	if now < f.last {
 		f.t.Errorf("Enter called for time %v after time %v", now, f.last)
@@ -26,6 +27,7 @@ func (f *timedFirewall) Enter(addr netip.Addr, _ bool, now time.Duration) bool {
 	return !f.hosts[SourcePrefix(addr)] || now < f.from || now >= f.to
 }
 
+// Leave reports whether the block begins during a session, and when.
 func (f *timedFirewall) Leave(addr netip.Addr, _ bool, from, to time.Duration) (time.Duration, bool) {
 	return f.from, f.hosts[SourcePrefix(addr)] && from < f.from && f.from < to
 }
@@ -93,19 +95,24 @@ func TestWithFirewallDelaysMailOfBlockedHosts(t *testing.T) {
 
 	// The log must have no line of a blocked host during the block.
 	for _, line := range filtered.Lines {
-		_, rest, _ := strings.Cut(line, "[")
-		_, rest, _ = strings.Cut(rest, "[")
-		text, _, _ := strings.Cut(rest, "]")
-
-		addr, err := netip.ParseAddr(text)
+		addr, err := clientOfLine(line)
 		if err != nil || !firewall.hosts[SourcePrefix(addr)] {
 			continue
 		}
-		logged, _ := time.Parse(time.RFC3339, line[:32])
+		timestamp, _, _ := strings.Cut(line, " ")
+		logged, _ := time.Parse(time.RFC3339, timestamp)
 		if at := logged.Sub(Start); at > firewall.from && at < firewall.to {
 			t.Fatalf("a blocked host produced the line %s", line)
 		}
 	}
+}
+
+// clientOfLine parses the address in the second pair of brackets of a log line. The first pair holds the PID.
+func clientOfLine(line string) (netip.Addr, error) {
+	_, rest, _ := strings.Cut(line, "[")
+	_, rest, _ = strings.Cut(rest, "[")
+	text, _, _ := strings.Cut(rest, "]")
+	return netip.ParseAddr(text)
 }
 
 // endlessTrial is a TrialFirewall that blocks every client and admits every connection as a trial.
@@ -113,14 +120,16 @@ type endlessTrial struct{ timedFirewall }
 
 func (*endlessTrial) IsBlocked(netip.Addr, bool, time.Duration) bool { return true }
 
+// A rejected recipient ends a trial. The sender connects again only if the message has another recipient.
 func TestTrialEndsAtRejectionAndOnlyOtherRecipientsAreRetried(t *testing.T) {
 	for _, tt := range []struct {
 		to                          []string
 		wantConnects, wantDelivered int
 	}{
-		{[]string{"try1@example.org"}, 1, 0},
-		{[]string{"try1@example.org", "u1@example.org"}, 2, 1},
+		{to: []string{"try1@example.org"}, wantConnects: 1, wantDelivered: 0}, // an unknown user
+		{to: []string{"try1@example.org", "u1@example.org"}, wantConnects: 2, wantDelivered: 1},
 	} {
+		// The site rejects unknown recipients at once, and defers nothing.
 		s := newSite(RandomizedOptions{Seed: 1, Days: 1})
 		s.greylistDelay = 0
 		s.bouncesUnknownRecipients = false

@@ -32,7 +32,7 @@ func TestNewRandomizedIsDeterministicAndValidatesDays(t *testing.T) {
 		t.Error("different seeds produced the same log")
 	}
 
-	for _, days := range []int{0, -1, 29} {
+	for _, days := range []int{0, -1, 29} { // the valid range is 1 to 28
 		if _, err := NewRandomized(RandomizedOptions{Days: days}); err == nil {
 			t.Errorf("NewRandomized with %d days succeeded, want an error", days)
 		}
@@ -70,7 +70,8 @@ func TestRandomizedGroundTruthIsConsistent(t *testing.T) {
 		}
 	}
 
-	compareTimestamps := func(a, b string) int { return strings.Compare(a[:26], b[:26]) }
+	const timestampLen = len("2006-01-02T15:04:05.000000")
+	compareTimestamps := func(a, b string) int { return strings.Compare(a[:timestampLen], b[:timestampLen]) }
 	if !slices.IsSortedFunc(log.Lines, compareTimestamps) {
 		t.Error("the lines are not sorted by time")
 	}
