@@ -14,9 +14,9 @@ import (
 // offences rather than cancelled credit.
 func TestBreakdownAddsUpToScore(t *testing.T) {
 	for _, tt := range []struct {
-		name   string
-		run    func(srv *server)
-		reason string
+		name             string
+		run              func(srv *server)
+		wantReasonPrefix string
 	}{
 		{"dictionary attack for an hour", func(srv *server) {
 			srv.emit(maillog.UnknownRecipient, 30, 4*time.Minute)
@@ -28,33 +28,38 @@ func TestBreakdownAddsUpToScore(t *testing.T) {
 		}, "unknown-to-bounce 2"},
 		{"a mailbox of its own", func(srv *server) {
 			srv.repeat(30, time.Second, func(int) {
-				srv.emit(maillog.UnknownRecipient, 1, 0)
-				srv.repeat(5, 0, func(int) { srv.deliver(src, 1) })
+				srv.offend(maillog.UnknownRecipient, src)
+				srv.repeat(5, noPause, func(int) { srv.deliverToMailbox(src, 1) })
 			})
 		}, "unknown-recipient 1"},
 		{"relay attempts and points from peers", func(srv *server) {
 			srv.emit(maillog.RelayDenied, 4, time.Minute)
-			srv.enforceIf(srv.SetPeerScore(src, 50, 0, srv.now))
+			srv.receivePeerPoints(50)
 		}, "relay 4x, elsewhere"},
 		{"listed, and one unknown recipient", func(srv *server) {
 			srv.emit(maillog.UnknownRecipient, 1, time.Minute)
-			srv.enforceIf(srv.ObserveListing(src, 100, "bl.example.net", srv.now))
+			srv.findListing(100)
 		}, "listed"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			srv := newServer()
-			srv.addBackgroundMail(300)
+			srv := newServerWithOtherSenders()
 			tt.run(srv)
 			srv.wantBlocks(t, "after the attack", 1)
 
-			e := &srv.blocks[0].Evidence
-			if got := e.Reason(); !strings.HasPrefix(got, tt.reason) || strings.Contains(got, "reader") {
-				t.Errorf("Reason() = %q, want the prefix %q and no rule that cancels credit", got, tt.reason)
+			evidence := &srv.blocks[0].Evidence
+			reason := evidence.Reason()
+			if !strings.HasPrefix(reason, tt.wantReasonPrefix) {
+				t.Errorf("Reason() = %q, want the prefix %q", reason, tt.wantReasonPrefix)
 			}
-			if highest := e.Breakdowns()[0]; math.Abs(highest.Points-e.Score) > 1 {
-				t.Errorf("the first breakdown is %q, want %v points", highest.Describe(), e.Score)
+			if strings.Contains(reason, "reader") { // as in same-reader and regular-reader
+				t.Errorf("Reason() = %q, want no rule that cancels credit", reason)
 			}
-			checkBreakdowns(t, e)
+
+			highest := evidence.Breakdowns()[0]
+			if math.Abs(highest.Points-evidence.Score) > 1 {
+				t.Errorf("the first breakdown is %q, want %v points", highest.Describe(), evidence.Score)
+			}
+			wantBreakdownsToAddUp(t, evidence)
 		})
 	}
 }
@@ -73,7 +78,7 @@ func TestAcceptedMailNeverRaisesScore(t *testing.T) {
 		srv.configure(cfg)
 		srv.addBackgroundMail(300)
 
-		srv.repeat(200, time.Minute, func(int) { srv.deliver(src, 1) })
+		srv.repeat(200, time.Minute, func(int) { srv.deliverToMailbox(src, 1) })
 		if score := srv.status().Evidence.Score; score > 0 {
 			t.Errorf("weights %v: accepted mail leads to %v points, want 0; evidence: %s", points, score, srv.explain())
 		}
@@ -86,18 +91,19 @@ func TestPeerAndDNSBLPointsUseConfiguredWeights(t *testing.T) {
 	cfg.Points = map[string]float64{"elsewhere": 0, "listed": 0.5}
 	srv.configure(cfg)
 
-	srv.emit(maillog.SpamReject, 1, 0)
-	srv.SetPeerScore(src, 50, 0, srv.now)
-	srv.ObserveListing(src, 60, "bl.example.net", srv.now)
+	srv.offend(maillog.SpamReject, src) // 10 points
+	srv.receivePeerPoints(50)           // times 0
+	srv.findListing(60)                 // times 0.5
 
-	wantEqual(t, "score for one spam rejection and half of a listing", srv.status().Evidence.Score, 10+30)
+	wantEqual(t, "score", srv.status().Evidence.Score, 10+0+30)
 }
 
+// A slow brute-force attack takes days. Its evidence covers all of them, despite a restart after each attempt.
 func TestEvidenceCoversWholePeriod(t *testing.T) {
-	srv := newServer()
-	srv.addBackgroundMail(300)
-	srv.repeat(12, day, func(int) { srv.deliver(src, 1) })
-	srv.emit(maillog.UnknownRecipient, 2, 0) // these points are gone before the block
+	srv := newServerWithOtherSenders()
+	srv.repeat(12, day, func(int) { srv.deliverToMailbox(src, 1) })
+	srv.emit(maillog.UnknownRecipient, 2, noPause) // these points decay before the block
+
 	for len(srv.blocks) == 0 {
 		srv.emit(maillog.AuthFailure, 1, 30*time.Hour)
 		srv.restart(t)
@@ -110,11 +116,14 @@ func TestEvidenceCoversWholePeriod(t *testing.T) {
 		"brute force, 102 points: 8 failed logins with new names [wrong-login] +120, decay -18")
 }
 
+// The failed logins of four days ago must not affect the cause of a block for a dictionary attack.
 func TestDecayedOffenceDoesNotDetermineCause(t *testing.T) {
 	srv := newServer()
-	srv.emit(maillog.AuthFailure, 3, 0)
-	srv.emit(maillog.Trap, 1, 4*day)
-	srv.emit(maillog.UnknownRecipient, 10, 0)
+	srv.emit(maillog.AuthFailure, 3, noPause)
+	srv.offend(maillog.Trap, src) // causes the first block, which lasts three days
+	srv.wait(4 * day)
+	srv.emit(maillog.UnknownRecipient, 10, noPause)
+	srv.wantBlocks(t, "after a spamtrap and a dictionary attack", 2)
 
 	second := srv.blocks[1]
 	wantEqual(t, "cause of the second block", second.Cause, block.Dictionary)

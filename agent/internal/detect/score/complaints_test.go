@@ -11,6 +11,18 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// A complaint adds 5 points to the spam score, and 100 points cause a block.
+const (
+	pointsPerComplaint = 5
+	complaintsForBlock = 20
+)
+
+// These are the values of the isKnownSender argument of SetComplaints.
+const (
+	unknownSender = false
+	knownSender   = true
+)
+
 var complaintTime = time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
 
 // deliverMessages makes a source deliver n messages, each to a different recipient.
@@ -18,7 +30,7 @@ func deliverMessages(s *Scorer, a netip.Addr, n int, at time.Time) {
 	for i := range n {
 		s.Observe(&maillog.Event{Kind: maillog.Delivered, Source: a, Time: at, Count: 1}, at)
 
-		recipient := uint64(i+1) << 32 * 0x9e3779b1
+		recipient := nameHash(i + 1)
 		s.Observe(&maillog.Event{Kind: maillog.Recipient, Source: a, Time: at, Count: 1, User: recipient}, at)
 	}
 }
@@ -30,14 +42,18 @@ func TestComplaintsBlockUnknownSource(t *testing.T) {
 	now := complaintTime
 	deliverMessages(s, src, 1000, now)
 
-	var v Verdict
-	for n := 1; n <= 20; n++ {
+	for n := 1; n < complaintsForBlock; n++ {
 		now = now.Add(45 * time.Minute)
-		var ok bool
-		v, ok = s.SetComplaints(src, n, float64(n), false, now)
-		if want := n == 20; ok != want {
-			t.Fatalf("%d complaints cause a verdict: %t, want %t; evidence: %s", n, ok, want, v.Evidence.Describe())
+		v, blocked := s.SetComplaints(src, n, float64(n), unknownSender, now)
+		if blocked {
+			t.Fatalf("%d complaints cause a verdict, want none; evidence: %s", n, v.Evidence.Describe())
 		}
+	}
+
+	now = now.Add(45 * time.Minute)
+	v, blocked := s.SetComplaints(src, complaintsForBlock, complaintsForBlock, unknownSender, now)
+	if !blocked {
+		t.Fatalf("%d complaints cause no verdict, want one", complaintsForBlock)
 	}
 
 	wantEqual(t, "cause", v.Cause, block.Complaint)
@@ -46,15 +62,15 @@ func TestComplaintsBlockUnknownSource(t *testing.T) {
 	if got, want := v.Evidence.Describe(), "20 complaints, "; !strings.HasPrefix(got, want) {
 		t.Errorf("the evidence is %q, want the prefix %q", got, want)
 	}
-	checkBreakdowns(t, &v.Evidence)
+	wantBreakdownsToAddUp(t, &v.Evidence)
 
 	s.Reset(netip.PrefixFrom(src, 32))
 	status, _ := s.Lookup(src, now)
 	wantEqual(t, "score after an unblock", status.Evidence.Score, 0)
 }
 
-// checkBreakdowns checks that the items of each breakdown add up to its points.
-func checkBreakdowns(t *testing.T, e *Evidence) {
+// wantBreakdownsToAddUp checks that the items of each breakdown add up to its points.
+func wantBreakdownsToAddUp(t *testing.T, e *Evidence) {
 	t.Helper()
 	for _, sum := range e.Breakdowns() {
 		points := sum.Initial + sum.Decayed
@@ -70,18 +86,18 @@ func checkBreakdowns(t *testing.T, e *Evidence) {
 func TestComplaintsDoNotBlockLegitimateSenders(t *testing.T) {
 	for name, tt := range map[string]struct {
 		reporters int
-		weight    float64
-		known     bool
+		weight    float64 // effective number of complaints
+		isKnown   bool
 	}{
-		"a newsletter that one user sorts into Junk":     {1, 1, false},
-		"a new shop with some angry customers":           {10, 10, false},
-		"a known newsletter about which all complain":    {500, 500, true},
-		"sources of users who complain about everything": {100, 15, false},
+		"a newsletter that one user sorts into Junk":     {reporters: 1, weight: 1},
+		"a new shop with some angry customers":           {reporters: 10, weight: 10},
+		"a known newsletter about which all complain":    {reporters: 500, weight: 500, isKnown: true},
+		"sources of users who complain about everything": {reporters: 100, weight: 15},
 	} {
 		s := New(DefaultConfig())
 		deliverMessages(s, src, 50, complaintTime)
 
-		v, ok := s.SetComplaints(src, tt.reporters, tt.weight, tt.known, complaintTime)
+		v, ok := s.SetComplaints(src, tt.reporters, tt.weight, tt.isKnown, complaintTime)
 		if ok {
 			t.Errorf("%s: got a verdict, want none; evidence: %s", name, v.Evidence.Describe())
 		}
@@ -89,24 +105,26 @@ func TestComplaintsDoNotBlockLegitimateSenders(t *testing.T) {
 }
 
 // TestLowComplaintRateDoesNotBlock checks that a new list server with 30 complaints about ten thousand messages is not
-// blocked, while a spammer with as many complaints about fewer messages is.
+// blocked, while a spammer with as many complaints about fewer messages is. The limit is one in 300 messages.
 func TestLowComplaintRateDoesNotBlock(t *testing.T) {
+	const complaints = 30
 	now := complaintTime
-	for messages, blocked := range map[int]bool{10_000: false, 3000: true} {
+	for messages, wantBlocked := range map[int]bool{10_000: false, 3000: true} {
 		s := New(DefaultConfig())
 		s.Observe(&maillog.Event{Kind: maillog.Delivered, Source: src, Time: now, Count: messages}, now)
 
-		_, ok := s.SetComplaints(src, 30, 30, false, now.Add(time.Hour))
-		if ok != blocked {
-			t.Errorf("30 complaints about %d messages cause a verdict: %t, want %t", messages, ok, blocked)
+		_, blocked := s.SetComplaints(src, complaints, complaints, unknownSender, now.Add(time.Hour))
+		if blocked != wantBlocked {
+			t.Errorf("%d complaints about %d messages: blocked %t, want %t", complaints, messages, blocked, wantBlocked)
 		}
 	}
 }
 
 func TestKnownSenderCreditOffsetsComplaints(t *testing.T) {
+	const complaints = 2
 	s := New(DefaultConfig())
 	deliverMessages(s, src, 1, complaintTime)
-	s.SetComplaints(src, 2, 2, true, complaintTime)
+	s.SetComplaints(src, complaints, complaints, knownSender, complaintTime)
 
 	status, _ := s.Lookup(src, complaintTime)
 	wantEqual(t, "score", status.Evidence.Score, 0)
@@ -114,37 +132,43 @@ func TestKnownSenderCreditOffsetsComplaints(t *testing.T) {
 		"spam, -10 points: earlier credit -20, 2 complaints [complaint] +10")
 }
 
+// Complaints about a known sender add at most 50 points. Five spam rejections of 10 points each add the rest.
 func TestComplaintsAddToSpamRejections(t *testing.T) {
+	const complaints = 30
 	s := New(DefaultConfig())
 	now := complaintTime
-	s.SetComplaints(src, 30, 30, true, now)
+	s.SetComplaints(src, complaints, complaints, knownSender, now)
 
-	for i := 1; ; i++ {
-		v, ok := s.Observe(&maillog.Event{Kind: maillog.SpamReject, Source: src, Time: now, Count: 1}, now)
-		if want := i == 5; ok != want {
-			t.Fatalf("%d spam rejections cause a verdict: %t, want %t", i, ok, want)
-		}
-		if ok {
-			checkBreakdowns(t, &v.Evidence)
-			return
+	rejection := maillog.Event{Kind: maillog.SpamReject, Source: src, Time: now, Count: 1}
+	for n := 1; n <= 4; n++ {
+		_, blocked := s.Observe(&rejection, now)
+		if blocked {
+			t.Fatalf("%d spam rejections cause a verdict, want none", n)
 		}
 	}
+
+	v, blocked := s.Observe(&rejection, now)
+	if !blocked {
+		t.Fatal("5 spam rejections cause no verdict, want one")
+	}
+	wantBreakdownsToAddUp(t, &v.Evidence)
 }
 
 // TestComplaintsExpireAndAreBounded checks that complaints count for one day and that their table has a size limit.
 func TestComplaintsExpireAndAreBounded(t *testing.T) {
+	const complaints = 10
 	s := New(DefaultConfig())
-	s.SetComplaints(src, 10, 10, false, complaintTime)
+	s.SetComplaints(src, complaints, complaints, unknownSender, complaintTime)
 
 	status, _ := s.Lookup(src, complaintTime.Add(23*time.Hour))
-	wantEqual(t, "score after 23 hours", status.Evidence.Score, 50)
+	wantEqual(t, "score after 23 hours", status.Evidence.Score, complaints*pointsPerComplaint)
 	wantEqual(t, "cause after 23 hours", status.Cause, block.Complaint)
 
 	status, _ = s.Lookup(src, complaintTime.Add(25*time.Hour))
 	wantEqual(t, "score after 25 hours", status.Evidence.Score, 0)
 
 	for i := range 2 * maxComplaintSources {
-		s.SetComplaints(nthAddr(i), 1, 1, false, complaintTime)
+		s.SetComplaints(nthAddr(i), 1, 1, unknownSender, complaintTime)
 	}
 	if n := len(s.complaints.bySource); n > maxComplaintSources {
 		t.Errorf("the table has complaints about %d sources, want at most %d", n, maxComplaintSources)

@@ -12,30 +12,43 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// The tests in this file use the default scoring: an unknown recipient or a spam rejection adds 10 points, an accepted
+// message earns a credit of 20 to 24 points, and 100 points cause a block.
+
+// findListing simulates a DNSBL lookup that finds src listed with the given points.
+func (srv *server) findListing(points float64) {
+	v, ok := srv.ObserveListing(src, points, "bl.example.net", srv.now)
+	srv.enforceIf(v, ok)
+}
+
+// receivePeerPoints simulates a report that the peers have given points to src, and have accepted no mail from it.
+func (srv *server) receivePeerPoints(points float64) {
+	v, ok := srv.SetPeerScore(src, points, 0, srv.now)
+	srv.enforceIf(v, ok)
+}
+
 // TestDNSBLListingCountsOnce checks that a listing counts once, however often it is found, and adds to other offences.
 // A source with accepted mail is not blocked for a listing.
 func TestDNSBLListingCountsOnce(t *testing.T) {
 	for _, tt := range []struct {
-		name    string
-		points  float64
-		times   int
-		run     func(srv *server)
-		blocked bool
+		name           string
+		messages       int     // accepted before the first lookup
+		spamRejections int     // likewise
+		points         float64 // of the listing
+		lookups        int     // half an hour apart
+		blocked        bool
 	}{
-		{"found every half hour", 60, 48, func(*server) {}, false},
-		{"enough alone", 100, 1, func(*server) {}, true},
-		{"and spam", 60, 1, func(srv *server) { srv.emit(maillog.SpamReject, 4, 0) }, true},
-		{"good mail before", 140, 10, func(srv *server) {
-			srv.repeat(3, 0, func(i int) { srv.deliver(src, i+1) })
-		}, false},
-		{"a DNSWL listing", -50, 1, func(*server) {}, false},
+		{name: "found every half hour", points: 60, lookups: 48, blocked: false},
+		{name: "enough alone", points: 100, lookups: 1, blocked: true},
+		{name: "and spam", spamRejections: 4, points: 60, lookups: 1, blocked: true},
+		{name: "good mail before", messages: 3, points: 140, lookups: 10, blocked: false},
+		{name: "a DNSWL listing", points: -50, lookups: 1, blocked: false},
 	} {
-		srv := newServer()
-		srv.addBackgroundMail(300)
-		tt.run(srv)
-		srv.repeat(tt.times, 30*time.Minute, func(int) {
-			srv.enforceIf(srv.ObserveListing(src, tt.points, "bl.example.net", srv.now))
-		})
+		srv := newServerWithOtherSenders()
+		srv.repeat(tt.messages, noPause, func(i int) { srv.deliverToMailbox(src, i+1) })
+		srv.emit(maillog.SpamReject, tt.spamRejections, noPause)
+
+		srv.repeat(tt.lookups, 30*time.Minute, func(int) { srv.findListing(tt.points) })
 
 		if blocked := len(srv.blocks) > 0; blocked != tt.blocked {
 			t.Errorf("%s: blocked %t, want %t; evidence: %s", tt.name, blocked, tt.blocked, srv.explain())
@@ -51,12 +64,17 @@ func TestDNSBLListingCountsOnce(t *testing.T) {
 }
 
 func TestMissingPTRAloneDoesNotBlock(t *testing.T) {
+	const points = 5
 	srv := newServer()
-	srv.repeat(1000, time.Minute, func(int) { srv.enforceIf(srv.ObserveMissingPTR(src, 5, srv.now)) })
+	for range 1000 {
+		v, ok := srv.ObserveMissingPTR(src, points, srv.now)
+		srv.enforceIf(v, ok)
+		srv.wait(time.Minute)
+	}
 
 	srv.wantBlocks(t, "after 1000 lookups", 0)
-	if score := srv.status().Evidence.Score; score > 5.1 {
-		t.Errorf("after 1000 lookups, the score is %v, want at most 5.1", score)
+	if score := srv.status().Evidence.Score; score > points+0.1 {
+		t.Errorf("after 1000 lookups, the score is %v, want at most the %d points of one", score, points)
 	}
 }
 
@@ -64,42 +82,45 @@ func TestMissingPTRAloneDoesNotBlock(t *testing.T) {
 // saw a quarter of the points themselves. Mail accepted by one node gives credit on all nodes.
 func TestPeerScoresCombineWithLocalScore(t *testing.T) {
 	for _, tt := range []struct {
-		name      string
-		here      int // unknown recipients tried on this node
-		bad, good float64
-		blocked   bool
+		name         string
+		recipients   int     // unknown recipients tried on this node
+		peerPoints   float64 // at most 75 of them count
+		peerMessages float64 // accepted by peers
+		blocked      bool
 	}{
-		{"never here", 0, 500, 0, false},
-		{"two here and much elsewhere", 2, 500, 0, false},
-		{"three here and much elsewhere", 3, 500, 0, true},
-		{"... and good mail", 3, 500, 20, false},
-		{"twenty here, known elsewhere", 20, 0, 20, false},
-		{"two hundred here, known elsewhere", 200, 0, 20, true},
+		{name: "never here", recipients: 0, peerPoints: 500, blocked: false},
+		{name: "two here and much elsewhere", recipients: 2, peerPoints: 500, blocked: false},
+		{name: "three here and much elsewhere", recipients: 3, peerPoints: 500, blocked: true},
+		{name: "... and good mail", recipients: 3, peerPoints: 500, peerMessages: 20, blocked: false},
+		{name: "twenty here, known elsewhere", recipients: 20, peerMessages: 20, blocked: false},
+		{name: "two hundred here, known elsewhere", recipients: 200, peerMessages: 20, blocked: true},
 	} {
-		srv := newServer()
-		srv.addBackgroundMail(300)
-		for i := range tt.here { // discard the verdicts, as the engine does until the peers have reported
+		srv := newServerWithOtherSenders()
+		for range tt.recipients { // discard the verdicts, as the engine does until the peers have reported
 			srv.Observe(&maillog.Event{
 				Kind:   maillog.UnknownRecipient,
 				Source: src,
-				User:   nameHash(srv.nextName + 1 + i),
+				User:   srv.newName(),
 				Time:   srv.now,
 				Count:  1,
 			}, srv.now)
 		}
 
-		_, blocked := srv.SetPeerScore(src, tt.bad, tt.good, srv.now)
+		_, blocked := srv.SetPeerScore(src, tt.peerPoints, tt.peerMessages, srv.now)
 		if blocked != tt.blocked {
 			t.Errorf("%s: blocked %t, want %t; evidence: %s", tt.name, blocked, tt.blocked, srv.explain())
 		}
 	}
+}
 
-	// Points from peers decay at the same rate as local points.
+func TestPeerPointsDecayLikeLocalPoints(t *testing.T) {
 	srv := newServer()
-	srv.emit(maillog.UnknownRecipient, 4, 0)
-	srv.SetPeerScore(src, 40, 0, srv.now)
-	srv.wait(90 * time.Minute)
-	wantEqual(t, "rest of 80 points after 90 minutes", math.Round(srv.status().Evidence.Score), 40)
+	srv.emit(maillog.UnknownRecipient, 4, noPause)
+	srv.receivePeerPoints(40)
+
+	srv.wait(srv.cfg.HalfLife)
+
+	wantEqual(t, "rest of 40 + 40 points after one half-life", math.Round(srv.status().Evidence.Score), 40)
 }
 
 // TestPeerScoreTableIsBounded checks that a full table still accepts the score for another source, and that NaN and
@@ -112,9 +133,9 @@ func TestPeerScoreTableIsBounded(t *testing.T) {
 		srv.SetPeerScore(a, 20, 0, srv.now)
 	}
 
-	srv.emit(maillog.UnknownRecipient, 1, 0)
-	srv.SetPeerScore(src, 40, 0, srv.now)
-	wantEqual(t, "score with 40 points from peers", srv.status().Evidence.Score, 50)
+	srv.offend(maillog.UnknownRecipient, src)
+	srv.receivePeerPoints(40)
+	wantEqual(t, "score with 40 points from peers", srv.status().Evidence.Score, 10+40)
 	if n := len(srv.peers.bySource); n > maxPeerScores {
 		t.Errorf("the table has scores for %d sources, want at most %d", n, maxPeerScores)
 	}
@@ -131,58 +152,62 @@ func TestLocalScoreExcludesPeersDNSBLsAndLogins(t *testing.T) {
 		t.Error("LocalScore found a score for an unknown source, want none")
 	}
 
-	srv.ObserveListing(src, 35, "bl.example.net", srv.now)
-	srv.emit(maillog.UnknownRecipient, 3, 0)
-	srv.emit(maillog.AuthFailure, 5, 0)
-	srv.SetPeerScore(src, 20, 0, srv.now)
-	if points, accepted, ok := srv.LocalScore(src, srv.now); !ok || points != 30 || accepted != 0 {
-		t.Errorf("LocalScore of an offender = %v, %v, %t; want 30, 0, true", points, accepted, ok)
-	}
+	srv.findListing(35)
+	srv.emit(maillog.UnknownRecipient, 3, noPause)
+	srv.emit(maillog.AuthFailure, 5, noPause)
+	srv.receivePeerPoints(20)
 
+	points, accepted, ok := srv.LocalScore(src, srv.now)
+	wantEqual(t, "the offender has a local score", ok, true)
+	wantEqual(t, "points of the offender", points, 3*10)
+	wantEqual(t, "accepted messages of the offender", accepted, 0)
+
+	// After a reset, the source delivers five messages.
 	srv.Reset(netip.PrefixFrom(src, 32))
 	for i := range 5 {
-		srv.deliver(src, i+1)
+		srv.deliverToMailbox(src, i+1)
 	}
-	if points, accepted, _ := srv.LocalScore(src, srv.now); points != 0 || accepted != 5 {
-		t.Errorf("LocalScore of a sender = %v, %v; want 0, 5", points, accepted)
-	}
+
+	points, accepted, _ = srv.LocalScore(src, srv.now)
+	wantEqual(t, "points of the sender", points, 0)
+	wantEqual(t, "accepted messages of the sender", accepted, 5)
 }
 
 // TestScanSendersVisitsEverySender checks that exactly the sources with accepted mail are visited, whatever the step
 // size.
 func TestScanSendersVisitsEverySender(t *testing.T) {
+	// Every seventh source is an IPv6 /64. Every third source delivers mail, and the others only offend.
 	srv := newServer()
 	var want []netip.Prefix
 	for i := range 10_000 {
-		a := nthAddr(i)
+		source := netip.PrefixFrom(nthAddr(i), 32)
 		if i%7 == 0 {
-			a = netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, byte(i >> 8), byte(i)})
+			source = netip.PrefixFrom(addrInNth48(i), 64)
 		}
+
 		if i%3 == 0 {
-			srv.deliver(a, i+1)
-			p, _ := a.Prefix(min(a.BitLen(), 64))
-			want = append(want, p)
+			srv.deliverToMailbox(source.Addr(), i+1)
+			want = append(want, source)
 		} else {
-			srv.observe(maillog.Event{Kind: maillog.UnknownRecipient, Source: a})
+			srv.observe(maillog.Event{Kind: maillog.UnknownRecipient, Source: source.Addr()})
 		}
 	}
 
 	slices.SortFunc(want, netip.Prefix.Compare)
 	wantEqual(t, "SenderCount()", srv.SenderCount(), len(want))
 
-	for _, n := range []int{1, 999, 1000, 1 << 20} {
+	for _, step := range []int{1, 999, 1000, 1 << 20} {
 		var got []netip.Prefix
-		for from := 0; ; {
-			from = srv.ScanSenders(from, n, func(p netip.Prefix) { got = append(got, p) })
-			if from == 0 {
-				break
-			}
+		collect := func(p netip.Prefix) { got = append(got, p) }
+		next := srv.ScanSenders(0, step, collect)
+		for next != 0 {
+			next = srv.ScanSenders(next, step, collect)
 		}
 
 		slices.SortFunc(got, netip.Prefix.Compare)
 		if !slices.Equal(got, want) {
 			t.Errorf("step size %d: ScanSenders visited %d sources, want each of the %d senders once",
-				n, len(got), len(want))
+				step, len(got), len(want))
 		}
 	}
 }

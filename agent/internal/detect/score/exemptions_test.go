@@ -10,110 +10,188 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// relayMail makes src deliver mail from the given number of sender domains to the given number of recipients, spread
-// over the given hours.
-func (srv *server) relayMail(senders, recipients, hours int) {
-	n := max(senders, recipients, hours)
-	srv.repeat(n, time.Duration(hours)*time.Hour/time.Duration(n), func(i int) {
-		srv.observe(maillog.Event{Kind: maillog.Delivered, User: nameHash(2000 + i%senders)})
-		srv.logRecipient(3000+i%recipients, 3000+i%recipients)
+// A mailMix describes how varied the mail of a source is.
+type mailMix struct{ senderDomains, mailboxes, hours int }
+
+// forwarderMix is varied enough for the exemption of a relay, which takes 12 sender domains, 12 mailboxes and 3 hours.
+var forwarderMix = mailMix{senderDomains: 20, mailboxes: 20, hours: 6}
+
+// relayMail makes src deliver just enough messages for a mix, evenly spaced.
+func (srv *server) relayMail(mix mailMix) {
+	const firstDomain, firstMailbox = 2000, 3000
+	messages := max(mix.senderDomains, mix.mailboxes, mix.hours)
+	pause := time.Duration(mix.hours) * time.Hour / time.Duration(messages)
+
+	srv.repeat(messages, pause, func(i int) {
+		domain := firstDomain + i%mix.senderDomains
+		mailbox := firstMailbox + i%mix.mailboxes
+		srv.observe(maillog.Event{Kind: maillog.Delivered, User: nameHash(domain)})
+		srv.logRecipient(mailbox, mailbox)
 	})
+}
+
+// logInUsers makes n different users log in from src.
+func (srv *server) logInUsers(n int) {
+	srv.repeat(n, time.Minute, func(i int) { srv.logInAs(i + 1) })
+}
+
+// attackForFiveMinutes makes src commit ten offences a second.
+func (srv *server) attackForFiveMinutes(kind maillog.Kind) {
+	srv.emit(kind, 3000, 100*time.Millisecond)
+}
+
+// restartWithOwnMX is like restart, but keeps the MX addresses. They are not saved; the agent looks them up again.
+func (srv *server) restartWithOwnMX(t *testing.T) {
+	own := srv.site.localMXHosts
+	srv.restart(t)
+	srv.site.localMXHosts = own
 }
 
 // TestSharedAddressIsExempt checks that an address with many users or a large share of the mail is not blocked for one
 // attacker, and that a notice reports this. The exemption survives a restart and ends when the legitimate traffic
 // stops.
 func TestSharedAddressIsExempt(t *testing.T) {
-	relay := func(senders, recipients int) func(*server) {
-		return func(srv *server) { srv.relayMail(senders, recipients, 8) }
-	}
-	logins := func(users int) func(*server) {
-		return func(srv *server) { srv.repeat(users, time.Minute, func(i int) { srv.login(i+1, true) }) }
-	}
-	messages := func(n, mailboxes int, pause time.Duration) func(*server) {
-		return func(srv *server) { srv.repeat(n, pause, func(i int) { srv.deliver(src, i%mailboxes+1) }) }
-	}
-	loadBalancer := func(srv *server) {
-		srv.relayMail(1, 1, 1)
-		messages(20, 1, time.Second)(srv)
-	}
-	mailingList := func(srv *server) {
-		srv.repeat(40, 12*time.Minute, func(i int) {
-			srv.observe(maillog.Event{Kind: maillog.Delivered, User: nameHash(2000 + i)})
-			for recipient := range 40 {
-				srv.logRecipient(3000+recipient, 1)
-			}
-		})
-	}
-	ownMX := func(srv *server) { srv.SetOwnMX([]netip.Addr{{}, netip.MustParseAddr("::ffff:198.51.100.7")}) }
+	forwarder := func(srv *server) { srv.relayMail(mailMix{senderDomains: 40, mailboxes: 40, hours: 8}) }
 
-	const (
-		dictionary = maillog.UnknownRecipient
-		bruteForce = maillog.AuthFailure
-
-		asRelay       = "mail from 12 or more sender domains"
-		asOffice      = "5 or more users logged in"
-		asMajorSender = "of the mail accepted"
-	)
 	for _, tt := range []struct {
-		name       string
-		others     int // messages from other sources
-		setUp      func(srv *server)
-		attack     maillog.Kind
-		wantNotice string // expected substring of the notice; empty if the source is blocked
+		name          string
+		otherMessages int // from other sources
+		setUp         func(srv *server)
+		attack        maillog.Kind
+		wantNotice    string // part of its text
 	}{
-		{"a forwarding service", 2000, relay(40, 40), dictionary, asRelay},
-		{"... with brute force from it", 2000, relay(40, 40), bruteForce, asRelay},
-		{"a newsletter: many recipients, one sender", 2000, relay(1, 40), dictionary, ""},
-		{"many senders, one mailbox", 2000, relay(40, 1), dictionary, ""},
-		{"many senders, one mailing list", 2000, mailingList, dictionary, ""},
-
-		{"ten users log in", 2000, logins(10), bruteForce, asOffice},
-		{"... with a dictionary attack from it", 2000, logins(10), dictionary, ""},
-		{"three users log in", 2000, logins(3), bruteForce, ""},
-
-		{"a load balancer, twenty messages after the start", 0, loadBalancer, dictionary, asMajorSender},
-		{"an eighth of the mail, over the day", 700, messages(100, 9, 10*time.Minute), dictionary, asMajorSender},
-		{"... to a mailbox of its own", 700, messages(100, 1, 10*time.Minute), dictionary, ""},
-		{"two thirds of the mail, to a mailbox of its own", 700, messages(1400, 1, time.Minute), dictionary, ""},
-		{"an eighth of the mail, in two minutes", 700, messages(100, 1, time.Second), dictionary, ""},
-
-		{"an MX host of a local domain", 2000, ownMX, dictionary, "MX host of a local domain"},
+		{
+			name:          "a forwarding service",
+			otherMessages: 2000,
+			setUp:         forwarder,
+			attack:        maillog.UnknownRecipient,
+			wantNotice:    "mail from 12 or more sender domains",
+		},
+		{
+			name:          "a forwarding service, with brute force from it",
+			otherMessages: 2000,
+			setUp:         forwarder,
+			attack:        maillog.AuthFailure,
+			wantNotice:    "mail from 12 or more sender domains",
+		},
+		{
+			name:          "ten users log in",
+			otherMessages: 2000,
+			setUp:         func(srv *server) { srv.logInUsers(10) },
+			attack:        maillog.AuthFailure,
+			wantNotice:    "5 or more users logged in",
+		},
+		{
+			name: "a load balancer, twenty messages after the start",
+			setUp: func(srv *server) {
+				srv.relayMail(mailMix{senderDomains: 1, mailboxes: 1, hours: 1})
+				srv.repeat(20, time.Second, func(int) { srv.deliverToMailbox(src, 1) })
+			},
+			attack:     maillog.UnknownRecipient,
+			wantNotice: "of the mail accepted",
+		},
+		{
+			name:          "an eighth of the mail, over the day, to nine mailboxes",
+			otherMessages: 700,
+			setUp: func(srv *server) {
+				srv.repeat(100, 10*time.Minute, func(i int) { srv.deliverToMailbox(src, i%9+1) })
+			},
+			attack:     maillog.UnknownRecipient,
+			wantNotice: "of the mail accepted",
+		},
+		{
+			name:          "an MX host of a local domain",
+			otherMessages: 2000,
+			setUp: func(srv *server) {
+				invalid := netip.Addr{}
+				mappedSrc := netip.MustParseAddr("::ffff:198.51.100.7")
+				srv.SetOwnMX([]netip.Addr{invalid, mappedSrc})
+			},
+			attack:     maillog.UnknownRecipient,
+			wantNotice: "MX host of a local domain",
+		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			srv := newServer()
-			srv.addBackgroundMail(tt.others)
+			srv.addBackgroundMail(tt.otherMessages)
 			tt.setUp(srv)
+			srv.restartWithOwnMX(t)
 
-			own := srv.site.localMXHosts
-			srv.restart(t)
-			srv.site.localMXHosts = own // MX addresses are not saved; the agent looks them up again
+			srv.attackForFiveMinutes(tt.attack)
+			srv.wantOnlyExemptions(t, "after the attack")
 
-			srv.emit(tt.attack, 3000, 100*time.Millisecond)
-			isExempt := tt.wantNotice != ""
-			if (len(srv.blocks) == 0) != isExempt || (len(srv.exempted) > 0) != isExempt {
-				t.Fatalf("got %d blocks and %d exemptions, want exempt: %t; evidence: %s",
-					len(srv.blocks), len(srv.exempted), isExempt, srv.explain())
+			notices := srv.wantNotices(t, "after the exemption", 1)
+			for _, part := range []string{src.String(), tt.wantNotice} {
+				if !strings.Contains(notices[0].Text, part) {
+					t.Errorf("the notice is %q, want it to contain %q", notices[0].Text, part)
+				}
 			}
 
-			if !isExempt {
-				srv.wantNotices(t, "after the block", 0)
-				return
-			}
-			text := srv.wantNotices(t, "after the exemption", 1)[0].Text
-			if !strings.Contains(text, tt.wantNotice) || !strings.Contains(text, src.String()) {
-				t.Errorf("the notice is %q, want it to contain %s and %q", text, src, tt.wantNotice)
-			}
-
-			// The legitimate traffic stops.
+			// The legitimate traffic stops, except for one user.
 			srv.SetOwnMX(nil)
 			srv.wait(12 * day)
 			srv.addBackgroundMail(1000)
-			srv.login(1, true)
-			srv.emit(tt.attack, 3000, 100*time.Millisecond)
+			srv.logInAs(1)
+
+			srv.attackForFiveMinutes(tt.attack)
 			if len(srv.blocks) == 0 {
 				t.Errorf("12 days later, the source is still exempt, want a block; evidence: %s", srv.explain())
 			}
+		})
+	}
+}
+
+// Each of these sources resembles a shared address, but lacks one of the conditions for an exemption.
+func TestAddressThatIsNotSharedIsBlocked(t *testing.T) {
+	for _, tt := range []struct {
+		name          string
+		otherMessages int // from other sources
+		setUp         func(srv *server)
+		attack        maillog.Kind
+	}{
+		{"a newsletter: many recipients, one sender", 2000, func(srv *server) {
+			srv.relayMail(mailMix{senderDomains: 1, mailboxes: 40, hours: 8})
+		}, maillog.UnknownRecipient},
+		{"many senders, one mailbox", 2000, func(srv *server) {
+			srv.relayMail(mailMix{senderDomains: 40, mailboxes: 1, hours: 8})
+		}, maillog.UnknownRecipient},
+		{"many senders, one mailing list", 2000, func(srv *server) {
+			const listAlias, firstDomain, firstMember = 1, 2000, 3000
+			for sender := range 40 {
+				srv.observe(maillog.Event{Kind: maillog.Delivered, User: nameHash(firstDomain + sender)})
+				for member := range 40 {
+					srv.logRecipient(firstMember+member, listAlias)
+				}
+				srv.wait(12 * time.Minute)
+			}
+		}, maillog.UnknownRecipient},
+
+		{"logins do not excuse port 25", 2000, func(srv *server) { srv.logInUsers(10) }, maillog.UnknownRecipient},
+		{"only three users log in", 2000, func(srv *server) { srv.logInUsers(3) }, maillog.AuthFailure},
+
+		{"an eighth of the mail, over the day, to a mailbox of its own", 700, func(srv *server) {
+			srv.repeat(100, 10*time.Minute, func(int) { srv.deliverToMailbox(src, 1) })
+		}, maillog.UnknownRecipient},
+		{"two thirds of the mail, to a mailbox of its own", 700, func(srv *server) {
+			srv.repeat(1400, time.Minute, func(int) { srv.deliverToMailbox(src, 1) })
+		}, maillog.UnknownRecipient},
+		{"an eighth of the mail, in two minutes", 700, func(srv *server) {
+			srv.repeat(100, time.Second, func(int) { srv.deliverToMailbox(src, 1) })
+		}, maillog.UnknownRecipient},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			srv := newServer()
+			srv.addBackgroundMail(tt.otherMessages)
+			tt.setUp(srv)
+			srv.restart(t)
+
+			srv.attackForFiveMinutes(tt.attack)
+
+			if len(srv.blocks) == 0 {
+				t.Errorf("got no block, want one; evidence: %s", srv.explain())
+			}
+			wantEqual(t, "number of exemptions", len(srv.exempted), 0)
+			srv.wantNotices(t, "after the block", 0)
 		})
 	}
 }
@@ -145,9 +223,12 @@ func TestMailShareEstimateHasBoundedError(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(3, 3))
 	sent := map[sourceKey]uint32{}
 	base := unixSeconds(t0)
-	const total = 60_000
+	const total = 60_000 // messages, one a second
+	const largeShare = total / 20
 	for i := range uint32(total) {
-		k := sourceKey{hi: uint64(rnd.ExpFloat64()*100) + 1}
+		// A few hundred sources send mail, and those with low numbers send the most.
+		number := uint64(rnd.ExpFloat64()*100) + 1
+		k := sourceKey{hi: number}
 		volume.add(k, 1, base+i, base+i)
 		sent[k]++
 	}
@@ -155,7 +236,7 @@ func TestMailShareEstimateHasBoundedError(t *testing.T) {
 	for k, n := range sent {
 		share := volume.shareOf(k, base+total)
 		wantEqual(t, "total of messages", share.total, total)
-		if n > 3000 && share.fromSource < n {
+		if n > largeShare && share.fromSource < n {
 			t.Errorf("source %v: counted %d messages, want at least the %d that it sent", k, share.fromSource, n)
 		}
 		if limit := n + total/maxSourcesPerHour; share.fromSource > limit {
@@ -166,28 +247,39 @@ func TestMailShareEstimateHasBoundedError(t *testing.T) {
 
 func TestRemoveMessageAffectsOnlyItsSource(t *testing.T) {
 	const now = 1_000_000
-	for removed := range 3 {
+	const twoHoursLater = now + 2*secondsPerHour
+	sources := []sourceKey{{1, 0}, {1, 1}, {1, 2}}
+	silentSource := sourceKey{1, 9}
+	sent := []uint32{1, 2, 3} // by each source
+
+	for _, tt := range []struct {
+		removed   int // index of the source whose messages are removed
+		want      []uint32
+		wantTotal uint32
+	}{
+		{removed: 0, want: []uint32{0, 2, 3}, wantTotal: 5},
+		{removed: 1, want: []uint32{1, 0, 3}, wantTotal: 4},
+		{removed: 2, want: []uint32{1, 2, 0}, wantTotal: 3},
+	} {
 		var volume mailVolume
-		for i := range 3 {
-			volume.add(sourceKey{1, uint64(i)}, uint32(i+1), now, now)
+		for i, source := range sources {
+			volume.add(source, sent[i], now, now)
 		}
 
-		for range removed + 2 { // one more than the source has sent
-			volume.removeMessage(sourceKey{1, uint64(removed)}, now, now)
+		for range sent[tt.removed] {
+			volume.removeMessage(sources[tt.removed], now, now)
 		}
-		volume.removeMessage(sourceKey{1, 9}, now, now)           // a source without any messages
-		volume.removeMessage(sourceKey{1, 2}, now+7200, now+7200) // an hour without any messages
 
-		for i := range 3 {
-			want := uint32(i + 1)
-			if i == removed {
-				want = 0
-			}
-			wantTotal := 6 - uint32(removed+1)
-			got := volume.shareOf(sourceKey{1, uint64(i)}, now)
-			if got.fromSource != want || got.total != wantTotal {
+		// These calls find no message to remove.
+		volume.removeMessage(sources[tt.removed], now, now)
+		volume.removeMessage(silentSource, now, now)
+		volume.removeMessage(sources[2], twoHoursLater, twoHoursLater)
+
+		for i, source := range sources {
+			got := volume.shareOf(source, now)
+			if got.fromSource != tt.want[i] || got.total != tt.wantTotal {
 				t.Errorf("after removing the messages of source %d, source %d has %d of %d, want %d of %d",
-					removed, i, got.fromSource, got.total, want, wantTotal)
+					tt.removed, i, got.fromSource, got.total, tt.want[i], tt.wantTotal)
 			}
 		}
 	}
@@ -197,9 +289,8 @@ func TestRemoveMessageAffectsOnlyItsSource(t *testing.T) {
 // domains. It is blocked after an hour of nothing but unknown recipients, and from then on its sender domains no longer
 // exempt it.
 func TestForgedSenderDomainsLoseExemption(t *testing.T) {
-	srv := newServer()
-	srv.addBackgroundMail(300)
-	srv.relayMail(20, 20, 6)
+	srv := newServerWithOtherSenders()
+	srv.relayMail(forwarderMix)
 
 	srv.emit(maillog.UnknownRecipient, 100, time.Second)
 	srv.wantOnlyExemptions(t, "after 100 seconds of unknown recipients")
@@ -209,7 +300,7 @@ func TestForgedSenderDomainsLoseExemption(t *testing.T) {
 
 	srv.now = srv.blocks[0].Until.Add(time.Hour)
 	srv.addBackgroundMail(300)
-	srv.relayMail(20, 20, 6)
+	srv.relayMail(forwarderMix)
 	srv.emit(maillog.UnknownRecipient, 200, time.Second)
 	srv.wantBlocks(t, "after the bot has forged sender domains again", 2)
 }
@@ -217,9 +308,8 @@ func TestForgedSenderDomainsLoseExemption(t *testing.T) {
 // TestExemptionToleratesClockSkew checks that a forwarder stays exempt if the clock of the logging host is a few
 // minutes ahead.
 func TestExemptionToleratesClockSkew(t *testing.T) {
-	srv := newServer()
-	srv.addBackgroundMail(300)
-	srv.relayMail(20, 20, 6)
+	srv := newServerWithOtherSenders()
+	srv.relayMail(forwarderMix)
 
 	e := maillog.Event{
 		Kind:          maillog.Recipient,
@@ -230,6 +320,6 @@ func TestExemptionToleratesClockSkew(t *testing.T) {
 		Time:          srv.now.Add(200 * time.Second),
 	}
 	srv.Observe(&e, srv.now)
-	srv.emit(maillog.UnknownRecipient, 300, 0)
+	srv.emit(maillog.UnknownRecipient, 300, noPause)
 	srv.wantOnlyExemptions(t, "after a delivery that is dated in the future")
 }

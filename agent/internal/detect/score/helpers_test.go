@@ -1,6 +1,7 @@
 package score
 
 import (
+	"math"
 	"net/netip"
 	"strings"
 	"testing"
@@ -15,7 +16,20 @@ var (
 	src = netip.MustParseAddr("198.51.100.7") // default source of test events
 )
 
-const day = 24 * time.Hour
+const (
+	day     = 24 * time.Hour
+	noPause = time.Duration(0)
+)
+
+// Tests identify mailboxes, login names and domains by numbers, which nameHash converts to the hashes of an event.
+const (
+	unloggedName = 0   // a name that the log line does not contain
+	senderDomain = 77  // sender domain of the mail that a test delivers
+	remoteDomain = 700 // domain to which local users send mail
+	ownDomain    = 999 // local domain of the test server
+
+	firstUnusedName = 1_000_000 // above all numbers that tests choose themselves
+)
 
 // nthAddr returns address number i of 198.18.0.0/16.
 func nthAddr(i int) netip.Addr { return netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}) }
@@ -41,16 +55,26 @@ type server struct {
 }
 
 func newServer() *server {
-	srv := &server{now: t0, nextName: 1e6}
+	srv := &server{now: t0, nextName: firstUnusedName}
 	srv.configure(DefaultConfig())
 	return srv
 }
 
+// newServerWithOtherSenders returns a server that has so much mail from other sources that src is not exempt from
+// blocks as a major sender.
+func newServerWithOtherSenders() *server {
+	srv := newServer()
+	srv.addBackgroundMail(300)
+	return srv
+}
+
+// configure replaces the scorer with an empty one that has the given configuration.
 func (srv *server) configure(cfg Config) {
 	cfg.Blocked = srv.isBlocked
 	srv.Scorer = New(cfg)
 }
 
+// isBlocked reports whether one of the server's blocks covers p and the ports of scope.
 func (srv *server) isBlocked(p netip.Prefix, scope block.Scope, now time.Time) bool {
 	for _, v := range srv.blocks {
 		covers := v.Prefix.Bits() <= p.Bits() && v.Prefix.Contains(p.Addr())
@@ -77,6 +101,7 @@ func (srv *server) observe(e maillog.Event) {
 	srv.enforceIf(srv.Observe(&e, srv.now))
 }
 
+// enforce turns a verdict into a block, unless its source is exempt.
 func (srv *server) enforce(v Verdict) {
 	if srv.CheckCollateral(v.Prefix, v.Scope, srv.now) != "" {
 		srv.exempted = append(srv.exempted, v)
@@ -130,6 +155,7 @@ func (srv *server) offend(k maillog.Kind, from netip.Addr) {
 }
 
 // attemptsUntilBlocked calls try once per simulated second, and returns the number of calls until a block is made.
+// It gives up at 5,000.
 func (srv *server) attemptsUntilBlocked(try func()) (n int) {
 	for n = 1; n < 5000; n++ {
 		try()
@@ -150,16 +176,24 @@ func (srv *server) logRecipient(mailbox, alias int) {
 	})
 }
 
-// nameHash returns a distinct hash for each n, for use as a login name, sender domain or recipient. nameHash(0) is 0,
-// which means that the name is not logged.
+// nameHash returns a distinct hash for each n, for use as a login name, sender domain or recipient.
+// nameHash(unloggedName) is 0.
 func nameHash(n int) uint64 {
+	// The multiplications and shifts spread consecutive numbers over all 64 bits.
 	h := uint64(n) * 0x9e3779b97f4a7c15
 	h = (h ^ h>>29) * 0xbf58476d1ce4e5b9
 	return h ^ h>>32
 }
 
-// addressAt returns the hash of recipient n at a domain, in the format of RelayDenied events.
-func addressAt(domain, n int) uint64 { return nameHash(n)&^0xffffffff | nameHash(domain)>>32 }
+// domainHash returns the 32-bit hash of a domain.
+func domainHash(domain int) uint64 { return nameHash(domain) >> 32 }
+
+// addressAt returns the hash of recipient n at a domain. The upper 32 bits identify the recipient, and the lower 32
+// bits the domain.
+func addressAt(domain, n int) uint64 {
+	upperBits := nameHash(n) &^ math.MaxUint32
+	return upperBits | domainHash(domain)
+}
 
 // repeat calls do n times, and advances the clock by pause after each call.
 func (srv *server) repeat(n int, pause time.Duration, do func(i int)) {
@@ -184,12 +218,9 @@ func (srv *server) tryRelay(domain, recipient int) {
 	srv.observe(maillog.Event{Kind: maillog.RelayDenied, User: addressAt(domain, recipient)})
 }
 
-// ownDomain is the number of the test server's local domain.
-const ownDomain = 999
-
-// deliver simulates the delivery of a message from a source to a local recipient.
-func (srv *server) deliver(from netip.Addr, recipient int) {
-	srv.observe(maillog.Event{Kind: maillog.Delivered, Source: from, User: nameHash(77)})
+// deliverToMailbox simulates the delivery of a message from a source to a local recipient.
+func (srv *server) deliverToMailbox(from netip.Addr, recipient int) {
+	srv.observe(maillog.Event{Kind: maillog.Delivered, Source: from, User: nameHash(senderDomain)})
 	srv.observe(maillog.Event{
 		Kind:          maillog.Recipient,
 		Source:        from,
@@ -204,24 +235,30 @@ func (srv *server) sendOutbound(user int) {
 		Kind:          maillog.OutboundDelivery,
 		User:          nameHash(user + 1),
 		Submission:    true,
-		OrigRecipient: addressAt(700, 1),
+		OrigRecipient: addressAt(remoteDomain, 1),
 	})
 }
 
-// login simulates a successful or failed login from src.
-func (srv *server) login(user int, ok bool) {
-	k := maillog.AuthFailure
-	if ok {
-		k = maillog.AuthSuccess
-	}
-	srv.observe(maillog.Event{Kind: k, User: nameHash(user), Submission: true})
+// logInAs simulates a successful login from src.
+func (srv *server) logInAs(user int) { srv.logInFrom(src, user) }
+
+// logInFrom simulates a successful login from the given address.
+func (srv *server) logInFrom(a netip.Addr, user int) {
+	srv.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: a, User: nameHash(user), Submission: true})
+}
+
+// failLoginAs simulates a failed login from src.
+func (srv *server) failLoginAs(user int) {
+	srv.observe(maillog.Event{Kind: maillog.AuthFailure, User: nameHash(user), Submission: true})
 }
 
 // addBackgroundMail delivers n messages from fifty other senders. Tests need this because the only sender of a host is
 // exempt from blocks.
 func (srv *server) addBackgroundMail(n int) {
+	const senders, firstMailbox = 50, 500
 	for i := range n {
-		srv.deliver(netip.AddrFrom4([4]byte{203, 0, 113, byte(i % 50)}), 500+i%50)
+		sender := netip.AddrFrom4([4]byte{203, 0, 113, byte(i % senders)})
+		srv.deliverToMailbox(sender, firstMailbox+i%senders)
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// kindsWithRule returns the kinds of event for which a scoring rule adds points.
 func kindsWithRule() (list []maillog.Kind) {
 	for k := range maillog.NumKinds {
 		if k.Info().Rule != "" {
@@ -23,6 +24,7 @@ func kindsWithRule() (list []maillog.Kind) {
 	return list
 }
 
+// The table of event kinds and the table of rules refer to each other, and must agree.
 func TestKindsAndRulesAgree(t *testing.T) {
 	for _, k := range kindsWithRule() {
 		def := rules.Defaults[rules.ForKind[k]]
@@ -53,6 +55,7 @@ func TestKindsAndRulesAgree(t *testing.T) {
 	}
 }
 
+// Two events of any kind show in the evidence after a restart, and in the summary that peers receive.
 func TestEvidenceIsCompleteForEachKind(t *testing.T) {
 	for _, k := range kindsWithRule() {
 		t.Run(k.String(), func(t *testing.T) {
@@ -65,14 +68,11 @@ func TestEvidenceIsCompleteForEachKind(t *testing.T) {
 				t.Errorf("evidence after two events and a restart is %q, want the prefix %q", got, want)
 			}
 
-			sent := status.Evidence.Summary()
-			received, err := DecodeSummary(sent.Encode())
-			if err != nil {
-				t.Fatalf("DecodeSummary: %v", err)
-			}
+			received := replicate(t, status.Evidence.Summary())
 
 			rule := rules.ForKind[k]
-			want := []SummaryRule{{rule, 2, roundPoints(2 * rules.Defaults[rule].Points[received.Category])}}
+			pointsPerEvent := rules.Defaults[rule].Points[received.Category]
+			want := []SummaryRule{{Rule: rule, Times: 2, Points: roundPoints(2 * pointsPerEvent)}}
 			if !slices.Equal(received.Rules, want) {
 				t.Errorf("the replicated summary has the rules %v, want %v", received.Rules, want)
 			}
@@ -82,6 +82,7 @@ func TestEvidenceIsCompleteForEachKind(t *testing.T) {
 
 // The state file and the summary identify kinds and rules by number. A new one needs no entry here if it comes last.
 func TestReleasedNumbersAreUnchanged(t *testing.T) {
+	// check compares the name of each number, from 0 on, with the list of released names.
 	check := func(what string, name func(int) fmt.Stringer, released string) {
 		for i, want := range strings.Fields(released) {
 			if got := name(i).String(); got != want {
@@ -98,6 +99,7 @@ func TestReleasedNumbersAreUnchanged(t *testing.T) {
 		unknown_recipient dnsbl_reject relay_denied auth_failure no_rdns helo_reject sender_reject
 		pregreet protocol_error too_many_errors rate_limit greylisted spam_reject lost_connection trap
 		dns_listed`)
+	// Rule 0 is rules.None.
 	check("rule", func(i int) fmt.Stringer { return rules.Rule(i + 1) }, `
 		unknown-recipient unknown-beside-good unknown-former unknown-to-bounce unknown-from-correspondent
 		unknown-in-a-rush trap spam listed talks-first relay relay-same-domain relay-former too-many-errors
@@ -110,15 +112,20 @@ func TestReleasedNumbersAreUnchanged(t *testing.T) {
 // TestNoRDNSWeightScalesItsRule checks the score that one rejection because of a PTR record adds.
 func TestNoRDNSWeightScalesItsRule(t *testing.T) {
 	for weights, want := range map[string]float64{
-		"{}": 1, "{no_rdns: 1}": 1, "{no_rdns: 30}": 30, "{no_rdns: 0}": 0, "{no_rdns: 30, name-refused: 4}": 4,
+		"{}":                             1,
+		"{no_rdns: 1}":                   1,
+		"{no_rdns: 30}":                  30,
+		"{no_rdns: 0}":                   0,
+		"{no_rdns: 30, name-refused: 4}": 4, // the points of the rule override the weight
 	} {
 		cfg, err := config.Parse("test.yaml", []byte("weights: "+weights+"\n"))
 		if err != nil {
 			t.Fatal(err)
 		}
 
-		s := New(NewConfig(cfg.Scoring, 1))
-		now := time.Now()
+		const seed = 1
+		s := New(NewConfig(cfg.Scoring, seed))
+		now := t0
 		client := netip.MustParseAddr("198.51.100.7")
 		s.Observe(&maillog.Event{Kind: maillog.NoRDNS, Source: client, Time: now, Count: 1}, now)
 

@@ -9,43 +9,69 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// addrIn returns address i of a /8. The first 65,536 are in different /24s.
-func addrIn(network byte, i int) netip.Addr {
-	return netip.AddrFrom4([4]byte{network, byte(i >> 8), byte(i), byte(1 + i>>16)})
+// Each group of clients has its own /8. These are the first octets.
+const (
+	senderNet     = 20
+	userNet       = 21
+	officeNet     = 22
+	relayNet      = 23
+	dictionaryNet = 30
+	relayProbeNet = 31
+	sprayingNet   = 32
+)
+
+// hostAddr returns a host of /24 number subnet in a /8.
+func hostAddr(network byte, subnet, host int) netip.Addr {
+	return netip.AddrFrom4([4]byte{network, byte(subnet >> 8), byte(subnet), byte(host)})
 }
 
-func (srv *server) loginFrom(a netip.Addr, user int) {
-	srv.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: a, User: nameHash(user), Submission: true})
+// addrIn returns address i of a /8. The first 65,536 are host 1 of different /24s, and the next ones host 2.
+func addrIn(network byte, i int) netip.Addr {
+	const subnets = 1 << 16
+	return hostAddr(network, i%subnets, 1+i/subnets)
 }
+
+// officeUser returns the hash of a login name. The users of one office differ in the upper six bits, which are all that
+// the count of distinct users keeps.
+func officeUser(office, user int) uint64 { return uint64(user)<<58 | uint64(office)<<32 }
 
 func (srv *server) isExemptFromAllPorts(a netip.Addr) bool {
 	return srv.CheckCollateral(netip.PrefixFrom(a, 32), block.ScopeAll, srv.now) != ""
 }
 
-// Each of 100,000 users has a mailbox and a login address. The users of the offices and the mail of the relays appear
-// one by one among them.
+// The clients of a large site must not affect each other's thresholds and exemptions.
 func TestThresholdsHoldOnLargeSite(t *testing.T) {
 	t.Parallel()
-	const mailboxes, rounds, clients = 100_000, 20, 200
+	const (
+		mailboxes        = 100_000 // each has a user with an address of its own
+		senders          = 60_000
+		clients          = 200 // of each other group
+		hours            = 20
+		mailboxesPerHour = mailboxes / hours
+	)
 	srv := newServer()
 
-	for round := range rounds {
-		for i := round * mailboxes / rounds; i < (round+1)*mailboxes/rounds; i++ {
-			srv.deliver(addrIn(20, i%60_000), i+1)
-			srv.loginFrom(addrIn(21, i), i+1)
+	// The users of the offices and the mail of the relays appear one by one among the other traffic.
+	for hour := range hours {
+		for i := hour * mailboxesPerHour; i < (hour+1)*mailboxesPerHour; i++ {
+			srv.deliverToMailbox(addrIn(senderNet, i%senders), i+1)
+			srv.logInFrom(addrIn(userNet, i), i+1)
 		}
+
+		name := hour + 1 // of this hour's office user, sender domain and recipient
 		for i := range clients {
-			if round%4 == 0 {
-				// The upper bits make these five users distinct in a sharedAddr.
-				user := uint64(round+1)<<58 | uint64(i)<<32
-				srv.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: addrIn(22, i), User: user})
+			if hour%4 == 0 { // five times in all
+				office := addrIn(officeNet, i)
+				srv.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: office, User: officeUser(i, name)})
 			}
-			srv.observe(maillog.Event{Kind: maillog.Delivered, Source: addrIn(23, i), User: nameHash(round + 1)})
+
+			relay := addrIn(relayNet, i)
+			srv.observe(maillog.Event{Kind: maillog.Delivered, Source: relay, User: nameHash(name)})
 			srv.observe(maillog.Event{
 				Kind:          maillog.Recipient,
-				Source:        addrIn(23, i),
-				User:          nameHash(round + 1),
-				OrigRecipient: addressAt(ownDomain, round+1),
+				Source:        relay,
+				User:          nameHash(name),
+				OrigRecipient: addressAt(ownDomain, name),
 			})
 		}
 		srv.wait(time.Hour)
@@ -53,28 +79,31 @@ func TestThresholdsHoldOnLargeSite(t *testing.T) {
 	srv.restart(t)
 
 	for i := range clients {
-		if !srv.isExemptFromAllPorts(addrIn(22, i)) {
+		if !srv.isExemptFromAllPorts(addrIn(officeNet, i)) {
 			t.Fatalf("office %d has five users and no exemption, want one", i)
 		}
-		if !srv.isExemptFromAllPorts(addrIn(23, i)) {
+		if !srv.isExemptFromAllPorts(addrIn(relayNet, i)) {
 			t.Fatalf("relay %d has no exemption, want one", i)
 		}
 	}
 
-	// The attackers of failed logins share their networks with users.
+	// Attackers are blocked at 100 points, as on a small site. Those that guess logins share their /24 with users.
 	for _, tt := range []struct {
 		kind    maillog.Kind
 		network byte
 		want    int
 	}{
-		{kind: maillog.UnknownRecipient, network: 30, want: 10},
-		{kind: maillog.RelayDenied, network: 31, want: 7},
-		{kind: maillog.AuthFailure, network: 21, want: 7},
+		{kind: maillog.UnknownRecipient, network: dictionaryNet, want: 10}, // 10 points each
+		{kind: maillog.RelayDenied, network: relayProbeNet, want: 7},       // 15 points each
+		{kind: maillog.AuthFailure, network: userNet, want: 7},             // 15 points each
 	} {
 		for i := range clients {
+			const unusedHost = 10
+			attacker := hostAddr(tt.network, i, unusedHost)
+
 			srv.blocks = nil
 			got := srv.attemptsUntilBlocked(func() {
-				srv.observe(maillog.Event{Kind: tt.kind, Source: addrIn(tt.network, 9<<16+i), User: srv.newName()})
+				srv.observe(maillog.Event{Kind: tt.kind, Source: attacker, User: srv.newName()})
 			})
 			if got != tt.want {
 				t.Fatalf("%s: client %d is blocked after %d attempts, want %d", tt.kind, i, got, tt.want)
@@ -82,16 +111,14 @@ func TestThresholdsHoldOnLargeSite(t *testing.T) {
 		}
 	}
 
-	// Each network sprays passwords from changing addresses.
+	// Each /24 tries a new login name from each of its hosts, and is blocked when it has 14 offenders.
 	for i := range clients {
 		srv.blocks = nil
+		host := 0
 		got := srv.attemptsUntilBlocked(func() {
-			name := srv.newName()
-			srv.observe(maillog.Event{
-				Kind:   maillog.AuthFailure,
-				Source: addrIn(32, i+srv.nextName%200<<16),
-				User:   name,
-			})
+			host++
+			attacker := hostAddr(sprayingNet, i, host)
+			srv.observe(maillog.Event{Kind: maillog.AuthFailure, Source: attacker, User: srv.newName()})
 		})
 		if got != 14 {
 			t.Fatalf("network %d is blocked after %d addresses have tried a login name, want 14", i, got)
@@ -107,49 +134,59 @@ func TestThresholdsHoldOnLargeSite(t *testing.T) {
 	}
 }
 
+// A full table of shared addresses keeps those that are closest to an exemption. Sources without logins have a lower
+// limit, so a flood of senders does not even displace an office that has been idle for days.
 func TestFullTableOfSharedAddressesKeepsTheClosest(t *testing.T) {
 	t.Parallel()
-	formerOffice := addrIn(22, 1)
-	office := addrIn(22, 2)
+	const usersPerOffice = 9
+	formerOffice := addrIn(officeNet, 1)
+	office := addrIn(officeNet, 2)
 	relay := src
-	first := addrIn(20, 0)
-	limits := map[maillog.Kind]int{maillog.Delivered: maxMailOnlyAddrs, maillog.AuthSuccess: maxSharedAddrs}
+	first := addrIn(senderNet, 0) // the first source of the flood
 
-	for kind, limit := range limits {
+	for _, tt := range []struct {
+		kind              maillog.Kind // of the flood's events
+		limit             int
+		keepsFormerOffice bool
+	}{
+		{kind: maillog.Delivered, limit: maxMailOnlyAddrs, keepsFormerOffice: true},
+		{kind: maillog.AuthSuccess, limit: maxSharedAddrs, keepsFormerOffice: false},
+	} {
+		kind, limit := tt.kind, tt.limit
 		srv := newServer()
-		m := newMemStore()
+		store := newMemStore()
 		table := &srv.site.sharedAddrs
 
-		srv.repeat(9, 0, func(i int) { srv.loginFrom(formerOffice, i+1) })
+		srv.repeat(usersPerOffice, noPause, func(i int) { srv.logInFrom(formerOffice, i+1) })
 		srv.wait(10 * day)
-		srv.deliver(office, 1)
-		srv.repeat(9, 0, func(i int) { srv.loginFrom(office, i+1) })
-		srv.relayMail(20, 20, 6)
+		srv.deliverToMailbox(office, 1)
+		srv.repeat(usersPerOffice, noPause, func(i int) { srv.logInFrom(office, i+1) })
+		srv.relayMail(forwarderMix)
 		srv.observe(maillog.Event{Kind: kind, Source: first, User: nameHash(1)})
-		m.save(srv.Scorer)
+		store.save(srv.Scorer)
 
 		// Other sources fill the table.
 		at := unixSeconds(srv.now)
 		for i := 1; i < limit; i++ {
-			table.observe(srv.keys.sourceKey(addrIn(20, i)), &maillog.Event{Kind: kind, User: nameHash(i)}, at, at)
+			key := srv.keys.sourceKey(addrIn(senderNet, i))
+			table.observe(key, &maillog.Event{Kind: kind, User: nameHash(i)}, at, at)
 		}
 		if got := len(table.entries); got > limit || got < limit*7/8 {
 			t.Errorf("%s: got %d entries, want seven eighths of %d or more, up to that limit", kind, got, limit)
 		}
 
-		m.saveSome(srv.Scorer, 100)
+		// The changes are saved in parts.
+		store.saveSome(srv.Scorer, 100)
 		if srv.Unsaved() == 0 {
 			t.Errorf("%s: nothing is unsaved after 100 entries, want the others to wait", kind)
 		}
-		m.save(srv.Scorer)
+		store.save(srv.Scorer)
 
-		restored := &m.load(t, srv.cfg).site.sharedAddrs
-		if len(restored.entries) != len(table.entries) || restored.mailOnly != table.mailOnly {
-			t.Errorf("%s: got %d entries after a restart, %d without logins; want %d and %d",
-				kind, len(restored.entries), restored.mailOnly, len(table.entries), table.mailOnly)
-		}
+		restored := &store.load(t, srv.cfg).site.sharedAddrs
+		wantEqual(t, kind.String()+": entries after a restart", len(restored.entries), len(table.entries))
+		wantEqual(t, kind.String()+": entries without logins after a restart", restored.mailOnly, table.mailOnly)
 
-		isKept := map[netip.Addr]bool{formerOffice: kind == maillog.Delivered, office: true, relay: true, first: false}
+		isKept := map[netip.Addr]bool{formerOffice: tt.keepsFormerOffice, office: true, relay: true, first: false}
 		for a, want := range isKept {
 			if got := restored.get(srv.keys.sourceKey(a)) != nil; got != want {
 				t.Errorf("%s: %s has an entry: %t, want %t", kind, a, got, want)

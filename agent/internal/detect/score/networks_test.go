@@ -11,17 +11,40 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-func hostIn24(i int) netip.Addr   { return netip.AddrFrom4([4]byte{198, 18, 5, byte(i)}) }
+// A network is blocked at 400 points, of which one source can add at most 30. It thus takes fourteen sources with three
+// offences each, while a single source is blocked only at its tenth unknown recipient.
+
+// hostIn24 returns host i of 198.18.5.0/24.
+func hostIn24(i int) netip.Addr { return netip.AddrFrom4([4]byte{198, 18, 5, byte(i)}) }
+
+// subnetIn56 returns an address in /64 number i of 2001:db8:7:100::/56.
 func subnetIn56(i int) netip.Addr { return netip.MustParseAddr(fmt.Sprintf("2001:db8:7:1%02x::1", i)) }
+
+// subnetIn48 returns an address in /56 number i of 2001:db8:8::/48.
 func subnetIn48(i int) netip.Addr {
-	return netip.MustParseAddr(fmt.Sprintf("2001:db8:8:%02x%02x::1", i, i*7%256))
+	anySubnet := i * 7 % 256
+	return netip.MustParseAddr(fmt.Sprintf("2001:db8:8:%02x%02x::1", i, anySubnet))
 }
 
-// offendFromEach generates three offences from each of the addresses part(from) to part(to-1), in order.
-func (srv *server) offendFromEach(kind maillog.Kind, from, to int, part func(int) netip.Addr) {
-	for i := from; i < to; i++ {
+// addrInNth48 returns the first address of /48 number i of 2001:db8::/32.
+func addrInNth48(i int) netip.Addr {
+	return netip.AddrFrom16([16]byte{0x20, 0x01, 0x0d, 0xb8, byte(i >> 8), byte(i)})
+}
+
+// firstN returns the first n addresses of a network, which member numbers.
+func firstN(n int, member func(int) netip.Addr) []netip.Addr {
+	addrs := make([]netip.Addr, n)
+	for i := range addrs {
+		addrs[i] = member(i)
+	}
+	return addrs
+}
+
+// offendThreeTimesEach generates three offences from each address in turn.
+func (srv *server) offendThreeTimesEach(kind maillog.Kind, addrs ...netip.Addr) {
+	for _, a := range addrs {
 		for range 3 {
-			srv.offend(kind, part(i))
+			srv.offend(kind, a)
 		}
 		srv.wait(10 * time.Second)
 	}
@@ -31,10 +54,10 @@ func (srv *server) offendFromEach(kind maillog.Kind, from, to int, part func(int
 // blocked, initially for six hours.
 func TestNetworkWithManyOffendersIsBlocked(t *testing.T) {
 	for _, tt := range []struct {
-		part  func(int) netip.Addr
-		want  string
-		kind  maillog.Kind
-		scope block.Scope
+		member func(int) netip.Addr
+		want   string
+		kind   maillog.Kind
+		scope  block.Scope
 	}{
 		{hostIn24, "198.18.5.0/24", maillog.UnknownRecipient, block.ScopeMX},
 		{hostIn24, "198.18.5.0/24", maillog.AuthFailure, block.ScopeAll},
@@ -42,13 +65,13 @@ func TestNetworkWithManyOffendersIsBlocked(t *testing.T) {
 		{subnetIn48, "2001:db8:8::/48", maillog.UnknownRecipient, block.ScopeMX},
 	} {
 		t.Run(tt.want+" "+tt.kind.String(), func(t *testing.T) {
-			srv := newServer()
-			srv.addBackgroundMail(300)
-			srv.offendFromEach(tt.kind, 0, 13, tt.part)
+			srv := newServerWithOtherSenders()
+			offenders := firstN(20, tt.member)
+			srv.offendThreeTimesEach(tt.kind, offenders[:13]...)
 			srv.wantBlocks(t, "after 13 offenders", 0)
 
 			srv.restart(t)
-			srv.offendFromEach(tt.kind, 13, 20, tt.part)
+			srv.offendThreeTimesEach(tt.kind, offenders[13:]...)
 			srv.wantBlocks(t, "after 20 offenders", 1)
 
 			v := srv.blocks[0]
@@ -56,7 +79,7 @@ func TestNetworkWithManyOffendersIsBlocked(t *testing.T) {
 			wantEqual(t, "scope", v.Scope, tt.scope)
 			wantEqual(t, "duration", blockDuration(v), 6*time.Hour)
 			wantEqual(t, "time of the first offence", v.Evidence.First, t0)
-			if n := v.Evidence.Offenders; n != 14 && n != 15 {
+			if n := v.Evidence.Offenders; n != 14 && n != 15 { // decay may make one more necessary
 				t.Errorf("the evidence has %d offenders, want 14 or 15", n)
 			}
 			if n := v.Evidence.Counts[tt.kind]; n < 40 {
@@ -68,7 +91,7 @@ func TestNetworkWithManyOffendersIsBlocked(t *testing.T) {
 
 			// The second block lasts twice as long.
 			srv.now = v.Until.Add(day)
-			srv.offendFromEach(tt.kind, 0, 20, tt.part)
+			srv.offendThreeTimesEach(tt.kind, offenders...)
 			srv.wantBlocks(t, "after the second attack", 2)
 			wantEqual(t, "prior blocks of the second block", srv.blocks[1].PriorBlocks, 1)
 			wantEqual(t, "duration of the second block", blockDuration(srv.blocks[1]), 12*time.Hour)
@@ -76,7 +99,7 @@ func TestNetworkWithManyOffendersIsBlocked(t *testing.T) {
 			// A reset clears the network's points.
 			srv.now = srv.blocks[1].Until
 			srv.Reset(v.Prefix)
-			srv.offendFromEach(tt.kind, 0, 12, tt.part)
+			srv.offendThreeTimesEach(tt.kind, offenders[:12]...)
 			srv.wantBlocks(t, "after a reset and 12 offenders", 2)
 		})
 	}
@@ -85,31 +108,32 @@ func TestNetworkWithManyOffendersIsBlocked(t *testing.T) {
 // TestNetworkWithLegitimateTrafficOrFewOffencesIsNotBlocked checks that in a network with accepted mail or a login,
 // sources are only blocked individually. A network whose sources offend slowly is not blocked either.
 func TestNetworkWithLegitimateTrafficOrFewOffencesIsNotBlocked(t *testing.T) {
-	for _, part := range []func(int) netip.Addr{hostIn24, subnetIn56, subnetIn48} {
-		for _, k := range []maillog.Kind{maillog.Delivered, maillog.AuthSuccess} {
-			srv := newServer()
-			srv.addBackgroundMail(300)
-			srv.observe(maillog.Event{Kind: k, Source: part(200), User: nameHash(1)})
-			srv.wait(13 * day)
-			network := fmt.Sprintf("network of %v with an event %v", part(0), k)
+	for _, member := range []func(int) netip.Addr{hostIn24, subnetIn56, subnetIn48} {
+		offenders := firstN(100, member)
+		legitimate := member(200)
 
-			srv.offendFromEach(maillog.UnknownRecipient, 0, 60, part)
+		for _, kind := range []maillog.Kind{maillog.Delivered, maillog.AuthSuccess} {
+			srv := newServerWithOtherSenders()
+			srv.observe(maillog.Event{Kind: kind, Source: legitimate, User: nameHash(1)})
+			srv.wait(13 * day) // the event protects the network for at least two weeks
+			network := fmt.Sprintf("network of %v with an event %v", legitimate, kind)
+
+			srv.offendThreeTimesEach(maillog.UnknownRecipient, offenders[:60]...)
 			srv.wantBlocks(t, network+", after 60 offenders", 0)
 
 			for range 4 {
-				srv.offendFromEach(maillog.UnknownRecipient, 0, 20, part)
+				srv.offendThreeTimesEach(maillog.UnknownRecipient, offenders[:20]...)
 			}
 			srv.wantBlocks(t, network+", after 20 sources have reached the threshold", 20)
 			wantEqual(t, network+": first blocked prefix", srv.blocks[0].Prefix, srv.blocks[0].Source)
 		}
 
-		srv := newServer()
-		srv.addBackgroundMail(300)
-		for i := range 100 {
-			srv.offendFromEach(maillog.UnknownRecipient, i, i+1, part)
+		srv := newServerWithOtherSenders()
+		for _, offender := range offenders {
+			srv.offendThreeTimesEach(maillog.UnknownRecipient, offender)
 			srv.wait(20 * time.Minute)
 		}
-		srv.wantBlocks(t, fmt.Sprintf("network of %v, after 100 slow offenders", part(0)), 0)
+		srv.wantBlocks(t, fmt.Sprintf("network of %v, after 100 slow offenders", offenders[0]), 0)
 	}
 }
 
@@ -117,11 +141,11 @@ func TestNetworkWithLegitimateTrafficOrFewOffencesIsNotBlocked(t *testing.T) {
 // rest of the /48 blocked.
 func TestAttackFromOneSubnetDoesNotBlockEnclosingNetwork(t *testing.T) {
 	srv := newServer()
-	srv.offendFromEach(maillog.UnknownRecipient, 0, 256, subnetIn56)
-	srv.offendFromEach(maillog.UnknownRecipient, 0, 1, subnetIn48)
-	srv.offendFromEach(maillog.UnknownRecipient, 0, 1, func(int) netip.Addr {
-		return netip.MustParseAddr("2001:db8:7:200::1")
-	})
+	inOther48 := subnetIn48(0)
+	inSame48 := netip.MustParseAddr("2001:db8:7:200::1")
+
+	srv.offendThreeTimesEach(maillog.UnknownRecipient, firstN(256, subnetIn56)...)
+	srv.offendThreeTimesEach(maillog.UnknownRecipient, inOther48, inSame48)
 
 	srv.wantBlocks(t, "after an attack from all of a /56", 1)
 	wantEqual(t, "blocked prefix", srv.blocks[0].Prefix.String(), "2001:db8:7:100::/56")
@@ -133,11 +157,11 @@ func TestNetworkTableKeepsWorstOffender(t *testing.T) {
 	srv := newServer()
 	slots := len(srv.networks.sets)
 
+	const networksPerOffender = 4000
 	for i := range 16 {
-		srv.offendFromEach(maillog.UnknownRecipient, i, i+1, hostIn24)
-		for j := range 4000 {
-			n := i*4000 + j
-			other := netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, byte(n >> 8), byte(n)})
+		srv.offendThreeTimesEach(maillog.UnknownRecipient, hostIn24(i))
+		for j := range networksPerOffender {
+			other := addrInNth48(i*networksPerOffender + j)
 			srv.observe(maillog.Event{Kind: maillog.UnknownRecipient, Source: other})
 		}
 	}
@@ -150,12 +174,14 @@ func TestNetworkTableKeepsWorstOffender(t *testing.T) {
 // TestOverlappingNetworksMatchFullScan checks that the direct lookup for a narrow prefix finds the same networks as a
 // scan of the table.
 func TestOverlappingNetworksMatchFullScan(t *testing.T) {
+	// Offenders give points to twenty /24s in 198.18.0.0/18, and to five /56s in each of three /48s.
 	srv := newServer()
 	for i := range 600 {
-		a := netip.AddrFrom4([4]byte{198, 18, byte(i % 40), byte(i)})
+		text := fmt.Sprintf("198.18.%d.%d", i%40, i%256)
 		if i%2 == 0 {
-			a = netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 0, byte(i % 3), byte(i % 5), byte(i), 15: 1})
+			text = fmt.Sprintf("2001:db8:%x:%x%02x::1", i%3, i%5, i%256)
 		}
+		a := netip.MustParseAddr(text)
 		srv.observe(maillog.Event{Kind: maillog.UnknownRecipient, Source: a, Count: 5})
 	}
 
@@ -184,16 +210,16 @@ func TestOverlappingNetworksMatchFullScan(t *testing.T) {
 	}
 }
 
-// A new installation blocks single sources for the usual duration.
+// For its first 72 hours, an installation blocks no networks. It blocks single sources for the usual duration.
 func TestNewInstallationBlocksNoNetworks(t *testing.T) {
 	for _, tt := range []struct {
-		installed time.Time
-		networks  bool
+		installed      time.Time
+		blocksNetworks bool
 	}{
-		{installed: t0, networks: false},
-		{installed: t0.Add(-71 * time.Hour), networks: false},
-		{installed: t0.Add(-73 * time.Hour), networks: true},
-		{installed: time.Time{}, networks: true},
+		{installed: t0, blocksNetworks: false},
+		{installed: t0.Add(-71 * time.Hour), blocksNetworks: false},
+		{installed: t0.Add(-73 * time.Hour), blocksNetworks: true},
+		{installed: time.Time{}, blocksNetworks: true}, // unknown
 	} {
 		srv := newServer()
 		if !tt.installed.IsZero() {
@@ -201,9 +227,9 @@ func TestNewInstallationBlocksNoNetworks(t *testing.T) {
 		}
 
 		srv.addBackgroundMail(300)
-		srv.offendFromEach(maillog.AuthFailure, 0, 40, hostIn24)
-		if got := len(srv.blocks) > 0; got != tt.networks {
-			t.Errorf("installed %v: a network is blocked: %t, want %t", tt.installed, got, tt.networks)
+		srv.offendThreeTimesEach(maillog.AuthFailure, firstN(40, hostIn24)...)
+		if got := len(srv.blocks) > 0; got != tt.blocksNetworks {
+			t.Errorf("installed %v: a network is blocked: %t, want %t", tt.installed, got, tt.blocksNetworks)
 		}
 
 		srv.blocks = nil
@@ -212,11 +238,15 @@ func TestNewInstallationBlocksNoNetworks(t *testing.T) {
 			t.Errorf("installed %v: a source is blocked for %v, want 72h", tt.installed, got)
 		}
 	}
+}
 
+func TestOldLogsEndNewInstallPeriod(t *testing.T) {
 	srv := newServer()
 	srv.SetInstallTime(t0)
+
 	old := maillog.Event{Kind: maillog.Delivered, Source: src, Time: t0.Add(-14 * day), Count: 1}
 	srv.Observe(&old, t0) // an event from a log that predates the installation
+
 	if srv.isNewInstall(unixSeconds(t0)) {
 		t.Error("after reading two weeks of logs, isNewInstall = true, want false")
 	}

@@ -3,7 +3,6 @@ package score
 import (
 	"maps"
 	"math/rand/v2"
-	"net/netip"
 	"testing"
 	"time"
 
@@ -13,7 +12,10 @@ import (
 // A disk that falls behind gets the changes in parts, while sources are evicted and return. Once it has caught up, it
 // must hold what a fast disk holds.
 func TestSavingInPartsEndsWithTheSameRecords(t *testing.T) {
-	const limit = 20
+	const (
+		limit   = 20  // sources that the slow disk saves at a time
+		clients = 600 // more than MaxSources
+	)
 	cfg := DefaultConfig()
 	cfg.MaxSources = 256
 	fast, slow := New(cfg), New(cfg)
@@ -22,11 +24,13 @@ func TestSavingInPartsEndsWithTheSameRecords(t *testing.T) {
 
 	rng := rand.New(rand.NewPCG(1, 2))
 	now := time.Unix(1_800_000_000, 0)
+
+	// The fast disk saves after each event, and the slow disk after every hundredth.
 	for i := range 20_000 {
-		n := rng.IntN(600)
+		client := rng.IntN(clients)
 		e := maillog.Event{
 			Kind:   maillog.NoRDNS,
-			Source: netip.AddrFrom4([4]byte{101, byte(n >> 8), byte(n), 1}),
+			Source: clientAddr(client),
 			Time:   now,
 			Count:  1,
 		}
@@ -51,9 +55,11 @@ func TestSavingInPartsEndsWithTheSameRecords(t *testing.T) {
 		slowDisk.saveSome(slow, limit)
 	}
 
+	// Only the records of sources are compared.
 	for _, disk := range []memStore{fastDisk, slowDisk} {
 		maps.DeleteFunc(disk.current, func(key, _ string) bool { return key[0] == auxKeyPrefix })
 	}
+
 	// The history after the fixed part may differ, because the cache of histories forgets without saving.
 	sameScores := func(a, b string) bool { return a[:storedRecordSize] == b[:storedRecordSize] }
 	wantEqual(t, "number of sources on the fast disk", len(fastDisk.current), cfg.MaxSources)

@@ -23,8 +23,10 @@ type memStore struct{ current, legacy map[string]string }
 
 func newMemStore() memStore { return memStore{map[string]string{}, map[string]string{}} }
 
+// save stores all changes of a scorer.
 func (m memStore) save(s *Scorer) { m.saveSome(s, math.MaxInt) }
 
+// saveSome stores a part of the changes; limit is passed to SaveChanges.
 func (m memStore) saveSome(s *Scorer, limit int) {
 	put := func(to map[string]string) func(k, v []byte) {
 		return func(k, v []byte) {
@@ -61,26 +63,37 @@ func (m memStore) load(t interface{ Fatalf(string, ...any) }, cfg Config) *Score
 
 // restart saves the scorer's state and loads it into a new scorer.
 func (srv *server) restart(t testing.TB) {
-	m := newMemStore()
-	m.save(srv.Scorer)
-	srv.Scorer = m.load(t, srv.cfg)
+	store := newMemStore()
+	store.save(srv.Scorer)
+	srv.Scorer = store.load(t, srv.cfg)
+}
+
+// storedSourceKey returns the state file key of the source that contains a.
+func (srv *server) storedSourceKey(a netip.Addr) string {
+	return string(srv.keys.appendKey(nil, srv.keys.sourceKey(a)))
+}
+
+// storedDetailsKey returns the state file key of the details of the source that contains a.
+func (srv *server) storedDetailsKey(a netip.Addr) string {
+	return string(srv.keys.appendDetailsKey(nil, srv.keys.sourceKey(a)))
 }
 
 func TestLoginOfSameUserAfterLongPauseSurvivesRestart(t *testing.T) {
 	srv := newServer()
-	m := newMemStore()
+	store := newMemStore()
 	for range 2 {
 		srv.wait(10 * day)
 		srv.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: src, User: nameHash(1)})
-		m.save(srv.Scorer)
+		store.save(srv.Scorer)
 	}
 
-	loaded := m.load(t, srv.cfg)
+	loaded := store.load(t, srv.cfg)
 	if got := loaded.site.userCount(srv.keys.sourceKey(src), unixSeconds(srv.now)); got != 1 {
 		t.Errorf("after a restart the source has %d users, want 1", got)
 	}
 }
 
+// A source can have credit although its count of messages is zero. A restart must not derive a count from that credit.
 func TestMessageCountOfZeroSurvivesRestart(t *testing.T) {
 	srv := newServer()
 	source := netip.MustParseAddr("198.51.100.7")
@@ -93,16 +106,26 @@ func TestMessageCountOfZeroSurvivesRestart(t *testing.T) {
 	}
 }
 
+// release1SaveTime is the time at which release 0.1.0 wrote the records in testdata.
+var release1SaveTime = time.Date(2026, 3, 9, 22, 40, 40, 0, time.UTC)
+
 // randomEvent returns a random event from one of a few sources, dated at or shortly before now.
 func randomEvent(rnd *rand.Rand, now time.Time) maillog.Event {
 	pick := func(n ...int) int { return n[rnd.IntN(len(n))] }
+	kind := maillog.Kind(1 + rnd.IntN(int(maillog.NumKinds)-1)) // any but None
+	host := byte(rnd.IntN(5))
+	count := pick(1, 1, 1, 1, 3, 50)
+	user := rnd.IntN(20)
+	recipient := rnd.IntN(20)
+	age := time.Duration(pick(0, 0, 0, 0, 1, 100, 9000)) * time.Second
+
 	e := maillog.Event{
-		Kind:                   maillog.Kind(1 + rnd.IntN(int(maillog.NumKinds)-1)),
-		Source:                 netip.AddrFrom4([4]byte{198, 51, 100, byte(rnd.IntN(5))}),
-		Count:                  pick(1, 1, 1, 1, 3, 50),
-		User:                   nameHash(rnd.IntN(20)),
-		OrigRecipient:          addressAt(ownDomain, rnd.IntN(20)),
-		Time:                   now.Add(-time.Duration(pick(0, 0, 0, 0, 1, 100, 9000)) * time.Second),
+		Kind:                   kind,
+		Source:                 netip.AddrFrom4([4]byte{198, 51, 100, host}),
+		Count:                  count,
+		User:                   nameHash(user),
+		OrigRecipient:          addressAt(ownDomain, recipient),
+		Time:                   now.Add(-age),
 		AutomatedSender:        rnd.IntN(5) == 0,
 		AfterAcceptedRecipient: rnd.IntN(5) == 0,
 		RevokesDelivery:        rnd.IntN(9) == 0,
@@ -118,7 +141,8 @@ func randomEvent(rnd *rand.Rand, now time.Time) maillog.Event {
 		e.Kind = common[rnd.IntN(len(common))]
 	}
 	if rnd.IntN(5) == 0 {
-		e.Source = netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 7: byte(rnd.IntN(9))})
+		subnet := rnd.IntN(9)
+		e.Source = netip.MustParseAddr(fmt.Sprintf("2001:db8:0:%d::", subnet))
 	}
 	return e
 }
@@ -134,7 +158,7 @@ func TestRestartAndSeedDoNotAffectVerdicts(t *testing.T) {
 		continuous := newServer()
 		restarted := newServer()
 		seeded := newServer()
-		m := newMemStore()
+		store := newMemStore()
 		cfg := seeded.cfg
 		cfg.Seed = 99
 		seeded.configure(cfg)
@@ -157,10 +181,11 @@ func TestRestartAndSeedDoNotAffectVerdicts(t *testing.T) {
 				}
 			}
 
+			// Now and then the state is saved, and half of the saves are followed by a restart.
 			if rnd.IntN(10) == 0 {
-				m.save(restarted.Scorer)
+				store.save(restarted.Scorer)
 				if rnd.IntN(2) == 0 {
-					restarted.Scorer = m.load(t, restarted.cfg)
+					restarted.Scorer = store.load(t, restarted.cfg)
 				}
 			}
 
@@ -185,7 +210,7 @@ func readLegacyRecords(t testing.TB) memStore {
 		t.Fatal(err)
 	}
 
-	m := newMemStore()
+	store := newMemStore()
 	for line := range strings.Lines(string(b)) {
 		if line[0] == '#' {
 			continue
@@ -194,24 +219,25 @@ func readLegacyRecords(t testing.TB) memStore {
 		if _, err := fmt.Sscanf(line, "%x %x", &key, &val); err != nil {
 			t.Fatalf("parse %q: %v", line, err)
 		}
-		m.legacy[key] = val
+		store.legacy[key] = val
 	}
-	return m
+	return store
 }
 
-// TestLoadLegacyRestoresScores checks that the senders and attackers recorded by release 0.1.0 are restored.
+// TestLoadLegacyRestoresScores checks that the senders and attackers recorded by release 0.1.0 are restored. The
+// comment in testdata/release-0.1.0.txt says what each of them did.
 func TestLoadLegacyRestoresScores(t *testing.T) {
 	srv := newServer()
-	srv.now = time.Date(2026, 3, 9, 22, 40, 40, 0, time.UTC)
+	srv.now = release1SaveTime
 	srv.Scorer = readLegacyRecords(t).load(t, srv.cfg)
 
 	for a, want := range map[string]struct {
 		accepted, logins uint32
-		repeat           int
+		priorBlocks      int
 		points           float64
 		exemption        string // expected reason for an exemption from a block of all ports
 	}{
-		"198.51.100.1": {repeat: 2},
+		"198.51.100.1": {priorBlocks: 2},
 		"198.51.100.2": {points: 70},
 		"198.51.100.3": {points: 30},
 		"192.0.2.1":    {accepted: 250, exemption: "it sent 85% or more"},
@@ -226,7 +252,7 @@ func TestLoadLegacyRestoresScores(t *testing.T) {
 		}
 		wantEqual(t, a+": accepted messages", status.Evidence.Accepted, want.accepted)
 		wantEqual(t, a+": logins", status.Evidence.Logins, want.logins)
-		wantEqual(t, a+": prior blocks", status.PriorBlocks, want.repeat)
+		wantEqual(t, a+": prior blocks", status.PriorBlocks, want.priorBlocks)
 		wantEqual(t, a+": score", math.Round(status.Evidence.Score), want.points)
 
 		why := srv.CheckCollateral(status.Prefix, block.ScopeAll, srv.now)
@@ -237,12 +263,15 @@ func TestLoadLegacyRestoresScores(t *testing.T) {
 
 	// A source and a network that were blocked before offend again.
 	srv.wait(48 * time.Hour)
-	srv.offendFromEach(maillog.UnknownRecipient, 0, 5, func(int) netip.Addr {
-		return netip.MustParseAddr("198.51.100.1")
-	})
-	srv.offendFromEach(maillog.UnknownRecipient, 0, 20, func(i int) netip.Addr {
-		return netip.AddrFrom4([4]byte{203, 0, 113, byte(i)})
-	})
+	blockedSource := netip.MustParseAddr("198.51.100.1")
+	for range 5 {
+		srv.offendThreeTimesEach(maillog.UnknownRecipient, blockedSource)
+	}
+	for host := range byte(20) {
+		inBlockedNetwork := netip.AddrFrom4([4]byte{203, 0, 113, host})
+		srv.offendThreeTimesEach(maillog.UnknownRecipient, inBlockedNetwork)
+	}
+
 	srv.wantBlocks(t, "after new offences", 2)
 	wantEqual(t, "prior blocks of the source", srv.blocks[0].PriorBlocks, 2)
 	wantEqual(t, "prior blocks of the network", srv.blocks[1].PriorBlocks, 1)
@@ -252,7 +281,8 @@ func TestLoadLegacyRestoresScores(t *testing.T) {
 // legacySourceKeys returns the keys of the sources and networks that are stored in the format of 0.1.0.
 func (m memStore) legacySourceKeys() (keys []string) {
 	for k := range m.legacy {
-		if k[0] != auxKeyPrefix || k[1] == legacyNetworkKeyTag {
+		isSource := k[0] != auxKeyPrefix
+		if isSource || k[1] == legacyNetworkKeyTag {
 			keys = append(keys, k)
 		}
 	}
@@ -261,16 +291,15 @@ func (m memStore) legacySourceKeys() (keys []string) {
 
 // TestLegacyFormatIsNotWritten checks that credit and blocks are saved only in the current format.
 func TestLegacyFormatIsNotWritten(t *testing.T) {
-	srv := newServer()
-	srv.addBackgroundMail(300)
-	srv.repeat(2, 73*time.Hour, func(int) { srv.emit(maillog.UnknownRecipient, 20, 0) })
+	srv := newServerWithOtherSenders()
+	srv.repeat(2, 73*time.Hour, func(int) { srv.emit(maillog.UnknownRecipient, 20, noPause) }) // two blocks
 
-	m := newMemStore()
-	m.save(srv.Scorer)
-	if keys := m.legacySourceKeys(); len(keys) > 0 {
+	store := newMemStore()
+	store.save(srv.Scorer)
+	if keys := store.legacySourceKeys(); len(keys) > 0 {
 		t.Errorf("the records %x are saved in the old format, want none", keys)
 	}
-	if len(m.current) == 0 {
+	if len(store.current) == 0 {
 		t.Error("no record is saved in the current format, want some")
 	}
 }
@@ -279,52 +308,55 @@ func TestLegacyFormatIsNotWritten(t *testing.T) {
 // change.
 func TestLegacyRecordIsDeletedOnChange(t *testing.T) {
 	srv := newServer()
-	m := readLegacyRecords(t)
-	srv.now = time.Date(2026, 3, 9, 22, 40, 40, 0, time.UTC)
-	srv.Scorer = m.load(t, srv.cfg)
+	store := readLegacyRecords(t)
+	srv.now = release1SaveTime
+	srv.Scorer = store.load(t, srv.cfg)
 
-	before := len(m.legacySourceKeys())
+	before := len(store.legacySourceKeys())
 	unblocked := netip.MustParsePrefix("198.51.100.1/32")
 	srv.Reset(unblocked)
-	m.save(srv.Scorer)
-	key := srv.keys.appendKey(nil, srv.keys.sourceKey(unblocked.Addr()))
-	if _, ok := m.legacy[string(key)]; ok {
+	store.save(srv.Scorer)
+
+	if _, ok := store.legacy[srv.storedSourceKey(unblocked.Addr())]; ok {
 		t.Errorf("after a reset, the old record of %s is still stored, want it deleted", unblocked)
 	}
-	wantEqual(t, "number of old records", len(m.legacySourceKeys()), before-1)
+	wantEqual(t, "number of old records", len(store.legacySourceKeys()), before-1)
 
-	srv.Scorer = m.load(t, srv.cfg)
-	if status, ok := srv.Lookup(unblocked.Addr(), srv.now); !ok || status.PriorBlocks != 0 {
-		t.Errorf("Lookup of the source that was reset = %+v, %t; want it found without prior blocks", status, ok)
-	}
-	if status, ok := srv.Lookup(netip.MustParseAddr("192.0.2.1"), srv.now); !ok || status.Evidence.Accepted != 250 {
-		t.Errorf("Lookup of an unchanged source = %+v, %t; want it found with 250 messages", status, ok)
-	}
+	srv.Scorer = store.load(t, srv.cfg)
+	status, ok := srv.Lookup(unblocked.Addr(), srv.now)
+	wantEqual(t, "the source that was reset is found", ok, true)
+	wantEqual(t, "prior blocks of the source that was reset", status.PriorBlocks, 0)
+
+	status, ok = srv.Lookup(netip.MustParseAddr("192.0.2.1"), srv.now)
+	wantEqual(t, "an unchanged source is found", ok, true)
+	wantEqual(t, "accepted messages of the unchanged source", status.Evidence.Accepted, 250)
 }
 
 // TestEvictionDeletesLegacyRecords checks that evicted sources and networks are not restored from 0.1.0 records after a
 // restart.
 func TestEvictionDeletesLegacyRecords(t *testing.T) {
 	srv := newServer()
-	m := readLegacyRecords(t)
+	store := readLegacyRecords(t)
 	srv.now = time.Date(2026, 6, 1, 0, 0, 0, 0, time.UTC)
 	cfg := srv.cfg
 	cfg.MaxSources = 64
 	srv.configure(cfg)
-	// 198.51.100.0/24 was never blocked, so LoadLegacy ignores it.
-	delete(m.legacy, "\xffw\x18\x00\x00\xff\xff\xc6\x33\x64\x00")
-	srv.Scorer = m.load(t, srv.cfg)
+
+	// This is the key of 198.51.100.0/24. That network was never blocked, so it is neither loaded nor evicted.
+	const ignoredNetworkKey = "\xffw\x18\x00\x00\xff\xff\xc6\x33\x64\x00"
+	delete(store.legacy, ignoredNetworkKey)
+	srv.Scorer = store.load(t, srv.cfg)
 
 	srv.wait(365 * day) // the credit decays, so that newer senders can displace the old ones
 	for i := range 200 {
-		srv.deliver(netip.AddrFrom4([4]byte{12, byte(i), 0, 1}), 1)
+		srv.deliverToMailbox(netip.AddrFrom4([4]byte{12, byte(i), 0, 1}), 1)
 	}
 	for i := range 1 << 16 { // each source is in a different /24
 		srv.observe(maillog.Event{Kind: maillog.UnknownRecipient, Source: clientAddr(i)})
 	}
 
-	m.save(srv.Scorer)
-	if keys := m.legacySourceKeys(); len(keys) > 0 {
+	store.save(srv.Scorer)
+	if keys := store.legacySourceKeys(); len(keys) > 0 {
 		t.Errorf("after the eviction, the old records %x are still stored, want none", keys)
 	}
 }
@@ -357,39 +389,41 @@ func TestSaveChangesWritesOnlyDirtyRecords(t *testing.T) {
 // file, and that a regular sender survives a flood of unknown clients.
 func TestEvictionKeepsRegularSender(t *testing.T) {
 	srv := newServer()
-	m := newMemStore()
+	store := newMemStore()
 	cfg := srv.cfg
 	cfg.MaxSources = 500
 	srv.configure(cfg)
 
+	// One flood source follows another. Now and then the regular sender delivers a message, and the agent restarts.
+	const floodSources, sourcesPerMessage, sourcesPerRestart = 20_000, 400, 3000
 	good := netip.MustParseAddr("192.0.2.1")
-	for i := range 20000 {
+	for i := range floodSources {
 		// The sources are spread out, so that no /24 is blocked.
-		a := netip.AddrFrom4([4]byte{198, 18 + byte(i>>16), byte(i), byte(i >> 8)})
+		a := netip.AddrFrom4([4]byte{198, 18, byte(i), byte(i >> 8)})
 		srv.observe(maillog.Event{Kind: maillog.UnknownRecipient, Source: a})
-		if i%400 == 0 {
-			srv.deliver(good, i+1)
-			m.save(srv.Scorer)
+		if i%sourcesPerMessage == 0 {
+			srv.deliverToMailbox(good, i+1)
+			store.save(srv.Scorer)
 		}
 
 		if _, ok := srv.Lookup(a, srv.now); !ok {
 			t.Fatalf("Lookup of the new source %d found nothing, want a record", i)
 		}
-		if srv.Len() > 500 {
-			t.Fatalf("after source %d, Len() = %d, want at most 500", i, srv.Len())
+		if srv.Len() > cfg.MaxSources {
+			t.Fatalf("after source %d, Len() = %d, want at most %d", i, srv.Len(), cfg.MaxSources)
 		}
-		if i%3000 == 2999 {
-			srv.Scorer = m.load(t, srv.cfg)
+		if (i+1)%sourcesPerRestart == 0 {
+			srv.Scorer = store.load(t, srv.cfg)
 		}
 	}
 
-	m.save(srv.Scorer)
-	if status, ok := srv.Lookup(good, srv.now); !ok || status.Evidence.Accepted != 50 {
-		t.Errorf("Lookup of the regular sender = %+v, %t; want it found with 50 messages", status.Evidence, ok)
-	}
+	store.save(srv.Scorer)
+	status, ok := srv.Lookup(good, srv.now)
+	wantEqual(t, "the regular sender is found", ok, true)
+	wantEqual(t, "its accepted messages", status.Evidence.Accepted, floodSources/sourcesPerMessage)
 
 	sources := 0
-	for k := range m.current {
+	for k := range store.current {
 		if k[0] == auxKeyPrefix {
 			continue
 		}
@@ -403,7 +437,7 @@ func TestEvictionKeepsRegularSender(t *testing.T) {
 			t.Errorf("the evicted source %x is still stored, want it deleted", k)
 		}
 	}
-	wantEqual(t, "number of stored sources", sources, 500)
+	wantEqual(t, "number of stored sources", sources, cfg.MaxSources)
 }
 
 // FuzzLoad checks that loading an arbitrary record terminates and leaves the scorer usable.
@@ -413,18 +447,21 @@ func FuzzLoad(f *testing.F) {
 	for range 300 {
 		srv.observe(randomEvent(rnd, srv.now))
 	}
-	srv.offendFromEach(maillog.UnknownRecipient, 0, 5, hostIn24)
-	srv.SaveChanges(math.MaxInt, func(k, v []byte) { f.Add(false, k, v) }, func(k, v []byte) { f.Add(true, k, v) })
+	srv.offendThreeTimesEach(maillog.UnknownRecipient, firstN(5, hostIn24)...)
+
+	addCurrent := func(k, v []byte) { f.Add(false, k, v) }
+	addLegacy := func(k, v []byte) { f.Add(true, k, v) }
+	srv.SaveChanges(math.MaxInt, addCurrent, addLegacy)
 	for k, v := range readLegacyRecords(f).legacy {
-		f.Add(true, []byte(k), []byte(v))
+		addLegacy([]byte(k), []byte(v))
 	}
 
 	cfg := DefaultConfig()
 	cfg.MaxSources = 64
-	f.Fuzz(func(t *testing.T, old bool, k, v []byte) {
+	f.Fuzz(func(t *testing.T, isLegacy bool, k, v []byte) {
 		s := New(cfg)
 		load := s.Load
-		if old {
+		if isLegacy {
 			load = s.LoadLegacy
 		}
 		err := load(k, v)
@@ -432,12 +469,12 @@ func FuzzLoad(f *testing.F) {
 			t.Errorf("loading failed with %v, but added a source; want none", err)
 		}
 
-		if old {
+		if isLegacy {
 			offender := newServer()
 			offender.configure(cfg)
-			offender.login(1, false)
+			offender.failLoginAs(1)
 			offender.LoadDetails(k, v) // any value must leave the source usable
-			offender.login(1, false)
+			offender.failLoginAs(1)
 		}
 
 		// The source can be scored and shown.

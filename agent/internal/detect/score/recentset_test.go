@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/scripts/seeds"
 )
@@ -31,7 +30,12 @@ func TestRecentSetHasExactlyItsKeys(t *testing.T) {
 			t.Fatalf("has(name %d) = %t, want %t", i, got, want)
 		}
 	}
-	if sameHash := pairKey(nameHash(7)^3<<32, 2); srv.site.logins.has(sameHash, at) {
+
+	// The hash of a pair is the upper half of its name XOR its client, so this pair collides with that of name 7 and
+	// client 1.
+	const otherClient = 2
+	collidingName := nameHash(7) ^ (1^otherClient)<<32
+	if srv.site.logins.has(pairKey(collidingName, otherClient), at) {
 		t.Error("the set has another pair with the hash of one of its keys, want only the pairs that were added")
 	}
 	if srv.site.logins.len != keys {
@@ -54,6 +58,7 @@ func TestRecentSetWritesLittleMoreThanItsNewKeys(t *testing.T) {
 	written := 0
 	set.save(func(_, val []byte) { written += len(val) })
 
+	// The last record is written again, together with the old keys in it.
 	if limit := newKeys*storedKeySize + recentRecordSize; written == 0 || written > limit {
 		t.Errorf("saving %d new keys wrote %d bytes, want 1 to %d", newKeys, written, limit)
 	}
@@ -75,16 +80,16 @@ func TestRecentSetMatchesMapAcrossRestarts(t *testing.T) {
 	const keys = 3000
 	rnd := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	srv := newServer()
-	m := newMemStore()
+	store := newMemStore()
 	key := func(i int) recentKey { return pairKey(nameHash(i), uint32(i)) }
-	lastAdded := map[int]uint16{}
+	lastAdded := map[int]uint16{} // the model: the period in which each key was last added
 
 	at := unixSeconds(t0)
 	for step := range 40 {
-		at += 3 * 86400
+		at += 3 * secondsPerDay
 		addedAt := at
 		if step == 20 {
-			addedAt += 365 * 86400
+			addedAt += 365 * secondsPerDay
 		}
 		for range rnd.IntN(600) {
 			i := rnd.IntN(keys)
@@ -92,11 +97,12 @@ func TestRecentSetMatchesMapAcrossRestarts(t *testing.T) {
 			lastAdded[i] = recentPeriod(at)
 		}
 
+		// Keys expire after the period that follows their own.
 		srv.site.logins.expire(at)
 		maps.DeleteFunc(lastAdded, func(_ int, period uint16) bool { return period+1 < recentPeriod(at) })
-		m.save(srv.Scorer)
+		store.save(srv.Scorer)
 		if rnd.IntN(2) == 0 {
-			srv.Scorer = m.load(t, srv.cfg)
+			srv.Scorer = store.load(t, srv.cfg)
 		}
 
 		for i := range keys {
@@ -111,12 +117,13 @@ func TestRecentSetMatchesMapAcrossRestarts(t *testing.T) {
 	}
 
 	srv.site.logins.expire(at + 2*recentPeriodSeconds)
-	m.save(srv.Scorer)
-	if len(m.legacy) != 0 {
-		t.Errorf("the state file has %d records after all keys have expired, want none", len(m.legacy))
+	store.save(srv.Scorer)
+	if len(store.legacy) != 0 {
+		t.Errorf("the state file has %d records after all keys have expired, want none", len(store.legacy))
 	}
 }
 
+// A full set ignores a new key, but renews one that it has.
 func TestFullRecentSetRenewsItsKeys(t *testing.T) {
 	set := &newServer().site.recipients
 	regular := recentKey{hash: 7}
@@ -125,7 +132,7 @@ func TestFullRecentSetRenewsItsKeys(t *testing.T) {
 	at := unixSeconds(t0)
 	set.add(regular, at)
 	set.add(old, at)
-	set.len = maxRecentKeys
+	set.len = maxRecentKeys // pretend that the set is full
 
 	at += recentPeriodSeconds
 	set.add(regular, at)
@@ -143,12 +150,13 @@ func TestFullRecentSetRenewsItsKeys(t *testing.T) {
 	}
 }
 
+// If the set of networks with legitimate traffic is full, any network may have such traffic.
 func TestFullSetOfNetworksPreventsNetworkBlocks(t *testing.T) {
 	srv := newServer()
 	srv.site.legitimateNetworks.len = maxRecentKeys
-	srv.deliver(hostIn24(200), 1)
+	srv.deliverToMailbox(hostIn24(200), 1)
 
-	srv.offendFromEach(maillog.UnknownRecipient, 0, 20, hostIn24)
+	srv.offendThreeTimesEach(maillog.UnknownRecipient, firstN(20, hostIn24)...)
 	for _, v := range srv.blocks {
 		if !v.Prefix.IsSingleIP() {
 			t.Errorf("%s is blocked, want no block of a network that may have delivered mail", v.Prefix)
@@ -179,8 +187,8 @@ func readRecordsOfRelease5(t *testing.T) memStore {
 		t.Fatal(err)
 	}
 
-	m := newMemStore()
-	buckets := map[string]map[string]string{"current": m.current, "legacy": m.legacy}
+	store := newMemStore()
+	buckets := map[string]map[string]string{"current": store.current, "legacy": store.legacy}
 	for line := range strings.Lines(string(text)) {
 		var bucket, key, val string
 		if _, err := fmt.Sscanf(line, "%s %x %x", &bucket, &key, &val); err != nil {
@@ -188,72 +196,97 @@ func readRecordsOfRelease5(t *testing.T) memStore {
 		}
 		buckets[bucket][key] = val
 	}
-	return m
+	return store
 }
 
+// The data of release 0.5.0 is still in effect at the first of these ages, and has expired at the second.
+const (
+	recentAge  = 5 * day
+	expiredAge = 31 * day
+)
+
+// upgradeFromRelease5 returns a server whose data release 0.5.0 wrote at the given age. The server has been restarted,
+// because the data must also outlast a run of this release.
+func upgradeFromRelease5(t *testing.T, age time.Duration) *server {
+	t.Helper()
+	srv := newServer()
+	srv.now = t0.Add(age)
+	store := readRecordsOfRelease5(t)
+
+	for range 2 {
+		srv.Scorer = store.load(t, srv.cfg)
+		srv.Expire(srv.now)
+		store.save(srv.Scorer)
+	}
+	return srv
+}
+
+// The names that release 0.5.0 has stored lower the penalty for an event. Once they expire, an unknown recipient adds
+// the usual 10 points, and a relay attempt or a failed login 15.
 func TestDataOfRelease5KeepsItsEffectUntilItExpires(t *testing.T) {
-	penalty := func(kind maillog.Kind, client string, name uint64) func(*server) float64 {
-		return func(srv *server) float64 {
-			srv.observe(maillog.Event{Kind: kind, Source: netip.MustParseAddr(client), User: name})
-			return srv.LastPenalty()
-		}
-	}
-	networkBlocks := func(srv *server) float64 {
-		srv.repeat(20, 0, func(i int) {
-			from := netip.AddrFrom4([4]byte{192, 0, 2, byte(10 + i)})
-			srv.observe(maillog.Event{Kind: maillog.AuthFailure, Source: from, User: nameHash(100 + i)})
-		})
-		return float64(len(srv.blocks))
-	}
-	officeExemptions := func(srv *server) float64 {
-		if srv.CheckCollateral(netip.MustParsePrefix("198.18.1.1/32"), block.ScopeAll, srv.now) != "" {
-			return 1
-		}
-		return 0
-	}
-
+	const newClient = "203.0.113.9"
 	for _, tt := range []struct {
-		name            string
-		measure         func(*server) float64
-		stored, expired float64
+		name                    string
+		kind                    maillog.Kind
+		client                  string
+		user                    uint64
+		wantRecent, wantExpired float32
 	}{
-		{"local recipient", penalty(maillog.UnknownRecipient, "203.0.113.9", nameHash(1)), 0, 10},
-		{"other recipient", penalty(maillog.UnknownRecipient, "203.0.113.9", nameHash(6)), 10, 10},
-		{"local domain", penalty(maillog.RelayDenied, "203.0.113.9", addressAt(ownDomain, 6)), 0, 15},
-		{"former recipient", penalty(maillog.UnknownRecipient, "203.0.113.9", nameHash(50)), 3, 10},
-		{"former domain", penalty(maillog.RelayDenied, "203.0.113.9", addressAt(60, 1)), 1, 15},
-		{"user of the network", penalty(maillog.AuthFailure, "198.18.1.2", nameHash(11)), 0, 15},
-		{"correspondent", penalty(maillog.UnknownRecipient, src.String(), nameHash(6)), 0.5, 10},
-		{"failed login name", penalty(maillog.AuthFailure, "198.18.2.1", nameHash(21)), float64(float32(0.7)), 15},
-		{"network with mail", networkBlocks, 0, 1},
-		{"office", officeExemptions, 1, 0},
+		{"local recipient", maillog.UnknownRecipient, newClient, nameHash(1), 0, 10},
+		{"other recipient", maillog.UnknownRecipient, newClient, nameHash(6), 10, 10},
+		{"local domain", maillog.RelayDenied, newClient, addressAt(ownDomain, 6), 0, 15},
+		{"former recipient", maillog.UnknownRecipient, newClient, nameHash(50), 3, 10},
+		{"former domain", maillog.RelayDenied, newClient, addressAt(60, 1), 1, 15},
+		{"user of the network", maillog.AuthFailure, "198.18.1.2", nameHash(11), 0, 15},
+		{"correspondent", maillog.UnknownRecipient, src.String(), nameHash(6), 0.5, 10},
+		{"failed login name", maillog.AuthFailure, "198.18.2.1", nameHash(21), 0.7, 15},
 	} {
-		for age, want := range map[time.Duration]float64{5 * day: tt.stored, 31 * day: tt.expired} {
-			srv := newServer()
-			m := readRecordsOfRelease5(t)
-			srv.now = t0.Add(age)
-			for range 2 { // the records must also outlast a run of this release
-				srv.Scorer = m.load(t, srv.cfg)
-				srv.Expire(srv.now)
-				m.save(srv.Scorer)
-			}
+		event := maillog.Event{Kind: tt.kind, Source: netip.MustParseAddr(tt.client), User: tt.user}
 
-			if got := tt.measure(srv); got != want {
-				t.Errorf("%s, after %v: got %v, want %v", tt.name, age, got, want)
-			}
+		srv := upgradeFromRelease5(t, recentAge)
+		srv.observe(event)
+		wantEqual(t, tt.name+": penalty with recent data", srv.LastPenalty(), float64(tt.wantRecent))
+
+		srv = upgradeFromRelease5(t, expiredAge)
+		srv.observe(event)
+		wantEqual(t, tt.name+": penalty with expired data", srv.LastPenalty(), float64(tt.wantExpired))
+	}
+}
+
+func TestMailThatRelease5SawProtectsNetworkUntilItExpires(t *testing.T) {
+	for age, wantBlocks := range map[time.Duration]int{recentAge: 0, expiredAge: 1} {
+		srv := upgradeFromRelease5(t, age)
+
+		// Twenty neighbors of the sender 192.0.2.1 each try a new login name.
+		for i := range 20 {
+			neighbor := netip.AddrFrom4([4]byte{192, 0, 2, byte(10 + i)})
+			srv.observe(maillog.Event{Kind: maillog.AuthFailure, Source: neighbor, User: nameHash(100 + i)})
+		}
+
+		srv.wantBlocks(t, fmt.Sprint("after ", age), wantBlocks)
+	}
+}
+
+func TestLoginsThatRelease5SawExemptOfficeUntilTheyExpire(t *testing.T) {
+	office := netip.MustParseAddr("198.18.1.1")
+	for age, want := range map[time.Duration]bool{recentAge: true, expiredAge: false} {
+		srv := upgradeFromRelease5(t, age)
+		if got := srv.isExemptFromAllPorts(office); got != want {
+			t.Errorf("after %v, the office is exempt: %t, want %t", age, got, want)
 		}
 	}
 }
 
 func TestExpiredBloomFiltersAreDeleted(t *testing.T) {
 	srv := newServer()
-	m := readRecordsOfRelease5(t)
-	srv.Scorer = m.load(t, srv.cfg)
-	srv.Expire(t0.Add(31 * day))
-	m.save(srv.Scorer)
+	store := readRecordsOfRelease5(t)
+	srv.Scorer = store.load(t, srv.cfg)
+	srv.Expire(t0.Add(expiredAge))
+	store.save(srv.Scorer)
 
-	for key, val := range m.current {
-		if len(val) == 8*bloomChunkWords {
+	const chunkSize = 8 * bloomChunkWords // in bytes; Bloom filters are stored in chunks
+	for key, val := range store.current {
+		if len(val) == chunkSize {
 			t.Errorf("the state file has the chunk %x, want none", key)
 		}
 	}

@@ -11,15 +11,15 @@ import (
 // clientAddr returns the address of client i. Each client is in its own /24.
 func clientAddr(i int) netip.Addr { return netip.AddrFrom4([4]byte{11, byte(i >> 8), byte(i), 1}) }
 
-// Thousands of clients offend at the same time and retry each name, on a host with many recipients and users, with a
-// restart in the middle.
+// A client is blocked at exactly its tenth unknown recipient or its seventh login name. That holds if thousands of
+// clients offend at the same time and retry each name, on a host with many users, with a restart in the middle.
 func TestThresholdsAreExact(t *testing.T) {
 	t.Parallel()
 	const clients = 3000
 	for kind, threshold := range map[maillog.Kind]int{maillog.UnknownRecipient: 10, maillog.AuthFailure: 7} {
 		srv := newServer()
 		for i := range 5000 {
-			srv.deliver(trustedAddr, i+1)
+			srv.deliverToMailbox(trustedAddr, i+1)
 			srv.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: trustedAddr, User: nameHash(i + 1)})
 		}
 
@@ -28,16 +28,19 @@ func TestThresholdsAreExact(t *testing.T) {
 				srv.restart(t)
 			}
 
+			// Each client tries a name of its own, and then each retries it.
 			for i := range 2 * clients {
+				client := i % clients
+				isRetry := i >= clients
 				e := maillog.Event{
 					Kind:   kind,
-					Source: clientAddr(i % clients),
-					User:   nameHash(1e6 + 100*(i%clients) + name),
+					Source: clientAddr(client),
+					User:   nameHash(firstUnusedName + 100*client + name),
 					Time:   srv.now,
 				}
 
 				if kind == maillog.AuthFailure {
-					if got, want := srv.IsNewLoginName(&e), i < clients; got != want {
+					if got, want := srv.IsNewLoginName(&e), !isRetry; got != want {
 						t.Fatalf("IsNewLoginName of name %d, attempt %d = %t, want %t", name+1, i, got, want)
 					}
 				}
@@ -45,40 +48,53 @@ func TestThresholdsAreExact(t *testing.T) {
 				_, got := srv.Observe(&e, srv.now)
 				if want := name == threshold-1; got != want {
 					t.Fatalf("%s: name %d of client %d causes a verdict: %t, want %t",
-						kind, name+1, i%clients, got, want)
+						kind, name+1, client, got, want)
 				}
 			}
 		}
 	}
 }
 
+// A sender with credit retries more deleted mailboxes than its list of names can hold. Each must still count once.
 func TestRepeatsAreRecognizedWithoutCompleteList(t *testing.T) {
+	const rounds, deletedMailboxes, firstDeleted = 40, 50, 1000
 	srv := newServer()
-	srv.repeat(60, time.Minute, func(i int) { srv.deliver(src, i+1) })
-	srv.repeat(40*50, time.Second, func(i int) { srv.tryRecipient(1000 + i%50) })
+	srv.repeat(60, time.Minute, func(i int) { srv.deliverToMailbox(src, i+1) })
+
+	srv.repeat(rounds*deletedMailboxes, time.Second, func(i int) {
+		srv.tryRecipient(firstDeleted + i%deletedMailboxes)
+	})
+
 	if srv.verdicts() > 0 {
 		t.Errorf("a sender that retries 50 deleted mailboxes got a verdict, want none; evidence: %s", srv.explain())
 	}
+}
 
-	srv = newServer()
+// A client retries five names, but other offenders displace its list of names from the cache each time.
+func TestRepeatsAreRecognizedAfterListIsLost(t *testing.T) {
+	srv := newServer()
 	srv.cfg.MaxSources = 4096
 	srv.configure(srv.cfg)
 
-	srv.repeat(10, time.Minute, func(round int) {
-		srv.repeat(5, 0, func(i int) {
-			srv.tryRecipient(i + 1)
-			srv.login(i+1, false)
-		})
+	for range 10 {
+		for name := 1; name <= 5; name++ {
+			srv.tryRecipient(name)
+			srv.failLoginAs(name)
+		}
 		for i := range 2 * srv.sources.histories.capacity {
 			srv.observe(maillog.Event{Kind: maillog.HeloReject, Source: clientAddr(i)})
 		}
-	})
+		srv.wait(time.Minute)
+	}
+
 	srv.wantBlocks(t, "after retries by a client whose history was replaced before each", 0)
 }
 
+// A known client may repeat a mistake 40 times in a row. Each pause of at least ten seconds allows one more repeat for
+// every three seconds.
 func TestRepeatedMistakeOfKnownClientCountsOnlyIfRapid(t *testing.T) {
-	user := func(srv *server) { srv.login(1, true) }
-	sender := func(srv *server) { srv.repeat(120, time.Hour, func(int) { srv.deliver(src, 1) }) }
+	user := func(srv *server) { srv.logInAs(1) }
+	sender := func(srv *server) { srv.repeat(120, time.Hour, func(int) { srv.deliverToMailbox(src, 1) }) }
 	neighbor := func(srv *server) {
 		srv.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: src.Next(), User: nameHash(2)})
 	}
@@ -101,19 +117,22 @@ func TestRepeatedMistakeOfKnownClientCountsOnlyIfRapid(t *testing.T) {
 			pause       time.Duration
 			blocked     bool
 		}{
-			{1, 10 * time.Second, false},
-			{4, time.Minute, false},
-			{20, time.Minute, false},
-			{40, time.Hour, false},
-			{1, 2 * time.Second, true},
-			{1, 9 * time.Second, true},
-			{30, 30 * time.Second, true},
+			{connections: 1, pause: 10 * time.Second, blocked: false},
+			{connections: 4, pause: time.Minute, blocked: false},
+			{connections: 20, pause: time.Minute, blocked: false},
+			{connections: 40, pause: time.Hour, blocked: false},
+			{connections: 1, pause: 2 * time.Second, blocked: true},
+			{connections: 1, pause: 9 * time.Second, blocked: true},
+			{connections: 30, pause: 30 * time.Second, blocked: true},
 		} {
 			srv := newServer()
 			tt.setUp(srv)
-			srv.repeat(200, pace.pause, func(int) {
-				srv.repeat(pace.connections, 0, func(int) { srv.observe(tt.mistake) })
-			})
+			for range 200 {
+				for range pace.connections {
+					srv.observe(tt.mistake)
+				}
+				srv.wait(pace.pause)
+			}
 
 			if got := srv.verdicts() > 0; got != pace.blocked {
 				t.Errorf("%s, %d times every %v: blocked %t, want %t: %s",
@@ -123,6 +142,7 @@ func TestRepeatedMistakeOfKnownClientCountsOnlyIfRapid(t *testing.T) {
 	}
 }
 
+// Two hundred sources of a network each try one name. The network is blocked only if the names differ.
 func TestNetworkCountsEachNameOnce(t *testing.T) {
 	for _, kind := range []maillog.Kind{maillog.UnknownRecipient, maillog.AuthFailure, maillog.RelayDenied} {
 		for _, host := range []func(int) netip.Addr{hostIn24, subnetIn56, subnetIn48} {
@@ -151,6 +171,7 @@ func TestNetworkEvidenceCountsDistinctLoginNames(t *testing.T) {
 	}
 }
 
+// Relay attempts to one domain count once, unless a client tries one recipient with a quick series of senders.
 func TestRelayAttemptsWithChangingSenders(t *testing.T) {
 	for _, tt := range []struct {
 		name                string
@@ -158,11 +179,11 @@ func TestRelayAttemptsWithChangingSenders(t *testing.T) {
 		pause               time.Duration
 		blocked             bool
 	}{
-		{"relay tester", 50, 1, 20 * time.Second, true},
-		{"message stuck in an outbox", 1, 1, 20 * time.Second, false},
-		{"three senders of a household", 3, 1, 20 * time.Second, false},
-		{"newsletter with a sender for each recipient", 60, 60, time.Second, false},
-		{"mailing list with a sender for each message", 60, 1, 3 * time.Minute, false},
+		{name: "relay tester", senders: 50, recipients: 1, pause: 20 * time.Second, blocked: true},
+		{name: "message stuck in an outbox", senders: 1, recipients: 1, pause: 20 * time.Second},
+		{name: "three senders of a household", senders: 3, recipients: 1, pause: 20 * time.Second},
+		{name: "newsletter with a sender for each recipient", senders: 60, recipients: 60, pause: time.Second},
+		{name: "mailing list with a sender for each message", senders: 60, recipients: 1, pause: 3 * time.Minute},
 	} {
 		srv := newServer()
 		srv.repeat(60, tt.pause, func(i int) {
@@ -176,6 +197,7 @@ func TestRelayAttemptsWithChangingSenders(t *testing.T) {
 	}
 }
 
+// Every 40 accepted messages excuse one spamtrap, up to five. Each spamtrap is tried three times, and counts once.
 func TestAcceptedMessagesExcuseSpamtraps(t *testing.T) {
 	for _, tt := range []struct {
 		messages, traps int
@@ -189,7 +211,7 @@ func TestAcceptedMessagesExcuseSpamtraps(t *testing.T) {
 		{messages: 400, traps: 6, blocked: true},
 	} {
 		srv := newServer()
-		srv.repeat(tt.messages, 3*time.Hour, func(int) { srv.deliver(src, 1) })
+		srv.repeat(tt.messages, 3*time.Hour, func(int) { srv.deliverToMailbox(src, 1) })
 		srv.repeat(3*tt.traps, time.Minute, func(i int) {
 			srv.observe(maillog.Event{Kind: maillog.Trap, User: nameHash(100 + i%tt.traps)})
 		})

@@ -3,6 +3,7 @@ package score
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"testing"
 	"time"
 
@@ -28,51 +29,48 @@ func (r logReader) read(tag, format string, a ...any) {
 	}
 }
 
+func (r logReader) readPostfix(format string, a ...any)  { r.read("postfix/", format, a...) }
+func (r logReader) readSendmail(format string, a ...any) { r.read("sm-mta[4711]: ", format, a...) }
+
 // TestMilterRejectRevokesCredit checks that a message earns no credit if a milter rejects or discards it. Sendmail logs
 // a message as received before the milter has seen its body.
 func TestMilterRejectRevokesCredit(t *testing.T) {
-	const spam = "reject=550 5.7.1 Blocked by SpamAssassin"
+	// These are the results of the milter.
+	const (
+		accept   = ""
+		discard  = "discard"
+		spam     = "reject=550 5.7.1 Blocked by SpamAssassin"
+		greylist = "reject=451 4.7.1 Greylisting in action"
+	)
+	times := func(n int, result string) []string { return slices.Repeat([]string{result}, n) }
+
 	for _, tt := range []struct {
 		name     string
 		messages int
-		every    time.Duration
-		end      func(i int) string
+		results  []string // of consecutive messages, repeated as necessary
 		blocked  bool
 	}{
-		{"spam and nothing else", 200, 20 * time.Second, func(int) string { return spam }, true},
-		{"spam after a day of messages that were thrown away", 200, 20 * time.Second, func(i int) string {
-			if i < 180 {
-				return "discard"
-			}
-			return spam
-		}, true},
-		{"a forwarder of which a tenth is spam", 400, 20 * time.Second, func(i int) string {
-			if i%10 == 9 {
-				return spam
-			}
-			return ""
-		}, false},
-		{"greylisted by the filter", 400, 20 * time.Second, func(i int) string {
-			if i%2 == 0 {
-				return "reject=451 4.7.1 Greylisting in action"
-			}
-			return ""
-		}, false},
+		{"spam and nothing else", 200, []string{spam}, true},
+		{"spam after many discarded messages", 200, append(times(180, discard), times(20, spam)...), true},
+		{"a forwarder of which a tenth is spam", 400, append(times(9, accept), spam), false},
+		{"greylisted by the filter", 400, []string{greylist, accept}, false},
 	} {
 		r := newLogReader()
 		r.addBackgroundMail(300)
 
-		r.repeat(tt.messages, tt.every, func(i int) {
-			const tag = "sm-mta[4711]: "
+		r.repeat(tt.messages, 20*time.Second, func(i int) {
 			id := fmt.Sprintf("622A%06d012345", i)
-			r.read(tag, "%s: from=<s@example.com>, size=25, class=0, nrcpts=1, msgid=<%d@example.com>, "+
+			user := i % 9
+			result := tt.results[i%len(tt.results)]
+
+			r.readSendmail("%s: from=<s@example.com>, size=25, class=0, nrcpts=1, msgid=<%d@example.com>, "+
 				"proto=ESMTP, daemon=MTA-v4, relay=[%s]", id, i, src)
-			if end := tt.end(i); end != "" {
-				r.read(tag, "%s: Milter: data, %s", id, end)
-				r.read(tag, "%s: to=<user%d@example.org>, delay=00:00:00, pri=30025, stat=%s", id, i%9, end)
+			if result == accept {
+				r.readSendmail("%s: to=<user%d@example.org>, delay=00:00:00, xdelay=00:00:00, "+
+					"mailer=local, pri=30493, dsn=2.0.0, stat=Sent", id, user)
 			} else {
-				r.read(tag, "%s: to=<user%d@example.org>, delay=00:00:00, xdelay=00:00:00, "+
-					"mailer=local, pri=30493, dsn=2.0.0, stat=Sent", id, i%9)
+				r.readSendmail("%s: Milter: data, %s", id, result)
+				r.readSendmail("%s: to=<user%d@example.org>, delay=00:00:00, pri=30025, stat=%s", id, user, result)
 			}
 		})
 
@@ -90,26 +88,36 @@ func TestAfterQueueDiscardRevokesCredit(t *testing.T) {
 	r := newLogReader()
 	r.addBackgroundMail(300)
 	legitimate := netip.MustParseAddr("192.0.2.2")
-	const inFlight = 10
+	const (
+		inFlight  = 10
+		discarded = "250 2.7.0 Ok, discarded, id=00073-02 - spam"
+		passed    = "250 2.0.0 from MTA(smtp:[127.0.0.1]:10025): 250 2.0.0 Ok: queued as 4E0000000099"
+	)
 
-	r.repeat(200, time.Second, func(i int) {
-		for n, from := range []netip.Addr{src, legitimate} {
-			r.read("postfix/", "smtpd[7]: 4E%08d%d: client=unknown[%s]", i, n, from)
-			r.read("postfix/", "qmgr[7]: 4E%08d%d: from=<a@example.net>, size=1, nrcpt=1 (queue active)", i, n)
+	// The queue ID of a message consists of its number and a digit for its source.
+	const spamID, legitimateID = "4E%08d0", "4E%08d1"
+	receive := func(id string, i int, from netip.Addr) {
+		r.readPostfix("smtpd[7]: "+id+": client=unknown[%s]", i, from)
+		r.readPostfix("qmgr[7]: "+id+": from=<a@example.net>, size=1, nrcpt=1 (queue active)", i)
+	}
+	filter := func(id string, i int, reply string) {
+		r.readPostfix("smtp[7]: "+id+": to=<user%d@example.org>, relay=127.0.0.1[127.0.0.1]:10024, "+
+			"delay=9, delays=1/0/0/8, dsn=2.0.0, status=sent (%s)", i, i, reply)
+	}
 
-			reply := "250 2.0.0 from MTA(smtp:[127.0.0.1]:10025): 250 2.0.0 Ok: queued as 4E0000000099"
-			if n == 0 {
-				reply = "250 2.7.0 Ok, discarded, id=00073-02 - spam"
-			} else if i%2 == 0 {
-				r.read("postfix/", "smtpd[7]: warning: non-SMTP command from unknown[%s]: Subject: x", from)
-			}
-
-			if old := i - inFlight; old >= 0 {
-				r.read("postfix/", "smtp[7]: 4E%08d%d: to=<user%d@example.org>, relay=127.0.0.1[127.0.0.1]:10024, "+
-					"delay=9, delays=1/0/0/8, dsn=2.0.0, status=sent (%s)", old, n, old, reply)
-			}
+	for i := range 200 {
+		receive(spamID, i, src)
+		receive(legitimateID, i, legitimate)
+		if i%2 == 0 {
+			r.readPostfix("smtpd[7]: warning: non-SMTP command from unknown[%s]: Subject: x", legitimate)
 		}
-	})
+
+		if i >= inFlight {
+			filter(spamID, i-inFlight, discarded)
+			filter(legitimateID, i-inFlight, passed)
+		}
+		r.wait(time.Second)
+	}
 
 	r.wantBlocks(t, "after 200 messages from each source", 1)
 	wantEqual(t, "blocked address", r.blocks[0].Prefix.Addr(), src)

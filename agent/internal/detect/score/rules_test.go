@@ -20,12 +20,14 @@ var trustedAddr = netip.MustParseAddr("192.0.2.1")
 // the given recipient.
 func offendAsTrustedSender(srv *server, k maillog.Kind, recipient uint64) {
 	for recipient := range 10 {
-		srv.deliver(trustedAddr, recipient+1)
+		srv.deliverToMailbox(trustedAddr, recipient+1)
 	}
 	srv.observe(maillog.Event{Kind: k, Source: trustedAddr, User: recipient})
 }
 
-// ruleTests holds one test per rule: the behaviour of src, and the points that the rule should add for it.
+// ruleTests holds one test per rule: the behavior of src, and what the rule should contribute to its scores. The result
+// "guesses recipients 2x +20" means that the rule has applied twice, and has added 20 points in all to that category.
+// A rule that counts in several categories has one such result for each.
 var ruleTests = [rules.Count]struct {
 	run  func(srv *server)
 	want string
@@ -49,7 +51,7 @@ var ruleTests = [rules.Count]struct {
 		srv.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(1)})
 	}, "guesses recipients 1x +0.5"},
 	rules.BounceBurst: {func(srv *server) {
-		for i := range 5 {
+		for i := range 5 { // the first three are no burst yet
 			srv.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(i + 1), AutomatedSender: true})
 		}
 	}, "guesses recipients 2x +10"},
@@ -62,7 +64,8 @@ var ruleTests = [rules.Count]struct {
 		for range 3 { // a listing counts only once
 			srv.ObserveListing(src, 60, "bl.example.net", srv.now)
 		}
-		srv.ObserveConfirmedRejects(src, 2, 10, srv.now) // each confirmed rejection counts
+		const rejections, pointsEach = 2, 10
+		srv.ObserveConfirmedRejects(src, rejections, pointsEach, srv.now) // each confirmed rejection counts
 	}, "sends spam 2x +80"},
 
 	rules.Pregreet: {func(srv *server) {
@@ -78,8 +81,8 @@ var ruleTests = [rules.Count]struct {
 		srv.observe(maillog.Event{Kind: maillog.RelayDenied, User: addressAt(2, 3), SameMessage: true})
 	}, "is no mail server 2x +0.5"},
 	rules.RelayFormerDomain: {func(srv *server) {
-		offendAsTrustedSender(srv, maillog.RelayDenied, addressAt(900, 1))
-		srv.observe(maillog.Event{Kind: maillog.RelayDenied, User: addressAt(900, 2)})
+		offendAsTrustedSender(srv, maillog.RelayDenied, addressAt(remoteDomain, 1))
+		srv.observe(maillog.Event{Kind: maillog.RelayDenied, User: addressAt(remoteDomain, 2)})
 	}, "is no mail server 1x +1"},
 	rules.TooManyErrors: {func(srv *server) {
 		srv.observe(maillog.Event{Kind: maillog.TooManyErrors})
@@ -121,10 +124,10 @@ var ruleTests = [rules.Count]struct {
 	}, "is no mail server 0x +3"},
 
 	rules.FailedLogin: {func(srv *server) {
-		srv.login(1, false)
-		srv.login(2, false)
+		srv.failLoginAs(1)
+		srv.failLoginAs(2)
 	}, "guesses passwords 2x +30"},
-	rules.FailedLoginNoName: {func(srv *server) { srv.login(0, false) }, "guesses passwords 1x +0.7"},
+	rules.FailedLoginNoName: {func(srv *server) { srv.failLoginAs(unloggedName) }, "guesses passwords 1x +0.7"},
 	rules.AuthBeforeTLS: {func(srv *server) {
 		for range 2 {
 			srv.observe(maillog.Event{
@@ -136,12 +139,12 @@ var ruleTests = [rules.Count]struct {
 		}
 	}, "is no mail server 1x +2"},
 	rules.RapidLoginRetry: {func(srv *server) {
-		for range 1 + maxRetriesPerName + 2 {
-			srv.login(1, false)
+		for range 1 + maxRetriesPerName + 2 { // the first attempt, the free retries, and two rapid ones
+			srv.failLoginAs(1)
 		}
 	}, "guesses passwords 2x +14"},
 	rules.RapidRecipientRetry: {func(srv *server) {
-		for range 1 + maxRetriesPerName + 2 {
+		for range 1 + maxRetriesPerName + 2 { // likewise
 			srv.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(1)})
 		}
 	}, "guesses recipients 2x +10"},
@@ -149,10 +152,10 @@ var ruleTests = [rules.Count]struct {
 	rules.PeerScore: {func(srv *server) {
 		srv.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(1)})
 		srv.SetPeerScore(src, 40, 0, srv.now)
-		srv.SetPeerScore(src, 500, 0, srv.now) // replaces the earlier 40 points
+		srv.SetPeerScore(src, 500, 0, srv.now) // replaces the earlier 40 points; at most 75 count
 	}, "guesses recipients 0x +75"},
 	rules.RecentRecipient: {func(srv *server) {
-		srv.deliver(trustedAddr, 5)
+		srv.deliverToMailbox(trustedAddr, 5)
 		srv.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: addressAt(ownDomain, 5)})
 	}, "guesses recipients 1x +0"},
 	rules.RepeatedMistake: {func(srv *server) {
@@ -179,20 +182,20 @@ var ruleTests = [rules.Count]struct {
 	}, "guesses recipients 2x +16"},
 	rules.NewRecipient: {func(srv *server) {
 		srv.observe(maillog.Event{Kind: maillog.RateLimit})
-		srv.deliver(src, 1)
+		srv.deliverToMailbox(src, 1)
 		srv.observe(maillog.Event{Kind: maillog.Recipient, User: nameHash(2)})
 	}, "is no mail server 1x -15, guesses recipients 1x -24"},
 	rules.SameRecipient: {func(srv *server) {
 		srv.observe(maillog.Event{Kind: maillog.RateLimit})
-		srv.deliver(src, 1)
-		srv.deliver(src, 1)
+		srv.deliverToMailbox(src, 1)
+		srv.deliverToMailbox(src, 1)
 	}, "is no mail server 1x +15, guesses recipients 1x +24"},
 	rules.RegularRecipient: {func(srv *server) {
 		srv.observe(maillog.Event{Kind: maillog.RateLimit})
 		for i := range minRegularRecipientBits {
-			srv.deliver(src, 10*i+1)
+			srv.deliverToMailbox(src, 10*i+1)
 		}
-		srv.deliver(src, 1)
+		srv.deliverToMailbox(src, 1)
 	}, "is no mail server 1x +14, guesses recipients 1x +22"},
 	rules.ViolationForgiven: {func(srv *server) {
 		srv.observe(maillog.Event{Kind: maillog.Pregreet})
@@ -204,18 +207,18 @@ var ruleTests = [rules.Count]struct {
 		srv.observe(maillog.Event{Kind: maillog.Other, RevokesDelivery: true})
 	}, "is no mail server 1x +15, guesses recipients 1x +24, sends spam 1x +20"},
 	rules.LoginSuccess: {func(srv *server) {
-		srv.login(1, false)
-		srv.login(2, true)
-		srv.login(2, true) // a repeated login earns no further credit
+		srv.failLoginAs(1)
+		srv.logInAs(2)
+		srv.logInAs(2) // a repeated login earns no further credit
 	}, "guesses passwords 1x -20"},
 	rules.MistypedPassword: {func(srv *server) {
-		srv.login(1, false)
-		srv.login(1, true)
+		srv.failLoginAs(1)
+		srv.logInAs(1)
 	}, "guesses passwords 1x -15"},
 
 	rules.Complaint: {func(srv *server) {
-		srv.SetComplaints(src, 3, 3, false, srv.now)
-		srv.SetComplaints(src, 4, 3.5, false, srv.now)
+		srv.SetComplaints(src, 3, 3, unknownSender, srv.now)
+		srv.SetComplaints(src, 4, 3.5, unknownSender, srv.now) // replaces the first: 4 users with the weight of 3.5
 	}, "sends spam 4x +17.5"},
 
 	rules.Stalled: {func(srv *server) { srv.ObserveStall(Stall{Source: src}, srv.now) }, "is no mail server 1x +40"},
@@ -258,7 +261,7 @@ var ruleTests = [rules.Count]struct {
 }
 
 func TestEachRuleAddsExpectedPoints(t *testing.T) {
-	for i, tt := range ruleTests[1:] {
+	for i, tt := range ruleTests[1:] { // without rules.None
 		rule := rules.Rule(i + 1)
 		t.Run(rule.String(), func(t *testing.T) {
 			if tt.run == nil && slices.Contains(rules.ForKind[:], rule) {

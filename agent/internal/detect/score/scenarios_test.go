@@ -12,6 +12,8 @@ import (
 )
 
 // TestAttackScenariosAreBlocked checks that each attacker is blocked with the right cause and on the right ports.
+// In the scenarios of this file, emit(kind, n, pause) generates n events with new names, and repeat(n, pause, f) calls
+// f n times. Both advance the clock by pause after each. Mailboxes and login names are numbers.
 func TestAttackScenariosAreBlocked(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
@@ -28,19 +30,19 @@ func TestAttackScenariosAreBlocked(t *testing.T) {
 			srv.emit(maillog.UnknownRecipient, 288, 10*time.Minute)
 		}},
 		{"... and a message to the same recipient every three hours", block.Dictionary, func(srv *server) {
-			srv.repeat(16, 0, func(int) {
-				srv.deliver(src, 1)
+			srv.repeat(16, noPause, func(int) {
+				srv.deliverToMailbox(src, 1)
 				srv.emit(maillog.UnknownRecipient, 18, 10*time.Minute)
 			})
 		}},
 		{"the first recipient is valid", block.Dictionary, func(srv *server) {
-			srv.deliver(src, 1)
+			srv.deliverToMailbox(src, 1)
 			srv.emit(maillog.UnknownRecipient, 30, time.Second)
 		}},
 		{"every other recipient is the same valid one", block.Dictionary, func(srv *server) {
 			srv.repeat(60, time.Second, func(int) {
 				srv.emit(maillog.UnknownRecipient, 1, time.Second)
-				srv.deliver(src, 1)
+				srv.deliverToMailbox(src, 1)
 			})
 		}},
 		{"... and valid recipients are not logged", block.Dictionary, func(srv *server) {
@@ -71,26 +73,26 @@ func TestAttackScenariosAreBlocked(t *testing.T) {
 			srv.repeat(40, 2*time.Second, func(int) { srv.tryRecipient(1) })
 		}},
 		{"a mistake every five seconds, although its mail was accepted", block.ProtocolAbuse, func(srv *server) {
-			srv.repeat(12, time.Hour, func(int) { srv.deliver(src, 1) })
+			srv.repeat(12, time.Hour, func(int) { srv.deliverToMailbox(src, 1) })
 			srv.repeat(100, 5*time.Second, func(int) { srv.observe(maillog.Event{Kind: maillog.ProtocolError}) })
 		}},
 		{"one password every fifty seconds", block.AuthBrute, func(srv *server) {
-			srv.repeat(600, 50*time.Second, func(int) { srv.login(1, false) })
+			srv.repeat(600, 50*time.Second, func(int) { srv.failLoginAs(1) })
 		}},
 		{"a list a quarter of which is valid, and no filter", block.Dictionary, func(srv *server) {
 			srv.repeat(100, 10*time.Second, func(i int) {
 				srv.emit(maillog.UnknownRecipient, 3, time.Second)
-				srv.deliver(src, i+1)
+				srv.deliverToMailbox(src, i+1)
 			})
 		}},
-		{"a spamtrap", block.Trap, func(srv *server) { srv.emit(maillog.Trap, 1, 0) }},
+		{"a spamtrap", block.Trap, func(srv *server) { srv.offend(maillog.Trap, src) }},
 		{"a spamtrap, after twenty messages to the same recipient", block.Trap, func(srv *server) {
-			srv.repeat(20, time.Minute, func(int) { srv.deliver(src, 1) })
-			srv.emit(maillog.Trap, 1, 0)
+			srv.repeat(20, time.Minute, func(int) { srv.deliverToMailbox(src, 1) })
+			srv.offend(maillog.Trap, src)
 		}},
 
 		{"a compromised sender: a week of mail, then 200 unknown recipients", block.Dictionary, func(srv *server) {
-			srv.repeat(50, 3*time.Hour, func(i int) { srv.deliver(src, i%10+1) })
+			srv.repeat(50, 3*time.Hour, func(i int) { srv.deliverToMailbox(src, i%10+1) })
 			srv.addBackgroundMail(300)
 			srv.emit(maillog.UnknownRecipient, 200, time.Second)
 		}},
@@ -120,22 +122,21 @@ func TestAttackScenariosAreBlocked(t *testing.T) {
 			srv.emit(maillog.AuthFailure, 12, 20*time.Second)
 		}},
 		{"... after a login", block.AuthBrute, func(srv *server) {
-			srv.login(1, true)
+			srv.logInAs(1)
 			srv.emit(maillog.AuthFailure, 12, 5*time.Second)
 		}},
 		{"one login name, a password every half minute", block.AuthBrute, func(srv *server) {
-			srv.repeat(120, 30*time.Second, func(int) { srv.login(1, false) })
+			srv.repeat(120, 30*time.Second, func(int) { srv.failLoginAs(1) })
 		}},
 		{"a password every two seconds, no names in the log", block.AuthBrute, func(srv *server) {
-			srv.repeat(40, 2*time.Second, func(int) { srv.login(0, false) })
+			srv.repeat(40, 2*time.Second, func(int) { srv.failLoginAs(unloggedName) })
 		}},
 		{"a password every forty seconds, no names in the log", block.AuthBrute, func(srv *server) {
-			srv.repeat(80, 40*time.Second, func(int) { srv.login(0, false) })
+			srv.repeat(80, 40*time.Second, func(int) { srv.failLoginAs(unloggedName) })
 		}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			srv := newServer()
-			srv.addBackgroundMail(300)
+			srv := newServerWithOtherSenders()
 			tt.run(srv)
 			srv.wantBlocks(t, "after the attack", 1)
 
@@ -160,21 +161,21 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 		run  func(srv *server)
 	}{
 		{"backscatter from a known sender", func(srv *server) {
-			srv.repeat(12, time.Hour, func(i int) { srv.deliver(src, i+1) })
+			srv.repeat(12, time.Hour, func(i int) { srv.deliverToMailbox(src, i+1) })
 			srv.repeat(200, 100*time.Millisecond, func(i int) {
 				srv.observe(maillog.Event{
 					Kind:            maillog.UnknownRecipient,
-					User:            nameHash(i + 1e4),
+					User:            nameHash(10_000 + i),
 					AutomatedSender: true,
 				})
 			})
 		}},
 		{"a known device makes the same mistake every five minutes, for two days", func(srv *server) {
-			srv.repeat(12, time.Hour, func(int) { srv.deliver(src, 1) })
+			srv.repeat(12, time.Hour, func(int) { srv.deliverToMailbox(src, 1) })
 			srv.repeat(576, 5*time.Minute, func(int) { srv.observe(maillog.Event{Kind: maillog.ProtocolError}) })
 		}},
 		{"a known monitor sends a hundred alerts to a deleted mailbox", func(srv *server) {
-			srv.repeat(12, time.Hour, func(int) { srv.deliver(src, 1) })
+			srv.repeat(12, time.Hour, func(int) { srv.deliverToMailbox(src, 1) })
 			srv.repeat(100, 2*time.Second, func(int) { srv.tryRecipient(2) })
 		}},
 		{"five unknown recipients among thirty good ones", func(srv *server) {
@@ -182,30 +183,30 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 				if i%6 == 0 {
 					srv.emit(maillog.UnknownRecipient, 1, time.Second)
 				}
-				srv.deliver(src, i+1)
+				srv.deliverToMailbox(src, i+1)
 			})
 		}},
 		{"a mailing list: 500 dead addresses at the end of 20,000 messages", func(srv *server) {
-			srv.repeat(20000, 100*time.Millisecond, func(i int) { srv.deliver(src, i%300+1) })
+			srv.repeat(20000, 100*time.Millisecond, func(i int) { srv.deliverToMailbox(src, i%300+1) })
 			srv.emit(maillog.UnknownRecipient, 500, 100*time.Millisecond)
 			srv.emit(maillog.TooManyErrors, 25, time.Second)
 		}},
 		{"a newsletter: two dead addresses in five, a week after the last one", func(srv *server) {
-			srv.repeat(5000, time.Second, func(i int) { srv.deliver(src, i+1) })
+			srv.repeat(5000, time.Second, func(i int) { srv.deliverToMailbox(src, i+1) })
 			srv.wait(5 * day)
 			srv.repeat(5000, time.Second, func(i int) {
 				if i%5 < 2 {
-					srv.emit(maillog.UnknownRecipient, 1, 0)
+					srv.offend(maillog.UnknownRecipient, src)
 				} else {
-					srv.deliver(src, i+1)
+					srv.deliverToMailbox(src, i+1)
 				}
 				if i%50 == 49 {
-					srv.emit(maillog.TooManyErrors, 1, 0)
+					srv.offend(maillog.TooManyErrors, src)
 				}
 			})
 		}},
 		{"a mailing list: four spamtraps in a day", func(srv *server) {
-			srv.repeat(1000, time.Second, func(i int) { srv.deliver(src, i+1) })
+			srv.repeat(1000, time.Second, func(i int) { srv.deliverToMailbox(src, i+1) })
 			srv.emit(maillog.Trap, 4, 6*time.Hour)
 		}},
 		{"two messages to forty recipients, fifteen of them deleted", func(srv *server) {
@@ -239,14 +240,14 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 		{"a new shop: one recipient in five is mistyped", func(srv *server) {
 			srv.repeat(300, 20*time.Minute, func(i int) {
 				if i%5 == 0 {
-					srv.emit(maillog.UnknownRecipient, 1, 0)
+					srv.offend(maillog.UnknownRecipient, src)
 				} else {
-					srv.deliver(src, i+1)
+					srv.deliverToMailbox(src, i+1)
 				}
 			})
 		}},
 		{"a daily correspondent sends to a list with fourteen deleted mailboxes", func(srv *server) {
-			srv.repeat(30, day, func(int) { srv.deliver(src, 1) })
+			srv.repeat(30, day, func(int) { srv.deliverToMailbox(src, 1) })
 			srv.emit(maillog.UnknownRecipient, 12, time.Second)
 		}},
 		{"a backup server reports to nine deleted names every hour", func(srv *server) {
@@ -254,11 +255,11 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 		}},
 		{"a queue flush after a local outage: over the rate limit, one recipient in sixty unknown", func(srv *server) {
 			srv.repeat(600, 200*time.Millisecond, func(i int) {
-				srv.emit(maillog.RateLimit, 1, 0)
+				srv.offend(maillog.RateLimit, src)
 				if i%60 == 59 {
-					srv.emit(maillog.UnknownRecipient, 1, 0)
+					srv.offend(maillog.UnknownRecipient, src)
 				} else {
-					srv.deliver(src, i%50+1)
+					srv.deliverToMailbox(src, i%50+1)
 				}
 			})
 		}},
@@ -269,7 +270,7 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 		}},
 
 		{"mail for a former customer's domain", func(srv *server) {
-			srv.repeat(50, time.Minute, func(int) { srv.deliver(src, 1) })
+			srv.repeat(50, time.Minute, func(int) { srv.deliverToMailbox(src, 1) })
 			srv.repeat(20, time.Minute, func(i int) { srv.tryRelay(1, i) })
 		}},
 		{"a monitor tests every five minutes that we do not relay", func(srv *server) {
@@ -277,14 +278,14 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 		}},
 		{"a monitor connects every ten seconds", func(srv *server) {
 			srv.repeat(8640, 10*time.Second, func(int) {
-				srv.emit(maillog.Connect, 1, 0)
-				srv.emit(maillog.Disconnect, 1, 0)
+				srv.emit(maillog.Connect, 1, noPause)
+				srv.emit(maillog.Disconnect, 1, noPause)
 			})
 		}},
 		{"obeys greylisting", func(srv *server) {
 			srv.repeat(200, time.Minute, func(int) {
 				srv.emit(maillog.Greylisted, 2, 5*time.Minute)
-				srv.deliver(src, 1)
+				srv.deliverToMailbox(src, 1)
 			})
 		}},
 		{"its TLS does not work, and connections are lost", func(srv *server) {
@@ -293,7 +294,7 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 		{"has no PTR record", func(srv *server) {
 			srv.repeat(1000, time.Second, func(int) {
 				srv.emit(maillog.NoRDNS, 1, time.Second)
-				srv.deliver(src, 1)
+				srv.deliverToMailbox(src, 1)
 			})
 		}},
 		{"HELO name rejected every five minutes", func(srv *server) {
@@ -304,30 +305,30 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 				srv.observe(maillog.Event{Kind: maillog.SenderReject, Temporary: true})
 			})
 		}},
-		{"opens a hundred connections at once", func(srv *server) { srv.emit(maillog.RateLimit, 100, 0) }},
+		{"opens a hundred connections at once", func(srv *server) { srv.emit(maillog.RateLimit, 100, noPause) }},
 		{"breaks the protocol in each message", func(srv *server) {
 			srv.repeat(1000, time.Second, func(int) {
 				srv.emit(maillog.ProtocolError, 1, time.Second)
-				srv.deliver(src, 1)
+				srv.deliverToMailbox(src, 1)
 			})
 		}},
 		{"a forwarder: a fifth is spam", func(srv *server) {
 			srv.repeat(400, time.Minute, func(int) {
-				srv.repeat(4, 0, func(int) { srv.deliver(src, 1) })
-				srv.emit(maillog.SpamReject, 1, 0)
+				srv.repeat(4, noPause, func(int) { srv.deliverToMailbox(src, 1) })
+				srv.offend(maillog.SpamReject, src)
 			})
 		}},
 		{"a forwarder to one mailbox: a third is spam, a tenth has no sender, and an alias is gone", func(srv *server) {
 			srv.repeat(3000, 5*time.Minute, func(i int) {
 				switch {
 				case i%3 == 0:
-					srv.emit(maillog.SpamReject, 1, 0)
+					srv.offend(maillog.SpamReject, src)
 				case i%10 == 1:
-					srv.emit(maillog.SenderReject, 1, 0)
+					srv.offend(maillog.SenderReject, src)
 				case i%50 == 49:
 					srv.tryRecipient(1)
 				default:
-					srv.deliver(src, 1)
+					srv.deliverToMailbox(src, 1)
 				}
 			})
 		}},
@@ -335,20 +336,20 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 		{"a local lookup fails", func(srv *server) { srv.emit(maillog.Other, 1000, time.Second) }},
 
 		{"a saved password is wrong every few minutes", func(srv *server) {
-			srv.repeat(576, 150*time.Second, func(int) { srv.login(1, false) })
+			srv.repeat(576, 150*time.Second, func(int) { srv.failLoginAs(1) })
 		}},
 		{"... every minute at four connections", func(srv *server) {
-			srv.repeat(1440, time.Minute, func(int) { srv.repeat(4, 0, func(int) { srv.login(1, false) }) })
+			srv.repeat(1440, time.Minute, func(int) { srv.repeat(4, noPause, func(int) { srv.failLoginAs(1) }) })
 		}},
 		{"... every minute, with no username in the log", func(srv *server) {
-			srv.repeat(1440, time.Minute, func(int) { srv.login(0, false) })
+			srv.repeat(1440, time.Minute, func(int) { srv.failLoginAs(unloggedName) })
 		}},
 		{"... those of a family, every half hour", func(srv *server) {
-			srv.repeat(150, 30*time.Minute, func(i int) { srv.login(i%4+1, false) })
+			srv.repeat(150, 30*time.Minute, func(i int) { srv.failLoginAs(i%4 + 1) })
 		}},
 		{"a new phone: five wrong usernames, then the right one", func(srv *server) {
-			srv.repeat(5, 10*time.Second, func(i int) { srv.login(i+1, false) })
-			srv.login(9, true)
+			srv.repeat(5, 10*time.Second, func(i int) { srv.failLoginAs(i + 1) })
+			srv.logInAs(9)
 		}},
 		{"an old client looks for new mail every minute, without TLS", func(srv *server) {
 			srv.repeat(1440, time.Minute, func(int) {
@@ -361,21 +362,20 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 			})
 		}},
 		{"an office on the day when all passwords expire", func(srv *server) {
-			srv.repeat(20, time.Minute, func(i int) { srv.login(i+1, true) })
+			srv.repeat(20, time.Minute, func(i int) { srv.logInAs(i + 1) })
 			srv.wait(20 * time.Hour)
-			srv.repeat(600, 30*time.Second, func(i int) { srv.login(i%20+1, false) })
+			srv.repeat(600, 30*time.Second, func(i int) { srv.failLoginAs(i%20 + 1) })
 		}},
 		{"thirty users mistype their passwords once", func(srv *server) {
 			srv.repeat(30, 10*time.Second, func(i int) {
-				srv.login(i+1, false)
+				srv.failLoginAs(i + 1)
 				srv.wait(10 * time.Second)
-				srv.login(i+1, true)
+				srv.logInAs(i + 1)
 			})
 		}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			srv := newServer()
-			srv.addBackgroundMail(300)
+			srv := newServerWithOtherSenders()
 			tt.run(srv)
 
 			if srv.verdicts() > 0 {
@@ -389,14 +389,16 @@ func TestLegitimateScenariosAreNotBlocked(t *testing.T) {
 // blocked if the log never names the delivered recipients.
 func TestNewsletterIsNotBlockedWhenRecipientsAreNotLogged(t *testing.T) {
 	srv := newServer()
-	srv.repeat(300, time.Second, func(int) { srv.observe(maillog.Event{Kind: maillog.Delivered, User: nameHash(77)}) })
+	srv.repeat(300, time.Second, func(int) {
+		srv.observe(maillog.Event{Kind: maillog.Delivered, User: nameHash(senderDomain)})
+	})
 	srv.wait(3 * time.Hour)
 
 	srv.repeat(500, time.Second, func(i int) {
 		if i%5 < 2 {
-			srv.emit(maillog.UnknownRecipient, 1, 0)
+			srv.offend(maillog.UnknownRecipient, src)
 		} else {
-			srv.observe(maillog.Event{Kind: maillog.Delivered, User: nameHash(77)})
+			srv.observe(maillog.Event{Kind: maillog.Delivered, User: nameHash(senderDomain)})
 		}
 	})
 
@@ -408,26 +410,30 @@ func TestNewsletterIsNotBlockedWhenRecipientsAreNotLogged(t *testing.T) {
 // TestUnknownNewsletterIsRarelyBlocked simulates a new sender whose list has two stale addresses in five, in random
 // order. A slow content filter delays the log lines that name the valid recipients.
 func TestUnknownNewsletterIsRarelyBlocked(t *testing.T) {
-	const runs = 100
+	const (
+		runs         = 100
+		maxBlocked   = 2
+		firstMailbox = 5000
+	)
 	rnd := rand.New(rand.NewPCG(seeds.ForTest(t), 5))
 	for _, late := range []int{0, 10, 50} { // delay of the recipient's log line, in messages
 		blocked := 0
-		for i := range runs {
-			srv := newServer()
-			srv.addBackgroundMail(300)
-			srv.nextName = 1e6 * (i + 1)
+		for run := range runs {
+			srv := newServerWithOtherSenders()
+			srv.nextName = firstUnusedName * (run + 1) // each run has other stale addresses
 
 			var unlogged []int // indexes of messages whose recipient is not yet logged
 			srv.repeat(500, time.Second, func(i int) {
 				if rnd.IntN(5) < 2 {
-					srv.emit(maillog.UnknownRecipient, 1, 0)
+					srv.offend(maillog.UnknownRecipient, src)
 				} else {
-					srv.observe(maillog.Event{Kind: maillog.Delivered, User: nameHash(77)})
+					srv.observe(maillog.Event{Kind: maillog.Delivered, User: nameHash(senderDomain)})
 					unlogged = append(unlogged, i)
 				}
 
 				for len(unlogged) > 0 && unlogged[0]+late <= i {
-					srv.logRecipient(5000+unlogged[0], 5000+unlogged[0])
+					mailbox := firstMailbox + unlogged[0]
+					srv.logRecipient(mailbox, mailbox)
 					unlogged = unlogged[1:]
 				}
 			})
@@ -438,9 +444,9 @@ func TestUnknownNewsletterIsRarelyBlocked(t *testing.T) {
 		}
 
 		t.Logf("recipients logged %d messages later: %d of %d blocked", late, blocked, runs)
-		if blocked > runs/50 {
+		if blocked > maxBlocked {
 			t.Errorf("recipients logged %d messages later: %d runs end in a block, want at most %d",
-				late, blocked, runs/50)
+				late, blocked, maxBlocked)
 		}
 	}
 }

@@ -23,19 +23,19 @@ import (
 // TestRepeatedBlocksDoubleInDuration checks that each block lasts twice as long as the previous one, up to a week. An
 // unblock resets the duration and keeps the credit.
 func TestRepeatedBlocksDoubleInDuration(t *testing.T) {
-	srv := newServer()
-	srv.addBackgroundMail(300)
+	srv := newServerWithOtherSenders()
 
 	for i, want := range []time.Duration{72 * time.Hour, 144 * time.Hour, 168 * time.Hour, 168 * time.Hour} {
-		srv.emit(maillog.UnknownRecipient, 50, 0)
+		srv.emit(maillog.UnknownRecipient, 50, noPause)
 		srv.wantBlocks(t, fmt.Sprintf("after attack %d", i+1), i+1)
 		wantEqual(t, fmt.Sprintf("duration of block %d", i+1), srv.blocks[i].Until.Sub(srv.blocks[i].Since), want)
 		wantEqual(t, fmt.Sprintf("prior blocks of block %d", i+1), srv.blocks[i].PriorBlocks, i)
 		srv.now = srv.blocks[i].Until
 	}
 
+	// The source earns credit, and is unblocked twice.
 	for i := range 10 {
-		srv.deliver(src, i+1)
+		srv.deliverToMailbox(src, i+1)
 	}
 	for range 2 {
 		before := srv.status()
@@ -47,8 +47,9 @@ func TestRepeatedBlocksDoubleInDuration(t *testing.T) {
 		wantEqual(t, "score after a reset", after.Evidence.Score, 0)
 	}
 
+	// It takes ten unknown recipients to reach the threshold, and more to use up the credit.
 	srv.blocks = nil
-	attempts := srv.attemptsUntilBlocked(func() { srv.emit(maillog.UnknownRecipient, 1, 0) })
+	attempts := srv.attemptsUntilBlocked(func() { srv.offend(maillog.UnknownRecipient, src) })
 	if attempts < 10 || attempts > 60 {
 		t.Fatalf("after a reset, the source is blocked after %d attempts, want 10 to 60", attempts)
 	}
@@ -73,24 +74,23 @@ func TestBruteForceWidensBlockToAllPorts(t *testing.T) {
 func TestEventTimestampsAffectDecay(t *testing.T) {
 	half := DefaultConfig().HalfLife
 	for _, tt := range []struct {
-		name   string
-		at     []time.Duration // offsets from now, each with four unknown recipients
-		clock  time.Duration   // how far the clock is ahead during the events
-		points float64         // expected score once the clock is correct
+		name       string
+		offsets    []time.Duration // from now; each has four unknown recipients, which add 40 points
+		clockError time.Duration   // how far the clock is ahead during the events
+		points     float64         // expected score once the clock is correct
 	}{
-		{"now", []time.Duration{0}, 0, 40},
-		{"two half-lives ago", []time.Duration{-2 * half}, 0, 10},
-		{"a line that comes late", []time.Duration{0, -half}, 0, 60},
-		{"the log is of next year", []time.Duration{365 * day}, 0, 40},
-		{"the clock is four years ahead", []time.Duration{0}, 4 * 365 * day, 40},
+		{name: "now", offsets: []time.Duration{0}, points: 40},
+		{name: "two half-lives ago", offsets: []time.Duration{-2 * half}, points: 10},
+		{name: "a line that comes late", offsets: []time.Duration{0, -half}, points: 40 + 20},
+		{name: "the log is of next year", offsets: []time.Duration{365 * day}, points: 40},
+		{name: "the clock is four years ahead", offsets: []time.Duration{0}, clockError: 4 * 365 * day, points: 40},
 	} {
 		srv := newServer()
-		next := 0
-		for _, at := range tt.at {
+		now := t0.Add(tt.clockError)
+		for _, offset := range tt.offsets {
+			at := now.Add(offset)
 			for range 4 {
-				next++
-				now := t0.Add(tt.clock)
-				e := maillog.Event{Kind: maillog.UnknownRecipient, Source: src, Time: now.Add(at), User: nameHash(next)}
+				e := maillog.Event{Kind: maillog.UnknownRecipient, Source: src, Time: at, User: srv.newName()}
 				srv.Observe(&e, now)
 			}
 		}
@@ -99,19 +99,25 @@ func TestEventTimestampsAffectDecay(t *testing.T) {
 			t.Errorf("%s: the score is %v, want %v", tt.name, score, tt.points)
 		}
 
-		attempts := srv.attemptsUntilBlocked(func() { srv.emit(maillog.UnknownRecipient, 1, 0) })
+		// The source must be blocked no later than a new one, which takes ten or eleven attempts.
+		attempts := srv.attemptsUntilBlocked(func() { srv.offend(maillog.UnknownRecipient, src) })
 		if attempts > 11 {
 			t.Errorf("%s: blocked after %d further attempts, want at most 11", tt.name, attempts)
 		}
 	}
+}
 
+func TestOldEventCausesNoVerdict(t *testing.T) {
+	half := DefaultConfig().HalfLife
 	old := maillog.Event{Kind: maillog.UnknownRecipient, Source: src, Time: t0.Add(-4 * half), Count: 5000}
+
 	_, ok := newServer().Observe(&old, t0)
 	if ok {
 		t.Error("an event from four half-lives ago caused a verdict, want none")
 	}
 }
 
+// The 3,000 addresses are in one /64, so the configured prefix length makes them one source or 3,000.
 func TestIPv6PrefixCountsAsOneSource(t *testing.T) {
 	for bits, want := range map[int]int{64: 1, 128: 3000} {
 		srv := newServer()
@@ -120,7 +126,7 @@ func TestIPv6PrefixCountsAsOneSource(t *testing.T) {
 		srv.configure(cfg)
 
 		for i := range 3000 {
-			a := netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 14: byte(i >> 8), 15: byte(i)})
+			a := netip.MustParseAddr(fmt.Sprintf("2001:db8::%x", i))
 			srv.observe(maillog.Event{Kind: maillog.UnknownRecipient, Source: a})
 		}
 
@@ -137,6 +143,7 @@ func TestResetManyMatchesIndividualResets(t *testing.T) {
 
 	rnd := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 
+	// address returns a random address of a few neighboring networks.
 	address := func() netip.Addr {
 		if rnd.IntN(3) == 0 {
 			return netip.MustParseAddr(fmt.Sprintf("2001:db8:%x:%x::1", rnd.IntN(3), rnd.IntN(8)))
@@ -155,7 +162,9 @@ func TestResetManyMatchesIndividualResets(t *testing.T) {
 		var list []netip.Prefix
 		for range rnd.IntN(6) {
 			a := address()
-			p, _ := a.Prefix(a.BitLen()/2 + rnd.IntN(a.BitLen()/2+1))
+			half := a.BitLen() / 2
+			bits := half + rnd.IntN(half+1) // from /16 to /32, or from /64 to /128
+			p, _ := a.Prefix(bits)
 			list = append(list, p)
 		}
 
@@ -186,11 +195,11 @@ func TestConfigOverridesRulePoints(t *testing.T) {
 	defs := rules.Configure(weights, map[string]float64{"spam": 33, "accepted": 7, "no such rule": 5})
 
 	for rule, want := range map[rules.Rule][rules.NumCategories]float32{
-		rules.UnknownRecipient: {rules.CategoryDictionary: 20},
-		rules.BounceToUnknown:  {rules.CategoryDictionary: 1},
+		rules.UnknownRecipient: {rules.CategoryDictionary: 2 * 10},
+		rules.BounceToUnknown:  {rules.CategoryDictionary: 2 * 0.5},
 		rules.Spam:             {rules.CategorySpam: 33},
-		rules.MessageAccepted:  {-7, -7, -7},
-		rules.RelayAttempt:     {rules.CategoryProtocol: 15},
+		rules.MessageAccepted:  {-7, -7, -7},                 // credit in all three categories
+		rules.RelayAttempt:     {rules.CategoryProtocol: 15}, // the default
 	} {
 		wantEqual(t, "points of "+rule.String(), defs[rule].Points, want)
 	}
@@ -198,9 +207,11 @@ func TestConfigOverridesRulePoints(t *testing.T) {
 
 func TestEvidenceTextAndJSON(t *testing.T) {
 	srv := newServer()
-	srv.repeat(52, time.Second, func(i int) { srv.tryRecipient(i/51 + 1) })
-	srv.login(9, false)
-	srv.deliver(src, 1)
+	srv.repeat(51, time.Second, func(int) { srv.tryRecipient(1) })
+	srv.tryRecipient(2)
+	srv.wait(time.Second)
+	srv.failLoginAs(9)
+	srv.deliverToMailbox(src, 1)
 
 	evidence := srv.status().Evidence
 	wantEqual(t, "evidence", evidence.Describe(),
@@ -220,7 +231,6 @@ func TestEvidenceTextAndJSON(t *testing.T) {
 	}
 	if diff := cmp.Diff(evidence, decoded, cmpopts.IgnoreUnexported(Evidence{})); diff != "" {
 		t.Errorf("Unmarshal(%s) mismatch (-want +got):\n%s", encoded, diff)
-
 	}
 }
 

@@ -1,7 +1,6 @@
 package score
 
 import (
-	"net/netip"
 	"testing"
 	"time"
 
@@ -12,60 +11,72 @@ import (
 // older log is read after a newer one.
 func TestWasFirstOfDay(t *testing.T) {
 	s := New(DefaultConfig())
-	src := netip.MustParseAddr("192.0.2.1")
 	today := time.Date(2026, 12, 20, 10, 0, 0, 0, time.UTC)
+	daysAgo := func(days int) time.Time { return today.AddDate(0, 0, -days) }
 
-	// isFirst observes an event at an offset from today. It is read today if live is true, and otherwise at once.
-	isFirst := func(e maillog.Event, day, hour int, live bool) bool {
-		e.Source = src
-		e.Time = today.Add(time.Duration(24*day+hour) * time.Hour)
-		now := today
-		if !live {
-			now = e.Time
-		}
-		s.Observe(&e, now)
-		return s.WasFirstOfDay()
-	}
-
+	// The names differ in their upper bits, which are all that a source remembers of them.
+	aliceLogin := maillog.Event{Kind: maillog.AuthSuccess, User: 1 << 56}
+	bobLogin := maillog.Event{Kind: maillog.AuthSuccess, User: 2 << 56}
 	mail := maillog.Event{Kind: maillog.Delivered}
-	rejected := maillog.Event{Kind: maillog.UnknownRecipient}
-	login := func(user uint64) maillog.Event { return maillog.Event{Kind: maillog.AuthSuccess, User: user << 56} }
-	for i, tt := range []struct {
-		e     maillog.Event
-		day   int
-		hour  int
-		live  bool
-		first bool
+
+	for _, step := range []struct {
+		name      string
+		event     maillog.Event
+		at        time.Time
+		readToday bool // otherwise, the clock shows the time of the event
+		want      bool
 	}{
-		{mail, -9, 0, false, true},
-		{mail, -9, 1, false, false},
-		{mail, -8, 0, false, true},
+		{name: "first message", event: mail, at: daysAgo(9), want: true},
+		{name: "second message", event: mail, at: daysAgo(9).Add(time.Hour), want: false},
+		{name: "message on the next day", event: mail, at: daysAgo(8), want: true},
 
-		// An older log file starts here.
-		{mail, -9, 2, false, true},
-		{mail, -9, 3, false, false},
+		{name: "first message of an older log", event: mail, at: daysAgo(9).Add(2 * time.Hour), want: true},
+		{name: "second message of that log", event: mail, at: daysAgo(9).Add(3 * time.Hour), want: false},
 
-		{login(1), -2, 0, true, true},
-		{login(1), -2, 1, true, false},
-		{login(2), -2, 1, true, true},
-		{mail, -2, 2, true, true},
-		{mail, -5, 0, true, true},
-		{mail, -2, 3, true, false},
-		{login(1), 0, -1, true, true},
-		{mail, 0, 0, true, true},
+		{name: "first login", event: aliceLogin, at: daysAgo(2), readToday: true, want: true},
+		{name: "same user", event: aliceLogin, at: daysAgo(2).Add(time.Hour), readToday: true, want: false},
+		{name: "other user", event: bobLogin, at: daysAgo(2).Add(time.Hour), readToday: true, want: true},
+		{name: "message after logins", event: mail, at: daysAgo(2).Add(2 * time.Hour), readToday: true, want: true},
+		{name: "message of an earlier day", event: mail, at: daysAgo(5), readToday: true, want: true},
+		{name: "back on the later day", event: mail, at: daysAgo(2).Add(3 * time.Hour), readToday: true, want: false},
+		{name: "today's login", event: aliceLogin, at: today.Add(-time.Hour), readToday: true, want: true},
+		{name: "today's message", event: mail, at: today, readToday: true, want: true},
 	} {
-		if got := isFirst(tt.e, tt.day, tt.hour, tt.live); got != tt.first {
-			t.Errorf("event %d: WasFirstOfDay() = %t, want %t", i, got, tt.first)
+		e := step.event
+		e.Source = src
+		e.Time = step.at
+		now := step.at
+		if step.readToday {
+			now = today
+		}
+
+		s.Observe(&e, now)
+
+		if got := s.WasFirstOfDay(); got != step.want {
+			t.Errorf("%s: WasFirstOfDay() = %t, want %t", step.name, got, step.want)
 		}
 	}
+}
 
-	isFirst(rejected, 1, 0, false)
-	if !isFirst(mail, 1, 1, false) {
-		t.Error("first message of a day that began with an offence: WasFirstOfDay() = false, want true")
-	}
+func TestMessageIsFirstOfDayThatBeganWithOffence(t *testing.T) {
+	srv := newServer()
+	srv.observe(maillog.Event{Kind: maillog.Delivered})
+	srv.wait(day)
 
-	isFirst(maillog.Event{Kind: maillog.SpamReject, RevokesDelivery: true}, 1, 2, false)
-	if !isFirst(mail, 1, 3, false) {
-		t.Error("message after a revoked one: WasFirstOfDay() = false, want true")
-	}
+	srv.observe(maillog.Event{Kind: maillog.UnknownRecipient})
+	srv.wait(time.Hour)
+	srv.observe(maillog.Event{Kind: maillog.Delivered})
+
+	wantEqual(t, "WasFirstOfDay()", srv.WasFirstOfDay(), true)
+}
+
+func TestMessageAfterRevokedOneIsFirstOfDay(t *testing.T) {
+	srv := newServer()
+	srv.observe(maillog.Event{Kind: maillog.Delivered})
+	srv.observe(maillog.Event{Kind: maillog.SpamReject, RevokesDelivery: true})
+
+	srv.wait(time.Hour)
+	srv.observe(maillog.Event{Kind: maillog.Delivered})
+
+	wantEqual(t, "WasFirstOfDay()", srv.WasFirstOfDay(), true)
 }

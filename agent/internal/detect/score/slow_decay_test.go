@@ -9,10 +9,15 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// A new login name or an AUTH command where none is offered adds 15 points, so seven of them cause a block. These
+// points raise a floor below which the score does not decay. A block limits the floor to 80, and it drops by 2 a day.
+
+// When its block ends, a client is blocked again as soon as its attempts fill the gap from its floor to 100 points.
+// Unknown recipients raise no floor.
 func TestAttemptsThatBlockReturningClient(t *testing.T) {
-	newName := func(srv *server) { srv.emit(maillog.AuthFailure, 1, 0) }
+	newName := func(srv *server) { srv.offend(maillog.AuthFailure, src) }
 	notOffered := func(srv *server) { srv.observe(maillog.Event{Kind: maillog.AuthFailure, PasswordUnchecked: true}) }
-	recipient := func(srv *server) { srv.emit(maillog.UnknownRecipient, 1, 0) }
+	recipient := func(srv *server) { srv.offend(maillog.UnknownRecipient, src) }
 
 	for _, tt := range []struct {
 		name    string
@@ -21,12 +26,12 @@ func TestAttemptsThatBlockReturningClient(t *testing.T) {
 		pause   time.Duration // from the block's expiry to the next attempt
 		want    int
 	}{
-		{"login names", newName, 0, 0, 2},
-		{"login names, a week later", newName, 0, 7 * day, 3},
-		{"login names, two months later", newName, 0, 60 * day, 7},
-		{"login names, also in trials", newName, 20, 0, 2},
-		{"AUTH not offered", notOffered, 0, 0, 2},
-		{"unknown recipients", recipient, 0, 0, 10},
+		{name: "login names", attempt: newName, want: 2},
+		{name: "login names, a week later", attempt: newName, pause: 7 * day, want: 3},
+		{name: "login names, two months later", attempt: newName, pause: 60 * day, want: 7},
+		{name: "login names, also in trials", attempt: newName, late: 20, want: 2},
+		{name: "AUTH not offered", attempt: notOffered, want: 2},
+		{name: "unknown recipients", attempt: recipient, want: 10},
 	} {
 		srv := newServer()
 		srv.attemptsUntilBlocked(func() { tt.attempt(srv) })
@@ -45,16 +50,19 @@ func TestAttemptsThatBlockReturningClient(t *testing.T) {
 // Release 0.5.0 kept the score of a blocked client at 99, and made exceptions for retries and typos.
 func TestStoredFloorOfEarlierBlockLeavesRoomForTypo(t *testing.T) {
 	srv := newServer()
-	srv.emit(maillog.AuthFailure, 7, 0)
-	_, r, _ := srv.sources.get(srv.keys.sourceKey(src))
-	*r.floor(rules.CategoryBruteForce) = 130
+	srv.emit(maillog.AuthFailure, 7, noPause)
+
+	// Simulate a stored floor far above today's limit.
+	_, record, _ := srv.sources.get(srv.keys.sourceKey(src))
+	*record.floor(rules.CategoryBruteForce) = 130
 	srv.restart(t)
 
 	srv.now = srv.blocks[0].Until
-	srv.login(1, false)
+	srv.failLoginAs(1)
 	srv.wantBlocks(t, "after one failed login at the end of the block", 1)
 }
 
+// With half an hour between names, only the floor lets the points add up to the threshold.
 func TestSlowBruteForceRespectsConfiguredThreshold(t *testing.T) {
 	for _, tt := range []struct {
 		threshold, points float64
@@ -79,15 +87,17 @@ func TestSlowBruteForceRespectsConfiguredThreshold(t *testing.T) {
 }
 
 func TestEvidenceCountsDistinctLoginNames(t *testing.T) {
+	const names = 84 // far more than the list of a source can hold
 	srv := newServer()
-	srv.repeat(1000, 10*time.Minute, func(i int) { srv.login(1+i%84, false) })
-	wantEqual(t, "number of login names", srv.status().Evidence.LoginNames, 84)
+	srv.repeat(1000, 10*time.Minute, func(i int) { srv.failLoginAs(1 + i%names) })
+
+	wantEqual(t, "number of login names", srv.status().Evidence.LoginNames, names)
 }
 
 func TestRepeatedLoginNameIsToleratedWhenSetIsFull(t *testing.T) {
 	srv := newServer()
-	srv.site.rejectedNames.len = maxRecentKeys
-	srv.repeat(200, 5*time.Minute, func(int) { srv.login(1, false) })
+	srv.site.rejectedNames.len = maxRecentKeys // pretend that the set is full
+	srv.repeat(200, 5*time.Minute, func(int) { srv.failLoginAs(1) })
 
 	wantEqual(t, "the set of rejected names is full", srv.site.rejectedNames.isFull(), true)
 	srv.wantBlocks(t, "after 200 failed logins under one name", 0)
@@ -116,7 +126,7 @@ func TestPasswordSprayingBlocksNetwork(t *testing.T) {
 
 func TestMissingPTRDoesNotPenalizeAddressWithLogins(t *testing.T) {
 	srv := newServer()
-	srv.login(1, true)
+	srv.logInAs(1)
 
 	v, blocked := srv.ObserveMissingPTR(src, 100, srv.now)
 	if blocked {
@@ -124,6 +134,8 @@ func TestMissingPTRDoesNotPenalizeAddressWithLogins(t *testing.T) {
 	}
 }
 
+// Ten days after an attacker was blocked, a user has its address. That user may mistype the password of an existing
+// account, but two further names cause a second block.
 func TestReassignedAddressAllowsOneTypo(t *testing.T) {
 	srv := newServer()
 	srv.emit(maillog.AuthFailure, 7, time.Minute)
@@ -132,26 +144,28 @@ func TestReassignedAddressAllowsOneTypo(t *testing.T) {
 		srv.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: trustedAddr, User: nameHash(account + 1)})
 	}
 
-	srv.repeat(5, 20*time.Second, func(int) { srv.login(1, false) })
+	srv.repeat(5, 20*time.Second, func(int) { srv.failLoginAs(1) })
 	srv.wantBlocks(t, "after the typos of one user", 1)
 
 	srv.restart(t)
 	srv.wait(day)
-	srv.login(2, false)
-	srv.login(3, false)
+	srv.failLoginAs(2)
+	srv.failLoginAs(3)
 	srv.wantBlocks(t, "after two further names", 2)
 }
 
+// The rapid retries of an attacker do not count against the user who has its address ten days later.
 func TestReassignedAddressStartsNewBurst(t *testing.T) {
 	srv := newServer()
 	srv.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: trustedAddr, User: nameHash(1)})
-	srv.repeat(60, time.Second, func(i int) { srv.login(100+i/6, false) })
+	srv.repeat(60, time.Second, func(i int) { srv.failLoginAs(100 + i/6) }) // ten names, six times each
 	srv.wait(10 * day)
 
-	srv.repeat(3, 2*time.Second, func(int) { srv.login(1, false) }) // a mail client tries each mechanism
+	srv.repeat(3, 2*time.Second, func(int) { srv.failLoginAs(1) }) // a mail client tries each mechanism
 	srv.wantBlocks(t, "after the retries of a user, ten days after the attacker's burst", 1)
 }
 
+// After a block has ended, retries of the names that caused it lead to another block only if they are rapid.
 func TestRetriesAfterBlock(t *testing.T) {
 	for _, tt := range []struct {
 		name         string
@@ -159,17 +173,17 @@ func TestRetriesAfterBlock(t *testing.T) {
 		pause        time.Duration
 		blocked      bool
 	}{
-		{"phone, every hour", 7, 1, time.Hour, false},
-		{"phone, every five minutes", 7, 1, 5 * time.Minute, false},
-		{"two phones", 6, 2, 30 * time.Minute, false},
-		{"attacker that slowly repeats its names", 1, 7, time.Hour, false},
-		{"attacker with one name", 7, 1, 50 * time.Second, true},
+		{name: "phone, every hour", first: 7, names: 1, pause: time.Hour, blocked: false},
+		{name: "phone, every five minutes", first: 7, names: 1, pause: 5 * time.Minute, blocked: false},
+		{name: "two phones", first: 6, names: 2, pause: 30 * time.Minute, blocked: false},
+		{name: "attacker that slowly repeats its names", first: 1, names: 7, pause: time.Hour, blocked: false},
+		{name: "attacker with one name", first: 7, names: 1, pause: 50 * time.Second, blocked: true},
 	} {
 		srv := newServer()
-		srv.repeat(7, time.Minute, func(i int) { srv.login(i+1, false) })
+		srv.repeat(7, time.Minute, func(i int) { srv.failLoginAs(i + 1) })
 		srv.now = srv.blocks[0].Until
 
-		srv.repeat(1000, tt.pause, func(i int) { srv.login(tt.first+i%tt.names, false) })
+		srv.repeat(1000, tt.pause, func(i int) { srv.failLoginAs(tt.first + i%tt.names) })
 		if got := len(srv.blocks) > 1; got != tt.blocked {
 			t.Errorf("%s: blocked again %t, want %t: %s", tt.name, got, tt.blocked, srv.explain())
 		}
@@ -178,28 +192,29 @@ func TestRetriesAfterBlock(t *testing.T) {
 
 func TestDeviceThatOnceRetriedRapidlyIsBlockedOnce(t *testing.T) {
 	srv := newServer()
-	srv.attemptsUntilBlocked(func() { srv.login(1, false) })
-	srv.repeat(30*24, time.Hour, func(int) { srv.login(1, false) })
+	srv.attemptsUntilBlocked(func() { srv.failLoginAs(1) })
+	srv.repeat(30*24, time.Hour, func(int) { srv.failLoginAs(1) })
 	srv.wantBlocks(t, "after a month of hourly retries", 1)
 }
 
 func TestReassignedAddressAllowsTypoUnderNameThatAttackerTried(t *testing.T) {
 	srv := newServer()
 	srv.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: trustedAddr, User: nameHash(1)})
-	srv.repeat(7, time.Minute, func(i int) { srv.login(i+1, false) })
+	srv.repeat(7, time.Minute, func(i int) { srv.failLoginAs(i + 1) })
 	srv.wait(10 * day)
 
-	srv.repeat(3, time.Minute, func(int) { srv.login(1, false) })
+	srv.repeat(3, time.Minute, func(int) { srv.failLoginAs(1) })
 	srv.wantBlocks(t, "after the typos of one user", 1)
 }
 
+// When a block is lifted, the score is set to 50 points. It takes four more names to reach 100.
 func TestOneNameDoesNotBlockAfterLift(t *testing.T) {
 	srv := newServer()
 	srv.emit(maillog.AuthFailure, 7, time.Minute)
 	srv.blocks = nil
 	srv.HalveScore(netip.PrefixFrom(src, 32), srv.now)
 
-	n := srv.attemptsUntilBlocked(func() { srv.emit(maillog.AuthFailure, 1, 0) })
+	n := srv.attemptsUntilBlocked(func() { srv.offend(maillog.AuthFailure, src) })
 	if n != 4 {
 		t.Errorf("blocked again after %d names, want 4", n)
 	}

@@ -25,6 +25,7 @@ func stallUntilVerdict(s *Scorer, stall Stall) (n int, v Verdict) {
 	return 0, v
 }
 
+// A stall adds 40 points, or 60 if the client lacks the name of a mail server, and 100 points cause a block.
 func TestRepeatedStallsBlockFloodedPorts(t *testing.T) {
 	for _, tt := range []struct {
 		stall        Stall

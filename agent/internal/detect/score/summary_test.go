@@ -40,13 +40,13 @@ func TestSummaryMatchesEvidence(t *testing.T) {
 		{
 			name:    "dictionary attack",
 			run:     func(srv *server) { srv.emit(maillog.UnknownRecipient, 11, time.Second) },
-			encoded: "00020a",
+			encoded: "00020a", // pins the wire format
 			text:    "dictionary attack, 100 points: 10 unknown recipients [unknown-recipient] +100",
 			reason:  "unknown-recipient 10x",
 		},
 		{
 			name:    "listed",
-			run:     func(srv *server) { srv.enforceIf(srv.ObserveListing(src, 100, "bl.example.net", srv.now)) },
+			run:     func(srv *server) { srv.findListing(100) },
 			encoded: "09091300c801",
 			text:    "spam, 100 points: DNSBL listing [listed] +100",
 			reason:  "listed",
@@ -54,21 +54,20 @@ func TestSummaryMatchesEvidence(t *testing.T) {
 		{
 			name: "relay attempts and points from peers",
 			run: func(srv *server) {
-				srv.emit(maillog.RelayDenied, 4, 0)
-				srv.enforceIf(srv.SetPeerScore(src, 50, 0, srv.now))
+				srv.emit(maillog.RelayDenied, 4, noPause)
+				srv.receivePeerPoints(50)
 			},
 			text:   "protocol violations, 110 points: 4 relay attempts [relay] +60, reports from peers [elsewhere] +50",
 			reason: "relay 4x, elsewhere",
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			srv := newServer()
-			srv.addBackgroundMail(300)
+			srv := newServerWithOtherSenders()
 			tt.run(srv)
 			srv.wantBlocks(t, "after the attack", 1)
 
 			evidence := &srv.blocks[0].Evidence
-			evidence.ListNumbers = []uint16{9}
+			evidence.ListNumbers = []uint16{9} // any DNSBL
 			wantEqual(t, "original reason", evidence.Reason(), tt.reason)
 
 			summary := evidence.Summary()
@@ -81,13 +80,15 @@ func TestSummaryMatchesEvidence(t *testing.T) {
 			wantEqual(t, "replicated reason", replicated.Reason(), tt.reason)
 		})
 	}
+}
 
+func TestSummariesWithoutRulesAreReplicated(t *testing.T) {
 	bruteForce := replicate(t, Summary{BruteForceSources: 300})
-	wantEqual(t, "replicated text", bruteForce.Describe(),
+	wantEqual(t, "text for distributed brute force", bruteForce.Describe(),
 		"failed login to an account under distributed brute force from about 300 IP addresses")
 
 	network := replicate(t, Summary{Offenders: 7})
-	wantEqual(t, "replicated text", network.Describe(), "7 offending hosts or subnets in this network")
+	wantEqual(t, "text for a network", network.Describe(), "7 offending hosts or subnets in this network")
 }
 
 // TestEncodedSummaryFitsSizeLimit checks that any summary fits the size limit, and that it is marked as truncated if
