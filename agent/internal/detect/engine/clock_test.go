@@ -12,8 +12,10 @@ func TestEventsLongBeforeFirstStartAreStale(t *testing.T) {
 	now := time.Now()
 	at := Clock{Now: now, FirstStart: now.Add(-time.Hour)}
 
+	// The agent first started 60 minutes ago, so the limit is an age of 70 minutes.
 	for age, want := range map[time.Duration]bool{0: false, 69 * time.Minute: false, 71 * time.Minute: true} {
-		if got := at.IsStale(now.Add(-age).UTC().Round(0)); got != want {
+		loggedAt := now.Add(-age).UTC().Round(0) // without a monotonic reading, like a parsed timestamp
+		if got := at.IsStale(loggedAt); got != want {
 			t.Errorf("IsStale(%v ago) = %t, want %t", age, got, want)
 		}
 	}

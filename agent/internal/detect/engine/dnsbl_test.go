@@ -11,7 +11,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-const mtaDNSBL = "bl.example"
+const (
+	mtaDNSBL     = "bl.example"  // the DNSBL by which the mail server rejects clients
+	listingPause = 3 * time.Hour // between the trials of a listed client
+)
 
 // confirmListing submits a confirmed rejection by the MTA's DNSBL.
 func (f *fixture) confirmListing(from string) Effects {
@@ -34,6 +37,7 @@ var (
 	postscreenRank = maillog.Event{FromPostscreen: true}
 )
 
+// wantBlockLeft checks how much longer an address is blocked.
 func (f *fixture) wantBlockLeft(a string, want time.Duration) {
 	f.t.Helper()
 	decision := f.opts.Table.Decide(singleAddress(addr(a)), f.now)
@@ -47,13 +51,14 @@ func newListedFixture(t *testing.T) *fixture {
 	f := newFixture(t)
 	f.confirmListing(client)
 
-	f.wait(3 * time.Hour)
+	f.wait(listingPause)
 	if f.connect(client, 1) != 1 {
 		t.Fatal("the listed client gets no trial after three hours, want one")
 	}
 	return f
 }
 
+// A DNSBL block lasts for the configured duration only if trials can end it early. Otherwise it lasts three hours.
 func TestDNSBLBlockDuration(t *testing.T) {
 	for name, tt := range map[string]struct {
 		edit func(*config.Config)
@@ -80,15 +85,18 @@ func TestDNSBLBlockDuration(t *testing.T) {
 	}
 }
 
+// The fourth listed address gets its whole /64 blocked, but only for three hours.
 func TestDNSBLBlockOfIPv6NetworkLastsThreeHours(t *testing.T) {
 	f := newFixture(t)
 	for _, a := range []string{"2001:db8::1", "2001:db8::2", "2001:db8::3", "2001:db8::4"} {
 		f.confirmListing(a)
 	}
+
 	f.wantBlockLeft("2001:db8::1", 3*day)
 	f.wantBlockLeft("2001:db8::25", 3*time.Hour)
 }
 
+// A client that stays listed fails each trial. Its pause never grows, and its block is renewed before it ends.
 func TestListedClientGetsATrialEveryThreeHours(t *testing.T) {
 	for name, rejection := range map[string]maillog.Event{"smtpd": smtpdRejection, "postscreen": postscreenRank} {
 		t.Run(name, func(t *testing.T) {
@@ -96,38 +104,43 @@ func TestListedClientGetsATrialEveryThreeHours(t *testing.T) {
 			f.confirmListing(client)
 
 			for trial := 1; trial <= 30; trial++ {
-				f.wantPause(3 * time.Hour)
-				f.wait(3*time.Hour - time.Second)
-				f.wantAdmitted(client, 0)
+				f.wantPause(listingPause)
+				f.wait(listingPause - time.Second)
+				f.wantConnectionsAdmitted(client, 0)
 				f.wait(time.Second)
-				f.wantAdmitted(client, 2)
+				f.wantConnectionsAdmitted(client, 2)
 
-				f.wantRevoked(f.logRejection(rejection), 0) // the replies are still to be sent
+				// The mail server rejects the client again, which ends the trial.
+				f.wantConnectionsRevoked(f.logRejection(rejection), 0) // the replies are still to be sent
 				f.confirmListing(client)
 				f.disconnect()
-				f.wantAdmitted(client, 0)
+				f.wantConnectionsAdmitted(client, 0)
 				if got := f.probation(); got.Last.Outcome != trials.Failed || got.Trials != trial {
 					t.Fatalf("the status is %+v, want %d failed trials", got.Status, trial)
 				}
 
 				const renewingTrial = 23 // the last one before the block would end
-				f.wantBlockLeft(client, 3*day-time.Duration(trial%renewingTrial)*3*time.Hour)
+				sinceRenewal := time.Duration(trial%renewingTrial) * listingPause
+				f.wantBlockLeft(client, 3*day-sinceRenewal)
 				f.restart()
 			}
 		})
 	}
 }
 
+// A rejection ends the trial, but its connection stays open until further rejections have used up the trial's budget.
 func TestListedClientLosesItsConnectionsWithItsBudget(t *testing.T) {
 	f := newListedFixture(t)
 
-	f.wantRevoked(f.logRejection(postscreenRank), 0)
-	for _, want := range []int{0, 0, 1} {
-		f.wantRevoked(f.logRejection(smtpdRejection), want)
-	}
-	f.wantPause(3 * time.Hour)
+	f.wantConnectionsRevoked(f.logRejection(postscreenRank), 0)
+	f.wantConnectionsRevoked(f.logRejection(smtpdRejection), 0)
+	f.wantConnectionsRevoked(f.logRejection(smtpdRejection), 0)
+	f.wantConnectionsRevoked(f.logRejection(smtpdRejection), 1)
+
+	f.wantPause(listingPause)
 }
 
+// A message that is accepted in a trial lifts the block, whatever happened before in that trial.
 func TestAcceptedMessageLiftsDNSBLBlock(t *testing.T) {
 	for name, before := range map[string]func(*fixture){
 		"delisted":             func(*fixture) {},
@@ -137,31 +150,31 @@ func TestAcceptedMessageLiftsDNSBLBlock(t *testing.T) {
 		"with a block from scoring": func(f *fixture) {
 			f.disconnect()
 			f.blockForDictionary(4 * day)
-			f.wait(15 * time.Minute)
-			f.wantAdmitted(client, 2)
+			f.wait(firstPause)
+			f.wantConnectionsAdmitted(client, 2)
 		},
 		"after greylisting": func(f *fixture) {
-			f.log(maillog.Greylisted, client)
+			f.logEvent(maillog.Greylisted, client)
 			f.disconnect()
 			f.wait(time.Hour)
-			f.wantAdmitted(client, 2)
+			f.wantConnectionsAdmitted(client, 2)
 		},
 		"after rejected bounces": func(f *fixture) {
 			for range 5 {
 				f.logRejection(maillog.Event{DNSBLZone: []byte("backscatter.example"), AutomatedSender: true})
 			}
 			f.disconnect()
-			f.wantAdmitted(client, 2)
+			f.wantConnectionsAdmitted(client, 2)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newListedFixture(t)
 			before(f)
 
-			f.wantBlocked(client, true)
+			f.wantBlocked(client)
 
-			f.log(maillog.Delivered, client)
-			f.wantBlocked(client, false)
+			f.logEvent(maillog.Delivered, client)
+			f.wantNotBlocked(client)
 		})
 	}
 }
@@ -184,23 +197,31 @@ func TestListingDoesNotCountInALaterBlock(t *testing.T) {
 		f.logRejection(smtpdRejection)
 	}
 
-	f.wait(3 * time.Hour)
+	f.wait(listingPause)
 	f.connect(client, 1)
-	f.log(maillog.Delivered, client)
-	f.log(maillog.Delivered, client)
+	f.logEvent(maillog.Delivered, client)
+	f.logEvent(maillog.Delivered, client)
 	f.wait(day)
 
 	// A later block starts with the shortest pause.
 	f.repeatUntilBlocked(maillog.UnknownRecipient, client)
 	f.wantBlockLeft(client, 3*day)
-	f.wantPause(15 * time.Minute)
+	f.wantPause(firstPause)
 	if !f.probation().IsKnown {
 		t.Error("the client is unknown, want it known for its mail since the listing")
 	}
 }
 
+// A peer's spamtrap block would prevent trials. It does not if this node ignores it, because it is for a whole network
+// or because the peer is suspended.
 func TestIgnoredBlocksOfPeersDoNotPreventTrials(t *testing.T) {
-	for name, blocked := range map[string]string{"network": "198.18.0.0/24", "suspended peer": client + "/32"} {
+	for name, tt := range map[string]struct {
+		blocked     string
+		isSuspended bool
+	}{
+		"network":        {blocked: "198.18.0.0/24"},
+		"suspended peer": {blocked: client + "/32", isSuspended: true},
+	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
 			trap := block.Entry{
@@ -208,7 +229,7 @@ func TestIgnoredBlocksOfPeersDoNotPreventTrials(t *testing.T) {
 				Epoch:  1,
 				Seq:    1,
 				Stamp:  block.StampAt(f.now),
-				Prefix: prefix(blocked),
+				Prefix: prefix(tt.blocked),
 				Kind:   block.Block,
 				Cause:  block.Trap,
 				Scope:  block.ScopeMX,
@@ -216,11 +237,11 @@ func TestIgnoredBlocksOfPeersDoNotPreventTrials(t *testing.T) {
 			}
 			_, err := f.opts.Table.Merge(trap, f.now)
 			f.must(err)
-			f.opts.Table.Suspend("mx2", trap.Prefix.IsSingleIP(), f.now)
+			f.opts.Table.Suspend("mx2", tt.isSuspended, f.now)
 
 			f.confirmListing(client)
-			f.wait(3 * time.Hour)
-			f.wantAdmitted(client, 2)
+			f.wait(listingPause)
+			f.wantConnectionsAdmitted(client, 2)
 		})
 	}
 }

@@ -24,6 +24,7 @@ var exemptions = map[string]func(*fixture, netip.Prefix){
 	"grace period": func(f *fixture, p netip.Prefix) { f.unblock(p, time.Hour) },
 }
 
+// unblock simulates an operator's unblock, which exempts p for the grace period.
 func (f *fixture) unblock(p netip.Prefix, gracePeriod time.Duration) {
 	f.applyEntry(block.Entry{Prefix: p, Kind: block.Clear, Until: f.now.Add(gracePeriod)})
 	f.step(Unblocked{p})
@@ -37,6 +38,7 @@ func (f *fixture) wantNoBlocks() {
 	}
 }
 
+// The offences of an exempt client must not count against its neighbors or its network.
 func TestExemptClientCausesNoBlock(t *testing.T) {
 	for name, exempt := range exemptions {
 		t.Run(name+", IPv6 neighbor", func(t *testing.T) {
@@ -44,7 +46,7 @@ func TestExemptClientCausesNoBlock(t *testing.T) {
 			exempt(f, prefix("2001:db8:2::7/128"))
 
 			for range 25 {
-				f.log(maillog.UnknownRecipient, "2001:db8:2::7")
+				f.logEvent(maillog.UnknownRecipient, "2001:db8:2::7")
 			}
 			f.wantNoBlocks()
 
@@ -57,11 +59,16 @@ func TestExemptClientCausesNoBlock(t *testing.T) {
 			f := newFixture(t)
 			exempt(f, prefix("198.51.100.0/25"))
 
-			for i := range 60 {
-				f.log(maillog.UnknownRecipient, fmt.Sprintf("198.51.100.%d", i/3))
+			// Twenty exempt offenders would be enough for a block of the /24.
+			for host := range 20 {
+				for range 3 {
+					f.logEvent(maillog.UnknownRecipient, fmt.Sprintf("198.51.100.%d", host))
+				}
 			}
+
+			// A network is evaluated at most every ten minutes. Then a host outside the exemption offends once.
 			f.wait(11 * time.Minute)
-			f.log(maillog.UnknownRecipient, "198.51.100.200")
+			f.logEvent(maillog.UnknownRecipient, "198.51.100.200")
 
 			f.wantNoBlocks()
 		})
@@ -87,24 +94,31 @@ func TestListedSYNCausesLocalBlockWithoutWaiting(t *testing.T) {
 
 	f.step(ListedSYN{Client: addr(client), TTL: time.Minute})
 
-	by := f.opts.Table.Decide(singleAddress(addr(client)), f.now).By
-	if by == nil || !by.Local || !by.Until.Equal(f.now.Add(time.Minute)) {
-		t.Fatalf("the client has the entry %+v, want a local block for a minute", by)
+	entry := f.opts.Table.Decide(singleAddress(addr(client)), f.now).By
+	if entry == nil {
+		t.Fatal("the client has no entry, want a block")
+	}
+	if !entry.Local {
+		t.Error("the block is replicated to peers, want a local one")
+	}
+	if left := entry.Until.Sub(f.now); left != time.Minute {
+		t.Errorf("the block lasts %v, want the listing's TTL of one minute", left)
 	}
 	if f.standing(addr(client)).IsScored {
 		t.Error("the client has a score, want none for a SYN that may be spoofed")
 	}
 
-	f.step(InvalidListing(by.Prefix))
-	f.wantBlocked(client, false)
+	// The listing turns out to be invalid.
+	f.step(InvalidListing(entry.Prefix))
+	f.wantNotBlocked(client)
 }
 
 func TestAddressUnblockedInBlockedSourceCanBeBlockedAgain(t *testing.T) {
 	const client = "2001:db8:2::7"
 	for _, cause := range []block.Cause{block.Dictionary, block.Manual} {
 		f := newFixture(t)
-		f.apply(block.Entry{Prefix: prefix("2001:db8:2::/64"), Cause: cause})
-		f.unblock(singleAddress(addr(client)), 0)
+		f.addBlock(block.Entry{Prefix: prefix("2001:db8:2::/64"), Cause: cause})
+		f.unblock(singleAddress(addr(client)), 0) // no grace period
 		f.wait(time.Minute)
 
 		got := f.attack(client).Decisions[0].Result.Entry.Prefix
@@ -119,17 +133,18 @@ func TestPeerScoreDoesNotBlockAddressThatOnlyDeliveredMail(t *testing.T) {
 	const sender, attacker = "2001:db8:2::25", "2001:db8:2::bad"
 	f := newFixture(t)
 	for range 30 {
-		f.log(maillog.UnknownRecipient, attacker)
+		f.logEvent(maillog.UnknownRecipient, attacker)
 	}
 
 	f.applyEntry(block.Entry{Prefix: singleAddress(addr(sender)), Kind: block.Clear})
 	f.wait(time.Minute)
 
-	f.log(maillog.Delivered, sender)
+	f.logEvent(maillog.Delivered, sender)
 	f.step(PeerScore{Client: addr(sender), Points: 10})
-	f.wantBlocked(sender, false)
+	f.wantNotBlocked(sender)
 }
 
+// A feed lists the client's network, but does not apply to the client because it is known.
 func TestFeedThatExemptsClientDoesNotPreventTrials(t *testing.T) {
 	f := newTrialFixture(t, maillog.Delivered, maillog.UnknownRecipient)
 	feed := block.FeedList{Name: "feed"}
@@ -138,5 +153,5 @@ func TestFeedThatExemptsClientDoesNotPreventTrials(t *testing.T) {
 	_, err := f.opts.Table.SetFeed(feed, f.now)
 	f.must(err)
 
-	f.wantAdmitted(client, 2)
+	f.wantConnectionsAdmitted(client, 2)
 }

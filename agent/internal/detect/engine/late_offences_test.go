@@ -28,22 +28,35 @@ func TestUnblockForgivesEarlierOffencesThatAreReadLater(t *testing.T) {
 	f.wait(time.Minute)
 
 	f.readAttack(unblockedAt.Add(-time.Second))
-	f.wantBlocked(client, false)
+	f.wantNotBlocked(client)
 
 	f.readAttack(unblockedAt)
-	f.wantBlocked(client, true)
+	f.wantBlocked(client)
 }
 
 func TestLateUnblockLiftsBlockForEarlierOffences(t *testing.T) {
-	for _, unblocked := range []string{client + "/32", prefix(client + "/24").Masked().String()} {
-		for age, wantBlocked := range map[time.Duration]bool{2 * time.Minute: false, 0: true} {
+	for _, tt := range []struct {
+		name        string
+		unblocked   string
+		attackAge   time.Duration
+		wantBlocked bool
+	}{
+		{name: "address, earlier attack", unblocked: client + "/32", attackAge: 2 * time.Minute, wantBlocked: false},
+		{name: "address, later attack", unblocked: client + "/32", attackAge: 0, wantBlocked: true},
+		{name: "network, earlier attack", unblocked: "198.18.0.0/24", attackAge: 2 * time.Minute, wantBlocked: false},
+		{name: "network, later attack", unblocked: "198.18.0.0/24", attackAge: 0, wantBlocked: true},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
 			f := newFixture(t)
-			f.readAttack(f.now.Add(-age))
-			f.wantBlocked(client, true)
+			f.readAttack(f.now.Add(-tt.attackAge))
+			f.wantBlocked(client)
 
-			unblockedAt := f.now.Add(-time.Minute)
-			f.step(PeerEntries{{Prefix: prefix(unblocked), Kind: block.Clear, Since: unblockedAt, Until: unblockedAt}})
-			f.wantBlocked(client, wantBlocked)
-		}
+			// Only now does a peer's unblock of a minute ago arrive.
+			at := f.now.Add(-time.Minute)
+			unblock := block.Entry{Prefix: prefix(tt.unblocked), Kind: block.Clear, Since: at, Until: at}
+			f.step(PeerEntries{unblock})
+
+			f.wantBlockedIf(client, tt.wantBlocked)
+		})
 	}
 }

@@ -17,25 +17,29 @@ func TestListingAloneBlocksAfterWaitForPeers(t *testing.T) {
 		t.Fatalf("effects of a listing: %+v, want a wait for peers", out)
 	}
 
+	// The peers know nothing about the client.
 	f.now = f.now.Add(replyTimeout)
 	f.step(PeerScore{Client: addr(client)})
-	f.wantBlocked(client, true)
+	f.wantBlocked(client)
 }
 
+// Peers report an IPv6 source by the first address of its /64. If the /64 also has a legitimate sender, their points
+// must block only the address that has offended here.
 func TestPeerScoreBlocksOffenderInSharedIPv6Network(t *testing.T) {
 	const prefixAddr, sender, offender = "2001:db8:2::", "2001:db8:2::25", "2001:db8:2::bad"
 	f := newFixture(t)
 	f.step(Event{&maillog.Event{Kind: maillog.Delivered, Source: addr(sender), Time: f.now, Count: 1}})
+	// With the credit for that message, nine unknown recipients stay below the threshold.
 	f.step(Event{&maillog.Event{Kind: maillog.UnknownRecipient, Source: addr(offender), Time: f.now, Count: 9}})
-	f.wantBlocked(offender, false)
+	f.wantNotBlocked(offender)
 
 	f.step(PeerScore{Client: addr(prefixAddr), Points: 50})
-	f.wantBlocked(offender, true)
+	f.wantBlocked(offender)
 
 	out := f.step(PeerScore{Client: addr(prefixAddr), Points: 75})
 	if len(out.Decisions) > 0 {
 		t.Errorf("a further score led to %+v, want no decision", out.Decisions)
 	}
-	f.wantBlocked(prefixAddr, false)
-	f.wantBlocked(sender, false)
+	f.wantNotBlocked(prefixAddr)
+	f.wantNotBlocked(sender)
 }

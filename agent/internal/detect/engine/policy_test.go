@@ -59,13 +59,17 @@ func newFixture(t *testing.T) *fixture {
 	return f
 }
 
+// step passes one input to the engine at the current time.
 func (f *fixture) step(in Input) (out Effects) {
 	f.Step(&Clock{Now: f.now}, in, &out)
 	return out
 }
 
 // nthName returns the hash of a recipient or login name.
-func nthName(n int) uint64 { return uint64(n) * 0x9e3779b97f4a7c15 }
+func nthName(n int) uint64 {
+	const scatter = 0x9e3779b97f4a7c15 // spreads consecutive numbers over all 64 bits
+	return uint64(n) * scatter
+}
 
 // newName returns a name that has not been used before.
 func (f *fixture) newName() uint64 {
@@ -100,9 +104,19 @@ func (f *fixture) attack(client string) Effects {
 	return Effects{}
 }
 
-func (f *fixture) wantBlocked(client string, want bool) {
+func (f *fixture) wantBlocked(client string) {
 	f.t.Helper()
-	if got := f.opts.Table.Decide(singleAddress(addr(client)), f.now).Drop; got != want {
+	f.wantBlockedIf(client, true)
+}
+
+func (f *fixture) wantNotBlocked(client string) {
+	f.t.Helper()
+	f.wantBlockedIf(client, false)
+}
+
+func (f *fixture) wantBlockedIf(client string, want bool) {
+	f.t.Helper()
+	if got := f.isBlocked(client); got != want {
 		f.t.Errorf("%s is blocked: %t, want %t", client, got, want)
 	}
 }
@@ -114,6 +128,22 @@ func (f *fixture) must(err error) {
 	}
 }
 
+func TestAttackThatPassesAllGatesIsBlocked(t *testing.T) {
+	const client = "198.51.100.7"
+	f := newFixture(t)
+
+	decision := f.attack(client).Decisions[0]
+
+	if decision.Gate != nil {
+		t.Errorf("the attack ends at gate %v with reason %q, want no gate", decision.Gate, decision.Reason)
+	}
+	f.wantBlocked(client)
+	if got := f.standing(addr(client)).PriorBlocks; got != 1 {
+		t.Errorf("%d blocks are on record, want 1", got)
+	}
+}
+
+// A gate is a check that a verdict must pass to become a block. Each case sets up the exemption of one gate.
 func TestEachGateCanExemptClient(t *testing.T) {
 	const client = "198.51.100.7"
 	for _, tt := range []struct {
@@ -121,7 +151,6 @@ func TestEachGateCanExemptClient(t *testing.T) {
 		reason  string
 		prepare func(f *fixture)
 	}{
-		{nil, "", func(*fixture) {}},
 		{GateLists, "DNSWL", func(f *fixture) { f.listPoints = -50 }},
 		{GateOthers, "MX host", func(f *fixture) { f.step(OwnAddrs{MX: []netip.Addr{addr(client)}}) }},
 		{GateNames, "domain:example.net", func(f *fixture) { f.allowRule = "domain:example.net" }},
@@ -140,11 +169,11 @@ func TestEachGateCanExemptClient(t *testing.T) {
 		if d.Gate != tt.gate || !strings.Contains(d.Reason, tt.reason) {
 			t.Errorf("the attack ends at gate %v with reason %q, want %v with %q", d.Gate, d.Reason, tt.gate, tt.reason)
 		}
-		f.wantBlocked(client, tt.gate == nil)
+		f.wantNotBlocked(client)
 
 		standing := f.standing(addr(client))
-		if (standing.PriorBlocks == 1) != (tt.gate == nil) {
-			t.Errorf("gate %v: %d blocks on record, want one only after a block", tt.gate, standing.PriorBlocks)
+		if standing.PriorBlocks != 0 {
+			t.Errorf("gate %v: %d blocks are on record, want none", tt.gate, standing.PriorBlocks)
 		}
 		if tt.gate == GateUnblocked && standing.Evidence.Score > 0 {
 			t.Errorf("the score in the grace period is %v, want 0, or it would cause a block later",
@@ -153,11 +182,12 @@ func TestEachGateCanExemptClient(t *testing.T) {
 	}
 }
 
+// A verdict becomes a block only if neither the peers' accepted mail nor the client's host name exempts it.
 func TestVerdictWaitsForPeersAndThenForPTR(t *testing.T) {
 	const client = "2001:db8:2::bad"
 	for _, tt := range []struct {
 		acceptedByPeers float64
-		rule            string
+		rule            string // allowlist entry that the PTR lookup matches
 		blocked         bool
 	}{
 		{acceptedByPeers: 0, blocked: true},
@@ -180,27 +210,30 @@ func TestVerdictWaitsForPeersAndThenForPTR(t *testing.T) {
 
 		// Their scores lead to no block before the PTR lookup has ended.
 		out := f.step(PeerScore{Client: addr(client), Accepted: tt.acceptedByPeers})
-		f.wantBlocked(client, false)
+		f.wantNotBlocked(client)
 
 		f.allowRule = tt.rule
 		for _, q := range out.PTRQueries {
 			f.step(PTRResult(q))
 		}
-		f.wantBlocked(client, tt.blocked)
+		f.wantBlockedIf(client, tt.blocked)
 	}
 }
 
+// An IPv6 attacker is normally blocked with its /64, but not if this host has an address there.
 func TestBlockInOwnNetworkIsNarrowed(t *testing.T) {
 	f := newFixture(t)
 	f.step(OwnAddrs{Host: []netip.Addr{addr("2001:db8:1::1")}})
+
 	f.attack("2001:db8:1::bad")
-	f.wantBlocked("2001:db8:1::bad", true)
-	f.wantBlocked("2001:db8:1::2", false)
+	f.wantBlocked("2001:db8:1::bad")
+	f.wantNotBlocked("2001:db8:1::2")
 
 	f.attack("2001:db8:2::bad")
-	f.wantBlocked("2001:db8:2::2", true)
+	f.wantBlocked("2001:db8:2::2")
 }
 
+// The block table rejects a prefix as wide as a /8.
 func TestInvalidBlockIsReported(t *testing.T) {
 	f := newFixture(t)
 	p := prefix("198.0.0.0/8")
@@ -212,6 +245,7 @@ func TestInvalidBlockIsReported(t *testing.T) {
 	}
 }
 
+// In these cases a block covers only the offending address, until four addresses of a /64 are blocked.
 func TestSharedIPv6NetworkIsBlockedAtFourthAddress(t *testing.T) {
 	for name, offend := range map[string]func(*fixture, netip.Addr) Effects{
 		"known to a peer": func(f *fixture, a netip.Addr) Effects {
@@ -227,7 +261,7 @@ func TestSharedIPv6NetworkIsBlockedAtFourthAddress(t *testing.T) {
 		},
 		"several blocks of each address": func(f *fixture, a netip.Addr) Effects {
 			effects := f.step(ListedSYN{Client: a, TTL: time.Minute})
-			f.apply(block.Entry{Prefix: singleAddress(a), Cause: block.Dictionary})
+			f.addBlock(block.Entry{Prefix: singleAddress(a), Cause: block.Dictionary})
 			return effects
 		},
 	} {
@@ -244,6 +278,7 @@ func TestSharedIPv6NetworkIsBlockedAtFourthAddress(t *testing.T) {
 	}
 }
 
+// A DNSBL rejection or a stalled session does not block a client that has delivered mail or logged in.
 func TestWeakEvidenceBlocksOnlyUnknownClients(t *testing.T) {
 	a := addr("198.51.100.7")
 	isBlockedAfter := map[maillog.Kind]bool{maillog.Connect: true, maillog.Delivered: false, maillog.AuthSuccess: false}
@@ -257,7 +292,9 @@ func TestWeakEvidenceBlocksOnlyUnknownClients(t *testing.T) {
 			for range 5 {
 				f.step(in)
 			}
-			f.wantBlocked(a.String(), want)
+			if got := f.isBlocked(a.String()); got != want {
+				t.Errorf("%T after an event %v: blocked %t, want %t", in, kind, got, want)
+			}
 		}
 	}
 }

@@ -2,7 +2,6 @@ package engine
 
 import (
 	"fmt"
-	"math"
 	"net/netip"
 	"slices"
 	"strings"
@@ -15,23 +14,31 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// A blocked client gets trials: after a pause, two of its connections are admitted at a time, for 30 minutes. An
+// accepted message or a login lifts the block. Offences use up the trial's budget of 50 points, and each 50 points
+// double the pause.
+//
 // The tests in this file cover what a replay cannot show. Those of package replay cover the schedule.
 
 const (
-	client = "198.18.0.1"
-	day    = 24 * time.Hour
+	client     = "198.18.0.1"
+	day        = 24 * time.Hour
+	firstPause = 15 * time.Minute // from a block to its first trial
+	noHistory  = maillog.None     // the client had no event before its offences
 )
 
+// wait advances the clock, and returns the effects of the next tick.
 func (f *fixture) wait(d time.Duration) Effects {
 	f.now = f.now.Add(d)
 	return f.step(Tick{})
 }
 
-// log submits an event for a name that has not been used before.
-func (f *fixture) log(kind maillog.Kind, from string) Effects {
+// logEvent submits an event for a name that has not been used before.
+func (f *fixture) logEvent(kind maillog.Kind, from string) Effects {
 	return f.logName(kind, from, f.newName())
 }
 
+// logName submits an event for the given recipient or login name.
 func (f *fixture) logName(kind maillog.Kind, from string, name uint64) Effects {
 	return f.step(Event{&maillog.Event{
 		Kind:          kind,
@@ -47,12 +54,13 @@ func (f *fixture) isBlocked(a string) bool {
 	return f.opts.Table.Decide(singleAddress(addr(a)), f.now).Drop
 }
 
+// repeatUntilBlocked logs events until their source is blocked, and returns their number.
 func (f *fixture) repeatUntilBlocked(kind maillog.Kind, from string) (n int) {
 	for ; !f.isBlocked(from); n++ {
 		if n == 1000 {
 			f.t.Fatalf("1000 events of kind %s did not block %s", kind, from)
 		}
-		f.log(kind, from)
+		f.logEvent(kind, from)
 	}
 	return n
 }
@@ -61,11 +69,16 @@ func smtpConnection(from string, port int) trials.Connection {
 	return trials.Connection{Peer: netip.AddrPortFrom(addr(from), uint16(port)), Port: 25}
 }
 
+// nextPort returns the source port for a new connection.
+func (f *fixture) nextPort() int {
+	f.sourcePort = f.sourcePort%60000 + 1
+	return f.sourcePort
+}
+
 // connect makes n connection attempts from different ports, and returns how many are admitted.
 func (f *fixture) connect(from string, n int) (admitted int) {
 	for range n {
-		f.sourcePort = f.sourcePort%60000 + 1
-		out := f.step(Attempt{Connection: smtpConnection(from, f.sourcePort), IsOpen: true})
+		out := f.step(Attempt{Connection: smtpConnection(from, f.nextPort()), IsOpen: true})
 		if out.Trials.Grants[0].Duration > 0 {
 			admitted++
 		}
@@ -73,15 +86,16 @@ func (f *fixture) connect(from string, n int) (admitted int) {
 	return admitted
 }
 
-func (f *fixture) wantAdmitted(from string, want int) {
+// wantConnectionsAdmitted tries 100 connections, and ends the test unless the given number are admitted.
+func (f *fixture) wantConnectionsAdmitted(from string, want int) {
 	f.t.Helper()
 	if got := f.connect(from, 100); got != want {
 		f.t.Fatalf("%d of 100 connections from %s are admitted, want %d", got, from, want)
 	}
 }
 
-// apply adds a block for a day, with the prefix and cause of entry.
-func (f *fixture) apply(entry block.Entry) {
+// addBlock adds a block for a day, with the prefix and cause of entry.
+func (f *fixture) addBlock(entry block.Entry) {
 	f.t.Helper()
 	entry.Kind = block.Block
 	entry.Scope = entry.Cause.Scope()
@@ -100,10 +114,10 @@ func TestOtherBlocksPreventTrials(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
 			f.repeatUntilBlocked(maillog.UnknownRecipient, "2001:db8::1")
-			f.apply(other)
+			f.addBlock(other)
 
 			f.wait(time.Hour)
-			f.wantAdmitted("2001:db8::1", 0)
+			f.wantConnectionsAdmitted("2001:db8::1", 0)
 		})
 	}
 }
@@ -113,9 +127,9 @@ func TestStalledClientNeedsServerName(t *testing.T) {
 	for range 3 {
 		f.step(Stall(score.Stall{Source: addr(client)}))
 	}
-	f.wait(15 * time.Minute)
+	f.wait(firstPause)
 
-	f.wantAdmitted(client, 0)
+	f.wantConnectionsAdmitted(client, 0)
 
 	out := f.step(Attempt{Connection: smtpConnection(client, 1), HasServerName: true})
 	if out.Trials.Offers[0].Count == 0 {
@@ -124,15 +138,15 @@ func TestStalledClientNeedsServerName(t *testing.T) {
 }
 
 // newTrialFixture returns a fixture whose client is blocked for an offence, and whose first trial is due. Unless past
-// is maillog.None, the client had such an event on the day before.
+// is noHistory, the client had such an event on the day before.
 func newTrialFixture(t *testing.T, past, offence maillog.Kind) *fixture {
 	f := newFixture(t)
-	if past != maillog.None {
+	if past != noHistory {
 		f.logName(past, client, ownName)
 		f.wait(day)
 	}
 	f.repeatUntilBlocked(offence, client)
-	f.wait(15 * time.Minute)
+	f.wait(firstPause)
 	return f
 }
 
@@ -148,6 +162,7 @@ func (f *fixture) probation() Probation {
 	return p
 }
 
+// wantPause checks the time until the client's next trial.
 func (f *fixture) wantPause(want time.Duration) {
 	f.t.Helper()
 	if got := f.probation().Next.Sub(f.now); got != want {
@@ -155,7 +170,8 @@ func (f *fixture) wantPause(want time.Duration) {
 	}
 }
 
-func (f *fixture) wantRevoked(out Effects, want int) {
+// wantConnectionsRevoked checks how many admitted connections a step has closed.
+func (f *fixture) wantConnectionsRevoked(out Effects, want int) {
 	f.t.Helper()
 	revoked := slices.DeleteFunc(out.Trials.Grants, func(g trials.Grant) bool { return g.Duration > 0 })
 	if len(revoked) != want {
@@ -163,6 +179,7 @@ func (f *fixture) wantRevoked(out Effects, want int) {
 	}
 }
 
+// disconnect ends all connections that trials have admitted.
 func (f *fixture) disconnect() Effects { return f.step(ConnectionsEnded(f.OpenTrialConnections())) }
 
 // restart replaces the schedule with its saved state.
@@ -175,20 +192,23 @@ func (f *fixture) restart() {
 }
 
 func TestBudgetOfATrial(t *testing.T) {
-	const newName = math.MaxUint64
 	for _, tt := range []struct {
 		what          string
 		past, offence maillog.Kind
-		name          uint64
-		want          int // offences until the trial fails
+		isNameless    bool // otherwise, each offence has a new name
+		want          int  // offences until the trial fails
 	}{
-		{"unknown recipients", maillog.None, maillog.UnknownRecipient, newName, 20},
-		{"unknown recipients of a known sender", maillog.Delivered, maillog.UnknownRecipient, newName, 20},
-		{"spam", maillog.None, maillog.SpamReject, 0, 5},
-		{"pregreet", maillog.None, maillog.Pregreet, 0, 1},
-		{"new login name", maillog.None, maillog.AuthFailure, newName, 1},
-		{"unlogged login name", maillog.None, maillog.AuthFailure, 0, 1},
-		{"new login names after a login", maillog.AuthSuccess, maillog.AuthFailure, newName, 4},
+		// In a trial, an unknown recipient costs 2.5 points.
+		{what: "unknown recipients", offence: maillog.UnknownRecipient, want: 20},
+		{what: "unknown recipients of a sender", past: maillog.Delivered, offence: maillog.UnknownRecipient, want: 20},
+
+		{what: "spam", offence: maillog.SpamReject, isNameless: true, want: 5},   // 10 points
+		{what: "pregreet", offence: maillog.Pregreet, isNameless: true, want: 1}, // 50 points
+
+		// A password guess costs the whole budget, or 15 points if the client has logged in before.
+		{what: "new login name", offence: maillog.AuthFailure, want: 1},
+		{what: "unlogged login name", offence: maillog.AuthFailure, isNameless: true, want: 1},
+		{what: "new login names after a login", past: maillog.AuthSuccess, offence: maillog.AuthFailure, want: 4},
 	} {
 		t.Run(tt.what, func(t *testing.T) {
 			f := newTrialFixture(t, tt.past, tt.offence)
@@ -197,23 +217,23 @@ func TestBudgetOfATrial(t *testing.T) {
 			var out Effects
 			offences := 0
 			for ; f.IsInTrial(addr(client), f.now) && offences < 100; offences++ {
-				if tt.name == newName {
-					out = f.log(tt.offence, client)
-				} else {
-					out = f.logName(tt.offence, client, tt.name)
+				var name uint64
+				if !tt.isNameless {
+					name = f.newName()
 				}
+				out = f.logName(tt.offence, client, name)
 			}
 
 			if offences != tt.want {
 				t.Errorf("the trial ended after %d offences, want %d", offences, tt.want)
 			}
-			f.wantRevoked(out, 1)
+			f.wantConnectionsRevoked(out, 1)
 			if last := f.probation().Last; last.Outcome != trials.Failed || last.Offence != tt.offence {
 				t.Errorf("the last trial is %+v, want one that failed by %s", last, tt.offence)
 			}
 
-			f.log(maillog.Delivered, client) // the client was faster than the agent
-			f.wantBlocked(client, true)
+			f.logEvent(maillog.Delivered, client) // the client was faster than the agent
+			f.wantBlocked(client)
 		})
 	}
 }
@@ -222,21 +242,22 @@ func TestBudgetOfATrial(t *testing.T) {
 func TestSingleIPv6AddressUsesUpItsBudget(t *testing.T) {
 	const address = "2001:db8::1"
 	f := newFixture(t)
-	f.log(maillog.Delivered, "2001:db8::2")
+	f.logEvent(maillog.Delivered, "2001:db8::2")
 	f.repeatUntilBlocked(maillog.UnknownRecipient, address)
-	f.wantBlocked("2001:db8::2", false)
-	f.wait(15 * time.Minute)
+	f.wantNotBlocked("2001:db8::2")
+	f.wait(firstPause)
 
+	// The twentieth unknown recipient uses up the budget.
 	f.connect(address, 1)
 	for range 19 {
-		f.log(maillog.UnknownRecipient, address)
+		f.logEvent(maillog.UnknownRecipient, address)
 	}
-	f.wantRevoked(f.log(maillog.UnknownRecipient, address), 1)
+	f.wantConnectionsRevoked(f.logEvent(maillog.UnknownRecipient, address), 1)
 }
 
 func TestEndedConnectionsAreReplacedUntilThePeriodEnds(t *testing.T) {
-	f := newTrialFixture(t, maillog.None, maillog.UnknownRecipient)
-	f.wantAdmitted(client, 2)
+	f := newTrialFixture(t, noHistory, maillog.UnknownRecipient)
+	f.wantConnectionsAdmitted(client, 2)
 	f.wait(20 * time.Minute)
 
 	// Connections that end within the period are replaced.
@@ -244,24 +265,25 @@ func TestEndedConnectionsAreReplacedUntilThePeriodEnds(t *testing.T) {
 	if len(offers) == 0 || offers[0].Count == 0 {
 		t.Errorf("the end of the connections leads to the offers %+v, want a new one", offers)
 	}
-	f.wantAdmitted(client, 2)
-	f.log(maillog.UnknownRecipient, client)
+	f.wantConnectionsAdmitted(client, 2)
+	f.logEvent(maillog.UnknownRecipient, client)
 
 	// The period ends.
-	f.wantRevoked(f.wait(10*time.Minute-time.Second), 2) // the ended ones
-	f.wantRevoked(f.wait(time.Second), 2)
-	f.wantAdmitted(client, 0)
+	f.wantConnectionsRevoked(f.wait(10*time.Minute-time.Second), 2) // the ended ones
+	f.wantConnectionsRevoked(f.wait(time.Second), 2)
+	f.wantConnectionsAdmitted(client, 0)
 	if got := f.probation().Last.Outcome; got != trials.Expired {
 		t.Errorf("the outcome is %d, want Expired", got)
 	}
 
-	f.log(maillog.Delivered, client) // a slow filter has accepted the last message
-	f.wantBlocked(client, false)
+	f.logEvent(maillog.Delivered, client) // a slow filter has accepted the last message
+	f.wantNotBlocked(client)
 }
 
 // The SYN that the kernel reports may be the last one of its connection attempt.
 func TestUnusedOfferCostsNoTrial(t *testing.T) {
-	f := newTrialFixture(t, maillog.None, maillog.UnknownRecipient)
+	f := newTrialFixture(t, noHistory, maillog.UnknownRecipient)
+	// The client gets an offer for each SYN that the kernel drops, but never connects.
 	dropped := Attempt{Connection: smtpConnection(client, 61000)}
 	for range 3 {
 		f.wait(3 * time.Minute)
@@ -277,17 +299,17 @@ func TestUnusedOfferCostsNoTrial(t *testing.T) {
 		t.Errorf("%d trials are counted, want 0", got)
 	}
 
-	out := f.log(maillog.Delivered, client) // the line is read before its connection is reported
-	f.wantBlocked(client, false)
+	out := f.logEvent(maillog.Delivered, client) // the line is read before its connection is reported
+	f.wantNotBlocked(client)
 	if want := []trials.Offer{{Addr: addr(client)}}; !slices.Equal(out.Trials.Offers, want) {
 		t.Errorf("the lift leads to %+v, want the withdrawal %+v", out.Trials.Offers, want)
 	}
 }
 
 func TestMessageInATrialIsCountedWithoutCredit(t *testing.T) {
-	f := newTrialFixture(t, maillog.None, maillog.UnknownRecipient)
+	f := newTrialFixture(t, noHistory, maillog.UnknownRecipient)
 	f.connect(client, 1)
-	f.log(maillog.Delivered, client)
+	f.logEvent(maillog.Delivered, client)
 
 	standing := f.standing(addr(client))
 	if text := standing.Evidence.Describe(); !strings.Contains(text, "1 message accepted") {
@@ -298,16 +320,17 @@ func TestMessageInATrialIsCountedWithoutCredit(t *testing.T) {
 	}
 }
 
+// A block of the network outlasts the lift of the client's own block. If it allows no trials, it ends this one.
 func TestOtherBlockDuringATrialIsNotLifted(t *testing.T) {
 	for cause, wantRevoked := range map[block.Cause]int{block.Manual: 1, block.Feed: 1, block.AuthBrute: 0} {
 		t.Run(cause.String(), func(t *testing.T) {
-			f := newTrialFixture(t, maillog.None, maillog.UnknownRecipient)
+			f := newTrialFixture(t, noHistory, maillog.UnknownRecipient)
 			f.connect(client, 1)
-			f.apply(block.Entry{Prefix: prefix("198.18.0.0/24"), Cause: cause})
+			f.addBlock(block.Entry{Prefix: prefix("198.18.0.0/24"), Cause: cause})
 
-			f.log(maillog.Delivered, client)
-			f.wantBlocked(client, true)
-			f.wantRevoked(f.wait(time.Second), wantRevoked)
+			f.logEvent(maillog.Delivered, client)
+			f.wantBlocked(client)
+			f.wantConnectionsRevoked(f.wait(time.Second), wantRevoked)
 		})
 	}
 }
@@ -317,27 +340,33 @@ func TestUnblockDuringATrialLeavesAnOfficeKnown(t *testing.T) {
 	f.connect(client, 1)
 
 	f.applyEntry(block.Entry{Prefix: prefix(client + "/32"), Kind: block.Clear})
-	f.wantRevoked(f.step(Unblocked{prefix(client + "/32")}), 1)
+	f.wantConnectionsRevoked(f.step(Unblocked{prefix(client + "/32")}), 1)
 
+	// The office is blocked again. As a client with logins, it gets ten connections in its trial.
 	f.logName(maillog.AuthFailure, client, ownName)
 	f.wait(time.Second)
 	f.repeatUntilBlocked(maillog.AuthFailure, client)
-	f.wait(15 * time.Minute)
-	f.wantAdmitted(client, 10)
+	f.wait(firstPause)
+	f.wantConnectionsAdmitted(client, 10)
 }
 
+// At most twenty unknown clients begin a trial within 30 seconds. A known client does not have to wait.
 func TestReturningClientsShareTrials(t *testing.T) {
-	f := newFixture(t)
+	const unknownClients = 50
 	host := func(i int) string { return fmt.Sprintf("198.18.%d.1", i) }
-	f.log(maillog.Delivered, host(50))
-	for i := range 51 {
+	knownClient := host(unknownClients)
+
+	f := newFixture(t)
+	f.logEvent(maillog.Delivered, knownClient)
+	for i := range unknownClients {
 		f.repeatUntilBlocked(maillog.UnknownRecipient, host(i))
 	}
-	f.wait(15 * time.Minute)
+	f.repeatUntilBlocked(maillog.UnknownRecipient, knownClient)
+	f.wait(firstPause)
 
 	for round, want := range []int{20, 20, 10} {
 		admitted := 0
-		for i := range 50 {
+		for i := range unknownClients {
 			if !f.IsInTrial(addr(host(i)), f.now) {
 				admitted += f.connect(host(i), 1)
 			}
@@ -348,7 +377,7 @@ func TestReturningClientsShareTrials(t *testing.T) {
 		}
 
 		if round == 0 {
-			f.wantAdmitted(host(50), 2)
+			f.wantConnectionsAdmitted(knownClient, 2)
 		}
 		f.wait(30 * time.Second)
 	}
@@ -357,14 +386,17 @@ func TestReturningClientsShareTrials(t *testing.T) {
 func TestParallelGuessesAfterLiftPostponeTrial(t *testing.T) {
 	f := newTrialFixture(t, maillog.AuthSuccess, maillog.AuthFailure)
 	f.connect(client, 1)
-	f.logName(maillog.AuthSuccess, client, ownName)
+	f.logName(maillog.AuthSuccess, client, ownName) // lifts the block
 	f.wait(time.Second)
+
 	for range 10 {
-		f.log(maillog.AuthFailure, client)
+		f.logEvent(maillog.AuthFailure, client)
 	}
-	f.wantPause(2 * time.Hour) // 150 points
+
+	f.wantPause(8 * firstPause) // ten names cost 150 points, which double the pause three times
 }
 
+// A connection to port 25 may last for the whole trial. Any other is cut short, which limits password guesses.
 func TestConnectionTimes(t *testing.T) {
 	for _, tt := range []struct {
 		service  maillog.Service
@@ -378,10 +410,10 @@ func TestConnectionTimes(t *testing.T) {
 	} {
 		f := newFixture(t)
 		if tt.hasLogin {
-			f.log(maillog.AuthSuccess, client)
+			f.logEvent(maillog.AuthSuccess, client)
 		}
 		f.repeatUntilBlocked(maillog.AuthFailure, client)
-		f.wait(15 * time.Minute)
+		f.wait(firstPause)
 
 		attempt := Attempt{Connection: smtpConnection(client, 1), IsOpen: true}
 		attempt.Service = tt.service
@@ -392,11 +424,12 @@ func TestConnectionTimes(t *testing.T) {
 	}
 }
 
+// A client that offends again after a lift returns to its old block, with twice the pause each time.
 func TestRelapseResumesTheLiftedBlock(t *testing.T) {
 	for name, lift := range map[string]func(*fixture){
 		"on this node": func(f *fixture) {
 			f.connect(client, 1)
-			f.log(maillog.Delivered, client)
+			f.logEvent(maillog.Delivered, client)
 		},
 		"on a peer": func(f *fixture) {
 			entry := block.Entry{Prefix: prefix(client + "/32"), Kind: block.Clear, Cause: block.Dictionary, Hits: 1}
@@ -405,12 +438,12 @@ func TestRelapseResumesTheLiftedBlock(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newTrialFixture(t, maillog.None, maillog.UnknownRecipient)
+			f := newTrialFixture(t, noHistory, maillog.UnknownRecipient)
 			until := f.probation().Until
 
 			for _, pause := range []time.Duration{30 * time.Minute, time.Hour, 2 * time.Hour} {
 				lift(f)
-				f.wantBlocked(client, false)
+				f.wantNotBlocked(client)
 				f.restart()
 				f.wait(time.Second)
 
@@ -430,44 +463,47 @@ func TestRelapseResumesTheLiftedBlock(t *testing.T) {
 }
 
 func TestTrialKeepsItsBudgetAcrossARestart(t *testing.T) {
-	f := newTrialFixture(t, maillog.None, maillog.UnknownRecipient)
+	f := newTrialFixture(t, noHistory, maillog.UnknownRecipient)
 	f.connect(client, 1)
+	// One more than these would use up the budget.
 	for range 19 {
-		f.log(maillog.UnknownRecipient, client)
+		f.logEvent(maillog.UnknownRecipient, client)
 	}
 
 	f.restart()
 	f.wait(time.Minute)
-	f.wantAdmitted(client, 2)
-	f.wantRevoked(f.log(maillog.UnknownRecipient, client), 2)
+	f.wantConnectionsAdmitted(client, 2)
+	f.wantConnectionsRevoked(f.logEvent(maillog.UnknownRecipient, client), 2)
 
+	// A clock that is far ahead must not delete the record.
 	f.restart()
-	f.Step(&Clock{Now: f.now.Add(90 * day), Offset: -90 * day}, Tick{}, new(Effects)) // a wrong clock deletes nothing
-	f.wantPause(30 * time.Minute)
+	wrongClock := Clock{Now: f.now.Add(90 * day), Offset: -90 * day}
+	f.Step(&wrongClock, Tick{}, new(Effects))
+	f.wantPause(2 * firstPause)
 }
 
 func TestMessageAcceptedWhileTheAgentWasDownLiftsTheBlock(t *testing.T) {
-	f := newTrialFixture(t, maillog.None, maillog.UnknownRecipient)
+	f := newTrialFixture(t, noHistory, maillog.UnknownRecipient)
 	f.connect(client, 1)
 	accepted := &maillog.Event{Kind: maillog.Delivered, Source: addr(client), Time: f.now, Count: 1}
 
 	f.restart()
 	f.wait(3 * time.Hour)
 	f.step(Event{accepted})
-	f.wantBlocked(client, false)
+	f.wantNotBlocked(client)
 }
 
 func TestBlockOfClientWithLoginsMayBeLegitimate(t *testing.T) {
 	for _, hasLogin := range []bool{false, true} {
 		f := newFixture(t)
 		if hasLogin {
-			f.log(maillog.AuthSuccess, client)
+			f.logEvent(maillog.AuthSuccess, client)
 			f.wait(20 * day) // its credit is used up by the first failure
 		}
 
 		var out Effects
 		for !f.isBlocked(client) {
-			out = f.log(maillog.AuthFailure, client)
+			out = f.logEvent(maillog.AuthFailure, client)
 		}
 
 		if got := out.Decisions[0].MayBeLegitimate; got != hasLogin {

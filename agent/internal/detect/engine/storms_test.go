@@ -6,6 +6,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// hangUp logs sessions that end without a message or a login. A client with stormLimit of them is blocked.
 func (f *fixture) hangUp(client string, times int) {
 	for range times {
 		f.step(Event{&maillog.Event{Kind: maillog.Disconnect, Source: addr(client), Time: f.now, Count: 1}})
@@ -19,10 +20,10 @@ func TestStormOfExemptAddressDoesNotCountAgainstNeighbor(t *testing.T) {
 
 	f.hangUp(monitor, stormLimit-1)
 	f.hangUp(neighbor, stormLimit-1)
-	f.wantBlocked(neighbor, false)
+	f.wantNotBlocked(neighbor)
 
 	f.hangUp(neighbor, 1)
-	f.wantBlocked(neighbor, true)
+	f.wantBlocked(neighbor)
 }
 
 func TestStormBlockGetsTrialsWithoutServerName(t *testing.T) {
@@ -40,6 +41,7 @@ func TestStormIsRecognizedAmongManyClients(t *testing.T) {
 	f := newFixture(t)
 	other := addr("198.18.0.0")
 
+	// A hundred other clients hang up between any two sessions of the storm.
 	for range stormLimit {
 		f.hangUp(client, 1)
 		for range 100 {
@@ -48,7 +50,7 @@ func TestStormIsRecognizedAmongManyClients(t *testing.T) {
 		}
 	}
 
-	f.wantBlocked(client, true)
+	f.wantBlocked(client)
 	if n := f.storms.counts.Len(); n > maxStormCounters {
 		t.Errorf("50,000 clients left %d counters, want at most %d", n, maxStormCounters)
 	}

@@ -19,8 +19,7 @@ func (f *fixture) open(service maillog.Service, n int) int {
 	}
 
 	for opened := range n {
-		f.sourcePort = f.sourcePort%60000 + 1
-		attempt := Attempt{Connection: smtpConnection(client, f.sourcePort), IsOpen: true}
+		attempt := Attempt{Connection: smtpConnection(client, f.nextPort()), IsOpen: true}
 		attempt.Service = service
 		if f.step(attempt).Trials.Grants[0].Duration == 0 {
 			return opened
@@ -67,7 +66,8 @@ func (g guesser) run(t *testing.T) (guesses int) {
 			continue
 		}
 
-		for range lines * f.open(g.service, g.connections) {
+		opened := f.open(g.service, g.connections)
+		for range opened * lines {
 			if !g.hasOneName {
 				f.names++
 			}
@@ -84,6 +84,8 @@ func (g guesser) run(t *testing.T) (guesses int) {
 	return guesses
 }
 
+// Whichever pace an attacker chooses, its trials must give it no more guesses during one block than the table allows.
+// The limits pin the results of this simulation.
 func TestGuessesInThreeDays(t *testing.T) {
 	const mx, submission, imap = maillog.ServiceMX, maillog.ServiceSubmission, maillog.ServiceMailbox
 	const login, mail = maillog.AuthSuccess, maillog.Delivered
@@ -134,12 +136,15 @@ func (f *fixture) wantLiftWithin(limit, interval time.Duration, retry func()) {
 	f.t.Logf("lifted after %s", f.now.Sub(since))
 }
 
+// A legitimate sender has a queue in which messages for deleted mailboxes precede a valid one. With the reply 550, each
+// of them leaves the queue; with 450, each is retried in every queue run. The block must be lifted, and stay lifted.
 func TestQueueWithStaleMessagesFirst(t *testing.T) {
+	// The pause doubles after each twenty unknown recipients, so a longer queue waits longer.
 	limits := map[int]time.Duration{30: 45 * time.Minute, 60: 105 * time.Minute, 100: 465 * time.Minute}
 	for stale, limit := range limits {
 		for _, code := range []int{550, 450} {
 			t.Run(fmt.Sprintf("%d messages get %d", stale, code), func(t *testing.T) {
-				f := newTrialFixture(t, maillog.None, maillog.UnknownRecipient)
+				f := newTrialFixture(t, noHistory, maillog.UnknownRecipient)
 				rejected := 10 // before the block
 				runQueue := func() {
 					if code == 450 {
@@ -157,7 +162,7 @@ func TestQueueWithStaleMessagesFirst(t *testing.T) {
 				for range 100 {
 					f.wait(30 * time.Minute)
 					runQueue()
-					f.wantBlocked(client, false)
+					f.wantNotBlocked(client)
 				}
 			})
 		}
@@ -165,7 +170,7 @@ func TestQueueWithStaleMessagesFirst(t *testing.T) {
 }
 
 func TestGreylistedSenderPassesItsFirstTrial(t *testing.T) {
-	f := newTrialFixture(t, maillog.None, maillog.UnknownRecipient)
+	f := newTrialFixture(t, noHistory, maillog.UnknownRecipient)
 	replies := []maillog.Kind{maillog.Greylisted, maillog.Greylisted, maillog.Delivered}
 	f.wantLiftWithin(35*time.Minute, 10*time.Minute, func() {
 		if f.session(maillog.ServiceMX, replies[0], ownName) {
@@ -197,20 +202,28 @@ func TestShareOfADayInWhichAnOfficeCanLogIn(t *testing.T) {
 		{mailboxes: 1, seconds: 60, minPercent: 98},
 		{mailboxes: 1, seconds: 5, minPercent: 15},
 	} {
+		const (
+			tick          = 5   // seconds
+			pollInterval  = 300 // of the colleague, in seconds
+			secondsPerDay = int(day / time.Second)
+		)
 		f := newTrialFixture(t, maillog.AuthSuccess, maillog.AuthFailure)
+
 		var usable time.Duration
-		for second := 15 * 60; second < 24*3600; second += 5 {
-			for i := 0; second%tt.seconds == 0 && i < tt.mailboxes; i++ {
-				f.session(maillog.ServiceMailbox, maillog.AuthFailure, nthName(i+1))
+		for second := int(firstPause.Seconds()); second < secondsPerDay; second += tick {
+			if second%tt.seconds == 0 {
+				for i := range tt.mailboxes {
+					f.session(maillog.ServiceMailbox, maillog.AuthFailure, nthName(i+1))
+				}
 			}
-			if second%300 == 150 {
+			if second%pollInterval == pollInterval/2 {
 				f.session(maillog.ServiceMailbox, maillog.AuthSuccess, ownName)
 			}
 
 			if !f.isBlocked(client) || f.IsTrialDue(addr(client), f.now) {
-				usable += 5 * time.Second
+				usable += tick * time.Second
 			}
-			f.wait(5 * time.Second)
+			f.wait(tick * time.Second)
 		}
 
 		percent := int(100 * usable / day)

@@ -8,30 +8,35 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// A lift is an entry of kind Clear with a cause. It does not end a feed's block of the network, which allows no trials.
 func TestBlockThatOutlastsALiftPreventsTrials(t *testing.T) {
-	f := newTrialFixture(t, maillog.None, maillog.UnknownRecipient)
-	f.apply(block.Entry{Prefix: prefix("198.18.0.0/24"), Cause: block.Feed})
+	f := newTrialFixture(t, noHistory, maillog.UnknownRecipient)
+	f.addBlock(block.Entry{Prefix: prefix("198.18.0.0/24"), Cause: block.Feed})
 	f.applyEntry(block.Entry{Prefix: prefix(client + "/32"), Kind: block.Clear, Cause: block.AuthBrute})
 
-	f.wantAdmitted(client, 0)
+	f.wantConnectionsAdmitted(client, 0)
 }
 
 func TestLiftThatEndsNothingIsNotRecorded(t *testing.T) {
-	f := newTrialFixture(t, maillog.None, maillog.AuthFailure)
-	if f.lift(prefix(client+"/32"), block.Dictionary, "") {
+	f := newTrialFixture(t, noHistory, maillog.AuthFailure)
+	ownPrefix := prefix(client + "/32")
+
+	lifted := f.lift(ownPrefix, block.Dictionary, "")
+	if lifted {
 		t.Error("lift for a dictionary attack = true, want false for a client that is blocked for brute force")
 	}
 
-	f.step(Delisted(prefix(client + "/32")))
-	if f.opts.Trials.WasLiftedByLogin(prefix(client+"/32"), f.now) {
+	f.step(Delisted(ownPrefix))
+	if f.opts.Trials.WasLiftedByLogin(ownPrefix, f.now) {
 		t.Error("the schedule has recorded a lift, want none")
 	}
 }
 
+// A brute-force attack does not resume the lifted block. It causes a second one, which lasts twice the three days.
 func TestBruteForceAfterALiftOfPort25IsANewBlock(t *testing.T) {
-	f := newTrialFixture(t, maillog.None, maillog.UnknownRecipient)
+	f := newTrialFixture(t, noHistory, maillog.UnknownRecipient)
 	f.connect(client, 1)
-	f.log(maillog.Delivered, client)
+	f.logEvent(maillog.Delivered, client) // lifts the block
 	f.wait(2 * day)
 
 	f.repeatUntilBlocked(maillog.AuthFailure, client)
@@ -53,9 +58,9 @@ func TestLoginLiftsBruteForceBlockWithAnotherCause(t *testing.T) {
 	f.wait(time.Hour)
 	f.connect(client, 1)
 
-	f.log(maillog.Delivered, client)
-	f.wantBlocked(client, true)
+	f.logEvent(maillog.Delivered, client)
+	f.wantBlocked(client)
 
-	f.log(maillog.AuthSuccess, client)
-	f.wantBlocked(client, false)
+	f.logEvent(maillog.AuthSuccess, client)
+	f.wantNotBlocked(client)
 }

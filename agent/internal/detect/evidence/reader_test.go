@@ -10,6 +10,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
+// A record of an earlier release gets today's wording in Words. The names that programs rely on stay as they were.
 func TestDecodeRewordsOldRecordAndKeepsNames(t *testing.T) {
 	got := Decode([]byte(`{"reason": "talks-first 2x", "sums": [{"charge": "is no mail server", "points": 100,
 		"rules": [{"rule": "talks-first", "times": 2, "points": 100}], "words": "talks-first 2x +100"}]}`))

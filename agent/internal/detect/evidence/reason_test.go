@@ -43,7 +43,7 @@ func TestExplainNamesDNSBL(t *testing.T) {
 	// Any other list has only a number, unless a ListNamer knows it.
 	const zone = "dnsbl.example.org"
 	entry.List = dnsbl.ListNumber(zone)
-	unnamed := control.BlockList{Number: 55474}
+	unnamed := control.BlockList{Number: 55474} // ListNumber of the zone; peers must agree on it
 	if got, want := Explain(&entry, a).Reason, "listed on "+unnamed.Words(); got != want {
 		t.Errorf("Explain for an unknown list gives the reason %q, want %q", got, want)
 	}

@@ -54,7 +54,7 @@ func (h *host) restart(t *testing.T, edit func(*store.Batch)) (rejected []error)
 }
 
 func TestHistorySurvivesRestart(t *testing.T) {
-	const recipient = 7 << 32
+	const recipient = 7 << 32 // the hash of an address; its upper half identifies the mailbox
 	h := after(mail, wait(day), mail, login, events(maillog.AuthFailure, 3))
 	h.observe(maillog.Event{Kind: maillog.Recipient, OrigRecipient: recipient})
 	installed := h.now.Add(-10 * day)
@@ -86,7 +86,8 @@ func TestHistorySurvivesRestart(t *testing.T) {
 // Early releases stored scores, but no known senders.
 func TestKnownSendersAreDerivedFromScores(t *testing.T) {
 	h := after(mail, wait(time.Hour), mail)
-	h.restart(t, func(b *store.Batch) { b.Extra = nil })
+	deleteKnownSenders := func(b *store.Batch) { b.Extra = nil }
+	h.restart(t, deleteKnownSenders)
 
 	if a := h.activity(); !a.IsKnownSender() {
 		t.Errorf("after a restart, the activity is %+v, want a known sender", a)
@@ -95,7 +96,10 @@ func TestKnownSendersAreDerivedFromScores(t *testing.T) {
 
 func TestInvalidRecordIsSkipped(t *testing.T) {
 	h := after(mail)
-	rejected := h.restart(t, func(b *store.Batch) { b.LegacyScores["\xffRr\x00\x01\x00\x01"] = []byte{1} })
+
+	// This is the key of a set of recent names, but it is too short.
+	const malformedKey = "\xffRr\x00\x01\x00\x01"
+	rejected := h.restart(t, func(b *store.Batch) { b.LegacyScores[malformedKey] = []byte{1} })
 
 	if len(rejected) != 1 {
 		t.Errorf("Load rejected the records %v, want one", rejected)

@@ -23,7 +23,7 @@ func TestSamplesAreRedacted(t *testing.T) {
 	s.Add(p, long)
 	clear(short) // the caller may reuse the line
 
-	for range 2 {
+	for range 2 { // reading the samples must not change them
 		if got := s.Get(p); !slices.Equal(got, want) || strings.Contains(got[0], "alice") {
 			t.Errorf("Get(%s) = %q, want %q", p, got, want)
 		}
@@ -35,6 +35,7 @@ func TestSamplesIncludeLineThatCausedVerdict(t *testing.T) {
 	p := netip.MustParsePrefix("192.0.2.1/32")
 	verdictAt := time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
 
+	// Line 9 causes a verdict, and each later line repeats it.
 	for i := range 40 {
 		s.Add(p, []byte(strconv.Itoa(i)))
 		if i >= 9 {
@@ -42,6 +43,7 @@ func TestSamplesIncludeLineThatCausedVerdict(t *testing.T) {
 		}
 	}
 
+	// Lines 0 to 4 filled the five places. Line 9 and the latest line have each displaced the second oldest.
 	want := []string{"0", "3", "4", "9", "39"}
 	if got := s.Get(p); !slices.Equal(got, want) {
 		t.Errorf("Get(%s) = %q, want %q", p, got, want)
@@ -62,8 +64,10 @@ func TestSamplesKeepFirstAndRecentLines(t *testing.T) {
 		t.Errorf("after 200 lines, Get(%s) = %q, want five lines from %q to %q", p, got, first, last)
 	}
 
+	// The samples of other prefixes displace them.
 	for i := range 5000 {
-		s.Add(netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32), []byte("x"))
+		other := netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)})
+		s.Add(netip.PrefixFrom(other, 32), []byte("x"))
 	}
 	if got := s.Get(p); got != nil {
 		t.Errorf("after 5000 other prefixes, Get(%s) = %q, want nil", p, got)

@@ -38,7 +38,8 @@ func (h *host) observe(e maillog.Event) float64 {
 
 	h.names++
 	if e.User == 0 {
-		e.User = h.names * 0x9e3779b97f4a7c15
+		const scatter = 0x9e3779b97f4a7c15 // spreads consecutive numbers over all 64 bits
+		e.User = h.names * scatter
 	}
 	e.Time = h.now
 	return h.Observe(&e, h.now, h.now, new(score.Verdict)).Penalty
@@ -47,6 +48,7 @@ func (h *host) observe(e maillog.Event) float64 {
 // A step is something that happens to the client.
 type step func(*host)
 
+// events returns a step that logs n events of one kind.
 func events(kind maillog.Kind, n int) step {
 	isSubmission := kind == maillog.AuthSuccess || kind == maillog.OutboundDelivery
 	return func(h *host) {
@@ -64,6 +66,7 @@ var (
 	reply = events(maillog.OutboundDelivery, 1)
 )
 
+// peerReport simulates a peer's report that the client is a known sender.
 func peerReport(h *host) { h.Senders.MergeFromPeer([]netip.Addr{client}, h.now) }
 
 // useUpCredit logs offences that cancel the credit for two messages.
@@ -74,10 +77,12 @@ func useUpCredit(h *host) {
 
 // stolenLogin logs in from the client with an account that many other clients have used.
 func stolenLogin(h *host) {
+	const account = 7
 	for i := range byte(20) {
-		h.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: netip.AddrFrom4([4]byte{198, 18, i, 1}), User: 7})
+		other := netip.AddrFrom4([4]byte{198, 18, i, 1})
+		h.observe(maillog.Event{Kind: maillog.AuthSuccess, Source: other, User: account})
 	}
-	h.observe(maillog.Event{Kind: maillog.AuthSuccess, User: 7})
+	h.observe(maillog.Event{Kind: maillog.AuthSuccess, User: account})
 }
 
 // after returns a new host on which the steps have happened.
@@ -91,6 +96,8 @@ func after(steps ...step) *host {
 
 func (h *host) activity() Activity { return h.Activity(client, h.now) }
 
+// The credit for one message or login lasts about eleven weeks. Without credit, a client stays known for 30 days after
+// its last message. It is a known sender after mail on two days, a login, mail from a local user or a peer's report.
 func TestKindsOfKnownClient(t *testing.T) {
 	type kinds struct{ known, sender, mailCredit bool }
 	for _, tt := range []struct {
@@ -120,6 +127,7 @@ func TestKindsOfKnownClient(t *testing.T) {
 			t.Errorf("%s: got %+v, want %+v", tt.name, got, tt.want)
 		}
 
+		// A known client may repeat a mistake without a penalty.
 		tt.host.observe(maillog.Event{Kind: maillog.Pregreet})
 		points := tt.host.observe(maillog.Event{Kind: maillog.Pregreet})
 		if (points == 0) != tt.want.known {
@@ -180,6 +188,7 @@ func TestWeakEvidenceGivesNoPrivilege(t *testing.T) {
 	}
 }
 
+// Peers are told that a client sends much mail if it has the credit for 20 messages, which halves each week.
 func TestMailVolume(t *testing.T) {
 	twoFailedLogins := events(maillog.AuthFailure, 2)
 	for _, tt := range []struct {

@@ -19,6 +19,17 @@ var testStart = time.Date(2026, 11, 2, 9, 0, 0, 0, time.UTC)
 
 var addr = netip.MustParseAddr
 
+const (
+	seed          = 1              // of the hash function
+	regularSender = "198.51.100.1" // sends the mail of newHost
+)
+
+// These are the values of the second argument of Changes.
+const (
+	onlyChanges = false
+	allKnown    = true
+)
+
 // addrIn returns address number i of an IPv4 /8.
 func addrIn(network byte, i int) netip.Addr {
 	return netip.AddrFrom4([4]byte{network, byte(i >> 16), byte(i >> 8), byte(i)})
@@ -32,9 +43,9 @@ type host struct {
 
 // newHost returns a host that has been accepting mail for a month.
 func newHost() *host {
-	h := &host{New(1), testStart.AddDate(0, -1, 0)}
+	h := &host{New(seed), testStart.AddDate(0, -1, 0)}
 	for range 30 {
-		h.observe(maillog.Delivered, "198.51.100.1")
+		h.observe(maillog.Delivered, regularSender)
 		h.now = h.now.AddDate(0, 0, 1)
 	}
 	h.now = testStart
@@ -49,8 +60,10 @@ func (h *host) login(user uint64, source string) {
 	h.Observe(&maillog.Event{Kind: maillog.AuthSuccess, Source: addr(source), Time: h.now, User: user}, h.now)
 }
 
+// setDay sets the clock to n days after testStart.
 func (h *host) setDay(n int) { h.now = testStart.AddDate(0, 0, n) }
 
+// describe returns why a source is known, or "" if it is not.
 func (h *host) describe(source string) string {
 	return h.Lookup(netip.MustParseAddr(source), h.now).String()
 }
@@ -65,8 +78,9 @@ func (h *host) wantReasons(t *testing.T, source, want string) {
 
 // TestSourcesStayKnownForFourWeeks follows several sources over time, and checks when and why each is known.
 func TestSourcesStayKnownForFourWeeks(t *testing.T) {
-	type span struct{ First, Last int } // in days
-	want := map[string]map[string]span{ // by source and reason
+	// The result has the first and last day of each reason for each source. An event counts for 28 days.
+	type span struct{ First, Last int }
+	want := map[string]map[string]span{
 		"127.0.0.1": {},
 		"192.0.2.1": {},
 		"192.0.2.3": {"receives mail from local users": {0, 27}},
@@ -129,7 +143,7 @@ func TestSourcesStayKnownForFourWeeks(t *testing.T) {
 // TestOneDayOfMailMakesSenderKnownOnNewHost checks that one day with accepted mail makes a source known during the
 // host's first week. A message that is later rejected does not count.
 func TestOneDayOfMailMakesSenderKnownOnNewHost(t *testing.T) {
-	h := &host{New(1), testStart}
+	h := &host{New(seed), testStart}
 	h.observe(maillog.Delivered, "192.0.2.1")
 	h.observe(maillog.Delivered, "192.0.2.2")
 	rejection := maillog.Event{Kind: maillog.SpamReject, RevokesDelivery: true, Source: addr("192.0.2.2"), Time: h.now}
@@ -149,6 +163,7 @@ func TestOneDayOfMailMakesSenderKnownOnNewHost(t *testing.T) {
 // TestBackfillOrderDoesNotMatter checks that a new host that reads two weeks of logs immediately knows the sources with
 // mail on two days, in whatever order it reads the events.
 func TestBackfillOrderDoesNotMatter(t *testing.T) {
+	// Source 0 sends mail on every day, and source i only on day i.
 	var events []maillog.Event
 	for day := range 14 {
 		for i := range 20 {
@@ -170,7 +185,7 @@ func TestBackfillOrderDoesNotMatter(t *testing.T) {
 			h.Observe(&events[i], h.now)
 		}
 
-		if known, _ := h.Changes(h.now, false); len(known) != 1 {
+		if known, _ := h.Changes(h.now, onlyChanges); len(known) != 1 {
 			t.Errorf("Changes returns the known sources %v, want only 192.0.2.0", known)
 		}
 		h.wantReasons(t, "192.0.2.0", "mail accepted on 14 days")
@@ -180,6 +195,7 @@ func TestBackfillOrderDoesNotMatter(t *testing.T) {
 // TestCompromisedAccountMakesNoSourceKnown checks that an account used from more than ten sources in one day makes none
 // of them known, not even the first ten.
 func TestCompromisedAccountMakesNoSourceKnown(t *testing.T) {
+	const stolenAccount, legitimateAccount = 1<<40 + 5, 1<<40 + 6 // hashes of login names
 	h := newHost()
 	from := func(i int) string { return fmt.Sprintf("203.0.113.%d", i) }
 	countKnown := func(n int) (count int) {
@@ -192,8 +208,8 @@ func TestCompromisedAccountMakesNoSourceKnown(t *testing.T) {
 	}
 
 	for i := range 30 {
-		h.login(1<<40+5, from(i))
-		h.login(1<<40+6, "192.0.2.6") // a legitimate user
+		h.login(stolenAccount, from(i))
+		h.login(legitimateAccount, "192.0.2.6")
 
 		got := countKnown(i + 1)
 		if i < maxLoginSources && got != i+1 {
@@ -206,7 +222,8 @@ func TestCompromisedAccountMakesNoSourceKnown(t *testing.T) {
 
 	// The result must survive a restart and midnight.
 	for range 3 {
-		h = &host{h.saveAndRestore(t, 1), h.now.AddDate(0, 0, 1)}
+		restored := h.saveAndRestore(t, seed)
+		h = &host{restored, h.now.AddDate(0, 0, 1)}
 		if got := countKnown(30); got > 0 {
 			t.Errorf("after a restart, %d sources of the attacker are known, want none", got)
 		}
@@ -225,6 +242,7 @@ func (h *host) saveAndRestore(t *testing.T, seed uint64) *Sources {
 		}
 	}
 
+	// An ordinary save writes only some of the changed shards.
 	h.markAllDirty()
 	h.saveAll = false
 	h.Save(put, h.now)
@@ -232,6 +250,7 @@ func (h *host) saveAndRestore(t *testing.T, seed uint64) *Sources {
 		t.Errorf("one Save wrote %d shards, want at most %d", len(file), maxShardsPerSave)
 	}
 
+	// A forced save writes the rest.
 	h.ForceSave()
 	h.Save(put, h.now)
 
@@ -243,49 +262,58 @@ func (h *host) saveAndRestore(t *testing.T, seed uint64) *Sources {
 	return next
 }
 
-// TestSaveAndRestore checks that saved sources are restored, even with a different seed, and that corrupt shards are
-// reported and overwritten.
+// TestSaveAndRestore checks that saved sources are restored, even with a different seed.
 func TestSaveAndRestore(t *testing.T) {
 	h := newHost()
 	for i := range 5000 {
 		a := fmt.Sprintf("10.0.%d.%d", i/250, i%250)
 		h.now = testStart
-		h.observe([]maillog.Kind{maillog.Delivered, maillog.OutboundDelivery}[i%2], a)
+		if i%2 == 0 {
+			h.observe(maillog.Delivered, a)
+		} else {
+			h.observe(maillog.OutboundDelivery, a)
+		}
 		h.now = testStart.AddDate(0, 0, 1)
 		h.observe(maillog.Delivered, a)
 	}
 	h.MergeFromPeer([]netip.Addr{netip.MustParseAddr("2001:db8:9::")}, h.now)
 
-	want, _ := h.Changes(h.now, true)
+	want, _ := h.Changes(h.now, allKnown)
 	for _, seed := range []uint64{1, 2} {
-		got, _ := h.saveAndRestore(t, seed).Changes(h.now, true)
+		got, _ := h.saveAndRestore(t, seed).Changes(h.now, allKnown)
 		sortAddrs(got)
 		if !slices.Equal(got, sortAddrs(want)) {
 			t.Errorf("restored with seed %d: %d sources are known, want the same %d as before",
 				seed, len(got), len(want))
 		}
 	}
+}
 
-	// Restore reports corrupt shards.
-	n := 0
-	_, err := New(1).Restore(func(string) []byte {
-		n++
-		return [][]byte{{}, {9}, {storeVersion, 1}, nil}[n%4]
-	}, h.now)
-	if err == nil {
-		t.Error("Restore of corrupt shards succeeded, want an error")
+// Save must delete a corrupt shard, or every start would report it.
+func TestCorruptShardIsReportedAndDeleted(t *testing.T) {
+	key := shardStateKey(7)
+	for name, shard := range map[string][]byte{
+		"empty":           {},
+		"unknown version": {9},
+		"truncated":       {storeVersion, 1},
+	} {
+		file := map[string][]byte{key: shard}
+		sources := New(seed)
+
+		_, err := sources.Restore(func(name string) []byte { return file[name] }, testStart)
+		if err == nil {
+			t.Errorf("%s: Restore succeeded, want an error", name)
+		}
+
+		sources.Save(func(name string, val []byte) { file[name] = val }, testStart)
+		if got := file[key]; got != nil {
+			t.Errorf("%s: after Save, the shard is %x, want it deleted", name, got)
+		}
 	}
+}
 
-	// The next Save deletes them, or every start would report them.
-	file := map[string][]byte{shardStateKey(7): {9}}
-	next := New(1)
-	_, _ = next.Restore(func(name string) []byte { return file[name] }, h.now)
-	next.Save(func(name string, val []byte) { file[name] = val }, h.now)
-	if got := file[shardStateKey(7)]; got != nil {
-		t.Errorf("after Save, the corrupt shard is %x, want it deleted", got)
-	}
-
-	found, err := New(1).Restore(func(string) []byte { return nil }, h.now)
+func TestRestoreOfEmptyStateFindsNothing(t *testing.T) {
+	found, err := New(seed).Restore(func(string) []byte { return nil }, testStart)
 	if found || err != nil {
 		t.Errorf("Restore of an empty state = %t, %v; want false, nil", found, err)
 	}
@@ -303,13 +331,15 @@ func TestIncrementalChangesMatchLookup(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	kernel := map[netip.Addr]bool{}
 	for round := range 300 {
+		// Random events come from a thousand sources.
 		for range 200 {
 			a := fmt.Sprintf("10.0.%d.%d", rnd.IntN(4), rnd.IntN(250))
 			switch rnd.IntN(8) {
 			case 0:
 				h.observe(maillog.OutboundDelivery, a)
 			case 1:
-				h.login(rnd.Uint64N(30)<<32, a)
+				account := rnd.Uint64N(30) << 32
+				h.login(account, a)
 			case 2:
 				h.MergeFromPeer([]netip.Addr{netip.MustParseAddr(a)}, h.now)
 			default:
@@ -317,6 +347,7 @@ func TestIncrementalChangesMatchLookup(t *testing.T) {
 			}
 		}
 
+		// Hours pass, and sometimes weeks.
 		h.now = h.now.Add(time.Duration(rnd.IntN(20)) * time.Hour)
 		if rnd.IntN(20) == 0 {
 			h.now = h.now.AddDate(0, 0, rnd.IntN(40))
@@ -327,7 +358,7 @@ func TestIncrementalChangesMatchLookup(t *testing.T) {
 
 		// Apply the changes to a simulated BPF map.
 		h.Save(func(string, []byte) {}, h.now)
-		known, removed := h.Changes(h.now, false)
+		known, removed := h.Changes(h.now, onlyChanges)
 		for _, a := range removed {
 			delete(kernel, a)
 		}
@@ -347,11 +378,11 @@ func TestIncrementalChangesMatchLookup(t *testing.T) {
 			}
 		}
 
-		delete(kernel, addr("198.51.100.1")) // the sender of newHost
+		delete(kernel, addr(regularSender))
 		if len(kernel) != want {
 			t.Fatalf("round %d: the BPF map has %d sources, want %d", round, len(kernel), want)
 		}
-		if got := h.ReportedCount(); got < want || got > want+1 {
+		if got := h.ReportedCount(); got < want || got > want+1 { // regularSender may still be known
 			t.Fatalf("round %d: ReportedCount() = %d, want %d or one more", round, got, want)
 		}
 	}
@@ -363,17 +394,18 @@ func TestEvictionKeepsRegularSenders(t *testing.T) {
 	h := newHost()
 	h.shardCapacity = 64
 	const capacity, regulars = 64 * numShards, 20_000
+	const regularNet, oneMessageNet, peerNet, outboundNet = 10, 11, 12, 13 // each group has its own /8
 
 	// The regular senders fit into the table.
 	for day := range 3 {
 		h.setDay(day)
 		for i := range regulars {
-			h.Observe(&maillog.Event{Kind: maillog.Delivered, Source: addrIn(10, i), Time: h.now}, h.now)
+			h.Observe(&maillog.Event{Kind: maillog.Delivered, Source: addrIn(regularNet, i), Time: h.now}, h.now)
 		}
 	}
 
-	all, _ := h.Changes(h.now, false)
-	if len(all) != regulars+1 {
+	all, _ := h.Changes(h.now, onlyChanges)
+	if len(all) != regulars+1 { // including regularSender
 		t.Errorf("%d sources are known, want %d", len(all), regulars+1)
 	}
 	if got := h.EvictedToday(); got > 0 {
@@ -382,10 +414,10 @@ func TestEvictionKeepsRegularSenders(t *testing.T) {
 
 	// Sources with one message and the reports of peers displace no known sender.
 	for i := range capacity {
-		h.Observe(&maillog.Event{Kind: maillog.Delivered, Source: addrIn(11, i), Time: h.now}, h.now)
-		h.MergeFromPeer([]netip.Addr{addrIn(12, i)}, h.now)
+		h.Observe(&maillog.Event{Kind: maillog.Delivered, Source: addrIn(oneMessageNet, i), Time: h.now}, h.now)
+		h.MergeFromPeer([]netip.Addr{addrIn(peerNet, i)}, h.now)
 	}
-	if _, removed := h.Changes(h.now, false); len(removed) > 0 {
+	if _, removed := h.Changes(h.now, onlyChanges); len(removed) > 0 {
 		t.Errorf("Changes removes %d sources, want none", len(removed))
 	}
 	if got := h.EvictedToday(); got > 0 {
@@ -398,9 +430,9 @@ func TestEvictionKeepsRegularSenders(t *testing.T) {
 	// Destinations of outbound mail are known, but displace only each other.
 	h.setDay(3)
 	for i := range capacity {
-		h.Observe(&maillog.Event{Kind: maillog.OutboundDelivery, Source: addrIn(13, i), Time: h.now}, h.now)
+		h.Observe(&maillog.Event{Kind: maillog.OutboundDelivery, Source: addrIn(outboundNet, i), Time: h.now}, h.now)
 	}
-	_, _ = h.Changes(h.now, false)
+	_, _ = h.Changes(h.now, onlyChanges)
 	if h.EvictedToday() == 0 {
 		t.Error("after a flood of known sources, EvictedToday() = 0, want more")
 	}
@@ -409,12 +441,13 @@ func TestEvictionKeepsRegularSenders(t *testing.T) {
 	}
 
 	for i := range regulars {
-		if !h.Lookup(addrIn(10, i), h.now).Known() {
-			t.Fatalf("%s is unknown, want it known for its mail on three days", addrIn(10, i))
+		if !h.Lookup(addrIn(regularNet, i), h.now).Known() {
+			t.Fatalf("%s is unknown, want it known for its mail on three days", addrIn(regularNet, i))
 		}
 	}
 }
 
+// size returns the number of tracked sources, whether or not they are known.
 func (s *Sources) size() (n int) {
 	for i := range s.shards {
 		n += len(s.shards[i].records)
@@ -442,15 +475,14 @@ func TestPeerReportsExpireAndAreNotForwarded(t *testing.T) {
 	// Only the sender of newHost is offered to the peers.
 	h.MergeFromPeer([]netip.Addr{a}, h.now)
 	var offered []netip.Addr
-	for n := 0; ; {
-		var list []netip.Addr
-		list, n = h.LocallyKnownInShard(n, h.now)
+	for shard := range numShards {
+		list, _ := h.LocallyKnownInShard(shard, h.now)
 		offered = append(offered, list...)
-		if n == 0 {
-			break
-		}
 	}
-	if want := []netip.Addr{addr("198.51.100.1")}; !slices.Equal(offered, want) {
+	if _, next := h.LocallyKnownInShard(numShards-1, h.now); next != 0 {
+		t.Errorf("the shard after the last one is %d, want 0", next)
+	}
+	if want := []netip.Addr{addr(regularSender)}; !slices.Equal(offered, want) {
 		t.Errorf("the locally known sources are %v, want %v", offered, want)
 	}
 
@@ -487,8 +519,9 @@ func BenchmarkNote(b *testing.B) {
 	}
 
 	b.ResetTimer()
+	const stride = 7919 // a prime, so that consecutive events are far apart in memory
 	for i := range b.N {
-		h.Observe(&list[i*7919%len(list)], h.now)
+		h.Observe(&list[i*stride%len(list)], h.now)
 	}
 }
 
@@ -499,8 +532,9 @@ func TestFloodOfMessagesDoesNotEvictKnownSenders(t *testing.T) {
 	h.login(1, "192.0.2.1")
 	h.login(2, "2001:db8:ffff::1")
 
-	for i := range 100 * numShards {
-		h.Observe(&maillog.Event{Kind: maillog.Delivered, Source: netkey.Addr(0x20010db8<<32 | uint64(i))}, h.now)
+	const network = 0x20010db8 << 32 // 2001:db8::/32, as the upper half of an address
+	for subnet := range uint64(100 * numShards) {
+		h.Observe(&maillog.Event{Kind: maillog.Delivered, Source: netkey.Addr(network | subnet)}, h.now)
 	}
 
 	for _, source := range []string{"192.0.2.1", "2001:db8:ffff::1"} {

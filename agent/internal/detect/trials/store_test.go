@@ -14,10 +14,12 @@ import (
 
 var t0 = time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
 
+// clientNumber returns address i of 100.0.0.0/8.
 func clientNumber(i int) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom4([4]byte{100, byte(i >> 16), byte(i >> 8), byte(i)}), 32)
 }
 
+// save returns the shards that have changed since the last call, by their keys in the state file.
 func save(s *Schedule) map[string][]byte {
 	saved := map[string][]byte{}
 	s.Save(func(name string, value []byte) { saved[name] = value })
@@ -25,6 +27,7 @@ func save(s *Schedule) map[string][]byte {
 }
 
 func TestRecordsAreRestored(t *testing.T) {
+	// Each field has a value of its own.
 	at := func(ms int64) time.Time { return time.UnixMilli(t0.UnixMilli() + ms) }
 	want := record{
 		Past:       Past{HadMail: true, HadLogin: true},
@@ -52,7 +55,7 @@ func TestRecordsAreRestored(t *testing.T) {
 	}
 
 	// A corrupt shard does not affect the others.
-	const corrupt = "probation/ff"
+	const corrupt = "probation/ff" // the last shard, which holds neither client
 	saved[corrupt] = []byte{storeVersion, 0}
 	s = New(1)
 	err := s.Restore(func(name string) []byte { return saved[name] })
@@ -66,12 +69,14 @@ func TestRecordsAreRestored(t *testing.T) {
 		}
 	}
 
+	// The next Save deletes the corrupt shard.
 	if diff := cmp.Diff(map[string][]byte{corrupt: nil}, save(s)); diff != "" {
 		t.Errorf("Save after Restore mismatch (-want +got):\n%s", diff)
 	}
 }
 
 func TestFullShardKeepsLatestBlocks(t *testing.T) {
+	// One shard gets one record too many. The first record has the block that ends first.
 	var s recordSet
 	var clients []netip.Prefix
 	for i := 0; len(clients) < maxRecordsPerShard+1; i++ {
@@ -88,6 +93,7 @@ func TestFullShardKeepsLatestBlocks(t *testing.T) {
 	}
 }
 
+// A record is kept for 30 days after the end of its block.
 func TestRecordsExpire(t *testing.T) {
 	s := New(1)
 	s.RecordLift(&Block{Client: clientNumber(1), Until: t0}, Past{}, t0)
@@ -107,6 +113,7 @@ func TestRecordsExpire(t *testing.T) {
 	}
 }
 
+// The first start reads a shard in the format of an earlier release, and the second start its conversion.
 func TestLegacyShardIsConverted(t *testing.T) {
 	client := clientNumber(1)
 	b := &Block{Client: client, Prefix: client, Since: t0, Until: t0.AddDate(0, 0, 3)}
