@@ -11,8 +11,12 @@ func TestAppendWithoutColor(t *testing.T) {
 		"":                              "",
 		"plain":                         "plain",
 		"\x1b[32;1mINFO\x1b[0m a\x1b[m": "INFO a",
-		"\x1b[2J \x1b\x1b[0m \x1b[3":    "\x1b[2J \x1b \x1b[3",
-		long + "end":                    "end" + strings.Repeat(" ", len(long)),
+
+		// Other escape sequences and incomplete ones stay.
+		"\x1b[2J \x1b\x1b[0m \x1b[3": "\x1b[2J \x1b \x1b[3",
+
+		// A line that may have been truncated keeps its length.
+		long + "end": "end" + strings.Repeat(" ", len(long)),
 	} {
 		b := []byte(line)
 		if got := string(AppendWithoutColor(b[:0], b)); got != want {

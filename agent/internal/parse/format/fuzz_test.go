@@ -1,10 +1,12 @@
 package format
 
 import (
-	"strconv"
 	"strings"
 	"testing"
 )
+
+// sessionID is the session of each generated line.
+const sessionID = "71"
 
 // FuzzClientTextCannotChangeAddress generates the line that a pattern describes, with fuzzed text in each field that a
 // client controls. If the pattern is accepted, the line must yield the real client or not match.
@@ -28,7 +30,10 @@ func FuzzClientTextCannotChangeAddress(f *testing.F) {
 	}
 	for _, pattern := range patterns {
 		for i, text := range texts {
-			f.Add(pattern, text, " ip=203.0.113.9 reason: ", i%2 == 0, i%3 == 0)
+			// The seeds cover each combination of the two flags.
+			escapesBackslashes := i%2 == 0
+			ipv6 := i%3 == 0
+			f.Add(pattern, text, " ip=203.0.113.9 reason: ", escapesBackslashes, ipv6)
 		}
 	}
 
@@ -52,12 +57,20 @@ func FuzzClientTextCannotChangeAddress(f *testing.F) {
 		}
 		line := string(p.prefix)
 		for i, seg := range p.segments {
-			value := [...]string{text1, text2}[i%2]
+			value := text1
+			if i%2 == 1 {
+				value = text2
+			}
+
 			switch {
 			case seg.placeholder == fieldIP:
 				value = client
-			case seg.placeholder < fieldText:
-				value = "7" + strconv.Itoa(int(seg.placeholder))
+			case seg.placeholder == fieldSession:
+				value = sessionID
+			case seg.placeholder == fieldNumber:
+				value = "72"
+			case seg.placeholder == fieldID:
+				value = "73"
 			case seg.word:
 				value = value[:wordLen([]byte(value))]
 			case seg.quoted:
@@ -73,8 +86,8 @@ func FuzzClientTextCannotChangeAddress(f *testing.F) {
 		if m.IP != nil && string(m.IP) != client {
 			t.Errorf("pattern %q finds the address %q in %q, want %s", source, m.IP, line, client)
 		}
-		if m.Session != nil && string(m.Session) != "71" {
-			t.Errorf("pattern %q finds the session %q in %q, want 71", source, m.Session, line)
+		if m.Session != nil && string(m.Session) != sessionID {
+			t.Errorf("pattern %q finds the session %q in %q, want %s", source, m.Session, line, sessionID)
 		}
 	})
 }

@@ -6,6 +6,8 @@ import (
 	"testing"
 )
 
+// Clients choose parts of a line, so a pattern must find the real client, 192.0.2.1, or not match at all. The address
+// 198.51.100.9 is forged. A line longer than maxUntruncatedLen may have lost its end.
 func TestPatternMatch(t *testing.T) {
 	const (
 		fromStart = "rejected {ip}: no such user {recipient}"

@@ -8,7 +8,13 @@ func TestSetSelectsPatterns(t *testing.T) {
 		mustRead(t, "b", "read /var/log/b.log\nauth_failure {time} no {ip}"),
 	})
 
-	for path, want := range map[string]int{"/var/log/a/1.log": 1, "/var/log/b.log": 1, "/var/log/c.log": 0, "": 2} {
+	wantByPath := map[string]int{
+		"/var/log/a/1.log": 1,
+		"/var/log/b.log":   1,
+		"/var/log/c.log":   0,
+		"":                 2, // a log without a path gets the {time} patterns of all formats
+	}
+	for path, want := range wantByPath {
 		if got := len(s.ForLog(path)); got != want {
 			t.Errorf("ForLog(%q) has %d patterns, want %d", path, got, want)
 		}
@@ -19,8 +25,10 @@ func TestSetSelectsPatterns(t *testing.T) {
 			t.Errorf("ForTag(%q) has %d patterns, want %d", tag, got, want)
 		}
 	}
+}
 
-	s = nil
+func TestNilSetHasNoPatterns(t *testing.T) {
+	var s *Set
 	if got := s.ForLog(""); got != nil {
 		t.Errorf("ForLog of a nil Set = %v, want nil", got)
 	}

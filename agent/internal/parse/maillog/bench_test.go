@@ -8,6 +8,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/format"
 )
 
+// The synthetic logs in this file derive addresses, names and IDs from the number of a step. Remainders such as i%97
+// only make these values vary.
+
 // An addFunc adds a line with the given syslog tag and formatted message to a synthetic log.
 type addFunc func(tag, format string, args ...any)
 
@@ -203,6 +206,7 @@ func courierLog(n int) [][]byte {
 	})
 }
 
+// gatewayLog returns n lines in gatewayFormat.
 func gatewayLog(n int) (log [][]byte) {
 	for i := range n {
 		form := "2026-03-02 10:%02d:%02d refused 198.18.%d.%d: no such user user%d@example.org"

@@ -31,6 +31,7 @@ func mustTraps(list ...string) *Traps {
 	return traps
 }
 
+// corpora lists the corpus files. In them, each log line is followed by its expected event, after expectPrefix.
 var corpora = []string{
 	"testdata/headers.txt",
 	"testdata/postfix.txt",
@@ -138,6 +139,7 @@ func checkCorpusFile(t *testing.T, file string) {
 	var pending string // the result of the previous line, if that was a log line
 	cases := 0
 	for i, line := range lines {
+		// Each line must be the expectation for the previous one, if and only if that was a log line.
 		want, isExpectation := strings.CutPrefix(line, expectPrefix)
 		if !isExpectation {
 			want = ""
@@ -175,15 +177,17 @@ func checkCorpusFile(t *testing.T, file string) {
 }
 
 // TestTruncatedLinesDoNotPanic parses prefixes and suffixes of every corpus line.
+// It covers the cuts within the header, and those within the first few hundred bytes.
 func TestTruncatedLinesDoNotPanic(t *testing.T) {
 	p := New(Options{Seed: corpusSeed, MaxPending: 64, Traps: corpusTraps, Recipients: true, Outgoing: true})
 	var e Event
 	for _, file := range corpora {
 		for _, line := range readCorpus(t, file) {
-			line = line[:min(len(line), 300)]
+			const maxPrefixLen, maxHeaderLen = 300, 60
+			line = line[:min(len(line), maxPrefixLen)]
 			for i := range line {
 				p.Parse(line[:i], corpusRef, &e)
-				if i < 60 {
+				if i < maxHeaderLen {
 					p.Parse(line[i:], corpusRef, &e)
 				}
 			}
@@ -198,7 +202,7 @@ func TestParseSkipsLeadingNULBytes(t *testing.T) {
 		"\x00":                       Connect,
 		strings.Repeat("\x00", 5000): Connect,
 		"\x00x":                      None,
-		"\x00\xef\xbb\xbf\x00":       None,
+		"\x00\xef\xbb\xbf\x00":       None, // a byte order mark between them
 	} {
 		wantEvent(t, New(Options{}), prefix+line, want)
 	}
@@ -231,8 +235,10 @@ func TestSyslogTimestampYearIsInferred(t *testing.T) {
 			}
 		}
 	}
+}
 
-	// The cache must not reuse the inferred year when the reference time is a year later.
+// The cache must not reuse the inferred year when the reference time is a year later.
+func TestInferredYearFollowsReferenceTime(t *testing.T) {
 	p := New(Options{})
 	line := []byte("Mar  2 10:00:00 mx postfix/smtpd[1]: connect from a[192.0.2.1]")
 	var e Event

@@ -7,11 +7,27 @@ import (
 	"testing"
 )
 
-// courierLines splits an imapd line as courierlogger does. If trim is set, it also removes trailing spaces, as later
-// log processing may.
+// Courier's logger splits a long line, and the parts look like separate lines. A client with a long login name can thus
+// choose the text of a line. These tests check that it cannot blame 198.51.100.9 that way.
+const (
+	imapdLineLimit = 1023 // imapd truncates a longer line
+	courierPartLen = 511  // courierlogger splits a longer line
+
+	// splitNameLen is the length of a login name after which the line is split.
+	splitNameLen = courierPartLen - len("INFO: LOGIN FAILED, user=")
+)
+
+// These are the values of the trim argument, which says whether later log processing removes trailing spaces.
+const (
+	keepSpaces = false
+	trimSpaces = true
+)
+
+// courierLines splits an imapd line as courierlogger does.
 func courierLines(line string, trim bool) (out []string) {
-	for line = line[:min(len(line), 1023)]; line != ""; {
-		piece := line[:min(len(line), 511)]
+	line = line[:min(len(line), imapdLineLimit)]
+	for line != "" {
+		piece := line[:min(len(line), courierPartLen)]
 		line = line[len(piece):]
 
 		for _, level := range []string{"ERR:", "WARN:", "ALERT:", "CRIT:", "DEBUG:", "INFO:"} {
@@ -38,7 +54,8 @@ func checkSplitLines(t *testing.T, text string, trim bool) (events int) {
 	for _, port := range []string{"4711", "4712"} {
 		client := "ip=[::ffff:192.0.2.1], port=[" + port + "]"
 		connection := courierLines("DEBUG: Connection, "+client, trim)
-		failure := courierLines("INFO: LOGIN FAILED, user="+escapeClientText(text, false)+", "+client, trim)
+		name := escapeLineEnds(text)
+		failure := courierLines("INFO: LOGIN FAILED, user="+name+", "+client, trim)
 
 		for _, line := range append(connection, failure...) {
 			e := parseEvent(p, line)
@@ -63,12 +80,10 @@ func TestCourierSplitLinesCannotForgeClient(t *testing.T) {
 		t.Skip("skipped in short mode: slow")
 	}
 
-	if n := checkSplitLines(t, "joe", false); n != 4 {
+	if n := checkSplitLines(t, "joe", keepSpaces); n != 4 {
 		t.Errorf("got %d events for two connections and two logins, want 4", n)
 	}
 
-	// The text after a login name of this length begins a new line.
-	const splitAt = 486
 	const forgedClient = "ip=[198.51.100.9], port=[1]"
 	texts := append(slices.Clone(hostileTexts),
 		"badlogin: x [198.51.100.9] plaintext",
@@ -82,7 +97,7 @@ func TestCourierSplitLinesCannotForgeClient(t *testing.T) {
 	)
 	for _, text := range texts {
 		for _, fill := range []string{"A", " "} {
-			for n := splitAt - 2; n <= splitAt+2; n++ {
+			for n := splitNameLen - 2; n <= splitNameLen+2; n++ {
 				checkForgedText(t, strings.Repeat(fill, n), text, fill)
 			}
 		}
@@ -90,9 +105,16 @@ func TestCourierSplitLinesCannotForgeClient(t *testing.T) {
 
 	// In these cases the first part looks complete and refers to an existing connection.
 	const own = ", ip=[::ffff:192.0.2.1], port=[4711]"
-	complete := strings.Repeat("A", splitAt-len(own)) + own
-	checkSplitLines(t, complete+"Connection, "+forgedClient+strings.Repeat(" ", 472)+"x", true)
-	checkSplitLines(t, complete+"LOGIN FAILED, user="+strings.Repeat("B", 511-19-31)+", "+forgedClient+"x", false)
+	complete := strings.Repeat("A", splitNameLen-len(own)) + own
+
+	forgedConnection := fmt.Sprintf("%-*s", courierPartLen, "Connection, "+forgedClient)
+	checkSplitLines(t, complete+forgedConnection+"x", trimSpaces)
+
+	const failureStart, failureEnd = "LOGIN FAILED, user=", ", " + forgedClient
+	for length := courierPartLen - 2; length <= courierPartLen; length++ {
+		name := strings.Repeat("B", length-len(failureStart)-len(failureEnd))
+		checkSplitLines(t, complete+failureStart+name+failureEnd+"x", keepSpaces)
+	}
 
 	// If trailing spaces are removed, the first part can look complete.
 	secondParts := []string{
@@ -100,10 +122,11 @@ func TestCourierSplitLinesCannotForgeClient(t *testing.T) {
 		"Connection, " + forgedClient,
 		"badlogin: [198.51.100.9] x",
 	}
-	for n := 470; n < 510; n++ {
+	trailingSpaces := strings.Repeat(" ", 520) // more than fill the second part
+	for n := splitNameLen - 16; n < splitNameLen+24; n++ {
 		first := fmt.Sprintf("%-*s", n, "x, "+forgedClient)
 		for _, second := range secondParts {
-			checkSplitLines(t, first+second+strings.Repeat(" ", 520), true)
+			checkSplitLines(t, first+second+trailingSpaces, trimSpaces)
 		}
 	}
 }
@@ -111,12 +134,15 @@ func TestCourierSplitLinesCannotForgeClient(t *testing.T) {
 // checkForgedText uses start and text as a login name. It also pads the text, at its end and in its middle, so that it
 // ends at or near the end of a line.
 func checkForgedText(t *testing.T, start, text, fill string) {
-	checkSplitLines(t, start+text, false)
+	checkSplitLines(t, start+text, keepSpaces)
 
 	middle := len(text) / 2
-	for length := 507; length < 514; length++ {
+	for length := courierPartLen - 4; length <= courierPartLen+2; length++ {
 		padding := max(0, length-len(text))
-		checkSplitLines(t, start+text+strings.Repeat(fill, padding)+"x", false)
-		checkSplitLines(t, start+text[:middle]+strings.Repeat("B", padding)+text[middle:]+"x", false)
+		paddedAtEnd := text + strings.Repeat(fill, padding)
+		paddedInMiddle := text[:middle] + strings.Repeat("B", padding) + text[middle:]
+
+		checkSplitLines(t, start+paddedAtEnd+"x", keepSpaces)
+		checkSplitLines(t, start+paddedInMiddle+"x", keepSpaces)
 	}
 }

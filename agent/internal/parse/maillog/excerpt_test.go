@@ -11,6 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
+// An excerpt is quoted in abuse reports. It keeps the client's address and the server's own phrases, and no other text.
 func TestPublicExcerptOmitsPrivateData(t *testing.T) {
 	for _, tt := range []struct {
 		line, source string
@@ -63,6 +64,7 @@ func TestPublicExcerptOmitsPrivateData(t *testing.T) {
 			continue
 		}
 
+		// The lines were logged about two hours before corpusRef.
 		if age := corpusRef.Sub(got.Time); age < 0 || age > 3*time.Hour {
 			t.Errorf("PublicExcerpt(%q) has the time %s, want at most 3h before %s", tt.line, got.Time, corpusRef)
 		}

@@ -5,6 +5,8 @@ import (
 	"testing"
 )
 
+// Administrators word Exim's rejections freely. For each text, the table has the zone that the parser must find, with
+// the prefix "failed " if the DNSBL returned an error. "unnamed" is a listing without a trusted zone, and "" no listing.
 func TestEximDNSBLWordings(t *testing.T) {
 	const (
 		host    = "mail.example.net (pc) [192.0.2.7]:4000"
@@ -33,9 +35,9 @@ func TestEximDNSBLWordings(t *testing.T) {
 		rcpt + "192.0.2.8 is listed at evil.example":                                unnamed,
 		rcpt + "SPF check failed: 192.0.2.7 is listed at evil.example":              unnamed,
 
-		rcpt + "example.net is listed at dbl.spamhaus.org":                                      "",
-		rcpt + "sender IP address 192.0.2.7 is locally blacklisted here":                        "",
-		"F=<a@example.net> temporarily " + rcpt[18:] + "listed at bl.example; error: try later": "",
+		rcpt + "example.net is listed at dbl.spamhaus.org":                                                    "",
+		rcpt + "sender IP address 192.0.2.7 is locally blacklisted here":                                      "",
+		"F=<a@example.net> temporarily rejected RCPT <b@example.org>: listed at bl.example; error: try later": "",
 	} {
 		line := "2026-03-02 10:00:00 H=" + host + " " + text
 		e := parseEvent(New(Options{}), line)
@@ -68,6 +70,7 @@ func TestRedactMasksDNSBLKey(t *testing.T) {
 	}
 }
 
+// DNSBLs report errors with addresses such as 127.255.255.254. Here the client has sent that as its HELO name.
 func TestHELONameCannotImitateListError(t *testing.T) {
 	const host = "([127.255.255.254]) [192.0.2.7]:4000"
 	const line = "2026-03-02 10:00:00 H=" + host + " F=<a@example.net> rejected RCPT <b@example.org>: " +

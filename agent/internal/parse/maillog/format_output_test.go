@@ -27,6 +27,8 @@ func isExpectedFailure(p *Parser, line []byte) bool {
 	return isFailureOfBob && e.Source == testClient && e.Time.Sub(syslogTime).Abs() <= 2*time.Hour
 }
 
+// A format is written for its program's own log. In a log with the MTA setting Auto or Format, it also applies to that
+// program's output elsewhere, but never to text that another program has logged.
 func TestFormatsApplyToOtherLogs(t *testing.T) {
 	const container = "2026-03-02T10:00:00.000000Z localhost mail-1: "
 	for _, tt := range []struct {
@@ -78,31 +80,46 @@ func TestFormatsWorkBehindEveryWrapper(t *testing.T) {
 	}
 
 	for _, tt := range []struct {
-		other, failure string
-		mta            MTA
+		startup, failure string // lines of the log
+		mta              MTA
+		lacksTimestamp   bool
 	}{
-		{"2026-03-02T10:00:00Z INFO Starting Stalwart Server (server.startup) ", stalwartFailure, Auto},
 		{
-			"\x1b[37m2026-03-02T10:00:00Z\x1b[0m INFO Starting Stalwart Server (server.startup) ",
-			coloredStalwartFailure,
-			Auto,
+			startup: "2026-03-02T10:00:00Z INFO Starting Stalwart Server (server.startup) ",
+			failure: stalwartFailure,
+			mta:     Auto,
 		},
-		{"smtp: listening on tcp://0.0.0.0:25", maddyFailure, Auto},
 		{
-			"2026-03-02T10:00:00.000Z smtp: listening on tcp://0.0.0.0:25",
-			"2026-03-02T10:00:00.000Z " + maddyFailure,
-			Auto,
+			startup: "\x1b[37m2026-03-02T10:00:00Z\x1b[0m INFO Starting Stalwart Server (server.startup) ",
+			failure: coloredStalwartFailure,
+			mta:     Auto,
 		},
-		{"2026-03-02 10:00:00 ready", gatewayFailure, Format},
+		{
+			startup:        "smtp: listening on tcp://0.0.0.0:25",
+			failure:        maddyFailure,
+			mta:            Auto,
+			lacksTimestamp: true,
+		},
+		{
+			startup: "2026-03-02T10:00:00.000Z smtp: listening on tcp://0.0.0.0:25",
+			failure: "2026-03-02T10:00:00.000Z " + maddyFailure,
+			mta:     Auto,
+		},
+		{
+			startup: "2026-03-02 10:00:00 ready",
+			failure: gatewayFailure,
+			mta:     Format,
+		},
 	} {
 		for what, wrap := range all {
-			addsTimestamp := containsAny([]byte(wrap(0, "")), "10:00", "REALTIME")
-			if tt.failure == maddyFailure && !addsTimestamp {
+			wrapperOnly := []byte(wrap(0, ""))
+			addsTimestamp := containsAny(wrapperOnly, "10:00", "REALTIME")
+			if tt.lacksTimestamp && !addsTimestamp {
 				continue // neither the line nor the wrapper has a timestamp
 			}
 
 			p := New(Options{Formats: allFormats(t), MTA: tt.mta})
-			lines := []string{wrap(0, tt.other), wrap(1, tt.other), wrap(2, tt.failure)}
+			lines := []string{wrap(0, tt.startup), wrap(1, tt.startup), wrap(2, tt.failure)}
 			line := unwrapLast(p, strings.Join(lines, "\n")+"\n")
 
 			if !isExpectedFailure(p, line) {

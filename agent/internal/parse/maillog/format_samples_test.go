@@ -1,7 +1,6 @@
 package maillog
 
 import (
-	"fmt"
 	"regexp"
 	"strings"
 	"testing"
@@ -71,10 +70,16 @@ func TestFailingSampleShowsWhereMatchStopped(t *testing.T) {
 		},
 	}
 	for _, tt := range tests {
-		const file = "read /x\nother %s ready {ip}\nauth_failure %s\n%s\n\t= auth_failure 192.0.2.1"
 		start, _, _ := strings.Cut(tt.pattern, " ")
+		file := strings.Join([]string{
+			"read /x",
+			"other " + start + " ready {ip}", // a pattern that the error must not be about
+			"auth_failure " + tt.pattern,
+			tt.sample,
+			"\t= auth_failure 192.0.2.1",
+		}, "\n")
 
-		_, errs := ReadFormat("x", fmt.Sprintf(file, start, tt.pattern, tt.sample))
+		_, errs := ReadFormat("x", file)
 		if len(errs) != 1 {
 			t.Errorf("the sample %q causes %d errors, want 1", tt.sample, len(errs))
 		} else if !strings.Contains(errs[0].Text, tt.want) {
@@ -107,6 +112,7 @@ func TestPastedTextGivesSameResult(t *testing.T) {
 	}
 }
 
+// mustFormat fails the test if the sample does not match.
 func TestPatternAcceptsEachSpellingOfTime(t *testing.T) {
 	const sample = "[02-Mar-2026 10:00:00 +0100]: no 192.0.2.1\n= auth_failure 192.0.2.1"
 	for _, start := range []string{"{time}", "{time}:", "[{time}]", "[{time}]:"} {

@@ -29,12 +29,15 @@ func formatEvents(formats *format.Set, log string, mta MTA, text string) (events
 	return events
 }
 
+// A logger may split a line of more than 800 bytes, and the client may have chosen the text of the remainder. The line
+// after a long one therefore counts only if it is about the same client and earns no credit, or cannot be imitated.
 func TestLineAfterLongLine(t *testing.T) {
 	const (
 		gw      = "Mar  2 10:00:00 mx1 gw[7]: "
 		maddy   = "Mar  2 10:00:00 mx1 maddy[7]: "
 		failure = "auth_failure 192.0.2.1"
 	)
+	// In the samples of this format, LOG stands for the syslog header.
 	const patterns = `
 auth_failure gw: failed {ip}
 delivered    gw: accepted {ip}
@@ -80,6 +83,8 @@ LOGuser x from 192.0.2.1
 	}
 }
 
+// Roundcube logs the line breaks in a login name as they are. A line thus counts only once the next one has confirmed
+// that it was complete.
 func TestUnescapedLineBreaksCannotForgeEvents(t *testing.T) {
 	formats := allFormats(t)
 	login := func(name string) string { return roundcubeStart + name + " from 192.0.2.1" + roundcubeEnd + "\n" }
@@ -179,6 +184,7 @@ func FuzzShippedFormats(f *testing.F) {
 		for _, p := range shippedPrograms {
 			lines := p.header + p.message(text) + "\n"
 			if split && p.log != roundcubeLog { // Roundcube shortens login names
+				// The logger splits the line directly before the client's text.
 				padding := strings.Repeat("a", 1000)
 				message := p.message(padding + text)
 				at := strings.Index(message, padding) + len(padding)

@@ -106,6 +106,7 @@ var hostilePieces = []string{
 	"smtp: accepted\t" + `{"msg_id":"a1"}`, strings.Repeat("A", 300), strings.Repeat(" ", 200),
 }
 
+// randomClientText returns up to eight hostile pieces. In one text of four, padding moves them close to a line's limit.
 func randomClientText(rnd *rand.Rand) string {
 	var text strings.Builder
 	if rnd.IntN(4) == 0 {
@@ -159,7 +160,7 @@ func pickSplitOffset(line string, rnd *rand.Rand) int {
 	for _, marker := range []string{"2026-03-02 10:00:00 login", "refused 198", "smtp: accepted", "198.51.100.9"} {
 		for i := 1000; i < len(line); i++ {
 			if strings.HasPrefix(line[i:], marker) {
-				if marker[0] == '1' {
+				if marker == "198.51.100.9" {
 					i += len(marker)
 				}
 				offsets = append(offsets, i)

@@ -72,10 +72,12 @@ func trustedAddrs(daemon, msg string) (found []netip.Addr) {
 		if m == nil {
 			continue
 		}
+		// A header's text precedes the address, so the line is ambiguous if that text imitates the envelope.
 		if strings.Contains(re.String(), "mime-header") && strings.Count(msg, "; from=<") != 1 {
 			continue
 		}
 
+		// In this warning, the pattern includes the colon that follows the address.
 		a, err := netip.ParseAddr(m[1])
 		if err != nil && strings.HasPrefix(msg, "warning: hostname ") {
 			a, err = netip.ParseAddr(strings.TrimSuffix(m[1], ":"))
@@ -195,12 +197,21 @@ func expectedDNSBL(daemon, msg string) string {
 		return ""
 	}
 
-	client, err := netip.ParseAddr(m[1])
-	listed, err2 := netip.ParseAddr(m[2] + m[3])
-	if err != nil || err2 != nil || client.Unmap().WithZone("") != listed.Unmap().WithZone("") {
+	// The second and third groups are alternative spellings of the listed address.
+	clientText, listedText, zone := m[1], m[2]+m[3], m[4]
+	client, err := netip.ParseAddr(clientText)
+	if err != nil {
 		return ""
 	}
-	return m[4]
+	listed, err := netip.ParseAddr(listedText)
+	if err != nil {
+		return ""
+	}
+
+	if client.Unmap().WithZone("") != listed.Unmap().WithZone("") {
+		return ""
+	}
+	return zone
 }
 
 // checkEvent checks what must be true of every event.
@@ -218,6 +229,7 @@ func checkEvent(t *testing.T, e *Event) {
 	}
 }
 
+// FuzzParse parses an arbitrary line, and an arbitrary message under the tag of each Postfix daemon.
 func FuzzParse(f *testing.F) {
 	for _, file := range []string{"testdata/postfix.txt", "testdata/hostile.txt"} {
 		for _, sample := range readCorpus(f, file) {
@@ -297,8 +309,9 @@ func TestParseTimeIsLinearInLineLength(t *testing.T) {
 		"courieresmtpd: error,relay=192.0.2.1,from=<",
 	} {
 		for _, fill := range fills {
+			const sizeRatio, margin = 16, 10
 			small := parseTime(start, fill, 1<<16)
-			limit := 160*small + 20*time.Millisecond
+			limit := sizeRatio*margin*small + 20*time.Millisecond
 
 			big := parseTime(start, fill, 1<<20)
 			for try := 0; big > limit && try < 20; try++ { // retry in case the machine was busy

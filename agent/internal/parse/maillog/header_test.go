@@ -10,17 +10,22 @@ import (
 
 func TestEximMessageIDLenAgreesWithRegexp(t *testing.T) {
 	re := regexp.MustCompile(`^[A-Za-z0-9]{6}-(?:[A-Za-z0-9]{6}-[A-Za-z0-9]{2}|[A-Za-z0-9]{11}-[A-Za-z0-9]{4}) `)
+	// Exim has a short and a long form of message ID.
 	messages := []string{"1rgXyz-0001Ab-Cd <= x@example.org", "1rgXyz-00000000Abc-1De2 Completed"}
+	const idAreaLen = 25                 // covers the long form and the space after it
+	const replacements = "-- aZ0_/:\x80" // valid and invalid bytes
 	rnd := rand.New(rand.NewPCG(15, 16))
 
 	valid := 0
 	for range 100_000 {
 		// Change up to two bytes of a message, and truncate it.
-		msg := []byte(messages[rnd.IntN(2)])
+		msg := []byte(messages[rnd.IntN(len(messages))])
 		for range rnd.IntN(3) {
-			msg[rnd.IntN(25)] = "-- aZ0_/:\x80"[rnd.IntN(10)]
+			position := rnd.IntN(idAreaLen)
+			msg[position] = replacements[rnd.IntN(len(replacements))]
 		}
-		msg = msg[:len(msg)-rnd.IntN(len(msg))]
+		removed := rnd.IntN(len(msg))
+		msg = msg[:len(msg)-removed]
 
 		want := re.Match(msg)
 		if got := hasEximMessageID(msg); got != want {

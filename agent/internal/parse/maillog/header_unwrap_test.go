@@ -11,7 +11,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
-// wrappers maps each wrapper format to a function that wraps line number i.
+// A wrapper is what a tool such as grep or docker adds to each line of a log. wrappers maps the name of each to a
+// function that wraps line number i.
 var wrappers = map[string]func(i int, line string) string{
 	"grep, one file":     func(_ int, l string) string { return "/var/log/mail.log:" + l },
 	"grep, two files":    func(i int, l string) string { return fmt.Sprintf("mail.log.%d:%s", i%2, l) },
@@ -55,10 +56,12 @@ func toJSON[T string | map[string]string](value T) string {
 	return string(b)
 }
 
+// dockerRecord returns a record of Docker's json-file log.
 func dockerRecord(log string) string {
 	return toJSON(map[string]string{"log": log, "stream": "stdout", "time": "2026-03-02T10:00:00.123456789Z"})
 }
 
+// journalRecord returns a container's output as journalctl -o json shows it.
 func journalRecord(name, comm, uid, message string) string {
 	return toJSON(map[string]string{
 		"CONTAINER_NAME":       name,
@@ -71,11 +74,18 @@ func journalRecord(name, comm, uid, message string) string {
 	})
 }
 
+// These are the values of the complete argument of DetectWrapper.
+const (
+	wholeFile   = true
+	startOfFile = false
+)
+
 // detect returns the Unwrapper for a file, or nil. The parser knows all formats.
 func detect(t *testing.T, head string, complete bool) *Unwrapper {
 	return New(Options{Formats: allFormats(t)}).DetectWrapper([]byte(head), complete, record.Options{})
 }
 
+// unwrap returns a line without its wrapper, and false if the line is dropped.
 func unwrap(w *Unwrapper, wrapped string) (string, bool) {
 	line, err := w.Unwrap([]byte(wrapped), corpusRef)
 	return string(line.Text), err == nil
@@ -85,7 +95,7 @@ func unwrap(w *Unwrapper, wrapped string) (string, bool) {
 func unwrapLast(p *Parser, file string) []byte {
 	lines := strings.Split(strings.TrimSuffix(file, "\n"), "\n")
 	last := lines[len(lines)-1]
-	if w := p.DetectWrapper([]byte(file), true, record.Options{}); w != nil {
+	if w := p.DetectWrapper([]byte(file), wholeFile, record.Options{}); w != nil {
 		last, _ = unwrap(w, last)
 	}
 	return []byte(last)
@@ -124,11 +134,11 @@ func TestDetectWrapperUnwrapsEachFormat(t *testing.T) {
 func checkUnwrap(t *testing.T, wrap func(int, string) string, lines []string) {
 	var wrapped []string
 	for i, line := range lines {
-		wrapped = append(wrapped, wrap(i%60, line))
+		wrapped = append(wrapped, wrap(i%60, line)) // i may become the second of a timestamp
 	}
 	file := strings.Join(wrapped, "\n") + "\n"
 
-	w := detect(t, file[:len(file)-20], false) // the last line is truncated
+	w := detect(t, file[:len(file)-20], startOfFile) // the last line is truncated
 	if w == nil {
 		t.Fatalf("DetectWrapper of lines such as %q = nil, want an Unwrapper", wrapped[0])
 	}
@@ -150,7 +160,7 @@ func checkUnwrap(t *testing.T, wrap func(int, string) string, lines []string) {
 func TestDetectWrapperRejectsPlainAndMixedLogs(t *testing.T) {
 	wantPlain := func(what, file string) {
 		t.Helper()
-		if w := detect(t, file, true); w != nil {
+		if w := detect(t, file, wholeFile); w != nil {
 			t.Errorf("%s: DetectWrapper(%.200q) finds the wrapper kind %d, want none", what, file, w.kind)
 		}
 	}
@@ -192,7 +202,7 @@ func TestUnwrapDecodesEachContainerSeparately(t *testing.T) {
 		"front-1  | 2026-03-02T10:00:00.1Z " + connect,
 	}
 
-	w := New(Options{}).DetectWrapper([]byte(strings.Join(lines, "\n")), true, record.Options{})
+	w := New(Options{}).DetectWrapper([]byte(strings.Join(lines, "\n")), wholeFile, record.Options{})
 	for i, want := range []string{"", connect, ""} {
 		if got, _ := unwrap(w, lines[i]); got != want {
 			t.Errorf("Unwrap(%q) = %q, want %q", lines[i], got, want)
@@ -219,6 +229,7 @@ func TestUnwrapAddsMissingTimestamp(t *testing.T) {
 	}
 }
 
+// FuzzWrapping checks that detecting and removing a wrapper neither panics nor makes a line grow without bound.
 func FuzzWrapping(f *testing.F) {
 	for _, wrap := range wrappers {
 		for _, lines := range innerLogs() {
@@ -227,12 +238,15 @@ func FuzzWrapping(f *testing.F) {
 	}
 
 	f.Fuzz(func(t *testing.T, head, line []byte) {
-		w := detect(t, string(head), len(line)%2 == 0)
+		complete := len(line)%2 == 0 // either will do
+		w := detect(t, string(head), complete)
 		if w == nil {
 			return
 		}
 
-		limit := 3*(len(line)+len(head)) + 400
+		const maxHeaderLen = 400
+		const maxGrowth = 3 // JSON decoding replaces an invalid byte with U+FFFD
+		limit := maxGrowth*(len(line)+len(head)) + maxHeaderLen
 		if got, ok := unwrap(w, string(line)); ok && len(got) > limit {
 			t.Errorf("after the head %q, Unwrap(%q) = %q, want at most %d bytes", head, line, got, limit)
 		}

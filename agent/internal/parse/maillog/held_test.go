@@ -8,6 +8,9 @@ import (
 	"time"
 )
 
+// The parser holds back an offence if a later line may excuse it, as when a login fails in one password database and
+// succeeds in the next. Without such a line, the offence is released after ten seconds, and has that later time.
+
 // The functions below return a line about the client 192.0.2.7, without its timestamp and host.
 
 func pamLine(module, result, user string) string {
@@ -16,6 +19,7 @@ func pamLine(module, result, user string) string {
 	return fmt.Sprintf(format, module, result, user)
 }
 
+// passdbLine reports that one of Dovecot's password databases has rejected a login.
 func passdbLine(driver, user, session string) string {
 	if session != "" {
 		session = ",<" + session + ">"
@@ -28,6 +32,7 @@ func imapLine(what, user, session string) string {
 	return fmt.Sprintf(format, what, user, session)
 }
 
+// smtpdLine replaces the word CLIENT in text with the client.
 func smtpdLine(pid int, text string) string {
 	return fmt.Sprintf("postfix/smtpd[%d]: %s", pid, strings.Replace(text, "CLIENT", "unknown[192.0.2.7]", 1))
 }
@@ -60,14 +65,15 @@ func (l timedLine) String() string {
 
 func (l timedLine) bytes() []byte { return []byte(l.String()) }
 
-// heldOffences parses lines with Options.HoldEvents and returns the offences as "KIND[:LOGIN][*COUNT]@SECOND".
+// heldOffences parses lines with Options.HoldEvents and returns the offences as "KIND[:LOGIN][*COUNT]@SECOND". For
+// example, "auth_failure:ines@5" is a failed login of ines at second 5.
 func heldOffences(lines []timedLine) string {
 	p := New(Options{HoldEvents: true})
 	var e Event
 	var list []string
 
 	record := func() {
-		if e.Kind.Info().Weight == 0 {
+		if e.Kind.Info().Weight == 0 { // not an offence
 			return
 		}
 
@@ -89,12 +95,14 @@ func heldOffences(lines []timedLine) string {
 			record()
 		}
 	}
+	// The log ends, which releases the rest.
 	for p.ReleaseAt(time.Time{}, &e) != nil {
 		record()
 	}
 	return strings.Join(list, " ")
 }
 
+// A heldCase is a log and its offences, in the notation of heldOffences.
 type heldCase struct {
 	name, want string
 	lines      []timedLine
@@ -225,6 +233,8 @@ func TestFallbackToAnotherMechanismIsNoFailure(t *testing.T) {
 	})
 }
 
+// A client that talks before the server's greeting is a harmless probe if it goes on to send QUIT and no mail. The
+// first argument of pregreet is the client's port, which identifies its session.
 func TestEarlyGreetingIsHarmlessOnlyWithQuit(t *testing.T) {
 	pregreet := func(port int, text string) timedLine {
 		return timedLine{0, postscreenLine(port, "PREGREET 14 after 0.01 from CLIENT: "+text)}

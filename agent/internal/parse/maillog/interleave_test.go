@@ -154,6 +154,7 @@ func (s clientScript) log(n int) (log []clientLogLine) {
 
 // interleave merges logs at random. It keeps the order of each log, and of the timestamps.
 func interleave(rnd *rand.Rand, logs [][]clientLogLine) (merged []clientLogLine) {
+	// Each log gets one turn for each of its lines.
 	var turns []int
 	for i, log := range logs {
 		turns = append(turns, slices.Repeat([]int{i}, len(log))...)
@@ -225,6 +226,7 @@ func checkInterleaved(t *testing.T, scripts ...clientScript) {
 	}
 }
 
+// A client's lines must yield the same events among those of many other clients as they do alone.
 func TestOtherClientsDoNotChangeEvents(t *testing.T) {
 	for _, script := range clientScripts {
 		t.Run(script.name, func(t *testing.T) { checkInterleaved(t, script) })
@@ -282,6 +284,7 @@ saslauthd[6]: do_auth : auth failure: [user=a] [service=smtp] [realm=] [mech=pam
 	}
 }
 
+// After a long pause, a line with the same port belongs to a new connection.
 func TestReusedPortStartsNewMessage(t *testing.T) {
 	const line = "courieresmtpd: error,relay=192.0.2.7,port=4711,from=<a@a.example>,to=<b@b.example>: 513 Relaying denied."
 	for pause, want := range map[int]bool{maxSessionSeconds: true, maxSessionSeconds + 1: false} {
@@ -294,6 +297,7 @@ func TestReusedPortStartsNewMessage(t *testing.T) {
 	}
 }
 
+// In syslog, Exim logs each rejection twice. The second copy is an Other event, even if a restart comes between them.
 func TestNewestEximDuplicatesSurviveRestart(t *testing.T) {
 	const total = 2 * maxDuplicateListLen
 	const rejection = "exim[%d]: H=(pc) [192.0.2.7] F=<a@a.example> rejected RCPT <x@example.org>: Unrouteable address"

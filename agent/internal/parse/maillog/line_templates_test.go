@@ -366,21 +366,26 @@ var lineTemplates = map[MTA][]lineTemplate{
 	},
 }
 
-// escapeClientText escapes line ends and NUL bytes as syslogd does, and also quotes and backslashes if quote is set.
-func escapeClientText(text string, quote bool) string {
-	text = strings.NewReplacer("\n", "#012", "\r", "#015", "\x00", "#000").Replace(text)
-	if quote {
-		text = strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(text)
-	}
-	return text
-}
+// escapeLineEnds escapes line ends and NUL bytes as syslogd does.
+var escapeLineEnds = strings.NewReplacer("\n", "#012", "\r", "#015", "\x00", "#000").Replace
+
+// escapeQuotes escapes quotes and backslashes as some MTAs do.
+var escapeQuotes = strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace
 
 // fill returns the template's line with text in each client-controlled field.
 func (lt lineTemplate) fill(text string) string {
-	// In "@@h" the first @ is the client's text. In "honeypot@", "@example" and "@x", the @ is literal.
-	text = escapeClientText(text, lt.quote)
+	text = escapeLineEnds(text)
+	if lt.quote {
+		text = escapeQuotes(text)
+	}
+
 	fields := strings.NewReplacer(
-		"@@h", text+"@h", "honeypot@", "honeypot@", "@example", "@example", "@x", "@x", "@", text)
+		"@@h", text+"@h", // the first @ is the client's text
+		"honeypot@", "honeypot@", // in these three, the @ is literal
+		"@example", "@example",
+		"@x", "@x",
+		"@", text,
+	)
 	return syslogHeader + lt.tag + "[1]: " + fields.Replace(lt.msg)
 }
 

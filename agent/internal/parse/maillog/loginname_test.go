@@ -1,11 +1,13 @@
 package maillog
 
 import (
-	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 )
 
+// A name is omitted if it is encoded, or if the server may have truncated or replaced it.
 func TestLoginNameIsReportedVerbatimOrOmitted(t *testing.T) {
 	const (
 		cyrus   = "cyrus/imap[7]: event=login.bad r.clienthost=[192.0.2.1] u.username="
@@ -39,23 +41,31 @@ func TestLaterLineSuppliesMissingLoginName(t *testing.T) {
 	const server = "postfix/smtpd[1]: warning: x[192.0.2.1]: SASL LOGIN authentication failed: x"
 	const auth = "dovecot: auth: sql(anna,192.0.2.1): Password mismatch"
 
+	type result struct {
+		Kind  Kind
+		Login string
+		Count int
+	}
+	failureOfAnna := result{AuthFailure, "anna", 1}
+	duplicate := result{Other, "", 1}
+
 	for name, tt := range map[string]struct {
 		lines []string
-		want  string
+		want  []result
 	}{
-		"name first":  {[]string{auth, server}, "auth_failure anna 1; other  1; "},
-		"name second": {[]string{server, auth}, "auth_failure  1; other anna 1; "},
-		"two names":   {[]string{server + ", sasl_username=anna", auth}, "auth_failure anna 1; other  1; "},
+		"name first":  {[]string{auth, server}, []result{failureOfAnna, duplicate}},
+		"name second": {[]string{server, auth}, []result{{AuthFailure, "", 1}, {Other, "anna", 1}}},
+		"two names":   {[]string{server + ", sasl_username=anna", auth}, []result{failureOfAnna, duplicate}},
 	} {
 		p := New(Options{})
-		got := ""
+		var got []result
 		for _, line := range tt.lines {
 			e := parseEvent(p, syslogHeader+line)
-			got += fmt.Sprintf("%s %s %d; ", e.Kind, e.Login, e.Count)
+			got = append(got, result{e.Kind, string(e.Login), e.Count})
 		}
 
-		if got != tt.want {
-			t.Errorf("%s: the kinds, logins and counts are %q, want %q", name, got, tt.want)
+		if diff := cmp.Diff(tt.want, got); diff != "" {
+			t.Errorf("%s: events mismatch (-want +got):\n%s", name, diff)
 		}
 	}
 }

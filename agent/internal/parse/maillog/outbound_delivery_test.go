@@ -27,7 +27,7 @@ func TestOutboundDeliveryRequiresLocalSender(t *testing.T) {
 
 	for name, tt := range map[string]struct {
 		lines []string
-		want  string
+		want  string // the destination, and how the sender is identified; empty for no event
 	}{
 		"login":                     {[]string{postfixLogin, queuedFrom("anna"), sent}, "203.0.113.9 login"},
 		"login, number in sender":   {[]string{postfixLogin, queuedFrom("anna7"), sent}, "203.0.113.9 login"},
@@ -47,9 +47,16 @@ func TestOutboundDeliveryRequiresLocalSender(t *testing.T) {
 			p := New(Options{Seed: 1, Recipients: true, AbuseReportSender: "abuse@Example.org"})
 			got := ""
 			for _, line := range tt.lines {
-				if e := parseEvent(p, withHeader(line)); e.Kind == OutboundDelivery {
-					got += e.Source.String() + map[bool]string{true: " login", false: " mailbox"}[e.Submission]
+				e := parseEvent(p, withHeader(line))
+				if e.Kind != OutboundDelivery {
+					continue
 				}
+
+				sender := "mailbox"
+				if e.Submission {
+					sender = "login"
+				}
+				got += e.Source.String() + " " + sender
 			}
 
 			if got != tt.want {
@@ -82,6 +89,7 @@ func TestInboundAndOutboundEventsShareHashes(t *testing.T) {
 	parseEvent(p, withHeader(queuedFrom("anna")))
 	outbound := wantEvent(t, p, withHeader(fmt.Sprintf(postfixSent, "4A00000001")), OutboundDelivery)
 
+	// The upper half of an address's hash identifies the mailbox, and the lower half its domain.
 	if got, want := outbound.User>>32, recipient.OrigRecipient>>32; got != want {
 		t.Errorf("Anna has the hash %x as a sender, want %x as for a recipient", got, want)
 	}

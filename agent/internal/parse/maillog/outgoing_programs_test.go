@@ -12,7 +12,8 @@ import (
 // TestOutgoingReportsSendingProgramPath checks that the directory or script of a sending program is reported, unless it
 // is ambiguous.
 func TestOutgoingReportsSendingProgramPath(t *testing.T) {
-	// A line that starts with a space is from Exim's log file.
+	// A line that starts with a space is from Exim's log file. Exim logs the directory of each call of sendmail, and
+	// then the arrival and the delivery of its message. A number in brackets is a process ID.
 	const (
 		shop     = " cwd=/home/shop/public_html/img 3 args: /usr/sbin/sendmail -t -i"
 		blog     = " cwd=/home/blog/public_html 4 args: /usr/sbin/sendmail -t -i -fblog@blog.example"
@@ -31,7 +32,7 @@ func TestOutgoingReportsSendingProgramPath(t *testing.T) {
 	tests := []struct {
 		name  string
 		lines []string
-		want  string
+		want  string // "USER in PATH" for each delivery; the path is empty if it is ambiguous
 	}{
 		{
 			name: "by process",
@@ -209,7 +210,7 @@ func TestEximIgnoresLinesForgedViaDirectoryName(t *testing.T) {
 			t.Errorf("the forged lines yield %d events, want 0", n)
 		}
 		later := slices.Repeat([]string{eximRejection}, 100)
-		if n := count(p, later...); n < 50 || n > 99 {
+		if n := count(p, later...); n < 50 || n > 99 { // maxPathLen bytes are about 40 of them
 			t.Errorf("%d of 100 later lines yield events, want 50 to 99", n)
 		}
 

@@ -379,8 +379,12 @@ func TestRepeatNoticeKeepsLoginName(t *testing.T) {
 	} {
 		var e Event
 		line := []byte(step.line)
-		if !p.Parse(line, corpusRef, &e) || string(e.Login) != step.want {
-			t.Errorf("line %d yields %+v, want an event with the login %q", i, e, step.want)
+		p.Parse(line, corpusRef, &e)
+		if e.Kind == None {
+			t.Errorf("line %d yields no event, want one", i)
+		}
+		if string(e.Login) != step.want {
+			t.Errorf("line %d yields the login %q, want %q", i, e.Login, step.want)
 		}
 		clear(line) // simulate the reuse of the line buffer
 	}

@@ -80,6 +80,7 @@ func TestMTAOptionFiltersLines(t *testing.T) {
 	}
 }
 
+// Consecutive relay attempts belong to one message as long as their sender is the same.
 func TestNewSenderStartsNewMessage(t *testing.T) {
 	const from, to = "<%[1]s@example.com>", "<box%[2]d@other.example>"
 	formats := map[string]string{

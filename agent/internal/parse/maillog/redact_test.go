@@ -49,7 +49,9 @@ func TestRedactMasksAddressesAndPasswords(t *testing.T) {
 			t.Errorf("Redact(%q) = %q, want %q", tt.line, got, tt.want)
 		}
 	}
+}
 
+func TestRedactShortensLongLine(t *testing.T) {
 	got := Redact(bytes.Repeat([]byte("x y "), 200))
 	if n := utf8.RuneCountInString(got); n != 300 || !strings.HasSuffix(got, "…") {
 		t.Errorf("Redact of a long line = %q (%d characters), want 300 that end in an ellipsis", got, n)

@@ -64,17 +64,19 @@ smtpd[1]: 7f3a90bc5e1d0023 mta delivery evpid=f6e94209918f7e7b from=<www@example
 // proxy or container network hides the real client.
 func TestOutgoingDetectsLocalDomains(t *testing.T) {
 	const (
-		arrival  = "postfix/smtpd[7]: 4A0000000%d: client=unknown[172.19.0.1]"
-		queued   = "postfix/qmgr[7]: 4A0000000%d: from=<a@firm.example>, size=300, nrcpt=1 (queue active)"
-		arrives  = "postfix/%s[7]: 4A0000000%d: to=<%s>, relay=%s, delay=1, dsn=2.0.0, status=sent (250 2.0.0 Ok)"
 		rejected = "postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[172.19.0.1]: %[2]s; " +
 			"from=<a@firm.example> to=<x@%[1]s> proto=ESMTP helo=<x>"
 		unknown = "550 5.1.1 <x@example.org>: Recipient address rejected: User unknown in virtual mailbox table"
 		denied  = "554 5.7.1 <x@friends.example>: Relay access denied"
 	)
 
+	// message returns the lines of message number n, which a Postfix daemon delivers through a relay.
 	message := func(n int, daemon, to, relay string) string {
-		return fmt.Sprintf(arrival+"\n"+queued+"\n"+arrives, n, n, daemon, n, to, relay)
+		id := fmt.Sprintf("4A%08d", n)
+		return "postfix/smtpd[7]: " + id + ": client=unknown[172.19.0.1]\n" +
+			"postfix/qmgr[7]: " + id + ": from=<a@firm.example>, size=300, nrcpt=1 (queue active)\n" +
+			"postfix/" + daemon + "[7]: " + id + ": to=<" + to + ">, relay=" + relay +
+			", delay=1, dsn=2.0.0, status=sent (250 2.0.0 Ok)"
 	}
 
 	toMailbox := message(1, "virtual", "u@example.org", "virtual")

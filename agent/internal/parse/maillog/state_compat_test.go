@@ -75,6 +75,7 @@ func TestSavedStateFromFirstReleaseRoundTrips(t *testing.T) {
 	}
 }
 
+// The senders of queued messages are restored only if the new parser also has Options.Outgoing.
 func TestOutgoingSendersSurviveRestart(t *testing.T) {
 	// Anna's message is queued before the restart, and Otto's after it.
 	const firstID, secondID = "4A00000001", "4A00000002"

@@ -2,6 +2,8 @@ package maillog
 
 import "testing"
 
+// Some replies can mean an unknown recipient or denied relaying, depending on whether the domain is local. The parser
+// learns the local domains from accepted mail, and must keep them across the restart that follows each line.
 func TestRecipientDomainDecidesAmbiguousRejections(t *testing.T) {
 	const session = "smtpd[5]: 1b2c3d4e5f607182 smtp "
 	invalid := func(to string) string {

@@ -3,6 +3,7 @@ package maillog
 import (
 	"bytes"
 	"math/rand/v2"
+	"net/netip"
 	"testing"
 )
 
@@ -20,8 +21,8 @@ func countFailures(p *Parser, lines ...string) (n int) {
 func TestFailedLoginTableIsBounded(t *testing.T) {
 	p := New(Options{})
 	for i := range 100_000 {
-		line := syslogLine("imapd: LOGIN FAILED, user=x, ip=[10.%d.%d.%d]", i>>16, i>>8&255, i&255)
-		wantEvent(t, p, line, AuthFailure)
+		client := netip.AddrFrom4([4]byte{10, byte(i >> 16), byte(i >> 8), byte(i)})
+		wantEvent(t, p, syslogLine("imapd: LOGIN FAILED, user=x, ip=[%s]", client), AuthFailure)
 	}
 
 	if n := p.logins.sources.Len(); n != maxLoginSources {
@@ -73,8 +74,8 @@ func TestFailedLoginsCountOnceWhenOneLogLags(t *testing.T) {
 	}
 
 	logs := []struct{ name, format string }{
-		{"postfix", "postfix/submission/smtpd[7]: warning: unknown[10.1.%d.%d]: SASL LOGIN authentication failed: UGFzc3dvcmQ6"},
-		{"dovecot", "dovecot: auth: passwd-file(u,10.1.%d.%d): Password mismatch"},
+		{"postfix", "postfix/submission/smtpd[7]: warning: unknown[%s]: SASL LOGIN authentication failed: UGFzc3dvcmQ6"},
+		{"dovecot", "dovecot: auth: passwd-file(u,%s): Password mismatch"},
 	}
 	for seed := range uint64(2) {
 		o := Options{Seed: seed, MultipleLogs: true}
@@ -84,7 +85,8 @@ func TestFailedLoginsCountOnceWhenOneLogLags(t *testing.T) {
 		for _, log := range logs {
 			p.SwitchLog(log.name, Auto)
 			for i := range maxLoginSources {
-				failures += countFailures(p, syslogLine(log.format, i>>8, i&255))
+				client := netip.AddrFrom4([4]byte{10, 1, byte(i >> 8), byte(i)})
+				failures += countFailures(p, syslogLine(log.format, client))
 			}
 
 			saved := p.MarshalState()

@@ -20,6 +20,7 @@ func feedLog(p *Parser, name string, lines ...string) map[Kind]int {
 	return counts
 }
 
+// The first three lines report the same failed login.
 const (
 	failedSMTPD = "Mar  2 10:00:01 mx postfix/submission/smtpd[7]: warning: unknown[192.0.2.1]: " +
 		"SASL LOGIN authentication failed: UGFzc3dvcmQ6, sasl_username=user@example.org"
@@ -93,16 +94,20 @@ func TestEximRejectionInMainAndRejectLogCountsOnce(t *testing.T) {
 			t.Errorf("a rejection only in the reject log counts as %d, want 1", got)
 		}
 	}
+}
 
-	// Read one log far ahead of the other, as happens during the backfill at start-up.
-	const format = "%s H=(h) [198.18.%d.%d]:4711 F=<a@example.net> rejected RCPT <b%d@example.org>: Unrouteable address"
+// One log is read far ahead of the other, as happens during the backfill at start-up.
+func TestEximRejectionCountsOnceWhenOneLogLags(t *testing.T) {
+	const format = "%s H=(h) [%s]:4711 F=<a@example.net> rejected RCPT <b%d@example.org>: Unrouteable address"
+	const linesPerSecond = 10
 	var lines []string
 	for i := range 30_000 {
-		at := time.Date(2026, 3, 2, 8, 0, i/10, 0, time.UTC)
-		lines = append(lines, fmt.Sprintf(format, at.Format(time.DateTime), i%50, i%201, i))
+		at := time.Date(2026, 3, 2, 8, 0, i/linesPerSecond, 0, time.UTC)
+		client := fmt.Sprintf("198.18.%d.%d", i%50, i%201)
+		lines = append(lines, fmt.Sprintf(format, at.Format(time.DateTime), client, i))
 	}
 
-	p := New(o)
+	p := New(Options{Seed: 7, MultipleLogs: true})
 	got := feedLog(p, "mainlog", lines...)[UnknownRecipient]
 	got += feedLog(p, "rejectlog", lines...)[UnknownRecipient]
 	if got != len(lines) {
@@ -124,7 +129,8 @@ func TestLogStreamTableIsBounded(t *testing.T) {
 // stateLists returns the lists that follow the table entries in the saved state of p.
 func stateLists(p *Parser) []byte {
 	state := p.MarshalState()
-	entries := int(le.Uint32(state[stateHeaderSize-4:]))
+	entryCount := state[stateHeaderSize-4:] // the last field of the header
+	entries := int(le.Uint32(entryCount))
 	return state[stateHeaderSize+entries*stateEntrySize:]
 }
 

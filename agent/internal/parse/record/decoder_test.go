@@ -18,6 +18,12 @@ func newTestDecoder() *Decoder {
 	return NewDecoder(NewZoneDetector(parseTestTimestamp, time.UTC), Options{})
 }
 
+// These are the values of an encoder's partial argument.
+const (
+	wholeLine    = false
+	lineFragment = true // the runtime has split a long line, and a further record follows
+)
+
 // encoders holds, for each format, a function that returns the record for a container's output.
 var encoders = map[Format]func(stream, text string, partial bool) string{
 	Docker: func(stream, text string, partial bool) string {
@@ -28,11 +34,17 @@ var encoders = map[Format]func(stream, text string, partial bool) string{
 		return string(b)
 	},
 	CRI: func(stream, text string, partial bool) string {
-		tags := map[bool]string{false: "F", true: "P:x"}[partial]
+		tags := "F"
+		if partial {
+			tags = "P:x"
+		}
 		return strings.Join([]string{testTime.Format(time.RFC3339Nano), stream, tags, text}, " ")
 	},
 	Journal: func(stream, text string, partial bool) string {
-		priority := map[string]string{"stdout": "6", "stderr": "3"}[stream]
+		priority := "6"
+		if stream == "stderr" {
+			priority = "3"
+		}
 		return journalJSON("CONTAINER_NAME", "container", "_COMM", "dockerd", "PRIORITY", priority, "MESSAGE", text,
 			"CONTAINER_PARTIAL_MESSAGE", fmt.Sprint(partial))
 	},
@@ -88,9 +100,9 @@ func TestFormatsYieldTheSameLines(t *testing.T) {
 	long := line + strings.Repeat("a", maxLineLen-len(line))
 
 	for _, encode := range encoders {
-		out := func(text string) string { return encode("stdout", text, false) }
-		errOut := func(text string) string { return encode("stderr", text, false) }
-		fragment := func(text string) string { return encode("stdout", text, true) }
+		out := func(text string) string { return encode("stdout", text, wholeLine) }
+		errOut := func(text string) string { return encode("stderr", text, wholeLine) }
+		fragment := func(text string) string { return encode("stdout", text, lineFragment) }
 
 		// Fragments are joined for each stream, up to the length limit.
 		records := []string{fragment(line), errOut(line), fragment(`\n`), "", out(line), out(line)}
@@ -110,17 +122,22 @@ func TestFormatsYieldTheSameLines(t *testing.T) {
 	}
 }
 
+// The record that follows a damaged one may be the rest of its line, whose text a client can choose.
 func TestRestOfDamagedLineIsDropped(t *testing.T) {
 	const line, forged = "Nov 22 03:07:00 mx1 x: next", "Nov 22 03:07:00 mx1 x: forged"
 	damaged := ErrDamaged.Error()
 
-	docker := func(text string) string { return encoders[Docker]("stdout", text, false) }
+	// A Docker record is cut off.
+	docker := func(text string) string { return encoders[Docker]("stdout", text, wholeLine) }
 	checkDecode(t, newTestDecoder(), []string{`{"log":"truncated`, docker(forged), docker(line)}, damaged, line)
 
-	journal := func(text string) string { return encoders[Journal]("stdout", text, false) }
-	tooLong := strings.Replace(encoders[Journal]("stdout", "null", true), `"null"`, "null", 1)
+	// The journal has replaced a fragment that was too long with null.
+	journal := func(text string) string { return encoders[Journal]("stdout", text, wholeLine) }
+	fragment := encoders[Journal]("stdout", "null", lineFragment)
+	tooLong := strings.Replace(fragment, `"null"`, "null", 1)
 	checkDecode(t, newTestDecoder(), []string{tooLong, journal(forged), journal(line)}, damaged, line)
 
+	// The journal has split a line of stream a twice. Stream b is not affected.
 	const header = "2026-11-22T03:07:00.774834Z mx1 postfix/smtpd[4711]: "
 	split := journalJSON("_STREAM_ID", "a", "_LINE_BREAK", "line-max")
 	stream := func(id, text string) string { return journalJSON("_STREAM_ID", id, "MESSAGE", text) }
@@ -130,16 +147,18 @@ func TestRestOfDamagedLineIsDropped(t *testing.T) {
 
 func TestIncompleteLineTimesOut(t *testing.T) {
 	d := newTestDecoder()
-	checkDecode(t, d, []string{encoders[CRI]("stdout", "x", true)})
+	checkDecode(t, d, []string{encoders[CRI]("stdout", "x", lineFragment)})
 	if !d.HasPending() {
 		t.Error("HasPending() = false after a fragment, want true")
 	}
 
+	// A minute later, a line of the other stream shows that the fragment has timed out.
 	const line = "Nov 22 03:08:00 mx1 x: y"
 	checkDecode(t, d, []string{"2026-11-22T03:08:00Z stderr F " + line}, line)
 	if d.HasPending() {
 		t.Error("HasPending() = true a minute later, want false")
 	}
+	// The rest of the incomplete line is dropped.
 	checkDecode(t, d, []string{"2026-11-22T03:08:00Z stdout F " + line})
 }
 
@@ -173,7 +192,7 @@ func TestJournalFileIsTrustedByUserAndContainer(t *testing.T) {
 func TestRecordTimeSuppliesYearAndZone(t *testing.T) {
 	text := testTime.In(loadLocation(t, "Asia/Kolkata")).Format(time.Stamp) + " mx1 x: y"
 	for format, encode := range encoders {
-		line, err := newTestDecoder().Decode(format, []byte(encode("stdout", text, false)))
+		line, err := newTestDecoder().Decode(format, []byte(encode("stdout", text, wholeLine)))
 		if err != nil {
 			t.Fatalf("Decode in format %d: %v", format, err)
 		}

@@ -10,7 +10,8 @@ import (
 
 const sampleCursor = "s=aa5d661adee7435abea9033bde357fba;i=3;b=eb9d18c88ec94262a4fd1e5c5b857de2;m=31170de6;t=660d4c55c8fb2;x=36e846a2247fd1da"
 
-// journalJSON returns a line of journalctl -o json output. fields holds name-value pairs that override the defaults.
+// journalJSON returns a line of journalctl -o json output. fields holds name-value pairs that override the defaults. A
+// nil value removes a field.
 func journalJSON(fields ...any) string {
 	entry := map[string]any{
 		"__CURSOR":             sampleCursor,
@@ -43,7 +44,7 @@ func TestJournalRecordYieldsSanitizedLine(t *testing.T) {
 	for _, tt := range []struct {
 		in   string
 		want string // expected log line; empty if decoding must fail
-		uid  int64
+		uid  int64  // -1 if the record has no valid one
 	}{
 		{journalJSON(), at + "mx1 postfix/smtpd[4711]: hello", 0},
 		// A Dovecot instance.
@@ -156,7 +157,8 @@ func FuzzJournalRecord(f *testing.F) {
 		if !logLinePattern.Match(bytes.ToValidUTF8(line.Text, []byte("?"))) {
 			t.Errorf("Add(%q) = %q, want one line with a syslog header", b, line.Text)
 		}
-		if limit := maxLineLen + 400; len(line.Text) > limit {
+		const maxHeaderLen = 400 // timestamp, host and tag
+		if limit := maxLineLen + maxHeaderLen; len(line.Text) > limit {
 			t.Errorf("Add returns a line of %d bytes, want at most %d", len(line.Text), limit)
 		}
 	})

@@ -11,12 +11,13 @@ import (
 
 // parseTestTimestamp parses a syslog timestamp in the year and zone of ref, or an RFC 3339 timestamp in UTC.
 func parseTestTimestamp(line []byte, ref time.Time) (time.Time, bool) {
-	if len(line) >= 20 && line[19] == 'Z' {
-		t, err := time.Parse(time.RFC3339, string(line[:20]))
+	const utcLen = len("2006-01-02T15:04:05Z")
+	if len(line) >= utcLen && line[utcLen-1] == 'Z' {
+		t, err := time.Parse(time.RFC3339, string(line[:utcLen]))
 		return t, err == nil
 	}
 
-	if len(line) < 16 {
+	if len(line) <= len(time.Stamp) {
 		return time.Time{}, false
 	}
 	text := fmt.Sprintf("%d %s", ref.Year(), line[:len(time.Stamp)])
@@ -37,7 +38,7 @@ type zoneLog struct {
 	t        *testing.T
 	detector *ZoneDetector
 	now      time.Time
-	since    time.Time
+	since    time.Time // the next lines were written after this time; zero if that is unknown
 }
 
 func newZoneLog(t *testing.T, host string, now time.Time) *zoneLog {
@@ -73,6 +74,7 @@ func (l *zoneLog) write(elapsed time.Duration, zone *time.Location, program stri
 	return read
 }
 
+// writeLiveLines writes n lines one by one, and checks that each is read with the correct time.
 func (l *zoneLog) writeLiveLines(n int, zone *time.Location, program string) {
 	l.t.Helper()
 	for range n {
@@ -108,8 +110,9 @@ func TestZoneDetectorInfersTimeZone(t *testing.T) {
 			"Pacific/Kiritimati": "timestamps are 14h behind this host's time zone and are read as UTC+00:00",
 			"Europe/London":      "",
 		} {
+			// The zone is reported once enough lines have confirmed it.
 			log := newZoneLog(t, host, winter)
-			log.writeLiveLines(19, time.UTC, "postfix/smtpd")
+			log.writeLiveLines(zoneConfirmLines-1, time.UTC, "postfix/smtpd")
 			log.wantDescription("")
 			log.writeLiveLines(1, time.UTC, "postfix/smtpd")
 			log.wantDescription(want)
@@ -163,6 +166,7 @@ func TestZoneDetectorInfersTimeZone(t *testing.T) {
 
 	t.Run("an old log that comes line by line", func(t *testing.T) {
 		log := newZoneLog(t, "Etc/UTC", winter)
+		// Its timestamps pass through every offset from the clock, but none for long.
 		for i := range 5000 {
 			old := winter.Add(-10*time.Hour + time.Duration(i)*7*time.Second)
 			log.write(time.Millisecond, time.UTC, "postfix/smtpd", old)
@@ -196,7 +200,7 @@ func TestZoneDetectorInfersTimeZone(t *testing.T) {
 		} {
 			own := newZoneLog(t, "Europe/Berlin", change.Add(-90*time.Minute))
 			container := newZoneLog(t, "Europe/Berlin", change.Add(-90*time.Minute))
-			for range 180 {
+			for range 180 { // minutes
 				own.writeLiveLines(1, berlin, "postfix/smtpd")
 				own.now = own.now.Add(time.Minute)
 				own.since = own.now
@@ -215,9 +219,9 @@ func TestZoneDetectorInfersTimeZone(t *testing.T) {
 
 	t.Run("the program is restarted in the host's zone", func(t *testing.T) {
 		log := newZoneLog(t, "Asia/Kolkata", summer)
-		log.writeLiveLines(20, time.UTC, "postfix/smtpd")
+		log.writeLiveLines(zoneConfirmLines, time.UTC, "postfix/smtpd")
 
-		log.writeLiveLines(20, loadLocation(t, "Asia/Kolkata"), "postfix/smtpd")
+		log.writeLiveLines(zoneConfirmLines, loadLocation(t, "Asia/Kolkata"), "postfix/smtpd")
 		log.wantDescription("")
 		if got := log.detector.Save(); got != nil {
 			t.Errorf("Save() = %v, want nil", got)
