@@ -8,6 +8,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// Attackers whose connections pass through a proxy appear in the log as the container's gateway. That raises a warning
+// once ten different names (minAttackNames) are rejected within an hour, unless webmail users may have mistyped them.
 func TestGatewayWarningNeedsHiddenAttack(t *testing.T) {
 	type event = maillog.Event
 	gateway := netip.MustParseAddr("172.18.0.1")
@@ -20,14 +22,14 @@ func TestGatewayWarningNeedsHiddenAttack(t *testing.T) {
 	for _, tt := range []struct {
 		name     string
 		event    event
-		names    uint64
-		interval time.Duration
+		names    uint64        // different names among the 50 events
+		interval time.Duration // between the events
 		want     bool
 	}{
-		{"dictionary attack", guess, 10, time.Minute, true},
-		{"relay probes", event{Kind: maillog.RelayDenied, Source: gateway}, 10, time.Minute, true},
-		{"SMTP brute force", smtpLogin, 10, time.Minute, true},
-		{"repeated mistakes", guess, 9, time.Second, false},
+		{"dictionary attack", guess, minAttackNames, time.Minute, true},
+		{"relay probes", event{Kind: maillog.RelayDenied, Source: gateway}, minAttackNames, time.Minute, true},
+		{"SMTP brute force", smtpLogin, minAttackNames, time.Minute, true},
+		{"repeated mistakes", guess, minAttackNames - 1, time.Second, false},
 		{"occasional mistakes", guess, 50, 10 * time.Minute, false},
 		{"log of an earlier container", guess, 50, -time.Minute, false},
 		{"health check", event{Kind: maillog.Pregreet, Source: gateway}, 50, time.Second, false},

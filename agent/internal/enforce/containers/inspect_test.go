@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -92,6 +91,7 @@ func newTestHost(t *testing.T) *testNamespace {
 	return n
 }
 
+// do calls f in the namespace. An error ends the test.
 func (n *testNamespace) do(f func() error) {
 	n.t.Helper()
 	err := runInNamespace(n.file, f)
@@ -195,6 +195,8 @@ func (n *testNamespace) multicastLists() (lists string) {
 	return lists
 }
 
+// A container on a macvlan or ipvlan network is found through its parent interface. It counts as the mail server unless
+// the host itself listens on port 25 of a public address.
 func TestFindsContainerByItsParent(t *testing.T) {
 	const (
 		unprotectedParent = "parent eth1 is not protected"
@@ -202,14 +204,42 @@ func TestFindsContainerByItsParent(t *testing.T) {
 	)
 	for _, kind := range []string{"macvlan", "ipvlan"} {
 		for _, tc := range []struct {
-			name, parent, prefix, hostListener string
-			serving                            bool
-			note                               string
+			name         string
+			parent       string // only eth0 is protected
+			prefix       string // the container's address
+			hostListener string
+			serving      bool // the container counts as the mail server
+			note         string
 		}{
-			{"null client on the host", "eth0", "192.0.2.30/24", "127.0.0.1:25", true, ""},
-			{"IPv6", "eth0", "2001:db8::30/64", "[::1]:25", true, ""},
-			{"unprotected parent", "eth1", "198.51.100.30/24", "127.0.0.1:25", true, unprotectedParent},
-			{"mail server on the host", "eth0", "192.0.2.30/24", ":25", false, second},
+			{
+				name:         "null client on the host",
+				parent:       "eth0",
+				prefix:       "192.0.2.30/24",
+				hostListener: "127.0.0.1:25",
+				serving:      true,
+			},
+			{
+				name:         "IPv6",
+				parent:       "eth0",
+				prefix:       "2001:db8::30/64",
+				hostListener: "[::1]:25",
+				serving:      true,
+			},
+			{
+				name:         "unprotected parent",
+				parent:       "eth1",
+				prefix:       "198.51.100.30/24",
+				hostListener: "127.0.0.1:25",
+				serving:      true,
+				note:         unprotectedParent,
+			},
+			{
+				name:         "mail server on the host",
+				parent:       "eth0",
+				prefix:       "192.0.2.30/24",
+				hostListener: ":25",
+				note:         second,
+			},
 		} {
 			t.Run(kind+"/"+tc.name, func(t *testing.T) {
 				host := newTestHost(t)
@@ -223,8 +253,11 @@ func TestFindsContainerByItsParent(t *testing.T) {
 
 				tracker, notes := host.find()
 				addr := netip.MustParsePrefix(tc.prefix).Addr()
-				if len(tracker.tracked) != 1 || tracker.tracked[0].Addr != addr {
-					t.Fatalf("Find tracks %d containers, want one at %s", len(tracker.tracked), addr)
+				if len(tracker.tracked) != 1 {
+					t.Fatalf("Find tracks %d containers, want 1", len(tracker.tracked))
+				}
+				if got := tracker.tracked[0].Addr; got != addr {
+					t.Fatalf("Find tracks a container at %s, want %s", got, addr)
 				}
 				if id := tracker.ServerNetnsID(); (id >= 0) != tc.serving {
 					t.Errorf("ServerNetnsID returned %d; want a container: %t", id, tc.serving)
@@ -242,12 +275,15 @@ func TestFindsContainerByItsParent(t *testing.T) {
 // Any user can create a namespace with a macvlan interface on a parent of its own, even with the index of eth0.
 func TestIgnoresMacvlanOnForeignParent(t *testing.T) {
 	host := newTestHost(t)
-	newTestHost(t).addContainer("macvlan", "eth0", "192.0.2.30/24").serve("exim4", ":25", ":2525")
+	foreign := newTestHost(t)
+	foreign.addContainer("macvlan", "eth0", "192.0.2.30/24").serve("exim4", ":25", ":2525")
+
 	if tracker, notes := host.find(); len(tracker.tracked) > 0 || notes != "" {
 		t.Errorf("Find tracks %d containers with the notes %q, want none", len(tracker.tracked), notes)
 	}
 }
 
+// Find reports the ports that accept SMTP from outside but are not protected, and no other listener.
 func TestFindsUnprotectedSMTPPorts(t *testing.T) {
 	host := newTestHost(t)
 	host.serve("exim4", "192.0.2.25:8025", "127.0.0.1:10025", "[::1]:10026")
@@ -260,7 +296,10 @@ func TestFindsUnprotectedSMTPPorts(t *testing.T) {
 	host.addContainer("macvlan", "eth0", "10.0.0.30/24").serve("smtpd", ":2525")
 
 	tracker, notes := host.find()
-	want := map[netip.Addr][]uint16{{}: {26, 2526, 8025}, netip.MustParseAddr("10.0.0.30"): {2525}}
+	want := map[netip.Addr][]uint16{
+		{}:                               {26, 2526, 8025}, // the host itself
+		netip.MustParseAddr("10.0.0.30"): {2525},
+	}
 	if diff := cmp.Diff(want, tracker.lastReport.Unprotected); diff != "" {
 		t.Errorf("unprotected ports of Find mismatch (-want +got):\n%s", diff)
 	}
@@ -269,23 +308,18 @@ func TestFindsUnprotectedSMTPPorts(t *testing.T) {
 	}
 }
 
+// A packet for bond0.7 arrives on eth0 and passes bond0, so a filter on any of the three sees it. A filter on an
+// interface above bond0.7 does not.
 func TestPassesFilterFollowsStackedInterfaces(t *testing.T) {
-	attrs := func(name string, index, parent, master int) netlink.LinkAttrs {
-		return netlink.LinkAttrs{Name: name, Index: index, ParentIndex: parent, MasterIndex: master, NetNsID: -1}
-	}
-	links := []netlink.Link{
-		&netlink.Device{LinkAttrs: attrs("eth0", 1, 0, 2)},
-		&netlink.Bond{LinkAttrs: attrs("bond0", 2, 0, 0)},
-		&netlink.Vlan{LinkAttrs: attrs("bond0.7", 3, 2, 0)},
-		&netlink.Macvlan{LinkAttrs: attrs("shim", 4, 3, 0)},
-	}
+	eth0 := &netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "eth0", Index: 1, MasterIndex: 2, NetNsID: -1}}
+	bond := &netlink.Bond{LinkAttrs: netlink.LinkAttrs{Name: "bond0", Index: 2, NetNsID: -1}}
+	vlan := &netlink.Vlan{LinkAttrs: netlink.LinkAttrs{Name: "bond0.7", Index: 3, ParentIndex: 2, NetNsID: -1}}
+	shim := &netlink.Macvlan{LinkAttrs: netlink.LinkAttrs{Name: "shim", Index: 4, ParentIndex: 3, NetNsID: -1}}
+	links := []netlink.Link{eth0, bond, vlan, shim}
 
-	protecting := []string{"eth0", "bond0", "bond0.7"}
-	for _, l := range links {
-		name := l.Attrs().Name
-		got := passesFilter(links[2], links, []string{name})
-		if want := slices.Contains(protecting, name); got != want {
-			t.Errorf("with the filter on %s, passesFilter(bond0.7) = %t, want %t", name, got, want)
+	for filtered, want := range map[string]bool{"eth0": true, "bond0": true, "bond0.7": true, "shim": false} {
+		if got := passesFilter(vlan, links, []string{filtered}); got != want {
+			t.Errorf("with the filter on %s, passesFilter(bond0.7) = %t, want %t", filtered, got, want)
 		}
 	}
 }

@@ -93,20 +93,22 @@ func TestTimeoutCausesNote(t *testing.T) {
 	tracker := newTracker(defaultOptions())
 	defer tracker.Close()
 
-	for _, ctx := range []context.Context{expired, t.Context()} {
+	inspect := func(ctx context.Context) []string {
 		host.do(func() error {
 			tracker.inspect(ctx)
 			return tracker.lastErr
 		})
+		return tracker.Notes()
+	}
 
-		notes := tracker.Notes()
-		wantTimeout := ctx.Err() != nil
-		if strings.Contains(strings.Join(notes, "\n"), "timed out") != wantTimeout {
-			t.Errorf("the notes are %q; want one about a timeout: %t", notes, wantTimeout)
-		}
-		if wantTimeout && len(notes) != 1 {
-			t.Errorf("after a timeout the notes are %q, want only one", notes)
-		}
+	notes := inspect(expired)
+	if len(notes) != 1 || !strings.Contains(notes[0], "timed out") {
+		t.Errorf("after a timeout, the notes are %q, want only one about the timeout", notes)
+	}
+
+	notes = inspect(t.Context())
+	if strings.Contains(strings.Join(notes, "\n"), "timed out") {
+		t.Errorf("after a complete inspection, the notes are %q, want none about a timeout", notes)
 	}
 }
 
@@ -122,6 +124,8 @@ func TestPlainHostHasNoNotes(t *testing.T) {
 	}
 }
 
+// Of 43 containers, one has no mail port and the last two receive mail from outside, which gives them precedence. The
+// limit of 40 (maxContainers) therefore omits the two before those.
 func TestTooManyContainers(t *testing.T) {
 	var found []*inspectedContainer
 	for i := range maxContainers + 3 {
@@ -163,6 +167,7 @@ func TestStartDoesNotWaitForSlowInspection(t *testing.T) {
 	})
 }
 
+// If the first inspection ends after the start, Run must call onChange, which here cancels the context.
 func TestRunReportsLateResult(t *testing.T) {
 	tracker := newTracker(defaultOptions())
 	tracker.inspectAsRoot = func(context.Context, config.Ports) (Report, []*os.File, error) {
@@ -179,19 +184,25 @@ func TestRunReportsLateResult(t *testing.T) {
 	}
 }
 
+// However often containers change, an hour has a burst of inspections and then one per inspectInterval. A day without
+// changes earns no more than the next burst.
 func TestRateLimiter(t *testing.T) {
+	const want = inspectBurst - 1 + int(time.Hour/inspectInterval) // the last one falls just outside the hour
 	var limiter rateLimiter
 	now := time.Unix(1e9, 0)
-	for range 2 {
+
+	for _, when := range []string{"at first", "after an idle day"} {
 		count := 0
-		for end := now.Add(time.Hour); now.Before(end); now = limiter.earliest(now.Add(minInspectDelay)) {
+		for end := now.Add(time.Hour); now.Before(end); {
 			limiter.take(now)
 			count++
+			now = limiter.earliest(now.Add(minInspectDelay))
 		}
-		if want := inspectBurst - 1 + int(time.Hour/inspectInterval); count != want {
-			t.Errorf("constant changes caused %d inspections in an hour, want %d", count, want)
+		if count != want {
+			t.Errorf("%s, constant changes caused %d inspections in an hour, want %d", when, count, want)
 		}
-		now = now.Add(24 * time.Hour) // idle time adds no more than a burst
+
+		now = now.Add(24 * time.Hour)
 	}
 }
 

@@ -8,6 +8,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 )
 
+// selectServers decides which containers serve mail from outside, and which of them is the mail server. Bridges and
+// Parents hold interface indexes, and Forwarded the ports on which connections from outside have been seen.
 func TestSelectServersFindsPublishedContainer(t *testing.T) {
 	postfix := &mtaconf.Snapshot{}
 	smtp := []uint16{25, 587}
@@ -26,9 +28,9 @@ func TestSelectServersFindsPublishedContainer(t *testing.T) {
 	for _, tt := range []struct {
 		name       string
 		all        list
-		hostServes bool
-		server     *Container
-		serving    list
+		hostServes bool       // a mail server runs on the host itself
+		server     *Container // expected
+		serving    list       // expected
 	}{
 		{"before the first connection", list{idle, imap}, false, idle, list{idle}},
 		{"relay beside a server on the host", list{appRelay}, true, nil, nil},

@@ -14,6 +14,8 @@ func defaultOptions() Options {
 	return Options{Ports: cfg.Ports, Interfaces: cfg.Interfaces, DiscoversLogs: true}
 }
 
+// Containers start and stop in the order of the steps. The Postfix settings in use must always be those of the last
+// container that served mail from outside, and never those of an application's relay.
 func TestSettingsFollowOnlyTheMailServer(t *testing.T) {
 	postfix := func(addr string, forwarded map[uint16]uint16) *Container {
 		return &Container{
@@ -36,7 +38,7 @@ func TestSettingsFollowOnlyTheMailServer(t *testing.T) {
 		name       string
 		running    []*Container
 		hostServes bool
-		want       *mtaconf.Snapshot
+		want       *mtaconf.Snapshot // nil for the settings of the host
 	}{
 		{"the host's Postfix runs", []*Container{relay}, true, nil},
 		{"the host's Postfix restarts", []*Container{relay}, false, nil},

@@ -25,22 +25,25 @@ func checkWarning(t *testing.T, d *BypassDetector, now time.Time, key, text stri
 // One blocked source that gets through may be an old session or clock skew. Three indicate a real bypass.
 func TestWarnsWhenThreeBlockedSourcesGetThrough(t *testing.T) {
 	var d BypassDetector
-	describePath := func() string { return "eth1 is not protected" }
-	session := func(host byte, after time.Duration) bool {
-		return d.ObserveSession(netip.AddrFrom4([4]byte{198, 18, 0, host}), t0.Add(after), t0, describePath)
+	blockedAt := t0
+	observeSession := func(source string, sinceBlock time.Duration) (isBypass bool) {
+		describePath := func() string { return "eth1 is not protected" }
+		return d.ObserveSession(netip.MustParseAddr(source), blockedAt.Add(sinceBlock), blockedAt, describePath)
 	}
 
-	if session(1, 9*time.Second) {
+	if observeSession("198.18.0.1", inFlightGrace-time.Second) {
 		t.Error("ObserveSession = true for a session that was already in flight, want false")
 	}
 
+	// Two sources raise no warning, however many sessions they have.
 	for range 5 {
-		session(1, time.Minute)
+		observeSession("198.18.0.1", time.Minute)
 	}
-	session(2, 2*time.Minute)
+	observeSession("198.18.0.2", 2*time.Minute)
 	checkWarning(t, &d, t0.Add(3*time.Minute), "passed", "")
 
-	session(3, 3*time.Minute)
+	// The third raises one, which ends after an hour.
+	observeSession("198.18.0.3", 3*time.Minute)
 	checkWarning(t, &d, t0.Add(3*time.Minute), "passed", "3 blocked clients")
 	checkWarning(t, &d, t0.Add(3*time.Minute), "passed", "eth1 is not protected")
 	checkWarning(t, &d, t0.Add(2*time.Hour), "passed", "")
@@ -62,113 +65,113 @@ func TestWarnsAboutLogWithoutParsedEvents(t *testing.T) {
 	checkWarning(t, &d, t0, "unread file:/var/log/syslog", "")
 }
 
+// traffic holds the packets of one minute: those that the interfaces received, and those that the BPF program saw.
+type traffic struct{ eth0, wg0, seen uint64 }
+
+// A simulatedHost passes the packet counters of eth0 and wg0 to a BypassDetector once a minute.
+type simulatedHost struct {
+	BypassDetector
+	now    time.Time
+	total  traffic
+	native []string // interfaces with native XDP
+}
+
+// passMinute adds a minute of traffic, and checks the detector's remedy. A remedy must apply only to eth0.
+func (h *simulatedHost) passMinute(t *testing.T, when string, added traffic, want Remedy) {
+	t.Helper()
+	h.now = h.now.Add(time.Minute)
+	h.total.eth0 += added.eth0
+	h.total.wg0 += added.wg0
+	h.total.seen += added.seen
+
+	got, interfaces := h.ObserveCounters(h.now, PacketCounts{
+		Received:         map[string]uint64{"eth0": h.total.eth0, "wg0": h.total.wg0},
+		Processed:        h.total.seen,
+		NativeInterfaces: h.native,
+	})
+	if got != want {
+		t.Errorf("%s: got remedy %v, want %v", when, got, want)
+	}
+	if got != NoRemedy && !slices.Equal(interfaces, []string{"eth0"}) {
+		t.Errorf("%s: got remedy %v on %s, want it on eth0", when, got, interfaces)
+	}
+}
+
 // The test simulates a driver that has lost the program without the kernel noticing.
 func TestStallEscalatesFromReattachToModeSwitch(t *testing.T) {
-	var d BypassDetector
-	now := t0
-	counted := uint64(1000)
-	eth0 := uint64(1000)
-	eth1 := uint64(1000)
-	minute := func(seen, more0, more1 uint64) Remedy {
-		now = now.Add(time.Minute)
-		counted += seen
-		eth0 += more0
-		eth1 += more1
-
-		counts := PacketCounts{Received: map[string]uint64{"eth0": eth0, "eth1": eth1}, Processed: counted}
-		remedy, interfaces := d.ObserveCounters(now, counts)
-		if remedy != NoRemedy && !slices.Equal(interfaces, []string{"eth0"}) {
-			t.Errorf("got remedy %v on %s, want it on eth0", remedy, interfaces)
-		}
-		return remedy
-	}
-	want := func(what string, got, remedy Remedy) {
-		t.Helper()
-		if got != remedy {
-			t.Errorf("%s: got remedy %v, want %v", what, got, remedy)
-		}
-	}
+	h := &simulatedHost{now: t0, total: traffic{eth0: 1000, wg0: 1000, seen: 1000}}
+	d := &h.BypassDetector
+	working := traffic{eth0: 100, seen: 100}
+	stalled := traffic{eth0: 500, seen: 0}
+	recovering := traffic{eth0: 500, seen: 100}
 
 	// The first stall causes a reattach.
-	want("at first", minute(0, 5000, 0), NoRemedy)
-	want("few packets", minute(10, 500, 0), NoRemedy)
-	want("hardly any", minute(0, minStallPackets-1, minStallPackets-1), NoRemedy)
-	want("the counters stall", minute(0, minStallPackets+1, 3), Reattach)
-	checkWarning(t, &d, now, "still", "eth0: the eBPF filter sees none")
-	want("the counters advance", minute(100, 100, 0), NoRemedy)
-	checkWarning(t, &d, now, "still", "")
+	h.passMinute(t, "at first", traffic{eth0: 5000}, NoRemedy)
+	h.passMinute(t, "the program sees few packets", traffic{eth0: 500, seen: 10}, NoRemedy)
+	h.passMinute(t, "hardly any traffic", traffic{eth0: minStallPackets - 1, wg0: minStallPackets - 1}, NoRemedy)
+	h.passMinute(t, "the counters stall", traffic{eth0: minStallPackets + 1, wg0: 3}, Reattach)
+	checkWarning(t, d, h.now, "still", "eth0: the eBPF filter sees none")
+	h.passMinute(t, "the counters advance", working, NoRemedy)
+	checkWarning(t, d, h.now, "still", "")
 
-	// Another one soon after it causes a switch of the mode.
+	// Another one within ten minutes of the reattach causes a switch of the mode.
 	for range 7 {
-		want("the counters advance", minute(100, 100, 0), NoRemedy)
+		h.passMinute(t, "the counters advance", working, NoRemedy)
 	}
-	want("a NIC may report its counters late", minute(0, 500, 0), NoRemedy)
-	want("again within ten minutes", minute(0, 500, 0), SwitchAttachMode)
-	checkWarning(t, &d, now, "still", "tcx or clsact")
+	h.passMinute(t, "a NIC may report its counters late", stalled, NoRemedy)
+	h.passMinute(t, "again within ten minutes", stalled, SwitchAttachMode)
+	checkWarning(t, d, h.now, "still", "tcx or clsact")
 
-	// Much later, the remedies start again. If none helps, the last is repeated at intervals.
-	d.ObserveCounters(now, PacketCounts{}) // the counters were reset
-	checkWarning(t, &d, now, "still", "")
-	now = now.Add(time.Hour)
-	want("after a counter reset", minute(0, 500, 0), NoRemedy)
-	want("the minute after", minute(0, 500, 0), NoRemedy)
-	want("much later", minute(0, 500, 0), Reattach)
-	want("that did not help", minute(0, 500, 0), SwitchAttachMode)
+	// Much later, the remedies start again.
+	h.ObserveCounters(h.now, PacketCounts{}) // the counters were reset
+	checkWarning(t, d, h.now, "still", "")
+	h.now = h.now.Add(time.Hour)
+	h.passMinute(t, "after a counter reset", stalled, NoRemedy)
+	h.passMinute(t, "the minute after", stalled, NoRemedy)
+	h.passMinute(t, "much later", stalled, Reattach)
+	h.passMinute(t, "that did not help", stalled, SwitchAttachMode)
+
+	// If none helps, the last is repeated at intervals.
 	for range stallRepeatWindow / time.Minute {
-		want("no remedy has helped", minute(0, 500, 0), NoRemedy)
-		checkWarning(t, &d, now, "still", "`attach: auto`")
+		h.passMinute(t, "no remedy has helped", stalled, NoRemedy)
+		checkWarning(t, d, h.now, "still", "`attach: auto`")
 	}
-	want("the remedy is retried", minute(0, 500, 0), SwitchAttachMode)
-	want("it helped", minute(100, 500, 0), NoRemedy)
-	want("the stall returns", minute(0, 500, 0), NoRemedy)
-	want("the stall continues", minute(0, 500, 0), SwitchAttachMode)
+	h.passMinute(t, "the remedy is retried", stalled, SwitchAttachMode)
+	h.passMinute(t, "it helped", recovering, NoRemedy)
+	h.passMinute(t, "the stall returns", stalled, NoRemedy)
+	h.passMinute(t, "the stall continues", stalled, SwitchAttachMode)
 
 	// The stall explains the blocked sources that got through, so they raise no separate warning.
+	blockedAt := h.now.Add(-time.Hour)
 	for i := range byte(minBypassSources) {
 		source := netip.AddrFrom4([4]byte{198, 18, 0, i})
-		d.ObserveSession(source, now, now.Add(-time.Hour), func() string { return "a proxy" })
+		h.ObserveSession(source, h.now, blockedAt, func() string { return "a proxy" })
 	}
-	checkWarning(t, &d, now, "passed", "")
-	minute(100, 500, 0)
-	checkWarning(t, &d, now, "passed", "")
+	checkWarning(t, d, h.now, "passed", "")
+	h.passMinute(t, "the stall ends", recovering, NoRemedy)
+	checkWarning(t, d, h.now, "passed", "")
 }
 
 // Packets on a quiet interface must not mask the stall of a busy interface with native XDP.
 func TestStallIsDetectedDespiteTrafficOnOtherInterface(t *testing.T) {
-	for _, native := range [][]string{{"eth0", "wg0"}, nil} {
-		var d BypassDetector
-		now := t0
-		counts := PacketCounts{NativeInterfaces: native}
-		minute := func(more0, more1, seen uint64) (Remedy, []string) {
-			now = now.Add(time.Minute)
-			counts.Processed += seen
-			counts.Received = map[string]uint64{
-				"eth0": counts.Received["eth0"] + more0,
-				"wg0":  counts.Received["wg0"] + more1,
+	working := traffic{eth0: 5000, wg0: 50, seen: 5050}
+	onlyWG0IsSeen := traffic{eth0: 5000, wg0: 50, seen: 50}
+
+	for _, tt := range []struct {
+		name   string
+		native []string
+		want   Remedy
+	}{
+		{"native XDP", []string{"eth0", "wg0"}, Reattach},
+		{"no native XDP", nil, NoRemedy},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			h := &simulatedHost{now: t0, native: tt.native}
+			for range 3 {
+				h.passMinute(t, "no stall", working, NoRemedy)
 			}
-			return d.ObserveCounters(now, counts)
-		}
-
-		for range 3 {
-			if remedy, interfaces := minute(5000, 50, 5050); remedy != NoRemedy {
-				t.Errorf("no stall: got remedy %v on %s, want none", remedy, interfaces)
-			}
-		}
-
-		if remedy, interfaces := minute(5000, 50, 50); remedy != NoRemedy {
-			t.Errorf("first minute of the stall: got remedy %v on %s, want none yet", remedy, interfaces)
-		}
-
-		wantRemedy := NoRemedy
-		if native != nil {
-			wantRemedy = Reattach
-		}
-		remedy, interfaces := minute(5000, 50, 50)
-		if remedy != wantRemedy {
-			t.Errorf("with native XDP on %s: got remedy %v, want %v", native, remedy, wantRemedy)
-		}
-		if native != nil && !slices.Equal(interfaces, []string{"eth0"}) {
-			t.Errorf("with native XDP on %s: the stalled interfaces are %s, want eth0", native, interfaces)
-		}
+			h.passMinute(t, "first minute of the stall", onlyWG0IsSeen, NoRemedy)
+			h.passMinute(t, "second minute of the stall", onlyWG0IsSeen, tt.want)
+		})
 	}
 }

@@ -44,6 +44,7 @@ func (f *exemptionFixture) Remove(p netip.Prefix) error {
 
 func (f *exemptionFixture) DropsAround(p netip.Prefix) bool { return f.sink.DropsAround(p) }
 
+// write applies a change to the filter and checks the exempt addresses. After the simulated kill, it does nothing.
 func (f *exemptionFixture) write(what string, change func() error) error {
 	if f.writesLeft == 0 {
 		return nil
@@ -58,6 +59,7 @@ func (f *exemptionFixture) write(what string, change func() error) error {
 	return err
 }
 
+// expectExemptPass sends a SYN from each exempt address, and checks that the filter has dropped none.
 func (f *exemptionFixture) expectExemptPass(after string) {
 	before := f.counters()
 	for _, a := range f.exempt {
@@ -84,13 +86,30 @@ func (f *exemptionFixture) must(err error) {
 	}
 }
 
+// synFrame returns a SYN to port 25. It has only the header fields that the filter reads.
 func synFrame(from netip.Addr) []byte {
-	ethernet := []byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 11: 1}
-	tcp := []byte{0: 4, 3: 25, 12: 5 << 4, 13: 2, 19: 0}
+	macs := []byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 1}
+
+	tcp := make([]byte, 20)
+	tcp[0] = 4       // source port 1024
+	tcp[3] = 25      // destination port
+	tcp[12] = 5 << 4 // header length
+	tcp[13] = 0x02   // SYN
+
 	if from.Is4() {
-		return slices.Concat(ethernet, []byte{0x08, 0x00, 0x45, 11: 6, 13: 0}, from.AsSlice(), make([]byte, 4), tcp)
+		ip := make([]byte, 20)
+		ip[0] = 0x45 // version and header length
+		ip[9] = 6    // TCP
+		copy(ip[12:], from.AsSlice())
+		return slices.Concat(macs, []byte{0x08, 0x00}, ip, tcp)
 	}
-	return slices.Concat(ethernet, []byte{0x86, 0xdd, 0x60, 8: 6, 9: 64}, from.AsSlice(), make([]byte, 16), tcp)
+
+	ip := make([]byte, 40)
+	ip[0] = 0x60 // version
+	ip[6] = 6    // TCP
+	ip[7] = 64   // hop limit
+	copy(ip[8:], from.AsSlice())
+	return slices.Concat(macs, []byte{0x86, 0xdd}, ip, tcp)
 }
 
 func (f *exemptionFixture) stop() {
@@ -115,13 +134,17 @@ func (f *exemptionFixture) start() {
 		_, _ = f.table.Load(e) // a later entry may have replaced it
 	}
 	_ = f.table.SetNever(f.configured, time.Now()) // here and below, a full table is expected
-	f.resync(false)
+	f.resync(keepOrphans)
 }
+
+// keepOrphans makes resync leave the kernel rules that the table does not have.
+const keepOrphans = false
 
 func (f *exemptionFixture) resync(removeOrphans bool) {
 	_, _ = f.table.ResyncEach(datapath.KernelRules(f.sink.Shield), time.Now(), removeOrphans)
 }
 
+// randomAddr returns one of 64 addresses of either family. They are so close together that networks often overlap.
 func (f *exemptionFixture) randomAddr() netip.Addr {
 	x, y := f.random.IntN(8), f.random.IntN(8)
 	if f.random.IntN(2) == 0 {
@@ -160,8 +183,10 @@ func (f *exemptionFixture) step() {
 	}
 }
 
+// allow allowlists an address, unless enough addresses are exempt already.
 func (f *exemptionFixture) allow(a netip.Addr) {
-	if len(f.exempt) == 16 {
+	const maxExempt = 16
+	if len(f.exempt) == maxExempt {
 		return
 	}
 
@@ -200,6 +225,7 @@ func TestExemptAddressIsNeverDropped(t *testing.T) {
 	if testenv.Long.IsMet() {
 		starts = 15
 	}
+	// Each agent makes random changes until it is killed. Half of the saved blocks are then lost.
 	for range starts {
 		f.start()
 		for f.writesLeft > 0 {

@@ -18,7 +18,7 @@ func TestOpenFallsBackWithoutFloodControl(t *testing.T) {
 	fails := errors.New("no permission")
 
 	for name, tt := range map[string]struct {
-		with, without error
+		with, without error // results of loading with and without flood control
 		want          error
 		warns         bool
 	}{

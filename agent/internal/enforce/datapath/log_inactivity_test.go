@@ -19,6 +19,7 @@ var (
 
 func clientAddr(i int) netip.Addr { return netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}) }
 
+// connFrom returns c as a connection to port 25 from the given client and source port.
 func connFrom(c clientConn, client, port int) clientConn {
 	c.connID = connID{25, netip.AddrPortFrom(clientAddr(client), uint16(port))}
 	return c
@@ -26,18 +27,20 @@ func connFrom(c clientConn, client, port int) clientConn {
 
 const simulatedCheckInterval = 5 * time.Second
 
+// Connections keep arriving, but the log has no new event. That must count as a stopped log within two minutes, unless
+// the connections may be health checks, which many servers do not log. Those raise no warning even in two hours.
 func TestSilenceDetectorDistinguishesStoppedLogFromHealthChecks(t *testing.T) {
-	const many = 1 << 16
-	other := []netip.Addr{clientAddr(9999)}
-	same := []netip.Addr{clientAddr(0)}
+	const many = 1 << 16                    // each connection has a new address
+	other := []netip.Addr{clientAddr(9999)} // a client that does not connect now
+	same := []netip.Addr{clientAddr(0)}     // the first client that connects now
 
 	for _, tt := range []struct {
 		name     string
 		conn     clientConn
-		clients  int
-		interval time.Duration
-		logged   []netip.Addr
-		want     bool
+		clients  int           // addresses that take turns
+		interval time.Duration // between connections
+		logged   []netip.Addr  // clients whose connections were logged earlier
+		want     bool          // the log counts as stopped
 	}{
 		{"one attacker", dictionary, 1, time.Second, nil, true},
 		{"a message every 30 seconds", tlsDelivery, 1, 30 * time.Second, nil, true},
@@ -63,13 +66,15 @@ func TestSilenceDetectorDistinguishesStoppedLogFromHealthChecks(t *testing.T) {
 			}
 
 			var d silenceDetector
-			n := 0
+			connCount := 0
 			for elapsed := time.Duration(0); elapsed <= limit; elapsed += simulatedCheckInterval {
 				var conns []clientConn
-				for ; time.Duration(n+1)*tt.interval <= elapsed; n++ {
-					conns = append(conns, connFrom(tt.conn, n%tt.clients, n))
+				for connCount < int(elapsed/tt.interval) {
+					conns = append(conns, connFrom(tt.conn, connCount%tt.clients, connCount))
+					connCount++
 				}
-				if d.needsScan(0) {
+
+				if d.needsScan(0) { // no new events
 					d.observe(t0.Add(elapsed), conns, tt.logged)
 				}
 				if d.confirmed && elapsed < time.Minute {
@@ -84,7 +89,8 @@ func TestSilenceDetectorDistinguishesStoppedLogFromHealthChecks(t *testing.T) {
 				t.Errorf("%d addresses are remembered, want at most %d", len(d.lastSeen), maxTrackedClients)
 			}
 
-			if d.needsScan(1) {
+			needsScan := d.needsScan(1) // one new event
+			if needsScan {
 				t.Error("after an event, needsScan = true, want false")
 			}
 			if d.confirmed {
@@ -103,10 +109,13 @@ func TestSilenceDetectorIgnoresConnectionsFromBeforeLastEvent(t *testing.T) {
 	}
 	d.observe(t0, open, nil)
 
+	// One after another, the connections disappear from the list of open ones and are then reported as ended.
 	for i := range open {
 		now := t0.Add(time.Duration(i+1) * 2 * simulatedCheckInterval)
-		d.observe(now, open[i+1:], nil)
-		d.observe(now.Add(simulatedCheckInterval), append(open[i+1:], connFrom(tlsDelivery, i, 1000)), nil)
+		stillOpen := open[i+1:]
+		ended := connFrom(tlsDelivery, i, 1000)
+		d.observe(now, stillOpen, nil)
+		d.observe(now.Add(simulatedCheckInterval), append(stillOpen, ended), nil)
 		if d.confirmed {
 			t.Fatalf("the log counts as stopped after %d old connections have ended, want no warning", i+1)
 		}

@@ -28,6 +28,16 @@ const (
 	dovecotLine = "dovecot: imap-login: Login: user=<u>, method=PLAIN, rip=198.18.0.1, lip=192.0.2.25, mpid=7"
 )
 
+// These are the numbers of replies in two kinds of session.
+const (
+	healthCheckReplies = 3 // the greeting, EHLO and QUIT
+	fullSessionReplies = 7
+)
+
+// quietSessions is the number of sessions after which a test accepts that no warning comes. At five seconds each, they
+// last more than three times the minute that a warning takes.
+const quietSessions = 40
+
 // logLine passes a line with the current time to the agent.
 func logLine(agent *agenttest.Agent, line string) {
 	line = time.Now().Format(time.RFC3339) + " mx1 " + line
@@ -46,15 +56,15 @@ func TestWarnsWhenLogStops(t *testing.T) {
 		noLogs    bool
 		want      bool
 	}{
-		{name: "short sessions", port: 25, replies: 7, want: true},
+		{name: "short sessions", port: 25, replies: fullSessionReplies, want: true},
 		{name: "open sessions", port: 25, replies: 2, keepOpen: true, want: true},
-		{name: "only Dovecot logs", port: 25, replies: 7, eachLine: dovecotLine, want: true},
-		{name: "the IMAP log has stopped", port: 143, replies: 7, firstLine: dovecotLine, want: true},
-		{name: "the IMAP log is not read", port: 143, replies: 7, firstLine: postfixLine},
-		{name: "the log works", port: 25, replies: 7, eachLine: postfixLine},
-		{name: "health checks", port: 25, replies: 3, firstLine: postfixLine},
-		{name: "another service", port: 80, replies: 7},
-		{name: "logs are disabled", port: 25, replies: 7, noLogs: true},
+		{name: "only Dovecot logs", port: 25, replies: fullSessionReplies, eachLine: dovecotLine, want: true},
+		{name: "the IMAP log has stopped", port: 143, replies: fullSessionReplies, firstLine: dovecotLine, want: true},
+		{name: "the IMAP log is not read", port: 143, replies: fullSessionReplies, firstLine: postfixLine},
+		{name: "the log works", port: 25, replies: fullSessionReplies, eachLine: postfixLine},
+		{name: "health checks", port: 25, replies: healthCheckReplies, firstLine: postfixLine},
+		{name: "another service", port: 80, replies: fullSessionReplies},
+		{name: "logs are disabled", port: 25, replies: fullSessionReplies, noLogs: true},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			agenttest.NewNetns(t)
@@ -73,19 +83,20 @@ func TestWarnsWhenLogStops(t *testing.T) {
 				agent.SelfCheck.UpdateWarnings(now)
 				return agent.Warnings.All()["blind silent"] != ""
 			}
-			session := func(i int) bool {
-				if !tt.keepOpen {
-					i = 0
+			warnsAfterSession := func(i int) bool {
+				client := net.IPv4(127, 0, 1, 0)
+				if tt.keepOpen {
+					client = net.IPv4(127, 0, 1, byte(i))
 				}
-				runSession(t, listener, net.IPv4(127, 0, 1, byte(i)), tt.replies, tt.keepOpen)
+				runSession(t, listener, client, tt.replies, tt.keepOpen)
 				logLine(agent, tt.eachLine)
 				return warns()
 			}
 
 			logLine(agent, tt.firstLine)
 			if !tt.want {
-				for i := range 40 {
-					if session(i) {
+				for i := range quietSessions {
+					if warnsAfterSession(i) {
 						t.Fatalf("the agent warns after %d sessions, want no warning", i+1)
 					}
 				}
@@ -95,7 +106,7 @@ func TestWarnsWhenLogStops(t *testing.T) {
 			i := 0
 			agenttest.Eventually(t, "the agent warns", func() bool {
 				i++
-				return session(i)
+				return warnsAfterSession(i)
 			})
 
 			logLine(agent, postfixLine)
@@ -106,6 +117,8 @@ func TestWarnsWhenLogStops(t *testing.T) {
 	}
 }
 
+// Users fetch mail on a protected IMAP port, but the log has only Postfix's lines. The agent must warn until the first
+// line of Dovecot arrives.
 func TestWarnsWhenMailboxLoginsAreNotLogged(t *testing.T) {
 	for _, tt := range []struct {
 		name        string
@@ -114,10 +127,10 @@ func TestWarnsWhenMailboxLoginsAreNotLogged(t *testing.T) {
 		unprotected bool
 		want        bool
 	}{
-		{name: "the IMAP log is not read", replies: 7, want: true},
-		{name: "the IMAP log is read", replies: 7, firstLine: dovecotLine},
-		{name: "the port is not protected", replies: 7, unprotected: true},
-		{name: "health checks", replies: 3},
+		{name: "the IMAP log is not read", replies: fullSessionReplies, want: true},
+		{name: "the IMAP log is read", replies: fullSessionReplies, firstLine: dovecotLine},
+		{name: "the port is not protected", replies: fullSessionReplies, unprotected: true},
+		{name: "health checks", replies: healthCheckReplies},
 		{name: "no clients"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -146,9 +159,9 @@ func TestWarnsWhenMailboxLoginsAreNotLogged(t *testing.T) {
 			warnsAfter(tt.firstLine)
 			if tt.want {
 				agenttest.Eventually(t, "the agent warns", func() bool { return warnsAfter(postfixLine) })
-				warnsAfter(dovecotLine)
+				warnsAfter(dovecotLine) // ends the warning
 			}
-			for range 40 {
+			for range quietSessions {
 				if warnsAfter(postfixLine) {
 					t.Fatal("the agent warns about the logins, want no warning")
 				}
@@ -222,10 +235,14 @@ func TestReattachesWhenProgramSeesNoPackets(t *testing.T) {
 				if (on.Mode == bpf.Native) != tt.native[i] {
 					t.Errorf("after stall %d, the attachment is %+v; want native: %v", i+1, on, tt.native[i])
 				}
-				hasNote := strings.Contains(on.Note, tt.note) && (on.Note == "") == (tt.note == "")
-				if i == len(remedies)-1 && !hasNote {
-					t.Errorf("the note is %q, want %q", on.Note, tt.note)
-				}
+			}
+
+			note := s.attachment("eth0").Note
+			if tt.note == "" && note != "" {
+				t.Errorf("the note is %q, want none", note)
+			}
+			if !strings.Contains(note, tt.note) {
+				t.Errorf("the note is %q, want %q in it", note, tt.note)
 			}
 
 			if on := s.attachment("eth1"); on != other {
@@ -275,7 +292,10 @@ func (s *stallFixture) stallWarning() string { return s.agent.Warnings.All()["bl
 func TestLeavesNativeXDPWhenProgramCannotReadHeaders(t *testing.T) {
 	s := newStallFixture(t, "tap", bpf.Auto)
 	send := s.busy
-	s.busy = func(frame []byte) error { return send(append(frame[:12:12], 0x08, 0x00, 0x45)) }
+	s.busy = func(frame []byte) error {
+		macs := frame[:12:12]
+		return send(append(macs, 0x08, 0x00, 0x45)) // the EtherType of IPv4, and only one byte of the IP header
+	}
 
 	s.runMinute()
 	s.runMinute()

@@ -1,10 +1,13 @@
 package datapath
 
 import (
+	"slices"
 	"testing"
 	"time"
 )
 
+// A driver that drops at least ten packets more than the filter, twice within ten minutes, is reported once. The
+// warning ends after ten minutes without loss.
 func TestLossDetector(t *testing.T) {
 	// A minute gives the growth of the counters.
 	type minute struct {
@@ -13,23 +16,27 @@ func TestLossDetector(t *testing.T) {
 	}
 	loss := minute{byDriver: 40, byFilter: 25}
 	idle := minute{}
-	flood := minute{byDriver: 600_030_000, byFilter: 600_000_000}
+	flood := minute{byDriver: 600_030_000, byFilter: 600_000_000} // within the tolerance of 1%
+	filtered := minute{byDriver: 25, byFilter: 25}
+	filteredElsewhere := minute{byDriver: 25, byFilter: 900}
+	attach := minute{byDriver: 40, isNewLink: true}
+	idleFor := func(minutes int) []minute { return make([]minute, minutes) }
 
 	for _, tt := range []struct {
 		name       string
 		minutes    []minute
-		wantFound  int
-		wantWarned bool
+		wantFound  int  // times that the interface is reported
+		wantWarned bool // at the end
 	}{
-		{"only the filter drops", []minute{{25, 25, false}, {25, 25, false}}, 0, false},
-		{"the filter also drops elsewhere", []minute{{25, 900, false}, {25, 900, false}}, 0, false},
+		{"only the filter drops", []minute{filtered, filtered}, 0, false},
+		{"the filter also drops elsewhere", []minute{filteredElsewhere, filteredElsewhere}, 0, false},
 		{"counters read apart in a flood", []minute{flood, flood, flood}, 0, false},
 		{"one loss", []minute{loss, idle, idle}, 0, false},
-		{"loss at each attach", []minute{{40, 0, true}, {40, 0, true}, {40, 0, true}}, 0, false},
+		{"loss at each attach", []minute{attach, attach, attach}, 0, false},
 		{"two losses", []minute{loss, idle, idle, loss}, 1, true},
 		{"lasting loss", []minute{loss, loss, loss, loss}, 1, true},
-		{"two losses 11 minutes apart", append(append([]minute{loss}, make([]minute, 10)...), loss), 0, false},
-		{"loss that has ended", append([]minute{loss, loss}, make([]minute, 11)...), 1, false},
+		{"two losses 11 minutes apart", slices.Concat([]minute{loss}, idleFor(10), []minute{loss}), 0, false},
+		{"loss that has ended", slices.Concat([]minute{loss, loss}, idleFor(11)), 1, false},
 	} {
 		var d lossDetector
 		now := time.Now()

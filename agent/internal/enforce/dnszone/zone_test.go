@@ -3,6 +3,7 @@ package dnszone
 import (
 	"context"
 	"encoding/binary"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -22,6 +23,9 @@ import (
 )
 
 var testExpiry = time.Date(2026, 11, 23, 18, 0, 0, 0, time.UTC)
+
+// The A record of a listed address gives the cause of its block: 127.0.0.3 for a dictionary attack, 127.0.0.6 for brute
+// force, and 127.0.0.12 for a manual block.
 
 // lookupTestTable is the block table of the tests. It lists a single address, a /64 and a /24.
 func lookupTestTable(a netip.Addr) (Listing, bool) {
@@ -119,11 +123,9 @@ func checkAuthority(t *testing.T, what string, response *dns.Msg) {
 
 // reverseNibbles returns the DNSBL query name of an IPv6 address, without the zone.
 func reverseNibbles(a string) string {
-	b := netip.MustParseAddr(a).As16()
-	var nibbles []string
-	for i := 31; i >= 0; i-- {
-		nibbles = append(nibbles, fmt.Sprintf("%x", b[i/2]>>(4*(1-i%2))&15))
-	}
+	digits := hex.EncodeToString(netip.MustParseAddr(a).AsSlice())
+	nibbles := strings.Split(digits, "")
+	slices.Reverse(nibbles)
 	return strings.Join(nibbles, ".")
 }
 
@@ -132,7 +134,7 @@ func TestZoneAnswersQueriesOverUDPAndTCP(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
 		qtype uint16
-		rcode int
+		rcode int    // 0 is NOERROR
 		want  string // data of the single answer record; empty if there is none
 	}{
 		{"7.0.18.198.", dns.TypeA, 0, "127.0.0.3"},
@@ -189,7 +191,7 @@ func TestZoneAnswersQueriesOverUDPAndTCP(t *testing.T) {
 		t.Errorf("Stats().Listed = %d, want 1 to %d", stats.Listed, stats.Queries)
 	}
 	if stats.Refused != 2 {
-		t.Errorf("Stats().Refused = %d, want 2", stats.Refused)
+		t.Errorf("Stats().Refused = %d, want 2 for the zone transfers over UDP and TCP", stats.Refused)
 	}
 }
 
@@ -228,7 +230,11 @@ func TestUnauthorizedClientsAreRefused(t *testing.T) {
 		t.Errorf("an allowed client got %v, want one answer", response)
 	}
 
-	// Queries for other zones are refused, including a zone whose name merely has the same suffix.
+}
+
+// Queries for other zones are refused, including a zone whose name merely has the same suffix.
+func TestQueriesForOtherZonesAreRefused(t *testing.T) {
+	s := startServer(t, Options{})
 	for _, name := range []string{"example.org.", "7.0.18.198.xbl.example.org.", "."} {
 		response := s.buildResponse(netip.MustParseAddr("127.0.0.9"), new(dns.Msg).SetQuestion(name, dns.TypeA))
 		if response.Rcode != dns.RcodeRefused {
@@ -249,49 +255,68 @@ func dialFrom(t *testing.T, s *Server, from netip.Addr) net.Conn {
 	return conn
 }
 
+// openIdleConnections opens n TCP connections from addresses in 127.0.1.0 to 127.0.3.255. Each starts a query and never
+// completes it.
+func openIdleConnections(t *testing.T, s *Server, n int) {
+	t.Helper()
+	for i := range n {
+		from := netip.AddrFrom4([4]byte{127, 0, byte(1 + i%3), byte(1 + i%200)})
+		conn := dialFrom(t, s, from)
+		_, _ = conn.Write([]byte{0}) // half of the length prefix; the connection may be closed already
+	}
+}
+
+// wantAnswersOverTCP checks that a client gets the answers to several queries on one connection.
+func wantAnswersOverTCP(t *testing.T, s *Server, from netip.Addr) {
+	t.Helper()
+	conn := &dns.Conn{Conn: dialFrom(t, s, from)}
+	client := dns.Client{Net: "tcp", Timeout: 30 * time.Second}
+	for range 3 {
+		response, _, err := client.ExchangeWithConn(queryForListed(), conn)
+		if err != nil {
+			t.Fatalf("query from %s: %v", from, err)
+		}
+		if len(response.Answer) != 1 {
+			t.Fatalf("%s got %v, want one answer", from, response)
+		}
+	}
+}
+
 // An allowed client can query over TCP even while unauthorized or idle clients open three times as many connections as
 // there are slots.
 func TestIdleConnectionsDoNotStarveTCPClients(t *testing.T) {
 	defer func(saved time.Duration) { idleTimeout = saved }(idleTimeout)
 	idleTimeout = time.Hour // no slot becomes free by itself
 
-	clientIP := netip.MustParseAddr("127.0.9.9")
-	for what, clients := range map[string]string{"not permitted": "127.0.9.9/32", "clients": "127.0.0.0/8"} {
-		t.Run(what, func(t *testing.T) {
-			s := startServer(t, Options{Clients: []netip.Prefix{netip.MustParsePrefix(clients)}})
-			for i := range 3 * maxConns {
-				conn := dialFrom(t, s, netip.AddrFrom4([4]byte{127, 0, byte(1 + i%3), byte(1 + i%200)}))
-				_, _ = conn.Write([]byte{0}) // half of the length prefix; the connection may be closed already
-			}
+	const idle = 3 * maxConns
+	client := netip.MustParseAddr("127.0.9.9")
 
-			refused := uint64(0)
-			if what == "not permitted" {
-				refused = 3*maxConns + 1
-				conn := dialFrom(t, s, netip.MustParseAddr("127.0.1.1"))
-				_ = conn.SetReadDeadline(time.Now().Add(30 * time.Second))
-				n, err := conn.Read(make([]byte, 1))
-				if n > 0 || errors.Is(err, os.ErrDeadlineExceeded) {
-					t.Errorf("Read of an unauthorized client = %d, %v, want a closed connection", n, err)
-				}
-			}
+	t.Run("not permitted", func(t *testing.T) {
+		s := startServer(t, Options{Clients: []netip.Prefix{netip.PrefixFrom(client, 32)}})
+		openIdleConnections(t, s, idle)
 
-			conn := &dns.Conn{Conn: dialFrom(t, s, clientIP)}
-			client := dns.Client{Net: "tcp", Timeout: 30 * time.Second}
-			for range 3 { // several queries share one connection
-				response, _, err := client.ExchangeWithConn(queryForListed(), conn)
-				if err != nil {
-					t.Fatalf("query of an allowed client: %v", err)
-				}
-				if len(response.Answer) != 1 {
-					t.Fatalf("an allowed client got %v, want one answer", response)
-				}
-			}
+		unauthorized := dialFrom(t, s, netip.MustParseAddr("127.0.1.1"))
+		_ = unauthorized.SetReadDeadline(time.Now().Add(30 * time.Second))
+		n, err := unauthorized.Read(make([]byte, 1))
+		if n > 0 || errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("Read of an unauthorized client = %d, %v, want a closed connection", n, err)
+		}
 
-			if n := s.Stats().Refused; n != refused {
-				t.Errorf("%d connections were refused, want %d", n, refused)
-			}
-		})
-	}
+		wantAnswersOverTCP(t, s, client)
+		if got := s.Stats().Refused; got != idle+1 {
+			t.Errorf("%d connections were refused, want %d", got, idle+1)
+		}
+	})
+
+	t.Run("clients", func(t *testing.T) {
+		s := startServer(t, Options{Clients: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
+		openIdleConnections(t, s, idle)
+
+		wantAnswersOverTCP(t, s, client)
+		if got := s.Stats().Refused; got != 0 {
+			t.Errorf("%d connections were refused, want 0", got)
+		}
+	})
 }
 
 // queryWithRetries queries for listedName. It tries several times, because datagrams may be dropped under load.
@@ -306,6 +331,22 @@ func queryWithRetries(s *Server, network string) (response *dns.Msg, err error) 
 	return response, err
 }
 
+// damage returns a copy of a query with up to eight random bytes. Some copies are also truncated or padded.
+func damage(rng *rand.Rand, query []byte) []byte {
+	b := slices.Clone(query)
+	for range 1 + rng.IntN(8) {
+		b[rng.IntN(len(b))] = byte(rng.Uint32())
+	}
+
+	switch rng.IntN(4) {
+	case 0:
+		return b[:rng.IntN(len(b))]
+	case 1:
+		return append(b, make([]byte, rng.IntN(1400))...)
+	}
+	return b
+}
+
 // The server must keep answering valid queries while it receives corrupted UDP queries and truncated TCP queries.
 func TestServerSurvivesMalformedQueries(t *testing.T) {
 	s := startServer(t, Options{})
@@ -316,39 +357,27 @@ func TestServerSurvivesMalformedQueries(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	damaged := func() []byte {
-		b := slices.Clone(good)
-		for range 1 + rng.IntN(8) {
-			b[rng.IntN(len(b))] = byte(rng.Uint32())
-		}
-		switch rng.IntN(4) {
-		case 0:
-			b = b[:rng.IntN(len(b))]
-		case 1:
-			b = append(b, make([]byte, rng.IntN(1400))...)
-		}
-		return b
-	}
-
 	udp, err := net.Dial("udp", s.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer udp.Close()
 	for i := range 5000 {
-		if _, err := udp.Write(damaged()); err != nil {
+		if _, err := udp.Write(damage(rng, good)); err != nil {
 			t.Fatal(err)
 		}
 		if i%50 != 0 {
 			continue
 		}
 
+		// After every fiftieth, send one over TCP too, and check that the server still answers.
 		tcp, err := net.Dial("tcp", s.Addr().String())
 		if err != nil {
 			t.Fatal(err)
 		}
-		b := damaged()
-		length := binary.BigEndian.AppendUint16(nil, uint16(len(b)+rng.IntN(3)-1))
+		b := damage(rng, good)
+		lengthError := rng.IntN(3) - 1
+		length := binary.BigEndian.AppendUint16(nil, uint16(len(b)+lengthError))
 		_, _ = tcp.Write(append(length, b...)) // the server may close the connection first
 		tcp.Close()
 

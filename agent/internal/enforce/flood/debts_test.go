@@ -29,34 +29,42 @@ type behavior struct {
 	change       func(*session)
 }
 
+// sessionAt returns a session of the client as a sample shows it at the given age.
+func (b behavior) sessionAt(client netip.Addr, id int, age time.Duration) *session {
+	const bytesPerCommand = 30
+	s := &session{source: sourceOf(client), turn: clientTurn, process: bpf.ProcessWaiting, name: noServerName}
+	binary.BigEndian.PutUint32(s.ID[:], uint32(id))
+	s.Accepted = true
+	s.SentData = b.commands > 0
+	s.SentSegments = 1 + b.commands // the greeting and the replies
+	s.BytesReceived = uint64(bytesPerCommand*float64(b.commands) + b.dataRate*age.Seconds())
+	if b.change != nil {
+		b.change(s)
+	}
+	return s
+}
+
 // run returns the client's stalls in 100 seconds, and whether its sessions were wasteful in most samples.
 func (b behavior) run() (stalls int, isWasteful bool) {
-	const samples = 500
+	const samples = int(100 * time.Second / FloodInterval)
 	client := netip.MustParseAddr("198.18.0.1")
 	samplesPerSession := int(seconds(b.seconds) / FloodInterval)
+	parallel := 1 + b.extra
 
 	var tracker progressTracker
 	var d debts
 	wasteful := 0
 	for i := range samples {
 		now := time.Unix(1e9, 0).Add(time.Duration(i) * FloodInterval)
+		round := i / samplesPerSession
 		age := time.Duration(i%samplesPerSession) * FloodInterval
-		if age == 0 && i > 0 {
+		if age == 0 && round > 0 { // the previous session has just ended
 			d.observe(&maillog.Event{Kind: b.result, Source: client}, now)
 		}
 
 		var list []*session
-		for n := range 1 + b.extra {
-			s := &session{source: sourceOf(client), turn: clientTurn, process: bpf.ProcessWaiting, name: noServerName}
-			binary.BigEndian.PutUint32(s.ID[:], uint32(i/samplesPerSession*100+n))
-			s.Accepted = true
-			s.SentData = b.commands > 0
-			s.SentSegments = 1 + b.commands
-			s.BytesReceived = uint64(30*float64(b.commands) + b.dataRate*age.Seconds())
-			if b.change != nil {
-				b.change(s)
-			}
-			list = append(list, s)
+		for n := range parallel {
+			list = append(list, b.sessionAt(client, round*parallel+n, age))
 		}
 
 		tracker.update(list, &Sample{}, now, &d, normalPriority)
@@ -72,6 +80,9 @@ func (b behavior) run() (stalls int, isWasteful bool) {
 	return stalls, 2*wasteful > samples
 }
 
+// In 100 seconds, nine sessions of ten seconds end. Each is a stall if the client was silent, and parallel sessions
+// count once. A client that sends commands stalls at most once in 30 seconds (minStallInterval), so three or four
+// times. On submission, a user may hold twelve sessions at a time and be silent in the first three.
 func TestStallsOfAReturningClient(t *testing.T) {
 	withoutProbe := func(s *session) { s.process = bpf.ProcessUnknown }
 	unacked := func(s *session) { s.HasUnackedData = true }
@@ -130,6 +141,8 @@ func TestOnlySessionsWithoutMailAreWasteful(t *testing.T) {
 	}
 }
 
+// Exim's 20 processes serve all ports. The submission ports count as wasted only if most of all sessions are wasteful,
+// and at least a third of those are on submission.
 func TestSubmissionIsJudgedByAllOfEximsProcesses(t *testing.T) {
 	for _, tt := range []struct {
 		onMX, onSubmission float64 // wasteful sessions of 20
@@ -143,7 +156,7 @@ func TestSubmissionIsJudgedByAllOfEximsProcesses(t *testing.T) {
 		ctl := &controller{
 			processLimit: mtaconf.ProcessLimit{SharedByAllPorts: true},
 			lastSnapshot: sessionSnapshot{sessions: 20},
-			usage:        usage{int(tt.onSubmission), tt.onSubmission},
+			usage:        usage{sessions: int(tt.onSubmission), wasteful: tt.onSubmission},
 			other:        &controller{usage: usage{wasteful: tt.onMX}},
 		}
 		if got := ctl.isWasted(); got != tt.want {
@@ -153,7 +166,10 @@ func TestSubmissionIsJudgedByAllOfEximsProcesses(t *testing.T) {
 	}
 }
 
+// A silent session stalls after 3 seconds. If it is still open 5 seconds after its eviction (evictionTime), it counts
+// as a new one, which stalls at once. That makes a stall at about 8, 13, ... and 58 seconds.
 func TestSessionThatCannotBeClosedKeepsStalling(t *testing.T) {
+	const onSubmission, onMX = true, false
 	var tracker progressTracker
 	var d, ofUser debts
 	stalls := 0
@@ -167,10 +183,10 @@ func TestSessionThatCannotBeClosedKeepsStalling(t *testing.T) {
 		s.isEvicted = s.isStalled()
 
 		for _, ended := range tracker.settle(now) {
-			if ofUser.charge(ended, true, now) {
+			if ofUser.charge(ended, onSubmission, now) {
 				t.Errorf("one connection on submission counts as a stall after %s, want no stall", age)
 			}
-			if d.charge(ended, false, now) {
+			if d.charge(ended, onMX, now) {
 				stalls++
 			}
 		}
@@ -205,6 +221,7 @@ func TestSlowClientStallsBehindAFullQueueIfNothingCanBeClosed(t *testing.T) {
 	}
 	acceptMail(ctl, "192.0.2.1", start)
 
+	// One slow client holds all 20 processes, and 40 other clients wait in the accept queue.
 	for age := time.Duration(0); age < 2*time.Minute; age += FloodInterval {
 		var list []*session
 		for i := range 60 {
@@ -230,6 +247,8 @@ func TestSlowClientStallsBehindAFullQueueIfNothingCanBeClosed(t *testing.T) {
 	}
 }
 
+// All mail may arrive through up to eight proxies, which must not be blocked for stalls. Mail from an outside address
+// shows that there are none.
 func TestFewClientsMayBeProxiesUntilOthersHaveSentMail(t *testing.T) {
 	newController := func() *controller {
 		return &controller{opts: &Options{History: history.New(score.DefaultConfig())}, priorities: &priorities{}}
@@ -237,8 +256,8 @@ func TestFewClientsMayBeProxiesUntilOthersHaveSentMail(t *testing.T) {
 	client := func(n int) netip.Prefix { return sourceOf(netip.AddrFrom4([4]byte{198, 18, 0, byte(n)})) }
 
 	ctl := newController()
-	for n := 1; n <= 9; n++ {
-		if got, want := ctl.mayBeProxy(client(n)), n <= 8; got != want {
+	for n := 1; n <= maxProxies+1; n++ {
+		if got, want := ctl.mayBeProxy(client(n)), n <= maxProxies; got != want {
 			t.Errorf("client %d may be a proxy: %t, want %t", n, got, want)
 		}
 	}
@@ -259,31 +278,46 @@ func TestFewClientsMayBeProxiesUntilOthersHaveSentMail(t *testing.T) {
 	}
 }
 
-func TestStatusNamesTheClientsOfAFullServer(t *testing.T) {
-	for _, sources := range []int{1, 20} {
-		var list []*session
-		for i := range 20 {
-			addr := netip.AddrFrom4([4]byte{198, 18, 0, byte(1 + i%sources)})
-			list = append(list, &session{source: sourceOf(addr)})
-		}
-		ctl := &controller{}
-		for second := range int64(6) {
-			ctl.reportHolders(time.Unix(1e9+second, 0), Sample{Full: true}, list)
-		}
-
-		var status control.Status
-		warnings := map[string]string{}
-		ctl.addStatus(&status, warnings)
-		text := warnings["flood few "]
-		if sources > 1 {
-			text = strings.Join(status.Notes, "")
-		}
-
-		if !strings.Contains(text, "198.18.0.1 (") {
-			t.Errorf("%d sources: the status says %q, want it to name 198.18.0.1", sources, text)
-		}
-		if len(warnings)+len(status.Notes) != 1 {
-			t.Errorf("%d sources: got the warnings %q and notes %q, want one in all", sources, warnings, status.Notes)
-		}
+// statusOfFullServer returns the status of a server whose 20 sessions have been held for five seconds
+// (fullReportDelay) by the given number of clients, starting with 198.18.0.1.
+func statusOfFullServer(clients int) (notes []string, warnings map[string]string) {
+	var list []*session
+	for i := range 20 {
+		addr := netip.AddrFrom4([4]byte{198, 18, 0, byte(1 + i%clients)})
+		list = append(list, &session{source: sourceOf(addr)})
 	}
+
+	ctl := &controller{}
+	for elapsed := time.Duration(0); elapsed <= fullReportDelay; elapsed += time.Second {
+		ctl.reportHolders(time.Unix(1e9, 0).Add(elapsed), Sample{Full: true}, list)
+	}
+
+	var status control.Status
+	warnings = map[string]string{}
+	ctl.addStatus(&status, warnings)
+	return status.Notes, warnings
+}
+
+func TestStatusNamesTheClientsOfAFullServer(t *testing.T) {
+	const firstClient = "198.18.0.1 ("
+
+	t.Run("one client causes a warning", func(t *testing.T) {
+		notes, warnings := statusOfFullServer(1)
+		if len(warnings) != 1 || !strings.Contains(warnings["flood few "], firstClient) {
+			t.Errorf("the warnings are %q, want one that names 198.18.0.1", warnings)
+		}
+		if len(notes) > 0 {
+			t.Errorf("the notes are %q, want none", notes)
+		}
+	})
+
+	t.Run("many clients cause a note", func(t *testing.T) {
+		notes, warnings := statusOfFullServer(20)
+		if len(notes) != 1 || !strings.Contains(notes[0], firstClient) {
+			t.Errorf("the notes are %q, want one that names 198.18.0.1", notes)
+		}
+		if len(warnings) > 0 {
+			t.Errorf("the warnings are %q, want none", warnings)
+		}
+	})
 }

@@ -33,16 +33,18 @@ func TestHarmlessAcceptQueueBacklogIsNotAFlood(t *testing.T) {
 			unknown:  [5]int{75, 75, 75, 75, 75},
 		},
 	} {
-		sim := newSimulation(100, FloodInterval.Seconds())
+		var d Detector
+		now := time.Date(2026, 12, 21, 0, 0, 0, 0, time.UTC)
 		for i, accepted := range tt.accepted {
-			sim.now += sim.tick
+			now = now.Add(FloodInterval)
 			sample := Sample{
 				Accepted:              accepted,
 				RecentlyReplied:       accepted,
 				Queued:                tt.queued[i],
 				UnknownClientSessions: tt.unknown[i],
 			}
-			if sim.detector.Observe(sim.time(), sample).Active() {
+			state := d.Observe(now, sample)
+			if state.Active() {
 				t.Errorf("%s: sample %d started a flood, want none", name, i)
 			}
 		}
@@ -50,15 +52,18 @@ func TestHarmlessAcceptQueueBacklogIsNotAFlood(t *testing.T) {
 }
 
 // Exim has 20 processes. While mail servers hold 16 of them, the last place goes to any priority that has less than its
-// guaranteed part, and three stay free for known senders.
+// guaranteed part (a quarter for the normal one), and three stay free for known senders.
 func TestGuaranteedPartHasRoomWithoutAcceptQueue(t *testing.T) {
 	d := Detector{ProcessLimit: 20, RejectsExcess: true, state: State{Capacity: 20}}
-	for normal, want := range map[int]int{0: 1, 3: 1, 4: 0} {
+	for _, tt := range []struct{ normalSessions, wantRoom int }{{0, 1}, {3, 1}, {4, 0}} {
 		sample := Sample{Accepted: 16, UnknownClientSessions: 16}
-		sample.Held[bpf.PriorityHighest] = 16 - normal
-		sample.Held[bpf.PriorityNormal] = normal
-		if got := d.admissionLimit(bpf.PriorityNormal, 1, sample).Retries; got != want {
-			t.Errorf("with %d sessions of the normal priority: room for %d more, want %d", normal, got, want)
+		sample.Held[bpf.PriorityHighest] = 16 - tt.normalSessions
+		sample.Held[bpf.PriorityNormal] = tt.normalSessions
+
+		const fullShare = 1
+		if got := d.admissionLimit(bpf.PriorityNormal, fullShare, sample).Retries; got != tt.wantRoom {
+			t.Errorf("with %d sessions of the normal priority: room for %d more, want %d",
+				tt.normalSessions, got, tt.wantRoom)
 		}
 	}
 }
@@ -67,7 +72,7 @@ func TestGuaranteedPartHasRoomWithoutAcceptQueue(t *testing.T) {
 // second, but it is one if the queue does not shrink.
 func TestBurstIsFloodOnlyIfQueueDoesNotShrink(t *testing.T) {
 	for _, tt := range []struct {
-		waiting []int
+		waiting []int // length of the queue in consecutive samples
 		flood   bool
 	}{
 		{[]int{8, 70, 60, 45, 30, 18, 18, 17, 12, 6}, false},
@@ -79,7 +84,7 @@ func TestBurstIsFloodOnlyIfQueueDoesNotShrink(t *testing.T) {
 		now := time.Unix(0, 0)
 		for i, n := range tt.waiting {
 			now = now.Add(SuspectedFloodInterval)
-			accepted := 20 + 3*i
+			accepted := 20 + 3*i // the server keeps starting processes
 			sample := Sample{Accepted: accepted, RecentlyReplied: 20, Queued: n, UnknownClientSessions: accepted + n}
 			d.Observe(now, sample)
 		}
@@ -90,16 +95,19 @@ func TestBurstIsFloodOnlyIfQueueDoesNotShrink(t *testing.T) {
 	}
 }
 
+// A server that is full of unknown clients is flooded only while their sessions bring no mail. A sudden burst starts
+// flood mode at once, and it ends after a few seconds if the burst turns out to be mail.
 func TestBusyServerIsNotFlooded(t *testing.T) {
+	const never = 99
 	for name, tt := range map[string]struct {
 		isBurst    bool
 		wastedFrom int    // second from which most sessions bring no mail
-		want       string // flood mode in each second
+		want       string // "x" for each second in flood mode
 	}{
-		"backlog":       {false, 99, "........"},
-		"slow flood":    {false, 2, "..xxxxxx"},
-		"burst of mail": {true, 99, "xxxxxx.."},
-		"burst of bots": {true, 2, "xxxxxxxx"},
+		"backlog":       {wastedFrom: never, want: "........"},
+		"slow flood":    {wastedFrom: 2, want: "..xxxxxx"},
+		"burst of mail": {isBurst: true, wastedFrom: never, want: "xxxxxx.."},
+		"burst of bots": {isBurst: true, wastedFrom: 2, want: "xxxxxxxx"},
 	} {
 		d := Detector{ProcessLimit: 20, RejectsExcess: true}
 		got := []byte("........")
@@ -107,7 +115,8 @@ func TestBusyServerIsNotFlooded(t *testing.T) {
 			sample := Sample{Accepted: 20, UnknownClientSessions: 20, Full: true}
 			sample.OnlyBusy = second < tt.wastedFrom
 			sample.MayBeFlood = tt.isBurst && second == 0
-			if d.Observe(time.Unix(int64(second), 0), sample).Active() {
+			state := d.Observe(time.Unix(int64(second), 0), sample)
+			if state.Active() {
 				got[second] = 'x'
 			}
 		}

@@ -27,6 +27,7 @@ func awaitingReply(s *session) {
 	s.IdleTime = 0
 }
 
+// overrunBy makes a session stalled: it has kept the server waiting for d longer than its allowance.
 func overrunBy(d time.Duration) sessionOption { return func(s *session) { s.allowance = -d } }
 
 func pausedFor(d time.Duration) sessionOption {
@@ -36,6 +37,7 @@ func pausedFor(d time.Duration) sessionOption {
 	}
 }
 
+// queuedFor puts a session in the accept queue.
 func queuedFor(d time.Duration) sessionOption {
 	return func(s *session) {
 		s.Accepted = false
@@ -46,6 +48,7 @@ func queuedFor(d time.Duration) sessionOption {
 	}
 }
 
+// screenedFor puts a session in postscreen's greet wait.
 func screenedFor(d time.Duration) sessionOption {
 	return func(s *session) {
 		s.screened = true
@@ -61,6 +64,7 @@ type sessionGroup struct {
 	options           []sessionOption
 }
 
+// group returns count sessions with the given options, of which wantClosed must be closed.
 func group(count, wantClosed int, options ...sessionOption) sessionGroup {
 	return sessionGroup{count, wantClosed, options}
 }
@@ -82,6 +86,12 @@ func (g sessionGroup) newSession(client int) *session {
 	return s
 }
 
+// The server has 100 processes. The expected counts follow from these rules:
+//
+//   - Ten stalled or idle sessions may stay, unless they are 30 seconds over their allowance, or have been silent for
+//     9 seconds and lack a mail server's name.
+//   - Idle sessions of known senders and proxies are closed only to make room for the clients in the queue.
+//   - If the server rejects excess clients, or its queue has been stuck for 3 seconds, only 92 sessions may stay.
 func TestSelectEvictions(t *testing.T) {
 	const second = time.Second
 	for name, tt := range map[string]struct {
@@ -185,7 +195,8 @@ func TestSelectEvictions(t *testing.T) {
 		limits := sessionLimits{capacity: 100, maxLoad: 0.92, rejectsExcess: tt.rejectsExcess}
 		closed := make([]int, len(tt.groups))
 		stalled, excess := limits.selectEvictions(all)
-		for _, s := range slices.Concat(stalled, excess, selectIdle(all, 100, sample.Queued)) {
+		idle := selectIdle(all, limits.capacity, sample.Queued)
+		for _, s := range slices.Concat(stalled, excess, idle) {
 			closed[groupOf[s]]++
 		}
 
@@ -216,6 +227,7 @@ func TestAllowlistedAddressIsNotEvictedAsUnknown(t *testing.T) {
 		},
 	}
 
+	// Two unknown clients and the two allowlisted addresses each have 30 sessions that have been idle for an hour.
 	peers := []string{"2001:db8::bad", "2001:db8::7", "192.0.2.7", "192.0.2.8"}
 	var all []sessions.Session
 	for i := range 120 {

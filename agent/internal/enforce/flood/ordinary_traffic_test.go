@@ -25,20 +25,24 @@ const (
 	hour   = 60 * minute
 )
 
-func newDaySim(processLimit int, size float64) *daySim {
-	return &daySim{simulation: newSimulation(processLimit, 0.05), scale: size}
+func newDaySim(processLimit int, scale float64) *daySim {
+	const tick = 0.05 // seconds
+	return &daySim{simulation: newSimulation(processLimit, tick), scale: scale}
 }
 
+// within reports whether the time of day is in the period that starts at from.
 func (d *daySim) within(from, seconds float64) bool { return d.now >= from && d.now < from+seconds }
 
-// addTraffic adds one tick of clients that arrive at perSecond, multiplied by the traffic scale.
-func (d *daySim) addTraffic(perSecond, unknown, work float64) {
+// addTraffic adds one tick of clients that arrive at perSecond, multiplied by the traffic scale. unknown is the
+// fraction of them that are no known senders.
+func (d *daySim) addTraffic(perSecond, unknown float64) {
+	// A fraction of a client arrives with that probability.
 	for n := perSecond * d.scale * d.tick; n > 0 && d.rng.Float64() < n; n-- {
 		// Most sessions are short, but some clients are slow.
 		c := connAttempt{priority: bpf.PriorityNormal}
 		c.unknown = d.rng.Float64() < unknown
-		c.cpuTime = work
-		c.clientTime = min(math.Exp(d.rng.NormFloat64()*1.2-1), 60)
+		c.cpuTime = 0.01
+		c.clientTime = min(math.Exp(d.rng.NormFloat64()*1.2-1), 60) // log-normal, with a median of 0.4 s
 		if !c.unknown {
 			d.knownCount++
 			c.id = d.knownCount
@@ -47,21 +51,26 @@ func (d *daySim) addTraffic(perSecond, unknown, work float64) {
 	}
 }
 
+// step simulates one tick of the day's events.
 func (d *daySim) step() {
-	usual := 2 + 3*math.Sin(math.Pi*min(max(d.now/hour-7, 0), 12)/12)
+	const allKnown, mostlyUnknown, allUnknown = 0, 0.7, 1
+
+	// Two clients a second arrive at night. From 7:00 to 19:00, that rises to five and falls again.
+	hoursOfDaytime := min(max(d.now/hour-7, 0), 12)
+	usual := 2 + 3*math.Sin(math.Pi*hoursOfDaytime/12)
 	if d.within(8*hour, hour) { // Monday morning peak
 		usual = 15
 	}
-	d.addTraffic(usual, 0.7, 0.01)
+	d.addTraffic(usual, mostlyUnknown)
 	if d.within(6*hour, 10*minute) || d.within(10*hour, 10*minute) { // newsletters from known senders
-		d.addTraffic(30, 0, 0.01)
+		d.addTraffic(30, allKnown)
 	}
 	if d.within(14*hour, 5*minute) { // a large new sender with 50 addresses
-		d.addTraffic(25, 1, 0.01)
+		d.addTraffic(25, allUnknown)
 	}
 	// The recipients of a mailing list make sender verification callouts.
 	if d.within(11*hour, 10) || d.within(3.1*hour, 10) {
-		d.addTraffic(40, 1, 0.01)
+		d.addTraffic(40, allUnknown)
 	}
 
 	// A nightly backup and a daytime build leave the mail server little CPU time, so that it forks slowly.
@@ -72,6 +81,7 @@ func (d *daySim) step() {
 		d.cores = 0.3 * max(1, d.scale)
 	}
 
+	// The server hangs three times, and is reloaded three times.
 	d.hung = d.within(9.2*hour, 30) || d.within(12.5*hour, 30) || d.within(16*hour, 30)
 	for _, at := range []float64{8.7 * hour, 12.7 * hour, 18 * hour} {
 		if d.within(at, d.tick) { // a reload keeps only the processes that have a session
@@ -94,7 +104,7 @@ func (d *daySim) step() {
 func TestOrdinaryTrafficIsNotDetectedAsFlood(t *testing.T) {
 	for _, tt := range []struct {
 		processLimit int
-		size         float64
+		size         float64 // scale of the traffic
 		floods       bool
 	}{
 		{10, 0.1, false},
@@ -104,7 +114,7 @@ func TestOrdinaryTrafficIsNotDetectedAsFlood(t *testing.T) {
 		{10, 0.5, true},
 		{40, 1.6, true},
 	} {
-		for _, limit := range []int{tt.processLimit, 0} {
+		for _, limit := range []int{tt.processLimit, 0} { // with 0, the agent does not know the limit
 			name := fmt.Sprintf("%d processes, traffic %g, limit %d", tt.processLimit, tt.size, limit)
 			t.Run(name, func(t *testing.T) {
 				if tt.processLimit != 30 {
@@ -114,7 +124,8 @@ func TestOrdinaryTrafficIsNotDetectedAsFlood(t *testing.T) {
 
 				day := newDaySim(tt.processLimit, tt.size)
 				day.detector.ProcessLimit = limit
-				if floods := day.run(t); (floods > 0) != tt.floods {
+				floods := day.run(t)
+				if (floods > 0) != tt.floods {
 					t.Errorf("the day had %d floods; want any: %t", floods, tt.floods)
 				}
 
@@ -156,11 +167,14 @@ func checkKnownSendersGain(t *testing.T, with, without *daySim) {
 
 // run simulates the whole day and returns the number of floods.
 func (d *daySim) run(t *testing.T) (floods int) {
-	for wasActive := false; d.now < 24*hour; wasActive = d.state.Active() {
+	for d.now < 24*hour {
+		wasActive := d.state.Active()
 		d.step()
-		if !d.state.Active() || wasActive {
+		if wasActive || !d.state.Active() {
 			continue
 		}
+
+		// A flood may begin only if clients fill three quarters of the processes.
 		floods++
 		if len(d.served)+len(d.waiting) < d.processLimit*3/4 {
 			t.Errorf("a flood began at %s with %d served and %d waiting clients, want at least %d in all",

@@ -16,6 +16,10 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
+// placesPerDomain is the number of clients in one domain or network that may have the highest priority.
+const placesPerDomain = 2
+
+// A fakePriorityMap stands for the kernel's map of priorities.
 type fakePriorityMap map[netip.Prefix]bpf.Priority
 
 func (m fakePriorityMap) SetPriority(p netip.Prefix, priority bpf.Priority, _ time.Time) error {
@@ -57,8 +61,8 @@ func newPrioritiesFixture(t *testing.T) *prioritiesFixture {
 	return f
 }
 
-// name gives an address a PTR record, and the name an address record for confirmedAs.
-func (f *prioritiesFixture) name(addr, name, confirmedAs string) {
+// setName gives an address a PTR record, and the name an address record for confirmedAs.
+func (f *prioritiesFixture) setName(addr, name, confirmedAs string) {
 	f.dns.Set(resolvetest.ReverseName(f.t, addr), "PTR", name+".")
 	qtype := "A"
 	if netip.MustParseAddr(confirmedAs).Is6() {
@@ -67,11 +71,11 @@ func (f *prioritiesFixture) name(addr, name, confirmedAs string) {
 	f.dns.Set(name+".", qtype, confirmedAs)
 }
 
-// expect reports a dropped SYN, and checks the priority that the kernel has after the lookup.
-func (f *prioritiesFixture) expect(addr string, scope uint8, want bpf.Priority) {
+// wantPriority reports a dropped SYN, and checks the priority that the kernel has after the lookup.
+func (f *prioritiesFixture) wantPriority(addr string, scope uint8, want bpf.Priority) {
 	f.t.Helper()
 	a := netip.MustParseAddr(addr)
-	f.handle(f.t.Context(), bpf.WaitingClient{Source: a, Scope: scope}, 2)
+	f.handle(f.t.Context(), bpf.WaitingClient{Source: a, Scope: scope}, placesPerDomain)
 	f.lookups.wg.Wait()
 
 	got, ok := f.kernel[sourceOf(a)]
@@ -85,30 +89,31 @@ func (f *prioritiesFixture) expect(addr string, scope uint8, want bpf.Priority) 
 
 func TestOnlyConfirmedMailServerNameGivesPriority(t *testing.T) {
 	f := newPrioritiesFixture(t)
-	f.name("192.0.2.1", "mail.a.example", "192.0.2.1")
-	f.name("2001:db8::25", "mail.b.example", "2001:db8::25")
-	f.name("198.18.0.2", "mail.forged.example", "192.0.2.1")
-	f.name("198.18.7.93", "198-18-7-93.dsl.isp.example", "198.18.7.93")
+	f.setName("192.0.2.1", "mail.a.example", "192.0.2.1")
+	f.setName("2001:db8::25", "mail.b.example", "2001:db8::25")
+	f.setName("198.18.0.2", "mail.forged.example", "192.0.2.1")
+	f.setName("198.18.7.93", "198-18-7-93.dsl.isp.example", "198.18.7.93")
 
-	for range 2 {
-		f.expect("192.0.2.1", bpf.ScopeMX, bpf.PriorityHighest)
-		f.expect("2001:db8::25", bpf.ScopeMX, bpf.PriorityHighest)
-		f.expect("198.18.0.2", bpf.ScopeMX, bpf.PriorityNormal)
-		f.expect("198.18.7.93", bpf.ScopeMX, bpf.PriorityNormal)
-		f.expect("198.18.0.4", bpf.ScopeMX, bpf.PriorityNormal)
-		f.expect("198.18.0.5", bpf.ScopeSubmission, bpf.PriorityNormal)
+	for range 2 { // the second round uses the cache
+		f.wantPriority("192.0.2.1", bpf.ScopeMX, bpf.PriorityHighest)
+		f.wantPriority("2001:db8::25", bpf.ScopeMX, bpf.PriorityHighest)
+		f.wantPriority("198.18.0.2", bpf.ScopeMX, bpf.PriorityNormal)
+		f.wantPriority("198.18.7.93", bpf.ScopeMX, bpf.PriorityNormal)
+		f.wantPriority("198.18.0.4", bpf.ScopeMX, bpf.PriorityNormal)
+		f.wantPriority("198.18.0.5", bpf.ScopeSubmission, bpf.PriorityNormal)
 	}
 
 	if got := f.dns.QueryCount(""); got != 8 {
 		t.Errorf("sent %d queries, want 5 for PTR records and 3 to confirm them", got)
 	}
 
-	f.expect("2001:db8::26", bpf.ScopeMX, bpf.PriorityHighest) // a neighbor does not remove the priority of the /64
+	// A neighbor does not remove the priority of the /64.
+	f.wantPriority("2001:db8::26", bpf.ScopeMX, bpf.PriorityHighest)
 }
 
 func TestLookupFailsOverToSecondResolver(t *testing.T) {
 	f := newPrioritiesFixture(t)
-	f.name("192.0.2.1", "mail.a.example", "192.0.2.1")
+	f.setName("192.0.2.1", "mail.a.example", "192.0.2.1")
 
 	dead, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
@@ -123,9 +128,10 @@ func TestLookupFailsOverToSecondResolver(t *testing.T) {
 	}
 	defer f.lookups.close()
 
-	f.expect("192.0.2.1", bpf.ScopeMX, bpf.PriorityHighest)
+	f.wantPriority("192.0.2.1", bpf.ScopeMX, bpf.PriorityHighest)
 }
 
+// The third mail server in one domain, one /24 or one /48 gets only the high priority, until a place has expired.
 func TestHighestPriorityIsCappedByDomainAndNetwork(t *testing.T) {
 	f := newPrioritiesFixture(t)
 	for i, want := range []bpf.Priority{bpf.PriorityHighest, bpf.PriorityHighest, bpf.PriorityHigh} {
@@ -134,34 +140,42 @@ func TestHighestPriorityIsCappedByDomainAndNetwork(t *testing.T) {
 			fmt.Sprintf("198.19.0.%d", i+1):    fmt.Sprintf("mail.four%d.example", i),
 			fmt.Sprintf("2001:db8:1:%d::1", i): fmt.Sprintf("mail.six%d.example", i),
 		} {
-			f.name(addr, name, addr)
-			f.expect(addr, bpf.ScopeMX, want)
+			f.setName(addr, name, addr)
+			f.wantPriority(addr, bpf.ScopeMX, want)
 		}
 	}
 
-	f.name("192.0.2.1", "mail.other.example", "192.0.2.1")
-	f.expect("192.0.2.1", bpf.ScopeMX, bpf.PriorityHighest)
-	f.expect("198.18.0.1", bpf.ScopeMX, bpf.PriorityHighest) // keeps its place
+	f.setName("192.0.2.1", "mail.other.example", "192.0.2.1")
+	f.wantPriority("192.0.2.1", bpf.ScopeMX, bpf.PriorityHighest)
+	f.wantPriority("198.18.0.1", bpf.ScopeMX, bpf.PriorityHighest) // keeps its place
 
 	f.expire(time.Now().Add(identityTTL + time.Second))
-	if n := len(f.kernel) + len(f.ranks) + len(f.usedPlaces) + len(f.lookups.cache); n != 0 {
-		t.Errorf("%d entries remain after they have expired, want none", n)
+	for what, n := range map[string]int{
+		"kernel entries": len(f.kernel),
+		"ranks":          len(f.ranks),
+		"used places":    len(f.usedPlaces),
+		"cached lookups": len(f.lookups.cache),
+	} {
+		if n != 0 {
+			t.Errorf("%d %s remain after they have expired, want none", n, what)
+		}
 	}
-	f.expect("198.18.2.1", bpf.ScopeMX, bpf.PriorityHighest)
+	f.wantPriority("198.18.2.1", bpf.ScopeMX, bpf.PriorityHighest)
 }
 
 func TestOffenderHasLowestPriorityUntilUnblocked(t *testing.T) {
 	f := newPrioritiesFixture(t)
 	a := netip.MustParseAddr("192.0.2.1")
-	f.name("192.0.2.1", "mail.a.example", "192.0.2.1")
+	f.setName("192.0.2.1", "mail.a.example", "192.0.2.1")
 	f.history.ObserveStall(score.Stall{Source: a}, time.Now().Add(-time.Minute))
-	f.expect("192.0.2.1", bpf.ScopeMX, bpf.PriorityLow)
+	f.wantPriority("192.0.2.1", bpf.ScopeMX, bpf.PriorityLow)
 
 	f.history.ResetMany([]netip.Prefix{sourceOf(a)})
-	f.expect("192.0.2.1", bpf.ScopeSubmission, bpf.PriorityNormal)
-	f.expect("192.0.2.1", bpf.ScopeMX, bpf.PriorityHighest)
+	f.wantPriority("192.0.2.1", bpf.ScopeSubmission, bpf.PriorityNormal)
+	f.wantPriority("192.0.2.1", bpf.ScopeMX, bpf.PriorityHighest)
 }
 
+// A DNSBL listing has positive points, and a DNSWL listing negative ones.
 func TestListingsOverrideName(t *testing.T) {
 	for id, want := range map[identity]bpf.Priority{
 		{name: serverName, host: "mail.a.example", listPoints: 30}: bpf.PriorityLow,
@@ -174,24 +188,27 @@ func TestListingsOverrideName(t *testing.T) {
 	}
 }
 
+// One client keeps the server waiting for so long that its whole /48 is in debt. A message from that network pays the
+// debt.
 func TestDebtsLowerThePriority(t *testing.T) {
 	f := newPrioritiesFixture(t)
-	f.name("2001:db8:1:1::1", "mail.one.example", "2001:db8:1:1::1")
-	f.name("2001:db8:1:2::1", "mail.two.example", "2001:db8:1:2::1")
+	f.setName("2001:db8:1:1::1", "mail.one.example", "2001:db8:1:1::1")
+	f.setName("2001:db8:1:2::1", "mail.two.example", "2001:db8:1:2::1")
 	idle := &session{
 		source:   netip.MustParsePrefix("2001:db8:1:1::/64"),
 		progress: &progress{openedAt: time.Now(), waited: networkDebtLimit},
 	}
-	f.debts.charge(idle, false, time.Now())
+	const onSubmission = false
+	f.debts.charge(idle, onSubmission, time.Now())
 
-	f.expect("2001:db8:1:1::1", bpf.ScopeMX, bpf.PriorityLow)
-	f.expect("2001:db8:1:2::1", bpf.ScopeMX, bpf.PriorityHigh)
-	f.expect("2001:db8:1:3::1", bpf.ScopeMX, bpf.PriorityLow)
-	f.expect("2001:db8:2::1", bpf.ScopeMX, bpf.PriorityNormal)
+	f.wantPriority("2001:db8:1:1::1", bpf.ScopeMX, bpf.PriorityLow)  // the client itself
+	f.wantPriority("2001:db8:1:2::1", bpf.ScopeMX, bpf.PriorityHigh) // a mail server in its network
+	f.wantPriority("2001:db8:1:3::1", bpf.ScopeMX, bpf.PriorityLow)  // a client without a name in its network
+	f.wantPriority("2001:db8:2::1", bpf.ScopeMX, bpf.PriorityNormal) // a client elsewhere
 
 	f.debts.observe(&maillog.Event{Kind: maillog.Delivered, Source: netip.MustParseAddr("2001:db8:1:3::1")}, time.Now())
-	f.expect("2001:db8:1:3::1", bpf.ScopeMX, bpf.PriorityHighest)
-	f.expect("2001:db8:1:2::1", bpf.ScopeMX, bpf.PriorityHighest)
+	f.wantPriority("2001:db8:1:3::1", bpf.ScopeMX, bpf.PriorityHighest)
+	f.wantPriority("2001:db8:1:2::1", bpf.ScopeMX, bpf.PriorityHighest)
 }
 
 // However many sources are spoofed, the queries stay within the limit, and leave room for clients that retransmit.
@@ -199,22 +216,25 @@ func TestSpoofedSourcesCauseLimitedQueries(t *testing.T) {
 	f := newPrioritiesFixture(t)
 	f.lookups.queries.SetLimit(0) // only the burst remains, so that the result does not depend on time
 
+	const concurrent = 16 // lookups that may start before the limit takes effect
 	for i := range 100_000 {
 		source := netip.AddrFrom4([4]byte{198, 18 + byte(i>>16), byte(i >> 8), byte(i)})
-		f.handle(t.Context(), bpf.WaitingClient{Source: source, Scope: bpf.ScopeMX}, 2)
-		if i%16 == 0 {
+		f.handle(t.Context(), bpf.WaitingClient{Source: source, Scope: bpf.ScopeMX}, placesPerDomain)
+		if i%concurrent == 0 {
 			f.lookups.wg.Wait()
 		}
 	}
 	f.lookups.wg.Wait()
 
-	if got := f.dns.QueryCount(""); got < queryBurst/2 || got > queryBurst/2+16 {
+	// First SYNs may use only half of the burst.
+	if got := f.dns.QueryCount(""); got < queryBurst/2 || got > queryBurst/2+concurrent {
 		t.Errorf("sent %d queries, want about %d", got, queryBurst/2)
 	}
 
 	server := netip.MustParseAddr("192.0.2.1")
-	f.name("192.0.2.1", "mail.a.example", "192.0.2.1")
-	f.handle(t.Context(), bpf.WaitingClient{Source: server, Scope: bpf.ScopeMX, Waited: time.Second}, 2)
+	f.setName("192.0.2.1", "mail.a.example", "192.0.2.1")
+	retransmission := bpf.WaitingClient{Source: server, Scope: bpf.ScopeMX, Waited: time.Second}
+	f.handle(t.Context(), retransmission, placesPerDomain)
 	f.lookups.wg.Wait()
 	if got := f.of(sourceOf(server), time.Now()).priority; got != bpf.PriorityHighest {
 		t.Errorf("a mail server that retransmits has priority %d, want %d", got, bpf.PriorityHighest)

@@ -18,11 +18,11 @@ func TestServerWithoutAcceptQueueIsFloodedWhenNearlyFull(t *testing.T) {
 		served, unknown int
 		rejects, want   bool
 	}{
-		{20, 18, true, true},
-		{18, 18, true, true},
-		{17, 17, true, false},
-		{20, 8, true, false},
-		{20, 18, false, false},
+		{served: 20, unknown: 18, rejects: true, want: true},
+		{served: 18, unknown: 18, rejects: true, want: true}, // 90% of the 20 processes
+		{served: 17, unknown: 17, rejects: true, want: false},
+		{served: 20, unknown: 8, rejects: true, want: false},
+		{served: 20, unknown: 18, rejects: false, want: false},
 	} {
 		ctl := &controller{
 			processLimit: mtaconf.ProcessLimit{Limit: 20, RejectsExcess: tt.rejects},
@@ -51,14 +51,17 @@ func TestMayBeFullRequiresEnoughNewConnections(t *testing.T) {
 	}
 
 	const plenty = 1 << 40 // exceeds what other processes can open during the test
+	empty := sessionSnapshot{sessions: 0, passiveOpens: opened}
+	full := sessionSnapshot{sessions: plenty, passiveOpens: opened}
+
 	for _, tt := range []struct {
 		processLimit mtaconf.ProcessLimit
 		seen         sessionSnapshot
 		want         bool
 	}{
-		{mtaconf.ProcessLimit{Limit: plenty, RejectsExcess: true}, sessionSnapshot{0, opened}, false},
-		{mtaconf.ProcessLimit{Limit: plenty, RejectsExcess: true}, sessionSnapshot{plenty, opened}, true},
-		{mtaconf.ProcessLimit{Limit: plenty}, sessionSnapshot{plenty, opened}, false},
+		{mtaconf.ProcessLimit{Limit: plenty, RejectsExcess: true}, empty, false},
+		{mtaconf.ProcessLimit{Limit: plenty, RejectsExcess: true}, full, true},
+		{mtaconf.ProcessLimit{Limit: plenty}, full, false},
 	} {
 		ctl := &controller{opts: &Options{}, processLimit: tt.processLimit, lastSnapshot: tt.seen}
 		if got := ctl.mayBeFull(); got != tt.want {
@@ -67,13 +70,14 @@ func TestMayBeFullRequiresEnoughNewConnections(t *testing.T) {
 	}
 }
 
+// A fake postconf reports a limit of 40, then fails, and then reports 70.
 func TestFailedRereadKeepsProcessLimit(t *testing.T) {
 	dir := t.TempDir()
 	t.Setenv("PATH", dir)
 	ctl := &controller{opts: &Options{Log: slog.New(slog.DiscardHandler)}, group: portGroup{ports: []uint16{25}}}
 
 	for _, tt := range []struct {
-		limitQuery string
+		limitQuery string // shell command that answers the query for the limit
 		want       int
 	}{
 		{"echo 40", 40},

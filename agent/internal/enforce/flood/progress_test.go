@@ -11,6 +11,8 @@ import (
 
 func normalPriority(netip.Prefix) bpf.Priority { return bpf.PriorityNormal }
 
+// The state of the server's process tells who is waiting for whom. Without the probe that reads it, the socket's
+// counters decide. A greet wait above 0 means that postscreen is in use.
 func TestTurnFollowsProcessStateOrLastSender(t *testing.T) {
 	const greetWait = 6 * time.Second
 	replied := sessions.Session{Accepted: true, HasSentData: true, SentSegments: 3, IdleTime: time.Second}
@@ -56,17 +58,21 @@ func TestTurnFollowsProcessStateOrLastSender(t *testing.T) {
 	}
 }
 
+// A session starts with an allowance of 3 seconds. Its first data adds 5 seconds, and every 2,000 bytes add one more,
+// up to 30. The allowance shrinks during the client's turn, and eight times more slowly if the turn is unclear.
 func TestSessionStallsOnlyIfClientMakesNoProgress(t *testing.T) {
 	const never = 10 * time.Minute
+	// rate describes a client that sends some bytes at once, and then more at a steady rate.
 	rate := func(first, perSecond float64) func(float64) float64 {
 		return func(s float64) float64 { return first + perSecond*s }
 	}
+	// inChunks describes a client that sends 60 kB every 25 seconds.
 	inChunks := func(s float64) float64 { return 60_000 * float64(1+int(s/25)) }
 
 	for name, tt := range map[string]struct {
 		received func(seconds float64) (bytes float64)
 		turn     turn
-		want     time.Duration
+		want     time.Duration // age at which the session stalls
 	}{
 		"idle":                     {rate(0, 0), clientTurn, 3 * time.Second},
 		"half a command":           {rate(8, 0), clientTurn, 8 * time.Second},

@@ -7,6 +7,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 )
 
+// Between two samples, only the line that reaches minActivityLines wakes the sampler.
 func TestBusyLogSignalsOncePerSample(t *testing.T) {
 	busy := wake.New()
 	groups := PortGroups{{opts: &Options{IsOff: func() bool { return true }}, logIsBusy: busy}}
@@ -52,6 +53,8 @@ func TestSamplesOfOnePortGroupDoNotHideBusyLogFromTheOther(t *testing.T) {
 	}
 }
 
+// While the server is idle, samples are aligned to the clock: to the next second or, if the log is busy, the next
+// 100 ms. In a flood, they follow the last one after the interval of 100 or 200 ms.
 func TestSampleSchedule(t *testing.T) {
 	const ms = time.Millisecond
 	second := time.Unix(1e9, 0)
@@ -61,10 +64,10 @@ func TestSampleSchedule(t *testing.T) {
 		idle, busyLog bool
 		want          time.Duration
 	}{
-		{"idle", IdleInterval, true, false, 1000 * ms},
-		{"busy log", IdleInterval, true, true, 100 * ms},
-		{"suspected flood", SuspectedFloodInterval, false, true, 130 * ms},
-		{"flood", FloodInterval, false, true, 230 * ms},
+		{name: "idle", interval: IdleInterval, idle: true, want: 1000 * ms},
+		{name: "busy log", interval: IdleInterval, idle: true, busyLog: true, want: 100 * ms},
+		{name: "suspected flood", interval: SuspectedFloodInterval, busyLog: true, want: 130 * ms},
+		{name: "flood", interval: FloodInterval, busyLog: true, want: 230 * ms},
 	} {
 		var s sampleSchedule
 		s.recordSample(second.Add(30*ms), tt.interval, tt.idle)

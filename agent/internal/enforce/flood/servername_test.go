@@ -9,6 +9,8 @@ import (
 	"testing"
 )
 
+// Each line of names.txt has "server" or "generic", an address and its PTR name. A name that isMailServerName is known
+// to get wrong is marked "misclassified".
 func TestIsMailServerName(t *testing.T) {
 	data, err := os.ReadFile("testdata/names.txt")
 	if err != nil {
@@ -43,7 +45,8 @@ func TestIsMailServerName(t *testing.T) {
 func TestIsMailServerNameWithRandomLabel(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 5000 {
-		name := "aspen." + strconv.FormatUint(rng.Uint64()>>12, 36) + ".example.net"
+		label := strconv.FormatUint(rng.Uint64()>>12, 36) // about ten letters and digits
+		name := "aspen." + label + ".example.net"
 		addr := netip.AddrFrom4([4]byte{198, 18, byte(rng.IntN(10)), byte(rng.IntN(10))})
 		if !isMailServerName(name, addr) {
 			t.Errorf("isMailServerName(%q, %s) = false, want true", name, addr)

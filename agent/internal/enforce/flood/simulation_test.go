@@ -190,7 +190,7 @@ func (sim *simulation) sendSYN(c *connAttempt) {
 func (sim *simulation) retransmit(c *connAttempt) {
 	sent := c.synTimes[c.retries]
 	c.retries++
-	next := sent + 64
+	next := sent + 64 // after its last SYN, the client waits this long before it gives up
 	if c.retries < len(c.synTimes) {
 		next = c.synTimes[c.retries]
 	}
@@ -214,7 +214,7 @@ func (sim *simulation) end(c *connAttempt, outcome simOutcome) {
 		sim.connect(*c, 0)
 	case outcome != completed:
 		sim.evictedCount++
-		sim.connect(*c, 300)
+		sim.connect(*c, 300) // five minutes later
 	}
 }
 
@@ -240,6 +240,7 @@ func (sim *simulation) admits(c *connAttempt) bool {
 		return false
 	}
 
+	// A first SYN is admitted with the odds of its share. A retransmission has better odds the longer it has waited.
 	drawn := sim.admitRand.Float64()
 	if c.retries == 0 {
 		return drawn < min(limit.Share, sim.state.Limits[bpf.PriorityNormal].Share)
@@ -309,6 +310,7 @@ func (sim *simulation) evict(sample *Sample) {
 	}
 }
 
+// sessionOf returns the session that the agent would see for a connection. Each has its own source address.
 func (sim *simulation) sessionOf(conn *simConn, accepted bool) *session {
 	s := &session{class: knownSender}
 	if conn.unknown {
@@ -329,7 +331,9 @@ func (sim *simulation) sessionOf(conn *simConn, accepted bool) *session {
 	case conn.cpuTime <= 0 && conn.greetWait <= 0 && !sim.hung:
 		s.turn = clientTurn
 	}
-	if conn.attempt.priority < bpf.PriorityNormal && sim.now-conn.queuedAt > lookupAge.Seconds() {
+	hasServerName := conn.attempt.priority < bpf.PriorityNormal // higher priorities have smaller values
+	isLookedUp := sim.now-conn.queuedAt > lookupAge.Seconds()
+	if hasServerName && isLookedUp {
 		s.name = serverName
 	}
 	return s
@@ -342,6 +346,7 @@ func (s *simServer) serve() (finished []*simConn) {
 		return nil
 	}
 
+	// Start or end processes, and let the idle ones accept connections.
 	if need := float64(len(s.served) + len(s.waiting)); need > s.processes {
 		s.processes = min(s.processes+s.forkRate*tick, float64(s.processLimit), need)
 	} else {
@@ -357,6 +362,7 @@ func (s *simServer) serve() (finished []*simConn) {
 		return nil
 	}
 
+	// A session first needs the CPU, then waits in postscreen, and then waits for its client.
 	cpuShare := tick * min(1, s.cores/float64(max(s.busy(), 1)))
 	left := s.served[:0]
 	for _, conn := range s.served {
@@ -371,7 +377,7 @@ func (s *simServer) serve() (finished []*simConn) {
 		default:
 			conn.clientTime -= tick
 			if !conn.silent {
-				conn.received = max(conn.received, 20) + conn.dataRate*tick
+				conn.received = max(conn.received, 20) + conn.dataRate*tick // 20 bytes of EHLO come first
 			}
 		}
 		if conn.cpuTime > 0 || conn.clientTime > 0 {

@@ -33,10 +33,32 @@ type simResult struct {
 	botSessions           int
 }
 
+// These are the kinds of legitimate sender. An attempt has its kind as its ID, and a bot its negated source number.
+const (
+	knownKind   = 1 + iota
+	namedKind   // a first-time sender with a mail server's name
+	unnamedKind // a first-time sender without one
+)
+
+const stallsUntilBlock = 2
+
+// A floodRun is the state of a simFlood while it is simulated.
+type floodRun struct {
+	simFlood
+	sim    *simulation
+	result simResult
+
+	botAttempts     int
+	stalls          map[int]int // by source number
+	blockedSources  int
+	sent, delivered map[int]float64 // legitimate messages by kind
+}
+
 // run simulates the flood and the minute after it.
-func (f simFlood) run() (result simResult) {
-	sim := newSimulation(100, 0.05)
-	sim.detector.ProcessLimit = 100
+func (f simFlood) run() simResult {
+	const processLimit, tick = 100, 0.05
+	sim := newSimulation(processLimit, tick)
+	sim.detector.ProcessLimit = processLimit
 	if f.postscreen {
 		sim.rejectsExcess = true
 		sim.greetWait = 6
@@ -44,95 +66,113 @@ func (f simFlood) run() (result simResult) {
 		sim.detector.Screens = true
 	}
 
-	// A bot starts its next attempt when the last has ended. Two stalls get its source blocked.
-	points := map[int]int{} // by source
-	attempts, blocked := 0, 0
-	startBot := func(delay float64) {
-		attempts++
-		source := attempts
-		if f.sources > 0 {
-			source = 1 + attempts%f.sources
-		}
-
-		c := connAttempt{
-			simSession: f.bot,
-			priority:   bpf.PriorityNormal,
-			synTimes:   linearSYNs,
-			timeout:    30,
-			id:         -source,
-		}
-		c.clientTime *= 0.5 + sim.rng.Float64()
-		c.blocked = points[source] >= 100
-		if points[source] > 0 {
-			c.priority = bpf.PriorityLow
-		} else if rand.New(rand.NewPCG(uint64(source), 7)).Float64() < f.named {
-			c.priority = bpf.PriorityHigh
-		}
-		sim.connect(c, delay)
-	}
-
-	// Legitimate attempts have their kind plus one as their ID, and bots their negated source.
-	var sent, delivered [3]float64
-	sim.onEnd = func(c *connAttempt, outcome simOutcome) {
-		if c.id > 0 {
-			if outcome == completed {
-				delivered[c.id-1]++
-			}
-			return
-		}
-
-		if outcome == completed || outcome == closedAsStalled {
-			result.botSessions++
-		}
-		if outcome == closedAsStalled {
-			points[-c.id] += 60
-			if points[-c.id] == 120 {
-				blocked++
-			}
-		}
-		if outcome == rejected {
-			startBot(5)
-		} else {
-			startBot(0)
-		}
-	}
-
+	r := &floodRun{simFlood: f, sim: sim, stalls: map[int]int{}, sent: map[int]float64{}, delivered: map[int]float64{}}
+	sim.onEnd = r.onEnd
 	for range f.concurrent {
-		startBot(3 * sim.rng.Float64())
+		r.startBot(3 * sim.rng.Float64()) // within the first three seconds
 	}
 	for sim.now < f.duration+60 {
-		if sim.now < f.duration-35 && sim.rng.Float64() < 3*sim.tick {
-			kind := sim.rng.IntN(3)
-			sent[kind]++
-			sim.connect(legitimateAttempt(sim.rng, kind), 0)
-		}
+		r.step()
+	}
 
-		wasActive := sim.state.Active()
-		sim.step()
-		if wasActive && !sim.state.Active() {
-			result.floodEndedAt = sim.now
+	r.result.known = 100 * r.delivered[knownKind] / r.sent[knownKind]
+	r.result.named = 100 * r.delivered[namedKind] / r.sent[namedKind]
+	r.result.unnamed = 100 * r.delivered[unnamedKind] / r.sent[unnamedKind]
+	return r.result
+}
+
+// step advances the simulation by one tick.
+func (r *floodRun) step() {
+	sim := r.sim
+
+	// Legitimate senders stop early enough for their last attempt to end during the attack.
+	const messagesPerSecond = 3
+	if sim.now < r.duration-35 && sim.rng.Float64() < messagesPerSecond*sim.tick {
+		kind := knownKind + sim.rng.IntN(3)
+		r.sent[kind]++
+		sim.connect(legitimateAttempt(sim.rng, kind), 0)
+	}
+
+	wasActive := sim.state.Active()
+	sim.step()
+	if wasActive && !sim.state.Active() {
+		r.result.floodEndedAt = sim.now
+	}
+	isHalfBlocked := r.sources > 0 && 2*r.blockedSources >= r.sources
+	if isHalfBlocked && r.result.halfBlockedAt == 0 {
+		r.result.halfBlockedAt = sim.now
+	}
+
+	if sim.now >= r.duration && sim.now < r.duration+sim.tick { // the attack ends
+		clear(sim.attempts)
+		sim.served = nil
+		sim.waiting = nil
+	}
+}
+
+// startBot makes the next source connect after delay seconds.
+func (r *floodRun) startBot(delay float64) {
+	r.botAttempts++
+	source := r.botAttempts
+	if r.sources > 0 {
+		source = 1 + r.botAttempts%r.sources
+	}
+
+	c := connAttempt{simSession: r.bot, priority: bpf.PriorityNormal, synTimes: linearSYNs, timeout: 30, id: -source}
+	c.clientTime *= 0.5 + r.sim.rng.Float64()
+	c.blocked = r.stalls[source] >= stallsUntilBlock
+	if r.stalls[source] > 0 {
+		c.priority = bpf.PriorityLow
+	} else if r.hasServerName(source) {
+		c.priority = bpf.PriorityHigh
+	}
+	r.sim.connect(c, delay)
+}
+
+// hasServerName draws whether a source has a mail server's name. The result for a source is always the same.
+func (f simFlood) hasServerName(source int) bool {
+	rng := rand.New(rand.NewPCG(uint64(source), 7))
+	return rng.Float64() < f.named
+}
+
+// onEnd counts the outcome of an attempt. A bot then starts its next one.
+func (r *floodRun) onEnd(c *connAttempt, outcome simOutcome) {
+	if isLegitimate := c.id > 0; isLegitimate {
+		if outcome == completed {
+			r.delivered[c.id]++
 		}
-		if result.halfBlockedAt == 0 && f.sources > 0 && 2*blocked >= f.sources {
-			result.halfBlockedAt = sim.now
-		}
-		if sim.now >= f.duration && sim.now < f.duration+sim.tick {
-			clear(sim.attempts)
-			sim.served = nil
-			sim.waiting = nil
+		return
+	}
+
+	if outcome == completed || outcome == closedAsStalled {
+		r.result.botSessions++
+	}
+	if outcome == closedAsStalled {
+		source := -c.id
+		r.stalls[source]++
+		if r.stalls[source] == stallsUntilBlock {
+			r.blockedSources++
 		}
 	}
 
-	result.known = 100 * delivered[0] / sent[0]
-	result.named = 100 * delivered[1] / sent[1]
-	result.unnamed = 100 * delivered[2] / sent[2]
-	return result
+	if outcome == rejected {
+		r.startBot(5)
+	} else {
+		r.startBot(0)
+	}
 }
 
-// legitimateAttempt returns a known sender (kind 0), or a first-time sender with (1) or without (2) a mail server's
-// name.
+// legitimateAttempt returns a sender of the given kind. One in ten is slow.
 func legitimateAttempt(r *rand.Rand, kind int) connAttempt {
-	c := connAttempt{simSession: simSession{unknown: kind > 0, cpuTime: 0.01, clientTime: 1}, timeout: 30, id: 1 + kind}
-	c.priority = []bpf.Priority{bpf.PriorityNormal, bpf.PriorityHighest, bpf.PriorityNormal}[kind]
+	c := connAttempt{
+		simSession: simSession{unknown: kind != knownKind, cpuTime: 0.01, clientTime: 1},
+		priority:   bpf.PriorityNormal,
+		timeout:    30,
+		id:         kind,
+	}
+	if kind == namedKind {
+		c.priority = bpf.PriorityHighest
+	}
 
 	switch r.IntN(20) {
 	case 0: // a pause between two commands
@@ -148,7 +188,7 @@ func legitimateAttempt(r *rand.Rand, kind int) connAttempt {
 func TestLegitimateMailIsDeliveredInSustainedFloods(t *testing.T) {
 	for name, tt := range map[string]struct {
 		flood       simFlood
-		wantUnnamed float64
+		wantUnnamed float64 // minimum percentage for first-time senders without a mail server's name
 	}{
 		"idle":                   {simFlood{bot: idleBot, concurrent: 300, named: 0.02}, 85},
 		"idle, large":            {simFlood{bot: idleBot, concurrent: 3000, sources: 4000, named: 0.02}, 30},
@@ -176,6 +216,7 @@ func TestLegitimateMailIsDeliveredInSustainedFloods(t *testing.T) {
 			if result.unnamed < tt.wantUnnamed {
 				t.Errorf("delivered %.1f%% for other senders, want at least %.0f%%", result.unnamed, tt.wantUnnamed)
 			}
+			// Flood mode ends after 30 quiet seconds (floodEndDelay).
 			if late := result.floodEndedAt - tt.flood.duration; late < 0 || late > 35 {
 				t.Errorf("flood mode ended %.0f s after the attack, want at most 35", late)
 			}

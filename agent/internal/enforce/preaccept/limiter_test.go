@@ -9,6 +9,13 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
+// These are rates in SYNs per second. A rate that stays above half of the budget counts as a flood.
+const (
+	budget     = 50
+	normalRate = budget/2 - 1
+	floodRate  = 1000
+)
+
 // offer simulates n first SYNs per second for the duration d and returns how many of them were held.
 func (l *holdLimiter) offer(now *time.Time, d time.Duration, n int) (held int) {
 	const step = time.Second
@@ -44,17 +51,23 @@ func checkHolding(t *testing.T, when string, l *holdLimiter, now time.Time) {
 func TestFloodPausesSYNHoldingWithBackoff(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	now := time.Unix(1_700_000_000, 0)
-	limiter := newHoldLimiter(50, now)
-	if n := limiter.offer(&now, time.Minute, 24); n != 60*24 {
-		t.Errorf("%d SYNs were held in a normal minute, want %d", n, 60*24)
+	limiter := newHoldLimiter(budget, now)
+	held := limiter.offer(&now, time.Minute, normalRate)
+	if held != 60*normalRate {
+		t.Errorf("%d SYNs were held in a normal minute, want %d", held, 60*normalRate)
 	}
 
-	if n := limiter.offer(&now, time.Minute, 1000); n < 750 || n > 2000 {
-		t.Errorf("%d SYNs were held in a minute of flood, want 750 to 2000", n)
+	// A flood is detected after about 30 seconds at the full budget, which is 1,500 SYNs.
+	held = limiter.offer(&now, time.Minute, floodRate)
+	if held < 750 || held > 2000 {
+		t.Errorf("%d SYNs were held in a minute of flood, want 750 to 2000", held)
 	}
 	checkSuspended(t, "after a minute of flood", &limiter, now, "too many new clients")
-	if n := limiter.offer(&now, 24*time.Hour, 1000); n > 60_000 {
-		t.Errorf("%d SYNs were held in a day of flood, want at most 60,000", n)
+
+	// The pauses grow to an hour, so a day has about 30 such periods.
+	held = limiter.offer(&now, 24*time.Hour, floodRate)
+	if held > 60_000 {
+		t.Errorf("%d SYNs were held in a day of flood, want at most 60,000", held)
 	}
 
 	now = now.Add(time.Hour)
@@ -62,7 +75,7 @@ func TestFloodPausesSYNHoldingWithBackoff(t *testing.T) {
 
 	// A quiet period resets the backoff.
 	now = now.Add(time.Hour)
-	limiter.offer(&now, 40*time.Second, 1000)
+	limiter.offer(&now, 40*time.Second, floodRate)
 	if left := limiter.pausedUntil.Sub(now); left <= 0 || left > time.Minute {
 		t.Errorf("the first flood after a quiet period pauses holding for %s, want up to a minute", left)
 	}
@@ -75,13 +88,14 @@ func TestFloodPausesSYNHoldingWithBackoff(t *testing.T) {
 func TestHoldLimiterEnforcesDailyLimit(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	now := time.Unix(1_700_000_000, 0)
-	limiter := newHoldLimiter(50, now)
+	limiter := newHoldLimiter(budget, now)
 
 	var hours []int
 	for range 72 {
-		hours = append(hours, limiter.offer(&now, time.Hour, 24))
+		hours = append(hours, limiter.offer(&now, time.Hour, normalRate))
 	}
 
+	// A day can use the initial burst and the refill of a day, each of which is DailyHolds.
 	for i := range len(hours) - 24 {
 		n := 0
 		for _, h := range hours[i : i+24] {
@@ -91,6 +105,7 @@ func TestHoldLimiterEnforcesDailyLimit(t *testing.T) {
 			t.Errorf("%d SYNs were held in the day from hour %d on, want at most %d", n, i, 2*bpf.DailyHolds)
 		}
 	}
+	// Long after the burst, only the refill is available.
 	if hours[30] == 0 || hours[30] > 5000 {
 		t.Errorf("%d SYNs were held in hour 30, want 1 to 5000; by hour: %v", hours[30], hours)
 	}
@@ -99,16 +114,16 @@ func TestHoldLimiterEnforcesDailyLimit(t *testing.T) {
 	checkHolding(t, "ten hours later", &limiter, now.Add(10*time.Hour))
 }
 
-// A restart resets neither a flood pause nor the daily limit, and the downtime refills the daily limit.
+// A restart does not reset the daily limit, but the downtime refills it.
 func TestHoldLimiterSurvivesRestart(t *testing.T) {
 	now := time.Unix(1_700_000_000, 0)
 
-	// The daily limit is used up.
-	limiter := newHoldLimiter(50, now)
+	// Use up the daily limit.
+	limiter := newHoldLimiter(budget, now)
 	limiter.dailyTokens = 10
-	limiter.offer(&now, time.Minute, 24)
+	limiter.offer(&now, time.Minute, normalRate)
 
-	restored := newHoldLimiter(50, now)
+	restored := newHoldLimiter(budget, now)
 	restored.load(limiter.save(), now.Add(time.Minute))
 	checkSuspended(t, "after a restart", &restored, now.Add(time.Minute), "daily limit")
 
@@ -122,31 +137,40 @@ func TestHoldLimiterSurvivesRestart(t *testing.T) {
 	earlier := now.Add(-100 * time.Hour)
 	restored.load(limiter.save(), earlier)
 	checkSuspended(t, "with the clock set back", &restored, earlier.Add(time.Minute), "daily limit")
+}
 
-	// A flood has paused holding.
-	limiter = newHoldLimiter(50, now)
-	limiter.offer(&now, time.Minute, 1000)
-	restored = newHoldLimiter(50, now)
+func TestFloodPauseSurvivesRestart(t *testing.T) {
+	now := time.Unix(1_700_000_000, 0)
+	limiter := newHoldLimiter(budget, now)
+	limiter.offer(&now, time.Minute, floodRate)
+
+	restored := newHoldLimiter(budget, now)
 	restored.load(limiter.save(), now)
 	checkSuspended(t, "after a restart in a flood", &restored, now, "too many new clients")
+}
 
-	// The dirty flag tells whether there is something to save.
-	if !limiter.dirty {
-		limiter.recordHeld(now)
-	}
+func TestHoldLimiterIsDirtyUntilSaved(t *testing.T) {
+	now := time.Unix(1_700_000_000, 0)
+	limiter := newHoldLimiter(budget, now)
+
+	limiter.recordHeld(now)
 	if !limiter.dirty {
 		t.Error("after recordHeld, dirty = false, want true")
 	}
+
 	if limiter.save() == nil {
 		t.Error("save = nil, want the state")
 	}
 	if limiter.dirty {
 		t.Error("after save, dirty = true, want false")
 	}
+}
 
-	// Lowering the budget must not be mistaken for a flood.
-	limiter = newHoldLimiter(200, now)
-	limiter.offer(&now, 20*time.Second, 99)
+func TestLoweringTheBudgetIsNotMistakenForAFlood(t *testing.T) {
+	now := time.Unix(1_700_000_000, 0)
+	limiter := newHoldLimiter(200, now)
+	limiter.offer(&now, 20*time.Second, 99) // just below half of the budget
+
 	limiter.setBudget(1, now)
 	checkHolding(t, "with a smaller budget", &limiter, now)
 }
@@ -154,8 +178,8 @@ func TestHoldLimiterSurvivesRestart(t *testing.T) {
 // FuzzHoldGate checks that no saved state makes the limiter exceed the daily limit or stay suspended forever.
 func FuzzHoldGate(f *testing.F) {
 	now := time.Unix(1_700_000_000, 0)
-	limiter := newHoldLimiter(50, now)
-	limiter.offer(&now, time.Minute, 1000)
+	limiter := newHoldLimiter(budget, now)
+	limiter.offer(&now, time.Minute, floodRate)
 	f.Add(limiter.save())
 	for _, s := range []string{
 		"",
@@ -175,8 +199,9 @@ func FuzzHoldGate(f *testing.F) {
 		now := now
 		limiter.load(b, now)
 
-		if n := limiter.offer(&now, 20*time.Minute, 90); float64(n) > bpf.DailyHolds*1.1 {
-			t.Errorf("%d SYNs were held in 20 minutes, want at most about the daily limit", n)
+		held := limiter.offer(&now, 20*time.Minute, 90)
+		if float64(held) > bpf.DailyHolds*1.1 {
+			t.Errorf("%d SYNs were held in 20 minutes, want at most about the daily limit", held)
 		}
 		checkHolding(t, "two hours later", &limiter, now.Add(2*time.Hour))
 		if limiter.save() == nil {

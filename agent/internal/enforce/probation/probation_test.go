@@ -69,6 +69,11 @@ func newFixture() *fixture {
 
 var peer = netip.MustParseAddrPort("198.18.0.1:40000")
 
+// wasDropped is the argument of submit for an attempt that the kernel has not let pass.
+const wasDropped = false
+
+// Each step lasts a second. Trials are suspended while the mail server is flooded or the filter drops more than
+// maxDropRate packets a second, but the kernel keeps serving a trial that is running.
 func TestFloodSuspendsTrials(t *testing.T) {
 	f := newFixture()
 	now := time.Now()
@@ -78,12 +83,12 @@ func TestFloodSuspendsTrials(t *testing.T) {
 		flooded, running        bool
 		wantActive, wantAttempt bool
 	}{
-		{"drops before the start", 1e9, false, false, true, true},
-		{"few drops", 20_000, false, false, true, true},
-		{"many drops during a trial", 20_001, false, true, true, false},
-		{"many drops", 20_001, false, false, false, false},
-		{"overloaded mail server", 0, true, false, false, false},
-		{"end of the flood", 0, false, false, true, true},
+		{name: "drops before the start", drops: 1e9, wantActive: true, wantAttempt: true},
+		{name: "few drops", drops: maxDropRate, wantActive: true, wantAttempt: true},
+		{name: "many drops during a trial", drops: maxDropRate + 1, running: true, wantActive: true},
+		{name: "many drops", drops: maxDropRate + 1},
+		{name: "overloaded mail server", flooded: true},
+		{name: "end of the flood", wantActive: true, wantAttempt: true},
 	} {
 		now = now.Add(time.Second)
 		f.counters[bpf.DropExact] += tt.drops
@@ -92,7 +97,7 @@ func TestFloodSuspendsTrials(t *testing.T) {
 		f.attempts = nil
 
 		f.update(now)
-		f.submit(t.Context(), peer, 25, false)
+		f.submit(t.Context(), peer, 25, wasDropped)
 
 		if f.kernelActive != tt.wantActive {
 			t.Errorf("%s: trials are active in the kernel = %t, want %t", tt.name, f.kernelActive, tt.wantActive)
@@ -103,6 +108,7 @@ func TestFloodSuspendsTrials(t *testing.T) {
 	}
 }
 
+// The attempt of a blocked client tells whether it has a mail server's name, but only if it was blocked for stalls.
 func TestNameIsLookedUpForStalledClients(t *testing.T) {
 	for _, cause := range []block.Cause{block.Flood, block.Dictionary} {
 		f := newFixture()
@@ -119,7 +125,7 @@ func TestNameIsLookedUpForStalledClients(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		f.submit(t.Context(), peer, 993, false)
+		f.submit(t.Context(), peer, 993, wasDropped)
 
 		got := f.attempts[0]
 		if want := cause == block.Flood; got.HasServerName != want {

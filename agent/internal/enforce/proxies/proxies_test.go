@@ -24,15 +24,25 @@ import (
 )
 
 const (
-	peer   = "192.0.2.7"
-	client = "203.0.113.9"
+	peer   = "192.0.2.7"   // the host that connects, and may be a proxy
+	client = "203.0.113.9" // the address in its PROXY header
 
 	proxyListener  = "198.51.100.99:25"
 	directListener = "198.51.100.21:25"
 
-	allowPeer = "`allow: [" + peer + "]`"
-	relayed   = peer + " proxy that has relayed mail"
-	checks    = peer + " its health checks as a proxy"
+	allowPeer = "`allow: [" + peer + "]`" // the advice in a warning
+
+	// These are the rules that exempt the peer.
+	relayed = peer + " proxy that has relayed mail"
+	checks  = peer + " its health checks as a proxy"
+)
+
+// These are the numbers of replies that the server sends in a connection. A message takes at least four.
+const (
+	oneReply       = 1
+	checkReplies   = 2
+	messageReplies = 6
+	attackReplies  = 20
 )
 
 // A fixture is a Tracker whose mail server requires the PROXY protocol on proxyListener, and not on directListener.
@@ -104,8 +114,8 @@ func (f *fixture) warnings() map[string]string {
 	return warnings
 }
 
-// expect checks the unfiltered listeners, and that the warnings contain the text. An empty text stands for no warning.
-func (f *fixture) expect(when, unfiltered, warning string) {
+// wantStatus checks the unfiltered listeners, and that the warnings contain the text. An empty text stands for none.
+func (f *fixture) wantStatus(when, unfiltered, warning string) {
 	f.t.Helper()
 	if got := f.Unfiltered().String(); got != unfiltered {
 		f.t.Errorf("%s: the unfiltered listeners are %q, want %q", when, got, unfiltered)
@@ -126,6 +136,7 @@ func (f *fixture) wait(d time.Duration) {
 	f.installRules()
 }
 
+// log passes a log event about source to the Tracker.
 func (f *fixture) log(kind maillog.Kind, source string) {
 	e := &maillog.Event{Kind: kind, Source: netip.MustParseAddr(source), Count: 1, User: 1}
 	if f.ObserveEvent(e, f.now) {
@@ -140,8 +151,8 @@ func (f *fixture) guessRecipients(source string, n int) {
 	}
 }
 
-// end ends a connection in which the server replied the given number of times.
-func (f *fixture) end(peer, listener string, replies int) {
+// endConnection ends a connection in which the server replied the given number of times.
+func (f *fixture) endConnection(peer, listener string, replies int) {
 	c := sessions.Ended{
 		Local:        netip.MustParseAddrPort(listener),
 		Peer:         netip.MustParseAddr(peer),
@@ -153,18 +164,20 @@ func (f *fixture) end(peer, listener string, replies int) {
 
 func (f *fixture) connectDirectly(peer string, times int) {
 	for range times {
-		f.end(peer, directListener, 2)
+		f.endConnection(peer, directListener, checkReplies)
 	}
 }
 
+// relay makes peer forward a message, which the server logs under the client's address.
 func (f *fixture) relay(peer string) {
 	f.log(maillog.Delivered, client)
-	f.end(peer, proxyListener, 6)
+	f.endConnection(peer, proxyListener, messageReplies)
 }
 
+// healthCheck makes peer check the listener. The server logs that under the peer's own address.
 func (f *fixture) healthCheck(peer string) {
 	f.log(maillog.Pregreet, peer)
-	f.end(peer, proxyListener, 2)
+	f.endConnection(peer, proxyListener, checkReplies)
 }
 
 func (f *fixture) rules() (list []string) {
@@ -174,21 +187,23 @@ func (f *fixture) rules() (list []string) {
 	return list
 }
 
+// A host that connects to the PROXY listener is exempt from blocks if the log shows that it relays mail or runs health
+// checks. It loses the exemption after maxMisuse offences under its own address.
 func TestWhichPeersAreExempt(t *testing.T) {
 	for _, tt := range []struct {
 		name string
 		do   func(f *fixture)
-		want string
+		want string // the rule that exempts the peer; empty for none
 	}{
 		{"relays a message", func(f *fixture) { f.relay(peer) }, relayed},
 		{"the log lags", func(f *fixture) {
-			f.end(peer, proxyListener, 6)
+			f.endConnection(peer, proxyListener, messageReplies)
 			f.wait(5 * time.Second)
 			f.log(maillog.Delivered, client)
 		}, relayed},
 		{"relays a login", func(f *fixture) {
 			f.log(maillog.AuthSuccess, client)
-			f.end(peer, proxyListener, 6)
+			f.endConnection(peer, proxyListener, messageReplies)
 		}, relayed},
 		{"runs a health check", func(f *fixture) { f.healthCheck(peer) }, checks},
 		{"runs a health check while another host relays", func(f *fixture) {
@@ -202,7 +217,7 @@ func TestWhichPeersAreExempt(t *testing.T) {
 		{"mistypes a recipient later", func(f *fixture) {
 			f.relay(peer)
 			f.log(maillog.UnknownRecipient, peer)
-			f.end(peer, proxyListener, 6)
+			f.endConnection(peer, proxyListener, messageReplies)
 		}, relayed},
 		{"checks for weeks after its last message", func(f *fixture) {
 			f.relay(peer)
@@ -217,15 +232,15 @@ func TestWhichPeersAreExempt(t *testing.T) {
 		}, ""},
 		{"delivers to another port", func(f *fixture) {
 			f.log(maillog.Delivered, peer)
-			f.end(peer, "198.51.100.99:587", 6)
+			f.endConnection(peer, "198.51.100.99:587", messageReplies)
 		}, ""},
 		{"sends no header while mail arrives", func(f *fixture) {
 			f.log(maillog.Delivered, client)
-			f.end(peer, proxyListener, 1)
+			f.endConnection(peer, proxyListener, oneReply)
 		}, ""},
 		{"attacks under a forged address", func(f *fixture) {
 			f.log(maillog.UnknownRecipient, client)
-			f.end(peer, proxyListener, 20)
+			f.endConnection(peer, proxyListener, attackReplies)
 		}, ""},
 		{"attacks under its own address while mail arrives", func(f *fixture) {
 			f.log(maillog.UnknownRecipient, peer)
@@ -233,14 +248,14 @@ func TestWhichPeersAreExempt(t *testing.T) {
 		}, ""},
 		{"delivers to another address", func(f *fixture) {
 			f.log(maillog.Delivered, client)
-			f.end(peer, directListener, 6)
+			f.endConnection(peer, directListener, messageReplies)
 		}, ""},
 		{"delivers only its own message", func(f *fixture) {
 			f.log(maillog.Delivered, peer)
-			f.end(peer, proxyListener, 6)
+			f.endConnection(peer, proxyListener, messageReplies)
 		}, checks},
 		{"scans both listeners", func(f *fixture) {
-			f.end(peer, proxyListener, 1)
+			f.endConnection(peer, proxyListener, oneReply)
 			f.connectDirectly(peer, 1)
 			f.log(maillog.Connect, peer)
 		}, ""},
@@ -314,21 +329,21 @@ func TestListenerIsUnfilteredUntilAProxyHasRelayedMail(t *testing.T) {
 	f := newFixture(t, storetest.Open(t, t.TempDir()))
 	f.relay(peer)
 	f.wait(minLearningTime - time.Second)
-	f.expect("while a standby proxy may be unknown", proxyListener, "")
+	f.wantStatus("while a standby proxy may be unknown", proxyListener, "")
 	f.wait(time.Second)
-	f.expect("after the learning time", "", "")
+	f.wantStatus("after the learning time", "", "")
 
 	f.wait(retention + time.Hour)
-	f.expect("after the proxy was retired", proxyListener, "")
+	f.wantStatus("after the proxy was retired", proxyListener, "")
 	f.wait(minLearningTime)
-	f.expect("without a proxy", proxyListener, "`allow: [ADDRESS]`")
+	f.wantStatus("without a proxy", proxyListener, "`allow: [ADDRESS]`")
 	f.healthCheck(peer)
-	f.expect("after a health check", proxyListener, allowPeer)
+	f.wantStatus("after a health check", proxyListener, allowPeer)
 
 	f.wait(time.Minute)
 	f.allowlist(peer)
 	f.wait(time.Second)
-	f.expect("with the allow line", "", "")
+	f.wantStatus("with the allow line", "", "")
 }
 
 func TestConnectionOfAnAllowlistedHostEndsTheLearning(t *testing.T) {
@@ -338,20 +353,20 @@ func TestConnectionOfAnAllowlistedHostEndsTheLearning(t *testing.T) {
 	f.allow = []block.Never{{Prefix: netip.MustParsePrefix("198.51.100.21/32"), Rule: "own address", Own: true}}
 	f.allowlist(peer)
 
-	f.end("198.51.100.21", proxyListener, 1)
+	f.endConnection("198.51.100.21", proxyListener, oneReply)
 	f.wait(minLearningTime)
-	f.expect("after a connection from this host", proxyListener, "allow")
+	f.wantStatus("after a connection from this host", proxyListener, "allow")
 
-	f.end(peer, proxyListener, 1)
-	f.expect("after a connection from the allowlisted host", "", "")
-	restart(t, state, dir).expect("after a restart", "", "")
+	f.endConnection(peer, proxyListener, oneReply)
+	f.wantStatus("after a connection from the allowlisted host", "", "")
+	restart(t, state, dir).wantStatus("after a restart", "", "")
 }
 
 func TestListenerOnAnUnprotectedPortRaisesNoWarning(t *testing.T) {
 	f := newFixture(t, storetest.Open(t, t.TempDir()))
 	f.listenOn("198.51.100.99:10025")
 	f.wait(time.Hour)
-	f.expect("on port 10025", "", "")
+	f.wantStatus("on port 10025", "", "")
 }
 
 func TestUnresolvedListenerRaisesAWarningAndKeepsTheProxies(t *testing.T) {
@@ -360,7 +375,7 @@ func TestUnresolvedListenerRaisesAWarningAndKeepsTheProxies(t *testing.T) {
 	f.update(f.now, func() { f.settings = mtaconf.Proxies{Unresolved: []string{"mx.example.org:25"}} })
 	f.wait(time.Hour)
 
-	f.expect("without the addresses", "", "mx.example.org:25")
+	f.wantStatus("without the addresses", "", "mx.example.org:25")
 	if got := f.rules(); !slices.Equal(got, []string{relayed}) {
 		t.Errorf("the rules are %q, want %q", got, relayed)
 	}
@@ -376,7 +391,8 @@ func TestAttackerLosesTheExemptionBeforeTheNextLineIsScored(t *testing.T) {
 		f.installRules()
 
 		f.guessRecipients(peer, maxMisuse-1)
-		if f.block(peer+"/32", block.Dictionary) == nil {
+		err := f.block(peer+"/32", block.Dictionary)
+		if err == nil {
 			t.Errorf("after a %s and a few offences, the block succeeded, want an exemption", name)
 		}
 
@@ -399,23 +415,24 @@ func TestSuspendedProxyReachesItsListenerUntilTheOperatorDecides(t *testing.T) {
 			f.relay("192.0.2.8")
 			f.relay(peer)
 			f.wait(time.Hour)
-			f.expect("with two proxies", "", "")
+			f.wantStatus("with two proxies", "", "")
 
 			f.guessRecipients(peer, maxMisuse)
-			f.expect("after the offences", proxyListener, allowPeer)
+			f.wantStatus("after the offences", proxyListener, allowPeer)
 			f.wait(2 * misuseWindow)
 			f.relay(peer)
 			f = restart(t, state, dir)
 			f.wait(minLearningTime)
-			f.expect("after more mail and a restart", proxyListener, allowPeer)
+			f.wantStatus("after more mail and a restart", proxyListener, allowPeer)
 
 			decide(f)
 			f.wait(time.Second)
-			f.expect("after the decision", "", "")
+			f.wantStatus("after the decision", "", "")
 		})
 	}
 }
 
+// Up to maxProxies hosts that relay mail are exempt, and as many that only run health checks.
 func TestFurtherPeersCauseAWarningAndDisplaceNoProxy(t *testing.T) {
 	f := newFixture(t, storetest.Open(t, t.TempDir()))
 	f.relay(peer)
@@ -453,7 +470,7 @@ func TestProxiesSurviveARestart(t *testing.T) {
 	newFixture(t, state).relay(peer)
 
 	f := restart(t, state, dir)
-	f.expect("after a restart", "", "")
+	f.wantStatus("after a restart", "", "")
 	if got := f.rules(); !slices.Equal(got, []string{relayed}) {
 		t.Errorf("after a restart, the rules are %q, want %q", got, relayed)
 	}

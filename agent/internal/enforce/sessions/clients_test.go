@@ -11,6 +11,23 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+type clientCounts struct{ all, sentData int }
+
+// countClients counts the clients on ports 25 and 587.
+func countClients(t *testing.T) (counts clientCounts) {
+	t.Helper()
+	list, err := new(Set).List(ports)
+	must(t, err)
+
+	for _, c := range list {
+		counts.all++
+		if c.SentData {
+			counts.sentData++
+		}
+	}
+	return counts
+}
+
 // Every connected host is listed as a client. A FIN does not count as sent data.
 func TestClientsReportsWhetherDataWasSent(t *testing.T) {
 	t.Parallel()
@@ -19,45 +36,34 @@ func TestClientsReportsWhetherDataWasSent(t *testing.T) {
 	tn.listen("tcp6", "["+host6+"]:587")
 	tn.listen("tcp4", "192.0.2.25:2525")
 
-	count := func() (all, sentData int) {
+	wantClients := func(what string, want clientCounts) {
 		t.Helper()
-		list, err := new(Set).List(ports)
-		must(t, err)
-		for _, c := range list {
-			all++
-			if c.SentData {
-				sentData++
-			}
-		}
-		return all, sentData
-	}
-	want := func(what string, all, sentData int) {
-		t.Helper()
-		eventually(t, what, func() bool {
-			gotAll, gotSentData := count()
-			return gotAll == all && gotSentData == sentData
-		})
+		eventually(t, what, func() bool { return countClients(t) == want })
 	}
 
-	want("no clients", 0, 0)
+	wantClients("no clients", clientCounts{})
 
 	silent := tn.dial("198.18.0.1", "192.0.2.25:25")
 	other := tn.dial("198.18.0.1", "192.0.2.25:2525")
 	six := tn.dial("2001:db8:bad::1", "["+host6+"]:587")
-	want("two are clients", 2, 0)
+	wantClients("two are clients", clientCounts{all: 2})
 
 	for _, c := range []net.Conn{six, other} {
 		_, err := c.Write([]byte("EHLO x\r\n"))
 		must(t, err)
 	}
-	want("one has spoken", 2, 1)
+	wantClients("one has spoken", clientCounts{all: 2, sentData: 1})
 
 	must(t, silent.Close())
-	want("one is left", 1, 1)
+	wantClients("one is left", clientCounts{all: 1, sentData: 1})
 }
 
 func TestFindAttributeRejectsTruncatedInput(t *testing.T) {
-	b := []byte{5, 0, 8, 0, 1, 0, 0, 0, 8, 0, 2, 0, 1, 2, 3, 4}
+	// A netlink attribute has two bytes for its length, two for its type, and a value that is padded to four bytes.
+	b := []byte{
+		5, 0, 8, 0, 1, 0, 0, 0, // type 8
+		8, 0, 2, 0, 1, 2, 3, 4, // type 2
+	}
 	if got, want := findAttribute(b, 2), []byte{1, 2, 3, 4}; !slices.Equal(got, want) {
 		t.Errorf("findAttribute(%v, 2) = %v, want %v", b, got, want)
 	}
@@ -81,6 +87,7 @@ func TestForwardedListsOnlyTranslatedConnections(t *testing.T) {
 		t.Skip("skipped: this kernel has no connection tracking:", err)
 	}
 
+	// track adds a connection from source to the host, which is forwarded to container.
 	track := func(source, container string, port uint16, state uint8) {
 		t.Helper()
 		from := net.ParseIP(source)
@@ -118,8 +125,8 @@ func TestForwardedListsOnlyTranslatedConnections(t *testing.T) {
 	list, err := ForwardedClients(ports)
 	must(t, err)
 	want := []Client{
-		{25, netip.MustParseAddrPort("198.18.0.1:1025"), true},
-		{587, netip.MustParseAddrPort("[2001:db8:bad::1]:1025"), true},
+		{Port: 25, Peer: netip.MustParseAddrPort("198.18.0.1:1025"), SentData: true},
+		{Port: 587, Peer: netip.MustParseAddrPort("[2001:db8:bad::1]:1025"), SentData: true},
 	}
 	if !slices.Equal(list, want) {
 		t.Errorf("ForwardedClients returned %v, want %v", list, want)
@@ -127,7 +134,7 @@ func TestForwardedListsOnlyTranslatedConnections(t *testing.T) {
 
 	list, err = RecentForwardedClients(ports)
 	must(t, err)
-	closed := Client{25, netip.MustParseAddrPort("198.18.0.5:1025"), true}
+	closed := Client{Port: 25, Peer: netip.MustParseAddrPort("198.18.0.5:1025"), SentData: true}
 	if len(list) != len(want)+1 || !slices.Contains(list, closed) {
 		t.Errorf("RecentForwardedClients returned %v, want %v and %v", list, want, closed)
 	}

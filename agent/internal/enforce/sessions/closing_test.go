@@ -9,8 +9,12 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
+// A blocked session is reset once it needs nothing. It needs the reply to a message if it has sent at least 128 bytes,
+// for up to ten minutes, and any other reply for up to a minute. A server counts as idle 0.3 seconds after a reply, or
+// after 2 seconds without one. If its state is unknown, it may filter for two minutes and reply again for ten seconds.
 func TestNeedsOfAClosingSession(t *testing.T) {
 	const busy, waiting, unknown = bpf.ProcessBusy, bpf.ProcessWaiting, bpf.ProcessUnknown
+	const acked, unacked = false, true // whether the client has acknowledged the replies
 	type scan struct {
 		second    float64 // since the client's last data
 		process   bpf.ProcessState
@@ -21,79 +25,79 @@ func TestNeedsOfAClosingSession(t *testing.T) {
 
 	for _, tt := range []struct {
 		name     string
-		received uint64
+		received uint64 // bytes from the client
 		scans    []scan
 	}{
 		{"idle after EHLO", 20, []scan{
-			{0, waiting, 1, false, needsReply},
-			{1, waiting, 1, false, needsNothing},
+			{0, waiting, 1, acked, needsReply},
+			{1, waiting, 1, acked, needsNothing},
 		}},
 		{"half a message", 5000, []scan{
-			{0, waiting, 0, false, needsMessageReply},
-			{3, waiting, 0, false, needsNothing},
+			{0, waiting, 0, acked, needsMessageReply},
+			{3, waiting, 0, acked, needsNothing},
 		}},
 		{"Exim holds back the reply after a pipelined QUIT", 500, []scan{
-			{1, busy, 1, false, needsMessageReply},
-			{2, waiting, 1, false, needsMessageReply},
-			{3, waiting, 1, false, needsMessageReply},
+			{1, busy, 1, acked, needsMessageReply},
+			{2, waiting, 1, acked, needsMessageReply},
+			{3, waiting, 1, acked, needsMessageReply},
 		}},
 		{"the same, and the filter has ended before the block", 500, []scan{
-			{2, waiting, 1, false, needsMessageReply},
-			{2.2, waiting, 1, false, needsMessageReply},
-			{2.4, waiting, 1, false, needsNothing},
+			{2, waiting, 1, acked, needsMessageReply},
+			{2.2, waiting, 1, acked, needsMessageReply},
+			{2.4, waiting, 1, acked, needsNothing},
 		}},
 		{"slow filter, and the reply is lost once", 500, []scan{
-			{0, busy, 0, false, needsMessageReply},
-			{90, busy, 0, false, needsMessageReply},
-			{91, waiting, 1, true, needsMessageReply},
-			{92, waiting, 1, true, needsMessageReply},
-			{93, waiting, 1, false, needsNothing},
+			{0, busy, 0, acked, needsMessageReply},
+			{90, busy, 0, acked, needsMessageReply},
+			{91, waiting, 1, unacked, needsMessageReply},
+			{92, waiting, 1, unacked, needsMessageReply},
+			{93, waiting, 1, acked, needsNothing},
 		}},
 		{"reply between the reading of the counters and of the process", 500, []scan{
-			{0, busy, 0, false, needsMessageReply},
-			{1, waiting, 0, false, needsMessageReply},
-			{2, waiting, 1, false, needsMessageReply},
-			{3, waiting, 1, false, needsNothing},
+			{0, busy, 0, acked, needsMessageReply},
+			{1, waiting, 0, acked, needsMessageReply},
+			{2, waiting, 1, acked, needsMessageReply},
+			{3, waiting, 1, acked, needsNothing},
 		}},
 		{"BDAT, and a filter that hangs", 500, []scan{
-			{0, busy, 0, false, needsMessageReply},
-			{1, busy, 1, false, needsMessageReply},
-			{599, busy, 1, false, needsMessageReply},
-			{600, busy, 1, false, needsNothing},
+			{0, busy, 0, acked, needsMessageReply},
+			{1, busy, 1, acked, needsMessageReply},
+			{599, busy, 1, acked, needsMessageReply},
+			{600, busy, 1, acked, needsNothing},
 		}},
 		{"error delay", 700, []scan{
-			{0, busy, 0, false, needsMessageReply},
-			{1, busy, 1, false, needsMessageReply},
-			{2, busy, 2, false, needsMessageReply},
-			{2.5, busy, 2, false, needsReply},
-			{60, busy, 3, false, needsMessageReply},
-			{60.5, busy, 3, false, needsNothing},
+			{0, busy, 0, acked, needsMessageReply},
+			{1, busy, 1, acked, needsMessageReply},
+			{2, busy, 2, acked, needsMessageReply},
+			{2.5, busy, 2, acked, needsReply},
+			{60, busy, 3, acked, needsMessageReply},
+			{60.5, busy, 3, acked, needsNothing},
 		}},
 		{"BDAT, and the server is busy for a moment after its last reply", 500, []scan{
-			{0, busy, 0, false, needsMessageReply},
-			{1, busy, 1, false, needsMessageReply},
-			{90, busy, 2, true, needsMessageReply},
-			{91, waiting, 2, true, needsMessageReply},
+			{0, busy, 0, acked, needsMessageReply},
+			{1, busy, 1, acked, needsMessageReply},
+			{90, busy, 2, unacked, needsMessageReply},
+			{91, waiting, 2, unacked, needsMessageReply},
 		}},
 		{"tarpit before any message", 80, []scan{
-			{0, busy, 0, false, needsReply},
-			{60, busy, 0, false, needsNothing},
+			{0, busy, 0, acked, needsReply},
+			{60, busy, 0, acked, needsNothing},
 		}},
 		{"client that acknowledges nothing", 700, []scan{
-			{0, waiting, 1, true, needsMessageReply},
-			{1, waiting, 1, true, needsReply},
-			{60, waiting, 1, true, needsNothing},
+			{0, waiting, 1, unacked, needsMessageReply},
+			{1, waiting, 1, unacked, needsReply},
+			{60, waiting, 1, unacked, needsNothing},
 		}},
 		{"unknown state without a reply", 500, []scan{
-			{0, unknown, 0, false, needsMessageReply},
-			{119, unknown, 0, false, needsMessageReply},
-			{120, unknown, 0, false, needsMessageReply},
-			{123, unknown, 0, false, needsNothing},
+			{0, unknown, 0, acked, needsMessageReply},
+			{119, unknown, 0, acked, needsMessageReply},
+			{120, unknown, 0, acked, needsMessageReply},
+			{123, unknown, 0, acked, needsNothing},
 		}},
 		{"unknown state after a reply", 500, []scan{
-			{1, unknown, 1, false, needsMessageReply},
-			{9, unknown, 1, false, needsReply},
-			{10, unknown, 1, false, needsNothing},
+			{1, unknown, 1, acked, needsMessageReply},
+			{9, unknown, 1, acked, needsReply},
+			{10, unknown, 1, acked, needsNothing},
 		}},
 	} {
 		var state closing
@@ -101,7 +105,7 @@ func TestNeedsOfAClosingSession(t *testing.T) {
 			elapsed := time.Duration(scan.second * float64(time.Second))
 			s := Session{
 				BytesReceived:  tt.received,
-				SentSegments:   2 + scan.replies,
+				SentSegments:   2 + scan.replies, // the greeting and the reply to EHLO came before
 				HasUnackedData: scan.isUnacked,
 				SinceReceived:  elapsed,
 				SinceLastReply: elapsed,
@@ -145,12 +149,18 @@ func (tn *testNet) sendUnanswered(sizes ...int) (clients []net.Conn) {
 	return clients
 }
 
+// Two sessions wait for the reply to a message, and two for the reply to a command. The latter may wait only while the
+// waiting sessions take less than a quarter of the server's processes.
 func TestOnlyMessagesWaitBeyondTheLimit(t *testing.T) {
-	clients := newTestNet(t).sendUnanswered(900, 800, 90, 80)
+	clients := newTestNet(t).sendUnanswered(900, 800, 90, 80) // a message has at least 128 bytes
 	cl := newCloser(always)
 	cl.opts.SMTPPorts = ports
 
-	for _, tt := range []struct{ processes, wantWaiting int }{{100, 4}, {12, 3}, {4, 2}} {
+	for _, tt := range []struct{ processes, wantWaiting int }{
+		{processes: 100, wantWaiting: 4},
+		{processes: 12, wantWaiting: 3},
+		{processes: 4, wantWaiting: 2},
+	} {
 		cl.SetProcessLimit(tt.processes)
 		cl.scan(ports)
 
@@ -182,11 +192,13 @@ func TestEndOfABlockReleasesItsSessionsUnlessTheirCloseWasRequested(t *testing.T
 	isBlocked = false
 	wantDrained("after the block", false)
 
+	// Flood control requests the close of a session whose client is not blocked.
 	list, err := new(Set).List(ports)
 	must(t, err)
 	cl.Close(&list[0])
 	wantDrained("after Close", true)
 
+	// A minute later, the filter passes the client's data again.
 	cl.closings[list[0].ID].start = time.Now().Add(-time.Minute)
 	_, err = client.Write([]byte("RSET\r\n"))
 	must(t, err)

@@ -9,6 +9,8 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 )
 
+// A connection that ends between two calls of Read is reported with its counters, but only on a watched port. For a
+// container, Read runs in another namespace than the server.
 func TestEndWatcherReportsShortConnectionsToItsPorts(t *testing.T) {
 	for _, place := range []string{"host", "container"} {
 		t.Run(place, func(t *testing.T) {
@@ -36,6 +38,7 @@ func TestEndWatcherReportsShortConnectionsToItsPorts(t *testing.T) {
 			_, err = read()
 			must(t, err)
 
+			// dial and isAlive each exchange one byte, so the second connection has three in each direction.
 			tn.dial("198.18.0.2", "192.0.2.25:587").Close()
 			conn := tn.dial("198.18.0.1", "192.0.2.25:25")
 			isAlive(conn)

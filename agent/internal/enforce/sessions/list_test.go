@@ -87,18 +87,18 @@ func TestClientIsIdleOnlyAfterServerReply(t *testing.T) {
 	var layout unix.TCPInfo
 	info := make([]byte, unsafe.Sizeof(layout))
 	for _, tt := range []struct {
-		sent, received       uint32
-		timesSent, timesRecv uint32
+		sent, received       uint32 // milliseconds since the server last sent and received data
+		timesSent, timesRecv uint32 // numbers of data segments
 		want                 time.Duration
 	}{
 		{0, 0, 0, 0, 0},
-		{10_000, 20_000, 3, 2, 10 * time.Second},
-		{20_000, 10_000, 3, 3, 0},
+		{10_000, 20_000, 3, 2, 10 * time.Second}, // the server was last
+		{20_000, 10_000, 3, 3, 0},                // the client was last
 		{500, 501, 1, 0, 500 * time.Millisecond},
 		{7000, 7000, 0, 0, 0},               // the server has not sent its greeting yet
 		{7000, 7000, 1, 0, 7 * time.Second}, // the server sent its greeting immediately
 		{7000, 7000, 1, 1, 0},               // the client responded to the greeting immediately
-		{7000, 7000, 5, 4, 7 * time.Second},
+		{7000, 7000, 5, 4, 7 * time.Second}, // the server replied immediately
 	} {
 		binary.NativeEndian.PutUint32(info[unsafe.Offsetof(layout.Last_data_sent):], tt.sent)
 		binary.NativeEndian.PutUint32(info[unsafe.Offsetof(layout.Last_data_recv):], tt.received)
@@ -128,10 +128,10 @@ func TestSentSegmentsExcludeRetransmissions(t *testing.T) {
 		sent, retransmitted uint32
 		want                int
 	}{
-		{1, 0, 1},
-		{3, 2, 1},
-		{0, 1, 0},
-		{1, 1, 0},
+		{sent: 1, retransmitted: 0, want: 1},
+		{sent: 3, retransmitted: 2, want: 1},
+		{sent: 0, retransmitted: 1, want: 0},
+		{sent: 1, retransmitted: 1, want: 0},
 	} {
 		binary.NativeEndian.PutUint32(info[unsafe.Offsetof(layout.Data_segs_out):], tt.sent)
 		binary.NativeEndian.PutUint32(info[unsafe.Offsetof(layout.Total_retrans):], tt.retransmitted)

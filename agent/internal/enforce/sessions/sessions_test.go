@@ -276,6 +276,7 @@ func TestCloserClosesOnlyBlockedSessions(t *testing.T) {
 	})
 	defer l.Close()
 	go echo(l)
+
 	d := net.Dialer{Timeout: 5 * time.Second, LocalAddr: &net.TCPAddr{IP: net.ParseIP(host4)}}
 	d.SetMultipathTCP(false)
 	outgoing, err := d.Dial("tcp4", "198.18.0.66:25")
@@ -292,7 +293,7 @@ func TestCloserClosesOnlyBlockedSessions(t *testing.T) {
 	open := func(what, from, to string) session {
 		return session{what + ": " + from + " -> " + to, tn.dial(from, to)}
 	}
-	end := []session{
+	toClose := []session{
 		open("IPv4", "198.18.0.66", host4+":25"),
 		open("IPv4 again", "198.18.0.66", host4+":25"),
 		open("IPv6", "2001:db8:bad:1::7", "["+host6+"]:25"),
@@ -301,7 +302,7 @@ func TestCloserClosesOnlyBlockedSessions(t *testing.T) {
 		open("CIDR", "198.18.7.1", host4+":25"),
 		open("CIDR", "198.18.7.200", host4+":25"),
 	}
-	stay := []session{
+	toKeep := []session{
 		open("another source", "198.18.0.67", host4+":25"),
 		open("another /64", "2001:db8:bad:2::7", "["+host6+"]:25"),
 		open("another port", "198.18.0.66", host4+":2525"),
@@ -311,6 +312,7 @@ func TestCloserClosesOnlyBlockedSessions(t *testing.T) {
 		{"outgoing connection", outgoing},
 	}
 
+	// All clients are blocked, except for those in the switch.
 	var isLater atomic.Bool
 	cl := newCloser(func(s *Session) bool {
 		if s.Local.Is4In6() || s.Peer.Addr().Is4In6() {
@@ -328,13 +330,13 @@ func TestCloserClosesOnlyBlockedSessions(t *testing.T) {
 	})
 
 	tn.startCloser(cl)
-	for _, s := range end {
+	for _, s := range toClose {
 		if !awaitReset(s.c) {
 			t.Errorf("%s: the session is open, want a reset", s.what)
 		}
 	}
-	eventually(t, "all are counted", func() bool { return cl.Status().Closed == uint64(len(end)) })
-	for _, s := range stay {
+	eventually(t, "all are counted", func() bool { return cl.Status().Closed == uint64(len(toClose)) })
+	for _, s := range toKeep {
 		if !isAlive(s.c) {
 			t.Errorf("%s: the session is closed, want it to stay open", s.what)
 		}
@@ -343,7 +345,7 @@ func TestCloserClosesOnlyBlockedSessions(t *testing.T) {
 	// A later block closes only the session of its client.
 	isLater.Store(true)
 	cl.opts.Changed.Notify()
-	for _, s := range stay {
+	for _, s := range toKeep {
 		if strings.HasPrefix(s.what, "blocked later") {
 			if !awaitReset(s.c) {
 				t.Errorf("%s: the session is open after the later block, want a reset", s.what)
@@ -562,6 +564,8 @@ func TestListenersFindsOnlyGivenPorts(t *testing.T) {
 // port. It fails the test on an invalid instruction.
 func runFilter(t *testing.T, code []byte, port uint16) bool {
 	t.Helper()
+	// An instruction has a code, and the distances to jump if it is true (one byte) or false (two bytes). A comparison
+	// keeps its port in the last field of a second instruction. A jump beyond the end rejects the port.
 	no := func(at int) int { return int(binary.NativeEndian.Uint16(code[at+2:])) }
 	at := 0
 	for at < len(code) {
@@ -589,7 +593,7 @@ func TestPortFilterAcceptsExactlyGivenPorts(t *testing.T) {
 	seed := seeds.ForTest(t)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	for n := 1; n <= 16; n++ {
-		list := []uint16{1, 65535}[:min(n, 2)]
+		list := []uint16{1, 65535}[:min(n, 2)] // the lowest and the highest port come first
 		for len(list) < n {
 			list = append(list, uint16(1+rng.IntN(65535)))
 		}
