@@ -44,6 +44,15 @@ func (f *fakeAbuseIPDB) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	f.handler(w, r)
 }
 
+// wantRequests checks the total number of requests.
+func (f *fakeAbuseIPDB) wantRequests(t *testing.T, when string, want int) {
+	t.Helper()
+	if len(f.requests) != want {
+		t.Fatalf("%s: got %d requests, want %d: %v", when, len(f.requests), want, f.requests)
+	}
+}
+
+// respond returns a handler that sends a fixed response. header has pairs of names and values.
 func respond(code int, body string, header ...string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		statusResponse(code, header...)(w, r)
@@ -54,10 +63,12 @@ func respond(code int, body string, header ...string) http.HandlerFunc {
 // These responses are taken from the API documentation (https://docs.abuseipdb.com/api/v2).
 var (
 	acceptedResponse  = respond(200, `{"data":{"ipAddress":"198.18.0.1","abuseConfidenceScore":52}}`)
-	duplicateResponse = respond(429, `{"errors":[{"detail":"You can only report the same IP address once in 15 minutes.",
-"status":429,"source":{"parameter":"ip"}}]}`)
-	rateLimitResponse = respond(429, `{"errors":[{"detail":"Daily rate limit of 1000 requests exceeded for this endpoint.",
-"status":429}]}`, "Retry-After", "29241")
+	duplicateResponse = respond(429, `{"errors":[{`+
+		`"detail":"You can only report the same IP address once in 15 minutes.",`+
+		`"status":429,"source":{"parameter":"ip"}}]}`)
+	rateLimitResponse = respond(429, `{"errors":[{`+
+		`"detail":"Daily rate limit of 1000 requests exceeded for this endpoint.",`+
+		`"status":429}]}`, "Retry-After", "29241") // about eight hours
 )
 
 func newFakeAbuseIPDB(t *testing.T) (*fakeAbuseIPDB, *AbuseIPDB) {
@@ -77,7 +88,12 @@ func TestAbuseIPDBCheckParsesScoreAndErrors(t *testing.T) {
 	if err != nil {
 		t.Fatalf("Check(%s): %v", a, err)
 	}
-	want := Score{Confidence: 87, Reports: 35, Reporters: 12, LastReported: time.Date(2026, 12, 1, 10, 0, 0, 0, time.UTC)}
+	want := Score{
+		Confidence:   87,
+		Reports:      35,
+		Reporters:    12,
+		LastReported: time.Date(2026, 12, 1, 10, 0, 0, 0, time.UTC),
+	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("Check(%s) mismatch (-want +got):\n%s", a, diff)
 	}
@@ -89,6 +105,12 @@ func TestAbuseIPDBCheckParsesScoreAndErrors(t *testing.T) {
 	if s, err := client.Check(t.Context(), a); err != nil || s != (Score{}) {
 		t.Errorf("Check of an address without reports = %+v, %v, want a zero score", s, err)
 	}
+}
+
+// An error gives the reason, but never the API key, even if the service echoes it.
+func TestAbuseIPDBCheckHidesKeyInErrors(t *testing.T) {
+	fake, client := newFakeAbuseIPDB(t)
+	a := netip.MustParseAddr("198.18.0.1")
 
 	for want, handler := range map[string]http.HandlerFunc{
 		"rejected the API key": respond(401, `{"errors":[{"detail":"Authentication failed with `+
@@ -100,22 +122,27 @@ func TestAbuseIPDBCheckParsesScoreAndErrors(t *testing.T) {
 	} {
 		fake.handler = handler
 		_, err := client.Check(t.Context(), a)
-		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(hint.Text(err), testKey) {
-			t.Errorf("Check = %v, want an error that contains %q but not the key", err, want)
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("Check = %v, want an error that contains %q", err, want)
+		} else if text := hint.Text(err); strings.Contains(text, testKey) {
+			t.Errorf("Check = %q, want an error without the key", text)
 		}
 	}
+}
 
-	requestCount := len(fake.requests)
+func TestAbuseIPDBCheckSendsNothingAfterDailyLimit(t *testing.T) {
+	fake, client := newFakeAbuseIPDB(t)
 	fake.handler = rateLimitResponse
+
 	for range 3 {
 		const want = "429 Too Many Requests; retry after"
-		if _, err := client.Check(t.Context(), a); err == nil || !strings.Contains(err.Error(), want) {
+		_, err := client.Check(t.Context(), netip.MustParseAddr("198.18.0.1"))
+		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("Check at the daily limit = %v, want an error that contains %q", err, want)
 		}
 	}
-	if len(fake.requests) != requestCount+1 {
-		t.Errorf("%d requests after the daily limit, want 1", len(fake.requests)-requestCount)
-	}
+
+	fake.wantRequests(t, "after three checks", 1)
 }
 
 // offender returns the evidence against the i-th test source.
@@ -133,7 +160,7 @@ func TestIPReportUsesOnlyFirstHandEvidence(t *testing.T) {
 	report := NewIPReport(offender(1, now), now)
 	want := &IPReport{
 		Source:     netip.MustParseAddr("198.18.0.1"),
-		Categories: "18,11",
+		Categories: "18,11", // AbuseIPDB's categories for brute force and email spam
 		Comment: "Mail server: 6 failed logins, 2 delivery attempts to unknown recipients, " +
 			"2026-12-23 11:59:00 UTC to 2026-12-23 12:00:00 UTC",
 		Time:      now,
@@ -146,7 +173,7 @@ func TestIPReportUsesOnlyFirstHandEvidence(t *testing.T) {
 	few := &Evidence{
 		Source: report.Source,
 		Last:   now,
-		Counts: map[maillog.Kind]uint32{maillog.AuthFailure: 4, maillog.DNSBLReject: 100},
+		Counts: map[maillog.Kind]uint32{maillog.AuthFailure: 4, maillog.DNSBLReject: 100}, // a report needs 5 offences
 	}
 	if report := NewIPReport(few, now); report != nil {
 		t.Errorf("NewIPReport = %+v, want nil, because DNSBL rejections are no evidence", report)
@@ -164,7 +191,18 @@ func newTestOutbox(service ReportService) *testOutbox {
 	return &testOutbox{NewOutbox(service, policyWithoutUnblocks(allowAll), nil), time.Now()}
 }
 
+// add queues a report about the i-th test source, which is 198.18.0.i if i is small.
 func (o *testOutbox) add(i int) { o.Add(NewIPReport(offender(i, o.now), o.now), o.now) }
+
+// restart replaces the outbox with one that has loaded its saved state.
+func (o *testOutbox) restart(t *testing.T, service ReportService, policy Policy) {
+	t.Helper()
+	saved, ok := o.Save()
+	if !ok {
+		t.Fatal("Save reported no change, want one")
+	}
+	o.Outbox = NewOutbox(service, policy, saved)
+}
 
 // advance moves the clock forward by d and sends the reports that become due.
 func (o *testOutbox) advance(t *testing.T, d time.Duration) {
@@ -181,69 +219,67 @@ func allowAll(netip.Addr) bool { return true }
 func TestOutboxSendsOneReportPerAddressPerDay(t *testing.T) {
 	fake, client := newFakeAbuseIPDB(t)
 	unblocked := netip.MustParseAddr("198.18.0.9")
-	may := func(a netip.Addr) bool { return a != unblocked }
-	o := &testOutbox{NewOutbox(client, policyWithoutUnblocks(may), nil), time.Now()}
+	policy := policyWithoutUnblocks(func(a netip.Addr) bool { return a != unblocked })
+	o := &testOutbox{NewOutbox(client, policy, nil), time.Now()}
 
+	// Source 1 is queued twice and reported once. Source 9 may not be reported.
 	o.add(1)
 	o.add(1)
 	o.add(9)
 	if o.ProcessNext(t.Context(), o.now) {
-		t.Error("a report was sent before reportDelay had passed")
+		t.Error("a report was sent at once, want it to wait for reportDelay")
 	}
-
 	o.advance(t, 10*time.Minute)
-	if len(fake.requests) != 1 {
-		t.Fatalf("requests = %v, want one", fake.requests)
-	}
+	fake.wantRequests(t, "after ten minutes", 1)
 	form := fake.requests[0]
 	if form.Get("ip") != "198.18.0.1" || form.Get("categories") != "18,11" || form.Get("timestamp") == "" {
 		t.Fatalf("request = %v, want the address 198.18.0.1, the categories 18,11 and a timestamp", form)
 	}
 
-	saved, ok := o.Save()
-	if !ok {
-		t.Fatal("Save reported no change")
-	}
-	o.Outbox = NewOutbox(client, policyWithoutUnblocks(may), saved)
+	// A restart does not repeat the report.
+	o.restart(t, client, policy)
 	o.add(1)
 	o.advance(t, time.Hour)
-	if len(fake.requests) != 1 {
-		t.Errorf("requests after a restart = %v, want only the first", fake.requests)
-	}
+	fake.wantRequests(t, "after a restart", 1)
 
+	// A report that the service calls a duplicate counts as sent.
 	fake.handler = duplicateResponse
 	o.add(2)
 	o.advance(t, time.Hour)
-	if s := o.Status(o.now); len(fake.requests) != 2 || s.Waiting != 0 || s.Problem != "" {
-		t.Errorf("after a duplicate report: %d requests and %+v, want 2, an empty queue and no problem", len(fake.requests), s)
+	fake.wantRequests(t, "after a duplicate report", 2)
+	if s := o.Status(o.now); s.Waiting != 0 || s.Problem != "" {
+		t.Errorf("status after a duplicate report = %+v, want an empty queue and no problem", s)
 	}
 
+	// At the daily limit, a report waits as long as the service asks, even across a restart.
 	fake.handler = rateLimitResponse
 	o.add(3)
 	o.advance(t, 10*time.Minute)
+	fake.wantRequests(t, "at the daily limit", 3)
 	s := o.Status(o.now)
-	if len(fake.requests) != 3 || s.Waiting != 1 || !s.RateLimited || s.NextAttempt.Before(o.now.Add(5*time.Hour)) {
-		t.Errorf("at the daily limit: %d requests and %+v, want 3 and a report that waits for hours", len(fake.requests), s)
+	if s.Waiting != 1 || !s.RateLimited {
+		t.Errorf("status at the daily limit = %+v, want a rate limit and one report waiting", s)
+	}
+	if wait := s.NextAttempt.Sub(o.now); wait < 5*time.Hour {
+		t.Errorf("at the daily limit, the next attempt is in %s, want at least 5 hours", wait)
 	}
 
-	saved, _ = o.Save()
-	o.Outbox = NewOutbox(client, policyWithoutUnblocks(may), saved)
+	o.restart(t, client, policy)
 	fake.handler = acceptedResponse
 	o.advance(t, time.Hour)
-	if len(fake.requests) != 3 {
-		t.Error("the rate limit was lost in a restart")
-	}
+	fake.wantRequests(t, "after a restart at the daily limit", 3)
+
 	o.advance(t, 8*time.Hour)
-	if s := o.Status(o.now); len(fake.requests) != 4 || s.Waiting != 0 || s.Sent != 3 || s.Problem != "" {
-		t.Errorf("after the rate limit: %d requests and %+v, want 4, and 3 reports sent", len(fake.requests), s)
+	fake.wantRequests(t, "after the daily limit", 4)
+	if s := o.Status(o.now); s.Waiting != 0 || s.Sent != 3 || s.Problem != "" {
+		t.Errorf("status after the daily limit = %+v, want 3 reports sent, none waiting and no problem", s)
 	}
 
+	// On the next day, source 1 is reported again.
 	o.advance(t, 25*time.Hour)
 	o.add(1)
 	o.advance(t, time.Hour)
-	if len(fake.requests) != 5 {
-		t.Error("the address was not reported again on the next day")
-	}
+	fake.wantRequests(t, "on the next day", 5)
 }
 
 // While the service fails, the outbox backs off and keeps its reports. The status gives the reason without revealing
@@ -280,26 +316,33 @@ func TestOutboxBacksOffOnServiceErrors(t *testing.T) {
 			t.Errorf("%s: status after the recovery = %+v, want all 50 reports sent", want, s)
 		}
 	}
+}
 
-	// A timeout is retried too.
-	slow, client := newFakeAbuseIPDB(t)
+func TestOutboxKeepsReportAfterTimeout(t *testing.T) {
+	fake, client := newFakeAbuseIPDB(t)
 	client.client = fetch.New(fetch.Options{Timeout: 50 * time.Millisecond, Secrets: []string{testKey}})
-	slow.handler = func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }
-	late := newTestOutbox(client)
-	late.add(1)
-	late.advance(t, 4*time.Minute)
-	if s := late.Status(late.now); s.Waiting != 1 || !strings.Contains(s.Problem, "request timed out") {
+	fake.handler = func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }
+	o := newTestOutbox(client)
+
+	o.add(1)
+	o.advance(t, 4*time.Minute)
+
+	if s := o.Status(o.now); s.Waiting != 1 || !strings.Contains(s.Problem, "request timed out") {
 		t.Errorf("status after a timeout = %+v, want one report waiting and the timeout as the problem", s)
 	}
+}
 
-	// An invalid report is not.
+func TestOutboxDiscardsInvalidReport(t *testing.T) {
 	fake, client := newFakeAbuseIPDB(t)
 	fake.handler = respond(422, `{"errors":[{"detail":"The ip must be a valid IP address.","status":422}]}`)
 	o := newTestOutbox(client)
+
 	o.add(1)
 	o.advance(t, 12*time.Hour)
-	if s := o.Status(o.now); len(fake.requests) != 1 || s.Waiting != 0 {
-		t.Errorf("an invalid report was sent %d times, want 1", len(fake.requests))
+
+	fake.wantRequests(t, "after 12 hours", 1)
+	if waiting := o.Status(o.now).Waiting; waiting != 0 {
+		t.Errorf("%d reports are waiting, want none", waiting)
 	}
 }
 
@@ -326,17 +369,22 @@ func TestOutboxEnforcesDailyLimit(t *testing.T) {
 	if s := o.Status(o.now); s.Waiting != 0 {
 		t.Errorf("%d reports are queued after they expired, want none", s.Waiting)
 	}
+}
 
-	// A report that is interrupted by a shutdown stays queued.
-	ctx, cancel := context.WithCancel(t.Context())
-	o.Outbox = NewOutbox(serviceFunc(func() error {
-		cancel()
+func TestOutboxKeepsReportThatShutdownInterrupts(t *testing.T) {
+	ctx, shutDown := context.WithCancel(t.Context())
+	o := newTestOutbox(serviceFunc(func() error {
+		shutDown()
 		return errors.New("canceled")
-	}), policyWithoutUnblocks(allowAll), nil)
+	}))
 	o.add(1)
 	o.now = o.now.Add(time.Hour)
-	if o.ProcessNext(ctx, o.now) || o.Status(o.now).Waiting != 1 {
-		t.Error("a report was lost on shutdown")
+
+	if o.ProcessNext(ctx, o.now) {
+		t.Error("ProcessNext during a shutdown = true, want false")
+	}
+	if waiting := o.Status(o.now).Waiting; waiting != 1 {
+		t.Errorf("%d reports are waiting after the shutdown, want 1", waiting)
 	}
 }
 
@@ -371,6 +419,7 @@ func TestOutboxWithdrawsReportAfterUnblock(t *testing.T) {
 	policy.UnblockedSince = func(a netip.Addr, _ time.Time) bool { return unblocked && a == source }
 	o := NewOutbox(NewAbuseIPDB(srv.URL, "key", "mxshield"), policy, nil)
 
+	// Three sources are reported.
 	now := time.Now()
 	for i := range 3 {
 		o.Add(&IPReport{Source: netip.AddrFrom4([4]byte{198, 18, 0, byte(i)}), SendAfter: now}, now)
@@ -378,10 +427,13 @@ func TestOutboxWithdrawsReportAfterUnblock(t *testing.T) {
 	for o.ProcessNext(t.Context(), now) {
 	}
 
+	// The first withdrawal meets a rate limit of two hours. Further calls must send nothing.
 	unblocked = true
 	for range 3 {
 		o.ProcessNext(t.Context(), now)
 	}
+
+	// After that time, the withdrawal is repeated once.
 	statusCode = http.StatusOK
 	for range 3 {
 		o.ProcessNext(t.Context(), now.Add(3*time.Hour))

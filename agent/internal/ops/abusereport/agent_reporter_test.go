@@ -74,12 +74,13 @@ func newReportingAgent(t *testing.T) (*agenttest.Agent, *remoteServers, *resolve
 	servers := &remoteServers{}
 	srv := httptest.NewServer(servers)
 	t.Cleanup(srv.Close)
-	was := [2]string{abusereport.AbuseIPDBURL, abusereport.RDAPBootstrapURL}
+	realAbuseIPDB := abusereport.AbuseIPDBURL
+	realBootstrap := abusereport.RDAPBootstrapURL
 	abusereport.AbuseIPDBURL = srv.URL
 	abusereport.RDAPBootstrapURL = srv.URL
 	t.Cleanup(func() {
-		abusereport.AbuseIPDBURL = was[0]
-		abusereport.RDAPBootstrapURL = was[1]
+		abusereport.AbuseIPDBURL = realAbuseIPDB
+		abusereport.RDAPBootstrapURL = realBootstrap
 	})
 
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -137,6 +138,8 @@ func isConflict(err error, words string) bool {
 // An operator previews a report and sends that draft. A network gets one report a day, even across a restart.
 func TestOneReportPerNetworkAndDay(t *testing.T) {
 	agent, servers, dnsServer := newReportingAgent(t)
+
+	// Three attackers share a /24, but one of them has another abuse contact. The fourth is in another network.
 	dnsServer.Set("1.0.18.198."+abusereport.ContactZone+".", "TXT", "desk@example.net")
 	dnsServer.Set("99.0.18.198."+abusereport.ContactZone+".", "TXT", "desk@example.net")
 	dnsServer.Set("2.0.18.198."+abusereport.ContactZone+".", "TXT", "desk@example.net")
@@ -146,6 +149,7 @@ func TestOneReportPerNetworkAndDay(t *testing.T) {
 	guessUntilBlocked(t, agent, "198.18.0.77")
 	guessUntilBlocked(t, agent, "198.18.1.1")
 
+	// The preview names only the attackers with the same network and contact.
 	report, err := agent.Server.WriteReport(t.Context(), netip.MustParseAddr("198.18.0.1"), "")
 	if err != nil {
 		t.Fatalf("WriteReport: %v", err)
@@ -179,6 +183,7 @@ func TestOneReportPerNetworkAndDay(t *testing.T) {
 		t.Errorf("SendReport with a full MTA returned %v, want a 452 error", err)
 	}
 
+	// Once the MTA accepts it, the draft cannot be sent again.
 	servers.full = false
 	sent, err := agent.Server.SendReport(t.Context(), "root", report.Draft)
 	if err != nil {
@@ -188,10 +193,14 @@ func TestOneReportPerNetworkAndDay(t *testing.T) {
 		t.Fatalf("SendReport = %+v and sent %d mails, want the time of sending and one mail", sent, len(servers.mails))
 	}
 	mail := servers.mails[0]
-	if strings.Contains(strings.ToLower(mail), "secret") || !strings.Contains(mail, "\r\nTo: <desk@example.net>\r\n") {
-		t.Errorf("got this mail, want one to desk@example.net without local names:\n%s", mail)
+	if strings.Contains(strings.ToLower(mail), "secret") {
+		t.Errorf("got this mail, want one without local names:\n%s", mail)
 	}
-	if _, err := agent.Server.SendReport(t.Context(), "root", report.Draft); !isConflict(err, "was already sent at") {
+	if !strings.Contains(mail, "\r\nTo: <desk@example.net>\r\n") {
+		t.Errorf("got this mail, want one to desk@example.net:\n%s", mail)
+	}
+	_, err = agent.Server.SendReport(t.Context(), "root", report.Draft)
+	if !isConflict(err, "was already sent at") {
 		t.Errorf("second SendReport of the draft = %v, want a conflict with the first", err)
 	}
 	agent.Commit(t)
@@ -224,8 +233,11 @@ func TestIneligibleSourcesAreNotReported(t *testing.T) {
 			t.Errorf("WriteReport(%s) = %v (hint %q), want a conflict with %q and a hint", a, err, hint.Of(err), words)
 		}
 	}
+
+	// It was never blocked.
 	wantConflict("198.18.0.1", "is not blocked")
 
+	// It was unblocked.
 	guessUntilBlocked(t, agent, "198.18.0.2")
 	var office agenttest.MailLog // a client with logins is not reported
 	office.Login(time.Now(), "anna@example.org", "198.18.9.1")
@@ -234,12 +246,14 @@ func TestIneligibleSourcesAreNotReported(t *testing.T) {
 	unblock(t, agent, "198.18.0.2", time.Hour, "")
 	wantConflict("198.18.0.2", "is not blocked")
 
+	// It was allowlisted.
 	guessUntilBlocked(t, agent, "198.18.0.3")
 	if _, err := agent.Server.Allow("root", netip.MustParsePrefix("198.18.0.3/32"), 0, true, ""); err != nil {
 		t.Fatal(err)
 	}
 	wantConflict("198.18.0.3", "is not blocked")
 
+	// It was blocked manually, without any event in the log.
 	manual := netip.MustParsePrefix("198.18.0.4/32")
 	if _, err := agent.Server.Block("root", manual, time.Hour, false, "secret reason"); err != nil {
 		t.Fatal(err)
@@ -257,14 +271,17 @@ func TestIneligibleSourcesAreNotReported(t *testing.T) {
 	}
 	wantConflict("198.18.0.8", "not enough local evidence")
 
+	// It is one of this site's addresses, or a private one.
 	guessUntilBlocked(t, agent, "198.18.5.1")
 	wantConflict("198.18.5.1", "one of your own IP addresses")
 	wantConflict("10.1.2.3", "not a public IP address")
 
+	// It is a known sender.
 	guessUntilBlocked(t, agent, "198.18.0.5")
 	agent.History.Senders.ImportLegacy(netip.MustParseAddr("198.18.0.5"), now, 10, now)
 	wantConflict("198.18.0.5", "is a known client")
 
+	// Another node blocked it a minute earlier.
 	guessUntilBlocked(t, agent, "198.18.0.6")
 	other := block.New(block.Options{Origin: "mx0"})
 	res, err := other.Apply(block.Entry{
@@ -282,6 +299,7 @@ func TestIneligibleSourcesAreNotReported(t *testing.T) {
 	}
 	wantConflict("198.18.0.6", "was first blocked by node mx0")
 
+	// That node reports the whole network, but no other.
 	guessUntilBlocked(t, agent, "198.18.0.7")
 	wantConflict("198.18.0.7", "node mx0 is responsible for reports about 198.18.0.0/24")
 	guessUntilBlocked(t, agent, "198.18.1.7")
@@ -290,6 +308,7 @@ func TestIneligibleSourcesAreNotReported(t *testing.T) {
 		t.Errorf("a network that no other node reports was rejected: %v", err)
 	}
 
+	// The config lacks report.from.
 	agent.Commit(t)
 	agent = agent.Restart(t, agenttest.Config(func(c *config.Config) { c.Report.From = "" }))
 	wantConflict("198.18.0.7", "no sender address is configured")
@@ -348,8 +367,9 @@ func TestAttackerIsReportedToAbuseIPDBOnce(t *testing.T) {
 		t.Errorf("requests = %q, want only the withdrawal of 198.18.0.1", servers.requests)
 	}
 
-	if b, _ := json.Marshal([]any{lookup, s, warnings, servers.requests}); strings.Contains(string(b), abuseKey) {
-		t.Errorf("the output contains the key: %s", b)
+	output, _ := json.Marshal([]any{lookup, s, warnings, servers.requests})
+	if strings.Contains(string(output), abuseKey) {
+		t.Errorf("the output contains the key: %s", output)
 	}
 }
 
@@ -367,21 +387,21 @@ func TestFirstBlockIsIndependentOfOrder(t *testing.T) {
 			Until:  now.Add(time.Hour),
 		}
 	}
-	a := entry("mx1", block.Block, block.Dictionary, time.Minute)
-	b := entry("mx2", block.Block, block.Dictionary, time.Minute)
+	first := entry("mx1", block.Block, block.Dictionary, time.Minute)
+	simultaneous := entry("mx2", block.Block, block.Dictionary, time.Minute)
 	manual := entry("mx3", block.Block, block.Manual, time.Hour)
 	old := entry("mx4", block.Block, block.Trap, 2*time.Hour)
-	clear := entry("mx5", block.Clear, block.NoCause, time.Hour)
+	unblock := entry("mx5", block.Clear, block.NoCause, time.Hour)
 
 	for _, tt := range []struct {
 		about []block.Entry
 		want  string
 	}{
 		{nil, ""},
-		{[]block.Entry{a, b}, "mx1"},
-		{[]block.Entry{b, a, manual}, "mx1"},
-		{[]block.Entry{a, old}, "mx4"},
-		{[]block.Entry{old, clear, b}, "mx2"}, // the old block was removed manually
+		{[]block.Entry{first, simultaneous}, "mx1"},
+		{[]block.Entry{simultaneous, first, manual}, "mx1"}, // a manual block does not count
+		{[]block.Entry{first, old}, "mx4"},
+		{[]block.Entry{old, unblock, simultaneous}, "mx2"}, // the old block was removed manually
 	} {
 		if got := abusereport.FirstBlock(tt.about, now).Origin; got != tt.want {
 			t.Errorf("FirstBlock(%v) is from %q, want %q", tt.about, got, tt.want)

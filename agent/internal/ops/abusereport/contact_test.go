@@ -102,11 +102,16 @@ func TestFindContactPrefersDNS(t *testing.T) {
 	registry.handler = networkResponse("198.18.0.0", "198.19.255.255", "registry@example.net")
 
 	for a, want := range map[string]string{
-		"198.18.0.7": "abuse@example.net", "2001:db8::7": "six@example.net", "198.18.0.9": "registry@example.net",
-		"198.18.0.8": "registry@example.net", "198.18.0.10": "first@example.net",
-		"198.18.0.11": "registry@example.net", "198.18.0.12": "desk@example.net",
+		"198.18.0.7":  "abuse@example.net",
+		"2001:db8::7": "six@example.net",
+		"198.18.0.8":  "registry@example.net", // the records are malformed
+		"198.18.0.9":  "registry@example.net", // the DNS does not respond
+		"198.18.0.10": "first@example.net",
+		"198.18.0.11": "registry@example.net", // the record is a placeholder
+		"198.18.0.12": "desk@example.net",
 	} {
-		if got, err := finder.Find(t.Context(), netip.MustParseAddr(a), time.Now()); err != nil || got.Address != want {
+		got, err := finder.Find(t.Context(), netip.MustParseAddr(a), time.Now())
+		if err != nil || got.Address != want {
 			t.Errorf("Find(%s) = %v, %v, want %s", a, got, err, want)
 		}
 	}
@@ -140,6 +145,7 @@ func TestFindContactCachesRDAPResults(t *testing.T) {
 		return got.Address
 	}
 
+	// The contacts of a /16 and of a /29 are looked up. Any further query gets a third contact.
 	registry.handler = networkResponse("198.18.0.0", "198.18.255.255", "wide@example.net")
 	find(finder, "198.18.1.1", now)
 	registry.handler = networkResponse("198.18.2.8", "198.18.2.15", "customer@example.net")
@@ -156,9 +162,9 @@ func TestFindContactCachesRDAPResults(t *testing.T) {
 	}
 
 	for a, want := range map[string]string{
-		"198.18.1.200": "wide@example.net",
-		"198.18.2.14":  "customer@example.net",
-		"198.18.2.1":   "other@example.net",
+		"198.18.1.200": "wide@example.net",     // cached for the /24
+		"198.18.2.14":  "customer@example.net", // cached for the /29
+		"198.18.2.1":   "other@example.net",    // outside the /29
 	} {
 		if got := find(next, a, now.Add(20*24*time.Hour)); got != want {
 			t.Errorf("Find(%s) after a restart = %s, want %s", a, got, want)
@@ -183,10 +189,13 @@ func TestFindContactReportsRegistryErrors(t *testing.T) {
 		"not found":  {statusResponse(404), "no abuse contact is published"},
 		"limit":      {statusResponse(429, "Retry-After", "3600"), "429 Too Many Requests; retry after"},
 		"error":      {statusResponse(500), "the registry returned 500 Internal Server Error"},
-		"malformed":  {respond(200, `{"objectClassName":"ip network","entities":[[[`), "cannot look up the abuse contact"},
-		"HTML page":  {respond(200, `<html>Log in</html>`), "cannot look up the abuse contact"},
-		"other":      {respond(200, `{"objectClassName":"domain","ldhName":"x"}`), "does not describe a network"},
-		"huge":       {respond(200, strings.Repeat(" ", 3_000_000)), "larger than"},
+		"malformed": {
+			respond(200, `{"objectClassName":"ip network","entities":[[[`),
+			"cannot look up the abuse contact",
+		},
+		"HTML page": {respond(200, `<html>Log in</html>`), "cannot look up the abuse contact"},
+		"other":     {respond(200, `{"objectClassName":"domain","ldhName":"x"}`), "does not describe a network"},
+		"huge":      {respond(200, strings.Repeat(" ", 3_000_000)), "larger than"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			registry, finder := newFakeRegistry(t, noTXTRecords)

@@ -16,7 +16,8 @@ func TestMailLimiterLimitsMailsPerContact(t *testing.T) {
 	for i := range 100 {
 		to := []string{"victim@example.net", "Victim@Example.net"}[i%2]
 		source := netip.MustParseAddr(fmt.Sprintf("198.18.%d.1", i))
-		if limiter.Reserve(SentMail{Source: source, To: to, Time: now}) == nil {
+		exceeded := limiter.Reserve(SentMail{Source: source, To: to, Time: now})
+		if exceeded == nil {
 			got++
 		}
 	}
@@ -36,42 +37,55 @@ func TestFutureTimestampsExpireWithinADay(t *testing.T) {
 	ahead := now.AddDate(5, 0, 0)
 	source := netip.MustParseAddr("198.18.0.1")
 
-	limiter := NewMailLimiter(nil)
-	limiter.Reserve(SentMail{Source: source, To: "desk@example.net", Time: ahead})
-	saved, _ := limiter.Save()
-	limiter = NewMailLimiter(saved)
-	if limiter.Check(SentMail{Source: source, Time: now}) == nil {
-		t.Error("a second mail about the network was allowed")
-	}
-	if usage := limiter.Check(SentMail{Source: source, Time: now.Add(networkMailInterval)}); usage != nil {
-		t.Errorf("Check after a day = %+v, want nil", usage)
-	}
+	t.Run("sent mail", func(t *testing.T) {
+		limiter := NewMailLimiter(nil)
+		limiter.Reserve(SentMail{Source: source, To: "desk@example.net", Time: ahead})
+		saved, _ := limiter.Save()
+		limiter = NewMailLimiter(saved)
 
-	sent := 0
-	outbox := NewOutbox(serviceFunc(func() error {
-		sent++
-		return nil
-	}), policyWithoutUnblocks(allowAll), nil)
-	outbox.Add(&IPReport{Source: source, SendAfter: ahead}, ahead)
-	outbox.ProcessNext(t.Context(), ahead)
-	outbox.state.RateLimitedUntil = ahead
-	outbox.Add(&IPReport{Source: netip.MustParseAddr("198.18.0.2"), SendAfter: ahead}, ahead)
+		if limiter.Check(SentMail{Source: source, Time: now}) == nil {
+			t.Error("Check on the same day = nil, want the earlier mail")
+		}
+		if usage := limiter.Check(SentMail{Source: source, Time: now.Add(networkMailInterval)}); usage != nil {
+			t.Errorf("Check after a day = %+v, want nil", usage)
+		}
+	})
 
-	for h := range 26 {
-		at := now.Add(time.Duration(h) * time.Hour)
-		outbox.Add(&IPReport{Source: source, SendAfter: at}, at)
-		outbox.ProcessNext(t.Context(), at)
-	}
-	if sent != 3 {
-		t.Errorf("%d reports were sent, want 3", sent)
-	}
+	t.Run("outbox", func(t *testing.T) {
+		sent := 0
+		service := serviceFunc(func() error {
+			sent++
+			return nil
+		})
+		outbox := NewOutbox(service, policyWithoutUnblocks(allowAll), nil)
 
-	finder, err := NewContactFinder(noTXTRecords, "mxshield", RDAPBootstrapURL, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	finder.addToCache(Network(source), cachedContact{"desk@example.net", ahead}, ahead)
-	if cached, ok := finder.lookupCache(source, now); ok {
-		t.Errorf("lookupCache = %+v, want no contact from years ahead", cached)
-	}
+		// With the wrong clock, one report is sent, a rate limit begins, and a second report is queued.
+		outbox.Add(&IPReport{Source: source, SendAfter: ahead}, ahead)
+		outbox.ProcessNext(t.Context(), ahead)
+		outbox.state.RateLimitedUntil = ahead
+		outbox.Add(&IPReport{Source: netip.MustParseAddr("198.18.0.2"), SendAfter: ahead}, ahead)
+
+		// With the right clock, the first source offends every hour for a little more than a day.
+		for hour := range 26 {
+			at := now.Add(time.Duration(hour) * time.Hour)
+			outbox.Add(&IPReport{Source: source, SendAfter: at}, at)
+			outbox.ProcessNext(t.Context(), at)
+		}
+
+		if sent != 3 {
+			t.Errorf("%d reports were sent, want 3: two about the first source and one about the second", sent)
+		}
+	})
+
+	t.Run("cached contact", func(t *testing.T) {
+		finder, err := NewContactFinder(noTXTRecords, "mxshield", RDAPBootstrapURL, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		finder.addToCache(Network(source), cachedContact{"desk@example.net", ahead}, ahead)
+		if cached, ok := finder.lookupCache(source, now); ok {
+			t.Errorf("lookupCache = %+v, want no contact from years ahead", cached)
+		}
+	})
 }

@@ -69,8 +69,29 @@ func containsCanary(text string) bool {
 }
 
 // namePattern matches the names and IDs in the sample log lines.
-var namePattern = regexp.MustCompile(`[\w.+-]+@[\w.-]+|\bmx\d\b|\b(bob|carol|alice|joe|hank|jack|iris|kate|dave|erin)\b|` +
-	`\b[0-9A-F]{10,12}\b|\b1rg\w+-\w+-\w+\b|\b622\w+\b|\b[0-9a-f]{16}\b|mail\.example\.\w+|\bh\b`)
+var namePattern = regexp.MustCompile(`[\w.+-]+@[\w.-]+` + // email addresses
+	`|\bmx\d\b` + // local hosts
+	`|\b(bob|carol|alice|joe|hank|jack|iris|kate|dave|erin)\b` + // logins
+	`|\b[0-9A-F]{10,12}\b|\b1rg\w+-\w+-\w+\b|\b622\w+\b|\b[0-9a-f]{16}\b` + // queue and session IDs
+	`|mail\.example\.\w+|\bh\b`) // other hosts
+
+// plantCanaries replaces each name in a log line with the canary in a random encoding. In one line of three, it also
+// inserts the canary at a random word after the syslog prefix.
+func plantCanaries(rnd *rand.Rand, line string) string {
+	encodedCanary := func(string) string {
+		encode := nameEncodings[rnd.IntN(len(nameEncodings))]
+		return encode(canary)
+	}
+	line = namePattern.ReplaceAllStringFunc(line, encodedCanary)
+
+	const prefixWords = 6
+	words := strings.SplitAfter(line, " ")
+	if rnd.IntN(3) == 0 && len(words) > prefixWords+2 {
+		at := prefixWords + rnd.IntN(len(words)-prefixWords)
+		words[at] = encodedCanary("") + words[at]
+	}
+	return strings.Join(words, "")
+}
 
 // loadCorpus returns the sample log lines of all MTAs that have a source address, and those addresses.
 func loadCorpus(t *testing.T) (lines []string, sources []netip.Addr) {
@@ -179,15 +200,7 @@ func TestReportsDoNotLeakLocalNames(t *testing.T) {
 
 	for range rounds {
 		for i, line := range lines {
-			disguise := func(string) string { return nameEncodings[rnd.IntN(len(nameEncodings))](canary) }
-			marked := namePattern.ReplaceAllStringFunc(line, disguise)
-			// Sometimes insert the canary at a random position after the syslog prefix.
-			if words := strings.SplitAfter(marked, " "); rnd.IntN(3) == 0 && len(words) > 8 {
-				at := 6 + rnd.IntN(len(words)-6)
-				words[at] = disguise("") + words[at]
-				marked = strings.Join(words, "")
-			}
-
+			marked := plantCanaries(rnd, line)
 			stored := maillog.Redact([]byte(marked))
 			if containsCanary(stored) {
 				withName++
@@ -213,7 +226,8 @@ func TestReportsDoNotLeakLocalNames(t *testing.T) {
 				attached++
 			}
 
-			if out := decodeMail(t, message.Encode()) + NewIPReport(e, now).Comment; containsCanary(out) {
+			out := decodeMail(t, message.Encode()) + NewIPReport(e, now).Comment
+			if containsCanary(out) {
 				t.Fatalf("the report about the line\n%s\ncontains %q, want no local name:\n%s", marked, canary, out)
 			}
 		}
@@ -221,7 +235,15 @@ func TestReportsDoNotLeakLocalNames(t *testing.T) {
 
 	t.Logf("%d lines, %d of them reported, %d with an attachment; %d contain a name in their stored form",
 		rounds*len(lines), reportedLines, attached, withName)
-	if reportedLines < rounds*len(lines)/5 || attached == 0 || withName < 1000 {
-		t.Error("too few lines were reported for a meaningful test")
+
+	// The test is meaningful only if enough lines reach each stage.
+	if want := rounds * len(lines) / 5; reportedLines < want {
+		t.Errorf("%d lines were reported, want at least %d", reportedLines, want)
+	}
+	if attached == 0 {
+		t.Error("no report had an attachment, want some")
+	}
+	if withName < 1000 {
+		t.Errorf("%d stored lines contained a name, want at least 1000", withName)
 	}
 }

@@ -18,6 +18,22 @@ type testSite struct {
 	alarms       []string
 }
 
+// Recipients have numbers, and each is in one of seven domains.
+const (
+	numDomains   = 7
+	newRecipient = 50_000 // the first of many to whom nobody has sent mail
+)
+
+// contact returns the n-th regular contact of a user.
+func contact(user, n int) int { return user*100 + n }
+
+// dailyRecipient returns the new recipient to whom a user sends mail on a day.
+func dailyRecipient(user, day int) int { return 1e6 + day*100 + user }
+
+// home returns the address from which a user sends mail.
+func home(user int) netip.Addr { return netip.AddrFrom4([4]byte{60, byte(user), 1, 1}) }
+
+// newTestSite returns a site that has had ordinary mail for the given number of days.
 func newTestSite(t *testing.T, days int) *testSite {
 	s := &testSite{t: t, detector: New(Options{Retention: testRetention})}
 	for range days {
@@ -26,20 +42,20 @@ func newTestSite(t *testing.T, days int) *testSite {
 	return s
 }
 
+// timeAt returns the time that many hours after the start of the current day.
 func (s *testSite) timeAt(hour float64) time.Time {
 	return testStart.Truncate(24*time.Hour).AddDate(0, 0, s.day).Add(time.Duration(hour * float64(time.Hour)))
 }
 
 // runOrdinaryDay simulates one day of ordinary mail.
 func (s *testSite) runOrdinaryDay() {
-	for i := range 30 {
-		from := netip.AddrFrom4([4]byte{60, byte(i), 1, 1})
+	for user := range 30 {
 		for n := range 6 {
-			to := i*100 + n
+			to := contact(user, n)
 			if n == 5 {
-				to = 1e6 + s.day*100 + i
+				to = dailyRecipient(user, s.day)
 			}
-			s.send(s.timeAt(8+float64(n)), maillog.ByLogin, fmt.Sprint("user", i), from, to, maillog.Sent)
+			s.send(s.timeAt(8+float64(n)), maillog.ByLogin, fmt.Sprint("user", user), home(user), to, maillog.Sent)
 		}
 	}
 	s.day++
@@ -56,10 +72,10 @@ func (s *testSite) send(at time.Time, kind maillog.SenderKind, name string, from
 		SenderKind: kind,
 		Name:       []byte(name),
 		Client:     from,
-		QueueID:    fmt.Appendf(nil, "4Zk%dz", s.messageCount),
-		Message:    s.messageCount * 0x9e3779b97f4a7c15,
+		QueueID:    []byte(queueID(s.messageCount)),
+		Message:    hashOfMessage(s.messageCount),
 		To:         hashOfRecipient(to),
-		Domain:     uint64(to % 7),
+		Domain:     uint64(to % numDomains),
 		Result:     r,
 	})
 	if ok {
@@ -67,7 +83,24 @@ func (s *testSite) send(at time.Time, kind maillog.SenderKind, name string, from
 	}
 }
 
-func hashOfRecipient(n int) uint64 { return uint64(n+1) * 0xff51afd7ed558ccd }
+// A mailing is a series of messages to new recipients.
+type mailing struct {
+	kind        maillog.SenderKind
+	name        string
+	from        netip.Addr
+	messages    int
+	startHour   float64
+	perHour     float64
+	firstTo     int // number of the first recipient
+	bounceEvery int
+}
+
+func (s *testSite) sendMailing(m mailing) {
+	for i := range m.messages {
+		at := s.timeAt(m.startHour + float64(i)/m.perHour)
+		s.send(at, m.kind, m.name, m.from, m.firstTo+i, bounceEvery(m.bounceEvery, i))
+	}
+}
 
 // bounceEvery returns the result of message i if every n-th message bounces.
 func bounceEvery(n, i int) maillog.Result {
@@ -78,74 +111,84 @@ func bounceEvery(n, i int) maillog.Result {
 }
 
 func TestUnusualLegitimateMailRaisesNoAlarm(t *testing.T) {
-	home := func(i int) netip.Addr { return netip.AddrFrom4([4]byte{60, byte(i), 1, 1}) }
 	web := netip.MustParseAddr("127.0.0.1")
 	hotel := netip.MustParseAddr("198.51.100.7")
 	office := netip.MustParseAddr("10.3.4.5")
 
+	const webUser = "33" // the user ID under which a shop sends mail
+
 	for _, tt := range []struct {
 		name string
-		days int
+		days int // of ordinary mail before
 		do   func(s *testSite)
 	}{
 		{"first day: newsletter", 0, func(s *testSite) {
-			for i := range 2000 {
-				s.send(s.timeAt(9+float64(i)/1000), maillog.ByLogin, "news", home(1), 5000+i, bounceEvery(25, i))
-			}
+			s.sendMailing(mailing{
+				kind: maillog.ByLogin, name: "news", from: home(1),
+				messages: 2000, startHour: 9, perHour: 1000, firstTo: 5000, bounceEvery: 25,
+			})
 		}},
 		{"first day: shop", 0, func(s *testSite) {
-			for i := range 2000 {
-				s.send(s.timeAt(9+float64(i)/1000), maillog.ByProgram, "33", netip.Addr{}, 5000+i, bounceEvery(25, i))
-			}
+			s.sendMailing(mailing{
+				kind: maillog.ByProgram, name: webUser,
+				messages: 2000, startHour: 9, perHour: 1000, firstTo: 5000, bounceEvery: 25,
+			})
 		}},
 		{"Black Friday", 20, func(s *testSite) {
-			for d := range 5 {
-				for i := range 50 {
-					at := s.timeAt(float64(i) / 3)
-					s.send(at, maillog.ByProgram, "33", netip.Addr{}, 50000+1000*d+i, bounceEvery(25, i))
-				}
+			for day := range 5 {
+				s.sendMailing(mailing{
+					kind: maillog.ByProgram, name: webUser,
+					messages: 50, perHour: 3, firstTo: newRecipient + 1000*day, bounceEvery: 25,
+				})
 				s.runOrdinaryDay()
 			}
-			for i := range 5000 {
-				s.send(s.timeAt(float64(i)/300), maillog.ByProgram, "33", netip.Addr{}, 500000+i, bounceEvery(20, i))
-			}
+			s.sendMailing(mailing{
+				kind: maillog.ByProgram, name: webUser,
+				messages: 5000, perHour: 300, firstTo: 10 * newRecipient, bounceEvery: 20,
+			})
 		}},
 		{"school, 8% fail", 20, func(s *testSite) {
-			for i := range 800 {
-				s.send(s.timeAt(9+float64(i)/1000), maillog.ByLogin, "user3", home(3), 50000+i, bounceEvery(12, i))
-			}
+			s.sendMailing(mailing{
+				kind: maillog.ByLogin, name: "user3", from: home(3),
+				messages: 800, startHour: 9, perHour: 1000, firstTo: newRecipient, bounceEvery: 12,
+			})
 		}},
 		{"school, new login, 8% fail", 20, func(s *testSite) {
-			for i := range 800 {
-				s.send(s.timeAt(9+float64(i)/1000), maillog.ByLogin, "office", home(3), 50000+i, bounceEvery(12, i))
-			}
+			s.sendMailing(mailing{
+				kind: maillog.ByLogin, name: "office", from: home(3),
+				messages: 800, startHour: 9, perHour: 1000, firstTo: newRecipient, bounceEvery: 12,
+			})
 		}},
 		{"invoices by a machine, never seen", 20, func(s *testSite) {
-			for i := range 600 {
-				s.send(s.timeAt(2+float64(i)/1000), maillog.ByAddress, "", office, 50000+i, bounceEvery(25, i))
-			}
+			s.sendMailing(mailing{
+				kind: maillog.ByAddress, from: office,
+				messages: 600, startHour: 2, perHour: 1000, firstTo: newRecipient, bounceEvery: 25,
+			})
 		}},
 		{"webmail is new", 20, func(s *testSite) {
-			for i := range 100 {
-				s.send(s.timeAt(9+float64(i)/1000), maillog.ByLogin, "user3", web, 50000+i, bounceEvery(50, i))
-			}
+			s.sendMailing(mailing{
+				kind: maillog.ByLogin, name: "user3", from: web,
+				messages: 100, startHour: 9, perHour: 1000, firstTo: newRecipient, bounceEvery: 50,
+			})
 		}},
 		{"an invitation from a hotel", 20, func(s *testSite) {
-			for i := range 20 {
-				s.send(s.timeAt(9+float64(i)/100), maillog.ByLogin, "user3", hotel, 50000+i, bounceEvery(25, i))
-			}
+			s.sendMailing(mailing{
+				kind: maillog.ByLogin, name: "user3", from: hotel,
+				messages: 20, startHour: 9, perHour: 100, firstTo: newRecipient, bounceEvery: 25,
+			})
 		}},
 		{"the office has new addresses", 20, func(s *testSite) {
-			for i := range 100 {
-				s.send(s.timeAt(9+float64(i)/1000), maillog.ByLogin, "user3", office, 50000+i, bounceEvery(50, i))
-			}
+			s.sendMailing(mailing{
+				kind: maillog.ByLogin, name: "user3", from: office,
+				messages: 100, startHour: 9, perHour: 1000, firstTo: newRecipient, bounceEvery: 50,
+			})
 		}},
 		{"all providers reject mail for an hour", 20, func(s *testSite) {
 			for i := range 30 {
 				for n := range 6 {
-					to := i*100 + n
+					to := contact(i, n)
 					if n > 2 {
-						to = 3e6 + i*100 + n
+						to += 3e6 // a new recipient
 					}
 					at := s.timeAt(9 + float64(n)/10)
 					s.send(at, maillog.ByLogin, fmt.Sprint("user", i), home(i), to, maillog.Bounced)
@@ -153,41 +196,43 @@ func TestUnusualLegitimateMailRaisesNoAlarm(t *testing.T) {
 			}
 		}},
 		{"a provider rejects all mail during a newsletter", 20, func(s *testSite) {
-			for i := range 30 { // the provider hosts two of the seven domains
+			isAtProvider := func(to int) bool { return to%numDomains < 2 }
+			for i := range 30 {
 				for n := range 5 {
-					if to := i*100 + n; to%7 < 2 {
+					if to := contact(i, n); isAtProvider(to) {
 						s.send(s.timeAt(8.9), maillog.ByLogin, fmt.Sprint("user", i), home(i), to, maillog.Bounced)
 					}
 				}
 			}
 			for i := range 500 {
 				r := maillog.Sent
-				if (50000+i)%7 < 2 {
+				if isAtProvider(newRecipient + i) {
 					r = maillog.Bounced
 				}
-				s.send(s.timeAt(9+float64(i)/1000), maillog.ByLogin, "user3", home(3), 50000+i, r)
+				s.send(s.timeAt(9+float64(i)/1000), maillog.ByLogin, "user3", home(3), newRecipient+i, r)
 			}
 		}},
 		{"this host is listed on a DNSBL", 20, func(s *testSite) {
 			for i := range 100 {
-				s.send(s.timeAt(9+float64(i)/100), maillog.ByLogin, "user3", home(3), 50000+i, maillog.HostRejected)
+				at := s.timeAt(9 + float64(i)/100)
+				s.send(at, maillog.ByLogin, "user3", home(3), newRecipient+i, maillog.HostRejected)
 			}
 		}},
 		{"monitoring", 20, func(s *testSite) {
-			for i := range 1440 {
-				s.send(s.timeAt(float64(i)/60), maillog.ByAddress, "", office, 7, maillog.Sent)
+			for minute := range 24 * 60 {
+				s.send(s.timeAt(float64(minute)/60), maillog.ByAddress, "", office, 7, maillog.Sent)
 			}
 		}},
 		{"monitoring to a full mailbox", 20, func(s *testSite) {
-			for i := range 1440 {
-				s.send(s.timeAt(float64(i)/60), maillog.ByAddress, "", office, 77777, maillog.Bounced)
+			for minute := range 24 * 60 {
+				s.send(s.timeAt(float64(minute)/60), maillog.ByAddress, "", office, 77777, maillog.Bounced)
 			}
 		}},
 		{"a new employee", 20, func(s *testSite) {
 			for d := range 5 {
 				for i := range 20 {
 					at := s.timeAt(9 + float64(i)/3)
-					s.send(at, maillog.ByLogin, "new", home(40+i%3), 50000+100*d+i, bounceEvery(20, i))
+					s.send(at, maillog.ByLogin, "new", home(40+i%3), newRecipient+100*d+i, bounceEvery(20, i))
 				}
 				s.runOrdinaryDay()
 			}
@@ -205,16 +250,17 @@ func TestUnusualLegitimateMailRaisesNoAlarm(t *testing.T) {
 // mail bounces.
 func TestCompromiseIsDetectedWithFewBounces(t *testing.T) {
 	s := newTestSite(t, 0)
-	for range 12 {
+	for range baselineDays {
 		for n := range 5 {
 			s.send(s.timeAt(9), maillog.ByLogin, "anna", netip.MustParseAddr("10.3.4.5"), n, maillog.Sent)
 		}
 		s.day++
 	}
 
+	// The attacker uses three networks.
 	for i := range 50 {
 		from := netip.AddrFrom4([4]byte{byte(80 + i%3), 1, 1, 1})
-		s.send(s.timeAt(9), maillog.ByLogin, "anna", from, 50000+i, bounceEvery(25, i))
+		s.send(s.timeAt(9), maillog.ByLogin, "anna", from, newRecipient+i, bounceEvery(25, i))
 	}
 	if len(s.alarms) != 1 {
 		t.Errorf("alarms = %q, want one", s.alarms)
@@ -224,6 +270,7 @@ func TestCompromiseIsDetectedWithFewBounces(t *testing.T) {
 // A new agent reads the logs of the last two weeks. The recipients in those logs are known on the same day.
 func TestBackfillMakesRecipientsKnown(t *testing.T) {
 	s := newTestSite(t, 0)
+	// The agent starts with an empty state, at 9:00 on the day after those two weeks.
 	nothing := func(string) []byte { return nil }
 	if err := s.detector.Restore(nothing, s.timeAt(24*14+9)); err != nil {
 		t.Fatal(err)
@@ -236,10 +283,11 @@ func TestBackfillMakesRecipientsKnown(t *testing.T) {
 		s.runOrdinaryDay()
 	}
 
-	s.send(s.timeAt(9), maillog.ByLogin, "user3", netip.AddrFrom4([4]byte{60, 3, 1, 1}), 300, maillog.Sent)
-	for _, to := range []int{300, 1e6 + 3, 1e6 + 1303} { // a regular, the oldest and the newest recipient
-		if !s.detector.recipients.isKnown(recipientHash(&maillog.Outgoing{To: hashOfRecipient(to)})) {
-			t.Errorf("recipient %d from the last two weeks is unknown", to)
+	s.send(s.timeAt(9), maillog.ByLogin, "user3", home(3), contact(3, 0), maillog.Sent)
+	for _, to := range []int{contact(3, 0), dailyRecipient(3, 0), dailyRecipient(3, 13)} {
+		hash := recipientHash(&maillog.Outgoing{To: hashOfRecipient(to)})
+		if !s.detector.recipients.isKnown(hash) {
+			t.Errorf("recipient %d from the last two weeks is unknown, want it known", to)
 		}
 	}
 }

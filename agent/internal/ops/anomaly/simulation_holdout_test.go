@@ -12,10 +12,13 @@ import (
 // newHoldoutMonth returns a simulation whose user profiles were not used to tune the model. Each user mails an old list
 // with some dead addresses once a year, so one in twelve does so in this month.
 func newHoldoutMonth(seed uint64, users int) *simulation {
-	sim := newSimulation(seed, users, 31, true)
+	const days, holdout = 31, true
+	sim := newSimulation(seed, users, days, holdout)
 	for _, user := range sim.users {
 		if user.kind == maillog.ByLogin && sim.rng.Float64() < 1.0/12 {
-			user.oneOffMailings = map[int]int{sim.rng.IntN(sim.days): int(sim.logUniform(40, 500))}
+			day := sim.rng.IntN(sim.days)
+			recipients := int(sim.logUniform(40, 500))
+			user.oneOffMailings = map[int]int{day: recipients}
 			user.oneOffFailureRate = sim.logUniform(0.03, 0.2)
 		}
 	}

@@ -44,6 +44,7 @@ func TestSimulatedAttacksAreDetectedWithFewFalseAlarms(t *testing.T) {
 		users = 200
 	}
 
+	// With holdout, the users have profiles on which the model was not tuned.
 	for _, holdout := range []bool{false, true} {
 		sum := simulationResults{detectedAfter: map[string][]int{}}
 		for i := range runs {
@@ -51,7 +52,7 @@ func TestSimulatedAttacksAreDetectedWithFewFalseAlarms(t *testing.T) {
 		}
 
 		t.Logf("%d false alarms in %d account-months", len(sum.falseAlarms), sum.accounts)
-		// The limit allows for variance in a single simulation.
+		// The limit is 3% of the accounts, and allows for variance in a single simulation.
 		if allowed := max(4, 3*sum.accounts/100); len(sum.falseAlarms) > allowed {
 			t.Errorf("false alarms = %q, want at most %d", sum.falseAlarms, allowed)
 		}
@@ -67,7 +68,8 @@ func TestSimulatedAttacksAreDetectedWithFewFalseAlarms(t *testing.T) {
 			if attack.maxMessages > 50 && len(counts) < 10 {
 				continue // too few samples for a percentile
 			}
-			if counts[len(counts)*attack.percent/100] > attack.maxMessages {
+			percentile := counts[len(counts)*attack.percent/100]
+			if percentile > attack.maxMessages {
 				t.Errorf("%s was detected after %v messages, want at most %d in %d%%",
 					attack.kind, counts, attack.maxMessages, attack.percent)
 			}
@@ -99,11 +101,12 @@ func (res *simulationResults) run(sim *simulation) {
 				spamByUser[record.user][record.Message] = true
 			}
 			alarm, ok := detector.ObserveDelivery(&record.Outgoing)
-			switch n := len(spamByUser[record.user]); {
-			case !ok || found[record.user]:
-			case n > 0:
+			switch spam := len(spamByUser[record.user]); {
+			case !ok || found[record.user]: // no new alarm
+			case spam > 0:
 				found[record.user] = true
-				res.detectedAfter[record.user.attack.kind] = append(res.detectedAfter[record.user.attack.kind], n)
+				kind := record.user.attack.kind
+				res.detectedAfter[kind] = append(res.detectedAfter[kind], spam)
 			default:
 				res.falseAlarms = append(res.falseAlarms, record.user.role+": "+alarm.Text)
 			}
@@ -125,7 +128,8 @@ func (sim *simulation) scheduleAttacks() {
 			isFree := user.firstDay == 0 && user.attack == nil
 			fitsAttack := user.kind != maillog.ByAddress && (attack.kind == "form") == (user.kind == maillog.ByProgram)
 			if isFree && fitsAttack {
-				sim.compromise(user, attack.kind, 12+sim.rng.IntN(sim.days-14))
+				day := baselineDays + sim.rng.IntN(sim.days-baselineDays-2) // an attack lasts two days
+				sim.compromise(user, attack.kind, day)
 				left = slices.Concat(left[i+1:], left[:i])
 				break
 			}

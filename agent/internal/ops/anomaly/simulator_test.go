@@ -80,6 +80,7 @@ type attack struct {
 	mailClient           uint16
 }
 
+// newRecipient returns the hash of an address that has had no mail. The odd factor spreads it over all 64 bits.
 func (sim *simulation) newRecipient() uint64 {
 	sim.addressCount++
 	return uint64(sim.addressCount) * 0x9e3779b97f4a7c15
@@ -107,6 +108,7 @@ func (sim *simulation) randomIPs(n int) (list []netip.Addr) {
 // logUniform returns a log-uniformly distributed number between a and b.
 func (sim *simulation) logUniform(a, b float64) float64 { return a * math.Pow(b/a, sim.rng.Float64()) }
 
+// poisson returns a number with a Poisson distribution. For a large mean, it uses the normal approximation.
 func (sim *simulation) poisson(mean float64) (n int) {
 	if mean > 50 {
 		return max(0, int(math.Round(mean+math.Sqrt(mean)*sim.rng.NormFloat64())))
@@ -192,7 +194,8 @@ func (sim *simulation) assignRole(user *simUser) {
 		user.kind = maillog.ByAddress
 		user.name = ""
 		user.mobileAddrs = nil
-		user.usualAddrs = []netip.Addr{netip.AddrFrom4([4]byte{10, 0, byte(sim.rng.IntN(256)), byte(sim.rng.IntN(256))})}
+		addr := netip.AddrFrom4([4]byte{10, 0, byte(sim.rng.IntN(256)), byte(sim.rng.IntN(256))})
+		user.usualAddrs = []netip.Addr{addr}
 		user.messagesPerDay = sim.logUniform(1, 500)
 		user.newRecipientRate = 0
 		user.contacts = sim.newRecipients(3)
@@ -260,7 +263,7 @@ func (sim *simulation) addMessage(
 			QueueID:    queue,
 			Message:    sim.messageCount * 0xff51afd7ed558ccd,
 			To:         recipient,
-			Domain:     recipient >> 60,
+			Domain:     recipient >> 60, // one of 16
 			Result:     maillog.Sent,
 			MUAHash:    user.pickMailClient(sim, malicious),
 		}
@@ -268,7 +271,8 @@ func (sim *simulation) addMessage(
 		if sim.rng.Float64() < fails {
 			out.Result = maillog.Bounced
 		}
-		if sim.outageDay != 0 && int(t.Sub(sim.start)/(24*time.Hour)) == sim.outageDay && out.Domain < 4 {
+		isOutageDay := sim.outageDay != 0 && int(t.Sub(sim.start)/(24*time.Hour)) == sim.outageDay
+		if isOutageDay && out.Domain < 4 { // the provider hosts a quarter of the domains
 			out.Result = maillog.Bounced
 		}
 
@@ -290,12 +294,15 @@ func (u *simUser) pickMailClient(sim *simulation, malicious bool) uint16 {
 	return u.mailClients[min(int(sim.rng.ExpFloat64()), len(u.mailClients)-1)]
 }
 
+// pickIP returns the address from which the user connects on a day: on a trip, from a phone, or from a usual place.
 func (u *simUser) pickIP(sim *simulation, day int) netip.Addr {
 	switch {
 	case len(u.usualAddrs) == 0:
 		return netip.Addr{}
 	case day >= u.tripDays[0] && day < u.tripDays[1]:
-		return u.tripAddrs[(day-u.tripDays[0])*len(u.tripAddrs)/(u.tripDays[1]-u.tripDays[0])]
+		daysAway := day - u.tripDays[0]
+		tripLength := u.tripDays[1] - u.tripDays[0]
+		return u.tripAddrs[daysAway*len(u.tripAddrs)/tripLength]
 	case len(u.mobileAddrs) > 0 && sim.rng.Float64() < 0.3:
 		return u.mobileAddrs[sim.rng.IntN(len(u.mobileAddrs))]
 	}
@@ -321,7 +328,8 @@ func (u *simUser) pickRecipients(sim *simulation) (to []uint64) {
 				u.contacts = append(u.contacts, recipient)
 			}
 		} else {
-			to = append(to, u.contacts[int(float64(len(u.contacts))*math.Pow(sim.rng.Float64(), 2))])
+			position := math.Pow(sim.rng.Float64(), 2) // early contacts get more mail
+			to = append(to, u.contacts[int(float64(len(u.contacts))*position)])
 		}
 	}
 	return to
@@ -351,7 +359,7 @@ func (sim *simulation) simulateDay(day int) []logRecord {
 			sim.addMessage(user, at, user.pickIP(sim, day), user.pickRecipients(sim), user.failureRate, false)
 		}
 
-		if user.mailingInterval > 0 && (day+user.mailingInterval-user.firstDay%user.mailingInterval)%user.mailingInterval == 0 {
+		if user.mailingInterval > 0 && (day-user.firstDay)%user.mailingInterval == 0 {
 			for i := range user.mailingList {
 				if sim.rng.Float64() < user.churn {
 					user.mailingList[i] = sim.newRecipient()
@@ -432,6 +440,7 @@ func (sim *simulation) compromise(user *simUser, kind string, day int) {
 	user.attack = a
 }
 
+// runAttack sends the day's spam, if an attack on the user begins on that day or began on the day before.
 func (sim *simulation) runAttack(user *simUser, day int) {
 	a := user.attack
 	if a == nil || day < a.day || day > a.day+1 {
@@ -446,7 +455,7 @@ func (sim *simulation) runAttack(user *simUser, day int) {
 
 	n := 0
 	for t := a.hour; t < until && n < a.maxPerDay; t += sim.rng.ExpFloat64() / a.perHour {
-		client := user.pickIP(sim, -1)
+		client := user.pickIP(sim, -1) // never on a trip
 		if len(from) > 0 {
 			client = from[sim.rng.IntN(len(from))]
 		}

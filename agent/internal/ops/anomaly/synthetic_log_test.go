@@ -39,33 +39,37 @@ func checkSyntheticMonth(t *testing.T, o month.Options) {
 	parser := maillog.New(maillog.Options{Seed: 1, Outgoing: true})
 	var e maillog.Event
 	var out maillog.Outgoing
-	sent := map[string]int{}
-	seen := map[string]bool{}
-	found := map[string]bool{}
+	sent := map[string]int{}   // spam messages by login
+	seen := map[string]bool{}  // by queue ID
+	found := map[string]bool{} // by login
+
 	for _, line := range simulated.Lines {
-		if parser.Parse([]byte(line), month.Start.AddDate(0, 1, 0), &e) && e.Kind == maillog.AuthSuccess {
+		isEvent := parser.Parse([]byte(line), month.Start.AddDate(0, 1, 0), &e)
+		if isEvent && e.Kind == maillog.AuthSuccess {
 			detector.ObserveLogin(string(e.Login), e.Source, e.Time)
 		}
 		if !parser.Outgoing(&out) {
 			continue
 		}
 
-		if h := loginOfSpam[string(out.QueueID)]; h != "" && !seen[string(out.QueueID)] {
-			seen[string(out.QueueID)] = true
-			sent[h]++
+		id := string(out.QueueID)
+		if login := loginOfSpam[id]; login != "" && !seen[id] {
+			seen[id] = true
+			sent[login]++
 		}
 
 		alarm, ok := detector.ObserveDelivery(&out)
+		spam := sent[alarm.Name]
 		switch {
-		case !ok:
-		case sent[alarm.Name] == 0:
+		case !ok: // no alarm
+		case spam == 0:
 			t.Errorf("%+v: false alarm about %s: %s", o, alarm.Name, alarm.Text)
-		case sent[alarm.Name] > 50:
-			t.Errorf("%+v: %s was detected after %d messages, want at most 50: %s", o, alarm.Name, sent[alarm.Name], alarm.Text)
+		case spam > 50:
+			t.Errorf("%+v: %s was detected after %d messages, want at most 50: %s", o, alarm.Name, spam, alarm.Text)
 			fallthrough
 		default:
 			found[alarm.Name] = true
-			t.Logf("%s after %d messages: %s", alarm.Name, sent[alarm.Name], alarm.Text)
+			t.Logf("%s after %d messages: %s", alarm.Name, spam, alarm.Text)
 		}
 	}
 

@@ -24,8 +24,9 @@ type testHost struct {
 	admin *control.Client
 }
 
-func newTestHost(t *testing.T, more ...string) *testHost {
-	h := &testHost{Node: agenttest.Standalone(t, daemon.Serve, strings.Join(more, "")), t: t}
+// newTestHost starts an agent with the given additions to its config.
+func newTestHost(t *testing.T, config ...string) *testHost {
+	h := &testHost{Node: agenttest.Standalone(t, daemon.Serve, strings.Join(config, "")), t: t}
 	h.users = control.NewClient(h.Path("complain.sock"), 30*time.Second)
 	h.admin = control.NewClient(h.Path("sock"), 30*time.Second)
 	agenttest.Eventually(t, "the complaint socket is open", func() bool {
@@ -68,24 +69,28 @@ func (h *testHost) deliver(at time.Time, id, client string) string {
 	return received(id, client)
 }
 
-// addHistory logs more than a week of mail. With a shorter history, every client that has sent mail counts as a known
-// sender.
+// historyDays is more than a week. With a shorter history, every client that has sent mail counts as a known sender.
+const historyDays = 12
+
+// addHistory logs one message a day from 198.18.9.9, which makes it a known sender.
 func (h *testHost) addHistory() {
-	for day := 12; day > 0; day-- {
+	for day := historyDays; day > 0; day-- {
 		h.deliver(time.Now().AddDate(0, 0, -day), fmt.Sprintf("4XkOLD%04d", day), "198.18.9.9")
 	}
-	h.await("the history has been read", func(s *control.Status) bool { return s.Events["delivered"] == 12 })
+	h.await("the history has been read", func(s *control.Status) bool { return s.Events["delivered"] == historyDays })
 }
 
+// received returns a message from client as it is stored in the mailbox.
 func received(id, client string) string {
 	return fmt.Sprintf("Received: from x (unknown [%s])\n"+
 		"\tby mx1.ours.example (Postfix) with ESMTP id %s; %s\n"+
 		"From: x@shop.example\n\nBuy.\n", client, id, time.Now().Format(time.RFC1123Z))
 }
 
-func (h *testHost) complain(user, text string, more ...string) (control.ComplaintResult, error) {
+// complain submits a message as a user. The flag "not_spam" withdraws a complaint, and "later" only queues it.
+func (h *testHost) complain(user, text string, flags ...string) (control.ComplaintResult, error) {
 	q := url.Values{"reporter": {user}}
-	for _, key := range more {
+	for _, key := range flags {
 		q.Set(key, "1")
 	}
 
@@ -102,13 +107,22 @@ func TestComplaintsBlockOnlyUnknownClients(t *testing.T) {
 	spam := host.deliver(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
 	newsletter := host.deliver(time.Now(), "4Xk1ZW2cJi", "198.18.9.9")
 
-	for i := range 20 {
-		user := fmt.Sprintf("user%d@ours.example", i)
-		if got, err := host.complain(user, spam); err != nil || got.Reporters != i+1 || got.Blocked != (i == 19) {
-			t.Fatalf("complaint %d = %+v, %v, want it counted, and a block at the twentieth", i+1, got, err)
+	for n := 1; n <= 20; n++ {
+		user := fmt.Sprintf("user%d@ours.example", n)
+		got, err := host.complain(user, spam)
+		if err != nil {
+			t.Fatalf("complaint %d: %v", n, err)
 		}
-		if got, err := host.complain(user, newsletter); err != nil || got.Blocked {
-			t.Fatalf("complaint %d about a known sender = %+v, %v, want no block", i+1, got, err)
+		if got.Reporters != n {
+			t.Fatalf("complaint %d: %d reporters, want %d", n, got.Reporters, n)
+		}
+		if want := n == 20; got.Blocked != want {
+			t.Fatalf("complaint %d: blocked = %t, want %t", n, got.Blocked, want)
+		}
+
+		got, err = host.complain(user, newsletter)
+		if err != nil || got.Blocked {
+			t.Fatalf("complaint %d about a known sender = %+v, %v, want no block", n, got, err)
 		}
 	}
 
@@ -125,6 +139,7 @@ func TestComplaintsBlockOnlyUnknownClients(t *testing.T) {
 		t.Errorf("why for the known sender = %q, %+v, want 20 complaints and no block", why.Words, why.Known)
 	}
 
+	// An unblock discards the earlier complaints.
 	unblock := control.UnblockRequest{Prefixes: []string{"198.18.0.1"}, Hold: "0s"}
 	if err := host.admin.Post(t.Context(), "/v1/unblock", unblock, new(control.Done)); err != nil {
 		t.Fatal(err)
@@ -139,6 +154,8 @@ func TestNeighbourOfKnownSendersIsNotBlocked(t *testing.T) {
 	t.Parallel()
 	host := newTestHost(t)
 	host.addHistory()
+
+	// Five hosts in the /24 have each sent mail on two days.
 	for day := 2; day > 0; day-- {
 		for i := range 5 {
 			client := fmt.Sprintf("198.18.0.%d", 10+i)
@@ -146,7 +163,7 @@ func TestNeighbourOfKnownSendersIsNotBlocked(t *testing.T) {
 		}
 	}
 	host.await("the mail of the other hosts has been read", func(s *control.Status) bool {
-		return s.Events["delivered"] == 22
+		return s.Events["delivered"] == historyDays+5*2
 	})
 
 	newsletter := host.deliver(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
@@ -208,6 +225,8 @@ func TestComplaintAboutLocalListIsRejected(t *testing.T) {
 	host := newTestHost(t)
 	host.addHistory()
 	post := host.deliver(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
+
+	// The message was then submitted again on this host. Only its envelope sender tells a list from a forwarding.
 	again := strings.ReplaceAll(received("4Xk1ZW2cJi", "127.0.0.1"), "\nFrom: x@shop.example\n\nBuy.\n", "\n")
 
 	for sender, counts := range map[string]bool{
@@ -228,26 +247,30 @@ func TestComplaintAboutLocalListIsRejected(t *testing.T) {
 	}
 }
 
+// feedbackReport returns a provider's ARF report about a message that this host received from client and sent on.
+func feedbackReport(id, client string) string {
+	return "From: fbl@provider.example\n" +
+		"Content-Type: multipart/report; report-type=feedback-report; boundary=b\n\n" +
+		"--b\nContent-Type: message/feedback-report\n\n" +
+		"Feedback-Type: abuse\nUser-Agent: x\nVersion: 1\nSource-IP: 127.0.0.1\n\n" +
+		"--b\nContent-Type: message/rfc822\n\n" +
+		"Received: from mx1.ours.example (mx1.ours.example [127.0.0.1]) " +
+		"by in.provider.example with ESMTPS id zzz1234567\n" + received(id, client) + "\n--b--\n"
+}
+
 // A provider's report about a local user opens a case and blocks nothing.
 func TestFeedbackReportOpensCaseWithoutBlocking(t *testing.T) {
 	t.Parallel()
 	host := newTestHost(t)
+
+	// Carl submits one message, and another arrives from outside.
 	host.appendLines(time.Now(),
 		"postfix/submission/smtpd[7]: 4Xk1ZW2cJh: client=home.example[198.18.0.5], "+
 			"sasl_method=PLAIN, sasl_username=carl@ours.example",
 		"postfix/qmgr[8]: 4Xk1ZW2cJh: from=<carl@ours.example>, size=1200, nrcpt=1 (queue active)")
 	host.deliver(time.Now(), "4Xk1ZW2222", "198.18.0.6")
 
-	report := func(id, client string) string {
-		return "From: fbl@provider.example\nContent-Type: multipart/report; report-type=feedback-report; boundary=b\n\n" +
-			"--b\nContent-Type: message/feedback-report\n\n" +
-			"Feedback-Type: abuse\nUser-Agent: x\nVersion: 1\nSource-IP: 127.0.0.1\n\n" +
-			"--b\nContent-Type: message/rfc822\n\n" +
-			"Received: from mx1.ours.example (mx1.ours.example [127.0.0.1]) " +
-			"by in.provider.example with ESMTPS id zzz1234567\n" + received(id, client) + "\n--b--\n"
-	}
-
-	got, err := host.complain("", report("4Xk1ZW2cJh", "198.18.0.5"))
+	got, err := host.complain("", feedbackReport("4Xk1ZW2cJh", "198.18.0.5"))
 	if err != nil {
 		t.Fatalf("feedback report: %v", err)
 	}
@@ -266,9 +289,10 @@ func TestFeedbackReportOpensCaseWithoutBlocking(t *testing.T) {
 		t.Errorf("account = %+v, want carl@ours.example with a complaint", carl)
 	}
 
+	// Reports about the other message, or about an unknown one, are rejected.
 	for want, text := range map[string]string{
-		"only forwarded by this host": report("4Xk1ZW2222", "198.18.0.6"),
-		"the mail log has no":         report("4Xk1ZW3333", "198.18.0.6"),
+		"only forwarded by this host": feedbackReport("4Xk1ZW2222", "198.18.0.6"),
+		"the mail log has no":         feedbackReport("4Xk1ZW3333", "198.18.0.6"),
 	} {
 		if got, err := host.complain("", text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("feedback report = %+v, %v, want an error that contains %q", got, err, want)
@@ -278,21 +302,24 @@ func TestFeedbackReportOpensCaseWithoutBlocking(t *testing.T) {
 	// Behind a NAT, the agent may not know the address that a provider sees. Some providers omit Source-IP.
 	for _, source := range []string{"Source-IP: 198.18.0.99\n", ""} {
 		behindNAT := strings.NewReplacer("Source-IP: 127.0.0.1\n", source, "[127.0.0.1]", "[198.18.0.99]")
-		text := behindNAT.Replace(report("4Xk1ZW2cJh", "198.18.0.5"))
+		text := behindNAT.Replace(feedbackReport("4Xk1ZW2cJh", "198.18.0.5"))
 		if got, err := host.complain("", text); err != nil || got.Login != "carl@ours.example" {
 			t.Errorf("feedback report with %q = %+v, %v, want the login carl@ours.example", source, got, err)
 		}
 	}
 
+	// A reader sends Carl's message to the abuse mailbox, in the text of its own.
+	reportHeader := "Delivered-To: abuse@ours.example\n" +
+		strings.TrimSuffix(received("4Xk1ZW2222", "198.18.0.6"), "Buy.\n")
 	for _, quote := range []string{"", "> "} {
-		text := "Delivered-To: abuse@ours.example\n" +
-			strings.TrimSuffix(received("4Xk1ZW2222", "198.18.0.6"), "Buy.\n") +
-			quote + strings.ReplaceAll(received("4Xk1ZW2cJh", "198.18.0.5"), "\n", "\n"+quote)
+		quoted := quote + strings.ReplaceAll(received("4Xk1ZW2cJh", "198.18.0.5"), "\n", "\n"+quote)
+		text := reportHeader + quoted
 		if got, err := host.complain("", text); err != nil || got.Login != "carl@ours.example" {
 			t.Errorf("inline report quoted with %q = %+v, %v, want the login carl@ours.example", quote, got, err)
 		}
 	}
 
+	// None of this counts against a client.
 	for _, address := range []string{"198.18.0.5", "198.18.0.6"} {
 		why := host.Why(address)
 		hasScore := why.Known != nil && why.Known.Score > 0
@@ -328,13 +355,19 @@ func TestComplaintFloodFromOneReporterBlocksNothing(t *testing.T) {
 		}
 	}
 
+	var status control.Status
 	host.await("all complaints are verified", func(s *control.Status) bool {
+		status = *s
 		stats := s.Complaints
-		if stats == nil || stats.Waiting > 0 {
-			return false
-		}
-		return stats.Counted == 100 && stats.Counted+stats.Refused["too_many"] == uint64(n) && s.Blocks.Blocks == 0
+		return stats != nil && stats.Waiting == 0 && stats.Counted+stats.Refused["too_many"] == uint64(n)
 	})
+	const dailyLimit = 100 // complaints of one reporter
+	if got := status.Complaints.Counted; got != dailyLimit {
+		t.Errorf("%d complaints were counted, want %d", got, dailyLimit)
+	}
+	if got := status.Blocks.Blocks; got != 0 {
+		t.Errorf("%d sources are blocked, want none", got)
+	}
 	t.Log("elapsed:", time.Since(start))
 }
 
@@ -362,11 +395,12 @@ func TestRejectedComplaintsAreCounted(t *testing.T) {
 	if err := host.admin.Get(t.Context(), "/v1/status", nil, &s); err != nil {
 		t.Fatal(err)
 	}
+	// Two of the five complaints have the same cause.
 	if s.Complaints == nil || len(s.Complaints.Refused) != 4 || s.Complaints.Counted != 0 {
 		t.Errorf("status = %+v, want 4 causes of rejection and no counted complaint", s.Complaints)
 	}
 	if err := host.users.Get(t.Context(), "/v1/status", nil, &s); err == nil {
-		t.Error("the complaint socket also serves the status")
+		t.Error("the complaint socket serves the status, want an error")
 	}
 }
 
@@ -374,16 +408,20 @@ func TestRejectedComplaintsAreCounted(t *testing.T) {
 func TestTwoComplaintsBlockOnSmallHost(t *testing.T) {
 	t.Parallel()
 	host := newTestHost(t)
-	for day := 12; day > 0; day-- {
+	const users = 30
+	for day := historyDays; day > 0; day-- {
 		at := time.Now().AddDate(0, 0, -day)
 		id := fmt.Sprintf("4XkOLD%04d", day)
 		host.deliver(at, id, "198.18.9.9")
-		for i := range 30 {
-			host.appendLines(at, fmt.Sprintf("postfix/lmtp[9]: %s: to=<reader%d@ours.example>, relay=mx1[private/lmtp], "+
-				"delay=1, delays=0/0/0/1, dsn=2.0.0, status=sent (250 2.0.0 Saved)", id, i))
+		for i := range users {
+			line := fmt.Sprintf("postfix/lmtp[9]: %s: to=<reader%d@ours.example>, relay=mx1[private/lmtp], "+
+				"delay=1, delays=0/0/0/1, dsn=2.0.0, status=sent (250 2.0.0 Saved)", id, i)
+			host.appendLines(at, line)
 		}
 	}
-	host.await("the history has been read", func(s *control.Status) bool { return s.Events["recipient"] == 12*30 })
+	host.await("the history has been read", func(s *control.Status) bool {
+		return s.Events["recipient"] == historyDays*users
+	})
 
 	spam := host.deliver(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
 	newsletter := host.deliver(time.Now(), "4Xk1ZW2cJi", "198.18.9.9")

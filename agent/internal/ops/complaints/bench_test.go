@@ -46,7 +46,7 @@ func BenchmarkRead(b *testing.B) {
 			text := []byte(tt.text(size))
 			b.Run(fmt.Sprintf("%s/%d", tt.name, size), func(b *testing.B) {
 				for b.Loop() {
-					_, _ = Parse(text, isInternal, false)
+					_, _ = Parse(text, isInternal, notInJunk)
 				}
 			})
 		}

@@ -10,6 +10,7 @@ import (
 
 var now = time.Date(2026, 12, 23, 12, 0, 0, 0, time.UTC)
 
+// source returns the i-th address of 198.18.0.0/16.
 func source(i int) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32)
 }
@@ -17,23 +18,27 @@ func source(i int) netip.Prefix {
 // A reporter counts once against a source however often it complains, and weighs little if it complains about thousands
 // of sources.
 func TestCounterLimitsSingleReporter(t *testing.T) {
+	const reporter = 7
 	counter := NewCounter()
+	if _, err := counter.Add(source(0), reporter, now); err != nil {
+		t.Fatalf("first Add: %v", err)
+	}
+
+	// It repeats its complaint.
 	for i := range 10_000 {
-		_, err := counter.Add(source(0), 7, now)
-		if i == 0 && err != nil {
-			t.Fatalf("first Add: %v", err)
-		}
-		if i > 0 && (err == nil || err.Cause != CauseDuplicate) {
-			t.Fatalf("Add number %d = %v, want a duplicate error", i+1, err)
+		_, err := counter.Add(source(0), reporter, now)
+		if err == nil || err.Cause != CauseDuplicate {
+			t.Fatalf("repetition %d of Add = %v, want a duplicate error", i+1, err)
 		}
 	}
 	if s := counter.Totals(source(0), now); s.Reporters != 1 || s.Weight != 1 {
 		t.Errorf("Totals = %+v, want 1 reporter with the weight 1", s)
 	}
 
+	// It complains about other sources.
 	counted := 0
 	for i := range 10_000 {
-		if _, err := counter.Add(source(i+1), 7, now); err == nil {
+		if _, err := counter.Add(source(i+1), reporter, now); err == nil {
 			counted++
 		} else if err.Cause != CauseTooMany {
 			t.Fatalf("Add = %v, want no error but the daily limit", err)
@@ -46,7 +51,7 @@ func TestCounterLimitsSingleReporter(t *testing.T) {
 		t.Errorf("weight of the fiftieth complaint = %v, want at most 0.1", weight)
 	}
 
-	if _, err := counter.Add(source(0), 7, now.Add(day)); err != nil {
+	if _, err := counter.Add(source(0), reporter, now.Add(day)); err != nil {
 		t.Errorf("Add a day later = %v, want nil", err)
 	}
 }
@@ -61,7 +66,7 @@ func TestCounterWithdrawAndForgetRemoveComplaints(t *testing.T) {
 		t.Errorf("Withdraw = %+v, %t, want 4 remaining reporters", s, ok)
 	}
 	if _, ok := counter.Withdraw(source(1), 99, now); ok {
-		t.Error("a reporter without a complaint withdrew one")
+		t.Error("Withdraw for a reporter without a complaint = true, want false")
 	}
 
 	counter.Forget([]netip.Prefix{netip.MustParsePrefix("198.18.0.0/24")})
@@ -91,13 +96,18 @@ func TestCounterSizeIsBounded(t *testing.T) {
 
 func TestCounterSurvivesSaveAndLoad(t *testing.T) {
 	counter := NewCounter()
-	for r := range uint64(9) {
-		counter.Add(source(1), r, now.Add(-time.Duration(r)*4*time.Hour))
+	// Nine reporters have complained four hours apart, so six of them within the last day.
+	for reporter := range uint64(9) {
+		age := time.Duration(reporter) * 4 * time.Hour
+		counter.Add(source(1), reporter, now.Add(-age))
 	}
 
 	text, ok := counter.Save()
-	if _, again := counter.Save(); !ok || again {
-		t.Errorf("two calls of Save reported a change: %t and %t, want true and false", ok, again)
+	if !ok {
+		t.Error("first Save reported no change, want one")
+	}
+	if _, changed := counter.Save(); changed {
+		t.Error("second Save reported a change, want none")
 	}
 
 	restored := NewCounter()

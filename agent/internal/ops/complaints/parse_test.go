@@ -16,6 +16,9 @@ func isInternal(a netip.Addr) bool {
 	return a.IsLoopback() || netip.MustParsePrefix("203.0.113.0/24").Contains(a)
 }
 
+// These tell Parse whether a user has moved the message to the Junk folder.
+const inJunk, notInJunk = true, false
+
 const messageTail = "From: News <news@shop.example>\nTo: anna@ours.example\nSubject: Buy\n\nBuy now.\n"
 
 // arrival is when the test messages reached this site.
@@ -94,7 +97,8 @@ const forgedReceived = "Received: from bank.example (bank.example [192.0.2.1]) "
 func TestParseFindsClientInReceivedFields(t *testing.T) {
 	for name, lines := range receivedFields {
 		message := lines + forgedReceived + messageTail
-		oddLines := "X-Gr\xfc\xdfe: \xff\xfe\nno field at all\n" + lines + "\x00\x01: x\n" + forgedReceived + messageTail
+		oddLines := "X-Gr\xfc\xdfe: \xff\xfe\nno field at all\n" + lines +
+			"\x00\x01: x\n" + forgedReceived + messageTail
 		const outlookType = `application/octet-stream; name="Buy now.eml"`
 
 		for form, text := range map[string]string{
@@ -107,7 +111,7 @@ func TestParseFindsClientInReceivedFields(t *testing.T) {
 			"forwarded by Outlook":     forwardedMessage(outlookType, "base64", encodeBase64(message)),
 			"reported":                 arfReport("198.51.100.7", message),
 		} {
-			c, err := Parse([]byte(text), isInternal, false)
+			c, err := Parse([]byte(text), isInternal, notInJunk)
 			if err != nil {
 				t.Errorf("%s, %s: Parse: %v", name, form, err)
 				continue
@@ -149,9 +153,11 @@ Content-Disposition: attachment
 `
 }
 
+// encodeBase64 encodes text in lines of 76 characters, as MIME does.
 func encodeBase64(text string) string {
+	encoded := base64.StdEncoding.EncodeToString([]byte(text))
 	var b strings.Builder
-	for line := range slices.Chunk([]byte(base64.StdEncoding.EncodeToString([]byte(text))), 76) {
+	for line := range slices.Chunk([]byte(encoded), 76) {
 		b.Write(append(line, '\n'))
 	}
 	return b.String()
@@ -190,10 +196,11 @@ func TestParseRecognizesFeedbackReport(t *testing.T) {
 	report := arfReport("203.0.113.5",
 		"Received: from mx.ours.example (mx.ours.example [203.0.113.5]) "+
 			"by in.provider.example with ESMTPS id abc1234567\n"+
-			"Received: from laptop (home.example [192.0.2.200]) by mx.ours.example (Postfix) with ESMTPSA id 4Xk1ZW2cJh\n"+
+			"Received: from laptop (home.example [192.0.2.200]) "+
+			"by mx.ours.example (Postfix) with ESMTPSA id 4Xk1ZW2cJh\n"+
 			"DKIM-Signature: v=1; d=bank.example\n"+messageTail)
 
-	c, err := Parse([]byte(report), isInternal, false)
+	c, err := Parse([]byte(report), isInternal, notInJunk)
 	if err != nil {
 		t.Fatalf("Parse: %v", err)
 	}
@@ -230,7 +237,8 @@ func TestParseAcceptsProviderARFVariants(t *testing.T) {
 			"Received: from A1.prod.example (2001:db8::1) by B2.prod.example (2001:db8::2) " +
 				"with Microsoft SMTP Server id 15.20.1.2; Wed, 23 Dec 2026 09:16:00 +0000\r\n" +
 				"Received: from mx.ours.example (203.0.113.5) by A1.prod.example (10.0.0.1) " +
-				"with Microsoft SMTP Server id 15.20.1.2 via Frontend Transport; Wed, 23 Dec 2026 09:15:00 +0000\r\n" + ours,
+				"with Microsoft SMTP Server id 15.20.1.2 via Frontend Transport; " +
+				"Wed, 23 Dec 2026 09:15:00 +0000\r\n" + ours,
 		},
 		"the mail waited for three days": {
 			"Feedback-Type: opt-out\nUser-Agent: x\nVersion: 1\nSource-IP: 203.0.113.5\n",
@@ -244,7 +252,7 @@ func TestParseAcceptsProviderARFVariants(t *testing.T) {
 			"--b\nContent-Type: message/feedback-report\n\n" +
 			form.report + "\n--b\nContent-Type: " + form.kind + "\n\n" + form.mail + "Subject: x\n\n--b--\n"
 
-		c, err := Parse([]byte(text), isInternal, false)
+		c, err := Parse([]byte(text), isInternal, notInJunk)
 		if err != nil {
 			t.Errorf("%s: Parse: %v", name, err)
 			continue
@@ -267,29 +275,32 @@ func TestParseReturnsCauseForInvalidComplaints(t *testing.T) {
 			"by mx.ours.example with POP3 (fetchmail-6.4.37) for <anna@localhost>\n"
 		loopback = "Received: from a (a [127.0.0.1]) by b with SMTP id 1234567\n"
 	)
+	loginFromInside := strings.Replace(login, "192.0.2.200", "203.0.113.9", 1)
+	authFailureReport := strings.Replace(arfReport("203.0.113.5", login+messageTail), "abuse", "auth-failure", 1)
+	manyHops := strings.Repeat(loopback, 100) + receivedFields["Postfix"]
 
 	for _, tt := range []struct {
+		name string
 		text string
 		want Cause
 	}{
-		{"", CauseNotMail},
-		{"hello", CauseNotMail},
-		{"\xd0\xcf\x11\xe0\xa1\xb1", CauseNotMail},
-		{messageTail, CauseNotReceivedHere},
-		{login + messageTail, CauseLocalSender},
-		{strings.Replace(login, "192.0.2.200", "203.0.113.9", 1) + forgedReceived + messageTail, CauseLocalSender},
-		{strings.Replace(arfReport("203.0.113.5", login+messageTail), "abuse", "auth-failure", 1), CauseNotComplaint},
-		{arfReport("203.0.113.5", messageTail), CauseNotMail},
-		{program + messageTail, CauseLocalSender},
-		{fetched + messageTail, CauseNotReceivedHere},
-		{strings.Repeat(loopback, 100) + receivedFields["Postfix"] + messageTail, CauseNotReceivedHere},
+		{"empty", "", CauseNotMail},
+		{"no header", "hello", CauseNotMail},
+		{"Outlook's .msg format", "\xd0\xcf\x11\xe0\xa1\xb1", CauseNotMail},
+		{"no Received field", messageTail, CauseNotReceivedHere},
+		{"local user", login + messageTail, CauseLocalSender},
+		{"local user on an internal address", loginFromInside + forgedReceived + messageTail, CauseLocalSender},
+		{"report about an authentication failure", authFailureReport, CauseNotComplaint},
+		{"report about an unidentifiable message", arfReport("203.0.113.5", messageTail), CauseNotMail},
+		{"local program", program + messageTail, CauseLocalSender},
+		{"fetched from another server", fetched + messageTail, CauseNotReceivedHere},
+		{"too many internal hops", manyHops + messageTail, CauseNotReceivedHere},
 	} {
-		_, err := Parse([]byte(tt.text), isInternal, false)
+		_, err := Parse([]byte(tt.text), isInternal, notInJunk)
 		rejection, ok := errors.AsType[*RejectError](err)
 		if !ok || rejection.Cause != tt.want || rejection.Text == "" {
-			t.Errorf("Parse(%.80q) = %v, want an explained rejection with the cause %s", tt.text, err, tt.want)
+			t.Errorf("%s: Parse = %v, want an explained rejection with the cause %s", tt.name, err, tt.want)
 		}
-
 	}
 }
 
@@ -309,7 +320,7 @@ func TestParseHandlesHugeAndNestedMessages(t *testing.T) {
 		"many more hops": strings.Repeat(forgedReceived, 10_000),
 	} {
 		start := time.Now()
-		c, err := Parse([]byte(receivedFields["Postfix"]+text), isInternal, false)
+		c, err := Parse([]byte(receivedFields["Postfix"]+text), isInternal, notInJunk)
 		if err != nil || c.Client.String() != "198.51.100.7" {
 			t.Errorf("%s: Parse = %+v, %v, want a complaint about 198.51.100.7", name, c, err)
 		}
@@ -328,13 +339,13 @@ func FuzzRead(f *testing.F) {
 	}
 
 	f.Fuzz(func(t *testing.T, text []byte) {
-		if c, err := Parse(text, isInternal, false); err == nil && !c.IsFeedbackReport {
+		if c, err := Parse(text, isInternal, notInJunk); err == nil && !c.IsFeedbackReport {
 			if !c.Client.IsValid() || isInternal(c.Client) || len(c.QueueIDs) == 0 {
 				t.Errorf("Parse = %+v, want an external client and a queue ID", c)
 			}
 		}
 
-		c, err := Parse(slices.Concat([]byte(receivedFields["Postfix"]), text), isInternal, false)
+		c, err := Parse(slices.Concat([]byte(receivedFields["Postfix"]), text), isInternal, notInJunk)
 		if err != nil || c.IsFeedbackReport {
 			return
 		}
@@ -348,40 +359,45 @@ func FuzzRead(f *testing.F) {
 // that a user moves to Junk counts against its sender, whatever is attached.
 func TestParseDistinguishesReportsFromSpam(t *testing.T) {
 	const (
-		came = "Received: from mail.reader.example (mail.reader.example [198.51.100.7])\n" +
+		// headerFormat starts a message from 198.51.100.7 to a local mailbox.
+		headerFormat = "Received: from mail.reader.example (mail.reader.example [198.51.100.7])\n" +
 			"\tby mx.ours.example (Postfix) with ESMTP id 4Xk1ZW2cJi\n" +
 			"\tfor <%s@ours.example>; Wed, 23 Dec 2026 09:15:00 +0000\nFrom: joe@reader.example\n"
-		mixed = "Content-Type: multipart/mixed; boundary=b\n\n--b\nContent-Type: message/rfc822\n\n" +
+		// attachmentFormat attaches a message of a local user, with further header fields.
+		attachmentFormat = "Content-Type: multipart/mixed; boundary=b\n\n--b\nContent-Type: message/rfc822\n\n" +
 			"%sMessage-ID: <m1@pc.ours.example>\nFrom: anna@ours.example\n\nBuy\n--b--\n"
-		private = "Content-Type: multipart/report; report-type=feedback-report; boundary=b\n\n" +
+		anonymousARF = "Content-Type: multipart/report; report-type=feedback-report; boundary=b\n\n" +
 			"--b\nContent-Type: message/feedback-report\n\nFeedback-Type: abuse\nUser-Agent: x\nVersion: 1\n\n" +
 			"--b\nContent-Type: text/rfc822-headers\n\n" +
 			"Message-ID: <m1@pc.ours.example>\nFrom: anna@ours.example\n\n--b--\n"
-		older = "X-HmXmrOriginalRecipient: joe@reader.example\n"
 	)
+	attachment := fmt.Sprintf(attachmentFormat, "")
+	microsoftReport := fmt.Sprintf(attachmentFormat, "X-HmXmrOriginalRecipient: joe@reader.example\n")
 
 	for _, tt := range []struct {
 		name, to, body string
 		junk           bool
 		want           string
 	}{
-		{"anonymous ARF", "feedback", private, false, "report m1@pc.ours.example"},
-		{"Microsoft's older form", "feedback", fmt.Sprintf(mixed, older), false, "report m1@pc.ours.example"},
-		{"a reader, with the mail", "abuse", fmt.Sprintf(mixed, ""), false, "report m1@pc.ours.example"},
-		{"a reader, in words", "Abuse", "\nAnna sends spam\n", false, "no_complaint"},
-		{"spam to a user", "joe", fmt.Sprintf(mixed, ""), false, "about 198.51.100.7"},
-		{"spam that looks like a report, in Junk", "joe", fmt.Sprintf(mixed, older), true, "about 198.51.100.7"},
-		{"spam to the desk, in Junk", "abuse", "\nBuy\n", true, "about 198.51.100.7"},
+		{"anonymous ARF", "feedback", anonymousARF, notInJunk, "report m1@pc.ours.example"},
+		{"Microsoft's older form", "feedback", microsoftReport, notInJunk, "report m1@pc.ours.example"},
+		{"a reader, with the mail", "abuse", attachment, notInJunk, "report m1@pc.ours.example"},
+		{"a reader, in words", "Abuse", "\nAnna sends spam\n", notInJunk, "no_complaint"},
+		{"spam to a user", "joe", attachment, notInJunk, "about 198.51.100.7"},
+		{"spam that looks like a report, in Junk", "joe", microsoftReport, inJunk, "about 198.51.100.7"},
+		{"spam to the desk, in Junk", "abuse", "\nBuy\n", inJunk, "about 198.51.100.7"},
 		{
 			"spam addressed to the abuse mailbox",
 			"joe",
 			"Delivered-To: abuse@ours.example\n\nBuy\n",
-			false,
+			notInJunk,
 			"about 198.51.100.7",
 		},
 	} {
-		got := ""
-		complaint, err := Parse([]byte(fmt.Sprintf(came, tt.to)+tt.body), isInternal, tt.junk)
+		text := fmt.Sprintf(headerFormat, tt.to) + tt.body
+		complaint, err := Parse([]byte(text), isInternal, tt.junk)
+
+		var got string
 		rejection, isRejected := errors.AsType[*RejectError](err)
 		switch {
 		case isRejected:

@@ -21,6 +21,7 @@ Message-ID: <m1@pc.ours.example>
 Buy
 `
 
+// aboutOutgoingSpam is what describeParse returns for a report about outgoingSpam: its queue IDs and its Message-ID.
 const aboutOutgoingSpam = "report [READER01 OURS0001] m1@pc.ours.example"
 
 // externalMessage returns the start of a message from 198.51.100.99 to a local mailbox.
@@ -51,7 +52,8 @@ func describeParse(text string, junk bool) string {
 func TestParseAcceptsInlineReports(t *testing.T) {
 	var encoded strings.Builder
 	w := quotedprintable.NewWriter(&encoded)
-	fmt.Fprint(w, prefixLines("> ", strings.ReplaceAll(outgoingSpam, "\t", "\u00a0 ")))
+	withNoBreakSpaces := strings.ReplaceAll(outgoingSpam, "\t", "\u00a0 ")
+	fmt.Fprint(w, prefixLines("> ", withNoBreakSpaces))
 	w.Close()
 	header, _, _ := strings.Cut(outgoingSpam, "\n\n")
 
@@ -73,7 +75,7 @@ func TestParseAcceptsInlineReports(t *testing.T) {
 			"--b\nContent-Type: message/feedback-report\n\nFeedback-Type: abuse\n\n--b--\n",
 	} {
 		for _, mailbox := range []string{"abuse", "postmaster"} {
-			if got := describeParse(externalMessage(mailbox)+body, false); got != aboutOutgoingSpam {
+			if got := describeParse(externalMessage(mailbox)+body, notInJunk); got != aboutOutgoingSpam {
 				t.Errorf("%s, to %s: got %s, want %s", name, mailbox, got, aboutOutgoingSpam)
 			}
 		}
@@ -185,7 +187,7 @@ func FuzzInlineReport(f *testing.F) {
 	f.Add(outgoingSpam)
 	f.Add(prefixLines("> ", receivedFields["Exim"]+messageTail))
 	f.Fuzz(func(t *testing.T, body string) {
-		if got := describeParse(externalMessage("abuse")+"\n"+body, false); strings.HasPrefix(got, "about ") {
+		if got := describeParse(externalMessage("abuse")+"\n"+body, notInJunk); strings.HasPrefix(got, "about ") {
 			t.Errorf("the report %q is a complaint %s, want it to count against no client", body, got)
 		}
 	})

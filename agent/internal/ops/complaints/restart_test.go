@@ -34,6 +34,7 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 				return nil
 			},
 		})
+		const atOnce, queued = false, true
 		complain := func(later bool) error {
 			complaint := control.Complaint{Address: netip.MustParseAddr("45.9.20.7"), Later: later}
 			_, err := inbox.Complain(t.Context(), "joe", complaint)
@@ -42,13 +43,13 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 
 		fault.Arm()
 		run := tasktest.Start(t, inbox.Run)
-		if err := complain(false); !errors.Is(err, errInternal) {
+		if err := complain(atOnce); !errors.Is(err, errInternal) {
 			t.Errorf("the complaint that caused the panic returned %v, want %v", err, errInternal)
 		}
 		run.WantPanic()
 
 		// This complaint is queued, but its wake-up signal is lost, as when Run panics after receiving it.
-		if err := complain(true); err != nil {
+		if err := complain(queued); err != nil {
 			t.Fatal(err)
 		}
 		<-inbox.wakeup
@@ -60,7 +61,7 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 		if s.Complaints == nil || s.Complaints.Waiting != 0 {
 			t.Errorf("status after the restart = %+v, want an empty queue", s.Complaints)
 		}
-		if err := complain(false); err == nil || !strings.Contains(err.Error(), "no mail log is available") {
+		if err := complain(atOnce); err == nil || !strings.Contains(err.Error(), "no mail log is available") {
 			t.Errorf("a complaint after the restart returned %v, want the result of the search", err)
 		}
 	})

@@ -15,7 +15,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// fakePeers maps the name of a peer to its response. The responses "old" and "hang" simulate failures.
+// fakePeers maps the name of a peer to its response. The responses "old" and "hang" simulate failures. A query fails if
+// it discloses "joe", the local part of the sender's address.
 type fakePeers map[string]string
 
 func (f fakePeers) PeerNames() []string { return slices.Sorted(maps.Keys(f)) }
@@ -33,6 +34,8 @@ func (f fakePeers) Query(ctx context.Context, peer string, request []byte) ([]by
 	return []byte(f[peer]), nil
 }
 
+// The local log has nothing, so the answer depends on the peers. In the test service, 192.0.2.20 is blocked. The SPF
+// record of friend.example authorizes only 198.51.100.7, and nospf.example has no DNS records.
 func TestDiagnoseSearchesPeerLogs(t *testing.T) {
 	const (
 		blocked = `{"events": [{"source": "192.0.2.20", "time": "2026-12-23T08:00:00Z", "kind": "unknown_recipient"}],

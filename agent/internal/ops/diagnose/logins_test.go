@@ -42,13 +42,16 @@ func checkAdvice(t *testing.T, a *control.Answer, want string) {
 	}
 }
 
+// Anna logs in from 198.18.1.7 and 2001:db8:1:1::7, and the addresses that end in 66 have guessed her password. A
+// question about her must advise an unblock only of her own addresses, and not of clients that merely used her domain.
+// The SPF record of isp.ours.example authorizes 198.18.8.0/24.
 func TestOnlyEvidenceAboutUserLeadsToUnblock(t *testing.T) {
 	for _, tt := range []struct {
 		name, query string
-		block       string
+		block       string // prefixes, separated by spaces
 		logs        logsearch.Result
 		want        string // clients to unblock
-		note        string
+		note        string // a client that only the notes must name
 	}{
 		{name: "own address", query: "anna@ours.example", block: "198.18.1.7/32", want: "198.18.1.7"},
 		{name: "own IPv6 address", query: "anna", block: "2001:db8:1:1::7/128", want: "2001:db8:1:1::7"},
@@ -143,7 +146,8 @@ func TestOnlyEvidenceAboutUserLeadsToUnblock(t *testing.T) {
 			if notes := strings.Join(a.Notes, " "); !strings.Contains(notes, tt.note) {
 				t.Errorf("the notes are %q, want them to name %s", notes, tt.note)
 			}
-			isUser := strings.Contains(tt.query, "@") && a.Refusal == nil || tt.query == "anna"
+			isAddressQuery := strings.Contains(tt.query, "@") && a.Refusal == nil // a bounce has a Refusal
+			isUser := isAddressQuery || tt.query == "anna"
 			if a.Account != isUser {
 				t.Errorf("Account = %t, want %t", a.Account, isUser)
 			}
@@ -151,12 +155,15 @@ func TestOnlyEvidenceAboutUserLeadsToUnblock(t *testing.T) {
 	}
 }
 
+// mail.dual.example is the MX host of dual.example, at 198.18.5.1 and 2001:db8:5::1. The SPF record of partner.example
+// authorizes 192.0.2.128/28, and 192.0.2.20, which is blocked in every test service.
 func TestUnblockAdviceCoversAllHostsOfSender(t *testing.T) {
 	for _, tt := range []struct {
 		name, query string
 		block       string
 		logs        logsearch.Result
-		want        string
+		want        string // clients to unblock
+		wantConfirm bool   // the operator is asked to confirm them with the sender
 	}{
 		{
 			name:  "dual-stack host",
@@ -178,11 +185,12 @@ func TestUnblockAdviceCoversAllHostsOfSender(t *testing.T) {
 			want:  "198.18.5.1",
 		},
 		{
-			name:  "without DNS records",
-			query: "unknown.example",
-			block: "198.18.5.1/32 2001:db8:5::/64",
-			logs:  usedBy("198.18.5.1", "2001:db8:5::1"),
-			want:  "198.18.5.1 2001:db8:5::1",
+			name:        "without DNS records",
+			query:       "unknown.example",
+			block:       "198.18.5.1/32 2001:db8:5::/64",
+			logs:        usedBy("198.18.5.1", "2001:db8:5::1"),
+			want:        "198.18.5.1 2001:db8:5::1",
+			wantConfirm: true,
 		},
 		{
 			name:  "not a neighbor in the SPF range",
@@ -208,8 +216,9 @@ func TestUnblockAdviceCoversAllHostsOfSender(t *testing.T) {
 
 			checkAdvice(t, &a, tt.want)
 			asksToConfirm := strings.Contains(a.Summary, "confirm with the sender")
-			if want := tt.query == "unknown.example"; asksToConfirm != want {
-				t.Errorf("the summary %q asks for a confirmation: %t, want %t", a.Summary, asksToConfirm, want)
+			if asksToConfirm != tt.wantConfirm {
+				t.Errorf("the summary %q asks for a confirmation: %t, want %t",
+					a.Summary, asksToConfirm, tt.wantConfirm)
 			}
 		})
 	}

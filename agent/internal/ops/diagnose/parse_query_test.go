@@ -61,7 +61,8 @@ func FuzzRead(f *testing.F) {
 			names = append(names, h.By.Name, h.From.Name)
 		}
 		for _, n := range names {
-			if same, ok := resolve.NormalizeHostName(n); n != "" && (!ok || same != n) {
+			normalized, ok := resolve.NormalizeHostName(n)
+			if n != "" && (!ok || normalized != n) {
 				t.Errorf("got the host name %q, want a valid one in its normal form", n)
 			}
 		}

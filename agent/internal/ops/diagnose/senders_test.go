@@ -75,6 +75,7 @@ func TestFindSendersReportsTimedOutLookups(t *testing.T) {
 		t.Errorf("lookup errors = %q, want one about include:silent.example", got.LookupErrors)
 	}
 
+	// The queries for A, AAAA, MX and TXT records all fail.
 	got = FindSenders(ctx, r, "silent.example")
 	if len(got.All) != 0 || len(got.LookupErrors) != 4 {
 		t.Errorf("FindSenders(silent.example) = %+v, want no senders and 4 lookup errors", got)

@@ -90,6 +90,8 @@ func (s fakeShield) Why(p netip.Prefix) (control.Why, error) {
 
 var now = time.Date(2026, 12, 23, 10, 30, 0, 0, time.Local)
 
+// newTestService returns a Service for the site ours.example, on which 192.0.2.20 is blocked for three days. Every log
+// search returns logs.
 func newTestService(t *testing.T, logs logsearch.Result) *Service {
 	s := fakeShield{block.New(block.Options{Origin: "mx1"}), now}
 	s.block(t, "192.0.2.20/32")
@@ -328,7 +330,8 @@ func TestDiagnoseHandlesNamesAndAddresses(t *testing.T) {
 		{
 			question: "192.0.2.0/24",
 			result:   control.ResultBlocked,
-			words:    "192.0.2.0/24 is not blocked as a whole, but it contains 1 block: 192.0.2.20 is BLOCKED because it tried",
+			words: "192.0.2.0/24 is not blocked as a whole, but it contains 1 block: " +
+				"192.0.2.20 is BLOCKED because it tried",
 		},
 		{
 			question: "silent.example",
@@ -436,7 +439,6 @@ func TestSPFMacrosMakeSenderListIncomplete(t *testing.T) {
 	// The macro may authorize a blocked host that has used the domain.
 	got = newTestService(t, usedBy("192.0.2.20")).Diagnose(t.Context(), "macro.example")
 	wantAnswer(t, "macro.example", &got, control.ResultBlocked, "")
-
 }
 
 // TestResultUnclearBehindNAT checks that a host without own domains or a public address does not attribute a rejection
@@ -505,7 +507,8 @@ func TestUnblockSupersedesEarlierRejection(t *testing.T) {
 			question: "partner.example",
 			logs:     logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient)},
 			result:   control.ResultFree,
-			words:    "Mail from partner.example is not blocked (4 servers checked): 192.0.2.20 was allowlisted at 10:30.",
+			words: "Mail from partner.example is not blocked (4 servers checked): " +
+				"192.0.2.20 was allowlisted at 10:30.",
 		},
 		{
 			question: "192.0.2.20",
@@ -521,6 +524,7 @@ func TestUnblockSupersedesEarlierRejection(t *testing.T) {
 		},
 	} {
 		service := newTestService(t, tt.logs)
+		// The sender is unblocked and allowlisted now.
 		for _, e := range []block.Entry{
 			{Kind: block.Clear, Until: now.Add(time.Hour)},
 			{Kind: block.Allow, Until: now.AddDate(0, 0, 30)},
@@ -636,6 +640,7 @@ func TestOwnDomainDetectedDespiteSlowLogSearch(t *testing.T) {
 	})
 }
 
+// A block that was lifted after a trial is mentioned once, in the answer or in its notes.
 func TestDiagnosisMentionsALiftOnce(t *testing.T) {
 	sender := netip.MustParsePrefix("192.0.2.20/32")
 	accepted := &logsearch.Match{Time: now, Kind: maillog.Delivered}

@@ -39,6 +39,7 @@ func TestRejectMessageIsRecognized(t *testing.T) {
 	const rest = " since 2026-12-23 09:10 UTC because it sent unwanted mail; " +
 		"the block expires at 2026-12-26 09:10 UTC; for help, write to postmaster@ours.example from another server"
 
+		// In the test service, 192.0.2.20 is still blocked, and 198.51.100.7 is not.
 	for _, tt := range []struct {
 		start  string
 		result control.AskResult

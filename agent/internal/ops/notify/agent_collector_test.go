@@ -129,11 +129,12 @@ func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	agent := agenttest.New(t, agenttest.WithSpamtrap, agenttest.Resolver(resolver), agenttest.Config(func(c *config.Config) {
+	configure := agenttest.Config(func(c *config.Config) {
 		c.Notify.Webhook = url
 		c.DNS.Lists = []dnsbl.List{list}
 		c.DNS.OwnPrefixes = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32")}
-	}))
+	})
+	agent := agenttest.New(t, agenttest.WithSpamtrap, agenttest.Resolver(resolver), configure)
 
 	now := time.Now().Add(-time.Hour)
 	// pass advances the clock and returns the messages that arrived.
@@ -150,9 +151,9 @@ func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 	}
 
 	stop := agenttest.Go(t, agent.Alerts.Notifier.Run)
-	wantPrefixes(t, pass(time.Hour))
+	wantPrefixes(t, pass(time.Hour)) // no messages
 
-	// The three problems begin.
+	// The own address is listed.
 	stopLookups := agent.RunLookups(t)
 	stopMonitor := agenttest.Go(t, agent.Reputation.Run)
 	agenttest.Eventually(t, "the address is listed", func() bool {
@@ -160,10 +161,14 @@ func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 	})
 	stopMonitor()
 	stopLookups()
+
+	// Ten thousand clients hit a spamtrap.
 	agent.Pipeline.Process(&stream.Batch{Input: "mail.log", Lines: agenttest.AttackLines(0, 10_000)})
 	if blocks := agent.Table.Count(time.Now()).Blocks; blocks < 9000 {
 		t.Fatalf("the attack caused %d blocks, want at least 9000", blocks)
 	}
+
+	// A log has 400 lines without an event.
 	agent.SelfCheck.CountLines("cron.log", 400, 0)
 	agent.SelfCheck.UpdateWarnings(now)
 
@@ -192,7 +197,7 @@ func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 	agent.SelfCheck.UpdateWarnings(now)
 	wantPrefixes(t, pass(3*time.Hour),
 		"attack ends: resolved after ", "listed ends: resolved after ", "logs ends: resolved after ")
-	wantPrefixes(t, pass(20*time.Hour))
+	wantPrefixes(t, pass(20*time.Hour)) // no further messages
 }
 
 // A block of a client with logins causes a message, and the weekly summary counts its manual unblock.
@@ -265,6 +270,7 @@ func TestBruteForceAlertCountIsLimited(t *testing.T) {
 	agent := agenttest.New(t)
 	now := time.Now().Truncate(time.Second)
 
+	// guess makes n users log in, and then 90 networks guess the password of each.
 	guess := func(first, n int, at time.Time) {
 		for i := range n {
 			e := maillog.Event{
@@ -283,6 +289,7 @@ func TestBruteForceAlertCountIsLimited(t *testing.T) {
 		}
 	}
 
+	// Ninety accounts are attacked, and a minute later ninety others. At most 100 get an alert.
 	guess(500, 90, now.Add(-time.Minute))
 	guess(0, 90, now)
 
@@ -302,6 +309,7 @@ func TestFailedDeliveryRaisesStatusWarning(t *testing.T) {
 	c := runCollector(t, func(o *notify.CollectorOptions) {
 		o.Destinations.Notify.Command = "/nowhere/secret"
 		from.Status = func() (control.Status, map[string]string) {
+			// Of these warnings, only the one about the unread log causes a message.
 			warnings := map[string]string{"own 192.0.2.1": "x", "unread x": "x is gone", "config on disk": "x"}
 			return control.Status{}, warnings
 		}

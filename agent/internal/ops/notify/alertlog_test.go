@@ -35,6 +35,8 @@ var (
 	testStart       = time.Date(2026, 12, 23, 12, 0, 0, 0, time.UTC) // a Wednesday
 )
 
+const updateInterval = 30 * time.Second
+
 // notifierFixture is a Notifier with a fake clock. Tests read its queue instead of delivering the messages.
 type notifierFixture struct {
 	*Notifier
@@ -74,9 +76,13 @@ func (f *notifierFixture) restart() {
 // advance moves the clock forward while the given alerts are active, and returns the subjects of the resulting
 // messages.
 func (f *notifierFixture) advance(span time.Duration, alerts ...Alert) (subjects []string) {
+	return f.advanceWithPeers(span, PeerState{}, alerts...)
+}
+
+func (f *notifierFixture) advanceWithPeers(span time.Duration, peers PeerState, alerts ...Alert) (subjects []string) {
 	for end := f.now.Add(span); f.now.Before(end); {
-		f.now = f.now.Add(30 * time.Second)
-		f.Update(f.now, Snapshot{Alerts: alerts, AttackTopic: testAttackTopic, DroppedPackets: f.packets})
+		f.now = f.now.Add(updateInterval)
+		f.Update(f.now, Snapshot{Alerts: alerts, AttackTopic: testAttackTopic, DroppedPackets: f.packets, Peers: peers})
 		for _, m := range f.outboxes[0].queue {
 			if len(m.Lines) > 10 {
 				f.t.Errorf("the message has %d lines, want at most 10:\n%s", len(m.Lines), m.Text())
@@ -90,23 +96,30 @@ func (f *notifierFixture) advance(span time.Duration, alerts ...Alert) (subjects
 
 func (f *notifierFixture) wantSubjects(got []string, want ...string) {
 	f.t.Helper()
-	if strings.Join(got, "|") != strings.Join(want, "|") {
+	if !slices.Equal(got, want) {
 		f.t.Errorf("subjects at %s:\n got %q\nwant %q", f.now.Format("Mon 15:04"), got, want)
 	}
 }
 
+// wantSilence moves the clock forward while the given alerts are active, and checks that no message results.
+func (f *notifierFixture) wantSilence(span time.Duration, alerts ...Alert) {
+	f.t.Helper()
+	f.wantSubjects(f.advance(span, alerts...))
+}
+
+// An alert is resolved once it has been absent for 30 minutes (resolveTimeout).
 func TestAlertIsSentOnceAndResolvedAcrossRestarts(t *testing.T) {
 	f := newNotifierFixture(t)
 	alert := Alert{Topic: testListedTopic, Key: "x", Text: "x is listed"}
 
 	f.wantSubjects(f.advance(time.Hour, alert), "action required: own IP address listed on a DNSBL")
 	f.restart()
-	f.wantSubjects(f.advance(5*time.Hour, alert))
-	f.wantSubjects(f.advance(20 * time.Minute))
+	f.wantSilence(5*time.Hour, alert)
+	f.wantSilence(20 * time.Minute)
 	f.restart() // the restart resets the resolve timeout
-	f.wantSubjects(f.advance(20 * time.Minute))
+	f.wantSilence(20 * time.Minute)
 	f.wantSubjects(f.advance(20*time.Minute), "resolved after 6h20m: own IP address listed on a DNSBL")
-	f.wantSubjects(f.advance(48 * time.Hour))
+	f.wantSilence(48 * time.Hour)
 }
 
 // An alert that flaps all day causes few messages, and a brief one causes none.
@@ -114,8 +127,8 @@ func TestFlappingAlertSendsFewMessages(t *testing.T) {
 	f := newNotifierFixture(t)
 	alert := Alert{Topic: testLogsTopic, Key: "x"}
 
-	f.wantSubjects(f.advance(time.Minute, alert))
-	f.wantSubjects(f.advance(2 * time.Hour))
+	f.wantSilence(time.Minute, alert)
+	f.wantSilence(2 * time.Hour)
 
 	var all []string
 	for range 40 { // flaps every half hour for 20 hours
@@ -135,7 +148,7 @@ func TestFlappingAlertSendsFewMessages(t *testing.T) {
 	}
 }
 
-// Alerts that fire together share one message, and those that follow shortly afterwards share a second one.
+// Alerts that fire together share one message, and those that follow shortly afterwards share one an hour later.
 func TestSimultaneousAlertsAreGrouped(t *testing.T) {
 	f := newNotifierFixture(t)
 	var many []Alert
@@ -144,7 +157,7 @@ func TestSimultaneousAlertsAreGrouped(t *testing.T) {
 	}
 
 	f.wantSubjects(f.advance(time.Minute, many[:200]...), "action required: own IP address listed on a DNSBL (200)")
-	f.wantSubjects(f.advance(58*time.Minute, many...))
+	f.wantSilence(58*time.Minute, many...)
 	f.wantSubjects(f.advance(2*time.Minute, many...), "action required: own IP address listed on a DNSBL (100)")
 	f.wantSubjects(f.advance(time.Hour), "resolved after 1h1m: own IP address listed on a DNSBL")
 }
@@ -157,36 +170,47 @@ func TestOneShotAlertIsSentOnceAcrossRestart(t *testing.T) {
 	f.AddOneShot(f.now, Alert{Topic: testSenderTopic, Key: "192.0.2.2", Text: "192.0.2.2 is blocked"})
 	f.restart()
 	f.wantSubjects(f.advance(2*time.Hour), "action required: previously accepted sender blocked")
-	f.wantSubjects(f.advance(50 * time.Hour))
+	f.wantSilence(50 * time.Hour)
 }
 
-// blockSources records n blocks. After every hundredth, it advances the clock by each and collects the subjects.
-func (f *notifierFixture) blockSources(n int, each time.Duration) (all []string) {
+// blockSources records n blocks of consecutive addresses. After every hundredth, it advances the clock by pause and
+// collects the subjects.
+func (f *notifierFixture) blockSources(n int, pause time.Duration) (all []string) {
 	for i := range n {
 		f.blocked++
 		addr := netip.AddrFrom4([4]byte{198, 18, byte(f.blocked / 256), byte(f.blocked)})
 		f.RecordBlock(netip.PrefixFrom(addr, 32), f.now, true)
 		if i%100 == 99 {
-			all = append(all, f.advance(each)...)
+			all = append(all, f.advance(pause)...)
 		}
 	}
 	return all
 }
 
+// The attack topic has a delay of two minutes, so the message counts only the first 600 blocks, which span three /24s.
 func TestAttackSendsOneMessageWithCorrectCounts(t *testing.T) {
 	f := newNotifierFixture(t)
-	f.wantSubjects(append(f.blockSources(10_000, 30*time.Second), f.advance(time.Hour)...),
-		"under attack: 600 clients blocked, from 3 networks; mitigated, no action needed", "resolved after 1h: attack")
 
-	f = newNotifierFixture(t)
-	for range 30 { // builds a baseline of 30 hours with 60 blocks each
-		for range 60 {
-			f.blockSources(1, 0)
-			f.wantSubjects(f.advance(time.Minute))
-		}
+	during := f.blockSources(10_000, updateInterval)
+	after := f.advance(time.Hour)
+
+	f.wantSubjects(slices.Concat(during, after),
+		"under attack: 600 clients blocked, from 3 networks; mitigated, no action needed", "resolved after 1h: attack")
+}
+
+// Once the usual rate is known, the message compares the attack with it, even after a restart.
+func TestAttackIsComparedWithUsualRate(t *testing.T) {
+	f := newNotifierFixture(t)
+	for range 30 * 60 { // one block a minute for 30 hours
+		f.blockSources(1, 0)
+		f.wantSilence(time.Minute)
 	}
 	f.restart()
-	f.wantSubjects(append(f.blockSources(2000, 30*time.Second), f.advance(5*time.Minute)...),
+
+	during := f.blockSources(2000, updateInterval)
+	after := f.advance(5 * time.Minute)
+
+	f.wantSubjects(slices.Concat(during, after),
 		"under attack: 120 times the usual rate, from 2 networks; mitigated, no action needed")
 	if text := f.alertLog.Records["attack "].Text; !strings.Contains(text, " 2,000 clients blocked") {
 		t.Errorf("alert text = %q, want it to count 2,000 clients", text)
@@ -197,17 +221,18 @@ func TestAttackSendsOneMessageWithCorrectCounts(t *testing.T) {
 func TestDropCountSurvivesRestartAndCounterReset(t *testing.T) {
 	f := newNotifierFixture(t)
 	f.packets = 50_000_000 // dropped before the agent started
-	f.wantSubjects(f.advance(time.Hour))
+	f.wantSilence(time.Hour)
 	f.packets += 1000
-	f.wantSubjects(f.advance(time.Hour))
+	f.wantSilence(time.Hour)
 
 	f.restart()
 	f.packets += 30_000_000
-	f.wantSubjects(f.advance(time.Hour))
-	f.packets = 500
-	f.wantSubjects(f.advance(time.Hour))
-	if f.weeklySummary.Dropped != 30_001_500 {
-		t.Errorf("the summary counts %d dropped packets, want 30001500", f.weeklySummary.Dropped)
+	f.wantSilence(time.Hour)
+	f.packets = 500 // the maps were recreated
+	f.wantSilence(time.Hour)
+	const want = 1000 + 30_000_000 + 500
+	if f.weeklySummary.Dropped != want {
+		t.Errorf("the summary counts %d dropped packets, want %d", f.weeklySummary.Dropped, want)
 	}
 
 	f.packets += 1_000_000
@@ -220,8 +245,9 @@ func TestWeeklySummaryIsSentOnMonday(t *testing.T) {
 	f.AddCounts(WeeklyCounts{Unblocked: 2, Exempted: 7})
 	f.blockSources(12, 0)
 
-	f.wantSubjects(f.advance(4*day + 17*time.Hour + 59*time.Minute)) // until Monday 06:59 local time
-	f.Update(testStart.Add(4*day+18*time.Hour), Snapshot{NextStep: "look\nhere"})
+	const untilMonday = 4*day + 18*time.Hour // at 07:00 local time
+	f.wantSilence(untilMonday - time.Minute)
+	f.Update(testStart.Add(untilMonday), Snapshot{NextStep: "look\nhere"})
 	queue := f.outboxes[0].queue
 	if len(queue) != 1 {
 		t.Fatalf("%d messages are queued on Monday at 7:00, want 1", len(queue))
@@ -232,59 +258,65 @@ func TestWeeklySummaryIsSentOnMonday(t *testing.T) {
 		t.Errorf("summary = %+v, want it to need action and name the next step", summary)
 	}
 
+	// The next summary follows exactly a week later, even after a restart.
 	f.outboxes[0].queue = nil
-	f.now = testStart.Add(4*day + 18*time.Hour)
+	f.now = testStart.Add(untilMonday)
 	f.restart()
-	f.wantSubjects(f.advance(7*day - time.Minute))
+	f.wantSilence(7*day - time.Minute)
 	f.wantSubjects(f.advance(time.Minute), "weekly summary: 0 blocked, 0 manually unblocked")
+}
+
+// peerStateOf returns what the i-th node of a cluster knows about the others. Each node waits a minute longer than the
+// one before it, up to ten minutes.
+func peerStateOf(i int, nodes []*notifierFixture) PeerState {
+	peers := PeerState{
+		Notified: map[uint32]bool{0: true},
+		Delay:    min(time.Duration(i)*time.Minute, 10*time.Minute),
+	}
+	for _, other := range nodes {
+		if other == nodes[i] {
+			continue
+		}
+		for _, hash := range other.NotifiedHashes() {
+			peers.Notified[hash] = true
+		}
+	}
+	return peers
+}
+
+// advanceCluster is like advance for all nodes. Each subject is preceded by the number of its node.
+func advanceCluster(nodes []*notifierFixture, span time.Duration, alerts ...Alert) (subjects []string) {
+	for range span / updateInterval {
+		for i, f := range nodes {
+			for _, subject := range f.advanceWithPeers(updateInterval, peerStateOf(i, nodes), alerts...) {
+				subjects = append(subjects, fmt.Sprint(i, " ", subject))
+			}
+		}
+	}
+	return subjects
 }
 
 // Fifty nodes detect the same alert at different times, and only one sends a notification.
 func TestOnlyOneNodeSendsClusterWideAlert(t *testing.T) {
 	shared := &Topic{Name: "shared", Subject: "all see it", ClusterWide: true}
-	var members []*notifierFixture
+	var nodes []*notifierFixture
 	for i := range 50 {
 		f := newNotifierFixture(t)
 		f.opts.Topics = append(f.opts.Topics, shared)
-		f.now = f.now.Add(time.Duration(i*7%30) * time.Second)
-		members = append(members, f)
+		f.now = f.now.Add(time.Duration(i*7%30) * time.Second) // the nodes update at different moments
+		nodes = append(nodes, f)
+	}
+	local := Alert{Topic: testListedTopic}
+
+	got := advanceCluster(nodes, 50*time.Minute, Alert{Topic: shared, Key: "x"}, local)
+	if len(got) != len(nodes)+1 || !slices.Contains(got, "0 all see it") {
+		t.Errorf("got %d messages, want one from each node and the shared one from node 0: %q", len(got), got)
 	}
 
-	var all []string
-	pass := func(updates int, alerts ...Alert) {
-		for range updates {
-			for i, f := range members {
-				peers := PeerState{
-					Notified: map[uint32]bool{0: true},
-					Delay:    min(time.Duration(i)*time.Minute, 10*time.Minute),
-				}
-				for _, other := range members {
-					if other != f {
-						for _, hash := range other.NotifiedHashes() {
-							peers.Notified[hash] = true
-						}
-					}
-				}
-
-				f.now = f.now.Add(30 * time.Second)
-				f.Update(f.now, Snapshot{Alerts: alerts, AttackTopic: testAttackTopic, Peers: peers})
-				for _, m := range f.outboxes[0].queue {
-					all = append(all, fmt.Sprint(i, " ", m.Subject))
-				}
-				f.outboxes[0].queue = nil
-			}
-		}
-	}
-
-	pass(100, Alert{Topic: shared, Key: "x"}, Alert{Topic: testListedTopic})
-	if len(all) != 51 || !slices.Contains(all, "0 all see it") {
-		t.Errorf("got %d messages, want one from each node and the shared one from node 0: %q", len(all), all)
-	}
-
-	all = nil
-	members = append(members[:20], members[21:]...) // a node that sent nothing leaves the cluster
-	pass(100, Alert{Topic: testListedTopic})
-	members[0].wantSubjects(all, "0 resolved after 50m: all see it")
+	// The shared alert ends, and a node that did not report it leaves the cluster.
+	nodes = slices.Delete(nodes, 20, 21)
+	got = advanceCluster(nodes, 50*time.Minute, local)
+	nodes[0].wantSubjects(got, "0 resolved after 50m: all see it")
 }
 
 func TestUndeliveredAlertDoesNotSuppressPeerNotifications(t *testing.T) {
@@ -318,38 +350,33 @@ func TestNodeNotifiesAfterPeerStopsAnnouncingAlert(t *testing.T) {
 	f.opts.Topics = []*Topic{shared}
 	alert := Alert{Topic: shared}
 
-	advance := func(span time.Duration, peers PeerState) (subjects []string) {
-		for end := f.now.Add(span); f.now.Before(end); {
-			f.now = f.now.Add(30 * time.Second)
-			f.Update(f.now, Snapshot{Alerts: []Alert{alert}, AttackTopic: testAttackTopic, Peers: peers})
-		}
-		for _, m := range f.outboxes[0].queue {
-			subjects = append(subjects, m.Subject)
-		}
-		f.outboxes[0].queue = nil
-		return subjects
-	}
 	notified := PeerState{Notified: map[uint32]bool{alertHash("shared "): true}, Delay: time.Minute}
+	silent := PeerState{Delay: time.Minute}
 
-	f.wantSubjects(advance(3*time.Hour, notified))
-	f.wantSubjects(advance(20*time.Minute, PeerState{})) // the peer restarts
-	f.wantSubjects(advance(3*time.Hour, notified))
-	f.wantSubjects(advance(takeoverDelay, PeerState{Delay: time.Minute}))
-	f.wantSubjects(advance(2*time.Minute, PeerState{Delay: time.Minute}), "attack")
-	f.wantSubjects(advance(2*time.Hour, PeerState{}))
+	// This node sends nothing while the peer announces the alert, or restarts.
+	f.wantSubjects(f.advanceWithPeers(3*time.Hour, notified, alert))
+	f.wantSilence(20*time.Minute, alert)
+	f.wantSubjects(f.advanceWithPeers(3*time.Hour, notified, alert))
 
+	// When the peer stops announcing it, this node takes over after takeoverDelay and its own delay.
+	f.wantSubjects(f.advanceWithPeers(takeoverDelay, silent, alert))
+	f.wantSubjects(f.advanceWithPeers(2*time.Minute, silent, alert), "attack")
+	f.wantSilence(2*time.Hour, alert)
+
+	// The peer's announcement does not cover an alert with another key.
 	alert.Key = "something else"
-	f.wantSubjects(advance(time.Hour, notified), "attack", "resolved after 9h22m: attack")
+	f.wantSubjects(f.advanceWithPeers(time.Hour, notified, alert), "attack", "resolved after 9h22m: attack")
 }
 
 func TestNotifierToleratesCorruptStateAndClockJump(t *testing.T) {
 	f := newNotifierFixture(t)
-	f.start([]byte(`{"diary": 7}`))
+	f.start([]byte(`{"diary": 7}`)) // the saved alerts are not an object
 	f.wantSubjects(f.advance(time.Minute, Alert{Topic: testListedTopic}),
 		"action required: own IP address listed on a DNSBL")
 
+	// After the clock is set back, the alert is not repeated, but it is resolved and new ones are sent.
 	f.now = f.now.Add(-1000 * day)
-	f.wantSubjects(f.advance(time.Hour, Alert{Topic: testListedTopic}))
+	f.wantSilence(time.Hour, Alert{Topic: testListedTopic})
 	f.wantSubjects(f.advance(time.Hour), "resolved after 1m: own IP address listed on a DNSBL")
 	f.wantSubjects(f.advance(time.Minute, Alert{Topic: testLogsTopic}, Alert{Topic: testListedTopic, Key: "other"}),
 		"action required: own IP address listed on a DNSBL")
@@ -369,11 +396,13 @@ func TestSanitizeRemovesControlCharactersAndTruncates(t *testing.T) {
 	}
 }
 
+// No message can be delivered. The one about x and y stays in the queue until both alerts are resolved.
 func TestResolvedAlertIsRemovedFromQueue(t *testing.T) {
 	f := newNotifierFixture(t)
 	x := Alert{Topic: testListedTopic, Key: "x", Text: "x is listed"}
 	y := Alert{Topic: testListedTopic, Key: "y", Text: "y is listed"}
 
+	// advance returns the subjects of all queued messages, and leaves them in the queue.
 	advance := func(span time.Duration, list ...Alert) (subjects []string) {
 		for end := f.now.Add(span); f.now.Before(end); f.now = f.now.Add(30 * time.Second) {
 			f.Update(f.now, Snapshot{Alerts: list, AttackTopic: testAttackTopic})

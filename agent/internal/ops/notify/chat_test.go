@@ -135,7 +135,9 @@ func TestWebhookFormatsMessageForChatService(t *testing.T) {
 		},
 	} {
 		var chat fakeChat
-		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { tt.mock(&chat, w, r) }))
+		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			tt.mock(&chat, w, r)
+		}))
 		to := mustURL(t, tt.url)
 		w := webhook{
 			url:    mustURL(t, srv.URL+to.Path), // all requests go to the local test server

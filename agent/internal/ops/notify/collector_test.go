@@ -15,6 +15,7 @@ import (
 
 // Nodes notify in name order, and a suspended node cannot suppress the alert about itself.
 func TestPeerStateIgnoresSuspendedAndFailedNodes(t *testing.T) {
+	// Told holds the hashes of the alerts that a node has reported.
 	members := []gossip.Member{
 		{Name: "mx1", State: gossip.Alive, Told: []uint32{1}},
 		{Name: "mx2", State: gossip.Alive},
@@ -24,8 +25,10 @@ func TestPeerStateIgnoresSuspendedAndFailedNodes(t *testing.T) {
 		{Name: "mx6", State: gossip.Alive, Told: []uint32{5}},
 	}
 
-	got := peerStateFrom(members, []string{"mx4"})
+	suspended := []string{"mx4"}
+	got := peerStateFrom(members, suspended)
 
+	// Only the alerts of mx1 and mx6 count.
 	want := PeerState{Notified: map[uint32]bool{1: true, 5: true}, Delay: time.Minute}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("peerStateFrom mismatch (-want +got):\n%s", diff)
@@ -35,12 +38,12 @@ func TestPeerStateIgnoresSuspendedAndFailedNodes(t *testing.T) {
 // Other providers reject mail from this host that uses their domain as the sender.
 func TestSenderAddressPrefersOwnDomain(t *testing.T) {
 	for _, tt := range []struct{ from, own, host, to, want string }{
-		{"", "", "mx1.ours.example", "admin@ours.example", "admin@ours.example"},
-		{"", "ours.example", "mx1", "admin@ours.example", "admin@ours.example"},
-		{"", "ours.example", "mx1", "me@provider.example", "postmaster@ours.example"},
-		{"", "", "mx1.ours.example", "me@provider.example", "postmaster@mx1.ours.example"},
-		{"", "", "mx1", "me@provider.example", "me@provider.example"},
-		{"x@ours.example", "", "mx1", "me@provider.example", "x@ours.example"},
+		{host: "mx1.ours.example", to: "admin@ours.example", want: "admin@ours.example"},
+		{own: "ours.example", host: "mx1", to: "admin@ours.example", want: "admin@ours.example"},
+		{own: "ours.example", host: "mx1", to: "me@provider.example", want: "postmaster@ours.example"},
+		{host: "mx1.ours.example", to: "me@provider.example", want: "postmaster@mx1.ours.example"},
+		{host: "mx1", to: "me@provider.example", want: "me@provider.example"},
+		{from: "x@ours.example", host: "mx1", to: "me@provider.example", want: "x@ours.example"},
 	} {
 		cfg := Destinations{Notify: config.Notify{From: tt.from}}
 		if tt.own != "" {

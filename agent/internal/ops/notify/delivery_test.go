@@ -114,6 +114,14 @@ func startNotifier(t *testing.T, n *Notifier) (stop func()) {
 	return stop
 }
 
+// These are the values of sendAndWantTLS's last argument.
+const withTLS, withoutTLS = true, false
+
+// raiseAlert makes n send a message about a DNSBL listing, unless it has sent one already.
+func raiseAlert(n *Notifier) {
+	n.Update(time.Now(), Snapshot{Alerts: []Alert{{Topic: testListedTopic}}, AttackTopic: testAttackTopic})
+}
+
 // sendAndWantTLS sends a message, and checks that the sink receives exactly one, with or without TLS.
 func sendAndWantTLS(t *testing.T, sender *mailSender, sink *smtpSink, want bool) {
 	t.Helper()
@@ -159,7 +167,7 @@ func TestMailIsWellFormedDespiteHeaderInjection(t *testing.T) {
 		t.Errorf("envelope = %s to %s, want shield@example.org to postmaster@example.org", got.from, got.to)
 	}
 	for line := range strings.SplitSeq(got.text, "\r\n") {
-		if len(line) > 998 || strings.ContainsAny(line, "\r\n") {
+		if len(line) > 998 || strings.ContainsAny(line, "\r\n") { // the limit of RFC 5322
 			t.Errorf("got the line %.100q of %d bytes, want at most 998 and no bare CR or LF", line, len(line))
 		}
 	}
@@ -204,19 +212,20 @@ func TestMailUsesSTARTTLSExceptOnLoopback(t *testing.T) {
 		to:             "b@example.org",
 		allowPlaintext: func(net.Addr) bool { return false },
 	}
-	sendAndWantTLS(t, sender, sink, true)
+	sendAndWantTLS(t, sender, sink, withTLS)
 
 	sender.allowPlaintext = isLoopback
-	sendAndWantTLS(t, sender, sink, false)
+	sendAndWantTLS(t, sender, sink, withoutTLS)
 }
 
 // A 5xx reply discards the message. After a 4xx reply it stays queued, even across a restart.
 func TestRejectedMailIsDroppedAndDeferredMailIsRetried(t *testing.T) {
 	_, server := serveMail(t)
+	const rejecting, deferring, accepting = 0, 1, 2 // indexes of the channels
 	channels := []Channel{
-		MailChannel(server, "mx1", fixed("a@example.org"), "nobody@example.org"),
-		MailChannel(server, "mx1", fixed("a@example.org"), "later@example.org"),
-		MailChannel(server, "mx1", fixed("a@example.org"), "yes@example.org"),
+		rejecting: MailChannel(server, "mx1", fixed("a@example.org"), "nobody@example.org"),
+		deferring: MailChannel(server, "mx1", fixed("a@example.org"), "later@example.org"),
+		accepting: MailChannel(server, "mx1", fixed("a@example.org"), "yes@example.org"),
 	}
 	start := func(saved []byte) (*Notifier, func()) {
 		n := New(Options{
@@ -230,48 +239,51 @@ func TestRejectedMailIsDroppedAndDeferredMailIsRetried(t *testing.T) {
 	}
 
 	n, stop := start(nil)
-	n.Update(time.Now(), Snapshot{Alerts: []Alert{{Topic: testListedTopic}}, AttackTopic: testAttackTopic})
-	await(t, func() bool {
+	raiseAlert(n)
+	await(t, "each channel has made an attempt", func() bool {
 		s := n.States()
-		return s[0].Failed == 1 && s[1].LastError != "" && s[2].Sent == 1
+		return s[rejecting].Failed == 1 && s[deferring].LastError != "" && s[accepting].Sent == 1
 	})
-	s := n.States()
 	const wantError = "the mail server replied: 550 User unknown 5.0.0 in [2J table"
-	if s[0].Waiting != 0 || s[0].LastError != wantError {
-		t.Errorf("rejected channel = %+v, want an empty queue and the error %q", s[0], wantError)
+	if s := n.States()[rejecting]; s.Waiting != 0 || s.LastError != wantError {
+		t.Errorf("rejecting channel = %+v, want an empty queue and the error %q", s, wantError)
 	}
-	if s[1].Waiting != 1 || s[1].Failed != 0 || s[1].NextAttempt.IsZero() {
-		t.Errorf("deferred channel = %+v, want one message that waits for a retry", s[1])
+	if s := n.States()[deferring]; s.Waiting != 1 || s.Failed != 0 || s.NextAttempt.IsZero() {
+		t.Errorf("deferring channel = %+v, want one message that waits for a retry", s)
 	}
 
 	// After a restart, only the deferred message is sent again.
 	stop()
-
 	saved, _ := n.Save()
 	n, _ = start(saved)
-	n.Update(time.Now(), Snapshot{Alerts: []Alert{{Topic: testListedTopic}}, AttackTopic: testAttackTopic})
-	await(t, func() bool { return n.States()[1].LastError != "" })
-	if s := n.States(); s[1].Waiting != 1 || s[2].Sent != 0 {
-		t.Errorf("states after a restart = %+v, want the deferred message queued and the delivered one not resent", s)
+	raiseAlert(n)
+	await(t, "the deferred message is retried", func() bool { return n.States()[deferring].LastError != "" })
+	if got := n.States()[deferring].Waiting; got != 1 {
+		t.Errorf("after a restart, the deferring channel has %d messages queued, want 1", got)
+	}
+	if got := n.States()[accepting].Sent; got != 0 {
+		t.Errorf("after a restart, the accepting channel has sent %d messages, want 0", got)
 	}
 
 	// After three days, it is discarded.
-	m := n.outboxes[1].queue[0]
-	n.recordAttempt(n.outboxes[1], m, errors.New("no"), m.Time.Add(maxMessageAge))
-	if s := n.States(); s[1].Waiting != 0 || s[1].Failed != 1 {
-		t.Errorf("state after three days = %+v, want the message discarded", s[1])
+	outbox := n.outboxes[deferring]
+	m := outbox.queue[0]
+	n.recordAttempt(outbox, m, errors.New("no"), m.Time.Add(maxMessageAge))
+	if s := n.States()[deferring]; s.Waiting != 0 || s.Failed != 1 {
+		t.Errorf("state after three days = %+v, want the message discarded", s)
 	}
 }
 
-func await(t *testing.T, ok func() bool) {
+func await(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(20 * time.Second); !ok(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatal("timed out waiting for the condition")
+			t.Fatalf("timed out waiting until %s", what)
 		}
 	}
 }
 
+// A command fails until a file exists. Once a test message gets through, the queued one is sent without delay.
 func TestSuccessfulTestMessageFlushesQueue(t *testing.T) {
 	flagFile := filepath.Join(t.TempDir(), "works")
 	n := New(Options{
@@ -282,8 +294,8 @@ func TestSuccessfulTestMessageFlushesQueue(t *testing.T) {
 	})
 	startNotifier(t, n)
 
-	n.Update(time.Now(), Snapshot{Alerts: []Alert{{Topic: testListedTopic}}, AttackTopic: testAttackTopic})
-	await(t, func() bool { return n.States()[0].LastError != "" })
+	raiseAlert(n)
+	await(t, "the command has failed", func() bool { return n.States()[0].LastError != "" })
 
 	if err := os.WriteFile(flagFile, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -291,7 +303,7 @@ func TestSuccessfulTestMessageFlushesQueue(t *testing.T) {
 	if results := n.SendTest(t.Context(), time.Now()); results[0].Err != nil {
 		t.Fatalf("SendTest: %v", results[0].Err)
 	}
-	await(t, func() bool {
+	await(t, "the queued message is sent", func() bool {
 		s := n.States()[0]
 		return s.Sent == 1 && s.Waiting == 0 && s.LastError == ""
 	})
@@ -300,16 +312,17 @@ func TestSuccessfulTestMessageFlushesQueue(t *testing.T) {
 func TestWebhookPostsTextAndHidesURLSecrets(t *testing.T) {
 	var got map[string]any
 	status := 200
-	srv := httptest.NewServer(http.HandlerFunc(func(channel http.ResponseWriter, r *http.Request) {
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if err := json.NewDecoder(r.Body).Decode(&got); err != nil {
 			t.Errorf("decode the request: %v", err)
 		}
-		if contentType := r.Header.Get("Content-Type"); r.Method != http.MethodPost || contentType != "application/json" {
+		contentType := r.Header.Get("Content-Type")
+		if r.Method != http.MethodPost || contentType != "application/json" {
 			t.Errorf("got a %s request with %q, want a POST with JSON", r.Method, contentType)
 		}
-		channel.Header().Set("Location", "/elsewhere")
-		channel.WriteHeader(status)
-		_, _ = io.WriteString(channel, "you asked for "+r.URL.String())
+		w.Header().Set("Location", "/elsewhere")
+		w.WriteHeader(status)
+		_, _ = io.WriteString(w, "you asked for "+r.URL.String())
 	}))
 	defer srv.Close()
 
@@ -327,6 +340,7 @@ func TestWebhookPostsTextAndHidesURLSecrets(t *testing.T) {
 		Lines:   []string{"<!channel> @all [a](http://x)", "see"},
 	}
 
+	// The text is posted with its mentions and links disabled.
 	if response, err := channel.send(t.Context(), m); err != nil || response != "200 OK" {
 		t.Fatalf("send = %q, %v, want 200 OK", response, err)
 	}
@@ -340,6 +354,7 @@ func TestWebhookPostsTextAndHidesURLSecrets(t *testing.T) {
 		}
 	}
 
+	// No error reveals the URL, although the server echoes it.
 	wantFailure := func(wantPermanent bool, words string) {
 		t.Helper()
 		_, err := channel.send(t.Context(), m)
@@ -398,9 +413,9 @@ func TestCommandAndHookReceiveTheirOwnArguments(t *testing.T) {
 
 	alert := Alert{Topic: testListedTopic, Text: "$(touch x); \"listed\""}
 	n.Update(time.Now(), Snapshot{Alerts: []Alert{alert}, AttackTopic: testAttackTopic})
-	await(t, func() bool { return n.States()[0].Sent == 1 })
+	await(t, "the command has run", func() bool { return n.States()[0].Sent == 1 })
 	n.CallHook("own_hook", time.Now(), "delisted", "192.0.2.1", "")
-	await(t, func() bool { return n.States()[1].Failed == 1 })
+	await(t, "the hook has failed", func() bool { return n.States()[1].Failed == 1 })
 
 	args, err := os.ReadFile(output)
 	if err != nil {
@@ -461,16 +476,20 @@ func TestRedactRemovesNameFromSavedState(t *testing.T) {
 	sent, _ := n.nextMessage(n.outboxes[0], now)
 	n.Redact(func(s string) string { return strings.ReplaceAll(s, "anna", "(forgotten)") })
 
-	if b, _ := n.Save(); bytes.Contains(b, []byte("anna")) || !bytes.Contains(b, []byte("berta")) {
-		t.Errorf("saved state = %s, want berta but not anna", b)
+	saved, _ := n.Save()
+	if bytes.Contains(saved, []byte("anna")) {
+		t.Errorf("saved state = %s, want it without anna", saved)
+	}
+	if !bytes.Contains(saved, []byte("berta")) {
+		t.Errorf("saved state = %s, want berta in it", saved)
 	}
 	if !strings.Contains(sent.Text(), "anna") {
 		t.Errorf("the message changed while it was being sent: %q", sent.Text())
 	}
 
 	n.recordAttempt(n.outboxes[0], sent, nil, now)
-	if n.States()[0].Waiting != 0 {
-		t.Error("the delivered message is still queued")
+	if got := n.States()[0].Waiting; got != 0 {
+		t.Errorf("%d messages are queued after the delivery, want none", got)
 	}
 }
 
@@ -506,7 +525,7 @@ func TestMailTimeoutIsAtLeastTenMinutes(t *testing.T) {
 	})
 	startNotifier(t, n)
 
-	n.Update(time.Now(), Snapshot{Alerts: []Alert{{Topic: testListedTopic}}, AttackTopic: testAttackTopic})
+	raiseAlert(n)
 	if got := <-left; got < 10*time.Minute {
 		t.Errorf("timeout = %s, want at least 10 minutes", got)
 	}
@@ -572,10 +591,10 @@ func TestMailHandlesMandatoryAndBrokenTLS(t *testing.T) {
 		to:             "b@example.org",
 		allowPlaintext: isLoopback,
 	}
-	sendAndWantTLS(t, sender, sink, true)
+	sendAndWantTLS(t, sender, sink, withTLS)
 
 	// The second server has an empty certificate, which makes every handshake fail.
 	sink, sender.server = serveMail(t, tls.Certificate{})
 	sender.allowPlaintext = func(net.Addr) bool { return false }
-	sendAndWantTLS(t, sender, sink, false)
+	sendAndWantTLS(t, sender, sink, withoutTLS)
 }

@@ -60,9 +60,11 @@ func TestCollectorRestartsAfterPanic(t *testing.T) {
 		tasktest.Start(t, run)
 		time.Sleep(shieldOffTopic.Delay + 3*pollInterval)
 		synctest.Wait()
-		if len(sent) != 1 || (<-sent).Event != shieldOffTopic.Name {
-			t.Errorf("states after the restart = %+v, want one message about the disabled shield",
-				c.Notifier.States())
+		if len(sent) != 1 {
+			t.Fatalf("%d messages were sent after the restart, want 1", len(sent))
+		}
+		if m := <-sent; m.Event != shieldOffTopic.Name {
+			t.Errorf("the message has the event %q, want %q", m.Event, shieldOffTopic.Name)
 		}
 	})
 }
@@ -82,8 +84,11 @@ func TestMessageThatPanicsDoesNotBlockQueue(t *testing.T) {
 
 		tasktest.Start(t, n.Run)
 		synctest.Wait()
-		if s := n.States()[0]; s.Sent != 1 || s.Failed != 1 || s.Waiting != 0 || (<-sent).ID != "second" {
-			t.Errorf("state %+v, want the first message discarded and the second sent", s)
+		if s := n.States()[0]; s.Sent != 1 || s.Failed != 1 || s.Waiting != 0 {
+			t.Fatalf("state = %+v, want one message discarded and one sent", s)
+		}
+		if m := <-sent; m.ID != "second" {
+			t.Errorf("the %s message was sent, want the second", m.ID)
 		}
 	})
 }

@@ -9,13 +9,19 @@ import (
 	"time"
 )
 
+// These are arguments of summaryIfDue and sum.
+const (
+	noNextStep = ""
+	noDryRun   = false
+)
+
 func TestWeeklySummaryListsSelfDelistedSenders(t *testing.T) {
 	now := time.Date(2026, 12, 21, 12, 0, 0, 0, time.Local)
 	var w weeklySummary
-	w.summaryIfDue(now, "", false)
+	w.summaryIfDue(now, noNextStep, noDryRun)
 	w.SelfDelisted = []string{"192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4", "192.0.2.5", "2001:db8:1:2::/64"}
 
-	m, due := w.summaryIfDue(now.AddDate(0, 0, 7), "", false)
+	m, due := w.summaryIfDue(now.AddDate(0, 0, 7), noNextStep, noDryRun)
 	if !due {
 		t.Fatal("no summary is due after a week")
 	}
@@ -25,10 +31,12 @@ func TestWeeklySummaryListsSelfDelistedSenders(t *testing.T) {
 		t.Errorf("summary = %q, want it to contain %q", text, want)
 	}
 	if w.SelfDelisted != nil {
-		t.Error("the delistings were not reset for the next week")
+		t.Errorf("the next week starts with the delistings %q, want none", w.SelfDelisted)
 	}
 }
 
+// Without any channel, the counts are still kept for the summary on request. Each day has one block, 1,000 dropped
+// packets and a restart.
 func TestSummaryCoversLastWeekWithoutRecipients(t *testing.T) {
 	start := time.Date(2026, 12, 2, weeklySummaryHour, 0, 0, 0, time.Local)
 	n := New(Options{Node: "mx1", Log: slog.New(slog.DiscardHandler)})
@@ -37,11 +45,15 @@ func TestSummaryCoversLastWeekWithoutRecipients(t *testing.T) {
 		n.Update(now, Snapshot{DroppedPackets: uint64(1000 * days)})
 		n.Save()
 		n.RecordBlock(netip.MustParsePrefix("192.0.2.1/32"), now, false)
-		s := n.Summary(now, Snapshot{DroppedPackets: uint64(1000*days + 5)})
+		const justDropped = 5 // packets since the last Update
+		s := n.Summary(now, Snapshot{DroppedPackets: uint64(1000*days + justDropped)})
 
 		// The summary has today and the seven days before it, whichever day of the week it is.
-		if want := uint64(min(days+1, 8)); s.Blocked != want || s.Dropped%1000 != 5 || s.Dropped > 8005 {
-			t.Fatalf("day %d: got %d blocked and %d dropped, want %d blocked", days, s.Blocked, s.Dropped, want)
+		if want := uint64(min(days+1, 8)); s.Blocked != want {
+			t.Fatalf("day %d: got %d blocked, want %d", days, s.Blocked, want)
+		}
+		if s.Dropped%1000 != justDropped || s.Dropped > 8*1000+justDropped {
+			t.Fatalf("day %d: got %d dropped, want those of up to 8 days and %d more", days, s.Dropped, justDropped)
 		}
 
 		saved, changed := n.Save()
@@ -52,13 +64,16 @@ func TestSummaryCoversLastWeekWithoutRecipients(t *testing.T) {
 	}
 }
 
+// At whichever hour of the week the agent is installed, its first summary comes within nine days and misses no block.
 func TestFirstWeeklySummaryIncludesFirstDay(t *testing.T) {
 	for hour := range 7 * 24 {
 		now := time.Date(2026, 12, 7, hour, 30, 0, 0, time.Local)
 		w := weeklySummary{period: period{WeeklyCounts: WeeklyCounts{Blocked: 1}}}
-		m, due := w.summaryIfDue(now, "", false)
-		for i := 1; !due && i < 9*24*2; i++ {
-			m, due = w.summaryIfDue(now.Add(time.Duration(i)*30*time.Minute), "", false)
+
+		var m Message
+		due := false
+		for elapsed := time.Duration(0); !due && elapsed < 9*day; elapsed += 30 * time.Minute {
+			m, due = w.summaryIfDue(now.Add(elapsed), noNextStep, noDryRun)
 		}
 
 		if !strings.Contains(m.Subject, " 1 blocked") {
@@ -82,7 +97,7 @@ func TestSummaryIncludesCountsOfEarlierRelease(t *testing.T) {
 		t.Errorf("the summary starts at %v, want %v", s.Since, monday)
 	}
 
-	m, due := n.weeklySummary.summaryIfDue(monday.AddDate(0, 0, 7), "", false)
+	m, due := n.weeklySummary.summaryIfDue(monday.AddDate(0, 0, 7), noNextStep, noDryRun)
 	if want := "weekly summary: 5 blocked, 1 manually unblocked"; !due || m.Subject != want {
 		t.Errorf("summaryIfDue = %q, %t, want %q, true", m.Subject, due, want)
 	}
@@ -90,7 +105,7 @@ func TestSummaryIncludesCountsOfEarlierRelease(t *testing.T) {
 
 func TestSummaryCountsLifts(t *testing.T) {
 	day := period{WeeklyCounts: WeeklyCounts{Lifted: 2}}
-	got := sum([]period{day, day}, time.Time{}, "", false)
+	got := sum([]period{day, day}, time.Time{}, noNextStep, noDryRun)
 	if got.Lifted != 4 || !strings.Contains(strings.Join(got.Lines, "\n"), "4 blocks lifted") {
 		t.Errorf("summary = %+v, want 4 lifted blocks in its field and its text", got)
 	}
