@@ -88,6 +88,8 @@ func TestBackfillContinuesAfterStop(t *testing.T) {
 func TestBackfillContinuesAfterKill(t *testing.T) {
 	t.Parallel()
 	a := newBackfillAgent(t)
+
+	// The first line starts a commit in the background. Each line yields to it until it has finished.
 	committed := make(chan error, 1)
 	commit := sync.OnceFunc(func() {
 		go func() { committed <- a.State.Commit() }()

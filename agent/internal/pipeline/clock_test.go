@@ -42,6 +42,8 @@ func restartAt(t *testing.T, state []byte, now time.Time, f func(*testing.T, *ag
 func TestWrongClockKeepsHistory(t *testing.T) {
 	start := time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
 	office := netip.MustParseAddr("198.18.0.1")
+
+	// The durations are the errors of the agent's clock and of the log's timestamps.
 	for name, tt := range map[string]struct{ agent, lines time.Duration }{
 		"ahead":                     {quarter, quarter},
 		"behind":                    {-quarter, -quarter},
@@ -101,7 +103,8 @@ func TestWrongClockKeepsHistory(t *testing.T) {
 				check(t, a, "after the correction")
 
 				a.State.PurgeIfDue(t.Context(), time.Now())
-				history, err := a.State.History(netip.MustParsePrefix("192.0.2.9/32"), 9)
+				const limit = 9
+				history, err := a.State.History(netip.MustParsePrefix("192.0.2.9/32"), limit)
 				if err != nil {
 					t.Fatalf("History: %v", err)
 				}
@@ -139,9 +142,11 @@ func TestBacklogOfDowntimeKeepsItsAge(t *testing.T) {
 	start := time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
 	state := restartAt(t, nil, start, func(*testing.T, *agenttest.Agent) {})
 	restartAt(t, state, start.AddDate(0, 0, 10), func(t *testing.T, a *agenttest.Agent) {
+		// A client has tried another unknown recipient every six hours for ten days.
 		for i := range 40 {
+			at := start.Add(time.Duration(i+1) * 6 * time.Hour)
 			line := strings.ReplaceAll(agenttest.UnknownRecipient("192.0.2.9"), "<x@", fmt.Sprintf("<x%d@", i))
-			a.Pipeline.Process(batchAt(start.Add(time.Duration(i+1)*6*time.Hour), "smtpd[7]: "+line))
+			a.Pipeline.Process(batchAt(at, "smtpd[7]: "+line))
 		}
 
 		if a.Drops("192.0.2.9") {

@@ -97,11 +97,15 @@ func (c *crashAgent) readBatch(id string, lines []string) {
 // interruptedSaves returns the state files that a crash can leave while a save changes before into after.
 func interruptedSaves(before, after []byte, rnd *rand.Rand) map[string][]byte {
 	page := os.Getpagesize()
-	staleHeader := bytes.Clone(after)
-	copy(staleHeader[:2*page], before[:2*page])
+	headerSize := 2 * page // bbolt's two meta pages, which it writes last
 
+	// All pages but the header are new.
+	staleHeader := bytes.Clone(after)
+	copy(staleHeader[:headerSize], before[:headerSize])
+
+	// A random half of the other pages are new.
 	half := bytes.Clone(before)
-	for i := 2 * page; i+page <= len(before); i += page {
+	for i := headerSize; i+page <= len(before); i += page {
 		if rnd.IntN(2) == 0 {
 			copy(half[i:i+page], after[i:i+page])
 		}

@@ -53,7 +53,7 @@ type fakeDNSBL struct{ codeFor func(name string) string }
 
 func (l fakeDNSBL) Lookup(_ context.Context, name string, _ uint16) (resolve.Answer, error) {
 	code := l.codeFor(name)
-	if name == "2.0.0.127.bl.example.net." {
+	if name == "2.0.0.127.bl.example.net." { // the test entry of RFC 5782
 		code = "127.0.0.2"
 	}
 
@@ -103,8 +103,11 @@ func newAgentWithLists(t testing.TB, r dnslist.Resolver, sites ...string) *agent
 	return agent
 }
 
-// newSourcesBatch returns log lines from n new sources. Each source connects and, if sessions is true, also tries one
-// recipient and disconnects.
+// These are the values of newSourcesBatch's last argument.
+const connectsOnly, wholeSessions = false, true
+
+// newSourcesBatch returns log lines from n new sources, which differ for each round. Each source connects and, if
+// sessions is true, also tries one recipient and disconnects.
 func newSourcesBatch(n, round int, sessions bool) *stream.Batch {
 	b := &stream.Batch{Input: "file:test", ReadTime: time.Now()}
 	stamp := b.ReadTime.Format(time.Stamp)
@@ -130,19 +133,23 @@ func TestProcessDoesNotWaitForDNS(t *testing.T) {
 	resolver := hangingResolver{make(chan struct{}, 1)}
 	agent := newAgentWithLists(t, resolver, "bl.example.net")
 
-	agent.Pipeline.Process(newSourcesBatch(20_000, 0, false))
-	for end := time.Now().Add(30 * time.Second); ; time.Sleep(time.Millisecond) {
-		status := agent.DNSLists.Engine().Status()
-		if status.Queued+status.Dropped == 20_000 && status.Waiting <= 10_000 && status.Dropped > 0 {
-			break
-		}
-		if time.Now().After(end) {
-			t.Fatalf("the queries' status is %+v, want 20,000 sources queued or dropped, and some dropped", status)
-		}
-	}
+	const queueSize = 10_000 // the default of the query engine
+	const sources = 2 * queueSize
+	agent.Pipeline.Process(newSourcesBatch(sources, 0, connectsOnly))
 
-	if got := agent.Pipeline.Events()[maillog.Postfix][maillog.Connect]; got != 20_000 {
-		t.Errorf("Process counted %d connections, want 20,000", got)
+	agenttest.Eventually(t, "all sources are queued or dropped", func() bool {
+		status := agent.DNSLists.Engine().Status()
+		return status.Queued+status.Dropped == sources
+	})
+	status := agent.DNSLists.Engine().Status()
+	if status.Waiting > queueSize {
+		t.Errorf("%d sources wait for a lookup, want at most %d", status.Waiting, queueSize)
+	}
+	if status.Dropped == 0 {
+		t.Error("no source was dropped, want some")
+	}
+	if got := agent.Pipeline.Events()[maillog.Postfix][maillog.Connect]; got != sources {
+		t.Errorf("Process counted %d connections, want %d", got, sources)
 	}
 	<-resolver.queried // at least one query must have been sent
 }
@@ -189,7 +196,8 @@ func TestDNSBLRejectionsCountOnlyAfterOwnLookup(t *testing.T) {
 	agent := newAgentWithLists(t, resolver, "bl.example.net=127.0.0.[2..11]")
 	many := func(a string, n int) []string { return slices.Repeat([]string{dnsblRejectLine(a)}, n) }
 
-	processAndWait(t, agent, many("198.18.0.1", 4)...) // 35 points for the listing and 20 for each rejection
+	// A listing has 35 points, each confirmed rejection 20, and a block needs 100.
+	processAndWait(t, agent, many("198.18.0.1", 4)...)
 	checkBlocked(t, agent, "after confirmed rejections", "198.18.0.1", true)
 
 	for range 9 { // 500 rejections would be a storm
@@ -236,9 +244,10 @@ func TestDNSWLRaisesThreshold(t *testing.T) {
 		return ""
 	}}
 	agent := newAgentWithLists(t, resolver, "bl.example.net=127.0.[0..15].[2..3]*-3")
-	offend := func(a string, name int) {
+	// offend makes a client try one unknown recipient repeatedly.
+	offend := func(a string, times int) {
 		processAndWait(t, agent, "connect from unknown["+a+"]")
-		processAndWait(t, agent, slices.Repeat([]string{agenttest.UnknownRecipient(a)}, name)...)
+		processAndWait(t, agent, slices.Repeat([]string{agenttest.UnknownRecipient(a)}, times)...)
 	}
 
 	offend("198.18.0.1", 30)
@@ -269,15 +278,15 @@ func BenchmarkTake(b *testing.B) {
 		name           string
 		seen, sessions bool
 	}{
-		{"lines=connect/sources=new", false, false},
-		{"lines=connect/sources=seen", true, false},
-		{"lines=session/sources=new", false, true},
+		{name: "lines=connect/sources=new", sessions: connectsOnly},
+		{name: "lines=connect/sources=seen", sessions: connectsOnly, seen: true},
+		{name: "lines=session/sources=new", sessions: wholeSessions},
 	} {
 		b.Run(tt.name, func(b *testing.B) {
 			runtime.LockOSThread()
 			defer runtime.UnlockOSThread()
 
-			var took [2]time.Duration
+			var took [2]time.Duration // without and with DNSBLs
 			lines := 0
 			for i := 0; b.Loop(); i++ {
 				batch := newSourcesBatch(10_000, i%100, tt.sessions)

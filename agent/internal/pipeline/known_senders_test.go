@@ -56,7 +56,7 @@ func TestKnownSendersSurviveRestart(t *testing.T) {
 	agent.History.Senders.ForceSave()
 	agent.Commit(t)
 
-	for _, a := range []*agenttest.Agent{agent, agent.Restart(t)} {
+	for when, a := range map[string]*agenttest.Agent{"before the restart": agent, "after it": agent.Restart(t)} {
 		for source, want := range map[string]string{
 			"192.0.2.1":    "mail accepted on 12 days",
 			"192.0.2.2":    "",
@@ -65,7 +65,7 @@ func TestKnownSendersSurviveRestart(t *testing.T) {
 			"192.0.2.3":    "",
 		} {
 			if got := a.History.Senders.Lookup(netip.MustParseAddr(source), now).String(); got != want {
-				t.Errorf("Lookup(%s) = %q, want %q", source, got, want)
+				t.Errorf("%s: Lookup(%s) = %q, want %q", when, source, got, want)
 			}
 		}
 	}

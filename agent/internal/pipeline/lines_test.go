@@ -22,6 +22,7 @@ func TestPanicSkipsOnlyOffendingLogLine(t *testing.T) {
 		agent.Pipeline.Process(&stream.Batch{Input: "file:/log", Lines: lines, Checkpoint: []byte(checkpoint)})
 	}
 
+	// Each attack line is a spamtrap hit of another client. The first three cause a panic.
 	agent.Pipeline.WithoutEngine(func() { process(agenttest.AttackLines(0, 3), "1") })
 	process(agenttest.AttackLines(3, 1), "2")
 
@@ -37,6 +38,8 @@ func TestPanicSkipsOnlyOffendingLogLine(t *testing.T) {
 func TestBlockAndEvidenceShareTransaction(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
+
+	// Clients are blocked for their DNSBL listings while the test commits.
 	stop := agenttest.Go(t, func(ctx context.Context) {
 		for i := 0; i < 3000 && ctx.Err() == nil; i++ {
 			finding := &dnslist.Finding{Source: agenttest.Attacker(i), TotalPoints: 200}

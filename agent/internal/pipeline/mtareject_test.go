@@ -21,6 +21,8 @@ import (
 func TestBlockAfterDNSBLRejectionSurvivesRestart(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t, agenttest.WithSpamtrap)
+
+	// The state file says that the MTA has just rejected a client because of this DNSBL.
 	lists := fmt.Appendf(nil, `{"lists":{"zen.spamhaus.org":{"last":%d,"ok":true}}}`, time.Now().Unix())
 	agent.State.Put(wiring.MTARejectsKey, lists)
 	agent.Commit(t)
@@ -50,7 +52,8 @@ func TestBlockAfterDNSBLRejectionSurvivesRestart(t *testing.T) {
 		config.ProbationOff:   3 * time.Hour,
 	} {
 		next := agent.Restart(t, agenttest.Config(func(c *config.Config) { c.Block.Probation = probation }))
-		if got := next.Table.Decide(client, now).Until.Sub(now).Round(time.Hour); got != want {
+		until := next.Table.Decide(client, now).Until
+		if got := until.Sub(now).Round(time.Hour); got != want {
 			t.Errorf("after a restart with probation mode %d, the block lasts %v, want %v", probation, got, want)
 		}
 	}

@@ -26,16 +26,11 @@ func TestAllowlistedDomainRequiresFCrDNS(t *testing.T) {
 	t.Parallel()
 	server, resolver, _ := resolvetest.Serve(t)
 	agent := agenttest.New(t, agenttest.Resolver(resolver), agenttest.Allow("domain:yahoo.test"))
-	for a, name := range map[string]string{
-		"198.18.0.1": "mta1.yahoo.test.",
-		"198.18.0.2": "mta2.yahoo.test.",
-		"198.18.0.4": "mail.notyahoo.test.",
-	} {
-		server.Set(resolvetest.ReverseName(t, a), "PTR", name)
-		if a != "198.18.0.2" {
-			server.Set(name, "A", a)
-		}
-	}
+	server.Set(resolvetest.ReverseName(t, "198.18.0.1"), "PTR", "mta1.yahoo.test.")
+	server.Set("mta1.yahoo.test.", "A", "198.18.0.1")
+	server.Set(resolvetest.ReverseName(t, "198.18.0.2"), "PTR", "mta2.yahoo.test.") // has no A record
+	server.Set(resolvetest.ReverseName(t, "198.18.0.4"), "PTR", "mail.notyahoo.test.")
+	server.Set("mail.notyahoo.test.", "A", "198.18.0.4")
 
 	stop := agent.RunLookups(t)
 	for _, a := range []string{"198.18.0.1", "198.18.0.2", "198.18.0.3", "198.18.0.4"} {
@@ -110,7 +105,7 @@ func TestVerdictWaitsForReverseLookup(t *testing.T) {
 	agenttest.Eventually(t, "a retry of the lookup is scheduled", func() bool { return next.PTRLookups.Retries() == 1 })
 	agenttest.Eventually(t, "the restored evidence is stored", func() bool {
 		e := next.Evidence.Stored(netip.MustParsePrefix("198.18.0.1/32"))
-		return e != nil && e.Score >= 100
+		return e != nil && e.Score >= 100 // the threshold for a block
 	})
 
 	// The retry finds an allowlisted name.
@@ -240,6 +235,8 @@ func FuzzHeld(f *testing.F) {
 		f.Fatal(err)
 	}
 	f.Add(b)
+
+	// Further seeds replace one value of that verdict with an invalid or dangerous one.
 	replacements := []string{
 		`""`, `"0.0.0.0/0"`, `"127.0.0.0/8"`, `"::ffff:198.18.0.1"`, `"all"`, `"manual"`, `null`, `7`,
 	}
@@ -263,7 +260,8 @@ func FuzzHeld(f *testing.F) {
 			if e.Prefix.Addr().Is4() {
 				minBits = 24
 			}
-			isAutomatic := e.Kind == block.Block && e.Cause != block.Manual && time.Until(e.Until) <= 169*time.Hour
+			const maxDuration = 7*24*time.Hour + time.Hour
+			isAutomatic := e.Kind == block.Block && e.Cause != block.Manual && time.Until(e.Until) <= maxDuration
 			hasSafePrefix := e.Prefix.Bits() >= minBits && !e.Prefix.Addr().IsLoopback()
 			if !isAutomatic || !hasSafePrefix {
 				t.Fatalf("%q resulted in the entry %+v, want an ordinary automatic block or none", b, e.Entry)

@@ -22,6 +22,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// The expected values in this file are what each release had recorded when it wrote its state file in testdata.
+
 // openFixture starts an agent on a copy of a compressed state file. No record may be rejected.
 func openFixture(t *testing.T, path string, options ...agenttest.Option) *agenttest.Agent {
 	t.Helper()
@@ -309,10 +311,10 @@ func TestLoadsStateOfRelease030(t *testing.T) {
 	then := time.Date(2026, 12, 25, 20, 47, 30, 0, time.UTC)
 
 	checkDrops(t, agent, then, map[string]bool{
-		"203.0.113.8":  true,
-		"203.0.113.9":  false,
-		"198.18.7.200": true,
-		"198.18.7.7":   false,
+		"203.0.113.8":  true,  // blocked manually
+		"203.0.113.9":  false, // blocked and then unblocked
+		"198.18.7.200": true,  // in a manually blocked network
+		"198.18.7.7":   false, // allowlisted in that network
 		"198.18.1.1":   false,
 	})
 
