@@ -2,7 +2,6 @@ package control
 
 import (
 	"fmt"
-	"net/http"
 	"strings"
 	"testing"
 )
@@ -17,19 +16,24 @@ func (f *fakeAgent) ForgetAccount(actor, login string) (Done, error) {
 	return Done{}, f.err
 }
 
+func forgetAccount(t *testing.T, agent Agent, login string) error {
+	return NewLocalClient(agent).Post(t.Context(), "/v1/accounts/forget", AccountRequest{Login: login}, new(Done))
+}
+
+func TestForgetAccountReachesAgent(t *testing.T) {
+	agent := &fakeAgent{}
+
+	err := forgetAccount(t, agent, "anna")
+
+	wantAccepted(t, "forgetting an account", agent, err, "forget anna")
+}
+
 func TestForgetAccountRejectsInvalidLogin(t *testing.T) {
 	agent := &fakeAgent{}
-	client := NewLocalClient(agent)
-	forget := func(login string) error {
-		return client.Post(t.Context(), "/v1/accounts/forget", AccountRequest{Login: login}, new(Done))
-	}
+	tooLong := strings.Repeat("x", maxLoginLen+1)
 
-	for _, login := range []string{"", " ", strings.Repeat("x", 1000)} {
-		what := fmt.Sprintf("forget %.10q", login)
-		wantStatus(t, what, forget(login), http.StatusBadRequest)
-		agent.wantCalls(t, what)
+	for _, login := range []string{"", " ", tooLong} {
+		err := forgetAccount(t, agent, login)
+		wantBadRequest(t, fmt.Sprintf("forget %.10q", login), agent, err)
 	}
-
-	wantStatus(t, "forget anna", forget("anna"), http.StatusOK)
-	agent.wantCalls(t, "forget anna", "forget anna")
 }

@@ -116,17 +116,18 @@ func wantStatus(t *testing.T, what string, err error, want int) {
 	}
 }
 
-// wantCallOrRejection checks that a request caused the given agent call, or was rejected as invalid if call is empty.
-func wantCallOrRejection(t *testing.T, what string, agent *fakeAgent, err error, call string) {
+// wantAccepted checks that a request has succeeded, and that it caused exactly the given agent calls.
+func wantAccepted(t *testing.T, what string, agent *fakeAgent, err error, calls ...string) {
 	t.Helper()
-	if call == "" {
-		wantStatus(t, what, err, http.StatusBadRequest)
-		agent.wantCalls(t, what)
-		return
-	}
-
 	wantStatus(t, what, err, http.StatusOK)
-	agent.wantCalls(t, what, call)
+	agent.wantCalls(t, what, calls...)
+}
+
+// wantBadRequest checks that a request was rejected as invalid, and did not reach the agent.
+func wantBadRequest(t *testing.T, what string, agent *fakeAgent, err error) {
+	t.Helper()
+	wantStatus(t, what, err, http.StatusBadRequest)
+	agent.wantCalls(t, what)
 }
 
 // get requests target, which is a path with an optional query, and discards the response.
@@ -179,10 +180,8 @@ func wantGroupAccess(t *testing.T, path string) {
 	}
 }
 
-// TestInvalidClusterRequestsAreRejected checks that only valid requests reach the agent.
-func TestInvalidClusterRequestsAreRejected(t *testing.T) {
-	agent := &fakeAgent{}
-	client := NewClient(startServer(t, agent), 5*time.Second)
+func TestClusterQueriesReturnAgentResult(t *testing.T) {
+	client := NewClient(startServer(t, &fakeAgent{}), 5*time.Second)
 
 	var peers Peers
 	if err := client.Get(t.Context(), "/v1/peers", nil, &peers); err != nil {
@@ -199,61 +198,89 @@ func TestInvalidClusterRequestsAreRejected(t *testing.T) {
 	if len(keys.Keys) != 1 {
 		t.Errorf("GET /v1/cluster/keys = %+v, want one key", keys)
 	}
+}
+
+func TestValidClusterRequestsReachAgent(t *testing.T) {
+	agent := &fakeAgent{}
+	client := NewClient(startServer(t, agent), 5*time.Second)
 
 	for _, tt := range []struct {
-		path string
-		req  any
-		want string // expected agent call; empty if the request is rejected
+		path     string
+		req      any
+		wantCall string
 	}{
 		{"/v1/cluster/key", KeyRequest{Do: "add", Key: "k"}, "key add k"},
 		{"/v1/cluster/key", KeyRequest{Do: "use", ID: "i"}, "key use i"},
 		{"/v1/cluster/key", KeyRequest{Do: "remove", ID: "i", Force: true}, "key remove i"},
-		{"/v1/cluster/key", KeyRequest{Do: "add", ID: "i"}, ""},
-		{"/v1/cluster/key", KeyRequest{Do: "add", Key: "k", ID: "i"}, ""},
-		{"/v1/cluster/key", KeyRequest{Do: "use", Key: "k"}, ""},
-		{"/v1/cluster/key", KeyRequest{Do: "new"}, ""},
 		{"/v1/origin", OriginRequest{Do: "suspend", Node: "mx2"}, "origin suspend mx2"},
 		{"/v1/origin", OriginRequest{Do: "resume", Node: "mx2"}, "origin resume mx2"},
 		{"/v1/origin", OriginRequest{Do: "clear", Node: "mx2"}, "origin clear mx2"},
-		{"/v1/origin", OriginRequest{Do: "clear"}, ""},
-		{"/v1/origin", OriginRequest{Do: "clear", Node: strings.Repeat("x", 256)}, ""},
-		{"/v1/origin", OriginRequest{Do: "forget", Node: "mx2"}, ""},
 	} {
 		err := client.Post(t.Context(), tt.path, tt.req, new(Done))
-		wantCallOrRejection(t, fmt.Sprintf("POST %s %+v", tt.path, tt.req), agent, err, tt.want)
+		wantAccepted(t, fmt.Sprintf("POST %s %+v", tt.path, tt.req), agent, err, tt.wantCall)
 	}
 }
 
-// TestInvalidQueryParametersAreRejected checks that only valid queries reach the agent.
+func TestInvalidClusterRequestsAreRejected(t *testing.T) {
+	agent := &fakeAgent{}
+	client := NewClient(startServer(t, agent), 5*time.Second)
+
+	for _, tt := range []struct {
+		name, path string
+		req        any
+	}{
+		{"add without a key", "/v1/cluster/key", KeyRequest{Do: "add", ID: "i"}},
+		{"add with an ID", "/v1/cluster/key", KeyRequest{Do: "add", Key: "k", ID: "i"}},
+		{"use without an ID", "/v1/cluster/key", KeyRequest{Do: "use", Key: "k"}},
+		{"unknown key action", "/v1/cluster/key", KeyRequest{Do: "new"}},
+		{"no node", "/v1/origin", OriginRequest{Do: "clear"}},
+		{"long node name", "/v1/origin", OriginRequest{Do: "clear", Node: strings.Repeat("x", 256)}},
+		{"unknown origin action", "/v1/origin", OriginRequest{Do: "forget", Node: "mx2"}},
+	} {
+		err := client.Post(t.Context(), tt.path, tt.req, new(Done))
+		wantBadRequest(t, tt.name, agent, err)
+	}
+}
+
+func TestQueryParametersReachAgent(t *testing.T) {
+	agent := &fakeAgent{}
+	client := NewClient(startServer(t, agent), 5*time.Second)
+
+	for target, wantCall := range map[string]string{
+		"lookup?address=192.0.2.7":               "lookup 192.0.2.7",
+		"lookup?address=::ffff:192.0.2.7":        "lookup 192.0.2.7",
+		"reputation?address=2001:db8::7&limit=5": "reputation 2001:db8::7 5",
+		"reputation":                             "reputation invalid IP 100", // no address, and the default limit
+	} {
+		err := get(t, client, "/v1/"+target)
+		wantAccepted(t, "GET "+target, agent, err, wantCall)
+	}
+}
+
 func TestInvalidQueryParametersAreRejected(t *testing.T) {
 	agent := &fakeAgent{}
 	client := NewClient(startServer(t, agent), 5*time.Second)
 
-	// The value is the expected agent call, or empty if the request is rejected.
-	for target, want := range map[string]string{
-		"lookup?address=192.0.2.7":        "lookup 192.0.2.7",
-		"lookup?address=::ffff:192.0.2.7": "lookup 192.0.2.7",
-		"lookup?address=192.0.2.0/24":     "",
-		"lookup?address=x":                "",
-		"lookup":                          "",
+	for _, target := range []string{
+		"lookup?address=192.0.2.0/24",
+		"lookup?address=x",
+		"lookup",
 
-		"reputation":                             "reputation invalid IP 100",
-		"reputation?address=2001:db8::7&limit=5": "reputation 2001:db8::7 5",
-		"reputation?limit=-1":                    "",
-		"reputation?limit=1000000":               "",
-		"reputation?address=192.0.2.0/24":        "",
-		"reputation?address=x":                   "",
+		"reputation?limit=-1",
+		"reputation?limit=1000000",
+		"reputation?address=192.0.2.0/24",
+		"reputation?address=x",
 
-		"list?limit=-1":                        "",
-		"list?cause=x":                         "",
-		"list?kind=x":                          "",
-		"list?within=x":                        "",
-		"list?after=x":                         "",
-		"list?after=1,x,block,,mx1":            "",
-		"list?after=x,192.0.2.7/32,block,,mx1": "",
+		"list?limit=-1",
+		"list?cause=x",
+		"list?kind=x",
+		"list?within=x",
+		"list?after=x",
+		"list?after=1,x,block,,mx1",
+		"list?after=x,192.0.2.7/32,block,,mx1",
 	} {
 		err := get(t, client, "/v1/"+target)
-		wantCallOrRejection(t, "GET "+target, agent, err, want)
+		wantBadRequest(t, "GET "+target, agent, err)
 	}
 }
 
@@ -262,44 +289,55 @@ func TestClientServerRoundTrip(t *testing.T) {
 	path := startServer(t, agent)
 	wantGroupAccess(t, path)
 	client := NewClient(path, 5*time.Second)
-	ctx := t.Context()
 
 	// A request reaches the agent in canonical form, with the caller's identity.
 	req := BlockRequest{Prefix: "::ffff:192.0.2.7", For: "3d", Reason: "x"}
-	if err := client.Post(ctx, "/v1/block", req, new(Done)); err != nil {
-		t.Fatalf("POST /v1/block: %v", err)
-	}
-	agent.wantCalls(t, "POST /v1/block", "block 192.0.2.7/32 72h0m0s x")
+	err := client.Post(t.Context(), "/v1/block", req, new(Done))
+	wantAccepted(t, "POST /v1/block", agent, err, "block 192.0.2.7/32 72h0m0s x")
 	if !strings.Contains(agent.actor, "uid ") {
 		t.Errorf("POST /v1/block: actor = %q, want a UID", agent.actor)
 	}
 
-	// The agent's result reaches the client.
+	// The agent's result reaches the client. fakeAgent returns the limit as the total.
 	var list List
-	if err := client.Get(ctx, "/v1/list", url.Values{"limit": {"7"}}, &list); err != nil {
+	if err := client.Get(t.Context(), "/v1/list", url.Values{"limit": {"7"}}, &list); err != nil {
 		t.Fatalf("GET /v1/list: %v", err)
 	}
 	if list.Total != 7 {
 		t.Errorf("GET /v1/list: total = %d, want 7", list.Total)
 	}
+}
 
-	// So do its errors.
-	agent.err = &block.NeverError{Prefix: netip.MustParsePrefix("127.0.0.1/32"), By: block.Never{Rule: "loopback"}}
-	err := client.Post(ctx, "/v1/block", BlockRequest{Prefix: "127.0.0.1"}, new(Done))
+func TestBlockOfProtectedAddressIsConflict(t *testing.T) {
+	loopback := netip.MustParsePrefix("127.0.0.1/32")
+	agent := &fakeAgent{err: &block.NeverError{Prefix: loopback, By: block.Never{Rule: "loopback"}}}
+	client := NewClient(startServer(t, agent), 5*time.Second)
+
+	err := client.Post(t.Context(), "/v1/block", BlockRequest{Prefix: "127.0.0.1"}, new(Done))
+
 	wantStatus(t, "block 127.0.0.1", err, http.StatusConflict)
 	if hint.Of(err) == "" {
 		t.Errorf("block 127.0.0.1 = %v, want an error with a hint", err)
 	}
+}
 
-	agent.err = errors.New("the disk is full")
-	err = client.Post(ctx, "/v1/on", struct{}{}, new(Done))
+func TestAgentErrorReachesClient(t *testing.T) {
+	agent := &fakeAgent{err: errors.New("the disk is full")}
+	client := NewClient(startServer(t, agent), 5*time.Second)
+
+	err := client.Post(t.Context(), "/v1/on", struct{}{}, new(Done))
+
 	wantStatus(t, "POST /v1/on", err, http.StatusInternalServerError)
 	if err == nil || err.Error() != "the disk is full" {
 		t.Errorf("POST /v1/on = %v, want the agent's error", err)
 	}
+}
 
-	// A missing socket is a distinct error.
-	err = get(t, NewClient(path+"x", time.Second), "/v1/status")
+func TestMissingSocketIsUnreachable(t *testing.T) {
+	client := NewClient(filepath.Join(t.TempDir(), "missing"), time.Second)
+
+	err := get(t, client, "/v1/status")
+
 	if !errors.Is(err, ErrUnreachable) {
 		t.Errorf("request to a missing socket = %v, want ErrUnreachable", err)
 	}
@@ -311,6 +349,8 @@ func TestMalformedRequestsReturnClientErrors(t *testing.T) {
 	agent := &fakeAgent{}
 	handler := newQuietServer(agent).Handler()
 	long := strings.Repeat("x", 100_000)
+	longReason := strings.Repeat("x", maxReasonLen+1)
+	tooManyPrefixes := strings.Repeat(`"192.0.2.7",`, maxPrefixes) + `"192.0.2.7"`
 
 	for _, tt := range []struct{ method, path, body string }{
 		{"POST", "/v1/block", ""},
@@ -326,14 +366,14 @@ func TestMalformedRequestsReturnClientErrors(t *testing.T) {
 		{"POST", "/v1/block", `{"prefix":"192.0.2.7","more":1}`},
 		{"POST", "/v1/block", `{"prefix":"192.0.2.7"}{"prefix":"192.0.2.8"}`},
 		{"POST", "/v1/block", `{"prefix":"` + long + `"}`},
-		{"POST", "/v1/block", `{"prefix":"192.0.2.7","reason":"` + long[:501] + `"}`},
+		{"POST", "/v1/block", `{"prefix":"192.0.2.7","reason":"` + longReason + `"}`},
 		{"POST", "/v1/block", "\x00\xff\xfe"},
 
 		{"POST", "/v1/unblock", `{"prefixes":[]}`},
 		{"POST", "/v1/unblock", `{"prefixes":["192.0.2.7","x"]}`},
 		{"POST", "/v1/unblock", `{"prefixes":["192.0.2.7"],"hold":"31d"}`},
 		{"POST", "/v1/unblock", `{"prefixes":["192.0.2.7"],"hold":"x"}`},
-		{"POST", "/v1/unblock", `{"prefixes":[` + strings.Repeat(`"192.0.2.7",`, 1000) + `"192.0.2.7"]}`},
+		{"POST", "/v1/unblock", `{"prefixes":[` + tooManyPrefixes + `]}`},
 		{"POST", "/v1/disallow", `{"prefix":"::1%eth0"}`},
 
 		{"GET", "/v1/why", ""},
@@ -373,6 +413,8 @@ func TestMalformedRequestsReturnClientErrors(t *testing.T) {
 func TestServerSurvivesNonHTTPAndIdleConnections(t *testing.T) {
 	path := startServer(t, &fakeAgent{})
 	garbage := strings.Repeat("\x00\xff garbage\r\n", 50)
+
+	// Twenty clients send garbage and twenty send nothing. All of them stay connected.
 	for i := range 40 {
 		conn, err := net.Dial("unix", path)
 		if err != nil {
@@ -385,8 +427,9 @@ func TestServerSurvivesNonHTTPAndIdleConnections(t *testing.T) {
 		}
 	}
 
+	client := NewClient(path, 5*time.Second)
 	var status Status
-	if err := NewClient(path, 5*time.Second).Get(t.Context(), "/v1/status", nil, &status); err != nil {
+	if err := client.Get(t.Context(), "/v1/status", nil, &status); err != nil {
 		t.Fatalf("GET /v1/status: %v", err)
 	}
 	if status.Node != "mx1" {
@@ -394,12 +437,14 @@ func TestServerSurvivesNonHTTPAndIdleConnections(t *testing.T) {
 	}
 }
 
-func TestListenReplacesOnlyStaleSocket(t *testing.T) {
+func TestListenFailsWhileAgentIsRunning(t *testing.T) {
 	path := startServer(t, &fakeAgent{})
 	if _, err := Listen(path); !errors.Is(err, ErrRunning) {
 		t.Errorf("Listen on the socket of a running agent = %v, want ErrRunning", err)
 	}
+}
 
+func TestListenReplacesOnlyStaleSocket(t *testing.T) {
 	// A killed agent leaves its socket behind.
 	stale := filepath.Join(t.TempDir(), "sock")
 	killed, err := net.ListenUnix("unix", &net.UnixAddr{Name: stale})
@@ -408,6 +453,7 @@ func TestListenReplacesOnlyStaleSocket(t *testing.T) {
 	}
 	killed.SetUnlinkOnClose(false)
 	killed.Close()
+
 	listener, err := Listen(stale)
 	if err != nil {
 		t.Fatalf("Listen on a stale socket: %v", err)

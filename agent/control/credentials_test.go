@@ -17,7 +17,7 @@ func TestOnlyRootMayChangeClusterKeys(t *testing.T) {
 		wantStatus int
 		wantCalls  []string
 	}{
-		{"root", clientCreds{valid: true}, http.StatusOK, []string{"key add k", "key use i", "key remove i"}},
+		{"root", clientCreds{valid: true, uid: 0}, http.StatusOK, []string{"key add k", "key use i", "key remove i"}},
 		{"other user", clientCreds{valid: true, uid: 1_000_001}, http.StatusForbidden, nil},
 		{"unknown user", clientCreds{}, http.StatusForbidden, nil},
 	} {
@@ -26,8 +26,9 @@ func TestOnlyRootMayChangeClusterKeys(t *testing.T) {
 		ctx := context.WithValue(t.Context(), credsKey{}, tt.creds)
 
 		for _, body := range bodies {
+			req := httptest.NewRequestWithContext(ctx, "POST", "/v1/cluster/key", strings.NewReader(body))
 			w := httptest.NewRecorder()
-			handler.ServeHTTP(w, httptest.NewRequestWithContext(ctx, "POST", "/v1/cluster/key", strings.NewReader(body)))
+			handler.ServeHTTP(w, req)
 
 			if w.Code != tt.wantStatus {
 				t.Errorf("%s sends %s: status %d, want %d", tt.name, body, w.Code, tt.wantStatus)
@@ -42,11 +43,11 @@ func TestOnlyRootMayChangeClusterKeys(t *testing.T) {
 
 func TestDescribeUserIgnoresUnsafeNames(t *testing.T) {
 	const passwd = "root:x:0:0::/root:/bin/sh\n" +
-		"root (uid 0):x:7:7::/:\n" +
+		"root (uid 0):x:7:7::/:\n" + // poses as root
 		"anna:x:1000:1000::/home/anna:/bin/sh\n" +
 		"broken\n" +
-		"\x1b[31m:x:8:8::/:\n"
-	t.Setenv("USER", "root")
+		"\x1b[31m:x:8:8::/:\n" // has an escape sequence
+	t.Setenv("USER", "root") // must not be taken as the name of an unknown UID
 
 	for uid, want := range map[uint32]string{
 		0:    "root (uid 0)",

@@ -15,28 +15,32 @@ func (fakeAskAgent) Ask(_ context.Context, text string) (Answer, error) {
 	return Answer{Words: "yes", About: text, Result: ResultFree}, nil
 }
 
+func ask(t *testing.T, agent Agent, text string) (Answer, error) {
+	var answer Answer
+	err := NewLocalClient(agent).Post(t.Context(), "/v1/ask", AskRequest{Text: text}, &answer)
+	return answer, err
+}
+
 func TestAskRouteValidatesTextLength(t *testing.T) {
-	ask := func(agent Agent, text string) (answer Answer, err error) {
-		err = NewLocalClient(agent).Post(t.Context(), "/v1/ask", AskRequest{Text: text}, &answer)
-		return answer, err
-	}
 	longest := strings.Repeat("<", MaxAsk) // JSON escapes each "<" as six bytes
 
-	for _, text := range []string{"partner.example", "> 550 \x1b[31mno\r\n", longest} {
-		answer, err := ask(&fakeAskAgent{}, text)
+	for _, valid := range []string{"partner.example", "> 550 \x1b[31mno\r\n", longest} {
+		answer, err := ask(t, &fakeAskAgent{}, valid)
 		if err != nil {
-			t.Fatalf("ask %.20q: %v", text, err)
+			t.Fatalf("ask %.20q: %v", valid, err)
 		}
-		if answer.About != text {
-			t.Errorf("ask %.20q: the agent received %.20q, want the same text", text, answer.About)
+		if answer.About != valid {
+			t.Errorf("ask %.20q: the agent received %.20q, want the same text", valid, answer.About)
 		}
 	}
 
-	for _, text := range []string{"", " \n", longest + "x"} {
-		_, err := ask(&fakeAskAgent{}, text)
-		wantStatus(t, fmt.Sprintf("ask %.20q", text), err, http.StatusBadRequest)
+	for _, invalid := range []string{"", " \n", longest + "x"} {
+		_, err := ask(t, &fakeAskAgent{}, invalid)
+		wantStatus(t, fmt.Sprintf("ask %.20q", invalid), err, http.StatusBadRequest)
 	}
+}
 
-	_, err := ask(&fakeAgent{}, "partner.example")
+func TestAskRouteNeedsAskAgent(t *testing.T) {
+	_, err := ask(t, &fakeAgent{}, "partner.example")
 	wantStatus(t, "ask an agent that is no AskAgent", err, http.StatusNotImplemented)
 }

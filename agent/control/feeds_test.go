@@ -16,38 +16,53 @@ import (
 // fakeFeedAgent is a FeedAgent that counts its SetFeed calls.
 type fakeFeedAgent struct {
 	fakeAgent
-	set int
+	setCalls int
 }
 
 func (f *fakeFeedAgent) Feeds() []Feed                           { return nil }
 func (f *fakeFeedAgent) RemoveFeed(string, string) error         { return nil }
 func (f *fakeFeedAgent) AcceptFeed(string, string) (Done, error) { return Done{}, nil }
 func (f *fakeFeedAgent) SetFeed(string, FeedRequest, block.Prefixes) (FeedDone, error) {
-	f.set++
+	f.setCalls++
 	return FeedDone{}, nil
 }
 
+func uploadFeed(agent Agent, body string) *httptest.ResponseRecorder {
+	w := httptest.NewRecorder()
+	req := httptest.NewRequest("PUT", "/v1/feeds/drop", strings.NewReader(body))
+	newQuietServer(agent).Handler().ServeHTTP(w, req)
+	return w
+}
+
+func TestFeedUploadReachesAgent(t *testing.T) {
+	for _, body := range []string{"198.51.100.0/24\n", "\r\n198.51.100.0/24\r\n"} {
+		agent := new(fakeFeedAgent)
+		w := uploadFeed(agent, body)
+
+		if agent.setCalls != 1 {
+			t.Errorf("upload of %q: %d calls of SetFeed, want 1; response %s", body, agent.setCalls, w.Body)
+		}
+	}
+}
+
 func TestEmptyOrInvalidFeedUploadIsRejected(t *testing.T) {
-	// The value is part of the expected error, or empty if the upload is accepted.
-	for body, want := range map[string]string{
-		"198.51.100.0/24\n":                   "",
-		"\r\n198.51.100.0/24\r\n":             "",
-		"":                                    "the list is empty",
-		"\n \n":                               "the list is empty",
-		"198.51.100.0/24\n<html>\n":           "line 2",
-		"0.0.0.0/0\n":                         "line 1",
-		strings.Repeat("1", 2*maxFeedLineLen): "line 1",
+	longLine := strings.Repeat("1", 2*maxFeedLineLen)
+
+	for body, wantErr := range map[string]string{
+		"":                          "the list is empty",
+		"\n \n":                     "the list is empty",
+		"198.51.100.0/24\n<html>\n": "line 2",
+		"0.0.0.0/0\n":               "line 1",
+		longLine:                    "line 1",
 	} {
 		agent := new(fakeFeedAgent)
-		w := httptest.NewRecorder()
-		req := httptest.NewRequest("PUT", "/v1/feeds/drop", strings.NewReader(body))
-		newQuietServer(agent).Handler().ServeHTTP(w, req)
+		w := uploadFeed(agent, body)
 
-		if got, wantSet := agent.set == 1, want == ""; got != wantSet {
-			t.Errorf("upload of %.40q: feed was set = %t, want %t; response %s", body, got, wantSet, w.Body)
+		if agent.setCalls != 0 {
+			t.Errorf("upload of %.40q: %d calls of SetFeed, want 0", body, agent.setCalls)
 		}
-		if !strings.Contains(w.Body.String(), want) {
-			t.Errorf("upload of %.40q: response %s, want it to contain %q", body, w.Body, want)
+		if !strings.Contains(w.Body.String(), wantErr) {
+			t.Errorf("upload of %.40q: response %s, want it to contain %q", body, w.Body, wantErr)
 		}
 	}
 }
@@ -77,7 +92,7 @@ func TestStalledFeedUploadGetsErrorResponse(t *testing.T) {
 
 	newQuietServer(agent).Handler().ServeHTTP(w, httptest.NewRequest("PUT", "/v1/feeds/drop", body))
 
-	if agent.set != 0 {
+	if agent.setCalls != 0 {
 		t.Error("the incomplete feed was set, want it to be discarded")
 	}
 	if w.Code != http.StatusBadRequest {

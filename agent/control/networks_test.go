@@ -31,22 +31,31 @@ func TestHelpdeskCanQueryButNotBlockNetworks(t *testing.T) {
 	agent := new(fakeNetworkAgent)
 	client := serveHelpdesk(t, agent)
 
-	// The value is the expected agent call, or empty if the request is rejected.
-	for target, want := range map[string]string{
+	for target, wantCall := range map[string]string{
 		"groups?by=net&sort=drops&limit=3&cause=trap": "groups net drops 3 trap",
-		"groups?by=town":           "",
-		"groups?by=net&sort=since": "",
-		"groups?by=net&cause=x":    "",
-
-		"writers?prefix=192.0.2.0/24": "writers 192.0.2.0/24 0",
-		"writers?as=0":                "",
-		"writers?as=x":                "",
-		"writers":                     "",
+		"writers?prefix=192.0.2.0/24":                 "writers 192.0.2.0/24 0",
 	} {
 		err := get(t, client, "/v1/"+target)
-		wantCallOrRejection(t, "GET "+target, &agent.fakeAgent, err, want)
+		wantAccepted(t, "GET "+target, &agent.fakeAgent, err, wantCall)
 	}
 
 	err := client.Post(t.Context(), "/v1/as", ASRequest{AS: 64496}, new(any))
 	wantForbidden(t, "POST /v1/as", &agent.fakeAgent, err)
+}
+
+func TestInvalidNetworkQueriesAreRejected(t *testing.T) {
+	agent := new(fakeNetworkAgent)
+	client := serveHelpdesk(t, agent)
+
+	for _, target := range []string{
+		"groups?by=town",
+		"groups?by=net&sort=since",
+		"groups?by=net&cause=x",
+		"writers?as=0",
+		"writers?as=x",
+		"writers",
+	} {
+		err := get(t, client, "/v1/"+target)
+		wantBadRequest(t, "GET "+target, &agent.fakeAgent, err)
+	}
 }

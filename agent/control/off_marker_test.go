@@ -65,7 +65,9 @@ func TestOffMarkerCanBeWrittenOnFullDisk(t *testing.T) {
 		}
 	})
 
-	if err := os.WriteFile(filepath.Join(dir, "filler"), make([]byte, 1<<20), 0o600); !errors.Is(err, unix.ENOSPC) {
+	filler := make([]byte, 1<<20) // larger than the file system
+	err := os.WriteFile(filepath.Join(dir, "filler"), filler, 0o600)
+	if !errors.Is(err, unix.ENOSPC) {
 		t.Fatalf("filling the disk = %v, want ENOSPC", err)
 	}
 

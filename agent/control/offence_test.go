@@ -12,8 +12,12 @@ import (
 func TestOffenceDescribesEveryCauseAndHidesSpamtraps(t *testing.T) {
 	fallback := Offence(block.NoCause, "")
 	for _, cause := range block.Causes() {
-		if got := Offence(cause, ""); got == fallback || strings.Contains(got, "trap") {
-			t.Errorf("Offence(%s) = %q, want a specific text that mentions no trap", cause, got)
+		got := Offence(cause, "")
+		if got == fallback {
+			t.Errorf("Offence(%s) = %q, want a text that is specific to the cause", cause, got)
+		}
+		if strings.Contains(got, "trap") {
+			t.Errorf("Offence(%s) = %q, want no mention of a trap", cause, got)
 		}
 	}
 

@@ -33,8 +33,11 @@ func TestHandlerPanicReleasesResponseSlot(t *testing.T) {
 		if w.Code != http.StatusInternalServerError {
 			t.Errorf("%s: status %d, want 500: %s", target, w.Code, w.Body)
 		}
-		if n := len(server.limiter.slots) + len(server.lookupSlots); n != 0 {
-			t.Errorf("%s: %d slots are held after the panic, want 0", target, n)
+		if n := len(server.limiter.slots); n != 0 {
+			t.Errorf("%s: %d slots for large responses are held after the panic, want 0", target, n)
+		}
+		if n := len(server.lookupSlots); n != 0 {
+			t.Errorf("%s: %d slots for lookups are held after the panic, want 0", target, n)
 		}
 	}
 }
@@ -60,10 +63,15 @@ func TestPanicIsRecoveredAndReported(t *testing.T) {
 
 	err := get(t, client, "/v1/why?prefix=192.0.2.7")
 	wantStatus(t, "request that panics", err, http.StatusInternalServerError)
-	if err == nil || !strings.HasPrefix(err.Error(), "internal error") || hint.Of(err) == "" {
-		t.Errorf("request that panics = %v, want an internal error with a hint", err)
+	if err == nil || !strings.HasPrefix(err.Error(), "internal error") {
+		t.Errorf("request that panics = %v, want an internal error", err)
 	}
-	wantStatus(t, "next request", get(t, client, "/v1/status"), http.StatusOK)
+	if hint.Of(err) == "" {
+		t.Errorf("request that panics = %v, want an error with a hint", err)
+	}
+
+	err = get(t, client, "/v1/status")
+	wantStatus(t, "next request", err, http.StatusOK)
 
 	if want := "control request GET /v1/why: no such thing"; reported != want {
 		t.Errorf("OnPanic received %q, want %q", reported, want)

@@ -23,6 +23,9 @@ import (
 	"github.com/mxshield/mxshield/scripts/reference"
 )
 
+// The tests in this file generate the tables of the API reference from the code and from the descriptions below.
+// reference.Check fails if the manual has a different text.
+
 // routeDoc documents one route. The request and the response are a value of the JSON type, a description of a body that
 // is not JSON, or nil.
 type routeDoc struct {
@@ -152,6 +155,7 @@ func TestReferenceSockets(t *testing.T) {
 	reference.Check(t, "api", "sockets", reference.Table([]string{"Socket", "Group", "Permits"}, rows))
 }
 
+// TestReferenceRoutes also checks that routeDocs has every route, and every query parameter that a handler reads.
 func TestReferenceRoutes(t *testing.T) {
 	roles := map[string]role{}
 	for _, route := range routes {
@@ -202,6 +206,8 @@ func socketNames(roles role) string {
 
 func TestReferenceTypes(t *testing.T) {
 	types := newTypeIndex(t)
+
+	// Describing a body adds its type, and the types of its fields, to the index.
 	types.describeBody(Error{})
 	for _, r := range routeDocs {
 		types.describeBody(r.request)
@@ -216,6 +222,7 @@ func TestReferenceTypes(t *testing.T) {
 	reference.Check(t, "api", "types", b.String())
 }
 
+// codeSpans formats words as a list of Markdown code spans: `a`, `b`.
 func codeSpans(words ...string) string {
 	if len(words) == 0 {
 		return ""
@@ -439,14 +446,19 @@ func (x *typeIndex) fieldMeaning(t reflect.Type, field string) string {
 	// Replace the names of constants and fields by what appears in the JSON.
 	return capitalizedWord.ReplaceAllStringFunc(text, func(word string) string {
 		name := strings.TrimSuffix(word, " field")
-		if value, ok := x.constants[name]; ok && name[1:] != strings.ToLower(name[1:]) {
-			return codeSpans(value) + word[len(name):]
+		suffix := word[len(name):]
+
+		// A single word such as "Block" may begin a sentence, so only names like VerdictLink count as constants.
+		isCamelCase := name[1:] != strings.ToLower(name[1:])
+		if value, ok := x.constants[name]; ok && isCamelCase {
+			return codeSpans(value) + suffix
 		}
+
 		f, ok := t.FieldByName(name)
 		if !ok || acronym.MatchString(name) {
 			return word
 		}
-		tag, _, _ := strings.Cut(f.Tag.Get("json"), ",")
-		return codeSpans(tag) + word[len(name):]
+		jsonName, _, _ := strings.Cut(f.Tag.Get("json"), ",")
+		return codeSpans(jsonName) + suffix
 	})
 }

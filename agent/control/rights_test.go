@@ -86,15 +86,16 @@ func TestHelpdeskCanQueryButNotAdminister(t *testing.T) {
 	wantForbidden(t, "PUT /v1/feeds/drop", agent, err)
 }
 
-// TestHelpdeskUnblockRequiresTicketAndSingleSource also checks the 30-day limit on allows.
-func TestHelpdeskUnblockRequiresTicketAndSingleSource(t *testing.T) {
+// With a ticket, the helpdesk may unblock one IPv4 address or IPv6 /64, and exempt it for up to 30 days. The default
+// exemption is an hour.
+func TestHelpdeskCanUnblockSingleSource(t *testing.T) {
 	agent := &fakeAgent{}
 	client := serveHelpdesk(t, agent)
 
 	const ticket = "4711"
 	for _, tt := range []struct {
-		req  UnblockRequest
-		want []string // expected agent calls; nil if the request is rejected
+		req       UnblockRequest
+		wantCalls []string
 	}{
 		{UnblockRequest{Prefixes: []string{"192.0.2.7"}, Ticket: ticket}, []string{"unblock 192.0.2.7/32 1h0m0s"}},
 		{
@@ -106,26 +107,30 @@ func TestHelpdeskUnblockRequiresTicketAndSingleSource(t *testing.T) {
 			[]string{"unblock 2001:db8::7/128 720h0m0s"},
 		},
 		{UnblockRequest{Prefixes: []string{"2001:db8::/64"}, Ticket: ticket}, []string{"unblock 2001:db8::/64 1h0m0s"}},
-
-		{UnblockRequest{Prefixes: []string{"192.0.2.7"}}, nil},
-		{UnblockRequest{Prefixes: []string{"192.0.2.7"}, Ticket: " "}, nil},
-		{UnblockRequest{Prefixes: []string{"192.0.2.7"}, Ticket: ticket, Allow: "31d"}, nil},
-		{UnblockRequest{Prefixes: []string{"192.0.2.7"}, Ticket: ticket, Allow: "forever"}, nil},
-		{UnblockRequest{Prefixes: []string{"192.0.2.6/31"}, Ticket: ticket}, nil},
-		{UnblockRequest{Prefixes: []string{"2001:db8::/63"}, Ticket: ticket}, nil},
-		{UnblockRequest{Prefixes: []string{"192.0.2.7", "192.0.2.8"}, Ticket: ticket}, nil},
-		{UnblockRequest{All: true, Ticket: ticket}, nil},
-		{UnblockRequest{Cause: "dnsbl", Count: true, Ticket: ticket}, nil},
 	} {
 		err := client.Post(t.Context(), "/v1/unblock", tt.req, new(Done))
+		wantAccepted(t, fmt.Sprintf("unblock %+v", tt.req), agent, err, tt.wantCalls...)
+	}
+}
 
-		what := fmt.Sprintf("unblock %+v", tt.req)
-		if tt.want == nil {
-			wantForbidden(t, what, agent, err)
-			continue
-		}
-		wantStatus(t, what, err, http.StatusOK)
-		agent.wantCalls(t, what, tt.want...)
+func TestHelpdeskUnblockRequiresTicketAndSingleSource(t *testing.T) {
+	agent := &fakeAgent{}
+	client := serveHelpdesk(t, agent)
+
+	const ticket = "4711"
+	for name, req := range map[string]UnblockRequest{
+		"no ticket":         {Prefixes: []string{"192.0.2.7"}},
+		"blank ticket":      {Prefixes: []string{"192.0.2.7"}, Ticket: " "},
+		"allow for 31 days": {Prefixes: []string{"192.0.2.7"}, Ticket: ticket, Allow: "31d"},
+		"allow forever":     {Prefixes: []string{"192.0.2.7"}, Ticket: ticket, Allow: "forever"},
+		"IPv4 network":      {Prefixes: []string{"192.0.2.6/31"}, Ticket: ticket},
+		"IPv6 network":      {Prefixes: []string{"2001:db8::/63"}, Ticket: ticket},
+		"two addresses":     {Prefixes: []string{"192.0.2.7", "192.0.2.8"}, Ticket: ticket},
+		"all blocks":        {All: true, Ticket: ticket},
+		"count by cause":    {Cause: "dnsbl", Count: true, Ticket: ticket},
+	} {
+		err := client.Post(t.Context(), "/v1/unblock", req, new(Done))
+		wantForbidden(t, name, agent, err)
 	}
 }
 
@@ -146,11 +151,12 @@ func (a *allowlistAgent) List(q block.Query) List {
 // helpdesk revoke it.
 func TestUnblockDoesNotShortenExistingAllow(t *testing.T) {
 	agent := &allowlistAgent{}
+	var forever time.Time
 	for prefix, until := range map[string]time.Time{
-		"192.0.2.1/32": {},
+		"192.0.2.1/32": forever,
 		"192.0.2.2/32": time.Now().Add(48 * time.Hour),
 		"192.0.2.3/32": time.Now().Add(time.Hour),
-		"192.0.2.0/24": {},
+		"192.0.2.0/24": forever,
 	} {
 		entry := block.Entry{Kind: block.Allow, Prefix: netip.MustParsePrefix(prefix), Until: until}
 		agent.allows = append(agent.allows, Listed{Listed: block.Listed{Entry: entry}})
@@ -160,8 +166,8 @@ func TestUnblockDoesNotShortenExistingAllow(t *testing.T) {
 	for host, wantNewAllow := range map[string]bool{
 		"192.0.2.1": false,
 		"192.0.2.2": false,
-		"192.0.2.3": true,
-		"192.0.2.4": true,
+		"192.0.2.3": true, // its allow is shorter
+		"192.0.2.4": true, // only its network has an allow
 	} {
 		agent.calls = nil
 		var done Done
@@ -173,8 +179,11 @@ func TestUnblockDoesNotShortenExistingAllow(t *testing.T) {
 		if got := slices.Contains(agent.calls, "allow "+host+"/32"); got != wantNewAllow {
 			t.Errorf("unblock %s: added an allow = %t, want %t", host, got, wantNewAllow)
 		}
-		if len(done.Results) != 1 || done.Results[0].Already == wantNewAllow {
-			t.Errorf("unblock %s: results = %+v, want one with Already = %t", host, done.Results, !wantNewAllow)
+		if len(done.Results) != 1 {
+			t.Fatalf("unblock %s: results = %+v, want one", host, done.Results)
+		}
+		if got, want := done.Results[0].Already, !wantNewAllow; got != want {
+			t.Errorf("unblock %s: Already = %t, want %t", host, got, want)
 		}
 	}
 }
@@ -184,7 +193,7 @@ func TestUnblockDoesNotShortenExistingAllow(t *testing.T) {
 func TestAuditTrailRecordsTicketAndOperator(t *testing.T) {
 	for _, tt := range []struct {
 		req           UnblockRequest
-		actor, reason string // empty if the request is rejected
+		actor, reason string
 	}{
 		{UnblockRequest{Reason: "printer"}, "web (uid 998)", "printer"},
 		{UnblockRequest{Ticket: "4711"}, "web (uid 998)", "ticket 4711"},
@@ -196,20 +205,31 @@ func TestAuditTrailRecordsTicketAndOperator(t *testing.T) {
 			UnblockRequest{Ticket: "4711", Person: `root (uid 0)" for "x`},
 			`web (uid 998) for "root (uid 0)\" for \"x"`, "ticket 4711",
 		},
-		{UnblockRequest{Ticket: "4711\n", Person: "alice"}, "", ""},
-		{UnblockRequest{Ticket: "4711", Person: strings.Repeat("a", 101)}, "", ""},
 	} {
 		req := tt.req
 		actor, err := req.applyAuditFields("web (uid 998)")
 
-		if wantErr := tt.actor == ""; (err != nil) != wantErr {
-			t.Errorf("applyAuditFields of %+v: error = %v, want error: %t", tt.req, err, wantErr)
+		if err != nil {
+			t.Errorf("applyAuditFields of %+v: %v", tt.req, err)
+			continue
 		}
 		if actor != tt.actor {
 			t.Errorf("applyAuditFields of %+v: actor = %q, want %q", tt.req, actor, tt.actor)
 		}
-		if err == nil && req.Reason != tt.reason {
+		if req.Reason != tt.reason {
 			t.Errorf("applyAuditFields of %+v: reason = %q, want %q", tt.req, req.Reason, tt.reason)
+		}
+	}
+}
+
+func TestInvalidAuditFieldsAreRejected(t *testing.T) {
+	for name, req := range map[string]UnblockRequest{
+		"newline in the ticket": {Ticket: "4711\n", Person: "alice"},
+		"long operator name":    {Ticket: "4711", Person: strings.Repeat("a", maxAuditFieldLen+1)},
+	} {
+		actor, err := req.applyAuditFields("web (uid 998)")
+		if err == nil || actor != "" {
+			t.Errorf("%s: applyAuditFields = %q, %v, want only an error", name, actor, err)
 		}
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"bytes"
 	"encoding/json"
-	"errors"
 	"io"
 	"net"
 	"net/http"
@@ -39,17 +38,17 @@ func (p *pipeListener) Close() error {
 
 func (p *pipeListener) Addr() net.Addr { return &net.UnixAddr{} }
 
-// sendRequest opens a connection, writes the request and returns the connection without reading from it.
+// sendRequest opens a connection, writes the request unless it is empty, and returns the connection without reading.
 func (p *pipeListener) sendRequest(t *testing.T, request string) net.Conn {
 	t.Helper()
-	here, there := net.Pipe()
-	p.conns <- there
+	client, server := net.Pipe()
+	p.conns <- server
 	if request != "" {
-		if _, err := io.WriteString(here, request+" HTTP/1.1\r\nHost: x\r\n\r\n"); err != nil {
+		if _, err := io.WriteString(client, request+" HTTP/1.1\r\nHost: x\r\n\r\n"); err != nil {
 			t.Fatal(err)
 		}
 	}
-	return here
+	return client
 }
 
 // wantOK reads a response from conn, checks that its status is 200, and returns its body.
@@ -86,30 +85,42 @@ const largeListRows = 20_000
 
 func (*largeListAgent) List(block.Query) List {
 	list := List{Entries: make([]Listed, largeListRows), Total: largeListRows}
+	addr := netip.MustParseAddr("198.18.0.0")
 	for i := range list.Entries {
 		list.Entries[i].Kind = block.Block
-		list.Entries[i].Prefix = netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32)
+		list.Entries[i].Prefix = netip.PrefixFrom(addr, 32)
+		addr = addr.Next()
 	}
 	return list
 }
 
-func TestSlowReadersDoNotExhaustMemoryOrSlots(t *testing.T) {
-	runWithFakeTime(t, &largeListAgent{}, func(t *testing.T, p *pipeListener) {
-		heap := func() int {
-			var m runtime.MemStats
-			synctest.Wait()
-			runtime.GC()
-			runtime.ReadMemStats(&m)
-			return int(m.HeapAlloc)
-		}
+// liveHeapBytes returns the size of the heap once all goroutines of the synctest bubble are blocked.
+func liveHeapBytes() int {
+	synctest.Wait()
+	runtime.GC()
 
-		before := heap()
-		for range 40 {
-			defer p.sendRequest(t, "GET /v1/list").Close()
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return int(m.HeapAlloc)
+}
+
+// Clients request a large list and never read it. The server builds only maxLargeResponses lists at a time, and closes
+// the connection of a reader that stalls for a second.
+func TestSlowReadersDoNotExhaustMemoryOrSlots(t *testing.T) {
+	const (
+		slowReaders  = 40
+		listBytes    = largeListRows * 200               // a row takes less than 200 bytes
+		maxHeldBytes = 2 * maxLargeResponses * listBytes // the factor leaves room for buffers
+	)
+
+	runWithFakeTime(t, &largeListAgent{}, func(t *testing.T, p *pipeListener) {
+		before := liveHeapBytes()
+		for range slowReaders {
+			conn := p.sendRequest(t, "GET /v1/list")
+			defer conn.Close()
 		}
-		const each = largeListRows * 200 // upper bound on the size of one list in bytes
-		if held := heap() - before; held > 4*each {
-			t.Errorf("40 slow readers hold %d kB, want the size of %d lists", held>>10, maxLargeResponses)
+		if held := liveHeapBytes() - before; held > maxHeldBytes {
+			t.Errorf("%d slow readers hold %d bytes, want at most %d", slowReaders, held, maxHeldBytes)
 		}
 
 		// Small responses need no slot, so they do not wait.
@@ -121,12 +132,13 @@ func TestSlowReadersDoNotExhaustMemoryOrSlots(t *testing.T) {
 			}
 		}
 
-		// A client that does read gets its list once the slow readers have been closed.
+		// A client that does read gets its list once the slow readers have been closed, two a second: after about 20s.
 		start := time.Now()
 		body := wantOK(t, "GET /v1/list", p.sendRequest(t, "GET /v1/list"))
 		if elapsed := time.Since(start); elapsed > 25*time.Second {
 			t.Errorf("GET /v1/list took %v, want at most 25s", elapsed)
 		}
+
 		var list List
 		if err := json.Unmarshal(body, &list); err != nil {
 			t.Fatalf("decoding the list: %v", err)
@@ -148,12 +160,14 @@ func TestConnectionLimitEvictsOnlyIdleClients(t *testing.T) {
 		inProgress := p.sendRequest(t, "GET /v1/top")
 		<-agent.started
 
+		// Further clients connect. Half of them request a list and never read it, and the others send nothing.
 		for i := range 3 * maxConns {
 			request := ""
 			if i%2 == 0 {
 				request = "GET /v1/list"
 			}
-			defer p.sendRequest(t, request).Close()
+			conn := p.sendRequest(t, request)
+			defer conn.Close()
 
 			// Advance the fake clock. A pipe is unbuffered, so even an unread error response stalls for a second.
 			time.Sleep(100 * time.Millisecond)
@@ -194,7 +208,10 @@ func TestWriteJSONMatchesEncoder(t *testing.T) {
 		},
 	} {
 		var got, want bytes.Buffer
-		if err := errors.Join(writeJSON(&got, v), json.NewEncoder(&want).Encode(v)); err != nil {
+		if err := writeJSON(&got, v); err != nil {
+			t.Fatalf("writeJSON(%T): %v", v, err)
+		}
+		if err := json.NewEncoder(&want).Encode(v); err != nil {
 			t.Fatal(err)
 		}
 

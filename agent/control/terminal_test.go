@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -39,22 +40,27 @@ func TestTerminalWriterEscapesControlCharacters(t *testing.T) {
 			t.Errorf("writing %q byte by byte wrote %q, want %q", in, pieces.String(), want)
 		}
 	}
+}
 
-	// JSON keeps its value.
+func TestTerminalWriterKeepsValueOfJSON(t *testing.T) {
 	const text = "a\x1b\u009b\u202e\u2028\x7f\n\t\""
 	var encoded bytes.Buffer
 	if err := json.NewEncoder(NewTerminalWriter(&encoded)).Encode(text); err != nil {
 		t.Fatal(err)
 	}
+
 	if strings.ContainsAny(encoded.String(), "\x1b\u009b\u202e\x7f") {
 		t.Errorf("JSON output = %q, want no control characters", encoded.String())
 	}
+
 	var decoded string
 	if err := json.Unmarshal(encoded.Bytes(), &decoded); err != nil || decoded != text {
 		t.Errorf("decoding the JSON output = %q, %v, want %q", decoded, err, text)
 	}
+}
 
-	// Unlike the writer, Printable also escapes newlines and tabs.
+// Unlike the terminal writer, Printable also escapes newlines and tabs.
+func TestPrintableEscapesNewlinesAndTabs(t *testing.T) {
 	if got, want := Printable("a\nb\tc"), `a\nb\tc`; got != want {
 		t.Errorf("Printable = %q, want %q", got, want)
 	}
@@ -80,10 +86,16 @@ func TestPrintErrorPrintsEachHint(t *testing.T) {
 	if want := "error: one\nhint: h1\nerror: two\nhint: h2\n"; out.String() != want {
 		t.Errorf("PrintError of joined errors wrote %q, want %q", out.String(), want)
 	}
+}
 
-	// The error for an unreachable agent wraps two errors, but is printed as one.
-	out.Reset()
-	PrintError(&out, get(t, NewClient("/nowhere/sock", time.Second), "/"))
+// The error for an unreachable agent wraps two errors, but is printed as one.
+func TestPrintErrorPrintsUnreachableAgentOnce(t *testing.T) {
+	client := NewClient(filepath.Join(t.TempDir(), "missing"), time.Second)
+	err := get(t, client, "/")
+
+	var out bytes.Buffer
+	PrintError(&out, err)
+
 	if n := strings.Count(out.String(), "error:"); n != 1 {
 		t.Errorf("PrintError wrote %d errors, want 1:\n%s", n, &out)
 	}

@@ -31,31 +31,41 @@ func (a *fakeWatchAgent) Watch(after string) (w WatchResponse, more <-chan struc
 	return w, more
 }
 
+// wantChanges requests the changes after a cursor, with a long poll of up to wait seconds, and checks their kinds.
+func wantChanges(t *testing.T, client *Client, after, wait string, want ...block.ChangeKind) WatchResponse {
+	t.Helper()
+	var response WatchResponse
+	params := url.Values{"after": {after}, "wait": {wait}}
+	if err := client.Get(t.Context(), "/v1/watch", params, &response); err != nil {
+		t.Fatalf("watch after %q: %v", after, err)
+	}
+
+	var got []block.ChangeKind
+	for _, change := range response.Changes {
+		got = append(got, change.What)
+	}
+	if !slices.Equal(got, want) {
+		t.Fatalf("watch after %q = %v, want %v", after, got, want)
+	}
+	return response
+}
+
+// serveWatch starts a server with an empty block table on the watch socket, and returns a client for it.
+func serveWatch(t *testing.T) (*fakeWatchAgent, *Client) {
+	t.Helper()
+	agent := &fakeWatchAgent{table: block.New(block.Options{Origin: "mx1"})}
+	return agent, serveAt(t, agent, WatchSocket, "watch.sock")
+}
+
 // TestWatchSocketIsReadOnlyAndHidesOperators checks that a watcher is notified of a manual block at once, without its
 // author or reason, and that all other requests are forbidden.
 func TestWatchSocketIsReadOnlyAndHidesOperators(t *testing.T) {
-	agent := &fakeWatchAgent{table: block.New(block.Options{Origin: "mx1"})}
-	client := serveAt(t, agent, WatchSocket, "watch.sock")
-	watch := func(after, wait string, want ...block.ChangeKind) (response WatchResponse) {
-		t.Helper()
-		params := url.Values{"after": {after}, "wait": {wait}}
-		if err := client.Get(t.Context(), "/v1/watch", params, &response); err != nil {
-			t.Fatalf("watch after %q: %v", after, err)
-		}
-
-		var got []block.ChangeKind
-		for _, change := range response.Changes {
-			got = append(got, change.What)
-		}
-		if !slices.Equal(got, want) {
-			t.Fatalf("watch after %q = %v, want %v", after, got, want)
-		}
-		return response
-	}
+	const noCursor, defaultWait, noWait, longestWait = "", "", "0", "50"
+	agent, client := serveWatch(t)
 
 	// The first response is a snapshot of the empty table, and nothing follows it.
-	response := watch("", "", block.WatchAll, block.WatchNow)
-	response = watch(response.Place, "0")
+	response := wantChanges(t, client, noCursor, defaultWait, block.WatchAll, block.WatchNow)
+	response = wantChanges(t, client, response.Place, noWait)
 
 	// A block ends a long poll.
 	done := make(chan error, 1)
@@ -69,7 +79,7 @@ func TestWatchSocketIsReadOnlyAndHidesOperators(t *testing.T) {
 		}, time.Now())
 		done <- err
 	}()
-	response = watch(response.Place, "50", block.WatchBlock, block.WatchNow)
+	response = wantChanges(t, client, response.Place, longestWait, block.WatchBlock, block.WatchNow)
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
@@ -94,9 +104,13 @@ func TestWatchSocketIsReadOnlyAndHidesOperators(t *testing.T) {
 		err := client.Post(t.Context(), path, body, new(any))
 		wantForbidden(t, "POST "+path, &agent.fakeAgent, err)
 	}
+}
 
-	// The wait time is limited.
+func TestWatchWaitsForAtMost50Seconds(t *testing.T) {
+	_, client := serveWatch(t)
+
 	for _, wait := range []string{"51", "-1", "x", strings.Repeat("9", 30)} {
-		wantStatus(t, "watch with wait="+wait, get(t, client, "/v1/watch?wait="+wait), http.StatusBadRequest)
+		err := get(t, client, "/v1/watch?wait="+wait)
+		wantStatus(t, "watch with wait="+wait, err, http.StatusBadRequest)
 	}
 }
