@@ -36,6 +36,17 @@ func mountBPFFS(t *testing.T) string {
 	return dir
 }
 
+// openWithPins opens a new Agent on the state file and the pinned BPF maps, as each command of mxshieldctl does.
+func openWithPins(t *testing.T, dir, pins string) *Agent {
+	t.Helper()
+	a, err := Open(dir, pins, "ann (uid 7)")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(a.Close)
+	return a
+}
+
 // TestAgentListsAndEndsKernelBlocks checks that the blocks in the BPF maps can be explained and ended while the agent
 // is hung.
 func TestAgentListsAndEndsKernelBlocks(t *testing.T) {
@@ -55,34 +66,31 @@ func TestAgentListsAndEndsKernelBlocks(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	reopen := func() *Agent {
-		t.Helper()
-		a, err := Open(dir, pins, "ann (uid 7)")
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(a.Close)
-		return a
-	}
 
 	// Both blocks are explained and listed.
 	for p, want := range map[netip.Prefix]string{
 		saved:   "because it tried to send mail to nonexistent recipients",
 		unsaved: "the eBPF filter drops its packets, but the state file has no record of the reason",
 	} {
-		if why := mustWhy(t, reopen(), p); !why.Decision.Drop || !strings.Contains(why.Words, want) {
-			t.Errorf("Why(%s) = %q, Drop = %t, want a block with %q", p, why.Words, why.Decision.Drop, want)
+		why := mustWhy(t, openWithPins(t, dir, pins), p)
+		if !why.Decision.Drop {
+			t.Errorf("Why(%s) = %q, want a block", p, why.Words)
+		}
+		if !strings.Contains(why.Words, want) {
+			t.Errorf("Why(%s) = %q, want it to contain %q", p, why.Words, want)
 		}
 	}
-	if list := reopen().List(block.Query{Limit: 10}); list.Total != 2 {
+	agent := openWithPins(t, dir, pins)
+	if list := agent.List(block.Query{Limit: 10}); list.Total != 2 {
 		t.Errorf("List = %+v, want 2 blocks", list)
 	}
-	if n := reopen().Dropped(); n != 0 {
+	if n := agent.Dropped(); n != 0 {
 		t.Errorf("Dropped() = %d, want 0 while no program is attached", n)
 	}
 
 	// An unblock reaches the kernel at once.
-	if _, err := reopen().Unblock("", blocked, time.Hour, ""); err != nil {
+	agent = openWithPins(t, dir, pins)
+	if _, err := agent.Unblock("", blocked, time.Hour, ""); err != nil {
 		t.Fatalf("Unblock: %v", err)
 	}
 	for _, p := range blocked {
@@ -93,14 +101,16 @@ func TestAgentListsAndEndsKernelBlocks(t *testing.T) {
 		if !found || rule.Until.After(time.Now().Add(time.Second)) {
 			t.Errorf("after unblocking %s, the kernel has %+v (found: %t), want an expired rule", p, rule, found)
 		}
-		if why := mustWhy(t, reopen(), p); why.Decision.Drop {
+		why := mustWhy(t, openWithPins(t, dir, pins), p)
+		if why.Decision.Drop {
 			t.Errorf("after unblocking, Why(%s) = %q, want no block", p, why.Words)
 		}
 	}
 
 	// A new block is not enforced, and the result reports that.
 	added := mustPrefix("198.18.0.4/32")
-	result, err := reopen().Block("", added, time.Hour, false, "")
+	agent = openWithPins(t, dir, pins)
+	result, err := agent.Block("", added, time.Hour, false, "")
 	if err != nil {
 		t.Fatalf("Block: %v", err)
 	}

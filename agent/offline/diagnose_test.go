@@ -22,9 +22,14 @@ func TestAskDiagnosesPastedReply(t *testing.T) {
 	if want := "logs were not searched"; !strings.Contains(strings.Join(got.Notes, " "), want) {
 		t.Errorf("Ask returned the notes %q, want %q in them", got.Notes, want)
 	}
+}
 
-	// The state file lists this address as a local MX, so another server has rejected it.
-	got, err = agent.Ask(t.Context(), "554 5.7.1 Service unavailable; Client host [203.0.113.5] blocked using bl.example")
+// The state file lists 203.0.113.5 as a local MX, so it is another server that has rejected it.
+func TestAskRecognizesRejectionOfLocalMX(t *testing.T) {
+	const reply = "554 5.7.1 Service unavailable; Client host [203.0.113.5] blocked using bl.example"
+	agent := openAgent(t, newStateDir(t))
+
+	got, err := agent.Ask(t.Context(), reply)
 	if err != nil {
 		t.Fatalf("Ask about the local MX: %v", err)
 	}

@@ -66,6 +66,7 @@ func newStateDir(t *testing.T, peerEntries ...block.Entry) (dir string) {
 	return dir
 }
 
+// openAgent opens an Agent on the state directory of a host without pinned BPF maps.
 func openAgent(t *testing.T, dir string) *Agent {
 	t.Helper()
 	a, err := Open(dir, filepath.Join(dir, "no-pins"), "ann (uid 7)")
@@ -109,11 +110,17 @@ func TestAgentReadsLockedStateFile(t *testing.T) {
 	wantOnlyEntry(t, agent, block.Query{Limit: 10}, "198.18.0.1/32", "unknown-recipient 10x")
 
 	why := mustWhy(t, agent, mustPrefix("198.18.0.1/32"))
-	if why.Evidence == nil || len(why.History) != 1 {
-		t.Errorf("Why = %+v, want evidence and one audit record", why)
+	if why.Evidence == nil {
+		t.Error("Why returned no evidence, want that of the state file")
 	}
-	if why.Decision.Drop || !strings.Contains(why.Words, "but the eBPF filter does not") {
-		t.Errorf("without pinned maps, Why = %q, want a block that is not enforced", why.Words)
+	if len(why.History) != 1 {
+		t.Errorf("Why returned the audit records %+v, want one", why.History)
+	}
+	if why.Decision.Drop {
+		t.Error("without pinned maps, Drop = true, want false")
+	}
+	if want := "but the eBPF filter does not"; !strings.Contains(why.Words, want) {
+		t.Errorf("without pinned maps, Why = %q, want it to contain %q", why.Words, want)
 	}
 
 	why = mustWhy(t, agent, mustPrefix("198.18.0.2/32"))
@@ -123,6 +130,9 @@ func TestAgentReadsLockedStateFile(t *testing.T) {
 }
 
 func TestPeerBlocksIncludeReasons(t *testing.T) {
+	// The encoded score summary has three bytes: the category (dictionary), the rule (unknown-recipient) and its count.
+	const tenUnknownRecipients = "\x00\x02\x0a"
+
 	now := time.Now()
 	p := mustPrefix("2001:db8:7::/64")
 	agent := openAgent(t, newStateDir(t, block.Entry{
@@ -136,7 +146,7 @@ func TestPeerBlocksIncludeReasons(t *testing.T) {
 		Scope:   block.ScopeMX,
 		Since:   now,
 		Until:   now.Add(time.Hour),
-		Grounds: "\x00\x02\x0a",
+		Grounds: tenUnknownRecipients,
 	}))
 
 	wantOnlyEntry(t, agent, block.Query{Origin: "mx2"}, p.String(), "unknown-recipient 10x")
@@ -180,7 +190,9 @@ func TestOrderIsSavedAfterStateDirIsDeleted(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	queuedOrders(t, dir)
+	if orders := queuedOrders(t, dir); len(orders) != 1 {
+		t.Errorf("queued changes = %+v, want the one unblock", orders)
+	}
 }
 
 // queuedOrders checks that dir has exactly one valid file of queued changes, and returns its content.
@@ -233,30 +245,34 @@ func TestOpenWithMissingOrCorruptStateFile(t *testing.T) {
 	}
 }
 
+// encodeOrders appends n copies of order to body, for consecutive addresses from first.
+func encodeOrders(t *testing.T, body *bytes.Buffer, n int, first string, order control.Order) {
+	t.Helper()
+	addr := netip.MustParseAddr(first)
+	for range n {
+		order.Prefix = netip.PrefixFrom(addr, 32)
+		if err := json.NewEncoder(body).Encode(order); err != nil {
+			t.Fatal(err)
+		}
+		addr = addr.Next()
+	}
+}
+
 // TestBulkOrdersAreSavedInOneFile checks that one command writes one file, which groups the prefixes that get the same
 // change.
 func TestBulkOrdersAreSavedInOneFile(t *testing.T) {
+	const (
+		blocks, allows, unblocks = 2000, 1000, 1
+
+		unblock = `{"kind":"clear","prefix":"198.18.0.1/32"}` // cancels the block of newStateDir
+		tooWide = `{"kind":"block","prefix":"0.0.0.0/0"}`
+		expired = `{"kind":"block","prefix":"198.18.0.7/32","until":"2020-01-01T00:00:00Z"}`
+	)
 	dir := newStateDir(t)
 	var body bytes.Buffer
-	encoder := json.NewEncoder(&body)
-	for i := range 3000 {
-		o := control.Order{
-			Kind:   block.Block,
-			Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 19, byte(i >> 8), byte(i)}), 32),
-			For:    "3h",
-		}
-		if i >= 2000 {
-			o.Kind = block.Allow
-			o.For = ""
-			o.Reason = "partner"
-		}
-		if err := encoder.Encode(o); err != nil {
-			t.Fatal(err)
-		}
-	}
-	body.WriteString(`{"kind":"clear","prefix":"198.18.0.1/32"}
-{"kind":"block","prefix":"0.0.0.0/0"}
-{"kind":"block","prefix":"198.18.0.7/32","until":"2020-01-01T00:00:00Z"}`)
+	encodeOrders(t, &body, blocks, "198.19.0.0", control.Order{Kind: block.Block, For: "3h"})
+	encodeOrders(t, &body, allows, "198.19.128.0", control.Order{Kind: block.Allow, Reason: "partner"})
+	body.WriteString(unblock + "\n" + tooWide + "\n" + expired)
 
 	var sum control.OrderSummary
 	client := control.NewLocalClient(openAgent(t, dir))
@@ -264,20 +280,23 @@ func TestBulkOrdersAreSavedInOneFile(t *testing.T) {
 		t.Fatalf("POST /v1/orders: %v", err)
 	}
 
-	got := [...]int{sum.Done, sum.Cancelled, sum.Refused, sum.Ended}
-	if want := [...]int{3001, 1, 1, 1}; got != want {
-		t.Errorf("done, canceled, rejected and expired = %v, want %v", got, want)
+	type counts struct{ done, canceled, rejected, expired int }
+	got := counts{done: sum.Done, canceled: sum.Cancelled, rejected: sum.Refused, expired: sum.Ended}
+	want := counts{done: blocks + allows + unblocks, canceled: 1, rejected: 1, expired: 1}
+	if got != want {
+		t.Errorf("POST /v1/orders = %+v, want %+v", got, want)
 	}
 
 	var sizes []int
 	for _, order := range queuedOrders(t, dir) {
 		sizes = append(sizes, len(order.Prefixes))
 	}
-	if want := []int{2000, 1000, 1}; !slices.Equal(sizes, want) {
+	if want := []int{blocks, allows, unblocks}; !slices.Equal(sizes, want) {
 		t.Errorf("the file has orders of %v prefixes, want %v", sizes, want)
 	}
 
-	if list := openAgent(t, dir).List(block.Query{Limit: 10}); list.Total != 2000 {
-		t.Errorf("got %d blocks after reopening, want 2000", list.Total)
+	reopened := openAgent(t, dir)
+	if list := reopened.List(block.Query{Limit: 10}); list.Total != blocks {
+		t.Errorf("got %d blocks after reopening, want %d", list.Total, blocks)
 	}
 }
