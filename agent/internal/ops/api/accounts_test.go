@@ -12,12 +12,21 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
+func readStateFile(t *testing.T, agent *agenttest.Agent) []byte {
+	t.Helper()
+	state, err := os.ReadFile(agent.Config.StatePath)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return state
+}
+
 // The login must be erased from memory and from the state file, while text about other accounts is kept.
 func TestForgetAccountErasesLogin(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
 
-	// The login appears in logins, in two incidents and in an operator's comment.
+	// The login appears in logins, in an operator's comment and in two incidents: an attack, and a login during it.
 	now := time.Now()
 	var log agenttest.MailLog
 	log.Login(now, "anna@example.org", "203.0.113.7")
@@ -32,6 +41,7 @@ func TestForgetAccountErasesLogin(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	// The account is known, both in memory and after a restart.
 	before, err := agent.Server.Accounts("anna")
 	if err != nil {
 		t.Fatalf("Accounts(anna): %v", err)
@@ -56,13 +66,11 @@ func TestForgetAccountErasesLogin(t *testing.T) {
 		t.Fatalf("ForgetAccount(Anna@example.org): %v", err)
 	}
 
-	state, err := os.ReadFile(agent.Config.StatePath)
-	if err != nil {
-		t.Fatal(err)
-	}
-	rest := bytes.ReplaceAll(bytes.ToLower(state), []byte("joanna@"), nil)
-	if i := bytes.Index(rest, []byte("anna@")); i >= 0 {
-		t.Errorf("the state file still contains the login: %q", rest[max(0, i-100):i+50])
+	// The state file may still contain the other account, whose name ends with the forgotten one.
+	state := bytes.ToLower(readStateFile(t, agent))
+	state = bytes.ReplaceAll(state, []byte("joanna@"), nil)
+	if before, _, found := bytes.Cut(state, []byte("anna@")); found {
+		t.Errorf("the state file still contains the login, after %q", before[max(0, len(before)-100):])
 	}
 
 	trail, err := agent.State.History(blocked, 9)
@@ -86,6 +94,7 @@ func TestForgetAccountErasesLoginFromEvidence(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
 
+	// A client is blocked for trying ten login names.
 	batch := &stream.Batch{Input: "file:/log", ReadTime: time.Now()}
 	for _, name := range strings.Fields("yorick a b c d e f g h i") {
 		line := batch.ReadTime.Format(time.Stamp) + " mx dovecot: imap-login: " +
@@ -96,27 +105,24 @@ func TestForgetAccountErasesLoginFromEvidence(t *testing.T) {
 	agent.Pipeline.Process(batch)
 	agent.Commit(t)
 
-	count := func() int {
-		state, err := os.ReadFile(agent.Config.StatePath)
-		if err != nil {
-			t.Fatal(err)
-		}
-		samples := strings.Join(agent.History.Samples(netip.MustParsePrefix("192.0.2.9/32")), " ")
-		return bytes.Count(state, []byte("yorick")) + strings.Count(samples, "yorick")
-	}
+	client := netip.MustParsePrefix("192.0.2.9/32")
+	wantLoginKept := func(when string, want bool) {
+		t.Helper()
+		inFile := bytes.Contains(readStateFile(t, agent), []byte("yorick"))
+		wantEqual(t, when+": the login is in the state file", inFile, want)
 
-	if n := count(); n < 2 {
-		t.Fatalf("the login occurs %d times, want it in the evidence and in the samples", n)
+		samples := strings.Join(agent.History.Samples(client), "\n")
+		wantEqual(t, when+": the login is in the log lines in memory", strings.Contains(samples, "yorick"), want)
 	}
+	wantLoginKept("before ForgetAccount", true)
 
 	if _, err := agent.Server.ForgetAccount("root", "yorick"); err != nil {
 		t.Fatal(err)
 	}
 
-	if n := count(); n != 0 {
-		t.Errorf("after forget, the login occurs %d times, want 0", n)
-	}
-	if e := agent.Evidence.Stored(netip.MustParsePrefix("192.0.2.9/32")); e == nil || len(e.Samples) != 5 {
-		t.Errorf("after forget, the evidence is %+v, want five log lines", e)
+	wantLoginKept("after ForgetAccount", false)
+	const linesInEvidence = 5
+	if e := agent.Evidence.Stored(client); e == nil || len(e.Samples) != linesInEvidence {
+		t.Errorf("after ForgetAccount, the evidence is %+v, want all its %d log lines", e, linesInEvidence)
 	}
 }

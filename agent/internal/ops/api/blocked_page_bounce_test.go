@@ -40,6 +40,21 @@ func readMessage(t *testing.T, agent *agenttest.Agent, text string) control.Mess
 	return answer
 }
 
+// readSampleBounce returns the text of a sample file, and the verdict that its header expects.
+func readSampleBounce(t *testing.T, file string) (text string, want control.Verdict) {
+	t.Helper()
+	sample, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	header, text, _ := strings.Cut(string(sample), "---\n")
+	if _, value, ok := strings.Cut(header, "page: "); ok {
+		return text, control.Verdict(strings.TrimSpace(value))
+	}
+	return text, control.VerdictUnclear
+}
+
 // Each sample bounce gets the verdict in its "page:" header, or "unclear" without one. No DNS query is needed.
 func TestReadMessageIdentifiesRejectingServer(t *testing.T) {
 	t.Parallel()
@@ -49,15 +64,7 @@ func TestReadMessageIdentifiesRejectingServer(t *testing.T) {
 	files, _ := filepath.Glob("../diagnose/testdata/texts/*.txt")
 	verdicts := map[control.Verdict]int{}
 	for _, file := range files {
-		sample, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		header, text, _ := strings.Cut(string(sample), "---\n")
-		want := control.VerdictUnclear
-		if _, value, ok := strings.Cut(header, "page: "); ok {
-			want = control.Verdict(strings.TrimSpace(value))
-		}
+		text, want := readSampleBounce(t, file)
 
 		for form, text := range map[string]string{
 			"plain":  text,
@@ -75,7 +82,7 @@ func TestReadMessageIdentifiesRejectingServer(t *testing.T) {
 	}
 
 	if len(verdicts) != 5 {
-		t.Errorf("got verdicts %v, want five different ones", verdicts)
+		t.Errorf("got verdicts %v, want each of silent, elsewhere, nobody, reply and unclear", verdicts)
 	}
 	if n := dns.QueryCount("") - queriesBefore; n != 0 {
 		t.Errorf("%d DNS queries, want none", n)
@@ -113,11 +120,13 @@ func TestReadMessageRecognizesDNSBLRejection(t *testing.T) {
 	} {
 		got := readMessage(t, agent, bounceIntro+tt.reply+" (in reply to RCPT TO command)\n")
 
-		if got.Verdict != control.VerdictReply || got.DNSBL != tt.want {
-			t.Errorf("ReadMessage(%q) = %+v, want the verdict reply and the DNSBL outcome %q", tt.reply, got, tt.want)
+		wantEqual(t, tt.reply+": verdict", got.Verdict, control.VerdictReply)
+		wantEqual(t, tt.reply+": DNSBL outcome", got.DNSBL, tt.want)
+		if start := tt.reply[:12]; !strings.HasPrefix(got.Reply, start) {
+			t.Errorf("ReadMessage(%q) quotes %q, want it to start with %q", tt.reply, got.Reply, start)
 		}
-		if !strings.HasPrefix(got.Reply, tt.reply[:12]) || strings.Contains(got.Reply, "secret") {
-			t.Errorf("ReadMessage(%q) quotes %q, want the reply without the access key", tt.reply, got.Reply)
+		if strings.Contains(got.Reply, "secret") { // part of every access key
+			t.Errorf("ReadMessage(%q) quotes %q, want no access key", tt.reply, got.Reply)
 		}
 	}
 }
@@ -153,9 +162,15 @@ func TestReadMessageFindsDelistingLinkInBounce(t *testing.T) {
 			}
 		}
 	}
+}
 
-	link := agent.BlockedSenderPage.Link(netip.MustParseAddr("198.18.0.1"), until)
-	if got := readMessage(t, newPageAgent(t), link); got.Verdict == control.VerdictLink {
+func TestReadMessageIgnoresLinkOfAnotherSite(t *testing.T) {
+	t.Parallel()
+	ours := newPageAgent(t)
+	other := newPageAgent(t)
+	link := other.BlockedSenderPage.Link(netip.MustParseAddr("198.18.0.1"), time.Now().Add(time.Hour))
+
+	if got := readMessage(t, ours, link); got.Verdict == control.VerdictLink {
 		t.Errorf("ReadMessage of a link from another site = %+v, want another verdict", got)
 	}
 }

@@ -25,17 +25,16 @@ import (
 
 const (
 	accessKey = "secretsecretsecretsecretse"
+	pblZone   = "pbl.spamhaus.org"
 	psblZone  = "psbl.surriel.com"
 	zenZone   = "zen.spamhaus.org"
 )
 
-// addBlock blocks a prefix for an hour. zone names the DNSBL that is the only reason for the block, if there is one.
-func addBlock(t *testing.T, agent *agenttest.Agent, prefix string, cause block.Cause, zone string) {
+// blockAsListed blocks a prefix for an hour, only because the DNSBL in zone lists it.
+func blockAsListed(t *testing.T, agent *agenttest.Agent, prefix, zone string) {
 	t.Helper()
-	e := blockEntry(t, prefix, cause)
-	if zone != "" {
-		e.List = dnsbl.ListNumber(zone)
-	}
+	e := blockEntry(t, prefix, block.DNSBL)
+	e.List = dnsbl.ListNumber(zone)
 	applyEntry(t, agent, e)
 }
 
@@ -62,38 +61,52 @@ func withLists(lists ...dnsbl.List) agenttest.Option {
 	return agenttest.Config(func(c *config.Config) { c.DNS.Lists = lists })
 }
 
-// newDNSBLAgent returns an agent that queries and enforces the given lists, and the DNS server that serves them.
+// newTestList returns the DNSBL for a zone, which may begin with accessKey. The return code 127.0.0.2 is a listing.
+func newTestList(t *testing.T, zone string) dnsbl.List {
+	t.Helper()
+	zone, hasKey := strings.CutPrefix(zone, accessKey+".")
+	list, err := dnsbl.NewList(zone)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if hasKey {
+		list.KeyFile = filepath.Join(t.TempDir(), "key")
+		if err := os.WriteFile(list.KeyFile, []byte(accessKey), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if len(list.Codes) == 0 {
+		pattern, _ := dnsbl.ParsePattern("127.0.0.2")
+		list.Codes = []dnsbl.Code{{Pattern: pattern, Points: 50}}
+	}
+	return list
+}
+
+// addTestEntries lists 127.0.0.2 and ::ffff:7f00:2 in a zone. By these entries, RFC 5782 identifies a working DNSBL.
+func addTestEntries(dns *resolvetest.Server, zone string) {
+	dns.Set("2.0.0.127."+zone+".", "A", "127.0.0.2")
+	dns.Set("2.0.0.0.0.0.f.7.f.f.f.f."+strings.Repeat("0.", 20)+zone+".", "A", "127.0.0.2")
+}
+
+// newDNSBLAgent returns an agent that queries and enforces the given lists, and the DNS server that serves them. The
+// agent also enforces blocks for the PBL.
 func newDNSBLAgent(t *testing.T, zones ...string) (*agenttest.Agent, *resolvetest.Server) {
 	t.Helper()
 	dns, resolver, _ := resolvetest.Serve(t)
 
 	var lists []dnsbl.List
-	numbers := []uint16{dnsbl.ListNumber("pbl.spamhaus.org")}
+	enforced := []uint16{dnsbl.ListNumber(pblZone)}
 	for _, zone := range zones {
-		list, err := dnsbl.NewList(strings.TrimPrefix(zone, accessKey+"."))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if strings.HasPrefix(zone, accessKey) {
-			list.KeyFile = filepath.Join(t.TempDir(), "key")
-			if err := os.WriteFile(list.KeyFile, []byte(accessKey), 0o600); err != nil {
-				t.Fatal(err)
-			}
-		}
-		if len(list.Codes) == 0 {
-			pattern, _ := dnsbl.ParsePattern("127.0.0.2")
-			list.Codes = []dnsbl.Code{{Pattern: pattern, Points: 50}}
-		}
-
-		dns.Set(dnsblName(t, "127.0.0.2", zone), "A", "127.0.0.2")
-		dns.Set("2.0.0.0.0.0.f.7.f.f.f.f."+strings.Repeat("0.", 20)+zone+".", "A", "127.0.0.2")
+		addTestEntries(dns, zone)
+		list := newTestList(t, zone)
 		lists = append(lists, list)
-		numbers = append(numbers, dnsbl.ListNumber(list.Zone))
+		enforced = append(enforced, dnsbl.ListNumber(list.Zone))
 	}
 
 	agent := newPageAgent(t, agenttest.Resolver(resolver), withLists(lists...))
 	agent.RunLookups(t)
-	agent.Table.SetRejectingLists(numbers, time.Now())
+	agent.Table.SetRejectingLists(enforced, time.Now())
 	return agent, dns
 }
 
@@ -108,9 +121,9 @@ func TestCheckSenderEndsBlockAfterDelisting(t *testing.T) {
 	dns.Set(resolvetest.ReverseName(t, "198.18.0.2"), "PTR", "elsewhere.partner.example.")
 	dns.Set("partner.example.", "TXT", `"v=spf1 ip4:198.18.0.1 -all"`)
 
-	addBlock(t, agent, "198.18.0.1", block.DNSBL, psblZone)
-	addBlock(t, agent, "198.18.0.2", block.DNSBL, psblZone)
-	addBlock(t, agent, "198.18.0.3", block.Dictionary, "")
+	blockAsListed(t, agent, "198.18.0.1", psblZone)
+	blockAsListed(t, agent, "198.18.0.2", psblZone)
+	blockAll(t, agent, block.Dictionary, "198.18.0.3")
 
 	for _, tt := range []struct {
 		name, source, domain string
@@ -138,12 +151,13 @@ func TestCheckSenderEndsBlockAfterDelisting(t *testing.T) {
 
 		tt.want.Address = netip.MustParseAddr(tt.source)
 		wantEqual(t, tt.name+": CheckSender", got, tt.want, cmpopts.IgnoreFields(control.PublicList{}, "URL"))
-		wantDropped(t, tt.name, agent, !tt.want.Ended, tt.source)
+		wantDroppedIf(t, !tt.want.Ended, tt.name, agent, tt.source)
 	}
 
 	// A repeated check is served from the cache.
 	queriesBefore := dns.QueryCount("")
-	if again := checkSender(t, agent, linkTo(agent, "198.18.0.1"), ""); len(again.Lists) != 1 {
+	again := checkSender(t, agent, linkTo(agent, "198.18.0.1"), "")
+	if len(again.Lists) != 1 {
 		t.Errorf("second CheckSender = %+v, want one list", again)
 	}
 	if n := dns.QueryCount("") - queriesBefore; n != 0 {
@@ -151,6 +165,12 @@ func TestCheckSenderEndsBlockAfterDelisting(t *testing.T) {
 	}
 }
 
+// addressFindings returns the fields of a check that depend on which address was checked.
+func addressFindings(c control.SenderCheck) control.SenderCheck {
+	return control.SenderCheck{Address: c.Address, RDNS: c.RDNS, SPF: c.SPF, Helo: c.Helo}
+}
+
+// A block covers a whole /64, but reverse DNS and SPF must be checked for the address that connected.
 func TestCheckSenderUsesIPv6AddressThatConnected(t *testing.T) {
 	t.Parallel()
 	const sender, neighbor = "2001:db8:1:2::25", "2001:db8:1:2::99"
@@ -162,11 +182,10 @@ func TestCheckSenderUsesIPv6AddressThatConnected(t *testing.T) {
 	agent.Commit(t)
 
 	// The address comes from the log lines in memory, and after a restart from the stored evidence.
-	only := func(c control.SenderCheck) control.SenderCheck {
-		return control.SenderCheck{Address: c.Address, RDNS: c.RDNS, SPF: c.SPF, Helo: c.Helo}
-	}
-	want := control.SenderCheck{Address: netip.MustParseAddr(sender), RDNS: "verified", SPF: "pass", Helo: "h"}
-	for _, agent := range []*agenttest.Agent{agent, agent.Restart(t)} {
+	const attackHelo = "h" // as in the lines of ProcessDictionaryAttack
+	want := control.SenderCheck{Address: netip.MustParseAddr(sender), RDNS: "verified", SPF: "pass", Helo: attackHelo}
+	agents := map[string]*agenttest.Agent{"before a restart": agent, "after a restart": agent.Restart(t)}
+	for when, agent := range agents {
 		visitor, err := agent.Server.AboutVisitor(netip.MustParseAddr(neighbor))
 		if err != nil {
 			t.Fatal(err)
@@ -177,9 +196,13 @@ func TestCheckSenderUsesIPv6AddressThatConnected(t *testing.T) {
 			"link to the /64": linkTo(agent, "2001:db8:1:2::"),
 			"visitor":         visitor.Link,
 		} {
-			wantEqual(t, name+": CheckSender", only(checkSender(t, agent, token, "partner.example")), want)
-			if info := ownBlock(t, agent, token); !info.Blocked || info.Source.String() != "2001:db8:1:2::/64" {
-				t.Errorf("%s: OwnBlock = %+v, want a block of the /64", name, info)
+			what := when + ", " + name
+			got := checkSender(t, agent, token, "partner.example")
+			wantEqual(t, what+": CheckSender", addressFindings(got), want)
+
+			info := ownBlock(t, agent, token)
+			if !info.Blocked || info.Source.String() != "2001:db8:1:2::/64" {
+				t.Errorf("%s: OwnBlock = %+v, want a block of the /64", what, info)
 			}
 		}
 	}
@@ -187,12 +210,12 @@ func TestCheckSenderUsesIPv6AddressThatConnected(t *testing.T) {
 	// A reject message names the address that received it.
 	got := checkSender(t, agent, linkTo(agent, neighbor), "partner.example")
 	want = control.SenderCheck{Address: netip.MustParseAddr(neighbor), RDNS: "none", SPF: "fail"}
-	wantEqual(t, "CheckSender of another address", only(got), want)
+	wantEqual(t, "CheckSender of another address", addressFindings(got), want)
 
 	// Without log lines, there is no address to check.
 	blockAll(t, agent, block.Dictionary, "2001:db8:9:9::/64")
 	got = checkSender(t, agent, linkTo(agent, "2001:db8:9:9::"), "partner.example")
-	wantEqual(t, "CheckSender of a /64 without log lines", only(got), control.SenderCheck{})
+	wantEqual(t, "CheckSender of a /64 without log lines", addressFindings(got), control.SenderCheck{})
 }
 
 func TestCheckSenderLiftsOnlyBlockOfDelistedAddress(t *testing.T) {
@@ -207,46 +230,90 @@ func TestCheckSenderLiftsOnlyBlockOfDelistedAddress(t *testing.T) {
 
 	for name, tt := range map[string]struct {
 		sender    string
-		blocks    []onList // without a zone, the block is for a dictionary attack
-		listed    onList   // what the DNSBLs list now
+		attacker  string   // a prefix that is blocked for a dictionary attack
+		blocks    []onList // prefixes that are blocked because they were listed
+		listedNow onList
 		wantEnded bool
 	}{
-		"delisted":             {v6, []onList{{v6, zenZone}}, onList{neighbor, zenZone}, true},
-		"residential":          {v4, []onList{{v4, "pbl.spamhaus.org"}}, onList{}, true},
-		"on an unrelated list": {v4, []onList{{v4, zenZone}}, onList{v4, psblZone}, true},
-
-		"still listed":    {v6, []onList{{v6, zenZone}}, onList{v6, zenZone}, false},
-		"clean neighbor":  {neighbor, []onList{{slash64, zenZone}}, onList{v6, zenZone}, false},
-		"link to the /64": {"2001:db8:1:2::", []onList{{slash64, zenZone}}, onList{v6, zenZone}, false},
-		"clean /64 in a /48": {
-			neighbor, []onList{{"2001:db8:1::/48", zenZone}}, onList{"2001:db8:1:3::1", zenZone}, false,
+		"delisted": {
+			sender:    v6,
+			blocks:    []onList{{v6, zenZone}},
+			listedNow: onList{neighbor, zenZone},
+			wantEnded: true,
 		},
-
-		"blocked by second list":  {v4, []onList{{v4, psblZone}, {v4, zenZone}}, onList{v4, psblZone}, false},
-		"blocked by first list":   {v4, []onList{{v4, psblZone}, {v4, zenZone}}, onList{v4, zenZone}, false},
-		"blocked for an attack":   {v4, []onList{{v4, zenZone}, {v4, ""}}, onList{}, false},
-		"in an attacking network": {v4, []onList{{"198.18.0.0/24", ""}, {v4, zenZone}}, onList{}, false},
+		"residential": {
+			sender:    v4,
+			blocks:    []onList{{v4, pblZone}},
+			wantEnded: true,
+		},
+		"on an unrelated list": {
+			sender:    v4,
+			blocks:    []onList{{v4, zenZone}},
+			listedNow: onList{v4, psblZone},
+			wantEnded: true,
+		},
+		"still listed": {
+			sender:    v6,
+			blocks:    []onList{{v6, zenZone}},
+			listedNow: onList{v6, zenZone},
+		},
+		"clean neighbor": {
+			sender:    neighbor,
+			blocks:    []onList{{slash64, zenZone}},
+			listedNow: onList{v6, zenZone},
+		},
+		"link to the /64": {
+			sender:    "2001:db8:1:2::",
+			blocks:    []onList{{slash64, zenZone}},
+			listedNow: onList{v6, zenZone},
+		},
+		"clean /64 in a /48": {
+			sender:    neighbor,
+			blocks:    []onList{{"2001:db8:1::/48", zenZone}},
+			listedNow: onList{"2001:db8:1:3::1", zenZone},
+		},
+		"blocked by second list": {
+			sender:    v4,
+			blocks:    []onList{{v4, psblZone}, {v4, zenZone}},
+			listedNow: onList{v4, psblZone},
+		},
+		"blocked by first list": {
+			sender:    v4,
+			blocks:    []onList{{v4, psblZone}, {v4, zenZone}},
+			listedNow: onList{v4, zenZone},
+		},
+		"blocked for an attack": {
+			sender:   v4,
+			blocks:   []onList{{v4, zenZone}},
+			attacker: v4,
+		},
+		"in an attacking network": {
+			sender:   v4,
+			blocks:   []onList{{v4, zenZone}},
+			attacker: "198.18.0.0/24",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			agent, dns := newDNSBLAgent(t, zenZone, psblZone)
-			if tt.listed.prefix != "" {
-				dns.Set(dnsblName(t, tt.listed.prefix, tt.listed.zone), "A", "127.0.0.2")
+			if tt.listedNow.prefix != "" {
+				dns.Set(dnsblName(t, tt.listedNow.prefix, tt.listedNow.zone), "A", "127.0.0.2")
 			}
 			for _, b := range tt.blocks {
-				cause := block.DNSBL
-				if b.zone == "" {
-					cause = block.Dictionary
-				}
-				addBlock(t, agent, b.prefix, cause, b.zone)
+				blockAsListed(t, agent, b.prefix, b.zone)
+			}
+			if tt.attacker != "" {
+				blockAll(t, agent, block.Dictionary, tt.attacker)
 			}
 
 			token := linkTo(agent, tt.sender)
-			if got := checkSender(t, agent, token, "").Ended; got != tt.wantEnded {
-				t.Errorf("CheckSender: Ended = %t, want %t", got, tt.wantEnded)
+			first := checkSender(t, agent, token, "")
+			if first.Ended != tt.wantEnded {
+				t.Errorf("CheckSender: Ended = %t, want %t", first.Ended, tt.wantEnded)
 			}
-			wantDropped(t, "after the check", agent, !tt.wantEnded, tt.sender)
+			wantDroppedIf(t, !tt.wantEnded, "after the check", agent, tt.sender)
 
-			if checkSender(t, agent, token, "").Ended {
+			second := checkSender(t, agent, token, "")
+			if second.Ended {
 				t.Error("second CheckSender: Ended = true, want false for a cached result")
 			}
 		})
@@ -262,27 +329,28 @@ func TestCheckSenderSummarizesDNSBLsWithoutSecrets(t *testing.T) {
 		dnswl  = "list.dnswl.org"
 	)
 	type summary struct {
-		lists                        int
-		asked, otherList, incomplete bool
+		lists                               int
+		asked, otherList, incomplete, ended bool
 	}
 
 	for name, tt := range map[string]struct {
 		zone, answer string
+		timeout      bool
 		want         summary
 	}{
-		"not listed":   {dqs, "", summary{asked: true}},
-		"public list":  {dqs, "127.0.0.2", summary{lists: 1, asked: true}},
-		"unnamed list": {abusix, "127.0.0.2", summary{asked: true, otherList: true}},
-		"error code":   {dqs, "127.255.255.250", summary{incomplete: true}},
-		"timeout":      {dqs, "timeout", summary{incomplete: true}},
-		"DNSWL error":  {dnswl, "127.0.0.255", summary{asked: true}},
+		"not listed":   {zone: dqs, want: summary{asked: true, ended: true}},
+		"public list":  {zone: dqs, answer: "127.0.0.2", want: summary{lists: 1, asked: true}},
+		"unnamed list": {zone: abusix, answer: "127.0.0.2", want: summary{asked: true, otherList: true}},
+		"error code":   {zone: dqs, answer: "127.255.255.250", want: summary{incomplete: true}},
+		"timeout":      {zone: dqs, timeout: true, want: summary{incomplete: true}},
+		"DNSWL error":  {zone: dnswl, answer: "127.0.0.255", want: summary{asked: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			agent, dns := newDNSBLAgent(t, psblZone, tt.zone)
 			ctx := t.Context()
 			query := dnsblName(t, sender, tt.zone)
 			dns.Set(query, "TXT", `"see https://example.net/`+accessKey+`"`)
-			if tt.answer == "timeout" {
+			if tt.timeout {
 				dns.DropQueries(query)
 				var cancel context.CancelFunc
 				ctx, cancel = context.WithTimeout(ctx, 50*time.Millisecond)
@@ -290,17 +358,18 @@ func TestCheckSenderSummarizesDNSBLsWithoutSecrets(t *testing.T) {
 			} else {
 				dns.Set(query, "A", tt.answer)
 			}
-			addBlock(t, agent, sender, block.DNSBL, dnsbl.ZoneWithoutKey(tt.zone))
+			blockAsListed(t, agent, sender, dnsbl.ZoneWithoutKey(tt.zone))
 
 			check, err := agent.Server.CheckSender(ctx, linkTo(agent, sender), "")
 			if err != nil {
 				t.Fatalf("CheckSender: %v", err)
 			}
 
-			if got := (summary{len(check.Lists), check.Asked, check.OtherList, check.Incomplete}); got != tt.want {
+			got := summary{len(check.Lists), check.Asked, check.OtherList, check.Incomplete, check.Ended}
+			if got != tt.want {
 				t.Errorf("CheckSender = %+v, want %+v", got, tt.want)
 			}
-			wantEqual(t, "Ended", check.Ended, tt.answer == "")
+
 			text, _ := json.Marshal(check)
 			if strings.Contains(string(text), "secret") || strings.Contains(string(text), "abusix") {
 				t.Errorf("the result reveals a zone: %s", text)
@@ -326,7 +395,8 @@ func TestCheckSenderIgnoresDNSWLAddedByReload(t *testing.T) {
 	agent.DNSLists.Reload(cfg.DNS.Lists)
 	agent.Ops.Reload(&cfg)
 
-	if got := checkSender(t, agent, linkTo(agent, sender), ""); !got.Asked || got.Incomplete {
+	got := checkSender(t, agent, linkTo(agent, sender), "")
+	if !got.Asked || got.Incomplete {
 		t.Errorf("CheckSender = %+v, want a complete result", got)
 	}
 }
@@ -334,6 +404,9 @@ func TestCheckSenderIgnoresDNSWLAddedByReload(t *testing.T) {
 // An SPF record that needs too many queries has no result, because the remaining terms might authorize the sender.
 func TestCheckSenderLimitsSPFQueries(t *testing.T) {
 	t.Parallel()
+	// Each mx term takes three queries: MX, A and AAAA. With the query for the record itself, ten terms are too many.
+	const maxSPFQueries, ptrQueries = 30, 1
+
 	for terms, want := range map[int]string{9: "fail", 10: ""} {
 		agent, dns := newDNSBLAgent(t)
 		record := "v=spf1"
@@ -349,8 +422,8 @@ func TestCheckSenderLimitsSPFQueries(t *testing.T) {
 		if check.SPF != want {
 			t.Errorf("%d terms: SPF result = %q, want %q", terms, check.SPF, want)
 		}
-		if queries := dns.QueryCount(""); queries > 31 { // one query is for the PTR record
-			t.Errorf("%d terms: %d queries, want at most 31", terms, queries)
+		if got, limit := dns.QueryCount(""), maxSPFQueries+ptrQueries; got > limit {
+			t.Errorf("%d terms: %d queries, want at most %d", terms, got, limit)
 		}
 	}
 }

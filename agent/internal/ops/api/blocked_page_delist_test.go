@@ -10,10 +10,12 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/ops/responder"
 )
 
+// ownBlock returns what the page shows for the link with a token.
 func ownBlock(t *testing.T, agent *agenttest.Agent, token string) control.OwnBlock {
 	t.Helper()
 	info, err := agent.Server.OwnBlock(token)
@@ -33,40 +35,49 @@ func endOwnBlock(t *testing.T, agent *agenttest.Agent, addr string) control.OwnB
 	return info
 }
 
+// tokenOf returns the token that an agent puts into the link for a block of 198.18.0.1.
+func tokenOf(agent *agenttest.Agent, blockedUntil time.Time) string {
+	return path.Base(agent.BlockedSenderPage.Link(netip.MustParseAddr("198.18.0.1"), blockedUntil))
+}
+
+// The links are valid, although the table has no block for them.
+func TestBlockedSenderPageAcceptsValidLinks(t *testing.T) {
+	t.Parallel()
+	agent := newPageAgent(t)
+	now := time.Now()
+
+	for name, blockedUntil := range map[string]time.Time{
+		"block expires in an hour": now.Add(time.Hour),
+		"block expired yesterday":  now.Add(-responder.Day),
+		"no expiry":                {},
+	} {
+		info, err := agent.Server.OwnBlock(tokenOf(agent, blockedUntil))
+		if err != nil {
+			t.Errorf("%s: OwnBlock = %v, want no error", name, err)
+		}
+		wantEqual(t, name+": Blocked", info.Blocked, false)
+	}
+}
+
 // A link that is forged, expired or from another site is rejected.
 func TestBlockedSenderPageRejectsInvalidLinks(t *testing.T) {
 	t.Parallel()
 	agent := newPageAgent(t)
-	other := newPageAgent(t)
-	source := netip.MustParseAddr("198.18.0.1")
-	now := time.Now()
-	link := func(of *agenttest.Agent, until time.Time) string {
-		return path.Base(of.BlockedSenderPage.Link(source, until))
-	}
-	forged := responder.MakeToken(nil, responder.Token{Source: netip.PrefixFrom(source, 32), Until: now.Add(time.Hour)})
+	otherSite := newPageAgent(t)
+	inAnHour := time.Now().Add(time.Hour)
+	tooLongAgo := time.Now().Add(-responder.LinkGracePeriod - time.Minute)
+	content := responder.Token{Source: netip.MustParsePrefix("198.18.0.1/32"), Until: inAnHour}
 
-	for name, tt := range map[string]struct {
-		token string
-		valid bool
-	}{
-		"valid":                   {link(agent, now.Add(time.Hour)), true},
-		"block expired yesterday": {link(agent, now.Add(-responder.Day)), true},
-		"no expiry":               {link(agent, time.Time{}), true},
-		"old":                     {link(agent, now.Add(-responder.LinkGracePeriod-time.Minute)), false},
-		"of another site":         {link(other, now.Add(time.Hour)), false},
-		"of a known key":          {forged, false},
-		"none":                    {"", false},
+	for name, token := range map[string]string{
+		"old":                      tokenOf(agent, tooLongAgo),
+		"of another site":          tokenOf(otherSite, inAnHour),
+		"signed with an empty key": responder.MakeToken(nil, content),
+		"none":                     "",
 	} {
-		info, err := agent.Server.OwnBlock(tt.token)
+		info, err := agent.Server.OwnBlock(token)
 
-		if !tt.valid {
-			wantEqual(t, name+": status", apiError(t, name, err).Status, http.StatusNotFound)
-		} else if err != nil {
-			t.Errorf("%s: OwnBlock = %v, want no error", name, err)
-		}
-		if info.Blocked {
-			t.Errorf("%s: OwnBlock = %+v, want no block", name, info)
-		}
+		wantEqual(t, name+": status", apiError(t, name, err).Status, http.StatusNotFound)
+		wantEqual(t, name+": Blocked", info.Blocked, false)
 	}
 }
 
@@ -84,7 +95,8 @@ func TestSelfDelistingCannotRemoveManualOrLoginBlock(t *testing.T) {
 		{"2001:db8::7", block.Manual, control.StaysByHand},
 	} {
 		blockAll(t, agent, tt.cause, tt.source)
-		if got := endOwnBlock(t, agent, tt.source); !got.Blocked || got.Stays != tt.want {
+		got := endOwnBlock(t, agent, tt.source)
+		if !got.Blocked || got.Stays != tt.want {
 			t.Errorf("EndOwnBlock for %s = %+v, want a block that stays because of %q", tt.source, got, tt.want)
 		}
 	}
@@ -122,9 +134,9 @@ func TestSelfDelistingCannotRemoveBlockThatContainsManualBlock(t *testing.T) {
 	blockAll(t, agent, block.Dictionary, "2001:db8:1:2::/64")
 	blockAll(t, agent, block.Manual, "2001:db8:1:2::7")
 
-	if got := endOwnBlock(t, agent, "2001:db8:1:2::8").Stays; got != control.StaysByHand {
-		t.Errorf("EndOwnBlock: Stays = %q, want %q", got, control.StaysByHand)
-	}
+	got := endOwnBlock(t, agent, "2001:db8:1:2::8")
+
+	wantEqual(t, "reason why the block stays", got.Stays, control.StaysByHand)
 }
 
 // The button unblocks the /64 of a known sender, unless that would remove a block that another address has caused.
@@ -136,9 +148,18 @@ func TestSelfDelistingOfIPv6Sender(t *testing.T) {
 		blocks                     map[string]block.Cause
 		dropsSender, dropsNeighbor bool
 	}{
-		"dictionary attack": {map[string]block.Cause{network: block.Dictionary}, false, false},
-		"DNSBL":             {map[string]block.Cause{network: block.DNSBL}, false, true},
-		"brute force":       {map[string]block.Cause{network: block.Dictionary, neighbor: block.AuthBrute}, true, true},
+		"dictionary attack": {
+			blocks: map[string]block.Cause{network: block.Dictionary},
+		},
+		"DNSBL": {
+			blocks:        map[string]block.Cause{network: block.DNSBL},
+			dropsNeighbor: true,
+		},
+		"brute force": {
+			blocks:        map[string]block.Cause{network: block.Dictionary, neighbor: block.AuthBrute},
+			dropsSender:   true,
+			dropsNeighbor: true,
+		},
 	} {
 		agent := newPageAgent(t)
 		agent.History.Senders.MergeFromPeer([]netip.Addr{netip.MustParseAddr(sender)}, time.Now())
@@ -149,8 +170,8 @@ func TestSelfDelistingOfIPv6Sender(t *testing.T) {
 		info := endOwnBlock(t, agent, sender)
 
 		wantEqual(t, name+": Blocked", info.Blocked, tt.dropsSender)
-		wantDropped(t, name, agent, tt.dropsSender, sender)
-		wantDropped(t, name, agent, tt.dropsNeighbor, neighbor)
+		wantDroppedIf(t, tt.dropsSender, name, agent, sender)
+		wantDroppedIf(t, tt.dropsNeighbor, name, agent, neighbor)
 	}
 }
 
@@ -161,6 +182,7 @@ func TestSelfDelistingEndsScoredBlockAndListingButNoFeed(t *testing.T) {
 	sender := netip.MustParsePrefix("198.18.0.1/32")
 	agent.History.Senders.MergeFromPeer([]netip.Addr{sender.Addr()}, now)
 
+	// The known sender is blocked three times: by a feed, for an attack, and for a listing.
 	feed := block.FeedList{Name: "own"}
 	if err := feed.List.Add(sender); err != nil {
 		t.Fatal(err)
@@ -168,12 +190,9 @@ func TestSelfDelistingEndsScoredBlockAndListingButNoFeed(t *testing.T) {
 	if _, err := agent.Table.SetFeed(feed, now); err != nil {
 		t.Fatal(err)
 	}
-	agent.Table.SetRejectingLists([]uint16{3}, now)
-	for cause, list := range map[block.Cause]uint16{block.Dictionary: 0, block.DNSBL: 3} {
-		e := blockEntry(t, sender.String(), cause)
-		e.List = list
-		applyEntry(t, agent, e)
-	}
+	blockAll(t, agent, block.Dictionary, sender.String())
+	agent.Table.SetRejectingLists([]uint16{dnsbl.ListNumber(psblZone)}, now)
+	blockAsListed(t, agent, sender.String(), psblZone)
 
 	got := endOwnBlock(t, agent, sender.Addr().String())
 	if got.Cause != block.Feed || got.Stays != control.StaysByHand {

@@ -37,6 +37,7 @@ func policyFor(t *testing.T, yaml string) control.Policy {
 		t.Fatal(err)
 	}
 
+	// Use that config, but with the temporary paths of a test agent.
 	agent := agenttest.New(t, agenttest.Config(func(defaults *config.Config) {
 		cfg.StatePath = defaults.StatePath
 		cfg.Socket = defaults.Socket
@@ -50,6 +51,15 @@ func policyFor(t *testing.T, yaml string) control.Policy {
 	return policy
 }
 
+func TestPolicyOfMinimalConfig(t *testing.T) {
+	t.Parallel()
+	got := policyFor(t, "dns:\n  lists: []\n")
+
+	// By default, a first block lasts for three days and the longest for a week. The policy counts hours.
+	want := control.Policy{Page: pageURL, First: 3 * 24, Longest: 7 * 24}
+	wantEqual(t, "policy of a minimal config", got, want)
+}
+
 // The policy reflects the config, but reveals no users, spamtraps, keys or allowlist entries.
 func TestPolicyReflectsConfigWithoutSecrets(t *testing.T) {
 	t.Parallel()
@@ -58,9 +68,6 @@ func TestPolicyReflectsConfigWithoutSecrets(t *testing.T) {
 		t.Fatal(err)
 	}
 	list := filepath.Join(t.TempDir(), "friends.txt")
-
-	minimal := policyFor(t, "dns:\n  lists: []\n")
-	wantEqual(t, "policy of a minimal config", minimal, control.Policy{Page: pageURL, First: 72, Longest: 168})
 
 	full := policyFor(t, `dry_run: true
 traps: [hidden-trap@ours.example]
@@ -115,17 +122,23 @@ func TestPolicyFollowsReloadedFeeds(t *testing.T) {
 	agent := newPageAgent(t)
 	cfg := *agent.Config
 
-	for _, feeds := range [][]config.Feed{{{Name: "local", File: filepath.Join(t.TempDir(), "list")}}, nil} {
-		cfg.Feeds = feeds
+	for _, tt := range []struct {
+		name  string
+		feeds []config.Feed
+		want  bool // the policy mentions a private feed, whose blocks may exceed the maximum duration
+	}{
+		{"feed added", []config.Feed{{Name: "local", File: filepath.Join(t.TempDir(), "list")}}, true},
+		{"feed removed", nil, false},
+	} {
+		cfg.Feeds = tt.feeds
 		agent.Ops.Reload(&cfg)
 
 		policy, err := agent.Server.Policy()
 		if err != nil {
-			t.Fatalf("Policy: %v", err)
+			t.Fatalf("%s: Policy: %v", tt.name, err)
 		}
-		if want := len(feeds) > 0; policy.OwnList != want || policy.Longer != want {
-			t.Errorf("after a reload with %d feeds, Policy = %+v, want OwnList and Longer = %t", len(feeds), policy, want)
-		}
+		wantEqual(t, tt.name+": OwnList", policy.OwnList, tt.want)
+		wantEqual(t, tt.name+": Longer", policy.Longer, tt.want)
 	}
 }
 
@@ -150,7 +163,8 @@ func TestOnlyBlockedVisitorGetsLink(t *testing.T) {
 			continue
 		}
 
-		if info := ownBlock(t, agent, visitor.Link); !info.Blocked || info.Source != visitor.Source {
+		info := ownBlock(t, agent, visitor.Link)
+		if !info.Blocked || info.Source != visitor.Source {
 			t.Errorf("OwnBlock for the link of %s = %+v, want a block of %s", addr, info, visitor.Source)
 		}
 	}

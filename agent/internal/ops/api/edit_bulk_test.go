@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -17,19 +18,22 @@ func TestBulkBlockPreservesPortScope(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
 
-	for prefix, want := range map[string]block.Scope{"198.18.0.1/32": block.ScopeMX, "198.18.0.2/32": block.ScopeAll} {
-		p := netip.MustParsePrefix(prefix)
-		order := control.Order{Kind: block.Block, Prefix: p, For: "forever"}
-		if want != block.Manual.Scope() {
-			order.Scope = want
-		}
+	for _, tt := range []struct {
+		prefix      string
+		scope, want block.Scope
+	}{
+		{prefix: "198.18.0.1/32", scope: block.ScopeMX, want: block.ScopeMX},
+		{prefix: "198.18.0.2/32", want: block.ScopeAll}, // the default for a manual block
+	} {
+		p := netip.MustParsePrefix(tt.prefix)
+		order := control.Order{Kind: block.Block, Prefix: p, Scope: tt.scope, For: "forever"}
 
 		if _, err := agent.Server.Orders("ann", []control.Order{order}); err != nil {
 			t.Fatal(err)
 		}
 
-		if got := agent.Table.Decide(p, time.Now()).Scope; got != want {
-			t.Errorf("scope of the block of %s = %s, want %s", prefix, got, want)
+		if got := agent.Table.Decide(p, time.Now()).Scope; got != tt.want {
+			t.Errorf("scope of the block of %s = %s, want %s", p, got, tt.want)
 		}
 	}
 }
@@ -59,8 +63,9 @@ func TestBulkBlockReportsAffectedKnownSenders(t *testing.T) {
 	}
 	wantEqual(t, "SetFeed: number of known senders", done.Feed.Known, 1)
 	wantEqual(t, "SetFeed: known senders", done.Known, wantKnown)
-	wantDropped(t, "after SetFeed", agent, false, sender)
-	if _, err := os.Stat(filepath.Join(filepath.Dir(agent.Config.StatePath), "feeds", "drop.list")); err != nil {
+	wantPassed(t, "after SetFeed", agent, sender)
+	feedFile := filepath.Join(filepath.Dir(agent.Config.StatePath), "feeds", "drop.list")
+	if _, err := os.Stat(feedFile); err != nil {
 		t.Error("the feed is not stored next to the state file:", err)
 	}
 
@@ -70,7 +75,36 @@ func TestBulkBlockReportsAffectedKnownSenders(t *testing.T) {
 	}
 	wantEqual(t, "Orders: number of known senders", sum.KnownSenders, 1)
 	wantEqual(t, "Orders: known senders", sum.Known, wantKnown)
-	wantDropped(t, "after Orders", agent, true, sender)
+	wantDropped(t, "after Orders", agent, sender)
+}
+
+// bulkCounts holds the numbers in the response to a bulk block, and the lengths of its lists.
+type bulkCounts struct{ Done, Skipped, ListedAsSkipped, KnownSenders, ListedAsKnown int }
+
+// blockInBulk blocks prefixes with one request, whose orders are copies of order.
+func blockInBulk(t *testing.T, agent *agenttest.Agent, order control.Order, prefixes []string) bulkCounts {
+	t.Helper()
+	var orders []control.Order
+	for _, p := range prefixes {
+		order.Prefix = netip.MustParsePrefix(p)
+		orders = append(orders, order)
+	}
+
+	sum, err := agent.Server.Orders("ann", orders)
+	if err != nil {
+		t.Fatalf("Orders: %v", err)
+	}
+	return bulkCounts{sum.Done, sum.Skipped, len(sum.SkippedKnown), sum.KnownSenders, len(sum.Known)}
+}
+
+// blockedAmong returns those prefixes that the agent blocks.
+func blockedAmong(agent *agenttest.Agent, prefixes []string) (blocked []string) {
+	for _, p := range prefixes {
+		if agent.Table.Decide(netip.MustParsePrefix(p), time.Now()).Drop {
+			blocked = append(blocked, p)
+		}
+	}
+	return blocked
 }
 
 func TestBulkBlockCanSkipKnownSenders(t *testing.T) {
@@ -80,39 +114,17 @@ func TestBulkBlockCanSkipKnownSenders(t *testing.T) {
 	for _, a := range []string{"198.18.0.7", "198.18.2.7", "2001:db8:1::25"} {
 		agent.ScoreDeliveries(a, 1, now)
 	}
-	known := map[string]bool{
-		"198.18.0.7/32": true, "198.18.0.8/32": false, "198.18.2.0/24": true, "198.18.3.0/24": false,
-		"2001:db8:1::25/128": true, "2001:db8:2::25/128": false,
-	}
+	withSender := []string{"198.18.0.7/32", "198.18.2.0/24", "2001:db8:1::25/128"}
+	withoutSender := []string{"198.18.0.8/32", "198.18.3.0/24", "2001:db8:2::25/128"}
+	all := slices.Concat(withSender, withoutSender)
 
-	for _, skip := range []bool{true, false} {
-		var orders []control.Order
-		for p := range known {
-			orders = append(orders, control.Order{Kind: block.Block, Prefix: netip.MustParsePrefix(p), SkipKnown: skip})
-		}
+	got := blockInBulk(t, agent, control.Order{Kind: block.Block, SkipKnown: true}, all)
+	wantEqual(t, "response with SkipKnown", got, bulkCounts{Done: 3, Skipped: 3, ListedAsSkipped: 3})
+	wantEqual(t, "blocks with SkipKnown", blockedAmong(agent, all), withoutSender)
 
-		sum, err := agent.Server.Orders("ann", orders)
-		if err != nil {
-			t.Fatalf("Orders with SkipKnown = %t: %v", skip, err)
-		}
-
-		got := [...]int{sum.Done, sum.Skipped, len(sum.SkippedKnown), sum.KnownSenders, len(sum.Known)}
-		want := [...]int{6, 0, 0, 3, 3}
-		if skip {
-			want = [...]int{3, 3, 3, 0, 0}
-		}
-		if got != want {
-			t.Errorf("SkipKnown = %t: done, skipped, listed as skipped, known, listed as known = %v, want %v",
-				skip, got, want)
-		}
-
-		for p, isKnown := range known {
-			got := agent.Table.Decide(netip.MustParsePrefix(p), time.Now()).Drop
-			if want := !skip || !isKnown; got != want {
-				t.Errorf("SkipKnown = %t: %s is blocked = %t, want %t", skip, p, got, want)
-			}
-		}
-	}
+	got = blockInBulk(t, agent, control.Order{Kind: block.Block}, all)
+	wantEqual(t, "response without SkipKnown", got, bulkCounts{Done: 6, KnownSenders: 3, ListedAsKnown: 3})
+	wantEqual(t, "blocks without SkipKnown", blockedAmong(agent, all), all)
 
 	if n := agent.Server.Status().Accepted; n != 3 {
 		t.Errorf("status counts %d blocked sources with accepted mail, want the two clients and the network", n)
@@ -125,6 +137,7 @@ func TestCommandsApplyCompletelyIfTheyCannotBeSaved(t *testing.T) {
 	agent := agenttest.New(t)
 	agent.State.Close() // all writes fail
 
+	// The agent saves 2,000 changes at a time, so the first write fails before the last changes are applied.
 	var orders []control.Order
 	for i := range 2500 {
 		p := netip.PrefixFrom(agenttest.Attacker(i), 32)

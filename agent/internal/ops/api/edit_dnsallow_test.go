@@ -16,6 +16,12 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 )
 
+// attackSize is a number of unknown recipients that is far more than is needed for a block.
+const attackSize = 100
+
+// withoutPostconf is the argument with which a refresh of the allowlist does not ask Postfix for its networks.
+const withoutPostconf = false
+
 // restartWithRules saves the state of agent, and returns a new agent that has loaded it and built its allowlist.
 func restartWithRules(t testing.TB, agent *agenttest.Agent) *agenttest.Agent {
 	t.Helper()
@@ -23,7 +29,7 @@ func restartWithRules(t testing.TB, agent *agenttest.Agent) *agenttest.Agent {
 	agent.Commit(t)
 
 	next := agent.Restart(t)
-	next.AllowlistRules.Refresh(t.Context(), false)
+	next.AllowlistRules.Refresh(t.Context(), withoutPostconf)
 	return next
 }
 
@@ -34,13 +40,14 @@ func TestAllowlistedHostAppliesUntilExpiryOrRemoval(t *testing.T) {
 	dns, resolver, _ := resolvetest.Serve(t)
 	agent := agenttest.New(t, agenttest.Resolver(resolver))
 	dns.Set("home.example.net.", "A", "198.18.0.1")
-	agent.ProcessDictionaryAttack("198.18.0.1", 100)
+	agent.ProcessDictionaryAttack("198.18.0.1", attackSize)
 	if !agent.Drops("198.18.0.1") {
 		t.Fatal("the host is not blocked")
 	}
 
 	const month = 30 * 24 * time.Hour
-	entry, err := agent.Server.AllowName(t.Context(), "root", "host:Home.example.net", month, false, "works from home")
+	entry, err := agent.Server.AllowName(t.Context(), "root", "host:Home.example.net", month, temporary,
+		"works from home")
 	if err != nil {
 		t.Fatalf("AllowName: %v", err)
 	}
@@ -50,10 +57,10 @@ func TestAllowlistedHostAppliesUntilExpiryOrRemoval(t *testing.T) {
 	if left := time.Until(entry.Until); left < month-24*time.Hour {
 		t.Errorf("the entry expires in %v, want %v", left, month)
 	}
-	wantDropped(t, "after AllowName", agent, false, "198.18.0.1")
+	wantPassed(t, "after AllowName", agent, "198.18.0.1")
 
 	// The entry and its use count survive a restart.
-	agent.ProcessDictionaryAttack("198.18.0.1", 100)
+	agent.ProcessDictionaryAttack("198.18.0.1", attackSize)
 	next := restartWithRules(t, agent)
 	list := next.DNSAllowlist.List()
 	if len(list) != 1 {
@@ -62,14 +69,15 @@ func TestAllowlistedHostAppliesUntilExpiryOrRemoval(t *testing.T) {
 	want = control.Sender{By: "root", Used: 1, Reason: entry.Reason, Until: entry.Until}
 	got = control.Sender{By: list[0].By, Used: list[0].Used, Reason: list[0].Reason, Until: list[0].Until}
 	wantEqual(t, "entry after a restart", got, want)
-	next.ProcessDictionaryAttack("198.18.0.1", 100)
-	wantDropped(t, "after a restart", next, false, "198.18.0.1")
+	next.ProcessDictionaryAttack("198.18.0.1", attackSize)
+	wantPassed(t, "after a restart", next, "198.18.0.1")
 
-	// The rule must stop applying once it expires or is removed.
+	// The rule stops applying once it expires.
 	agent.DNSAllowlist.Sync(entry.Until)
-	agent.AllowlistRules.Refresh(t.Context(), false)
-	wantDropped(t, "after the expiry", agent, true, "198.18.0.1")
+	agent.AllowlistRules.Refresh(t.Context(), withoutPostconf)
+	wantDropped(t, "after the expiry", agent, "198.18.0.1")
 
+	// Its removal leaves nothing behind.
 	if _, err := next.Server.DisallowName("root", "host:home.example.net"); err != nil {
 		t.Fatalf("DisallowName: %v", err)
 	}
@@ -86,32 +94,35 @@ func TestAbusedSPFRuleCanBeOverridden(t *testing.T) {
 	agent := agenttest.New(t, agenttest.Resolver(resolver))
 	dns.Set("sold.test.", "TXT", `"v=spf1 ip4:198.18.0.0/24 ip4:0.0.0.0/0 ip4:10.0.0.0/8 +all"`)
 
-	entry, err := agent.Server.AllowName(t.Context(), "root", "spf:sold.test", 0, true, "")
+	entry, err := agent.Server.AllowName(t.Context(), "root", "spf:sold.test", 0, permanent, "")
 	if err != nil {
 		t.Fatalf("AllowName: %v", err)
 	}
-	if entry.Ranges != 1 || len(entry.Notes) != 3 {
-		t.Fatalf("AllowName = %+v, want one range and notes about three skipped terms", entry)
+	wantEqual(t, "number of ranges", entry.Ranges, 1)
+	if len(entry.Notes) != 3 {
+		t.Fatalf("AllowName returned the notes %q, want one each about 0.0.0.0/0, 10.0.0.0/8 and +all", entry.Notes)
 	}
 
-	for i := range 30 {
-		agent.ProcessDictionaryAttack(fmt.Sprintf("198.18.0.%d", i), 100)
+	const attackers = 30
+	for i := range attackers {
+		agent.ProcessDictionaryAttack(fmt.Sprintf("198.18.0.%d", i), attackSize)
 	}
-	if used := agent.DNSAllowlist.List()[0].Used; used < 30 {
-		t.Errorf("use count = %d, want at least 30", used)
+	if used := agent.DNSAllowlist.List()[0].Used; used < attackers {
+		t.Errorf("use count = %d, want at least %d", used, attackers)
 	}
-	wantDropped(t, "after an attack", agent, false, "198.18.0.1")
+	wantPassed(t, "after an attack", agent, "198.18.0.1")
 
-	if _, err := agent.Server.Block("root", netip.MustParsePrefix("198.18.0.1/32"), time.Hour, false, ""); err != nil {
+	attacker := netip.MustParsePrefix("198.18.0.1/32")
+	if _, err := agent.Server.Block("root", attacker, time.Hour, temporary, ""); err != nil {
 		t.Fatalf("Block: %v", err)
 	}
-	wantDropped(t, "after a manual block", agent, true, "198.18.0.1")
+	wantDropped(t, "after a manual block", agent, "198.18.0.1")
 
 	if _, err := agent.Server.DisallowName("root", "spf:sold.test"); err != nil {
 		t.Fatalf("DisallowName: %v", err)
 	}
-	agent.ProcessDictionaryAttack("198.18.0.2", 100)
-	wantDropped(t, "after the removal", agent, true, "198.18.0.2")
+	agent.ProcessDictionaryAttack("198.18.0.2", attackSize)
+	wantDropped(t, "after the removal", agent, "198.18.0.2")
 }
 
 func TestAllowDomainUnblocksItsServer(t *testing.T) {
@@ -122,13 +133,32 @@ func TestAllowDomainUnblocksItsServer(t *testing.T) {
 	dns.Set("mx.partner.test.", "A", "198.18.0.1")
 	agent.RunLookups(t)
 
-	agent.ProcessDictionaryAttack("198.18.0.1", 100)
+	agent.ProcessDictionaryAttack("198.18.0.1", attackSize)
 	agenttest.Eventually(t, "the server is blocked", func() bool { return agent.Drops("198.18.0.1") })
 
-	if _, err := agent.Server.AllowName(t.Context(), "root", "domain:partner.test", 0, true, ""); err != nil {
+	if _, err := agent.Server.AllowName(t.Context(), "root", "domain:partner.test", 0, permanent, ""); err != nil {
 		t.Fatal(err)
 	}
 	agenttest.Eventually(t, "the server is unblocked", func() bool { return !agent.Drops("198.18.0.1") })
+}
+
+// allowName adds a permanent DNS-based allowlist entry. It waits only briefly for the DNS.
+func allowName(t *testing.T, agent *agenttest.Agent, name string) error {
+	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	_, err := agent.Server.AllowName(ctx, "root", name, 0, permanent, "")
+	return err
+}
+
+// wantAPIError checks that err is an error of the control API with a hint, the given status and the given text.
+func wantAPIError(t *testing.T, what string, err error, status int, text string) {
+	t.Helper()
+	got := apiError(t, what, err)
+	wantEqual(t, what+": status", got.Status, status)
+	wantContains(t, what+": error", got.Text, text)
+	if got.Hint == "" {
+		t.Errorf("%s: no hint, want one", what)
+	}
 }
 
 // Each invalid request must return a specific error and change nothing.
@@ -138,53 +168,45 @@ func TestAllowNameRejectsInvalidRequests(t *testing.T) {
 	agent := agenttest.New(t, agenttest.Resolver(resolver), agenttest.Allow("spf:config.test"))
 	dns.Set("nospf.test.", "TXT", `"hello"`)
 	dns.Set("all.test.", "TXT", `"v=spf1 ip4:0.0.0.0/0 ip6:::/0 +all"`)
+
+	for name, wantText := range map[string]string{
+		"host:none.test": "the host has no IP address",
+		"spf:nospf.test": "no SPF record",
+		"spf:all.test":   "no IP address that can be allowlisted",
+		"spf:org":        "top-level",
+		"host:":          "invalid DNS name",
+	} {
+		err := allowName(t, agent, name)
+		wantAPIError(t, "adding "+name, err, http.StatusBadRequest, wantText)
+	}
+
+	_, err := agent.Server.DisallowName("root", "spf:other.test")
+	wantAPIError(t, "removing an unknown entry", err, http.StatusNotFound, "is not on the allowlist")
+	_, err = agent.Server.DisallowName("root", "spf:config.test")
+	wantAPIError(t, "removing an entry of the config", err, http.StatusConflict, "in the config")
+
+	wantEqual(t, "registry size after rejected requests", agent.AllowlistRegistry.Len(), 0)
+}
+
+// A name whose lookup times out is accepted, and counts toward the limit. An entry of the config does not count.
+func TestAllowNameLimitsNumberOfEntries(t *testing.T) {
+	t.Parallel()
+	dns, resolver, _ := resolvetest.Serve(t)
+	agent := agenttest.New(t, agenttest.Resolver(resolver), agenttest.Allow("spf:config.test"))
 	dns.Set("silent.test.", "A", "198.18.0.7")
 	dns.DropQueries("silent.test.")
 
-	add := func(name string) error {
-		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-		defer cancel()
-		_, err := agent.Server.AllowName(ctx, "root", name, 0, true, "")
-		return err
+	if err := allowName(t, agent, "host:silent.test"); err != nil {
+		t.Fatalf("adding a name whose lookup times out = %v, want no error", err)
 	}
-	remove := func(name string) error {
-		_, err := agent.Server.DisallowName("root", name)
-		return err
-	}
-
-	for _, tt := range []struct {
-		err      error
-		status   int
-		wantText string
-	}{
-		{add("host:none.test"), http.StatusBadRequest, "the host has no IP address"},
-		{add("spf:nospf.test"), http.StatusBadRequest, "no SPF record"},
-		{add("spf:all.test"), http.StatusBadRequest, "no IP address that can be allowlisted"},
-		{add("spf:org"), http.StatusBadRequest, "top-level"},
-		{add("host:"), http.StatusBadRequest, "invalid DNS name"},
-		{remove("spf:other.test"), http.StatusNotFound, "is not on the allowlist"},
-		{remove("spf:config.test"), http.StatusConflict, "in the config"},
-	} {
-		what := fmt.Sprintf("request that should fail with %q", tt.wantText)
-		got := apiError(t, what, tt.err)
-		wantEqual(t, what+": status", got.Status, tt.status)
-		wantContains(t, "error", got.Text, tt.wantText)
-		if got.Hint == "" {
-			t.Errorf("%s: no hint, want one", what)
+	for n := 2; n <= allowlist.MaxManualDNSEntries; n++ {
+		if err := allowName(t, agent, fmt.Sprintf("domain:d%d.test", n)); err != nil {
+			t.Fatalf("adding entry %d = %v, want no error", n, err)
 		}
 	}
-	wantEqual(t, "registry size after rejected requests", agent.AllowlistRegistry.Len(), 0)
 
-	if err := add("host:silent.test"); err != nil {
-		t.Errorf("adding a name whose lookup times out = %v, want no error", err)
-	}
-
-	// With that entry, the last of these exceeds the limit.
-	for i := range allowlist.MaxManualDNSEntries {
-		err := add(fmt.Sprintf("domain:d%d.test", i))
-		if wantErr := i == allowlist.MaxManualDNSEntries-1; (err != nil) != wantErr {
-			t.Fatalf("adding name %d = %v, want error: %t", i, err, wantErr)
-		}
+	if err := allowName(t, agent, "domain:one-more.test"); err == nil {
+		t.Errorf("adding more than %d entries succeeded, want an error", allowlist.MaxManualDNSEntries)
 	}
 }
 
@@ -193,16 +215,18 @@ func TestAllowlistedPrefixRecordsUsageCount(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
 	p := netip.MustParsePrefix("198.18.1.0/24")
-	if _, err := agent.Server.Allow("anna (uid 1000)", p, 0, true, "office"); err != nil {
+	if _, err := agent.Server.Allow("anna (uid 1000)", p, 0, permanent, "office"); err != nil {
 		t.Fatal(err)
 	}
 
+	// Three sources attack twice each.
 	for i := range 3 {
 		for range 2 { // each source is counted at most once per hour
-			agent.ProcessDictionaryAttack(fmt.Sprintf("198.18.1.%d", i), 100)
+			agent.ProcessDictionaryAttack(fmt.Sprintf("198.18.1.%d", i), attackSize)
 		}
 	}
-	agent.AllowlistRegistry.Save(time.Now(), true)
+	const force = true
+	agent.AllowlistRegistry.Save(time.Now(), force)
 
 	entries := agent.Server.List(block.Query{Kinds: []block.Kind{block.Allow}}).Entries
 	if len(entries) != 1 {
@@ -216,8 +240,8 @@ func TestAllowlistedPrefixRecordsUsageCount(t *testing.T) {
 
 	// Uses of a rule from the config file are counted too.
 	agent.AllowlistRules.Configure([]config.Allow{{Prefix: netip.MustParsePrefix("198.18.2.0/24"), Line: 3}})
-	agent.AllowlistRules.Refresh(t.Context(), false)
-	agent.ProcessDictionaryAttack("198.18.2.7", 100)
+	agent.AllowlistRules.Refresh(t.Context(), withoutPostconf)
+	agent.ProcessDictionaryAttack("198.18.2.7", attackSize)
 	uses := agent.AllowlistRegistry.UsageCounts(agent.Table.Never())
 	wantEqual(t, "uses of the config's rules", uses, map[string]uint64{"198.18.2.0/24": 1})
 

@@ -10,11 +10,12 @@ import (
 	"github.com/mxshield/mxshield/agent/offline"
 )
 
+// An unblock was queued a minute ago, while the agent was unreachable. It is applied only after a new manual block.
 func TestOfflineCommandDoesNotUndoLaterBlock(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
 	p := netip.MustParsePrefix("198.18.0.1/32")
-	if _, err := agent.Server.Block("root", p, time.Hour, false, ""); err != nil {
+	if _, err := agent.Server.Block("root", p, time.Hour, temporary, ""); err != nil {
 		t.Fatal(err)
 	}
 

@@ -28,36 +28,42 @@ func blockMany(t testing.TB, agent *agenttest.Agent, n int, first string, cause 
 	}
 }
 
+// These constants name the countOnly argument of UnblockAll.
+const onlyCount, unblock = true, false
+
+// wantUnblockAll calls UnblockAll, and checks the number of blocks that it reports.
+func wantUnblockAll(t *testing.T, agent *agenttest.Agent, query block.Query, countOnly bool, want int) {
+	t.Helper()
+	got, err := agent.Server.UnblockAll("root", query, time.Hour, "list error", countOnly)
+	if got != want || err != nil {
+		t.Fatalf("UnblockAll(%+v, countOnly = %t) = %d, %v, want %d, nil", query, countOnly, got, err, want)
+	}
+}
+
 // A DNSBL has listed every address for an hour. Only the blocks that it caused in that time are removed.
 func TestUnblockAllMatchesCauseAndTime(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
 	now := time.Now()
-	blockMany(t, agent, 30, "198.18.0.0", block.DNSBL, now.Add(-time.Minute))
-	blockMany(t, agent, 20, "198.18.1.0", block.DNSBL, now.Add(-2*time.Hour))
-	blockMany(t, agent, 10, "198.18.2.0", block.Dictionary, now.Add(-time.Minute))
-	unblockAll := func(query block.Query, countOnly bool, want int) {
-		t.Helper()
-		got, err := agent.Server.UnblockAll("root", query, time.Hour, "list error", countOnly)
-		if got != want || err != nil {
-			t.Fatalf("UnblockAll(%+v, countOnly = %t) = %d, %v, want %d, nil", query, countOnly, got, err, want)
-		}
-	}
+	const recentlyListed, listedEarlier, attackers = 30, 20, 10
+	blockMany(t, agent, recentlyListed, "198.18.0.0", block.DNSBL, now.Add(-time.Minute))
+	blockMany(t, agent, listedEarlier, "198.18.1.0", block.DNSBL, now.Add(-2*time.Hour))
+	blockMany(t, agent, attackers, "198.18.2.0", block.Dictionary, now.Add(-time.Minute))
 	recentListings := block.Query{Cause: block.DNSBL, Since: now.Add(-time.Hour)}
 
-	unblockAll(recentListings, true, 30)
-	wantDropped(t, "after counting", agent, true, "198.18.0.7")
+	wantUnblockAll(t, agent, recentListings, onlyCount, recentlyListed)
+	wantDropped(t, "after counting", agent, "198.18.0.7")
 
-	unblockAll(recentListings, false, 30)
-	wantDropped(t, "after unblocking", agent, false, "198.18.0.7")
-	wantDropped(t, "after unblocking", agent, true, "198.18.1.7", "198.18.2.7")
+	wantUnblockAll(t, agent, recentListings, unblock, recentlyListed)
+	wantPassed(t, "after unblocking", agent, "198.18.0.7")
+	wantDropped(t, "after unblocking", agent, "198.18.1.7", "198.18.2.7")
 
 	// Nothing is left that matches, and an empty query selects the rest.
-	unblockAll(recentListings, false, 0)
-	unblockAll(block.Query{}, false, 30)
+	wantUnblockAll(t, agent, recentListings, unblock, 0)
+	wantUnblockAll(t, agent, block.Query{}, unblock, listedEarlier+attackers)
 	wantEqual(t, "number of blocks", agent.Table.Count(now).Blocks, 0)
 
-	if _, err := agent.Server.Allow("root", netip.MustParsePrefix("198.18.9.0/24"), 0, true, ""); err != nil {
+	if _, err := agent.Server.Allow("root", netip.MustParsePrefix("198.18.9.0/24"), 0, permanent, ""); err != nil {
 		t.Errorf("cannot add an allowlist entry afterwards: %v", err)
 	}
 }
@@ -70,7 +76,7 @@ func BenchmarkUnblockAll(b *testing.B) {
 		blockMany(b, agent, 100_000, fmt.Sprintf("%d.0.0.0", 11+i%100), block.Dictionary, time.Now())
 		b.StartTimer()
 
-		n, err := agent.Server.UnblockAll("root", block.Query{}, time.Hour, "", false)
+		n, err := agent.Server.UnblockAll("root", block.Query{}, time.Hour, "", unblock)
 		if n != 100_000 || err != nil {
 			b.Fatalf("UnblockAll = %d, %v, want 100000, nil", n, err)
 		}

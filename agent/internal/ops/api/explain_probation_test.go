@@ -19,16 +19,36 @@ func TestProbationShowsLastAndNextTrial(t *testing.T) {
 	for _, tt := range []struct {
 		outcome    trials.Outcome
 		name, text string
-		next       time.Time
+		next       time.Time // zero if no further trial is announced
 	}{
-		{0, "", "the next trial is allowed", next},
-		{trials.Running, "running", "a trial is running until " + end, time.Time{}},
-		{trials.Expired, "expired", "the last trial ended at " + end + " without an accepted message", next},
 		{
-			trials.Failed, "failed",
-			"the last trial failed at " + end + " (50 points against a budget of 50, most recently for unknown", next,
+			text: "the next trial is allowed", // there has been no trial yet
+			next: next,
 		},
-		{trials.Passed, "passed", "the client passed its last trial at " + end, next},
+		{
+			outcome: trials.Running,
+			name:    "running",
+			text:    "a trial is running until " + end,
+		},
+		{
+			outcome: trials.Expired,
+			name:    "expired",
+			text:    "the last trial ended at " + end + " without an accepted message",
+			next:    next,
+		},
+		{
+			outcome: trials.Failed,
+			name:    "failed",
+			text: "the last trial failed at " + end +
+				" (50 points against a budget of 50, most recently for unknown",
+			next: next,
+		},
+		{
+			outcome: trials.Passed,
+			name:    "passed",
+			text:    "the client passed its last trial at " + end,
+			next:    next,
+		},
 	} {
 		var p engine.Probation
 		p.Until = now.AddDate(0, 0, 1)
@@ -40,7 +60,8 @@ func TestProbationShowsLastAndNextTrial(t *testing.T) {
 			t.Errorf("probationFields with outcome %q = %+v, want %+v", tt.name, *got, want)
 		}
 
-		text := describeLastTrial(&p) + describeNextTrial(&p, false, now)
+		const inFlood = false
+		text := describeLastTrial(&p) + describeNextTrial(&p, inFlood, now)
 		if !strings.HasPrefix(text, tt.text) {
 			t.Errorf("text = %q, want it to start with %q", text, tt.text)
 		}

@@ -35,19 +35,19 @@ func TestDescribeDecisionAfterUnblockAndDuringFlood(t *testing.T) {
 	t.Parallel()
 	now := time.Date(2026, 12, 24, 2, 10, 0, 0, time.Local)
 	p := netip.MustParsePrefix("198.18.1.165/32")
-	cleared := block.Decision{
-		Rule:  block.RuleCleared,
-		Clear: &block.Entry{Kind: block.Clear, Origin: "mx1", Since: now.Add(-time.Minute), Until: now.Add(time.Hour)},
+	recentUnblock := &block.Entry{
+		Kind:   block.Clear,
+		Origin: "mx1",
+		Since:  now.Add(-time.Minute),
+		Until:  now.Add(time.Hour),
 	}
-	old := cleared
-	old.Clear = &block.Entry{
+	oldUnblock := &block.Entry{
 		Kind:   block.Clear,
 		Origin: "mx2",
 		Since:  now.AddDate(0, 0, -2),
 		Until:  now.AddDate(0, 0, -1),
 	}
-	lifted := cleared
-	lifted.Clear = &block.Entry{
+	liftAfterTrial := &block.Entry{
 		Kind:   block.Clear,
 		Origin: "mx2",
 		Cause:  block.Dictionary,
@@ -68,18 +68,18 @@ func TestDescribeDecisionAfterUnblockAndDuringFlood(t *testing.T) {
 	}{
 		{
 			name: "recent unblock",
-			why:  control.Why{Decision: cleared},
+			why:  control.Why{Decision: block.Decision{Rule: block.RuleCleared, Clear: recentUnblock}},
 			want: "198.18.1.165 is not blocked: it was unblocked at 02:09 " +
 				"and is exempt from automatic blocks until 03:10. " + retryNotice,
 		},
 		{
 			name: "old unblock",
-			why:  control.Why{Decision: old},
+			why:  control.Why{Decision: block.Decision{Rule: block.RuleCleared, Clear: oldUnblock}},
 			want: "198.18.1.165 is not blocked: it was unblocked on node mx2 at 02:10 on 2026-12-22. " + checkLog,
 		},
 		{
 			name: "passed trial",
-			why:  control.Why{Decision: lifted},
+			why:  control.Why{Decision: block.Decision{Rule: block.RuleCleared, Clear: liftAfterTrial}},
 			want: "198.18.1.165 is not blocked: its block was lifted on node mx2 at 02:10 after it passed a trial. " +
 				retryNotice,
 		},
@@ -103,8 +103,8 @@ func TestDescribeDecisionAfterUnblockAndDuringFlood(t *testing.T) {
 
 func TestDescribeDecisionNamesRejectionByMailServer(t *testing.T) {
 	t.Parallel()
-	w := control.Why{Prefix: netip.MustParsePrefix("198.18.0.1/32")}
-	got := api.DescribeDecision(&w, "mx1", "the mail server rejects it", time.Now())
+	why := control.Why{Prefix: netip.MustParsePrefix("198.18.0.1/32")}
+	got := api.DescribeDecision(&why, "mx1", "the mail server rejects it", time.Now())
 	if want := "198.18.0.1 is not blocked; however, the mail server rejects it"; got != want {
 		t.Errorf("DescribeDecision = %q, want %q", got, want)
 	}

@@ -19,6 +19,8 @@ func TestListMarksBlockedClientThatOnlyPeerKnows(t *testing.T) {
 	agent := agenttest.New(t)
 	partner := netip.MustParseAddr("198.18.1.1")
 	agent.History.Senders.MergeFromPeer([]netip.Addr{partner}, time.Now())
+
+	// Both the partner and an unknown client are blocked for unknown recipients.
 	for i := range 20 { // the repeats of a known client would not count
 		line := agenttest.UnknownRecipient(partner.String())
 		agent.ProcessSMTPD(strings.ReplaceAll(line, "<x@", fmt.Sprintf("<x%d@", i)))
@@ -51,8 +53,7 @@ func TestListSumsActivityOfBlockedNetwork(t *testing.T) {
 	}
 	agent.ProcessLog(&log)
 
-	want := map[string]uint32{"198.18.1.0/24": 2, "198.18.2.0/24": 0, "2001:db8:1::/48": 1}
-	for network := range want {
+	for _, network := range []string{"198.18.1.0/24", "198.18.2.0/24", "2001:db8:1::/48"} {
 		blockAll(t, agent, block.Manual, network)
 	}
 	unblocked := []netip.Prefix{netip.MustParsePrefix("198.18.1.3/32")}
@@ -65,6 +66,11 @@ func TestListSumsActivityOfBlockedNetwork(t *testing.T) {
 		if e.Kind == block.Block {
 			got[e.Prefix.String()] = cmp.Or(e.Activity, &control.Activity{}).Logins
 		}
+	}
+	want := map[string]uint32{
+		"198.18.1.0/24":   2, // the login of the unblocked address does not count
+		"198.18.2.0/24":   0,
+		"2001:db8:1::/48": 1,
 	}
 	wantEqual(t, "logins by blocked network", got, want)
 }

@@ -74,6 +74,7 @@ func addresses(prefix string, n int) (list []string) {
 	return list
 }
 
+// mailFrom makes each source a known sender, by recording a message from it.
 func mailFrom(agent *agenttest.Agent, sources ...string) {
 	for _, a := range sources {
 		agent.History.Senders.Observe(&maillog.Event{
@@ -85,7 +86,7 @@ func mailFrom(agent *agenttest.Agent, sources ...string) {
 	}
 }
 
-// formatGroups returns the groups as one line.
+// formatGroups returns the groups as one line, each in the form "NAME: BLOCKS, SENDERS known".
 func formatGroups(g control.Groups) string {
 	var all []string
 	for _, group := range g.Groups {
@@ -155,6 +156,7 @@ func TestBlockGroupsCountBlocksAndKnownSenders(t *testing.T) {
 			q:    block.Query{Within: netip.MustParsePrefix("198.51.100.0/30")},
 			want: "198.51.100.0/24: 3, 2 known",
 		},
+		// The sources that the database does not know form a group without a name.
 		{by: "as", want: "64497: 14, 2 known; 64496: 12, 2 known; 0: 2, 2 known"},
 		{by: "country", want: "FR: 14, 2 known; DE: 12, 2 known; : 2, 2 known"},
 		{by: "cause", want: "dictionary: 23, 1 known; auth_brute: 4, 0 known; manual: 1, 1 known"},
@@ -176,41 +178,52 @@ func TestBlockASExemptsKnownSenders(t *testing.T) {
 	const sender = "198.51.100.1"
 	agent.ScoreDeliveries(sender, 10, time.Now())
 
-	done, err := agent.Server.BlockAS("ann", 64496, time.Hour, false, "spam run")
+	done, err := agent.Server.BlockAS("ann", 64496, time.Hour, temporary, "spam run")
 	if err != nil {
 		t.Fatalf("BlockAS: %v", err)
 	}
 	wantEqual(t, "feed name", done.Feed.Name, "as64496")
 	wantEqual(t, "number of prefixes", done.Feed.Prefixes, 2)
 	wantEqual(t, "AS name", done.Name, "Net 64496")
-	wantDropped(t, "after BlockAS", agent, true, "203.0.113.9", "198.51.100.2")
-	wantDropped(t, "after BlockAS", agent, false, "192.0.2.9", sender)
+	wantDropped(t, "after BlockAS", agent, "203.0.113.9", "198.51.100.2")
+	wantPassed(t, "after BlockAS", agent, "192.0.2.9", sender)
 
 	if err := agent.Server.RemoveFeed("ann", done.Feed.Name); err != nil {
 		t.Fatalf("RemoveFeed: %v", err)
 	}
-	wantDropped(t, "after RemoveFeed", agent, false, "203.0.113.9")
+	wantPassed(t, "after RemoveFeed", agent, "203.0.113.9")
 
 	// The first AS has a prefix that is too wide, and the second does not exist.
 	for as, want := range map[uint32]string{64498: "cannot block all of", 64499: "no networks found for AS64499"} {
-		_, err := agent.Server.BlockAS("ann", as, time.Hour, false, "")
+		_, err := agent.Server.BlockAS("ann", as, time.Hour, temporary, "")
 		what := fmt.Sprintf("BlockAS(%d)", as)
 		wantContains(t, what, apiError(t, what, err).Text, want)
 	}
 }
 
-// BenchmarkGroups groups a million blocks.
+// addrInBenchmarkRange returns the address at an offset from 20.0.0.0.
+func addrInBenchmarkRange(offset uint32) netip.Addr {
+	var addr [4]byte
+	binary.BigEndian.PutUint32(addr[:], 20<<24+offset)
+	return netip.AddrFrom4(addr)
+}
+
+// BenchmarkGroups groups a million blocks at random addresses, of which a tenth have sent mail.
 func BenchmarkGroups(b *testing.B) {
+	const slash20Size, slash8Size = 1 << 12, 1 << 24
+
+	// The database has 20,000 consecutive networks, three to an AS. They fill almost five /8s.
 	var networks []string
-	for i := range 20_000 {
-		networks = append(networks, fmt.Sprintf("%d.%d.%d.0/20 %d DE", 20+i>>12, i>>4&0xff, i<<4&0xff, 1000+i/3))
+	for i := range uint32(20_000) {
+		first := addrInBenchmarkRange(i * slash20Size)
+		networks = append(networks, fmt.Sprintf("%s/20 %d DE", first, 1000+i/3))
 	}
 	agent := withGeoIP(b, networks...)
 
 	rng := rand.New(rand.NewPCG(1, 2))
 	now := time.Now()
 	for range 1_000_000 {
-		addr := netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, 20<<24+rng.Uint32N(5<<24))))
+		addr := addrInBenchmarkRange(rng.Uint32N(5 * slash8Size))
 		e := block.Entry{
 			Prefix: netip.PrefixFrom(addr, 32),
 			Kind:   block.Block,
@@ -220,7 +233,7 @@ func BenchmarkGroups(b *testing.B) {
 		}
 		applyEntry(b, agent, e)
 		if rng.IntN(10) == 0 {
-			agent.History.Senders.Observe(&maillog.Event{Source: addr, Kind: maillog.Delivered, Time: now, Count: 1}, now)
+			mailFrom(agent, addr.String())
 		}
 	}
 
@@ -229,7 +242,7 @@ func BenchmarkGroups(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
 				groups, err := agent.Server.Groups(block.Query{}, by, "", 20)
-				if err != nil || groups.Blocks < 900_000 {
+				if err != nil || groups.Blocks < 900_000 { // some of the random addresses repeat
 					b.Fatalf("Groups = %d blocks, %v, want at least 900000", groups.Blocks, err)
 				}
 			}

@@ -17,6 +17,9 @@ import (
 
 // This file has the helpers that the tests of several handlers share.
 
+// These constants name the forever argument of the methods that add a block or an allowlist entry.
+const permanent, temporary = true, false
+
 // blockEntry returns a block of an IP address or CIDR range that lasts for an hour.
 func blockEntry(t testing.TB, prefix string, cause block.Cause) block.Entry {
 	t.Helper()
@@ -43,8 +46,20 @@ func blockAll(t testing.TB, agent *agenttest.Agent, cause block.Cause, prefixes 
 	}
 }
 
-// wantDropped checks whether the agent drops the packets of each address.
-func wantDropped(t *testing.T, when string, agent *agenttest.Agent, want bool, addrs ...string) {
+// wantDropped checks that the agent drops the packets of each address.
+func wantDropped(t *testing.T, when string, agent *agenttest.Agent, addrs ...string) {
+	t.Helper()
+	wantDroppedIf(t, true, when, agent, addrs...)
+}
+
+// wantPassed checks that the agent passes the packets of each address.
+func wantPassed(t *testing.T, when string, agent *agenttest.Agent, addrs ...string) {
+	t.Helper()
+	wantDroppedIf(t, false, when, agent, addrs...)
+}
+
+// wantDroppedIf checks that the agent drops the packets of each address if want is true, and passes them otherwise.
+func wantDroppedIf(t *testing.T, want bool, when string, agent *agenttest.Agent, addrs ...string) {
 	t.Helper()
 	for _, addr := range addrs {
 		if got := agent.Drops(addr); got != want {

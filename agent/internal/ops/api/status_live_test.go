@@ -37,12 +37,13 @@ func TestLiveViewShowsNewestBlocksAndLaggingLogs(t *testing.T) {
 	})
 
 	for _, a := range []string{"198.18.0.1/32", "198.18.0.2/32", "198.18.0.3/32"} {
-		if _, err := agent.Server.Block("ann", netip.MustParsePrefix(a), time.Hour, false, "spam"); err != nil {
+		if _, err := agent.Server.Block("ann", netip.MustParsePrefix(a), time.Hour, temporary, "spam"); err != nil {
 			t.Fatal(err)
 		}
 	}
 
-	live := status.Live(2)
+	const newestBlocks = 2
+	live := status.Live(newestBlocks)
 
 	var newest, behind []string
 	for _, entry := range live.Newest {
@@ -60,8 +61,8 @@ func TestLiveViewShowsNewestBlocksAndLaggingLogs(t *testing.T) {
 // BenchmarkLive measures one refresh of the live view with half a million blocks.
 func BenchmarkLive(b *testing.B) {
 	agent := agenttest.New(b)
-	for i := range 5 {
-		blockMany(b, agent, 100_000, netip.AddrFrom4([4]byte{byte(11 + i)}).String(), block.Dictionary, time.Now())
+	for _, first := range []string{"11.0.0.0", "12.0.0.0", "13.0.0.0", "14.0.0.0", "15.0.0.0"} {
+		blockMany(b, agent, 100_000, first, block.Dictionary, time.Now())
 	}
 
 	agent.Server.Live(40)

@@ -21,8 +21,11 @@ func TestStatusAndWhyReportEffectiveSettings(t *testing.T) {
 	settings := status.Settings
 	wantEqual(t, "half-life in seconds", settings.HalfLifeSeconds, 3600)
 	wantEqual(t, "points for an unknown recipient", settings.Points["unknown-recipient"], 20)
-	if !slices.Contains(settings.Changed, "unknown-beside-good") || slices.Contains(settings.Changed, "wrong-login") {
-		t.Errorf("changed rules = %q, want unknown-beside-good but not wrong-login", settings.Changed)
+	if !slices.Contains(settings.Changed, "unknown-beside-good") {
+		t.Errorf("changed rules = %q, want unknown-beside-good, which follows the changed weight", settings.Changed)
+	}
+	if slices.Contains(settings.Changed, "wrong-login") {
+		t.Errorf("changed rules = %q, want no wrong-login", settings.Changed)
 	}
 
 	decision := node.Why("198.18.0.1").Decision
@@ -30,9 +33,13 @@ func TestStatusAndWhyReportEffectiveSettings(t *testing.T) {
 		t.Errorf("a new installation blocks for %s, want 24h", got)
 	}
 
+	// The agent treats its first three days as a new installation.
 	period := settings.NewInstallation
-	if period == nil || period.Until.Sub(status.Started).Round(time.Hour) != 72*time.Hour {
-		t.Fatalf("status reports the new installation as %+v, want a period of 72h", period)
+	if period == nil {
+		t.Fatal("status reports no new installation, want one")
+	}
+	if got := period.Until.Sub(status.Started).Round(time.Hour); got != 72*time.Hour {
+		t.Errorf("the installation is new for %s, want 72h", got)
 	}
 	if !slices.Contains(status.Notes, period.String()) {
 		t.Errorf("status has the notes %q, want %q", status.Notes, period)

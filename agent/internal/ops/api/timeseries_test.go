@@ -1,6 +1,8 @@
 package api
 
 import (
+	"encoding/binary"
+	"math"
 	"testing"
 	"time"
 
@@ -46,11 +48,14 @@ func TestHistoryAggregatesByIntervalAndExpiresOldData(t *testing.T) {
 
 // A full time series must survive encoding and decoding unchanged. Invalid input must leave it unchanged.
 func TestHistoryEncodingRoundTrip(t *testing.T) {
+	// Record every minute for 40 days, which is longer than the series keeps. The values only need to differ.
+	const minutes = 40 * 24 * 60
 	series := NewTimeSeries()
-	end := noon.AddDate(0, 0, 40)
-	for at, n := noon, uint64(0); at.Before(end); at, n = at.Add(time.Minute), n+1 {
+	for n := range uint64(minutes) {
+		at := noon.Add(time.Duration(n) * time.Minute)
 		series.Record(at, Totals{Drops: n * n, BlocksCreated: n, ActiveBlocks: int(n % 100)})
 	}
+	end := noon.Add(minutes * time.Minute)
 	want := series.Snapshot(end)
 	if len(want.Day) < 24*60-1 || len(want.Month) < 31*24-1 {
 		t.Fatalf("the series has %d minutes and %d hours, want a full day and month", len(want.Day), len(want.Month))
@@ -67,10 +72,10 @@ func TestHistoryEncodingRoundTrip(t *testing.T) {
 
 	for name, invalid := range map[string][]byte{
 		"empty":           nil,
-		"unknown version": {2},
+		"unknown version": {encodingVersion + 1},
 		"truncated":       data[:len(data)-1],
 		"trailing byte":   append(data, 0),
-		"huge count":      {1, 255, 255, 255, 255, 255, 255, 255, 255, 1},
+		"huge count":      binary.AppendUvarint([]byte{encodingVersion}, math.MaxInt64),
 	} {
 		if err := decoded.Decode(invalid); err == nil {
 			t.Errorf("%s: Decode succeeded, want an error", name)

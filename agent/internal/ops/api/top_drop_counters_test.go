@@ -56,6 +56,8 @@ func TestTopCountsSlowSourcesExactly(t *testing.T) {
 		now = now.Add(dropPollInterval)
 	}
 
+	// In each poll interval of five seconds, the busy source has ten drops and a new block has one.
+	const busyRate, freshRate = 10.0 / 5, 1.0 / 5
 	poll()
 	kernel.drops[fresh] = 0
 	for range 40 {
@@ -68,13 +70,15 @@ func TestTopCountsSlowSourcesExactly(t *testing.T) {
 	if len(list) != 2 || list[0].Source != busy || list[1].Source != fresh {
 		t.Fatalf("Top = %+v, want %s and %s", list, busy, fresh)
 	}
-	wantRate(t, "rate of the busy source", list[0].Rate, 2, 0.25)
-	wantRate(t, "rate of the new block", list[1].Rate, 0.2, 0.25)
-	wantRate(t, "total rate", totals["drop_exact"], 2.2, 0.25)
+	const tolerance = 0.25
+	wantRate(t, "rate of the busy source", list[0].Rate, busyRate, tolerance)
+	wantRate(t, "rate of the new block", list[1].Rate, freshRate, tolerance)
+	wantRate(t, "total rate", totals["drop_exact"], busyRate+freshRate, tolerance)
 	if list[1].Reasons["drop_cidr"] == 0 {
 		t.Errorf("reasons for the new block = %v, want drop_cidr", list[1].Reasons)
 	}
 
+	// Without drops, there is no scan.
 	kernel.scans = 0
 	poll()
 	poll()
@@ -82,6 +86,7 @@ func TestTopCountsSlowSourcesExactly(t *testing.T) {
 		t.Errorf("%d scans of the blocks while nothing was dropped, want 0", kernel.scans)
 	}
 
+	// With too many blocks, there is none either.
 	kernel.extraBlocks = maxPolledBlocks
 	kernel.drops[busy] += 10
 	poll()
@@ -117,10 +122,10 @@ func TestTopMergesSampledAndExactRates(t *testing.T) {
 	}
 
 	want := []string{
-		"198.18.1.7/32 rate 60 error 5",
-		"198.18.3.1/32 rate 50 error 5",
-		"198.18.0.1/32 rate 40 error 0",
-		"198.18.2.0/24 rate 3 error 0",
+		"198.18.1.7/32 rate 60 error 5", // stands in for its blocked network
+		"198.18.3.1/32 rate 50 error 5", // only sampled
+		"198.18.0.1/32 rate 40 error 0", // the exact rate replaces the sampled one
+		"198.18.2.0/24 rate 3 error 0",  // only counted
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("mergeExactRates mismatch (-want +got):\n%s", diff)

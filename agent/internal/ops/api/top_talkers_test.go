@@ -44,8 +44,10 @@ func TestTalkerRatesRiseAndDecay(t *testing.T) {
 	talkers := NewTalkers(16)
 	ipv4 := netip.MustParseAddr("198.18.0.1")
 	ipv6 := netip.MustParseAddr("2001:db8:1:2::7")
+
+	// For two minutes, the IPv4 source has 50 drops a second. The IPv6 source has 10 for each of two reasons.
 	now := testStartTime
-	for range 6000 { // simulates two minutes
+	for range 2 * 60 * 50 {
 		now = now.Add(20 * time.Millisecond)
 		talkers.Add(ipv4, "drop_exact", 25, now)
 		if now.UnixMilli()%100 == 0 {
@@ -70,12 +72,19 @@ func TestTalkerRatesRiseAndDecay(t *testing.T) {
 	// Without new samples, the rates decay and the sources expire.
 	wantTop(t, talkers, 1, now, "198.18.0.1/32")
 	list = wantTop(t, talkers, 1, now.Add(HalfLife), "198.18.0.1/32")
-	wantRate(t, "rate after a half-life", list[0].Rate, 25, rateTolerance)
+	wantRate(t, "rate after a half-life", list[0].Rate, 50/2, rateTolerance)
 	wantTop(t, talkers, 10, now.Add(TalkerTTL))
+}
 
-	if list, total := NewTalkers(4).Top(10, now); len(list) != 0 || len(total) != 0 {
+func TestTopWithoutSamplesIsEmpty(t *testing.T) {
+	if list, total := NewTalkers(4).Top(10, testStartTime); len(list) != 0 || len(total) != 0 {
 		t.Errorf("Top without samples = %v, %v, want nothing", list, total)
 	}
+}
+
+// spoofedAddr returns a random address in 198.0.0.0/8.
+func spoofedAddr(rng *rand.Rand) netip.Addr {
+	return netip.AddrFrom4([4]byte{198, byte(rng.Uint32()), byte(rng.Uint32()), byte(rng.Uint32())})
 }
 
 // Spoofed sources that each appear once must neither hide a source that sends 5% of all packets nor increase memory
@@ -86,15 +95,19 @@ func TestSpoofedSourcesDoNotHideTopTalker(t *testing.T) {
 	const maxSources = 64
 	talkers := NewTalkers(maxSources)
 
+	// A packet arrives every millisecond on average, and every twentieth is from the loud source.
+	const loudRate = 1000 / 20
 	loud := netip.MustParseAddr("192.0.2.1")
 	now := testStartTime
 	for i := range 200_000 {
-		now = now.Add(time.Duration(rng.IntN(int(2 * time.Millisecond))))
+		pause := time.Duration(rng.IntN(int(2 * time.Millisecond)))
+		now = now.Add(pause)
 		src := loud
 		if i%20 != 0 {
-			src = netip.AddrFrom4([4]byte{198, byte(rng.Uint32()), byte(rng.Uint32()), byte(rng.Uint32())})
+			src = spoofedAddr(rng)
 		}
-		talkers.Add(src, "drop_exact", uint16(rng.Uint32()), now)
+		port := uint16(rng.Uint32())
+		talkers.Add(src, "drop_exact", port, now)
 	}
 
 	if n := len(talkers.sources.Counters()); n != maxSources {
@@ -105,7 +118,8 @@ func TestSpoofedSourcesDoNotHideTopTalker(t *testing.T) {
 	if got := list[0].Source.Addr(); got != loud {
 		t.Errorf("top source = %s, want %s", got, loud)
 	}
-	wantRate(t, "rate of the top source", list[0].Rate+list[0].Error/2, 50, rateTolerance)
+	estimate := list[0].Rate + list[0].Error/2
+	wantRate(t, "rate of the top source", estimate, loudRate, rateTolerance)
 	for _, talker := range list {
 		if len(talker.Ports) > maxPorts {
 			t.Errorf("%s has %d ports, want at most %d", talker.Source, len(talker.Ports), maxPorts)
@@ -154,7 +168,7 @@ func TestTalkersResetWhenClockIsSetBack(t *testing.T) {
 	talkers.Add(netip.MustParseAddr("192.0.2.2"), "drop_exact", 25, yesterday)
 
 	list := wantTop(t, talkers, 9, yesterday, "192.0.2.2/32")
-	if list[0].Rate < 0.05 {
+	if list[0].Rate < 0.05 { // a single sample has the rate ln 2 / HalfLife, or 0.07 a second
 		t.Errorf("rate of the new sample = %g, want at least 0.05", list[0].Rate)
 	}
 }
