@@ -47,8 +47,9 @@ func TestMailJailsParsesFail2banStatus(t *testing.T) {
 }
 
 func TestDescribePortsSeparatesPortsWithCommas(t *testing.T) {
+	const explicit = false
 	p := control.Ports{Submission: []uint16{465, 587}, Mailbox: []uint16{143, 993}}
-	if got, want := describePorts(p, false), "SMTP none; submission 465, 587; IMAP/POP3 143, 993"; got != want {
+	if got, want := describePorts(p, explicit), "SMTP none; submission 465, 587; IMAP/POP3 143, 993"; got != want {
 		t.Errorf("describePorts = %q, want %q", got, want)
 	}
 }
@@ -59,12 +60,15 @@ func TestDescribeOwnDomains(t *testing.T) {
 		t.Errorf("describeOwnDomains(nil) = %q, want it to start with %q", got, want)
 	}
 
+	// Only ten domains are named.
+	twelve := slices.Repeat([]string{"example.org"}, 12)
 	want = "example.org and 2 more"
-	if got := describeOwnDomains(slices.Repeat([]string{"example.org"}, 12)); !strings.HasSuffix(got, want) {
+	if got := describeOwnDomains(twelve); !strings.HasSuffix(got, want) {
 		t.Errorf("describeOwnDomains of 12 domains = %q, want it to end with %q", got, want)
 	}
 }
 
+// An ordinary line is no warning, even if its text looks like one.
 func TestOnlyWarningsAreReportedAsSuch(t *testing.T) {
 	c := checker{out: new(strings.Builder)}
 	c.printLine("input", "%s", "WARNING: a file name")
