@@ -22,22 +22,25 @@ import (
 
 const lockedLogin = "anna@example.org"
 
-// lockRig is an agent with account hooks that log their calls.
+// lockRig is an agent with a lock hook and an unlock hook, which log their calls. It knows the usual mail of
+// lockedLogin.
 type lockRig struct {
 	*agenttest.Agent
 	t    *testing.T
 	dir  string
 	log  agenttest.MailLog
-	sent int
+	sent int // recipients of spam so far
 }
 
-// newLockRig returns an agent whose hooks run the given shell commands. An empty command leaves the hook unset.
-func newLockRig(t *testing.T, lock, unlock string, more ...agenttest.Option) *lockRig {
+// hookScripts holds the shell commands that the hooks run. An empty command leaves the hook unset.
+type hookScripts struct{ lock, unlock string }
+
+func newLockRig(t *testing.T, scripts hookScripts, more ...agenttest.Option) *lockRig {
 	r := &lockRig{t: t, dir: t.TempDir()}
 	hooks := agenttest.Config(func(c *config.Config) {
 		c.OwnDomains = []string{"example.org"}
-		c.Hooks.Account = r.writeHook("lock", lock)
-		c.Hooks.Unlock = r.writeHook("unlock", unlock)
+		c.Hooks.Account = r.writeHook("lock", scripts.lock)
+		c.Hooks.Unlock = r.writeHook("unlock", scripts.unlock)
 	})
 	r.Agent = agenttest.New(t, append(more, hooks)...)
 
@@ -46,6 +49,7 @@ func newLockRig(t *testing.T, lock, unlock string, more ...agenttest.Option) *lo
 	return r
 }
 
+// writeHook writes a script that appends its name and the login to the file "calls", and then runs command.
 func (r *lockRig) writeHook(name, command string) (path string) {
 	if command == "" {
 		return ""
@@ -64,23 +68,23 @@ func (r *lockRig) sendSpam(login string) {
 	r.ProcessLog(&r.log)
 }
 
-// runHooks runs the queued hook calls, and returns all calls so far.
-func (r *lockRig) runHooks() string {
+// runHooks runs the queued hook calls.
+func (r *lockRig) runHooks() {
 	stop := agenttest.Go(r.t, r.Alerts.Notifier.Run)
+	defer stop()
+
+	isWaiting := func(s notify.ChannelState) bool { return s.Waiting > 0 }
 	agenttest.Eventually(r.t, "the hooks have run", func() bool {
-		isWaiting := func(s notify.ChannelState) bool { return s.Waiting > 0 }
 		return !slices.ContainsFunc(r.Alerts.Notifier.States(), isWaiting)
 	})
-	stop()
-
-	calls, _ := os.ReadFile(filepath.Join(r.dir, "calls")) // missing if no hook has run
-	return string(calls)
 }
 
-// wantCalls runs the queued hook calls, and checks all calls so far.
+// wantCalls checks all hook calls so far.
 func (r *lockRig) wantCalls(want ...string) {
 	r.t.Helper()
-	if got := strings.Split(strings.TrimSuffix(r.runHooks(), "\n"), "\n"); !slices.Equal(got, want) {
+	calls, _ := os.ReadFile(filepath.Join(r.dir, "calls")) // missing if no hook has run
+	got := strings.Split(strings.TrimSuffix(string(calls), "\n"), "\n")
+	if !slices.Equal(got, want) {
 		r.t.Errorf("hook calls = %q, want %q", got, want)
 	}
 }
@@ -90,21 +94,26 @@ func (r *lockRig) restart() {
 	r.Agent = r.Restart(r.t)
 }
 
-func (r *lockRig) clear(want string) {
+// clearAccount closes the incident of lockedLogin, and checks that the response contains want.
+func (r *lockRig) clearAccount(want string) {
 	r.t.Helper()
-	done, err := r.Server.ClearAccount("root", lockedLogin, false)
+	const wasOwner = false
+	done, err := r.Server.ClearAccount("root", lockedLogin, wasOwner)
 	if err != nil {
 		r.t.Fatalf("ClearAccount: %v", err)
 	}
 	wantContains(r.t, "response to ClearAccount", done.Words, want)
 }
 
-// expectState checks the lock state in the list of accounts that need attention, and that the status, the alert and the
-// answer to `why` claim a lock exactly if there is one.
-func (r *lockRig) expectState(want string) {
+// noLock is the lock state of an account for which no hook has run, or whose incident is closed.
+const noLock = ""
+
+// wantLockState checks the lock state in the list of accounts that need attention, and that the status, the alert and
+// the answer to `why` claim a lock exactly if there is one.
+func (r *lockRig) wantLockState(want string) {
 	r.t.Helper()
 	list, _ := r.Server.Accounts("")
-	got := ""
+	got := noLock
 	if len(list.Accounts) > 0 {
 		got = list.Accounts[0].Cases[0].LockState()
 	}
@@ -142,64 +151,74 @@ func (r *lockRig) expectState(want string) {
 }
 
 func TestLockIsClaimedOnlyIfHookReportsIt(t *testing.T) {
-	for hook, want := range map[string]string{
-		"":                        "",
-		"echo locked":             control.LockConfirmed,
-		"seq 5000; printf locked": control.LockConfirmed,
-		"true":                    control.LockUnconfirmed,
-		"echo not locked":         control.LockUnconfirmed,
-		"echo locked; exit 1":     control.LockFailed,
+	for _, tt := range []struct {
+		hook, wantState string
+		staysOpen       bool // whether the incident outlasts the alarm
+	}{
+		{hook: "", wantState: noLock},
+		{hook: "echo locked", wantState: control.LockConfirmed, staysOpen: true},
+		{hook: "seq 5000; printf locked", wantState: control.LockConfirmed, staysOpen: true},
+		{hook: "true", wantState: control.LockUnconfirmed},
+		{hook: "echo not locked", wantState: control.LockUnconfirmed},
+		{hook: "echo locked; exit 1", wantState: control.LockFailed},
 	} {
-		t.Run(hook, func(t *testing.T) {
-			r := newLockRig(t, hook, "")
+		t.Run(tt.hook, func(t *testing.T) {
+			r := newLockRig(t, hookScripts{lock: tt.hook})
 			r.sendSpam(lockedLogin)
-			r.expectState("")
-			r.runHooks()
-			r.expectState(want)
-			r.restart()
-			r.expectState(want)
+			r.wantLockState(noLock)
 
-			// Only a confirmed lock keeps the incident open after the alarm has ended.
+			r.runHooks()
+			r.wantLockState(tt.wantState)
+			r.restart()
+			r.wantLockState(tt.wantState)
+
+			// Ten days later, the alarm has ended.
 			r.Accounts.Tick(time.Now().AddDate(0, 0, 10))
 			isOpen := len(r.Logins.OpenCases(control.CaseHacked, time.Time{})) == 1
-			if wantOpen := want == control.LockConfirmed; isOpen != wantOpen {
-				t.Fatalf("the incident is open after the alarm has ended: %t, want %t", isOpen, wantOpen)
+			if isOpen != tt.staysOpen {
+				t.Fatalf("the incident is open after the alarm has ended: %t, want %t", isOpen, tt.staysOpen)
 			}
 			if isOpen {
-				r.clear("stays locked")
+				r.clearAccount("stays locked")
 			}
-			r.expectState("")
+			r.wantLockState(noLock)
 		})
 	}
 }
 
 func TestFailedUnlockCanBeRepeated(t *testing.T) {
-	r := newLockRig(t, "echo locked", "exit 1")
+	r := newLockRig(t, hookScripts{lock: "echo locked", unlock: "exit 1"})
 	r.sendSpam("Anna@example.org")
 	r.runHooks()
 
-	r.clear("unlock_hook is unlocking")
+	r.clearAccount("unlock_hook is unlocking")
 	r.runHooks()
 	r.restart()
-	r.expectState(control.LockUnlockFailed)
+	r.wantLockState(control.LockUnlockFailed)
 
 	r.writeHook("unlock", "true")
-	r.clear("unlock_hook is unlocking")
+	r.clearAccount("unlock_hook is unlocking")
+	r.runHooks()
 	r.wantCalls("lock Anna@example.org", "unlock Anna@example.org", "unlock Anna@example.org")
-	r.expectState("")
+	r.wantLockState(noLock)
 }
 
+// The operator closes the incident before the lock hook has run. The unlock hook must wait until that hook has ended.
 func TestUnlockDoesNotOvertakeLock(t *testing.T) {
-	r := newLockRig(t, `sleep 0.1; echo done >>"${0%/*}/calls"; echo locked`, "true")
+	const slowLock = `sleep 0.1; echo done >>"${0%/*}/calls"; echo locked` // logs "done" when it ends
+	r := newLockRig(t, hookScripts{lock: slowLock, unlock: "true"})
 	r.sendSpam(lockedLogin)
 
-	r.clear("closed")
+	r.clearAccount("closed")
+	r.runHooks()
+
 	r.wantCalls("lock anna@example.org", "done", "unlock anna@example.org")
-	r.expectState("")
+	r.wantLockState(noLock)
 }
 
+// The user logs in both with and without the domain, so both names must be locked and unlocked.
 func TestHooksRunForAllNamesOfAccount(t *testing.T) {
-	r := newLockRig(t, "echo locked", "true")
+	r := newLockRig(t, hookScripts{lock: "echo locked", unlock: "true"})
 	for day := 3; day > 0; day-- {
 		r.log.Login(time.Now().AddDate(0, 0, -day), lockedLogin, "203.0.113.7")
 		r.log.Login(time.Now().AddDate(0, 0, -day), "anna", "203.0.113.7")
@@ -207,14 +226,15 @@ func TestHooksRunForAllNamesOfAccount(t *testing.T) {
 
 	r.sendSpam(lockedLogin)
 	r.runHooks()
-	r.expectState(control.LockConfirmed)
+	r.wantLockState(control.LockConfirmed)
 
-	r.clear("closed")
+	r.clearAccount("closed")
+	r.runHooks()
 	r.wantCalls("lock anna@example.org", "lock anna", "unlock anna@example.org", "unlock anna")
 }
 
 func TestLoginAfterLockEndsClaim(t *testing.T) {
-	r := newLockRig(t, "echo locked", "true")
+	r := newLockRig(t, hookScripts{lock: "echo locked", unlock: "true"})
 	r.sendSpam(lockedLogin)
 	r.runHooks()
 
@@ -225,21 +245,23 @@ func TestLoginAfterLockEndsClaim(t *testing.T) {
 	r.log.FailedLogin(time.Now(), lockedLogin, "198.51.100.9")
 	r.log.Login(time.Now(), "berta@example.org", "198.51.100.9")
 	r.ProcessLog(&r.log)
-	r.expectState(control.LockConfirmed)
+	r.wantLockState(control.LockConfirmed)
 
 	// A later successful login does.
 	r.log.Login(time.Now(), lockedLogin, "203.0.113.7")
 	r.ProcessLog(&r.log)
 	r.restart()
-	r.expectState(control.LockUsed)
+	r.wantLockState(control.LockUsed)
 
 	// The incident is still open when a new alarm is raised.
-	r.Accounts.Anomalies().ClearAlarm(time.Now(), false, lockedLogin)
+	const wasOwner = false
+	r.Accounts.Anomalies().ClearAlarm(time.Now(), wasOwner, lockedLogin)
 	r.sendSpam(lockedLogin)
 	r.runHooks()
-	r.expectState(control.LockConfirmed)
+	r.wantLockState(control.LockConfirmed)
 }
 
+// An alert is sent only after the hook has run, so that it can say that the account is locked.
 func TestAlertWaitsForAccountHook(t *testing.T) {
 	texts := make(chan string, 10)
 	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, req *http.Request) {
@@ -249,8 +271,10 @@ func TestAlertWaitsForAccountHook(t *testing.T) {
 		}
 	}))
 	defer server.Close()
-	r := newLockRig(t, "echo locked", "", agenttest.Config(func(c *config.Config) { c.Notify.Webhook = server.URL }))
+	webhook := agenttest.Config(func(c *config.Config) { c.Notify.Webhook = server.URL })
+	r := newLockRig(t, hookScripts{lock: "echo locked"}, webhook)
 
+	// Alerts are collected once before the hook has run, and once after it.
 	now := time.Now()
 	r.sendSpam(lockedLogin)
 	r.Alerts.Collect(r.AlertSources(), now)

@@ -21,21 +21,27 @@ func TestBruteForceSourcesAreBlocked(t *testing.T) {
 	agent := agenttest.New(t)
 	agent.Table.SetNever([]block.Never{{Prefix: netip.MustParsePrefix(allowed + "/32"), Rule: "allow"}}, time.Now())
 	now := time.Now()
-	unblock := block.Entry{Prefix: netip.MustParsePrefix(unblocked + "/32"), Kind: block.Clear, Until: now.Add(time.Hour)}
+	unblock := block.Entry{
+		Prefix: netip.MustParsePrefix(unblocked + "/32"),
+		Kind:   block.Clear,
+		Until:  now.Add(time.Hour),
+	}
 	if _, err := agent.Table.Apply(unblock, now); err != nil {
 		t.Fatal(err)
 	}
 
+	// Forty users log in through the webmail server. Then 198.18.0.1, 198.18.1.1 and so on each guess one password.
+	const attackers = 500
 	var log agenttest.MailLog
 	for i := range 40 {
 		log.Login(now.Add(-time.Hour), fmt.Sprintf("user%d@example.org", i), webmail)
 	}
 	log.Login(now.Add(-time.Hour), "anna@example.org", "203.0.113.7")
-	log.DistributedBruteForce(now, "anna@example.org", 500)
+	log.DistributedBruteForce(now, "anna@example.org", attackers)
 	agent.ProcessLog(&log)
 
-	// 198.18.0.2 gets more attempts, because users log in from its network.
-	if got, want := agent.Table.Count(time.Now()).Blocks, 500-4; got != want {
+	// The fourth source that is not blocked is 198.18.0.2: it gets more attempts, since users log in from its network.
+	if got, want := agent.Table.Count(time.Now()).Blocks, attackers-4; got != want {
 		t.Errorf("%d blocks, want %d", got, want)
 	}
 	for _, addr := range []string{webmail, allowed, unblocked} {
@@ -85,9 +91,9 @@ func TestUserNetworkIsExemptFromRemoteLoginBlock(t *testing.T) {
 		duration   time.Duration
 		wantExempt bool
 	}{
-		{"203.0.113.9/32", time.Hour, true},
-		{"203.0.113.10/32", 72 * time.Hour, false},
-		{"198.18.0.1/32", time.Hour, false},
+		{"203.0.113.9/32", time.Hour, true},        // in the user's network, blocked briefly for one failed login
+		{"203.0.113.10/32", 72 * time.Hour, false}, // in the user's network, with an ordinary block
+		{"198.18.0.1/32", time.Hour, false},        // in another network
 	} {
 		entry := block.Entry{
 			Origin: "mx2",
@@ -106,9 +112,10 @@ func TestUserNetworkIsExemptFromRemoteLoginBlock(t *testing.T) {
 	}
 
 	// The exempt source uses up its attempts on an account that is under attack.
-	agent.AllowlistRules.Refresh(t.Context(), false)
+	const attempts, withoutPostconf = 5, false
+	agent.AllowlistRules.Refresh(t.Context(), withoutPostconf)
 	log.DistributedBruteForce(now, "berta@example.org", 100)
-	for range 5 {
+	for range attempts {
 		log.FailedLogin(now, "berta@example.org", "203.0.113.9")
 	}
 	agent.ProcessLog(&log)
@@ -116,7 +123,8 @@ func TestUserNetworkIsExemptFromRemoteLoginBlock(t *testing.T) {
 		t.Errorf("exemptions after the last attempt = %v, want none", rules)
 	}
 
-	agent.AllowlistRules.Refresh(t.Context(), false)
+	// Its next failed login blocks it.
+	agent.AllowlistRules.Refresh(t.Context(), withoutPostconf)
 	log.FailedLogin(now, "berta@example.org", "203.0.113.9")
 	agent.ProcessLog(&log)
 	if !agent.Drops("203.0.113.9") {
