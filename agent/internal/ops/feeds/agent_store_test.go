@@ -11,9 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/ops/feeds"
-	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // writeSettledList writes a list file that is old enough to be read at once, and returns its path.
@@ -39,12 +37,20 @@ func parsePrefixes(t *testing.T, texts ...string) (list block.Prefixes) {
 	return list
 }
 
-// wantDrops checks whether the agent drops the packets of each address.
-func wantDrops(t *testing.T, agent *agenttest.Agent, want bool, addrs ...string) {
+func wantBlocked(t *testing.T, agent *agenttest.Agent, addrs ...string) {
 	t.Helper()
 	for _, addr := range addrs {
-		if got := agent.Drops(addr); got != want {
-			t.Errorf("%s is blocked: %t, want %t", addr, got, want)
+		if !agent.Drops(addr) {
+			t.Errorf("%s is not blocked, want a block", addr)
+		}
+	}
+}
+
+func wantNotBlocked(t *testing.T, agent *agenttest.Agent, addrs ...string) {
+	t.Helper()
+	for _, addr := range addrs {
+		if agent.Drops(addr) {
+			t.Errorf("%s is blocked, want no block", addr)
 		}
 	}
 }
@@ -66,8 +72,8 @@ func TestFeedIsAddedAndRemovedWithConfig(t *testing.T) {
 	// The feed is added to the config.
 	agent.Feeds.Fetcher.Configure([]feeds.Feed{{Name: "bad", File: path}})
 	agenttest.Eventually(t, "the feed is enforced", func() bool { return agent.Drops(listed) })
-	wantDrops(t, agent, false, sender)
-	wantDrops(t, agent, true, listedManually)
+	wantNotBlocked(t, agent, sender)
+	wantBlocked(t, agent, listedManually)
 
 	var status control.Status
 	warnings := map[string]string{}
@@ -104,7 +110,7 @@ func TestFeedIsAddedAndRemovedWithConfig(t *testing.T) {
 	if _, err := os.Stat(agent.Feeds.Path("bad")); !os.IsNotExist(err) {
 		t.Errorf("looking for the file of the removed feed returned %v, want no such file", err)
 	}
-	wantDrops(t, agent, true, listedManually)
+	wantBlocked(t, agent, listedManually)
 }
 
 // A feed does not block the hosts of an allowlisted provider. A feed that covers one of the provider's networks needs
@@ -136,8 +142,8 @@ func TestFeedDoesNotBlockAllowlistedProvider(t *testing.T) {
 		if _, err := agent.Feeds.Put(block.FeedList{Name: "bad", Source: "x", List: list}); err != nil {
 			t.Fatal(err)
 		}
-		wantDrops(t, agent, false, "198.18.4.1", "198.18.5.1", "198.18.9.9")
-		wantDrops(t, agent, true, "198.18.9.8")
+		wantNotBlocked(t, agent, "198.18.4.1", "198.18.5.1", "198.18.9.9")
+		wantBlocked(t, agent, "198.18.9.8")
 	}
 }
 
@@ -145,16 +151,8 @@ func TestFeedDoesNotBlockAllowlistedProvider(t *testing.T) {
 func TestFeedWithKnownSendersNeedsApproval(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
-	now := time.Now()
-	for i := range 4 {
-		e := maillog.Event{
-			Source: netip.AddrFrom4([4]byte{198, 18, 0, byte(i)}),
-			Kind:   maillog.Delivered,
-			Time:   now,
-			Count:  10,
-			User:   uint64(i+1) << 58,
-		}
-		agent.History.Observe(&e, now, now, new(score.Verdict))
+	for _, sender := range []string{"198.18.0.0", "198.18.0.1", "198.18.0.2", "198.18.0.3"} {
+		agent.ScoreDeliveries(sender, 10, time.Now())
 	}
 
 	path := writeSettledList(t, "198.18.0.0/24\n")
@@ -172,7 +170,7 @@ func TestFeedWithKnownSendersNeedsApproval(t *testing.T) {
 			t.Errorf("the warning is %q, want it to contain %q", got, want)
 		}
 	}
-	wantDrops(t, agent, false, "198.18.0.9")
+	wantNotBlocked(t, agent, "198.18.0.9")
 
 	done, err := agent.Server.AcceptFeed("ann", "bad")
 	if err != nil {
@@ -181,6 +179,6 @@ func TestFeedWithKnownSendersNeedsApproval(t *testing.T) {
 	if want := "4 clients with mail credit on the list will not be blocked"; !strings.HasSuffix(done.Words, want) {
 		t.Errorf("AcceptFeed() = %q, want it to end with %q", done.Words, want)
 	}
-	wantDrops(t, agent, true, "198.18.0.9")
-	wantDrops(t, agent, false, "198.18.0.3")
+	wantBlocked(t, agent, "198.18.0.9")
+	wantNotBlocked(t, agent, "198.18.0.3")
 }

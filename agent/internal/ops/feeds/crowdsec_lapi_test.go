@@ -13,10 +13,13 @@ import (
 // FuzzDecisionStream checks that a LAPI response is accepted only if it is complete, and that it yields only bans that
 // can be enforced.
 func FuzzDecisionStream(f *testing.F) {
-	f.Add([]byte(`{"new":null,"deleted":null}`))
 	host := banJSON("Ip", "198.18.0.1", "")
-	f.Add([]byte(streamJSON(host+","+banJSON("Range", "2001:db8::1/48", ""), host)))
-	f.Add([]byte(bansJSON(banJSON("Range", "::ffff:10.0.0.0/104", ""), banJSON("Ip", "198.18.0.2", `,"simulated":true`))))
+	network := banJSON("Range", "2001:db8::1/48", "")
+	mappedPrivate := banJSON("Range", "::ffff:10.0.0.0/104", "")
+	simulated := banJSON("Ip", "198.18.0.2", `,"simulated":true`)
+	f.Add([]byte(`{"new":null,"deleted":null}`))
+	f.Add([]byte(streamJSON(host+","+network, host)))
+	f.Add([]byte(bansJSON(mappedPrivate, simulated)))
 
 	f.Fuzz(func(t *testing.T, response []byte) {
 		var stream decisionStream
@@ -24,6 +27,7 @@ func FuzzDecisionStream(f *testing.F) {
 			return
 		}
 
+		// The response is a complete JSON value, and is rejected without its last byte.
 		var value json.RawMessage
 		if err := json.NewDecoder(bytes.NewReader(response)).Decode(&value); err != nil {
 			t.Fatalf("accepted invalid JSON: %v", err)
@@ -33,14 +37,22 @@ func FuzzDecisionStream(f *testing.F) {
 			t.Error("accepted a truncated response")
 		}
 
+		const fullSync, incremental = true, false
 		var set decisionSet
-		set.apply(&stream, true, testStart)
+		set.apply(&stream, fullSync, testStart)
 		for _, ban := range stream.bans {
 			p := ban.prefix
-			isCanonical := p == p.Masked() && !p.Addr().Is4In6()
-			isBlockable := !listfile.IsUnroutable(p) && new(block.Prefixes).Add(p) == nil
-			if !isCanonical || !isBlockable || !set.decisions[p].expiresAt.After(testStart) {
-				t.Errorf("ban of %s for %s cannot be enforced", p, ban.duration)
+			if p != p.Masked() || p.Addr().Is4In6() {
+				t.Errorf("ban of %s, want a prefix in canonical form", p)
+			}
+			if listfile.IsUnroutable(p) {
+				t.Errorf("ban of %s, want a routable prefix", p)
+			}
+			if err := new(block.Prefixes).Add(p); err != nil {
+				t.Errorf("ban of %s, which a list rejects: %v", p, err)
+			}
+			if expiry := set.decisions[p].expiresAt; !expiry.After(testStart) {
+				t.Errorf("ban of %s for %s expires at %s, want a time after %s", p, ban.duration, expiry, testStart)
 			}
 		}
 
@@ -49,12 +61,13 @@ func FuzzDecisionStream(f *testing.F) {
 		for old, replacement := range map[string]string{`"ban"`: `"captcha"`, `"new"`: `"deleted"`} {
 			changed := strings.ReplaceAll(string(value), old, replacement)
 			var other decisionStream
-			if !hasEscapes && other.decode(strings.NewReader(changed)) == nil && len(other.bans) > 0 {
+			isValid := other.decode(strings.NewReader(changed)) == nil
+			if isValid && !hasEscapes && len(other.bans) > 0 { // an escape may hide a word from the replacement
 				t.Errorf("%s bans %s, want no ban", changed, other.bans[0].prefix)
 			}
 		}
 
-		set.apply(&decisionStream{deleted: stream.deleted}, false, testStart)
+		set.apply(&decisionStream{deleted: stream.deleted}, incremental, testStart)
 		for _, p := range stream.deleted {
 			if _, ok := set.decisions[p]; ok {
 				t.Errorf("the ban of %s remains after its deletion", p)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -32,7 +33,7 @@ type lapiFixture struct {
 
 	requestLines []string // method and URI of each request received
 	usage        usagePayload
-	drops        uint64
+	drops        uint64 // dropped packets of each banned prefix; the total of all packets is ten times that
 }
 
 func newLAPIFixture(t *testing.T) *lapiFixture {
@@ -91,6 +92,7 @@ func (l *lapiFixture) wantBlockedAfterPoll(now time.Time, want string) {
 	}
 }
 
+// blocked returns the prefixes of the active list, separated by spaces.
 func (l *lapiFixture) blocked() string {
 	var all []string
 	list := l.table.lists["bad"].List
@@ -108,6 +110,7 @@ func banJSON(scope, value, more string) string {
 
 func addrBanJSON(addr string) string { return banJSON("Ip", addr, "") }
 
+// streamJSON returns a response of the LAPI. Each argument is a comma-separated list of decisions.
 func streamJSON(added, deleted string) string {
 	return `{"new":[` + added + `],"deleted":[` + deleted + `]}`
 }
@@ -118,12 +121,6 @@ func bansJSON(bans ...string) string { return streamJSON(strings.Join(bans, ",")
 func TestCrowdSecBansApplyUntilDeleted(t *testing.T) {
 	l := newLAPIFixture(t)
 	now := testStart
-	step := func(want string) {
-		t.Helper()
-		now = now.Add(pollInterval)
-		l.wantBlockedAfterPoll(now, want)
-		l.wantState("")
-	}
 
 	// Only the first three decisions of the full sync can be enforced.
 	added := []string{
@@ -141,14 +138,19 @@ func TestCrowdSecBansApplyUntilDeleted(t *testing.T) {
 	}
 	olderDecision := addrBanJSON("198.18.0.1")
 	l.fullResponse = streamJSON(strings.Join(added, ","), olderDecision)
-	step("198.18.0.1 198.18.7.0/24 2001:db8::1")
+	l.wantBlockedAfterPoll(now, "198.18.0.1 198.18.7.0/24 2001:db8::1")
+	l.wantState("")
 
-	// Later polls fetch only the changes.
-	l.deltaResponse = streamJSON(
-		addrBanJSON("198.18.0.9")+","+addrBanJSON("198.18.0.1"),
-		addrBanJSON("198.18.0.1")+","+banJSON("Range", "198.18.7.0/24", ""))
-	step("198.18.0.1 198.18.0.9 2001:db8::1")
-	step("198.18.0.1 198.18.0.9 2001:db8::1")
+	// Later polls fetch only the changes. A ban that is both deleted and added stays.
+	newBans := addrBanJSON("198.18.0.9") + "," + addrBanJSON("198.18.0.1")
+	deletions := addrBanJSON("198.18.0.1") + "," + banJSON("Range", "198.18.7.0/24", "")
+	l.deltaResponse = streamJSON(newBans, deletions)
+	for range 2 { // the second poll has no changes
+		now = now.Add(pollInterval)
+		l.wantBlockedAfterPoll(now, "198.18.0.1 198.18.0.9 2001:db8::1")
+		l.wantState("")
+	}
+
 	wantRequests := []string{
 		"GET /v1/decisions/stream?startup=true&scopes=ip,range",
 		"GET /v1/decisions/stream?startup=false&scopes=ip,range",
@@ -165,10 +167,13 @@ func TestCrowdSecBansApplyUntilDeleted(t *testing.T) {
 	l.wantState("502 Bad Gateway")
 	l.wantWarning(now.Add(5*time.Minute), "")
 	l.wantWarning(now.Add(time.Hour), "feed bad has failed to load since")
-	l.override = nil
-	step("198.18.0.9")
 
-	// Decisions expire locally while CrowdSec is unavailable.
+	l.override = nil
+	now = now.Add(pollInterval)
+	l.wantBlockedAfterPoll(now, "198.18.0.9")
+	l.wantState("")
+
+	// Decisions expire locally while CrowdSec is unavailable. This one lasts for four hours.
 	l.override = respondStatus(http.StatusTooManyRequests)
 	l.wantBlockedAfterPoll(now.Add(5*time.Hour), "")
 }
@@ -186,7 +191,7 @@ func TestCrowdSecErrorsKeepActiveList(t *testing.T) {
 		"invalid LAPI response":       respondText("<html>" + secret),
 		forbidden:                     respondStatus(http.StatusForbidden),
 		"429 Too Many Requests":       respondStatus(http.StatusTooManyRequests),
-		"the LAPI returned 302 Found": respondStatus(http.StatusFound, "Location: http://198.18.0.1/"+secret),
+		"the LAPI returned 302 Found": respondStatus(http.StatusFound, "Location: /"+secret),
 	} {
 		l.override = handler
 		l.wantBlockedAfterPoll(now, "198.18.0.1")
@@ -281,23 +286,17 @@ func TestCrowdSecBansExpireAfterRestart(t *testing.T) {
 	l.fullResponse = bansJSON(timedBanJSON(long, "99h"), timedBanJSON(extended, "11h"), timedBanJSON(shortened, "2h"))
 	l.poll(testStart.Add(fullSyncInterval))
 
+	// CrowdSec goes down. The last sync was in hour 1, so the bans now end in hours 3, 12 and 100.
 	l.override = respondStatus(http.StatusBadGateway)
-	for _, step := range []struct {
-		hour    time.Duration
-		restart bool
-		want    string
-	}{
-		{2, true, extended + " " + shortened + " " + long},
-		{3, true, extended + " " + long},
-		{12, false, long},
-	} {
-		if step.restart {
-			l.restart()
-		}
-		l.wantBlockedAfterPoll(testStart.Add(step.hour*time.Hour), step.want)
-	}
+	l.restart()
+	l.wantBlockedAfterPoll(testStart.Add(2*time.Hour), extended+" "+shortened+" "+long)
+
+	l.restart()
+	l.wantBlockedAfterPoll(testStart.Add(3*time.Hour), extended+" "+long)
+	l.wantBlockedAfterPoll(testStart.Add(12*time.Hour), long)
 }
 
+// When a ban expires during an outage, the list is rewritten. That must not extend the lifetime of the list.
 func TestCrowdSecListIsNotRenewedDuringOutage(t *testing.T) {
 	l := newLAPIFixture(t)
 	l.fullResponse = bansJSON(timedBanJSON("198.18.0.1", "20h"), timedBanJSON("198.18.0.2", "100h"))
@@ -314,7 +313,7 @@ func TestCrowdSecListIsNotRenewedDuringOutage(t *testing.T) {
 func TestCrowdSecAcceptsLargeAndIgnoresTruncatedResponse(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	l := newLAPIFixture(t)
-	padding := `,"uuid":"` + strings.Repeat("x", 4000) + `"`
+	padding := `,"uuid":"` + strings.Repeat("x", 4000) + `"` // 20,000 bans then take more than 80 MB
 
 	for _, tt := range []struct {
 		moreBans     int
@@ -323,7 +322,7 @@ func TestCrowdSecAcceptsLargeAndIgnoresTruncatedResponse(t *testing.T) {
 		wantErr      string
 	}{
 		{10, "]}", 11, ""},
-		{20_000, "]", 11, "invalid LAPI response: unexpected EOF"},
+		{20_000, "]", 11, "invalid LAPI response: unexpected EOF"}, // the previous list stays
 		{20_000, "]}", 20_001, ""},
 	} {
 		l.override = func(w http.ResponseWriter, _ *http.Request) {
@@ -366,6 +365,8 @@ func TestCrowdSecReceivesUsageMetrics(t *testing.T) {
 	l := newLAPIFixture(t)
 	fromList := strings.Replace(addrBanJSON("2001:db8::1"), "cscli", "lists", 1)
 	l.fullResponse = bansJSON(addrBanJSON("198.18.0.1"), fromList)
+
+	// One packet of each ban is dropped every minute. The last report, after an hour, covers the second half hour.
 	for minute := range 61 {
 		l.drops = uint64(minute)
 		l.poll(testStart.Add(time.Duration(minute) * time.Minute))
@@ -378,8 +379,8 @@ func TestCrowdSecReceivesUsageMetrics(t *testing.T) {
 	if component.StartedAt != testStart.Unix() {
 		t.Errorf("the start time is %d, want %d", component.StartedAt, testStart.Unix())
 	}
-	if got := component.Metrics[0].Meta.Window; got != 1800 {
-		t.Errorf("the window is %d seconds, want 1800", got)
+	if got, want := component.Metrics[0].Meta.Window, 30*60; int(got) != want {
+		t.Errorf("the window is %d seconds, want %d", got, want)
 	}
 
 	manual := map[string]string{"origin": "cscli", "ip_type": "ipv4"}
@@ -389,7 +390,7 @@ func TestCrowdSecReceivesUsageMetrics(t *testing.T) {
 		{Name: "dropped", Unit: "packet", Value: 30, Labels: manual},
 		{Name: "active_decisions", Unit: "ip", Value: 1, Labels: subscribed},
 		{Name: "dropped", Unit: "packet", Value: 30, Labels: subscribed},
-		{Name: "processed", Unit: "packet", Value: 300},
+		{Name: "processed", Unit: "packet", Value: 10 * 30}, // the fixture processes ten packets for each drop
 	}
 	if diff := cmp.Diff(want, component.Metrics[0].Items); diff != "" {
 		t.Errorf("usage metrics mismatch (-want +got):\n%s", diff)
@@ -433,7 +434,9 @@ func TestCheckVerifiesSourceWithoutDownloading(t *testing.T) {
 	if err := check(Feed{Name: "bad", URL: l.url + "/" + secret}); err != nil {
 		t.Errorf("Check of a reachable URL: %v", err)
 	}
-	err := check(Feed{Name: "bad", URL: "http://127.0.0.1:1/" + secret})
+	stopped := httptest.NewServer(nil)
+	stopped.Close()
+	err := check(Feed{Name: "bad", URL: stopped.URL + "/" + secret})
 	if err == nil || strings.Contains(err.Error(), "s3cret") {
 		t.Errorf("Check of an unreachable URL returned %v, want an error without the secret", err)
 	}
@@ -442,6 +445,7 @@ func TestCheckVerifiesSourceWithoutDownloading(t *testing.T) {
 	}
 }
 
+// The widest range that a list accepts is a /11 for IPv4 and a /24 for IPv6.
 func TestCrowdSecIgnoresTooWideRanges(t *testing.T) {
 	for value, want := range map[string]bool{
 		"198.0.0.0/11":  true,

@@ -30,9 +30,9 @@ var testStart = time.Date(2026, 12, 23, 12, 0, 0, 0, time.UTC)
 type fakeTable struct {
 	mu       sync.Mutex
 	lists    map[string]block.FeedList
-	senders  []string
-	allowed  string
-	diskFull bool // simulates a failure to store lists
+	senders  []string // addresses of the known senders
+	allowed  string   // a network of an allowlisted provider, if any
+	diskFull bool     // simulates a failure to store lists
 }
 
 func (ft *fakeTable) Lists() []block.FeedList {
@@ -84,8 +84,10 @@ type feedFixture struct {
 	feed  Feed
 }
 
+// secret is in the URL of the feed and in error responses, and must never appear in the log or the status.
 const secret = "s3cret-token-of-ours"
 
+// newFeedFixture returns a fixture with one feed, "bad", which is downloaded daily. The caller sets the handler.
 func newFeedFixture(t *testing.T) *feedFixture {
 	f := &feedFixture{t: t, table: &fakeTable{lists: map[string]block.FeedList{}}}
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -212,7 +214,7 @@ func (f *feedFixture) wantRequests(want int32) {
 	}
 }
 
-// addressList returns a blocklist with n addresses.
+// addressList returns a blocklist with n consecutive addresses from 198.18.0.0.
 func addressList(n int) string {
 	var b strings.Builder
 	for i := range n {
@@ -240,6 +242,7 @@ func respondOversized(w http.ResponseWriter, _ *http.Request) {
 	_, _ = w.Write(make([]byte, maxListBytes+1))
 }
 
+// respondGzipBomb sends a small response that decompresses to 200 MiB.
 func respondGzipBomb(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Encoding", "gzip")
 	compressor := gzip.NewWriter(w)
@@ -250,6 +253,9 @@ func respondGzipBomb(w http.ResponseWriter, _ *http.Request) {
 	}
 }
 
+// justAfterNextDue is the time from a download until the next one is due, including the greatest jitter.
+const justAfterNextDue = config.DefaultFeedInterval + config.DefaultFeedInterval/10
+
 // After any bad response, the last good list stays active, the status shows the reason, and the retry is delayed.
 func TestBadResponseKeepsLastGoodList(t *testing.T) {
 	for name, tt := range map[string]struct {
@@ -259,7 +265,7 @@ func TestBadResponseKeepsLastGoodList(t *testing.T) {
 	}{
 		"429":             {respondStatus(429), "429 Too Many Requests", time.Hour},
 		"429, soon":       {respondStatus(429, "Retry-After: 1"), "429", time.Hour},
-		"429, reset":      {respondStatus(429, fmt.Sprint("X-RateLimit-Reset: ", 7300)), "429", 7300 * time.Second},
+		"429, reset":      {respondStatus(429, "X-RateLimit-Reset: 7300"), "429", 7300 * time.Second},
 		"503, Retry":      {respondStatus(503, "Retry-After: 9999999"), "503", 24 * time.Hour},
 		"500":             {respondStatus(500), "the server returned 500 Internal Server Error", time.Hour},
 		"404":             {respondStatus(404), "the server returned 404 Not Found", time.Hour},
@@ -283,7 +289,7 @@ func TestBadResponseKeepsLastGoodList(t *testing.T) {
 		},
 		"an ISP": {
 			respondText(addressList(300) + "203.0.0.0/12\n"),
-			"waits: it covers 3496 times as many IP addresses as the previous list",
+			"waits: it covers 3496 times as many IP addresses as the previous list", // (300 + 2^20) / 300
 			config.DefaultFeedInterval,
 		},
 		"shrunk": {
@@ -297,12 +303,13 @@ func TestBadResponseKeepsLastGoodList(t *testing.T) {
 			f.handler = respondText(addressList(300))
 			f.refreshIfDue(testStart)
 
-			now := testStart.Add(config.DefaultFeedInterval + config.DefaultFeedInterval/10)
+			now := testStart.Add(justAfterNextDue)
 			f.handler = tt.handler
 			f.refreshIfDue(now)
 			f.wantList(300, tt.wantErr)
-			if next := f.feeds.States()[0].NextRequest.Sub(now); next < tt.wait-time.Second || next > tt.wait*11/10 {
-				t.Errorf("next request after %s, want %s", next, tt.wait)
+			next := f.feeds.States()[0].NextRequest.Sub(now)
+			if next < tt.wait-time.Second || next > tt.wait+tt.wait/10 {
+				t.Errorf("next request after %s, want %s plus at most 10%% of jitter", next, tt.wait)
 			}
 
 			// A valid list clears the error.
@@ -316,11 +323,15 @@ func TestBadResponseKeepsLastGoodList(t *testing.T) {
 func TestRestartAndReloadCauseNoExtraRequests(t *testing.T) {
 	f := newFeedFixture(t)
 	f.handler = respondText(addressList(10))
+
+	// For just under an hour, which is the shortest time between requests, the agent restarts and reloads every minute.
+	// The name of the feed alternates.
+	names := []string{"bad", "worse"}
 	for minute := range 59 {
 		f.refreshIfDue(testStart.Add(time.Duration(minute) * time.Minute))
 
 		renamed := f.feed
-		renamed.Name = []string{"bad", "worse"}[minute%2]
+		renamed.Name = names[minute%2]
 		f.start(renamed)
 		f.feeds.Configure(nil)
 		f.feeds.Configure([]Feed{renamed})
@@ -392,13 +403,13 @@ func TestPendingApprovalSurvivesRestart(t *testing.T) {
 			f := newFeedFixture(t)
 			f.handler = respondText(addressList(270))
 			f.refreshIfDue(testStart)
+
+			// The site has 100 known senders. The listed ones are among the 30 addresses that the next list adds.
 			f.table.allowed = tt.allowed
-			for i := range 100 {
-				sender := fmt.Sprintf("203.0.0.%d", i)
-				if i < tt.listedSenders {
-					sender = fmt.Sprintf("198.18.1.%d", i+14) // the last addresses of the new list
-				}
-				f.table.senders = append(f.table.senders, sender)
+			addedAddrs := strings.Fields(addressList(300))[270:]
+			f.table.senders = slices.Clone(addedAddrs[:tt.listedSenders])
+			for i := tt.listedSenders; i < 100; i++ {
+				f.table.senders = append(f.table.senders, fmt.Sprintf("203.0.0.%d", i))
 			}
 
 			// The new list is held.
@@ -434,17 +445,24 @@ func TestPendingApprovalSurvivesRestart(t *testing.T) {
 	}
 }
 
-// The limit applies even to the first list on a host without known senders, and to a list that grows slowly.
+// networkList returns a blocklist with n consecutive /14 networks from 11.0.0.0. Each is 1/16384 of the address space.
+func networkList(n int) string {
+	const perSlash8 = 64
+	var b strings.Builder
+	for i := range n {
+		fmt.Fprintf(&b, "%d.%d.0.0/14\n", 11+i/perSlash8, i%perSlash8*4)
+	}
+	return b.String()
+}
+
+// A list needs approval if it covers more than 1/32 of the address space, or 512 /14 networks. The limit applies even
+// to the first list on a host without known senders, and to a list that grows slowly.
 func TestListCoveringMuchAddressSpaceNeedsApproval(t *testing.T) {
-	const reason = "waits: it covers 6% of the IP address space"
+	const reason = "waits: it covers 6% of the IP address space" // 1000 networks
 	f := newFeedFixture(t)
 	now := testStart
 	publishNetworks := func(n int) {
-		var list strings.Builder
-		for i := range n {
-			fmt.Fprintf(&list, "%d.%d.0.0/14\n", 11+i/64, i%64*4)
-		}
-		f.handler = respondText(list.String())
+		f.handler = respondText(networkList(n))
 		f.refreshIfDue(now)
 		now = now.Add(2 * config.DefaultFeedInterval)
 	}
@@ -452,6 +470,7 @@ func TestListCoveringMuchAddressSpaceNeedsApproval(t *testing.T) {
 	publishNetworks(1000)
 	f.wantList(0, reason)
 
+	// The last version below the limit stays active.
 	for n := 200; n <= 1000; n += 100 {
 		publishNetworks(n)
 	}
@@ -506,6 +525,8 @@ func TestAcceptActivatesPendingListWithoutRequest(t *testing.T) {
 	f := newFeedFixture(t)
 	f.handler = respondText(addressList(300))
 	f.refreshIfDue(testStart)
+
+	// The list grows so much that it needs approval.
 	f.handler = respondText(addressList(2000))
 	now := testStart.Add(2 * config.DefaultFeedInterval)
 	f.refreshIfDue(now)
@@ -535,16 +556,19 @@ func TestListsFollowRenamedAndRemovedFeeds(t *testing.T) {
 		}
 	}
 
+	// A renamed feed keeps its list.
 	renamed := f.feed
 	renamed.Name = "worse"
 	f.start(renamed)
 	wantSizes("after renaming", map[string]int{"mine": 0, "worse": 10})
 
+	// A feed with a new URL loses it.
 	moved := renamed
 	moved.URL += "x"
 	f.start(moved)
 	wantSizes("after changing the URL", map[string]int{"mine": 0})
 
+	// Two feeds swap their names, and the lists follow their sources.
 	f.table.lists["one"] = block.FeedList{Name: "one", Source: Feed{File: "/1"}.SourceHash()}
 	f.table.lists["two"] = block.FeedList{Name: "two", Source: Feed{File: "/2"}.SourceHash()}
 	f.start(Feed{Name: "one", File: "/2"}, Feed{Name: "two", File: "/1"})
@@ -553,6 +577,7 @@ func TestListsFollowRenamedAndRemovedFeeds(t *testing.T) {
 		t.Errorf("after swapping names, the list one has the source %s, want %s", got, want)
 	}
 
+	// A removed feed loses its list at the next sync with the config.
 	f.start(f.feed)
 	f.refreshIfDue(testStart.Add(time.Hour)) // without a local copy, the list is due after an hour instead of a day
 	f.feeds.Configure(nil)
@@ -567,10 +592,11 @@ func TestStaleListWarnsOnlyAfterRepeatedFailures(t *testing.T) {
 	f.refreshIfDue(testStart)
 
 	f.handler = respondStatus(500)
-	now := testStart.Add(config.DefaultFeedInterval + config.DefaultFeedInterval/10)
+	now := testStart.Add(justAfterNextDue)
 	f.refreshIfDue(now)
 	f.wantWarning(now, "")
 
+	// The warning appears once three refreshes have been missed.
 	now = testStart.Add(4 * config.DefaultFeedInterval)
 	f.refreshIfDue(now)
 	f.wantWarning(now, "feed bad has not been updated since 2026-12-23")
@@ -641,6 +667,7 @@ func TestSpamhausDROPIsParsedAndFetchedDaily(t *testing.T) {
 		feed.Name = "bad"
 		f.requests.Store(0)
 
+		// In 48 hours, the list is fetched at the start and once more after a day plus jitter.
 		f.start(feed)
 		for hour := range 49 {
 			f.refreshIfDue(testStart.Add(time.Duration(hour) * time.Hour))

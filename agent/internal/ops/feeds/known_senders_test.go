@@ -12,6 +12,8 @@ func TestFeedDoesNotBlockSingleIPv6AddressWithMailCredit(t *testing.T) {
 	t.Parallel()
 	const sender, other = "2001:db8:1::25", "2001:db8:2::25"
 	agent := agenttest.New(t)
+
+	// One accepted message gives the sender mail credit.
 	var log agenttest.MailLog
 	log.Printf(time.Now(), "smtpd[7]: 4AB0000001: client=unknown[%s]", sender)
 	log.Printf(time.Now(), "qmgr[8]: 4AB0000001: from=<s@example.com>, size=2000, nrcpt=1 (queue active)")
@@ -22,6 +24,6 @@ func TestFeedDoesNotBlockSingleIPv6AddressWithMailCredit(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	wantDrops(t, agent, false, sender)
-	wantDrops(t, agent, true, other)
+	wantNotBlocked(t, agent, sender)
+	wantBlocked(t, agent, other)
 }

@@ -37,7 +37,7 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 		tasktest.Start(t, f.Run).WantPanic()
 
 		tasktest.Start(t, f.Run)
-		time.Sleep(2 * time.Minute)
+		time.Sleep(2 * time.Minute) // longer than the random delay before the first fetch
 		if lists := table.Lists(); len(lists) != 1 || lists[0].List.Len() != 1 {
 			t.Errorf("after the restart, the lists are %+v, want one with one prefix; states: %+v", lists, f.States())
 		}

@@ -39,6 +39,7 @@ func (k fakeKernel) each(yield func(block.Enforced) bool) error {
 	return nil
 }
 
+// drops reports whether the most specific rule for an IPv4 address blocks it. A rule without a scope exempts it.
 func (k fakeKernel) drops(a netip.Addr) bool {
 	for bits := 32; bits > 0; bits-- {
 		if e, ok := k[netip.PrefixFrom(a, bits).Masked()]; ok {
@@ -74,17 +75,23 @@ func newRestartedStore(t *testing.T) restartedStore {
 	}
 
 	feed := block.FeedList{Name: "drop", Until: time.Now().Add(time.Hour).Round(time.Second)}
-	for _, minutes := range []time.Duration{10, 30, 20} {
-		feed.Expiries = append(feed.Expiries, time.Now().Add(minutes*time.Minute).Unix())
-	}
-	for _, p := range []string{"192.0.2.1/32", "192.0.2.2/32", "198.51.100.0/24"} {
-		if err := feed.List.Add(netip.MustParsePrefix(p)); err != nil {
+	for _, entry := range []struct {
+		prefix   string
+		lifetime time.Duration
+	}{
+		{"192.0.2.1/32", 10 * time.Minute},
+		{"192.0.2.2/32", 30 * time.Minute},
+		{"198.51.100.0/24", 20 * time.Minute},
+	} {
+		if err := feed.List.Add(netip.MustParsePrefix(entry.prefix)); err != nil {
 			t.Fatal(err)
 		}
+		feed.Expiries = append(feed.Expiries, time.Now().Add(entry.lifetime).Unix())
 	}
 
-	if stored, err := open().Put(feed); !stored {
-		t.Fatal(err)
+	previous := open()
+	if stored, err := previous.Put(feed); !stored {
+		t.Fatalf("Put() = false, %v, want the list to be stored", err)
 	}
 	return restartedStore{open(), t, kernel}
 }
@@ -96,23 +103,42 @@ func (s restartedStore) apply(kind block.Kind, prefix string) {
 	}
 }
 
+// removeOrphans removes the rules that the block table does not know from the kernel.
 func (s restartedStore) removeOrphans() {
-	if _, err := s.opts.Table.ResyncEach(s.kernel.each, time.Now(), true); err != nil {
+	const removeOrphans = true
+	if _, err := s.opts.Table.ResyncEach(s.kernel.each, time.Now(), removeOrphans); err != nil {
 		s.t.Fatal(err)
 	}
 }
 
-// wantBlocked checks that the block table and the kernel agree on each address.
-func (s restartedStore) wantBlocked(want bool, addrs ...string) {
+func (s restartedStore) wantBlocked(addrs ...string) {
+	s.t.Helper()
+	s.checkAddrs(addrs, true)
+}
+
+func (s restartedStore) wantNotBlocked(addrs ...string) {
+	s.t.Helper()
+	s.checkAddrs(addrs, false)
+}
+
+// checkAddrs checks each address in both the block table and the kernel.
+func (s restartedStore) checkAddrs(addrs []string, wantBlocked bool) {
 	s.t.Helper()
 	for _, text := range addrs {
 		a := netip.MustParseAddr(text)
-		table := s.opts.Table.Decide(netip.PrefixFrom(a, 32), time.Now()).Drop
-		kernel := s.kernel.drops(a)
-		if table != want || kernel != want {
-			s.t.Errorf("%s is blocked in the table: %t, in the kernel: %t; want %t", a, table, kernel, want)
+		if got := s.opts.Table.Decide(netip.PrefixFrom(a, 32), time.Now()).Drop; got != wantBlocked {
+			s.t.Errorf("%s is blocked in the table: %t, want %t", a, got, wantBlocked)
+		}
+		if got := s.kernel.drops(a); got != wantBlocked {
+			s.t.Errorf("%s is blocked in the kernel: %t, want %t", a, got, wantBlocked)
 		}
 	}
+}
+
+func (s restartedStore) runExpiryFor(d time.Duration) {
+	ctx, cancel := context.WithTimeout(s.t.Context(), d)
+	defer cancel()
+	s.RunExpiry(ctx)
 }
 
 // loadFromHungDisk calls Load while reads block. The returned function lets them continue.
@@ -130,21 +156,18 @@ func (s restartedStore) loadFromHungDisk() (resume func()) {
 func TestSavedPrefixesExpireInTableAndKernel(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newRestartedStore(t)
+
+		// The agent starts after 15 minutes, when the first prefix has expired.
 		time.Sleep(15 * time.Minute)
 		s.Load(time.Now())
-		runFor := func(d time.Duration) {
-			ctx, cancel := context.WithTimeout(t.Context(), d)
-			defer cancel()
-			s.RunExpiry(ctx)
-		}
+		s.runExpiryFor(time.Second)
+		s.wantNotBlocked("192.0.2.1")
+		s.wantBlocked("192.0.2.2", "198.51.100.7")
 
-		runFor(time.Second)
-		s.wantBlocked(false, "192.0.2.1")
-		s.wantBlocked(true, "192.0.2.2", "198.51.100.7")
-
-		runFor(5*time.Minute + expiryCheckInterval)
-		s.wantBlocked(false, "198.51.100.7")
-		s.wantBlocked(true, "192.0.2.2")
+		// The network expires five minutes later.
+		s.runExpiryFor(5*time.Minute + expiryCheckInterval)
+		s.wantNotBlocked("198.51.100.7")
+		s.wantBlocked("192.0.2.2")
 	})
 }
 
@@ -166,35 +189,38 @@ func TestOutdatedFileIsDeletedIfFeedCannotBeSaved(t *testing.T) {
 func TestSlowFeedStaysInForceAndCanBeUnblocked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newRestartedStore(t)
-		_ = s.kernel.Set(netip.MustParsePrefix("203.0.113.1/32"), 1, time.Now().Add(time.Hour)) // stale
+		stale := netip.MustParsePrefix("203.0.113.1/32") // in the kernel, but not in the feed
+		_ = s.kernel.Set(stale, uint8(block.ScopeMX), time.Now().Add(time.Hour))
 		resume := s.loadFromHungDisk()
-		s.wantBlocked(true, "192.0.2.1", "198.51.100.7", "203.0.113.1")
+		s.wantBlocked("192.0.2.1", "198.51.100.7", "203.0.113.1")
 
 		// Unblocks and allowlist entries take effect while the feed is loading.
 		s.apply(block.Clear, "192.0.2.1/32")
 		s.apply(block.Clear, "198.51.100.7/32")
 		s.apply(block.Allow, "198.51.100.8/32")
-		check := func() {
-			t.Helper()
-			s.wantBlocked(false, "192.0.2.1", "198.51.100.7", "198.51.100.8")
-			s.wantBlocked(true, "192.0.2.2", "198.51.100.9")
-		}
-		check()
+		s.wantNotBlocked("192.0.2.1", "198.51.100.7", "198.51.100.8")
+		s.wantBlocked("192.0.2.2", "198.51.100.9")
 
-		stopped, stop := context.WithCancel(t.Context())
-		stop()
-		if s.FinishLoading(stopped) || !s.IsLoading() {
-			t.Error("the feed was loaded although the disk hangs")
+		canceled, cancel := context.WithCancel(t.Context())
+		cancel()
+		if s.FinishLoading(canceled) {
+			t.Error("while the disk hangs, FinishLoading() = true, want false")
+		}
+		if !s.IsLoading() {
+			t.Error("while the disk hangs, IsLoading() = false, want true")
 		}
 
 		// They outlast the loading, which removes only the stale rule.
 		resume()
-		if !s.FinishLoading(t.Context()) || s.IsLoading() {
-			t.Error("the feed was not loaded although the disk has resumed")
+		if !s.FinishLoading(t.Context()) {
+			t.Error("after the disk has resumed, FinishLoading() = false, want true")
+		}
+		if s.IsLoading() {
+			t.Error("after the disk has resumed, IsLoading() = true, want false")
 		}
 		s.removeOrphans()
-		check()
-		s.wantBlocked(false, "203.0.113.1")
+		s.wantNotBlocked("192.0.2.1", "198.51.100.7", "198.51.100.8", "203.0.113.1")
+		s.wantBlocked("192.0.2.2", "198.51.100.9")
 	})
 }
 
@@ -209,7 +235,7 @@ func TestFeedRemovedWhileLoadingStaysRemoved(t *testing.T) {
 		resume()
 		s.FinishLoading(t.Context())
 		s.removeOrphans()
-		s.wantBlocked(false, "192.0.2.1", "198.51.100.7")
+		s.wantNotBlocked("192.0.2.1", "198.51.100.7")
 	})
 }
 
@@ -229,10 +255,11 @@ func TestUnreadableFeedStaysInForceUntilItIsReplaced(t *testing.T) {
 					t.Fatal(err)
 				}
 
+				// The rules in the kernel stay in force, and an unblock applies to them.
 				s.Load(time.Now())
 				s.removeOrphans()
 				s.apply(block.Clear, "198.51.100.7/32")
-				s.wantBlocked(true, "192.0.2.1", "198.51.100.8")
+				s.wantBlocked("192.0.2.1", "198.51.100.8")
 				if len(s.opts.Warnings.All()) != 1 {
 					t.Errorf("got the warnings %q, want one", s.opts.Warnings.All())
 				}
@@ -246,8 +273,8 @@ func TestUnreadableFeedStaysInForceUntilItIsReplaced(t *testing.T) {
 				if warnings := s.opts.Warnings.All(); len(warnings) != 0 {
 					t.Errorf("after Put, got the warnings %q, want none", warnings)
 				}
-				s.wantBlocked(false, "192.0.2.1", "198.51.100.7")
-				s.wantBlocked(true, "198.51.100.8")
+				s.wantNotBlocked("192.0.2.1", "198.51.100.7")
+				s.wantBlocked("198.51.100.8")
 			})
 		})
 	}
