@@ -16,6 +16,40 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
+// startDNSBLClient runs the agent's own DNSBL client against the zone bl.mx.example on a server, and waits until the
+// zone has passed its health checks. now is the clock of the resolver's cache.
+func startDNSBLClient(t *testing.T, server netip.AddrPort, now func() time.Time) *dnslist.Engine {
+	t.Helper()
+	resolver, err := resolve.New(resolve.Options{Servers: []netip.AddrPort{server}, Now: now})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(resolver.Close)
+
+	list, err := dnsbl.ParseSite("bl.mx.example=127.0.0.[3..12]")
+	if err != nil {
+		t.Fatal(err)
+	}
+	client := dnslist.NewEngine(dnslist.Options{Lists: []dnsbl.List{list}, Resolver: resolver})
+	agenttest.Go(t, func(ctx context.Context) { _ = client.Run(ctx, nil) })
+
+	agenttest.Eventually(t, "the zone passes the health checks", func() bool {
+		z := client.Status().Zones[0]
+		return z.IPv4.State == dnslist.OK && z.IPv6.State == dnslist.OK
+	})
+	return client
+}
+
+func wantResult(t *testing.T, when string, client *dnslist.Engine, want dnslist.Result, addrs ...string) {
+	t.Helper()
+	for _, addr := range addrs {
+		answers := client.Report(t.Context(), netip.MustParseAddr(addr))
+		if len(answers) != 1 || answers[0].Result != want {
+			t.Errorf("%s: Report(%s) = %+v, want the one result %s", when, addr, answers, want)
+		}
+	}
+}
+
 // The published zone passes the health checks of our own DNSBL client, and lists the blocks of the table. It lists
 // nothing while filtering is off or in a dry run.
 func TestPublishedZoneWorksAsDNSBL(t *testing.T) {
@@ -39,61 +73,41 @@ func TestPublishedZoneWorksAsDNSBL(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	blocked := []string{"198.18.0.1", "2001:db8:66::25"}
+	others := []string{"198.18.0.2", "2001:db8:67::25"}
+
 	publisher := agent.DNSBLPublisher
 	agenttest.Go(t, publisher.Run)
 	agenttest.Eventually(t, "the zone is served", func() bool { return publisher.Server.Load() != nil })
 
-	// The client is the one that the agent uses for other DNSBLs.
-	var ahead atomic.Int64
-	resolver, err := resolve.New(resolve.Options{
-		Servers: []netip.AddrPort{publisher.Server.Load().Addr()},
-		Now: func() time.Time {
-			return now.Add(time.Duration(ahead.Load()))
-		},
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(resolver.Close)
-	list, err := dnsbl.ParseSite("bl.mx.example=127.0.0.[3..12]")
-	if err != nil {
-		t.Fatal(err)
-	}
-	engine := dnslist.NewEngine(dnslist.Options{Lists: []dnsbl.List{list}, Resolver: resolver})
-	agenttest.Go(t, func(ctx context.Context) { _ = engine.Run(ctx, nil) })
-	agenttest.Eventually(t, "the zone passes the health checks", func() bool {
-		z := engine.Status().Zones[0]
-		return z.IPv4.State == dnslist.OK && z.IPv6.State == dnslist.OK
-	})
+	var elapsed atomic.Int64
+	clock := func() time.Time { return now.Add(time.Duration(elapsed.Load())) }
+	expireCache := func() { elapsed.Add(int64(2 * time.Minute)) }
+	client := startDNSBLClient(t, publisher.Server.Load().Addr(), clock)
 
-	wantResult := func(when, addr string, want dnslist.Result) {
-		t.Helper()
-		answers := engine.Report(t.Context(), netip.MustParseAddr(addr))
-		if len(answers) != 1 || answers[0].Result != want {
-			t.Errorf("%s: Report(%s) = %+v, want the one result %s", when, addr, answers, want)
-		}
-	}
-	check := func(when string, wantIfBlocked dnslist.Result) {
-		t.Helper()
-		wantResult(when, "198.18.0.1", wantIfBlocked)
-		wantResult(when, "2001:db8:66::25", wantIfBlocked)
-		wantResult(when, "198.18.0.2", dnslist.Clean)
-		wantResult(when, "2001:db8:67::25", dnslist.Clean)
-		ahead.Add(int64(2 * time.Minute)) // expires the resolver's cache
-	}
+	wantResult(t, "at first", client, dnslist.Listed, blocked...)
+	wantResult(t, "at first", client, dnslist.Clean, others...)
 
-	check("at first", dnslist.Listed)
 	agent.Attachment.SwitchOff("root", "")
-	check("off", dnslist.Clean)
-	agent.Attachment.ClearOffMarker()
-	check("on", dnslist.Listed)
+	expireCache()
+	wantResult(t, "off", client, dnslist.Clean, blocked...)
+	wantResult(t, "off", client, dnslist.Clean, others...)
 
-	var all control.Status
-	publisher.Status(&all, nil)
-	if s := all.Publish; s.Listed == 0 || s.Queries < s.Listed || s.Zone != "bl.mx.example" {
-		t.Errorf("the status is %+v, want the zone bl.mx.example, some hits and at least as many queries", s)
+	agent.Attachment.ClearOffMarker()
+	expireCache()
+	wantResult(t, "on again", client, dnslist.Listed, blocked...)
+	wantResult(t, "on again", client, dnslist.Clean, others...)
+
+	var status control.Status
+	publisher.Status(&status, nil)
+	if got := status.Publish.Zone; got != "bl.mx.example" {
+		t.Errorf("the status has the zone %s, want bl.mx.example", got)
+	}
+	if s := status.Publish; s.Listed == 0 || s.Queries < s.Listed {
+		t.Errorf("the status has %d hits in %d queries, want some hits and no fewer queries", s.Listed, s.Queries)
 	}
 
+	// The agent restarts in a dry run.
 	agent.Commit(t)
 	dry := agent.Restart(t, agenttest.Config(func(c *config.Config) { c.DryRun = true }))
 	if !dry.Drops("198.18.0.1") {
@@ -104,36 +118,46 @@ func TestPublishedZoneWorksAsDNSBL(t *testing.T) {
 	}
 }
 
+// A peer's DNSBL block lasts for two more days, but is published only for three hours after it was made.
 func TestPublishedZoneListsDNSBLBlockForThreeHours(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
 	now := time.Now()
-	agent.Table.SetRejectingLists([]uint16{7}, now)
+	const listNumber = 7 // identifies some DNSBL
+	agent.Table.SetRejectingLists([]uint16{listNumber}, now)
 
-	for i, age := range []time.Duration{time.Hour, 4 * time.Hour} {
-		client := netip.AddrFrom4([4]byte{198, 18, 0, byte(i)})
+	for i, tt := range []struct {
+		client     string
+		age        time.Duration
+		wantListed bool
+		wantLeft   time.Duration
+	}{
+		{client: "198.18.0.1", age: time.Hour, wantListed: true, wantLeft: 2 * time.Hour},
+		{client: "198.18.0.2", age: 4 * time.Hour, wantListed: false, wantLeft: -time.Hour},
+	} {
+		client := netip.MustParseAddr(tt.client)
 		entry := block.Entry{
 			Origin: "mx2",
 			Epoch:  block.ListEpoch(1),
 			Seq:    uint64(i + 1),
-			Stamp:  block.StampAt(now.Add(-age)),
+			Stamp:  block.StampAt(now.Add(-tt.age)),
 			Prefix: netip.PrefixFrom(client, 32),
 			Kind:   block.Block,
 			Cause:  block.DNSBL,
 			Scope:  block.ScopeMX,
 			Until:  now.Add(48 * time.Hour),
-			List:   7,
+			List:   listNumber,
 		}
 		if _, err := agent.Table.Merge(entry, now); err != nil {
 			t.Fatal(err)
 		}
 
-		wantLeft := 3*time.Hour - age
 		listing, isListed := agent.DNSBLPublisher.Lookup(client)
-		left := listing.Until.Sub(now).Round(time.Hour)
-		if isListed != (wantLeft > 0) || left != wantLeft {
-			t.Errorf("a block of age %v is listed: %t, with %v left; want %t and %v",
-				age, isListed, left, wantLeft > 0, wantLeft)
+		if isListed != tt.wantListed {
+			t.Errorf("a block of age %v is listed: %t, want %t", tt.age, isListed, tt.wantListed)
+		}
+		if left := listing.Until.Sub(now).Round(time.Hour); left != tt.wantLeft {
+			t.Errorf("the listing of a block of age %v ends in %v, want %v", tt.age, left, tt.wantLeft)
 		}
 	}
 }

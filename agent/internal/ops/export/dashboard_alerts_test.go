@@ -51,6 +51,7 @@ func renderMetrics(t *testing.T, s control.Status) []byte {
 	return b.Bytes()
 }
 
+// scrapeSeries returns the series that Prometheus would have after scraping a host with status s every minute.
 func scrapeSeries(t *testing.T, minutes int, host string, s control.Status) []lab.PromSeries {
 	t.Helper()
 	list, err := lab.SimulateScrapes(minutes, host, renderMetrics(t, s))
@@ -123,20 +124,21 @@ func loadDashboardQueries(t *testing.T) map[string]string {
 
 func TestDashboardAndAlertsUseExportedMetrics(t *testing.T) {
 	served := string(renderMetrics(t, fullStatus()))
-	name := regexp.MustCompile(`\bmxshield_\w+`)
+	metricName := regexp.MustCompile(`\bmxshield_\w+`)
 
-	for _, list := range []map[string]string{loadAlertRules(t), loadDashboardQueries(t)} {
-		if len(list) == 0 {
-			t.Error("no queries found")
+	queriesByKind := map[string]map[string]string{"alert": loadAlertRules(t), "panel": loadDashboardQueries(t)}
+	for kind, queries := range queriesByKind {
+		if len(queries) == 0 {
+			t.Errorf("found no %s, want at least one", kind)
 		}
-		for what, expr := range list {
-			names := name.FindAllString(expr, -1)
+		for title, expr := range queries {
+			names := metricName.FindAllString(expr, -1)
 			if len(names) == 0 {
-				t.Errorf("%s has the query %s, want one that uses a metric of mxshield", what, expr)
+				t.Errorf("%s %s has the query %s, want one that uses a metric of mxshield", kind, title, expr)
 			}
-			for _, n := range names {
-				if !strings.Contains(served, "\n# TYPE "+n+" ") {
-					t.Errorf("%s uses %s, which the agent does not export", what, n)
+			for _, name := range names {
+				if !strings.Contains(served, "\n# TYPE "+name+" ") {
+					t.Errorf("%s %s uses %s, which the agent does not export", kind, title, name)
 				}
 			}
 		}
@@ -149,7 +151,7 @@ func TestDashboardQueriesReturnData(t *testing.T) {
 	test := lab.PromTest{Interval: "1m", Series: scrapeSeries(t, 60, "mx1", fullStatus())}
 	for _, expr := range loadDashboardQueries(t) {
 		test.Queries = append(test.Queries, lab.PromQuery{
-			Expr:    "count(" + expr + ") > bool 0",
+			Expr:    "count(" + expr + ") > bool 0", // 1 if the query returns any series
 			At:      "1h",
 			Samples: []lab.PromSample{{Labels: "{}", Value: 1}},
 		})
@@ -186,6 +188,7 @@ func TestAlertRulesFireOnlyForAffectedHost(t *testing.T) {
 		t.Fatalf("promtool check rules: %v\n%s", err, out)
 	}
 
+	// A quiet host has nothing that would raise an alert.
 	quiet := fullStatus()
 	quiet.Warnings = nil
 	quiet.Off = nil
@@ -208,7 +211,7 @@ func TestAlertRulesFireOnlyForAffectedHost(t *testing.T) {
 		fires = append(fires, name)
 	}
 
-	// Entries that arrive after a few minutes raise no alert.
+	// Entries that arrive after a few minutes raise no alert. For promtool, "3x85" repeats 3 for 85 intervals.
 	test.Series = append(test.Series, lab.PromSeries{
 		Series: `mxshield_cluster_lag_entries{instance="catching up"}`,
 		Values: "3x85 0 3x13",

@@ -120,42 +120,51 @@ func TestCollectorExportsStatusAsMetrics(t *testing.T) {
 	reg := newTestRegistry(t, fullStatus)
 	series := gatherSeries(t, reg)
 
+	// Each value comes from one field of fullStatus, unless a comment says otherwise.
 	for name, want := range map[string]float64{
-		`mxshield_flood_active{}`:                                                       1,
-		`mxshield_flood_strangers_ratio{}`:                                              0.25,
-		`mxshield_flood_sessions{whose=known}`:                                          20,
-		`mxshield_floods_total{}`:                                                       2,
-		`mxshield_tell_active{}`:                                                        1,
-		`mxshield_tell_sources_total{step=knocked}`:                                     9,
-		`mxshield_tell_sources_total{step=heard}`:                                       2,
-		`mxshield_start_time_seconds{}`:                                                 1000.5,
-		`mxshield_shield_mode{mode=off}`:                                                1,
-		`mxshield_shield_mode{mode=on}`:                                                 0,
-		`mxshield_packets_total{reason=drop_exact,verdict=drop}`:                        7,
-		`mxshield_packets_total{reason=pass_not_blocked,verdict=pass}`:                  9,
-		`mxshield_blocks{cause=dictionary,family=ipv4}`:                                 2,
-		`mxshield_blocks{cause=trap,family=ipv4}`:                                       0,
-		`mxshield_blocks{cause=manual,family=ipv6}`:                                     1,
-		`mxshield_blocks_made_total{cause=dictionary}`:                                  2,
-		"mxshield_entries{family=ipv4,origin=mx1?}":                                     3,
-		"mxshield_entries{family=ipv6,origin=a\"\n{}}":                                  1,
-		`mxshield_entries{family=ipv6,origin=}`:                                         2,
-		`mxshield_events_total{event=connect,mta=exim}`:                                 1,
-		`mxshield_input_lines_total{input=/a*}`:                                         5,
-		`mxshield_input_truncated_lines_total{input=/a*}`:                               3,
-		`mxshield_input_lag_seconds{input=/a*}`:                                         2,
-		`mxshield_input_failing{input=journal}`:                                         1,
-		`mxshield_dns_resolver_answer_seconds{resolver=127.0.0.1:53}`:                   0.25,
-		`mxshield_dns_list_suspended{family=ipv6,zone=bl.example}`:                      1,
-		`mxshield_dns_list_queries_left{zone=bl.example}`:                               5,
-		`mxshield_hold_results_total{result=listed}`:                                    1,
-		`mxshield_cluster_refused_total{}`:                                              3,
-		`mxshield_kernel_table_capacity_entries{table=exact_v4}`:                        60,
-		`mxshield_limit_connections_per_second{limit=source}`:                           20,
-		`mxshield_own_listings{zone=bl.example}`:                                        1,
-		`mxshield_senders_failing{}`:                                                    1,
-		`mxshield_cluster_members{state=alive}`:                                         2,
 		`mxshield_build_info{goversion=` + runtime.Version() + `,node=mx1?,version=v1}`: 1,
+
+		`mxshield_start_time_seconds{}`:  1000.5,
+		`mxshield_shield_mode{mode=off}`: 1,
+		`mxshield_shield_mode{mode=on}`:  0,
+
+		`mxshield_packets_total{reason=drop_exact,verdict=drop}`:       7,
+		`mxshield_packets_total{reason=pass_not_blocked,verdict=pass}`: 9,
+		`mxshield_kernel_table_capacity_entries{table=exact_v4}`:       60,
+		`mxshield_limit_connections_per_second{limit=source}`:          20,
+
+		`mxshield_flood_active{}`:              1,
+		`mxshield_flood_strangers_ratio{}`:     0.25,
+		`mxshield_flood_sessions{whose=known}`: 90 + 10 - 80, // served and waiting, less the unknown clients
+		`mxshield_floods_total{}`:              2,
+
+		`mxshield_tell_active{}`:                    1,
+		`mxshield_tell_sources_total{step=knocked}`: 9,
+		`mxshield_tell_sources_total{step=heard}`:   2,
+
+		`mxshield_blocks{cause=dictionary,family=ipv4}`: 2,
+		`mxshield_blocks{cause=trap,family=ipv4}`:       0,
+		`mxshield_blocks{cause=manual,family=ipv6}`:     1,
+		`mxshield_blocks_made_total{cause=dictionary}`:  2,
+		"mxshield_entries{family=ipv4,origin=mx1?}":     3, // invalid UTF-8 is replaced
+		"mxshield_entries{family=ipv6,origin=a\"\n{}}":  1,
+		`mxshield_entries{family=ipv6,origin=}`:         2,
+		`mxshield_senders_failing{}`:                    1,
+
+		`mxshield_events_total{event=connect,mta=exim}`:   1,
+		`mxshield_input_lines_total{input=/a*}`:           5,
+		`mxshield_input_truncated_lines_total{input=/a*}`: 1 + 2, // the sum for the files of the glob
+		`mxshield_input_lag_seconds{input=/a*}`:           2,     // the maximum for those files
+		`mxshield_input_failing{input=journal}`:           1,
+
+		`mxshield_dns_resolver_answer_seconds{resolver=127.0.0.1:53}`: 0.25,
+		`mxshield_dns_list_suspended{family=ipv6,zone=bl.example}`:    1,
+		`mxshield_dns_list_queries_left{zone=bl.example}`:             5,
+		`mxshield_hold_results_total{result=listed}`:                  1,
+		`mxshield_own_listings{zone=bl.example}`:                      1,
+
+		`mxshield_cluster_refused_total{}`:      3,
+		`mxshield_cluster_members{state=alive}`: 2,
 	} {
 		if got, ok := series[name]; !ok {
 			t.Errorf("%s is missing, want %v", name, want)
@@ -177,9 +186,13 @@ func TestCollectorExportsStatusAsMetrics(t *testing.T) {
 	for _, p := range problems {
 		t.Errorf("the linter objects to %s: %s", p.Metric, p.Text)
 	}
+}
 
-	// An empty status must work too.
-	gatherSeries(t, newTestRegistry(t, func() control.Status { return control.Status{} }))
+func TestCollectorAcceptsEmptyStatus(t *testing.T) {
+	reg := newTestRegistry(t, func() control.Status { return control.Status{} })
+	if _, err := reg.Gather(); err != nil {
+		t.Errorf("Gather: %v", err)
+	}
 }
 
 // startMetricsServer serves the metrics of status on loopback and returns the address.
@@ -203,27 +216,30 @@ func startMetricsServer(t *testing.T, status func() control.Status) string {
 	return l.Addr().String()
 }
 
-func TestServeExposesOnlyMetricsEndpoints(t *testing.T) {
-	addr := startMetricsServer(t, fullStatus)
-	get := func(method, path string) (int, string) {
-		t.Helper()
-		req, err := http.NewRequestWithContext(t.Context(), method, "http://"+addr+path, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		res, err := http.DefaultClient.Do(req)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer res.Body.Close()
-		b, err := io.ReadAll(res.Body)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return res.StatusCode, string(b)
+// fetch sends a request without a body, and returns the status and the body of the response.
+func fetch(t *testing.T, client *http.Client, method, url string) (code int, body string) {
+	t.Helper()
+	req, err := http.NewRequestWithContext(t.Context(), method, url, nil)
+	if err != nil {
+		t.Fatal(err)
 	}
+	res, err := client.Do(req)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer res.Body.Close()
 
-	code, page := get("GET", "/metrics")
+	b, err := io.ReadAll(res.Body)
+	if err != nil {
+		t.Fatalf("reading the response to %s %s: %v", method, url, err)
+	}
+	return res.StatusCode, string(b)
+}
+
+func TestServeExposesOnlyMetricsEndpoints(t *testing.T) {
+	url := "http://" + startMetricsServer(t, fullStatus)
+
+	code, page := fetch(t, http.DefaultClient, "GET", url+"/metrics")
 	const wantLine = "\nmxshield_packets_total{reason=\"drop_exact\",verdict=\"drop\"} 7\n"
 	if code != http.StatusOK || !strings.Contains(page, wantLine) {
 		t.Errorf("GET /metrics returned %d and\n%.500s\nwant 200 and the line %q", code, page, wantLine)
@@ -236,7 +252,8 @@ func TestServeExposesOnlyMetricsEndpoints(t *testing.T) {
 		t.Errorf("the linter finds the problems %v, want none", problems)
 	}
 
-	if code, page := get("GET", "/"); code != http.StatusOK || !strings.Contains(page, "/metrics") {
+	code, page = fetch(t, http.DefaultClient, "GET", url+"/")
+	if code != http.StatusOK || !strings.Contains(page, "/metrics") {
 		t.Errorf("GET / returned %d and %q, want 200 and a pointer to /metrics", code, page)
 	}
 
@@ -245,15 +262,46 @@ func TestServeExposesOnlyMetricsEndpoints(t *testing.T) {
 		{"GET", "/debug/pprof/"},
 		{"GET", "/v1/status"},
 	} {
-		if code, _ := get(tt.method, tt.path); code < 400 {
+		code, _ := fetch(t, http.DefaultClient, tt.method, url+tt.path)
+		if code < 400 {
 			t.Errorf("%s %s returned %d, want an error", tt.method, tt.path, code)
 		}
 	}
+}
 
+// startScrape requests the metrics on a new connection, with further header lines, and does not wait for the response.
+func startScrape(t *testing.T, addr, header string) *bufio.Reader {
+	t.Helper()
+	c, err := net.Dial("tcp", addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { c.Close() })
+
+	request := "GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n" + header + "\r\n"
+	if _, err := io.WriteString(c, request); err != nil {
+		t.Fatal(err)
+	}
+	return bufio.NewReader(c)
+}
+
+// wantStatus reads a response from r and checks its status.
+func wantStatus(t *testing.T, what string, r *bufio.Reader, want int) {
+	t.Helper()
+	res, err := http.ReadResponse(r, nil)
+	if err != nil {
+		t.Fatalf("reading the response to %s: %v", what, err)
+	}
+	defer res.Body.Close()
+
+	if res.StatusCode != want {
+		t.Errorf("%s: got the status %d, want %d", what, res.StatusCode, want)
+	}
 }
 
 // Two scrapes are handled at a time and the others wait. Requests with oversized headers are rejected.
 func TestConcurrentScrapesAreLimited(t *testing.T) {
+	// Each scrape signals entered, and then blocks until leave is closed.
 	entered := make(chan struct{}, maxConns)
 	leave := make(chan struct{})
 	var active, peak atomic.Int32
@@ -267,46 +315,21 @@ func TestConcurrentScrapesAreLimited(t *testing.T) {
 		return control.Status{}
 	})
 
-	sendRequest := func(header string) *bufio.Reader {
-		t.Helper()
-		c, err := net.Dial("tcp", addr)
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { c.Close() })
-		request := "GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n" + header + "\r\n"
-		if _, err := io.WriteString(c, request); err != nil {
-			t.Fatal(err)
-		}
-		return bufio.NewReader(c)
-	}
-	wantStatus := func(r *bufio.Reader, what string, want int) {
-		t.Helper()
-		res, err := http.ReadResponse(r, nil)
-		if err != nil {
-			t.Fatalf("reading the response to %s: %v", what, err)
-		}
-		defer res.Body.Close()
-		if res.StatusCode != want {
-			t.Errorf("%s: got the status %d, want %d", what, res.StatusCode, want)
-		}
-	}
-
 	// Occupy all slots, and queue five more scrapes.
 	var all []*bufio.Reader
 	for range maxScrapes + 5 {
-		all = append(all, sendRequest(""))
+		all = append(all, startScrape(t, addr, ""))
 	}
 	for range maxScrapes {
 		<-entered
 	}
 
 	largeHeader := "X: " + strings.Repeat("x", 3*maxHeaderBytes) + "\r\n"
-	wantStatus(sendRequest(largeHeader), "a large header", http.StatusRequestHeaderFieldsTooLarge)
+	wantStatus(t, "a large header", startScrape(t, addr, largeHeader), http.StatusRequestHeaderFieldsTooLarge)
 
 	close(leave)
 	for _, r := range all {
-		wantStatus(r, "one of many", http.StatusOK)
+		wantStatus(t, "one of many", r, http.StatusOK)
 	}
 
 	if n := peak.Load(); n != maxScrapes {
@@ -314,29 +337,30 @@ func TestConcurrentScrapesAreLimited(t *testing.T) {
 	}
 }
 
-// Local clients open more connections than the server has slots. They send nothing or an occasional byte, and reconnect
-// when they are evicted. A scrape must still succeed.
-func TestScrapeSucceedsDuringConnectionFlood(t *testing.T) {
-	addr := startMetricsServer(t, fullStatus)
-	conns := make([]net.Conn, 3*maxConns)
-	hold := func() {
-		for i, c := range conns {
-			if c != nil {
-				if _, err := c.Write([]byte("G")); err == nil {
-					continue
-				}
-				c.Close()
+// refreshIdleConns writes one byte to each connection, and replaces those that are missing or have been closed.
+func refreshIdleConns(t *testing.T, addr string, conns []net.Conn) {
+	for i, c := range conns {
+		if c != nil {
+			if _, err := c.Write([]byte("G")); err == nil {
+				continue
 			}
-			c, err := net.Dial("tcp", addr)
-			if err != nil {
-				t.Errorf("opening connection %d: %v", i, err)
-				return
-			}
-			conns[i] = c
+			c.Close()
 		}
-	}
 
-	hold()
+		c, err := net.Dial("tcp", addr)
+		if err != nil {
+			t.Errorf("opening connection %d: %v", i, err)
+			return
+		}
+		conns[i] = c
+	}
+}
+
+// holdIdleConns keeps n connections to addr open until the test ends. None of them completes a request.
+func holdIdleConns(t *testing.T, addr string, n int) {
+	conns := make([]net.Conn, n)
+	refreshIdleConns(t, addr, conns)
+
 	stop := make(chan struct{})
 	done := make(chan struct{})
 	go func() {
@@ -346,33 +370,35 @@ func TestScrapeSucceedsDuringConnectionFlood(t *testing.T) {
 			case <-stop:
 				return
 			case <-time.After(5 * time.Millisecond): // leaves CPU time for the server
-				hold()
+				refreshIdleConns(t, addr, conns)
 			}
 		}
 	}()
-	defer func() {
+
+	t.Cleanup(func() {
 		close(stop)
 		<-done
 		for _, c := range conns {
 			c.Close()
 		}
-	}()
+	})
+}
 
-	for _, keep := range []bool{true, false} { // Prometheus keeps its connection open between scrapes
-		client := http.Client{Transport: &http.Transport{DisableKeepAlives: !keep}, Timeout: 30 * time.Second}
+// Local clients open more connections than the server has slots. They send nothing or an occasional byte, and reconnect
+// when they are evicted. A scrape must still succeed.
+func TestScrapeSucceedsDuringConnectionFlood(t *testing.T) {
+	addr := startMetricsServer(t, fullStatus)
+	holdIdleConns(t, addr, 3*maxConns)
+
+	for _, keepAlive := range []bool{true, false} { // Prometheus keeps its connection open between scrapes
+		client := &http.Client{Transport: &http.Transport{DisableKeepAlives: !keepAlive}, Timeout: 30 * time.Second}
 		defer client.CloseIdleConnections()
+
 		for i := range 10 {
-			res, err := client.Get("http://" + addr + "/metrics")
-			if err != nil {
-				t.Fatalf("scrape %d: %v", i, err)
-			}
-			page, err := io.ReadAll(res.Body)
-			res.Body.Close()
-			if err != nil {
-				t.Fatalf("reading scrape %d: %v", i, err)
-			}
-			if res.StatusCode != http.StatusOK || !strings.Contains(string(page), "mxshield_packets_total") {
-				t.Fatalf("scrape %d returned %d and %.100q, want 200 and the metrics", i, res.StatusCode, page)
+			code, page := fetch(t, client, "GET", "http://"+addr+"/metrics")
+			if code != http.StatusOK || !strings.Contains(page, "mxshield_packets_total") {
+				t.Fatalf("scrape %d with keepAlive = %t returned %d and %.100q, want 200 and the metrics",
+					i, keepAlive, code, page)
 			}
 		}
 	}

@@ -16,6 +16,9 @@ import (
 	"github.com/mxshield/mxshield/scripts/reference"
 )
 
+// The tests in this file generate the tables of the manual's page on metrics. reference.Check fails if the page has a
+// different text.
+
 // metricSections assigns metrics to the sections of the page by name prefix. All others are in the section "general".
 var metricSections = map[string][]string{
 	"filter":        {"packets_", "drop_", "kernel_", "interface_", "limit_", "sessions_", "tell_"},

@@ -20,6 +20,23 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
 )
 
+// scrapeWhenListening waits until s listens, and returns its metrics or the error of the request.
+func scrapeWhenListening(t *testing.T, s *MetricsServer) string {
+	var status control.Status
+	tasktest.Await(t, "the listener", func() bool {
+		s.Status(&status, nil)
+		return status.Metrics != ""
+	})
+
+	resp, err := http.Get("http://" + status.Metrics + "/metrics")
+	if err != nil {
+		return err.Error()
+	}
+	defer resp.Body.Close()
+	b, _ := io.ReadAll(resp.Body)
+	return string(b)
+}
+
 func TestMetricsServerRestartsAfterPanic(t *testing.T) {
 	t.Parallel()
 	var fault tasktest.Fault
@@ -35,30 +52,35 @@ func TestMetricsServerRestartsAfterPanic(t *testing.T) {
 		}
 	}
 
-	scrape := func() string {
-		var st control.Status
-		tasktest.Await(t, "the listener", func() bool {
-			s.Status(&st, nil)
-			return st.Metrics != ""
-		})
-		resp, err := http.Get("http://" + st.Metrics + "/metrics")
-		if err != nil {
-			return err.Error()
-		}
-		defer resp.Body.Close()
-		b, _ := io.ReadAll(resp.Body)
-		return string(b)
-	}
-
+	// The first scrape panics, which ends Run.
 	fault.Arm()
 	first := tasktest.Start(t, run)
-	scrape()
+	scrapeWhenListening(t, s)
 	first.WantPanic()
 
 	tasktest.Start(t, run)
-	if page := scrape(); !strings.Contains(page, "mxshield_build_info") {
+	page := scrapeWhenListening(t, s)
+	if !strings.Contains(page, "mxshield_build_info") {
 		t.Errorf("the scrape after the restart returned %.200q, want the metrics", page)
 	}
+}
+
+// queryWhenListening waits until p listens, and sends a query about 192.0.2.7. It does not read the response.
+func queryWhenListening(t *testing.T, p *DNSBLPublisher) *mdns.Conn {
+	t.Helper()
+	tasktest.Await(t, "the listener", func() bool { return p.Server.Load() != nil })
+	c, err := net.Dial("tcp", p.Server.Load().Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { c.Close() })
+
+	conn := &mdns.Conn{Conn: c}
+	query := new(mdns.Msg).SetQuestion("7.2.0.192.bl.example.org.", mdns.TypeA)
+	if err := conn.WriteMsg(query); err != nil {
+		t.Fatal(err)
+	}
+	return conn
 }
 
 func TestPublisherRestartsAfterPanic(t *testing.T) {
@@ -73,29 +95,15 @@ func TestPublisherRestartsAfterPanic(t *testing.T) {
 	table := block.New(block.Options{Origin: "mx1"})
 	p := NewDNSBLPublisher(cfg, "mx1", table, known.New(1), off, nil, log, health.NewWarnings(log))
 
-	dial := func() *mdns.Conn {
-		tasktest.Await(t, "the listener", func() bool { return p.Server.Load() != nil })
-		c, err := net.Dial("tcp", p.Server.Load().Addr().String())
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { c.Close() })
-
-		conn := &mdns.Conn{Conn: c}
-		if err := conn.WriteMsg(new(mdns.Msg).SetQuestion("7.2.0.192.bl.example.org.", mdns.TypeA)); err != nil {
-			t.Fatal(err)
-		}
-		return conn
-	}
-
+	// The first query panics, which ends Run.
 	fault.Arm()
 	first := tasktest.Start(t, p.Run)
-	dial()
+	queryWhenListening(t, p)
 	first.WantPanic()
 
 	p.Server.Store(nil)
 	tasktest.Start(t, p.Run)
-	reply, err := dial().ReadMsg()
+	reply, err := queryWhenListening(t, p).ReadMsg()
 	if err != nil {
 		t.Fatalf("reading the response after the restart: %v", err)
 	}
