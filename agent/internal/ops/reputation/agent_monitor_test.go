@@ -43,6 +43,7 @@ func TestListingOfOwnAddressIsReported(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	// The hook writes the node's name and its arguments to a file, which appears only when it is complete.
 	output := filepath.Join(t.TempDir(), "output")
 	hook := writeScript(t, `printf '%s|' "$MXSHIELD_NODE" "$@" >`+output+`.new; mv `+output+`.new `+output)
 	agent := agenttest.New(t, agenttest.Resolver(resolver), agenttest.Config(func(c *config.Config) {
@@ -62,13 +63,17 @@ func TestListingOfOwnAddressIsReported(t *testing.T) {
 		return err == nil && string(b) == "test|listed|198.18.0.25|psbl.surriel.com|127.0.0.2|PSBL|"
 	})
 
+	// The report has both addresses, and the unchanged TXT record.
 	var report control.Reputation
 	agenttest.Eventually(t, "both addresses are checked", func() bool {
 		report, err = monitor.Report(netip.Addr{}, 10)
 		return err == nil && len(report.Own) == 2 && len(report.Own[1].Lists) == 1
 	})
-	if first, second := report.Own[0].Lists[0].Says, report.Own[1].Lists[0].Says; first != "listed" || second != "clean" {
-		t.Errorf("the addresses are reported as %s and %s, want listed and clean", first, second)
+	if got := report.Own[0].Lists[0].Says; got != "listed" {
+		t.Errorf("198.18.0.25 is reported as %s, want listed", got)
+	}
+	if got := report.Own[1].Lists[0].Says; got != "clean" {
+		t.Errorf("198.18.0.26 is reported as %s, want clean", got)
 	}
 	if len(report.Events) != 1 || !strings.Contains(report.Events[0].TXT, "$(touch x)") {
 		t.Errorf("the report has the events %+v, want one with the TXT record", report.Events)
@@ -78,6 +83,7 @@ func TestListingOfOwnAddressIsReported(t *testing.T) {
 		t.Error("Report succeeded for an address that is not monitored")
 	}
 
+	// The status counts the listing, and warns about it.
 	warnings := map[string]string{}
 	var status control.Status
 	monitor.Status(&status, warnings)
@@ -88,7 +94,8 @@ func TestListingOfOwnAddressIsReported(t *testing.T) {
 	if len(warnings) != 1 || !strings.Contains(fmt.Sprint(warnings), wantWarning) {
 		t.Errorf("got the warnings %v, want one that contains %q", warnings, wantWarning)
 	}
-	if monitored, _, listed := monitor.Checker.Listed(); monitored != 2 || len(listed) != 1 {
+	monitored, _, listed := monitor.Checker.Listed()
+	if monitored != 2 || len(listed) != 1 {
 		t.Errorf("Listed() returned %d monitored addresses and %+v, want 2 and one listed", monitored, listed)
 	}
 
@@ -102,7 +109,8 @@ func TestListingOfOwnAddressIsReported(t *testing.T) {
 		t.Errorf("the audit log has %+v, want one listing on psbl.surriel.com: PSBL", audit)
 	}
 
-	if events := agent.Restart(t).Reputation.Checker.Events(netip.Addr{}, 10); len(events) != 1 {
+	restarted := agent.Restart(t).Reputation.Checker
+	if events := restarted.Events(netip.Addr{}, 10); len(events) != 1 {
 		t.Errorf("events after a restart = %+v, want one", events)
 	}
 }
@@ -177,6 +185,7 @@ func TestInspectAddressChecksRDNSHeloAndSPF(t *testing.T) {
 		t.Errorf("SPF mismatch (-want +got):\n%s", diff)
 	}
 
+	// The customer's address has no such checks, but has message counts.
 	details, err = monitor.InspectAddress(t.Context(), netip.MustParseAddr("198.18.1.77"))
 	if err != nil {
 		t.Fatalf("InspectAddress of the customer: %v", err)

@@ -47,6 +47,7 @@ func (f *fakeLists) count() int {
 	return f.queries
 }
 
+// set sets the result for "ADDRESS ZONE". A result without return codes has the reason SERVFAIL.
 func (f *fakeLists) set(key string, result dnslist.Result, codes ...string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -121,7 +122,7 @@ func TestOwnPrefixesExpandToAddresses(t *testing.T) {
 		prefixes("198.51.0.0/16"),
 		prefixes("::/0"),
 		prefixes("2001:db8::/32"),
-		prefixes("198.18.0.0/19", "198.51.101.0/32"), // 8,193 addresses
+		prefixes("198.18.0.0/19", "198.51.101.0/32"), // one more than the limit of 8,192 addresses
 	} {
 		if addrs, err := config.OwnAddresses(tooMany); err == nil || len(addrs) > 0 {
 			t.Errorf("OwnAddresses(%s) returned %d addresses and %v, want only an error", tooMany, len(addrs), err)
@@ -181,9 +182,13 @@ func TestCheckerTracksListingChangesAcrossRestart(t *testing.T) {
 
 		// A restart keeps the status and the schedule.
 		saved, isDue := checker.Save()
-		if _, isDueAgain := checker.Save(); !isDue || isDueAgain {
-			t.Errorf("two calls of Save returned %t and %t, want true and false", isDue, isDueAgain)
+		if !isDue {
+			t.Error("Save() = false after a listing, want true")
 		}
+		if _, isDueAgain := checker.Save(); isDueAgain {
+			t.Error("a second Save() = true, want false")
+		}
+
 		stop()
 		o.Saved = saved
 		queriesBefore := lists.count()
@@ -193,6 +198,7 @@ func TestCheckerTracksListingChangesAcrossRestart(t *testing.T) {
 			t.Errorf("the restart caused %d queries, want only those that were due", n)
 		}
 
+		// The return codes change, the listing ends, and the other address is listed.
 		lists.set(own, dnslist.Listed, "127.0.0.2", "127.0.0.9")
 		events.wantAfterHours(t, 1, "changed 198.51.100.25 a.test [127.0.0.2 127.0.0.9]")
 		lists.set(own, dnslist.Neutral, "127.0.0.1")
@@ -200,10 +206,11 @@ func TestCheckerTracksListingChangesAcrossRestart(t *testing.T) {
 		lists.set("2001:db8:25:: b.test", dnslist.Listed, "127.0.0.3")
 		events.wantAfterHours(t, 1, "listed 2001:db8:25:: b.test [127.0.0.3]")
 
+		// Each of the two addresses is queried once an hour, with some jitter.
 		queriesBefore = lists.count()
 		time.Sleep(24 * time.Hour)
-		if n := lists.count() - queriesBefore; n < 40 || n > 56 {
-			t.Errorf("got %d queries for two addresses in a day, want about 48", n)
+		if n := lists.count() - queriesBefore; n < 2*20 || n > 2*28 {
+			t.Errorf("got %d queries for two addresses in a day, want 20 to 28 for each", n)
 		}
 
 		// Events outlive the removal of their address from the config.
@@ -231,11 +238,13 @@ func TestCheckerTracksListingChangesAcrossRestart(t *testing.T) {
 		}
 
 		// A flapping DNSBL cannot take more than its share of the event log.
+		flaps := []dnslist.Result{dnslist.Clean, dnslist.Listed}
 		for i := range 3 * maxEventsPerPair {
-			lists.set("198.51.100.26 b.test", []dnslist.Result{dnslist.Clean, dnslist.Listed}[i%2], "127.0.0.2")
+			lists.set("198.51.100.26 b.test", flaps[i%2], "127.0.0.2")
 			time.Sleep(time.Hour + 5*time.Minute)
 		}
-		if got, want := len(checker.Events(netip.Addr{}, 10_000)), maxEventsPerPair+1; got != want {
+		all := checker.Events(netip.Addr{}, math.MaxInt)
+		if got, want := len(all), maxEventsPerPair+1; got != want { // one is the listing on a.test
 			t.Errorf("with a flapping DNSBL, %d events are kept, want %d", got, want)
 		}
 	})
@@ -281,9 +290,9 @@ func FuzzSaved(f *testing.F) {
 	}
 
 	f.Fuzz(func(t *testing.T, saved []byte) {
-		o := o
-		o.Saved = saved
-		checker := newTestChecker(t, o)
+		restored := o
+		restored.Saved = saved
+		checker := newTestChecker(t, restored)
 		if _, at := checker.nextDue(); at.Sub(now) > 2*checker.checkInterval {
 			t.Fatalf("the next query is at %s, want it within two intervals of %s", at, now)
 		}
@@ -293,6 +302,7 @@ func FuzzSaved(f *testing.F) {
 			}
 		}
 
+		// A listing and a delisting cause two events, or one if the saved state already had that listing.
 		own := checker.addresses[0]
 		before := len(checker.Events(own.Address, math.MaxInt))
 		checker.applyResults(own, []dnslist.Answer{listed})

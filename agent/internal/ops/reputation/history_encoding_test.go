@@ -15,6 +15,34 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
+// wantStateOfFirstRelease checks that a Checker knows all that testdata/release-0.1.0.json contains.
+func wantStateOfFirstRelease(t *testing.T, checker *Checker) {
+	t.Helper()
+	for addr, want := range map[string]string{
+		"198.51.100.25": "198.51.100.25 is suitable for sending mail: clean since 2000-01-16; " +
+			"previously listed on a.test for 5 days in 2000",
+		// This address was removed from the config.
+		"198.51.100.26": "198.51.100.26 should not be used until 2000-05-09: clean only since 2000-04-09; " +
+			"previously listed on b.test for 5 days in 2000",
+		"2001:db8:25::": "2001:db8:25::/64 is suitable for sending mail: clean since 2000-01-01",
+	} {
+		if got := checker.History(netip.MustParseAddr(addr))[0].Summary; got != want {
+			t.Errorf("the summary of %s is\n%s\nwant\n%s", addr, got, want)
+		}
+	}
+
+	if events := checker.Events(netip.Addr{}, 10); len(events) != 3 {
+		t.Errorf("got the events %+v, want the 3 in the file", events)
+	}
+	lists := checker.Addresses()[0].Lists
+	if len(lists) != 2 {
+		t.Fatalf("got the statuses %+v, want two", lists)
+	}
+	if first := lists[0]; first.Result != dnslist.Clean || first.Since.IsZero() {
+		t.Errorf("the first status is %+v, want clean since a known time", first)
+	}
+}
+
 func TestStateFromFirstReleaseIsMigrated(t *testing.T) {
 	saved, err := os.ReadFile("testdata/release-0.1.0.json")
 	if err != nil {
@@ -27,31 +55,8 @@ func TestStateFromFirstReleaseIsMigrated(t *testing.T) {
 		Saved: saved,
 	}
 
-	check := func(checker *Checker) {
-		t.Helper()
-		for addr, want := range map[string]string{
-			"198.51.100.25": "198.51.100.25 is suitable for sending mail: clean since 2000-01-16; " +
-				"previously listed on a.test for 5 days in 2000",
-			// This address was removed from the config.
-			"198.51.100.26": "198.51.100.26 should not be used until 2000-05-09: clean only since 2000-04-09; " +
-				"previously listed on b.test for 5 days in 2000",
-			"2001:db8:25::": "2001:db8:25::/64 is suitable for sending mail: clean since 2000-01-01",
-		} {
-			if got := checker.History(netip.MustParseAddr(addr))[0].Summary; got != want {
-				t.Errorf("the summary of %s is\n%s\nwant\n%s", addr, got, want)
-			}
-		}
-		if events := checker.Events(netip.Addr{}, 10); len(events) != 3 {
-			t.Errorf("got the events %+v, want 3", events)
-		}
-		lists := checker.Addresses()[0].Lists
-		if len(lists) != 2 || lists[0].Result != dnslist.Clean || lists[0].Since.IsZero() {
-			t.Errorf("got the statuses %+v, want two, the first of them clean since a known time", lists)
-		}
-	}
-
 	checker := newTestChecker(t, o)
-	check(checker)
+	wantStateOfFirstRelease(t, checker)
 
 	// The second start reads the migrated history.
 	history, ok := checker.SaveHistory()
@@ -59,7 +64,7 @@ func TestStateFromFirstReleaseIsMigrated(t *testing.T) {
 		t.Error("the migrated history is not saved")
 	}
 	o.SavedHistory = history
-	check(newTestChecker(t, o))
+	wantStateOfFirstRelease(t, newTestChecker(t, o))
 }
 
 // Version 0.1.0 writes events but no history. After a downgrade for some weeks, none of its listings are lost.
@@ -75,25 +80,25 @@ func TestEventsFromDowngradeAreMergedIntoHistory(t *testing.T) {
 
 	// Add the events that the old version would have saved.
 	state, _ := checker.stateToSave()
-	event := func(day int, after time.Duration, what string) {
-		state.Events = append(state.Events, Event{
-			Time:    start.AddDate(0, 0, day).Add(after),
-			Address: own,
-			List:    "a.test",
-			What:    what,
-			Words:   "XBL",
-		})
+	for _, e := range []struct {
+		time time.Time
+		what string
+	}{
+		{start.AddDate(0, 0, 5), Listed},
+		{start.AddDate(0, 0, 15), Delisted},
+		{start.AddDate(0, 0, 16), Listed}, // a broken DNSBL lists the address for a minute, which does not count
+		{start.AddDate(0, 0, 16).Add(time.Minute), Delisted},
+	} {
+		event := Event{Time: e.time, Address: own, List: "a.test", What: e.what, Words: "XBL"}
+		state.Events = append(state.Events, event)
 	}
-	event(5, 0, Listed)
-	event(15, 0, Delisted)
-	event(16, 0, Listed)
-	event(16, time.Minute, Delisted) // a brief listing by a broken DNSBL
 	saved, err := json.Marshal(state)
 	if err != nil {
 		t.Fatal(err)
 	}
 	o.Saved = saved
 
+	// After the upgrade, the history has the listing of ten days.
 	now = start.AddDate(0, 0, 20)
 	checker = newTestChecker(t, o)
 	checker.applyResults(checker.addresses[0], clean)
@@ -103,13 +108,14 @@ func TestEventsFromDowngradeAreMergedIntoHistory(t *testing.T) {
 	}
 }
 
-// fiveYearHistory returns the history of 4,096 addresses on five DNSBLs. Every tenth address is listed for a few days
-// each year.
+const addressesInHistory = 4096
+
+// fiveYearHistory returns the history of a /20 on five DNSBLs. Every tenth address is listed for a few days each year.
 func fiveYearHistory() (*historyStore, time.Time) {
 	h := newHistoryStore(8 * time.Hour)
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	a := netip.MustParseAddr("198.18.0.0")
-	for i := range 4096 {
+	for i := range addressesInHistory {
 		r := h.monitoredRecord(a, now.AddDate(-5, 0, 0))
 		for year := range 5 {
 			r.countMail(2021+year, 1000*i)
@@ -162,19 +168,23 @@ func TestLargeHistoryIsCompactAndToleratesDamage(t *testing.T) {
 	})
 
 	t.Run("damaged", func(t *testing.T) {
+		// The end is cut off, and 300 bytes in the middle are zeros. Only the addresses on those lines may be lost.
+		const maxLost = 11
 		damaged := bytes.Clone(encoded[:len(encoded)-10])
-		clear(damaged[len(encoded)/2:][:300])
+		middle := len(encoded) / 2
+		clear(damaged[middle : middle+300])
 
 		restored := newHistoryStore(8 * time.Hour)
 		if n := restored.load(damaged, now); n == 0 {
 			t.Error("load found no corrupt line, want at least one")
 		}
-		if n := len(restored.addresses); n < 4085 {
-			t.Errorf("load restored %d addresses, want at least 4085", n)
+		if got, want := len(restored.addresses), addressesInHistory-maxLost; got < want {
+			t.Errorf("load restored %d addresses, want at least %d", got, want)
 		}
 	})
 
 	t.Run("unknown fields", func(t *testing.T) {
+		// A later release may add fields and new kinds of lines.
 		extended := bytes.ReplaceAll(encoded, []byte(`{"address"`), []byte(`{"new":{"x":[1]},"address"`))
 		extended = append(extended, "{\"other\":1}\n"...)
 
@@ -182,12 +192,14 @@ func TestLargeHistoryIsCompactAndToleratesDamage(t *testing.T) {
 		if n := restored.load(extended, now); n != 0 {
 			t.Errorf("load found %d corrupt lines, want 0", n)
 		}
-		if n := len(restored.addresses); n != 4096 {
-			t.Errorf("load restored %d addresses, want 4096", n)
+		if n := len(restored.addresses); n != addressesInHistory {
+			t.Errorf("load restored %d addresses, want %d", n, addressesInHistory)
 		}
 	})
 }
 
+// One DNSBL lists an address for an hour on each of 2,000 days. Its listings are merged so that they stay within the
+// limit, and the one listing of another DNSBL is kept.
 func TestFlappingDNSBLDoesNotEvictOtherHistory(t *testing.T) {
 	h := newHistoryStore(time.Hour)
 	now := time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -201,9 +213,14 @@ func TestFlappingDNSBLDoesNotEvictOtherHistory(t *testing.T) {
 	}
 
 	listings := h.addresses[a].Listings
-	if want := maxListingsPerPair + 1; len(listings) != want || h.listingCount != want {
-		t.Errorf("got %d listings and a count of %d, want %d", len(listings), h.listingCount, want)
+	const want = maxListingsPerPair + 1
+	if len(listings) != want {
+		t.Errorf("got %d listings, want %d", len(listings), want)
 	}
+	if h.listingCount != want {
+		t.Errorf("listingCount = %d, want %d", h.listingCount, want)
+	}
+
 	flaps := listings[1:]
 	if flaps[0].From != first {
 		t.Errorf("the first listing starts at %s, want %s", flaps[0].From, first)
@@ -251,7 +268,8 @@ func FuzzPast(f *testing.F) {
 		if n := newHistoryStore(time.Hour).load(encoded, now); n != 0 {
 			t.Fatalf("%d lines cannot be read again:\n%s", n, encoded)
 		}
-		wantLines := 1 + len(h.responsePeriodsByZone) + len(h.addresses)
+		const headerLines = 1
+		wantLines := headerLines + len(h.responsePeriodsByZone) + len(h.addresses)
 		if n := bytes.Count(encoded, []byte("\n")); n != wantLines {
 			t.Fatalf("the history has %d lines, want %d:\n%s", n, wantLines, encoded)
 		}

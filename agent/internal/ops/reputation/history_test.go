@@ -40,6 +40,7 @@ func conformingZone(code string, more ...string) func(string) string {
 	}
 }
 
+// wildcardZone returns a broken DNSBL that gives the same response to every query.
 func wildcardZone(code string) func(string) string { return func(string) string { return code } }
 
 func (z *fakeZones) set(list string, answers func(string) string) {
@@ -132,6 +133,9 @@ func (f *checkerFixture) saveAndStop(t *testing.T) {
 	f.opts.SavedHistory = history
 }
 
+// These constants name the expected number of recorded listings.
+const noListing, oneListing = 0, 1
+
 // wantAssessment checks the suitability of an address and its number of recorded listings.
 func wantAssessment(t *testing.T, got AddressHistory, suitability Suitability, listings int) {
 	t.Helper()
@@ -143,9 +147,22 @@ func wantAssessment(t *testing.T, got AddressHistory, suitability Suitability, l
 	}
 }
 
-func sleepDays(n float64) {
-	time.Sleep(time.Duration(n * 24 * float64(time.Hour)))
+const day = 24 * time.Hour
+
+// elapse advances the fake clock, and lets the checker finish what is then due.
+func elapse(d time.Duration) {
+	time.Sleep(d)
 	synctest.Wait()
+}
+
+// wantHistory checks the assessment and the summary of the address 198.51.100.25.
+func (f *checkerFixture) wantHistory(t *testing.T, suitability Suitability, listings int, summary string) {
+	t.Helper()
+	got := f.History(netip.MustParseAddr("198.51.100.25"))[0]
+	wantAssessment(t, got, suitability, listings)
+	if got.Summary != summary {
+		t.Errorf("on %s, the summary is\n%s\nwant\n%s", time.Now(), got.Summary, summary)
+	}
 }
 
 // The test follows an address for weeks. A real listing is recorded with its duration, and a broken DNSBL leaves no
@@ -155,77 +172,73 @@ func TestHistoryKeepsRealListingsAndIgnoresBrokenDNSBLs(t *testing.T) {
 		own := netip.MustParseAddr("198.51.100.25")
 		f := newCheckerFixture()
 		f.start(t)
-		want := func(suitability Suitability, listings int, summary string) {
-			t.Helper()
-			got := f.History(own)[0]
-			wantAssessment(t, got, suitability, listings)
-			if got.Summary != summary {
-				t.Errorf("on %s, the summary is\n%s\nwant\n%s", time.Now(), got.Summary, summary)
-			}
-		}
 		const (
 			suitable       = "198.51.100.25 is suitable for sending mail: "
 			newlyMonitored = suitable + "not listed, but monitored only since 2000-01-01"
 			noDataSince    = "no recent data for 198.51.100.25: no DNSBL has responded since "
 			pastListing    = "; previously listed on psbl.surriel.com for 2 days in 2000"
 		)
-		want(SuitabilityUnknown, 0, "no data for 198.51.100.25 yet: no DNSBL has responded")
+		f.wantHistory(t, SuitabilityUnknown, noListing, "no data for 198.51.100.25 yet: no DNSBL has responded")
 
 		// The zones change at 23:37 and 11:37, which is neither the time of a check nor within the minute after a
 		// health check. TestListingRightAfterHealthCheckIsNotRecorded covers that minute.
 		time.Sleep(23*time.Hour + 37*time.Minute)
-		want(Suitable, 0, newlyMonitored)
+		f.wantHistory(t, Suitable, noListing, newlyMonitored)
 
 		// A broken DNSBL returns the same wrong result for every address. After a day, a result from the other DNSBL
 		// alone is not enough.
 		f.zones.set(zen, wildcardZone("127.0.0.2"))
-		sleepDays(0.5)
-		want(Suitable, 0, newlyMonitored)
+		elapse(12 * time.Hour)
+		f.wantHistory(t, Suitable, noListing, newlyMonitored)
 		for _, code := range []string{"127.255.255.254", "127.0.0.10", "91.195.240.117", "SERVFAIL", ""} {
 			f.zones.set(zen, wildcardZone(code))
-			sleepDays(0.5)
-			want(SuitabilityUnknown, 0, "198.51.100.25 may be listed: no response from zen.spamhaus.org "+
-				"since 2000-01-01; clean on the other DNSBLs since 2000-01-01")
+			elapse(12 * time.Hour)
+			f.wantHistory(t, SuitabilityUnknown, noListing, "198.51.100.25 may be listed: no response from "+
+				"zen.spamhaus.org since 2000-01-01; clean on the other DNSBLs since 2000-01-01")
 		}
 		f.zones.set(zen, conformingZone("127.0.0.2"))
-		sleepDays(1)
+		elapse(day)
 
 		// The address is listed for two days. A restart does not create a gap in the history.
 		f.zones.set(psbl, conformingZone("127.0.0.2", own.String()))
-		sleepDays(0.25)
-		want(Unsuitable, 1,
+		elapse(6 * time.Hour)
+		f.wantHistory(t, Unsuitable, oneListing,
 			"198.51.100.25 is not suitable for sending mail: listed on psbl.surriel.com (PSBL) since 2000-01-06")
 		f.saveAndStop(t)
 		f.start(t)
-		sleepDays(1.75)
+		elapse(2*day - 6*time.Hour)
+
+		// After the delisting, it should not be used for 30 days.
 		f.zones.set(psbl, conformingZone("127.0.0.2"))
-		sleepDays(0.5)
-		want(RecentlyListed, 1,
+		elapse(12 * time.Hour)
+		f.wantHistory(t, RecentlyListed, oneListing,
 			"198.51.100.25 should not be used until 2000-02-07: clean only since 2000-01-08"+pastListing)
 
 		// A month later, the agent is stopped for five days.
-		sleepDays(31)
+		elapse(31 * day)
 		f.saveAndStop(t)
-		sleepDays(5)
+		elapse(5 * day)
 		f.start(t)
-		want(SuitabilityUnknown, 1, noDataSince+"2000-02-08"+pastListing)
-		sleepDays(0.5)
-		want(Suitable, 1, suitable+"clean since 2000-01-08, with a monitoring gap of 5 days"+pastListing)
+		f.wantHistory(t, SuitabilityUnknown, oneListing, noDataSince+"2000-02-08"+pastListing)
+		elapse(12 * time.Hour)
+		f.wantHistory(t, Suitable, oneListing,
+			suitable+"clean since 2000-01-08, with a monitoring gap of 5 days"+pastListing)
 
-		// The address moves to another host, and its history is kept.
+		// The address moves to another host for three days, and its history is kept.
 		f.saveAndStop(t)
 		f.opts.Own = prefixes("198.51.100.26/32")
 		f.start(t)
-		sleepDays(3)
-		want(SuitabilityUnknown, 1, noDataSince+"2000-02-13"+pastListing)
+		elapse(3 * day)
+		f.wantHistory(t, SuitabilityUnknown, oneListing, noDataSince+"2000-02-13"+pastListing)
 
-		// It comes back as part of a network.
+		// It comes back as part of a network. The two gaps add up.
 		f.saveAndStop(t)
 		f.opts.Own = prefixes("198.51.100.0/24")
 		f.start(t)
-		want(SuitabilityUnknown, 1, noDataSince+"2000-02-13"+pastListing)
-		sleepDays(0.5)
-		want(Suitable, 1, suitable+"clean since 2000-01-08, with a monitoring gap of 8 days"+pastListing)
+		f.wantHistory(t, SuitabilityUnknown, oneListing, noDataSince+"2000-02-13"+pastListing)
+		elapse(12 * time.Hour)
+		f.wantHistory(t, Suitable, oneListing,
+			suitable+"clean since 2000-01-08, with a monitoring gap of 8 days"+pastListing)
 		f.stop()
 	})
 }
@@ -239,14 +252,14 @@ func TestListingRightAfterHealthCheckIsNotRecorded(t *testing.T) {
 		f.start(t)
 		defer f.stop()
 
-		sleepDays(1) // the health check at midnight has passed, and the next check is 200 ms away
+		elapse(day) // the health check at midnight has passed, and the next check is 200 ms away
 		f.zones.set(zen, wildcardZone("127.0.0.2"))
 		time.Sleep(time.Second)
-		wantAssessment(t, f.History(own)[0], Unsuitable, 0)
+		wantAssessment(t, f.History(own)[0], Unsuitable, noListing)
 
-		sleepDays(0.5)
+		elapse(12 * time.Hour)
 		got := f.History(own)[0]
-		wantAssessment(t, got, SuitabilityUnknown, 0)
+		wantAssessment(t, got, SuitabilityUnknown, noListing)
 		if want := zen + " since 2000-01-02"; !strings.Contains(got.Summary, want) {
 			t.Errorf("12 hours later, the summary is %q, want it to contain %q", got.Summary, want)
 		}
@@ -274,8 +287,9 @@ func TestUnconfirmedListingExpiresWhenDNSBLBreaks(t *testing.T) {
 		f := newCheckerFixture()
 		f.start(t)
 		defer f.stop()
-		sleepDays(1)
+		elapse(day)
 
+		// The zone lists our address at once, and every address ten seconds after the first query about ours.
 		var broken time.Time
 		f.zones.set(zen, func(name string) string {
 			if name == "25.100.51.198" && broken.IsZero() {
@@ -286,12 +300,12 @@ func TestUnconfirmedListingExpiresWhenDNSBLBreaks(t *testing.T) {
 			}
 			return "127.0.0.10"
 		})
-		sleepDays(0.25)
+		elapse(6 * time.Hour)
 
 		if events := f.Events(own, 10); len(events) != 2 || events[0].What != Delisted {
 			t.Errorf("got the events %+v, want a listing and its end", events)
 		}
-		wantAssessment(t, f.History(own)[0], SuitabilityUnknown, 0)
+		wantAssessment(t, f.History(own)[0], SuitabilityUnknown, noListing)
 	})
 }
 
@@ -318,10 +332,10 @@ func TestQueriesForLargeNetworkAreSpreadOverDay(t *testing.T) {
 			addresses = checker.Addresses()
 		}
 
-		if limit := dailyLimit/24 + 5; hourlyPeak > limit {
+		if limit := dailyLimit/24 + 5; hourlyPeak > limit { // an even share, with some tolerance
 			t.Errorf("got up to %d queries per hour, want at most %d", hourlyPeak, limit)
 		}
-		if n := lists.count(); n < 12_000 {
+		if n := lists.count(); n < 12_000 { // the daily limit permits 15,000
 			t.Errorf("got %d queries in 60 hours, want at least 12000", n)
 		}
 		for _, own := range addresses {
@@ -333,16 +347,18 @@ func TestQueriesForLargeNetworkAreSpreadOverDay(t *testing.T) {
 }
 
 func TestUnqueriedAddressIsNotReportedClean(t *testing.T) {
-	now := time.Unix(1_700_000_000, 0)
+	now := time.Date(2023, 11, 14, 22, 0, 0, 0, time.UTC)
 	o := Options{Own: prefixes("198.51.100.0/24"), Now: func() time.Time { return now }}
 	checker := newTestChecker(t, o)
+
+	// Only the first address of the network has been queried. Another one has sent a message.
 	unqueried := netip.MustParseAddr("198.51.100.25")
 	checker.applyResults(checker.addresses[0], []dnslist.Answer{{Zone: "a.test", Result: dnslist.Clean}})
 	checker.CountMail(unqueried, now, 1)
 
 	for _, when := range []string{"before a restart", "after a restart"} {
 		got := checker.History(unqueried)[0]
-		wantAssessment(t, got, SuitabilityUnknown, 0)
+		wantAssessment(t, got, SuitabilityUnknown, noListing)
 		if got.Mail[2023] != 1 {
 			t.Errorf("%s, the message counts are %v, want 1 in 2023", when, got.Mail)
 		}
@@ -374,6 +390,6 @@ func TestIPv4OnlyDNSBLIsIgnoredForIPv6Address(t *testing.T) {
 			checker.applyResults(own, answers)
 			checker.history.extendResponsePeriod("ipv4.test", now) // the DNSBL responds for IPv4 addresses
 		}
-		wantAssessment(t, checker.History(own.Address)[0], tt.want, 0)
+		wantAssessment(t, checker.History(own.Address)[0], tt.want, noListing)
 	}
 }

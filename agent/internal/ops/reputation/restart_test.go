@@ -12,6 +12,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
 )
 
+// faultyLists panics in Report once its fault is armed.
 type faultyLists struct {
 	*fakeLists
 	fault tasktest.Fault
@@ -40,6 +41,7 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 	})
 }
 
+// faultyResolver panics in Lookup once its fault is armed.
 type faultyResolver struct {
 	Resolver
 	fault tasktest.Fault
@@ -50,10 +52,13 @@ func (r *faultyResolver) Lookup(context.Context, string, uint16) (resolve.Answer
 	return resolve.Answer{NXDomain: true}, nil
 }
 
+// The SPF records are evaluated in goroutines of their own, where a panic would otherwise end the process.
 func TestPanicInSPFCheckReachesCaller(t *testing.T) {
 	r := new(faultyResolver)
 	h := MailHost{Resolver: r, Domains: func() []string { return []string{"example.org", "example.net"} }}
 
+	checkSPF := func(ctx context.Context) { h.checkSPF(ctx, netip.MustParseAddr("198.51.100.25")) }
+
 	r.fault.Arm()
-	tasktest.Start(t, func(ctx context.Context) { h.checkSPF(ctx, netip.MustParseAddr("198.51.100.25")) }).WantPanic()
+	tasktest.Start(t, checkSPF).WantPanic()
 }

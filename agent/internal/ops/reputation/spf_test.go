@@ -11,7 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// fakeRecords is a resolver whose records are keyed by "NAME TYPE".
+// fakeRecords is a resolver whose records are keyed by "NAME TYPE". Names that begin with "silent." time out.
 type fakeRecords map[string][]string
 
 func (r fakeRecords) Lookup(_ context.Context, name string, qtype uint16) (a resolve.Answer, err error) {
@@ -46,6 +46,7 @@ func TestCheckSPFEvaluatesMechanismsAndLimits(t *testing.T) {
 		"include.test. TXT":         {`"v=spf1 include:ip.test ?all"`},
 		"redirect.test. TXT":        {`"v=spf1 redirect=ip.test"`},
 
+		// These domains have two records, three void lookups, a loop, eleven lookups, and a lookup that times out.
 		"two.test. TXT":     {`"v=spf1 -all"`, `"v=spf1 +all"`},
 		"voids.test. TXT":   {`"v=spf1 a:x1.test a:x2.test a:x3.test ip4:198.51.100.25 -all"`},
 		"circle.test. TXT":  {`"v=spf1 include:circle.test -all"`},
@@ -55,6 +56,7 @@ func TestCheckSPFEvaluatesMechanismsAndLimits(t *testing.T) {
 	}
 	addrs := []string{"198.51.100.25", "2001:db8:25::1", "198.51.100.77"}
 
+	// The results are in the order of addrs.
 	for domain, wantByAddr := range map[string][]string{
 		"ip.test":       {"pass", "pass", "fail"},
 		"a.test":        {"pass", "pass", "fail"},
