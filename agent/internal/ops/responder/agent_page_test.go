@@ -22,32 +22,45 @@ func newPageAgent(t *testing.T) *agenttest.Agent {
 	return agenttest.New(t, page)
 }
 
-// Ten sources a day may unblock themselves, and each network once a month.
+// granted is the result of ReserveDelist if no limit applies.
+const granted control.DelistDenial = ""
+
+func wantReserveDelist(t *testing.T, agent *agenttest.Agent, source string, at time.Time, want control.DelistDenial) {
+	t.Helper()
+	if got := agent.BlockedSenderPage.ReserveDelist(netip.MustParsePrefix(source), at); got != want {
+		t.Errorf("ReserveDelist(%s, %s) = %q, want %q", source, at, got, want)
+	}
+}
+
+// Ten sources a day may unblock themselves, and each /24 or /48 once a month.
 func TestSelfUnblockLimitsSurviveRestart(t *testing.T) {
 	t.Parallel()
 	agent := newPageAgent(t)
 	now := time.Now()
-	try := func(source string, at time.Time, want control.DelistDenial) {
-		t.Helper()
-		if got := agent.BlockedSenderPage.ReserveDelist(netip.MustParsePrefix(source), at); got != want {
-			t.Errorf("ReserveDelist(%s, %s) = %q, want %q", source, at, got, want)
-		}
-	}
 
+	// Ten networks use up the daily limit.
 	for i := range responder.MaxDelistsPerDay {
-		a := netip.AddrFrom4([4]byte{198, 18, byte(i), 1})
-		try(a.String()+"/32", now.Add(time.Duration(i)*time.Minute), "")
+		source := fmt.Sprintf("198.18.%d.1/32", i)
+		wantReserveDelist(t, agent, source, now.Add(time.Duration(i)*time.Minute), granted)
 	}
-	try("198.18.99.1/32", now.Add(time.Hour), control.StaysToday)
-	try("198.18.0.200/32", now.Add(time.Hour), control.StaysMonth)
+	const neighborOfFirst = "198.18.0.200/32"
+	wantReserveDelist(t, agent, "198.18.99.1/32", now.Add(time.Hour), control.StaysToday)
+	wantReserveDelist(t, agent, neighborOfFirst, now.Add(time.Hour), control.StaysMonth)
 
+	// On the next day, only the monthly limit applies.
 	agent.Commit(t)
 	agent = agent.Restart(t)
-	try("2001:db8:1:2::/64", now.Add(responder.Day+time.Hour), "")
-	try("2001:db8:1:3::/64", now.Add(responder.Day+time.Hour), control.StaysMonth)
-	try("198.18.0.200/32", now.Add(responder.MinDelistInterval-time.Minute), control.StaysMonth)
-	try("198.18.0.200/32", now.Add(responder.MinDelistInterval), "")
+	tomorrow := now.Add(responder.Day + time.Hour)
+	wantReserveDelist(t, agent, "2001:db8:1:2::/64", tomorrow, granted)
+	wantReserveDelist(t, agent, "2001:db8:1:3::/64", tomorrow, control.StaysMonth)
+
+	nextMonth := now.Add(responder.MinDelistInterval)
+	wantReserveDelist(t, agent, neighborOfFirst, nextMonth.Add(-time.Minute), control.StaysMonth)
+	wantReserveDelist(t, agent, neighborOfFirst, nextMonth, granted)
 }
+
+// rejectMessageLink is the value of forVisitor for a link in a reject message. Links for visitors have separate limits.
+const rejectMessageLink = false
 
 // checkCounter requests sender checks and counts those that run.
 type checkCounter struct {
@@ -73,29 +86,57 @@ func (c *checkCounter) check(addr, domain string, forVisitor bool, at time.Time)
 
 	isForOtherDomain := result.Domain != "" && result.Domain != domain
 	if result.Name != addr || isForOtherDomain {
-		c.t.Fatalf("CheckSender(%s, %q) = %+v, want a result for that address and no other domain", addr, domain, result)
+		c.t.Fatalf("CheckSender(%s, %q) = %+v, want a result for that address and no other domain",
+			addr, domain, result)
 	}
 	return true
 }
 
+// One party requests 1,000 checks for different domains, from one address or many. It gets only the daily share of the
+// narrowest prefix that contains all its addresses, and other senders still get a check.
 func TestOneVisitorCannotUseUpSenderChecks(t *testing.T) {
 	t.Parallel()
-	numbered := func(format string) func(int) string {
-		return func(i int) string { return fmt.Sprintf(format, i) }
-	}
+
+	// These are the daily limits for an address or /64, a /24 or /48, a /16 or /32, and all senders.
+	const perSender, perNetwork, perProvider, total = 20, 40, 120, 300
 
 	for name, tt := range map[string]struct {
-		addr       func(i int) string
+		addr       func(i int) string // the address of request i
 		forVisitor bool
 		wantRuns   int
-		other      string
+		other      string // a sender that is not affected
 	}{
-		"one address":  {func(int) string { return "198.18.0.1" }, false, 20, "198.18.0.2"},
-		"a /24":        {func(i int) string { return fmt.Sprint("198.18.0.", i%256) }, false, 40, "198.18.1.1"},
-		"a /64":        {numbered("2001:db8:1:2::%x"), false, 20, "2001:db8:1:3::1"},
-		"a /48":        {numbered("2001:db8:1:%x::1"), false, 40, "2001:db8:2::1"},
-		"a /32":        {numbered("2001:db8:%x::1"), false, 120, "198.18.0.1"},
-		"forged links": {func(i int) string { return fmt.Sprintf("10.%d.%d.1", i%256, i/256) }, true, 300, "10.0.0.1"},
+		"one address": {
+			addr:     func(int) string { return "198.18.0.1" },
+			wantRuns: perSender,
+			other:    "198.18.0.2",
+		},
+		"a /24": {
+			addr:     func(i int) string { return fmt.Sprintf("198.18.0.%d", i%256) },
+			wantRuns: perNetwork,
+			other:    "198.18.1.1",
+		},
+		"a /64": {
+			addr:     func(i int) string { return fmt.Sprintf("2001:db8:1:2::%x", i) },
+			wantRuns: perSender,
+			other:    "2001:db8:1:3::1",
+		},
+		"a /48": {
+			addr:     func(i int) string { return fmt.Sprintf("2001:db8:1:%x::1", i) },
+			wantRuns: perNetwork,
+			other:    "2001:db8:2::1",
+		},
+		"a /32": {
+			addr:     func(i int) string { return fmt.Sprintf("2001:db8:%x::1", i) },
+			wantRuns: perProvider,
+			other:    "198.18.0.1",
+		},
+		"forged links": {
+			addr:       func(i int) string { return fmt.Sprintf("10.%d.%d.1", i%256, i/256) },
+			forVisitor: true,
+			wantRuns:   total,
+			other:      "10.0.0.1",
+		},
 	} {
 		c := checkCounter{t: t, page: newPageAgent(t).BlockedSenderPage}
 
@@ -108,44 +149,51 @@ func TestOneVisitorCannotUseUpSenderChecks(t *testing.T) {
 		if c.runs != tt.wantRuns {
 			t.Errorf("%s: %d checks, want %d", name, c.runs, tt.wantRuns)
 		}
-		if !c.check(tt.other, "", false, now) {
-			t.Errorf("%s: no check for %s", name, tt.other)
+		if !c.check(tt.other, "", rejectMessageLink, now) {
+			t.Errorf("%s: no check for %s, want one", name, tt.other)
 		}
 		if !c.check(tt.addr(0), "", tt.forVisitor, now.Add(responder.Day)) {
-			t.Errorf("%s: no check on the next day", name)
+			t.Errorf("%s: no check on the next day, want one", name)
 		}
 	}
 }
 
-func TestSlowSenderChecksDoNotHoldUpOthers(t *testing.T) {
-	t.Parallel()
-	c := checkCounter{t: t, page: newPageAgent(t).BlockedSenderPage}
-	now := time.Now()
-	token := responder.Token{Source: netip.MustParsePrefix("198.18.0.1/32")}
-
-	running := 0
-	var start func() control.SenderCheck
-	next := func() error {
-		_, err := c.page.CheckSender(token, "", time.Time{}, now, start)
-
-		return err
-	}
-	start = func() control.SenderCheck { // starts the next check before this one ends
-		running++
-		if next() != nil && !c.check("198.18.0.2", "", false, now) {
-			t.Error("no check for another sender")
-		}
+// startSlowCheck starts a check for a sender that does not end before the test does. It reports whether the check runs.
+func startSlowCheck(t *testing.T, page *responder.Page, source string, now time.Time) bool {
+	token := responder.Token{Source: netip.MustParsePrefix(source)}
+	runs := make(chan bool, 1)
+	slowCheck := func() control.SenderCheck {
+		runs <- true
+		<-t.Context().Done()
 		return control.SenderCheck{}
 	}
 
-	if err := next(); err != nil {
-		t.Errorf("CheckSender: %v", err)
+	go func() {
+		_, _ = page.CheckSender(token, "", time.Time{}, now, slowCheck)
+		runs <- false // is received only if slowCheck was not called
+	}()
+	return <-runs
+}
+
+// A sender can run only two checks at a time, which leaves room for others in its network.
+func TestSlowSenderChecksDoNotHoldUpOthers(t *testing.T) {
+	t.Parallel()
+	page := newPageAgent(t).BlockedSenderPage
+	now := time.Now()
+
+	for i, want := range []bool{true, true, false} {
+		if got := startSlowCheck(t, page, "198.18.0.1/32", now); got != want {
+			t.Errorf("concurrent check %d of one sender runs: %t, want %t", i+1, got, want)
+		}
 	}
-	if running != 2 {
-		t.Errorf("%d checks ran concurrently, want 2", running)
+
+	c := checkCounter{t: t, page: page}
+	if !c.check("198.18.0.2", "", rejectMessageLink, now) {
+		t.Error("no check for another sender, want one")
 	}
 }
 
+// A sender requests two checks. A result is cached for ten minutes, or for one if it is incomplete.
 func TestSenderCheckCacheExpires(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
@@ -164,12 +212,14 @@ func TestSenderCheckCacheExpires(t *testing.T) {
 	} {
 		page := newPageAgent(t).BlockedSenderPage
 		runs := 0
-		for _, at := range []time.Time{now, now.Add(tt.after)} {
-			_, _ = page.CheckSender(token, "", tt.blockedAt, at, func() control.SenderCheck {
-				runs++
-				return control.SenderCheck{Incomplete: tt.incomplete}
-			})
+		check := func() control.SenderCheck {
+			runs++
+			return control.SenderCheck{Incomplete: tt.incomplete}
 		}
+
+		_, _ = page.CheckSender(token, "", tt.blockedAt, now, check)
+		_, _ = page.CheckSender(token, "", tt.blockedAt, now.Add(tt.after), check)
+
 		if runs != tt.wantRuns {
 			t.Errorf("%s: %d checks, want %d", name, runs, tt.wantRuns)
 		}

@@ -58,49 +58,71 @@ func TestSafetyCheckDetectsExternalMXAndCertVerification(t *testing.T) {
 		"nomail.example. MX":              {"0 ."},
 		"silent.example. MX":              nil,
 	}
+
+	// This host has the address 198.18.0.1 and the name nat.example.org. Its peer is mx2.
 	classifier := &mxClassifier{
 		host:       "nat.example.org",
 		localAddrs: []netip.Prefix{netip.MustParsePrefix("198.18.0.1/32")},
 		peers:      []block.Never{allowlist.PeerRule(netip.MustParseAddr("10.0.0.2"), "mx2")},
 	}
 
-	for _, tt := range []struct{ domains, name, risk string }{
-		{"good.example", "mx.example.org", ""},
-		{"members.example good.example", "mx.example.org", ""},
-		{"outside.example", "nat.example.org", ""},
-		{"mx.example.org", "mx.example.org", ""}, // a domain without MX records is its own MX
-		{"elsewhere.example nomail.example gone.example good.example", "mx.example.org", ""},
-		{"elsewhere.example", "", "own_domains"},
-		{"", "", "own_domains"},
-		{"good.example backup.example", "",
-			"backup.example has another MX that is not a cluster node: backup.example.net"},
-		{"good.example sts.example", "", "sts.example uses MTA-STS"},
-		{"good.example tlsa.example", "", "dane.example.org has TLSA records"},
-		{"silent.example", "", "cannot look up"},
-	} {
-		mx, risk := classifier.checkDomains(t.Context(), records, strings.Fields(tt.domains))
-		if mx.name != tt.name || (mx.domain == "") != (tt.name == "") {
-			t.Errorf("checkDomains(%q) returned the MX %+v, want %q and its domain", tt.domains, mx, tt.name)
+	t.Run("safe", func(t *testing.T) {
+		for domains, wantMX := range map[string]string{
+			"good.example":                 "mx.example.org",
+			"members.example good.example": "mx.example.org",
+			"outside.example":              "nat.example.org",
+			"mx.example.org":               "mx.example.org", // a domain without MX records is its own MX
+
+			"elsewhere.example nomail.example gone.example good.example": "mx.example.org",
+		} {
+			mx, risk := classifier.checkDomains(t.Context(), records, strings.Fields(domains))
+			if risk != "" {
+				t.Errorf("checkDomains(%q) returned the risk %q, want none", domains, risk)
+			}
+			if mx.name != wantMX || mx.domain == "" {
+				t.Errorf("checkDomains(%q) returned the MX %+v, want %q and its domain", domains, mx, wantMX)
+			}
 		}
-		if !strings.Contains(risk, tt.risk) || (risk == "") != (tt.risk == "") {
-			t.Errorf("checkDomains(%q) returned the risk %q, want %q", tt.domains, risk, tt.risk)
+	})
+
+	t.Run("unsafe", func(t *testing.T) {
+		for domains, wantRisk := range map[string]string{
+			"":                  "own_domains",
+			"elsewhere.example": "own_domains",
+			"good.example backup.example": "backup.example has another MX that is not a cluster node: " +
+				"backup.example.net",
+			"good.example sts.example":  "sts.example uses MTA-STS",
+			"good.example tlsa.example": "dane.example.org has TLSA records",
+			"silent.example":            "cannot look up",
+		} {
+			mx, risk := classifier.checkDomains(t.Context(), records, strings.Fields(domains))
+			if !strings.Contains(risk, wantRisk) {
+				t.Errorf("checkDomains(%q) returned the risk %q, want %q", domains, risk, wantRisk)
+			}
+			if mx != (localMX{}) {
+				t.Errorf("checkDomains(%q) returned the MX %+v, want none", domains, mx)
+			}
 		}
-	}
+	})
 }
 
-func TestRejectionTextExplainsBlock(t *testing.T) {
-	since := time.Date(2026, 12, 23, 12, 0, 0, 0, time.UTC)
-	source := netip.MustParseAddr("198.18.0.7")
-	blocked := func(prefix string, cause block.Cause, until time.Time) *block.Decision {
-		entry := block.Entry{
-			Kind:   block.Block,
-			Prefix: netip.MustParsePrefix(prefix),
-			Cause:  cause,
-			Since:  since,
-			Until:  until,
-		}
-		return &block.Decision{Drop: true, Until: until, By: &entry}
+var blockedSince = time.Date(2026, 12, 23, 12, 0, 0, 0, time.UTC)
+
+// blocked returns the decision to drop packets because of a block that began at blockedSince.
+func blocked(prefix string, cause block.Cause, until time.Time) *block.Decision {
+	entry := block.Entry{
+		Kind:   block.Block,
+		Prefix: netip.MustParsePrefix(prefix),
+		Cause:  cause,
+		Since:  blockedSince,
+		Until:  until,
 	}
+	return &block.Decision{Drop: true, Until: until, By: &entry}
+}
+
+// The rejection is permanent only for an unknown client whose own address was blocked manually.
+func TestRejectionTextExplainsBlock(t *testing.T) {
+	source := netip.MustParseAddr("198.18.0.7")
 	var never time.Time
 
 	for _, tt := range []struct {
@@ -111,7 +133,7 @@ func TestRejectionTextExplainsBlock(t *testing.T) {
 		wantText      string
 	}{
 		{
-			decision: blocked("198.18.0.7/32", block.Dictionary, since.AddDate(0, 0, 3)),
+			decision: blocked("198.18.0.7/32", block.Dictionary, blockedSince.AddDate(0, 0, 3)),
 			wantText: "mx.example.org has blocked mail from 198.18.0.7 since 2026-12-23 12:00 UTC " +
 				"because it tried to send mail to nonexistent recipients; the block expires at 2026-12-26 12:00 UTC; " +
 				"for help, write to postmaster@example.org from another server",
@@ -155,11 +177,18 @@ func TestRejectionTextExplainsBlock(t *testing.T) {
 			t.Errorf("the reply %q is permanent: %t, want %t", got.Text, got.Permanent, tt.wantPermanent)
 		}
 	}
+}
 
-	// A spamtrap must not be recognizable by its reply.
-	trap := buildRejection(blocked("198.18.0.7/32", block.Trap, since), "trap 1x", source, "mx", "x", true)
-	complaint := buildRejection(blocked("198.18.0.7/32", block.Complaint, since),
-		"complaint 20x", source, "mx", "x", true)
+func TestRejectionDoesNotRevealSpamtrap(t *testing.T) {
+	const isUnknownClient = true
+	source := netip.MustParseAddr("198.18.0.7")
+	until := blockedSince.Add(time.Hour)
+	forTrap := blocked("198.18.0.7/32", block.Trap, until)
+	forComplaints := blocked("198.18.0.7/32", block.Complaint, until)
+
+	trap := buildRejection(forTrap, "trap 1x", source, "mx", "help", isUnknownClient)
+	complaint := buildRejection(forComplaints, "complaint 20x", source, "mx", "help", isUnknownClient)
+
 	if trap != complaint {
 		t.Errorf("the reply for a spamtrap is %+v, want the same as for complaints: %+v", trap, complaint)
 	}
@@ -171,6 +200,7 @@ func TestPeerChangeTriggersEarlySafetyCheck(t *testing.T) {
 		start := time.Now()
 		one := allowlist.PeerRule(netip.MustParseAddr("10.0.0.2"), "mx2")
 		two := allowlist.PeerRule(netip.MustParseAddr("10.0.0.3"), "mx3")
+		// One peer leaves after 12 seconds. The peers are polled every five seconds.
 		peers := func() []block.Never {
 			if time.Since(start) < 12*time.Second {
 				return []block.Never{two, one}
@@ -190,7 +220,6 @@ func TestPeerChangeTriggersEarlySafetyCheck(t *testing.T) {
 		if took := time.Since(unchangedSince); took != unsafeRecheckInterval {
 			t.Errorf("without a change, waitForPeerChange took %s, want %s", took, unsafeRecheckInterval)
 		}
-
 	})
 }
 
@@ -233,7 +262,6 @@ func TestNoRejectionWhileFilteringIsOff(t *testing.T) {
 	if d, mayReply := r.lookupBlock(source); d.Drop || mayReply {
 		t.Errorf("while filtering is off: Drop = %t and mayReply = %t, want both false", d.Drop, mayReply)
 	}
-
 }
 
 func TestHelpText(t *testing.T) {

@@ -47,8 +47,11 @@ func (k *fakeKernel) BlockedSYNs(ctx context.Context, f func(netip.AddrPort)) er
 	return nil
 }
 
+// After a panic, Run must close its listener and stop the redirection, so that the next Run can start afresh.
 func TestRunRestartsAfterPanic(t *testing.T) {
 	t.Parallel()
+
+	// Replies are enabled only if a mail server listens and this host is the only MX of its domain.
 	mta, err := net.Listen("tcp", ":0") // a listener on loopback does not count as a mail server
 	must(t, err)
 	t.Cleanup(func() { mta.Close() })
@@ -84,8 +87,11 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 	kernel.fault.Arm()
 	tasktest.Start(t, r.Run).WantPanic()
 	old := kernel.listener.Load()
-	if old.SetDeadline(time.Now()) == nil || kernel.answering.Load() {
-		t.Fatal("the listener is still open, or the kernel still passes connections to it")
+	if isOpen(old) {
+		t.Fatal("after the panic, the listener is still open")
+	}
+	if kernel.answering.Load() {
+		t.Fatal("after the panic, the kernel still passes connections to the listener")
 	}
 
 	tasktest.Start(t, r.Run)
@@ -94,7 +100,10 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 		r.Status(&s, nil)
 		return s.Told.Knocks == 1 && kernel.answering.Load()
 	})
-	if l := kernel.listener.Load(); l == old || l.SetDeadline(time.Time{}) != nil {
-		t.Error("no new listener is open")
+	if l := kernel.listener.Load(); l == old || !isOpen(l) {
+		t.Error("after the restart, no new listener is open")
 	}
 }
+
+// isOpen reports whether a listener is open. Setting a deadline fails on a closed one.
+func isOpen(l *net.TCPListener) bool { return l.SetDeadline(time.Time{}) == nil }

@@ -26,7 +26,7 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// startServer starts a Server on loopback and returns it with its address.
+// startServer starts a Server on loopback and returns it with its address. Options that are not set get defaults.
 func startServer(t *testing.T, o ServerOptions) (*Server, string) {
 	t.Helper()
 	o.Name = "mx.example.org"
@@ -34,7 +34,7 @@ func startServer(t *testing.T, o ServerOptions) (*Server, string) {
 		o.MaxSessions = 10
 	}
 	if o.Timeouts.Session == 0 {
-		o.Timeouts = Timeouts{time.Minute, time.Minute}
+		o.Timeouts = Timeouts{Command: time.Minute, Session: time.Minute}
 	}
 	if o.Accept == nil {
 		o.Accept = func(netip.AddrPort) bool { return true }
@@ -65,6 +65,20 @@ func startServer(t *testing.T, o ServerOptions) (*Server, string) {
 	return s, l.Addr().String()
 }
 
+// dialAndSend connects to addr and writes input. The connection is closed when the test ends.
+func dialAndSend(t *testing.T, addr, input string) net.Conn {
+	t.Helper()
+	conn, err := net.Dial("tcp", addr)
+	must(t, err)
+	t.Cleanup(func() { conn.Close() })
+
+	if input != "" {
+		_, err = io.WriteString(conn, input)
+		must(t, err)
+	}
+	return conn
+}
+
 func TestRejectionIsSentAfterSTARTTLS(t *testing.T) {
 	closed := make(chan bool, 2)
 	_, addr := startServer(t, ServerOptions{OnClose: func(_ netip.AddrPort, rejected bool) { closed <- rejected }})
@@ -91,17 +105,12 @@ func TestRejectionIsSentAfterSTARTTLS(t *testing.T) {
 
 func TestIdleClientIsDisconnected(t *testing.T) {
 	for _, input := range []string{"", "EHLO a\r\nMA"} {
-		_, addr := startServer(t, ServerOptions{Timeouts: Timeouts{50 * time.Millisecond, time.Minute}})
-		conn, err := net.Dial("tcp", addr)
-		must(t, err)
-		defer conn.Close()
-		_, err = conn.Write([]byte(input))
-		must(t, err)
+		timeouts := Timeouts{Command: 50 * time.Millisecond, Session: time.Minute}
+		_, addr := startServer(t, ServerOptions{Timeouts: timeouts})
+		conn := dialAndSend(t, addr, input)
 
 		must(t, conn.SetReadDeadline(time.Now().Add(30*time.Second)))
-		for b := make([]byte, 512); err == nil; {
-			_, err = conn.Read(b)
-		}
+		_, err := io.Copy(io.Discard, conn) // returns when the server closes the connection
 		if os.IsTimeout(err) {
 			t.Errorf("the connection stays open after %q", input)
 		}
@@ -114,9 +123,7 @@ func TestConcurrentSessionsAreLimited(t *testing.T) {
 	closed := make(chan bool, clients)
 
 	for range clients {
-		conn, err := net.Dial("tcp", addr)
-		must(t, err)
-		defer conn.Close()
+		conn := dialAndSend(t, addr, "")
 		go func() {
 			_, _ = io.Copy(io.Discard, conn)
 			closed <- true
@@ -126,6 +133,7 @@ func TestConcurrentSessionsAreLimited(t *testing.T) {
 		}
 	}
 
+	// The server disconnects all other clients.
 	for range clients - limit {
 		<-closed
 	}
@@ -139,19 +147,19 @@ func TestServerSurvivesPanicAndClosesUnacceptedClient(t *testing.T) {
 	var panics, calls atomic.Int32
 	_, addr := startServer(t, ServerOptions{
 		Accept: func(netip.AddrPort) bool {
-			n := calls.Add(1)
-			if n == 1 {
+			switch calls.Add(1) {
+			case 1:
 				panic("for the test")
+			case 2:
+				return false
 			}
-			return n > 2
+			return true
 		},
 		OnPanic: func(any, []byte) { panics.Add(1) },
 	})
 
 	for i, want := range []string{"", "", "220 mx.example.org ESMTP"} {
-		conn, err := net.Dial("tcp", addr)
-		must(t, err)
-		defer conn.Close()
+		conn := dialAndSend(t, addr, "")
 		line, _ := bufio.NewReader(conn).ReadString('\n')
 		if got := strings.TrimSpace(line); got != want {
 			t.Errorf("client %d got the greeting %q, want %q", i+1, got, want)
@@ -171,24 +179,24 @@ func TestOnCloseRunsAfterDisconnectAndPanic(t *testing.T) {
 		OnClose: func(_ netip.AddrPort, rejected bool) { closed <- rejected },
 	})
 
-	for _, input := range []string{"", "EHLO a\r\nMAIL FROM:<a@example.net>\r\nRCPT TO:<b@example.org>\r\n"} {
-		conn, err := net.Dial("tcp", addr)
-		must(t, err)
-		_, err = conn.Write([]byte(input))
-		must(t, err)
-		if input == "" {
-			must(t, conn.Close())
-		} else {
-			defer conn.Close()
-		}
+	conn := dialAndSend(t, addr, "")
+	must(t, conn.Close())
+	wantCloseWithoutRejection(t, "after a disconnect", closed)
 
-		select {
-		case rejected := <-closed:
-			if rejected {
-				t.Errorf("after %q, OnClose reports a rejection", input)
-			}
-		case <-time.After(30 * time.Second):
-			t.Fatalf("after %q, OnClose was not called", input)
+	// The recipient makes the server call Reject.
+	dialAndSend(t, addr, "EHLO a\r\nMAIL FROM:<a@example.net>\r\nRCPT TO:<b@example.org>\r\n")
+	wantCloseWithoutRejection(t, "after a panic", closed)
+}
+
+// wantCloseWithoutRejection waits for the next call of OnClose, whose argument rejected is sent on closed.
+func wantCloseWithoutRejection(t *testing.T, when string, closed <-chan bool) {
+	t.Helper()
+	select {
+	case rejected := <-closed:
+		if rejected {
+			t.Errorf("%s, OnClose reports a rejection, want none", when)
 		}
+	case <-time.After(30 * time.Second):
+		t.Fatalf("%s, OnClose was not called", when)
 	}
 }

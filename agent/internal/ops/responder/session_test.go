@@ -31,24 +31,34 @@ func (s *scriptedConn) SetWriteDeadline(time.Time) error { return nil }
 var testSessionConfig = sessionConfig{
 	name:     "mx.example.org",
 	tls:      &tls.Config{},
-	timeouts: Timeouts{time.Minute, time.Minute},
+	timeouts: Timeouts{Command: time.Minute, Session: time.Minute},
 }
 
 func blockedRejection() Rejection { return Rejection{Text: "you are blocked"} }
 
-// runScript runs a session with the given client input, and returns the reply codes and the full output.
-func runScript(in string, rejection func() Rejection) (codes, text string, rejected bool, err error) {
-	s := &scriptedConn{Reader: strings.NewReader(in)}
-	rejected, err = testSessionConfig.runSession(s, rejection)
-	text = s.Buffer.String()
+// A transcript is the outcome of a session.
+type transcript struct {
+	text     string // all that the server sent
+	rejected bool
+	err      error
+}
 
-	var all []string
-	for _, l := range strings.Split(strings.TrimSuffix(text, "\r\n"), "\r\n") {
-		if len(l) > 3 && l[3] == ' ' {
-			all = append(all, l[:3])
+// runScript runs a session with the given client input.
+func runScript(in string, rejection func() Rejection) transcript {
+	conn := &scriptedConn{Reader: strings.NewReader(in)}
+	rejected, err := testSessionConfig.runSession(conn, rejection)
+	return transcript{conn.Buffer.String(), rejected, err}
+}
+
+// codes returns the code of each reply, separated by spaces.
+func (tr transcript) codes() string {
+	var codes []string
+	for line := range strings.SplitSeq(tr.text, "\r\n") {
+		if isLastOfReply := len(line) > 3 && line[3] == ' '; isLastOfReply {
+			codes = append(codes, line[:3])
 		}
 	}
-	return strings.Join(all, " "), text, rejected, err
+	return strings.Join(codes, " ")
 }
 
 func TestSessionReplyCodes(t *testing.T) {
@@ -70,20 +80,21 @@ func TestSessionReplyCodes(t *testing.T) {
 			"220" + strings.Repeat(" 502", maxProtocolErrors+1) + " 421", false},
 		{"no end of line", "EHLO " + strings.Repeat("a", 100_000), "220 500", false},
 	} {
-		codes, _, rejected, _ := runScript(tt.input, blockedRejection)
-		if codes != tt.codes {
-			t.Errorf("%s: got the replies %s, want %s", tt.name, codes, tt.codes)
+		got := runScript(tt.input, blockedRejection)
+		if got.codes() != tt.codes {
+			t.Errorf("%s: got the replies %s, want %s", tt.name, got.codes(), tt.codes)
 		}
-		if rejected != tt.rejected {
-			t.Errorf("%s: rejected = %t, want %t", tt.name, rejected, tt.rejected)
+		if got.rejected != tt.rejected {
+			t.Errorf("%s: rejected = %t, want %t", tt.name, got.rejected, tt.rejected)
 		}
 	}
+}
 
-	_, _, _, err := runScript(strings.Repeat("NOOP\r\n", 1000), blockedRejection)
-	if !errors.Is(err, errLimitExceeded) {
-		t.Errorf("a session with 1000 commands ended with %v, want %v", err, errLimitExceeded)
+func TestSessionLimitsCommands(t *testing.T) {
+	got := runScript(strings.Repeat("NOOP\r\n", 1000), blockedRejection)
+	if !errors.Is(got.err, errLimitExceeded) {
+		t.Errorf("a session with 1000 commands ended with %v, want %v", got.err, errLimitExceeded)
 	}
-
 }
 
 func TestRejectionIsWrappedAndSanitized(t *testing.T) {
@@ -96,6 +107,7 @@ func TestRejectionIsWrappedAndSanitized(t *testing.T) {
 		{Rejection{Text: "blocked", Permanent: true}, "550 5.7.1 blocked"},
 		{Rejection{Text: "a\r\n250 Ok\x00\u00e9"}, "450 4.7.1 a??250 Ok??"},
 		{Rejection{Text: long}, "450 4.7.1 " + long},
+		// A line has room for 500 bytes of text, besides the codes and CRLF.
 		{Rejection{Text: strings.Repeat("x", 600)},
 			"450 4.7.1 " + strings.Repeat("x", 500) + " " + strings.Repeat("x", 100)},
 	} {
@@ -107,17 +119,19 @@ func TestRejectionIsWrappedAndSanitized(t *testing.T) {
 			if n := len(line + "\r\n"); n > maxReplyLength {
 				t.Errorf("line %d has %d bytes, want at most %d", i+1, n, maxReplyLength)
 			}
-			if isLast := i == len(lines)-1; (line[3] == ' ') != isLast {
+			isLast := i == len(lines)-1
+			endsReply := line[3] == ' '
+			if endsReply != isLast {
 				t.Errorf("line %d of %d begins with %.20q, want a space after the code only in the last",
 					i+1, len(lines), line)
 			}
 			texts = append(texts, line[codeLength:])
 		}
 
-		if got := lines[len(lines)-1][:codeLength] + strings.Join(texts, " "); got != tt.want {
+		codes := lines[len(lines)-1][:codeLength]
+		if got := codes + strings.Join(texts, " "); got != tt.want {
 			t.Errorf("the joined reply is %q, want %q", got, tt.want)
 		}
-
 	}
 }
 
@@ -125,10 +139,12 @@ func TestRejectionIsWrappedAndSanitized(t *testing.T) {
 func TestSessionEndsWhenBlockExpires(t *testing.T) {
 	const script = "EHLO a\r\nMAIL FROM:<a@b>\r\nRCPT TO:<c@d>\r\nRCPT TO:<c@d>\r\nNOOP\r\n"
 	calls := 0
-	_, text, _, _ := runScript(script, func() Rejection {
+	unblockAtSecondCall := func() Rejection {
 		calls++
 		return Rejection{Text: fmt.Sprint("number ", calls), Unblocked: calls == 2}
-	})
+	}
+
+	text := runScript(script, unblockAtSecondCall).text
 
 	if want := "450 4.7.1 number 1\r\n421 4.7.0 number 2\r\n"; !strings.HasSuffix(text, want) {
 		t.Errorf("the server sent %q, want it to end with %q", text, want)
@@ -142,10 +158,10 @@ func FuzzConverse(f *testing.F) {
 	f.Add([]byte("EHLO a\r\nMAIL FROM:<a@b>\r\nRCPT TO:<c@d>\r\nDATA\r\nQUIT\r\n"))
 	f.Add([]byte("STARTTLS\r\n\x16\x03\x01\x02\x00\x01"))
 	f.Add([]byte("HELO \x1b[31m\nRCPT\n\n\r\r\n"))
-	known := map[string]bool{}
+	seenReplies := map[string]bool{}
 
 	f.Fuzz(func(t *testing.T, in []byte) {
-		_, text, _, _ := runScript(string(in), blockedRejection)
+		text := runScript(string(in), blockedRejection).text
 		const ready = "Ready to start TLS\r\n"
 		hasSTARTTLS := bytes.Contains(bytes.ToUpper(in), []byte("STARTTLS"))
 		if before, _, found := strings.Cut(text, ready); found && hasSTARTTLS {
@@ -157,6 +173,7 @@ func FuzzConverse(f *testing.F) {
 			t.Fatalf("the server sent %q, want it to end with CRLF", text)
 		}
 		lines := strings.Split(text, "\r\n")
+		// The greeting, each command and the last notice get one reply, of fewer than eight lines.
 		if limit := 8 * (maxCommands + 2); len(lines) >= limit {
 			t.Fatalf("the server sent %d lines, want fewer than %d", len(lines), limit)
 		}
@@ -165,11 +182,10 @@ func FuzzConverse(f *testing.F) {
 			if !replyLinePattern.MatchString(line) || len(line+"\r\n") > maxReplyLength {
 				t.Fatalf("invalid SMTP reply line: %q", line)
 			}
-			known[line] = true
+			seenReplies[line] = true
 		}
-		if len(known) > 40 { // the set of replies is fixed, whatever the input
-			t.Fatalf("got %d distinct replies, want at most 40", len(known))
+		if len(seenReplies) > 40 { // the set of replies is fixed, whatever the input
+			t.Fatalf("got %d distinct replies, want at most 40", len(seenReplies))
 		}
-
 	})
 }
