@@ -5,6 +5,7 @@ import (
 	"testing"
 )
 
+// RewriteArgs moves the flags of replay before its files, and gives --against its default value if it has none.
 func TestRewriteArgs(t *testing.T) {
 	for args, want := range map[string]string{
 		"replay a --no-dns":                     "replay --no-dns a",

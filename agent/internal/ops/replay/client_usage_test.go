@@ -25,16 +25,18 @@ func replayText(t *testing.T, cfg *config.Config, lines []string) (*replay, stri
 	return r, out.String()
 }
 
+// A user is blocked and then goes on as before. The report counts only what the block would have dropped.
 func TestBlockStatsCountOnlyEventsOnBlockedPorts(t *testing.T) {
+	// afterwards logs three messages, four logins and two offences.
 	afterwards := func(s *scenario) {
-		s.submit("smtpd")
-		s.submit("submission/smtpd")
+		s.submit("smtpd")            // a login and a message on port 25
+		s.submit("submission/smtpd") // the same on the submission port
 		s.imapLogin(0)
 		s.logf("exim[7]", "1w0001-000Abc-De <= a@example.org H=(pc) [192.0.2.7] I=[192.0.2.25]:587 "+
-			"P=esmtpsa A=plain:user0 S=900")
+			"P=esmtpsa A=plain:user0 S=900") // the same on port 587 of Exim
 		s.logf("dovecot", "imap-login: Disconnected: Too many invalid commands (no auth attempts in 0 secs): "+
-			"user=<>"+dovecotPlain)
-		s.relayDenied(1)
+			"user=<>"+dovecotPlain) // an offence on the IMAP port
+		s.relayDenied(1) // an offence on port 25
 	}
 	dictionary := func(s *scenario) {
 		s.logf("postfix/smtpd[7]", "message repeated 30 times: [ NOQUEUE: reject: RCPT from CLIENT: 550 5.1.1 <x>: "+
@@ -43,13 +45,18 @@ func TestBlockStatsCountOnlyEventsOnBlockedPorts(t *testing.T) {
 	bruteForce := func(s *scenario) { s.bruteForceLogins(0, 8) }
 
 	for _, tt := range []struct {
-		name, config            string
-		attack                  func(*scenario)
-		messages, logins, later int
+		name, config               string
+		attack                     func(*scenario)
+		messages, logins, offences int // while the client is blocked
 	}{
-		{"port 25", "", dictionary, 1, 1, 1},
-		{"all ports", "", bruteForce, 3, 4, 2},
-		{"all ports, without IMAP", "ports: {submission: [587]}", bruteForce, 3, 3, 1},
+		{name: "port 25", attack: dictionary, messages: 1, logins: 1, offences: 1},
+		{name: "all ports", attack: bruteForce, messages: 3, logins: 4, offences: 2},
+		{
+			name:     "all ports, without IMAP",
+			config:   "ports: {submission: [587]}",
+			attack:   bruteForce,
+			messages: 3, logins: 3, offences: 1,
+		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			cfg, err := config.Parse("test", []byte(tt.config))
@@ -73,9 +80,11 @@ func TestBlockStatsCountOnlyEventsOnBlockedPorts(t *testing.T) {
 			if b.LoginsWhileBlocked != tt.logins {
 				t.Errorf("LoginsWhileBlocked = %d, want %d", b.LoginsWhileBlocked, tt.logins)
 			}
-			if b.LaterOffences != tt.later {
-				t.Errorf("LaterOffences = %d, want %d", b.LaterOffences, tt.later)
+			if b.LaterOffences != tt.offences {
+				t.Errorf("LaterOffences = %d, want %d", b.LaterOffences, tt.offences)
 			}
+
+			// The totals include the login and the message before the attack.
 			if want := (usageCounts{Accepted: 4, Authenticated: 4, Logins: 5}); b.usageCounts != want {
 				t.Errorf("the block has the usage %+v, want %+v", b.usageCounts, want)
 			}
@@ -87,6 +96,8 @@ func TestBlockStatsCountOnlyEventsOnBlockedPorts(t *testing.T) {
 
 func TestReportListsUsersInBlockedNetwork(t *testing.T) {
 	s := newScenario()
+
+	// The log begins four days earlier, since a new installation blocks no networks.
 	s.logf("dovecot", "imap-login: Login: user=<u>, method=PLAIN, rip=198.18.0.1, lip=192.0.2.25")
 	s.at = s.at.Add(4 * day)
 	s.bruteForceFromNetwork()
@@ -120,7 +131,7 @@ func TestReportWarnsAboutPrivateProxy(t *testing.T) {
 	_, out := replayText(t, config.Default(), s.lines)
 	wantText(t, out, "172.18.0.1 is a private IP address with 400 failed logins")
 
-	// Twenty failed logins are too few.
+	// Twenty failed logins are fewer than minProxyFailures.
 	_, out = replayText(t, config.Default(), s.lines[:20])
 	wantNoText(t, out, "private IP address with")
 }
@@ -167,46 +178,64 @@ func logPeriod(r *replay) string {
 	return r.firstEventAt.Format(time.DateOnly) + " " + r.now.Format(time.DateOnly)
 }
 
+// In an IPv6 /64 with a known sender, only the offending addresses are blocked, unless there are more than three.
 func TestKnownSenderNarrowsIPv6Block(t *testing.T) {
-	from := func(s *scenario, host int, write func()) { s.from(fmt.Sprintf("2001:db8:1::%x", host), write) }
-	guess := func(s *scenario, host, n int) {
-		from(s, host, func() {
-			s.repeat(time.Second, n, func(int) { s.rejectRecipient(len(s.lines), "550 5.1.1", "User unknown", "") })
-		})
+	const network = "2001:db8:1"
+
+	// An attack is a number of unknown recipients from one address in the network.
+	type attack struct {
+		host       string
+		recipients int
 	}
 
 	for _, tt := range []struct {
-		name  string
-		known bool // whether host 1 has had mail accepted
-		write func(*scenario)
-		want  string
+		name    string
+		known   bool // whether ::1 has had mail accepted
+		attacks []attack
+		want    string // the blocks, in order
 	}{
-		{"no known sender", false, func(s *scenario) { guess(s, 2, 20) }, "::/64"},
-		{"the attacker goes on, and the sender makes mistakes", true, func(s *scenario) {
-			guess(s, 2, 200)
-			guess(s, 1, 4)
-		}, "::2/128"},
-		{"the sender's mistake reaches the threshold", true, func(s *scenario) {
-			guess(s, 2, 11)
-			guess(s, 1, 5)
-		}, "::1/128"},
-		{"the sender attacks", true, func(s *scenario) { guess(s, 1, 20) }, "::1/128"},
-		{"the attacker changes its address", true, func(s *scenario) {
-			for host := 2; host < 8; host++ {
-				guess(s, host, 20)
-			}
-		}, "::2/128 ::3/128 ::4/128 ::/64"},
+		{
+			name:    "no known sender",
+			attacks: []attack{{"::2", 20}},
+			want:    "::/64",
+		},
+		{
+			name:    "the attacker goes on, and the sender makes mistakes",
+			known:   true,
+			attacks: []attack{{"::2", 200}, {"::1", 4}},
+			want:    "::2/128",
+		},
+		{
+			name:    "the sender's mistake reaches the threshold",
+			known:   true,
+			attacks: []attack{{"::2", 11}, {"::1", 5}},
+			want:    "::1/128",
+		},
+		{
+			name:    "the sender attacks",
+			known:   true,
+			attacks: []attack{{"::1", 20}},
+			want:    "::1/128",
+		},
+		{
+			name:    "the attacker changes its address",
+			known:   true,
+			attacks: []attack{{"::2", 20}, {"::3", 20}, {"::4", 20}, {"::5", 20}, {"::6", 20}, {"::7", 20}},
+			want:    "::2/128 ::3/128 ::4/128 ::/64",
+		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := newScenario()
 			if tt.known {
-				from(s, 1, func() { s.acceptMessage(1, "mx1[private/lmtp]", deliveredStatus) })
+				s.from(network+"::1", func() { s.deliverMessage(1) })
 			}
-			tt.write(s)
+			for _, a := range tt.attacks {
+				s.from(network+a.host, func() { s.guessRecipients(a.recipients) })
+			}
 
 			var got []string
 			for _, b := range replayLines(t, s.lines).blocks {
-				got = append(got, strings.TrimPrefix(b.Prefix.String(), "2001:db8:1"))
+				got = append(got, strings.TrimPrefix(b.Prefix.String(), network))
 			}
 			if strings.Join(got, " ") != tt.want {
 				t.Errorf("blocked %q, want %q", got, tt.want)

@@ -81,7 +81,7 @@ func (h *testHost) acceptMessage(source string) {
 	h.logf("qmgr[8]: 4A%08X: from=<s@example.net>, size=300, nrcpt=1 (queue active)", h.seq)
 }
 
-// replay runs the command on the logged lines and returns its decoded JSON output.
+// replay runs the command on the logged lines and returns its decoded JSON output. The last object is the summary.
 func (h *testHost) replay(args ...string) (out []map[string]any, stderr string) {
 	h.t.Helper()
 	result := h.run(append([]string{"-o", "json"}, args...)...)
@@ -145,6 +145,7 @@ func TestReplayAppliesExemptions(t *testing.T) {
 	h := newTestHost(t)
 	h.appendConfig(`allow: [198.18.8.0/24, "spf:partner.example.net", "domain:sender.example.net"]`)
 	h.appendConfig("own_domains: [example.org]")
+	// The fake postconf reports Postfix's own networks, and example.com as its domain.
 	h.writeFile("postconf", `#!/bin/sh
 case "$*" in *mynetworks) echo 127.0.0.0/8 198.18.9.0/24;; *) echo example.com;; esac
 `)
@@ -162,8 +163,17 @@ case "$*" in *mynetworks) echo 127.0.0.0/8 198.18.9.0/24;; *) echo example.com;;
 	h.dns.DropQueries(resolvetest.ReverseName(t, silent))
 
 	sources := []string{
-		"198.18.8.8", "198.18.9.9", "198.18.7.7", "198.18.0.1", "198.18.0.2", "198.18.0.3", "198.18.0.4", "198.18.0.5",
-		"40.107.0.41", silent, "2001:db8::7",
+		"198.18.8.8",  // allowlisted
+		"198.18.9.9",  // in mynetworks
+		"198.18.7.7",  // in an allowlisted SPF record
+		"198.18.0.1",  // has an allowlisted name
+		"198.18.0.2",  // only claims that name
+		"198.18.0.3",  // MX of a domain in the config
+		"198.18.0.4",  // MX of a domain of Postfix
+		"198.18.0.5",  // unknown
+		"40.107.0.41", // in a built-in network of Microsoft
+		silent,
+		"2001:db8::7", // unknown
 	}
 	for range 2 {
 		for _, s := range sources {
@@ -260,11 +270,12 @@ func fail2banLogLine(at time.Time, jail, what string) string {
 	return fmt.Sprintf("%s fail2ban.actions        [415]: NOTICE  [%s] %s\n", at.Format(layout), jail, what)
 }
 
-// comparisonLines formats each row of a comparison as "source side accepted while-blocked-here/there".
+// comparisonLines formats each row of a comparison. "here" is the replayed config, and "there" is the other side. The
+// numbers are accepted messages: in total, and while each side blocked the source.
 func comparisonLines(out []map[string]any) (list []string) {
 	for _, row := range out[:len(out)-1] {
-		list = append(list, fmt.Sprintf("%s %s %v %v/%v", row["source"], row["blocked"], row["accepted"],
-			row["accepted_while_blocked_here"], row["accepted_while_blocked_there"]))
+		list = append(list, fmt.Sprintf("%s blocked=%s total=%v here=%v there=%v", row["source"], row["blocked"],
+			row["accepted"], row["accepted_while_blocked_here"], row["accepted_while_blocked_there"]))
 	}
 	return list
 }
@@ -306,11 +317,11 @@ func TestReplayComparesWithFail2ban(t *testing.T) {
 	// The JSON output has a row for each source.
 	out, stderr := h.replay("--against", compressed, "--against", rotated)
 	h.wantComparison(out,
-		"198.18.0.1/32 there 3 0/1",
-		"198.18.0.2/32 here 1 1/0",
-		"40.107.0.41/32 there 0 0/0",
-		"198.18.0.3/32 both 0 0/0",
-		"2001:db8::/64 both 0 0/0")
+		"198.18.0.1/32 blocked=there total=3 here=0 there=1",
+		"198.18.0.2/32 blocked=here total=1 here=1 there=0",
+		"40.107.0.41/32 blocked=there total=0 here=0 there=0",
+		"198.18.0.3/32 blocked=both total=0 here=0 there=0",
+		"2001:db8::/64 blocked=both total=0 here=0 there=0")
 	wantText(t, stderr, "not mail-related: sshd (1)")
 
 	// The table gives the reasons and the totals.
@@ -322,9 +333,9 @@ func TestReplayComparesWithFail2ban(t *testing.T) {
 
 	// The flag --jail selects a jail that is not mail-related.
 	out, _ = h.replay("--against", compressed, "--jail", "sshd")
-	const sshBan = "198.18.0.7/32 there 0 0/0"
+	const sshBan = "198.18.0.7/32 blocked=there total=0 here=0 there=0"
 	if rows := comparisonLines(out); len(rows) != 4 || !slices.Contains(rows, sshBan) {
-		t.Errorf("--jail sshd gives the rows %q, want four including %q", rows, sshBan)
+		t.Errorf("--jail sshd gives the rows %q, want the three blocks of mxshield and %q", rows, sshBan)
 	}
 }
 
@@ -338,7 +349,10 @@ func TestReplayComparesTwoConfigs(t *testing.T) {
 
 	other := h.writeFile("new.yaml", "# from fail2ban: what it did\nallow: [198.18.0.2]\n")
 	out, stderr := h.replay("--against", other)
-	h.wantComparison(out, "198.18.0.2/32 here 1 1/0", "198.18.0.1/32 there 0 0/0", "198.18.0.3/32 both 0 0/0")
+	h.wantComparison(out,
+		"198.18.0.2/32 blocked=here total=1 here=1 there=0",
+		"198.18.0.1/32 blocked=there total=0 here=0 there=0",
+		"198.18.0.3/32 blocked=both total=0 here=0 there=0")
 	if stderr != "" {
 		t.Errorf("replay printed the notes %q, want none", stderr)
 	}
@@ -368,10 +382,10 @@ func TestReplayExplainsUnusableComparisonInput(t *testing.T) {
 		{"empty.yaml", "", 0, ""},
 		{"ssh.log", sshBan, 0, "not mail-related: sshd (1); use --jail NAME to include a jail"},
 		{"old.log", oldBans, 0, "the periods do not overlap"},
-		{"mail.log.1", strings.Join(h.lines, "\n"), 2, "neither a fail2ban log nor a config"},
-		{"wrong.yaml", "allow: [198.18.0.300]\n", 2, "wrong.yaml, line 1"},
-		{"a.log.xz", "\xfd7zXZ\x00", 1, "unexpected EOF"},
-		{"a.log.zip", "PK\x03\x04", 1, "mxshield-agent replay --against - FILE..."},
+		{"mail.log.1", strings.Join(h.lines, "\n"), usageExitCode, "neither a fail2ban log nor a config"},
+		{"wrong.yaml", "allow: [198.18.0.300]\n", usageExitCode, "wrong.yaml, line 1"},
+		{"a.log.xz", "\xfd7zXZ\x00", failureExitCode, "unexpected EOF"},
+		{"a.log.zip", "PK\x03\x04", failureExitCode, "mxshield-agent replay --against - FILE..."},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			result := h.run("--no-dns", "--against", h.writeFile(tt.name, tt.text))
@@ -388,5 +402,5 @@ func TestReplayExplainsUnusableComparisonInput(t *testing.T) {
 	wantText(t, result.stderr, "cannot be used together")
 
 	missing := filepath.Join(h.dir, "none")
-	h.run("--against", missing).wantExit(t, 1)
+	h.run("--against", missing).wantExit(t, failureExitCode)
 }

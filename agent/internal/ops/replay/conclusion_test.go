@@ -2,31 +2,37 @@ package replay
 
 import (
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 )
 
+// blocksWithUsage returns two blocks for each of the addresses from 198.18.0.1. The first addresses have the given
+// usage, and the others have none.
+func blocksWithUsage(addresses int, usage ...usageCounts) (list []*simulatedBlock) {
+	for i := range addresses {
+		addr := netip.AddrFrom4([4]byte{198, 18, 0, byte(i + 1)})
+		b := &simulatedBlock{Prefix: netip.PrefixFrom(addr, 32)}
+		if i < len(usage) {
+			b.usageBySource = map[netip.Prefix]usageCounts{b.Prefix: usage[i]}
+		}
+		list = append(list, b, b)
+	}
+	return list
+}
+
+// listedClients returns the first n addresses from 198.18.9.1.
+func listedClients(n int) map[netip.Addr]bool {
+	clients := map[netip.Addr]bool{}
+	for i := range n {
+		clients[netip.AddrFrom4([4]byte{198, 18, 9, byte(i + 1)})] = true
+	}
+	return clients
+}
+
 func TestConclusionHandlesSingularAndPlural(t *testing.T) {
-	blocks := func(sources, accepted int) (list []*simulatedBlock) {
-		for i := range sources {
-			b := &simulatedBlock{Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, 0, byte(i + 1)}), 32)}
-			if i < accepted {
-				usage := usageCounts{Accepted: int32(accepted - i), Logins: int32(i)}
-				b.usageBySource = map[netip.Prefix]usageCounts{b.Prefix: usage}
-			}
-			list = append(list, b, b) // each source is blocked twice
-		}
-		return list
-	}
 	network := &simulatedBlock{Prefix: netip.MustParsePrefix("198.18.7.0/24"), isNetwork: true}
-	listed := func(n int) map[netip.Addr]bool {
-		m := map[netip.Addr]bool{}
-		for i := range n {
-			m[netip.AddrFrom4([4]byte{198, 18, 9, byte(i + 1)})] = true
-		}
-		return m
-	}
 
 	for _, tt := range []struct {
 		blocks []*simulatedBlock
@@ -39,48 +45,48 @@ func TestConclusionHandlesSingularAndPlural(t *testing.T) {
 			want:   "mxshield would have blocked no clients in 14 days of logs.",
 		},
 		{
-			blocks: blocks(1, 0),
+			blocks: blocksWithUsage(1),
 			period: time.Second,
 			want: "mxshield would have blocked 1 IP address in 1 minute of logs. " +
 				"This client had no accepted mail and no successful logins in that period.",
 		},
 		{
-			blocks: blocks(1, 1),
+			blocks: blocksWithUsage(1, usageCounts{Accepted: 1}),
 			period: time.Hour,
 			want: "mxshield would have blocked 1 IP address in 60 minutes of logs. " +
 				"This client also had accepted mail or successful logins, so check whether it is legitimate: " +
 				"198.18.0.1 (1 message).",
 		},
 		{
-			blocks: blocks(4, 0),
+			blocks: blocksWithUsage(4),
 			period: day,
 			want: "mxshield would have blocked 4 IP addresses in 24 hours of logs. " +
 				"No blocked client had accepted mail or successful logins in that period.",
 		},
 		{
-			blocks: append(blocks(4, 1), network),
+			blocks: append(blocksWithUsage(4, usageCounts{Accepted: 1}), network),
 			period: 2 * day,
 			want: "mxshield would have blocked 4 IP addresses and 1 network in 2 days of logs. " +
 				"1 blocked client also had accepted mail or successful logins, so check whether it is legitimate: " +
 				"198.18.0.1 (1 message).",
 		},
 		{
-			blocks: blocks(4, 2),
+			blocks: blocksWithUsage(4, usageCounts{Accepted: 2}, usageCounts{Accepted: 1, Logins: 1}),
 			period: 2 * day,
 			want: "mxshield would have blocked 4 IP addresses in 2 days of logs. " +
 				"2 blocked clients also had accepted mail or successful logins, " +
 				"so check whether they are legitimate: 198.18.0.1 (2 messages) and 198.18.0.2 (1 message, 1 login).",
 		},
 		{
-			lists:  map[string]map[netip.Addr]bool{"zen.example": listed(1)},
+			lists:  map[string]map[netip.Addr]bool{"zen.example": listedClients(1)},
 			period: 2 * day,
 			want: "mxshield would have blocked no clients in 2 days of logs. " +
 				"Your mail server rejected 1 IP address as listed on zen.example; " +
 				"mxshield would block it if the DNSBL confirms the listing.",
 		},
 		{
-			blocks: blocks(4, 0),
-			lists:  map[string]map[netip.Addr]bool{"a.example": listed(2), "zen.example": listed(3)},
+			blocks: blocksWithUsage(4),
+			lists:  map[string]map[netip.Addr]bool{"a.example": listedClients(2), "zen.example": listedClients(3)},
 			period: 2 * day,
 			want: "mxshield would have blocked 4 IP addresses in 2 days of logs. " +
 				"No blocked client had accepted mail or successful logins in that period. " +
@@ -99,13 +105,22 @@ func TestConclusionHandlesSingularAndPlural(t *testing.T) {
 			t.Errorf("conclusion() =\n%s\nwant\n%s", got, tt.want)
 		}
 	}
+}
 
-	all := (&replay{eventCount: 1, blocks: blocks(40, 30)}).conclusion("mxshield")
-	if n := strings.Count(all, "198.18.0."); n != 30 {
-		t.Errorf("the conclusion lists %d sources with accepted mail, want all 30: %s", n, all)
+func TestConclusionListsEveryClientWithAcceptedMail(t *testing.T) {
+	const blocked, withMail = 40, 30
+	usage := slices.Repeat([]usageCounts{{Accepted: 1}}, withMail)
+	r := &replay{eventCount: 1, blocks: blocksWithUsage(blocked, usage...)}
+
+	got := r.conclusion("mxshield")
+
+	if n := strings.Count(got, "198.18.0."); n != withMail {
+		t.Errorf("the conclusion lists %d sources with accepted mail, want all %d: %s", n, withMail, got)
 	}
+}
 
-	if got := (&replay{}).conclusion("mxshield"); got != "" {
+func TestConclusionIsEmptyWithoutEvents(t *testing.T) {
+	if got := new(replay).conclusion("mxshield"); got != "" {
 		t.Errorf("without events: got %q, want an empty string", got)
 	}
 }

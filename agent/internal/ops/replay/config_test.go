@@ -18,6 +18,7 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
+// After anna has logged in, 200 clients each fail to log in as anna once. All of them are blocked.
 func TestReplayBlocksDistributedBruteForce(t *testing.T) {
 	h := newTestHost(t)
 	h.logf("submission/smtpd[7]: 4ZkR1z: client=unknown[203.0.113.7], " +
@@ -40,27 +41,33 @@ func TestReplayBlocksDistributedBruteForce(t *testing.T) {
 	}
 }
 
+// These constants say whether the user has named the config file with --config.
+const namedPath, defaultPath = true, false
+
+// loadConfigAsNobody calls loadConfig in a thread that has the file permissions of the user nobody.
+func loadConfigAsNobody(t *testing.T, path string, named bool) (cfg *config.Config, notes string, err error) {
+	const nobodyUID = 65534
+	var stderr bytes.Buffer
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		runtime.LockOSThread() // never unlocked, so the thread with the changed UID exits with the goroutine
+		if _, err := unix.SetfsuidRetUid(nobodyUID); err != nil {
+			t.Errorf("changing the UID: %v", err)
+		}
+		cfg, err = loadConfig(path, named, &stderr)
+	})
+	wg.Wait()
+	return cfg, stderr.String(), err
+}
+
 // TestUnreadableConfigFallsBackToDefaults checks that a user who cannot read the host's config gets the defaults and a
 // note, but that an explicitly named config must be readable.
 func TestUnreadableConfigFallsBackToDefaults(t *testing.T) {
 	testenv.Require(t, testenv.Root)
-	path := writeTempFile(t, "mxshield.yaml", "attach: tcx\n")
-	loadAsNobody := func(named bool) (cfg *config.Config, notes string, err error) {
-		var stderr bytes.Buffer
-		var wg sync.WaitGroup
-		wg.Go(func() {
-			runtime.LockOSThread() // never unlocked, so the thread with the changed UID exits with the goroutine
-			if _, err := unix.SetfsuidRetUid(65534); err != nil {
-				t.Errorf("changing the UID: %v", err)
-			}
-			cfg, err = loadConfig(path, named, &stderr)
-		})
-		wg.Wait()
-		return cfg, stderr.String(), err
-	}
+	path := writeTempFile(t, "mxshield.yaml", "attach: tcx\n") // readable only by root
 
 	t.Run("default path", func(t *testing.T) {
-		cfg, notes, err := loadAsNobody(false)
+		cfg, notes, err := loadConfigAsNobody(t, path, defaultPath)
 		if err != nil {
 			t.Fatalf("loadConfig: %v", err)
 		}
@@ -73,7 +80,7 @@ func TestUnreadableConfigFallsBackToDefaults(t *testing.T) {
 	})
 
 	t.Run("named path", func(t *testing.T) {
-		cfg, notes, err := loadAsNobody(true)
+		cfg, notes, err := loadConfigAsNobody(t, path, namedPath)
 		if !errors.Is(err, os.ErrPermission) || !strings.Contains(hint.Of(err), "sudo") {
 			t.Errorf("loadConfig returned %v with the hint %q, want a permission error and sudo", err, hint.Of(err))
 		}
@@ -83,7 +90,7 @@ func TestUnreadableConfigFallsBackToDefaults(t *testing.T) {
 	})
 
 	t.Run("as root", func(t *testing.T) {
-		cfg, err := loadConfig(path, false, nil)
+		cfg, err := loadConfig(path, defaultPath, nil)
 		if err != nil {
 			t.Fatalf("loadConfig: %v", err)
 		}

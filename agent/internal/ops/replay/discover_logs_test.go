@@ -31,6 +31,7 @@ func TestReplayDiscoversLogFilesAndJournal(t *testing.T) {
 	h.at = h.at.Add(24 * time.Hour)
 	h.acceptMessage("198.18.0.3")
 	records := h.writeFile("records", joinLines(h.lines))
+	// The fake journalctl prints the records only if it is asked for a period, for Postfix and for trusted senders.
 	h.writeFile("journalctl", `#!/bin/sh
 case "$*" in *--since=@*--until=@*--unit=postfix*_UID=0*) exec /bin/cat `+records+`;; esac
 exit 1
@@ -52,40 +53,31 @@ exit 1
 	}
 }
 
+func TestReplayWithoutLogsPrintsHint(t *testing.T) {
+	h := newTestHost(t)
+	h.appendConfig("logs: [{file: " + h.dir + "/none}]")
+
+	result := runWithConfig(t.Context(), h.configPath)
+
+	result.wantExit(t, usageExitCode)
+	wantText(t, result.stderr, "no mail server log found", "hint: ")
+}
+
 func TestReplayWithoutReadableLogsPrintsHint(t *testing.T) {
+	if os.Getuid() == 0 {
+		return // root can read any file
+	}
 	h := newTestHost(t)
 	log := h.writeFile("mail.log", "x\n")
-
-	for _, tt := range []struct {
-		config      string
-		mode        os.FileMode
-		code        int
-		wantMessage string
-	}{
-		{
-			config:      "logs: [{file: " + h.dir + "/none}]",
-			mode:        0o600,
-			code:        usageExitCode,
-			wantMessage: "no mail server log found",
-		},
-		{
-			config:      "logs: [{file: " + log + "}]",
-			mode:        0,
-			code:        permissionExitCode,
-			wantMessage: "cannot read " + log + ": permission denied\nhint: run `sudo mxshield-agent replay`",
-		},
-	} {
-		if tt.code == permissionExitCode && os.Getuid() == 0 {
-			continue // root can read any file
-		}
-		if err := os.Chmod(log, tt.mode); err != nil {
-			t.Fatal(err)
-		}
-
-		result := runWithConfig(context.Background(), h.writeFile("c.yaml", tt.config+"\n"))
-		result.wantExit(t, tt.code)
-		wantText(t, result.stderr, tt.wantMessage, "hint: ")
+	if err := os.Chmod(log, 0); err != nil {
+		t.Fatal(err)
 	}
+	h.appendConfig("logs: [{file: " + log + "}]")
+
+	result := runWithConfig(t.Context(), h.configPath)
+
+	result.wantExit(t, permissionExitCode)
+	wantText(t, result.stderr, "cannot read "+log+": permission denied\nhint: run `sudo mxshield-agent replay`")
 }
 
 // TestReplayToleratesLogRotation checks that a log renamed during startup is read once, and that a deleted log is
@@ -113,10 +105,10 @@ func TestReplayToleratesLogRotation(t *testing.T) {
 func TestReplayInfersYearOfPipedLog(t *testing.T) {
 	newYear := time.Date(2027, 1, 1, 0, 30, 0, 0, time.UTC)
 	for _, tt := range []struct {
-		start       time.Time
-		year        int
-		first, last string // timestamps of the two log lines
-		want        string
+		start       time.Time // when replay runs
+		year        int       // value of --year, or 0
+		first, last string    // timestamps of the two log lines
+		want        string    // their dates
 	}{
 		{newYear, 0, "Dec 30 10:00:00", "Jan  1 00:29:00", "2026-12-30 2027-01-01"},
 		{newYear, 0, "Jan  3 10:00:00", "Dec 31 23:00:00", "2026-01-03 2026-12-31"},

@@ -60,6 +60,8 @@ func TestLaterFail2banConfigOverridesLogTarget(t *testing.T) {
 	if err := os.Mkdir(filepath.Join(dir, "fail2ban.d"), 0o700); err != nil {
 		t.Fatal(err)
 	}
+
+	// fail2ban reads the .conf files before the .local files, so x.conf does not override fail2ban.local.
 	for _, tt := range []struct{ name, text, want string }{
 		{"fail2ban.conf", "[DEFAULT]\n# logtarget = /no\nlogtarget = /var/log/a.log\n", "/var/log/a.log"},
 		{"fail2ban.local", "[Definition]\nlogtarget=SYSTEMD-JOURNAL\n", "SYSTEMD-JOURNAL"},

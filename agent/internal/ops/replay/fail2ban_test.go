@@ -23,49 +23,67 @@ func FuzzFail2banLog(f *testing.F) {
 	f.Add("fail2ban.actions [1]: NOTICE [postfix] Ban 192.0.2.9")
 
 	f.Fuzz(func(t *testing.T, log string) {
-		index := newBanIndex(nil)
-		parser := maillog.New(maillog.Options{})
-		for line := range bytes.Lines([]byte(log)) {
-			line = bytes.TrimRight(line, "\r\n")
-			index.addLine(line, func() (time.Time, bool) { return parseBanTime(line, parser, time.Unix(1.8e9, 0)) })
-		}
+		wantConsistentIndex(t, indexBans(log))
 
-		// The index holds only plain addresses and mail jails, and its counts agree with its bans.
-		uncounted := 0
-		for addr, host := range index.hosts {
-			if !addr.IsValid() || addr.Is4In6() || addr.Zone() != "" {
-				t.Errorf("the index has the host %s, want only plain IP addresses", addr)
-			}
-			if len(host.bans) == 0 {
-				t.Errorf("the index has the host %s without a ban", addr)
-			}
-			uncounted += len(host.bans)
-		}
-		for jail, n := range index.bansByJail {
-			uncounted -= n
-			if !IsMailJail(jail) {
-				t.Errorf("jail %q is included, want only mail jails", jail)
-			}
-		}
-		if uncounted != 0 {
-			t.Errorf("the counts %v differ from the bans by %d", index.bansByJail, uncounted)
-		}
-
-		// Text in the place of a user name neither forges a ban nor changes one.
-		text, _, _ := strings.Cut(log, "\n")
-		for _, prefix := range []string{
-			"2026-03-02 10:00:00,123 fail2ban.filter         [415]: INFO    [postfix] Found ",
-			fail2banActionPrefix + "[postfix] Ban user=",
-		} {
-			if jail, _, addr, ok := parseBanLine([]byte(prefix + text)); ok {
-				t.Errorf("%q is read as a ban of %s by %q", prefix+text, addr, jail)
-			}
-		}
-
-		jail, begins, addr, ok := parseBanLine([]byte(fail2banActionPrefix + "[postfix] Reban 192.0.2.1, " + text))
-		isUnchanged := begins && jail == "postfix" && addr == netip.MustParseAddr("192.0.2.1")
-		if !ok || !isUnchanged {
-			t.Errorf("%q changes a ban to one of %s by %q", text, addr, jail)
-		}
+		firstLine, _, _ := strings.Cut(log, "\n")
+		wantNoForgedBan(t, firstLine)
 	})
+}
+
+func indexBans(log string) *banIndex {
+	index := newBanIndex(nil)
+	parser := maillog.New(maillog.Options{})
+	now := time.Date(2027, 1, 15, 8, 0, 0, 0, time.UTC)
+
+	for line := range bytes.Lines([]byte(log)) {
+		line = bytes.TrimRight(line, "\r\n")
+		parseTime := func() (time.Time, bool) { return parseBanTime(line, parser, now) }
+		index.addLine(line, parseTime)
+	}
+	return index
+}
+
+// wantConsistentIndex checks that index holds only plain addresses and mail jails, and that its counts are correct.
+func wantConsistentIndex(t *testing.T, index *banIndex) {
+	t.Helper()
+	bans := 0
+	for addr, host := range index.hosts {
+		if !addr.IsValid() || addr.Is4In6() || addr.Zone() != "" {
+			t.Errorf("the index has the host %s, want only plain IP addresses", addr)
+		}
+		if len(host.bans) == 0 {
+			t.Errorf("the index has the host %s without a ban", addr)
+		}
+		bans += len(host.bans)
+	}
+
+	counted := 0
+	for jail, n := range index.bansByJail {
+		counted += n
+		if !IsMailJail(jail) {
+			t.Errorf("jail %q is included, want only mail jails", jail)
+		}
+	}
+	if counted != bans {
+		t.Errorf("the counts %v add up to %d, want the number of bans, %d", index.bansByJail, counted, bans)
+	}
+}
+
+// wantNoForgedBan checks that text in the place of a user name neither forges a ban nor changes one.
+func wantNoForgedBan(t *testing.T, text string) {
+	t.Helper()
+	for _, prefix := range []string{
+		"2026-03-02 10:00:00,123 fail2ban.filter         [415]: INFO    [postfix] Found ",
+		fail2banActionPrefix + "[postfix] Ban user=",
+	} {
+		if jail, _, addr, ok := parseBanLine([]byte(prefix + text)); ok {
+			t.Errorf("%q is read as a ban of %s by %q", prefix+text, addr, jail)
+		}
+	}
+
+	jail, begins, addr, ok := parseBanLine([]byte(fail2banActionPrefix + "[postfix] Reban 192.0.2.1, " + text))
+	isUnchanged := begins && jail == "postfix" && addr == netip.MustParseAddr("192.0.2.1")
+	if !ok || !isUnchanged {
+		t.Errorf("%q changes a ban to one of %s by %q", text, addr, jail)
+	}
 }

@@ -9,11 +9,15 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
+// Each case in this file writes the log of one client, 192.0.2.7, which CLIENT stands for in a line, and replays it.
+// s.repeat(pause, n, f) calls f n times, and advances the time of the log by pause after each call.
+
 const day = 24 * time.Hour
 
 // newScenario returns a scenario that starts after the first three days of an installation.
 func newScenario() *scenario { return &scenario{at: time.Date(2026, 3, 10, 8, 0, 0, 0, time.UTC)} }
 
+// imapLogin logs a successful login of the user with the given number.
 func (s *scenario) imapLogin(user int) {
 	s.logf("dovecot", "imap-login: Login: user=<user%d@example.org>, method=PLAIN, rip=192.0.2.7, lip=192.0.2.25, "+
 		"mpid=5, TLS, session=<s>", user)
@@ -72,6 +76,7 @@ func repeatLines(lines ...string) func(*scenario) {
 	}
 }
 
+// These are common parts of OpenSMTPD's and Dovecot's lines.
 const (
 	smtpdSession = "smtpd[7]: 0000000000000# smtp "
 	smtpdConnect = smtpdSession + "connected address=192.0.2.7 host=pc"
@@ -207,10 +212,10 @@ func TestLegitimateClientsAreNotBlocked(t *testing.T) {
 		},
 		"three users, and a deleted account every ten seconds for a day": func(s *scenario) {
 			s.dailyLogins(3)
-			s.repeat(10*time.Second, 8640, func(int) { s.failedLogin("former") })
+			s.repeat(10*time.Second, 24*360, func(int) { s.failedLogin("former") })
 		},
 		"one user whose logins fill the pauses of a failing device": func(s *scenario) {
-			s.repeat(30*time.Second, 2880, func(i int) {
+			s.repeat(30*time.Second, 24*120, func(i int) {
 				s.imapLogin(0)
 				if i%2 == 0 {
 					s.failedLogin("")
@@ -218,7 +223,7 @@ func TestLegitimateClientsAreNotBlocked(t *testing.T) {
 			})
 		},
 		"a phone with an old password, every minute for a week": func(s *scenario) {
-			s.repeat(time.Minute, 7*1440, func(int) { s.failedLogin("user0") })
+			s.repeat(time.Minute, 7*24*60, func(int) { s.failedLogin("user0") })
 		},
 		"five phones with old passwords for three months": func(s *scenario) {
 			s.repeat(time.Hour, 90*24, func(i int) { s.failedLogin(fmt.Sprint("user", i%5)) })
@@ -237,6 +242,8 @@ func TestLegitimateClientsAreNotBlocked(t *testing.T) {
 			for _, exempt := range r.exemptSources {
 				t.Errorf("%s needs an exemption for %s, want it below the threshold", exempt.Source, exempt.Evidence)
 			}
+
+			// A case proves nothing if the parser ignores its lines.
 			if r.eventCount < len(s.lines)/2 {
 				t.Errorf("got %d events in %d lines, want at least one in two lines", r.eventCount, len(s.lines))
 			}
@@ -244,12 +251,14 @@ func TestLegitimateClientsAreNotBlocked(t *testing.T) {
 	}
 }
 
-// TestAttackersResemblingLegitimateClientsAreBlocked has the control cases for TestLegitimateClientsAreNotBlocked.
-func TestAttackersResemblingLegitimateClientsAreBlocked(t *testing.T) {
-	slowly := func(pause time.Duration, n int, tag, line string) func(*scenario) {
-		return func(s *scenario) { s.repeat(pause, n, func(int) { s.logf(tag, "%s", line) }) }
-	}
+// repeatLine returns a scenario that logs one line n times, with a pause after each.
+func repeatLine(pause time.Duration, n int, tag, line string) func(*scenario) {
+	return func(s *scenario) { s.repeat(pause, n, func(int) { s.logf(tag, "%s", line) }) }
+}
 
+// TestAttackersResemblingLegitimateClientsAreBlocked has the control cases for TestLegitimateClientsAreNotBlocked.
+// Guessing passwords closes all ports (ScopeAll), and other attacks close only port 25 (ScopeMX).
+func TestAttackersResemblingLegitimateClientsAreBlocked(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
 		scope block.Scope
@@ -261,7 +270,7 @@ func TestAttackersResemblingLegitimateClientsAreBlocked(t *testing.T) {
 		{"a new login name every two days", block.ScopeAll, func(s *scenario) { s.bruteForceLogins(2*day, 9) }},
 		{"accepted mail between login names", block.ScopeAll, func(s *scenario) {
 			s.repeat(time.Hour, 7, func(i int) {
-				s.acceptMessage(i, "mx1[private/lmtp]", deliveredStatus)
+				s.deliverMessage(i)
 				s.bruteForceLogins(0, 1)
 			})
 		}},
@@ -291,9 +300,9 @@ func TestAttackersResemblingLegitimateClientsAreBlocked(t *testing.T) {
 			repeatLines(failure + dovecotPlain)(s)
 		}},
 		{"AUTH where it is not offered, every hour", block.ScopeMX,
-			slowly(time.Hour, 7, "postfix/smtpd[7]", "disconnect from CLIENT ehlo=1 auth=0/1 commands=1/2")},
+			repeatLine(time.Hour, 7, "postfix/smtpd[7]", "disconnect from CLIENT ehlo=1 auth=0/1 commands=1/2")},
 		{"AUTH before STARTTLS closes only port 25", block.ScopeMX,
-			slowly(time.Second, 60, "postfix/submission/smtpd[7]",
+			repeatLine(time.Second, 60, "postfix/submission/smtpd[7]",
 				"disconnect from CLIENT ehlo=1 auth=0/1 commands=1/2")},
 		{"AUTH at Postfix 2, with a long host name and a port", block.ScopeMX, func(s *scenario) {
 			client := strings.Repeat("label.", 12) + "example[192.0.2.7]:4711"
@@ -304,9 +313,9 @@ func TestAttackersResemblingLegitimateClientsAreBlocked(t *testing.T) {
 			})
 		}},
 		{"pregreet once a day", block.ScopeMX,
-			slowly(day, 3, "postfix/postscreen[7]", `PREGREET 9 after 0 from [192.0.2.7]:4711: EHLO pc\r\n`)},
+			repeatLine(day, 3, "postfix/postscreen[7]", `PREGREET 9 after 0 from [192.0.2.7]:4711: EHLO pc\r\n`)},
 		{"the wizard's greeting with a message after it", block.ScopeMX,
-			slowly(0, 2, "postfix/postscreen[7]",
+			repeatLine(0, 2, "postfix/postscreen[7]",
 				`PREGREET 50 after 0 from [192.0.2.7]:4711: EHLO we-guess.mozilla.org\r\nMAIL FROM:<>\r\n`)},
 		{"relay attempts in separate sessions", block.ScopeMX, func(s *scenario) {
 			s.repeat(0, 12, func(i int) {
@@ -317,7 +326,7 @@ func TestAttackersResemblingLegitimateClientsAreBlocked(t *testing.T) {
 		{"dictionary attack with the null sender", block.ScopeMX, func(s *scenario) { s.repeat(0, 25, s.bounceTo) }},
 		{"dictionary attack on port 25 from an office", block.ScopeMX, func(s *scenario) {
 			s.dailyLogins(3)
-			s.repeat(time.Second, 15, func(i int) { s.rejectRecipient(i, "550 5.1.1", "User unknown", "") })
+			s.guessRecipients(15)
 		}},
 		{"Exim: per-client connection limit", block.ScopeMX,
 			repeatLines("exim[7]: Connection from [192.0.2.7] refused: too many connections from that IP address")},

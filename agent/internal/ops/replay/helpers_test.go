@@ -20,8 +20,12 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 )
 
-// These are the exit codes of mxshield-agent for usage and permission errors.
-const usageExitCode, permissionExitCode = 2, 4
+// These are the exit codes of mxshield-agent for errors.
+const (
+	failureExitCode    = 1
+	usageExitCode      = 2
+	permissionExitCode = 4
+)
 
 // runProgram runs the replay command as mxshield-agent does, and returns the exit code.
 func runProgram(ctx context.Context, args []string, stdout, stderr io.Writer) int {
@@ -49,7 +53,7 @@ func runProgram(ctx context.Context, args []string, stdout, stderr io.Writer) in
 	case errors.Is(err, os.ErrPermission):
 		return permissionExitCode
 	}
-	return 1
+	return failureExitCode
 }
 
 // A commandResult is the outcome of the replay command.

@@ -38,6 +38,14 @@ func TestReplayMemoryHelperProcess(t *testing.T) {
 	fmt.Printf("peak %s kB, exit %d\n", strings.TrimSpace(peak), code)
 }
 
+// newHostNumber maps consecutive numbers to numbers below 2^27 that are spread evenly, by multiplicative hashing.
+func newHostNumber(i int) uint32 { return uint32(i) * 2654435761 >> 5 }
+
+// hostAddress returns the address from 101.0.0.0 to 108.255.255.255 for a number below 2^27.
+func hostAddress(host uint32) string {
+	return fmt.Sprintf("%d.%d.%d.%d", 101+host>>24, host>>16&255, host>>8&255, host&255)
+}
+
 // writeSyntheticLog writes about n bytes of a log in which half of the sessions come from new hosts. The log also has
 // returning hosts, dictionary attacks (one session in 256 is from a new attacker), failed logins from many /64s, long
 // lines and undelivered messages. Each reported block takes about 400 bytes.
@@ -60,36 +68,37 @@ func writeSyntheticLog(w io.Writer, n int64) (sources int, err error) {
 	junk := strings.Repeat("x", 100_000)
 
 	for i := 0; written < n; i++ {
-		if i%64 == 0 {
+		if i%64 == 0 { // 64 sessions a second
 			at = at.Add(time.Second)
 			timestamp = at.Format("2006-01-02T15:04:05.000000-07:00")
 		}
 
-		host := uint32(i/2) * 2654435761 >> 5 // spread over 101.0.0.0 to 108.255.255.255, without duplicates
-		if i%2 == 1 && i%256 != 7 {
-			host = uint32(rnd.IntN(1000)) * 77777
+		host := newHostNumber(i / 2)
+		isReturning := i%2 == 1 && i%256 != 7
+		if isReturning {
+			host = uint32(rnd.IntN(1000)) * 77777 // one of 1,000 hosts that are far apart
 		} else {
 			sources++
 		}
-		ip := fmt.Sprintf("%d.%d.%d.%d", 101+host>>24, host>>16&255, host>>8&255, host&255)
+		ip := hostAddress(host)
 
 		switch i % 8 {
-		case 0, 1, 2, 3:
+		case 0, 1, 2, 3: // an accepted message
 			put("smtpd[7]: connect from unknown[%s]", ip)
 			put("smtpd[7]: 4%09X: client=unknown[%s]", i, ip)
 			put("qmgr[8]: 4%09X: from=<a@example.net>, size=1000, nrcpt=1 (queue active)", i)
 			put("smtpd[7]: disconnect from unknown[%s] ehlo=1 mail=1 rcpt=1 data=1 quit=1 commands=5", ip)
-		case 4, 5:
+		case 4, 5: // a few unknown recipients
 			for r := range 3 {
 				put("smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <name%d@example.org>: "+
 					"Recipient address rejected: User unknown in virtual mailbox table; "+
 					"from=<spam@example.com> to=<name%d@example.org> proto=ESMTP helo=<%s>", ip, r, r, junk[:200])
 			}
-		case 6:
+		case 6: // a failed login
 			put("submission/smtpd[7]: warning: unknown[2001:db8:%x:%x::%x]: SASL LOGIN authentication failed: "+
 				"UGFzc3dvcmQ6, sasl_username=user%d@example.org", host>>16, host&0xffff, i&0xffff, i)
 			put("smtpd[7]: 5%09X: client=unknown[%s]", i, ip) // a queue ID for which no message follows
-		case 7:
+		case 7: // a dictionary attack, sometimes after a very long line
 			if i%4096 == 7 {
 				put("smtpd[7]: %s", junk)
 			}

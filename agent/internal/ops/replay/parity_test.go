@@ -90,20 +90,23 @@ func (l *parityLog) encode(form logForm) string {
 	const nginx = "2026/03/02 10:00:00 [info] 22#22: *7 client 192.0.2.66:40000 connected to 0.0.0.0:25\n"
 	const forged = "%s imap-login: Info: Disconnected (auth failed, 1 attempts in 2 secs): " +
 		"user=<u%d>, method=PLAIN, rip=198.18.66.7, lip=192.0.2.1\n"
+	const firstFragmentLen = 30
+	containerZone := time.FixedZone("", -(9*60+30)*60) // UTC-09:30
+
 	var records []string
 	for i, line := range l.lines {
 		timestamp, text, _ := strings.Cut(line, " mx ")
 		at, _ := time.Parse(time.RFC3339, timestamp)
-		local := at.In(time.FixedZone("", -(9*60+30)*60)).Format(time.Stamp)
-		if !strings.Contains(text, "[198.18.1.7]") {
+		local := at.In(containerZone).Format(time.Stamp)
+		if hasTimestamp := !strings.Contains(text, "[198.18.1.7]"); hasTimestamp {
 			text = local + " mx " + text
 		}
 
-		records = append(records, form(at, "stdout", text[:30]))
-		if i%50 == 0 {
+		records = append(records, form(at, "stdout", text[:firstFragmentLen]))
+		if i%50 == 0 { // output on the other stream comes between the fragments
 			records = append(records, form(at, "stderr", nginx), form(at, "stderr", fmt.Sprintf(forged, local, i)))
 		}
-		records = append(records, form(at, "stdout", text[30:]+"\n"))
+		records = append(records, form(at, "stdout", text[firstFragmentLen:]+"\n"))
 	}
 	return joinLines(records)
 }
@@ -114,8 +117,9 @@ func followLog(t *testing.T, agent *agenttest.Agent) iter.Seq[*stream.Batch] {
 	agenttest.Go(t, func(ctx context.Context) { _ = agent.Inputs.All[0].Run(ctx, nil, batches) })
 
 	return func(yield func(*stream.Batch) bool) {
-		for b := (stream.Batch{}); !b.CaughtUp; {
-			b = <-batches
+		for caughtUp := false; !caughtUp; {
+			b := <-batches
+			caughtUp = b.CaughtUp
 			for line := range slices.Chunk(b.Lines, 1) {
 				if !yield(&stream.Batch{Input: b.Input, ReadTime: b.ReadTime, Lines: line}) {
 					return
@@ -125,6 +129,7 @@ func followLog(t *testing.T, agent *agenttest.Agent) iter.Seq[*stream.Batch] {
 	}
 }
 
+// One log with several kinds of attacks is read by replay and by a running agent, in each of the logForms.
 func TestReplayAndAgentMakeTheSameBlocks(t *testing.T) {
 	const unknown = "550 5.1.1 <TO>: Recipient address rejected: User unknown in virtual mailbox table"
 	const listed = "554 5.7.1 Service unavailable; Client host [CLIENT] blocked using bl.example.net"
@@ -165,9 +170,10 @@ func TestReplayAndAgentMakeTheSameBlocks(t *testing.T) {
 	}
 
 	// A botnet guesses the user's password in several rounds, because the start of an attack is only estimated.
-	for i := range 3 * 130 {
+	const bots, rounds = 130, 3
+	for i := range rounds * bots {
 		log.add("dovecot: imap-login: Disconnected: Connection closed (auth failed, 1 attempts in 2 secs): "+
-			"user=<anna@example.org>, method=PLAIN, rip=198.19.%d.7, lip=198.51.100.25, TLS, session=<s%d>", i%130, i)
+			"user=<anna@example.org>, method=PLAIN, rip=198.19.%d.7, lip=198.51.100.25, TLS, session=<s%d>", i%bots, i)
 	}
 
 	// A known and an unknown client are on a DNSBL.
@@ -186,54 +192,66 @@ func TestReplayAndAgentMakeTheSameBlocks(t *testing.T) {
 
 // checkParity compares the blocks that the agent and replay make for the agent's log.
 func checkParity(t *testing.T, agent *agenttest.Agent, resolver *resolve.Resolver) {
-	describe := func(p netip.Prefix, cause block.Cause, scope block.Scope, d time.Duration) string {
-		return fmt.Sprintf("%s %s %s %.0fh", p, cause, scope, d.Hours())
-	}
+	want := blocksByReplay(t, agent, resolver)
+	got := blocksByAgent(t, agent)
 
+	slices.Sort(got)
+	slices.Sort(want)
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("the blocks differ (-replay +agent):\n%s", diff)
+	}
+}
+
+func describeForParity(p netip.Prefix, cause block.Cause, scope block.Scope, d time.Duration) string {
+	return fmt.Sprintf("%s %s %s %.0fh", p, cause, scope, d.Hours())
+}
+
+// blocksByReplay replays the agent's log with its config. It checks that each kind of attack has caused a block.
+func blocksByReplay(t *testing.T, agent *agenttest.Agent, resolver *resolve.Resolver) (blocks []string) {
 	o := options{files: []string{agent.Config.Logs.Inputs[0].File}, resolver: resolver, trustDNSBLs: true}
 	r := newReplay(agent.Config, o, nil, io.Discard, io.Discard)
 	if err := r.run(context.Background()); err != nil {
 		t.Fatal(err)
 	}
 
-	var want []string
 	for _, b := range r.blocks {
-		want = append(want, describe(b.Prefix, b.Cause, b.Scope, b.Until.Sub(b.BlockedAt)))
+		blocks = append(blocks, describeForParity(b.Prefix, b.Cause, b.Scope, b.Until.Sub(b.BlockedAt)))
 	}
 	attackers := []string{"198.18.1.7/32", "2001:db8:1::/64", "2001:db8:2::bad/128", "198.18.8.0/24", "198.19.129.7/32"}
 	for _, p := range attackers {
 		if !hasBlockOf(r, p) {
-			t.Errorf("replay did not block %s; its blocks are %q", p, want)
+			t.Errorf("replay did not block %s; its blocks are %q", p, blocks)
 		}
 	}
+	return blocks
+}
 
-	// Pass the same log to the agent, line by line.
-	agent.RefreshExemptions(t.Context(), false)
+// blocksByAgent lets the agent process its log. As in replay, each line is processed only when the lookups for the
+// previous one are complete.
+func blocksByAgent(t *testing.T, agent *agenttest.Agent) (blocks []string) {
+	const withoutPostconf = false
+	agent.RefreshExemptions(t.Context(), withoutPostconf)
 	agent.RunLookups(t)
-	agenttest.Go(t, func(ctx context.Context) {
-		agent.MTARejects.Run(ctx, func(r mtareject.Rejection) { agent.Driver.Submit(engine.RejectedClient(r)) })
-	})
+	submit := func(r mtareject.Rejection) { agent.Driver.Submit(engine.RejectedClient(r)) }
+	agenttest.Go(t, func(ctx context.Context) { agent.MTARejects.Run(ctx, submit) })
 
+	// The engine saves the verdicts that wait for a lookup as a JSON array.
 	isWaiting := false
+	lookupsAreComplete := func() bool {
+		if saved, changed := agent.Engine.SaveDeferred(); changed {
+			isWaiting = string(saved) != "[]"
+		}
+		return !isWaiting
+	}
 	for line := range followLog(t, agent) {
 		agent.Pipeline.Process(line)
-		agenttest.Eventually(t, "no verdict waits for a PTR lookup", func() bool {
-			if saved, changed := agent.Engine.SaveDeferred(); changed {
-				isWaiting = string(saved) != "[]"
-			}
-			return !isWaiting
-		})
+		agenttest.Eventually(t, "no verdict waits for a PTR lookup", lookupsAreComplete)
 	}
 	agenttest.Eventually(t, "the listing is confirmed", func() bool { return agent.Drops("198.18.4.7") })
 
 	entries, _ := agent.Table.List(block.Query{}, time.Now())
-	var got []string
 	for _, e := range entries {
-		got = append(got, describe(e.Prefix, e.Cause, e.Scope, e.Until.Sub(e.Since)))
+		blocks = append(blocks, describeForParity(e.Prefix, e.Cause, e.Scope, e.Until.Sub(e.Since)))
 	}
-	slices.Sort(got)
-	slices.Sort(want)
-	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("the blocks differ (-replay +agent):\n%s", diff)
-	}
+	return blocks
 }

@@ -10,7 +10,14 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 )
 
-// These tests check the numbers and promises of the manual's page on probation.
+// These tests check the numbers and promises of the manual's page on probation. A blocked client gets a trial after a
+// pause of 15 minutes. The trial fails when its offences have cost 50 points, which doubles the pause, up to 16 hours.
+
+// established is the age of an installation that is no longer new. In the first three days, other limits apply.
+const established = 4 * day
+
+// doublingPauses are the minutes before each trial of a client that fails all of them.
+var doublingPauses = []int{15, 30, 60, 120, 240, 480, 960, 960}
 
 // A probationLog builds the log of a host with one client that gets blocked.
 type probationLog struct {
@@ -28,6 +35,7 @@ func newProbationLog(age time.Duration) *probationLog {
 
 func (l *probationLog) wait(d time.Duration) { l.at = l.at.Add(d) }
 
+// smtp logs a session on port 25, in which each of commands logs its lines.
 func (l *probationLog) smtp(commands ...func()) {
 	l.logf("postfix/smtpd[7]", "connect from CLIENT")
 	for _, f := range commands {
@@ -43,7 +51,7 @@ func (l *probationLog) unknownRecipient() {
 
 func (l *probationLog) message() {
 	l.names++
-	l.acceptMessage(l.names, "mx1[private/lmtp]", deliveredStatus)
+	l.deliverMessage(l.names)
 }
 
 func (l *probationLog) failedLogin(name string) {
@@ -51,6 +59,7 @@ func (l *probationLog) failedLogin(name string) {
 		"user=<%s>, method=PLAIN"+dovecotPlain, name)
 }
 
+// guess logs a failed login with a new name.
 func (l *probationLog) guess() {
 	l.names++
 	l.failedLogin(fmt.Sprint("guess", l.names))
@@ -63,14 +72,17 @@ func (l *probationLog) oldPassword()  { l.failedLogin("user0@example.org") }
 func (l *probationLog) dictionary()   { l.smtp(slices.Repeat([]func(){l.unknownRecipient}, 40)...) }
 func (l *probationLog) bruteForce()   { l.repeat(0, 20, func(int) { l.guess() }) }
 
+// hitSpamtrap logs a message to name0@example.org, which the config of replay declares a spamtrap.
 func (l *probationLog) hitSpamtrap() {
 	l.smtp(func() { l.rejectRecipient(0, "550 5.1.1", "User unknown", "") })
 }
 
+// everyMinute calls f now and then every minute, up to and including the end of d.
 func (l *probationLog) everyMinute(d time.Duration, f func()) {
 	l.repeat(time.Minute, int(d/time.Minute)+1, func(int) { f() })
 }
 
+// replay replays the log with the given config, and returns its blocks, of which there must be wantBlocks.
 func (l *probationLog) replay(t *testing.T, yaml string, wantBlocks int) []*simulatedBlock {
 	t.Helper()
 	cfg, err := config.Parse("test", []byte("traps: [name0@example.org]\n"+yaml))
@@ -95,53 +107,130 @@ func pauses(b *simulatedBlock) (list []int) {
 	return list
 }
 
+// A client does something, later commits an offence that gets it blocked, and then retries every minute for a period.
 func TestPausesBetweenTrials(t *testing.T) {
-	type step = func(*probationLog)
 	var (
-		nothing      step = func(*probationLog) {}
-		mail              = (*probationLog).deliver
-		login             = (*probationLog).login
-		dictionary        = (*probationLog).dictionary
-		bruteForce        = (*probationLog).bruteForce
-		recipient         = (*probationLog).tryRecipient
-		guess             = (*probationLog).guess
-		oldPassword       = (*probationLog).oldPassword
-		emptySession      = func(l *probationLog) { l.smtp() }
-		spamtrap          = (*probationLog).hitSpamtrap
-		doubling          = []int{15, 30, 60, 120, 240, 480, 960, 960}
+		mail         = (*probationLog).deliver
+		login        = (*probationLog).login
+		dictionary   = (*probationLog).dictionary
+		bruteForce   = (*probationLog).bruteForce
+		recipient    = (*probationLog).tryRecipient
+		guess        = (*probationLog).guess
+		oldPassword  = (*probationLog).oldPassword
+		spamtrap     = (*probationLog).hitSpamtrap
+		emptySession = func(l *probationLog) { l.smtp() }
 	)
+	const eightTrials = 51 * time.Hour // a little more than the sum of doublingPauses
 
 	for _, tt := range []struct {
 		name, config   string
-		before         step
-		age            time.Duration // time from before to the block
-		offence, retry step
+		before         func(*probationLog) // nil for an unknown client
+		age            time.Duration       // time from before to the block
+		offence, retry func(*probationLog)
 		period         time.Duration
-		want           []int
+		want           []int // minutes before each trial
 	}{
-		{"unknown sender", "", nothing, 4 * day, dictionary, recipient, 51 * time.Hour, doubling},
-		{"known sender", "", mail, 4 * day, dictionary, recipient, 51 * time.Hour, doubling},
-		{"unknown guesser", "", nothing, 4 * day, bruteForce, guess, 51 * time.Hour, doubling},
-		{"new installation", "", nothing, 0, bruteForce, guess, 10 * time.Hour, []int{15, 30, 60, 120, 180, 180}},
-		{"mail, but brute force", "", mail, 4 * day, bruteForce, guess, 2 * time.Hour, doubling[:3]},
-		{"login 31 days ago", "", login, 31 * day, bruteForce, guess, 2 * time.Hour, doubling[:3]},
-		{"login 30 days ago, so four names in each trial", "",
-			login, 30 * day, bruteForce, guess, 6 * time.Hour, []int{15, 35, 80, 182}},
-		{"login, and an old password", "", login, 4 * day, bruteForce, oldPassword, 90 * time.Minute, []int{15, 1, 1}},
-		{"sessions without an offence", "",
-			nothing, 4 * day, dictionary, emptySession, 90 * time.Minute, []int{15, 1, 1}},
-		{"spamtrap", "", nothing, 4 * day, spamtrap, recipient, 2 * time.Hour, nil},
-		{"spamtrap while mail credit is left", "", mail, 70 * day, spamtrap, recipient, 2 * time.Hour, doubling[:2]},
-		{"spamtrap after mail credit has decayed", "", mail, 84 * day, spamtrap, recipient, 2 * time.Hour, nil},
-		{"only known clients, unknown", "block: {probation: known}",
-			nothing, 4 * day, dictionary, recipient, time.Hour, nil},
-		{"only known clients, known", "block: {probation: known}",
-			mail, 4 * day, dictionary, recipient, 20 * time.Minute, []int{15}},
-		{"off", "block: {probation: off}", mail, 4 * day, dictionary, recipient, time.Hour, nil},
+		{
+			name:    "unknown sender",
+			age:     established,
+			offence: dictionary, retry: recipient, period: eightTrials,
+			want: doublingPauses,
+		},
+		{
+			name:   "known sender",
+			before: mail, age: established,
+			offence: dictionary, retry: recipient, period: eightTrials,
+			want: doublingPauses,
+		},
+		{
+			name:    "unknown guesser",
+			age:     established,
+			offence: bruteForce, retry: guess, period: eightTrials,
+			want: doublingPauses,
+		},
+		{
+			name:    "new installation",
+			offence: bruteForce, retry: guess, period: 10 * time.Hour,
+			want: []int{15, 30, 60, 120, 180, 180}, // the limit is three hours
+		},
+		{
+			name:   "mail, but brute force",
+			before: mail, age: established,
+			offence: bruteForce, retry: guess, period: 2 * time.Hour,
+			want: []int{15, 30, 60},
+		},
+		{
+			name:   "login 31 days ago",
+			before: login, age: 31 * day,
+			offence: bruteForce, retry: guess, period: 2 * time.Hour,
+			want: []int{15, 30, 60},
+		},
+		{
+			// A name costs 15 points instead of 50, so a trial costs 60, and multiplies the pause by 2^(60/50).
+			name:   "login 30 days ago, so four names in each trial",
+			before: login, age: 30 * day,
+			offence: bruteForce, retry: guess, period: 6 * time.Hour,
+			want: []int{15, 35, 80, 182},
+		},
+		{
+			// These trials cost nothing, so the next one begins with the next retry.
+			name:   "login, and an old password",
+			before: login, age: established,
+			offence: bruteForce, retry: oldPassword, period: 90 * time.Minute,
+			want: []int{15, 1, 1},
+		},
+		{
+			name:    "sessions without an offence",
+			age:     established,
+			offence: dictionary, retry: emptySession, period: 90 * time.Minute,
+			want: []int{15, 1, 1},
+		},
+		{
+			// After a spamtrap, only known clients get trials.
+			name:    "spamtrap",
+			age:     established,
+			offence: spamtrap, retry: recipient, period: 2 * time.Hour,
+			want: nil,
+		},
+		{
+			name:   "spamtrap while mail credit is left",
+			before: mail, age: 70 * day,
+			offence: spamtrap, retry: recipient, period: 2 * time.Hour,
+			want: []int{15, 30},
+		},
+		{
+			name:   "spamtrap after mail credit has decayed",
+			before: mail, age: 84 * day,
+			offence: spamtrap, retry: recipient, period: 2 * time.Hour,
+			want: nil,
+		},
+		{
+			name:    "only known clients, unknown",
+			config:  "block: {probation: known}",
+			age:     established,
+			offence: dictionary, retry: recipient, period: time.Hour,
+			want: nil,
+		},
+		{
+			name:   "only known clients, known",
+			config: "block: {probation: known}",
+			before: mail, age: established,
+			offence: dictionary, retry: recipient, period: 20 * time.Minute,
+			want: []int{15},
+		},
+		{
+			name:   "off",
+			config: "block: {probation: off}",
+			before: mail, age: established,
+			offence: dictionary, retry: recipient, period: time.Hour,
+			want: nil,
+		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			l := newProbationLog(0)
-			tt.before(l)
+			if tt.before != nil {
+				tt.before(l)
+			}
 			l.wait(tt.age)
 			tt.offence(l)
 			l.everyMinute(tt.period, func() { tt.retry(l) })
@@ -160,6 +249,7 @@ func TestPausesBetweenTrials(t *testing.T) {
 	}
 }
 
+// A client is blocked for an offence, and does something in its first trial.
 func TestWhatLiftsABlock(t *testing.T) {
 	type step = func(*probationLog)
 	nothing := func(*probationLog) {}
@@ -177,10 +267,11 @@ func TestWhatLiftsABlock(t *testing.T) {
 		}
 	}
 
+	// An unknown recipient costs 2.5 points in a trial, so 20 of them use up the budget.
 	for _, tt := range []struct {
 		name                   string
 		before, offence, trial step
-		want                   bool
+		wantLifted             bool
 	}{
 		{"message", nothing, dictionary, message, true},
 		{"message logged after the disconnect", nothing, dictionary, func(l *probationLog) {
@@ -196,69 +287,89 @@ func TestWhatLiftsABlock(t *testing.T) {
 		{"household with a failing device", login, bruteForce, failuresThenLogin(60), true},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			l := newProbationLog(4 * day)
+			l := newProbationLog(established)
 			tt.before(l)
 			tt.offence(l)
 			l.wait(15 * time.Minute)
 			tt.trial(l)
 
 			b := l.replay(t, "", 1)[0]
-			if got := !b.Lifted.IsZero(); got != tt.want {
-				t.Errorf("the block is lifted: %t, want %t", got, tt.want)
+			if got := !b.Lifted.IsZero(); got != tt.wantLifted {
+				t.Errorf("the block is lifted: %t, want %t", got, tt.wantLifted)
 			}
 		})
 	}
 }
 
+// A known sender attacks again after each lift, so the pause doubles each time.
 func TestPausesAfterLifts(t *testing.T) {
-	l := newProbationLog(4 * day)
+	l := newProbationLog(established)
 	l.deliver()
-	want := []int{15, 30, 60, 120, 240, 480, 960, 960}
-	for _, minutes := range want {
+	for _, minutes := range doublingPauses {
 		l.dictionary()
+
+		// It sends a message a minute before the trial is due, and another on time.
 		l.wait(time.Duration(minutes-1) * time.Minute)
 		l.everyMinute(time.Minute, l.deliver)
 	}
 
-	for i, b := range l.replay(t, "", len(want)) {
-		if got := pauses(b); !slices.Equal(got, want[i:i+1]) || b.Lifted.IsZero() {
-			t.Errorf("block %d: pauses of %v minutes and lifted at %v, want %d and a lift", i+1, got, b.Lifted, want[i])
+	blocks := l.replay(t, "", len(doublingPauses))
+	for i, b := range blocks {
+		if got, want := pauses(b), []int{doublingPauses[i]}; !slices.Equal(got, want) {
+			t.Errorf("block %d: the pauses are %v minutes, want %v", i+1, got, want)
+		}
+		if b.Lifted.IsZero() {
+			t.Errorf("block %d is not lifted, want a lift", i+1)
 		}
 	}
 }
 
+// After a lift, the client keeps 50 points. Each login name adds 15, so the fourth exceeds the threshold of 100.
 func TestUnknownClientKeepsHalfItsPoints(t *testing.T) {
-	for _, tt := range []struct{ names, blocks int }{{3, 1}, {4, 2}} {
-		l := newProbationLog(4 * day)
-		l.bruteForce()
-		l.wait(15 * time.Minute)
-		l.login()
-		l.repeat(0, tt.names, func(int) { l.guess() }) // 50 points, and 15 for each name
-		l.replay(t, "", tt.blocks)
+	for _, tt := range []struct{ names, wantBlocks int }{
+		{names: 3, wantBlocks: 1},
+		{names: 4, wantBlocks: 2},
+	} {
+		t.Run(fmt.Sprint(tt.names, " names"), func(t *testing.T) {
+			l := newProbationLog(established)
+			l.bruteForce()
+			l.wait(15 * time.Minute)
+			l.login()
+			for range tt.names {
+				l.guess()
+			}
+
+			l.replay(t, "", tt.wantBlocks)
+		})
 	}
 }
 
+// If the client were known, it would get trials after a later block for a spamtrap.
 func TestMailInATrialDoesNotMakeAClientKnown(t *testing.T) {
-	l := newProbationLog(4 * day)
+	l := newProbationLog(established)
 	l.bruteForce()
 	l.wait(15 * time.Minute)
 	l.deliver()
-	l.wait(4 * day)
+	l.wait(4 * day) // the first block expires
 	l.hitSpamtrap()
 	l.everyMinute(2*time.Hour, l.tryRecipient)
 
-	if got := pauses(l.replay(t, "", 2)[1]); len(got) > 0 {
+	second := l.replay(t, "", 2)[1]
+	if got := pauses(second); len(got) > 0 {
 		t.Errorf("pauses of %v minutes, want no trials after a spamtrap", got)
 	}
 }
 
 func TestTrialFreesOneClientOfANetwork(t *testing.T) {
-	l := newProbationLog(4 * day)
-	l.bruteForceFromNetwork()
+	const bot, user = "198.51.100.100", "198.51.100.7"
+	l := newProbationLog(established)
+	l.bruteForceFromNetwork() // blocks 198.51.100.0/24
 	l.wait(15 * time.Minute)
-	l.from("198.51.100.100", l.guess)
-	l.everyMinute(10*time.Minute, func() { l.from("198.51.100.7", l.login) })
-	l.from("198.51.100.100", l.login)
+
+	// The bot fails its trial. The user passes one, and keeps logging in. Only the bot's login is still blocked.
+	l.from(bot, l.guess)
+	l.everyMinute(10*time.Minute, func() { l.from(user, l.login) })
+	l.from(bot, l.login)
 
 	b := l.replay(t, "", 1)[0]
 	if len(b.Trials) != 2 {
@@ -275,8 +386,9 @@ func TestTrialFreesOneClientOfANetwork(t *testing.T) {
 	}
 }
 
+// Eighty clients of a blocked network each try one name. After 15 names, they share one pause.
 func TestClientsOfANetworkShareFifteenNames(t *testing.T) {
-	l := newProbationLog(4 * day)
+	l := newProbationLog(established)
 	l.bruteForceFromNetwork()
 	l.wait(15 * time.Minute)
 	l.repeat(time.Second, 80, func(i int) { l.from(fmt.Sprint("198.51.100.", i+1), l.guess) })
@@ -287,11 +399,11 @@ func TestClientsOfANetworkShareFifteenNames(t *testing.T) {
 }
 
 func TestJSONHasTrialsAndLift(t *testing.T) {
-	l := newProbationLog(4 * day)
+	l := newProbationLog(established)
 	l.dictionary()
 	l.wait(20 * time.Minute)
 	start := l.at
-	l.smtp(func() { l.wait(3 * time.Second) }, l.message)
+	l.smtp(func() { l.wait(3 * time.Second) }, l.message) // the message is accepted three seconds into the session
 
 	b := l.replay(t, "", 1)[0]
 	var got struct {
@@ -302,10 +414,18 @@ func TestJSONHasTrialsAndLift(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := json.Unmarshal(text, &got); err != nil || len(got.Trials) != 1 {
-		t.Fatalf("got %s (%v), want one trial", text, err)
+	if err := json.Unmarshal(text, &got); err != nil {
+		t.Fatal(err)
 	}
-	if trial := got.Trials[0]; !trial.From.Equal(start) || !trial.Until.Equal(l.at) || !got.Lifted.Equal(l.at) {
-		t.Errorf("got %s, want a trial from %v that lifts the block at %v", text, start, l.at)
+
+	if len(got.Trials) != 1 {
+		t.Fatalf("got %s, want one trial", text)
+	}
+	end := l.at
+	if trial := got.Trials[0]; !trial.From.Equal(start) || !trial.Until.Equal(end) {
+		t.Errorf("the trial lasts from %v to %v, want from %v to %v", trial.From, trial.Until, start, end)
+	}
+	if !got.Lifted.Equal(end) {
+		t.Errorf("the block is lifted at %v, want %v", got.Lifted, end)
 	}
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// writeRotatedLogs writes three days of logs as logrotate leaves them, with one unknown recipient per hour. It returns
-// the paths in shell glob order.
+// writeRotatedLogs writes three days of logs as logrotate leaves them. In each hour, the client 198.18.0.HOUR has one
+// unknown recipient. The paths are in shell glob order: mail.log, mail.log.1 and mail.log.2.gz.
 func writeRotatedLogs(t *testing.T) (paths []string) {
 	t.Helper()
 	dir := t.TempDir()
@@ -54,35 +54,31 @@ func replayFiles(t *testing.T, args ...string) commandResult {
 // first.
 func TestReplayReadsOldestLogFirst(t *testing.T) {
 	paths := writeRotatedLogs(t)
-	first := ""
-	for _, order := range [][]int{{0, 1, 2}, {2, 1, 0}, {1, 2, 0}} {
-		args := []string{"--events"}
-		for _, i := range order {
-			args = append(args, paths[i])
+	newest, middle, oldest := paths[0], paths[1], paths[2]
+
+	chronological := replayFiles(t, "--events", oldest, middle, newest)
+	chronological.wantExit(t, 0)
+	wantNoText(t, chronological.stderr, "in chronological order")
+
+	lines := strings.Split(strings.TrimSpace(chronological.stdout), "\n")
+	if len(lines) != 3*24 {
+		t.Fatalf("got %d events, want %d", len(lines), 3*24)
+	}
+	for hour, line := range lines {
+		lineInFile := hour%24 + 1
+		want := fmt.Sprintf(" %d 198.18.0.%d unknown_recipient 1", lineInFile, hour)
+		if !strings.HasSuffix(line, want) {
+			t.Fatalf("event %d is %q, want it to end with %q", hour, line, want)
 		}
-		result := replayFiles(t, args...)
+	}
+
+	// Any other order gives the same events, and a note.
+	for _, files := range [][]string{{newest, middle, oldest}, {middle, oldest, newest}} {
+		result := replayFiles(t, append([]string{"--events"}, files...)...)
 		result.wantExit(t, 0)
-
-		lines := strings.Split(strings.TrimSpace(result.stdout), "\n")
-		if len(lines) != 72 {
-			t.Fatalf("order %v: got %d events, want 72", order, len(lines))
-		}
-		for i, line := range lines {
-			if want := fmt.Sprintf(" %d 198.18.0.%d unknown_recipient 1", i%24+1, i); !strings.HasSuffix(line, want) {
-				t.Fatalf("order %v: line %d is %q, want it to end with %q", order, i, line, want)
-			}
-		}
-
-		if isChronological := order[0] == 2; isChronological {
-			wantNoText(t, result.stderr, "in chronological order")
-		} else {
-			wantText(t, result.stderr, "in chronological order")
-		}
-
-		if first == "" {
-			first = result.stdout
-		} else if result.stdout != first {
-			t.Errorf("order %v: the events differ from those of the first order", order)
+		wantText(t, result.stderr, "in chronological order")
+		if diff := cmp.Diff(chronological.stdout, result.stdout); diff != "" {
+			t.Errorf("events of %q mismatch (-want +got):\n%s", files, diff)
 		}
 	}
 }
@@ -97,8 +93,9 @@ func TestReplayMergesOverlappingLogs(t *testing.T) {
 		return path
 	}
 
+	const failedLogins = 2000
 	var mail, dovecot strings.Builder
-	for i := range 2000 {
+	for i := range failedLogins {
 		at := time.Date(2026, 3, 1, 0, 0, 10*i, 0, time.UTC)
 		fmt.Fprintf(&mail, "%s mx1 postfix/submission/smtpd[7]: warning: unknown[198.18.%d.1]: "+
 			"SASL LOGIN authentication failed: UGFzc3dvcmQ6, sasl_username=u%d@example.org\n",
@@ -115,15 +112,16 @@ func TestReplayMergesOverlappingLogs(t *testing.T) {
 
 	result := replayFiles(t, append([]string{"--events"}, files...)...)
 	result.wantExit(t, 0)
-	if n := strings.Count(result.stdout, "auth_failure"); n != 2000 {
-		t.Errorf("got %d failed logins, want 2000", n)
+	if n := strings.Count(result.stdout, "auth_failure"); n != failedLogins {
+		t.Errorf("got %d failed logins, want %d", n, failedLogins)
 	}
-	if n := strings.Count(result.stdout, " other "); n != 2000 {
-		t.Errorf("got %d duplicate failures, want 2000", n)
+	if n := strings.Count(result.stdout, " other "); n != failedLogins {
+		t.Errorf("got %d duplicate failures, want %d", n, failedLogins)
 	}
 
+	// Each failure has one line in mail.log, and one and a blank line in dovecot.log. The file "words" has two lines.
 	result = replayFiles(t, append([]string{"-o", "json"}, files...)...)
-	wantText(t, result.stdout, `"lines":6002,`)
+	wantText(t, result.stdout, fmt.Sprintf(`"lines":%d,`, 3*failedLogins+2))
 }
 
 func TestReplayRejectsUnsupportedFileFormats(t *testing.T) {
@@ -138,7 +136,7 @@ func TestReplayRejectsUnsupportedFileFormats(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			path := writeTempFile(t, "log", tt.content)
 			result := replayFiles(t, path)
-			result.wantExit(t, 1)
+			result.wantExit(t, failureExitCode)
 			wantText(t, result.stderr, tt.wantMessage, path)
 		})
 	}
@@ -154,10 +152,10 @@ func TestTrustListsFlagIgnoresDNSBLErrors(t *testing.T) {
 			"from=<open.resolver@example.net> to=<u@example.org> proto=ESMTP helo=<error: h>\n"+
 			header+"disconnect from unknown[%[1]s]\n", client, why)
 	}
-	text := strings.Repeat(reject("198.18.0.1", "https://check.example/ip/198.18.0.1")+
-		reject("198.18.0.2", "Error: open resolver; https://check.example/returnc/pub/192.0.2.53")+
-		reject("198.18.0.3", "https://check.example/returnc/pub/192.0.2.53/"), 4)
-	path := writeTempFile(t, "log", text)
+	listed := reject("198.18.0.1", "https://check.example/ip/198.18.0.1")
+	errorInWords := reject("198.18.0.2", "Error: open resolver; https://check.example/returnc/pub/192.0.2.53")
+	errorInURL := reject("198.18.0.3", "https://check.example/returnc/pub/192.0.2.53/")
+	path := writeTempFile(t, "log", strings.Repeat(listed+errorInWords+errorInURL, 4))
 
 	result := replayFiles(t, "--trust-lists", "-o", "json", path)
 	result.wantExit(t, 0)
@@ -181,8 +179,8 @@ func TestReplayUnwrapsGrepAndContainerLogs(t *testing.T) {
 		return list
 	}
 	want := events(t, writeRotatedLogs(t))
-	if len(want) != 48 {
-		t.Fatalf("got %d events from the plain logs, want 48", len(want))
+	if len(want) != 2*24 {
+		t.Fatalf("got %d events from the plain logs, want %d", len(want), 2*24)
 	}
 
 	for name, wrap := range map[string]func(i int, line string) string{
@@ -190,7 +188,7 @@ func TestReplayUnwrapsGrepAndContainerLogs(t *testing.T) {
 		"json-file": func(_ int, line string) string {
 			return toJSON(map[string]any{"log": line + "\n", "stream": "stdout", "time": "2026-03-04T00:00:00.1Z"})
 		},
-		"CRI": func(i int, line string) string {
+		"CRI": func(i int, line string) string { // each line is split at another position
 			return "2026-03-04T00:00:00.1Z stdout P " + line[:i] + "\n2026-03-04T00:00:00.1Z stdout F " + line[i:]
 		},
 	} {
@@ -237,7 +235,10 @@ func TestReplayReadsOrReportsCRLineEnds(t *testing.T) {
 
 	for _, n := range []int{2, 1000} {
 		want, _ := replayText(strings.Repeat(line+"\n", n))
-		if got, _ := replayText(strings.Repeat(line+"\r", n)); got != want || !strings.Contains(got, "198.18.0.1") {
+		wantText(t, want, "198.18.0.1")
+
+		got, _ := replayText(strings.Repeat(line+"\r", n))
+		if got != want {
 			t.Errorf("replay of %d lines that end in CR printed %.300q, want %.300q", n, got, want)
 		}
 	}
@@ -273,7 +274,9 @@ func TestReplayDatesContainerLinesByTheirRecords(t *testing.T) {
 			fmt.Fprintln(&log, strings.TrimSpace(form(at, "stdout", "Mar  1 15:45:00 "+text+"\n")))
 		}
 
-		result := replayFiles(t, "-o", "json", newTestHost(t).writeFile("log", log.String()))
+		path := newTestHost(t).writeFile("log", log.String())
+		result := replayFiles(t, "-o", "json", path)
+
 		var block struct{ At time.Time }
 		err := json.NewDecoder(strings.NewReader(result.stdout)).Decode(&block)
 		if err != nil || !block.At.Equal(at) {
@@ -282,6 +285,7 @@ func TestReplayDatesContainerLinesByTheirRecords(t *testing.T) {
 	}
 }
 
+// The encoded log has several forged logins of Dovecot in nginx's output, the first in line 3.
 func TestReplayNotesIgnoredLoginsOnce(t *testing.T) {
 	log := parityLog{at: time.Now().UTC()}
 	log.rejects("198.18.0.1", 60, "550 5.1.1 <TO>: Recipient address rejected: User unknown")
@@ -305,18 +309,26 @@ func TestReplayPrintsResultDespiteDamagedFile(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	// The archive is cut off in its header, or shortly before its end.
 	for _, size := range []int{4, len(archive) - 10} {
 		damaged := h.writeFile("mail.log.1.gz", string(archive[:size]))
 		for _, flags := range [][]string{nil, {"--against", config}, {"--against", bans}} {
 			result := replayFiles(t, append(flags, log, damaged)...)
-			result.wantExit(t, 1)
+			result.wantExit(t, failureExitCode)
 			wantText(t, result.stdout, "198.18.0.1")
 			wantText(t, result.stderr, "incomplete: cannot read "+damaged)
 		}
 	}
+}
+
+func TestReplayPrintsNoResultIfFileIsMissing(t *testing.T) {
+	h := newTestHost(t)
+	h.dictionaryAttack("198.18.0.1", 30)
+	log := h.writeLog()
 
 	result := replayFiles(t, log, log+".missing")
-	result.wantExit(t, 1)
+
+	result.wantExit(t, failureExitCode)
 	if result.stdout != "" {
 		t.Errorf("replay of a missing file printed %q, want no result", result.stdout)
 	}

@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -21,8 +22,12 @@ import (
 	"github.com/mxshield/mxshield/scripts/seeds"
 )
 
-// sampleLog returns a log with an attacker that has 14 unknown recipients and one accepted message, a legitimate sender
-// with a typo, an allowlisted source, and a source rejected because of a DNSBL.
+// sampleLog returns a log of 41 lines, one a second, that begins ten seconds before the new year:
+//
+//   - 203.0.113.10 sends a message, and has one unknown recipient.
+//   - 198.18.0.1 has 14 unknown recipients, and then an accepted message.
+//   - 198.18.8.8, which runReplay allowlists, has 14 unknown recipients.
+//   - 198.18.0.2 is rejected four times because of a DNSBL.
 func sampleLog() string {
 	var b strings.Builder
 	at := time.Date(2025, 12, 31, 23, 59, 50, 0, time.UTC)
@@ -166,8 +171,8 @@ func TestReplayRejectsInvalidArguments(t *testing.T) {
 		{[]string{"--year", "7", "LOG"}, usageExitCode, "out of range"},
 		{[]string{"--mta", "qmail", "LOG"}, usageExitCode, "qmail"},
 		{[]string{"--frob"}, usageExitCode, "frob"},
-		{[]string{"LOG.none"}, 1, "no such file"},
-		{[]string{"/"}, 1, "directory"},
+		{[]string{"LOG.none"}, failureExitCode, "no such file"},
+		{[]string{"/"}, failureExitCode, "directory"},
 	} {
 		result := runReplay(t, tt.args...)
 		if result.code != tt.code || !strings.Contains(result.stderr, tt.wantMessage) {
@@ -199,42 +204,59 @@ func TestSkippingNoOpEventsKeepsResult(t *testing.T) {
 	}
 
 	seed := seeds.ForTest(t)
-	rnd := rand.New(rand.NewPCG(seed, 1))
 	log, err := traffic.New(traffic.Options{Seed: seed, Lines: 20_000})
 	if err != nil {
 		t.Fatal(err)
 	}
-	ordered := strings.Join(log.Lines, "\n")
-	for range len(log.Lines) / 3 {
-		i := rnd.IntN(len(log.Lines))
-		j := min(i+rnd.IntN(3000), len(log.Lines)-1)
-		log.Lines[i], log.Lines[j] = log.Lines[j], log.Lines[i]
+
+	t.Run("defaults", func(t *testing.T) {
+		cfg := config.Default()
+		cfg.Weights[maillog.Connect] = 0
+		wantSkipped := map[maillog.Kind]bool{maillog.Connect: true, maillog.Disconnect: true, maillog.Delivered: false}
+
+		wantSameResultWithSkipping(t, cfg, log.Lines, wantSkipped)
+	})
+
+	t.Run("scored connects, out of order", func(t *testing.T) {
+		cfg := config.Default()
+		cfg.Weights[maillog.Connect] = 1
+		cfg.Block.Probation = config.ProbationOff
+		wantSkipped := map[maillog.Kind]bool{maillog.Connect: false, maillog.Disconnect: true, maillog.Delivered: false}
+
+		wantSameResultWithSkipping(t, cfg, swapNearbyLines(log.Lines, seed), wantSkipped)
+	})
+}
+
+// swapNearbyLines returns a copy of lines in which many lines are swapped with one that is up to 3,000 lines later.
+func swapNearbyLines(lines []string, seed uint64) []string {
+	lines = slices.Clone(lines)
+	rnd := rand.New(rand.NewPCG(seed, 1))
+	for range len(lines) / 3 {
+		i := rnd.IntN(len(lines))
+		j := min(i+rnd.IntN(3000), len(lines)-1)
+		lines[i], lines[j] = lines[j], lines[i]
+	}
+	return lines
+}
+
+// wantSameResultWithSkipping replays lines with and without skipping events, and compares the results. It also checks
+// which kinds of events are skipped.
+func wantSameResultWithSkipping(t *testing.T, cfg *config.Config, lines []string, wantSkipped map[maillog.Kind]bool) {
+	t.Helper()
+	skipNothing := func(r *replay) { clear(r.skipKinds[:]) }
+	checkSkipped := func(r *replay) {
+		for kind, want := range wantSkipped {
+			if r.skipKinds[kind] != want {
+				t.Fatalf("skipKinds[%s] = %t, want %t", kind, r.skipKinds[kind], want)
+			}
+		}
 	}
 
-	for _, connect := range []float64{0, 1} {
-		cfg := config.Default()
-		text := ordered
-		if connect > 0 {
-			cfg.Block.Probation = config.ProbationOff
-			text = strings.Join(log.Lines, "\n")
-		}
-		cfg.Weights[maillog.Connect] = connect
-
-		want := replayToJSON(t, cfg, text, func(r *replay) { clear(r.skipKinds[:]) })
-		got := replayToJSON(t, cfg, text, func(r *replay) {
-			for kind, wantSkipped := range map[maillog.Kind]bool{
-				maillog.Connect:    connect == 0,
-				maillog.Disconnect: true,
-				maillog.Delivered:  false,
-			} {
-				if r.skipKinds[kind] != wantSkipped {
-					t.Fatalf("weight %v: skipKinds[%s] = %t, want %t", connect, kind, r.skipKinds[kind], wantSkipped)
-				}
-			}
-		})
-		if got != want {
-			t.Fatalf("weight %v: with skipped events got\n%s\nwant\n%s", connect, got, want)
-		}
+	log := strings.Join(lines, "\n")
+	want := replayToJSON(t, cfg, log, skipNothing)
+	got := replayToJSON(t, cfg, log, checkSkipped)
+	if got != want {
+		t.Errorf("with skipped events got\n%s\nwant\n%s", got, want)
 	}
 }
 
@@ -261,10 +283,12 @@ func replayToJSON(t *testing.T, cfg *config.Config, log string, prepare func(*re
 // TestDiscardedMessageIsNotCountedAsAccepted checks that a Sendmail milter discard cancels the acceptance, although its
 // event kind is normally skipped.
 func TestDiscardedMessageIsNotCountedAsAccepted(t *testing.T) {
+	start := time.Date(2026, 3, 2, 10, 0, 0, 0, time.UTC)
 	var lines []string
 	logf := func(minute int, format string, args ...any) {
-		header := fmt.Sprintf("2026-03-02T%02d:%02d:00Z mx1 sm-mta[7]: 622A%06d012345: ",
-			10+minute/60, minute%60, minute)
+		at := start.Add(time.Duration(minute) * time.Minute)
+		queueID := fmt.Sprintf("622A%06d012345", minute)
+		header := at.Format(time.RFC3339) + " mx1 sm-mta[7]: " + queueID + ": "
 		lines = append(lines, header+fmt.Sprintf(format, args...))
 	}
 	discard := func(minute, id int) {
@@ -273,11 +297,12 @@ func TestDiscardedMessageIsNotCountedAsAccepted(t *testing.T) {
 		logf(minute, "Milter: data, discard")
 	}
 
-	// Messages are discarded before and after a dictionary attack.
+	// Messages are discarded before and after a dictionary attack. They earn no credit that would delay the block.
+	const recipients, recipientsUntilBlock = 20, 10
 	for i := range 60 {
 		discard(i, i)
 	}
-	for i := range 20 {
+	for i := range recipients {
 		logf(60, "ruleset=check_rcpt, arg1=<x%d@example.org>, relay=[198.18.0.1], "+
 			"reject=550 5.1.1 <x%[1]d@example.org>... User unknown", i)
 	}
@@ -290,8 +315,8 @@ func TestDiscardedMessageIsNotCountedAsAccepted(t *testing.T) {
 		t.Fatalf("got %d blocks, want 1", len(r.blocks))
 	}
 	b := r.blocks[0]
-	if b.LaterOffences != 10 {
-		t.Errorf("LaterOffences = %d, want 10", b.LaterOffences)
+	if want := recipients - recipientsUntilBlock; b.LaterOffences != want {
+		t.Errorf("LaterOffences = %d, want %d", b.LaterOffences, want)
 	}
 	if b.Accepted != 0 || b.AcceptedWhileBlocked != 0 {
 		t.Errorf("got %d accepted messages, %d of them while blocked, want none", b.Accepted, b.AcceptedWhileBlocked)
@@ -331,6 +356,25 @@ func TestBlockKeepsItsJSONFormat(t *testing.T) {
 	}
 }
 
+// addrNearBlocks returns a random address in or next to one of the blocks of TestBlockIndexMatchesLinearSearch.
+func addrNearBlocks(rnd *rand.Rand) netip.Addr {
+	below := func(n int) byte { return byte(rnd.IntN(n)) }
+
+	switch rnd.IntN(3) {
+	case 0: // 2001:db8:X:Y0Z::H
+		addr := netip.MustParseAddr("2001:db8::").As16()
+		addr[5] = below(4)
+		addr[6] = below(4)
+		addr[7] = below(2)
+		addr[15] = below(256)
+		return netip.AddrFrom16(addr)
+	case 1: // the last two /24s of the address space
+		return netip.AddrFrom4([4]byte{255, 255, 254 + below(2), below(256)})
+	default: // the first three /24s of 0.0.0.0/16, 0.18.0.0/16, 198.0.0.0/16 and 198.18.0.0/16
+		return netip.AddrFrom4([4]byte{198 * below(2), 18 * below(2), below(3), below(256)})
+	}
+}
+
 func TestBlockIndexMatchesLinearSearch(t *testing.T) {
 	r := newReplay(config.Default(), options{json: true}, nil, io.Discard, io.Discard)
 	for _, text := range []string{
@@ -344,18 +388,9 @@ func TestBlockIndexMatchesLinearSearch(t *testing.T) {
 	}
 
 	rnd := rand.New(rand.NewPCG(seeds.ForTest(t), 2))
-	below := func(n int) byte { return byte(rnd.IntN(n)) }
 	found := map[*simulatedBlock]bool{}
 	for range 200_000 {
-		var a netip.Addr
-		switch rnd.IntN(3) {
-		case 0:
-			a = netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 5: below(4), 6: below(4), 7: below(2), 15: below(256)})
-		case 1:
-			a = netip.AddrFrom4([4]byte{255, 255, 254 + below(2), below(256)})
-		case 2:
-			a = netip.AddrFrom4([4]byte{198 * below(2), 18 * below(2), below(3), below(256)})
-		}
+		a := addrNearBlocks(rnd)
 
 		var want *simulatedBlock
 		for _, b := range r.blocks {
@@ -370,6 +405,6 @@ func TestBlockIndexMatchesLinearSearch(t *testing.T) {
 	}
 
 	if want := len(r.blocks) + 1; len(found) != want {
-		t.Errorf("the random addresses covered %d cases, want %d", len(found), want)
+		t.Errorf("the random addresses covered %d cases, want %d: each block, and no block", len(found), want)
 	}
 }

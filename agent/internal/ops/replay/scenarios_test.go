@@ -2,8 +2,6 @@ package replay
 
 import (
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -44,7 +42,7 @@ func (s *scenario) session(numbers string) {
 	s.logf("postfix/smtpd[7]", "disconnect from CLIENT%s", numbers)
 }
 
-// rejectRecipient logs that Postfix rejected a recipient. more is appended to the line.
+// rejectRecipient logs that Postfix rejected the recipient with the number i. more is appended to the line.
 func (s *scenario) rejectRecipient(i int, code, why, more string) {
 	s.logf("postfix/smtpd[7]", "NOQUEUE: reject: RCPT from CLIENT: %s <name%d@example.org>: "+
 		"Recipient address rejected: %s; from=<a@example.net> to=<name%d@example.org> proto=ESMTP helo=<h>%s",
@@ -74,6 +72,14 @@ func (s *scenario) acceptMessage(i int, relay, status string) {
 	s.logf("postfix/lmtp[9]", "%s: to=<reader%d@example.org>, relay=%s, delay=1, delays=0/0/0/1, dsn=2.0.0, status=%s",
 		queueID, i%20, relay, status)
 	s.logf("postfix/qmgr[8]", "%s: removed", queueID)
+}
+
+// deliverMessage logs an accepted message that reaches a local mailbox. i makes its queue ID unique.
+func (s *scenario) deliverMessage(i int) { s.acceptMessage(i, "mx1[private/lmtp]", deliveredStatus) }
+
+// guessRecipients logs a dictionary attack with n new unknown recipients, one a second.
+func (s *scenario) guessRecipients(n int) {
+	s.repeat(time.Second, n, func(int) { s.rejectRecipient(len(s.lines), "550 5.1.1", "User unknown", "") })
 }
 
 const (
@@ -153,7 +159,7 @@ var legitimateScenarios = map[string]func(s *scenario){
 		})
 	},
 	"a list with some dead addresses, tried again for a day": func(s *scenario) {
-		s.repeat(time.Second, 60, func(i int) { s.acceptMessage(i, "mx1[private/lmtp]", deliveredStatus) })
+		s.repeat(time.Second, 60, s.deliverMessage)
 		s.repeat(20*time.Minute, 72, func(int) {
 			s.repeat(time.Second, 12, func(i int) { s.deferVerification(i, backendReply("550 5.1.1 User unknown")) })
 		})
@@ -217,7 +223,7 @@ var legitimateScenarios = map[string]func(s *scenario){
 	},
 	"mail to valid recipients, with a copy to an address that discards it": func(s *scenario) {
 		s.repeat(time.Minute, 100, func(i int) {
-			s.acceptMessage(2*i, "mx1[private/lmtp]", deliveredStatus)
+			s.deliverMessage(2 * i)
 			s.acceptMessage(2*i+1, "none", "sent (example.org)")
 			if i%5 == 0 {
 				s.rejectRecipient(i, "550 5.1.1", "User unknown in virtual mailbox table", "")
@@ -340,25 +346,34 @@ var attackerScenarios = map[string]func(s *scenario){
 	},
 }
 
-func TestScenariosBlockOnlyAttackers(t *testing.T) {
-	run := func(scenarios map[string]func(*scenario), wantBlock bool) {
-		for _, name := range slices.Sorted(maps.Keys(scenarios)) {
-			t.Run(name, func(t *testing.T) {
-				s := &scenario{at: time.Date(2026, 3, 2, 8, 0, 0, 0, time.UTC)}
-				scenarios[name](s)
+// replayScenario replays the log that write builds, and checks that the parser has understood it.
+func replayScenario(t *testing.T, write func(*scenario)) *replay {
+	t.Helper()
+	s := &scenario{at: time.Date(2026, 3, 2, 8, 0, 0, 0, time.UTC)}
+	write(s)
 
-				r := replayLines(t, s.lines)
-				if got := len(r.blocks) > 0; got != wantBlock {
-					t.Errorf("blocked: %v, want %v; %d events in %d lines, the last is\n%s",
-						got, wantBlock, r.eventCount, r.lineCount, s.lines[len(s.lines)-1])
-				}
-				if r.eventCount == 0 {
-					t.Errorf("got no event, want at least one; the first line is\n%s", s.lines[0])
-				}
-			})
-		}
+	r := replayLines(t, s.lines)
+	if r.eventCount == 0 {
+		t.Errorf("got no event, want at least one; the first line is\n%s", s.lines[0])
+	}
+	return r
+}
+
+func TestScenariosBlockOnlyAttackers(t *testing.T) {
+	for name, write := range legitimateScenarios {
+		t.Run(name, func(t *testing.T) {
+			for _, b := range replayScenario(t, write).blocks {
+				t.Errorf("%s is blocked for %s, want no block", b.Prefix, b.Evidence)
+			}
+		})
 	}
 
-	run(legitimateScenarios, false)
-	run(attackerScenarios, true)
+	for name, write := range attackerScenarios {
+		t.Run(name, func(t *testing.T) {
+			r := replayScenario(t, write)
+			if len(r.blocks) == 0 {
+				t.Errorf("got no block after %d events in %d lines, want one", r.eventCount, r.lineCount)
+			}
+		})
+	}
 }

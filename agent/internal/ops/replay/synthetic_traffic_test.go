@@ -140,6 +140,7 @@ func checkBlockedHosts(t *testing.T, r *replay, log *traffic.Log, falsePositive 
 	}
 }
 
+// checkBlockedNetworks checks the blocks of the networks from which package traffic lets many hosts attack.
 func checkBlockedNetworks(t *testing.T, r *replay) {
 	for _, network := range []string{
 		"198.18.253.0/24", "198.18.254.0/24", "198.18.255.0/24",
@@ -151,6 +152,8 @@ func checkBlockedNetworks(t *testing.T, r *replay) {
 	}
 }
 
+// checkNotices checks that the replay has noticed at least half of sharedAddrs, and the one domain that has moved away,
+// whose mail is stray.
 func checkNotices(t *testing.T, r *replay) {
 	var shared, stray int
 	for _, notice := range r.notices {
@@ -165,8 +168,11 @@ func checkNotices(t *testing.T, r *replay) {
 		}
 	}
 
-	if shared < len(sharedAddrs)/2 || stray != 1 {
-		t.Errorf("got notices %+v, want most of %v and one for a domain that has moved away", r.notices, sharedAddrs)
+	if want := len(sharedAddrs) / 2; shared < want {
+		t.Errorf("got %d notices about shared addresses, want at least %d: %+v", shared, want, r.notices)
+	}
+	if stray != 1 {
+		t.Errorf("got %d notices about stray mail, want 1: %+v", stray, r.notices)
 	}
 }
 
@@ -174,6 +180,26 @@ func checkNotices(t *testing.T, r *replay) {
 var sharedAddrs = []string{
 	"2001:db8:600d:1::/64", "2001:db8:600d:3::/64",
 	"192.0.2.7/32", "203.0.113.40/32", "203.0.113.41/32", "203.0.113.42/32", "203.0.113.43/32",
+}
+
+// shiftTimestamps adds shift to the timestamps in the five minutes after from, and returns the number of changed lines.
+func shiftTimestamps(t *testing.T, lines []string, from time.Time, shift time.Duration) (shifted int) {
+	t.Helper()
+	const layout = "2006-01-02T15:04:05.000000-07:00"
+	until := from.Add(5 * time.Minute)
+
+	for i, line := range lines {
+		timestamp, rest := line[:len(layout)], line[len(layout):]
+		at, err := time.Parse(layout, timestamp)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if at.After(from) && at.Before(until) {
+			lines[i] = at.Add(shift).Format(layout) + rest
+			shifted++
+		}
+	}
+	return shifted
 }
 
 // TestDetectionToleratesClockJumps sets the log's clock one day ahead for five minutes, and later one day back for five
@@ -188,23 +214,9 @@ func TestDetectionToleratesClockJumps(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	const timestamp = "2006-01-02T15:04:05.000000-07:00"
-	shifted := 0
 	lines := slices.Clone(log.Lines)
-	for i, line := range lines {
-		at, err := time.Parse(timestamp, line[:len(timestamp)])
-		if err != nil {
-			t.Fatal(err)
-		}
-		switch d := at.Sub(traffic.Start); {
-		case d > 6*time.Hour && d < 6*time.Hour+5*time.Minute:
-			lines[i] = at.Add(24*time.Hour).Format(timestamp) + line[len(timestamp):]
-			shifted++
-		case d > 12*time.Hour && d < 12*time.Hour+5*time.Minute:
-			lines[i] = at.Add(-24*time.Hour).Format(timestamp) + line[len(timestamp):]
-			shifted++
-		}
-	}
+	shifted := shiftTimestamps(t, lines, traffic.Start.Add(6*time.Hour), 24*time.Hour)
+	shifted += shiftTimestamps(t, lines, traffic.Start.Add(12*time.Hour), -24*time.Hour)
 
 	r := replayLines(t, lines)
 	var missed, attackers int

@@ -27,8 +27,8 @@ CLIENT         PORTS  LOGINS  EVIDENCE
 		width int
 		want  string
 	}{
-		{0, unfolded},
-		{66, unfolded},
+		{0, unfolded},  // no terminal
+		{66, unfolded}, // the length of the row
 		{65, `
 CLIENT         PORTS  LOGINS
 2001:db8::/64  all    12
@@ -65,13 +65,11 @@ const longAddr = "2001:db8:1111:2222:3333:4444:5555:6666"
 func wideReplay(t *testing.T, termWidth int) string {
 	t.Helper()
 	s := newScenario()
-	guess := func() {
-		s.repeat(time.Second, 30, func(i int) { s.rejectRecipient(i, "550 5.1.1", "User unknown", "") })
-	}
-	s.from(longAddr, func() { s.acceptMessage(1, "mx1[private/lmtp]", deliveredStatus) })
+	guess := func() { s.guessRecipients(30) }
+	s.from(longAddr, func() { s.deliverMessage(1) }) // a known sender is blocked by its full address
 	s.from(longAddr, guess)
 	s.from("2001:db8:aaaa:bbbb::1", guess)
-	s.from("10.0.0.1", guess)
+	s.from("10.0.0.1", guess) // a private address is exempt
 	s.from("198.51.100.200", func() { s.bruteForceLogins(time.Second, 20) })
 
 	var out strings.Builder
