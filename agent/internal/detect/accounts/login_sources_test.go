@@ -22,6 +22,8 @@ func (s *scenario) checkLoginSources(login, want string) {
 	}
 }
 
+// An account has one source for each network: the address of its last successful login there. Failed logins do not
+// count, and the sources survive a restart.
 func TestLoginSourcesAreLastSuccessfulLogins(t *testing.T) {
 	s := newScenario(t)
 	s.logIn("anna", "203.0.113.9")
@@ -35,10 +37,11 @@ func TestLoginSourcesAreLastSuccessfulLogins(t *testing.T) {
 	s.checkLoginSources("anna", "203.0.113.9 2001:db8:1:1::7")
 }
 
+// A login from a new network during an attack opens a case. The source is omitted until an operator closes it.
 func TestLoginSourcesOmitGuesserWhoFoundPassword(t *testing.T) {
 	s := newScenario(t)
 	s.logIn("anna", "203.0.113.9")
-	s.bruteForce("anna", 0, 100)
+	s.bruteForce("anna", 100)
 	s.logIn("anna", "192.0.2.200")
 	s.checkLoginSources("anna", "203.0.113.9")
 
@@ -46,6 +49,7 @@ func TestLoginSourcesOmitGuesserWhoFoundPassword(t *testing.T) {
 	s.checkLoginSources("anna", "192.0.2.200 203.0.113.9")
 }
 
+// A network that was first used within a day before an account is reported as compromised may be the attacker's.
 func TestLoginSourcesOmitNewNetworksOfCompromisedAccount(t *testing.T) {
 	s := newScenario(t)
 	s.logIn("anna", "203.0.113.9")

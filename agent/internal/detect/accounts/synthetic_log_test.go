@@ -34,6 +34,7 @@ func TestNoFalseAttackDetectedInSyntheticMonthOfLogs(t *testing.T) {
 			t.Fatalf("Observe(%q) = %+v, want no block and no case", line, result)
 		}
 
+		// Tick once for each minute of the log, as the agent does.
 		if minute := event.Time.Unix() / 60; minute != lastMinute {
 			lastMinute = minute
 			tracker.Tick(event.Time)

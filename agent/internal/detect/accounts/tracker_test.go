@@ -2,7 +2,6 @@ package accounts
 
 import (
 	"bytes"
-	"encoding/binary"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -16,6 +15,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// retention is how long the Tracker of a scenario keeps its records.
+const retention = 30 * 24 * time.Hour
+
 // A scenario is a Tracker with a fake clock. It collects the blocks and cases that events cause.
 type scenario struct {
 	*testing.T
@@ -28,17 +30,14 @@ type scenario struct {
 func newScenario(t *testing.T) *scenario {
 	return &scenario{
 		T:       t,
-		tracker: New(30 * 24 * time.Hour),
+		tracker: New(retention),
 		now:     time.Date(2026, 12, 1, 8, 0, 0, 0, time.UTC),
 		blocked: map[netip.Addr]int{},
 	}
 }
 
-func (s *scenario) observe(kind maillog.Kind, login, from string) (stopped bool) {
-	return s.observeAddr(kind, login, netip.MustParseAddr(from))
-}
-
-func (s *scenario) observeAddr(kind maillog.Kind, login string, from netip.Addr) (stopped bool) {
+// observe passes a login event to the Tracker, and reports whether it caused a block of its source.
+func (s *scenario) observe(kind maillog.Kind, login string, from netip.Addr) (blocked bool) {
 	event := maillog.Event{Kind: kind, Login: []byte(login), Source: from, Time: s.now, Count: 1}
 	result := s.tracker.Observe(&event, s.now)
 
@@ -49,11 +48,26 @@ func (s *scenario) observeAddr(kind maillog.Kind, login string, from netip.Addr)
 	return slices.Contains(result.SourcesToBlock, sourceOf(from).addr())
 }
 
-func (s *scenario) logIn(login, from string) { s.observe(maillog.AuthSuccess, login, from) }
-
-func (s *scenario) failLogin(login, from string) bool {
-	return s.observe(maillog.AuthFailure, login, from)
+func (s *scenario) logIn(login, from string) {
+	s.observe(maillog.AuthSuccess, login, netip.MustParseAddr(from))
 }
+
+// failLogin logs a failed login, and reports whether it caused a block of its source.
+func (s *scenario) failLogin(login, from string) (blocked bool) {
+	return s.observe(maillog.AuthFailure, login, netip.MustParseAddr(from))
+}
+
+// attemptsUntilBlock fails to log in until the source is blocked, and returns the number of attempts. It gives up
+// after 100.
+func (s *scenario) attemptsUntilBlock(login, from string) (attempts int) {
+	for blocked := false; !blocked && attempts < 100; attempts++ {
+		blocked = s.failLogin(login, from)
+	}
+	return attempts
+}
+
+// ticksPerSweep is the number of calls of advance in which the Tracker checks all accounts for expiry.
+const ticksPerSweep = 16
 
 func (s *scenario) advance(d time.Duration) {
 	s.now = s.now.Add(d)
@@ -75,7 +89,7 @@ func (f fakeStore) put(name string, record []byte) {
 // restore returns a new Tracker with the stored records.
 func (s *scenario) restore(stored fakeStore) *Tracker {
 	s.Helper()
-	tracker := New(30 * 24 * time.Hour)
+	tracker := New(retention)
 	if err := tracker.Restore(stored.get, s.now); err != nil {
 		s.Fatalf("Restore: %v", err)
 	}
@@ -100,6 +114,17 @@ func (s *scenario) checkNoAccounts() {
 	}
 }
 
+// checkNoAttackReported checks that no event has opened a case or caused a block.
+func (s *scenario) checkNoAttackReported() {
+	s.Helper()
+	if len(s.cases) > 0 {
+		s.Fatalf("cases without an attack = %+v, want none", s.cases)
+	}
+	if len(s.blocked) > 0 {
+		s.Fatalf("blocks without an attack = %v, want none", s.blocked)
+	}
+}
+
 func (s *scenario) lookupAccount(login string) (a control.Account) {
 	s.Helper()
 	list := s.tracker.QueryAccounts(login, s.now).Accounts
@@ -109,16 +134,22 @@ func (s *scenario) lookupAccount(login string) (a control.Account) {
 	return list[0]
 }
 
-// attacker returns the address of the i-th attacker.
-func attacker(i int) netip.Addr {
-	return netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, 198<<24|18<<16+uint32(i))))
+// attacker returns the address of the i-th attacker. The attackers have consecutive addresses from 198.18.0.0 on.
+func attacker(i int) string {
+	return fmt.Sprintf("198.%d.%d.%d", 18+i/65536, i/256%256, i%256)
 }
 
-// bruteForce makes n addresses fail once each within a minute.
-func (s *scenario) bruteForce(login string, first, n int) {
+// attackerInNetwork returns the address of an attacker in the n-th /24 from 198.18.0.0 on.
+func attackerInNetwork(n int) string { return attacker(256 * n) }
+
+// bruteForce makes n attackers fail once each, spread over a minute.
+func (s *scenario) bruteForce(login string, n int) { s.bruteForceFrom(login, 0, n) }
+
+// bruteForceFrom is like bruteForce, but begins with the given attacker, so that a test can use new addresses.
+func (s *scenario) bruteForceFrom(login string, firstAttacker, n int) {
 	for i := range n {
 		s.now = s.now.Add(time.Minute / time.Duration(n))
-		s.observeAddr(maillog.AuthFailure, login, attacker(first+i))
+		s.failLogin(login, attacker(firstAttacker+i))
 	}
 }
 
@@ -131,7 +162,8 @@ func TestDistributedBruteForceIsBlocked(t *testing.T) {
 		s.advance(24 * time.Hour)
 	}
 
-	s.bruteForce("Anna@example.org", 0, 2000)
+	// An attack begins. The number of its sources is an estimate.
+	s.bruteForce("Anna@example.org", 2000)
 	if len(s.blocked) != 2000 {
 		t.Errorf("%d addresses are blocked after a minute, want all 2000", len(s.blocked))
 	}
@@ -179,59 +211,85 @@ func TestDistributedBruteForceIsBlocked(t *testing.T) {
 
 // Legitimate failures never count as an attack, and these users are not blocked during a real one.
 func TestLegitimateFailuresAreNotBlocked(t *testing.T) {
-	home := "203.0.113.7"
-	office := "192.0.2.%d"
-	tests := map[string]func(s *scenario, minute int){
-		"a family with five telephones and an old password, on mobile networks": func(s *scenario, minute int) {
-			if minute%5 == 0 {
+	const home = "203.0.113.7"
+	office := func(i int) string { return fmt.Sprintf("192.0.2.%d", i%250) }
+
+	for _, tt := range []struct {
+		name  string
+		every int // minutes between two rounds of logins
+		round func(s *scenario, minute int)
+	}{
+		{
+			name:  "five phones with an old password on mobile networks",
+			every: 5,
+			round: func(s *scenario, minute int) {
+				network := minute / 5 % 16 // each carrier rotates through 16 networks
+				host := minute % 250
 				for phone := range 5 {
-					s.failLogin("anna", fmt.Sprintf("100.%d.%d.%d", 64+phone, minute/5%16, minute%250))
+					s.failLogin("anna", fmt.Sprintf("100.%d.%d.%d", 64+phone, network, host))
 				}
-			}
+			},
 		},
-		"the same with a new IPv6 network twenty times a day": func(s *scenario, minute int) {
-			if minute%5 == 0 {
+		{
+			name:  "five phones that get a new IPv6 network twenty times a day",
+			every: 5,
+			round: func(s *scenario, minute int) {
+				const minutesPerNetwork = 24 * 60 / 20
+				changes := minute / minutesPerNetwork
 				for phone := range 5 {
-					s.failLogin("anna", fmt.Sprintf("2001:db8:%x:%d::1", minute/72*5+phone, phone))
+					network := 5*changes + phone
+					s.failLogin("anna", fmt.Sprintf("2001:db8:%x:%d::1", network, phone))
 				}
-			}
+			},
 		},
-		"the same at home": func(s *scenario, minute int) {
-			if minute%5 == 0 {
+		{
+			name:  "five phones with an old password at home",
+			every: 5,
+			round: func(s *scenario, _ int) {
 				for range 5 {
 					s.failLogin("anna", home)
 				}
-			}
+			},
 		},
-		"a company behind changing addresses after a change of the shared password": func(s *scenario, minute int) {
-			for i := range 3 {
-				s.failLogin("anna", fmt.Sprintf(office, (minute*3+i)%250))
-			}
+		{
+			name:  "a company behind changing addresses after a change of the shared password",
+			every: 1,
+			round: func(s *scenario, minute int) {
+				for i := range 3 {
+					s.failLogin("anna", office(3*minute+i))
+				}
+			},
 		},
-		"a monitor": func(s *scenario, minute int) { s.logIn("anna", "198.51.100.3") },
-	}
-	for name, live := range tests {
-		t.Run(name, func(t *testing.T) {
+		{
+			name:  "a monitor",
+			every: 1,
+			round: func(s *scenario, _ int) { s.logIn("anna", "198.51.100.3") },
+		},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			// Ten days of successful logins make the home and the office known.
 			s := newScenario(t)
 			for d := range 10 {
 				s.logIn("anna", home)
 				s.logIn("berta", home)
-				s.logIn("anna", fmt.Sprintf(office, d))
+				s.logIn("anna", office(d))
 				s.advance(24 * time.Hour)
 			}
 
+			// The legitimate logins continue for three days.
 			for minute := range 3 * 24 * 60 {
-				live(s, minute)
+				if minute%tt.every == 0 {
+					tt.round(s, minute)
+				}
 				s.advance(time.Minute)
 			}
-			if len(s.cases) > 0 || len(s.blocked) > 0 {
-				t.Fatalf("without an attack: got cases %+v and blocks %v, want none", s.cases, s.blocked)
-			}
+			s.checkNoAttackReported()
 
-			for hour := range 12 {
-				s.bruteForce("anna", 5000*hour, 2000)
+			// For twelve hours, new attackers arrive each hour, while a phone at home retries an old password.
+			for h := range 12 {
+				s.bruteForceFrom("anna", 5000*h, 2000)
 				for minute := range 59 {
-					if minute%5 == 0 { // a phone with an outdated password, at the same address as another account
+					if minute%5 == 0 {
 						s.failLogin("anna", home)
 						s.failLogin("anna", home)
 					}
@@ -251,8 +309,8 @@ func TestAttackIsDetectedWhenNameIsLoggedSeparately(t *testing.T) {
 	const sources = attackSourceThreshold * 5 / 4 // the sketch may undercount slightly
 
 	for i := range sources {
-		s.observeAddr(maillog.AuthFailure, "", attacker(i))
-		s.observeAddr(maillog.Other, "anna", attacker(i))
+		s.failLogin("", attacker(i))
+		s.observe(maillog.Other, "anna", netip.MustParseAddr(attacker(i)))
 	}
 
 	if a := s.lookupAccount("anna"); a.Guessed == nil {
@@ -265,41 +323,41 @@ func TestSlowBruteForceIsDetected(t *testing.T) {
 	s := newScenario(t)
 	s.logIn("anna", "203.0.113.7")
 
-	for i := range 300 {
-		s.observeAddr(maillog.AuthFailure, "anna", attacker(i<<8))
+	// Forty sources an hour stay below attackSourceThreshold, so only the number of networks reveals the attack.
+	const attackers = 300
+	for i := range attackers {
+		s.failLogin("anna", attackerInNetwork(i))
 		s.advance(90 * time.Second)
 	}
 
 	if a := s.lookupAccount("anna"); a.Guessed == nil {
 		t.Errorf("account = %+v, want it to be under attack", a)
 	}
-	if got, want := len(s.blocked), 300-attackNetworkThreshold-10; got < want {
+	const estimateError = 10 // the networks are counted approximately
+	if got, want := len(s.blocked), attackers-attackNetworkThreshold-estimateError; got < want {
 		t.Errorf("%d addresses are blocked, want at least %d", got, want)
 	}
 }
 
-// During an attack, a source gets five attempts if other accounts log in from its network, and one if none does.
+// During an attack, a source gets twenty attempts if the account logs in from its network, five if other accounts do,
+// and one if none does. A network is a /24 or a /48.
 func TestAttemptLimitDependsOnNetworkTrust(t *testing.T) {
 	s := newScenario(t)
 	s.logIn("anna", "203.0.113.7")
 	s.logIn("berta", "192.0.2.7")
 	s.logIn("berta", "2001:db8:1:2::7")
-	s.bruteForce("anna", 0, 500)
+	s.bruteForce("anna", 500)
 
 	wantAttempts := map[string]int{
-		"192.0.2.99":         5,
+		"203.0.113.99":       20, // anna's network
+		"192.0.2.99":         5,  // berta's networks
 		"2001:db8:1:ffff::1": 5,
+		"192.0.3.99":         1, // unknown networks
 		"2001:db8:2::1":      1,
-		"192.0.3.99":         1,
-		"203.0.113.99":       20,
 	}
 	for from, want := range wantAttempts {
-		n := 1
-		for n <= 100 && !s.failLogin("anna", from) {
-			n++
-		}
-		if n != want {
-			t.Errorf("%s got %d attempts, want %d", from, n, want)
+		if got := s.attemptsUntilBlock("anna", from); got != want {
+			t.Errorf("%s got %d attempts, want %d", from, got, want)
 		}
 	}
 
@@ -313,13 +371,16 @@ func TestNamesWithControlCharactersAreIgnored(t *testing.T) {
 	s := newScenario(t)
 	for _, login := range []string{"anna\x1b[2J", "anna\nberta", "anna\u202eatreb"} {
 		s.logIn(login, "203.0.113.7")
-		s.bruteForce(login, 0, 200)
+		s.bruteForce(login, 200)
 		s.tracker.OpenCase(control.AccountCase{Login: login, Kind: control.CaseComplaint, Since: s.now})
 	}
 
 	s.checkNoAccounts()
-	if len(s.cases) != 0 || len(s.tracker.cases) != 0 {
-		t.Errorf("reported cases %+v and stored cases %+v, want none", s.cases, s.tracker.cases)
+	if len(s.cases) != 0 {
+		t.Errorf("reported cases = %+v, want none", s.cases)
+	}
+	if len(s.tracker.cases) != 0 {
+		t.Errorf("stored cases = %+v, want none", s.tracker.cases)
 	}
 }
 
@@ -333,7 +394,7 @@ func TestWebmailServerIsNeverBlocked(t *testing.T) {
 	for i := range 3000 {
 		s.failLogin("anna", "192.0.2.80")
 		s.failLogin("dora", "192.0.2.80")
-		s.observeAddr(maillog.AuthFailure, "anna", attacker(i))
+		s.failLogin("anna", attacker(i))
 	}
 
 	if n := s.blocked[netip.MustParseAddr("192.0.2.80")]; n > 0 {
@@ -349,17 +410,26 @@ func TestNonexistentNamesDoNotEvictAccounts(t *testing.T) {
 	s := newScenario(t)
 	s.logIn("anna", "203.0.113.7")
 
-	for i := range 40_000 {
+	// Each nonexistent name fails from three addresses. In between, 100 other addresses attack anna, which is just
+	// above attackSourceThreshold.
+	const names = 40_000
+	const firstAttackerOfAnna = 1 << 17 // above the 3*names addresses of the others
+	for i := range names {
+		login := fmt.Sprintf("made%dup", i)
 		for j := range 3 {
-			s.observeAddr(maillog.AuthFailure, fmt.Sprintf("made%dup", i), attacker(3*i+j))
+			s.failLogin(login, attacker(3*i+j))
 		}
-		if i%400 == 0 {
-			s.observeAddr(maillog.AuthFailure, "anna", attacker(1<<17+i))
+		if i%(names/100) == 0 {
+			s.failLogin("anna", attacker(firstAttackerOfAnna+i))
 		}
 	}
 
-	if a := s.lookupAccount("anna"); a.Guessed == nil || len(a.Networks) != 1 {
-		t.Errorf("account = %+v, want it to be under attack and to have one network", a)
+	anna := s.lookupAccount("anna")
+	if anna.Guessed == nil {
+		t.Errorf("account = %+v, want it to be under attack", anna)
+	}
+	if len(anna.Networks) != 1 {
+		t.Errorf("networks of the account = %+v, want 1", anna.Networks)
 	}
 	if n := len(s.tracker.failures.otherNames.Counters()); n > maxCountedOtherNames {
 		t.Errorf("%d nonexistent names are counted, want at most %d", n, maxCountedOtherNames)
@@ -373,25 +443,29 @@ func TestNonexistentNamesDoNotEvictAccounts(t *testing.T) {
 func TestValidAccountCannotMakeAllNetworksTrusted(t *testing.T) {
 	s := newScenario(t)
 	s.logIn("anna", "203.0.113.7")
-	s.bruteForce("anna", 0, 200)
+	s.bruteForce("anna", 200)
 
-	twice := 0
+	// From each of 200 new networks, mallory first logs in and then guesses anna's password.
+	const firstNewNetwork = 256
+	notBlocked := 0
 	for i := range 200 {
-		a := attacker(1<<16 + 256*i)
-		s.observeAddr(maillog.AuthSuccess, "mallory", a)
-		if !s.observeAddr(maillog.AuthFailure, "anna", a) {
-			twice++
+		from := attackerInNetwork(firstNewNetwork + i)
+		s.logIn("mallory", from)
+		blocked := s.failLogin("anna", from)
+		if !blocked {
+			notBlocked++
 		}
 	}
 
-	if twice > maxNewNetworksPerDay {
-		t.Errorf("%d of 200 addresses got more than one attempt, want at most %d", twice, maxNewNetworksPerDay)
+	if notBlocked > maxNewNetworksPerDay {
+		t.Errorf("%d of 200 addresses got more than one attempt, want at most %d", notBlocked, maxNewNetworksPerDay)
 	}
 }
 
 // During an attack, the owner's login from a widely shared network opens no case. An attacker's logins open a case for
 // each account, even if all come from one network.
 func TestLoginFromSharedNetworkOpensNoCase(t *testing.T) {
+	// Five users share 192.0.2.0/24, and five other accounts come under attack.
 	s := newScenario(t)
 	for i := range 5 {
 		s.logIn(fmt.Sprint("user", i), fmt.Sprintf("192.0.2.%d", i))
@@ -399,7 +473,7 @@ func TestLoginFromSharedNetworkOpensNoCase(t *testing.T) {
 	}
 	s.advance(time.Hour)
 	for i := range 5 {
-		s.bruteForce(fmt.Sprint("owner", i), 0, 200)
+		s.bruteForce(fmt.Sprint("owner", i), 200)
 	}
 
 	s.cases = nil
@@ -429,7 +503,7 @@ func TestFailingSavedPasswordIsReported(t *testing.T) {
 	since := s.now
 	for i := range 300 {
 		s.failLogin("anna@example.org", "203.0.113.7")
-		s.observeAddr(maillog.AuthFailure, "anna@example.org", attacker(i<<8))
+		s.failLogin("anna@example.org", attackerInNetwork(i))
 		s.advance(5 * time.Minute)
 	}
 
@@ -446,7 +520,8 @@ func TestFailingSavedPasswordIsReported(t *testing.T) {
 	}
 }
 
-// A mail client reads mail as anna@example.org and sends it as anna.
+// A mail client reads mail as anna@example.org and sends it as anna at the same moment, so the names are one account.
+// The logins of info and info@example.org are a minute apart, so they stay separate.
 func TestLoginAliasesAreMerged(t *testing.T) {
 	s := newScenario(t)
 	for range 2 {
@@ -471,7 +546,7 @@ func TestStateSurvivesRestartAndExpires(t *testing.T) {
 	s := newScenario(t)
 	s.logIn("anna", "203.0.113.7")
 	s.failLogin("anna", "203.0.113.7")
-	s.bruteForce("anna", 0, 500)
+	s.bruteForce("anna", 500)
 	s.tracker.OpenCase(control.AccountCase{
 		Login: "berta",
 		Kind:  control.CaseComplaint,
@@ -504,13 +579,16 @@ func TestStateSurvivesRestartAndExpires(t *testing.T) {
 
 	// All records expire after the retention period.
 	s.logIn("carl", "203.0.113.7")
-	s.now = s.now.Add(31 * 24 * time.Hour)
-	for range 32 {
+	s.now = s.now.Add(retention + 24*time.Hour)
+	for range 2 * ticksPerSweep {
 		s.advance(time.Minute)
 	}
 	s.checkNoAccounts()
-	if n := len(s.tracker.accounts.accountsPerSource) + len(s.tracker.accounts.usersPerNetwork); n != 0 {
-		t.Errorf("the indexes have %d entries after a month, want 0", n)
+	if index := s.tracker.accounts.accountsPerSource; len(index) != 0 {
+		t.Errorf("index of sources after a month = %v, want it empty", index)
+	}
+	if index := s.tracker.accounts.usersPerNetwork; len(index) != 0 {
+		t.Errorf("index of networks after a month = %v, want it empty", index)
 	}
 }
 
@@ -522,76 +600,95 @@ func TestDamagedRecordIsSkippedAndReportedOnce(t *testing.T) {
 	}
 	stored := s.restart()
 
+	// Truncate the record of one shard with accounts, and the metadata.
 	i := slices.IndexFunc(s.tracker.accounts.shards[:], func(sh shard) bool { return len(sh.accounts) > 0 })
 	record := stored[shardKey(i)]
 	stored[shardKey(i)] = record[:len(record)/2]
 	stored[metadataKey] = []byte("{")
 
-	for start, wantErr := range []bool{true, false} {
-		s.tracker = New(30 * 24 * time.Hour)
-		if err := s.tracker.Restore(stored.get, s.now); (err != nil) != wantErr {
-			t.Errorf("start %d: Restore() = %v, want an error: %t", start, err, wantErr)
-		}
-		if n := s.tracker.QueryAccounts("", s.now).Known; n < 50 || n == 100 {
-			t.Errorf("start %d: %d accounts are known, want 50 to 99", start, n)
-		}
+	s.tracker = New(retention)
+	if err := s.tracker.Restore(stored.get, s.now); err == nil {
+		t.Error("Restore() at the first start = nil, want an error")
+	}
+	if n := s.tracker.QueryAccounts("", s.now).Known; n < 50 || n == 100 {
+		t.Errorf("%d of 100 accounts are known after the first start, want 50 to 99", n)
+	}
+	s.tracker.ForceSave()
+	s.tracker.Save(stored.put, s.now)
 
-		s.tracker.ForceSave()
-		s.tracker.Save(stored.put, s.now)
+	s.tracker = New(retention)
+	if err := s.tracker.Restore(stored.get, s.now); err != nil {
+		t.Errorf("Restore() at the second start = %v, want nil", err)
+	}
+	if n := s.tracker.QueryAccounts("", s.now).Known; n < 50 || n == 100 {
+		t.Errorf("%d of 100 accounts are known after the second start, want 50 to 99", n)
 	}
 }
 
 // Attacks and deletions are saved at once, so they survive a crash even if most other changes do not.
 func TestAttacksAndDeletionsSurviveCrash(t *testing.T) {
+	// The site has so many accounts that an ordinary save writes only a part of them.
 	s := newScenario(t)
 	for i := range 3000 {
-		for j := range 3 {
-			s.observeAddr(maillog.AuthSuccess, fmt.Sprintf("user%d@example.org", i), attacker(j<<9))
+		for _, from := range []string{"198.18.0.0", "198.18.2.0", "198.18.4.0"} {
+			s.logIn(fmt.Sprintf("user%d@example.org", i), from)
 		}
 	}
+	const victim = "user7@example.org"
+	const firstAttacker = 1 << 15 // 198.18.128.0, outside the users' networks
 	stored := fakeStore{}
-	save := func() { s.tracker.Save(stored.put, s.now) }
 
-	s.bruteForce("user7@example.org", 1<<15, 200)
-	save()
-	if len(s.restore(stored).AccountsUnderAttack(s.now)) != 1 {
-		t.Error("the attack was not saved immediately")
+	s.bruteForceFrom(victim, firstAttacker, 200)
+	s.tracker.Save(stored.put, s.now)
+	afterCrash := s.restore(stored)
+	if got := afterCrash.AccountsUnderAttack(s.now); len(got) != 1 {
+		t.Errorf("AccountsUnderAttack() after a crash in the first minute = %+v, want one account", got)
 	}
 
+	// The attack continues for three hours with fewer sources.
 	for range 3 * 60 {
-		s.bruteForce("user7@example.org", 1<<15, 30)
-		save()
+		s.bruteForceFrom(victim, firstAttacker, 30)
+		s.tracker.Save(stored.put, s.now)
 	}
-	if len(s.restore(stored).AccountsUnderAttack(s.now)) != 1 {
-		t.Error("the saved attack has expired after three hours")
+	afterCrash = s.restore(stored)
+	if got := afterCrash.AccountsUnderAttack(s.now); len(got) != 1 {
+		t.Errorf("AccountsUnderAttack() after a crash three hours later = %+v, want one account", got)
 	}
 
-	s.tracker.Forget("user7@example.org")
-	save()
-	if len(s.restore(stored).QueryAccounts("user7@example.org", s.now).Accounts) != 0 {
-		t.Error("the deleted account reappeared")
+	s.tracker.Forget(victim)
+	s.tracker.Save(stored.put, s.now)
+	afterCrash = s.restore(stored)
+	if got := afterCrash.QueryAccounts(victim, s.now).Accounts; len(got) != 0 {
+		t.Errorf("QueryAccounts(%s) after its deletion and a crash = %+v, want none", victim, got)
 	}
 }
 
-// Three nodes that each see a third of an attack detect it together. A lying peer cannot trigger detection without
-// enough local failures.
-func TestPeersDetectAttackTogether(t *testing.T) {
-	var nodes [3]*scenario
-	for i := range nodes {
-		nodes[i] = newScenario(t)
-		nodes[i].tracker.hashLogin = func(login string) (hash LoginHash) {
-			copy(hash[:], login)
-			return hash
-		}
-		nodes[i].logIn("anna", "203.0.113.7")
+// newClusterNode returns a scenario for a node of a cluster, on which anna has logged in.
+func newClusterNode(t *testing.T) *scenario {
+	s := newScenario(t)
+	s.tracker.hashLogin = func(login string) (hash LoginHash) {
+		copy(hash[:], login)
+		return hash
 	}
+	s.logIn("anna", "203.0.113.7")
+	return s
+}
 
-	for i := range 3 * (attackSourceThreshold/3 + 8) {
-		s := nodes[i%3]
-		s.observeAddr(maillog.AuthFailure, "anna", attacker(i))
-		for j, peer := range nodes {
-			if j != i%3 {
-				peer.tracker.MergeLoginFailures(fmt.Sprint(i%3), s.tracker.LoginFailures(s.now), peer.now)
+// Three nodes that each see a third of an attack detect it together.
+func TestPeersDetectAttackTogether(t *testing.T) {
+	nodes := []*scenario{newClusterNode(t), newClusterNode(t), newClusterNode(t)}
+
+	// The attackers reach the nodes in turn. After each failure, the node sends its counts to its peers.
+	const sourcesPerNode = attackSourceThreshold/3 + 8 // with a margin, because the counts are estimates
+	for i := range 3 * sourcesPerNode {
+		node := nodes[i%3]
+		nodeName := fmt.Sprint(i % 3)
+		node.failLogin("anna", attacker(i))
+
+		counts := node.tracker.LoginFailures(node.now)
+		for _, peer := range nodes {
+			if peer != node {
+				peer.tracker.MergeLoginFailures(nodeName, counts, peer.now)
 			}
 		}
 	}
@@ -601,15 +698,19 @@ func TestPeersDetectAttackTogether(t *testing.T) {
 			t.Errorf("node %d: attack = %+v, want one that 2 peers report", i, a.Guessed)
 		}
 	}
+}
 
-	// A peer reports a huge count.
-	s := newScenario(t)
-	s.tracker.hashLogin = nodes[0].tracker.hashLogin
-	s.logIn("anna", "203.0.113.7")
-	s.tracker.MergeLoginFailures("liar", []LoginFailures{{s.tracker.hashLogin("anna"), 1 << 30}}, s.now)
-	for i := range attackSourceThreshold/2 - 2 {
-		s.observeAddr(maillog.AuthFailure, "anna", attacker(i))
+// A peer contributes at most maxSourcesPerPeer, so a false count cannot trigger detection without local failures.
+func TestFalsePeerCountDoesNotTriggerDetection(t *testing.T) {
+	s := newClusterNode(t)
+	const hugeCount = 1 << 30
+	s.tracker.MergeLoginFailures("faulty", []LoginFailures{{s.tracker.hashLogin("anna"), hugeCount}}, s.now)
+
+	const localSourcesNeeded = attackSourceThreshold - maxSourcesPerPeer
+	for i := range localSourcesNeeded - 2 {
+		s.failLogin("anna", attacker(i))
 	}
+
 	if a := s.lookupAccount("anna"); a.Guessed != nil {
 		t.Errorf("attack after a false report = %+v, want none", a.Guessed)
 	}
@@ -619,31 +720,29 @@ func TestPeersDetectAttackTogether(t *testing.T) {
 // during an attack or after a restart. A real attack is still detected.
 func TestLoginSharedByManyNetworksIsNotBlocked(t *testing.T) {
 	s := newScenario(t)
-	shop := func(i int) netip.Addr { return netip.AddrFrom4([4]byte{10, byte(i >> 8), byte(i), 7}) }
+	shop := func(i int) string { return fmt.Sprintf("10.%d.%d.7", i/256, i%256) }
 	for range 10 {
 		for i := range 300 {
-			s.observeAddr(maillog.AuthSuccess, "tills@example.org", shop(i))
+			s.logIn("tills@example.org", shop(i))
 		}
 		s.advance(24 * time.Hour)
 	}
 	failInAllShops := func() {
 		for range 3 {
 			for i := range 300 {
-				s.observeAddr(maillog.AuthFailure, "tills@example.org", shop(i))
+				s.failLogin("tills@example.org", shop(i))
 			}
 			s.advance(5 * time.Minute)
 		}
 	}
 
 	failInAllShops()
-	if len(s.cases) > 0 || len(s.blocked) > 0 {
-		t.Fatalf("without an attack: got cases %+v and %d blocks, want none", s.cases, len(s.blocked))
-	}
+	s.checkNoAttackReported()
 
 	// An attack begins after a restart.
 	s.restart()
 	for i := range 1000 {
-		s.observeAddr(maillog.AuthFailure, "tills@example.org", attacker(i<<8))
+		s.failLogin("tills@example.org", attackerInNetwork(i))
 	}
 	if s.lookupAccount("tills@example.org").Guessed == nil {
 		t.Error("the attack was not detected")
@@ -659,14 +758,17 @@ func TestLoginSharedByManyNetworksIsNotBlocked(t *testing.T) {
 	}
 
 	// The networks of the shops expire.
-	s.now = s.now.Add(29 * 24 * time.Hour)
+	s.now = s.now.Add(retention - 24*time.Hour) // their last login was a day before the attack
 	s.logIn("tills@example.org", "203.0.113.7")
-	for range 2 * numShards / 16 {
+	for range 2 * ticksPerSweep {
 		s.advance(time.Hour)
 	}
-	if a := s.tracker.accounts.find("tills@example.org"); len(a.Networks) > 1 || a.EvictedNetworks != nil {
-		t.Errorf("after a month: got %d networks and evicted networks %v, want 1 and nil",
-			len(a.Networks), a.EvictedNetworks)
+	account := s.tracker.accounts.find("tills@example.org")
+	if n := len(account.Networks); n > 1 {
+		t.Errorf("the account has %d networks after a month, want 1", n)
+	}
+	if account.EvictedNetworks != nil {
+		t.Errorf("evicted networks after a month = %v, want nil", account.EvictedNetworks)
 	}
 }
 
@@ -678,8 +780,8 @@ func TestBruteForceCasesDoNotEvictOtherCases(t *testing.T) {
 	for i := range maxCases + 10 {
 		login := fmt.Sprint("user", i)
 		s.logIn(login, "203.0.113.7")
-		for j := range attackSourceThreshold + 4 {
-			s.observeAddr(maillog.AuthFailure, login, attacker(j))
+		for j := range attackSourceThreshold + 4 { // with a margin, because the count is an estimate
+			s.failLogin(login, attacker(j))
 		}
 	}
 
@@ -696,24 +798,22 @@ func TestBruteForceCasesDoNotEvictOtherCases(t *testing.T) {
 func TestNonexistentLoginGetsSeveralAttemptsBeforeBlock(t *testing.T) {
 	s := newScenario(t)
 	s.logIn("info@example.org", "203.0.113.7")
-	s.bruteForce("info", 0, 500)
+	s.bruteForce("info", 500)
 
-	for range 3 {
-		if s.failLogin("info", "192.0.2.7") {
-			t.Fatal("the user was blocked before being able to correct the name")
-		}
-	}
-	if !s.failLogin("info", "192.0.2.7") {
-		t.Error("the fourth failure caused no block, want one")
+	if got := s.attemptsUntilBlock("info", "192.0.2.7"); got != 4 {
+		t.Errorf("the user got %d attempts, want 4", got)
 	}
 }
 
 // The write rate of a busy site does not grow with its size.
 func TestSaveRateIsBoundedOnLargeSite(t *testing.T) {
+	// Each user logs in from eight networks. Forty users share each address.
+	const users = 20_000
+	user := func(i int) string { return fmt.Sprintf("user%d@example.org", i%users) }
 	s := newScenario(t)
-	for i := range 20_000 {
-		for j := range 8 {
-			s.observeAddr(maillog.AuthSuccess, fmt.Sprintf("user%d@example.org", i), attacker(i%500+j<<10))
+	for i := range users {
+		for network := range 8 {
+			s.logIn(user(i), attacker(1024*network+i%500))
 		}
 	}
 
@@ -726,9 +826,10 @@ func TestSaveRateIsBoundedOnLargeSite(t *testing.T) {
 
 	stateSize := written
 	written = 0
+	// For an hour, ten users log in each second.
 	for sec := range 3600 {
 		for i := range 10 {
-			s.observeAddr(maillog.AuthSuccess, fmt.Sprintf("user%d@example.org", (sec*10+i)%20_000), attacker(i))
+			s.logIn(user(10*sec+i), attacker(i))
 		}
 		save()
 		s.now = s.now.Add(time.Second)
