@@ -16,15 +16,17 @@ import (
 )
 
 const (
-	dqsKey    = "abcdefgh0123456789abcdefgh"
+	dqsKey    = "abcdefgh0123456789abcdefgh" // access key of Spamhaus's Data Query Service
 	dqsZone   = dqsKey + ".zen.dq.spamhaus.net"
 	barracuda = "b.barracudacentral.org"
 	spamcop   = "bl.spamcop.net"
-	listFails = "127.255.255.254"
 
 	envelope = "; from=<a@example.net> to=<b@example.org> proto=ESMTP helo=<h>"
 )
 
+// The following functions return the log lines of one session in which the MTA rejects 198.18.0.7, which is botAddr.
+
+// postscreenDrop is a session that postscreen drops without naming a list.
 func postscreenDrop() []string {
 	return []string{
 		"postfix/postscreen[7]: DNSBL rank 3 for [198.18.0.7]:4000",
@@ -32,6 +34,7 @@ func postscreenDrop() []string {
 	}
 }
 
+// postscreenEnforce is a session in which postscreen rejects a recipient and names a list.
 func postscreenEnforce(name string) []string {
 	drop := postscreenDrop()
 	rejection := "postfix/postscreen[7]: NOQUEUE: reject: RCPT from [198.18.0.7]:4000: " +
@@ -54,14 +57,15 @@ func eximReply(text string) []string {
 	return []string{"exim[7]: H=(h) [198.18.0.7] F=<a@example.net> rejected RCPT <b@example.org>: " + text}
 }
 
-// logSessions passes the lines of a session to the tracker twice.
-func logSessions(tracker *Tracker, lines []string) {
+// logTwoSessions passes the lines of a session to the tracker twice, which is enough for a block.
+func logTwoSessions(tracker *Tracker, lines []string) {
 	parser := maillog.New(maillog.Options{})
 	for range 2 {
 		for _, line := range lines {
 			var e maillog.Event
 			now := time.Now()
-			if parser.Parse([]byte(now.Format(time.RFC3339)+" mx1 "+line), now, &e) {
+			stamped := now.Format(time.RFC3339) + " mx1 " + line
+			if parser.Parse([]byte(stamped), now, &e) {
 				tracker.Observe(&e, now)
 			}
 		}
@@ -69,6 +73,8 @@ func logSessions(tracker *Tracker, lines []string) {
 	}
 }
 
+// For each common way to configure DNSBLs in Postfix and Exim, the Tracker must query the lists that the MTA uses,
+// block only what they confirm, and explain the rejection.
 func TestCommonSetups(t *testing.T) {
 	weighted := Settings{
 		Threshold: 2,
@@ -83,21 +89,24 @@ func TestCommonSetups(t *testing.T) {
 	}
 	dqsAndSpamcop := Settings{Sites: []Site{{Name: dqsZone}, {Name: spamcop}}}
 
-	type answers = map[string]string // return code by zone; an error code applies to all addresses
+	type answers = map[string]string // return code by zone
 	for _, tt := range []struct {
 		name     string
 		settings Settings
 		session  []string
 		answers  answers
-		blocked  string // description of the block
-		problem  string // list that the status must report, or "unknown"
-		why      string
+		blocked  string // description of the block; "" for no block
+		problem  string // list for which the status must report a problem
+		why      string // part of DescribeRejection
+
+		unknownList bool   // the status must report rejections by an unknown list
+		unusedZone  string // a zone that must not be queried
 	}{
 		{
 			name:     "both lists",
 			settings: weighted,
 			session:  postscreenDrop(),
-			answers:  answers{zenZone: "127.0.0.4", barracuda: "127.0.0.2"},
+			answers:  answers{zenZone: codeXBL, barracuda: "127.0.0.2"},
 			blocked:  "zen.spamhaus.org (XBL)",
 			why:      "listed on zen.spamhaus.org in 2 sessions",
 		},
@@ -113,7 +122,7 @@ func TestCommonSetups(t *testing.T) {
 			name:     "the heavier list fails",
 			settings: weighted,
 			session:  postscreenDrop(),
-			answers:  answers{zenZone: listFails, barracuda: "127.0.0.2"},
+			answers:  answers{zenZone: codeOpenResolver, barracuda: "127.0.0.2"},
 			blocked:  barracuda + " (Barracuda)",
 			problem:  zenZone,
 			why:      "listed on " + barracuda,
@@ -122,7 +131,7 @@ func TestCommonSetups(t *testing.T) {
 			name:     "the heavier list times out",
 			settings: weighted,
 			session:  postscreenDrop(),
-			answers:  answers{zenZone: "silent", barracuda: "127.0.0.2"},
+			answers:  answers{zenZone: timesOut, barracuda: "127.0.0.2"},
 			blocked:  barracuda + " (Barracuda)",
 			problem:  zenZone,
 			why:      "listed on " + barracuda,
@@ -131,7 +140,7 @@ func TestCommonSetups(t *testing.T) {
 			name:     "two light lists add up",
 			settings: summed,
 			session:  postscreenEnforce(zenZone),
-			answers:  answers{zenZone: listFails, barracuda: "127.0.0.2", spamcop: "127.0.0.2"},
+			answers:  answers{zenZone: codeOpenResolver, barracuda: "127.0.0.2", spamcop: "127.0.0.2"},
 			blocked:  barracuda + " (Barracuda)",
 			problem:  zenZone,
 			why:      "listed on " + barracuda,
@@ -140,7 +149,7 @@ func TestCommonSetups(t *testing.T) {
 			name:     "only an error reaches the threshold",
 			settings: summed,
 			session:  postscreenDrop(),
-			answers:  answers{zenZone: listFails, spamcop: "127.0.0.2"},
+			answers:  answers{zenZone: codeOpenResolver, spamcop: "127.0.0.2"},
 			problem:  zenZone,
 			why:      "but zen.spamhaus.org is not working",
 		},
@@ -151,34 +160,36 @@ func TestCommonSetups(t *testing.T) {
 			why:      "set to ignore",
 		},
 		{
-			name:    "postscreen's settings are unknown",
-			session: postscreenDrop(),
-			problem: "unknown",
-			why:     "failed postscreen's DNSBL test in 2 sessions",
+			name:        "postscreen's settings are unknown",
+			session:     postscreenDrop(),
+			unknownList: true,
+			why:         "failed postscreen's DNSBL test in 2 sessions",
 		},
 
 		// The name in the log may differ from the configured one.
 		{
-			name:     "postscreen hides the key",
-			settings: Settings{Sites: []Site{{Name: dqsZone, Weight: 1}}, Threshold: 1},
-			session:  postscreenEnforce(zenZone),
-			answers:  answers{dqsZone: "127.0.0.4", zenZone: listFails},
-			blocked:  "zen.dq.spamhaus.net (XBL)",
-			why:      "zen.dq",
+			name:       "postscreen hides the key",
+			settings:   Settings{Sites: []Site{{Name: dqsZone, Weight: 1}}, Threshold: 1},
+			session:    postscreenEnforce(zenZone),
+			answers:    answers{dqsZone: codeXBL, zenZone: codeOpenResolver},
+			blocked:    "zen.dq.spamhaus.net (XBL)",
+			why:        "zen.dq",
+			unusedZone: zenZone,
 		},
 		{
-			name:     "smtpd logs the public zone",
-			settings: dqsAndSpamcop,
-			session:  smtpdBlocked(zenZone),
-			answers:  answers{dqsZone: "127.0.0.4", zenZone: listFails},
-			blocked:  "zen.dq.spamhaus.net (XBL)",
-			why:      "zen.dq",
+			name:       "smtpd logs the public zone",
+			settings:   dqsAndSpamcop,
+			session:    smtpdBlocked(zenZone),
+			answers:    answers{dqsZone: codeXBL, zenZone: codeOpenResolver},
+			blocked:    "zen.dq.spamhaus.net (XBL)",
+			why:        "zen.dq",
+			unusedZone: zenZone,
 		},
 		{
 			name:     "smtpd logs a word",
 			settings: dqsAndSpamcop,
 			session:  smtpdReply("554 5.7.1 Client host 198.18.0.7 blocked using ZEN - see there"),
-			answers:  answers{dqsZone: "127.0.0.4"},
+			answers:  answers{dqsZone: codeXBL},
 			blocked:  "zen.dq.spamhaus.net (XBL)",
 			why:      "zen.dq",
 		},
@@ -193,23 +204,24 @@ func TestCommonSetups(t *testing.T) {
 		{
 			name:    "smtpd logs the key",
 			session: smtpdBlocked(dqsZone),
-			answers: answers{dqsZone: "127.0.0.4"},
+			answers: answers{dqsZone: codeXBL},
 			blocked: "zen.dq.spamhaus.net (XBL)",
 			why:     "zen.dq",
 		},
 		{
-			name:    "a word without settings",
-			session: smtpdBlocked("ZEN"),
-			problem: "unknown",
-			why:     "listed on zen in 2",
+			name:        "a word without settings",
+			session:     smtpdBlocked("ZEN"),
+			unknownList: true,
+			why:         "listed on zen in 2",
 		},
 		{
-			name:     "a private mirror",
-			settings: Settings{Sites: []Site{{Name: "zen.mirror.example"}}, CustomReplies: true},
-			session:  smtpdBlocked(zenZone),
-			answers:  answers{"zen.mirror.example": "127.0.0.4", zenZone: listFails},
-			blocked:  "zen.mirror.example",
-			why:      "zen.mirror",
+			name:       "a private mirror",
+			settings:   Settings{Sites: []Site{{Name: "zen.mirror.example"}}, CustomReplies: true},
+			session:    smtpdBlocked(zenZone),
+			answers:    answers{"zen.mirror.example": codeXBL, zenZone: codeOpenResolver},
+			blocked:    "zen.mirror.example",
+			why:        "zen.mirror",
+			unusedZone: zenZone,
 		},
 		{
 			name:     "a list from an access table",
@@ -223,7 +235,7 @@ func TestCommonSetups(t *testing.T) {
 			name:     "the PBL alone",
 			settings: Settings{Sites: []Site{{Name: "pbl.spamhaus.org"}}},
 			session:  smtpdBlocked("pbl.spamhaus.org"),
-			answers:  answers{"pbl.spamhaus.org": "127.0.0.10"},
+			answers:  answers{"pbl.spamhaus.org": codePBL},
 			blocked:  "pbl.spamhaus.org (PBL)",
 			why:      "pbl.",
 		},
@@ -232,7 +244,7 @@ func TestCommonSetups(t *testing.T) {
 		{
 			name:    "an error code",
 			session: smtpdBlocked(zenZone + "; Error: open resolver"),
-			answers: answers{zenZone: listFails},
+			answers: answers{zenZone: codeOpenResolver},
 			problem: zenZone,
 			why:     "the client is not at fault",
 		},
@@ -262,10 +274,10 @@ func TestCommonSetups(t *testing.T) {
 			why:     spamcop,
 		},
 		{
-			name:    "cPanel with another list",
-			session: eximReply(`"JunkMail rejected - (h) [198.18.0.7] is in an RBL: see https://bl.example.net/"`),
-			problem: "unknown",
-			why:     "listed on a DNSBL",
+			name:        "cPanel with another list",
+			session:     eximReply(`"JunkMail rejected - (h) [198.18.0.7] is in an RBL: see https://bl.example.net/"`),
+			unknownList: true,
+			why:         "listed on a DNSBL",
 		},
 		{
 			name:    "Exim's local blocklist",
@@ -283,30 +295,32 @@ func TestCommonSetups(t *testing.T) {
 				var queried sync.Map
 				h := newTestHost(t, func(zone string, a netip.Addr) string {
 					queried.Store(zone, true)
-					if code := tt.answers[zone]; a == botAddr || code == listFails || code == "silent" {
+					code := tt.answers[zone]
+					isFailure := code == codeOpenResolver || code == timesOut // affects all addresses
+					if a == botAddr || isFailure {
 						return code
 					}
-					return ""
+					return notListed
 				})
 				h.settings = tt.settings
-				defer h.start(nil).stop()
-				logSessions(h.tracker, tt.session)
+				h.start()
+
+				logTwoSessions(h.tracker, tt.session)
 
 				blocked := ""
 				if h.blockCount() > 0 {
 					blocked = h.blocked[0].Description
 				}
-
 				if blocked != tt.blocked {
 					t.Errorf("description of the block = %q, want %q", blocked, tt.blocked)
 				}
-				problem, _, _ := strings.Cut(h.statusProblem(), ":")
-				if h.tracker.RejectsByUnknownLists() {
-					problem += "unknown"
-				}
 
+				problem, _, _ := strings.Cut(h.statusProblem(), ":")
 				if problem != tt.problem {
 					t.Errorf("list with a problem = %q, want %q", problem, tt.problem)
+				}
+				if got := h.tracker.RejectsByUnknownLists(); got != tt.unknownList {
+					t.Errorf("RejectsByUnknownLists() = %t, want %t", got, tt.unknownList)
 				}
 
 				why := h.tracker.DescribeRejection(botAddr)
@@ -314,9 +328,8 @@ func TestCommonSetups(t *testing.T) {
 					t.Errorf("DescribeRejection() = %q, want it to contain %q", why, tt.why)
 				}
 
-				_, queriedPublicZone := queried.Load(zenZone)
-				if queriedPublicZone && tt.answers[zenZone] == listFails && tt.problem == "" {
-					t.Error("the public zone was queried although the MTA does not use it")
+				if _, ok := queried.Load(tt.unusedZone); ok {
+					t.Errorf("%s was queried although the MTA does not use it", tt.unusedZone)
 				}
 
 				saved, _ := h.tracker.Save()
@@ -332,10 +345,10 @@ func TestCommonSetups(t *testing.T) {
 // Release 0.3.0 saved the public zone as a list of its own if the MTA logged it in place of the keyed one.
 func TestSavedAliasIsForgotten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newTestHost(t, listOnly(""))
+		h := newTestHost(t, listNothing)
 		h.settings = Settings{Sites: []Site{{Name: dqsZone}}}
-		saved := fmt.Appendf(nil, `{"lists":{"zen.spamhaus.org":{"last":%d}}}`, time.Now().Unix())
-		defer h.start(saved).stop()
+		h.savedState = fmt.Appendf(nil, `{"lists":{"zen.spamhaus.org":{"last":%d}}}`, time.Now().Unix())
+		h.start()
 
 		if s := h.tracker.Status(); len(s) != 1 || s[0].Zone != "zen.dq.spamhaus.net" {
 			t.Errorf("Status() = %+v, want only the configured list", s)
@@ -343,12 +356,12 @@ func TestSavedAliasIsForgotten(t *testing.T) {
 	})
 }
 
+// Accepted clients are not queried, so the status does not count them.
 func TestStatusCountsOnlyQueries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newTestHost(t, listOnly("127.0.0.4", botAddr)).start(nil)
-		defer h.stop()
+		h := startTestHost(t, listOnly(codeXBL, botAddr))
 
-		logSessions(h.tracker, smtpdBlocked(zenZone))
+		logTwoSessions(h.tracker, smtpdBlocked(zenZone))
 		h.acceptSession(netip.MustParseAddr("198.18.0.9"))
 		h.acceptSession(netip.MustParseAddr("198.18.0.10"))
 
@@ -362,9 +375,9 @@ func TestStatusExplainsThatDeferralsCauseNoBlocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newTestHost(t, listOnly("127.0.0.2", botAddr))
 		h.settings = Settings{Sites: []Site{{Name: spamcop}}}
-		defer h.start(nil).stop()
+		h.start()
 
-		logSessions(h.tracker,
+		logTwoSessions(h.tracker,
 			smtpdReply("450 4.7.1 Service unavailable; Client host [198.18.0.7] blocked using "+spamcop))
 		if s := h.tracker.Status()[0]; s.CanBlock || !strings.Contains(s.NoBlockReason, "4xx") {
 			t.Errorf("status = %+v, want no blocks because of the 4xx replies", s)
@@ -379,25 +392,25 @@ func TestIPv6OnlyListIsHealthy(t *testing.T) {
 		h := newTestHost(t, listOnly("127.0.0.2", listed))
 		h.dns.ipv6 = true
 		h.dns.noIPv4 = true
-		defer h.start(nil).stop()
+		h.start()
 
-		h.rejectSession(listed, zone, 1)
-		h.rejectSession(listed, zone, 1)
+		h.rejectSession(listed, zone)
+		h.rejectSession(listed, zone)
 
 		h.checkBlockCount("after two sessions", 1)
 		h.checkNoProblem("of an IPv6-only list")
 	})
 }
 
+// After a login on port 25, the PBL causes no blocks even if the MTA uses it directly instead of through ZEN.
 func TestPBLAloneRespectsPort25Logins(t *testing.T) {
 	for _, zone := range []string{"pbl.spamhaus.org", dqsKey + ".pbl.dq.spamhaus.net"} {
 		synctest.Test(t, func(t *testing.T) {
-			h := newTestHost(t, listOnly("127.0.0.10", botAddr)).start(nil)
-			defer h.stop()
+			h := startTestHost(t, listOnly(codePBL, botAddr))
 
-			h.tracker.RecordAccepted(netip.MustParseAddr("198.18.3.3"), true, time.Now())
-			logSessions(h.tracker, smtpdBlocked(zone))
-			h.checkBlockCount("for a residential address", 0)
+			h.logInOnPort25()
+			logTwoSessions(h.tracker, smtpdBlocked(zone))
+			h.checkBlockCount("by "+zone, 0)
 		})
 	}
 }
@@ -405,7 +418,7 @@ func TestPBLAloneRespectsPort25Logins(t *testing.T) {
 func TestRecordOnlyTrackerExplainsButTracksNoList(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tracker := New(Options{RecordOnly: true})
-		logSessions(tracker, smtpdBlocked(dqsZone))
+		logTwoSessions(tracker, smtpdBlocked(dqsZone))
 
 		const want = "the mail server rejected it as listed on zen.dq.spamhaus.net in 2 sessions"
 		if got := tracker.DescribeRejection(botAddr); got != want {
@@ -420,17 +433,19 @@ func TestRecordOnlyTrackerExplainsButTracksNoList(t *testing.T) {
 	})
 }
 
+// Rejections that name no list arrive while the settings are still being read. The settings then explain them: the bot
+// is blocked, and the status reports no unknown list.
 func TestUnnamedRejectionsBeforeSettingsAreRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newTestHost(t, listOnly("127.0.0.4", botAddr))
+		h := newTestHost(t, listOnly(codeXBL, botAddr))
 		h.settings = Settings{Sites: []Site{{Name: zenZone, Weight: 1}}, Threshold: 1}
 		h.settingsDelay = time.Hour
-		defer h.start(nil).stop()
+		h.start()
 
-		for i := range byte(2 * minUnattributedSources) {
-			h.rejectSession(netip.AddrFrom4([4]byte{198, 18, 1, i}), "", 1)
+		for i := range 2 * minUnattributedSources {
+			h.rejectSession(clientAddr(i), "")
 		}
-		logSessions(h.tracker, postscreenDrop())
+		logTwoSessions(h.tracker, postscreenDrop())
 		time.Sleep(h.settingsDelay)
 
 		h.checkBlockCount("after the settings were read", 1)
@@ -440,6 +455,7 @@ func TestUnnamedRejectionsBeforeSettingsAreRead(t *testing.T) {
 	})
 }
 
+// Both lists answer 127.0.0.3, which only the filter for ZEN accepts.
 func TestReportAppliesMTAFilter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newTestHost(t, listOnly("127.0.0.3", botAddr))
@@ -447,7 +463,7 @@ func TestReportAppliesMTAFilter(t *testing.T) {
 			{Name: spamcop, Filter: "127.0.0.2"},
 			{Name: zenZone, Filter: "127.0.0.[2..11]"},
 		}}
-		defer h.start(nil).stop()
+		h.start()
 
 		got := h.tracker.Report(t.Context(), botAddr)
 		if len(got) != 2 || got[0].Result != dnslist.Neutral || got[1].Result != dnslist.Listed {
@@ -456,11 +472,12 @@ func TestReportAppliesMTAFilter(t *testing.T) {
 	})
 }
 
+// The first attempt to read the settings fails. The next one follows after settingsRetryInterval, not after an hour.
 func TestUnreadableSettingsAreRetriedSoon(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
 		tracker := New(Options{
-			Resolver:         newTestHost(t, listOnly("")).dns,
+			Resolver:         newTestHost(t, listNothing).dns,
 			OnEnforcedChange: func([]string) {},
 			ReadSettings: func(context.Context) (Settings, error) {
 				if time.Since(start) < time.Second {
@@ -478,6 +495,7 @@ func TestUnreadableSettingsAreRetriedSoon(t *testing.T) {
 	})
 }
 
+// After the settings get a new access key, queries use it even if the log still shows the old one.
 func TestChangedKeyIsUsed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const oldZone, newZone = "0123456789abcdefold.bl.example.net", "0123456789abcdefnew.bl.example.net"
@@ -485,17 +503,18 @@ func TestChangedKeyIsUsed(t *testing.T) {
 			if zone == newZone && a == botAddr {
 				return "127.0.0.2"
 			}
-			return ""
+			return notListed
 		})
 		var zone atomic.Value
 		zone.Store(oldZone)
 		h.readSettings = func() Settings { return Settings{Sites: []Site{{Name: zone.Load().(string)}}} }
-		defer h.start([]byte(`{"lists":{"bl.example.net":{}}}`)).stop()
+		h.savedState = []byte(`{"lists":{"bl.example.net":{}}}`)
+		h.start()
 
 		zone.Store(newZone)
 		h.tracker.ScheduleSettingsReload()
 		synctest.Wait()
-		logSessions(h.tracker, smtpdBlocked(oldZone))
+		logTwoSessions(h.tracker, smtpdBlocked(oldZone))
 		h.checkBlockCount("with the new key", 1)
 	})
 }
@@ -503,21 +522,24 @@ func TestChangedKeyIsUsed(t *testing.T) {
 func TestRemovingBrokenListClearsItsProblem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newTestHost(t, func(zone string, _ netip.Addr) string {
-			return map[string]string{zenZone: listFails}[zone]
-		})
-		var first atomic.Int32
-		h.readSettings = func() Settings {
-			return Settings{
-				Sites:     []Site{{Name: zenZone, Weight: 1}, {Name: spamcop, Weight: 1}}[first.Load():],
-				Threshold: 1,
+			if zone == zenZone {
+				return codeOpenResolver
 			}
+			return notListed
+		})
+		var isRemoved atomic.Bool
+		h.readSettings = func() Settings {
+			if isRemoved.Load() {
+				return Settings{Sites: []Site{{Name: spamcop, Weight: 1}}, Threshold: 1}
+			}
+			return Settings{Sites: []Site{{Name: zenZone, Weight: 1}, {Name: spamcop, Weight: 1}}, Threshold: 1}
 		}
-		defer h.start(nil).stop()
+		h.start()
 
-		logSessions(h.tracker, postscreenDrop())
+		logTwoSessions(h.tracker, postscreenDrop())
 		h.checkProblem("while the list is configured", zenZone)
 
-		first.Store(1)
+		isRemoved.Store(true)
 		time.Sleep(settingsReloadInterval)
 		h.checkNoProblem("after the list was removed")
 	})
@@ -526,18 +548,18 @@ func TestRemovingBrokenListClearsItsProblem(t *testing.T) {
 // Without the settings, the list is known only from the rejection that follows the line with the rank.
 func TestPostscreenWithoutSettingsCountsForNamedList(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newTestHost(t, listOnly("")).start(nil)
-		defer h.stop()
+		h := startTestHost(t, listNothing)
 
 		session := func(a netip.Addr) {
-			for _, name := range []string{"", zenZone} {
-				h.tracker.recordRejection(a, loggedRejection{byPostscreen, name}, true, time.Now(), time.Now())
-			}
+			h.logPostfixRejection(a, byPostscreen, "")      // "DNSBL rank"
+			h.logPostfixRejection(a, byPostscreen, zenZone) // "blocked using"
 		}
 
-		for i := range byte(2 * minUnattributedSources) {
-			session(netip.AddrFrom4([4]byte{198, 18, 1, i}))
+		for i := range 2 * minUnattributedSources {
+			session(clientAddr(i))
 		}
+
+		// An accepted message between two rejections is an exception, which must count for the named list.
 		session(botAddr)
 		h.acceptSession(botAddr)
 		session(botAddr)
@@ -551,8 +573,8 @@ func TestPostscreenWithoutSettingsCountsForNamedList(t *testing.T) {
 		}
 
 		time.Sleep(25 * time.Hour)
-		if h.tracker.DescribeRejection(botAddr) != "" {
-			t.Error("a rejection of yesterday is still described")
+		if got := h.tracker.DescribeRejection(botAddr); got != "" {
+			t.Errorf("DescribeRejection() a day later = %q, want nothing", got)
 		}
 	})
 }

@@ -8,39 +8,51 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// The MTA may check bounces against a list that it does not apply to other mail, so their rejection causes no block.
 func TestRejectedBouncesCauseNoBlock(t *testing.T) {
-	const rejection = `is in a black list at bl.example.net`
+	client := netip.MustParseAddr("192.0.2.7")
 	for _, tt := range []struct {
-		line string
-		due  bool
+		name      string
+		line      string
+		wantBlock bool
 	}{
-		{`exim[7]: H=(h) [192.0.2.7] F=<a@example.net> rejected RCPT <b@example.org>: 192.0.2.7 ` + rejection, true},
-		{`exim[7]: H=(h) [192.0.2.7] F=<> rejected RCPT <b@example.org>: 192.0.2.7 ` + rejection, false},
-		{postfixRejection("a@example.net"), true},
-		{postfixRejection(""), false},
-		{postfixRejection("postmaster@example.net"), false},
+		{name: "Exim, ordinary sender", line: eximRejection("a@example.net"), wantBlock: true},
+		{name: "Exim, null sender", line: eximRejection("")},
+		{name: "Postfix, ordinary sender", line: postfixRejection("a@example.net"), wantBlock: true},
+		{name: "Postfix, null sender", line: postfixRejection("")},
+		{name: "Postfix, postmaster", line: postfixRejection("postmaster@example.net")},
 	} {
-		tracker := New(Options{OnEnforcedChange: func([]string) {}})
-		parser := maillog.New(maillog.Options{})
-		at := time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
+		t.Run(tt.name, func(t *testing.T) {
+			tracker := New(Options{OnEnforcedChange: func([]string) {}})
+			parser := maillog.New(maillog.Options{})
+			at := time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
 
-		for range 3 {
-			at = at.Add(10 * time.Minute)
-			var e maillog.Event
-			if !parser.Parse([]byte(at.Format(time.RFC3339)+" mx1 "+tt.line), at, &e) || e.DNSBLZone == nil {
-				t.Fatalf("%q was not parsed as a DNSBL rejection", tt.line)
+			// The client is rejected in three sessions, ten minutes apart.
+			for range 3 {
+				at = at.Add(10 * time.Minute)
+				line := at.Format(time.RFC3339) + " mx1 " + tt.line
+				var event maillog.Event
+				parsed := parser.Parse([]byte(line), at, &event)
+				if !parsed || event.DNSBLZone == nil {
+					t.Fatalf("%q was not parsed as a DNSBL rejection", line)
+				}
+				tracker.Observe(&event, at)
 			}
-			tracker.Observe(&e, at)
-		}
 
-		got, due := tracker.NextAssumedRejection()
-		if due != tt.due {
-			t.Errorf("a rejection is due after %q: %t, want %t", tt.line, due, tt.due)
-		}
-		if due && got.Source != netip.MustParseAddr("192.0.2.7") {
-			t.Errorf("source for %q = %s, want 192.0.2.7", tt.line, got.Source)
-		}
+			got, ok := tracker.NextAssumedRejection()
+			if ok != tt.wantBlock {
+				t.Errorf("NextAssumedRejection() = %+v, %t; want %t", got, ok, tt.wantBlock)
+			}
+			if ok && got.Source != client {
+				t.Errorf("source of the rejection = %s, want %s", got.Source, client)
+			}
+		})
 	}
+}
+
+func eximRejection(sender string) string {
+	return "exim[7]: H=(h) [192.0.2.7] F=<" + sender + "> rejected RCPT <b@example.org>: " +
+		"192.0.2.7 is in a black list at bl.example.net"
 }
 
 func postfixRejection(sender string) string {

@@ -18,11 +18,24 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// fakeDNSBL is a resolver that serves DNSBLs. code returns the return code for an address in a zone, or "" if the
-// address is not listed.
+// Return codes of Spamhaus ZEN, and two special answers of a fakeDNSBL.
+const (
+	codeCSS          = "127.0.0.3"
+	codeXBL          = "127.0.0.4"
+	codePBL          = "127.0.0.10"      // a residential address
+	codeOpenResolver = "127.255.255.254" // an error, not a listing
+
+	notListed = ""
+	timesOut  = "timeout"
+)
+
+// An answerFunc returns the return code for an address in a zone, notListed or timesOut.
+type answerFunc func(zone string, a netip.Addr) string
+
+// fakeDNSBL is a resolver that serves DNSBLs. Each of them lists the test entry 127.0.0.2.
 type fakeDNSBL struct {
 	mu        sync.Mutex
-	code      func(zone string, a netip.Addr) string
+	code      answerFunc
 	txtRecord string // TXT record of the test entry
 	ipv6      bool   // the lists have IPv6 entries
 	noIPv4    bool   // the lists have only IPv6 entries
@@ -39,7 +52,7 @@ func (f *fakeDNSBL) FCrDNS(context.Context, netip.Addr) resolve.Names {
 
 func (f *fakeDNSBL) Lookup(_ context.Context, name string, qtype uint16) (resolve.Answer, error) {
 	labels := dns.SplitDomainName(name)
-	isIPv6 := len(labels) > 32
+	isIPv6 := len(labels) > 32 // an IPv6 address takes 32 labels
 	isSupported := !f.noIPv4
 	if isIPv6 {
 		isSupported = f.ipv6
@@ -59,13 +72,13 @@ func (f *fakeDNSBL) Lookup(_ context.Context, name string, qtype uint16) (resolv
 	}
 
 	code := f.code(zone, a)
-	if code == "" && a.Unmap() == netip.MustParseAddr("127.0.0.2") {
+	if code == notListed && a.Unmap() == netip.MustParseAddr("127.0.0.2") {
 		code = "127.0.0.2"
 	}
 	switch code {
-	case "":
+	case notListed:
 		return resolve.Answer{NXDomain: true, TTL: time.Minute}, nil
-	case "silent":
+	case timesOut:
 		return resolve.Answer{}, &resolve.Error{Kind: resolve.Timeout}
 	}
 	rr, _ := dns.NewRR(name + " 60 IN A " + code)
@@ -93,6 +106,7 @@ type testHost struct {
 	settings      Settings
 	readSettings  func() Settings // overrides settings
 	settingsDelay time.Duration   // time that reading the settings takes
+	savedState    []byte          // state from before a restart
 	known         map[netip.Addr]bool
 
 	mu       sync.Mutex
@@ -106,35 +120,67 @@ const (
 	zenAndPBL = zenZone + " pbl.spamhaus.org" // the enforced lists while zenZone is healthy
 )
 
+// botAddr is the client that the tests expect to be blocked.
 var botAddr = netip.MustParseAddr("198.18.0.7")
 
 // listOnly returns an answer function that lists only the given addresses, in every zone.
-func listOnly(code string, list ...netip.Addr) func(string, netip.Addr) string {
+func listOnly(code string, list ...netip.Addr) answerFunc {
 	return func(_ string, a netip.Addr) string {
 		if slices.Contains(list, a) {
 			return code
 		}
-		return ""
+		return notListed
 	}
+}
+
+// listNetwork returns an answer function that lists a whole network, in every zone.
+func listNetwork(code, network string) answerFunc {
+	return func(_ string, a netip.Addr) string {
+		if netip.MustParsePrefix(network).Contains(a) {
+			return code
+		}
+		return notListed
+	}
+}
+
+func listNothing(string, netip.Addr) string { return notListed }
+
+// answerAlways returns an answer function that returns code for every address, even for the test entries.
+func answerAlways(code string) answerFunc {
+	return func(string, netip.Addr) string { return code }
 }
 
 // answerAllWith makes every later query return code.
 func (f *fakeDNSBL) answerAllWith(code string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.code = func(string, netip.Addr) string { return code }
+	f.code = answerAlways(code)
 }
 
-func newTestHost(t *testing.T, code func(string, netip.Addr) string) *testHost {
+// clientAddr returns the i-th address from 198.19.0.0 on.
+func clientAddr(i int) netip.Addr {
+	return netip.AddrFrom4([4]byte{198, 19 + byte(i>>16), byte(i >> 8), byte(i)})
+}
+
+// newTestHost returns a host whose DNSBLs give the answers of code. Its Tracker does not run yet.
+func newTestHost(t *testing.T, code answerFunc) *testHost {
 	return &testHost{t: t, dns: &fakeDNSBL{code: code, queries: map[netip.Addr]int{}}, known: map[netip.Addr]bool{}}
 }
 
-func (h *testHost) start(saved []byte) *testHost {
+// startTestHost returns a host whose Tracker runs until the test ends.
+func startTestHost(t *testing.T, code answerFunc) *testHost {
+	h := newTestHost(t, code)
+	h.start()
+	return h
+}
+
+// start runs a Tracker until the test ends or h.stop is called.
+func (h *testHost) start() {
 	h.tracker = New(Options{
 		Resolver:     h.dns,
 		PublishedTXT: "published",
 		OwnZone:      "bl.example.org",
-		Saved:        saved,
+		Saved:        h.savedState,
 		ReadSettings: func(context.Context) (Settings, error) {
 			time.Sleep(h.settingsDelay)
 			if h.readSettings != nil {
@@ -162,32 +208,49 @@ func (h *testHost) start(saved []byte) *testHost {
 		cancel()
 		running.Wait()
 	}
+	h.t.Cleanup(h.stop)
 	synctest.Wait()
-	return h
 }
 
-// rejectSession simulates a session in which the MTA rejects n recipients because of a list.
-func (h *testHost) rejectSession(a netip.Addr, list string, n int) {
-	for range n {
-		h.reject(a, list)
-	}
+// rejectSession simulates a session in which the MTA rejects a recipient because of a list.
+func (h *testHost) rejectSession(a netip.Addr, list string) {
+	h.rejectRecipient(a, list)
 	h.tracker.RecordSessionEnd(a)
 	time.Sleep(time.Second)
 	synctest.Wait()
 }
 
-func (h *testHost) reject(a netip.Addr, list string) {
-	r := loggedRejection{bySMTPD, list}
+// rejectRecipient simulates a rejection by Postfix in a session that continues. The list is "" if the log names none.
+func (h *testHost) rejectRecipient(a netip.Addr, list string) {
+	kind := bySMTPD
 	if list == "" || h.settings.Threshold > 0 {
-		r.kind = byPostscreen
+		kind = byPostscreen
 	}
-	h.tracker.recordRejection(a, r, true, time.Now(), time.Now())
+	h.logPostfixRejection(a, kind, list)
+}
+
+func (h *testHost) logPostfixRejection(a netip.Addr, kind rejectionKind, list string) {
+	const logsSessionEnd = true
+	h.tracker.recordRejection(a, loggedRejection{kind, list}, logsSessionEnd, time.Now(), time.Now())
+}
+
+func (h *testHost) logEximRejection(a netip.Addr, list string) {
+	const logsSessionEnd = false
+	h.tracker.recordRejection(a, loggedRejection{byOtherMTA, list}, logsSessionEnd, time.Now(), time.Now())
+	synctest.Wait()
 }
 
 // acceptSession simulates a session in which the MTA accepts a message.
 func (h *testHost) acceptSession(a netip.Addr) {
-	h.tracker.RecordAccepted(a, false, time.Now())
+	const isLogin = false
+	h.tracker.RecordAccepted(a, isLogin, time.Now())
 	h.tracker.RecordSessionEnd(a)
+}
+
+// logInOnPort25 simulates a user who submits mail on port 25 from a public address.
+func (h *testHost) logInOnPort25() {
+	const isLogin = true
+	h.tracker.RecordAccepted(netip.MustParseAddr("198.18.3.3"), isLogin, time.Now())
 }
 
 func (h *testHost) blockCount() int {
@@ -253,17 +316,20 @@ func TestBlockAfterSecondRejectedSession(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		clean := netip.MustParseAddr("198.18.0.8")
 		accepted := netip.MustParseAddr("198.18.0.9")
-		h := newTestHost(t, listOnly("127.0.0.4", botAddr)).start(nil)
-		defer h.stop()
+		h := startTestHost(t, listOnly(codeXBL, botAddr))
 
 		// The sender must get the reason for the first rejection.
-		h.rejectSession(botAddr, zenZone, 5)
+		for range 4 {
+			h.rejectRecipient(botAddr, zenZone)
+		}
+		h.rejectSession(botAddr, zenZone)
 		h.checkBlockCount("after the first session", 0)
 
+		// Of three clients, only the one that is rejected twice and listed is blocked.
 		h.acceptSession(accepted)
-		h.rejectSession(clean, zenZone, 1)
-		h.rejectSession(clean, zenZone, 1)
-		h.rejectSession(botAddr, zenZone, 1)
+		h.rejectSession(clean, zenZone)
+		h.rejectSession(clean, zenZone)
+		h.rejectSession(botAddr, zenZone)
 		h.checkBlockCount("after the second session", 1)
 
 		got := h.blocked[0]
@@ -278,11 +344,14 @@ func TestBlockAfterSecondRejectedSession(t *testing.T) {
 		h.checkEnforced("after a block", zenAndPBL)
 
 		time.Sleep(3 * time.Hour)
-		h.rejectSession(botAddr, zenZone, 1)
+		h.rejectSession(botAddr, zenZone)
 		h.checkBlockCount("after the listed source returned", 2)
 
-		if h.dns.queries[accepted] != 0 || h.dns.queries[clean] == 0 {
-			t.Errorf("queried addresses = %v, want %s but not %s", h.dns.queries, clean, accepted)
+		if n := h.dns.queries[accepted]; n != 0 {
+			t.Errorf("the accepted client was queried %d times, want 0", n)
+		}
+		if h.dns.queries[clean] == 0 {
+			t.Error("the unlisted client was not queried, want a query after its second rejection")
 		}
 		h.checkNoProblem("at the end")
 	})
@@ -294,19 +363,20 @@ func TestEachRejectedAddressInIPv6PrefixIsConfirmed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first := netip.MustParseAddr("2001:db8:1::7")
 		second := netip.MustParseAddr("2001:db8:1::8")
-		h := newTestHost(t, listOnly("127.0.0.4", first, second))
+		h := newTestHost(t, listOnly(codeXBL, first, second))
 		h.dns.ipv6 = true
-		defer h.start(nil).stop()
+		h.start()
 
 		for range 4 {
-			h.rejectSession(first, zenZone, 1)
+			h.rejectSession(first, zenZone)
 		}
 		h.checkBlockCount("for the first address", 1)
 
 		time.Sleep(time.Minute)
-		h.rejectSession(second, zenZone, 1)
-		if h.blockCount() != 2 || h.blocked[1].Source != second {
-			t.Errorf("confirmed %+v, want both addresses", h.blocked)
+		h.rejectSession(second, zenZone)
+		h.checkBlockCount("for both addresses", 2)
+		if got := h.blocked[1].Source; got != second {
+			t.Errorf("source of the second block = %s, want %s", got, second)
 		}
 	})
 }
@@ -315,24 +385,25 @@ func TestEachRejectedAddressInIPv6PrefixIsConfirmed(t *testing.T) {
 // answers may be lost.
 func TestRejectionIsConfirmedWhileSettingsLoad(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newTestHost(t, listOnly("127.0.0.4", botAddr))
+		h := newTestHost(t, listOnly(codeXBL, botAddr))
 		h.settingsDelay = 3 * time.Second
-		h.start(nil)
-		defer h.stop()
+		h.start()
 
-		twice := func(a netip.Addr) {
+		// Unlike rejectSession, this lets no time pass.
+		rejectTwoSessions := func(a netip.Addr) {
 			for range 2 {
-				h.reject(a, zenZone)
+				h.rejectRecipient(a, zenZone)
 				h.tracker.RecordSessionEnd(a)
 			}
 		}
 
-		twice(botAddr)
+		rejectTwoSessions(botAddr)
 		time.Sleep(h.settingsDelay)
 		h.checkBlockCount("after the settings were read", 1)
 
-		for i := range byte(minUnconfirmedRejections + 2) {
-			twice(netip.AddrFrom4([4]byte{198, 18, 1, i}))
+		// The list contradicts enough rejections for the status to report it.
+		for i := range minUnconfirmedRejections + 2 {
+			rejectTwoSessions(clientAddr(i))
 		}
 		time.Sleep(2 * h.settingsDelay)
 		h.checkProblem("after negative answers", "dns.resolvers")
@@ -342,57 +413,46 @@ func TestRejectionIsConfirmedWhileSettingsLoad(t *testing.T) {
 // All rejections within one session count once, even if the log does not report the session's end.
 func TestRejectionsInOneSessionCountOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newTestHost(t, listOnly("127.0.0.4", botAddr)).start(nil)
-		defer h.stop()
-		exim := func() {
-			h.tracker.recordRejection(botAddr, loggedRejection{byOtherMTA, zenZone}, false, time.Now(), time.Now())
-			synctest.Wait()
-		}
+		h := startTestHost(t, listOnly(codeXBL, botAddr))
 
+		// Exim logs no session ends, so only a pause of sessionGapSeconds separates two sessions.
 		for range 20 {
-			exim()
+			h.logEximRejection(botAddr, zenZone)
 			time.Sleep(500 * time.Millisecond)
 		}
 		h.checkBlockCount("in the first session", 0)
 
 		time.Sleep(5 * time.Second)
-		exim()
+		h.logEximRejection(botAddr, zenZone)
 		h.checkBlockCount("after a pause", 1)
 	})
 }
 
 // A faulty list confirms no rejection, and its status includes a hint.
 func TestFaultyDNSBLCausesNoBlocks(t *testing.T) {
-	exceptLoopback := func(code string) func(string, netip.Addr) string {
-		return func(_ string, a netip.Addr) string {
-			if a.IsLoopback() { // answer the test entries correctly
-				return ""
-			}
-			return code
+	listAllButTestEntries := func(_ string, a netip.Addr) string {
+		if a.IsLoopback() {
+			return notListed
 		}
-	}
-
-	always := func(code string) func(string, netip.Addr) string {
-		return func(string, netip.Addr) string { return code }
+		return "127.0.0.2"
 	}
 
 	for name, tt := range map[string]struct {
-		code    func(string, netip.Addr) string
+		code    answerFunc
 		problem string
 	}{
-		"rejects the resolver":           {always("127.255.255.254"), "rejects queries from public or open resolvers"},
-		"lists every IP address":         {always("127.0.0.2"), "includes the loopback address"},
-		"lists all but the test entries": {exceptLoopback("127.0.0.2"), "randomly chosen public IP addresses"},
-		"times out":                      {always("silent"), "query timed out"},
-		"expired domain":                 {always("203.0.113.1"), "outside 127.0.0.0/8"},
+		"rejects the resolver":       {answerAlways(codeOpenResolver), "rejects queries from public or open resolvers"},
+		"lists every IP address":     {answerAlways("127.0.0.2"), "includes the loopback address"},
+		"lists all public addresses": {listAllButTestEntries, "randomly chosen public IP addresses"},
+		"times out":                  {answerAlways(timesOut), "query timed out"},
+		"expired domain":             {answerAlways("203.0.113.1"), "outside 127.0.0.0/8"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				h := newTestHost(t, tt.code).start(nil)
-				defer h.stop()
+				h := startTestHost(t, tt.code)
 
 				for range 3 {
-					h.rejectSession(botAddr, zenZone, 1)
+					h.rejectSession(botAddr, zenZone)
 				}
 
 				h.checkBlockCount("after three sessions", 0)
@@ -406,14 +466,13 @@ func TestFaultyDNSBLCausesNoBlocks(t *testing.T) {
 // A list's blocks stay in force while it times out and are suspended when it returns wrong answers.
 func TestBlocksSurviveListTimeouts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newTestHost(t, listOnly("127.0.0.4", botAddr)).start(nil)
-		defer h.stop()
+		h := startTestHost(t, listOnly(codeXBL, botAddr))
 
-		h.rejectSession(botAddr, zenZone, 1)
-		h.rejectSession(botAddr, zenZone, 1)
+		h.rejectSession(botAddr, zenZone)
+		h.rejectSession(botAddr, zenZone)
 
-		h.dns.answerAllWith("silent")
-		time.Sleep(20 * time.Minute)
+		h.dns.answerAllWith(timesOut)
+		time.Sleep(20 * time.Minute) // a list is tested every 15 minutes
 		h.checkEnforced("while the list times out", zenAndPBL)
 		h.checkProblem("while the list times out", "query timed out")
 
@@ -426,10 +485,9 @@ func TestBlocksSurviveListTimeouts(t *testing.T) {
 // The log shows that Postfix rejects every client because a list returns an error code.
 func TestLoggedListErrorAppearsInStatus(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newTestHost(t, listOnly("")).start(nil)
-		defer h.stop()
+		h := startTestHost(t, listNothing)
 
-		h.tracker.recordRejection(botAddr, loggedRejection{listError, zenZone}, true, time.Now(), time.Now())
+		h.logPostfixRejection(botAddr, listError, zenZone)
 		h.checkProblem("after a logged error", "rejects every client", "=127.0.0.[2..11]")
 
 		time.Sleep(2 * listErrorTTL)
@@ -441,24 +499,19 @@ func TestLoggedListErrorAppearsInStatus(t *testing.T) {
 // are lifted.
 func TestDNSBLCausesNoBlocksIfMTAAcceptsListedClients(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newTestHost(t, func(_ string, a netip.Addr) string {
-			if a.IsLoopback() || a.As4()[0] != 198 {
-				return ""
-			}
-			return "127.0.0.3"
-		}).start(nil)
-		defer h.stop()
+		h := startTestHost(t, listNetwork(codeCSS, "198.0.0.0/8"))
 
-		h.rejectSession(botAddr, zenZone, 1)
-		h.rejectSession(botAddr, zenZone, 1)
+		h.rejectSession(botAddr, zenZone)
+		h.rejectSession(botAddr, zenZone)
 		h.checkBlockCount("after two sessions", 1)
 		h.checkEnforced("after two sessions", zenAndPBL)
 
+		// The MTA accepts mail from a listed client between two rejections.
 		legitimate := netip.MustParseAddr("198.18.1.1")
-		h.rejectSession(legitimate, zenZone, 1)
+		h.rejectSession(legitimate, zenZone)
 		h.acceptSession(legitimate) // for example, mail to postmaster
-		h.rejectSession(legitimate, zenZone, 1)
-		h.rejectSession(legitimate, zenZone, 1)
+		h.rejectSession(legitimate, zenZone)
+		h.rejectSession(legitimate, zenZone)
 		h.checkBlockCount("after an exception", 1)
 		h.checkEnforced("after an exception", "")
 		if s := h.tracker.Status()[0]; s.CanBlock || s.NoBlockReason == "" || s.Problem != "" {
@@ -467,27 +520,28 @@ func TestDNSBLCausesNoBlocksIfMTAAcceptsListedClients(t *testing.T) {
 
 		// One accepted source in a thousand is not an exception. It can result from a DNS timeout at the MTA.
 		for i := range 1000 {
-			h.reject(netip.AddrFrom4([4]byte{198, 19, byte(i >> 8), byte(i)}), zenZone)
+			h.rejectRecipient(clientAddr(i), zenZone)
 		}
 		h.checkEnforced("after 1000 more sources", zenAndPBL)
 	})
 }
 
+// Users who submit mail on port 25 connect from residential ranges, which must then not be blocked.
 func TestPort25LoginDisablesResidentialBlocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newTestHost(t, listOnly("127.0.0.10", botAddr)).start(nil)
-		defer h.stop()
+		h := startTestHost(t, listOnly(codePBL, botAddr))
 
-		h.rejectSession(botAddr, zenZone, 1)
-		h.rejectSession(botAddr, zenZone, 1)
-		if h.blockCount() != 1 || h.blocked[0].List != "pbl.spamhaus.org" {
-			t.Fatalf("blocks = %+v, want one by pbl.spamhaus.org", h.blocked)
+		h.rejectSession(botAddr, zenZone)
+		h.rejectSession(botAddr, zenZone)
+		h.checkBlockCount("after two sessions", 1)
+		if got := h.blocked[0].List; got != "pbl.spamhaus.org" {
+			t.Fatalf("list of the block = %s, want pbl.spamhaus.org", got)
 		}
 
-		h.tracker.RecordAccepted(netip.MustParseAddr("198.18.3.3"), true, time.Now())
+		h.logInOnPort25()
 		h.checkEnforced("after a login on port 25", zenZone)
 		time.Sleep(3 * time.Hour)
-		h.rejectSession(botAddr, zenZone, 1)
+		h.rejectSession(botAddr, zenZone)
 		h.checkBlockCount("after the residential address returned", 1)
 	})
 }
@@ -495,34 +549,32 @@ func TestPort25LoginDisablesResidentialBlocks(t *testing.T) {
 // A list is suspended if it lists more known senders than the MTA accepts mail from.
 func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newTestHost(t, func(_ string, a netip.Addr) string {
-			if a.IsLoopback() || a.As4()[0] != 198 {
-				return ""
-			}
-			return "127.0.0.4"
-		}).start(nil)
-		defer h.stop()
-
-		for i := range 13 {
-			if i == 3 && h.enforcedZones() == "" {
-				t.Fatal("the list was suspended for listing only a few known senders")
-			}
-
-			a := netip.AddrFrom4([4]byte{198, 18, 9, byte(i)})
-			h.tracker.RecordAccepted(netip.AddrFrom4([4]byte{203, 0, 113, 1}), false, time.Now())
+		h := startTestHost(t, listNetwork(codeXBL, "198.0.0.0/8"))
+		unlisted := netip.MustParseAddr("203.0.113.1")
+		rejectKnownSender := func(a netip.Addr) {
 			h.known[a] = true
-			h.rejectSession(a, zenZone, 1)
-			h.rejectSession(a, zenZone, 1)
+			h.acceptSession(unlisted) // the MTA accepts as many senders as it rejects
+			h.rejectSession(a, zenZone)
+			h.rejectSession(a, zenZone)
 		}
 
+		for i := range 3 {
+			rejectKnownSender(clientAddr(i))
+		}
+		h.checkEnforced("after 3 known senders", zenAndPBL)
+
+		for i := 3; i < 13; i++ {
+			rejectKnownSender(clientAddr(i))
+		}
 		h.checkEnforced("after 13 known senders", "")
 		h.checkProblem("after 13 known senders", "known clients")
 	})
 }
 
+// Both lists have the bot, but it is blocked only if their codes pass Postfix's filters and reach its threshold.
 func TestConfirmationUsesPostfixFiltersAndWeights(t *testing.T) {
 	const other = "bl.example.net"
-	codes := map[string]string{zenZone: "127.0.0.10", other: "127.0.0.2"}
+	codes := map[string]string{zenZone: codePBL, other: "127.0.0.2"}
 	for name, tt := range map[string]struct {
 		sites     []Site
 		threshold int
@@ -568,14 +620,13 @@ func TestConfirmationUsesPostfixFiltersAndWeights(t *testing.T) {
 					if a == botAddr {
 						return codes[zone]
 					}
-					return ""
+					return notListed
 				})
 				h.settings = Settings{Sites: tt.sites, Threshold: tt.threshold}
-				h.start(nil)
-				defer h.stop()
+				h.start()
 
-				h.rejectSession(botAddr, tt.list, 1)
-				h.rejectSession(botAddr, tt.list, 1)
+				h.rejectSession(botAddr, tt.list)
+				h.rejectSession(botAddr, tt.list)
 				h.checkBlockCount("after two sessions", tt.blocks)
 			})
 		})
@@ -585,15 +636,14 @@ func TestConfirmationUsesPostfixFiltersAndWeights(t *testing.T) {
 // Lists published by mxshield, DNSWLs, defunct lists and invalid names never confirm a block.
 func TestSelfPublishedDefunctAndInvalidListsCauseNoBlocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newTestHost(t, listOnly("127.0.0.4", botAddr))
+		h := newTestHost(t, listOnly(codeXBL, botAddr))
 		h.dns.txtRecord = "published"
-		h.start(nil)
-		defer h.stop()
+		h.start()
 
 		names := []string{"bl.example.org", "bl.other.example", "list.dnswl.org", "dnsbl.sorbs.net", "no zone", ""}
 		for _, name := range names {
-			h.rejectSession(botAddr, name, 1)
-			h.rejectSession(botAddr, name, 1)
+			h.rejectSession(botAddr, name)
+			h.rejectSession(botAddr, name)
 		}
 
 		h.checkBlockCount("by unusable lists", 0)
@@ -601,26 +651,27 @@ func TestSelfPublishedDefunctAndInvalidListsCauseNoBlocks(t *testing.T) {
 	})
 }
 
+// A list that requires an access key works once the log has shown the key. The key is never reported or saved.
 func TestAccessKeyIsUsedButNotExposed(t *testing.T) {
 	const key = "abcdefgh0123456789abcdefgh"
 	synctest.Test(t, func(t *testing.T) {
-		h := newTestHost(t, func(zone string, a netip.Addr) string {
+		h := startTestHost(t, func(zone string, a netip.Addr) string {
 			if a == botAddr && zone == key+".zen.dq.spamhaus.net" {
-				return "127.0.0.4"
+				return codeXBL
 			}
-			return ""
-		}).start(nil)
-		defer h.stop()
+			return notListed
+		})
 
-		h.rejectSession(botAddr, "zen.dq.spamhaus.net", 1) // the MTA omits the key from its log
-		h.rejectSession(botAddr, "zen.dq.spamhaus.net", 1)
+		h.rejectSession(botAddr, "zen.dq.spamhaus.net") // the MTA omits the key from its log
+		h.rejectSession(botAddr, "zen.dq.spamhaus.net")
 		h.checkProblem("without the key", "key_file")
 		h.checkBlockCount("without the key", 0)
 
+		// One line has the key, which then applies to lines without it too.
 		time.Sleep(2 * time.Minute)
-		h.rejectSession(botAddr, key+".zen.dq.spamhaus.net", 1)
+		h.rejectSession(botAddr, key+".zen.dq.spamhaus.net")
 		time.Sleep(2 * time.Minute)
-		h.rejectSession(botAddr, "zen.dq.spamhaus.net", 1)
+		h.rejectSession(botAddr, "zen.dq.spamhaus.net")
 		if want := "zen.dq.spamhaus.net (XBL)"; h.blockCount() == 0 || h.blocked[0].Description != want {
 			t.Errorf("blocks = %+v, want one described as %q", h.blocked, want)
 		}
@@ -635,48 +686,45 @@ func TestAccessKeyIsUsedButNotExposed(t *testing.T) {
 // After a restart, the agent keeps enforcing the blocks of lists that were healthy before.
 func TestEnforcedListsSurviveRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newTestHost(t, listOnly("127.0.0.4", botAddr)).start(nil)
-		h.rejectSession(botAddr, zenZone, 1)
-		h.rejectSession(botAddr, zenZone, 1)
+		h := startTestHost(t, listOnly(codeXBL, botAddr))
+		h.rejectSession(botAddr, zenZone)
+		h.rejectSession(botAddr, zenZone)
 		h.stop()
 		saved, ok := h.tracker.Save()
 		if !ok {
 			t.Fatal("nothing to save")
 		}
 
-		next := newTestHost(t, func(string, netip.Addr) string { return "silent" })
-		next.tracker = New(Options{
-			Resolver:         next.dns,
-			Saved:            saved,
-			OnEnforcedChange: func(zones []string) { next.enforced = zones },
-		})
-		if got := strings.Join(next.enforced, " "); got != zenAndPBL {
+		if got := strings.Join(enforcedAtStart(saved), " "); got != zenAndPBL {
 			t.Errorf("enforced lists after a restart = %q, want %q", got, zenAndPBL)
-		}
-
-		for _, bad := range []string{"", "{", `{"lists":{"":{}, "x y":{"ok":true}}}`, "null"} {
-			New(Options{
-				Resolver: next.dns,
-				Saved:    []byte(bad),
-				OnEnforcedChange: func(enforced []string) {
-					if len(enforced) > 0 {
-						t.Errorf("enforced lists from the state %q = %v, want none", bad, enforced)
-					}
-				},
-			})
 		}
 	})
 }
 
+func TestInvalidStateEnforcesNoList(t *testing.T) {
+	for _, state := range []string{"", "{", `{"lists":{"":{}, "x y":{"ok":true}}}`, "null"} {
+		if got := enforcedAtStart([]byte(state)); len(got) > 0 {
+			t.Errorf("enforced lists from the state %q = %v, want none", state, got)
+		}
+	}
+}
+
+// enforcedAtStart returns the lists that a new Tracker enforces before it has made any query.
+func enforcedAtStart(saved []byte) (zones []string) {
+	New(Options{Saved: saved, OnEnforcedChange: func(enforced []string) { zones = enforced }})
+	return zones
+}
+
 // Memory is bounded during a flood, and recording rejections does not wait for the lists.
 func TestFloodOfSourcesUsesBoundedMemory(t *testing.T) {
-	h := newTestHost(t, listOnly(""))
+	h := newTestHost(t, listNothing)
 	h.tracker = New(Options{Resolver: h.dns, OnEnforcedChange: func([]string) {}})
-	now := time.Now()
+
+	// The Tracker does not run, so no request leaves its queue. It keeps two generations of sources.
 	for i := range 4 * maxGenerationSize {
-		a := netip.AddrFrom4([4]byte{11, byte(i >> 16), byte(i >> 8), byte(i)})
+		a := clientAddr(i)
 		for range 2 {
-			h.tracker.recordRejection(a, loggedRejection{bySMTPD, zenZone}, true, now, now)
+			h.rejectRecipient(a, zenZone)
 			h.tracker.RecordSessionEnd(a)
 		}
 	}
@@ -692,10 +740,10 @@ func TestFloodOfSourcesUsesBoundedMemory(t *testing.T) {
 	}
 }
 
+// The status reports for a day that the MTA rejects by a list that its log does not name, unless a later line names it.
 func TestRejectionByUnknownListIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newTestHost(t, listOnly("127.0.0.4", botAddr)).start(nil)
-		defer h.stop()
+		h := startTestHost(t, listOnly(codeXBL, botAddr))
 		check := func(when string, want bool) {
 			t.Helper()
 			if got := h.tracker.RejectsByUnknownLists(); got != want {
@@ -705,14 +753,14 @@ func TestRejectionByUnknownListIsReported(t *testing.T) {
 
 		check("before any rejection", false)
 
-		h.rejectSession(botAddr, "", 1)
+		h.rejectSession(botAddr, "")
 		check("after a rejection without a list", true)
 
 		time.Sleep(24 * time.Hour)
 		check("a day later", false)
 
-		h.rejectSession(botAddr, "", 1)
-		h.rejectSession(botAddr, zenZone, 1)
+		h.rejectSession(botAddr, "")
+		h.rejectSession(botAddr, zenZone)
 		check("after the log has named a list", false)
 	})
 }
