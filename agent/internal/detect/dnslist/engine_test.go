@@ -29,11 +29,14 @@ import (
 // An answerFunc returns the records for a name, which has no trailing dot.
 type answerFunc func(name string, qtype uint16) ([]string, *resolve.Error)
 
+// answerTTL is the TTL of all answers of a fakeDNS.
+const answerTTL = 5 * time.Minute
+
 // fakeDNS is an in-memory resolver.
 type fakeDNS struct {
 	mu            sync.Mutex
 	answer        answerFunc
-	rdns          resolve.State
+	rdns          resolve.State // result of FCrDNS; with StateTemporary, it waits for the timeout
 	queriesByName map[string]int
 	queryCount    int
 	delay         time.Duration
@@ -65,7 +68,7 @@ func (f *fakeDNS) Lookup(ctx context.Context, name string, qtype uint16) (resolv
 		return resolve.Answer{}, err
 	}
 
-	a := resolve.Answer{TTL: 5 * time.Minute, NXDomain: len(list) == 0, QueryDuration: time.Millisecond}
+	a := resolve.Answer{TTL: answerTTL, NXDomain: len(list) == 0, QueryDuration: time.Millisecond}
 	for _, s := range list {
 		if qtype == dns.TypeTXT {
 			a.Records = append(a.Records, &dns.TXT{Txt: []string{s}})
@@ -125,6 +128,53 @@ func compliantList(zone string, entries map[string]string) answerFunc {
 	}
 }
 
+// answerAlways returns an answer function that returns the same codes for every name, even for the test entries.
+func answerAlways(codes ...string) answerFunc {
+	return func(string, uint16) ([]string, *resolve.Error) { return codes, nil }
+}
+
+// failAlways returns an answer function for which every query fails.
+func failAlways(kind resolve.Kind) answerFunc {
+	return func(string, uint16) ([]string, *resolve.Error) { return nil, &resolve.Error{Kind: kind} }
+}
+
+// answerByZone returns an answer function that passes each query to the function for its zone.
+func answerByZone(zones map[string]answerFunc) answerFunc {
+	return func(name string, qtype uint16) ([]string, *resolve.Error) {
+		for zone, answer := range zones {
+			if strings.HasSuffix(name, "."+zone) {
+				return answer(name, qtype)
+			}
+		}
+		return nil, nil
+	}
+}
+
+// ipv4OnlyList returns the answer function of an empty list that lacks the IPv6 test entry ::ffff:127.0.0.2.
+func ipv4OnlyList(zone string) answerFunc {
+	return func(name string, qtype uint16) ([]string, *resolve.Error) {
+		if strings.Contains(name, ".f.7.f.f.f.f.") {
+			return nil, nil
+		}
+		return compliantList(zone, nil)(name, qtype)
+	}
+}
+
+// overbroadList returns the answer function of a list that passes its tests, but lists every clientAddr.
+func overbroadList(zone string) answerFunc {
+	return func(name string, qtype uint16) ([]string, *resolve.Error) {
+		if strings.HasSuffix(name, ".18.198."+zone) {
+			return []string{"127.0.0.3"}, nil
+		}
+		return compliantList(zone, nil)(name, qtype)
+	}
+}
+
+// clientAddr returns the i-th address from 198.18.0.0 on.
+func clientAddr(i int) netip.Addr {
+	return netip.AddrFrom4([4]byte{198, 18 + byte(i>>16), byte(i >> 8), byte(i)})
+}
+
 // testEngine is an Engine that records its findings and log output.
 type testEngine struct {
 	*Engine
@@ -152,12 +202,35 @@ func (e *testEngine) lastFinding() Finding {
 	return findings[len(findings)-1]
 }
 
-// checkIPv4State checks the state of the engine's list with the given index, and that its reason contains the text.
-func (e *testEngine) checkIPv4State(t *testing.T, index int, want State, reason string) {
+// enqueueClients queues the first n client addresses at once.
+func (e *testEngine) enqueueClients(n int) {
+	for i := range n {
+		e.Enqueue(clientAddr(i))
+	}
+}
+
+// queryClients queues the first n client addresses, slowly enough for the rate limit, and waits for the answers.
+func (e *testEngine) queryClients(n int) {
+	for i := range n {
+		e.Enqueue(clientAddr(i))
+		advance(20 * time.Millisecond)
+	}
+}
+
+// budgetLeft returns the number of queries that the first list has left today.
+func (e *testEngine) budgetLeft() int { return e.Status().Zones[0].BudgetLeft }
+
+// checkIPv4State checks the state of a list, and that its reason contains the text.
+func (e *testEngine) checkIPv4State(t *testing.T, zone string, want State, reason string) {
 	t.Helper()
-	z := e.Status().Zones[index]
-	if z.IPv4.State != want || !strings.Contains(z.IPv4.Reason, reason) {
-		t.Errorf("%s is %s with the reason %q, want %s with %q", z.Zone, z.IPv4.State, z.IPv4.Reason, want, reason)
+	zones := e.Status().Zones
+	i := slices.IndexFunc(zones, func(z ZoneStatus) bool { return z.Zone == zone })
+	if i < 0 {
+		t.Fatalf("lists = %+v, want them to include %s", zones, zone)
+	}
+
+	if got := zones[i].IPv4; got.State != want || !strings.Contains(got.Reason, reason) {
+		t.Errorf("%s is %s with the reason %q, want %s with %q", zone, got.State, got.Reason, want, reason)
 	}
 }
 
@@ -203,56 +276,68 @@ func withEngine(t *testing.T, o Options, f *fakeDNS, sites []string, test func(t
 	})
 }
 
-const testSite = "bl.example.net=127.0.0.[2..11]*2"
+// testSite is a list in Postfix's syntax: the codes 127.0.0.2 to 127.0.0.11 are listings, with a weight of 2.
+const (
+	testZone       = "bl.example.net"
+	testSite       = testZone + "=127.0.0.[2..11]*2"
+	testSitePoints = 2 * dnsbl.PointsPerWeight
+)
 
 func TestEngineDeliversAndCachesFindings(t *testing.T) {
-	f := &fakeDNS{
-		rdns: resolve.StateMismatch,
-		answer: compliantList("bl.example.net", map[string]string{
-			"1.2.0.192": "127.0.0.2 127.0.0.4",
-			"2.2.0.192": "127.0.0.99",
-			"1.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.8.b.d.0.1.0.0.2": "127.0.0.3",
-		}),
-	}
-	withEngine(t, Options{}, f, []string{testSite}, func(t *testing.T, e *testEngine) {
-		for _, tt := range []struct {
-			source string
-			sum    float64
-		}{
-			{"192.0.2.1", 70},
-			{"::ffff:192.0.2.9", 0},
-			{"192.0.2.2", 0},
-			{"2001:db8::1", 70},
-			{"192.0.2.3", 0},
-		} {
-			e.mu.Lock()
-			e.delivered = nil
-			e.mu.Unlock()
-
-			if !e.Enqueue(addr(tt.source)) {
-				t.Fatalf("%s was not queued", tt.source)
+	for _, tt := range []struct {
+		name   string
+		source string
+		points float64
+	}{
+		{"two codes count once", "192.0.2.1", testSitePoints},
+		{"code outside the filter", "192.0.2.2", 0},
+		{"not listed", "192.0.2.3", 0},
+		{"IPv4-mapped address", "::ffff:192.0.2.9", 0},
+		{"listed IPv6 address", "2001:db8::1", testSitePoints},
+	} {
+		f := &fakeDNS{
+			rdns: resolve.StateMismatch,
+			answer: compliantList(testZone, map[string]string{
+				"1.2.0.192": "127.0.0.2 127.0.0.4",
+				"2.2.0.192": "127.0.0.99",
+				"1.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.8.b.d.0.1.0.0.2": "127.0.0.3",
+			}),
+			delay: time.Millisecond, // the query is still pending at the second Enqueue
+		}
+		withEngine(t, Options{}, f, []string{testSite}, func(t *testing.T, e *testEngine) {
+			source := addr(tt.source)
+			if !e.Enqueue(source) {
+				t.Fatalf("%s: Enqueue(%s) = false, want true", tt.name, source)
 			}
-			if e.Enqueue(addr(tt.source)) {
-				t.Errorf("%s was queued twice", tt.source)
+			if e.Enqueue(source) {
+				t.Errorf("%s: the second Enqueue(%s) = true, want false", tt.name, source)
 			}
+			advance(time.Second)
 
-			synctest.Wait()
 			want := []Finding{{
-				Source:      addr(tt.source).Unmap(),
-				TotalPoints: tt.sum,
+				Source:      source.Unmap(),
+				TotalPoints: tt.points,
 				RDNS:        resolve.StateMismatch,
-				TTL:         5 * time.Minute,
+				TTL:         answerTTL,
 			}}
 			opts := cmp.Options{cmpopts.IgnoreFields(Finding{}, "Listings"), cmpopts.EquateComparable(netip.Addr{})}
 			if diff := cmp.Diff(want, e.findings(), opts); diff != "" {
-				t.Errorf("findings for %s mismatch (-want +got):\n%s", tt.source, diff)
+				t.Errorf("%s: findings mismatch (-want +got):\n%s", tt.name, diff)
 			}
-			if got, ok := e.CachedFinding(addr(tt.source)); !ok || got.TotalPoints != tt.sum {
-				t.Errorf("CachedFinding(%s) = %+v, %t; want %v points", tt.source, got, ok, tt.sum)
+			if got, ok := e.CachedFinding(source); !ok || got.TotalPoints != tt.points {
+				t.Errorf("%s: CachedFinding(%s) = %+v, %t; want %v points", tt.name, source, got, ok, tt.points)
 			}
-		}
+		})
+	}
+}
 
-		// Cached sources and addresses that no list covers are not queued.
+func TestSourceIsQueriedAgainOnlyAfterTTL(t *testing.T) {
+	f := &fakeDNS{answer: compliantList(testZone, map[string]string{"1.2.0.192": "127.0.0.2"})}
+	withEngine(t, Options{}, f, []string{testSite}, func(t *testing.T, e *testEngine) {
+		e.Enqueue(addr("192.0.2.1"))
+		e.Enqueue(addr("2001:db8::1"))
+		synctest.Wait()
+
 		queriesBefore := f.queries()
 		if e.Enqueue(addr("192.0.2.1")) {
 			t.Error("the source was queued again within the TTL")
@@ -260,18 +345,8 @@ func TestEngineDeliversAndCachesFindings(t *testing.T) {
 		if e.Enqueue(addr("2001:db8::abcd")) {
 			t.Error("another address in the same /64 was queued")
 		}
-		for _, a := range []string{
-			"127.0.0.2", "10.1.2.3", "100.64.0.1", "fe80::1", "0.0.0.0", "::", "224.0.0.1", "fd00::1", "0.1.2.3",
-		} {
-			if e.Enqueue(addr(a)) {
-				t.Errorf("%s was queued", a)
-			}
-		}
-		if e.Enqueue(netip.Addr{}) {
-			t.Error("the zero address was queued")
-		}
 
-		advance(6 * time.Minute)
+		advance(answerTTL + time.Minute)
 		if !e.Enqueue(addr("192.0.2.1")) {
 			t.Error("the source was not queued again after the TTL")
 		}
@@ -279,7 +354,27 @@ func TestEngineDeliversAndCachesFindings(t *testing.T) {
 		if f.queries() == queriesBefore {
 			t.Error("no query was sent after the TTL")
 		}
+	})
+}
 
+func TestAddressesThatNoListCoversAreNotQueued(t *testing.T) {
+	e := NewEngine(Options{Resolver: &fakeDNS{}})
+
+	for _, a := range []string{
+		"127.0.0.2", "10.1.2.3", "100.64.0.1", "fe80::1", "0.0.0.0", "::", "224.0.0.1", "fd00::1", "0.1.2.3",
+	} {
+		if e.Enqueue(addr(a)) {
+			t.Errorf("Enqueue(%s) = true, want false", a)
+		}
+	}
+	if e.Enqueue(netip.Addr{}) {
+		t.Error("Enqueue of the zero address = true, want false")
+	}
+}
+
+func TestReportIncludesTXTRecordOfListing(t *testing.T) {
+	f := &fakeDNS{answer: compliantList(testZone, map[string]string{"1.2.0.192": "127.0.0.2 127.0.0.4"})}
+	withEngine(t, Options{}, f, []string{testSite}, func(t *testing.T, e *testEngine) {
 		answers := e.Report(t.Context(), addr("192.0.2.1"))
 		if len(answers) != 1 || answers[0].Result != Listed || !strings.Contains(answers[0].TXT, "http://example.net") {
 			t.Errorf("Report(192.0.2.1) = %+v, want one listing with its TXT record", answers)
@@ -296,13 +391,6 @@ func TestEngineDeliversAndCachesFindings(t *testing.T) {
 
 // No kind of faulty answer makes a source listed, and the status gives a reason and a hint for each.
 func TestFaultyListIsSuspended(t *testing.T) {
-	always := func(codes ...string) answerFunc {
-		return func(string, uint16) ([]string, *resolve.Error) { return codes, nil }
-	}
-	fails := func(k resolve.Kind) answerFunc {
-		return func(string, uint16) ([]string, *resolve.Error) { return nil, &resolve.Error{Kind: k} }
-	}
-
 	many := make([]string, 100)
 	for i := range many {
 		many[i] = fmt.Sprintf("127.0.0.%d", i+2)
@@ -312,29 +400,27 @@ func TestFaultyListIsSuspended(t *testing.T) {
 		name   string
 		answer answerFunc
 		reason string
-		hinted bool
+		noHint bool
 	}{
-		{"lists every IP address", always("127.0.0.2"), "includes the loopback address", true},
-		{"lists nothing", always(), "test entry 127.0.0.2 is not listed", true},
-		{"open resolver", always("127.255.255.254"), "127.255.255.254", true},
-		{"too many queries", always("127.255.255.255"), "too many queries", true},
-		{"query limit is exceeded", always("127.0.0.255"), "query limit is exceeded", true},
-		{"blocked query", always("127.0.0.1"), "127.0.0.1", true},
-		{"an error among listings", always("127.0.0.2", "127.255.255.254"), "127.255.255.254", true},
-		{"parked", always("91.195.240.87"), "outside 127.0.0.0/8", true},
-		{"parked, among listings", always("127.0.0.2", "91.195.240.87"), "outside 127.0.0.0/8", true},
-		{"a hundred codes", always(many...), "100 codes", true},
-		{"SERVFAIL", fails(resolve.ServFail), "SERVFAIL", false},
-		{"REFUSED", fails(resolve.Refused), "REFUSED", true},
-		{"timeout", fails(resolve.Timeout), "query timed out", true},
-		{"mismatched response", fails(resolve.Mismatch), "does not match the query", false},
+		{name: "lists every IP address", answer: answerAlways("127.0.0.2"), reason: "includes the loopback address"},
+		{name: "lists nothing", answer: answerAlways(), reason: "test entry 127.0.0.2 is not listed"},
+		{name: "open resolver", answer: answerAlways("127.255.255.254"), reason: "127.255.255.254"},
+		{name: "too many queries", answer: answerAlways("127.255.255.255"), reason: "too many queries"},
+		{name: "query limit is exceeded", answer: answerAlways("127.0.0.255"), reason: "query limit is exceeded"},
+		{name: "blocked query", answer: answerAlways("127.0.0.1"), reason: "127.0.0.1"},
+		{name: "error and listing", answer: answerAlways("127.0.0.2", "127.255.255.254"), reason: "127.255.255.254"},
+		{name: "parked", answer: answerAlways("91.195.240.87"), reason: "outside 127.0.0.0/8"},
+		{name: "parked and listing", answer: answerAlways("127.0.0.2", "91.195.240.87"), reason: "outside 127.0.0.0/8"},
+		{name: "a hundred codes", answer: answerAlways(many...), reason: "100 codes"},
+		{name: "SERVFAIL", answer: failAlways(resolve.ServFail), reason: "SERVFAIL", noHint: true},
+		{name: "REFUSED", answer: failAlways(resolve.Refused), reason: "REFUSED"},
+		{name: "timeout", answer: failAlways(resolve.Timeout), reason: "query timed out"},
+		{name: "mismatch", answer: failAlways(resolve.Mismatch), reason: "does not match the query", noHint: true},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			f := &fakeDNS{answer: tt.answer}
 			withEngine(t, Options{}, f, []string{testSite, "ok.example.org"}, func(t *testing.T, e *testEngine) {
-				for i := range 40 {
-					e.Enqueue(netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}))
-				}
+				e.enqueueClients(40)
 				advance(10 * time.Second)
 
 				for _, finding := range e.findings() {
@@ -345,16 +431,15 @@ func TestFaultyListIsSuspended(t *testing.T) {
 				if len(e.findings()) != 40 {
 					t.Errorf("got %d findings, want 40", len(e.findings()))
 				}
-				e.checkIPv4State(t, 0, Suspended, tt.reason)
-				if hint := e.Status().Zones[0].IPv4.Hint; (hint != "") != tt.hinted {
-					t.Errorf("hint = %q, want a hint: %t", hint, tt.hinted)
+				e.checkIPv4State(t, testZone, Suspended, tt.reason)
+				if hint := e.Status().Zones[0].IPv4.Hint; (hint == "") != tt.noHint {
+					t.Errorf("hint = %q, want a hint: %t", hint, !tt.noHint)
 				}
 
-				// Once the list is fixed, the engine must notice within an hour.
-				entries := map[string]string{"9.9.2.192": "127.0.0.3", "77.2.0.192": "127.0.0.3"}
-				f.setAnswer(compliantList("bl.example.net", entries))
-				advance(2*time.Hour + time.Minute)
-				e.checkIPv4State(t, 0, OK, "")
+				// Once the list is fixed, one of the tests that follow at least every maxBackoff ends the suspension.
+				f.setAnswer(compliantList(testZone, map[string]string{"77.2.0.192": "127.0.0.3"}))
+				advance(2*maxBackoff + time.Minute)
+				e.checkIPv4State(t, testZone, OK, "")
 
 				e.Enqueue(addr("192.0.2.77"))
 				synctest.Wait()
@@ -368,7 +453,7 @@ func TestFaultyListIsSuspended(t *testing.T) {
 
 // If a healthy list starts to list every address, the first listing after a minute triggers a canary test.
 func TestCanaryDetectsWildcardList(t *testing.T) {
-	f := &fakeDNS{answer: compliantList("bl.example.net", nil)}
+	f := &fakeDNS{answer: compliantList(testZone, nil)}
 	withEngine(t, Options{}, f, []string{testSite}, func(t *testing.T, e *testEngine) {
 		e.Enqueue(addr("192.0.2.1"))
 		synctest.Wait()
@@ -376,11 +461,9 @@ func TestCanaryDetectsWildcardList(t *testing.T) {
 			t.Fatalf("status = %+v, want a healthy list with 1 query", z)
 		}
 
-		time.Sleep(61 * time.Second)
-		f.setAnswer(func(string, uint16) ([]string, *resolve.Error) { return []string{"127.0.0.2"}, nil })
-		for i := range 200 {
-			e.Enqueue(netip.AddrFrom4([4]byte{192, 0, 3, byte(i)}))
-		}
+		time.Sleep(canaryInterval + time.Second)
+		f.setAnswer(answerAlways("127.0.0.2"))
+		e.enqueueClients(200)
 		advance(10 * time.Second)
 
 		for _, finding := range e.findings() {
@@ -388,121 +471,126 @@ func TestCanaryDetectsWildcardList(t *testing.T) {
 				t.Fatalf("got the finding %+v, want no listing", finding)
 			}
 		}
-		e.checkIPv4State(t, 0, Suspended, "")
+		e.checkIPv4State(t, testZone, Suspended, "")
 		if !strings.Contains(e.logs.String(), "suspended") {
 			t.Errorf("log = %q, want it to mention the suspension", e.logs.String())
 		}
 	})
 }
 
+// queryName returns the name under which testZone is queried for an address.
+func queryName(address string) string {
+	return strings.TrimSuffix(dnsbl.QueryName(addr(address), testZone), ".")
+}
+
 // A list without the IPv6 test entry is not queried for IPv6 sources. The test entry itself is queried in IPv6 form.
 func TestIPv4OnlyListIsSkippedForIPv6(t *testing.T) {
-	f := &fakeDNS{answer: func(name string, qtype uint16) ([]string, *resolve.Error) {
-		if strings.Contains(name, "f.7.f.f.f.f") {
-			return nil, nil
-		}
-		return compliantList("bl.example.net", nil)(name, qtype)
-	}}
+	f := &fakeDNS{answer: ipv4OnlyList(testZone)}
 	withEngine(t, Options{}, f, []string{testSite}, func(t *testing.T, e *testEngine) {
 		e.Enqueue(addr("2001:db8::1"))
 		synctest.Wait()
 
 		z := e.Status().Zones[0]
-		if z.IPv6.State != Unsupported || z.IPv4.State != OK {
-			t.Errorf("states for IPv4 and IPv6 = %s and %s, want %s and %s",
-				z.IPv4.State, z.IPv6.State, OK, Unsupported)
+		if z.IPv4.State != OK {
+			t.Errorf("state for IPv4 = %s, want %s", z.IPv4.State, OK)
+		}
+		if z.IPv6.State != Unsupported {
+			t.Errorf("state for IPv6 = %s, want %s", z.IPv6.State, Unsupported)
 		}
 
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		if f.queriesByName["2.0.0.0.0.0.f.7.f.f.f.f."+strings.Repeat("0.", 20)+"bl.example.net"] == 0 {
+		if n := f.queriesByName[queryName("::ffff:127.0.0.2")]; n == 0 {
 			t.Error("the IPv6 test entry was not queried")
 		}
-		for query := range f.queriesByName {
-			if strings.HasPrefix(query, "1.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0") {
-				t.Errorf("%s was queried, want no query for the IPv6 source", query)
-			}
+		if n := f.queriesByName[queryName("2001:db8::1")]; n != 0 {
+			t.Errorf("the IPv6 source was queried %d times, want 0", n)
 		}
 	})
 }
 
 // The breaker suspends a list that lists known senders or nearly every source.
 func TestBreakerSuspendsOverbroadList(t *testing.T) {
-	listAll := func(zones ...string) answerFunc {
-		return func(name string, qtype uint16) ([]string, *resolve.Error) {
-			for _, z := range zones {
-				if strings.HasSuffix(name, ".192."+z) {
-					return []string{"127.0.0.3"}, nil
-				}
+	const (
+		otherZone     = "two.example.net"
+		enoughSamples = breakerMinSamples + 6
+	)
+	sites := []string{testSite, otherZone + "=127.0.0.[2..11]"}
+	oneListsAll := answerByZone(map[string]answerFunc{
+		testZone:  overbroadList(testZone),
+		otherZone: compliantList(otherZone, nil),
+	})
+	bothListAll := answerByZone(map[string]answerFunc{
+		testZone:  overbroadList(testZone),
+		otherZone: overbroadList(otherZone),
+	})
+
+	t.Run("a list lists known senders", func(t *testing.T) {
+		opts := Options{HasAcceptedMail: func(netip.Addr) bool { return true }}
+		withEngine(t, opts, &fakeDNS{answer: oneListsAll}, sites, func(t *testing.T, e *testEngine) {
+			e.queryClients(2 * breakerMinListedKnownSenders)
+
+			e.checkIPv4State(t, testZone, Suspended, "known clients")
+			if _, ok := e.CachedFinding(clientAddr(1)); ok {
+				t.Error("a finding from before the suspension is still valid")
 			}
-			first, _ := compliantList("bl.example.net", nil)(name, qtype)
-			second, _ := compliantList("two.example.net", nil)(name, qtype)
-			return append(first, second...), nil
-		}
-	}
-
-	feed := func(e *testEngine, n int) {
-		for i := range n {
-			e.Enqueue(netip.AddrFrom4([4]byte{192, 0, byte(2 + i/200), byte(i % 200)}))
-			advance(20 * time.Millisecond) // stay below the rate limit
-		}
-	}
-
-	sites := []string{testSite, "two.example.net=127.0.0.[2..11]"}
-
-	// A list lists known senders.
-	f := &fakeDNS{answer: listAll("bl.example.net")}
-	opts := Options{HasAcceptedMail: func(a netip.Addr) bool { return a.As4()[3] < 10 }}
-	withEngine(t, opts, f, sites, func(t *testing.T, e *testEngine) {
-		feed(e, 10)
-		e.checkIPv4State(t, 0, Suspended, "known clients")
-		if _, ok := e.CachedFinding(addr("192.0.2.1")); ok {
-			t.Error("a finding from before the suspension is still valid")
-		}
-		if e.ConfirmReject(addr("192.0.2.1"), 1) {
-			t.Error("a finding from before the suspension confirms a rejection")
-		}
+			if e.ConfirmReject(clientAddr(1), 1) {
+				t.Error("a finding from before the suspension confirms a rejection")
+			}
+		})
 	})
 
-	// A list lists every source, and the other list disagrees.
-	f = &fakeDNS{answer: listAll("bl.example.net")}
-	withEngine(t, Options{}, f, sites, func(t *testing.T, e *testEngine) {
-		feed(e, 70)
-		e.checkIPv4State(t, 0, Suspended, "no other list agrees")
-		e.checkIPv4State(t, 1, OK, "")
+	t.Run("a list lists every source and the other disagrees", func(t *testing.T) {
+		withEngine(t, Options{}, &fakeDNS{answer: oneListsAll}, sites, func(t *testing.T, e *testEngine) {
+			e.queryClients(enoughSamples)
+
+			e.checkIPv4State(t, testZone, Suspended, "no other list agrees")
+			e.checkIPv4State(t, otherZone, OK, "")
+		})
 	})
 
-	// Two lists agree about a botnet.
-	f = &fakeDNS{answer: listAll("bl.example.net", "two.example.net")}
-	withEngine(t, Options{}, f, sites, func(t *testing.T, e *testEngine) {
-		feed(e, 200)
-		e.checkIPv4State(t, 0, OK, "")
-		e.checkIPv4State(t, 1, OK, "")
-		if got := e.Status().Zones[0].Listed; got != 200 {
-			t.Errorf("%d sources are listed, want 200", got)
-		}
+	t.Run("two lists agree about a botnet", func(t *testing.T) {
+		withEngine(t, Options{}, &fakeDNS{answer: bothListAll}, sites, func(t *testing.T, e *testEngine) {
+			e.queryClients(200)
+
+			e.checkIPv4State(t, testZone, OK, "")
+			e.checkIPv4State(t, otherZone, OK, "")
+			if got := e.Status().Zones[0].Listed; got != 200 {
+				t.Errorf("%d sources are listed, want 200", got)
+			}
+		})
 	})
 
-	// A list allowlists every source.
-	f = &fakeDNS{answer: listAll("bl.example.net")}
-	withEngine(t, Options{}, f, []string{"bl.example.net=127.0.0.3*-2"}, func(t *testing.T, e *testEngine) {
-		feed(e, 70)
-		e.checkIPv4State(t, 0, Suspended, "allowlists")
+	t.Run("a list allowlists every source", func(t *testing.T) {
+		dnswl := []string{testZone + "=127.0.0.3*-2"}
+		withEngine(t, Options{}, &fakeDNS{answer: oneListsAll}, dnswl, func(t *testing.T, e *testEngine) {
+			e.queryClients(enoughSamples)
+
+			e.checkIPv4State(t, testZone, Suspended, "allowlists")
+		})
 	})
 }
 
 // A rejection by the MTA counts if the engine's own query confirms it, either from the cache or when the answer
 // arrives.
 func TestMTARejectionIsConfirmedOnlyByDNSBLQuery(t *testing.T) {
-	f := &fakeDNS{answer: compliantList("bl.example.net", map[string]string{"1.2.0.192": "127.0.0.2"})}
+	f := &fakeDNS{answer: compliantList(testZone, map[string]string{"1.2.0.192": "127.0.0.2"})}
 	withEngine(t, Options{}, f, []string{testSite}, func(t *testing.T, e *testEngine) {
 		listed, unlisted := addr("192.0.2.1"), addr("192.0.2.2")
-		if e.ConfirmReject(listed, 2) || e.ConfirmReject(listed, 1) || e.ConfirmReject(unlisted, 1) {
-			t.Error("a rejection was confirmed before any query")
+
+		// Before any query, no rejection is confirmed. The second argument is a number of log lines.
+		if e.ConfirmReject(listed, 2) {
+			t.Error("ConfirmReject(listed source) before its query = true, want false")
+		}
+		if e.ConfirmReject(listed, 1) {
+			t.Error("ConfirmReject(listed source) during its query = true, want false")
+		}
+		if e.ConfirmReject(unlisted, 1) {
+			t.Error("ConfirmReject(unlisted source) before its query = true, want false")
 		}
 		synctest.Wait()
 
-		wantRejects := map[netip.Addr]int{listed: 3, unlisted: 1}
+		wantRejects := map[netip.Addr]int{listed: 2 + 1, unlisted: 1}
 		for _, got := range e.findings() {
 			if want := wantRejects[got.Source]; got.PendingRejects != want {
 				t.Errorf("%s has %d pending rejections, want %d", got.Source, got.PendingRejects, want)
@@ -518,51 +606,63 @@ func TestMTARejectionIsConfirmedOnlyByDNSBLQuery(t *testing.T) {
 		if e.ConfirmReject(unlisted, 1) {
 			t.Error("ConfirmReject(unlisted source) = true, want false")
 		}
-
 	})
 }
 
 // A burst of 10,000 new sources must not exceed the query budget or the memory limits, and Enqueue must not block.
 func TestBurstOfSourcesStaysWithinQueryBudget(t *testing.T) {
-	f := &fakeDNS{answer: compliantList("bl.example.net", nil), delay: 20 * time.Millisecond}
+	const (
+		dailyBudget = 500
+		queueSize   = 1000
+		maxSources  = 2000
+	)
+	f := &fakeDNS{answer: compliantList(testZone, nil), delay: 20 * time.Millisecond}
 	list := parseSite(t, testSite)
-	list.DailyBudget = 500
+	list.DailyBudget = dailyBudget
 	list.Rate = 50
 
-	opts := Options{Lists: []dnsbl.List{list}, QueueSize: 1000, MaxSources: 2000}
+	opts := Options{Lists: []dnsbl.List{list}, QueueSize: queueSize, MaxSources: maxSources}
 	withEngine(t, opts, f, nil, func(t *testing.T, e *testEngine) {
-		before := time.Now()
-		for i := range 10_000 {
-			e.Enqueue(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}))
-		}
-		if !time.Now().Equal(before) {
-			t.Error("Enqueue blocked")
-		}
-		s := e.Status()
-		if s.Dropped < 8000 || s.Waiting > 1000 || s.Cached > 2000 {
-			t.Errorf("Status() = %+v, want at least 8000 dropped, and at most 1000 waiting and 2000 cached", s)
+		start := time.Now()
+		e.enqueueClients(10_000)
+		if waited := time.Since(start); waited != 0 {
+			t.Errorf("Enqueue blocked for %v, want no wait", waited)
 		}
 
+		// Only the queue and the few sources that the workers have taken remain.
+		s := e.Status()
+		if s.Dropped < 8000 {
+			t.Errorf("%d of 10000 sources were dropped, want at least 8000", s.Dropped)
+		}
+		if s.Waiting > queueSize {
+			t.Errorf("%d sources are waiting, want at most %d", s.Waiting, queueSize)
+		}
+		if s.Cached > maxSources {
+			t.Errorf("%d sources are cached after the burst, want at most %d", s.Cached, maxSources)
+		}
+
+		// For 20 minutes, 3000 other sources return every minute.
 		for range 20 {
 			time.Sleep(time.Minute)
 			for i := range 3000 {
-				e.Enqueue(netip.AddrFrom4([4]byte{198, 19, byte(i >> 8), byte(i)}))
+				e.Enqueue(clientAddr(10_000 + i))
 			}
 		}
 		synctest.Wait()
 
 		// Test queries may exceed the budget: six at startup and six more after 15 minutes.
-		if got, limit := f.queries(), 500+20; got > limit {
+		if got, limit := f.queries(), dailyBudget+20; got > limit {
 			t.Errorf("%d queries were sent, want at most %d", got, limit)
 		}
 		s = e.Status()
 		if z := s.Zones[0]; z.BudgetLeft > 0 || z.Skipped == 0 {
 			t.Errorf("status of the list = %+v, want no budget left and skipped sources", z)
 		}
-		if s.Cached > 2000 {
-			t.Errorf("%d sources are cached, want at most 2000", s.Cached)
+		if s.Cached > maxSources {
+			t.Errorf("%d sources are cached after 20 minutes, want at most %d", s.Cached, maxSources)
 		}
 
+		// The next day has a new budget.
 		time.Sleep(24 * time.Hour)
 		e.Enqueue(addr("192.0.2.1"))
 		advance(time.Second)
@@ -570,51 +670,54 @@ func TestBurstOfSourcesStaysWithinQueryBudget(t *testing.T) {
 			t.Errorf("failed lists on the next day = %q, want none", failed)
 		}
 	})
+}
 
-	// IPv6 may use only half of the budget, because IPv6 sources cost an attacker nothing.
-	f = &fakeDNS{answer: compliantList("bl.example.net", nil)}
-	list.Rate = 10_000
+// IPv6 may use only half of the budget, because IPv6 sources cost an attacker nothing.
+func TestIPv6SourcesLeaveHalfOfQueryBudget(t *testing.T) {
+	f := &fakeDNS{answer: compliantList(testZone, nil)}
+	list := parseSite(t, testSite)
+	list.DailyBudget = 500
+	list.Rate = 10_000 // only the budget limits the queries
+
 	withEngine(t, Options{Lists: []dnsbl.List{list}}, f, nil, func(t *testing.T, e *testEngine) {
 		for i := range 2000 {
-			e.Enqueue(netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 0, 0, byte(i >> 8), byte(i), 15: 1}))
+			e.Enqueue(addr(fmt.Sprintf("2001:db8:0:%x::1", i)))
 		}
 		synctest.Wait()
-		if left := e.Status().Zones[0].BudgetLeft; left < 240 {
-			t.Errorf("IPv6 sources left %d of 500 queries, want at least 240", left)
+
+		const want = 500/2 - 10 // the list's test queries count too
+		if left := e.budgetLeft(); left < want {
+			t.Errorf("IPv6 sources left %d of 500 queries, want at least %d", left, want)
 		}
 	})
 }
 
 // A slow list delays neither Enqueue nor shutdown.
 func TestSlowListDoesNotBlockEngine(t *testing.T) {
-	f := &fakeDNS{answer: compliantList("bl.example.net", nil), delay: time.Hour}
+	f := &fakeDNS{answer: compliantList(testZone, nil), delay: time.Hour}
 	withEngine(t, Options{Workers: 2}, f, []string{testSite}, func(t *testing.T, e *testEngine) {
-		for i := range 100 {
-			e.Enqueue(netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}))
-		}
+		e.enqueueClients(100)
 
-		advance(31 * time.Second)
-		e.checkIPv4State(t, 0, Suspended, "")
+		advance(healthCheckTimeout + time.Second)
+		e.checkIPv4State(t, testZone, Suspended, "")
 
 		advance(20 * time.Second)
 		if n := len(e.findings()); n != 100 {
 			t.Errorf("got %d findings, want 100", n)
-
 		}
 	})
 }
 
+// Every reverse lookup hangs until its timeout, yet 5,001 sources, of which one is listed, have findings in seconds.
 func TestSlowReverseDNSDoesNotDelayListQueries(t *testing.T) {
 	f := &fakeDNS{
-		answer: compliantList("bl.example.net", map[string]string{"9.2.0.192": "127.0.0.2"}),
+		answer: compliantList(testZone, map[string]string{"9.2.0.192": "127.0.0.2"}),
 		rdns:   resolve.StateTemporary,
 	}
 	list := parseSite(t, testSite)
 	list.Rate = 10_000
 	withEngine(t, Options{Lists: []dnsbl.List{list}, QueueSize: 100_000}, f, nil, func(t *testing.T, e *testEngine) {
-		for i := range 5000 {
-			e.Enqueue(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}))
-		}
+		e.enqueueClients(5000)
 		e.Enqueue(addr("192.0.2.9"))
 		advance(3 * time.Second)
 
@@ -654,14 +757,13 @@ func TestReportClassifiesListings(t *testing.T) {
 		"3.2.0.192": "127.0.9.0",
 		"4.2.0.192": "127.0.200.9",
 	})
-	f := &fakeDNS{answer: func(name string, qtype uint16) ([]string, *resolve.Error) {
-		if strings.HasSuffix(name, "list.dnswl.org") {
-			return dnswlAnswer(name, qtype)
-		}
-		return zenAnswer(name, qtype)
-	}}
+	f := &fakeDNS{answer: answerByZone(map[string]answerFunc{
+		"zen.spamhaus.org": zenAnswer,
+		"list.dnswl.org":   dnswlAnswer,
+	})}
 
 	withEngine(t, Options{Lists: []dnsbl.List{zen, dnswl}}, f, nil, func(t *testing.T, e *testEngine) {
+		// Each want has the answers of ZEN and of DNSWL: result, description, points and delisting URL.
 		for a, want := range map[string]string{
 			"192.0.2.1": "listed PBL +0 https://check.spamhaus.org/results/?query=192.0.2.1; welcome DNSWL medium -60 ",
 			"192.0.2.2": "listed XBL +60 https://check.spamhaus.org/results/?query=192.0.2.2; clean  +0 ",
@@ -689,15 +791,14 @@ func TestBudgetSurvivesRestart(t *testing.T) {
 	list := parseSite(t, "example.net=127.0.0.2")
 	list.DailyBudget = 100
 	f := &fakeDNS{answer: compliantList("example.net", nil)}
-	var saved []byte
-	left := func(e *testEngine) int { return e.Status().Zones[0].BudgetLeft }
-	var before int
 
+	// The first run uses a part of the budget.
+	var saved []byte
+	var leftBefore int
 	withEngine(t, Options{Lists: []dnsbl.List{list}}, f, nil, func(t *testing.T, e *testEngine) {
-		for i := range 20 {
-			e.Enqueue(netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}))
-		}
-		advance(15 * time.Second)
+		e.enqueueClients(20)
+		advance(saveInterval + 5*time.Second)
+
 		var ok bool
 		saved, ok = e.Save()
 		if !ok || strings.Contains(string(saved), "secret") {
@@ -716,37 +817,49 @@ func TestBudgetSurvivesRestart(t *testing.T) {
 		e.mu.Lock()
 		e.stopped = true // simulate that Run has returned
 		e.mu.Unlock()
-		if saved, ok = e.Save(); !ok {
+		saved, ok = e.Save()
+		if !ok {
 			t.Error("the last queries were not saved at shutdown")
 		}
-		before = left(e)
+		leftBefore = e.budgetLeft()
 	})
+	if leftBefore > 75 {
+		t.Errorf("%d of 100 queries are left after 21 sources and the list's tests, want at most 75", leftBefore)
+	}
 
-	// All synctest bubbles start at the same time, so this is the same day.
+	// All synctest bubbles start at the same time, so the second run is on the same day.
 	withEngine(t, Options{Lists: []dnsbl.List{list}, Saved: saved}, f, nil, func(t *testing.T, e *testEngine) {
-		if n := left(e); before > 75 || n > before {
-			t.Errorf("%d queries are left before a restart and %d after, want at most 75 and no increase", before, n)
+		if left := e.budgetLeft(); left > leftBefore {
+			t.Errorf("%d queries are left after a restart, want at most the %d from before", left, leftBefore)
 		}
 
+		// The periodic tests of the list use some of the next day's budget too.
 		advance(25 * time.Hour)
 		e.Enqueue(addr("192.0.2.77"))
 		advance(10 * time.Second)
-		if n := left(e); n < before && n < 20 {
-			t.Errorf("%d queries are left on the next day, want a new budget", n)
+		if left, want := e.budgetLeft(), min(leftBefore, 20); left < want {
+			t.Errorf("%d queries are left on the next day, want at least %d", left, want)
 		}
 	})
+}
 
-	for _, bad := range []string{
+func TestInvalidSavedBudgetIsIgnored(t *testing.T) {
+	list := parseSite(t, "example.net=127.0.0.2")
+	list.DailyBudget = 100
+	f := &fakeDNS{answer: compliantList("example.net", nil)}
+
+	for _, state := range []string{
 		"",
 		"{",
 		"null",
-		`{"example.net":{"day":10957,"used":[-5,0]}}`,
-		`{"example.net":{"day":1,"used":[99,0]}}`,
+		`{"example.net":{"day":10957,"used":[-5,0]}}`, // a negative count on the day on which a bubble starts
+		`{"example.net":{"day":1,"used":[99,0]}}`,     // another day
 	} {
-		opts := Options{Lists: []dnsbl.List{list}, Saved: []byte(bad)}
+		opts := Options{Lists: []dnsbl.List{list}, Saved: []byte(state)}
 		withEngine(t, opts, f, nil, func(t *testing.T, e *testEngine) {
-			if n := left(e); n < 90 {
-				t.Errorf("with the state %q, %d queries are left, want at least 90", bad, n)
+			// Only the list's tests at startup have used the budget.
+			if left := e.budgetLeft(); left < 90 {
+				t.Errorf("with the state %q, %d of 100 queries are left, want at least 90", state, left)
 			}
 		})
 	}
@@ -755,18 +868,13 @@ func TestBudgetSurvivesRestart(t *testing.T) {
 // An unchanged list is not tested again, a new list is tested before use, and the findings of a removed list become
 // invalid.
 func TestSetListsKeepsStateOfUnchangedLists(t *testing.T) {
-
 	a := parseSite(t, "a.example=127.0.0.2")
 	c := parseSite(t, "c.example=127.0.0.2")
 	entries := map[string]string{"1.2.0.192": "127.0.0.2"}
-	f := &fakeDNS{answer: func(name string, qtype uint16) ([]string, *resolve.Error) {
-		for _, z := range []string{"a.example", "c.example"} {
-			if strings.HasSuffix(name, z) {
-				return compliantList(z, entries)(name, qtype)
-			}
-		}
-		return nil, nil
-	}}
+	f := &fakeDNS{answer: answerByZone(map[string]answerFunc{
+		"a.example": compliantList("a.example", entries),
+		"c.example": compliantList("c.example", entries),
+	})}
 
 	withEngine(t, Options{Lists: []dnsbl.List{a}}, f, nil, func(t *testing.T, e *testEngine) {
 		checkPoints := func(want float64) {
@@ -778,82 +886,98 @@ func TestSetListsKeepsStateOfUnchangedLists(t *testing.T) {
 			}
 		}
 
-		checkPoints(35)
+		checkPoints(dnsbl.PointsPerWeight)
 		queried := e.Status().Zones[0].Queried
 
+		// A second list is added.
 		e.SetLists([]dnsbl.List{a, c})
 		zones := e.Status().Zones
 		if len(zones) != 2 || zones[0].Queried != queried {
 			t.Fatalf("lists = %+v, want two, the first with %d queries", zones, queried)
 		}
-		e.checkIPv4State(t, 0, OK, "")
-		e.checkIPv4State(t, 1, Untested, "")
-		time.Sleep(2 * time.Hour)
-		checkPoints(70)
+		e.checkIPv4State(t, "a.example", OK, "")
+		e.checkIPv4State(t, "c.example", Untested, "")
+		time.Sleep(2 * maxTTL) // the cached finding expires
+		checkPoints(2 * dnsbl.PointsPerWeight)
 
+		// The first list is removed, and the second gets other points.
 		c = parseSite(t, "c.example=127.0.0.2")
 		c.Codes[0].Points = 20
 		e.SetLists([]dnsbl.List{c})
 		if _, ok := e.CachedFinding(addr("192.0.2.1")); ok {
 			t.Error("a finding from a removed list is still valid")
 		}
-		time.Sleep(2 * time.Hour)
+		time.Sleep(2 * maxTTL)
 		checkPoints(20)
 
 		e.SetLists(nil)
-		if len(e.Status().Zones) != 0 {
-			t.Error("lists remain after all were removed")
+		if zones := e.Status().Zones; len(zones) != 0 {
+			t.Errorf("lists after all were removed = %+v, want none", zones)
 		}
 	})
 }
 
+// listWithKey returns a list whose access key was loaded from a file.
+func listWithKey(t *testing.T, zone, key string) dnsbl.List {
+	t.Helper()
+	list, err := dnsbl.NewList(zone)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	list.KeyFile = filepath.Join(t.TempDir(), "key")
+	if err := os.WriteFile(list.KeyFile, []byte(key), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := list.LoadKey(); err != nil {
+		t.Fatal(err)
+	}
+	return list
+}
+
 func TestAccessKeyNeverAppearsInOutput(t *testing.T) {
-	const key = "q7secretq7secretq7"
-	for _, mode := range []string{"good", "error", "parked", "fails"} {
-		list, err := dnsbl.NewList("zen.dq.spamhaus.net")
-		if err != nil {
-			t.Fatal(err)
-		}
-		list.KeyFile = filepath.Join(t.TempDir(), "key")
-		if err := os.WriteFile(list.KeyFile, []byte(key), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if err := list.LoadKey(); err != nil {
-			t.Fatal(err)
-		}
+	const (
+		key       = "q7secretq7secretq7"
+		zone      = "zen.dq.spamhaus.net"
+		keyedZone = key + "." + zone
+	)
 
-		f := &fakeDNS{answer: func(name string, qtype uint16) ([]string, *resolve.Error) {
-			if !strings.HasSuffix(name, key+".zen.dq.spamhaus.net") {
-				return nil, &resolve.Error{Kind: resolve.Malformed}
-			}
-			switch mode {
-			case "error":
-				return []string{"127.255.255.252"}, nil
-			case "parked":
-				return []string{"192.0.2.1"}, nil
-			case "fails":
-				return nil, &resolve.Error{Kind: resolve.ServFail}
-			}
-			return compliantList(key+".zen.dq.spamhaus.net", map[string]string{"1.2.0.192": "127.0.0.3"})(name, qtype)
-		}}
+	for _, tt := range []struct {
+		name       string
+		answer     answerFunc
+		wantListed bool
+	}{
+		{
+			name:       "listing",
+			answer:     compliantList(keyedZone, map[string]string{"1.2.0.192": "127.0.0.3"}),
+			wantListed: true,
+		},
+		{name: "error code", answer: answerAlways("127.255.255.252")},
+		{name: "parked domain", answer: answerAlways("192.0.2.1")},
+		{name: "SERVFAIL", answer: failAlways(resolve.ServFail)},
+	} {
+		f := &fakeDNS{answer: answerByZone(map[string]answerFunc{keyedZone: tt.answer})}
+		opts := Options{Lists: []dnsbl.List{listWithKey(t, zone, key)}}
 
-		withEngine(t, Options{Lists: []dnsbl.List{list}}, f, nil, func(t *testing.T, e *testEngine) {
+		withEngine(t, opts, f, nil, func(t *testing.T, e *testEngine) {
 			e.Enqueue(addr("192.0.2.1"))
 			advance(10 * time.Second)
+			report := e.Report(t.Context(), addr("192.0.2.1"))
 
-			text, _ := json.Marshal([]any{e.Status(), e.findings(), e.Report(t.Context(), addr("192.0.2.1"))})
-			for _, s := range []string{string(text), e.logs.String(), fmt.Sprintf("%+v", e.findings())} {
-				if strings.Contains(strings.ToLower(s), key) {
-					t.Errorf("%s: the output contains the key: %s", mode, s)
+			encoded, _ := json.Marshal([]any{e.Status(), e.findings(), report})
+			for _, output := range []string{string(encoded), e.logs.String(), fmt.Sprintf("%+v", e.findings())} {
+				if strings.Contains(strings.ToLower(output), key) {
+					t.Errorf("%s: the output contains the key: %s", tt.name, output)
 				}
 			}
-			if mode == "good" && !e.findings()[0].Listed() {
-				t.Errorf("findings = %+v, want a listing", e.findings())
+			if got := e.lastFinding(); got.Listed() != tt.wantListed {
+				t.Errorf("%s: finding = %+v, want a listing: %t", tt.name, got, tt.wantListed)
 			}
 		})
 	}
 }
 
+// The queue has room for all 300,000 sources, so only the default of Options.MaxSources, 32,768, limits the cache.
 func TestSourceCacheMemoryIsBounded(t *testing.T) {
 	e := NewEngine(Options{Resolver: &fakeDNS{}, QueueSize: 1 << 20})
 
@@ -861,13 +985,13 @@ func TestSourceCacheMemoryIsBounded(t *testing.T) {
 	runtime.GC()
 	runtime.ReadMemStats(&before)
 	for i := range 300_000 {
-		e.Enqueue(netip.AddrFrom4([4]byte{198, 18 + byte(i>>16), byte(i >> 8), byte(i)}))
+		e.Enqueue(clientAddr(i))
 	}
 
 	runtime.GC()
 	runtime.ReadMemStats(&after)
-	if n := after.HeapAlloc - before.HeapAlloc; after.HeapAlloc > before.HeapAlloc && n > 32<<20 {
-		t.Errorf("the cache takes %d bytes, want at most 32 MiB", n)
+	if growth := int64(after.HeapAlloc) - int64(before.HeapAlloc); growth > 32<<20 {
+		t.Errorf("the cache takes %d bytes, want at most 32 MiB", growth)
 	}
 	if got := e.Status().Cached; got != 32_768 {
 		t.Errorf("%d sources are cached, want 32768", got)
@@ -903,8 +1027,9 @@ func FuzzSpent(f *testing.F) {
 			z.families[i].state = OK
 		}
 
+		// useBudget asks for more queries of both kinds than the budget has, and returns how many were granted.
 		useBudget := func() (ordinary, preAccept int) {
-			for fam := range 2 {
+			for fam := range z.families {
 				for range 200 {
 					now = now.Add(time.Second)
 					if z.reservePreAccept(fam) {
@@ -921,6 +1046,7 @@ func FuzzSpent(f *testing.F) {
 		if left := e.Status().Zones[0].BudgetLeft; left < 0 || left > 100 {
 			t.Fatalf("%q: %d queries are left, want 0 to 100", saved, left)
 		}
+		// Pre-accept checks may use half of the budget.
 		if ordinary, preAccept := useBudget(); ordinary > 100 || preAccept > 50 {
 			t.Fatalf("%q: made %d queries and %d pre-accept queries, want at most 100 and 50",
 				saved, ordinary, preAccept)

@@ -29,8 +29,8 @@ import (
 // A zoneHandler responds to a query. The listed argument tells whether a correct list has the queried address.
 type zoneHandler func(w dns.ResponseWriter, q *dns.Msg, listed bool)
 
-// zoneHandlers defines the behavior of the test DNS server for each zone. The first label of a query name is the last
-// octet of the address.
+// zoneHandlers defines the behavior of the test DNS server for each zone. The first group are faulty lists. Each zone
+// also exists with the prefix "later.", where it answers its test entries correctly and misbehaves only for sources.
 var zoneHandlers = map[string]zoneHandler{
 	"wild.test.":   alwaysAnswer("127.0.0.2"),
 	"open.test.":   alwaysAnswer("127.255.255.254"),
@@ -173,6 +173,8 @@ func serveTestZones(t *testing.T, host *lab.Host, at string) {
 			return
 		}
 
+		// A correct list has the test entry 127.0.0.2 and the source 198.18.0.1. No list has the IPv6 test entries, whose
+		// names contain ".f.7.f.". The prefixes "c." are the links of the CNAME chain in cname.test.
 		for zone, handle := range zoneHandlers {
 			if rest, ok := strings.CutSuffix(name, "."+zone); ok && !strings.Contains(rest, ".f.7.f.") {
 				rest = strings.TrimSuffix(strings.TrimLeft(rest, "c."), ".later")
@@ -273,6 +275,7 @@ type route struct {
 	wantPoints  map[string]float64 // by source
 }
 
+// sources are the clients that each run queries. The first four are IPv4 addresses.
 var sources = []string{"198.18.0.1", "198.18.0.2", "198.18.0.3", "198.18.0.9", "2001:db8:1::5", "2001:db8:2::5"}
 
 // TestEngineAgainstRealDNSServers runs rbldnsd, unbound and a faulty test server. The correct lists must return their
@@ -307,7 +310,7 @@ func TestEngineAgainstRealDNSServers(t *testing.T) {
 			"circle.test":  "CNAME chain",
 			"huge.test":    "too large",
 		},
-		wantPoints: map[string]float64{"198.18.0.1": 105},
+		wantPoints: map[string]float64{"198.18.0.1": 3 * dnsbl.PointsPerWeight}, // on all correct lists
 	}
 	unbound := route{
 		name:   "unbound",
@@ -317,7 +320,11 @@ func TestEngineAgainstRealDNSServers(t *testing.T) {
 			"plain.test", "tcp.test", "cname.test",
 		},
 		faultyLists: maps.Clone(direct.faultyLists),
-		wantPoints:  map[string]float64{"198.18.0.1": 175, "198.18.0.2": -70, "2001:db8:1::5": 35},
+		wantPoints: map[string]float64{
+			"198.18.0.1":    5 * dnsbl.PointsPerWeight,  // on all five DNSBLs
+			"198.18.0.2":    -2 * dnsbl.PointsPerWeight, // on the DNSWL
+			"2001:db8:1::5": 1 * dnsbl.PointsPerWeight,  // on bl.example.net
+		},
 	}
 	// unbound turns these faults into SERVFAIL or a timeout, so only the direct run checks their reasons.
 	for _, name := range []string{"fail", "refuse", "silent", "port", "id", "name", "circle", "huge"} {

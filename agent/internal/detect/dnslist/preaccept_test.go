@@ -12,8 +12,17 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// serveZones configures f with each zone's answer for 192.0.2.N, indexed by N. The answer "-" times out, "!" is
-// SERVFAIL, and "slow" arrives after 950 ms.
+// preAcceptTimeout is the time that the tests give a pre-accept check.
+const preAcceptTimeout = 900 * time.Millisecond
+
+// These answers of serveZones are not return codes.
+const (
+	timesOut    = "timeout"
+	servFail    = "SERVFAIL"
+	lateListing = "late" // 127.0.0.2, just after preAcceptTimeout
+)
+
+// serveZones configures f with each zone's answer for 192.0.2.N, indexed by N. Other addresses are not listed.
 func serveZones(f *fakeDNS, zones map[string]map[string]string) {
 	f.answer = func(name string, qtype uint16) ([]string, *resolve.Error) {
 		for zone, answers := range zones {
@@ -27,13 +36,13 @@ func serveZones(f *fakeDNS, zones map[string]map[string]string) {
 			}
 
 			switch answers[n] {
-			case "-":
+			case timesOut:
 				time.Sleep(5 * time.Second)
 				return nil, &resolve.Error{Kind: resolve.Timeout}
-			case "slow 127.0.0.2":
-				time.Sleep(950 * time.Millisecond)
+			case lateListing:
+				time.Sleep(preAcceptTimeout + 50*time.Millisecond)
 				return []string{"127.0.0.2"}, nil
-			case "!":
+			case servFail:
 				return nil, &resolve.Error{Kind: resolve.ServFail}
 			}
 			return strings.Fields(answers[n]), nil
@@ -45,7 +54,7 @@ func serveZones(f *fakeDNS, zones map[string]map[string]string) {
 // preAccept runs a pre-accept check and returns the decision and the time that it took.
 func (e *testEngine) preAccept(a string, threshold float64) (f Finding, listed bool, after time.Duration) {
 	start := time.Now()
-	deadline := start.Add(900 * time.Millisecond)
+	deadline := start.Add(preAcceptTimeout)
 
 	calls := 0
 	e.CheckBeforeAccept(context.Background(), addr(a), deadline, threshold, func(finding Finding, isListed bool) {
@@ -60,59 +69,84 @@ func (e *testEngine) preAccept(a string, threshold float64) (f Finding, listed b
 	return f, listed, after
 }
 
-// checkAvailable checks that pre-accept checks with a threshold of 70 are possible for IPv4.
+// countListed runs pre-accept checks for n addresses of 192.0.2.0/24, and returns how many were found to be listed.
+func (e *testEngine) countListed(n int) (count int) {
+	for i := range n {
+		_, listed, _ := e.preAccept(fmt.Sprintf("192.0.2.%d", i), testSitePoints)
+		if listed {
+			count++
+		}
+	}
+	return count
+}
+
+// checkAvailable checks that pre-accept checks are possible for IPv4 if a listing by testSite reaches the threshold.
 func (e *testEngine) checkAvailable(t *testing.T, when string) {
 	t.Helper()
-	if v4, _, why := e.CanCheckBeforeAccept(70); !v4 {
-		t.Errorf("CanCheckBeforeAccept(70) %s = false, %q; want true", when, why)
+	if v4, _, why := e.CanCheckBeforeAccept(testSitePoints); !v4 {
+		t.Errorf("CanCheckBeforeAccept() %s = false, %q; want true", when, why)
 	}
 }
 
 // checkExhausted checks that pre-accept checks have used up their budget.
 func (e *testEngine) checkExhausted(t *testing.T, when string) {
 	t.Helper()
-	if v4, _, why := e.CanCheckBeforeAccept(70); v4 || !strings.Contains(why, "used up its query budget") {
-		t.Errorf("CanCheckBeforeAccept(70) %s = %t, %q; want false because of the budget", when, v4, why)
+	if v4, _, why := e.CanCheckBeforeAccept(testSitePoints); v4 || !strings.Contains(why, "used up its query budget") {
+		t.Errorf("CanCheckBeforeAccept() %s = %t, %q; want false because of the budget", when, v4, why)
+	}
+}
+
+// checkNotQueried checks that a pre-accept check lets a source pass without waiting for any list.
+func (e *testEngine) checkNotQueried(t *testing.T, source string) {
+	t.Helper()
+	if _, listed, after := e.preAccept(source, testSitePoints); listed || after > 0 {
+		t.Errorf("check of %s: listed = %t after %v, want false at once", source, listed, after)
 	}
 }
 
 // A pre-accept check blocks only if healthy lists return enough points in time and no outstanding answer could lower
 // the total below the threshold.
 func TestPreAcceptCheckComparesPointsWithThreshold(t *testing.T) {
-	sites := []string{"black.example=127.0.0.2*2", "grey.example=127.0.0.2", "white.example=127.0.0.2*-2"}
+	sites := []string{
+		"strong.example=127.0.0.2*2", // 70 points
+		"weak.example=127.0.0.2",     // 35 points
+		"dnswl.example=127.0.0.2*-2", // -70 points
+	}
+	const listing = "127.0.0.2"
+
 	for name, tt := range map[string]struct {
-		black, grey, white string
-		threshold          float64
-		listed             bool
-		sum                float64
-		late               bool // the decision is made at the deadline
+		strong, weak, dnswl string // each list's answer
+		threshold           float64
+		listed              bool
+		sum                 float64 // points of a listed source
+		late                bool    // the decision is made at the deadline
 	}{
 		"not listed":       {threshold: 70},
-		"listed":           {black: "127.0.0.2", threshold: 70, listed: true, sum: 70},
-		"not enough":       {black: "127.0.0.2", threshold: 71, sum: 70},
-		"two lists":        {black: "127.0.0.2", grey: "127.0.0.2", threshold: 105, listed: true, sum: 105},
-		"also allowlisted": {black: "127.0.0.2", white: "127.0.0.2", threshold: 70},
-		"another code":     {black: "127.0.0.9", threshold: 70},
-		"weak list alone":  {grey: "127.0.0.2", threshold: 70},
+		"listed":           {strong: listing, threshold: 70, listed: true, sum: 70},
+		"not enough":       {strong: listing, threshold: 71},
+		"two lists":        {strong: listing, weak: listing, threshold: 105, listed: true, sum: 105},
+		"also allowlisted": {strong: listing, dnswl: listing, threshold: 70},
+		"another code":     {strong: "127.0.0.9", threshold: 70},
+		"weak list alone":  {weak: listing, threshold: 70},
 
-		"no response":              {black: "-", threshold: 70, late: true},
-		"late response":            {black: "slow 127.0.0.2", threshold: 70, late: true},
-		"late list cannot block":   {grey: "-", threshold: 70},
-		"late list is not needed":  {black: "127.0.0.2", grey: "-", threshold: 70, listed: true, sum: 70},
-		"late list, low threshold": {black: "127.0.0.2", grey: "-", threshold: 60, listed: true, sum: 70},
-		"late DNSWL":               {black: "127.0.0.2", white: "-", threshold: 70, sum: 70, late: true},
+		"no response":              {strong: timesOut, threshold: 70, late: true},
+		"late response":            {strong: lateListing, threshold: 70, late: true},
+		"late list cannot block":   {weak: timesOut, threshold: 70},
+		"late list is not needed":  {strong: listing, weak: timesOut, threshold: 70, listed: true, sum: 70},
+		"late list, low threshold": {strong: listing, weak: timesOut, threshold: 60, listed: true, sum: 70},
+		"late DNSWL":               {strong: listing, dnswl: timesOut, threshold: 70, late: true},
 
-		"failing DNSWL":      {black: "127.0.0.2", white: "!", threshold: 70, sum: 70},
-		"SERVFAIL":           {black: "!", threshold: 70},
-		"error code":         {black: "127.255.255.254", threshold: 70},
-		"code outside 127/8": {black: "203.0.113.1", threshold: 70},
+		"failing DNSWL":      {strong: listing, dnswl: servFail, threshold: 70},
+		"SERVFAIL":           {strong: servFail, threshold: 70},
+		"error code":         {strong: "127.255.255.254", threshold: 70},
+		"code outside 127/8": {strong: "203.0.113.1", threshold: 70},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := &fakeDNS{}
 			serveZones(f, map[string]map[string]string{
-				"black.example": {"7": tt.black},
-				"grey.example":  {"7": tt.grey},
-				"white.example": {"7": tt.white},
+				"strong.example": {"7": tt.strong},
+				"weak.example":   {"7": tt.weak},
+				"dnswl.example":  {"7": tt.dnswl},
 			})
 
 			withEngine(t, Options{}, f, sites, func(t *testing.T, e *testEngine) {
@@ -123,7 +157,7 @@ func TestPreAcceptCheckComparesPointsWithThreshold(t *testing.T) {
 				if listed && got.TotalPoints != tt.sum {
 					t.Errorf("got %v points, want %v", got.TotalPoints, tt.sum)
 				}
-				if late := after >= 900*time.Millisecond; late != tt.late {
+				if late := after >= preAcceptTimeout; late != tt.late {
 					t.Errorf("decided after %s, want a decision at the deadline: %t", after, tt.late)
 				}
 
@@ -141,35 +175,30 @@ func TestPreAcceptCheckComparesPointsWithThreshold(t *testing.T) {
 // Pre-accept checks, even for spoofed sources, cannot suspend a list or exhaust its daily budget or rate limit. Sources
 // from the log have priority.
 func TestPreAcceptLeavesBudgetForLoggedSources(t *testing.T) {
+	// The list has every address, so each check that gets a query finds a listing.
 	f := &fakeDNS{rdns: resolve.StateVerified}
 	answers := map[string]string{}
 	for i := range 256 {
 		answers[fmt.Sprint(i)] = "127.0.0.2"
 	}
-	serveZones(f, map[string]map[string]string{"bl.example.net": answers})
+	serveZones(f, map[string]map[string]string{testZone: answers})
 
 	withEngine(t, Options{}, f, []string{testSite}, func(t *testing.T, e *testEngine) {
 		z := (*e.zones.Load())[0]
 		z.DailyBudget = 300
-		z.Rate = 10
-		listed := 0
-		lookup := func(n int) {
-			for i := range n {
-				if _, isListed, _ := e.preAccept(fmt.Sprintf("192.0.2.%d", i%256), 70); isListed {
-					listed++
-				}
-			}
-		}
+		z.Rate = 10 // per second
 
-		lookup(100)
-		if listed < 5 || listed > 10 { // half of the two-second burst
+		// The rate limit allows a burst of two seconds' queries, and pre-accept checks may use half of it.
+		listed := e.countListed(100)
+		if listed < 5 || listed > 10 {
 			t.Errorf("%d of a burst of 100 checks were answered, want 5 to 10", listed)
 		}
 		e.checkExhausted(t, "after a burst")
 
+		// Over time, they may use half of the daily budget.
 		for range 60 {
 			time.Sleep(time.Second)
-			lookup(5)
+			listed += e.countListed(5)
 		}
 		if listed < 145 || listed > 150 {
 			t.Errorf("pre-accept checks used %d of the 300 daily queries, want 145 to 150", listed)
@@ -181,8 +210,8 @@ func TestPreAcceptLeavesBudgetForLoggedSources(t *testing.T) {
 		// A source from the log is still queried and found to be listed.
 		e.Enqueue(netip.MustParseAddr("192.0.2.9"))
 		time.Sleep(10 * time.Second)
-		if got := e.findings(); len(got) != 1 || got[0].TotalPoints != 70 {
-			t.Errorf("findings = %+v, want one with 70 points", got)
+		if got := e.findings(); len(got) != 1 || got[0].TotalPoints != testSitePoints {
+			t.Errorf("findings = %+v, want one with %v points", got, testSitePoints)
 		}
 
 		time.Sleep(24 * time.Hour)
@@ -194,17 +223,18 @@ func TestPreAcceptLeavesBudgetForLoggedSources(t *testing.T) {
 // budget remains available for sources that have connected.
 func TestPreAcceptBudgetSurvivesRestart(t *testing.T) {
 	f := &fakeDNS{rdns: resolve.StateVerified}
-	serveZones(f, map[string]map[string]string{"bl.example.net": {"9": "127.0.0.2"}})
+	serveZones(f, map[string]map[string]string{testZone: {"9": "127.0.0.2"}})
 	lists := func() []dnsbl.List {
 		list := parseSite(t, testSite)
 		list.DailyBudget = 100
 		return []dnsbl.List{list}
 	}
 
+	// Sixty checks exceed the share, which is half of the 100 queries.
 	var saved []byte
 	withEngine(t, Options{Lists: lists()}, f, nil, func(t *testing.T, e *testEngine) {
 		for i := range 60 {
-			e.preAccept(fmt.Sprintf("192.0.2.%d", i), 70)
+			e.preAccept(fmt.Sprintf("192.0.2.%d", i), testSitePoints)
 			time.Sleep(time.Second)
 		}
 		e.checkExhausted(t, "after 60 checks")
@@ -234,55 +264,48 @@ func TestPreAcceptBudgetSurvivesRestart(t *testing.T) {
 // A SYN must not be delayed if the address family is unsupported, the list is suspended or the threshold is
 // unreachable.
 func TestPreAcceptCheckRequiresUsableLists(t *testing.T) {
-	f := &fakeDNS{}
-	supportsIPv6 := false
-	f.answer = func(name string, qtype uint16) ([]string, *resolve.Error) {
-		if strings.Contains(name, ".f.7.f.f.f.f.") && !supportsIPv6 {
-			return nil, nil // no test entry for IPv6
-		}
-		return compliantList("bl.example.net", nil)(name, qtype)
-	}
+	f := &fakeDNS{answer: ipv4OnlyList(testZone)}
 
-	withEngine(t, Options{}, f, []string{testSite, "white.example*-1"}, func(t *testing.T, e *testEngine) {
-		if v4, v6, why := e.CanCheckBeforeAccept(70); !v4 || v6 || why != "" {
-			t.Errorf("CanCheckBeforeAccept(70) = %t, %t, %q; want only IPv4, and no reason", v4, v6, why)
+	withEngine(t, Options{}, f, []string{testSite, "dnswl.example*-1"}, func(t *testing.T, e *testEngine) {
+		if v4, v6, why := e.CanCheckBeforeAccept(testSitePoints); !v4 || v6 || why != "" {
+			t.Errorf("CanCheckBeforeAccept() = %t, %t, %q; want only IPv4, and no reason", v4, v6, why)
 		}
-		if v4, v6, _ := e.CanCheckBeforeAccept(71); v4 || v6 {
-			t.Error("an unreachable threshold was reported as reachable")
+		if v4, v6, _ := e.CanCheckBeforeAccept(testSitePoints + 1); v4 || v6 {
+			t.Errorf("CanCheckBeforeAccept with an unreachable threshold = %t, %t; want neither", v4, v6)
 		}
 
 		finding := Finding{
 			Source:   netip.MustParseAddr("192.0.2.7"),
-			Listings: []Listing{{Zone: "bl.example.net", Points: 70}},
+			Listings: []Listing{{Zone: testZone, Points: testSitePoints}},
 		}
 		if !e.IsStillValid(&finding) {
 			t.Error("the finding is invalid although its list is healthy")
 		}
 
-		(*e.zones.Load())[0].suspend(bothFamilies, "lists every IP address", "", 0)
-		if v4, v6, why := e.CanCheckBeforeAccept(70); v4 || v6 || !strings.Contains(why, "lists every IP address") {
-			t.Errorf("CanCheckBeforeAccept(70) = %t, %t, %q; want neither, because of the suspension", v4, v6, why)
+		// The list is suspended, for the shortest time.
+		z := (*e.zones.Load())[0]
+		z.suspend(bothFamilies, "lists every IP address", "", 0)
+		if v4, v6, why := e.CanCheckBeforeAccept(testSitePoints); v4 || v6 || !strings.Contains(why, "lists every IP address") {
+			t.Errorf("CanCheckBeforeAccept() = %t, %t, %q; want neither, because of the suspension", v4, v6, why)
 		}
 		if e.IsStillValid(&finding) {
 			t.Error("the finding is valid although its list is suspended")
 		}
-		if _, listed, after := e.preAccept("192.0.2.7", 70); listed || after > 0 {
-			t.Errorf("a suspended list was queried, which took %s", after)
-		}
+		e.checkNotQueried(t, "192.0.2.7")
 
-		advance(2 * time.Minute)
+		advance(2 * minBackoff)
 		e.checkAvailable(t, "after the suspension")
-		for _, a := range []string{"10.0.0.1", "127.0.0.1", "::1", "fe80::1"} {
-			if _, listed, after := e.preAccept(a, 70); listed || after > 0 {
-				t.Errorf("%s was queried", a)
-			}
+		for _, private := range []string{"10.0.0.1", "127.0.0.1", "::1", "fe80::1"} {
+			e.checkNotQueried(t, private)
 		}
 	})
+}
 
-	supportsIPv6 = true
+func TestPreAcceptCheckCoversIPv6IfListDoes(t *testing.T) {
+	f := &fakeDNS{answer: compliantList(testZone, nil)}
 	withEngine(t, Options{}, f, []string{testSite}, func(t *testing.T, e *testEngine) {
-		if v4, v6, why := e.CanCheckBeforeAccept(70); !v4 || !v6 {
-			t.Errorf("CanCheckBeforeAccept(70) = %t, %t, %q; want both families", v4, v6, why)
+		if v4, v6, why := e.CanCheckBeforeAccept(testSitePoints); !v4 || !v6 {
+			t.Errorf("CanCheckBeforeAccept() = %t, %t, %q; want both families", v4, v6, why)
 		}
 	})
 }

@@ -9,6 +9,7 @@ func TestQueueServesNewestAndEvictsOldest(t *testing.T) {
 	e := NewEngine(Options{Resolver: &fakeDNS{}, QueueSize: 3, QueryPrivate: true})
 	source := func(i byte) netip.Addr { return netip.AddrFrom4([4]byte{198, 18, 0, i}) }
 
+	// Five sources enter a queue for three, which evicts sources 0 and 1.
 	for i := range byte(5) {
 		if !e.Enqueue(source(i)) {
 			t.Errorf("Enqueue(%v) = false, want true", source(i))
@@ -18,8 +19,9 @@ func TestQueueServesNewestAndEvictsOldest(t *testing.T) {
 		t.Errorf("Status() = %+v, want 3 sources queued, 2 dropped and 3 waiting", s)
 	}
 
-	if !e.Enqueue(source(0)) { // the evicted source appears again
-		t.Error("an evicted source cannot be queued again")
+	// Source 0 appears again, and evicts source 2.
+	if !e.Enqueue(source(0)) {
+		t.Errorf("Enqueue(%v) after its eviction = false, want true", source(0))
 	}
 
 	for _, want := range []byte{0, 4, 3} {
@@ -28,8 +30,11 @@ func TestQueueServesNewestAndEvictsOldest(t *testing.T) {
 			t.Errorf("pop() = %v, want %v", got, source(want))
 		}
 	}
-	if len(e.queue.ready) > 0 || e.Status().Waiting != 0 {
-		t.Errorf("%d sources are ready and %d are waiting, want none", len(e.queue.ready), e.Status().Waiting)
+	if n := len(e.queue.ready); n != 0 {
+		t.Errorf("%d sources are ready for a worker at the end, want 0", n)
+	}
+	if n := e.Status().Waiting; n != 0 {
+		t.Errorf("%d sources are waiting at the end, want 0", n)
 	}
 }
 

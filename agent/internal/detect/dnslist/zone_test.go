@@ -33,9 +33,10 @@ func TestQueryNameReversesAddress(t *testing.T) {
 // FuzzAnswer checks that parseAnswer returns only a bounded number of codes, all in 127/8 and none of them an error
 // code.
 func FuzzAnswer(f *testing.F) {
-	f.Add([]byte{127, 0, 0, 2})
-	f.Add([]byte{127, 0, 0, 2, 127, 255, 255, 254})
-	f.Add([]byte{91, 195, 240, 87})
+	// Each four bytes of the input are the address of one A record.
+	f.Add([]byte{127, 0, 0, 2})                     // a listing
+	f.Add([]byte{127, 0, 0, 2, 127, 255, 255, 254}) // a listing and an error code
+	f.Add([]byte{91, 195, 240, 87})                 // the web server of a parked domain
 	list, err := dnsbl.NewList("zen.spamhaus.org")
 	if err != nil {
 		f.Fatal(err)
@@ -45,10 +46,13 @@ func FuzzAnswer(f *testing.F) {
 		var ans resolve.Answer
 		isFaulty := len(b)/4 > maxCodesPerAnswer
 		for i := 0; i+4 <= len(b); i += 4 {
-			ans.Records = append(ans.Records, &dns.A{A: append([]byte(nil), b[i:i+4]...)})
-			a := netip.AddrFrom4([4]byte(b[i : i+4]))
-			_, _, bad := list.ErrorCode(a)
-			isFaulty = isFaulty || b[i] != 127 || bad
+			code := netip.AddrFrom4([4]byte(b[i : i+4]))
+			ans.Records = append(ans.Records, &dns.A{A: code.AsSlice()})
+
+			_, _, isErrorCode := list.ErrorCode(code)
+			if isErrorCode || !code.IsLoopback() {
+				isFaulty = true
+			}
 		}
 
 		got := parseAnswer(&list, ans)
