@@ -17,15 +17,15 @@ import (
 // and that `why` gives the reason. Their addresses survive a restart and a DNS failure. A host that is not such an MX
 // is blocked.
 func TestOwnMXIsNotBlocked(t *testing.T) {
-	server, resolver, ahead := resolvetest.Serve(t)
+	server, resolver, clockOffset := resolvetest.Serve(t)
 	server.Set("example.org.", "MX", "10 mx2.example.org.")
 	server.Set("mx2.example.org.", "A", "198.18.0.2")
 	server.Set("mx2.example.org.", "AAAA", "2001:db8::2")
-	server.Set("bare.example.org.", "A", "198.18.0.3")
-	server.Set("nomail.example.org.", "MX", "0 .")
+	server.Set("bare.example.org.", "A", "198.18.0.3") // without an MX record, the domain is its own MX
+	server.Set("nomail.example.org.", "MX", "0 .")     // a null MX: the domain's address is not an MX
 	server.Set("nomail.example.org.", "A", "198.18.0.9")
 	server.Set("odd.example.org.", "MX", "0 odd.example.org.")
-	server.Set("odd.example.org.", "A", "127.0.0.1")
+	server.Set("odd.example.org.", "A", "127.0.0.1") // a loopback address gets no rule
 
 	t.Setenv("PATH", t.TempDir()) // hide postconf from the agent
 	own := []string{"example.org", "bare.example.org", "nomail.example.org", "odd.example.org", "gone.example.org"}
@@ -39,12 +39,14 @@ func TestOwnMXIsNotBlocked(t *testing.T) {
 	if !mxs.Refresh(t.Context()) {
 		t.Error("Refresh reported a failed lookup")
 	}
-	agent.AllowlistRules.Refresh(t.Context(), false)
+	const queryPostfix = false
+	agent.AllowlistRules.Refresh(t.Context(), queryPostfix)
 
 	// Two MXs and another host relay a dictionary attack.
+	const unknownRecipients = 300
 	stop := agent.RunLookups(t)
 	for _, addr := range []string{"198.18.0.2", "198.18.0.3", "198.18.0.9"} {
-		agent.ProcessDictionaryAttack(addr, 300)
+		agent.ProcessDictionaryAttack(addr, unknownRecipients)
 	}
 	agenttest.Eventually(t, "the host that is not an MX is blocked", func() bool { return agent.Drops("198.18.0.9") })
 	stop()
@@ -65,6 +67,8 @@ func TestOwnMXIsNotBlocked(t *testing.T) {
 			t.Errorf("Why(%s) = %q, want it to contain %q and %q", addr, why.Words, cause, rule)
 		}
 	}
+
+	// Each address of an MX has a rule, even one that has not connected.
 	decision := agent.Table.Decide(netip.MustParsePrefix("2001:db8::2/128"), time.Now())
 	if decision.Never == nil || decision.Never.Rule != "MX of example.org" {
 		t.Errorf("Decide(2001:db8::2) = %+v, want the rule MX of example.org", decision)
@@ -82,10 +86,11 @@ func TestOwnMXIsNotBlocked(t *testing.T) {
 
 	// After a restart, one domain does not resolve and the other has a new address.
 	agent.Commit(t)
-	mxs = agent.Restart(t, agenttest.Config(func(c *config.Config) { c.OwnDomains = own[:2] })).OwnMXs
+	twoDomains := agenttest.Config(func(c *config.Config) { c.OwnDomains = []string{"example.org", "bare.example.org"} })
+	mxs = agent.Restart(t, twoDomains).OwnMXs
 	server.DropQueries("example.org.")
 	server.Set("bare.example.org.", "A", "198.18.0.4")
-	ahead.Store(int64(2 * time.Hour))
+	clockOffset.Store(int64(2 * time.Hour)) // the resolver's cache expires
 	if mxs.Refresh(t.Context()) {
 		t.Error("Refresh reported success although a lookup timed out")
 	}
@@ -99,7 +104,7 @@ func TestOwnMXIsNotBlocked(t *testing.T) {
 		}
 	}
 
-	if got := agent.Pipeline.Events()[maillog.Postfix][maillog.UnknownRecipient]; got != 900 {
-		t.Errorf("got %d unknown-recipient events, want 900", got)
+	if got := agent.Pipeline.Events()[maillog.Postfix][maillog.UnknownRecipient]; got != 3*unknownRecipients {
+		t.Errorf("got %d unknown-recipient events from three hosts, want %d", got, 3*unknownRecipients)
 	}
 }

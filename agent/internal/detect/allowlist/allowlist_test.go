@@ -24,6 +24,13 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store/storetest"
 )
 
+// Names for the boolean arguments of Rules.Refresh and Registry.Save.
+const (
+	withPostconf    = true
+	withoutPostconf = false
+	forceSave       = true
+)
+
 var discard = slog.New(slog.DiscardHandler)
 
 func must(t *testing.T, err error) {
@@ -96,6 +103,11 @@ func (f *fixture) installPostconf(script string) {
 	must(f.t, os.WriteFile(filepath.Join(f.dir, "postconf"), []byte("#!/bin/sh\n"+script+"\n"), 0o700))
 }
 
+// setMynetworks installs a postconf that reports these networks as mynetworks, and no other parameter.
+func (f *fixture) setMynetworks(networks string) {
+	f.installPostconf(`[ "$3" != mynetworks ] || echo ` + networks)
+}
+
 func (f *fixture) parseConfig(text string) *config.Config {
 	cfg, err := config.Parse("mxshield.yaml", []byte(text))
 	must(f.t, err)
@@ -108,7 +120,7 @@ func (f *fixture) newRegistry() *Registry {
 	return r
 }
 
-func (f *fixture) newNames(r *Registry, rules ...string) *DNSEntries {
+func (f *fixture) newDNSEntries(r *Registry, rules ...string) *DNSEntries {
 	var list []config.DNSAllow
 	for _, rule := range rules {
 		list = append(list, config.DNSAllow{Rule: rule})
@@ -126,7 +138,7 @@ func (f *fixture) newRules(
 		Table:          f.table,
 		State:          f.state,
 		Warnings:       f.warnings,
-		DNSEntries:     f.newNames(f.newRegistry()),
+		DNSEntries:     f.newDNSEntries(f.newRegistry()),
 		ExtraRules:     others,
 		OnChange:       changed,
 	})
@@ -159,9 +171,10 @@ func checkRules(t *testing.T, when string, rules []block.Never, want string) {
 	}
 }
 
+// Rules come from the config, mynetworks, the resolvers and other components. The first rule for a prefix wins.
 func TestRefreshPassesRulesToTable(t *testing.T) {
 	f := newFixture(t)
-	f.installPostconf(`[ "$3" != mynetworks ] || echo 45.9.30.0/24 32.0.0.0/4`)
+	f.setMynetworks("45.9.30.0/24 32.0.0.0/4")
 	cfg := f.parseConfig("allow:\n  - 45.9.20.0/24\ndns: {resolvers: [45.9.40.53]}\n")
 	mx := netip.MustParseAddr("45.9.50.25")
 
@@ -177,13 +190,13 @@ func TestRefreshPassesRulesToTable(t *testing.T) {
 	}
 	allowlist := f.newRules(cfg, onChange, extraRules)
 
-	allowlist.Refresh(t.Context(), true)
+	allowlist.Refresh(t.Context(), withPostconf)
 	for prefix, want := range map[string]string{
 		"45.9.20.0/24":  "allowlist entry in config line 2",
 		"45.9.30.0/24":  "Postfix mynetworks",
 		"45.9.40.53/32": "resolver",
 		"45.9.50.25/32": "MX of example.org",
-		"32.0.0.0/4":    "",
+		"32.0.0.0/4":    "", // too wide
 	} {
 		if got := f.ruleFor(prefix); got != want {
 			t.Errorf("rule for %s is %q, want %q", prefix, got, want)
@@ -194,10 +207,14 @@ func TestRefreshPassesRulesToTable(t *testing.T) {
 	if !strings.Contains(warning, "32.0.0.0/4 in Postfix's mynetworks is too wide") {
 		t.Errorf("warning %q does not name the ignored network", warning)
 	}
-	if changes != 1 || !slices.Equal(gotMXs, []netip.Addr{mx}) {
-		t.Errorf("OnChange was called %d times, with the MXs %v; want once, with %v", changes, gotMXs, mx)
+	if changes != 1 {
+		t.Errorf("OnChange was called %d times, want once", changes)
+	}
+	if !slices.Equal(gotMXs, []netip.Addr{mx}) {
+		t.Errorf("OnChange got the MXs %v, want only %v", gotMXs, mx)
 	}
 
+	// The entry is removed from the config.
 	allowlist.Configure(nil)
 	allowlist.RefreshIfStale(t.Context())
 	if got := f.ruleFor("45.9.20.0/24"); got != "duplicate" {
@@ -207,13 +224,14 @@ func TestRefreshPassesRulesToTable(t *testing.T) {
 
 func TestMynetworksSurviveRestartAndPostconfFailure(t *testing.T) {
 	f := newFixture(t)
-	f.installPostconf(`[ "$3" != mynetworks ] || echo 45.9.30.0/24`)
-	f.newRules(config.Default(), ignoreChange).Refresh(t.Context(), true)
+	f.setMynetworks("45.9.30.0/24")
+	f.newRules(config.Default(), ignoreChange).Refresh(t.Context(), withPostconf)
 
+	// After a restart, postconf fails.
 	f.restart()
 	f.installPostconf("exit 1")
 	r := f.newRules(config.Default(), ignoreChange)
-	r.Refresh(t.Context(), true)
+	r.Refresh(t.Context(), withPostconf)
 	if f.ruleFor("45.9.30.0/24") == "" {
 		t.Errorf("rules after postconf failed = %s, want the saved network", formatRules(f.table.Never()))
 	}
@@ -221,7 +239,8 @@ func TestMynetworksSurviveRestartAndPostconfFailure(t *testing.T) {
 		t.Errorf("warnings after postconf failed = %v, want one about mynetworks", f.warnings.All())
 	}
 
-	f.installPostconf(`[ "$3" != mynetworks ] || echo 45.9.31.0/24`)
+	// postconf recovers, and reports another network.
+	f.setMynetworks("45.9.31.0/24")
 	r.RefreshIfStale(t.Context())
 	if f.ruleFor("45.9.30.0/24") != "" || f.ruleFor("45.9.31.0/24") == "" {
 		t.Errorf("rules after postconf recovered = %s, want only the new network", formatRules(f.table.Never()))
@@ -233,14 +252,19 @@ func TestMynetworksSurviveRestartAndPostconfFailure(t *testing.T) {
 
 func TestOwnMXsKeepAddressesWhenDNSFails(t *testing.T) {
 	f := newFixture(t,
-		"example.org. MX 10 mx.example.org.", "example.net. MX 10 mx.example.org.",
-		"mx.example.org. A 45.9.50.25", "mx.example.org. A 127.0.0.1",
-		"implicit.example. A 45.9.50.26", "null.example. MX 0 .", "null.example. A 45.9.50.27",
+		"example.org. MX 10 mx.example.org.",
+		"example.net. MX 10 mx.example.org.",
+		"mx.example.org. A 45.9.50.25",
+		"mx.example.org. A 127.0.0.1",    // a loopback address gets no rule
+		"implicit.example. A 45.9.50.26", // without an MX record, the domain is its own MX
+		"null.example. MX 0 .",           // a null MX: the domain's address gets no rule
+		"null.example. A 45.9.50.27",
 	)
-	f.installPostconf("echo example.net")
+	f.installPostconf("echo example.net") // a local domain that only Postfix knows
 	configured := []string{"example.org", "implicit.example", "null.example", "missing.example"}
 	const want = "45.9.50.25/32 MX of example.net and 1 more; 45.9.50.26/32 MX of implicit.example"
 
+	// The second refresh finds the same addresses, and reports no change.
 	changes := 0
 	mxs := NewOwnMXs(configured, nil, f.dns, f.state, func() { changes++ }, discard)
 	for range 2 {
@@ -253,6 +277,7 @@ func TestOwnMXsKeepAddressesWhenDNSFails(t *testing.T) {
 		}
 	}
 
+	// After a restart, DNS is down.
 	f.restart()
 	f.dns.down = true
 	mxs = NewOwnMXs(configured, nil, f.dns, f.state, func() {}, discard)
@@ -261,6 +286,7 @@ func TestOwnMXsKeepAddressesWhenDNSFails(t *testing.T) {
 	}
 	checkRules(t, "without DNS", mxs.Rules(), want)
 
+	// DNS recovers, and only Postfix's domain remains.
 	f.dns.down = false
 	mxs.Configure(nil)
 	mxs.Refresh(t.Context())
@@ -269,7 +295,7 @@ func TestOwnMXsKeepAddressesWhenDNSFails(t *testing.T) {
 
 func TestDNSEntriesResolveAndWarnOnFailure(t *testing.T) {
 	f := newFixture(t, `example.org. TXT "v=spf1 ip4:45.9.60.0/24 -all"`)
-	entries := f.newNames(f.newRegistry(), "spf:example.org", "spf:missing.example")
+	entries := f.newDNSEntries(f.newRegistry(), "spf:example.org", "spf:missing.example")
 
 	tasktest.Start(t, entries.Run)
 	tasktest.Await(t, "both lookups", func() bool {
@@ -292,11 +318,11 @@ func TestManualDNSEntrySurvivesRestartAndExpires(t *testing.T) {
 		m.By = "root"
 		m.Manual = &ManualDNSEntry{Reason: "partner", Since: now, Until: now.Add(time.Hour)}
 	})
-	registry.Save(now, true)
+	registry.Save(now, forceSave)
 
 	f.restart()
 	registry = f.newRegistry()
-	entries := f.newNames(registry)
+	entries := f.newDNSEntries(registry)
 	list := entries.List()
 	if len(list) != 1 {
 		t.Fatalf("List() after a restart = %+v, want one entry", list)
@@ -305,16 +331,19 @@ func TestManualDNSEntrySurvivesRestartAndExpires(t *testing.T) {
 		t.Fatalf("entry after a restart = %+v, want %s by root with the reason partner", got, rule)
 	}
 
+	// The entry expires, but its metadata is kept for expiredEntryRetention.
 	later := now.Add(2 * time.Hour)
 	entries.Sync(later)
 	registry.Prune(entries, later)
-	if len(entries.List()) != 0 || len(registry.metadata) != 1 {
-		t.Errorf("after expiry: %+v, %d metadata records; want no rule and one record",
-			entries.List(), len(registry.metadata))
+	if list := entries.List(); len(list) != 0 {
+		t.Errorf("List() after expiry = %+v, want no entry", list)
+	}
+	if n := len(registry.metadata); n != 1 {
+		t.Errorf("%d metadata records remain after expiry, want 1", n)
 	}
 
 	registry.Prune(entries, later.Add(expiredEntryRetention))
-	registry.Save(now, true)
+	registry.Save(now, forceSave)
 
 	f.restart()
 	if got := len(f.newRegistry().metadata); got != 0 {
@@ -325,7 +354,7 @@ func TestManualDNSEntrySurvivesRestartAndExpires(t *testing.T) {
 func TestRegistryCountsEachSourceOncePerHour(t *testing.T) {
 	f := newFixture(t)
 	now := time.Now()
-	f.newRules(f.parseConfig("allow: [45.9.20.0/24]\n"), ignoreChange).Refresh(t.Context(), false)
+	f.newRules(f.parseConfig("allow: [45.9.20.0/24]\n"), ignoreChange).Refresh(t.Context(), withoutPostconf)
 	registry := f.newRegistry()
 
 	for _, tt := range []struct {
@@ -346,6 +375,7 @@ func TestRegistryCountsEachSourceOncePerHour(t *testing.T) {
 	}
 }
 
+// Two nodes have an entry for the same prefix. The registry belongs to mx1, so it knows the author only of that one.
 func TestAnnotateSetsAuthorOnlyForLocalEntries(t *testing.T) {
 	registry := newFixture(t).newRegistry()
 	p := netip.MustParsePrefix("45.9.20.0/24")
@@ -373,7 +403,7 @@ func TestAnnotateSetsAuthorOnlyForLocalEntries(t *testing.T) {
 
 func TestOwnDomainIsNotASpamtrap(t *testing.T) {
 	f := newFixture(t)
-	f.installPostconf("echo example.org")
+	f.installPostconf("echo example.org") // the local domain
 	cfg := f.parseConfig("traps: [example.org, unused.example, honeypot@example.org]\n")
 
 	traps, localDomains, err := ValidTraps(cfg.Traps, cfg.OwnDomains, nil)

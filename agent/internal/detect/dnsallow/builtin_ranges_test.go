@@ -10,7 +10,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 )
 
-func TestBuiltinRangesApplyUntilFirstDNSAnswer(t *testing.T) {
+func TestBuiltinRangesBelongToBuiltinRules(t *testing.T) {
 	for rule := range builtinRanges {
 		if !slices.Contains(config.BuiltinDNSAllows(), config.DNSAllow{Rule: rule, Preset: true}) {
 			t.Errorf("%s has built-in ranges, but is not a built-in rule", rule)
@@ -19,7 +19,10 @@ func TestBuiltinRangesApplyUntilFirstDNSAnswer(t *testing.T) {
 			t.Errorf("builtinRangesFor(%s) is empty, want valid networks", rule)
 		}
 	}
+}
 
+// A large provider is allowlisted from the first start on, until its SPF record replaces the built-in ranges.
+func TestBuiltinRangesApplyUntilFirstDNSAnswer(t *testing.T) {
 	answers := fakeZone{}
 	s := New(Options{Senders: config.BuiltinDNSAllows(), Resolver: answers, Log: slog.New(slog.DiscardHandler)})
 	microsoft := netip.MustParseAddr("40.107.0.41")
@@ -30,8 +33,10 @@ func TestBuiltinRangesApplyUntilFirstDNSAnswer(t *testing.T) {
 		t.Error("the built-in ranges were saved to the state file")
 	}
 
-	if !s.RefreshAll(t.Context()) { // NXDOMAIN counts as an answer
-		t.Error("a lookup failed temporarily")
+	// The zone is empty, so every lookup returns NXDOMAIN.
+	answered := s.RefreshAll(t.Context())
+	if !answered {
+		t.Error("RefreshAll() = false, want true because NXDOMAIN is an answer")
 	}
 	if _, ok := s.Covers(microsoft); !ok {
 		t.Error("a missing record removed the built-in ranges")
@@ -44,6 +49,7 @@ func TestBuiltinRangesApplyUntilFirstDNSAnswer(t *testing.T) {
 	}
 }
 
+// Providers forward mail from some ranges that their SPF records omit. Those ranges stay when a record is fetched.
 func TestForwardingRangesOutlastDNSAnswers(t *testing.T) {
 	zone := newZone(t, `spf.protection.outlook.com. 300 TXT "v=spf1 ip4:192.0.2.0/24 -all"`)
 	s := New(Options{Senders: config.BuiltinDNSAllows(), Resolver: zone, Log: slog.New(slog.DiscardHandler)})
@@ -56,10 +62,13 @@ func TestForwardingRangesOutlastDNSAnswers(t *testing.T) {
 		"40.96.0.1":        "",
 	} {
 		a := netip.MustParseAddr(addr)
-		got, _ := s.Covers(a)
-		listed := slices.ContainsFunc(s.Ranges(), func(r Range) bool { return r.Prefix.Contains(a) })
-		if got != want || listed != (want != "") {
-			t.Errorf("%s: Covers returned %q and Ranges contains it: %t; want the rule %q", addr, got, listed, want)
+		if got, _ := s.Covers(a); got != want {
+			t.Errorf("Covers(%s) = %q, want %q", addr, got, want)
+		}
+
+		inRanges := slices.ContainsFunc(s.Ranges(), func(r Range) bool { return r.Prefix.Contains(a) })
+		if wantInRanges := want != ""; inRanges != wantInRanges {
+			t.Errorf("Ranges() contains %s: %t, want %t", addr, inRanges, wantInRanges)
 		}
 	}
 }

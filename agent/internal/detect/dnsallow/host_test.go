@@ -27,6 +27,7 @@ type dynamicZone struct {
 	queries      int
 }
 
+// setRecords replaces the zone, and makes queries of the types in fails return SERVFAIL.
 func (z *dynamicZone) setRecords(t *testing.T, text string, fails ...uint16) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
@@ -70,6 +71,7 @@ func TestHostRuleFollowsAddressChanges(t *testing.T) {
 
 		checkAfter(time.Second, "at once", "192.0.2.7/32 2001:db8:7:1::/64")
 
+		// The addresses change.
 		zone.setRecords(t, "home.test. 300 A 192.0.2.8\nhome.test. 300 AAAA 2001:db8:8::1")
 		checkAfter(4*time.Minute, "before the TTL expires", "192.0.2.7/32 2001:db8:7:1::/64")
 		checkAfter(time.Minute, "after the TTL expires", "192.0.2.8/32 2001:db8:8::/64")
@@ -80,6 +82,7 @@ func TestHostRuleFollowsAddressChanges(t *testing.T) {
 			t.Error("the host's old address is still covered")
 		}
 
+		// A failed lookup keeps the previous addresses of its type.
 		const last = "home.test. 300 A 192.0.2.9"
 		zone.setRecords(t, last, dns.TypeAAAA)
 		checkAfter(5*time.Minute, "the AAAA lookup fails", "192.0.2.9/32 2001:db8:8::/64")
@@ -92,6 +95,7 @@ func TestHostRuleFollowsAddressChanges(t *testing.T) {
 		zone.setRecords(t, last)
 		checkAfter(time.Hour, "lookups recover", "192.0.2.9/32")
 
+		// The name is deleted. Its address is removed only when that has lasted for a while.
 		saved, _ := s.Save()
 		zone.setRecords(t, "")
 		checkAfter(55*time.Minute, "the name is gone", "192.0.2.9/32")
@@ -102,11 +106,10 @@ func TestHostRuleFollowsAddressChanges(t *testing.T) {
 	})
 }
 
-// TestHostRuleLimitsAddressesAndQueries checks that the owner of an allowlisted name can neither allow arbitrary
-// addresses nor make the agent query continuously.
+// The owner of an allowlisted name cannot allow many addresses, or addresses that no host can have.
 func TestHostRuleLimitsAddressesAndQueries(t *testing.T) {
 	var many strings.Builder
-	for i := range 17 {
+	for i := range maxHostAddrs + 1 {
 		fmt.Fprintf(&many, "many.test. 0 A 198.51.100.%d\n", i)
 	}
 	resolver := &dynamicZone{zone: newZone(t, many.String()+`
@@ -138,6 +141,7 @@ odd.test. 0 AAAA ::ffff:198.51.100.7
 		}
 	}
 
+	// Nor can the owner make the agent query continuously.
 	synctest.Test(t, func(t *testing.T) {
 		resolver := &zeroTTLResolver{}
 		s := New(Options{Senders: parseRules(t, "host:a.test"), Resolver: resolver, Log: slog.New(slog.DiscardHandler)})
@@ -147,7 +151,8 @@ odd.test. 0 AAAA ::ffff:198.51.100.7
 
 		time.Sleep(time.Hour)
 		synctest.Wait()
-		if limit := 2 * 61; resolver.queries > limit {
+		const lookupsPerHour = 1 + int(time.Hour/minHostLookupInterval)
+		if limit := 2 * lookupsPerHour; resolver.queries > limit { // A and AAAA
 			t.Errorf("a TTL of 0 caused %d queries in an hour, want at most %d", resolver.queries, limit)
 		}
 	})
@@ -179,35 +184,40 @@ b.test. 300 TXT "v=spf1 ip4:198.51.100.0/24 -all"
 		go s.Run(ctx)
 		synctest.Wait()
 
-		setRules := func(want string, rules ...string) {
+		setRules := func(rules ...string) {
 			t.Helper()
 			changesBefore := changes.Load()
 			s.SetRules(parseRules(t, rules...))
 			synctest.Wait()
 
-			checkRanges(t, fmt.Sprintf("after SetRules(%s)", rules), s, want)
 			if changes.Load() == changesBefore {
 				t.Errorf("SetRules(%s) did not call OnChange", rules)
 			}
 		}
 
-		const a, b = "192.0.2.0/24=spf:a.test", "198.51.100.0/24=spf:b.test"
-		setRules(a, "spf:a.test", "domain:c.test")
+		setRules("spf:a.test", "domain:c.test")
+		checkRanges(t, "of the first rules", s, "192.0.2.0/24=spf:a.test")
 		client := netip.MustParseAddr("203.0.113.7")
 		if rule, _ := s.ObserveNames(client, verified("mx.c.test.")); rule != "domain:c.test" {
 			t.Errorf("matched rule %q, want domain:c.test", rule)
 		}
 
+		// A rule is added, twice. Only its record is queried, and the verified client stays.
 		queriesBefore := zone.queries
-		setRules(a+" "+b+" 203.0.113.7/32=domain:c.test", "spf:a.test", "spf:b.test", "domain:c.test", "spf:b.test")
-		if zone.queries != queriesBefore+1 {
-			t.Errorf("%d queries for one new rule, want 1", zone.queries-queriesBefore)
+		setRules("spf:a.test", "spf:b.test", "domain:c.test", "spf:b.test")
+		checkRanges(t, "after a rule was added", s,
+			"192.0.2.0/24=spf:a.test 198.51.100.0/24=spf:b.test 203.0.113.7/32=domain:c.test")
+		if n := zone.queries - queriesBefore; n != 1 {
+			t.Errorf("%d queries for one new rule, want 1", n)
 		}
 
-		setRules(b, "spf:b.test")
+		setRules("spf:b.test")
+		checkRanges(t, "after two rules were removed", s, "198.51.100.0/24=spf:b.test")
 		if _, ok := s.Covers(client); ok {
 			t.Error("a host is still allowed by a removed domain: rule")
 		}
-		setRules("")
+
+		setRules()
+		checkRanges(t, "without rules", s, "")
 	})
 }

@@ -63,30 +63,30 @@ func verified(name string) *resolve.Names {
 }
 
 func TestParseValidatesAndNormalizesRules(t *testing.T) {
-	tooLong := "domain:" + strings.Repeat("a.", 130) + "test"
 	for in, want := range map[string]string{
 		"spf:google.com":       "spf:google.com",
 		"spf:_SPF.Google.com.": "spf:_spf.google.com",
 		"domain:Yahoo.com":     "domain:yahoo.com",
-
-		// invalid rules
-		"spf:com":            "",
-		"domain:":            "",
-		"spf:":               "",
-		"helo:x.test":        "",
-		"domain:*.x.test":    "",
-		"domain:x test":      "",
-		"domain:bücher.test": "",
-		"spf:x.test..":       "",
-		"domain:x.test..":    "",
-		tooLong:              "",
 	} {
 		got, err := config.ParseDNSAllow(in)
-		if wantErr := want == ""; got.Rule != want || (err != nil) != wantErr {
-			t.Errorf("ParseDNSAllow(%q) = %q, %v; want %q, error: %t", in, got.Rule, err, want, wantErr)
+		if err != nil || got.Rule != want {
+			t.Errorf("ParseDNSAllow(%q) = %q, %v; want %q", in, got.Rule, err, want)
 		}
 	}
 
+	tooLong := "domain:" + strings.Repeat("a.", 130) + "test"
+	for _, invalid := range []string{
+		"spf:com", "domain:", "spf:", "helo:x.test", "domain:*.x.test", "domain:x test", "domain:bücher.test",
+		"spf:x.test..", "domain:x.test..", tooLong,
+	} {
+		got, err := config.ParseDNSAllow(invalid)
+		if err == nil || got.Rule != "" {
+			t.Errorf("ParseDNSAllow(%q) = %q, %v; want only an error", invalid, got.Rule, err)
+		}
+	}
+}
+
+func TestBuiltinRulesAreMarkedAsPreset(t *testing.T) {
 	for _, s := range config.BuiltinDNSAllows() {
 		if !s.Preset {
 			t.Errorf("%s is not marked as preset", s.Rule)
@@ -123,13 +123,16 @@ func TestRefreshKeepsRangesUntilShrinkIsConfirmed(t *testing.T) {
 			}
 		}
 
-		check := func(what, want string, n int) {
+		// check checks the ranges, and the number of calls of OnChange since the start.
+		check := func(when, wantRanges string, wantChanges int) {
 			t.Helper()
-			if got := formatRanges(s); got != want || changes != n {
-				t.Errorf("%s: %s after %d changes, want %s after %d", what, got, changes, want, n)
+			checkRanges(t, "("+when+")", s, wantRanges)
+			if changes != wantChanges {
+				t.Errorf("%s: OnChange was called %d times, want %d", when, changes, wantChanges)
 			}
 		}
 
+		// Names under broken.test return SERVFAIL, so the second rule always fails.
 		const all = "192.0.2.0/24=spf:a.test 198.51.100.0/24=spf:a.test"
 		advanceDays(1)
 		check("first refresh", all, 1)
@@ -145,6 +148,7 @@ func TestRefreshKeepsRangesUntilShrinkIsConfirmed(t *testing.T) {
 		}
 		saved := saveOnce(t, s)
 
+		// A missing or much smaller record does not replace the ranges at once. A larger one does.
 		clear(answers) // NXDOMAIN
 		advanceDays(2)
 		check("record gone", all, 1)
@@ -160,6 +164,7 @@ func TestRefreshKeepsRangesUntilShrinkIsConfirmed(t *testing.T) {
 		advanceDays(1)
 		check("record restored", all+" 203.0.113.0/24=spf:a.test", 2)
 
+		// A smaller or empty record takes effect on the third day.
 		publish("192.0.2.0/24")
 		advanceDays(2)
 		check("small for two days", all+" 203.0.113.0/24=spf:a.test", 2)
@@ -179,23 +184,33 @@ func TestRefreshKeepsRangesUntilShrinkIsConfirmed(t *testing.T) {
 		// The state saved on the first day applies immediately after a restart, before any lookup.
 		opts.Saved = saved
 		checkRanges(t, "after a restart", New(opts), all)
-
-		opts.Saved = []byte(`{"version":1,"senders":{"spf:a.test":{"at":"2000-01-01T00:00:00Z",
-			"ranges":["0.0.0.0/0","192.0.2.9/24","192.0.2.0/25"]}}}`)
-		checkRanges(t, "from an edited state file", New(opts), "192.0.2.0/25=spf:a.test")
-
-		for _, bad := range []string{
-			"{",
-			"null",
-			`{"version":9}`,
-			`{"version":1,"senders":{"spf:a.test":{"at":"2000-01-01T00:00:00Z","ranges":["x"]}}}`,
-		} {
-			opts.Saved = []byte(bad)
-			checkRanges(t, "from the state "+bad, New(opts), "")
-		}
 	})
 }
 
+func TestInvalidSavedRangesAreIgnored(t *testing.T) {
+	opts := Options{
+		Senders: parseRules(t, "spf:a.test"),
+		Now:     func() time.Time { return time.Date(2000, 1, 14, 0, 0, 0, 0, time.UTC) },
+		Log:     slog.New(slog.DiscardHandler),
+	}
+
+	// The first range is too wide, and the second has host bits.
+	opts.Saved = []byte(`{"version":1,"senders":{"spf:a.test":{"at":"2000-01-01T00:00:00Z",
+			"ranges":["0.0.0.0/0","192.0.2.9/24","192.0.2.0/25"]}}}`)
+	checkRanges(t, "from an edited state file", New(opts), "192.0.2.0/25=spf:a.test")
+
+	for _, state := range []string{
+		"{",
+		"null",
+		`{"version":9}`,
+		`{"version":1,"senders":{"spf:a.test":{"at":"2000-01-01T00:00:00Z","ranges":["x"]}}}`,
+	} {
+		opts.Saved = []byte(state)
+		checkRanges(t, "from the state "+state, New(opts), "")
+	}
+}
+
+// Save returns new matches only at intervals, so the agent calls ForceSave before it exits.
 func TestForceSavePersistsRecentMatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := Options{
@@ -237,12 +252,7 @@ func TestRunRefreshesRulesOnSchedule(t *testing.T) {
 		}
 		rules := parseRules(t, "spf:a.test", "spf:x.broken.test")
 		s := New(Options{Senders: rules, Resolver: z, Log: slog.New(slog.DiscardHandler)})
-		ctx, stop := context.WithCancel(t.Context())
-		done := make(chan struct{})
-		go func() {
-			s.Run(ctx)
-			close(done)
-		}()
+		go s.Run(t.Context())
 
 		time.Sleep(time.Second)
 		synctest.Wait()
@@ -262,9 +272,6 @@ func TestRunRefreshesRulesOnSchedule(t *testing.T) {
 		if n := z.queryCount("a.test."); n < 10 || n > 13 {
 			t.Errorf("the record was queried %d times in ten days, want 10 to 13", n)
 		}
-
-		stop()
-		<-done
 	})
 }
 
@@ -345,15 +352,22 @@ func TestCoversMatchesRangeBoundaries(t *testing.T) {
 	}
 }
 
-func TestDomainRuleRequiresFCrDNS(t *testing.T) {
+// newDomainSet returns a Set with two domain: rules, and its clock.
+func newDomainSet(t *testing.T) (*Set, *time.Time) {
 	now := time.Date(2026, 11, 23, 12, 0, 0, 0, time.UTC)
 	s := New(Options{
 		Senders: parseRules(t, "domain:yahoo.test", "domain:mx.example.test"),
 		Now:     func() time.Time { return now },
 		Log:     slog.New(slog.DiscardHandler),
 	})
+	return s, &now
+}
+
+// A domain: rule matches a verified name in that domain. The unverified name that a PTR record claims never matches.
+func TestDomainRuleRequiresFCrDNS(t *testing.T) {
+	s, _ := newDomainSet(t)
 	if !s.NeedsReverseDNS() {
-		t.Error("domain: rules must require reverse DNS")
+		t.Error("NeedsReverseDNS() with domain: rules = false, want true")
 	}
 
 	a := netip.MustParseAddr("198.18.0.7")
@@ -371,7 +385,7 @@ func TestDomainRuleRequiresFCrDNS(t *testing.T) {
 		{resolve.StateMismatch, nil, ""},
 		{resolve.StateTemporary, nil, ""},
 	} {
-		clear(s.verifiedAddrs)
+		s, _ := newDomainSet(t)
 		names := &resolve.Names{State: tt.state, Verified: tt.names, Claimed: []string{"mail.yahoo.test"}}
 		wantMatch := tt.want != ""
 
@@ -382,9 +396,14 @@ func TestDomainRuleRequiresFCrDNS(t *testing.T) {
 			t.Errorf("Covers() after %+v = %q, %t; want %q, %t", names, got, ok, tt.want, wantMatch)
 		}
 	}
+}
+
+func TestDomainMatchIsRememberedUntilItExpires(t *testing.T) {
+	s, now := newDomainSet(t)
+	a := netip.MustParseAddr("198.18.0.7")
+	yahoo := verified("x.yahoo.test")
 
 	// A match is new only once, and outlasts a DNS failure.
-	yahoo := verified("x.yahoo.test")
 	s.ObserveNames(a, yahoo)
 	if _, isNew := s.ObserveNames(a, yahoo); isNew {
 		t.Error("a repeated match was reported as new")
@@ -394,9 +413,10 @@ func TestDomainRuleRequiresFCrDNS(t *testing.T) {
 		t.Error("a DNS failure removed a verified address")
 	}
 
-	// An IPv6 address stands for its /64. Both entries survive a restart as long as the rule is configured.
-	if rule, isNew := s.ObserveNames(netip.MustParseAddr("2001:db8::7"), yahoo); rule == "" || !isNew {
-		t.Error("the IPv6 address was not recorded")
+	// An IPv6 address stands for its /64.
+	rule, isNew := s.ObserveNames(netip.MustParseAddr("2001:db8::7"), yahoo)
+	if rule != "domain:yahoo.test" || !isNew {
+		t.Errorf("ObserveNames(2001:db8::7) = %q, %t; want domain:yahoo.test, true", rule, isNew)
 	}
 	const both = "198.18.0.7/32=domain:yahoo.test 2001:db8::/64=domain:yahoo.test"
 	checkRanges(t, "after two matches", s, both)
@@ -404,41 +424,52 @@ func TestDomainRuleRequiresFCrDNS(t *testing.T) {
 		t.Error("another address in the verified /64 is not covered")
 	}
 
-	saved := saveOnce(t, s)
-	s.ObserveNames(netip.MustParseAddr("198.18.0.8"), yahoo)
+	*now = now.Add(verifiedTTL)
+	checkRanges(t, "after a day", s, "")
+	if _, ok := s.Covers(a); ok {
+		t.Error("a verified address did not expire")
+	}
+}
 
+// Matches survive a restart as long as their rule is configured.
+func TestDomainMatchesSurviveRestart(t *testing.T) {
+	s, _ := newDomainSet(t)
+	yahoo := verified("x.yahoo.test")
+	s.ObserveNames(netip.MustParseAddr("198.18.0.7"), yahoo)
+	s.ObserveNames(netip.MustParseAddr("2001:db8::7"), yahoo)
+	saved := saveOnce(t, s)
+
+	s.ObserveNames(netip.MustParseAddr("198.18.0.8"), yahoo)
 	if _, ok := s.Save(); ok {
 		t.Error("a newly verified address was saved before the save interval elapsed")
 	}
-	delete(s.verifiedAddrs, netip.MustParseAddr("198.18.0.8"))
 
 	next := Options{Senders: s.opts.Senders, Now: s.opts.Now, Log: s.opts.Log, Saved: saved}
-	checkRanges(t, "after a restart", New(next), both)
+	checkRanges(t, "after a restart", New(next), "198.18.0.7/32=domain:yahoo.test 2001:db8::/64=domain:yahoo.test")
 
 	next.Senders = parseRules(t, "domain:other.test")
 	checkRanges(t, "after the rule was removed", New(next), "")
 
+	// The first entry expires too late, and the second is not the first address of its /64.
 	next.Senders = s.opts.Senders
 	next.Saved = []byte(`{"version":1,"proved":{
 		"192.0.2.1":{"rule":"domain:yahoo.test","until":"2099-01-01T00:00:00Z"},
 		"2001:db8::1":{"rule":"domain:yahoo.test","until":"2026-11-23T13:00:00Z"},
 		"192.0.2.2":{"rule":"domain:yahoo.test","until":"2026-11-23T13:00:00Z"}}}`)
 	checkRanges(t, "from an edited state file", New(next), "192.0.2.2/32=domain:yahoo.test")
+}
 
-	// Matches expire.
-	now = now.Add(verifiedTTL)
-	checkRanges(t, "after a day", s, "")
-	if _, ok := s.Covers(a); ok {
-		t.Error("a verified address did not expire")
-	}
+// The number of matches is limited, and the newest are kept.
+func TestDomainMatchesAreLimited(t *testing.T) {
+	s, now := newDomainSet(t)
 
-	// The number of matches is limited, and the newest are kept.
-	var last netip.Addr
+	last := netip.MustParseAddr("198.18.0.0")
 	for i := range 3 * maxVerifiedAddrs {
-		now = now.Add(time.Millisecond)
-		last = netip.AddrFrom4([4]byte{198, 18 + byte(i>>16), byte(i >> 8), byte(i)})
+		*now = now.Add(time.Millisecond)
+		last = last.Next()
 		s.ObserveNames(last, verified(fmt.Sprintf("m%d.yahoo.test", i)))
 	}
+
 	ranges := s.Ranges()
 	if n := len(ranges); n > maxVerifiedAddrs || n < maxVerifiedAddrs*9/10 {
 		t.Errorf("%d addresses are stored, want 90%% to 100%% of %d", n, maxVerifiedAddrs)

@@ -96,69 +96,85 @@ badmx.test.      TXT "v=spf1 ip4:192.0.2.1 mx:x.broken.test -all"
 manymx.test.     TXT "v=spf1 mx ip4:192.0.2.8 -all"
 `
 
+// spfRecord returns a zone file line with an SPF record. Each term is a string of its own, since a string in a TXT
+// record is limited to 255 bytes.
+func spfRecord(name string, terms ...string) string {
+	return name + `. 300 TXT "v=spf1" " ` + strings.Join(terms, `" " `) + "\"\n"
+}
+
+// includes returns the terms that include the n records from prefix0.test on.
+func includes(prefix string, n int) (terms []string) {
+	for i := range n {
+		terms = append(terms, fmt.Sprintf("include:%s%d.test", prefix, i))
+	}
+	return terms
+}
+
 func TestExpandSPFRecords(t *testing.T) {
 	text := spfTestZone
-	for i := range 11 {
+	for i := range maxMX + 1 {
 		text += fmt.Sprintf("manymx.test. 300 MX %d mx.other.test.%d.test.\n", i, i)
 	}
 
 	// Twelve sequential includes exceed the RFC's lookup limit but are expanded. Twelve nested includes are an error.
-	text += "twelve.test. 300 TXT \"v=spf1"
+	text += spfRecord("twelve.test", append(includes("t", 12), "-all")...)
+	var twelve []string
 	for i := range 12 {
-		text += fmt.Sprintf(" include:t%d.test", i)
-	}
-	text += " -all\"\n"
-	for i := range 12 {
-		text += fmt.Sprintf("t%d.test. 300 TXT \"v=spf1 ip4:192.0.2.%d -all\"\n", i, 2*i)
-		text += fmt.Sprintf("deep%d.test. 300 TXT \"v=spf1 include:deep%d.test -all\"\n", i, i+1)
+		address := fmt.Sprintf("192.0.2.%d/32", 2*i) // not adjacent, so that the ranges are not merged
+		twelve = append(twelve, address)
+		text += spfRecord(fmt.Sprintf("t%d.test", i), "ip4:"+address, "-all")
+		text += spfRecord(fmt.Sprintf("deep%d.test", i), fmt.Sprintf("include:deep%d.test", i+1), "-all")
 	}
 	zone := newZone(t, text)
 
-	var twelve []string
-	for i := range 12 {
-		twelve = append(twelve, fmt.Sprintf("192.0.2.%d/32", 2*i))
-	}
-
+	plain := []string{"192.0.2.0/24", "198.51.100.0/25", "2001:db8:1::/48"} // without the host bits
 	for _, tt := range []struct {
 		domain   string
 		want     []string
-		warnings int
+		warnings int   // one for each ignored term
 		err      error // compared with errors.Is; cmpopts.AnyError matches any error
 	}{
-		{"plain.test", []string{"192.0.2.0/24", "198.51.100.0/25", "2001:db8:1::/48"}, 0, nil}, // host bits masked
-		{"PLAIN.test.", []string{"192.0.2.0/24", "198.51.100.0/25", "2001:db8:1::/48"}, 0, nil},
-		{"split.test", []string{"192.0.2.0/24"}, 0, nil},
-		{"other.test", []string{
+		// Valid records.
+		{domain: "plain.test", want: plain},
+		{domain: "PLAIN.test.", want: plain},
+		{domain: "redir.test", want: plain},
+		{domain: "split.test", want: []string{"192.0.2.0/24"}},
+		{domain: "other.test", want: []string{
 			"203.0.113.5/32", "203.0.113.25/32", "2001:db8:5::5/128", "2001:db8:5::25/128",
-		}, 0, nil},
-		{"nets.test", []string{"203.0.113.16/28", "2001:db8:5::/56"}, 0, nil},
-		{"big.test", []string{"192.0.2.0/25", "198.51.100.0/25", "2001:db8:b::/48"}, 0, nil},
-		{"redir.test", []string{"192.0.2.0/24", "198.51.100.0/25", "2001:db8:1::/48"}, 0, nil},
-		{"deadredir.test", []string{"192.0.2.1/32"}, 1, nil},
-		{"unused.test", []string{"192.0.2.1/32"}, 0, nil},
-		{"minus.test", []string{
+		}},
+		{domain: "nets.test", want: []string{"203.0.113.16/28", "2001:db8:5::/56"}},
+		{domain: "big.test", want: []string{"192.0.2.0/25", "198.51.100.0/25", "2001:db8:b::/48"}},
+		{domain: "twelve.test", want: twelve},
+
+		// The first matching term decides, so an earlier one can exclude addresses.
+		{domain: "minus.test", want: []string{ // 192.0.2.0/25 without 192.0.2.7
 			"192.0.2.0/30", "192.0.2.4/31", "192.0.2.6/32", "192.0.2.8/29", "192.0.2.16/28", "192.0.2.32/27",
 			"192.0.2.64/26",
-		}, 0, nil},
-		{"minusinc.test", []string{"198.51.100.128/25"}, 0, nil},
-		{"late.test", []string{"192.0.2.1/32"}, 0, nil},
-		{"loop.test", []string{"192.0.2.1/32", "192.0.2.2/32"}, 3, nil},
-		{"selfredir.test", []string{"192.0.2.9/32"}, 1, nil},
-		{"everybody.test", []string{"192.0.2.1/32"}, 1, nil},
-		{"bareall.test", nil, 1, nil},
-		{"wide.test", []string{"172.16.0.0/12", "2001:db8::/29"}, 6, nil},
-		{"macro.test", []string{"203.0.113.9/32"}, 3, nil},
-		{"void.test", nil, 0, ErrNoSPF},
-		{"missing.test", nil, 0, ErrNoSPF},
-		{"voids.test", []string{"192.0.2.3/32"}, 1, nil},
-		{"two.test", nil, 0, ErrNoSPF},
-		{"almost.test", nil, 0, ErrNoSPF},
-		{"junk.test", []string{"192.0.2.5/32"}, 11, nil},
-		{"bad.test", nil, 0, cmpopts.AnyError},
-		{"badmx.test", nil, 0, cmpopts.AnyError},
-		{"manymx.test", []string{"192.0.2.8/32"}, 1, nil},
-		{"twelve.test", twelve, 0, nil},
-		{"deep0.test", nil, 0, errLimitExceeded},
+		}},
+		{domain: "minusinc.test", want: []string{"198.51.100.128/25"}},
+		{domain: "late.test", want: []string{"192.0.2.1/32"}},
+		{domain: "unused.test", want: []string{"192.0.2.1/32"}},
+
+		// Unusable terms are ignored with a warning.
+		{domain: "deadredir.test", want: []string{"192.0.2.1/32"}, warnings: 1},
+		{domain: "loop.test", want: []string{"192.0.2.1/32", "192.0.2.2/32"}, warnings: 3},
+		{domain: "selfredir.test", want: []string{"192.0.2.9/32"}, warnings: 1},
+		{domain: "everybody.test", want: []string{"192.0.2.1/32"}, warnings: 1},
+		{domain: "bareall.test", warnings: 1},
+		{domain: "wide.test", want: []string{"172.16.0.0/12", "2001:db8::/29"}, warnings: 6},
+		{domain: "macro.test", want: []string{"203.0.113.9/32"}, warnings: 3},
+		{domain: "voids.test", want: []string{"192.0.2.3/32"}, warnings: 1},
+		{domain: "junk.test", want: []string{"192.0.2.5/32"}, warnings: 11},
+		{domain: "manymx.test", want: []string{"192.0.2.8/32"}, warnings: 1},
+
+		// These domains have no usable record.
+		{domain: "void.test", err: ErrNoSPF},
+		{domain: "missing.test", err: ErrNoSPF},
+		{domain: "two.test", err: ErrNoSPF},
+		{domain: "almost.test", err: ErrNoSPF},
+		{domain: "bad.test", err: cmpopts.AnyError},
+		{domain: "badmx.test", err: cmpopts.AnyError},
+		{domain: "deep0.test", err: errLimitExceeded},
 	} {
 		got, err := Expand(context.Background(), zone, tt.domain)
 		if !cmp.Equal(tt.err, err, cmpopts.EquateErrors()) {
@@ -183,49 +199,57 @@ func TestExpandSPFRecords(t *testing.T) {
 
 // TestExpandEnforcesLimits uses records that are designed to make the expansion expensive or too large.
 func TestExpandEnforcesLimits(t *testing.T) {
-	var b strings.Builder
-
-	// The records form a tree in which every node includes 12 others.
-	for i := range 400 {
-		fmt.Fprintf(&b, "n%d.test. 300 TXT \"v=spf1", i)
-		for j := range 12 {
-			fmt.Fprintf(&b, " include:n%d.test", (i*12+j+1)%400)
+	t.Run("too many lookups", func(t *testing.T) {
+		// Each record includes twelve others.
+		const records = 2 * maxLookups
+		var text strings.Builder
+		for i := range records {
+			var terms []string
+			for j := 1; j <= 12; j++ {
+				terms = append(terms, fmt.Sprintf("include:n%d.test", (12*i+j)%records))
+			}
+			text.WriteString(spfRecord(fmt.Sprintf("n%d.test", i), append(terms, "-all")...))
 		}
-		b.WriteString(" -all\"\n")
-	}
 
-	// Thirteen records have 450 ranges each.
-	b.WriteString("ranges.test. 300 TXT \"v=spf1")
-	for i := range 13 {
-		fmt.Fprintf(&b, " include:r%d.test", i)
-	}
-	b.WriteString(" -all\"\n")
-	for i := range 13 {
-		fmt.Fprintf(&b, "r%d.test. 300 TXT \"v=spf1\"", i)
-		for j := range 450 {
-			fmt.Fprintf(&b, " \" ip4:10.%d.%d.%d\"", i, j/100, 2*(j%100))
+		got, err := Expand(t.Context(), newZone(t, text.String()), "n0.test")
+		if err == nil {
+			t.Error("Expand succeeded, want an error")
 		}
-		b.WriteString("\n")
-	}
+		if got.Lookups > maxLookups+1 {
+			t.Errorf("Expand made %d queries, want at most %d", got.Lookups, maxLookups+1)
+		}
+	})
 
-	// Seventeen /12s exceed a /8.
-	b.WriteString("pieces.test. 300 TXT \"v=spf1\"")
-	for i := range 17 {
-		fmt.Fprintf(&b, " \" ip4:%d.%d.0.0/12\"", 20+i/16, i%16*16)
-	}
-	b.WriteString("\n")
+	t.Run("too many ranges", func(t *testing.T) {
+		// Each record stays below maxTerms, but together they exceed maxRanges. No two addresses are adjacent.
+		const records, rangesPerRecord = 13, 450
+		text := spfRecord("ranges.test", append(includes("r", records), "-all")...)
+		for i := range records {
+			var terms []string
+			for j := range rangesPerRecord {
+				terms = append(terms, fmt.Sprintf("ip4:10.%d.%d.%d", i, j/100, 2*(j%100)))
+			}
+			text += spfRecord(fmt.Sprintf("r%d.test", i), terms...)
+		}
 
-	z := newZone(t, b.String())
-	if _, err := Expand(context.Background(), z, "pieces.test"); err == nil {
-		t.Error("more than a /8, split into /12s, was accepted")
-	}
-	if got, err := Expand(context.Background(), z, "n0.test"); err == nil || got.Lookups > maxLookups+1 {
-		t.Errorf("Expand(n0.test) made %d queries and returned %v, want at most %d and an error",
-			got.Lookups, err, maxLookups+1)
-	}
-	if _, err := Expand(context.Background(), z, "ranges.test"); err == nil {
-		t.Error("5,850 ranges were accepted")
-	}
+		if _, err := Expand(t.Context(), newZone(t, text), "ranges.test"); err == nil {
+			t.Errorf("Expand of %d ranges succeeded, want an error", records*rangesPerRecord)
+		}
+	})
+
+	t.Run("too many addresses", func(t *testing.T) {
+		// Sixteen /12s make up 20.0.0.0/8, which is the limit. One more exceeds it.
+		var terms []string
+		for i := range 16 {
+			terms = append(terms, fmt.Sprintf("ip4:20.%d.0.0/12", 16*i))
+		}
+		terms = append(terms, "ip4:21.0.0.0/12")
+		zone := newZone(t, spfRecord("pieces.test", terms...))
+
+		if _, err := Expand(t.Context(), zone, "pieces.test"); err == nil {
+			t.Error("Expand of seventeen /12s succeeded, want an error")
+		}
+	})
 }
 
 // oracleResolver serves the test zone to the reference SPF library.
@@ -284,18 +308,32 @@ func containsAddr(ranges []netip.Prefix, a netip.Addr) bool {
 
 func pick[T any](r *rand.Rand, list ...T) T { return list[r.IntN(len(list))] }
 
+// The random records use a few small networks, so that their terms often overlap.
+
+// randomIPv4 returns an address in 198.18.0.0/23.
+func randomIPv4(r *rand.Rand) string { return fmt.Sprintf("198.18.%d.%d", r.IntN(2), r.IntN(256)) }
+
+// randomIPv6 returns one of the first four addresses of two /48s.
+func randomIPv6(r *rand.Rand) string { return fmt.Sprintf("2001:db8:%x::%x", r.IntN(2), r.IntN(4)) }
+
+// randomPrefixLen4 returns a prefix length from shortest to 32.
+func randomPrefixLen4(r *rand.Rand, shortest int) int { return shortest + r.IntN(32-shortest+1) }
+
+func randomPrefixLen6(r *rand.Rand) int { return pick(r, 48, 64, 126, 127, 128) }
+
 // randomTerm returns an SPF term for a record that may have depth levels of includes below it.
 func randomTerm(r *rand.Rand, depth int) string {
 	qualifier := pick(r, "", "", "", "+", "-", "~", "?")
-	switch r.IntN(6) {
-	case 0, 1:
-		return fmt.Sprintf("%sip4:198.18.%d.%d/%d", qualifier, r.IntN(2), r.IntN(256), 22+r.IntN(11))
-	case 2:
-		return fmt.Sprintf("%sip6:2001:db8:%x::%x/%d", qualifier, r.IntN(2), r.IntN(4), randomPrefixLen6(r))
-	case 3:
-		return fmt.Sprintf("%sa:h%d.test/%d//%d", qualifier, r.IntN(3), 24+r.IntN(9), randomPrefixLen6(r))
-	case 4:
-		return fmt.Sprintf("%smx:m.test/%d", qualifier, 24+r.IntN(9))
+	switch pick(r, "ip4", "ip4", "ip6", "a", "mx", "include") {
+	case "ip4":
+		return fmt.Sprintf("%sip4:%s/%d", qualifier, randomIPv4(r), randomPrefixLen4(r, 22))
+	case "ip6":
+		return fmt.Sprintf("%sip6:%s/%d", qualifier, randomIPv6(r), randomPrefixLen6(r))
+	case "a":
+		host := pick(r, "h0.test", "h1.test", "h2.test")
+		return fmt.Sprintf("%sa:%s/%d//%d", qualifier, host, randomPrefixLen4(r, 24), randomPrefixLen6(r))
+	case "mx":
+		return fmt.Sprintf("%smx:m.test/%d", qualifier, randomPrefixLen4(r, 24))
 	}
 
 	if depth == 0 {
@@ -308,8 +346,8 @@ func randomTerm(r *rand.Rand, depth int) string {
 func randomZoneText(r *rand.Rand) string {
 	text := "m.test. 300 MX 10 h0.test.\nm.test. 300 MX 20 h1.test.\n"
 	for i := range 3 {
-		text += fmt.Sprintf("h%d.test. 300 A 198.18.%d.%d\n", i, r.IntN(2), r.IntN(256))
-		text += fmt.Sprintf("h%d.test. 300 AAAA 2001:db8:%x::%x\n", i, r.IntN(2), r.IntN(4))
+		text += fmt.Sprintf("h%d.test. 300 A %s\n", i, randomIPv4(r))
+		text += fmt.Sprintf("h%d.test. 300 AAAA %s\n", i, randomIPv6(r))
 	}
 
 	for depth := range 4 {
@@ -356,6 +394,7 @@ func TestExpandMatchesReferenceOnRandomRecords(t *testing.T) {
 
 // randomAddrNear returns an address inside p, or near its first or last address.
 func randomAddrNear(r *rand.Rand, p netip.Prefix) netip.Addr {
+	// Set a quarter of the host bits.
 	b := p.Addr().AsSlice()
 	for i := p.Bits(); i < 8*len(b); i++ {
 		if r.IntN(4) == 0 {
@@ -363,6 +402,7 @@ func randomAddrNear(r *rand.Rand, p netip.Prefix) netip.Addr {
 		}
 	}
 
+	// Move up by a few addresses, or to just below the prefix.
 	a, _ := netip.AddrFromSlice(b)
 	for range r.IntN(4) {
 		a = a.Next()
@@ -382,11 +422,7 @@ dmacro.test. TXT "v=spf1 a:%{d} mx:%{D} -all"
 dmacro.test. A   203.0.113.77
 dmacro.test. MX  10 mx2.other.test.
 `
-	text += "twelve.test. TXT \"v=spf1"
-	for i := range 12 {
-		text += fmt.Sprintf(" include:t%d.test", i)
-	}
-	text += " ?all\"\n"
+	text += spfRecord("twelve.test", append(includes("t", 12), "?all")...)
 	for i := range 12 {
 		text += fmt.Sprintf("t%d.test. TXT \"v=spf1 -ip4:192.0.2.%d ip4:192.0.2.%d/31 ~all\"\n", i, 4*i+1, 4*i)
 	}
@@ -421,8 +457,6 @@ dmacro.test. MX  10 mx2.other.test.
 	}
 }
 
-func randomPrefixLen6(r *rand.Rand) int { return pick(r, 48, 64, 126, 127, 128) }
-
 // FuzzRecord checks that the expansion of any record stays within its limits and returns no overly wide range.
 func FuzzRecord(f *testing.F) {
 	for _, s := range []string{
@@ -454,8 +488,10 @@ func FuzzRecord(f *testing.F) {
 		if len(got.Warnings) > maxWarnings {
 			t.Fatalf("%q yields %d warnings, want at most %d", record, len(got.Warnings), maxWarnings)
 		}
+		// Adjacent ranges are merged, so a prefix may be somewhat shorter than a single term may be.
+		const mergedBits = 5
 		for _, p := range got.Ranges {
-			if p != p.Masked() || p.Bits() < minPrefixLen(p)-5 || p.Addr().Is4In6() {
+			if p != p.Masked() || p.Bits() < minPrefixLen(p)-mergedBits || p.Addr().Is4In6() {
 				t.Fatalf("%q yields %s, want a canonical prefix that is not overly wide", record, p)
 			}
 		}
