@@ -15,9 +15,11 @@ func TestQueueKeepsLatestOperationPerFileWhileDiskHangs(t *testing.T) {
 		var done []string
 		disk := make(chan struct{})
 
+		// The disk hangs in the first operation. Only its caller waits for the timeout; the others return at once.
 		start := time.Now()
 		for _, op := range []string{"a write", "a remove", "b write", "a rewrite"} {
-			err := q.Do(op[:1], time.Second, func() error {
+			file, _, _ := strings.Cut(op, " ")
+			err := q.Do(file, time.Second, func() error {
 				<-disk
 				done = append(done, op)
 				return nil
@@ -33,6 +35,7 @@ func TestQueueKeepsLatestOperationPerFileWhileDiskHangs(t *testing.T) {
 			t.Error("Busy() = false while the disk hangs, want true")
 		}
 
+		// The disk recovers. The rewrite of a has replaced its removal in the queue.
 		close(disk)
 		synctest.Wait()
 		if want := []string{"a write", "a rewrite", "b write"}; !slices.Equal(done, want) {

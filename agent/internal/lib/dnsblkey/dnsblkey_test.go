@@ -7,6 +7,7 @@ import (
 
 const key = "abcdefgh0123456789abcdefgh"
 
+// In each text, KEY marks where a key stands and must be masked. A text without it must stay unchanged.
 func TestMask(t *testing.T) {
 	for _, text := range []string{
 		"",
@@ -30,18 +31,19 @@ func TestMask(t *testing.T) {
 }
 
 func TestCut(t *testing.T) {
-	for name, want := range map[string]string{
-		key + ".zen.dq.spamhaus.net":      key,
-		"short.combined.mail.abusix.zone": "short",
-		key + ".bl.example.net":           key,
-		"zen.dq.spamhaus.net":             "",
-		"dnsbl-1.uceprotect.net":          "",
-		key + ".example":                  "",
+	for _, tt := range []struct{ name, wantKey, wantZone string }{
+		{key + ".zen.dq.spamhaus.net", key, "zen.dq.spamhaus.net"},
+		{"short.combined.mail.abusix.zone", "short", "combined.mail.abusix.zone"},
+		{key + ".bl.example.net", key, "bl.example.net"},
+
+		// These names have no key.
+		{"zen.dq.spamhaus.net", "", "zen.dq.spamhaus.net"},
+		{"dnsbl-1.uceprotect.net", "", "dnsbl-1.uceprotect.net"},
+		{key + ".example", "", key + ".example"},
 	} {
-		got, zone := Cut(name)
-		wantZone := strings.TrimPrefix(name, want+".")
-		if got != want || zone != wantZone {
-			t.Errorf("Cut(%q) = %q, %q; want %q, %q", name, got, zone, want, wantZone)
+		gotKey, gotZone := Cut(tt.name)
+		if gotKey != tt.wantKey || gotZone != tt.wantZone {
+			t.Errorf("Cut(%q) = %q, %q; want %q, %q", tt.name, gotKey, gotZone, tt.wantKey, tt.wantZone)
 		}
 	}
 }

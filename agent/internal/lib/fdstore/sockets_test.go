@@ -87,12 +87,19 @@ func (s *fakeSystemd) remove(which func(*os.File) bool) {
 	s.held = slices.DeleteFunc(s.held, func(f *os.File) bool { return which(f) && f.Close() == nil })
 }
 
-// names returns the names of the stored sockets, after all earlier messages have been processed.
-func (s *fakeSystemd) names() (list []string) {
+// awaitMessages waits until all earlier messages have been processed. Any removal does that, because it ends with a
+// barrier.
+func (s *fakeSystemd) awaitMessages() {
 	s.t.Helper()
 	if err := s.path.remove([]string{"nobody"}); err != nil {
 		s.t.Fatal(err)
 	}
+}
+
+// names returns the names of the stored sockets.
+func (s *fakeSystemd) names() (list []string) {
+	s.t.Helper()
+	s.awaitMessages()
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -107,7 +114,8 @@ func (s *fakeSystemd) names() (list []string) {
 // the test ends or when end is called.
 func (s *fakeSystemd) startAgent(log *slog.Logger, more []*os.File, wanted ...net.Addr) (sockets *Sockets, end func()) {
 	s.t.Helper()
-	s.names()
+	s.awaitMessages()
+
 	files := more
 	s.mu.Lock()
 	for _, f := range s.held {
@@ -216,9 +224,11 @@ func TestPortsStayOpenAcrossRestart(t *testing.T) {
 			if host == "::1" {
 				target = at
 			}
+
+			// The first agent opens the port and exits.
 			first, end := systemd.startAgent(discardLog, nil, udpAndTCPAddrs(at)...)
 			listen(t, first, at).close()
-			end() // the agent exits, which closes its sockets
+			end()
 
 			// Clients arrive while no agent runs.
 			query, err := net.Dial("udp", target.String())
@@ -238,6 +248,7 @@ func TestPortsStayOpenAcrossRestart(t *testing.T) {
 				t.Error("another program can bind the port")
 			}
 
+			// The next agent adopts both sockets, and finds the clients waiting.
 			next, _ := systemd.startAgent(discardLog, nil, udpAndTCPAddrs(at)...)
 			if len(next.heldSockets) != 2 {
 				t.Fatalf("adopted %d sockets, want 2", len(next.heldSockets))
@@ -275,11 +286,13 @@ func TestUnusedSocketsAreClosedAfterAddressChange(t *testing.T) {
 	listen(t, old, at).close()
 	end()
 
+	// The address changes to 0.0.0.0.
 	wide := netip.AddrPortFrom(netip.IPv4Unspecified(), at.Port())
 	next, end := systemd.startAgent(discardLog, nil, udpAndTCPAddrs(wide)...)
 	listen(t, next, wide).close()
 	end()
 
+	// The listeners are removed from the config.
 	_, end = systemd.startAgent(discardLog, nil)
 	if isPortInUse(at) {
 		t.Error("an agent without listeners keeps the port open")
@@ -317,38 +330,35 @@ func TestFailedTCPListenReleasesUDPSocket(t *testing.T) {
 	c.Close()
 }
 
+// unitSocket returns a socket that is bound as systemd binds those of a .socket unit. It does not listen.
+func unitSocket(t *testing.T, kind int, at netip.AddrPort) *os.File {
+	t.Helper()
+	fd, err := unix.Socket(unix.AF_INET, kind|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	f := os.NewFile(uintptr(fd), "mxshield-agent.socket")
+	t.Cleanup(func() { f.Close() })
+
+	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1); err != nil {
+		t.Fatal(err)
+	}
+	if err := unix.Bind(fd, &unix.SockaddrInet4{Addr: at.Addr().As4(), Port: int(at.Port())}); err != nil {
+		t.Fatal(err)
+	}
+	return f
+}
+
 // Sockets of a .socket unit are used if their addresses are configured. systemd opens them with SO_REUSEADDR, which
 // lets other programs share the UDP port, so the package clears that option.
 func TestSocketUnitSocketsAreAdopted(t *testing.T) {
-	at := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), freePort(t))
-
-	unitSocket := func(kind, proto int, listen bool) *os.File {
-		t.Helper()
-		fd, err := unix.Socket(unix.AF_INET, kind|unix.SOCK_CLOEXEC, proto)
-		if err != nil {
-			t.Fatal(err)
-		}
-		f := os.NewFile(uintptr(fd), "mxshield-agent.socket")
-
-		if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1); err != nil {
-			t.Fatal(err)
-		}
-		if err := unix.Bind(fd, &unix.SockaddrInet4{Addr: at.Addr().As4(), Port: int(at.Port())}); err != nil {
-			t.Fatal(err)
-		}
-		if listen {
-			if err := unix.Listen(fd, 8); err != nil {
-				t.Fatal(err)
-			}
-		}
-		return f
-	}
-
 	systemd := newFakeSystemd(t)
-	udp := unitSocket(unix.SOCK_DGRAM, 0, false)
-	tcp := unitSocket(unix.SOCK_STREAM, 0, true)
-	defer udp.Close()
-	defer tcp.Close()
+	at := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), freePort(t))
+	udp := unitSocket(t, unix.SOCK_DGRAM, at)
+	tcp := unitSocket(t, unix.SOCK_STREAM, at)
+	if err := unix.Listen(int(tcp.Fd()), unix.SOMAXCONN); err != nil {
+		t.Fatal(err)
+	}
 	if isPortInUse(at) {
 		t.Fatal("test precondition failed: the UDP port cannot be shared")
 	}
@@ -357,21 +367,27 @@ func TestSocketUnitSocketsAreAdopted(t *testing.T) {
 	sockets, end := systemd.startAgent(discardLog, passed, udpAndTCPAddrs(at)...)
 	listen(t, sockets, at).close()
 	end()
+
 	if !isPortInUse(at) {
 		t.Error("another program can share the port")
 	}
 	if names := systemd.names(); names != nil {
 		t.Errorf("the unit's sockets were also added to the store: %v", names)
 	}
-	tcp.Close()
+}
 
-	// Unsuitable files are ignored with a warning.
-	var log bytes.Buffer
+func TestUnsuitableFilesAreIgnoredWithWarning(t *testing.T) {
+	systemd := newFakeSystemd(t)
+	at := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), freePort(t))
+	unconfigured := dup(t, unitSocket(t, unix.SOCK_DGRAM, at), "other.socket") // the agent wants only TCP
+	notListening := unitSocket(t, unix.SOCK_STREAM, at)
+
 	pipe, w, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer w.Close()
+
 	local, err := net.Dial("udp", at.String())
 	if err != nil {
 		t.Fatal(err)
@@ -381,10 +397,12 @@ func TestSocketUnitSocketsAreAdopted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	notListening := unitSocket(unix.SOCK_STREAM, 0, false)
 
-	passed = []*os.File{pipe, connected, notListening, dup(t, udp, "other.socket")}
-	sockets, _ = systemd.startAgent(slog.New(slog.NewTextHandler(&log, nil)), passed, net.TCPAddrFromAddrPort(at))
+	var log bytes.Buffer
+	logger := slog.New(slog.NewTextHandler(&log, nil))
+	passed := []*os.File{pipe, connected, notListening, unconfigured}
+	sockets, _ := systemd.startAgent(logger, passed, net.TCPAddrFromAddrPort(at))
+
 	if len(sockets.heldSockets) != 0 {
 		t.Errorf("adopted the unsuitable socket %v", sockets.heldSockets[0])
 	}

@@ -16,6 +16,9 @@ import (
 
 const secret = "s3cret+key"
 
+// maxBytes is the size limit of a response in these tests.
+const maxBytes = 1000
+
 // getWithSecrets sends a request with secrets in the user info, the query string and a header.
 func getWithSecrets(t *testing.T, c *Client, base, path string) (*Response, error) {
 	t.Helper()
@@ -40,17 +43,17 @@ func startServer(t *testing.T, h http.HandlerFunc) string {
 	return srv.URL
 }
 
-// Whatever the server does, the response is limited in size and time, and the error gives the reason.
-func TestClientEnforcesLimits(t *testing.T) {
+// startFaultyServer returns the URL of a server that misbehaves in a different way on each path.
+func startFaultyServer(t *testing.T) string {
 	other := startServer(t, func(_ http.ResponseWriter, r *http.Request) {
 		t.Errorf("another host got a request with a key: %s", r.URL)
 	})
-	base := startServer(t, func(w http.ResponseWriter, r *http.Request) {
+	return startServer(t, func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case "/good":
 			_, _ = io.WriteString(w, r.UserAgent())
 		case "/large":
-			_, _ = w.Write(make([]byte, 1001))
+			_, _ = w.Write(make([]byte, maxBytes+1))
 		case "/bomb":
 			w.Header().Set("Content-Encoding", "gzip")
 			z := gzip.NewWriter(w)
@@ -79,18 +82,25 @@ func TestClientEnforcesLimits(t *testing.T) {
 			http.NotFound(w, r)
 		}
 	})
+}
 
+// Whatever the server does, the response is limited in size, and the error gives the reason.
+func TestClientEnforcesLimits(t *testing.T) {
+	base := startFaultyServer(t)
 	client := New(Options{
 		UserAgent:       "mxshield/1",
-		MaxBytes:        1000,
+		MaxBytes:        maxBytes,
 		Timeout:         time.Minute,
 		Secrets:         []string{secret},
 		FollowRedirects: true,
 	})
-	if got, err := getWithSecrets(t, client, base, "/good"); err != nil || string(got.Body) != "mxshield/1" {
+
+	got, err := getWithSecrets(t, client, base, "/good")
+	if err != nil || string(got.Body) != "mxshield/1" {
 		t.Errorf("GET /good = %+v, %v; want the user agent as the body", got, err)
 	}
-	if got, err := getWithSecrets(t, client, base, "/missing"); err != nil || got.StatusText() != "404 Not Found" {
+	got, err = getWithSecrets(t, client, base, "/missing")
+	if err != nil || got.StatusText() != "404 Not Found" {
 		t.Errorf("GET /missing = %+v, %v; want 404 Not Found", got, err)
 	}
 
@@ -103,25 +113,37 @@ func TestClientEnforcesLimits(t *testing.T) {
 		"/nowhere": "invalid URL",
 		"/short":   "EOF",
 	} {
-		if _, err := getWithSecrets(t, client, base, path); err == nil || !strings.Contains(err.Error(), want) {
+		_, err := getWithSecrets(t, client, base, path)
+		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("GET %s returned error %v, want %q", path, err, want)
 		}
 	}
+}
 
-	client.opts.Timeout = 50 * time.Millisecond
-	_, err := getWithSecrets(t, client, base, "/endless")
+func TestEndlessResponseTimesOut(t *testing.T) {
+	client := New(Options{Timeout: 50 * time.Millisecond, Secrets: []string{secret}})
+
+	_, err := getWithSecrets(t, client, startFaultyServer(t), "/endless")
+
 	if !errors.Is(err, context.DeadlineExceeded) || err.Error() != "request timed out" {
 		t.Errorf("GET /endless returned error %v, want a timeout", err)
 	}
+}
 
-	noRedirects := New(Options{})
-	if got, err := getWithSecrets(t, noRedirects, base, "/away"); err != nil || got.Status != http.StatusFound {
-		t.Errorf("GET /away without following redirects = %+v, %v; want status 302", got, err)
+func TestRedirectIsNotFollowedByDefault(t *testing.T) {
+	got, err := getWithSecrets(t, New(Options{}), startFaultyServer(t), "/away")
+
+	if err != nil || got.Status != http.StatusFound {
+		t.Errorf("GET /away = %+v, %v; want status 302", got, err)
 	}
+}
 
+func TestClosedPortReturnsErrNotReached(t *testing.T) {
 	closed := httptest.NewServer(nil)
 	closed.Close()
-	_, err = getWithSecrets(t, noRedirects, closed.URL, "/")
+
+	_, err := getWithSecrets(t, New(Options{}), closed.URL, "/")
+
 	if !errors.Is(err, ErrNotReached) || !strings.Contains(err.Error(), "refused") {
 		t.Errorf("GET from a closed port returned error %v, want ErrNotReached for a refused connection", err)
 	}
@@ -146,12 +168,16 @@ func TestRetryAfterHeaderParsing(t *testing.T) {
 		{429, "X-RateLimit-Reset: 120", 2 * time.Minute},
 		{429, "Retry-After: 600|X-RateLimit-Reset: " + unix(3*time.Hour), 10 * time.Minute},
 		{429, "Retry-After: soon|X-RateLimit-Reset: 1200", 20 * time.Minute},
+
+		// The delay is between a minute and a day. Without a valid value, which must fit a uint64, it is an hour.
 		{429, "Retry-After: 0", time.Minute},
 		{429, "Retry-After: -5", time.Hour},
 		{429, "Retry-After: " + date(-time.Hour), time.Minute},
 		{429, "Retry-After: 18446744073709551615", 24 * time.Hour},
 		{429, "Retry-After: 99999999999999999999999", time.Hour},
 		{429, "X-RateLimit-Reset: 18446744073709551615", 24 * time.Hour},
+
+		// Of the other statuses, only 503 can request a delay.
 		{503, "Retry-After: 300", 5 * time.Minute},
 		{503, "", 0},
 		{500, "Retry-After: 300", 0},
@@ -171,7 +197,6 @@ func TestRetryAfterHeaderParsing(t *testing.T) {
 		if got != tt.wait {
 			t.Errorf("delay after status %d with %q = %v, want %v", tt.status, tt.headers, got, tt.wait)
 		}
-
 	}
 }
 
@@ -192,6 +217,7 @@ func TestRateLimitedResponseKeepsBody(t *testing.T) {
 	}
 }
 
+// A secret is masked in plain and in URL-encoded form. A URL is reduced to its host, or masked if it has none.
 func TestRedactRemovesSecretsAndURLs(t *testing.T) {
 	c := New(Options{Secrets: []string{secret, ""}})
 	text := fmt.Sprintf("no %s, s3cret%%2Bkey at http://u:s3cret@a.example:81/s3cret?s3cret, (ftp://s3cret@/x)", secret)

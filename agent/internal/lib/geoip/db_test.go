@@ -120,6 +120,7 @@ func TestLookupReadsAllVendorFormats(t *testing.T) {
 
 // Control characters are removed from names, and only two ASCII letters form a country code.
 func TestParseRecordSanitizesNameAndCountry(t *testing.T) {
+	// U+0131 is a dotless i: it takes two bytes, and its upper case is an ASCII letter.
 	for country, want := range map[string]string{"de": "DE", "\u0131": "", "\x1b[": "", "D1": "", "": ""} {
 		got := parseRecord(map[string]any{
 			"asn":          uint64(64496),
@@ -157,9 +158,10 @@ func TestVisitPrefixesListsNetworksOfAS(t *testing.T) {
 // traverse. A node holds two 28-bit numbers, whose upper bits share the middle byte.
 func corruptTree(b []byte) []byte {
 	b = bytes.Clone(b)
+	const nodeSize = 7 // bytes
 	for i := range 90 {
 		next := byte(i + 1)
-		copy(b[7*i:], []byte{0, 0, next, 0, 0, 0, next})
+		copy(b[nodeSize*i:], []byte{0, 0, next, 0, 0, 0, next})
 	}
 	return b
 }
@@ -183,12 +185,13 @@ func TestRefreshKeepsLastValidDatabase(t *testing.T) {
 		t.Errorf("problem without a file = %q, want it to say that the file is missing", got)
 	}
 
+	// Refresh loads a file only when two polls find it unchanged. The old database has AS64496, and the next AS64497.
 	steps := []struct {
-		name    string
-		file    []byte
-		polls   int
-		as      uint32
-		problem string
+		name        string
+		file        []byte
+		polls       int
+		wantAS      uint32
+		wantProblem string
 	}{
 		{"the file appears", old, 2, 64496, ""},
 		{"it is being written", next[:len(next)/2], 1, 64496, ""},
@@ -204,12 +207,15 @@ func TestRefreshKeepsLastValidDatabase(t *testing.T) {
 			db.Refresh()
 		}
 
-		if got := db.Lookup(a).AS; got != step.as {
-			t.Errorf("%s: Lookup(%s) = AS%d, want AS%d", step.name, a, got, step.as)
+		if got := db.Lookup(a).AS; got != step.wantAS {
+			t.Errorf("%s: Lookup(%s) = AS%d, want AS%d", step.name, a, got, step.wantAS)
 		}
 		problem := db.Problems(buildTime)[path]
-		if (problem == "") != (step.problem == "") || !strings.Contains(problem, step.problem) {
-			t.Errorf("%s: problem = %q, want %q", step.name, problem, step.problem)
+		if step.wantProblem == "" && problem != "" {
+			t.Errorf("%s: problem = %q, want none", step.name, problem)
+		}
+		if !strings.Contains(problem, step.wantProblem) {
+			t.Errorf("%s: problem = %q, want it to contain %q", step.name, problem, step.wantProblem)
 		}
 	}
 
@@ -224,7 +230,7 @@ func FuzzDatabase(f *testing.F) {
 	good := buildDatabase(f, map[string]mmdbtype.DataType{"198.51.100.0/24": asRecord(64496, "Example Net")})
 	f.Add(good)
 	f.Add(good[:len(good)/2])
-	f.Add([]byte("\xab\xcd\xefMaxMind.com"))
+	f.Add([]byte("\xab\xcd\xefMaxMind.com")) // only the marker of the metadata
 
 	f.Fuzz(func(t *testing.T, b []byte) {
 		path := filepath.Join(t.TempDir(), "x.mmdb")

@@ -8,16 +8,19 @@ import (
 func TestCoveringReturnsNarrowestMember(t *testing.T) {
 	var set PrefixSet
 	for _, text := range []string{"10.0.0.0/24", "10.1.2.3/8", "10.0.0.1/32", "2001:db8::/32"} {
-		for _, want := range []bool{true, false} {
-			if got := set.Add(netip.MustParsePrefix(text)); got != want {
-				t.Errorf("Add(%s) = %t, want %t", text, got, want)
-			}
+		prefix := netip.MustParsePrefix(text)
+		if !set.Add(prefix) {
+			t.Errorf("the first Add(%s) = false, want true", prefix)
+		}
+		if set.Add(prefix) {
+			t.Errorf("the second Add(%s) = true, want false", prefix)
 		}
 	}
 	if set.Add(netip.Prefix{}) {
 		t.Error("Add of an invalid prefix = true, want false")
 	}
 
+	// An empty string stands for the zero Prefix.
 	for query, member := range map[string]string{
 		"10.0.0.1/32":   "10.0.0.1/32",
 		"10.0.0.2/32":   "10.0.0.0/24",

@@ -5,6 +5,8 @@ import (
 	"testing"
 )
 
+// Keys are stored, so their encoding must not change. An IPv4 key is 0xffff followed by the address, and an IPv6 key is
+// the upper 64 bits of the address.
 func TestEncodingIsStable(t *testing.T) {
 	for _, tt := range []struct {
 		addr    string

@@ -2,6 +2,7 @@ package privsep
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -43,7 +44,7 @@ func TestChildDropsCapabilities(t *testing.T) {
 	cmd.Env = append(os.Environ(), childEnvVar+"=1")
 	cmd.Dir = "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{
-		Credential:  &syscall.Credential{Uid: 65534, Gid: 65534},
+		Credential:  &syscall.Credential{Uid: unprivilegedID, Gid: unprivilegedID},
 		AmbientCaps: []uintptr{unix.CAP_DAC_READ_SEARCH, unix.CAP_NET_ADMIN},
 	}
 	out, err := cmd.CombinedOutput()
@@ -52,14 +53,19 @@ func TestChildDropsCapabilities(t *testing.T) {
 	}
 }
 
+// checkChildCapabilities runs sed under its own name and as journalctl, and lets it print its effective capabilities.
 func checkChildCapabilities(t *testing.T) {
 	journalctl := filepath.Join(t.TempDir(), "journalctl")
 	if err := os.Symlink("/bin/sed", journalctl); err != nil {
 		t.Fatal(err)
 	}
 
-	for program, want := range map[string]string{"sed": "0", journalctl: "4"} { // 1<<CAP_DAC_READ_SEARCH
-		out, err := Command(t.Context(), program, "-n", `s/^CapEff:\s*0*\(.\)/\1/p`, "/proc/self/status").Output()
+	const printCapEff = `s/^CapEff:\s*0*\(.\)/\1/p` // a hexadecimal mask, without leading zeros
+	for program, want := range map[string]string{
+		"sed":      "0",
+		journalctl: fmt.Sprintf("%x", 1<<unix.CAP_DAC_READ_SEARCH),
+	} {
+		out, err := Command(t.Context(), program, "-n", printCapEff, "/proc/self/status").Output()
 		if err != nil {
 			t.Fatalf("run %s: %v", program, err)
 		}

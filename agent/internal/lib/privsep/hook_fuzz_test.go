@@ -31,6 +31,7 @@ func FuzzServeHook(f *testing.F) {
 	}
 
 	f.Fuzz(func(t *testing.T, request []byte, hasKeyFile bool) {
+		// The permitted actions only record that they were taken.
 		var actions []string
 		allowed := HookPermissions{
 			Programs: []string{"", configured},
@@ -53,6 +54,7 @@ func FuzzServeHook(f *testing.F) {
 		}{bytes.NewReader(request), &reply}
 		err := ServeHook(t.Context(), conn, func() (HookPermissions, error) { return allowed, nil })
 
+		// A request that cannot be decoded must have no effect.
 		var call HookCall
 		decoder := json.NewDecoder(io.LimitReader(bytes.NewReader(request), maxCallSize))
 		if decoder.Decode(&call) != nil {
@@ -74,6 +76,7 @@ func FuzzServeHook(f *testing.F) {
 			t.Fatalf("the reply has %d bytes, want at most 4096", reply.Len())
 		}
 
+		// If a request asks for several actions, the first of these cases applies.
 		wantAction := ""
 		wantError := "is not a configured hook"
 		switch {

@@ -46,7 +46,7 @@ func writeScript(t *testing.T, text string) string {
 	return path
 }
 
-// A hook that fails, prints too much, hangs or is writable by other users does no harm.
+// A hook that fails, prints too much or is writable by other users does no harm.
 func TestFaultyOrUnsafeHookIsContained(t *testing.T) {
 	const unsafeMode = "other than its owner"
 
@@ -64,97 +64,116 @@ func TestFaultyOrUnsafeHookIsContained(t *testing.T) {
 	)
 
 	verbose := writeScript(t, "yes | head -c 1000000; exit 3")
+	// These scripts fail unless they get exactly the five arguments, and none of the agent's environment.
 	checkArgs := writeScript(t, `test $# = 5 && test -z "$4$5" && test "$HOME" = ""`)
 	checkEnv := writeScript(t, `names=$(env | cut -d= -f1 | grep -vE '^(PWD|SHLVL|_|OLDPWD)$' | sort | tr '\n' ' ')
 		test "$names" = "LC_ALL MXSHIELD_NODE PATH "`)
 
-	wantErrors := map[string]string{
-		writeScript(t, "true"): "",
-		checkArgs:              "",
-		checkEnv:               "",
-		safeLink:               "",
-		verbose:                "exit status 3",
-		"/nowhere/hook":        "no such file",
-		t.TempDir():            "not an executable file",
-		notExecutable:          "not an executable file",
-		writable:               unsafeMode,
-		inWritableDir:          unsafeMode,
-		unsafeLink:             unsafeMode,
+	type testCase struct{ name, program, wantErr string }
+	tests := []testCase{
+		{"succeeds", writeScript(t, "true"), ""},
+		{"checks its arguments", checkArgs, ""},
+		{"checks its environment", checkEnv, ""},
+		{"is a link to a safe file", safeLink, ""},
+		{"fails with much output", verbose, "exit status 3"},
+		{"is missing", "/nowhere/hook", "no such file"},
+		{"is a directory", t.TempDir(), "not an executable file"},
+		{"is not executable", notExecutable, "not an executable file"},
+		{"is world-writable", writable, unsafeMode},
+		{"is in a world-writable directory", inWritableDir, unsafeMode},
+		{"is a link into a world-writable directory", unsafeLink, unsafeMode},
 	}
 	if testenv.Root.IsMet() {
 		foreign := writeScript(t, "true")
 		must(t, os.Chown(foreign, 12345, 0))
-		wantErrors[foreign] = "owned by UID 12345"
+		tests = append(tests, testCase{"belongs to another user", foreign, "owned by UID 12345"})
 	}
 
-	for path, want := range wantErrors {
-		call := HookCall{Program: path, Node: "mx1", Args: []string{"listed", "198.18.0.25", "bl.example.net", "", ""}}
+	args := []string{"listed", "198.18.0.25", "bl.example.net", "", ""}
+	for _, tt := range tests {
+		call := HookCall{Program: tt.program, Node: "mx1", Args: args}
 		_, err := call.run(t.Context(), os.Geteuid())
-		if got := errorText(err); !matchesError(got, want) || len(got) > 500 {
-			t.Errorf("run(%s) returned error %.500q, want %q in at most 500 bytes", path, got, want)
+
+		got := errorText(err)
+		if !matchesError(got, tt.wantErr) {
+			t.Errorf("a hook that %s returned error %.500q, want %q", tt.name, got, tt.wantErr)
+		}
+		if len(got) > 500 {
+			t.Errorf("a hook that %s returned an error of %d bytes, want at most 500", tt.name, len(got))
 		}
 	}
+}
 
-	// A hook that hangs is killed together with its child, which holds the output pipe open.
+// A hook that hangs is killed together with its child, which holds the output pipe open.
+func TestHangingHookIsKilled(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	hanging := HookCall{Program: writeScript(t, "sleep 1000 & sleep 1000")}
+
 	if _, err := hanging.run(ctx, os.Geteuid()); err == nil {
 		t.Error("a hanging hook returned no error")
 	}
 }
 
+// sendHookRequest sends a request to ServeHook, which may run the given programs. It returns the response, or the error
+// of ServeHook in its place.
+func sendHookRequest(t *testing.T, request string, programs ...string) hookResponse {
+	t.Helper()
+	client, server := net.Pipe()
+	defer client.Close()
+	permissions := func() (HookPermissions, error) { return HookPermissions{Programs: programs}, nil }
+
+	go func() { _, _ = client.Write([]byte(request)) }()
+	served := make(chan error, 1)
+	go func() {
+		defer server.Close()
+		served <- ServeHook(t.Context(), server, permissions)
+	}()
+
+	var response hookResponse
+	decodeErr := json.NewDecoder(client).Decode(&response)
+	if err := <-served; err != nil {
+		return hookResponse{Error: err.Error()}
+	}
+	if decodeErr != nil {
+		t.Errorf("cannot decode the response: %v", decodeErr)
+	}
+	return response
+}
+
 func TestServeHookRunsOnlyConfiguredPrograms(t *testing.T) {
 	testenv.Require(t, testenv.Root)
+
+	// The hook prints its arguments and the node's name, and also writes them to a file.
 	out := filepath.Join(t.TempDir(), "out")
 	configured := writeScript(t, `printf '%s|' "$@" "$MXSHIELD_NODE" | tee `+out)
+	dir := filepath.Dir(configured)
+	otherSpelling := dir + "/../" + filepath.Base(dir) + "/hook"
+	const unsetHook = ""
 
-	call := func(text string) string {
-		t.Helper()
-		client, server := net.Pipe()
-		defer client.Close()
-		go func() { _, _ = client.Write([]byte(text)) }()
-		done := make(chan error, 1)
-		go func() {
-			defer server.Close()
-			done <- ServeHook(t.Context(), server, func() (HookPermissions, error) {
-				return HookPermissions{Programs: []string{"", configured}}, nil
-			})
-		}()
-
-		var response hookResponse
-		err := json.NewDecoder(client).Decode(&response)
-		if serveErr := <-done; serveErr != nil {
-			return serveErr.Error()
-		}
-		if err != nil {
-			t.Errorf("cannot decode the response: %v", err)
-		}
-		if written, _ := os.ReadFile(out); response.Output != string(written) {
-			t.Errorf("the response has the output %q, want %q", response.Output, written)
-		}
-		return response.Error
-	}
-
-	indirect := filepath.Dir(configured) + "/../" + filepath.Base(filepath.Dir(configured)) + "/hook"
-	for _, tt := range []struct{ call, wantErr, out string }{
-		{`{"program": "` + configured + `", "check": true}`, "", ""},
+	for _, tt := range []struct{ request, wantErr, wantOutput string }{
+		{request: `{"program": "` + configured + `", "check": true}`},
 		{
-			`{"program": "` + configured + `", "args": ["-rf $HOME", "", "a\"b"], "node": "mx1"}`,
-			"",
-			`-rf $HOME||a"b|mx1|`,
+			request:    `{"program": "` + configured + `", "args": ["-rf $HOME", "", "a\"b"], "node": "mx1"}`,
+			wantOutput: `-rf $HOME||a"b|mx1|`,
 		},
-		{`{"program": "/bin/sh", "args": ["-c", "true"]}`, "not a configured hook", ""},
-		{`{"program": "", "args": []}`, "not a configured hook", ""},
-		{`{"program": "` + indirect + `"}`, "not a configured hook", ""},
-		{`GET / HTTP/1.0` + "\n", "cannot read the hook request", ""},
+		{request: `{"program": "/bin/sh", "args": ["-c", "true"]}`, wantErr: "not a configured hook"},
+		{request: `{"program": "", "args": []}`, wantErr: "not a configured hook"},
+		{request: `{"program": "` + otherSpelling + `"}`, wantErr: "not a configured hook"},
+		{request: "GET / HTTP/1.0\n", wantErr: "cannot read the hook request"},
 	} {
 		_ = os.Remove(out)
-		if got := call(tt.call); !matchesError(got, tt.wantErr) {
-			t.Errorf("request %s returned error %q, want %q", tt.call, got, tt.wantErr)
+
+		response := sendHookRequest(t, tt.request, unsetHook, configured)
+
+		if !matchesError(response.Error, tt.wantErr) {
+			t.Errorf("request %s returned error %q, want %q", tt.request, response.Error, tt.wantErr)
 		}
-		if written, _ := os.ReadFile(out); string(written) != tt.out {
-			t.Errorf("request %s passed %q to the program, want %q", tt.call, written, tt.out)
+		if response.Output != tt.wantOutput {
+			t.Errorf("request %s returned the output %q, want %q", tt.request, response.Output, tt.wantOutput)
+		}
+		if written, _ := os.ReadFile(out); string(written) != tt.wantOutput {
+			t.Errorf("request %s passed %q to the program, want %q", tt.request, written, tt.wantOutput)
 		}
 	}
 }

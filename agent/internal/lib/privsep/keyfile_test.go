@@ -11,7 +11,7 @@ import (
 func TestReadKeyFileValidatesModeAndContent(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "key")
-	tooLong := strings.Repeat("s3cret", maxKeyFileSize/6+1)
+	tooLong := strings.Repeat("s3cret", maxKeyFileSize/len("s3cret")+1)
 	for text, tt := range map[string]struct {
 		mode         os.FileMode
 		key, wantErr string

@@ -9,7 +9,10 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-const unprivilegedID = 65534
+const (
+	rootID         = 0
+	unprivilegedID = 65534
+)
 
 // ownerOf returns the UID of a file's owner, or -1 if the file does not exist.
 func ownerOf(path string) int {
@@ -60,7 +63,7 @@ func TestChownTreeSkipsLinkTargets(t *testing.T) {
 		checkOwnerIs(t, at(name), unprivilegedID)
 	}
 	for _, name := range []string{"root", "root/shadow", "root/passwd"} {
-		checkOwnerIs(t, at(name), 0)
+		checkOwnerIs(t, at(name), rootID)
 	}
 
 	if err := ChownTree(at("none"), unprivilegedID, unprivilegedID, nil); err != nil {
@@ -72,7 +75,7 @@ func TestChownTreeSkipsLinkTargets(t *testing.T) {
 	if err := ChownTree(at("user/deep/way/shadow"), unprivilegedID, unprivilegedID, nil); err == nil {
 		t.Error("ChownTree through the user's symbolic link succeeded, want an error")
 	}
-	checkOwnerIs(t, at("root/shadow"), 0)
+	checkOwnerIs(t, at("root/shadow"), rootID)
 }
 
 // Other users must not be able to modify the file or any directory above it.
@@ -82,28 +85,28 @@ func TestResolveTrustedChecksOwnerAndMode(t *testing.T) {
 	must(t, os.MkdirAll(filepath.Dir(path), 0o755))
 
 	for _, tt := range []struct {
-		name        string
-		dir, file   os.FileMode
-		owner, user int
-		wantErr     string
+		name               string
+		dir, file          os.FileMode
+		owner, trustedUser int
+		wantErr            string
 	}{
-		{"owned by root", 0o755, 0o644, 0, 0, ""},
+		{"owned by root", 0o755, 0o644, rootID, rootID, ""},
 		{"owned by the trusted user", 0o755, 0o644, unprivilegedID, unprivilegedID, ""},
-		{"owned by another user", 0o755, 0o644, unprivilegedID, 0, "owned by UID 65534"},
-		{"world-writable", 0o755, 0o646, 0, 0, "is writable by"},
-		{"writable by group root", 0o755, 0o664, 0, 0, ""},
-		{"in a world-writable directory", 0o777, 0o644, 0, 0, "is writable by"},
-		{"in a directory like /tmp", os.ModeSticky | 0o777, 0o644, 0, 0, ""},
+		{"owned by another user", 0o755, 0o644, unprivilegedID, rootID, "owned by UID 65534"},
+		{"world-writable", 0o755, 0o646, rootID, rootID, "is writable by"},
+		{"writable by group root", 0o755, 0o664, rootID, rootID, ""},
+		{"in a world-writable directory", 0o777, 0o644, rootID, rootID, "is writable by"},
+		{"in a directory like /tmp", os.ModeSticky | 0o777, 0o644, rootID, rootID, ""},
 	} {
 		_ = os.Remove(path)
 		must(t,
 			os.WriteFile(path, nil, 0o600),
 			os.Chmod(path, tt.file),
-			os.Chown(path, tt.owner, 0),
+			os.Chown(path, tt.owner, rootID),
 			os.Chmod(filepath.Dir(path), tt.dir),
 		)
 
-		_, err := ResolveTrusted(path, tt.user)
+		_, err := ResolveTrusted(path, tt.trustedUser)
 		if !matchesError(errorText(err), tt.wantErr) {
 			t.Errorf("ResolveTrusted of a file %s returned error %v, want %q", tt.name, err, tt.wantErr)
 		}
@@ -133,27 +136,30 @@ func TestSymlinksOfOtherUsersAreNotFollowed(t *testing.T) {
 		os.Lchown(at("tmp/link"), unprivilegedID, unprivilegedID),
 	)
 
-	if got, err := ResolveTrusted(at("root/good"), 0); err != nil || got != at("root/program") {
+	if got, err := ResolveTrusted(at("root/good"), rootID); err != nil || got != at("root/program") {
 		t.Errorf("ResolveTrusted of root's own link = %q, %v; want %q", got, err, at("root/program"))
 	}
 	for _, name := range []string{"user/link", "user/dir/program", "tmp/link", "root/indirect", "root/loop"} {
-		if got, err := ResolveTrusted(at(name), 0); err == nil {
+		if got, err := ResolveTrusted(at(name), rootID); err == nil {
 			t.Errorf("ResolveTrusted(%s) = %s, want an error", name, got)
 		}
 		if err := ChownTree(at(name), unprivilegedID, unprivilegedID, nil); err == nil {
 			t.Errorf("ChownTree(%s) succeeded, want an error", name)
 		}
-		checkOwnerIs(t, at("root/program"), 0)
+		checkOwnerIs(t, at("root/program"), rootID)
 	}
 
 	// No directory is created or changed through the user's link.
-	if err := MkdirAll(at("user/dir/new/pins"), 0o700); err == nil || ownerOf(at("root/new")) != -1 {
-		t.Errorf("MkdirAll through a link returned %v, want an error and no new directory", err)
+	if err := MkdirAll(at("user/dir/new/pins"), 0o700); err == nil {
+		t.Error("MkdirAll through a link succeeded, want an error")
+	}
+	if _, err := os.Lstat(at("root/new")); err == nil {
+		t.Error("MkdirAll created a directory through a link")
 	}
 	if err := MakeGroupDir(at("user/dir"), unprivilegedID, unprivilegedID); err == nil {
 		t.Error("MakeGroupDir of a link succeeded, want an error")
 	}
-	checkOwnerIs(t, at("root"), 0)
+	checkOwnerIs(t, at("root"), rootID)
 
 	// Without a link, both functions succeed.
 	if err := MkdirAll(at("root/new/pins"), 0o700); err != nil {
@@ -176,17 +182,17 @@ func TestChownTreeKeepsOwnerOfSharedDirectory(t *testing.T) {
 	state := filepath.Join(dir, "state.db")
 	programs := filepath.Join(dir, "sbin")
 	must(t, os.WriteFile(state, nil, 0o600), os.Mkdir(programs, 0o755))
-	only := func(name string) bool { return name == "state.db" }
+	isStateFile := func(name string) bool { return name == "state.db" }
 
-	if err := ChownTree(dir, unprivilegedID, unprivilegedID, only); err == nil {
+	if err := ChownTree(dir, unprivilegedID, unprivilegedID, isStateFile); err == nil {
 		t.Error("ChownTree of a directory with programs succeeded, want an error")
 	}
-	checkOwnerIs(t, dir, 0)
-	checkOwnerIs(t, programs, 0)
+	checkOwnerIs(t, dir, rootID)
+	checkOwnerIs(t, programs, rootID)
 	checkOwnerIs(t, state, unprivilegedID)
 
 	must(t, os.Remove(programs))
-	if err := ChownTree(dir, unprivilegedID, unprivilegedID, only); err != nil {
+	if err := ChownTree(dir, unprivilegedID, unprivilegedID, isStateFile); err != nil {
 		t.Errorf("ChownTree of a directory without programs: %v", err)
 	}
 	checkOwnerIs(t, dir, unprivilegedID)

@@ -9,14 +9,19 @@ import (
 func TestLRUEvictsLeastRecentlyTouched(t *testing.T) {
 	const limit = 3
 	var m LRU[string, int]
+
+	// check checks the entries, from the least to the most recently touched.
 	check := func(step string, want ...string) {
 		t.Helper()
 		var got []string
 		for k, v := range m.All() {
-			got = append(got, fmt.Sprint(k, *v))
+			got = append(got, fmt.Sprintf("%s=%d", k, *v))
 		}
-		if !slices.Equal(got, want) || m.Len() != len(want) {
-			t.Errorf("%s: entries are %v and Len() = %d, want %v", step, got, m.Len(), want)
+		if !slices.Equal(got, want) {
+			t.Errorf("%s: entries = %v, want %v", step, got, want)
+		}
+		if m.Len() != len(want) {
+			t.Errorf("%s: Len() = %d, want %d", step, m.Len(), len(want))
 		}
 	}
 
@@ -24,20 +29,22 @@ func TestLRUEvictsLeastRecentlyTouched(t *testing.T) {
 	check("zero value")
 
 	for _, k := range []string{"a", "b", "c", "a"} {
-		*m.Touch(k, limit)++
+		count := m.Touch(k, limit)
+		*count++
 	}
-	check("at the limit", "b1", "c1", "a2")
+	check("at the limit", "b=1", "c=1", "a=2")
 
+	// Get does not change the order.
 	*m.Get("b") = 5
-	check("after Get", "b5", "c1", "a2")
+	check("after Get", "b=5", "c=1", "a=2")
 
 	m.Touch("d", limit)
-	check("over the limit", "c1", "a2", "d0")
+	check("over the limit", "c=1", "a=2", "d=0")
 	if v := m.Get("b"); v != nil {
 		t.Errorf("Get of an evicted key = %d, want nil", *v)
 	}
 
 	m.Delete("a")
 	m.Touch("b", limit)
-	check("after Delete", "c1", "d0", "b0")
+	check("after Delete", "c=1", "d=0", "b=0")
 }

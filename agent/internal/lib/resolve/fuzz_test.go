@@ -31,9 +31,13 @@ func FuzzDecode(f *testing.F) {
 			f.Fatal(err)
 		}
 		f.Add(b)
-		f.Add(b[:len(b)-5])
+		f.Add(b[:len(b)-5]) // ends within the last record
 	}
-	f.Add([]byte{0x12, 0x34, 0x81, 0, 0, 1, 0xff, 0xff, 0, 0, 0, 0, 0xc0, 12})
+	f.Add([]byte{
+		0x12, 0x34, 0x81, 0, // the query's ID, and the flags of a response
+		0, 1, 0xff, 0xff, 0, 0, 0, 0, // one question and 65,535 answers
+		0xc0, 12, // a compressed name that points to itself
+	})
 
 	r, err := New(Options{Servers: nil, ResolvConf: "/nonexistent"})
 	if err != nil {

@@ -99,7 +99,8 @@ func mustRR(t testing.TB, s string) dns.RR {
 	return r
 }
 
-// zoneHandler returns a handler that serves the given records and returns NXDOMAIN for other names.
+// zoneHandler returns a handler that serves the given records and returns NXDOMAIN for other names. Negative
+// answers carry an SOA record for test. that lets them be cached for 300 seconds.
 func zoneHandler(t testing.TB, text ...string) dns.HandlerFunc {
 	var records []dns.RR
 	for _, s := range text {
@@ -189,6 +190,7 @@ func lookupOneAddr(t *testing.T, r *Resolver, name string) Answer {
 	return answer
 }
 
+// An answer has the lowest TTL of its records, but at least a minute and at most an hour.
 func TestLookupReturnsRecordsAndClampsTTL(t *testing.T) {
 	r := newTestResolver(t, Options{}, startServer(t, zoneHandler(t,
 		"a.test. 300 IN A 127.0.0.2",
@@ -222,6 +224,10 @@ func TestLookupReturnsRecordsAndClampsTTL(t *testing.T) {
 			t.Errorf("Fresh(%s) mismatch (-want +got):\n%s", tt.name, diff)
 		}
 	}
+}
+
+func TestLookupRejectsInvalidNames(t *testing.T) {
+	r := newTestResolver(t, Options{}, startServer(t, zoneHandler(t)))
 
 	longLabel := strings.Repeat("a", 64) + ".test"
 	longName := strings.Repeat("a.", 130) + "test"
@@ -234,99 +240,108 @@ func TestLookupReturnsRecordsAndClampsTTL(t *testing.T) {
 	}
 }
 
+// alteredResponse returns a handler that builds a correct response with one A record, and sends it after a change.
+func alteredResponse(t *testing.T, change func(m *dns.Msg)) dns.HandlerFunc {
+	return func(w dns.ResponseWriter, q *dns.Msg) {
+		m := correctResponse(t, q)
+		change(m)
+		_ = w.WriteMsg(m)
+	}
+}
+
+func correctResponse(t *testing.T, q *dns.Msg) *dns.Msg {
+	m := new(dns.Msg).SetReply(q)
+	m.Answer = []dns.RR{mustRR(t, q.Question[0].Name+" 300 IN A 127.0.0.2")}
+	return m
+}
+
+// overTCP returns a handler that truncates its UDP responses, so that the query is repeated over TCP for handle.
+func overTCP(t *testing.T, handle dns.HandlerFunc) dns.HandlerFunc {
+	return func(w dns.ResponseWriter, q *dns.Msg) {
+		if w.LocalAddr().Network() == "tcp" {
+			handle(w, q)
+			return
+		}
+
+		m := correctResponse(t, q)
+		m.Truncated = true
+		_ = w.WriteMsg(m)
+	}
+}
+
 // Each kind of faulty response must produce the matching error kind and never an answer.
 func TestFaultyResponsesMapToErrorKinds(t *testing.T) {
-	reply := func(f dns.HandlerFunc) dns.HandlerFunc {
-		return func(w dns.ResponseWriter, q *dns.Msg) {
-			m := new(dns.Msg).SetReply(q)
-			m.Answer = []dns.RR{mustRR(t, q.Question[0].Name+" 300 IN A 127.0.0.2")}
-			f(w, m)
-		}
-	}
-	send := func(w dns.ResponseWriter, m *dns.Msg) { _ = w.WriteMsg(m) }
-	altered := func(change func(m *dns.Msg)) dns.HandlerFunc {
-		return reply(func(w dns.ResponseWriter, m *dns.Msg) {
-			change(m)
-			send(w, m)
-		})
-	}
+	altered := func(change func(m *dns.Msg)) dns.HandlerFunc { return alteredResponse(t, change) }
 	rcode := func(n int) dns.HandlerFunc { return altered(func(m *dns.Msg) { m.Rcode = n }) }
+
+	sendNothing := func(dns.ResponseWriter, *dns.Msg) {}
+	sendText := func(w dns.ResponseWriter, _ *dns.Msg) { _, _ = w.Write([]byte("rubbish")) }
+	closeConnection := func(w dns.ResponseWriter, _ *dns.Msg) { w.Close() }
+	sendPartOfRecord := func(w dns.ResponseWriter, q *dns.Msg) {
+		b, _ := correctResponse(t, q).Pack()
+		_, _ = w.Write(b[:len(b)-3])
+	}
+
 	truncate := func(m *dns.Msg) {
 		m.Truncated = true
 		m.Answer = nil
 	}
+	exceedMaxRecords := func(m *dns.Msg) {
+		m.Compress = true // stay below maxTCPSize
+		for i := range 900 {
+			record := fmt.Sprintf("%s 300 IN A 127.0.%d.%d", m.Question[0].Name, i/250, i%250)
+			m.Answer = append(m.Answer, mustRR(t, record))
+		}
+	}
+	exceedMaxTCPSize := func(m *dns.Msg) {
+		for range 200 {
+			record := fmt.Sprintf("%s 300 IN TXT %q", m.Question[0].Name, strings.Repeat("x", 250))
+			m.Answer = append(m.Answer, mustRR(t, record))
+		}
+	}
+	makeCNAMELoop := func(m *dns.Msg) {
+		name := m.Question[0].Name
+		m.Answer = []dns.RR{mustRR(t, name+" 300 IN CNAME b.test."), mustRR(t, "b.test. 300 IN CNAME "+name)}
+	}
+	exceedMaxCNAMEChain := func(m *dns.Msg) { m.Answer = cnameChain(t, m.Question[0].Name, maxCNAMEChain+1) }
+	makeReferral := func(m *dns.Msg) {
+		m.Answer = nil
+		m.Ns = []dns.RR{mustRR(t, "test. 300 IN NS ns.test.")}
+	}
+
+	// The resolver ignores a UDP response that may be spoofed, and reports it only when the timeout has elapsed.
+	const afterTimeout, atOnce = true, false
 
 	for _, tt := range []struct {
 		name    string
 		handler dns.HandlerFunc
 		want    Kind
-		waits   bool // the test has to wait for the timeout
+		waits   bool
 	}{
-		{"silence", func(dns.ResponseWriter, *dns.Msg) {}, Timeout, true},
-		{"SERVFAIL", rcode(dns.RcodeServerFailure), ServFail, false},
-		{"REFUSED", rcode(dns.RcodeRefused), Refused, false},
-		{"NOTIMP", rcode(dns.RcodeNotImplemented), Rcode, false},
-		{"another id", altered(func(m *dns.Msg) { m.Id++ }), Mismatch, true},
-		{"another name", altered(func(m *dns.Msg) { m.Question[0].Name = "other.test." }), Mismatch, true},
-		{"another type", altered(func(m *dns.Msg) { m.Question[0].Qtype = dns.TypeTXT }), Mismatch, true},
-		{"another class", altered(func(m *dns.Msg) { m.Question[0].Qclass = dns.ClassCHAOS }), Mismatch, true},
-		{"no question", altered(func(m *dns.Msg) { m.Question = nil }), Mismatch, true},
-		{"a question", altered(func(m *dns.Msg) { m.Response = false }), Mismatch, true},
-		{"an update", altered(func(m *dns.Msg) { m.Opcode = dns.OpcodeUpdate }), Mismatch, true},
-		{"rubbish", func(w dns.ResponseWriter, m *dns.Msg) { _, _ = w.Write([]byte("rubbish")) }, Malformed, true},
-		{"half a record", reply(func(w dns.ResponseWriter, m *dns.Msg) {
-			b, _ := m.Pack()
-			_, _ = w.Write(b[:len(b)-3])
-		}), Malformed, true},
-		{"truncated, and no TCP response", reply(func(w dns.ResponseWriter, m *dns.Msg) {
-			if w.LocalAddr().Network() == "tcp" {
-				w.Close()
-				return
-			}
-			truncate(m)
-			send(w, m)
-		}), Truncated, false},
-		{"also truncated over TCP", altered(truncate), Truncated, false},
-		{"another id over TCP", reply(func(w dns.ResponseWriter, m *dns.Msg) {
-			if w.LocalAddr().Network() == "tcp" {
-				m.Id++
-			} else {
-				m.Truncated = true
-			}
-			send(w, m)
-		}), Truncated, false},
-		{"a thousand records over TCP", reply(func(w dns.ResponseWriter, m *dns.Msg) {
-			m.Compress = true
-			m.Truncated = w.LocalAddr().Network() == "udp"
-			if !m.Truncated {
-				for i := range 900 {
-					record := fmt.Sprintf("%s 300 IN A 127.0.%d.%d", m.Question[0].Name, i/250, i%250)
-					m.Answer = append(m.Answer, mustRR(t, record))
-				}
-			}
-			send(w, m)
-		}), TooLarge, false},
-		{"64 KiB over TCP", reply(func(w dns.ResponseWriter, m *dns.Msg) {
-			m.Truncated = w.LocalAddr().Network() == "udp"
-			if !m.Truncated {
-				for range 200 {
-					record := fmt.Sprintf("%s 300 IN TXT %q", m.Question[0].Name, strings.Repeat("x", 250))
-					m.Answer = append(m.Answer, mustRR(t, record))
-				}
-			}
-			send(w, m)
-		}), TooLarge, false},
-		{"CNAME loop", altered(func(m *dns.Msg) {
-			name := m.Question[0].Name
-			m.Answer = []dns.RR{mustRR(t, name+" 300 IN CNAME b.test."), mustRR(t, "b.test. 300 IN CNAME "+name)}
-		}), BadCNAMEChain, false},
-		{"nine CNAMEs", altered(func(m *dns.Msg) {
-			m.Answer = cnameChain(t, m.Question[0].Name, 9)
-		}), BadCNAMEChain, false},
-		{"a referral", altered(func(m *dns.Msg) {
-			m.Answer = nil
-			m.Ns = []dns.RR{mustRR(t, "test. 300 IN NS ns.test.")}
-		}), Lame, false},
+		{"silence", sendNothing, Timeout, afterTimeout},
+		{"SERVFAIL", rcode(dns.RcodeServerFailure), ServFail, atOnce},
+		{"REFUSED", rcode(dns.RcodeRefused), Refused, atOnce},
+		{"NOTIMP", rcode(dns.RcodeNotImplemented), Rcode, atOnce},
+
+		{"another id", altered(func(m *dns.Msg) { m.Id++ }), Mismatch, afterTimeout},
+		{"another name", altered(func(m *dns.Msg) { m.Question[0].Name = "other.test." }), Mismatch, afterTimeout},
+		{"another type", altered(func(m *dns.Msg) { m.Question[0].Qtype = dns.TypeTXT }), Mismatch, afterTimeout},
+		{"another class", altered(func(m *dns.Msg) { m.Question[0].Qclass = dns.ClassCHAOS }), Mismatch, afterTimeout},
+		{"no question", altered(func(m *dns.Msg) { m.Question = nil }), Mismatch, afterTimeout},
+		{"a question", altered(func(m *dns.Msg) { m.Response = false }), Mismatch, afterTimeout},
+		{"an update", altered(func(m *dns.Msg) { m.Opcode = dns.OpcodeUpdate }), Mismatch, afterTimeout},
+		{"rubbish", sendText, Malformed, afterTimeout},
+		{"half a record", sendPartOfRecord, Malformed, afterTimeout},
+
+		{"truncated, and no TCP response", overTCP(t, closeConnection), Truncated, atOnce},
+		{"also truncated over TCP", altered(truncate), Truncated, atOnce},
+		{"another id over TCP", overTCP(t, altered(func(m *dns.Msg) { m.Id++ })), Truncated, atOnce},
+		{"too many records over TCP", overTCP(t, altered(exceedMaxRecords)), TooLarge, atOnce},
+		{"too many bytes over TCP", overTCP(t, altered(exceedMaxTCPSize)), TooLarge, atOnce},
+
+		{"CNAME loop", altered(makeCNAMELoop), BadCNAMEChain, atOnce},
+		{"nine CNAMEs", altered(exceedMaxCNAMEChain), BadCNAMEChain, atOnce},
+		{"a referral", altered(makeReferral), Lame, atOnce},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
@@ -350,6 +365,7 @@ func TestFaultyResponsesMapToErrorKinds(t *testing.T) {
 	}
 }
 
+// cnameChain returns n CNAMEs that lead from name to 127.0.0.2 with a TTL of two minutes, and an unrelated record.
 func cnameChain(t testing.TB, name string, n int) (list []dns.RR) {
 	for i := range n {
 		next := fmt.Sprintf("c%d.test.", i)
@@ -363,7 +379,7 @@ func cnameChain(t testing.TB, name string, n int) (list []dns.RR) {
 func TestLookupFollowsCNAMEChain(t *testing.T) {
 	r := newTestResolver(t, Options{}, startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
 		m := new(dns.Msg).SetReply(q)
-		m.Answer = cnameChain(t, q.Question[0].Name, 8)
+		m.Answer = cnameChain(t, q.Question[0].Name, maxCNAMEChain)
 		_ = w.WriteMsg(m)
 	}))
 
@@ -388,6 +404,7 @@ func TestSpoofedResponsesAreIgnored(t *testing.T) {
 	lookupOneAddr(t, r, "a.test")
 }
 
+// An old server answers a query with EDNS with FORMERR, with or without repeating the question.
 func TestLookupRetriesWithoutEDNS(t *testing.T) {
 	good := zoneHandler(t, "a.test. 300 IN A 127.0.0.2")
 	for _, echoQuestion := range []bool{true, false} {
@@ -465,18 +482,26 @@ func TestFailoverToNextServer(t *testing.T) {
 	}
 
 	alive.Store(true)
-	clock.add(2 * time.Minute)
+	clock.add(2 * maxBackoff)
 	lookup()
 	first.checkQueries(t, "recovered server", 2)
 	if s := r.Status().Servers[0]; s.Down {
 		t.Fatalf("status of the recovered server = %+v, want it up", s)
 	}
+}
 
-	// After SERVFAIL, the next server is tried, but the order of the servers does not change.
+// After SERVFAIL, the next server is tried, but the order of the servers does not change.
+func TestServerFailureDoesNotChangeServerOrder(t *testing.T) {
 	servfail := startServer(t, rcodeHandler(dns.RcodeServerFailure))
-	r = newTestResolver(t, Options{Now: clock.now}, servfail, second)
-	lookup()
-	lookup()
+	good := startServer(t, zoneHandler(t, "a.test. 300 IN A 127.0.0.2"))
+	r := newTestResolver(t, Options{Now: newFakeClock().now}, servfail, good)
+
+	for range 2 {
+		if _, err := r.Fresh(t.Context(), "a.test", dns.TypeA); err != nil {
+			t.Fatalf("Fresh: %v", err)
+		}
+	}
+
 	servfail.checkQueries(t, "server that returns SERVFAIL", 2)
 }
 
@@ -507,30 +532,35 @@ func TestConcurrentLookupsShareOneQuery(t *testing.T) {
 
 	checkErrorKind(t, "canceled Lookup", err, Stopped)
 	server.checkQueries(t, "after 50 concurrent lookups", 1)
-
 }
 
 func TestConcurrencyLimitIsEnforced(t *testing.T) {
-	var active, peak atomic.Int64
-	hold := make(chan struct{})
-	var full sync.Once
-	server := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
-		n := active.Add(1)
-		for {
-			highest := peak.Load()
-			if n <= highest || peak.CompareAndSwap(highest, n) {
-				break
-			}
-		}
+	const limit = 4
+	var (
+		mu           sync.Mutex
+		active, peak int // queries that the server is handling
+	)
 
-		if n == 4 {
-			full.Do(func() { close(hold) }) // all slots are taken
+	// The server answers nothing until all slots are taken.
+	slotsTaken := make(chan struct{})
+	release := sync.OnceFunc(func() { close(slotsTaken) })
+	server := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
+		mu.Lock()
+		active++
+		peak = max(peak, active)
+		if active == limit {
+			release()
 		}
-		<-hold
-		active.Add(-1)
+		mu.Unlock()
+
+		<-slotsTaken
+
+		mu.Lock()
+		active--
+		mu.Unlock()
 		_ = w.WriteMsg(new(dns.Msg).SetRcode(q, dns.RcodeNameError))
 	})
-	r := newTestResolver(t, Options{Concurrency: 4}, server)
+	r := newTestResolver(t, Options{Concurrency: limit}, server)
 
 	var lookups sync.WaitGroup
 	for i := range 100 {
@@ -538,8 +568,10 @@ func TestConcurrencyLimitIsEnforced(t *testing.T) {
 	}
 	lookups.Wait()
 
-	if n := peak.Load(); n > 4 {
-		t.Errorf("%d concurrent queries, want at most 4", n)
+	mu.Lock()
+	defer mu.Unlock()
+	if peak > limit {
+		t.Errorf("%d concurrent queries, want at most %d", peak, limit)
 	}
 }
 
@@ -574,39 +606,55 @@ func TestCacheHonorsTTLs(t *testing.T) {
 	clock := newFakeClock()
 	server := startServer(t, zoneHandler(t, "a.test. 300 IN A 127.0.0.2"))
 	r := newTestResolver(t, Options{Now: clock.now}, server)
-	lookup := func(name string, want int64) Answer {
+	lookup := func(name string) Answer {
 		t.Helper()
 		a, err := r.Lookup(t.Context(), name, dns.TypeA)
 		if err != nil {
-			t.Fatal(err)
+			t.Fatalf("Lookup(%s): %v", name, err)
 		}
-		server.checkQueries(t, "after Lookup("+name+")", want)
 		return a
 	}
 
-	lookup("a.test", 1)
+	// A record is cached for its TTL of 300 seconds.
+	lookup("a.test")
+	server.checkQueries(t, "first lookup", 1)
 	clock.add(100 * time.Second)
-	if a := lookup("a.test", 1); !a.Cached || a.TTL != 200*time.Second {
-		t.Fatalf("answer after 100 s = %+v, want it cached for another 200 s", a)
+	answer := lookup("a.test")
+	server.checkQueries(t, "record after 100 s", 1)
+	if !answer.Cached || answer.TTL != 200*time.Second {
+		t.Fatalf("answer after 100 s = %+v, want it cached for another 200 s", answer)
 	}
 	clock.add(200 * time.Second)
-	lookup("a.test", 2)
+	lookup("a.test")
+	server.checkQueries(t, "record after 300 s", 2)
 
-	lookup("no.test", 3)
+	// NXDOMAIN is cached for the 300 seconds that the SOA record gives.
+	lookup("no.test")
+	server.checkQueries(t, "first NXDOMAIN", 3)
 	clock.add(299 * time.Second)
-	lookup("no.test", 3)
+	lookup("no.test")
+	server.checkQueries(t, "NXDOMAIN after 299 s", 3)
 	clock.add(time.Second)
-	lookup("no.test", 4)
-	clock.add(-time.Hour) // setting the clock back must not extend a cached answer's lifetime
-	lookup("no.test", 5)
+	lookup("no.test")
+	server.checkQueries(t, "NXDOMAIN after 300 s", 4)
 
-	// Failures are cached for a few seconds.
+	// Setting the clock back must not extend a cached answer's lifetime.
+	clock.add(-time.Hour)
+	lookup("no.test")
+	server.checkQueries(t, "after the clock was set back", 5)
+}
+
+func TestFailuresAreCachedBriefly(t *testing.T) {
+	clock := newFakeClock()
 	failing := startServer(t, rcodeHandler(dns.RcodeServerFailure))
-	r = newTestResolver(t, Options{Now: clock.now}, failing)
+	r := newTestResolver(t, Options{Now: clock.now}, failing)
+
 	for range 3 {
 		_, err := r.Lookup(t.Context(), "a.test", dns.TypeA)
 		checkErrorKind(t, "Lookup", err, ServFail)
 	}
+	failing.checkQueries(t, "after three lookups", 1)
+
 	clock.add(failureTTL)
 	_, _ = r.Lookup(t.Context(), "a.test", dns.TypeA)
 	failing.checkQueries(t, "after a cached failure has expired", 2)
@@ -661,11 +709,14 @@ func TestResolvConfIsReloadedOnChange(t *testing.T) {
 		}
 	}
 
-	checkServers("127.0.0.1:53")
+	checkServers("127.0.0.1:53") // the default without a file
+
 	write("nameserver 192.0.2.1\nnameserver 2001:db8::1\nsearch example.org\n")
 	checkServers("192.0.2.1:53", "[2001:db8::1]:53")
+
 	write("# nothing\n")
 	checkServers("127.0.0.1:53")
+
 	write("nameserver 192.0.2.2\nnameserver fe80::1%lo\nnameserver no\n")
 	checkServers("192.0.2.2:53", "[fe80::1%lo]:53")
 
@@ -673,7 +724,9 @@ func TestResolvConfIsReloadedOnChange(t *testing.T) {
 		t.Fatal(err)
 	}
 	checkServers("192.0.2.2:53", "[fe80::1%lo]:53") // the servers are kept while the file is missing
+}
 
+func TestNewRejectsInvalidServers(t *testing.T) {
 	for _, bad := range []string{"0.0.0.0:53", "[::]:53", "192.0.2.1:0"} {
 		if _, err := New(Options{Servers: []netip.AddrPort{netip.MustParseAddrPort(bad)}}); err == nil {
 			t.Errorf("New accepted the server %s, want an error", bad)
@@ -722,10 +775,12 @@ func TestFCrDNSVerifiesPTRNames(t *testing.T) {
 		"13.2.0.192.in-addr.arpa. 300 IN PTR mapped.test.",
 		"mapped.test. 300 IN AAAA ::ffff:192.0.2.13",
 	}
+	// 192.0.2.12 has more names than maxPTRNames.
 	for i := range 20 {
 		records = append(records, fmt.Sprintf("12.2.0.192.in-addr.arpa. 300 IN PTR n%d.test.", i))
 	}
 
+	// The server fails for the name of 192.0.2.11, and for the PTR query of 192.0.2.14.
 	serveZone := zoneHandler(t, records...)
 	server := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
 		if n := q.Question[0].Name; n == "fail.test." || strings.HasPrefix(n, "14.") {

@@ -32,7 +32,7 @@ func TestDelayDoublesUntilReset(t *testing.T) {
 
 func TestWaitIsLimitedAfterClockIsSetBack(t *testing.T) {
 	b := Backoff{Min: time.Minute, Max: time.Hour}
-	b.Fail(start.AddDate(5, 0, 0))
+	b.Fail(start.AddDate(5, 0, 0)) // the clock is five years ahead, and is then corrected
 
 	if got := b.Remaining(start); got != b.Max {
 		t.Errorf("Remaining = %v, want %v", got, b.Max)

@@ -12,15 +12,20 @@ func TestTopKStaysWithinErrorBounds(t *testing.T) {
 	const slots = 16
 	top := NewTopK[int, string](slots)
 
+	// Small keys are the most frequent. Every tenth step tries to remove weight instead of adding it.
 	truth := map[int]float64{}
 	sum := 0.0
 	for i := range 20_000 {
 		key := int(r.ExpFloat64() * 20)
-		if i%10 == 0 && truth[key] > 0 && top.Remove(key, 1) {
-			truth[key]--
-			sum--
-			continue
+		if i%10 == 0 && truth[key] > 0 {
+			removed := top.Remove(key, 1)
+			if removed {
+				truth[key]--
+				sum--
+				continue
+			}
 		}
+
 		top.Add(key, 1)
 		truth[key]++
 		sum++
@@ -43,6 +48,7 @@ func TestTopKStaysWithinErrorBounds(t *testing.T) {
 		t.Errorf("total weight %v, want %v", total, sum)
 	}
 
+	// A key with more than a slot's share of the weight must be tracked.
 	for key, weight := range truth {
 		if weight > sum/slots && top.Get(key) == nil {
 			t.Errorf("key %d, with weight %v of %v, is not tracked", key, weight, sum)
@@ -64,11 +70,15 @@ func TestTopKRemoveFreesSlot(t *testing.T) {
 		t.Error("key a is still tracked")
 	}
 
-	if c, fresh := top.Add("b", 1); !fresh || c.Weight != 1 || c.Error != 0 {
-		t.Errorf("Add to a free slot = %+v, %t; want a fresh counter with weight 1 and no error", c, fresh)
+	counter, fresh := top.Add("b", 1)
+	if !fresh || counter.Weight != 1 || counter.Error != 0 {
+		t.Errorf("Add to a free slot = %+v, %t; want a fresh counter with weight 1 and no error", counter, fresh)
 	}
-	if c, fresh := top.Add("c", 1); !fresh || c.Weight != 2 || c.Error != 1 {
-		t.Errorf("Add to a full TopK = %+v, %t; want a fresh counter with weight 2 and error 1", c, fresh)
+
+	// In contrast, a key that evicts another inherits its weight as the error.
+	counter, fresh = top.Add("c", 1)
+	if !fresh || counter.Weight != 2 || counter.Error != 1 {
+		t.Errorf("Add to a full TopK = %+v, %t; want a fresh counter with weight 2 and error 1", counter, fresh)
 	}
 	if top.Get("b") != nil {
 		t.Error("key b is still tracked after its eviction")
@@ -76,72 +86,117 @@ func TestTopKRemoveFreesSlot(t *testing.T) {
 }
 
 func TestBitSetsContainAddedValues(t *testing.T) {
-	r := rand.New(rand.NewPCG(1, 2))
-	var small Hashes64
-	var large Hashes128
-	var exact ByteSet
+	type hashSet interface {
+		Add(hash uint64)
+		Has(hash uint64) bool
+		Len() int
+	}
 
+	// On average, 256 random hashes set 63 of 64 bits, and 111 of 128.
+	for name, tt := range map[string]struct {
+		set    hashSet
+		minLen int
+	}{
+		"Hashes64":  {new(Hashes64), 56},
+		"Hashes128": {new(Hashes128), 96},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := rand.New(rand.NewPCG(1, 2))
+			for added := 1; added <= 256; added++ {
+				hash := r.Uint64()
+				tt.set.Add(hash)
+
+				if !tt.set.Has(hash) {
+					t.Fatalf("Has(%#x) = false after Add, want true", hash)
+				}
+				if got := tt.set.Len(); got > added {
+					t.Fatalf("Len() = %d, want at most the %d added hashes", got, added)
+				}
+			}
+
+			if got := tt.set.Len(); got < tt.minLen {
+				t.Errorf("Len() after 256 hashes = %d, want at least %d", got, tt.minLen)
+			}
+		})
+	}
+}
+
+// Only the upper six bits of a hash select its bit, so Remove affects all hashes that share them.
+func TestHashes64RemoveClearsOneBit(t *testing.T) {
+	const removed, sameBit, otherBit uint64 = 0, 1, 1 << 63
+	var set Hashes64
+	set.Add(sameBit)
+	set.Add(otherBit)
+
+	set.Remove(removed)
+
+	if set.Has(sameBit) {
+		t.Errorf("Has(%#x) after Remove(%#x) = true, want false", sameBit, removed)
+	}
+	if !set.Has(otherBit) {
+		t.Errorf("Has(%#x) after Remove(%#x) = false, want true", otherBit, removed)
+	}
+}
+
+func TestByteSetIsExact(t *testing.T) {
+	var set ByteSet
 	for i := range 256 {
-		h := r.Uint64()
-		small.Add(h)
-		large.Add(h)
+		if set.Has(byte(i)) {
+			t.Errorf("Has(%d) before Add = true, want false", i)
+		}
 
-		if exact.Has(byte(i)) {
-			t.Errorf("%d is in the set before it was added", i)
-		}
-		exact.Add(byte(i))
-		if got := exact.Len(); !exact.Has(byte(i)) || got != i+1 {
-			t.Fatalf("ByteSet after adding %d: Has() = %t and Len() = %d, want true and %d",
-				i, exact.Has(byte(i)), got, i+1)
-		}
-		if !small.Has(h) || !large.Has(h) {
-			t.Fatalf("Has(%#x) = %t and %t after Add, want true for both sizes", h, small.Has(h), large.Has(h))
-		}
-		if small.Len() > i+1 || large.Len() > i+1 {
-			t.Fatalf("Len() = %d and %d, want at most %d", small.Len(), large.Len(), i+1)
-		}
-	}
+		set.Add(byte(i))
 
-	if small.Len() < 56 || large.Len() < 96 {
-		t.Errorf("256 hashes set %d and %d bits, want at least 56 and 96", small.Len(), large.Len())
-	}
-
-	small.Remove(0)
-	if small.Has(1) || !small.Has(1<<63) {
-		t.Errorf("bitmap after Remove(0) = %b, want bit 0 clear and bit 32 set", small)
+		if !set.Has(byte(i)) {
+			t.Fatalf("Has(%d) after Add = false, want true", i)
+		}
+		if got := set.Len(); got != i+1 {
+			t.Fatalf("Len() after Add(%d) = %d, want %d", i, got, i+1)
+		}
 	}
 }
 
 func TestDistinctEstimatesCardinality(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for _, n := range []int{0, 1, 60, 2000, 5000} {
-		var a, b DistinctCounter
+		// The second counter has half of the same hashes, which the union must not count twice.
+		var all, half DistinctCounter
 		for i := range n {
-			h := r.Uint64()
-			a.Add(h)
+			hash := r.Uint64()
+			all.Add(hash)
 			if i%2 == 0 {
-				b.Add(h)
+				half.Add(hash)
 			}
-			if !a.Has(h) {
-				t.Fatal("an added hash is missing")
+			if !all.Has(hash) {
+				t.Fatalf("Has(%#x) = false after Add, want true", hash)
 			}
 		}
 
-		union := a.Union(&b)
-		text, err := union.MarshalText()
-		if err != nil {
-			t.Fatalf("MarshalText: %v", err)
-		}
-		var again DistinctCounter
-		if err := again.UnmarshalText(text); err != nil || again != union {
-			t.Errorf("UnmarshalText(%s) = %v and yields %v, want %v", text, err, again, union)
-		}
-		if again.UnmarshalText(text[4:]) == nil {
-			t.Error("UnmarshalText of a truncated text succeeded, want an error")
-		}
-
+		union := all.Union(&half)
 		if got := union.Len(); got < n*9/10 || got > n*11/10 {
 			t.Errorf("Len() = %d, want within 10%% of %d", got, n)
 		}
+		checkTextEncoding(t, union)
+	}
+}
+
+// checkTextEncoding checks that a counter can be decoded from its text, but not from a part of it.
+func checkTextEncoding(t *testing.T, counter DistinctCounter) {
+	t.Helper()
+	text, err := counter.MarshalText()
+	if err != nil {
+		t.Fatalf("MarshalText: %v", err)
+	}
+
+	var decoded DistinctCounter
+	if err := decoded.UnmarshalText(text); err != nil {
+		t.Fatalf("UnmarshalText(%s): %v", text, err)
+	}
+	if decoded != counter {
+		t.Errorf("UnmarshalText(%s) yields %v, want %v", text, decoded, counter)
+	}
+
+	if err := decoded.UnmarshalText(text[4:]); err == nil {
+		t.Error("UnmarshalText of a truncated text succeeded, want an error")
 	}
 }

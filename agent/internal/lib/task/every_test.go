@@ -24,6 +24,7 @@ func TestEveryCallsFuncUntilContextIsCanceled(t *testing.T) {
 	})
 }
 
+// Jobs that start at different times all run on whole seconds, so the process wakes up only once a second.
 func TestPeriodicJobsShareTicks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 10500*time.Millisecond)
@@ -33,7 +34,7 @@ func TestPeriodicJobsShareTicks(t *testing.T) {
 		var jobs sync.WaitGroup
 		wakeups := map[int64]bool{}
 		for _, interval := range []time.Duration{time.Second, 2 * time.Second, 5 * time.Second} {
-			time.Sleep(123 * time.Millisecond)
+			time.Sleep(123 * time.Millisecond) // start between two ticks
 			jobs.Go(func() {
 				Every(ctx, interval, func(now time.Time) {
 					mu.Lock()

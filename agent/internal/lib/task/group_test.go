@@ -22,6 +22,23 @@ func TestWaitReturnsAfterAllGoroutines(t *testing.T) {
 
 func explode() { panic("injected") }
 
+// panicOfWait calls g.Wait and returns the *Panic with which it panics.
+func panicOfWait(t *testing.T, g *Group) *Panic {
+	t.Helper()
+	var recovered any
+	func() {
+		defer func() { recovered = recover() }()
+		g.Wait()
+	}()
+
+	p, ok := recovered.(*Panic)
+	if !ok {
+		t.Fatalf("Wait panicked with %v, want a *Panic", recovered)
+	}
+	return p
+}
+
+// A panic in a nested group cancels the context of the outer one, whose Wait panics with the original value and stack.
 func TestPanicCancelsSiblingsAndReachesWait(t *testing.T) {
 	g, ctx := WithContext(t.Context())
 	g.Go(func() { <-ctx.Done() })
@@ -31,13 +48,13 @@ func TestPanicCancelsSiblingsAndReachesWait(t *testing.T) {
 		inner.Wait()
 	})
 
-	defer func() {
-		p, ok := recover().(*Panic)
-		if !ok || p.Value != "injected" || !strings.Contains(p.Error(), "explode") {
-			t.Errorf("Wait panicked with %v, want the original value and stack", p)
-		}
-	}()
-	g.Wait()
+	p := panicOfWait(t, g)
+	if p.Value != "injected" {
+		t.Errorf("value of the panic = %v, want injected", p.Value)
+	}
+	if !strings.Contains(p.Error(), "explode") {
+		t.Errorf("text of the panic = %q, want a stack with explode", p.Error())
+	}
 }
 
 func TestRecoverPassesPanicOfForeignGoroutine(t *testing.T) {
@@ -48,10 +65,7 @@ func TestRecoverPassesPanicOfForeignGoroutine(t *testing.T) {
 	}()
 	<-ctx.Done()
 
-	defer func() {
-		if p, ok := recover().(*Panic); !ok || p.Value != "injected" {
-			t.Errorf("Wait panicked with %v, want the original value", p)
-		}
-	}()
-	g.Wait()
+	if p := panicOfWait(t, g); p.Value != "injected" {
+		t.Errorf("value of the panic = %v, want injected", p.Value)
+	}
 }
