@@ -13,22 +13,23 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 )
 
+// otherKey is a valid cluster key that differs from the one that the nodes start with.
 const otherKey = "IQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA="
 
 // A node with the wrong key neither sends nor receives entries. A node without a key works standalone, on loopback.
 func TestNodeWithWrongKeyIsIsolated(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	a, b := c.Add(""), c.Add("")
-	c.Key = otherKey
-	wrongKey := c.Add("")
+	mx1, mx2 := c.Add(defaultConfig), c.Add(defaultConfig)
+	c.Key = otherKey // applies to the nodes that are added afterwards
+	wrongKey := c.Add(defaultConfig)
 	c.Key = ""
-	noKey := c.Add("")
+	noKey := c.Add(defaultConfig)
 
-	a.Block("198.18.0.1")
+	mx1.Block("198.18.0.1")
 	wrongKey.Block("198.18.0.2")
 	noKey.Block("198.18.0.3")
-	b.AwaitRule("198.18.0.1", block.RuleManualBlock)
+	mx2.AwaitRule("198.18.0.1", block.RuleManualBlock)
 
 	// The nodes have tried to connect to each other, but none has received another node's entries.
 	for _, node := range []*agenttest.Node{wrongKey, noKey} {
@@ -38,9 +39,10 @@ func TestNodeWithWrongKeyIsIsolated(t *testing.T) {
 		})
 	}
 
+	// Each node has one entry: mx2 that of mx1, and the others their own.
 	for _, node := range c.Nodes {
 		if got := listEntries(t, node); len(got) != 1 {
-			t.Errorf("%s has the entries %v, want only its own", node.Name, got)
+			t.Errorf("%s has the entries %v, want exactly one", node.Name, got)
 		}
 	}
 }
@@ -84,9 +86,9 @@ func awaitKeyOnAllNodes(node *agenttest.Node, id string) {
 func TestKeyRotationKeepsReplicating(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	a, b := c.Add(""), c.Add("")
-	a.Await("b is alive", func() bool { return a.Status().Cluster.Alive == 1 })
-	keys := listKeys(a)
+	mx1, mx2 := c.Add(defaultConfig), c.Add(defaultConfig)
+	mx1.Await("mx2 is alive", func() bool { return mx1.Status().Cluster.Alive == 1 })
+	keys := listKeys(mx1)
 	if len(keys) != 1 || !keys[0].Used {
 		t.Fatalf("keys at the start = %+v, want one key in use", keys)
 	}
@@ -94,8 +96,8 @@ func TestKeyRotationKeepsReplicating(t *testing.T) {
 	removeOld := control.KeyRequest{Do: "remove", ID: oldID}
 
 	// Add the new key on one node. It cannot be used until the other has it too.
-	changeKey(a, control.KeyRequest{Do: "add", Key: otherKey})
-	keys = listKeys(a)
+	changeKey(mx1, control.KeyRequest{Do: "add", Key: otherKey})
+	keys = listKeys(mx1)
 	if len(keys) != 2 || keys[1].Used || !slices.Equal(keys[1].Missing, []string{"mx2"}) {
 		t.Fatalf("keys after adding one = %+v, want a second, unused key that mx2 lacks", keys)
 	}
@@ -103,26 +105,26 @@ func TestKeyRotationKeepsReplicating(t *testing.T) {
 	useNew := control.KeyRequest{Do: "use", ID: newID}
 
 	thirdKey := base64.StdEncoding.EncodeToString([]byte("a third one, of 32 bytes length!"))
-	wantKeyChangeRejected(t, a, control.KeyRequest{Do: "add", Key: thirdKey}, "two keys")
-	wantKeyChangeRejected(t, a, useNew, "mx2")
-	mustReject(t, a, "/v1/cluster/key", removeOld)
-	mustReject(t, a, "/v1/cluster/key", control.KeyRequest{Do: "use", ID: "ffffffff"})
+	wantKeyChangeRejected(t, mx1, control.KeyRequest{Do: "add", Key: thirdKey}, "two keys")
+	wantKeyChangeRejected(t, mx1, useNew, "mx2")
+	mustReject(t, mx1, "/v1/cluster/key", removeOld)
+	mustReject(t, mx1, "/v1/cluster/key", control.KeyRequest{Do: "use", ID: "ffffffff"}) // no such key
 
 	// One node encrypts with the new key, and one with the old.
-	changeKey(b, control.KeyRequest{Do: "add", Key: otherKey})
-	awaitKeyOnAllNodes(a, newID)
-	changeKey(a, useNew)
-	a.Block("198.18.0.1")
-	b.Block("198.18.0.2")
+	changeKey(mx2, control.KeyRequest{Do: "add", Key: otherKey})
+	awaitKeyOnAllNodes(mx1, newID)
+	changeKey(mx1, useNew)
+	mx1.Block("198.18.0.1")
+	mx2.Block("198.18.0.2")
 	c.AwaitRule("198.18.0.1", block.RuleManualBlock)
 	c.AwaitRule("198.18.0.2", block.RuleManualBlock)
-	wantKeyChangeRejected(t, a, removeOld, "mx2")
+	wantKeyChangeRejected(t, mx1, removeOld, "mx2")
 
 	// Both use the new key. Removing the old one at once requires force.
-	awaitKeyOnAllNodes(b, newID)
-	changeKey(b, useNew)
-	a.Await("b uses the key", func() bool { return slices.Contains(keyByID(a, newID).UsedBy, "mx2") })
-	wantKeyChangeRejected(t, a, removeOld, "in use very recently")
+	awaitKeyOnAllNodes(mx2, newID)
+	changeKey(mx2, useNew)
+	mx1.Await("mx2 uses the key", func() bool { return slices.Contains(keyByID(mx1, newID).UsedBy, "mx2") })
+	wantKeyChangeRejected(t, mx1, removeOld, "in use very recently")
 	for _, node := range c.Nodes {
 		changeKey(node, control.KeyRequest{Do: "remove", ID: oldID, Force: true})
 		got, err := os.ReadFile(node.Path("cluster.key"))
@@ -131,31 +133,48 @@ func TestKeyRotationKeepsReplicating(t *testing.T) {
 		}
 	}
 
-	b.Stop()
-	b.Start() // restart with the updated key file
-	b.Block("198.18.0.3")
+	mx2.Stop()
+	mx2.Start() // restart with the updated key file
+	mx2.Block("198.18.0.3")
 	c.AwaitRule("198.18.0.3", block.RuleManualBlock)
 }
 
+// A node that cannot use its key file warns with a remedy, and still blocks attackers.
 func TestUnusableKeyDoesNotStopProtection(t *testing.T) {
 	t.Parallel()
-	for hint, corrupt := range map[string]func(path string) error{
-		"chmod 600": func(path string) error { return os.Chmod(path, 0o644) },
-		"copy the key file from an existing node": os.Remove,
-		"invalid cluster key": func(path string) error {
-			return os.WriteFile(path, []byte("changeme\n"), 0o600)
+	for _, tt := range []struct {
+		name        string
+		damage      func(keyFile string) error
+		wantWarning string
+	}{
+		{
+			name:        "world-readable",
+			damage:      func(keyFile string) error { return os.Chmod(keyFile, 0o644) },
+			wantWarning: "chmod 600",
+		},
+		{
+			name:        "missing",
+			damage:      os.Remove,
+			wantWarning: "copy the key file from an existing node",
+		},
+		{
+			name:        "invalid",
+			damage:      func(keyFile string) error { return os.WriteFile(keyFile, []byte("changeme\n"), 0o600) },
+			wantWarning: "invalid cluster key",
 		},
 	} {
-		a := agenttest.NewCluster(t, daemon.Serve).Add("")
-		a.Stop()
-		cfg := a.Config()
-		if err := corrupt(cfg.Cluster.KeyFile); err != nil {
-			t.Fatal(err)
-		}
+		t.Run(tt.name, func(t *testing.T) {
+			node := agenttest.NewCluster(t, daemon.Serve).Add(defaultConfig)
+			node.Stop()
+			cfg := node.Config()
+			if err := tt.damage(cfg.Cluster.KeyFile); err != nil {
+				t.Fatal(err)
+			}
 
-		a.Serve(cfg)
-		a.Await("warns: "+hint, func() bool { return a.HasWarning(hint) })
-		a.LogDictionaryAttack("198.18.0.1", 20)
-		a.AwaitRule("198.18.0.1", block.RuleBlock)
+			node.Serve(cfg)
+			node.Await("warns: "+tt.wantWarning, func() bool { return node.HasWarning(tt.wantWarning) })
+			node.LogDictionaryAttack("198.18.0.1", enoughToBlock)
+			node.AwaitRule("198.18.0.1", block.RuleBlock)
+		})
 	}
 }

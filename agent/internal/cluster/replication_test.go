@@ -23,6 +23,19 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
+// These are numbers of unknown recipients for LogDictionaryAttack. Each counts 10 points unless it is taken for a
+// repeat, and 100 points cause a block.
+const (
+	enoughToBlock = 20
+	tooFewToBlock = 8
+)
+
+// defaultConfig adds no keys to the config of a node. The nodes of a cluster are named mx1, mx2 and so on.
+const defaultConfig = ""
+
+// onlyWireVersion1 is the range of wire versions of a peer that runs the oldest protocol.
+var onlyWireVersion1 = gossip.Wire{Min: 1, Max: 1}
+
 // awaitScoreReset waits until the node has no score for the client, or one below a point.
 func awaitScoreReset(node *agenttest.Node, client string) {
 	node.Await("resets the score of "+client, func() bool {
@@ -71,19 +84,19 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 	c := agenttest.NewCluster(t, daemon.Serve)
 
 	// With peers the verdict would wait for their scores, and the number of lines in its reason would vary.
-	a := c.Add("")
-	a.LogDictionaryAttack("198.18.0.1", 20)
-	a.AwaitRule("198.18.0.1", block.RuleBlock)
-	b := c.Add("allow: [198.18.9.0/24]")
-	d := c.Add("")
+	mx1 := c.Add(defaultConfig)
+	mx1.LogDictionaryAttack("198.18.0.1", enoughToBlock)
+	mx1.AwaitRule("198.18.0.1", block.RuleBlock)
+	mx2 := c.Add("allow: [198.18.9.0/24]")
+	mx3 := c.Add(defaultConfig)
 	c.AwaitRule("198.18.0.1", block.RuleBlock)
-	checkExplanations(t, a.Why("198.18.0.1"), b.Why("198.18.0.1"))
+	checkExplanations(t, mx1.Why("198.18.0.1"), mx2.Why("198.18.0.1"))
 
 	// Any node can lift the block, which also resets the score on the node that created it.
-	d.Unblock("198.18.0.1")
+	mx3.Unblock("198.18.0.1")
 	c.AwaitRule("198.18.0.1", block.RuleCleared)
-	awaitScoreReset(a, "198.18.0.1")
-	why := a.Why("198.18.0.1")
+	awaitScoreReset(mx1, "198.18.0.1")
+	why := mx1.Why("198.18.0.1")
 	wantContains(t, "answer after the unblock", why.Words, "unblocked on node mx3")
 	isUnblock := func(h control.Audit) bool { return h.Who == "node mx3" && h.Action == "unblock" }
 	if !slices.ContainsFunc(why.History, isUnblock) {
@@ -91,56 +104,56 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 	}
 
 	// The grace period after an unblock also applies on the other nodes.
-	b.LogDictionaryAttack("198.18.0.1", 30)
-	b.Await("reads on", func() bool { return b.Status().Events["unknown_recipient"] >= 30 })
+	const recipientsInGracePeriod = 30
+	mx2.LogDictionaryAttack("198.18.0.1", recipientsInGracePeriod)
+	mx2.Await("reads on", func() bool { return mx2.Status().Events["unknown_recipient"] >= recipientsInGracePeriod })
 	c.AwaitRule("198.18.0.1", block.RuleCleared)
 
 	// Manual blocks, allows and disallows are replicated.
-	b.Block("198.18.1.0/24")
+	mx2.Block("198.18.1.0/24")
 	c.AwaitRule("198.18.1.77", block.RuleManualBlock)
 	var done control.Done
-	d.Post("/v1/allow", control.BlockRequest{Prefix: "198.18.1.7"}, &done)
+	mx3.Post("/v1/allow", control.BlockRequest{Prefix: "198.18.1.7"}, &done)
 	c.AwaitRule("198.18.1.7", block.RuleManualAllow)
-	a.Post("/v1/disallow", control.BlockRequest{Prefix: "198.18.1.7"}, &done)
+	mx1.Post("/v1/disallow", control.BlockRequest{Prefix: "198.18.1.7"}, &done)
 	c.AwaitRule("198.18.1.7", block.RuleManualBlock)
-	a.Unblock("198.18.1.0/24")
+	mx1.Unblock("198.18.1.0/24")
 	c.AwaitRule("198.18.1.77", block.RuleCleared)
 
 	// Unblocking a network on another node resets the scores of the addresses in it.
-	b.LogDictionaryAttack("198.18.2.5", 6)
-	b.Await("scores", func() bool { return b.Why("198.18.2.5").Known != nil })
-	d.Unblock("198.18.2.0/24")
-	awaitScoreReset(b, "198.18.2.5")
+	mx2.LogDictionaryAttack("198.18.2.5", 6) // 60 points, which cause no block
+	mx2.Await("scores", func() bool { return mx2.Why("198.18.2.5").Known != nil })
+	mx3.Unblock("198.18.2.0/24")
+	awaitScoreReset(mx2, "198.18.2.5")
 
 	// The allowlist in a node's config applies only on that node.
-	a.Block("198.18.9.7")
-	a.AwaitRule("198.18.9.7", block.RuleManualBlock)
-	d.AwaitRule("198.18.9.7", block.RuleManualBlock)
-	b.Await("has the entry too", func() bool { return len(b.Why("198.18.9.7").Entries) > 0 })
-	b.AwaitRule("198.18.9.7", block.RuleConfig)
+	mx1.Block("198.18.9.7")
+	mx1.AwaitRule("198.18.9.7", block.RuleManualBlock)
+	mx3.AwaitRule("198.18.9.7", block.RuleManualBlock)
+	mx2.Await("has the entry too", func() bool { return len(mx2.Why("198.18.9.7").Entries) > 0 })
+	mx2.AwaitRule("198.18.9.7", block.RuleConfig)
 
 	// Peers are never blocked.
-	never := func(s control.Status) bool {
-		return slices.ContainsFunc(s.Never, func(n block.Never) bool {
-			return n.Rule == "cluster peer mx3" && n.Prefix.Addr() == netip.MustParseAddrPort(d.Bind).Addr()
-		})
+	mx3Addr := netip.MustParseAddrPort(mx3.Bind).Addr()
+	exemptsMX3 := func(n block.Never) bool { return n.Rule == "cluster peer mx3" && n.Prefix.Addr() == mx3Addr }
+	mx1.Await("keeps mx3 open", func() bool { return slices.ContainsFunc(mx1.Status().Never, exemptsMX3) })
+
+	// A block that is made while the peers are up arrives with its grounds too.
+	mx1.LogDictionaryAttack("198.18.0.2", enoughToBlock)
+	c.AwaitRule("198.18.0.2", block.RuleBlock)
+	onMX1 := mx1.Why("198.18.0.2").Grounds
+	onMX2 := mx2.Why("198.18.0.2").Grounds
+	if onMX1 == nil || !reflect.DeepEqual(onMX1, onMX2) {
+		t.Errorf("mx1 has the grounds %+v and mx2 has %+v, want the same ones", onMX1, onMX2)
 	}
-	a.Await("keeps mx3 open", func() bool { return never(a.Status()) })
 
 	// A node that was down keeps its stored entries and catches up on the new ones.
-	a.LogDictionaryAttack("198.18.0.2", 20)
-	c.AwaitRule("198.18.0.2", block.RuleBlock)
-	here, there := a.Why("198.18.0.2").Grounds, b.Why("198.18.0.2").Grounds
-	if here == nil || !reflect.DeepEqual(here, there) {
-		t.Errorf("the nodes have the grounds %+v and %+v, want the same ones", here, there)
-	}
-
-	known := len(listEntries(t, b))
-	b.Await("has written all", func() bool { return entriesOnDisk(t, b) >= known })
-	b.Stop()
-	a.Unblock("198.18.0.2")
-	d.LogDictionaryAttack("198.18.0.3", 20)
-	b.Start()
+	known := len(listEntries(t, mx2))
+	mx2.Await("has written all", func() bool { return entriesOnDisk(t, mx2) >= known })
+	mx2.Stop()
+	mx1.Unblock("198.18.0.2")
+	mx3.LogDictionaryAttack("198.18.0.3", enoughToBlock)
+	mx2.Start()
 	c.AwaitRule("198.18.0.1", block.RuleCleared)
 	c.AwaitRule("198.18.0.2", block.RuleCleared)
 	c.AwaitRule("198.18.0.3", block.RuleBlock)
@@ -213,101 +226,124 @@ func awaitSameEntries(t *testing.T, c *agenttest.Cluster) {
 	}
 }
 
+// warnsOfSuspendedMX1 reports whether the node warns that mx1 is suspended, and says how to clear its entries.
+func warnsOfSuspendedMX1(node *agenttest.Node) bool {
+	return slices.ContainsFunc(node.Status().Warnings, func(w string) bool {
+		return strings.Contains(w, `"mx1" is suspended`) && strings.Contains(w, "origin clear mx1")
+	})
+}
+
 // A node's entries can be suspended on one peer and resumed later, or cleared on all nodes.
 func TestSuspendResumeAndClearOrigin(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	a := c.Add("")
-	b := c.Add("")
-	d := c.Add("")
+	mx1 := c.Add(defaultConfig)
+	mx2 := c.Add(defaultConfig)
+	mx3 := c.Add(defaultConfig)
 
 	var done control.Done
-	a.LogDictionaryAttack("198.18.0.1", 20)
-	a.Post("/v1/allow", control.BlockRequest{Prefix: "198.18.5.5"}, &done)
+	mx1.LogDictionaryAttack("198.18.0.1", enoughToBlock)
+	mx1.Post("/v1/allow", control.BlockRequest{Prefix: "198.18.5.5"}, &done)
 	c.AwaitRule("198.18.0.1", block.RuleBlock)
 	c.AwaitRule("198.18.5.5", block.RuleManualAllow)
 
 	// A suspension applies only on the node that has ordered it.
-	b.Post("/v1/origin", control.OriginRequest{Do: "suspend", Node: "mx1"}, &done)
-	b.AwaitRule("198.18.0.1", block.RuleNone)
-	b.AwaitRule("198.18.5.5", block.RuleNone)
-	warned := func() bool {
-		return slices.ContainsFunc(b.Status().Warnings, func(w string) bool {
-			return strings.Contains(w, `"mx1" is suspended`) && strings.Contains(w, "origin clear mx1")
-		})
+	mx2.Post("/v1/origin", control.OriginRequest{Do: "suspend", Node: "mx1"}, &done)
+	mx2.AwaitRule("198.18.0.1", block.RuleNone)
+	mx2.AwaitRule("198.18.5.5", block.RuleNone)
+	if !warnsOfSuspendedMX1(mx2) {
+		t.Errorf("mx2 has the warnings %q, want one about the suspension of mx1", mx2.Status().Warnings)
 	}
-	if !warned() {
-		t.Errorf("mx2 has the warnings %q, want one about the suspension of mx1", b.Status().Warnings)
+	if !mx2.Peer("mx1").Suspended {
+		t.Error("mx2 does not list mx1 as suspended, want it suspended")
 	}
-	if onB, onD := b.Peer("mx1").Suspended, d.Peer("mx1").Suspended; !onB || onD {
-		t.Errorf("mx1 is suspended on mx2: %t, on mx3: %t, want true, false", onB, onD)
+	if mx3.Peer("mx1").Suspended {
+		t.Error("mx3 lists mx1 as suspended, want it suspended only on mx2")
 	}
 
-	d.AwaitRule("198.18.0.1", block.RuleBlock)
-	a.LogDictionaryAttack("198.18.0.2", 20)
-	d.AwaitRule("198.18.0.2", block.RuleBlock)
-	b.Await("has the entry too", func() bool { return len(b.Why("198.18.0.2").Entries) > 0 })
-	b.AwaitRule("198.18.0.2", block.RuleNone)
+	// New blocks of mx1 still reach both peers, but only mx3 enforces them.
+	mx3.AwaitRule("198.18.0.1", block.RuleBlock)
+	mx1.LogDictionaryAttack("198.18.0.2", enoughToBlock)
+	mx3.AwaitRule("198.18.0.2", block.RuleBlock)
+	mx2.Await("has the entry too", func() bool { return len(mx2.Why("198.18.0.2").Entries) > 0 })
+	mx2.AwaitRule("198.18.0.2", block.RuleNone)
 
-	b.Stop()
-	b.Start()
-	if !warned() {
+	// The suspension survives a restart.
+	mx2.Stop()
+	mx2.Start()
+	if !warnsOfSuspendedMX1(mx2) {
 		t.Error("the suspension was lost on restart")
 	}
-	b.AwaitRule("198.18.0.2", block.RuleNone)
+	mx2.AwaitRule("198.18.0.2", block.RuleNone)
 
-	b.Post("/v1/origin", control.OriginRequest{Do: "resume", Node: "mx1"}, &done)
+	// After resuming, mx2 enforces both blocks.
+	mx2.Post("/v1/origin", control.OriginRequest{Do: "resume", Node: "mx1"}, &done)
 	c.AwaitRule("198.18.0.1", block.RuleBlock)
 	c.AwaitRule("198.18.0.2", block.RuleBlock)
 
 	// Clearing the origin removes its entries on all nodes and resets its own scores.
-	d.Post("/v1/origin", control.OriginRequest{Do: "clear", Node: "mx1"}, &done)
+	mx3.Post("/v1/origin", control.OriginRequest{Do: "clear", Node: "mx1"}, &done)
 	for _, p := range []string{"198.18.0.1", "198.18.0.2", "198.18.5.5"} {
 		c.AwaitRule(p, block.RuleNone)
 	}
-	awaitScoreReset(a, "198.18.0.1")
+	awaitScoreReset(mx1, "198.18.0.1")
 
-	a.LogDictionaryAttack("198.18.0.1", 20)
+	// Later blocks of mx1 are enforced again.
+	mx1.LogDictionaryAttack("198.18.0.1", enoughToBlock)
 	c.AwaitRule("198.18.0.1", block.RuleBlock)
 	awaitSameEntries(t, c)
 
-	mustReject(t, b, "/v1/origin", control.OriginRequest{Do: "suspend", Node: "mx2"})
-	mustReject(t, b, "/v1/origin", control.OriginRequest{Do: "clear", Node: "mx9"})
+	// A node can neither suspend itself nor clear an unknown node.
+	mustReject(t, mx2, "/v1/origin", control.OriginRequest{Do: "suspend", Node: "mx2"})
+	mustReject(t, mx2, "/v1/origin", control.OriginRequest{Do: "clear", Node: "mx9"})
 }
+
+// Blocks of this many senders, each of which has delivered this many messages, are enough to get a node suspended.
+const (
+	knownSenders      = 12
+	messagesPerSender = 3
+)
+
+// knownSender returns the address of known sender number i. Each is in a different network.
+func knownSender(i int) string { return fmt.Sprintf("101.%d.7.1", i) }
 
 // A peer that blocks sources whose mail this node has accepted is soon suspended. Clearing the origin removes its
 // blocks.
 func TestNodeThatBlocksKnownSendersIsSuspended(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	a := c.Add("")
-	b := c.Add("")
-	d := c.Add("")
+	mx1 := c.Add(defaultConfig)
+	mx2 := c.Add(defaultConfig)
+	mx3 := c.Add(defaultConfig)
 
-	good := func(i int) string { return fmt.Sprintf("101.%d.7.1", i) }
-	for i := range 12 {
-		b.Deliver(good(i), 3)
+	// The senders deliver mail to mx2.
+	for i := range knownSenders {
+		mx2.Deliver(knownSender(i), messagesPerSender)
 	}
-	awaitAccepted(b, good(11), 3)
+	awaitAccepted(mx2, knownSender(knownSenders-1), messagesPerSender)
 
-	for i := range 12 {
-		a.LogDictionaryAttack(good(i), 30) // these offences outweigh the mail that b has accepted
+	// mx1 blocks them, because their offences outweigh the mail that mx2 has accepted. mx3 enforces the blocks.
+	const recipientsPerSender = 30
+	for i := range knownSenders {
+		mx1.LogDictionaryAttack(knownSender(i), recipientsPerSender)
 	}
-	for i := range 12 {
-		d.AwaitRule(good(i), block.RuleBlock)
+	for i := range knownSenders {
+		mx3.AwaitRule(knownSender(i), block.RuleBlock)
 	}
-	b.Await("suspends mx1", func() bool { return b.Peer("mx1").Suspended })
-	for i := range 12 {
-		b.AwaitRule(good(i), block.RuleNone)
-	}
-	wantWarning(t, b, `"mx1" is suspended because it blocked 1`)
 
-	// Wait until all lines are read, so that only later events count below.
-	a.Await("has read all", func() bool { return a.Status().Events["unknown_recipient"] == 12*30 })
-	var done control.Done
-	b.Post("/v1/origin", control.OriginRequest{Do: "clear", Node: "mx1"}, &done)
-	for i := range 12 {
-		c.AwaitRule(good(i), block.RuleNone)
+	// mx2 does not.
+	mx2.Await("suspends mx1", func() bool { return mx2.Peer("mx1").Suspended })
+	for i := range knownSenders {
+		mx2.AwaitRule(knownSender(i), block.RuleNone)
+	}
+	wantWarning(t, mx2, `"mx1" is suspended because it blocked 1`)
+
+	// Clear the origin once it has read all lines, so that none of them causes a new block.
+	const allRecipients = knownSenders * recipientsPerSender
+	mx1.Await("has read all", func() bool { return mx1.Status().Events["unknown_recipient"] == allRecipients })
+	mx2.Post("/v1/origin", control.OriginRequest{Do: "clear", Node: "mx1"}, new(control.Done))
+	for i := range knownSenders {
+		c.AwaitRule(knownSender(i), block.RuleNone)
 	}
 }
 
@@ -321,21 +357,21 @@ func TestPeerSendingManyFalseBlocksIsSuspended(t *testing.T) {
 	}
 
 	c := agenttest.NewCluster(t, daemon.Serve)
-	a, b := c.Add(""), c.Add("")
-	good := func(i int) string { return fmt.Sprintf("101.%d.7.1", i) }
-	bogus := func(i int) string { return fmt.Sprintf("102.%d.%d.%d", i>>16, i>>8&255, i&255) }
+	mx1, mx2 := c.Add(defaultConfig), c.Add(defaultConfig)
+	unknownClient := func(i int) string { return fmt.Sprintf("102.%d.%d.%d", i>>16, i>>8&255, i&255) }
 
-	for i := range 12 {
-		a.Deliver(good(i), 3)
-		b.Deliver(good(i), 3)
+	for i := range knownSenders {
+		mx1.Deliver(knownSender(i), messagesPerSender)
+		mx2.Deliver(knownSender(i), messagesPerSender)
 	}
 	for _, node := range c.Nodes {
-		awaitAccepted(node, good(11), 3)
+		awaitAccepted(node, knownSender(knownSenders-1), messagesPerSender)
 	}
 
-	faulty := c.AddReplica("mx8", gossip.Wire{Min: 1, Max: 1}, a.Bind)
+	// The faulty peer blocks many unknown clients, and the known senders among the first of them.
+	faulty := c.AddReplica("mx8", onlyWireVersion1, mx1.Bind)
 	now := time.Now()
-	apply := func(p string) {
+	blockOnFaultyPeer := func(p string) {
 		t.Helper()
 		e := block.Entry{
 			Prefix: netip.MustParsePrefix(p + "/32"),
@@ -350,81 +386,82 @@ func TestPeerSendingManyFalseBlocksIsSuspended(t *testing.T) {
 	}
 
 	for i := range flood {
-		apply(bogus(i))
-		if i < 12 {
-			apply(good(i))
+		blockOnFaultyPeer(unknownClient(i))
+		if i < knownSenders {
+			blockOnFaultyPeer(knownSender(i))
 		}
 	}
 
+	// Both nodes receive all of its blocks, and enforce none.
 	for _, node := range c.Nodes {
 		node.Await("suspends the faulty peer", func() bool { return node.Peer("mx8").Suspended })
 		node.Await("has the same entries", func() bool {
 			p := node.Peer("mx8")
-			return p.Entries == flood+12 && p.Lag == 0
+			return p.Entries == flood+knownSenders && p.Lag == 0
 		})
-		for i := range 12 {
-			node.AwaitRule(good(i), block.RuleNone)
+		for i := range knownSenders {
+			node.AwaitRule(knownSender(i), block.RuleNone)
 		}
 		if s := node.Status(); s.Blocks.Blocks != 0 {
 			t.Errorf("%s enforces %d blocks, want 0", node.Name, s.Blocks.Blocks)
 		}
 	}
 
-	b.LogDictionaryAttack("198.18.0.1", 20) // the other nodes keep replicating normally
-	a.AwaitRule("198.18.0.1", block.RuleBlock)
+	mx2.LogDictionaryAttack("198.18.0.1", enoughToBlock) // the other nodes keep replicating normally
+	mx1.AwaitRule("198.18.0.1", block.RuleBlock)
 
+	// After its entries are cleared, the peer can be resumed. Only the block that mx2 has made is left.
 	var done control.Done
-	a.Post("/v1/origin", control.OriginRequest{Do: "clear", Node: "mx8"}, &done)
+	mx1.Post("/v1/origin", control.OriginRequest{Do: "clear", Node: "mx8"}, &done)
 	for _, node := range c.Nodes {
 		node.Await("the change is replicated", func() bool {
-			var d control.Done
-			node.Post("/v1/origin", control.OriginRequest{Do: "resume", Node: "mx8"}, &d)
+			node.Post("/v1/origin", control.OriginRequest{Do: "resume", Node: "mx8"}, new(control.Done))
 			return node.Status().Blocks.Blocks == 1
 		})
-		node.AwaitRule(bogus(7), block.RuleNone)
-		node.AwaitRule(good(7), block.RuleNone)
+		node.AwaitRule(unknownClient(7), block.RuleNone)
+		node.AwaitRule(knownSender(7), block.RuleNone)
 	}
 
-	apply("103.0.0.1") // new entries of the cleared node are enforced again
+	blockOnFaultyPeer("103.0.0.1") // new entries of the cleared node are enforced again
 	c.AwaitRule("103.0.0.1", block.RuleBlock)
 }
 
+// The response to an unblock counts the peers that have applied it, and names those that have not answered.
 func TestUnblockReportsUnconfirmedPeers(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	a := c.Add("")
-	b := c.Add("")
-	stopped := c.Add("")
+	mx1 := c.Add(defaultConfig)
+	mx2 := c.Add(defaultConfig)
+	stopped := c.Add(defaultConfig)
 	c.AwaitMembers()
 	stopped.Stop()
 
-	a.Block("198.18.0.1")
-	b.AwaitRule("198.18.0.1", block.RuleManualBlock)
-	a.Await("mx2 confirms", func() bool { // a busy machine may need more than one attempt
-		got := a.Unblock("198.18.0.1").Cluster
+	mx1.Block("198.18.0.1")
+	mx2.AwaitRule("198.18.0.1", block.RuleManualBlock)
+	mx1.Await("mx2 confirms", func() bool { // a busy machine may need more than one attempt
+		got := mx1.Unblock("198.18.0.1").Cluster
 		if got == nil || !slices.Contains(got.Unconfirmed, "mx3") {
 			t.Fatalf("confirmation = %+v, want the stopped mx3 as unconfirmed", got)
 		}
 		return got.Confirmed == 1
 	})
-	if w := b.Why("198.18.0.1"); w.Decision.Drop {
+	if w := mx2.Why("198.18.0.1"); w.Decision.Drop {
 		t.Errorf("mx2 confirmed the unblock but still reports: %s", w.Words)
 	}
 }
 
+// A node that is asked about an envelope sender searches the logs of its peers, and says so if it cannot.
 func TestSenderLookupSearchesLogsOfPeers(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	a, b := c.Add(""), c.Add("")
+	mx1, mx2 := c.Add(defaultConfig), c.Add(defaultConfig)
 	c.AwaitMembers()
 
-	a.LogDictionaryAttack("198.18.0.1", 20) // the envelope sender is s@example.net
+	mx1.LogDictionaryAttack("198.18.0.1", enoughToBlock) // the envelope sender is s@example.net
 	c.AwaitRule("198.18.0.1", block.RuleBlock)
-	ask := func(at *agenttest.Node) (answer control.Answer) {
-		at.Post("/v1/ask", control.AskRequest{Text: "s@example.net"}, &answer)
-		return answer
-	}
-	here, there := ask(a), ask(b)
+
+	here := ask(mx1, "s@example.net")
+	there := ask(mx2, "s@example.net")
 	if here.Result != control.ResultBlocked {
 		t.Errorf("mx1 answers %q, want a block", here.Words)
 	}
@@ -435,8 +472,8 @@ func TestSenderLookupSearchesLogsOfPeers(t *testing.T) {
 		t.Errorf("mx2 has searched the peers %q, want mx1", there.PeersSearched)
 	}
 
-	a.Stop()
-	got := ask(b)
+	mx1.Stop()
+	got := ask(mx2, "s@example.net")
 	if !slices.Equal(got.PeersNotSearched, []string{"mx1"}) {
 		t.Errorf("with mx1 stopped, the peers not searched are %q, want mx1", got.PeersNotSearched)
 	}

@@ -46,12 +46,13 @@ func savedMembers(t *testing.T, n *agenttest.Node) (members []byte) {
 	return members
 }
 
+// Two nodes whose only configured peer is down find each other through the members that they have saved.
 func TestNodesRestartWhileConfiguredPeerIsDown(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	seed := c.Add("")
-	a := c.Add("")
-	b := c.NewNode("")
+	seed := c.Add(defaultConfig)
+	a := c.Add(defaultConfig)
+	b := c.NewNode(defaultConfig)
 	startWithPeer(b, seed)
 	b.Bind = b.Status().Cluster.Addr
 	c.AwaitMembers()
@@ -66,37 +67,42 @@ func TestNodesRestartWhileConfiguredPeerIsDown(t *testing.T) {
 	b.AwaitRule("198.18.0.1", block.RuleManualBlock)
 }
 
+// After a restart, a stopped peer is both configured by address and saved by name. It must appear only by name.
 func TestConfiguredPeerThatIsDownIsListedOnce(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	seed, a := c.Add(""), c.Add("")
+	seed, node := c.Add(defaultConfig), c.Add(defaultConfig)
 	c.AwaitMembers()
 	seed.Block("198.18.0.1")
-	a.AwaitRule("198.18.0.1", block.RuleManualBlock)
-	seed.Stop()
-	a.Stop()
-	startWithPeer(a, seed)
+	node.AwaitRule("198.18.0.1", block.RuleManualBlock)
 
-	if p := a.Peer(seed.Name); p.State != "unreached" || p.Addr != seed.Bind || p.Entries != 1 {
+	seed.Stop()
+	node.Stop()
+	startWithPeer(node, seed)
+
+	if p := node.Peer(seed.Name); p.State != "unreached" || p.Addr != seed.Bind || p.Entries != 1 {
 		t.Errorf("after a restart, the stopped peer is %+v, want it unreached at %s with 1 entry", p, seed.Bind)
 	}
-	if p := a.Peer(seed.Bind); p.Name != "" {
+	if p := node.Peer(seed.Bind); p.Name != "" {
 		t.Errorf("after a restart, the stopped peer is also listed as %s, want only its name", p.Name)
 	}
 
-	a.Post("/v1/origin", control.OriginRequest{Do: "suspend", Node: seed.Name}, new(control.Done))
-	if !a.Peer(seed.Name).Suspended {
+	node.Post("/v1/origin", control.OriginRequest{Do: "suspend", Node: seed.Name}, new(control.Done))
+	if !node.Peer(seed.Name).Suspended {
 		t.Error("after `origin suspend`, the stopped peer is not suspended")
 	}
 }
 
-// The test follows the steps in the manual.
+// A node is removed from the cluster as the manual describes. It forgets its peers, and they forget it.
 func TestRemovedNodeIsForgotten(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	b, a, removed := c.Add(""), c.Add(""), c.Add("") // b is the only configured peer of a
+	seed := c.Add(defaultConfig)
+	remaining := c.Add(defaultConfig)
+	removed := c.Add(defaultConfig)
 	c.AwaitMembers()
 
+	// Run the removed node once without a cluster section.
 	removed.Stop()
 	cfg := removed.Config()
 	cfg.Cluster = nil
@@ -110,21 +116,30 @@ func TestRemovedNodeIsForgotten(t *testing.T) {
 		t.Errorf("without a cluster section, the node saved %s, want no members", got)
 	}
 
-	a.Await("the node has left", func() bool { return a.Peer(removed.Name).State == "left" })
-	a.Await("the node is forgotten after a restart", func() bool {
-		a.Stop()
-		if saved := savedMembers(t, a); !bytes.Contains(saved, []byte(removed.Bind)) {
-			if !bytes.Contains(saved, []byte(b.Bind)) {
-				t.Fatalf("after the removal, the node saved %s, want the remaining peer %s", saved, b.Bind)
-			}
+	// Restart the remaining node until its state file no longer has the removed one.
+	remaining.Await("the node has left", func() bool { return remaining.Peer(removed.Name).State == "left" })
+	var saved []byte
+	remaining.Await("the node is forgotten after a restart", func() bool {
+		remaining.Stop()
+		saved = savedMembers(t, remaining)
+		if !bytes.Contains(saved, []byte(removed.Bind)) {
 			return true
 		}
 
-		startWithPeer(a, b)
-		a.Await("has measured its peer's clock", func() bool { return a.Peer(b.Name).ClockOffset != nil })
-		if p := a.Peer(removed.Name); p.Name != "" {
+		startWithPeer(remaining, seed)
+		awaitClockOffset(remaining, seed)
+		if p := remaining.Peer(removed.Name); p.Name != "" {
 			t.Fatalf("after a restart, the removed node is listed as %s, want it not listed", p.State)
 		}
 		return false
 	})
+
+	if !bytes.Contains(saved, []byte(seed.Bind)) {
+		t.Errorf("after the removal, the node saved %s, want the remaining peer %s", saved, seed.Bind)
+	}
+}
+
+// awaitClockOffset waits until n has exchanged enough messages with peer to compare their clocks.
+func awaitClockOffset(n, peer *agenttest.Node) {
+	n.Await("has measured its peer's clock", func() bool { return n.Peer(peer.Name).ClockOffset != nil })
 }

@@ -27,49 +27,55 @@ func scoreBreakdown(e *control.Evidence) string {
 // An attacker that tries four recipients on each of ten nodes is blocked on all of them. One that does so on only two
 // nodes is not blocked.
 func TestDistributedDictionaryAttackIsBlocked(t *testing.T) {
+	const wideAttacker, narrowAttacker = "198.18.0.1", "198.18.0.2"
+	const recipientsPerNode = 4 // 10 points each, and 100 points cause a block
 	c := agenttest.NewCluster(t, daemon.Serve)
 	for range 10 {
-		c.Add("")
+		c.Add(defaultConfig)
 	}
 	c.AwaitMembers()
 
-	for i, node := range c.Nodes {
-		node.LogDictionaryAttack("198.18.0.1", 4)
-		if i < 2 {
-			node.LogDictionaryAttack("198.18.0.2", 4)
+	firstTwo := c.Nodes[:2]
+	for _, node := range c.Nodes {
+		node.LogDictionaryAttack(wideAttacker, recipientsPerNode)
+		if slices.Contains(firstTwo, node) {
+			node.LogDictionaryAttack(narrowAttacker, recipientsPerNode)
 		}
 	}
 
-	c.AwaitRule("198.18.0.1", block.RuleBlock)
-	if by := c.Nodes[0].Why("198.18.0.1").Decision.By; by.Cause != block.Dictionary || by.Scope != block.ScopeMX {
+	// The wide attacker is blocked with the help of the peers' points, which the rule "elsewhere" adds.
+	c.AwaitRule(wideAttacker, block.RuleBlock)
+	if by := c.Nodes[0].Why(wideAttacker).Decision.By; by.Cause != block.Dictionary || by.Scope != block.ScopeMX {
 		t.Errorf("block = %+v, want one of the MX ports for a dictionary attack", by)
 	}
 
 	for _, node := range c.Nodes {
 		// The first of the four attempts may trigger the block if the peers' evidence has already arrived.
-		evidence := node.Why("198.18.0.1").Evidence
+		evidence := node.Why(wideAttacker).Evidence
 		if evidence == nil {
 			continue
 		}
-		if got := evidence.Counts["unknown_recipient"]; got > 4 {
-			t.Errorf("%s has counted %d unknown recipients, want at most 4", node.Name, got)
+		if got := evidence.Counts["unknown_recipient"]; got > recipientsPerNode {
+			t.Errorf("%s has counted %d unknown recipients, want at most %d", node.Name, got, recipientsPerNode)
 		}
 		wantContains(t, "score on "+node.Name, scoreBreakdown(evidence), "[elsewhere] +")
 	}
 
-	for _, node := range c.Nodes[:2] {
+	// The narrow attacker has up to 40 points from each of two nodes, less if an attempt counts as a repeat.
+	const minCombinedScore = 55
+	for _, node := range firstTwo {
 		node.Await("the peer's score is replicated", func() bool {
-			known := node.Why("198.18.0.2").Known
-			// One of the four attempts may count as a repeat.
-			return known != nil && known.Score > 55 && strings.Contains(scoreBreakdown(known), "[elsewhere] +")
+			known := node.Why(narrowAttacker).Known
+			return known != nil && known.Score > minCombinedScore &&
+				strings.Contains(scoreBreakdown(known), "[elsewhere] +")
 		})
 	}
-	c.AwaitRule("198.18.0.2", block.RuleNone)
+	c.AwaitRule(narrowAttacker, block.RuleNone)
 
-	// An unblock also resets the score of a source that is not blocked.
-	c.Nodes[4].Unblock("198.18.0.2")
-	for _, node := range c.Nodes[:2] {
-		awaitScoreReset(node, "198.18.0.2")
+	// An unblock on any other node also resets the score of a source that is not blocked.
+	c.Nodes[4].Unblock(narrowAttacker)
+	for _, node := range firstTwo {
+		awaitScoreReset(node, narrowAttacker)
 	}
 }
 
@@ -78,52 +84,58 @@ func TestDistributedDictionaryAttackIsBlocked(t *testing.T) {
 func TestAcceptedMailCountsOnOtherNodes(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	a, b := c.Add(""), c.Add("")
+	mx1, mx2 := c.Add(defaultConfig), c.Add(defaultConfig)
 	c.AwaitMembers()
-	const list, spam = "198.18.0.1", "198.18.0.2"
+	const listServer, spammer = "198.18.0.1", "198.18.0.2"
 
-	b.Deliver("198.18.77.1", 100) // keeps the list server from being exempt as a major sender
-	b.Deliver(list, 40)
-	awaitAccepted(b, list, 40)
+	mx2.Deliver("198.18.77.1", 100) // keeps the list server from being exempt as a major sender
+	const listMessages = 40
+	mx2.Deliver(listServer, listMessages)
+	awaitAccepted(mx2, listServer, listMessages)
 
-	a.LogDictionaryAttack(list, 1)
-	a.Await("the credit is replicated", func() bool {
-		known := a.Why(list).Known
+	// After the first offence, mx1 has the credit for the mail that mx2 has accepted.
+	mx1.LogDictionaryAttack(listServer, 1)
+	mx1.Await("the credit is replicated", func() bool {
+		known := mx1.Why(listServer).Known
 		return known != nil && strings.Contains(scoreBreakdown(known), "[elsewhere] -")
 	})
 
-	a.LogDictionaryAttack(list, 25)
-	a.LogDictionaryAttack(spam, 25)
-	a.AwaitRule(spam, block.RuleBlock)
-	a.Await("reads on", func() bool { return a.Status().Events["unknown_recipient"] == 51 })
-	if known := a.Why(list).Known; known == nil || known.Score > 1 {
+	// The same number of offences blocks the spammer, but not the list server.
+	const recipients = 25
+	mx1.LogDictionaryAttack(listServer, recipients)
+	mx1.LogDictionaryAttack(spammer, recipients)
+	mx1.AwaitRule(spammer, block.RuleBlock)
+	mx1.Await("has read all", func() bool { return mx1.Status().Events["unknown_recipient"] == 1+2*recipients })
+	if known := mx1.Why(listServer).Known; known == nil || known.Score > 1 {
 		t.Errorf("the list server has the evidence %+v, want a score of at most 1", known)
 	}
-	c.AwaitRule(list, block.RuleNone)
+	c.AwaitRule(listServer, block.RuleNone)
 
 	// Enough further offences still get the list server blocked.
-	a.LogDictionaryAttack(list, 60)
-	c.AwaitRule(list, block.RuleBlock)
+	const enoughToOutweighCredit = 60
+	mx1.LogDictionaryAttack(listServer, enoughToOutweighCredit)
+	c.AwaitRule(listServer, block.RuleBlock)
 }
 
 // A node does not block a source that delivers a large share of its mail, even if a peer blocks it.
 func TestMajorSenderIsExemptFromRemoteBlock(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	a := c.Add("")
-	b := c.Add("")
-	d := c.Add("")
+	mx1 := c.Add(defaultConfig)
+	mx2 := c.Add(defaultConfig)
+	mx3 := c.Add(defaultConfig)
 
-	b.Deliver("198.18.0.1", 30)
-	b.Await("exempts the client", func() bool { return b.Why("198.18.0.1").Decision.Rule == block.RuleSender })
-	d.Await("all scores have arrived", func() bool { return d.Status().Cluster.Alive == 2 })
+	mx2.Deliver("198.18.0.1", 30) // a major sender has delivered at least 20 messages
+	mx2.Await("exempts the client", func() bool { return mx2.Why("198.18.0.1").Decision.Rule == block.RuleSender })
+	mx3.Await("both peers are alive", func() bool { return mx3.Status().Cluster.Alive == 2 })
 
-	a.LogDictionaryAttack("198.18.0.1", 250)
-	a.AwaitRule("198.18.0.1", block.RuleBlock)
-	d.AwaitRule("198.18.0.1", block.RuleBlock)
-	b.Await("receives the block", func() bool { return len(b.Why("198.18.0.1").Entries) > 0 })
+	const enoughToOutweighCredit = 250
+	mx1.LogDictionaryAttack("198.18.0.1", enoughToOutweighCredit)
+	mx1.AwaitRule("198.18.0.1", block.RuleBlock)
+	mx3.AwaitRule("198.18.0.1", block.RuleBlock)
+	mx2.Await("receives the block", func() bool { return len(mx2.Why("198.18.0.1").Entries) > 0 })
 
-	why := b.Why("198.18.0.1")
+	why := mx2.Why("198.18.0.1")
 	if why.Decision.Rule != block.RuleSender {
 		t.Errorf("rule for the major sender = %s, want %s", why.Decision.Rule, block.RuleSender)
 	}
@@ -135,32 +147,36 @@ func TestMajorSenderIsExemptFromRemoteBlock(t *testing.T) {
 func TestRemoteBlockKeepsSubmissionOpenForSharedAddress(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	a, b := c.Add(""), c.Add("")
+	mx1, mx2 := c.Add(defaultConfig), c.Add(defaultConfig)
 	const nat = "198.18.0.1"
-	line := func(format string, args ...any) string {
+	submissionLine := func(format string, args ...any) string {
 		return logTime() + " mx postfix/submission/smtpd[7]: " + fmt.Sprintf(format, args...) + "\n"
 	}
 
-	for i := range 12 {
-		b.AppendLog(line("5%09X: client=unknown[%s], sasl_method=PLAIN, sasl_username=user%d@example.org", i, nat, i))
+	// Many users log in from the address on mx2.
+	const users = 12
+	for i := range users {
+		mx2.AppendLog(submissionLine("5%09X: client=unknown[%s], sasl_method=PLAIN, "+
+			"sasl_username=user%d@example.org", i, nat, i))
 	}
-	b.Await("exempts the submission ports", func() bool {
-		return slices.ContainsFunc(b.Status().Never, func(n block.Never) bool {
+	mx2.Await("exempts the submission ports", func() bool {
+		return slices.ContainsFunc(mx2.Status().Never, func(n block.Never) bool {
 			return n.Prefix.Contains(netip.MustParseAddr(nat)) && n.Ports != 0
 		})
 	})
 
-	for i := range 12 {
-		a.AppendLog(line("warning: unknown[%s]: SASL LOGIN authentication failed: UGFzc3dvcmQ6, "+
+	// As many other logins fail on mx1, at 15 points each. 100 points cause a block.
+	for i := range users {
+		mx1.AppendLog(submissionLine("warning: unknown[%s]: SASL LOGIN authentication failed: UGFzc3dvcmQ6, "+
 			"sasl_username=other%d@example.org", nat, i))
 	}
-	a.AwaitRule(nat, block.RuleBlock)
-	b.AwaitRule(nat, block.RuleBlock)
+	mx1.AwaitRule(nat, block.RuleBlock)
+	mx2.AwaitRule(nat, block.RuleBlock)
 
-	if d := a.Why(nat).Decision; d.Scope != block.ScopeAll || d.By.Cause != block.AuthBrute {
+	if d := mx1.Why(nat).Decision; d.Scope != block.ScopeAll || d.By.Cause != block.AuthBrute {
 		t.Errorf("decision on mx1 = %+v, want a block of all ports for brute force", d)
 	}
-	why := b.Why(nat)
+	why := mx2.Why(nat)
 	if why.Decision.Scope != block.ScopeMX {
 		t.Errorf("scope on mx2 = %v, want %v", why.Decision.Scope, block.ScopeMX)
 	}
@@ -183,11 +199,11 @@ func knownReasonOnDisk(t *testing.T, state, source string) string {
 func TestKnownSendersAreReplicated(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	a := c.Add("")
+	a := c.Add(defaultConfig)
 	a.Deliver("198.18.0.9", 1)
 	a.Await("the sender is known", func() bool { return a.Status().KnownSenders == 1 })
 
-	b := c.Add("")
+	b := c.Add(defaultConfig)
 	b.Await("the known sender is replicated", func() bool {
 		return knownReasonOnDisk(t, b.Path("state.db"), "198.18.0.9") == "known to cluster peers"
 	})

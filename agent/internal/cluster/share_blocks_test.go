@@ -14,102 +14,126 @@ import (
 
 const dryRunWarning = "this node is in a dry run, but these peers enforce its automatic blocks: enforcer"
 
+// A dry run drops nothing on its own node, but peers may enforce its blocks. The node warns about that until the
+// operator sets share_blocks. All nodes of a test cluster are in a dry run; a replica is not.
 func TestDryRunNodeWarnsWhileEnforcingPeerReceivesItsBlocks(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	a, _ := c.Add(""), c.Add("")
+	node := c.Add(defaultConfig)
+	c.Add(defaultConfig)
 	c.AwaitMembers()
 
-	a.LogDictionaryAttack("198.18.0.1", 20)
+	node.LogDictionaryAttack("198.18.0.1", enoughToBlock)
 	c.AwaitRule("198.18.0.1", block.RuleBlock)
-	wantContains(t, "answer while all nodes are in a dry run", a.Why("198.18.0.1").Words, "would be BLOCKED")
-	if a.HasWarning("dry run") {
-		t.Errorf("warnings while all nodes are in a dry run = %q, want none about it", a.Status().Warnings)
+	wantContains(t, "answer while all nodes are in a dry run", node.Why("198.18.0.1").Words, "would be BLOCKED")
+	if node.HasWarning("dry run") {
+		t.Errorf("warnings while all nodes are in a dry run = %q, want none about it", node.Status().Warnings)
 	}
 
-	c.AddReplica("enforcer", gossip.Wire{Min: replica.WireMin, Max: replica.WireVersion}, a.Bind)
-	a.Await("warning", func() bool { return a.HasWarning(dryRunWarning) })
-	why := a.Why("198.18.0.1")
+	c.AddReplica("enforcer", gossip.Wire{Min: replica.WireMin, Max: replica.WireVersion}, node.Bind)
+	node.Await("warning", func() bool { return node.HasWarning(dryRunWarning) })
+	why := node.Why("198.18.0.1")
 	if !slices.Equal(why.EnforcedBy, []string{"enforcer"}) {
 		t.Errorf("the block is enforced by %q, want enforcer", why.EnforcedBy)
 	}
 	wantContains(t, "answer with an enforcing peer", why.Words, "is BLOCKED", "dropped on enforcer")
 
-	a.Stop()
-	a.ShareBlocks = new(true)
-	a.Start()
-	a.Await("the enforcing peer", func() bool { return len(a.Why("198.18.0.1").EnforcedBy) == 1 })
-	if a.HasWarning("dry run") {
-		t.Errorf("warnings with share_blocks set = %q, want none about the dry run", a.Status().Warnings)
+	node.Stop()
+	node.ShareBlocks = new(true)
+	node.Start()
+	node.Await("the enforcing peer", func() bool { return len(node.Why("198.18.0.1").EnforcedBy) == 1 })
+	if node.HasWarning("dry run") {
+		t.Errorf("warnings with share_blocks set = %q, want none about the dry run", node.Status().Warnings)
 	}
 }
 
+// wantUnsharedNote checks whether both `why` and `ask` on the node say that the block of the client is not shared.
+func wantUnsharedNote(t *testing.T, node *agenttest.Node, client string, want bool) {
+	t.Helper()
+	for _, words := range []string{node.Why(client).Words, ask(node, client).Words} {
+		if got := strings.Contains(words, "share_blocks: false"); got != want {
+			t.Errorf("%q calls the block of %s unshared: %t, want %t", words, client, got, want)
+		}
+	}
+}
+
+// A node with share_blocks: false keeps its automatic blocks and scores to itself. It still sends manual blocks, and
+// receives the blocks and unblocks of its peer.
 func TestUnsharedBlocksAndScoresStayOnTheirNode(t *testing.T) {
 	t.Parallel()
+	const (
+		blockedByUnshared   = "198.18.0.1"
+		scoredByBoth        = "198.18.0.2" // the points of both nodes together would cause a block
+		blockedManually     = "198.18.0.3"
+		blockedByPeer       = "198.18.0.4"
+		blockedAfterRestart = "198.18.0.5"
+	)
 	c := agenttest.NewCluster(t, daemon.Serve)
-	peer := c.Add("")
-	trial := c.NewNode("")
-	trial.ShareBlocks = new(false)
-	trial.Start()
+	peer := c.Add(defaultConfig)
+	unshared := c.NewNode(defaultConfig)
+	unshared.ShareBlocks = new(false)
+	unshared.Start()
 	c.AwaitMembers()
 
-	// With the points of both nodes, the peer would block the second client.
-	trial.LogDictionaryAttack("198.18.0.2", 8)
-	trial.LogDictionaryAttack("198.18.0.1", 20)
-	trial.AwaitRule("198.18.0.1", block.RuleBlock)
-	trial.Block("198.18.0.3")
-	peer.AwaitRule("198.18.0.3", block.RuleManualBlock)
-	peer.LogDictionaryAttack("198.18.0.2", 8)
-	peer.LogDictionaryAttack("198.18.0.4", 20)
-	c.AwaitRule("198.18.0.4", block.RuleBlock)
+	unshared.LogDictionaryAttack(scoredByBoth, tooFewToBlock)
+	unshared.LogDictionaryAttack(blockedByUnshared, enoughToBlock)
+	unshared.AwaitRule(blockedByUnshared, block.RuleBlock)
+	unshared.Block(blockedManually)
+	peer.AwaitRule(blockedManually, block.RuleManualBlock)
 
-	// The blocks also stay unshared after a restart.
-	trial.Stop()
-	trial.Start()
-	trial.AwaitRule("198.18.0.1", block.RuleBlock)
-	trial.Block("198.18.0.5")
-	peer.AwaitRule("198.18.0.5", block.RuleManualBlock)
+	peer.LogDictionaryAttack(scoredByBoth, tooFewToBlock)
+	peer.LogDictionaryAttack(blockedByPeer, enoughToBlock)
+	c.AwaitRule(blockedByPeer, block.RuleBlock)
 
-	for _, client := range []string{"198.18.0.1", "198.18.0.2"} {
-		if w := peer.Why(client); w.Decision.Drop {
-			t.Errorf("the peer answers %q, want no block", w.Words)
+	// The blocks also stay unshared after a restart. The manual block shows that replication has resumed.
+	unshared.Stop()
+	unshared.Start()
+	unshared.AwaitRule(blockedByUnshared, block.RuleBlock)
+	unshared.Block(blockedAfterRestart)
+	peer.AwaitRule(blockedAfterRestart, block.RuleManualBlock)
+
+	for _, client := range []string{blockedByUnshared, scoredByBoth} {
+		if why := peer.Why(client); why.Decision.Drop {
+			t.Errorf("the peer answers %q, want no block of %s", why.Words, client)
 		}
 	}
 
-	for client, want := range map[string]bool{"198.18.0.1": true, "198.18.0.3": false, "198.18.0.4": false} {
-		for _, words := range []string{trial.Why(client).Words, ask(trial, client).Words} {
-			if got := strings.Contains(words, "share_blocks: false"); got != want {
-				t.Errorf("%q calls the block unshared: %t, want %t", words, got, want)
-			}
-		}
+	// The node says which blocks it does not share.
+	const withNote, withoutNote = true, false
+	wantUnsharedNote(t, unshared, blockedByUnshared, withNote)
+	wantUnsharedNote(t, unshared, blockedManually, withoutNote)
+	wantUnsharedNote(t, unshared, blockedByPeer, withoutNote)
+	if !unshared.Status().Cluster.Unshared {
+		t.Error("with share_blocks: false, the status has Unshared = false, want true")
 	}
-	if onTrial, onPeer := trial.Status().Cluster.Unshared, peer.Status().Cluster.Unshared; !onTrial || onPeer {
-		t.Errorf("the status shows unshared blocks: %t, on the peer: %t; want true, false", onTrial, onPeer)
+	if peer.Status().Cluster.Unshared {
+		t.Error("the peer's status has Unshared = true, want false")
 	}
 
-	peer.Unblock("198.18.0.1")
-	trial.AwaitRule("198.18.0.1", block.RuleCleared)
+	// The peer can lift a block that it never received.
+	peer.Unblock(blockedByUnshared)
+	unshared.AwaitRule(blockedByUnshared, block.RuleCleared)
 }
 
 func TestUnsharedNodeCreditsMailThatPeerAccepted(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	peer := c.Add("")
-	trial := c.NewNode("")
-	trial.ShareBlocks = new(false)
-	trial.Start()
+	peer := c.Add(defaultConfig)
+	unshared := c.NewNode(defaultConfig)
+	unshared.ShareBlocks = new(false)
+	unshared.Start()
 	c.AwaitMembers()
 
-	const partner = "198.18.5.1"
-	peer.Deliver(partner, 60)
+	const partner, messages = "198.18.5.1", 60
+	peer.Deliver(partner, messages)
 	peer.Await("the accepted mail", func() bool {
-		a := peer.Why(partner).Activity
-		return a != nil && a.Accepted == 60
+		activity := peer.Why(partner).Activity
+		return activity != nil && activity.Accepted == messages
 	})
 
-	trial.LogDictionaryAttack(partner, 8)
-	trial.Await("the peer's credit cancels the points", func() bool {
-		score := trial.Why(partner).Known
+	unshared.LogDictionaryAttack(partner, tooFewToBlock)
+	unshared.Await("the peer's credit cancels the points", func() bool {
+		score := unshared.Why(partner).Known
 		return score != nil && score.Score <= 0
 	})
 }
