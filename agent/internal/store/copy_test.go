@@ -22,13 +22,13 @@ import (
 func makeMostlyFreeFile(t *testing.T) (path string, size int64, contents fileContents) {
 	t.Helper()
 	was := minShrinkSize
-	minShrinkSize = 1 << 18
+	minShrinkSize = 256 << 10 // so that a small file qualifies
 	t.Cleanup(func() { minShrinkSize = was })
 
 	path = filepath.Join(t.TempDir(), "state.db")
 	s := mustOpen(t, path)
-	s.now = func() time.Time { return t0.Add(73 * time.Hour) }
-	addGarbage(t, s, 1000, 13)
+	s.now = func() time.Time { return afterTestEntriesExpire }
+	commitVersions(t, s, garbageEntries, garbageVersions)
 	mustCommit(t, s, &Batch{
 		Checkpoints: map[string][]byte{"file:/x": []byte("m")},
 		Extra:       map[string][]byte{"seed": []byte("s")},
@@ -38,8 +38,10 @@ func makeMostlyFreeFile(t *testing.T) (path string, size int64, contents fileCon
 		},
 	})
 
+	// Keep only the few entries whose address ends in 0 to 9.
 	inTable := func(e *block.Entry) bool { return e.Prefix.Addr().As4()[3] < 10 }
-	if _, err := s.Compact(100, inTable, func(netip.Prefix) bool { return false }); err != nil {
+	keepNoEvidence := func(netip.Prefix) bool { return false }
+	if _, err := s.Compact(100, inTable, keepNoEvidence); err != nil {
 		t.Fatal(err)
 	}
 
@@ -65,7 +67,7 @@ func TestShrinkReplacesMostlyFreeFile(t *testing.T) {
 		t.Errorf("after Shrink, the file has %d bytes, want at most %d", s.Size(), size/4)
 	}
 	wantContents(t, "after Shrink", s, want)
-	if got := mustHistory(t, s, netip.Prefix{}, 9); len(got) != 2 || got[0].Who != "agent" {
+	if got := wholeHistory(t, s); len(got) != 2 || got[0].Who != "agent" {
 		t.Errorf("history after Shrink = %+v, want 2 records, the agent's first", got)
 	}
 
@@ -76,7 +78,7 @@ func TestShrinkReplacesMostlyFreeFile(t *testing.T) {
 	})
 	want.entries = append(want.entries, testEntry(5000))
 	wantContents(t, "after one more commit", s, want)
-	if got := mustHistory(t, s, netip.Prefix{}, 9); len(got) != 3 {
+	if got := wholeHistory(t, s); len(got) != 3 {
 		t.Errorf("history after one more commit = %+v, want 3 records", got)
 	}
 
@@ -100,7 +102,7 @@ func TestShrinkReplacesMostlyFreeFile(t *testing.T) {
 // If there is no space for the copy, the original file stays unchanged and usable.
 func TestFailedShrinkKeepsOriginalFile(t *testing.T) {
 	path, size, want := makeMostlyFreeFile(t)
-	failOpen(t, 1, syscall.ENOSPC) // the file itself can be opened, the copy cannot
+	failOpenAfter(t, 1, syscall.ENOSPC) // the file itself can be opened, the copy cannot
 	s := mustOpen(t, path)
 
 	if err := s.Shrink(t.Context()); !errors.Is(err, syscall.ENOSPC) {
@@ -135,7 +137,7 @@ func TestOpenFailsIfFileIsReplacedBeforeLocking(t *testing.T) {
 	wantOpenFails(t, path)
 }
 
-// stepContext calls step before each part of a copy.
+// A stepContext lets a test act during a copy, which calls Err before each of its steps.
 type stepContext struct {
 	context.Context
 	step func() error
@@ -162,73 +164,105 @@ func dumpBuckets(t *testing.T, s *Store) map[string]string {
 	return all
 }
 
+// A mirroredStore commits each batch both to the store under test and to a reference, which is never copied.
+type mirroredStore struct {
+	*Store
+	reference *Store
+}
+
+func (m mirroredStore) commitToBoth(t *testing.T, b *Batch) {
+	t.Helper()
+	mustCommit(t, m.Store, b)
+	mustCommit(t, m.reference, b)
+}
+
+// openMirroredStore returns a store whose copy takes several steps, and in which each new automatic audit record evicts
+// an old one.
+func openMirroredStore(t *testing.T, path string) mirroredStore {
+	t.Helper()
+	m := mirroredStore{Store: mustOpen(t, path), reference: mustOpen(t, path+".reference")}
+	m.now = func() time.Time { return t0 } // audit records are dated by it
+	m.reference.now = m.now
+
+	var b Batch
+	for i := range 30 { // three chunks of a copy
+		b.Put(fmt.Sprint("record ", i), bytes.Repeat([]byte{1}, copyChunkSize/10))
+		b.Audit = append(b.Audit, Audit{Time: t0, Who: agentName, Detail: fmt.Sprint(i)})
+	}
+	m.commitToBoth(t, &b)
+
+	m.auditCounts[automaticAudit] = maxAuditRecords
+	m.reference.auditCounts[automaticAudit] = maxAuditRecords
+	return m
+}
+
+// batchForStep returns a batch that adds, changes and deletes records in several buckets.
+func batchForStep(step int) *Batch {
+	return &Batch{
+		Entries: []block.Entry{testEntry(step)},
+		Audit:   []Audit{{Time: t0, Who: agentName}, {Time: t0, Who: "root"}},
+		Extra: map[string][]byte{
+			fmt.Sprint("record ", step): nil, // deleted
+			"record 0":                  fmt.Append(nil, step),
+			"empty":                     {},
+		},
+		ScoreRecords: map[string][]byte{fmt.Sprint(1000 - step): {1}}, // sorts before those of earlier steps
+	}
+}
+
 // Commits and reads are possible between the steps of a copy, and none of the commits is lost, whether the copy
 // completes or is canceled.
 func TestCommitsContinueDuringCopy(t *testing.T) {
-	for _, cancelAt := range []int{-1, 8} {
-		path := filepath.Join(t.TempDir(), "state.db")
-		s := mustOpen(t, path)
-		uncopied := mustOpen(t, path+".reference")
-		s.now = func() time.Time { return t0 } // audit records are dated by it
-		uncopied.now = s.now
-		commit := func(b *Batch) {
-			mustCommit(t, s, b)
-			mustCommit(t, uncopied, b)
-		}
+	const minSteps = 8
+	for _, tt := range []struct {
+		name         string
+		cancelAtStep int // 0 means never
+		wantErr      error
+	}{
+		{name: "completed"},
+		{name: "canceled", cancelAtStep: minSteps, wantErr: context.Canceled},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			path := filepath.Join(t.TempDir(), "state.db")
+			s := openMirroredStore(t, path)
 
-		// Fill the file with enough data for several steps.
-		const records = 30
-		first := Batch{}
-		for i := range records {
-			first.Put(fmt.Sprint("record ", i), bytes.Repeat([]byte{1}, copyChunkSize/10))
-			first.Audit = append(first.Audit, Audit{Time: t0, Who: agentName, Detail: fmt.Sprint(i)})
-		}
-		commit(&first)
-		s.auditCounts[automaticAudit] = maxAuditRecords // each new record evicts one
-		uncopied.auditCounts[automaticAudit] = maxAuditRecords
-
-		// Commit and read before each step of the copy.
-		steps := 0
-		step := func() error {
-			if s.commitStart.Load() != nil {
-				return nil // the last step
+			// Commit and read before each step of the copy.
+			steps := 0
+			beforeStep := func() error {
+				if s.commitStart.Load() != nil {
+					return nil // the last step locks out commits
+				}
+				steps++
+				if steps == tt.cancelAtStep {
+					return context.Canceled
+				}
+				s.commitToBoth(t, batchForStep(steps))
+				_, err := s.History(netip.Prefix{}, 1)
+				return err
 			}
-			steps++
-			if steps == cancelAt {
-				return context.Canceled
+			err := s.Purge(stepContext{t.Context(), beforeStep}, t0)
+			if !errors.Is(err, tt.wantErr) {
+				t.Fatalf("Purge = %v, want %v", err, tt.wantErr)
 			}
-			commit(&Batch{
-				Entries: []block.Entry{testEntry(steps)},
-				Audit:   []Audit{{Time: t0, Who: agentName}, {Time: t0, Who: "root"}},
-				Extra: map[string][]byte{
-					fmt.Sprint("record ", steps): nil,
-					"record 0":                   fmt.Append(nil, steps),
-					"empty":                      {},
-				},
-				ScoreRecords: map[string][]byte{fmt.Sprint(1000 - steps): {1}},
-			})
-			_, err := s.History(netip.Prefix{}, 1)
-			return err
-		}
-		err := s.Purge(stepContext{t.Context(), step}, t0)
-		if wantErr := cancelAt > 0; (err != nil) != wantErr || steps < 8 {
-			t.Fatalf("Purge = %v after %d steps, want at least 8 steps and an error: %t", err, steps, wantErr)
-		}
+			if steps < minSteps {
+				t.Fatalf("Purge took %d steps, want at least %d", steps, minSteps)
+			}
 
-		commit(&Batch{Entries: []block.Entry{testEntry(1000)}})
-		if s.db.NoSync {
-			t.Error("after Purge, NoSync = true, want commits to be synced")
-		}
-		if exists(path + ".new") {
-			t.Error("after Purge, the copy still exists, want it removed")
-		}
+			// The store is back to normal.
+			s.commitToBoth(t, &Batch{Entries: []block.Entry{testEntry(1000)}})
+			if s.db.NoSync {
+				t.Error("after Purge, NoSync = true, want commits to be synced")
+			}
+			if exists(path + ".new") {
+				t.Error("after Purge, the copy still exists, want it removed")
+			}
 
-		s.Close()
-		got := dumpBuckets(t, mustOpen(t, path))
-		want := dumpBuckets(t, uncopied)
-		if !maps.Equal(got, want) {
-			t.Errorf("canceled at step %d: the file's %d records differ from the reference, want its %d records",
-				cancelAt, len(got), len(want))
-		}
+			s.Close()
+			got := dumpBuckets(t, mustOpen(t, path))
+			want := dumpBuckets(t, s.reference)
+			if !maps.Equal(got, want) {
+				t.Errorf("the file's %d records differ, want the %d of the reference", len(got), len(want))
+			}
+		})
 	}
 }

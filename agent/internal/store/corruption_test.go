@@ -19,20 +19,24 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
+// entriesPerTransaction is the number of entries in each commit of makePopulatedFile. It also exceeds the number in one
+// page.
+const entriesPerTransaction = 100
+
 // makePopulatedFile creates a realistic state file with two-level trees, values longer than a page, and free pages. It
 // returns the file's bytes and its records.
 func makePopulatedFile(t *testing.T, entries int) ([]byte, fileContents) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "state.db")
 	s := mustOpen(t, path)
-	for from := 0; from < entries; from += 100 {
+	for from := 0; from < entries; from += entriesPerTransaction {
 		b := Batch{
 			LegacyScores: map[string][]byte{},
 			Evidence:     map[netip.Prefix][]byte{},
 			Checkpoints:  map[string][]byte{"file:/var/log/mail.log": fmt.Appendf(nil, "mark %d", from)},
 			Extra:        map[string][]byte{"parser": bytes.Repeat([]byte{byte(from)}, 6000)},
 		}
-		for i := from; i < min(from+100, entries); i++ {
+		for i := from; i < min(from+entriesPerTransaction, entries); i++ {
 			e := testEntry(i)
 			b.Entries = append(b.Entries, e)
 			b.LegacyScores[e.Prefix.String()] = bytes.Repeat([]byte{byte(i)}, 60)
@@ -63,23 +67,24 @@ func openAndExercise(t *testing.T, file []byte) (s *Store, contents fileContents
 		t.Fatal(err)
 	}
 	contents = loadAll(t, s)
-	if _, err := s.History(netip.Prefix{}, 1<<30); err != nil {
+	if _, err := s.History(netip.Prefix{}, noLimit); err != nil {
 		t.Fatal(err)
 	}
 
-	e := testEntry(60_000)
+	e := testEntry(60_000) // not in any populated file
 	mustCommit(t, s, &Batch{
 		Entries:      []block.Entry{e},
 		LegacyScores: map[string][]byte{"new": {1}},
 		Audit:        []Audit{{Time: t0, Who: "root"}},
 	})
 
-	_, err = s.Compact(0, func(*block.Entry) bool { return true }, func(netip.Prefix) bool { return true })
+	_, err = s.Compact(0, keepAllEntries, keepAllEvidence)
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	if !slices.ContainsFunc(loadAll(t, s).entries, func(o block.Entry) bool { return o.Prefix == e.Prefix }) {
+	isNewEntry := func(other block.Entry) bool { return other.Prefix == e.Prefix }
+	if !slices.ContainsFunc(loadAll(t, s).entries, isNewEntry) {
 		t.Fatalf("after a commit and a compaction, the entry for %s is missing, want it in the file", e.Prefix)
 	}
 	return s, contents, quarantined
@@ -88,7 +93,7 @@ func openAndExercise(t *testing.T, file []byte) (s *Store, contents fileContents
 // wantSmallLoss checks that a repair has lost at most one page or the last transaction of a populated file.
 func wantSmallLoss(t *testing.T, s *Store, got, before fileContents) {
 	t.Helper()
-	const maxLost = 100
+	const maxLost = entriesPerTransaction
 	if want := len(before.entries) - maxLost; len(got.entries) < want {
 		t.Errorf("%d entries are left (%s), want at least %d", len(got.entries), s.LossSummary(), want)
 	}
@@ -142,8 +147,38 @@ func TestOpenRecoversFromRandomBitFlips(t *testing.T) {
 	t.Logf("%d of %d files were repaired", repaired, rounds)
 }
 
-// These are the sizes of a page's header and of each element after it, in bbolt's format.
-const pageHeaderSize, elementSize = 16, 16
+// These sizes and offsets are those of bbolt's file format. A page has a header, followed by its elements. Pages 0 and
+// 1 are meta pages, which transactions write in turn.
+const (
+	pageHeaderSize     = 16
+	elementCountOffset = 10 // in the header
+	overflowOffset     = 12 // in the header: the number of following pages that belong to this one
+
+	elementSize   = 16
+	childIDOffset = 8 // in an element of a branch page
+	keySizeOffset = 8 // in an element of a leaf page
+)
+
+// pageOf returns the bytes of a page within file.
+func pageOf(file []byte, id int) []byte {
+	return file[id*os.Getpagesize():][:os.Getpagesize()]
+}
+
+// withDestroyedPages returns a copy of file in which the given pages are overwritten with garbage.
+func withDestroyedPages(file []byte, ids ...int) []byte {
+	damaged := slices.Clone(file)
+	for _, id := range ids {
+		copy(pageOf(damaged, id), bytes.Repeat([]byte{0xa5}, os.Getpagesize()))
+	}
+	return damaged
+}
+
+// withCycle returns a copy of file in which a branch page is its own first child.
+func withCycle(file []byte, branch int) []byte {
+	damaged := slices.Clone(file)
+	binary.NativeEndian.PutUint64(pageOf(damaged, branch)[pageHeaderSize+childIDOffset:], uint64(branch))
+	return damaged
+}
 
 // viewFile calls view with a transaction on an intact file that has the given content.
 func viewFile(t *testing.T, file []byte, view func(*bolt.Tx)) {
@@ -173,70 +208,58 @@ func findTopPages(t *testing.T, file []byte) (meta, root int) {
 	return meta, root
 }
 
-// findPage returns the ID of a bucket's root page or, if below is set, of the root's first child.
-func findPage(t *testing.T, file []byte, bucket string, below bool) (id uint64) {
+// findEntryPages returns the IDs of the branch page above all entries, and of the first leaf page below it.
+func findEntryPages(t *testing.T, file []byte) (branch, leaf int) {
 	t.Helper()
 	viewFile(t, file, func(tx *bolt.Tx) {
-		b := tx.Bucket([]byte(bucket))
+		b := tx.Bucket(bucketEntries)
 		if depth := b.Stats().Depth; depth < 2 {
-			t.Fatalf("bucket %s has depth %d, want several levels", bucket, depth)
+			t.Fatalf("the bucket of the entries has depth %d, want several levels", depth)
 		}
-		id = uint64(b.Root())
+		branch = int(b.Root())
 	})
 
-	if below {
-		return binary.NativeEndian.Uint64(file[int(id)*os.Getpagesize()+pageHeaderSize+8:])
-	}
-	return id
+	firstChild := binary.NativeEndian.Uint64(pageOf(file, branch)[pageHeaderSize+childIDOffset:])
+	return branch, int(firstChild)
 }
 
 // A destroyed leaf page loses only its own records, and a destroyed branch page loses none.
 func TestOpenSalvagesRecordsAroundDestroyedPages(t *testing.T) {
-	file, want := makePopulatedFile(t, 6000)
-	const size = 4096
-	// destroy overwrites a page with garbage, and returns the file.
-	destroy := func(file []byte, page int) []byte {
-		copy(file[page*size:], bytes.Repeat([]byte{0xa5}, size))
-		return file
-	}
+	const entries = 6000
+	const maxEntriesPerPage = 4096 / 40 // an entry takes at least 40 bytes
+	file, _ := makePopulatedFile(t, entries)
+	newestMeta, bucketList := findTopPages(t, file)
+	branch, leaf := findEntryPages(t, file)
 
-	for _, test := range []struct {
-		name    string
-		damage  func([]byte) []byte
-		maxLost int // maximum number of lost entries
+	for _, tt := range []struct {
+		name          string
+		damaged       []byte
+		maxLost       int  // maximum number of lost entries
+		mayBeAccepted bool // the file need not be quarantined
 	}{
-		{"the page above all entries", func(b []byte) []byte {
-			return destroy(b, int(findPage(t, b, "entries", false)))
-		}, 0},
-		{"a page with entries", func(b []byte) []byte {
-			return destroy(b, int(findPage(t, b, "entries", true)))
-		}, size / 40},
-		{"the page above all buckets", func(b []byte) []byte {
-			_, root := findTopPages(t, b)
-			return destroy(b, root)
-		}, 100}, // the entries of the last transaction may be lost
-		{"a page that references itself", func(b []byte) []byte {
-			id := findPage(t, b, "entries", false)
-			binary.NativeEndian.PutUint64(b[id*size+pageHeaderSize+8:], id)
-			return b
-		}, 0},
-		{"the newest state's beginning", func(b []byte) []byte {
-			meta, _ := findTopPages(t, b)
-			return destroy(b, meta)
-		}, 100},
-		{"both beginnings", func(b []byte) []byte { return destroy(destroy(b, 0), 1) }, len(want.entries)},
-		{"the second half cut off", func(b []byte) []byte { return b[:len(b)/2] }, len(want.entries)},
-		{"cut in the first page", func(b []byte) []byte { return b[:100] }, len(want.entries)},
+		{name: "branch page of the entries", damaged: withDestroyedPages(file, branch), maxLost: 0},
+		{name: "leaf page of the entries", damaged: withDestroyedPages(file, leaf), maxLost: maxEntriesPerPage},
+		{name: "list of the buckets", damaged: withDestroyedPages(file, bucketList), maxLost: entriesPerTransaction},
+		{name: "page that references itself", damaged: withCycle(file, branch), maxLost: 0},
+		{
+			// A partial write of this page is normal after a power loss, and does not count as damage.
+			name:          "newest meta page",
+			damaged:       withDestroyedPages(file, newestMeta),
+			maxLost:       entriesPerTransaction,
+			mayBeAccepted: true,
+		},
+		{name: "both meta pages", damaged: withDestroyedPages(file, 0, 1), maxLost: entries},
+		{name: "second half cut off", damaged: file[:len(file)/2], maxLost: entries},
+		{name: "cut in the first page", damaged: file[:100], maxLost: entries},
 	} {
-		t.Run(test.name, func(t *testing.T) {
-			s, got, quarantined := openAndExercise(t, test.damage(slices.Clone(file)))
+		t.Run(tt.name, func(t *testing.T) {
+			s, got, quarantined := openAndExercise(t, tt.damaged)
 
-			t.Logf("%d of %d entries; lost: %s", len(got.entries), len(want.entries), s.LossSummary())
-			if lost := len(want.entries) - len(got.entries); lost > test.maxLost {
-				t.Errorf("%d entries were lost, want at most %d", lost, test.maxLost)
+			t.Logf("%d of %d entries; lost: %s", len(got.entries), entries, s.LossSummary())
+			if lost := entries - len(got.entries); lost > tt.maxLost {
+				t.Errorf("%d entries were lost, want at most %d", lost, tt.maxLost)
 			}
-			// A partial write of the newest meta page is normal after a power loss and does not count as damage.
-			if quarantined == "" && test.name != "the newest state's beginning" {
+			if quarantined == "" && !tt.mayBeAccepted {
 				t.Error("the file was not quarantined")
 			}
 		})
@@ -248,7 +271,8 @@ func TestTruncationWhileOpenIsDetectedAndRepaired(t *testing.T) {
 	file, _ := makePopulatedFile(t, 3000)
 	path := writeStateFile(t, file)
 	s := mustOpen(t, path)
-	if err := os.Truncate(path, 8192); err != nil {
+	const metaPagesSize = 2 * 4096
+	if err := os.Truncate(path, metaPagesSize); err != nil {
 		t.Fatal(err)
 	}
 
@@ -262,13 +286,15 @@ func TestTruncationWhileOpenIsDetectedAndRepaired(t *testing.T) {
 		t.Errorf("Commit on a truncated file returned %v, want ErrDamaged", err)
 	}
 
-	if repaired, quarantined, err := s.Repair(t0); !repaired || quarantined == "" || err != nil {
+	repaired, quarantined, err := s.Repair(t0)
+	if !repaired || quarantined == "" || err != nil {
 		t.Fatalf("Repair = %t, %q, %v, want a repair with a quarantined file", repaired, quarantined, err)
 	}
 	commitEntries(t, s, testEntry(1))
 	wantEntryCount(t, "after the repair", s, 1)
 
-	if repaired, _, err := s.Repair(t0); repaired || err != nil {
+	repaired, _, err = s.Repair(t0)
+	if repaired || err != nil {
 		t.Errorf("Repair of an intact file = %t, %v, want false, nil", repaired, err)
 	}
 }
@@ -286,7 +312,8 @@ func TestRemovalWhileOpenIsDetectedAndRepaired(t *testing.T) {
 		t.Fatalf("Commit to a removed file = %v, want %v", err, ErrDamaged)
 	}
 
-	if repaired, quarantined, err := s.Repair(t0); !repaired || quarantined != "" || err != nil {
+	repaired, quarantined, err := s.Repair(t0)
+	if !repaired || quarantined != "" || err != nil {
 		t.Fatalf("Repair = %t, %q, %v, want a repair without a quarantined file", repaired, quarantined, err)
 	}
 	commitEntries(t, s, testEntry(2))
@@ -296,12 +323,13 @@ func TestRemovalWhileOpenIsDetectedAndRepaired(t *testing.T) {
 
 // A page whose overflow count is too high claims the pages after it, which are intact.
 func TestWrongOverflowCountLosesNoOtherPages(t *testing.T) {
-	const overflowOffset, claimedPages = 12, 16
+	const claimedPages = 16
 	file, want := makePopulatedFile(t, 1500)
 
+	// Damage the first few pages after the two meta pages, one at a time.
 	for page := 2; page < min(8, len(file)/os.Getpagesize()); page++ {
 		damaged := slices.Clone(file)
-		binary.NativeEndian.PutUint32(damaged[page*os.Getpagesize()+overflowOffset:], claimedPages)
+		binary.NativeEndian.PutUint32(pageOf(damaged, page)[overflowOffset:], claimedPages)
 
 		_, got, _ := openAndExercise(t, damaged)
 		if len(got.entries) != len(want.entries) {
@@ -316,14 +344,15 @@ func TestBitFlipInRootPageLosesNoBucket(t *testing.T) {
 	file, want := makePopulatedFile(t, 300)
 	_, rootID := findTopPages(t, file)
 	offset := rootID * os.Getpagesize()
-	root := bytes.TrimRight(file[offset:][:os.Getpagesize()], "\x00")
+	root := bytes.TrimRight(pageOf(file, rootID), "\x00")
 
-	lastElement := pageHeaderSize + (int(binary.NativeEndian.Uint16(root[10:]))-1)*elementSize
+	elements := int(binary.NativeEndian.Uint16(root[elementCountOffset:]))
+	lastElement := pageHeaderSize + (elements-1)*elementSize
 	entriesEnd := bytes.Index(root, bucketEntries) + len(bucketEntries)
 	positions := []int{
-		lastElement + 8, // length of the last name
-		entriesEnd - 1,  // last letter of a name
-		entriesEnd,      // root page of a bucket
+		lastElement + keySizeOffset, // length of the last name
+		entriesEnd - 1,              // last letter of a name
+		entriesEnd,                  // root page of a bucket
 	}
 	if testenv.Long.IsMet() {
 		positions = nil

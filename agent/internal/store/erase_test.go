@@ -2,7 +2,6 @@ package store
 
 import (
 	"bytes"
-	"net/netip"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -44,7 +43,7 @@ func TestEraseLeavesNoDeletedDataInFile(t *testing.T) {
 	commitEntries(t, s, testEntry(2))
 
 	wantErased(t, path)
-	if got := mustHistory(t, s, netip.Prefix{}, 9); len(got) != 1 || got[0].Detail != "guesses x" {
+	if got := wholeHistory(t, s); len(got) != 1 || got[0].Detail != "guesses x" {
 		t.Errorf(`history after Erase = %+v, want one record with the detail "guesses x"`, got)
 	}
 	wantEntryCount(t, "after Erase", s, 2)
@@ -67,15 +66,15 @@ func TestPurgeRemovesDeletedDataAndOldAuditRecords(t *testing.T) {
 	})
 	mustCommit(t, s, &Batch{Extra: map[string][]byte{"a": nil}})
 
-	if err := s.Purge(t.Context(), t0); err != nil {
+	if err := s.Purge(t.Context(), t0); err != nil { // removes the audit records before t0
 		t.Fatal(err)
 	}
 
 	wantErased(t, path)
-	if got := mustHistory(t, s, netip.Prefix{}, 9); len(got) != 1 || got[0].Action != "off" {
+	if got := wholeHistory(t, s); len(got) != 1 || got[0].Action != "off" {
 		t.Errorf("history after Purge = %+v, want only the record of the action off", got)
 	}
-	if want := [2]int{1, 0}; s.auditCounts != want {
+	if want := [2]int{manualAudit: 1, automaticAudit: 0}; s.auditCounts != want {
 		t.Errorf("audit record counts after Purge = %v, want %v", s.auditCounts, want)
 	}
 }

@@ -23,7 +23,7 @@ func TestTransientErrorsDoNotQuarantineFile(t *testing.T) {
 			commitEntries(t, s, testEntry(1))
 			s.Close()
 
-			failOpen(t, 0, errno)
+			failOpenAfter(t, 0, errno) // every open fails
 			err := wantOpenFails(t, path)
 			if !errors.Is(err, errno) {
 				t.Errorf("Open = %v, want %v", err, errno)
@@ -32,7 +32,7 @@ func TestTransientErrorsDoNotQuarantineFile(t *testing.T) {
 				t.Errorf("Open = %v without a hint, want a hint", err)
 			}
 
-			openFile = os.OpenFile
+			openFile = os.OpenFile // the host has recovered
 			wantEntryCount(t, "after the error", mustOpen(t, path), 1)
 		})
 	}
@@ -41,7 +41,7 @@ func TestTransientErrorsDoNotQuarantineFile(t *testing.T) {
 // A file that looks corrupt is not quarantined while the disk returns I/O errors.
 func TestIOErrorDuringRepairDoesNotQuarantineFile(t *testing.T) {
 	path := writeStateFile(t, []byte("what a failing disk made of it"))
-	failOpen(t, 1, syscall.EIO) // the first open succeeds, but the one for the repair fails
+	failOpenAfter(t, 1, syscall.EIO) // the first open succeeds, but the one for the repair fails
 	if err := wantOpenFails(t, path); !errors.Is(err, syscall.EIO) {
 		t.Errorf("Open = %v, want %v", err, syscall.EIO)
 	}

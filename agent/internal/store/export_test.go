@@ -12,8 +12,8 @@ func (s *Store) setVersion(v string) error {
 	return s.update(func(tx *bolt.Tx) error { return tx.Bucket(bucketMeta).Put(formatVersionKey, []byte(v)) })
 }
 
-// failOpen lets the first n calls of openFile succeed and makes all later ones fail with err.
-func failOpen(t *testing.T, n int, err error) {
+// failOpenAfter lets the first n calls of openFile succeed and makes all later ones fail with err.
+func failOpenAfter(t *testing.T, n int, err error) {
 	t.Cleanup(func() { openFile = os.OpenFile })
 	openFile = func(name string, flag int, perm os.FileMode) (*os.File, error) {
 		n--

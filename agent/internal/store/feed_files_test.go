@@ -4,6 +4,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -15,30 +16,46 @@ func TestRemoveTempFilesKeepsFeeds(t *testing.T) {
 	if err := WriteFeed(feed, &block.FeedList{Name: "drop"}); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(dir, ".new-123"), []byte("half"), 0o600); err != nil {
+	leftover := filepath.Join(dir, ".new-123") // as from an interrupted write
+	if err := os.WriteFile(leftover, []byte("half"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 
 	RemoveTempFiles(dir)
 
-	if left, err := os.ReadDir(dir); err != nil || len(left) != 1 || left[0].Name() != filepath.Base(feed) {
-		t.Errorf("after RemoveTempFiles, the directory has %v (error %v), want only the feed", left, err)
+	if got, want := fileNames(t, dir), []string{"drop" + FeedSuffix}; !slices.Equal(got, want) {
+		t.Errorf("after RemoveTempFiles, the directory has %q, want %q", got, want)
 	}
+}
+
+func fileNames(t *testing.T, dir string) (names []string) {
+	t.Helper()
+	files, err := os.ReadDir(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, f := range files {
+		names = append(names, f.Name())
+	}
+	return names
 }
 
 // RemoveTempFiles must recognize the name of the temporary file that WriteAtomically creates.
 func TestRemoveTempFilesMatchesAtomicWriteNames(t *testing.T) {
 	dir := t.TempDir()
-	// The write fails, because its temporary file is removed.
+
+	// Call RemoveTempFiles in the middle of a write, which therefore fails.
+	var before, after []string
 	_ = WriteAtomically(filepath.Join(dir, "drop"+FeedSuffix), func(io.Writer) {
-		before, _ := os.ReadDir(dir)
+		before = fileNames(t, dir)
 		RemoveTempFiles(dir)
-		after, err := os.ReadDir(dir)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if len(before) != 1 || len(after) != 0 {
-			t.Errorf("RemoveTempFiles left %v of %v, want none of one file", after, before)
-		}
+		after = fileNames(t, dir)
 	})
+
+	if len(before) != 1 {
+		t.Errorf("during the write, the directory has %q, want one temporary file", before)
+	}
+	if len(after) != 0 {
+		t.Errorf("RemoveTempFiles left %q, want no file", after)
+	}
 }

@@ -9,82 +9,111 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
+// A testNode is a store together with the block table that was loaded from it.
+type testNode struct {
+	*Store
+	table   *block.Table
+	renamed int // number of records that SetNode has renamed
+}
+
+// startNode opens the state file under the given node name, as an agent does when it starts.
+func startNode(t *testing.T, path, name string) testNode {
+	t.Helper()
+	s := mustOpen(t, path)
+	renamed, err := s.SetNode(name)
+	if err != nil {
+		t.Fatalf("SetNode(%q): %v", name, err)
+	}
+
+	table := block.New(block.Options{Origin: name})
+	for _, e := range loadAll(t, s).entries {
+		if _, err := table.Load(e); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return testNode{Store: s, table: table, renamed: renamed}
+}
+
+// applyAndCommit adds an entry of this node to the table and to the file.
+func (n testNode) applyAndCommit(t *testing.T, e block.Entry, at time.Time) block.Result {
+	t.Helper()
+	result, err := n.table.Apply(e, at)
+	if err != nil {
+		t.Fatal(err)
+	}
+	commitEntries(t, n.Store, n.table.Drain()...)
+	return result
+}
+
+func (n testNode) wantRenamed(t *testing.T, want int) {
+	t.Helper()
+	if n.renamed != want {
+		t.Fatalf("SetNode renamed %d records, want %d", n.renamed, want)
+	}
+}
+
+func (n testNode) wantOrigin(t *testing.T, prefix netip.Prefix, want string) {
+	t.Helper()
+	if got := n.table.CoveringEntries(prefix); len(got) != 1 || got[0].Origin != want {
+		t.Errorf("entries for %s = %+v, want one of node %s", prefix, got, want)
+	}
+}
+
 // After the node is renamed, a manual change must replace the entry that was created under the old name.
 func TestSetNodeRenamesOwnEntries(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
 	blocked := netip.MustParsePrefix("203.0.113.7/32")
 	allowed := netip.MustParsePrefix("203.0.113.8/32")
-	other := netip.MustParsePrefix("203.0.113.9/32")
-
-	start := func(name string, renamed int) (*Store, *block.Table) {
-		t.Helper()
-		s := mustOpen(t, path)
-		if n, err := s.SetNode(name); err != nil || n != renamed {
-			t.Fatalf("SetNode(%q) = %d, %v, want %d renamed entries", name, n, err, renamed)
-		}
-		table := block.New(block.Options{Origin: name})
-		for _, e := range loadAll(t, s).entries {
-			if _, err := table.Load(e); err != nil {
-				t.Fatal(err)
-			}
-		}
-		return s, table
-	}
-	apply := func(s *Store, table *block.Table, e block.Entry, at time.Time) block.Result {
-		t.Helper()
-		r, err := table.Apply(e, at)
-		if err != nil {
-			t.Fatal(err)
-		}
-		commitEntries(t, s, table.Drain()...)
-		return r
-	}
-	wantOrigin := func(table *block.Table, prefix netip.Prefix, want string) {
-		t.Helper()
-		if got := table.CoveringEntries(prefix); len(got) != 1 || got[0].Origin != want {
-			t.Errorf("entries for %s = %+v, want one of node %s", prefix, got, want)
-		}
-	}
 
 	// Store two entries of this node and one of a peer.
+	node := startNode(t, path, "n1")
+	node.wantRenamed(t, 0)
 	manual := block.Entry{Prefix: blocked, Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll}
-	s, table := start("n1", 0)
-	apply(s, table, manual, t0)
-	apply(s, table, block.Entry{Prefix: allowed, Kind: block.Allow, Cause: block.Manual}, t0)
-	peer := testEntry(0)
-	peer.Origin = "peer"
-	peer.Prefix = other
-	commitEntries(t, s, peer)
-	s.Close()
+	node.applyAndCommit(t, manual, t0)
+	node.applyAndCommit(t, block.Entry{Prefix: allowed, Kind: block.Allow, Cause: block.Manual}, t0)
+	ofPeer := testEntry(0)
+	ofPeer.Origin = "peer"
+	commitEntries(t, node.Store, ofPeer)
+	node.Close()
 
 	// Under its new name, the node shortens its own block.
-	s, table = start("a-longer-name.example.org", 2)
+	node = startNode(t, path, "a-longer-name.example.org")
+	node.wantRenamed(t, 2)
 	manual.Until = t0.Add(time.Hour)
-	if r := apply(s, table, manual, t0.Add(time.Second)); !r.Already {
+	result := node.applyAndCommit(t, manual, t0.Add(time.Second))
+	if !result.Already {
 		t.Error("the block created under the old name does not belong to this node")
 	}
-	if d := table.Decide(blocked, t0.Add(2*time.Hour)); d.Drop {
+	if d := node.table.Decide(blocked, t0.Add(2*time.Hour)); d.Drop {
 		t.Errorf("after the shortened block has ended, Decide = %+v, want no drop", d)
 	}
-	wantOrigin(table, blocked, "a-longer-name.example.org")
-	wantOrigin(table, other, "peer")
+	node.wantOrigin(t, blocked, "a-longer-name.example.org")
+	node.wantOrigin(t, ofPeer.Prefix, "peer")
 
-	// Simulate an agent that was killed during a rename, after which the node is renamed again.
-	if err := s.putNodeNames("n0", "a-longer-name.example.org"); err != nil {
+	// Simulate an agent that was killed during a rename: the file has two names, and entries under both.
+	if err := node.putNodeNames("n0", "a-longer-name.example.org"); err != nil {
 		t.Fatal(err)
 	}
-	half := testEntry(1)
-	half.Origin = "n0"
-	commitEntries(t, s, half)
-	s.Close()
-	s, table = start("n3", 4)
-	wantOrigin(table, half.Prefix, "n3")
-	s.Close()
+	underOtherName := testEntry(1)
+	underOtherName.Origin = "n0"
+	commitEntries(t, node.Store, underOtherName)
+	node.Close()
 
-	// The same name changes nothing, and invalid names are rejected.
-	s, _ = start("n3", 0)
+	// The next rename covers that entry, the allowlist entry, and both versions of the block.
+	node = startNode(t, path, "n3")
+	node.wantRenamed(t, 4)
+	node.wantOrigin(t, underOtherName.Prefix, "n3")
+	node.Close()
+
+	// The same name changes nothing.
+	node = startNode(t, path, "n3")
+	node.wantRenamed(t, 0)
+}
+
+func TestSetNodeRejectsInvalidNames(t *testing.T) {
+	node := startNode(t, filepath.Join(t.TempDir(), "state.db"), "mx1")
 	for _, name := range []string{"", "a\x00b"} {
-		if _, err := s.SetNode(name); err == nil {
+		if _, err := node.SetNode(name); err == nil {
 			t.Errorf("SetNode(%q) succeeded, want an error", name)
 		}
 	}

@@ -18,7 +18,9 @@ func TestReaderReadsFileLockedByAgent(t *testing.T) {
 	if _, err := s.SetNode("mx1"); err != nil {
 		t.Fatal(err)
 	}
-	p := netip.MustParsePrefix("198.18.0.7/32")
+
+	// Store enough blocks for many pages, and evidence and an unblock for one of them.
+	p := testEntry(7).Prefix
 	batch := &Batch{Evidence: map[netip.Prefix][]byte{p: []byte("because")}}
 	for i := range 3000 {
 		batch.Entries = append(batch.Entries, testEntry(i))
@@ -89,6 +91,7 @@ func TestReaderDetectsTruncationAndConcurrentWrites(t *testing.T) {
 		t.Errorf("after two concurrent transactions: %v, want %v", err, ErrConcurrentWrite)
 	}
 
+	// Cut the file in half.
 	s.Close()
 	if err := os.Truncate(path, s.Size()/2); err != nil {
 		t.Fatal(err)

@@ -21,6 +21,10 @@ import (
 
 var t0 = time.Date(2026, 11, 22, 12, 0, 0, 0, time.UTC)
 
+// afterTestEntriesExpire is an hour after the end of the blocks from testEntry.
+var afterTestEntriesExpire = t0.Add(73 * time.Hour)
+
+// testEntry returns a block of a different address for each i. It lasts for 72 hours from t0.
 func testEntry(i int) block.Entry {
 	a := netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)})
 	return block.Entry{
@@ -37,6 +41,7 @@ func testEntry(i int) block.Entry {
 	}
 }
 
+// fileContents holds the records that loadAll has read from a store.
 type fileContents struct {
 	entries     []block.Entry
 	badEntries  int
@@ -122,6 +127,19 @@ func mustHistory(t *testing.T, s *Store, p netip.Prefix, limit int) []Audit {
 	return records
 }
 
+// noLimit is a limit for History that no test reaches.
+const noLimit = 1 << 30
+
+// wholeHistory returns the audit records of all prefixes, the newest first.
+func wholeHistory(t *testing.T, s *Store) []Audit {
+	t.Helper()
+	return mustHistory(t, s, netip.Prefix{}, noLimit)
+}
+
+// These are arguments for Compact.
+func keepAllEntries(*block.Entry) bool  { return true }
+func keepAllEvidence(netip.Prefix) bool { return true }
+
 // writeStateFile creates a file with the given content in a temporary directory, and returns its path.
 func writeStateFile(t *testing.T, content []byte) string {
 	t.Helper()
@@ -155,14 +173,15 @@ func wantPrivateFile(t *testing.T, path string) {
 
 // If the file has more blocks than the table can hold, the newest ones are loaded.
 func TestLoadKeepsNewestEntriesWhenTableIsFull(t *testing.T) {
+	const stored, capacity = 300, 100
 	s := mustOpen(t, filepath.Join(t.TempDir(), "state.db"))
 	var b Batch
-	for i := range 300 {
+	for i := range stored {
 		b.Entries = append(b.Entries, testEntry(i))
 	}
 	mustCommit(t, s, &b)
 
-	table := block.New(block.Options{Origin: "mx1", MaxEntries: 100})
+	table := block.New(block.Options{Origin: "mx1", MaxEntries: capacity})
 	full := 0
 	err := s.Load(LoadFuncs{
 		Entry: func(e block.Entry) {
@@ -177,10 +196,11 @@ func TestLoadKeepsNewestEntriesWhenTableIsFull(t *testing.T) {
 		t.Fatalf("Load: %v", err)
 	}
 
-	if full != 200 {
-		t.Errorf("%d entries did not fit into the table, want 200", full)
+	if full != stored-capacity {
+		t.Errorf("%d entries did not fit into the table, want %d", full, stored-capacity)
 	}
-	for i, want := range map[int]bool{299: true, 200: true, 199: false} {
+	const newest, oldestLoaded = stored - 1, stored - capacity
+	for i, want := range map[int]bool{newest: true, oldestLoaded: true, oldestLoaded - 1: false} {
 		if got := table.Contains(&b.Entries[i]); got != want {
 			t.Errorf("the table contains entry %d: %t, want %t", i, got, want)
 		}
@@ -243,49 +263,67 @@ func TestSecondOpenReturnsErrLocked(t *testing.T) {
 	}
 }
 
+// withNoise returns a copy of a state file in which every seventh byte after the two meta pages is changed.
+func withNoise(file []byte) []byte {
+	noisy := slices.Clone(file)
+	for i := 2 * os.Getpagesize(); i < len(noisy); i += 7 {
+		noisy[i] ^= 0x5a
+	}
+	return noisy
+}
+
+// Open moves a damaged file aside unchanged, and returns a store that works.
 func TestDamagedFileIsQuarantined(t *testing.T) {
-	whole := filepath.Join(t.TempDir(), "whole.db")
-	s := mustOpen(t, whole)
+	path := filepath.Join(t.TempDir(), "intact.db")
+	s := mustOpen(t, path)
 	for i := range 200 {
 		commitEntries(t, s, testEntry(i))
 	}
 	s.Close()
-	good := mustReadFile(t, whole)
-	noise := slices.Clone(good)
-	for i := 2 * 4096; i < len(noise); i += 7 {
-		noise[i] ^= 0x5a
-	}
+	intact := mustReadFile(t, path)
 
-	for name, content := range map[string][]byte{
-		"text":     []byte("this is no state file\n"),
-		"empty":    nil,
-		"cut":      good[:len(good)/2],
-		"cut page": good[:len(good)-4096*2],
-		"zeroes":   make([]byte, len(good)),
-		"noise":    noise,
+	for _, tt := range []struct {
+		name        string
+		content     []byte
+		mayBeIntact bool // the damage may have affected only free pages
+	}{
+		{name: "text", content: []byte("this is no state file\n")},
+		{name: "second half cut off", content: intact[:len(intact)/2]},
+		{name: "two pages cut off", content: intact[:len(intact)-2*os.Getpagesize()], mayBeIntact: true},
+		{name: "zeros", content: make([]byte, len(intact))},
+		{name: "noise", content: withNoise(intact)},
 	} {
-		t.Run(name, func(t *testing.T) {
-			s, quarantined, err := Open(writeStateFile(t, content), t0)
+		t.Run(tt.name, func(t *testing.T) {
+			s, quarantined, err := Open(writeStateFile(t, tt.content), t0)
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer s.Close()
 
-			if content == nil { // an agent that is killed during its first start leaves an empty file
-				if quarantined != "" {
-					t.Errorf("an empty file was quarantined as %s, want it used", quarantined)
+			if quarantined == "" {
+				if !tt.mayBeIntact {
+					t.Error("the file was not quarantined")
 				}
 				return
 			}
-			if name == "cut page" && quarantined == "" {
-				return // the truncated pages may have been free
-			}
-
-			if kept, err := os.ReadFile(quarantined); err != nil || !bytes.Equal(kept, content) {
-				t.Errorf("the quarantined file %q differs (error %v), want the damaged file unchanged", quarantined, err)
+			if !bytes.Equal(mustReadFile(t, quarantined), tt.content) {
+				t.Errorf("the quarantined file %s differs from the damaged file, want it unchanged", quarantined)
 			}
 			commitEntries(t, s, testEntry(1))
 		})
+	}
+}
+
+// An agent that is killed during its first start leaves an empty file.
+func TestEmptyFileIsNotQuarantined(t *testing.T) {
+	s, quarantined, err := Open(writeStateFile(t, nil), t0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+
+	if quarantined != "" {
+		t.Errorf("an empty file was quarantined as %s, want it used", quarantined)
 	}
 }
 
@@ -302,10 +340,14 @@ func TestFileOfOtherVersionIsNotQuarantined(t *testing.T) {
 	}
 }
 
-// addGarbage commits rounds versions of n entries, so that a compaction is due.
-func addGarbage(t *testing.T, s *Store, n, rounds int) {
+// This many versions of this many entries make a compaction due.
+const garbageEntries, garbageVersions = 1000, 13
+
+// commitVersions commits several versions of each of the first n test entries, with a score and evidence. The sequence
+// numbers count up from 1.
+func commitVersions(t *testing.T, s *Store, n, versions int) {
 	t.Helper()
-	for round := range rounds {
+	for round := range versions {
 		b := Batch{LegacyScores: map[string][]byte{}, Evidence: map[netip.Prefix][]byte{}}
 		for i := range n {
 			e := testEntry(i)
@@ -321,26 +363,36 @@ func addGarbage(t *testing.T, s *Store, n, rounds int) {
 func TestCompactRemovesSupersededAndExpiredRecords(t *testing.T) {
 	s := mustOpen(t, filepath.Join(t.TempDir(), "state.db"))
 	s.maxCompactKeys = 700 // forces several passes
-	s.now = func() time.Time { return t0.Add(73 * time.Hour) }
-	addGarbage(t, s, 1000, 13)
-	if !s.isCompactionDue(1000) {
-		t.Error("with 13 versions of each entry, isCompactionDue = false, want true")
+	s.now = func() time.Time { return afterTestEntriesExpire }
+	commitVersions(t, s, garbageEntries, garbageVersions)
+	if !s.isCompactionDue(garbageEntries) {
+		t.Errorf("with %d versions of each entry, isCompactionDue = false, want true", garbageVersions)
 	}
 
+	// Besides the superseded versions, entry 3 and the evidence of entry 7 are to be removed.
+	const superseded = (garbageVersions - 1) * garbageEntries
 	inTable := func(e *block.Entry) bool { return e.Prefix != testEntry(3).Prefix }
 	keepEvidence := func(p netip.Prefix) bool { return p != testEntry(7).Prefix }
-	removed, err := s.Compact(1000, inTable, keepEvidence)
-	if want := 12*1000 + 2; err != nil || removed != want {
-		t.Errorf("Compact = %d, %v, want %d removed records", removed, err, want)
+	removed, err := s.Compact(garbageEntries, inTable, keepEvidence)
+	if err != nil {
+		t.Fatalf("Compact: %v", err)
 	}
+	if want := superseded + 2; removed != want {
+		t.Errorf("Compact removed %d records, want %d", removed, want)
+	}
+
+	// Scores are removed only by a commit.
 	mustCommit(t, s, &Batch{LegacyScores: map[string][]byte{"7": nil}})
 
 	left := loadAll(t, s)
-	if len(left.entries) != 999 || len(left.scores) != 999 {
-		t.Errorf("%d entries and %d scores are left, want 999 of each", len(left.entries), len(left.scores))
+	if got, want := len(left.entries), garbageEntries-1; got != want {
+		t.Errorf("%d entries are left, want %d", got, want)
+	}
+	if got, want := len(left.scores), garbageEntries-1; got != want {
+		t.Errorf("%d scores are left, want %d", got, want)
 	}
 	for _, e := range left.entries {
-		if e.Seq <= 12*1000 || !inTable(&e) {
+		if e.Seq <= superseded || !inTable(&e) {
 			t.Fatalf("the entry %+v is left, want only the newest versions of those in the table", e)
 		}
 	}
@@ -348,7 +400,7 @@ func TestCompactRemovesSupersededAndExpiredRecords(t *testing.T) {
 		t.Errorf("the evidence %q is left, want it removed", got)
 	}
 
-	if s.isCompactionDue(1000) {
+	if s.isCompactionDue(garbageEntries) {
 		t.Error("after Compact, isCompactionDue = true, want false")
 	}
 }
@@ -371,15 +423,21 @@ func TestCompactIgnoresUncommittedEntries(t *testing.T) {
 		t.Fatal(err)
 	}
 	commitEntries(t, s, table.Drain()...) // this version is acknowledged as durable
-	addGarbage(t, s, 1000, 13)
+	commitVersions(t, s, garbageEntries, garbageVersions)
 
 	manual.Until = t0.Add(time.Minute)
 	if _, err := table.Apply(manual, t0.Add(time.Second)); err != nil { // this version is never committed
 		t.Fatal(err)
 	}
 
-	for _, inTable := range []func(*block.Entry) bool{table.Contains, func(*block.Entry) bool { return false }} {
-		if _, err := s.Compact(100, inTable, func(netip.Prefix) bool { return true }); err != nil {
+	for _, tt := range []struct {
+		name    string
+		inTable func(*block.Entry) bool
+	}{
+		{"a newer version", table.Contains},
+		{"no version", func(*block.Entry) bool { return false }},
+	} {
+		if _, err := s.Compact(100, tt.inTable, keepAllEvidence); err != nil {
 			t.Fatal(err)
 		}
 
@@ -390,7 +448,7 @@ func TestCompactIgnoresUncommittedEntries(t *testing.T) {
 			}
 		}
 		if found != 1 {
-			t.Fatalf("%d records of the acknowledged block are left, want 1", found)
+			t.Fatalf("with %s in the table, %d records of the acknowledged block are left, want 1", tt.name, found)
 		}
 	}
 }
@@ -398,15 +456,17 @@ func TestCompactIgnoresUncommittedEntries(t *testing.T) {
 // Compact removes superseded records before expired ones, so that a crash in between cannot resurrect an older version.
 func TestCompactNeverResurrectsOlderEntry(t *testing.T) {
 	s := mustOpen(t, filepath.Join(t.TempDir(), "state.db"))
-	s.now = func() time.Time { return t0.Add(73 * time.Hour) }
+	s.now = func() time.Time { return afterTestEntriesExpire }
+
+	// The newer version has expired. The older one, which it replaces, would still be in force.
 	newer, older := testEntry(1), testEntry(1)
 	newer.Seq += 5
 	older.Until = t0.Add(160 * time.Hour)
 	// A failed commit is retried after later ones, so the order of the records can differ from that of their HLC
 	// timestamps.
 	commitEntries(t, s, newer, older)
-	addGarbage(t, s, 1, 0)
 
+	// Compact asks whether the table has an entry only when it is about to remove that entry as expired.
 	ended := 0
 	_, err := s.Compact(1, func(e *block.Entry) bool {
 		ended++
@@ -432,7 +492,7 @@ func TestAuditTrailSizeIsBounded(t *testing.T) {
 
 	s := mustOpen(t, filepath.Join(t.TempDir(), "state.db"))
 	p := netip.MustParsePrefix("198.18.0.1/32")
-	for range 11 {
+	for range 11 { // a tenth more than the limit
 		b := Batch{}
 		for range maxAuditRecords / 10 {
 			b.Audit = append(b.Audit, Audit{Time: t0, Who: "agent", Action: "block", Prefix: p})
@@ -457,7 +517,7 @@ func TestCommitsAreAtomicAndDurableAcrossKill(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
 	for round := range 5 {
 		os.Remove(path)
-		acknowledged := 10 + round*7
+		acknowledged := 10 + round*7 // a different batch in each round
 		killChildAfter(t, path, acknowledged)
 
 		s := mustOpen(t, path)
@@ -468,9 +528,11 @@ func TestCommitsAreAtomicAndDurableAcrossKill(t *testing.T) {
 		if err != nil || checkpoint < acknowledged {
 			t.Errorf("round %d: checkpoint = %q, want at least %d", round, got.checkpoints["file:/x"], acknowledged)
 		}
-		if want := (checkpoint + 1) * childBatchSize; len(got.entries) != want || got.badEntries != 0 {
-			t.Errorf("round %d: %d valid and %d invalid entries, want %d and 0",
-				round, len(got.entries), got.badEntries, want)
+		if want := (checkpoint + 1) * childBatchSize; len(got.entries) != want {
+			t.Errorf("round %d: batches 0 to %d have %d entries, want %d", round, checkpoint, len(got.entries), want)
+		}
+		if got.badEntries != 0 {
+			t.Errorf("round %d: %d entries are invalid, want none", round, got.badEntries)
 		}
 	}
 }
@@ -523,6 +585,8 @@ func killChildAfter(t *testing.T, path string, batch int) {
 	_ = cmd.Wait() // the error only reports the kill
 }
 
+// An operator's unblock has no cause. A lift is an unblock that the client has earned, with the cause of its block.
+// It supersedes only an earlier lift with the same cause.
 func TestCompactKeepsUnblockBesideLifts(t *testing.T) {
 	s := mustOpen(t, filepath.Join(t.TempDir(), "state.db"))
 	table := block.New(block.Options{Origin: "mx1"})

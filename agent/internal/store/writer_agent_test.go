@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"net/netip"
 	"os"
+	"strconv"
 	"testing"
 	"time"
 
@@ -11,10 +12,21 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
-// attack makes the agent read log lines that block n attackers, starting with the given one.
-func attack(agent *agenttest.Agent, first, n int, checkpoint string) {
-	lines := agenttest.AttackLines(first, n)
-	agent.Pipeline.Process(&stream.Batch{Input: "file:/log", Lines: lines, Checkpoint: []byte(checkpoint)})
+// blockAttackers makes the agent read log lines that block the attackers with the numbers from to to-1.
+func blockAttackers(agent *agenttest.Agent, from, to int) {
+	lines := agenttest.AttackLines(from, to-from)
+	agent.Pipeline.Process(&stream.Batch{Input: "file:/log", Lines: lines, Checkpoint: []byte(strconv.Itoa(to))})
+}
+
+// attackerPrefix returns the prefix that is blocked for attacker number i.
+func attackerPrefix(i int) netip.Prefix { return netip.PrefixFrom(agenttest.Attacker(i), 32) }
+
+// unblock unblocks p without a grace period, as root.
+func unblock(t *testing.T, agent *agenttest.Agent, p netip.Prefix) {
+	t.Helper()
+	if _, err := agent.Server.Unblock("root", []netip.Prefix{p}, 0, "a customer"); err != nil {
+		t.Fatalf("Unblock(%s): %v", p, err)
+	}
 }
 
 // wantUnblockAfterBlock checks that the history of p consists of a block and a later unblock.
@@ -49,24 +61,25 @@ func purgeCopiesFile(t *testing.T, agent *agenttest.Agent, now time.Time) bool {
 func TestUnblockSurvivesKill(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t, agenttest.WithSpamtrap)
-	attack(agent, 0, 100, "1")
+
+	// Commit some blocks, and queue five more batches of them.
+	const committed, total, perBatch = 100, 600, 100
+	blockAttackers(agent, 0, committed)
 	agent.Commit(t)
-	for i := range 5 {
-		attack(agent, 100+i*100, 100, "2")
+	for from := committed; from < total; from += perBatch {
+		blockAttackers(agent, from, from+perBatch)
 		agent.State.QueueBatch()
 	}
 
-	unblocked := netip.PrefixFrom(agenttest.Attacker(7), 32)
-	other := netip.PrefixFrom(agenttest.Attacker(8), 32)
-	if _, err := agent.Server.Unblock("root", []netip.Prefix{unblocked}, 0, "a customer"); err != nil {
-		t.Fatal(err)
-	}
+	unblocked := attackerPrefix(7)
+	other := attackerPrefix(8)
+	unblock(t, agent, unblocked)
 
-	// After a kill, the file has the unblock, but not the 500 queued blocks.
+	// After a kill, the file has the unblock, but not the queued blocks.
 	next := agent.Restart(t)
 	now := time.Now()
-	if n := next.Table.Count(now).Blocks; n != 99 {
-		t.Fatalf("after a kill, there are %d blocks, want 99: the unblock must not wait for the queued batches", n)
+	if n := next.Table.Count(now).Blocks; n != committed-1 {
+		t.Fatalf("after a kill, there are %d blocks, want %d: the unblock must not wait for the queue", n, committed-1)
 	}
 	if got := next.Table.Decide(unblocked, now); got.Drop {
 		t.Errorf("after a kill, Decide(%s) = %+v, want no drop", unblocked, got)
@@ -82,8 +95,8 @@ func TestUnblockSurvivesKill(t *testing.T) {
 	// After a full commit, it has all blocks, and the score reset is complete.
 	agent.Commit(t)
 	next = agent.Restart(t)
-	if n := next.Table.Count(now).Blocks; n != 599 {
-		t.Errorf("after a commit, there are %d blocks, want 599", n)
+	if n := next.Table.Count(now).Blocks; n != total-1 {
+		t.Errorf("after a commit, there are %d blocks, want %d", n, total-1)
 	}
 	if got := next.State.PendingScoreResets(); got != nil {
 		t.Errorf("after a commit, PendingScoreResets() = %v, want none", got)
@@ -94,38 +107,40 @@ func TestUnblockSurvivesKill(t *testing.T) {
 func TestHistoryOrdersBlockBeforeUnblock(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t, agenttest.WithSpamtrap)
-	attack(agent, 0, 1, "1")
-	p := netip.MustParsePrefix("20.0.0.0/32")
-	if _, err := agent.Server.Unblock("root", []netip.Prefix{p}, 0, ""); err != nil {
-		t.Fatal(err)
-	}
+	blockAttackers(agent, 0, 1)
+	p := attackerPrefix(0)
+	unblock(t, agent, p)
 
-	for range 2 { // check the pending records first, then the committed ones
-		wantUnblockAfterBlock(t, agent, p)
-		agent.Commit(t)
-	}
+	wantUnblockAfterBlock(t, agent, p) // from the pending records
+	agent.Commit(t)
+	wantUnblockAfterBlock(t, agent, p) // from the committed ones
 }
 
 // If the state file of a running agent is truncated, the agent writes all blocks to a new file.
 func TestTruncatedFileIsRecreated(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t, agenttest.WithSpamtrap)
-	attack(agent, 0, 400, "1")
+	const attackers = 400
+	blockAttackers(agent, 0, attackers)
 	agent.Commit(t)
 
-	if err := os.Truncate(agent.Config.StatePath, 8192); err != nil {
+	const metaPagesSize = 2 * 4096 // all records come after these pages
+	if err := os.Truncate(agent.Config.StatePath, metaPagesSize); err != nil {
 		t.Fatal(err)
 	}
+
+	// Commands still work. The manual block is written at once, which reveals the damage.
 	if _, err := agent.Server.Why(netip.MustParsePrefix("20.7.0.0/32")); err != nil {
 		t.Errorf("Why with a truncated file: %v", err)
 	}
-	if _, err := agent.Server.Block("root", netip.MustParsePrefix("198.18.0.1/32"), 0, true, ""); err != nil {
+	const forever = true
+	if _, err := agent.Server.Block("root", netip.MustParsePrefix("198.18.0.1/32"), 0, forever, ""); err != nil {
 		t.Errorf("Block with a truncated file: %v", err)
 	}
 
 	next := agent.Restart(t)
-	if n := next.Table.Count(time.Now()).Blocks; n != 401 {
-		t.Errorf("the new file has %d blocks, want 401", n)
+	if n := next.Table.Count(time.Now()).Blocks; n != attackers+1 {
+		t.Errorf("the new file has %d blocks, want %d automatic ones and the manual one", n, attackers)
 	}
 	if got, want := next.State.Seed(), agent.State.Seed(); got != want {
 		t.Errorf("the new file has the seed %d, want %d", got, want)
@@ -141,17 +156,21 @@ func TestStateFileIsPurgedWeekly(t *testing.T) {
 	agent := agenttest.New(t, agenttest.WithSpamtrap)
 	now := time.Now()
 
-	for day, want := range []bool{true, false, false, false, false, false, false, true, false} {
-		if got := purgeCopiesFile(t, agent, now.AddDate(0, 0, day)); got != want {
+	for day := range 9 {
+		want := day == 0 || day == 7
+		got := purgeCopiesFile(t, agent, now.AddDate(0, 0, day))
+		if got != want {
 			t.Errorf("day %d: the file was copied: %t, want %t", day, got, want)
 		}
 		agent.Commit(t)
 	}
 
-	for day, want := range map[int]bool{13: false, 15: true} {
-		if got := purgeCopiesFile(t, agent.Restart(t), now.AddDate(0, 0, day)); got != want {
-			t.Errorf("day %d, after a restart: the file was copied: %t, want %t", day, got, want)
-		}
+	// The next copy is due on day 14.
+	if purgeCopiesFile(t, agent.Restart(t), now.AddDate(0, 0, 13)) {
+		t.Error("after a restart on day 13, the file was copied, want no copy yet")
+	}
+	if !purgeCopiesFile(t, agent.Restart(t), now.AddDate(0, 0, 15)) {
+		t.Error("after a restart on day 15, the file was not copied, want a copy")
 	}
 }
 
@@ -159,8 +178,8 @@ func TestStateFileIsPurgedWeekly(t *testing.T) {
 func TestPurgeErasesEvidenceOfEndedBlocks(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t, agenttest.WithSpamtrap)
-	attack(agent, 0, 1, "1")
-	blocked := netip.PrefixFrom(agenttest.Attacker(0), 32)
+	blockAttackers(agent, 0, 1)
+	blocked := attackerPrefix(0)
 	ended := netip.MustParsePrefix("198.18.0.1/32")
 	agent.State.PutEvidence(ended, []byte("log lines of an ended block"))
 	agent.Commit(t)

@@ -9,7 +9,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// backlog has a number of changed scores.
+// A backlog is a fake source of changed scores, which fills each batch up to MaxTransactionRecords.
 type backlog struct {
 	scores int
 }
@@ -24,8 +24,11 @@ func (s *backlog) SaveChanges(b *Batch, _ time.Time) {
 	b.OmitsScores = s.scores > 0
 }
 
+// Changes that exceed one transaction are written in several. The log checkpoint comes last, so that a crash in between
+// causes the lines to be read again.
 func TestBacklogIsWrittenInPartsAndTheCheckpointLast(t *testing.T) {
-	const entries, scores = 5000, 5 * MaxTransactionRecords / 2
+	const entries = 10 * batchSize
+	const scores = 5 * MaxTransactionRecords / 2 // two and a half transactions
 	w := openTestWriter(t)
 	source := &backlog{scores: scores}
 	w.RegisterScores(source)
@@ -49,6 +52,7 @@ func TestBacklogIsWrittenInPartsAndTheCheckpointLast(t *testing.T) {
 	w.RecordScoreReset(netip.MustParsePrefix("192.0.2.1/32"))
 	w.QueueBatch()
 
+	// Only a part of the backlog is queued, and the rest counts as a full queue.
 	inMemory := 0
 	for i, b := range w.queue {
 		inMemory += len(b.Entries)
@@ -66,6 +70,7 @@ func TestBacklogIsWrittenInPartsAndTheCheckpointLast(t *testing.T) {
 		t.Errorf("before Commit, PendingScoreResets() = %v, want one prefix", got)
 	}
 
+	// A commit writes all of it.
 	if err := w.Commit(); err != nil {
 		t.Fatal(err)
 	}
@@ -80,8 +85,11 @@ func TestBacklogIsWrittenInPartsAndTheCheckpointLast(t *testing.T) {
 	if err != nil {
 		t.Fatalf("Load: %v", err)
 	}
-	if gotEntries != entries || gotScores != scores {
-		t.Errorf("the file has %d entries and %d scores, want %d and %d", gotEntries, gotScores, entries, scores)
+	if gotEntries != entries {
+		t.Errorf("the file has %d entries, want %d", gotEntries, entries)
+	}
+	if gotScores != scores {
+		t.Errorf("the file has %d scores, want %d", gotScores, scores)
 	}
 	if got := w.PendingScoreResets(); len(got) != 0 {
 		t.Errorf("after Commit, PendingScoreResets() = %v, want none", got)

@@ -11,21 +11,39 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 )
 
+// An idle writer commits every 5 s. A request or a new block is committed after 50 ms, but no sooner than 250 ms (for a
+// request) or 1 s (for a block) after the previous commit.
 func TestCommitSchedule(t *testing.T) {
 	for _, tt := range []struct {
 		name    string
 		request func(w *Writer, elapsed time.Duration) // called every 10 ms
 		want    []int64                                // times of the first commits, in milliseconds
 	}{
-		{"idle", func(*Writer, time.Duration) {}, []int64{5000, 10_000}},
-		{"blocks", func(w *Writer, _ time.Duration) { w.ScheduleBlockCommit() }, []int64{50, 1050, 2050}},
-		{"requests", func(w *Writer, _ time.Duration) { w.ScheduleCommit() }, []int64{50, 300, 550}},
-		{"a request among blocks", func(w *Writer, elapsed time.Duration) {
-			w.ScheduleBlockCommit()
-			if elapsed == 500*time.Millisecond {
-				w.ScheduleCommit()
-			}
-		}, []int64{50, 550, 1550}},
+		{
+			name:    "idle",
+			request: func(*Writer, time.Duration) {},
+			want:    []int64{5000, 10_000},
+		},
+		{
+			name:    "blocks",
+			request: func(w *Writer, _ time.Duration) { w.ScheduleBlockCommit() },
+			want:    []int64{50, 1050, 2050},
+		},
+		{
+			name:    "requests",
+			request: func(w *Writer, _ time.Duration) { w.ScheduleCommit() },
+			want:    []int64{50, 300, 550},
+		},
+		{
+			name: "a request among blocks",
+			request: func(w *Writer, elapsed time.Duration) {
+				w.ScheduleBlockCommit()
+				if elapsed == 500*time.Millisecond {
+					w.ScheduleCommit()
+				}
+			},
+			want: []int64{50, 550, 1550},
+		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())

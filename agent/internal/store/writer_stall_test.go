@@ -21,6 +21,7 @@ func (w *testWriter) hang() (resume func()) {
 	return unlock
 }
 
+// unsavedWarning returns the status warning about changes that have not reached the disk, or "".
 func (w *testWriter) unsavedWarning() string {
 	warnings := map[string]string{}
 	w.Status(new(control.Status), warnings)
@@ -28,11 +29,18 @@ func (w *testWriter) unsavedWarning() string {
 }
 
 func TestSyncWaitsForDiskUntilStallTimeout(t *testing.T) {
-	for delay, wantSaved := range map[time.Duration]bool{StallTimeout - time.Second: true, time.Hour: false} {
+	for _, tt := range []struct {
+		writeTime time.Duration
+		wantWait  time.Duration
+		wantErr   bool
+	}{
+		{writeTime: StallTimeout - time.Second, wantWait: StallTimeout - time.Second, wantErr: false},
+		{writeTime: time.Hour, wantWait: StallTimeout, wantErr: true},
+	} {
 		synctest.Test(t, func(t *testing.T) {
 			w := openTestWriter(t)
 			w.file.now = func() time.Time { // called within each commit
-				time.Sleep(delay)
+				time.Sleep(tt.writeTime)
 				return t0
 			}
 
@@ -40,13 +48,13 @@ func TestSyncWaitsForDiskUntilStallTimeout(t *testing.T) {
 			err := w.Sync(testEntry(1))
 			waited := time.Since(start)
 
-			if (err == nil) != wantSaved {
-				t.Errorf("with a write of %s, Sync = %v, want success: %t", delay, err, wantSaved)
+			if (err != nil) != tt.wantErr {
+				t.Errorf("with a write of %s, Sync = %v, want an error: %t", tt.writeTime, err, tt.wantErr)
 			}
-			if want := min(delay, StallTimeout); waited != want {
-				t.Errorf("with a write of %s, Sync waited %s, want %s", delay, waited, want)
+			if waited != tt.wantWait {
+				t.Errorf("with a write of %s, Sync waited %s, want %s", tt.writeTime, waited, tt.wantWait)
 			}
-			time.Sleep(delay)
+			time.Sleep(tt.writeTime) // let the write finish
 		})
 	}
 }
@@ -87,6 +95,7 @@ func TestLogReadingContinuesWithBoundedQueueWhileDiskHangs(t *testing.T) {
 	w := openTestWriter(t)
 	resume := w.hang()
 
+	// Produce more batches, evidence and audit records than the writer may hold.
 	const batches = maxQueuedBatches + 5
 	for range batches {
 		w.changed += batchSize
@@ -118,6 +127,7 @@ func TestLogReadingContinuesWithBoundedQueueWhileDiskHangs(t *testing.T) {
 	}
 }
 
+// The first read from a hung disk waits for readTimeout. Further reads fail at once until the disk responds.
 func TestOnlyOneReadWaitsForHungDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := openTestWriter(t)

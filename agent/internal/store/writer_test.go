@@ -68,7 +68,8 @@ func (w *testWriter) countOnDisk(t *testing.T) int {
 // The log reader blocks while the commit queue is full and continues once the queue has drained.
 func TestLogReaderBlocksWhileCommitQueueIsFull(t *testing.T) {
 	w := openTestWriter(t)
-	for range maxQueuedBatches - 1 {
+	const queuedBatches, fewChanges = maxQueuedBatches - 1, 10
+	for range queuedBatches { // with one change each
 		w.changed = 1
 		w.QueueBatch()
 	}
@@ -78,9 +79,10 @@ func TestLogReaderBlocksWhileCommitQueueIsFull(t *testing.T) {
 		w.queueShrank = make(chan struct{}, 1)
 		w.commitRequested = make(chan struct{}, 1)
 
-		w.changed = 10
+		w.changed = fewChanges
 		w.WaitForDisk(t.Context()) // with few changes, this does not wait even if the queue is full
 
+		// One more batch fills the queue.
 		w.changed += batchSize
 		done := false
 		go func() {
@@ -101,18 +103,26 @@ func TestLogReaderBlocksWhileCommitQueueIsFull(t *testing.T) {
 		}
 	})
 
-	if got, want := w.countOnDisk(t), maxQueuedBatches-1+batchSize+10; got != want {
+	if got, want := w.countOnDisk(t), queuedBatches+fewChanges+batchSize; got != want {
 		t.Errorf("%d changes were written, want %d", got, want)
 	}
+}
+
+// failWrites makes every write fail until restore is called, by giving the writer a closed file.
+func (w *testWriter) failWrites(t *testing.T) (restore func()) {
+	t.Helper()
+	closed := openTestWriter(t).file
+	closed.Close()
+
+	working := w.file
+	w.file = closed
+	return func() { w.file = working }
 }
 
 // Log reading continues while the disk cannot be written, and all changes are written once it recovers.
 func TestWriterRetainsChangesWhileDiskFails(t *testing.T) {
 	w := openTestWriter(t)
-	dead := openTestWriter(t)
-	good := w.file
-	dead.file.Close()
-	w.file = dead.file // every write fails
+	restore := w.failWrites(t)
 
 	for range 3 {
 		w.changed = batchSize
@@ -128,7 +138,7 @@ func TestWriterRetainsChangesWhileDiskFails(t *testing.T) {
 		t.Error("Sync succeeded although the write failed")
 	}
 
-	w.file = good
+	restore()
 	if err := w.Commit(); err != nil {
 		t.Fatal(err)
 	}
@@ -151,7 +161,7 @@ func TestWritePriorityBypassesQueuedBatches(t *testing.T) {
 		Prefix: netip.MustParsePrefix("192.0.2.7/32"),
 		Kind:   block.Clear,
 		Cause:  block.Dictionary,
-		Hits:   1,
+		Hits:   1, // distinguishes a passed trial from a self-service unblock
 	}, time.Now())
 	if err != nil {
 		t.Fatal(err)

@@ -73,9 +73,10 @@ func TestIntactFileIsReadCompletely(t *testing.T) {
 
 // A bit flip in the length of the last bucket can leave a few bytes after the header of its empty inline page.
 func TestEmptyInlinePageWithTrailingBytesIsRead(t *testing.T) {
+	const flagsOffset = 8 // in the header of a page
 	for extra := range 9 {
 		page := make([]byte, pageHeaderSize+extra)
-		nativeEndian.PutUint16(page[8:], leafPage)
+		nativeEndian.PutUint16(page[flagsOffset:], leafPage)
 
 		count, leaf := new(pageWalker).parseHeader(page, keyRange{})
 		if count != 0 || !leaf {
@@ -85,7 +86,7 @@ func TestEmptyInlinePageWithTrailingBytesIsRead(t *testing.T) {
 }
 
 func TestSalvageRestoresDamagedBucketName(t *testing.T) {
-	damaged := newFile(t, []byte("entrier"))
+	damaged := newFile(t, []byte("entrier")) // one bit differs from "entries"
 	if _, err := damaged.Verify(); !errors.Is(err, ErrDamaged) {
 		t.Errorf("Verify() = %v, want %v", err, ErrDamaged)
 	}
