@@ -44,16 +44,17 @@ func runAttackWave(t *testing.T, attackers int) {
 
 	// Unblock addresses until the agent has read all lines.
 	client := control.NewClient(filepath.Join(dir, "sock"), time.Minute)
-	var took []time.Duration
+	var latencies []time.Duration
 	unblocked := map[string]bool{}
-	for i := 0; ; i += 7919 {
+	const stride = 7919 // a prime, which spreads the unblocks over all attackers
+	for i := 0; ; i += stride {
 		addr := agenttest.Attacker(i % attackers).String()
 		at := time.Now()
 		req := control.UnblockRequest{Prefixes: []string{addr}}
 		if err := client.Post(t.Context(), "/v1/unblock", req, new(control.Done)); err != nil {
 			t.Fatal(err)
 		}
-		took = append(took, time.Since(at))
+		latencies = append(latencies, time.Since(at))
 		unblocked[addr] = true
 
 		if s, err := agent.status(); err == nil && s.Inputs[0].Lines >= uint64(attackers) {
@@ -65,22 +66,23 @@ func runAttackWave(t *testing.T, attackers int) {
 		t.Fatal(err)
 	}
 
-	read := time.Since(startTime)
+	readTime := time.Since(startTime)
 	memory := agent.memoryUsage()
 	at := time.Now()
 	agent.stop()
 
-	slices.Sort(took)
+	slices.Sort(latencies)
 	t.Logf("%d attackers: read in %s, stopped in %s, memory %s; %d responses: median %s, maximum %s",
-		attackers, read.Round(time.Millisecond), time.Since(at).Round(time.Millisecond), memory,
-		len(took), took[len(took)/2], took[len(took)-1])
+		attackers, readTime.Round(time.Millisecond), time.Since(at).Round(time.Millisecond), memory,
+		len(latencies), latencies[len(latencies)/2], latencies[len(latencies)-1])
 
+	// After a restart, exactly the attackers that were not unblocked are blocked.
 	agent = startAgent(t, dir, conf)
-	agent.awaitStatus(fmt.Sprintf("%d blocks", attackers-len(unblocked)), func(s *control.Status) bool {
-		return s.Blocks.Blocks == attackers-len(unblocked)
-	})
+	want := attackers - len(unblocked)
+	agent.awaitStatus(fmt.Sprintf("%d blocks", want), func(s *control.Status) bool { return s.Blocks.Blocks == want })
 }
 
+// appendAttackLines appends one spamtrap hit for each of n attackers to a log, in writes of 1,000 lines.
 func appendAttackLines(path string, n int) error {
 	f, err := os.OpenFile(path, os.O_APPEND|os.O_WRONLY, 0)
 	if err != nil {

@@ -28,22 +28,25 @@ dns: {resolvers: [%[2]q]}
 	return fmt.Sprintf(format, dir, agenttest.EmptyDNS(t))
 }
 
-func TestCheckCommandReportsJSON(t *testing.T) {
+// checkConfig runs `mxshield-agent check -o json` with a minimal config and the given additional keys.
+func checkConfig(t *testing.T, extraConfig string) (report check.Report, exitCode int) {
+	t.Helper()
 	dir := t.TempDir()
-	checkWith := func(config string) (report check.Report, code int) {
-		t.Helper()
-		path := filepath.Join(dir, "conf.yaml")
-		writeFile(t, path, minimalConfig(t, dir)+config)
+	path := filepath.Join(dir, "conf.yaml")
+	writeFile(t, path, minimalConfig(t, dir)+extraConfig)
 
-		var out, errs bytes.Buffer
-		code = run(t.Context(), []string{"mxshield-agent", "check", "-o", "json", "--config", path}, &out, &errs)
-		if err := json.Unmarshal(out.Bytes(), &report); err != nil {
-			t.Fatalf("decoding the output of check: %v\n%s%s", err, &out, &errs)
-		}
-		return report, code
+	var out, errs bytes.Buffer
+	exitCode = run(t.Context(), []string{"mxshield-agent", "check", "-o", "json", "--config", path}, &out, &errs)
+	if err := json.Unmarshal(out.Bytes(), &report); err != nil {
+		t.Fatalf("decoding the output of check: %v\n%s%s", err, &out, &errs)
 	}
+	return report, exitCode
+}
 
-	report, code := checkWith("dry_run: true\nweights: {auth_failure: 40}\n")
+func TestCheckCommandReportsJSON(t *testing.T) {
+	// This weight is twice the default, so it doubles the 15 points of the rule wrong-login.
+	report, code := checkConfig(t, "dry_run: true\nweights: {auth_failure: 40}\n")
+
 	if code != exitOK || !report.OK || !report.CanStart {
 		t.Errorf("valid config: exit code %d and %+v, want success and a config that can start", code, report)
 	}
@@ -56,16 +59,23 @@ func TestCheckCommandReportsJSON(t *testing.T) {
 	if got := report.Ports.MX; !slices.Equal(got, []uint16{25}) {
 		t.Errorf("valid config: MX ports = %v, want 25", got)
 	}
+}
 
-	report, code = checkWith("block: {for: soon, threshold: 0}\n")
+func TestCheckCommandReportsEachErrorWithHint(t *testing.T) {
+	report, code := checkConfig(t, "block: {for: soon, threshold: 0}\n")
+
 	if code != exitUsage || report.OK {
 		t.Errorf("invalid config: exit code %d and OK = %t, want %d and false", code, report.OK, exitUsage)
 	}
 	if len(report.Errors) != 2 || report.Errors[0].Hint == "" {
 		t.Errorf("invalid config: errors = %+v, want two with hints", report.Errors)
 	}
+}
 
-	report, code = checkWith("")
+// Outside a dry run the agent needs its pins on a BPF file system, which a temporary directory is not.
+func TestCheckCommandWarnsAboutPinsOutsideBPFFS(t *testing.T) {
+	report, code := checkConfig(t, "")
+
 	if code != exitOK || report.CanStart {
 		t.Errorf("pins outside bpffs: exit code %d and CanStart = %t, want 0 and false", code, report.CanStart)
 	}

@@ -29,19 +29,21 @@ func TestPrintsManPageAndCompletions(t *testing.T) {
 
 func TestGlobalFlagsMayFollowSubcommand(t *testing.T) {
 	for in, want := range map[string]string{
-		"":                                    "",
-		"a":                                   "a",
-		"a run --config x --stdin":            "a --config x run --stdin",
-		"a --log-level debug check --config=": "a --log-level debug --config= check",
-		"a replay -config x f -- --config":    "a -config x replay f -- --config",
-		"a run --config":                      "a --config",
+		"":                             "",
+		"agent":                        "agent",
+		"agent run --config x --stdin": "agent --config x run --stdin",
+		"agent --log-level debug check --config=": "agent --log-level debug --config= check",
+		"agent replay -config x f -- --config":    "agent -config x replay f -- --config",
+		"agent run --config":                      "agent --config",
 	} {
-		if got := strings.Join(moveGlobalFlagsFirst(strings.Fields(in)), " "); got != want {
+		args := moveGlobalFlagsFirst(strings.Fields(in))
+		if got := strings.Join(args, " "); got != want {
 			t.Errorf("moveGlobalFlagsFirst(%q) = %q, want %q", in, got, want)
 		}
 	}
 }
 
+// Every write to /dev/full fails, as on a full disk.
 func TestLostOutputIsFailure(t *testing.T) {
 	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
 	if err != nil {
@@ -50,7 +52,8 @@ func TestLostOutputIsFailure(t *testing.T) {
 	defer full.Close()
 
 	var stderr bytes.Buffer
-	if code := run(t.Context(), []string{"mxshield-agent", "--version"}, full, &stderr); code != exitFailed {
+	code := run(t.Context(), []string{"mxshield-agent", "--version"}, full, &stderr)
+	if code != exitFailed {
 		t.Errorf("exit code %d with %q, want %d", code, &stderr, exitFailed)
 	}
 }

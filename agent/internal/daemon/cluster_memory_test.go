@@ -28,24 +28,9 @@ func TestJoiningLargeClusterStaysWithinMemoryLimit(t *testing.T) {
 	// The peers are populated before the agent starts, and keep trying to contact it.
 	c := agenttest.NewCluster(t, Serve)
 	bind := c.Addr(91) + ":7946"
-	startTime := time.Now().Add(-2 * time.Hour)
 	for i := range origins {
 		peer := c.AddReplica(fmt.Sprintf("mx%d", i+2), gossip.Wire{Min: 1, Max: 1}, bind)
-		for k := range each {
-			n := uint32(i*each + k)
-			p := netip.PrefixFrom(netip.AddrFrom4([4]byte{101, byte(n >> 16), byte(n >> 8), byte(n)}), 32)
-			e := block.Entry{
-				Prefix: p,
-				Kind:   block.Block,
-				Cause:  block.Dictionary,
-				Scope:  block.ScopeMX,
-				Until:  startTime.Add(72 * time.Hour),
-				Hits:   12,
-			}
-			if _, err := peer.Table.Apply(e, startTime.Add(time.Duration(k)*5*time.Millisecond)); err != nil {
-				t.Fatal(err)
-			}
-		}
+		addRecentBlocks(t, peer.Table, i*each, each)
 	}
 
 	writeFile(t, filepath.Join(dir, "cluster.key"), agenttest.ClusterKey+"\n")
@@ -59,9 +44,12 @@ pins: %[1]s/pins
 cluster: {name: mx1, bind: %[2]q, key_file: %[1]s/cluster.key}
 dns: {resolvers: [%[3]q]}
 `, dir, bind, agenttest.EmptyDNS(t)))
-	agent.awaitStatus("in the cluster", func(s *control.Status) bool { return s.Cluster != nil && s.Cluster.Addr != "" })
-	empty := residentKB(t, agent.cmd.Process.Pid)
+	agent.awaitStatus("in the cluster", func(s *control.Status) bool {
+		return s.Cluster != nil && s.Cluster.Addr != ""
+	})
+	emptyKB := residentKB(t, agent.cmd.Process.Pid)
 
+	// Wait until the agent has all entries.
 	agent.awaitStatus("a peer has connected", func(s *control.Status) bool { return s.Cluster.Alive > 0 })
 	joined := time.Now()
 	end := time.Now().Add(5 * time.Minute)
@@ -71,19 +59,21 @@ dns: {resolvers: [%[3]q]}
 			break
 		}
 		if time.Now().After(end) {
-			t.Fatalf("the agent has %d blocks (error %v), want %d\n%s", s.Blocks.Blocks, err, origins*each, agent.output.b)
+			t.Fatalf("the agent has %d blocks (error %v), want %d\n%s",
+				s.Blocks.Blocks, err, origins*each, agent.output.b)
 		}
 		time.Sleep(500 * time.Millisecond) // polling also uses the agent's CPU time
 	}
 	t.Logf("received all entries %s after the first contact, using %s of CPU time",
 		time.Since(joined).Round(100*time.Millisecond), cpuTime(t, agent.cmd.Process.Pid))
 
+	// Measure its memory once it has written them.
 	fileSize := int64(-1) // previous size of the state file, polled until it stops growing
 	for fileSize != stateSize(t, dir) {
 		fileSize = stateSize(t, dir)
 		time.Sleep(5 * time.Second)
 	}
-	full := residentKB(t, agent.cmd.Process.Pid)
+	fullKB := residentKB(t, agent.cmd.Process.Pid)
 
 	var list control.List
 	client := control.NewClient(filepath.Join(dir, "sock"), time.Minute)
@@ -95,9 +85,33 @@ dns: {resolvers: [%[3]q]}
 	}
 
 	t.Logf("%d MB resident, %d MB before the join; %d bytes per entry; state file %d MB",
-		full/1024, empty/1024, (full-empty)*1024/(origins*each), fileSize>>20)
-	if full > 500*1024 {
-		t.Errorf("resident memory = %d MB, want at most 500", full/1024)
+		fullKB/1024, emptyKB/1024, (fullKB-emptyKB)*1024/(origins*each), fileSize>>20)
+	if fullKB > 500*1024 {
+		t.Errorf("resident memory = %d MB, want at most 500", fullKB/1024)
+	}
+}
+
+// addRecentBlocks adds count blocks that were made 5 ms apart, starting two hours ago. Their addresses are consecutive,
+// from number first within 101.0.0.0/8.
+func addRecentBlocks(t *testing.T, table *block.Table, first, count int) {
+	t.Helper()
+	start := time.Now().Add(-2 * time.Hour)
+	for i := range count {
+		n := first + i
+		addr := netip.AddrFrom4([4]byte{101, byte(n >> 16), byte(n >> 8), byte(n)})
+		e := block.Entry{
+			Prefix: netip.PrefixFrom(addr, 32),
+			Kind:   block.Block,
+			Cause:  block.Dictionary,
+			Scope:  block.ScopeMX,
+			Until:  start.Add(72 * time.Hour),
+			Hits:   12,
+		}
+
+		made := start.Add(time.Duration(i) * 5 * time.Millisecond)
+		if _, err := table.Apply(e, made); err != nil {
+			t.Fatal(err)
+		}
 	}
 }
 
@@ -118,10 +132,11 @@ func cpuTime(t *testing.T, pid int) time.Duration {
 		t.Fatal(err)
 	}
 
-	_, rest, _ := strings.Cut(string(stat), ") ")
-	fields := strings.Fields(rest)
-	user, _ := strconv.Atoi(fields[11])
-	system, _ := strconv.Atoi(fields[12])
+	// proc_pid_stat(5) has utime and stime as fields 14 and 15, in ticks of 10 ms. Field 3 follows the command name.
+	_, fromField3, _ := strings.Cut(string(stat), ") ")
+	fields := strings.Fields(fromField3)
+	user, _ := strconv.Atoi(fields[14-3])
+	system, _ := strconv.Atoi(fields[15-3])
 	return time.Duration(user+system) * 10 * time.Millisecond
 }
 

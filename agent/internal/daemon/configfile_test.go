@@ -14,24 +14,35 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
 )
 
-// systemdConfigFile simulates a start by systemd. It returns functions that open and write the config file.
-func systemdConfigFile(t *testing.T) (open func() *configFile, write func(string)) {
+// A testConfigFile is a config file that a test edits between the starts of an agent.
+type testConfigFile struct {
+	t        *testing.T
+	path     string
+	modified time.Time
+}
+
+// systemdConfigFile simulates a start by systemd, and returns the config file of that agent.
+func systemdConfigFile(t *testing.T) *testConfigFile {
 	t.Helper()
 	dir := t.TempDir()
 	t.Setenv("STATE_DIRECTORY", dir)
 	t.Setenv("NOTIFY_SOCKET", filepath.Join(dir, "notify"))
-	path := filepath.Join(dir, "mxshield.yaml")
+	return &testConfigFile{t: t, path: filepath.Join(dir, "mxshield.yaml"), modified: time.Now().Add(-time.Hour)}
+}
 
-	open = func() *configFile { return newConfigFile(path, true) }
-	modified := time.Now().Add(-time.Hour)
-	write = func(text string) {
-		writeFile(t, path, text)
-		modified = modified.Add(time.Second) // makes changes within one clock tick detectable
-		if err := os.Chtimes(path, modified, modified); err != nil {
-			t.Fatal(err)
-		}
+func (f *testConfigFile) write(text string) {
+	f.t.Helper()
+	writeFile(f.t, f.path, text)
+	f.modified = f.modified.Add(time.Second) // makes changes within one clock tick detectable
+	if err := os.Chtimes(f.path, f.modified, f.modified); err != nil {
+		f.t.Fatal(err)
 	}
-	return open, write
+}
+
+// open returns the file as an agent sees it that has just been started with --config.
+func (f *testConfigFile) open() *configFile {
+	const explicit = true
+	return newConfigFile(f.path, explicit)
 }
 
 func mustLoad(t *testing.T, conf *configFile) *config.Config {
@@ -58,9 +69,9 @@ func wantAllowed(t *testing.T, cfg *config.Config, want ...string) {
 // When systemd starts an agent with an invalid config, the agent must use the backup, add the allowlist entries of the
 // invalid file, and warn.
 func TestUnattendedStartUsesConfigBackup(t *testing.T) {
-	file, write := systemdConfigFile(t)
-	write("block: {for: 5h}\nallow: [198.18.0.0/24]\n")
-	conf := file()
+	file := systemdConfigFile(t)
+	file.write("block: {for: 5h}\nallow: [198.18.0.0/24]\n")
+	conf := file.open()
 	mustLoad(t, conf)
 	if conf.fallbackReason != "" {
 		t.Fatalf("fallback reason with a valid config = %q, want none", conf.fallbackReason)
@@ -69,14 +80,15 @@ func TestUnattendedStartUsesConfigBackup(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	write(`block: {for: 5h
+	// The next start finds a file that lacks a closing brace. Its last allowlist entry is invalid too.
+	file.write(`block: {for: 5h
 allow:
   - 198.18.1.0/24  # the university
   - "spf:example.org"
   - 10.0.0.0/1
 dry_run: true
 `)
-	conf = file()
+	conf = file.open()
 	cfg := mustLoad(t, conf)
 
 	if cfg.Block.Duration != 5*time.Hour {
@@ -93,17 +105,17 @@ dry_run: true
 
 	// When the agent is started manually, the same file is an error.
 	t.Setenv("NOTIFY_SOCKET", "")
-	if _, err := file().loadForStart(); err == nil {
+	if _, err := file.open().loadForStart(); err == nil {
 		t.Error("a manual start with an invalid config succeeded, want an error")
 	}
 }
 
 // With an invalid config and no backup, the agent must keep its existing blocks and add no new ones.
 func TestInvalidConfigWithoutBackupFreezesBlocklist(t *testing.T) {
-	file, write := systemdConfigFile(t)
-	write("state: /srv/state.db\nlogs: [{file: /var/log/mail.log}]\n]]\nallow: 198.18.0.1\n")
+	file := systemdConfigFile(t)
+	file.write("state: /srv/state.db\nlogs: [{file: /var/log/mail.log}]\n]]\nallow: 198.18.0.1\n")
 
-	conf := file()
+	conf := file.open()
 	cfg := mustLoad(t, conf)
 
 	if !cfg.Frozen || cfg.StatePath != "/srv/state.db" {
@@ -122,14 +134,17 @@ func TestInvalidConfigWithoutBackupFreezesBlocklist(t *testing.T) {
 
 // If the config is edited but not applied, the status must name the changed keys and the command to run.
 func TestStatusWarnsOfUnappliedConfigChanges(t *testing.T) {
-	file, write := systemdConfigFile(t)
-	write("allow: [198.18.0.0/24]\n")
+	file := systemdConfigFile(t)
+	file.write("allow: [198.18.0.0/24]\n")
 	log := slog.New(slog.DiscardHandler)
 	warnings := health.NewWarnings(log)
-	conf := file()
+	conf := file.open()
 	mustLoad(t, conf)
 
-	for _, step := range []struct{ text, wantText string }{
+	for _, step := range []struct {
+		text        string
+		wantWarning string // a part of the warning, or "" for none
+	}{
 		{"allow: [198.18.0.0/24]\n", ""},
 		{"# a remark\n\nallow:\n- 198.18.0.0/24\n", ""},
 		{"allow: [198.18.1.0/24]\n", "systemctl reload"},
@@ -137,23 +152,27 @@ func TestStatusWarnsOfUnappliedConfigChanges(t *testing.T) {
 		{"allow: [198.18.1.0/24\n", "has an error"},
 		{"allow: [198.18.0.0/24]\n", ""},
 	} {
-		write(step.text)
+		file.write(step.text)
 		conf.warnIfOutdated(warnings)
 
 		got := warnings.All()["config on disk"]
-		if !strings.Contains(got, step.wantText) || (got == "") != (step.wantText == "") {
-			t.Errorf("with the config %q, the warning is %q, want %q", step.text, got, step.wantText)
+		if step.wantWarning == "" && got != "" {
+			t.Errorf("with the config %q, the warning is %q, want none", step.text, got)
+		}
+		if !strings.Contains(got, step.wantWarning) {
+			t.Errorf("with the config %q, the warning is %q, want it to contain %q", step.text, got, step.wantWarning)
 		}
 	}
 }
 
+// A start in the container image is unattended too, so an invalid config freezes the blocklist instead of failing.
 func TestImageStartsWithInvalidFirstConfig(t *testing.T) {
-	file, write := systemdConfigFile(t)
+	file := systemdConfigFile(t)
 	t.Setenv("NOTIFY_SOCKET", "")
 	t.Setenv("MXSHIELD_CONTAINER", "mxshield")
-	write("dry_rnu: true\n")
+	file.write("dry_rnu: true\n")
 
-	if cfg := mustLoad(t, file()); !cfg.Frozen {
+	if cfg := mustLoad(t, file.open()); !cfg.Frozen {
 		t.Error("the agent would add blocks although it has never had a valid config")
 	}
 }

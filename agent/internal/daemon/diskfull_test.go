@@ -32,11 +32,11 @@ func TestFullDiskLosesNoState(t *testing.T) {
 	if err := os.Mkdir(logs, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	mountSmallDisk(t, disk, 0)
+	mountSmallDisk(t, disk, readWrite)
 
 	seed := seeds.ForTest(t)
 	host := agenttest.NewBusyHost(logs, rand.New(rand.NewPCG(seed, 2)))
-	sessions := func(n int) {
+	logSessions := func(n int) {
 		t.Helper()
 		for range n {
 			if err := host.Session(); err != nil {
@@ -45,12 +45,12 @@ func TestFullDiskLosesNoState(t *testing.T) {
 		}
 	}
 
-	sessions(50)
+	logSessions(50)
 	inputs := fmt.Sprintf("  - {file: %s/*.log}\n", logs)
 	start := func() *agentProcess { return startAgentAt(t, dir, filepath.Join(disk, "state.db"), inputs) }
 	agent := start()
 	agent.awaitStatus("following", func(s *control.Status) bool {
-		return len(s.Inputs) == 3 && s.Inputs[1].Lines > 0 && s.Inputs[2].Lines > 0 && s.State.Error == ""
+		return hasReadBothLogs(s) && s.State.Error == ""
 	})
 
 	// Fill the disk.
@@ -66,27 +66,28 @@ func TestFullDiskLosesNoState(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	full := func(s *control.Status) bool {
-		sessions(20) // use up the free pages in the state file
+	// The agent reports the error, and keeps reading. Each session adds at least one line.
+	reportsFullDisk := func(s *control.Status) bool {
+		logSessions(20) // use up the free pages in the state file
 		return strings.Contains(s.State.Error, "no space left on device")
 	}
-	agent.awaitStatus("reporting that the disk is full", full)
-	before := agent.awaitStatus("available", func(*control.Status) bool { return true }).Inputs[0].Lines
-	sessions(100)
+	agent.awaitStatus("reporting that the disk is full", reportsFullDisk)
+	before := agent.awaitRunning().Inputs[0].Lines
+	logSessions(100)
 	agent.awaitStatus("still reading the log", func(s *control.Status) bool { return s.Inputs[0].Lines >= before+100 })
 
 	// Kill and stop the agent while the disk is full.
 	for range 3 {
 		_ = agent.signalAndWait(syscall.SIGKILL)
 		agent = start()
-		agent.awaitStatus("saying that the disk is full, after a restart", full)
+		agent.awaitStatus("saying that the disk is full, after a restart", reportsFullDisk)
 	}
 
 	if err := agent.signalAndWait(syscall.SIGTERM); err == nil {
 		t.Error("the agent exited successfully although it could not save its state")
 	}
 	agent = start()
-	agent.awaitStatus("saying that the disk is full, after a stop", full)
+	agent.awaitStatus("saying that the disk is full, after a stop", reportsFullDisk)
 
 	// Free the space.
 	if err := os.Remove(filler.Name()); err != nil {
@@ -94,9 +95,12 @@ func TestFullDiskLosesNoState(t *testing.T) {
 	}
 	filler.Close()
 	agent.awaitStatus("saving again", func(s *control.Status) bool { return s.State.Error == "" })
-	sessions(100)
+	logSessions(100)
 	stopAndCompareScores(t, host, agent)
 }
+
+// These are the mount flags of the small disk.
+const readWrite, readOnly = 0, unix.MS_RDONLY
 
 // smallDiskOptions gives the disk several times the space that the tests need, so that only a filler makes it full.
 const smallDiskOptions = "size=8m,mode=700"
@@ -129,50 +133,69 @@ func mountSmallDisk(t *testing.T, path string, flags uintptr) {
 	})
 }
 
+func remountSmallDisk(t *testing.T, path string, flags uintptr) {
+	t.Helper()
+	if err := unix.Mount("small", path, "tmpfs", unix.MS_REMOUNT|flags, smallDiskOptions); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// appendDictionaryAttack appends enough recent offences to the log at path to block the source.
+func appendDictionaryAttack(t *testing.T, path, source string) {
+	t.Helper()
+	var log mailLog
+	log.addDictionaryAttack(time.Now().Add(-2*time.Minute), source, 100)
+	appendFile(t, path, log.String())
+}
+
+func reportsReadOnlyDisk(s *control.Status) bool {
+	return strings.Contains(s.State.Error, "read-only file system")
+}
+
+// awaitUnsavedBlocks waits until the agent has n blocks and reports that its disk is read-only.
+func awaitUnsavedBlocks(agent *agentProcess, n int) {
+	agent.t.Helper()
+	agent.awaitStatus(fmt.Sprintf("%d blocks and a read-only disk", n), func(s *control.Status) bool {
+		return s.Blocks.Blocks == n && reportsReadOnlyDisk(s)
+	})
+}
+
+// awaitSavedBlocks waits until the agent has n blocks and does not report a read-only disk.
+func awaitSavedBlocks(agent *agentProcess, n int) {
+	agent.t.Helper()
+	agent.awaitStatus(fmt.Sprintf("%d blocks and a writable disk", n), func(s *control.Status) bool {
+		return s.Blocks.Blocks == n && !reportsReadOnlyDisk(s)
+	})
+}
+
 // If the state directory is read-only at startup, the agent must still block, and must warn. Once the directory is
 // writable, it must save everything.
 func TestAgentBlocksWithReadOnlyStateDirectory(t *testing.T) {
 	dir := t.TempDir()
 	disk := filepath.Join(dir, "disk")
-	mountSmallDisk(t, disk, unix.MS_RDONLY)
+	mountSmallDisk(t, disk, readOnly)
+	state := filepath.Join(disk, "state.db")
+	log := filepath.Join(dir, "mail.log")
+	inputs := fmt.Sprintf("  - {file: %s}\n", log)
 
-	remount := func(flags uintptr) {
-		t.Helper()
-		if err := unix.Mount("small", disk, "tmpfs", unix.MS_REMOUNT|flags, smallDiskOptions); err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	path := filepath.Join(dir, "mail.log")
-	attack := func(source string) {
-		t.Helper()
-		var log mailLog
-		log.addDictionaryAttack(time.Now().Add(-2*time.Minute), source, 100)
-		appendFile(t, path, log.String())
-	}
-
-	start := func() *agentProcess {
-		return startAgentAt(t, dir, filepath.Join(disk, "state.db"), fmt.Sprintf("  - {file: %s}\n", path))
-	}
-	blocks := func(n int, readOnly bool) func(*control.Status) bool {
-		return func(s *control.Status) bool {
-			return s.Blocks.Blocks == n && strings.Contains(s.State.Error, "read-only file system") == readOnly
-		}
-	}
-
-	attack("198.18.0.1")
-	agent := start() // the state file does not exist yet
-	agent.awaitStatus("blocking without a file", blocks(1, true))
-	remount(0)
-	agent.awaitStatus("saving", blocks(1, false))
+	// At the first start, the state file cannot be created.
+	appendDictionaryAttack(t, log, "198.18.0.1")
+	agent := startAgentAt(t, dir, state, inputs)
+	awaitUnsavedBlocks(agent, 1)
+	remountSmallDisk(t, disk, readWrite)
+	awaitSavedBlocks(agent, 1)
 	agent.stop()
 
-	remount(unix.MS_RDONLY)
-	agent = start()
-	attack("198.18.1.1")
-	agent.awaitStatus("blocking with the old blocks", blocks(2, true))
-	remount(0)
-	agent.awaitStatus("saving again", blocks(2, false))
+	// At the second start, it exists and can only be read.
+	remountSmallDisk(t, disk, readOnly)
+	agent = startAgentAt(t, dir, state, inputs)
+	appendDictionaryAttack(t, log, "198.18.1.1")
+	awaitUnsavedBlocks(agent, 2)
+	remountSmallDisk(t, disk, readWrite)
+	awaitSavedBlocks(agent, 2)
 	agent.stop()
-	start().awaitStatus("available", blocks(2, false))
+
+	// Both blocks have been saved.
+	agent = startAgentAt(t, dir, state, inputs)
+	awaitSavedBlocks(agent, 2)
 }

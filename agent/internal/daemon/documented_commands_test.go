@@ -12,46 +12,69 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 )
 
+// documentedCommand matches a mxshield-agent command in a code block, and captures its arguments.
+var documentedCommand = regexp.MustCompile(`(?m)^(?:    |\$ )(?:sudo )?(?:bin/)?mxshield-agent ([^#\n]*)`)
+
+// writeExampleFiles writes the files that the documented commands read, and returns the path of the config.
+func writeExampleFiles(t *testing.T, dir string) (conf string) {
+	t.Helper()
+	line := "Mar  2 10:00:05 mx1 postfix/smtpd[7]: " + agenttest.UnknownRecipient("198.18.0.1") + "\n"
+	writeFile(t, dir+"/mail.log", strings.Repeat(line, 20))
+	writeFile(t, dir+"/new.yaml", "block: {threshold: 50}\n")
+	writeFile(t, dir+"/fail2ban.log", "2026-03-02 10:00:05,123 fail2ban.actions [7]: NOTICE [postfix] Ban 198.18.0.2\n")
+
+	conf = filepath.Join(dir, "conf.yaml")
+	text := strings.Replace(minimalConfig(t, dir), "logs: none", "logs: [{file: "+dir+"/mail.log}]", 1)
+	writeFile(t, conf, text)
+	return conf
+}
+
+// withExampleFiles splits the arguments of a documented command, and makes them refer to the files in dir.
+func withExampleFiles(arguments, dir string) []string {
+	replacer := strings.NewReplacer("/var/log/", dir+"/", "new.yaml", dir+"/new.yaml", ".log*", ".log")
+	arguments = replacer.Replace(arguments)
+
+	// Without an argument, --against would read this host's fail2ban settings.
+	if strings.HasSuffix(strings.TrimSpace(arguments), "--against") {
+		arguments += " " + dir + "/fail2ban.log"
+	}
+	return strings.Fields(arguments)
+}
+
 // The test runs every mxshield-agent command shown in the README and the manual against synthetic files.
 func TestDocumentedCommandsSucceed(t *testing.T) {
 	dir := t.TempDir()
-	log := strings.Repeat("Mar  2 10:00:05 mx1 postfix/smtpd[7]: "+agenttest.UnknownRecipient("198.18.0.1")+"\n", 20)
-	conf := filepath.Join(dir, "conf.yaml")
-	writeFile(t, conf, strings.Replace(minimalConfig(t, dir), "logs: none", "logs: [{file: "+dir+"/mail.log}]", 1))
-	writeFile(t, dir+"/mail.log", log)
-	writeFile(t, dir+"/new.yaml", "block: {threshold: 50}\n")
-	writeFile(t, dir+"/fail2ban.log", "2026-03-02 10:00:05,123 fail2ban.actions [7]: NOTICE [postfix] Ban 198.18.0.2\n")
-	toTestFiles := strings.NewReplacer("/var/log/", dir+"/", "new.yaml", dir+"/new.yaml", ".log*", ".log")
-
-	paths, err := filepath.Glob("../../../ctl/manual/*.md")
+	conf := writeExampleFiles(t, dir)
+	pages, err := filepath.Glob("../../../ctl/manual/*.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	command := regexp.MustCompile(`(?m)^(?:    |\$ )(?:sudo )?(?:bin/)?mxshield-agent ([^#\n]*)`)
-	commands := 0
+	pages = append(pages, "../../../README.md")
 
-	for _, path := range append(paths, "../../../README.md") {
-		text, err := os.ReadFile(path)
+	commands := 0
+	for _, page := range pages {
+		text, err := os.ReadFile(page)
 		if err != nil {
 			t.Fatal(err)
 		}
 
-		for _, match := range command.FindAllStringSubmatch(string(text), -1) {
-			line := toTestFiles.Replace(match[1])
-			// Without an argument, --against would read this host's fail2ban settings.
-			if strings.HasSuffix(strings.TrimSpace(line), "--against") {
-				line += " " + dir + "/fail2ban.log"
-			}
-
-			args := slices.Concat([]string{"mxshield-agent", "--config", conf}, strings.Fields(line))
-			var out, errs bytes.Buffer
-			if code := run(t.Context(), args, &out, &errs); code != 0 || out.Len() == 0 {
-				t.Errorf("%s: %s: exit code %d, want 0 and some output\n%s", path, match[1], code, &errs)
-			}
+		for _, match := range documentedCommand.FindAllStringSubmatch(string(text), -1) {
 			commands++
+			arguments := match[1]
+			args := slices.Concat([]string{"mxshield-agent", "--config", conf}, withExampleFiles(arguments, dir))
+
+			var out, errs bytes.Buffer
+			code := run(t.Context(), args, &out, &errs)
+			if code != exitOK {
+				t.Errorf("%s: %s: exit code %d, want 0\n%s", page, arguments, code, &errs)
+			}
+			if out.Len() == 0 {
+				t.Errorf("%s: %s: no output, want some", page, arguments)
+			}
 		}
 	}
 
+	// Guard against a pattern that no longer matches the manual.
 	if commands < 5 {
 		t.Errorf("found only %d commands, want at least 5", commands)
 	}

@@ -41,6 +41,7 @@ func TestScoresSurviveKillsUnderLoad(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	// Simulate mail sessions until both logs exist.
 	host := agenttest.NewBusyHost(logs, rand.New(rand.NewPCG(seed, 2)))
 	inputs := fmt.Sprintf("  - {file: %s/*.log}\n", logs)
 	for host.Sessions < 50 || !slices.Contains(host.Logs, "mail.log") || !slices.Contains(host.Logs, "dovecot.log") {
@@ -51,9 +52,7 @@ func TestScoresSurviveKillsUnderLoad(t *testing.T) {
 
 	// The first agent is stopped cleanly, because without a checkpoint the lines of a rotated file would be lost.
 	first := startAgent(t, dir, inputs)
-	first.awaitStatus("following", func(status *control.Status) bool {
-		return len(status.Inputs) == 3 && status.Inputs[1].Lines > 0 && status.Inputs[2].Lines > 0
-	})
+	first.awaitStatus("following", hasReadBothLogs)
 	first.stop()
 
 	// Keep writing and rotating the logs while agents are killed.
@@ -72,8 +71,8 @@ func TestScoresSurviveKillsUnderLoad(t *testing.T) {
 
 	for range rounds {
 		agent := startAgent(t, dir, inputs)
-		if rnd.IntN(4) > 0 { // in the other cases, kill the agent during startup
-			agent.awaitStatus("running", func(*control.Status) bool { return true })
+		if rnd.IntN(4) > 0 { // a quarter of the agents are killed during startup
+			agent.awaitRunning()
 		}
 		time.Sleep(time.Duration(rnd.IntN(400)) * time.Millisecond)
 		if err := agent.signalAndWait(syscall.SIGKILL); err == nil || errors.Is(err, os.ErrProcessDone) {
@@ -87,6 +86,7 @@ func TestScoresSurviveKillsUnderLoad(t *testing.T) {
 		t.Fatal(writeErr)
 	}
 
+	// A last agent reads the rest. Its status lists the pattern, and then the two files that match it.
 	agent := startAgent(t, dir, inputs)
 	status := agent.awaitStatus("running", func(status *control.Status) bool { return len(status.Inputs) == 3 })
 	if got := status.Inputs[1]; got.Of != status.Inputs[0].ID || got.ID != "file:"+filepath.Join(logs, "dovecot.log") {
@@ -151,6 +151,7 @@ func compareSavedScores(t *testing.T, state string, host *agenttest.BusyHost) {
 		t.Fatal(err)
 	}
 
+	// Load the saved records into a scorer with the agent's hash seed.
 	cfg := agenttest.BusyConfig()
 	got := score.New(score.NewConfig(cfg.Scoring, seed))
 	for _, record := range scores {
@@ -162,7 +163,7 @@ func compareSavedScores(t *testing.T, state string, host *agenttest.BusyHost) {
 	events := agenttest.CompareScores(t, got.Lookup, host.ScoreInOnePass(cfg, seed, now), now)
 	t.Logf("%d lines, %d and %d rotations, %d events of %d sources",
 		len(host.Lines), host.Rotations["mail.log"], host.Rotations["dovecot.log"], events, agenttest.BusySources)
-	if events < 500 {
+	if events < 500 { // guards against a comparison of almost nothing
 		t.Errorf("got only %d events, want at least 500", events)
 	}
 }

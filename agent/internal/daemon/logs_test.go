@@ -44,65 +44,85 @@ func (l *mailLog) addDictionaryAttack(at time.Time, source string, n int) {
 	}
 }
 
+func gzipText(t *testing.T, text string) string {
+	t.Helper()
+	var compressed strings.Builder
+	zw := gzip.NewWriter(&compressed)
+	fmt.Fprint(zw, text)
+	if err := zw.Close(); err != nil {
+		t.Fatal(err)
+	}
+	return compressed.String()
+}
+
+// wantCounts checks the numbers of known senders and blocks in a status.
+func wantCounts(t *testing.T, when string, s control.Status, want senderAndBlockCounts) {
+	t.Helper()
+	if s.KnownSenders != want.knownSenders {
+		t.Errorf("%s: %d known senders, want %d", when, s.KnownSenders, want.knownSenders)
+	}
+	if s.Blocks.Blocks != want.blocks {
+		t.Errorf("%s: %d blocks, want %d", when, s.Blocks.Blocks, want.blocks)
+	}
+}
+
+type senderAndBlockCounts struct{ knownSenders, blocks int }
+
 // On its first start, the agent must learn known senders from weeks of rotated logs, and block only the sources that
 // were attacking just before the start. A second start must not count the rotated logs again.
 func TestFirstStartReadsRotatedLogs(t *testing.T) {
 	t.Parallel()
-	const knownSender, attacker, unknownClient, recentAttacker = "198.18.0.1", "198.18.1.1", "198.18.2.1", "198.18.3.1"
-	dir := t.TempDir()
-
+	const (
+		knownSender     = "198.18.0.1"
+		earlierAttacker = "198.18.1.1"
+		unknownClient   = "198.18.2.1"
+		recentAttacker  = "198.18.3.1"
+	)
+	const longAttack, shortAttack = 200, 100 // numbers of unknown recipients
 	now := time.Now()
-	var older, old, log mailLog
+	hoursAgo := func(n int) time.Time { return now.Add(-time.Duration(n) * time.Hour) }
+
+	// The known sender has delivered a message every hour for 60 hours in each of two rotated logs.
+	var oldest, rotated, current mailLog
 	for i := range 60 {
-		older.addDelivery(now.Add(-time.Duration(200-i)*time.Hour), knownSender)
-		old.addDelivery(now.Add(-time.Duration(90-i)*time.Hour), knownSender)
+		oldest.addDelivery(hoursAgo(200-i), knownSender)
+		rotated.addDelivery(hoursAgo(90-i), knownSender)
 	}
-	old.addDictionaryAttack(now.Add(-29*time.Hour), attacker, 200)
-	log.addDictionaryAttack(now.Add(-time.Hour), attacker, 200)
-	log.addDictionaryAttack(now.Add(-4*time.Minute), recentAttacker, 200)
+	rotated.addDictionaryAttack(hoursAgo(29), earlierAttacker, longAttack)
+	current.addDictionaryAttack(hoursAgo(1), earlierAttacker, longAttack)
+	current.addDictionaryAttack(now.Add(-4*time.Minute), recentAttacker, longAttack)
 
-	var compressed strings.Builder
-	zw := gzip.NewWriter(&compressed)
-	fmt.Fprint(zw, older.String())
-	if err := zw.Close(); err != nil {
-		t.Fatal(err)
-	}
+	dir := t.TempDir()
 	path := filepath.Join(dir, "mail.log")
-	writeFile(t, path+".2.gz", compressed.String())
-	writeFile(t, path+".1", old.String())
-	writeFile(t, path, log.String())
+	writeFile(t, path+".2.gz", gzipText(t, oldest.String()))
+	writeFile(t, path+".1", rotated.String())
+	writeFile(t, path, current.String())
 
+	// Only the two attacks in the current log count as events, and only the recent one causes a block.
 	inputs := fmt.Sprintf("  - {file: %s}\n", path)
 	agent := startAgent(t, dir, inputs)
-	lines := uint64(strings.Count(log.String(), "\n"))
-	status := agent.awaitStatus("the log read", func(status *control.Status) bool {
-		return status.Events["unknown_recipient"] == lines && status.Blocks.Blocks > 0
+	status := agent.awaitStatus("the log read", func(s *control.Status) bool {
+		return s.Events["unknown_recipient"] == 2*longAttack && s.Blocks.Blocks > 0
 	})
-	if status.KnownSenders != 1 || status.Blocks.Blocks != 1 {
-		t.Errorf("after the first start: %d known senders and %d blocks, want 1 and 1", status.KnownSenders, status.Blocks.Blocks)
-	}
+	wantCounts(t, "after the first start", status, senderAndBlockCounts{knownSenders: 1, blocks: 1})
 
-	// This many unknown recipients cause a block for an unknown client, but not for a known sender. startAgent sets the
-	// weights to a fifth of their defaults.
-	log = mailLog{}
-	log.addDictionaryAttack(time.Now().Add(-2*time.Minute), knownSender, 100)
-	log.addDictionaryAttack(time.Now().Add(-2*time.Minute), unknownClient, 100)
-	log.addDictionaryAttack(time.Now().Add(-2*time.Minute), attacker, 100)
-	appendFile(t, path, log.String())
-	status = agent.awaitStatus("the new lines read", func(status *control.Status) bool {
-		return status.Events["unknown_recipient"] == lines+300 && status.Blocks.Blocks > 2
-	})
-	if status.Blocks.Blocks != 3 {
-		t.Errorf("after the new attacks: %d blocks, want 3", status.Blocks.Blocks)
+	// A short attack blocks the two other clients, but not the known sender. With the weights of startAgent, it has
+	// twice the points of the threshold.
+	var added mailLog
+	for _, client := range []string{knownSender, unknownClient, earlierAttacker} {
+		added.addDictionaryAttack(time.Now().Add(-2*time.Minute), client, shortAttack)
 	}
+	appendFile(t, path, added.String())
+	status = agent.awaitStatus("the new lines read", func(s *control.Status) bool {
+		return s.Events["unknown_recipient"] == 2*longAttack+3*shortAttack && s.Blocks.Blocks >= 3
+	})
+	want := senderAndBlockCounts{knownSenders: 1, blocks: 3}
+	wantCounts(t, "after the new attacks", status, want)
 
 	agent.stop()
-	before := status.KnownSenders
 	agent = startAgent(t, dir, inputs)
-	status = agent.awaitStatus("started", func(status *control.Status) bool { return status.KnownSenders > 0 })
-	if status.KnownSenders != before || status.Blocks.Blocks != 3 {
-		t.Errorf("after a restart: %d known senders and %d blocks, want %d and 3", status.KnownSenders, status.Blocks.Blocks, before)
-	}
+	status = agent.awaitStatus("started", func(s *control.Status) bool { return s.KnownSenders > 0 })
+	wantCounts(t, "after a restart", status, want)
 }
 
 // Two logs that span many hours are read concurrently, as on a first start, and one is four times as long as the other.
@@ -115,17 +135,21 @@ func TestLoginFailureInTwoLogsCountsOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	// Every ten seconds, one of 90 clients fails to log in. Both logs record that, and mail.log has other lines too.
+	const failures, clients, otherLines = 6000, 90, 7
+	const interval = 10 * time.Second
 	var mail, dovecot strings.Builder
-	const n = 6000
-	at := time.Now().Add(-n * 10 * time.Second)
-	for i := range n {
-		client := fmt.Sprintf("101.%d.%d.7", i%90/16, i%90%16*16)
-		stamp := at.Add(time.Duration(i) * 10 * time.Second).UTC().Format("2006-01-02T15:04:05.000000Z")
+	start := time.Now().Add(-failures * interval)
+	for i := range failures {
+		number := i % clients
+		client := fmt.Sprintf("101.%d.%d.7", number/16, number%16*16) // each in a different /20
+		at := start.Add(time.Duration(i) * interval)
+		stamp := at.UTC().Format("2006-01-02T15:04:05.000000Z")
 		fmt.Fprintf(&mail, "%s mx1 postfix/submission/smtpd[7]: warning: unknown[%s]: "+
 			"SASL LOGIN authentication failed: UGFzc3dvcmQ6, sasl_username=user%d@example.org\n", stamp, client, i)
 		fmt.Fprintf(&dovecot, "%s mx1 dovecot: auth: passwd-file(user%d@example.org,%s): Password mismatch\n",
 			stamp, i, client)
-		for range 7 {
+		for range otherLines {
 			fmt.Fprintf(&mail, "%s mx1 postfix/anvil[9]: statistics: max cache size 3\n", stamp)
 		}
 	}
@@ -138,15 +162,18 @@ func TestLoginFailureInTwoLogsCountsOnce(t *testing.T) {
 	writeFile(t, filepath.Join(logs, "mail.log"), mail.String())
 	writeFile(t, filepath.Join(logs, "dovecot.log"), dovecot.String())
 
+	const allLines = failures*(2+otherLines) + 2
 	agent := startAgent(t, dir, fmt.Sprintf("  - {file: %s/*.log}\n", logs))
 	s := agent.awaitStatus("at the end", func(s *control.Status) bool {
-		return len(s.Inputs) == 3 && s.Inputs[0].Lines == 9*n+2 && s.Events["connect"] == 2
+		// The inputs are the pattern, with the sum of the lines, and its two files.
+		return len(s.Inputs) == 3 && s.Inputs[0].Lines == allLines && s.Events["connect"] == 2
 	})
-	if got := s.Events["auth_failure"]; got != n {
-		t.Errorf("the agent counted %d failed logins, want %d", got, n)
+	if got := s.Events["auth_failure"]; got != failures {
+		t.Errorf("the agent counted %d failed logins, want %d", got, failures)
 	}
 }
 
+// The test runs as root, whose messages a syslog socket always trusts.
 func TestSyslogInputAppearsInStatus(t *testing.T) {
 	t.Parallel()
 	testenv.Require(t, testenv.Root)
@@ -161,7 +188,9 @@ func TestSyslogInputAppearsInStatus(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	for range 7 {
+
+	const messages = 7
+	for range messages {
 		line := "<22>" + time.Now().Format(time.Stamp) + " mx1 postfix/smtpd[7]: NOQUEUE: reject: " +
 			"RCPT from unknown[198.18.0.1]: 550 5.1.1 <x@example.org>: Recipient address rejected: " +
 			"User unknown in virtual mailbox table; from=<s@example.net> to=<x@example.org> proto=ESMTP helo=<h>"
@@ -172,13 +201,14 @@ func TestSyslogInputAppearsInStatus(t *testing.T) {
 
 	// The status reads the input's counters and the events at different moments.
 	s := agent.awaitStatus("counted", func(s *control.Status) bool {
-		return min(s.Events["unknown_recipient"], s.Inputs[0].Lines)+s.Inputs[0].Untrusted >= 7
+		trusted := min(s.Events["unknown_recipient"], s.Inputs[0].Lines)
+		return trusted+s.Inputs[0].Untrusted >= messages
 	})
-	if got := s.Events["unknown_recipient"]; got != 7 {
-		t.Errorf("%d events, want 7", got)
+	if got := s.Events["unknown_recipient"]; got != messages {
+		t.Errorf("the agent counted %d unknown recipients, want %d", got, messages)
 	}
-	if got := s.Inputs[0]; got.ID != "syslog:unixgram:"+path || got.Untrusted != 0 || got.Lines != 7 {
-		t.Errorf("syslog input = %+v, want the socket %s with 7 trusted lines", got, path)
+	if got := s.Inputs[0]; got.ID != "syslog:unixgram:"+path || got.Untrusted != 0 || got.Lines != messages {
+		t.Errorf("syslog input = %+v, want the socket %s with %d trusted lines", got, path, messages)
 	}
 	if got := s.Inputs[1].State; got != "waiting" {
 		t.Errorf("state of the missing file = %q, want waiting", got)

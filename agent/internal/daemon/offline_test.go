@@ -22,7 +22,7 @@ func TestOfflineCommandsApplyAtNextStart(t *testing.T) {
 
 	// Block three prefixes, and kill the agent.
 	first := startAgent(t, dir, inputs)
-	first.awaitStatus("up", func(*control.Status) bool { return true })
+	first.awaitRunning()
 	var done control.Done
 	for _, p := range []string{"198.18.0.1", "198.18.0.2", "198.18.1.0/24"} {
 		req := control.BlockRequest{Prefix: p, For: "3h"}
@@ -42,11 +42,14 @@ func TestOfflineCommandsApplyAtNextStart(t *testing.T) {
 	defer stopped.Close()
 	offlineClient := control.NewLocalClient(stopped)
 	var list control.List
-	if err := offlineClient.Get(ctx, "/v1/list", url.Values{}, &list); err != nil || list.Total != 3 {
-		t.Errorf("list without an agent = %+v, %v, want 3 entries", list, err)
+	if err := offlineClient.Get(ctx, "/v1/list", url.Values{}, &list); err != nil {
+		t.Fatalf("GET /v1/list without an agent: %v", err)
+	}
+	if list.Total != 3 {
+		t.Errorf("list without an agent = %+v, want the 3 blocks", list)
 	}
 
-	for _, order := range []struct {
+	commands := []struct {
 		path string
 		req  any
 	}{
@@ -55,30 +58,39 @@ func TestOfflineCommandsApplyAtNextStart(t *testing.T) {
 		{"/v1/allow", control.BlockRequest{Prefix: "198.18.5.0/24"}},
 		{"/v1/disallow", control.BlockRequest{Prefix: "198.18.5.0/24"}},
 		{"/v1/block", control.BlockRequest{Prefix: "127.0.0.1"}}, // the agent rejects a block of loopback
-	} {
-		if err := offlineClient.Post(ctx, order.path, order.req, &done); err != nil {
-			t.Errorf("POST %s without an agent: %v", order.path, err)
+	}
+	for _, command := range commands {
+		if err := offlineClient.Post(ctx, command.path, command.req, &done); err != nil {
+			t.Errorf("POST %s without an agent: %v", command.path, err)
 		}
 	}
 
 	// Add a truncated copy of one of the command files.
 	waiting, err := offline.Orders(dir)
-	if err != nil || len(waiting) != 5 {
-		t.Fatalf("got %d pending commands, want 5: %v", len(waiting), err)
-	}
-	half, err := os.ReadFile(waiting[1].Path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	writeFile(t, filepath.Join(dir, "order-1.json"), string(half[:len(half)/2]))
+	if len(waiting) != len(commands) {
+		t.Fatalf("got %d pending commands, want %d", len(waiting), len(commands))
+	}
+	content, err := os.ReadFile(waiting[1].Path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	writeFile(t, filepath.Join(dir, "order-1.json"), string(content[:len(content)/2]))
 
+	// The next agent warns about the rejected command and the damaged file, and applies the rest.
 	second := startAgent(t, dir, inputs)
-	status := second.awaitStatus("up", func(*control.Status) bool { return true })
+	status := second.awaitRunning()
 	wantContains(t, "warnings", strings.Join(status.Warnings, "\n"),
 		`"block 127.0.0.1" (run by ann (uid 7) at `, "damaged-order-1.json")
 
 	for addr, wantDrop := range map[string]bool{
-		"198.18.0.1": false, "198.18.0.2": true, "198.18.1.7": false, "198.18.1.8": true, "198.18.0.9": true,
+		"198.18.0.1": false, // unblocked offline
+		"198.18.0.2": true,  // blocked by the first agent
+		"198.18.1.7": false, // unblocked offline, within a blocked network
+		"198.18.1.8": true,  // the rest of that network
+		"198.18.0.9": true,  // blocked offline
 	} {
 		why, err := second.why(addr)
 		if err != nil {
@@ -89,6 +101,7 @@ func TestOfflineCommandsApplyAtNextStart(t *testing.T) {
 		}
 	}
 
+	// The history names the user who issued the command, and no command is left.
 	why, err := second.why("198.18.0.1")
 	if err != nil || len(why.History) < 2 {
 		t.Fatalf("history = %+v, %v, want a block and an unblock", why.History, err)

@@ -160,6 +160,18 @@ func (a *agentProcess) awaitStatus(what string, ok func(*control.Status) bool) c
 	}
 }
 
+// awaitRunning waits until the agent responds, and returns its status.
+func (a *agentProcess) awaitRunning() control.Status {
+	a.t.Helper()
+	return a.awaitStatus("running", func(*control.Status) bool { return true })
+}
+
+// hasReadBothLogs reports whether the agent has read lines from both files that match its only log pattern. The status
+// lists the pattern first, and then its files.
+func hasReadBothLogs(s *control.Status) bool {
+	return len(s.Inputs) == 3 && s.Inputs[1].Lines > 0 && s.Inputs[2].Lines > 0
+}
+
 // A tailBuffer keeps the last 1200 bytes written to it.
 type tailBuffer struct{ b []byte }
 

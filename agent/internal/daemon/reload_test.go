@@ -43,8 +43,11 @@ pins: %[1]s/pins
 	writeFile(r.t, r.path("mxshield.yaml"), fmt.Sprintf(format, r.dir, r.resolverAddr)+more)
 }
 
-func (r *reloadableAgent) start(more string) {
-	r.t.Helper()
+// startReloadableAgent starts an agent with a minimal config and the keys in more. It runs until the test ends.
+func startReloadableAgent(t *testing.T, more string) *reloadableAgent {
+	t.Helper()
+	_, resolver, _ := resolvetest.Serve(t)
+	r := &reloadableAgent{t: t, dir: t.TempDir(), resolverAddr: resolver.Servers()[0].String()}
 	writeFile(r.t, r.path("mail.log"), "")
 	r.writeConfig(more)
 	conf := newConfigFile(r.path("mxshield.yaml"), true)
@@ -64,14 +67,33 @@ func (r *reloadableAgent) start(more string) {
 	r.await("the agent is running", func(*control.Status) bool {
 		return strings.Contains(r.log.String(), `msg="agent started"`)
 	})
+	return r
 }
 
+// reload replaces the additional keys of the config with more, and sends SIGHUP.
 func (r *reloadableAgent) reload(more string) {
 	r.t.Helper()
 	r.writeConfig(more)
 	if err := syscall.Kill(os.Getpid(), syscall.SIGHUP); err != nil {
 		r.t.Fatal(err)
 	}
+}
+
+// awaitWarning waits until the status has a warning that contains all of the parts.
+func (r *reloadableAgent) awaitWarning(parts ...string) {
+	r.t.Helper()
+	hasAllParts := func(warning string) bool {
+		for _, part := range parts {
+			if !strings.Contains(warning, part) {
+				return false
+			}
+		}
+		return true
+	}
+
+	r.await(fmt.Sprintf("the status has a warning with %q", parts), func(s *control.Status) bool {
+		return slices.ContainsFunc(s.Warnings, hasAllParts)
+	})
 }
 
 func (r *reloadableAgent) await(what string, ok func(*control.Status) bool) {
@@ -108,11 +130,10 @@ func (r *reloadableAgent) decidingRule(addr string) block.Rule {
 // A reload must apply the allowlist, spamtraps and limits, and name the keys that need a restart. If the agent cannot
 // start with the new config, it must continue with the old one.
 func TestReloadAppliesConfigOrRollsBack(t *testing.T) {
-	_, resolver, _ := resolvetest.Serve(t)
-	agent := &reloadableAgent{t: t, dir: t.TempDir(), resolverAddr: resolver.Servers()[0].String()}
 	const dry = "dry_run: true\n"
-	agent.start(dry)
+	agent := startReloadableAgent(t, dry)
 
+	// All of these keys but metrics take effect at once.
 	agent.reload(dry + `traps: [honeypot@example.org]
 allow: ["domain:partner.test", 198.18.9.0/24]
 own_domains: [example.org]
@@ -128,11 +149,7 @@ metrics: 127.0.0.1:19725
 		"applied: traps, allow, allow (DNS-based entries or big_senders), own_domains",
 		"restart required (blocks stay in force): metrics")
 
-	agent.await("the status names the key that needs a restart", func(s *control.Status) bool {
-		return slices.ContainsFunc(s.Warnings, func(w string) bool {
-			return strings.Contains(w, "are not in effect: metrics")
-		})
-	})
+	agent.awaitWarning("are not in effect: metrics")
 
 	agent.logUnknownRecipients("honeypot@example.org", "198.18.0.1", 1)
 	agenttest.Eventually(t, "the spamtrap causes a block", func() bool {
@@ -160,16 +177,9 @@ metrics: 127.0.0.1:19725
 	// either.
 	writeFile(t, agent.path("pins"), "")
 	agent.reload("dry_run: false\n")
-	agent.await("the agent stays in dry-run mode and warns", func(s *control.Status) bool {
-		return s.DryRun && slices.ContainsFunc(s.Warnings, func(w string) bool {
-			return strings.Contains(w, "could not start with the reloaded config")
-		})
-	})
-	agent.await("the status reports the unapplied change", func(s *control.Status) bool {
-		return slices.ContainsFunc(s.Warnings, func(w string) bool {
-			return strings.Contains(w, "dry_run") && strings.Contains(w, "systemctl reload")
-		})
-	})
+	agent.awaitWarning("could not start with the reloaded config")
+	agent.await("the agent stays in dry-run mode", func(s *control.Status) bool { return s.DryRun })
+	agent.awaitWarning("dry_run", "systemctl reload")
 }
 
 func TestReloadChangesOnlyReloadableKeys(t *testing.T) {
@@ -196,12 +206,19 @@ state: /x
 	if want := []string{"interfaces", "attach", "block", "dns.own", "state"}; !slices.Equal(restart, want) {
 		t.Errorf("keys that need a restart = %s, want %s", restart, want)
 	}
-	if len(reload) != 7 {
-		t.Errorf("keys that a reload applies = %q, want 7 keys", reload)
+	wantReload := []string{
+		"traps", "allow", "allow (DNS-based entries or big_senders)", "dns.lists", "own_domains", "limits", "dry_run",
 	}
-	if len(running.Allow) > 0 || running.DNS.Lists != nil {
-		t.Errorf("the running config has the allowlist %v and the DNSBLs %v, want it unchanged",
-			running.Allow, running.DNS.Lists)
+	if !slices.Equal(reload, wantReload) {
+		t.Errorf("keys that a reload applies = %q, want %q", reload, wantReload)
+	}
+
+	// Reloaded returns a copy, and leaves the running config unchanged.
+	if len(running.Allow) > 0 {
+		t.Errorf("the running config has the allowlist %v, want none", running.Allow)
+	}
+	if running.DNS.Lists != nil {
+		t.Errorf("the running config has the DNSBLs %v, want none", running.DNS.Lists)
 	}
 	if !slices.Equal(next.Allow, cfg.Allow) {
 		t.Errorf("the reloaded allowlist = %v, want %v", next.Allow, cfg.Allow)
@@ -211,13 +228,16 @@ state: /x
 
 func TestDescribeReload(t *testing.T) {
 	t.Parallel()
-	for want, keys := range map[string][2][]string{
-		"config reloaded; no changes":                                       {},
-		"config reloaded; applied: traps, allow":                            {{"traps", "allow"}, nil},
-		"config reloaded; restart required (blocks stay in force): metrics": {nil, {"metrics"}},
+	for _, tt := range []struct {
+		applied, needRestart []string
+		want                 string
+	}{
+		{want: "config reloaded; no changes"},
+		{applied: []string{"traps", "allow"}, want: "config reloaded; applied: traps, allow"},
+		{needRestart: []string{"metrics"}, want: "config reloaded; restart required (blocks stay in force): metrics"},
 	} {
-		if got := describeReload(keys[0], keys[1]); got != want {
-			t.Errorf("describeReload(%q, %q) = %q, want %q", keys[0], keys[1], got, want)
+		if got := describeReload(tt.applied, tt.needRestart); got != tt.want {
+			t.Errorf("describeReload(%q, %q) = %q, want %q", tt.applied, tt.needRestart, got, tt.want)
 		}
 	}
 }

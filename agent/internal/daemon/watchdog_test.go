@@ -13,49 +13,54 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
+// startMaintenanceLoop simulates the maintenance loop, which answers the watchdog's probes until hang is called.
+func startMaintenanceLoop(ctx context.Context, w watchdog) (hang func()) {
+	ctx, hang = context.WithCancel(ctx)
+	go func() {
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-w.maintenanceProbe:
+			}
+		}
+	}()
+	return hang
+}
+
 func TestWatchdogStopsNotifyingWhileLoopHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
 
-		var beats atomic.Int32
-		env := map[string]string{"WATCHDOG_USEC": "120000000", "WATCHDOG_PID": strconv.Itoa(os.Getpid())}
-		watchdog := newWatchdog(func(name string) string { return env[name] }, func() { beats.Add(1) })
+		var notifications atomic.Int32
+		env := map[string]string{
+			"WATCHDOG_USEC": "120000000", // two minutes
+			"WATCHDOG_PID":  strconv.Itoa(os.Getpid()),
+		}
+		watchdog := newWatchdog(func(name string) string { return env[name] }, func() { notifications.Add(1) })
 		go watchdog.run(ctx)
 		go new(pipeline.Pipeline).Run(ctx, make(chan stream.Batch), watchdog.pipelineProbe)
 
-		startLoop := func() (hang func()) { // simulates the maintenance loop
-			ctx, hang := context.WithCancel(ctx)
-			go func() {
-				for {
-					select {
-					case <-ctx.Done():
-						return
-					case <-watchdog.maintenanceProbe:
-					}
-				}
-			}()
-			return hang
-		}
-		beatsIn := func(pause time.Duration) int32 {
-			beats.Store(0)
+		notificationsIn := func(pause time.Duration) int32 {
+			notifications.Store(0)
 			time.Sleep(pause)
 			synctest.Wait()
-			return beats.Load()
+			return notifications.Load()
 		}
 
-		hang := startLoop()
-		if n := beatsIn(10 * time.Minute); n < 10 {
+		hang := startMaintenanceLoop(ctx, watchdog)
+		if n := notificationsIn(10 * time.Minute); n < 10 {
 			t.Errorf("got %d notifications in ten minutes, want at least 10 for a two-minute timeout", n)
 		}
 
 		hang()
-		if n := beatsIn(10 * time.Minute); n > 0 {
+		if n := notificationsIn(10 * time.Minute); n > 0 {
 			t.Errorf("got %d notifications while the maintenance loop hung, want none", n)
 		}
 
-		startLoop()
-		if beatsIn(2*time.Minute) == 0 {
+		startMaintenanceLoop(ctx, watchdog)
+		if notificationsIn(2*time.Minute) == 0 {
 			t.Error("no notification after the maintenance loop resumed, want one")
 		}
 	})

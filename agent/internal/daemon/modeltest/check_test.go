@@ -12,7 +12,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// check compares all that an agent shows with its model.
+// check compares the agent's filter, commands, counters and alerts with what the reference model predicts.
 func (n *node) check() error {
 	errs := []error{n.checkList(), n.checkCounters(), n.checkAlerts()}
 	for _, a := range n.world.probes() {
@@ -25,7 +25,7 @@ func (n *node) check() error {
 	return nil
 }
 
-// checkAddress checks the filter and `why`.
+// checkAddress checks that the filter closes the predicted ports to an address, and that `why` agrees with the filter.
 func (n *node) checkAddress(a netip.Addr) error {
 	got := n.filter.closedPorts(a)
 	want, mayBeOpen := n.model.closedPorts(single(a))
@@ -71,6 +71,7 @@ func (n *node) checkList() error {
 	return compare("list shows", got, want)
 }
 
+// checkCounters checks the number of blocks that the status reports as made, and that nothing has panicked.
 func (n *node) checkCounters() error {
 	var status control.Status
 	n.Driver.Status(&status, nil)
@@ -104,6 +105,7 @@ func (n *node) checkAlerts() error {
 	return compare("there are alerts about", got, want)
 }
 
+// compare returns an error unless got and want have the same items, in any order.
 func compare(what string, got, want []string) error {
 	slices.Sort(got)
 	slices.Sort(want)

@@ -9,8 +9,12 @@ import (
 // This file is the reference model. It follows the pages of the manual that its comments name, and uses no code of the
 // product.
 
-const day = 24 * time.Hour
+const (
+	day              = 24 * time.Hour
+	maxBlockDuration = 7 * day
+)
 
+// ports is a set of closed ports. A greater value includes the smaller ones.
 type ports int
 
 const (
@@ -31,7 +35,7 @@ const (
 	allow
 	allowRemoval
 	unblock
-	lift
+	lift // ends an automatic block after the client has passed a trial
 )
 
 // An entry is a block, or an order that affects blocks.
@@ -128,6 +132,7 @@ func newModel(name string, namedRanges map[string][]netip.Prefix) *model {
 	}
 }
 
+// record returns the record of a client or network, which it creates if necessary.
 func (m *model) record(p netip.Prefix) *record {
 	if m.records[p] == nil {
 		m.records[p] = new(record)
@@ -172,6 +177,7 @@ func (m *model) add(e *entry) {
 	}
 	m.entries = append(slices.DeleteFunc(m.entries, replaces), e)
 
+	// An unblock resets the offences of the clients that it covers.
 	if e.kind != unblock {
 		return
 	}
@@ -182,6 +188,7 @@ func (m *model) add(e *entry) {
 	}
 }
 
+// create adds a new entry of this node.
 func (m *model) create(e entry) {
 	e.origin = m.name
 	e.created = time.Now()
@@ -305,7 +312,8 @@ func (m *model) offend(a netip.Addr, closes ports) {
 	if closed, _ := m.closedPorts(blocked.prefix); m.isKnown(a) || closed >= closes {
 		blocked.prefix = single(a) // the scenarios have too few addresses for a block of a shared /64
 	}
-	blocked.until = time.Now().Add(min(3*day<<client.blocks, 7*day))
+	duration := 3 * day << client.blocks // doubles with each block
+	blocked.until = time.Now().Add(min(duration, maxBlockDuration))
 
 	if lifted := m.liftedBlock(blocked.prefix); lifted == nil || lifted.ports < closes {
 		client.blocks++
@@ -359,9 +367,11 @@ func (m *model) offendTogether(network netip.Prefix, attacker, neighbor netip.Ad
 	}
 
 	r := m.record(network)
-	until := time.Now().Add(min(6*time.Hour<<r.blocks, 7*day))
+	duration := 6 * time.Hour << r.blocks // doubles with each block
+	until := time.Now().Add(min(duration, maxBlockDuration))
 	r.blocks++
-	m.block(entry{kind: networkBlock, prefix: network, ports: port25, until: until}, false)
+	const isKnown = false
+	m.block(entry{kind: networkBlock, prefix: network, ports: port25, until: until}, isKnown)
 }
 
 // holdListedSYN records a listing from the pre-accept lookup (dnsbl.md).
@@ -390,25 +400,27 @@ func (m *model) trial(a netip.Addr) *entry {
 	p := single(a)
 	closed, _ := m.closedPorts(p)
 
-	var by *entry
+	// Find the block that closes those ports for the longest time, or of two such blocks the wider one.
+	var longest *entry
 	for _, e := range m.automaticBlocks(p) {
 		switch {
 		case e.ports != closed:
 		case e.kind == listingBlock:
 			return nil
-		case by == nil || e.until.After(by.until):
-			by = e
-		case e.until.Equal(by.until) && e.prefix.Bits() < by.prefix.Bits():
-			by = e
+		case longest == nil || e.until.After(longest.until):
+			longest = e
+		case e.until.Equal(longest.until) && e.prefix.Bits() < longest.prefix.Bits():
+			longest = e
 		}
 	}
 	isHeldByFeed := closed == port25 && m.isInFeed(p)
-	if by == nil || isHeldByFeed {
+	if longest == nil || isHeldByFeed {
 		return nil
 	}
 
+	// A manual block of any of the client's addresses rules out a trial.
 	client := sourceOf(a)
-	if by.prefix == p {
+	if longest.prefix == p {
 		client = p
 	}
 	for _, e := range m.entries {
@@ -421,7 +433,7 @@ func (m *model) trial(a netip.Addr) *entry {
 		}
 	}
 
-	mayBeBackupMX := by.origin != m.name && closed == port25 && !m.hasRejectedRecipient
+	mayBeBackupMX := longest.origin != m.name && closed == port25 && !m.hasRejectedRecipient
 	if mayBeBackupMX {
 		return nil
 	}

@@ -44,6 +44,7 @@ func (n *node) start() {
 		must(t, n.State.Close())
 	}
 
+	// Construct the agent with the simulated filter and resolver.
 	keyFile := filepath.Join(n.dir, "key")
 	must(t, os.WriteFile(keyFile, []byte(agenttest.ClusterKey+"\n"), 0o600))
 	offMarker, err := control.ReadMarker(n.dir)
@@ -58,12 +59,15 @@ func (n *node) start() {
 		o.Config.Notify.Command = "/bin/true" // alerts need a recipient; none is delivered
 		o.Config.Allow = n.configuredAllows()
 	})
+
+	// Follow the daemon's startup: load feeds and exemptions, and bring the filter up to date.
 	n.LoadFeeds()
 	n.Feeds.FinishLoading(t.Context())
 	n.RefreshExemptions(t.Context(), false)
 	_, err = n.Table.ResyncEach(n.filter.each, time.Now(), true)
 	must(t, err)
 
+	// Connect the agent's table to the simulated network.
 	n.replica, err = replica.New(replica.Options{
 		Node:  n.model.name,
 		Clock: time.Now,

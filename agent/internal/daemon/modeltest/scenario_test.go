@@ -77,11 +77,15 @@ func prefixes(list ...string) (parsed []netip.Prefix) {
 
 func (s *scenario) String() string { return s.name }
 
-// attacker returns an address of client number i in s.attackers.
+// attacker returns an address of client number i in s.attackers, such as 203.0.113.i or 2001:db8:5:i::1.
 func (s *scenario) attacker(i int) netip.Addr {
 	b := s.attackers.Addr().AsSlice()
-	b[len(b)-1] = 1
-	b[min(len(b), 8)-1] = byte(i)
+	if s.attackers.Addr().Is4() {
+		b[3] = byte(i)
+	} else {
+		b[7] = byte(i) // an IPv6 client is a /64
+		b[15] = 1
+	}
 	a, _ := netip.AddrFromSlice(b)
 	return a
 }
@@ -114,9 +118,12 @@ func (s *scenario) answer(q dns.Question) (records []dns.RR) {
 	}
 
 	for _, a := range s.clients {
+		if sourceOf(a) != sourceOf(s.clients[0]) {
+			continue
+		}
+
 		reverseName, _ := dns.ReverseAddr(a.String())
 		switch {
-		case sourceOf(a) != sourceOf(s.clients[0]):
 		case q.Qtype == dns.TypePTR && name == reverseName:
 			records = append(records, &dns.PTR{Hdr: header, Ptr: "mx.partner.example."})
 		case q.Qtype == dns.TypeA && name == "mx.partner.example." && a.Is4():

@@ -36,7 +36,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestAgentsAgreeWithModel(t *testing.T) {
-	// Each command waits for its write to the disk.
+	// Each command waits for its write to the disk, so the state files are kept in memory if possible.
 	if dir, err := os.MkdirTemp("/dev/shm", "mxshield-model-"); err == nil {
 		defer os.RemoveAll(dir)
 		t.Setenv("TMPDIR", dir)
@@ -52,6 +52,7 @@ func TestAgentsAgreeWithModel(t *testing.T) {
 	})
 }
 
+// run executes a sequence on new agents with a simulated clock, and returns the first disagreement with the model.
 func run(t *testing.T, s *scenario, steps []step) (err error) {
 	synctest.Test(t, func(t *testing.T) { err = newWorld(t, s).run(steps) })
 	return err
@@ -81,7 +82,8 @@ type world struct {
 }
 
 func newWorld(t *testing.T, s *scenario) *world {
-	time.Sleep(time.Until(time.Date(2027, 1, 4, 9, 0, 0, 0, time.UTC)))
+	start := time.Date(2027, 1, 4, 9, 0, 0, 0, time.UTC)
+	time.Sleep(time.Until(start)) // sets the simulated clock
 
 	w := &world{scenario: s, t: t}
 	for i := range w.nodes {
@@ -118,6 +120,7 @@ func (w *world) run(steps []step) error {
 	return nil
 }
 
+// sleep advances the simulated clock, and then lets both agents do their periodic work.
 func (w *world) sleep(d time.Duration) {
 	time.Sleep(d)
 	for _, n := range w.nodes {
@@ -137,6 +140,7 @@ func (w *world) replicate() {
 			n.replica.Tick(time.Now())
 		}
 		for first.receive() || second.receive() {
+			// A message may cause a reply, so repeat until both inboxes are empty.
 		}
 		time.Sleep(tick)
 	}

@@ -30,7 +30,7 @@ type step struct {
 // An action changes an agent and its model alike. It does nothing if the manual does not predict the result.
 type action struct {
 	name   string
-	weight int
+	weight int // relative frequency
 	run    func(*node, step) error
 }
 
@@ -59,20 +59,27 @@ func (s step) String() string {
 	return fmt.Sprintf("mx%d: %s (%v, %v, %s, %v)", s.node+1, s.action.name, s.client, s.prefix, s.rule, s.duration)
 }
 
+// drawAction picks one of the actions, each with about the same probability. rapid prefers small numbers, so the number
+// is drawn from a wide range and scattered by a prime factor.
+func drawAction(t *rapid.T, from []action) action {
+	const wideRange, prime = 1 << 20, 101
+	n := rapid.IntRange(0, wideRange).Draw(t, "action")
+	return from[n*prime%len(from)]
+}
+
+// drawSteps returns a random sequence of 20 to 30 steps.
 func drawSteps(t *rapid.T, s *scenario) []step {
-	// A sequence with few kinds of steps is more likely to repeat and combine them.
+	// A sequence with few kinds of steps is more likely to repeat and combine them. The first kind is always used.
 	var weighted []action
 	for i, a := range actions {
 		if i == 0 || rapid.Bool().Draw(t, "uses "+a.name) {
 			weighted = append(weighted, slices.Repeat([]action{a}, a.weight)...)
 		}
 	}
-	// rapid prefers small numbers, and the remainder evens that out.
-	const spread = 1 << 20
 
 	one := rapid.Custom(func(t *rapid.T) step {
 		return step{
-			action:   weighted[rapid.IntRange(0, spread).Draw(t, "action")*101%len(weighted)],
+			action:   drawAction(t, weighted),
 			node:     rapid.IntRange(0, 1).Draw(t, "node"),
 			client:   rapid.SampledFrom(s.clients).Draw(t, "client"),
 			prefix:   rapid.SampledFrom(s.prefixes).Draw(t, "prefix"),
@@ -83,8 +90,10 @@ func drawSteps(t *rapid.T, s *scenario) []step {
 	return rapid.SliceOfN(one, 20, 30).Draw(t, "steps")
 }
 
+func (s step) isForever() bool { return s.duration == 0 }
+
 func (s step) until() time.Time {
-	if s.duration == 0 {
+	if s.isForever() {
 		return time.Time{}
 	}
 	return time.Now().Add(s.duration)
@@ -106,6 +115,15 @@ func (w *world) logUnknownRecipients(log *agenttest.MailLog, client netip.Addr, 
 
 // The model keeps no scores. An attack therefore has enough offences to use up any credit, and takes place only if the
 // client's other score is certain to be low.
+const (
+	// An unknown recipient counts 10 points, and an accepted message cancels 24. 100 points cause a block.
+	recipientsPerAttack  = 22
+	recipientsPerMessage = 3
+
+	// A failed login counts 15 points. The attack grows with each successful login of the client.
+	failuresPerAttack = 15
+	failuresPerLogin  = 2
+)
 
 func (n *node) attackRecipients(s step) error {
 	if n.world.network.IsValid() {
@@ -117,7 +135,7 @@ func (n *node) attackRecipients(s step) error {
 	}
 
 	var log agenttest.MailLog
-	n.world.logUnknownRecipients(&log, s.client, 22+3*r.messages)
+	n.world.logUnknownRecipients(&log, s.client, recipientsPerAttack+recipientsPerMessage*r.messages)
 	n.process(&log)
 	n.model.offend(s.client, port25)
 	return nil
@@ -130,7 +148,7 @@ func (n *node) attackLogins(s step) error {
 	}
 
 	var log agenttest.MailLog
-	for range 15 + 2*r.logins {
+	for range failuresPerAttack + failuresPerLogin*r.logins {
 		log.FailedLogin(time.Now(), n.world.newName(), s.client.String())
 	}
 	n.process(&log)
@@ -138,8 +156,11 @@ func (n *node) attackLogins(s step) error {
 	return nil
 }
 
+// attackFromNetwork lets new clients offend a little each. A network is blocked at 400 points from at least 14 clients,
+// of which each contributes at most 30.
 func (n *node) attackFromNetwork() error {
-	const clients, maxClients = 15, 127
+	const clients, recipientsPerClient = 15, 3
+	const maxClients = 127 // the size of the scenario's range of attackers
 	w := n.world
 	if closed, _ := n.model.closedPorts(w.attackers); closed != noPorts || w.usedAttackers+clients > maxClients {
 		return nil
@@ -149,7 +170,7 @@ func (n *node) attackFromNetwork() error {
 	var log agenttest.MailLog
 	for range clients {
 		w.usedAttackers++
-		w.logUnknownRecipients(&log, w.attacker(w.usedAttackers), 3)
+		w.logUnknownRecipients(&log, w.attacker(w.usedAttackers), recipientsPerClient)
 	}
 	n.process(&log)
 	n.model.offendTogether(w.network, w.attacker(w.usedAttackers), w.clients[0])
@@ -207,6 +228,8 @@ func (n *node) passTrial(s step) error {
 		conn.Port = 587
 		conn.Service = maillog.ServiceSubmission
 	}
+
+	// Compare the agent's decision with the model's.
 	var effects engine.Effects
 	n.Engine.Step(&engine.Clock{Now: time.Now()}, engine.Attempt{Connection: conn, IsOpen: true}, &effects)
 	isAdmitted := slices.ContainsFunc(effects.Trials.Grants, func(g trials.Grant) bool { return g.Duration > 0 })
@@ -231,6 +254,7 @@ func (n *node) passTrial(s step) error {
 	return nil
 }
 
+// holdListedSYN simulates a connection attempt for which the pre-accept lookup finds a DNSBL listing.
 func (n *node) holdListedSYN(s step) error {
 	closed, _ := n.model.closedPorts(single(s.client))
 	if closed != noPorts || n.model.isOff {
@@ -246,7 +270,7 @@ func (n *node) holdListedSYN(s step) error {
 }
 
 func (n *node) block(s step) error {
-	_, err := n.Server.Block("root", s.prefix, s.duration, s.duration == 0, "")
+	_, err := n.Server.Block("root", s.prefix, s.duration, s.isForever(), "")
 	if !n.model.isNeverBlocked(s.prefix) {
 		n.model.create(entry{kind: manualBlock, prefix: s.prefix, ports: allPorts, until: s.until()})
 		return err
@@ -265,11 +289,12 @@ func (n *node) unblock(s step) error {
 }
 
 func (n *node) allow(s step) error {
-	_, err := n.Server.Allow("root", s.prefix, s.duration, s.duration == 0, "")
+	_, err := n.Server.Allow("root", s.prefix, s.duration, s.isForever(), "")
 	n.model.create(entry{kind: allow, prefix: s.prefix, until: s.until()})
 	return err
 }
 
+// disallow removes the first manual allowlist entry that is in force, if there is one.
 func (n *node) disallow(step) error {
 	for _, e := range n.model.entries {
 		if e.kind == allow && n.model.applies(e, e.prefix) && !n.model.configured[e.prefix] {
@@ -281,6 +306,7 @@ func (n *node) disallow(step) error {
 	return nil
 }
 
+// toggleName adds or removes a DNS-based allowlist entry.
 func (n *node) toggleName(s step) error {
 	if _, exists := n.model.named[s.rule]; exists {
 		delete(n.model.named, s.rule)
@@ -289,10 +315,11 @@ func (n *node) toggleName(s step) error {
 	}
 
 	n.model.named[s.rule] = s.until()
-	_, err := n.Server.AllowName(n.world.t.Context(), "root", s.rule, s.duration, s.duration == 0, "")
+	_, err := n.Server.AllowName(n.world.t.Context(), "root", s.rule, s.duration, s.isForever(), "")
 	return err
 }
 
+// toggleConfigured adds or removes an entry of the allow key, as a reload of the config would.
 func (n *node) toggleConfigured(s step) error {
 	if n.model.configured[s.prefix] {
 		delete(n.model.configured, s.prefix)

@@ -33,6 +33,9 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	}
 }
 
+// unchanged is an edit function for newCore and newBase that leaves the config as it is.
+func unchanged(*config.Config) {}
+
 func newCore(t *testing.T, name string, edit func(*config.Config)) *Core {
 	t.Helper()
 	c, err := NewCore(t.Context(), newBase(t, name, edit), nil)
@@ -56,7 +59,8 @@ func newBase(t *testing.T, name string, edit func(*config.Config)) *Base {
 	must(t, os.WriteFile(cfg.Cluster.KeyFile, []byte("AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=\n"), 0o600))
 	edit(cfg)
 
-	resolver, err := resolve.New(resolve.Options{Servers: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:1")}})
+	unreachable := netip.MustParseAddrPort("127.0.0.1:1")
+	resolver, err := resolve.New(resolve.Options{Servers: []netip.AddrPort{unreachable}})
 	must(t, err)
 	base, err := NewBase(Options{
 		Config:   cfg,
@@ -85,11 +89,14 @@ func startTasks(t *testing.T, tasks []Task) {
 	t.Cleanup(all.Wait)
 }
 
+// attackLines is the number of lines that logDictionaryAttack writes, well above the ten that cause a block.
+const attackLines = 30
+
 // logDictionaryAttack appends a dictionary attack from addr to the log of c.
 func logDictionaryAttack(t *testing.T, c *Core, addr string) {
 	f, err := os.OpenFile(c.opts.Config.Logs.Inputs[0].File, os.O_APPEND|os.O_WRONLY, 0)
 	must(t, err)
-	for i := range 30 {
+	for i := range attackLines {
 		fmt.Fprintf(f, "%s mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <x%d@example.org>: "+
 			"Recipient address rejected: User unknown in virtual mailbox table; "+
 			"from=<s@example.net> to=<x%[3]d@example.org> proto=ESMTP helo=<h>\n",
@@ -124,7 +131,7 @@ func startPeer(t *testing.T, first *Core) *Core {
 
 func TestAgentBlocksAndGossipsWithoutOperatorFeatures(t *testing.T) {
 	t.Parallel()
-	first := newCore(t, "mx1", func(*config.Config) {})
+	first := newCore(t, "mx1", unchanged)
 	first.Resume(t.Context())
 	startTasks(t, first.Tasks(nil, nil))
 	second := startPeer(t, first)
@@ -137,10 +144,12 @@ func TestAgentBlocksAndGossipsWithoutOperatorFeatures(t *testing.T) {
 // A panickingObserver has a nil Observer, so each of its methods panics.
 type panickingObserver struct{ pipeline.Observer }
 
+// The observer and three writers of state records panic on every call. The node must still block, replicate and save.
 func TestPanickingCallbacksDoNotStopTheCore(t *testing.T) {
 	t.Parallel()
-	c, err := NewCore(t.Context(), newBase(t, "mx1", func(*config.Config) {}), panickingObserver{})
+	c, err := NewCore(t.Context(), newBase(t, "mx1", unchanged), panickingObserver{})
 	must(t, err)
+
 	c.State.Register("a", func() ([]byte, bool) { panic("injected") })
 	c.State.Register("b", func() ([]byte, bool) { panic("injected") })
 	c.State.RegisterMany(func(func(string, []byte)) { panic("injected") })
@@ -149,12 +158,14 @@ func TestPanickingCallbacksDoNotStopTheCore(t *testing.T) {
 	startTasks(t, c.Tasks(nil, nil))
 	peer := startPeer(t, c)
 
+	// Each node blocks an attacker, and receives the block of the other.
 	logDictionaryAttack(t, c, "198.18.0.1")
 	logDictionaryAttack(t, peer, "198.18.1.1")
 	awaitBlock(t, peer, "198.18.0.1")
 	awaitBlock(t, c, "198.18.1.1")
-	must(t, c.State.Commit())
 
+	// A new node loads both blocks from a copy of the state file.
+	must(t, c.State.Commit())
 	state, err := os.ReadFile(c.opts.Config.StatePath)
 	must(t, err)
 	next := newCore(t, "mx1", func(cfg *config.Config) { must(t, os.WriteFile(cfg.StatePath, state, 0o600)) })
@@ -162,8 +173,14 @@ func TestPanickingCallbacksDoNotStopTheCore(t *testing.T) {
 		t.Errorf("the state file has %d blocks, want 2", n)
 	}
 
-	counts := c.opts.Panics.Counts()
-	if counts["notification"] < 30 || counts["state record"] < 3 || counts["log line"] != 0 {
-		t.Errorf("recovered panics = %v, want at least 30 in notifications, 3 in state records and none in log lines", counts)
+	panics := c.opts.Panics.Counts()
+	if got := panics["notification"]; got < attackLines {
+		t.Errorf("%d panics of the observer were recovered, want at least %d", got, attackLines)
+	}
+	if got := panics["state record"]; got < 3 {
+		t.Errorf("%d panics in state records were recovered, want at least 3", got)
+	}
+	if got := panics["log line"]; got != 0 {
+		t.Errorf("%d panics have interrupted a log line, want none", got)
 	}
 }

@@ -15,6 +15,28 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/health"
 )
 
+// panicOnce returns a supervised task that panics on its first start. On a restart, it counts that and runs task.
+func panicOnce(task Task, supervisor *health.Supervisor, restarts *atomic.Int32) Task {
+	hasPanicked := false
+	faulty := func(ctx context.Context) error {
+		if !hasPanicked {
+			hasPanicked = true
+			panic("injected")
+		}
+		restarts.Add(1)
+		return task.Run(ctx)
+	}
+
+	supervised := func(ctx context.Context) error { return supervisor.Run(ctx, task.Name, faulty) }
+	return Task{Name: task.Name, Run: supervised}
+}
+
+func warnsAboutTask(ops *Ops, name string) bool {
+	return slices.ContainsFunc(ops.Server.Status().Warnings, func(w string) bool {
+		return strings.Contains(w, `"`+name+`"`)
+	})
+}
+
 // Each task panics once, in turn. The packages under ops/ verify that a panic inside their Run method does no lasting
 // damage.
 func TestAgentSurvivesPanicInEachOpsTask(t *testing.T) {
@@ -28,26 +50,13 @@ func TestAgentSurvivesPanicInEachOpsTask(t *testing.T) {
 	ops.Resume()
 	startTasks(t, core.Tasks(nil, nil))
 
+	// After each panic, the agent warns and still blocks a new attacker.
 	supervisor := health.NewSupervisor(core.opts.Warnings, core.opts.Log)
 	tasks := ops.Tasks(admin)
 	var restarted atomic.Int32
 	for i, task := range tasks {
-		failed := false
-		startTasks(t, []Task{{task.Name, func(ctx context.Context) error {
-			return supervisor.Run(ctx, task.Name, func(ctx context.Context) error {
-				if !failed {
-					failed = true
-					panic("injected")
-				}
-				restarted.Add(1)
-				return task.Run(ctx)
-			})
-		}}})
-		eventually(t, "status warns about "+task.Name, func() bool {
-			return slices.ContainsFunc(ops.Server.Status().Warnings, func(w string) bool {
-				return strings.Contains(w, `"`+task.Name+`"`)
-			})
-		})
+		startTasks(t, []Task{panicOnce(task, supervisor, &restarted)})
+		eventually(t, "status warns about "+task.Name, func() bool { return warnsAboutTask(ops, task.Name) })
 
 		attacker := fmt.Sprintf("198.18.%d.1", i)
 		logDictionaryAttack(t, core, attacker)
@@ -55,8 +64,10 @@ func TestAgentSurvivesPanicInEachOpsTask(t *testing.T) {
 	}
 	eventually(t, "all tasks are restarted", func() bool { return int(restarted.Load()) == len(tasks) })
 
+	// The restarted tasks serve their sockets.
 	var status control.Status
-	must(t, control.NewClient(core.opts.Config.Socket, time.Minute).Get(t.Context(), "/v1/status", nil, &status))
+	client := control.NewClient(core.opts.Config.Socket, time.Minute)
+	must(t, client.Get(t.Context(), "/v1/status", nil, &status))
 	if status.Blocks.Blocks != len(tasks) {
 		t.Errorf("the control socket reports %d blocks, want %d", status.Blocks.Blocks, len(tasks))
 	}
