@@ -20,6 +20,7 @@ func TestCatalogRowsAreComplete(t *testing.T) {
 	}
 }
 
+// Every row of catalog.txt must describe a warning that the agent can raise, and every such warning needs a row.
 func TestCatalogMatchesWarningsInSource(t *testing.T) {
 	source, raised := scanSource(t)
 

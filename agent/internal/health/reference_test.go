@@ -8,6 +8,7 @@ import (
 	"github.com/mxshield/mxshield/scripts/reference"
 )
 
+// The manual's page of warnings must match the catalog, with one table for each section.
 func TestReferenceListsWarnings(t *testing.T) {
 	var sections []string
 	rows := map[string][][]string{}
@@ -19,7 +20,8 @@ func TestReferenceListsWarnings(t *testing.T) {
 		if row.Topic != "none" {
 			alert = "`" + strings.Trim(row.Topic, "()") + "`"
 		}
-		rows[row.Section] = append(rows[row.Section], slices.Concat([]string{row.Excerpt}, row.Help, []string{alert}))
+		cells := slices.Concat([]string{row.Excerpt}, row.Help, []string{alert})
+		rows[row.Section] = append(rows[row.Section], cells)
 	}
 
 	header := []string{"The warning contains", "Meaning", "Remedy", "Alert"}

@@ -15,6 +15,9 @@ import (
 	"testing"
 )
 
+// This file finds the warnings that the agent can raise by reading its source, so that a test can compare them with
+// catalog.txt. It matches syntax only: a call such as warnings.Set("disk "+name, text, nil) has the key "disk *".
+
 // forwardedKeys are the keys of statements that pass on the warnings of another component. findKey finds the origins.
 var forwardedKeys = []string{"blind *", "cluster *", "verdict *"}
 
@@ -70,26 +73,42 @@ func scanPackage(files []*ast.File, found func(key string, at token.Pos)) {
 
 	for _, file := range files {
 		ast.Inspect(file, func(n ast.Node) bool {
-			if f, ok := n.(*ast.FuncDecl); ok && f.Recv != nil && types.ExprString(f.Recv.List[0].Type) == "*Warnings" {
+			if takesKeyFromCaller(n) {
 				return false
 			}
 
-			defs.record(n)
-			if prefix, key := findKey(file.Name.Name, n); key != nil {
+			defs.record(n) // a local definition replaces an earlier one of the same name
+			prefix, key := findKey(file.Name.Name, n)
+			if key != nil {
 				pattern := prefix + defs.evaluate(key, 0)
-				found(strings.SplitAfter(pattern, "*")[0], n.Pos())
+				upToWildcard := strings.SplitAfter(pattern, "*")[0]
+				found(upToWildcard, n.Pos())
 			}
-			f, ok := n.(*ast.FuncDecl)
-			return !ok || f.Name.Name != "ServeWithRetry" // its callers supply the key
+			return true
 		})
 	}
 }
 
+// takesKeyFromCaller reports whether n declares a function that raises the warnings of its callers.
+func takesKeyFromCaller(n ast.Node) bool {
+	f, ok := n.(*ast.FuncDecl)
+	if !ok {
+		return false
+	}
+	isWarningsMethod := f.Recv != nil && types.ExprString(f.Recv.List[0].Type) == "*Warnings"
+	return isWarningsMethod || f.Name.Name == "ServeWithRetry"
+}
+
+// isWarnings reports whether e is a variable or field whose name ends in "warnings".
+func isWarnings(e ast.Expr) bool {
+	name := strings.ToLower(types.ExprString(e))
+	return strings.HasSuffix(name, "warnings")
+}
+
 // findKey returns the key of the warning that node raises, or nil. Forwarding adds the prefix to the key.
 func findKey(pkg string, node ast.Node) (prefix string, key ast.Expr) {
-	isWarnings := func(e ast.Expr) bool { return strings.HasSuffix(strings.ToLower(types.ExprString(e)), "warnings") }
 	switch node := node.(type) {
-	case *ast.AssignStmt:
+	case *ast.AssignStmt: // warnings[key] = text
 		element, ok := node.Lhs[0].(*ast.IndexExpr)
 		switch {
 		case !ok:
@@ -100,7 +119,7 @@ func findKey(pkg string, node ast.Node) (prefix string, key ast.Expr) {
 		case pkg == "cluster" && types.ExprString(element.X) == "affected":
 			return "cluster ", element.Index
 		}
-	case *ast.CallExpr:
+	case *ast.CallExpr: // warnings.Set(key, ...), or a function that takes a key
 		name := types.ExprString(node.Fun)
 		method, ok := node.Fun.(*ast.SelectorExpr)
 		onWarnings := ok && isWarnings(method.X)
@@ -108,7 +127,8 @@ func findKey(pkg string, node ast.Node) (prefix string, key ast.Expr) {
 		case onWarnings && slices.Contains([]string{"Warn", "Set", "Check"}, method.Sel.Name):
 			return "", node.Args[0]
 		case onWarnings && method.Sel.Name == "WarnAll":
-			return "", &ast.BinaryExpr{X: node.Args[0], Op: token.ADD, Y: &ast.BadExpr{}}
+			anySuffix := &ast.BadExpr{} // the argument is only the start of the keys
+			return "", &ast.BinaryExpr{X: node.Args[0], Op: token.ADD, Y: anySuffix}
 		case name == "ServeWithRetry" || name == "export.ServeWithRetry":
 			return "", node.Args[2]
 		case pkg == "wiring" && name == "socket":
@@ -127,6 +147,7 @@ func findKey(pkg string, node ast.Node) (prefix string, key ast.Expr) {
 // definitions maps a name to its most recently visited value. The value of a parameter or a range variable is nil.
 type definitions map[string]ast.Expr
 
+// record notes the names that n defines. A function that only returns an expression stands for that expression.
 func (d definitions) record(n ast.Node) {
 	switch n := n.(type) {
 	case *ast.Field:

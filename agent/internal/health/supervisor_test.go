@@ -13,24 +13,28 @@ import (
 
 var discard = slog.New(slog.DiscardHandler)
 
+// The delay before a restart doubles from a second up to a minute, and starts over once the task has run for a while.
 func TestSupervisorRestartsWithBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		warnings := NewWarnings(discard)
 		done := errors.New("done")
 
+		// The task panics at once on its first eight runs, and after an hour on its ninth. The tenth returns.
 		var delays []int
-		failed := time.Now()
-		err := NewSupervisor(warnings, discard).Run(t.Context(), "feeds", func(context.Context) error {
-			delays = append(delays, int(time.Since(failed).Seconds()))
-			switch len(delays) {
+		lastPanic := time.Now()
+		task := func(context.Context) error {
+			delays = append(delays, int(time.Since(lastPanic).Seconds()))
+			switch run := len(delays); run {
 			case 9:
 				time.Sleep(time.Hour)
 			case 10:
 				return done
 			}
-			failed = time.Now()
+			lastPanic = time.Now()
 			panic("injected")
-		})
+		}
+
+		err := NewSupervisor(warnings, discard).Run(t.Context(), "feeds", task)
 
 		if err != done {
 			t.Errorf("Run returned %v, want the task's error", err)
@@ -49,17 +53,20 @@ func TestSupervisorStopsDuringBackoff(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), minBackoff/2)
 		defer cancel()
 
-		var first context.Context
+		var taskCtx context.Context
 		err := NewSupervisor(NewWarnings(discard), discard).Run(ctx, "feeds", func(ctx context.Context) error {
-			if first != nil {
+			if taskCtx != nil {
 				t.Error("the task was restarted after the agent had stopped")
 			}
-			first = ctx
+			taskCtx = ctx
 			panic("injected")
 		})
 
-		if err != nil || first.Err() != context.Canceled {
-			t.Errorf("Run returned %v, and the failed task's context has %v; want nil and canceled", err, first.Err())
+		if err != nil {
+			t.Errorf("Run = %v, want nil", err)
+		}
+		if got := taskCtx.Err(); got != context.Canceled {
+			t.Errorf("the failed task's context has the error %v, want %v", got, context.Canceled)
 		}
 	})
 }
@@ -67,7 +74,10 @@ func TestSupervisorStopsDuringBackoff(t *testing.T) {
 func TestSupervisorDoesNotWarnAboutNormalReturn(t *testing.T) {
 	warnings := NewWarnings(discard)
 	err := NewSupervisor(warnings, discard).Run(t.Context(), "feeds", func(context.Context) error { return nil })
-	if err != nil || len(warnings.All()) != 0 {
-		t.Errorf("Run = %v with the warnings %v, want neither", err, warnings.All())
+	if err != nil {
+		t.Errorf("Run = %v, want nil", err)
+	}
+	if got := warnings.All(); len(got) != 0 {
+		t.Errorf("warnings = %v, want none", got)
 	}
 }

@@ -50,12 +50,17 @@ func TestShouldLogLimitsRepeatsAndMemory(t *testing.T) {
 	for _, step := range []struct {
 		after time.Duration
 		want  bool
-	}{{0, true}, {time.Second, false}, {time.Minute, true}} {
+	}{
+		{after: 0, want: true},
+		{after: time.Second, want: false},
+		{after: time.Minute, want: true},
+	} {
 		if got := w.ShouldLog("x", time.Minute, now.Add(step.after)); got != step.want {
 			t.Errorf("ShouldLog after %v = %t, want %t", step.after, got, step.want)
 		}
 	}
 
+	// Many different messages neither fill the memory nor suppress other ones.
 	for i := range 2 * maxTrackedMessages {
 		w.ShouldLog(fmt.Sprint("source ", i), time.Hour, now)
 	}
@@ -72,6 +77,7 @@ func TestLogBlockSummarizesAFlood(t *testing.T) {
 	w := NewWarnings(slog.New(slog.NewTextHandler(&log, nil)))
 	now := time.Now()
 
+	// Seven blocks exceed the limit of the first second. The next block is logged together with their summary.
 	for range maxBlockLogsPerSecond + 7 {
 		w.LogBlock(block.Entry{}, "", "", now)
 	}
