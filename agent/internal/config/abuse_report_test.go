@@ -5,6 +5,7 @@ import (
 	"testing"
 )
 
+// The sender of reports is report.from, or else the contact if that is an email address.
 func TestParseAbuseReportSettings(t *testing.T) {
 	for src, want := range map[string]string{
 		"report: {from: abuse@example.org}\ncontact: help@example.org": "abuse@example.org",
@@ -20,7 +21,9 @@ func TestParseAbuseReportSettings(t *testing.T) {
 			t.Errorf("Parse(%q): MailServer() = %q, want %q", src, got, defaultSMTPAddr)
 		}
 	}
+}
 
+func TestParseMailServerAndAbuseIPDB(t *testing.T) {
 	cfg := mustParse(t, `report: {from: abuse@example.org}
 notify: {smtp: 'mail.example.org:25'}
 abuseipdb: {key_file: /etc/KEY}
@@ -31,14 +34,19 @@ abuseipdb: {key_file: /etc/KEY}
 	if want := (AbuseIPDB{KeyFile: "/etc/KEY"}); cfg.AbuseIPDB != want {
 		t.Errorf("AbuseIPDB = %+v, want %+v", cfg.AbuseIPDB, want)
 	}
+}
 
+// The errors must not quote the key file, in case the key itself was written there.
+func TestParseRejectsInvalidAbuseReportSettings(t *testing.T) {
+	const secret = "KEY"
+	longSignature := strings.Repeat("x", maxSignatureLength+1)
 	for src, want := range map[string]string{
-		`report: {from: "a@example.org\r\nBcc: b@example.org"}`:  "invalid email address",
-		`report: {from: a@example.org, name: "x\r\nBcc: y"}`:     "contains control characters",
-		"report: {signature: " + strings.Repeat("x", 1001) + "}": "is longer than",
-		"abuseipdb: {report: true}":                              "key_file is missing",
-		"abuseipdb: {key_file: KEY}":                             "not an absolute path",
+		`report: {from: "a@example.org\r\nBcc: b@example.org"}`: "invalid email address",
+		`report: {from: a@example.org, name: "x\r\nBcc: y"}`:    "contains control characters",
+		"report: {signature: " + longSignature + "}":            "is longer than",
+		"abuseipdb: {report: true}":                             "key_file is missing",
+		"abuseipdb: {key_file: KEY}":                            "not an absolute path",
 	} {
-		wantErrorWithoutSecret(t, src+"\n", want, "KEY")
+		wantErrorWithoutSecret(t, src+"\n", want, secret)
 	}
 }

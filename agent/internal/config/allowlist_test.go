@@ -7,13 +7,27 @@ import (
 	"testing"
 )
 
+// An allowlist entry wider than /16 (IPv6: /32) is accepted only within a private or other built-in range. The fallback
+// for invalid configs applies the same rule.
 func TestWideAllowEntryMustBeInBuiltinRange(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mxshield.yaml")
 	for prefix, want := range map[string]bool{
-		"10.0.0.0/8": true, "10.128.0.0/9": true, "172.16.0.0/12": true, "100.64.0.0/10": true, "127.0.0.0/8": true,
-		"fc00::/7": true, "fd00::/8": true, "fe80::/10": true,
-		"10.0.0.0/7": false, "172.0.0.0/8": false, "192.168.0.0/15": false,
-		"0.0.0.0/0": false, "fc00::/6": false, "::/0": false,
+		"10.0.0.0/8":    true,
+		"10.128.0.0/9":  true,
+		"172.16.0.0/12": true,
+		"100.64.0.0/10": true,
+		"127.0.0.0/8":   true,
+		"fc00::/7":      true,
+		"fd00::/8":      true,
+		"fe80::/10":     true,
+
+		// These also include public addresses.
+		"10.0.0.0/7":     false,
+		"172.0.0.0/8":    false,
+		"192.168.0.0/15": false,
+		"0.0.0.0/0":      false,
+		"fc00::/6":       false,
+		"::/0":           false,
 	} {
 		// With block.private, the entry is what exempts the range.
 		text := fmt.Appendf(nil, "allow: [%q]\nblock: {private: true}\n", prefix)

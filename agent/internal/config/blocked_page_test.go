@@ -15,7 +15,9 @@ func TestParseBlockedPageURL(t *testing.T) {
 			t.Errorf("blocked_page: %s gives %q, want %q", s, got, want)
 		}
 	}
+}
 
+func TestParseRejectsInvalidBlockedPageURL(t *testing.T) {
 	for _, s := range []string{
 		"mx.example.org/blocked/",
 		"'javascript:alert(1)'",

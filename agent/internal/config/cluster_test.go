@@ -28,7 +28,9 @@ func TestParseClusterSection(t *testing.T) {
 	if diff := cmp.Diff(want, cfg.Cluster); diff != "" {
 		t.Errorf("cluster section mismatch (-want +got):\n%s", diff)
 	}
+}
 
+func TestClusterSectionDefaults(t *testing.T) {
 	host, _ := os.Hostname()
 	if got := mustParse(t, "cluster: {bind: 127.0.0.1}").Cluster.Name; got != host {
 		t.Errorf("default node name = %q, want the hostname %q", got, host)
@@ -36,7 +38,9 @@ func TestParseClusterSection(t *testing.T) {
 	if got := mustParse(t, "cluster:\n").Cluster; got != nil {
 		t.Errorf("an empty cluster section gives %+v, want nil", got)
 	}
+}
 
+func TestParseRejectsInvalidClusterSection(t *testing.T) {
 	const keyFile = "key_file: /k"
 	for _, tt := range []struct{ src, wantText string }{
 		{"cluster: {name: mx1, peers: [mx2]}", "key_file is missing"},
@@ -51,10 +55,11 @@ func TestParseClusterSection(t *testing.T) {
 		{"cluster: {advertise: 0.0.0.0, " + keyFile + "}", "invalid advertise address"},
 		{"cluster: {peers: [\"a b\"], " + keyFile + "}", "invalid peer"},
 		{"cluster: {peers: [a, a], " + keyFile + "}", "duplicate peer"},
-		{"cluster: {peers: [" + strings.Repeat("a,", 201) + "], " + keyFile + "}", "too many"},
+		{"cluster: {peers: [" + strings.Repeat("a,", maxPeers+1) + "], " + keyFile + "}", "too many"},
 		{"cluster: {peer: [a]}", "peer"},
 		{"cluster: mx1", ""},
 	} {
-		wantErrorAt(t, tt.src, 1, tt.wantText)
+		const line = 1
+		wantErrorAt(t, tt.src, line, tt.wantText)
 	}
 }

@@ -18,6 +18,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// These are the values of Read's second argument.
+const explicitPath, defaultPath = true, false
+
 // mustParse returns the config in src, which must be valid.
 func mustParse(t *testing.T, src string) *Config {
 	t.Helper()
@@ -88,17 +91,20 @@ func TestEmptyFileYieldsDefaults(t *testing.T) {
 	for _, src := range []string{"", "\n", "# nothing\n", "---\n"} {
 		wantSameConfig(t, fmt.Sprintf("Parse(%q)", src), mustParse(t, src), Default())
 	}
+}
 
-	path := filepath.Join(t.TempDir(), "none.yaml")
-	cfg, err := Read(path, false)
+func TestMissingDefaultFileYieldsDefaults(t *testing.T) {
+	cfg, err := Read(filepath.Join(t.TempDir(), "none.yaml"), defaultPath)
 	if err != nil {
 		t.Fatalf("Read of a missing default file: %v", err)
 	}
 	wantSameConfig(t, "missing default file", cfg, Default())
+}
 
-	var e *Error
-	if _, err := Read(path, true); !errors.As(err, &e) || e.Hint == "" {
-		t.Errorf("missing explicit file: got %v, want an error with a hint", err)
+func TestMissingExplicitFileIsError(t *testing.T) {
+	_, err := Read(filepath.Join(t.TempDir(), "none.yaml"), explicitPath)
+	if e, ok := errors.AsType[*Error](err); !ok || e.Hint == "" {
+		t.Errorf("Read of a missing explicit file = %v, want an error with a hint", err)
 	}
 }
 
@@ -111,8 +117,9 @@ func TestSampleConfigIsValidAndComplete(t *testing.T) {
 	}
 	wantSameConfig(t, "unmodified sample", mustParse(t, string(sample)), Default())
 
-	// Uncomment the settings, but not the prose.
-	text := regexp.MustCompile(`(?m)^#([^ \n]| {2}[^ ])`).ReplaceAllString(string(sample), "$1")
+	// Uncomment the settings, but not the prose, which has one space after its #.
+	commentedSetting := regexp.MustCompile(`(?m)^#([^ \n]| {2}[^ ])`)
+	text := commentedSetting.ReplaceAllString(string(sample), "$1")
 	defaults, examples, ok := strings.Cut(text, "# ---- Examples\n")
 	if !ok {
 		t.Fatal("the sample has no Examples heading")
@@ -242,7 +249,10 @@ func TestParseLogInputs(t *testing.T) {
 	if cfg.Logs.None {
 		t.Error("with log inputs, Logs.None = true, want false")
 	}
+}
 
+// Only "logs: none" turns off log reading. An empty list leaves it to detection.
+func TestParseLogsNone(t *testing.T) {
 	for src, wantNone := range map[string]bool{
 		"logs: none\n": true,
 		"dry_run: true\nlogs:  none # a router\n": true,
@@ -308,7 +318,7 @@ func TestErrorsHaveLineNumberAndHint(t *testing.T) {
 		{"limits: {flood: maybe}\n", 1, "expected auto or off"},
 		{"tell_blocked: maybe\n", 1, "expected true or false"},
 		{"tell_blocked: on\ncontact: Müller\n", 2, "invalid character"},
-		{"contact: " + strings.Repeat("x", 151) + "\n", 1, "too long: 151 characters"},
+		{"contact: " + strings.Repeat("x", maxContactLength+1) + "\n", 1, "too long: 151 characters"},
 		{"limits: {syn_total: many}\n", 1, "syn_total: expected a number, got a string"},
 		{"limits: {syn: 5}\n", 1, "syn"},
 		{"metrics: localhost:9725\n", 1, "metrics: invalid listen address \"localhost:9725\""},
@@ -407,8 +417,10 @@ func FuzzParse(f *testing.F) {
 	} {
 		f.Add([]byte(src))
 	}
-	for i := range yamlFragments {
-		f.Add([]byte("exempt: " + yamlFragments[i] + yamlFragments[(i+7)%len(yamlFragments)]))
+	// Pair each fragment with another one, at an arbitrary distance.
+	for i, first := range yamlFragments {
+		second := yamlFragments[(i+7)%len(yamlFragments)]
+		f.Add([]byte("exempt: " + first + second))
 	}
 
 	f.Fuzz(checkParseInvariants)
@@ -436,10 +448,11 @@ func TestErrorsOnOneLineHaveStableOrder(t *testing.T) {
 		t.Fatal("unknown weight names were accepted")
 	}
 
+	// Each error quotes one of the names.
 	var order string
 	for line := range strings.SplitSeq(err.Error(), "\n") {
-		_, rest, _ := strings.Cut(line, `"`)
-		order += rest[:1]
+		_, afterQuote, _ := strings.Cut(line, `"`)
+		order += afterQuote[:1]
 	}
 
 	if order != "abcde" {

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"net/netip"
 	"testing"
+
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 )
 
 func TestParseResolversAndDNSBLs(t *testing.T) {
@@ -26,24 +28,40 @@ func TestParseResolversAndDNSBLs(t *testing.T) {
 		t.Fatalf("got %d DNSBLs, want 5", len(lists))
 	}
 
+	zen, withCodes, withWeight, psbl := &lists[0], &lists[1], &lists[2], &lists[3]
+
 	for _, tt := range []struct {
-		list int
+		list *dnsbl.List
 		code string
 		want float64
 	}{
-		{0, "127.0.0.2", 80}, {0, "127.0.0.10", 0}, {0, "127.0.0.11", 0}, {0, "127.0.0.99", 0},
-		{1, "127.0.0.2", 60}, {1, "127.0.0.5", -30.5}, {1, "127.0.0.8", 0},
-		{2, "127.0.0.11", 70}, {2, "127.0.0.12", 0},
-		{3, "127.0.0.2", 35},
+		// Presets have their own points.
+		{zen, "127.0.0.2", 80},
+		{zen, "127.0.0.10", 0},
+		{zen, "127.0.0.11", 0},
+		{zen, "127.0.0.99", 0},
+		{psbl, "127.0.0.2", 35},
+
+		{withCodes, "127.0.0.2", 60},
+		{withCodes, "127.0.0.5", -30.5},
+		{withCodes, "127.0.0.8", 0},
+
+		{withWeight, "127.0.0.11", 2 * dnsbl.PointsPerWeight},
+		{withWeight, "127.0.0.12", 0},
 	} {
-		list := &lists[tt.list]
-		if got, _ := list.Points([]netip.Addr{netip.MustParseAddr(tt.code)}); got != tt.want {
-			t.Errorf("%s of %s: %v points, want %v", tt.code, list.Name, got, tt.want)
+		if got, _ := tt.list.Points([]netip.Addr{netip.MustParseAddr(tt.code)}); got != tt.want {
+			t.Errorf("%s of %s: %v points, want %v", tt.code, tt.list.Name, got, tt.want)
 		}
 	}
 
-	if l := lists[1]; l.Zone != "bl.example.net" || l.DailyBudget != 500 || l.Rate != 3 {
-		t.Errorf("zone, daily budget and rate = %s, %d, %v, want bl.example.net, 500, 3", l.Zone, l.DailyBudget, l.Rate)
+	if withCodes.Zone != "bl.example.net" {
+		t.Errorf("Zone = %q, want bl.example.net", withCodes.Zone)
+	}
+	if withCodes.DailyBudget != 500 {
+		t.Errorf("DailyBudget = %d, want 500", withCodes.DailyBudget)
+	}
+	if withCodes.Rate != 3 {
+		t.Errorf("Rate = %v, want 3", withCodes.Rate)
 	}
 }
 
@@ -60,6 +78,7 @@ func TestParseRejectsInvalidDNSSection(t *testing.T) {
 		{"dns:\n  before_accept: -60\n", 2, "expected true, false or a score"},
 		{"dns:\n  before_accept: .nan\n", 2, "expected true, false or a score"},
 		{"dns:\n  before_accept: {from: 60}\n", 2, "expected true, false or a score"},
+		// The only list gives 35 points, so a higher threshold could never be reached.
 		{"dns:\n  before_accept: true\n  lists: [psbl.surriel.com]\n", 2, "at most 35,"},
 		{"dns:\n  before_accept: 36\n  lists: [psbl.surriel.com]\n", 2, "at most 35,"},
 		{"dns:\n  resolver: [127.0.0.1]\n", 2, "resolver"},
@@ -81,29 +100,51 @@ func TestParseRejectsInvalidDNSSection(t *testing.T) {
 	} {
 		wantErrorAt(t, tt.text, tt.line, tt.want)
 	}
+}
 
+// Spamhaus serves the same data under a public zone and under one that needs a key.
+func TestParseRejectsTwoZonesOfOneList(t *testing.T) {
 	const twoZENs = `dns:
   lists:
     - {zone: zen.spamhaus.org}
     - {zone: zen.dq.spamhaus.net, key_file: /etc/key}
 `
 	wantError(t, twoZENs, "scored twice")
+}
 
+func TestKeyInZoneNameIsRejectedAndNotRevealed(t *testing.T) {
 	const key = "secretkeyabcdefgh"
 	for _, text := range []string{"zone: " + key + ".zen.dq.spamhaus.net", key + ".zen.dq.spamhaus.net=127.0.0.2"} {
 		wantErrorWithoutSecret(t, "dns:\n  lists:\n    - "+text+"\n", "secret", key)
 	}
 }
 
-func TestParseBeforeAcceptThreshold(t *testing.T) {
-	for text, want := range map[string]float64{"false": 0, "true": 90, "60": 60, "60.5": 60.5} {
-		cfg := mustParse(t, "block: {threshold: 90}\ndns:\n  before_accept: "+text+"\n  lists: [zen.spamhaus.org]\n")
+// parseBeforeAccept returns a config with a block threshold of 90 and the given value of dns.before_accept.
+func parseBeforeAccept(t *testing.T, value string) *Config {
+	t.Helper()
+	return mustParse(t, "block: {threshold: 90}\ndns:\n  before_accept: "+value+"\n  lists: [zen.spamhaus.org]\n")
+}
 
-		if cfg.DNS.BeforeAccept != (want > 0) {
-			t.Errorf("before_accept: %s gives BeforeAccept = %t, want %t", text, cfg.DNS.BeforeAccept, want > 0)
+func TestParseBeforeAcceptThreshold(t *testing.T) {
+	for _, tt := range []struct {
+		value string
+		want  float64
+	}{
+		{"true", 90}, // block.threshold
+		{"60", 60},
+		{"60.5", 60.5},
+	} {
+		cfg := parseBeforeAccept(t, tt.value)
+
+		if !cfg.DNS.BeforeAccept {
+			t.Errorf("before_accept: %s gives BeforeAccept = false, want true", tt.value)
 		}
-		if got := cfg.DNS.BeforeAcceptThreshold(cfg.Block.Threshold); cfg.DNS.BeforeAccept && got != want {
-			t.Errorf("before_accept: %s gives the threshold %v, want %v", text, got, want)
+		if got := cfg.DNS.BeforeAcceptThreshold(cfg.Block.Threshold); got != tt.want {
+			t.Errorf("before_accept: %s gives the threshold %v, want %v", tt.value, got, tt.want)
 		}
+	}
+
+	if parseBeforeAccept(t, "false").DNS.BeforeAccept {
+		t.Error("before_accept: false gives BeforeAccept = true, want false")
 	}
 }

@@ -15,10 +15,12 @@ func TestParseExemptPrefixes(t *testing.T) {
 	if got := mustParse(t, "exempt: []\n").Ports.Exempt; len(got) != 0 {
 		t.Errorf("an empty list gives Exempt = %v, want none", got)
 	}
+}
 
-	many := "exempt:\n"
+func TestParseRejectsInvalidExemptPrefixes(t *testing.T) {
+	tooMany := "exempt:\n"
 	for i := range maxExemptPrefixes + 1 {
-		many += fmt.Sprintf("  - 192.0.2.%d\n", i)
+		tooMany += fmt.Sprintf("  - 192.0.2.%d\n", i)
 	}
 	for _, tt := range []struct {
 		text, wantText string
@@ -29,7 +31,7 @@ func TestParseExemptPrefixes(t *testing.T) {
 		{"exempt: [0.0.0.0/0]\n", "every local IP address", 1},
 		{"exempt: [\"::/0\"]\n", "every local IP address", 1},
 		{"exempt: [192.0.2.26, 192.0.2.26/32]\n", "duplicate", 1},
-		{many, "IPv4 entries: 17", 2},
+		{tooMany, fmt.Sprintf("IPv4 entries: %d", maxExemptPrefixes+1), 2},
 	} {
 		got := wantErrorAt(t, tt.text, tt.line, tt.wantText)
 		if !strings.HasPrefix(got.Text, "exempt") || !strings.Contains(got.Text, tt.wantText) {

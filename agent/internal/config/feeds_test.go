@@ -22,7 +22,10 @@ func TestParseFeeds(t *testing.T) {
 	if diff := cmp.Diff(want, cfg.Feeds); diff != "" {
 		t.Errorf("feeds mismatch (-want +got):\n%s", diff)
 	}
+}
 
+// The errors must not reveal KEY, which stands for a secret in the URL of a feed.
+func TestParseRejectsInvalidFeeds(t *testing.T) {
 	for src, want := range map[string]string{
 		"[drop]":                         "feeds[0]: unknown feed preset (available: spamhaus-drop)",
 		"[spamhaus-drop, spamhaus-drop]": "feeds[1]: duplicate of feed spamhaus-drop-v4",

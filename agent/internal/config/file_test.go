@@ -10,8 +10,12 @@ import (
 	"testing"
 )
 
+// A config or format file that is huge, endless or never written must cause an error, not a hang.
 func TestReadRejectsUnboundedFiles(t *testing.T) {
-	huge := func(path string) error { return errors.Join(os.WriteFile(path, nil, 0o600), os.Truncate(path, 1<<40)) }
+	const terabyte = 1 << 40 // the file is sparse
+	huge := func(path string) error {
+		return errors.Join(os.WriteFile(path, nil, 0o600), os.Truncate(path, terabyte))
+	}
 	fifo := func(path string) error { return syscall.Mkfifo(path, 0o600) }
 	device := func(path string) error { return os.Symlink("/dev/zero", path) }
 
@@ -36,13 +40,16 @@ func TestReadRejectsUnboundedFiles(t *testing.T) {
 		}
 
 		path := filepath.Join(dir, "conf.yaml")
-		if _, err := Read(path, false); err == nil || !strings.Contains(err.Error(), tt.want) {
+		if _, err := Read(path, defaultPath); err == nil || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("Read returned the error %v, want %q", err, tt.want)
 		}
 
 		// The agent tries these next.
-		if _, ok := ReadStandalone(path); ok || ReadFallback(path).DryRun {
-			t.Errorf("after %q, a fallback returned settings, want none", tt.want)
+		if _, ok := ReadStandalone(path); ok {
+			t.Errorf("after %q, ReadStandalone returned a config, want none", tt.want)
+		}
+		if ReadFallback(path).DryRun {
+			t.Errorf("after %q, ReadFallback returned a dry run, want no settings", tt.want)
 		}
 	}
 }
@@ -59,7 +66,7 @@ func TestReadAcceptsPipe(t *testing.T) {
 			w.Close()
 		}()
 
-		cfg, err := Read(fmt.Sprint("/proc/self/fd/", r.Fd()), true)
+		cfg, err := Read(fmt.Sprint("/proc/self/fd/", r.Fd()), explicitPath)
 		if err != nil {
 			t.Fatalf("reading %q from a pipe: %v", text, err)
 		}

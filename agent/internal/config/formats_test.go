@@ -17,86 +17,111 @@ auth_failure {time} login failed for {login} from {ip}
 	= auth_failure 192.0.2.1
 `
 
-// Formats are read from the directory next to the config file, in any common encoding. Leftovers of editors and package
-// managers are ignored.
-func TestReadLoadsFormatsDirectory(t *testing.T) {
-	dir := t.TempDir()
-	write := func(name, text string) {
-		t.Helper()
-		writeTestFile(t, filepath.Join(dir, name), text)
-	}
-	// names returns the names of the formats that are not embedded, or the text of the error.
-	names := func() string {
-		t.Helper()
-		c, err := Read(filepath.Join(dir, "conf.yaml"), true)
-		if err != nil {
-			return err.Error()
-		}
+// A configDir is a directory with a config file named conf.yaml.
+type configDir struct {
+	t    *testing.T
+	path string
+}
 
-		var list []string
-		for _, f := range c.Logs.Formats.Formats {
-			if !f.Shipped {
-				list = append(list, f.Name)
-			}
-		}
-		return strings.Join(list, " ")
-	}
+func newConfigDir(t *testing.T, config string) configDir {
+	t.Helper()
+	dir := configDir{t: t, path: t.TempDir()}
+	writeTestFile(t, filepath.Join(dir.path, "conf.yaml"), config)
+	return dir
+}
 
-	write("conf.yaml", "dry_run: true\n")
-	if got := names(); got != "" {
-		t.Errorf("formats without a directory = %q, want none", got)
+// writeFormat writes a file in the formats directory, which it creates if necessary.
+func (d configDir) writeFormat(name, text string) {
+	d.t.Helper()
+	formats := filepath.Join(d.path, "formats")
+	if err := os.MkdirAll(formats, 0o700); err != nil {
+		d.t.Fatal(err)
 	}
+	writeTestFile(d.t, filepath.Join(formats, name), text)
+}
 
-	// Add four valid files and some leftovers.
-	if err := os.Mkdir(filepath.Join(dir, "formats"), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	wide := encodeUTF16(binary.LittleEndian, strings.ReplaceAll(gatewayFormat, "\n", "\r\n"))
-	write("formats/a", gatewayFormat)
-	write("formats/b.txt", "\ufeff"+strings.ReplaceAll(gatewayFormat, "\n", "\r\n"))
-	write("formats/c.conf", string(wide))
-	write("formats/d", strings.ReplaceAll(gatewayFormat, "\n", "\r"))
-	for _, left := range []string{"a~", ".a.swp", "a.dpkg-old", "a.rpmsave", "#a#", "a.bak"} {
-		write("formats/"+left, "no format")
-	}
-	if got := names(); got != "a b c d" {
-		t.Errorf("formats = %q, want a b c d", got)
-	}
+func (d configDir) read() (*Config, error) {
+	return Read(filepath.Join(d.path, "conf.yaml"), explicitPath)
+}
 
-	// A file overrides the embedded format of the same name.
-	write("formats/maddy", gatewayFormat)
-	cfg, err := Read(filepath.Join(dir, "conf.yaml"), true)
+func (d configDir) mustReadFormats() []*format.Format {
+	d.t.Helper()
+	cfg, err := d.read()
 	if err != nil {
-		t.Fatalf("Read with a file named maddy: %v", err)
+		d.t.Fatalf("Read: %v", err)
 	}
-	if got, want := len(cfg.Logs.Formats.Formats), len(shippedFormats().Formats)+4; got != want {
-		t.Errorf("with a file named maddy, there are %d formats, want %d", got, want)
-	}
+	return cfg.Logs.Formats.Formats
+}
 
-	// The errors of all files are reported together.
-	write("formats/e", gatewayFormat+"auth_fail {time} {ip}\n")
-	write("formats/f", gatewayFormat+"\xff\n")
-	got := names()
-	for _, want := range []string{
-		`formats/e, line 5: unknown event kind "auth_fail"`,
-		"formats/f, line 5: this line is neither a pattern nor a sample",
-	} {
-		if !strings.Contains(got, want) {
-			t.Errorf("Read with invalid formats = %q, want an error that contains %q", got, want)
+// wantCustomFormats checks the names of the formats that are not embedded in the agent.
+func (d configDir) wantCustomFormats(want ...string) {
+	d.t.Helper()
+	var got []string
+	for _, f := range d.mustReadFormats() {
+		if !f.Shipped {
+			got = append(got, f.Name)
 		}
 	}
-
-	// A directory that the config names must exist, and must have an absolute path.
-	write("conf.yaml", "formats: "+dir+"/none\n")
-	if got := names(); !strings.Contains(got, "none: no such file or directory") {
-		t.Errorf("Read with a missing directory = %q, want an error that says so", got)
-	}
-	write("conf.yaml", "formats: none\n")
-	if got := names(); !strings.Contains(got, "is not an absolute path") {
-		t.Errorf("Read with a relative path = %q, want an error that says so", got)
+	if !slices.Equal(got, want) {
+		d.t.Errorf("custom formats = %q, want %q", got, want)
 	}
 }
 
+func (d configDir) wantReadError(wantText string) {
+	d.t.Helper()
+	_, err := d.read()
+	if err == nil || !strings.Contains(err.Error(), wantText) {
+		d.t.Errorf("Read = %v, want an error that contains %q", err, wantText)
+	}
+}
+
+// Formats are read from the directory next to the config file, in any common encoding. Leftovers of editors and package
+// managers are ignored.
+func TestReadLoadsFormatsDirectory(t *testing.T) {
+	dir := newConfigDir(t, "dry_run: true\n")
+	dir.wantCustomFormats() // the directory need not exist
+
+	withCRLF := strings.ReplaceAll(gatewayFormat, "\n", "\r\n")
+	dir.writeFormat("a", gatewayFormat)
+	dir.writeFormat("b.txt", "\ufeff"+withCRLF)
+	dir.writeFormat("c.conf", string(encodeUTF16(binary.LittleEndian, withCRLF)))
+	dir.writeFormat("d", strings.ReplaceAll(gatewayFormat, "\n", "\r"))
+	for _, leftover := range []string{"a~", ".a.swp", "a.dpkg-old", "a.rpmsave", "#a#", "a.bak"} {
+		dir.writeFormat(leftover, "no format")
+	}
+
+	dir.wantCustomFormats("a", "b", "c", "d")
+}
+
+func TestFormatFileOverridesEmbeddedFormat(t *testing.T) {
+	dir := newConfigDir(t, "dry_run: true\n")
+	dir.writeFormat("gateway", gatewayFormat) // adds a format
+	dir.writeFormat("maddy", gatewayFormat)   // replaces one
+
+	if got, want := len(dir.mustReadFormats()), len(shippedFormats().Formats)+1; got != want {
+		t.Errorf("there are %d formats, want %d", got, want)
+	}
+}
+
+func TestErrorsOfAllFormatFilesAreReported(t *testing.T) {
+	dir := newConfigDir(t, "dry_run: true\n")
+	dir.writeFormat("e", gatewayFormat+"auth_fail {time} {ip}\n")
+	dir.writeFormat("f", gatewayFormat+"\xff\n")
+
+	dir.wantReadError(`formats/e, line 5: unknown event kind "auth_fail"`)
+	dir.wantReadError("formats/f, line 5: this line is neither a pattern nor a sample")
+}
+
+func TestConfiguredFormatsDirectoryMustExist(t *testing.T) {
+	missing := filepath.Join(t.TempDir(), "none")
+	newConfigDir(t, "formats: "+missing+"\n").wantReadError("none: no such file or directory")
+}
+
+func TestConfiguredFormatsDirectoryMustBeAbsolute(t *testing.T) {
+	newConfigDir(t, "formats: none\n").wantReadError("is not an absolute path")
+}
+
+// Some formats are shipped, but apply only once the operator has copied them to the formats directory.
 func TestOptInFormatAppliesOnlyIfCopied(t *testing.T) {
 	for _, name := range []string{"haraka", "roundcube", "sogo"} {
 		isNamed := func(f *format.Format) bool { return f.Name == name }
@@ -106,8 +131,12 @@ func TestOptInFormatAppliesOnlyIfCopied(t *testing.T) {
 		if slices.ContainsFunc(Default().Logs.Formats.Formats, isNamed) {
 			t.Errorf("%s applies by default", name)
 		}
-		if set, err := readFormats(dir, true); err != nil || !slices.ContainsFunc(set.Formats, isNamed) {
-			t.Errorf("%s does not apply after it was copied: %v", name, err)
+		set, err := readFormats(dir, explicitPath)
+		if err != nil {
+			t.Fatalf("readFormats with a copy of %s: %v", name, err)
+		}
+		if !slices.ContainsFunc(set.Formats, isNamed) {
+			t.Errorf("%s does not apply after it was copied", name)
 		}
 	}
 }

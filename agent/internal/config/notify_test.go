@@ -22,7 +22,10 @@ func TestParseNotifySection(t *testing.T) {
 	if diff := cmp.Diff(want, cfg.Notify); diff != "" {
 		t.Errorf("notify section mismatch (-want +got):\n%s", diff)
 	}
+}
 
+// The errors must not reveal KEY, which stands for a secret in a webhook URL.
+func TestParseRejectsInvalidNotifySection(t *testing.T) {
 	for src, want := range map[string]string{
 		"{mail: ['A <a@example.org>']}":   "notify.mail[0]: invalid email address \"A <a@example.org>\"",
 		"{mail: [a@example.org, nobody]}": "notify.mail[1]: invalid email address \"nobody\"",

@@ -14,7 +14,9 @@ const (
 	withZone       = "zone: zen.spamhaus.org"
 )
 
-// keyDocs describes every config key, in the order of the manual.
+// keyDocs describes every config key, in the order of the manual, whose table is generated from it. The tests in
+// reference_test.go check that def equals leaving the key out, and that the parser enforces limit. They set each key
+// beside the sibling keys in with; needed marks a key without which those siblings are invalid.
 var keyDocs = []keyDoc{
 	{key: "interfaces", def: "[auto]", example: "[eth0]",
 		meaning: "Network [interfaces](interfaces.md) to protect: " +
@@ -22,6 +24,7 @@ var keyDocs = []keyDoc{
 	{key: "attach", def: "auto", limit: oneOf("auto", "native", "tcx", "clsact", "generic"), example: "tcx",
 		meaning: "[Attach mode](interfaces.md) of the eBPF filter."},
 	{key: "ports",
+		// The default submission ports count as two.
 		limit: limit{
 			text:   "1 to 16 ports in total",
 			accept: []string{"{mx: [25], submission: []}", "{mx: " + listOf(14, "1%d") + "}"},

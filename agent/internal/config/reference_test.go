@@ -19,6 +19,9 @@ import (
 	"github.com/mxshield/mxshield/scripts/reference"
 )
 
+// The manual's table of config keys is generated from keyDocs. The tests in this file check each documented default and
+// range against the parser, so that the table cannot be wrong.
+
 // A keyDoc describes one config key for the manual. All values are YAML in flow style.
 type keyDoc struct {
 	key     string // dotted path; "[]" marks the item of a list
@@ -52,6 +55,7 @@ func integers(lo, hi int) limit {
 	}
 }
 
+// numbers is like integers, and also rejects values that are only 0.01 outside the range.
 func numbers(lo, hi int) limit {
 	return integers(lo, hi).rejects(fmt.Sprintf("%.2f", float64(lo)-0.01), fmt.Sprintf("%.2f", float64(hi)+0.01))
 }
@@ -119,20 +123,26 @@ func (l limit) each(container string) limit {
 	return out
 }
 
+// and combines two limits that both apply.
 func (l limit) and(o limit) limit {
 	return limit{l.text + "; " + o.text, slices.Concat(l.accept, o.accept), slices.Concat(l.reject, o.reject)}
 }
 
+// rejects adds values that must be rejected.
 func (l limit) rejects(values ...string) limit {
 	return limit{l.text, l.accept, slices.Concat(l.reject, values)}
 }
 
+// suffix appends s to the description.
 func (l limit) suffix(s string) limit { return limit{l.text + s, l.accept, l.reject} }
+
+// omitted is the value of a key that is left out of the config.
+const omitted = ""
 
 // formatsDirVar, in a value, is replaced with a directory that contains a log format.
 const formatsDirVar = "$FORMATS"
 
-// read reads a config file in which the key has the given value, or is left out if the value is empty.
+// read reads a config file in which the key has the given value, or is left out if the value is omitted.
 func (d *keyDoc) read(t *testing.T, value string) (*Config, error) {
 	t.Helper()
 	dir := t.TempDir()
@@ -143,13 +153,16 @@ func (d *keyDoc) read(t *testing.T, value string) (*Config, error) {
 		}
 	}
 
-	// Build the innermost mapping, and wrap it in those of the parent keys.
+	// Build the innermost mapping, and wrap it in those of the parent keys: a[].b becomes {a: [{b: value}]}.
 	path := strings.Split(d.key, ".")
-	pairs := []string{d.with}
-	if value != "" {
+	var pairs []string
+	if d.with != "" {
+		pairs = append(pairs, d.with)
+	}
+	if value != omitted {
 		pairs = append(pairs, path[len(path)-1]+": "+value)
 	}
-	text := "{" + strings.Trim(strings.Join(pairs, ", "), ", ") + "}"
+	text := "{" + strings.Join(pairs, ", ") + "}"
 	for _, parent := range slices.Backward(path[:len(path)-1]) {
 		if name, isItem := strings.CutSuffix(parent, "[]"); isItem {
 			parent = name
@@ -160,7 +173,7 @@ func (d *keyDoc) read(t *testing.T, value string) (*Config, error) {
 
 	file := filepath.Join(dir, "mxshield.yaml")
 	writeTestFile(t, file, text)
-	return Read(file, true)
+	return Read(file, explicitPath)
 }
 
 func (d *keyDoc) mustRead(t *testing.T, value string) *Config {
@@ -227,12 +240,19 @@ func TestEveryKeyIsDocumented(t *testing.T) {
 		typ, ok := undocumented[d.key]
 		delete(undocumented, d.key)
 
-		isSection := typ == "section"
-		switch {
-		case !ok:
+		if !ok {
 			t.Errorf("%s is documented twice or does not exist", d.key)
-		case d.meaning == "" || cmp.Or(d.typ, typ) == "" || (d.example == "") != isSection:
-			t.Errorf("%s needs a meaning, a type and, unless it is a section, an example", d.key)
+			continue
+		}
+		if d.meaning == "" {
+			t.Errorf("%s has no meaning, want one", d.key)
+		}
+		if cmp.Or(d.typ, typ) == "" {
+			t.Errorf("%s has no type, want one", d.key)
+		}
+		hasExample := d.example != ""
+		if want := typ != "section"; hasExample != want {
+			t.Errorf("%s of type %s has an example: %t, want %t", d.key, typ, hasExample, want)
 		}
 	}
 
@@ -243,7 +263,7 @@ func TestEveryKeyIsDocumented(t *testing.T) {
 
 func TestDocumentedDefaultsEqualOmittedKeys(t *testing.T) {
 	for _, d := range keyDocs {
-		if _, err := d.read(t, ""); (err != nil) != d.needed {
+		if _, err := d.read(t, omitted); (err != nil) != d.needed {
 			t.Errorf("Read without %s returned the error %v, want an error: %t", d.key, err, d.needed)
 		}
 
@@ -251,7 +271,7 @@ func TestDocumentedDefaultsEqualOmittedKeys(t *testing.T) {
 			continue
 		}
 		what := fmt.Sprintf("%s set to its documented default %s", d.key, d.def)
-		wantSameConfig(t, what, d.mustRead(t, d.def), d.mustRead(t, ""))
+		wantSameConfig(t, what, d.mustRead(t, d.def), d.mustRead(t, omitted))
 	}
 }
 
@@ -272,7 +292,7 @@ func TestDocumentedRangesAreEnforced(t *testing.T) {
 func (d *keyDoc) appliedBy(t *testing.T, from, to string) string {
 	t.Helper()
 	running := Default()
-	if from != "" || !d.needed {
+	if from != omitted || !d.needed {
 		running = d.mustRead(t, from)
 	}
 
@@ -297,7 +317,7 @@ func TestReferenceOfConfigKeys(t *testing.T) {
 		}
 		applied := ""
 		if d.example != "" {
-			applied = d.appliedBy(t, "", d.example)
+			applied = d.appliedBy(t, omitted, d.example)
 		}
 		if c := d.special; c.text != "" {
 			applied += "; " + d.appliedBy(t, c.from, c.to) + " " + c.text

@@ -2,6 +2,7 @@ package config
 
 import (
 	"errors"
+	"fmt"
 	"path/filepath"
 	"reflect"
 	"slices"
@@ -9,36 +10,46 @@ import (
 	"testing"
 )
 
-func TestShorthandEqualsCanonicalYAML(t *testing.T) {
-	same := func(written, meant string) {
-		t.Helper()
-		if changed := mustParse(t, written).ChangedKeys(mustParse(t, meant)); len(changed) > 0 {
-			t.Errorf("%q and %q differ in the keys %q, want no difference", written, meant, changed)
-		}
+// wantEquivalent checks that two config files result in the same config.
+func wantEquivalent(t *testing.T, written, meant string) {
+	t.Helper()
+	got := mustParse(t, written)
+	want := mustParse(t, meant)
+	if changed := got.ChangedKeys(want); len(changed) > 0 {
+		t.Errorf("%q and %q differ in the keys %q, want no difference", written, meant, changed)
 	}
+}
 
-	// Every boolean key accepts the same words.
-	for _, key := range []string{
-		"dry_run: ", "tell_blocked: ", "big_senders: ", "limits: {flood: ", "block: {private: ",
-		"abuseipdb: {key_file: /k, report: ", "dns: {lists: [zen.spamhaus.org], before_accept: ",
+func TestEveryBooleanKeyAcceptsSameWords(t *testing.T) {
+	for _, template := range []string{
+		"dry_run: %s\n",
+		"tell_blocked: %s\n",
+		"big_senders: %s\n",
+		"limits: {flood: %s}\n",
+		"block: {private: %s}\n",
+		"abuseipdb: {key_file: /k, report: %s}\n",
+		"dns: {lists: [zen.spamhaus.org], before_accept: %s}\n",
 	} {
-		end := strings.Repeat("}", strings.Count(key, "{")) + "\n"
+		with := func(word string) string { return fmt.Sprintf(template, word) }
 		for _, word := range []string{"true", "True", "yes", "Yes", "on", "ON", `"on"`, "!!bool yes"} {
-			same(key+word+end, key+"true"+end)
+			wantEquivalent(t, with(word), with("true"))
 		}
 		for _, word := range []string{"false", "FALSE", "no", "No", "off", "Off", "'off'"} {
-			same(key+word+end, key+"false"+end)
+			wantEquivalent(t, with(word), with("false"))
 		}
 
-		on := mustParse(t, key+"yes"+end)
-		off := mustParse(t, key+"no"+end)
+		on := mustParse(t, with("yes"))
+		off := mustParse(t, with("no"))
 		if reflect.DeepEqual(on, off) {
-			t.Errorf("%s: yes and no produce the same config, want different ones", key)
+			t.Errorf("%q: yes and no produce the same config, want different ones", template)
 		}
 	}
-	same("limits: {flood: auto}\n", "limits: {flood: on}\n")
 
-	// Lists and mappings have short forms.
+	wantEquivalent(t, "limits: {flood: auto}\n", "limits: {flood: on}\n")
+}
+
+// Lists and mappings have short forms.
+func TestShorthandEqualsCanonicalYAML(t *testing.T) {
 	for written, meant := range map[string]string{
 		"allow: 192.0.2.0/24\n":                           "allow: [192.0.2.0/24]\n",
 		"allow: 192.0.2.1, spf:example.org # partners\n":  "allow: [192.0.2.1, 'spf:example.org']\n",
@@ -83,9 +94,11 @@ func TestShorthandEqualsCanonicalYAML(t *testing.T) {
 		"report: {name: no, from: a@example.org}\ncontact: off\n": "report: {name: 'no', from: a@example.org}\n" +
 			"contact: 'off'\n",
 	} {
-		same(written, meant)
+		wantEquivalent(t, written, meant)
 	}
+}
 
+func TestDNSBLsAreDetectedOnlyIfListsIsOmitted(t *testing.T) {
 	for text, want := range map[string]bool{"": true, "dns: {lists: none}\n": false, "dns: {lists: []}\n": false} {
 		if got := mustParse(t, text).DNS.DetectLists; got != want {
 			t.Errorf("Parse(%q): DetectLists = %t, want %t", text, got, want)
@@ -93,6 +106,7 @@ func TestShorthandEqualsCanonicalYAML(t *testing.T) {
 	}
 }
 
+// ReadFallback takes dry_run and the allowlist from a file that is not valid YAML.
 func TestFallbackAcceptsAllDryRunSpellings(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "f")
 	for text, want := range map[string]bool{
@@ -102,7 +116,8 @@ func TestFallbackAcceptsAllDryRunSpellings(t *testing.T) {
 		"dry_run: off":              false,
 		"dry_run: one":              false,
 	} {
-		writeTestFile(t, path, "block: [\n"+text+"\nallow: 192.0.2.1, 192.0.2.2\n")
+		const syntaxError = "block: [\n"
+		writeTestFile(t, path, syntaxError+text+"\nallow: 192.0.2.1, 192.0.2.2\n")
 
 		fallback := ReadFallback(path)
 		if fallback.DryRun != want {

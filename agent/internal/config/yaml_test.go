@@ -27,6 +27,7 @@ func encodeUTF16(order binary.AppendByteOrder, s string) []byte {
 func TestParseAcceptsCommonEncodings(t *testing.T) {
 	const good = "# Überschrift\nattach: tcx\nallow:\n  - 192.0.2.1\n  - 192.0.2.2\n"
 	const bad = "# Überschrift\nattach: tcx\n\nallow:\n  - 192.0.2.1\n  - 192.0.2.300\n"
+	const badLine = 6
 	want := mustParse(t, good)
 	crlf := func(s string) string { return strings.ReplaceAll(s, "\n", "\r\n") }
 
@@ -43,7 +44,7 @@ func TestParseAcceptsCommonEncodings(t *testing.T) {
 		"no-break space in a comment": func(s string) []byte { return []byte(strings.ReplaceAll(s, "Ü", "\u00a0")) },
 	} {
 		wantSameConfig(t, name, mustParse(t, string(save(good))), want)
-		wantErrorAt(t, string(save(bad)), 6, "192.0.2.300")
+		wantErrorAt(t, string(save(bad)), badLine, "192.0.2.300")
 	}
 }
 
@@ -79,8 +80,10 @@ func TestYAMLSyntaxMistakesGetHints(t *testing.T) {
 			t.Errorf("Parse(%q): hint = %q, want one that contains %q", tt.src, got.Hint, tt.hint)
 		}
 	}
+}
 
-	// The same characters are accepted where they are valid YAML.
+// The characters that cause syntax mistakes are accepted where they are valid YAML.
+func TestTagsAnchorsAndDocumentMarkersAreAccepted(t *testing.T) {
 	for _, src := range []string{
 		"attach: !!str tcx\n", "attach: \"tcx\"\n---\n", "%YAML 1.2\n---\nattach: tcx\n...\n", "attach: &a tcx\n",
 		"state: &s /s\nattach: tcx\n", "interfaces: &i [lo]\nattach: tcx\nown_domains: []\n",
@@ -89,14 +92,18 @@ func TestYAMLSyntaxMistakesGetHints(t *testing.T) {
 			t.Errorf("Parse(%q): Attach = %q, want tcx", src, got)
 		}
 	}
+}
 
-	// An alias has the value of its anchor, and an error in it has the line of the anchor.
+// An alias has the value of its anchor, and an error in it has the line of the anchor.
+func TestAliasHasValueAndLineOfAnchor(t *testing.T) {
 	const publishOwn = "dns: {publish: {zone: bl.example.org, clients: *own}}\n"
 	cfg := mustParse(t, "allow: &own [192.0.2.0/24, 198.51.100.0/24]\n"+publishOwn)
 	if len(cfg.Allow) != 2 || len(cfg.DNS.Publish.Clients) != 2 {
 		t.Errorf("with an alias, allow = %v and clients = %v, want 2 entries each", cfg.Allow, cfg.DNS.Publish.Clients)
 	}
-	wantErrorAt(t, "allow: &own\n  - 192.0.2.0/24\n  - 0.0.0.0/0\n"+publishOwn, 3, "0.0.0.0/0")
+
+	const lineOfEntry = 3
+	wantErrorAt(t, "allow: &own\n  - 192.0.2.0/24\n  - 0.0.0.0/0\n"+publishOwn, lineOfEntry, "0.0.0.0/0")
 }
 
 // allocatedBytes returns the number of bytes that f allocates, including those freed again.
@@ -117,6 +124,25 @@ func repeatToSize(piece string, n int) string {
 	return b.String()
 }
 
+// billionLaughs returns a short file in which each of ten lists has nine aliases of the one before.
+func billionLaughs() string {
+	text := "x: &a0 [x,x,x,x,x,x,x,x,x]\n"
+	for i := range 9 {
+		aliases := strings.Repeat(fmt.Sprintf("*a%d,", i), 9)
+		text += fmt.Sprintf("x%d: &a%d [%s]\n", i, i+1, strings.TrimSuffix(aliases, ","))
+	}
+	return text
+}
+
+// nestedMappings returns mappings that are nested by indentation.
+func nestedMappings(depth int) string {
+	var text strings.Builder
+	for i := range depth {
+		text.WriteString(strings.Repeat(" ", i) + "a:\n")
+	}
+	return text.String()
+}
+
 // The cost of accepting or rejecting a file must depend only on its length. The test measures allocations, which other
 // load on the machine does not affect. Without the limits, the worst input took 1 GB, and 90 GB at the maximum file
 // size.
@@ -125,26 +151,19 @@ func TestPathologicalYAMLUsesBoundedMemory(t *testing.T) {
 		t.Skip("skipped in short mode: slow")
 	}
 
-	laughs := "x: &a0 [x,x,x,x,x,x,x,x,x]\n"
-	for i := range 9 {
-		aliases := strings.Repeat(fmt.Sprintf("*a%d,", i), 9)
-		laughs += fmt.Sprintf("x%d: &a%d [%s]\n", i, i+1, strings.TrimSuffix(aliases, ","))
-	}
-	deep := ""
-	for i := range 1000 {
-		deep += strings.Repeat(" ", i) + "a:\n"
-	}
-
-	aliasedUsers := "traps: &t [" + repeatToSize("a,", 50_000) + "]\nlogs:\n" + repeatToSize("- {users: *t}\n", 50_000)
-	const size = 100_000
-	for name, tt := range map[string]struct{ src, wantText string }{
+	const size = 100_000 // bytes
+	aliasedUsers := "traps: &t [" + repeatToSize("a,", size/2) + "]\nlogs:\n" + repeatToSize("- {users: *t}\n", size/2)
+	for name, tt := range map[string]struct {
+		src      string
+		wantText string // if empty, only the memory is checked
+	}{
 		"[":              {repeatToSize("[", size), "deep"},
 		"{":              {repeatToSize("{", size), "deep"},
 		"{a: ":           {repeatToSize("{a: ", size), "deep"},
 		"- ":             {repeatToSize("- ", size), "deep"},
 		"? ":             {repeatToSize("? ", size), "deep"},
-		"indentation":    {deep, "deep"},
-		"laughs":         {laughs, "expand to more than"},
+		"indentation":    {nestedMappings(1000), "deep"},
+		"laughs":         {billionLaughs(), "expand to more than"},
 		"keys":           {repeatToSize("k%d: 1\n", size), "more than 1000 keys"},
 		"keys in braces": {"a: {" + repeatToSize("k%d: 1,", size) + "}", ""},
 		"users":          {aliasedUsers, "expand to more than"},
@@ -157,9 +176,9 @@ func TestPathologicalYAMLUsesBoundedMemory(t *testing.T) {
 		"bars":           {repeatToSize("|\n", size), ""},
 		"documents":      {repeatToSize("--- a\n", size), "second YAML document"},
 		"errors":         {"allow: [" + repeatToSize("a,", size) + "]", "allow[0]"},
-		"addresses":      {"exempt:\n" + repeatToSize("- 2001:db8::%d\n", 100_000), "too many"},
+		"addresses":      {"exempt:\n" + repeatToSize("- 2001:db8::%d\n", size), "too many"},
 		"traps":          {"traps:\n" + repeatToSize("- a%d@example.org\n", size), ""},
-		"long value":     {"dns: {before_accept: &a [" + repeatToSize("1,", 100_000) + "]}", "got a list"},
+		"long value":     {"dns: {before_accept: &a [" + repeatToSize("1,", size) + "]}", "got a list"},
 	} {
 		var err error
 		allocated := allocatedBytes(func() { _, err = Parse("f", []byte(tt.src)) })
@@ -196,13 +215,13 @@ func TestRandomYAMLYieldsConfigOrError(t *testing.T) {
 }
 
 func TestErrorInListOfSeveralLinesNamesItsLine(t *testing.T) {
-	for src, want := range map[string]int{
+	for src, wantLine := range map[string]int{
 		"allow: 192.0.2.1\n  -192.0.2.2\n":              2,
 		"allow: 192.0.2.1\n  -192.0.2.2\n  192.0.2.3":   2,
 		"allow:\n\n  192.0.2.1\n  - 192.0.2.2\n":        4,
 		"allow:\n  192.0.2.1\n  bad\n\ndry_run: true\n": 3,
 	} {
-		wantErrorAt(t, src, want, "")
+		wantErrorAt(t, src, wantLine, "")
 	}
 }
 

@@ -37,7 +37,9 @@ func TestPatternMatchesReturnCodes(t *testing.T) {
 			}
 		}
 	}
+}
 
+func TestParsePatternRejectsInvalidPatterns(t *testing.T) {
 	for _, s := range []string{
 		"", "127", "127.0.0", "127.0.0.2.3", "127.0.0.256", "127.0.0.[2..", "127.0.0.[]", "127.0.0.[5..2]",
 		"127.0.0.[1;]", "127.0.0.-1", "1.2.3.4", "[126..127].0.0.2", "127.0.0.2 ", "127.0.0.+2", "127.0.0.[2..3..4]",
@@ -49,20 +51,22 @@ func TestPatternMatchesReturnCodes(t *testing.T) {
 	}
 }
 
+// A site has the syntax of postscreen_dnsbl_sites: zone=filter*weight. Each unit of weight is worth PointsPerWeight.
+// Without a filter or a weight, a preset has its own points.
 func TestParseSiteAppliesFilterAndWeight(t *testing.T) {
 	for _, tt := range []struct {
 		text, code string
 		want       float64
 	}{
-		{"bl.example.net", "127.0.0.2", 35},
-		{"bl.example.net", "127.255.255.254", 0},
-		{"bl.example.net*3", "127.9.9.9", 105},
-		{"bl.example.net=127.0.0.[2..11]*3", "127.0.0.11", 105},
+		{"bl.example.net", "127.0.0.2", PointsPerWeight},
+		{"bl.example.net", "127.255.255.254", 0}, // an error code
+		{"bl.example.net*3", "127.9.9.9", 3 * PointsPerWeight},
+		{"bl.example.net=127.0.0.[2..11]*3", "127.0.0.11", 3 * PointsPerWeight},
 		{"bl.example.net=127.0.0.[2..11]*3", "127.0.0.12", 0},
-		{"wl.example.net=127.0.[0..255].3*-2", "127.0.9.3", -70},
-		{"zen.spamhaus.org", "127.0.0.10", 0},
-		{"zen.spamhaus.org", "127.0.0.4", 60},
-		{"zen.spamhaus.org=127.0.0.[10..11]", "127.0.0.10", 35}, // an explicit filter gives points to PBL codes
+		{"wl.example.net=127.0.[0..255].3*-2", "127.0.9.3", -2 * PointsPerWeight},
+		{"zen.spamhaus.org", "127.0.0.10", 0},                                // PBL
+		{"zen.spamhaus.org", "127.0.0.4", 60},                                // XBL
+		{"zen.spamhaus.org=127.0.0.[10..11]", "127.0.0.10", PointsPerWeight}, // PBL, with an explicit filter
 	} {
 		list, err := ParseSite(tt.text)
 		if err != nil {
@@ -74,7 +78,9 @@ func TestParseSiteAppliesFilterAndWeight(t *testing.T) {
 			t.Errorf("%s: %s counts %v, want %v", tt.text, tt.code, got, tt.want)
 		}
 	}
+}
 
+func TestParseSiteRejectsInvalidSites(t *testing.T) {
 	for _, s := range []string{
 		"", "example", "bl.example.net*", "bl.example.net*0", "bl.example.net*1.5", "bl.example.net*99",
 		"bl.example.net=", "bl..net", "bl.exa mple.net", strings.Repeat("a.", 600),
@@ -109,7 +115,7 @@ func classify(list *List, code netip.Addr) string {
 	return "0"
 }
 
-// Every preset must recognize its error codes, describe its return codes, and count no code twice.
+// Every preset must treat the usual error codes as errors, with a hint, unless the list uses them as answers.
 func TestPresetReturnCodes(t *testing.T) {
 	usualErrors := []string{
 		"127.255.255.250", "127.255.255.251", "127.255.255.252", "127.255.255.253", "127.255.255.254",
@@ -131,22 +137,32 @@ func TestPresetReturnCodes(t *testing.T) {
 				t.Errorf("%s: the error code %s has no hint, want one", name, code)
 			}
 		}
+	}
+}
 
-		for b := range 256 {
-			n := 0
+func TestPresetsCountNoCodeTwice(t *testing.T) {
+	for _, name := range Presets() {
+		list := mustNewList(t, name)
+		for lastByte := range 256 {
+			answer := netip.AddrFrom4([4]byte{127, 0, 0, byte(lastByte)})
+			matches := 0
 			for i := range list.Codes {
-				if list.Codes[i].Pattern.Match(netip.AddrFrom4([4]byte{127, 0, 0, byte(b)})) {
-					n++
+				if list.Codes[i].Pattern.Match(answer) {
+					matches++
 				}
 			}
-			if n > 1 {
-				t.Errorf("%s: 127.0.0.%d matches %d codes, want at most one", name, b, n)
+			if matches > 1 {
+				t.Errorf("%s: %s matches %d codes, want at most one", name, answer, matches)
 			}
 		}
 	}
+}
 
-	// The sign of each code must match the list's documentation (docs.spamhaus.com zones; mailspike.org; dnswl.org;
-	// dronebl.org/classes).
+// The sign of each code must match the list's documentation (docs.spamhaus.com zones; mailspike.org; dnswl.org;
+// dronebl.org/classes).
+func TestPresetCodesHaveDocumentedSign(t *testing.T) {
+	// An item is the end of a return code and its class: "2:+" means that 127.0.0.2 adds points, "4.85:-" that
+	// 127.0.4.85 subtracts points, "0" that a code has none, and "e" that it is an error.
 	for name, want := range map[string]string{
 		"zen.spamhaus.org":       "1:e 2:+ 3:+ 4:+ 5:0 7:0 9:+ 10:0 11:0 30:+ 255:e",
 		"zen.dq.spamhaus.net":    "2:+ 3:+ 4:+ 9:+ 10:0 11:0 30:+",
@@ -174,12 +190,22 @@ func TestPresetReturnCodes(t *testing.T) {
 			}
 		}
 	}
+}
 
-	// The points of several codes add up.
-	codes := []netip.Addr{addr("127.0.0.2"), addr("127.0.0.4"), addr("127.0.0.10"), addr("127.0.0.77")}
+func TestPointsOfSeveralCodesAddUp(t *testing.T) {
+	codes := []netip.Addr{
+		addr("127.0.0.2"),  // SBL, 80 points
+		addr("127.0.0.4"),  // XBL, 60 points
+		addr("127.0.0.10"), // PBL, no points
+		addr("127.0.0.77"), // not defined
+	}
+
 	points, description := mustNewList(t, "zen.spamhaus.org").Points(codes)
-	if points != 140 || description != "SBL, XBL, PBL" {
-		t.Errorf(`Points(%v) = %v, %q, want 140, "SBL, XBL, PBL"`, codes, points, description)
+	if points != 80+60 {
+		t.Errorf("Points(%v) = %v, want 140", codes, points)
+	}
+	if want := "SBL, XBL, PBL"; description != want {
+		t.Errorf("Points(%v) has the description %q, want %q", codes, description, want)
 	}
 }
 
@@ -190,7 +216,7 @@ func TestLoadKeyValidatesKeyFile(t *testing.T) {
 	}
 
 	list.KeyFile = filepath.Join(t.TempDir(), "key")
-	loadFrom := func(s string, mode os.FileMode) error {
+	loadKeyFile := func(s string, mode os.FileMode) error {
 		if err := os.WriteFile(list.KeyFile, []byte(s), mode); err != nil {
 			t.Fatal(err)
 		}
@@ -202,16 +228,17 @@ func TestLoadKeyValidatesKeyFile(t *testing.T) {
 	const key = "abcdefghijklmnopqrstuvwxyz"
 
 	for _, bad := range []string{"", "a.b.c.d", "ab", "key with blanks", strings.Repeat("k", 64)} {
-		if err := loadFrom(bad, 0o600); err == nil {
+		if err := loadKeyFile(bad, 0o600); err == nil {
 			t.Errorf("LoadKey accepted %q, want an error", bad)
 		}
 	}
 
-	if err := loadFrom(key, 0o644); err == nil || strings.Contains(err.Error(), key) {
+	if err := loadKeyFile(key, 0o644); err == nil || strings.Contains(err.Error(), key) {
 		t.Errorf("LoadKey of a world-readable file = %v, want an error without the key", err)
 	}
 
-	if err := loadFrom(" "+strings.ToUpper(key)+"\nsecond line\n", 0o640); err != nil {
+	// The key is the first line, without spaces and in lower case. It appears only in queries.
+	if err := loadKeyFile(" "+strings.ToUpper(key)+"\nsecond line\n", 0o640); err != nil {
 		t.Fatal(err)
 	}
 	if got, want := list.QuerySuffix(), key+".zen.dq.spamhaus.net"; got != want {
@@ -260,30 +287,37 @@ func FuzzSite(f *testing.F) {
 // A defunct list is not queried but does not invalidate the config. A key in a list's name stays secret. Sender Score's
 // budget stays within its free tier.
 func TestNewListHandlesDefunctKeyedAndMeteredLists(t *testing.T) {
-	for _, zone := range []string{"dnsbl.sorbs.net", "spam.dnsbl.sorbs.net", "db.wpbl.info"} {
-		list := mustNewList(t, zone)
-		if list.DefunctReason() == "" {
-			t.Errorf("%s: DefunctReason is empty, want a reason", zone)
+	t.Run("defunct", func(t *testing.T) {
+		for _, zone := range []string{"dnsbl.sorbs.net", "spam.dnsbl.sorbs.net", "db.wpbl.info"} {
+			list := mustNewList(t, zone)
+			if list.DefunctReason() == "" {
+				t.Errorf("%s: DefunctReason is empty, want a reason", zone)
+			}
+			if list.LoadKey() == nil {
+				t.Errorf("%s: LoadKey succeeded, want an error", zone)
+			}
 		}
-		if list.LoadKey() == nil {
-			t.Errorf("%s: LoadKey succeeded, want an error", zone)
+	})
+
+	t.Run("key in the zone name", func(t *testing.T) {
+		const key = "0123456789abcdef0123456789abcdef"
+		const keyedZone = key + ".combined.mail.abusix.zone"
+		list := mustNewList(t, keyedZone)
+		if strings.Contains(list.Name+list.Zone, key) {
+			t.Errorf("Name = %q and Zone = %q, want both without the key", list.Name, list.Zone)
 		}
-	}
+		if got := list.QuerySuffix(); got != keyedZone {
+			t.Errorf("QuerySuffix() = %q, want %q", got, keyedZone)
+		}
+		if err := list.LoadKey(); err != nil {
+			t.Errorf("LoadKey with the key in the zone name: %v", err)
+		}
+	})
 
-	const key = "0123456789abcdef0123456789abcdef"
-	const keyedZone = key + ".combined.mail.abusix.zone"
-	list := mustNewList(t, keyedZone)
-	if strings.Contains(list.Name+list.Zone, key) {
-		t.Errorf("Name = %q and Zone = %q, want both without the key", list.Name, list.Zone)
-	}
-	if got := list.QuerySuffix(); got != keyedZone {
-		t.Errorf("QuerySuffix() = %q, want %q", got, keyedZone)
-	}
-	if err := list.LoadKey(); err != nil {
-		t.Errorf("LoadKey with the key in the zone name: %v", err)
-	}
-
-	if got := 30 * mustNewList(t, "score.senderscore.com").DailyBudget; got > 10_000 {
-		t.Errorf("Sender Score gets %d queries in 30 days, want at most 10000", got)
-	}
+	t.Run("metered", func(t *testing.T) {
+		const freeQueriesPerMonth = 10_000
+		if got := 30 * mustNewList(t, "score.senderscore.com").DailyBudget; got > freeQueriesPerMonth {
+			t.Errorf("Sender Score gets %d queries in 30 days, want at most %d", got, freeQueriesPerMonth)
+		}
+	})
 }

@@ -1,12 +1,13 @@
 package dnsbl
 
 import (
+	"math"
 	"slices"
 	"testing"
 )
 
-// Each preset has a unique number that never changes, and every list has the same number on all nodes.
-func TestListNumbersAreStable(t *testing.T) {
+// Each preset has a unique number, from which its name and delisting page can be found again.
+func TestPresetsAreFoundByNumber(t *testing.T) {
 	for _, zone := range Presets() {
 		n := ListNumber(zone)
 		name, page, ok := ListByNumber(n)
@@ -22,7 +23,10 @@ func TestListNumbersAreStable(t *testing.T) {
 			t.Errorf("ListByNumber(%d) = %q, %q, want %q, %q", n, name, page, zone, presets[i].DelistURL)
 		}
 	}
+}
 
+// The numbers are stored and sent to peers, so they must never change. A list that is no preset has a hash of its zone.
+func TestListNumbersAreStable(t *testing.T) {
 	for zone, want := range map[string]uint16{
 		"zen.spamhaus.org":               1,
 		"ZEN.spamhaus.org.":              1,
@@ -36,8 +40,11 @@ func TestListNumbersAreStable(t *testing.T) {
 			t.Errorf("%s has number %#x, want %#x", zone, n, want)
 		}
 	}
+}
 
-	for _, n := range []uint16{0, uint16(len(zonesByNumber)), 255, firstHashedNumber, 1<<16 - 1} {
+func TestOtherNumbersNameNoList(t *testing.T) {
+	afterLastPreset := uint16(len(zonesByNumber))
+	for _, n := range []uint16{0, afterLastPreset, 255, firstHashedNumber, math.MaxUint16} {
 		if name, page, ok := ListByNumber(n); name != "" || page != "" || ok {
 			t.Errorf("ListByNumber(%d) = %q, %q, %t, want no list", n, name, page, ok)
 		}

@@ -13,6 +13,9 @@ import (
 	"github.com/mxshield/mxshield/scripts/reference"
 )
 
+// The TestReference functions generate the tables of the manual's page on rules, and check that the page has them.
+
+// code formats v as inline code in Markdown.
 func code(v any) string { return fmt.Sprintf("`%s`", v) }
 
 func TestReferenceRules(t *testing.T) {
@@ -70,8 +73,10 @@ func TestReferenceEventKinds(t *testing.T) {
 			t.Errorf("event kind %s has no description", k)
 		}
 
+		// A kind has a weight if the config accepts one for it.
 		weight := "-"
-		if _, err := config.Parse("test.yaml", fmt.Appendf(nil, "weights: {%s: 1}\n", k)); err == nil {
+		setWeight := fmt.Appendf(nil, "weights: {%s: 1}\n", k)
+		if _, err := config.Parse("test.yaml", setWeight); err == nil {
 			weight = fmt.Sprint(defaults[k])
 		}
 		inFormats := "no"
