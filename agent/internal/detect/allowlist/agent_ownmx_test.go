@@ -86,8 +86,8 @@ func TestOwnMXIsNotBlocked(t *testing.T) {
 
 	// After a restart, one domain does not resolve and the other has a new address.
 	agent.Commit(t)
-	twoDomains := agenttest.Config(func(c *config.Config) { c.OwnDomains = []string{"example.org", "bare.example.org"} })
-	mxs = agent.Restart(t, twoDomains).OwnMXs
+	fewer := []string{"example.org", "bare.example.org"}
+	mxs = agent.Restart(t, agenttest.Config(func(c *config.Config) { c.OwnDomains = fewer })).OwnMXs
 	server.DropQueries("example.org.")
 	server.Set("bare.example.org.", "A", "198.18.0.4")
 	clockOffset.Store(int64(2 * time.Hour)) // the resolver's cache expires

@@ -173,8 +173,8 @@ func serveTestZones(t *testing.T, host *lab.Host, at string) {
 			return
 		}
 
-		// A correct list has the test entry 127.0.0.2 and the source 198.18.0.1. No list has the IPv6 test entries, whose
-		// names contain ".f.7.f.". The prefixes "c." are the links of the CNAME chain in cname.test.
+		// A correct list has the test entry 127.0.0.2 and the source 198.18.0.1. No list has the IPv6 test entries,
+		// whose names contain ".f.7.f.". The prefixes "c." are the links of the CNAME chain in cname.test.
 		for zone, handle := range zoneHandlers {
 			if rest, ok := strings.CutSuffix(name, "."+zone); ok && !strings.Contains(rest, ".f.7.f.") {
 				rest = strings.TrimSuffix(strings.TrimLeft(rest, "c."), ".later")

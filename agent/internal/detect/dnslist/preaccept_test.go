@@ -285,7 +285,8 @@ func TestPreAcceptCheckRequiresUsableLists(t *testing.T) {
 		// The list is suspended, for the shortest time.
 		z := (*e.zones.Load())[0]
 		z.suspend(bothFamilies, "lists every IP address", "", 0)
-		if v4, v6, why := e.CanCheckBeforeAccept(testSitePoints); v4 || v6 || !strings.Contains(why, "lists every IP address") {
+		v4, v6, why := e.CanCheckBeforeAccept(testSitePoints)
+		if v4 || v6 || !strings.Contains(why, "lists every IP address") {
 			t.Errorf("CanCheckBeforeAccept() = %t, %t, %q; want neither, because of the suspension", v4, v6, why)
 		}
 		if e.IsStillValid(&finding) {
