@@ -131,7 +131,7 @@ func findKey(pkg string, node ast.Node) (prefix string, key ast.Expr) {
 			return "", &ast.BinaryExpr{X: node.Args[0], Op: token.ADD, Y: anySuffix}
 		case name == "ServeWithRetry" || name == "export.ServeWithRetry":
 			return "", node.Args[2]
-		case pkg == "wiring" && name == "socket":
+		case pkg == "wiring" && name == "serveSocket":
 			return "", node.Args[0]
 		case strings.HasSuffix(name, "alarms.raise"):
 			return "cluster ", node.Args[0]

@@ -116,11 +116,12 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 	}
 
 	maps.Copy(warnings, h.opts.Warnings.All())
+	adapted := make(map[string]string, len(warnings))
 	for _, id := range slices.Sorted(maps.Keys(warnings)) {
-		warnings[id] = hint.Adapt(warnings[id])
-		status.Warnings = append(status.Warnings, warnings[id])
+		adapted[id] = hint.Adapt(warnings[id])
+		status.Warnings = append(status.Warnings, adapted[id])
 	}
-	return status, warnings
+	return status, adapted
 }
 
 // addFilterStatus adds the interfaces, packet counters and map usage of the eBPF filter.
