@@ -44,7 +44,7 @@ var checkedElsewhere = map[string][]passage{
 		checkedBy(`and check reports an error.`, "agent/internal/daemon.TestCheckRejectsOwnDomainAsSpamtrap"),
 		checkedBy(`They survive a restart.`, scoreTests+"TestThresholdsAreExact"),
 		checkedBy(`The log lines are up to five, including the one that caused the block.`,
-			scoreTests+"TestSamplesIncludeLineThatCausedVerdict"),
+			"agent/internal/detect/history.TestSamplesIncludeLineThatCausedVerdict"),
 		checkedBy(`A score is deleted after 90 days without activity.`,
 			scoreTests+"TestExpireDeletesDataOfInactiveHost"),
 
