@@ -186,7 +186,7 @@ func (f frame) ipv6Headers(src, dst netip.Addr, payload int) []byte {
 }
 
 // synPacket returns a SYN from src to port 25.
-func synPacket(src string) []byte { return synPacket(src) }
+func synPacket(src string) []byte { return frame{src: src, port: 25}.bytes() }
 
 // nthAddr returns the IPv4 address that is n addresses after first.
 func nthAddr(first string, n int) netip.Addr {
