@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"maps"
 	"net/http"
 	"net/netip"
@@ -50,7 +51,9 @@ func (h *AccountHandler) Accounts(login string) (control.Accounts, error) {
 	for i := range response.Accounts {
 		h.markBlocked(&response.Accounts[i])
 	}
-	response.Server = h.busiestMTA()
+
+	// A server that only sends mail has no events. AddMailStats has then named it.
+	response.Server = cmp.Or(h.busiestMTA(), response.Server)
 	return response, nil
 }
 
