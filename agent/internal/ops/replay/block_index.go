@@ -20,17 +20,17 @@ func (r *replay) narrowestBlock(a netip.Addr) *simulatedBlock {
 }
 
 // coveringBlocks returns the blocks whose prefix contains an address, narrowest first. For each prefix it returns the
-// latest block, even if that has expired.
+// latest block, even if that has expired. The slice is valid until the next call, because this runs for each event.
 func (r *replay) coveringBlocks(a netip.Addr) []*simulatedBlock {
-	if !r.latestBlocks.Contains(a) { // the common case, which needs no allocation
+	if !r.latestBlocks.Contains(a) { // the common case
 		return nil
 	}
 
-	var list []*simulatedBlock
+	r.coveringBuf = r.coveringBuf[:0]
 	for _, b := range r.latestBlocks.Supernets(netip.PrefixFrom(a, a.BitLen())) {
-		list = append(list, b)
+		r.coveringBuf = append(r.coveringBuf, b)
 	}
-	return list
+	return r.coveringBuf
 }
 
 // sourcePrefix returns the prefix that counts as one client with the address a.

@@ -109,6 +109,7 @@ type replay struct {
 	blocks        []*simulatedBlock
 	latestBlocks  bart.Table[*simulatedBlock] // the latest block of each prefix
 	recentBlock   *simulatedBlock             // the block that was made or hit last
+	coveringBuf   []*simulatedBlock           // reused for the result of coveringBlocks
 	exemptSources map[netip.Prefix]*exemptSource
 	bans          *banIndex // fail2ban's bans, with --against
 
