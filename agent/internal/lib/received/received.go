@@ -147,6 +147,8 @@ func parseClient(words []string) netip.Addr {
 	switch {
 	case strings.HasPrefix(comment, "["): // Exim format; the HELO name follows the address
 		literal = comment
+	case strings.HasPrefix(comment, "HELO "): // qmail format; the comment has only the client's claim
+		return netip.Addr{}
 	case strings.HasPrefix(comment, "helo="), strings.HasPrefix(comment, "ident="), comment == "":
 		literal = words[0]
 	default:

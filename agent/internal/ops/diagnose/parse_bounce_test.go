@@ -20,6 +20,8 @@ func TestReceivedHeaderYieldsObservedClient(t *testing.T) {
 		"Exim":     "mail.example.net ([198.51.100.7] helo=[192.0.2.66])",
 		"Exchange": "mail.example.net (198.51.100.7)",
 		"qmail":    "mail.example.net (HELO 192.0.2.66) (198.51.100.7)",
+
+		"qmail with an address literal": "mail.example.net (HELO [192.0.2.66]) (198.51.100.7)",
 	} {
 		got := parseReceivedHeaders("Received: from " + from + "\nby mx1.ours.example with SMTP\nSubject: x\n")
 		if diff := cmp.Diff(want, got, cmpopts.EquateComparable(netip.Addr{})); diff != "" {
