@@ -164,7 +164,6 @@ func (c *jiffyClock) measureOffset() (int64, error) {
 			best = width
 			sinceBoot := mulDiv(jiffies+1-bootJiffies(c.hz), 1e9, c.hz)
 			offset = before.Nano() - int64(sinceBoot)
-
 		}
 	}
 

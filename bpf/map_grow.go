@@ -187,7 +187,6 @@ const shrinkDelay = 10 * time.Minute
 func (s *Shield) shrinkTables(now time.Time) {
 	s.resizeCIDRIndex(true)
 	for i, v4 := range []bool{true, false} {
-
 		isDue := false
 		_ = s.withTables(func(t *blockTables) error {
 			switch {

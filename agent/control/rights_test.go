@@ -208,7 +208,6 @@ func TestAuditTrailRecordsTicketAndOperator(t *testing.T) {
 	} {
 		req := tt.req
 		actor, err := req.applyAuditFields("web (uid 998)")
-
 		if err != nil {
 			t.Errorf("applyAuditFields of %+v: %v", tt.req, err)
 			continue

@@ -144,7 +144,6 @@ func (s *session) readReply() (code int, text string, err error) {
 		if isLast {
 			return code, strings.TrimSpace(line[3:]), nil
 		}
-
 	}
 	return 0, "", errors.New("reply has too many lines")
 }

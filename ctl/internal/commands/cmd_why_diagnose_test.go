@@ -87,7 +87,6 @@ func TestReadPastedTextHandlesEncodings(t *testing.T) {
 		defer f.Close()
 
 		got, err := readPastedText(f, &terminal{})
-
 		if err != nil {
 			t.Fatalf("reading %s text: %v", name, err)
 		}

@@ -99,7 +99,6 @@ func (s *site) exceedsRateLimit(a *actor) bool {
 	s.connectionRates[a.addr] = rate
 
 	if s.connectionRateLimit == 0 || rate.connectionCount <= s.connectionRateLimit {
-
 		return false
 	}
 

@@ -420,7 +420,6 @@ func (r *Reporter) Send(
 	planned := SentMail{Source: d.source, To: d.message.To, Time: r.opts.Table.TrustedNow(now)}
 	if usage := r.limiter.Reserve(planned); usage != nil {
 		return report, mailLimitError(planned, usage)
-
 	}
 
 	reply, err := notify.Deliver(ctx, r.opts.MailServer, d.message.From.Address, d.message.To, d.message.Encode())

@@ -39,13 +39,13 @@ func addActivity(sum *control.Activity, s history.Standing) *control.Activity {
 	return sum
 }
 
-// blockedActivity returns the activity of those blocks among rows whose clients are known. A client in a blocked
-// network counts for the narrowest such network, unless it is exempt or has been unblocked.
 // isNetwork reports whether p is wider than a single client.
 func isNetwork(cfg *config.Block, p netip.Prefix) bool {
 	return p.Bits() < cfg.SourceOf(p.Addr()).Bits()
 }
 
+// blockedActivity returns the activity of those blocks among rows whose clients are known. A client in a blocked
+// network counts for the narrowest such network, unless it is exempt or has been unblocked.
 func blockedActivity(
 	cfg *config.Block, table *block.Table, h *history.History, rows []block.Listed, now time.Time,
 ) map[netip.Prefix]*control.Activity {

@@ -164,7 +164,6 @@ func (w *feedWorker) parseResponse(resp *fetch.Response) (list *block.Prefixes, 
 
 	list, err = parseList(resp.Body)
 	if err != nil {
-
 		return nil, errors.New(w.newClient().Redact(err.Error()))
 	}
 	return list, nil

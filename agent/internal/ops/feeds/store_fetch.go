@@ -143,7 +143,6 @@ func (s *Store) Feeds() (list []control.Feed) {
 				Senders:  pending.Senders,
 			}
 		}
-
 	}
 
 	slices.SortFunc(list, func(a, b control.Feed) int { return strings.Compare(a.Name, b.Name) })

@@ -30,7 +30,6 @@ func detectChatService(u *url.URL) chatService {
 	case in("logic.azure.com"), in("powerplatform.com"), in("webhook.office.com"):
 		return teamsChat
 	case isDiscord && !strings.HasSuffix(u.Path, "/slack"):
-
 		return discordNativeChat
 	}
 	return genericChat

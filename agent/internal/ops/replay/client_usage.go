@@ -106,7 +106,6 @@ func (r *replay) sumUsage() {
 	inside := map[netip.Prefix]map[netip.Prefix]usageCounts{}
 	for a16, u := range r.clientUsage {
 		if u == (usageCounts{}) {
-
 			continue
 		}
 
