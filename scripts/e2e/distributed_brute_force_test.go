@@ -218,8 +218,13 @@ func TestDistributedBruteForceAcrossCluster(t *testing.T) {
 	cancel()
 	done()
 
-	for _, r := range c.nodes {
+	// A node consults its peers' counts when a login fails. The peers may have blocked all attackers before that, so
+	// one more address guesses on each node.
+	guess := lab.SASLOptions{Talk: lab.Talk{Connect: time.Second}, Attempts: 1, Users: []string{"user1@example.org"}}
+	for i, r := range c.nodes {
+		latecomer := netip.AddrFrom4([4]byte{198, 18, byte(i), 250})
 		r.eventually("the node has detected the brute-force attack", func() bool {
+			lab.RunSASLBruteForce(t.Context(), c.topology.Net, latecomer, hosts[i], guess)
 			accounts := ctlJSON[control.Accounts](r, "accounts", "user1@example.org").Accounts
 			return len(accounts) == 1 && accounts[0].Guessed != nil
 		})
