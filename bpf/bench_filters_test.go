@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"os"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -27,7 +28,7 @@ type installedFilter struct {
 	prog     *ebpf.Program // nil for nftables
 	flags    uint32        // with which prog is loaded
 	dropsAll bool
-	renew    func() // optional; renews the settings that expire
+	renew    func() // optional; prepares the filter for the next measurement
 }
 
 // verdict returns the code that the program must return for the traffic.
@@ -130,6 +131,9 @@ func shieldInstaller(pin, objectPath string) installFunc {
 		f := installedFilter{prog: coll.Programs[name], flags: spec.Programs[name].Flags}
 		if traffic.isFloodMode {
 			f.renew = enterFloodMode(b, s)
+		} else {
+			// A tally keeps its owner for a clock unit, which is longer than a measurement; see c/drop_count.h.
+			f.renew = func() { atomic.AddUint64(&s.tables.gen.state.Skew, 1) }
 		}
 		return f, bench.Attach(b, hostDev, f.prog)
 	}
