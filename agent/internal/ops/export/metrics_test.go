@@ -204,7 +204,8 @@ func startMetricsServer(t *testing.T, status func() control.Status) string {
 		t.Fatal(err)
 	}
 
-	ctx, stop := context.WithCancel(t.Context())
+	// The test's context ends before the cleanups, but the server must outlive those of its clients.
+	ctx, stop := context.WithCancel(context.WithoutCancel(t.Context()))
 	done := make(chan error, 1)
 	go func() { done <- Serve(ctx, l, reg, fullStatus, slog.New(slog.DiscardHandler)) }()
 	t.Cleanup(func() {
