@@ -7,6 +7,9 @@ import (
 	"time"
 )
 
+// An abuse report is sent in two steps, so that the operator can read it first. The first request returns a draft with
+// an ID, and the second one sends the draft with that ID.
+
 // A ReportAgent is an [Agent] that sends abuse reports.
 type ReportAgent interface {
 	// WriteReport drafts an abuse report about an address without sending it. If the parameter to is not empty, it is

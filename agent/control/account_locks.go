@@ -2,6 +2,9 @@ package control
 
 import "time"
 
+// When the agent finds that a mail account is compromised, it runs account_hook, a program that the operator provides
+// to lock the account. When the operator closes the incident, the agent runs unlock_hook.
+
 // AccountLock is the result of running account_hook for one login name of a compromised account.
 type AccountLock struct {
 	Login string    `json:"login"` // login name that was passed to the hook
@@ -21,8 +24,8 @@ const (
 // LockState returns the state of the account's lock, or "" if no hook has run. The result is LockConfirmed only if all
 // login names of the account are locked.
 func (c *AccountCase) LockState() (state string) {
-	for _, l := range c.Locks {
-		state = l.State
+	for _, lock := range c.Locks {
+		state = lock.State
 		if state != LockConfirmed {
 			break
 		}

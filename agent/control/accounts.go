@@ -6,6 +6,10 @@ import (
 	"time"
 )
 
+// The agent learns from the logs where each mail account logs in from, and how much mail it sends. If the account is
+// under attack or seems to be compromised, the agent records a finding (an AccountCase) for the operator. This file
+// defines the requests that show this data, close findings and delete the data.
+
 // An AccountCleaner is an [AccountAgent] that lets operators close the security findings (cases) about an account.
 type AccountCleaner interface {
 	// ClearAccount closes the security findings about an account. If wasOwner is true, the activity was legitimate, and
@@ -159,6 +163,7 @@ func handleClearAccount(agent AccountCleaner, r *request, body ClearRequest) (an
 	return agent.ClearAccount(r.actor(), body.Login, body.WasHim)
 }
 
+// checkLogin returns an error if login is too long. It accepts an empty login.
 func checkLogin(login string) error {
 	if len(login) > maxLoginLen {
 		return badRequest("login is too long",
@@ -167,6 +172,7 @@ func checkLogin(login string) error {
 	return nil
 }
 
+// requireLogin is like checkLogin, but also rejects an empty login.
 func requireLogin(login string) error {
 	if strings.TrimSpace(login) == "" {
 		return badRequest("no login given", "run `mxshieldctl accounts` to list logins")

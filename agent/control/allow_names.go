@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// A NameAgent is an [Agent] that supports DNS-based allowlist entries.
+// A NameAgent is an [Agent] that supports DNS-based allowlist entries. Such an entry names senders instead of listing
+// their addresses. For example, spf:example.org covers the addresses in the SPF record of example.org.
 type NameAgent interface {
 	AllowName(ctx context.Context, actor, name string, d time.Duration, forever bool, reason string) (Sender, error)
 	DisallowName(actor, name string) (Sender, error)
@@ -21,6 +22,7 @@ func IsName(s string) bool {
 var errNoNameSupport = notImplemented("this agent does not support DNS-based allowlist entries",
 	"allowlist the IP addresses instead")
 
+// allowName serves POST /v1/allow if the Prefix field of the body holds a DNS-based entry.
 func allowName(agent Agent, r *request, body BlockRequest) (any, error) {
 	names, ok := agent.(NameAgent)
 	if !ok {
@@ -35,6 +37,7 @@ func allowName(agent Agent, r *request, body BlockRequest) (any, error) {
 	return Done{Senders: []Sender{sender}}, err
 }
 
+// disallowName serves POST /v1/disallow if the Prefix field of the body holds a DNS-based entry.
 func disallowName(agent Agent, r *request, body BlockRequest) (any, error) {
 	names, ok := agent.(NameAgent)
 	if !ok {

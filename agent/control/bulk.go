@@ -14,6 +14,13 @@ import (
 	"github.com/mxshield/mxshield/agent/bounded"
 )
 
+// This file defines the bulk request, which applies a list of changes such as an imported blocklist. A malformed change
+// fails the whole request before anything is applied. A change that the agent rejects, such as a block of an
+// allowlisted address, is only reported in the summary.
+//
+// The kind "clear" is an unblock. Its duration is a grace period, in which the client is not blocked automatically. A
+// client has "mail credit" if its mail was accepted here recently, so blocking it is probably a mistake.
+
 // An OrderAgent is an [Agent] that applies many blocks, unblocks and allows in one bulk request.
 type OrderAgent interface {
 	Orders(actor string, list []Order) (OrderSummary, error)
@@ -60,11 +67,12 @@ func (o *Order) End(now time.Time, defaultBlock time.Duration) time.Time {
 
 // validate returns an error if the requested change is invalid. It also parses the For field into o.duration.
 func (o *Order) validate() error {
-	if !o.Prefix.IsValid() || o.Kind == 0 || o.Kind > block.Disallow {
+	isKnownKind := o.Kind >= block.Block && o.Kind <= block.Disallow
+	if !o.Prefix.IsValid() || !isKnownKind {
 		return errors.New("a valid kind and prefix are required")
 	}
-	scopeIsValid := o.Kind == block.Block && o.Scope != block.ScopeSubmission
-	if o.Scope != 0 && !scopeIsValid {
+	mayHaveScope := o.Kind == block.Block && o.Scope != block.ScopeSubmission
+	if o.Scope != block.ScopeNone && !mayHaveScope {
 		return errors.New("scope applies only to blocks, and must be mx or all")
 	}
 	if len(o.Reason) > maxReasonLen {
@@ -78,7 +86,7 @@ func (o *Order) validate() error {
 	if err != nil {
 		return err
 	}
-	if d == 0 && o.Kind != block.Clear {
+	if d == 0 && o.Kind != block.Clear { // an unblock may have no grace period
 		return errors.New("duration must be greater than 0")
 	}
 	o.duration = d
@@ -154,7 +162,7 @@ func handleOrders(agent OrderAgent, r *request) (any, error) {
 		return nil, errClientDisconnected
 	}
 
-	// Only unblocks are worth waiting for the peers.
+	// If the list has an unblock, the response also tells which peers have received it. Other changes do not wait.
 	hasUnblock := slices.ContainsFunc(orders, func(o Order) bool { return o.Kind == block.Clear })
 	if !hasUnblock {
 		return agent.Orders(r.actor(), orders)
@@ -169,6 +177,7 @@ func handleOrders(agent OrderAgent, r *request) (any, error) {
 	return summary, err
 }
 
+// readOrders decodes and validates a stream of JSON objects. It fails at the first invalid one.
 func readOrders(body io.Reader) ([]Order, error) {
 	const help = "fix the entry and try again; no changes were made"
 

@@ -42,26 +42,27 @@ func NewClient(path string, timeout time.Duration) *Client {
 // maxResponseSize is the maximum number of bytes that the client reads from a response.
 const maxResponseSize = 1 << 30
 
-// Get requests path (such as "/v1/status") and decodes the JSON response into v.
-func (c *Client) Get(ctx context.Context, path string, q url.Values, v any) error {
-	return c.do(ctx, http.MethodGet, path+"?"+q.Encode(), nil, v)
+// Get requests path (such as "/v1/status") and decodes the JSON result into response.
+func (c *Client) Get(ctx context.Context, path string, params url.Values, response any) error {
+	return c.do(ctx, http.MethodGet, path+"?"+params.Encode(), nil, response)
 }
 
-// Post sends req to path as JSON and decodes the response into v.
-func (c *Client) Post(ctx context.Context, path string, req, v any) error {
-	b, err := json.Marshal(req)
+// Post sends req to path as JSON and decodes the JSON result into response.
+func (c *Client) Post(ctx context.Context, path string, req, response any) error {
+	body, err := json.Marshal(req)
 	if err != nil {
 		return err
 	}
-	return c.do(ctx, http.MethodPost, path, bytes.NewReader(b), v)
+	return c.do(ctx, http.MethodPost, path, bytes.NewReader(body), response)
 }
 
-// Send streams a request body of any length and decodes the JSON response into v.
-func (c *Client) Send(ctx context.Context, method, path string, q url.Values, body io.Reader, v any) error {
-	return c.do(ctx, method, path+"?"+q.Encode(), body, v)
+// Send streams a request body of any length and decodes the JSON result into response.
+func (c *Client) Send(ctx context.Context, method, path string, params url.Values, body io.Reader, response any) error {
+	return c.do(ctx, method, path+"?"+params.Encode(), body, response)
 }
 
-func (c *Client) do(ctx context.Context, method, path string, body io.Reader, v any) error {
+// do sends one request. If the agent responds with an error status, it returns an *Error.
+func (c *Client) do(ctx context.Context, method, path string, body io.Reader, response any) error {
 	req, err := http.NewRequestWithContext(ctx, method, "http://mxshield"+path, body)
 	if err != nil {
 		return err
@@ -82,7 +83,7 @@ func (c *Client) do(ctx context.Context, method, path string, body io.Reader, v 
 		return apiErr
 	}
 
-	if err := decoder.Decode(v); err != nil {
+	if err := decoder.Decode(response); err != nil {
 		return &Error{Text: fmt.Sprintf("cannot read the agent's response: %v", err), Hint: sameVersionHint}
 	}
 	return nil
@@ -138,7 +139,8 @@ func socketGroup(socket string) string {
 	return ControlSocket(socket).Group
 }
 
-// unreachableError makes an error match ErrUnreachable without changing its text.
+// unreachableError makes an error match ErrUnreachable without changing its text. Its own text is empty, so the result
+// of fmt.Errorf("%w%w", unreachableError{cause}, err) reads like err, but matches ErrUnreachable, cause and err.
 type unreachableError struct{ cause error }
 
 func (unreachableError) Error() string        { return "" }
@@ -162,14 +164,18 @@ func SplitErrors(err error) (list []error) {
 		list = append(list, SplitErrors(part)...)
 	}
 
-	// Only the text tells the result of errors.Join from that of fmt.Errorf.
+	// Both errors.Join and fmt.Errorf return errors that have several parts. Only those of errors.Join consist of the
+	// texts of their parts, one on each line.
 	if strings.Join(texts, "\n") != err.Error() {
 		return []error{err}
 	}
 	return list
 }
 
-// PrintError writes err and its hint to w. Joined errors are printed one by one, each with its own hint.
+// PrintError writes err and its hint to w. Joined errors are printed one by one, each with its own hint:
+//
+//	error: no login given
+//	hint: run `mxshieldctl accounts` to list logins
 func PrintError(w io.Writer, err error) {
 	printLines := func(label, text string) {
 		for i, line := range strings.Split(strings.TrimRight(text, "\n"), "\n") {

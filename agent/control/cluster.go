@@ -5,6 +5,10 @@ import (
 	"time"
 )
 
+// The agents of several mail hosts can form a cluster. Each agent is a node, and the other nodes are its peers. The
+// nodes replicate their entries, which are blocks, unblocks and allowlist entries. The node that created an entry is
+// its origin.
+
 // A ClusterAgent handles cluster requests. All methods except Peers fail if no cluster is configured.
 type ClusterAgent interface {
 	Peers() Peers

@@ -65,29 +65,31 @@ func handleComplain(agent ComplaintAgent, r *request) (any, error) {
 	return agent.Complain(ctx, r.actor(), complaint)
 }
 
-func readComplaint(r *request) (c Complaint, err error) {
+// readComplaint returns the complaint in a request. It reads the body only if the request names no address.
+func readComplaint(r *request) (complaint Complaint, err error) {
 	params := r.URL.Query()
-	c = Complaint{
+	complaint = Complaint{
 		Reporter: strings.TrimSpace(params.Get("reporter")),
 		NotSpam:  params.Get("not_spam") == "1",
 		Later:    params.Get("later") == "1",
 	}
-	if len(c.Reporter) > maxReporterLen {
-		return c, badRequest("reporter name is too long", fmt.Sprintf("use at most %d bytes", maxReporterLen))
+	if len(complaint.Reporter) > maxReporterLen {
+		return complaint, badRequest("reporter name is too long", fmt.Sprintf("use at most %d bytes", maxReporterLen))
 	}
 
 	if address := params.Get("address"); address != "" {
-		c.Address, err = parseAddr(address, "give the IP address that the message came from")
-		return c, err
+		complaint.Address, err = parseAddr(address, "give the IP address that the message came from")
+		return complaint, err
 	}
 
-	c.Text, err = io.ReadAll(io.LimitReader(r.Body, MaxComplaint))
+	complaint.Text, err = io.ReadAll(io.LimitReader(r.Body, MaxComplaint))
 	if err != nil {
-		return c, badRequest("cannot read the complaint: "+truncateError(err), "")
+		return complaint, badRequest("cannot read the complaint: "+truncateError(err), "")
 	}
-	beginning := string(c.Text[:min(len(c.Text), 1000)])
+	const maxLeadingSpace = 1000 // a text that begins with this much white space counts as empty
+	beginning := string(complaint.Text[:min(len(complaint.Text), maxLeadingSpace)])
 	if strings.TrimSpace(beginning) == "" {
-		return c, badRequest("the complaint is empty", "give an IP address, or a message including its headers")
+		return complaint, badRequest("the complaint is empty", "give an IP address, or a message including its headers")
 	}
-	return c, nil
+	return complaint, nil
 }

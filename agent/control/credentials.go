@@ -14,6 +14,9 @@ import (
 	"github.com/mxshield/mxshield/agent/door"
 )
 
+// The API has no passwords. The kernel tells the server which user is at the other end of a connection. The server
+// records that user in the audit trail, and lets only root change the cluster keys.
+
 // clientCreds identifies the process at the other end of a Unix socket connection, as reported by the kernel.
 type clientCreds struct {
 	valid bool
@@ -23,7 +26,7 @@ type clientCreds struct {
 
 func connCreds(c net.Conn) clientCreds {
 	uid, pid, valid := door.Credentials(c)
-	return clientCreds{valid, uid, pid}
+	return clientCreds{valid: valid, uid: uid, pid: pid}
 }
 
 // These are the context keys for the *door.Conn and the clientCreds of a request.
@@ -32,7 +35,7 @@ type (
 	credsKey struct{}
 )
 
-// withConn returns the context for the requests on c.
+// withConn returns the context for the requests on c, which holds the connection and the client's credentials.
 func withConn(ctx context.Context, c net.Conn) context.Context {
 	conn := c.(*door.Conn)
 	ctx = context.WithValue(ctx, connKey{}, conn)
@@ -45,10 +48,10 @@ func (r *request) creds() clientCreds {
 	return creds
 }
 
-// clientDisconnected reports whether the client of a request has closed its connection. That happens if the request was
-// queued while the agent hung, and the client gave up and applied the change through package offline. Executing the
-// stale request now could undo later commands. The kernel reports POLLHUP if the other end is closed, but not if it has
-// only shut down writing (unix_poll in net/unix/af_unix.c).
+// clientDisconnected reports whether the client of a request has closed its connection.
+//
+// While the agent hangs, requests wait in the socket's queue. Their clients give up, and may apply the change through
+// package offline instead. If the agent recovered and executed such a stale request, it could undo later commands.
 func clientDisconnected(ctx context.Context) bool {
 	conn, ok := ctx.Value(connKey{}).(*door.Conn)
 	if !ok {
@@ -63,10 +66,13 @@ func clientDisconnected(ctx context.Context) bool {
 		return true
 	}
 
+	// The kernel reports POLLHUP if the other end is closed, but not if it has only shut down writing (unix_poll in
+	// net/unix/af_unix.c).
 	closed := false
 	err = rawConn.Control(func(fd uintptr) {
 		fds := []unix.PollFd{{Fd: int32(fd)}}
-		n, err := unix.Poll(fds, 0)
+		const noWait = 0
+		n, err := unix.Poll(fds, noWait)
 		closed = err == nil && n > 0 && fds[0].Revents&unix.POLLHUP != 0
 	})
 	return closed || err != nil

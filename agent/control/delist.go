@@ -7,8 +7,9 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// A blocked sender receives a URL with a token. This file defines the requests that the self-service delisting page at
-// that URL may send to the agent.
+// A blocked sender receives the URL of a self-service page, which explains the block. If the sender qualifies, it can
+// lift the block there, which is called delisting. The URL ends in a signed token that identifies the blocked client.
+// This file defines the requests that the page may send to the agent.
 
 // TokenRequest carries the token, which is the last path element of a delisting URL.
 type TokenRequest struct {

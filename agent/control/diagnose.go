@@ -8,6 +8,10 @@ import (
 	"time"
 )
 
+// This file defines the request that answers a common helpdesk question: "Why does mail from example.org not arrive?"
+// The query is free text, such as a domain or a pasted bounce. The agent finds the hosts that send that mail, checks
+// whether they are blocked, and searches the mail log for them.
+
 // MaxAsk is the maximum size of AskRequest.Text in bytes. The relevant part of a bounce comes first, so clients can
 // truncate longer texts.
 const MaxAsk = 256 << 10

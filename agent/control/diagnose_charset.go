@@ -20,6 +20,7 @@ func AskText(text string) string {
 		}
 	}
 
+	// The caller may have truncated the text within a character, which does not mean that it has another encoding.
 	if whole := trimPartialRune(text); utf8.ValidString(whole) {
 		text = whole
 	} else if decoded, err := charmap.Windows1252.NewDecoder().String(text); err == nil {
@@ -33,12 +34,14 @@ func AskText(text string) string {
 // trimPartialRune removes an incomplete UTF-8 sequence from the end of a truncated text.
 func trimPartialRune(text string) string {
 	for n := 1; n < utf8.UTFMax && n <= len(text); n++ {
-		if last := text[len(text)-n:]; utf8.RuneStart(last[0]) {
-			if !utf8.FullRuneInString(last) {
-				return text[:len(text)-n]
-			}
-			break
+		start := len(text) - n
+		if !utf8.RuneStart(text[start]) {
+			continue
 		}
+		if utf8.FullRuneInString(text[start:]) {
+			return text
+		}
+		return text[:start]
 	}
 	return text
 }

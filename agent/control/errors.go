@@ -37,7 +37,8 @@ func notImplemented(text, hint string) error {
 	return &Error{Status: http.StatusNotImplemented, Text: text, Hint: hint}
 }
 
-// toAPIError returns the response for an error from a handler.
+// toAPIError returns the response for an error from a handler. The status is 500 unless the error has its own status,
+// or the block table rejected the request.
 func toAPIError(err error) *Error {
 	if e, ok := errors.AsType[*Error](err); ok {
 		if e.Status == 0 {
@@ -47,10 +48,10 @@ func toAPIError(err error) *Error {
 	}
 
 	e := &Error{Status: http.StatusInternalServerError, Text: err.Error(), Hint: hint.Of(err)}
-	var never *block.NeverError
-	var held *block.HeldError
+	_, isNeverBlocked := errors.AsType[*block.NeverError](err)
+	_, isInGracePeriod := errors.AsType[*block.HeldError](err)
 	switch {
-	case errors.As(err, &never), errors.As(err, &held):
+	case isNeverBlocked, isInGracePeriod:
 		e.Status = http.StatusConflict
 	case errors.Is(err, block.ErrPrefix):
 		e.Status = http.StatusBadRequest

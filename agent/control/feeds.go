@@ -13,7 +13,9 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// A FeedAgent is an Agent that manages feeds, which are external blocklists.
+// A FeedAgent is an [Agent] that manages feeds. A feed is an external blocklist that is loaded and replaced as a whole.
+// Either the agent downloads it, or an operator uploads it. A feed does not apply to clients with mail credit, whose
+// mail was accepted here recently.
 type FeedAgent interface {
 	Feeds() []Feed
 	SetFeed(actor string, r FeedRequest, list block.Prefixes) (FeedDone, error)
@@ -101,6 +103,7 @@ func handleAcceptFeed(agent FeedAgent, r *request) (any, error) {
 	return agent.AcceptFeed(r.actor(), r.PathValue("name"))
 }
 
+// parseFeedRequest parses a URL such as /v1/feeds/attackers?for=3d&reason=test&dry_run=1.
 func parseFeedRequest(r *request) (feed FeedRequest, err error) {
 	params := r.URL.Query()
 	feed = FeedRequest{
@@ -119,11 +122,12 @@ func parseFeedRequest(r *request) (feed FeedRequest, err error) {
 	case "":
 		feed.For = defaultFeedTTL
 	case "forever":
-		feed.For = 0
+		feed.For = 0 // no expiry
 	default:
 		feed.For, err = block.ParseDuration(text)
 		if err != nil || feed.For == 0 {
-			return feed, badRequest(fmt.Sprintf("invalid duration %.40q", text), "use a value such as 3d, 2w or forever")
+			return feed, badRequest(fmt.Sprintf("invalid duration %.40q", text),
+				"use a value such as 3d, 2w or forever")
 		}
 	}
 	return feed, nil

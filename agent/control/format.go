@@ -34,7 +34,8 @@ func LocalTime(t time.Time) string {
 func FormatDuration(d time.Duration) string {
 	const day = 24 * time.Hour
 
-	switch hours := d.Round(time.Hour); {
+	hours := d.Round(time.Hour)
+	switch {
 	case d >= 2*day && hours%day != 0:
 		return hint.Duration(hours.Truncate(day)) + hint.Duration(hours%day)
 	case d >= 2*day:
@@ -101,10 +102,10 @@ func PassReason(off, dryRun bool) string {
 	return ""
 }
 
-// Parenthesize returns h in parentheses with a leading space, or "" if h is empty.
-func Parenthesize(h string) string {
-	if h == "" {
+// Parenthesize returns text in parentheses with a leading space, or "" if text is empty.
+func Parenthesize(text string) string {
+	if text == "" {
 		return ""
 	}
-	return " (" + h + ")"
+	return " (" + text + ")"
 }

@@ -24,8 +24,8 @@ func (h Health) String() string {
 	return [...]string{"OK", "WARNING", "CRITICAL", "UNKNOWN"}[h]
 }
 
-// Health returns the agent's health and a short summary that contains no names or addresses. A dry run counts as
-// healthy, because the operator configured it.
+// Health returns the agent's health and a short summary that contains no names or addresses, such as "on, 12 blocks,
+// 1 warning". A dry run counts as healthy, because the operator configured it.
 func (s *Status) Health() (Health, string) {
 	health := HealthOK
 	parts := []string{hint.Count(s.Blocks.Blocks, "block", "blocks")}

@@ -56,6 +56,7 @@ func handleList(agent Agent, r *request) (any, error) {
 	}
 
 	list := agent.List(query)
+	// If more entries follow, the next page continues after the last entry of this one.
 	if n := len(list.Entries); n > 0 && list.Total > n {
 		next, err := list.Entries[n-1].Cursor().MarshalText()
 		if err != nil {
@@ -67,6 +68,7 @@ func handleList(agent Agent, r *request) (any, error) {
 	return list, nil
 }
 
+// parseListQuery parses parameters such as within=192.0.2.0/24&cause=dictionary&limit=50.
 func parseListQuery(params url.Values) (query block.Query, err error) {
 	// These parameters select the entries.
 	query.All = params.Get("all") == "1"

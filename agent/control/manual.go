@@ -34,8 +34,9 @@ type Done struct {
 }
 
 const (
-	maxReasonLen  = 500 // maximum length of a reason in bytes
-	reasonTooLong = "reason is too long (maximum 500 bytes)"
+	maxReasonLen      = 500                       // maximum length of a reason in bytes
+	maxManualDuration = 10 * 365 * 24 * time.Hour // longest duration of an entry that expires
+	reasonTooLong     = "reason is too long (maximum 500 bytes)"
 )
 
 // parseDuration parses r.For, and also validates the length of r.Reason. If the request gives no duration, d is 0 and
@@ -53,7 +54,7 @@ func (r *BlockRequest) parseDuration() (d time.Duration, forever bool, err error
 		return 0, false, badRequest(fmt.Sprintf("invalid duration %.40q", r.For),
 			"use a value such as 90m, 72h, 3d or forever")
 	}
-	if d > 10*365*24*time.Hour {
+	if d > maxManualDuration {
 		return 0, false, badRequest(fmt.Sprintf("duration %.40q is longer than 10 years", r.For),
 			`use "forever" for an entry that does not expire`)
 	}

@@ -12,6 +12,10 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
+// Attacks often come from many addresses of one provider. The requests in this file help an operator to deal with that
+// in three steps: count the blocks by network or autonomous system (AS), check which legitimate senders a block of the
+// whole network would affect, and block the AS.
+
 // A NetworkAgent is an [Agent] that aggregates blocks and known senders by network.
 type NetworkAgent interface {
 	// Groups counts the blocks that q selects, grouped by network, AS, country or cause.
@@ -61,7 +65,7 @@ type Owner struct {
 	Country string `json:"country,omitempty"` // two-letter country code
 }
 
-// Words returns the AS and country as text, or "" if both are unknown.
+// Words returns the AS and country as text, such as "AS64496 Example Hosting, DE", or "" if both are unknown.
 func (o *Owner) Words() string {
 	if o == nil {
 		return ""

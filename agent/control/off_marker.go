@@ -55,7 +55,7 @@ func ReadMarker(dir string) (*Marker, error) {
 		return marker, nil
 	}
 
-	// The content is unusable, so only the file's own time is known.
+	// The content is unusable, so only the file's own time is known. WriteMarker leaves an empty file on a full disk.
 	off := Off{By: "unknown", Reason: "marker file " + path + " is corrupt"}
 	if info, err := os.Stat(path); err == nil {
 		off.Since = info.ModTime()
@@ -81,6 +81,7 @@ func WriteMarker(dir string, m *Marker) error {
 	return nil
 }
 
+// writeMarkerFile replaces the marker file in dir atomically.
 func writeMarkerFile(dir string, data []byte) error {
 	if err := os.MkdirAll(dir, 0o750); err != nil {
 		return err

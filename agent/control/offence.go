@@ -3,6 +3,7 @@ package control
 import (
 	"cmp"
 	"fmt"
+	"net/netip"
 	"strings"
 	"time"
 
@@ -34,7 +35,8 @@ const GuessedAccount = "guessed-account"
 const unwantedMailText = "it sent unwanted mail"
 
 // Offence returns the reason for a block as a clause that is safe to show to the blocked sender. The parameter rules
-// names the scoring rules that led to the block, as in [Grounds].Reason, and may be empty.
+// names the scoring rules that led to the block, as in [Grounds].Reason, and may be empty. In a list such as
+// "spam 3x, trap 1x", the rule that added the most points comes first.
 func Offence(c block.Cause, rules string) string {
 	switch {
 	case c == block.AuthBrute && rules == GuessedAccount:
@@ -53,21 +55,20 @@ func Offence(c block.Cause, rules string) string {
 
 // BlockReason returns the reason for the block as a clause, like [Offence]. It returns "" if the source is not blocked.
 func (w *Why) BlockReason() string {
-	by := w.Decision.By
-	if by == nil || by.Kind != block.Block {
+	entry := w.Decision.By
+	if entry == nil || entry.Kind != block.Block {
 		return ""
 	}
 
-	isNetwork := by.Prefix.Bits() < block.SourceOf(by.Prefix.Addr(), block.SourceBits6).Bits()
-	if isNetwork && by.Automatic() && by.Cause != block.Feed {
+	if isNetwork(entry.Prefix) && entry.Automatic() && entry.Cause != block.Feed {
 		return "attacks came from several IP addresses in this network"
 	}
 
-	if by.Cause == block.DNSBL && w.Grounds != nil {
+	if entry.Cause == block.DNSBL && w.Grounds != nil {
 		var names []string
-		for _, l := range w.Grounds.Lists {
-			if l.Name != "" {
-				names = append(names, l.Name)
+		for _, list := range w.Grounds.Lists {
+			if list.Name != "" {
+				names = append(names, list.Name)
 			}
 		}
 		if len(names) > 0 {
@@ -75,21 +76,26 @@ func (w *Why) BlockReason() string {
 		}
 	}
 
-	return Offence(by.Cause, w.Rules())
+	return Offence(entry.Cause, w.Rules())
+}
+
+// isNetwork reports whether p is wider than a single client, which is an IPv4 address or an IPv6 /64.
+func isNetwork(p netip.Prefix) bool {
+	return p.Bits() < block.SourceOf(p.Addr(), block.SourceBits6).Bits()
 }
 
 // DescribeBlock returns a sentence about a blocked source, such as "192.0.2.7 is BLOCKED on port 25 until 10:30 on
 // 2026-12-26 (2d23h left) because it ...". It says "would be BLOCKED" if no node enforces the block, because a user who
 // reads only the first words would otherwise blame the block for missing mail.
 func (w *Why) DescribeBlock(now time.Time) string {
-	d := &w.Decision
+	decision := &w.Decision
 	partOf := ""
-	if d.By.Prefix != w.Prefix {
-		partOf = " as part of " + ShortPrefix(d.By.Prefix)
+	if decision.By.Prefix != w.Prefix {
+		partOf = " as part of " + ShortPrefix(decision.By.Prefix)
 	}
 	end := "indefinitely"
-	if !d.Until.IsZero() {
-		end = fmt.Sprintf("until %s (%s left)", FormatClock(d.Until, now), FormatDuration(d.Until.Sub(now)))
+	if !decision.Until.IsZero() {
+		end = fmt.Sprintf("until %s (%s left)", FormatClock(decision.Until, now), FormatDuration(decision.Until.Sub(now)))
 	}
 
 	verb := "is"
@@ -97,7 +103,7 @@ func (w *Why) DescribeBlock(now time.Time) string {
 		verb = "would be"
 	}
 
-	ports := cmp.Or(PortList(w.Ports), DescribeScope(d.Scope))
+	ports := cmp.Or(PortList(w.Ports), DescribeScope(decision.Scope))
 	return fmt.Sprintf("%s %s BLOCKED%s on %s %s because %s",
 		ShortPrefix(w.Prefix), verb, partOf, ports, end, w.BlockReason())
 }
@@ -113,7 +119,7 @@ func (w *Why) Rules() string {
 	return ""
 }
 
-// recentUnblockWindow is how long after an unblock the sender's mail may still be waiting in a remote queue.
+// recentUnblockWindow is how long after an unblock the sender's mail may still be waiting for a retry on its server.
 const recentUnblockWindow = 12 * time.Hour
 
 // RecentUnblockTime returns when the source was unblocked or allowed, or the zero time if that was not in the last 12
@@ -121,7 +127,7 @@ const recentUnblockWindow = 12 * time.Hour
 func RecentUnblockTime(d *block.Decision, now time.Time) (at time.Time) {
 	switch {
 	case d.Drop: // blocked again
-	case d.Rule == block.RuleCleared:
+	case d.Rule == block.RuleCleared: // unblocked
 		at = d.Clear.Since
 	case d.Rule == block.RuleManualAllow:
 		at = d.By.Since

@@ -20,7 +20,7 @@ type Confirmation struct {
 	Unconfirmed []string `json:"unconfirmed,omitempty"` // peers that did not confirm, including those that are down
 }
 
-// String returns the confirmation as a sentence.
+// String returns the confirmation as a sentence, such as "confirmed by 2 of 2 peers".
 func (c *Confirmation) String() string {
 	total := c.Confirmed + len(c.Unconfirmed)
 	text := fmt.Sprintf("confirmed by %d of %s", c.Confirmed, hint.Count(total, "peer", "peers"))

@@ -7,6 +7,10 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
+// A block drops all packets of a client, so the client cannot show that it was blocked by mistake. The agent therefore
+// lets it connect from time to time, which is called a trial. If the client then delivers mail or logs in, the agent
+// ends the block. The end of a block without an operator is called a lift.
+
 // Probation describes the trials that this node gives a blocked client.
 type Probation struct {
 	Trials int `json:"trials"` // number of trials during this block
@@ -26,7 +30,7 @@ func DescribeLift(lift *block.Entry, now time.Time) string {
 		reason = "through the self-service page"
 	case lift.Reason != "": // only the node that made a lift has its reason
 		reason = "(" + lift.Reason + ")"
-	case lift.Cause == block.DNSBL && lift.Scope == block.ScopeNone:
+	case lift.Cause == block.DNSBL && lift.Scope == block.ScopeNone: // the lift of a block from scoring has a scope
 		reason = "after its DNSBL listing ended or it passed a trial"
 	case lift.Cause == block.ProtocolAbuse:
 		reason += " or was recognized as a proxy"
@@ -36,7 +40,9 @@ func DescribeLift(lift *block.Entry, now time.Time) string {
 
 // IsLift reports whether the record is about an unblock that no operator has made.
 func (a *Audit) IsLift() bool {
+	// These are the actors under which this node records its own lifts.
 	isLocal := a.Who == "agent" || a.Who == "the blocked sender" || a.Who == "the check of the blocked sender"
-	isFromPeer := strings.HasPrefix(a.Who, "node ") && a.Detail != "" // an operator's comment is not replicated
+	// An operator's comment is not replicated, so a record from a peer has details only if it is about a lift.
+	isFromPeer := strings.HasPrefix(a.Who, "node ") && a.Detail != ""
 	return a.Action == "unblock" && (isLocal || isFromPeer)
 }

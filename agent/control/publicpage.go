@@ -5,8 +5,10 @@ import (
 	"net/netip"
 )
 
-// This file defines the requests that the public start page for blocked senders may send to the agent. The requests of
-// the page about one particular block are in delist.go.
+// This file defines the requests that the public start page for blocked senders may send to the agent. A visitor of
+// that page can read the blocking policy, paste a bounce to learn which server rejected the mail, see whether their own
+// address is blocked, and have the DNS records of a blocked server checked. The requests that show and lift one
+// particular block are in delist.go.
 
 // Policy is the public description of this host's blocking policy. It contains no contact details except the Contact
 // and Spam fields, which come from the config.

@@ -8,6 +8,9 @@ import (
 	"time"
 )
 
+// If a DNSBL lists one of this site's own addresses, other servers reject the site's mail. The agent therefore looks
+// these addresses up regularly, and keeps a history of their listings. This file defines the request for that history.
+
 // Reputation is the response to GET /v1/reputation. It holds the DNSBL status of the site's own addresses, the changes
 // in the last year, and all past listings.
 type Reputation struct {
@@ -155,9 +158,13 @@ func lookupOwnAddress(agent OwnAgent, r *request, addr netip.Addr) (*OwnAddressD
 	return &about, err
 }
 
+// parseReputationQuery returns the selected address, which is the zero Addr for all, and the maximum number of events.
 func parseReputationQuery(params url.Values) (addr netip.Addr, limit int, err error) {
 	limit, err = parseCount("limit", cmp.Or(params.Get("limit"), "100"), 0, maxReputationEvents)
-	if text := params.Get("address"); text != "" && err == nil {
+	if err != nil {
+		return addr, 0, err
+	}
+	if text := params.Get("address"); text != "" {
 		addr, err = parseAddr(text, "give one IP address, or omit it to list all monitored IP addresses")
 	}
 	return addr, limit, err

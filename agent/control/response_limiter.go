@@ -23,7 +23,7 @@ const (
 )
 
 // identifyCaller groups connections by UID, so that the connection limiter first evicts those of the user with the most
-// connections.
+// connections. It admits every caller.
 func identifyCaller(c net.Conn) (door.Client, bool) {
 	creds := connCreds(c)
 	user := "unknown"
@@ -33,8 +33,11 @@ func identifyCaller(c net.Conn) (door.Client, bool) {
 	return door.Client{Net: user, Host: user}, true
 }
 
-// responseLimiter is a semaphore that limits concurrent large responses, because each holds about 30 MB until it has
-// been sent completely.
+// responseLimiter is a semaphore that limits concurrent large responses, such as a list of 100,000 blocks, because each
+// holds about 30 MB until it has been sent completely.
+//
+// A client that stops reading its response would keep its slot. While other requests wait for a slot, the limiter
+// therefore closes the connections of such clients.
 type responseLimiter struct {
 	slots       chan struct{}
 	queuedCount atomic.Int32
@@ -72,9 +75,11 @@ func (l *responseLimiter) acquire(ctx context.Context) (release func(), err erro
 	}
 }
 
+// trackReader registers the connection of a request that has taken a slot, so that closeSlowReaders can find it. The
+// returned function unregisters the connection and frees the slot.
 func (l *responseLimiter) trackReader(ctx context.Context) (release func()) {
 	conn, ok := ctx.Value(connKey{}).(*door.Conn)
-	if !ok { // requests in tests have no connection
+	if !ok { // the requests of a local client have no connection
 		return func() { <-l.slots }
 	}
 

@@ -9,7 +9,8 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// A role identifies the clients of a socket with restricted rights. Roles are bits, so that a route can list several.
+// A role identifies the clients of a socket with restricted rights. Each such socket has one role, and each route in
+// routes.go lists the roles that may call it. Roles are bits, so that a route can list several.
 type role uint8
 
 const (
@@ -18,7 +19,7 @@ const (
 	complainant                  // submits spam complaints
 	senderPage                   // serves the web pages for blocked senders
 
-	adminOnly role = 0 // no restricted socket
+	adminOnly role = 0 // for a route that only the unrestricted control socket serves
 )
 
 // Rights determines the API requests that clients of a socket may send. A nil *Rights permits everything.
@@ -50,29 +51,30 @@ const maxHelpdeskAllowDuration = 30 * 24 * time.Hour
 
 // checkHelpdeskUnblock returns an error unless the request unblocks a single source and has a ticket number. For IPv6
 // the source may be a whole /64, because a customer's address changes daily within it.
-func checkHelpdeskUnblock(u *UnblockRequest) error {
-	if u.isBulk() || len(u.Prefixes) != 1 {
+func checkHelpdeskUnblock(req *UnblockRequest) error {
+	if req.isBulk() || len(req.Prefixes) != 1 {
 		return forbidden("the helpdesk can only unblock one IP address at a time",
 			"ask a member of the group mxshield to unblock several at once")
 	}
 
-	p, err := parsePrefix(u.Prefixes[0])
+	prefix, err := parsePrefix(req.Prefixes[0])
 	if err != nil {
 		return err
 	}
-	if p.Bits() < block.SourceOf(p.Addr(), block.SourceBits6).Bits() {
-		return forbidden(fmt.Sprintf("%s is a network, and the helpdesk can only unblock a single IP address", p),
+	if isNetwork(prefix) {
+		return forbidden(fmt.Sprintf("%s is a network, and the helpdesk can only unblock a single IP address", prefix),
 			"give the sender's IP address, or its /64 for IPv6")
 	}
 
-	if strings.TrimSpace(u.Ticket) == "" {
+	if strings.TrimSpace(req.Ticket) == "" {
 		return forbidden("the helpdesk needs a ticket number to unblock an IP address",
 			"run `mxshieldctl unblock ADDRESS --ticket NUMBER`")
 	}
 
-	d, err := block.ParseDuration(u.Allow)
-	tooLong := err == nil && d > maxHelpdeskAllowDuration
-	if tooLong || u.Allow == "forever" {
+	// The request may also allowlist the address. A malformed duration is rejected later, as for any caller.
+	allowFor, err := block.ParseDuration(req.Allow)
+	tooLong := err == nil && allowFor > maxHelpdeskAllowDuration
+	if tooLong || req.Allow == "forever" {
 		return forbidden("the helpdesk can allowlist an IP address for at most 30 days",
 			"for a permanent entry, ask root or a member of the group mxshield to run `mxshieldctl allow add`")
 	}

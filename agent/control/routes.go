@@ -13,8 +13,16 @@ type route struct {
 	roles   role // who may call it besides the clients of the control socket
 }
 
-// routes lists all endpoints. The first parameter of each function is the interface that it needs from the agent. If
-// the agent does not implement that interface, the route does not exist.
+// routes lists all endpoints. Each handle function is wrapped in an adapter from the end of this file:
+//
+//	raw       the function sends the response itself
+//	plain     its result is sent as JSON
+//	withJSON  like plain, and the function receives the decoded body
+//	large     like plain, but only a few such requests run at once
+//	bulk      like large, with longer timeouts
+//
+// The first parameter of each function is the interface that it needs from the agent. If the agent does not implement
+// that interface, the route does not exist.
 var routes = []route{
 	// Queries
 	{"GET /v1/status", plain(handleStatus), helpdesk},
@@ -90,6 +98,7 @@ func (s *Server) Handler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		defer s.recoverPanic(w, r)
 
+		// A restricted socket also denies requests for unknown routes, since they list no role.
 		_, pattern := mux.Handler(r)
 		if s.rights != nil && !s.rights.has(roles[pattern]) {
 			s.reply(w, nil, &s.rights.deniedErr)
@@ -111,7 +120,7 @@ func (s *Server) replyNotFound(w http.ResponseWriter, r *http.Request) {
 // A handler returns the function that serves a route on s, or nil if the agent of s does not support the route.
 type handler func(s *Server) http.HandlerFunc
 
-// raw returns a handler that calls f, which sends the response itself.
+// raw returns a handler that calls f, which sends the response itself. A is the interface that f needs from the agent.
 func raw[A any](f func(A, *request)) handler {
 	return func(s *Server) http.HandlerFunc {
 		agent, ok := any(s.agent).(A)

@@ -8,11 +8,14 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// This file maps the names of scoring rules and block causes, which cannot change, to the words that text output uses.
+// The agent gives a client points for what it does, under scoring rules such as "talks-first", and blocks it when its
+// score is high enough. The names of these rules and of the block causes appear in the config and in JSON, so they
+// cannot change. This file maps them to the words that text output uses.
 
 // ruleLabels has a row for each scoring rule. A rule without a plural is shown without a count, because its points do
 // not come from a number of events. Labels have no commas, because commas separate the rules in a list.
 var ruleLabels = map[string]struct{ singular, plural string }{
+	// Mail to recipients that do not exist
 	"unknown-recipient":          {"unknown recipient", "unknown recipients"},
 	"unknown-beside-good":        {"unknown recipient after a valid one", "unknown recipients after a valid one"},
 	"unknown-former":             {"probably deleted mailbox", "probably deleted mailboxes"},
@@ -22,10 +25,12 @@ var ruleLabels = map[string]struct{ singular, plural string }{
 	"hammers-recipient":          {"rapid retry of an unknown recipient", "rapid retries of unknown recipients"},
 	"trap":                       {"spamtrap hit", "spamtrap hits"},
 
+	// Spam
 	"spam":      {"spam rejection", "spam rejections"},
 	"listed":    {singular: "DNSBL listing"},
 	"complaint": {"complaint", "complaints"},
 
+	// Abuse of the protocol, and floods
 	"talks-first":        {"pregreet", "pregreets"},
 	"relay":              {"relay attempt", "relay attempts"},
 	"relay-same-domain":  {"repeated relay attempt", "repeated relay attempts"},
@@ -46,6 +51,7 @@ var ruleLabels = map[string]struct{ singular, plural string }{
 	"storm":              {"storm of sessions or rejections", "storms of sessions or rejections"},
 	"storm-submission":   {"storm on the users' ports", "storms on the users' ports"},
 
+	// Failed logins
 	"wrong-login": {"failed login with a new name", "failed logins with new names"},
 	"wrong-login-nameless": {
 		"failed login with a repeated or unlogged name", "failed logins with repeated or unlogged names",
@@ -53,12 +59,14 @@ var ruleLabels = map[string]struct{ singular, plural string }{
 	"hammers-login": {"rapid login retry", "rapid login retries"},
 	GuessedAccount:  {singular: "distributed brute force on one account"},
 
+	// Adjustments
 	"elsewhere":        {singular: "reports from peers"},
 	"known":            {"recently valid recipient not counted", "recently valid recipients not counted"},
 	"greylisted-valid": {"greylisted valid recipient", "greylisted valid recipients"},
 	"unknown-offset":   {"unknown recipient offset by greylisting", "unknown recipients offset by greylisting"},
 	"again":            {"repeat not counted", "repeats not counted"},
 
+	// Credit for legitimate activity
 	"accepted":         {"message accepted", "messages accepted"},
 	"accepted-unnamed": {"message accepted with reduced credit", "messages accepted with reduced credit"},
 	"named-late": {
@@ -86,15 +94,15 @@ func DescribeRule(name string, times uint32) string {
 	return strconv.FormatUint(uint64(times), 10) + " " + label.plural
 }
 
-// DescribeRules converts a list of rules as in [Grounds].Reason, such as "talks-first 2x, elsewhere", to words. Other
-// text, such as a rule from a later release, is returned unchanged.
+// DescribeRules converts a list of rules as in [Grounds].Reason to words. For example, "talks-first 2x, elsewhere"
+// becomes "2 pregreets, reports from peers". Other text, such as a rule from a later release, is returned unchanged.
 func DescribeRules(rules string) string {
 	items := strings.Split(rules, ", ")
 	for i, item := range items {
 		name, count, hasCount := strings.Cut(item, " ")
 		times, err := strconv.ParseUint(strings.TrimSuffix(count, "x"), 10, 32)
 		if hasCount && err != nil {
-			continue
+			continue // not of the form "name" or "name 2x"
 		}
 		items[i] = cmp.Or(DescribeRule(name, uint32(times)), item)
 	}

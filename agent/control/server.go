@@ -37,9 +37,10 @@ type Server struct {
 	rights  *Rights
 	onPanic *PanicHandler // a pointer keeps Server comparable, as it is in released versions
 
-	limiter     *responseLimiter
-	lookupSlots lookupLimiter
-	askSlots    lookupLimiter
+	// These limit the expensive requests that may run at once.
+	limiter     *responseLimiter // requests with a large response
+	lookupSlots lookupLimiter    // DNS lookups of one address
+	askSlots    lookupLimiter    // helpdesk queries, which also search the logs
 }
 
 // NewServer returns a server for the given agent. Call Run to start it.
@@ -81,7 +82,7 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 
 	done := make(chan error, 1)
 	go func() {
-		limited := door.Listen(l, door.New(maxConns), identifyCaller)
+		limited := door.Listen(l, door.New(maxConns), identifyCaller) // at the limit, evicts a stalled connection
 		done <- door.Serve(srv, limited)
 	}()
 	select {

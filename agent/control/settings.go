@@ -10,7 +10,8 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// Settings holds the effective scoring settings, after defaults and scaling have been applied.
+// Settings holds the effective scoring settings, after defaults and scaling have been applied. Each offense adds points
+// to a client's score, and the score decays over time. A client whose score reaches the threshold is blocked.
 type Settings struct {
 	Threshold       float64 `json:"threshold"`         // score at which a client is blocked
 	HalfLifeSeconds float64 `json:"half_life_seconds"` // time in which a score decays to half

@@ -17,7 +17,8 @@ import (
 // DefaultSocket is the default path of the agent's control socket.
 const DefaultSocket = "/run/mxshield/control.sock"
 
-// Socket describes a Unix socket on which the agent listens, and the rights that it grants.
+// Socket describes a Unix socket on which the agent listens, and the rights that it grants. The agent has one socket for
+// each kind of client, so that the file's group decides who may do what.
 type Socket struct {
 	Path   string
 	Group  string // group whose members may connect, in addition to root
@@ -76,7 +77,8 @@ func (s Socket) Listen() (net.Listener, error) {
 
 	if group, err := user.LookupGroup(s.Group); err == nil {
 		if gid, err := strconv.Atoi(group.Gid); err == nil {
-			_ = os.Chown(s.Path, -1, gid) // on failure only root has access, which is safe
+			const sameOwner = -1
+			_ = os.Chown(s.Path, sameOwner, gid) // on failure only root has access, which is safe
 		}
 	}
 	if err := os.Chmod(s.Path, 0o660); err != nil {
@@ -106,8 +108,8 @@ func removeStaleSocket(path string) error {
 	return nil
 }
 
-// staysListening reports whether a process listens on the socket for half a second. If an agent is killed while it
-// starts a program, the child holds the socket until it calls exec.
+// staysListening reports whether a process keeps listening on the socket for half a second. A single check is not
+// enough: if an agent is killed while it starts a program, the child holds the socket open until it calls exec.
 func staysListening(path string) bool {
 	for range 10 {
 		if !IsListening(path) {
@@ -147,12 +149,12 @@ func makeSocketDir(socket string) error {
 // briefly. bind gives the file the mode of the socket's descriptor (unix_bind_bsd in net/unix/af_unix.c). Changing the
 // umask would also work, but would affect files created concurrently.
 func listenPrivate(path string) (net.Listener, error) {
-	private := func(_, _ string, c syscall.RawConn) error {
+	restrictMode := func(_, _ string, c syscall.RawConn) error {
 		var err error
 		controlErr := c.Control(func(fd uintptr) { err = syscall.Fchmod(int(fd), 0o600) })
 		return errors.Join(controlErr, err)
 	}
 
-	config := net.ListenConfig{Control: private}
+	config := net.ListenConfig{Control: restrictMode}
 	return config.Listen(context.Background(), "unix", path)
 }

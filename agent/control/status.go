@@ -8,7 +8,10 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// Status is the response to GET /v1/status.
+// Status is the response to GET /v1/status. Each component of the agent fills in its own fields.
+//
+// Three kinds of client appear in it. A client has "mail credit" if its mail was accepted here recently. A "known
+// sender" has a longer record, such as accepted mail on two days. In a flood, the other clients are "unknown clients".
 type Status struct {
 	Version string    `json:"version"`       // version of the agent
 	Node    string    `json:"node"`          // name of this node

@@ -28,8 +28,8 @@ func isTerminalControl(r rune) bool {
 	return false
 }
 
-// escapeRune returns r as a JSON-compatible \u escape. Characters below U+0020 use Go syntax instead; they never occur
-// in JSON output, which has already escaped them.
+// escapeRune returns a control character as an escape such as \u009b, which is also valid inside a JSON string.
+// Characters below U+0020 get Go's escapes instead, such as \n or \x1b. JSON output never contains them unescaped.
 func escapeRune(r rune) string {
 	if r < ' ' {
 		return strings.Trim(fmt.Sprintf("%q", r), "'")
@@ -51,8 +51,9 @@ func escapeControls(s, except string) string {
 	var b strings.Builder
 	for i, r := range s {
 		_, size := utf8.DecodeRuneInString(s[i:])
+		isInvalidByte := r == utf8.RuneError && size == 1
 		switch {
-		case r == utf8.RuneError && size == 1:
+		case isInvalidByte:
 			fmt.Fprintf(&b, `\x%02x`, s[i])
 		case isTerminalControl(r) && !strings.ContainsRune(except, r):
 			b.WriteString(escapeRune(r))
@@ -104,6 +105,7 @@ func needsInspection(c byte) bool {
 	return !isPrintable && c != '\n' && c != '\t'
 }
 
+// writeLocked escapes b and writes it. If b ends within a character, the rest of it is kept for the next call.
 func (tw *terminalWriter) writeLocked(b []byte) (int, error) {
 	if len(tw.partialRune) == 0 && !slices.ContainsFunc(b, needsInspection) {
 		return tw.w.Write(b) // fast path for plain ASCII, such as the bulk output of a log replay

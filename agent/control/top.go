@@ -65,7 +65,7 @@ func handleTop(agent Agent, r *request) (any, error) {
 		return top, err
 	}
 
-	// Add the status summary. Older agents ignore the parameter and omit it.
+	// The live view also asks for a status summary with that many of the newest blocks.
 	newest, err := parseCount("newest", params.Get("newest"), 0, block.MaxLatest)
 	if err != nil {
 		return nil, err

@@ -40,8 +40,9 @@ type UnblockRequest struct {
 // maxAuditFieldLen is the maximum length in bytes of a ticket number or an operator's name.
 const maxAuditFieldLen = 100
 
-// applyAuditFields prepends the ticket number to r.Reason. It returns the user description for the audit trail: actor,
-// which the kernel has verified, followed by the staff member's name from r.Person.
+// applyAuditFields prepends the ticket number to r.Reason, as in "ticket 4711: customer called". It returns the user
+// description for the audit trail: actor, which the kernel has verified, followed by the staff member's name from
+// r.Person, as in `web (uid 998) for "anna"`.
 func (r *UnblockRequest) applyAuditFields(actor string) (string, error) {
 	for _, field := range []string{r.Ticket, r.Person} {
 		if len(field) > maxAuditFieldLen || Printable(field) != field {
@@ -81,7 +82,7 @@ func (r *UnblockRequest) gracePeriod() (time.Duration, error) {
 }
 
 func handleUnblock(_ Agent, r *request, body UnblockRequest) (any, error) {
-	if body.Count {
+	if body.Count { // nothing changes, so the peers have nothing to confirm
 		return r.server.unblock(r.actor(), &body)
 	}
 
@@ -94,61 +95,64 @@ func handleUnblock(_ Agent, r *request, body UnblockRequest) (any, error) {
 	return done, err
 }
 
-func (s *Server) unblock(actor string, r *UnblockRequest) (Done, error) {
+// unblock validates req and carries it out.
+func (s *Server) unblock(actor string, req *UnblockRequest) (Done, error) {
 	if s.rights.has(helpdesk) {
-		if err := checkHelpdeskUnblock(r); err != nil {
+		if err := checkHelpdeskUnblock(req); err != nil {
 			return Done{}, err
 		}
 	}
 
-	actor, err := r.applyAuditFields(actor)
+	actor, err := req.applyAuditFields(actor)
 	if err != nil {
 		return Done{}, err
 	}
-	hold, err := r.gracePeriod()
+	hold, err := req.gracePeriod()
 	if err != nil {
 		return Done{}, err
 	}
-	if len(r.Reason) > maxReasonLen {
+	if len(req.Reason) > maxReasonLen {
 		return Done{}, badRequest(reasonTooLong, "")
 	}
 
-	if r.isBulk() {
-		return s.unblockAll(actor, r, hold)
+	if req.isBulk() {
+		return s.unblockAll(actor, req, hold)
 	}
-	return s.unblockPrefixes(actor, r, hold)
+	return s.unblockPrefixes(actor, req, hold)
 }
 
-// unblockPrefixes unblocks the prefixes that r lists, and then allows them if r says so.
-func (s *Server) unblockPrefixes(actor string, r *UnblockRequest, hold time.Duration) (Done, error) {
-	if r.Count {
+// unblockPrefixes unblocks the prefixes that req lists, and then allowlists them if req says so.
+func (s *Server) unblockPrefixes(actor string, req *UnblockRequest, gracePeriod time.Duration) (Done, error) {
+	if req.Count {
 		return Done{}, badRequest("count requires cause, since or all", "")
 	}
-	prefixes, err := r.parsePrefixes()
+	prefixes, err := req.parsePrefixes()
 	if err != nil {
 		return Done{}, err
 	}
-	allow := BlockRequest{For: r.Allow}
-	d, forever, err := allow.parseDuration()
+	allow := BlockRequest{For: req.Allow}
+	allowFor, forever, err := allow.parseDuration()
 	if err != nil {
 		return Done{}, err
 	}
 
-	// An error that comes with all results means that they could not be saved. The allows must still take effect.
-	results, err := s.agent.Unblock(actor, prefixes, hold, r.Reason)
-	failed := err != nil && len(results) < len(prefixes)
-	if failed || r.Allow == "" {
+	// If an error comes with a result for every prefix, the unblocks are in effect and only saving them has failed. The
+	// prefixes must then still be allowlisted.
+	results, err := s.agent.Unblock(actor, prefixes, gracePeriod, req.Reason)
+	unblockFailed := err != nil && len(results) < len(prefixes)
+	if unblockFailed || req.Allow == "" {
 		return Done{Results: results}, err
 	}
 
-	longer := s.longerAllows(d, forever)
+	longerAllows := s.longerAllows(allowFor, forever)
 	for _, prefix := range prefixes {
-		if existing, ok := longer[prefix]; ok {
+		if existing, ok := longerAllows[prefix]; ok {
 			results = append(results, existing)
 			continue
 		}
 
-		result, allowErr := s.agent.Allow(actor, prefix, d, forever, r.Reason)
+		// Likewise, an error that comes with an entry means that the entry is in effect but was not saved.
+		result, allowErr := s.agent.Allow(actor, prefix, allowFor, forever, req.Reason)
 		if allowErr != nil && !result.Entry.Prefix.IsValid() {
 			return Done{Results: results}, allowErr
 		}
@@ -158,16 +162,17 @@ func (s *Server) unblockPrefixes(actor string, r *UnblockRequest, hold time.Dura
 	return Done{Results: results}, err
 }
 
-// longerAllows returns the existing allows that would outlast a new allow of duration d. An unblock request that also
-// allows a prefix must not shorten them.
+// longerAllows returns the existing allowlist entries that would outlast a new one of duration d. An unblock request
+// that also allowlists a prefix must not shorten them.
 func (s *Server) longerAllows(d time.Duration, forever bool) map[netip.Prefix]block.Result {
 	end := time.Now().Add(d)
 	allows := s.agent.List(block.Query{Kinds: []block.Kind{block.Allow}})
 
 	longer := map[netip.Prefix]block.Result{}
 	for _, allow := range allows.Entries {
+		isPermanent := allow.Until.IsZero()
 		endsLater := !forever && allow.Until.After(end)
-		if allow.Until.IsZero() || endsLater {
+		if isPermanent || endsLater {
 			longer[allow.Prefix] = block.Result{Entry: allow.Entry, Already: true}
 		}
 	}
@@ -201,29 +206,29 @@ func (r *UnblockRequest) parsePrefixes() ([]netip.Prefix, error) {
 	return list, nil
 }
 
-// unblockAll lifts or counts the blocks that the filter of r selects.
-func (s *Server) unblockAll(actor string, r *UnblockRequest, hold time.Duration) (Done, error) {
+// unblockAll lifts or counts the blocks that the filter of req selects.
+func (s *Server) unblockAll(actor string, req *UnblockRequest, gracePeriod time.Duration) (Done, error) {
 	agent, ok := s.agent.(BulkAgent)
-	hasFilter := r.Cause != "" || !r.Since.IsZero()
+	hasFilter := req.Cause != "" || !req.Since.IsZero()
 	switch {
 	case !ok:
 		return Done{}, notImplemented("this agent does not support bulk unblocking",
 			"list the IP addresses or CIDR ranges to unblock")
-	case len(r.Prefixes) > 0 || r.Allow != "":
+	case len(req.Prefixes) > 0 || req.Allow != "":
 		return Done{}, badRequest("cause, since and all cannot be combined with prefixes or allow",
 			"either select blocks with a filter or list their IP addresses")
-	case r.All && hasFilter:
+	case req.All && hasFilter:
 		return Done{}, badRequest("all cannot be combined with cause or since", "use either all, or cause and since")
 	}
 
-	query := block.Query{Since: r.Since}
-	if r.Cause != "" {
-		if err := query.Cause.UnmarshalText([]byte(r.Cause)); err != nil || query.Cause == block.NoCause {
-			return Done{}, badRequest(fmt.Sprintf("unknown cause %.40q", r.Cause),
+	query := block.Query{Since: req.Since}
+	if req.Cause != "" {
+		if err := query.Cause.UnmarshalText([]byte(req.Cause)); err != nil || query.Cause == block.NoCause {
+			return Done{}, badRequest(fmt.Sprintf("unknown cause %.40q", req.Cause),
 				"run `mxshieldctl list` to see the causes of current blocks")
 		}
 	}
 
-	n, err := agent.UnblockAll(actor, query, hold, r.Reason, r.Count)
+	n, err := agent.UnblockAll(actor, query, gracePeriod, req.Reason, req.Count)
 	return Done{Total: n}, err
 }

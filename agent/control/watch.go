@@ -9,7 +9,10 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// A WatchAgent is an [Agent] that reports changes to the block table.
+// A WatchAgent is an [Agent] that reports changes to the block table, so that other programs can keep a copy of it.
+//
+// A client first receives a snapshot and a cursor. It passes the cursor in its next request, which waits until something
+// has changed, and returns the changes with a new cursor.
 type WatchAgent interface {
 	// Watch returns the changes that follow a cursor, like [block.Table.Watch].
 	Watch(after string) (w WatchResponse, more <-chan struct{})
@@ -59,20 +62,21 @@ func handleWatch(agent WatchAgent, r *request) {
 	for {
 		more := pollWatch(ctx, agent, r)
 		if more == nil {
-			return
+			return // pollWatch has sent the response
 		}
 
 		select {
 		case <-more:
 			time.Sleep(watchBatchDelay)
-		case <-ctx.Done():
+		case <-ctx.Done(): // the next poll responds even if nothing has changed
 		}
 	}
 }
 
-// pollWatch checks once for changes to the block table. It sends a response and returns nil if there are changes, ctx
-// has expired or the server is busy. Otherwise it returns a channel that signals the next change. It occupies a slot
-// for large responses only while it runs, so waiting clients hold none.
+// pollWatch checks once for changes to the block table. If there are changes, ctx has expired or the server is busy, it
+// sends the response and returns nil. Otherwise it returns a channel that signals the next change.
+//
+// A snapshot is large, so pollWatch takes a slot for large responses. It frees the slot before its caller waits.
 func pollWatch(ctx context.Context, agent WatchAgent, r *request) <-chan struct{} {
 	release, err := r.server.limiter.acquire(r.Context())
 	if err != nil {

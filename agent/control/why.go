@@ -9,6 +9,10 @@ import (
 )
 
 // Why is the response to GET /v1/why, which explains the decision for a prefix.
+//
+// A client gets points for each offense in the logs, such as mail to an unknown recipient, and is blocked when its score
+// reaches a threshold. Only the node that made the block has the full [Evidence]. Its peers receive a summary, the
+// [Grounds]. A blocked client may get trials, in which it can connect and show that it is legitimate; see [Probation].
 type Why struct {
 	Prefix   netip.Prefix   `json:"prefix"`            // IP address or network that was queried
 	Decision block.Decision `json:"decision"`          // whether the prefix is blocked, and by which entry
@@ -118,6 +122,7 @@ type Audit struct {
 
 // By returns the user or peer that performed the action, for display.
 func (a *Audit) By() string {
+	// The stored value cannot change, because scripts may compare it.
 	if a.Who == "the check of the blocked sender" {
 		return "the self-service check"
 	}
