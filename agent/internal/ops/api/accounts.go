@@ -35,6 +35,10 @@ type AccountOptions struct {
 }
 
 // AccountHandler serves the API requests about mail accounts.
+//
+// The agent records the logins and the outgoing mail of each account. If an account is under attack or seems to be
+// compromised, the agent opens an incident (a control.AccountCase), and may lock the account through the operator's
+// account_hook. The operator closes the incident after dealing with it.
 type AccountHandler struct{ opts AccountOptions }
 
 // NewAccountHandler returns a new AccountHandler that uses the dependencies in o.
@@ -43,7 +47,7 @@ func NewAccountHandler(o AccountOptions) *AccountHandler { return &AccountHandle
 // Accounts serves `mxshieldctl accounts`.
 func (h *AccountHandler) Accounts(login string) (control.Accounts, error) {
 	now := h.opts.Table.TrustedNow(time.Now())
-	// The update makes `mxshieldctl accounts queue` list the messages of the last minute too.
+	// Update the incidents first, so that `mxshieldctl accounts queue` also lists the messages of the last minute.
 	h.opts.Monitor.UpdateCompromisedCases(now)
 
 	response := h.opts.Monitor.QueryAccounts(login, now)
@@ -52,7 +56,7 @@ func (h *AccountHandler) Accounts(login string) (control.Accounts, error) {
 		h.markBlocked(&response.Accounts[i])
 	}
 
-	// A server that only sends mail has no events. AddMailStats has then named it.
+	// A server that only sends mail logs no events about clients. In that case, keep the name that AddMailStats has set.
 	response.Server = cmp.Or(h.busiestMTA(), response.Server)
 	return response, nil
 }
@@ -76,19 +80,23 @@ func (h *AccountHandler) busiestMTA() (name string) {
 	return name
 }
 
-func (h *AccountHandler) markBlocked(a *control.Account) {
-	for i := range a.Networks {
-		a.Networks[i].Blocked = h.hasBlock(a.Networks[i].Source)
+// markBlocked sets the Blocked field of each client from which the account has logged in or failed to log in.
+func (h *AccountHandler) markBlocked(account *control.Account) {
+	for i := range account.Networks {
+		account.Networks[i].Blocked = h.hasBlock(account.Networks[i].Source)
 	}
-	for i := range a.Failures {
-		a.Failures[i].Blocked = h.hasBlock(a.Failures[i].Source)
+	for i := range account.Failures {
+		account.Failures[i].Blocked = h.hasBlock(account.Failures[i].Source)
 	}
 }
 
 // hasBlock reports whether a client is blocked, or an address in its IPv6 network.
 func (h *AccountHandler) hasBlock(client netip.Prefix) bool {
-	if isBlocked := h.opts.Blocks.Decide(client).Drop; isBlocked || client.IsSingleIP() {
-		return isBlocked
+	if h.opts.Blocks.Decide(client).Drop {
+		return true
+	}
+	if client.IsSingleIP() {
+		return false
 	}
 
 	const maxChecked = 20
@@ -96,19 +104,11 @@ func (h *AccountHandler) hasBlock(client netip.Prefix) bool {
 	return slices.ContainsFunc(inside, func(e block.Entry) bool { return h.opts.Blocks.Decide(e.Prefix).Drop })
 }
 
-// otherMatchingLogins returns the logins in list that are neither the given login nor an alias of it. Such entries
-// occur when a login without a domain matches accounts in several domains.
-func otherMatchingLogins(list []control.Account, login string) (others []string) {
-	login = strings.ToLower(strings.TrimSpace(login))
-	for i := range list {
-		if a := &list[i]; a.Login != login && !slices.Contains(a.Also, login) {
-			others = append(others, a.Login)
-		}
-	}
-	return others
-}
+// maxNamedLogins is the number of logins that a response names. It only counts the others.
+const maxNamedLogins = 3
 
-// ClearAccount serves `mxshieldctl accounts clear`, which closes the open incidents of an account.
+// ClearAccount serves `mxshieldctl accounts clear`, which closes the open incidents of an account, except those about a
+// brute force attack. If wasOwner is true, the reported activity was legitimate.
 func (h *AccountHandler) ClearAccount(who, login string, wasOwner bool) (control.Done, error) {
 	now := h.opts.Table.TrustedNow(time.Now())
 	var open []control.AccountCase
@@ -143,20 +143,25 @@ func (h *AccountHandler) ClearAccount(who, login string, wasOwner bool) (control
 	if err := h.opts.State.SyncAll(); err != nil {
 		return control.Done{}, err
 	}
+	return control.Done{Words: h.describeClear(logins, wasOwner, hasLock(open))}, nil
+}
 
-	words := "incident closed for " + hint.JoinFirst(logins, 3)
+// describeClear returns the response to closing the incidents of the given logins, such as "incident closed for anna;
+// unlock_hook is unlocking the account".
+func (h *AccountHandler) describeClear(logins []string, wasOwner, wasLocked bool) string {
+	text := "incident closed for " + hint.JoinFirst(logins, maxNamedLogins)
 	if wasOwner {
 		days := int(h.opts.Retention / (24 * time.Hour))
-		words += "; the same activity will not trigger another alert for " + hint.Count(days, "day", "days")
+		text += "; the same activity will not trigger another alert for " + hint.Count(days, "day", "days")
 	}
+
 	switch {
-	case !hasLock(open):
-	case !h.opts.HasUnlockHook:
-		words += "; the account stays locked until you unlock it, because unlock_hook is not set"
-	default:
-		words += "; unlock_hook is unlocking the account"
+	case !wasLocked:
+		return text
+	case h.opts.HasUnlockHook:
+		return text + "; unlock_hook is unlocking the account"
 	}
-	return control.Done{Words: words}, nil
+	return text + "; the account stays locked until you unlock it, because unlock_hook is not set"
 }
 
 // hasLock reports whether the account of any of the incidents is locked, as far as the agent knows.
@@ -173,11 +178,13 @@ func (h *AccountHandler) ForgetAccount(who, login string) (control.Done, error) 
 	matches := h.opts.Monitor.QueryAccounts(login, now).Accounts
 	others := otherMatchingLogins(matches, login)
 
+	// Remove the account's names from everything that is in memory.
 	names := h.opts.Monitor.Forget(login)
 	redact := func(text string) string { return accounts.RedactLogins(text, names) }
 	h.opts.Pipeline.ForgetLogins(names, redact)
 	h.opts.Alerts.Redact(redact)
 
+	// Then remove them from the disk.
 	h.opts.State.RecordManual(who, "forget account", netip.Prefix{}, "")
 	if err := h.opts.State.SyncAll(); err != nil {
 		return control.Done{}, err
@@ -195,7 +202,20 @@ func (h *AccountHandler) ForgetAccount(who, login string) (control.Done, error) 
 		words += "; the account stays locked until you unlock it manually"
 	}
 	if len(others) > 0 {
-		words += "; these similar logins were kept (give the full login to delete one): " + hint.JoinFirst(others, 3)
+		words += "; these similar logins were kept (give the full login to delete one): " +
+			hint.JoinFirst(others, maxNamedLogins)
 	}
 	return control.Done{Words: words}, nil
+}
+
+// otherMatchingLogins returns the logins among matches that are neither the given login nor an alias of it. For example,
+// a query for "anna" may match both anna@example.org and anna@example.net.
+func otherMatchingLogins(matches []control.Account, login string) (others []string) {
+	login = strings.ToLower(strings.TrimSpace(login))
+	for _, account := range matches {
+		if account.Login != login && !slices.Contains(account.Also, login) {
+			others = append(others, account.Login)
+		}
+	}
+	return others
 }

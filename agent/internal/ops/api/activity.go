@@ -11,30 +11,32 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 )
 
-// This file finds the accepted mail and logins of blocked clients, which may be false positives.
+// This file finds the accepted mail and logins of blocked clients. Such activity suggests that the block is a mistake,
+// so `list`, `why` and `status` show it. A client is "known" if the agent or a peer has seen any sign that it is
+// legitimate, and its history.Standing holds these signs.
 
 // activityOf returns the accepted mail and logins of a client, or nil if it is unknown.
 func activityOf(h *history.History, client netip.Addr, now time.Time) *control.Activity {
 	return addActivity(nil, h.Standing(client, now))
 }
 
-// addActivity adds a client to sum if it is known, and returns the result. sum may be nil.
-func addActivity(sum *control.Activity, s history.Standing) *control.Activity {
-	if !s.IsKnown() {
+// addActivity adds the activity of a client to sum if the client is known, and returns sum. It allocates a nil sum.
+func addActivity(sum *control.Activity, standing history.Standing) *control.Activity {
+	if !standing.IsKnown() {
 		return sum
 	}
 	if sum == nil {
 		sum = new(control.Activity)
 	}
 
-	sum.Accepted += s.Evidence.Accepted
-	sum.Logins += s.Evidence.Logins
-	sum.KnownToPeers = sum.KnownToPeers || s.Reasons.Peers
-	if s.LastMail.After(sum.LastMail) {
-		sum.LastMail = s.LastMail.UTC()
+	sum.Accepted += standing.Evidence.Accepted
+	sum.Logins += standing.Evidence.Logins
+	sum.KnownToPeers = sum.KnownToPeers || standing.Reasons.Peers
+	if standing.LastMail.After(sum.LastMail) {
+		sum.LastMail = standing.LastMail.UTC()
 	}
-	if s.LastLogin.After(sum.LastLogin) {
-		sum.LastLogin = s.LastLogin.UTC()
+	if standing.LastLogin.After(sum.LastLogin) {
+		sum.LastLogin = standing.LastLogin.UTC()
 	}
 	return sum
 }
@@ -44,35 +46,37 @@ func isNetwork(cfg *config.Block, p netip.Prefix) bool {
 	return p.Bits() < cfg.SourceOf(p.Addr()).Bits()
 }
 
-// blockedActivity returns the activity of those blocks among rows whose clients are known. A client in a blocked
-// network counts for the narrowest such network, unless it is exempt or has been unblocked.
+// blockedActivity returns the activity of the known clients that the blocks among rows affect, by blocked prefix. A
+// client in a blocked network counts for the narrowest such network, unless it is exempt or has been unblocked.
 func blockedActivity(
-	cfg *config.Block, table *block.Table, h *history.History, rows []block.Listed, now time.Time,
+	cfg *config.Block, table *block.Table, clients *history.History, rows []block.Listed, now time.Time,
 ) map[netip.Prefix]*control.Activity {
 	found := map[netip.Prefix]*control.Activity{}
 	add := func(blocked netip.Prefix, client netip.Addr) {
-		if sum := addActivity(found[blocked], h.Standing(client, now)); sum != nil {
+		if sum := addActivity(found[blocked], clients.Standing(client, now)); sum != nil {
 			found[blocked] = sum
 		}
 	}
 
+	// Look up the blocked single clients, and collect the blocked networks.
 	var networks netkey.PrefixSet
 	for i := range rows {
-		p := rows[i].Prefix
-		if rows[i].Kind != block.Block || found[p] != nil {
+		prefix := rows[i].Prefix
+		if rows[i].Kind != block.Block || found[prefix] != nil {
 			continue
 		}
-		if isNetwork(cfg, p) {
-			networks.Add(p)
+		if isNetwork(cfg, prefix) {
+			networks.Add(prefix)
 		} else {
-			add(p, p.Addr())
+			add(prefix, prefix.Addr())
 		}
 	}
 	if networks.Len() == 0 {
 		return found
 	}
 
-	for client := range h.Senders.Tracked {
+	// A network has too many addresses to look them up, so check which of the tracked senders are in one.
+	for client := range clients.Senders.Tracked {
 		source := cfg.SourceOf(client)
 		if network, ok := networks.Covering(source); ok && table.Decide(source, now).Drop {
 			add(network, client)

@@ -18,36 +18,37 @@ const allowlistUpdateTimeout = time.Second
 
 // Lookup serves `mxshieldctl lookup`. It returns the blocklist decision together with fresh DNSBL and reverse DNS
 // results for the address.
-func (h *Explainer) Lookup(ctx context.Context, addr netip.Addr) (control.Lookup, error) {
+func (ex *Explainer) Lookup(ctx context.Context, addr netip.Addr) (control.Lookup, error) {
 	result := control.Lookup{
 		Address:   addr,
-		Node:      h.opts.Node,
+		Node:      ex.opts.Node,
 		Now:       time.Now().UTC(),
 		Lists:     []control.ListAnswer{},
-		Threshold: h.opts.Block.Threshold,
+		Threshold: ex.opts.Block.Threshold,
 	}
 
 	// Query reverse DNS, AbuseIPDB and the lists concurrently. Each lookup writes different fields.
 	var lookups task.Group
 	newlyAllowed := false
 	lookups.Go(func() {
-		names := h.opts.Resolver.FCrDNS(ctx, addr)
-		_, newlyAllowed = h.opts.Names.ObservePTRNames(addr, &names)
+		names := ex.opts.Resolver.FCrDNS(ctx, addr)
+		_, newlyAllowed = ex.opts.Names.ObservePTRNames(addr, &names)
 		result.RDNS = names.State.String()
 		for _, name := range names.Claimed {
 			verified := slices.Contains(names.Verified, name)
 			result.Names = append(result.Names, control.Name{Name: name, Verified: verified})
 		}
 	})
-	lookups.Go(func() { result.AbuseIPDB = h.opts.Reporter.LookupScore(ctx, addr) })
-	h.addListAnswers(ctx, &result)
+	lookups.Go(func() { result.AbuseIPDB = ex.opts.Reporter.LookupScore(ctx, addr) })
+	ex.addListAnswers(ctx, &result)
 	lookups.Wait()
 
+	// Add the decision. If the reverse DNS name has just matched an allowlist entry, the decision is about to change.
 	prefix := netip.PrefixFrom(addr, addr.BitLen())
 	if newlyAllowed {
-		h.awaitExemption(ctx, prefix)
+		ex.awaitExemption(ctx, prefix)
 	}
-	why, err := h.Why(prefix)
+	why, err := ex.Why(prefix)
 	if err != nil {
 		return control.Lookup{}, err
 	}
@@ -58,13 +59,14 @@ func (h *Explainer) Lookup(ctx context.Context, addr netip.Addr) (control.Lookup
 
 	if len(result.Lists) == 0 {
 		reason := "dns.lists is empty, and the mail log shows no DNSBL rejections"
-		if h.opts.Lists.HasLists() {
+		if ex.opts.Lists.HasLists() {
 			reason = "none of them covers this IP address"
 		}
 		result.Warnings = append(result.Warnings, "no DNSBL was queried: "+reason)
 	}
 
-	if rule, ok := h.opts.Names.Covers(addr); ok {
+	// Name the rule that exempts the address. For a DNS-based entry, its name is enough.
+	if rule, ok := ex.opts.Names.Covers(addr); ok {
 		result.Allowed = rule
 	}
 	isAllowedByName := result.Allowed != "" && why.Decision.Rule == block.RuleSender
@@ -75,25 +77,25 @@ func (h *Explainer) Lookup(ctx context.Context, addr netip.Addr) (control.Lookup
 }
 
 // addListAnswers queries the configured lists, and those that the MTA uses. Only the former add points.
-func (h *Explainer) addListAnswers(ctx context.Context, result *control.Lookup) {
-	if engine := h.opts.Lists.Engine(); engine != nil {
+func (ex *Explainer) addListAnswers(ctx context.Context, result *control.Lookup) {
+	if engine := ex.opts.Lists.Engine(); engine != nil {
 		for _, answer := range engine.Report(ctx, result.Address) {
 			result.Lists = append(result.Lists, evidence.ListAnswer(answer))
 			result.Sum += answer.Points
 		}
 	}
-	for _, answer := range h.opts.MTARejects.Report(ctx, result.Address) {
+	for _, answer := range ex.opts.MTARejects.Report(ctx, result.Address) {
 		result.Lists = append(result.Lists, evidence.ListAnswer(answer))
 	}
 }
 
 // awaitExemption waits until the maintenance loop has exempted p, whose reverse DNS name has just matched an allowlist
 // entry, so that the response reflects the entry.
-func (h *Explainer) awaitExemption(ctx context.Context, p netip.Prefix) {
+func (ex *Explainer) awaitExemption(ctx context.Context, p netip.Prefix) {
 	ctx, cancel := context.WithTimeout(ctx, allowlistUpdateTimeout)
 	defer cancel()
 
-	for ctx.Err() == nil && h.Decide(p).Never == nil {
+	for ctx.Err() == nil && ex.Decide(p).Never == nil {
 		time.Sleep(10 * time.Millisecond)
 	}
 }

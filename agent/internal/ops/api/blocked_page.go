@@ -26,12 +26,13 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// This file serves the public page for blocked senders. Its responses contain only what the operator configured for
-// that page and information that is public anyway.
+// A sender whose mail does not arrive can visit a public web page to learn whether and why it is blocked. mxshieldctl
+// serves that page, and gets its data from the PublicHandler. Anyone can visit the page, so the responses contain only
+// what the operator configured for it and information that is public anyway.
 
 // PublicSettings holds the settings of a PublicHandler that a reload can change.
 type PublicSettings struct {
-	Policy control.Policy // without Passes and the lists
+	Policy control.Policy // the fixed part; PublicHandler.Policy adds whether mail passes, and the lists in use
 	Feeds  []config.Feed
 	Lists  []dnsbl.List
 }
@@ -74,6 +75,7 @@ func NewPublicHandler(o PublicOptions, settings PublicSettings) *PublicHandler {
 // Configure replaces the settings after a config reload.
 func (h *PublicHandler) Configure(settings PublicSettings) { h.settings.Store(&settings) }
 
+// dropsNothing reports whether this node lets blocked clients pass, because filtering is off or this is a dry run.
 func (h *PublicHandler) dropsNothing() bool {
 	return h.opts.Attachment.OffMarker() != nil || h.opts.DryRun
 }
@@ -124,23 +126,25 @@ func (h *PublicHandler) Policy() (control.Policy, error) {
 	return policy, nil
 }
 
-// AboutVisitor reports whether the IP address of the page's visitor is blocked.
+// AboutVisitor reports whether the IP address of the page's visitor is blocked. If it is, the answer has a token for the
+// page with the details of the block.
 func (h *PublicHandler) AboutVisitor(addr netip.Addr) (answer control.VisitorAnswer, err error) {
 	if err := h.opts.Page.CheckEnabled(); err != nil {
 		return answer, err
 	}
 
 	now := time.Now()
-	sender := block.SourceOf(addr, 128)
+	sender := singleAddress(addr)
 	answer.OwnBlock = h.blockInfo(sender, now)
 	if !answer.Blocked || answer.Passes {
 		return answer, nil
 	}
 
-	// A host often uses different IPv6 addresses for mail and for the web.
+	// A host often uses different addresses of its IPv6 network for mail and for the web. If the visitor's address is
+	// not in the mail log, the token is for the blocked address that was logged last.
 	logged := h.loggedAddrs(answer.Source)
 	if len(logged) > 0 && !slices.Contains(logged, addr) {
-		last := block.SourceOf(logged[len(logged)-1], 128)
+		last := singleAddress(logged[len(logged)-1])
 		if h.opts.Table.Decide(last, now).Drop {
 			sender = last
 		}
@@ -149,3 +153,6 @@ func (h *PublicHandler) AboutVisitor(addr netip.Addr) (answer control.VisitorAns
 	answer.Link = h.opts.Page.Sign(responder.Token{Source: sender, Until: answer.Until, ForVisitor: true})
 	return answer, nil
 }
+
+// singleAddress returns the prefix that contains only addr.
+func singleAddress(addr netip.Addr) netip.Prefix { return block.SourceOf(addr, 128) }

@@ -11,7 +11,14 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file explains a bounce that a visitor pasted into the page for blocked senders.
+// This file explains a bounce that a visitor pasted into the page for blocked senders. With mx.example.org as this
+// site's server, the verdicts are:
+//
+//	mx.example.org timed out                       VerdictSilent: this is what a blocked sender sees
+//	mx.example.org said "550 5.1.1 User unknown"   VerdictNobody
+//	mx.example.org gave any other reply            VerdictReply
+//	mx.example.net rejected the mail               VerdictElsewhere
+//	the bounce contains a link to this page        VerdictLink
 
 // ReadMessage determines from a bounce message which server rejected the mail. It queries neither DNS nor the logs, so
 // it reveals nothing about the addresses that a visitor submits.
@@ -25,6 +32,7 @@ func (h *PublicHandler) ReadMessage(text string) (control.MessageAnswer, error) 
 	site.domains, site.addrs = h.opts.MXs.DomainsAndAddrs()
 	site.hosts = h.opts.MXs.Hosts()
 
+	// The link identifies the block. The sender's domain is only needed to check its SPF record.
 	if token := h.opts.Page.FindToken(text); token != "" {
 		answer := control.MessageAnswer{Verdict: control.VerdictLink, Link: token}
 		if len(bounce.From) > 0 {
@@ -34,41 +42,47 @@ func (h *PublicHandler) ReadMessage(text string) (control.MessageAnswer, error) 
 		}
 		return answer, nil
 	}
+	return site.explainRejections(&bounce), nil
+}
 
-	toUs := slices.ContainsFunc(bounce.To, site.hasMailbox)
+// explainRejections returns the verdict for a bounce that has no link to this site's page.
+func (site *mailSite) explainRejections(bounce *diagnose.Question) control.MessageAnswer {
+	isToSite := slices.ContainsFunc(bounce.To, site.hasMailbox)
 	if len(bounce.To) == 0 { // the text does not distinguish senders from recipients
-		toUs = slices.ContainsFunc(bounce.Unclassified, site.hasMailbox) ||
+		isToSite = slices.ContainsFunc(bounce.Unclassified, site.hasMailbox) ||
 			slices.ContainsFunc(bounce.Names, site.hasName)
 	}
 
 	// The text may describe several delivery attempts. A rejection by this site takes precedence over the others.
 	answer := control.MessageAnswer{Verdict: control.VerdictUnclear}
 	for _, r := range bounce.Rejections {
-		// Skip rejections that were pasted from a log, because the log could be any server's.
+		// Skip rejections that were pasted from a log, because the log could be any server's. They can be recognized by
+		// a host name without a domain, or by a missing reply.
 		hasShortName := r.By.Name != "" && !strings.Contains(r.By.Name, ".")
 		lacksReply := r.Reply == "" && !r.NoResponse
 		if hasShortName || lacksReply {
 			continue
 		}
 
-		presumablyOurs := !r.By.Known() && toUs
+		// If the bounce does not name the rejecting server, it is presumably that of the recipient.
+		presumablyOurs := !r.By.Known() && isToSite
 		ours := presumablyOurs || site.hasServer(r.By.Name, r.By.Addr)
 		switch {
 		case ours && r.NoResponse:
-			return control.MessageAnswer{Verdict: control.VerdictSilent}, nil
+			return control.MessageAnswer{Verdict: control.VerdictSilent}
 		case ours && diagnose.IsUnknownRecipient(r.Kind, r.Reply):
-			return control.MessageAnswer{Verdict: control.VerdictNobody}, nil
+			return control.MessageAnswer{Verdict: control.VerdictNobody}
 		case ours:
 			return control.MessageAnswer{
 				Verdict: control.VerdictReply,
 				Reply:   possibleKey.ReplaceAllString(r.Reply, "…"),
 				DNSBL:   dnsblOutcome(r.Reply),
-			}, nil
+			}
 		case r.By.Known() && answer.Verdict == control.VerdictUnclear:
 			answer = control.MessageAnswer{Verdict: control.VerdictElsewhere, By: r.By.String()}
 		}
 	}
-	return answer, nil
+	return answer
 }
 
 // mailSite holds the domains for which this site receives mail, and the names and addresses of their MX hosts.
@@ -79,43 +93,48 @@ type mailSite struct {
 }
 
 // hasName reports whether name is one of the site's domains, or is below one.
-func (s *mailSite) hasName(name string) bool {
-	return slices.ContainsFunc(s.domains, func(domain string) bool { return diagnose.InDomain(name, domain) })
+func (site *mailSite) hasName(name string) bool {
+	return slices.ContainsFunc(site.domains, func(domain string) bool { return diagnose.InDomain(name, domain) })
 }
 
-func (s *mailSite) hasMailbox(mailbox string) bool {
+func (site *mailSite) hasMailbox(mailbox string) bool {
 	domain, ok := diagnose.DomainOf(mailbox)
-	return ok && s.hasName(domain)
+	return ok && site.hasName(domain)
 }
 
 // hasServer reports whether the server with the given name or address belongs to the site.
-func (s *mailSite) hasServer(name string, addr netip.Addr) bool {
-	if slices.Contains(s.addrs, addr) {
+func (site *mailSite) hasServer(name string, addr netip.Addr) bool {
+	if slices.Contains(site.addrs, addr) {
 		return true
 	}
-	return name != "" && (s.hasName(name) || slices.Contains(s.hosts, name))
+	return name != "" && (site.hasName(name) || slices.Contains(site.hosts, name))
 }
 
 var (
 	// dnsblWords matches the phrases with which MTAs report a DNSBL listing.
 	dnsblWords = regexp.MustCompile(`(?i)blocked using|(?:black|block) ?list|blackhole|\blisted (?:at|by|in|on) |` +
 		`\b(?:dnsbl|rbl)\b|spamhaus|abusix|spamcop`)
-	// otherListWords matches replies about other lists, such as URI blocklists, which do concern only one message.
+	// otherListWords matches replies about other kinds of lists, such as URI blocklists. They concern the content of one
+	// message, and not the sending server.
 	otherListWords = regexp.MustCompile(`(?i)\b(?:not listed|url|uri|uribl|surbl|attachment)s?\b`)
 	emailAddress   = regexp.MustCompile(`\S+@\S+`)
-	// possibleKey matches a word that is as long as an access key, or that was cut off with the reply. Package
-	// diagnose masks a key only in front of its zone, from which a line break may have separated it.
+	// possibleKey matches a word that may be the access key of a DNSBL, which visitors must not see: a long word, or one
+	// at the end of a truncated reply. Package diagnose has already masked the keys that are followed by their zone, but a
+	// line break or the truncation may have separated the two.
 	possibleKey = regexp.MustCompile(`[[:alnum:]]{24,}|[\w.-]+…$`)
 )
 
-// dnsblOutcome returns how a DNSBL caused an SMTP reply, or "" if the reply has another cause.
+// dnsblOutcome returns how a DNSBL caused an SMTP reply such as "554 5.7.1 Client host [192.0.2.7] blocked using
+// dnsbl.example.net", or "" if the reply has another cause.
 func dnsblOutcome(reply string) control.DNSBLOutcome {
-	reply = emailAddress.ReplaceAllString(reply, "")
-	at := dnsblWords.FindStringIndex(reply)
-	switch {
-	case at == nil || otherListWords.MatchString(reply):
+	reply = emailAddress.ReplaceAllString(reply, "") // an address such as blacklist@example.org must not match
+	match := dnsblWords.FindStringIndex(reply)
+	if match == nil || otherListWords.MatchString(reply) {
 		return ""
-	case maillog.IsDNSBLError([]byte(reply[at[0]:])): // many replies begin with "Error: "
+	}
+
+	// Many replies begin with "Error: ", so only the text from the match on tells whether the DNSBL itself failed.
+	if maillog.IsDNSBLError([]byte(reply[match[0]:])) {
 		return control.DNSBLFailed
 	}
 	return control.DNSBLListed

@@ -19,7 +19,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/ops/reputation"
 )
 
-// This file runs the DNS checks that the page for blocked senders shows, and lifts the block of a delisted sender.
+// The page for blocked senders shows a postmaster what may be wrong with their server: DNSBL listings, reverse DNS and
+// SPF. This file runs these checks. If a server was blocked only for a DNSBL listing, and the check finds that the
+// listing has ended, it also lifts the block.
 
 const (
 	senderCheckTimeout = 7 * time.Second // shorter than the time that the web server waits for the result
@@ -36,6 +38,7 @@ func (h *PublicHandler) CheckSender(ctx context.Context, tokenText, domain strin
 	if err != nil {
 		return control.SenderCheck{}, err
 	}
+	// The domain is optional, so an invalid one only skips the SPF check.
 	domain, ok := resolve.NormalizeHostName(domain)
 	if !ok || !strings.Contains(domain, ".") {
 		domain = ""
@@ -43,30 +46,31 @@ func (h *PublicHandler) CheckSender(ctx context.Context, tokenText, domain strin
 
 	// In an IPv6 network, check the address that connected last.
 	if logged := h.loggedAddrs(token.Source); len(logged) > 0 {
-		token.Source = block.SourceOf(logged[len(logged)-1], 128)
+		token.Source = singleAddress(logged[len(logged)-1])
 	}
 
+	// Dropped packets show that the server has tried again since it was blocked.
 	var blockedAt time.Time
 	hasRetried := false
-	if d := h.opts.Table.Decide(token.Source, now); d.Drop && d.By != nil {
-		hasRetried = datapath.DropCount(h.opts.Shield, d.By.Prefix) > 0
-		if !d.By.Since.After(now) { // a peer's clock may be ahead
-			blockedAt = d.By.Since
+	if decision := h.opts.Table.Decide(token.Source, now); decision.Drop && decision.By != nil {
+		hasRetried = datapath.DropCount(h.opts.Shield, decision.By.Prefix) > 0
+		if !decision.By.Since.After(now) { // a peer's clock may be ahead
+			blockedAt = decision.By.Since
 		}
 	}
 	if !token.Source.IsSingleIP() {
 		return control.SenderCheck{Tries: hasRetried}, nil // DNS has no data about a /64
 	}
 
-	// The page calls the function only if it has no cached result.
-	ended := false
+	// The page calls the function only if it has no cached result from after blockedAt.
+	wasUnblocked := false
 	check, err := h.opts.Page.CheckSender(token, domain, blockedAt, now, func() control.SenderCheck {
 		fresh, answers := h.queryDNS(ctx, token.Source.Addr(), domain)
-		ended = h.unblockIfDelisted(token.Source, answers)
+		wasUnblocked = h.unblockIfDelisted(token.Source, answers)
 		return fresh
 	})
 	check.Tries = hasRetried
-	check.Ended = ended
+	check.Ended = wasUnblocked
 	return check, err
 }
 
@@ -91,7 +95,7 @@ func (h *PublicHandler) queryDNS(
 	if domain != "" {
 		resolver := &spfResolver{resolver: h.opts.Resolver, names: names}
 		result, _ := reputation.CheckSPF(ctx, resolver, addr, domain)
-		if resolver.queries <= maxSPFQueries {
+		if resolver.queries <= maxSPFQueries { // a check that was cut short has no result
 			check.SPF = result
 		}
 	}
@@ -117,20 +121,22 @@ func (r *spfResolver) Lookup(ctx context.Context, name string, qtype uint16) (re
 	return r.resolver.Lookup(ctx, name, qtype)
 }
 
+// FCrDNS returns the reverse DNS names that were already looked up, without a new query.
 func (r *spfResolver) FCrDNS(context.Context, netip.Addr) resolve.Names { return r.names }
 
 // queryDNSBLs returns the answers of the configured DNSBLs and of those that the MTA uses.
-func (h *PublicHandler) queryDNSBLs(ctx context.Context, a netip.Addr) (answers []dnslist.Answer) {
-	if e := h.opts.Lists.Engine(); e != nil {
+func (h *PublicHandler) queryDNSBLs(ctx context.Context, addr netip.Addr) (answers []dnslist.Answer) {
+	if lists := h.opts.Lists.Engine(); lists != nil {
 		// Query the DNSBLs only while at least half of each daily quota remains, to reserve the rest for filtering.
 		isLow := func(z dnslist.ZoneStatus) bool { return 2*z.BudgetLeft < z.DailyBudget }
-		if slices.ContainsFunc(e.Status().Zones, isLow) {
-			answers = []dnslist.Answer{{Result: dnslist.Unknown}}
+		if slices.ContainsFunc(lists.Status().Zones, isLow) {
+			answers = []dnslist.Answer{{Result: dnslist.Unknown}} // marks the check as incomplete
 		} else {
-			answers = slices.DeleteFunc(e.Report(ctx, a), func(r dnslist.Answer) bool { return h.isDNSWL(r.Zone) })
+			answers = lists.Report(ctx, addr)
+			answers = slices.DeleteFunc(answers, func(a dnslist.Answer) bool { return h.isDNSWL(a.Zone) })
 		}
 	}
-	return append(answers, h.opts.MTARejects.Report(ctx, a)...)
+	return append(answers, h.opts.MTARejects.Report(ctx, addr)...)
 }
 
 // isDNSWL reports whether the configured list with the given name can only lower a score.
@@ -150,7 +156,7 @@ func (h *PublicHandler) isDNSWL(name string) bool {
 func addDNSBLResults(check *control.SenderCheck, answers []dnslist.Answer) {
 	for _, answer := range answers {
 		check.Incomplete = check.Incomplete || answer.Result == dnslist.Unknown
-		check.Asked = check.Asked || answer.Result != dnslist.NoIPv6
+		check.Asked = check.Asked || answer.Result != dnslist.NoIPv6 // a list without IPv6 support is not queried
 		if answer.Result != dnslist.Listed {
 			continue
 		}
@@ -166,14 +172,14 @@ func addDNSBLResults(check *control.SenderCheck, answers []dnslist.Answer) {
 	check.Asked = check.Asked && !check.Incomplete
 }
 
-// sampleLines returns log lines with offenses by the client that contains a.
-func (h *PublicHandler) sampleLines(a netip.Addr) []string {
-	source := h.opts.Block.SourceOf(a)
+// sampleLines returns log lines with offenses by the client that contains addr.
+func (h *PublicHandler) sampleLines(addr netip.Addr) []string {
+	source := h.opts.Block.SourceOf(addr)
 	if lines := h.opts.History.Samples(source); len(lines) > 0 {
 		return lines
 	}
-	if e := h.opts.Evidence.Stored(source); e != nil { // after a restart
-		return e.Samples
+	if stored := h.opts.Evidence.Stored(source); stored != nil { // after a restart
+		return stored.Samples
 	}
 	return nil
 }
@@ -193,20 +199,26 @@ func (h *PublicHandler) loggedAddrs(network netip.Prefix) (list []netip.Addr) {
 	return list
 }
 
-// lastHeloName returns the HELO name from the last log line about a that has one in Postfix's format.
-func (h *PublicHandler) lastHeloName(a netip.Addr) (name string) {
+// lastHeloName returns the HELO name from the last log line about addr that has one in Postfix's format:
+//
+//	NOQUEUE: reject: RCPT from unknown[192.0.2.7]: ... proto=ESMTP helo=<mail.example.org>
+func (h *PublicHandler) lastHeloName(addr netip.Addr) (name string) {
 	const field = " helo=<"
-	for _, line := range h.sampleLines(a) {
+	for _, line := range h.sampleLines(addr) {
 		i := strings.LastIndex(line, field)
 		endsWithHelo := i >= 0 && strings.HasSuffix(line, ">")
-		if endsWithHelo && strings.Contains(line[:i], "["+a.String()+"]") {
+		if endsWithHelo && strings.Contains(line[:i], "["+addr.String()+"]") {
 			name = line[i+len(field) : len(line)-1]
 		}
 	}
 	return name
 }
 
-// cleanLists returns the numbers of the DNSBLs that have answered that they do not list an address.
+// noList is the value of block.Entry.List for a block that is not based on a DNSBL listing alone.
+const noList = 0
+
+// cleanLists returns, by the number that block.Entry.List uses, whether each DNSBL has answered that it does not list
+// the address.
 func cleanLists(answers []dnslist.Answer) map[uint16]bool {
 	clean := map[uint16]bool{}
 	for _, answer := range answers {
@@ -227,13 +239,13 @@ func cleanLists(answers []dnslist.Answer) map[uint16]bool {
 	return clean
 }
 
-// isDelisted reports whether every block that applies to the address sender is a block of that address alone, by a
-// DNSBL that no longer lists it. The answers say nothing about a block of a network, because another address may have
-// caused it.
+// isDelisted reports whether the answers show that all blocks of the address sender are obsolete. A block is obsolete if
+// it is based on a DNSBL that no longer lists the address, or that the local MTA does not use. A clean answer does not
+// end the block of a whole network, because another address may have caused it.
 func (h *PublicHandler) isDelisted(sender netip.Prefix, answers []dnslist.Answer, now time.Time) bool {
 	clean := cleanLists(answers)
 	stillApplies := func(e block.Entry) bool {
-		if e.List == 0 {
+		if e.List == noList {
 			return true
 		}
 		listingEnded := e.Prefix == sender && clean[e.List]
@@ -246,15 +258,21 @@ func (h *PublicHandler) isDelisted(sender netip.Prefix, answers []dnslist.Answer
 // reports whether it has unblocked the address.
 func (h *PublicHandler) unblockIfDelisted(sender netip.Prefix, answers []dnslist.Answer) bool {
 	now := time.Now()
-	d := h.opts.Table.Decide(sender, now)
-	isBlockedByList := d.Drop && d.By != nil && d.By.List != 0
+	decision := h.opts.Table.Decide(sender, now)
+	isBlockedByList := decision.Drop && decision.By != nil && decision.By.List != noList
 	if !isBlockedByList || !h.isDelisted(sender, answers, now) {
 		return false
 	}
 
-	// Scripts may compare who in the audit trail, so it must not change.
-	const who, why = "the check of the blocked sender", "no longer listed on the DNSBL"
-	lift := block.Entry{Prefix: sender, Kind: block.Clear, Cause: d.By.Cause, Hits: 1, Reason: why}
+	const who = "the check of the blocked sender" // scripts may compare this value in the audit trail
+	const why = "no longer listed on the DNSBL"
+	lift := block.Entry{
+		Prefix: sender,
+		Kind:   block.Clear,
+		Cause:  decision.By.Cause,
+		Hits:   1, // marks a lift that evidence supports; see block.Entry.SelfService
+		Reason: why,
+	}
 	result, err := h.opts.Editor.applyEntry(who, lift, now)
 	if err != nil {
 		return false

@@ -31,10 +31,12 @@ func (h *PublicHandler) EndOwnBlock(token string) (info control.OwnBlock, err er
 		return info, err
 	}
 
+	// The Stays field holds the reason why the sender may not lift the block, if there is one.
 	info = h.blockInfo(claims.Source, now)
 	if !info.Blocked || info.Stays != "" {
 		return info, nil
 	}
+	// Delistings are limited for each network and for each day.
 	info.Stays = h.opts.Page.ReserveDelist(info.Source, now)
 	if info.Stays != "" {
 		return info, nil
@@ -55,19 +57,22 @@ func (h *PublicHandler) EndOwnBlock(token string) (info control.OwnBlock, err er
 	return h.blockInfo(claims.Source, time.Now()), nil
 }
 
-// liftMXBlocks ends the automatic blocks of source on the MX ports, except those of feeds, and returns the lifts. A
-// block from scoring and one for a DNSBL listing need a lift each.
+// liftMXBlocks ends the automatic blocks of source on the MX ports, except those of feeds. It returns the lifts, which
+// are the unblock entries that it has added. A lift cancels only one class of blocks, so a client that is blocked both
+// for its score and for a DNSBL listing needs two.
 func (h *PublicHandler) liftMXBlocks(who string, source netip.Prefix, now time.Time) (lifts []block.Entry, err error) {
-	for _, b := range h.opts.Table.CoveringBlocks(source, now) {
-		isLifted := slices.ContainsFunc(lifts, func(lift block.Entry) bool { return lift.Cancels(&b) })
-		canLift := b.Automatic() && b.Cause != block.Feed && b.Scope == block.ScopeMX
+	for _, blocked := range h.opts.Table.CoveringBlocks(source, now) {
+		isLifted := slices.ContainsFunc(lifts, func(lift block.Entry) bool { return lift.Cancels(&blocked) })
+		canLift := blocked.Automatic() && blocked.Cause != block.Feed && blocked.Scope == block.ScopeMX
 		if isLifted || !canLift {
 			continue
 		}
 
-		lift := block.Entry{Prefix: source, Kind: block.Clear, Cause: b.Cause, Reason: cluster.SelfServiceReason}
-		if b.List == 0 && !b.Local {
-			lift.Scope = b.Scope
+		lift := block.Entry{Prefix: source, Kind: block.Clear, Cause: blocked.Cause, Reason: cluster.SelfServiceReason}
+		// A scope marks the lift of a block from scoring; see block.Entry.IsDelisting.
+		isFromScoring := blocked.List == noList && !blocked.Local
+		if isFromScoring {
+			lift.Scope = blocked.Scope
 		}
 		result, err := h.opts.Editor.applyEntry(who, lift, now)
 		if err != nil {

@@ -21,8 +21,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// This file applies manual changes. Each change is written to the blocklist and the BPF maps, then to disk, and only
-// then acknowledged.
+// This file applies manual changes. Each change becomes a block.Entry, in which the kind Clear stands for an unblock. The
+// entry is written to the blocklist and the BPF maps, then to disk, and only then acknowledged. The parameter who names
+// the operator for the audit trail.
 
 // EditorOptions holds the dependencies of Editor.
 type EditorOptions struct {
@@ -55,73 +56,75 @@ var auditActions = map[block.Kind]string{
 	block.Disallow: "disallow",
 }
 
-// applyEntry applies a manual change and records it in the audit trail. The entry e must have its kind, prefix, expiry
-// and reason set. To persist the change, the caller must then call resetScoresAndSync or State.Sync.
-func (h *Editor) applyEntry(who string, e block.Entry, at time.Time) (block.Result, error) {
-	switch e.Kind {
+// applyEntry applies a manual change and records it in the audit trail. The entry must have its kind, prefix, expiry and
+// reason set. To persist the change, the caller must then call resetScoresAndSync or State.Sync.
+func (ed *Editor) applyEntry(who string, entry block.Entry, at time.Time) (block.Result, error) {
+	switch entry.Kind {
 	case block.Block:
-		e.Cause = block.Manual
-		e.Scope = cmp.Or(e.Scope, block.Manual.Scope())
+		entry.Cause = block.Manual
+		entry.Scope = cmp.Or(entry.Scope, block.Manual.Scope())
 	case block.Allow:
-		e.Cause = block.Manual
+		entry.Cause = block.Manual
 	}
 
-	result, err := h.opts.Table.Apply(e, at)
+	result, err := ed.opts.Table.Apply(entry, at)
 	if err != nil {
 		return result, err
 	}
 
-	switch e.Kind {
+	// Update the components that keep their own data about the prefix.
+	switch entry.Kind {
 	case block.Clear:
-		h.opts.Preaccept.StopHolding(e.Prefix)
+		ed.opts.Preaccept.StopHolding(entry.Prefix)
 	case block.Allow:
-		h.opts.Registry.Edit(e.Prefix.String(), func(m *allowlist.Metadata) {
+		ed.opts.Registry.Edit(entry.Prefix.String(), func(m *allowlist.Metadata) {
 			m.By = who
-			m.Used += uint64(result.OverriddenTotal)
+			m.Used += uint64(result.OverriddenTotal) // each block that the entry overrides counts as a use
 		})
 	case block.Disallow:
-		h.opts.Registry.Delete(e.Prefix.String())
+		ed.opts.Registry.Delete(entry.Prefix.String())
 	}
 
-	h.opts.Alerts.RecordUnblock(&result)
-	h.opts.State.AuditManual(at, who, auditActions[e.Kind], e.Prefix, e.Reason)
+	ed.opts.Alerts.RecordUnblock(&result)
+	ed.opts.State.AuditManual(at, who, auditActions[entry.Kind], entry.Prefix, entry.Reason)
 	return result, nil
 }
 
 // resetScoresAndSync resets the scores within the unblocked prefixes, and waits until the entries are on disk.
-func (h *Editor) resetScoresAndSync(unblocked []netip.Prefix, entries []block.Entry) error {
+func (ed *Editor) resetScoresAndSync(unblocked []netip.Prefix, entries []block.Entry) error {
 	if len(unblocked) > 0 {
-		h.opts.Submit(engine.Unblocked(unblocked))
+		ed.opts.Submit(engine.Unblocked(unblocked))
 	}
 	for _, p := range unblocked {
-		h.opts.State.RecordScoreReset(p)
+		ed.opts.State.RecordScoreReset(p)
 	}
-	return h.opts.State.Sync(entries...)
+	return ed.opts.State.Sync(entries...)
 }
 
 // applyAndSync applies a single manual change and waits until it is on disk.
-func (h *Editor) applyAndSync(who string, e block.Entry) (block.Result, error) {
-	result, err := h.applyEntry(who, e, time.Now())
+func (ed *Editor) applyAndSync(who string, entry block.Entry) (block.Result, error) {
+	result, err := ed.applyEntry(who, entry, time.Now())
 	if err != nil {
 		return result, err
 	}
 
-	h.opts.State.LogManual(who, auditActions[e.Kind], e.Prefix, e.Reason)
-	return result, h.opts.State.Sync(result.Entry)
+	ed.opts.State.LogManual(who, auditActions[entry.Kind], entry.Prefix, entry.Reason)
+	return result, ed.opts.State.Sync(result.Entry)
 }
 
-// Block serves `mxshieldctl block`.
-func (h *Editor) Block(who string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error) {
-	until := expiryAfter(cmp.Or(d, h.opts.Block.Duration), forever)
-	return h.applyAndSync(who, block.Entry{Prefix: p, Kind: block.Block, Until: until, Reason: reason})
+// Block serves `mxshieldctl block`. If d is 0, the configured duration applies.
+func (ed *Editor) Block(who string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error) {
+	until := expiryAfter(cmp.Or(d, ed.opts.Block.Duration), forever)
+	return ed.applyAndSync(who, block.Entry{Prefix: p, Kind: block.Block, Until: until, Reason: reason})
 }
 
 // Allow serves `mxshieldctl allow add` for a prefix.
-func (h *Editor) Allow(who string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error) {
+func (ed *Editor) Allow(who string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error) {
 	until := expiryAfter(d, forever)
-	return h.applyAndSync(who, block.Entry{Prefix: p, Kind: block.Allow, Until: until, Reason: reason})
+	return ed.applyAndSync(who, block.Entry{Prefix: p, Kind: block.Allow, Until: until, Reason: reason})
 }
 
+// expiryAfter returns the end of an entry that lasts for d, or the zero time for a permanent one.
 func expiryAfter(d time.Duration, forever bool) time.Time {
 	if forever {
 		return time.Time{}
@@ -129,8 +132,9 @@ func expiryAfter(d time.Duration, forever bool) time.Time {
 	return time.Now().Add(d)
 }
 
-// Unblock serves `mxshieldctl unblock`.
-func (h *Editor) Unblock(who string, list []netip.Prefix, hold time.Duration, reason string) ([]block.Result, error) {
+// Unblock serves `mxshieldctl unblock`. For the duration hold, the prefixes are not blocked automatically again. If one
+// prefix fails, the others are still unblocked, and the errors are joined.
+func (ed *Editor) Unblock(who string, list []netip.Prefix, hold time.Duration, reason string) ([]block.Result, error) {
 	now := time.Now()
 	results := []block.Result{}
 	var errs []error
@@ -138,26 +142,27 @@ func (h *Editor) Unblock(who string, list []netip.Prefix, hold time.Duration, re
 	var cleared []netip.Prefix
 	for _, p := range list {
 		entry := block.Entry{Prefix: p, Kind: block.Clear, Until: now.Add(hold), Reason: reason}
-		result, err := h.applyEntry(who, entry, now)
+		result, err := ed.applyEntry(who, entry, now)
 		if err != nil {
 			errs = append(errs, err)
 			continue
 		}
 
-		h.opts.State.LogManual(who, "unblock", p, reason)
+		ed.opts.State.LogManual(who, "unblock", p, reason)
 		results = append(results, result)
 		entries = append(entries, result.Entry)
 		cleared = append(cleared, p)
 	}
 
-	errs = append(errs, h.resetScoresAndSync(cleared, entries))
+	errs = append(errs, ed.resetScoresAndSync(cleared, entries))
 	return results, errors.Join(errs...)
 }
 
 // Disallow serves `mxshieldctl allow remove` for a prefix.
-func (h *Editor) Disallow(who string, p netip.Prefix) (block.Result, error) {
+func (ed *Editor) Disallow(who string, p netip.Prefix) (block.Result, error) {
 	now := time.Now()
-	for _, never := range h.opts.Table.Never() {
+	// An allowlist entry from the config is a never-block rule, which only a reload can remove.
+	for _, never := range ed.opts.Table.Never() {
 		if never.Config && never.Prefix == p {
 			return block.Result{}, &control.Error{
 				Status: http.StatusConflict,
@@ -167,12 +172,12 @@ func (h *Editor) Disallow(who string, p netip.Prefix) (block.Result, error) {
 		}
 	}
 
-	if !h.opts.Table.Allowed(p, now) {
+	if !ed.opts.Table.Allowed(p, now) {
 		return block.Result{}, &control.Error{
 			Status: http.StatusNotFound,
 			Text:   fmt.Sprintf("%s is not on the allowlist; nothing was removed", p),
 			Hint:   "run `mxshieldctl allow list`, and give the entry exactly as it is shown there",
 		}
 	}
-	return h.applyAndSync(who, block.Entry{Prefix: p, Kind: block.Disallow})
+	return ed.applyAndSync(who, block.Entry{Prefix: p, Kind: block.Disallow})
 }

@@ -18,12 +18,12 @@ const commandBatchSize = 2000
 // maxRefusals is the maximum number of rejected commands that a response explains.
 const maxRefusals = 100
 
-// Orders applies a list of block, unblock and allowlist commands and returns a summary of the results.
-func (h *Editor) Orders(who string, list []control.Order) (control.OrderSummary, error) {
-	var known control.OrderSummary
-	list = h.filterKnownSenders(list, &known)
-	sum, counts, err := h.applyInBatches(who, list)
-	sum.Add(&known)
+// Orders serves a bulk request. It applies a list of block, unblock and allowlist commands, and returns a summary of the
+// results. A command that the blocklist rejects is counted in the summary, and does not stop the others.
+func (ed *Editor) Orders(who string, list []control.Order) (control.OrderSummary, error) {
+	list, knownSenders := ed.filterKnownSenders(list)
+	sum, counts, err := ed.applyInBatches(who, list)
+	sum.Add(&knownSenders)
 
 	detail := fmt.Sprintf("%s, %s, %s, %s removed; %d rejected",
 		hint.Count(counts[block.Block], "block", "blocks"),
@@ -31,7 +31,7 @@ func (h *Editor) Orders(who string, list []control.Order) (control.OrderSummary,
 		hint.Count(counts[block.Clear], "unblock", "unblocks"),
 		hint.Count(counts[block.Disallow], "allowlist entry", "allowlist entries"),
 		sum.Refused)
-	h.opts.State.RecordManual(who, "list", netip.Prefix{}, detail)
+	ed.opts.State.RecordManual(who, "list", netip.Prefix{}, detail)
 	return sum, err
 }
 
@@ -40,33 +40,40 @@ type kindCounts map[block.Kind]int
 
 // applyInBatches applies a list of commands. If a batch cannot be persisted, it applies the others too and returns the
 // first error.
-func (h *Editor) applyInBatches(who string, list []control.Order) (control.OrderSummary, kindCounts, error) {
+func (ed *Editor) applyInBatches(who string, list []control.Order) (control.OrderSummary, kindCounts, error) {
 	var sum control.OrderSummary
 	var firstErr error
 	counts := kindCounts{}
 	for batch := range slices.Chunk(list, commandBatchSize) {
-		err := h.applyBatch(who, batch, &sum, counts)
+		err := ed.applyBatch(who, batch, &sum, counts)
 		firstErr = cmp.Or(firstErr, err)
 	}
 	return sum, counts, firstErr
 }
 
-// applyBatch applies one batch of commands and persists it.
-func (h *Editor) applyBatch(who string, batch []control.Order, sum *control.OrderSummary, counts kindCounts) error {
+// applyBatch applies one batch of commands and persists it. It adds the results to sum and counts.
+func (ed *Editor) applyBatch(who string, batch []control.Order, sum *control.OrderSummary, counts kindCounts) error {
 	now := time.Now()
 	var entries []block.Entry
 	var cleared []netip.Prefix
 	for i := range batch {
 		order := &batch[i]
-		end := order.End(now, h.opts.Block.Duration)
+		end := order.End(now, ed.opts.Block.Duration)
+		// The end of an unblock is that of its grace period, so a past end does not make it obsolete.
 		hasExpired := !end.IsZero() && !end.After(now)
 		if hasExpired && order.Kind != block.Clear {
 			sum.Ended++
 			continue
 		}
 
-		entry := block.Entry{Prefix: order.Prefix, Kind: order.Kind, Until: end, Reason: order.Reason, Scope: order.Scope}
-		result, err := h.applyEntry(who, entry, now)
+		entry := block.Entry{
+			Prefix: order.Prefix,
+			Kind:   order.Kind,
+			Until:  end,
+			Reason: order.Reason,
+			Scope:  order.Scope,
+		}
+		result, err := ed.applyEntry(who, entry, now)
 		if err != nil {
 			sum.Refused++
 			if len(sum.Why) < maxRefusals {
@@ -83,5 +90,5 @@ func (h *Editor) applyBatch(who string, batch []control.Order, sum *control.Orde
 			cleared = append(cleared, order.Prefix)
 		}
 	}
-	return h.resetScoresAndSync(cleared, entries)
+	return ed.resetScoresAndSync(cleared, entries)
 }

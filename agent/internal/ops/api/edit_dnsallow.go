@@ -15,15 +15,19 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// This file handles the DNS-based allowlist entries that operators create with `mxshieldctl allow add`. They apply only
-// to this host, because a name may resolve differently on other hosts, and peers may run a release that does not
-// support such entries.
+// This file handles the DNS-based allowlist entries that operators create with `mxshieldctl allow add`. Such an entry
+// names senders instead of listing their addresses. For example, spf:example.org covers the addresses in the SPF record
+// of example.org. The Registry stores the entries, Names resolves them, and Rules installs the resulting addresses in
+// the blocklist.
+//
+// The entries apply only to this host, because a name may resolve differently on other hosts, and peers may run a
+// release that does not support such entries.
 
 // allowLookupTimeout is how long `allow add` waits for DNS. A name that has not resolved by then is retried later.
 const allowLookupTimeout = 5 * time.Second
 
 // AllowName serves `mxshieldctl allow add NAME`.
-func (h *Editor) AllowName(
+func (ed *Editor) AllowName(
 	ctx context.Context, who, name string, d time.Duration, forever bool, reason string,
 ) (control.Sender, error) {
 	allow, err := config.ParseDNSAllow(name)
@@ -39,8 +43,8 @@ func (h *Editor) AllowName(
 	ctx, cancel := context.WithTimeout(ctx, allowLookupTimeout)
 	defer cancel()
 
-	// Only a definite answer from DNS rejects the name.
-	_, err = dnsallow.ExpandRule(ctx, h.opts.Resolver, allow)
+	// Reject a name that DNS says is wrong. After a timeout or a temporary failure, accept it and resolve it later.
+	_, err = dnsallow.ExpandRule(ctx, ed.opts.Resolver, allow)
 	if err != nil && !resolve.Temporary(err) && ctx.Err() == nil {
 		return control.Sender{}, &control.Error{
 			Status: http.StatusBadRequest,
@@ -50,7 +54,7 @@ func (h *Editor) AllowName(
 	}
 
 	const limit = allowlist.MaxManualDNSEntries
-	existing := h.opts.Registry.ManualDNSEntries(now)
+	existing := ed.opts.Registry.ManualDNSEntries(now)
 	if len(existing) >= limit && !slices.Contains(existing, allow) {
 		return control.Sender{}, &control.Error{
 			Status: http.StatusConflict,
@@ -63,20 +67,20 @@ func (h *Editor) AllowName(
 	if !forever {
 		entry.Until = now.Add(d).UTC()
 	}
-	h.opts.Registry.Edit(allow.Rule, func(m *allowlist.Metadata) {
+	ed.opts.Registry.Edit(allow.Rule, func(m *allowlist.Metadata) {
 		m.By = who
 		m.Manual = &entry
 	})
 
 	// Resolve the entry now, so that it unblocks its clients before the command returns.
-	h.opts.Names.Sync(now)
-	h.opts.Names.Refresh(ctx, allow.Rule)
-	h.opts.PTRLookups.LookUpBlocked(now)
-	return h.commitNameChange(who, "allow", allow.Rule, reason)
+	ed.opts.Names.Sync(now)
+	ed.opts.Names.Refresh(ctx, allow.Rule)
+	ed.opts.PTRLookups.LookUpBlocked(now)
+	return ed.commitNameChange(who, "allow", allow.Rule, reason)
 }
 
 // DisallowName serves `mxshieldctl allow remove NAME`.
-func (h *Editor) DisallowName(who, name string) (control.Sender, error) {
+func (ed *Editor) DisallowName(who, name string) (control.Sender, error) {
 	allow, err := config.ParseDNSAllow(name)
 	if err != nil {
 		return control.Sender{}, &control.Error{
@@ -86,14 +90,14 @@ func (h *Editor) DisallowName(who, name string) (control.Sender, error) {
 		}
 	}
 
-	if h.opts.Registry.Get(allow.Rule).Manual != nil {
-		h.opts.Registry.Delete(allow.Rule)
-		h.opts.Names.Sync(time.Now())
-		return h.commitNameChange(who, "disallow", allow.Rule, "")
+	if ed.opts.Registry.Get(allow.Rule).Manual != nil {
+		ed.opts.Registry.Delete(allow.Rule)
+		ed.opts.Names.Sync(time.Now())
+		return ed.commitNameChange(who, "disallow", allow.Rule, "")
 	}
 
 	// The entry cannot be removed. Explain why.
-	sender, found := h.findDNSEntry(allow.Rule)
+	sender, found := ed.findDNSEntry(allow.Rule)
 	switch {
 	case !found:
 		return control.Sender{}, &control.Error{
@@ -118,8 +122,8 @@ func (h *Editor) DisallowName(who, name string) (control.Sender, error) {
 }
 
 // findDNSEntry returns the state of a DNS-based allowlist entry. If there is none, the result has only the rule.
-func (h *Editor) findDNSEntry(rule string) (sender control.Sender, found bool) {
-	for _, sender := range h.opts.Names.List() {
+func (ed *Editor) findDNSEntry(rule string) (sender control.Sender, found bool) {
+	for _, sender := range ed.opts.Names.List() {
 		if sender.Rule == rule {
 			return sender, true
 		}
@@ -129,16 +133,17 @@ func (h *Editor) findDNSEntry(rule string) (sender control.Sender, found bool) {
 
 // commitNameChange applies a change of a DNS-based allowlist entry to the blocklist, persists it, and returns the
 // entry's current state.
-func (h *Editor) commitNameChange(who, action, rule, reason string) (control.Sender, error) {
-	h.opts.Rules.Refresh(context.Background(), false)
-	h.opts.Registry.Save(time.Now(), true)
+func (ed *Editor) commitNameChange(who, action, rule, reason string) (control.Sender, error) {
+	const queryPostfix, saveNow = false, true
+	ed.opts.Rules.Refresh(context.Background(), queryPostfix)
+	ed.opts.Registry.Save(time.Now(), saveNow)
 
 	detail := rule
 	if reason != "" {
 		detail += ": " + reason
 	}
-	h.opts.State.RecordManual(who, action, netip.Prefix{}, detail)
+	ed.opts.State.RecordManual(who, action, netip.Prefix{}, detail)
 
-	sender, _ := h.findDNSEntry(rule)
-	return sender, h.opts.State.SyncAll()
+	sender, _ := ed.findDNSEntry(rule)
+	return sender, ed.opts.State.SyncAll()
 }

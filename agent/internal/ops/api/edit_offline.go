@@ -16,12 +16,15 @@ import (
 	"github.com/mxshield/mxshield/agent/offline"
 )
 
-// offlinePollInterval is the time between scans for new command files. It must be well below handoverTimeout in package
-// offline.
+// offlinePollInterval is the time between scans for new command files. It must be well below the time for which
+// mxshieldctl waits for the agent to take a file, which is handoverTimeout in package offline.
 const offlinePollInterval = time.Second
 
-// OfflineCommands applies the commands that mxshieldctl queued in files while no agent was responding. It checks for
-// them at startup, before the BPF maps are filled, and periodically afterwards, because an agent may hang and recover.
+// OfflineCommands applies the commands that were issued while no agent was responding.
+//
+// An operator must be able to unblock a client even then. mxshieldctl changes the BPF maps itself, and saves the command
+// in a file, so that the agent can bring its own blocklist up to date. The agent checks for such files at startup, before
+// it fills the BPF maps. It also checks periodically afterwards, because it may hang and recover.
 type OfflineCommands struct {
 	editor   *Editor
 	dir      string
@@ -44,19 +47,20 @@ func (o *OfflineCommands) Run(ctx context.Context) {
 
 // ApplyPending applies all pending commands. If one fails, it sets a warning and continues with the next.
 func (o *OfflineCommands) ApplyPending() {
-	list, err := offline.Orders(o.dir)
+	files, err := offline.Orders(o.dir)
 	if err != nil {
 		o.warnings.Warn("orders", "cannot read the commands that were queued while the agent was down", err)
 		return
 	}
 	o.warnings.Clear("orders")
 
-	for _, file := range list {
-		switch {
-		case o.processedFiles[file.Path]:
-		case file.Err != nil:
+	for _, file := range files {
+		if o.processedFiles[file.Path] {
+			continue
+		}
+		if file.Err != nil {
 			o.quarantineFile(&file)
-		default:
+		} else {
 			o.applyFile(&file)
 		}
 	}
@@ -77,6 +81,7 @@ func (o *OfflineCommands) applyFile(file *offline.OrderFile) {
 	}
 }
 
+// quarantineFile moves an unreadable file out of the queue, and warns about it.
 func (o *OfflineCommands) quarantineFile(file *offline.OrderFile) {
 	newPath, err := file.Quarantine()
 	if err != nil {
@@ -137,7 +142,8 @@ func (o *OfflineCommands) warnRejected(order *offline.Order, p netip.Prefix, err
 
 // applyToPrefix applies a command to one of its prefixes, unless it has been superseded or has expired.
 func (o *OfflineCommands) applyToPrefix(order *offline.Order, p netip.Prefix) (block.Entry, error) {
-	// Compare creation times and not HLC timestamps, which may be ahead of the wall clock.
+	// An operator may have changed the prefix since, for example on a peer. Compare the creation times, because the
+	// logical timestamps of entries may be ahead of the wall clock.
 	for _, e := range o.editor.opts.Table.CoveringEntries(p) {
 		isManual := !e.Automatic() && !e.IsDelisting()
 		if isManual && e.Prefix == p && e.Since.After(order.Time) {
@@ -145,6 +151,7 @@ func (o *OfflineCommands) applyToPrefix(order *offline.Order, p netip.Prefix) (b
 		}
 	}
 
+	// The end of an unblock is that of its grace period, so a past end does not make it obsolete.
 	entry := order.Entry(p)
 	hasExpired := !entry.Until.IsZero() && !entry.Until.After(time.Now())
 	if hasExpired && order.Do != offline.Unblock {

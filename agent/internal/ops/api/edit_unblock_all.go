@@ -11,19 +11,19 @@ import (
 
 // UnblockAll serves `mxshieldctl unblock` for all blocks that match q, and returns the number of prefixes unblocked. If
 // countOnly is true, it only counts them.
-func (h *Editor) UnblockAll(who string, q block.Query, hold time.Duration, reason string, countOnly bool) (int, error) {
+func (ed *Editor) UnblockAll(who string, q block.Query, hold time.Duration, reason string, countOnly bool) (int, error) {
 	now := time.Now()
-	list := h.opts.Table.Prefixes(q, now)
-	if countOnly || len(list) == 0 {
-		return len(list), nil
+	prefixes := ed.opts.Table.Prefixes(q, now)
+	if countOnly || len(prefixes) == 0 {
+		return len(prefixes), nil
 	}
 
-	orders := make([]control.Order, len(list))
-	for i, p := range list {
+	orders := make([]control.Order, len(prefixes))
+	for i, p := range prefixes {
 		orders[i] = control.Order{Kind: block.Clear, Prefix: p, Until: now.Add(hold), Reason: reason}
 	}
-	sum, _, err := h.applyInBatches(who, orders)
-	h.opts.State.RecordManual(who, "unblock", netip.Prefix{}, describeBulkUnblock(&q, sum.Done, reason))
+	sum, _, err := ed.applyInBatches(who, orders)
+	ed.opts.State.RecordManual(who, "unblock", netip.Prefix{}, describeBulkUnblock(&q, sum.Done, reason))
 
 	if err == nil && sum.Refused > 0 {
 		err = hint.New(sum.Why[0].Hint, "%s removed and %d failed; first error: %s",
@@ -32,7 +32,8 @@ func (h *Editor) UnblockAll(who string, q block.Query, hold time.Duration, reaso
 	return sum.Done, err
 }
 
-// describeBulkUnblock returns the audit trail text for unblocking the n blocks that matched q.
+// describeBulkUnblock returns the audit trail text for unblocking the n blocks that matched q, such as "12 blocks, cause
+// dnsbl: the list was broken".
 func describeBulkUnblock(q *block.Query, n int, reason string) string {
 	words := hint.Count(n, "block", "blocks")
 	if q.Cause != block.NoCause {

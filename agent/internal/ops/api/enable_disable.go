@@ -30,24 +30,29 @@ type SwitchOptions struct {
 }
 
 // Switch turns filtering off and on.
+//
+// Switching off is the operator's emergency exit. It detaches the eBPF filter, so that all packets pass, while the agent
+// keeps recording blocks. It must work even if the disk is full or hangs, so disk errors only cause warnings.
 type Switch struct{ opts SwitchOptions }
 
 // NewSwitch returns a new Switch that uses the dependencies in o.
 func NewSwitch(o SwitchOptions) *Switch { return &Switch{o} }
 
-// Off switches filtering off and writes the marker file that keeps it off across restarts.
-func (h *Switch) Off(who, reason string) (string, error) {
-	if len(reason) > 500 {
+// Off switches filtering off and writes the marker file that keeps it off across restarts. It returns the response for
+// the operator.
+func (s *Switch) Off(who, reason string) (string, error) {
+	const maxReasonLen = 500
+	if len(reason) > maxReasonLen {
 		return "", &control.Error{Status: http.StatusBadRequest, Text: "reason is too long (maximum 500 bytes)"}
 	}
 
-	interfaces, markerErr, err := h.opts.Attachment.SwitchOff(who, reason)
+	interfaces, markerErr, err := s.opts.Attachment.SwitchOff(who, reason)
 	if err != nil {
 		return "", err
 	}
 
-	h.opts.State.RecordManual(who, "off", netip.Prefix{}, reason)
-	h.opts.Log.Warn("filtering switched off; no packets are dropped until `mxshieldctl on` is run",
+	s.opts.State.RecordManual(who, "off", netip.Prefix{}, reason)
+	s.opts.Log.Warn("filtering switched off; no packets are dropped until `mxshieldctl on` is run",
 		"by", who, "reason", reason)
 
 	detached := "the filter was not attached"
@@ -56,7 +61,7 @@ func (h *Switch) Off(who, reason string) (string, error) {
 	}
 	words := "filtering is off: " + detached + ". Existing blocks are kept and new ones are recorded, " +
 		"but none are enforced until you run `mxshieldctl on`"
-	if h.opts.Clustered {
+	if s.opts.Clustered {
 		words += ". This affects only this node, and its peers keep filtering; " +
 			"to unblock a client on all nodes, run `mxshieldctl unblock`"
 	}
@@ -64,7 +69,7 @@ func (h *Switch) Off(who, reason string) (string, error) {
 		words += ". WARNING: " + control.OffNotSavedWarning + ": " + markerErr.Error()
 	}
 
-	h.syncAuditTrail()
+	s.syncAuditTrail()
 	return words, nil
 }
 
@@ -74,47 +79,49 @@ const auditTimeout = 500 * time.Millisecond
 // syncAuditTrail persists the audit record of switching filtering off or on. A failure is only logged, because a full
 // disk must not prevent a locked-out operator from switching filtering off, and the status already warns about the
 // disk.
-func (h *Switch) syncAuditTrail() {
-	if err := h.opts.State.StartSync().Wait(auditTimeout); err != nil {
-		h.opts.Log.Warn("cannot save the audit record of switching filtering off or on", "error", err)
+func (s *Switch) syncAuditTrail() {
+	if err := s.opts.State.StartSync().Wait(auditTimeout); err != nil {
+		s.opts.Log.Warn("cannot save the audit record of switching filtering off or on", "error", err)
 	}
 }
 
-// On switches filtering back on.
-func (h *Switch) On(who string) (string, error) {
-	wasOff, err := h.opts.Attachment.ClearOffMarker()
-	stalled := errors.Is(err, diskio.ErrStalled)
-	if err != nil && !stalled {
+// On switches filtering back on, and returns the response for the operator.
+func (s *Switch) On(who string) (string, error) {
+	wasOff, err := s.opts.Attachment.ClearOffMarker()
+	diskIsStalled := errors.Is(err, diskio.ErrStalled)
+	if err != nil && !diskIsStalled {
 		return "", err
 	}
 
-	if h.opts.Shield != nil {
-		err := datapath.Resync(h.opts.Shield, h.opts.Table, true, h.opts.Log)
-		h.opts.Warnings.WarnUnenforced(err)
+	// Bring the BPF maps up to date before the filter uses them again.
+	if s.opts.Shield != nil {
+		const removeOrphans = true
+		err := datapath.Resync(s.opts.Shield, s.opts.Table, removeOrphans, s.opts.Log)
+		s.opts.Warnings.WarnUnenforced(err)
 	}
-	if err := h.opts.Attachment.Attach(); err != nil {
+	if err := s.opts.Attachment.Attach(); err != nil {
 		return "", err
 	}
 	if !wasOff {
 		return "filtering is already on", nil
 	}
 
-	h.opts.State.RecordManual(who, "on", netip.Prefix{}, "")
-	words := h.describeOn()
-	if stalled {
+	s.opts.State.RecordManual(who, "on", netip.Prefix{}, "")
+	words := s.describeOn()
+	if diskIsStalled {
 		words += ". WARNING: the disk is not responding, " +
 			"so filtering is off again if the agent restarts before the disk recovers"
 	}
-	h.syncAuditTrail()
+	s.syncAuditTrail()
 	return words, nil
 }
 
-// describeOn returns the response to switching filtering on.
-func (h *Switch) describeOn() string {
-	if h.opts.Shield == nil {
+// describeOn returns the response to switching filtering on, such as "filtering is on: attached to eth0 (native)".
+func (s *Switch) describeOn() string {
+	if s.opts.Shield == nil {
 		return "filtering is no longer switched off, but this is a dry run, so the filter is not attached"
 	}
-	attachments, err := h.opts.Shield.Attachments()
+	attachments, err := s.opts.Shield.Attachments()
 	if err != nil {
 		return "filtering is on"
 	}

@@ -11,20 +11,27 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// addProbation adds the last and the next trial of a blocked client to w. It adds nothing for a block that a trial
+// A blocked client may be legitimate, so the agent lets it connect from time to time. This is called a trial. The client
+// passes if it delivers mail or logs in, which lifts the block. It fails if its offenses use up a budget of points.
+// This file describes the trials for `mxshieldctl why`, for example:
+//
+//	the last trial ended at 2026-03-01 10:05:00 UTC without an accepted message; the next trial is allowed at
+//	2026-03-01 11:05:00 UTC; an accepted message in a trial lifts the block; 2 trials so far
+
+// addProbation adds the last and the next trial of a blocked client to why. It adds nothing for a block that a trial
 // cannot lift, or if this node gives no trials.
-func (h *Explainer) addProbation(w *control.Why, now time.Time) {
-	p, ok := h.opts.Engine.ProbationOf(w.Prefix.Addr(), now)
-	if !ok || h.opts.Probation == nil {
+func (ex *Explainer) addProbation(why *control.Why, now time.Time) {
+	probation, ok := ex.opts.Engine.ProbationOf(why.Prefix.Addr(), now)
+	if !ok || ex.opts.Probation == nil {
 		return
 	}
-	if w.Prefix.Bits() < p.Client.Bits() {
-		w.Parole = "each client in this network has its own trials; look up its IP address to see them"
+	if why.Prefix.Bits() < probation.Client.Bits() {
+		why.Parole = "each client in this network has its own trials; look up its IP address to see them"
 		return
 	}
 
-	w.Probation = probationFields(&p)
-	w.Parole = describeLastTrial(&p) + describeNextTrial(&p, h.opts.Probation.IsSuspended(), now)
+	why.Probation = probationFields(&probation)
+	why.Parole = describeLastTrial(&probation) + describeNextTrial(&probation, ex.opts.Probation.IsSuspended(), now)
 }
 
 // outcomeNames holds the values of control.Probation.LastOutcome.
@@ -35,6 +42,7 @@ var outcomeNames = map[trials.Outcome]string{
 	trials.Passed:  "passed",
 }
 
+// probationFields returns the state of the trials for JSON.
 func probationFields(p *engine.Probation) *control.Probation {
 	fields := &control.Probation{Trials: p.Trials, LastOutcome: outcomeNames[p.Last.Outcome], LastEnd: p.Last.End.UTC()}
 	getsTrials := !p.IsDenied && p.OtherNode == "" && p.Next.Before(p.Until)
@@ -69,6 +77,7 @@ func describeLastTrial(p *engine.Probation) string {
 	return ""
 }
 
+// describeBudget returns a phrase such as "20 points against a budget of 50, most recently for unknown recipients".
 func describeBudget(t *trials.Trial) string {
 	text := fmt.Sprintf("%.0f points against a budget of %d", t.Points, trials.Budget)
 	if label := t.Offence.Info().Label.Plural; label != "" {

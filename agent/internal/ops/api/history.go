@@ -22,7 +22,8 @@ type HistoryOptions struct {
 	Driver *pipeline.Driver
 }
 
-// DropHistory records the numbers of dropped packets and blocks, and retains them for a month.
+// DropHistory records the numbers of dropped packets and blocks for `mxshieldctl history`. It reads the counters every
+// few seconds, keeps a month of them in a TimeSeries, and saves that in the state file.
 type DropHistory struct {
 	opts   HistoryOptions
 	series *TimeSeries

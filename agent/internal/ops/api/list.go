@@ -40,11 +40,19 @@ func (h *ListHandler) Watch(after string) (control.WatchResponse, <-chan struct{
 	changes, cursor, more := h.opts.Table.Watch(after, maxChangesPerResponse, now)
 
 	response := control.WatchResponse{Changes: make([]control.Change, len(changes)), Place: cursor, Now: now.UTC()}
+	// The entries are kept in a slice of their own, because FillReasons and Annotate complete them in place.
 	rows := make([]control.Listed, len(changes))
 	for i, change := range changes {
-		rows[i].Listed = block.Listed{Entry: change.Entry, Effective: change.What != block.WatchClear, Rule: change.Rule}
-		response.Changes[i] = control.Change{What: change.What, Place: change.Place, At: change.At.UTC(), Feed: change.Feed}
-		if change.Entry.Prefix.IsValid() {
+		isEffective := change.What != block.WatchClear
+		rows[i].Listed = block.Listed{Entry: change.Entry, Effective: isEffective, Rule: change.Rule}
+
+		response.Changes[i] = control.Change{
+			What:  change.What,
+			Place: change.Place,
+			At:    change.At.UTC(),
+			Feed:  change.Feed,
+		}
+		if change.Entry.Prefix.IsValid() { // some changes, such as those of feeds, have no entry
 			response.Changes[i].Listed = &rows[i]
 		}
 	}

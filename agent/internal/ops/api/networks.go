@@ -33,7 +33,9 @@ type NetworkOptions struct {
 	GeoIP    *geoip.DB
 }
 
-// Networks serves the API requests that group blocks by network, AS and country. It implements control.NetworkAgent.
+// Networks helps an operator to deal with attacks from many addresses of one provider. It counts the blocks by network,
+// autonomous system (AS) or country, lists the legitimate senders that a wider block would affect, and blocks a whole
+// AS. The AS and country of an address come from local GeoIP databases. It implements control.NetworkAgent.
 type Networks struct{ opts NetworkOptions }
 
 // NewNetworks returns a new Networks that uses the dependencies in o.
@@ -55,11 +57,11 @@ func (n *Networks) ReportStatus(_ *control.Status, warnings map[string]string) {
 	}
 }
 
-// missingDatabaseError returns the error for a request that needs GeoIP data that is not available.
-func (n *Networks) missingDatabaseError(needed string) error {
+// missingDatabaseError returns the error for a request that needs GeoIP data of a kind that is not available.
+func (n *Networks) missingDatabaseError(kind string) error {
 	e := &control.Error{
 		Status: http.StatusConflict,
-		Text:   "no GeoIP database with " + needed,
+		Text:   "no GeoIP database with " + kind + " data is loaded",
 		Hint:   "set `geoip: [FILE]` in the config and restart the agent; see `mxshieldctl manual monitoring`",
 	}
 	if !n.opts.GeoIP.Empty() {
@@ -112,9 +114,9 @@ func (n *Networks) newBlockGrouper(by string) (blockGrouper, error) {
 
 	switch {
 	case by == "as" && !hasAS:
-		return nil, n.missingDatabaseError("AS data is loaded")
+		return nil, n.missingDatabaseError("AS")
 	case by == "country" && !hasCountries:
-		return nil, n.missingDatabaseError("country data is loaded")
+		return nil, n.missingDatabaseError("country")
 	case by == "as", by == "country":
 		return ownerGrouper{
 			groupTotals: groupTotals{},
@@ -138,7 +140,7 @@ func (n *Networks) forEachKnownSender(now time.Time, visit func(*known.Sender)) 
 		for i := range senders {
 			visit(&senders[i])
 		}
-		if next == 0 {
+		if next == 0 { // this was the last shard
 			return
 		}
 		shard = next
@@ -175,7 +177,7 @@ func (n *Networks) Writers(ctx context.Context, of control.NetworkSelector) (res
 
 		result.Senders++
 		latest = append(latest, control.KnownSender{Source: source, Days: sender.MailDays, Last: sender.LastMailDay})
-		if len(latest) >= 100*maxRecentSenders { // limit the memory use
+		if len(latest) >= 100*maxRecentSenders { // drop the older ones now and then, to limit the memory use
 			latest = mostRecentSenders(latest)
 		}
 	})
@@ -218,7 +220,7 @@ func (n *Networks) resolveSenderNames(ctx context.Context, list []control.KnownS
 // stored in a feed.
 func (n *Networks) prefixesOfAS(as uint32) (prefixes block.Prefixes, name string, err error) {
 	if hasAS, _ := n.opts.GeoIP.Coverage(); !hasAS {
-		return prefixes, "", n.missingDatabaseError("AS data is loaded")
+		return prefixes, "", n.missingDatabaseError("AS")
 	}
 
 	name = n.opts.GeoIP.VisitPrefixes(as, func(p netip.Prefix) {

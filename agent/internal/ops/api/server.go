@@ -3,7 +3,7 @@
 //
 //	status.go          status and the live view; watchers.go tracks watch clients
 //	list.go            list and watch
-//	explain.go         why; address_lookup.go and helpdesk.go serve lookup and helpdesk queries
+//	explain.go         why, worded in explain_text.go; address_lookup.go and helpdesk.go serve related queries
 //	edit.go            block, unblock and allow; edit_offline.go applies commands issued while no agent ran
 //	enable_disable.go  switching filtering off and on
 //	networks.go        blocks by network, AS and country

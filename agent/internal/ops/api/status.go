@@ -42,6 +42,12 @@ type StatusOptions struct {
 }
 
 // StatusHandler collects the status of all components.
+//
+// The status also lists the current problems as warnings. While it is collected, they are kept in a map by a stable ID,
+// such as "counters", by which notifications recognize a problem whose text has changed.
+// A StatusSection adds one component's data and warnings to the status. It is called without any lock held.
+type StatusSection = func(s *control.Status, warnings map[string]string)
+
 type StatusHandler struct{ opts StatusOptions }
 
 // NewStatusHandler returns a new StatusHandler that uses the dependencies in o.
@@ -49,21 +55,21 @@ func NewStatusHandler(o StatusOptions) *StatusHandler { return &StatusHandler{o}
 
 // Status serves `mxshieldctl status`.
 func (h *StatusHandler) Status() control.Status {
-	s := h.QuickStatus()
+	status := h.QuickStatus()
 
 	// The number of blocked clients with accepted mail or logins is computed only here, because it requires a scan of
 	// the blocklist, which is too slow for every metrics scrape.
 	const maxScanned = 10_000
 	now := time.Now()
 	blocks, _ := h.opts.Table.List(block.Query{Limit: maxScanned}, now)
-	s.Accepted = len(blockedActivity(&h.opts.Block, h.opts.Table, h.opts.History, blocks, now))
-	return s
+	status.Accepted = len(blockedActivity(&h.opts.Block, h.opts.Table, h.opts.History, blocks, now))
+	return status
 }
 
 // QuickStatus returns the status without the fields that require a scan of the blocklist.
 func (h *StatusHandler) QuickStatus() control.Status {
-	s, _ := h.Collect()
-	return s
+	status, _ := h.Collect()
+	return status
 }
 
 // Collect returns the same status as QuickStatus, and also its warnings as a map from warning ID to text.
@@ -103,6 +109,7 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 			hint.Count(n, "blocklist entry is", "blocklist entries are"), status.Blocks.WhyUnenforced)
 	}
 
+	// Some limits apply only in the first days after installation.
 	settings := h.opts.Settings
 	settings.NewInstallation = history.NewInstallLimits(&settings, h.opts.History.InstallTime(), now)
 	if settings.NewInstallation != nil {
@@ -115,6 +122,7 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 		status.Off = &off
 	}
 
+	// Add the warnings that components have raised on their own, and sort all of them by ID.
 	maps.Copy(warnings, h.opts.Warnings.All())
 	adapted := make(map[string]string, len(warnings))
 	for _, id := range slices.Sorted(maps.Keys(warnings)) {
@@ -125,25 +133,25 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 }
 
 // addFilterStatus adds the interfaces, packet counters and map usage of the eBPF filter.
-func (h *StatusHandler) addFilterStatus(s *control.Status, warnings map[string]string) {
+func (h *StatusHandler) addFilterStatus(status *control.Status, warnings map[string]string) {
 	attachments, err := h.opts.Shield.Attachments()
 	if err != nil {
 		warnings["attachments"] = "cannot list the interfaces that the eBPF filter is attached to: " + err.Error()
 	}
 	for _, a := range attachments {
-		s.Interfaces = append(s.Interfaces, control.Interface{Name: a.Interface, Mode: string(a.Mode)})
+		status.Interfaces = append(status.Interfaces, control.Interface{Name: a.Interface, Mode: string(a.Mode)})
 		if a.Note != "" {
-			s.AttachNotes = append(s.AttachNotes, a.Interface+": "+a.Note)
+			status.AttachNotes = append(status.AttachNotes, a.Interface+": "+a.Note)
 		}
 	}
-	s.Notes = append(s.Notes, s.AttachNotes...)
+	status.Notes = append(status.Notes, status.AttachNotes...)
 
 	counters, err := h.opts.Shield.Counters()
 	if err != nil {
 		warnings["counters"] = "cannot read the packet counters of the eBPF filter: " + err.Error()
 	}
 	for reason, n := range counters {
-		s.Packets[bpf.Reason(reason).String()] = n
+		status.Packets[bpf.Reason(reason).String()] = n
 	}
 
 	fills, err := h.opts.Shield.Fills()
@@ -151,17 +159,17 @@ func (h *StatusHandler) addFilterStatus(s *control.Status, warnings map[string]s
 		warnings["fills"] = "cannot read the usage of the BPF maps: " + err.Error()
 	}
 	for _, fill := range fills {
-		s.Kernel = append(s.Kernel, control.KernelTable(fill))
+		status.Kernel = append(status.Kernel, control.KernelTable(fill))
 	}
 
-	s.SamplesLost, err = h.opts.Shield.SamplesLost()
+	status.SamplesLost, err = h.opts.Shield.SamplesLost()
 	if err != nil {
 		warnings["samples lost"] = "cannot read the count of lost packet samples: " + err.Error()
 	}
 }
 
-// isDNSAllowRule reports whether a rule comes from a DNS-based allowlist entry. A few such entries can expand to
-// thousands of rules.
+// isDNSAllowRule reports whether a rule comes from a DNS-based allowlist entry. The status omits these rules, because a
+// few such entries can expand to thousands of them.
 func isDNSAllowRule(n block.Never) bool {
 	return n.Sender && config.IsDNSAllow(n.Rule)
 }
@@ -179,6 +187,3 @@ func rateLimitStatus(l config.Limits, dryRun bool) *control.Limits {
 		TotalBurst:   l.SYNTotal * bpf.TotalBurst,
 	}
 }
-
-// A StatusSection adds one component's data and warnings to the status. It is called without any lock held.
-type StatusSection = func(s *control.Status, warnings map[string]string)

@@ -24,6 +24,7 @@ func (h *StatusHandler) Live(newest int) control.Live {
 		Warnings: status.Warnings,
 	}
 
+	// Packets are counted by reason, and the reasons for drops have names such as drop_exact.
 	for reason, n := range status.Packets {
 		if strings.HasPrefix(reason, "drop") {
 			live.Dropped += n

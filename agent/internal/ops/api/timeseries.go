@@ -1,6 +1,7 @@
 package api
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"slices"
@@ -14,6 +15,7 @@ import (
 // month.
 //
 // Record takes cumulative totals, and attributes their increase since the previous call to the current minute and hour.
+// For example, totals of 1000 drops at 12:00:50 and 1030 at 12:01:00 add 30 drops to the minute 12:01 and the hour 12:00.
 
 // Totals holds the counter values that a TimeSeries samples.
 type Totals struct {
@@ -25,13 +27,21 @@ type Totals struct {
 // TimeSeries stores the numbers of drops and blocks per minute and per hour. It is safe for concurrent use.
 type TimeSeries struct {
 	mu         sync.Mutex
-	rings      [2]bucketRing
-	lastTotals *Totals // nil before the first call of Record
+	rings      [2]bucketRing // indexed by minuteRing and hourRing
+	lastTotals *Totals       // nil before the first call of Record
 }
+
+const (
+	minuteRing = iota
+	hourRing
+)
 
 // NewTimeSeries returns an empty TimeSeries.
 func NewTimeSeries() *TimeSeries {
-	return &TimeSeries{rings: [2]bucketRing{newBucketRing(time.Minute, 24*60), newBucketRing(time.Hour, 31*24)}}
+	return &TimeSeries{rings: [2]bucketRing{
+		minuteRing: {time.Minute, make([]timeBucket, 24*60)},
+		hourRing:   {time.Hour, make([]timeBucket, 31*24)},
+	}}
 }
 
 // Record adds the increase of the totals since the previous call.
@@ -39,10 +49,11 @@ func (ts *TimeSeries) Record(now time.Time, totals Totals) {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 
+	// The kernel's counters outlive the agent, so the drops before the first call are not new. Created blocks are.
 	if ts.lastTotals == nil {
 		ts.lastTotals = &Totals{Drops: totals.Drops}
 	}
-	made := totals.BlocksCreated - ts.lastTotals.BlocksCreated
+	created := totals.BlocksCreated - ts.lastTotals.BlocksCreated
 	drops := uint64(0)
 	if totals.Drops > ts.lastTotals.Drops { // a smaller value means that the kernel's counters were reset
 		drops = totals.Drops - ts.lastTotals.Drops
@@ -50,7 +61,7 @@ func (ts *TimeSeries) Record(now time.Time, totals Totals) {
 	ts.lastTotals = &totals
 
 	for i := range ts.rings {
-		ts.rings[i].add(now, drops, made, uint64(totals.ActiveBlocks))
+		ts.rings[i].add(now, drops, created, uint64(totals.ActiveBlocks))
 	}
 }
 
@@ -59,11 +70,19 @@ func (ts *TimeSeries) Snapshot(now time.Time) control.History {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 
-	return control.History{Now: now.UTC(), Day: ts.rings[0].dataPoints(now), Month: ts.rings[1].dataPoints(now)}
+	return control.History{
+		Now:   now.UTC(),
+		Day:   ts.rings[minuteRing].samples(now),
+		Month: ts.rings[hourRing].samples(now),
+	}
 }
 
-// A timeBucket holds the counts for one minute or hour. intervalNumber is the number of that minute or hour since 1970.
-type timeBucket struct{ intervalNumber, drops, blocksCreated, activeBlocks uint64 }
+// A timeBucket holds the counts for one minute or hour.
+type timeBucket struct {
+	intervalNumber uint64 // number of that minute or hour since 1970; 0 in an unused bucket
+
+	drops, blocksCreated, activeBlocks uint64
+}
 
 // A bucketRing is a ring buffer of time buckets. A bucket is overwritten only when another interval maps to its
 // position, so a clock jump does not erase the history.
@@ -72,32 +91,31 @@ type bucketRing struct {
 	buckets        []timeBucket
 }
 
-func newBucketRing(step time.Duration, n int) bucketRing {
-	return bucketRing{step, make([]timeBucket, n)}
-}
-
-func (r *bucketRing) bucketNumber(t time.Time) uint64 {
+// intervalNumber returns the number of the minute or hour that contains t.
+func (r *bucketRing) intervalNumber(t time.Time) uint64 {
 	return uint64(max(t.Unix(), 0)) / uint64(r.bucketDuration/time.Second)
 }
 
+// bucketFor returns the position of an interval in the ring. The bucket there may still belong to another interval.
 func (r *bucketRing) bucketFor(number uint64) *timeBucket {
 	return &r.buckets[number%uint64(len(r.buckets))]
 }
 
-func (r *bucketRing) add(now time.Time, drops, made, blocks uint64) {
-	n := r.bucketNumber(now)
+func (r *bucketRing) add(now time.Time, drops, created, active uint64) {
+	n := r.intervalNumber(now)
 	bucket := r.bucketFor(n)
 	if bucket.intervalNumber != n {
 		*bucket = timeBucket{intervalNumber: n}
 	}
 
 	bucket.drops += drops
-	bucket.blocksCreated += made
-	bucket.activeBlocks = blocks
+	bucket.blocksCreated += created
+	bucket.activeBlocks = active
 }
 
-func (r *bucketRing) dataPoints(now time.Time) []control.HistorySample {
-	last := r.bucketNumber(now)
+// samples returns the intervals that the ring covers up to now, oldest first. It omits those without data.
+func (r *bucketRing) samples(now time.Time) []control.HistorySample {
+	last := r.intervalNumber(now)
 	first := last - min(last, uint64(len(r.buckets)-1))
 
 	list := []control.HistorySample{}
@@ -142,31 +160,32 @@ func (ts *TimeSeries) Encode() []byte {
 }
 
 // Decode replaces the contents of the time series with data from Encode. On error, the contents are unchanged.
-func (ts *TimeSeries) Decode(b []byte) error {
-	decoded := NewTimeSeries()
-	if len(b) == 0 || b[0] != encodingVersion {
+func (ts *TimeSeries) Decode(data []byte) error {
+	data, ok := bytes.CutPrefix(data, []byte{encodingVersion})
+	if !ok {
 		return errUnknownEncoding
 	}
-	b = b[1:]
 
-	ok := true
+	// next consumes one number. It sets malformed if there is none.
+	malformed := false
 	next := func() uint64 {
-		v, n := binary.Uvarint(b)
+		v, n := binary.Uvarint(data)
 		if n <= 0 {
-			ok = false
+			malformed = true
 			return 0
 		}
-		b = b[n:]
+		data = data[n:]
 		return v
 	}
 
+	decoded := NewTimeSeries()
 	for i := range decoded.rings {
-		for left := next(); left > 0 && ok; left-- {
-			bucket := timeBucket{next(), next(), next(), next()}
+		for left := next(); left > 0 && !malformed; left-- {
+			bucket := timeBucket{intervalNumber: next(), drops: next(), blocksCreated: next(), activeBlocks: next()}
 			*decoded.rings[i].bucketFor(bucket.intervalNumber) = bucket
 		}
 	}
-	if !ok || len(b) > 0 {
+	if malformed || len(data) > 0 {
 		return errUnknownEncoding
 	}
 

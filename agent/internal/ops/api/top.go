@@ -19,7 +19,11 @@ type TopOptions struct {
 	Shield   *bpf.Shield // nil in dry-run mode
 }
 
-// TopHandler reports the sources with the most dropped packets.
+// TopHandler reports the sources with the most dropped packets, which are called talkers.
+//
+// It combines two kinds of data from the eBPF filter. The filter samples one in bpf.SampleEvery dropped packets. Samples
+// show the source and port of any drop, but miss slow sources. The filter also counts the drops of each block. Counters
+// are exact, but do not cover other drops, such as those of rate limits.
 type TopHandler struct {
 	opts         TopOptions
 	dropCounters *dropCounterPoller // nil in dry-run mode
@@ -79,6 +83,7 @@ func (h *TopHandler) Top(limit int) (control.Top, error) {
 	top.Reasons = reasons
 	top.Talkers = mergeExactRates(top.Talkers, exact, limit)
 
+	// Name the block that causes the drops.
 	for i := range top.Talkers {
 		row := &top.Talkers[i]
 		if by := h.opts.Table.Decide(row.Source, now).By; by != nil {

@@ -14,8 +14,8 @@ import (
 )
 
 // Only one in several thousand dropped packets is sampled, so a small host may see no sample for minutes. However, the
-// kernel keeps a drop counter for each block. This file derives the current drop rates from the increase of
-// those counters.
+// kernel keeps a drop counter for each block. This file derives the current drop rates from the increase of those
+// counters between two polls. Reading all of them is costly, so a poll first checks whether the totals have changed.
 
 const (
 	// dropPollInterval is the time between background polls of the drop counters, which ensure that rates are available
@@ -30,6 +30,7 @@ const (
 
 // dropCounterPoller computes drop rates from the per-block counters.
 type dropCounterPoller struct {
+	// These read the kernel's data: the totals by reason, the number of blocks, and the counter of each block.
 	readCounters func() (bpf.Counters, error)
 	readMapUsage func() ([]bpf.Fill, error)
 	forEachRule  func(func(bpf.Rule) bool) error
@@ -76,7 +77,7 @@ func (c *dropCounterPoller) Poll(now time.Time) error {
 	c.lastCounters = counters
 	c.lastPoll = now
 	if isFirst {
-		return c.pollBlocksLocked(now)
+		return c.pollBlocksLocked(now) // only remembers the counters, as there is nothing to compare them with
 	}
 
 	for i, n := range counters {
@@ -92,6 +93,7 @@ func (c *dropCounterPoller) Poll(now time.Time) error {
 
 // pollBlocksLocked records the drops of each block since the previous call, unless there are too many blocks.
 func (c *dropCounterPoller) pollBlocksLocked(now time.Time) error {
+	// If this call returns early, the next one has no counts to compare with.
 	previous := c.drops
 	c.drops = nil
 
@@ -141,12 +143,13 @@ func (c *dropCounterPoller) Top(limit int, now time.Time) ([]Talker, map[string]
 	return c.rates.Top(limit, now)
 }
 
-// mergeExactRates replaces sampled rates with exact ones where available, and adds the blocks that drop too few packets
-// to be sampled.
+// mergeExactRates corrects the sampled rates in rows with the exact rates of blocks, and adds the blocks that drop too
+// few packets to be sampled. It returns up to limit rows, highest rate first.
 func mergeExactRates(rows []control.Talker, exact []Talker, limit int) []control.Talker {
 	for _, talker := range exact {
 		i := slices.IndexFunc(rows, func(r control.Talker) bool { return r.Source == talker.Source })
 		if i >= 0 {
+			// Replace only the part of the rate that is due to the block. The source may have other drops too.
 			row := &rows[i]
 			reason := dropReasonFor(talker.Source)
 			row.Rate += talker.Rate - row.Reasons[reason]

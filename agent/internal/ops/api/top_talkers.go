@@ -15,8 +15,10 @@ import (
 // This file finds the sources with the highest current packet rates, from samples or from exact counts. It tracks a
 // fixed number of sources (see [sketch.TopK]), so spoofed addresses cannot increase its memory use.
 //
-// The weight of a sample halves every HalfLife. Instead of decaying all weights continuously, newer samples are given
-// larger weights, which yields the same order. All weights are scaled down occasionally.
+// The weight of a sample halves every HalfLife. Decaying all weights continuously would be slow, so newer samples get
+// larger weights instead, which yields the same proportions: a sample at the reference time has weight 1, a sample one
+// HalfLife later has weight 2, and so on. When the weights get too large, all are scaled down and the reference time
+// moves to the present.
 
 const (
 	// HalfLife is the time in which the weight of a sample halves. Rates are averages over roughly this period.
@@ -24,8 +26,9 @@ const (
 	// TalkerTTL is how long a source stays listed after its last sample.
 	TalkerTTL = time.Minute
 
-	maxPorts        = 8 // maximum number of destination ports recorded per source
-	maxSampleWeight = 1e9
+	maxPorts        = 8    // maximum number of destination ports recorded per source
+	maxSampleWeight = 1e9  // weight above which all weights are scaled down
+	minTotalRate    = 1e-3 // rate per second below which a reason is omitted from the totals
 )
 
 // Talker holds the traffic statistics of one source. Rates are in samples per second.
@@ -41,7 +44,7 @@ type Talker struct {
 // Talkers tracks the sources with the highest packet rates. It is not safe for concurrent use.
 type Talkers struct {
 	maxSources     int
-	epoch          time.Time // time at which a sample has weight 1
+	referenceTime  time.Time // time at which a sample has weight 1
 	sources        *sketch.TopK[netip.Prefix, talkerDetails]
 	weightByReason map[string]float64 // time-decayed packet count of all sources for each drop reason
 }
@@ -89,18 +92,18 @@ func (t *Talkers) AddToTotal(reason string, n uint64, at time.Time) {
 	t.weightByReason[reason] += float64(n) * t.weightAt(at)
 }
 
-// weightAt returns the weight of a packet received at the given time.
+// weightAt returns the weight of a packet received at the given time. It may rescale or discard the existing weights.
 func (t *Talkers) weightAt(at time.Time) float64 {
 	// If the clock was set back, discard all data. Otherwise new samples would have almost no weight until the clock
 	// caught up.
-	if at.Sub(t.epoch) < -TalkerTTL {
+	if at.Sub(t.referenceTime) < -TalkerTTL {
 		*t = *NewTalkers(t.maxSources)
 	}
-	if t.epoch.IsZero() {
-		t.epoch = at
+	if t.referenceTime.IsZero() {
+		t.referenceTime = at
 	}
 
-	weight := math.Exp2(float64(at.Sub(t.epoch)) / float64(HalfLife))
+	weight := math.Exp2(float64(at.Sub(t.referenceTime)) / float64(HalfLife))
 	if weight > maxSampleWeight {
 		t.rescale(at)
 		weight = 1
@@ -108,10 +111,11 @@ func (t *Talkers) weightAt(at time.Time) float64 {
 	return weight
 }
 
+// addWeight adds weight to a source, and returns its details. A new source may evict the one with the lowest weight.
 func (t *Talkers) addWeight(p netip.Prefix, reason string, weight float64, at time.Time) *talkerDetails {
-	counter, fresh := t.sources.Add(p, weight)
+	counter, isNew := t.sources.Add(p, weight)
 	details := &counter.Value
-	if fresh {
+	if isNew {
 		// Reuse the memory of the source that was evicted, if any.
 		if details.reasons == nil {
 			details.reasons = map[string]float64{}
@@ -130,14 +134,14 @@ func (t *Talkers) addWeight(p netip.Prefix, reason string, weight float64, at ti
 
 // rescale scales all weights so that a sample at time now has weight 1.
 func (t *Talkers) rescale(now time.Time) {
-	factor := math.Exp2(-float64(now.Sub(t.epoch)) / float64(HalfLife))
+	factor := math.Exp2(-float64(now.Sub(t.referenceTime)) / float64(HalfLife))
 	for _, c := range t.sources.Counters() {
 		c.Weight *= factor
 		c.Error *= factor
 		scaleValues(c.Value.reasons, factor)
 	}
 	scaleValues(t.weightByReason, factor)
-	t.epoch = now
+	t.referenceTime = now
 }
 
 func scaleValues(m map[string]float64, factor float64) {
@@ -150,17 +154,18 @@ func scaleValues(m map[string]float64, factor float64) {
 // sources that have no sample within TalkerTTL.
 func (t *Talkers) Top(n int, now time.Time) (list []Talker, total map[string]float64) {
 	total = map[string]float64{}
-	if t.epoch.IsZero() {
+	if t.referenceTime.IsZero() {
 		return nil, total
 	}
-	if now.Before(t.epoch) {
-		now = t.epoch
+	if now.Before(t.referenceTime) {
+		now = t.referenceTime
 	}
 
-	// For a constant packet rate r, the decayed sum of weights converges to r * HalfLife / ln 2.
-	perSecond := math.Exp2(-float64(now.Sub(t.epoch))/float64(HalfLife)) * math.Ln2 / HalfLife.Seconds()
+	// perSecond converts a weight to a rate. Decaying it to the present gives a count of recent packets, and for a
+	// constant rate r, that count converges to r * HalfLife / ln 2.
+	perSecond := math.Exp2(-float64(now.Sub(t.referenceTime))/float64(HalfLife)) * math.Ln2 / HalfLife.Seconds()
 	for reason, weight := range t.weightByReason {
-		if rate := weight * perSecond; rate > 1e-3 {
+		if rate := weight * perSecond; rate > minTotalRate {
 			total[reason] = rate
 		}
 	}

@@ -23,8 +23,10 @@ const (
 	hookFailureTTL = time.Minute
 )
 
-// Watchers tracks the clients of GET /v1/watch. Each request uses a new connection, so a watcher is identified by its
-// process.
+// Watchers tracks the clients of GET /v1/watch for the status. Such a client follows the changes to the blocklist, and
+// may pass them to a hook program, for example to update a firewall.
+//
+// A client sends one request after another, each on a new connection, so it is identified by its process.
 type Watchers struct {
 	isRunning func(pid int) bool
 
@@ -66,7 +68,7 @@ func (ws *Watchers) WatchStarted(watcher control.Watcher) (done func()) {
 	if state == nil {
 		state = &watcherState{firstRequest: time.Now()}
 		ws.expireLocked(state.firstRequest)
-		if len(ws.clients) < maxWatchers {
+		if len(ws.clients) < maxWatchers { // further watchers are served, but not listed
 			ws.clients[watcher] = state
 		}
 	}
@@ -92,18 +94,20 @@ func (ws *Watchers) WatchFailed(watcher control.Watcher, reason string) {
 	}
 }
 
+// expireLocked removes old hook failures, and the watchers that have stopped sending requests.
 func (ws *Watchers) expireLocked(now time.Time) {
 	maps.DeleteFunc(ws.failures, func(_ string, f hookFailure) bool { return now.Sub(f.failedAt) > hookFailureTTL })
 	maps.DeleteFunc(ws.clients, func(w control.Watcher, s *watcherState) bool {
+		hasPID := w.PID > 0 // the PID of a process in another namespace is unknown
 		switch {
 		case s.activeRequests > 0:
 			return false
-		case w.PID > 0 && !ws.isRunning(w.PID):
+		case hasPID && !ws.isRunning(w.PID):
 			return true
+		case hasPID && w.Program != "":
+			return false // it may be waiting for a slow hook, so it stays listed for as long as its process exists
 		}
-		// A watcher that runs a hook may be busy for long, so it stays listed for as long as its process exists.
-		mayBeInHook := w.Program != "" && w.PID != 0
-		return !mayBeInHook && now.Sub(s.lastRequest) > watcherIdleTimeout
+		return now.Sub(s.lastRequest) > watcherIdleTimeout
 	})
 }
 

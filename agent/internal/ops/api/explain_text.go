@@ -1,0 +1,133 @@
+package api
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
+)
+
+// DescribeDecision returns the decision and its consequences as text that helpdesk staff can read to a customer, such
+// as:
+//
+//	192.0.2.7 is BLOCKED on port 25 until 10:30 (2h left) because it repeatedly failed to log in
+//	192.0.2.7 is not blocked: it was unblocked at 09:15. Queued mail will arrive when the sending server retries, ...
+//	192.0.2.7 is not blocked: there is no evidence against it. If its mail is being rejected, check the mail ...
+//
+// node is the name of this node. rejection is a clause about why the mail server itself rejects the client, or "".
+func DescribeDecision(why *control.Why, node, rejection string, now time.Time) string {
+	client := control.ShortPrefix(why.Prefix)
+	if why.Waits != "" { // the client is not blocked, but delayed during a flood
+		return fmt.Sprintf("%s %s. It will retry automatically. "+
+			"To admit it immediately, run: mxshieldctl allow add %s --for 1d", client, why.Waits, client)
+	}
+
+	// If the client is not blocked, the text ends with what else may keep its mail away.
+	advice := ". If its mail is being rejected, check the mail server's log"
+	if rejection != "" {
+		advice = "; however, " + rejection
+	}
+
+	decision := &why.Decision
+	switch decision.Rule {
+	case block.RuleBlock, block.RuleManualBlock:
+		return why.DescribeBlock(now) + blockCaveats(why, node)
+	case block.RuleNever, block.RuleConfig:
+		return fmt.Sprintf("%s is never blocked: %s (%s)%s", client, decision.Never.Rule, decision.Never.Prefix, advice)
+	case block.RuleSender:
+		return client + describeExemption(why) + advice
+	case block.RuleManualAllow, block.RuleCleared:
+		if !control.RecentUnblockTime(decision, now).IsZero() {
+			advice = ". " + strings.TrimSuffix(control.RetryNotice, ".")
+		}
+		return client + " is not blocked: " + describeRelease(why, node, now) + advice
+	}
+
+	// No entry applies to the client.
+	score := ""
+	if current := why.Known; current != nil {
+		score = fmt.Sprintf(": its score is %.0f and the threshold is %.0f (%s)",
+			current.Score, current.Threshold, current.Words)
+	} else if rejection == "" {
+		score = ": there is no evidence against it"
+	}
+	return client + " is not blocked" + score + advice
+}
+
+// blockCaveats returns additional notes about a block: which ports stay open, where it applies, and which host has more
+// details. Each note begins with a semicolon.
+func blockCaveats(why *control.Why, node string) (notes string) {
+	if never := why.Decision.Never; never != nil && never.Ports != 0 { // an exemption for some ports only
+		notes = "; the other ports remain open to it because of " + never.Rule
+	}
+
+	switch entry := why.Decision.By; {
+	case entry.Local:
+		notes += "; the block applies only to this node and is lifted when the DNSBL listing ends"
+	case why.Unshared:
+		notes += "; the block applies only to this node (cluster.share_blocks: false)"
+	case entry.Automatic() && entry.Origin != node && why.Grounds == nil:
+		notes += fmt.Sprintf("; for details, run `mxshieldctl why` on node %.64s "+
+			"(an older release created or forwarded this block)", entry.Origin)
+	}
+
+	if why.PassReason != "" {
+		notes += "; " + why.PassReason
+	}
+	return notes
+}
+
+// describeExemption returns the predicate of a sentence about a client that is exempt as a legitimate sender, such as
+// " is not blocked: allowlisted by spf:example.org (192.0.2.0/24)".
+func describeExemption(why *control.Why) string {
+	never := why.Decision.Never
+	exemption := "exempt because of"
+	if config.IsDNSAllow(never.Rule) {
+		exemption = "allowlisted by"
+	}
+	exemption += fmt.Sprintf(" %s (%s)", never.Rule, never.Prefix)
+
+	// Mention an offense that would otherwise have led to a block.
+	offence := why.BlockReason()
+	if current := why.Known; offence == "" && current != nil && current.Score >= current.Threshold {
+		offence = "its score has reached the threshold (" + current.Words + ")"
+	}
+	if offence != "" {
+		return " would be blocked because " + offence + ", but it is " + exemption
+	}
+	return " is not blocked: " + exemption
+}
+
+// describeRelease returns a clause about when and where a client was allowlisted or unblocked, such as "it was
+// unblocked on node mx2 at 09:15". It names the node only if that is not this one.
+func describeRelease(why *control.Why, node string, now time.Time) string {
+	onNode := func(e *block.Entry) string {
+		if e.Origin == node {
+			return ""
+		}
+		return fmt.Sprintf(" on node %.64s", e.Origin)
+	}
+
+	if why.Decision.Rule == block.RuleManualAllow {
+		allow := why.Decision.By
+		subject := "it"
+		if allow.Prefix != why.Prefix {
+			subject = control.ShortPrefix(allow.Prefix)
+		}
+		return subject + " has been allowlisted" + onNode(allow) + " since " + control.FormatClock(allow.Since, now)
+	}
+
+	unblock := why.Decision.Clear
+	if unblock.IsDelisting() { // no operator was involved
+		return "its block was lifted" + onNode(unblock) + " " + control.DescribeLift(unblock, now)
+	}
+	text := "it was unblocked" + onNode(unblock) + " at " + control.FormatClock(unblock.Since, now)
+	// Even an unblock without a grace period may end up to a second from now, because its end is rounded up.
+	if unblock.Until.Sub(now) > time.Second {
+		text += " and is exempt from automatic blocks until " + control.FormatClock(unblock.Until, now)
+	}
+	return text
+}
