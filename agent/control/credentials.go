@@ -108,13 +108,8 @@ var userNamePattern = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.@$-]{0,63}$`)
 // os/user, which without cgo falls back to $USER for such a UID (lookup_stubs.go), and any caller can set that
 // variable.
 func DescribeUser(uid uint32) string {
-	passwd, _ := os.ReadFile("/etc/passwd")
-	return describeUser(uid, string(passwd))
-}
-
-func describeUser(uid uint32, passwd string) string {
 	id := strconv.FormatUint(uint64(uid), 10)
-	if name := lookupPasswdName(passwd, id); name != "" {
+	if name := UserName(id); name != "" {
 		return name + " (uid " + id + ")"
 	}
 	return "uid " + id

@@ -47,17 +47,17 @@ func TestDescribeUserIgnoresUnsafeNames(t *testing.T) {
 		"anna:x:1000:1000::/home/anna:/bin/sh\n" +
 		"broken\n" +
 		"\x1b[31m:x:8:8::/:\n" // has an escape sequence
-	t.Setenv("USER", "root") // must not be taken as the name of an unknown UID
 
-	for uid, want := range map[uint32]string{
-		0:    "root (uid 0)",
-		7:    "uid 7",
-		8:    "uid 8",
-		9:    "uid 9",
-		1000: "anna (uid 1000)",
-	} {
-		if got := describeUser(uid, passwd); got != want {
-			t.Errorf("describeUser(%d) = %q, want %q", uid, got, want)
+	for uid, want := range map[string]string{"0": "root", "7": "", "8": "", "9": "", "1000": "anna"} {
+		if got := lookupPasswdName(passwd, uid); got != want {
+			t.Errorf("lookupPasswdName(%s) = %q, want %q", uid, got, want)
+		}
+	}
+
+	t.Setenv("USER", "root") // must not be taken as the name of an unknown UID
+	for uid, want := range map[uint32]string{0: "root (uid 0)", 1_000_001: "uid 1000001"} {
+		if got := DescribeUser(uid); got != want {
+			t.Errorf("DescribeUser(%d) = %q, want %q", uid, got, want)
 		}
 	}
 }

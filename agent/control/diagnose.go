@@ -144,12 +144,8 @@ func handleAsk(agent Agent, r *request) (any, error) {
 			"give an IP address, a domain, an email address or a bounce message")
 	}
 
-	ctx, cancel := context.WithTimeout(r.Context(), askTimeout)
-	defer cancel()
-	if err := r.server.askSlots.acquire(ctx, retryHint+", or run `mxshieldctl why` with an IP address"); err != nil {
-		return nil, err
-	}
-	defer r.server.askSlots.release()
-
-	return asker.Ask(ctx, body.Text)
+	const busyHint = retryHint + ", or run `mxshieldctl why` with an IP address"
+	return r.server.askSlots.run(r, askTimeout, busyHint, func(ctx context.Context) (any, error) {
+		return asker.Ask(ctx, body.Text)
+	})
 }

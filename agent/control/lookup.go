@@ -63,14 +63,9 @@ func handleLookup(agent Agent, r *request) (any, error) {
 		return nil, badRequest(prefix.String()+" is not a single IP address", "look up one IP address in the range")
 	}
 
-	ctx, cancel := context.WithTimeout(r.Context(), lookupTimeout)
-	defer cancel()
-	if err := r.server.lookupSlots.acquire(ctx, retryHint); err != nil {
-		return nil, err
-	}
-	defer r.server.lookupSlots.release()
-
-	return agent.Lookup(ctx, prefix.Addr())
+	return r.server.lookupSlots.run(r, lookupTimeout, retryHint, func(ctx context.Context) (any, error) {
+		return agent.Lookup(ctx, prefix.Addr())
+	})
 }
 
 const retryHint = "try again in a moment"
@@ -78,14 +73,19 @@ const retryHint = "try again in a moment"
 // lookupLimiter is a semaphore that limits concurrent lookups to its capacity.
 type lookupLimiter chan struct{}
 
-// acquire waits for a free slot. If ctx ends first, it returns an error with the given hint.
-func (l lookupLimiter) acquire(ctx context.Context, hint string) error {
+// run waits for a free slot, and then returns the result of lookup. The timeout covers both steps. If no slot becomes
+// free in time, run returns an error with the given hint.
+func (l lookupLimiter) run(
+	r *request, timeout time.Duration, hint string, lookup func(context.Context) (any, error),
+) (any, error) {
+	ctx, cancel := context.WithTimeout(r.Context(), timeout)
+	defer cancel()
+
 	select {
 	case l <- struct{}{}:
-		return nil
+		defer func() { <-l }()
+		return lookup(ctx)
 	case <-ctx.Done():
-		return &Error{Status: http.StatusServiceUnavailable, Text: "too many concurrent lookups", Hint: hint}
+		return nil, &Error{Status: http.StatusServiceUnavailable, Text: "too many concurrent lookups", Hint: hint}
 	}
 }
-
-func (l lookupLimiter) release() { <-l }

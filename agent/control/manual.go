@@ -2,6 +2,7 @@ package control
 
 import (
 	"fmt"
+	"net/netip"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -62,17 +63,7 @@ func (r *BlockRequest) parseDuration() (d time.Duration, forever bool, err error
 }
 
 func handleBlock(agent Agent, r *request, body BlockRequest) (any, error) {
-	prefix, err := parsePrefix(body.Prefix)
-	if err != nil {
-		return nil, err
-	}
-	d, forever, err := body.parseDuration()
-	if err != nil {
-		return nil, err
-	}
-
-	result, err := agent.Block(r.actor(), prefix, d, forever, body.Reason)
-	return Done{Results: []block.Result{result}}, err
+	return addEntry(agent.Block, r, body)
 }
 
 func handleAllow(agent Agent, r *request, body BlockRequest) (any, error) {
@@ -82,7 +73,14 @@ func handleAllow(agent Agent, r *request, body BlockRequest) (any, error) {
 	if IsName(body.Prefix) {
 		return allowName(agent, r, body)
 	}
+	return addEntry(agent.Allow, r, body)
+}
 
+// An addFunc is Agent.Block or Agent.Allow.
+type addFunc func(actor string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error)
+
+// addEntry parses a request for a block or an allowlist entry, and passes it to add.
+func addEntry(add addFunc, r *request, body BlockRequest) (any, error) {
 	prefix, err := parsePrefix(body.Prefix)
 	if err != nil {
 		return nil, err
@@ -92,7 +90,7 @@ func handleAllow(agent Agent, r *request, body BlockRequest) (any, error) {
 		return nil, err
 	}
 
-	result, err := agent.Allow(r.actor(), prefix, d, forever, body.Reason)
+	result, err := add(r.actor(), prefix, d, forever, body.Reason)
 	return Done{Results: []block.Result{result}}, err
 }
 

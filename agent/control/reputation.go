@@ -132,7 +132,11 @@ func handleReputation(agent Agent, r *request) {
 	// The DNS checks of an address are slow, so they run before the request takes a slot for a large response.
 	var about *OwnAddressDetails
 	if own, ok := agent.(OwnAgent); ok && addr.IsValid() {
-		about, err = lookupOwnAddress(own, r, addr)
+		_, err := r.server.lookupSlots.run(r, lookupTimeout, retryHint, func(ctx context.Context) (any, error) {
+			details, err := own.AboutOwn(ctx, addr)
+			about = &details
+			return nil, err
+		})
 		if err != nil {
 			r.reply(nil, err)
 			return
@@ -144,18 +148,6 @@ func handleReputation(agent Agent, r *request) {
 		reputation.About = about
 		return reputation, err
 	})
-}
-
-func lookupOwnAddress(agent OwnAgent, r *request, addr netip.Addr) (*OwnAddressDetails, error) {
-	ctx, cancel := context.WithTimeout(r.Context(), lookupTimeout)
-	defer cancel()
-	if err := r.server.lookupSlots.acquire(ctx, retryHint); err != nil {
-		return nil, err
-	}
-	defer r.server.lookupSlots.release()
-
-	about, err := agent.AboutOwn(ctx, addr)
-	return &about, err
 }
 
 // parseReputationQuery returns the selected address, which is the zero Addr for all, and the maximum number of events.

@@ -25,9 +25,6 @@ type request struct {
 // actor describes the calling user for the audit trail.
 func (r *request) actor() string { return r.creds().String() }
 
-// reply sends err if it is not nil, and otherwise v.
-func (r *request) reply(v any, err error) { r.server.reply(r.writer, v, err) }
-
 // replyLarge sends the result of build. Only a few large responses may be in memory at once, so it first waits for a
 // free slot, which it keeps until the response is written.
 func (r *request) replyLarge(build func() (any, error)) {

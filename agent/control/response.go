@@ -2,17 +2,30 @@ package control
 
 import (
 	"bufio"
-	"cmp"
 	"encoding/json"
 	"io"
 	"net/http"
 	"runtime/debug"
 )
 
-// writeJSON produces the same output as json.Encoder, but streams the rows of large responses one by one, whereas an
-// Encoder buffers the whole text.
+// reply sends err if it is not nil, and otherwise v.
+func (r *request) reply(v any, err error) {
+	r.writer.Header().Set("Content-Type", "application/json")
+	if err != nil {
+		apiErr := toAPIError(err)
+		r.writer.WriteHeader(apiErr.Status)
+		v = apiErr
+	}
+
+	if err := writeJSON(r.writer, v); err != nil {
+		r.server.log.Debug("cannot send control API response", "error", err)
+	}
+}
+
+// writeJSON produces the same output as json.Encoder. An Encoder would hold the whole text in memory, so writeJSON
+// spells out the two types of response that can be very large, and encodes their rows one by one.
 func writeJSON(to io.Writer, v any) error {
-	w := &rowWriter{w: bufio.NewWriter(to)}
+	w := &rowWriter{Writer: bufio.NewWriter(to)}
 	switch v := v.(type) {
 	case List:
 		writeRows(w, `{"entries":`, v.Entries)
@@ -23,7 +36,7 @@ func writeJSON(to io.Writer, v any) error {
 		if v.Next != "" {
 			w.writeValue(`,"next":`, v.Next)
 		}
-		w.writeString("}\n")
+		w.WriteString("}")
 	case Reputation:
 		w.writeValue(`{"now":`, v.Now)
 		writeRows(w, `,"own":`, v.Own)
@@ -32,88 +45,72 @@ func writeJSON(to io.Writer, v any) error {
 		if v.About != nil {
 			w.writeValue(`,"about":`, v.About)
 		}
-		w.writeString("}\n")
+		w.WriteString("}")
 	default:
 		w.writeValue("", v)
-		w.writeString("\n")
 	}
 
 	if w.err != nil {
 		return w.err
 	}
-	return w.w.Flush()
+	w.WriteString("\n")
+	return w.Flush()
 }
 
-// rowWriter writes JSON fragments and stops at the first error, which it retains.
+// rowWriter writes JSON in pieces. A bufio.Writer repeats its first error in all later calls, so the results of
+// WriteString need no check.
 type rowWriter struct {
-	w   *bufio.Writer
-	err error
+	*bufio.Writer
+	err error // first error of writeValue
 }
 
-func (w *rowWriter) writeString(s string) {
-	if w.err == nil {
-		_, w.err = w.w.WriteString(s)
-	}
-}
-
-// writeValue writes prefix, followed by v in JSON.
+// writeValue writes prefix, followed by v in JSON. After an error, it does nothing.
 func (w *rowWriter) writeValue(prefix string, v any) {
-	w.writeString(prefix)
-	b, err := json.Marshal(v)
-	w.err = cmp.Or(w.err, err)
-	if w.err == nil {
-		_, w.err = w.w.Write(b)
-	}
-}
-
-func writeRows[T any](w *rowWriter, prefix string, list []T) {
-	if len(list) == 0 {
-		w.writeValue(prefix, list)
+	if w.err != nil {
 		return
 	}
 
-	prefix += "["
-	for i := range list {
-		if w.err != nil {
-			return // skip the remaining rows after a write error
-		}
-		w.writeValue(prefix, &list[i])
-		prefix = ","
+	data, err := json.Marshal(v)
+	if err == nil {
+		w.WriteString(prefix)
+		_, err = w.Write(data)
 	}
-	w.writeString("]")
+	w.err = err
 }
 
-// reply sends err if it is not nil, and otherwise v.
-func (s *Server) reply(w http.ResponseWriter, v any, err error) {
-	w.Header().Set("Content-Type", "application/json")
-	if err != nil {
-		e := toAPIError(err)
-		w.WriteHeader(e.Status)
-		v = e
+// writeRows writes prefix, followed by rows as a JSON array.
+func writeRows[T any](w *rowWriter, prefix string, rows []T) {
+	if len(rows) == 0 {
+		w.writeValue(prefix, rows) // null or []
+		return
 	}
 
-	if err := writeJSON(w, v); err != nil {
-		s.log.Debug("cannot send control API response", "error", err)
+	before := prefix + "["
+	for i := range rows {
+		w.writeValue(before, &rows[i])
+		before = ","
 	}
+	w.WriteString("]")
 }
 
-// recoverPanic turns a panic in the handler of r into a 500 response. The agent must keep running, because it protects
-// the host. It must be called directly by defer.
-func (s *Server) recoverPanic(w http.ResponseWriter, r *http.Request) {
+// recoverPanic turns a panic in the handler of r into a 500 response, because the agent must keep protecting the host.
+// It must be called directly by defer.
+func (r *request) recoverPanic() {
 	value := recover()
 	if value == nil {
 		return
 	}
 
-	what := r.Method + " " + r.URL.Path
+	route := r.Method + " " + r.URL.Path
 	stack := debug.Stack()
-	s.log.Error("recovered from panic in control API request", "request", what, "panic", value, "stack", string(stack))
-	if s.onPanic != nil {
-		(*s.onPanic)("control request "+what, value, stack)
+	r.server.log.Error("recovered from panic in control API request",
+		"request", route, "panic", value, "stack", string(stack))
+	if onPanic := r.server.onPanic; onPanic != nil {
+		(*onPanic)("control request "+route, value, stack)
 	}
 
 	// If part of the response has already been sent, the client sees a truncated response.
-	s.reply(w, nil, &Error{
+	r.reply(nil, &Error{
 		Status: http.StatusInternalServerError,
 		Text:   "internal error while handling the request; the agent is still running",
 		Hint:   "please report this bug, with the details from `journalctl -u mxshield-agent`",

@@ -85,7 +85,7 @@ var routes = []route{
 // Handler returns the API as a handler, for use without the socket.
 func (s *Server) Handler() http.Handler {
 	mux := http.NewServeMux()
-	mux.HandleFunc("/", s.replyNotFound)
+	mux.Handle("/", plain(handleNotFound)(s))
 
 	roles := map[string]role{} // by pattern
 	for _, route := range routes {
@@ -96,25 +96,26 @@ func (s *Server) Handler() http.Handler {
 	}
 
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		defer s.recoverPanic(w, r)
+		req := &request{Request: r, server: s, writer: w}
+		defer req.recoverPanic()
 
 		// A restricted socket also denies requests for unknown routes, since they list no role.
 		_, pattern := mux.Handler(r)
 		if s.rights != nil && !s.rights.has(roles[pattern]) {
-			s.reply(w, nil, &s.rights.deniedErr)
+			req.reply(nil, &s.rights.deniedErr)
 			return
 		}
 		mux.ServeHTTP(w, r)
 	})
 }
 
-func (s *Server) replyNotFound(w http.ResponseWriter, r *http.Request) {
-	s.reply(w, nil, &Error{
+func handleNotFound(_ Agent, r *request) (any, error) {
+	return nil, &Error{
 		Status: http.StatusNotFound,
 		// mxshieldctl matches the start of this text to detect an agent that is too old for a request.
 		Text: fmt.Sprintf("no such request: %.20s %.100q", r.Method, r.URL.Path),
 		Hint: sameVersionHint,
-	})
+	}
 }
 
 // A handler returns the function that serves a route on s, or nil if the agent of s does not support the route.

@@ -16,16 +16,10 @@ import (
 // some characters as commands (ECMA-48: ESC and U+0080 to U+009F), and others reverse the text direction. The agent and
 // mxshieldctl write through NewTerminalWriter, so that none of these characters reaches the terminal.
 
-// isTerminalControl reports whether r is an invisible character that affects the terminal or the surrounding text.
+// isTerminalControl reports whether r is an invisible character that affects the terminal or the surrounding text: a
+// control character, a line separator (Zl), a paragraph separator (Zp), or a change of the text direction.
 func isTerminalControl(r rune) bool {
-	switch {
-	case unicode.IsControl(r), r == 0x2028, r == 0x2029: // C0, DEL, C1, and line and paragraph separators
-		return true
-	// These characters control bidirectional text.
-	case r >= 0x202a && r <= 0x202e, r >= 0x2066 && r <= 0x2069, r == 0x200e, r == 0x200f, r == 0x061c:
-		return true
-	}
-	return false
+	return unicode.IsControl(r) || unicode.In(r, unicode.Zl, unicode.Zp, unicode.Bidi_Control)
 }
 
 // escapeRune returns a control character as an escape such as \u009b, which is also valid inside a JSON string.
