@@ -121,11 +121,9 @@ func (h *AccountHandler) ClearAccount(who, login string, wasOwner bool) (control
 	}
 
 	if len(open) == 0 {
-		return control.Done{}, &control.Error{
-			Status: http.StatusNotFound,
-			Text:   "no open incident for " + control.Printable(login),
-			Hint:   "run `mxshieldctl accounts` to list open incidents",
-		}
+		return control.Done{}, apiError(http.StatusNotFound,
+			"no open incident for "+control.Printable(login),
+			"run `mxshieldctl accounts` to list open incidents")
 	}
 
 	names := map[string]bool{}

@@ -15,11 +15,6 @@ import (
 // so `list`, `why` and `status` show it. A client is "known" if the agent or a peer has seen any sign that it is
 // legitimate, and its history.Standing holds these signs.
 
-// activityOf returns the accepted mail and logins of a client, or nil if it is unknown.
-func activityOf(h *history.History, client netip.Addr, now time.Time) *control.Activity {
-	return addActivity(nil, h.Standing(client, now))
-}
-
 // addActivity adds the activity of a client to sum if the client is known, and returns sum. It allocates a nil sum.
 func addActivity(sum *control.Activity, standing history.Standing) *control.Activity {
 	if !standing.IsKnown() {

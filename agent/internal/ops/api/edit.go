@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
@@ -90,8 +89,16 @@ func (ed *Editor) applyEntry(who string, entry block.Entry, at time.Time) (block
 	return result, nil
 }
 
-// resetScoresAndSync resets the scores within the unblocked prefixes, and waits until the entries are on disk.
-func (ed *Editor) resetScoresAndSync(unblocked []netip.Prefix, entries []block.Entry) error {
+// resetScoresAndSync completes the changes that applyEntry has made. It resets the scores of the clients that the entries
+// unblock, and waits until the entries are on disk.
+func (ed *Editor) resetScoresAndSync(entries []block.Entry) error {
+	var unblocked []netip.Prefix
+	for _, entry := range entries {
+		if entry.Kind == block.Clear {
+			unblocked = append(unblocked, entry.Prefix)
+		}
+	}
+
 	if len(unblocked) > 0 {
 		ed.opts.Submit(engine.Unblocked(unblocked))
 	}
@@ -139,7 +146,6 @@ func (ed *Editor) Unblock(who string, list []netip.Prefix, hold time.Duration, r
 	results := []block.Result{}
 	var errs []error
 	var entries []block.Entry
-	var cleared []netip.Prefix
 	for _, p := range list {
 		entry := block.Entry{Prefix: p, Kind: block.Clear, Until: now.Add(hold), Reason: reason}
 		result, err := ed.applyEntry(who, entry, now)
@@ -151,10 +157,9 @@ func (ed *Editor) Unblock(who string, list []netip.Prefix, hold time.Duration, r
 		ed.opts.State.LogManual(who, "unblock", p, reason)
 		results = append(results, result)
 		entries = append(entries, result.Entry)
-		cleared = append(cleared, p)
 	}
 
-	errs = append(errs, ed.resetScoresAndSync(cleared, entries))
+	errs = append(errs, ed.resetScoresAndSync(entries))
 	return results, errors.Join(errs...)
 }
 
@@ -164,20 +169,16 @@ func (ed *Editor) Disallow(who string, p netip.Prefix) (block.Result, error) {
 	// An allowlist entry from the config is a never-block rule, which only a reload can remove.
 	for _, never := range ed.opts.Table.Never() {
 		if never.Config && never.Prefix == p {
-			return block.Result{}, &control.Error{
-				Status: http.StatusConflict,
-				Text:   fmt.Sprintf("cannot remove %s: it is the %s", p, never.Rule),
-				Hint:   "remove the entry from the config and reload the agent",
-			}
+			return block.Result{}, apiError(http.StatusConflict,
+				fmt.Sprintf("cannot remove %s: it is the %s", p, never.Rule),
+				"remove the entry from the config and reload the agent")
 		}
 	}
 
 	if !ed.opts.Table.Allowed(p, now) {
-		return block.Result{}, &control.Error{
-			Status: http.StatusNotFound,
-			Text:   fmt.Sprintf("%s is not on the allowlist; nothing was removed", p),
-			Hint:   "run `mxshieldctl allow list`, and give the entry exactly as it is shown there",
-		}
+		return block.Result{}, apiError(http.StatusNotFound,
+			fmt.Sprintf("%s is not on the allowlist; nothing was removed", p),
+			"run `mxshieldctl allow list`, and give the entry exactly as it is shown there")
 	}
 	return ed.applyAndSync(who, block.Entry{Prefix: p, Kind: block.Disallow})
 }

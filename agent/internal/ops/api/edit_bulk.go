@@ -55,7 +55,6 @@ func (ed *Editor) applyInBatches(who string, list []control.Order) (control.Orde
 func (ed *Editor) applyBatch(who string, batch []control.Order, sum *control.OrderSummary, counts kindCounts) error {
 	now := time.Now()
 	var entries []block.Entry
-	var cleared []netip.Prefix
 	for i := range batch {
 		order := &batch[i]
 		end := order.End(now, ed.opts.Block.Duration)
@@ -86,9 +85,6 @@ func (ed *Editor) applyBatch(who string, batch []control.Order, sum *control.Ord
 		sum.Cancelled += result.CancelledTotal
 		counts[order.Kind]++
 		entries = append(entries, result.Entry)
-		if order.Kind == block.Clear {
-			cleared = append(cleared, order.Prefix)
-		}
 	}
-	return ed.resetScoresAndSync(cleared, entries)
+	return ed.resetScoresAndSync(entries)
 }

@@ -32,11 +32,9 @@ func (ed *Editor) AllowName(
 ) (control.Sender, error) {
 	allow, err := config.ParseDNSAllow(name)
 	if err != nil {
-		return control.Sender{}, &control.Error{
-			Status: http.StatusBadRequest,
-			Text:   err.Error(),
-			Hint:   "use an entry such as spf:example.org, domain:example.org or host:mx.example.org",
-		}
+		return control.Sender{}, apiError(http.StatusBadRequest,
+			err.Error(),
+			"use an entry such as spf:example.org, domain:example.org or host:mx.example.org")
 	}
 
 	now := time.Now()
@@ -46,21 +44,17 @@ func (ed *Editor) AllowName(
 	// Reject a name that DNS says is wrong. After a timeout or a temporary failure, accept it and resolve it later.
 	_, err = dnsallow.ExpandRule(ctx, ed.opts.Resolver, allow)
 	if err != nil && !resolve.Temporary(err) && ctx.Err() == nil {
-		return control.Sender{}, &control.Error{
-			Status: http.StatusBadRequest,
-			Text:   fmt.Sprintf("cannot allowlist %s: %v", allow.Rule, err),
-			Hint:   "check the spelling, or allowlist an IP address or CIDR range instead",
-		}
+		return control.Sender{}, apiError(http.StatusBadRequest,
+			fmt.Sprintf("cannot allowlist %s: %v", allow.Rule, err),
+			"check the spelling, or allowlist an IP address or CIDR range instead")
 	}
 
 	const limit = allowlist.MaxManualDNSEntries
 	existing := ed.opts.Registry.ManualDNSEntries(now)
 	if len(existing) >= limit && !slices.Contains(existing, allow) {
-		return control.Sender{}, &control.Error{
-			Status: http.StatusConflict,
-			Text:   fmt.Sprintf("too many manual DNS-based allowlist entries (maximum %d)", limit),
-			Hint:   "run `mxshieldctl allow list` to find unused entries, and remove them",
-		}
+		return control.Sender{}, apiError(http.StatusConflict,
+			fmt.Sprintf("too many manual DNS-based allowlist entries (maximum %d)", limit),
+			"run `mxshieldctl allow list` to find unused entries, and remove them")
 	}
 
 	entry := allowlist.ManualDNSEntry{Reason: reason, Since: now.UTC()}
@@ -83,11 +77,9 @@ func (ed *Editor) AllowName(
 func (ed *Editor) DisallowName(who, name string) (control.Sender, error) {
 	allow, err := config.ParseDNSAllow(name)
 	if err != nil {
-		return control.Sender{}, &control.Error{
-			Status: http.StatusBadRequest,
-			Text:   err.Error(),
-			Hint:   "run `mxshieldctl allow list` to see the allowlist",
-		}
+		return control.Sender{}, apiError(http.StatusBadRequest,
+			err.Error(),
+			"run `mxshieldctl allow list` to see the allowlist")
 	}
 
 	if ed.opts.Registry.Get(allow.Rule).Manual != nil {
@@ -100,24 +92,18 @@ func (ed *Editor) DisallowName(who, name string) (control.Sender, error) {
 	sender, found := ed.findDNSEntry(allow.Rule)
 	switch {
 	case !found:
-		return control.Sender{}, &control.Error{
-			Status: http.StatusNotFound,
-			Text:   allow.Rule + " is not on the allowlist; nothing was removed",
-			Hint:   "run `mxshieldctl allow list` to see the allowlist",
-		}
+		return control.Sender{}, apiError(http.StatusNotFound,
+			allow.Rule+" is not on the allowlist; nothing was removed",
+			"run `mxshieldctl allow list` to see the allowlist")
 	case sender.Preset:
-		return sender, &control.Error{
-			Status: http.StatusConflict,
-			Text:   allow.Rule + " is on the built-in allowlist of large providers",
-			Hint: "set `big_senders: false` in the config to disable that list, " +
-				"or block individual servers with `mxshieldctl block`",
-		}
+		return sender, apiError(http.StatusConflict,
+			allow.Rule+" is on the built-in allowlist of large providers",
+			"set `big_senders: false` in the config to disable that list, "+
+				"or block individual servers with `mxshieldctl block`")
 	default:
-		return sender, &control.Error{
-			Status: http.StatusConflict,
-			Text:   allow.Rule + " is allowlisted in the config",
-			Hint:   "remove the entry from the config and reload the agent",
-		}
+		return sender, apiError(http.StatusConflict,
+			allow.Rule+" is allowlisted in the config",
+			"remove the entry from the config and reload the agent")
 	}
 }
 

@@ -100,7 +100,6 @@ const maxLoggedCommands = 10
 // commands took effect but could not be persisted.
 func (o *OfflineCommands) Apply(orders ...offline.Order) error {
 	var entries []block.Entry
-	var cleared []netip.Prefix
 	rejected := 0
 	for i := range orders {
 		order := &orders[i]
@@ -115,9 +114,6 @@ func (o *OfflineCommands) Apply(orders ...offline.Order) error {
 			}
 
 			entries = append(entries, entry)
-			if entry.Kind == block.Clear {
-				cleared = append(cleared, p)
-			}
 			if len(entries) <= maxLoggedCommands {
 				o.log.Info("queued command applied",
 					"action", order.Do, "who", order.Who, "prefix", p, "detail", order.Reason)
@@ -131,7 +127,7 @@ func (o *OfflineCommands) Apply(orders ...offline.Order) error {
 	if len(entries) == 0 {
 		return nil
 	}
-	return o.editor.resetScoresAndSync(cleared, entries)
+	return o.editor.resetScoresAndSync(entries)
 }
 
 func (o *OfflineCommands) warnRejected(order *offline.Order, p netip.Prefix, err error) {

@@ -43,7 +43,7 @@ func NewSwitch(o SwitchOptions) *Switch { return &Switch{o} }
 func (s *Switch) Off(who, reason string) (string, error) {
 	const maxReasonLen = 500
 	if len(reason) > maxReasonLen {
-		return "", &control.Error{Status: http.StatusBadRequest, Text: "reason is too long (maximum 500 bytes)"}
+		return "", apiError(http.StatusBadRequest, "reason is too long (maximum 500 bytes)", "")
 	}
 
 	interfaces, markerErr, err := s.opts.Attachment.SwitchOff(who, reason)

@@ -101,7 +101,7 @@ func (ex *Explainer) Why(prefix netip.Prefix) (control.Why, error) {
 	ex.addEvidence(&why)
 	ex.addScoreDetails(&why, now)
 	if isClient {
-		why.Activity = activityOf(ex.opts.History, addr, now)
+		why.Activity = addActivity(nil, ex.opts.History.Standing(addr, now))
 	}
 
 	// Add what happens to its connections.

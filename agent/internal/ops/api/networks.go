@@ -59,16 +59,12 @@ func (n *Networks) ReportStatus(_ *control.Status, warnings map[string]string) {
 
 // missingDatabaseError returns the error for a request that needs GeoIP data of a kind that is not available.
 func (n *Networks) missingDatabaseError(kind string) error {
-	e := &control.Error{
-		Status: http.StatusConflict,
-		Text:   "no GeoIP database with " + kind + " data is loaded",
-		Hint:   "set `geoip: [FILE]` in the config and restart the agent; see `mxshieldctl manual monitoring`",
-	}
+	advice := "set `geoip: [FILE]` in the config and restart the agent; see `mxshieldctl manual monitoring`"
 	if !n.opts.GeoIP.Empty() {
-		e.Hint = "check that `geoip` in the config lists such a database, and run `mxshieldctl status` " +
+		advice = "check that `geoip` in the config lists such a database, and run `mxshieldctl status` " +
 			"to see load errors; after a restart, wait for the databases to load"
 	}
-	return e
+	return apiError(http.StatusConflict, "no GeoIP database with "+kind+" data is loaded", advice)
 }
 
 // lookupOwner returns the AS and country of an address, or nil if they are unknown.
@@ -87,12 +83,16 @@ func (n *Networks) Groups(q block.Query, by, order string, limit int) (control.G
 		return control.Groups{}, err
 	}
 
-	n.opts.Table.Walk(q, now, func(part []block.Blocked) {
-		for i := range part {
-			grouper.addBlock(&part[i], datapath.DropCount(n.opts.Shield, part[i].Prefix))
+	groups := groupTotals{}
+	n.opts.Table.Walk(q, now, func(batch []block.Blocked) {
+		for _, blocked := range batch {
+			drops := datapath.DropCount(n.opts.Shield, blocked.Prefix)
+			groups.add(grouper.groupOfBlock(blocked), groupCounts{blocks: 1, drops: drops})
 		}
 	})
-	groups := grouper.totals()
+	if networks, ok := grouper.(*networkGrouper); ok {
+		networks.mergeSparse(groups)
+	}
 
 	// Count known senders only in the groups that have blocks.
 	n.forEachKnownSender(now, func(sender *known.Sender) {
@@ -118,19 +118,13 @@ func (n *Networks) newBlockGrouper(by string) (blockGrouper, error) {
 	case by == "country" && !hasCountries:
 		return nil, n.missingDatabaseError("country")
 	case by == "as", by == "country":
-		return ownerGrouper{
-			groupTotals: groupTotals{},
-			geo:         geo,
-			byCountry:   by == "country",
-			owners:      map[uint64]control.Owner{},
-		}, nil
+		return ownerGrouper{geo: geo, byCountry: by == "country", owners: map[groupKey]control.Owner{}}, nil
 	case by == "net":
-		blocks := make([]groupedBlock, 0, n.opts.Table.Count(time.Now()).Blocks)
-		return &networkGrouper{blocks: blocks, groups: groupTotals{}, geo: geo, splitSlash16s: map[uint64]bool{}}, nil
+		return &networkGrouper{geo: geo, splitSlash16s: map[groupKey]bool{}}, nil
 	}
 
 	decide := func(a netip.Addr) block.Decision { return n.opts.Table.Decide(n.opts.Block.SourceOf(a), time.Now()) }
-	return causeGrouper{groupTotals{}, decide}, nil
+	return causeGrouper{decide}, nil
 }
 
 // forEachKnownSender calls visit for each source whose mail was accepted in the last four weeks.
@@ -225,19 +219,15 @@ func (n *Networks) prefixesOfAS(as uint32) (prefixes block.Prefixes, name string
 
 	name = n.opts.GeoIP.VisitPrefixes(as, func(p netip.Prefix) {
 		if addErr := prefixes.Add(p); addErr != nil && err == nil {
-			err = &control.Error{
-				Status: http.StatusConflict,
-				Text:   fmt.Sprintf("cannot block all of AS%d: %v", as, addErr),
-				Hint:   "run `mxshieldctl list --by net` and block the attacking networks individually",
-			}
+			err = apiError(http.StatusConflict,
+				fmt.Sprintf("cannot block all of AS%d: %v", as, addErr),
+				"run `mxshieldctl list --by net` and block the attacking networks individually")
 		}
 	})
 	if err == nil && prefixes.Len() == 0 {
-		err = &control.Error{
-			Status: http.StatusNotFound,
-			Text:   fmt.Sprintf("no networks found for AS%d in the GeoIP databases", as),
-			Hint:   "run `mxshieldctl list --by as` to see the AS numbers of blocked clients",
-		}
+		err = apiError(http.StatusNotFound,
+			fmt.Sprintf("no networks found for AS%d in the GeoIP databases", as),
+			"run `mxshieldctl list --by as` to see the AS numbers of blocked clients")
 	}
 	return prefixes, name, err
 }

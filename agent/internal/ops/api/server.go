@@ -61,3 +61,8 @@ var _ interface {
 	control.WatchAgent
 	control.WatcherRegistry
 } = (*Server)(nil)
+
+// apiError returns an error that is sent with the given HTTP status. The hint tells the operator what to do.
+func apiError(status int, text, hint string) error {
+	return &control.Error{Status: status, Text: text, Hint: hint}
+}

@@ -9,6 +9,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -26,7 +27,7 @@ type TopOptions struct {
 // are exact, but do not cover other drops, such as those of rate limits.
 type TopHandler struct {
 	opts         TopOptions
-	dropCounters *dropCounterPoller // nil in dry-run mode
+	dropCounters *dropCounterPoller // unused in dry-run mode
 
 	mu      sync.Mutex
 	samples *Talkers // samples of dropped packets by source; guarded by mu
@@ -34,11 +35,7 @@ type TopHandler struct {
 
 // NewTopHandler returns a new TopHandler that uses the dependencies in o.
 func NewTopHandler(o TopOptions) *TopHandler {
-	h := &TopHandler{opts: o, samples: NewTalkers(maxTalkers)}
-	if o.Shield != nil {
-		h.dropCounters = newDropCounterPoller(o.Shield)
-	}
-	return h
+	return &TopHandler{opts: o, dropCounters: newDropCounterPoller(o.Shield), samples: NewTalkers(maxTalkers)}
 }
 
 // maxTalkers is the maximum number of sources whose dropped packets are tracked individually for `mxshieldctl top`.
@@ -67,21 +64,11 @@ func (h *TopHandler) Top(limit int) (control.Top, error) {
 		return top, err
 	}
 
-	// Extrapolate the samples, and correct them with the kernel's counters where a block has one.
-	for _, talker := range h.topSamples(limit, now) {
-		scaleValues(talker.Reasons, bpf.SampleEvery)
-		top.Talkers = append(top.Talkers, control.Talker{
-			Source:  talker.Source,
-			Rate:    talker.Rate * bpf.SampleEvery,
-			Error:   talker.Error * bpf.SampleEvery,
-			Reasons: talker.Reasons,
-			Ports:   talker.Ports,
-			Last:    talker.LastSeen.UTC(),
-		})
-	}
+	// Correct the sampled rates with the kernel's counters where a block has one.
+	sampled := h.topSamples(limit, now)
 	exact, reasons := h.dropCounters.Top(limit, now)
 	top.Reasons = reasons
-	top.Talkers = mergeExactRates(top.Talkers, exact, limit)
+	top.Talkers = append(top.Talkers, mergeExactRates(sampled, exact, limit)...)
 
 	// Name the block that causes the drops.
 	for i := range top.Talkers {
@@ -108,12 +95,25 @@ func (h *TopHandler) RunSamples(ctx context.Context) {
 	}
 }
 
-func (h *TopHandler) topSamples(limit int, now time.Time) []Talker {
+// topSamples returns the sources with the most samples, with their rates extrapolated to all dropped packets.
+func (h *TopHandler) topSamples(limit int, now time.Time) []control.Talker {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	list, _ := h.samples.Top(limit, now)
-	return list
+
+	talkers, _ := h.samples.Top(limit, now)
+	for i := range talkers {
+		talker := &talkers[i]
+		talker.Rate *= bpf.SampleEvery
+		talker.Error *= bpf.SampleEvery
+		scaleValues(talker.Reasons, bpf.SampleEvery)
+	}
+	return talkers
 }
 
 // RunCounters polls the drop counters of the blocks until ctx ends. It must not be called in a dry run.
-func (h *TopHandler) RunCounters(ctx context.Context) { h.dropCounters.Run(ctx) }
+func (h *TopHandler) RunCounters(ctx context.Context) {
+	// The poll error is ignored here because `mxshieldctl status` and `mxshieldctl top` report it.
+	poll := func(now time.Time) { _ = h.dropCounters.Poll(now) }
+	poll(time.Now())
+	task.Every(ctx, dropPollInterval, poll)
+}

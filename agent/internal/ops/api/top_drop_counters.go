@@ -2,14 +2,12 @@ package api
 
 import (
 	"cmp"
-	"context"
 	"net/netip"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -49,14 +47,6 @@ func newDropCounterPoller(shield *bpf.Shield) *dropCounterPoller {
 		forEachRule:  shield.Each,
 		rates:        NewTalkers(maxTalkers),
 	}
-}
-
-// Run polls the counters until ctx is done.
-func (c *dropCounterPoller) Run(ctx context.Context) {
-	// The poll error is ignored here because `mxshieldctl status` and `mxshieldctl top` report it.
-	poll := func(now time.Time) { _ = c.Poll(now) }
-	poll(time.Now())
-	task.Every(ctx, dropPollInterval, poll)
 }
 
 // Poll records the drops since the previous poll. If there were none, it does not iterate over the blocks.
@@ -137,7 +127,7 @@ func dropReasonFor(p netip.Prefix) string {
 }
 
 // Top returns the blocks with the highest drop rates in descending order, and the total rate for each reason.
-func (c *dropCounterPoller) Top(limit int, now time.Time) ([]Talker, map[string]float64) {
+func (c *dropCounterPoller) Top(limit int, now time.Time) ([]control.Talker, map[string]float64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.rates.Top(limit, now)
@@ -145,7 +135,7 @@ func (c *dropCounterPoller) Top(limit int, now time.Time) ([]Talker, map[string]
 
 // mergeExactRates corrects the sampled rates in rows with the exact rates of blocks, and adds the blocks that drop too
 // few packets to be sampled. It returns up to limit rows, highest rate first.
-func mergeExactRates(rows []control.Talker, exact []Talker, limit int) []control.Talker {
+func mergeExactRates(rows, exact []control.Talker, limit int) []control.Talker {
 	for _, talker := range exact {
 		i := slices.IndexFunc(rows, func(r control.Talker) bool { return r.Source == talker.Source })
 		if i >= 0 {
@@ -164,13 +154,9 @@ func mergeExactRates(rows []control.Talker, exact []Talker, limit int) []control
 		if slices.ContainsFunc(rows, func(r control.Talker) bool { return talker.Source.Overlaps(r.Source) }) {
 			continue
 		}
-		rows = append(rows, control.Talker{
-			Source:  talker.Source,
-			Rate:    talker.Rate,
-			Reasons: talker.Reasons,
-			Ports:   []uint16{},
-			Last:    talker.LastSeen.UTC(),
-		})
+		talker.Error = 0
+		talker.Ports = []uint16{} // counters have no ports, and the JSON must not be null
+		rows = append(rows, talker)
 	}
 
 	slices.SortStableFunc(rows, func(a, b control.Talker) int { return cmp.Compare(b.Rate, a.Rate) })

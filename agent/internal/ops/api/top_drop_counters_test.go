@@ -105,16 +105,16 @@ func TestTopMergesSampledAndExactRates(t *testing.T) {
 			Reasons: map[string]float64{reason: rate},
 		}
 	}
-	counted := func(p string, rate float64) Talker {
+	counted := func(p string, rate float64) control.Talker {
 		source := netip.MustParsePrefix(p)
-		return Talker{Source: source, Rate: rate, Reasons: map[string]float64{dropReasonFor(source): rate}}
+		return control.Talker{Source: source, Rate: rate, Reasons: map[string]float64{dropReasonFor(source): rate}}
 	}
 	samples := []control.Talker{
 		sampled("198.18.0.1/32", 100, "drop_exact"),
 		sampled("198.18.1.7/32", 60, "drop_cidr"),
 		sampled("198.18.3.1/32", 50, "drop_stranger"),
 	}
-	exact := []Talker{counted("198.18.0.1/32", 40), counted("198.18.1.0/24", 70), counted("198.18.2.0/24", 3)}
+	exact := []control.Talker{counted("198.18.0.1/32", 40), counted("198.18.1.0/24", 70), counted("198.18.2.0/24", 3)}
 
 	var got []string
 	for _, row := range mergeExactRates(samples, exact, 10) {

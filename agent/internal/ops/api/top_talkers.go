@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
@@ -30,16 +31,6 @@ const (
 	maxSampleWeight = 1e9  // weight above which all weights are scaled down
 	minTotalRate    = 1e-3 // rate per second below which a reason is omitted from the totals
 )
-
-// Talker holds the traffic statistics of one source. Rates are in samples per second.
-type Talker struct {
-	Source   netip.Prefix // an IPv4 /32 or IPv6 /64
-	Rate     float64      // the true rate is between Rate and Rate + Error
-	Error    float64
-	Reasons  map[string]float64 // rate for each drop reason
-	Ports    []uint16           // destination ports, sorted; at most 8
-	LastSeen time.Time
-}
 
 // Talkers tracks the sources with the highest packet rates. It is not safe for concurrent use.
 type Talkers struct {
@@ -116,13 +107,7 @@ func (t *Talkers) addWeight(p netip.Prefix, reason string, weight float64, at ti
 	counter, isNew := t.sources.Add(p, weight)
 	details := &counter.Value
 	if isNew {
-		// Reuse the memory of the source that was evicted, if any.
-		if details.reasons == nil {
-			details.reasons = map[string]float64{}
-		}
-		clear(details.reasons)
-		details.ports = details.ports[:0]
-		details.lastSeen = time.Time{}
+		*details = talkerDetails{reasons: map[string]float64{}} // replaces those of the evicted source
 	}
 
 	details.reasons[reason] += weight
@@ -151,12 +136,8 @@ func scaleValues(m map[string]float64, factor float64) {
 }
 
 // Top returns the n sources with the highest rates in descending order, and the total rate for each reason. It omits
-// sources that have no sample within TalkerTTL.
-func (t *Talkers) Top(n int, now time.Time) (list []Talker, total map[string]float64) {
-	total = map[string]float64{}
-	if t.referenceTime.IsZero() {
-		return nil, total
-	}
+// sources that have no sample within TalkerTTL. Rates are in samples per second.
+func (t *Talkers) Top(n int, now time.Time) (list []control.Talker, total map[string]float64) {
 	if now.Before(t.referenceTime) {
 		now = t.referenceTime
 	}
@@ -164,6 +145,8 @@ func (t *Talkers) Top(n int, now time.Time) (list []Talker, total map[string]flo
 	// perSecond converts a weight to a rate. Decaying it to the present gives a count of recent packets, and for a
 	// constant rate r, that count converges to r * HalfLife / ln 2.
 	perSecond := math.Exp2(-float64(now.Sub(t.referenceTime))/float64(HalfLife)) * math.Ln2 / HalfLife.Seconds()
+
+	total = map[string]float64{}
 	for reason, weight := range t.weightByReason {
 		if rate := weight * perSecond; rate > minTotalRate {
 			total[reason] = rate
@@ -172,18 +155,18 @@ func (t *Talkers) Top(n int, now time.Time) (list []Talker, total map[string]flo
 
 	for _, counter := range t.sources.Counters() {
 		if now.Sub(counter.Value.lastSeen) < TalkerTTL {
-			list = append(list, Talker{
-				Source:   counter.Key,
-				Rate:     (counter.Weight - counter.Error) * perSecond,
-				Error:    counter.Error * perSecond,
-				Reasons:  counter.Value.reasons,
-				Ports:    counter.Value.ports,
-				LastSeen: counter.Value.lastSeen,
+			list = append(list, control.Talker{
+				Source:  counter.Key,
+				Rate:    (counter.Weight - counter.Error) * perSecond,
+				Error:   counter.Error * perSecond,
+				Reasons: counter.Value.reasons,
+				Ports:   counter.Value.ports,
+				Last:    counter.Value.lastSeen.UTC(),
 			})
 		}
 	}
 
-	slices.SortFunc(list, func(a, b Talker) int {
+	slices.SortFunc(list, func(a, b control.Talker) int {
 		return cmp.Or(cmp.Compare(b.Rate, a.Rate), a.Source.Compare(b.Source))
 	})
 	list = list[:min(n, len(list))]

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/seeds"
 )
 
@@ -24,7 +25,7 @@ func wantRate(t *testing.T, what string, got, want, tolerance float64) {
 }
 
 // wantTop checks the sources that Top returns, and returns their statistics.
-func wantTop(t *testing.T, talkers *Talkers, n int, now time.Time, want ...string) []Talker {
+func wantTop(t *testing.T, talkers *Talkers, n int, now time.Time, want ...string) []control.Talker {
 	t.Helper()
 	list, _ := talkers.Top(n, now)
 

@@ -56,7 +56,7 @@ func NewWatchers() *Watchers {
 
 // processExists reports whether a process exists. It also works for other users' processes, for which kill(2) returns
 // EPERM.
-func processExists(pid int) bool { return pid > 0 && !errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) }
+func processExists(pid int) bool { return !errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) }
 
 // WatchStarted records the start of a watch request, and returns a function to call when the request ends. It
 // implements control.WatcherRegistry.
