@@ -94,8 +94,8 @@ func (w *Why) DescribeBlock(now time.Time) string {
 		partOf = " as part of " + ShortPrefix(decision.By.Prefix)
 	}
 	end := "indefinitely"
-	if !decision.Until.IsZero() {
-		end = fmt.Sprintf("until %s (%s left)", FormatClock(decision.Until, now), FormatDuration(decision.Until.Sub(now)))
+	if until := decision.Until; !until.IsZero() {
+		end = fmt.Sprintf("until %s (%s left)", FormatClock(until, now), FormatDuration(until.Sub(now)))
 	}
 
 	verb := "is"

@@ -17,8 +17,8 @@ import (
 // DefaultSocket is the default path of the agent's control socket.
 const DefaultSocket = "/run/mxshield/control.sock"
 
-// Socket describes a Unix socket on which the agent listens, and the rights that it grants. The agent has one socket for
-// each kind of client, so that the file's group decides who may do what.
+// Socket describes a Unix socket on which the agent listens, and the rights that it grants. The agent has one socket
+// for each kind of client, so that the file's group decides who may do what.
 type Socket struct {
 	Path   string
 	Group  string // group whose members may connect, in addition to root

@@ -11,8 +11,8 @@ import (
 
 // A WatchAgent is an [Agent] that reports changes to the block table, so that other programs can keep a copy of it.
 //
-// A client first receives a snapshot and a cursor. It passes the cursor in its next request, which waits until something
-// has changed, and returns the changes with a new cursor.
+// A client first receives a snapshot and a cursor. It passes the cursor in its next request, which waits until
+// something has changed, and returns the changes with a new cursor.
 type WatchAgent interface {
 	// Watch returns the changes that follow a cursor, like [block.Table.Watch].
 	Watch(after string) (w WatchResponse, more <-chan struct{})

@@ -10,9 +10,10 @@ import (
 
 // Why is the response to GET /v1/why, which explains the decision for a prefix.
 //
-// A client gets points for each offense in the logs, such as mail to an unknown recipient, and is blocked when its score
-// reaches a threshold. Only the node that made the block has the full [Evidence]. Its peers receive a summary, the
-// [Grounds]. A blocked client may get trials, in which it can connect and show that it is legitimate; see [Probation].
+// A client gets points for each offense in the logs, such as mail to an unknown recipient, and is blocked when its
+// score reaches a threshold. Only the node that made the block has the full [Evidence]. Its peers receive a summary,
+// the [Grounds]. A blocked client may get trials, in which it can connect and show that it is legitimate; see
+// [Probation].
 type Why struct {
 	Prefix   netip.Prefix   `json:"prefix"`            // IP address or network that was queried
 	Decision block.Decision `json:"decision"`          // whether the prefix is blocked, and by which entry

@@ -56,7 +56,8 @@ func (h *AccountHandler) Accounts(login string) (control.Accounts, error) {
 		h.markBlocked(&response.Accounts[i])
 	}
 
-	// A server that only sends mail logs no events about clients. In that case, keep the name that AddMailStats has set.
+	// A server that only sends mail logs no events about clients. In that case, keep the name that AddMailStats has
+	// set.
 	response.Server = cmp.Or(h.busiestMTA(), response.Server)
 	return response, nil
 }
@@ -206,8 +207,8 @@ func (h *AccountHandler) ForgetAccount(who, login string) (control.Done, error) 
 	return control.Done{Words: words}, nil
 }
 
-// otherMatchingLogins returns the logins among matches that are neither the given login nor an alias of it. For example,
-// a query for "anna" may match both anna@example.org and anna@example.net.
+// otherMatchingLogins returns the logins among matches that are neither the given login nor an alias of it. For
+// example, a query for "anna" may match both anna@example.org and anna@example.net.
 func otherMatchingLogins(matches []control.Account, login string) (others []string) {
 	login = strings.ToLower(strings.TrimSpace(login))
 	for _, account := range matches {

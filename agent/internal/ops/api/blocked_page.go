@@ -126,8 +126,8 @@ func (h *PublicHandler) Policy() (control.Policy, error) {
 	return policy, nil
 }
 
-// AboutVisitor reports whether the IP address of the page's visitor is blocked. If it is, the answer has a token for the
-// page with the details of the block.
+// AboutVisitor reports whether the IP address of the page's visitor is blocked. If it is, the answer has a token for
+// the page with the details of the block.
 func (h *PublicHandler) AboutVisitor(addr netip.Addr) (answer control.VisitorAnswer, err error) {
 	if err := h.opts.Page.CheckEnabled(); err != nil {
 		return answer, err

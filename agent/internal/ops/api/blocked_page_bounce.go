@@ -32,7 +32,7 @@ func (h *PublicHandler) ReadMessage(text string) (control.MessageAnswer, error) 
 	site.domains, site.addrs = h.opts.MXs.DomainsAndAddrs()
 	site.hosts = h.opts.MXs.Hosts()
 
-	// The link identifies the block. The sender's domain is only needed to check its SPF record.
+	// A link to this page identifies the block. The sender's domain is only needed to check its SPF record.
 	if token := h.opts.Page.FindToken(text); token != "" {
 		answer := control.MessageAnswer{Verdict: control.VerdictLink, Link: token}
 		if len(bounce.From) > 0 {
@@ -114,13 +114,13 @@ var (
 	// dnsblWords matches the phrases with which MTAs report a DNSBL listing.
 	dnsblWords = regexp.MustCompile(`(?i)blocked using|(?:black|block) ?list|blackhole|\blisted (?:at|by|in|on) |` +
 		`\b(?:dnsbl|rbl)\b|spamhaus|abusix|spamcop`)
-	// otherListWords matches replies about other kinds of lists, such as URI blocklists. They concern the content of one
-	// message, and not the sending server.
+	// otherListWords matches replies about other kinds of lists, such as URI blocklists. They concern the content of
+	// one message, and not the sending server.
 	otherListWords = regexp.MustCompile(`(?i)\b(?:not listed|url|uri|uribl|surbl|attachment)s?\b`)
 	emailAddress   = regexp.MustCompile(`\S+@\S+`)
-	// possibleKey matches a word that may be the access key of a DNSBL, which visitors must not see: a long word, or one
-	// at the end of a truncated reply. Package diagnose has already masked the keys that are followed by their zone, but a
-	// line break or the truncation may have separated the two.
+	// possibleKey matches a word that may be the access key of a DNSBL, which visitors must not see: a long word, or
+	// one at the end of a truncated reply. Package diagnose has already masked the keys that are followed by their
+	// zone, but a line break or the truncation may have separated the two.
 	possibleKey = regexp.MustCompile(`[[:alnum:]]{24,}|[\w.-]+…$`)
 )
 

@@ -38,6 +38,7 @@ func (h *PublicHandler) CheckSender(ctx context.Context, tokenText, domain strin
 	if err != nil {
 		return control.SenderCheck{}, err
 	}
+
 	// The domain is optional, so an invalid one only skips the SPF check.
 	domain, ok := resolve.NormalizeHostName(domain)
 	if !ok || !strings.Contains(domain, ".") {
@@ -49,7 +50,7 @@ func (h *PublicHandler) CheckSender(ctx context.Context, tokenText, domain strin
 		token.Source = singleAddress(logged[len(logged)-1])
 	}
 
-	// Dropped packets show that the server has tried again since it was blocked.
+	// Find when the server was blocked. Dropped packets show that it has tried again since.
 	var blockedAt time.Time
 	hasRetried := false
 	if decision := h.opts.Table.Decide(token.Source, now); decision.Drop && decision.By != nil {
@@ -239,9 +240,9 @@ func cleanLists(answers []dnslist.Answer) map[uint16]bool {
 	return clean
 }
 
-// isDelisted reports whether the answers show that all blocks of the address sender are obsolete. A block is obsolete if
-// it is based on a DNSBL that no longer lists the address, or that the local MTA does not use. A clean answer does not
-// end the block of a whole network, because another address may have caused it.
+// isDelisted reports whether the answers show that all blocks of the address sender are obsolete. A block is obsolete
+// if it is based on a DNSBL that no longer lists the address, or that the local MTA does not use. A clean answer does
+// not end the block of a whole network, because another address may have caused it.
 func (h *PublicHandler) isDelisted(sender netip.Prefix, answers []dnslist.Answer, now time.Time) bool {
 	clean := cleanLists(answers)
 	stillApplies := func(e block.Entry) bool {

@@ -20,9 +20,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// This file applies manual changes. Each change becomes a block.Entry, in which the kind Clear stands for an unblock. The
-// entry is written to the blocklist and the BPF maps, then to disk, and only then acknowledged. The parameter who names
-// the operator for the audit trail.
+// This file applies manual changes. Each change becomes a block.Entry, in which the kind Clear stands for an unblock.
+// The entry is written to the blocklist and the BPF maps, then to disk, and only then acknowledged. The parameter who
+// names the operator for the audit trail.
 
 // EditorOptions holds the dependencies of Editor.
 type EditorOptions struct {
@@ -55,8 +55,8 @@ var auditActions = map[block.Kind]string{
 	block.Disallow: "disallow",
 }
 
-// applyEntry applies a manual change and records it in the audit trail. The entry must have its kind, prefix, expiry and
-// reason set. To persist the change, the caller must then call resetScoresAndSync or State.Sync.
+// applyEntry applies a manual change and records it in the audit trail. The entry must have its kind, prefix, expiry
+// and reason set. To persist the change, the caller must then call resetScoresAndSync or State.Sync.
 func (ed *Editor) applyEntry(who string, entry block.Entry, at time.Time) (block.Result, error) {
 	switch entry.Kind {
 	case block.Block:
@@ -89,8 +89,8 @@ func (ed *Editor) applyEntry(who string, entry block.Entry, at time.Time) (block
 	return result, nil
 }
 
-// resetScoresAndSync completes the changes that applyEntry has made. It resets the scores of the clients that the entries
-// unblock, and waits until the entries are on disk.
+// resetScoresAndSync completes the changes that applyEntry has made. It resets the scores of the clients that the
+// entries unblock, and waits until the entries are on disk.
 func (ed *Editor) resetScoresAndSync(entries []block.Entry) error {
 	var unblocked []netip.Prefix
 	for _, entry := range entries {
@@ -120,13 +120,17 @@ func (ed *Editor) applyAndSync(who string, entry block.Entry) (block.Result, err
 }
 
 // Block serves `mxshieldctl block`. If d is 0, the configured duration applies.
-func (ed *Editor) Block(who string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error) {
+func (ed *Editor) Block(
+	who string, p netip.Prefix, d time.Duration, forever bool, reason string,
+) (block.Result, error) {
 	until := expiryAfter(cmp.Or(d, ed.opts.Block.Duration), forever)
 	return ed.applyAndSync(who, block.Entry{Prefix: p, Kind: block.Block, Until: until, Reason: reason})
 }
 
 // Allow serves `mxshieldctl allow add` for a prefix.
-func (ed *Editor) Allow(who string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error) {
+func (ed *Editor) Allow(
+	who string, p netip.Prefix, d time.Duration, forever bool, reason string,
+) (block.Result, error) {
 	until := expiryAfter(d, forever)
 	return ed.applyAndSync(who, block.Entry{Prefix: p, Kind: block.Allow, Until: until, Reason: reason})
 }

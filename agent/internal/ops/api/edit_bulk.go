@@ -18,8 +18,8 @@ const commandBatchSize = 2000
 // maxRefusals is the maximum number of rejected commands that a response explains.
 const maxRefusals = 100
 
-// Orders serves a bulk request. It applies a list of block, unblock and allowlist commands, and returns a summary of the
-// results. A command that the blocklist rejects is counted in the summary, and does not stop the others.
+// Orders serves a bulk request. It applies a list of block, unblock and allowlist commands, and returns a summary of
+// the results. A command that the blocklist rejects is counted in the summary, and does not stop the others.
 func (ed *Editor) Orders(who string, list []control.Order) (control.OrderSummary, error) {
 	list, knownSenders := ed.filterKnownSenders(list)
 	sum, counts, err := ed.applyInBatches(who, list)

@@ -16,8 +16,8 @@ import (
 // maxListedSenders is the maximum number of known senders listed in a response.
 const maxListedSenders = 100
 
-// filterKnownSenders removes, in place, the commands that have SkipKnown set and would block a known sender. The summary
-// tells which prefixes were skipped, and which known senders the remaining commands will block.
+// filterKnownSenders removes, in place, the commands that have SkipKnown set and would block a known sender. The
+// summary tells which prefixes were skipped, and which known senders the remaining commands will block.
 func (ed *Editor) filterKnownSenders(orders []control.Order) (kept []control.Order, sum control.OrderSummary) {
 	senders := ed.affectedKnownSenders(orders)
 	var knownSet, blockedSet bart.Lite

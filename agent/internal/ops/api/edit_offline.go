@@ -22,9 +22,9 @@ const offlinePollInterval = time.Second
 
 // OfflineCommands applies the commands that were issued while no agent was responding.
 //
-// An operator must be able to unblock a client even then. mxshieldctl changes the BPF maps itself, and saves the command
-// in a file, so that the agent can bring its own blocklist up to date. The agent checks for such files at startup, before
-// it fills the BPF maps. It also checks periodically afterwards, because it may hang and recover.
+// An operator must be able to unblock a client even then. mxshieldctl changes the BPF maps itself, and saves the
+// command in a file, so that the agent can bring its own blocklist up to date. The agent checks for such files at
+// startup, before it fills the BPF maps. It also checks periodically afterwards, because it may hang and recover.
 type OfflineCommands struct {
 	editor   *Editor
 	dir      string

@@ -11,7 +11,9 @@ import (
 
 // UnblockAll serves `mxshieldctl unblock` for all blocks that match q, and returns the number of prefixes unblocked. If
 // countOnly is true, it only counts them.
-func (ed *Editor) UnblockAll(who string, q block.Query, hold time.Duration, reason string, countOnly bool) (int, error) {
+func (ed *Editor) UnblockAll(
+	who string, q block.Query, hold time.Duration, reason string, countOnly bool,
+) (int, error) {
 	now := time.Now()
 	prefixes := ed.opts.Table.Prefixes(q, now)
 	if countOnly || len(prefixes) == 0 {
@@ -32,8 +34,8 @@ func (ed *Editor) UnblockAll(who string, q block.Query, hold time.Duration, reas
 	return sum.Done, err
 }
 
-// describeBulkUnblock returns the audit trail text for unblocking the n blocks that matched q, such as "12 blocks, cause
-// dnsbl: the list was broken".
+// describeBulkUnblock returns the audit trail text for unblocking the n blocks that matched q, such as "12 blocks,
+// cause dnsbl: the list was broken".
 func describeBulkUnblock(q *block.Query, n int, reason string) string {
 	words := hint.Count(n, "block", "blocks")
 	if q.Cause != block.NoCause {

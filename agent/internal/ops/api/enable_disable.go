@@ -31,8 +31,8 @@ type SwitchOptions struct {
 
 // Switch turns filtering off and on.
 //
-// Switching off is the operator's emergency exit. It detaches the eBPF filter, so that all packets pass, while the agent
-// keeps recording blocks. It must work even if the disk is full or hangs, so disk errors only cause warnings.
+// Switching off is the operator's emergency exit. It detaches the eBPF filter, so that all packets pass, while the
+// agent keeps recording blocks. It must work even if the disk is full or hangs, so disk errors only cause warnings.
 type Switch struct{ opts SwitchOptions }
 
 // NewSwitch returns a new Switch that uses the dependencies in o.

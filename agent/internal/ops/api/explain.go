@@ -69,9 +69,9 @@ type ExplainerOptions struct {
 	HashLogin func(login string) accounts.LoginHash // nil without a cluster
 }
 
-// Explainer serves `mxshieldctl why`, `mxshieldctl lookup` and helpdesk queries. It changes no blocks, but collects what
-// the other components know about an address: the blocklist's decision, the evidence from the logs, and the trials in
-// which a blocked client can show that it is legitimate.
+// Explainer serves `mxshieldctl why`, `mxshieldctl lookup` and helpdesk queries. It changes no blocks, but collects
+// what the other components know about an address: the blocklist's decision, the evidence from the logs, and the trials
+// in which a blocked client can show that it is legitimate.
 type Explainer struct{ opts ExplainerOptions }
 
 // NewExplainer returns a new Explainer that uses the dependencies in o.
@@ -237,7 +237,8 @@ func (ex *Explainer) addScoreDetails(why *control.Why, now time.Time) {
 	source := ex.opts.Block.SourceOf(why.Prefix.Addr())
 	current := evidence.ForAPI(source, &standing.Evidence, ex.opts.History.Samples(source))
 
-	// Omit a score that an unblock has reset. Also omit one that only repeats the evidence of a block, unless it was lifted.
+	// Omit a score that an unblock has reset. Also omit one that only repeats the evidence of a block, unless it was
+	// lifted.
 	wasReset := current.Score == 0 && current.Accepted == 0 && len(current.Counts) == 0
 	wasLifted := why.Decision.Clear != nil && why.Decision.Clear.IsDelisting()
 	isRepeat := !wasLifted && isSameEvidence(why.Evidence, current)

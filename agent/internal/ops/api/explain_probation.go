@@ -11,9 +11,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// A blocked client may be legitimate, so the agent lets it connect from time to time. This is called a trial. The client
-// passes if it delivers mail or logs in, which lifts the block. It fails if its offenses use up a budget of points.
-// This file describes the trials for `mxshieldctl why`, for example:
+// A blocked client may be legitimate, so the agent lets it connect from time to time. This is called a trial. The
+// client passes if it delivers mail or logs in, which lifts the block. It fails if its offenses use up a budget of
+// points. This file describes the trials for `mxshieldctl why`, for example:
 //
 //	the last trial ended at 2026-03-01 10:05:00 UTC without an accepted message; the next trial is allowed at
 //	2026-03-01 11:05:00 UTC; an accepted message in a trial lifts the block; 2 trials so far

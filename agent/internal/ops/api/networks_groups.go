@@ -14,8 +14,8 @@ import (
 // This file counts blocks by cause, autonomous system (AS), country or network, for `mxshieldctl list --by`. It also
 // counts the known senders in each group, which are the clients whose mail was accepted here recently.
 
-// A groupKey identifies a group. Each blockGrouper has its own encoding. Keys are integers because there may be a million
-// groups, of which only the few in the result need a description.
+// A groupKey identifies a group. Each blockGrouper has its own encoding. Keys are integers because there may be a
+// million groups, of which only the few in the result need a description.
 type groupKey uint64
 
 // A blockGrouper assigns blocks and known senders to groups.
@@ -104,8 +104,8 @@ func (causeGrouper) describe(group groupKey) control.Group {
 	return control.Group{Cause: block.Cause(group)}
 }
 
-// ownerGrouper groups blocks by AS or by country. The key is the AS number or the two letters of the country code, and 0
-// if the database has no data.
+// ownerGrouper groups blocks by AS or by country. The key is the AS number or the two letters of the country code, and
+// 0 if the database has no data.
 type ownerGrouper struct {
 	geo       *geoip.Reader
 	byCountry bool
@@ -168,8 +168,8 @@ func (g *networkGrouper) groupOfBlock(b block.Blocked) groupKey {
 	return encodeNetwork(addr, min(maxGroupBits(addr), b.Prefix.Bits()))
 }
 
-// mergeSparse replaces the sparse /24s of each /16 by one group for the /16. If a /16 has only one sparse /24, that keeps
-// its own group.
+// mergeSparse replaces the sparse /24s of each /16 by one group for the /16. If a /16 has only one sparse /24, that
+// keeps its own group.
 func (g *networkGrouper) mergeSparse(groups groupTotals) {
 	g.groups = groups
 	g.prefixLengths[16] = true

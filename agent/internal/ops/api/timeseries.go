@@ -15,7 +15,8 @@ import (
 // month.
 //
 // Record takes cumulative totals, and attributes their increase since the previous call to the current minute and hour.
-// For example, totals of 1000 drops at 12:00:50 and 1030 at 12:01:00 add 30 drops to the minute 12:01 and the hour 12:00.
+// For example, totals of 1000 drops at 12:00:50 and 1030 at 12:01:00 add 30 drops to the minute 12:01 and the hour
+// 12:00.
 
 // Totals holds the counter values that a TimeSeries samples.
 type Totals struct {

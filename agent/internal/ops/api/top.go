@@ -22,9 +22,9 @@ type TopOptions struct {
 
 // TopHandler reports the sources with the most dropped packets, which are called talkers.
 //
-// It combines two kinds of data from the eBPF filter. The filter samples one in bpf.SampleEvery dropped packets. Samples
-// show the source and port of any drop, but miss slow sources. The filter also counts the drops of each block. Counters
-// are exact, but do not cover other drops, such as those of rate limits.
+// It combines two kinds of data from the eBPF filter. The filter samples one in bpf.SampleEvery dropped packets.
+// Samples show the source and port of any drop, but miss slow sources. The filter also counts the drops of each block.
+// Counters are exact, but do not cover other drops, such as those of rate limits.
 type TopHandler struct {
 	opts         TopOptions
 	dropCounters *dropCounterPoller // unused in dry-run mode
