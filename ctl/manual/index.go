@@ -24,10 +24,11 @@ type IndexEntry struct {
 	Subjects string
 }
 
-// indexRowRE matches the topic and the subjects in a row of the table of contents.
+// indexRowRE matches the topic and the subjects in a row of the table of contents, which has the form
+// "| [topic](topic.md) | subjects |".
 var indexRowRE = regexp.MustCompile(`^\| \[([a-z0-9-]+)\]\(.*\.md\) \| (.*) \|$`)
 
-// Index returns the table of contents.
+// Index returns the table of contents. In the file, a heading starts each group, and a table lists its pages.
 func Index() (groups []Group) {
 	for line := range strings.SplitSeq(indexText, "\n") {
 		if name, ok := strings.CutPrefix(line, "## "); ok {

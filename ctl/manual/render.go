@@ -9,6 +9,9 @@ import (
 
 // This file renders a manual page for a terminal. It supports the subset of Markdown that the pages use: headings,
 // paragraphs, lists, tables, indented and fenced code, **bold**, `code` and [links](to.md). It omits images.
+//
+// Rendering has three steps. writeBlock finds the lines of the next block, such as a paragraph. parseInline turns its
+// text into words, each with its escape sequences and its visible width. wrapWords fills lines with those words.
 
 // These escape sequences begin and end bold type.
 const (
@@ -25,11 +28,13 @@ const (
 // Terminal renders the page for a terminal that is width columns wide.
 func (p *Page) Terminal(width int) string {
 	r := renderer{width: max(minLineWidth, min(width, maxLineWidth))}
+	// The config page ends with the sample config, which is YAML and not Markdown.
 	text, hasConfig := strings.CutSuffix(p.Text, Config())
 
 	lines := strings.Split(strings.TrimRight(text, "\n"), "\n")
 	for len(lines) > 0 {
-		lines = lines[r.writeBlock(lines):]
+		consumed := r.writeBlock(lines)
+		lines = lines[consumed:]
 	}
 
 	if hasConfig {
@@ -74,6 +79,7 @@ func (r *renderer) writeBlock(lines []string) int {
 		return n
 	}
 
+	// The block is a list item, or a paragraph if it has no marker.
 	marker := listItemRE.FindString(first)
 	text := strings.Join(lines[:n], " ")
 	r.writeParagraph(marker, parseInline(text[len(marker):]))
@@ -85,7 +91,7 @@ func (r *renderer) writeBlock(lines []string) int {
 func (r *renderer) writeFencedCode(lines []string) int {
 	for i, line := range lines[1:] {
 		if isFence(line) {
-			return i + 2
+			return i + 2 // the code and both fences
 		}
 		r.out.WriteString(strings.TrimRight(codeIndent+line, " ") + "\n")
 	}
@@ -118,13 +124,25 @@ func blockLen(lines []string) int {
 	return len(lines)
 }
 
-// A word is a unit of text that is never split across lines.
+// A word is a unit of text that is never split across lines. wrapWords also uses it for a finished line.
 type word struct {
 	text  string // text including any escape sequences for bold
-	width int
+	width int    // visible columns
 }
 
-// renderLink returns the text of a Markdown link, followed by its target if that is a URL or a page of the manual.
+// parseInline splits text into words and applies the inline Markdown: links, bold and code.
+func parseInline(text string) (words []word) {
+	text = linkRE.ReplaceAllStringFunc(text, renderLink)
+
+	var style inlineStyle
+	for field := range strings.FieldsSeq(text) {
+		words = append(words, style.renderWord(field))
+	}
+	return words
+}
+
+// renderLink returns the text of a Markdown link, followed by its target if that is a URL or a page of the manual. For
+// example, "[trial](probation.md)" becomes "trial (manual probation)".
 func renderLink(link string) string {
 	m := linkRE.FindStringSubmatch(link)
 	text, target := m[1], m[2]
@@ -140,21 +158,11 @@ func renderLink(link string) string {
 	return text
 }
 
-// parseInline splits text into words and applies the inline Markdown: links, bold and code.
-func parseInline(text string) (words []word) {
-	text = linkRE.ReplaceAllStringFunc(text, renderLink)
-
-	var style inlineStyle
-	for field := range strings.FieldsSeq(text) {
-		words = append(words, style.renderWord(field))
-	}
-	return words
-}
-
 // An inlineStyle holds the markup that is open, which can span several words.
 type inlineStyle struct{ inStrong, inCode bool }
 
-// renderWord replaces the markup in text by escape sequences. Both bold type and code are shown in bold.
+// renderWord replaces the markup in text by escape sequences, and updates s for the next word. Both bold type and code
+// are shown in bold.
 func (s *inlineStyle) renderWord(text string) (w word) {
 	for text != "" {
 		if rest, ok := strings.CutPrefix(text, "`"); ok {

@@ -5,6 +5,7 @@ import (
 	"strings"
 )
 
+// columnGap separates the columns of a table.
 const columnGap = "  "
 
 // A tableRow holds the words of each cell in a row.
@@ -102,21 +103,22 @@ func (r *renderer) fitColumns(rows []tableRow) (widths []int, ok bool) {
 	return widths, true
 }
 
-// writeRow writes a row on as many lines as its highest cell needs. No line ends in spaces.
+// writeRow writes a row on as many lines as its highest cell needs. The widths are those of the columns.
 func (r *renderer) writeRow(row tableRow, widths []int) {
-	wrapped := make([][]word, len(row))
+	wrapped := make([][]word, len(row)) // the lines of each cell
 	height := 0
 	for i, cell := range row {
 		wrapped[i] = wrapWords(cell, widths[i])
 		height = max(height, len(wrapped[i]))
 	}
 
-	for y := range height {
+	// Write the padding only when another cell follows, so that no line ends in spaces.
+	for lineIndex := range height {
 		padding := 0 // spaces to write before the next cell
 		for i, lines := range wrapped {
-			if y < len(lines) {
-				r.out.WriteString(strings.Repeat(" ", padding) + lines[y].text)
-				padding = -lines[y].width
+			if lineIndex < len(lines) {
+				r.out.WriteString(strings.Repeat(" ", padding) + lines[lineIndex].text)
+				padding = -lines[lineIndex].width // The text has used up this much of its column.
 			}
 			padding += widths[i] + len(columnGap)
 		}

@@ -7,13 +7,23 @@ import (
 	"strings"
 )
 
+// This file ranks the pages of the manual for a search such as "unban an ip".
+//
+// The search text and the pages are reduced to terms, which are normalized words and pairs of adjacent words. Each
+// section of a page gets a weight for the terms that it shares with the search. A term counts for more if few pages
+// have it (its rarity), and most of all if it is one of the page's subjects: a phrase from its title, its row of the
+// table of contents or its keywords. A page ranks by its best section.
+//
+// A search for an exact name, such as a config key, is treated differently: it finds the table row that defines the
+// name.
+
 // A Match is the section of a page that best matches a search.
 type Match struct {
 	Topic   string `json:"topic"`
 	Heading string `json:"heading"`
 	Line    string `json:"line"` // excerpt of the line that matches best
 
-	weight float64
+	weight float64 // relevance; 0 if nothing matches
 }
 
 // These weights rank a page by where a search term occurs. Each is multiplied by the rarity of the term.
@@ -28,7 +38,7 @@ const (
 const (
 	// referenceFactor reduces the weight of the text of reference and contributor pages, which mention most terms.
 	referenceFactor = 0.2
-	// pairFactor reduces the weight of a pair of words, which have also counted separately.
+	// pairFactor reduces the weight of a pair of words, because each word also counts on its own.
 	pairFactor = 0.5
 	// weightSubstring is the weight of a section that contains the search text, if only as part of a word.
 	weightSubstring = 0.01
@@ -39,6 +49,7 @@ const (
 // or text is a config key, metric, flag, route or warning.
 func Find(pages []Page, text string) []Match { return newCorpus(pages).find(text) }
 
+// find implements Find. Pages of equal weight stay in the order of the table of contents.
 func (c *corpus) find(text string) (found []Match) {
 	q := c.newQuery(text)
 	for i := range c.documents {
@@ -51,9 +62,10 @@ func (c *corpus) find(text string) (found []Match) {
 	return found
 }
 
-// match returns the best section of d. Its weight is 0 if nothing matches.
+// match returns the section of d that defines the search text, or else the one with the highest weight. The weight of
+// the result is 0 if nothing matches.
 func (d *document) match(q query) Match {
-	subjects := d.weighSubjects(q)
+	subjectWeights := d.weighSubjects(q)
 
 	var best *section
 	var bestWeight float64
@@ -62,7 +74,7 @@ func (d *document) match(q query) Match {
 		if weight, row := d.weighDefinition(s, q); weight > 0 {
 			return Match{Topic: d.topic, Heading: s.title(), Line: excerpt(row, 0), weight: weight}
 		}
-		if weight := d.weigh(s, q, subjects); weight > bestWeight {
+		if weight := d.weigh(s, q, subjectWeights); weight > bestWeight {
 			best = s
 			bestWeight = weight
 		}
@@ -71,6 +83,7 @@ func (d *document) match(q query) Match {
 		return Match{}
 	}
 
+	// Quote the best line of that section, around its best word.
 	line := plainText(best.lines[q.bestOf(best.lines)])
 	bestWord := q.bestOf(strings.Fields(line))
 	return Match{Topic: d.topic, Heading: best.title(), Line: excerpt(line, bestWord), weight: bestWeight}
@@ -81,10 +94,11 @@ func (d *document) match(q query) Match {
 func (d *document) weighSubjects(q query) map[string]float64 {
 	weights := map[string]float64{}
 	for i, subject := range d.subjects {
+		// shared holds the terms of the search that this subject has.
 		shared := slices.DeleteFunc(slices.Clone(q.terms), func(t queryTerm) bool { return subject[t.text] == 0 })
 
 		weight := weightSubject * float64(len(shared)) / float64(len(subject))
-		namesTopic := i == 0 && len(shared) == len(subject)
+		namesTopic := i == 0 && len(shared) == len(subject) // The first subject is the topic.
 		if d.isGuide && namesTopic {
 			weight += weightTopic
 		}
@@ -96,22 +110,25 @@ func (d *document) weighSubjects(q query) map[string]float64 {
 	return weights
 }
 
-// weigh returns the relevance of the section s of d. subjects is the result of weighSubjects.
-func (d *document) weigh(s *section, q query, subjects map[string]float64) float64 {
-	var weight, matchedRarity, totalRarity float64
-	for _, t := range q.terms {
-		w := weightHeading * min(s.heading[t.text], 1)
-		w += weightSection * saturate(s.body[t.text], 1)
-		w += weightPage * saturate(d.body[t.text], 4)
-		if !d.isGuide {
-			w *= referenceFactor
-		}
-		w += subjects[t.text]
-		weight += w * t.rarity
+// weigh returns the relevance of the section s of d. subjectWeights is the result of weighSubjects.
+func (d *document) weigh(s *section, q query, subjectWeights map[string]float64) float64 {
+	// These numbers of occurrences earn half of weightSection and of weightPage.
+	const halfInSection, halfInPage = 1, 4
 
-		totalRarity += t.rarity
-		if s.body[t.text] > 0 || subjects[t.text] > 0 {
-			matchedRarity += t.rarity
+	var weight, matchedRarity, totalRarity float64
+	for _, term := range q.terms {
+		termWeight := weightHeading * min(s.heading[term.text], 1)
+		termWeight += weightSection * saturate(s.body[term.text], halfInSection)
+		termWeight += weightPage * saturate(d.body[term.text], halfInPage)
+		if !d.isGuide {
+			termWeight *= referenceFactor
+		}
+		termWeight += subjectWeights[term.text]
+		weight += termWeight * term.rarity
+
+		totalRarity += term.rarity
+		if s.body[term.text] > 0 || subjectWeights[term.text] > 0 {
+			matchedRarity += term.rarity
 		}
 	}
 
@@ -124,11 +141,15 @@ func (d *document) weigh(s *section, q query, subjects map[string]float64) float
 	return 0
 }
 
-// saturate maps a count to a value from 0 to 1, which is 0.5 if the count is half.
+// saturate maps a count to a value from 0 to 1, so that further repetitions of a term add less and less. The result is
+// 0.5 if count equals half.
 func saturate(count, half float64) float64 { return count / (count + half) }
 
-// weighDefinition looks in a section of a reference page for the table row that defines the search text. That row ranks
-// first, except that an ordinary word, such as the config key "allow", ranks below the guide on that subject.
+// weighDefinition looks in a section of a reference page for the table row that defines the search text. It returns the
+// row and its weight, or 0 if there is none.
+//
+// The definition of an unmistakable name, such as "block.for", ranks first. A config key that is an ordinary word, such
+// as "allow", ranks below the guide on that subject. Other definitions of ordinary words do not count.
 func (d *document) weighDefinition(s *section, q query) (weight float64, row string) {
 	if d.isGuide {
 		return 0, ""

@@ -8,6 +8,11 @@ import (
 	"strings"
 )
 
+// This file prepares the pages for searching: it splits them into sections and counts their terms. The manual is small,
+// so that is done anew for each search.
+
+// keywords lists further subjects under which a page is found, in lines such as "probation: parole, second chance".
+//
 //go:embed keywords.txt
 var keywords string
 
@@ -23,8 +28,8 @@ type document struct {
 	position int  // in the table of contents
 	isGuide  bool // false for reference and contributor pages
 
-	subjects []termCounts // the first is the topic
-	body     termCounts
+	subjects []termCounts // phrases that say what the page is about; the first is the topic
+	body     termCounts   // terms of the whole page
 	sections []section
 }
 
@@ -52,15 +57,17 @@ func newCorpus(pages []Page) *corpus {
 	return c
 }
 
+// subjectSeparatorRE splits a list such as "logs, rotation and the journal" into its phrases.
 var subjectSeparatorRE = regexp.MustCompile(`[,;:()]| and | or `)
 
-func newDocument(p Page, index []Group) document {
-	d := document{topic: p.Topic}
+// newDocument counts the terms of a page. index is the table of contents.
+func newDocument(page Page, index []Group) document {
+	doc := document{topic: page.Topic}
 
 	// The subjects of a page are its topic, its title, its keywords and its row in the table of contents.
-	subjects := p.Topic + "," + p.Title
+	subjects := page.Topic + "," + page.Title
 	for line := range strings.Lines(keywords) {
-		if list, ok := strings.CutPrefix(line, p.Topic+":"); ok {
+		if list, ok := strings.CutPrefix(line, page.Topic+":"); ok {
 			subjects += "," + list
 		}
 	}
@@ -69,9 +76,9 @@ func newDocument(p Page, index []Group) document {
 	for _, group := range index {
 		for _, entry := range group.Entries {
 			position++
-			if entry.Topic == p.Topic {
-				d.position = position
-				d.isGuide = group.Name != "Reference" && group.Name != "Contributing"
+			if entry.Topic == page.Topic {
+				doc.position = position
+				doc.isGuide = group.Name != "Reference" && group.Name != "Contributing"
 				subjects += "," + entry.Subjects
 			}
 		}
@@ -79,25 +86,25 @@ func newDocument(p Page, index []Group) document {
 
 	phrases := subjectSeparatorRE.Split(subjects, -1)
 	for _, phrase := range phrases {
-		d.subjects = append(d.subjects, countTerms(phrase))
+		doc.subjects = append(doc.subjects, countTerms(phrase))
 	}
 
 	// The body has the terms of the subjects and of all sections.
-	d.body = countTerms(phrases...)
-	for _, lines := range splitSections(p) {
+	doc.body = countTerms(phrases...)
+	for _, lines := range splitSections(page) {
 		s := section{lines: lines, heading: countTerms(lines[0]), body: countTerms(lines...)}
 		for term, n := range s.body {
-			d.body[term] += n
+			doc.body[term] += n
 		}
-		d.sections = append(d.sections, s)
+		doc.sections = append(doc.sections, s)
 	}
-	return d
+	return doc
 }
 
 // splitSections returns the lines of each section. It joins the lines of a paragraph, because a phrase can span a line
-// break.
-func splitSections(p Page) (sections [][]string) {
-	lines := strings.Split(strings.TrimSuffix(p.Text, Config()), "\n")
+// break. Table rows and lines of code stay separate.
+func splitSections(page Page) (sections [][]string) {
+	lines := strings.Split(strings.TrimSuffix(page.Text, Config()), "\n")
 	inFence := false
 
 	for len(lines) > 0 {
@@ -106,18 +113,18 @@ func splitSections(p Page) (sections [][]string) {
 			inFence = !inFence
 		}
 
-		isHeading := !inFence && strings.HasPrefix(first, "#")
+		isHeading := !inFence && strings.HasPrefix(first, "#") // In code, "#" starts a comment.
 		if isHeading || len(sections) == 0 {
 			sections = append(sections, nil)
 		}
 
-		n := 1
+		lineCount := 1
 		if !inFence && !strings.HasPrefix(first, "|") {
-			n = blockLen(lines)
+			lineCount = blockLen(lines)
 		}
 		last := len(sections) - 1
-		sections[last] = append(sections[last], joinLines(lines[:n]))
-		lines = lines[n:]
+		sections[last] = append(sections[last], joinLines(lines[:lineCount]))
+		lines = lines[lineCount:]
 	}
 	return sections
 }

@@ -8,7 +8,8 @@ import (
 	"strings"
 )
 
-// A query is a search text that is prepared for matching.
+// A query is a search text that is prepared for matching. Its terms find the sections about a subject, in any wording.
+// Its literal text finds the table row that defines a name, such as a config key or a flag.
 type query struct {
 	text  string // in lower case, with single spaces
 	terms []queryTerm
@@ -24,10 +25,12 @@ type queryTerm struct {
 // maxQueryWords limits the cost of a search.
 const maxQueryWords = 32
 
+// newQuery prepares a search text. It leaves out the terms that no page of c has.
 func (c *corpus) newQuery(text string) query {
 	q := query{text: singleSpaced(strings.ToLower(text))}
 
-	// A name may lack the section of a key, the prefix of a metric, the method of a route or the argument of a flag.
+	// A table cell has the full name in backquotes, but the user may give only a part of it: "for" matches
+	// `block.for`, "blocks" matches `mxshield_blocks`, and "/v1/why" matches `GET /v1/why`.
 	q.name = regexp.MustCompile("^`(.*[ .]|mxshield_)?" + regexp.QuoteMeta(q.text) + "[` ,]")
 	if strings.HasPrefix(q.text, "-") && !strings.Contains(q.text, " ") {
 		return q // A flag matches only literally.
@@ -46,7 +49,8 @@ func (c *corpus) newQuery(text string) query {
 		}
 
 		rarity := math.Log(1 + float64(len(c.documents))/c.pageCount[term])
-		if i >= len(words) {
+		isPair := i >= len(words) // withPairs returns the single words first.
+		if isPair {
 			rarity *= pairFactor
 		}
 		q.terms = append(q.terms, queryTerm{text: term, rarity: rarity})
@@ -54,7 +58,8 @@ func (c *corpus) newQuery(text string) query {
 	return q
 }
 
-// complete returns word if the manual contains it, and otherwise the most common word that begins with it.
+// complete returns word if the manual contains it, and otherwise the most common term that begins with it. That lets a
+// user abbreviate a word to four letters or more.
 func (c *corpus) complete(word string) string {
 	const minLen = 4
 	if c.pageCount[word] > 0 || len(word) < minLen {
@@ -74,24 +79,25 @@ func (c *corpus) complete(word string) string {
 	return best
 }
 
-// isDefinedBy reports whether line is a table row whose name is the search text.
+// isDefinedBy reports whether line is a table row whose name is the search text. topic is that of the line's page.
 func (q query) isDefinedBy(line, topic string) bool {
 	row, isRow := strings.CutPrefix(line, "| ")
 	if !isRow {
 		return false
 	}
 
-	cell, _, _ := strings.Cut(strings.ToLower(row), " |")
+	firstCell, _, _ := strings.Cut(strings.ToLower(row), " |")
 	switch topic {
 	case "warnings":
-		return q.quotesWarning(cell)
+		return q.quotesWarning(firstCell)
 	case "rules": // several columns hold names
-		return strings.Contains(row, "| `"+q.text+"` |") || q.name.MatchString(cell)
+		return strings.Contains(row, "| `"+q.text+"` |") || q.name.MatchString(firstCell)
 	}
-	return q.name.MatchString(cell)
+	return q.name.MatchString(firstCell)
 }
 
-// quotesWarning reports whether the search text is a longer or a shorter part of a warning than the given part.
+// quotesWarning reports whether the search text quotes a warning. The warnings page lists only the characteristic part
+// of each warning, so the user may have pasted more than that part, or typed less.
 func (q query) quotesWarning(part string) bool {
 	const (
 		minWords       = 3  // fewer words, such as "the state file", name a subject rather than a warning
@@ -107,7 +113,7 @@ func (q query) quotesWarning(part string) bool {
 // isIn reports whether text contains the search text literally, ignoring case.
 func (q query) isIn(text string) bool { return strings.Contains(strings.ToLower(text), q.text) }
 
-// bestOf returns the index of the first of texts that has the most of the search terms.
+// bestOf returns the index of the text whose search terms have the highest total rarity. The first text wins a tie.
 func (q query) bestOf(texts []string) (best int) {
 	var bestWeight float64
 	for i, text := range texts {

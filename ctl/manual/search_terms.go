@@ -7,6 +7,15 @@ import (
 	"unicode"
 )
 
+// This file reduces text to search terms, so that different wordings of a question match the same page. The pages and
+// the search text pass through the same steps:
+//
+//	How do I unban IP addresses?   the text
+//	how do i unban ip              in lower case, after spellings
+//	unban ip                       without stopWords, and each word reduced to its stem
+//	unblock ip                     after synonyms
+//	unblock, ip, "unblock ip"      the terms: each word, and each pair of adjacent words
+
 // stopWords say nothing about the subject of a search.
 var stopWords = strings.Fields(`
 	a about am an and any anyone anything are as at be been being by can could did do does everything for from
@@ -14,7 +23,8 @@ var stopWords = strings.Fields(`
 	please s should some somebody someone something that the their them there they this to use using want was we
 	what when where which who will with you your`)
 
-// spellings normalizes contractions, and phrases that are equivalent to one word.
+// spellings normalizes contractions, and phrases that are equivalent to one word. A trailing space makes a phrase match
+// only at the end of a word.
 var spellings = strings.NewReplacer(
 	"cannot", "not", "can't", "not", "won't", "not", "n't", " not",
 	"log in ", "login ", "logs in ", "login ", "logged in ", "login ", "sign in ", "login ",
@@ -66,6 +76,7 @@ func mapToFirstStem(groups ...string) map[string]string {
 // word.
 func stem(word string) string {
 	const minLen = 3
+	// The order matters, because a word can lose several endings: rotations, rotation, rotat, rot.
 	for _, suffix := range []string{"s", "ly", "ing", "ed", "ion", "e", "at", "y", "i"} {
 		if rest, ok := strings.CutSuffix(word, suffix); ok && len(rest) >= minLen {
 			word = rest
@@ -110,6 +121,7 @@ func withPairs(words []string) []string {
 // termCounts holds how often each search term occurs in a text.
 type termCounts map[string]float64
 
+// countTerms counts the terms in texts. A pair of words never spans two texts.
 func countTerms(texts ...string) termCounts {
 	counts := termCounts{}
 	for _, text := range texts {

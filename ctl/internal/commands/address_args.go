@@ -12,7 +12,9 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// This file parses command arguments that are IP addresses or host names.
+// This file parses command arguments that are IP addresses or host names. A query such as `lookup mx.example.org`
+// replaces the name by its addresses (resolveNames). A change such as `block mx.example.org` is rejected with a hint
+// (requireAddrs). Neither function validates the addresses; the agent does that.
 
 // maxAddrsPerName is the maximum number of addresses that a host name expands to.
 const maxAddrsPerName = 16
@@ -20,7 +22,8 @@ const maxAddrsPerName = 16
 // trimBrackets removes the brackets from an address that was copied from a log, where Postfix writes [192.0.2.7].
 func trimBrackets(s string) string { return strings.TrimSuffix(strings.TrimPrefix(s, "["), "]") }
 
-// resolveNames returns args with each host name replaced by its addresses.
+// resolveNames returns args with each host name replaced by its addresses. It prints each replacement to standard
+// error.
 func (c *ctl) resolveNames(ctx context.Context, args []string) (addrs []string, err error) {
 	for _, arg := range args {
 		arg = trimBrackets(arg)
@@ -45,16 +48,16 @@ func (c *ctl) resolveNames(ctx context.Context, args []string) (addrs []string, 
 }
 
 // requireAddrs returns the arguments as addresses, and rejects host names. Commands that make changes use it, because a
-// name may resolve differently an hour later.
+// name may resolve differently an hour later. command, such as "allow add", is used in the hints.
 func (c *ctl) requireAddrs(ctx context.Context, command string, args []string) (addrs []string, err error) {
 	for _, arg := range args {
 		arg = trimBrackets(arg)
 		switch {
 		case strings.Contains(arg, ","):
-			several := strings.Join(strings.FieldsFunc(arg, func(r rune) bool { return r == ',' }), " ")
-			help := fmt.Sprintf("separate IP addresses with spaces: mxshieldctl %s %.80s", command, several)
+			spaced := strings.Join(strings.FieldsFunc(arg, func(r rune) bool { return r == ',' }), " ")
+			help := fmt.Sprintf("separate IP addresses with spaces: mxshieldctl %s %.80s", command, spaced)
 			return nil, newUsageError(help, "unexpected comma in %.80q", arg)
-		case command == "allow add" && control.IsName(arg):
+		case command == "allow add" && control.IsName(arg): // such as spf:example.org
 			help := fmt.Sprintf("run `mxshieldctl allow add %.80s`", arg)
 			return nil, newUsageError(help, "%.80q is a DNS-based entry and must be added in a separate command", arg)
 		case isDomainName(arg):
@@ -77,11 +80,11 @@ func isDomainName(s string) bool {
 	return len(s) <= maxLength && strings.Contains(s, ".") && hasLetter && isAlphanumericOr(s, "-_.")
 }
 
-// lookupHost returns the first distinct IP addresses of a host name.
+// lookupHost returns up to maxAddrsPerName distinct IP addresses of a host name.
 func lookupHost(ctx context.Context, name string) (addrs []string, err error) {
 	found, err := net.DefaultResolver.LookupNetIP(ctx, "ip", name)
 	if dnsErr, ok := errors.AsType[*net.DNSError](err); ok {
-		return nil, errors.New(dnsErr.Err)
+		return nil, errors.New(dnsErr.Err) // only the cause, such as "no such host"; the caller adds the name
 	}
 	if err != nil {
 		return nil, err

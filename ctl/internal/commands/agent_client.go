@@ -14,68 +14,24 @@ import (
 	"strings"
 	"time"
 
-	"github.com/urfave/cli/v2"
-
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/offline"
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// This file implements the client for the agent. If the agent is stopped or hung, the client falls back to package
-// offline, which can serve some requests from the state file and the pinned BPF maps.
-
-// slowRequestTimeout is how long a request may take before the client checks whether the agent is alive, and
-// livenessTimeout limits that check. An agent under attack may be slow without being hung.
-var slowRequestTimeout, livenessTimeout = 2 * time.Second, 5 * time.Second
-
-// offlinePaths lists the API paths that can be served without an agent. The value is true if the request changes state.
-var offlinePaths = map[string]bool{
-	"/v1/list": false, "/v1/why": false, "/v1/ask": false,
-	"/v1/block": true, "/v1/unblock": true, "/v1/allow": true, "/v1/disallow": true, "/v1/orders": true,
-}
+// This file implements the client for the agent, which is the daemon of mxshield. A request is HTTP over a Unix socket.
+//
+// The agent keeps its blocks in a state file, and in BPF maps that are pinned in the kernel. The kernel thus keeps
+// dropping packets while the agent is down, and an operator must be able to unblock a client even then. If the agent is
+// stopped or hung, the client therefore falls back to package offline, which serves some requests in this process from
+// the state file and the maps.
 
 // These hints apply if the agent is stopped, and if it is hung or outdated.
 const (
 	startAgentHint   = "run `systemctl start mxshield-agent`"
 	restartAgentHint = "run `systemctl restart mxshield-agent`"
 )
-
-// locationFlags returns the flags that locate the pinned BPF objects and the state directory, for commands that work
-// without an agent.
-func locationFlags() []cli.Flag {
-	return []cli.Flag{
-		&cli.StringFlag{
-			Name:  "pins",
-			Value: bpf.DefaultPins,
-			Usage: "look for pinned BPF objects in `DIR` (config key pins)",
-		},
-		&cli.StringFlag{
-			Name:  "state-dir",
-			Value: control.DefaultStateDir,
-			Usage: "look for the state file in `DIR` (config key state)",
-		},
-	}
-}
-
-// globalLocationFlags returns locationFlags as global flags, which can also be set through environment variables.
-func globalLocationFlags() []cli.Flag {
-	list := locationFlags()
-	for i, name := range []string{"MXSHIELD_PINS", "MXSHIELD_STATE_DIR"} {
-		list[i].(*cli.StringFlag).EnvVars = []string{name}
-	}
-	return list
-}
-
-// inheritedFlag returns the value of a flag that may be given before or after the command name.
-func inheritedFlag(cmd *cli.Context, flag string) string {
-	for _, level := range cmd.Lineage() {
-		if level.IsSet(flag) {
-			return level.String(flag)
-		}
-	}
-	return cmd.String(flag)
-}
 
 // agentClient sends requests to the agent, or to the offline fallback if the agent is unreachable.
 type agentClient struct {
@@ -105,6 +61,73 @@ type offlineFallback struct {
 	noticeShown bool // whether the offline notice has been printed
 }
 
+// get sends a GET request and decodes the response. Its strings are sanitized, so tables can print them directly.
+func (a *agentClient) get(ctx context.Context, path string, query url.Values, response any) error {
+	return a.request(ctx, path, response, func(ctx context.Context, client *control.Client) error {
+		return client.Get(ctx, path, query, response)
+	})
+}
+
+// post is like get, but sends req as the JSON body of a POST request.
+func (a *agentClient) post(ctx context.Context, path string, req, response any) error {
+	return a.request(ctx, path, response, func(ctx context.Context, client *control.Client) error {
+		return client.Post(ctx, path, req, response)
+	})
+}
+
+// send is like post, but takes the HTTP method and a raw body of any length.
+func (a *agentClient) send(
+	ctx context.Context, method, path string, query url.Values, body []byte, response any,
+) error {
+	return a.request(ctx, path, response, func(ctx context.Context, client *control.Client) error {
+		return client.Send(ctx, method, path, query, bytes.NewReader(body), response)
+	})
+}
+
+// getFrom is like get, but makes a single attempt through the given client, without the offline fallback.
+func (a *agentClient) getFrom(
+	ctx context.Context, client *control.Client, path string, query url.Values, response any,
+) error {
+	if err := client.Get(ctx, path, query, response); err != nil {
+		return err
+	}
+	a.sanitize(response)
+	return nil
+}
+
+// fetchStatus returns the agent's status, or nil if the request fails.
+func (a *agentClient) fetchStatus(ctx context.Context) *control.Status {
+	var status control.Status
+	if a.get(ctx, "/v1/status", nil, &status) != nil {
+		return nil
+	}
+	return &status
+}
+
+// show gets a response from the agent and prints it as JSON or with printText.
+func show[T any](ctx context.Context, c *ctl, path string, query url.Values, printText func(*terminal, *T)) error {
+	var response T
+	if err := c.get(ctx, path, query, &response); err != nil {
+		return err
+	}
+	return c.render(response, func() { printText(c.terminal, &response) })
+}
+
+// request sends a request to the agent, or to the offline fallback if the agent is unreachable. send must decode the
+// result into response, whose strings request then sanitizes.
+func (a *agentClient) request(ctx context.Context, path string, response any, send sendFunc) error {
+	err := a.sendWithRetry(ctx, send)
+	if isAgentDown(err) {
+		err = a.sendOffline(ctx, path, send, err)
+	}
+	if err != nil {
+		return err
+	}
+
+	a.sanitize(response)
+	return nil
+}
+
 // serviceSocket is the path of the control socket when the agent runs as a systemd service. systemd removes the
 // socket's directory when the agent stops.
 var serviceSocket = control.DefaultSocket
@@ -112,8 +135,26 @@ var serviceSocket = control.DefaultSocket
 // startupTimeout is how long a command waits for a starting agent to create its socket.
 const startupTimeout = 3 * time.Second
 
-// isAgentStarting reports whether err means that the agent is about to open its socket. The socket is also missing
-// briefly when a config reload changes the dry_run or limits settings.
+// sendWithRetry sends a request to the agent, and retries for up to startupTimeout while the agent is starting. Once
+// the agent has been found unreachable, it returns that error without trying again.
+func (a *agentClient) sendWithRetry(ctx context.Context, send sendFunc) error {
+	if a.fallback != nil {
+		return a.fallback.err
+	}
+
+	const retryInterval = 20 * time.Millisecond
+	err := a.sendOnce(ctx, send)
+	deadline := time.Now().Add(startupTimeout)
+	for a.isAgentStarting(err) && time.Now().Before(deadline) && ctx.Err() == nil {
+		time.Sleep(retryInterval)
+		err = a.sendOnce(ctx, send)
+	}
+	return err
+}
+
+// isAgentStarting reports whether err means that the agent is about to open its socket: the socket is missing, but
+// systemd has already created its directory. The same happens briefly when a config reload changes the dry_run or
+// limits settings.
 func (a *agentClient) isAgentStarting(err error) bool {
 	if a.socket != serviceSocket || !errors.Is(err, control.ErrUnreachable) || !errors.Is(err, fs.ErrNotExist) {
 		return false
@@ -122,20 +163,9 @@ func (a *agentClient) isAgentStarting(err error) bool {
 	return err == nil
 }
 
-// sendWithRetry sends a request to the agent, and retries for up to startupTimeout while the agent is starting.
-func (a *agentClient) sendWithRetry(ctx context.Context, send sendFunc) error {
-	if a.fallback != nil {
-		return a.fallback.err
-	}
-
-	err := a.sendOnce(ctx, send)
-	deadline := time.Now().Add(startupTimeout)
-	for a.isAgentStarting(err) && time.Now().Before(deadline) && ctx.Err() == nil {
-		time.Sleep(20 * time.Millisecond)
-		err = a.sendOnce(ctx, send)
-	}
-	return err
-}
+// slowRequestTimeout is how long a request may take before the client checks whether the agent is alive, and
+// livenessTimeout limits that check. An agent under attack may be slow without being hung.
+var slowRequestTimeout, livenessTimeout = 2 * time.Second, 5 * time.Second
 
 // sendOnce sends a request to the agent. It keeps waiting for a slow agent, but aborts the request if the agent is
 // hung.
@@ -168,7 +198,7 @@ func (a *agentClient) sendOnce(ctx context.Context, send sendFunc) error {
 
 	// The agent is hung, unless the response has arrived in the meantime.
 	cancel()
-	if <-result == nil {
+	if err := <-result; err == nil {
 		return nil
 	}
 	a.agentHung = true
@@ -180,7 +210,8 @@ func (a *agentClient) sendOnce(ctx context.Context, send sendFunc) error {
 // response also proves that the agent is alive.
 func (a *agentClient) isAgentAlive(ctx context.Context) bool {
 	err := control.NewClient(a.socket, livenessTimeout).Get(ctx, "/v1/alive", nil, new(struct{}))
-	return err == nil || statusOf(err) != 0
+	isErrorResponse := statusOf(err) != 0
+	return err == nil || isErrorResponse
 }
 
 // isAgentDown reports whether err means that the agent is stopped or hung, rather than that the user has no access to
@@ -194,29 +225,25 @@ func isPermissionError(err error) bool {
 	return errors.Is(err, fs.ErrPermission) || errors.Is(err, bpf.ErrPermission)
 }
 
-// request sends a request to the agent, or to the offline fallback if the agent is unreachable. It then sanitizes the
-// response, into which send has decoded.
-func (a *agentClient) request(ctx context.Context, path string, response any, send sendFunc) error {
-	err := a.sendWithRetry(ctx, send)
-	if isAgentDown(err) {
-		err = a.sendOffline(ctx, path, send, err)
-	}
-	if err != nil {
-		return err
-	}
+// offlinePaths lists the API paths that can be served without an agent.
+var offlinePaths = map[string]struct{ isChange bool }{
+	"/v1/list": {}, "/v1/why": {}, "/v1/ask": {},
 
-	a.sanitize(response)
-	return nil
+	"/v1/block":    {isChange: true},
+	"/v1/unblock":  {isChange: true},
+	"/v1/allow":    {isChange: true},
+	"/v1/disallow": {isChange: true},
+	"/v1/orders":   {isChange: true},
 }
 
 // sendOffline sends a request to the offline fallback, which it opens on first use. connErr is why the agent is
 // unreachable.
 func (a *agentClient) sendOffline(ctx context.Context, path string, send sendFunc, connErr error) error {
-	isChange, worksOffline := offlinePaths[path]
+	route, worksOffline := offlinePaths[path]
 	if a.fallback == nil {
 		a.fallback = &offlineFallback{err: connErr}
 		if worksOffline {
-			a.openFallback(isChange)
+			a.openFallback(route.isChange)
 		}
 	}
 	if !worksOffline || !a.isOffline() {
@@ -254,18 +281,19 @@ func currentUser() string { return control.DescribeUser(uint32(os.Getuid())) }
 
 // offlineCaveat returns a sentence for the user about what an offline response may lack, or when an offline change
 // takes effect.
-func offlineCaveat(a *offline.Agent, isChange bool) string {
+func offlineCaveat(offlineAgent *offline.Agent, isChange bool) string {
 	switch {
 	case isChange:
 		return "the change is queued until the agent starts; " +
 			"unblocks and allowlist entries take effect now, but new blocks do not"
-	case a.Saved.IsZero():
+	case offlineAgent.Saved.IsZero():
 		return fmt.Sprintf("the state file cannot be read (%v), so only the blocks in the eBPF filter are shown",
-			a.Trouble)
-	case a.Trouble != nil:
+			offlineAgent.Trouble)
+	case offlineAgent.Trouble != nil:
 		return "showing the readable part of the damaged state file and the blocks in the eBPF filter"
 	}
-	return fmt.Sprintf("showing the state saved at %s and the blocks in the eBPF filter", formatTime(a.Saved))
+	return fmt.Sprintf("showing the state saved at %s and the blocks in the eBPF filter",
+		formatTime(offlineAgent.Saved))
 }
 
 // wrapOfflineError combines the agent's connection error with an error from opening the offline state. If the latter is
@@ -287,7 +315,7 @@ func sudoCommandLine() string {
 	return "`" + strings.Join(words, " ") + "`"
 }
 
-// formatStillDroppedCount returns a message that the kernel continues to drop n sources without the agent.
+// formatStillDroppedCount returns a message that the kernel continues to block n clients without the agent.
 func formatStillDroppedCount(n int) string {
 	switch n {
 	case 0:
@@ -299,10 +327,10 @@ func formatStillDroppedCount(n int) string {
 		n)
 }
 
-// printStillDroppedCount prints how many sources the kernel still drops. It is called after the error that the agent is
-// unreachable has been printed.
+// printStillDroppedCount prints how many clients the kernel still blocks. err is the error that the agent is
+// unreachable, which has just been printed.
 func (a *agentClient) printStillDroppedCount(err error) {
-	// Print nothing if the user has no access to the agent, or has already seen the number of dropped sources.
+	// Print nothing if the user has no access to the agent, or has already seen the number of blocked clients.
 	alreadyShown := a.fallback != nil && a.fallback.noticeShown
 	if errors.Is(err, fs.ErrPermission) || alreadyShown {
 		return
@@ -325,58 +353,6 @@ func (a *agentClient) closeFallback() {
 	if a.isOffline() {
 		a.fallback.close()
 	}
-}
-
-// get sends a GET request and decodes the response. Its strings are sanitized, so tables can print them directly.
-func (a *agentClient) get(ctx context.Context, path string, query url.Values, response any) error {
-	return a.request(ctx, path, response, func(ctx context.Context, client *control.Client) error {
-		return client.Get(ctx, path, query, response)
-	})
-}
-
-// getFrom is like get, but makes a single attempt through the given client, without the offline fallback.
-func (a *agentClient) getFrom(
-	ctx context.Context, client *control.Client, path string, query url.Values, response any,
-) error {
-	if err := client.Get(ctx, path, query, response); err != nil {
-		return err
-	}
-	a.sanitize(response)
-	return nil
-}
-
-// post is like get, but sends req as the JSON body of a POST request.
-func (a *agentClient) post(ctx context.Context, path string, req, response any) error {
-	return a.request(ctx, path, response, func(ctx context.Context, client *control.Client) error {
-		return client.Post(ctx, path, req, response)
-	})
-}
-
-// send is like post, but takes the HTTP method and a raw body of any length.
-func (a *agentClient) send(
-	ctx context.Context, method, path string, query url.Values, body []byte, response any,
-) error {
-	return a.request(ctx, path, response, func(ctx context.Context, client *control.Client) error {
-		return client.Send(ctx, method, path, query, bytes.NewReader(body), response)
-	})
-}
-
-// fetchStatus returns the agent's status, or nil if the request fails.
-func (a *agentClient) fetchStatus(ctx context.Context) *control.Status {
-	var status control.Status
-	if a.get(ctx, "/v1/status", nil, &status) != nil {
-		return nil
-	}
-	return &status
-}
-
-// show gets a response from the agent and prints it as JSON or with printText.
-func show[T any](ctx context.Context, c *ctl, path string, query url.Values, printText func(*terminal, *T)) error {
-	var response T
-	if err := c.get(ctx, path, query, &response); err != nil {
-		return err
-	}
-	return c.render(response, func() { printText(c.terminal, &response) })
 }
 
 // wrapOldAgentError replaces the "no such request" error of a 0.1.0 agent with a hint to restart the agent.

@@ -15,6 +15,7 @@ import (
 	"github.com/mxshield/mxshield/agent/cmdline"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/bpf"
 )
 
 // These are the exit codes of mxshieldctl. The package documentation describes them.
@@ -60,8 +61,8 @@ type ctl struct {
 }
 
 func newCtl(stdout, stderr io.Writer) *ctl {
-	to := newTerminal(stdout, stderr)
-	return &ctl{terminal: to, agentClient: &agentClient{term: to}, resolve: lookupHost}
+	term := newTerminal(stdout, stderr)
+	return &ctl{terminal: term, agentClient: &agentClient{term: term}, resolve: lookupHost}
 }
 
 // run executes the command line in args and returns the exit code. It does not exit the process, so tests can call it.
@@ -79,6 +80,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	}
 	defer c.closeFallback()
 
+	// Some errors only carry the exit code of a result that the command has printed. Such a command has failed only if
+	// its output could not be written.
 	code, isResult := resultCode(err)
 	isHealthCheck := errors.As(err, new(healthExitError)) ||
 		(slices.Contains(args, "status") && slices.Contains(args, "--check"))
@@ -122,6 +125,7 @@ func resultCode(err error) (code int, ok bool) {
 	return exitOK, err == nil
 }
 
+// newApp returns the definition of the program for the cli library: its global flags and all commands.
 func (c *ctl) newApp() *cli.App {
 	output := &cli.StringFlag{
 		Name:    "output",
@@ -189,6 +193,7 @@ func (c *ctl) commands() []*cli.Command {
 	}
 }
 
+// onUsageError turns the cli library's error about an invalid flag into a usageError.
 func onUsageError(cmd *cli.Context, err error, _ bool) error {
 	return usageError{hint.Add(err, helpHint(cmd))}
 }
@@ -209,6 +214,42 @@ func commandCategory(name string) string {
 		return "Spam and abuse"
 	}
 	return ""
+}
+
+// locationFlags returns the flags that locate the pinned BPF objects and the state directory, for commands that work
+// without an agent.
+func locationFlags() []cli.Flag {
+	return []cli.Flag{
+		&cli.StringFlag{
+			Name:  "pins",
+			Value: bpf.DefaultPins,
+			Usage: "look for pinned BPF objects in `DIR` (config key pins)",
+		},
+		&cli.StringFlag{
+			Name:  "state-dir",
+			Value: control.DefaultStateDir,
+			Usage: "look for the state file in `DIR` (config key state)",
+		},
+	}
+}
+
+// globalLocationFlags returns locationFlags as global flags, which can also be set through environment variables.
+func globalLocationFlags() []cli.Flag {
+	list := locationFlags()
+	for i, name := range []string{"MXSHIELD_PINS", "MXSHIELD_STATE_DIR"} {
+		list[i].(*cli.StringFlag).EnvVars = []string{name}
+	}
+	return list
+}
+
+// inheritedFlag returns the value of a flag that may be given before or after the command name.
+func inheritedFlag(cmd *cli.Context, flag string) string {
+	for _, level := range cmd.Lineage() {
+		if level.IsSet(flag) {
+			return level.String(flag)
+		}
+	}
+	return cmd.String(flag)
 }
 
 // addCommonFlags adds the output, pins and state-dir flags to a command and its subcommands, so that they are also

@@ -22,7 +22,15 @@ import (
 	"github.com/mxshield/mxshield/agent/listfile"
 )
 
-// This file implements changes to many prefixes at once.
+// This file implements the block, unblock and `allow add` commands for many prefixes at once, as in
+//
+//	mxshieldctl block --file attackers.txt
+//
+// Each prefix becomes one control.Order, and the agent replies with a summary of what it did. The exception is a long
+// list of blocks, which is uploaded as a single feed.
+//
+// A third-party list may contain legitimate senders. The summary therefore names the clients with "mail credit", which
+// a client earns when this host accepts its mail.
 
 // feedThreshold is the number of prefixes above which a list is blocked as one feed (a named blocklist on this host)
 // rather than as individual entries.
@@ -51,7 +59,51 @@ func isBulkChange(cmd *cli.Context) bool {
 	return cmd.IsSet("file") || cmd.NArg() > 1 || cmd.Bool("dry-run") || cmd.Bool("skip-known")
 }
 
-// collectPrefixes returns the prefixes from the command's arguments and from --file.
+// runBulkChange blocks, allows or unblocks many prefixes. kind is block.Block, block.Allow or block.Clear,
+// respectively. duration is the value of the --for flag, or of the --hold flag for an unblock.
+func (c *ctl) runBulkChange(cmd *cli.Context, command string, kind block.Kind, duration string) error {
+	prefixes, err := c.collectPrefixes(cmd, command, kind)
+	if err != nil {
+		return err
+	}
+
+	// Only the feed request supports a dry run, so a dry run uses it even for a short list.
+	if kind == block.Block && (len(prefixes) > feedThreshold || cmd.Bool("dry-run")) {
+		err := c.putFeed(cmd, feedName(cmd), prefixes)
+		if errors.Is(err, control.ErrUnreachable) && !cmd.Bool("dry-run") {
+			err = hint.New(startAgentHint,
+				"a list of more than %d prefixes is stored as a feed, which requires a running agent: %w",
+				feedThreshold, err)
+		}
+		return err
+	}
+
+	var body bytes.Buffer
+	encoder := json.NewEncoder(&body)
+	for _, prefix := range prefixes {
+		order := control.Order{
+			Kind:      kind,
+			Prefix:    prefix,
+			For:       duration,
+			Reason:    cmd.String("reason"),
+			SkipKnown: cmd.Bool("skip-known"),
+		}
+		if err := encoder.Encode(order); err != nil {
+			return err
+		}
+	}
+	return c.sendOrders(cmd.Context, body.Bytes(), pastTenseByKind[kind])
+}
+
+// pastTenseByKind maps each kind of entry to the verb that is printed after the change, such as "blocked".
+var pastTenseByKind = map[block.Kind]string{
+	block.Block: "blocked",
+	block.Allow: "allowlisted",
+	block.Clear: "unblocked",
+}
+
+// collectPrefixes returns the prefixes from the command's arguments and from --file. command is the name of the
+// command, for use in hints.
 func (c *ctl) collectPrefixes(cmd *cli.Context, command string, kind block.Kind) (all []netip.Prefix, err error) {
 	args, err := c.requireAddrs(cmd.Context, command, cmd.Args().Slice())
 	if err != nil {
@@ -80,9 +132,9 @@ func (c *ctl) collectPrefixes(cmd *cli.Context, command string, kind block.Kind)
 	return all, nil
 }
 
-// readPrefixFile returns the prefixes in a file. If kind is block.Allow, they are those that the file permits, and
-// otherwise those that it rejects.
-func readPrefixFile(to *terminal, path string, kind block.Kind) ([]netip.Prefix, error) {
+// readPrefixFile returns the prefixes in a file. In some formats, each line says whether to permit or to reject its
+// prefix. If kind is block.Allow, the result has the permitted prefixes, and otherwise the rejected ones.
+func readPrefixFile(term *terminal, path string, kind block.Kind) ([]netip.Prefix, error) {
 	f, err := openList(path)
 	if err != nil {
 		return nil, err
@@ -102,68 +154,26 @@ func readPrefixFile(to *terminal, path string, kind block.Kind) ([]netip.Prefix,
 	}
 
 	if list.LeftOut > 0 {
-		fmt.Fprintf(to.err, "note: skipped %s (private, loopback or multicast)\n",
+		fmt.Fprintf(term.err, "note: skipped %s (private, loopback or multicast)\n",
 			hint.Count(list.LeftOut, "network", "networks"))
 	}
 	if list.Spared > 0 {
-		fmt.Fprintf(to.err, "note: skipped %s that the list does not %s (%s)\n",
+		fmt.Fprintf(term.err, "note: skipped %s that the list does not %s (%s)\n",
 			hint.Count(list.Spared, "entry", "entries"), verb, formatSkippedLines(list))
 	}
 	return list.Prefixes, nil
 }
 
-// formatSkippedLines names the first lines whose entries were skipped because of their action.
-func formatSkippedLines(l listfile.List) string {
-	numbers := hint.List(l.SparedLines)
+// formatSkippedLines names the first lines whose entries were skipped because of their action, such as "lines 3, 8".
+func formatSkippedLines(list listfile.List) string {
+	numbers := hint.List(list.SparedLines)
 	switch {
-	case len(l.SparedLines) == 1:
+	case len(list.SparedLines) == 1:
 		return "line " + numbers
-	case l.Spared > len(l.SparedLines):
+	case list.Spared > len(list.SparedLines):
 		return "including lines " + numbers
 	}
 	return "lines " + numbers
-}
-
-// runBulkChange blocks, allows or unblocks many prefixes, depending on kind. duration is the value of the --for flag,
-// or of the --hold flag for an unblock.
-func (c *ctl) runBulkChange(cmd *cli.Context, command string, kind block.Kind, duration string) error {
-	list, err := c.collectPrefixes(cmd, command, kind)
-	if err != nil {
-		return err
-	}
-
-	if kind == block.Block && (len(list) > feedThreshold || cmd.Bool("dry-run")) {
-		err := c.putFeed(cmd, feedName(cmd), list)
-		if errors.Is(err, control.ErrUnreachable) && !cmd.Bool("dry-run") {
-			err = hint.New(startAgentHint,
-				"a list of more than %d prefixes is stored as a feed, which requires a running agent: %w",
-				feedThreshold, err)
-		}
-		return err
-	}
-
-	var body bytes.Buffer
-	encoder := json.NewEncoder(&body)
-	for _, prefix := range list {
-		order := control.Order{
-			Kind:      kind,
-			Prefix:    prefix,
-			For:       duration,
-			Reason:    cmd.String("reason"),
-			SkipKnown: cmd.Bool("skip-known"),
-		}
-		if err := encoder.Encode(order); err != nil {
-			return err
-		}
-	}
-	return c.sendOrders(cmd.Context, body.Bytes(), pastTenseByKind[kind])
-}
-
-// pastTenseByKind maps each kind of entry to the verb that is printed after the change, such as "blocked".
-var pastTenseByKind = map[block.Kind]string{
-	block.Block: "blocked",
-	block.Allow: "allowlisted",
-	block.Clear: "unblocked",
 }
 
 // maxOrdersPerRequest is the maximum number of block, allow or unblock operations (control.Order) in one request. The
@@ -173,67 +183,70 @@ const maxOrdersPerRequest = 100_000
 // sendOrders sends block, allow or unblock requests to the agent in batches and prints a summary. body has one JSON
 // control.Order per line. verb describes the change in the summary, for example "blocked".
 func (c *ctl) sendOrders(ctx context.Context, body []byte, verb string) error {
-	var sum control.OrderSummary
+	var summary control.OrderSummary
 	orders := slices.Collect(bytes.Lines(body))
 	for batch := range slices.Chunk(orders, maxOrdersPerRequest) {
 		var result control.OrderSummary
 		if err := c.send(ctx, http.MethodPost, "/v1/orders", nil, slices.Concat(batch...), &result); err != nil {
-			if sum.Done > 0 {
-				err = fmt.Errorf("%s %s before the request failed: %w", formatPrefixCount(sum.Done), verb, err)
+			if summary.Done > 0 {
+				err = fmt.Errorf("%s %s before the request failed: %w", formatPrefixCount(summary.Done), verb, err)
 			}
 			return wrapOldAgentError(err)
 		}
-		sum.Add(&result)
+		summary.Add(&result)
 	}
 
-	err := c.render(sum, func() { printOrderSummary(c.terminal, &sum, verb) })
-	if err == nil && sum.Refused > 0 {
-		return newRejectedError(sum.Why[0].Hint, "%s rejected", formatPrefixCount(sum.Refused))
+	err := c.render(summary, func() { printOrderSummary(c.terminal, &summary, verb) })
+	if err == nil && summary.Refused > 0 {
+		return newRejectedError(summary.Why[0].Hint, "%s rejected", formatPrefixCount(summary.Refused))
 	}
 	return err
 }
 
-func printOrderSummary(to *terminal, sum *control.OrderSummary, verb string) {
-	to.printf("%s %s", formatPrefixCount(sum.Done), verb)
-	if sum.Cancelled > 0 {
-		to.printf(", %s removed", formatBlockCount(sum.Cancelled))
+// printOrderSummary prints a line such as "12 prefixes unblocked, 9 blocks removed", followed by an indented line for
+// each problem.
+func printOrderSummary(term *terminal, summary *control.OrderSummary, verb string) {
+	term.printf("%s %s", formatPrefixCount(summary.Done), verb)
+	if summary.Cancelled > 0 {
+		term.printf(", %s removed", formatBlockCount(summary.Cancelled))
 	}
-	if sum.Ended > 0 {
-		to.printf(", %d skipped (already expired)", sum.Ended)
+	if summary.Ended > 0 {
+		term.printf(", %d skipped (already expired)", summary.Ended)
 	}
-	to.println()
+	term.println()
 
-	printRejections(to, sum.Why)
-	if sum.KnownSenders > 0 {
-		to.printf("  WARNING: this blocks %s: %s\n",
-			formatKnownCount(sum.KnownSenders), formatFirstPrefixes(sum.Known, sum.KnownSenders))
-		to.println("  run `mxshieldctl unblock` to undo this, " +
+	printRejections(term, summary.Why)
+	if summary.KnownSenders > 0 {
+		term.printf("  WARNING: this blocks %s: %s\n",
+			formatKnownCount(summary.KnownSenders), formatFirstPrefixes(summary.Known, summary.KnownSenders))
+		term.println("  run `mxshieldctl unblock` to undo this, " +
 			"and use --skip-known to leave clients with mail credit out of a list")
 	}
-	if sum.Skipped > 0 {
-		to.printf("  skipped %s containing a client with mail credit: %s\n",
-			hint.Count(sum.Skipped, "entry", "entries"), formatFirstPrefixes(sum.SkippedKnown, sum.Skipped))
+	if summary.Skipped > 0 {
+		term.printf("  skipped %s containing a client with mail credit: %s\n",
+			hint.Count(summary.Skipped, "entry", "entries"), formatFirstPrefixes(summary.SkippedKnown, summary.Skipped))
 	}
-	if sum.Unchecked {
-		to.println("  WARNING: the agent is unreachable, so the list was not checked for clients with mail credit")
+	if summary.Unchecked {
+		term.println("  WARNING: the agent is unreachable, so the list was not checked for clients with mail credit")
 	}
-	printClusterConfirmation(to, sum.Cluster)
+	printClusterConfirmation(term, summary.Cluster)
 }
 
 // printRejections prints the first distinct reasons for which the agent rejected requested changes.
-func printRejections(to *terminal, rejections []control.Refusal) {
+func printRejections(term *terminal, rejections []control.Refusal) {
 	const maxShown = 10
 	var printed []string
 	for _, r := range rejections {
 		if len(printed) < maxShown && !slices.Contains(printed, r.Error) {
 			printed = append(printed, r.Error)
-			to.printf("  rejected: %s\n", r.Error)
+			term.printf("  rejected: %s\n", r.Error)
 		}
 	}
 }
 
-// feedName returns the name of the feed under which a long prefix list is stored. A list from standard input gets a
-// unique name, because reusing a name would replace the earlier feed and unblock all of its prefixes.
+// feedName returns the name of the feed under which a long prefix list is stored. Unless --name is given, it derives
+// the name from the file: "Bad Hosts.txt" becomes "bad-hosts". A list from standard input gets a unique name, because
+// reusing a name would replace the earlier feed and unblock all of its prefixes.
 func feedName(cmd *cli.Context) string {
 	if name := cmd.String("name"); name != "" {
 		return name

@@ -30,23 +30,26 @@ func abuseReportCommand(c *ctl) *cli.Command {
 	}
 }
 
+// runAbuseReport implements the report command in two requests. The first makes the agent draft the report. The second,
+// which needs --send, names that draft, so the agent sends exactly what the user has seen.
 func (c *ctl) runAbuseReport(cmd *cli.Context) error {
 	var report control.AbuseReport
 	if err := c.draftAbuseReport(cmd, &report); err != nil {
 		return err
 	}
+	canBeSent := report.Earlier == "" // Otherwise Earlier explains why not.
 
 	if !cmd.Bool("send") {
 		return c.render(report, func() {
 			printAbuseReport(c.terminal, &report)
-			if report.Earlier == "" {
+			if canBeSent {
 				fmt.Fprintln(c.err, "The report was not sent. Add --send to send it.")
 			}
 		})
 	}
 
 	canPrompt := !c.jsonMode && isTerminal(os.Stdin)
-	if report.Earlier == "" && !cmd.Bool("yes") && canPrompt {
+	if canBeSent && !cmd.Bool("yes") && canPrompt {
 		printAbuseReport(c.terminal, &report)
 		yes, err := promptYesNo(c.terminal, "Send this report to "+report.To+"?")
 		if err != nil {
@@ -70,62 +73,63 @@ func (c *ctl) runAbuseReport(cmd *cli.Context) error {
 // draftAbuseReport requests a draft abuse report from the agent. The command's argument is an IP address, the file name
 // of a spam message, or "-" for standard input.
 func (c *ctl) draftAbuseReport(cmd *cli.Context, draft *control.AbuseReport) error {
-	about := cmd.Args().First()
+	subject := cmd.Args().First()
 	query := url.Values{"to": {cmd.String("to")}}
-	if isAddress(about) {
-		query.Set("address", about)
+	if isAddress(subject) {
+		query.Set("address", subject)
 		return c.get(cmd.Context, "/v1/report", query, draft)
 	}
 
-	message, err := readMessage(about, c.terminal)
+	message, err := readMessage(subject, c.terminal)
 	if err != nil {
 		return err
 	}
 	return c.send(cmd.Context, http.MethodPost, "/v1/report/spam", query, message, draft)
 }
 
-func printAbuseReport(to *terminal, r *control.AbuseReport) {
-	recipient := r.To
-	if r.By != "" {
-		recipient += " (according to " + r.By + ")"
+// printAbuseReport prints the headers and the body of a draft.
+func printAbuseReport(term *terminal, report *control.AbuseReport) {
+	recipient := report.To
+	if report.By != "" {
+		recipient += " (according to " + report.By + ")"
 	}
 
-	p := to.newFieldPrinter("", 8)
-	p("From", "%s", r.From)
-	p("To", "%s", recipient)
-	p("Subject", "%s", r.Subject)
-	if len(r.XARF) > 0 {
-		p("Attached", "xarf.json (the report in XARF format)")
+	field := term.newFieldPrinter("", 8)
+	field("From", "%s", report.From)
+	field("To", "%s", recipient)
+	field("Subject", "%s", report.Subject)
+	if len(report.XARF) > 0 {
+		field("Attached", "xarf.json (the report in XARF format)")
 	}
 
-	to.println()
-	for _, line := range r.Lines {
-		to.println(strings.TrimRight("  "+line, " "))
+	term.println()
+	for _, line := range report.Lines {
+		term.println(strings.TrimRight("  "+line, " "))
 	}
 
-	if r.Earlier != "" {
-		fmt.Fprintf(to.err, "The report cannot be sent now: %s.\n", r.Earlier)
+	if report.Earlier != "" {
+		fmt.Fprintf(term.err, "The report cannot be sent now: %s.\n", report.Earlier)
 	}
 }
 
 // formatAbuseIPDBResult summarizes the AbuseIPDB record of an address.
-func formatAbuseIPDBResult(a *control.AbuseIPDB) string {
+func formatAbuseIPDBResult(record *control.AbuseIPDB) string {
 	switch {
-	case a.Problem != "":
-		return "lookup failed: " + a.Problem
-	case a.Reports == 0:
+	case record.Problem != "":
+		return "lookup failed: " + record.Problem
+	case record.Reports == 0:
 		return "no reports in the last 90 days"
 	}
 	return fmt.Sprintf("abuse confidence %d%%; %s from %s in the last 90 days, most recently at %s",
-		a.Confidence, hint.Count(a.Reports, "report", "reports"), hint.Count(a.Reporters, "reporter", "reporters"),
-		formatTime(a.Last))
+		record.Confidence, hint.Count(record.Reports, "report", "reports"),
+		hint.Count(record.Reporters, "reporter", "reporters"), formatTime(record.Last))
 }
 
 // printAbuseIPDBStatus prints how many reports were sent to AbuseIPDB and how many are queued.
-func printAbuseIPDBStatus(s *control.AbuseIPDBStatus, p fieldPrinter) {
-	text := fmt.Sprintf("%d reported in the last 24 hours, %d queued", s.Sent, s.Waiting)
-	if s.Problem != "" {
-		text += "; next attempt at " + formatTime(s.Next) + ": " + s.Problem
+func printAbuseIPDBStatus(status *control.AbuseIPDBStatus, field fieldPrinter) {
+	text := fmt.Sprintf("%d reported in the last 24 hours, %d queued", status.Sent, status.Waiting)
+	if status.Problem != "" {
+		text += "; next attempt at " + formatTime(status.Next) + ": " + status.Problem
 	}
-	p("AbuseIPDB", "%s", text)
+	field("AbuseIPDB", "%s", text)
 }

@@ -13,6 +13,10 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
+// This file implements the accounts command. The agent tracks the logins of each mail account, and records an incident
+// (control.AccountCase) when the account is under a brute-force attack or appears to be compromised. An incident stays
+// in the account's history after it has been closed.
+
 func accountsCommand(c *ctl) *cli.Command {
 	return &cli.Command{
 		Name:      "accounts",
@@ -39,37 +43,41 @@ func accountsForgetCommand(c *ctl) *cli.Command {
 
 func (c *ctl) showAccounts(cmd *cli.Context) error {
 	login := cmd.Args().First()
-	return show(cmd.Context, c, "/v1/accounts", url.Values{"login": {login}}, func(to *terminal, a *control.Accounts) {
+	query := url.Values{"login": {login}}
+	return show(cmd.Context, c, "/v1/accounts", query, func(term *terminal, a *control.Accounts) {
 		if login == "" {
-			printAccounts(to, a)
+			printAccounts(term, a)
 		} else {
-			printMatchingAccounts(to, a, login)
+			printMatchingAccounts(term, a, login)
 		}
 	})
 }
 
-// printAccounts prints one line for each account problem that needs the operator's attention.
-func printAccounts(to *terminal, a *control.Accounts) {
-	if len(a.Accounts) == 0 {
-		to.printf("no problems found (%s tracked)\n", hint.Count(a.Known, "account", "accounts"))
+// printAccounts prints one row for each account problem that needs the operator's attention: a brute-force attack,
+// another open incident, or a wrong password from a client that the account's owner probably uses.
+func printAccounts(term *terminal, response *control.Accounts) {
+	if len(response.Accounts) == 0 {
+		term.printf("no problems found (%s tracked)\n", hint.Count(response.Known, "account", "accounts"))
 		return
 	}
 
-	table := to.newTable("LOGIN", "SINCE", "PROBLEM")
-	for _, account := range a.Accounts {
+	table := term.newTable("LOGIN", "SINCE", "PROBLEM")
+	for _, account := range response.Accounts {
 		login := quoteLogin(account.Login)
-		if g := account.Guessed; g != nil {
-			table.addRow(login, formatTimeCell(g.Since), formatBruteForce(g))
+		if attack := account.Guessed; attack != nil {
+			table.addRow(login, formatTimeCell(attack.Since), formatBruteForce(attack))
 		}
 		for _, incident := range account.Cases {
-			if incident.NeedsAttention() && incident.Kind != control.CaseGuessed {
+			if incident.NeedsAttention() && incident.Kind != control.CaseGuessed { // An attack has its row above.
 				table.addRow(login, formatTimeCell(incident.Since), formatAccountCase(&incident))
 			}
 		}
-		for _, f := range account.Failures {
-			// A locked account fails with the right password too.
-			if f.Known && account.Guessed == nil && !isLocked(&account) {
-				table.addRow(login, formatTimeCell(f.Since), formatLoginFailure(&f))
+
+		// A failure is Known if the account has logged in from that client or nearby. That suggests a device with an
+		// outdated password, unless the account is under attack or locked: a locked account fails with any password.
+		for _, failure := range account.Failures {
+			if failure.Known && account.Guessed == nil && !isLocked(&account) {
+				table.addRow(login, formatTimeCell(failure.Since), formatLoginFailure(&failure))
 			}
 		}
 	}
@@ -88,92 +96,81 @@ func formatAccountCase(incident *control.AccountCase) string {
 	return "possibly compromised: " + incident.Text
 }
 
+// isLocked reports whether the operator's account hook has confirmed that it locked the account.
 func isLocked(account *control.Account) bool {
 	return slices.ContainsFunc(account.Cases, func(incident control.AccountCase) bool {
 		return incident.LockState() == control.LockConfirmed
 	})
 }
 
-func formatBruteForce(g *control.AccountGuess) string {
-	text := "distributed brute force from about " + hint.Count(g.Sources, "client", "clients")
+// formatBruteForce returns a text such as "distributed brute force from about 40 clients, 212 failed logins".
+func formatBruteForce(attack *control.AccountGuess) string {
+	text := "distributed brute force from about " + hint.Count(attack.Sources, "client", "clients")
 	// Omit the failure count if it is below the source count. That happens when the sources were counted across the
 	// cluster, but the failures only on this host.
-	if g.Failures >= g.Sources {
-		text += ", " + hint.Count(g.Failures, "failed login", "failed logins")
+	if attack.Failures >= attack.Sources {
+		text += ", " + hint.Count(attack.Failures, "failed login", "failed logins")
 	}
-	if g.Members > 0 {
-		text += "; also seen by " + hint.Count(g.Members, "peer", "peers")
+	if attack.Members > 0 {
+		text += "; also seen by " + hint.Count(attack.Members, "peer", "peers")
 	}
 	return text
 }
 
-func formatLoginFailure(f *control.AccountFailure) string {
+// formatLoginFailure returns a text such as "wrong password from 192.0.2.7, 5 failed logins".
+func formatLoginFailure(failure *control.AccountFailure) string {
 	text := fmt.Sprintf("wrong password from %s, %s",
-		control.ShortPrefix(f.Source), hint.Count(f.Times, "failed login", "failed logins"))
-	if f.Blocked {
+		control.ShortPrefix(failure.Source), hint.Count(failure.Times, "failed login", "failed logins"))
+	if failure.Blocked {
 		text += "; this IP address is BLOCKED"
 	}
-	if f.Others > 0 {
-		text += "; " + hint.Count(f.Others, "other account logs", "other accounts log") + " in from that network"
+	if failure.Others > 0 {
+		text += "; " + hint.Count(failure.Others, "other account logs", "other accounts log") + " in from that network"
 	}
 	return text
 }
 
 // printMatchingAccounts prints the details of every account that matches login.
-func printMatchingAccounts(to *terminal, a *control.Accounts, login string) {
-	if len(a.Accounts) == 0 {
-		to.printf("no logins as %s on this node in the last %s\n", quoteLogin(login), hint.Count(a.Days, "day", "days"))
-		to.println("to ask all nodes of a cluster whether the user is blocked, " +
+func printMatchingAccounts(term *terminal, response *control.Accounts, login string) {
+	if len(response.Accounts) == 0 {
+		term.printf("no logins as %s on this node in the last %s\n",
+			quoteLogin(login), hint.Count(response.Days, "day", "days"))
+		term.println("to ask all nodes of a cluster whether the user is blocked, " +
 			"run `mxshieldctl why` with the same name")
 		return
 	}
 
-	for i := range a.Accounts {
+	for i := range response.Accounts {
 		if i > 0 {
-			to.println()
+			term.println()
 		}
-		printAccount(to, &a.Accounts[i], a.Server)
+		printAccount(term, &response.Accounts[i], response.Server)
 	}
 }
 
 // printAccount prints everything that is known about an account. server is the name of the local MTA.
-func printAccount(to *terminal, account *control.Account, server string) {
-	p := to.newFieldPrinter("", 10)
-	p("login", "%s", quoteLogin(account.Login))
+func printAccount(term *terminal, account *control.Account, server string) {
+	field := term.newFieldPrinter("", 10)
+	field("login", "%s", quoteLogin(account.Login))
 	if len(account.Also) > 0 {
-		p("", "also logged as %s (simultaneous logins from one client)", quoteLogin(strings.Join(account.Also, ", ")))
+		field("", "also logged as %s (simultaneous logins from one client)",
+			quoteLogin(strings.Join(account.Also, ", ")))
 	}
 	lastLogin := "none"
 	if !account.Last.IsZero() {
 		lastLogin = formatTime(account.Last)
 	}
-	p("last login", "%s", lastLogin)
+	field("last login", "%s", lastLogin)
 
 	if account.Guessed != nil {
-		p("ATTACKED", "%s: %s", formatTime(account.Guessed.Since), formatBruteForce(account.Guessed))
+		field("ATTACKED", "%s: %s", formatTime(account.Guessed.Since), formatBruteForce(account.Guessed))
 	}
-	for _, incident := range account.Cases {
-		if incident.Kind == control.CaseGuessed && account.Guessed != nil && !incident.Done {
-			continue // The brute-force attack was already printed above.
-		}
-		closed := ""
-		if incident.Done {
-			closed = " (closed)"
-		}
-		p("incident", "%s: %s%s", formatTime(incident.Since), formatAccountCase(&incident), closed)
-		if len(incident.Queue) > 0 {
-			const maxShown = 20
-			p("", "queue IDs: %s", joinFirst(incident.Queue, " ", maxShown))
-		}
-		if incident.Kind == control.CaseHacked && incident.NeedsAttention() {
-			printRemediation(p, account.Login, &incident, server)
-		}
-	}
-	printOutboundStats(p, account.Mail)
+	printIncidents(field, account, server)
+	printOutboundStats(field, account.Mail)
 
 	if len(account.Networks) > 0 {
-		to.println()
-		table := to.newTable("LOGINS FROM", "SINCE", "LAST", "DAYS", "OTHER ACCOUNTS", "BLOCKED")
+		term.println()
+		table := term.newTable("LOGINS FROM", "SINCE", "LAST", "DAYS", "OTHER ACCOUNTS", "BLOCKED")
 		for _, n := range account.Networks {
 			table.addRow(n.Network, formatTimeCell(n.First), formatTimeCell(n.Last),
 				n.Days, n.Others, formatBlockedCell(n.Blocked, n.Source))
@@ -182,13 +179,35 @@ func printAccount(to *terminal, account *control.Account, server string) {
 	}
 
 	if len(account.Failures) > 0 {
-		to.println()
-		table := to.newTable("FAILED LOGINS FROM", "SINCE", "LAST", "FAILURES", "OTHER ACCOUNTS", "BLOCKED")
+		term.println()
+		table := term.newTable("FAILED LOGINS FROM", "SINCE", "LAST", "FAILURES", "OTHER ACCOUNTS", "BLOCKED")
 		for _, f := range account.Failures {
 			table.addRow(control.ShortPrefix(f.Source), formatTimeCell(f.Since), formatTimeCell(f.Last),
 				f.Times, f.Others, formatBlockedCell(f.Blocked, f.Source))
 		}
 		table.flush()
+	}
+}
+
+// printIncidents prints the open and closed incidents of an account, and what to do if it is compromised.
+func printIncidents(field fieldPrinter, account *control.Account, server string) {
+	for _, incident := range account.Cases {
+		if incident.Kind == control.CaseGuessed && account.Guessed != nil && !incident.Done {
+			continue // The attack is still going on, and has its own line.
+		}
+
+		closed := ""
+		if incident.Done {
+			closed = " (closed)"
+		}
+		field("incident", "%s: %s%s", formatTime(incident.Since), formatAccountCase(&incident), closed)
+		if len(incident.Queue) > 0 {
+			const maxShown = 20
+			field("", "queue IDs: %s", joinFirst(incident.Queue, " ", maxShown))
+		}
+		if incident.Kind == control.CaseHacked && incident.NeedsAttention() {
+			printRemediation(field, account.Login, &incident, server)
+		}
 	}
 }
 

@@ -11,7 +11,9 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// This file shows an account's outbound mail statistics and the steps to stop the abuse of a compromised account.
+// This file handles accounts that appear to send spam. The agent gives an account points for each suspicious sign in
+// its outbound mail, such as many new recipients, and opens an incident when the points reach a threshold. The operator
+// then stops the sender, removes its mail from the queue (`accounts queue`) and closes the incident (`accounts clear`).
 
 // accountsClearCommand returns the `accounts clear` command, which closes the open incidents (cases) of an account.
 func accountsClearCommand(c *ctl) *cli.Command {
@@ -91,42 +93,46 @@ var queueDeleteCommands = map[string]string{
 }
 
 // printOutboundStats prints how much mail an account sends, and the signals that suggest it is compromised.
-func printOutboundStats(p fieldPrinter, m *control.AccountMail) {
-	if m == nil {
+func printOutboundStats(field fieldPrinter, mail *control.AccountMail) {
+	if mail == nil {
 		return
 	}
-	p("outbound", "%s this hour (up to %d on earlier days)", hint.Count(m.Hour, "recipient", "recipients"), m.Usual)
-	if len(m.Signs) == 0 {
+	field("outbound", "%s this hour (up to %d on earlier days)",
+		hint.Count(mail.Hour, "recipient", "recipients"), mail.Usual)
+	if len(mail.Signs) == 0 {
 		return
 	}
 
 	var signs []string
-	for _, s := range m.Signs {
+	for _, s := range mail.Signs {
 		signs = append(signs, fmt.Sprintf("%s %+d", displayName(signNames, s.Sign), s.Points))
 	}
-	p("", "compromise score %d (alert threshold %d): %s", m.Points, m.Limit, strings.Join(signs, ", "))
+	field("", "compromise score %d (alert threshold %d): %s", mail.Points, mail.Limit, strings.Join(signs, ", "))
 }
 
-// printRemediation prints the steps to take for a compromised account.
-func printRemediation(p fieldPrinter, login string, incident *control.AccountCase, server string) {
+// printRemediation prints the steps to take for a compromised account. server is the local MTA, such as "postfix".
+func printRemediation(field fieldPrinter, login string, incident *control.AccountCase, server string) {
 	login = quoteShellOperand(login)
 	if incident.LockState() == control.LockUnlockFailed {
-		p("action", "fix the error that `mxshieldctl status` shows for unlock_hook, "+
+		field("action", "fix the error that `mxshieldctl status` shows for unlock_hook, "+
 			"then run again: mxshieldctl accounts clear --fixed %s", login)
 		return
 	}
 
-	p("action", "%s", describeFirstAction(incident, login))
+	field("action", "%s", describeFirstAction(incident, login))
 	if command := queueDeleteCommands[server]; command != "" {
-		p("", "remove its mail from the queue: mxshieldctl accounts queue %s | %s", login, command)
+		field("", "remove its mail from the queue: mxshieldctl accounts queue %s | %s", login, command)
 	}
-	p("", "then run: mxshieldctl accounts clear --fixed %s    (or --false-positive if the owner sent the mail)", login)
+	field("", "then run: mxshieldctl accounts clear --fixed %s    (or --false-positive if the owner sent the mail)",
+		login)
 }
 
 // describeFirstAction says how to stop a compromised account from sending mail. Scripts and relay hosts get different
 // advice, because they have no password or sessions.
 func describeFirstAction(incident *control.AccountCase, quotedLogin string) string {
 	closeSessions := "and close its sessions (Dovecot: doveadm kick " + quotedLogin + ")"
+	// If a script sent the mail, place is what the log says about it: a file and line such as "/srv/www/form.php:12", a
+	// directory, or a bare file name.
 	place := incident.Place
 	script, _, isPHP := strings.Cut(place, ".php:")
 	lock := incident.LockState()

@@ -16,6 +16,13 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
+// This file implements the allow command. An allowlist entry is either a prefix, or a DNS-based entry such as
+// spf:example.org, which the agent resolves to addresses. The agent reports the entries in three forms:
+//
+//   - control.Listed is a prefix that an operator has added, on any node of the cluster.
+//   - control.Sender is a DNS-based entry. It comes from an operator, the config or the list of large providers.
+//   - block.Never is a prefix from the config, or a built-in one such as a private range.
+
 func allowCommand(c *ctl) *cli.Command {
 	return &cli.Command{
 		Name:  "allow",
@@ -74,38 +81,38 @@ func (c *ctl) addAllow(cmd *cli.Context) error {
 	return c.postChange(cmd.Context, "/v1/allow", req)
 }
 
-// printNameAllowResult prints the result of adding or removing an allowlist entry that is given as a DNS name, such as
-// spf:example.org.
-func printNameAllowResult(to *terminal, path string, entry *control.Sender) {
+// printNameAllowResult prints the result of adding or removing a DNS-based entry. path is the API path of the request,
+// and tells which of the two happened.
+func printNameAllowResult(term *terminal, path string, entry *control.Sender) {
 	if path == "/v1/disallow" {
-		still := ""
+		caveat := ""
 		if entry.Preset || !entry.Refreshed.IsZero() {
-			still = ", but the config still allowlists it"
+			caveat = ", but the config still allowlists it"
 		}
-		to.printf("%s was removed from the allowlist%s\n", entry.Rule, still)
+		term.printf("%s was removed from the allowlist%s\n", entry.Rule, caveat)
 		return
 	}
 
-	to.printf("%s is allowlisted %s: %s\n", entry.Rule, formatExpiry(entry.Until), formatNameAllowState(entry))
+	term.printf("%s is allowlisted %s: %s\n", entry.Rule, formatExpiry(entry.Until), formatNameAllowState(entry))
 	if entry.Error != "" {
-		to.println("  the agent will retry the DNS lookup until it succeeds")
+		term.println("  the agent will retry the DNS lookup until it succeeds")
 	}
 }
 
 // warnNotReplicated warns that a change to a DNS-based allowlist entry applies only to this node. It prints nothing if
 // the node has no peers.
 func (c *ctl) warnNotReplicated(ctx context.Context) {
-	s := c.fetchStatus(ctx)
-	if s != nil && s.Cluster != nil && s.Cluster.Peers > 0 {
+	status := c.fetchStatus(ctx)
+	if status != nil && status.Cluster != nil && status.Cluster.Peers > 0 {
 		c.println("  DNS-based entries are not replicated: run the same command on the other nodes")
 	}
 }
 
 // listAllows implements `allow list`.
 func (c *ctl) listAllows(cmd *cli.Context) error {
-	allows := []control.Listed{}
+	manual := []control.Listed{}
 	_, err := c.fetchEntries(cmd.Context, url.Values{"kind": {"allow"}}, noLimit, func(page []control.Listed) error {
-		allows = append(allows, page...)
+		manual = append(manual, page...)
 		return nil
 	})
 	if err != nil {
@@ -119,10 +126,10 @@ func (c *ctl) listAllows(cmd *cli.Context) error {
 		}
 		fmt.Fprintln(c.err, "note: entries from the config and DNS-based entries cannot be listed without the agent")
 	}
-	config := []block.Never{}
+	neverBlocked := []block.Never{}
 	for _, entry := range status.Never {
 		if entry.Config || cmd.Bool("all") {
-			config = append(config, entry)
+			neverBlocked = append(neverBlocked, entry)
 		}
 	}
 
@@ -130,13 +137,13 @@ func (c *ctl) listAllows(cmd *cli.Context) error {
 		Config  []block.Never    `json:"config"`
 		Senders []control.Sender `json:"senders"`
 		Allows  []control.Listed `json:"allows"`
-	}{config, status.Senders, allows}
+	}{neverBlocked, status.Senders, manual}
 	return c.render(output, func() {
-		if len(config)+len(allows)+len(status.Senders) == 0 {
+		if len(neverBlocked)+len(manual)+len(status.Senders) == 0 {
 			c.println("the allowlist has only built-in entries; use --all to list them")
 			return
 		}
-		printAllows(c.terminal, &status, allows, config, cmd.Bool("all"))
+		printAllows(c.terminal, &status, manual, neverBlocked, cmd.Bool("all"))
 	})
 }
 
@@ -148,37 +155,40 @@ const (
 	allowSourceBuiltin   // built-in entries, such as this host's addresses and private ranges
 )
 
-// printAllows prints the allowlist. Unless all is true, it prints only the number of built-in entries for large mail
-// providers, not the entries themselves.
-func printAllows(to *terminal, s *control.Status, allows []control.Listed, config []block.Never, all bool) {
+// printAllows prints the allowlist as one table, followed by suggestions for entries to review. Unless all is true, it
+// prints only the number of entries for large mail providers, not the entries themselves.
+func printAllows(
+	term *terminal, status *control.Status, manual []control.Listed, neverBlocked []block.Never, all bool,
+) {
 	var rows [allowSourceBuiltin + 1][][]any
-	add := func(source int, cells ...any) { rows[source] = append(rows[source], cells) }
+	addRow := func(source int, cells ...any) { rows[source] = append(rows[source], cells) }
 	var reviewHints []string
 
-	for _, e := range allows {
+	for _, e := range manual {
 		prefix := control.ShortPrefix(e.Prefix)
-		add(allowSourceManual, prefix, formatTimeCell(e.Since), formatExpiryCell(e.Until),
+		addRow(allowSourceManual, prefix, formatTimeCell(e.Since), formatExpiryCell(e.Until),
 			e.Used, cmp.Or(e.By, "-"), e.Origin, quoteIfNonEmpty(e.Reason))
-		reviewHints = append(reviewHints, allowReviewHint(prefix, e.Until, e.Used, s.Now))
+		reviewHints = append(reviewHints, allowReviewHint(prefix, e.Until, e.Used, status.Now))
 	}
 
-	for _, e := range s.Senders {
+	for _, e := range status.Senders {
 		source, origin := allowSourceConfig, "config"
-		if e.By != "" {
-			source, origin = allowSourceManual, s.Node
-			reviewHints = append(reviewHints, allowReviewHint(e.Rule, e.Until, e.Used, s.Now))
+		if e.By != "" { // An operator has added the entry.
+			source, origin = allowSourceManual, status.Node
+			reviewHints = append(reviewHints, allowReviewHint(e.Rule, e.Until, e.Used, status.Now))
 		} else if e.Preset {
 			source, origin = allowSourceProviders, "big_senders"
 		}
-		add(source, e.Rule, formatNameAllowSince(&e), formatExpiryCell(e.Until),
+		addRow(source, e.Rule, formatNameAllowSince(&e), formatExpiryCell(e.Until),
 			e.Used, cmp.Or(e.By, "-"), origin, formatNameAllowReason(&e))
 	}
 
-	for _, e := range config {
+	for _, e := range neverBlocked {
 		if e.Config {
-			add(allowSourceConfig, e.Prefix, "-", noExpiryText, s.Uses[e.Prefix.String()], "-", "config", e.Rule)
+			used := status.Uses[e.Prefix.String()]
+			addRow(allowSourceConfig, e.Prefix, "-", noExpiryText, used, "-", "config", e.Rule)
 		} else {
-			add(allowSourceBuiltin, e.Prefix, "-", noExpiryText, "-", "-", "built-in", e.Rule)
+			addRow(allowSourceBuiltin, e.Prefix, "-", noExpiryText, "-", "-", "built-in", e.Rule)
 		}
 	}
 
@@ -188,19 +198,19 @@ func printAllows(to *terminal, s *control.Status, allows []control.Listed, confi
 		rows[allowSourceProviders] = nil
 	}
 	if shown := slices.Concat(rows[:]...); len(shown) > 0 {
-		table := to.newTable("PREFIX", "SINCE", "UNTIL", "USED", "BY", "NODE", "REASON")
+		table := term.newTable("PREFIX", "SINCE", "UNTIL", "USED", "BY", "NODE", "REASON")
 		for _, row := range shown {
 			table.addRow(row...)
 		}
 		table.flush()
 	}
 	if hidden > 0 {
-		to.printf("%s not shown (big_senders); use --all to list every entry\n",
+		term.printf("%s not shown (big_senders); use --all to list every entry\n",
 			hint.Count(hidden, "large provider", "large providers"))
 	}
 
 	reviewHints = slices.DeleteFunc(reviewHints, func(text string) bool { return text == "" })
-	to.printLines(reviewHints[:min(len(reviewHints), maxReviewHints)])
+	term.printLines(reviewHints[:min(len(reviewHints), maxReviewHints)])
 }
 
 // An allowlist entry is flagged for review if it was used and expires soon, or if it was used so often that it may be
@@ -211,15 +221,16 @@ const (
 	maxReviewHints     = 10
 )
 
-// allowReviewHint returns a suggestion to review an allowlist entry, or "" if the entry needs no review.
+// allowReviewHint returns a suggestion to review an allowlist entry, or "" if the entry needs no review. used is the
+// number of blocks that the entry has prevented.
 func allowReviewHint(name string, until time.Time, used uint64, now time.Time) string {
-	times := name + " has prevented " + hint.Count(used, "block", "blocks")
+	usage := name + " has prevented " + hint.Count(used, "block", "blocks")
 	expiresSoon := !until.IsZero() && until.Sub(now) < reviewExpiryWindow
 	switch {
 	case used > 0 && expiresSoon:
-		return fmt.Sprintf("%s and expires soon; to extend it, run: mxshieldctl allow add %s --for 30d", times, name)
+		return fmt.Sprintf("%s and expires soon; to extend it, run: mxshieldctl allow add %s --for 30d", usage, name)
 	case used >= reviewUseThreshold:
-		return fmt.Sprintf("%s; if it is no longer needed, run: mxshieldctl allow remove %s", times, name)
+		return fmt.Sprintf("%s; if it is no longer needed, run: mxshieldctl allow remove %s", usage, name)
 	}
 	return ""
 }
@@ -242,8 +253,8 @@ func formatNameAllowReason(entry *control.Sender) string {
 	return formatNameAllowState(entry)
 }
 
-// formatNameAllowState returns how many ranges or addresses a DNS-based allowlist entry has resolved to, followed by
-// any lookup error.
+// formatNameAllowState returns what a DNS-based entry has resolved to, such as "12 ranges resolved", followed by any
+// lookup error.
 func formatNameAllowState(entry *control.Sender) string {
 	text := hint.Count(entry.Ranges, "range", "ranges") + " resolved"
 	switch {

@@ -16,6 +16,13 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
+// This file implements the block command for a single prefix and for an autonomous system. bulk_changes.go handles
+// lists.
+//
+// A block of a whole network can cut off legitimate senders. Before such a block, the command therefore asks the agent
+// whose mail it has recently accepted from that network, and lets the user confirm.
+
+// The allow, feed and other commands also use these flags.
 var (
 	durationFlag = &cli.StringFlag{Name: "for", Usage: "expire after `DURATION`, such as 90m, 72h, 3d or forever"}
 	reasonFlag   = &cli.StringFlag{Name: "reason", Usage: "record `TEXT` as the reason (not replicated to peers)"}
@@ -84,6 +91,7 @@ func (c *ctl) blockAS(cmd *cli.Context) error {
 	}
 	req := control.ASRequest{AS: uint32(number), For: cmd.String("for"), Reason: cmd.String("reason")}
 
+	// Show which senders are in the AS, and ask for confirmation.
 	var known control.KnownSenders
 	if err := c.get(cmd.Context, "/v1/writers", url.Values{"as": {fmt.Sprint(number)}}, &known); err != nil {
 		return wrapOldAgentError(err)
@@ -92,7 +100,7 @@ func (c *ctl) blockAS(cmd *cli.Context) error {
 	warning := fmt.Sprintf("%s has %s.\n", name, hint.Count(known.Networks, "network", "networks")) +
 		formatAffectedSenders(name, &known) +
 		"Current clients with mail credit are exempt; all other clients in this AS will be blocked.\n"
-	// The agent rejects an invalid duration, so there is nothing to confirm.
+		// If the duration is invalid, skip the prompt: the agent is going to reject the request.
 	if isValidDuration(req.For) && !c.warnAndConfirm(cmd, warning) {
 		return nil
 	}
@@ -112,11 +120,11 @@ func (c *ctl) blockAS(cmd *cli.Context) error {
 	})
 }
 
-// confirmNetworkBlock warns about the known senders in a network and, in an interactive session, prompts for
-// confirmation. It reports whether to proceed. An agent that times out or is too old for the query does not prevent the
-// block.
-func (c *ctl) confirmNetworkBlock(cmd *cli.Context, text string) bool {
-	prefix, err := block.ParsePrefix(text)
+// confirmNetworkBlock warns about the recent senders in a network and, in an interactive session, prompts for
+// confirmation. It reports whether to proceed. The warning is optional: if the agent times out or is too old for the
+// query, the block proceeds.
+func (c *ctl) confirmNetworkBlock(cmd *cli.Context, network string) bool {
+	prefix, err := block.ParsePrefix(network)
 	if err != nil || isTooWide(prefix) || !isValidDuration(cmd.String("for")) {
 		return true // The agent rejects the request and explains why.
 	}
@@ -127,7 +135,7 @@ func (c *ctl) confirmNetworkBlock(cmd *cli.Context, text string) bool {
 	ctx, cancel := context.WithTimeout(cmd.Context, precheckTimeout)
 	defer cancel()
 	var known control.KnownSenders
-	err = c.getFrom(ctx, c.client, "/v1/writers", url.Values{"prefix": {text}}, &known)
+	err = c.getFrom(ctx, c.client, "/v1/writers", url.Values{"prefix": {network}}, &known)
 	if err != nil || known.Senders == 0 {
 		return true
 	}
@@ -157,7 +165,11 @@ func isValidDuration(text string) bool {
 	return err == nil && d != 0
 }
 
-// formatAffectedSenders returns a warning that lists the known senders in a network or AS, or "" if there are none.
+// formatAffectedSenders returns a warning that lists the recent senders in a network or AS, or "" if there are none.
+// For example:
+//
+//	Mail from 2 senders in 192.0.2.0/24 was accepted in the last four weeks, most recently on 2026-11-22:
+//	  mx.example.org (192.0.2.25), 192.0.2.80
 func formatAffectedSenders(area string, known *control.KnownSenders) string {
 	if known.Senders == 0 {
 		return ""

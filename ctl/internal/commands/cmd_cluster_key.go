@@ -17,8 +17,15 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// This file implements the commands that handle a cluster key. The key must stay secret, because its holder can block
-// and unblock addresses on all nodes.
+// This file creates and reads the key with which the agents of a cluster encrypt their traffic. The key must stay
+// secret, because its holder can block and unblock addresses on all nodes. A new key is therefore never written where
+// another user could read or replace it.
+
+// These permission bits apply to users other than the owner of a file.
+const (
+	accessByOthers = 0o077
+	writeByOthers  = 0o022
+)
 
 func newKeyCommand(c *ctl) *cli.Command {
 	return &cli.Command{
@@ -49,22 +56,22 @@ func (c *ctl) createKey(cmd *cli.Context) error {
 
 // printKey generates a key and prints it, provided that the output is a terminal, a pipe or a file that no other user
 // can read.
-func printKey(to *terminal) error {
-	if to.file != nil {
-		if err := checkOutputIsPrivate(to.file); err != nil {
+func printKey(term *terminal) error {
+	if term.file != nil {
+		if err := checkOutputIsPrivate(term.file); err != nil {
 			return err
 		}
 	}
 
 	key := newKey()
-	return to.render(map[string]string{"key": key}, func() { to.println(key) })
+	return term.render(map[string]string{"key": key}, func() { term.println(key) })
 }
 
 // newKey returns a new cluster key, which is 32 random bytes in base64.
 func newKey() string {
-	b := make([]byte, 32)
-	_, _ = rand.Read(b) // rand.Read never fails.
-	return base64.StdEncoding.EncodeToString(b)
+	key := make([]byte, 32)
+	_, _ = rand.Read(key) // rand.Read never fails.
+	return base64.StdEncoding.EncodeToString(key)
 }
 
 // checkOutputIsPrivate returns an error if the output is redirected to a file that other users can read. Changing the
@@ -80,6 +87,7 @@ func checkOutputIsPrivate(f *os.File) error {
 		return nil
 	}
 
+	// Suggest a command with the name of the file. If the file is empty, removing it loses nothing.
 	path, err := os.Readlink(fmt.Sprintf("/proc/self/fd/%d", f.Fd()))
 	if err != nil {
 		path = "FILE"
@@ -92,20 +100,22 @@ func checkOutputIsPrivate(f *os.File) error {
 	return newRejectedError(help, "refusing to write the key to %s, which %s", quoteIfUnsafe(path), exposure)
 }
 
-// describeExposure explains why other users can read a file, or returns "" if they cannot. ACLs need no separate check,
-// because the group bits are the upper bound of what they grant (acl(5)).
+// describeExposure explains why other users can read a file, such as "is owned by ...", or returns "" if they cannot.
+// ACLs need no separate check, because the group bits are the upper bound of what they grant (acl(5)).
 func describeExposure(info os.FileInfo) string {
+	const rootUID = 0
 	stat, ok := info.Sys().(*syscall.Stat_t)
-	if ok && int(stat.Uid) != os.Geteuid() && stat.Uid != 0 {
+	if ok && int(stat.Uid) != os.Geteuid() && stat.Uid != rootUID {
 		return "is owned by " + control.DescribeUser(stat.Uid)
 	}
-	if mode := info.Mode().Perm(); mode&0o077 != 0 {
+	if mode := info.Mode().Perm(); mode&accessByOthers != 0 {
 		return fmt.Sprintf("is accessible to other users (mode %04o)", mode)
 	}
 	return ""
 }
 
-// writeKey creates a file that contains key. It removes the file if the write fails.
+// writeKey creates a private file that contains key. It fails if the file exists, or if other users could replace it.
+// It removes the file if the write fails.
 func writeKey(path, key string) error {
 	dir := filepath.Dir(path)
 	info, err := os.Stat(dir)
@@ -117,7 +127,7 @@ func writeKey(path, key string) error {
 		}
 	case err != nil:
 		return wrapKeyFileError("cannot create the key file", err)
-	case info.Mode().Perm()&0o022 != 0 && info.Mode()&os.ModeSticky == 0:
+	case info.Mode().Perm()&writeByOthers != 0 && info.Mode()&os.ModeSticky == 0: // A sticky bit protects the file.
 		help := fmt.Sprintf("run `chmod go-w %s`, or choose another directory", quoteShellWord(dir))
 		return newRejectedError(help, "directory %s is writable by other users (mode %04o), "+
 			"so the key could be replaced", quoteIfUnsafe(dir), info.Mode().Perm())
@@ -145,7 +155,7 @@ func writeKey(path, key string) error {
 }
 
 // wrapKeyFileError adds a hint to an error from reading or writing a key file.
-func wrapKeyFileError(what string, err error) error {
+func wrapKeyFileError(message string, err error) error {
 	help := "check the directory and the free disk space"
 	switch {
 	case errors.Is(err, fs.ErrPermission):
@@ -155,31 +165,32 @@ func wrapKeyFileError(what string, err error) error {
 	case errors.Is(err, fs.ErrNotExist):
 		help = "run `mxshieldctl cluster key new FILE` to create a key"
 	}
-	return &control.Error{Text: fmt.Sprintf("%s: %v", what, err), Hint: help}
+	return &control.Error{Text: fmt.Sprintf("%s: %v", message, err), Hint: help}
 }
 
+// maxKeyInputBytes limits the input of readKey. A key is much shorter.
 const maxKeyInputBytes = 1024
 
 // readKey reads a key from a file or from standard input. It prints a warning if other users can read the file.
-func readKey(to *terminal, path string) (string, error) {
-	from := os.Stdin
+func readKey(term *terminal, path string) (string, error) {
+	in := os.Stdin
 	if path != "" && path != "-" {
 		f, err := os.Open(path)
 		if err != nil {
 			return "", wrapKeyFileError("cannot read the key", err)
 		}
 		defer f.Close()
-		from = f
+		in = f
 	}
 
-	if info, err := from.Stat(); err == nil && info.Mode().IsRegular() {
+	if info, err := in.Stat(); err == nil && info.Mode().IsRegular() {
 		if exposure := describeExposure(info); exposure != "" {
-			fmt.Fprintf(to.err, "WARNING: the key file %s; if the key may have leaked, "+
+			fmt.Fprintf(term.err, "WARNING: the key file %s; if the key may have leaked, "+
 				"create a new key with `mxshieldctl cluster key new FILE`\n", exposure)
 		}
 	}
 
-	input, err := io.ReadAll(io.LimitReader(from, maxKeyInputBytes+1))
+	input, err := io.ReadAll(io.LimitReader(in, maxKeyInputBytes+1))
 	if err != nil {
 		return "", wrapKeyFileError("cannot read the key", err)
 	}

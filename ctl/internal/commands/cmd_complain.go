@@ -22,6 +22,10 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
+// This file implements the complain command, which tells the agent that a message was spam. An operator can run it by
+// hand, but usually the IMAP server runs it with --later whenever a user moves a message to Junk. In that case it runs
+// without privileges, often many times at once, and the user is waiting for it.
+
 func complainCommand(c *ctl) *cli.Command {
 	return &cli.Command{
 		Name:      "complain",
@@ -56,11 +60,16 @@ func (c *ctl) runComplain(cmd *cli.Context) (err error) {
 		query.Set("later", "1")
 	}
 
+	// The argument is the address of the spammer, or says where to read the message.
 	var message []byte
-	if about := cmd.Args().First(); isAddress(about) {
-		query.Set("address", trimBrackets(about))
-	} else if message, err = readMessage(about, c.terminal); err != nil {
-		return err
+	subject := cmd.Args().First()
+	if isAddress(subject) {
+		query.Set("address", trimBrackets(subject))
+	} else {
+		message, err = readMessage(subject, c.terminal)
+		if err != nil {
+			return err
+		}
 	}
 
 	c.useComplainSocket(cmd)
@@ -70,6 +79,7 @@ func (c *ctl) runComplain(cmd *cli.Context) (err error) {
 		c.explicitTimeout = true
 	}
 
+	// Retry after a random delay, so that commands that were dropped together do not return together.
 	var result control.ComplaintResult
 	send := func() error { return c.send(cmd.Context, http.MethodPost, "/v1/complain", query, message, &result) }
 	err = send()
@@ -94,33 +104,9 @@ func isConnectionDropped(err error) bool {
 	return errors.Is(err, control.ErrUnreachable) && !failedToConnect
 }
 
-// formatComplaintStats summarizes the complaints received since the agent started.
-func formatComplaintStats(stats *control.Complaints) string {
-	text := fmt.Sprintf("%d counted; %s reported in the last 24 hours",
-		stats.Counted, hint.Count(stats.Sources, "client", "clients"))
-	if stats.Reports > 0 {
-		text += fmt.Sprintf("; %s about local users (see mxshieldctl accounts)",
-			hint.Count(stats.Reports, "feedback loop report", "feedback loop reports"))
-	}
-
-	var uncounted []string
-	for _, cause := range slices.Sorted(maps.Keys(stats.Refused)) {
-		name := displayName(complaintCauseNames, cause)
-		uncounted = append(uncounted, fmt.Sprintf("%d %s", stats.Refused[cause], name))
-	}
-	if uncounted != nil {
-		text += "; not counted: " + strings.Join(uncounted, ", ")
-	}
-
-	if stats.Waiting > 0 {
-		text += fmt.Sprintf("; %d queued for a log search", stats.Waiting)
-	}
-	return text
-}
-
 // readMessage reads an email from the named file, or from standard input. It returns at most control.MaxComplaint
 // bytes. It drains the rest, up to bounded.MaxInput, so that the writing program does not get an error.
-func readMessage(name string, to *terminal) ([]byte, error) {
+func readMessage(name string, term *terminal) ([]byte, error) {
 	in := os.Stdin
 	if name != "" && name != "-" {
 		f, err := os.Open(name)
@@ -134,7 +120,7 @@ func readMessage(name string, to *terminal) ([]byte, error) {
 		defer f.Close()
 		in = f
 	} else if isTerminal(in) {
-		fmt.Fprintln(to.err, "Paste the message with its headers, then press Ctrl-D.")
+		fmt.Fprintln(term.err, "Paste the message with its headers, then press Ctrl-D.")
 	}
 
 	message := bounded.NewReader(in, bounded.MaxInput)
@@ -166,4 +152,29 @@ func (c *ctl) useComplainSocket(cmd *cli.Context) {
 		c.socket = complainSocket
 		c.client = control.NewClient(complainSocket, cmd.Duration("timeout"))
 	}
+}
+
+// formatComplaintStats summarizes the complaints received since the agent started, for the status command. An example
+// is "12 counted; 3 clients reported in the last 24 hours; not counted: 2 repeated".
+func formatComplaintStats(stats *control.Complaints) string {
+	text := fmt.Sprintf("%d counted; %s reported in the last 24 hours",
+		stats.Counted, hint.Count(stats.Sources, "client", "clients"))
+	if stats.Reports > 0 {
+		text += fmt.Sprintf("; %s about local users (see mxshieldctl accounts)",
+			hint.Count(stats.Reports, "feedback loop report", "feedback loop reports"))
+	}
+
+	var uncounted []string
+	for _, cause := range slices.Sorted(maps.Keys(stats.Refused)) {
+		name := displayName(complaintCauseNames, cause)
+		uncounted = append(uncounted, fmt.Sprintf("%d %s", stats.Refused[cause], name))
+	}
+	if uncounted != nil {
+		text += "; not counted: " + strings.Join(uncounted, ", ")
+	}
+
+	if stats.Waiting > 0 {
+		text += fmt.Sprintf("; %d queued for a log search", stats.Waiting)
+	}
+	return text
 }

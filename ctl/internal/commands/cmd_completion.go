@@ -22,6 +22,10 @@ import (
 	"github.com/mxshield/mxshield/ctl/manual"
 )
 
+// This file implements shell completion. When the user presses Tab, the shell's script runs mxshieldctl with the words
+// typed so far. Package cmdline completes the names of commands and flags. For a value, it passes the placeholder from
+// the help text, such as FILE or NODE, to the function that newCompleter returns.
+
 func completionCommand(c *ctl) *cli.Command {
 	return &cli.Command{
 		Name:      "completion",
@@ -46,8 +50,8 @@ const maxCompletions = 1000
 
 // newCompleter returns a function that supplies the completion candidates for flag values and arguments.
 func newCompleter(ctx context.Context) func(*cmdline.Request) []cmdline.Value {
-	return func(r *cmdline.Request) []cmdline.Value {
-		switch r.Wants {
+	return func(req *cmdline.Request) []cmdline.Value {
+		switch req.Wants {
 		case "FILE":
 			return cmdline.Files
 		case "DIR":
@@ -69,9 +73,9 @@ func newCompleter(ctx context.Context) func(*cmdline.Request) []cmdline.Value {
 		}
 
 		// The other candidates come from the agent.
-		socket := cmp.Or(r.Flags["socket"], os.Getenv("MXSHIELD_SOCKET"), control.DefaultSocket)
+		socket := cmp.Or(req.Flags["socket"], os.Getenv("MXSHIELD_SOCKET"), control.DefaultSocket)
 		completer := agentCompleter{ctx: ctx, client: control.NewClient(socket, time.Second)}
-		return completer.complete(r)
+		return completer.complete(req)
 	}
 }
 
@@ -99,8 +103,9 @@ type agentCompleter struct {
 	client *control.Client
 }
 
-func (c *agentCompleter) complete(r *cmdline.Request) []cmdline.Value {
-	switch r.Wants {
+// complete returns the candidates for the placeholder req.Wants. For an address, they depend on the command.
+func (c *agentCompleter) complete(req *cmdline.Request) []cmdline.Value {
+	switch req.Wants {
 	case "NODE":
 		return c.nodeNames()
 	case "ID":
@@ -108,13 +113,13 @@ func (c *agentCompleter) complete(r *cmdline.Request) []cmdline.Value {
 	case "NAME":
 		return c.feedNames()
 	case "PREFIX", "ADDR", "SENDER":
-		switch r.Command {
+		switch req.Command {
 		case "list", "why", "unblock", "lookup", "report":
-			return c.matchingPrefixes(block.Block, r.Typed)
+			return c.matchingPrefixes(block.Block, req.Typed)
 		case "allow remove":
-			return c.matchingPrefixes(block.Allow, r.Typed)
+			return c.matchingPrefixes(block.Allow, req.Typed)
 		case "reputation":
-			return c.ownAddresses(r.Typed)
+			return c.ownAddresses(req.Typed)
 		}
 	}
 	return nil
@@ -147,17 +152,20 @@ func (c *agentCompleter) feedNames() (list []cmdline.Value) {
 	return list
 }
 
+// ownAddresses returns the operator's own monitored addresses that start with typed.
 func (c *agentCompleter) ownAddresses(typed string) (list []cmdline.Value) {
-	var r control.Reputation
-	_ = c.client.Get(c.ctx, "/v1/reputation", url.Values{"limit": {"0"}}, &r)
-	for _, a := range r.Own {
-		if word := a.Address.String(); strings.HasPrefix(word, typed) && len(list) < maxCompletions {
+	var reputation control.Reputation
+	_ = c.client.Get(c.ctx, "/v1/reputation", url.Values{"limit": {"0"}}, &reputation)
+	for _, own := range reputation.Own {
+		if word := own.Address.String(); strings.HasPrefix(word, typed) && len(list) < maxCompletions {
 			list = append(list, cmdline.Value{Word: word})
 		}
 	}
 	return list
 }
 
+// matchingPrefixes returns the blocked or allowlisted prefixes, depending on kind. There may be far more than
+// maxCompletions of them, so it asks only for those in the network that the user has begun to type.
 func (c *agentCompleter) matchingPrefixes(kind block.Kind, typed string) (list []cmdline.Value) {
 	query := url.Values{"kind": {kind.String()}, "limit": {strconv.Itoa(maxCompletions)}}
 	if p, ok := prefixOfPartialAddr(typed); ok {
@@ -177,12 +185,13 @@ func (c *agentCompleter) matchingPrefixes(kind block.Kind, typed string) (list [
 }
 
 // prefixOfPartialAddr returns the network that contains all addresses that start with the partial address in typed. It
-// uses only complete octets or IPv6 groups.
+// uses only complete octets or IPv6 groups: "192.0.2.1" gives 192.0.2.0/24, and "2001:db8:" gives 2001:db8::/32. It
+// returns false if fewer than two are complete, because the agent rejects queries for wider networks.
 func prefixOfPartialAddr(typed string) (netip.Prefix, bool) {
 	if i := strings.LastIndexByte(typed, '.'); i > 0 {
 		octets := strings.Count(typed[:i], ".") + 1
 		addr, err := netip.ParseAddr(typed[:i] + strings.Repeat(".0", 4-min(octets, 4)))
-		return netip.PrefixFrom(addr, 8*octets), err == nil && octets >= 2 // The agent rejects queries wider than /16.
+		return netip.PrefixFrom(addr, 8*octets), err == nil && octets >= 2
 	}
 
 	if i := strings.LastIndexByte(typed, ':'); i > 0 && !strings.Contains(typed, "::") {

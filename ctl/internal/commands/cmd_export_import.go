@@ -21,7 +21,10 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// exportedEntry is the JSON form of a block or allowlist entry in the export and import commands.
+// exportedEntry is the JSON form of a block or allowlist entry. The export command prints one on each line, and the
+// import command reads them on another host. For example, without some optional fields:
+//
+//	{"kind":"block","prefix":"192.0.2.7/32","until":"2026-11-25T11:00:00Z","cause":"dictionary","origin":"mx1"}
 type exportedEntry struct {
 	Kind   block.Kind   `json:"kind"`
 	Prefix netip.Prefix `json:"prefix"`
@@ -56,14 +59,14 @@ func importCommand(c *ctl) *cli.Command {
 
 func (c *ctl) runExport(cmd *cli.Context) error {
 	for _, kind := range []block.Kind{block.Allow, block.Block} {
-		sum, err := c.fetchEntries(cmd.Context, url.Values{"kind": {kind.String()}}, noLimit, c.exportPage)
+		summary, err := c.fetchEntries(cmd.Context, url.Values{"kind": {kind.String()}}, noLimit, c.exportPage)
 		if err != nil {
 			return err
 		}
-		if sum.agentTooOld {
+		if summary.agentTooOld {
 			return hint.New(restartAgentHint+" and export again",
 				"%s missing because the running agent is older than mxshieldctl and cannot list all entries",
-				hint.Count(sum.omittedCount, "entry is", "entries are"))
+				hint.Count(summary.omittedCount, "entry is", "entries are"))
 		}
 	}
 	return nil
@@ -84,6 +87,7 @@ func (c *ctl) exportPage(page []control.Listed) error {
 	return err
 }
 
+// runImport reads the whole file before it sends anything, so that an invalid file changes nothing.
 func (c *ctl) runImport(cmd *cli.Context) error {
 	path := cmd.Args().First()
 	f, err := openList(path)
@@ -102,6 +106,56 @@ func (c *ctl) runImport(cmd *cli.Context) error {
 	}
 
 	return c.sendOrders(cmd.Context, orders, "imported")
+}
+
+// maxImportEntries limits the entries of an import, which are held in memory until all are known to be valid. It
+// exceeds the agent's limit of block.MaxManual, because the agent skips entries that have expired.
+const maxImportEntries = 10 * block.MaxManual
+
+// convertExportToOrders converts the output of the export command into block and allow requests, one JSON control.Order
+// per line. If skipKnown is set, the agent skips each block that would affect a client with mail credit.
+func convertExportToOrders(r io.Reader, skipKnown bool) ([]byte, error) {
+	var body bytes.Buffer
+	// An editor may have added a byte order mark, or saved the file as UTF-16.
+	text := transform.NewReader(bounded.NewReader(r, bounded.MaxInput), unicode.BOMOverride(transform.Nop))
+	decoder := bounded.NewJSONDecoder(text)
+	encoder := json.NewEncoder(&body)
+
+	for n := 1; ; n++ {
+		entry, err := decodeExportedEntry(decoder)
+		if errors.Is(err, io.EOF) {
+			return body.Bytes(), nil
+		}
+		if err != nil {
+			return nil, fmt.Errorf("entry %d: %w", n, err)
+		}
+		if n > maxImportEntries {
+			return nil, fmt.Errorf("the file has more than %d entries", maxImportEntries)
+		}
+
+		order := control.Order{
+			Kind:      entry.Kind,
+			Prefix:    entry.Prefix,
+			Until:     entry.Until,
+			Reason:    entry.Reason,
+			SkipKnown: skipKnown && entry.Kind == block.Block,
+		}
+		// Send the scope (the ports to block) only if it differs from the agent's default for manual blocks.
+		if entry.Scope != block.Manual.Scope() {
+			order.Scope = entry.Scope
+		}
+		if entry.Until.IsZero() {
+			order.For = "forever"
+		}
+		// An imported block counts as manual, so only the reason can preserve its cause and the node that created it.
+		if order.Reason == "" && entry.Origin != "" {
+			order.Reason = fmt.Sprintf("imported: %s on %.64s", entry.Cause, entry.Origin)
+		}
+
+		if err := encoder.Encode(order); err != nil {
+			return nil, err
+		}
+	}
 }
 
 // decodeExportedEntry reads the next entry in the output of the export command.
@@ -138,52 +192,4 @@ func explainDecodeError(err error) error {
 		return errInvalidPrefixField
 	}
 	return err
-}
-
-// maxImportEntries limits the entries of an import, which are held in memory until all are known to be valid. The agent
-// accepts only block.MaxManual of them, but expired ones do not count.
-const maxImportEntries = 10 * block.MaxManual
-
-// convertExportToOrders converts the output of the export command into block and allow requests, one JSON control.Order
-// per line.
-func convertExportToOrders(r io.Reader, skipKnown bool) ([]byte, error) {
-	var body bytes.Buffer
-	text := transform.NewReader(bounded.NewReader(r, bounded.MaxInput), unicode.BOMOverride(transform.Nop))
-	decoder := bounded.NewJSONDecoder(text)
-	encoder := json.NewEncoder(&body)
-
-	for n := 1; ; n++ {
-		entry, err := decodeExportedEntry(decoder)
-		if errors.Is(err, io.EOF) {
-			return body.Bytes(), nil
-		}
-		if err != nil {
-			return nil, fmt.Errorf("entry %d: %w", n, err)
-		}
-		if n > maxImportEntries {
-			return nil, fmt.Errorf("the file has more than %d entries", maxImportEntries)
-		}
-
-		order := control.Order{
-			Kind:      entry.Kind,
-			Prefix:    entry.Prefix,
-			Until:     entry.Until,
-			Reason:    entry.Reason,
-			SkipKnown: skipKnown && entry.Kind == block.Block,
-		}
-		// Send the scope (the ports to block) only if it differs from the agent's default for manual blocks.
-		if entry.Scope != block.Manual.Scope() {
-			order.Scope = entry.Scope
-		}
-		if entry.Until.IsZero() {
-			order.For = "forever"
-		}
-		if order.Reason == "" && entry.Origin != "" {
-			order.Reason = fmt.Sprintf("imported: %s on %.64s", entry.Cause, entry.Origin)
-		}
-
-		if err := encoder.Encode(order); err != nil {
-			return nil, err
-		}
-	}
 }

@@ -17,9 +17,14 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// This file implements the fail2ban action, which scripts/package/fail2ban/mxshield.conf calls. A ban is stored as a
-// manual block. Unlike an operator's block, it overrides neither allowlist entries nor longer blocks, and an unban ends
-// only the jail's own block.
+// This file lets fail2ban use mxshield as its firewall. The action in scripts/package/fail2ban/mxshield.conf runs
+// commands such as
+//
+//	mxshieldctl fail2ban ban 192.0.2.7 --jail postfix --for 600
+//
+// The agent knows nothing about bans. A ban is stored as a manual block whose reason, here "fail2ban postfix", marks it
+// as the jail's. A manual block would override allowlist entries and replace a longer block, so the commands first ask
+// the agent about the address. Likewise, an unban ends only a block that has the jail's reason.
 
 func fail2banCommand(c *ctl) *cli.Command {
 	return &cli.Command{
@@ -43,7 +48,7 @@ func (c *ctl) runFail2ban(cmd *cli.Context) error {
 	addr := cmd.Args().Get(1)
 
 	switch {
-	case j.name == "":
+	case j.name == "": // Every action needs a jail.
 	case action == "start" && cmd.NArg() == 1:
 		return j.checkPorts(cmd.Context)
 	case action == "ban" && cmd.NArg() == 2:
@@ -69,13 +74,6 @@ const banReasonPrefix = "fail2ban "
 // reason returns the block reason that identifies this jail's bans.
 func (j jail) reason() string { return banReasonPrefix + j.name }
 
-// mayOriginateHere reports whether this host created the entry e. It also returns true if that cannot be checked
-// because the agent is unreachable.
-func (j jail) mayOriginateHere(ctx context.Context, e *block.Entry) bool {
-	s := j.fetchStatus(ctx)
-	return s == nil || s.Node == e.Origin
-}
-
 // defaultProtectedPorts are the mail ports that mxshield is assumed to protect if the agent cannot be queried.
 var defaultProtectedPorts = []uint16{25, 465, 587, 143, 993, 110, 995, 4190}
 
@@ -88,10 +86,10 @@ func (j jail) checkPorts(ctx context.Context) error {
 
 	ctx, cancel := context.WithTimeout(ctx, precheckTimeout)
 	defer cancel()
-	var s control.Status
+	var status control.Status
 	protected := defaultProtectedPorts
-	if j.client.Get(ctx, "/v1/status", nil, &s) == nil {
-		protected = slices.Concat(s.Ports.MX, s.Ports.Submission, s.Ports.Mailbox)
+	if j.client.Get(ctx, "/v1/status", nil, &status) == nil {
+		protected = slices.Concat(status.Ports.MX, status.Ports.Submission, status.Ports.Mailbox)
 	}
 
 	for _, port := range strings.FieldsFunc(j.ports, func(r rune) bool { return r == ',' || r == ' ' }) {
@@ -106,29 +104,7 @@ func (j jail) checkPorts(ctx context.Context) error {
 	return nil
 }
 
-// parseBanPrefix returns the prefix to block for addr. A single IPv6 address is widened to its enclosing network,
-// because one client can use any address in that network.
-func parseBanPrefix(addr string) (netip.Prefix, error) {
-	p, err := block.ParsePrefix(addr)
-	if err != nil {
-		return p, usageError{hint.Add(err, "give an IP address or CIDR range")}
-	}
-	if p.IsSingleIP() {
-		p = block.SourceOf(p.Addr(), block.SourceBits6)
-	}
-	return p, nil
-}
-
-// parseBanDuration parses the --for flag in fail2ban's format: a number of seconds, or -1 for a permanent ban.
-func parseBanDuration(text string) (d time.Duration, forever bool, err error) {
-	seconds, err := strconv.ParseInt(text, 10, 64)
-	if err != nil || seconds == 0 || seconds > 1<<31 {
-		const help = "give a number of seconds, or -1 for a permanent ban"
-		return 0, false, newUsageError(help, "invalid --for value %.40q", text)
-	}
-	return time.Duration(seconds) * time.Second, seconds < 0, nil
-}
-
+// ban blocks addr for the given number of seconds, unless it is exempt or already has a longer manual block.
 func (j jail) ban(ctx context.Context, addr, seconds string) error {
 	if err := j.checkPorts(ctx); err != nil {
 		return err
@@ -142,6 +118,7 @@ func (j jail) ban(ctx context.Context, addr, seconds string) error {
 		return err
 	}
 
+	// Check what the block would override.
 	why, err := j.fetchWhy(ctx, prefix.String())
 	if err != nil {
 		return err
@@ -150,9 +127,9 @@ func (j jail) ban(ctx context.Context, addr, seconds string) error {
 		return err
 	}
 	decision := &why.Decision
-	isBlocked := decision.Rule == block.RuleManualBlock
-	outlastsBan := !forever && decision.Until.After(why.Now.Add(duration))
-	if isBlocked && (decision.Until.IsZero() || outlastsBan) {
+	hasManualBlock := decision.Rule == block.RuleManualBlock
+	outlastsBan := decision.Until.IsZero() || (!forever && decision.Until.After(why.Now.Add(duration)))
+	if hasManualBlock && outlastsBan {
 		return j.printMessage(addr + " already has a longer block")
 	}
 
@@ -161,10 +138,10 @@ func (j jail) ban(ctx context.Context, addr, seconds string) error {
 		req.For = "forever"
 	}
 
-	// If the ban replaces an operator's block, keep the operator's reason, because an unban ends only blocks that carry
-	// the jail's reason.
+	// If the ban replaces an operator's block, keep the operator's reason. With the jail's reason, the next unban would
+	// end the operator's block.
 	old := decision.By
-	isOperatorBlock := isBlocked && old.Prefix == prefix && !strings.HasPrefix(old.Reason, banReasonPrefix)
+	isOperatorBlock := hasManualBlock && old.Prefix == prefix && !strings.HasPrefix(old.Reason, banReasonPrefix)
 	if isOperatorBlock && j.mayOriginateHere(ctx, old) {
 		req.Reason = old.Reason
 	}
@@ -175,19 +152,45 @@ func (j jail) ban(ctx context.Context, addr, seconds string) error {
 	return j.printMessage(addr + " is banned")
 }
 
-// checkBanIsAllowed returns an error if addr is exempt from blocking, allowlisted or in a grace period.
+// parseBanPrefix returns the prefix to block for addr. A single IPv6 address is widened to its enclosing network,
+// because one client can use any address in that network.
+func parseBanPrefix(addr string) (netip.Prefix, error) {
+	prefix, err := block.ParsePrefix(addr)
+	if err != nil {
+		return prefix, usageError{hint.Add(err, "give an IP address or CIDR range")}
+	}
+	if prefix.IsSingleIP() {
+		prefix = block.SourceOf(prefix.Addr(), block.SourceBits6)
+	}
+	return prefix, nil
+}
+
+// parseBanDuration parses the --for flag in fail2ban's format: a number of seconds, or -1 for a permanent ban.
+func parseBanDuration(text string) (d time.Duration, forever bool, err error) {
+	const maxSeconds = 1 << 31 // about 68 years
+	seconds, err := strconv.ParseInt(text, 10, 64)
+	if err != nil || seconds == 0 || seconds > maxSeconds {
+		const help = "give a number of seconds, or -1 for a permanent ban"
+		return 0, false, newUsageError(help, "invalid --for value %.40q", text)
+	}
+	return time.Duration(seconds) * time.Second, seconds < 0, nil
+}
+
+// checkBanIsAllowed returns an error if addr is exempt from blocking, allowlisted or in a grace period, which is the
+// time after an operator's unblock in which a client is not blocked automatically.
 func checkBanIsAllowed(addr string, why *control.Why) error {
+	// A block.Clear entry records an unblock. It is a "delisting" if the agent itself ended the block.
 	inGracePeriod := slices.ContainsFunc(why.Entries, func(e block.Entry) bool {
 		return e.Kind == block.Clear && !e.IsDelisting() && e.Until.After(why.Now)
 	})
 
-	switch d := &why.Decision; {
-	case d.Never != nil && d.Rule != block.RuleBlock:
+	switch decision := &why.Decision; {
+	case decision.Never != nil && decision.Rule != block.RuleBlock:
 		return newRejectedError("add the IP address to fail2ban's ignoreip",
-			"%s was not banned because it is exempt from blocking (%s)", addr, d.Never.Rule)
-	case d.Rule == block.RuleManualAllow:
+			"%s was not banned because it is exempt from blocking (%s)", addr, decision.Never.Rule)
+	case decision.Rule == block.RuleManualAllow:
 		return newRejectedError("run `mxshieldctl allow remove` to remove the allowlist entry",
-			"%s was not banned because %s is allowlisted", addr, control.ShortPrefix(d.By.Prefix))
+			"%s was not banned because %s is allowlisted", addr, control.ShortPrefix(decision.By.Prefix))
 	case inGracePeriod:
 		return newRejectedError("run `mxshieldctl why --long "+addr+"` to see the unblock and its grace period",
 			"%s was not banned because it was recently unblocked", addr)
@@ -195,18 +198,16 @@ func checkBanIsAllowed(addr string, why *control.Why) error {
 	return nil
 }
 
-func (j jail) printMessage(message string) error { return j.renderDone(control.Done{Words: message}) }
-
-// unbanDuration is the remaining lifetime that a fail2ban unban gives to the block. The block is shortened rather than
-// unblocked, because an unblock would also end mxshield's automatic blocks and suppress new ones.
-const unbanDuration = "1s"
-
-// endBan shortens the jail's block of prefix to unbanDuration.
-func (j jail) endBan(ctx context.Context, prefix netip.Prefix) error {
-	req := control.BlockRequest{Prefix: prefix.String(), For: unbanDuration, Reason: j.reason()}
-	return j.post(ctx, "/v1/block", req, new(control.Done))
+// mayOriginateHere reports whether this host, rather than another node of the cluster, created the entry e. It also
+// returns true if that cannot be checked because the agent is unreachable.
+func (j jail) mayOriginateHere(ctx context.Context, e *block.Entry) bool {
+	status := j.fetchStatus(ctx)
+	return status == nil || status.Node == e.Origin
 }
 
+func (j jail) printMessage(message string) error { return j.renderDone(control.Done{Words: message}) }
+
+// unban ends the jail's ban of addr. It leaves any other block of addr in effect.
 func (j jail) unban(ctx context.Context, addr string) error {
 	prefix, err := parseBanPrefix(addr)
 	if err != nil {
@@ -217,8 +218,8 @@ func (j jail) unban(ctx context.Context, addr string) error {
 	if err != nil {
 		return err
 	}
-	d := &why.Decision
-	isBanned := d.Rule == block.RuleManualBlock && d.By.Prefix == prefix && d.By.Reason == j.reason()
+	entry := why.Decision.By
+	isBanned := why.Decision.Rule == block.RuleManualBlock && entry.Prefix == prefix && entry.Reason == j.reason()
 	if !isBanned {
 		return j.printMessage(addr + " is not banned by this jail; " + why.Words)
 	}
@@ -251,4 +252,14 @@ func (j jail) unbanAll(ctx context.Context) error {
 		}
 	}
 	return j.printMessage(hint.Count(len(banned), "ban", "bans") + " removed")
+}
+
+// unbanDuration is the remaining lifetime that a fail2ban unban gives to the block. The block is shortened rather than
+// unblocked, because an unblock would also end mxshield's automatic blocks and suppress new ones.
+const unbanDuration = "1s"
+
+// endBan shortens the jail's block of prefix to unbanDuration.
+func (j jail) endBan(ctx context.Context, prefix netip.Prefix) error {
+	req := control.BlockRequest{Prefix: prefix.String(), For: unbanDuration, Reason: j.reason()}
+	return j.post(ctx, "/v1/block", req, new(control.Done))
 }

@@ -13,6 +13,12 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
+// This file implements the feed command. A feed is a named list of prefixes that is blocked and replaced as a whole.
+// The agent downloads the feeds in its config, and `feed set` uploads one by hand.
+//
+// A third party's list can be wrong, so a feed does not apply to clients with "mail credit", which a client earns when
+// this host accepts its mail. The API calls these clients "known".
+
 func feedCommand(c *ctl) *cli.Command {
 	return &cli.Command{
 		Name:  "feed",
@@ -73,60 +79,61 @@ func (c *ctl) setFeed(cmd *cli.Context) error {
 	return c.putFeed(cmd, cmd.Args().First(), list)
 }
 
-func printFeeds(to *terminal, feeds *[]control.Feed) {
+// printFeeds prints the table of `feed list`, followed by the notices about each feed.
+func printFeeds(term *terminal, feeds *[]control.Feed) {
 	if len(*feeds) == 0 {
-		to.println("no feeds; set `feeds` in the config, or run `mxshieldctl feed set NAME --file FILE`")
+		term.println("no feeds; set `feeds` in the config, or run `mxshieldctl feed set NAME --file FILE`")
 		return
 	}
 
-	table := to.newTable("NAME", "PREFIXES", "EXEMPT SENDERS", "SINCE", "UNTIL", "AGE", "REASON")
-	for _, f := range *feeds {
-		if f.Since.IsZero() { // The feed is not active yet.
-			table.addRow(f.Name, "-", "-", "-", "-", "-", quoteIfNonEmpty(f.From))
+	table := term.newTable("NAME", "PREFIXES", "EXEMPT SENDERS", "SINCE", "UNTIL", "AGE", "REASON")
+	for _, feed := range *feeds {
+		if feed.Since.IsZero() { // The feed is not active yet.
+			table.addRow(feed.Name, "-", "-", "-", "-", "-", quoteIfNonEmpty(feed.From))
 			continue
 		}
 		age := "-" // A feed that was uploaded manually has no known age.
-		if f.From != "" {
-			age = formatDuration(time.Since(f.Checked))
+		if feed.From != "" {
+			age = formatDuration(time.Since(feed.Checked))
 		}
-		table.addRow(f.Name, f.Prefixes, f.Known, formatTimeCell(f.Since), formatExpiryCell(f.Until),
-			age, quoteIfNonEmpty(f.Reason))
+		table.addRow(feed.Name, feed.Prefixes, feed.Known, formatTimeCell(feed.Since), formatExpiryCell(feed.Until),
+			age, quoteIfNonEmpty(feed.Reason))
 	}
 	table.flush()
 
-	for _, f := range *feeds {
-		printFeedNotices(to, &f)
+	for _, feed := range *feeds {
+		printFeedNotices(term, &feed)
 	}
 }
 
-// printFeedNotices prints which known senders are exempt from a feed, whether an update awaits approval, and the feed's
-// last error.
-func printFeedNotices(to *terminal, f *control.Feed) {
-	if f.Known > 0 {
-		clients := hint.Count(f.Known, "client with mail credit is", "clients with mail credit are")
-		to.printf("%s: %s listed but exempt: %s\n", f.Name, clients, formatFirstPrefixes(f.Senders, f.Known))
+// printFeedNotices prints which clients are exempt from a feed, whether an update awaits approval, and the feed's last
+// error. Each line starts with the name of the feed.
+func printFeedNotices(term *terminal, feed *control.Feed) {
+	if feed.Known > 0 {
+		clients := hint.Count(feed.Known, "client with mail credit is", "clients with mail credit are")
+		term.printf("%s: %s listed but exempt: %s\n", feed.Name, clients, formatFirstPrefixes(feed.Senders, feed.Known))
 	}
 
-	if update := f.Waiting; update != nil {
-		to.printf("%s: an update with %s has been on hold since %s because %s\n",
-			f.Name, formatPrefixCount(update.Prefixes), formatTime(update.Since), update.Why)
+	if update := feed.Waiting; update != nil {
+		term.printf("%s: an update with %s has been on hold since %s because %s\n",
+			feed.Name, formatPrefixCount(update.Prefixes), formatTime(update.Since), update.Why)
 		if update.Known > 0 {
-			to.printf("%s: the update lists %s, which would be exempt: %s\n",
-				f.Name, formatKnownCount(update.Known), formatFirstPrefixes(update.Senders, update.Known))
+			term.printf("%s: the update lists %s, which would be exempt: %s\n",
+				feed.Name, formatKnownCount(update.Known), formatFirstPrefixes(update.Senders, update.Known))
 		}
-		to.printf("%s: run `mxshieldctl feed accept %[1]s` to apply the update\n", f.Name)
+		term.printf("%s: run `mxshieldctl feed accept %[1]s` to apply the update\n", feed.Name)
 	}
 
-	if f.Problem != "" {
-		to.printf("%s: %s\n", f.Name, formatFeedError(f))
+	if feed.Problem != "" {
+		term.printf("%s: %s\n", feed.Name, formatFeedError(feed))
 	}
 }
 
-func formatFeedError(f *control.Feed) string {
-	if f.Next.IsZero() {
-		return f.Problem
+func formatFeedError(feed *control.Feed) string {
+	if feed.Next.IsZero() {
+		return feed.Problem
 	}
-	return f.Problem + "; next attempt at " + formatTime(f.Next)
+	return feed.Problem + "; next attempt at " + formatTime(feed.Next)
 }
 
 // putFeed uploads a list of prefixes as the named feed and prints the result.
@@ -147,32 +154,33 @@ func (c *ctl) putFeed(cmd *cli.Context, name string, list []netip.Prefix) error 
 	return c.render(done, func() { printFeedResult(c.terminal, &done, cmd.Bool("dry-run")) })
 }
 
-func printFeedResult(to *terminal, done *control.FeedDone, dryRun bool) {
+func printFeedResult(term *terminal, done *control.FeedDone, dryRun bool) {
 	feed := done.Feed
 	knownLabel := "not blocked:"
 	if dryRun {
-		to.printf("dry run, nothing was blocked: the list has %s\n", formatPrefixCount(feed.Prefixes))
-		// Use a neutral label. A short list is blocked entry by entry rather than as a feed, and then its known senders
-		// are blocked too.
+		term.printf("dry run, nothing was blocked: the list has %s\n", formatPrefixCount(feed.Prefixes))
+		// Do not promise that these clients are exempt. `block --dry-run` also prints this result, and without
+		// --dry-run it blocks a short list entry by entry, including these clients.
 		knownLabel = "the list includes"
 	} else {
-		to.printf("feed %s blocks %s %s (port 25, this node only)\n",
+		term.printf("feed %s blocks %s %s (port 25, this node only)\n",
 			feed.Name, formatPrefixCount(feed.Prefixes), formatExpiry(feed.Until))
 	}
 
 	if feed.Known > 0 {
-		to.printf("  %s %s: %s\n",
+		term.printf("  %s %s: %s\n",
 			knownLabel, formatKnownCount(feed.Known), formatFirstPrefixes(done.Known, feed.Known))
 	}
 	if done.Unenforced != "" {
-		to.printf("  WARNING: part of the feed is not enforced: %s; see `mxshieldctl manual limitations`\n",
+		term.printf("  WARNING: part of the feed is not enforced: %s; see `mxshieldctl manual limitations`\n",
 			done.Unenforced)
 	}
 }
 
-// changeFeed sends a request for the feed that the argument names, and prints the result. suffix ends the path.
-func (c *ctl) changeFeed(cmd *cli.Context, method, suffix string) error {
-	path := "/v1/feeds/" + url.PathEscape(cmd.Args().First()) + suffix
+// changeFeed sends a request for the feed that the command's argument names, and prints the result. pathSuffix is
+// appended to the feed's API path.
+func (c *ctl) changeFeed(cmd *cli.Context, method, pathSuffix string) error {
+	path := "/v1/feeds/" + url.PathEscape(cmd.Args().First()) + pathSuffix
 	var done control.Done
 	if err := c.send(cmd.Context, method, path, nil, nil, &done); err != nil {
 		return wrapOldAgentError(err)

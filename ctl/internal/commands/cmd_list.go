@@ -16,6 +16,10 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
+// This file implements the list command. The agent filters the blocks and returns them in pages, newest first. Sorting
+// by another column and the --known filter are applied here. The rows are printed as the pages arrive, because a list
+// can have a million of them.
+
 func listCommand(c *ctl) *cli.Command {
 	return &cli.Command{
 		Name:        "list",
@@ -77,8 +81,8 @@ func (c *ctl) listBlocks(cmd *cli.Context, query url.Values) error {
 	onlyKnown := cmd.Bool("known")
 	var keep func(*control.Listed) bool
 	if onlyKnown {
-		// Without a running agent that reports the activity of clients, the list would wrongly be empty. The agents
-		// that report it also have the summary route.
+		// An old agent and the offline fallback do not report the activity of clients, so the list would wrongly be
+		// empty. Neither supports the summary request, so this request turns both cases into an error.
 		if err := c.get(cmd.Context, "/v1/summary", nil, new(control.Summary)); err != nil {
 			return err
 		}
@@ -86,30 +90,30 @@ func (c *ctl) listBlocks(cmd *cli.Context, query url.Values) error {
 	}
 
 	printer := &listPrinter{term: c.terminal, includeInactive: cmd.Bool("all"), showActivity: onlyKnown}
-	sum, err := c.fetchSortedEntries(cmd.Context, query, cmd.Int("limit"), compare, keep, printer.printRows)
+	summary, err := c.fetchSortedEntries(cmd.Context, query, cmd.Int("limit"), compare, keep, printer.printRows)
 	if err != nil {
 		return err
 	}
 	if c.jsonMode {
-		return printer.endJSON(sum)
+		return printer.endJSON(summary)
 	}
-	c.printListFooter(cmd, sum)
+	c.printListFooter(cmd, summary)
 	return nil
 }
 
 // printListFooter says what the list lacks, or why it is empty.
-func (c *ctl) printListFooter(cmd *cli.Context, sum listSummary) {
+func (c *ctl) printListFooter(cmd *cli.Context, summary listSummary) {
 	isFiltered := cmd.NArg() > 0 || cmd.IsSet("cause") || cmd.IsSet("origin") || cmd.Bool("known")
 	switch {
-	case sum.returnedCount == 0 && cmd.Bool("known"):
+	case summary.returnedCount == 0 && cmd.Bool("known"):
 		c.println("no blocked client has accepted mail or logins on this node")
-	case sum.returnedCount == 0 && isFiltered:
+	case summary.returnedCount == 0 && isFiltered:
 		c.println("no matching blocks")
-	case sum.agentTooOld:
+	case summary.agentTooOld:
 		c.printf("%d more not shown because the running agent is older than mxshieldctl; %s\n",
-			sum.omittedCount, restartAgentHint)
-	case sum.omittedCount > 0:
-		c.printf("%d more not shown; use --limit 0 to list all\n", sum.omittedCount)
+			summary.omittedCount, restartAgentHint)
+	case summary.omittedCount > 0:
+		c.printf("%d more not shown; use --limit 0 to list all\n", summary.omittedCount)
 	}
 	if isFiltered {
 		return
@@ -118,7 +122,7 @@ func (c *ctl) printListFooter(cmd *cli.Context, sum listSummary) {
 	// Feed entries are listed only on request, because there may be a million of them.
 	if n := c.countFeedPrefixes(cmd.Context); n > 0 {
 		c.printf("not shown: %s blocked by feeds; use --cause feed to list feed entries\n", formatPrefixCount(n))
-	} else if sum.returnedCount == 0 {
+	} else if summary.returnedCount == 0 {
 		c.println("no active blocks")
 	}
 }
@@ -140,8 +144,9 @@ func (c *ctl) countFeedPrefixes(ctx context.Context) (n int) {
 var listComparators = map[string]func(a, b control.Listed) int{
 	"since": nil,
 	"until": func(a, b control.Listed) int {
-		if a.Until.IsZero() != b.Until.IsZero() { // Entries that never expire sort last.
-			return -a.Until.Compare(b.Until)
+		// An entry that never expires has the zero time, but must sort last.
+		if a.Until.IsZero() != b.Until.IsZero() {
+			return b.Until.Compare(a.Until)
 		}
 		return a.Until.Compare(b.Until)
 	},
@@ -156,64 +161,115 @@ type listPrinter struct {
 	includeInactive bool // whether the list includes blocks that are not in effect
 	showActivity    bool // whether to show accepted mail and logins
 
-	table       *table
-	jsonStarted bool // whether the opening of the JSON object has been written
+	table       *table // nil until the first row
+	jsonStarted bool   // whether the opening of the JSON object has been written
 }
 
-func (l *listPrinter) printRows(rows []control.Listed) error {
+// printRows prints one page of the list. In JSON mode, the caller must call endJSON after the last page.
+func (p *listPrinter) printRows(rows []control.Listed) error {
 	if len(rows) == 0 {
 		return nil
 	}
-	if l.term.jsonMode {
-		return l.printJSON(rows)
+	if p.term.jsonMode {
+		return p.printJSON(rows)
 	}
 
-	if l.table == nil {
-		l.table = l.term.newTable(l.header()...)
+	if p.table == nil {
+		p.table = p.term.newTable(p.header()...)
 	}
 	for i := range rows {
-		l.table.addRow(l.cells(&rows[i])...)
+		p.table.addRow(p.cells(&rows[i])...)
 	}
-	l.table.flush()
+	p.table.flush()
 	return nil
 }
 
-func (l *listPrinter) header() []string {
-	first, second := "EVENTS", "DROPS"
-	if l.showActivity {
-		first, second = "ACCEPTED", "LOGINS"
+func (p *listPrinter) header() []string {
+	firstCount, secondCount := "EVENTS", "DROPS"
+	if p.showActivity {
+		firstCount, secondCount = "ACCEPTED", "LOGINS"
 	}
 
-	header := []string{"PREFIX", "CAUSE", "PORTS", "SINCE", "UNTIL", first, second, "NODE", "REASON"}
-	if l.includeInactive {
+	header := []string{"PREFIX", "CAUSE", "PORTS", "SINCE", "UNTIL", firstCount, secondCount, "NODE", "REASON"}
+	if p.includeInactive {
 		header = append(header, "ACTIVE")
 	}
 	return header
 }
 
-func (l *listPrinter) cells(e *control.Listed) []any {
-	var first, second any // the two counts
-	switch a := e.Activity; {
-	case !l.showActivity:
-		first, second = e.Hits, e.Drops
-	case *a == control.Activity{KnownToPeers: true}:
-		first, second = "peer", "peer"
+// cells returns the row of a block, in the order of the header.
+func (p *listPrinter) cells(entry *control.Listed) []any {
+	var firstCount, secondCount any
+	switch activity := entry.Activity; {
+	case !p.showActivity:
+		firstCount, secondCount = entry.Hits, entry.Drops
+	case *activity == control.Activity{KnownToPeers: true}: // Only another node has seen mail or logins.
+		firstCount, secondCount = "peer", "peer"
 	default:
-		first, second = formatActivityCell(a.Accepted, a.LastMail), formatActivityCell(a.Logins, a.LastLogin)
+		firstCount = formatActivityCell(activity.Accepted, activity.LastMail)
+		secondCount = formatActivityCell(activity.Logins, activity.LastLogin)
 	}
 
 	cells := []any{
-		control.ShortPrefix(e.Prefix), e.Cause, formatScope(e.Scope),
-		formatTimeCell(e.Since), formatExpiryCell(e.Until), first, second, e.Origin, describeEntryReason(e),
+		control.ShortPrefix(entry.Prefix), entry.Cause, formatScope(entry.Scope),
+		formatTimeCell(entry.Since), formatExpiryCell(entry.Until),
+		firstCount, secondCount, entry.Origin, describeEntryReason(entry),
 	}
-	if l.includeInactive {
-		cells = append(cells, formatInEffectCell(e))
+	if p.includeInactive {
+		cells = append(cells, formatInEffectCell(entry))
 	}
 	return cells
 }
 
-// formatActivityCell formats a count of messages or logins. The count restarts with the client's score, so only the
-// date of the last one may be known.
+// printJSON prints rows as elements of the "entries" array. Together with endJSON, it produces the same text that
+// terminal.render would for a whole control.List:
+//
+//	{
+//	  "entries": [
+//	    {...},
+//	    {...}
+//	  ],
+//	  "total": 5,
+//	  "left_out": 3
+//	}
+func (p *listPrinter) printJSON(rows []control.Listed) error {
+	var b bytes.Buffer
+	for i := range rows {
+		text, err := json.MarshalIndent(&rows[i], "    ", "  ")
+		if err != nil {
+			return err
+		}
+
+		separator := ",\n    "
+		if !p.jsonStarted {
+			separator = "{\n  \"entries\": [\n    "
+			p.jsonStarted = true
+		}
+		b.WriteString(separator)
+		b.Write(text)
+	}
+
+	_, err := p.term.out.Write(b.Bytes())
+	return err
+}
+
+// endJSON closes the array and the object that printJSON has opened, or prints both if there were no rows.
+func (p *listPrinter) endJSON(summary listSummary) error {
+	end := "\n  ]"
+	if !p.jsonStarted {
+		end = "{\n  \"entries\": []"
+	}
+	end += fmt.Sprintf(",\n  \"total\": %d", summary.returnedCount+summary.omittedCount)
+	if summary.omittedCount > 0 {
+		end += fmt.Sprintf(",\n  \"left_out\": %d", summary.omittedCount)
+	}
+
+	_, err := io.WriteString(p.term.out, end+"\n}\n")
+	return err
+}
+
+// formatActivityCell formats a count of messages or logins. The agent forgets the count together with the client's
+// score, but keeps the date of the last one. If only that date is left, the result is "1+".
 func formatActivityCell(count uint32, last time.Time) string {
 	if count == 0 && !last.IsZero() {
 		return "1+"
@@ -221,7 +277,7 @@ func formatActivityCell(count uint32, last time.Time) string {
 	return fmt.Sprint(count)
 }
 
-// describeEntryReason is like formatEntryReason, but describes the rules in words.
+// describeEntryReason is like formatEntryReason, but describes the detection rules in words, for human readers.
 func describeEntryReason(e *control.Listed) string {
 	if e.Automatic() && e.Cause != block.Feed { // The reason of a feed entry is the name of the feed.
 		return formatRules(e.Reason)
@@ -229,7 +285,8 @@ func describeEntryReason(e *control.Listed) string {
 	return formatEntryReason(e)
 }
 
-// formatRules describes an untrusted list of rules in words.
+// formatRules describes a list of detection rules in words. The list is untrusted, because it may come from another
+// node. If it has unexpected characters, it is only quoted.
 func formatRules(rules string) string {
 	if quoted := quoteRuleNames(rules); quoted != rules {
 		return quoted
@@ -246,45 +303,10 @@ func formatEntryReason(e *control.Listed) string {
 	return quoteIfNonEmpty(e.Reason)
 }
 
+// formatInEffectCell returns "yes", or the reason why a block is not in effect, such as "no (allowlisted)".
 func formatInEffectCell(e *control.Listed) string {
 	if e.Effective {
 		return "yes"
 	}
 	return "no (" + displayName(overridingRuleNames, e.Rule) + ")"
-}
-
-// printJSON prints rows in the same format that terminal.render uses for a control.List.
-func (l *listPrinter) printJSON(rows []control.Listed) error {
-	var b bytes.Buffer
-	for i := range rows {
-		text, err := json.MarshalIndent(&rows[i], "    ", "  ")
-		if err != nil {
-			return err
-		}
-
-		separator := ",\n    "
-		if !l.jsonStarted {
-			separator = "{\n  \"entries\": [\n    "
-			l.jsonStarted = true
-		}
-		b.WriteString(separator)
-		b.Write(text)
-	}
-
-	_, err := l.term.out.Write(b.Bytes())
-	return err
-}
-
-func (l *listPrinter) endJSON(sum listSummary) error {
-	end := "\n  ]"
-	if !l.jsonStarted {
-		end = "{\n  \"entries\": []"
-	}
-	end += fmt.Sprintf(",\n  \"total\": %d", sum.returnedCount+sum.omittedCount)
-	if sum.omittedCount > 0 {
-		end += fmt.Sprintf(",\n  \"left_out\": %d", sum.omittedCount)
-	}
-
-	_, err := io.WriteString(l.term.out, end+"\n}\n")
-	return err
 }

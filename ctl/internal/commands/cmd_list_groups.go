@@ -23,7 +23,7 @@ func (c *ctl) listGroups(cmd *cli.Context, query url.Values) error {
 	if !slices.Contains(control.Groupings, by) {
 		return newUsageError("use net, as, country or cause", "unknown --by value %.40q", by)
 	}
-	order := ""
+	order := "" // the agent's default
 	if cmd.IsSet("sort") {
 		order = cmd.String("sort")
 		if !slices.Contains(control.GroupOrders, order) {
@@ -58,9 +58,11 @@ func (c *ctl) listGroups(cmd *cli.Context, query url.Values) error {
 // groupHeadings maps each value of --by to the heading of the first column.
 var groupHeadings = map[string]string{"net": "NETWORK", "as": "AS", "country": "COUNTRY", "cause": "CAUSE"}
 
-func printGroups(to *terminal, groups *control.Groups) {
+// printGroups prints one row for each group. For networks, it adds a column with the owner if the agent knows any
+// owner.
+func printGroups(term *terminal, groups *control.Groups) {
 	if len(groups.Groups) == 0 {
-		to.println("no matching blocks")
+		term.println("no matching blocks")
 		return
 	}
 
@@ -71,7 +73,7 @@ func printGroups(to *terminal, groups *control.Groups) {
 		header = append(header, "OWNER")
 	}
 
-	table := to.newTable(header...)
+	table := term.newTable(header...)
 	for _, g := range groups.Groups {
 		cells := []any{groupName(groups.By, &g), g.Blocks, fmt.Sprintf("%.1f%%", 100*g.Share), g.Drops, g.Known}
 		if showOwners {
@@ -82,10 +84,11 @@ func printGroups(to *terminal, groups *control.Groups) {
 	table.flush()
 
 	if groups.LeftOut > 0 {
-		to.printf("%d more not shown; use --limit 0 to list all\n", groups.LeftOut)
+		term.printf("%d more not shown; use --limit 0 to list all\n", groups.LeftOut)
 	}
 }
 
+// groupName returns the first cell of a group's row. by is the value of the --by flag.
 func groupName(by string, g *control.Group) string {
 	switch {
 	case by == "cause":
@@ -100,6 +103,7 @@ func groupName(by string, g *control.Group) string {
 	return g.Network.String()
 }
 
+// formatASName returns a name such as "AS64496 Example Inc". The number 0 means that the AS is unknown.
 func formatASName(as uint32, name string) string {
 	if as == 0 {
 		return "unknown"

@@ -38,33 +38,37 @@ func (c *ctl) runLookup(cmd *cli.Context) error {
 	return nil
 }
 
-func printLookup(to *terminal, l *control.Lookup) {
-	p := to.newFieldPrinter("", 10)
-	p("client", "%s, looked up by %s at %s", l.Address, l.Node, l.Now.UTC().Format("2006-01-02 15:04:05 UTC"))
-	p("status", "%s", l.Words)
-	p.ifSet("allowlist", l.Allowed)
-	if l.Owner != nil {
-		p("network", "%s", l.Owner.Words())
+// printLookup prints what the DNS says about an address. Each DNSBL that lists the address adds points, and the agent
+// blocks a client whose total reaches the threshold.
+func printLookup(term *terminal, lookup *control.Lookup) {
+	field := term.newFieldPrinter("", 10)
+	field("client", "%s, looked up by %s at %s",
+		lookup.Address, lookup.Node, lookup.Now.UTC().Format("2006-01-02 15:04:05 UTC"))
+	field("status", "%s", lookup.Words)
+	field.ifSet("allowlist", lookup.Allowed)
+	if lookup.Owner != nil {
+		field("network", "%s", lookup.Owner.Words())
 	}
-	printPTRNames(p, l.Names, l.RDNS)
+	printPTRNames(field, lookup.Names, lookup.RDNS)
 
-	for _, answer := range l.Lists {
-		printListAnswer(p, &answer, formatLookupResult(&answer))
+	for _, answer := range lookup.Lists {
+		printListAnswer(field, &answer, formatLookupResult(&answer))
 	}
-	// The MTA's own DNSBLs block a client without adding points, so a total of 0 would wrongly suggest a clean client.
-	if l.Sum != 0 {
-		p("total", "%s (block threshold %g)", formatPoints(l.Sum), l.Threshold)
+	// A DNSBL that the MTA uses can get a client blocked without adding points. Omit a total of 0, which would then
+	// wrongly suggest a clean client.
+	if lookup.Sum != 0 {
+		field("total", "%s (block threshold %g)", formatPoints(lookup.Sum), lookup.Threshold)
 	}
 
-	if l.AbuseIPDB != nil {
-		p("AbuseIPDB", "%s", formatAbuseIPDBResult(l.AbuseIPDB))
+	if lookup.AbuseIPDB != nil {
+		field("AbuseIPDB", "%s", formatAbuseIPDBResult(lookup.AbuseIPDB))
 	}
-	for _, w := range l.Warnings {
-		p("note", "%s", w)
+	for _, warning := range lookup.Warnings {
+		field("note", "%s", warning)
 	}
 }
 
-// formatLookupResult describes the answer of one DNSBL or DNSWL.
+// formatLookupResult describes the answer of one DNSBL or DNSWL, such as "LISTED, 127.0.0.2 (spam source), +2 points".
 func formatLookupResult(answer *control.ListAnswer) string {
 	name := displayName(listResultNames, answer.Says)
 	switch answer.Says {
@@ -82,37 +86,39 @@ func formatLookupResult(answer *control.ListAnswer) string {
 }
 
 // printListAnswer prints the result of a DNSBL query, followed by the TXT record and the delisting page, if any.
-func printListAnswer(p fieldPrinter, answer *control.ListAnswer, result string) {
-	p("DNSBL", "%s: %s", quoteIfUnsafe(answer.Zone), result)
-	p.ifSet("", quoteIfNonEmpty(answer.TXT))
+func printListAnswer(field fieldPrinter, answer *control.ListAnswer, result string) {
+	field("DNSBL", "%s: %s", quoteIfUnsafe(answer.Zone), result)
+	field.ifSet("", quoteIfNonEmpty(answer.TXT))
 	if answer.Page != "" {
-		p("", "see %s", answer.Page)
+		field("", "see %s", answer.Page)
 	}
 }
 
-func printPTRNames(p fieldPrinter, names []control.Name, state string) {
+// printPTRNames prints the reverse DNS names of an address, and whether each resolves back to it. lookupState is the
+// agent's result of the PTR query.
+func printPTRNames(field fieldPrinter, names []control.Name, lookupState string) {
 	label := "PTR"
-	for _, n := range names {
-		text := "forward-confirmed"
-		if !n.Verified {
-			text = "NOT forward-confirmed"
+	for _, name := range names {
+		confirmation := "forward-confirmed"
+		if !name.Verified {
+			confirmation = "NOT forward-confirmed"
 		}
-		p(label, "%s, %s", quoteIfUnsafe(n.Name), text)
+		field(label, "%s, %s", quoteIfUnsafe(name.Name), confirmation)
 		label = ""
 	}
 
 	switch {
-	case state == "temporary":
-		p(label, "lookup incomplete (temporary DNS failure)")
+	case lookupState == "temporary":
+		field(label, "lookup incomplete (temporary DNS failure)")
 	case len(names) == 0:
-		p(label, "none")
+		field(label, "none")
 	}
 }
 
 // formatPoints formats a non-zero score with its sign.
-func formatPoints(n float64) string {
-	if n == 1 || n == -1 {
-		return fmt.Sprintf("%+g point", n)
+func formatPoints(points float64) string {
+	if points == 1 || points == -1 {
+		return fmt.Sprintf("%+g point", points)
 	}
-	return fmt.Sprintf("%+g points", n)
+	return fmt.Sprintf("%+g points", points)
 }

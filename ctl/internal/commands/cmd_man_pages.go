@@ -39,80 +39,92 @@ func manCommand(c *ctl) *cli.Command {
 }
 
 func programManPage(app *cli.App) *cmdline.Page {
-	p := cmdline.NewProgramPage(app, 1)
+	page := cmdline.NewProgramPage(app, 1)
 
-	p.Section("EXIT STATUS")
-	p.Item("0", "Success.")
-	p.Item("1", "The command failed.")
-	p.Item("2", "Invalid command line.")
-	p.Item("3", "The agent is unreachable.")
-	p.Item("4", "The request was denied by a safety check or for lack of privileges.")
-	p.Item("5", "The sender is blocked (`why --exit-code` only).")
+	page.Section("EXIT STATUS")
+	page.Item("0", "Success.")
+	page.Item("1", "The command failed.")
+	page.Item("2", "Invalid command line.")
+	page.Item("3", "The agent is unreachable.")
+	page.Item("4", "The request was denied by a safety check or for lack of privileges.")
+	page.Item("5", "The sender is blocked (`why --exit-code` only).")
 
-	p.Section("FILES")
-	p.Item("/run/mxshield/control.sock", "Control socket. Gives root and the group mxshield access to the agent.")
-	p.Item("/run/mxshield/desk.sock", "Helpdesk socket, for the group mxshield-desk. "+
+	page.Section("FILES")
+	page.Item("/run/mxshield/control.sock", "Control socket. Gives root and the group mxshield access to the agent.")
+	page.Item("/run/mxshield/desk.sock", "Helpdesk socket, for the group mxshield-desk. "+
 		"Permits queries, and unblocking a single client with a ticket number.")
-	p.Item("/run/mxshield/complain.sock", "Complaint socket, for the group mxshield-complain. "+
+	page.Item("/run/mxshield/complain.sock", "Complaint socket, for the group mxshield-complain. "+
 		"Permits only submitting spam complaints.")
-	p.Item("/run/mxshield/watch.sock", "Watch socket, for the group mxshield-watch. "+
+	page.Item("/run/mxshield/watch.sock", "Watch socket, for the group mxshield-watch. "+
 		"Permits only watching the blocklist.")
-	p.Item("/var/lib/mxshield", "The agent's state file, and changes that were queued while the agent was unreachable.")
+	page.Item("/var/lib/mxshield",
+		"The agent's state file, and changes that were queued while the agent was unreachable.")
 
-	p.Section("SEE ALSO")
-	p.Text("`mxshield-agent`(8), `mxshield.yaml`(5). Run `mxshieldctl manual` for the full manual.")
-	return p
+	page.Section("SEE ALSO")
+	page.Text("`mxshield-agent`(8), `mxshield.yaml`(5). Run `mxshieldctl manual` for the full manual.")
+	return page
 }
 
-// configManPage generates mxshield.yaml(5) from the sample config, in which each comment describes the keys below it.
+// configManPage generates mxshield.yaml(5) from the sample config. Each line such as "# ---- Defaults" starts a section
+// of the page.
 func configManPage(app *cli.App) *cmdline.Page {
-	p := cmdline.NewPage("mxshield.yaml", 5, app.Version, "configuration file of mxshield-agent")
+	page := cmdline.NewPage("mxshield.yaml", 5, app.Version, "configuration file of mxshield-agent")
 
-	p.Section("DESCRIPTION")
-	p.Text("`/etc/mxshield/mxshield.yaml` is a YAML file. " +
+	page.Section("DESCRIPTION")
+	page.Text("`/etc/mxshield/mxshield.yaml` is a YAML file. " +
 		"Every key is optional, and an empty file is valid. Unknown keys are errors. " +
 		"`mxshield-agent check` prints the effective settings and any problems without changing anything.")
-	p.Text("Run `mxshieldctl manual config` to see which keys `systemctl reload mxshield-agent` applies " +
+	page.Text("Run `mxshieldctl manual config` to see which keys `systemctl reload mxshield-agent` applies " +
 		"and which require a restart. Existing blocks stay in effect during a restart.")
 
-	_, sample, _ := strings.Cut(manual.Config(), "\n# ---- ")
-	for part := range strings.SplitSeq(sample, "\n# ---- ") {
-		title, lines, _ := strings.Cut(part, "\n")
-		p.Section(strings.ToUpper(title))
-		for _, k := range parseConfigKeys(lines) {
-			p.Item(k.names, k.description)
-			p.Indent(func() { p.Example(k.lines...) })
+	const sectionMarker = "\n# ---- "
+	_, sections, _ := strings.Cut(manual.Config(), sectionMarker)
+	for section := range strings.SplitSeq(sections, sectionMarker) {
+		title, lines, _ := strings.Cut(section, "\n")
+		page.Section(strings.ToUpper(title))
+		for _, key := range parseConfigKeys(lines) {
+			page.Item(key.names, key.description)
+			page.Indent(func() { page.Example(key.lines...) })
 		}
 	}
 
-	p.Section("SEE ALSO")
-	p.Text("`mxshield-agent`(8), `mxshieldctl`(1)")
-	return p
+	page.Section("SEE ALSO")
+	page.Text("`mxshield-agent`(8), `mxshieldctl`(1)")
+	return page
 }
 
 // configKey is one key of the sample config, or several that share a comment.
 type configKey struct {
-	names, description string
-	lines              []string
+	names       string // separated by commas
+	description string
+	lines       []string // the example YAML
 }
 
-// parseConfigKeys parses a section of the sample config. A line "#key: value" is a key, and a line "# text" describes
-// the keys below it.
+// parseConfigKeys parses a section of the sample config, in which every line is a comment. The number of spaces after
+// the "#" tells the lines apart: one for a description, none for a key, and more for the continuation of its value.
+//
+//	# Logs to read.
+//	#logs:
+//	#  - {file: /var/log/mail.log}
+//
+// A description applies to all keys up to the next description. The section must begin with one.
 func parseConfigKeys(text string) (keys []configKey) {
-	var comment []string
+	var description []string
 	for line := range strings.Lines(text) {
 		line = strings.TrimRight(strings.TrimPrefix(line, "#"), "\n")
-		if strings.HasPrefix(line, " ") && !strings.HasPrefix(line, "  ") {
-			comment = append(comment, strings.TrimSpace(line))
+		isDescription := strings.HasPrefix(line, " ") && !strings.HasPrefix(line, "  ")
+		if isDescription {
+			description = append(description, strings.TrimSpace(line))
 			continue
 		}
 		if line == "" {
 			continue
 		}
 
-		if comment != nil {
-			keys = append(keys, configKey{description: strings.Join(comment, " ")})
-			comment = nil
+		// The first key after a description starts a new item.
+		if description != nil {
+			keys = append(keys, configKey{description: strings.Join(description, " ")})
+			description = nil
 		}
 
 		key := &keys[len(keys)-1]

@@ -42,13 +42,14 @@ func (c *ctl) runManual(cmd *cli.Context) error {
 	return findInManual(c.terminal, pages, strings.ToLower(text))
 }
 
-func printManualPage(to *terminal, p *manual.Page) {
-	if to.file == nil || !isTerminal(to.file) || os.Getenv("TERM") == "dumb" {
-		fmt.Fprint(to.out, p.Text)
+// printManualPage formats a page for the terminal and shows it in the pager. Any other output gets the Markdown source.
+func printManualPage(term *terminal, page *manual.Page) {
+	if term.file == nil || !isTerminal(term.file) || os.Getenv("TERM") == "dumb" {
+		fmt.Fprint(term.out, page.Text)
 		return
 	}
-	width := cmp.Or(to.width(), 80) // A serial console reports a width of 0.
-	to.showInPager(p.Terminal(width))
+	width := cmp.Or(term.width(), 80) // A serial console reports a width of 0.
+	term.showInPager(page.Terminal(width))
 }
 
 // maxSearchResults is the maximum number of pages listed by a search of the manual.
@@ -56,18 +57,18 @@ const maxSearchResults = 8
 
 // findInManual prints the pages of the manual that mention word. If there are none and word is a synonym of a command,
 // such as "ban" for "block", it searches for that command instead.
-func findInManual(to *terminal, all []manual.Page, word string) error {
-	found := manual.Find(all, word)
-	if other := commandSynonyms[word]; len(found) == 0 && other != "" {
-		found = manual.Find(all, "mxshieldctl "+other)
+func findInManual(term *terminal, pages []manual.Page, word string) error {
+	found := manual.Find(pages, word)
+	if command := commandSynonyms[word]; len(found) == 0 && command != "" {
+		found = manual.Find(pages, "mxshieldctl "+command)
 	}
 	if len(found) == 0 {
 		return newUsageError("run `mxshieldctl manual` to list the topics", "%.40q was not found in the manual", word)
 	}
 
 	found = found[:min(len(found), maxSearchResults)]
-	return to.render(found, func() {
-		table := to.newTable()
+	return term.render(found, func() {
+		table := term.newTable()
 		for _, match := range found {
 			table.addRow("mxshieldctl manual "+match.Topic, match.Heading, match.Line)
 		}
@@ -75,13 +76,13 @@ func findInManual(to *terminal, all []manual.Page, word string) error {
 	})
 }
 
-func printTopics(to *terminal) {
+func printTopics(term *terminal) {
 	for _, group := range manual.Index() {
-		to.println(group.Name)
+		term.println(group.Name)
 		for _, entry := range group.Entries {
-			to.printf("  %-16s %s\n", entry.Topic, entry.Subjects)
+			term.printf("  %-16s %s\n", entry.Topic, entry.Subjects)
 		}
-		to.println()
+		term.println()
 	}
-	to.println("Run `mxshieldctl manual TOPIC` to read a page, or `mxshieldctl manual WORD` to search.")
+	term.println("Run `mxshieldctl manual TOPIC` to read a page, or `mxshieldctl manual WORD` to search.")
 }

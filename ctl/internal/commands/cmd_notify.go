@@ -22,6 +22,7 @@ func notifyCommand(c *ctl) *cli.Command {
 	}
 }
 
+// testNotifications prints the result for each recipient, and returns an error if any notification failed.
 func (c *ctl) testNotifications(cmd *cli.Context) error {
 	var result control.NotifyTest
 	if err := c.post(cmd.Context, "/v1/notify/test", struct{}{}, &result); err != nil {
@@ -31,8 +32,8 @@ func (c *ctl) testNotifications(cmd *cli.Context) error {
 		return err
 	}
 
-	for _, a := range result.Answers {
-		if a.Error != "" {
+	for _, answer := range result.Answers {
+		if answer.Error != "" {
 			return hint.New("run `mxshield-agent check` to test the settings without sending anything",
 				"at least one notification failed")
 		}
@@ -40,28 +41,30 @@ func (c *ctl) testNotifications(cmd *cli.Context) error {
 	return nil
 }
 
-func printNotifyTestResults(to *terminal, answers []control.NotifyAnswer) {
-	p := to.newFieldPrinter("", 12)
-	for _, a := range answers {
-		if a.Error != "" {
-			p(a.Way, "%s: FAILED: %s", a.To, a.Error)
+func printNotifyTestResults(term *terminal, answers []control.NotifyAnswer) {
+	field := term.newFieldPrinter("", 12)
+	for _, answer := range answers {
+		if answer.Error != "" {
+			field(answer.Way, "%s: FAILED: %s", answer.To, answer.Error)
 		} else {
-			p(a.Way, "%s: sent, %s", a.To, a.Says)
-			p.ifSet("", a.Shows)
+			field(answer.Way, "%s: sent, %s", answer.To, answer.Says)
+			field.ifSet("", answer.Shows)
 		}
 	}
 }
 
-// printNotifyStatus prints a status line for each notification channel.
-func printNotifyStatus(channels []control.NotifyChannel, p fieldPrinter) {
+// printNotifyStatus prints a status line for each notification channel. Its Way names the kind of channel, and To is
+// the recipient or the program.
+func printNotifyStatus(channels []control.NotifyChannel, field fieldPrinter) {
 	for _, channel := range channels {
+		isHook := strings.HasSuffix(channel.Way, "_hook")
 		label := "notify"
-		if strings.HasSuffix(channel.Way, "_hook") {
+		if isHook {
 			label = "hook"
 		}
 
 		text := fmt.Sprintf("%s to %s, %d sent", channel.Way, channel.To, channel.Sent)
-		if channel.Way == "command" || label == "hook" {
+		if channel.Way == "command" || isHook {
 			text = fmt.Sprintf("%s %s, ran %s", channel.Way, channel.To, hint.Count(channel.Sent, "time", "times"))
 		}
 		if channel.Waiting > 0 {
@@ -70,6 +73,6 @@ func printNotifyStatus(channels []control.NotifyChannel, p fieldPrinter) {
 		if channel.Failed > 0 {
 			text += fmt.Sprintf(", %d failed", channel.Failed)
 		}
-		p(label, "%s", text)
+		field(label, "%s", text)
 	}
 }

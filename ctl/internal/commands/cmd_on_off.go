@@ -15,6 +15,16 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
+// This file implements the emergency switch. Stopping the agent does not stop the dropping of packets, because the eBPF
+// filter and its maps are pinned in the kernel. The off command therefore has to work without the agent too. If the
+// agent does not respond, the command does the agent's three steps itself:
+//
+//   - It writes a marker file, which keeps a restarted agent from attaching the filter.
+//   - It detaches the filter, and records the interfaces in the marker file.
+//   - It pauses the watchers: the `mxshieldctl watch` processes that copy the blocks to other firewalls.
+//
+// The on command reverses these steps.
+
 // offCommandTimeout is how long the off command waits for the agent before it detaches the eBPF program itself. An
 // operator who is locked out must not wait for a hung agent. The on command is not urgent and uses the normal timeout.
 const offCommandTimeout = 3 * time.Second
@@ -50,6 +60,7 @@ func onCommand(c *ctl) *cli.Command {
 	}
 }
 
+// switchOff implements the off command. It asks the agent first. A purge is always done by this process.
 func (c *ctl) switchOff(cmd *cli.Context) error {
 	c.client = control.NewClient(c.socket, offCommandTimeout)
 	var done control.Done
@@ -65,8 +76,9 @@ func (c *ctl) switchOff(cmd *cli.Context) error {
 	var pauseErr error
 	if agentErr != nil {
 		agentState = "the agent is unreachable"
-		pauseErr = pauseWatchers(cmd.Context, c.socket)
+		pauseErr = pauseWatchers(cmd.Context, c.socket) // even if detaching has failed
 	}
+
 	if err != nil {
 		return wrapPermissionError("turn filtering off while the agent is unreachable", err)
 	}
@@ -101,10 +113,12 @@ func (c *ctl) switchOff(cmd *cli.Context) error {
 // it. It retries because systemd deletes the file whenever the agent exits, which can happen at any moment in a crash
 // loop.
 func pauseWatchers(ctx context.Context, socket string) error {
-	for range 5 {
+	const attempts = 5
+	for range attempts {
 		if err := control.PauseWatchers(socket); err != nil {
 			return err
 		}
+		// A watcher looks for the file once every pauseCheckInterval, so the file must last a little longer.
 		if !sleepContext(ctx, pauseCheckInterval*3/2) || control.WatchersPaused(socket) {
 			return ctx.Err()
 		}
@@ -112,16 +126,17 @@ func pauseWatchers(ctx context.Context, socket string) error {
 	return errors.New("the agent's runtime directory keeps being deleted")
 }
 
-// detachWithoutAgent detaches the eBPF programs directly. It first writes the marker file that keeps the shield off, so
-// that an agent that starts at the same moment stays detached. A failure to write that file is returned as markerErr
-// and does not prevent detaching, because a full disk must not keep an operator locked out.
+// detachWithoutAgent detaches the eBPF programs directly, and removes their pins if purge is set. It first writes the
+// marker file, so that an agent that starts at the same moment stays detached. A failure to write that file is returned
+// as markerErr and does not prevent detaching, because a full disk must not keep an operator locked out.
 func (c *ctl) detachWithoutAgent(reason string, purge bool) (detached []bpf.Attachment, markerErr, err error) {
 	marker := &control.Marker{Off: control.Off{Since: time.Now(), By: currentUser(), Reason: reason}}
 	if old, err := control.ReadMarker(c.stateDir); err == nil && old != nil {
-		marker.Interfaces = old.Interfaces
+		marker.Interfaces = old.Interfaces // An earlier `off` has already detached these.
 	}
 	markerErr = control.WriteMarker(c.stateDir, marker)
 
+	// Detach, and record the interfaces to which `on` must reattach the programs.
 	detached, err = bpf.Off(c.pins, purge)
 	for _, a := range detached {
 		marker.Interfaces = append(marker.Interfaces, control.Interface{Name: a.Interface, Mode: string(a.Mode)})
@@ -144,13 +159,14 @@ func (c *ctl) detachWithoutAgent(reason string, purge bool) (detached []bpf.Atta
 
 // wrapPermissionError replaces a permission error with a single message that suggests sudo. It returns other errors
 // unchanged.
-func wrapPermissionError(what string, err error) error {
+func wrapPermissionError(task string, err error) error {
 	if isPermissionError(err) {
-		return hint.New("run "+sudoCommandLine(), "root privileges are required to %s", what)
+		return hint.New("run "+sudoCommandLine(), "root privileges are required to %s", task)
 	}
 	return err
 }
 
+// formatAttachments returns verb followed by the interfaces, such as "detached from eth0, eth1".
 func formatAttachments(verb string, list []bpf.Attachment) string {
 	if len(list) == 0 {
 		return "no filter was attached"
@@ -162,6 +178,7 @@ func formatAttachments(verb string, list []bpf.Attachment) string {
 	return verb + " " + strings.Join(names, ", ")
 }
 
+// switchOn implements the on command. It acts without the agent only if the agent is unreachable.
 func (c *ctl) switchOn(cmd *cli.Context) error {
 	var done control.Done
 	err := c.post(cmd.Context, "/v1/on", struct{}{}, &done)
@@ -169,7 +186,8 @@ func (c *ctl) switchOn(cmd *cli.Context) error {
 		return c.renderDone(done)
 	}
 	_, isResponse := errors.AsType[*control.Error](err)
-	if isResponse && !errors.Is(err, control.ErrUnreachable) { // A busy agent counts as unreachable.
+	// A failed connection and a busy agent are reported as a control.Error too, but one that matches ErrUnreachable.
+	if isResponse && !errors.Is(err, control.ErrUnreachable) {
 		return err
 	}
 
@@ -180,7 +198,8 @@ func (c *ctl) switchOn(cmd *cli.Context) error {
 	return c.renderDone(done)
 }
 
-// attachWithoutAgent reattaches the pinned eBPF programs directly, and returns a message that describes the result.
+// attachWithoutAgent resumes the watchers, removes the marker file, and reattaches the pinned eBPF programs to the
+// interfaces that the file names. It returns a message that describes the result.
 func (c *ctl) attachWithoutAgent() (string, error) {
 	marker, err := control.ReadMarker(c.stateDir)
 	if err != nil {

@@ -12,6 +12,12 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
+// This file implements the reputation command. Unlike the other commands, it is about outbound mail: the agent
+// regularly looks up the operator's own addresses on DNSBLs, because other servers reject mail from a listed address.
+//
+// In the agent's answer about one DNSBL, Says is the result, such as "listed" or "clean", Words explains the return
+// code, and Why is the error of the latest query if that failed.
+
 func reputationCommand(c *ctl) *cli.Command {
 	return &cli.Command{
 		Name:      "reputation",
@@ -36,51 +42,52 @@ func (c *ctl) showReputation(cmd *cli.Context) error {
 		query.Set("address", cmd.Args().First())
 	}
 
-	return show(cmd.Context, c, "/v1/reputation", query, func(to *terminal, r *control.Reputation) {
-		if r.About != nil {
-			printOwnAddressReputation(to, r)
+	return show(cmd.Context, c, "/v1/reputation", query, func(term *terminal, reputation *control.Reputation) {
+		if reputation.About != nil {
+			printOwnAddressReputation(term, reputation)
 		} else {
-			printReputation(to, r, hasAddr)
+			printReputation(term, reputation, hasAddr)
 		}
 	})
 }
 
 // printOwnAddressReputation prints the reputation details of one of the operator's own addresses.
-func printOwnAddressReputation(to *terminal, r *control.Reputation) {
-	about := r.About
-	to.println(about.Words)
+func printOwnAddressReputation(term *terminal, reputation *control.Reputation) {
+	about := reputation.About
+	term.println(about.Words)
 
-	p := to.newFieldPrinter("  ", 6)
-	for _, own := range r.Own {
-		for _, l := range own.Lists {
-			printListAnswer(p, &l.ListAnswer, formatOwnListResult(&l))
+	field := term.newFieldPrinter("  ", 6)
+	for _, own := range reputation.Own {
+		for _, listing := range own.Lists {
+			printListAnswer(field, &listing.ListAnswer, formatOwnListResult(&listing))
 		}
 	}
-	printPTRNames(p, about.Names, about.RDNS)
-	if h := about.Helo; h != nil {
-		p("HELO", "%s, %s", quoteIfUnsafe(h.Name), heloResultText[h.Fits])
+	printPTRNames(field, about.Names, about.RDNS)
+	if helo := about.Helo; helo != nil {
+		field("HELO", "%s, %s", quoteIfUnsafe(helo.Name), heloResultText[helo.Fits])
 	}
-	printSPF(p, about.SPF)
-	for _, m := range about.Mail {
-		p("mail", "%s accepted by this node in %d", hint.Count(m.Messages, "message", "messages"), m.Year)
+	printSPF(field, about.SPF)
+	for _, yearly := range about.Mail {
+		field("mail", "%s accepted by this node in %d", hint.Count(yearly.Messages, "message", "messages"), yearly.Year)
 	}
 
-	if len(r.Listings) == 0 {
+	if len(reputation.Listings) == 0 {
 		return
 	}
-	to.println()
-	table := to.newTable("LISTED BY", "SINCE", "UNTIL", "MEANING")
-	for _, l := range r.Listings {
-		until := formatTimeCell(l.Until)
-		if l.Open {
+	term.println()
+	table := term.newTable("LISTED BY", "SINCE", "UNTIL", "MEANING")
+	for _, listing := range reputation.Listings {
+		until := formatTimeCell(listing.Until)
+		if listing.Open {
 			until = "last seen " + until
 		}
-		meaning := strings.TrimSpace(join(l.Codes, " ") + " " + l.Words)
-		table.addRow(l.List, formatTimeCell(l.From), until, meaning)
+		meaning := strings.TrimSpace(join(listing.Codes, " ") + " " + listing.Words)
+		table.addRow(listing.List, formatTimeCell(listing.From), until, meaning)
 	}
 	table.flush()
 }
 
+// heloResultText describes whether the HELO name of an address resolves to it.
 var heloResultText = map[string]string{
 	"yes":     "resolves to this IP address",
 	"no":      "does NOT resolve to this IP address",
@@ -88,38 +95,38 @@ var heloResultText = map[string]string{
 }
 
 // printSPF prints the SPF result of an address for each domain. Domains that pass share one line.
-func printSPF(p fieldPrinter, list []control.OwnSPF) {
-	var pass []string
-	for _, s := range list {
+func printSPF(field fieldPrinter, results []control.OwnSPF) {
+	var passed []string
+	for _, spf := range results {
 		switch {
-		case s.Result == "pass":
-			pass = append(pass, quoteIfUnsafe(s.Domain))
-		case s.Why != "":
-			p("SPF", "%s: %s, %s", quoteIfUnsafe(s.Domain), s.Result, quoteText(s.Why))
+		case spf.Result == "pass":
+			passed = append(passed, quoteIfUnsafe(spf.Domain))
+		case spf.Why != "":
+			field("SPF", "%s: %s, %s", quoteIfUnsafe(spf.Domain), spf.Result, quoteText(spf.Why))
 		default:
-			p("SPF", "%s: %s", quoteIfUnsafe(s.Domain), s.Result)
+			field("SPF", "%s: %s", quoteIfUnsafe(spf.Domain), spf.Result)
 		}
 	}
 
-	if len(pass) > 0 {
+	if len(passed) > 0 {
 		const maxShown = 5
-		p("SPF", "%s: pass", hint.JoinFirst(pass, maxShown))
+		field("SPF", "%s: pass", hint.JoinFirst(passed, maxShown))
 	}
 }
 
 // formatOwnListResult describes the last answer of a DNSBL about one of the operator's own addresses.
-func formatOwnListResult(l *control.OwnListStatus) string {
-	result := displayName(listResultNames, l.Says)
-	if l.Says == "listed" {
-		result += ", " + join(l.Codes, " ")
+func formatOwnListResult(status *control.OwnListStatus) string {
+	result := displayName(listResultNames, status.Says)
+	if status.Says == "listed" {
+		result += ", " + join(status.Codes, " ")
 	}
-	result += control.Parenthesize(l.Words)
+	result += control.Parenthesize(status.Words)
 
-	if !l.Checked.IsZero() {
-		result += ", checked " + formatTime(l.Checked)
+	if !status.Checked.IsZero() {
+		result += ", checked " + formatTime(status.Checked)
 	}
-	if l.Why != "" {
-		result += "; latest query failed: " + l.Why
+	if status.Why != "" {
+		result += "; latest query failed: " + status.Why
 	}
 	return result
 }
@@ -128,20 +135,22 @@ func formatOwnListResult(l *control.OwnListStatus) string {
 // are on no DNSBL are only counted and get no row.
 const maxUnlistedAddrRows = 50
 
-// printReputation prints a row for each address and each DNSBL that lists it. If all is set, it prints a row for every
-// DNSBL.
-func printReputation(to *terminal, r *control.Reputation, all bool) {
-	table := to.newTable("ADDRESS", "DNSBL", "RESULT", "SINCE", "CHECKED")
-	var clean, waiting, undetermined int // addresses without a row
-	for _, own := range r.Own {
-		if addListingRows(table, &own, all) {
+// printReputation prints a row for each address and each DNSBL that lists it, and then the recent changes. If allLists
+// is set, it prints a row for every DNSBL.
+func printReputation(term *terminal, reputation *control.Reputation, allLists bool) {
+	table := term.newTable("ADDRESS", "DNSBL", "RESULT", "SINCE", "CHECKED")
+	var clean, unchecked, undetermined int // addresses without a row
+	for _, own := range reputation.Own {
+		hasRows := addListingRows(table, &own, allLists)
+		if hasRows {
 			continue
 		}
+
 		switch {
-		case len(r.Own) <= maxUnlistedAddrRows:
+		case len(reputation.Own) <= maxUnlistedAddrRows:
 			table.addRow(own.Address, "-", formatUnlistedResult(&own), "", formatTimeCell(own.Asked))
 		case own.Asked.IsZero():
-			waiting++
+			unchecked++
 		case own.Fit == control.FitUnknown:
 			undetermined++
 		default:
@@ -151,39 +160,40 @@ func printReputation(to *terminal, r *control.Reputation, all bool) {
 	table.flush()
 
 	if undetermined > 0 {
-		to.printf("no current result for %s because a DNSBL is not responding\n",
+		term.printf("no current result for %s because a DNSBL is not responding\n",
 			hint.Count(undetermined, "IP address", "IP addresses"))
 	}
-	if clean+waiting > 0 {
-		to.printf("%s not listed, %d not checked yet\n",
-			hint.Count(clean, "other IP address", "other IP addresses"), waiting)
+	if clean+unchecked > 0 {
+		term.printf("%s not listed, %d not checked yet\n",
+			hint.Count(clean, "other IP address", "other IP addresses"), unchecked)
 	}
 
-	if len(r.Events) > 0 {
-		to.println()
-		printReputationEvents(to, r.Events)
+	if len(reputation.Events) > 0 {
+		term.println()
+		printReputationEvents(term, reputation.Events)
 	}
 }
 
-// addListingRows adds a row for each DNSBL that lists an address, or for every DNSBL if all is set. It reports whether
-// it added any.
-func addListingRows(table *table, own *control.OwnAddress, all bool) (added bool) {
-	for _, l := range own.Lists {
-		if !all && l.Says != "listed" {
+// addListingRows adds a row for each DNSBL that lists an address, or for every DNSBL if allLists is set. It reports
+// whether it added any.
+func addListingRows(table *table, own *control.OwnAddress, allLists bool) (added bool) {
+	for _, status := range own.Lists {
+		if !allLists && status.Says != "listed" {
 			continue
 		}
 
-		result := displayName(listResultNames, l.Says) + control.Parenthesize(l.Words)
-		if l.Why != "" {
-			result += "; latest query failed: " + l.Why
+		result := displayName(listResultNames, status.Says) + control.Parenthesize(status.Words)
+		if status.Why != "" {
+			result += "; latest query failed: " + status.Why
 		}
-		table.addRow(own.Address, l.Zone, result, formatTimeCell(l.Since), formatTimeCell(l.Checked))
+		table.addRow(own.Address, status.Zone, result, formatTimeCell(status.Since), formatTimeCell(status.Checked))
 		added = true
 	}
 	return added
 }
 
-// formatUnlistedResult summarizes the answers about an address that is on no DNSBL.
+// formatUnlistedResult summarizes the answers about an address that is on no DNSBL, such as "not listed (4 DNSBLs
+// checked), 1 unavailable".
 func formatUnlistedResult(own *control.OwnAddress) string {
 	if own.Asked.IsZero() {
 		return "not checked yet"
@@ -202,8 +212,8 @@ func formatUnlistedResult(own *control.OwnAddress) string {
 	return result
 }
 
-func printReputationEvents(to *terminal, events []control.ReputationEvent) {
-	table := to.newTable("WHEN", "ADDRESS", "EVENT", "DNSBL", "CODES", "MEANING")
+func printReputationEvents(term *terminal, events []control.ReputationEvent) {
+	table := term.newTable("WHEN", "ADDRESS", "EVENT", "DNSBL", "CODES", "MEANING")
 	for _, e := range events {
 		meaning := e.Words
 		if e.TXT != "" {

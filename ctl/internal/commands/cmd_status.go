@@ -27,13 +27,15 @@ func statusCommand(c *ctl) *cli.Command {
 	}
 }
 
+// showStatus implements the status command. If the agent is down, it prints what the state file and the kernel reveal,
+// and still returns the error.
 func (c *ctl) showStatus(cmd *cli.Context) error {
 	if cmd.Bool("check") {
 		return c.checkHealth(cmd.Context)
 	}
 
-	err := show(cmd.Context, c, "/v1/status", nil, func(to *terminal, s *control.Status) {
-		printStatus(to, s, cmd.Bool("long"))
+	err := show(cmd.Context, c, "/v1/status", nil, func(term *terminal, s *control.Status) {
+		printStatus(term, s, cmd.Bool("long"))
 	})
 	if !isAgentDown(err) || c.jsonMode { // The JSON output has no fields for the offline status.
 		return err
@@ -45,37 +47,39 @@ func (c *ctl) showStatus(cmd *cli.Context) error {
 	}
 	defer offlineAgent.Close()
 	c.printOfflineStatus(offlineAgent)
-	c.fallback.noticeShown = true
+	c.fallback.noticeShown = true // The status has already said how many clients stay blocked.
 	return err
 }
 
 // printOfflineStatus prints the status that is available while the agent is unreachable.
-func (c *ctl) printOfflineStatus(a *offline.Agent) {
-	p := c.newFieldPrinter("", 12)
+func (c *ctl) printOfflineStatus(offlineAgent *offline.Agent) {
+	field := c.newFieldPrinter("", 12)
 	const logHint = ", and check `journalctl -u mxshield-agent`"
 	if c.agentHung {
-		p("agent", "NOT RESPONDING: %s", hint.Adapt(restartAgentHint+logHint))
+		field("agent", "NOT RESPONDING: %s", hint.Adapt(restartAgentHint+logHint))
 	} else {
-		p("agent", "UNREACHABLE: %s", hint.Adapt(startAgentHint+logHint))
+		field("agent", "UNREACHABLE: %s", hint.Adapt(startAgentHint+logHint))
 	}
 
-	p("filter", "%s", formatAttachStatus(a))
+	field("filter", "%s", formatAttachStatus(offlineAgent))
 	if off, _ := control.ReadMarker(c.stateDir); off != nil {
-		p("", "turned OFF at %s by %s%s; run `mxshieldctl on` to resume",
+		field("", "turned OFF at %s by %s%s; run `mxshieldctl on` to resume",
 			formatTime(off.Since), off.By, quoteInParentheses(off.Reason))
 	}
-	p("blocks", "%s", formatStillDroppedCount(a.Dropped()))
+	field("blocks", "%s", formatStillDroppedCount(offlineAgent.Dropped()))
 
-	if a.Saved.IsZero() {
-		p("state file", "unreadable: %v", a.Trouble)
+	if offlineAgent.Saved.IsZero() {
+		field("state file", "unreadable: %v", offlineAgent.Trouble)
 	} else {
-		p("state file", "last saved at %s, %s ago", formatTime(a.Saved), formatDuration(time.Since(a.Saved)))
+		field("state file", "last saved at %s, %s ago",
+			formatTime(offlineAgent.Saved), formatDuration(time.Since(offlineAgent.Saved)))
 	}
-	if n := a.PendingChanges(); n > 0 {
-		p("queued", "%s, to be applied when the agent starts", hint.Count(n, "manual change", "manual changes"))
+	if n := offlineAgent.PendingChanges(); n > 0 {
+		field("queued", "%s, to be applied when the agent starts", hint.Count(n, "manual change", "manual changes"))
 	}
 }
 
+// formatAttachStatus says whether the eBPF filter is attached, and to which interfaces.
 func formatAttachStatus(offlineAgent *offline.Agent) string {
 	attached, err := offlineAgent.Attached()
 	switch {

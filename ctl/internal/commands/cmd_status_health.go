@@ -29,7 +29,9 @@ type healthReport struct {
 var healthCheckTimeout = 8 * time.Second
 
 // checkHealth implements `status --check`. It prints one line with the state and performance data, and then one line
-// for each warning.
+// for each warning:
+//
+//	MXSHIELD OK - <summary> | blocks=12 warnings=0
 func (c *ctl) checkHealth(ctx context.Context) error {
 	client := c.client
 	if !c.explicitTimeout {

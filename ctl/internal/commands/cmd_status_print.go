@@ -12,16 +12,27 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// statusPrinter prints the agent's status as text. The default output fits on a 24-line screen for a typical host,
-// because it omits settings, idle features and internal counters.
+// statusPrinter prints the agent's status as lines with a label and a value:
+//
+//	filter       on
+//	node         mx1.example.org, agent 0.6.0, up 3s
+//	interface    eth0 (native XDP)
+//	ports        SMTP 25; submission 465, 587
+//	blocks       1 active
+//	packets      3 dropped, 0 passed
+//	log          journal:mail, following, 113 lines, last 3s ago
+//
+// A line with an empty label continues the previous one. The default output fits on a 24-line screen for a typical
+// host, because it omits settings, idle features and most counters that are zero.
 type statusPrinter struct {
 	status *control.Status
 	line   fieldPrinter
-	long   bool // whether to print everything
+	long   bool // whether to print everything (--long)
 }
 
-func printStatus(to *terminal, s *control.Status, long bool) {
-	p := &statusPrinter{status: s, line: to.newFieldPrinter("", 12), long: long}
+// printStatus prints all lines of the status. The agent leaves the section of a disabled feature nil.
+func printStatus(term *terminal, s *control.Status, long bool) {
+	p := &statusPrinter{status: s, line: term.newFieldPrinter("", 12), long: long}
 
 	p.printFilter()
 	p.printBlocks()
@@ -108,7 +119,8 @@ func (p *statusPrinter) printFilter() {
 	}
 }
 
-// printBlocks prints the number of blocks and the settings that determine when a client is blocked.
+// printBlocks prints the number of blocks, such as "40 active (2 manual); 1 recently unblocked", their causes, and the
+// settings that determine when a client is blocked.
 func (p *statusPrinter) printBlocks() {
 	s := p.status
 	total := fmt.Sprintf("%d active", s.Blocks.Blocks)
@@ -143,7 +155,8 @@ func (p *statusPrinter) printBlocks() {
 	}
 }
 
-// printAllowlist prints the number of allowlist entries of each type.
+// printAllowlist prints the number of allowlist entries of each type, such as "2 manual, 1 from the config". In the
+// status, Never holds the configured and built-in prefixes, and Senders the DNS-based entries such as spf:example.org.
 func (p *statusPrinter) printAllowlist() {
 	s := p.status
 	var configured, providers, failed, ranges int
@@ -176,7 +189,7 @@ func (p *statusPrinter) printAllowlist() {
 	p.printItems("allowlist", parts, "; ")
 }
 
-// printPackets prints the eBPF filter's drop and pass counters.
+// printPackets prints the eBPF filter's counters, which are keyed by the reason for dropping or passing a packet.
 func (p *statusPrinter) printPackets() {
 	packets := p.status.Packets
 	var drops, passes uint64
@@ -213,18 +226,18 @@ func (p *statusPrinter) printRateLimits() {
 	printLimit(limits.SYNTotal, limits.TotalBurst, "in total", p.status.Packets["drop_limited_total"])
 }
 
-// printConnectionHandling prints the state of flood protection and of the reject message, and the number of closed
-// connections.
+// printConnectionHandling prints the state of flood protection, the state of the reject message that tells blocked
+// clients about their block, and the number of connections that were closed by a block.
 func (p *statusPrinter) printConnectionHandling() {
 	s := p.status
-	if f := s.Flood; f != nil {
-		hasFlooded := f.Floods > 0 || !f.Since.IsZero()
+	if flood := s.Flood; flood != nil {
+		hasFlooded := flood.Floods > 0 || !flood.Since.IsZero()
 		if p.long || hasFlooded {
-			p.printFlood("", f)
+			p.printFlood("", flood)
 		}
 	}
-	if f := s.FloodSubmission; f != nil && f.Floods > 0 {
-		p.printFlood("submission: ", f)
+	if flood := s.FloodSubmission; flood != nil && flood.Floods > 0 {
+		p.printFlood("submission: ", flood)
 	}
 
 	switch responder := s.Told; {
@@ -241,33 +254,37 @@ func (p *statusPrinter) printConnectionHandling() {
 }
 
 // printFlood prints the state of admission control, which limits connections from unknown clients during a flood
-// (config key limits.flood).
-func (p *statusPrinter) printFlood(prefix string, f *control.Flood) {
-	exempt := hint.Count(f.Known, "known sender", "known senders") + " exempt"
-	if f.Since.IsZero() {
+// (config key limits.flood). Known senders, which have a history of legitimate mail or logins, are never delayed.
+// portLabel starts the line, and is empty for port 25.
+func (p *statusPrinter) printFlood(portLabel string, flood *control.Flood) {
+	exempt := hint.Count(flood.Known, "known sender", "known senders") + " exempt"
+	if flood.Since.IsZero() { // No flood is in progress.
 		state := "none"
-		if f.Floods > 0 {
-			state = fmt.Sprintf("none now, %d since the agent started", f.Floods)
+		if flood.Floods > 0 {
+			state = fmt.Sprintf("none now, %d since the agent started", flood.Floods)
 		}
 		if p.long {
 			state += "; " + exempt
 		}
-		p.line("flood", "%s%s", prefix, state)
+		p.line("flood", "%s%s", portLabel, state)
 		return
 	}
 
 	p.line("flood", "%sACTIVE for %s: admitting %.1f%% of unknown clients at once; "+
-		"the others retry, and mail servers go first", prefix, formatDuration(p.status.Now.Sub(f.Since)), 100*f.Share)
-	connections := hint.Count(f.Served+f.Waiting, "connection", "connections")
-	details := []string{fmt.Sprintf("unknown clients hold %d of %s", f.Strangers, connections), exempt}
-	details = appendIf(details, f.KeptOut > 0, "%s admitted last",
-		hint.Count(f.KeptOut, "abusive client or network", "abusive clients or networks"))
+		"the others retry, and mail servers go first",
+		portLabel, formatDuration(p.status.Now.Sub(flood.Since)), 100*flood.Share)
+	connections := hint.Count(flood.Served+flood.Waiting, "connection", "connections")
+	details := []string{fmt.Sprintf("unknown clients hold %d of %s", flood.Strangers, connections), exempt}
+	details = appendIf(details, flood.KeptOut > 0, "%s admitted last",
+		hint.Count(flood.KeptOut, "abusive client or network", "abusive clients or networks"))
 	p.printItems("", details, "; ")
 }
 
+// printInput prints the state of one mail log that the agent reads.
 func (p *statusPrinter) printInput(in *control.Input) {
 	label := "log"
-	if in.Of != "" { // The file matches a glob that was already printed.
+	// The files that match a glob are listed below the glob's own line, by default only if they have a problem.
+	if in.Of != "" {
 		isHealthy := in.State == "following" && in.LastError == "" && in.Detail == "" && in.LagSeconds < 1
 		if isHealthy && !p.long {
 			return
@@ -286,77 +303,80 @@ func (p *statusPrinter) printInput(in *control.Input) {
 }
 
 // printDNS prints one line for each DNSBL, and one for each resolver that is down.
-func (p *statusPrinter) printDNS(d *control.DNS) {
-	for _, l := range d.Lists {
-		if l.Refuses {
-			p.line("DNSBL", "%s (from the MTA): %s", l.Zone, p.formatMTAList(&l))
+func (p *statusPrinter) printDNS(dns *control.DNS) {
+	for _, list := range dns.Lists {
+		if list.Refuses { // The list comes from the MTA's config.
+			p.line("DNSBL", "%s (from the MTA): %s", list.Zone, p.formatMTAList(&list))
 		} else {
-			p.line("DNSBL", "%s: %s", l.Zone, p.formatConfiguredList(&l))
+			p.line("DNSBL", "%s: %s", list.Zone, p.formatConfiguredList(&list))
 		}
 	}
 
-	for _, r := range d.Resolvers {
+	for _, resolver := range dns.Resolvers {
 		state := "ok"
-		if r.Down {
-			state = "DOWN: " + r.Why
+		if resolver.Down {
+			state = "DOWN: " + resolver.Why
 		}
 		if p.long {
 			p.line("resolver", "%s, %s, %.0f ms, %s",
-				r.Server, state, r.Millis, hint.Count(r.Failures, "failure", "failures"))
-		} else if r.Down {
-			p.line("resolver", "%s, %s", r.Server, state)
+				resolver.Server, state, resolver.Millis, hint.Count(resolver.Failures, "failure", "failures"))
+		} else if resolver.Down {
+			p.line("resolver", "%s, %s", resolver.Server, state)
 		}
 	}
 
-	if d.Dropped > 0 {
-		p.line("DNS queue", "%s not looked up because the queue was full", hint.Count(d.Dropped, "client", "clients"))
+	if dns.Dropped > 0 {
+		p.line("DNS queue", "%s not looked up because the queue was full", hint.Count(dns.Dropped, "client", "clients"))
 	}
 }
 
-// formatConfiguredList describes the state of a DNSBL or DNSWL in dns.lists.
-func (p *statusPrinter) formatConfiguredList(l *control.DNSList) string {
-	items := []string{displayName(listStateNames, l.IPv4)}
-	showIPv6 := p.long || l.IPv6 == "suspended"
-	items = appendIf(items, showIPv6 && l.IPv6 != l.IPv4, "IPv6 %s", displayName(listStateNames, l.IPv6))
-	items = appendIf(items, p.long || l.Asked > 0, "%s, %d listed", hint.Count(l.Asked, "lookup", "lookups"), l.Listed)
-	items = appendIf(items, p.long || l.Errors > 0, "%s", hint.Count(l.Errors, "error", "errors"))
-	items = appendIf(items, p.long || l.Skipped > 0, "%d skipped", l.Skipped)
-	items = appendIf(items, p.long, "%s left today, %.0f ms", hint.Count(l.Left, "query", "queries"), l.Millis)
+// formatConfiguredList describes the state of a DNSBL or DNSWL in dns.lists, such as "ok, 120 lookups, 7 listed".
+func (p *statusPrinter) formatConfiguredList(list *control.DNSList) string {
+	items := []string{displayName(listStateNames, list.IPv4)}
+	showIPv6 := p.long || list.IPv6 == "suspended"
+	items = appendIf(items, showIPv6 && list.IPv6 != list.IPv4, "IPv6 %s", displayName(listStateNames, list.IPv6))
+	items = appendIf(items, p.long || list.Asked > 0, "%s, %d listed",
+		hint.Count(list.Asked, "lookup", "lookups"), list.Listed)
+	items = appendIf(items, p.long || list.Errors > 0, "%s", hint.Count(list.Errors, "error", "errors"))
+	items = appendIf(items, p.long || list.Skipped > 0, "%d skipped", list.Skipped)
+	items = appendIf(items, p.long, "%s left today, %.0f ms", hint.Count(list.Left, "query", "queries"), list.Millis)
 	return strings.Join(items, ", ")
 }
 
-// formatMTAList describes what mxshield does when the MTA rejects a client because it is listed on l.
-func (p *statusPrinter) formatMTAList(l *control.DNSList) string {
+// formatMTAList describes what mxshield does when the MTA rejects a client because of a DNSBL.
+func (p *statusPrinter) formatMTAList(list *control.DNSList) string {
 	const policy = "blocks after 2 rejects" // see the agent's package mtareject
 	switch {
-	case l.Blocks && p.long:
+	case list.Blocks && p.long:
 		return fmt.Sprintf("%s; %s, %s left today",
-			policy, hint.Count(l.Asked, "lookup", "lookups"), hint.Count(l.Left, "query", "queries"))
-	case l.Blocks:
+			policy, hint.Count(list.Asked, "lookup", "lookups"), hint.Count(list.Left, "query", "queries"))
+	case list.Blocks:
 		return policy
-	case l.Reason != "":
-		return "not used for blocking: " + l.Reason
+	case list.Reason != "":
+		return "not used for blocking: " + list.Reason
 	}
 	return "being tested"
 }
 
-// printPreAccept prints the status of the pre-accept DNSBL lookup.
-func (p *statusPrinter) printPreAccept(s *control.PreAcceptStatus) {
+// printPreAccept prints the status of the pre-accept lookup, for which the filter delays the first SYN of a client
+// until the agent has looked the client up on DNSBLs.
+func (p *statusPrinter) printPreAccept(lookups *control.PreAcceptStatus) {
 	state := "on"
 	switch {
-	case !s.IPv4 && !s.IPv6:
-		state = "inactive: " + s.Why
-	case !s.IPv6:
+	case !lookups.IPv4 && !lookups.IPv6:
+		state = "inactive: " + lookups.Why
+	case !lookups.IPv6:
 		state = "on for IPv4"
-	case !s.IPv4:
+	case !lookups.IPv4:
 		state = "on for IPv6"
 	}
 
-	items := appendIf(nil, p.long || s.Held > 0, "%s, %d blocked", hint.Count(s.Held, "lookup", "lookups"), s.Listed)
-	items = appendIf(items, p.long, "%d not listed", s.Clean)
-	items = appendIf(items, p.long || s.Unanswered > 0, "%d timed out", s.Unanswered)
-	items = appendIf(items, p.long, "%d exempt", s.Spared)
-	items = appendIf(items, s.Busy+s.Untold > 0, "%d skipped (overload)", s.Busy+s.Untold)
+	items := appendIf(nil, p.long || lookups.Held > 0, "%s, %d blocked",
+		hint.Count(lookups.Held, "lookup", "lookups"), lookups.Listed)
+	items = appendIf(items, p.long, "%d not listed", lookups.Clean)
+	items = appendIf(items, p.long || lookups.Unanswered > 0, "%d timed out", lookups.Unanswered)
+	items = appendIf(items, p.long, "%d exempt", lookups.Spared)
+	items = appendIf(items, lookups.Busy+lookups.Untold > 0, "%d skipped (overload)", lookups.Busy+lookups.Untold)
 	if len(items) > 0 {
 		state += "; " + strings.Join(items, ", ")
 	}
@@ -364,41 +384,45 @@ func (p *statusPrinter) printPreAccept(s *control.PreAcceptStatus) {
 
 	if p.long {
 		p.line("", "blocks at %g points; up to %s/s; latency %.0f ms; %s exempt",
-			s.Points, hint.Count(s.Budget, "lookup", "lookups"), s.Millis, formatKnownCount(s.Known))
+			lookups.Points, hint.Count(lookups.Budget, "lookup", "lookups"), lookups.Millis,
+			formatKnownCount(lookups.Known))
 	}
 }
 
-func (p *statusPrinter) printCluster(c *control.ClusterStatus) {
-	if c.Addr == "" {
+// printCluster prints a line such as "2 of 2 peers reachable; in sync". Lag is the number of entries that this node has
+// yet to receive from its peers.
+func (p *statusPrinter) printCluster(cluster *control.ClusterStatus) {
+	if cluster.Addr == "" {
 		p.line("cluster", "not joined yet")
 		return
 	}
 
-	items := []string{fmt.Sprintf("%d of %s reachable", c.Alive, hint.Count(c.Peers, "peer", "peers"))}
+	items := []string{fmt.Sprintf("%d of %s reachable", cluster.Alive, hint.Count(cluster.Peers, "peer", "peers"))}
 	// Without a reachable peer, this node cannot know whether it lacks entries.
-	items = appendIf(items, c.Lag == 0 && c.Alive > 0 && len(c.Unmatched) == 0, "in sync")
-	items = appendIf(items, c.Lag == 0 && len(c.Unmatched) > 0, "comparing entries with %s",
-		control.SummarizeNames(c.Unmatched))
-	items = appendIf(items, c.Lag > 0, "%s missing", hint.Count(c.Lag, "entry", "entries"))
-	items = appendIf(items, p.long, "%s from peers", hint.Count(c.Learned, "entry", "entries"))
+	items = appendIf(items, cluster.Lag == 0 && cluster.Alive > 0 && len(cluster.Unmatched) == 0, "in sync")
+	items = appendIf(items, cluster.Lag == 0 && len(cluster.Unmatched) > 0, "comparing entries with %s",
+		control.SummarizeNames(cluster.Unmatched))
+	items = appendIf(items, cluster.Lag > 0, "%s missing", hint.Count(cluster.Lag, "entry", "entries"))
+	items = appendIf(items, p.long, "%s from peers", hint.Count(cluster.Learned, "entry", "entries"))
 	p.printItems("cluster", items, "; ")
-	if c.Unshared {
+	if cluster.Unshared {
 		p.line("", "automatic blocks stay on this node (cluster.share_blocks: false)")
 	}
 }
 
 // printFeeds prints one line per feed. `feed list` shows more detail.
 func (p *statusPrinter) printFeeds() {
-	for _, f := range p.status.Feeds {
-		items := []string{f.Name, formatPrefixCount(f.Prefixes)}
-		if f.Since.IsZero() {
+	for _, feed := range p.status.Feeds {
+		items := []string{feed.Name, formatPrefixCount(feed.Prefixes)}
+		if feed.Since.IsZero() {
 			items[1] = "not active yet"
 		}
-		items = appendIf(items, !f.Checked.IsZero(), "checked %s ago", formatDuration(p.status.Now.Sub(f.Checked)))
-		items = appendIf(items, f.Known > 0, "%s exempt", formatKnownCount(f.Known))
+		items = appendIf(items, !feed.Checked.IsZero(), "checked %s ago",
+			formatDuration(p.status.Now.Sub(feed.Checked)))
+		items = appendIf(items, feed.Known > 0, "%s exempt", formatKnownCount(feed.Known))
 		p.printItems("feed", items, ", ")
-		if f.Problem != "" {
-			p.line("", "%s", formatFeedError(&f))
+		if feed.Problem != "" {
+			p.line("", "%s", formatFeedError(&feed))
 		}
 	}
 }
@@ -406,26 +430,26 @@ func (p *statusPrinter) printFeeds() {
 // printFeatures prints the status of the other optional features that are enabled.
 func (p *statusPrinter) printFeatures() {
 	s := p.status
-	if o := s.Own; o != nil {
-		monitored := hint.Count(o.Watched, "own IP address", "own IP addresses") + " monitored"
-		items := []string{monitored, fmt.Sprintf("%d listed", o.Listed)}
-		items = appendIf(items, o.Unknown > 0, "%d without a current result", o.Unknown)
+	if own := s.Own; own != nil {
+		monitored := hint.Count(own.Watched, "own IP address", "own IP addresses") + " monitored"
+		items := []string{monitored, fmt.Sprintf("%d listed", own.Listed)}
+		items = appendIf(items, own.Unknown > 0, "%d without a current result", own.Unknown)
 		p.printItems("reputation", items, ", ")
 	}
 
-	if z := s.Publish; z != nil {
-		zones := strings.Trim(z.Zone+", "+z.Known, ", ")
+	if publish := s.Publish; publish != nil {
+		zones := strings.Trim(publish.Zone+", "+publish.Known, ", ")
 		p.line("DNS zone", "%s on %s: %s, %d listed, %d refused",
-			zones, z.Listen, hint.Count(z.Queries, "query", "queries"), z.Listed, z.Refused)
+			zones, publish.Listen, hint.Count(publish.Queries, "query", "queries"), publish.Listed, publish.Refused)
 	}
 	if s.Complaints != nil {
 		p.line("complaints", "%s", formatComplaintStats(s.Complaints))
 	}
 
-	for _, w := range s.Watchers {
-		items := appendIf([]string{cmp.Or(w.Program, "no hook")}, p.long, "pid %d", w.PID)
+	for _, watcher := range s.Watchers {
+		items := appendIf([]string{cmp.Or(watcher.Program, "no hook")}, p.long, "pid %d", watcher.PID)
 		p.line("watcher", "%s, run by %s, connected for %s",
-			strings.Join(items, ", "), w.User, formatDuration(s.Now.Sub(w.Since)))
+			strings.Join(items, ", "), watcher.User, formatDuration(s.Now.Sub(watcher.Since)))
 	}
 
 	printNotifyStatus(s.Notify, p.line)
@@ -437,6 +461,7 @@ func (p *statusPrinter) printFeatures() {
 	}
 }
 
+// printNotesAndWarnings prints the end of the status. Notes on how the filter was attached need --long.
 func (p *statusPrinter) printNotesAndWarnings() {
 	s := p.status
 	for _, note := range s.Notes {

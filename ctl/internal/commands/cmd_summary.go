@@ -14,8 +14,8 @@ func summaryCommand(c *ctl) *cli.Command {
 			"packets dropped, and clients blocked, unblocked and exempted.\n" +
 			"It needs no notification settings. Each node of a cluster counts only its own actions.",
 		Action: withArgs(0, 0, "summary", func(cmd *cli.Context) error {
-			return show(cmd.Context, c, "/v1/summary", nil, func(to *terminal, s *control.Summary) {
-				to.printLines(s.Lines)
+			return show(cmd.Context, c, "/v1/summary", nil, func(term *terminal, s *control.Summary) {
+				term.printLines(s.Lines)
 			})
 		}),
 	}

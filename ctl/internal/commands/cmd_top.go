@@ -33,13 +33,16 @@ func topCommand(c *ctl) *cli.Command {
 	}
 }
 
+// runTop starts the interactive view on a terminal, and otherwise prints one table.
 func (c *ctl) runTop(cmd *cli.Context) error {
 	query := url.Values{"limit": {strconv.Itoa(cmd.Int("limit"))}}
 	interactive := !c.jsonMode && !cmd.IsSet("limit") && screen.IsInteractive(os.Stdin, c.file)
+	// With the "newest" parameter, the agent adds top.Live, which holds a status summary and that many of the newest
+	// blocks. The table needs only the summary, to say whether this host drops packets at all.
 	if interactive {
 		query.Set("newest", strconv.Itoa(block.MaxLatest))
 	} else if !c.jsonMode {
-		query.Set("newest", "0") // The status summary says whether this host drops packets.
+		query.Set("newest", "0")
 	}
 
 	var top control.Top
@@ -56,49 +59,51 @@ func (c *ctl) runTop(cmd *cli.Context) error {
 // isPassingAll reports whether the filter drops nothing, because it is off or this is a dry run.
 func isPassingAll(live *control.Live) bool { return live.DryRun || live.Off != nil }
 
-func printTop(to *terminal, top *control.Top) {
+// printTop prints the "talkers", which are the clients with the highest rates of dropped packets, and the total rate.
+func printTop(term *terminal, top *control.Top) {
 	if top.Live != nil && isPassingAll(top.Live) {
 		reason := control.PassReason(top.Live.Off != nil, top.Live.DryRun)
-		to.printf("%s; run `mxshieldctl list` to see which clients would be blocked\n", reason)
+		term.printf("%s; run `mxshieldctl list` to see which clients would be blocked\n", reason)
 	} else if len(top.Talkers) == 0 {
-		to.println("no drops observed in the last minute; run `mxshieldctl list` for the drop count of each block")
+		term.println("no drops observed in the last minute; run `mxshieldctl list` for the drop count of each block")
 	}
 	if len(top.Talkers) == 0 {
 		return
 	}
 
-	table := to.newTable("CLIENT", "PACKETS/S", "REASON", "PORTS", "LAST", "DROPS", "BLOCK")
+	table := term.newTable("CLIENT", "PACKETS/S", "REASON", "PORTS", "LAST", "DROPS", "BLOCK")
 	for _, talker := range top.Talkers {
-		block, drops := "-", "-"
-		if talker.Block.IsValid() {
-			block = control.ShortPrefix(talker.Block) + " " + formatCauseName(talker.Cause)
+		blockName, drops := "-", "-"
+		if talker.Block.IsValid() { // A rate limit, for example, drops packets without a block.
+			blockName = control.ShortPrefix(talker.Block) + " " + formatCauseName(talker.Cause)
 			drops = strconv.FormatUint(talker.Drops, 10)
 		}
 		table.addRow(control.ShortPrefix(talker.Source), formatRate(talker.Rate), formatDropReasons(talker.Reasons),
-			cmp.Or(join(talker.Ports, ","), "-"), formatDuration(top.Now.Sub(talker.Last))+" ago", drops, block)
+			cmp.Or(join(talker.Ports, ","), "-"), formatDuration(top.Now.Sub(talker.Last))+" ago", drops, blockName)
 	}
 	table.flush()
 
-	sum := 0.0
+	totalRate := 0.0
 	for _, rate := range top.Reasons {
-		sum += rate
+		totalRate += rate
 	}
-	to.printf("total %s packets/s: %s\n", formatRate(sum), formatDropReasons(top.Reasons))
+	term.printf("total %s packets/s: %s\n", formatRate(totalRate), formatDropReasons(top.Reasons))
 	if top.Lost > 0 {
-		to.printf("%s lost because the agent was busy\n", hint.Count(top.Lost, "sample was", "samples were"))
+		term.printf("%s lost because the agent was busy\n", hint.Count(top.Lost, "sample was", "samples were"))
 	}
 }
 
-// formatRate formats a rate in packets per second. The result is at least 0.1, so that a source that retries once a
-// minute does not show as 0.
-func formatRate(n float64) string {
-	if n < 9.95 {
-		return strings.TrimSuffix(fmt.Sprintf("%.1f", max(n, 0.1)), ".0")
+// formatRate formats a rate in packets per second, with one decimal if it rounds to less than 10. The result is at
+// least 0.1, so that a client that retries once a minute does not show as 0.
+func formatRate(rate float64) string {
+	if rate < 9.95 {
+		return strings.TrimSuffix(fmt.Sprintf("%.1f", max(rate, 0.1)), ".0")
 	}
-	return fmt.Sprintf("%.0f", n)
+	return fmt.Sprintf("%.0f", rate)
 }
 
-// formatDropReasons formats drop reasons with their rates, highest rate first.
+// formatDropReasons formats drop reasons with their rates, highest rate first, such as "blocked client 120, flood
+// protection 3.5". It omits the rate of a single reason.
 func formatDropReasons(rates map[string]float64) string {
 	reasons := slices.SortedFunc(maps.Keys(rates), func(a, b string) int {
 		return cmp.Or(cmp.Compare(rates[b], rates[a]), cmp.Compare(a, b))

@@ -8,6 +8,9 @@ import (
 	"github.com/mxshield/mxshield/ctl/internal/screen"
 )
 
+// This file handles the keys of the interactive top view. A key goes to the text view if one is open, or else to the
+// open prompt, or else to the table of clients. Keys only change the topPage; topLoop runs the commands they ask for.
+
 const topHelp = "j, k, arrows   select a client\n" +
 	"w, Enter       show why the client is blocked\n" +
 	"u              unblock the client (prompts first)\n" +
@@ -23,25 +26,26 @@ const topHelp = "j, k, arrows   select a client\n" +
 
 // handleKey processes a key press and reports whether to quit. It may set p.pendingArgs to a command for the caller to
 // run.
-func (p *topPage) handleKey(k screen.Key, height int) (quit bool) {
+func (p *topPage) handleKey(key screen.Key, height int) (quit bool) {
 	switch {
 	case p.textView != nil:
-		if p.textView.handleKey(k, height) {
+		if p.textView.handleKey(key, height) {
 			p.textView = nil
 		}
 	case p.prompt != nil:
-		p.handlePromptKey(k)
-	case k == 'q':
+		p.handlePromptKey(key)
+	case key == 'q':
 		return true
 	default:
-		p.handleCommandKey(k)
+		p.handleCommandKey(key)
 	}
 	return false
 }
 
-func (p *topPage) handleCommandKey(k screen.Key) {
+// handleCommandKey processes a key press while the table of clients is shown.
+func (p *topPage) handleCommandKey(key screen.Key) {
 	p.keyPressed = true
-	switch k {
+	switch key {
 	case 'k', screen.Up:
 		p.selectedRow = max(p.selectedRow-1, 0)
 	case 'j', screen.Down:
@@ -60,13 +64,13 @@ func (p *topPage) handleCommandKey(k screen.Key) {
 	}
 	client := control.ShortPrefix(p.rows[p.selectedRow].prefix)
 	switch {
-	case k == 'w' || k == screen.Enter:
+	case key == 'w' || key == screen.Enter:
 		p.pendingArgs = []string{"why", client}
-	case k == 'u':
+	case key == 'u':
 		p.openPrompt("Unblock "+client+" on all nodes?", "unblock", client)
-	case k == 'a' && p.isHelpdesk:
+	case key == 'a' && p.isHelpdesk:
 		p.openPrompt("Unblock "+client+" and allowlist it for 30 days?", "unblock", client, "--allow=30d")
-	case k == 'a':
+	case key == 'a':
 		p.openPrompt("Add "+client+" to the allowlist?", "allow", "add", client)
 	}
 }
@@ -77,10 +81,10 @@ func (p *topPage) openPrompt(question string, args ...string) {
 }
 
 // handlePromptKey processes a key press while a prompt is open, either as a yes/no reply or as part of a ticket number.
-func (p *topPage) handlePromptKey(k screen.Key) {
+func (p *topPage) handlePromptKey(key screen.Key) {
 	prompt := p.prompt
 	if !prompt.needsTicket {
-		if k == 'y' || k == 'Y' {
+		if key == 'y' || key == 'Y' {
 			p.pendingArgs = prompt.commandArgs
 		}
 		p.prompt = nil
@@ -89,16 +93,16 @@ func (p *topPage) handlePromptKey(k screen.Key) {
 
 	const backspace, del = '\b', '\x7f' // Terminals send either code for the backspace key.
 	switch {
-	case k == screen.Escape:
+	case key == screen.Escape:
 		p.prompt = nil
-	case k == screen.Enter:
+	case key == screen.Enter:
 		if ticket := strings.TrimSpace(string(prompt.ticket)); ticket != "" {
 			p.pendingArgs = append(prompt.commandArgs, "--ticket="+ticket)
 		}
 		p.prompt = nil
-	case k == backspace || k == del:
+	case key == backspace || key == del:
 		prompt.ticket = prompt.ticket[:max(len(prompt.ticket)-1, 0)]
-	case k > 0 && unicode.IsPrint(rune(k)):
-		prompt.ticket = append(prompt.ticket, rune(k))
+	case key > 0 && unicode.IsPrint(rune(key)): // Keys without a character, such as the arrows, are negative.
+		prompt.ticket = append(prompt.ticket, rune(key))
 	}
 }

@@ -22,12 +22,15 @@ import (
 
 // topLoop runs the event loop of the interactive `mxshieldctl top` view. The embedded topPage holds the state that is
 // drawn.
+//
+// Only the goroutine of the loop touches that state. Requests to the agent run in the background, so that a slow agent
+// cannot freeze the keyboard, and hand their results to the loop as callbacks.
 type topLoop struct {
 	ctl        *ctl
 	ctx        context.Context
 	baseArgs   []string    // program name and global flags for commands run from the view
 	callbacks  chan func() // callbacks from background work, to be run on the event loop
-	refreshing bool
+	refreshing bool        // whether a request for new data is in flight
 	topPage
 }
 
@@ -47,36 +50,41 @@ func (c *ctl) runInteractiveTop(ctx context.Context, first *control.Top) error {
 	return l.run(os.Stdin, c.file)
 }
 
+// run draws the page after every event, until the user quits or l.ctx is done.
 func (l *topLoop) run(in, out *os.File) error {
-	scr, err := screen.Open(in, out)
+	display, err := screen.Open(in, out)
 	if err != nil {
 		return err
 	}
-	defer scr.Close() // This also restores the terminal after a panic.
+	defer display.Close() // This also restores the terminal after a panic.
 
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
 
 	for {
-		page := l.draw(scr.Width, scr.Height, time.Now())
-		if err := scr.Draw(page); err != nil {
+		page := l.draw(display.Width, display.Height, time.Now())
+		if err := display.Draw(page); err != nil {
 			return err
 		}
 
 		select {
 		case <-l.ctx.Done():
 			return nil
-		case <-scr.ResizeSignals():
-			if err := scr.Resize(); err != nil {
+		case <-display.ResizeSignals():
+			if err := display.Resize(); err != nil {
 				return err
 			}
 		case <-ticker.C:
-			l.refresh(scr.Height)
+			l.refresh(display.Height)
 		case callback := <-l.callbacks:
 			callback()
-		case keys, ok := <-scr.Keys():
-			if !ok || l.handleKeys(keys, scr.Height) {
-				return nil // The terminal was closed, or the user has quit.
+		case keys, ok := <-display.Keys():
+			if !ok {
+				return nil // The terminal was closed.
+			}
+			quit := l.handleKeys(keys, display.Height)
+			if quit {
+				return nil
 			}
 		}
 	}
@@ -104,26 +112,26 @@ func (l *topLoop) handleKeys(keys []screen.Key, height int) (quit bool) {
 	return false
 }
 
-// runInBackground runs f in a new goroutine, and then runs the function that f returns on the event loop. A panic in f
-// is re-raised on the event loop, so that the terminal is restored first.
-func (l *topLoop) runInBackground(f func() func()) {
+// runInBackground runs work in a new goroutine, and then runs the callback that work returns on the event loop. A panic
+// in work is re-raised on the event loop, so that the terminal is restored first.
+func (l *topLoop) runInBackground(work func() func()) {
 	go func() {
-		var then func()
+		var callback func()
 		defer func() {
 			if p := recover(); p != nil {
 				text := fmt.Sprintf("%v\n%s", p, debug.Stack())
-				then = func() { panic(text) }
+				callback = func() { panic(text) }
 			}
 			select {
-			case l.callbacks <- then:
+			case l.callbacks <- callback:
 			case <-l.ctx.Done():
 			}
 		}()
-		then = f()
+		callback = work()
 	}()
 }
 
-// refresh requests new data from the agent, unless a request is already in flight.
+// refresh requests new data for up to the given number of rows, unless a request is already in flight.
 func (l *topLoop) refresh(rows int) {
 	if l.refreshing {
 		return
@@ -147,7 +155,8 @@ func (l *topLoop) refresh(rows int) {
 	})
 }
 
-// runCommand runs an mxshieldctl command in the background and shows its output in a text view.
+// runCommand runs an mxshieldctl command, such as "why 192.0.2.7", in the background of this process and shows its
+// output in a text view.
 func (l *topLoop) runCommand(args []string) {
 	title := "mxshieldctl " + strings.Join(args, " ")
 	l.textView = &textPage{title: title, lines: []string{"running..."}}

@@ -14,17 +14,29 @@ import (
 	"github.com/mxshield/mxshield/ctl/internal/screen"
 )
 
-// topPage holds the state of the interactive `mxshieldctl top` view.
+// topPage holds the state of the interactive `mxshieldctl top` view, and draws it:
+//
+//	mx1  14:30:05  filter on
+//	120 packets/s dropped, 2 clients blocked
+//
+//	  DROPPED NOW    PACKETS/S  DROPS  CAUSE
+//	> 192.0.2.7            120   5310  dictionary attack, port 25
+//
+//	  NEWEST BLOCKS        AGE  DROPS  CAUSE
+//	  198.51.100.9          5s      0  ...
+//
+// The first table shows the "talkers", which are the clients with the highest rates of dropped packets. The user moves
+// one selection through both tables, and can explain, unblock or allowlist the selected client.
 type topPage struct {
 	latestResponse *control.Top // most recent response from the agent
 	receivedAt     time.Time    // local time at which the latest response arrived
-	dropRate       float64      // dropped packets per second between the last two responses; negative if unknown
+	dropRate       float64      // dropped packets per second between the last two responses; may be unknownRate
 	refreshErr     error        // error of the last refresh, or nil
 
-	rows        []topRow // selectable rows that were last drawn
-	selectedRow int
-	// keyPressed is set by the first key press. From then on, the selection stays on the same source when the rows are
-	// reordered.
+	rows        []topRow // rows of both tables, as last drawn
+	selectedRow int      // index into rows
+	// keyPressed is set by the first key press. From then on, the selection stays on the same client when the rows are
+	// reordered. Until then, it stays on the first row.
 	keyPressed bool
 	paused     bool
 
@@ -32,19 +44,22 @@ type topPage struct {
 	// ticket number for changes.
 	isHelpdesk bool
 
-	prompt      *confirmPrompt
-	pendingArgs []string  // arguments of the command to run next
-	textView    *textPage // text that is shown in place of the tables, or nil
+	prompt      *confirmPrompt // the open prompt, or nil
+	pendingArgs []string       // arguments of the command to run next
+	textView    *textPage      // text that is shown in place of the tables, or nil
 }
 
-// topRow is a selectable row that shows one source.
+// unknownRate is the drop rate until there are two responses to compare, or after the agent's counter was reset.
+const unknownRate = -1
+
+// topRow is a selectable row that shows one client.
 type topRow struct {
 	prefix       netip.Prefix
 	inNewestList bool // whether the row belongs to the list of newest blocks
 	cells        []string
 }
 
-// confirmPrompt is a prompt that the user must confirm before the interactive top view unblocks or allows a source.
+// confirmPrompt is a prompt that the user must confirm before the interactive top view unblocks or allows a client.
 type confirmPrompt struct {
 	question    string
 	commandArgs []string
@@ -68,7 +83,7 @@ func (p *topPage) update(top *control.Top, now time.Time) {
 
 	old := p.latestResponse
 	p.latestResponse = top
-	p.dropRate = -1
+	p.dropRate = unknownRate
 	if old != nil && top.Now.After(old.Now) && top.Live.Dropped >= old.Live.Dropped {
 		p.dropRate = float64(top.Live.Dropped-old.Live.Dropped) / top.Now.Sub(old.Now).Seconds()
 	}
@@ -82,8 +97,10 @@ func (p *topPage) draw(width, height int, now time.Time) []screen.Line {
 		return p.textView.draw(width, height)
 	}
 
+	// The header takes up to a third of the screen. The rows get what the headings and the footer leave over.
+	const fixedLines = 4 // two headings, the blank line between the tables, and the footer
 	page := append(p.headerLines(width, height/3, now), screen.Line{})
-	p.layoutRows(height - len(page) - 4) // Reserve lines for two headings, a separator and the key help.
+	p.layoutRows(height - len(page) - fixedLines)
 	page = append(page, p.tableLines()...)
 
 	footer := screen.Line{Text: topKeyHelp + " "}
@@ -93,7 +110,7 @@ func (p *topPage) draw(width, height int, now time.Time) []screen.Line {
 	return withFooter(page, footer, height)
 }
 
-// headerLines returns the lines at the top of the page: whether the shield is on, and any problems. It stops adding
+// headerLines returns the lines at the top of the page: whether the filter is on, and any problems. It stops adding
 // problems once it has maxLines lines.
 func (p *topPage) headerLines(width, maxLines int, now time.Time) (page []screen.Line) {
 	live := p.latestResponse.Live
@@ -110,7 +127,7 @@ func (p *topPage) headerLines(width, maxLines int, now time.Time) (page []screen
 	}
 
 	rate := "..."
-	if p.dropRate >= 0 {
+	if p.dropRate != unknownRate {
 		rate = p.formatTotalRate()
 	}
 	verb := " blocked"
@@ -131,8 +148,8 @@ func (p *topPage) headerLines(width, maxLines int, now time.Time) (page []screen
 	return page
 }
 
-// formatTotalRate formats the total drop rate. The rows are averages over about ten seconds and decay more slowly than
-// the rate of the last second, so the total is raised to their sum.
+// formatTotalRate formats the total drop rate. p.dropRate covers the last second, but the rows are averages over about
+// ten seconds. When an attack ends, the rows would thus add up to more than the total, so it is raised to their sum.
 func (p *topPage) formatTotalRate() string {
 	talkers := p.latestResponse.Talkers
 	if p.dropRate == 0 && len(talkers) == 0 {
@@ -165,6 +182,7 @@ func (p *topPage) listProblems(now time.Time) (list []string) {
 	return list
 }
 
+// formatInputLag describes a mail log that the agent cannot read, or cannot read fast enough.
 func formatInputLag(in *control.Input) string {
 	if in.LastError != "" {
 		return fmt.Sprintf("LOG ERROR %s: %s", in.ID, in.LastError)
@@ -173,13 +191,13 @@ func formatInputLag(in *control.Input) string {
 	return fmt.Sprintf("LOG BACKLOG %s: %s, %s", in.ID, formatDuration(lag), hint.Count(in.Lag, "byte", "bytes"))
 }
 
-// layoutRows builds up to maxRows rows: a third for the top talkers and the rest for the newest blocks. The selected
-// source stays selected if it is still shown.
+// layoutRows replaces p.rows with up to maxRows rows: a third for the talkers and the rest for the newest blocks.
+// Either table may use the room that the other does not need. The selected client stays selected if it is still shown.
 func (p *topPage) layoutRows(maxRows int) {
 	top := p.latestResponse
-	previous := topRow{}
+	selected := topRow{}
 	if p.selectedRow < len(p.rows) {
-		previous = p.rows[p.selectedRow]
+		selected = p.rows[p.selectedRow]
 	}
 
 	maxRows = max(maxRows, 0)
@@ -190,13 +208,14 @@ func (p *topPage) layoutRows(maxRows int) {
 	}
 
 	// An empty list of top talkers still needs one line for its placeholder text.
-	rest := max(maxRows-max(talkerCount, 1), 0)
-	for i := range top.Live.Newest[:min(len(top.Live.Newest), rest)] {
+	roomLeft := max(maxRows-max(talkerCount, 1), 0)
+	for i := range top.Live.Newest[:min(len(top.Live.Newest), roomLeft)] {
 		p.rows = append(p.rows, newestBlockRow(top.Now, &top.Live.Newest[i]))
 	}
 
+	// Find the row that was selected.
 	i := slices.IndexFunc(p.rows, func(r topRow) bool {
-		return r.prefix == previous.prefix && r.inNewestList == previous.inNewestList
+		return r.prefix == selected.prefix && r.inNewestList == selected.inNewestList
 	})
 	if i >= 0 && p.keyPressed {
 		p.selectedRow = i
@@ -204,37 +223,40 @@ func (p *topPage) layoutRows(maxRows int) {
 	p.selectedRow = max(0, min(p.selectedRow, len(p.rows)-1))
 }
 
-func talkerRow(t *control.Talker) topRow {
-	cause := formatCauseName(t.Cause)
+// talkerRow returns the row of a client whose packets are being dropped, by a block or otherwise.
+func talkerRow(talker *control.Talker) topRow {
+	cause := formatCauseName(talker.Cause)
 	drops := "-"
-	if t.Block.IsValid() {
-		drops = strconv.FormatUint(t.Drops, 10)
+	if talker.Block.IsValid() {
+		drops = strconv.FormatUint(talker.Drops, 10)
 	} else {
-		cause = formatDropReasons(t.Reasons)
+		cause = formatDropReasons(talker.Reasons)
 	}
-	if len(t.Ports) > 0 {
-		cause += ", port " + join(t.Ports, ",")
+	if len(talker.Ports) > 0 {
+		cause += ", port " + join(talker.Ports, ",")
 	}
 
-	cells := []string{control.ShortPrefix(t.Source), formatRate(t.Rate), drops, cause}
-	return topRow{prefix: t.Source, cells: cells}
+	cells := []string{control.ShortPrefix(talker.Source), formatRate(talker.Rate), drops, cause}
+	return topRow{prefix: talker.Source, cells: cells}
 }
 
-func newestBlockRow(now time.Time, e *control.Listed) topRow {
-	cause := control.DescribeCause(e.Cause)
+// newestBlockRow returns the row of a block in the second table.
+func newestBlockRow(now time.Time, entry *control.Listed) topRow {
+	cause := control.DescribeCause(entry.Cause)
 	switch {
-	case e.Reason == "":
-	case e.Automatic() && e.Cause != block.Feed:
-		cause = formatRules(e.Reason) // The rules imply the cause, and the column is narrow.
+	case entry.Reason == "":
+	case entry.Automatic() && entry.Cause != block.Feed:
+		cause = formatRules(entry.Reason) // The rules imply the cause, and the column is narrow.
 	default:
-		cause += ": " + quoteRuleNames(e.Reason)
+		cause += ": " + quoteRuleNames(entry.Reason)
 	}
 
-	cells := []string{control.ShortPrefix(e.Prefix), formatDuration(now.Sub(e.Since)), fmt.Sprint(e.Drops), cause}
-	return topRow{prefix: e.Prefix, inNewestList: true, cells: cells}
+	age := formatDuration(now.Sub(entry.Since))
+	cells := []string{control.ShortPrefix(entry.Prefix), age, fmt.Sprint(entry.Drops), cause}
+	return topRow{prefix: entry.Prefix, inNewestList: true, cells: cells}
 }
 
-// tableLines returns the tables of top talkers and of newest blocks with their headings, aligned in columns.
+// tableLines returns the tables of p.rows with their headings, aligned in columns.
 func (p *topPage) tableLines() (page []screen.Line) {
 	talkersHeading := []string{"DROPPED NOW", "PACKETS/S", "DROPS", "CAUSE"}
 	newestHeading := []string{"NEWEST BLOCKS", "AGE", "DROPS", "CAUSE"}
@@ -274,7 +296,8 @@ func (p *topPage) tableLines() (page []screen.Line) {
 	return append(page, newest...)
 }
 
-// topColumns holds the widths of the columns that both tables share. The fourth and last column is not padded.
+// topColumns holds the widths of the first three columns, which both tables share: the client and two numbers. The last
+// column, the cause, is not padded.
 type topColumns [3]int
 
 // fit widens the columns to fit the cells of a row.

@@ -37,6 +37,9 @@ func unblockCommand(c *ctl) *cli.Command {
 	}
 }
 
+// runUnblock implements the unblock command, which selects blocks in one of three ways: by filters such as --cause, by
+// a list in a file, or by the prefixes in its arguments. The grace period, which the API calls "hold", keeps the agent
+// from blocking the clients again right away.
 func (c *ctl) runUnblock(cmd *cli.Context) error {
 	req := control.UnblockRequest{
 		Hold:   cmd.String("hold"),
@@ -119,37 +122,37 @@ func (c *ctl) unblockAll(cmd *cli.Context, req control.UnblockRequest) (err erro
 }
 
 // confirmUnblock prompts whether to end n blocks. It returns false and an error if standard input is not a terminal.
-func confirmUnblock(to *terminal, n int) (bool, error) {
+func confirmUnblock(term *terminal, n int) (bool, error) {
 	if !isTerminal(os.Stdin) {
 		return false, newUsageError("add --yes to unblock without confirmation",
 			"nothing was unblocked: removing %s requires confirmation, but standard input is not a terminal",
 			formatBlockCount(n))
 	}
 
-	yes, err := promptYesNo(to, "Remove "+formatBlockCount(n)+"?")
+	yes, err := promptYesNo(term, "Remove "+formatBlockCount(n)+"?")
 	if err == nil && !yes {
-		fmt.Fprintln(to.err, "Nothing was unblocked.")
+		fmt.Fprintln(term.err, "Nothing was unblocked.")
 	}
 	return yes, err
 }
 
-// parseSince parses the value of --since, which is either a duration before now or a point in time in the local time
-// zone.
-func parseSince(s string, now time.Time) (time.Time, error) {
-	if d, err := block.ParseDuration(s); err == nil {
+// parseSince parses the value of --since. It is either a duration before now, such as "2h", or a point in time in the
+// time zone of now, such as "2026-11-22 14:30" or "14:30".
+func parseSince(text string, now time.Time) (time.Time, error) {
+	if d, err := block.ParseDuration(text); err == nil {
 		return now.Add(-d), nil
 	}
 
 	for _, layout := range []string{time.RFC3339, time.DateTime, "2006-01-02 15:04", time.DateOnly} {
-		if t, err := time.ParseInLocation(layout, s, now.Location()); err == nil {
+		if t, err := time.ParseInLocation(layout, text, now.Location()); err == nil {
 			return t, nil
 		}
 	}
 
 	// A time of day means its most recent occurrence.
-	if t, err := time.ParseInLocation("15:04", s, now.Location()); err == nil {
-		y, m, d := now.Date()
-		t = time.Date(y, m, d, t.Hour(), t.Minute(), 0, 0, now.Location())
+	if t, err := time.ParseInLocation("15:04", text, now.Location()); err == nil {
+		year, month, day := now.Date()
+		t = time.Date(year, month, day, t.Hour(), t.Minute(), 0, 0, now.Location())
 		if t.After(now) {
 			t = t.AddDate(0, 0, -1)
 		}
@@ -157,5 +160,5 @@ func parseSince(s string, now time.Time) (time.Time, error) {
 	}
 
 	const help = "give a duration or a time, such as 2h, 14:30, 2026-11-22 or \"2026-11-22 14:30\""
-	return time.Time{}, newUsageError(help, "invalid --since value %.40q", s)
+	return time.Time{}, newUsageError(help, "invalid --since value %.40q", text)
 }

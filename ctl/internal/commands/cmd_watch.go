@@ -20,6 +20,17 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
+// This file implements the watch command, with which another program (the hook) can copy the blocklist, for example to
+// a firewall in front of this host. The output is the whole blocklist, and then each change:
+//
+//	all
+//	block 203.0.113.0/24 3600 all manual mx1 "ticket 4711"
+//	now
+//	clear 203.0.113.0/24 3600 none none mx1 -
+//
+// The command long-polls the agent. Each response has a cursor, which the next request passes back to get the changes
+// that follow. An empty cursor requests the whole blocklist.
+
 func watchCommand(c *ctl) *cli.Command {
 	return &cli.Command{
 		Name:      "watch",
@@ -50,7 +61,7 @@ func watchCommand(c *ctl) *cli.Command {
 // watchWithHook streams the changes after cursor to the program that args describe, and tells the agent if it fails.
 func (c *ctl) watchWithHook(ctx context.Context, cursor string, args []string) error {
 	program := args[0]
-	report := func(reason string) {
+	reportFailure := func(reason string) {
 		client := control.NewClient(selectWatchSocket(c.socket), time.Second)
 		failure := control.WatchFailure{Program: program, Error: reason}
 		_ = client.Post(ctx, "/v1/watch/failure", failure, new(control.Done)) // The reason is also printed.
@@ -63,17 +74,17 @@ func (c *ctl) watchWithHook(ctx context.Context, cursor string, args []string) e
 		stallTimeout: hookStallTimeout,
 		onStall: func() {
 			fmt.Fprintln(c.err, program, "is not reading its input")
-			report("the hook is not reading its input, so its blocklist is out of date")
+			reportFailure("the hook is not reading its input, so its blocklist is out of date")
 		},
 	}
-	err := hook.run(ctx, func(ctx context.Context, to io.Writer) error {
-		return c.streamChanges(ctx, cursor, program, to)
+	err := hook.run(ctx, func(ctx context.Context, hookInput io.Writer) error {
+		return c.streamChanges(ctx, cursor, program, hookInput)
 	})
 
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
-		report(exit.Error())
+		reportFailure(exit.Error())
 	} else if err != nil && !errors.Is(err, control.ErrUnreachable) {
-		report(err.Error())
+		reportFailure(err.Error())
 	}
 	return err
 }
@@ -84,26 +95,31 @@ const (
 	pauseCheckInterval = 250 * time.Millisecond // how often to check whether `off` has paused watching
 )
 
-// streamChanges writes blocklist changes until ctx is done or a write fails. While watching is paused, it reports that
-// nothing is blocked; `mxshieldctl off` pauses watching if the agent is unreachable. program is the name of the hook
-// program, which the agent shows in its status.
-func (c *ctl) streamChanges(ctx context.Context, cursor, program string, to io.Writer) error {
-	s := changeStreamer{ctl: c, out: bufio.NewWriter(to), program: program}
+// streamChanges writes blocklist changes until ctx is done or a write fails. program is the name of the hook program,
+// which the agent shows in its status; it is empty if there is none.
+//
+// `mxshieldctl off` must empty the hook's blocklist even if the agent is unreachable. It then creates a file that
+// pauses watching. While that file exists, streamChanges reports that nothing is blocked.
+func (c *ctl) streamChanges(ctx context.Context, cursor, program string, out io.Writer) error {
+	streamer := changeStreamer{ctl: c, out: bufio.NewWriter(out), program: program}
 	for ctx.Err() == nil {
 		// A phase lasts until watching is paused or resumed.
 		paused := control.WatchersPaused(c.socket)
 		phase, cancel := context.WithCancel(ctx)
 		go func() {
-			for sleepContext(phase, pauseCheckInterval) && control.WatchersPaused(c.socket) == paused {
+			defer cancel()
+			for sleepContext(phase, pauseCheckInterval) {
+				if control.WatchersPaused(c.socket) != paused {
+					return
+				}
 			}
-			cancel()
 		}()
 
 		var err error
 		if paused {
-			err = s.writeEmptySet(phase)
+			err = streamer.writeEmptySet(phase)
 		} else {
-			err = s.poll(phase, cursor)
+			err = streamer.poll(phase, cursor)
 		}
 		cancel()
 		if err != nil {
@@ -143,23 +159,24 @@ func (s *changeStreamer) writeEmptySet(ctx context.Context) error {
 	return err
 }
 
-// poll long-polls the agent and writes the changes after cursor, until ctx is done.
+// poll long-polls the agent and writes the changes after cursor, until ctx is done. An agent that is unreachable from
+// the start is an error. If it becomes unreachable later, for example during a restart, poll waits for it.
 func (s *changeStreamer) poll(ctx context.Context, cursor string) error {
 	client := control.NewClient(selectWatchSocket(s.socket), watchPollTimeout+10*time.Second)
-	wait := fmt.Sprint(int(watchPollTimeout.Seconds()))
-	lost := false // whether the user was told that the agent is unreachable
+	waitSeconds := fmt.Sprint(int(watchPollTimeout.Seconds()))
+	isWaiting := false // whether the user was told that the agent is unreachable
 	for {
 		var response control.WatchResponse
-		query := url.Values{"after": {cursor}, "wait": {wait}, "program": {s.program}}
+		query := url.Values{"after": {cursor}, "wait": {waitSeconds}, "program": {s.program}}
 		err := s.getFrom(ctx, client, "/v1/watch", query, &response)
 		switch {
 		case ctx.Err() != nil:
 			return nil
 		case s.hasWritten && errors.Is(err, control.ErrUnreachable), statusOf(err) == http.StatusServiceUnavailable:
-			if !lost {
+			if !isWaiting {
 				fmt.Fprintln(s.err, "the agent is unreachable; waiting to reconnect")
 			}
-			lost = true
+			isWaiting = true
 			sleepContext(ctx, watchRetryInterval)
 			continue
 		case statusOf(err) == http.StatusNotFound:
@@ -172,10 +189,11 @@ func (s *changeStreamer) poll(ctx context.Context, cursor string) error {
 			return err
 		}
 		cursor = response.Place
-		lost = false
+		isWaiting = false
 	}
 }
 
+// writeChanges writes the changes in a response, and flushes them so that the reader gets them at once.
 func (s *changeStreamer) writeChanges(response *control.WatchResponse) error {
 	s.hasWritten = true
 	for i := range response.Changes {
@@ -186,12 +204,13 @@ func (s *changeStreamer) writeChanges(response *control.WatchResponse) error {
 	return s.out.Flush()
 }
 
+// writeChange writes one line. now is the agent's time, from which the entry's remaining seconds are counted.
 func (s *changeStreamer) writeChange(change *control.Change, now time.Time) error {
 	if s.jsonMode {
 		return json.NewEncoder(s.out).Encode(change)
 	}
 
-	if change.Listed == nil {
+	if change.Listed == nil { // The change has no entry, as with "all" and "now".
 		if change.What == block.WatchFeed {
 			return nil // Text output omits feed changes, because they carry no prefixes.
 		}
@@ -199,12 +218,13 @@ func (s *changeStreamer) writeChange(change *control.Change, now time.Time) erro
 		return err
 	}
 
-	e := change.Listed
+	entry := change.Listed
+	// 0 means that the entry never expires, so any other entry gets at least one second.
 	seconds := int64(0)
-	if !e.Until.IsZero() {
-		seconds = max(1, int64(e.Until.Sub(now).Round(time.Second)/time.Second))
+	if !entry.Until.IsZero() {
+		seconds = max(1, int64(entry.Until.Sub(now).Round(time.Second)/time.Second))
 	}
-	_, err := fmt.Fprintln(s.out,
-		change.What, e.Prefix, seconds, e.Scope, e.Cause, quoteIfUnsafe(e.Origin), cmp.Or(formatEntryReason(e), "-"))
+	_, err := fmt.Fprintln(s.out, change.What, entry.Prefix, seconds, entry.Scope, entry.Cause,
+		quoteIfUnsafe(entry.Origin), cmp.Or(formatEntryReason(entry), "-"))
 	return err
 }

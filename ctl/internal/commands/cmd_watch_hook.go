@@ -21,16 +21,18 @@ import (
 // is repeated at this interval.
 const hookStallTimeout = 30 * time.Second
 
-// A watchHook is an external program that receives the output of `mxshieldctl watch` on its standard input.
+// A watchHook is an external program that receives the output of `mxshieldctl watch` on its standard input, usually to
+// copy the blocklist to a firewall. A program that stops reading would silently leave that copy out of date, so run
+// watches for such a stall.
 type watchHook struct {
-	args           []string
+	args           []string // the program and its arguments
 	stdout, stderr io.Writer
 	stallTimeout   time.Duration
-	onStall        func()
+	onStall        func() // called from another goroutine
 }
 
-// run starts the hook program and passes the program's standard input to the write callback. It returns when the
-// program exits or the callback returns.
+// run starts the hook program and passes the program's standard input to the write callback. When either of the two
+// ends, run stops the other and waits for it.
 func (h *watchHook) run(ctx context.Context, write func(context.Context, io.Writer) error) error {
 	readEnd, writeEnd, err := os.Pipe()
 	if err != nil {
@@ -47,29 +49,31 @@ func (h *watchHook) run(ctx context.Context, write func(context.Context, io.Writ
 	cmd.Cancel = writeEnd.Close // Closing the pipe ends a program that reads until EOF.
 	cmd.WaitDelay = 5 * time.Second
 	err = cmd.Start()
-	readEnd.Close()
+	readEnd.Close() // The program has its own copy.
 	if err != nil {
 		return hint.New("check the program name, which is the first argument after --",
 			"cannot start the hook: %w", err)
 	}
 
-	in := &countingPipe{file: writeEnd}
-	go h.detectStalls(running, in)
-	written := make(chan error, 1)
+	// Write to the program in the background, and wait for it to exit.
+	input := &countingPipe{file: writeEnd}
+	go h.detectStalls(running, input)
+	writeResult := make(chan error, 1)
 	go func() {
-		err := write(running, in)
+		err := write(running, input)
 		cancel()
-		written <- err
+		writeResult <- err
 	}()
 
-	release := signals.DelayExit() // the program must not outlive this process
+	release := signals.DelayExit() // The program must not outlive this process.
 	exitErr := cmd.Wait()
 	release()
 	cancel()
 	writeEnd.Close() // This unblocks a pending write if a child of the program has inherited the pipe.
 
-	// The write fails with EPIPE or ErrClosed whenever the program exits first.
-	writeErr := <-written
+	// If the program exits first, the write fails with EPIPE or ErrClosed. The exit status is then the better error,
+	// unless the program was stopped on purpose.
+	writeErr := <-writeResult
 	if writeErr != nil && !errors.Is(writeErr, syscall.EPIPE) && !errors.Is(writeErr, os.ErrClosed) {
 		return writeErr
 	}
@@ -81,16 +85,19 @@ func (h *watchHook) run(ctx context.Context, write func(context.Context, io.Writ
 
 // detectStalls calls h.onStall whenever input has been pending for a whole interval in which the program read nothing.
 func (h *watchHook) detectStalls(ctx context.Context, in *countingPipe) {
-	last := int64(-1) // bytes read as of the previous check, or -1 if no input was pending then
+	const nothingPending = -1
+	previous := int64(nothingPending) // bytes consumed as of the previous check
 	for sleepContext(ctx, h.stallTimeout) {
-		read, waiting := in.readProgress()
-		switch {
-		case !waiting:
-			read = -1
-		case read == last:
+		consumed, isPending := in.readProgress()
+		if !isPending {
+			previous = nothingPending
+			continue
+		}
+
+		if consumed == previous {
 			h.onStall()
 		}
-		last = read
+		previous = consumed
 	}
 }
 
@@ -107,7 +114,7 @@ func (p *countingPipe) Write(b []byte) (int, error) {
 }
 
 // readProgress returns how many bytes the reader has consumed, and whether more are pending (FIONREAD in pipe(7)).
-func (p *countingPipe) readProgress() (read int64, waiting bool) {
+func (p *countingPipe) readProgress() (consumed int64, isPending bool) {
 	unread := 0
 	if raw, err := p.file.SyscallConn(); err == nil {
 		// TIOCINQ is the same ioctl as FIONREAD.

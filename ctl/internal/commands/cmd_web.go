@@ -48,8 +48,11 @@ func webCommand(c *ctl) *cli.Command {
 	}
 }
 
+// runWeb serves one of the two pages until the command is interrupted. Package web implements both.
 func (c *ctl) runWeb(cmd *cli.Context) error {
-	defer signals.DelayExit()() // Requests in progress have two seconds to complete.
+	// Do not exit at once on a signal, because requests in progress have two seconds to complete.
+	release := signals.DelayExit()
+	defer release()
 
 	proxyUIDs, err := lookupProxyUIDs(cmd.StringSlice("proxy-user"))
 	if err != nil {
@@ -72,8 +75,9 @@ func (c *ctl) runWeb(cmd *cli.Context) error {
 	return web.New(opts).Run(cmd.Context)
 }
 
-// announceURL prints the URL of the web page, which contains a secret key. Because the output of a systemd service is
-// logged, a service writes the URL to a file for root instead (RuntimeDirectory= in systemd.exec(5)).
+// announceURL prints the URL of the helpdesk page, which contains a secret key. The output of a systemd service would
+// put that key in the journal, so a service writes the URL to a private file instead. A service is recognized by its
+// runtime directory (RuntimeDirectory= in systemd.exec(5)).
 func (c *ctl) announceURL(address string) error {
 	if dir := os.Getenv("RUNTIME_DIRECTORY"); dir != "" {
 		file := filepath.Join(dir, "address")

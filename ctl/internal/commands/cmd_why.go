@@ -12,6 +12,14 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
+// This file implements the why command. It chooses between two requests to the agent, by the form of the argument:
+//
+//   - For an IP address or a network, the agent returns a control.Why, which has the decision and its evidence.
+//   - For anything else, such as example.org, anna@example.org or a pasted bounce, the agent first has to find out
+//     which addresses are meant. It returns a control.Answer, which this package calls a diagnosis.
+//
+// Each explain method prints its result, and reports whether the sender is blocked.
+
 func whyCommand(c *ctl) *cli.Command {
 	return &cli.Command{
 		Name:      "why",
@@ -68,8 +76,8 @@ func (c *ctl) explainSender(ctx context.Context, sender string) (blocked bool, e
 		return c.explainText(ctx, sender)
 	}
 
-	// The argument is a mistyped address or a login name. The agent explains what is wrong with it as an address.
-	blocked, err = c.explainAddress(ctx, sender, nil)
+	// The argument is a mistyped address or a login name. Try it as an address first, to get the agent's explanation of
+	// what is wrong with it. That error is returned if the argument is no login name either.
 	rejection, ok := errors.AsType[*control.Error](err)
 	if !ok {
 		return blocked, err
@@ -79,27 +87,73 @@ func (c *ctl) explainSender(ctx context.Context, sender string) (blocked bool, e
 	return c.explainLogin(ctx, sender, err)
 }
 
+// explainAddress runs the why command for an address or a network. answer is the diagnosis of the name that resolved to
+// it, and may be nil.
+func (c *ctl) explainAddress(ctx context.Context, addr string, answer *control.Answer) (blocked bool, err error) {
+	why, err := c.fetchWhy(ctx, trimBrackets(addr))
+	if err != nil {
+		return false, err
+	}
+
+	err = c.render(whyOutput{why, answer}, func() {
+		if c.longOutput {
+			printWhyLong(c.terminal, why)
+		} else {
+			printWhyShort(c.terminal, why)
+		}
+		// Search the mail logs only if the output is a terminal. Each search takes time, and a script may query
+		// thousands of addresses.
+		if !why.Decision.Drop && why.Prefix.IsSingleIP() && c.width() > 0 {
+			c.searchAndPrintLogs(ctx, addr)
+		}
+	})
+	isNameBlocked := answer != nil && answer.Result == control.ResultBlocked
+	return why.Decision.Drop || isNameBlocked, err
+}
+
+// fetchWhy asks the agent whether and why an address or a network is blocked.
+func (a *agentClient) fetchWhy(ctx context.Context, prefix string) (*control.Why, error) {
+	var why control.Why
+	if err := a.get(ctx, "/v1/why", url.Values{"prefix": {prefix}}, &why); err != nil {
+		return nil, err
+	}
+	return &why, nil
+}
+
+// searchAndPrintLogs searches the mail logs for an address and prints the matches. If mxshield does not block the
+// address, the logs may show that the MTA rejected it.
+func (c *ctl) searchAndPrintLogs(ctx context.Context, addr string) {
+	answer, err := c.diagnose(ctx, addr)
+	if err != nil || answer == nil || answer.Logs == nil {
+		return // The log search is optional.
+	}
+	printLogMatches(answer, c.longOutput, c.newFieldPrinter("  ", 10))
+}
+
 // explainText runs the why command for a name, an email address or pasted text.
 func (c *ctl) explainText(ctx context.Context, text string) (blocked bool, err error) {
 	answer, err := c.diagnose(ctx, text)
-	switch {
-	case err != nil:
+	if err != nil {
 		return false, err
-	case answer == nil, c.jsonMode && isDomainName(text):
+	}
+
+	// Resolve the name here if the agent is too old to diagnose it, or if a script may expect the JSON output of
+	// release 0.1.0, which has one object for each address.
+	if answer == nil || (c.jsonMode && isDomainName(text)) {
 		return c.explainHost(ctx, text, answer)
 	}
 	return c.showDiagnosis(text, answer)
 }
 
-// explainLogin runs the why command for a word that can only be a login name. It returns notAddress if no node can
-// have such an account.
-func (c *ctl) explainLogin(ctx context.Context, word string, notAddress error) (blocked bool, err error) {
+// explainLogin runs the why command for a word that can only be a login name. If no node can have such an account, it
+// returns addrErr, the error from treating the word as an address.
+func (c *ctl) explainLogin(ctx context.Context, word string, addrErr error) (blocked bool, err error) {
 	answer, err := c.diagnose(ctx, word)
 	if err != nil || answer == nil {
-		return false, notAddress
+		return false, addrErr
 	}
 	if answer.Result == control.ResultUnclear && answer.About == "" {
-		return false, notAddress
+		return false, addrErr
 	}
 
 	blocked, err = c.showDiagnosis(word, answer)
@@ -110,13 +164,13 @@ func (c *ctl) explainLogin(ctx context.Context, word string, notAddress error) (
 }
 
 // showDiagnosis prints what the agent found out about a name or pasted text, and reports whether the sender is blocked.
-func (c *ctl) showDiagnosis(question string, a *control.Answer) (blocked bool, err error) {
-	err = c.render(whyOutput{Answer: a}, func() { printDiagnosis(c.terminal, a, c.longOutput) })
-	isUnknown := a.Result == control.ResultUnclear && len(a.Senders) == 0
+func (c *ctl) showDiagnosis(question string, answer *control.Answer) (blocked bool, err error) {
+	err = c.render(whyOutput{Answer: answer}, func() { printDiagnosis(c.terminal, answer, c.longOutput) })
+	isUnknown := answer.Result == control.ResultUnclear && len(answer.Senders) == 0
 	if err == nil && isUnknown && isDomainName(question) {
 		err = errUnknownSenderName // As in release 0.1.0, an unknown name exits with exitUsage.
 	}
-	return a.Result == control.ResultBlocked, err
+	return answer.Result == control.ResultBlocked, err
 }
 
 // whyOutput is the JSON output of the why command. It has the fields of release 0.1.0 for an address, plus the
@@ -147,61 +201,18 @@ func (c *ctl) explainHost(ctx context.Context, name string, answer *control.Answ
 			return anyBlocked, err
 		}
 		anyBlocked = anyBlocked || blocked
-		answer = nil
+		answer = nil // Print it only once.
 	}
 	return anyBlocked, nil
 }
 
 // resolvedAddrs returns the addresses that the queried name itself resolves to, as opposed to those from its MX or SPF
 // records.
-func resolvedAddrs(a *control.Answer) (list []string) {
-	for _, s := range a.Senders {
-		if slices.Contains(s.Known, "address") {
-			list = append(list, control.ShortPrefix(s.Prefix))
+func resolvedAddrs(answer *control.Answer) (addrs []string) {
+	for _, sender := range answer.Senders {
+		if slices.Contains(sender.Known, "address") {
+			addrs = append(addrs, control.ShortPrefix(sender.Prefix))
 		}
 	}
-	return list
-}
-
-// fetchWhy asks the agent whether and why an address or a network is blocked.
-func (a *agentClient) fetchWhy(ctx context.Context, prefix string) (*control.Why, error) {
-	var why control.Why
-	if err := a.get(ctx, "/v1/why", url.Values{"prefix": {prefix}}, &why); err != nil {
-		return nil, err
-	}
-	return &why, nil
-}
-
-// explainAddress runs the why command for an address or a network. answer is the diagnosis of the name that resolved to
-// it, and may be nil.
-func (c *ctl) explainAddress(ctx context.Context, addr string, answer *control.Answer) (blocked bool, err error) {
-	why, err := c.fetchWhy(ctx, trimBrackets(addr))
-	if err != nil {
-		return false, err
-	}
-
-	err = c.render(whyOutput{why, answer}, func() {
-		if c.longOutput {
-			printWhyLong(c.terminal, why)
-		} else {
-			printWhyShort(c.terminal, why)
-		}
-		// Search the mail logs only if the output is a terminal. Each search takes time, and a script may query
-		// thousands of addresses.
-		if !why.Decision.Drop && why.Prefix.IsSingleIP() && c.width() > 0 {
-			c.searchAndPrintLogs(ctx, addr)
-		}
-	})
-	isNameBlocked := answer != nil && answer.Result == control.ResultBlocked
-	return why.Decision.Drop || isNameBlocked, err
-}
-
-// searchAndPrintLogs searches the mail logs for an address and prints the matches. If mxshield does not block the
-// address, the logs may show that the MTA rejected it.
-func (c *ctl) searchAndPrintLogs(ctx context.Context, addr string) {
-	answer, err := c.diagnose(ctx, addr)
-	if err != nil || answer == nil || answer.Logs == nil {
-		return // The log search is optional.
-	}
-	printLogMatches(answer, c.longOutput, c.newFieldPrinter("  ", 10))
+	return addrs
 }

@@ -15,6 +15,9 @@ import (
 )
 
 // This file implements the why command for input that is not an IP address: names, email addresses and pasted text.
+//
+// The agent diagnoses such input. It finds the hosts that may send the mail in question, for example from a domain's
+// SPF record, checks whether any of them is blocked, and searches the mail logs. The result is a control.Answer.
 
 // needsDiagnosis reports whether s, which is not an IP address, is a name, an email address, a URL or free text.
 func needsDiagnosis(s string) bool {
@@ -25,17 +28,17 @@ func needsDiagnosis(s string) bool {
 }
 
 // readPastedText reads pasted text from standard input. It ignores everything after the first control.MaxAsk bytes.
-func readPastedText(from *os.File, to *terminal) (string, error) {
-	if isTerminal(from) {
-		fmt.Fprintln(to.err, "Paste the bounce, SMTP reply, message headers or log line, then press Ctrl-D.")
+func readPastedText(in *os.File, term *terminal) (string, error) {
+	if isTerminal(in) {
+		fmt.Fprintln(term.err, "Paste the bounce, SMTP reply, message headers or log line, then press Ctrl-D.")
 	}
 
-	b, err := io.ReadAll(io.LimitReader(from, control.MaxAsk))
+	data, err := io.ReadAll(io.LimitReader(in, control.MaxAsk))
 	if err != nil {
 		return "", fmt.Errorf("cannot read standard input: %w", err)
 	}
 
-	text := control.AskText(string(b))
+	text := control.AskText(string(data))
 	if strings.TrimSpace(text) == "" {
 		return "", newUsageError("pass the text on standard input, for example: mxshieldctl why - < bounce.eml",
 			"standard input is empty")
@@ -57,38 +60,26 @@ func (c *ctl) diagnose(ctx context.Context, text string) (*control.Answer, error
 }
 
 // printDiagnosis prints a summary sentence that can be read out to a caller, followed by the supporting details.
-func printDiagnosis(to *terminal, a *control.Answer, long bool) {
-	to.println(a.Words)
-	p := to.newFieldPrinter("  ", 10)
-	if r := a.Refusal; r != nil && r.Reply != "" {
-		server := cmp.Or(quoteIfUnsafe(r.By), "an unnamed server")
-		p("reply", "%s replied %s", server, quoteText(r.Reply))
+func printDiagnosis(term *terminal, answer *control.Answer, long bool) {
+	term.println(answer.Words)
+	field := term.newFieldPrinter("  ", 10)
+	if rejection := answer.Refusal; rejection != nil && rejection.Reply != "" {
+		server := cmp.Or(quoteIfUnsafe(rejection.By), "an unnamed server")
+		field("reply", "%s replied %s", server, quoteText(rejection.Reply))
 	}
 
-	printSenders(a, long, p)
-	for _, s := range a.Senders {
-		if s.Why != nil && s.Why.Parole != "" {
-			p("probation", "%s: %s", control.ShortPrefix(s.Prefix), s.Why.Parole)
+	printSenders(answer, long, field)
+	for _, sender := range answer.Senders {
+		if sender.Why != nil && sender.Why.Parole != "" {
+			field("probation", "%s: %s", control.ShortPrefix(sender.Prefix), sender.Why.Parole)
 		}
 	}
-	printLogMatches(a, long, p)
+	printLogMatches(answer, long, field)
 
 	label := "note"
-	for _, note := range a.Notes {
-		p(label, "%s", note)
+	for _, note := range answer.Notes {
+		field(label, "%s", note)
 		label = ""
-	}
-}
-
-// printLogMatches prints the accepted and rejected mail that was found in the logs.
-func printLogMatches(a *control.Answer, long bool, p fieldPrinter) {
-	const withReason = true
-	printLogMatch("accepted", a.Passed, !withReason, long, p)
-	printLogMatch("rejected", a.Refused, withReason, long, p)
-
-	foundNothing := a.Passed == nil && a.Refused == nil
-	if a.Logs != nil && (long || foundNothing) {
-		p("logs", "%s", formatLogSearchRange(a.Logs, a.PeersSearched))
 	}
 }
 
@@ -97,72 +88,88 @@ func printLogMatches(a *control.Answer, long bool, p fieldPrinter) {
 const maxUnblockedSenders = 10
 
 // printSenders prints the blocked senders of a diagnosis. If long is set, it also prints the senders that are not
-// blocked.
-func printSenders(a *control.Answer, long bool, p fieldPrinter) {
+// blocked. A line has the sender, how the agent found it, and its state:
+//
+//	servers    192.0.2.7 mx.example.org (SPF record): BLOCKED; see mxshieldctl why 192.0.2.7
+func printSenders(answer *control.Answer, long bool, field fieldPrinter) {
 	label := "servers"
-	if len(a.Senders) > 0 && slices.Contains(a.Senders[0].Known, "login") {
+	if len(answer.Senders) > 0 && slices.Contains(answer.Senders[0].Known, "login") {
 		label = "clients"
 	}
 
-	more := a.More
-	for i, s := range a.Senders {
-		if !s.Blocked && !long {
-			// Stop at the first sender that is not blocked. Blocked senders sort first, except for those that may have
-			// forged the queried name.
+	more := answer.More // senders that are only counted
+	for i, sender := range answer.Senders {
+		if !sender.Blocked && !long {
+			// Stop at the first sender that is not blocked. Blocked senders sort first. The exception is a sender that
+			// may have forged the queried name, and that needs no mention here.
 			break
 		}
-		if !s.Blocked && i >= maxUnblockedSenders {
-			more += len(a.Senders) - i
+		if !sender.Blocked && i >= maxUnblockedSenders {
+			more += len(answer.Senders) - i
 			break
 		}
 
-		result := "not blocked"
-		if s.Blocked {
-			result = "BLOCKED; see mxshieldctl why " + control.ShortPrefix(s.Prefix)
-			if a.Passes != "" {
-				result = "would be " + result
+		state := "not blocked"
+		if sender.Blocked {
+			state = "BLOCKED; see mxshieldctl why " + control.ShortPrefix(sender.Prefix)
+			if answer.Passes != "" { // Blocks are not enforced, as in a dry run.
+				state = "would be " + state
 			}
 		}
 		host := ""
-		if s.Name != "" {
-			host = " " + quoteIfUnsafe(s.Name)
+		if sender.Name != "" {
+			host = " " + quoteIfUnsafe(sender.Name)
 		}
-		p(label, "%s%s (%s): %s", control.ShortPrefix(s.Prefix), host, formatSenderRelations(s.Known), result)
+		field(label, "%s%s (%s): %s",
+			control.ShortPrefix(sender.Prefix), host, formatSenderRelations(sender.Known), state)
 		label = ""
 	}
 
 	hasPrinted := label == ""
 	if more > 0 && (long || hasPrinted) {
-		p(label, "and %d more", more)
+		field(label, "and %d more", more)
 	}
 }
 
-func formatSenderRelations(known []string) string {
-	var list []string
-	for _, k := range known {
-		list = append(list, displayName(senderRelationNames, k))
+// formatSenderRelations lists the ways in which the agent found a sender, such as "SPF record, MX record".
+func formatSenderRelations(relations []string) string {
+	var names []string
+	for _, relation := range relations {
+		names = append(names, displayName(senderRelationNames, relation))
 	}
-	return strings.Join(list, ", ")
+	return strings.Join(names, ", ")
 }
 
-func printLogMatch(label string, match *control.LogMatch, withReason, long bool, p fieldPrinter) {
-	if match == nil {
-		return
+// printLogMatches prints the accepted and rejected mail that was found in the logs.
+func printLogMatches(answer *control.Answer, long bool, field fieldPrinter) {
+	if answer.Passed != nil {
+		printLogMatch("accepted", answer.Passed, "", long, field)
+	}
+	if answer.Refused != nil {
+		printLogMatch("rejected", answer.Refused, ": "+answer.Refused.Words, long, field)
 	}
 
-	text := fmt.Sprintf("%s from %s", formatTime(match.Time), match.Source)
+	foundNothing := answer.Passed == nil && answer.Refused == nil
+	if answer.Logs != nil && (long || foundNothing) {
+		field("logs", "%s", formatLogSearchRange(answer.Logs, answer.PeersSearched))
+	}
+}
+
+// printLogMatch prints when and from where a message arrived, followed by suffix. If long is set, it adds the log line.
+func printLogMatch(label string, match *control.LogMatch, suffix string, long bool, field fieldPrinter) {
+	node := ""
 	if match.Node != "" {
-		text += " on " + quoteIfUnsafe(match.Node)
+		node = " on " + quoteIfUnsafe(match.Node)
 	}
-	if withReason {
-		text += ": " + match.Words
-	}
-	p(label, "%s", text)
+	field(label, "%s from %s%s%s", formatTime(match.Time), match.Source, node, suffix)
+
 	if long && match.Line != "" {
-		p("", "| %s", match.Line)
+		field("", "| %s", match.Line)
 	}
 }
 
+// formatLogSearchRange says which logs were searched, such as "searched on this node and on mx2 back to 2026-11-22
+// 11:00:00 UTC (all available logs)".
 func formatLogSearchRange(extent *control.LogSearchExtent, peers []string) string {
 	text := "searched"
 	if len(peers) > 0 {

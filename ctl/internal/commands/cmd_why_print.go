@@ -13,35 +13,47 @@ import (
 	"github.com/mxshield/mxshield/ctl/internal/web"
 )
 
-// This file prints the explanation for an address or a network.
+// This file prints the result of the why command for an address or a network:
+//
+//	192.0.2.7 is BLOCKED on port 25 until 06:44 on 2026-12-29 (3d left) because ...
+//	  unblock    mxshieldctl unblock 192.0.2.7
+//	  evidence   ...; since 2026-12-26 06:44:23 UTC; 1 packet dropped
+//
+// The agent keeps blocks, unblocks (block.Clear) and allowlist entries in one table, which it shares with the other
+// nodes of a cluster. Several entries can cover an address; the deciding one is Decision.By. When the agent itself ends
+// a block early, that is called a lift, and it is stored like an unblock.
+//
+// The evidence for an automatic block, which is the client's score and log lines, stays on the node that created the
+// block. The other nodes have only a summary of it (Grounds).
 
 // printWhyShort prints what a helpdesk needs: the decision, the command to unblock, and a one-line summary of the
 // evidence.
-func printWhyShort(to *terminal, why *control.Why) {
-	to.println(why.Words)
-	p := to.newFieldPrinter("  ", 10)
+func printWhyShort(term *terminal, why *control.Why) {
+	term.println(why.Words)
+	field := term.newFieldPrinter("  ", 10)
 	subject := control.ShortPrefix(why.Prefix)
 
 	if why.Decision.Drop {
-		p("unblock", "mxshieldctl unblock %s", subject)
-		p.ifSet("evidence", formatEvidenceSummary(why))
+		field("unblock", "mxshieldctl unblock %s", subject)
+		field.ifSet("evidence", formatEvidenceSummary(why))
 		if why.Activity != nil {
-			p("activity", "this may be a legitimate client: %s", formatActivity(why.Activity))
+			field("activity", "this may be a legitimate client: %s", formatActivity(why.Activity))
 		}
-		p.ifSet("duration", why.Shortened)
-		p.ifSet("probation", why.Parole)
-		printSenderPage(why, p)
+		field.ifSet("duration", why.Shortened)
+		field.ifSet("probation", why.Parole)
+		printSenderPage(why, field)
 	}
 
-	printWhyWarnings(why, p)
+	printWhyWarnings(why, field)
 	if why.Decision.By != nil || why.Known != nil || len(why.History) > 0 {
-		p("details", "mxshieldctl why --long %s", subject)
+		field("details", "mxshieldctl why --long %s", subject)
 	}
 }
 
 // formatActivity describes a client's accepted mail and logins, such as "12 messages accepted (last on 2026-12-20)".
-func formatActivity(a *control.Activity) string {
+func formatActivity(activity *control.Activity) string {
 	var parts []string
+	// The agent may know only the count or only the last date. The add function prints whichever it has.
 	add := func(count uint32, last time.Time, singular, plural string) {
 		text := plural
 		switch {
@@ -56,25 +68,26 @@ func formatActivity(a *control.Activity) string {
 		parts = append(parts, text)
 	}
 
-	add(a.Accepted, a.LastMail, "message accepted", "messages accepted")
-	add(a.Logins, a.LastLogin, "successful login", "successful logins")
-	if a.KnownToPeers {
+	add(activity.Accepted, activity.LastMail, "message accepted", "messages accepted")
+	add(activity.Logins, activity.LastLogin, "successful login", "successful logins")
+	if activity.KnownToPeers {
 		parts = append(parts, "a known sender on a peer")
 	}
 	return cmp.Or(strings.Join(parts, ", "), "it has had accepted mail, logins, or mail from your users")
 }
 
-func printSenderPage(why *control.Why, p fieldPrinter) {
+// printSenderPage prints the URL of the self-service page for the blocked sender, if there is one.
+func printSenderPage(why *control.Why, field fieldPrinter) {
 	if why.Page != "" {
-		p("page", "%s shows the sender the reason and how to fix it", why.Page)
+		field("page", "%s shows the sender the reason and how to fix it", why.Page)
 	}
 }
 
 // printWhyWarnings prints the warnings that are not already part of the summary sentence.
-func printWhyWarnings(why *control.Why, p fieldPrinter) {
+func printWhyWarnings(why *control.Why, field fieldPrinter) {
 	for _, warning := range why.Warnings {
 		if warning != why.PassReason {
-			p("WARNING", "%s", warning)
+			field("WARNING", "%s", warning)
 		}
 	}
 }
@@ -108,137 +121,66 @@ func formatEvidenceSummary(why *control.Why) string {
 }
 
 // printWhyLong prints everything that the agent knows about an address, for `why --long`.
-func printWhyLong(to *terminal, why *control.Why) {
-	to.println(why.Words)
-	p := to.newFieldPrinter("  ", 10)
-	printDecidingEntry(why, p)
-	printOtherEntries(why, p)
+func printWhyLong(term *terminal, why *control.Why) {
+	term.println(why.Words)
+	field := term.newFieldPrinter("  ", 10)
+	printDecidingEntry(why, field)
+	printOtherEntries(why, field)
 	if why.Owner != nil {
-		p("network", "%s", why.Owner.Words())
+		field("network", "%s", why.Owner.Words())
 	}
 
-	printWhyEvidence(why, p)
-	p.ifSet("DNS", why.Lists) // DNSBL listings and the PTR record
+	printWhyEvidence(why, field)
+	field.ifSet("DNS", why.Lists) // DNSBL listings and the PTR record
 
 	if why.Waits != "" {
-		p("flood", "this client %s", why.Waits)
+		field("flood", "this client %s", why.Waits)
 	}
-	p.ifSet("flood", why.NoWait)
-	p.ifSet("pre-accept", why.Before)
-	p.ifSet("duration", why.Shortened)
-	p.ifSet("probation", why.Parole)
+	field.ifSet("flood", why.NoWait)
+	field.ifSet("pre-accept", why.Before)
+	field.ifSet("duration", why.Shortened)
+	field.ifSet("probation", why.Parole)
 
 	label := "history"
-	for _, h := range why.History {
-		action := displayName(auditActionNames, h.Action)
-		if h.IsLift() {
+	for _, event := range why.History {
+		action := displayName(auditActionNames, event.Action)
+		if event.IsLift() {
 			action = "lift"
 		}
-		p(label, "%s %s %s by %s%s", formatTime(h.Time), action, h.Prefix, h.By(), quoteInParentheses(h.Detail))
+		field(label, "%s %s %s by %s%s",
+			formatTime(event.Time), action, event.Prefix, event.By(), quoteInParentheses(event.Detail))
 		label = ""
 	}
 
-	p.ifSet("unblock", why.Unblock)
-	printSenderPage(why, p)
-	printWhyWarnings(why, p)
-}
-
-// printWhyEvidence prints what the client had done when it was blocked, and what is known about it now.
-func printWhyEvidence(why *control.Why, p fieldPrinter) {
-	// The evidence of a lifted block lacks the mail or login that ended it.
-	isLifted := why.Decision.Clear != nil && why.Decision.Clear.IsDelisting()
-	printed := map[string]bool{}
-	if !isLifted {
-		printEvidence("evidence", why.Evidence, printed, p)
-	}
-	printEvidence("now", why.Known, printed, p)
-	if why.Activity != nil {
-		p("activity", "%s", formatActivity(why.Activity))
-	}
-	if why.Grounds == nil {
-		return
-	}
-
-	// If only another node has the full evidence for the block, print the summary that it replicated.
-	if why.Evidence == nil && !isLifted {
-		p("evidence", "%s", why.Grounds.Words)
-	}
-	for _, listing := range why.Grounds.Lists {
-		text := listing.Words()
-		if listing.Page != "" {
-			text += "; delisting: " + listing.Page
-		}
-		p("listed on", "%s", text)
-	}
+	field.ifSet("unblock", why.Unblock)
+	printSenderPage(why, field)
+	printWhyWarnings(why, field)
 }
 
 // printDecidingEntry prints the block table entry that determines whether an address is blocked.
-func printDecidingEntry(why *control.Why, p fieldPrinter) {
-	e := why.Decision.By
-	if e == nil {
+func printDecidingEntry(why *control.Why, field fieldPrinter) {
+	entry := why.Decision.By
+	if entry == nil {
 		return
 	}
 
 	switch {
 	// The first line of the output has already described the block, so add only the entry and its drop count.
 	case why.Decision.Drop:
-		p("entry", "%s", formatEntry(e))
-		p("drops", "%s", hint.Count(why.Drops, "packet", "packets"))
-	case e.Kind == block.Block: // An unblock, an allowlist entry or a rule overrides the block.
-		p("overridden", "%s", formatEntry(e))
+		field("entry", "%s", formatEntry(entry))
+		field("drops", "%s", hint.Count(why.Drops, "packet", "packets"))
+	case entry.Kind == block.Block: // An unblock, an allowlist entry or a rule overrides the block.
+		field("overridden", "%s", formatEntry(entry))
 	default:
-		p("entry", "%s", formatEntry(e))
+		field("entry", "%s", formatEntry(entry))
 	}
 
 	switch {
-	case e.Cause == block.Feed:
-		p("feed", "%s", quoteIfUnsafe(e.Reason))
-	case e.Reason != "":
-		p("reason", "%s", quoteText(e.Reason))
+	case entry.Cause == block.Feed:
+		field("feed", "%s", quoteIfUnsafe(entry.Reason))
+	case entry.Reason != "":
+		field("reason", "%s", quoteText(entry.Reason))
 	}
-}
-
-// printEvidence prints the score and the sample log lines of a source. It skips lines that are already in the printed
-// map. Duplicates are common: the lines of a dictionary attack are often identical after redaction, and the current
-// evidence repeats the evidence from the time of the block.
-func printEvidence(label string, e *control.Evidence, printed map[string]bool, p fieldPrinter) {
-	if e == nil {
-		return
-	}
-
-	p(label, "%s", e.Words)
-	p("", "score %.0f (threshold %.0f) for %s", e.Score, e.Threshold, e.Prefix)
-	for _, sum := range e.Sums {
-		if web.HasPenalty(sum) {
-			p("", "%s", sum.Words)
-		}
-	}
-
-	times := map[string]int{}
-	for _, sample := range e.Samples {
-		times[stripSyslogPrefix(sample)]++
-	}
-	for _, sample := range e.Samples {
-		line := stripSyslogPrefix(sample)
-		if printed[line] {
-			continue
-		}
-		printed[line] = true
-		if n := times[line]; n > 1 {
-			p("", "| %s (%d times)", sample, n)
-		} else {
-			p("", "| %s", sample)
-		}
-	}
-}
-
-// stripSyslogPrefix removes the time, host and process from a log line, for example "Dec 23 13:57:56 mx
-// postfix/smtpd[100]: ".
-func stripSyslogPrefix(line string) string {
-	if _, text, ok := strings.Cut(line, "]: "); ok {
-		return text
-	}
-	return line
 }
 
 // maxOtherEntries is the maximum number of entries that the why command prints besides the one that decides whether the
@@ -247,26 +189,26 @@ const maxOtherEntries = 10
 
 // printOtherEntries prints the entries that cover the address but do not determine whether it is blocked: blocks from
 // other nodes or of other prefixes, and entries that take effect when the deciding entry expires.
-func printOtherEntries(why *control.Why, p fieldPrinter) {
-
-	d := &why.Decision
+func printOtherEntries(why *control.Why, field fieldPrinter) {
+	decision := &why.Decision
 	label := "also"
 	shown := 0
-	for _, e := range why.Entries {
-		isDeciding := isSameEntry(d.By, &e) || isSameEntry(d.Clear, &e)
-		if isDeciding || e.Kind == block.Disallow || isObsolete(why, &e) {
+	for _, entry := range why.Entries {
+		isDeciding := isSameEntry(decision.By, &entry) || isSameEntry(decision.Clear, &entry)
+		// A block.Disallow entry only records that an allowlist entry was removed.
+		if isDeciding || entry.Kind == block.Disallow || isObsolete(why, &entry) {
 			continue
 		}
 		if shown >= maxOtherEntries-1 {
-			p("", "for all entries, run: mxshieldctl -o json why %s", control.ShortPrefix(why.Prefix))
+			field("", "for all entries, run: mxshieldctl -o json why %s", control.ShortPrefix(why.Prefix))
 			return
 		}
 
-		text := formatEntry(&e)
-		if d.Drop && e.Kind == block.Allow {
+		text := formatEntry(&entry)
+		if decision.Drop && entry.Kind == block.Allow {
 			text += "; overridden by the block"
 		}
-		p(label, "%s", text)
+		field(label, "%s", text)
 		label = ""
 		shown++
 	}
@@ -281,7 +223,17 @@ func isObsolete(why *control.Why, e *block.Entry) bool {
 	return e.Kind == block.Block && slices.ContainsFunc(why.Entries, func(c block.Entry) bool { return c.Cancels(e) })
 }
 
-// formatEntry describes a block table entry in one line.
+// isSameEntry reports whether a, which may be nil, is the same entry of the block table as b.
+func isSameEntry(a, b *block.Entry) bool {
+	if a == nil {
+		return false
+	}
+	sameKey := a.Origin == b.Origin && a.Prefix == b.Prefix && a.Kind == b.Kind && a.Automatic() == b.Automatic()
+	return sameKey && a.Stamp == b.Stamp
+}
+
+// formatEntry describes a block table entry in one line, such as "allow 192.0.2.0/24 by node mx1, since 2026-11-22
+// 11:00:00 UTC, no expiry".
 func formatEntry(e *block.Entry) string {
 	expiry := "no expiry"
 	if !e.Until.IsZero() {
@@ -302,11 +254,76 @@ func formatEntry(e *block.Entry) string {
 	return fmt.Sprintf("%s %s by node %s, since %s, %s", e.Kind, e.Prefix, e.Origin, formatTime(e.Since), expiry)
 }
 
-// isSameEntry reports whether a, which may be nil, is the same entry of the block table as b.
-func isSameEntry(a, b *block.Entry) bool {
-	if a == nil {
-		return false
+// printWhyEvidence prints what the client had done when it was blocked, and what is known about it now.
+func printWhyEvidence(why *control.Why, field fieldPrinter) {
+	// Omit the evidence for a lifted block. It would mislead, because it lacks the mail or login that ended the block.
+	isLifted := why.Decision.Clear != nil && why.Decision.Clear.IsDelisting()
+	printed := map[string]bool{}
+	if !isLifted {
+		printEvidence("evidence", why.Evidence, printed, field)
 	}
-	sameKey := a.Origin == b.Origin && a.Prefix == b.Prefix && a.Kind == b.Kind && a.Automatic() == b.Automatic()
-	return sameKey && a.Stamp == b.Stamp
+	printEvidence("now", why.Known, printed, field)
+	if why.Activity != nil {
+		field("activity", "%s", formatActivity(why.Activity))
+	}
+	if why.Grounds == nil {
+		return
+	}
+
+	// If only another node has the full evidence for the block, print the summary that it replicated.
+	if why.Evidence == nil && !isLifted {
+		field("evidence", "%s", why.Grounds.Words)
+	}
+	for _, listing := range why.Grounds.Lists {
+		text := listing.Words()
+		if listing.Page != "" {
+			text += "; delisting: " + listing.Page
+		}
+		field("listed on", "%s", text)
+	}
+}
+
+// printEvidence prints the score and the sample log lines of a client, and adds the lines to printed.
+//
+// It prints each message only once, because duplicates are common. The lines of a dictionary attack are often identical
+// once the recipients are redacted, and the current evidence repeats the evidence from the time of the block.
+func printEvidence(label string, evidence *control.Evidence, printed map[string]bool, field fieldPrinter) {
+	if evidence == nil {
+		return
+	}
+
+	field(label, "%s", evidence.Words)
+	field("", "score %.0f (threshold %.0f) for %s", evidence.Score, evidence.Threshold, evidence.Prefix)
+	// Each sum is the client's score in one category of abuse, such as brute force.
+	for _, sum := range evidence.Sums {
+		if web.HasPenalty(sum) {
+			field("", "%s", sum.Words)
+		}
+	}
+
+	repeats := map[string]int{}
+	for _, sample := range evidence.Samples {
+		repeats[stripSyslogPrefix(sample)]++
+	}
+	for _, sample := range evidence.Samples {
+		message := stripSyslogPrefix(sample)
+		if printed[message] {
+			continue
+		}
+		printed[message] = true
+		if n := repeats[message]; n > 1 {
+			field("", "| %s (%d times)", sample, n)
+		} else {
+			field("", "| %s", sample)
+		}
+	}
+}
+
+// stripSyslogPrefix removes the time, host and process from a log line, for example "Dec 23 13:57:56 mx
+// postfix/smtpd[100]: ".
+func stripSyslogPrefix(line string) string {
+	if _, text, ok := strings.Cut(line, "]: "); ok {
+		return text
+	}
+	return line
 }

@@ -7,16 +7,21 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// moveFlagsBeforeArgs moves the flags of a command before its positional arguments. Users write `block 192.0.2.7 --for
-// 3h`, but the cli library stops parsing flags at the first argument. Arguments after `--` are not reordered. For the
-// manual command, an unknown flag is an argument, so that `manual --log-level` searches for that text.
+// moveFlagsBeforeArgs moves the flags of a command before its positional arguments, because the cli library stops
+// parsing flags at the first argument. For example:
+//
+//	block 192.0.2.7 --for 3h    becomes    block --for 3h 192.0.2.7
+//	manual --log-level          becomes    manual -- --log-level
+//
+// The second line shows the exception for the manual command: its arguments are a search text, which may look like a
+// flag. Arguments after `--` are never reordered.
 func moveFlagsBeforeArgs(app *cli.App, args []string) ([]string, error) {
 	if len(args) == 0 || args[len(args)-1] == "--generate-bash-completion" { // The cli library needs this flag last.
 		return args, nil
 	}
 
 	var (
-		out        = []string{args[0]} // command names and flags
+		front      = []string{args[0]} // command names and flags
 		positional []string
 		current    = &cli.Command{Flags: app.Flags, Subcommands: app.Commands} // innermost command so far
 	)
@@ -25,16 +30,17 @@ func moveFlagsBeforeArgs(app *cli.App, args []string) ([]string, error) {
 		isSearch := current.Name == "manual"
 		switch {
 		case arg == "--" && isSearch:
-			return slices.Concat(out, []string{"--"}, positional, args[i+1:]), nil
+			return slices.Concat(front, []string{"--"}, positional, args[i+1:]), nil
 
 		case arg == "--":
-			return slices.Concat(out, positional, args[i:]), nil
+			return slices.Concat(front, positional, args[i:]), nil
 
 		case isSearch && !isCompleteFlag(current.Flags, args[i:]):
 			positional = append(positional, arg)
 
+			// A flag takes the next argument with it if that is its value. A lone "-" means standard input.
 		case len(arg) > 1 && arg[0] == '-':
-			out = append(out, arg)
+			front = append(front, arg)
 			if _, needsValue := parseFlag(current.Flags, arg); !needsValue {
 				continue
 			}
@@ -43,28 +49,30 @@ func moveFlagsBeforeArgs(app *cli.App, args []string) ([]string, error) {
 				const help = "add --help to the command to list its flags"
 				return nil, newUsageError(help, "flag %s requires a value", arg)
 			}
-			out = append(out, args[i])
+			front = append(front, args[i])
 
+			// The name of a command selects the flags that apply from here on.
 		case len(positional) == 0 && current.Command(arg) != nil:
-			out = append(out, arg)
+			front = append(front, arg)
 			current = current.Command(arg)
 
 		case len(current.Subcommands) > 0 && current.ArgsUsage == "":
 			// The subcommand is unknown. Pass the rest of the line, including flags, to unknownCommandError.
-			return slices.Concat(out, []string{"--"}, args[i:]), nil
+			return slices.Concat(front, []string{"--"}, args[i:]), nil
 
 		default:
 			positional = append(positional, arg)
 		}
 	}
 
+	// End the flags with "--" before a search text.
 	if current.Name == "manual" && len(positional) > 0 {
-		if slices.Contains(out, "--help") || slices.Contains(out, "-h") {
-			return out, nil // The cli library would treat an argument as a help topic.
+		if slices.Contains(front, "--help") || slices.Contains(front, "-h") {
+			return front, nil // The cli library would treat an argument as a help topic.
 		}
-		out = append(out, "--")
+		front = append(front, "--")
 	}
-	return append(out, positional...), nil
+	return append(front, positional...), nil
 }
 
 // isCompleteFlag reports whether args starts with the help flag or one of flags, including any value that it requires.

@@ -7,6 +7,9 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
+// Besides its control socket, the agent has sockets that permit only some requests, each for its own Unix group. This
+// file selects such a socket for a user who has no access to the control socket, so that the user needs no --socket.
+
 // ticketFlag is the ticket number that helpdesk users must give to unblock a sender.
 var ticketFlag = &cli.StringFlag{
 	Name:  "ticket",

@@ -12,11 +12,12 @@ import (
 
 // openList opens the named list or export, or standard input if path is "-".
 //
-// Parsing is much slower than reading, so the size limit is checked ahead of the parser: by the size of a regular file,
-// and by reading ahead in other input.
+// Input is limited to bounded.MaxInput. Parsing is much slower than reading, so the parser would take long to reach
+// that limit. To report oversized input sooner, openList checks the size of a regular file, and reads a pipe ahead of
+// the parser.
 func openList(path string) (io.ReadCloser, error) {
 	file := os.Stdin
-	in := io.NopCloser(os.Stdin)
+	in := io.NopCloser(os.Stdin) // Standard input stays open.
 	if path != "-" {
 		var err error
 		file, err = os.Open(path)
@@ -48,8 +49,11 @@ type readAhead struct {
 	err     func() error // returns the first error that was passed to cancel
 }
 
+// startReadAhead starts a goroutine that reads up to limit bytes from in. The caller must close the result.
 func startReadAhead(in io.ReadCloser, limit int64) *readAhead {
-	const chunkSize = 4 << 10 // the usual output buffer of a program; with shorter reads, less is read ahead
+	// The channel has room for the whole input if it arrives in chunks of chunkSize, the usual output buffer of a
+	// program. With shorter reads, the channel fills up earlier and the goroutine waits for the parser.
+	const chunkSize = 4 << 10
 	ctx, cancel := context.WithCancelCause(context.Background())
 	r := &readAhead{
 		in:     in,
@@ -61,13 +65,16 @@ func startReadAhead(in io.ReadCloser, limit int64) *readAhead {
 	return r
 }
 
+// fill sends the input to r.chunks until it ends or ctx is canceled. A read error cancels ctx.
 func (r *readAhead) fill(ctx context.Context, in io.Reader) {
 	defer close(r.chunks)
 
-	var free []byte
+	// Successive reads share one buffer, so that a short read wastes no memory.
+	const bufferSize = 64 << 10
+	var free []byte // the unused end of the current buffer
 	for ctx.Err() == nil {
 		if len(free) == 0 {
-			free = make([]byte, 64<<10)
+			free = make([]byte, bufferSize)
 		}
 
 		n, err := in.Read(free)
@@ -87,15 +94,15 @@ func (r *readAhead) fill(ctx context.Context, in io.Reader) {
 }
 
 func (r *readAhead) Read(p []byte) (int, error) {
-	more := true
-	for more && len(r.current) == 0 {
-		r.current, more = <-r.chunks
+	isOpen := true
+	for isOpen && len(r.current) == 0 {
+		r.current, isOpen = <-r.chunks
 	}
 
 	if err := r.err(); err != nil {
 		return 0, err
 	}
-	if !more {
+	if !isOpen {
 		return 0, io.EOF
 	}
 

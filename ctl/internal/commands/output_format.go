@@ -25,6 +25,7 @@ func formatTimeCell(t time.Time) string {
 	return t.Local().Format(time.DateTime)
 }
 
+// formatExpiryCell formats the end of an entry for a table. The zero time means that it never expires.
 func formatExpiryCell(t time.Time) string {
 	if t.IsZero() {
 		return noExpiryText

@@ -10,26 +10,35 @@ import (
 // This file maps identifiers of the control API, which cannot change, to the terms that text output uses.
 
 var (
+	// listResultNames describes the answer of a DNSBL about an address.
 	listResultNames = map[string]string{
 		"listed": "LISTED", "clean": "not listed", "welcome": "allowlisted", "no_ipv6": "not queried (no IPv6 support)",
 	}
+
 	listStateNames   = map[string]string{"new": "being tested", "unsupported": "not supported"}
 	peerStateNames   = map[string]string{"unreached": "never reached"}
 	auditActionNames = map[string]string{"spare": "exempt", "disallow": "allow remove"}
-	dropReasonNames  = map[string]string{
+
+	// dropReasonNames describes why the eBPF filter dropped a packet.
+	dropReasonNames = map[string]string{
 		"drop_exact": "blocked client", "drop_cidr": "blocked network", "drop_ext_headers": "IPv6 extension headers",
 		"drop_limited_source": "client rate limit", "drop_limited_total": "total rate limit",
 		"drop_held": "pre-accept lookup", "drop_stranger": "flood protection",
 	}
+
+	// complaintCauseNames describes why a spam complaint was not counted.
 	complaintCauseNames = map[string]string{
 		"no_mail": "not email", "no_complaint": "not about spam", "elsewhere": "received elsewhere",
 		"own_user": "sent by a local user", "not_in_log": "not in the log", "log_ended": "older than the log",
 		"by_list": "resent by a mailing list", "again": "repeated", "too_many": "over the limit",
 	}
+
+	// senderRelationNames describes how the why command found that a host sends mail for a name.
 	senderRelationNames = map[string]string{
 		"address": "A/AAAA record", "spf": "SPF record", "mx": "MX record",
 		"text": "found in the text", "mail_from": "seen in MAIL FROM", "login": "logins of the account",
 	}
+
 	// overridingRuleNames explains why a block is not in effect, given the rule that decides instead.
 	overridingRuleNames = map[block.Rule]string{
 		block.RuleNever: "exempt", block.RuleConfig: "allowlisted in the config", block.RuleManualAllow: "allowlisted",

@@ -7,9 +7,12 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// The agent's responses contain untrusted text. control.NewTerminalWriter prevents terminal escape injection. The
-// functions in this file also confine such text to its column and line, so that it cannot forge a table row or a
-// warning.
+// The agent's responses contain text that attackers choose, such as HELO names and logins. The output passes through
+// control.NewTerminalWriter, which disarms terminal escape sequences but must let newlines and tabs through. With
+// those, a login such as "x\nWARNING: ..." could still forge a table row or a warning.
+//
+// sanitize therefore escapes every string in a response before a command sees it. The quote functions also show where
+// such text begins and ends within a line.
 
 // sanitize escapes the unprintable characters in the response that v points to.
 func (a *agentClient) sanitize(v any) {
@@ -53,6 +56,7 @@ func sanitizeMap(v reflect.Value) {
 
 	sanitized := reflect.MakeMapWithSize(v.Type(), v.Len())
 	for iter := v.MapRange(); iter.Next(); {
+		// The key and the value of an entry are read-only, so sanitize copies of them.
 		key := reflect.New(v.Type().Key()).Elem()
 		value := reflect.New(v.Type().Elem()).Elem()
 		key.Set(iter.Key())

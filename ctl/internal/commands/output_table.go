@@ -10,9 +10,14 @@ import (
 	"unicode/utf8"
 )
 
-// A table aligns rows in columns, and prints them on flush. If the table is wider than the terminal, it drops the year
-// and seconds from times, and then moves the last columns to a labeled line below each row. Output to a file or pipe is
-// never shortened.
+// A table aligns rows in columns, and prints them on flush. If the table is wider than the terminal, it is "folded": it
+// drops the year and seconds from times, and moves the columns that still do not fit to a line below each row:
+//
+//	PREFIX     CAUSE       SINCE (UTC)
+//	192.0.2.7  dictionary  11-22 11:00
+//	    drops 3, node mx1
+//
+// Output to a file or pipe is never folded.
 //
 // A long table can be flushed in parts. Column widths carry over between flushes and grow when a wider cell arrives.
 type table struct {
@@ -30,7 +35,7 @@ const (
 	foldIndent = "    "
 )
 
-// fullTimestampRE matches a time in the format of formatTimeCell.
+// fullTimestampRE matches a time such as "2026-11-22 11:00:00", and captures "11-22 11:00".
 var fullTimestampRE = regexp.MustCompile(`\b\d{4}-(\d\d-\d\d \d\d:\d\d):\d\d\b`)
 
 // newTable returns a table that is limited to the width of the terminal. The headings of the columns that hold times
@@ -68,8 +73,9 @@ func (t *table) addRow(cells ...any) {
 func (t *table) flush() {
 	rows := t.pending
 	t.pending = nil
-	startsWithHeader := t.header != nil && t.columnWidths == nil
+	startsWithHeader := t.header != nil && t.columnWidths == nil // true only in the first flush
 
+	// Measure the rows. Once the table is too wide, it stays folded, and is measured anew with the shorter times.
 	if !t.isFolded {
 		t.growColumns(rows)
 		if t.termWidth > 0 && lineWidth(t.columnWidths) > t.termWidth {
@@ -82,15 +88,15 @@ func (t *table) flush() {
 		t.growColumns(rows)
 	}
 
-	var b bytes.Buffer
+	var buf bytes.Buffer
 	for i, row := range rows {
 		if t.isFolded {
-			t.writeFoldedRow(&b, row, startsWithHeader && i == 0)
+			t.writeFoldedRow(&buf, row, startsWithHeader && i == 0)
 		} else {
-			fmt.Fprintln(&b, t.align(row))
+			fmt.Fprintln(&buf, t.align(row))
 		}
 	}
-	_, _ = t.out.Write(b.Bytes())
+	_, _ = t.out.Write(buf.Bytes())
 }
 
 // shortenTimes removes the year and the seconds from the times in rows.
@@ -124,8 +130,9 @@ func (t *table) align(row []string) string {
 	return b.String() + row[last]
 }
 
-func lineWidth(columns []int) (sum int) {
-	for i, w := range columns {
+// lineWidth returns the width of a row with the given column widths, including the gaps.
+func lineWidth(columnWidths []int) (sum int) {
+	for i, w := range columnWidths {
 		sum += w
 		if i > 0 {
 			sum += columnGap
@@ -135,18 +142,19 @@ func lineWidth(columns []int) (sum int) {
 }
 
 // writeFoldedRow writes a row, and puts the columns that exceed the terminal width on an indented line below it.
-func (t *table) writeFoldedRow(b *bytes.Buffer, row []string, isHeader bool) {
+func (t *table) writeFoldedRow(buf *bytes.Buffer, row []string, isHeader bool) {
 	visible := len(t.columnWidths)
 	for visible > 1 && lineWidth(t.columnWidths[:visible]) > t.termWidth {
 		visible--
 	}
 	line := t.align(row[:min(visible, len(row))])
-	fmt.Fprintln(b, strings.TrimRight(line, " "))
+	fmt.Fprintln(buf, strings.TrimRight(line, " "))
 	if isHeader || len(row) <= visible {
 		return
 	}
 
-	var rest []string
+	// Label each remaining cell with its heading, and leave out the empty ones.
+	var overflow []string
 	for i, cell := range row[visible:] {
 		if cell == "" || cell == "-" {
 			continue
@@ -154,9 +162,9 @@ func (t *table) writeFoldedRow(b *bytes.Buffer, row []string, isHeader bool) {
 		if t.header != nil {
 			cell = strings.ToLower(t.header[visible+i]) + " " + cell
 		}
-		rest = append(rest, cell)
+		overflow = append(overflow, cell)
 	}
-	if rest != nil {
-		fmt.Fprintln(b, foldIndent+strings.Join(rest, ", "))
+	if overflow != nil {
+		fmt.Fprintln(buf, foldIndent+strings.Join(overflow, ", "))
 	}
 }

@@ -65,7 +65,11 @@ func (t *terminal) width() int {
 	return w
 }
 
-// fieldPrinter prints one line that consists of a label, which may be empty, and a formatted value.
+// A fieldPrinter prints one line that consists of a label and a formatted value. The values of successive lines are
+// aligned, and an empty label continues the previous field:
+//
+//	PTR        mx.example.org, forward-confirmed
+//	           mail.example.org, forward-confirmed
 type fieldPrinter func(label, format string, args ...any)
 
 // ifSet prints a line with value, unless value is empty.

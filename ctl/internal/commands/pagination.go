@@ -9,7 +9,9 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// This file fetches long lists from the agent in pages, so that neither side holds the whole list in memory.
+// This file fetches long lists of blocks or allowlist entries from the agent in pages, so that neither side holds the
+// whole list in memory. Each page has a cursor (Next), which the following request passes as its "after" parameter. Its
+// Total is the number of entries from the start of that page to the end of the list.
 
 // entriesPerPage is the number of entries fetched per request, which amounts to a few megabytes.
 var entriesPerPage = 10_000
@@ -23,41 +25,43 @@ type listSummary struct {
 	agentTooOld                 bool // whether the agent is too old to return further pages
 }
 
-// fetchEntries fetches up to limit entries that match query, newest first, and passes every page to the callback.
+// fetchEntries fetches up to limit entries that match query, newest first, and passes every page to handlePage. It
+// changes the "limit" and "after" parameters of query.
 func (a *agentClient) fetchEntries(
-	ctx context.Context, query url.Values, limit int, each func([]control.Listed) error,
-) (sum listSummary, err error) {
+	ctx context.Context, query url.Values, limit int, handlePage func([]control.Listed) error,
+) (summary listSummary, err error) {
 	for {
 		pageSize := entriesPerPage
 		if limit != noLimit {
-			pageSize = min(pageSize, limit-sum.returnedCount)
+			pageSize = min(pageSize, limit-summary.returnedCount)
 		}
 		query.Set("limit", strconv.Itoa(pageSize))
 
 		var page control.List
 		if err := a.get(ctx, "/v1/list", query, &page); err != nil {
-			return sum, err
+			return summary, err
 		}
-		if err := each(page.Entries); err != nil {
-			return sum, err
+		if err := handlePage(page.Entries); err != nil {
+			return summary, err
 		}
 
-		if !query.Has("after") { // Only the first page reports the total count.
-			sum.omittedCount = page.Total
+		if !query.Has("after") { // The total of the first page is that of the whole list.
+			summary.omittedCount = page.Total
 		}
-		sum.returnedCount += len(page.Entries)
-		sum.omittedCount -= len(page.Entries)
+		summary.returnedCount += len(page.Entries)
+		summary.omittedCount -= len(page.Entries)
 
+		// The list can change between pages, so the last page corrects the number of omitted entries.
 		switch {
-		case page.Total <= len(page.Entries):
-			sum.omittedCount = 0
-			return sum, nil
-		case sum.returnedCount == limit:
-			sum.omittedCount = max(sum.omittedCount, 1)
-			return sum, nil
+		case page.Total <= len(page.Entries): // the end of the list
+			summary.omittedCount = 0
+			return summary, nil
+		case summary.returnedCount == limit: // At least one more entry exists.
+			summary.omittedCount = max(summary.omittedCount, 1)
+			return summary, nil
 		case page.Next == "":
-			sum.agentTooOld = true
-			return sum, nil
+			summary.agentTooOld = true
+			return summary, nil
 		}
 		query.Set("after", page.Next)
 	}
@@ -67,14 +71,14 @@ func (a *agentClient) fetchEntries(
 // not nil. Between pages it keeps at most limit entries in memory, or all of them if there is no limit.
 func (a *agentClient) fetchSortedEntries(
 	ctx context.Context, query url.Values, limit int,
-	compare func(a, b control.Listed) int, keep func(*control.Listed) bool, each func([]control.Listed) error,
+	compare func(a, b control.Listed) int, keep func(*control.Listed) bool, handlePage func([]control.Listed) error,
 ) (listSummary, error) {
 	isAgentOrder := compare == nil && keep == nil
 	if isAgentOrder || limit < 0 { // The agent reports a negative limit as an error.
-		return a.fetchEntries(ctx, query, limit, each)
+		return a.fetchEntries(ctx, query, limit, handlePage)
 	}
 
-	total := 0
+	matched := 0
 	var kept []control.Listed
 	sortAndTruncate := func() {
 		if compare != nil {
@@ -85,9 +89,9 @@ func (a *agentClient) fetchSortedEntries(
 		}
 	}
 
-	sum, err := a.fetchEntries(ctx, query, noLimit, func(page []control.Listed) error {
+	summary, err := a.fetchEntries(ctx, query, noLimit, func(page []control.Listed) error {
 		page = slices.DeleteFunc(page, func(e control.Listed) bool { return keep != nil && !keep(&e) })
-		total += len(page)
+		matched += len(page)
 		kept = append(kept, page...)
 		if limit > 0 {
 			sortAndTruncate()
@@ -95,11 +99,11 @@ func (a *agentClient) fetchSortedEntries(
 		return nil
 	})
 	if err != nil {
-		return sum, err
+		return summary, err
 	}
 
 	sortAndTruncate()
-	sum.omittedCount += total - len(kept)
-	sum.returnedCount = len(kept)
-	return sum, each(kept)
+	summary.omittedCount += matched - len(kept)
+	summary.returnedCount = len(kept)
+	return summary, handlePage(kept)
 }

@@ -14,9 +14,12 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// This file has two kinds of confirmation prompt. promptYesNo waits for the user, and defaults to no. warnAndConfirm
+// precedes a block that scripts may also request, so it prompts only if the command was typed, and defaults to yes.
+
 // promptYesNo prints question and reports whether the user replied yes.
-func promptYesNo(to *terminal, question string) (yes bool, err error) {
-	fmt.Fprintf(to.err, "%s [y/N] ", question)
+func promptYesNo(term *terminal, question string) (yes bool, err error) {
+	fmt.Fprintf(term.err, "%s [y/N] ", question)
 	reply, err := readReply(os.Stdin)
 	if err != nil {
 		return false, err
@@ -55,6 +58,7 @@ func isInteractive() bool {
 		return false
 	}
 
+	// Under sudo, the leader of the group is the parent. SUDO_COMMAND tells whether it ran this program or a script.
 	group := syscall.Getpgrp()
 	sudoCommand, _, _ := strings.Cut(os.Getenv("SUDO_COMMAND"), " ")
 	isLedBySudo := group == os.Getppid() && filepath.Base(sudoCommand) == filepath.Base(os.Args[0])
@@ -78,7 +82,7 @@ func promptDefaultYes(in io.Reader, out io.Writer, timeout time.Duration) bool {
 
 	select {
 	case reply := <-replies:
-		if !strings.HasPrefix("yes", reply) {
+		if !strings.HasPrefix("yes", reply) { // The replies "", "y", "ye" and "yes" confirm.
 			fmt.Fprintln(out, "Nothing was blocked.")
 			return false
 		}

@@ -13,7 +13,15 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// This file sends a single change, such as a block or an unblock, and explains its result.
+// This file sends a single change, such as a block or an unblock, and explains its result. For each prefix, it prints a
+// sentence about the outcome, and an indented line for each effect on other entries:
+//
+//	192.0.2.7 is unblocked and will not be blocked automatically until 2026-12-26 07:44:26 UTC. ...
+//	  block 192.0.2.7/32 (dictionary attack, since 2026-12-26 06:44:23 UTC) was removed
+//
+// An unblock is itself an entry, of the kind block.Clear. It lasts for a grace period, during which the agent does not
+// block the prefix automatically. One request can have several results: `unblock --allow` creates an unblock and an
+// allowlist entry.
 
 // postChange sends a change request to the agent and prints the result.
 func (c *ctl) postChange(ctx context.Context, path string, req any) error {
@@ -26,7 +34,8 @@ func (c *ctl) postChange(ctx context.Context, path string, req any) error {
 	return cmp.Or(err, checkExemptionsApplied(done.Results))
 }
 
-// printChange prints the agent's response to a request for path. It asks the agent for the context of the change.
+// printChange prints the agent's response to a request for path. It makes further requests for details, such as the
+// protected ports, and omits those details if the requests fail.
 func (c *ctl) printChange(ctx context.Context, path string, done *control.Done) {
 	if done.Words != "" {
 		c.println(done.Words)
@@ -36,11 +45,12 @@ func (c *ctl) printChange(ctx context.Context, path string, done *control.Done) 
 	if len(done.Results) > 0 {
 		status = c.fetchStatus(ctx)
 	}
-	for _, r := range done.Results {
-		c.println(control.ShortPrefix(r.Entry.Prefix), describeOutcome(&r, done.Results, status))
-		printSideEffects(c.terminal, &r, done.Results)
+	for _, result := range done.Results {
+		c.println(control.ShortPrefix(result.Entry.Prefix), describeOutcome(&result, done.Results, status))
+		printSideEffects(c.terminal, &result, done.Results)
 	}
 
+	// DNS-based allowlist entries, such as spf:example.org, have results of their own.
 	for _, entry := range done.Senders {
 		printNameAllowResult(c.terminal, path, &entry)
 	}
@@ -48,6 +58,7 @@ func (c *ctl) printChange(ctx context.Context, path string, done *control.Done) 
 		c.warnNotReplicated(ctx)
 	}
 
+	// Add what the operator may not expect: overridden allowlist entries, unreachable peers, or a filter that is off.
 	isBlock := len(done.Results) > 0 && done.Results[0].Entry.Kind == block.Block
 	if isBlock && len(done.Results) == 1 {
 		c.printOverriddenAllows(ctx, done.Results[0].Entry.Prefix)
@@ -60,43 +71,117 @@ func (c *ctl) printChange(ctx context.Context, path string, done *control.Done) 
 	}
 }
 
-// printReplication prints whether a change has reached the other nodes. status and confirmation may be nil.
-func printReplication(to *terminal, status *control.Status, confirmation *control.Confirmation) {
-	printClusterConfirmation(to, confirmation)
-	if confirmation != nil || status == nil {
-		return
-	}
-
-	if cluster := status.Cluster; cluster != nil && cluster.Peers > 0 {
-		late := ""
-		if cluster.Alive < cluster.Peers {
-			late = "; the change reaches the others when they reconnect"
+// describeOutcome completes a sentence about the prefix of a result, such as "is blocked permanently on port 25". all
+// holds all results of the same request. status supplies this host's protected ports and may be nil.
+func describeOutcome(result *block.Result, all []block.Result, status *control.Status) string {
+	entry := &result.Entry
+	switch entry.Kind {
+	case block.Block:
+		verb := "is blocked "
+		if result.Already {
+			verb = "was already blocked and is now blocked "
 		}
-		to.printf("  sent to the cluster: %d of %s reachable%s\n",
-			cluster.Alive, hint.Count(cluster.Peers, "peer", "peers"), late)
+		ports := control.DescribeScope(entry.Scope)
+		if status != nil {
+			ports = status.Ports.ClosedBy(entry.Scope)
+		}
+		return verb + formatExpiry(entry.Until) + " on " + ports
+
+	case block.Allow:
+		if result.Already {
+			return "was already allowlisted and stays allowlisted " + formatExpiry(entry.Until)
+		}
+		return "is allowlisted " + formatExpiry(entry.Until)
+
+	case block.Disallow:
+		return "was removed from the allowlist"
 	}
+	return describeUnblock(result, all)
 }
 
-func printClusterConfirmation(to *terminal, c *control.Confirmation) {
+// describeUnblock is describeOutcome for an unblock.
+func describeUnblock(result *block.Result, all []block.Result) string {
+	entry := &result.Entry
+	text := "was not blocked on this node"
+	if result.CancelledTotal > 0 {
+		text = "is unblocked"
+	}
+
+	// Describe the grace period. An unblock without one can appear to last up to a second, because the agent rounds the
+	// expiry up.
 	switch {
-	case c == nil:
-	case len(c.Unconfirmed) > 0:
-		to.printf("  WARNING: %s\n", c)
-	case c.Confirmed > 0:
-		to.printf("  %s\n", c)
+	case isAllowlistedUntil(all, entry.Prefix, entry.Until): // The end of the grace period changes nothing.
+	case entry.Until.Sub(entry.Since) <= time.Second:
+		text += " and can be blocked again immediately"
+	default:
+		text += " and will not be blocked automatically until " + formatTime(entry.Until)
+	}
+
+	// Say what happens next only if a single client can now connect again.
+	if result.CancelledTotal == 0 || result.RemainingTotal > 0 || !isSingleClient(entry.Prefix) {
+		return text
+	}
+	if slices.ContainsFunc(result.Cancelled, func(b block.Entry) bool { return b.Cause == block.AuthBrute }) {
+		return text + ". Its users can log in again. " +
+			"Correct any wrong password that a device has saved, or the block may return."
+	}
+	return text + ". " + control.RetryNotice
+}
+
+// isAllowlistedUntil reports whether one of results allowlists p until t or later. The end of a grace period at t then
+// has no effect.
+func isAllowlistedUntil(results []block.Result, p netip.Prefix, t time.Time) bool {
+	return slices.ContainsFunc(results, func(r block.Result) bool {
+		lasts := r.Entry.Until.IsZero() || !r.Entry.Until.Before(t)
+		return r.Entry.Kind == block.Allow && r.Entry.Prefix == p && lasts
+	})
+}
+
+// printSideEffects prints how a change interacts with other entries. all holds all results of the same request.
+func printSideEffects(term *terminal, result *block.Result, all []block.Result) {
+	entry := &result.Entry
+	printAffectedBlocks(term, result.Cancelled, result.CancelledTotal, func(cancelled *block.Entry) string {
+		if entry.Prefix.Bits() > cancelled.Prefix.Bits() { // The unblock covers only a part of the blocked network.
+			return "no longer applies to " + control.ShortPrefix(entry.Prefix)
+		}
+		return "was removed"
+	})
+	printAffectedBlocks(term, result.Overridden, result.OverriddenTotal, func(*block.Entry) string {
+		return "is overridden by this entry; run `mxshieldctl unblock` to remove the block"
+	})
+	printAffectedBlocks(term, result.Remaining, result.RemainingTotal, func(*block.Entry) string {
+		return "still applies because it is more specific; run `mxshieldctl unblock` to remove the block"
+	})
+
+	if result.Held.After(entry.Until) && !isAllowlistedUntil(all, entry.Prefix, result.Held) {
+		term.printf("  an earlier grace period lasts until %s\n", formatTime(result.Held))
+	}
+	if next := result.Then; next != nil {
+		term.printf("  after that, %s applies %s; `mxshieldctl unblock` removes both\n",
+			describeBlock(next), formatExpiry(next.Until))
+	}
+	for _, exempt := range result.Open {
+		term.printf("  %s inside this range is not blocked: %s\n", exempt.Prefix, exempt.Rule)
+	}
+	if result.Unenforced != "" {
+		term.printf("  WARNING: the eBPF filter has not applied this change yet: %s\n", result.Unenforced)
 	}
 }
 
-// checkExemptionsApplied returns an error if the filter may still drop a prefix that was unblocked or allowlisted.
-func checkExemptionsApplied(results []block.Result) error {
-	for _, r := range results {
-		isExemption := r.Entry.Kind == block.Clear || r.Entry.Kind == block.Allow
-		if isExemption && r.Unenforced != "" {
-			return hint.New("the agent keeps retrying; to stop dropping packets now, run `mxshieldctl off`",
-				"the eBPF filter may still drop %s: %s", control.ShortPrefix(r.Entry.Prefix), r.Unenforced)
-		}
+// printAffectedBlocks prints the first blocks that a change affects. The outcome callback describes the effect on each
+// block.
+func printAffectedBlocks(term *terminal, blocks []block.Entry, total int, outcome func(*block.Entry) string) {
+	const maxShown = 10
+	for _, b := range blocks[:min(len(blocks), maxShown)] {
+		term.printf("  %s %s\n", describeBlock(&b), outcome(&b))
 	}
-	return nil
+	if len(blocks) >= maxShown && total > maxShown {
+		term.printf("  and %d more\n", total-maxShown)
+	}
+}
+
+func describeBlock(b *block.Entry) string {
+	return fmt.Sprintf("block %s (%s, since %s)", b.Prefix, control.DescribeCause(b.Cause), formatTime(b.Since))
 }
 
 // printOverriddenAllows prints the allowlist entries that a new manual block of prefix overrides.
@@ -114,115 +199,41 @@ func (c *ctl) printOverriddenAllows(ctx context.Context, prefix netip.Prefix) {
 	}
 }
 
-// describeOutcome completes a sentence about the prefix of a block, an unblock or an allowlist change. all holds all
-// results of the same request. status supplies this host's protected ports and may be nil.
-func describeOutcome(r *block.Result, all []block.Result, status *control.Status) string {
-	e := &r.Entry
-	switch e.Kind {
-	case block.Block:
-		verb := "is blocked "
-		if r.Already {
-			verb = "was already blocked and is now blocked "
-		}
-		ports := control.DescribeScope(e.Scope)
-		if status != nil {
-			ports = status.Ports.ClosedBy(e.Scope)
-		}
-		return verb + formatExpiry(e.Until) + " on " + ports
-
-	case block.Allow:
-		if r.Already {
-			return "was already allowlisted and stays allowlisted " + formatExpiry(e.Until)
-		}
-		return "is allowlisted " + formatExpiry(e.Until)
-
-	case block.Disallow:
-		return "was removed from the allowlist"
+// printReplication prints whether a change has reached the other nodes. status and confirmation may be nil.
+func printReplication(term *terminal, status *control.Status, confirmation *control.Confirmation) {
+	printClusterConfirmation(term, confirmation)
+	if confirmation != nil || status == nil {
+		return
 	}
-	return describeUnblock(r, all)
+
+	if cluster := status.Cluster; cluster != nil && cluster.Peers > 0 {
+		late := ""
+		if cluster.Alive < cluster.Peers {
+			late = "; the change reaches the others when they reconnect"
+		}
+		term.printf("  sent to the cluster: %d of %s reachable%s\n",
+			cluster.Alive, hint.Count(cluster.Peers, "peer", "peers"), late)
+	}
 }
 
-// describeUnblock is describeOutcome for an unblock.
-func describeUnblock(r *block.Result, all []block.Result) string {
-	e := &r.Entry
-	text := "was not blocked on this node"
-	if r.CancelledTotal > 0 {
-		text = "is unblocked"
-	}
-
+func printClusterConfirmation(term *terminal, c *control.Confirmation) {
 	switch {
-	case isAllowlistedUntil(all, e.Prefix, e.Until):
-	// An unblock without a grace period can appear to last up to a second, because the block table rounds the expiry
-	// up.
-	case e.Until.Sub(e.Since) <= time.Second:
-		text += " and can be blocked again immediately"
-	default:
-		text += " and will not be blocked automatically until " + formatTime(e.Until)
+	case c == nil:
+	case len(c.Unconfirmed) > 0:
+		term.printf("  WARNING: %s\n", c)
+	case c.Confirmed > 0:
+		term.printf("  %s\n", c)
 	}
-
-	// Say what happens next only if a single client can now connect again.
-	if r.CancelledTotal == 0 || r.RemainingTotal > 0 || !isSingleClient(e.Prefix) {
-		return text
-	}
-	if slices.ContainsFunc(r.Cancelled, func(b block.Entry) bool { return b.Cause == block.AuthBrute }) {
-		return text + ". Its users can log in again. " +
-			"Correct any wrong password that a device has saved, or the block may return."
-	}
-	return text + ". " + control.RetryNotice
 }
 
-// printSideEffects prints how a change interacts with other entries. all holds all results of the same request.
-func printSideEffects(to *terminal, r *block.Result, all []block.Result) {
-	e := &r.Entry
-	printAffectedBlocks(to, r.Cancelled, r.CancelledTotal, func(b *block.Entry) string {
-		if e.Prefix.Bits() > b.Prefix.Bits() {
-			return "no longer applies to " + control.ShortPrefix(e.Prefix)
+// checkExemptionsApplied returns an error if the filter may still drop a prefix that was unblocked or allowlisted.
+func checkExemptionsApplied(results []block.Result) error {
+	for _, r := range results {
+		isExemption := r.Entry.Kind == block.Clear || r.Entry.Kind == block.Allow
+		if isExemption && r.Unenforced != "" {
+			return hint.New("the agent keeps retrying; to stop dropping packets now, run `mxshieldctl off`",
+				"the eBPF filter may still drop %s: %s", control.ShortPrefix(r.Entry.Prefix), r.Unenforced)
 		}
-		return "was removed"
-	})
-	printAffectedBlocks(to, r.Overridden, r.OverriddenTotal, func(*block.Entry) string {
-		return "is overridden by this entry; run `mxshieldctl unblock` to remove the block"
-	})
-	printAffectedBlocks(to, r.Remaining, r.RemainingTotal, func(*block.Entry) string {
-		return "still applies because it is more specific; run `mxshieldctl unblock` to remove the block"
-	})
-
-	if r.Held.After(e.Until) && !isAllowlistedUntil(all, e.Prefix, r.Held) {
-		to.printf("  an earlier grace period lasts until %s\n", formatTime(r.Held))
 	}
-	if next := r.Then; next != nil {
-		to.printf("  after that, %s applies %s; `mxshieldctl unblock` removes both\n",
-			describeBlock(next), formatExpiry(next.Until))
-	}
-	for _, exempt := range r.Open {
-		to.printf("  %s inside this range is not blocked: %s\n", exempt.Prefix, exempt.Rule)
-	}
-	if r.Unenforced != "" {
-		to.printf("  WARNING: the eBPF filter has not applied this change yet: %s\n", r.Unenforced)
-	}
-}
-
-// isAllowlistedUntil reports whether one of results allowlists p until t or later. The end of a grace period at t then
-// has no effect.
-func isAllowlistedUntil(results []block.Result, p netip.Prefix, t time.Time) bool {
-	return slices.ContainsFunc(results, func(r block.Result) bool {
-		lasts := r.Entry.Until.IsZero() || !r.Entry.Until.Before(t)
-		return r.Entry.Kind == block.Allow && r.Entry.Prefix == p && lasts
-	})
-}
-
-// printAffectedBlocks prints the first blocks that a change affects. The outcome callback describes the effect on each
-// block.
-func printAffectedBlocks(to *terminal, blocks []block.Entry, total int, outcome func(*block.Entry) string) {
-	const maxShown = 10
-	for _, b := range blocks[:min(len(blocks), maxShown)] {
-		to.printf("  %s %s\n", describeBlock(&b), outcome(&b))
-	}
-	if len(blocks) >= maxShown && total > maxShown {
-		to.printf("  and %d more\n", total-maxShown)
-	}
-}
-
-func describeBlock(b *block.Entry) string {
-	return fmt.Sprintf("block %s (%s, since %s)", b.Prefix, control.DescribeCause(b.Cause), formatTime(b.Since))
+	return nil
 }

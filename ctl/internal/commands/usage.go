@@ -9,7 +9,9 @@ import (
 	"github.com/xrash/smetrics"
 )
 
-// This file builds the suggestions that are printed for an unknown or misspelled command.
+// This file builds the suggestions that are printed for an unknown or misspelled command. For example,
+// `mxshieldctl ban 192.0.2.7` gets the hint "use mxshieldctl block 192.0.2.7", and `mxshieldctl stauts` gets "did you
+// mean mxshieldctl status?".
 
 // commandSynonyms maps command names from other tools to the equivalent mxshieldctl commands.
 var commandSynonyms = map[string]string{
@@ -70,31 +72,31 @@ func unknownCommandError(cmd *cli.Context, commands []*cli.Command) error {
 // must not suggest "man", and "stop", which users type in an emergency, must not suggest "top".
 func suggestCommand(cmd *cli.Context, commands []*cli.Command) string {
 	word := cmd.Args().First()
-	key := strings.ToLower(word)
+	lowerWord := strings.ToLower(word)
 	path := commandPath(cmd)
 	commandLine := func(name string) string {
 		return "mxshieldctl " + strings.TrimSpace(path+" "+name) + formatTrailingArgs(cmd.Args().Tail())
 	}
 
-	if path == "" {
-		synonym := commandSynonyms[key]
-		task := hintsForOtherTasks[key]
+	if path == "" { // a top-level command
+		synonym := commandSynonyms[lowerWord]
+		taskHint := hintsForOtherTasks[lowerWord]
 		// `check 192.0.2.7` asks about a sender, whereas `check` and `check --config FILE` do not.
 		hasOperand := cmd.NArg() > 1 && !strings.HasPrefix(cmd.Args().Get(1), "-")
-		if synonym != "" && (task == "" || hasOperand) {
+		if synonym != "" && (taskHint == "" || hasOperand) {
 			return "use " + commandLine(synonym)
 		}
-		if task != "" {
-			return task
+		if taskHint != "" {
+			return taskHint
 		}
-	} else if synonym := subcommandSynonyms[key]; cmd.Command.Command(synonym) != nil {
+	} else if synonym := subcommandSynonyms[lowerWord]; cmd.Command.Command(synonym) != nil {
 		return "use " + commandLine(synonym)
 	}
 
 	if closest := closestCommand(word, commands); closest != "" {
 		return "did you mean " + commandLine(closest) + "?"
 	}
-	if path == "allow" {
+	if path == "allow" { // `allow 192.0.2.7` lacks the subcommand.
 		return fmt.Sprintf("use mxshieldctl allow add %.64s", word)
 	}
 	return helpHint(cmd)
@@ -121,6 +123,7 @@ func commandPath(cmd *cli.Context) string {
 	return strings.Join(names, " ")
 }
 
+// helpHint returns a hint that names the help of the current command.
 func helpHint(cmd *cli.Context) string {
 	if path := commandPath(cmd); path != "" {
 		return "see `mxshieldctl " + path + " --help`"
@@ -128,7 +131,8 @@ func helpHint(cmd *cli.Context) string {
 	return "run `mxshieldctl help` to list the commands"
 }
 
-// closestCommand returns the command name that is closest in spelling to word, or "" if none is close.
+// closestCommand returns the command name that is closest in spelling to word, or "" if none is close. A short name
+// tolerates fewer edits, or else every short word would be close to "on".
 func closestCommand(word string, commands []*cli.Command) (name string) {
 	const maxEdits = 2
 	best := maxEdits + 1

@@ -21,6 +21,7 @@ const (
 // one and pasted text comes as a batch. The channel is closed when the terminal is closed.
 func (s *Screen) Keys() <-chan []Key { return s.keys }
 
+// readKeys sends key presses to s.keys until the terminal is closed.
 func (s *Screen) readKeys() {
 	defer close(s.keys)
 
@@ -45,12 +46,17 @@ var escapeSequences = map[string]Key{
 // esc is the character that the Escape key sends, and that starts an escape sequence.
 const esc = 0x1b
 
-// decodeKeys converts terminal input to keys. It ignores unknown escape sequences.
+// decodeKeys converts terminal input to keys. For example, "j\x1b[A" becomes 'j' and Up. It ignores unknown escape
+// sequences. An esc at the very end of the input is the Escape key.
+// escapePrefixLen is the length of the "ESC [" or "ESC O" at the start of an escape sequence.
+const escapePrefixLen = 2
+
 func decodeKeys(input []byte) (keys []Key) {
 	for len(input) > 0 {
 		if input[0] == esc && len(input) > 1 {
 			n := escapeLength(input)
-			if k, ok := escapeSequences[string(input[2:n])]; ok {
+			name := string(input[escapePrefixLen:n])
+			if k, ok := escapeSequences[name]; ok {
 				keys = append(keys, k)
 			}
 			input = input[n:]
@@ -74,9 +80,9 @@ func decodeKeys(input []byte) (keys []Key) {
 // escapeLength returns the length of the escape sequence at the start of input, which has at least two bytes.
 func escapeLength(input []byte) int {
 	if input[1] != '[' && input[1] != 'O' {
-		return 2 // Alt and a character
+		return escapePrefixLen // Alt and a character
 	}
-	for i := 2; i < len(input); i++ {
+	for i := escapePrefixLen; i < len(input); i++ {
 		if isFinalByte := '@' <= input[i] && input[i] <= '~'; isFinalByte {
 			return i + 1
 		}

@@ -1,9 +1,8 @@
 // Package screen draws full-screen pages on a terminal and reads key presses.
 //
-// It uses the main screen, not the alternate one, and scrolls the existing contents out of view. Between frames the
-// terminal keeps its usual settings, except that echo and line buffering are off. The last frame therefore stays
-// readable after the program exits, and little needs restoring. Close restores the settings, and bash and zsh do so
-// after a kill -9.
+// It uses the main screen, not the alternate one, and scrolls the existing contents out of view. The last frame
+// therefore stays readable after the program exits. Between frames the terminal keeps its usual settings, except that
+// echo and line buffering are off. Close restores these two; if the program is killed instead, bash and zsh do.
 //
 // Draw escapes control characters, so text cannot inject terminal commands.
 package screen
@@ -51,8 +50,8 @@ type Screen struct {
 	keys          chan []Key
 	resizeSignals chan os.Signal
 
-	Width, Height int // terminal size as of the last Resize
-	lastFrame     []Line
+	Width, Height int    // terminal size as of the last Resize
+	lastFrame     []Line // what the screen shows now; nil if it must be cleared first
 }
 
 // IsInteractive reports whether in and out are a terminal that supports drawing pages and reading keys.
@@ -86,12 +85,13 @@ func Open(in, out *os.File) (*Screen, error) {
 // suspended program was resumed.
 func (s *Screen) ResizeSignals() <-chan os.Signal { return s.resizeSignals }
 
-// Resize reapplies the terminal settings and reads the terminal size. The next frame is redrawn in full.
+// Resize reads the terminal size, and makes the next Draw redraw everything. It also applies the terminal settings
+// again, because the shell resets them while the program is suspended.
 func (s *Screen) Resize() (err error) {
 	termios := *s.savedTermios
-	termios.Lflag &^= unix.ICANON | unix.ECHO
-	termios.Iflag &^= unix.IXON // Otherwise Ctrl-S would freeze the output.
-	termios.Cc[unix.VMIN] = 1   // A read returns as soon as there is one byte.
+	termios.Lflag &^= unix.ICANON | unix.ECHO // Turn off line buffering and echo.
+	termios.Iflag &^= unix.IXON               // Otherwise Ctrl-S would freeze the output.
+	termios.Cc[unix.VMIN] = 1                 // A read returns as soon as there is one byte.
 	termios.Cc[unix.VTIME] = 0
 	if err := unix.IoctlSetTermios(int(s.in.Fd()), unix.TCSETS, &termios); err != nil {
 		return fmt.Errorf("cannot change the terminal settings: %w", err)
@@ -126,13 +126,13 @@ func (s *Screen) Close() error {
 	return err
 }
 
-// renderFrame returns the output that updates the screen to page, for a single write. It skips unchanged lines to avoid
-// flicker.
+// renderFrame returns the output that updates the screen to page, for a single write, and records page as s.lastFrame.
+// It skips unchanged lines to avoid flicker.
 func (s *Screen) renderFrame(page []Line) string {
-	var b strings.Builder
-	b.WriteString(beginFrame)
+	var frame strings.Builder
+	frame.WriteString(beginFrame)
 	if s.lastFrame == nil {
-		b.WriteString(clearScreen)
+		frame.WriteString(clearScreen)
 	}
 
 	for row := range max(len(page), len(s.lastFrame)) {
@@ -148,21 +148,22 @@ func (s *Screen) renderFrame(page []Line) string {
 		if line.Style == Reverse {
 			text = Pad(text, s.Width)
 		}
-		fmt.Fprintf(&b, moveTo, row+1, 1)
-		b.WriteString(string(line.Style) + text + resetStyle)
+		fmt.Fprintf(&frame, moveTo, row+1, 1)
+		frame.WriteString(string(line.Style) + text + resetStyle)
 		// Erase the rest of the line, unless the text fills it. In a full line the cursor stays on the last character,
 		// which would be erased too.
 		if Width(text) < s.Width {
-			b.WriteString(eraseLine)
+			frame.WriteString(eraseLine)
 		}
 	}
 
+	// Leave the cursor after the last line, where a prompt expects its reply.
 	if n := len(page); n > 0 {
 		column := min(Width(page[n-1].Text)+1, s.Width)
-		fmt.Fprintf(&b, moveTo, n, column)
+		fmt.Fprintf(&frame, moveTo, n, column)
 	}
-	b.WriteString(endFrame)
+	frame.WriteString(endFrame)
 
 	s.lastFrame = append([]Line{}, page...) // not nil, even for an empty page
-	return b.String()
+	return frame.String()
 }

@@ -20,7 +20,7 @@ func Width(s string) (n int) {
 // runeWidth returns the number of columns that most terminals use for r. If a terminal uses more, the line is cut off
 // but the layout stays intact, because Draw disables line wrapping.
 func runeWidth(r rune) int {
-	if unicode.In(r, unicode.Mn, unicode.Me, unicode.Cf) {
+	if unicode.In(r, unicode.Mn, unicode.Me, unicode.Cf) { // combining marks and invisible format characters
 		return 0
 	}
 	switch width.LookupRune(r).Kind() {
@@ -30,11 +30,11 @@ func runeWidth(r rune) int {
 	return 1
 }
 
-// bytesThatFit returns how many bytes of the printable text s fit into n columns.
-func bytesThatFit(s string, n int) int {
+// bytesThatFit returns how many bytes of the printable text s fit into the given number of columns.
+func bytesThatFit(s string, columns int) int {
 	for i, r := range s {
-		n -= runeWidth(r)
-		if n < 0 {
+		columns -= runeWidth(r)
+		if columns < 0 {
 			return i
 		}
 	}
@@ -67,10 +67,14 @@ func Wrap(s string, n int) (lines []string) {
 	leadingSpaces := len(s) - len(strings.TrimLeft(s, " "))
 	indent := strings.Repeat(" ", min(leadingSpaces+2, maxIndent))
 
-	for n >= minWidth {
+	if n < minWidth {
+		return []string{s}
+	}
+
+	for {
 		end := bytesThatFit(s, n)
 		if end == len(s) {
-			break
+			return append(lines, s)
 		}
 
 		// Break after the last space, unless the first word alone is too long.
@@ -81,5 +85,4 @@ func Wrap(s string, n int) (lines []string) {
 		lines = append(lines, strings.TrimRight(s[:end], " "))
 		s = indent + strings.TrimLeft(s[end:], " ")
 	}
-	return append(lines, s)
 }
