@@ -8,8 +8,11 @@ import (
 	"strings"
 )
 
-//go:embed *.md mxshield.yaml
+//go:embed *.md
 var files embed.FS
+
+//go:embed mxshield.yaml
+var sampleConfig string
 
 // Page is the Markdown text of one topic of the manual.
 type Page struct {
@@ -19,13 +22,7 @@ type Page struct {
 }
 
 // Config returns the sample config, which lists and explains all keys.
-func Config() string {
-	b, err := files.ReadFile("mxshield.yaml")
-	if err != nil {
-		panic(err) // The file is embedded at build time.
-	}
-	return string(b)
-}
+func Config() string { return sampleConfig }
 
 // markerRE matches the comment that begins or ends a generated section, with the blank line that follows it.
 var markerRE = regexp.MustCompile(`(?m)^<!-- .* -->\n\n?`)
@@ -38,8 +35,7 @@ func Pages() (all []Page, err error) {
 	}
 
 	for _, entry := range entries {
-		topic, isMarkdown := strings.CutSuffix(entry.Name(), ".md")
-		if !isMarkdown || entry.Name() == indexFile {
+		if entry.Name() == indexFile {
 			continue
 		}
 
@@ -48,6 +44,7 @@ func Pages() (all []Page, err error) {
 			return nil, err
 		}
 
+		topic := strings.TrimSuffix(entry.Name(), ".md")
 		text := markerRE.ReplaceAllString(string(data), "")
 		if topic == "config" {
 			text += "\n" + Config()

@@ -41,7 +41,7 @@ func (c *ctl) resolveNames(ctx context.Context, args []string) (addrs []string, 
 			return nil, newUsageError("for a mail domain, give the IP address or host name of its mail server",
 				"%q is not an IP address or a resolvable host name: %v", arg, err)
 		}
-		fmt.Fprintf(c.err, "%s resolves to %s\n", arg, strings.Join(found, ", "))
+		c.notef("%s resolves to %s", arg, strings.Join(found, ", "))
 		addrs = append(addrs, found...)
 	}
 	return addrs, nil

@@ -42,24 +42,17 @@ type agentClient struct {
 	// These are the paths of the control socket, the pinned BPF objects and the state directory.
 	socket, pins, stateDir string
 
-	fallback  *offlineFallback // replaces the agent once it is found to be unreachable; nil until then
-	agentHung bool             // whether the agent accepts connections but does not respond
+	// These fields are set once the agent has been found to be stopped or hung.
+	downErr        error           // why the agent is unreachable
+	agentHung      bool            // whether the agent accepts connections but does not respond
+	fallback       *offline.Agent  // serves requests in place of the agent; nil until it has been opened
+	fallbackClient *control.Client // sends requests to fallback
+	notice         string          // tells the user that the responses come from the fallback
+	noticeShown    bool
 }
 
 // A sendFunc sends one request through a client and decodes the response.
 type sendFunc func(context.Context, *control.Client) error
-
-// offlineFallback holds the client's state after the agent was found to be unreachable.
-type offlineFallback struct {
-	err    error           // why the agent is unreachable
-	client *control.Client // serves requests offline, in place of the agent; may be nil
-	close  func()
-
-	// notice is the warning that responses are produced without the agent. It includes the number of sources that the
-	// kernel still drops.
-	notice      string
-	noticeShown bool // whether the offline notice has been printed
-}
 
 // get sends a GET request and decodes the response. Its strings are sanitized, so tables can print them directly.
 func (a *agentClient) get(ctx context.Context, path string, query url.Values, response any) error {
@@ -138,8 +131,8 @@ const startupTimeout = 3 * time.Second
 // sendWithRetry sends a request to the agent, and retries for up to startupTimeout while the agent is starting. Once
 // the agent has been found unreachable, it returns that error without trying again.
 func (a *agentClient) sendWithRetry(ctx context.Context, send sendFunc) error {
-	if a.fallback != nil {
-		return a.fallback.err
+	if a.downErr != nil {
+		return a.downErr
 	}
 
 	const retryInterval = 20 * time.Millisecond
@@ -240,40 +233,40 @@ var offlinePaths = map[string]struct{ isChange bool }{
 // unreachable.
 func (a *agentClient) sendOffline(ctx context.Context, path string, send sendFunc, connErr error) error {
 	route, worksOffline := offlinePaths[path]
-	if a.fallback == nil {
-		a.fallback = &offlineFallback{err: connErr}
+	if a.downErr == nil {
+		a.downErr = connErr
 		if worksOffline {
 			a.openFallback(route.isChange)
 		}
 	}
-	if !worksOffline || !a.isOffline() {
-		return a.fallback.err
+	if !worksOffline || a.fallback == nil {
+		return a.downErr
 	}
 
-	err := send(ctx, a.fallback.client)
+	err := send(ctx, a.fallbackClient)
 	if statusOf(err) == http.StatusNotImplemented {
-		return hint.New(startAgentHint, "%w; this command requires a running agent", a.fallback.err)
+		return hint.New(startAgentHint, "%w; this command requires a running agent", a.downErr)
 	}
-	if err == nil && !a.fallback.noticeShown {
-		a.fallback.noticeShown = true
-		fmt.Fprint(a.term.err, a.fallback.notice)
+	if err == nil && !a.noticeShown {
+		a.noticeShown = true
+		fmt.Fprint(a.term.err, a.notice)
 	}
 	return err
 }
 
 // openFallback opens the state file and the pinned BPF maps, and prepares the notice that tells the user that responses
-// are produced without the agent.
+// are produced without the agent. If that fails, it adds the cause to a.downErr.
 func (a *agentClient) openFallback(isChange bool) {
 	offlineAgent, err := offline.Open(a.stateDir, a.pins, currentUser())
 	if err != nil {
-		a.fallback.err = wrapOfflineError(a.fallback.err, err)
+		a.downErr = wrapOfflineError(a.downErr, err)
 		return
 	}
 
-	a.fallback.client = control.NewLocalClient(offlineAgent)
-	a.fallback.close = offlineAgent.Close
-	a.fallback.notice = fmt.Sprintf("note: %v; %s\nnote: %s\n",
-		a.fallback.err, offlineCaveat(offlineAgent, isChange), formatStillDroppedCount(offlineAgent.Dropped()))
+	a.fallback = offlineAgent
+	a.fallbackClient = control.NewLocalClient(offlineAgent)
+	a.notice = fmt.Sprintf("note: %v; %s\nnote: %s\n",
+		a.downErr, offlineCaveat(offlineAgent, isChange), formatStillDroppedCount(offlineAgent.Dropped()))
 }
 
 // currentUser describes the user who runs this program, for the history of changes.
@@ -331,28 +324,17 @@ func formatStillDroppedCount(n int) string {
 // unreachable, which has just been printed.
 func (a *agentClient) printStillDroppedCount(err error) {
 	// Print nothing if the user has no access to the agent, or has already seen the number of blocked clients.
-	alreadyShown := a.fallback != nil && a.fallback.noticeShown
-	if errors.Is(err, fs.ErrPermission) || alreadyShown {
+	if errors.Is(err, fs.ErrPermission) || a.noticeShown {
 		return
 	}
 
 	n, err := offline.Dropped(a.pins)
 	if err != nil {
-		fmt.Fprintln(a.term.err, "note: existing blocks stay in effect until they expire; "+
+		a.term.notef("note: existing blocks stay in effect until they expire; " +
 			"run `sudo mxshieldctl off` to stop blocking now")
 		return
 	}
-	fmt.Fprintln(a.term.err, "note: "+formatStillDroppedCount(n))
-}
-
-// isOffline reports whether responses come from the offline fallback.
-func (a *agentClient) isOffline() bool { return a.fallback != nil && a.fallback.client != nil }
-
-// closeFallback releases the resources that openFallback acquired.
-func (a *agentClient) closeFallback() {
-	if a.isOffline() {
-		a.fallback.close()
-	}
+	a.term.notef("note: %s", formatStillDroppedCount(n))
 }
 
 // wrapOldAgentError replaces the "no such request" error of a 0.1.0 agent with a hint to restart the agent.

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -28,11 +28,11 @@ const (
 	exitBlocked  = 5
 )
 
-// errBlocked makes `why --exit-code` exit with exitBlocked. It does not indicate a failure.
-var errBlocked = errors.New("blocked")
+// An exitCode is returned as an error by a command that has printed its result, but must exit with that code. For
+// example, `why --exit-code` returns exitCode(exitBlocked). It does not indicate a failure, and is not printed.
+type exitCode int
 
-// errUnknownSenderName makes the why command exit with exitUsage after it has reported that a name matches no sender.
-var errUnknownSenderName = errors.New("unknown sender name")
+func (c exitCode) Error() string { return fmt.Sprint("exit code ", int(c)) }
 
 // usageError reports an invalid command line.
 type usageError struct{ error }
@@ -56,8 +56,9 @@ type ctl struct {
 	*agentClient
 
 	// resolve returns the IP addresses of a host name.
-	resolve    func(ctx context.Context, name string) ([]string, error)
-	longOutput bool // whether the why command was run with --long
+	resolve       func(ctx context.Context, name string) ([]string, error)
+	longOutput    bool // whether the why command was run with --long
+	isHealthCheck bool // whether the command is `status --check`
 }
 
 func newCtl(stdout, stderr io.Writer) *ctl {
@@ -78,21 +79,23 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	if err == nil {
 		err = app.RunContext(ctx, ordered)
 	}
-	defer c.closeFallback()
+	if c.fallback != nil {
+		defer c.fallback.Close()
+	}
 
-	// Some errors only carry the exit code of a result that the command has printed. Such a command has failed only if
-	// its output could not be written.
-	code, isResult := resultCode(err)
-	isHealthCheck := errors.As(err, new(healthExitError)) ||
-		(slices.Contains(args, "status") && slices.Contains(args, "--check"))
-	if isResult {
+	// A command that has printed its result has failed only if the output could not be written.
+	code, isResult := errors.AsType[exitCode](err)
+	if err == nil || isResult {
 		err = control.OutputError(c.out)
 	}
 	if err == nil {
-		return code
+		return int(code)
 	}
 
 	control.PrintError(stderr, err)
+
+	// If the command line is invalid, the status command has not run and cannot have set c.isHealthCheck.
+	isHealthCheck := c.isHealthCheck || (slices.Contains(args, "status") && slices.Contains(args, "--check"))
 	switch {
 	// Monitoring systems interpret exit code 2 (exitUsage) as CRITICAL, so a failed `status --check` exits with
 	// UNKNOWN.
@@ -109,20 +112,6 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		return exitUsage
 	}
 	return exitFailed
-}
-
-// resultCode returns the exit code of a command that has printed its result. It returns false if err is a failure.
-func resultCode(err error) (code int, ok bool) {
-	var health healthExitError
-	switch {
-	case errors.As(err, &health):
-		return int(health), true
-	case errors.Is(err, errBlocked):
-		return exitBlocked, true
-	case errors.Is(err, errUnknownSenderName):
-		return exitUsage, true
-	}
-	return exitOK, err == nil
 }
 
 // newApp returns the definition of the program for the cli library: its global flags and all commands.
@@ -167,7 +156,7 @@ func (c *ctl) newApp() *cli.App {
 		},
 		Action: func(cmd *cli.Context) error {
 			if cmd.NArg() > 0 {
-				return unknownCommandError(cmd, cmd.App.Commands)
+				return unknownCommandError(cmd)
 			}
 			return cli.ShowAppHelp(cmd)
 		},
@@ -256,11 +245,6 @@ func inheritedFlag(cmd *cli.Context, flag string) string {
 // accepted after the command name. It also installs the handlers for usage errors.
 func (c *ctl) addCommonFlags(command *cli.Command, output cli.Flag) {
 	command.OnUsageError = onUsageError
-	for _, f := range command.Flags {
-		if b, ok := f.(*cli.BoolFlag); ok {
-			b.DisableDefaultText = true // Omit "(default: false)" from the help.
-		}
-	}
 	for _, sub := range command.Subcommands {
 		c.addCommonFlags(sub, output)
 	}
@@ -269,7 +253,7 @@ func (c *ctl) addCommonFlags(command *cli.Command, output cli.Flag) {
 	if command.Action == nil {
 		command.Action = func(cmd *cli.Context) error {
 			if cmd.NArg() > 0 {
-				return unknownCommandError(cmd, command.Subcommands)
+				return unknownCommandError(cmd)
 			}
 			return cli.ShowSubcommandHelp(cmd)
 		}
@@ -302,23 +286,40 @@ func (c *ctl) withCommonFlags(action cli.ActionFunc) cli.ActionFunc {
 	}
 }
 
-// unlimited is the maximum number of arguments of a command that takes any number.
-const unlimited = math.MaxInt
-
-// checkArgCount returns a usage error unless the command has between minArgs and maxArgs arguments.
-func checkArgCount(cmd *cli.Context, minArgs, maxArgs int, synopsis string) error {
-	if cmd.NArg() < minArgs || cmd.NArg() > maxArgs {
-		return newUsageError(helpHint(cmd), "usage: mxshieldctl %s", synopsis)
-	}
-	return nil
-}
-
-// withArgs returns an action that checks the number of arguments with checkArgCount and then calls action.
-func withArgs(minArgs, maxArgs int, synopsis string, action cli.ActionFunc) cli.ActionFunc {
+// checkArgs returns an action that checks the number of arguments against the command's ArgsUsage, and then calls
+// action. An ArgsUsage of "" permits no argument, "X" requires one, "[X]" permits one, and "X..." requires at least
+// one. synopsis is shown in the error.
+func checkArgs(synopsis string, action cli.ActionFunc) cli.ActionFunc {
 	return func(cmd *cli.Context) error {
-		if err := checkArgCount(cmd, minArgs, maxArgs, synopsis); err != nil {
-			return err
+		usage := cmd.Command.ArgsUsage
+		var ok bool
+		switch {
+		case usage == "":
+			ok = cmd.NArg() == 0
+		case strings.HasPrefix(usage, "["):
+			ok = cmd.NArg() <= 1
+		case strings.HasSuffix(usage, "..."):
+			ok = cmd.NArg() >= 1
+		default:
+			ok = cmd.NArg() == 1
+		}
+
+		if !ok {
+			return newSynopsisError(cmd, synopsis)
 		}
 		return action(cmd)
 	}
+}
+
+// newSynopsisError returns the usage error for a command with the wrong arguments.
+func newSynopsisError(cmd *cli.Context, synopsis string) error {
+	return newUsageError(helpHint(cmd), "usage: mxshieldctl %s", synopsis)
+}
+
+// stringFlag returns a flag without a default value. A word in backquotes in usage is the placeholder for the value.
+func stringFlag(name, usage string) cli.Flag { return &cli.StringFlag{Name: name, Usage: usage} }
+
+// boolFlag returns a flag that takes no value. Its help omits "(default: false)".
+func boolFlag(name, usage string) cli.Flag {
+	return &cli.BoolFlag{Name: name, Usage: usage, DisableDefaultText: true}
 }

@@ -44,14 +44,8 @@ var (
 		Usage: "read the list from `FILE` (- for standard input): one IP address or CIDR range per line, " +
 			"or the output of fail2ban-client, ipset save or cscli -o json",
 	}
-	dryRunFlag = &cli.BoolFlag{
-		Name:  "dry-run",
-		Usage: "show the clients with mail credit on the list and change nothing",
-	}
-	skipKnownFlag = &cli.BoolFlag{
-		Name:  "skip-known",
-		Usage: "skip IP addresses and networks that contain a client with mail credit",
-	}
+	dryRunFlag    = boolFlag("dry-run", "show the clients with mail credit on the list and change nothing")
+	skipKnownFlag = boolFlag("skip-known", "skip IP addresses and networks that contain a client with mail credit")
 )
 
 // isBulkChange reports whether the command has several prefixes, or a flag that only the bulk request supports.
@@ -154,11 +148,11 @@ func readPrefixFile(term *terminal, path string, kind block.Kind) ([]netip.Prefi
 	}
 
 	if list.LeftOut > 0 {
-		fmt.Fprintf(term.err, "note: skipped %s (private, loopback or multicast)\n",
+		term.notef("note: skipped %s (private, loopback or multicast)",
 			hint.Count(list.LeftOut, "network", "networks"))
 	}
 	if list.Spared > 0 {
-		fmt.Fprintf(term.err, "note: skipped %s that the list does not %s (%s)\n",
+		term.notef("note: skipped %s that the list does not %s (%s)",
 			hint.Count(list.Spared, "entry", "entries"), verb, formatSkippedLines(list))
 	}
 	return list.Prefixes, nil
@@ -229,7 +223,7 @@ func printOrderSummary(term *terminal, summary *control.OrderSummary, verb strin
 	if summary.Unchecked {
 		term.println("  WARNING: the agent is unreachable, so the list was not checked for clients with mail credit")
 	}
-	printClusterConfirmation(term, summary.Cluster)
+	printReplication(term, nil, summary.Cluster)
 }
 
 // printRejections prints the first distinct reasons for which the agent rejected requested changes.

@@ -22,11 +22,11 @@ func abuseReportCommand(c *ctl) *cli.Command {
 			"which must include its headers.\n" +
 			"The report is only printed unless --send is given. On a terminal, --send prompts for confirmation.",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "send", Usage: "send the report"},
-			&cli.StringFlag{Name: "to", Usage: "send the report to `EMAIL` instead of the network's abuse contact"},
-			&cli.BoolFlag{Name: "yes", Usage: "do not prompt for confirmation"},
+			boolFlag("send", "send the report"),
+			stringFlag("to", "send the report to `EMAIL` instead of the network's abuse contact"),
+			boolFlag("yes", "do not prompt for confirmation"),
 		},
-		Action: withArgs(1, 1, "report ADDR|FILE|- [--send] [--to EMAIL]", c.runAbuseReport),
+		Action: checkArgs("report ADDR|FILE|- [--send] [--to EMAIL]", c.runAbuseReport),
 	}
 }
 
@@ -43,7 +43,7 @@ func (c *ctl) runAbuseReport(cmd *cli.Context) error {
 		return c.render(report, func() {
 			printAbuseReport(c.terminal, &report)
 			if canBeSent {
-				fmt.Fprintln(c.err, "The report was not sent. Add --send to send it.")
+				c.notef("The report was not sent. Add --send to send it.")
 			}
 		})
 	}
@@ -56,7 +56,7 @@ func (c *ctl) runAbuseReport(cmd *cli.Context) error {
 			return err
 		}
 		if !yes {
-			fmt.Fprintln(c.err, "The report was not sent.")
+			c.notef("The report was not sent.")
 			return nil
 		}
 	}
@@ -108,7 +108,7 @@ func printAbuseReport(term *terminal, report *control.AbuseReport) {
 	}
 
 	if report.Earlier != "" {
-		fmt.Fprintf(term.err, "The report cannot be sent now: %s.\n", report.Earlier)
+		term.notef("The report cannot be sent now: %s.", report.Earlier)
 	}
 }
 

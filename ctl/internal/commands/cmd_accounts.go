@@ -25,7 +25,7 @@ func accountsCommand(c *ctl) *cli.Command {
 		Description: "Without LOGIN, lists the accounts that need attention. " +
 			"With LOGIN, shows the networks from which the account logs in\n" +
 			"and its failed logins. A LOGIN without a domain matches that user name in every domain.",
-		Action:      withArgs(0, 1, "accounts [LOGIN]", c.showAccounts),
+		Action:      checkArgs("accounts [LOGIN]", c.showAccounts),
 		Subcommands: []*cli.Command{accountsClearCommand(c), accountsForgetCommand(c), accountsQueueCommand(c)},
 	}
 }
@@ -35,7 +35,7 @@ func accountsForgetCommand(c *ctl) *cli.Command {
 		Name:      "forget",
 		Usage:     "delete all stored data about an account",
 		ArgsUsage: "LOGIN",
-		Action: withArgs(1, 1, "accounts forget LOGIN", func(cmd *cli.Context) error {
+		Action: checkArgs("accounts forget LOGIN", func(cmd *cli.Context) error {
 			return c.postChange(cmd.Context, "/v1/accounts/forget", control.AccountRequest{Login: cmd.Args().First()})
 		}),
 	}

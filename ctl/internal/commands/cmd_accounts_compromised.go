@@ -25,17 +25,14 @@ func accountsClearCommand(c *ctl) *cli.Command {
 			"After --false-positive, the same sending pattern does not raise another alert.\n" +
 			"If unlock_hook is configured, the account is also unlocked.",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "false-positive", Usage: "record that the account's owner sent the mail"},
-			&cli.BoolFlag{
-				Name: "fixed",
-				Usage: "record that the account was compromised and is now secured " +
-					"(password changed or script removed)",
-			},
+			boolFlag("false-positive", "record that the account's owner sent the mail"),
+			boolFlag("fixed", "record that the account was compromised and is now secured "+
+				"(password changed or script removed)"),
 			// These are the former names of the two flags.
 			&cli.BoolFlag{Name: "was-him", Hidden: true},
 			&cli.BoolFlag{Name: "mended", Hidden: true},
 		},
-		Action: withArgs(1, 1, "accounts clear LOGIN --false-positive|--fixed", c.clearAccount),
+		Action: checkArgs("accounts clear LOGIN --false-positive|--fixed", c.clearAccount),
 	}
 }
 
@@ -62,7 +59,7 @@ func accountsQueueCommand(c *ctl) *cli.Command {
 		Description: "Prints one queue ID per line, " +
 			"as input for the command that removes messages from the mail queue.\n" +
 			"`mxshieldctl accounts LOGIN` shows that command for the local mail server.",
-		Action: withArgs(1, 1, "accounts queue LOGIN", c.showQueueIDs),
+		Action: checkArgs("accounts queue LOGIN", c.showQueueIDs),
 	}
 }
 

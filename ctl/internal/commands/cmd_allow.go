@@ -2,7 +2,6 @@ package commands
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"net/url"
 	"slices"
@@ -43,7 +42,7 @@ func allowCommand(c *ctl) *cli.Command {
 				Name:      "remove",
 				Usage:     "remove an allowlist entry",
 				ArgsUsage: "PREFIX|NAME",
-				Action: withArgs(1, 1, "allow remove PREFIX|NAME", func(cmd *cli.Context) error {
+				Action: checkArgs("allow remove PREFIX|NAME", func(cmd *cli.Context) error {
 					req := control.BlockRequest{Prefix: trimBrackets(cmd.Args().First())}
 					return c.postChange(cmd.Context, "/v1/disallow", req)
 				}),
@@ -51,11 +50,11 @@ func allowCommand(c *ctl) *cli.Command {
 			{
 				Name:  "list",
 				Usage: "list the allowlist entries, including those from the config",
-				Flags: []cli.Flag{&cli.BoolFlag{
-					Name:  "all",
-					Usage: "also list built-in entries, such as own IP addresses, private ranges and large providers",
-				}},
-				Action: withArgs(0, 0, "allow list [--all]", c.listAllows),
+				Flags: []cli.Flag{
+					boolFlag("all",
+						"also list built-in entries, such as own IP addresses, private ranges and large providers"),
+				},
+				Action: checkArgs("allow list [--all]", c.listAllows),
 			},
 		},
 	}
@@ -66,8 +65,8 @@ func (c *ctl) addAllow(cmd *cli.Context) error {
 	if isBulkChange(cmd) {
 		return c.runBulkChange(cmd, "allow add", block.Allow, cmd.String("for"))
 	}
-	if err := checkArgCount(cmd, 1, 1, "allow add PREFIX|NAME [--for DURATION] [--reason TEXT]"); err != nil {
-		return err
+	if cmd.NArg() == 0 {
+		return newSynopsisError(cmd, "allow add PREFIX|NAME [--for DURATION] [--reason TEXT]")
 	}
 
 	entry := trimBrackets(cmd.Args().First())
@@ -99,15 +98,6 @@ func printNameAllowResult(term *terminal, path string, entry *control.Sender) {
 	}
 }
 
-// warnNotReplicated warns that a change to a DNS-based allowlist entry applies only to this node. It prints nothing if
-// the node has no peers.
-func (c *ctl) warnNotReplicated(ctx context.Context) {
-	status := c.fetchStatus(ctx)
-	if status != nil && status.Cluster != nil && status.Cluster.Peers > 0 {
-		c.println("  DNS-based entries are not replicated: run the same command on the other nodes")
-	}
-}
-
 // listAllows implements `allow list`.
 func (c *ctl) listAllows(cmd *cli.Context) error {
 	manual := []control.Listed{}
@@ -121,10 +111,10 @@ func (c *ctl) listAllows(cmd *cli.Context) error {
 
 	var status control.Status
 	if err := c.get(cmd.Context, "/v1/status", nil, &status); err != nil {
-		if !c.isOffline() {
+		if c.fallback == nil {
 			return err
 		}
-		fmt.Fprintln(c.err, "note: entries from the config and DNS-based entries cannot be listed without the agent")
+		c.notef("note: entries from the config and DNS-based entries cannot be listed without the agent")
 	}
 	neverBlocked := []block.Never{}
 	for _, entry := range status.Never {
@@ -168,14 +158,14 @@ func printAllows(
 		prefix := control.ShortPrefix(e.Prefix)
 		addRow(allowSourceManual, prefix, formatTimeCell(e.Since), formatExpiryCell(e.Until),
 			e.Used, cmp.Or(e.By, "-"), e.Origin, quoteIfNonEmpty(e.Reason))
-		reviewHints = append(reviewHints, allowReviewHint(prefix, e.Until, e.Used, status.Now))
+		reviewHints = appendReviewHint(reviewHints, prefix, e.Until, e.Used, status.Now)
 	}
 
 	for _, e := range status.Senders {
 		source, origin := allowSourceConfig, "config"
 		if e.By != "" { // An operator has added the entry.
 			source, origin = allowSourceManual, status.Node
-			reviewHints = append(reviewHints, allowReviewHint(e.Rule, e.Until, e.Used, status.Now))
+			reviewHints = appendReviewHint(reviewHints, e.Rule, e.Until, e.Used, status.Now)
 		} else if e.Preset {
 			source, origin = allowSourceProviders, "big_senders"
 		}
@@ -208,8 +198,6 @@ func printAllows(
 		term.printf("%s not shown (big_senders); use --all to list every entry\n",
 			hint.Count(hidden, "large provider", "large providers"))
 	}
-
-	reviewHints = slices.DeleteFunc(reviewHints, func(text string) bool { return text == "" })
 	term.printLines(reviewHints[:min(len(reviewHints), maxReviewHints)])
 }
 
@@ -221,29 +209,27 @@ const (
 	maxReviewHints     = 10
 )
 
-// allowReviewHint returns a suggestion to review an allowlist entry, or "" if the entry needs no review. used is the
-// number of blocks that the entry has prevented.
-func allowReviewHint(name string, until time.Time, used uint64, now time.Time) string {
+// appendReviewHint appends a suggestion to hints if an allowlist entry needs review. used is the number of blocks that
+// the entry has prevented.
+func appendReviewHint(hints []string, name string, until time.Time, used uint64, now time.Time) []string {
 	usage := name + " has prevented " + hint.Count(used, "block", "blocks")
 	expiresSoon := !until.IsZero() && until.Sub(now) < reviewExpiryWindow
 	switch {
 	case used > 0 && expiresSoon:
-		return fmt.Sprintf("%s and expires soon; to extend it, run: mxshieldctl allow add %s --for 30d", usage, name)
+		return append(hints, usage+" and expires soon; to extend it, run: mxshieldctl allow add "+name+" --for 30d")
 	case used >= reviewUseThreshold:
-		return fmt.Sprintf("%s; if it is no longer needed, run: mxshieldctl allow remove %s", usage, name)
+		return append(hints, usage+"; if it is no longer needed, run: mxshieldctl allow remove "+name)
 	}
-	return ""
+	return hints
 }
 
 // formatNameAllowSince formats the time at which a DNS-based entry was added or, for one from the config, refreshed.
 func formatNameAllowSince(entry *control.Sender) string {
-	switch {
-	case !entry.Since.IsZero():
-		return formatTimeCell(entry.Since)
-	case !entry.Refreshed.IsZero():
-		return formatTimeCell(entry.Refreshed)
+	since := cmp.Or(entry.Since, entry.Refreshed)
+	if since.IsZero() {
+		return "-"
 	}
-	return "-"
+	return formatTimeCell(since)
 }
 
 func formatNameAllowReason(entry *control.Sender) string {

@@ -24,8 +24,8 @@ import (
 
 // The allow, feed and other commands also use these flags.
 var (
-	durationFlag = &cli.StringFlag{Name: "for", Usage: "expire after `DURATION`, such as 90m, 72h, 3d or forever"}
-	reasonFlag   = &cli.StringFlag{Name: "reason", Usage: "record `TEXT` as the reason (not replicated to peers)"}
+	durationFlag = stringFlag("for", "expire after `DURATION`, such as 90m, 72h, 3d or forever")
+	reasonFlag   = stringFlag("reason", "record `TEXT` as the reason (not replicated to peers)")
 )
 
 // precheckTimeout limits the optional requests that are sent to the agent before a block, such as the query for the
@@ -43,12 +43,9 @@ func blockCommand(c *ctl) *cli.Command {
 			"see `mxshieldctl feed`.",
 		Flags: []cli.Flag{
 			durationFlag, reasonFlag, fileFlag, dryRunFlag, skipKnownFlag,
-			&cli.StringFlag{Name: "name", Usage: "store a long list as the feed `NAME` (default: the file name)"},
-			&cli.StringFlag{
-				Name:  "as",
-				Usage: "block all networks of the autonomous system `NUMBER` (requires geoip in the config)",
-			},
-			&cli.BoolFlag{Name: "yes", Usage: "do not prompt for confirmation before blocking a network"},
+			stringFlag("name", "store a long list as the feed `NAME` (default: the file name)"),
+			stringFlag("as", "block all networks of the autonomous system `NUMBER` (requires geoip in the config)"),
+			boolFlag("yes", "do not prompt for confirmation before blocking a network"),
 		},
 		Action: func(cmd *cli.Context) error {
 			if cmd.IsSet("as") {
@@ -64,8 +61,8 @@ func blockCommand(c *ctl) *cli.Command {
 
 // blockSinglePrefix blocks the single prefix that is given as the command's argument.
 func (c *ctl) blockSinglePrefix(cmd *cli.Context) error {
-	if err := checkArgCount(cmd, 1, 1, "block PREFIX [--for DURATION] [--reason TEXT]"); err != nil {
-		return err
+	if cmd.NArg() != 1 {
+		return newSynopsisError(cmd, "block PREFIX [--for DURATION] [--reason TEXT]")
 	}
 	addrs, err := c.requireAddrs(cmd.Context, "block", cmd.Args().Slice())
 	if err != nil {

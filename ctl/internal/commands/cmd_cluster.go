@@ -24,7 +24,7 @@ func peersCommand(c *ctl) *cli.Command {
 			"that this node holds from each node, and MISSING those\n" +
 			"it has yet to receive. CLOCK is how far the peer's clock is ahead. " +
 			"PROTOCOL is the negotiated protocol version.",
-		Action: withArgs(0, 0, "peers", func(cmd *cli.Context) error {
+		Action: checkArgs("peers", func(cmd *cli.Context) error {
 			return show(cmd.Context, c, "/v1/peers", nil, printPeers)
 		}),
 	}
@@ -122,7 +122,7 @@ func originCommand(c *ctl) *cli.Command {
 			Name:      name,
 			Usage:     usage,
 			ArgsUsage: "NODE",
-			Action: withArgs(1, 1, "origin "+name+" NODE", func(cmd *cli.Context) error {
+			Action: checkArgs("origin "+name+" NODE", func(cmd *cli.Context) error {
 				req := control.OriginRequest{Do: name, Node: cmd.Args().First()}
 				return c.postChange(cmd.Context, "/v1/origin", req)
 			}),
@@ -170,7 +170,7 @@ func addKeyCommand(c *ctl) *cli.Command {
 		ArgsUsage: "[FILE]",
 		Description: "Reads the key from FILE or standard input, " +
 			"because other users could see a key on the command line.",
-		Action: withArgs(0, 1, "cluster key add [FILE]", func(cmd *cli.Context) error {
+		Action: checkArgs("cluster key add [FILE]", func(cmd *cli.Context) error {
 			key, err := readKey(c.terminal, cmd.Args().First())
 			if err != nil {
 				return err
@@ -186,8 +186,8 @@ func changeKeyCommand(c *ctl, name, usage string) *cli.Command {
 		Name:      name,
 		Usage:     usage,
 		ArgsUsage: "ID",
-		Flags:     []cli.Flag{&cli.BoolFlag{Name: "force", Usage: "proceed even if a peer may become unreachable"}},
-		Action: withArgs(1, 1, "cluster key "+name+" ID [--force]", func(cmd *cli.Context) error {
+		Flags:     []cli.Flag{boolFlag("force", "proceed even if a peer may become unreachable")},
+		Action: checkArgs("cluster key "+name+" ID [--force]", func(cmd *cli.Context) error {
 			req := control.KeyRequest{Do: name, ID: cmd.Args().First(), Force: cmd.Bool("force")}
 			return c.postChange(cmd.Context, "/v1/cluster/key", req)
 		}),
@@ -198,7 +198,7 @@ func listKeysCommand(c *ctl) *cli.Command {
 	return &cli.Command{
 		Name:  "list",
 		Usage: "list the keys and the nodes that have them",
-		Action: withArgs(0, 0, "cluster key list", func(cmd *cli.Context) error {
+		Action: checkArgs("cluster key list", func(cmd *cli.Context) error {
 			return show(cmd.Context, c, "/v1/cluster/keys", nil, printKeys)
 		}),
 	}

@@ -35,7 +35,7 @@ func newKeyCommand(c *ctl) *cli.Command {
 		Description: "Writes a new key to FILE, such as /etc/mxshield/cluster.key, readable only by its owner. " +
 			"Copy the file to every node.\n" +
 			"Without FILE, the key is printed.",
-		Action: withArgs(0, 1, "cluster key new [FILE]", c.createKey),
+		Action: checkArgs("cluster key new [FILE]", c.createKey),
 	}
 }
 
@@ -185,8 +185,8 @@ func readKey(term *terminal, path string) (string, error) {
 
 	if info, err := in.Stat(); err == nil && info.Mode().IsRegular() {
 		if exposure := describeExposure(info); exposure != "" {
-			fmt.Fprintf(term.err, "WARNING: the key file %s; if the key may have leaked, "+
-				"create a new key with `mxshieldctl cluster key new FILE`\n", exposure)
+			term.notef("WARNING: the key file %s; if the key may have leaked, "+
+				"create a new key with `mxshieldctl cluster key new FILE`", exposure)
 		}
 	}
 

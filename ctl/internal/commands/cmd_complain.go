@@ -41,10 +41,10 @@ func complainCommand(c *ctl) *cli.Command {
 				Usage:   "attribute the complaint to the mailbox `LOGIN` instead of the current user",
 				EnvVars: []string{"MXSHIELD_REPORTER"},
 			},
-			&cli.BoolFlag{Name: "not-spam", Usage: "withdraw the reporter's complaint"},
-			&cli.BoolFlag{Name: "later", Usage: "return without waiting for the log search"},
+			boolFlag("not-spam", "withdraw the reporter's complaint"),
+			boolFlag("later", "return without waiting for the log search"),
 		},
-		Action: withArgs(0, 1, "complain [ADDR|FILE|-] [--reporter LOGIN] [--not-spam] [--later]", c.runComplain),
+		Action: checkArgs("complain [ADDR|FILE|-] [--reporter LOGIN] [--not-spam] [--later]", c.runComplain),
 	}
 }
 
@@ -86,7 +86,7 @@ func (c *ctl) runComplain(cmd *cli.Context) (err error) {
 	deadline := time.Now().Add(slowRequestTimeout)
 	for isConnectionDropped(err) && time.Now().Before(deadline) {
 		time.Sleep(rand.N(slowRequestTimeout / 10))
-		c.fallback = nil // Forget that the agent was unreachable.
+		c.downErr = nil // Forget that the agent was unreachable.
 		err = send()
 	}
 	if err != nil {
@@ -120,7 +120,7 @@ func readMessage(name string, term *terminal) ([]byte, error) {
 		defer f.Close()
 		in = f
 	} else if isTerminal(in) {
-		fmt.Fprintln(term.err, "Paste the message with its headers, then press Ctrl-D.")
+		term.notef("Paste the message with its headers, then press Ctrl-D.")
 	}
 
 	message := bounded.NewReader(in, bounded.MaxInput)

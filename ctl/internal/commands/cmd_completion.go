@@ -33,7 +33,7 @@ func completionCommand(c *ctl) *cli.Command {
 		ArgsUsage: "[SHELL]",
 		Description: "Run `source <(mxshieldctl completion)` to enable completion in the current bash session.\n" +
 			"The packages and `make install` install the scripts for all three shells.",
-		Action: withArgs(0, 1, "completion [bash|zsh|fish]", func(cmd *cli.Context) error {
+		Action: checkArgs("completion [bash|zsh|fish]", func(cmd *cli.Context) error {
 			shell := cmp.Or(cmd.Args().First(), "bash")
 			if !slices.Contains(cmdline.Shells, shell) {
 				return newUsageError("use one of: "+hint.List(cmdline.Shells), "unsupported shell %.20q", shell)
@@ -74,8 +74,9 @@ func newCompleter(ctx context.Context) func(*cmdline.Request) []cmdline.Value {
 
 		// The other candidates come from the agent.
 		socket := cmp.Or(req.Flags["socket"], os.Getenv("MXSHIELD_SOCKET"), control.DefaultSocket)
-		completer := agentCompleter{ctx: ctx, client: control.NewClient(socket, time.Second)}
-		return completer.complete(req)
+		client := control.NewClient(socket, time.Second)
+		get := func(path string, query url.Values, response any) { _ = client.Get(ctx, path, query, response) }
+		return agentCompleter(get).complete(req)
 	}
 }
 
@@ -97,55 +98,53 @@ func topicCompletions() (list []cmdline.Value) {
 	return list
 }
 
-// agentCompleter fetches completion candidates from the agent. It returns none if the agent is unreachable.
-type agentCompleter struct {
-	ctx    context.Context
-	client *control.Client
-}
+// An agentCompleter sends a GET request for completion candidates to the agent. It ignores errors, so an unreachable
+// agent just yields no candidates.
+type agentCompleter func(path string, query url.Values, response any)
 
 // complete returns the candidates for the placeholder req.Wants. For an address, they depend on the command.
-func (c *agentCompleter) complete(req *cmdline.Request) []cmdline.Value {
+func (get agentCompleter) complete(req *cmdline.Request) []cmdline.Value {
 	switch req.Wants {
 	case "NODE":
-		return c.nodeNames()
+		return get.nodeNames()
 	case "ID":
-		return c.keyIDs()
+		return get.keyIDs()
 	case "NAME":
-		return c.feedNames()
+		return get.feedNames()
 	case "PREFIX", "ADDR", "SENDER":
 		switch req.Command {
 		case "list", "why", "unblock", "lookup", "report":
-			return c.matchingPrefixes(block.Block, req.Typed)
+			return get.matchingPrefixes(block.Block, req.Typed)
 		case "allow remove":
-			return c.matchingPrefixes(block.Allow, req.Typed)
+			return get.matchingPrefixes(block.Allow, req.Typed)
 		case "reputation":
-			return c.ownAddresses(req.Typed)
+			return get.ownAddresses(req.Typed)
 		}
 	}
 	return nil
 }
 
-func (c *agentCompleter) nodeNames() (list []cmdline.Value) {
+func (get agentCompleter) nodeNames() (list []cmdline.Value) {
 	var peers control.Peers
-	_ = c.client.Get(c.ctx, "/v1/peers", nil, &peers)
+	get("/v1/peers", nil, &peers)
 	for _, p := range peers.Members {
 		list = append(list, cmdline.Value{Word: control.Printable(p.Name), About: control.Printable(p.State)})
 	}
 	return list
 }
 
-func (c *agentCompleter) keyIDs() (list []cmdline.Value) {
+func (get agentCompleter) keyIDs() (list []cmdline.Value) {
 	var keys control.Keys
-	_ = c.client.Get(c.ctx, "/v1/cluster/keys", nil, &keys)
+	get("/v1/cluster/keys", nil, &keys)
 	for _, k := range keys.Keys {
 		list = append(list, cmdline.Value{Word: k.ID})
 	}
 	return list
 }
 
-func (c *agentCompleter) feedNames() (list []cmdline.Value) {
+func (get agentCompleter) feedNames() (list []cmdline.Value) {
 	var feeds []block.FeedInfo
-	_ = c.client.Get(c.ctx, "/v1/feeds", nil, &feeds)
+	get("/v1/feeds", nil, &feeds)
 	for _, f := range feeds {
 		list = append(list, cmdline.Value{Word: f.Name, About: control.Printable(f.Reason)})
 	}
@@ -153,9 +152,9 @@ func (c *agentCompleter) feedNames() (list []cmdline.Value) {
 }
 
 // ownAddresses returns the operator's own monitored addresses that start with typed.
-func (c *agentCompleter) ownAddresses(typed string) (list []cmdline.Value) {
+func (get agentCompleter) ownAddresses(typed string) (list []cmdline.Value) {
 	var reputation control.Reputation
-	_ = c.client.Get(c.ctx, "/v1/reputation", url.Values{"limit": {"0"}}, &reputation)
+	get("/v1/reputation", url.Values{"limit": {"0"}}, &reputation)
 	for _, own := range reputation.Own {
 		if word := own.Address.String(); strings.HasPrefix(word, typed) && len(list) < maxCompletions {
 			list = append(list, cmdline.Value{Word: word})
@@ -166,14 +165,14 @@ func (c *agentCompleter) ownAddresses(typed string) (list []cmdline.Value) {
 
 // matchingPrefixes returns the blocked or allowlisted prefixes, depending on kind. There may be far more than
 // maxCompletions of them, so it asks only for those in the network that the user has begun to type.
-func (c *agentCompleter) matchingPrefixes(kind block.Kind, typed string) (list []cmdline.Value) {
+func (get agentCompleter) matchingPrefixes(kind block.Kind, typed string) (list []cmdline.Value) {
 	query := url.Values{"kind": {kind.String()}, "limit": {strconv.Itoa(maxCompletions)}}
 	if p, ok := prefixOfPartialAddr(typed); ok {
 		query.Set("within", p.String())
 	}
 
 	var page control.List
-	_ = c.client.Get(c.ctx, "/v1/list", query, &page)
+	get("/v1/list", query, &page)
 	for _, e := range page.Entries {
 		about := e.Cause.String()
 		if kind == block.Allow {

@@ -41,7 +41,7 @@ func exportCommand(c *ctl) *cli.Command {
 		Name:        "export",
 		Usage:       "print all blocks and allowlist entries for import on another host",
 		Description: "Prints one JSON object per line. Feeds and allowlist entries from the config are not included.",
-		Action:      withArgs(0, 0, "export >FILE", c.runExport),
+		Action:      checkArgs("export >FILE", c.runExport),
 	}
 }
 
@@ -53,7 +53,7 @@ func importCommand(c *ctl) *cli.Command {
 		Description: "Use - for standard input. " +
 			"Imported entries count as manual, keep their expiry and are replicated to the cluster.",
 		Flags:  []cli.Flag{skipKnownFlag},
-		Action: withArgs(1, 1, "import FILE", c.runImport),
+		Action: checkArgs("import FILE", c.runImport),
 	}
 }
 

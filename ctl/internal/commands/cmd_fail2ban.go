@@ -34,9 +34,9 @@ func fail2banCommand(c *ctl) *cli.Command {
 		Description: "Called by fail2ban; see `mxshieldctl manual fail2ban`. " +
 			"Without ADDR, `unban` removes all bans of the jail.",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "jail", Usage: "act for the jail `NAME`"},
-			&cli.StringFlag{Name: "ports", Usage: "fail unless the jail's `PORTS` are all protected ports"},
-			&cli.StringFlag{Name: "for", Usage: "ban for `SECONDS`, or permanently if -1"},
+			stringFlag("jail", "act for the jail `NAME`"),
+			stringFlag("ports", "fail unless the jail's `PORTS` are all protected ports"),
+			stringFlag("for", "ban for `SECONDS`, or permanently if -1"),
 		},
 		Action: c.runFail2ban,
 	}
@@ -58,7 +58,7 @@ func (c *ctl) runFail2ban(cmd *cli.Context) error {
 	case action == "unban" && cmd.NArg() == 1:
 		return j.unbanAll(cmd.Context)
 	}
-	return newUsageError(helpHint(cmd), "usage: mxshieldctl fail2ban start|ban|unban [ADDR] --jail NAME")
+	return newSynopsisError(cmd, "fail2ban start|ban|unban [ADDR] --jail NAME")
 }
 
 // jail runs the actions of one fail2ban jail.

@@ -32,12 +32,12 @@ func feedCommand(c *ctl) *cli.Command {
 					"It expires after 7 days unless --for is given, so\n" +
 					"replace it daily.",
 				Flags:  []cli.Flag{fileFlag, durationFlag, reasonFlag, dryRunFlag},
-				Action: withArgs(1, 1, "feed set NAME --file FILE", c.setFeed),
+				Action: checkArgs("feed set NAME --file FILE", c.setFeed),
 			},
 			{
 				Name:  "list",
 				Usage: "list the feeds",
-				Action: withArgs(0, 0, "feed list", func(cmd *cli.Context) error {
+				Action: checkArgs("feed list", func(cmd *cli.Context) error {
 					err := show(cmd.Context, c, "/v1/feeds", nil, printFeeds)
 					return wrapOldAgentError(err)
 				}),
@@ -49,7 +49,7 @@ func feedCommand(c *ctl) *cli.Command {
 				Description: "The agent holds an update that contains many clients with mail credit " +
 					"or differs greatly from the previous version.\n" +
 					"`mxshieldctl feed list` shows the reason.",
-				Action: withArgs(1, 1, "feed accept NAME", func(cmd *cli.Context) error {
+				Action: checkArgs("feed accept NAME", func(cmd *cli.Context) error {
 					return c.changeFeed(cmd, http.MethodPost, "/accept")
 				}),
 			},
@@ -57,7 +57,7 @@ func feedCommand(c *ctl) *cli.Command {
 				Name:      "remove",
 				Usage:     "remove a feed",
 				ArgsUsage: "NAME",
-				Action: withArgs(1, 1, "feed remove NAME", func(cmd *cli.Context) error {
+				Action: checkArgs("feed remove NAME", func(cmd *cli.Context) error {
 					return c.changeFeed(cmd, http.MethodDelete, "")
 				}),
 			},

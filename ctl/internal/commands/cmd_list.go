@@ -27,25 +27,20 @@ func listCommand(c *ctl) *cli.Command {
 		ArgsUsage:   "[PREFIX]",
 		Description: "With PREFIX, lists only the blocks that overlap it.",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "cause", Usage: "list only blocks with this `CAUSE`, such as dictionary or manual"},
-			&cli.StringFlag{Name: "origin", Usage: "list only blocks created by `NODE`"},
-			&cli.BoolFlag{
-				Name:  "known",
-				Usage: "list only known clients, with the numbers of their accepted messages and logins on this node",
-			},
-			&cli.StringFlag{Name: "by", Usage: "count blocks by `FIELD`: net, as, country or cause"},
+			stringFlag("cause", "list only blocks with this `CAUSE`, such as dictionary or manual"),
+			stringFlag("origin", "list only blocks created by `NODE`"),
+			boolFlag("known",
+				"list only known clients, with the numbers of their accepted messages and logins on this node"),
+			stringFlag("by", "count blocks by `FIELD`: net, as, country or cause"),
 			&cli.StringFlag{
 				Name:  "sort",
 				Value: "since",
 				Usage: "sort by `COLUMN`: since, until, drops, events or prefix; with --by: blocks, drops or senders",
 			},
-			&cli.BoolFlag{
-				Name:  "all",
-				Usage: "include removed and overridden blocks, and manual blocks that have expired",
-			},
+			boolFlag("all", "include removed and overridden blocks, and manual blocks that have expired"),
 			&cli.IntFlag{Name: "limit", Value: 1000, Usage: "print at most `N` rows, or all rows if 0"},
 		},
-		Action: withArgs(0, 1, "list [PREFIX]", c.runList),
+		Action: checkArgs("list [PREFIX]", c.runList),
 	}
 }
 
@@ -79,18 +74,16 @@ func (c *ctl) listBlocks(cmd *cli.Context, query url.Values) error {
 	}
 
 	onlyKnown := cmd.Bool("known")
-	var keep func(*control.Listed) bool
 	if onlyKnown {
 		// An old agent and the offline fallback do not report the activity of clients, so the list would wrongly be
 		// empty. Neither supports the summary request, so this request turns both cases into an error.
 		if err := c.get(cmd.Context, "/v1/summary", nil, new(control.Summary)); err != nil {
 			return err
 		}
-		keep = func(e *control.Listed) bool { return e.Activity != nil }
 	}
 
 	printer := &listPrinter{term: c.terminal, includeInactive: cmd.Bool("all"), showActivity: onlyKnown}
-	summary, err := c.fetchSortedEntries(cmd.Context, query, cmd.Int("limit"), compare, keep, printer.printRows)
+	summary, err := c.fetchSortedEntries(cmd.Context, query, cmd.Int("limit"), compare, onlyKnown, printer.printRows)
 	if err != nil {
 		return err
 	}

@@ -39,13 +39,9 @@ func (c *ctl) listGroups(cmd *cli.Context, query url.Values) error {
 	query.Set("by", by)
 	query.Set("sort", order)
 	query.Set("limit", strconv.Itoa(limit))
-	var groups control.Groups
-	if err := c.get(cmd.Context, "/v1/groups", query, &groups); err != nil {
-		return wrapOldAgentError(err)
-	}
 
-	return c.render(groups, func() {
-		printGroups(c.terminal, &groups)
+	err := show(cmd.Context, c, "/v1/groups", query, func(term *terminal, groups *control.Groups) {
+		printGroups(term, groups)
 		if isFiltered {
 			return
 		}
@@ -53,6 +49,7 @@ func (c *ctl) listGroups(cmd *cli.Context, query url.Values) error {
 			c.printf("not counted: %s blocked by feeds; use --cause feed to count feed entries\n", formatPrefixCount(n))
 		}
 	})
+	return wrapOldAgentError(err)
 }
 
 // groupHeadings maps each value of --by to the heading of the first column.

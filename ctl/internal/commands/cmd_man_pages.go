@@ -25,7 +25,7 @@ func manCommand(c *ctl) *cli.Command {
 		Usage:     "print a man page (used by `make install` and the packages)",
 		ArgsUsage: "[PAGE]",
 		Hidden:    true,
-		Action: withArgs(0, 1, "man [PAGE]", func(cmd *cli.Context) error {
+		Action: checkArgs("man [PAGE]", func(cmd *cli.Context) error {
 			name := cmp.Or(cmd.Args().First(), "mxshieldctl.1")
 			generate := manPages[name]
 			if generate == nil {

@@ -17,7 +17,7 @@ func notifyCommand(c *ctl) *cli.Command {
 		Subcommands: []*cli.Command{{
 			Name:   "test",
 			Usage:  "send a test notification to every configured recipient",
-			Action: withArgs(0, 0, "notify test", c.testNotifications),
+			Action: checkArgs("notify test", c.testNotifications),
 		}},
 	}
 }

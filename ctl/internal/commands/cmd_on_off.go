@@ -32,10 +32,7 @@ const offCommandTimeout = 3 * time.Second
 func offCommand(c *ctl) *cli.Command {
 	flags := []cli.Flag{
 		reasonFlag,
-		&cli.BoolFlag{
-			Name:  "purge",
-			Usage: "also remove the pinned BPF maps and programs (fixes stale or foreign pins)",
-		},
+		boolFlag("purge", "also remove the pinned BPF maps and programs (fixes stale or foreign pins)"),
 	}
 	return &cli.Command{
 		Name:  "off",
@@ -47,7 +44,7 @@ func offCommand(c *ctl) *cli.Command {
 			"With --purge, the pinned BPF maps are also removed unless an agent is using them; " +
 			"the agent rebuilds them from the state file.",
 		Flags:  append(flags, locationFlags()...),
-		Action: withArgs(0, 0, "off [--reason TEXT] [--purge]", c.switchOff),
+		Action: checkArgs("off [--reason TEXT] [--purge]", c.switchOff),
 	}
 }
 
@@ -56,7 +53,7 @@ func onCommand(c *ctl) *cli.Command {
 		Name:   "on",
 		Usage:  "resume dropping packets after `off` (works without the agent)",
 		Flags:  locationFlags(),
-		Action: withArgs(0, 0, "on", c.switchOn),
+		Action: checkArgs("on", c.switchOn),
 	}
 }
 
@@ -186,7 +183,7 @@ func (c *ctl) switchOn(cmd *cli.Context) error {
 		return c.renderDone(done)
 	}
 	_, isResponse := errors.AsType[*control.Error](err)
-	// A failed connection and a busy agent are reported as a control.Error too, but one that matches ErrUnreachable.
+	// A failed connection or a timeout is reported as a control.Error too, but one that matches ErrUnreachable.
 	if isResponse && !errors.Is(err, control.ErrUnreachable) {
 		return err
 	}

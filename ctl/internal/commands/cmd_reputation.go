@@ -28,9 +28,9 @@ func reputationCommand(c *ctl) *cli.Command {
 			"other problems that may get its mail rejected, and whether it is suitable for sending mail.",
 		Flags: []cli.Flag{
 			&cli.IntFlag{Name: "limit", Value: 50, Usage: "print at most `N` events and listings"},
-			&cli.BoolFlag{Name: "json", Usage: "print JSON (same as -o json)"},
+			boolFlag("json", "print JSON (same as -o json)"),
 		},
-		Action: withArgs(0, 1, "reputation [ADDR]", c.showReputation),
+		Action: checkArgs("reputation [ADDR]", c.showReputation),
 	}
 }
 

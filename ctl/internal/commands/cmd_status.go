@@ -17,13 +17,10 @@ func statusCommand(c *ctl) *cli.Command {
 		Name:  "status",
 		Usage: "show the state of the filter, logs, DNSBLs and cluster, and any warnings",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "long", Usage: "also show settings, idle features and internal counters"},
-			&cli.BoolFlag{
-				Name:  "check",
-				Usage: "run as a Nagios plugin: exit with 0 (OK), 1 (WARNING), 2 (CRITICAL) or 3 (UNKNOWN)",
-			},
+			boolFlag("long", "also show settings, idle features and internal counters"),
+			boolFlag("check", "run as a Nagios plugin: exit with 0 (OK), 1 (WARNING), 2 (CRITICAL) or 3 (UNKNOWN)"),
 		},
-		Action: withArgs(0, 0, "status [--long] [--check]", c.showStatus),
+		Action: checkArgs("status [--long] [--check]", c.showStatus),
 	}
 }
 
@@ -47,7 +44,7 @@ func (c *ctl) showStatus(cmd *cli.Context) error {
 	}
 	defer offlineAgent.Close()
 	c.printOfflineStatus(offlineAgent)
-	c.fallback.noticeShown = true // The status has already said how many clients stay blocked.
+	c.noticeShown = true // The status has already said how many clients stay blocked.
 	return err
 }
 

@@ -10,12 +10,6 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// healthExitError is an error that ends the program with the exit code of a Nagios plugin. It is returned after the
-// result of the health check has been printed.
-type healthExitError control.Health
-
-func (h healthExitError) Error() string { return control.Health(h).String() }
-
 // healthReport is the JSON output of `status --check`.
 type healthReport struct {
 	State    string   `json:"state"`
@@ -32,7 +26,11 @@ var healthCheckTimeout = 8 * time.Second
 // for each warning:
 //
 //	MXSHIELD OK - <summary> | blocks=12 warnings=0
+//
+// It returns the exitCode that a Nagios plugin has for that state.
 func (c *ctl) checkHealth(ctx context.Context) error {
+	c.isHealthCheck = true
+
 	client := c.client
 	if !c.explicitTimeout {
 		client = control.NewClient(c.socket, healthCheckTimeout)
@@ -64,5 +62,5 @@ func (c *ctl) checkHealth(ctx context.Context) error {
 	if err != nil {
 		health = control.HealthUnknown
 	}
-	return healthExitError(health)
+	return exitCode(health)
 }

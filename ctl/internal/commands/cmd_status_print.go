@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
@@ -66,13 +67,18 @@ func printStatus(term *terminal, s *control.Status, long bool) {
 	p.printNotesAndWarnings()
 }
 
-// appendIf appends a formatted item to list if ok is true.
-func appendIf(list []string, ok bool, format string, args ...any) []string {
-	if !ok {
-		return list
+// phrases collects the parts of one line, such as "2 manual" and "1 from the config".
+type phrases []string
+
+// addIf appends a formatted phrase if show is true.
+func (p *phrases) addIf(show bool, format string, args ...any) {
+	if show {
+		*p = append(*p, fmt.Sprintf(format, args...))
 	}
-	return append(list, fmt.Sprintf(format, args...))
 }
+
+// age formats the time since t, by the agent's clock.
+func (p *statusPrinter) age(t time.Time) string { return formatDuration(p.status.Now.Sub(t)) }
 
 // printItems prints one line that lists items, separated by sep.
 func (p *statusPrinter) printItems(label string, items []string, sep string) {
@@ -94,8 +100,9 @@ func (p *statusPrinter) printFilter() {
 		p.line("filter", "on")
 	}
 
-	node := appendIf([]string{s.Node, "agent " + s.Version}, p.long, "pid %d", s.PID)
-	p.line("node", "%s, up %s", strings.Join(node, ", "), formatDuration(s.Now.Sub(s.Started)))
+	node := phrases{s.Node, "agent " + s.Version}
+	node.addIf(p.long, "pid %d", s.PID)
+	p.line("node", "%s, up %s", strings.Join(node, ", "), p.age(s.Started))
 
 	var names []string
 	for _, iface := range s.Interfaces {
@@ -108,11 +115,11 @@ func (p *statusPrinter) printFilter() {
 		p.printItems("interface", names, ", ")
 	}
 
-	ports := []string{
+	ports := phrases{
 		"SMTP " + cmp.Or(hint.List(s.Ports.MX), "none"),
 		"submission " + cmp.Or(hint.List(s.Ports.Submission), "none"),
 	}
-	ports = appendIf(ports, len(s.Ports.Mailbox) > 0, "IMAP/POP3 %s", hint.List(s.Ports.Mailbox))
+	ports.addIf(len(s.Ports.Mailbox) > 0, "IMAP/POP3 %s", hint.List(s.Ports.Mailbox))
 	p.printItems("ports", ports, "; ")
 	for _, c := range s.Containers {
 		p.line("container", "%s", c)
@@ -127,20 +134,22 @@ func (p *statusPrinter) printBlocks() {
 	if s.DryRun {
 		total = fmt.Sprintf("%d would be active", s.Blocks.Blocks)
 	}
-	details := appendIf(nil, p.long || s.Blocks.Manual > 0, "%d manual", s.Blocks.Manual)
-	details = appendIf(details, p.long || s.Accepted > 0, "%d with accepted mail or logins", s.Accepted)
+	var details phrases
+	details.addIf(p.long || s.Blocks.Manual > 0, "%d manual", s.Blocks.Manual)
+	details.addIf(p.long || s.Accepted > 0, "%d with accepted mail or logins", s.Accepted)
 	total += control.Parenthesize(strings.Join(details, ", "))
-	items := appendIf([]string{total}, p.long || s.Blocks.Clears > 0, "%d recently unblocked", s.Blocks.Clears)
+	items := phrases{total}
+	items.addIf(p.long || s.Blocks.Clears > 0, "%d recently unblocked", s.Blocks.Clears)
 	p.printItems("blocks", items, "; ")
 	if s.Accepted > 0 {
 		p.line("", "to review them, run `mxshieldctl list --known`")
 	}
 
 	if len(s.Blocks.Causes) > 1 {
-		var causes []string
+		var causes phrases
 		for _, cause := range block.Causes() {
 			n := s.Blocks.Causes[cause].Sum()
-			causes = appendIf(causes, n > 0, "%s %d", control.DescribeCause(cause), n)
+			causes.addIf(n > 0, "%s %d", control.DescribeCause(cause), n)
 		}
 		p.printItems("", causes, ", ")
 	}
@@ -175,17 +184,19 @@ func (p *statusPrinter) printAllowlist() {
 		}
 	}
 
-	items := appendIf(nil, s.Blocks.Allows > 0, "%d manual", s.Blocks.Allows)
-	items = appendIf(items, configured > 0, "%d from the config", configured)
-	items = appendIf(items, len(s.Senders) > providers, "%d DNS-based", len(s.Senders)-providers)
-	items = appendIf(items, providers > 0, "%s", hint.Count(providers, "large provider", "large providers"))
-	items = appendIf(items, p.long, "%d built-in", len(s.Never)-configured)
+	var items phrases
+	items.addIf(s.Blocks.Allows > 0, "%d manual", s.Blocks.Allows)
+	items.addIf(configured > 0, "%d from the config", configured)
+	items.addIf(len(s.Senders) > providers, "%d DNS-based", len(s.Senders)-providers)
+	items.addIf(providers > 0, "%s", hint.Count(providers, "large provider", "large providers"))
+	items.addIf(p.long, "%d built-in", len(s.Never)-configured)
 	if len(items) == 0 {
 		return
 	}
 
-	parts := appendIf([]string{strings.Join(items, ", ")}, failed > 0, "DNS lookup failed for %d", failed)
-	parts = appendIf(parts, p.long && len(s.Senders) > 0, "%s resolved", hint.Count(ranges, "range", "ranges"))
+	parts := phrases{strings.Join(items, ", ")}
+	parts.addIf(failed > 0, "DNS lookup failed for %d", failed)
+	parts.addIf(p.long && len(s.Senders) > 0, "%s resolved", hint.Count(ranges, "range", "ranges"))
 	p.printItems("allowlist", parts, "; ")
 }
 
@@ -272,10 +283,10 @@ func (p *statusPrinter) printFlood(portLabel string, flood *control.Flood) {
 
 	p.line("flood", "%sACTIVE for %s: admitting %.1f%% of unknown clients at once; "+
 		"the others retry, and mail servers go first",
-		portLabel, formatDuration(p.status.Now.Sub(flood.Since)), 100*flood.Share)
+		portLabel, p.age(flood.Since), 100*flood.Share)
 	connections := hint.Count(flood.Served+flood.Waiting, "connection", "connections")
-	details := []string{fmt.Sprintf("unknown clients hold %d of %s", flood.Strangers, connections), exempt}
-	details = appendIf(details, flood.KeptOut > 0, "%s admitted last",
+	details := phrases{fmt.Sprintf("unknown clients hold %d of %s", flood.Strangers, connections), exempt}
+	details.addIf(flood.KeptOut > 0, "%s admitted last",
 		hint.Count(flood.KeptOut, "abusive client or network", "abusive clients or networks"))
 	p.printItems("", details, "; ")
 }
@@ -292,10 +303,10 @@ func (p *statusPrinter) printInput(in *control.Input) {
 		label = ""
 	}
 
-	items := []string{in.ID, in.State, hint.Count(in.Lines, "line", "lines")}
-	items = appendIf(items, !in.LastLine.IsZero(), "last %s ago", formatDuration(p.status.Now.Sub(in.LastLine)))
-	items = appendIf(items, in.Lag > 0, "%s behind", hint.Count(in.Lag, "byte", "bytes"))
-	items = appendIf(items, in.LagSeconds >= 1, "%s behind", formatDuration(secondsToDuration(in.LagSeconds)))
+	items := phrases{in.ID, in.State, hint.Count(in.Lines, "line", "lines")}
+	items.addIf(!in.LastLine.IsZero(), "last %s ago", p.age(in.LastLine))
+	items.addIf(in.Lag > 0, "%s behind", hint.Count(in.Lag, "byte", "bytes"))
+	items.addIf(in.LagSeconds >= 1, "%s behind", formatDuration(secondsToDuration(in.LagSeconds)))
 	p.printItems(label, items, ", ")
 
 	p.line.ifSet("", in.Detail)
@@ -332,14 +343,14 @@ func (p *statusPrinter) printDNS(dns *control.DNS) {
 
 // formatConfiguredList describes the state of a DNSBL or DNSWL in dns.lists, such as "ok, 120 lookups, 7 listed".
 func (p *statusPrinter) formatConfiguredList(list *control.DNSList) string {
-	items := []string{displayName(listStateNames, list.IPv4)}
+	items := phrases{displayName(listStateNames, list.IPv4)}
 	showIPv6 := p.long || list.IPv6 == "suspended"
-	items = appendIf(items, showIPv6 && list.IPv6 != list.IPv4, "IPv6 %s", displayName(listStateNames, list.IPv6))
-	items = appendIf(items, p.long || list.Asked > 0, "%s, %d listed",
+	items.addIf(showIPv6 && list.IPv6 != list.IPv4, "IPv6 %s", displayName(listStateNames, list.IPv6))
+	items.addIf(p.long || list.Asked > 0, "%s, %d listed",
 		hint.Count(list.Asked, "lookup", "lookups"), list.Listed)
-	items = appendIf(items, p.long || list.Errors > 0, "%s", hint.Count(list.Errors, "error", "errors"))
-	items = appendIf(items, p.long || list.Skipped > 0, "%d skipped", list.Skipped)
-	items = appendIf(items, p.long, "%s left today, %.0f ms", hint.Count(list.Left, "query", "queries"), list.Millis)
+	items.addIf(p.long || list.Errors > 0, "%s", hint.Count(list.Errors, "error", "errors"))
+	items.addIf(p.long || list.Skipped > 0, "%d skipped", list.Skipped)
+	items.addIf(p.long, "%s left today, %.0f ms", hint.Count(list.Left, "query", "queries"), list.Millis)
 	return strings.Join(items, ", ")
 }
 
@@ -371,12 +382,13 @@ func (p *statusPrinter) printPreAccept(lookups *control.PreAcceptStatus) {
 		state = "on for IPv6"
 	}
 
-	items := appendIf(nil, p.long || lookups.Held > 0, "%s, %d blocked",
+	var items phrases
+	items.addIf(p.long || lookups.Held > 0, "%s, %d blocked",
 		hint.Count(lookups.Held, "lookup", "lookups"), lookups.Listed)
-	items = appendIf(items, p.long, "%d not listed", lookups.Clean)
-	items = appendIf(items, p.long || lookups.Unanswered > 0, "%d timed out", lookups.Unanswered)
-	items = appendIf(items, p.long, "%d exempt", lookups.Spared)
-	items = appendIf(items, lookups.Busy+lookups.Untold > 0, "%d skipped (overload)", lookups.Busy+lookups.Untold)
+	items.addIf(p.long, "%d not listed", lookups.Clean)
+	items.addIf(p.long || lookups.Unanswered > 0, "%d timed out", lookups.Unanswered)
+	items.addIf(p.long, "%d exempt", lookups.Spared)
+	items.addIf(lookups.Busy+lookups.Untold > 0, "%d skipped (overload)", lookups.Busy+lookups.Untold)
 	if len(items) > 0 {
 		state += "; " + strings.Join(items, ", ")
 	}
@@ -397,13 +409,13 @@ func (p *statusPrinter) printCluster(cluster *control.ClusterStatus) {
 		return
 	}
 
-	items := []string{fmt.Sprintf("%d of %s reachable", cluster.Alive, hint.Count(cluster.Peers, "peer", "peers"))}
+	items := phrases{fmt.Sprintf("%d of %s reachable", cluster.Alive, hint.Count(cluster.Peers, "peer", "peers"))}
 	// Without a reachable peer, this node cannot know whether it lacks entries.
-	items = appendIf(items, cluster.Lag == 0 && cluster.Alive > 0 && len(cluster.Unmatched) == 0, "in sync")
-	items = appendIf(items, cluster.Lag == 0 && len(cluster.Unmatched) > 0, "comparing entries with %s",
+	items.addIf(cluster.Lag == 0 && cluster.Alive > 0 && len(cluster.Unmatched) == 0, "in sync")
+	items.addIf(cluster.Lag == 0 && len(cluster.Unmatched) > 0, "comparing entries with %s",
 		control.SummarizeNames(cluster.Unmatched))
-	items = appendIf(items, cluster.Lag > 0, "%s missing", hint.Count(cluster.Lag, "entry", "entries"))
-	items = appendIf(items, p.long, "%s from peers", hint.Count(cluster.Learned, "entry", "entries"))
+	items.addIf(cluster.Lag > 0, "%s missing", hint.Count(cluster.Lag, "entry", "entries"))
+	items.addIf(p.long, "%s from peers", hint.Count(cluster.Learned, "entry", "entries"))
 	p.printItems("cluster", items, "; ")
 	if cluster.Unshared {
 		p.line("", "automatic blocks stay on this node (cluster.share_blocks: false)")
@@ -413,13 +425,12 @@ func (p *statusPrinter) printCluster(cluster *control.ClusterStatus) {
 // printFeeds prints one line per feed. `feed list` shows more detail.
 func (p *statusPrinter) printFeeds() {
 	for _, feed := range p.status.Feeds {
-		items := []string{feed.Name, formatPrefixCount(feed.Prefixes)}
+		items := phrases{feed.Name, formatPrefixCount(feed.Prefixes)}
 		if feed.Since.IsZero() {
 			items[1] = "not active yet"
 		}
-		items = appendIf(items, !feed.Checked.IsZero(), "checked %s ago",
-			formatDuration(p.status.Now.Sub(feed.Checked)))
-		items = appendIf(items, feed.Known > 0, "%s exempt", formatKnownCount(feed.Known))
+		items.addIf(!feed.Checked.IsZero(), "checked %s ago", p.age(feed.Checked))
+		items.addIf(feed.Known > 0, "%s exempt", formatKnownCount(feed.Known))
 		p.printItems("feed", items, ", ")
 		if feed.Problem != "" {
 			p.line("", "%s", formatFeedError(&feed))
@@ -432,8 +443,8 @@ func (p *statusPrinter) printFeatures() {
 	s := p.status
 	if own := s.Own; own != nil {
 		monitored := hint.Count(own.Watched, "own IP address", "own IP addresses") + " monitored"
-		items := []string{monitored, fmt.Sprintf("%d listed", own.Listed)}
-		items = appendIf(items, own.Unknown > 0, "%d without a current result", own.Unknown)
+		items := phrases{monitored, fmt.Sprintf("%d listed", own.Listed)}
+		items.addIf(own.Unknown > 0, "%d without a current result", own.Unknown)
 		p.printItems("reputation", items, ", ")
 	}
 
@@ -447,9 +458,10 @@ func (p *statusPrinter) printFeatures() {
 	}
 
 	for _, watcher := range s.Watchers {
-		items := appendIf([]string{cmp.Or(watcher.Program, "no hook")}, p.long, "pid %d", watcher.PID)
+		items := phrases{cmp.Or(watcher.Program, "no hook")}
+		items.addIf(p.long, "pid %d", watcher.PID)
 		p.line("watcher", "%s, run by %s, connected for %s",
-			strings.Join(items, ", "), watcher.User, formatDuration(s.Now.Sub(watcher.Since)))
+			strings.Join(items, ", "), watcher.User, p.age(watcher.Since))
 	}
 
 	printNotifyStatus(s.Notify, p.line)

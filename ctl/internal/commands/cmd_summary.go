@@ -13,7 +13,7 @@ func summaryCommand(c *ctl) *cli.Command {
 		Description: "Prints the weekly summary for the last seven days: " +
 			"packets dropped, and clients blocked, unblocked and exempted.\n" +
 			"It needs no notification settings. Each node of a cluster counts only its own actions.",
-		Action: withArgs(0, 0, "summary", func(cmd *cli.Context) error {
+		Action: checkArgs("summary", func(cmd *cli.Context) error {
 			return show(cmd.Context, c, "/v1/summary", nil, func(term *terminal, s *control.Summary) {
 				term.printLines(s.Lines)
 			})

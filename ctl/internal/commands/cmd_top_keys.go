@@ -77,13 +77,13 @@ func (p *topPage) handleCommandKey(key screen.Key) {
 
 // openPrompt asks the user whether to run mxshieldctl with args.
 func (p *topPage) openPrompt(question string, args ...string) {
-	p.prompt = &confirmPrompt{question: question, commandArgs: args, needsTicket: p.isHelpdesk}
+	p.prompt = &confirmPrompt{question: question, commandArgs: args}
 }
 
 // handlePromptKey processes a key press while a prompt is open, either as a yes/no reply or as part of a ticket number.
 func (p *topPage) handlePromptKey(key screen.Key) {
 	prompt := p.prompt
-	if !prompt.needsTicket {
+	if !p.isHelpdesk {
 		if key == 'y' || key == 'Y' {
 			p.pendingArgs = prompt.commandArgs
 		}

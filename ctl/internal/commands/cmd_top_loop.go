@@ -28,7 +28,6 @@ import (
 type topLoop struct {
 	ctl        *ctl
 	ctx        context.Context
-	baseArgs   []string    // program name and global flags for commands run from the view
 	callbacks  chan func() // callbacks from background work, to be run on the event loop
 	refreshing bool        // whether a request for new data is in flight
 	topPage
@@ -43,7 +42,6 @@ func (c *ctl) runInteractiveTop(ctx context.Context, first *control.Top) error {
 		ctl:       c,
 		ctx:       ctx,
 		callbacks: make(chan func()),
-		baseArgs:  []string{"mxshieldctl", "--socket", c.socket, "--pins", c.pins, "--state-dir", c.stateDir},
 	}
 	l.isHelpdesk = c.socket == control.HelpdeskSocket(c.socket).Path
 	l.update(first, time.Now())
@@ -70,7 +68,7 @@ func (l *topLoop) run(in, out *os.File) error {
 		select {
 		case <-l.ctx.Done():
 			return nil
-		case <-display.ResizeSignals():
+		case <-display.Resized:
 			if err := display.Resize(); err != nil {
 				return err
 			}
@@ -78,7 +76,7 @@ func (l *topLoop) run(in, out *os.File) error {
 			l.refresh(display.Height)
 		case callback := <-l.callbacks:
 			callback()
-		case keys, ok := <-display.Keys():
+		case keys, ok := <-display.Keys:
 			if !ok {
 				return nil // The terminal was closed.
 			}
@@ -161,9 +159,10 @@ func (l *topLoop) runCommand(args []string) {
 	title := "mxshieldctl " + strings.Join(args, " ")
 	l.textView = &textPage{title: title, lines: []string{"running..."}}
 
+	baseArgs := []string{"mxshieldctl", "--socket", l.ctl.socket, "--pins", l.ctl.pins, "--state-dir", l.ctl.stateDir}
 	l.runInBackground(func() func() {
 		var out bytes.Buffer
-		run(l.ctx, slices.Concat(l.baseArgs, args), &out, &out)
+		run(l.ctx, slices.Concat(baseArgs, args), &out, &out)
 		return func() {
 			// The user may have closed the text view while the command was running.
 			if l.textView != nil && l.textView.title == title {

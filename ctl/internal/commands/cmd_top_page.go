@@ -63,15 +63,7 @@ type topRow struct {
 type confirmPrompt struct {
 	question    string
 	commandArgs []string
-	needsTicket bool   // whether to confirm with a ticket number instead of yes or no
-	ticket      []rune // ticket number typed so far
-}
-
-func (c *confirmPrompt) displayText() string {
-	if c.needsTicket {
-		return c.question + " Ticket number: " + string(c.ticket)
-	}
-	return c.question + " [y/N] "
+	ticket      []rune // ticket number typed so far; a helpdesk user confirms with that instead of yes or no
 }
 
 // update stores a new response from the agent and recomputes the drop rate, unless the view is paused.
@@ -105,7 +97,11 @@ func (p *topPage) draw(width, height int, now time.Time) []screen.Line {
 
 	footer := screen.Line{Text: topKeyHelp + " "}
 	if p.prompt != nil {
-		footer = screen.Line{Text: p.prompt.displayText(), Style: screen.Bold}
+		reply := " [y/N] "
+		if p.isHelpdesk {
+			reply = " Ticket number: " + string(p.prompt.ticket)
+		}
+		footer = screen.Line{Text: p.prompt.question + reply, Style: screen.Bold}
 	}
 	return withFooter(page, footer, height)
 }

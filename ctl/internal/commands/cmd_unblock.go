@@ -1,7 +1,6 @@
 package commands
 
 import (
-	"fmt"
 	"os"
 	"time"
 
@@ -23,15 +22,12 @@ func unblockCommand(c *ctl) *cli.Command {
 			"for confirmation.",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "hold", Value: "1h", Usage: "set the grace period to `DURATION`, or 0s for none"},
-			&cli.StringFlag{Name: "allow", Usage: "also allowlist the clients for `DURATION`, such as 30d or forever"},
+			stringFlag("allow", "also allowlist the clients for `DURATION`, such as 30d or forever"),
 			reasonFlag, ticketFlag, fileFlag,
-			&cli.StringFlag{Name: "cause", Usage: "remove all blocks with this `CAUSE`, such as dictionary or dnsbl"},
-			&cli.StringFlag{
-				Name:  "since",
-				Usage: "remove all blocks created since `TIME`, such as 2h, 14:30 or \"2026-11-22 14:30\"",
-			},
-			&cli.BoolFlag{Name: "all", Usage: "remove all blocks, including manual blocks"},
-			&cli.BoolFlag{Name: "yes", Usage: "do not prompt for confirmation"},
+			stringFlag("cause", "remove all blocks with this `CAUSE`, such as dictionary or dnsbl"),
+			stringFlag("since", "remove all blocks created since `TIME`, such as 2h, 14:30 or \"2026-11-22 14:30\""),
+			boolFlag("all", "remove all blocks, including manual blocks"),
+			boolFlag("yes", "do not prompt for confirmation"),
 		},
 		Action: c.runUnblock,
 	}
@@ -40,7 +36,7 @@ func unblockCommand(c *ctl) *cli.Command {
 // runUnblock implements the unblock command, which selects blocks in one of three ways: by filters such as --cause, by
 // a list in a file, or by the prefixes in its arguments. The grace period, which the API calls "hold", keeps the agent
 // from blocking the clients again right away.
-func (c *ctl) runUnblock(cmd *cli.Context) error {
+func (c *ctl) runUnblock(cmd *cli.Context) (err error) {
 	req := control.UnblockRequest{
 		Hold:   cmd.String("hold"),
 		Reason: cmd.String("reason"),
@@ -64,10 +60,10 @@ func (c *ctl) runUnblock(cmd *cli.Context) error {
 
 	const synopsis = "unblock PREFIX... [--hold DURATION] [--allow DURATION] [--reason TEXT] [--ticket NUMBER], " +
 		"or unblock --cause CAUSE | --since TIME | --all"
-	err := checkArgCount(cmd, 1, unlimited, synopsis)
-	if err != nil {
-		return err
+	if cmd.NArg() == 0 {
+		return newSynopsisError(cmd, synopsis)
 	}
+
 	req.Prefixes, err = c.requireAddrs(cmd.Context, "unblock", cmd.Args().Slice())
 	if err != nil {
 		return err
@@ -131,7 +127,7 @@ func confirmUnblock(term *terminal, n int) (bool, error) {
 
 	yes, err := promptYesNo(term, "Remove "+formatBlockCount(n)+"?")
 	if err == nil && !yes {
-		fmt.Fprintln(term.err, "Nothing was unblocked.")
+		term.notef("Nothing was unblocked.")
 	}
 	return yes, err
 }

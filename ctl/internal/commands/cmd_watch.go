@@ -44,10 +44,7 @@ func watchCommand(c *ctl) *cli.Command {
 			"PROGRAM receives the lines on standard input, and the command exits when PROGRAM exits.\n" +
 			"See `mxshieldctl manual integrations` for examples.",
 		Flags: []cli.Flag{
-			&cli.StringFlag{
-				Name:  "after",
-				Usage: "resume after `CURSOR`, the place field of an event in -o json output",
-			},
+			stringFlag("after", "resume after `CURSOR`, the place field of an event in -o json output"),
 		},
 		Action: func(cmd *cli.Context) error {
 			if cmd.NArg() > 0 {
@@ -73,7 +70,7 @@ func (c *ctl) watchWithHook(ctx context.Context, cursor string, args []string) e
 		stderr:       c.err,
 		stallTimeout: hookStallTimeout,
 		onStall: func() {
-			fmt.Fprintln(c.err, program, "is not reading its input")
+			c.notef("%s is not reading its input", program)
 			reportFailure("the hook is not reading its input, so its blocklist is out of date")
 		},
 	}
@@ -174,7 +171,7 @@ func (s *changeStreamer) poll(ctx context.Context, cursor string) error {
 			return nil
 		case s.hasWritten && errors.Is(err, control.ErrUnreachable), statusOf(err) == http.StatusServiceUnavailable:
 			if !isWaiting {
-				fmt.Fprintln(s.err, "the agent is unreachable; waiting to reconnect")
+				s.notef("the agent is unreachable; waiting to reconnect")
 			}
 			isWaiting = true
 			sleepContext(ctx, watchRetryInterval)

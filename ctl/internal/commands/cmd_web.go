@@ -32,11 +32,8 @@ func webCommand(c *ctl) *cli.Command {
 					"or a loopback port such as 127.0.0.1:8025 for access through the printed secret URL",
 				EnvVars: []string{"MXSHIELD_WEB_LISTEN"},
 			},
-			&cli.BoolFlag{
-				Name: "senders",
-				Usage: "serve only the self-service page for blocked senders; " +
-					"--listen then defaults to " + web.DefaultSenderListen,
-			},
+			boolFlag("senders", "serve only the self-service page for blocked senders; "+
+				"--listen then defaults to "+web.DefaultSenderListen),
 			&cli.StringSliceFlag{
 				Name: "proxy-user",
 				Usage: "trust the login names passed by a reverse proxy that runs as `USER` " +
@@ -44,7 +41,7 @@ func webCommand(c *ctl) *cli.Command {
 				EnvVars: []string{"MXSHIELD_WEB_PROXY_USER"},
 			},
 		},
-		Action: withArgs(0, 0, "web", c.runWeb),
+		Action: checkArgs("web", c.runWeb),
 	}
 }
 

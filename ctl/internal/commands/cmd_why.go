@@ -32,13 +32,10 @@ func whyCommand(c *ctl) *cli.Command {
 			"For the email address or login name of one of your users, " +
 			"shows whether an IP address from which it logs in is blocked.",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{
-				Name:  "long",
-				Usage: "show all details: entries, scores, log lines, DNSBL results and history",
-			},
-			&cli.BoolFlag{Name: "exit-code", Usage: "exit with status 5 if any sender is blocked"},
+			boolFlag("long", "show all details: entries, scores, log lines, DNSBL results and history"),
+			boolFlag("exit-code", "exit with status 5 if any sender is blocked"),
 		},
-		Action: withArgs(1, unlimited, "why SENDER...", c.runWhy),
+		Action: checkArgs("why SENDER...", c.runWhy),
 	}
 }
 
@@ -56,7 +53,7 @@ func (c *ctl) runWhy(cmd *cli.Context) error {
 	}
 
 	if anyBlocked && cmd.Bool("exit-code") {
-		return errBlocked
+		return exitCode(exitBlocked)
 	}
 	return nil
 }
@@ -158,7 +155,7 @@ func (c *ctl) explainLogin(ctx context.Context, word string, addrErr error) (blo
 
 	blocked, err = c.showDiagnosis(word, answer)
 	if err == nil && answer.Result == control.ResultUnclear {
-		err = errUnknownSenderName // As in earlier releases, a word that may be a typo exits with exitUsage.
+		err = exitCode(exitUsage) // As in earlier releases, a word that may be a typo is a usage error.
 	}
 	return blocked, err
 }
@@ -168,7 +165,7 @@ func (c *ctl) showDiagnosis(question string, answer *control.Answer) (blocked bo
 	err = c.render(whyOutput{Answer: answer}, func() { printDiagnosis(c.terminal, answer, c.longOutput) })
 	isUnknown := answer.Result == control.ResultUnclear && len(answer.Senders) == 0
 	if err == nil && isUnknown && isDomainName(question) {
-		err = errUnknownSenderName // As in release 0.1.0, an unknown name exits with exitUsage.
+		err = exitCode(exitUsage) // As in release 0.1.0, an unknown name is a usage error.
 	}
 	return answer.Result == control.ResultBlocked, err
 }

@@ -30,7 +30,7 @@ func needsDiagnosis(s string) bool {
 // readPastedText reads pasted text from standard input. It ignores everything after the first control.MaxAsk bytes.
 func readPastedText(in *os.File, term *terminal) (string, error) {
 	if isTerminal(in) {
-		fmt.Fprintln(term.err, "Paste the bounce, SMTP reply, message headers or log line, then press Ctrl-D.")
+		term.notef("Paste the bounce, SMTP reply, message headers or log line, then press Ctrl-D.")
 	}
 
 	data, err := io.ReadAll(io.LimitReader(in, control.MaxAsk))

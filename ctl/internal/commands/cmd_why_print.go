@@ -164,15 +164,13 @@ func printDecidingEntry(why *control.Why, field fieldPrinter) {
 		return
 	}
 
-	switch {
-	// The first line of the output has already described the block, so add only the entry and its drop count.
-	case why.Decision.Drop:
-		field("entry", "%s", formatEntry(entry))
+	label := "entry"
+	if entry.Kind == block.Block && !why.Decision.Drop {
+		label = "overridden" // by an unblock, an allowlist entry or an exemption
+	}
+	field(label, "%s", formatEntry(entry))
+	if why.Decision.Drop {
 		field("drops", "%s", hint.Count(why.Drops, "packet", "packets"))
-	case entry.Kind == block.Block: // An unblock, an allowlist entry or a rule overrides the block.
-		field("overridden", "%s", formatEntry(entry))
-	default:
-		field("entry", "%s", formatEntry(entry))
 	}
 
 	switch {

@@ -16,7 +16,7 @@
 // # Files
 //
 //	main.go           the entry point
-//	app.go            global flags and the list of commands
+//	app.go            global flags, the list of commands, argument checks and exit codes
 //	flag_order.go     flags that follow positional arguments
 //	usage.go          suggestions for unknown commands
 //	cmd_*             one command, or one group of commands

@@ -11,10 +11,7 @@ import (
 // file selects such a socket for a user who has no access to the control socket, so that the user needs no --socket.
 
 // ticketFlag is the ticket number that helpdesk users must give to unblock a sender.
-var ticketFlag = &cli.StringFlag{
-	Name:  "ticket",
-	Usage: "record the ticket `NUMBER` in the history (required for helpdesk users)",
-}
+var ticketFlag = stringFlag("ticket", "record the ticket `NUMBER` in the history (required for helpdesk users)")
 
 // selectControlSocket returns the path of the control socket, or of the helpdesk socket if the current user can access
 // only the helpdesk socket.

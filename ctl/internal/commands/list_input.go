@@ -45,8 +45,10 @@ type readAhead struct {
 	in      io.Closer
 	chunks  chan []byte // closed when the goroutine has stopped reading
 	current []byte      // unread part of the last chunk received
-	cancel  context.CancelCauseFunc
-	err     func() error // returns the first error that was passed to cancel
+
+	// ctx is canceled by a failed read or by Close, with the error as its cause.
+	ctx    context.Context
+	cancel context.CancelCauseFunc
 }
 
 // startReadAhead starts a goroutine that reads up to limit bytes from in. The caller must close the result.
@@ -59,20 +61,20 @@ func startReadAhead(in io.ReadCloser, limit int64) *readAhead {
 		in:     in,
 		chunks: make(chan []byte, limit/chunkSize+2),
 		cancel: cancel,
-		err:    func() error { return context.Cause(ctx) },
+		ctx:    ctx,
 	}
-	go r.fill(ctx, bounded.NewReader(in, limit))
+	go r.fill(bounded.NewReader(in, limit))
 	return r
 }
 
-// fill sends the input to r.chunks until it ends or ctx is canceled. A read error cancels ctx.
-func (r *readAhead) fill(ctx context.Context, in io.Reader) {
+// fill sends the input to r.chunks until it ends or r.ctx is canceled.
+func (r *readAhead) fill(in io.Reader) {
 	defer close(r.chunks)
 
 	// Successive reads share one buffer, so that a short read wastes no memory.
 	const bufferSize = 64 << 10
 	var free []byte // the unused end of the current buffer
-	for ctx.Err() == nil {
+	for r.ctx.Err() == nil {
 		if len(free) == 0 {
 			free = make([]byte, bufferSize)
 		}
@@ -80,7 +82,7 @@ func (r *readAhead) fill(ctx context.Context, in io.Reader) {
 		n, err := in.Read(free)
 		select {
 		case r.chunks <- free[:n]:
-		case <-ctx.Done():
+		case <-r.ctx.Done():
 		}
 		free = free[n:]
 
@@ -99,7 +101,7 @@ func (r *readAhead) Read(p []byte) (int, error) {
 		r.current, isOpen = <-r.chunks
 	}
 
-	if err := r.err(); err != nil {
+	if err := context.Cause(r.ctx); err != nil {
 		return 0, err
 	}
 	if !isOpen {

@@ -29,9 +29,7 @@ func sanitizeValue(v reflect.Value) {
 			v.SetString(control.Printable(v.String()))
 		}
 	case reflect.Pointer, reflect.Interface:
-		if !v.IsNil() {
-			sanitizeValue(v.Elem())
-		}
+		sanitizeValue(v.Elem()) // For nil, this has the kind reflect.Invalid.
 	case reflect.Slice, reflect.Array:
 		for i := range v.Len() {
 			sanitizeValue(v.Index(i))

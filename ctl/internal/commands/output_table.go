@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -48,16 +49,7 @@ func (t *terminal) newTable(header ...string) *table {
 		}
 	}
 
-	return newTable(t.out, t.width(), header)
-}
-
-// newTable returns a table for a terminal of the given width, or for a file or pipe if that is 0.
-func newTable(out io.Writer, termWidth int, header []string) *table {
-	t := &table{out: out, termWidth: termWidth, header: header}
-	if header != nil {
-		t.pending = [][]string{header}
-	}
-	return t
+	return &table{out: t.out, termWidth: t.width(), header: header}
 }
 
 // addRow adds a row, and formats each of its cells like [fmt.Sprint].
@@ -74,6 +66,9 @@ func (t *table) flush() {
 	rows := t.pending
 	t.pending = nil
 	startsWithHeader := t.header != nil && t.columnWidths == nil // true only in the first flush
+	if startsWithHeader {
+		rows = slices.Insert(rows, 0, t.header)
+	}
 
 	// Measure the rows. Once the table is too wide, it stays folded, and is measured anew with the shorter times.
 	if !t.isFolded {

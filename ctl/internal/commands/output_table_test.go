@@ -14,7 +14,7 @@ func TestTableFoldsToTerminalWidth(t *testing.T) {
 	header := []string{"PREFIX", "CAUSE", "SCOPE", "SINCE (UTC)", "UNTIL (UTC)", "HITS", "DROPS", "ORIGIN", "REASON"}
 	format := func(width int) string {
 		var out strings.Builder
-		table := newTable(&out, width, header)
+		table := &table{out: &out, termWidth: width, header: header}
 		table.addRow("2001:db8:bad:1::/64", "dictionary", "mx", "2026-11-22 11:00:00", "2026-11-25 11:00:00",
 			12, 3, "mx1", "unknown-recipient 10x")
 		table.addRow("198.18.0.1", "manual", "all", "2026-11-22 11:00:00", "forever", 0, 3, "mx1", "")
@@ -54,7 +54,7 @@ func TestTableFoldsToTerminalWidth(t *testing.T) {
 // The search results of the manual are a table without a header.
 func TestTableWithoutHeaderFoldsWithoutLabels(t *testing.T) {
 	var out strings.Builder
-	table := newTable(&out, 20, nil)
+	table := &table{out: &out, termWidth: 20}
 	table.addRow("unblock", "Bounces", "the first excerpt")
 	table.addRow("dnsbl", "Lists", "the second excerpt")
 

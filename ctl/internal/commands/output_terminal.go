@@ -27,6 +27,9 @@ func newTerminal(stdout, stderr io.Writer) *terminal {
 func (t *terminal) printf(format string, args ...any) { fmt.Fprintf(t.out, format, args...) }
 func (t *terminal) println(args ...any)               { fmt.Fprintln(t.out, args...) }
 
+// notef prints one line to standard error, where it does not disturb a script that parses the output.
+func (t *terminal) notef(format string, args ...any) { fmt.Fprintf(t.err, format+"\n", args...) }
+
 func (t *terminal) printLines(lines []string) {
 	for _, line := range lines {
 		t.println(line)

@@ -67,13 +67,14 @@ func (a *agentClient) fetchEntries(
 	}
 }
 
-// fetchSortedEntries is like fetchEntries, but sorts the entries if compare is not nil, and selects entries if keep is
-// not nil. Between pages it keeps at most limit entries in memory, or all of them if there is no limit.
+// fetchSortedEntries is like fetchEntries, but sorts the entries if compare is not nil. If onlyKnown is set, it
+// selects the clients with accepted mail or logins. The agent can do neither, so the whole list has to be fetched.
+// Between pages, only the first limit entries are kept in memory, or all of them if there is no limit.
 func (a *agentClient) fetchSortedEntries(
 	ctx context.Context, query url.Values, limit int,
-	compare func(a, b control.Listed) int, keep func(*control.Listed) bool, handlePage func([]control.Listed) error,
+	compare func(a, b control.Listed) int, onlyKnown bool, handlePage func([]control.Listed) error,
 ) (listSummary, error) {
-	isAgentOrder := compare == nil && keep == nil
+	isAgentOrder := compare == nil && !onlyKnown
 	if isAgentOrder || limit < 0 { // The agent reports a negative limit as an error.
 		return a.fetchEntries(ctx, query, limit, handlePage)
 	}
@@ -90,7 +91,7 @@ func (a *agentClient) fetchSortedEntries(
 	}
 
 	summary, err := a.fetchEntries(ctx, query, noLimit, func(page []control.Listed) error {
-		page = slices.DeleteFunc(page, func(e control.Listed) bool { return keep != nil && !keep(&e) })
+		page = slices.DeleteFunc(page, func(e control.Listed) bool { return onlyKnown && e.Activity == nil })
 		matched += len(page)
 		kept = append(kept, page...)
 		if limit > 0 {

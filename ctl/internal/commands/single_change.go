@@ -54,8 +54,8 @@ func (c *ctl) printChange(ctx context.Context, path string, done *control.Done) 
 	for _, entry := range done.Senders {
 		printNameAllowResult(c.terminal, path, &entry)
 	}
-	if len(done.Senders) > 0 {
-		c.warnNotReplicated(ctx)
+	if len(done.Senders) > 0 && hasPeers(c.fetchStatus(ctx)) {
+		c.println("  DNS-based entries are not replicated: run the same command on the other nodes")
 	}
 
 	// Add what the operator may not expect: overridden allowlist entries, unreachable peers, or a filter that is off.
@@ -199,31 +199,33 @@ func (c *ctl) printOverriddenAllows(ctx context.Context, prefix netip.Prefix) {
 	}
 }
 
-// printReplication prints whether a change has reached the other nodes. status and confirmation may be nil.
+// printReplication prints whether a change has reached the other nodes. It prefers the peers' confirmation, and without
+// one says how many peers are reachable. status and confirmation may be nil.
 func printReplication(term *terminal, status *control.Status, confirmation *control.Confirmation) {
-	printClusterConfirmation(term, confirmation)
-	if confirmation != nil || status == nil {
+	if confirmation != nil {
+		if len(confirmation.Unconfirmed) > 0 {
+			term.printf("  WARNING: %s\n", confirmation)
+		} else if confirmation.Confirmed > 0 {
+			term.printf("  %s\n", confirmation)
+		}
+		return
+	}
+	if !hasPeers(status) {
 		return
 	}
 
-	if cluster := status.Cluster; cluster != nil && cluster.Peers > 0 {
-		late := ""
-		if cluster.Alive < cluster.Peers {
-			late = "; the change reaches the others when they reconnect"
-		}
-		term.printf("  sent to the cluster: %d of %s reachable%s\n",
-			cluster.Alive, hint.Count(cluster.Peers, "peer", "peers"), late)
+	cluster := status.Cluster
+	late := ""
+	if cluster.Alive < cluster.Peers {
+		late = "; the change reaches the others when they reconnect"
 	}
+	term.printf("  sent to the cluster: %d of %s reachable%s\n",
+		cluster.Alive, hint.Count(cluster.Peers, "peer", "peers"), late)
 }
 
-func printClusterConfirmation(term *terminal, c *control.Confirmation) {
-	switch {
-	case c == nil:
-	case len(c.Unconfirmed) > 0:
-		term.printf("  WARNING: %s\n", c)
-	case c.Confirmed > 0:
-		term.printf("  %s\n", c)
-	}
+// hasPeers reports whether this node is in a cluster with other nodes. status may be nil.
+func hasPeers(status *control.Status) bool {
+	return status != nil && status.Cluster != nil && status.Cluster.Peers > 0
 }
 
 // checkExemptionsApplied returns an error if the filter may still drop a prefix that was unblocked or allowlisted.

@@ -58,10 +58,10 @@ var subcommandSynonyms = map[string]string{
 	"stop": "suspend", "ban": "suspend", "start": "resume", "unban": "resume",
 }
 
-// unknownCommandError returns a usage error that suggests which of commands the user intended.
-func unknownCommandError(cmd *cli.Context, commands []*cli.Command) error {
+// unknownCommandError returns a usage error that suggests which command or subcommand the user intended.
+func unknownCommandError(cmd *cli.Context) error {
 	word := cmd.Args().First()
-	help := suggestCommand(cmd, commands)
+	help := suggestCommand(cmd)
 	if path := commandPath(cmd); path != "" {
 		return newUsageError(help, "unknown command %.40q for %s", word, path)
 	}
@@ -70,7 +70,7 @@ func unknownCommandError(cmd *cli.Context, commands []*cli.Command) error {
 
 // suggestCommand returns the hint for an unknown command. Synonyms take precedence over spelling corrections: "ban"
 // must not suggest "man", and "stop", which users type in an emergency, must not suggest "top".
-func suggestCommand(cmd *cli.Context, commands []*cli.Command) string {
+func suggestCommand(cmd *cli.Context) string {
 	word := cmd.Args().First()
 	lowerWord := strings.ToLower(word)
 	path := commandPath(cmd)
@@ -93,7 +93,7 @@ func suggestCommand(cmd *cli.Context, commands []*cli.Command) string {
 		return "use " + commandLine(synonym)
 	}
 
-	if closest := closestCommand(word, commands); closest != "" {
+	if closest := closestCommand(word, cmd.Command.Subcommands); closest != "" {
 		return "did you mean " + commandLine(closest) + "?"
 	}
 	if path == "allow" { // `allow 192.0.2.7` lacks the subcommand.

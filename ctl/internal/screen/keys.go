@@ -17,13 +17,9 @@ const (
 	Escape
 )
 
-// Keys returns a channel of key presses. Keys that arrive in one read are delivered together, so typed keys come one by
-// one and pasted text comes as a batch. The channel is closed when the terminal is closed.
-func (s *Screen) Keys() <-chan []Key { return s.keys }
-
-// readKeys sends key presses to s.keys until the terminal is closed.
+// readKeys sends key presses to s.Keys until the terminal is closed.
 func (s *Screen) readKeys() {
-	defer close(s.keys)
+	defer close(s.Keys)
 
 	buf := make([]byte, 4096)
 	for {
@@ -32,7 +28,7 @@ func (s *Screen) readKeys() {
 			return
 		}
 		if keys := decodeKeys(buf[:n]); len(keys) > 0 {
-			s.keys <- keys
+			s.Keys <- keys
 		}
 	}
 }
@@ -46,11 +42,11 @@ var escapeSequences = map[string]Key{
 // esc is the character that the Escape key sends, and that starts an escape sequence.
 const esc = 0x1b
 
-// decodeKeys converts terminal input to keys. For example, "j\x1b[A" becomes 'j' and Up. It ignores unknown escape
-// sequences. An esc at the very end of the input is the Escape key.
 // escapePrefixLen is the length of the "ESC [" or "ESC O" at the start of an escape sequence.
 const escapePrefixLen = 2
 
+// decodeKeys converts terminal input to keys. For example, "j\x1b[A" becomes 'j' and Up. It ignores unknown escape
+// sequences. An esc at the very end of the input is the Escape key.
 func decodeKeys(input []byte) (keys []Key) {
 	for len(input) > 0 {
 		if input[0] == esc && len(input) > 1 {

@@ -17,12 +17,11 @@ import (
 	"golang.org/x/term"
 )
 
-// Style is the escape sequence that sets the appearance of a line.
+// Style is the escape sequence that sets the appearance of a line. The zero value is plain text.
 type Style string
 
 // These styles are supported by every terminal (ECMA-48, SGR).
 const (
-	Plain   Style = ""
 	Bold    Style = "\x1b[1m"
 	Reverse Style = "\x1b[7m" // reverse video across the full screen width
 )
@@ -45,13 +44,17 @@ type Line struct {
 
 // Screen is a terminal that Open has prepared for drawing.
 type Screen struct {
-	in, out       *os.File
-	savedTermios  *unix.Termios
-	keys          chan []Key
-	resizeSignals chan os.Signal
+	// Keys delivers key presses. Keys that arrive in one read are delivered together, so typed keys come one by one and
+	// pasted text comes as a batch. The channel is closed when the terminal is closed.
+	Keys chan []Key
+	// Resized signals when to call Resize: after the terminal size changed, or after the suspended program was resumed.
+	Resized chan os.Signal
 
-	Width, Height int    // terminal size as of the last Resize
-	lastFrame     []Line // what the screen shows now; nil if it must be cleared first
+	Width, Height int // terminal size as of the last Resize
+
+	in, out      *os.File
+	savedTermios *unix.Termios
+	lastFrame    []Line // what the screen shows now; nil if it must be cleared first
 }
 
 // IsInteractive reports whether in and out are a terminal that supports drawing pages and reading keys.
@@ -70,20 +73,16 @@ func Open(in, out *os.File) (*Screen, error) {
 		return nil, fmt.Errorf("cannot read the terminal settings: %w", err)
 	}
 
-	s := &Screen{in: in, out: out, savedTermios: saved, keys: make(chan []Key), resizeSignals: make(chan os.Signal, 1)}
+	s := &Screen{in: in, out: out, savedTermios: saved, Keys: make(chan []Key), Resized: make(chan os.Signal, 1)}
 	if err := s.Resize(); err != nil {
 		return nil, err
 	}
-	signal.Notify(s.resizeSignals, unix.SIGWINCH, unix.SIGCONT)
+	signal.Notify(s.Resized, unix.SIGWINCH, unix.SIGCONT)
 	go s.readKeys()
 
 	_, err = out.WriteString(strings.Repeat("\n", s.Height)) // Move the existing contents into the scrollback.
 	return s, err
 }
-
-// ResizeSignals returns a channel that signals when to call Resize: after the terminal size changed, or after the
-// suspended program was resumed.
-func (s *Screen) ResizeSignals() <-chan os.Signal { return s.resizeSignals }
 
 // Resize reads the terminal size, and makes the next Draw redraw everything. It also applies the terminal settings
 // again, because the shell resets them while the program is suspended.
@@ -118,7 +117,7 @@ func (s *Screen) Draw(page []Line) error {
 
 // Close restores the terminal settings and clears the last line for the shell prompt.
 func (s *Screen) Close() error {
-	signal.Stop(s.resizeSignals)
+	signal.Stop(s.Resized)
 	_, err := fmt.Fprintf(s.out, moveTo+eraseLine, s.Height, 1)
 	if restoreErr := unix.IoctlSetTermios(int(s.in.Fd()), unix.TCSETS, s.savedTermios); restoreErr != nil {
 		return restoreErr

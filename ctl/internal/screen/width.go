@@ -64,13 +64,12 @@ func PadLeft(s string, n int) string { return strings.Repeat(" ", max(0, n-Width
 func Wrap(s string, n int) (lines []string) {
 	const minWidth, maxIndent = 20, 10
 	s = control.Printable(s)
-	leadingSpaces := len(s) - len(strings.TrimLeft(s, " "))
-	indent := strings.Repeat(" ", min(leadingSpaces+2, maxIndent))
-
 	if n < minWidth {
 		return []string{s}
 	}
 
+	leadingSpaces := len(s) - len(strings.TrimLeft(s, " "))
+	indent := strings.Repeat(" ", min(leadingSpaces+2, maxIndent))
 	for {
 		end := bytesThatFit(s, n)
 		if end == len(s) {
