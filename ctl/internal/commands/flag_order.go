@@ -38,8 +38,8 @@ func moveFlagsBeforeArgs(app *cli.App, args []string) ([]string, error) {
 		case isSearch && !isCompleteFlag(current.Flags, args[i:]):
 			positional = append(positional, arg)
 
-			// A flag takes the next argument with it if that is its value. A lone "-" means standard input.
 		case len(arg) > 1 && arg[0] == '-':
+			// A flag takes the next argument with it if that is its value. A lone "-" means standard input.
 			front = append(front, arg)
 			if _, needsValue := parseFlag(current.Flags, arg); !needsValue {
 				continue
@@ -51,8 +51,8 @@ func moveFlagsBeforeArgs(app *cli.App, args []string) ([]string, error) {
 			}
 			front = append(front, args[i])
 
-			// The name of a command selects the flags that apply from here on.
 		case len(positional) == 0 && current.Command(arg) != nil:
+			// The name of a command selects the flags that apply from here on.
 			front = append(front, arg)
 			current = current.Command(arg)
 
