@@ -4,6 +4,7 @@ package daemons
 
 import (
 	"bytes"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -115,11 +116,8 @@ func Units() (units []string) {
 func ForUnit(unit string) int {
 	return slices.IndexFunc(All, func(d Daemon) bool {
 		return slices.ContainsFunc(d.Units, func(pattern string) bool {
-			stem, isPattern := strings.CutSuffix(pattern, "*.service")
-			if !isPattern {
-				return unit == pattern
-			}
-			return strings.HasPrefix(unit, stem) && strings.HasSuffix(unit, ".service")
+			matches, _ := filepath.Match(pattern, unit) // the patterns in All are valid
+			return matches
 		})
 	})
 }

@@ -44,12 +44,14 @@ type Auto struct {
 	opts    AutoOptions
 	batches chan stream.Batch // receives the batches of all followed logs
 
-	caughtUp bool // the initial logs were read to the end and a CaughtUp batch was sent
+	// Only the goroutine that executes Run uses these fields.
+	caughtUp    bool              // the initial logs were read to the end and a CaughtUp batch was sent
+	checkpoints map[string][]byte // latest checkpoint by input ID, in case that a log is followed again later
+	lastLineAt  time.Time         // time at which the last line arrived
 
-	mu          sync.Mutex
-	followed    []*autoFollowedLog
-	checkpoints map[string][]byte
-	lastLineAt  time.Time // time at which the last line arrived
+	// Only that goroutine changes followed, so it may read the field without the lock.
+	mu       sync.Mutex
+	followed []*autoFollowedLog
 }
 
 // autoFollowedLog is one log that an Auto input follows.
@@ -174,9 +176,7 @@ func (a *Auto) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) error
 				}
 			})
 		case found := <-results:
-			a.mu.Lock()
 			busy := time.Since(a.lastLineAt) < pause
-			a.mu.Unlock()
 			a.updateFollowedLogs(ctx, found, busy)
 
 			pause = min(2*pause, a.opts.RescanInterval)
@@ -203,9 +203,6 @@ func (a *Auto) forward(ctx context.Context, b stream.Batch, out chan<- stream.Ba
 
 // recordBatch stores the checkpoint of b and reports whether all logs have been read to the end.
 func (a *Auto) recordBatch(b *stream.Batch) (all bool) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-
 	if len(b.Lines) > 0 {
 		a.lastLineAt = b.ReadTime
 	}
@@ -239,12 +236,8 @@ func (a *Auto) startFollowing(ctx context.Context, f *autoFollowedLog) {
 // updateFollowedLogs replaces the followed logs with the newly discovered ones. If busy is set because lines are
 // arriving, it never removes a log.
 func (a *Auto) updateFollowedLogs(ctx context.Context, found Result, busy bool) {
-	a.mu.Lock()
-	old := a.followed
-	a.mu.Unlock()
-
 	var kept, removed []*autoFollowedLog
-	for _, f := range old {
+	for _, f := range a.followed {
 		if slices.ContainsFunc(found.Inputs, f.follows) {
 			kept = append(kept, f)
 		} else {
@@ -264,7 +257,7 @@ func (a *Auto) updateFollowedLogs(ctx context.Context, found Result, busy bool) 
 		<-f.done
 	}
 	for _, log := range found.Inputs {
-		if !slices.ContainsFunc(old, func(f *autoFollowedLog) bool { return f.follows(log) }) {
+		if !slices.ContainsFunc(a.followed, func(f *autoFollowedLog) bool { return f.follows(log) }) {
 			f := a.newFollowedLog(log)
 			a.startFollowing(ctx, f)
 			kept = append(kept, f)

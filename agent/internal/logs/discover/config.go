@@ -164,7 +164,7 @@ var dovecotLogPathPattern = regexp.MustCompile(`(?m)^[ \t]*(?:info_)?log_path[ \
 // instead, without following includes into other directories. ok is false if neither method yields a path.
 func dovecotLogs(ctx context.Context, doveconf, etc string) (logs []string, ok bool) {
 	add := func(path string) {
-		if filepath.IsAbs(path) && !strings.HasPrefix(path, "/dev/") && !slices.Contains(logs, path) {
+		if filepath.IsAbs(path) && !strings.HasPrefix(path, "/dev/") {
 			logs = append(logs, path)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -227,7 +228,7 @@ func (d *discoverer) addDirectLog(l directLog, lastResort bool) {
 	}
 
 	// Two mail servers may share one file.
-	if i := slices.IndexFunc(d.Inputs, func(log Log) bool { return sameFile(log.File, l.path) }); i >= 0 {
+	if i := d.indexOfFile(l.path); i >= 0 {
 		d.Inputs[i].Reason += ", and " + why
 	} else {
 		d.Inputs = append(d.Inputs, Log{File: l.path, Reason: why})
@@ -235,6 +236,11 @@ func (d *discoverer) addDirectLog(l directLog, lastResort bool) {
 	if d.fileByDaemon[l.daemon] == "" && !isEmpty {
 		d.fileByDaemon[l.daemon] = l.path
 	}
+}
+
+// indexOfFile returns the index in d.Inputs of the file at path, under any of its names, or -1 if it is not selected.
+func (d *discoverer) indexOfFile(path string) int {
+	return slices.IndexFunc(d.Inputs, func(log Log) bool { return sameFile(log.File, path) })
 }
 
 // resolveStaleLogs decides on the log files that have not been written for a long time. It selects such a file only if
@@ -265,7 +271,7 @@ func (d *discoverer) addSyslogFile(ctx context.Context, path string, j journalSt
 	if err != nil || fi.IsDir() {
 		return
 	}
-	isSelected := slices.ContainsFunc(d.Inputs, func(log Log) bool { return sameFile(log.File, path) })
+	isSelected := d.indexOfFile(path) >= 0
 	if isSelected || d.isStale(path) {
 		return
 	}
@@ -279,7 +285,7 @@ func (d *discoverer) addSyslogFile(ctx context.Context, path string, j journalSt
 	}
 
 	var selected, duplicates, moved []string
-	for _, server := range sample.serverIndexes() {
+	for _, server := range slices.Sorted(maps.Keys(sample.lastMessages)) {
 		name := daemons.All[server].Name
 		switch {
 		case d.fileByDaemon[server] != "" && (catchAll || d.isReadElsewhere(sample, server)):

@@ -3,7 +3,6 @@ package discover
 import (
 	"bytes"
 	"io"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -87,9 +86,6 @@ func readFileEnd(path string) ([]byte, time.Time, error) {
 	}
 	return b, fi.ModTime(), nil
 }
-
-// serverIndexes returns the indexes in daemons.All of the mail servers that have lines in the sample.
-func (s *logSample) serverIndexes() []int { return slices.Sorted(maps.Keys(s.lastMessages)) }
 
 // sharesLines reports whether s contains one of the last lines that the mail server has in the other sample. Syslog can
 // write the same line to several files.

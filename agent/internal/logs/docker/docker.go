@@ -7,6 +7,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/hint"
@@ -36,14 +37,17 @@ type Options struct {
 type Input struct {
 	name  string
 	opts  Options
-	files *tail.Glob
+	store *containerStore
 
+	// Both readers are needed, because the container may be recreated with another logging driver.
+	files   *tail.Glob                    // follows the log files that the lookups find
+	journal atomic.Pointer[journal.Input] // nil until the container is found to log to the journal
+	running atomic.Bool                   // true while Run is executing
+
+	// These fields hold the result of the last lookup.
 	mu                 sync.Mutex
-	store              *containerStore
-	journal            *journal.Input // nil until the container is found to log to the journal
-	running            bool           // true while Run is executing
 	matchingContainers []Container
-	err                error
+	listErr            error // describes the containers that could not be read
 }
 
 // New returns an input for the named container.
@@ -72,17 +76,13 @@ func (c *Input) lookup() []Container {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.matchingContainers = found
-	c.err = err
+	c.listErr = err
 	return found
 }
 
 // logFiles returns the paths of the container's log files.
-func (c *Input) logFiles() (paths []string) {
-	for _, container := range c.lookup() {
-		if container.logPath != "" {
-			paths = append(paths, container.logPath)
-		}
-	}
+func (c *Input) logFiles() []string {
+	paths, _ := c.Logs()
 	return paths
 }
 
@@ -141,10 +141,8 @@ func (c *Input) lookupError() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.matchingContainers) == 0 {
-		if c.err != nil {
-			return c.err
-		}
-		return hint.New("run `docker ps` to list the container names", "no container named %s", c.name)
+		notFound := hint.New("run `docker ps` to list the container names", "no container named %s", c.name)
+		return cmp.Or(c.listErr, notFound)
 	}
 
 	for _, container := range c.matchingContainers {
@@ -168,15 +166,11 @@ func (c *Container) CheckDriver() error {
 // Status returns the combined status of the container's log files and journal.
 func (c *Input) Status() stream.Status {
 	s := c.files.Status()
-	c.mu.Lock()
-	j := c.journal
-	running := c.running
-	c.mu.Unlock()
-	if !running {
+	if !c.running.Load() {
 		return s
 	}
 
-	if j != nil {
+	if j := c.journal.Load(); j != nil {
 		part := j.Status()
 		s.Merge(part)
 		s.State = part.State
@@ -197,10 +191,8 @@ func (c *Input) Status() stream.Status {
 // Parts returns the status of each of the container's logs.
 func (c *Input) Parts() []stream.Status {
 	parts := c.files.Parts()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.journal != nil {
-		parts = append(parts, c.journal.Status())
+	if j := c.journal.Load(); j != nil {
+		parts = append(parts, j.Status())
 	}
 	return parts
 }
@@ -213,17 +205,14 @@ func (c *Input) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) erro
 	defer running.Wait()
 	defer stop()
 
-	c.mu.Lock()
-	c.running = true
-	c.mu.Unlock()
-	defer func() {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.running = false
-	}()
+	c.running.Store(true)
+	defer c.running.Store(false)
 
-	if !c.dropStaleCheckpoints(ctx, out) {
-		return nil
+	// Make the consumer delete the checkpoints of containers that were removed while the agent was down.
+	for id := range c.opts.Checkpoints {
+		if c.store.isRemoved(id) && !stream.SendDeletion(ctx, out, id, c.ID()) {
+			return nil
+		}
 	}
 
 	// Glob.Run fails only for an invalid pattern, and no pattern is used here.
@@ -231,8 +220,10 @@ func (c *Input) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) erro
 
 	usesJournal := func(container Container) bool { return container.driver == "journald" }
 	for {
-		if c.journal == nil && slices.ContainsFunc(c.lookup(), usesJournal) {
-			running.Go(c.startJournal(ctx, out))
+		if c.journal.Load() == nil && slices.ContainsFunc(c.lookup(), usesJournal) {
+			j := c.newJournal(func() string { return c.programFor("") })
+			c.journal.Store(j)
+			running.Go(func() { c.runJournal(ctx, j, out) })
 		}
 		select {
 		case <-ctx.Done():
@@ -242,38 +233,18 @@ func (c *Input) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) erro
 	}
 }
 
-// startJournal creates the journal input for the container and returns a function that runs it.
-func (c *Input) startJournal(ctx context.Context, out chan<- stream.Batch) func() {
-	j := c.newJournal(func() string { return c.programFor("") })
-	c.mu.Lock()
-	c.journal = j
-	c.mu.Unlock()
+// runJournal runs the container's journal input until ctx is done, and forwards its batches to out.
+func (c *Input) runJournal(ctx context.Context, j *journal.Input, out chan<- stream.Batch) {
+	batches := make(chan stream.Batch)
+	go func() {
+		defer close(batches)
+		_ = j.Run(ctx, c.opts.Checkpoints[j.ID()], batches) // fails only without a container or unit
+	}()
 
-	return func() {
-		lines := make(chan stream.Batch)
-		var run sync.WaitGroup
-		defer run.Wait()
-		run.Go(func() { _ = j.Run(ctx, c.opts.Checkpoints[j.ID()], lines) })
-
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case b := <-lines:
-				b.Parent = c.ID()
-				stream.Send(ctx, out, b)
-			}
+	for b := range batches {
+		b.Parent = c.ID()
+		if ctx.Err() == nil { // after a batch has been dropped, no later checkpoint may be delivered
+			stream.Send(ctx, out, b)
 		}
 	}
-}
-
-// dropStaleCheckpoints sends batches that make the consumer delete the checkpoints of removed containers. It returns
-// false when ctx is done.
-func (c *Input) dropStaleCheckpoints(ctx context.Context, out chan<- stream.Batch) bool {
-	for id := range c.opts.Checkpoints {
-		if c.store.isRemoved(id) && !stream.SendDeletion(ctx, out, id, c.ID()) {
-			return false
-		}
-	}
-	return true
 }

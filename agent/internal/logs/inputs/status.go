@@ -44,7 +44,10 @@ func (l *Logs) AddStatus(to *control.Status, warnings map[string]string) {
 
 		// Error counters and warnings are reported for the individual files, not for the pattern.
 		to.Inputs = append(to.Inputs, summarize(&s))
-		for i, part := range sortForDisplay(parts) {
+		if len(parts) > maxListedFiles { // list the most recently written files; a shorter list stays sorted by name
+			slices.SortStableFunc(parts, func(a, b stream.Status) int { return b.LastLineAt.Compare(a.LastLineAt) })
+		}
+		for i, part := range parts {
 			if i < maxListedFiles || hasProblem(&part) {
 				add(part, s.Input)
 			}
@@ -148,13 +151,4 @@ func describeProblem(s *stream.Status) string {
 			"set `logs` in the config to the mail server's log (run `mxshield-agent check` to list the available logs)"
 	}
 	return ""
-}
-
-// sortForDisplay sorts file statuses by most recent line if there are more than maxListedFiles. A shorter list stays
-// sorted by name.
-func sortForDisplay(parts []stream.Status) []stream.Status {
-	if len(parts) > maxListedFiles {
-		slices.SortStableFunc(parts, func(a, b stream.Status) int { return b.LastLineAt.Compare(a.LastLineAt) })
-	}
-	return parts
 }

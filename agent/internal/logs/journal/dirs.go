@@ -16,8 +16,9 @@ var Dirs = []string{"/run/log/journal", "/var/log/journal"}
 type dirSet map[string]dirID
 
 type dirID struct {
-	dev, ino  uint64
-	birthTime int64 // creation time in nanoseconds; 0 if the file system does not record it
+	devMajor, devMinor uint32
+	ino                uint64
+	birthTime          unix.StatxTimestamp // zero if the file system does not record when the directory was created
 }
 
 // listDirs returns the given journal directories, such as /var/log/journal, and their per-machine
@@ -46,9 +47,9 @@ func statDirID(path string) (dirID, bool) {
 		return dirID{}, false
 	}
 
-	id := dirID{dev: uint64(st.Dev_major)<<32 | uint64(st.Dev_minor), ino: st.Ino}
+	id := dirID{devMajor: st.Dev_major, devMinor: st.Dev_minor, ino: st.Ino}
 	if st.Mask&unix.STATX_BTIME != 0 {
-		id.birthTime = st.Btime.Sec*1e9 + int64(st.Btime.Nsec)
+		id.birthTime = st.Btime
 	}
 	return id, true
 }

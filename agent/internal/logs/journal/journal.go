@@ -71,7 +71,7 @@ func New(units []string, opts Options) *Input {
 	opts.Backoff = cmp.Or(opts.Backoff, 250*time.Millisecond)
 
 	j := &Input{units: slices.Clone(units), opts: opts}
-	j.status.Set(stream.Status{Input: j.ID(), State: stream.Stopped})
+	j.status.Init(j.ID())
 	return j
 }
 

@@ -67,21 +67,12 @@ func FindMessages(ctx context.Context, inputs []stream.Input, messages []Message
 	defer stop()
 
 	s := newMessageSearch(messages)
-	blocks, unread := reread.Backward(ctx, inputs, s.isRelevant, s.recordReadError)
-	stoppedEarly := false
-	for b := range blocks {
-		if !s.searchBlock(&b) {
-			stoppedEarly = true
-			break
-		}
-	}
-
-	s.result.Complete = !stoppedEarly && ctx.Err() == nil
+	s.scanLogs(ctx, inputs, s.isRelevant, s.searchBlock)
 	return MessageResults{
 		Evidence:      s.evidence,
 		SearchedSince: s.searchedSince(),
 		Complete:      s.result.Complete,
-		Unsearchable:  unread,
+		Unsearchable:  s.result.Unsearchable,
 		ReadErrors:    s.result.ReadErrors,
 	}
 }
@@ -113,7 +104,6 @@ type messageSearch struct {
 
 func newMessageSearch(messages []Message) *messageSearch {
 	s := &messageSearch{
-		search:          search{oldestTimestamps: map[string]time.Time{}, parser: maillog.New(maillog.Options{})},
 		messages:        messages,
 		evidence:        make([]MessageEvidence, len(messages)),
 		earliestArrival: time.Now(),
@@ -233,9 +223,6 @@ var idBytes = func() (set [256]bool) {
 
 // searchBlock searches one block of a log and reports whether the search should continue.
 func (s *messageSearch) searchBlock(b *reread.Block) bool {
-	s.result.BytesSearched += int64(b.Size)
-	s.recordProgress(b)
-
 	if b.Relevant {
 		s.resolveMessageIDs(b.Preceding)
 		s.resolveMessageIDs(b.Text)
@@ -246,7 +233,7 @@ func (s *messageSearch) searchBlock(b *reread.Block) bool {
 
 	since := s.searchedSince()
 	isFarEnough := !since.IsZero() && !since.After(s.earliestArrival)
-	return !s.allFound() && !isFarEnough && s.result.BytesSearched < maxSearchBytes
+	return !s.allFound() && !isFarEnough
 }
 
 // allFound reports whether every message has been found, and for each outbound one also its sender.

@@ -84,12 +84,7 @@ func Search(ctx context.Context, inputs []stream.Input, q Query) Result {
 	ctx, stop := context.WithTimeout(ctx, searchTimeout)
 	defer stop()
 
-	s := search{
-		query:            q,
-		startedAt:        time.Now(),
-		oldestTimestamps: map[string]time.Time{},
-		parser:           maillog.New(maillog.Options{}),
-	}
+	s := search{query: q, startedAt: time.Now()}
 	if q.Domain != "" {
 		s.needles = append(s.needles, []byte(q.Domain))
 	}
@@ -97,18 +92,7 @@ func Search(ctx context.Context, inputs []stream.Input, q Query) Result {
 		s.needles = append(s.needles, addressNeedle(p))
 	}
 
-	blocks, unread := reread.Backward(ctx, inputs, s.isRelevant, s.recordReadError)
-	s.result.Unsearchable = unread
-	s.result.Complete = true
-	for b := range blocks {
-		if !s.searchBlock(&b) {
-			s.result.Complete = false
-			break
-		}
-	}
-	if ctx.Err() != nil {
-		s.result.Complete = false
-	}
+	s.scanLogs(ctx, inputs, s.isRelevant, s.searchBlock)
 
 	if s.result.Accepted == nil && s.result.Rejected == nil {
 		s.result.Accepted = s.otherMailboxes.accepted
@@ -145,14 +129,29 @@ func (s *search) isRelevant(raw []byte) bool {
 	return slices.ContainsFunc(s.needles, func(n []byte) bool { return bytes.Contains(low, n) })
 }
 
-func (s *search) recordReadError(err error) {
-	s.result.ReadErrors = append(s.result.ReadErrors, err)
+// scanLogs passes the blocks of the logs to searchBlock, newest first, until that returns false or a limit is reached.
+// It records in s.result how much has been searched, and which logs could not be read.
+func (s *search) scanLogs(
+	ctx context.Context, inputs []stream.Input, isRelevant func([]byte) bool, searchBlock func(*reread.Block) bool,
+) {
+	s.parser = maillog.New(maillog.Options{})
+	s.oldestTimestamps = map[string]time.Time{}
+	onError := func(err error) { s.result.ReadErrors = append(s.result.ReadErrors, err) }
+	blocks, unread := reread.Backward(ctx, inputs, isRelevant, onError)
+	s.result.Unsearchable = unread
+
+	for b := range blocks {
+		s.result.BytesSearched += int64(b.Size)
+		s.recordProgress(&b)
+		if !searchBlock(&b) || s.result.BytesSearched >= maxSearchBytes {
+			return
+		}
+	}
+	s.result.Complete = ctx.Err() == nil
 }
 
 // searchBlock searches one block of a log and reports whether the search should continue.
 func (s *search) searchBlock(b *reread.Block) bool {
-	s.result.BytesSearched += int64(b.Size)
-	s.recordProgress(b)
 	if b.Relevant {
 		s.parser = maillog.New(maillog.Options{MaxPending: maxPendingSessions, Recipients: true})
 
@@ -169,10 +168,7 @@ func (s *search) searchBlock(b *reread.Block) bool {
 	}
 
 	foundAccepted := s.result.Accepted != nil || s.otherMailboxes.accepted != nil
-	if foundAccepted && time.Since(s.startedAt) >= searchTimeoutAfterMatch {
-		return false
-	}
-	return s.result.BytesSearched < maxSearchBytes
+	return !foundAccepted || time.Since(s.startedAt) < searchTimeoutAfterMatch
 }
 
 // recordProgress records the oldest timestamp that the search has reached in the log that b belongs to.

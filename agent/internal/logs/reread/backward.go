@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"context"
 	"iter"
-	"slices"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
@@ -126,16 +125,18 @@ func interleave(ctx context.Context, logs []iter.Seq[Block]) iter.Seq[Block] {
 			readers = append(readers, pull)
 		}
 
+		// The readers form a queue. One that has yielded a block goes to the back.
 		for len(readers) > 0 {
-			for i, pull := range readers {
-				b, ok := pull()
-				if !ok {
-					readers[i] = nil
-				} else if ctx.Err() != nil || !yield(b) {
-					return
-				}
+			pull := readers[0]
+			readers = readers[1:]
+			b, ok := pull()
+			if !ok {
+				continue
 			}
-			readers = slices.DeleteFunc(readers, func(pull func() (Block, bool)) bool { return pull == nil })
+			if ctx.Err() != nil || !yield(b) {
+				return
+			}
+			readers = append(readers, pull)
 		}
 	}
 }

@@ -125,8 +125,8 @@ type StatusHolder struct {
 	current Status
 }
 
-// Set replaces the status.
-func (h *StatusHolder) Set(s Status) { h.Update(func(current *Status) { *current = s }) }
+// Init sets the status of a new input with the given ID. It must be called before the holder is shared.
+func (h *StatusHolder) Init(id string) { h.current = Status{Input: id, State: Stopped} }
 
 // SetState sets the state and its detail.
 func (h *StatusHolder) SetState(state, detail string) {

@@ -71,7 +71,7 @@ func New(network, address string, opts Options) *Input {
 	}
 
 	s := &Input{network: network, address: address, opts: opts}
-	s.status.Set(stream.Status{Input: s.ID(), State: stream.Stopped})
+	s.status.Init(s.ID())
 	return s
 }
 
@@ -246,7 +246,7 @@ func (r *reader) drain(ctx context.Context) {
 // receive reads one datagram, or returns EAGAIN if there is none. It flushes the pending batch first if the new line
 // has a different time zone.
 func (r *reader) receive(ctx context.Context) error {
-	n, oobn, flags, from, err := unix.Recvmsg(r.fd, r.datagram, r.oob, unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
+	n, oobn, _, from, err := unix.Recvmsg(r.fd, r.datagram, r.oob, unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
 	if err == unix.EINTR {
 		return nil
 	}
@@ -265,7 +265,7 @@ func (r *reader) receive(ctx context.Context) error {
 	}
 
 	line := r.datagram[:n]
-	if flags&unix.MSG_TRUNC != 0 || n > stream.MaxLine {
+	if n > stream.MaxLine {
 		line = line[:stream.MaxLine]
 		r.TruncatedLines++
 	}

@@ -79,7 +79,7 @@ func NewFile(path string, opts FileOptions) *File {
 	opts.PollInterval = cmp.Or(opts.PollInterval, time.Second)
 
 	f := &File{path: filepath.Clean(path), opts: opts}
-	f.status.Set(stream.Status{Input: f.ID(), State: stream.Stopped})
+	f.status.Init(f.ID())
 	if opts.Synchronizer != nil {
 		opts.Synchronizer.join(f.ID())
 	}

@@ -52,8 +52,10 @@ type Glob struct {
 	opts    GlobOptions
 	status  stream.StatusHolder // status of the glob itself, without its files
 
+	// files holds the followed files by path. Only the goroutine that executes Run changes it, so that goroutine may
+	// read it without the lock.
 	mu    sync.Mutex
-	files map[string]*globFile // by path
+	files map[string]*globFile
 }
 
 // globFile is one file that a Glob follows.
@@ -78,7 +80,7 @@ func NewGlob(pattern string, opts GlobOptions) *Glob {
 	opts.File.Log = cmp.Or(opts.File.Log, slog.New(slog.DiscardHandler))
 
 	g := &Glob{pattern: filepath.Clean(pattern), opts: opts, files: map[string]*globFile{}}
-	g.status.Set(stream.Status{Input: g.ID(), State: stream.Stopped})
+	g.status.Init(g.ID())
 	return g
 }
 
@@ -230,13 +232,8 @@ func (r *globRunner) recordFinalPosition(p stream.Position) {
 // collectFinalPositions receives and records the offsets at which reading stopped in recently closed files. It must run
 // before a scan finds such a file under a new name.
 func (r *globRunner) collectFinalPositions() {
-	for {
-		select {
-		case p := <-r.closedFiles:
-			r.recordFinalPosition(p)
-		default:
-			return
-		}
+	for len(r.closedFiles) > 0 {
+		r.recordFinalPosition(<-r.closedFiles)
 	}
 }
 
@@ -244,13 +241,6 @@ func (g *Glob) followedFiles() []*globFile {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return slices.Collect(maps.Values(g.files))
-}
-
-// followedFile returns the file that is followed at path, or nil.
-func (g *Glob) followedFile(path string) *globFile {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.files[path]
 }
 
 // setCheckpoint records the checkpoint of f and the inodes that it lists.
@@ -265,7 +255,7 @@ func (f *globFile) setCheckpoint(data []byte) {
 
 // forward passes on a file's batch. It returns false when ctx is done.
 func (r *globRunner) forward(ctx context.Context, b stream.Batch) bool {
-	f := r.followedFile(strings.TrimPrefix(b.Input, "file:"))
+	f := r.files[strings.TrimPrefix(b.Input, "file:")]
 	if f == nil {
 		return true // unreachable: a file's goroutine ends before the file is removed
 	}
@@ -284,7 +274,7 @@ func (r *globRunner) sendCaughtUp(ctx context.Context) bool {
 		return true
 	}
 
-	for _, f := range r.followedFiles() {
+	for _, f := range r.files {
 		if f.caughtUp {
 			continue
 		}
@@ -311,12 +301,12 @@ func (g *Glob) Check() error {
 		return err
 	}
 
-	r := &globRunner{Glob: g}
+	var noneFollowed = globRunner{Glob: &Glob{}}
 	var errs []error
 	matches := 0
 	for _, path := range paths {
 		fi, err := os.Stat(path)
-		if err != nil || !fi.Mode().IsRegular() || r.isRotated(path) {
+		if err != nil || !fi.Mode().IsRegular() || noneFollowed.isRotated(path) {
 			continue
 		}
 		matches++

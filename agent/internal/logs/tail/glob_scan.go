@@ -136,7 +136,7 @@ func (r *globRunner) newMatches(paths []string) (found []globMatch, ignored int)
 	}
 
 	for _, path := range paths {
-		if r.followedFile(path) != nil {
+		if r.files[path] != nil {
 			continue
 		}
 		if r.isRotated(path) {
@@ -173,7 +173,7 @@ func (r *globRunner) missingLogs(present map[string]bool) (found []globMatch) {
 // selectFiles returns the files in found that fit within MaxFiles, preferring the most recently written, and the number
 // of files left out.
 func (r *globRunner) selectFiles(found []globMatch) (chosen []globMatch, left int) {
-	left = max(0, len(found)+len(r.followedFiles())-r.opts.MaxFiles)
+	left = max(0, len(found)+len(r.files)-r.opts.MaxFiles)
 	if left == 0 {
 		return found, 0
 	}
@@ -221,7 +221,7 @@ func (r *globRunner) startFiles(ctx context.Context, found []globMatch) {
 
 // updateStatus updates the status of the glob itself.
 func (r *globRunner) updateStatus(ignored, left int) {
-	followed := len(r.followedFiles())
+	followed := len(r.files)
 	r.status.Update(func(s *stream.Status) {
 		s.State = stream.Following
 		s.Detail = hint.Count(followed, "file", "files")
@@ -258,7 +258,7 @@ func (r *globRunner) isRotated(path string) bool {
 	dir, name := filepath.Split(path)
 	return slices.ContainsFunc(rotatedBases(name), func(base string) bool {
 		base = dir + base
-		if r.followedFile(base) != nil || r.checkpoints["file:"+base] != nil {
+		if r.files[base] != nil || r.checkpoints["file:"+base] != nil {
 			return true
 		}
 		fi, err := os.Stat(base)
@@ -303,7 +303,7 @@ func rotatedBases(name string) (bases []string) {
 // file, it stops following an older one that has been read to the end, and keeps that file's checkpoint.
 func (r *globRunner) makeRoom(found []globMatch) []globMatch {
 	idle := map[*globFile]time.Time{} // modification times of the files that may be stopped
-	for _, f := range r.followedFiles() {
+	for _, f := range r.files {
 		fi, err := os.Stat(f.path)
 		if err != nil {
 			continue
@@ -316,7 +316,7 @@ func (r *globRunner) makeRoom(found []globMatch) []globMatch {
 	}
 
 	for i, match := range found {
-		if len(r.followedFiles())+i < r.opts.MaxFiles {
+		if len(r.files)+i < r.opts.MaxFiles {
 			continue
 		}
 
@@ -343,7 +343,7 @@ func (r *globRunner) makeRoom(found []globMatch) []globMatch {
 // symlink may just have changed.
 func (r *globRunner) inodesInUse() map[uint64]bool {
 	inodes := map[uint64]bool{}
-	for _, f := range r.followedFiles() {
+	for _, f := range r.files {
 		for _, ino := range f.inodes {
 			inodes[ino] = true
 		}

@@ -151,9 +151,10 @@ func ReadHead(f *os.File) ([]byte, error) {
 }
 
 // readOffset returns the offset at which the next read starts.
-func (f *openFile) readOffset() int64 {
-	return f.pos + f.pendingBytes + int64(len(f.partialLine)) + f.skippedBytes
-}
+func (f *openFile) readOffset() int64 { return f.pos + f.pendingBytes + f.partialSize() }
+
+// partialSize returns the size in the file of the incomplete line, as far as it has been read.
+func (f *openFile) partialSize() int64 { return int64(len(f.partialLine)) + f.skippedBytes }
 
 func (f *openFile) position() stream.Position {
 	return stream.Position{
@@ -227,7 +228,7 @@ const minHoleSize = 4096
 // skipNULs drops NUL bytes at the start of a line. They come from the hole that a writer without O_APPEND leaves after
 // its file is truncated. Large holes are skipped without being read.
 func (f *openFile) skipNULs(b []byte) []byte {
-	isWithinLine := len(f.partialLine) > 0 || f.skippedBytes > 0 || f.pendingBytes > 0
+	isWithinLine := f.readOffset() > f.pos
 	if isWithinLine || len(b) == 0 || b[0] != 0 {
 		return b
 	}
@@ -267,7 +268,7 @@ func (f *openFile) nextLine(b []byte) (line, rest []byte, size int64, ok bool) {
 	if len(f.partialLine) > 0 || i > stream.MaxLine {
 		f.appendPartial(line)
 		line = f.partialLine
-		size = int64(len(f.partialLine)) + f.skippedBytes + 1
+		size = f.partialSize() + 1
 	}
 	if f.pos == 0 {
 		f.startsWithCRLines = oldlogs.HasInnerCR(line)
@@ -284,10 +285,9 @@ func (f *openFile) hasCRLineEnds() bool {
 // advance moves pos past a line of size bytes and reports whether the line was truncated.
 func (f *openFile) advance(size int64) (truncated bool) {
 	truncated = f.skippedBytes > 0
-	f.pos += f.pendingBytes + size
+	f.advancePending(size)
+	f.pos += f.pendingBytes
 	f.pendingBytes = 0
-	f.partialLine = f.partialLine[:0]
-	f.skippedBytes = 0
 	return truncated
 }
 
@@ -328,19 +328,12 @@ func (f *openFile) seekToLastBytes(n int64) error {
 		return err
 	}
 
-	start := fi.Size() - n - 1 // start one byte early: a newline there means that a line starts at size-n
-	buf := make([]byte, 64<<10)
-	for start < fi.Size() {
-		size, err := f.file.ReadAt(buf, start)
-		if i := bytes.IndexByte(buf[:size], '\n'); i >= 0 {
-			f.pos = start + int64(i) + 1
-			return nil
-		}
-		start += int64(size)
-		if err != nil {
-			break
-		}
-	}
-	f.pos = fi.Size() - n // the last n bytes contain no newline
+	// The search starts one byte early, because a newline there means that a line starts exactly n bytes before the
+	// end. If it finds no newline, reading starts within a line. The next read reports any error.
+	f.pos = fi.Size() - n
+	_ = scanLines(f.file, f.pos-1, func(_ []byte, end int64) bool {
+		f.pos = end
+		return false
+	})
 	return nil
 }

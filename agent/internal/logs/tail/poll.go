@@ -10,7 +10,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
@@ -160,20 +159,18 @@ func (fo *follower) openInodes() map[uint64]bool {
 // includes empty files as long as they may still be written to.
 func (fo *follower) rotatedSince(skip map[uint64]bool) []rotatedFile {
 	idleCutoff := time.Now().Add(-fo.opts.Linger)
-	list := listRotated(oldlogs.Locations(fo.path), rotatedNames)
+	list := listRotated(fo.path, rotatedNames)
+
+	isUnread := changedSince(fo.unreadSince) // true for all files if the time is zero
 
 	if n := len(fo.files); n > 0 {
 		isNewer := newerThan(list, fo.files[n-1].ino, fo.lastRotationCheck)
-		isUnread := changedSince(fo.unreadSince)
-		return filterRotated(list, idleCutoff, skip, func(r rotatedFile) bool {
-			return isNewer(r) && (fo.unreadSince.IsZero() || isUnread(r))
-		})
+		return filterRotated(list, idleCutoff, skip, func(r rotatedFile) bool { return isNewer(r) && isUnread(r) })
 	}
-
 	if fo.unreadSince.IsZero() {
-		return nil
+		return nil // no file has been followed yet, so all rotated files are from before the start
 	}
-	return filterRotated(list, idleCutoff, skip, changedSince(fo.unreadSince))
+	return filterRotated(list, idleCutoff, skip, isUnread)
 }
 
 // addFiles adds the given rotated files to the files being read, followed by the new current file if that is not nil.
@@ -300,8 +297,7 @@ func (fo *follower) recordFinalPosition(f *openFile) {
 // recordOldFileEnds remembers the end positions of the rotated files that are not read at startup. If such a file is
 // appended to later, it is read from that position.
 func (fo *follower) recordOldFileEnds() {
-	all := listRotated(oldlogs.Locations(fo.path), rotatedNames)
-	list := filterRotated(all, time.Time{}, fo.openInodes(), func(r rotatedFile) bool { return r.size > 0 })
+	list := nonEmptyRotated(fo.path, fo.openInodes())
 	for _, r := range list[max(0, len(list)-maxRotatedFiles):] {
 		f, err := newOpenFile(r.path)
 		if err != nil {
@@ -343,7 +339,7 @@ func (fo *follower) handleTruncation(i int) {
 	fo.decoder.ForgetPending() // incomplete container lines will be reread from position p
 	fo.runTestHook()
 
-	if copied := findCopy(oldlogs.Locations(fo.path), p, used); copied != nil {
+	if copied := fo.findCopy(p, used); copied != nil {
 		// The copy lingers like any rotated file. If it were closed before an older one, a restart would read it again.
 		copied.pos = p.Offset
 		copied.rotatedAt = time.Now()

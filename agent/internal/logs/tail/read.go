@@ -65,8 +65,7 @@ func (fo *follower) drainFile(ctx context.Context, i int) (removed bool, err err
 
 	// The file is finished. If its last line has no newline, it will never get one.
 	if len(f.partialLine) > 0 {
-		size := int64(len(f.partialLine)) + f.skippedBytes
-		if err := fo.addLine(ctx, f, f.partialLine, size); err != nil {
+		if err := fo.addLine(ctx, f, f.partialLine, f.partialSize()); err != nil {
 			return false, err
 		}
 	}
@@ -132,11 +131,7 @@ func (fo *follower) drain(ctx context.Context, f *openFile) (truncated bool, err
 	started := time.Now()
 	for {
 		fo.runTestHook()
-		n, err := f.file.ReadAt(chunk, f.readOffset())
-		if err != nil && err != io.EOF {
-			return false, fmt.Errorf("read %s: %w", fo.path, err)
-		}
-		state, size, err := f.validateRead(n)
+		n, state, size, err := f.readChunk(chunk)
 		if err != nil {
 			return false, fmt.Errorf("read %s: %w", fo.path, err)
 		}
@@ -165,6 +160,15 @@ func (fo *follower) drain(ctx context.Context, f *openFile) (truncated bool, err
 			return false, nil
 		}
 	}
+}
+
+// readChunk reads the next n bytes of the file into chunk. It returns whether they can be used, and the file's size.
+func (f *openFile) readChunk(chunk []byte) (n int, validity readValidity, size int64, err error) {
+	n, err = f.file.ReadAt(chunk, f.readOffset())
+	if err == nil || err == io.EOF {
+		validity, size, err = f.validateRead(n)
+	}
+	return n, validity, size, err
 }
 
 // addLines adds the lines in b to the batch. b must directly follow the data that was previously read from f.

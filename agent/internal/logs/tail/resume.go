@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
@@ -80,11 +79,10 @@ func (fo *follower) openCheckpointFiles(ctx context.Context) (ok bool, err error
 // lost is the number of files that were not found, and foundNewest reports whether the checkpoint's newest file was
 // found.
 func (fo *follower) openPositions(current *openFile) (found []*openFile, lost int, foundNewest bool) {
-	locations := oldlogs.Locations(fo.path)
 	used := map[uint64]bool{}
 	var empty []*openFile // files that were empty when the checkpoint was taken
 	for i, p := range fo.resumePositions {
-		f := fo.openPosition(p, current, locations, used)
+		f := fo.openPosition(p, current, used)
 		if f == nil {
 			if p.N > 0 { // a missing file counts as lost only if it had content
 				lost++
@@ -116,14 +114,12 @@ func (fo *follower) openPositions(current *openFile) (found []*openFile, lost in
 
 // openPosition opens the file that the saved read position p belongs to, which is either the current log file or a
 // rotated one. It returns nil if there is none.
-func (fo *follower) openPosition(
-	p stream.Position, current *openFile, locations []oldlogs.Location, used map[uint64]bool,
-) *openFile {
+func (fo *follower) openPosition(p stream.Position, current *openFile, used map[uint64]bool) *openFile {
 	isUnused := current != nil && !used[current.ino]
 	if isUnused && p.N > 0 && current.hasPosition(p) { // an empty file cannot be identified by its content
 		return current
 	}
-	if f := fo.findRotated(locations, p, used); f != nil {
+	if f := fo.findRotated(p, used); f != nil {
 		return f
 	}
 
@@ -145,7 +141,7 @@ func (f *openFile) changedAt() time.Time {
 
 // findRotated searches the log's directory for the file that the saved read position p belongs to. It looks for the
 // same inode first, and then for a copy of the file. It returns nil if there is none.
-func (fo *follower) findRotated(locations []oldlogs.Location, p stream.Position, used map[uint64]bool) *openFile {
+func (fo *follower) findRotated(p stream.Position, used map[uint64]bool) *openFile {
 	wasEmpty := p.N == 0
 	isCandidate := func(r rotatedFile) bool {
 		// Without a content hash, any file that reused the inode would match, so the file must also be named like a
@@ -164,31 +160,30 @@ func (fo *follower) findRotated(locations []oldlogs.Location, p stream.Position,
 		return !wasEmpty || !slices.ContainsFunc(fo.resumePositions, isCopyOf)
 	}
 
-	if f := openFirstMatch(locations, anyName, isCandidate, matches); f != nil {
+	if f := fo.openFirstMatch(anyName, isCandidate, matches); f != nil {
 		return f
 	}
-	return findCopy(locations, p, used)
-
+	return fo.findCopy(p, used)
 }
 
 // findCopy searches for the copy that logrotate made before truncating the file that p belongs to. The copy starts with
 // the same bytes and is at least p.Offset bytes long. findCopy returns nil if there is none.
-func findCopy(locations []oldlogs.Location, p stream.Position, used map[uint64]bool) *openFile {
+func (fo *follower) findCopy(p stream.Position, used map[uint64]bool) *openFile {
 	if p.Offset == 0 || p.N == 0 {
 		return nil
 	}
 	isCandidate := func(r rotatedFile) bool { return !used[r.ino] && r.size >= p.Offset }
 	matches := func(f *openFile) bool { return f.matchesContent(p) }
-	return openFirstMatch(locations, rotatedNames, isCandidate, matches)
+	return fo.openFirstMatch(rotatedNames, isCandidate, matches)
 }
 
 // openFirstMatch opens the first file in the log's directory that satisfies both isCandidate and matches.
-func openFirstMatch(
-	locations []oldlogs.Location, names nameFilter, isCandidate func(rotatedFile) bool, matches func(*openFile) bool,
+func (fo *follower) openFirstMatch(
+	names nameFilter, isCandidate func(rotatedFile) bool, matches func(*openFile) bool,
 ) *openFile {
 	for range maxRenameRetries {
 		moving := false
-		for _, r := range listRotated(locations, names) {
+		for _, r := range listRotated(fo.path, names) {
 			if !isCandidate(r) {
 				continue
 			}

@@ -31,7 +31,8 @@ const (
 )
 
 // listRotated returns regular, uncompressed files in the log's directory. The log itself is excluded.
-func listRotated(locations []oldlogs.Location, names nameFilter) []rotatedFile {
+func listRotated(log string, names nameFilter) []rotatedFile {
+	locations := oldlogs.Locations(log)
 	sameFile := func(a, b rotatedFile) bool { return a.path == b.path && a.ino == b.ino }
 
 	// A listing taken during a rotation can have duplicates and omissions, so it is repeated until two consecutive
@@ -157,7 +158,7 @@ func filterRotated(
 	var out []rotatedFile
 	for _, r := range list {
 		mayHaveLines := r.size > 0 || r.ctime.After(idleCutoff)
-		if r.suffix != "" && mayHaveLines && !skip[r.ino] && want(r) {
+		if mayHaveLines && !skip[r.ino] && want(r) {
 			out = append(out, r)
 		}
 	}
@@ -165,10 +166,16 @@ func filterRotated(
 	return out
 }
 
+// nonEmptyRotated returns the rotated files of a log that are neither empty nor compressed, oldest first. It omits the
+// inodes in skip.
+func nonEmptyRotated(log string, skip map[uint64]bool) []rotatedFile {
+	hasLines := func(r rotatedFile) bool { return r.size > 0 }
+	return filterRotated(listRotated(log, rotatedNames), time.Time{}, skip, hasLines)
+}
+
 // NewestRotated returns the path of the newest rotated file of a log that is neither empty nor compressed.
 func NewestRotated(path string) (rotated string, ok bool) {
-	all := listRotated(oldlogs.Locations(path), rotatedNames)
-	files := filterRotated(all, time.Time{}, nil, func(r rotatedFile) bool { return r.size > 0 })
+	files := nonEmptyRotated(path, nil)
 	if len(files) == 0 {
 		return "", false
 	}

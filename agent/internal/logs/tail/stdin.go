@@ -37,7 +37,7 @@ type Stdin struct {
 func NewStdin(opts StdinOptions) *Stdin {
 	opts.File = cmp.Or(opts.File, os.Stdin)
 	s := &Stdin{opts: opts}
-	s.status.Set(stream.Status{Input: s.ID(), State: stream.Stopped})
+	s.status.Init(s.ID())
 	return s
 }
 
@@ -185,9 +185,8 @@ func (r *stdinReader) decode(b []byte) ([]byte, *time.Location, error) {
 
 // handleEOF delivers the remaining lines and reports that the input has ended. cause is the read error, if any.
 func (r *stdinReader) handleEOF(ctx context.Context, cause error) error {
-	if partial := r.lineBuf.partialLine; len(partial) > 0 {
-		size := int64(len(partial)) + r.lineBuf.skippedBytes
-		if r.addLine(ctx, partial, size) != nil {
+	if last := r.lineBuf.partialLine; len(last) > 0 { // the last line has no newline
+		if r.addLine(ctx, last, r.lineBuf.partialSize()) != nil {
 			return nil
 		}
 	}

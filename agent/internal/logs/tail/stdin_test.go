@@ -73,7 +73,7 @@ func TestStdinReportsUnreadPipeBytesAsLag(t *testing.T) {
 	r.Stop()
 	io.WriteString(wr, "two\n")
 	in := NewStdin(StdinOptions{File: rd})
-	in.status.Set(stream.Status{State: stream.Reading})
+	in.status.SetState(stream.Reading, "")
 	if s := in.Status(); s.Lag != 4 {
 		t.Errorf("Lag with 4 bytes in the pipe = %d, want 4", s.Lag)
 	}

@@ -42,10 +42,8 @@ func (s *Synchronizer) join(id string) {
 func (s *Synchronizer) leave(id string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if _, ok := s.progress[id]; ok {
-		delete(s.progress, id)
-		s.notifyLocked()
-	}
+	delete(s.progress, id)
+	s.notifyLocked()
 }
 
 func (s *Synchronizer) notifyLocked() {
