@@ -11,14 +11,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// An FDWatch is the readiness of a file descriptor. Unlike a descriptor in Go's own poller, it wakes the process only
-// while WaitReadable runs. Unlike poll(2), it blocks no thread, which would keep the runtime's monitor thread awake. To
-// that end, Go's poller watches a private epoll instance, in which the descriptor is enabled for one event at a time.
+// An FDWatch waits until a file descriptor is readable. It implements Readiness.
+//
+// The two usual ways to wait cost CPU time between the reads of a busy input. Go's poller wakes the process for every
+// write, even if nobody waits. poll(2) blocks a thread, which keeps the runtime's monitor thread awake. Instead, the
+// descriptor is put into a private epoll instance, and Go's poller watches that. WaitReadable enables the descriptor
+// for one event at a time, so the process is woken only while it waits.
 type FDWatch struct {
 	fd    int
-	epoll *os.File
-	conn  syscall.RawConn
-	stop  func() bool
+	epoll *os.File        // the private epoll instance
+	conn  syscall.RawConn // waits for epoll in Go's poller
+	stop  func() bool     // cancels the closing of epoll at the end of the context
 }
 
 // WatchFD returns a watch whose waits end when ctx is done. The caller must close it before closing fd.
@@ -28,6 +31,7 @@ func WatchFD(ctx context.Context, fd int) (*FDWatch, error) {
 		return nil, fmt.Errorf("cannot create an epoll instance: %w", err)
 	}
 
+	// Add fd without any events enabled.
 	err = unix.EpollCtl(epfd, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{Events: unix.EPOLLONESHOT})
 	if err == nil || err == unix.EPERM { // EPERM means that fd is always readable, like /dev/null
 		err = unix.SetNonblock(epfd, true) // makes os.NewFile add it to Go's poller
@@ -63,13 +67,14 @@ func (w *FDWatch) WaitReadable(deadline time.Time) bool {
 		return false
 	}
 
+	// Read calls the function at once, and again whenever epoll becomes readable, until the function returns true.
 	enabled := false
 	err := w.conn.Read(func(epfd uintptr) (done bool) {
 		if !enabled {
 			enabled = true
 			once := unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLONESHOT}
 			if unix.EpollCtl(int(epfd), unix.EPOLL_CTL_MOD, w.fd, &once) != nil {
-				return true
+				return true // fd cannot be watched, so let the caller try to read
 			}
 		}
 

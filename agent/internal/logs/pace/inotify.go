@@ -17,22 +17,31 @@ import (
 const dirEvents = unix.IN_MODIFY | unix.IN_ATTRIB | unix.IN_CREATE | unix.IN_DELETE | unix.IN_MOVE |
 	unix.IN_DELETE_SELF | unix.IN_MOVE_SELF
 
-// A Hub notifies the readers of log files of changes, at the times that its pacer allows. The files of a glob
-// share one, because the kernel allows only 128 inotify instances per user (fs.inotify.max_user_instances).
+// A Hub notifies the readers of log files of changes, at the times that its pacer allows. Each reader has a DirWatch.
+// The hub watches directories rather than files, so that it also sees rotations: an event for mail.log.1 wakes the
+// reader of mail.log.
+//
+// The files of a glob pattern share one hub, because the kernel allows only 128 inotify instances per user
+// (fs.inotify.max_user_instances). If inotify is unavailable, the readers poll more often instead.
 type Hub struct {
 	log    *slog.Logger
 	shared bool // a goroutine reads the events; otherwise the only reader does, which saves waking a second thread
 
-	fd     int // -1 if inotify is unavailable
-	events *FDWatch
+	fd     int      // the inotify instance, or noInotify
+	events *FDWatch // waits for fd
 	pace   *Pacer
-	buf    []byte
+	buf    []byte // receives the events
 
 	mu         sync.Mutex
-	dirs       map[int]map[string]map[*DirWatch]bool // readers by watch descriptor and base name of their log
-	numReaders int
-	failedDirs map[string]bool // directories for which a warning has been logged
+	dirs       map[int]map[string]readerSet // readers by watch descriptor and base name of their log
+	numReaders int                          // readers with at least one watched directory
+	failedDirs map[string]bool              // directories for which a warning has been logged
 }
+
+// noInotify is the value of Hub.fd if inotify is unavailable.
+const noInotify = -1
+
+type readerSet map[*DirWatch]bool
 
 // A watchedName is the base name of a log in a watched directory. An event matches if its name starts with base.
 type watchedName struct {
@@ -42,7 +51,7 @@ type watchedName struct {
 
 // NewHub returns a hub for one reader, which works until ctx is done. Close it after its watch.
 func NewHub(ctx context.Context, log *slog.Logger) *Hub {
-	h := &Hub{fd: -1, log: log, dirs: map[int]map[string]map[*DirWatch]bool{}, failedDirs: map[string]bool{}}
+	h := &Hub{fd: noInotify, log: log, dirs: map[int]map[string]readerSet{}, failedDirs: map[string]bool{}}
 
 	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
 	if err == nil {
@@ -71,7 +80,7 @@ func StartSharedHub(ctx context.Context, log *slog.Logger) (h *Hub, stop func())
 
 	var running sync.WaitGroup
 	running.Go(func() {
-		for h.fd >= 0 && ctx.Err() == nil {
+		for h.fd != noInotify && ctx.Err() == nil {
 			h.readEvents(ctx, time.Time{})
 		}
 	})
@@ -85,7 +94,7 @@ func StartSharedHub(ctx context.Context, log *slog.Logger) (h *Hub, stop func())
 
 // Close releases the inotify instance.
 func (h *Hub) Close() {
-	if h.fd >= 0 {
+	if h.fd != noInotify {
 		h.events.Close()
 		unix.Close(h.fd)
 	}
@@ -108,7 +117,7 @@ func (h *Hub) readEvents(ctx context.Context, deadline time.Time) {
 
 // waitForChange reports whether the log of w changes before the deadline passes or ctx is done.
 func (h *Hub) waitForChange(ctx context.Context, w *DirWatch, deadline time.Time) bool {
-	if h.fd >= 0 && !h.shared {
+	if h.fd != noInotify && !h.shared { // the reader itself reads the events, which may signal w.changed
 		h.readEvents(ctx, deadline)
 		if len(w.changed) == 0 {
 			return false
@@ -132,20 +141,21 @@ func (h *Hub) dispatch(events []byte) (found bool) {
 	defer h.mu.Unlock()
 
 	for len(events) >= unix.SizeofInotifyEvent {
+		// An event consists of four 32-bit fields (wd, mask, cookie and len) and a NUL-padded file name of len bytes.
 		wd := int(int32(binary.NativeEndian.Uint32(events)))
 		mask := binary.NativeEndian.Uint32(events[4:])
 		end := unix.SizeofInotifyEvent + int(binary.NativeEndian.Uint32(events[12:]))
 		name := bytes.TrimRight(events[unix.SizeofInotifyEvent:end], "\x00")
 		events = events[end:]
 
-		notify := func(readers map[*DirWatch]bool) {
+		notify := func(readers readerSet) {
 			for w := range readers {
 				w.notify(mask != unix.IN_MODIFY)
 				found = true
 			}
 		}
 
-		// The names of rotated files start with that of the log.
+		// The names of rotated files start with that of the log, so look up every prefix of the name.
 		for n := 1; n <= len(name); n++ {
 			notify(h.dirs[wd][string(name[:n])])
 		}
@@ -153,7 +163,7 @@ func (h *Hub) dispatch(events []byte) (found bool) {
 			continue
 		}
 
-		// The directory itself has changed, or events were lost.
+		// An event without a name means that the directory itself has changed, or that events were lost.
 		for dir, logs := range h.dirs {
 			if dir == wd || mask&unix.IN_Q_OVERFLOW != 0 {
 				for _, readers := range logs {
@@ -165,52 +175,57 @@ func (h *Hub) dispatch(events []byte) (found bool) {
 	return found
 }
 
-// watch makes the hub notify w of changes at the given locations, instead of those from the previous call.
+// watch makes the hub notify w of changes at the given locations, instead of those from the previous call. Without
+// locations, it removes w.
 func (h *Hub) watch(w *DirWatch, locations []oldlogs.Location) {
-	if h.fd < 0 {
+	if h.fd == noInotify {
 		return
 	}
 
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
-	old := w.names
-	for _, n := range old {
-		delete(h.dirs[n.wd][n.base], w)
+	// Remove the reader, but keep the kernel's watches for now, because it probably needs the same ones again.
+	oldNames := w.names
+	for _, name := range oldNames {
+		delete(h.dirs[name.wd][name.base], w)
 	}
 
 	w.names = nil
-	for _, l := range locations {
+	for _, location := range locations {
 		// The kernel returns the existing watch descriptor unless the directory has been replaced.
-		wd, err := unix.InotifyAddWatch(h.fd, l.Dir, dirEvents|unix.IN_MASK_ADD)
+		wd, err := unix.InotifyAddWatch(h.fd, location.Dir, dirEvents|unix.IN_MASK_ADD)
 		if err != nil {
-			h.warnOnceLocked(l.Dir, err)
+			h.warnOnceLocked(location.Dir, err)
 			continue
 		}
 
 		if h.dirs[wd] == nil {
-			h.dirs[wd] = map[string]map[*DirWatch]bool{}
+			h.dirs[wd] = map[string]readerSet{}
 		}
-		if h.dirs[wd][l.Base] == nil {
-			h.dirs[wd][l.Base] = map[*DirWatch]bool{}
+		if h.dirs[wd][location.Base] == nil {
+			h.dirs[wd][location.Base] = readerSet{}
 		}
-		h.dirs[wd][l.Base][w] = true
-		w.names = append(w.names, watchedName{wd, l.Base})
+		h.dirs[wd][location.Base][w] = true
+		w.names = append(w.names, watchedName{wd, location.Base})
 	}
-	h.numReaders += min(len(w.names), 1) - min(len(old), 1)
+
+	// The reader counts once, however many directories it has.
+	h.numReaders += min(len(w.names), 1) - min(len(oldNames), 1)
 
 	// Remove the old watches that no reader needs any more.
-	for _, n := range old {
-		if len(h.dirs[n.wd][n.base]) == 0 {
-			delete(h.dirs[n.wd], n.base)
+	for _, name := range oldNames {
+		if len(h.dirs[name.wd][name.base]) == 0 {
+			delete(h.dirs[name.wd], name.base)
 		}
-		if len(h.dirs[n.wd]) == 0 {
-			delete(h.dirs, n.wd)
-			_, _ = unix.InotifyRmWatch(h.fd, uint32(n.wd)) // fails if the directory was deleted
+		if len(h.dirs[name.wd]) == 0 {
+			delete(h.dirs, name.wd)
+			_, _ = unix.InotifyRmWatch(h.fd, uint32(name.wd)) // fails if the directory was deleted
 		}
 	}
 }
 
+// warnOnceLocked logs that a directory cannot be watched, once per directory.
 func (h *Hub) warnOnceLocked(dir string, err error) {
 	if err == unix.ENOENT || err == unix.ENOTDIR || h.failedDirs[dir] { // the reader reports a missing log
 		return
@@ -220,12 +235,14 @@ func (h *Hub) warnOnceLocked(dir string, err error) {
 		"hint", "raise fs.inotify.max_user_watches")
 }
 
-// pollInterval adjusts the interval at which a reader polls its log in case that inotify misses a change.
-func (h *Hub) pollInterval(d time.Duration) time.Duration {
-	if h.fd < 0 {
-		return min(d, 200*time.Millisecond)
+// pollInterval adjusts the interval at which a reader polls its log in case inotify misses a change.
+func (h *Hub) pollInterval(interval time.Duration) time.Duration {
+	if h.fd == noInotify {
+		return min(interval, 200*time.Millisecond)
 	}
+
+	// With thousands of files, each is polled less often.
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return max(d, time.Duration(h.numReaders)*2*time.Millisecond) // with thousands of files, each is polled less often
+	return max(interval, time.Duration(h.numReaders)*2*time.Millisecond)
 }

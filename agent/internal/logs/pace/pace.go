@@ -30,7 +30,10 @@ type Readiness interface {
 	WaitReadable(deadline time.Time) bool
 }
 
-// A Pacer decides when an input is read. It is a token bucket that gains one read per BatchInterval.
+// A Pacer decides when an input is read. The reader calls Wait, reads, and then calls RecordRead.
+//
+// It is a token bucket that gains one read per BatchInterval and holds up to burstReads. When a quiet log becomes busy,
+// about 60 reads are therefore 2 ms apart, and the later ones 50 ms.
 type Pacer struct {
 	input Readiness
 
@@ -69,12 +72,14 @@ func (p *Pacer) RecordRead(fill float64) {
 	elapsed := now.Sub(p.lastRead)
 	p.lastRead = now
 
+	// Refill the bucket and pay for this read. If it cannot pay for another one, wait for the next interval.
 	p.credit = max(0, min(p.credit+elapsed, burstReads*BatchInterval)-BatchInterval)
 	p.nextRead = now.Add(burstInterval)
 	if p.credit < BatchInterval {
 		p.nextRead = task.TickAfter(now, BatchInterval)
 	}
 
+	// Read earlier if the input's buffer would fill up during the pause.
 	switch {
 	case fill >= 1: // the writer was blocked, so its rate is unknown
 		p.nextRead = now

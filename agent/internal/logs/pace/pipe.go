@@ -20,7 +20,7 @@ func PipeFill(n int) float64 { return float64(n) / (PipeCapacity / 2) }
 type Pipe struct {
 	watch *FDWatch
 	pace  *Pacer
-	wait  func() bool // reports whether there is something to read, or else the pipe's context is done
+	wait  func() bool // blocks until the pipe may be read; returns false when the pipe's context is done
 }
 
 // NewPipe returns both ends of a new pipe. Reads return EOF once ctx is done.
@@ -54,7 +54,7 @@ func (p *Pipe) Read(b []byte) (int, error) {
 			return 0, err
 		}
 		if n == 0 {
-			break
+			break // the write end has been closed
 		}
 
 		bufferFill := float64(n) / float64(len(b))

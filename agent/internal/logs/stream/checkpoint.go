@@ -60,6 +60,9 @@ type Position struct {
 	Head        string `json:"head"` // first half of the SHA-256 of the file's first N bytes; empty if N is 0
 }
 
+// WasEmpty reports whether the file was empty when p was recorded. Only the inode identifies such a file.
+func (p Position) WasEmpty() bool { return p.N == 0 }
+
 // Encode returns the JSON encoding of c.
 func (c Checkpoint) Encode() []byte {
 	c.Version = checkpointVersion
@@ -71,18 +74,18 @@ func (c Checkpoint) Encode() []byte {
 func (c Checkpoint) Timestamp() time.Time { return time.UnixMicro(c.Time) }
 
 // DecodeCheckpoint parses and validates a checkpoint in its JSON encoding.
-func DecodeCheckpoint(b []byte) (Checkpoint, error) {
-	if len(b) > maxCheckpointSize {
-		return Checkpoint{}, fmt.Errorf("%w: too large (%d bytes)", ErrBadCheckpoint, len(b))
+func DecodeCheckpoint(data []byte) (Checkpoint, error) {
+	if len(data) > maxCheckpointSize {
+		return Checkpoint{}, fmt.Errorf("%w: too large (%d bytes)", ErrBadCheckpoint, len(data))
 	}
 
 	var c Checkpoint
-	d := json.NewDecoder(bytes.NewReader(b))
-	d.DisallowUnknownFields()
-	if err := d.Decode(&c); err != nil {
+	decoder := json.NewDecoder(bytes.NewReader(data))
+	decoder.DisallowUnknownFields()
+	if err := decoder.Decode(&c); err != nil {
 		return Checkpoint{}, fmt.Errorf("%w: %v", ErrBadCheckpoint, err)
 	}
-	if _, err := d.Token(); err != io.EOF {
+	if _, err := decoder.Token(); err != io.EOF {
 		return Checkpoint{}, fmt.Errorf("%w: trailing data", ErrBadCheckpoint)
 	}
 
@@ -118,7 +121,7 @@ func (c Checkpoint) validate() error {
 
 // hasValidHead reports whether p.Head can be the HeadHash of p.N bytes.
 func (p Position) hasValidHead() bool {
-	if p.N == 0 {
+	if p.WasEmpty() {
 		return p.Head == ""
 	}
 	_, err := hex.DecodeString(p.Head)

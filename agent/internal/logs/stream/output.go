@@ -12,13 +12,21 @@ import (
 )
 
 // An Output collects the lines of one call of Input.Run, delivers them in batches, and reports the input's progress and
-// errors.
+// errors. It is not safe for concurrent use. An input uses it like this:
+//
+//	for each line {
+//		if !o.Accepts(line, zone) {
+//			o.Deliver(ctx, o.TakeBatch(NotAtEnd), checkpoint) // the read position before line
+//			o.ReportProgress(...)
+//		}
+//		o.Add(line, zone)
+//	}
 type Output struct {
 	InputID     string
 	out         chan<- Batch
 	Log         *slog.Logger
 	Status      *StatusHolder
-	suppression suppressionMonitor
+	suppression suppressionMonitor // watches the lines for notices that syslog has dropped messages
 
 	buf      []byte         // lines of the next batch
 	lineEnds []int          // end offset of each line in buf
@@ -66,7 +74,7 @@ func (o *Output) Accepts(line []byte, zone *time.Location) bool {
 	return sameZone && o.HasRoom(len(line))
 }
 
-// Add appends a line to the next batch.
+// Add copies a line to the next batch. The caller must have checked that the batch has room; see Accepts.
 func (o *Output) Add(line []byte, zone *time.Location) {
 	o.zone = zone
 	o.buf = append(o.buf, line...)
@@ -92,9 +100,9 @@ const (
 	NotAtEnd = false // more lines may follow at once
 )
 
-// TakeBatch returns the collected lines and starts a new batch. end indicates that the end of the log was reached.
-func (o *Output) TakeBatch(end bool) Batch {
-	b := Batch{Input: o.InputID, CaughtUp: end, ReadTime: time.Now()}
+// TakeBatch returns the collected lines and starts a new batch. atEnd indicates that the end of the log was reached.
+func (o *Output) TakeBatch(atEnd bool) Batch {
+	b := Batch{Input: o.InputID, CaughtUp: atEnd, ReadTime: time.Now()}
 	if o.zone != nil {
 		b.ReadTime = b.ReadTime.In(o.zone)
 	}
@@ -106,7 +114,7 @@ func (o *Output) TakeBatch(end bool) Batch {
 		start = lineEnd
 	}
 
-	o.buf = nil
+	o.buf = nil // the receiver of the batch now owns the memory
 	o.lineEnds = o.lineEnds[:0]
 	return b
 }
@@ -131,8 +139,8 @@ func (o *Output) Deliver(ctx context.Context, b Batch, c Checkpoint) error {
 
 // DeliverLive sends the collected lines of an input that cannot be reread, if there is anything new. It fails only if
 // ctx is done.
-func (o *Output) DeliverLive(ctx context.Context, end bool) error {
-	b := o.TakeBatch(end)
+func (o *Output) DeliverLive(ctx context.Context, atEnd bool) error {
+	b := o.TakeBatch(atEnd)
 	if !o.HasNews(&b) {
 		return nil
 	}

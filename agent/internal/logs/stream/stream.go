@@ -92,10 +92,11 @@ type Status struct {
 	TimeZoneNote   string    // human-readable note on timestamps that are not in the host's time zone, if any
 }
 
-// Merge adds the status of one log to that of the input that it is a part of. The worse state prevails.
+// Merge adds the status of one log to that of the input that it is a part of, such as a glob pattern. The input has
+// failed if any part has, and is still reading its backlog if any part is.
 func (s *Status) Merge(part Status) {
-	holdsBack := part.State == Reading && s.State == Following
-	if part.State == Failed || holdsBack {
+	isBehind := part.State == Reading && s.State == Following
+	if part.State == Failed || isBehind {
 		s.State = part.State
 	}
 	s.LastError = cmp.Or(part.LastError, s.LastError)

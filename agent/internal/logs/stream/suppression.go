@@ -18,19 +18,19 @@ type suppressionMonitor struct {
 
 // checkLine returns the number of dropped messages that line reports, and logs a warning at most once a minute.
 func (m *suppressionMonitor) checkLine(line []byte, now time.Time) uint64 {
-	n, setting := parseSuppressionNotice(line)
-	if n == 0 {
+	dropped, remedy := parseSuppressionNotice(line)
+	if dropped == 0 {
 		return 0
 	}
 
-	m.unreportedDrops += n
+	m.unreportedDrops += dropped
 	if now.Sub(m.lastWarning) >= time.Minute {
 		m.log.Warn("log is incomplete: messages were dropped by rate limiting", "input", m.input,
-			"dropped", m.unreportedDrops, "hint", setting)
+			"dropped", m.unreportedDrops, "hint", remedy)
 		m.lastWarning = now
 		m.unreportedDrops = 0
 	}
-	return n
+	return dropped
 }
 
 const (
@@ -51,15 +51,15 @@ const (
 // Lines with other tags are not searched, so they cost almost nothing. A local user can forge such a line in a file,
 // but that only causes a warning.
 func parseSuppressionNotice(line []byte) (uint64, string) {
-	rest := skipTimeAndHost(line)
+	tagged := skipTimeAndHost(line)
 	switch {
-	case bytes.HasPrefix(rest, []byte("rsyslogd")):
-		if !bytes.Contains(rest, []byte("rate-limiting")) {
+	case bytes.HasPrefix(tagged, []byte("rsyslogd")):
+		if !bytes.Contains(tagged, []byte("rate-limiting")) {
 			return 0, ""
 		}
-		return max(1, numberBefore(rest, " messages")), rsyslogRateLimitHint
-	case bytes.HasPrefix(rest, []byte("systemd-journal")):
-		_, msg, ok := bytes.Cut(rest, []byte(": Suppressed "))
+		return max(1, numberBefore(tagged, " messages")), rsyslogRateLimitHint
+	case bytes.HasPrefix(tagged, []byte("systemd-journal")):
+		_, msg, ok := bytes.Cut(tagged, []byte(": Suppressed "))
 		if !ok {
 			return 0, ""
 		}
@@ -69,21 +69,25 @@ func parseSuppressionNotice(line []byte) (uint64, string) {
 }
 
 // skipTimeAndHost returns a syslog line without its timestamp (ISO 8601 or RFC 3164) and host name, or nil if it does
-// not recognize the header.
+// not recognize the header:
+//
+//	2026-01-31T12:00:00.123456+01:00 mx1 rsyslogd: ...
+//	Jan 31 12:00:00 mx1 rsyslogd: ...
 func skipTimeAndHost(line []byte) []byte {
-	if len(line) < 20 {
+	const minLineLen, maxISOTimeLen, maxHostLen = 20, 40, 256
+	if len(line) < minLineLen {
 		return nil
 	}
 
 	switch first := line[0]; {
 	case first >= '0' && first <= '9':
-		line = skipWord(line, 40)
-	case first >= 'A' && first <= 'Z' && line[3] == ' ' && line[15] == ' ':
-		line = line[16:]
+		line = skipWord(line, maxISOTimeLen)
+	case first >= 'A' && first <= 'Z' && line[len("Jan")] == ' ' && line[len(time.Stamp)] == ' ':
+		line = line[len(time.Stamp)+1:]
 	default:
 		return nil
 	}
-	return skipWord(line, 256)
+	return skipWord(line, maxHostLen)
 }
 
 // skipWord returns the text after the first space, or nil if there is no space in the first limit bytes.
@@ -93,7 +97,6 @@ func skipWord(text []byte, limit int) []byte {
 		return nil
 	}
 	return text[i+1:]
-
 }
 
 // numberBefore returns the decimal number directly before word, capped at 1e9, or 0 if there is none.

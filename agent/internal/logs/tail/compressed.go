@@ -15,16 +15,20 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
-// This file resumes reading in logs that were rotated and compressed while the agent was down.
+// This file resumes reading in logs that were rotated and compressed while the agent was down. For example, the agent
+// stopped at offset 5000 of mail.log, which has since become mail.log.2.gz. The checkpoint (the saved read positions)
+// identifies that file by a hash of its first bytes, called its head. The text from offset 5000 on is decompressed into
+// a temporary file, which is then read like any other rotated file.
 
-// openCompressed opens the compressed rotations of the log that have lines after the checkpoint, oldest first. found
-// lists the uncompressed files that are already open. failed is the number of files that could not be read.
-func (fo *follower) openCompressed(ctx context.Context, found []*openFile) (list []*openFile, failed int) {
+// openCompressed opens the compressed rotations of the log that have lines after the checkpoint, oldest first. It skips
+// those with the same head as a file in alreadyOpen. failed is the number of files that could not be read.
+func (fo *follower) openCompressed(ctx context.Context, alreadyOpen []*openFile) (opened []*openFile, failed int) {
 	paths := slices.DeleteFunc(oldlogs.Predecessors(fo.path), func(path string) bool {
 		_, err := os.Stat(strings.TrimSuffix(path, filepath.Ext(path)))
-		return !oldlogs.IsCompressed(path) || err == nil // if the uncompressed file exists, compression is in progress
+		isBeingCompressed := err == nil // the uncompressed file still exists
+		return !oldlogs.IsCompressed(path) || isBeingCompressed
 	})
-	paths = paths[:min(len(paths), maxRotatedFiles)]
+	paths = paths[:min(len(paths), maxRotatedFiles)] // the newest come first
 
 	budget := fo.opts.MaxBackfill
 	for _, path := range slices.Backward(paths) {
@@ -34,13 +38,13 @@ func (fo *follower) openCompressed(ctx context.Context, found []*openFile) (list
 			failed++
 			fo.Log.Warn("cannot read compressed log; skipping it", "input", fo.InputID, "error", err)
 		case f == nil: // nothing follows the checkpoint
-		case slices.ContainsFunc(found, func(other *openFile) bool { return bytes.Equal(other.head, f.head) }):
+		case slices.ContainsFunc(alreadyOpen, func(other *openFile) bool { return bytes.Equal(other.head, f.head) }):
 			f.close()
 		default:
-			list = append(list, f)
+			opened = append(opened, f)
 		}
 	}
-	return list, failed
+	return opened, failed
 }
 
 // decompressUnread decompresses the data after the checkpoint into an unlinked temporary file, so that it can be read
@@ -53,9 +57,10 @@ func (fo *follower) decompressUnread(ctx context.Context, path string, budget *i
 	}
 	defer compressed.Close()
 
-	isNewer := fi.ModTime().After(fo.unreadSince) // compression tools preserve the modification time
+	// Compression tools preserve the modification time, so it shows whether lines were written after the checkpoint.
+	isNewer := fi.ModTime().After(fo.unreadSince)
 
-	// The first bytes show whether the checkpoint has a position in this file.
+	// Decompress only the head at first. A damaged file matters only if it can have unread lines.
 	var head []byte
 	text, err := oldlogs.Decompress(ctx, compressed, path)
 	if err == nil {
@@ -68,15 +73,16 @@ func (fo *follower) decompressUnread(ctx context.Context, path string, budget *i
 		return nil, nil
 	}
 
+	// Resume at the checkpoint's position in this file. Without one, a newer file is read from its start.
 	f := &openFile{head: head}
-	isKnown := false
+	isInCheckpoint := false
 	for _, p := range fo.resumePositions {
-		if p.N > 0 && f.matchesHead(p) {
+		if !p.WasEmpty() && f.matchesHead(p) {
 			f.pos = max(f.pos, p.Offset)
-			isKnown = true
+			isInCheckpoint = true
 		}
 	}
-	if !isKnown && !isNewer {
+	if !isInCheckpoint && !isNewer {
 		return nil, nil
 	}
 
@@ -92,7 +98,7 @@ func (fo *follower) decompressUnread(ctx context.Context, path string, budget *i
 }
 
 // fillTempFile unlinks the new temporary file of f, and writes to it the head and the data from the read position on.
-// text yields the content of the compressed file at path, after the head.
+// text yields the content of the compressed file at path, after the head. The size of the data is taken from budget.
 func (fo *follower) fillTempFile(f *openFile, text io.Reader, path string, budget *int64) error {
 	if err := os.Remove(f.file.Name()); err != nil {
 		return err
@@ -111,6 +117,7 @@ func (fo *follower) fillTempFile(f *openFile, text io.Reader, path string, budge
 		return err
 	}
 
+	// Copy one byte more than the budget allows, to learn whether the rest fits.
 	copied, err := io.CopyN(f.file, text, *budget+1)
 	if err != nil && err != io.EOF {
 		return fmt.Errorf("decompress %s: %w", path, err)
@@ -124,6 +131,7 @@ func (fo *follower) fillTempFile(f *openFile, text io.Reader, path string, budge
 		return err
 	}
 
+	// From here on, the temporary file stands for the compressed one.
 	fi, err := f.file.Stat()
 	if err != nil {
 		return err
@@ -134,10 +142,10 @@ func (fo *follower) fillTempFile(f *openFile, text io.Reader, path string, budge
 	return nil
 }
 
-// countLostFiles returns how many of the files named in the checkpoint are missing from list.
-func (fo *follower) countLostFiles(list []*openFile) (lost int) {
+// countLostFiles returns how many of the non-empty files in the checkpoint are missing from found.
+func (fo *follower) countLostFiles(found []*openFile) (lost int) {
 	for _, p := range fo.resumePositions {
-		if p.N > 0 && !slices.ContainsFunc(list, func(f *openFile) bool { return f.matchesHead(p) }) {
+		if !p.WasEmpty() && !slices.ContainsFunc(found, func(f *openFile) bool { return f.matchesHead(p) }) {
 			lost++
 		}
 	}

@@ -1,6 +1,14 @@
 // Package tail follows log files through rotations and restarts, and reads standard input. File, Glob and Stdin
 // implement stream.Input.
 //
+// # Terms
+//
+// A log is a path, such as /var/log/mail.log. Its current file is the one at that path. A rotation makes it a rotated
+// file, such as mail.log.1, either by renaming it or by copying and then truncating it (logrotate's copytruncate).
+//
+// A checkpoint lists a read position for each open file of a log. A position identifies its file by the inode and by
+// a hash of the file's first bytes, called its head. The consumer saves the checkpoint and returns it after a restart.
+//
 // # Files
 //
 //	file.go                     File, which follows one log

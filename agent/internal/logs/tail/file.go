@@ -19,6 +19,9 @@ import (
 // defaultMaxBackfill is the default of FileOptions.MaxBackfill.
 const defaultMaxBackfill = 256 << 20
 
+// fileIDPrefix precedes the path or pattern in the ID of a File or Glob.
+const fileIDPrefix = "file:"
+
 // FileOptions configures a File. Zero values select the defaults.
 type FileOptions struct {
 	MaxBackfill    int64                // bytes of an existing file to read if there is no checkpoint; default 256 MiB
@@ -39,6 +42,8 @@ type FileOptions struct {
 }
 
 // File follows a log file by name, across rotations.
+//
+// A checkpoint holds the read positions that a previous run has reached; see stream.Checkpoint.
 //
 // Without a checkpoint, an existing file is read from its start, limited to its last MaxBackfill bytes. With a
 // checkpoint, reading resumes where it stopped. If the file has been rotated since then, the rotated files (mail.log.1,
@@ -67,9 +72,9 @@ type File struct {
 	opts   FileOptions
 	status stream.StatusHolder
 
-	mu   sync.Mutex
-	ino  uint64 // inode of the current file
-	size int64  // size of the current file when Status.Lag was computed
+	mu   sync.Mutex // guards the fields below, which Run sets for Status
+	ino  uint64     // inode of the current file
+	size int64      // size of the current file when Status.Lag was computed
 }
 
 // NewFile returns an input for the log file at path, which need not exist.
@@ -87,7 +92,7 @@ func NewFile(path string, opts FileOptions) *File {
 }
 
 // ID returns "file:" followed by the path.
-func (f *File) ID() string { return "file:" + f.path }
+func (f *File) ID() string { return fileIDPrefix + f.path }
 
 // Check returns the error that would currently prevent Run from reading, or nil. The error may carry a hint.
 func (f *File) Check() error {
@@ -152,7 +157,8 @@ func (f *File) Run(ctx context.Context, checkpointData []byte, out chan<- stream
 	return nil
 }
 
-// follower holds the state of one call of File.Run.
+// A follower holds the state of one call of File.Run. It keeps the log's current file open, along with the rotated
+// files that may still be written to. In each poll, it reads them all and then checks for a new file at the path.
 type follower struct {
 	stream.Output
 	file    *File
@@ -160,9 +166,12 @@ type follower struct {
 	opts    FileOptions
 	readBuf []byte // read buffer set by tests; if nil, one is taken from the pool
 
-	files           []*openFile       // open files, oldest first; all but the last have been rotated
-	freshStart      bool              // started without a checkpoint, and the file has never been missing
-	resumePositions []stream.Position // saved read positions whose files have not been reopened yet
+	files []*openFile // open files, oldest first; all but the last have been rotated
+	// freshStart is true if there was no checkpoint and the log has never been missing or empty. The first file then
+	// has lines of unknown age, and only its last MaxBackfill bytes are read.
+	freshStart bool
+	// resumePositions holds the saved read positions whose files the next poll must open. It is nil once they are open.
+	resumePositions []stream.Position
 	// unreadSince is the time after which rotated files count as unread. It is set to the checkpoint's timestamp on
 	// restore, and cleared once the newest file in the checkpoint has been found.
 	unreadSince time.Time
@@ -173,7 +182,7 @@ type follower struct {
 
 	zoneDetector *record.ZoneDetector // detects the time zone of the timestamps
 	skipBefore   time.Time            // FileOptions.SkipBefore; cleared once a newer line is read
-	decoder      *record.Decoder
+	decoder      *record.Decoder      // extracts the lines from the records of a container's log
 
 	// synchronizer keeps this file at about the same log time as other logs. It is nil once this file's end is reached.
 	synchronizer *Synchronizer
@@ -238,7 +247,8 @@ func (fo *follower) poll(ctx context.Context) error {
 	fo.pollStart = now
 
 	if fo.resumePositions != nil {
-		if ok, err := fo.openCheckpointFiles(ctx); !ok {
+		opened, err := fo.openCheckpointFiles(ctx)
+		if !opened {
 			return err
 		}
 	}
@@ -251,7 +261,8 @@ func (fo *follower) poll(ctx context.Context) error {
 
 	// A failed rotation check is reported last, so that the lines of the open files are still delivered.
 	switched, rotationErr := fo.checkRotation()
-	if !fo.rotationChecked && rotationErr == nil && len(fo.files) > 0 {
+	isFirstCheck := !fo.rotationChecked
+	if isFirstCheck && rotationErr == nil && len(fo.files) > 0 {
 		fo.recordOldFileEnds()
 	}
 	fo.rotationChecked = true
@@ -268,6 +279,7 @@ func (fo *follower) poll(ctx context.Context) error {
 		return rotationErr
 	}
 
+	// The poll has succeeded. If a problem was logged before, log that it is over.
 	if fo.LastLoggedError != "" || fo.loggedMissing {
 		fo.Log.Info("following", "input", fo.InputID)
 		fo.LastLoggedError = ""
@@ -276,14 +288,15 @@ func (fo *follower) poll(ctx context.Context) error {
 	return nil
 }
 
+// runTestHook lets a test change the files between two file system operations.
 func (fo *follower) runTestHook() {
 	if fo.opts.testHook != nil {
 		fo.opts.testHook()
 	}
 }
 
-// reopen handles a read error, such as a stale NFS handle or a disk failure. It flushes the pending lines and makes the
-// next poll reopen the files.
+// reopen handles a read error, such as a stale NFS handle or a disk failure. It flushes the pending lines, closes the
+// files, and makes the next poll open them at the same positions, as after a restart. It always returns cause.
 func (fo *follower) reopen(ctx context.Context, cause error) error {
 	if err := fo.flush(ctx, stream.NotAtEnd); err != nil || len(fo.files) == 0 {
 		return cause

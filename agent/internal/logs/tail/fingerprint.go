@@ -30,8 +30,11 @@ func hashLine(line []byte) lineHash {
 
 func (h lineHash) lineLen() int64 { return int64(h >> 32) }
 
-// A fingerprint describes the part of a file that has been read, so that the same lines can be recognized after the
-// file has been edited. The zero value describes no lines.
+// A fingerprint describes the part of a log file that has been read: its first line, its last eight lines, and the
+// period that they span. If an administrator edits the log, for example with sed -i, all offsets may change. The
+// fingerprint then shows which lines of the new file are old. The zero value describes no lines.
+//
+// The reader calls add for each line, and updateTimes once per batch, because parsing timestamps is slow.
 type fingerprint struct {
 	fingerprintData
 	readAt   time.Time // time at which the last line was read
@@ -48,6 +51,9 @@ type fingerprintData struct {
 	FirstTime, LastTime int64
 }
 
+// isEmpty reports whether the fingerprint describes no lines.
+func (fp *fingerprintData) isEmpty() bool { return fp.End == 0 }
+
 // add records a line that ends at the given offset.
 func (fp *fingerprint) add(line []byte, end int64) {
 	if len(line) == 0 {
@@ -63,7 +69,7 @@ func (fp *fingerprint) add(line []byte, end int64) {
 // updateTimes completes the fingerprint after calls of add. head holds the first bytes of the file.
 func (fp *fingerprint) updateTimes(head []byte, parse stream.TimestampFunc) {
 	if len(fp.lastLine) == 0 {
-		return
+		return // no line has been added since the last call
 	}
 
 	if fp.First == 0 {
@@ -98,12 +104,13 @@ func lineTime(line []byte, parse stream.TimestampFunc) int64 {
 // endsIn reports whether file still has the last line at the same offset. It returns true if there is no last line, and
 // after a read error, which the next read reports.
 func (fp *fingerprintData) endsIn(file io.ReaderAt) bool {
-	if fp.End == 0 {
+	if fp.isEmpty() {
 		return true
 	}
 
 	line := make([]byte, fp.Recent[0].lineLen())
-	_, err := file.ReadAt(line, fp.End-1-int64(len(line)))
+	newlineOffset := fp.End - 1
+	_, err := file.ReadAt(line, newlineOffset-int64(len(line)))
 	if err != nil {
 		return err != io.EOF
 	}
@@ -118,7 +125,7 @@ func (fp *fingerprintData) linesAfter(line []byte) (n int, ok bool) {
 
 // encode returns the text that a checkpoint stores, or "" if the fingerprint describes no lines.
 func (fp *fingerprintData) encode() string {
-	if fp.End == 0 {
+	if fp.isEmpty() {
 		return ""
 	}
 	b, _ := binary.Append(nil, binary.BigEndian, fp) // cannot fail: all fields have a fixed size
@@ -133,6 +140,7 @@ func decodeFingerprint(text string) *fingerprintData {
 		return fp
 	}
 
+	// The last line must have a possible length, because endsIn allocates and reads that many bytes.
 	_, err = binary.Decode(b, binary.BigEndian, fp)
 	lastLen := fp.Recent[0].lineLen()
 	if err != nil || lastLen > stream.MaxLine || lastLen >= fp.End {
@@ -145,15 +153,15 @@ func decodeFingerprint(text string) *fingerprintData {
 // were skipped, or were read by a previous run.
 func (f *openFile) loadFingerprint(parse stream.TimestampFunc) {
 	start := max(0, f.pos-fingerprintBytes)
-	b := make([]byte, f.pos-start)
-	if _, err := f.file.ReadAt(b, start); err != nil {
+	buf := make([]byte, f.pos-start)
+	if _, err := f.file.ReadAt(buf, start); err != nil {
 		return // the next read reports the error or the truncation
 	}
 
 	f.fingerprint = fingerprint{}
 	end := start
-	for line := range bytes.Lines(b) {
-		isWhole := end > start || start == 0
+	for line := range bytes.Lines(buf) {
+		isWhole := end > start || start == 0 // the first line in the buffer may lack its beginning
 		end += int64(len(line))
 		if text, ok := bytes.CutSuffix(line, []byte("\n")); ok && isWhole {
 			f.fingerprint.add(text, end)

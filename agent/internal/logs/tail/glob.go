@@ -37,12 +37,13 @@ type GlobOptions struct {
 	ID             string                   // input ID to use instead of the pattern if ListFiles is set
 	ListFiles      func() []string          // returns the files to follow instead of the pattern's matches
 	ProgramForFile func(path string) string // returns FileOptions.program for a file
-
 }
 
-// Glob follows all files that match a [filepath.Match] pattern, including files created later. Each file is a File with
-// its own ID and checkpoint, so it keeps its read position if the config later names it directly or by another pattern.
-// If more than MaxFiles files match, the most recently written ones are followed.
+// Glob follows all files that match a [filepath.Match] pattern, such as /var/log/exim4/*log, including files created
+// later. It scans for matches periodically, runs a File for each, and forwards their batches of lines.
+//
+// Each File has its own ID and checkpoint (its saved read position), so it keeps its position if the config later names
+// it directly or by another pattern. If more than MaxFiles files match, the most recently written ones are followed.
 //
 // Rotated files that match are read as part of their original log, not separately. These are compressed files, and
 // files such as mail.log.1 if mail.log exists. If a file is renamed to another matching name, reading continues at the
@@ -65,10 +66,10 @@ type globFile struct {
 	cancel context.CancelFunc
 	done   chan struct{} // closed when input.Run has returned
 
-	inodes       []uint64 // inodes listed in the last checkpoint; initially the inode at path
-	checkpoint   []byte   // checkpoint of the last batch
-	caughtUp     bool     // the end of the file has been reached at least once
-	missingSince time.Time
+	inodes       []uint64  // inodes listed in the last checkpoint; initially the inode at path
+	checkpoint   []byte    // checkpoint of the last batch
+	caughtUp     bool      // the end of the file has been reached at least once
+	missingSince time.Time // time at which a scan first found no file at path; zero if there is one
 }
 
 // NewGlob returns an input for an absolute glob pattern.
@@ -86,10 +87,10 @@ func NewGlob(pattern string, opts GlobOptions) *Glob {
 
 // defaultMaxFiles returns the default limit on followed files. An idle file costs about 20 KiB and one poll per second.
 func defaultMaxFiles() int {
-	const limit = 4096
+	const limit, limitIfUnknown = 4096, 64
 	var openFiles unix.Rlimit
 	if unix.Getrlimit(unix.RLIMIT_NOFILE, &openFiles) != nil {
-		return 64
+		return limitIfUnknown
 	}
 	return int(max(1, min(limit, openFiles.Cur/2)))
 }
@@ -98,7 +99,7 @@ func defaultMaxFiles() int {
 func IsGlob(path string) bool { return strings.ContainsAny(path, "*?[") }
 
 // ID returns "file:" followed by the pattern.
-func (g *Glob) ID() string { return cmp.Or(g.opts.ID, "file:"+g.pattern) }
+func (g *Glob) ID() string { return cmp.Or(g.opts.ID, fileIDPrefix+g.pattern) }
 
 // FileOptions returns the options with which each file is read.
 func (g *Glob) FileOptions() FileOptions { return g.opts.File }
@@ -142,32 +143,34 @@ func (g *Glob) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) error
 		g.status.SetState(stream.Stopped, "")
 	}()
 
-	r := g.newRunner(out)
-	r.hub = hub
-	tick := time.NewTimer(g.opts.ScanInterval)
-	defer tick.Stop()
+	runner := g.newRunner(out)
+	runner.hub = hub
+	scanTimer := time.NewTimer(g.opts.ScanInterval)
+	defer scanTimer.Stop()
 
-	for ok := r.scan(ctx); ok; {
+	// ok becomes false when ctx is done during a send.
+	for ok := runner.scan(ctx); ok; {
 		select {
 		case <-ctx.Done():
 			return nil
-		case b := <-r.batches:
-			ok = r.forward(ctx, b)
-		case pos := <-r.closedFiles:
-			r.recordFinalPosition(pos)
-		case started := <-tick.C:
-			ok = r.scan(ctx)
+		case b := <-runner.batches:
+			ok = runner.forward(ctx, b)
+		case pos := <-runner.closedFiles:
+			runner.recordFinalPosition(pos)
+		case started := <-scanTimer.C:
+			ok = runner.scan(ctx)
 
 			// Scanning thousands of files is slow, so the pause is stretched until scans take at most about 5% of the
 			// time.
 			earliest := time.Now().Add(20 * time.Since(started))
 			next := task.TickAfter(earliest, g.opts.ScanInterval)
-			tick.Reset(time.Until(next))
+			scanTimer.Reset(time.Until(next))
 		}
 	}
 	return nil
 }
 
+// validatePattern returns an error unless the pattern is well-formed and absolute.
 func (g *Glob) validatePattern() error {
 	if g.opts.ListFiles != nil {
 		return nil // the pattern is not used
@@ -187,10 +190,12 @@ type globRunner struct {
 
 	// The followed files send to these channels.
 	batches     chan stream.Batch
-	closedFiles chan stream.Position
+	closedFiles chan stream.Position // where reading stopped in a rotated file that has been closed
 
-	finalPositions map[uint64]stream.Position // final positions in files that are no longer read, by inode
-	checkpoints    map[string][]byte          // initial checkpoints that have not been used yet
+	// finalPositions holds, by inode, where reading stopped in files that are no longer read. If such a file appears
+	// under another matching name, reading continues there.
+	finalPositions map[uint64]stream.Position
+	checkpoints    map[string][]byte          // checkpoints of the files that are not followed at present, by input ID
 	savedPositions map[uint64][]savedPosition // positions in checkpoints by inode; built on first use
 	// excessFiles holds the IDs of the matching files that are not followed because MaxFiles has been reached. Their
 	// checkpoints are kept while the files exist.
@@ -255,7 +260,7 @@ func (f *globFile) setCheckpoint(data []byte) {
 
 // forward passes on a file's batch. It returns false when ctx is done.
 func (r *globRunner) forward(ctx context.Context, b stream.Batch) bool {
-	f := r.files[strings.TrimPrefix(b.Input, "file:")]
+	f := r.files[strings.TrimPrefix(b.Input, fileIDPrefix)]
 	if f == nil {
 		return true // unreachable: a file's goroutine ends before the file is removed
 	}
@@ -301,7 +306,7 @@ func (g *Glob) Check() error {
 		return err
 	}
 
-	var noneFollowed = globRunner{Glob: &Glob{}}
+	noneFollowed := globRunner{Glob: &Glob{}} // recognizes rotated files only by what is on disk
 	var errs []error
 	matches := 0
 	for _, path := range paths {
@@ -325,7 +330,7 @@ func (g *Glob) Check() error {
 }
 
 // tooManyFilesError returns the error for a pattern that matches more files than can be followed.
-func tooManyFilesError(more, limit int) error {
+func tooManyFilesError(excess, limit int) error {
 	return hint.New("narrow the pattern, or split it into several patterns",
-		"pattern matches too many files (%d over the limit of %d)", more, limit)
+		"pattern matches too many files (%d over the limit of %d)", excess, limit)
 }

@@ -15,10 +15,18 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
+// This file keeps the set of files that a Glob follows up to date. Each scan lists the matches of the pattern, stops
+// the readers of files that are gone, and starts readers for new ones.
+//
+// The difficulty is to read no line twice, because one file can match under several names. With the pattern
+// /var/log/mail*, the file mail.log.1 is left to the reader of mail.log. A file that is renamed from mail-a to mail-b
+// is recognized by its inode, and is read from where it stopped. An excess file is a match that is not followed because
+// MaxFiles has been reached.
+
 // globMatch is a file that matches the pattern.
 type globMatch struct {
 	path  string
-	ino   uint64
+	ino   uint64 // 0 if the log has only a checkpoint, and no file at present
 	mtime time.Time
 }
 
@@ -31,19 +39,22 @@ func (r *globRunner) scan(ctx context.Context) bool {
 	for _, path := range paths {
 		present[path] = true
 	}
-	if !r.forgetDeletedExcess(ctx, present) || !r.forgetObsolete(ctx, present) {
+	if !r.forgetDeletedExcess(ctx, present) {
+		return false
+	}
+	if !r.forgetObsolete(ctx, present) {
 		return false
 	}
 
-	found, ignored := r.newMatches(paths)
+	found, numRotated := r.newMatches(paths)
 	if r.isFirstScan {
 		found = append(found, r.missingLogs(present)...)
 	}
-	found, left := r.selectFiles(found)
+	found, excess := r.selectFiles(found)
 	r.startFiles(ctx, found)
 
 	r.isFirstScan = false
-	r.updateStatus(ignored, left)
+	r.updateStatus(numRotated, excess)
 	return r.sendCaughtUp(ctx)
 }
 
@@ -60,7 +71,7 @@ func (g *Glob) paths() []string {
 // It returns false when ctx is done.
 func (r *globRunner) forgetDeletedExcess(ctx context.Context, present map[string]bool) bool {
 	for id := range r.excessFiles {
-		if present[strings.TrimPrefix(id, "file:")] {
+		if present[strings.TrimPrefix(id, fileIDPrefix)] {
 			continue
 		}
 
@@ -117,7 +128,6 @@ func (r *globRunner) isObsolete(f *globFile, isPresent bool, now time.Time) bool
 
 func isReadToEnd(status stream.Status) bool {
 	return status.State == stream.Following && status.Lag == 0
-
 }
 
 // newMatches returns the files in paths that are not followed yet, and the number of rotated files that it ignored.
@@ -170,26 +180,26 @@ func (r *globRunner) missingLogs(present map[string]bool) (found []globMatch) {
 	return found
 }
 
-// selectFiles returns the files in found that fit within MaxFiles, preferring the most recently written, and the number
-// of files left out.
-func (r *globRunner) selectFiles(found []globMatch) (chosen []globMatch, left int) {
-	left = max(0, len(found)+len(r.files)-r.opts.MaxFiles)
-	if left == 0 {
+// selectFiles returns the files in found that fit within MaxFiles, preferring the most recently written, and by how
+// many files the limit is exceeded. It records the others as excess files, and may stop idle files to make room.
+func (r *globRunner) selectFiles(found []globMatch) (chosen []globMatch, excess int) {
+	excess = max(0, len(found)+len(r.files)-r.opts.MaxFiles)
+	if excess == 0 {
 		return found, 0
 	}
 
 	slices.SortStableFunc(found, func(a, b globMatch) int { return b.mtime.Compare(a.mtime) })
 	chosen = r.makeRoom(found)
 	for _, m := range found[len(chosen):] {
-		r.excessFiles["file:"+m.path] = true
+		r.excessFiles[fileIDPrefix+m.path] = true
 	}
 
 	if !r.warnedTooManyFiles {
-		r.opts.File.Log.Warn("pattern matches too many files", "input", r.ID(), "left_out", left,
+		r.opts.File.Log.Warn("pattern matches too many files", "input", r.ID(), "left_out", excess,
 			"limit", r.opts.MaxFiles, "hint", "narrow the pattern, or split it into several patterns")
 		r.warnedTooManyFiles = true
 	}
-	return chosen, left
+	return chosen, excess
 }
 
 // minBackfillPerFile is the least that is read of each initial file, however many there are.
@@ -219,8 +229,8 @@ func (r *globRunner) startFiles(ctx context.Context, found []globMatch) {
 	}
 }
 
-// updateStatus updates the status of the glob itself.
-func (r *globRunner) updateStatus(ignored, left int) {
+// updateStatus updates the status of the glob itself. Its Detail is, for example, "3 files; 2 rotated files ignored".
+func (r *globRunner) updateStatus(numRotated, excess int) {
 	followed := len(r.files)
 	r.status.Update(func(s *stream.Status) {
 		s.State = stream.Following
@@ -237,14 +247,14 @@ func (r *globRunner) updateStatus(ignored, left int) {
 			}
 		}
 
-		if ignored > 0 {
-			s.Detail += "; " + hint.Count(ignored, "rotated file ignored", "rotated files ignored")
+		if numRotated > 0 {
+			s.Detail += "; " + hint.Count(numRotated, "rotated file ignored", "rotated files ignored")
 		}
 
 		s.LastError = ""
-		s.ExcessFiles = left
-		if left > 0 {
-			s.LastError = hint.Text(tooManyFilesError(left, r.opts.MaxFiles))
+		s.ExcessFiles = excess
+		if excess > 0 {
+			s.LastError = hint.Text(tooManyFilesError(excess, r.opts.MaxFiles))
 		}
 	})
 }
@@ -258,7 +268,7 @@ func (r *globRunner) isRotated(path string) bool {
 	dir, name := filepath.Split(path)
 	return slices.ContainsFunc(rotatedBases(name), func(base string) bool {
 		base = dir + base
-		if r.files[base] != nil || r.checkpoints["file:"+base] != nil {
+		if r.files[base] != nil || r.checkpoints[fileIDPrefix+base] != nil {
 			return true
 		}
 		fi, err := os.Stat(base)
@@ -268,7 +278,7 @@ func (r *globRunner) isRotated(path string) bool {
 
 // matchingPath returns the path in a file input's ID if it matches the pattern, and "" otherwise.
 func (r *globRunner) matchingPath(id string) string {
-	path, ok := strings.CutPrefix(id, "file:")
+	path, ok := strings.CutPrefix(id, fileIDPrefix)
 	if !ok || IsGlob(path) || r.opts.ListFiles != nil {
 		return ""
 	}
@@ -281,7 +291,8 @@ func (r *globRunner) matchingPath(id string) string {
 // rotatedBases returns the possible original names of a rotated log. For example, mail.log is the original name of
 // mail.log.1, mail.log-20260131, mail.1.log, mail-20260131.log and mail.log.processed.
 func rotatedBases(name string) (bases []string) {
-	add := func(stem, ext string) {
+	// addPrefixes appends each prefix of stem that is followed by a rotation suffix.
+	addPrefixes := func(stem, ext string) {
 		for i := 1; i < len(stem); i++ {
 			if oldlogs.TrailingRotationSuffix(stem, stem[:i]) != "" {
 				bases = append(bases, stem[:i]+ext)
@@ -289,12 +300,12 @@ func rotatedBases(name string) (bases []string) {
 		}
 	}
 
-	add(name, "")
+	addPrefixes(name, "")
 	if base, _, ok := strings.Cut(name, oldlogs.ProcessedSuffix); ok {
 		bases = append(bases, base)
 	}
 	if ext := filepath.Ext(name); ext != "" && strings.Trim(ext, ".0123456789") != "" {
-		add(strings.TrimSuffix(name, ext), ext) // logrotate's "extension" directive keeps the extension last
+		addPrefixes(strings.TrimSuffix(name, ext), ext) // logrotate's "extension" directive keeps the extension last
 	}
 	return bases
 }
@@ -309,12 +320,13 @@ func (r *globRunner) makeRoom(found []globMatch) []globMatch {
 			continue
 		}
 		status := f.input.Status()
-		hasNoRotatedFiles := status.Detail == ""
+		hasNoRotatedFiles := status.Detail == "" // otherwise it says how many are still being read
 		if isReadToEnd(status) && hasNoRotatedFiles && f.checkpoint != nil {
 			idle[f] = fi.ModTime()
 		}
 	}
 
+	// Admit the candidates in turn. At the limit, each one displaces the idle file that was written longest ago.
 	for i, match := range found {
 		if len(r.files)+i < r.opts.MaxFiles {
 			continue
@@ -354,11 +366,13 @@ func (r *globRunner) inodesInUse() map[uint64]bool {
 	return inodes
 }
 
-// startFile starts following a file, unless the file is already being read under another name.
+// startFile starts following a file, unless the file is already being read under another name. taken holds the inodes
+// that are being read, and startFile adds those of the new file.
 func (r *globRunner) startFile(ctx context.Context, match globMatch, backfill int64, taken map[uint64]bool) {
-	id := "file:" + match.path
+	id := fileIDPrefix + match.path
 	checkpointData := r.checkpoints[id]
-	if checkpointData == nil && match.ino != 0 {
+	exists := match.ino != 0
+	if checkpointData == nil && exists { // the name is new, but the file may be a renamed one
 		if taken[match.ino] {
 			return
 		}
@@ -387,7 +401,7 @@ func (r *globRunner) startFile(ctx context.Context, match globMatch, backfill in
 
 	file := &globFile{path: match.path, input: NewFile(match.path, opts), cancel: cancel, done: make(chan struct{})}
 	file.setCheckpoint(checkpointData)
-	if match.ino != 0 {
+	if exists {
 		file.inodes = append(file.inodes, match.ino)
 	}
 	for _, ino := range file.inodes {
@@ -424,7 +438,7 @@ func (r *globRunner) belongsToOtherLog(m globMatch) bool {
 		r.savedPositions = r.indexSavedPositions()
 	}
 	return slices.ContainsFunc(r.savedPositions[m.ino], func(saved savedPosition) bool {
-		isOtherLog := saved.path != m.path && r.checkpoints["file:"+saved.path] != nil
+		isOtherLog := saved.path != m.path && r.checkpoints[fileIDPrefix+saved.path] != nil
 		return isOtherLog && fileHasPosition(m.path, saved.pos)
 	})
 }

@@ -22,7 +22,15 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
-// openFile is an open log file and its read position. It is used only by the goroutine that executes Run.
+// An openFile is an open log file and its read position. It is used only by the goroutine that executes Run.
+//
+// A restart must resume at the start of a line, so the position that is saved lags behind the bytes that have been
+// read. The gap has up to three parts:
+//
+//	| complete lines | pendingBytes | partialLine | skippedBytes | unread
+//	                 ^ pos                                       ^ readOffset
+//
+// pendingBytes occur only in the log of a container, whose runtime splits a long line into several records.
 type openFile struct {
 	file         *os.File
 	dev, ino     uint64
@@ -34,7 +42,7 @@ type openFile struct {
 	size         int64          // file size at the time of the last batch
 	head         []byte         // first bytes of the file, at most stream.MaxHeadSize, as of the last read
 
-	fingerprint       fingerprint  // describes the lines that have been read
+	fingerprint       fingerprint  // describes the lines that have been read, in case the file is edited
 	predecessor       *predecessor // the file that this one replaced, until the lines that they share have been skipped
 	replaced          bool         // a copy of this file has taken its place
 	startsWithCRLines bool         // the first line that was read consists of lines that end in CR
@@ -80,6 +88,7 @@ func ctime(fi fs.FileInfo) time.Time { return time.Unix(sysStat(fi).Ctim.Unix())
 // errNotRegular is wrapped by errors about a path that is not a regular file.
 var errNotRegular = errors.New("not a regular file")
 
+// checkRegular returns an error with a hint unless fi describes a regular file.
 func checkRegular(path string, fi fs.FileInfo) error {
 	switch mode := fi.Mode(); {
 	case mode.IsRegular():
@@ -137,7 +146,6 @@ func newOpenFile(path string) (*openFile, error) {
 	}
 	st := sysStat(fi)
 	return &openFile{file: file, dev: uint64(st.Dev), ino: st.Ino, head: head}, nil
-
 }
 
 // ReadHead returns the first bytes of a file, which identify it and show its format.
@@ -156,6 +164,7 @@ func (f *openFile) readOffset() int64 { return f.pos + f.pendingBytes + f.partia
 // partialSize returns the size in the file of the incomplete line, as far as it has been read.
 func (f *openFile) partialSize() int64 { return int64(len(f.partialLine)) + f.skippedBytes }
 
+// position returns the read position in the form in which a checkpoint saves it.
 func (f *openFile) position() stream.Position {
 	return stream.Position{
 		Dev:         f.dev,
@@ -197,7 +206,7 @@ const (
 )
 
 // validateRead checks whether the file was truncated or edited, and returns its size. It must be called after n bytes
-// were read at readOffset and before they are used.
+// were read at readOffset and before they are used. If they are valid, it updates f.head, which grows with a new file.
 func (f *openFile) validateRead(n int) (readValidity, int64, error) {
 	fi, err := f.file.Stat()
 	if err != nil {
@@ -207,6 +216,7 @@ func (f *openFile) validateRead(n int) (readValidity, int64, error) {
 		return readThenTruncated, fi.Size(), nil
 	}
 
+	// The file is long enough. It has been overwritten if its start or the last line read has changed.
 	head, err := ReadHead(f.file)
 	if err != nil {
 		return readValid, 0, err
@@ -225,8 +235,8 @@ func (f *openFile) validateRead(n int) (readValidity, int64, error) {
 // minHoleSize is the number of consecutive NUL bytes after which skipNULs assumes a hole. It is one file system block.
 const minHoleSize = 4096
 
-// skipNULs drops NUL bytes at the start of a line. They come from the hole that a writer without O_APPEND leaves after
-// its file is truncated. Large holes are skipped without being read.
+// skipNULs returns b without the NUL bytes at the start of a line, and moves pos past them. They come from the hole
+// that a writer without O_APPEND leaves after its file is truncated. Large holes are skipped without being read.
 func (f *openFile) skipNULs(b []byte) []byte {
 	isWithinLine := f.readOffset() > f.pos
 	if isWithinLine || len(b) == 0 || b[0] != 0 {
@@ -236,15 +246,15 @@ func (f *openFile) skipNULs(b []byte) []byte {
 	rest := bytes.TrimLeft(b, "\x00")
 	f.pos += int64(len(b) - len(rest))
 	if len(rest) == 0 && len(b) >= minHoleSize {
-		data, err := unix.Seek(int(f.file.Fd()), f.pos, unix.SEEK_DATA)
-		if err == nil && data > f.pos {
-			f.pos = data
+		dataStart, err := unix.Seek(int(f.file.Fd()), f.pos, unix.SEEK_DATA)
+		if err == nil && dataStart > f.pos {
+			f.pos = dataStart
 		}
 	}
 	return rest
 }
 
-// appendPartial appends b to the incomplete line.
+// appendPartial appends b to the incomplete line. Bytes beyond stream.MaxLine are only counted.
 func (f *openFile) appendPartial(b []byte) {
 	free := stream.MaxLine - len(f.partialLine)
 	if len(b) > free {
@@ -257,15 +267,15 @@ func (f *openFile) appendPartial(b []byte) {
 // nextLine splits the first line off b, which was read at readOffset. size is the line's length in the file, including
 // the newline, and is to be passed to advance. If b has no newline, ok is false and b is buffered.
 func (f *openFile) nextLine(b []byte) (line, rest []byte, size int64, ok bool) {
-	i := bytes.IndexByte(b, '\n')
-	if i < 0 {
+	newline := bytes.IndexByte(b, '\n')
+	if newline < 0 {
 		f.appendPartial(b)
 		return nil, nil, 0, false
 	}
 
-	line = b[:i]
-	size = int64(i) + 1
-	if len(f.partialLine) > 0 || i > stream.MaxLine {
+	line = b[:newline]
+	size = int64(newline) + 1
+	if len(f.partialLine) > 0 || newline > stream.MaxLine {
 		f.appendPartial(line)
 		line = f.partialLine
 		size = f.partialSize() + 1
@@ -273,7 +283,7 @@ func (f *openFile) nextLine(b []byte) (line, rest []byte, size int64, ok bool) {
 	if f.pos == 0 {
 		f.startsWithCRLines = oldlogs.HasInnerCR(line)
 	}
-	return line, b[i+1:], size, true
+	return line, b[newline+1:], size, true
 }
 
 // hasCRLineEnds reports whether lines end in CR alone, either at the start of the file or after its last LF. A CR

@@ -13,6 +13,18 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
+// This file lets the follower of a log keep up with rotations. Between two polls, the log may have been rotated any
+// number of times:
+//
+//	previous poll    mail.log = A (open)
+//	this poll        mail.log = C, mail.log.1 = B, mail.log.2 = A
+//
+// The follower then adds B and C to its open files, in that order. A lingers: it stays open until it has been idle for
+// FileOptions.Linger, because the mail server may still write to it. Files can be renamed at any moment during the
+// check, so the check verifies what it has seen, and starts over if something has moved.
+//
+// With logrotate's copytruncate, the file stays at the path and is emptied; see handleTruncation.
+
 // errRotationInProgress means that files are being renamed right now. The next poll may see a consistent state.
 var errRotationInProgress = errors.New("log rotation in progress")
 
@@ -20,7 +32,7 @@ var errRotationInProgress = errors.New("log rotation in progress")
 const maxRenameRetries = 10
 
 // checkRotation checks whether the path still refers to the current file, and otherwise opens the files that have been
-// written since. switched reports whether there is more to read.
+// written since. switched reports whether it has added files to fo.files.
 func (fo *follower) checkRotation() (switched bool, err error) {
 	for range maxRenameRetries {
 		started := time.Now()
@@ -45,7 +57,7 @@ func (fo *follower) checkRotationOnce(now time.Time) (switched bool, err error) 
 		return false, permissionHint(fo.path, err)
 	}
 	fo.fileMissing = false
-	if fo.isAlreadyOpen(sysStat(fi)) {
+	if fo.makeCurrentIfOpen(sysStat(fi)) {
 		return false, nil
 	}
 
@@ -59,6 +71,7 @@ func (fo *follower) checkRotationOnce(now time.Time) (switched bool, err error) 
 	}
 	fo.runTestHook()
 
+	// List the files that were current after the newest open file and before the new one.
 	nextIno := next.ino
 	skip := fo.openInodes()
 	if skip[nextIno] { // an open file was moved back to the path just now
@@ -69,6 +82,7 @@ func (fo *follower) checkRotationOnce(now time.Time) (switched bool, err error) 
 	between := fo.rotatedSince(skip)
 	fo.runTestHook()
 
+	// Choose where to start in the new file.
 	isFirstFile := len(fo.files) == 0 && fo.unreadSince.IsZero()
 	if isFirstFile && fo.freshStart {
 		if err := next.seekToLastBytes(fo.opts.MaxBackfill); err != nil {
@@ -124,9 +138,9 @@ func (fo *follower) checkRotationWhileMissing(now time.Time) (switched bool, err
 	return fo.addFiles(fo.rotatedSince(fo.openInodes()), nil)
 }
 
-// isAlreadyOpen reports whether the file at the log's path is already being read. If it is a rotated file that was
-// renamed back to that path, it becomes the current file.
-func (fo *follower) isAlreadyOpen(st *syscall.Stat_t) bool {
+// makeCurrentIfOpen reports whether st, the status of the file at the log's path, belongs to an open file. If that is a
+// rotated file that was renamed back, it becomes the current file, and the newer files count as rotated.
+func (fo *follower) makeCurrentIfOpen(st *syscall.Stat_t) bool {
 	for i, f := range fo.files {
 		if st.Ino != f.ino || uint64(st.Dev) != f.dev {
 			continue
@@ -173,8 +187,8 @@ func (fo *follower) rotatedSince(skip map[uint64]bool) []rotatedFile {
 	return filterRotated(list, idleCutoff, skip, isUnread)
 }
 
-// addFiles adds the given rotated files to the files being read, followed by the new current file if that is not nil.
-// It closes the new current file on failure.
+// addFiles opens the rotated files in between and appends them to fo.files, followed by next, the new current file, if
+// that is not nil. switched reports whether it has added any file. It closes next on failure.
 func (fo *follower) addFiles(between []rotatedFile, next *openFile) (switched bool, err error) {
 	if next == nil { // trailing empty files have no content to identify them, so a later poll adds them
 		for len(between) > 0 && between[len(between)-1].size == 0 {
@@ -185,10 +199,10 @@ func (fo *follower) addFiles(between []rotatedFile, next *openFile) (switched bo
 		}
 	}
 
-	if cut := len(between) - maxRotatedFiles; cut > 0 {
+	if excess := len(between) - maxRotatedFiles; excess > 0 {
 		fo.Log.Warn("too many rotated files since the last checkpoint; skipping the oldest",
-			"input", fo.InputID, "skipped", cut)
-		between = between[cut:]
+			"input", fo.InputID, "skipped", excess)
+		between = between[excess:]
 	}
 
 	opened, err := fo.openRotated(between, next)
@@ -204,14 +218,14 @@ func (fo *follower) addFiles(between []rotatedFile, next *openFile) (switched bo
 
 	// The file that was the newest so far starts to linger.
 	if n := len(fo.files); n > 0 {
-		cur := fo.files[n-1]
-		cur.drained = false
+		previous := fo.files[n-1]
+		previous.drained = false
 		switch {
-		case !cur.rotatedAt.IsZero(): // cur is the copy of a truncated file
+		case !previous.rotatedAt.IsZero(): // it is the copy of a truncated file, and lingers already
 		case fo.rotationChecked:
-			cur.rotatedAt = time.Now()
-		default: // cur was rotated while the agent was down, possibly long ago
-			cur.rotatedAt = cur.changedAt()
+			previous.rotatedAt = time.Now()
+		default: // it was rotated while the agent was down, possibly long ago
+			previous.rotatedAt = previous.changedAt()
 		}
 	}
 
@@ -257,18 +271,19 @@ func (fo *follower) openRotated(list []rotatedFile, next *openFile) ([]*openFile
 	return opened, nil
 }
 
-// setPredecessor prepares newly opened files for the comparison with the file that was the newest one so far.
+// setPredecessor gives each newly opened file the file that was the newest one so far as its predecessor. Before a file
+// is read, the two are compared, in case the new file is an edited copy; see skipCopiedLines.
 func (fo *follower) setPredecessor(opened []*openFile) {
-	p := fo.predecessor
+	previous := fo.predecessor
 	fo.predecessor = nil
-	if n := len(fo.files); p == nil && n > 0 {
-		p = fo.files[n-1].asPredecessor()
+	if n := len(fo.files); previous == nil && n > 0 {
+		previous = fo.files[n-1].asPredecessor()
 	}
 
 	for _, f := range opened {
 		f.loadFingerprint(fo.opts.ParseTimestamp)
-		if p != nil {
-			f.predecessor = &predecessor{file: p.file, at: p.at}
+		if previous != nil {
+			f.predecessor = &predecessor{file: previous.file, position: previous.position}
 		}
 	}
 }
@@ -283,10 +298,11 @@ func (fo *follower) isCopyOfOpenFile(f, next *openFile) bool {
 	return len(f.head) > 0 && (isOriginal(next) || slices.ContainsFunc(fo.files, isOriginal))
 }
 
-// recordFinalPosition remembers where reading stopped in a rotated file.
+// recordFinalPosition remembers where reading stopped in a rotated file that is being closed. If the file or a copy of
+// it is opened again, seekToFinalPosition finds that position.
 func (fo *follower) recordFinalPosition(f *openFile) {
 	if len(f.head) == 0 {
-		return
+		return // an empty file cannot be recognized
 	}
 	if len(fo.finalPositions) == maxRotatedFiles {
 		fo.finalPositions = slices.Delete(fo.finalPositions, 0, 1)
@@ -320,8 +336,9 @@ func (fo *follower) seekToFinalPosition(f *openFile) {
 	}
 }
 
-// handleTruncation closes fo.files[i], which was truncated or overwritten. If there is a copy of it that logrotate
-// made, that takes its place in fo.files. checkRotation opens the remaining files.
+// handleTruncation closes fo.files[i], which was truncated or overwritten. With copytruncate, the lines that had not
+// been read yet are now in a copy such as mail.log.1. That copy then takes the file's place in fo.files, at the same
+// offset. The next checkRotation opens the truncated file as a new one.
 func (fo *follower) handleTruncation(i int) {
 	f := fo.files[i]
 	f.fingerprint.updateTimes(f.head, fo.opts.ParseTimestamp)
@@ -333,20 +350,21 @@ func (fo *follower) handleTruncation(i int) {
 
 	fo.Log.Info("log file truncated or overwritten; reopening it", "input", fo.InputID)
 	used := fo.openInodes()
-	p := f.position()
+	stoppedAt := f.position()
 	fo.predecessor = cmp.Or(f.predecessor, f.asPredecessor())
 	fo.removeFile(i)
-	fo.decoder.ForgetPending() // incomplete container lines will be reread from position p
+	fo.decoder.ForgetPending() // incomplete container lines will be reread from stoppedAt
 	fo.runTestHook()
 
-	if copied := fo.findCopy(p, used); copied != nil {
+	if copied := fo.findCopy(stoppedAt, used); copied != nil {
 		// The copy lingers like any rotated file. If it were closed before an older one, a restart would read it again.
-		copied.pos = p.Offset
+		copied.pos = stoppedAt.Offset
 		copied.rotatedAt = time.Now()
 		copied.fingerprint = f.fingerprint
 		fo.predecessor = nil
 		fo.files = append(fo.files, copied)
 	} else if i == 0 {
+		// No file is open now, so later rotated files can be recognized only by the time of their last change.
 		fo.unreadSince = earlier(fo.prevPollStart, fo.lastRotationCheck)
 	}
 }

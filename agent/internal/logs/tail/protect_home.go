@@ -14,6 +14,7 @@ var protectedHomeDirs = []string{"/home", "/root", "/run/user"}
 // ProtectedHomeDir returns /home, /root or /run/user if a path or pattern lies in that directory, directly or through a
 // symbolic link. Otherwise it returns "".
 func ProtectedHomeDir(path string) string {
+	// Resolve the symbolic links in the longest part of the path that exists.
 	for dir := path; ; dir = filepath.Dir(dir) {
 		resolved, err := filepath.EvalSymlinks(dir)
 		if err != nil && dir != "/" {

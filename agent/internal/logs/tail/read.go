@@ -14,6 +14,13 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
+// This file turns the bytes of a log's open files into batches of lines. The work passes down these functions:
+//
+//	drainAll, drainFile   visit each open file, and close a rotated one that is finished
+//	drain                 reads a file in chunks, and checks after each that the file was not truncated
+//	addLines, addLine     split a chunk into lines, and unwrap the records of a container's log
+//	appendToBatch, flush  collect the lines, and send them with a checkpoint: the read positions after these lines
+
 // drainAll reads every open file to its end, oldest first. It closes rotated files that have been idle for Linger.
 func (fo *follower) drainAll(ctx context.Context) error {
 	for i := 0; i < len(fo.files); {
@@ -34,7 +41,8 @@ func (fo *follower) drainFile(ctx context.Context, i int) (removed bool, err err
 	f := fo.files[i]
 	isRotated := i < len(fo.files)-1
 
-	// A rotated file that was empty when it was opened may turn out to be logrotate's copy.
+	// With copytruncate, logrotate first creates an empty rotated file, and then copies the current file into it. Such
+	// a copy must not be read, because its original is open too.
 	if isRotated && len(f.head) == 0 {
 		f.head, err = ReadHead(f.file)
 		if err != nil {
@@ -46,10 +54,11 @@ func (fo *follower) drainFile(ctx context.Context, i int) (removed bool, err err
 		}
 	}
 
-	// Check for idleness before reading, so that a rotated file is closed only after one more read has found nothing.
+	// A rotated file stays open for Linger after its last write, because the mail server may still have it open. Check
+	// for idleness before reading, so that the file is closed only after one more read has found nothing.
 	idleSince := stream.Later(f.rotatedAt, f.lastGrowth)
 	expired := isRotated && !f.rotatedAt.IsZero() && time.Since(idleSince) > fo.opts.Linger
-	from := f.readOffset()
+	offsetBefore := f.readOffset()
 
 	truncated, err := fo.drain(ctx, f)
 	if err != nil {
@@ -59,7 +68,7 @@ func (fo *follower) drainFile(ctx context.Context, i int) (removed bool, err err
 		fo.handleTruncation(i)
 		return true, nil
 	}
-	if !expired || f.readOffset() != from {
+	if !expired || f.readOffset() != offsetBefore {
 		return false, nil
 	}
 
@@ -112,47 +121,50 @@ func (fo *follower) drain(ctx context.Context, f *openFile) (truncated bool, err
 	// An empty rotated file may become logrotate's copy at any moment, even after drainFile has checked that.
 	mayBecomeCopy := len(f.head) == 0 && f != fo.files[len(fo.files)-1]
 
-	// A file that has replaced another is not read until the lines that they share have been skipped.
+	// A file that has replaced another may be an edited copy of it. It is not read until the lines that they share have
+	// been skipped. skipCopiedLines then clears f.predecessor, which can take several polls.
 	if f.predecessor != nil {
-		state, _, err := f.validateRead(0)
-		if err == nil && state == readValid {
+		validity, _, err := f.validateRead(0)
+		if err == nil && validity == readValid {
 			err = fo.skipCopiedLines(f)
 		}
 		if err != nil {
 			return false, fmt.Errorf("read %s: %w", fo.path, err)
 		}
 		if f.predecessor != nil {
-			return state != readValid, nil
+			return validity != readValid, nil
 		}
 	}
 
-	limit := int64(-1) // size at the first read; a fast writer must not keep the loop going
-	since := f.unreadSince
+	limit := int64(-1) // set to the size at the first read, so that a fast writer cannot keep the loop going
+	writtenAfter := f.unreadSince
 	started := time.Now()
 	for {
 		fo.runTestHook()
-		n, state, size, err := f.readChunk(chunk)
+		n, validity, size, err := f.readChunk(chunk)
 		if err != nil {
 			return false, fmt.Errorf("read %s: %w", fo.path, err)
 		}
 		isCopy := mayBecomeCopy && fo.isCopyOfOpenFile(f, nil)
-		if state == readReplaced || isCopy {
+		if validity == readReplaced || isCopy {
 			return true, nil
 		}
 
 		if limit < 0 {
 			limit = size
 		}
+
+		// A write to a rotated file keeps it open for longer.
 		isLateWrite := n > 0 && f.drained && !f.rotatedAt.IsZero()
 		if isLateWrite && len(fo.files) < maxLingeringFiles {
 			f.lastGrowth = time.Now()
 		}
-		fo.zoneDetector.RecordArrival(since, time.Now(), chunk[:n])
+		fo.zoneDetector.RecordArrival(writtenAfter, time.Now(), chunk[:n])
 		if err := fo.addLines(ctx, f, chunk[:n]); err != nil {
 			return false, err
 		}
 
-		if state == readThenTruncated {
+		if validity == readThenTruncated {
 			return true, nil
 		}
 		if n == 0 || f.readOffset() >= limit {
@@ -171,19 +183,19 @@ func (f *openFile) readChunk(chunk []byte) (n int, validity readValidity, size i
 	return n, validity, size, err
 }
 
-// addLines adds the lines in b to the batch. b must directly follow the data that was previously read from f.
-func (fo *follower) addLines(ctx context.Context, f *openFile, b []byte) error {
-	for len(b) > 0 {
-		before := f.pos
-		b = f.skipNULs(b)
-		if f.pos != before {
+// addLines adds the lines in chunk to the batch. chunk must directly follow the data that was last read from f.
+func (fo *follower) addLines(ctx context.Context, f *openFile, chunk []byte) error {
+	for len(chunk) > 0 {
+		posBefore := f.pos
+		chunk = f.skipNULs(chunk)
+		if f.pos != posBefore {
 			fo.dirty = true
-			if len(b) == 0 {
+			if len(chunk) == 0 {
 				return nil
 			}
 		}
 
-		line, rest, size, ok := f.nextLine(b)
+		line, rest, size, ok := f.nextLine(chunk)
 		if !ok {
 			return nil
 		}
@@ -193,7 +205,7 @@ func (fo *follower) addLines(ctx context.Context, f *openFile, b []byte) error {
 		if size == int64(len(line))+1 { // the line was not truncated
 			f.fingerprint.add(line, f.readOffset())
 		}
-		b = rest
+		chunk = rest
 	}
 	return nil
 }
@@ -202,7 +214,7 @@ func (fo *follower) addLines(ctx context.Context, f *openFile, b []byte) error {
 // reread after a crash.
 const maxPendingBytes = 1 << 20
 
-// addLine decodes a line, adds it to the batch, and advances f past it.
+// addLine decodes a line, adds it to the batch, and advances f past it. size is the line's length in the file.
 func (fo *follower) addLine(ctx context.Context, f *openFile, line []byte, size int64) error {
 	line = bytes.TrimSuffix(line, []byte("\r"))
 	format := f.recordFormat()
@@ -216,6 +228,7 @@ func (fo *follower) addLine(ctx context.Context, f *openFile, line []byte, size 
 		return fo.appendToBatch(ctx, f, line, size, zone)
 	}
 
+	// This is a container's record. It yields no line if it is invalid, or holds only a fragment of a line.
 	decoded, err := fo.decoder.Decode(format, line)
 	if err != nil {
 		fo.CountSkipped(err)
@@ -233,7 +246,7 @@ func (fo *follower) addLine(ctx context.Context, f *openFile, line []byte, size 
 }
 
 // isTooOld reports whether a line should be skipped because it is older than FileOptions.SkipBefore. Lines that were
-// just written are never skipped.
+// just written are never skipped. The first line that is not too old ends the skipping, by clearing fo.skipBefore.
 func (fo *follower) isTooOld(line []byte, zone *time.Location) bool {
 	if fo.opts.ParseTimestamp != nil && !fo.zoneDetector.IsLive() {
 		at, ok := fo.opts.ParseTimestamp(line, time.Now().In(zone))
@@ -245,7 +258,8 @@ func (fo *follower) isTooOld(line []byte, zone *time.Location) bool {
 	return false
 }
 
-// appendToBatch appends a line to the batch. It flushes the batch first if that is full or has a different time zone.
+// appendToBatch appends a line to the batch and advances f past it. It flushes the batch first if that is full or has a
+// different time zone.
 func (fo *follower) appendToBatch(
 	ctx context.Context, f *openFile, line []byte, size int64, zone *time.Location,
 ) error {
@@ -262,7 +276,9 @@ func (fo *follower) appendToBatch(
 	fo.dirty = true
 	if fo.decoder.HasPending() {
 		f.advancePending(size)
-	} else if f.advance(size) {
+		return nil
+	}
+	if truncated := f.advance(size); truncated {
 		fo.TruncatedLines++
 	}
 	return nil
@@ -290,40 +306,40 @@ func (fo *follower) limitBatchSpan(ctx context.Context, line []byte, zone *time.
 	return nil
 }
 
-// flush sends the pending lines with a checkpoint that covers them. end indicates that the end of the input was
-// reached.
-func (fo *follower) flush(ctx context.Context, end bool) error {
+// flush sends the pending lines with a checkpoint that covers them. atEnd indicates that the end of the log was
+// reached. It fails only if ctx is done.
+func (fo *follower) flush(ctx context.Context, atEnd bool) error {
 	checkpoint, lag := fo.checkpoint()
-	size := int64(fo.PendingBytes())
-	b := fo.TakeBatch(end)
+	batchBytes := int64(fo.PendingBytes())
+	batch := fo.TakeBatch(atEnd)
 
-	hasChanges := fo.HasNews(&b) || fo.dirty
+	hasChanges := fo.HasNews(&batch) || fo.dirty
 	if hasChanges && !fo.hasNoFile() {
-		fo.updateStatus(lag+size, end) // update Status first, because the send may block
+		fo.updateStatus(lag+batchBytes, atEnd) // update Status first, because the send may block
 		if fo.synchronizer != nil {
 			if err := fo.synchronizer.wait(ctx, fo.InputID, fo.batchStart); err != nil {
 				return err
 			}
 		}
-		if err := fo.Deliver(ctx, b, checkpoint); err != nil {
+		if err := fo.Deliver(ctx, batch, checkpoint); err != nil {
 			return err
 		}
 		fo.dirty = false
 	}
 
-	if end {
+	if atEnd {
 		fo.leaveSynchronizer()
 	}
-	fo.updateStatus(lag, end)
+	fo.updateStatus(lag, atEnd)
 	return nil
 }
 
 // checkpoint returns the current read positions, and the number of bytes that follow them. It also updates the size and
 // the fingerprint of each open file.
-func (fo *follower) checkpoint() (c stream.Checkpoint, lag int64) {
-	c = stream.Checkpoint{Time: fo.lastRotationCheck.UnixMicro(), Zones: fo.zoneDetector.Save()}
+func (fo *follower) checkpoint() (checkpoint stream.Checkpoint, lag int64) {
+	checkpoint = stream.Checkpoint{Time: fo.lastRotationCheck.UnixMicro(), Zones: fo.zoneDetector.Save()}
 	if len(fo.files) == 0 {
-		c.Time = fo.unreadSince.UnixMicro()
+		checkpoint.Time = fo.unreadSince.UnixMicro()
 	}
 
 	for _, f := range fo.files {
@@ -334,11 +350,12 @@ func (fo *follower) checkpoint() (c stream.Checkpoint, lag int64) {
 			f.size = fi.Size()
 			isDeleted = sysStat(fi).Nlink == 0
 		}
-		if !f.replaced || !isDeleted { // a restart would report a file that was replaced by a copy as lost
-			c.Files = append(c.Files, f.position())
+		// A deleted file that was replaced by a copy is left out, because a restart would report it as lost.
+		if !f.replaced || !isDeleted {
+			checkpoint.Files = append(checkpoint.Files, f.position())
 		}
 	}
-	return c, lag
+	return checkpoint, lag
 }
 
 // hasNoFile reports whether no file is open and there is not even an empty file at the path.
@@ -347,7 +364,7 @@ func (fo *follower) hasNoFile() bool {
 }
 
 // updateStatus updates Status. lag is the number of bytes remaining.
-func (fo *follower) updateStatus(lag int64, end bool) {
+func (fo *follower) updateStatus(lag int64, atEnd bool) {
 	fo.ReportProgress(func(s *stream.Status) {
 		s.Lag = lag
 		s.TimeZoneNote = fo.zoneDetector.Describe(time.Now())
@@ -360,13 +377,12 @@ func (fo *follower) updateStatus(lag int64, end bool) {
 		s.HiddenByProtectHome = false
 		s.State = stream.Reading
 		s.Detail = ""
-		if end {
+		if atEnd {
 			s.State = stream.Following
 			if n := len(fo.files) - 1; n > 0 {
 				s.Detail = "finishing " + hint.Count(n, "rotated file", "rotated files")
 			}
 		}
-
 	})
 
 	fo.file.mu.Lock()

@@ -10,7 +10,19 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
-// openCheckpointFiles opens the files in which the checkpoint has positions. ok is false if the call must be retried.
+// This file reopens a log's files after a restart. The checkpoint has a position for each file that was open, oldest
+// first. It identifies the file by its inode and by a hash of its first bytes, but not by its name, because the log may
+// have been rotated in the meantime. The file is searched for
+//
+//  1. at the log's path;
+//  2. under another name in the log's directory, such as mail.log.1;
+//  3. as the copy that logrotate's copytruncate has made, which has another inode;
+//  4. among the compressed files, such as mail.log.2.gz.
+//
+// A file that is not found counts as lost. The files that are newer than the checkpoint are left to checkRotation.
+
+// openCheckpointFiles opens the files of fo.resumePositions at those positions, and makes them fo.files. ok is false if
+// the next poll must try again.
 func (fo *follower) openCheckpointFiles(ctx context.Context) (ok bool, err error) {
 	current, err := newOpenFile(fo.path)
 	isMissing := errors.Is(err, fs.ErrNotExist)
@@ -19,9 +31,9 @@ func (fo *follower) openCheckpointFiles(ctx context.Context) (ok bool, err error
 	}
 
 	found, lost, foundNewest := fo.openPositions(current)
-	var replaced *predecessor
+	var lostNewest *predecessor // the checkpoint's newest file, if it was not found and has a fingerprint
 	if n := len(fo.resumePositions); n > 0 && !foundNewest {
-		replaced = savedPredecessor(fo.resumePositions[n-1], fo.lastRotationCheck)
+		lostNewest = savedPredecessor(fo.resumePositions[n-1], fo.lastRotationCheck)
 	}
 
 	// Files that were not found may have been compressed.
@@ -42,11 +54,11 @@ func (fo *follower) openCheckpointFiles(ctx context.Context) (ok bool, err error
 		return false, nil
 	}
 
-	// If the newest file was not found in any form, the log may be a copy of it. Its lines are then not lost.
-	isNewest := func(f *openFile) bool { return f.matchesHead(replaced.at) }
-	if replaced != nil && !slices.ContainsFunc(decompressed, isNewest) {
-		fo.predecessor = replaced
-		if current != nil && fo.isCopy(current, replaced) {
+	// If the newest file was not found in any form, the log may be an edited copy of it. Its lines are then not lost.
+	isNewest := func(f *openFile) bool { return f.matchesHead(lostNewest.position) }
+	if lostNewest != nil && !slices.ContainsFunc(decompressed, isNewest) {
+		fo.predecessor = lostNewest
+		if current != nil && fo.isCopy(current, lostNewest) {
 			lost--
 		}
 	}
@@ -57,13 +69,14 @@ func (fo *follower) openCheckpointFiles(ctx context.Context) (ok bool, err error
 	switch i := slices.Index(found, current); {
 	case current == nil:
 	case i < 0:
-		current.close() // checkRotation opens it after the files that precede it
+		current.close() // it is newer than the checkpoint; checkRotation opens it after the files that precede it
 	case i < len(found)-1:
 		// The file now at the log's path was a rotated file when the checkpoint was taken, so the checkpoint lists the
 		// files in the wrong order. Reading resumes in that file anyway.
 		fo.Log.Warn("order of the log files changed since the checkpoint", "input", fo.InputID)
 	}
 
+	// All files but the last have been rotated. The time of the rotation determines when they are closed.
 	for _, f := range found[:max(0, len(found)-1)] {
 		f.rotatedAt = f.changedAt()
 	}
@@ -84,7 +97,7 @@ func (fo *follower) openPositions(current *openFile) (found []*openFile, lost in
 	for i, p := range fo.resumePositions {
 		f := fo.openPosition(p, current, used)
 		if f == nil {
-			if p.N > 0 { // a missing file counts as lost only if it had content
+			if !p.WasEmpty() { // a missing file counts as lost only if it had content
 				lost++
 			}
 			continue
@@ -95,7 +108,7 @@ func (fo *follower) openPositions(current *openFile) (found []*openFile, lost in
 		f.fingerprint.readAt = fo.lastRotationCheck
 		used[f.ino] = true
 		found = append(found, f)
-		if p.N == 0 {
+		if p.WasEmpty() {
 			empty = append(empty, f)
 		}
 		foundNewest = i == len(fo.resumePositions)-1
@@ -113,17 +126,18 @@ func (fo *follower) openPositions(current *openFile) (found []*openFile, lost in
 }
 
 // openPosition opens the file that the saved read position p belongs to, which is either the current log file or a
-// rotated one. It returns nil if there is none.
+// rotated one. It returns nil if there is none. used holds the inodes that belong to other positions.
 func (fo *follower) openPosition(p stream.Position, current *openFile, used map[uint64]bool) *openFile {
 	isUnused := current != nil && !used[current.ino]
-	if isUnused && p.N > 0 && current.hasPosition(p) { // an empty file cannot be identified by its content
+	if isUnused && !p.WasEmpty() && current.hasPosition(p) { // an empty file cannot be identified by its content
 		return current
 	}
 	if f := fo.findRotated(p, used); f != nil {
 		return f
 	}
 
-	// The same content may have a new inode, because the log was restored or copied.
+	// The same content may have a new inode, because the log was restored or copied. Only a hash of the full size is
+	// accepted as evidence of that.
 	if isUnused && p.N == stream.MaxHeadSize && current.matchesContent(p) {
 		return current
 	}
@@ -142,11 +156,10 @@ func (f *openFile) changedAt() time.Time {
 // findRotated searches the log's directory for the file that the saved read position p belongs to. It looks for the
 // same inode first, and then for a copy of the file. It returns nil if there is none.
 func (fo *follower) findRotated(p stream.Position, used map[uint64]bool) *openFile {
-	wasEmpty := p.N == 0
 	isCandidate := func(r rotatedFile) bool {
 		// Without a content hash, any file that reused the inode would match, so the file must also be named like a
 		// rotated log.
-		if wasEmpty && r.suffix == "" {
+		if p.WasEmpty() && r.suffix == "" {
 			return false
 		}
 		return r.ino == p.Ino && !used[r.ino]
@@ -156,8 +169,8 @@ func (fo *follower) findRotated(p stream.Position, used map[uint64]bool) *openFi
 			return false
 		}
 		// Without a content hash, f may also be a copy of another file in the checkpoint.
-		isCopyOf := func(other stream.Position) bool { return other.N > 0 && f.matchesContent(other) }
-		return !wasEmpty || !slices.ContainsFunc(fo.resumePositions, isCopyOf)
+		isCopyOf := func(other stream.Position) bool { return !other.WasEmpty() && f.matchesContent(other) }
+		return !p.WasEmpty() || !slices.ContainsFunc(fo.resumePositions, isCopyOf)
 	}
 
 	if f := fo.openFirstMatch(anyName, isCandidate, matches); f != nil {
@@ -169,7 +182,7 @@ func (fo *follower) findRotated(p stream.Position, used map[uint64]bool) *openFi
 // findCopy searches for the copy that logrotate made before truncating the file that p belongs to. The copy starts with
 // the same bytes and is at least p.Offset bytes long. findCopy returns nil if there is none.
 func (fo *follower) findCopy(p stream.Position, used map[uint64]bool) *openFile {
-	if p.Offset == 0 || p.N == 0 {
+	if p.Offset == 0 || p.WasEmpty() {
 		return nil
 	}
 	isCandidate := func(r rotatedFile) bool { return !used[r.ino] && r.size >= p.Offset }
@@ -177,12 +190,13 @@ func (fo *follower) findCopy(p stream.Position, used map[uint64]bool) *openFile 
 	return fo.openFirstMatch(rotatedNames, isCandidate, matches)
 }
 
-// openFirstMatch opens the first file in the log's directory that satisfies both isCandidate and matches.
+// openFirstMatch opens the first file in the log's directory that satisfies both isCandidate and matches, or returns
+// nil. isCandidate sees only the directory entry, and so saves opening most files.
 func (fo *follower) openFirstMatch(
 	names nameFilter, isCandidate func(rotatedFile) bool, matches func(*openFile) bool,
 ) *openFile {
 	for range maxRenameRetries {
-		moving := false
+		sawRename := false // a file was renamed between listing and opening, so the listing must be repeated
 		for _, r := range listRotated(fo.path, names) {
 			if !isCandidate(r) {
 				continue
@@ -190,16 +204,16 @@ func (fo *follower) openFirstMatch(
 
 			f, err := newOpenFile(r.path)
 			if err != nil {
-				moving = moving || errors.Is(err, fs.ErrNotExist)
+				sawRename = sawRename || errors.Is(err, fs.ErrNotExist)
 				continue
 			}
 			if matches(f) {
 				return f
 			}
-			moving = moving || f.ino != r.ino
+			sawRename = sawRename || f.ino != r.ino
 			f.close()
 		}
-		if !moving { // no file was renamed between listing and opening
+		if !sawRename {
 			break
 		}
 	}

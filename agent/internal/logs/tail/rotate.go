@@ -9,6 +9,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 )
 
+// This file finds the uncompressed rotated files of a log, and puts them in chronological order. For mail.log, these
+// are files such as mail.log.1, where a higher number is older, or mail.log-20260131, where a later date is newer.
+
 // maxRotatedFiles limits how many rotated files are read after a long downtime. The newest files are preferred.
 const maxRotatedFiles = 64
 
@@ -30,15 +33,16 @@ const (
 	anyName                        // all files
 )
 
-// listRotated returns regular, uncompressed files in the log's directory. The log itself is excluded.
+// listRotated returns regular, uncompressed files in the directory of the log. The log itself is excluded.
 func listRotated(log string, names nameFilter) []rotatedFile {
 	locations := oldlogs.Locations(log)
 	sameFile := func(a, b rotatedFile) bool { return a.path == b.path && a.ino == b.ino }
 
 	// A listing taken during a rotation can have duplicates and omissions, so it is repeated until two consecutive
 	// results agree.
+	const maxListings = 5
 	var last []rotatedFile
-	for attempt := range 5 {
+	for attempt := range maxListings {
 		list := listRotatedOnce(locations, names)
 		if attempt > 0 && slices.EqualFunc(last, list, sameFile) {
 			return list
@@ -48,6 +52,7 @@ func listRotated(log string, names nameFilter) []rotatedFile {
 	return last
 }
 
+// listRotatedOnce is one attempt of listRotated. A log has two locations if its path is a symbolic link.
 func listRotatedOnce(locations []oldlogs.Location, names nameFilter) []rotatedFile {
 	var list []rotatedFile
 	for _, location := range locations {
@@ -106,22 +111,22 @@ func (r rotatedFile) isNewerThan(other rotatedFile) bool {
 	return r.mtime.After(other.mtime)
 }
 
-// rotationTimeTolerance is how much older a rotated file may be than its name suggests. A file whose name marks it as
-// newer than the file being read is ignored if its last change precedes both the last poll and the last write to that
-// file by more than this. It is then a leftover from a previous naming scheme.
+// rotationTimeTolerance is how much older a rotated file may be than its name suggests. After a change of the naming
+// scheme, a leftover file can have a name that seems newer than that of the file being read. It is ignored if its last
+// change precedes both the last poll and the last write to the file being read by more than this.
 const rotationTimeTolerance = time.Minute
 
-// newerThan returns a filter that selects the rotated files that are newer than the file with inode ino. seen is a time
-// at which that file was the newest non-empty one.
-func newerThan(list []rotatedFile, ino uint64, seen time.Time) func(rotatedFile) bool {
+// newerThan returns a filter that selects the rotated files that are newer than the file with inode ino. wasNewestAt is
+// a time at which that file was the newest non-empty one.
+func newerThan(list []rotatedFile, ino uint64, wasNewestAt time.Time) func(rotatedFile) bool {
 	i := slices.IndexFunc(list, func(r rotatedFile) bool { return r.ino == ino })
 	if i < 0 {
-		return changedSince(seen) // the file with inode ino no longer exists
+		return changedSince(wasNewestAt) // the file with inode ino no longer exists
 	}
 
-	self := list[i]
-	cutoff := earlier(seen, self.mtime).Add(-rotationTimeTolerance)
-	return func(r rotatedFile) bool { return r.isNewerThan(self) && r.changedAt().After(cutoff) }
+	reference := list[i]
+	cutoff := earlier(wasNewestAt, reference.mtime).Add(-rotationTimeTolerance)
+	return func(r rotatedFile) bool { return r.isNewerThan(reference) && r.changedAt().After(cutoff) }
 }
 
 // earlier returns the earlier of two times.
@@ -155,15 +160,15 @@ func (r rotatedFile) changedAt() time.Time {
 func filterRotated(
 	list []rotatedFile, idleCutoff time.Time, skip map[uint64]bool, want func(rotatedFile) bool,
 ) []rotatedFile {
-	var out []rotatedFile
+	var selected []rotatedFile
 	for _, r := range list {
 		mayHaveLines := r.size > 0 || r.ctime.After(idleCutoff)
 		if mayHaveLines && !skip[r.ino] && want(r) {
-			out = append(out, r)
+			selected = append(selected, r)
 		}
 	}
-	sort.SliceStable(out, func(i, j int) bool { return out[j].isNewerThan(out[i]) })
-	return out
+	sort.SliceStable(selected, func(i, j int) bool { return selected[j].isNewerThan(selected[i]) })
+	return selected
 }
 
 // nonEmptyRotated returns the rotated files of a log that are neither empty nor compressed, oldest first. It omits the

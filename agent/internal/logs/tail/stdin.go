@@ -48,6 +48,7 @@ func (s *Stdin) ID() string { return "stdin" }
 func (s *Stdin) Status() stream.Status {
 	st := s.status.Get()
 	if st.State == stream.Following || st.State == stream.Reading {
+		// The bytes that wait in the pipe count as lag.
 		if n, err := unix.IoctlGetInt(int(s.opts.File.Fd()), unix.TIOCINQ); err == nil {
 			st.Lag += int64(n)
 		}
@@ -85,10 +86,14 @@ func (s *Stdin) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) erro
 const stdinIdleDelay = 5 * time.Millisecond
 
 // read delivers the lines from fd until ctx is done or the input ends.
+//
+// A writer such as `tail -F` first sends old lines as fast as it can, and then new ones as they are logged. A pipe has
+// no end that would show the difference, so the input counts as caught up once the writer pauses.
 func (r *stdinReader) read(ctx context.Context, fd int, readPacer *pace.Pacer) error {
 	buf := make([]byte, pace.PipeCapacity)
-	var empty time.Time // last time that the input was empty; data read later was written after it
-	deadline := time.Now().Add(20 * stdinIdleDelay)
+	var emptyAt time.Time // last time that the input was empty; data read later was written after it
+
+	deadline := time.Now().Add(20 * stdinIdleDelay) // the writer needs extra time to start
 	for ctx.Err() == nil {
 		start := time.Now()
 		if readPacer.Wait(ctx, deadline) {
@@ -103,11 +108,12 @@ func (r *stdinReader) read(ctx context.Context, fd int, readPacer *pace.Pacer) e
 			}
 
 			readPacer.RecordRead(pace.PipeFill(n))
-			r.zones.RecordArrival(empty, time.Now(), buf[:n])
+			r.zones.RecordArrival(emptyAt, time.Now(), buf[:n])
 			if r.addLines(ctx, buf[:n]) != nil {
 				return nil
 			}
 
+			// If more data is likely to follow at once, wait for it before reporting the end.
 			mayHaveOldLines := !r.CaughtUp && !paused
 			wasFull := pace.PipeFill(n) >= 1
 			if mayHaveOldLines || wasFull {
@@ -116,7 +122,8 @@ func (r *stdinReader) read(ctx context.Context, fd int, readPacer *pace.Pacer) e
 			}
 		}
 
-		empty = time.Now().Add(-stdinIdleDelay)
+		// The input is empty, so deliver the batch as caught up.
+		emptyAt = time.Now().Add(-stdinIdleDelay)
 		if r.flush(ctx, stream.AtEnd) != nil {
 			return nil
 		}
@@ -134,21 +141,22 @@ type stdinReader struct {
 	lineBuf openFile        // used only to buffer the incomplete line
 }
 
-// addLines adds the lines in b to the batch. It fails only if ctx is done.
-func (r *stdinReader) addLines(ctx context.Context, b []byte) error {
-	for len(b) > 0 {
-		line, rest, size, ok := r.lineBuf.nextLine(b)
+// addLines adds the lines in chunk to the batch. It fails only if ctx is done.
+func (r *stdinReader) addLines(ctx context.Context, chunk []byte) error {
+	for len(chunk) > 0 {
+		line, rest, size, ok := r.lineBuf.nextLine(chunk)
 		if !ok {
 			return nil
 		}
 		if err := r.addLine(ctx, line, size); err != nil {
 			return err
 		}
-		b = rest
+		chunk = rest
 	}
 	return nil
 }
 
+// addLine decodes a line and adds it to the batch. size is its length in the input. It fails only if ctx is done.
 func (r *stdinReader) addLine(ctx context.Context, line []byte, size int64) error {
 	line, zone, err := r.decode(bytes.TrimSuffix(line, []byte("\r")))
 	if err != nil {
@@ -163,7 +171,7 @@ func (r *stdinReader) addLine(ctx context.Context, line []byte, size int64) erro
 		}
 	}
 	r.Add(line, zone)
-	if r.lineBuf.advance(size) {
+	if truncated := r.lineBuf.advance(size); truncated {
 		r.TruncatedLines++
 	}
 	return nil
@@ -190,7 +198,7 @@ func (r *stdinReader) handleEOF(ctx context.Context, cause error) error {
 			return nil
 		}
 	}
-	r.CaughtUp = false
+	r.CaughtUp = false // makes flush send a last batch, even without lines
 	if r.flush(ctx, stream.AtEnd) != nil {
 		return nil
 	}
@@ -204,14 +212,15 @@ func (r *stdinReader) handleEOF(ctx context.Context, cause error) error {
 	return nil
 }
 
-func (r *stdinReader) flush(ctx context.Context, end bool) error {
-	if err := r.DeliverLive(ctx, end); err != nil {
+// flush sends the pending lines and updates the status. It fails only if ctx is done.
+func (r *stdinReader) flush(ctx context.Context, atEnd bool) error {
+	if err := r.DeliverLive(ctx, atEnd); err != nil {
 		return err
 	}
 
 	r.ReportProgress(func(st *stream.Status) {
 		st.State = stream.Reading
-		if end {
+		if atEnd {
 			st.State = stream.Following
 		}
 		st.TimeZoneNote = r.zones.Describe(time.Now())

@@ -11,6 +11,9 @@ import (
 // Synchronizer makes several files deliver their old lines in roughly chronological order, because two logs on a host
 // may record the same event. Measured by line timestamps, no file gets more than about twice maxSyncSkew ahead of
 // another. A file participates until its end is first reached or it cannot be read.
+//
+// For example, if Postfix's log has reached 10:05 and Dovecot's only 10:00, the reader of Postfix's log blocks in wait
+// until the other one has reached 10:04:30.
 type Synchronizer struct {
 	parseTimestamp stream.TimestampFunc
 
@@ -33,12 +36,14 @@ func NewSynchronizer(parseTimestamp stream.TimestampFunc) *Synchronizer {
 	}
 }
 
+// join makes the other files wait for the file with the given ID.
 func (s *Synchronizer) join(id string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.progress[id] = time.Time{}
 }
 
+// leave releases the files that wait for the file with the given ID.
 func (s *Synchronizer) leave(id string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -46,6 +51,7 @@ func (s *Synchronizer) leave(id string) {
 	s.notifyLocked()
 }
 
+// notifyLocked wakes all calls of wait.
 func (s *Synchronizer) notifyLocked() {
 	close(s.progressChanged)
 	s.progressChanged = make(chan struct{})
@@ -77,14 +83,14 @@ func (s *Synchronizer) wait(ctx context.Context, id string, t time.Time) error {
 				mustWait = true
 			}
 		}
-		moved := s.progressChanged
+		changed := s.progressChanged
 		s.mu.Unlock()
 
 		if !mustWait {
 			return nil
 		}
 		select {
-		case <-moved:
+		case <-changed:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
