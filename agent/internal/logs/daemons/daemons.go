@@ -32,6 +32,9 @@ const (
 	Cyrus
 )
 
+// None is the index that stands for a program that is not a known mail server.
+const None = -1
+
 // All lists all mail servers whose logs package maillog can parse. The units and files are those of the Debian,
 // Ubuntu, RHEL, Fedora, openSUSE, Arch and Alpine packages, and of cPanel, DirectAdmin, Hestia and iRedMail.
 var All = []Daemon{
@@ -112,7 +115,7 @@ func Units() (units []string) {
 	return units
 }
 
-// ForUnit returns the index in All of the mail server that owns a systemd unit, or -1.
+// ForUnit returns the index in All of the mail server that owns a systemd unit, or None.
 func ForUnit(unit string) int {
 	return slices.IndexFunc(All, func(d Daemon) bool {
 		return slices.ContainsFunc(d.Units, func(pattern string) bool {
@@ -125,8 +128,13 @@ func ForUnit(unit string) int {
 // maxHeaderWords is the number of words at the start of a line that may hold its syslog tag.
 const maxHeaderWords = 8
 
-// ForLine returns the index in All of the mail server that wrote a syslog line, or -1, along with the message
-// text. It is used only for discovery, so it accepts any header that has a known tag among its first words.
+// ForLine returns the index in All of the mail server that wrote a syslog line, or None, along with the message text.
+// It is used only for discovery, so it accepts any header that has a known tag among its first words. For example, the
+// tag postfix/smtpd identifies Postfix in each of these lines:
+//
+//	Jan 31 12:00:00 mx1 postfix/smtpd[7]: connect from unknown[192.0.2.1]
+//	<22>1 2026-01-31T12:00:00Z mx1 postfix/smtpd 7 - - connect from unknown[192.0.2.1]
+//	Jan 31 12:00:00 [postfix/smtpd] connect from unknown[192.0.2.1]
 func ForLine(line []byte) (server int, message []byte) {
 	rest := line
 	for range maxHeaderWords {
@@ -136,11 +144,13 @@ func ForLine(line []byte) (server int, message []byte) {
 			break
 		}
 
-		name := strings.TrimPrefix(string(word[:min(len(word), 100)]), "[") // metalog writes the tag as [tag]
-		name, _, _ = strings.Cut(name, "[")
-		name = strings.TrimRight(name, ":]")
-		server = ForTag(name)
-		if server >= 0 {
+		// Reduce "postfix/smtpd[7]:" to "postfix/smtpd".
+		const maxTagLen = 100
+		tag := strings.TrimPrefix(string(word[:min(len(word), maxTagLen)]), "[") // metalog writes the tag as [tag]
+		tag, _, _ = strings.Cut(tag, "[")
+		tag = strings.TrimRight(tag, ":]")
+		server = ForTag(tag)
+		if server != None {
 			return server, after
 		}
 
@@ -152,7 +162,7 @@ func ForLine(line []byte) (server int, message []byte) {
 		}
 		rest = after
 	}
-	return -1, nil
+	return None, nil
 }
 
 // IsDovecotInstance reports whether a syslog tag is Dovecot's instance_name. As in package maillog, a name that does
@@ -166,11 +176,12 @@ func IsDovecotInstance(tag, message []byte) bool {
 
 var dovecotServicePattern = regexp.MustCompile(`^((imap|pop3|managesieve|submission)-login|auth|auth-worker)(: |\()`)
 
-// ForTag returns the index in All of the mail server that uses a syslog tag, or -1.
+// ForTag returns the index in All of the mail server that uses a syslog tag, or None.
 func ForTag(name string) int {
-	if first, last, ok := strings.Cut(name, "/"); ok && first != "cyrus" {
-		last = last[strings.LastIndexByte(last, '/')+1:]
-		if slices.Contains(postfixPrograms, last) {
+	// Postfix is recognized by the program after the last slash. Cyrus has programs with the same names, such as lmtp.
+	if prefix, program, ok := strings.Cut(name, "/"); ok && prefix != "cyrus" {
+		program = program[strings.LastIndexByte(program, '/')+1:]
+		if slices.Contains(postfixPrograms, program) {
 			return Postfix
 		}
 	}

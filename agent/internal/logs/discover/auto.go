@@ -34,9 +34,10 @@ type AutoOptions struct {
 	Log      *slog.Logger // logger; default: discard
 }
 
-// Auto follows the logs that Logs finds and repeats the discovery periodically, because the agent may have
-// started before Docker or the mail server, syslog may have been removed, or a log may have moved. A log that replaces
-// another is read from the timestamp at which the old one ended.
+// Auto is the input that is used if the config names no logs. It follows the logs that Logs finds, and forwards their
+// batches of lines. It repeats the discovery periodically, because the agent may have started before Docker or the mail
+// server, syslog may have been removed, or a log may have moved. A log that replaces another is read from the timestamp
+// at which the old one ended.
 //
 // While lines are arriving, logs are added but never replaced. For example, Postfix may have been given its own log
 // file while Dovecot still logs to syslog.
@@ -46,7 +47,7 @@ type Auto struct {
 
 	// Only the goroutine that executes Run uses these fields.
 	caughtUp    bool              // the initial logs were read to the end and a CaughtUp batch was sent
-	checkpoints map[string][]byte // latest checkpoint by input ID, in case that a log is followed again later
+	checkpoints map[string][]byte // latest checkpoint by input ID, in case a log is followed again later
 	lastLineAt  time.Time         // time at which the last line arrived
 
 	// Only that goroutine changes followed, so it may read the field without the lock.
@@ -58,9 +59,9 @@ type Auto struct {
 type autoFollowedLog struct {
 	log      Log
 	input    stream.Input
-	caughtUp bool
-	cancel   context.CancelFunc
-	done     chan struct{}
+	caughtUp bool               // the end of the log has been reached at least once
+	cancel   context.CancelFunc // stops input.Run
+	done     chan struct{}      // closed when input.Run has returned
 }
 
 // follows reports whether f follows the given log.
@@ -78,6 +79,7 @@ func NewAuto(found Result, opts AutoOptions) *Auto {
 	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
 
 	a := &Auto{opts: opts, batches: make(chan stream.Batch), checkpoints: map[string][]byte{}}
+	// The newest checkpoint shows up to which time the previous run has read.
 	for id, data := range opts.Checkpoints {
 		a.checkpoints[id] = data
 		if checkpoint, err := stream.DecodeCheckpoint(data); err == nil {
@@ -179,6 +181,7 @@ func (a *Auto) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) error
 			busy := time.Since(a.lastLineAt) < pause
 			a.updateFollowedLogs(ctx, found, busy)
 
+			// Search less and less often. If lines are arriving, go straight to the longest interval.
 			pause = min(2*pause, a.opts.RescanInterval)
 			if busy {
 				pause = a.opts.RescanInterval
@@ -202,7 +205,7 @@ func (a *Auto) forward(ctx context.Context, b stream.Batch, out chan<- stream.Ba
 }
 
 // recordBatch stores the checkpoint of b and reports whether all logs have been read to the end.
-func (a *Auto) recordBatch(b *stream.Batch) (all bool) {
+func (a *Auto) recordBatch(b *stream.Batch) (allCaughtUp bool) {
 	if len(b.Lines) > 0 {
 		a.lastLineAt = b.ReadTime
 	}
@@ -212,16 +215,17 @@ func (a *Auto) recordBatch(b *stream.Batch) (all bool) {
 		a.checkpoints[b.Input] = b.Checkpoint
 	}
 
-	all = true
+	allCaughtUp = true
 	for _, f := range a.followed {
 		if b.CaughtUp && b.Input == f.input.ID() {
 			f.caughtUp = true
 		}
-		all = all && f.caughtUp
+		allCaughtUp = allCaughtUp && f.caughtUp
 	}
-	return all
+	return allCaughtUp
 }
 
+// startFollowing runs the input of f in the background, from its latest checkpoint.
 func (a *Auto) startFollowing(ctx context.Context, f *autoFollowedLog) {
 	ctx, f.cancel = context.WithCancel(ctx)
 	checkpointData := a.checkpoints[f.input.ID()]

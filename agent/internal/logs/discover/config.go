@@ -15,6 +15,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 )
 
+// This file finds the log files that Postfix, Exim and Dovecot write themselves. It asks each server for its setting,
+// and falls back on the server's config files and then on the paths that distributions use.
+
 // A directLog is a file that a mail server writes directly, without syslog.
 type directLog struct {
 	path    string
@@ -47,9 +50,10 @@ func findDirectLogs(ctx context.Context, opts *Options) (logs []directLog, warni
 	dovecotPaths, dovecotIsKnown := dovecotLogs(ctx, opts.Doveconf, opts.underRoot("/etc/dovecot"))
 	add(daemons.Dovecot, "log_path in the Dovecot config", dovecotPaths...)
 
-	isKnown := map[int]bool{daemons.Exim: eximIsKnown, daemons.Dovecot: dovecotIsKnown}
+	// Try the default paths of the servers whose setting is unknown.
+	hasKnownSetting := map[int]bool{daemons.Exim: eximIsKnown, daemons.Dovecot: dovecotIsKnown}
 	for server, d := range daemons.All {
-		if isKnown[server] {
+		if hasKnownSetting[server] {
 			continue
 		}
 		for _, file := range d.Files {
@@ -61,7 +65,8 @@ func findDirectLogs(ctx context.Context, opts *Options) (logs []directLog, warni
 	return logs, warnings
 }
 
-// isDirectLog reports whether a mail server's default log path holds a file that the server writes itself.
+// isDirectLog reports whether a mail server's default log path holds a file that the server writes itself. A few of
+// these paths, such as /var/log/dovecot.log, are also used by syslog.
 func isDirectLog(file string, opts *Options) bool {
 	path := opts.underRoot(file)
 	fi, err := os.Stat(path)
@@ -73,15 +78,18 @@ func isDirectLog(file string, opts *Options) bool {
 
 // isWrittenBySyslog reports whether the last line of a Dovecot log was written by syslog rather than by Dovecot itself.
 // The file name does not show this, because some hosts have syslog write Dovecot's lines to one of Dovecot's default
-// log paths. Only syslog adds the prefix "HOST INSTANCE: ".
+// log paths. Only syslog adds the prefix "HOST INSTANCE: ":
+//
+//	Jan 31 12:00:00 mx1 dovecot: imap-login: Login: ...    written by syslog
+//	Jan 31 12:00:00 imap-login: Info: Login: ...           written by Dovecot
 func isWrittenBySyslog(path string) bool {
 	text := bytes.TrimSpace(sampleLog(path).text)
 	lastLine := text[bytes.LastIndexByte(text, '\n')+1:]
 	words := bytes.Fields(lastLine)
 
 	// Only the first syslog tag counts, because a client may control the text after it.
-	tag := slices.IndexFunc(words, func(w []byte) bool { return w[len(w)-1] == ':' })
-	return tag > 0 && daemons.IsDovecotInstance(words[tag], bytes.Join(words[tag+1:], []byte(" ")))
+	tagIndex := slices.IndexFunc(words, func(word []byte) bool { return word[len(word)-1] == ':' })
+	return tagIndex > 0 && daemons.IsDovecotInstance(words[tagIndex], bytes.Join(words[tagIndex+1:], []byte(" ")))
 }
 
 // postfixLog returns the file that Postfix (3.4 or later) writes directly, or "" if Postfix logs to syslog or standard
@@ -113,6 +121,7 @@ func eximLogs(ctx context.Context, programs []string, root string) (logs []strin
 		if err != nil {
 			continue
 		}
+		// The output has the form "log_file_path = /var/log/exim4/%slog".
 		_, value, _ = strings.Cut(strings.TrimSpace(value), "=")
 		if value == "" {
 			break // Exim uses its compiled-in default path
@@ -134,7 +143,8 @@ func eximLogs(ctx context.Context, programs []string, root string) (logs []strin
 }
 
 // parseEximLogPath parses log_file_path, a list of paths and the word "syslog". In a path, %s stands for main, reject
-// or panic, and %D and %M stand for the date (Exim specification, chapter 53).
+// or panic, and %D and %M stand for the date (Exim specification, chapter 53). For example, "/var/log/exim/%s-%D"
+// yields the pattern /var/log/exim/main-*, and /var/log/exim/reject-* if such a file exists.
 func parseEximLogPath(value string) (logs []string) {
 	for _, path := range strings.Split(value, ":") {
 		path = strings.TrimSpace(path)

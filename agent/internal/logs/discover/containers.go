@@ -29,11 +29,13 @@ func isNamedLikeMailServer(c docker.Container) bool {
 	return mailServerNamePattern.MatchString(name) && !auxiliaryNamePattern.MatchString(name)
 }
 
-// mailContainers selects the containers that run mail servers: those that publish an SMTP port, and those in the same
-// Compose project that publish an IMAP or POP3 port or are named like a mail server. If a project has a container named
-// like a mail server and a different one publishes the SMTP port, the latter may be a proxy. Proxies are returned
-// separately, because their logs contain no mail server lines. The exception is Mailu's front service, in which Dovecot
-// handles the logins.
+// mailContainers selects the running containers that hold mail servers: those that publish an SMTP port, and those in
+// the same Compose project that publish an IMAP or POP3 port or are named like a mail server.
+//
+// If a project has containers named like a mail server, only those are selected. A different container that publishes
+// the SMTP port is then taken for a proxy, whose log has no mail server lines. For example, of the services haproxy
+// (port 25), postfix and redis, the first is a proxy and the second a mail server. The exception is Mailu's front
+// service, in which Dovecot handles the logins.
 func mailContainers(all []docker.Container) (mail, proxies []docker.Container) {
 	hasSMTPPort := map[string]bool{} // by Compose project
 	hasNamedServer := map[string]bool{}
@@ -52,9 +54,10 @@ func mailContainers(all []docker.Container) (mail, proxies []docker.Container) {
 	for _, c := range all {
 		publishesSMTP := publishesAny(c, smtpPorts)
 		inMailProject := hasSMTPPort[c.Project]
+		isMailuFront := publishesSMTP && c.Service == "front"
 		switch {
 		case !c.Running:
-		case inMailProject && isNamedLikeMailServer(c), publishesSMTP && c.Service == "front":
+		case inMailProject && isNamedLikeMailServer(c), isMailuFront:
 			mail = append(mail, c)
 		case hasNamedServer[c.Project]:
 			if publishesSMTP {
@@ -78,15 +81,15 @@ func (d *discoverer) addContainers() {
 
 	mail, proxies := mailContainers(all)
 	for _, c := range mail {
-		why := "container in the mail server's Compose project " + c.Project
+		reason := "container in the mail server's Compose project " + c.Project
 		if publishesAny(c, smtpPorts) {
-			why = "container publishes " + formatPorts(c.Ports)
+			reason = "container publishes " + formatPorts(c.Ports)
 		}
 		if err := c.CheckDriver(); err != nil {
 			d.Warnings = append(d.Warnings, hint.Text(err))
 			continue
 		}
-		d.Inputs = append(d.Inputs, Log{Container: c.Name, Reason: why})
+		d.Inputs = append(d.Inputs, Log{Container: c.Name, Reason: reason})
 	}
 
 	for _, c := range proxies {

@@ -101,22 +101,23 @@ func (r Result) NotReadBy(ids []string) (list []Log) {
 	return list
 }
 
-// isReadBy reports whether the input with the given ID reads at least part of the log.
+// isReadBy reports whether the input with the given ID, such as "file:/var/log/mail.log" or "journal:postfix", reads at
+// least part of the log.
 func (l Log) isReadBy(id string) bool {
-	kind, what, _ := strings.Cut(id, ":")
+	kind, name, _ := strings.Cut(id, ":")
 	switch kind {
 	case "syslog", "stdin": // syslog and stdin may receive the lines of any log
 		return true
 	case "docker":
-		return l.Container == what
+		return l.Container == name
 	case "journal":
 		return slices.ContainsFunc(l.ActiveUnits, func(unit string) bool {
-			match, _ := filepath.Match(what, unit)
-			return what == MailJournal || match || unit == what || unit == what+".service"
+			match, _ := filepath.Match(name, unit)
+			return name == MailJournal || match || unit == name || unit == name+".service"
 		})
 	case "file":
-		match, _ := filepath.Match(what, l.File)
-		return l.File != "" && (match || sameFile(what, l.File))
+		match, _ := filepath.Match(name, l.File)
+		return l.File != "" && (match || sameFile(name, l.File))
 	}
 	return false
 }
@@ -159,37 +160,44 @@ const staleAfter = 24 * time.Hour
 // the file is no longer written.
 const minJournalLead = 10 * time.Minute
 
-// Logs finds the logs of all mail servers on this host. Each mail server is read from one source. In order of
-// preference, that is the file it writes directly, the file that syslog writes, or the journal. The journal is also
-// chosen if it still receives records and the file is no longer written.
+// Logs finds the logs of all mail servers on this host. A server's lines can be in several places, and reading more
+// than one would count each event twice. So each mail server is read from one source. In order of preference, that is
+//
+//  1. a direct log, which the server writes itself, such as /var/log/exim4/mainlog;
+//  2. a file that syslog writes, such as /var/log/mail.log;
+//  3. the journal.
+//
+// The journal is also chosen if it still receives records and the file is no longer written. The logs of mail servers
+// in containers are selected in addition.
 //
 // Logs runs postconf, doveconf, exim and journalctl, each for at most 5 s. It fails only if ctx is done.
 func Logs(ctx context.Context, opts Options) (Result, error) {
 	opts.setDefaults()
 	d := &discoverer{opts: &opts, fileByDaemon: map[int]string{}}
 
+	// The order of the following steps is the order of preference: each skips the servers in d.fileByDaemon.
 	direct, warnings := findDirectLogs(ctx, &opts)
 	d.Warnings = warnings
-	for _, l := range direct {
-		d.addDirectLog(l, false)
+	for _, log := range direct {
+		d.addDirectLog(log, postponeIfStale)
 	}
 
-	j := journalUnits(ctx, opts.Journalctl, opts.underRoot("/run/systemd/journal"))
-	if j.err != nil {
-		d.Warnings = append(d.Warnings, fmt.Sprintf("cannot list the units in the journal: %v", j.err))
+	inJournal := journalUnits(ctx, opts.Journalctl, opts.underRoot("/run/systemd/journal"))
+	if inJournal.err != nil {
+		d.Warnings = append(d.Warnings, fmt.Sprintf("cannot list the units in the journal: %v", inJournal.err))
 	}
 
 	for _, path := range syslogFiles {
-		d.addSyslogFile(ctx, opts.underRoot(path), j, false)
+		d.addSyslogFile(ctx, opts.underRoot(path), inJournal, mailOnly)
 	}
 	for _, path := range catchAllFiles {
-		d.addSyslogFile(ctx, opts.underRoot(path), j, true)
+		d.addSyslogFile(ctx, opts.underRoot(path), inJournal, allPrograms)
 	}
 
-	d.resolveStaleLogs(j)
+	d.resolveStaleLogs(inJournal)
 	d.addContainers()
-	d.addJournal(j)
-	d.addOtherLogs(j)
+	d.addJournal(inJournal)
+	d.addOtherLogs(inJournal)
 
 	if len(d.Inputs) == 0 {
 		const reason = "no mail log or systemd journal found; waiting for this file to be created"
@@ -197,6 +205,12 @@ func Logs(ctx context.Context, opts Options) (Result, error) {
 	}
 	return d.Result, ctx.Err()
 }
+
+// These constants name the last argument of addDirectLog and of addSyslogFile.
+const (
+	postponeIfStale, acceptIfStale = false, true
+	mailOnly, allPrograms          = false, true
+)
 
 // discoverer holds the state of one call of Logs.
 type discoverer struct {
@@ -207,34 +221,35 @@ type discoverer struct {
 	staleLogs    []directLog    // files at default paths that have not been written for a long time
 }
 
+// skipLog records why a log that was found is not read.
 func (d *discoverer) skipLog(name, format string, args ...any) {
 	d.Skipped = append(d.Skipped, SkippedLog{name, fmt.Sprintf(format, args...)})
 }
 
 // addDirectLog selects a log file that a mail server writes directly, without syslog. If the file is at a default path
 // and has not been written for a long time, the server may have switched to syslog, so the file is only added to
-// staleLogs. If no other log turns up, resolveStaleLogs calls addDirectLog again with lastResort set.
-func (d *discoverer) addDirectLog(l directLog, lastResort bool) {
-	why := "written directly by " + daemons.All[l.daemon].Name
+// staleLogs. If no other log turns up, resolveStaleLogs calls addDirectLog again with acceptIfStale.
+func (d *discoverer) addDirectLog(direct directLog, lastResort bool) {
+	reason := "written directly by " + daemons.All[direct.daemon].Name
 	isEmpty := false // if the file is empty, the server's lines may be in another file
-	if l.setting != "" {
-		why += " (" + l.setting + ")"
-	} else if fi, err := os.Stat(l.path); err == nil {
+	if direct.setting != "" {
+		reason += " (" + direct.setting + ")"
+	} else if fi, err := os.Stat(direct.path); err == nil {
 		if !lastResort && time.Since(fi.ModTime()) > staleAfter {
-			d.staleLogs = append(d.staleLogs, l)
+			d.staleLogs = append(d.staleLogs, direct)
 			return
 		}
 		isEmpty = fi.Size() == 0
 	}
 
 	// Two mail servers may share one file.
-	if i := d.indexOfFile(l.path); i >= 0 {
-		d.Inputs[i].Reason += ", and " + why
+	if i := d.indexOfFile(direct.path); i >= 0 {
+		d.Inputs[i].Reason += ", and " + reason
 	} else {
-		d.Inputs = append(d.Inputs, Log{File: l.path, Reason: why})
+		d.Inputs = append(d.Inputs, Log{File: direct.path, Reason: reason})
 	}
-	if d.fileByDaemon[l.daemon] == "" && !isEmpty {
-		d.fileByDaemon[l.daemon] = l.path
+	if d.fileByDaemon[direct.daemon] == "" && !isEmpty {
+		d.fileByDaemon[direct.daemon] = direct.path
 	}
 }
 
@@ -245,28 +260,29 @@ func (d *discoverer) indexOfFile(path string) int {
 
 // resolveStaleLogs decides on the log files that have not been written for a long time. It selects such a file only if
 // its mail server has no other log.
-func (d *discoverer) resolveStaleLogs(j journalState) {
-	for _, l := range d.staleLogs {
-		name := daemons.All[l.daemon].Name
-		chosen := d.fileByDaemon[l.daemon]
+func (d *discoverer) resolveStaleLogs(inJournal journalState) {
+	for _, stale := range d.staleLogs {
+		name := daemons.All[stale.daemon].Name
+		chosen := d.fileByDaemon[stale.daemon]
 		switch {
 		case chosen != "" && !d.isStale(chosen):
-			d.skipLog(l.path, "not written recently; %s is read from %s", name, chosen)
-		case chosen == "" && len(j.units[l.daemon]) > 0:
-			d.skipLog(l.path, "not written recently; %s logs to the journal", name)
+			d.skipLog(stale.path, "not written recently; %s is read from %s", name, chosen)
+		case chosen == "" && len(inJournal.units[stale.daemon]) > 0:
+			d.skipLog(stale.path, "not written recently; %s logs to the journal", name)
 		default:
-			d.addDirectLog(l, true)
+			d.addDirectLog(stale, acceptIfStale)
 		}
 	}
 }
 
+// isStale reports whether addDirectLog has postponed the file at path.
 func (d *discoverer) isStale(path string) bool {
 	return slices.ContainsFunc(d.staleLogs, func(l directLog) bool { return l.path == path })
 }
 
 // addSyslogFile selects a syslog file if it has lines from a mail server whose log is not already read from another
 // file. A catch-all file such as /var/log/messages is selected only for mail servers that appear in no other file.
-func (d *discoverer) addSyslogFile(ctx context.Context, path string, j journalState, catchAll bool) {
+func (d *discoverer) addSyslogFile(ctx context.Context, path string, inJournal journalState, catchAll bool) {
 	fi, err := os.Stat(path)
 	if err != nil || fi.IsDir() {
 		return
@@ -284,13 +300,15 @@ func (d *discoverer) addSyslogFile(ctx context.Context, path string, j journalSt
 		return
 	}
 
+	// Sort the servers in the file into those to read from it, those that are read from another file, and those that
+	// have moved to the journal. One server of the first kind is enough to select the file.
 	var selected, duplicates, moved []string
 	for _, server := range slices.Sorted(maps.Keys(sample.lastMessages)) {
 		name := daemons.All[server].Name
 		switch {
 		case d.fileByDaemon[server] != "" && (catchAll || d.isReadElsewhere(sample, server)):
 			duplicates = append(duplicates, name+" is already read from "+d.fileByDaemon[server])
-		case d.journalIsNewer(ctx, sample, j, server):
+		case d.journalIsNewer(ctx, sample, inJournal, server):
 			moved = append(moved, name)
 		default:
 			selected = append(selected, name)
@@ -343,8 +361,8 @@ func (d *discoverer) isReadElsewhere(sample *logSample, server int) bool {
 
 // journalIsNewer reports whether a mail server has stopped logging to a file and now logs to the journal. This happens
 // when a distribution upgrade removes the syslog daemon.
-func (d *discoverer) journalIsNewer(ctx context.Context, sample *logSample, j journalState, server int) bool {
-	if len(j.units[server]) == 0 {
+func (d *discoverer) journalIsNewer(ctx context.Context, sample *logSample, inJournal journalState, server int) bool {
+	if len(inJournal.units[server]) == 0 {
 		return false
 	}
 
@@ -362,22 +380,22 @@ func (d *discoverer) journalIsNewer(ctx context.Context, sample *logSample, j jo
 
 // addJournal selects the units of the mail servers that are not read from a file. A server that has not logged anything
 // yet is expected to log to the syslog mail file if there is one, and to the journal otherwise.
-func (d *discoverer) addJournal(j journalState) {
-	if !j.exists {
+func (d *discoverer) addJournal(inJournal journalState) {
+	if !inJournal.exists {
 		return
 	}
 
 	var units, active, duplicates []string
 	for server, daemon := range daemons.All {
-		hasRecords := len(j.units[server]) > 0
+		hasRecords := len(inJournal.units[server]) > 0
 		switch path := d.fileByDaemon[server]; {
 		case path != "":
 			if hasRecords {
 				duplicates = append(duplicates, daemon.Name+" is already read from "+path)
 			}
-		case hasRecords || len(d.samples) == 0:
+		case hasRecords || len(d.samples) == 0: // without samples, no syslog file has been selected
 			units = append(units, daemon.Units...)
-			active = append(active, j.units[server]...)
+			active = append(active, inJournal.units[server]...)
 		}
 	}
 
@@ -395,14 +413,14 @@ func (d *discoverer) addJournal(j journalState) {
 }
 
 // addOtherLogs selects those of Options.OtherLogs that exist.
-func (d *discoverer) addOtherLogs(j journalState) {
+func (d *discoverer) addOtherLogs(inJournal journalState) {
 	for _, log := range d.opts.OtherLogs {
 		var exists bool
 		if log.File != "" {
 			log.File = d.opts.underRoot(log.File)
 			exists = matchesAnyFile(log.File)
 		} else {
-			hasRecords := func(unit string) bool { return slices.Contains(j.otherUnits, unit) }
+			hasRecords := func(unit string) bool { return slices.Contains(inJournal.otherUnits, unit) }
 			exists = slices.ContainsFunc(log.Units, hasRecords)
 		}
 

@@ -18,7 +18,7 @@ type journalState struct {
 	exists     bool             // the host has a journal
 	units      map[int][]string // mail server units with records, by index into daemons.All
 	otherUnits []string         // units of programs that are not mail servers
-	err        error
+	err        error            // why the units of an existing journal could not be listed
 }
 
 // These constants limit the units that are recorded for a mail server.
@@ -30,38 +30,38 @@ const (
 // journalUnits queries the journal for the units that have written to it. socketDir is the directory of journald's
 // sockets.
 func journalUnits(ctx context.Context, journalctl []string, socketDir string) journalState {
-	j := journalState{units: map[int][]string{}}
+	state := journalState{units: map[int][]string{}}
 	if _, err := exec.LookPath(journalctl[0]); err != nil {
-		return j
+		return state // without journalctl, the journal cannot be read anyway
 	}
 	_, err := os.Stat(socketDir)
-	j.exists = err == nil
+	state.exists = err == nil
 
 	args := append(slices.Clone(journalctl), "--no-pager", "--field=_SYSTEMD_UNIT")
 	list, err := privsep.Output(ctx, args[0], args[1:]...)
 	if err != nil {
-		if j.exists {
-			j.err = err
+		if state.exists {
+			state.err = err
 		}
-		return j
+		return state
 	}
 
 	for unit := range strings.Lines(list) {
 		unit = strings.TrimSpace(unit)
-		j.exists = j.exists || unit != ""
+		state.exists = state.exists || unit != ""
 		switch server := daemons.ForUnit(unit); {
 		case unit == "":
-		case server < 0:
-			j.otherUnits = append(j.otherUnits, unit)
-		case len(unit) <= maxUnitNameLen && len(j.units[server]) < maxUnits:
-			j.units[server] = append(j.units[server], unit)
+		case server == daemons.None:
+			state.otherUnits = append(state.otherUnits, unit)
+		case len(unit) <= maxUnitNameLen && len(state.units[server]) < maxUnits:
+			state.units[server] = append(state.units[server], unit)
 		}
 	}
 
-	for _, list := range j.units {
+	for _, list := range state.units {
 		slices.Sort(list)
 	}
-	return j
+	return state
 }
 
 // lastRecordTime returns when any of the units last wrote to the journal.
@@ -77,6 +77,7 @@ func lastRecordTime(ctx context.Context, journalctl, units []string) (at time.Ti
 		return at, false
 	}
 
+	// The record has a field such as "__REALTIME_TIMESTAMP" : "1795316820774834", with or without the spaces.
 	_, micros, _ := strings.Cut(strings.ReplaceAll(out, " ", ""), `"__REALTIME_TIMESTAMP":"`)
 	micros, _, _ = strings.Cut(micros, `"`)
 	n, err := strconv.ParseInt(micros, 10, 64)

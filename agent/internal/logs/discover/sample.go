@@ -19,7 +19,8 @@ const (
 	shortLogSize   = 64 << 10 // size below which the sample also covers the newest rotated file
 )
 
-// A logSample holds the end of a log file and the mail servers that appear in it.
+// A logSample holds the end of a log file and the mail servers that appear in it. Discovery uses it to tell whose log a
+// syslog file is, and whether two files, such as mail.log and mail.info, receive the same lines.
 type logSample struct {
 	path         string
 	err          error            // set if the file cannot be read
@@ -40,7 +41,7 @@ func sampleLog(path string) *logSample {
 	}
 
 	for line := range bytes.Lines(s.text) {
-		if server, message := daemons.ForLine(line); server >= 0 {
+		if server, message := daemons.ForLine(line); server != daemons.None {
 			list := append(s.lastMessages[server], bytes.TrimSpace(message))
 			s.lastMessages[server] = list[max(0, len(list)-sampleMessages):]
 		}
@@ -74,17 +75,17 @@ func readFileEnd(path string) ([]byte, time.Time, error) {
 	defer f.Close()
 
 	from := max(0, fi.Size()-sampleBytes)
-	b := make([]byte, fi.Size()-from)
-	n, err := f.ReadAt(b, from)
+	text := make([]byte, fi.Size()-from)
+	n, err := f.ReadAt(text, from)
 	if err != nil && err != io.EOF {
 		return nil, time.Time{}, err
 	}
 
-	b = b[:n]
+	text = text[:n]
 	if from > 0 { // skip the partial first line
-		_, b, _ = bytes.Cut(b, []byte("\n"))
+		_, text, _ = bytes.Cut(text, []byte("\n"))
 	}
-	return b, fi.ModTime(), nil
+	return text, fi.ModTime(), nil
 }
 
 // sharesLines reports whether s contains one of the last lines that the mail server has in the other sample. Syslog can

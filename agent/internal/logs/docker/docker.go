@@ -68,7 +68,8 @@ func New(name string, opts Options) *Input {
 // ID returns "docker:" followed by the container name.
 func (c *Input) ID() string { return "docker:" + c.name }
 
-// lookup returns the containers with the configured name. There can be two while one replaces the other.
+// lookup returns the containers with the configured name, and saves the result in c. There can be two while one
+// replaces the other.
 func (c *Input) lookup() []Container {
 	all, err := c.store.list()
 	found := slices.DeleteFunc(all, func(other Container) bool { return other.Name != c.name })
@@ -86,12 +87,16 @@ func (c *Input) logFiles() []string {
 	return paths
 }
 
-// programFor returns the program of the container that logs to path. An empty path matches any container.
+// anyLogPath makes programFor accept any container with the configured name.
+const anyLogPath = ""
+
+// programFor returns the program of the container that logs to path, according to the last lookup. If there is no such
+// container, it returns the configured name.
 func (c *Input) programFor(path string) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, container := range c.matchingContainers {
-		if container.logPath == path || path == "" {
+		if container.logPath == path || path == anyLogPath {
 			return container.program
 		}
 	}
@@ -101,7 +106,7 @@ func (c *Input) programFor(path string) string {
 // Program returns the program that the container runs. It is the syslog tag for the lines that have none.
 func (c *Input) Program() string {
 	c.lookup()
-	return c.programFor("")
+	return c.programFor(anyLogPath)
 }
 
 // FileOptions returns the options with which the container's log files are read.
@@ -113,7 +118,7 @@ func (c *Input) Logs() (files []string, journals []*journal.Input) {
 		switch {
 		case container.logPath != "":
 			files = append(files, container.logPath)
-		case container.driver == "journald":
+		case container.driver == journaldDriver:
 			journals = append(journals, c.newJournal(func() string { return container.program }))
 		}
 	}
@@ -123,7 +128,7 @@ func (c *Input) Logs() (files []string, journals []*journal.Input) {
 // newJournal returns an input for the container's records in the journal.
 func (c *Input) newJournal(program func() string) *journal.Input {
 	opts := c.opts.Journal
-	opts.Name = ""
+	opts.Name = "" // the input's ID must name the container
 	opts.Container = c.name
 	opts.ParseTimestamp = c.opts.File.ParseTimestamp
 	opts.Program = program
@@ -155,7 +160,7 @@ func (c *Input) lookupError() error {
 
 // CheckDriver returns an error if the container has a logging driver whose output cannot be read.
 func (c *Container) CheckDriver() error {
-	if c.logPath != "" || c.driver == "journald" {
+	if c.logPath != "" || c.driver == journaldDriver {
 		return nil
 	}
 	return hint.New("recreate the container with the json-file or journald logging driver; "+
@@ -170,6 +175,7 @@ func (c *Input) Status() stream.Status {
 		return s
 	}
 
+	// A container that logs to the journal has no files, so the journal's state applies.
 	if j := c.journal.Load(); j != nil {
 		part := j.Status()
 		s.Merge(part)
@@ -201,8 +207,8 @@ func (c *Input) Parts() []stream.Status {
 // container's input ID.
 func (c *Input) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) error {
 	ctx, stop := context.WithCancel(ctx)
-	var running sync.WaitGroup
-	defer running.Wait()
+	var readers sync.WaitGroup
+	defer readers.Wait()
 	defer stop()
 
 	c.running.Store(true)
@@ -216,14 +222,15 @@ func (c *Input) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) erro
 	}
 
 	// Glob.Run fails only for an invalid pattern, and no pattern is used here.
-	running.Go(func() { _ = c.files.Run(ctx, nil, out) })
+	readers.Go(func() { _ = c.files.Run(ctx, nil, out) })
 
-	usesJournal := func(container Container) bool { return container.driver == "journald" }
+	// Start following the journal as soon as the container is found to log there.
+	usesJournal := func(container Container) bool { return container.driver == journaldDriver }
 	for {
 		if c.journal.Load() == nil && slices.ContainsFunc(c.lookup(), usesJournal) {
-			j := c.newJournal(func() string { return c.programFor("") })
+			j := c.newJournal(func() string { return c.programFor(anyLogPath) })
 			c.journal.Store(j)
-			running.Go(func() { c.runJournal(ctx, j, out) })
+			readers.Go(func() { c.runJournal(ctx, j, out) })
 		}
 		select {
 		case <-ctx.Done():

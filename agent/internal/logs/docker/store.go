@@ -21,6 +21,13 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/daemons"
 )
 
+// These are the logging drivers whose output can be read.
+const (
+	jsonFileDriver = "json-file" // Docker's default
+	k8sFileDriver  = "k8s-file"  // podman's driver for files
+	journaldDriver = "journald"
+)
+
 // A Container holds the metadata that Docker or podman stores on disk about a container.
 type Container struct {
 	Name    string
@@ -40,7 +47,11 @@ func List(root string) ([]Container, error) { return newContainerStore(root).lis
 
 // containerStore lists the local containers by reading the state files of Docker and podman. It avoids the Docker
 // socket, because access to that socket gives full control of the host. A Docker container's files are reread only when
-// they have changed.
+// they have changed. The files are:
+//
+//	/var/lib/docker/containers/ID/config.v2.json                     name, command and labels
+//	/var/lib/docker/containers/ID/hostconfig.json                    logging driver and published ports
+//	/var/lib/containers/storage/overlay-containers/containers.json   IDs and names of podman's containers
 type containerStore struct {
 	dockerRoots []string // Docker data directories, such as /var/lib/docker
 	podmanRoot  string   // podman's storage directory, /var/lib/containers/storage
@@ -57,18 +68,18 @@ type cachedContainer struct {
 // newContainerStore returns a store that searches Docker's data directories below root: the one set in daemon.json, the
 // default one, and that of the snap package.
 func newContainerStore(root string) *containerStore {
-	at := func(p string) string { return filepath.Join(root, p) }
-	s := &containerStore{podmanRoot: at("/var/lib/containers/storage"), cache: map[string]cachedContainer{}}
+	underRoot := func(p string) string { return filepath.Join(root, p) }
+	s := &containerStore{podmanRoot: underRoot("/var/lib/containers/storage"), cache: map[string]cachedContainer{}}
 
 	var conf struct {
 		Root string `json:"data-root"`
 	}
-	if readJSON(at("/etc/docker/daemon.json"), &conf) == nil && filepath.IsAbs(conf.Root) {
-		s.dockerRoots = append(s.dockerRoots, at(conf.Root))
+	if readJSON(underRoot("/etc/docker/daemon.json"), &conf) == nil && filepath.IsAbs(conf.Root) {
+		s.dockerRoots = append(s.dockerRoots, underRoot(conf.Root))
 	}
 
 	for _, p := range []string{"/var/lib/docker", "/var/snap/docker/common/var-lib-docker"} {
-		p = at(p)
+		p = underRoot(p)
 		if !slices.Contains(s.dockerRoots, p) {
 			s.dockerRoots = append(s.dockerRoots, p)
 		}
@@ -77,7 +88,8 @@ func newContainerStore(root string) *containerStore {
 }
 
 func readJSON(path string, v any) error {
-	b, err := bounded.ReadFile(path, 4<<20)
+	const maxFileSize = 4 << 20
+	b, err := bounded.ReadFile(path, maxFileSize)
 	if err != nil {
 		return err
 	}
@@ -115,6 +127,7 @@ func (s *containerStore) list() (all []Container, err error) {
 		}
 	}
 
+	// Forget the containers that have been removed.
 	maps.DeleteFunc(s.cache, func(dir string, _ cachedContainer) bool { return !seen[dir] })
 	return append(all, s.listPodman()...), errors.Join(errs...)
 }
@@ -141,16 +154,17 @@ type dockerConfig struct {
 
 // publishedPorts returns the TCP ports at which other hosts can reach the container.
 func (conf *dockerConfig) publishedPorts() (ports []string) {
-	for inside, bindings := range conf.host.PortBindings {
+	for containerPort, bindings := range conf.host.PortBindings { // keyed like "25/tcp"
 		for _, b := range bindings {
 			ip, err := netip.ParseAddr(b.HostIp)
 			isLoopback := err == nil && ip.IsLoopback()
-			if strings.HasSuffix(inside, "/tcp") && !isLoopback {
+			if strings.HasSuffix(containerPort, "/tcp") && !isLoopback {
 				ports = append(ports, b.HostPort)
 			}
 		}
 	}
 
+	// A container in the host's network has no bindings, but listens on the host's ports directly.
 	if conf.host.NetworkMode == "host" {
 		for port := range conf.container.Config.ExposedPorts {
 			ports = append(ports, strings.TrimSuffix(port, "/tcp"))
@@ -189,9 +203,9 @@ func (s *containerStore) readDockerContainer(dir string) (Container, error) {
 		Service: labels["com.docker.compose.service"],
 		Running: conf.container.State.Running || restarts,
 		Ports:   conf.publishedPorts(),
-		driver:  cmp.Or(conf.host.LogConfig.Type, "json-file"),
+		driver:  cmp.Or(conf.host.LogConfig.Type, jsonFileDriver),
 	}
-	if c.driver == "json-file" {
+	if c.driver == jsonFileDriver {
 		c.logPath = filepath.Join(dir, conf.container.ID+"-json.log")
 	}
 	command := append([]string{conf.container.Path}, conf.container.Args...)
@@ -213,16 +227,16 @@ func (s *containerStore) listPodman() (all []Container) {
 			continue
 		}
 
-		for _, p := range list {
-			if len(p.Names) == 0 || !containerIDPattern.MatchString(p.ID) {
+		for _, entry := range list {
+			if len(entry.Names) == 0 || !containerIDPattern.MatchString(entry.ID) {
 				continue
 			}
 
-			c := Container{Name: p.Names[0], program: p.Names[0], driver: "journald", Running: true}
-			log := filepath.Join(s.podmanRoot, "overlay-containers", p.ID, "userdata", "ctr.log")
-			if fi, err := os.Stat(log); err == nil && fi.Size() > 0 {
-				c.driver = "k8s-file"
-				c.logPath = log
+			c := Container{Name: entry.Names[0], program: entry.Names[0], driver: journaldDriver, Running: true}
+			logPath := filepath.Join(s.podmanRoot, "overlay-containers", entry.ID, "userdata", "ctr.log")
+			if fi, err := os.Stat(logPath); err == nil && fi.Size() > 0 {
+				c.driver = k8sFileDriver
+				c.logPath = logPath
 			}
 			all = append(all, c)
 		}
@@ -236,14 +250,15 @@ var containerIDPattern = regexp.MustCompile(`^[0-9a-f]{12,64}$`)
 func mailProgramIn(command []string, name string) string {
 	for _, word := range command {
 		word = filepath.Base(word)
-		if daemons.ForTag(word) >= 0 {
+		if daemons.ForTag(word) != daemons.None {
 			return word
 		}
 	}
 	return name
 }
 
-// isRemoved reports whether id identifies the log file of a Docker container that has been removed.
+// isRemoved reports whether an input ID belongs to the log file of a Docker container that has been removed. Such an ID
+// has the form file:/var/lib/docker/containers/ID/ID-json.log.
 func (s *containerStore) isRemoved(id string) bool {
 	path, ok := strings.CutPrefix(id, "file:")
 	if !ok || !strings.HasSuffix(path, "-json.log") {

@@ -16,23 +16,27 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// This file deals with the logs that log format definitions refer to. Such a definition teaches the parser the lines of
+// a program that is not a supported mail server, and can name the file or systemd unit that the program logs to. A
+// built-in definition's logs are read if discovery finds them. Those of a custom definition need no discovery.
+
 // CustomFormatLogs returns the logs that custom log format definitions refer to, except those already listed under
 // `logs` in the config.
 func CustomFormatLogs(cfg config.Logs) (list []config.Log) {
-	forEachFormatLog(cfg, func(f *format.Format, l format.Log) {
+	forEachFormatLog(cfg, func(definition *format.Format, log format.Log) {
 		isSame := func(other config.Log) bool {
-			match, _ := filepath.Match(other.File, l.File)
-			sameFile := l.File != "" && (match || other.File == l.File)
-			sameUnit := l.Unit != "" && other.Journal == l.Unit
+			match, _ := filepath.Match(other.File, log.File)
+			sameFile := log.File != "" && (match || other.File == log.File)
+			sameUnit := log.Unit != "" && other.Journal == log.Unit
 			return sameFile || sameUnit
 		}
-		if f.Shipped || slices.ContainsFunc(cfg.Inputs, isSame) || slices.ContainsFunc(list, isSame) {
+		if definition.Shipped || slices.ContainsFunc(cfg.Inputs, isSame) || slices.ContainsFunc(list, isSame) {
 			return
 		}
 
-		in := config.Log{File: l.File, Journal: l.Unit}
-		if l.User != "" {
-			in.Users = []string{l.User}
+		in := config.Log{File: log.File, Journal: log.Unit}
+		if log.User != "" {
+			in.Users = []string{log.User}
 		}
 		list = append(list, in)
 	})
@@ -42,20 +46,21 @@ func CustomFormatLogs(cfg config.Logs) (list []config.Log) {
 // DiscoverOptions returns the options for log discovery. They make it search also for the logs that the built-in log
 // format definitions refer to.
 func DiscoverOptions(cfg config.Logs) (opts discover.Options) {
-	forEachFormatLog(cfg, func(f *format.Format, l format.Log) {
-		if !f.Shipped {
+	forEachFormatLog(cfg, func(definition *format.Format, log format.Log) {
+		if !definition.Shipped {
 			return
 		}
-		found := discover.Log{File: l.File, Reason: "used by log format " + f.Name}
-		if l.Unit != "" {
-			found.Units = []string{l.Unit}
-			found.Users = []string{l.User}
+		found := discover.Log{File: log.File, Reason: "used by log format " + definition.Name}
+		if log.Unit != "" {
+			found.Units = []string{log.Unit}
+			found.Users = []string{log.User}
 		}
 		opts.OtherLogs = append(opts.OtherLogs, found)
 	})
 	return opts
 }
 
+// forEachFormatLog calls visit for each log of each format definition.
 func forEachFormatLog(cfg config.Logs, visit func(*format.Format, format.Log)) {
 	if cfg.Formats == nil {
 		return
@@ -84,7 +89,9 @@ func CheckFormats(ctx context.Context, cfg config.Logs, opened []stream.Input, p
 // A printFunc prints a line of the check command's report. name is the heading of the line, if any.
 type printFunc = func(name, format string, args ...any)
 
+// checkFormatsOf is CheckFormats for one input.
 func checkFormatsOf(ctx context.Context, cfg config.Logs, in stream.Input, printf printFunc) {
+	// Parse the end of the log as the agent would, with the MTA that is configured for it.
 	mta := maillog.Auto
 	for _, l := range cfg.Inputs {
 		if OpenInput(l, tail.FileOptions{}, journal.Options{}, nil, nil).ID() == in.ID() {
@@ -100,34 +107,39 @@ func checkFormatsOf(ctx context.Context, cfg config.Logs, in stream.Input, print
 		return
 	}
 
+	// A format applies if one of the lines matched it, or if it names this log.
 	namesInput := func(l format.Log) bool { return in.ID() == "file:"+l.File || in.ID() == "journal:"+l.Unit }
-	for _, f := range cfg.Formats.Formats {
-		if !parser.MatchedFormat(f.Name) && !slices.ContainsFunc(f.Logs, namesInput) {
+	for _, definition := range cfg.Formats.Formats {
+		if !parser.MatchedFormat(definition.Name) && !slices.ContainsFunc(definition.Logs, namesInput) {
 			continue
 		}
-		for _, m := range f.Missing {
-			if kind, _ := maillog.ParseKind(m.Kind); !seen[kind] {
-				printf("", "note: no %s event found at the end of this log. If you expect one: %s", m.Kind, m.Hint)
+		for _, missing := range definition.Missing {
+			if kind, _ := maillog.ParseKind(missing.Kind); !seen[kind] {
+				printf("", "note: no %s event found at the end of this log. If you expect one: %s",
+					missing.Kind, missing.Hint)
 			}
 		}
 	}
 }
 
-// parseLastBlock parses the end of a log and calls f for each event. It returns the number of lines.
-func parseLastBlock(ctx context.Context, in stream.Input, parser *maillog.Parser, f func(*maillog.Event)) (lines int) {
+// parseLastBlock parses the end of a log and calls onEvent for each event. It returns the number of lines.
+func parseLastBlock(
+	ctx context.Context, in stream.Input, parser *maillog.Parser, onEvent func(*maillog.Event),
+) (lines int) {
 	ctx, stop := context.WithTimeout(ctx, 5*time.Second) // journalctl can be slow
 	defer stop()
 
-	blocks, _ := reread.Backward(ctx, []stream.Input{in}, func([]byte) bool { return true }, nil)
+	everyBlock := func([]byte) bool { return true }
+	blocks, _ := reread.Backward(ctx, []stream.Input{in}, everyBlock, nil)
 	for b := range blocks {
 		var e maillog.Event
 		for line, ref := range b.Lines() {
 			lines++
 			if parser.Parse(line, ref, &e) {
-				f(&e)
+				onEvent(&e)
 			}
 		}
-		break
+		break // the first block is the end of the log
 	}
 	return lines
 }

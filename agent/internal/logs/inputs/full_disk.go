@@ -23,7 +23,7 @@ func describeFullDisk(input string, logs []stream.Status) string {
 				return input + ": the log's file system is full, so new lines may be lost and " +
 					"attackers may not be detected; free " + resource + " on the file system of " + path
 			}
-			break
+			break // only the first path that exists applies
 		}
 	}
 	return ""
@@ -47,6 +47,7 @@ func storagePaths(id string) []string {
 // reserved for root does not count, because most logs are written by other users.
 func exhaustedResource(fs *unix.Statfs_t) string {
 	// XFS and btrfs reject writes while they still report a few free blocks. A total of 0 means that there is no limit.
+	// A very small file system always has few bytes, so it must also be at least 99% full.
 	const minFreeBytes = 1 << 20
 	fewBytes := fs.Bavail*uint64(fs.Frsize) < minFreeBytes
 	switch {

@@ -27,7 +27,8 @@ import (
 // BackfillPeriod is how far into the past the agent reads the logs that were written before it started.
 const BackfillPeriod = 14 * 24 * time.Hour
 
-// Logs is the set of inputs that the agent reads, either configured or discovered.
+// Logs is the set of inputs that the agent reads, either configured or discovered. The caller runs the inputs in All,
+// and passes each batch of lines to RecordBatch, so that Logs can report how far behind each input is.
 type Logs struct {
 	cfg      config.Logs
 	sockets  *fdstore.Sockets
@@ -38,8 +39,8 @@ type Logs struct {
 	// mtaByInput maps an input ID to the MTA configured for it. For other inputs, the MTA is detected from each line.
 	mtaByInput map[string]maillog.MTA
 
-	mu              sync.Mutex // guards the fields below
-	caughtUp        map[string]bool
+	mu              sync.Mutex           // guards the fields below
+	caughtUp        map[string]bool      // IDs of the inputs whose end has been reached at least once
 	newestEventTime map[string]time.Time // time of the newest event, by input ID
 }
 
@@ -73,7 +74,7 @@ func (l *Logs) Open(ctx context.Context, checkpoints map[string][]byte, journalP
 		l.All = append(l.All, in)
 		l.mtaByInput[in.ID()] = log.MTA
 	}
-	if l.cfg.None {
+	if l.cfg.None { // the config disables reading logs
 		return
 	}
 
@@ -84,6 +85,7 @@ func (l *Logs) Open(ctx context.Context, checkpoints map[string][]byte, journalP
 		return
 	}
 
+	// The config names no logs, so search for them now, and again while the agent runs.
 	discoverOpts := DiscoverOptions(l.cfg)
 	found, err := discover.Logs(ctx, discoverOpts)
 	if err != nil {
@@ -149,7 +151,8 @@ func (l *Logs) migrateJournalCheckpoint(checkpoints map[string][]byte) {
 	}
 }
 
-// OpenInput returns the input for a configured log.
+// OpenInput returns the input for a configured log, without starting to read it. checkpoints holds the saved read
+// positions by input ID. It and sockets may be nil if the input will not be run.
 func OpenInput(
 	log config.Log, fileOpts tail.FileOptions, journalOpts journal.Options,
 	checkpoints map[string][]byte, sockets *fdstore.Sockets,

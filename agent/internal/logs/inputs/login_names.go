@@ -31,9 +31,11 @@ func (s *LoginNameStats) Observe(e *maillog.Event) {
 	case e.Kind == maillog.AuthFailure && !e.PasswordUnchecked:
 		counts := &s[e.MTA]
 		counts.failed += e.Count
-		if e.User == 0 {
+		if e.User == 0 { // the line has no user name
 			counts.nameless += e.Count
 		}
+
+		// Halve both counts, so that old failures matter less and less.
 		for counts.failed > loginFailureWindow {
 			counts.failed /= 2
 			counts.nameless /= 2

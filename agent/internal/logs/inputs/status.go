@@ -15,12 +15,13 @@ import (
 // have a problem.
 const maxListedFiles = 64
 
-// AddStatus appends the status of each input to the agent's status and adds any problems to warnings. The files that
-// match a glob pattern are listed after the pattern.
-func (l *Logs) AddStatus(to *control.Status, warnings map[string]string) {
-	add := func(s stream.Status, parent string) {
-		to.Inputs = append(to.Inputs, l.describeLog(&s, parent, to.Now))
-		addWarnings(warnings, &s, to.Now)
+// AddStatus appends the status of each input to the agent's status, and adds any problems to warnings. The key of a
+// warning is the kind of problem and the input's ID, such as "unread file:/var/log/mail.log". The files that match a
+// glob pattern are listed after the pattern.
+func (l *Logs) AddStatus(status *control.Status, warnings map[string]string) {
+	addLog := func(s stream.Status, parent string) {
+		status.Inputs = append(status.Inputs, l.describeLog(&s, parent, status.Now))
+		addWarnings(warnings, &s, status.Now)
 	}
 
 	for _, in := range l.ActiveInputs() {
@@ -38,18 +39,18 @@ func (l *Logs) AddStatus(to *control.Status, warnings map[string]string) {
 			warnings["unread full "+s.Input] = text
 		}
 		if !isMulti {
-			add(s, "")
+			addLog(s, "")
 			continue
 		}
 
 		// Error counters and warnings are reported for the individual files, not for the pattern.
-		to.Inputs = append(to.Inputs, summarize(&s))
+		status.Inputs = append(status.Inputs, summarize(&s))
 		if len(parts) > maxListedFiles { // list the most recently written files; a shorter list stays sorted by name
 			slices.SortStableFunc(parts, func(a, b stream.Status) int { return b.LastLineAt.Compare(a.LastLineAt) })
 		}
 		for i, part := range parts {
 			if i < maxListedFiles || hasProblem(&part) {
-				add(part, s.Input)
+				addLog(part, s.Input)
 			}
 		}
 	}

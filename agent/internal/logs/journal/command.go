@@ -29,9 +29,13 @@ var errJournalctlExited = errors.New("journalctl exited")
 // fields over 4096 bytes, so even a message encoded as an array of numbers is much shorter than this.
 const maxRecordSize = 256 << 10
 
-// journalctl represents one journalctl process.
+// journalctl represents one journalctl process, which prints a JSON object for each record in the journal:
+//
+//	{"__CURSOR":"s=aa5d66...","_UID":"0","SYSLOG_IDENTIFIER":"postfix/smtpd","MESSAGE":"connect from ...",...}
+//
+// The caller receives the parsed records from entries until that is closed, or until it calls stop.
 type journalctl struct {
-	args    []string
+	args    []string // the command line, including the program
 	stderr  privsep.TailBuffer
 	entries chan record.Record // receives the output; closed when the process has exited
 	err     error              // why the process has exited or could not start; never nil once entries is closed
@@ -52,7 +56,7 @@ func startJournalctl(ctx context.Context, args []string) *journalctl {
 // stop terminates the process and waits until it has exited.
 func (c *journalctl) stop() {
 	c.cancel()
-	for range c.entries {
+	for range c.entries { // discard the remaining records until run has returned
 	}
 }
 
@@ -78,7 +82,7 @@ func (c *journalctl) run(ctx context.Context) error {
 	cmd.WaitDelay = killDelay
 
 	err = cmd.Start()
-	writeEnd.Close()
+	writeEnd.Close() // the child has its own copy, so reads now end when it exits
 	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, os.ErrNotExist) {
 		return hint.New("install systemd, or configure the mail server to write a log file",
 			"cannot start %s: %w", c.args[0], err)
@@ -103,6 +107,7 @@ func (c *journalctl) run(ctx context.Context) error {
 		})
 	})
 
+	// The scanner ends when journalctl closes its output, or when ctx is done and journalctl is being terminated.
 	scanner.Wait()
 	err = cmd.Wait()
 	close(exited)
@@ -138,14 +143,14 @@ func terminateOnCancel(ctx context.Context, pgid int, exited <-chan struct{}) {
 	}
 }
 
-// scanEntries reads one JSON object per line and calls fn for each until fn returns false. It skips lines that are not
-// objects. An overlong or malformed line yields a record without a cursor.
-func scanEntries(in io.Reader, fn func(record.Record) bool) {
+// scanEntries reads one JSON object per line and calls yield for each until that returns false. It skips lines that are
+// not objects. An overlong or malformed line yields a record without a cursor, which the reader counts as damaged.
+func scanEntries(in io.Reader, yield func(record.Record) bool) {
 	lines := bufio.NewReaderSize(in, maxRecordSize)
 	for {
 		line, err := lines.ReadSlice('\n')
 		isObject := err == bufio.ErrBufferFull || bytes.HasPrefix(line, []byte("{"))
-		for err == bufio.ErrBufferFull {
+		for err == bufio.ErrBufferFull { // discard all of an overlong line
 			line = nil
 			_, err = lines.ReadSlice('\n')
 		}
@@ -153,11 +158,11 @@ func scanEntries(in io.Reader, fn func(record.Record) bool) {
 			return // any remaining data is an incomplete line
 		}
 
-		r, _ := record.ParseJournal(line)
-		if !stream.ValidCursor(r.Cursor) {
-			r.Cursor = ""
+		rec, _ := record.ParseJournal(line)
+		if !stream.ValidCursor(rec.Cursor) {
+			rec.Cursor = ""
 		}
-		if isObject && !fn(r) {
+		if isObject && !yield(rec) {
 			return
 		}
 	}

@@ -11,8 +11,9 @@ import (
 // Dirs lists the directories in which journald stores its files.
 var Dirs = []string{"/run/log/journal", "/var/log/journal"}
 
-// dirSet maps the paths of journald's directories to their identities. The inode number alone does not identify
-// a directory, because a new directory may reuse it.
+// dirSet maps the paths of journald's directories to their identities. A running journalctl misses the records in a
+// directory that was created after it started, so the reader compares these sets and restarts it. The inode number
+// alone does not identify a directory, because a new directory may reuse it.
 type dirSet map[string]dirID
 
 type dirID struct {
@@ -65,7 +66,8 @@ func (s dirSet) isSubsetOf(old dirSet) bool {
 }
 
 // BackfillPeriod returns how far back the journal can be read without exceeding maxPeriod or about maxBytes. It
-// assumes that the size of the journal files is proportional to the period that they cover.
+// assumes that the size of the journal files is proportional to the period that they cover. For example, files of twice
+// maxBytes yield half of maxPeriod. A shortened period is at least one hour.
 func BackfillPeriod(dirs []string, maxPeriod time.Duration, maxBytes int64) time.Duration {
 	var size int64
 	for _, dir := range dirs {

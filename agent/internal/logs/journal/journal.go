@@ -46,8 +46,11 @@ type Options struct {
 // journalctl silently misses new records when the journal gains a directory, for example when it is made persistent
 // (systemd issues 1282 and 8262). It is therefore restarted in that case, and after a long period without records.
 //
-// The checkpoint holds the journal cursor. If that record has been deleted, reading resumes at the next one. CaughtUp
-// is a heuristic: the last record is recent, or no record arrived for half a second.
+// Each batch of lines carries a checkpoint, from which a later Run resumes. It holds the cursor, the journal's ID of
+// the last record. If that record has been deleted, reading resumes at the next one.
+//
+// journalctl does not mark the end of the existing records, so Batch.CaughtUp is a heuristic: the last record is
+// recent, or no record arrived for half a second.
 type Input struct {
 	units  []string
 	opts   Options
@@ -87,6 +90,7 @@ func (j *Input) ID() string {
 	return "journal:" + strings.Join(slices.Sorted(slices.Values(j.units)), ",")
 }
 
+// containerMatch returns the argument with which journalctl selects the container's records.
 func (j *Input) containerMatch() string { return "CONTAINER_NAME=" + j.opts.Container }
 
 // Status returns the state and the counters of the input. It is safe to call from any goroutine.
@@ -108,17 +112,18 @@ func (j *Input) Run(ctx context.Context, checkpointData []byte, out chan<- strea
 			"cannot follow the journal: no unit specified")
 	}
 
+	// Start at the saved checkpoint. Without one, go back by Options.Since.
 	r := j.newReader(out)
 	r.checkpoint = stream.Checkpoint{Time: time.Now().Add(-j.opts.Since).UnixMicro()}
 	if checkpointData != nil {
-		m, err := stream.DecodeCheckpoint(checkpointData)
-		if err == nil && len(m.Files) > 0 {
+		saved, err := stream.DecodeCheckpoint(checkpointData)
+		if err == nil && len(saved.Files) > 0 {
 			err = fmt.Errorf("%w: belongs to a file, not to the journal", stream.ErrBadCheckpoint)
 		}
 		if err != nil {
 			r.Log.Warn("starting without a checkpoint; lines may be counted twice", "input", r.InputID, "error", err)
 		} else {
-			r.checkpoint = m
+			r.checkpoint = saved
 		}
 	}
 	defer r.ReportStop()
@@ -131,6 +136,7 @@ func (j *Input) Run(ctx context.Context, checkpointData []byte, out chan<- strea
 		}
 	}
 
+	// Restart journalctl whenever it exits. The pause doubles with each failure, until a run delivers records.
 	pause := j.opts.Backoff
 	for {
 		countBefore := r.recordCount
@@ -143,9 +149,11 @@ func (j *Input) Run(ctx context.Context, checkpointData []byte, out chan<- strea
 			continue
 		}
 
+		// If journalctl cannot use the saved cursor, only the text of its error shows that.
+		isAboutCursor := strings.Contains(strings.ToLower(err.Error()), "cursor")
 		if r.recordCount > countBefore {
 			pause = j.opts.Backoff
-		} else if r.checkpoint.Cursor != "" && strings.Contains(strings.ToLower(err.Error()), "cursor") {
+		} else if r.checkpoint.Cursor != "" && isAboutCursor {
 			r.Log.Warn("journalctl rejected the saved cursor; resuming from its timestamp", "input", r.InputID,
 				"time", r.checkpoint.Timestamp(), "error", err)
 			r.checkpoint.Cursor = ""
@@ -173,8 +181,8 @@ type reader struct {
 
 	checkpoint     stream.Checkpoint // position after the lines in the pending batch
 	ignoredRecords int               // number of records since the last batch that produced no log line
-	recordCount    uint64
-	restarting     bool // journalctl is being restarted deliberately, not after a failure
+	recordCount    uint64            // number of records received, over all runs of journalctl
+	restarting     bool              // journalctl is being restarted deliberately, not after a failure
 }
 
 // errRestartJournalctl signals that journalctl should be restarted without delay.
@@ -204,9 +212,10 @@ func (j *Input) commandLine(options ...string) []string {
 
 // args returns the journalctl command line that resumes at the checkpoint.
 func (r *reader) args() []string {
-	since := r.checkpoint.Time + 1
+	since := r.checkpoint.Time + 1 // in microseconds; the record at the checkpoint's time has been delivered
 	start := fmt.Sprintf("--since=@%d.%06d", since/1e6, since%1e6)
 	if r.checkpoint.Cursor != "" {
+		// With --cursor, the first record may be the one that was delivered last, so addEntry skips it.
 		// --after-cursor is avoided because it always skips the first record, even if the cursor's own record has been
 		// deleted.
 		start = "--cursor=" + r.checkpoint.Cursor
@@ -214,7 +223,8 @@ func (r *reader) args() []string {
 	return r.journal.commandLine("--follow", "--no-tail", start)
 }
 
-// follow runs journalctl once and delivers its records until it exits or ctx is done.
+// follow runs journalctl once and delivers its records until it exits, must be restarted, or ctx is done. It never
+// returns nil.
 func (r *reader) follow(ctx context.Context) error {
 	command := startJournalctl(ctx, r.args())
 	defer command.stop()
@@ -230,8 +240,8 @@ func (r *reader) follow(ctx context.Context) error {
 	lastRecord := started
 	dirCheckInterval := min(time.Second, opts.IdleTimeout)
 	dirCheck := task.NextTick(dirCheckInterval)
-	timer := time.NewTimer(2 * idleDelay) // journalctl needs extra time to open the journal files
-	defer timer.Stop()
+	idleTimer := time.NewTimer(2 * idleDelay) // journalctl needs extra time to open the journal files
+	defer idleTimer.Stop()
 
 	for {
 		select {
@@ -246,7 +256,7 @@ func (r *reader) follow(ctx context.Context) error {
 				return err
 			}
 			lastRecord = time.Now()
-			timer.Reset(batchDelay)
+			idleTimer.Reset(batchDelay)
 
 		case now := <-dirCheck:
 			dirCheck = task.NextTick(dirCheckInterval)
@@ -263,16 +273,18 @@ func (r *reader) follow(ctx context.Context) error {
 			}
 			return errRestartJournalctl
 
-		case <-timer.C:
-			hasLines := r.PendingLines() > 0
+		case <-idleTimer.C: // no record has arrived for a while
+			// Old records may be followed by more after a short pause. Deliver them now, but report the end of the
+			// journal only if nothing arrives for idleDelay.
 			isRecent := time.Since(r.checkpoint.Timestamp()) < recentRecordAge
-			if err := r.flush(ctx, !hasLines || isRecent); err != nil {
+			atEnd := r.PendingLines() == 0 || isRecent
+			if err := r.flush(ctx, atEnd); err != nil {
 				return err
 			}
-			if hasLines && !isRecent {
-				timer.Reset(idleDelay)
-			} else {
+			if atEnd {
 				r.handleCaughtUp(command)
+			} else {
+				idleTimer.Reset(idleDelay)
 			}
 
 		case <-ctx.Done():
@@ -293,7 +305,8 @@ func (r *reader) handleCaughtUp(c *journalctl) {
 	r.ReportRecovery()
 }
 
-// addEntry adds the line that a record completes to the batch, and moves the checkpoint past the record.
+// addEntry adds the line that a record completes to the batch, and moves the checkpoint past the record. A long line of
+// a container spans several records. A record without a cursor could not be parsed.
 func (r *reader) addEntry(ctx context.Context, rec record.Record) error {
 	if rec.Cursor != "" && sameRecord(rec.Cursor, r.checkpoint.Cursor) {
 		return nil // the record at the checkpoint's cursor has already been delivered
@@ -305,7 +318,8 @@ func (r *reader) addEntry(ctx context.Context, rec record.Record) error {
 		return nil // the next record will move the checkpoint past this one
 	}
 
-	if line, err := r.decode(rec); err != nil {
+	line, err := r.decode(rec)
+	if err != nil {
 		r.CountSkipped(err)
 		r.ignoredRecords++
 	} else {
@@ -354,10 +368,10 @@ func (r *reader) decode(rec record.Record) (record.Line, error) {
 
 // flush sends the pending lines as a batch. If there are none, it sends an empty batch only to advance the checkpoint
 // past stream.MaxBatchLines ignored records, or to signal that the end of the journal was just reached.
-func (r *reader) flush(ctx context.Context, end bool) error {
-	b := r.TakeBatch(end)
-	if r.HasNews(&b) || r.ignoredRecords >= stream.MaxBatchLines {
-		if err := r.Deliver(ctx, b, r.checkpoint); err != nil {
+func (r *reader) flush(ctx context.Context, atEnd bool) error {
+	batch := r.TakeBatch(atEnd)
+	if r.HasNews(&batch) || r.ignoredRecords >= stream.MaxBatchLines {
+		if err := r.Deliver(ctx, batch, r.checkpoint); err != nil {
 			return err
 		}
 		r.ignoredRecords = 0
@@ -366,7 +380,7 @@ func (r *reader) flush(ctx context.Context, end bool) error {
 	r.ReportProgress(func(s *stream.Status) {
 		s.State = stream.Reading
 		s.Detail = ""
-		if end {
+		if atEnd {
 			s.State = stream.Following
 		}
 		if s.Untrusted > 0 {

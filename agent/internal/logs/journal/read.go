@@ -15,6 +15,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
+// This file reads the records that are already in the journal, for replays and searches. Run waits for new ones too.
+
 // ReadRange returns the records that Run would have decoded between since and until, in the format record.Journal.
 // Closing the reader terminates journalctl.
 func (j *Input) ReadRange(since, until time.Time) (io.ReadCloser, error) {

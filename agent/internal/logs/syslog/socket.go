@@ -18,12 +18,19 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// listen creates and binds the socket.
+// This file creates the socket on which a reader receives syslog datagrams, and interprets what the kernel attaches to
+// them. It uses raw descriptors, because the reader decides itself when to wake up (see package pace).
+
+// listen creates and binds the socket, and stores it in r.fd.
 func (r *reader) listen() error {
-	if r.input.network == "udp" {
+	if r.input.network == udpNetwork {
 		return r.listenUDP()
 	}
+	return r.listenUnix()
+}
 
+// listenUnix creates a Unix datagram socket, and its directory if necessary.
+func (r *reader) listenUnix() error {
 	path := r.input.address
 	oldMask := syscall.Umask(0o022) // the unit's umask denies all access, but the syslog daemon must reach the socket
 	err := os.MkdirAll(filepath.Dir(path), 0o755)
@@ -66,6 +73,7 @@ func removeStaleSocket(path string) error {
 		return hint.New(useNewPath, "cannot listen on %s: path exists and is not a socket", path)
 	}
 
+	// A socket file stays when its process exits. Connecting to it then fails with ECONNREFUSED.
 	conn, err := net.Dial("unixgram", path)
 	if err == nil {
 		conn.Close()
@@ -82,10 +90,10 @@ func removeStaleSocket(path string) error {
 	return nil
 }
 
-// GroupDir returns the directory in which the syslog socket is created if the agent's user is not a member of the group
-// that must own the socket. New files in that directory inherit the group (inode_init_owner in the kernel's
-// fs/inode.c), and the socket is then moved to its final path. The directory is created as root, by `mxshield-agent
-// own`.
+// GroupDir returns a directory with which the agent can give its socket to a group of which its user is not a member.
+// chown(2) does not allow that. Instead, `mxshield-agent own` creates this directory as root, such that new files in it
+// inherit the group (inode_init_owner in the kernel's fs/inode.c). The agent creates the socket there, and then moves
+// it to its final path.
 func GroupDir(socket, group string) string {
 	return filepath.Join(filepath.Dir(socket), ".group-"+group)
 }
@@ -97,6 +105,7 @@ func (r *reader) bind(fd int, path string) error {
 		return err
 	}
 
+	// Create the socket file in GroupDir if that exists. Otherwise the rename below changes nothing.
 	bindPath := path
 	dir := GroupDir(path, r.input.opts.Group)
 	if _, err := os.Stat(dir); err == nil {
@@ -134,21 +143,25 @@ func (r *reader) grantAccess(path string) error {
 	return os.Chmod(path, 0o660)
 }
 
-// groupID returns the ID of the configured group, or -1, which makes chown(2) keep the current group.
+// keepGroup is the ID that makes chown(2) keep the current group.
+const keepGroup = -1
+
+// groupID returns the ID of the configured group, or keepGroup if that is unknown.
 func (r *reader) groupID() int {
 	group, err := user.LookupGroup(r.input.opts.Group)
 	if err != nil {
 		r.Log.Warn("group does not exist; only root can write to the syslog socket",
 			"input", r.InputID, "group", r.input.opts.Group)
-		return -1
+		return keepGroup
 	}
 	gid, err := strconv.Atoi(group.Gid)
 	if err != nil {
-		return -1
+		return keepGroup
 	}
 	return gid
 }
 
+// listenUDP creates a UDP socket at the input's address, which Run has validated.
 func (r *reader) listenUDP() error {
 	addr := net.UDPAddrFromAddrPort(netip.MustParseAddrPort(r.input.address))
 	conn, err := r.input.opts.ListenUDP("udp", addr)
@@ -161,8 +174,9 @@ func (r *reader) listenUDP() error {
 	fd := -1
 	raw, err := conn.SyscallConn()
 	if err == nil {
-		controlErr := raw.Control(func(original uintptr) { fd, err = unix.FcntlInt(original, unix.F_DUPFD_CLOEXEC, 0) })
-
+		controlErr := raw.Control(func(original uintptr) {
+			fd, err = unix.FcntlInt(original, unix.F_DUPFD_CLOEXEC, 0)
+		})
 		err = errors.Join(err, controlErr)
 	}
 	if err != nil {
@@ -173,6 +187,8 @@ func (r *reader) listenUDP() error {
 	if unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, r.input.opts.BufferSize) != nil {
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, r.input.opts.BufferSize)
 	}
+
+	// With SO_RXQ_OVFL, datagrams carry the number of drops so far; see parseAncillary.
 	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RXQ_OVFL, 1); err != nil {
 		unix.Close(fd)
 		return fmt.Errorf("cannot enable the socket's drop counter: %w", err)
@@ -187,7 +203,7 @@ func (r *reader) listenUDP() error {
 
 // close closes the socket. It removes the socket file, unless another one has taken its place.
 func (r *reader) close() {
-	if r.input.network == "unixgram" {
+	if r.input.network == unixNetwork {
 		if ino, err := lstatInode(r.input.address); err == nil && ino == r.ino {
 			os.Remove(r.input.address)
 		}
@@ -201,8 +217,8 @@ func lstatInode(path string) (uint64, error) {
 	return st.Ino, err
 }
 
-// parseAncillary parses the control messages of a datagram. It returns the sender's UID, records the kernel's drop
-// count, and closes any file descriptors that were passed.
+// parseAncillary parses the control messages of a datagram, and returns the sender's UID. ok is false if there is none,
+// as over UDP. It also adds the kernel's new drops to r.dropped, and closes any file descriptors that were passed.
 func (r *reader) parseAncillary(oob []byte) (uid uint32, ok bool) {
 	msgs, err := unix.ParseSocketControlMessage(oob)
 	if err != nil {
@@ -210,27 +226,27 @@ func (r *reader) parseAncillary(oob []byte) (uid uint32, ok bool) {
 	}
 
 	for i := range msgs {
-		m := &msgs[i]
-		if m.Header.Level != unix.SOL_SOCKET {
+		msg := &msgs[i]
+		if msg.Header.Level != unix.SOL_SOCKET {
 			continue
 		}
-		switch m.Header.Type {
+		switch msg.Header.Type {
 		case unix.SCM_CREDENTIALS:
-			if len(m.Data) < unix.SizeofUcred {
+			if len(msg.Data) < unix.SizeofUcred {
 				continue
 			}
-			if cred, err := unix.ParseUnixCredentials(m); err == nil {
+			if cred, err := unix.ParseUnixCredentials(msg); err == nil {
 				uid = cred.Uid
 				ok = true
 			}
 		case unix.SCM_RIGHTS:
-			fds, _ := unix.ParseUnixRights(m)
+			fds, _ := unix.ParseUnixRights(msg)
 			for _, fd := range fds {
 				unix.Close(fd)
 			}
 		case unix.SO_RXQ_OVFL:
-			if len(m.Data) >= 4 {
-				drops := binary.NativeEndian.Uint32(m.Data)
+			if len(msg.Data) >= 4 {
+				drops := binary.NativeEndian.Uint32(msg.Data)
 				r.dropped += uint64(drops - r.kernelDrops) // the unsigned subtraction handles counter wraparound
 				r.kernelDrops = drops
 			}
@@ -250,7 +266,7 @@ func fromLoopback(sa unix.Sockaddr) bool {
 }
 
 // These constants are about what fits into a socket buffer of the default size, 208 KiB. On a Unix socket, the sender's
-// buffer is the limit.
+// buffer is the limit. The reader reads more often if a batch comes close to them.
 const (
 	maxQueuedDatagrams = 160
 	maxQueuedBytes     = 64 << 10
@@ -258,13 +274,13 @@ const (
 
 // queueCapacity returns the number of datagrams that can wait in the socket before a sender blocks or loses some.
 func (r *reader) queueCapacity() int {
-	if r.input.network == "udp" {
+	if r.input.network == udpNetwork {
 		return maxQueuedDatagrams
 	}
-	b, _ := os.ReadFile("/proc/sys/net/unix/max_dgram_qlen")
-	n, err := strconv.Atoi(strings.TrimSpace(string(b)))
+	text, _ := os.ReadFile("/proc/sys/net/unix/max_dgram_qlen")
+	maxQueueLen, err := strconv.Atoi(strings.TrimSpace(string(text)))
 	if err != nil {
-		n = 10 // the kernel's default; systemd raises it to 512
+		maxQueueLen = 10 // the kernel's default; systemd raises it to 512
 	}
-	return min(n+1, maxQueuedDatagrams)
+	return min(maxQueueLen+1, maxQueuedDatagrams)
 }

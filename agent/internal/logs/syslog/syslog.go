@@ -23,6 +23,12 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
+// These are the supported networks.
+const (
+	unixNetwork = "unixgram"
+	udpNetwork  = "udp"
+)
+
 // Options configures an Input. Zero values select the defaults.
 type Options struct {
 	Users       []string // trusted senders besides root; default: all mail server users and "syslog"
@@ -91,7 +97,7 @@ func (s *Input) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) erro
 		input:       s,
 		trustedUIDs: daemons.TrustedUIDs(s.opts.TrustedUIDs, s.opts.Users),
 		zones:       record.NewZoneDetector(s.opts.ParseTimestamp, nil),
-		datagram:    make([]byte, stream.MaxLine+1),
+		datagram:    make([]byte, stream.MaxLine+1), // the extra byte shows whether a line is too long
 		oob:         make([]byte, unix.CmsgSpace(unix.SizeofUcred)),
 	}
 
@@ -129,12 +135,12 @@ const maxSocketPath = 107
 // validateAddress returns an error if listening on the network and address is not allowed.
 func (s *Input) validateAddress() error {
 	switch s.network {
-	case "unixgram":
+	case unixNetwork:
 		if !filepath.IsAbs(s.address) || len(s.address) > maxSocketPath {
 			return hint.New("use an absolute path of at most 107 bytes, such as /run/mxshield/log",
 				"invalid syslog socket path %.120q", s.address)
 		}
-	case "udp":
+	case udpNetwork:
 		addr, err := netip.ParseAddrPort(s.address)
 		if err != nil || !addr.Addr().IsLoopback() || addr.Port() == 0 {
 			return hint.New("use a loopback address and port, such as 127.0.0.1:5514; "+
@@ -153,10 +159,10 @@ type reader struct {
 	input       *Input
 	trustedUIDs []uint32
 	zones       *record.ZoneDetector
-	datagram    []byte
-	oob         []byte
+	datagram    []byte // receives one datagram
+	oob         []byte // receives its control messages, such as the sender's credentials
 
-	fd                 int
+	fd                 int    // the socket
 	ino                uint64 // inode of the socket file
 	kernelDrops        uint32 // last value of the kernel's drop counter for this socket
 	dropped, untrusted uint64 // counts not yet added to Status
@@ -174,9 +180,9 @@ func (r *reader) read(ctx context.Context) error {
 	r.updateStatus()
 	readPacer := pace.New(socket)
 	capacity := r.queueCapacity()
-	var nextCheck time.Time // stays zero for UDP
+	var nextCheck time.Time // when to check that the socket file still exists; stays zero for UDP
 	for ctx.Err() == nil {
-		if now := time.Now(); r.input.network == "unixgram" && !now.Before(nextCheck) {
+		if now := time.Now(); r.input.network == unixNetwork && !now.Before(nextCheck) {
 			if r.isSocketRemoved() {
 				r.Log.Warn("syslog socket was removed; recreating it", "input", r.InputID)
 				r.drain(ctx)
@@ -188,8 +194,9 @@ func (r *reader) read(ctx context.Context) error {
 			continue
 		}
 
-		n := 0
-		for ; n < stream.MaxBatchLines && r.HasRoom(stream.MaxLine); n++ {
+		// Receive the queued datagrams, up to a full batch.
+		received := 0
+		for ; received < stream.MaxBatchLines && r.HasRoom(stream.MaxLine); received++ {
 			err := r.receive(ctx)
 			if err == unix.EAGAIN {
 				break
@@ -199,11 +206,12 @@ func (r *reader) read(ctx context.Context) error {
 			}
 		}
 
-		fillByCount := float64(n) / float64(capacity)
+		// Tell the pacer how full the queue was, so that the next read comes before it overflows.
+		fillByCount := float64(received) / float64(capacity)
 		fillBySize := float64(r.PendingBytes()) / maxQueuedBytes
 		readPacer.RecordRead(max(fillByCount, fillBySize))
 		if err := r.flush(ctx); err != nil {
-			return nil
+			return nil // ctx is done
 		}
 	}
 	return nil
@@ -243,8 +251,8 @@ func (r *reader) drain(ctx context.Context) {
 	_ = r.flush(ctx)
 }
 
-// receive reads one datagram, or returns EAGAIN if there is none. It flushes the pending batch first if the new line
-// has a different time zone.
+// receive reads one datagram and adds its line to the batch, or returns EAGAIN if there is none. It flushes the pending
+// batch first if the new line has a different time zone.
 func (r *reader) receive(ctx context.Context) error {
 	n, oobn, _, from, err := unix.Recvmsg(r.fd, r.datagram, r.oob, unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
 	if err == unix.EINTR {
@@ -256,7 +264,7 @@ func (r *reader) receive(ctx context.Context) error {
 
 	uid, hasUID := r.parseAncillary(r.oob[:oobn])
 	isTrusted := fromLoopback(from)
-	if r.input.network == "unixgram" {
+	if r.input.network == unixNetwork {
 		isTrusted = hasUID && slices.Contains(r.trustedUIDs, uid)
 	}
 	if !isTrusted {
@@ -274,6 +282,7 @@ func (r *reader) receive(ctx context.Context) error {
 		return nil
 	}
 
+	// The time of arrival lets the detector find out in which zone the sender's timestamps are.
 	now := time.Now()
 	r.zones.RecordArrival(now.Add(-maxDatagramAge), now, nil)
 	zone := r.zones.ZoneForLine(line)
@@ -293,6 +302,7 @@ func (r *reader) flush(ctx context.Context) error {
 	return err
 }
 
+// updateStatus adds the pending counts to Status, and warns about new drops.
 func (r *reader) updateStatus() {
 	if r.dropped > 0 {
 		r.Log.Warn("kernel dropped syslog datagrams because the receive buffer was full", "input", r.InputID,
