@@ -12,7 +12,8 @@ import (
 
 // This file decides whether a log line belongs to the sender that a query asks for.
 
-// addressNeedle returns the substring to search logs for: the text with which all addresses in p start.
+// addressNeedle returns the substring to search logs for: the text with which all addresses in p start. That is
+// "192.0.2." for 192.0.2.0/24, and only the first group, "2001:", for an IPv6 network such as 2001:db8::/32.
 func addressNeedle(p netip.Prefix) []byte {
 	text := p.Addr().String()
 	if p.IsSingleIP() {
@@ -56,13 +57,16 @@ func (s *search) matchesSender(line []byte, e *maillog.Event) (matches, otherMai
 		return true, false
 	}
 
+	// For the query example.org, both anna@example.org and anna@lists.example.org match.
 	sender := strings.ToLower(string(envelopeSender(line)))
 	domain := sender[strings.LastIndexByte(sender, '@')+1:]
+	hasDomain := len(domain) < len(sender)
 	subdomain, hasSuffix := strings.CutSuffix(domain, s.query.Domain)
 	isInDomain := hasSuffix && (subdomain == "" || strings.HasSuffix(subdomain, "."))
-	hasDomain := len(domain) < len(sender)
+
 	matches = s.query.Domain != "" && hasDomain && isInDomain
-	return matches, s.query.Mailbox != "" && sender != s.query.Mailbox
+	otherMailbox = s.query.Mailbox != "" && sender != s.query.Mailbox
+	return matches, otherMailbox
 }
 
 // envelopeSender returns the MAIL FROM address in a line. It follows "from=<" for Postfix, Sendmail and OpenSMTPD, and

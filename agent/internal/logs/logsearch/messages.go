@@ -8,11 +8,20 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/mxshield/mxshield/agent/internal/logs/reread"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
+
+// This file checks whether this host has handled particular messages, such as those in an abuse report. A message is
+// normally known by its queue ID, which the mail server puts into a Received header and into its log lines:
+//
+//	postfix/smtpd[7]: 4Xk2Lp0Yz: client=mail.example.org[192.0.2.1]
+//
+// The search reads the logs backwards in blocks. Parsing is slow, so it parses only the blocks that contain a search
+// word: a queue ID, a client address, or a part of a Message-ID. The lines about a message become its evidence.
 
 // A Message identifies an email that was reportedly accepted by this host.
 type Message struct {
@@ -86,20 +95,19 @@ type resolvedID struct {
 
 // messageSearch holds the state of one call of FindMessages.
 type messageSearch struct {
-	search
+	search          // provides the parser and the progress of the scan; its query is unused
 	messages        []Message
 	evidence        []MessageEvidence // one element per message
-	earliestArrival time.Time
+	earliestArrival time.Time         // the search ends once the logs are older
 
-	// byID holds the message indexes by queue ID. A log block is parsed only if it contains one of the keys, so these
-	// also include the other search words, without an index.
-	byID        map[string][]int
+	// byWord has a key for each search word. If the word is a queue ID, the value lists the indexes of its messages.
+	byWord      map[string][]int
 	byClient    map[netip.Addr][]int // indexes of the messages without a queue ID, by client address
 	byMessageID map[string][]int     // message indexes by the longest word of the Message-ID
 	resolvedIDs map[resolvedID]bool
 
-	// idSuffixes is a prefilter that is true at the suffixHash of every wanted ID, so most words need no map lookup.
-	idSuffixes [1 << 16]bool
+	// wordSuffixes is true at the suffixHash of every search word, so that most other words need no map lookup.
+	wordSuffixes [1 << 16]bool
 }
 
 func newMessageSearch(messages []Message) *messageSearch {
@@ -107,7 +115,7 @@ func newMessageSearch(messages []Message) *messageSearch {
 		messages:        messages,
 		evidence:        make([]MessageEvidence, len(messages)),
 		earliestArrival: time.Now(),
-		byID:            map[string][]int{},
+		byWord:          map[string][]int{},
 		byClient:        map[netip.Addr][]int{},
 		byMessageID:     map[string][]int{},
 		resolvedIDs:     map[resolvedID]bool{},
@@ -134,16 +142,17 @@ func newMessageSearch(messages []Message) *messageSearch {
 
 // addWord adds a search word, which is the queue ID of the messages with the given indexes, if any.
 func (s *messageSearch) addWord(word string, messages ...int) {
-	s.byID[word] = append(s.byID[word], messages...)
+	s.byWord[word] = append(s.byWord[word], messages...)
 	if len(word) >= minIDLength {
-		s.idSuffixes[suffixHash([]byte(word))] = true
+		s.wordSuffixes[suffixHash([]byte(word))] = true
 	}
 }
 
-// isRelevant reports whether an undecoded block of a log contains one of the IDs being searched for.
+// isRelevant reports whether an undecoded block of a log contains one of the search words.
 func (s *messageSearch) isRelevant(raw []byte) bool {
-	if len(s.byID) <= 4 { // substring search is faster for a few IDs
-		for id := range s.byID {
+	const fewWords = 4 // up to this number, a substring search for each word is faster
+	if len(s.byWord) <= fewWords {
+		for id := range s.byWord {
 			if bytes.Contains(raw, []byte(id)) {
 				return true
 			}
@@ -151,41 +160,42 @@ func (s *messageSearch) isRelevant(raw []byte) bool {
 		return false
 	}
 
-	for range s.idsIn(raw) {
+	for range s.searchWordsIn(raw) {
 		return true
 	}
 	return false
 }
 
-// idsIn yields the offset and value of each wanted ID that occurs in text as a whole word.
-func (s *messageSearch) idsIn(text []byte) iter.Seq2[int, string] {
+// searchWordsIn yields the offset and value of each search word that occurs in text as a whole word. A word is a run of
+// idBytes, without trailing colons and dots.
+func (s *messageSearch) searchWordsIn(text []byte) iter.Seq2[int, string] {
 	return func(yield func(int, string) bool) {
-		from := 0
+		wordStart := 0
 		for i := 0; i <= len(text); i++ {
 			if i < len(text) && idBytes[text[i]] {
 				continue
 			}
 
-			word := text[from:i]
+			word := text[wordStart:i]
 			for len(word) > 0 && (word[len(word)-1] == ':' || word[len(word)-1] == '.') {
 				word = word[:len(word)-1]
 			}
 
-			if len(word) >= minIDLength && s.idSuffixes[suffixHash(word)] {
-				if _, ok := s.byID[string(word)]; ok && !yield(from, string(word)) {
+			if len(word) >= minIDLength && s.wordSuffixes[suffixHash(word)] {
+				if _, ok := s.byWord[string(word)]; ok && !yield(wordStart, string(word)) {
 					return
 				}
 			}
-			from = i + 1
+			wordStart = i + 1
 		}
 	}
 }
 
 // isQueueIDField reports whether the word at the given offset is in a position where an MTA logs the queue ID. Without
 // this check, a forged abuse report could give a common word, such as the date, as its queue ID and match many lines.
-func isQueueIDField(line []byte, at int, word string) bool {
-	before := line[:at]
-	after := line[at+len(word):]
+func isQueueIDField(line []byte, offset int, word string) bool {
+	before := line[:offset]
+	after := line[offset+len(word):]
 
 	// OpenSMTPD, Courier, and Postfix with a before-queue filter log one of these before the queue ID.
 	for _, marker := range []string{"id=", "queued as "} {
@@ -206,7 +216,7 @@ func isQueueIDField(line []byte, at int, word string) bool {
 	return isField && strings.ContainsAny(word, "0123456789")
 }
 
-// suffixHash hashes the last three bytes of a word.
+// suffixHash hashes the last three bytes of a word, which must have at least that many.
 func suffixHash(word []byte) uint16 {
 	n := len(word)
 	suffix := uint32(word[n-1]) | uint32(word[n-2])<<8 | uint32(word[n-3])<<16
@@ -224,6 +234,7 @@ var idBytes = func() (set [256]bool) {
 // searchBlock searches one block of a log and reports whether the search should continue.
 func (s *messageSearch) searchBlock(b *reread.Block) bool {
 	if b.Relevant {
+		// Look up Message-IDs first, so that the queue IDs they lead to are known when the lines are parsed.
 		s.resolveMessageIDs(b.Preceding)
 		s.resolveMessageIDs(b.Text)
 		s.parser = maillog.New(maillog.Options{MaxPending: maxPendingSessions, Recipients: true, Outgoing: true})
@@ -247,6 +258,7 @@ func (s *messageSearch) allFound() bool {
 	return true
 }
 
+// parseLines parses the lines, and adds those that are about a wanted message to its evidence.
 func (s *messageSearch) parseLines(lines iter.Seq2[[]byte, time.Time]) {
 	var e maillog.Event
 	var outgoing maillog.Outgoing
@@ -268,17 +280,19 @@ func (s *messageSearch) parseLines(lines iter.Seq2[[]byte, time.Time]) {
 
 // addEvidence adds a line to the evidence of the messages that it is about.
 func (s *messageSearch) addEvidence(e *maillog.Event, line []byte) {
-	for at, id := range s.idsIn(line) {
+	for at, id := range s.searchWordsIn(line) {
 		if !isQueueIDField(line, at, id) {
 			continue
 		}
-		for _, i := range s.byID[id] {
+		for _, i := range s.byWord[id] {
+			// A queue ID that was found through a Message-ID counts only for outbound mail; see resolvedID.
 			if isOutbound(e) || !s.resolvedIDs[resolvedID{id, i}] {
 				s.evidence[i].addLine(&s.messages[i], id, e, line)
 			}
 		}
 	}
 
+	// A message without a queue ID is matched by any inbound mail from its client.
 	if e.Kind == maillog.Delivered && !e.Submission {
 		for _, i := range s.byClient[e.Source] {
 			s.evidence[i].addLine(&s.messages[i], "", e, line)
@@ -296,10 +310,10 @@ func (s *messageSearch) resolveMessageIDs(text []byte) {
 		return
 	}
 	for line := range bytes.Lines(text) {
-		for at, word := range s.idsIn(line) {
+		for at, word := range s.searchWordsIn(line) {
 			for _, i := range s.byMessageID[word] {
 				id := queueIDForMessageID(line, at, s.messages[i].MessageID)
-				if id != "" && !slices.Contains(s.byID[id], i) {
+				if id != "" && !slices.Contains(s.byWord[id], i) {
 					s.addWord(id, i)
 					s.resolvedIDs[resolvedID{id, i}] = true
 				}
@@ -308,14 +322,14 @@ func (s *messageSearch) resolveMessageIDs(text []byte) {
 	}
 }
 
-// queueIDForMessageID returns the queue ID in a log line if the line's Message-ID field equals message, and ""
-// otherwise. The longest word of the Message-ID is at the given offset in the line.
-func queueIDForMessageID(line []byte, at int, message string) string {
-	start := at - strings.Index(message, longestWord(message))
-	if start < 0 || !bytes.HasPrefix(line[start:], []byte(message)) {
+// queueIDForMessageID returns the queue ID in a log line if the line's Message-ID field equals messageID, and ""
+// otherwise. The longest word of the Message-ID is at wordOffset in the line. resolveMessageIDs shows sample lines.
+func queueIDForMessageID(line []byte, wordOffset int, messageID string) string {
+	start := wordOffset - strings.Index(messageID, longestWord(messageID))
+	if start < 0 || !bytes.HasPrefix(line[start:], []byte(messageID)) {
 		return ""
 	}
-	if after := line[start+len(message):]; len(after) > 0 && bytes.IndexByte([]byte("> \r\n"), after[0]) < 0 {
+	if after := line[start+len(messageID):]; len(after) > 0 && bytes.IndexByte([]byte("> \r\n"), after[0]) < 0 {
 		return "" // the line has a longer Message-ID with the same prefix
 	}
 
@@ -323,9 +337,11 @@ func queueIDForMessageID(line []byte, at int, message string) string {
 	var id []byte
 	switch {
 	case bytes.HasSuffix(before, []byte(": message-id=<")), bytes.HasSuffix(before, []byte(", msgid=<")):
+		// Postfix and Sendmail log the queue ID after the syslog tag.
 		_, id, _ = bytes.Cut(before, []byte("]: "))
 		id, _, _ = bytes.Cut(id, []byte(": "))
 	case bytes.HasSuffix(before, []byte(" id=")):
+		// Exim logs it before the arrow.
 		id, _, _ = bytes.Cut(before, []byte(" <= "))
 		id = id[bytes.LastIndexByte(id, ' ')+1:]
 	}
@@ -338,9 +354,9 @@ func queueIDForMessageID(line []byte, at int, message string) string {
 
 // longestWord returns the longest run of queue ID characters (see idBytes) before the "@" of a Message-ID, for use as a
 // search word. The part after the "@" is unsuitable because many messages share it.
-func longestWord(message string) (longest string) {
-	left, _, _ := strings.Cut(message, "@")
-	for word := range strings.FieldsFuncSeq(left, func(c rune) bool { return c >= 0x80 || !idBytes[c] }) {
+func longestWord(messageID string) (longest string) {
+	localPart, _, _ := strings.Cut(messageID, "@")
+	for word := range strings.FieldsFuncSeq(localPart, func(c rune) bool { return c >= utf8.RuneSelf || !idBytes[c] }) {
 		word = strings.TrimRight(word, ":.")
 		if len(word) > len(longest) {
 			longest = word
@@ -355,9 +371,11 @@ func isOutbound(e *maillog.Event) bool { return e.Submission || e.Kind == maillo
 
 // recordOutgoing records the sender of an outbound message as evidence for the wanted messages with the same queue ID.
 func (s *messageSearch) recordOutgoing(o *maillog.Outgoing) {
-	for _, i := range s.byID[string(o.QueueID)] {
+	for _, i := range s.byWord[string(o.QueueID)] {
 		evidence := &s.evidence[i]
-		if s.messages[i].Client.IsValid() || evidence.Login != "" || !s.messages[i].inTimeRange(o.Time) {
+		isInbound := s.messages[i].Client.IsValid()
+		hasSender := evidence.Login != ""
+		if isInbound || hasSender || !s.messages[i].inTimeRange(o.Time) {
 			continue
 		}
 

@@ -16,6 +16,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// This file extends the search for a sender to the other nodes of a cluster, because the sender's mail may have gone to
+// any of them. The requesting node calls SearchPeers. Each peer runs AnswerPeerSearch on its own logs, and responds
+// with the last acceptance and the last rejection of each client address that has used the domain.
+
 // These timeouts apply to a log search across the cluster. A peer searches its logs for at most peerSearchTimeout, and
 // the requesting node waits for at most peerTimeout.
 const (
@@ -50,7 +54,7 @@ type eventKey struct {
 	accepted bool
 }
 
-// recordPeerEvent keeps e for the response to a peer, unless a later event of the same kind and source is known.
+// recordPeerEvent keeps e for the response to a peer, unless a later one with the same source and outcome is known.
 func (r *Result) recordPeerEvent(e *maillog.Event, accepted bool) {
 	if r.events == nil {
 		r.events = map[eventKey]peerEvent{}
@@ -67,6 +71,7 @@ func AnswerPeerSearch(ctx context.Context, inputs []stream.Input, request []byte
 	return b
 }
 
+// respond runs the search that a peer has requested. The response can hold both events and an error.
 func respond(ctx context.Context, inputs []stream.Input, request []byte) (response peerResponse) {
 	var q peerRequest
 	err := json.Unmarshal(request, &q)
@@ -129,16 +134,20 @@ func SearchPeers(ctx context.Context, peers Peers, q Query) []PeerResult {
 	return results
 }
 
-func parseResponse(b []byte, node string, q *Query) (found Result, err error) {
+// parseResponse turns the response of the named node into a Result. The peer has not checked which clients are
+// authorized to use the domain, so parseResponse applies q.IsAuthorized. found may hold matches even if err is set.
+func parseResponse(data []byte, node string, q *Query) (found Result, err error) {
 	var response peerResponse
-	if json.Unmarshal(b, &response) != nil || len(response.Events) > 2*maxSources {
+	if json.Unmarshal(data, &response) != nil || len(response.Events) > 2*maxSources { // two events for each source
 		return found, errors.New("malformed response from peer")
 	}
 
+	// Sort the newest event first, so that the first authorized acceptance and rejection are the latest ones.
 	slices.SortFunc(response.Events, func(a, b peerEvent) int {
 		return cmp.Or(b.Time.Compare(a.Time), a.Source.Compare(b.Source))
 	})
 
+	// Collect the events as a local search would.
 	s := search{query: Query{IsAuthorized: q.IsAuthorized}}
 	for _, e := range response.Events {
 		if !e.Source.IsValid() || e.Source.Zone() != "" || e.Source.Is4In6() {
@@ -147,13 +156,13 @@ func parseResponse(b []byte, node string, q *Query) (found Result, err error) {
 
 		unauthorized := !s.isAuthorized(e.Source)
 		s.recordSource(&maillog.Event{Source: e.Source, Time: e.Time}, e.Accepted, unauthorized)
-		last := &s.result.Rejected
+		latest := &s.result.Rejected
 		if e.Accepted {
-			last = &s.result.Accepted
+			latest = &s.result.Accepted
 		}
-		if !unauthorized && *last == nil {
+		if !unauthorized && *latest == nil {
 			kind, _ := maillog.ParseKind(e.Kind)
-			*last = &Match{Time: e.Time, Source: e.Source, Kind: kind, Node: node}
+			*latest = &Match{Time: e.Time, Source: e.Source, Kind: kind, Node: node}
 		}
 	}
 

@@ -23,10 +23,10 @@ import (
 const (
 	searchTimeout           = 8 * time.Second         // time limit while no accepted message has been found
 	searchTimeoutAfterMatch = 1500 * time.Millisecond // time limit once an accepted message has been found
-	maxSearchBytes          = 16 << 30
-	maxSources              = 50
-	maxUnauthorizedSources  = 10
-	maxPendingSessions      = 1 << 14 // see maillog.Options.MaxPending
+	maxSearchBytes          = 16 << 30                // total size of the log text
+	maxSources              = 50                      // authorized hosts in Result.Sources
+	maxUnauthorizedSources  = 10                      // unauthorized hosts in Result.Sources
+	maxPendingSessions      = 1 << 14                 // see maillog.Options.MaxPending
 )
 
 // Query selects mail by its MAIL FROM address or by its client address. Names must be in lower case.
@@ -94,6 +94,7 @@ func Search(ctx context.Context, inputs []stream.Input, q Query) Result {
 
 	s.scanLogs(ctx, inputs, s.isRelevant, s.searchBlock)
 
+	// Without mail from the mailbox itself, report that from other addresses in its domain.
 	if s.result.Accepted == nil && s.result.Rejected == nil {
 		s.result.Accepted = s.otherMailboxes.accepted
 		s.result.Rejected = s.otherMailboxes.rejected
@@ -112,7 +113,7 @@ type search struct {
 	query     Query
 	needles   [][]byte // substrings to search for; a log block with none of them is not parsed
 	startedAt time.Time
-	lowerBuf  []byte
+	lowerBuf  []byte // reused by toLower
 
 	parser           *maillog.Parser
 	oldestTimestamps map[string]time.Time // oldest timestamp reached, by input ID
@@ -121,6 +122,7 @@ type search struct {
 	otherMailboxes latestMatches // matches for other addresses in the mailbox's domain
 }
 
+// latestMatches holds the most recent acceptance and rejection. Each is nil until one is found.
 type latestMatches struct{ accepted, rejected *Match }
 
 // isRelevant reports whether an undecoded block of a log contains the sender's domain or IP address.
@@ -150,9 +152,11 @@ func (s *search) scanLogs(
 	s.result.Complete = ctx.Err() == nil
 }
 
-// searchBlock searches one block of a log and reports whether the search should continue.
+// searchBlock searches one block of a log and reports whether the search should continue. It continues for a short time
+// after an accepted message has been found, because older lines can show further sources.
 func (s *search) searchBlock(b *reread.Block) bool {
 	if b.Relevant {
+		// Blocks come newest first, so the parser's state from the previous block is of no use.
 		s.parser = maillog.New(maillog.Options{MaxPending: maxPendingSessions, Recipients: true})
 
 		// The preceding lines only rebuild the parser's state of open sessions.
@@ -171,7 +175,8 @@ func (s *search) searchBlock(b *reread.Block) bool {
 	return !foundAccepted || time.Since(s.startedAt) < searchTimeoutAfterMatch
 }
 
-// recordProgress records the oldest timestamp that the search has reached in the log that b belongs to.
+// recordProgress records the oldest timestamp that the search has reached in the log that b belongs to. That is the
+// first timestamp in the block.
 func (s *search) recordProgress(b *reread.Block) {
 	for line, ref := range b.Lines() {
 		at, ok := s.parser.Timestamp(line, ref)
@@ -185,16 +190,16 @@ func (s *search) recordProgress(b *reread.Block) {
 	}
 }
 
-// searchedSince returns the time after which the lines of all logs have been searched.
-func (s *search) searchedSince() (at time.Time) {
-	times := slices.SortedFunc(maps.Values(s.oldestTimestamps), time.Time.Compare)
+// searchedSince returns the time after which the lines of all logs have been searched, or zero if that is unknown.
+func (s *search) searchedSince() time.Time {
+	reached := slices.SortedFunc(maps.Values(s.oldestTimestamps), time.Time.Compare)
 	switch {
-	case len(times) == 0:
-		return at
-	case s.result.Complete:
-		return times[0]
+	case len(reached) == 0:
+		return time.Time{}
+	case s.result.Complete: // no log has older lines
+		return reached[0]
 	}
-	return times[len(times)-1]
+	return reached[len(reached)-1] // the log that has been searched least far back
 }
 
 // addEvent adds an event to the result if it is about mail from the sender.
@@ -212,13 +217,15 @@ func (s *search) addEvent(b *reread.Block, line []byte, e *maillog.Event) {
 	}
 
 	unauthorized := !s.isAuthorized(e.Source)
-	if s.recordSource(e, accepted, unauthorized) {
+	isListed := s.recordSource(e, accepted, unauthorized)
+	if isListed {
 		s.result.recordPeerEvent(e, accepted)
 	}
 	if unauthorized {
 		return
 	}
 
+	// Keep the event if it is the newest of its category.
 	latest := &s.result.Rejected
 	switch {
 	case accepted && otherMailbox:
@@ -240,6 +247,7 @@ func (s *search) addEvent(b *reread.Block, line []byte, e *maillog.Event) {
 	}
 }
 
+// isAuthorized reports whether mail from a counts as the sender's. That from a queried client always does.
 func (s *search) isAuthorized(a netip.Addr) bool {
 	return s.query.IsAuthorized == nil || s.isQueriedClient(a) || s.query.IsAuthorized(a)
 }
@@ -269,5 +277,4 @@ func (s *search) recordSource(e *maillog.Event, accepted, unauthorized bool) boo
 	}
 	s.result.Sources = append(s.result.Sources, Source{e.Source, e.Time, accepted, unauthorized})
 	return true
-
 }

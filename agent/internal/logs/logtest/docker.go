@@ -15,19 +15,20 @@ type DockerHost struct {
 	Root string
 }
 
-// CreateContainer writes the files that dockerd writes when it starts a container, and returns the log path. more is
-// added to config.v2.json, and host to hostconfig.json.
-func (d *DockerHost) CreateContainer(id, name, more, host string) (log string) {
+// CreateContainer writes the files that dockerd writes when it starts a container, and returns the log path.
+// moreConfig holds further JSON fields for config.v2.json, each preceded by a comma. hostConfig holds the fields of
+// hostconfig.json; by default, they select the json-file logging driver.
+func (d *DockerHost) CreateContainer(id, name, moreConfig, hostConfig string) (log string) {
 	d.T.Helper()
 
-	if host == "" {
-		host = `"LogConfig":{"Type":"json-file","Config":{"max-size":"10m"}}`
+	if hostConfig == "" {
+		hostConfig = `"LogConfig":{"Type":"json-file","Config":{"max-size":"10m"}}`
 	}
-	config := fmt.Sprintf(`{"State":{"Running":true,"Pid":7},"ID":%q,"Name":"/%s","Args":[]%s}`, id, name, more)
+	config := fmt.Sprintf(`{"State":{"Running":true,"Pid":7},"ID":%q,"Name":"/%s","Args":[]%s}`, id, name, moreConfig)
 
 	dir := filepath.Join(d.Root, "var/lib/docker/containers", id)
 	must(d.T, os.MkdirAll(dir, 0o700))
-	must(d.T, os.WriteFile(filepath.Join(dir, "hostconfig.json"), []byte("{"+host+"}"), 0o600))
+	must(d.T, os.WriteFile(filepath.Join(dir, "hostconfig.json"), []byte("{"+hostConfig+"}"), 0o600))
 	must(d.T, os.WriteFile(filepath.Join(dir, "config.v2.json"), []byte(config), 0o600))
 	return filepath.Join(dir, id+"-json.log")
 }

@@ -150,7 +150,8 @@ type JournalSender struct {
 	out *bufio.Reader
 }
 
-// StartSender starts a sender that runs as the given user.
+// StartSender starts a sender that runs as the given user. It executes the test binary again, inside the unit's cgroup;
+// see RunJournalSender.
 func (j *Journald) StartSender(uid int) *JournalSender {
 	j.t.Helper()
 	self, err := os.Executable()
@@ -204,7 +205,8 @@ func (s *JournalSender) SendNative(fields ...string) {
 }
 
 // RunJournalSender is the process that a JournalSender controls. A package that starts senders must call it from a test
-// named TestJournalSenderHelperProcess.
+// named TestJournalSenderHelperProcess. It reads lines of the form "SOCKET BASE64" from standard input, sends each
+// datagram to that socket of journald, and replies "sent".
 func RunJournalSender(t *testing.T) {
 	uid, err := strconv.Atoi(os.Getenv("JOURNAL_TEST_SENDER"))
 	if err != nil {

@@ -12,17 +12,23 @@ import (
 // Timeout is how long a test waits for an expected event.
 const Timeout = time.Minute
 
-// Run is a running input, with the lines and the checkpoint that the test has committed.
+// Run is a running input, with the lines and the checkpoint that the test has committed. The test takes the place of
+// the agent: to commit a batch is to keep its lines and its checkpoint. A restart is a new Run from that checkpoint:
+//
+//	r := logtest.Start(t, in, nil)
+//	r.WantLines("one", "two")
+//	r.Stop()
+//	r = logtest.Start(t, in, r.Checkpoint)
 type Run struct {
 	T      *testing.T
 	Input  stream.Input
 	Out    chan stream.Batch
 	cancel context.CancelFunc
-	Done   chan error
+	Done   chan error // receives the result of Input.Run
 
 	Lines      []string
 	Checkpoint []byte
-	Last       stream.Batch
+	Last       stream.Batch // the last committed batch
 }
 
 // Start runs an input until the test ends.

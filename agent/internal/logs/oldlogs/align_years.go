@@ -5,36 +5,38 @@ import (
 	"time"
 )
 
-// alignYears chooses the year for timestamps that lack one, so that the earliest line falls in the year given as
-// Year and later lines can fall in the next year. It does so by setting each log's RefTime field. Before the call,
-// every log's first timestamp is assumed to be in the given year.
+// alignYears chooses the year for timestamps that lack one, such as "Dec 30 12:00:00". The earliest line of all logs
+// must fall in Options.Year, and later lines may fall in the next year. Before the call, each log's first timestamp has
+// been placed in Options.Year. alignYears corrects that by moving the logs' RefTime.
 //
-// If the logs' first timestamps have a gap of more than half a year, the logs span New Year, and the log after the gap
-// is the oldest.
+// If the first timestamps have a gap of more than half a year, the logs span New Year, and the log after the gap is the
+// oldest. For example, with the year 2026 and two logs that start on Jan 3 and Dec 27, the second one is older, and the
+// first one starts in 2027.
 func (r *reader) alignYears(logs []*cursor) {
-	var firsts []time.Time
+	var firstTimes []time.Time
 	for _, c := range logs {
 		if c.firstTime.Year() == r.opts.Year {
-			firsts = append(firsts, c.firstTime)
+			firstTimes = append(firstTimes, c.firstTime)
 		}
 	}
-	if len(firsts) == 0 {
+	if len(firstTimes) == 0 {
 		return
 	}
 
-	slices.SortFunc(firsts, time.Time.Compare)
-	start := firsts[0]
-	for i, at := range firsts[1:] {
+	// Find the timestamp that is really the earliest.
+	slices.SortFunc(firstTimes, time.Time.Compare)
+	earliest := firstTimes[0]
+	for i, at := range firstTimes[1:] {
 		const halfYear = 183 * 24 * time.Hour
-		if at.Sub(firsts[i]) > halfYear {
-			start = at
+		if at.Sub(firstTimes[i]) > halfYear {
+			earliest = at
 		}
 	}
 
 	// The parser places timestamps without a year in a twelve-month window that ends one day after ref. Start that
 	// window a day before the earliest timestamp, because log lines are not strictly in order.
-	start = start.AddDate(0, 0, -1)
-	ref := start.AddDate(1, 0, -1).Add(-time.Second)
+	windowStart := earliest.AddDate(0, 0, -1)
+	ref := windowStart.AddDate(1, 0, -1).Add(-time.Second)
 	for _, c := range logs {
 		if ref.After(c.RefTime) {
 			c.RefTime = ref

@@ -6,9 +6,14 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// A stepFilter corrects the times of events that were logged while the clock was briefly wrong. Such events would age
-// the history of their clients by the clock's error. The log's time then jumps, and soon returns to where it was,
-// whereas it does not return after a gap in the log. The filter holds back the events after a jump until it can tell.
+// A stepFilter corrects the times of events that were logged while the clock was briefly wrong. Uncorrected, an event
+// that is a year ahead would make all that is known about its client seem a year old.
+//
+// With a wrong clock, the log's time jumps and soon returns to where it was. After a gap in the log, it jumps and does
+// not return. The filter holds back the events after a jump until it can tell which is the case:
+//
+//	in:   Jan 5 10:00:00, Jun 1 08:00:00, Jun 1 08:00:30, Jan 5 10:01:00
+//	out:  Jan 5 10:00:00, Jan 5 10:00:00, Jan 5 10:00:30, Jan 5 10:01:00
 type stepFilter struct {
 	next func(*maillog.Event) // receives all events, in their original order
 
@@ -28,12 +33,12 @@ func (f *stepFilter) add(e *maillog.Event) {
 	isNearLast := isDated && (f.last == 0 || distance < minClockStep)
 
 	switch {
-	case isNearLast && len(f.held) > 0:
+	case isNearLast && len(f.held) > 0: // the time has returned
 		f.correctHeld(e.Time)
-		fallthrough
-	case isNearLast, !isDated && len(f.held) == 0:
 		f.pass(e)
-	default:
+	case isNearLast, !isDated && len(f.held) == 0: // there is no jump
+		f.pass(e)
+	default: // the time has jumped, and has not returned yet
 		f.held = append(f.held, *e)
 		if len(f.held) == maxHeldEvents {
 			f.acceptJump()
@@ -41,6 +46,7 @@ func (f *stepFilter) add(e *maillog.Event) {
 	}
 }
 
+// pass hands e to the next stage, and remembers its time.
 func (f *stepFilter) pass(e *maillog.Event) {
 	if !e.Time.IsZero() {
 		f.last = e.Time.Unix()
@@ -55,6 +61,7 @@ func (f *stepFilter) correctHeld(returned time.Time) {
 	start := time.Unix(f.last, 0)
 	offset := start.Sub(f.held[0].Time)
 
+	// Check that all held events, moved by offset, lie between the last event and the return.
 	fits := true
 	for i := range f.held {
 		if t := f.held[i].Time; !t.IsZero() {
@@ -73,7 +80,8 @@ func (f *stepFilter) correctHeld(returned time.Time) {
 	f.held = f.held[:0]
 }
 
-// acceptJump passes on the first held event unchanged, and examines the others again for later jumps.
+// acceptJump treats the jump as a real gap in the log. It passes on the first held event unchanged, and examines the
+// others again for later jumps.
 func (f *stepFilter) acceptJump() {
 	held := f.held
 	f.held = f.held[:0] // add writes only to elements that have been read already

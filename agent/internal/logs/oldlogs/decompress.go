@@ -24,7 +24,8 @@ var errTruncated = errors.New("unexpected EOF in compressed data")
 // xz -9 and zstd --ultra -22.
 const maxWindowSize = 128 << 20
 
-// A compression is a file format for compressed data. It has either a decoder or a command.
+// A compression is a file format in which logrotate may store old logs. A supported format has a decoder. The others
+// are listed only so that the error can name a command that converts the file.
 type compression struct {
 	name       string
 	ext        string
@@ -98,7 +99,7 @@ func CheckExtension(name string) error {
 }
 
 func (c *compression) unsupportedError(name string) error {
-	return &FormatError{c.name + " compression is not supported", c.command + " " + name}
+	return &FormatError{text: c.name + " compression is not supported", Command: c.command + " " + name}
 }
 
 // A FormatError is about a file that another program must convert first.
@@ -122,7 +123,7 @@ func Decompress(ctx context.Context, r io.Reader, name string) (io.Reader, error
 	}
 
 	c := detectCompression(name, magic)
-	if c == nil || len(magic) == 0 {
+	if c == nil || len(magic) == 0 { // an empty file needs no decoder, whatever its name
 		return &textReader{r: in, canceled: ctx.Err}, nil
 	}
 	if c.newDecoder == nil {
@@ -139,6 +140,7 @@ func Decompress(ctx context.Context, r io.Reader, name string) (io.Reader, error
 	return &textReader{r: decoder, canceled: ctx.Err}, nil
 }
 
+// isTruncation reports whether a decoder's error means that the compressed data ends too early.
 func isTruncation(err error) bool {
 	return errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, xz.ErrBuf)
 }
@@ -146,8 +148,8 @@ func isTruncation(err error) bool {
 // textReader is the reader that Decompress returns. It repeats its first error, which not all decoders do.
 type textReader struct {
 	r        io.Reader
-	canceled func() error
-	err      error
+	canceled func() error // the Err method of the context
+	err      error        // the first error
 }
 
 func (t *textReader) Read(b []byte) (n int, err error) {

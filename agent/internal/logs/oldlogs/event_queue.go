@@ -11,15 +11,19 @@ const (
 	numBatches = 3
 )
 
-// An eventQueue passes events to another goroutine in order and in batches, because scoring takes about as long as
-// parsing.
+// An eventQueue passes parsed events to another goroutine, in order, because scoring them takes about as long as
+// parsing. The parser writes each event into the place that next returns, and calls submit to keep it.
+//
+// A fixed number of batches circulates between the two goroutines, so that an event needs neither an allocation nor a
+// channel operation of its own.
 type eventQueue struct {
-	batch      []maillog.Event // batch that is being filled
-	full, free chan []maillog.Event
-	done       chan struct{}
+	batch []maillog.Event      // batch that is being filled
+	full  chan []maillog.Event // batches that wait for the other goroutine
+	free  chan []maillog.Event // batches that it has handled
+	done  chan struct{}        // closed when it has ended
 
-	_      [128]byte  // prevents false sharing
-	filter stepFilter // used by the other goroutine while it has a batch
+	_      [128]byte  // keeps the fields of the two goroutines in separate cache lines
+	filter stepFilter // corrects the events' times; used by the other goroutine while it has a batch
 }
 
 // startEventQueue starts a goroutine that calls onEvent for each event. The caller must close the queue.
@@ -48,7 +52,7 @@ func startEventQueue(onEvent func(*maillog.Event)) *eventQueue {
 	return q
 }
 
-// next returns the Event into which the next line is parsed.
+// next returns the Event into which the next line is parsed. It is the unused element after the end of the batch.
 func (q *eventQueue) next() *maillog.Event {
 	n := len(q.batch)
 	return &q.batch[:n+1][n]
@@ -69,11 +73,12 @@ func (q *eventQueue) submit() {
 	}
 }
 
-// drain waits until the other goroutine is idle, and reports whether it has handled all events. It holds some back
-// after a jump in time.
+// drain waits until the other goroutine is idle, and reports whether all events have reached onEvent. They have not if
+// the filter is holding some back after a jump in the log's time.
 func (q *eventQueue) drain() bool {
 	q.full <- q.batch
 
+	// The other goroutine is idle once it has returned all batches.
 	var batches [numBatches][]maillog.Event
 	for i := range batches {
 		batches[i] = <-q.free

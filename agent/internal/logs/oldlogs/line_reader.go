@@ -38,6 +38,7 @@ func newLineReader(r io.Reader) *lineReader {
 // next returns the next line without its line terminator, truncated to maxLineLength bytes. The line is valid until the
 // next call. After the last line, next returns io.EOF or the error that ended the stream.
 func (lr *lineReader) next() ([]byte, error) {
+	// Discard the rest of an overlong line. The read below returns any other error again.
 	for lr.skipRest {
 		_, err := lr.text.ReadSlice('\n')
 		lr.skipRest = err == bufio.ErrBufferFull
@@ -49,7 +50,8 @@ func (lr *lineReader) next() ([]byte, error) {
 		line = line[:len(line)-1]
 	case err == bufio.ErrBufferFull:
 		lr.skipRest = true
-	case err != io.EOF || len(line) == 0: // after an error, the line may end in the middle of an IP address
+	case err == io.EOF && len(line) > 0: // the last line has no newline
+	default: // after a read error, the line is dropped, because it may end in the middle of an IP address
 		return nil, err
 	}
 

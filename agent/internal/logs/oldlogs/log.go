@@ -17,7 +17,11 @@ import (
 // headSize is the number of bytes at the start of a log that are inspected before it is read.
 const headSize = maxLineLength
 
-// A Log is an open log. Read it with either Next or Text.
+// A Log is an old log that an Opener has opened: a file, which may be compressed, or a stream such as standard input.
+// Read it with either Next or Text.
+//
+// Its lines may have a wrapper: grep may have put a file name before each, or a container runtime may have stored each
+// as a JSON record. After DetectWrapper, Next returns the lines without it.
 type Log struct {
 	Name    string
 	RefTime time.Time // timestamps without a year are placed in the twelve months before this time
@@ -28,17 +32,17 @@ type Log struct {
 	info   os.FileInfo       // nil unless the log is a regular file, which standard input may be too
 	closer io.Closer         // may be nil
 
-	openText func() (io.Reader, error)
-	onRead   func(n int) // may be nil
-	maxBytes int64       // limits the decompressed text unless it is 0
+	openText func() (io.Reader, error) // returns the decompressed text from its start
+	onRead   func(n int)               // called with the number of raw bytes after each read; may be nil
+	maxBytes int64                     // limits the decompressed text unless it is 0
 
 	lines      *lineReader // nil until the first line is read
 	lineNumber int         // number of the last line read
-	lineRef    time.Time   // reference time for the last line read
+	lineRef    time.Time   // takes the place of RefTime for the last line, because a record has its own time
 	skipped    error       // why the last line read yielded no log line; nil if it did
 
-	records   record.Options
-	unwrapper *maillog.Unwrapper // nil for a plain log
+	records   record.Options     // how to decode the lines if they turn out to be records
+	unwrapper *maillog.Unwrapper // nil if the lines have no wrapper
 }
 
 // readHead sets l.Head and l.openText.
@@ -50,7 +54,7 @@ func (l *Log) readHead(ctx context.Context) error {
 
 	head, _ := text.Peek(headSize) // an error recurs when the log is read
 	l.Head = bytes.Clone(head)
-	if l.file == nil {
+	if l.file == nil { // a stream cannot be rewound, so keep the reader, which still buffers the head
 		l.openText = func() (io.Reader, error) { return text, nil }
 	} else {
 		// Discard the decoder until the file is read, because it can take megabytes and hundreds of files may be open.
@@ -106,7 +110,8 @@ func (p progressReader) Read(b []byte) (int, error) {
 
 // CheckEncoding returns an error if the log is in UTF-16, which PowerShell's > operator writes.
 func (l *Log) CheckEncoding() error {
-	if !bytes.HasPrefix(l.Head, []byte("\xff\xfe")) && !bytes.HasPrefix(l.Head, []byte("\xfe\xff")) {
+	const littleEndianBOM, bigEndianBOM = "\xff\xfe", "\xfe\xff"
+	if !bytes.HasPrefix(l.Head, []byte(littleEndianBOM)) && !bytes.HasPrefix(l.Head, []byte(bigEndianBOM)) {
 		return nil
 	}
 	return &FormatError{"cannot read " + l.Name + ": UTF-16 is not supported", "iconv -f UTF-16 -t UTF-8 " + l.Name}
@@ -115,18 +120,19 @@ func (l *Log) CheckEncoding() error {
 // DetectWrapper detects whether grep or a container runtime has wrapped the lines. If so, Next removes the wrapper.
 func (l *Log) DetectWrapper(p *maillog.Parser, mta maillog.MTA) {
 	p.SwitchLog(l.Name, mta) // the log's formats are needed to detect its wrapper
-	l.unwrapper = p.DetectWrapper(l.Head, len(l.Head) < headSize, l.records)
+	isWholeLog := len(l.Head) < headSize
+	l.unwrapper = p.DetectWrapper(l.Head, isWholeLog, l.records)
 }
 
 // unwrap removes the wrapper of a line, and sets l.lineRef and l.skipped. It returns an empty line if there is no log
 // line inside.
-func (l *Log) unwrap(b []byte) []byte {
+func (l *Log) unwrap(raw []byte) []byte {
 	if l.unwrapper == nil {
 		l.lineRef = l.RefTime
-		return b
+		return raw
 	}
 
-	line, err := l.unwrapper.Unwrap(b, l.RefTime)
+	line, err := l.unwrapper.Unwrap(raw, l.RefTime)
 	l.lineRef = line.RefTime
 	l.skipped = err
 	return line.Text

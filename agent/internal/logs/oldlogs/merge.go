@@ -8,11 +8,15 @@ import (
 	"time"
 )
 
+// This file reads several logs as one, in chronological order. Rotated files such as mail.log.2 and mail.log.1 follow
+// each other, whereas the logs of Postfix and Dovecot overlap. A log is waiting until the merge reaches its first
+// timestamp, and is then active. Only active logs are read, and timestamps are parsed only if there is a choice.
+
 // A cursor is a log with its position in the merge.
 type cursor struct {
 	*Log
 	firstTime time.Time // first timestamp in the log's head, or zero
-	position  *Position
+	position  *Position // how many of its lines have been passed to the callbacks
 
 	line     []byte // line that has been read but not parsed, if hasLine is true
 	hasLine  bool
@@ -22,10 +26,11 @@ type cursor struct {
 	notedSkips []error // reasons for skipped records that have been reported
 }
 
-// inspectHead detects the wrapper of a log and sets its firstTime field.
+// inspectHead detects whether grep or a container runtime has wrapped the lines of a log. It also sets c.firstTime, if
+// that is needed to sort the logs or to choose the year.
 func (r *reader) inspectHead(c *cursor) {
 	c.DetectWrapper(r.opts.Parser, r.opts.MTA)
-	needsSorting := len(r.opts.Files) > 1 && c.Name != "-"
+	needsSorting := len(r.opts.Files) > 1 && c.Name != stdinName
 	if r.opts.Year == 0 && !needsSorting {
 		return
 	}
@@ -43,7 +48,7 @@ func (r *reader) inspectHead(c *cursor) {
 // compareFirstTimes orders logs by their first timestamp. Logs without one come last.
 func compareFirstTimes(a, b *cursor) int {
 	if a.firstTime.IsZero() || b.firstTime.IsZero() {
-		return b.firstTime.Compare(a.firstTime)
+		return b.firstTime.Compare(a.firstTime) // reversed, because the zero time is before all others
 	}
 	return a.firstTime.Compare(b.firstTime)
 }
@@ -59,25 +64,26 @@ func (r *reader) merge(ctx context.Context, waiting []*cursor) error {
 		}
 
 		nextIsDated := len(waiting) > 0 && !waiting[0].firstTime.IsZero()
-		c, err := r.oldest(active, nextIsDated || len(active) > 1)
+		needsTime := nextIsDated || len(active) > 1
+		c, err := r.oldest(active, needsTime)
 		switch {
-		case err != nil:
+		case err != nil: // c has ended
 			if err != io.EOF && !r.tolerate(ctx, err) {
 				return err
 			}
 			c.Close()
 			active = slices.DeleteFunc(active, func(other *cursor) bool { return other == c })
-		case nextIsDated && !c.lineTime.Before(waiting[0].firstTime):
+		case nextIsDated && !c.lineTime.Before(waiting[0].firstTime): // the next log may have an older line
 			active = append(active, waiting[0])
 			waiting = waiting[1:]
 		default:
 			c.hasLine = false
 			r.parseLine(c)
-			if r.opts.OnProgress == nil || r.lineCount%progressInterval != 0 {
-				continue
-			}
-			if r.events.drain() {
-				r.reportProgress()
+			isProgressDue := r.opts.OnProgress != nil && r.lineCount%progressInterval == 0
+			if isProgressDue {
+				if allHandled := r.events.drain(); allHandled {
+					r.reportProgress()
+				}
 			}
 		}
 	}

@@ -11,6 +11,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
+// stdinName is the name that stands for standard input.
+const stdinName = "-"
+
 // An Opener opens logs by name. The zero value opens only files.
 type Opener struct {
 	Stdin io.Reader // the log with the name "-"
@@ -27,7 +30,8 @@ type Opener struct {
 	Now  time.Time
 }
 
-// Open opens a log and reads its head. Reading the log fails once ctx is done. The caller must close the log.
+// Open opens a log and reads its first bytes, which become Log.Head. Reading the log fails once ctx is done. The caller
+// must close the log.
 func (o *Opener) Open(ctx context.Context, name string) (*Log, error) {
 	l := &Log{Name: name, RefTime: o.Now}
 	l.records = record.Options{Program: o.Programs[name], Trusted: o.Streams[name] != nil}
@@ -50,7 +54,8 @@ func (o *Opener) Open(ctx context.Context, name string) (*Log, error) {
 	return l, nil
 }
 
-// openRaw opens the source of the log's undecoded bytes.
+// openRaw opens the source of the log's undecoded bytes. It sets l.file for a regular file, and l.stream for anything
+// that can be read only once.
 func (o *Opener) openRaw(l *Log) error {
 	if open := o.Streams[l.Name]; open != nil {
 		stream, err := open()
@@ -66,7 +71,7 @@ func (o *Opener) openRaw(l *Log) error {
 
 // openFile opens standard input or a file of any type.
 func (o *Opener) openFile(l *Log) error {
-	if l.Name == "-" && o.Stdin != nil {
+	if l.Name == stdinName && o.Stdin != nil {
 		l.stream = o.Stdin
 		l.info = regularFileInfo(o.Stdin)
 		return nil

@@ -24,7 +24,8 @@ func (p Position) belongsTo(head []byte) bool {
 	return p.HeadSize > 0 && p.HeadSize <= len(head) && headSum(head[:p.HeadSize]) == p.HeadSum
 }
 
-// assignPositions gives each log its position from Options.Resume, or else a new one.
+// assignPositions gives each log its position from Options.Resume, or else a new one. A position whose log is absent
+// stays in r.positions, so that it is still reported.
 func (r *reader) assignPositions(logs []*cursor) {
 	// The whole text of one log can be the start of another, so the longest heads are matched first.
 	resume := slices.Clone(r.opts.Resume)

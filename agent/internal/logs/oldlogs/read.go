@@ -69,14 +69,14 @@ type Line struct {
 // reader holds the state of one call of Read.
 type reader struct {
 	opts   Options
-	opened []*cursor
-	events *eventQueue
+	opened []*cursor   // all logs that must be closed
+	events *eventQueue // leads to OnEvent
 
-	current   *cursor // log of the last parsed line
-	line      Line    // argument of OnLine, reused for each line
-	isRepeat  bool    // an earlier call of Read has passed the current line to the callbacks
-	lineCount int
-	positions []*Position
+	current   *cursor     // log of the last parsed line
+	line      Line        // argument of OnLine, reused for each line
+	isRepeat  bool        // an earlier call of Read has passed the current line to the callbacks
+	lineCount int         // lines parsed, in all logs
+	positions []*Position // what OnProgress receives
 }
 
 // Read parses logs in chronological order and returns the number of lines. Rotated logs are read in sequence, oldest
@@ -104,6 +104,7 @@ func Read(ctx context.Context, opts Options) (lines int, err error) {
 		return 0, err
 	}
 
+	// Put the logs in order, and find out where an earlier call has stopped in each.
 	if opts.Year != 0 {
 		r.alignYears(logs)
 	}
@@ -177,6 +178,8 @@ func (r *reader) startProgress(logs []*cursor) {
 // parseLine parses c.line and passes it to the callbacks.
 func (r *reader) parseLine(c *cursor) {
 	r.lineCount++
+
+	// A line that an earlier call has passed to the callbacks is parsed only for the parser's state.
 	r.isRepeat = c.lineNumber <= c.position.Lines
 	c.position.Lines = max(c.position.Lines, c.lineNumber)
 
@@ -187,13 +190,15 @@ func (r *reader) parseLine(c *cursor) {
 	}
 	r.noteProblems(c)
 
+	// The parser can hold an event back until later lines have completed it. Deliver those that are due before this
+	// line. r.events.next returns the place for an event, which is reused unless deliver submits it.
 	for r.opts.Parser.HasHeldEvents() {
 		e := r.events.next()
-		held := r.opts.Parser.ReleaseBefore(c.line, c.lineRef, e)
-		if held == nil {
+		heldLine := r.opts.Parser.ReleaseBefore(c.line, c.lineRef, e)
+		if heldLine == nil {
 			break
 		}
-		r.deliver(held, e)
+		r.deliver(heldLine, e)
 	}
 
 	e := r.events.next()
@@ -224,12 +229,12 @@ func (r *reader) releaseAll() {
 	r.isRepeat = false
 	for r.opts.Parser.HasHeldEvents() {
 		e := r.events.next()
-		held := r.opts.Parser.ReleaseAt(time.Time{}, e)
-		r.deliver(held, e)
+		heldLine := r.opts.Parser.ReleaseAt(time.Time{}, e)
+		r.deliver(heldLine, e)
 	}
 }
 
-// deliver passes a line to the callbacks. Its event e is nil or the result of r.events.next.
+// deliver passes a line to OnLine, and queues its event for OnEvent. The event e is nil or the result of r.events.next.
 func (r *reader) deliver(text []byte, e *maillog.Event) {
 	if r.isRepeat {
 		return
@@ -254,6 +259,7 @@ func (r *reader) tolerate(ctx context.Context, err error) bool {
 	return true
 }
 
+// notef passes a message to OnNote.
 func (r *reader) notef(format string, args ...any) {
 	if r.opts.OnNote != nil {
 		r.opts.OnNote(fmt.Sprintf(format, args...))

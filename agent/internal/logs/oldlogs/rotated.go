@@ -36,6 +36,7 @@ func Predecessors(log string) []string {
 	return paths
 }
 
+// listRotated implements Rotated and Predecessors. isRotated selects the files; see Location.rotatedFiles.
 func listRotated(logs []string, since time.Time, isRotated func(name, base string) bool) (paths []string, err error) {
 	modTimes := map[string]time.Time{}
 	for _, log := range logs {
@@ -66,6 +67,8 @@ func Locations(log string) []Location {
 	return slices.Compact(locations)
 }
 
+// rotatedFiles returns the regular files in l.Dir for which isRotated returns true. isRotated receives a file's name
+// without a compression extension, and l.Base: for mail.log.2.gz, these are "mail.log.2" and "mail.log".
 func (l Location) rotatedFiles(isRotated func(name, base string) bool) (files []fs.FileInfo, err error) {
 	entries, err := ReadDir(l.Dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -95,9 +98,11 @@ func RotationSuffix(name, base string) string {
 		return suffix
 	}
 
+	// For mail-20260131.log, compare the stem mail-20260131 with mail.
 	ext := filepath.Ext(base)
-	stem, ok := strings.CutSuffix(name, ext)
-	if !ok || strings.Trim(ext, ".0123456789") == "" {
+	stem, sameExt := strings.CutSuffix(name, ext)
+	hasRealExt := strings.Trim(ext, ".0123456789") != "" // neither absent nor a number
+	if !sameExt || !hasRealExt {
 		return ""
 	}
 	suffix := TrailingRotationSuffix(stem, strings.TrimSuffix(base, ext))
@@ -106,7 +111,8 @@ func RotationSuffix(name, base string) string {
 	}
 
 	digits := len(suffix) - strings.Count(suffix, ".") - strings.Count(suffix, "-") - strings.Count(suffix, "_")
-	if _, ok := RotationNumber(suffix); ok || digits >= 6 {
+	const minDateDigits = len("260131")
+	if _, isNumber := RotationNumber(suffix); isNumber || digits >= minDateDigits {
 		return suffix
 	}
 	return ""
@@ -123,6 +129,7 @@ func TrailingRotationSuffix(name, base string) string {
 	if s := suffix[1:]; s == "old" || s == "prev" {
 		return suffix
 	}
+	// Any other suffix must be a number or a time.
 	if strings.Trim(suffix, "0123456789.-_:TZ") != "" || !strings.ContainsAny(suffix, "0123456789") {
 		return ""
 	}
@@ -132,7 +139,7 @@ func TrailingRotationSuffix(name, base string) string {
 // RotationNumber returns N for a suffix of the form ".N". With logrotate, newsyslog and savelog, a higher number means
 // an older file.
 func RotationNumber(suffix string) (int, bool) {
-	if len(suffix) > 5 || !strings.HasPrefix(suffix, ".") {
+	if len(suffix) > len(".9999") || !strings.HasPrefix(suffix, ".") { // a longer number may be a date
 		return 0, false
 	}
 	n, err := strconv.Atoi(suffix[1:])

@@ -10,8 +10,8 @@ import (
 
 var errLimitReached = errors.New("size limit reached")
 
-// limitSize returns the most recently written logs that hold Options.MaxBytes of text. Of the log that crosses the
-// limit, only the start will be read.
+// limitSize returns the most recently written logs that together hold Options.MaxBytes of text, oldest first. It sets
+// maxBytes in each, so that of the log that crosses the limit, only the start will be read.
 //
 // Sizes are measured by decompressing, because most formats do not record them reliably. If ctx has a deadline,
 // measuring stops after a third of the time, which leaves enough time to decompress the same text again and parse it.

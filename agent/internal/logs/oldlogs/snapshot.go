@@ -14,11 +14,11 @@ var errShrunk = errors.New("the file was truncated while it was being read")
 // each regular file open and remembers its size. The zero value is ready for use, and must be closed afterwards. A
 // Snapshot is not safe for concurrent use.
 type Snapshot struct {
-	files   map[string]snapshotFile
+	files   map[string]snapshotFile // by name
 	closers []io.Closer
 }
 
-// snapshotFile is the result of opening a name again.
+// snapshotFile is what later attempts to open a name return: the content of the file, or an error.
 type snapshotFile struct {
 	content *io.SectionReader
 	info    os.FileInfo
@@ -47,12 +47,13 @@ func (s *Snapshot) open(l *Log, openFile func(*Log) error) error {
 		s.files[l.Name] = snapshotFile{err: err}
 		return err
 	}
-	if l.file == nil {
+	if l.file == nil { // a stream can be read now, but not again
 		err := hint.New("save the log to a file first", "cannot read %s twice: not a regular file", l.Name)
 		s.files[l.Name] = snapshotFile{err: err}
 		return nil
 	}
 
+	// Take over the file, so that closing l leaves it open, and limit it to its current size.
 	s.closers = append(s.closers, l.closer)
 	l.closer = nil
 	l.file = io.NewSectionReader(shrinkDetector{l.file}, 0, l.info.Size())

@@ -13,7 +13,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
-// Block is a section of a log that consists of complete lines.
+// Block is a section of a log that consists of complete lines, oldest first.
+//
+// A mail server logs one session in several lines, and a parser needs the earlier ones to understand the later ones.
+// Blocks come newest first, so each one also carries some of the lines that precede it.
 type Block struct {
 	InputID   string // ID of the input that the block comes from
 	Preceding []byte // lines just before Text, parsed only for session context
@@ -21,8 +24,9 @@ type Block struct {
 	Size      int  // size of the block in the log, in bytes
 	Relevant  bool // the block may contain a match; see Backward
 
+	// A reference time supplies the year and the zone for a timestamp that lacks them, such as "Jan 31 12:00:00".
 	refTime time.Time // time of the last write to the log
-	// If the lines were decoded from records, each has its own reference time.
+	// If the lines were decoded from the records of a container or the journal, each has its own reference time.
 	precedingRefTimes, textRefTimes []time.Time
 }
 
@@ -65,9 +69,11 @@ func decodeAll[R any](records iter.Seq[R], decode func(R) (record.Line, error)) 
 // each log in turn. The blocks within a compressed file come oldest first. A block is valid until the next one is
 // yielded.
 //
-// isRelevant reports whether a block's raw text may contain a match. Of an irrelevant block of records, only the first
-// lines are yielded, because decoding is slow. The second result lists the inputs that cannot be reread, such as
-// sockets. onError is called during the iteration for each log that cannot be read to its end; it may be nil.
+// isRelevant reports whether a block's raw text may contain a match. If a file holds a container's records, only the
+// first lines of an irrelevant block are yielded, because decoding is slow.
+//
+// unread lists the IDs of the inputs that cannot be reread, such as sockets. onError is called during the iteration for
+// each log that cannot be read to its end; it may be nil.
 func Backward(
 	ctx context.Context, inputs []stream.Input, isRelevant func(raw []byte) bool, onError func(error),
 ) (blocks iter.Seq[Block], unread []string) {
@@ -98,7 +104,7 @@ func reverseReaders(
 		return logs, len(logs) > 0
 	}
 
-	f := reverseFileReader{
+	reader := reverseFileReader{
 		ctx:        ctx,
 		id:         in.ID(),
 		paths:      files,
@@ -107,9 +113,9 @@ func reverseReaders(
 		program:    ContainerProgram(in),
 	}
 	if in, ok := in.(interface{ FileOptions() tail.FileOptions }); ok {
-		f.parseTimestamp = in.FileOptions().ParseTimestamp
+		reader.parseTimestamp = in.FileOptions().ParseTimestamp
 	}
-	return append(logs, f.blocks), f.isReadable()
+	return append(logs, reader.blocks), reader.isReadable()
 }
 
 // interleave yields one block from each log in turn.

@@ -26,14 +26,16 @@ const (
 	irrelevantHeadSize   = 16 << 10  // enough records to tell when a block starts
 )
 
-// reverseFileReader reads log files and their rotated files backwards.
+// reverseFileReader reads log files and their rotated files backwards, in blocks of a few megabytes. For mail.log, it
+// yields the last block of that file first, works back to its start, and continues with mail.log.1. A compressed file
+// cannot be read from its end, so its blocks come oldest first.
 type reverseFileReader struct {
-	ctx            context.Context // context of the current search
-	id             string
-	paths          []string
-	isRelevant     func(raw []byte) bool
-	onError        func(error)
-	program        string // program that the container runs, for container logs
+	ctx            context.Context       // context of the current search
+	id             string                // ID of the input that the files belong to
+	paths          []string              // the input's current files, most recently written first
+	isRelevant     func(raw []byte) bool // reports whether a block may contain a match
+	onError        func(error)           // called for each file that cannot be read to its end
+	program        string                // program that the container runs, for container logs
 	parseTimestamp stream.TimestampFunc
 }
 
@@ -81,8 +83,8 @@ func (f *reverseFileReader) scanFile(path string, yield func(Block) bool) error 
 	defer file.Close()
 
 	isCompressed := oldlogs.IsCompressed(path)
-	var format *record.Format
-	pass := func(preceding, text []byte) bool {
+	var format *record.Format // plain lines or a container's records; detected with the first block
+	yieldBlock := func(preceding, text []byte) bool {
 		if format == nil {
 			head := text // a compressed file is read from its start
 			if !isCompressed {
@@ -106,12 +108,13 @@ func (f *reverseFileReader) scanFile(path string, yield func(Block) bool) error 
 	}
 
 	if isCompressed {
-		return scanCompressed(f.ctx, file, path, pass)
+		return scanCompressed(f.ctx, file, path, yieldBlock)
 	}
-	return scanBackward(file, fi.Size(), pass)
+	return scanBackward(file, fi.Size(), yieldBlock)
 }
 
-// decode replaces the records of a block with their lines.
+// decode replaces the container's records in a block with their lines. Decoding is slow, so of an irrelevant block it
+// keeps only the start, which shows how far back the search has got.
 func (f *reverseFileReader) decode(b *Block, format record.Format) {
 	if !b.Relevant {
 		b.Preceding = nil
@@ -124,8 +127,13 @@ func (f *reverseFileReader) decode(b *Block, format record.Format) {
 	b.Text, b.textRefTimes = decodeAll(bytes.Lines(b.Text), decode)
 }
 
-// scanBackward reads f from the end and calls yield for each block of whole lines. lead holds the lines before it.
-func scanBackward(f io.ReaderAt, end int64, yield func(lead, text []byte) bool) error {
+// scanBackward reads f backwards from the offset end, and calls yield for each block of whole lines. preceding holds
+// the lines before the block. They are read again as the end of the next block:
+//
+//	| partial line | preceding | text |
+//	^ start                    ^      ^ end
+//	                           the next block's end
+func scanBackward(f io.ReaderAt, end int64, yield func(preceding, text []byte) bool) error {
 	buf := make([]byte, min(end, precedingContextSize+blockSize))
 	for end > 0 {
 		start := max(0, end-int64(len(buf)))
@@ -134,19 +142,19 @@ func scanBackward(f io.ReaderAt, end int64, yield func(lead, text []byte) bool) 
 			return err
 		}
 
-		b := buf[:n]
-		lead := 0
+		lines := buf[:n]
+		precedingSize := 0
 		if start > 0 {
-			b = b[bytes.IndexByte(b, '\n')+1:] // skip the partial first line
-			lead = nextLineStart(b, precedingContextSize)
+			lines = lines[bytes.IndexByte(lines, '\n')+1:] // skip the partial first line
+			precedingSize = nextLineStart(lines, precedingContextSize)
 		}
-
-		if !yield(b[:lead], b[lead:]) {
+		text := lines[precedingSize:]
+		if !yield(lines[:precedingSize], text) {
 			return errScanStopped
 		}
-		// The next block ends where this block's text starts.
-		end = start + int64(n-len(b)+lead)
-		if lead == 0 {
+
+		end = start + int64(n-len(text))
+		if precedingSize == 0 {
 			end = start // reached the start of the file, or a line as long as a block
 		}
 	}
@@ -164,27 +172,29 @@ func nextLineStart(b []byte, at int) int {
 	return 0
 }
 
-// scanCompressed decompresses f from the start and calls yield for each block of whole lines.
-func scanCompressed(ctx context.Context, f *os.File, name string, yield func(lead, text []byte) bool) error {
+// scanCompressed decompresses f from the start and calls yield for each block of whole lines, and the lines before it.
+func scanCompressed(ctx context.Context, f *os.File, name string, yield func(preceding, text []byte) bool) error {
 	in, err := oldlogs.Decompress(ctx, f, name)
 	if err != nil {
 		return err
 	}
 
 	buf := make([]byte, precedingContextSize+blockSize)
-	lead := 0 // size of the lines at the start of buf that have been yielded before
-	have := 0 // number of bytes in buf
+	precedingSize := 0 // size of the lines at the start of buf that have been yielded before
+	filled := 0        // number of bytes in buf
 	for {
-		n, err := io.ReadFull(in, buf[have:])
-		have += n
-		whole := bytes.LastIndexByte(buf[:have], '\n') + 1
+		n, err := io.ReadFull(in, buf[filled:])
+		filled += n
+
+		// The block ends after the last complete line. The rest stays in buf for the next block.
+		textEnd := bytes.LastIndexByte(buf[:filled], '\n') + 1
 		atEnd := err == io.EOF || err == io.ErrUnexpectedEOF
-		isOverlong := err == nil && whole <= lead // a line is as long as a block
+		isOverlong := err == nil && textEnd <= precedingSize // a line is as long as a block
 		if atEnd || isOverlong {
-			whole = have
+			textEnd = filled
 		}
 
-		if whole > lead && !yield(buf[:lead], buf[lead:whole]) {
+		if textEnd > precedingSize && !yield(buf[:precedingSize], buf[precedingSize:textEnd]) {
 			return errScanStopped
 		}
 		if atEnd {
@@ -195,11 +205,11 @@ func scanCompressed(ctx context.Context, f *os.File, name string, yield func(lea
 		}
 
 		// Keep the last lines as the context of the next block.
-		from := nextLineStart(buf[:whole], max(0, whole-precedingContextSize))
-		if from == 0 {
-			from = whole
+		keepFrom := nextLineStart(buf[:textEnd], max(0, textEnd-precedingContextSize))
+		if keepFrom == 0 {
+			keepFrom = textEnd
 		}
-		lead = whole - from
-		have = copy(buf, buf[from:have])
+		precedingSize = textEnd - keepFrom
+		filled = copy(buf, buf[keepFrom:filled])
 	}
 }

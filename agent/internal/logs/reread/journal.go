@@ -17,6 +17,7 @@ const (
 )
 
 // readJournalBackward yields a journal's lines in blocks, newest block first. It skips records from untrusted users.
+// The records that precede one block, and give a parser its context, are also the newest records of the next block.
 func readJournalBackward(
 	ctx context.Context, j *journal.Input, isRelevant func([]byte) bool, onError func(error),
 ) iter.Seq[Block] {

@@ -14,9 +14,12 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 )
 
-// RetainedLogs returns the files, newest first, and the journals that still hold lines of an input. Rotated files are
-// included if they were written after the given time. It returns nothing for an input that retains no lines, such as a
-// socket. If a directory cannot be listed, it returns the error along with the logs that it has found.
+// RetainedLogs returns the files, newest first, and the journals that still hold lines of an input. For the input
+// file:/var/log/mail.log, these may be mail.log, mail.log.1 and mail.log.2.gz. Rotated files are included if they were
+// written after the given time.
+//
+// It returns nothing for an input that retains no lines, such as a socket. If a directory cannot be listed, it returns
+// the error along with the logs that it has found.
 func RetainedLogs(in stream.Input, after time.Time) (files []string, journals []*journal.Input, err error) {
 	logs, journals := backingLogs(in)
 	for _, log := range logs {
@@ -34,7 +37,7 @@ func RetainedLogs(in stream.Input, after time.Time) (files []string, journals []
 	return files, journals, err
 }
 
-// RotatedLogs returns those files of RetainedLogs that the input does not read at its first start.
+// RotatedLogs returns only the rotated files of RetainedLogs. The input itself does not read them at its first start.
 func RotatedLogs(in stream.Input, after time.Time) ([]string, error) {
 	logs, _ := backingLogs(in)
 	return oldlogs.Rotated(logs, after)
