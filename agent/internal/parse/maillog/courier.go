@@ -7,8 +7,9 @@ import (
 )
 
 // courierParser parses Courier's log lines. It also parses Cyrus logins, because Cyrus uses the same syslog tags.
-// Courier logs a client as ip=[::ffff:192.0.2.1] (imapd, pop3d) or relay=::ffff:192.0.2.1 (courieresmtpd). Logins are
-// parsed in courier_login.go.
+// Courier logs a client as ip=[::ffff:192.0.2.1] (imapd, pop3d) or relay=::ffff:192.0.2.1 (courieresmtpd).
+// The client controls its HELO name, the sender, the recipients and its commands.
+// Logins are parsed in courier_login.go.
 type courierParser struct {
 	*commonState
 	daemons recent.LRU[uint64, courierDaemonLog] // at most maxSessions
@@ -17,20 +18,12 @@ type courierParser struct {
 	connections recent.LRU[uint64, struct{}]
 }
 
+// parse selects the parser for the daemon that wrote a line. It fills e and reports whether the line is an event.
 func (p *courierParser) parse(h *header, e *Event) bool {
 	tag := h.tag[lastIndex(h.tag, "/")+1:] // without the prefix of a tag such as cyrus/imap
 	switch string(tag) {
 	case "courieresmtpd", "esmtpd":
-		if !p.parseSMTP(h.msg, e) {
-			return false
-		}
-
-		// Check whether the recipient R in "from=<S>,to=<R>: ..." is a spamtrap.
-		envelope := textAfter(h.msg, "from=<")
-		if !isAutomatedSender(untilClosingAngle(envelope)) && p.traps.matchAfterMarker(envelope, courierToMarker) {
-			e.Kind = Trap
-		}
-		return true
+		return p.parseSMTPAndCheckTraps(h.msg, e)
 	case "courierd":
 		return p.parseQueueLine(h.msg, e)
 	case "courieresmtp", "courierlocal":
@@ -44,67 +37,85 @@ func (p *courierParser) parse(h *header, e *Event) bool {
 	return p.parseMailboxLine(h, tag, e)
 }
 
+// parseSMTPAndCheckTraps is like parseSMTP, but yields a Trap event if R in "from=<S>,to=<R>: ..." is a spamtrap.
+func (p *courierParser) parseSMTPAndCheckTraps(msg []byte, e *Event) bool {
+	if !p.parseSMTP(msg, e) {
+		return false
+	}
+
+	envelope := textAfter(msg, "from=<")
+	if !isAutomatedSender(untilClosingAngle(envelope)) && p.traps.matchAfterMarker(envelope, courierToMarker) {
+		e.Kind = Trap
+	}
+	return true
+}
+
 // parseSMTP parses these lines of courieresmtpd:
 //
 //	started,ip=[IP]
 //	error,relay=IP,[port=N,][ident=I,]{from=<S>,to=<R>: NNN text|msg="NNN text",cmd: TEXT}
+//
+// For example:
+//
+//	error,relay=::ffff:192.0.2.7,from=<a@example.net>,to=<x@example.org>: 550 User <x@example.org> unknown
 func (p *courierParser) parseSMTP(msg []byte, e *Event) bool {
-	if b, ok := cutPrefix(msg, "started,ip=["); ok {
+	if fields, ok := cutPrefix(msg, "started,ip=["); ok {
 		e.Kind = Connect
-		e.Source, _, ok = parseAddrUntil(b, "]")
+		e.Source, _, ok = parseAddrUntil(fields, "]")
 		return ok
 	}
 
-	b, ok := cutPrefix(msg, "error,relay=")
+	fields, ok := cutPrefix(msg, "error,relay=")
 	if !ok {
 		return false
 	}
-	if e.Source, b, ok = parseAddrUntil(b, ","); !ok {
+	if e.Source, fields, ok = parseAddrUntil(fields, ","); !ok {
 		return false
 	}
 
+	// Only the client's port identifies its session.
 	var session uint64
-	if port, ok := cutPrefix(b, "port="); ok {
-		if port, b, ok = cut(port, ","); !ok {
+	if port, ok := cutPrefix(fields, "port="); ok {
+		if port, fields, ok = cut(port, ","); !ok {
 			return false
 		}
 		session = p.queueKey(port)
 	}
-	if hasPrefix(b, "ident=") { // the ident reply is controlled by the client's host
-		i := index(b, ",from=<")
+	if hasPrefix(fields, "ident=") { // the ident reply is controlled by the client's host
+		i := index(fields, ",from=<")
 		if i < 0 {
-			i = index(b, `,msg="`)
+			i = index(fields, `,msg="`)
 		}
-		b = b[i+1:]
+		fields = fields[i+1:]
 	}
 
 	e.Kind = Other
-	if rest, ok := cutPrefix(b, `msg="`); ok {
+	if rest, ok := cutPrefix(fields, `msg="`); ok {
 		p.parseRejectedCommand(rest, e)
-	} else if rest, ok := cutPrefix(b, "from=<"); ok {
+	} else if rest, ok := cutPrefix(fields, "from=<"); ok {
 		p.parseRejectedEnvelope(rest, session, e)
 	}
 	return true
 }
 
 // parseRejectedEnvelope parses the end of a Courier error line, "S>,to=<R>: NNN text".
-func (p *courierParser) parseRejectedEnvelope(b []byte, session uint64, e *Event) {
+func (p *courierParser) parseRejectedEnvelope(text []byte, session uint64, e *Event) {
 	// The SMTP reply follows the last ">: ". The sender and recipient cannot contain that string, because most Courier
 	// versions replace special characters in them with spaces. Courier truncates an address of 128 bytes or more, and
 	// the reply then follows "...: " instead.
-	envelope, reply, ok := cutLast(b, ">: ")
+	envelope, reply, ok := cutLast(text, ">: ")
 	if !ok {
-		envelope, reply, ok = cut(b, "...: ")
+		envelope, reply, ok = cut(text, "...: ")
 	}
 	if !ok {
 		return
 	}
-	envelope = b[:len(envelope)+1] // with its closing bracket
+	envelope = text[:len(envelope)+1] // with its closing bracket
 
 	// If Courier truncated the recipient, to is nil, because many different recipients would otherwise get the same
 	// hash.
 	to := untilClosingAngle(textAfter(envelope, courierToMarker))
-	from := untilClosingAngle(b)
+	from := untilClosingAngle(text)
 
 	e.Kind = classifyCourierReply(reply)
 	if e.Kind == ProtocolError {
@@ -122,19 +133,19 @@ func (p *courierParser) parseRejectedEnvelope(b []byte, session uint64, e *Event
 
 // parseRejectedCommand parses the end of a Courier error line, `NNN text",cmd: TEXT`, which holds the SMTP reply and
 // the rejected command.
-func (p *courierParser) parseRejectedCommand(b []byte, e *Event) {
-	if hasPrefix(b, "535 Authentication rejected") { // the server does not offer AUTH
+func (p *courierParser) parseRejectedCommand(text []byte, e *Event) {
+	if hasPrefix(text, "535 Authentication rejected") { // the server does not offer AUTH
 		e.Kind = AuthFailure
 		e.PasswordUnchecked = true
 		return
 	}
 
-	e.Kind = classifyCourierReply(b)
-	if e.Kind == ProtocolError && isTransactionCommand(textAfter(b, `",cmd: `)) {
+	e.Kind = classifyCourierReply(text)
+	if e.Kind == ProtocolError && isTransactionCommand(textAfter(text, `",cmd: `)) {
 		e.Kind = Other
 	}
 
-	_, arguments, ok := cut(b, `",cmd: AUTH `)
+	_, arguments, ok := cut(text, `",cmd: AUTH `)
 	if !ok || e.Kind != AuthFailure {
 		return
 	}
@@ -156,10 +167,10 @@ func (p *courierParser) parseRejectedCommand(b []byte, e *Event) {
 // classifyCourierReply returns the event kind for the SMTP reply "NNN text".
 func classifyCourierReply(reply []byte) Kind {
 	code, text := splitReply(reply)
-	text = truncate(text, 512)
+	text = truncate(text, maxReasonLen)
 
 	switch {
-	case len(reply) < 4 || reply[0] == '4':
+	case isTemporaryOrEmpty(reply):
 		if containsFold(text, "greylist") {
 			return Greylisted
 		}
@@ -193,36 +204,40 @@ func classifyCourierReply(reply []byte) Kind {
 // parseQueueLine parses courierd's "newmsg,id=ID: ..." and the start of a delivery,
 // "started,id=ID,from=<S>,module=M,host=H,addr=<R>".
 func (p *courierParser) parseQueueLine(msg []byte, e *Event) bool {
-	if b, ok := cutPrefix(msg, "started,id="); ok {
-		return p.transit.enabled && p.parseDeliveryStart(b, e)
+	if rest, ok := cutPrefix(msg, "started,id="); ok {
+		return p.transit.enabled && p.parseDeliveryStart(rest, e)
 	}
 
-	b, ok := cutPrefix(msg, "newmsg,id=")
-	idLen := bytes.IndexAny(truncate(b, 80), ":,")
+	rest, ok := cutPrefix(msg, "newmsg,id=")
+	idLen := bytes.IndexAny(truncate(rest, 80), ":,")
 	if !ok || idLen < 0 {
 		return false
 	}
-	key := p.queueKey(b[:idLen])
+	key := p.queueKey(rest[:idLen])
 
-	isEvent := len(b) <= maxUntruncatedLen && p.parseNewMessage(b[idLen:], e)
+	isComplete := len(rest) <= maxUntruncatedLen
+	isEvent := isComplete && p.parseNewMessage(rest[idLen:], e)
+
+	// Remember the message for its delivery lines, which do not name the client.
 	if isEvent && p.transit.enabled {
 		p.transit.track(key, e, e.Submission)
 	}
 	if p.outgoing.enabled {
-		p.recordSender(key, b[idLen:], e)
+		p.recordSender(key, rest[idLen:], e)
 	}
 	return isEvent
 }
 
-// parseDeliveryStart parses "ID,from=<S>,module=M,host=H,addr=<R>".
-func (p *courierParser) parseDeliveryStart(b []byte, e *Event) bool {
-	id, b, ok := cut(b, ",from=<")
+// parseDeliveryStart parses "ID,from=<S>,module=M,host=H,addr=<R>", and attributes the recipient R to the client that
+// submitted the message.
+func (p *courierParser) parseDeliveryStart(text []byte, e *Event) bool {
+	id, text, ok := cut(text, ",from=<")
 	if !ok {
 		return false
 	}
 
 	message := p.transit.getUnexpired(p.queueKey(id), e.Time.Unix())
-	_, to, ok := cutLast(b, ",addr=<")
+	_, to, ok := cutLast(text, ",addr=<")
 	if message == nil || !ok {
 		return false
 	}
@@ -230,27 +245,28 @@ func (p *courierParser) parseDeliveryStart(b []byte, e *Event) bool {
 		return false // locally submitted mail has no client address
 	}
 
-	message.trapExempt = message.trapExempt || isAutomatedSender(untilClosingAngle(b))
+	message.trapExempt = message.trapExempt || isAutomatedSender(untilClosingAngle(text))
 	to = untilClosingAngle(to)
 	return p.emitRecipient(message, to, to, e)
 }
 
 // parseNewMessage parses "[, auth=USER]: dns; HELO (NAME [IP])" or "... ([IP])". The client controls HELO, so the
 // address is read from the end of the line, which Courier writes. The line must not have been truncated.
-func (p *courierParser) parseNewMessage(b []byte, e *Event) bool {
-	user, hasLogin := cutPrefix(b, ", auth=")
+func (p *courierParser) parseNewMessage(text []byte, e *Event) bool {
+	user, hasLogin := cutPrefix(text, ", auth=")
 	if hasLogin {
 		user = textBefore(user, ":")
-		b = b[len(", auth=")+len(user):]
+		text = text[len(", auth=")+len(user):]
 	}
 
-	b, isRemote := cutPrefix(b, ": dns; ")
-	b, isComplete := cutSuffix(b, "])")
-	head, addr, ok := cutLast(b, "[")
+	text, isRemote := cutPrefix(text, ": dns; ")
+	text, isComplete := cutSuffix(text, "])")
+	head, addr, ok := cutLast(text, "[")
 	if !isRemote || !isComplete || !ok {
 		return false
 	}
 
+	// Skip NAME backwards. The opening parenthesis must precede it.
 	if withName, ok := cutSuffix(head, " "); ok {
 		head = trimTrailing(withName, isHostByte)
 		if len(head) == len(withName) { // the space is not preceded by a host name

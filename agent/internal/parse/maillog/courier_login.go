@@ -4,7 +4,10 @@ import (
 	"net/netip"
 )
 
-// This file parses the login lines of Courier's imapd and pop3d, and guards against forged lines.
+// This file parses the login lines of Courier's imapd and pop3d, and guards against forged lines:
+//
+//	imapd: Connection, ip=[::ffff:192.0.2.7], port=[49152]
+//	imapd: LOGIN FAILED, user=anna, ip=[::ffff:192.0.2.7], port=[49152]
 //
 // These daemons log through courierlogger, which reads 511 bytes at a time. The rest of a longer line becomes a
 // separate line with the same tag and no continuation marker. A client with a 500-character login name can therefore
@@ -42,17 +45,18 @@ func (p *courierParser) connectionHash(tag []byte, a netip.Addr, port []byte) ui
 	return hash(hash(hash(p.seed^p.hostHash, tag), b[:]), port)
 }
 
-// parseMailboxLine parses a line from Courier's imapd or pop3d, or from Cyrus.
+// parseMailboxLine parses a line from Courier's imapd or pop3d, or from Cyrus. It fills e and reports whether the line
+// is an event. It also records whether the line may have been split, which decides whether the next one is trusted.
 func (p *courierParser) parseMailboxLine(h *header, tag []byte, e *Event) bool {
 	msg := h.msg
-	key := hash(p.seed^p.hostHash^uint64(h.logID), tag)
-	isCourier := p.daemons.Get(key) != nil || hasAnyPrefix(msg, "Connection, ip=[", "LOGIN")
+	daemonKey := hash(p.seed^p.hostHash^uint64(h.logID), tag)
+	isCourier := p.daemons.Get(daemonKey) != nil || hasAnyPrefix(msg, "Connection, ip=[", "LOGIN")
 	if !isCourier {
 		return p.parseCyrus(msg, e)
 	}
 
-	daemon := p.daemons.Touch(key, maxSessions)
-	trusted := !daemon.lastLineMaybeSplit
+	daemon := p.daemons.Touch(daemonKey, maxSessions)
+	startIsTrusted := !daemon.lastLineMaybeSplit
 	daemon.lastLineMaybeSplit = len(msg)+h.trimmedSpaces >= minTruncatedCourierLen
 
 	switch {
@@ -60,12 +64,12 @@ func (p *courierParser) parseMailboxLine(h *header, tag []byte, e *Event) bool {
 		return false
 
 	case hasPrefix(msg, "LOGIN"):
-		return p.parseLogin(tag, msg, daemon, trusted, e)
+		return p.parseLogin(tag, msg, daemon, startIsTrusted, e)
 
 	case hasPrefix(msg, "Connection, ip=["):
 		addr, port, rest, ok := parseCourierAddrPort(msg[len("Connection, "):])
 		daemon.lastLineMaybeSplit = !ok || len(rest) > 0
-		if daemon.lastLineMaybeSplit || !trusted {
+		if daemon.lastLineMaybeSplit || !startIsTrusted {
 			return false
 		}
 
@@ -80,7 +84,7 @@ func (p *courierParser) parseMailboxLine(h *header, tag []byte, e *Event) bool {
 		daemon.lastLineMaybeSplit = !ok || !endsOrContinuesWith(rest, ", time=")
 		e.Kind = Disconnect
 		e.Source = addr
-		return trusted && !daemon.lastLineMaybeSplit
+		return startIsTrusted && !daemon.lastLineMaybeSplit
 	}
 	return false
 }
@@ -91,7 +95,8 @@ func (p *courierParser) parseMailboxLine(h *header, tag []byte, e *Event) bool {
 //	LOGIN, user=U, ip=[IP][, port=[N]][, protocol=P][, stls=1]
 //
 // The client controls U but nothing after it. The last ip= is therefore used, and only known fields may follow it.
-func (p *courierParser) parseLogin(tag, msg []byte, daemon *courierDaemonLog, trusted bool, e *Event) bool {
+// startIsTrusted is false if this line may be the remainder of the previous one.
+func (p *courierParser) parseLogin(tag, msg []byte, daemon *courierDaemonLog, startIsTrusted bool, e *Event) bool {
 	daemon.lastLineMaybeSplit = true // until the line proves to be complete
 	failed := hasPrefix(msg, "LOGIN FAILED, ")
 	if !failed && !hasPrefix(msg, "LOGIN, user=") {
@@ -112,6 +117,7 @@ func (p *courierParser) parseLogin(tag, msg []byte, daemon *courierDaemonLog, tr
 		return false
 	}
 
+	// The line must be about a connection that the daemon has logged.
 	connection := p.connectionHash(tag, addr, port)
 	if daemon.logsConnections && p.connections.Get(connection) == nil {
 		connection = p.connectionHash(tag, addr, nil) // older versions log the port only for a successful login
@@ -121,7 +127,7 @@ func (p *courierParser) parseLogin(tag, msg []byte, daemon *courierDaemonLog, tr
 	}
 
 	daemon.lastLineMaybeSplit = false
-	if !trusted {
+	if !startIsTrusted {
 		return false
 	}
 
@@ -141,17 +147,17 @@ func (p *courierParser) parseLogin(tag, msg []byte, daemon *courierDaemonLog, tr
 }
 
 // parseCourierAddrPort parses "ip=[IP][, port=[N]]". port is empty if it is absent.
-func parseCourierAddrPort(b []byte) (a netip.Addr, port, rest []byte, ok bool) {
-	if b, ok = cutPrefix(b, "ip=["); !ok {
+func parseCourierAddrPort(text []byte) (a netip.Addr, port, rest []byte, ok bool) {
+	if text, ok = cutPrefix(text, "ip=["); !ok {
 		return a, nil, nil, false
 	}
-	if a, b, ok = parseAddrUntil(b, "]"); !ok {
+	if a, text, ok = parseAddrUntil(text, "]"); !ok {
 		return a, nil, nil, false
 	}
 
-	b, hasPort := cutPrefix(b, ", port=[")
+	text, hasPort := cutPrefix(text, ", port=[")
 	if hasPort {
-		port, b, ok = cutWithin(b, "]", len("65535]"))
+		port, text, ok = cutWithin(text, "]", len("65535]"))
 	}
-	return a, port, b, ok
+	return a, port, text, ok
 }

@@ -1,36 +1,44 @@
 package maillog
 
+// This file parses the login lines of the Cyrus IMAP server:
+//
+//	badlogin: host.example.net [192.0.2.7] plaintext (anna) [SASL(-13): authentication failure: checkpass failed]
+//	login: host.example.net [192.0.2.7] anna PLAIN+TLS User logged in SESSIONID=<...>
+//
+// They yield an AuthFailure and an AuthSuccess event. The parse functions fill e and report whether the line is an
+// event.
+
 // parseCyrus parses "badlogin: NAME [IP] MECH ..." and "login: NAME [IP] USER MECH User logged in...". NAME comes from
 // a PTR record, and the C library accepts only valid host names there. Early versions omit the space after it. No other
 // client-controlled text precedes the address. For the format used since 3.13, see parseCyrusEvent.
 func (s *commonState) parseCyrus(msg []byte, e *Event) bool {
-	if b, ok := cutPrefix(msg, "event=login."); ok {
-		return s.parseCyrusEvent(b, e)
+	if text, ok := cutPrefix(msg, "event=login."); ok {
+		return s.parseCyrusEvent(text, e)
 	}
 
-	b, ok := cutAnyPrefix(msg, "badlogin: ", "login: ")
+	text, ok := cutAnyPrefix(msg, "badlogin: ", "login: ")
 	if !ok {
 		return false
 	}
-	if name, rest := cutHostName(b); len(name) > 0 {
-		b = trimPrefix(rest, " ")
+	if name, rest := cutHostName(text); len(name) > 0 {
+		text = trimPrefix(rest, " ")
 	}
-	if e.Source, b, ok = parseBracketedAddr(b); !ok {
+	if e.Source, text, ok = parseBracketedAddr(text); !ok {
 		return false
 	}
-	rest, ok := cutPrefix(b, " ")
+	details, ok := cutPrefix(text, " ")
 	if !ok {
 		return false
 	}
 
 	if hasPrefix(msg, "login: ") {
 		e.Kind = AuthSuccess
-		s.setLogin(firstWord(rest), e)
-		return contains(rest, " User logged in")
+		s.setLogin(firstWord(details), e)
+		return contains(details, " User logged in")
 	}
 
-	s.step.mechanism = firstWord(rest)
-	user, reason := splitCyrusFailure(rest)
+	s.step.mechanism = firstWord(details)
+	user, reason := splitCyrusFailure(details)
 	e.Kind, e.Fault = classifyCyrusReason(reason)
 	if e.Kind == AuthFailure && len(user) > 0 {
 		s.setLogin(user, e)
@@ -49,41 +57,43 @@ func (s *commonState) parseCyrus(msg []byte, e *Event) bool {
 //
 // REASON may start with "SASL(-N): ". The client controls USER and MECH, and part of REASON if USER is -notset-. The
 // name of a nonexistent user may contain any text.
-func splitCyrusFailure(b []byte) (user, reason []byte) {
-	if hasSuffix(trimSuffix(b, "]"), noMechanismReason) {
+func splitCyrusFailure(text []byte) (user, reason []byte) {
+	if hasSuffix(trimSuffix(text, "]"), noMechanismReason) {
 		return nil, []byte(noMechanismReason)
 	}
 
-	mechanism, b, _ := cut(b, " ")
-	b, inParens := cutPrefix(b, "(")
-	user, isInvalidUser := cutSuffix(b, " invalid user")
+	mechanism, text, _ := cut(text, " ")
+	text, inParens := cutPrefix(text, "(")
+	user, isInvalidUser := cutSuffix(text, " invalid user")
 
 	switch {
 	case string(mechanism) == "APOP":
-		return nil, textAfter(b, ") ")
+		return nil, textAfter(text, ") ")
 	case isInvalidUser && inParens:
 		return trimSuffix(user, ")"), nil
 	case isInvalidUser:
 		return user, nil
-	case inParens && hasPrefix(b, "-notset-) ["):
-		return nil, textAfter(b, ") [")
+	case inParens && hasPrefix(text, "-notset-) ["):
+		return nil, textAfter(text, ") [")
 	case inParens:
-		if user, reason, ok := cutLast(b, ") ["); ok {
+		if user, reason, ok := cutLast(text, ") ["); ok {
 			return user, reason
 		}
 		return nil, nil
 	case hasPrefix(mechanism, "plaintext"):
-		if i := lastIndex(b, " SASL("); i >= 0 {
-			return b[:i], b[i+1:]
+		if i := lastIndex(text, " SASL("); i >= 0 {
+			return text[:i], text[i+1:]
 		}
 		return nil, nil
 	}
-	return nil, trimPrefix(b, "[")
+	return nil, trimPrefix(text, "[")
 }
 
+// noMechanismReason is logged if the client asks for a mechanism that the server does not offer.
 const noMechanismReason = "no mechanism available"
 
-// classifyCyrusReason returns AuthFailure for a failed login, or Other if no password was checked.
+// classifyCyrusReason returns AuthFailure for a failed login. If no password was checked, it returns Other and who
+// caused that.
 func classifyCyrusReason(reason []byte) (Kind, Fault) {
 	if hasPrefix(reason, "SASL(") {
 		_, reason, _ = cut(reason, "): ")
@@ -106,31 +116,31 @@ func classifyCyrusReason(reason []byte) (Kind, Fault) {
 //	good r.sessionid=ID r.clienthost=HOST u.username=U ...
 //
 // HOST is "NAME [IP]" in quotes, or [IP]. The text after it is client-controlled.
-func (n *nameHasher) parseCyrusEvent(b []byte, e *Event) bool {
-	b, failed := cutPrefix(b, "bad ")
+func (n *nameHasher) parseCyrusEvent(text []byte, e *Event) bool {
+	text, failed := cutPrefix(text, "bad ")
 	if !failed {
-		rest, isGood := cutPrefix(b, "good r.sessionid=")
+		rest, isGood := cutPrefix(text, "good r.sessionid=")
 		id, rest, ok := cutWithin(rest, " ", 256)
 		isPlainID := ok && len(id) > 0 && id[0] != '"'
 		if !isGood || !isPlainID {
 			return false
 		}
-		b = rest
+		text = rest
 	}
 
-	b, ok := parseCyrusHost(b, e)
+	text, ok := parseCyrusHost(text, e)
 	if !ok {
 		return false
 	}
-	b, quoted := cutPrefix(b, `"`)
-	user, rest := cutCyrusValue(b, quoted)
+	text, quoted := cutPrefix(text, `"`)
+	user, rest := cutCyrusValue(text, quoted)
 
 	e.Kind = AuthSuccess
 	if failed {
 		reason := trimPrefix(textAfter(rest, " error="), `"`)
 		e.Kind, e.Fault = classifyCyrusReason(reason)
 	}
-	if e.Kind == Other || string(user) == "~null~" {
+	if e.Kind == Other || string(user) == "~null~" { // "~null~" stands for no name
 		return true
 	}
 
@@ -144,45 +154,45 @@ func (n *nameHasher) parseCyrusEvent(b []byte, e *Event) bool {
 	return true
 }
 
-// cutCyrusValue splits b at the end of a field's value, which is the first unescaped space or, if the value is quoted,
-// the first unescaped quote.
-func cutCyrusValue(b []byte, quoted bool) (value, rest []byte) {
+// cutCyrusValue splits text at the end of a field's value, which is the first unescaped space or, if the value is
+// quoted, the first unescaped quote.
+func cutCyrusValue(text []byte, quoted bool) (value, rest []byte) {
 	end := byte(' ')
 	if quoted {
 		end = '"'
 	}
 
-	for i := 0; i < len(b); i++ {
-		switch b[i] {
+	for i := 0; i < len(text); i++ {
+		switch text[i] {
 		case end:
-			return b[:i], b[i:]
+			return text[:i], text[i:]
 		case '\\':
 			i++
 		}
 	}
-	return b, nil
+	return text, nil
 }
 
 // parseCyrusHost parses "r.clienthost=HOST u.username=" in a Cyrus login line, and stores the IP address from HOST in
 // e.Source.
-func parseCyrusHost(b []byte, e *Event) (rest []byte, ok bool) {
-	if b, ok = cutPrefix(b, "r.clienthost="); !ok {
+func parseCyrusHost(text []byte, e *Event) (rest []byte, ok bool) {
+	if text, ok = cutPrefix(text, "r.clienthost="); !ok {
 		return nil, false
 	}
 
-	b, quoted := cutPrefix(b, `"`)
+	text, quoted := cutPrefix(text, `"`)
 	if quoted {
-		name, rest := cutHostName(b)
-		if b, ok = cutPrefix(rest, " "); !ok || len(name) == 0 {
+		name, rest := cutHostName(text)
+		if text, ok = cutPrefix(rest, " "); !ok || len(name) == 0 {
 			return nil, false
 		}
 	}
-	if e.Source, b, ok = parseBracketedAddr(b); !ok {
+	if e.Source, text, ok = parseBracketedAddr(text); !ok {
 		return nil, false
 	}
 
 	if quoted {
-		return cutPrefix(b, `" u.username=`)
+		return cutPrefix(text, `" u.username=`)
 	}
-	return cutPrefix(b, " u.username=")
+	return cutPrefix(text, " u.username=")
 }

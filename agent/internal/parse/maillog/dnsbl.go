@@ -1,5 +1,10 @@
 package maillog
 
+// This file recognizes rejections that a DNSBL has caused. A DNSBL is a blocklist that the mail server queries through
+// DNS. Administrators word such rejections freely, so they are recognized by common phrases, as in:
+//
+//	554 5.7.1 Service unavailable; Client host [192.0.2.7] blocked using dnsbl.example.org
+
 // classifyDNSBLReply returns DNSBLReject for a DNSBL rejection, or Other if the DNSBL returned an error. A DNSBL
 // appears to list every client if it is queried through a public resolver, over its query limit, or under a wrong zone.
 // The only sign of such a problem is the DNSBL's explanation at the end of the rejection text.
@@ -21,7 +26,7 @@ func classifyDNSBLReply(text []byte) Kind {
 // IsDNSBLError reports whether a DNSBL rejection was caused by an error response from the DNSBL. text is the MTA's
 // reply.
 func IsDNSBLError(text []byte) bool {
-	return containsFold(truncate(text, 512), dnsblErrorPhrases...)
+	return containsFold(truncate(text, maxReasonLen), dnsblErrorPhrases...)
 }
 
 // dnsblErrorPhrases are lower-case phrases that indicate a DNSBL error. Spamhaus returns "; Error: open resolver;

@@ -2,6 +2,10 @@ package maillog
 
 import "net/netip"
 
+// This file finds the zone of the DNSBL that caused a rejection, which is dnsbl.example.org in this reply:
+//
+//	554 5.7.1 Service unavailable; Client host [192.0.2.7] blocked using dnsbl.example.org; from=<...
+
 // A dnsblTemplate describes an MTA's DNSBL rejection text, which has the form beforeAddr + client address + beforeZone
 // + DNSBL zone.
 type dnsblTemplate struct{ beforeAddr, beforeZone string }
@@ -34,9 +38,9 @@ var (
 // template in its own input, so the caller must check that the remaining text is what the MTA would write.
 func extractDNSBLZone(text []byte, client netip.Addr, templates []dnsblTemplate) (zone, rest []byte) {
 	for _, template := range templates {
-		b, startMatches := cutPrefix(text, template.beforeAddr)
-		addrText, b := cutLeading(b, isAddrByte, 46)
-		b, middleMatches := cutPrefix(b, template.beforeZone)
+		afterPart, startMatches := cutPrefix(text, template.beforeAddr)
+		addrText, afterPart := cutLeading(afterPart, isAddrByte, maxAddrTextLen)
+		afterPart, middleMatches := cutPrefix(afterPart, template.beforeZone)
 		if !startMatches || !middleMatches {
 			continue
 		}
@@ -45,7 +49,7 @@ func extractDNSBLZone(text []byte, client netip.Addr, templates []dnsblTemplate)
 			return nil, nil
 		}
 
-		zone, rest = cutHostName(b)
+		zone, rest = cutHostName(afterPart)
 		if len(zone) == 0 || len(zone) > maxHostLen {
 			return nil, nil
 		}

@@ -4,6 +4,18 @@
 //
 //	line -> headerParser (header.go) -> Parser (parser.go) -> per-server parser (postfix.go, ...) -> Event
 //
+// For example, this line yields an event of the kind UnknownRecipient with the source 192.0.2.7:
+//
+//	Mar  2 10:00:00 mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[192.0.2.7]: 550 5.1.1 <x@example.org>:
+//	Recipient address rejected: User unknown in local recipient table; from=<a@example.net> to=<x@example.org> ...
+//
+// # Conventions
+//
+// A parse function that takes an *Event fills it in, and reports whether the line is an event. After a false result,
+// the event may be partly filled and is discarded. A cut function returns the remaining text, like bytes.CutPrefix.
+//
+// # Extending the parsers
+//
 // To support a new kind of line, find the function in the server's files that parses similar lines, and add a table row
 // or a case. Match literal text from the start of the message up to the address. Log lines contain untrusted input, so
 // an address counts only in a position that the server controls, and an ambiguous line yields no event. Add the line to

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// An Event is one action of one source, as recorded in a log line.
+// An Event is one action of one client, as recorded in a log line, such as a connection, a failed login or a rejected
+// recipient. The first five fields are always set. The others add details to certain kinds of events.
 type Event struct {
 	Kind   Kind
 	Source netip.Addr // client address, unmapped and without a zone
@@ -16,6 +17,7 @@ type Event struct {
 	// Submission reports that the event occurred on a submission service (ports 465, 587) or concerns an authenticated
 	// user's message.
 	Submission bool
+
 	// loginOnMX means that the client authenticated on port 25 or an unknown port. The Submission field is then set,
 	// although no submission port is known to be involved.
 	loginOnMX         bool
@@ -54,12 +56,13 @@ type Event struct {
 
 	// Listener is a hash that separates the Disconnect and LostConnection events of different ports or programs, as far
 	// as the log does. It is 0 for other kinds.
-
 	Listener uint32
+
 	// Sender is a hash of the envelope sender of a RelayDenied event, or 0 if the line has none, as with OpenSMTPD. For
 	// Sendmail, it is the sender of the client's previous attempt. The null sender has a hash too. Letter case and a
 	// +tag are ignored.
 	Sender uint32
+
 	// User is a hash of the name that the event concerns, or 0 if the line has none:
 	//
 	//	AuthFailure, AuthSuccess       the login name
@@ -70,6 +73,7 @@ type Event struct {
 	//
 	// The name is client-controlled, so only its hash is passed on in this field.
 	User uint64
+
 	// Login is the login name of an AuthFailure or AuthSuccess, or nil if the name is absent or may be truncated. It
 	// points into the line or the parser's memory and is valid until the next call to Parse. It may contain any byte,
 	// because a client can try any name. A line that summarizes several failures in a session has only the last name.

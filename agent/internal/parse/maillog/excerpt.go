@@ -13,6 +13,11 @@ import (
 // Its text is built from an allowlist rather than by redaction, which could miss private data. It contains only phrases
 // from publicPhrases, SMTP status codes, and the address and port of the source, so it cannot contain a user or host
 // name.
+//
+// For example, the first message becomes the second:
+//
+//	warning: host.example.net[192.0.2.7]: SASL LOGIN authentication failed: UGFzc3dvcmQ6, sasl_username=anna
+//	postfix: [...] 192.0.2.7 SASL LOGIN authentication failed [...]
 type Excerpt struct {
 	Time  time.Time
 	Text  string
@@ -66,38 +71,39 @@ type excerptBuilder struct {
 
 // scanNext consumes the next piece of the log message. It copies the piece to the excerpt if it is an allowlisted
 // phrase, an SMTP reply code or the source address, and omits it otherwise.
-func (e *excerptBuilder) scanNext() {
-	rest := e.msg[e.pos:]
-	if e.pos > 0 && isWordByte(e.msg[e.pos-1]) {
-		e.omit(1)
+func (builder *excerptBuilder) scanNext() {
+	rest := builder.msg[builder.pos:]
+	if builder.pos > 0 && isWordByte(builder.msg[builder.pos-1]) { // nothing is copied from the middle of a word
+		builder.omit(1)
 		return
 	}
-	if n := quotedClientTextLen(e.msg[:e.pos], rest); n > 0 {
-		e.omit(n)
+	if length := quotedClientTextLen(builder.msg[:builder.pos], rest); length > 0 {
+		builder.omit(length)
 		return
 	}
 
-	n := e.copyPhrase(rest)
-	if n == 0 {
-		n = e.copySourceAddr(rest)
+	// Each copy function returns the number of bytes that it has copied, which is 0 if rest does not match.
+	length := builder.copyPhrase(rest)
+	if length == 0 {
+		length = builder.copySourceAddr(rest)
 	}
-	if n == 0 {
-		n = e.copyReplyCode(rest)
+	if length == 0 {
+		length = builder.copyReplyCode(rest)
 	}
-	if n == 0 {
-		e.omit(1)
+	if length == 0 {
+		builder.omit(1)
 		return
 	}
-	e.pos += n
+	builder.pos += length
 }
 
 // omit skips n bytes, and marks the omission unless it is only a punctuation mark or a space.
-func (e *excerptBuilder) omit(n int) {
-	isText := n > 1 || isWordByte(e.msg[e.pos])
-	if isText && e.outputWords[len(e.outputWords)-1] != omissionMarker {
-		e.outputWords = append(e.outputWords, omissionMarker)
+func (builder *excerptBuilder) omit(n int) {
+	isText := n > 1 || isWordByte(builder.msg[builder.pos])
+	if isText && builder.outputWords[len(builder.outputWords)-1] != omissionMarker {
+		builder.outputWords = append(builder.outputWords, omissionMarker)
 	}
-	e.pos += n
+	builder.pos += n
 }
 
 // quotedClientTextLen returns the length of the quoted or angle-bracketed client input at the start of rest. It returns
@@ -136,31 +142,31 @@ func (e *excerptBuilder) copyPhrase(rest []byte) int {
 }
 
 // copySourceAddr outputs the source address and its port if rest begins with them, and returns their length.
-func (e *excerptBuilder) copySourceAddr(rest []byte) int {
+func (builder *excerptBuilder) copySourceAddr(rest []byte) int {
 	text, _ := cutLeading(rest, isAddrByte, len(rest))
 	text = bytes.TrimRight(text, ":.")
 	addr, err := netip.ParseAddr(string(text))
-	if err != nil || addr.Unmap() != e.source {
+	if err != nil || addr.Unmap() != builder.source {
 		return 0
 	}
-	e.sawSource = true
+	builder.sawSource = true
 
 	// Postfix and Exim write [192.0.2.7]:49152, and Courier writes 192.0.2.7,port=49152.
 	suffix, hasPort := cutAnyPrefix(rest[len(text):], "]:", ",port=")
 	digits, suffix := cutLeading(suffix, isDigit, len(suffix))
 	port, err := strconv.ParseUint(string(digits), 10, 16)
 	if !hasPort || err != nil || port == 0 {
-		e.outputWords = append(e.outputWords, e.source.String())
+		builder.outputWords = append(builder.outputWords, builder.source.String())
 		return len(text)
 	}
 
-	e.port = uint16(port)
-	e.outputWords = append(e.outputWords, netip.AddrPortFrom(e.source, e.port).String())
+	builder.port = uint16(port)
+	builder.outputWords = append(builder.outputWords, netip.AddrPortFrom(builder.source, builder.port).String())
 	return len(rest) - len(suffix)
 }
 
 // copyReplyCode outputs the rejection codes at the start of rest, such as "550 5.1.1", and returns their length.
-func (e *excerptBuilder) copyReplyCode(rest []byte) int {
+func (builder *excerptBuilder) copyReplyCode(rest []byte) int {
 	if !matchesLayout(rest, "400 4.0.0") && !matchesLayout(rest, "500 5.0.0") {
 		return 0
 	}
@@ -171,7 +177,7 @@ func (e *excerptBuilder) copyReplyCode(rest []byte) int {
 		return 0
 	}
 
-	e.outputWords = append(e.outputWords, string(rest[:n]))
+	builder.outputWords = append(builder.outputWords, string(rest[:n]))
 	return n
 }
 

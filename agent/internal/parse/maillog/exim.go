@@ -6,7 +6,13 @@ import (
 )
 
 // eximParser parses the log lines of Exim 4, from its own files ("YYYY-MM-DD HH:MM:SS [+zzzz] [[pid]] message") or from
-// syslog.
+// syslog. Typical messages are:
+//
+//	SMTP connection from [192.0.2.7]:49152 (TCP/IP connection count = 3)
+//	H=(helo.example.net) [192.0.2.7] F=<a@example.net> rejected RCPT <x@example.org>: Unrouteable address
+//	1rgXyz-0001Ab-Cd <= a@example.net H=mx.example.net [192.0.2.7] P=esmtps S=1234
+//
+// The parse methods fill an Event and report whether the line is one. They are in these files:
 //
 //	exim.go             line prefixes and the client
 //	exim_reject.go      rejected commands, recipients, messages and logins
@@ -23,27 +29,33 @@ import (
 type eximParser struct {
 	*commonState
 	readsMultipleLogs bool // whether more than one log is read; from Options.MultipleLogs
-	lineIsComplete    bool // the current line is too short to have been truncated
+
+	// lineIsComplete and pid describe the current line. parse sets them for the other methods.
+	lineIsComplete bool // the line is too short to have been truncated
+	pid            []byte
 
 	// fileDuplicates holds the rejections that have appeared in only one of Exim's log files so far, so that the copy
 	// in the other file is not counted again. See seenInOtherFile.
 	fileDuplicates   pendingTable
 	syslogDuplicates duplicateFilter
 	sendmailCalls    []sendmailCall // oldest first; at most maxSendmailCalls
-	pid              []byte         // process ID in the current line
 }
 
 // maxUntruncatedLen is the longest message that is assumed not to be truncated. No syslogd truncates a line before 1024
 // bytes, including its header. A longer message may end in client-controlled text.
 const maxUntruncatedLen = 800
 
+// maxEximFileLineLen is like maxUntruncatedLen for Exim's own log files, which allow lines of up to 8 KB.
+const maxEximFileLineLen = 7000
+
 // minEximMessageLen is the length below which a message cannot name a client.
 const minEximMessageLen = 12
 
+// parse fills e from a message of Exim, and reports whether the line is an event.
 func (p *eximParser) parse(h *header, e *Event) bool {
 	msg := h.msg
 	isPart := false
-	ownFile := h.mta == Exim
+	ownFile := h.ownLogOf == Exim
 	if !ownFile {
 		var ok bool
 		if msg, isPart, ok = h.skipEximSyslogPrefix(msg); !ok {
@@ -55,10 +67,10 @@ func (p *eximParser) parse(h *header, e *Event) bool {
 	}
 
 	// Use the length of the whole line to decide whether it may be truncated, because a long sender can push the
-	// client's address past the truncation point. Exim's own log files allow lines of up to 8 KB.
+	// client's address past the truncation point.
 	maxLen := maxUntruncatedLen
 	if ownFile {
-		maxLen = 7000
+		maxLen = maxEximFileLineLen
 	}
 	p.lineIsComplete = !isPart && len(h.msg)+h.trimmedSpaces <= maxLen
 	p.pid = h.pid
@@ -73,11 +85,12 @@ func (p *eximParser) parse(h *header, e *Event) bool {
 		return false
 	}
 
+	// Exim logs a rejection twice, and the second line must not count.
 	mayBeReadTwice := mayBeInRejectLog(e) && (p.readsMultipleLogs || !ownFile)
 	if mayBeReadTwice && p.isDuplicate(h, msg, e) {
 		e.Kind = Other
 		e.Count = 1
-		e.User = 0
+		e.User = noName
 		e.Fault = NoFault
 		e.ForeignRecipient = false
 		p.lineHasOutgoing = false
@@ -89,12 +102,12 @@ func (p *eximParser) parse(h *header, e *Event) bool {
 // line, and a second timestamp. It fails for every part but the first, because later parts can begin inside
 // client-controlled text.
 func (h *header) skipEximSyslogPrefix(msg []byte) (rest []byte, isPart, ok bool) {
-	if matchesLayout(msg, "[0") {
-		number, rest := cutLeading(msg[1:], isDigit, 4)
-		isPart = matchesLayout(rest, "/0") || matchesLayout(rest, `\0`)
+	if matchesLayout(msg, "[0") { // a bracket and a digit
+		partNumber, afterNumber := cutLeading(msg[1:], isDigit, 4)
+		isPart = matchesLayout(afterNumber, "/0") || matchesLayout(afterNumber, `\0`)
 		if isPart {
-			msg, ok = cutPrefix(skipLeading(rest[1:], isDigit, 7), "] ")
-			if !ok || string(number) != "1" {
+			msg, ok = cutPrefix(skipLeading(afterNumber[1:], isDigit, 7), "] ")
+			if !ok || string(partNumber) != "1" {
 				return nil, true, false
 			}
 		}
@@ -230,18 +243,19 @@ func hasEximMessageID(msg []byte) bool {
 	return matchesLayout(msg, "aaaaaa-aaaaaa-aa ") || matchesLayout(msg, "aaaaaa-aaaaaaaaaaa-aaaa ")
 }
 
+// parseMessage selects the parser for a message by its first words.
 func (p *eximParser) parseMessage(msg []byte, e *Event) bool {
-	word, rest, _ := cutSpace(msg)
+	firstField, afterFirstField, _ := cutSpace(msg)
 	switch classifyEximStart(msg) {
 	case eximStartHost:
 		return p.parseRejection(nil, msg[len("H="):], e)
 	case eximStartMessageID:
-		return p.parseAfterMessageID(word, rest, e)
+		return p.parseAfterMessageID(firstField, afterFirstField, e)
 	case eximStartAuthFailure:
-		p.step.mechanism = word
+		p.step.mechanism = firstField
 		return p.parseAuthFailure(textAfter(msg, authenticatorFailedText), e)
 	case eximStartSMTP:
-		return p.parseSMTP(rest, e)
+		return p.parseSMTP(afterFirstField, e)
 	case eximStartKnownPrefix:
 		return p.applyLineRules(eximLineRules, msg, e)
 	}
@@ -256,33 +270,33 @@ func (p *eximParser) applyLineRules(rules []eximLineRule, msg []byte, e *Event) 
 	}
 
 	e.Kind = rule.kind
-	b := msg[len(rule.prefix):]
+	rest := msg[len(rule.prefix):]
 	switch rule.client {
 	case asBareAddr:
-		e.Source, ok = parseAddr(firstWord(b))
+		e.Source, ok = parseAddr(firstWord(rest))
 		return ok
 	case afterHostName:
-		b, ok = cutPrefix(skipHostName(b), " (during SMTP connection from ")
-		return ok && p.parseHost(b, e)
+		rest, ok = cutPrefix(skipHostName(rest), " (during SMTP connection from ")
+		return ok && p.parseHost(rest, e)
 	case afterQuotedHelo:
-		return p.parseHostAfterMarker(b, `" from `, e)
+		return p.parseHostAfterMarker(rest, `" from `, e)
 	}
-	return p.parseHost(b, e)
+	return p.parseHost(rest, e)
 }
 
 // parseAfterMessageID parses the text that follows an Exim message ID.
 func (p *eximParser) parseAfterMessageID(id, msg []byte, e *Event) bool {
-	if b, ok := cutPrefix(msg, "<= "); ok {
-		return p.parseArrival(id, b, e)
+	if rest, ok := cutPrefix(msg, "<= "); ok {
+		return p.parseArrival(id, rest, e)
 	}
-	if b, ok := cutAnyPrefix(msg, "H=", " DSH="); ok {
-		return p.parseRejection(id, b, e)
+	if rest, ok := cutAnyPrefix(msg, "H=", " DSH="); ok {
+		return p.parseRejection(id, rest, e)
 	}
-	if b, ok := cutPrefix(msg, "F="); ok {
-		return p.parseLocalScanRejection(b, e)
+	if rest, ok := cutPrefix(msg, "F="); ok {
+		return p.parseLocalScanRejection(rest, e)
 	}
-	if b, ok := cutPrefix(msg, "SMTP "); ok {
-		return p.parseSMTP(b, e)
+	if rest, ok := cutPrefix(msg, "SMTP "); ok {
+		return p.parseSMTP(rest, e)
 	}
 	return p.transit.enabled && p.parseDelivery(id, msg, e)
 }
@@ -291,25 +305,26 @@ func (p *eximParser) parseAfterMessageID(id, msg []byte, e *Event) bool {
 var eximTimeouts = []string{"command timeout on ", "data timeout (message abandoned) on ", "data timeout on "}
 
 // parseSMTP parses the messages that begin with "SMTP ".
-func (p *eximParser) parseSMTP(b []byte, e *Event) bool {
-	if rest, ok := cutPrefix(b, "connection "); ok {
+func (p *eximParser) parseSMTP(text []byte, e *Event) bool {
+	if rest, ok := cutPrefix(text, "connection "); ok {
 		return p.parseConnection(rest, e)
 	}
-	if rest, ok := cutPrefix(b, "call from "); ok {
+	if rest, ok := cutPrefix(text, "call from "); ok {
 		return p.parseDroppedCall(rest, e)
 	}
-	if rest, ok := cutPrefix(b, "protocol synchronization error ("); ok {
+	if rest, ok := cutPrefix(text, "protocol synchronization error ("); ok {
 		return p.parseSynchronizationError(rest, e)
 	}
 
-	if rest, ok := cutAnyPrefix(b, eximTimeouts...); ok {
+	if rest, ok := cutAnyPrefix(text, eximTimeouts...); ok {
 		e.Kind = LostConnection
 		rest, ok = cutAnyPrefix(rest, "connection from ", "TLS connection from ")
 		return ok && p.parseHost(rest, e)
 	}
 
-	rest, ok := cutAnyPrefix(b, "protocol error in ", "syntax error in ")
-	isProtocolError := hasPrefix(b, "protocol ")
+	// The remaining lines are about a bad command: `{protocol|syntax} error in "COMMAND" H=CLIENT REASON`.
+	rest, ok := cutAnyPrefix(text, "protocol error in ", "syntax error in ")
+	isProtocolError := hasPrefix(text, "protocol ")
 	switch {
 	case isProtocolError && hasSuffix(rest, " AUTH command used when not advertised"):
 		e.Kind = AuthFailure
@@ -326,13 +341,13 @@ func (p *eximParser) parseSMTP(b []byte, e *Event) bool {
 }
 
 // parseDroppedCall parses the text that follows "SMTP call from ".
-func (p *eximParser) parseDroppedCall(b []byte, e *Event) bool {
-	b, ok := p.parseHostText(b, e)
+func (p *eximParser) parseDroppedCall(text []byte, e *Event) bool {
+	text, ok := p.parseHostText(text, e)
 	if !ok {
 		return false
 	}
 
-	_, reason, isTooMany := cutWithin(b, " dropped: too many ", 256)
+	_, reason, isTooMany := cutWithin(text, " dropped: too many ", 256)
 	command, namesCommand := cutPrefix(reason, `syntax or protocol errors (last command was "`)
 	isHarmless := namesCommand && isTransactionCommand(command)
 
@@ -344,21 +359,21 @@ func (p *eximParser) parseDroppedCall(b []byte, e *Event) bool {
 }
 
 // parseSynchronizationError parses the text that follows "SMTP protocol synchronization error (".
-func (p *eximParser) parseSynchronizationError(b []byte, e *Event) bool {
-	_, b, ok := cutWithin(b, "): rejected ", 100)
+func (p *eximParser) parseSynchronizationError(text []byte, e *Event) bool {
+	_, text, ok := cutWithin(text, "): rejected ", 100)
 	if !ok {
 		return false
 	}
 
 	e.Kind = ProtocolError
-	if isEximProbe(b) {
+	if isEximProbe(text) {
 		e.Kind = Other
 	}
 
-	if host, ok := cutPrefix(b, "connection from H="); ok {
+	if host, ok := cutPrefix(text, "connection from H="); ok {
 		return p.parseHost(host, e)
 	}
-	return p.parseHostAfterQuotedText(b, e)
+	return p.parseHostAfterQuotedText(text, e)
 }
 
 // quotesTransactionCommand reports whether b begins with a double quote and a mail transaction command, such as MAIL,
@@ -369,47 +384,47 @@ func quotesTransactionCommand(b []byte) bool {
 }
 
 // parseConnection parses the text that follows "SMTP connection ".
-func (p *eximParser) parseConnection(b []byte, e *Event) bool {
-	if host, ok := cutPrefix(b, "lost after final dot H="); ok { // the client did not wait for the reply
+func (p *eximParser) parseConnection(text []byte, e *Event) bool {
+	if host, ok := cutPrefix(text, "lost after final dot H="); ok { // the client did not wait for the reply
 		e.Kind = LostConnection
 		return p.parseHost(host, e)
 	}
 
-	b, ok := cutConnectionFrom(b)
+	text, ok := cutConnectionFrom(text)
 	if !ok {
 		return false
 	}
-	if b, ok = p.parseHostText(b, e); !ok {
+	if text, ok = p.parseHostText(text, e); !ok {
 		return false
 	}
 
-	b = truncate(b, 256)
+	text = truncate(text, 256)
 	switch {
-	case contains(b, " (TCP/IP connection count = "):
+	case contains(text, " (TCP/IP connection count = "):
 		e.Kind = Connect
-	case contains(b, " closed by QUIT"):
+	case contains(text, " closed by QUIT"):
 		e.Kind = Disconnect
-	case contains(b, " closed by DROP in ACL"):
+	case contains(text, " closed by DROP in ACL"):
 		e.Kind = Other
 	default:
 		e.Kind = LostConnection // for example "lost" or "closed after SIGTERM"
-		e.Listener = 1          // other lines may report the same session
+		e.Listener = 1          // count these lines separately, because other lines may report the same session
 	}
 	return true
 }
 
 // isEximProbe reports whether an Exim synchronization error comes from a client that only checks that the server is up,
-// such as a monitor that sends QUIT. b has the form `connection from H=... input="TEXT"` or `"EHLO X" H=... next
+// such as a monitor that sends QUIT. text has the form `connection from H=... input="TEXT"` or `"EHLO X" H=... next
 // input="TEXT"`.
-func isEximProbe(b []byte) bool {
-	_, input, ok := cutLast(b, `input="`)
+func isEximProbe(text []byte) bool {
+	_, input, ok := cutLast(text, `input="`)
 	if !ok {
 		return false
 	}
 
-	command, quoted := cutPrefix(b, `"`)
+	command, quoted := cutPrefix(text, `"`)
 	if !quoted {
-		command = []byte("CONNECT")
+		command = []byte("CONNECT") // the client sent the input before any command
 	}
 
 	kind := classifyPipelinedInput(command, textBefore(input, `"`))
@@ -418,46 +433,46 @@ func isEximProbe(b []byte) bool {
 
 // parseRareMessage parses the messages whose prefix classifyEximStart does not recognize.
 func (p *eximParser) parseRareMessage(msg []byte, e *Event) bool {
-	if b, ok := cutPrefix(msg, "cwd="); ok {
-		p.recordSendmailCall(b, e.Time.Unix())
+	if rest, ok := cutPrefix(msg, "cwd="); ok {
+		p.recordSendmailCall(rest, e.Time.Unix())
 		return false
 	}
 
 	// The line is "unqualified {verify|recipient|sender} rejected: <TEXT> H=HOSTTEXT", and the client controls TEXT.
-	if b, ok := cutPrefix(msg, "unqualified "); ok {
+	if rest, ok := cutPrefix(msg, "unqualified "); ok {
 		e.Kind = Other
-		if hasPrefix(b, "verify ") { // an unqualified recipient or sender is just a typo
+		if hasPrefix(rest, "verify ") { // an unqualified recipient or sender is just a typo
 			e.Kind = ProtocolError
 		}
-		b, ok = cutPrefix(skipLeading(b, isAlpha, 16), " rejected: <")
-		return ok && p.parseHostAfterMarker(b, "> H=", e)
+		rest, ok = cutPrefix(skipLeading(rest, isAlpha, 16), " rejected: <")
+		return ok && p.parseHostAfterMarker(rest, "> H=", e)
 	}
 
 	// Only the per-address limit counts against the client. Other rejections are due to the global smtp_accept_max.
-	if b, ok := cutPrefix(msg, "Connection from "); ok {
-		b, ok = p.parseHostText(b, e)
+	if rest, ok := cutPrefix(msg, "Connection from "); ok {
+		rest, ok = p.parseHostText(rest, e)
 		e.Kind = Other
-		if hasPrefix(b, " refused: too many connections from that IP address") {
+		if hasPrefix(rest, " refused: too many connections from that IP address") {
 			e.Kind = RateLimit
 		}
-		return ok && hasPrefix(b, " refused: ")
+		return ok && hasPrefix(rest, " refused: ")
 	}
 
-	if b, ok := cutPrefix(msg, "TLS error on connection "); ok {
+	if rest, ok := cutPrefix(msg, "TLS error on connection "); ok {
 		e.Kind = LostConnection
-		b, ok = cutConnectionFrom(b)
-		return ok && p.parseHost(b, e)
+		rest, ok = cutConnectionFrom(rest)
+		return ok && p.parseHost(rest, e)
 	}
 
 	// Exim logs "VRFY failed for X H=HOSTTEXT" if an ACL allows VRFY. The client controls X.
-	if b, ok := cutPrefix(msg, "VRFY failed for "); ok {
+	if rest, ok := cutPrefix(msg, "VRFY failed for "); ok {
 		e.Kind = UnknownRecipient
-		e.User = p.recipientHash(trimAngleBrackets(firstWord(b)))
-		return p.parseHostAfterMarker(b, " H=", e)
+		e.User = p.recipientHash(trimAngleBrackets(firstWord(rest)))
+		return p.parseHostAfterMarker(rest, " H=", e)
 	}
 
-	if b, ok := cutAnyPrefix(msg, " DSH=", "DSH="); ok { // the leading space is absent in syslog
-		return p.parseRejection(nil, b, e)
+	if rest, ok := cutAnyPrefix(msg, " DSH=", "DSH="); ok { // the leading space is absent in syslog
+		return p.parseRejection(nil, rest, e)
 	}
 	return p.applyLineRules(rareEximLineRules, msg, e)
 }
@@ -489,21 +504,21 @@ func (p *eximParser) parseHost(b []byte, e *Event) bool {
 
 // parseHostText parses Exim's description of a client, "[name ][(helo) ][IP][:PORT]", and stores the address in
 // e.Source. It returns the text that follows.
-func (p *eximParser) parseHostText(b []byte, e *Event) (rest []byte, ok bool) {
-	if name, rest := cutHostName(b); len(name) > 0 {
-		if b, ok = cutPrefix(rest, " "); !ok {
+func (p *eximParser) parseHostText(text []byte, e *Event) (rest []byte, ok bool) {
+	if name, rest := cutHostName(text); len(name) > 0 {
+		if text, ok = cutPrefix(rest, " "); !ok {
 			return nil, false
 		}
 	}
 
-	b, hasHelo := cutPrefix(b, "(")
+	text, hasHelo := cutPrefix(text, "(")
 	if hasHelo {
-		if b, ok = skipHelo(b); !ok {
+		if text, ok = skipHelo(text); !ok {
 			return nil, false
 		}
 	}
 
-	addr, rest, ok := parseBracketedAddr(b)
+	addr, rest, ok := parseBracketedAddr(text)
 	if !ok {
 		return nil, false
 	}
@@ -516,16 +531,16 @@ func (p *eximParser) parseHostText(b []byte, e *Event) (rest []byte, ok bool) {
 }
 
 // isHeloUnambiguous reports whether the parsed client address cannot have been forged in the HELO name. That requires
-// that the line is not truncated and that b, the rest of the line, contains no further ") [IP]". A repetition of the
+// that the line is not truncated and that text, the rest of the line, contains no further ") [IP]". A repetition of the
 // same address is allowed, because ACL texts may include $sender_fullhost.
-func (p *eximParser) isHeloUnambiguous(b []byte, client netip.Addr) bool {
+func (p *eximParser) isHeloUnambiguous(text []byte, client netip.Addr) bool {
 	if !p.lineIsComplete {
 		return false
 	}
 
-	for len(b) > 0 {
-		b = textAfter(b, ") [")
-		if addr, _, ok := parseAddrUntil(b, "]"); ok && addr != client {
+	for len(text) > 0 {
+		text = textAfter(text, ") [")
+		if addr, _, ok := parseAddrUntil(text, "]"); ok && addr != client {
 			return false
 		}
 	}
@@ -560,17 +575,18 @@ func (p *eximParser) parseHostAfterMarker(b []byte, marker string, e *Event) boo
 // If the marker `" H=` occurs several times, the last one is used, provided that only the client and a known Exim
 // phrase follow it. A marker forged in the HELO name fails this test, because the client's real address follows it.
 // Other Exim phrases are not accepted, because they may repeat client input ("malformed address: X may not follow Y").
-func (p *eximParser) parseHostAfterQuotedText(b []byte, e *Event) bool {
+func (p *eximParser) parseHostAfterQuotedText(text []byte, e *Event) bool {
 	const marker = `" H=`
-	b, ok := cutPrefix(b, `"`) // skip the opening quote, so that it cannot be mistaken for the start of the marker
+	// Skip the opening quote, so that it cannot be mistaken for the start of the marker.
+	text, ok := cutPrefix(text, `"`)
 	if !ok {
 		return false
 	}
-	if p.parseHostAfterMarker(b, marker, e) {
+	if p.parseHostAfterMarker(text, marker, e) {
 		return true
 	}
 
-	_, host, ok := cutLast(b, marker)
+	_, host, ok := cutLast(text, marker)
 	if !ok || !p.lineIsComplete {
 		return false
 	}

@@ -8,6 +8,11 @@ import (
 
 // This file finds the DNSBL in an Exim rejection. Exim has no fixed wording: the administrator or the control panel
 // writes the text, and Exim logs its first line (smtp_handle_acl_fail in smtp_in.c).
+//
+// These examples both yield the zone dnsbl.example.org:
+//
+//	192.0.2.7 is listed at dnsbl.example.org
+//	Email blocked by dnsbl.example.org
 
 // eximZoneIntroducers are the lower-case phrases after which a rejection names the DNSBL.
 var eximZoneIntroducers = []string{
@@ -21,24 +26,24 @@ const maxEximSubjectLen = 120
 // eximDNSBLZone returns the DNSBL zone in the text of an Exim rejection, or nil. host is the client as Exim logs it
 // after "H=", which is also the value of $sender_fullhost.
 func eximDNSBLZone(text, host []byte, client netip.Addr) []byte {
-	// The host contains the HELO name, in which the client can imitate any phrase.
-	subject, rest, hasHost := bytes.Cut(text, host)
+	// The host contains the HELO name, in which the client can imitate any phrase. So search only after the host.
+	beforeHost, searched, hasHost := bytes.Cut(text, host)
 	if !hasHost {
-		subject = nil
-		rest = text
+		beforeHost = nil
+		searched = text
 	}
-	rest = truncate(rest, 512)
-	if !isAboutClient(subject, client) {
+	searched = truncate(searched, maxReasonLen)
+	if !isAboutClient(beforeHost, client) {
 		return nil
 	}
 
 	for _, phrase := range eximZoneIntroducers {
-		i := indexFold(rest, phrase)
-		if i < 0 || !isAboutClient(rest[:i], client) {
+		phraseOffset := indexFold(searched, phrase)
+		if phraseOffset < 0 || !isAboutClient(searched[:phraseOffset], client) {
 			continue
 		}
 
-		after := rest[i+len(phrase):]
+		after := searched[phraseOffset+len(phrase):]
 		name, tail := cutHostName(after)
 		zone := trimSuffix(name, ".")
 		isWholeName := len(name) <= maxHostLen && !hasPrefix(tail, "@")
@@ -48,8 +53,8 @@ func eximDNSBLZone(text, host []byte, client netip.Addr) []byte {
 		}
 	}
 
-	if hasHost && hasPrefix(rest, " is in an RBL") {
-		return cpanelDNSBLZone(rest)
+	if hasHost && hasPrefix(searched, " is in an RBL") {
+		return cpanelDNSBLZone(searched)
 	}
 	return nil
 }

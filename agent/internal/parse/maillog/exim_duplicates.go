@@ -3,7 +3,8 @@ package maillog
 import "github.com/mxshield/mxshield/agent/internal/lib/recent"
 
 // Exim writes each rejection to both its main log and its reject log. With syslog, both lines go to the same log unless
-// syslog_duplication is off. This file detects the duplicates so that they are not counted.
+// syslog_duplication is off. This file detects the duplicates so that they are not counted. Two lines are duplicates if
+// they have the same message and PID, and their timestamps are at most one second apart.
 
 // mayBeInRejectLog reports whether Exim may write an event to both its main log and its reject log.
 func mayBeInRejectLog(e *Event) bool {
@@ -14,13 +15,14 @@ func mayBeInRejectLog(e *Event) bool {
 	return true
 }
 
-// isDuplicate reports whether another line has already recorded this rejection.
+// isDuplicate reports whether another line has already recorded this rejection. If not, it remembers this line.
 func (p *eximParser) isDuplicate(h *header, msg []byte, e *Event) bool {
-	sum := max(1, hash(p.seed, truncate(msg, 512))^hash(^p.seed, h.pid))
-	if h.mta == Exim {
-		return p.seenInOtherFile(sum, h.logID, e.Time.Unix())
+	lineHash := max(1, hash(p.seed, truncate(msg, 512))^hash(^p.seed, h.pid)) // a saved key must not be 0
+	isOwnFile := h.ownLogOf == Exim
+	if isOwnFile {
+		return p.seenInOtherFile(lineHash, h.logID, e.Time.Unix())
 	}
-	return p.syslogDuplicates.checkAndAdd(sum, e.Time.Unix())
+	return p.syslogDuplicates.isSecondCopy(lineHash, e.Time.Unix())
 }
 
 // A duplicateFilter detects the second of two identical syslog messages within one second. It remembers up to
@@ -29,13 +31,14 @@ type duplicateFilter struct {
 	loggedAt recent.LRU[uint64, int64] // Unix times, by the hash of the message
 }
 
-func (f *duplicateFilter) checkAndAdd(sum uint64, now int64) bool {
-	if at := f.loggedAt.Get(sum); at != nil && isWithin(1, *at, now) {
-		f.loggedAt.Delete(sum)
+// isSecondCopy reports whether a message repeats a remembered one. If not, it remembers the message.
+func (f *duplicateFilter) isSecondCopy(lineHash uint64, now int64) bool {
+	if at := f.loggedAt.Get(lineHash); at != nil && isWithin(1, *at, now) {
+		f.loggedAt.Delete(lineHash)
 		return true
 	}
 
-	*f.loggedAt.Touch(sum, maxSessions) = now
+	*f.loggedAt.Touch(lineHash, maxSessions) = now
 	return false
 }
 
@@ -46,21 +49,22 @@ const duplicateTTLSeconds = 60
 // seenInOtherFile reports whether another of Exim's log files had the same rejection within one second. Each duplicate
 // cancels one original, so a rejection that appears twice in each of two logs counts twice. If one file is read more
 // than Options.MaxPending rejections ahead of the other, the excess rejections are counted once per file.
-func (p *eximParser) seenInOtherFile(sum uint64, log uint32, now int64) bool {
+func (p *eximParser) seenInOtherFile(lineHash uint64, logID uint32, now int64) bool {
 	table := &p.fileDuplicates
-	earlier := table.get(sum)
+	earlier := table.get(lineHash)
 	if earlier == nil || !isWithin(1, earlier.addedAt, now) {
-		table.addCountPair(sum, 1, log, now)
+		table.addCountPair(lineHash, 1, logID, now)
 		return false
 	}
 
+	// The entry counts the copies in one log that the other log has not matched yet.
 	unmatched, earlierLog := earlier.countPair()
 	switch {
-	case earlierLog == log:
-		table.addCountPair(sum, unmatched+1, log, now)
+	case earlierLog == logID:
+		table.addCountPair(lineHash, unmatched+1, logID, now)
 		return false
 	case unmatched <= 1:
-		table.remove(sum)
+		table.remove(lineHash)
 	default:
 		earlier.setCountPair(unmatched-1, earlierLog)
 	}

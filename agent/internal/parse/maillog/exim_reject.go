@@ -2,10 +2,20 @@ package maillog
 
 import "bytes"
 
+// This file parses the lines in which Exim rejects a client's recipient, message or login:
+//
+//	H=(helo.example.net) [192.0.2.7] F=<a@example.net> rejected RCPT <x@example.org>: Unrouteable address
+//	login authenticator failed for (helo.example.net) [192.0.2.7]: 535 Incorrect authentication data (set_id=anna)
+//
+// The "verdict" is everything after the client's address. Its final reason comes from an ACL, one of Exim's access
+// control lists, which the administrator writes. The client controls the HELO name, the sender and the recipient.
+//
+// The parse functions fill e and report whether the line is an event.
+
 // parseRejection parses the text after "H=" in an Exim rejection line, and checks the recipient against the spamtraps.
 // A rejection without a sender is never a spamtrap hit.
-func (p *eximParser) parseRejection(id, b []byte, e *Event) bool {
-	verdict, ok := p.parseHostText(b, e)
+func (p *eximParser) parseRejection(id, line []byte, e *Event) bool {
+	verdict, ok := p.parseHostText(line, e)
 	if !ok || !hasPrefix(verdict, " ") {
 		return false // a colon after the host marks a remote server's reply, not a client
 	}
@@ -13,6 +23,7 @@ func (p *eximParser) parseRejection(id, b []byte, e *Event) bool {
 		return false
 	}
 
+	// Find the sender and the recipient.
 	_, sender, hasSender := cut(verdict, " F=<")
 	_, afterRcpt, hasRcpt := cut(verdict, eximRejectedRcptMarker)
 	if !hasRcpt {
@@ -22,13 +33,14 @@ func (p *eximParser) parseRejection(id, b []byte, e *Event) bool {
 	to := untilClosingAngle(afterRcpt)
 
 	if p.lineIsComplete && !contains(verdict, " temporarily rejected ") {
-		host := b[:len(b)-len(verdict)]
+		host := line[:len(line)-len(verdict)]
 		setEximDNSBL(eximACLText(host, verdict, afterRcpt), host, e)
 	}
 	if p.outgoing.enabled {
 		p.recordOutgoingRejection(id, to, verdict, e)
 	}
 
+	// Describe the sender and the recipient in the event.
 	isBounce := hasSender && isAutomatedSender(from)
 	e.AutomatedSender = isBounce && (e.Kind == DNSBLReject || e.Kind == UnknownRecipient)
 	p.setRejectedRecipient(to, e)
@@ -36,7 +48,7 @@ func (p *eximParser) parseRejection(id, b []byte, e *Event) bool {
 		if hasSender {
 			e.Sender = p.envelopeSenderHash(from)
 		}
-		e.SameMessage = p.lastRelayDenied.isRepeat(e, 0)
+		e.SameMessage = p.lastRelayDenied.isRepeat(e, noSession)
 	}
 
 	trapExempt := !hasSender || isBounce || e.Submission
@@ -46,7 +58,9 @@ func (p *eximParser) parseRejection(id, b []byte, e *Event) bool {
 	return true
 }
 
-// setEximDNSBL sets the DNSBL fields of a permanent rejection from the text of the ACL.
+// If the text shows that the DNSBL returned an error, the rejection is the server's fault.
+// setEximDNSBL sets the DNSBL fields of a permanent rejection from the text of the ACL. If the text shows that the
+// DNSBL returned an error, the rejection is the server's fault.
 func setEximDNSBL(text, host []byte, e *Event) {
 	switch {
 	case e.Kind == DNSBLReject:
@@ -87,20 +101,18 @@ func (p *eximParser) recordOutgoingRejection(id, to, fields []byte, e *Event) {
 	if mayBeForged || !contains(fields, " rejected ") {
 		return
 	}
-	if !p.recordLocalRejection(login, id, to, e) {
-		return
-	}
 
-	if contains(fields, " temporarily rejected ") {
+	isFromLocalSender := p.recordLocalRejection(login, id, to, e)
+	if isFromLocalSender && contains(fields, " temporarily rejected ") {
 		p.outgoing.currentResult.Result = Deferred
 	}
 }
 
 // parseEximVerdict parses the part of an Exim line that follows the client, such as "F=<S> rejected RCPT <R>: TEXT",
 // and sets the event's kind.
-func parseEximVerdict(b []byte, e *Event) bool {
-	b, hasSender, hasLogin := skipEximFields(b, e)
-	reason, permanent, rejected := cutEximRejected(b)
+func parseEximVerdict(verdict []byte, e *Event) bool {
+	verdict, hasSender, hasLogin := skipEximFields(verdict, e)
+	reason, permanent, rejected := cutEximRejected(verdict)
 
 	e.Kind = Other
 	if hasLogin && rejected {
@@ -109,7 +121,7 @@ func parseEximVerdict(b []byte, e *Event) bool {
 	if hasSender && !rejected {
 		// Field parsing stopped early, probably at an angle bracket inside the sender address, so search for "rejected"
 		// instead.
-		_, reason, rejected = cut(b, "> rejected ")
+		_, reason, rejected = cut(verdict, "> rejected ")
 		permanent = true
 	}
 	if rejected {
@@ -120,27 +132,27 @@ func parseEximVerdict(b []byte, e *Event) bool {
 		return true
 	}
 
-	if hasPrefix(b, "dropped by ") {
-		text := textAfter(b[len("dropped by "):], " ACL")
-		if kind := classifyEximACLText(text, true); kind == RateLimit || kind == DNSBLReject {
+	if hasPrefix(verdict, "dropped by ") {
+		text := textAfter(verdict[len("dropped by "):], " ACL")
+		if kind := classifyEximACLText(text, permanentReply); kind == RateLimit || kind == DNSBLReject {
 			e.Kind = kind
 		}
 		return true
 	}
 
 	// "RCPT <R>: discarded by RCPT ACL" is not an offence, because the client was told that the recipient was accepted.
-	if hasPrefix(b, "RCPT ") {
-		return contains(b, ": discarded by ")
+	if hasPrefix(verdict, "RCPT ") {
+		return contains(verdict, ": discarded by ")
 	}
 
 	// These lines are not offences. A sender verification line only explains a rejection that Exim logs separately, and
 	// "incomplete transaction" is also logged for legitimate verification callouts.
-	return hasAnyPrefix(b, "sender verify fail for ", "sender verify defer for ", "incomplete transaction ")
+	return hasAnyPrefix(verdict, "sender verify fail for ", "sender verify defer for ", "incomplete transaction ")
 }
 
 // eximFault returns who has caused a rejection of an unknown kind. b is the text after "rejected ".
 func eximFault(b []byte, permanent bool) Fault {
-	if !permanent || classifyEximACLText(eximReasonText(b), true) == Other {
+	if !permanent || classifyEximACLText(eximReasonText(b), permanentReply) == Other {
 		return ServerFault
 	}
 	return ClientFault
@@ -155,59 +167,60 @@ func cutEximRejected(b []byte) (rest []byte, permanent, ok bool) {
 
 // skipEximFields skips the " NAME=value" fields of an Exim line, up to the first word without "=". A crafted value can
 // hide the rejection that follows, but cannot change the client's address, which has already been parsed. The results
-// report whether there was a sender in angle brackets, and whether the client authenticated (A=).
-func skipEximFields(b []byte, e *Event) (rest []byte, hasSender, hasLogin bool) {
+// report whether there was a sender in angle brackets, and whether the client authenticated (A=). The function also
+// sets e.Submission from the local port (I=).
+func skipEximFields(fields []byte, e *Event) (rest []byte, hasSender, hasLogin bool) {
 	hasIdent := false
-	for hasPrefix(b, " ") {
-		if hasPrefix(b, " L ") { // a field without a value
-			b = b[len(" L"):]
+	for hasPrefix(fields, " ") {
+		if hasPrefix(fields, " L ") { // a field without a value
+			fields = fields[len(" L"):]
 			continue
 		}
 
-		name, value := cutLeading(b[1:], isAlpha, 8)
+		name, value := cutLeading(fields[1:], isAlpha, 8)
 		value, ok := cutPrefix(value, "=")
 		if !ok || len(name) == 0 {
-			return b[1:], hasSender, hasLogin
+			return fields[1:], hasSender, hasLogin
 		}
 		hasSender = hasSender || hasPrefix(value, "<")
 
-		n := eximValueLen(value)
-		if n < 0 {
+		valueLen := eximValueLen(value)
+		if valueLen < 0 {
 			return nil, hasSender, hasLogin
 		}
-		b = value[n:]
+		fields = value[valueLen:]
 		if hasAnyPrefix(value, "<", `"`) {
 			continue
 		}
 
 		switch string(name) {
 		case "I":
-			e.Submission = isSubmissionPort(value[:n])
+			e.Submission = isSubmissionPort(value[:valueLen])
 		case "U":
 			hasIdent = true // the client's host controls the ident reply, which could imitate A=
 		case "A":
 			hasLogin = !hasIdent
 		}
 	}
-	return b, hasSender, hasLogin
+	return fields, hasSender, hasLogin
 }
 
 // eximValueLen returns the length of a field value, which is a bare word, "quoted" or <bracketed>. It returns -1 if the
 // value is unterminated.
-func eximValueLen(b []byte) int {
-	if !hasAnyPrefix(b, "<", `"`) {
-		return index(b, " ")
+func eximValueLen(text []byte) int {
+	if !hasAnyPrefix(text, "<", `"`) {
+		return index(text, " ")
 	}
 
-	isBracketed := b[0] == '<'
+	isBracketed := text[0] == '<'
 	quoted := !isBracketed
-	for i := 1; i < len(b); i++ {
+	for i := 1; i < len(text); i++ {
 		switch {
-		case b[i] == '\\' && quoted:
+		case text[i] == '\\' && quoted:
 			i++
-		case b[i] == '"' && !isBracketed, b[i] == '>' && !quoted:
+		case text[i] == '"' && !isBracketed, text[i] == '>' && !quoted: // the closing quote or bracket
 			return i + 1
-		case b[i] == '"':
+		case text[i] == '"':
 			quoted = !quoted
 		}
 	}
@@ -222,12 +235,12 @@ func isSubmissionPort(b []byte) bool {
 // classifyEximRejection returns the event kind for the text after "rejected " in an Exim line, which is an SMTP stage
 // and a reason: "STAGE ...: TEXT". The administrator chooses TEXT, so only common texts and those of the default
 // configuration are recognized.
-func classifyEximRejection(b []byte, permanent bool) Kind {
-	stage := textBefore(firstWord(b), ":")
-	text := eximReasonText(b)
+func classifyEximRejection(input []byte, permanent bool) Kind {
+	stage := textBefore(firstWord(input), ":")
+	text := eximReasonText(input)
 	kind := classifyEximACLText(text, permanent)
 
-	isAboutMessage := isOneOf(stage, "DATA", "after", "by", "during")
+	isAboutMessage := isOneOf(stage, "DATA", "after", "by", "during") // as in "after DATA" or "by local_scan()"
 	switch {
 	case isAboutMessage && (kind == UnknownRecipient || kind == RelayDenied):
 		return Other
@@ -250,15 +263,15 @@ func classifyEximRejection(b []byte, permanent bool) Kind {
 
 // eximReasonText returns the reason in a rejection that quotes client input near its start, as in "RCPT <input>:
 // reason". Without such a quote, it returns the text after the first ": ".
-func eximReasonText(b []byte) []byte {
-	b = trimPrefix(b, "RCPT ")
-	before, _, found := cutWithin(b, "<", 32)
+func eximReasonText(input []byte) []byte {
+	input = trimPrefix(input, "RCPT ")
+	before, _, found := cutWithin(input, "<", 32)
 	startsWord := len(before) == 0 || hasSuffix(before, " ")
 	if !found || !startsWord {
-		return textAfter(b, ": ")
+		return textAfter(input, ": ")
 	}
 
-	if text, ok := skipEchoedInput(b[len(before):]); ok {
+	if text, ok := skipEchoedInput(input[len(before):]); ok {
 		return text
 	}
 	return nil
@@ -289,7 +302,7 @@ var (
 // classifyEximACLText returns the event kind for an ACL's rejection text, or None if it is not recognized. A temporary
 // rejection is treated as greylisting, a rate limit or a local error.
 func classifyEximACLText(text []byte, permanent bool) Kind {
-	text = truncate(text, 512)
+	text = truncate(text, maxReasonLen)
 
 	switch {
 	// Check the most common texts first.
@@ -314,7 +327,7 @@ func classifyEximACLText(text []byte, permanent bool) Kind {
 		return Other
 	case containsFold(text, localErrorPhrases...), isLocalError(text) && len(text) > 0:
 		return Other
-	case containsFold(text, unrouteablePhrases...), mentionsUnknownRecipient(text, true):
+	case containsFold(text, unrouteablePhrases...), mentionsUnknownRecipient(text, permanentReply):
 		return UnknownRecipient
 	case containsFold(text, relayDeniedPhrases...):
 		return RelayDenied
@@ -343,17 +356,17 @@ func calloutFoundNoMailbox(text []byte) bool {
 
 // parseAuthFailure parses the rest of Exim's "authenticator failed for" line: "[H=]CLIENT: 535 Incorrect authentication
 // data[ (set_id=USER)]".
-func (p *eximParser) parseAuthFailure(b []byte, e *Event) bool {
-	b, ok := p.parseHostText(trimPrefix(b, "H="), e)
+func (p *eximParser) parseAuthFailure(text []byte, e *Event) bool {
+	text, ok := p.parseHostText(trimPrefix(text, "H="), e)
 	if !ok {
 		return false
 	}
 
 	// The host may be followed by " I=[LOCAL]:PORT U=ident: ", where ident is client-controlled.
-	if local, ok := cutPrefix(b, " I="); ok {
+	if local, ok := cutPrefix(text, " I="); ok {
 		e.Submission = isSubmissionPort(firstWord(local))
 	}
-	_, reply, ok := cut(b, ": ")
+	_, reply, ok := cut(text, ": ")
 	if !ok {
 		return false
 	}
@@ -387,20 +400,20 @@ func (p *eximParser) parseAuthFailure(b []byte, e *Event) bool {
 
 // parseLocalScanRejection parses the line that Exim logs when its local_scan function rejects a message: "SENDER
 // H=CLIENT P=proto [temporarily ]rejected by local_scan(): TEXT".
-func (p *eximParser) parseLocalScanRejection(b []byte, e *Event) bool {
-	b, ok := cutHostField(b[eximSenderLen(b):])
+func (p *eximParser) parseLocalScanRejection(text []byte, e *Event) bool {
+	text, ok := cutHostField(text[eximSenderLen(text):])
 	if !ok {
 		return false
 	}
-	if b, ok = p.parseHostText(b, e); !ok {
+	if text, ok = p.parseHostText(text, e); !ok {
 		return false
 	}
 
-	b, _, hasLogin := skipEximFields(b, e)
+	text, _, hasLogin := skipEximFields(text, e)
 	e.Kind = Other
-	reason, permanent, ok := cutEximRejected(b)
+	reason, permanent, ok := cutEximRejected(text)
 	if permanent && !hasLogin {
-		e.Kind = classifyEximRejection(reason, true)
+		e.Kind = classifyEximRejection(reason, permanentReply)
 	}
 	return ok && hasPrefix(reason, "by local_scan()")
 }

@@ -13,13 +13,20 @@ import (
 )
 
 // formatParser uses the patterns of package format to parse the lines of programs that have no built-in parser.
+//
+// A "format" is a user-defined file of patterns for one program. A pattern describes a line, names the kind of its
+// event, and marks the fields in it, such as the client's IP address or a session ID. A line that has only a session ID
+// is attributed to the client of an earlier line that had both.
+//
+// The patterns apply to a line in three cases: it has the program's syslog tag, it is in the program's own log file
+// (parseOwnLogLine), or it is the program's output in another log, such as that of a container (parseOutputLine).
 type formatParser struct {
 	*commonState
 	formatSet *format.Set
 	sessions  pendingTable // maps the program's session ID to the client
 	confirmed pendingTable // see deferUntilConfirmed
-	match     format.Match
-	isSample  bool // the lines are the samples of a format file
+	match     format.Match // result for the current line
+	isSample  bool         // the lines are the samples of a format file
 
 	matchCounts map[string]*matchCount // by the name of the format
 }
@@ -39,15 +46,15 @@ func FormatKindNumber(name string) (number uint8, ok bool) {
 
 // parseCustomHeader parses the timestamp of a line in a program's own log file and attaches the patterns to h. It
 // returns false if the line does not start with a timestamp.
-func (r *headerParser) parseCustomHeader(b []byte, patterns format.Patterns, h *header) bool {
-	b = h.trimLineEnd(r.removeColor(b))
-	n := r.scanTimestamp(b, h)
-	msg, ok := cutAnyPrefix(b[n:], " ", ": ")
+func (p *headerParser) parseCustomHeader(text []byte, patterns format.Patterns, h *header) bool {
+	text = h.trimLineEnd(p.removeColor(text))
+	n := p.scanTimestamp(text, h)
+	msg, ok := cutAnyPrefix(text[n:], " ", ": ")
 	if n == 0 || !ok || len(msg) == 0 {
 		return false
 	}
 
-	h.mta = Format
+	h.ownLogOf = Format
 	h.patterns = patterns
 	h.msg = msg
 	h.repeatCount = 1
@@ -55,40 +62,41 @@ func (r *headerParser) parseCustomHeader(b []byte, patterns format.Patterns, h *
 }
 
 // removeColor returns line without its color codes. The result is valid until the next call.
-func (r *headerParser) removeColor(line []byte) []byte {
+func (p *headerParser) removeColor(line []byte) []byte {
 	if !format.HasColor(line) {
 		return line
 	}
-	r.colorlessBuf = format.AppendWithoutColor(r.colorlessBuf[:0], bytes.TrimRight(line, "\r\n"))
-	return r.colorlessBuf
+	p.colorlessBuf = format.AppendWithoutColor(p.colorlessBuf[:0], bytes.TrimRight(line, "\r\n"))
+	return p.colorlessBuf
 }
 
 // replaceNoBreakSpaces returns line with ordinary spaces if its timestamp contains or ends at a no-break space, as in
 // text copied from a web page. Otherwise it returns nil. A client has no influence on that part of a line.
-func (r *headerParser) replaceNoBreakSpaces(line []byte) []byte {
-	i := index(truncate(line, maxTimestampLen+len("[]:\u00a0")), "\u00a0")
-	if i < 0 || len(line) > maxUntruncatedLen { // the replacement would make a truncated line look complete
+func (p *headerParser) replaceNoBreakSpaces(line []byte) []byte {
+	const noBreakSpace = "\u00a0"
+	spaceOffset := index(truncate(line, maxTimestampLen+len("[]:"+noBreakSpace)), noBreakSpace)
+	if spaceOffset < 0 || len(line) > maxUntruncatedLen { // the replacement would make a truncated line look complete
 		return nil
 	}
 
-	r.spacedBuf = format.AppendWithSpaces(r.spacedBuf[:0], line, ' ')
-	n := r.scanTimestamp(r.spacedBuf, &header{})
-	if n == 0 {
+	p.spacedBuf = format.AppendWithSpaces(p.spacedBuf[:0], line, ' ')
+	timestampLen := p.scanTimestamp(p.spacedBuf, &header{})
+	if timestampLen == 0 {
 		return nil
 	}
 
-	followsColon := i == n+1 && line[n] == ':'
-	if i > n && !followsColon {
+	followsColon := spaceOffset == timestampLen+1 && line[timestampLen] == ':'
+	if spaceOffset > timestampLen && !followsColon {
 		return nil
 	}
-	return r.spacedBuf
+	return p.spacedBuf
 }
 
-// scanTimestamp parses the optionally bracketed timestamp at the start of b and returns its length, or 0 if there is
-// none.
-func (r *headerParser) scanTimestamp(b []byte, h *header) int {
+// scanTimestamp stores the optionally bracketed timestamp at the start of b in h. It returns its length, or 0 if there
+// is none.
+func (p *headerParser) scanTimestamp(b []byte, h *header) int {
 	inner, isBracketed := cutPrefix(b, "[")
-	n := r.scanBareTimestamp(inner, h)
+	n := p.scanBareTimestamp(inner, h)
 	if !isBracketed {
 		return n
 	}
@@ -101,24 +109,25 @@ func (r *headerParser) scanTimestamp(b []byte, h *header) int {
 
 // scanBareTimestamp parses "Mmm dd HH:MM:SS", or a date and time with an optional fraction and zone. The date may be
 // 2026-03-02, 2026/03/02, 02/Mar/2026 or 02-Mar-2026. A T, a space or a colon separates it from the time.
-func (r *headerParser) scanBareTimestamp(b []byte, h *header) int {
-	if len(b) > len(time.Stamp) && parseMonth(b) != 0 && matchesLayout(b, "?????? 00:00:00") {
+func (p *headerParser) scanBareTimestamp(text []byte, h *header) int {
+	if len(text) > len(time.Stamp) && parseMonth(text) != noMonth && matchesLayout(text, "?????? 00:00:00") {
 		h.timestampKind = timestampBSD
-		h.timestamp = b[:len(time.Stamp)]
+		h.timestamp = text[:len(time.Stamp)]
 		return len(time.Stamp)
 	}
 
 	// Convert the date to the layout 2026-03-02.
 	var rest []byte
-	iso := r.timestampBuf[:0]
+	iso := p.timestampBuf[:0]
 	switch {
-	case matchesLayout(b, "0000-00-00"), matchesLayout(b, "0000/00/00"):
-		iso = append(iso, b[:len(time.DateOnly)]...)
+	case matchesLayout(text, "0000-00-00"), matchesLayout(text, "0000/00/00"):
+		iso = append(iso, text[:len(time.DateOnly)]...)
 		iso[4], iso[7] = '-', '-'
-		rest = b[len(time.DateOnly):]
-	case matchesLayout(b, "00/aaa/0000"), matchesLayout(b, "00-aaa-0000"):
-		iso = fmt.Appendf(iso, "%s-%02d-%s", b[7:11], int(parseMonth(b[3:])), b[:2])
-		rest = b[len("02/Mar/2026"):]
+		rest = text[len(time.DateOnly):]
+	case matchesLayout(text, "00/aaa/0000"), matchesLayout(text, "00-aaa-0000"):
+		day, month, year := text[:2], parseMonth(text[3:]), text[7:11]
+		iso = fmt.Appendf(iso, "%s-%02d-%s", year, int(month), day)
+		rest = text[len("02/Mar/2026"):]
 	}
 
 	// Copy the time and its fraction. Java and Python use a decimal comma.
@@ -153,14 +162,15 @@ func (r *headerParser) scanBareTimestamp(b []byte, h *header) int {
 
 	h.timestampKind = timestampISO
 	h.timestamp = iso
-	return len(b) - len(rest) + zoneLen
+	return len(text) - len(rest) + zoneLen
 }
 
-// parse matches a line against the user-defined patterns and fills e.
+// parse matches a line against the user-defined patterns and fills e. It reports whether the line is an event.
 func (p *formatParser) parse(h *header, stream *logStream, e *Event) bool {
 	match := &p.match
 	now := e.Time.Unix()
 
+	// Find the client. It stays invalid if the line does not match.
 	var source netip.Addr
 	isMatch := h.patterns.Match(h.msg, match) && (len(h.pid) > 0 || !match.NeedsSyslog())
 	if isMatch {
@@ -170,6 +180,7 @@ func (p *formatParser) parse(h *header, stream *logStream, e *Event) bool {
 		p.countsOf(match.Format).partial++
 	}
 
+	// A client may have supplied the start of this line, or the end of the previous one; see format_split.go.
 	if match.Started && !p.isSample {
 		if !stream.exclusive {
 			stream.restrictTo(match.Exclusive())
@@ -180,6 +191,7 @@ func (p *formatParser) parse(h *header, stream *logStream, e *Event) bool {
 		return false
 	}
 
+	// Link the session to the client, for later lines that have no address.
 	if match.IP != nil && match.Session != nil {
 		p.sessions.add(p.queueKey(match.Session), source, now)
 	}
@@ -203,13 +215,15 @@ func (p *formatParser) parse(h *header, stream *logStream, e *Event) bool {
 func (p *formatParser) trackAuthentication(session []byte, e *Event) {
 	switch e.Kind {
 	case AuthSuccess:
-		p.sessions.add(p.addrKey(e.Source, p.queueKey(session)), e.Source, e.Time.Unix()).submission = true
+		key := p.addrKey(e.Source, p.queueKey(session))
+		entry := p.sessions.add(key, e.Source, e.Time.Unix())
+		entry.submission = true
 	case UnknownRecipient, RelayDenied, SenderReject, SpamReject, Trap:
 		for _, id := range [...][]byte{session, format.TrimTransaction(session)} {
 			key := p.addrKey(e.Source, p.queueKey(id))
 			if p.sessions.getUnexpired(key, e.Time.Unix()) != nil {
 				e.Kind = Other
-				e.User = 0
+				e.User = noName
 				e.Sender = 0
 			}
 		}
@@ -218,17 +232,17 @@ func (p *formatParser) trackAuthentication(session []byte, e *Event) {
 
 // findSource returns the client of a matching line. It returns the zero Addr if the line's address is invalid, or if no
 // earlier line has linked its session ID to a client.
-func (p *formatParser) findSource(m *format.Match, now int64) netip.Addr {
-	if m.IP != nil {
-		a, ok := parseMaybeBracketedAddr(m.IP)
+func (p *formatParser) findSource(match *format.Match, now int64) netip.Addr {
+	if match.IP != nil {
+		addr, ok := parseMaybeBracketedAddr(match.IP)
 		if !ok {
-			p.countsOf(m.Format).partial++
+			p.countsOf(match.Format).partial++
 			return netip.Addr{}
 		}
-		return a
+		return addr
 	}
 
-	for _, id := range [...][]byte{m.Session, format.TrimTransaction(m.Session)} {
+	for _, id := range [...][]byte{match.Session, format.TrimTransaction(match.Session)} {
 		if session := p.sessions.getUnexpired(p.queueKey(id), now); session != nil {
 			return session.source()
 		}
@@ -265,7 +279,7 @@ func (p *formatParser) setEventUser(match *format.Match, e *Event) {
 
 	if !automated && len(to) > 0 && p.traps.match(to) {
 		e.Kind = Trap
-		e.User = 0
+		e.User = noName
 	}
 }
 
@@ -300,60 +314,64 @@ func (p *Parser) MatchedFormat(name string) bool {
 }
 
 // selectPatterns sets the patterns that apply to the log of an input, apart from those that a syslog tag selects.
-func (p *formatParser) selectPatterns(s *logStream, input string, mta MTA) {
+func (p *formatParser) selectPatterns(stream *logStream, input string, mta MTA) {
 	path := cmp.Or(strings.TrimPrefix(input, "file:"), "-") // an empty path would select all patterns
-	s.patterns = p.formatSet.ForLog(path)
-	s.restrictTo(s.patterns.Exclusive())
+	stream.patterns = p.formatSet.ForLog(path)
+	stream.restrictTo(stream.patterns.Exclusive())
 
 	switch {
-	case s.exclusive:
-	case mta == Format && s.patterns == nil:
-		s.patterns = p.formatSet.ForOutput("")
-		s.outputPatterns = s.patterns
+	case stream.exclusive: // no other patterns apply
+	case mta == Format && stream.patterns == nil: // the log is declared as a format's, but no format names its path
+		stream.patterns = p.formatSet.ForOutput("")
+		stream.outputPatterns = stream.patterns
 	case mta == Format || mta == Auto:
-		s.outputPatterns = p.formatSet.ForOutput(path)
+		stream.outputPatterns = p.formatSet.ForOutput(path)
 	}
 }
 
 // parseOwnLogLine parses the header of a line in a log that has its own patterns. It returns false if the line has no
 // timestamp, or if the patterns do not apply to the text directly after the timestamp.
-func (p *Parser) parseOwnLogLine(line []byte, s *logStream, h *header) bool {
+func (p *Parser) parseOwnLogLine(line []byte, stream *logStream, h *header) bool {
 	if hasContainerHeader(line) {
 		return false
 	}
 
-	if s.mta == Format && !s.exclusive {
+	// A syslog line with the tag of a format is parsed like any other syslog line.
+	if stream.mta == Format && !stream.exclusive {
 		tagged := *h
 		if p.headers.parse(line, &tagged) && p.formats.formatSet.ForTag(tagged.tag) != nil {
 			return false
 		}
 	}
-	return p.headers.parseCustomHeader(line, s.patterns, h)
+	return p.headers.parseCustomHeader(line, stream.patterns, h)
 }
 
 // parseOutputLine looks for the line of a format in a log that is not known to belong to that format. If it finds one,
 // it replaces h.
-func (p *Parser) parseOutputLine(line []byte, s *logStream, h *header) bool {
-	own := header{readTime: h.readTime}
-	if !p.headers.parseCustomHeader(line, s.outputPatterns, &own) {
+func (p *Parser) parseOutputLine(line []byte, stream *logStream, h *header) bool {
+	output := header{readTime: h.readTime}
+	if !p.headers.parseCustomHeader(line, stream.outputPatterns, &output) {
 		return false
 	}
 
 	if hasContainerHeader(line) {
-		own.tag = h.tag
-		_, own.msg, _ = cut(own.msg, ": ")
-		p.headers.parseCustomHeader(own.msg, own.patterns, &own) // skips the program's own timestamp, if there is one
+		output.tag = h.tag
+		_, output.msg, _ = cut(output.msg, ": ")
+		// Skip the program's own timestamp, if there is one.
+		p.headers.parseCustomHeader(output.msg, output.patterns, &output)
 	}
 
 	match := &p.formats.match
-	if !own.patterns.Match(own.msg, match) && match.Format == "" {
-		if p.formats.formatSet.ForTag(h.tag) == nil { // otherwise formatParser.parse gets the line
-			s.split.admit(&own, match, netip.Addr{})
+	isMatch := output.patterns.Match(output.msg, match)
+	if !isMatch && match.Format == "" { // not even the start of a pattern matches
+		// The split guard must see every line. If the tag is that of a format, formatParser.parse shows it this one.
+		if p.formats.formatSet.ForTag(h.tag) == nil {
+			stream.split.admit(&output, match, netip.Addr{})
 		}
 		return false
 	}
 
-	*h = own
+	*h = output
 	return true
 }
 

@@ -8,6 +8,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/format"
 )
 
+// A format file has user-defined patterns for a program that has no built-in parser. It also has samples: real log
+// lines, each followed by the expected result, such as "= auth_failure 192.0.2.7" or "= none". This file runs the
+// samples through a Parser, so that a wrong pattern is found before it blocks anyone.
+
 // ReadFormat parses the text of a format file and verifies its samples. The format must not be used if any errors are
 // returned.
 func ReadFormat(name, text string) (*format.Format, []*format.LineError) {
@@ -26,6 +30,7 @@ func ReadFormat(name, text string) (*format.Format, []*format.LineError) {
 		}
 	}
 
+	// Parse the samples in order, because one may depend on the session of an earlier one.
 	p := New(Options{Formats: format.NewSet([]*format.Format{f}), MTA: Format})
 	p.formats.isSample = true
 	ref := time.Now()
@@ -65,14 +70,14 @@ func ReadFormat(name, text string) (*format.Format, []*format.LineError) {
 
 // explainSample returns the reason for the result of line, the sample of f that was parsed last.
 func (p *Parser) explainSample(f *format.Format, line []byte, isEvent bool) string {
-	set := p.formats.formatSet
+	formats := p.formats.formatSet
 	tags := f.Tags()
 
 	h := header{readTime: time.Now()}
-	own := h
+	withoutTag := h
 	hasTagAndPID := p.headers.parse(line, &h) && len(h.tag) > 0 && len(h.pid) > 0
-	needsTag := len(tags) > 0 && set.ForLog("") == nil
-	patterns := set.ForTag(h.tag)
+	needsTag := len(tags) > 0 && formats.ForLog("") == nil
+	patterns := formats.ForTag(h.tag)
 
 	// Find the text to which the patterns apply.
 	switch {
@@ -80,8 +85,8 @@ func (p *Parser) explainSample(f *format.Format, line []byte, isEvent bool) stri
 		h.patterns = patterns
 	case hasTagAndPID && needsTag:
 		return fmt.Sprintf("it is from the program %#q, but the patterns are for %s", h.tag, strings.Join(tags, ", "))
-	case p.headers.parseCustomHeader(line, p.streams.current.patterns, &own):
-		h = own
+	case p.headers.parseCustomHeader(line, p.streams.current.patterns, &withoutTag):
+		h = withoutTag
 	case len(tags) > 0:
 		return "it does not start with a timestamp or a syslog header " +
 			"such as `Mar  2 10:00:00 mx1 " + tags[0] + "[7]: `"
@@ -91,22 +96,22 @@ func (p *Parser) explainSample(f *format.Format, line []byte, isEvent bool) stri
 	}
 
 	why := h.patterns.Explain(h.msg)
-	var m format.Match
-	if isEvent || !h.patterns.Match(h.msg, &m) {
+	var match format.Match
+	if isEvent || !h.patterns.Match(h.msg, &match) {
 		return why
 	}
 
 	// The line matches a pattern, but yields no event.
-	_, validAddr := parseMaybeBracketedAddr(m.IP)
+	_, validAddr := parseMaybeBracketedAddr(match.IP)
 	at, validTime := p.headers.timestamps.parse(&h)
 	switch {
 	case !validTime:
 		return why + ", but its timestamp is invalid"
-	case m.IP != nil && !validAddr:
-		return fmt.Sprintf("%s, but %#q is not a valid client address", why, m.IP)
-	case m.IP == nil && !p.formats.findSource(&m, at.Unix()).IsValid():
-		return fmt.Sprintf("%s, but no earlier sample links the session %#q to an IP address", why, m.Session)
-	case m.NeedsSyslog() && len(h.pid) == 0:
+	case match.IP != nil && !validAddr:
+		return fmt.Sprintf("%s, but %#q is not a valid client address", why, match.IP)
+	case match.IP == nil && !p.formats.findSource(&match, at.Unix()).IsValid():
+		return fmt.Sprintf("%s, but no earlier sample links the session %#q to an IP address", why, match.Session)
+	case match.NeedsSyslog() && len(h.pid) == 0:
 		return why + ", but `escapes none` requires a syslog header with a process ID"
 	}
 	return why

@@ -7,6 +7,10 @@ import (
 
 // This file recognizes sessions that only greet the server and quit, as those of monitors and account wizards do. They
 // are harmless even if the client does not wait for the server's replies.
+//
+// The log shows what such a client sent, as in postscreen's "PREGREET 20 after 0 from [192.0.2.7]:49152: EHLO
+// monitor\r\nQUIT\r\n". The functions here classify that text as a stepKind, which tells eventHolder (held.go) whether
+// the protocol error should count.
 
 // wizardGreeting is what Thunderbird's account wizard sends to each SMTP port, with the line end escaped as in a log.
 // Its QUIT is a separate write, which is not in the log if the server closes the connection at the EHLO.
@@ -15,7 +19,7 @@ const wizardGreeting = `EHLO we-guess.mozilla.org\r\n`
 // greetingCommands are the commands that neither send mail nor reveal anything about users.
 var greetingCommands = []string{"ehlo", "helo", "noop", "rset", "help", "starttls"}
 
-// startsWithCommand reports whether b begins with a command, given in lower case.
+// startsWithCommand reports whether b begins with a command, given in lower case. No letter or digit may follow.
 func startsWithCommand(b []byte, command string) bool {
 	return hasPrefixFold(b, command) && !matchesLayout(b[len(command):], "a")
 }

@@ -10,16 +10,21 @@ import (
 
 // A header is a log line split into its syslog fields and message, with the context that the parser for each mail
 // server needs.
+//
+//	Mar  2 10:00:00 mx1 postfix/smtpd[4711]: connect from unknown[192.0.2.7]
+//	\_ timestamp _/ host \___ tag __/ pid    \____________ msg ____________/
 type header struct {
 	timestampKind timestampKind
 	timestamp     []byte
 	readTime      time.Time // time at which the line was read
 
-	host uint64  // hash of the host name; 0 if there is none
+	host uint64  // hash of the host name; noHost if there is none
 	tag  []byte  // syslog tag, such as postfix/submission/smtpd
 	pid  []byte  // process ID; may be empty
 	role tagRole // server and daemon derived from the tag
-	mta  MTA     // mail server, if identified by the line's format instead of a syslog tag
+	// ownLogOf is set if the line is from a program's own log file, which has no tags and is recognized by its layout.
+	// Otherwise it is Auto.
+	ownLogOf MTA
 
 	msg            []byte
 	repeatCount    int    // number of occurrences: 1, or the N in "message repeated N times"
@@ -33,10 +38,14 @@ type header struct {
 	loginReport loginReport     // program that reported a failed login; see loginDeduplicator
 }
 
-// server returns the mail server that the line's format or tag identifies, or Auto.
-func (h *header) server() MTA { return cmp.Or(h.mta, h.role.mta) }
+// noHost is the value of header.host for a line that names no host.
+const noHost = 0
 
-// A headerParser splits log lines into header fields and a message.
+// server returns the mail server that the line's format or tag identifies, or Auto.
+func (h *header) server() MTA { return cmp.Or(h.ownLogOf, h.role.mta) }
+
+// A headerParser splits log lines into header fields and a message. Its parse methods fill a header, and report whether
+// the line has a valid one. In the layouts that they match, 0 stands for a digit and ? for any byte.
 type headerParser struct {
 	seed       uint64
 	timestamps timestampParser
@@ -67,37 +76,37 @@ const (
 // searching.
 //
 // Rare header formats are handled in header_uncommon_formats.go.
-func (r *headerParser) parse(b []byte, h *header) bool {
-	if len(b) > 0 && b[len(b)-1] <= ' ' {
-		b = h.trimLineEnd(b)
+func (p *headerParser) parse(line []byte, h *header) bool {
+	if len(line) > 0 && line[len(line)-1] <= ' ' {
+		line = h.trimLineEnd(line)
 	}
-	if len(b) <= len("Mmm dd HH:MM:SS exim: x") { // shorter than all common lines
-		return r.parseRareHeader(b, h)
+	if len(line) <= len("Mmm dd HH:MM:SS exim: x") { // shorter than all common lines
+		return p.parseRareHeader(line, h)
 	}
 
 	switch {
-	case isUpper(b[0]) && matchesLayout(b, "??? ?? ??:??:?? "): // RFC 3164 timestamp
-		if parseMonth(b) == 0 {
-			return r.parseMonthFirst(b, h)
+	case isUpper(line[0]) && matchesLayout(line, "??? ?? ??:??:?? "): // RFC 3164 timestamp
+		if parseMonth(line) == noMonth {
+			return p.parseMonthFirst(line, h)
 		}
 		h.timestampKind = timestampBSD
-		h.timestamp = b[:len(time.Stamp)]
-		return r.parseHostAndTag(b[len(time.Stamp)+1:], h)
+		h.timestamp = line[:len(time.Stamp)]
+		return p.parseHostAndTag(line[len(time.Stamp)+1:], h)
 
-	case matchesLayout(b, "0???-????? "):
-		return r.parseNativeLogLine(b, h)
+	case matchesLayout(line, "0???-????? "): // the timestamp is 2026-03-02 10:00:00
+		return p.parseNativeLogLine(line, h)
 
-	case matchesLayout(b, "0???-"): // the timestamp is 2026-03-02T10:00:00[.ffffff](Z|+hh:mm)
+	case matchesLayout(line, "0???-"): // the timestamp is 2026-03-02T10:00:00[.ffffff](Z|+hh:mm)
 		const minLen, maxLen = 16, 40
-		seconds, rest, ok := cutWithin(b[minLen:], " ", maxLen-minLen+1)
+		seconds, rest, ok := cutWithin(line[minLen:], " ", maxLen-minLen+1)
 		if !ok {
 			return false
 		}
 		h.timestampKind = timestampISO
-		h.timestamp = b[:minLen+len(seconds)]
-		return r.parseHostAndTag(rest, h)
+		h.timestamp = line[:minLen+len(seconds)]
+		return p.parseHostAndTag(rest, h)
 	}
-	return r.parseRareHeader(b, h)
+	return p.parseRareHeader(line, h)
 }
 
 // maxTrimmedSpaces is the maximum number of trailing spaces to remove from a line. Syslog templates add only one or
@@ -107,73 +116,73 @@ const maxTrimmedSpaces = 8
 
 // trimLineEnd removes the line terminator and trailing whitespace. It keeps the space after a final colon, because the
 // text after the colon may be empty.
-func (h *header) trimLineEnd(b []byte) []byte {
-	b = bytes.TrimRight(b, "\r\n")
-	n := len(bytes.TrimRight(b, " \t"))
-	if n < len(b) && hasSuffix(b[:n], ":") {
+func (h *header) trimLineEnd(text []byte) []byte {
+	text = bytes.TrimRight(text, "\r\n")
+	n := len(bytes.TrimRight(text, " \t"))
+	if n < len(text) && hasSuffix(text[:n], ":") {
 		n++
 	}
 
-	h.trimmedSpaces = len(b) - n
+	h.trimmedSpaces = len(text) - n
 	if h.trimmedSpaces > maxTrimmedSpaces {
 		h.trimmedSpaces = 0
 	}
-	return b[:len(b)-h.trimmedSpaces]
+	return text[:len(text)-h.trimmedSpaces]
 }
 
 // parseHostAndTag parses the host, if any, and the tag that follow the timestamp.
-func (r *headerParser) parseHostAndTag(b []byte, h *header) bool {
-	if r.parseCachedTag(b, h) {
+func (p *headerParser) parseHostAndTag(text []byte, h *header) bool {
+	if p.parseCachedTag(text, h) {
 		return true
 	}
 
-	word, rest, ok := cutSpace(b)
+	first, rest, ok := cutSpace(text)
 	switch {
 	case !ok:
 		return false
 
-	case isDovecotFileLine(b):
-		h.mta = Dovecot
-		h.msg = b
+	case isDovecotFileLine(text):
+		h.ownLogOf = Dovecot
+		h.msg = text
 		h.repeatCount = 1
 		return true
 
-	case !h.hasPriority && isFacilityAndLevel(word):
+	case !h.hasPriority && isFacilityAndLevel(first):
 		// FreeBSD's syslogd -v writes the facility and level in place of the host, as does BusyBox if it omits the
 		// host.
 		h.hasPriority = true
-		return r.parseHostAndTag(rest, h)
+		return p.parseHostAndTag(rest, h)
 
-	case isOneOf(word, upperCaseLevels...):
+	case isOneOf(first, upperCaseLevels...):
 		// bokysan/docker-postfix writes the level, padded with spaces, in place of the host. It must not count as the
 		// host, because the lines about one message have different levels.
 		h.hasPriority = true
-		return r.parseTag(bytes.TrimLeft(rest, " "), h)
+		return p.parseTag(bytes.TrimLeft(rest, " "), h)
 
-	case isEnclosed(word, '[', ']') && !isAddress(word[1:len(word)-1]):
+	case isEnclosed(first, '[', ']') && !isAddress(first[1:len(first)-1]):
 		// metalog writes "[tag] message". A bracketed IP address is a host instead, and a tag follows it.
-		h.setTag(word[1:len(word)-1], nil)
+		h.setTag(first[1:len(first)-1], nil)
 		h.msg = rest
 		h.repeatCount = 1
 		return true
 
-	case hasSuffix(word, ":") && !isAddress(word):
+	case hasSuffix(first, ":") && !isAddress(first):
 		// The line has a tag but no host. An address such as "2001:db8::" is a host.
-		return r.parseTag(b, h)
+		return p.parseTag(text, h)
 	}
 
-	h.host = r.hostHash(word)
-	if !r.parseTag(rest, h) {
+	h.host = p.hostHash(first)
+	if !p.parseTag(rest, h) {
 		return false
 	}
-	r.cacheTag(textBefore(b, "["), len(word)+1, h)
+	p.cacheTag(textBefore(text, "["), len(first)+1, h)
 	return true
 }
 
 // parseCachedTag parses "host tag[pid]: message" if its "host tag" is in the cache.
-func (r *headerParser) parseCachedTag(b []byte, h *header) bool {
-	hostAndTag, rest, _ := cut(b, "[")
-	cached, isCached := r.tagCache[string(hostAndTag)]
+func (p *headerParser) parseCachedTag(text []byte, h *header) bool {
+	hostAndTag, rest, _ := cut(text, "[")
+	cached, isCached := p.tagCache[string(hostAndTag)]
 	pid, rest := cutLeading(rest, isDigit, 10)
 	msg, ok := cutPrefix(rest, "]: ")
 	if !isCached || !ok || len(msg) == 0 {
@@ -189,24 +198,24 @@ func (r *headerParser) parseCachedTag(b []byte, h *header) bool {
 }
 
 // cacheTag adds the text before the first "[" of a line to the cache, if it is exactly the host and tag of h.
-func (r *headerParser) cacheTag(text []byte, tagOffset int, h *header) {
+func (p *headerParser) cacheTag(text []byte, tagOffset int, h *header) {
 	isHostAndTag := !h.hasPriority && len(h.pid) > 0 && len(text) == tagOffset+len(h.tag)
 	if !isHostAndTag || len(text) > maxCachedTagLen {
 		return
 	}
 
-	if r.tagCache == nil || len(r.tagCache) == maxCachedTags {
-		r.tagCache = map[string]cachedTag{}
+	if p.tagCache == nil || len(p.tagCache) == maxCachedTags {
+		p.tagCache = map[string]cachedTag{}
 	}
-	r.tagCache[string(text)] = cachedTag{host: h.host, tagOffset: tagOffset, role: h.role}
+	p.tagCache[string(text)] = cachedTag{host: h.host, tagOffset: tagOffset, role: h.role}
 }
 
 // parseTag parses "tag[pid]: message" or "tag: message".
-func (r *headerParser) parseTag(b []byte, h *header) bool {
-	word, msg, _ := cutSpace(b)
+func (p *headerParser) parseTag(text []byte, h *header) bool {
+	word, msg, _ := cutSpace(text)
 	tag, ok := cutSuffix(word, ":")
 	if !ok || len(tag) == 0 || len(msg) == 0 {
-		return r.parseUntagged(b, h)
+		return p.parseUntagged(text, h)
 	}
 
 	var pid []byte
@@ -227,12 +236,12 @@ func (h *header) setTag(tag, pid []byte) {
 	h.role = roleForTag(tag)
 }
 
-// hostHash returns the hash of a host name, or 0 if it is empty.
-func (r *headerParser) hostHash(host []byte) uint64 {
+// hostHash returns the hash of a host name, or noHost if it is empty.
+func (p *headerParser) hostHash(host []byte) uint64 {
 	if len(host) == 0 {
-		return 0
+		return noHost
 	}
-	return max(1, hashFold(^r.seed, host))
+	return max(1, hashFold(^p.seed, host))
 }
 
 // setMessage stores b, the nonempty text after the tag, as the message.
@@ -243,17 +252,17 @@ func (h *header) setMessage(b []byte) {
 
 // parseUntagged parses a syslog line whose host is not followed by the usual "tag[pid]: ". It handles "last message
 // repeated" lines, a priority before the tag, truncated tags and RFC 5424 fields.
-func (r *headerParser) parseUntagged(b []byte, h *header) bool {
-	if n, ok := parseLastRepeated(b); ok {
+func (p *headerParser) parseUntagged(text []byte, h *header) bool {
+	if n, ok := parseLastRepeated(text); ok {
 		h.repeatCount = n
 		h.isRepeatNotice = true
 		return true
 	}
 
-	word, rest, ok := cutSpace(b)
+	word, rest, ok := cutSpace(text)
 	if ok && !h.hasPriority && isSyslogPriority(word) {
 		h.hasPriority = true
-		return r.parseTag(rest, h)
+		return p.parseTag(rest, h)
 	}
 	if len(word) == maxForwardedTagLen && len(rest) > 0 && h.parseTruncatedTag(word) {
 		h.setMessage(rest)
@@ -266,7 +275,7 @@ func (r *headerParser) parseUntagged(b []byte, h *header) bool {
 	}
 	pid := firstWord(rest)
 	isPID := string(pid) == "-" || len(pid) <= 10 && consistsOf(pid, isDigit)
-	return isPID && h.parseRFC5424Fields(b)
+	return isPID && h.parseRFC5424Fields(text)
 }
 
 // maxForwardedTagLen is the number of characters of "tag[pid]:" that rsyslog forwards to another host. It truncates the
@@ -293,31 +302,31 @@ func (h *header) parseTruncatedTag(word []byte) bool {
 
 // parseNativeLogLine parses "YYYY-MM-DD HH:MM:SS[.mmm][ +zzzz] ...", the format of Exim's log files. Dovecot
 // (log_timestamp) and syslog templates can also use this format.
-func (r *headerParser) parseNativeLogLine(b []byte, h *header) bool {
-	n := isoTimestampLen(b)
-	if n == 0 {
+func (p *headerParser) parseNativeLogLine(line []byte, h *header) bool {
+	timestampLen := isoTimestampLen(line)
+	if timestampLen == 0 {
 		return false
 	}
 
 	h.timestampKind = timestampISO
-	h.timestamp = b[:n]
+	h.timestamp = line[:timestampLen]
 	h.repeatCount = 1
 
-	rest := b[n+1:]
+	rest := line[timestampLen+1:]
 	eximMsg := h.cutEximPID(rest)
 	hasEximPID := len(eximMsg) < len(rest) // only Exim logs a PID in this position
 	isExim := hasEximPID || classifyEximStart(rest) != eximStartOther || looksLikeEximMessage(rest)
 	if !isExim && isDovecotFileLine(rest) {
-		h.mta = Dovecot
+		h.ownLogOf = Dovecot
 		h.msg = rest
 		return true
 	}
 	if !isExim && hasHostAndTag(rest) {
-		return r.parseHostAndTag(rest, h)
+		return p.parseHostAndTag(rest, h)
 	}
 
 	// Treat any other line with this timestamp format as coming from Exim's own log file, which has no syslog tag.
-	h.mta = Exim
+	h.ownLogOf = Exim
 	h.msg = eximMsg
 	return true
 }
@@ -349,17 +358,17 @@ func parseLastRepeated(b []byte) (int, bool) {
 // expandRepeated extracts the count and the message from rsyslog's "message repeated N times: [ msg]".
 func (h *header) expandRepeated() {
 	h.repeatCount = 1
-	b, ok := cutPrefix(h.msg, "message repeated ")
+	rest, ok := cutPrefix(h.msg, "message repeated ")
 	if !ok {
 		return
 	}
 
-	n, b := parseCount(b)
-	b, ok = cutPrefix(b, " times: [ ")
-	if !ok || n == 0 || !hasSuffix(b, "]") {
+	n, rest := parseCount(rest)
+	rest, ok = cutPrefix(rest, " times: [ ")
+	if !ok || n == 0 || !hasSuffix(rest, "]") {
 		return
 	}
 
 	h.repeatCount = n
-	h.msg = b[:len(b)-1]
+	h.msg = rest[:len(rest)-1]
 }

@@ -1,9 +1,13 @@
 package maillog
 
 import (
+	"slices"
 	"strings"
 	"time"
 )
+
+// This file reads month names in other languages than English, as in "Mär 02 10:00:00". journalctl writes them in the
+// locale of its caller.
 
 // localizedMonths lists abbreviated month names, one language per line, starting with January. They come from
 // strftime's %b in the GNU C library, without the trailing periods that some languages use.
@@ -46,31 +50,30 @@ Jan Feb Mac Apr Mei Jun Jul Ogos Sep Okt Nov Dis
 1월 2월 3월 4월 5월 6월 7월 8월 9월 10월 11월 12월
 `
 
-// monthsByName maps a name to a bit mask of the months that it can mean. For example, "lip" is June in Croatian and
-// July in Polish.
-var monthsByName = func() map[string]uint16 {
-	m := map[string]uint16{}
+// monthsByName maps a name to the months that it can mean. For example, "lip" is June in Croatian and July in Polish.
+var monthsByName = func() map[string][]time.Month {
+	months := map[string][]time.Month{}
 	for language := range strings.Lines(localizedMonths) {
 		for i, name := range strings.Fields(language) {
-			m[name] |= 1 << i
+			months[name] = append(months[name], time.Month(i+1))
 		}
 	}
-	return m
+	return months
 }()
 
-// parseLocalizedMonth returns the month for an abbreviated name in any supported language, or 0. If the name means
-// different months in different languages, it returns the most recent one as of the reference time.
+// parseLocalizedMonth returns the month for an abbreviated name in any supported language, or noMonth. If the name
+// means different months in different languages, it returns the most recent one as of the reference time.
 func parseLocalizedMonth(name []byte, ref time.Time) time.Month {
-	months := monthsByName[string(trimSuffix(name, "."))]
-	if months == 0 {
-		return 0
+	candidates := monthsByName[string(trimSuffix(name, "."))]
+	if candidates == nil {
+		return noMonth
 	}
 
 	month := ref.AddDate(0, 0, 1).Month() // allow for a timestamp that is up to a day ahead of the reference time
-	for months>>(month-1)&1 == 0 {
+	for !slices.Contains(candidates, month) {
 		month--
-		if month == 0 {
-			month = 12
+		if month < time.January {
+			month = time.December
 		}
 	}
 	return month

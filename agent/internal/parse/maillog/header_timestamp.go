@@ -5,6 +5,9 @@ import (
 	"time"
 )
 
+// This file converts the timestamps of log lines to times. Many lack a year or a zone, as "Mar  2 10:00:00" does. The
+// missing parts come from the reference time, ref, which is when the line was read or its file was last written.
+
 // timestampKind is the format of a line's timestamp.
 type timestampKind uint8
 
@@ -26,37 +29,37 @@ type timestampParser struct {
 
 // isoTimestampLen returns the length of a leading "YYYY-MM-DD HH:MM:SS" with optional fraction and zone. It returns 0
 // unless a space follows.
-func isoTimestampLen(b []byte) int {
-	if !matchesLayout(b, "0000-00-00 00:00:00") {
+func isoTimestampLen(text []byte) int {
+	if !matchesLayout(text, "0000-00-00 00:00:00") {
 		return 0
 	}
 
 	isFractionByte := func(c byte) bool { return c == '.' || isDigit(c) }
 	n := len(time.DateTime)
-	n += countLeading(b[n:], isFractionByte, 11)
-	n += timeZoneLen(b[n:])
-	if !hasPrefix(b[n:], " ") {
+	n += countLeading(text[n:], isFractionByte, 11)
+	n += timeZoneLen(text[n:])
+	if !hasPrefix(text[n:], " ") {
 		return 0
 	}
 	return n
 }
 
 // parse converts the timestamp of h to a time.
-func (c *timestampParser) parse(h *header) (time.Time, bool) {
+func (p *timestampParser) parse(h *header) (time.Time, bool) {
 	if h.timestampKind == timestampNone {
 		return h.readTime, true
 	}
 
 	head, fraction, zone := cutFraction(h.timestamp)
-	isCached := c.head != "" && c.head == string(head) && c.zone == string(zone) && c.ref == h.readTime
+	isCached := p.head != "" && p.head == string(head) && p.zone == string(zone) && p.ref == h.readTime
 	if !isCached {
 		second, ok := parseWholeSeconds(h.timestampKind, string(head)+string(zone), h.readTime)
 		if !ok {
 			return time.Time{}, false
 		}
-		*c = timestampParser{head: string(head), zone: string(zone), ref: h.readTime, second: second}
+		*p = timestampParser{head: string(head), zone: string(zone), ref: h.readTime, second: second}
 	}
-	return c.second.Add(fraction), true
+	return p.second.Add(fraction), true
 }
 
 // cutFraction splits a timestamp around the fraction of its seconds. If there is none, head is all of b.
@@ -83,8 +86,9 @@ func parseWholeSeconds(kind timestampKind, s string, ref time.Time) (time.Time, 
 		return parseTAITime(s)
 	}
 
-	sec, err := strconv.ParseUint(s, 10, 36)
-	return time.Unix(int64(sec), 0).UTC(), err == nil && len(s) >= 9
+	const maxBits, minDigits = 36, 9 // other numbers are not plausible as Unix times
+	sec, err := strconv.ParseUint(s, 10, maxBits)
+	return time.Unix(int64(sec), 0).UTC(), err == nil && len(s) >= minDigits
 }
 
 // parseBSDTime parses "Mmm dd HH:MM:SS", taking the year and time zone from ref.
@@ -110,14 +114,17 @@ func parseBSDTime(s string, ref time.Time) (time.Time, bool) {
 
 const monthNames = "JanFebMarAprMayJunJulAugSepOctNovDec"
 
-// parseMonth returns the month whose English abbreviation begins b, or 0.
+// noMonth is the result for a word that is not the name of a month.
+const noMonth = 0
+
+// parseMonth returns the month whose English abbreviation begins b, or noMonth.
 func parseMonth(b []byte) time.Month {
 	for i := 0; i < len(monthNames); i += 3 {
 		if hasPrefix(b, monthNames[i:i+3]) {
 			return time.Month(i/3 + 1)
 		}
 	}
-	return 0
+	return noMonth
 }
 
 // isoLayouts are the layouts of timestampISO.
@@ -130,7 +137,7 @@ var isoLayouts = []string{
 // parseISOTime parses a timestamp in one of isoLayouts. The result is in UTC if the timestamp has a zone, and otherwise
 // in the zone of ref.
 func parseISOTime(s string, ref time.Time) (time.Time, bool) {
-	const separator = len(time.DateOnly)
+	const separator = len(time.DateOnly) // offset of the T or space between the date and the time
 	s = clampLeapSecond(s, len(time.DateTime))
 
 	for _, layout := range isoLayouts {
@@ -161,13 +168,15 @@ func clampLeapSecond(s string, end int) string {
 // parseTAITime parses an @ followed by a TAI64N label of 24 hex digits. The programs that write it add 10 s to Unix
 // time and ignore leap seconds.
 func parseTAITime(s string) (time.Time, bool) {
+	// The first 16 digits are the seconds, and the other 8 the nanoseconds.
 	label, labelErr := strconv.ParseInt(s[1:17], 16, 64)
 	nano, nanoErr := strconv.ParseInt(s[17:], 16, 64)
 	if labelErr != nil || nanoErr != nil {
 		return time.Time{}, false
 	}
 
-	sec := label - (1<<62 + 10)
+	const unixEpochLabel = 1<<62 + 10
+	sec := label - unixEpochLabel
 	if sec < 0 || sec > 1<<40 || nano >= 1e9 {
 		return time.Time{}, false
 	}

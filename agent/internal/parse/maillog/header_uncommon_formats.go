@@ -6,7 +6,9 @@ import (
 	"time"
 )
 
-// This file parses the less common log header formats.
+// This file parses the less common log header formats; see header.go for the usual "Mar  2 10:00:00 host tag[pid]: ".
+// The parse functions fill a header and report whether the line has a valid one. In the layouts that they match, 0
+// stands for a digit and ? for any byte.
 
 const byteOrderMark = "\xef\xbb\xbf"
 
@@ -24,69 +26,74 @@ const maxTimestampLen = 35
 //   - "[24-Dec-2026 01:02:03 UTC] mail() on " (PHP mail log);
 //   - a byte order mark left by an editor, or NUL bytes left by a power failure;
 //   - spaces and "- Last output repeated N times -" (metalog).
-func (r *headerParser) parseRareHeader(b []byte, h *header) bool {
-	if len(b) < 8 {
+func (p *headerParser) parseRareHeader(line []byte, h *header) bool {
+	if len(line) < 8 {
 		return false
 	}
 
 	switch {
-	case b[0] == '<':
-		return r.parseWithPriority(b[1:], h)
+	case line[0] == '<':
+		return p.parseWithPriority(line[1:], h)
 
-	case b[0] == '@':
-		return r.parseTAI64N(b, h)
+	case line[0] == '@':
+		return p.parseTAI64N(line, h)
 
-	case b[0] == 0:
-		b = bytes.TrimLeft(b, "\x00")
-		return !hasPrefix(b, byteOrderMark[:1]) && r.parse(b, h)
+	case line[0] == 0:
+		line = bytes.TrimLeft(line, "\x00")
+		// A byte order mark may not follow, so that this case and the next cannot call each other without limit.
+		return !hasPrefix(line, byteOrderMark[:1]) && p.parse(line, h)
 
-	case hasPrefix(b, byteOrderMark):
-		b = b[len(byteOrderMark):]
-		return !hasPrefix(b, byteOrderMark) && r.parse(b, h)
+	case hasPrefix(line, byteOrderMark):
+		line = line[len(byteOrderMark):]
+		return !hasPrefix(line, byteOrderMark) && p.parse(line, h)
 
-	case b[0] == '[':
-		if timestamp, _, ok := cutWithin(b, "] mail() on [", 80); ok {
+	case line[0] == '[':
+		if timestamp, _, ok := cutWithin(line, "] mail() on [", 80); ok {
 			h.tag = []byte("php")
-			h.msg = b[len(timestamp)+len("] "):]
+			h.msg = line[len(timestamp)+len("] "):]
 			h.repeatCount = 1
 			h.role = tagRole{}
 			return true
 		}
 
-	case hasPrefix(b, "dovecot: "):
-		return h.parseDovecot1(b[len("dovecot: "):])
+	case hasPrefix(line, "dovecot: "):
+		return h.parseDovecot1(line[len("dovecot: "):])
 
-	case b[0] == ' ':
+	case line[0] == ' ':
 		// Only metalog's repeat notice may follow leading spaces. Exim copies the headers of a rejected message to its
 		// reject log, and those lines can also begin with spaces.
-		count, ok := cutPrefix(bytes.TrimLeft(b, " "), "- Last output repeated ")
+		count, ok := cutPrefix(bytes.TrimLeft(line, " "), "- Last output repeated ")
 		return ok && h.parseMetalogRepeated(count)
 
-	case isDigit(b[0]):
-		if timestamp, rest, ok := cutWithin(b, " ", 24); ok && len(timestamp) >= 10 {
+	case isDigit(line[0]):
+		if timestamp, rest, ok := cutWithin(line, " ", 24); ok && len(timestamp) >= 10 {
 			h.timestampKind = timestampUnix
 			h.timestamp = timestamp
-			return r.parseHostAndTag(rest, h)
+			return p.parseHostAndTag(rest, h)
 		}
 	}
-	return r.parseWeekdayFirst(b, h) || r.parseMonthFirst(b, h)
+
+	if p.parseWeekdayFirst(line, h) {
+		return true
+	}
+	return p.parseMonthFirst(line, h)
 }
 
 // parseWithPriority parses a syslog line that begins with a numeric priority such as "<22>", starting after the "<".
-func (r *headerParser) parseWithPriority(b []byte, h *header) bool {
-	priority, b := cutLeading(b, isDigit, 3)
-	b, ok := cutPrefix(b, ">")
+func (p *headerParser) parseWithPriority(text []byte, h *header) bool {
+	priority, text := cutLeading(text, isDigit, 3)
+	text, ok := cutPrefix(text, ">")
 	if !ok || len(priority) == 0 {
 		return false
 	}
 
-	b, isRFC5424 := cutPrefix(b, "1 ")
+	text, isRFC5424 := cutPrefix(text, "1 ")
 	if !isRFC5424 {
-		return !hasPrefix(b, "<") && r.parse(b, h)
+		return !hasPrefix(text, "<") && p.parse(text, h)
 	}
 
-	timestamp, b, _ := cutSpace(b)
-	host, b, ok := cutSpace(b)
+	timestamp, text, _ := cutSpace(text)
+	host, text, ok := cutSpace(text)
 	if !ok {
 		return false
 	}
@@ -96,22 +103,22 @@ func (r *headerParser) parseWithPriority(b []byte, h *header) bool {
 	if string(timestamp) == "-" {
 		h.timestampKind = timestampNone
 	}
-	h.host = r.hostHash(host)
-	return h.parseRFC5424Fields(b)
+	h.host = p.hostHash(host)
+	return h.parseRFC5424Fields(text)
 }
 
 // parseMonthFirst parses a line that begins with "Mmm d HH:MM:SS[.f...]". The month name may be localized, because
 // journalctl uses the caller's locale. The day may have one digit.
-func (r *headerParser) parseMonthFirst(b []byte, h *header) bool {
-	name := firstWord(truncate(b, 24))
+func (p *headerParser) parseMonthFirst(text []byte, h *header) bool {
+	name := firstWord(truncate(text, 24))
 	month := parseMonth(name)
-	if len(name) != 3 || month == 0 {
+	if len(name) != 3 || month == noMonth {
 		month = parseLocalizedMonth(name, h.readTime)
 	}
 
-	dayAndTime := bytes.TrimLeft(b[len(name):], " ")
+	dayAndTime := bytes.TrimLeft(text[len(name):], " ")
 	day, rest := cutLeading(dayAndTime, isDigit, 2)
-	if month == 0 || len(day) == 0 || !matchesLayout(rest, " ??:??:????") {
+	if month == noMonth || len(day) == 0 || !matchesLayout(rest, " ??:??:????") {
 		return false
 	}
 
@@ -123,42 +130,44 @@ func (r *headerParser) parseMonthFirst(b []byte, h *header) bool {
 		return false
 	}
 
+	// Rewrite the timestamp with an English month name and a padded day.
 	clock := dayAndTime[len(day) : len(dayAndTime)-len(rest)]
 	h.timestampKind = timestampBSD
-	h.timestamp = fmt.Appendf(r.timestampBuf[:0], "%.3s %2s%s", month, day, clock)
-	return r.parseHostAndTag(rest[1:], h)
+	h.timestamp = fmt.Appendf(p.timestampBuf[:0], "%.3s %2s%s", month, day, clock)
+	return p.parseHostAndTag(rest[1:], h)
 }
 
 // parseWeekdayFirst parses "Www YYYY-MM-DD HH:MM:SS[.f...] ZONE host ...". Any ZONE other than "UTC" is assumed to be
 // the local time zone.
-func (r *headerParser) parseWeekdayFirst(b []byte, h *header) bool {
-	start := wordLen(truncate(b, 16)) + 1
-	if start < 3 || start > len(b) {
+func (p *headerParser) parseWeekdayFirst(text []byte, h *header) bool {
+	dateOffset := wordLen(truncate(text, 16)) + 1
+	if dateOffset < 3 || dateOffset > len(text) {
 		return false
 	}
-	b = b[start:]
+	text = text[dateOffset:]
 
-	n := isoTimestampLen(b)
-	if n == 0 || n > len("YYYY-MM-DD HH:MM:SS.fffffffff") {
+	timestampLen := isoTimestampLen(text)
+	if timestampLen == 0 || timestampLen > len("YYYY-MM-DD HH:MM:SS.fffffffff") {
 		return false
 	}
-	hasNumericZone := hasAnyPrefix(b[n-len("+0000"):], "+", "-")
-	zone, rest, ok := cutSpace(b[n+1:])
+	hasNumericZone := hasAnyPrefix(text[timestampLen-len("+0000"):], "+", "-")
+	zone, rest, ok := cutSpace(text[timestampLen+1:])
 	if hasNumericZone || !ok || len(zone) > len("+00:00") {
 		return false
 	}
 
+	// Rewrite the timestamp in the layout of RFC 3339.
 	h.timestampKind = timestampISO
-	h.timestamp = append(r.timestampBuf[:0], b[:n]...)
+	h.timestamp = append(p.timestampBuf[:0], text[:timestampLen]...)
 	h.timestamp[len(time.DateOnly)] = 'T'
 	if string(zone) == "UTC" {
 		h.timestamp = append(h.timestamp, 'Z')
 	}
-	return r.parseHostAndTag(rest, h)
+	return p.parseHostAndTag(rest, h)
 }
 
 // parseTAI64N parses "@4000000065e2f3a01234abcd service: ...", the format of multilog and svlogd.
-func (r *headerParser) parseTAI64N(b []byte, h *header) bool {
+func (p *headerParser) parseTAI64N(b []byte, h *header) bool {
 	const labelLen = 24
 	label, rest := cutLeading(b[1:], isHex, labelLen)
 	rest, ok := cutPrefix(rest, " ")
@@ -168,33 +177,33 @@ func (r *headerParser) parseTAI64N(b []byte, h *header) bool {
 
 	h.timestampKind = timestampTAI
 	h.timestamp = b[:1+labelLen]
-	return r.parseHostAndTag(rest, h)
+	return p.parseHostAndTag(rest, h)
 }
 
 // parseDovecot1 parses "Mmm dd HH:MM:SS Info: service: ...", the log file format of Dovecot 1.
-func (h *header) parseDovecot1(b []byte) bool {
-	if len(b) < 24 {
+func (h *header) parseDovecot1(text []byte) bool {
+	if len(text) < 24 {
 		return false
 	}
 
-	n := len(time.Stamp)
+	timestampLen := len(time.Stamp)
 	h.timestampKind = timestampBSD
-	if isDigit(b[0]) {
-		n = isoTimestampLen(b)
+	if isDigit(text[0]) {
+		timestampLen = isoTimestampLen(text)
 		h.timestampKind = timestampISO
 	}
-	if n == 0 || b[n] != ' ' {
+	if timestampLen == 0 || text[timestampLen] != ' ' {
 		return false
 	}
-	h.timestamp = b[:n]
+	h.timestamp = text[:timestampLen]
 
-	b, ok := cutLogLevel(b[n+1:])
-	if !ok || !hasDovecotService(b) {
+	text, ok := cutLogLevel(text[timestampLen+1:])
+	if !ok || !hasDovecotService(text) {
 		return false
 	}
 
-	h.mta = Dovecot
-	h.msg = b
+	h.ownLogOf = Dovecot
+	h.msg = text
 	h.repeatCount = 1
 	return true
 }
@@ -204,7 +213,7 @@ func (h *header) parseDovecot1(b []byte) bool {
 func (h *header) parseMetalogRepeated(b []byte) bool {
 	n, rest := parseCount(b)
 	if string(b) == "twice -" {
-		n, rest = 1, []byte(" times -")
+		n, rest = 1, []byte(" times -") // metalog writes "twice" for a single repetition
 	}
 
 	h.timestampKind = timestampNone
@@ -215,8 +224,8 @@ func (h *header) parseMetalogRepeated(b []byte) bool {
 
 // timeZoneLen returns the length of a time zone such as " +hhmm", "+hh:mm" or "Z", including a leading space. It
 // returns 0 unless a space follows the zone.
-func timeZoneLen(b []byte) int {
-	zone := trimPrefix(b, " ")
+func timeZoneLen(text []byte) int {
+	zone := trimPrefix(text, " ")
 	offset, hasSign := cutAnyPrefix(zone, "+", "-")
 	isNumeric := hasSign && (matchesLayout(offset, "0000 ") || matchesLayout(offset, "00:00 "))
 	if !isNumeric && !hasPrefix(zone, "Z ") {
@@ -227,18 +236,18 @@ func timeZoneLen(b []byte) int {
 	if isNumeric && len(zone) == len("+hhmm ") {
 		return 0
 	}
-	return len(b) - len(skipWord(zone))
+	return len(text) - len(skipWord(zone))
 }
 
-// hasHostAndTag reports whether b begins with the syslog prefix "host tag[pid]: " of a known mail program. This
+// hasHostAndTag reports whether text begins with the syslog prefix "host tag[pid]: " of a known mail program. This
 // distinguishes syslog lines from lines in Exim's own files, which have the same timestamp format. No Exim message has
 // such a tag as its second word, unless an administrator uses logwrite to put client text there.
-func hasHostAndTag(b []byte) bool {
-	if hasEximMessageID(b) {
+func hasHostAndTag(text []byte) bool {
+	if hasEximMessageID(text) {
 		return false
 	}
 
-	host, rest := cutLeading(b, func(c byte) bool { return isHostByte(c) || c == ':' }, maxHostLen+1)
+	host, rest := cutLeading(text, func(c byte) bool { return isHostByte(c) || c == ':' }, maxHostLen+1)
 	rest, ok := cutPrefix(rest, " ")
 	if !ok || len(host) == 0 {
 		return false
@@ -259,33 +268,33 @@ func hasHostAndTag(b []byte) bool {
 
 // skipTagPadding skips text between the tag and the message: extra spaces, which occur if both the template and the
 // message add one, and "[ID 197553 mail.info] " on Solaris.
-func skipTagPadding(b []byte) []byte {
-	b = bytes.TrimLeft(b, " ")
-	rest, ok := cutPrefix(b, "[ID ")
+func skipTagPadding(text []byte) []byte {
+	text = bytes.TrimLeft(text, " ")
+	rest, ok := cutPrefix(text, "[ID ")
 	if !ok {
-		return b
+		return text
 	}
 
 	id, rest := cutLeading(rest, isDigit, 10)
 	if len(id) == 0 || !hasPrefix(rest, " ") {
-		return b
+		return text
 	}
 
 	isPriorityByte := func(c byte) bool { return isAlnum(c) || c == '.' }
 	if rest, ok = cutPrefix(skipLeading(rest[1:], isPriorityByte, 24), "] "); !ok {
-		return b
+		return text
 	}
 	return rest
 }
 
 // parseRFC5424Fields parses the part of an RFC 5424 syslog line after the host: APP-NAME, PROCID, MSGID,
 // STRUCTURED-DATA and MSG.
-func (h *header) parseRFC5424Fields(b []byte) bool {
-	// If a field is missing, b is nil from there on.
-	tag, b, _ := cutSpace(b)
-	pid, b, _ := cutSpace(b)
-	_, b, _ = cutSpace(b)
-	msg, ok := cutPrefix(skipStructuredData(b), " ")
+func (h *header) parseRFC5424Fields(text []byte) bool {
+	// If a field is missing, text is nil from there on.
+	tag, text, _ := cutSpace(text)
+	pid, text, _ := cutSpace(text)
+	_, text, _ = cutSpace(text)
+	msg, ok := cutPrefix(skipStructuredData(text), " ")
 	if !ok || len(msg) == 0 {
 		return false
 	}
@@ -298,24 +307,24 @@ func (h *header) parseRFC5424Fields(b []byte) bool {
 }
 
 // skipStructuredData skips RFC 5424 structured data: "-", or one or more "[id name="value" ...]" elements. It returns
-// nil if b begins with neither, or if nothing follows.
-func skipStructuredData(b []byte) []byte {
-	if rest, ok := cutPrefix(b, "-"); ok {
+// nil if text begins with neither, or if nothing follows.
+func skipStructuredData(text []byte) []byte {
+	if rest, ok := cutPrefix(text, "-"); ok {
 		return rest
 	}
-	if !hasPrefix(b, "[") {
+	if !hasPrefix(text, "[") {
 		return nil
 	}
 
 	quoted := false
-	for i := 1; i < len(b); i++ {
+	for i := 1; i < len(text); i++ {
 		switch {
-		case b[i] == '"':
+		case text[i] == '"':
 			quoted = !quoted
-		case b[i] == '\\' && quoted:
+		case text[i] == '\\' && quoted:
 			i++
-		case b[i] == ']' && !quoted && !hasPrefix(b[i+1:], "["):
-			return b[i+1:]
+		case text[i] == ']' && !quoted && !hasPrefix(text[i+1:], "["):
+			return text[i+1:]
 		}
 	}
 	return nil

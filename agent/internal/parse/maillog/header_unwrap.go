@@ -20,13 +20,16 @@ import (
 //	wrapperIndent     "    LINE" (lines pasted from a message or a web page)
 //	wrapperRecords    the records of a container engine or of the journal
 //
-// Records, and a container's output after a timestamp, pass through a record.Decoder, as they do in the agent.
+// A record is a line inside a structure, such as Docker's JSON. Records, and a container's output after a timestamp,
+// pass through a record.Decoder, as they do in the agent.
+//
+// DetectWrapper tries each kind on the start of a file. Unwrap then removes the wrappers that it found from each line.
 //
 // Clients can inject text into the logs of other programs, so a wrapper is recognized only in its exact position, and
 // lines without it are dropped. An Unwrapper is not safe for concurrent use.
 type Unwrapper struct {
 	kind            wrapperKind
-	inner           *Unwrapper
+	inner           *Unwrapper    // the next wrapper, if they are nested
 	hasLineNumber   bool          // grep output includes line numbers
 	hasFileName     bool          // grep output includes file names
 	separatorColumn int           // offset of the | in docker compose output
@@ -61,9 +64,9 @@ const (
 // agent, the first line shows whether the file consists of records. A prefix must be on all lines, and must precede
 // records, or text that includes lines of a mail server or of a format that applies to the current log. Prefixes may be
 // nested. If complete is set, head is the entire file; otherwise its last line may be truncated.
-func (p *Parser) DetectWrapper(head []byte, complete bool, o record.Options) *Unwrapper {
-	if f := record.Detect(head); f != record.Plain {
-		return &Unwrapper{kind: wrapperRecords, format: f, options: o}
+func (p *Parser) DetectWrapper(head []byte, complete bool, options record.Options) *Unwrapper {
+	if recordFormat := record.Detect(head); recordFormat != record.Plain {
+		return &Unwrapper{kind: wrapperRecords, format: recordFormat, options: options}
 	}
 
 	var lines [][]byte
@@ -80,47 +83,48 @@ func (p *Parser) DetectWrapper(head []byte, complete bool, o record.Options) *Un
 	}
 
 	const maxDepth = 3
-	w := detectWrapper(lines, p.streams.current.outputPatterns, maxDepth)
-	if w != nil {
-		w.options = o
+	unwrapper := detectWrapper(lines, p.streams.current.outputPatterns, maxDepth)
+	if unwrapper != nil {
+		unwrapper.options = options
 	}
-	return w
+	return unwrapper
 }
 
+// detectWrapper returns the outermost wrapper of the lines, with up to depth-1 others inside it, or nil.
 func detectWrapper(lines [][]byte, patterns format.Patterns, depth int) *Unwrapper {
 	if len(lines) == 0 || depth == 0 {
 		return nil
 	}
 
-	f := record.Detect(lines[0])
-	hasOtherFormat := func(line []byte) bool { return record.Detect(line) != f }
-	if f != record.Plain && !slices.ContainsFunc(lines, hasOtherFormat) {
-		return &Unwrapper{kind: wrapperRecords, format: f}
+	recordFormat := record.Detect(lines[0])
+	hasOtherFormat := func(line []byte) bool { return record.Detect(line) != recordFormat }
+	if recordFormat != record.Plain && !slices.ContainsFunc(lines, hasOtherFormat) {
+		return &Unwrapper{kind: wrapperRecords, format: recordFormat}
 	}
 
 	for kind := range wrapperRecords {
-		w := &Unwrapper{kind: kind, patterns: patterns}
-		if !w.initFromFirstLine(w.headers.removeColor(lines[0])) {
+		candidate := &Unwrapper{kind: kind, patterns: patterns}
+		if !candidate.initFromFirstLine(candidate.headers.removeColor(lines[0])) {
 			continue
 		}
 
-		inner := w.cutPrefixes(lines)
-		if inner == nil || !w.isPlausible(lines, inner) {
+		inner := candidate.cutPrefixes(lines)
+		if inner == nil || !candidate.isPlausible(lines, inner) {
 			continue
 		}
 
-		w.inner = detectWrapper(inner, patterns, depth-1)
-		if w.inner != nil || w.containsMailLog(inner) {
-			return w
+		candidate.inner = detectWrapper(inner, patterns, depth-1)
+		if candidate.inner != nil || candidate.containsMailLog(inner) {
+			return candidate
 		}
 	}
 	return nil
 }
 
 // cutPrefixes returns the lines without their prefix, or nil if one of them lacks it.
-func (w *Unwrapper) cutPrefixes(lines [][]byte) (inner [][]byte) {
+func (u *Unwrapper) cutPrefixes(lines [][]byte) (inner [][]byte) {
 	for _, line := range lines {
-		text, ok := w.cutPrefix(line)
+		text, ok := u.cutPrefix(line)
 		if !ok {
 			return nil
 		}
@@ -131,20 +135,20 @@ func (w *Unwrapper) cutPrefixes(lines [][]byte) (inner [][]byte) {
 
 // isPlausible reports whether the lines really need unwrapping. It returns false if they already parse as log lines, in
 // which case the supposed wrapper is just their syslog header.
-func (w *Unwrapper) isPlausible(lines, inner [][]byte) bool {
-	if n, _ := w.countFormatLines(lines); n > 0 {
+func (u *Unwrapper) isPlausible(lines, inner [][]byte) bool {
+	if formatLines, _ := u.countFormatLines(lines); formatLines > 0 {
 		return false
 	}
-	if n, _ := w.countFormatLines(inner); n > 0 && w.kind == wrapperTimestamp {
+	if formatLines, _ := u.countFormatLines(inner); formatLines > 0 && u.kind == wrapperTimestamp {
 		return true // the program's own timestamp can look like a host, and its first word like a tag
 	}
 
-	switch w.kind {
+	switch u.kind {
 	case wrapperGrep:
-		_, headers := w.countHeaders(lines)
+		_, headers := u.countHeaders(lines)
 		return headers == 0
 	case wrapperTimestamp, wrapperJournal:
-		servers, _ := w.countHeaders(lines)
+		servers, _ := u.countHeaders(lines)
 		return servers == 0
 	}
 	return true
@@ -154,15 +158,15 @@ func (w *Unwrapper) isPlausible(lines, inner [][]byte) bool {
 // log header. For journal output, most lines must have one. This keeps a web server's journal from being mistaken for a
 // mail container's because a client injected a few forged lines. For the log of a format, a smaller share is enough,
 // because only the lines that its patterns describe may have been given a timestamp.
-func (w *Unwrapper) containsMailLog(inner [][]byte) bool {
-	formatLines, dated := w.countFormatLines(inner)
-	hasEnoughDates := w.kind != wrapperJournal || 10*dated > len(inner)
+func (u *Unwrapper) containsMailLog(inner [][]byte) bool {
+	formatLines, dated := u.countFormatLines(inner)
+	hasEnoughDates := u.kind != wrapperJournal || 10*dated > len(inner) // more than a tenth
 	if formatLines > 0 && hasEnoughDates {
 		return true
 	}
 
-	servers, headers := w.countHeaders(inner)
-	switch w.kind {
+	servers, headers := u.countHeaders(inner)
+	switch u.kind {
 	case wrapperGrep:
 		return servers > 0 && headers == len(inner)
 	case wrapperJournal:
@@ -172,15 +176,15 @@ func (w *Unwrapper) containsMailLog(inner [][]byte) bool {
 }
 
 // countHeaders returns the number of lines from a mail server and the number of lines with any valid header.
-func (w *Unwrapper) countHeaders(lines [][]byte) (servers, headers int) {
+func (u *Unwrapper) countHeaders(lines [][]byte) (servers, headers int) {
 	for _, line := range lines {
 		var h header
-		if !w.headers.parse(line, &h) {
+		if !u.headers.parse(line, &h) {
 			continue
 		}
 
 		headers++
-		if h.server() != Auto || w.patterns.HasTag(h.tag) {
+		if h.server() != Auto || u.patterns.HasTag(h.tag) {
 			servers++
 		}
 	}
@@ -189,53 +193,54 @@ func (w *Unwrapper) countHeaders(lines [][]byte) (servers, headers int) {
 
 // countFormatLines returns the number of lines that consist of a timestamp and the text of a format, and the number
 // of all lines that begin with a timestamp.
-func (w *Unwrapper) countFormatLines(lines [][]byte) (n, dated int) {
+func (u *Unwrapper) countFormatLines(lines [][]byte) (formatLines, dated int) {
 	for _, line := range lines {
 		var h header
-		if w.headers.parseCustomHeader(line, w.patterns, &h) {
+		if u.headers.parseCustomHeader(line, u.patterns, &h) {
 			dated++
-			if isFormatLine(h.msg, w.patterns) {
-				n++
+			if isFormatLine(h.msg, u.patterns) {
+				formatLines++
 			}
 		}
 	}
-	return n, dated
+	return formatLines, dated
 }
 
 // initFromFirstLine detects the details of the prefix that wraps each log line, such as grep's file name and line
-// number, from the first line of a file. All other lines must have the same layout.
-func (w *Unwrapper) initFromFirstLine(b []byte) bool {
-	switch w.kind {
+// number, from the first line of a file. All other lines must have the same layout. It returns false if the line
+// cannot have a prefix of this kind.
+func (u *Unwrapper) initFromFirstLine(line []byte) bool {
+	switch u.kind {
 	case wrapperGrep:
-		_, w.hasLineNumber = cutLineNumber(b)
-		w.hasFileName = !w.hasLineNumber
-		if w.hasFileName && len(b) > 0 {
-			_, w.hasLineNumber = cutLineNumber(b[fileNameLen(b)+1:])
+		_, u.hasLineNumber = cutLineNumber(line)
+		u.hasFileName = !u.hasLineNumber
+		if u.hasFileName && len(line) > 0 {
+			_, u.hasLineNumber = cutLineNumber(line[fileNameLen(line)+1:])
 		}
 	case wrapperCompose:
-		w.separatorColumn = index(truncate(b, 128), " | ") + 1
-		return w.separatorColumn > 0
+		u.separatorColumn = index(truncate(line, 128), " | ") + 1
+		return u.separatorColumn > 0
 	case wrapperJournal:
 		var h header
-		if !w.headers.parse(b, &h) || len(h.tag) == 0 {
+		if !u.headers.parse(line, &h) || len(h.tag) == 0 {
 			return false
 		}
-		w.name = slices.Clone(h.tag)
+		u.name = slices.Clone(h.tag)
 	case wrapperIndent:
-		w.name = slices.Clone(b[:len(b)-len(bytes.TrimLeft(b, " \t\u00a0"))])
-		return len(w.name) > 0
+		u.name = slices.Clone(line[:len(line)-len(bytes.TrimLeft(line, " \t\u00a0"))])
+		return len(u.name) > 0
 	}
 	return true
 }
 
 // Unwrap returns the log line inside the wrapper, which is valid until the next call. Its reference time is ref, unless
 // the wrapper has a time. If there is no line, the error is one of package record.
-func (w *Unwrapper) Unwrap(b []byte, ref time.Time) (record.Line, error) {
+func (u *Unwrapper) Unwrap(line []byte, ref time.Time) (record.Line, error) {
 	source := make([]byte, 0, 128)
 	var innermost *Unwrapper
-	for layer := w; layer != nil; layer = layer.inner {
+	for layer := u; layer != nil; layer = layer.inner {
 		var ok bool
-		if b, ok = layer.cutPrefix(b); !ok {
+		if line, ok = layer.cutPrefix(line); !ok {
 			return record.Line{}, record.ErrNoLine
 		}
 		source = append(source, layer.source...)
@@ -244,80 +249,82 @@ func (w *Unwrapper) Unwrap(b []byte, ref time.Time) (record.Line, error) {
 
 	switch innermost.kind {
 	case wrapperRecords:
-		return w.decoderFor(source).Decode(innermost.format, b)
+		return u.decoderFor(source).Decode(innermost.format, line)
 	case wrapperTimestamp, wrapperJournal:
 		innermost.header.readTime = ref
 		if at, ok := innermost.headers.timestamps.parse(&innermost.header); ok {
-			return w.decoderFor(source).Add(record.Output(at, b))
+			return u.decoderFor(source).Add(record.Output(at, line))
 		}
 	}
-	return record.Line{Text: b, RefTime: ref}, nil
+	return record.Line{Text: line, RefTime: ref}, nil
 }
 
 // decoderFor returns the Decoder for the lines of one file or container.
-func (w *Unwrapper) decoderFor(source []byte) *record.Decoder {
-	if w.decoders == nil {
-		w.decoders = map[string]*record.Decoder{}
+func (u *Unwrapper) decoderFor(source []byte) *record.Decoder {
+	if u.decoders == nil {
+		u.decoders = map[string]*record.Decoder{}
 	}
 
-	d := w.decoders[string(source)]
+	d := u.decoders[string(source)]
 	if d == nil {
-		d = record.NewDecoder(record.NewZoneDetector(new(Parser).Timestamp, nil), w.options)
-		w.decoders[string(source)] = d
+		d = record.NewDecoder(record.NewZoneDetector(new(Parser).Timestamp, nil), u.options)
+		u.decoders[string(source)] = d
 	}
 	return d
 }
 
-// cutPrefix removes the prefix of w's own kind from a line.
-func (w *Unwrapper) cutPrefix(b []byte) ([]byte, bool) {
-	switch w.kind {
+// cutPrefix removes the prefix of u's own kind from a line.
+func (u *Unwrapper) cutPrefix(line []byte) ([]byte, bool) {
+	switch u.kind {
 	case wrapperGrep:
-		return w.unwrapGrep(w.headers.removeColor(b))
+		return u.unwrapGrep(u.headers.removeColor(line))
 	case wrapperCompose:
-		return w.unwrapCompose(w.headers.removeColor(b))
+		return u.unwrapCompose(u.headers.removeColor(line))
 	case wrapperTimestamp:
-		return w.unwrapTimestamp(b)
+		return u.unwrapTimestamp(line)
 	case wrapperJournal:
-		w.header = header{}
-		if !w.headers.parse(b, &w.header) || !bytes.Equal(w.header.tag, w.name) {
+		u.header = header{}
+		if !u.headers.parse(line, &u.header) || !bytes.Equal(u.header.tag, u.name) {
 			return nil, false
 		}
-		return w.prependTimestamp(w.header.timestamp, w.header.msg), true
+		return u.prependTimestamp(u.header.timestamp, u.header.msg), true
 	case wrapperIndent:
-		return bytes.CutPrefix(b, w.name)
+		return bytes.CutPrefix(line, u.name)
 	}
-	return b, true
+	return line, true
 }
 
-func (w *Unwrapper) unwrapCompose(b []byte) ([]byte, bool) {
+// unwrapCompose removes docker compose's "NAME  | ", and stores NAME in u.source.
+func (u *Unwrapper) unwrapCompose(line []byte) ([]byte, bool) {
 	// Container names are padded, so the | is in the same column on every line.
-	if len(b) < w.separatorColumn {
+	if len(line) < u.separatorColumn {
 		return nil, false
 	}
 
-	name, padding, _ := cut(b[:w.separatorColumn], " ")
+	name, padding, _ := cut(line[:u.separatorColumn], " ")
 	if len(name) == 0 || len(bytes.TrimLeft(padding, " ")) > 0 {
 		return nil, false
 	}
 
-	w.source = name
-	return cutPrefix(b[w.separatorColumn:], "| ")
+	u.source = name
+	return cutPrefix(line[u.separatorColumn:], "| ")
 }
 
-func (w *Unwrapper) unwrapGrep(b []byte) ([]byte, bool) {
-	if w.hasFileName {
-		n := fileNameLen(b)
+// unwrapGrep removes grep's "FILE:", "FILE:NUMBER:" or "NUMBER:", and stores FILE in u.source.
+func (u *Unwrapper) unwrapGrep(line []byte) ([]byte, bool) {
+	if u.hasFileName {
+		n := fileNameLen(line)
 		if n == 0 {
 			return nil, false
 		}
-		w.source = b[:n]
-		b = b[n+1:]
+		u.source = line[:n]
+		line = line[n+1:]
 	}
 
-	if w.hasLineNumber {
-		return cutLineNumber(b)
+	if u.hasLineNumber {
+		return cutLineNumber(line)
 	}
-	return b, true
+	return line, true
 }
 
 // cutLineNumber removes a leading "NUMBER:".
@@ -339,20 +346,20 @@ func fileNameLen(b []byte) int {
 
 // unwrapTimestamp removes a container engine's "YYYY-MM-DDTHH:MM:SS.fffffffff{Z|+hh:mm} ". The fraction has up to nine
 // digits.
-func (w *Unwrapper) unwrapTimestamp(b []byte) ([]byte, bool) {
+func (u *Unwrapper) unwrapTimestamp(b []byte) ([]byte, bool) {
 	timestamp, rest, _ := cutSpace(b)
 	if !matchesLayout(timestamp, "??????????T?????????") || len(timestamp) > maxTimestampLen {
 		return nil, false
 	}
 
-	w.header = header{timestampKind: timestampISO, timestamp: timestamp}
-	_, ok := w.headers.timestamps.parse(&w.header)
+	u.header = header{timestampKind: timestampISO, timestamp: timestamp}
+	_, ok := u.headers.timestamps.parse(&u.header)
 	return rest, ok
 }
 
 // prependTimestamp adds journalctl's timestamp to a "tag[pid]: message" line and to the line of a format,
 // because some containers log without one.
-func (w *Unwrapper) prependTimestamp(timestamp, line []byte) []byte {
+func (u *Unwrapper) prependTimestamp(timestamp, line []byte) []byte {
 	if len(timestamp) == 0 {
 		return line
 	}
@@ -360,10 +367,10 @@ func (w *Unwrapper) prependTimestamp(timestamp, line []byte) []byte {
 	word, _, _ := cutSpace(line)
 	tag, _, ok := cut(word, "[")
 	tagged := ok && hasSuffix(word, "]:") && mtaForTag(tag) != Auto
-	if !tagged && !isFormatLine(w.headers.removeColor(line), w.patterns) {
+	if !tagged && !isFormatLine(u.headers.removeColor(line), u.patterns) {
 		return line
 	}
 
-	w.lineBuf = fmt.Appendf(w.lineBuf[:0], "%s %s", timestamp, line)
-	return w.lineBuf
+	u.lineBuf = fmt.Appendf(u.lineBuf[:0], "%s %s", timestamp, line)
+	return u.lineBuf
 }

@@ -9,6 +9,9 @@ import (
 	"time"
 )
 
+// This file stores the events that are held back until later lines show whether they are offences; see held.go. An
+// event is released when a later line confirms it, or when its deadline passes.
+
 // If one of the first two limits is exceeded, an event is released before its deadline.
 const (
 	maxHeldEvents    = 4096
@@ -32,7 +35,7 @@ type heldEvent struct {
 // heldFacts is what later lines are compared with.
 type heldFacts struct {
 	reason    holdReason
-	session   uint64 // 0 if unknown
+	session   uint64 // noSession if unknown
 	name      nameKey
 	mechanism uint64 // hash of the SASL mechanism; 0 if unknown
 	report    loginReport
@@ -56,7 +59,7 @@ const (
 type heldQueue struct {
 	byDeadline heldHeap
 	byClient   map[netip.Addr][]*heldEvent // in order of arrival
-	added      uint64
+	added      uint64                      // number of events ever added
 }
 
 func (q *heldQueue) isEmpty() bool { return len(q.byDeadline) == 0 }
@@ -69,7 +72,7 @@ func (q *heldQueue) first() *heldEvent {
 	return q.byDeadline[0]
 }
 
-// add stores copies of an event and its line.
+// add stores copies of an event and its line. If the queue is full, it makes an older event due.
 func (q *heldQueue) add(e *Event, line []byte, deadline, readDeadline time.Time) *heldEvent {
 	earlier := q.byClient[e.Source]
 	switch {

@@ -1,6 +1,7 @@
 package maillog
 
-// Kind is the type of an Event.
+// Kind is the type of an Event, such as a failed login or an unknown recipient. The table in this file is the only
+// description of the kinds: scoring, the config, abuse reports and the manual all read it.
 type Kind uint8
 
 // These are the event kinds. Other packages persist these numbers, so add new kinds only directly before NumKinds.
@@ -43,13 +44,14 @@ type KindInfo struct {
 	Name string // identifies the kind in the config, format files, metrics and JSON
 	Rule string // name of the rule in package score that applies by default, if any
 	// Weight is the default of the kind's entry under `weights` in the config. For a new kind, use the points of its
-	// rule. Only events with a weight are kept as sample lines, fail a probation and cause scores to be shared.
+	// rule. Only events with a weight are kept as sample lines, end a blocked client's probation as a failure, and
+	// cause its score to be shared with other nodes.
 	Weight float64
 	Abuse  Abuse // required if the kind has a rule
 	Traits Trait
-	Label  Label // follows the number of events in the evidence for a block
-	// Rejection is set if the event means that a message was rejected or deferred. `why` then finds the event in a
-	// search for the sender, and gives this text as the reason.
+	Label  Label // follows the number of events in the evidence for a block, as in "3 failed logins"
+	// Rejection is set if the event means that a message was rejected or deferred. The command `why` then finds
+	// the event in a search for the sender, and gives this text as the reason.
 	Rejection string
 	Meaning   string // description in the manual
 }

@@ -2,6 +2,9 @@ package maillog
 
 import "encoding/base64"
 
+// This file stores login names in events. A client can try any name, and a server may truncate or escape it. The hash
+// of the name (Event.User) is always kept, but the name itself (Event.Login) only if it is known to be complete.
+
 // maxLoginLen is the maximum length of a login name. A longer name cannot be a real account, because an email address
 // has at most 254 bytes (RFC 5321).
 const maxLoginLen = 254
@@ -10,7 +13,7 @@ const maxLoginLen = 254
 func (n *nameHasher) setLogin(name []byte, e *Event) {
 	e.User = n.userHash(name)
 	e.Login = nil
-	if e.User != 0 && len(name) <= maxLoginLen {
+	if e.User != noName && len(name) <= maxLoginLen {
 		e.Login = name
 	}
 }
@@ -51,7 +54,7 @@ func (n *nameHasher) unquoteLogin(name []byte) []byte {
 func mayBeBase64(word []byte) bool {
 	var text [512]byte
 	if len(word) == 0 || len(word) > len(text) {
-		return len(word) > 0
+		return len(word) > 0 // a word that is too long to check may be anything
 	}
 
 	n, err := base64.StdEncoding.Decode(text[:], word)

@@ -5,6 +5,9 @@ import (
 	"hash/fnv"
 )
 
+// An MUA (mail user agent) is the program with which a user sends mail. If an account suddenly sends with another one,
+// its password may have been stolen. The log does not name the program, so its Message-IDs serve as a fingerprint.
+
 // muaFingerprint hashes the structure of a Message-ID, which differs between mail clients:
 //
 //	<UUID@example.org>
@@ -12,7 +15,7 @@ import (
 //	<1766580000.12.34@host.example>
 //
 // It ignores the letters and digits that change between messages, and hashes the punctuation, the letter case and the
-// text after the @.
+// text after the @. The result is 0 if the ID has no @.
 func muaFingerprint(id []byte) uint16 {
 	id = bytes.Trim(id, "<>")
 	local, domain := splitAddress(id)
@@ -25,8 +28,8 @@ func muaFingerprint(id []byte) uint16 {
 	var structure []byte
 	for i, c := range id {
 		switch {
-		case isDigit(c):
-		case !isAlpha(c) || i >= len(local):
+		case isDigit(c): // ignored
+		case !isAlpha(c) || i >= len(local): // punctuation, or a letter of the domain
 			structure = append(structure, toLower(c))
 		case isUpper(c):
 			letterCases |= hasUpper
@@ -49,7 +52,8 @@ func (p *postfixParser) recordMUA(queueID, messageID []byte) {
 	}
 
 	key := p.queueKey(queueID)
-	if message := p.clientsByQueueID.get(key); message != nil && message.senderHash != 0 {
+	// A message from an SMTP client is not queued yet. One from a local program is tracked from its pickup line on.
+	if message := p.clientsByQueueID.get(key); message != nil && message.senderHash != noName {
 		message.muaHash = muaFingerprint(messageID)
 	} else if message := p.transit.get(key); message != nil && message.senderKind == ByProgram {
 		message.muaHash = muaFingerprint(messageID)

@@ -19,53 +19,55 @@ import (
 // therefore used, since a client cannot put a space into the text after it.
 type opensmtpdParser struct {
 	*commonState
-	sessions pendingTable // maps a session ID to the client
+	sessions pendingTable // maps a session ID to the client; an entry's trapExempt is set after a login
 }
 
+// parse fills e from a message of OpenSMTPD, and reports whether the line is an event. So do the other parse methods.
 func (p *opensmtpdParser) parse(h *header, e *Event) bool {
-	if b, ok := cutPrefix(h.msg, "smtp-in: "); ok {
-		return p.parseV5(b, e)
+	if text, ok := cutPrefix(h.msg, "smtp-in: "); ok {
+		return p.parseV5(text, e)
 	}
 
-	id, b, ok := cutSessionID(h.msg)
+	id, text, ok := cutSessionID(h.msg)
 	if !ok {
 		return false
 	}
-	if b, ok = cutPrefix(b, " smtp "); !ok { // mta and mda lines describe deliveries
+	if text, ok = cutPrefix(text, " smtp "); !ok { // mta and mda lines describe deliveries
 		if p.outgoing.enabled {
-			p.parseDeliveryResult(b, e)
+			p.parseDeliveryResult(text, e)
 		}
 		return false
 	}
-	if rest, ok := cutPrefix(b, "event="); ok {
+	if rest, ok := cutPrefix(text, "event="); ok {
 		return p.parseV6(h, rest, e)
 	}
 
-	key := p.queueKey(id)
-	what, b, _ := cut(b, " ")
-	switch string(what) {
+	sessionKey := p.queueKey(id)
+	eventName, text, _ := cut(text, " ")
+	switch string(eventName) {
 	case "connected":
-		return p.parseConnected(key, b, e)
+		return p.parseConnected(sessionKey, text, e)
 	case "envelope":
-		return p.transit.enabled && p.parseEnvelope(key, b, e)
+		return p.transit.enabled && p.parseEnvelope(sessionKey, text, e)
 	case "failed-command", "bad-input", "authentication", "message", "disconnected":
-		return p.parseSessionLine(h, key, what, b, e)
+		return p.parseSessionLine(h, sessionKey, eventName, text, e)
 	}
 	return false // ignore other OpenSMTPD events, such as tls and cert-check
 }
 
-// parseSessionLine parses a line about an open session, and applies what is known about that session.
-func (p *opensmtpdParser) parseSessionLine(h *header, key uint64, what, b []byte, e *Event) bool {
-	e.Source, b = cutClientFields(b)
-	session := p.findSession(key, e)
+// parseSessionLine parses a line about an open session, and applies what is known about that session: its client, and
+// whether the client has logged in.
+func (p *opensmtpdParser) parseSessionLine(h *header, sessionKey uint64, eventName, fields []byte, e *Event) bool {
+	e.Source, fields = cutClientFields(fields)
+	session := p.findSession(sessionKey, e)
 	if !e.Source.IsValid() {
 		return false
 	}
 
-	if string(what) == "disconnected" {
-		p.sessions.remove(key)
+	if string(eventName) == "disconnected" {
+		p.sessions.remove(sessionKey)
 	}
-	if !p.parseSessionEvent(h, what, b, e) {
+	if !p.parseSessionEvent(h, eventName, fields, e) {
 		return false
 	}
 	if session == nil {
@@ -78,7 +80,7 @@ func (p *opensmtpdParser) parseSessionLine(h *header, key uint64, what, b []byte
 	case UnknownRecipient, RelayDenied, SenderReject, SpamReject:
 		if session.trapExempt { // a mistake by an authenticated user is not an offence
 			e.Kind = Other
-			e.User = 0
+			e.User = noName
 		}
 	case Delivered:
 		session.copyClientTo(e)
@@ -88,23 +90,23 @@ func (p *opensmtpdParser) parseSessionLine(h *header, key uint64, what, b []byte
 
 // parseConnected parses "address=IP host=NAME" and records the client of a new OpenSMTPD session. For a local client,
 // which has no IP address, it only removes any older session with the same ID.
-func (p *opensmtpdParser) parseConnected(key uint64, b []byte, e *Event) bool {
-	b, ok := cutPrefix(b, "address=")
+func (p *opensmtpdParser) parseConnected(sessionKey uint64, text []byte, e *Event) bool {
+	text, ok := cutPrefix(text, "address=")
 	if !ok {
 		return false
 	}
 
-	address := firstWord(b)
+	address := firstWord(text)
 	if p.outgoing.enabled && string(address) == "local" {
-		p.trackProgramMessage(key, nil, nil, e.Time.Unix())
+		p.trackProgramMessage(sessionKey, nil, nil, e.Time.Unix())
 	}
 
 	client, ok := parseMaybeBracketedAddr(address)
 	if !ok {
-		p.sessions.remove(key)
+		p.sessions.remove(sessionKey)
 		return false
 	}
-	p.beginSession(key, client, e)
+	p.beginSession(sessionKey, client, e)
 	return true
 }
 
@@ -116,37 +118,37 @@ func (p *opensmtpdParser) beginSession(key uint64, client netip.Addr, e *Event) 
 }
 
 // parseV6 parses "EVENT address=IP[ host=NAME] ...", the format of OpenSMTPD 6.0 to 6.3.
-func (p *opensmtpdParser) parseV6(h *header, b []byte, e *Event) bool {
-	what, b, _ := cut(b, " ")
-	b, ok := cutPrefix(b, "address=")
+func (p *opensmtpdParser) parseV6(h *header, text []byte, e *Event) bool {
+	eventName, text, _ := cut(text, " ")
+	text, ok := cutPrefix(text, "address=")
 	if !ok {
 		return false
 	}
 
-	address, b, _ := cut(b, " ")
+	address, text, _ := cut(text, " ")
 	if e.Source, ok = parseMaybeBracketedAddr(address); !ok {
 		return false
 	}
-	if hasPrefix(b, "host=") {
-		b = textAfter(b, " ")
+	if hasPrefix(text, "host=") {
+		text = textAfter(text, " ")
 	}
-	return p.parseSessionEvent(h, what, b, e)
+	return p.parseSessionEvent(h, eventName, text, e)
 }
 
 // cutClientFields removes leading fields such as "addr=IP " and returns the address in them. It allows for OpenSMTPD
 // versions that may log the client on every line.
-func cutClientFields(b []byte) (client netip.Addr, rest []byte) {
+func cutClientFields(text []byte) (client netip.Addr, rest []byte) {
 	for {
-		field, rest, _ := cutSpace(b)
+		field, rest, _ := cutSpace(text)
 		name, value, _ := cut(field, "=")
 		switch string(name) {
 		case "addr", "address", "ip", "src":
 			client, _ = parseMaybeBracketedAddr(value)
 		case "host", "port":
 		default:
-			return client, b
+			return client, text
 		}
-		b = rest
+		text = rest
 	}
 }
 
@@ -168,17 +170,18 @@ func cutSessionID(b []byte) (id, rest []byte, ok bool) {
 	return id, rest, len(id) == sessionIDLen
 }
 
-// parseEnvelope parses the "evpid=ID from=<SENDER> to=<RECIPIENT>" that OpenSMTPD logs for an accepted recipient.
-func (p *opensmtpdParser) parseEnvelope(key uint64, b []byte, e *Event) bool {
+// parseEnvelope parses the "evpid=ID from=<SENDER> to=<RECIPIENT>" that OpenSMTPD logs for an accepted recipient. It
+// may yield a Recipient or a Trap event.
+func (p *opensmtpdParser) parseEnvelope(sessionKey uint64, text []byte, e *Event) bool {
 	if p.outgoing.enabled {
-		p.trackOutgoingEnvelope(key, b, e.Time.Unix())
+		p.trackOutgoingEnvelope(sessionKey, text, e.Time.Unix())
 	}
 
-	_, envelope, ok := cut(b, " from=<")
+	_, envelope, ok := cut(text, " from=<")
 	if !ok {
 		return false
 	}
-	session := p.findSession(key, e)
+	session := p.findSession(sessionKey, e)
 	_, to, ok := cutLast(envelope, recipientMarker)
 	if session == nil || !ok {
 		return false
@@ -190,22 +193,23 @@ func (p *opensmtpdParser) parseEnvelope(key uint64, b []byte, e *Event) bool {
 	return p.emitRecipient(&message, to, to, e)
 }
 
-// parseSessionEvent classifies a session's log line. The caller has already set e.Source.
-func (p *opensmtpdParser) parseSessionEvent(h *header, what, b []byte, e *Event) bool {
-	switch string(what) {
+// parseSessionEvent classifies a session's log line by its event name, the word after "smtp". The caller has already
+// set e.Source.
+func (p *opensmtpdParser) parseSessionEvent(h *header, eventName, fields []byte, e *Event) bool {
+	switch string(eventName) {
 	case "connected":
 		e.Kind = Connect
 
 	case "disconnected", "closed":
 		e.Kind = LostConnection
-		if hasPrefix(b, "reason=quit") {
+		if hasPrefix(fields, "reason=quit") {
 			e.Kind = Disconnect
 		}
 
 	case "message":
 		e.Kind = Delivered
 		e.Count = 1
-		if p.traps.matchOpenSMTPDMessage(b) {
+		if p.traps.matchOpenSMTPDMessage(fields) {
 			e.Kind = Trap
 		}
 
@@ -213,25 +217,33 @@ func (p *opensmtpdParser) parseSessionEvent(h *header, what, b []byte, e *Event)
 		e.Kind = ProtocolError
 		// OpenSMTPD closes the session without running the pipelined commands, and does not log them. They may be a
 		// monitor's EHLO and QUIT.
-		if hasSuffix(b, `: Pipelining not supported"`) {
+		if hasSuffix(fields, `: Pipelining not supported"`) {
 			e.Kind = Other
 		}
 
 	case "authentication":
-		return p.parseAuthentication(h, b, e)
+		return p.parseAuthentication(h, fields, e)
 
 	case "failed-command":
-		b, ok := cutPrefix(b, `command="`)
-		command, result, hasResult := cutLast(b, `" result="`)
-		switch {
-		case ok && hasResult:
-			p.parseFailedCommand(command, trimSuffix(result, `"`), e)
-		case ok && len(b) > 512:
-			e.Kind = ProtocolError // an overlong command has made syslogd cut off the result
-		default:
-			return false
-		}
+		return p.parseFailedCommandLine(fields, e)
 
+	default:
+		return false
+	}
+	return true
+}
+
+// parseFailedCommandLine parses `command="TEXT" result="REPLY"`.
+func (p *opensmtpdParser) parseFailedCommandLine(fields []byte, e *Event) bool {
+	const maxCommandLen = 512 // see RFC 5321, section 4.5.3.1.4
+
+	fields, hasCommand := cutPrefix(fields, `command="`)
+	command, result, hasResult := cutLast(fields, `" result="`)
+	switch {
+	case hasCommand && hasResult:
+		p.parseFailedCommand(command, trimSuffix(result, `"`), e)
+	case hasCommand && len(fields) > maxCommandLen:
+		e.Kind = ProtocolError // an overlong command has made syslogd cut off the result
 	default:
 		return false
 	}
@@ -240,10 +252,10 @@ func (p *opensmtpdParser) parseSessionEvent(h *header, what, b []byte, e *Event)
 
 // parseAuthentication parses "user=USER result=RESULT" in OpenSMTPD's authentication line. The client controls USER,
 // and RESULT ends the line. OpenSMTPD also logs a failed AUTH as a failed command.
-func (p *opensmtpdParser) parseAuthentication(h *header, b []byte, e *Event) bool {
-	user, result, hasResult := cutLast(b, " result=")
+func (p *opensmtpdParser) parseAuthentication(h *header, text []byte, e *Event) bool {
+	user, result, hasResult := cutLast(text, " result=")
 	user, hasUser := cutPrefix(user, "user=")
-	if !hasUser || !hasResult || len(b) > maxUntruncatedLen {
+	if !hasUser || !hasResult || len(text) > maxUntruncatedLen {
 		return false
 	}
 
@@ -253,7 +265,7 @@ func (p *opensmtpdParser) parseAuthentication(h *header, b []byte, e *Event) boo
 		p.setLogin(user, e)
 	case "permfail":
 		e.Kind = AuthFailure
-		h.loginReport.reporter = reporterAuth
+		h.loginReport.reporter = reporterAuth // so that this line and the failed command count once
 		p.setLogin(user, e)
 	default:
 		e.Kind = Other
@@ -294,7 +306,7 @@ func (p *opensmtpdParser) parseFailedCommand(command, result []byte, e *Event) {
 	p.setRejectedRecipient(to, e)
 	e.ForeignRecipient = e.ForeignRecipient && startsWithCommand(command, "rcpt")
 	if len(to) > 0 && e.isRelayAttempt() {
-		e.SameMessage = p.lastRelayDenied.isRepeat(e, 0)
+		e.SameMessage = p.lastRelayDenied.isRepeat(e, noSession)
 	}
 }
 
@@ -308,7 +320,7 @@ func (p *opensmtpdParser) isDeniedRelaying(to, result []byte) bool {
 // classifyFailedCommand returns the event kind for a command that OpenSMTPD rejected with result.
 func classifyFailedCommand(command, result []byte) Kind {
 	code, text := splitReply(result)
-	if len(result) < 4 || result[0] == '4' { // 4xx is a local error, unless a filter greylists or rate-limits
+	if isTemporaryOrEmpty(result) { // 4xx is a local error, unless a filter greylists or rate-limits
 		switch {
 		case containsFold(text, "greylist"):
 			return Greylisted
@@ -349,7 +361,7 @@ func classifyFailedCommand(command, result []byte) Kind {
 		return classifyDNSBLReply(text)
 	case containsFold(text, "relay"):
 		return RelayDenied
-	case mentionsUnknownRecipient(text, true):
+	case mentionsUnknownRecipient(text, permanentReply):
 		return UnknownRecipient
 	case code.permanent && mentionsSpam(text):
 		return SpamReject

@@ -1,7 +1,8 @@
 package maillog
 
-// This file tracks the messages that OpenSMTPD 6.4 and later deliver, for Options.Outgoing. The first half of an evpid
-// is the message ID:
+// This file follows the mail of local users through the queue of OpenSMTPD 6.4 and later, for Options.Outgoing. It
+// links the line that accepts a recipient to the line of the delivery, which does not name the client. Both have an
+// envelope ID (evpid), whose first half is the ID of the message:
 //
 //	SESSION smtp envelope evpid=X from=<S> to=<R>
 //	SESSION mta delivery evpid=X from=<S> to=<R> rcpt=<-> ... result="Ok" stat="..."
@@ -15,13 +16,13 @@ func cutEnvelopeID(b []byte) (id, rest []byte, ok bool) {
 }
 
 // trackOutgoingEnvelope records the sender of a message when its first recipient is logged.
-func (p *opensmtpdParser) trackOutgoingEnvelope(sessionKey uint64, b []byte, now int64) {
-	id, _, ok := cutEnvelopeID(b)
+func (p *opensmtpdParser) trackOutgoingEnvelope(sessionKey uint64, fields []byte, now int64) {
+	id, _, ok := cutEnvelopeID(fields)
 	if !ok {
 		return
 	}
-	key := p.queueKey(id)
-	if p.transit.get(key) != nil {
+	messageKey := p.queueKey(id)
+	if p.transit.get(messageKey) != nil {
 		return
 	}
 
@@ -35,7 +36,8 @@ func (p *opensmtpdParser) trackOutgoingEnvelope(sessionKey uint64, b []byte, now
 	}
 	sender := *session // a copy, because the new entry may evict it
 
-	message := p.transit.add(key, sender.source(), now)
+	// The entry serves only to report delivery results, so it is exempt from spamtraps.
+	message := p.transit.add(messageKey, sender.source(), now)
 	message.submission = true
 	message.trapExempt = true
 	message.senderKind = sender.senderKind
@@ -47,10 +49,10 @@ func (p *opensmtpdParser) trackOutgoingEnvelope(sessionKey uint64, b []byte, now
 
 // parseDeliveryResult parses OpenSMTPD's line for a remote (mta) or local (mda) delivery, starting after the session
 // ID.
-func (p *opensmtpdParser) parseDeliveryResult(b []byte, e *Event) {
-	isLocal := hasPrefix(b, " mda ")
-	b, isDelivery := cutAnyPrefix(b, " mta delivery ", " mda delivery ")
-	id, b, ok := cutEnvelopeID(b)
+func (p *opensmtpdParser) parseDeliveryResult(fields []byte, e *Event) {
+	isLocal := hasPrefix(fields, " mda ")
+	fields, isDelivery := cutAnyPrefix(fields, " mta delivery ", " mda delivery ")
+	id, fields, ok := cutEnvelopeID(fields)
 	if !isDelivery || !ok {
 		return
 	}
@@ -59,18 +61,20 @@ func (p *opensmtpdParser) parseDeliveryResult(b []byte, e *Event) {
 	if message == nil {
 		return
 	}
-	b = textAfter(b, " to=<")
-	to := untilClosingAngle(b)
-	status := trimPrefix(textAfter(b, " result="), `"`)
+	fields = textAfter(fields, " to=<")
+	to := untilClosingAngle(fields)
+	status := trimPrefix(textAfter(fields, " result="), `"`)
 
-	result := Sent
+	var result Result
 	switch {
 	case hasPrefix(status, "Ok"):
-		// A signing or filtering proxy may have reinjected the message.
+		// If a signing or filtering proxy has passed the message back to this host, the result is not final.
 		nextID := extractQueuedAsID(status)
-		if len(nextID) == len(id) && p.followReinjection(message, nextID, e.Time.Unix()) {
+		isReinjected := len(nextID) == len(id) && p.followReinjection(message, nextID, e.Time.Unix())
+		if isReinjected {
 			return
 		}
+		result = Sent
 		if isLocal {
 			p.addLocalDomain(to)
 		}

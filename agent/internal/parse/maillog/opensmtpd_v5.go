@@ -7,21 +7,24 @@ package maillog
 //	Accepted message M on session ID: from=<S>, to=<R>, size=N, ndest=N, proto=P
 //	Accepted authentication for user U on session ID
 //	Closing session ID
-func (p *opensmtpdParser) parseV5(b []byte, e *Event) bool {
-	if rest, ok := cutPrefix(b, "New session "); ok {
+//
+// Only the first of these lines names the client, so p.sessions keeps it under the session's ID. Each parse method
+// fills e and reports whether the line is an event.
+func (p *opensmtpdParser) parseV5(text []byte, e *Event) bool {
+	if rest, ok := cutPrefix(text, "New session "); ok {
 		return p.parseV5NewSession(rest, e)
 	}
-	if rest, ok := cutPrefix(b, "Failed command on session "); ok {
+	if rest, ok := cutPrefix(text, "Failed command on session "); ok {
 		return p.parseV5FailedCommand(rest, e)
 	}
-	if rest, ok := cutPrefix(b, "Accepted message "); ok {
+	if rest, ok := cutPrefix(text, "Accepted message "); ok {
 		return p.parseV5AcceptedMessage(rest, e)
 	}
-	if rest, ok := cutPrefix(b, "Accepted authentication for user "); ok {
+	if rest, ok := cutPrefix(text, "Accepted authentication for user "); ok {
 		return p.parseV5AcceptedLogin(rest, e)
 	}
 
-	rest, ok := cutAnyPrefix(b, "Closing session ", "Received disconnect from session ", "Disconnecting session ")
+	rest, ok := cutAnyPrefix(text, "Closing session ", "Received disconnect from session ", "Disconnecting session ")
 	if !ok {
 		return false
 	}
@@ -32,7 +35,7 @@ func (p *opensmtpdParser) parseV5(b []byte, e *Event) bool {
 
 	p.sessions.remove(session.key)
 	e.Kind = LostConnection
-	if hasPrefix(b, "Closing ") {
+	if hasPrefix(text, "Closing ") {
 		e.Kind = Disconnect
 	}
 	return true
@@ -47,15 +50,16 @@ func (p *opensmtpdParser) cutV5Session(b []byte, e *Event) (session *pendingEntr
 	return p.findSession(p.queueKey(id), e), rest
 }
 
-func (p *opensmtpdParser) parseV5NewSession(b []byte, e *Event) bool {
-	id, b, hasID := cutSessionID(b)
-	b, hasHost := cutPrefix(b, " from host ")
+// parseV5NewSession parses "ID from host NAME [IP]".
+func (p *opensmtpdParser) parseV5NewSession(text []byte, e *Event) bool {
+	id, text, hasID := cutSessionID(text)
+	text, hasHost := cutPrefix(text, " from host ")
 	if !hasID || !hasHost {
 		return false
 	}
 
-	b, isBracketed := cutPrefix(skipHostName(b), " [")
-	client, rest, ok := parseAddrUntil(trimPrefix(b, "IPv6:"), "]")
+	text, isBracketed := cutPrefix(skipHostName(text), " [")
+	client, rest, ok := parseAddrUntil(trimPrefix(text, "IPv6:"), "]")
 	if !isBracketed || !ok || len(rest) > 0 {
 		p.sessions.remove(p.queueKey(id)) // an older session with the same ID
 		return false
@@ -65,6 +69,7 @@ func (p *opensmtpdParser) parseV5NewSession(b []byte, e *Event) bool {
 	return true
 }
 
+// parseV5FailedCommand parses `ID: "TEXT" => RESULT`.
 func (p *opensmtpdParser) parseV5FailedCommand(b []byte, e *Event) bool {
 	session, b := p.cutV5Session(b, e)
 	b, isQuoted := cutPrefix(b, `: "`)
@@ -77,29 +82,31 @@ func (p *opensmtpdParser) parseV5FailedCommand(b []byte, e *Event) bool {
 	return true
 }
 
-func (p *opensmtpdParser) parseV5AcceptedMessage(b []byte, e *Event) bool {
-	id, b, _ := cut(b, " ")
-	b, ok := cutPrefix(b, "on session ")
-	if !ok || len(id) > 32 {
+// parseV5AcceptedMessage parses "M on session ID: from=<S>, to=<R>, ...".
+func (p *opensmtpdParser) parseV5AcceptedMessage(text []byte, e *Event) bool {
+	messageID, text, _ := cut(text, " ")
+	text, ok := cutPrefix(text, "on session ")
+	if !ok || len(messageID) > 32 {
 		return false
 	}
-	session, b := p.cutV5Session(b, e)
+	session, text := p.cutV5Session(text, e)
 	if session == nil {
 		return false
 	}
 
 	e.Kind = Delivered
 	e.Count = 1
-	if !session.trapExempt && p.traps.matchOpenSMTPDMessage(b) {
+	if !session.trapExempt && p.traps.matchOpenSMTPDMessage(text) {
 		e.Kind = Trap
 	}
 	return true
 }
 
-func (p *opensmtpdParser) parseV5AcceptedLogin(b []byte, e *Event) bool {
+// parseV5AcceptedLogin parses "U on session ID".
+func (p *opensmtpdParser) parseV5AcceptedLogin(text []byte, e *Event) bool {
 	// The client controls the user name, so the ID must end the line.
-	user, id, _ := cutLast(b, " on session ")
-	if len(id) != sessionIDLen || len(b) > maxUntruncatedLen {
+	user, id, _ := cutLast(text, " on session ")
+	if len(id) != sessionIDLen || len(text) > maxUntruncatedLen {
 		return false
 	}
 	session := p.findSession(p.queueKey(id), e)

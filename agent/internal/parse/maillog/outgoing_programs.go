@@ -8,7 +8,13 @@ import (
 )
 
 // This file determines the path of a local program that sends mail, such as a web form. The Unix user alone is not
-// enough, because one user may run a hundred sites.
+// enough, because one user may run a hundred sites. There are three sources of the path:
+//
+//   - Exim logs the working directory of each call of its sendmail command: "cwd=/var/www/shop 3 args: sendmail -t -i".
+//   - Postfix can log the header in which PHP names its script: "X-PHP-Originating-Script: 33:form.php".
+//   - PHP can log each call of mail(): "mail() on [/var/www/shop/form.php:12]: To: bob@example.net -- Headers: ...".
+//
+// The user and the path are stored together, as the name of the message's sender.
 
 // A sendmailCall is an invocation of Exim's sendmail command whose message has not arrived yet. Exim logs it with
 // log_selector +arguments.
@@ -30,16 +36,16 @@ const maxPathLen = 4096
 // sendmailCallTTLSeconds is how long a program may take to submit its message after it invokes sendmail.
 const sendmailCallTTLSeconds = 60
 
-// recordSendmailCall records the working directory of a program that invoked Exim's sendmail command. b is the text
-// after "cwd=", which is "DIR N args: ARG ARG" (log_arguments in exim.c). DIR may contain any byte, so the line is
+// recordSendmailCall records the working directory of a program that invoked Exim's sendmail command. The text
+// follows "cwd=", and is "DIR N args: ARG ARG" (log_arguments in exim.c). DIR may contain any byte, so the line is
 // ignored if " args: " occurs twice.
-func (p *eximParser) recordSendmailCall(b []byte, at int64) {
-	if !contains(b, " args: ") { // the directory name contains a newline
-		p.untrustedBytes = maxPathLen - len(b)
+func (p *eximParser) recordSendmailCall(text []byte, now int64) {
+	if !contains(text, " args: ") { // the directory name contains a newline
+		p.untrustedBytes = maxPathLen - len(text)
 		return
 	}
 
-	head, args, ok := cutUnique(b, " args: ")
+	head, args, ok := cutUnique(text, " args: ")
 	if !ok || !p.outgoing.enabled || !submitsMessage(args) {
 		return
 	}
@@ -52,7 +58,7 @@ func (p *eximParser) recordSendmailCall(b []byte, at int64) {
 	if len(p.sendmailCalls) == maxSendmailCalls {
 		p.sendmailCalls = p.sendmailCalls[1:]
 	}
-	call := sendmailCall{calledAt: at, process: p.queueKey(p.pid), dir: bytes.Clone(dir)}
+	call := sendmailCall{calledAt: now, process: p.queueKey(p.pid), dir: bytes.Clone(dir)}
 	p.sendmailCalls = append(p.sendmailCalls, call)
 }
 
@@ -73,9 +79,10 @@ func (p *eximParser) takeCallerDir(user []byte, now int64) []byte {
 	isExpired := func(call sendmailCall) bool { return now-call.calledAt > sendmailCallTTLSeconds }
 	p.sendmailCalls = slices.DeleteFunc(p.sendmailCalls, isExpired)
 
-	// Prefer a directory that is named after the user.
+	// Choose the oldest call of this process, but prefer one whose directory is named after the user.
+	const none = -1
 	process := p.queueKey(p.pid)
-	best := -1
+	best := none
 	var dir []byte // nil if the best candidates differ
 	bestUserOwned := false
 	for i, call := range p.sendmailCalls {
@@ -85,7 +92,7 @@ func (p *eximParser) takeCallerDir(user []byte, now int64) []byte {
 
 		userOwned := hasPathElement(call.dir, user)
 		switch {
-		case best < 0, userOwned && !bestUserOwned:
+		case best == none, userOwned && !bestUserOwned:
 			best = i
 			dir = call.dir
 			bestUserOwned = userOwned
@@ -94,7 +101,7 @@ func (p *eximParser) takeCallerDir(user []byte, now int64) []byte {
 		}
 	}
 
-	if best >= 0 {
+	if best != none {
 		p.sendmailCalls = slices.Delete(p.sendmailCalls, best, best+1)
 	}
 	return dir
@@ -136,31 +143,32 @@ func (o *outgoingTracker) joinProgramName(user, path []byte) []byte {
 
 // storeSenderName adds a name to the table of senders, and returns its hash.
 func (s *commonState) storeSenderName(name []byte) uint32 {
-	nameHash := uint32(s.userHash(name) >> 32)
+	nameHash := shortHash(s.userHash(name))
 	s.outgoing.senderNames.put(nameHash, name)
 	return nameHash
 }
 
 // parseOriginatingScript parses "header X-PHP-Originating-Script: UID:FILE from local; ..." after "info: ". PHP adds
 // this header with mail.add_x_header, and Postfix logs it if header_checks has an INFO action for it.
-func (p *postfixParser) parseOriginatingScript(id, b []byte, at int64) {
-	b, ok := cutPrefix(b, "header X-PHP-Originating-Script: ")
+func (p *postfixParser) parseOriginatingScript(queueID, text []byte, now int64) {
+	text, ok := cutPrefix(text, "header X-PHP-Originating-Script: ")
 	if !ok || !p.outgoing.enabled {
 		return
 	}
-	message := p.transit.getUnexpired(p.queueKey(id), at)
+	message := p.transit.getUnexpired(p.queueKey(queueID), now)
 	if message == nil || message.senderKind != ByProgram {
 		return
 	}
 
-	uid, b := cutLeading(b, isDigit, 10)
-	b, hasColon := cutPrefix(b, ":")
-	file, _, isLocal := cut(b, " from local; ")
+	uid, text := cutLeading(text, isDigit, 10)
+	text, hasColon := cutPrefix(text, ":")
+	file, _, isLocal := cut(text, " from local; ")
 	hasUID := len(uid) > 0 && hasColon
 	if !hasUID || !isLocal || len(file) == 0 {
 		return
 	}
 
+	// Keep a path that is already known.
 	if user, path := p.outgoing.senderNames.lookupProgram(message.senderHash); path == nil {
 		p.setProgramSender(message, user, file)
 	}
@@ -171,8 +179,8 @@ func (p *postfixParser) parseOriginatingScript(id, b []byte, at int64) {
 // file and could forge MTA lines there. The config must therefore declare it as a PHP log, in which MTA lines are
 // ignored.
 func (p *Parser) parsePHPMail(h *header) {
-	b, ok := cutPrefix(h.msg, "mail() on [")
-	file, b, hasRecipients := cut(b, "]: To: ")
+	rest, ok := cutPrefix(h.msg, "mail() on [")
+	file, rest, hasRecipients := cut(rest, "]: To: ")
 	if !ok || !p.outgoing.enabled || !hasRecipients || len(file) == 0 {
 		return
 	}
@@ -181,14 +189,16 @@ func (p *Parser) parsePHPMail(h *header) {
 	if i := index(file, "("); i > 0 {
 		file = file[:i]
 	}
-	script := p.storeSenderName(p.outgoing.joinProgramName(nil, file))
+	scriptHash := p.storeSenderName(p.outgoing.joinProgramName(nil, file))
 
-	for to := range bytes.SplitSeq(textBefore(b, " -- "), []byte(",")) {
+	// Remember the script for each recipient, because only the recipient links this line to those of the MTA.
+	for to := range bytes.SplitSeq(textBefore(rest, " -- "), []byte(",")) {
 		if _, address, ok := cutLast(to, "<"); ok {
 			to = trimSuffix(address, ">")
 		}
 		key := max(1, p.recipientHash(bytes.TrimSpace(to)))
-		p.outgoing.phpScripts.add(key, netip.Addr{}, h.readTime.Unix()).senderHash = script
+		entry := p.outgoing.phpScripts.add(key, netip.Addr{}, h.readTime.Unix())
+		entry.senderHash = scriptHash
 	}
 }
 

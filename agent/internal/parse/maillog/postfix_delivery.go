@@ -2,6 +2,16 @@ package maillog
 
 import "bytes"
 
+// This file parses the lines of Postfix's delivery agents, which give the result for one recipient:
+//
+//	4F2A1B: to=<anna@example.org>, relay=virtual, delay=0.1, dsn=2.0.0, status=sent (delivered to maildir)
+//
+// The line does not name the client that sent the message, so p.transit supplies it by the queue ID. The client was
+// given credit, a Delivered event, when the message was queued. The delivery may now show that the recipient is a
+// spamtrap or does not exist, or that a filter has discarded the message. The last two can revoke the credit.
+//
+// An emit function fills e, and reports whether it has found an event.
+
 // A postfixDelivery holds the fields of a delivery line, "QUEUEID: to=<R>[, orig_to=<O>], relay=.., .., status=S
 // (TEXT)". The addresses R and O come from the client or the administrator, and TEXT from the destination.
 type postfixDelivery struct {
@@ -13,16 +23,16 @@ type postfixDelivery struct {
 	status  []byte
 }
 
-// parse splits the text after "to=<" into its fields.
-func (d *postfixDelivery) parse(b []byte) (ok bool) {
-	d.to, b, ok = cut(b, ">, ")
+// parse splits the text after "to=<" into its fields. It returns false if an address is unterminated.
+func (d *postfixDelivery) parse(text []byte) (ok bool) {
+	d.to, text, ok = cut(text, ">, ")
 	d.origTo = d.to
-	b, d.isAlias = cutPrefix(b, "orig_to=<")
+	text, d.isAlias = cutPrefix(text, "orig_to=<")
 	if d.isAlias {
-		d.origTo, b, ok = cut(b, ">, ")
+		d.origTo, text, ok = cut(text, ">, ")
 	}
 
-	d.route, d.status, _ = cut(b, ", status=")
+	d.route, d.status, _ = cut(text, ", status=")
 	if relay, ok := cutPrefix(d.route, "relay="); ok {
 		d.relay = relay
 	}
@@ -36,24 +46,24 @@ func (d *postfixDelivery) isDropped() bool { return d.isSent() && hasPrefix(d.re
 
 // parseDelivery parses a line from a delivery agent. The event's source is the client that submitted the message.
 func (p *postfixParser) parseDelivery(msg []byte, e *Event) bool {
-	id, b, hasID := cutQueueID(msg)
-	b, hasRecipient := cutPrefix(b, "to=<")
+	queueID, fields, hasID := cutQueueID(msg)
+	fields, hasRecipient := cutPrefix(fields, "to=<")
 	if !hasID || !hasRecipient {
 		return false
 	}
 
-	message := p.transit.getUnexpired(p.queueKey(id), e.Time.Unix())
+	message := p.transit.getUnexpired(p.queueKey(queueID), e.Time.Unix())
 	if message == nil {
 		return false // the message was generated or forwarded locally
 	}
-	var d postfixDelivery
-	if !d.parse(b) {
+	var delivery postfixDelivery
+	if !delivery.parse(fields) {
 		return false
 	}
-	reason, discarded := d.discardedByFilter()
+	reason, discarded := delivery.discardedByFilter()
 
 	if p.outgoing.enabled {
-		p.recordDeliveryResult(message, id, &d, discarded, e)
+		p.recordDeliveryResult(message, queueID, &delivery, discarded, e)
 		if message.senderKind == ByProgram {
 			return false // locally submitted mail has no client address
 		}
@@ -61,22 +71,32 @@ func (p *postfixParser) parseDelivery(msg []byte, e *Event) bool {
 
 	switch {
 	case discarded:
-		return p.revokeDelivery(message, d.origTo, reason, e)
-	case d.isDropped() && message.singleRecipient:
-		return p.revokeDelivery(message, d.origTo, nil, e)
-	case d.isDropped():
+		return p.revokeDelivery(message, delivery.origTo, reason, e)
+	case delivery.isDropped() && message.singleRecipient:
+		return p.revokeDelivery(message, delivery.origTo, nil, e)
+	case delivery.isDropped():
 		// The message's credit is kept, because its other recipients may have received it.
-		return p.emitTrap(message, d.origTo, e)
-	case d.isSent() && p.emitOutboundDelivery(message, d.relay, d.to, e):
-		return true
-	case hasPrefix(d.status, "sent "):
-		return p.emitRecipient(message, d.to, d.origTo, e)
+		return p.emitTrap(message, delivery.origTo, e)
+	case delivery.isSent():
+		isOutbound := p.emitOutboundDelivery(message, delivery.relay, delivery.to, e)
+		if isOutbound {
+			return true
+		}
 	}
-	return p.emitTrap(message, d.origTo, e) || p.emitBounce(message, &d, e)
+
+	if hasPrefix(delivery.status, "sent ") {
+		return p.emitRecipient(message, delivery.to, delivery.origTo, e)
+	}
+	isTrap := p.emitTrap(message, delivery.origTo, e)
+	if isTrap {
+		return true
+	}
+	return p.emitBounce(message, &delivery, e)
 }
 
 // emitBounce fills e with an UnknownRecipient event if a message has bounced because its recipient does not exist. A
 // bounce for an alias does not count, because the alias may point to a former user, which is not the client's fault.
+// emitTrap must have set the source of e.
 func (p *postfixParser) emitBounce(message *pendingEntry, d *postfixDelivery, e *Event) bool {
 	isExempt := message.trapExempt || d.isAlias
 	if isExempt || len(d.to) == 0 || !d.isLocalUnknownRecipient() {
@@ -95,44 +115,48 @@ func (p *postfixParser) emitBounce(message *pendingEntry, d *postfixDelivery, e 
 // recordDeliveryResult records the result of a delivery line for Parser.Outgoing. The statuses of address verification
 // probes have none.
 func (p *postfixParser) recordDeliveryResult(
-	message *pendingEntry, id []byte, d *postfixDelivery, discarded bool, e *Event,
+	message *pendingEntry, id []byte, delivery *postfixDelivery, discarded bool, e *Event,
 ) {
-	if d.isSent() && d.isLocal() {
-		p.addLocalDomain(d.origTo)
+	if delivery.isSent() && delivery.isLocal() {
+		p.addLocalDomain(delivery.origTo)
 	}
 
 	var result Result
-	status := string(firstWord(d.status))
+	status := string(firstWord(delivery.status))
 	switch {
-	case discarded || d.isDropped():
+	case discarded || delivery.isDropped():
 		result = Rejected
-	case status == "sent" && !p.checkReinjected(message, d, e.Time.Unix()):
+	case status == "sent":
+		isReinjected := p.followFilter(message, delivery, e.Time.Unix())
+		if isReinjected {
+			return
+		}
 		result = Sent
 	case status == "deferred":
 		result = Deferred
 	case status == "bounced":
-		result = classifyPostfixBounce(d.status)
+		result = classifyPostfixBounce(delivery.status)
 	default:
 		return
 	}
-	p.recordOutgoing(message, id, d.origTo, result, e.Time)
+	p.recordOutgoing(message, id, delivery.origTo, result, e.Time)
 }
 
-// checkReinjected reports whether a message went to a local content filter and was reinjected. If so, it tracks the new
-// queue ID, whose lines give the final result.
-func (p *postfixParser) checkReinjected(message *pendingEntry, d *postfixDelivery, now int64) bool {
-	id := extractQueuedAsID(d.status)
-	if len(id) == 0 || !isInternalHost(d.route) {
+// followFilter reports whether a message went to a local content filter, which has passed it back to Postfix under a
+// new queue ID. If so, it tracks the new ID, whose lines give the final result.
+func (p *postfixParser) followFilter(message *pendingEntry, delivery *postfixDelivery, now int64) bool {
+	nextID := extractQueuedAsID(delivery.status)
+	if len(nextID) == 0 || !isInternalHost(delivery.route) {
 		return false
 	}
 
-	key := p.queueKey(id)
-	isKnown := p.clientsByQueueID.get(key) != nil || p.transit.get(key) != nil
-	if key == message.key || !isKnown {
+	nextKey := p.queueKey(nextID)
+	isKnown := p.clientsByQueueID.get(nextKey) != nil || p.transit.get(nextKey) != nil
+	if nextKey == message.key || !isKnown {
 		return false // the next hop was an internal host, not a filter
 	}
 
-	p.trackReinjection(key, message, now)
+	p.trackReinjection(nextKey, message, now)
 	return true
 }
 
@@ -238,7 +262,8 @@ func classifyDiscard(message *pendingEntry, reason []byte) Kind {
 // revokeDelivery fills e with an event that cancels the Delivered event of a message that a filter discarded. Only the
 // message's first recipient yields this event.
 func (p *postfixParser) revokeDelivery(message *pendingEntry, origTo, reason []byte, e *Event) bool {
-	if !p.emitTrap(message, origTo, e) {
+	isTrap := p.emitTrap(message, origTo, e)
+	if !isTrap {
 		e.Kind = classifyDiscard(message, reason)
 	}
 	e.RevokesDelivery = true

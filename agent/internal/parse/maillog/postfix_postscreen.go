@@ -1,5 +1,14 @@
 package maillog
 
+// This file parses the lines of postscreen, the Postfix daemon that tests new clients before smtpd serves them:
+//
+//	CONNECT from [192.0.2.7]:49152 to [198.51.100.1]:25
+//	PREGREET 11 after 0.1 from [192.0.2.7]:49152: EHLO User\r\n
+//	DNSBL rank 3 for [192.0.2.7]:49152
+//	NOQUEUE: reject: RCPT from [192.0.2.7]:49152: 550 5.7.1 Service unavailable; client [192.0.2.7] blocked using ...
+//
+// A "pregreet" is input that a client sends before the server's greeting.
+
 // postscreenLineRules match all postscreen lines except rejections. Each line has a literal prefix and then the client
 // as [IP]:PORT. If the beforeClient field is set, the prefix is first followed by a number or duration and that
 // separator.
@@ -36,8 +45,40 @@ const (
 	postscreenPipeliningPrefix = "COMMAND PIPELINING from "
 )
 
-// classifyPostscreenStep records what a line with the given prefix shows about its session. The line's client is
-// "[IP]:PORT", and rest is the text after it.
+// parsePostscreen fills e from a message of postscreen, and reports whether the line is an event.
+func (p *postfixParser) parsePostscreen(msg []byte, e *Event) bool {
+	msg = trimPrefix(msg, "NOQUEUE: ")
+	if text, ok := cutPrefix(msg, "reject: "); ok {
+		return p.parsePostscreenReject(text, e)
+	}
+
+	for _, rule := range postscreenLineRules {
+		text, ok := cutPrefix(msg, rule.prefix)
+		if !ok {
+			continue
+		}
+
+		// Skip the number or duration. An empty beforeClient skips nothing.
+		const maxNumberLen = 24
+		_, text, _ = cutWithin(text, rule.beforeClient, maxNumberLen+len(rule.beforeClient))
+		addr, rest, ok := parseBracketedAddr(text)
+		if !ok || !endsOrContinuesWith(rest, " ", ":") {
+			return false
+		}
+
+		e.Kind = rule.kind
+		e.Source = addr
+		e.FromPostscreen = rule.kind == DNSBLReject
+		client := text[:len(text)-len(rest)]
+		p.classifyPostscreenStep(rule.prefix, client, rest, e)
+		return true
+	}
+	return false
+}
+
+// classifyPostscreenStep records in p.step what a line with the given prefix shows about its session, so that a monitor
+// that only greets and quits can be recognized; see held.go. The line's client is "[IP]:PORT", and rest is the text
+// after it. If the client has quit, e becomes an Other event.
 func (p *postfixParser) classifyPostscreenStep(prefix string, client, rest []byte, e *Event) {
 	switch {
 	case e.Kind == Pregreet:
@@ -61,38 +102,10 @@ func (p *postfixParser) classifyPostscreenStep(prefix string, client, rest []byt
 	}
 }
 
-func (p *postfixParser) parsePostscreen(msg []byte, e *Event) bool {
-	msg = trimPrefix(msg, "NOQUEUE: ")
-	if b, ok := cutPrefix(msg, "reject: "); ok {
-		return p.parsePostscreenReject(b, e)
-	}
-
-	for _, rule := range postscreenLineRules {
-		b, ok := cutPrefix(msg, rule.prefix)
-		if !ok {
-			continue
-		}
-
-		const maxNumberLen = 24
-		_, b, _ = cutWithin(b, rule.beforeClient, maxNumberLen+len(rule.beforeClient))
-		addr, rest, ok := parseBracketedAddr(b)
-		if !ok || !endsOrContinuesWith(rest, " ", ":") {
-			return false
-		}
-
-		e.Kind = rule.kind
-		e.Source = addr
-		e.FromPostscreen = rule.kind == DNSBLReject
-		p.classifyPostscreenStep(rule.prefix, b[:len(b)-len(rest)], rest, e)
-		return true
-	}
-	return false
-}
-
 // parsePostscreenReject parses the text after "reject: " in a postscreen line: "{RCPT|CONNECT|connect|...} from
 // [IP]:PORT: REPLY; from=<SENDER>, to=<RECIPIENT>, ...".
-func (p *postfixParser) parsePostscreenReject(b []byte, e *Event) bool {
-	stage, client := cutLeading(b, isAlpha, 24)
+func (p *postfixParser) parsePostscreenReject(text []byte, e *Event) bool {
+	stage, client := cutLeading(text, isAlpha, 24)
 	client, ok := cutPrefix(client, " from ")
 	if !ok || len(stage) == 0 {
 		return false
@@ -107,13 +120,13 @@ func (p *postfixParser) parsePostscreenReject(b []byte, e *Event) bool {
 	classifyPostscreenReply(reply, e)
 	e.setFault(reply)
 
-	from, to, _, _ := parseEnvelope(b)
-	p.setRejectedRecipient(to, e)
+	envelope, _ := parseEnvelope(text)
+	p.setRejectedRecipient(envelope.to, e)
 	if e.isRelayAttempt() {
-		e.Sender = p.envelopeSenderHash(from)
-		e.SameMessage = p.lastRelayDenied.isRepeat(e, 0)
+		e.Sender = p.envelopeSenderHash(envelope.from)
+		e.SameMessage = p.lastRelayDenied.isRepeat(e, noSession)
 	}
-	if p.traps.matchPostfixReply(b) {
+	if p.traps.matchPostfixReply(text) {
 		e.Kind = Trap
 	}
 	return true

@@ -2,7 +2,13 @@ package maillog
 
 // This file parses the verdicts of a before-queue filter (smtpd_proxy_filter). Their lines do not name the client. The
 // client is taken from the earlier "NOQUEUE: client=" line of the same smtpd process, which serves one client at a
-// time.
+// time:
+//
+//	smtpd[7]: NOQUEUE: client=mx.example.net[192.0.2.7]
+//	smtpd[7]: proxy-reject: END-OF-MESSAGE: 554 5.7.0 Reject, id=19-9 - spam; from=<a@example.net> to=<...
+//
+// That line has stored the client under p.process, the key of the process. The parse methods fill e and report whether
+// the line is an event.
 
 // parseProxyReject parses the filter's reply in a "proxy-reject" line.
 func (p *postfixParser) parseProxyReject(reply []byte, e *Event) bool {
@@ -11,7 +17,7 @@ func (p *postfixParser) parseProxyReject(reply []byte, e *Event) bool {
 		return false // the filter disconnected, which is a local error
 	}
 
-	e.Kind = classifyPostfixReply(reply, true)
+	e.Kind = classifyPostfixReply(reply, aboutContent)
 	e.Temporary = reply[0] == '4'
 	p.finishProxyRejection(&message, reply, e)
 	return true
@@ -31,6 +37,7 @@ func (p *postfixParser) parseProxyAccept(reply []byte, e *Event) bool {
 		return false
 	}
 
+	// The filter has passed the message to another smtpd, which logs it under a new queue ID.
 	if id := extractQueuedAsID(reply); p.outgoing.enabled && len(id) > 0 {
 		p.identifySender(&message, message.loginHash(), nil)
 		p.trackReinjection(p.queueKey(id), &message, e.Time.Unix())
@@ -48,8 +55,8 @@ func (p *postfixParser) parseProxyDiscard(reply, reason []byte, e *Event) bool {
 		return false
 	}
 
-	from, _, _, _ := parseEnvelope(reply)
-	message.trapExempt = message.trapExempt || isAutomatedSender(from)
+	envelope, _ := parseEnvelope(reply)
+	message.trapExempt = message.trapExempt || isAutomatedSender(envelope.from)
 	e.Kind = classifyDiscard(&message, reason)
 	p.finishProxyRejection(&message, reply, e)
 	return true
@@ -61,8 +68,8 @@ func (p *postfixParser) finishProxyRejection(message *pendingEntry, reply []byte
 
 	if p.outgoing.enabled {
 		login := p.outgoing.senderNames.lookup(message.senderHash)
-		_, to, _, _ := parseEnvelope(reply)
-		p.recordLocalRejection(login, nil, to, e)
+		envelope, _ := parseEnvelope(reply)
+		p.recordLocalRejection(login, nil, envelope.to, e)
 	}
 	if !message.trapExempt && p.traps.matchPostfixReply(reply) {
 		e.Kind = Trap

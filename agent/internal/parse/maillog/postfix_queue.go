@@ -1,56 +1,64 @@
 package maillog
 
+// This file parses the lines of the Postfix daemons that queue a message:
+//
+//	pickup: 4F2A1B: uid=33 from=<www-data>
+//	cleanup: 4F2A1B: milter-reject: END-OF-MESSAGE from mx.example.net[192.0.2.7]: 5.7.1 Spam message rejected; ...
+//	qmgr: 4F2A1B: from=<a@example.net>, size=512, nrcpt=1 (queue active)
+//
+// smtpd's "client=" line has stored the client of a message in p.clientsByQueueID. When qmgr logs the message, the
+// entry moves to p.transit, where the delivery lines find it. The parse functions that return a bool fill e and report
+// whether the line is an event.
+
 // parseCleanup parses a line from the cleanup daemon. Only content rejections yield events.
 func (p *postfixParser) parseCleanup(msg []byte, e *Event) bool {
-	id, b, ok := cutQueueID(msg)
+	queueID, text, ok := cutQueueID(msg)
 	if !ok {
 		return false
 	}
 
 	switch {
-	case hasPrefix(b, "message-id="):
-		p.recordMUA(id, textAfter(b, "="))
-	case hasPrefix(b, "info: "):
-		p.parseOriginatingScript(id, textAfter(b, ": "), e.Time.Unix())
-	case hasAnyPrefix(b, "milter-discard: ", "discard: "):
-		p.clientsByQueueID.remove(p.queueKey(id)) // the message will not be queued
-	case hasAnyPrefix(b, "milter-reject: ", "reject: "):
-		return p.parseCleanupReject(id, b, e)
+	case hasPrefix(text, "message-id="):
+		p.recordMUA(queueID, textAfter(text, "="))
+	case hasPrefix(text, "info: "):
+		p.parseOriginatingScript(queueID, textAfter(text, ": "), e.Time.Unix())
+	case hasAnyPrefix(text, "milter-discard: ", "discard: "):
+		p.clientsByQueueID.remove(p.queueKey(queueID)) // the message will not be queued
+	case hasAnyPrefix(text, "milter-reject: ", "reject: "):
+		return p.parseCleanupReject(queueID, text, e)
 	}
 	return false
 }
 
 // parseCleanupReject parses the rejection of a message by a milter, or by header or body checks.
-func (p *postfixParser) parseCleanupReject(id, b []byte, e *Event) bool {
-	message, known := p.clientsByQueueID.take(p.queueKey(id), e.Time.Unix()) // the message will not be queued
+func (p *postfixParser) parseCleanupReject(queueID, text []byte, e *Event) bool {
+	message, known := p.clientsByQueueID.take(p.queueKey(queueID), e.Time.Unix()) // the message will not be queued
 
-	result := Rejected
-	action, reply, _ := cut(b, ": ")
-	if string(action) == "milter-reject" {
-		var ok bool
-		if _, reply, ok = cutCommandFrom(reply); !ok {
-			return false
-		}
-		if reply, ok = parseClientAndReply(reply, e); !ok {
-			return false
-		}
-
-		e.Kind = classifyPostfixReply(reply, true)
-		if hasPrefix(reply, "4") {
-			result = Deferred
-		}
-	} else if !parseContentReject(reply, e) {
+	action, reply, _ := cut(text, ": ")
+	isMilter := string(action) == "milter-reject"
+	var ok bool
+	if isMilter {
+		reply, ok = parseMilterReject(reply, e)
+	} else {
+		ok = parseContentReject(reply, e)
+	}
+	if !ok {
 		return false
 	}
 
+	// Add what smtpd has logged about the client, such as its login.
 	if known && message.source() == e.Source {
 		message.copyClientTo(e)
 	}
 	if known && p.outgoing.enabled {
 		p.identifySender(&message, message.loginHash(), nil)
 		if message.senderKind != ExternalSender {
-			_, to, _, _ := parseEnvelope(reply)
-			p.recordOutgoing(&message, id, to, result, e.Time)
+			result := Rejected
+			if isMilter && hasPrefix(reply, "4") {
+				result = Deferred
+			}
+			envelope, _ := parseEnvelope(reply)
+			p.recordOutgoing(&message, queueID, envelope.to, result, e.Time)
 		}
 	}
 
@@ -60,18 +68,30 @@ func (p *postfixParser) parseCleanupReject(id, b []byte, e *Event) bool {
 	return true
 }
 
+// parseMilterReject parses "STAGE from CLIENT: REPLY", and returns the reply.
+func parseMilterReject(text []byte, e *Event) (reply []byte, ok bool) {
+	_, text, ok = cutCommandFrom(text)
+	if !ok {
+		return nil, false
+	}
+
+	reply, ok = parseClientAndReply(text, e)
+	e.Kind = classifyPostfixReply(reply, aboutContent)
+	return reply, ok
+}
+
 // parseContentReject parses a rejection by Postfix's header or body checks: "{header|body|...} TEXT from CLIENT;
 // from=<S> to=<R> proto=P helo=<H>[: reason]". The client controls TEXT, S, R and H, on both sides of CLIENT. Postfix
 // always writes "; from=<" after CLIENT, so that marker locates CLIENT if it occurs only once. Otherwise the line is
 // ambiguous and yields no event.
-func parseContentReject(b []byte, e *Event) bool {
-	if !hasAnyPrefix(b, "header ", "body ", "mime-header ", "nested-header ") {
+func parseContentReject(text []byte, e *Event) bool {
+	if !hasAnyPrefix(text, "header ", "body ", "mime-header ", "nested-header ") {
 		return false
 	}
 
 	// The logged header or body text has at most 200 bytes, so a marker far into the line must be forged.
 	const maxHeadLen = 560
-	head, envelope, ok := cutUnique(b, postfixFromMarker)
+	head, envelope, ok := cutUnique(text, postfixFromMarker)
 	if !ok || len(head) > maxHeadLen || !parseTrailingClient(head, maxHeadLen, e) {
 		return false
 	}
@@ -86,20 +106,20 @@ func parseContentReject(b []byte, e *Event) bool {
 // parseQmgr parses "QUEUEID: from=<S>, size=N, nrcpt=N (queue active)", which means that the message was accepted. The
 // line recurs for a deferred message but counts only the first time. "QUEUEID: removed" ends the tracking of a message.
 func (p *postfixParser) parseQmgr(msg []byte, e *Event) bool {
-	id, b, ok := cutQueueID(msg)
+	queueID, text, ok := cutQueueID(msg)
 	if !ok {
 		return false
 	}
-	if string(b) == "removed" {
-		p.forgetMessage(id)
+	if string(text) == "removed" {
+		p.forgetMessage(queueID)
 		return false
 	}
 
-	from, ok := cutPrefix(b, "from=<")
-	if !ok || !hasSuffix(b, "(queue active)") {
+	from, ok := cutPrefix(text, "from=<")
+	if !ok || !hasSuffix(text, "(queue active)") {
 		return false
 	}
-	key := p.queueKey(id)
+	key := p.queueKey(queueID)
 	accepted, ok := p.emitDelivered(key, e)
 	if !ok {
 		return false
@@ -112,7 +132,7 @@ func (p *postfixParser) parseQmgr(msg []byte, e *Event) bool {
 		p.identifySender(message, accepted.loginHash(), sender)
 		message.muaHash = accepted.muaHash
 		message.excludeAutoReply(sender)
-		message.singleRecipient = hasSuffix(b, ", nrcpt=1 (queue active)")
+		message.singleRecipient = hasSuffix(text, ", nrcpt=1 (queue active)")
 	}
 	return true
 }
@@ -120,19 +140,20 @@ func (p *postfixParser) parseQmgr(msg []byte, e *Event) bool {
 // parsePickup parses "QUEUEID: uid=N from=<S>", which Postfix logs for locally submitted mail. It discards any state
 // for that queue ID, because Postfix may reuse the short ID of an abandoned SMTP session.
 func (p *postfixParser) parsePickup(msg []byte, now int64) {
-	id, b, hasID := cutQueueID(msg)
-	b, hasUID := cutPrefix(b, "uid=")
+	id, rest, hasID := cutQueueID(msg)
+	rest, hasUID := cutPrefix(rest, "uid=")
 	if !hasID || !hasUID {
 		return
 	}
 
 	p.forgetMessage(id)
-	if p.outgoing.enabled && string(textAfter(b, " from=")) != "<>" {
-		uid, _ := cutLeading(b, isDigit, 10)
+	if p.outgoing.enabled && string(textAfter(rest, " from=")) != "<>" {
+		uid, _ := cutLeading(rest, isDigit, 10)
 		p.trackProgramMessage(p.queueKey(id), uid, nil, now)
 	}
 }
 
+// forgetMessage removes a queue ID from all tables.
 func (p *postfixParser) forgetMessage(id []byte) {
 	key := p.queueKey(id)
 	p.clientsByQueueID.remove(key)

@@ -1,5 +1,14 @@
 package maillog
 
+// This file parses the text after "warning: " in the lines of Postfix's smtpd, such as:
+//
+//	unknown[192.0.2.7]: SASL LOGIN authentication failed: authentication failure, sasl_username=anna
+//	non-SMTP command from unknown[192.0.2.7]: GET / HTTP/1.1
+//	Connection rate limit exceeded: 51 from unknown[192.0.2.7] for service smtp
+//
+// The parse functions fill e and report whether the line is an event. An event of the kind Other does not count against
+// the client.
+
 // smtpdWarnings are the Postfix smtpd warnings that consist of a literal prefix and a client. Unless the client ends
 // the line, it must be followed by the delimiter.
 var smtpdWarnings = []struct {
@@ -15,55 +24,67 @@ var smtpdWarnings = []struct {
 }
 
 // parseWarning parses the text that follows "warning: " in an smtpd line.
-func (p *postfixParser) parseWarning(h *header, b []byte, e *Event) bool {
+func (p *postfixParser) parseWarning(h *header, text []byte, e *Event) bool {
 	for _, warning := range smtpdWarnings {
-		if client, ok := cutPrefix(b, warning.prefix); ok {
+		if client, ok := cutPrefix(text, warning.prefix); ok {
 			return parseDelimitedClient(warning.kind, client, warning.delimiter, e)
 		}
 	}
 
-	if rest, ok := cutPrefix(b, "hostname "); ok {
+	if rest, ok := cutPrefix(text, "hostname "); ok {
 		return parseUnverifiedHostname(rest, e)
 	}
-	if rest, ok := cutAnyPrefix(b, "bad ETRN ", "reject: ETRN "); ok {
-		return parseTrailingClient(rest, 512, e) // Postfix logs at most 100 bytes of the argument
+	if rest, ok := cutAnyPrefix(text, "bad ETRN ", "reject: ETRN "); ok {
+		const maxTextLen = 512 // Postfix logs at most 100 bytes of the argument
+		return parseTrailingClient(rest, maxTextLen, e)
 	}
-	if client, ok := cutLimitExceeded(b); ok {
+	if client, ok := cutLimitExceeded(text); ok {
 		ok = parseDelimitedClient(RateLimit, client, " ", e)
-		if ok && hasPrefix(b, "AUTH ") {
-			p.logins.recordReported(e)
+		if ok && hasPrefix(text, "AUTH ") {
+			p.logins.recordReported(e) // the disconnect line will count this AUTH command as failed
 		}
 		return ok
 	}
-	if _, rest, ok := cutQueueID(b); ok {
+	if _, rest, ok := cutQueueID(text); ok {
 		return parseBDATWarning(rest, e)
 	}
-	return parseLegacyUnverifiedHostname(b, e) || p.parseClientWarning(h, b, e)
+
+	if parseLegacyUnverifiedHostname(text, e) {
+		return true
+	}
+	return p.parseClientWarning(h, text, e)
 }
 
 // parseClientWarning parses the warnings that begin with the client.
-func (p *postfixParser) parseClientWarning(h *header, b []byte, e *Event) bool {
-	rest, ok := parseClient(AuthFailure, b, e)
+func (p *postfixParser) parseClientWarning(h *header, text []byte, e *Event) bool {
+	rest, ok := parseClient(AuthFailure, text, e)
 	if !ok {
 		return false
 	}
-	if what, ok := cutPrefix(rest, " sent "); ok { // format used before Postfix 2.9
+	if input, ok := cutPrefix(rest, " sent "); ok { // format used before Postfix 2.9
 		e.Kind = ProtocolError
-		return hasAnyPrefix(what, "non-SMTP command: ", "message header instead of SMTP command: ")
+		return hasAnyPrefix(input, "non-SMTP command: ", "message header instead of SMTP command: ")
 	}
-	if rest, ok = cutPrefix(rest, ": SASL "); !ok || !p.parseSASLFailure(rest, e) {
+
+	failure, isSASL := cutPrefix(rest, ": SASL ")
+	if !isSASL {
+		return false
+	}
+	isEvent := p.parseSASLFailure(failure, e)
+	if !isEvent {
 		return false
 	}
 
 	// Record that this failure had its own log line, so that it is not counted again from the totals in the session's
-	// disconnect line. For an AuthFailure event, Parser.finishEvent records this instead.
+	// disconnect line. For an AuthFailure event, Parser.holdOrDeduplicate records this instead.
 	if e.Kind != AuthFailure {
 		p.logins.recordReported(e)
 		return true
 	}
 
+	// If Postfix has logged no login name, the preceding line of saslauthd may have one.
 	name := p.saslNamesOfHost().takeName(h.logID, e.Time.Unix(), e.Count)
-	if e.User == 0 && name != nil {
+	if e.User == noName && name != nil {
 		p.setLogin(name, e)
 	}
 	return true
@@ -71,25 +92,26 @@ func (p *postfixParser) parseClientWarning(h *header, b []byte, e *Event) bool {
 
 // parseSASLFailure parses Postfix's "MECHANISM authentication failed: REASON[, sasl_username=USER]". The client
 // controls MECHANISM, so the text after it is trusted only if MECHANISM is a single word. Otherwise the failure counts
-// without a login name.
-func (p *postfixParser) parseSASLFailure(b []byte, e *Event) bool {
-	p.step.mechanism = firstWord(b)
-	b = skipWord(b)
-	if hasPrefix(b, " authentication aborted") {
+// without a login name. The kind of e must be AuthFailure, and becomes Other if no password was found wrong.
+func (p *postfixParser) parseSASLFailure(text []byte, e *Event) bool {
+	p.step.mechanism = firstWord(text)
+	text = skipWord(text)
+	if hasPrefix(text, " authentication aborted") {
 		e.Kind = Other
 		return true
 	}
 
-	reason, ok := cutPrefix(b, " authentication failed:")
+	reason, ok := cutPrefix(text, " authentication failed:")
 	if !ok {
 		// Some Postfix versions log no colon and no reason.
-		return containsAny(b, " authentication failed", " authentication aborted")
+		return containsAny(text, " authentication failed", " authentication aborted")
 	}
 
 	// The failure reason comes from the authentication server, but the user name after it is client-controlled. Cut off
 	// the name before classifying the reason.
 	reason, login, hasLogin := cut(trimPrefix(reason, " "), "sasl_username=")
-	if hasLogin && len(reason) >= len(", ") && reason[len(reason)-2] == ',' {
+	followsComma := len(reason) >= len(", ") && reason[len(reason)-len(", ")] == ','
+	if hasLogin && followsComma {
 		p.setLogin(login, e)
 	}
 
@@ -98,10 +120,10 @@ func (p *postfixParser) parseSASLFailure(b []byte, e *Event) bool {
 		p.step.kind = stepNotRejected
 		p.step.login = e.Login
 		e.Kind = Other
-		e.User = 0
+		e.User = noName
 	case failedBeforePasswordCheck(reason):
 		e.Kind = Other
-		e.User = 0
+		e.User = noName
 		e.Fault = ClientFault
 	}
 	return true
@@ -135,15 +157,15 @@ func parseBDATWarning(b []byte, e *Event) bool {
 
 // parseUnverifiedHostname parses "NAME does not resolve to address IP[: reason]". The client controls NAME, but it
 // contains only host name characters. The warning is not a rejection, so the event is Other.
-func parseUnverifiedHostname(b []byte, e *Event) bool {
-	name, b := cutHostName(b)
-	b, ok := cutPrefix(b, " does not resolve to address ")
+func parseUnverifiedHostname(text []byte, e *Event) bool {
+	name, text := cutHostName(text)
+	text, ok := cutPrefix(text, " does not resolve to address ")
 	if !ok || len(name) == 0 {
 		return false
 	}
 
 	// A final colon may belong to an IPv6 address.
-	addr := firstWord(b)
+	addr := firstWord(text)
 	if !isAddress(addr) {
 		addr = trimSuffix(addr, ":")
 	}

@@ -24,6 +24,8 @@ const (
 //   - Passwords become "***"; see passwordLen.
 //   - The access key in the name of a DNSBL becomes "***".
 //   - The result has at most 300 characters.
+//
+// For example, "to=<anna@example.org>, sasl_username=bob" becomes "to=<a***@example.org>, sasl_username=b***".
 func Redact(line []byte) string {
 	line = bytes.TrimRight(line, "\r\n")
 	isTruncated := len(line) > maxRedactInputLen
@@ -42,7 +44,8 @@ func Redact(line []byte) string {
 	return text
 }
 
-// maskAndEscape returns a copy of line without names, passwords and unprintable characters.
+// maskAndEscape returns a copy of line without names, passwords and unprintable characters. It copies one character at
+// a time. A local part is masked afterwards, when its @ is reached, and other secrets when the text before them is.
 func maskAndEscape(line []byte) []byte {
 	out := make([]byte, 0, len(line))
 	for len(line) > 0 {
@@ -67,7 +70,7 @@ func maskAndEscape(line []byte) []byte {
 			name := textBefore(line, ",")
 			out = append(out, maskName(name)...)
 			line = line[len(name):]
-		case r == ' ', r == '"', r == 'n' && hasSuffix(out, `\n`):
+		case r == ' ', r == '"', r == 'n' && hasSuffix(out, `\n`): // the end of a word or of an escaped line
 			if n := passwordLen(out, line); n > 0 {
 				out = append(out, "***"...)
 				line = line[n:]
@@ -119,7 +122,8 @@ func isKnownCommand(word []byte) bool {
 // isEncodedText reports whether a word is the base64 encoding of at least four bytes of text, other than the two
 // prompts of AUTH LOGIN.
 func isEncodedText(word []byte) bool {
-	if len(word) < 8 || len(word)%4 != 0 || isOneOf(word, "UGFzc3dvcmQ6", "VXNlcm5hbWU6") {
+	isPrompt := isOneOf(word, "UGFzc3dvcmQ6", "VXNlcm5hbWU6") // "Password:" and "Username:"
+	if len(word) < 8 || len(word)%4 != 0 || isPrompt {
 		return false
 	}
 

@@ -15,7 +15,7 @@ func (e *Event) IsRejection() bool {
 	return e.Fault == ClientFault || e.Kind.Has(RejectsCommand) || e.Kind.Info().Rejection != ""
 }
 
-// IsFruitlessSession reports whether the event ends a session, which is not known to have brought mail.
+// IsFruitlessSession reports whether the event ends a session in which, as far as is known, no mail was accepted.
 func (e *Event) IsFruitlessSession() bool {
 	disconnectedWithoutMail := e.Kind == Disconnect && !e.hadMessage
 	return e.Kind == LostConnection || disconnectedWithoutMail
@@ -30,7 +30,7 @@ func (e *Event) setFault(reply []byte) {
 	code, text := splitReply(reply)
 	text, _ = skipEchoedInput(text)
 	text = textBefore(text, postfixFromMarker)
-	isMailboxOrSystemStatus := code.subject == '2' || code.subject == '3' // see RFC 3463
+	isMailboxOrSystemStatus := code.subject == subjectMailbox || code.subject == subjectMailSystem
 
 	e.Fault = ClientFault
 	if !code.permanent || isMailboxOrSystemStatus || e.DNSBLFailed || isLocalError(text) {
@@ -38,7 +38,8 @@ func (e *Event) setFault(reply []byte) {
 	}
 }
 
-// setRejectedRecipient describes the recipient of a rejection.
+// setRejectedRecipient stores the hash of a rejected recipient in e. The kind and fault of e must be set, because they
+// determine the field.
 func (s *commonState) setRejectedRecipient(to []byte, e *Event) {
 	if len(to) == 0 || !e.IsRejection() {
 		return
@@ -56,5 +57,6 @@ func (s *commonState) setRejectedRecipient(to []byte, e *Event) {
 	}
 }
 
-// isRelayAttempt reports whether the event has a SameMessage and a Sender.
+// isRelayAttempt reports whether the server has rejected a recipient in a foreign domain. The parser must then set
+// Sender and SameMessage.
 func (e *Event) isRelayAttempt() bool { return e.Kind == RelayDenied || e.ForeignRecipient }

@@ -8,6 +8,9 @@ import (
 // classifyRemoteRejection returns the Result for a remote host's reply, such as "550 5.7.1 TEXT". It returns
 // HostRejected if the reason concerns this host and so affects all of its senders: a DNSBL listing, missing DNS records
 // or an SPF failure.
+//
+//	550 5.1.1 User unknown                                              Bounced
+//	554 5.7.1 Client host [192.0.2.1] blocked using dnsbl.example.org   HostRejected
 func classifyRemoteRejection(reply []byte) Result {
 	reply = truncate(reply, 1024)
 	switch {

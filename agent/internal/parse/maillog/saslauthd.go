@@ -27,45 +27,45 @@ const saslMatchWindowSeconds = 3
 
 // expireOldNames records the time of a new saslauthd or Postfix line, and discards any login name that has waited too
 // long for its Postfix failure line.
-func (a *saslNameMatcher) expireOldNames(log uint32, now int64) {
-	if !isWithin(saslMatchWindowSeconds, a.lastLineAt, now) {
-		a.logID = log
-		a.unmatchedCount = 0
-		a.ambiguous = false
+func (m *saslNameMatcher) expireOldNames(logID uint32, now int64) {
+	if !isWithin(saslMatchWindowSeconds, m.lastLineAt, now) {
+		m.logID = logID
+		m.unmatchedCount = 0
+		m.ambiguous = false
 	}
 
-	a.lastLineAt = now
-	a.ambiguous = a.ambiguous || a.logID != log
+	m.lastLineAt = now
+	m.ambiguous = m.ambiguous || m.logID != logID
 }
 
 // addName records a login name whose password the SASL daemon rejected.
-func (a *saslNameMatcher) addName(log uint32, now int64, user, realm []byte) {
-	a.expireOldNames(log, now)
+func (m *saslNameMatcher) addName(logID uint32, now int64, user, realm []byte) {
+	m.expireOldNames(logID, now)
 
 	name := bytes.Clone(user)
 	if len(realm) > 0 {
 		name = append(append(name, '@'), realm...)
 	}
-	if a.unmatchedCount > 0 && !bytes.Equal(a.name, name) {
-		a.ambiguous = true
+	if m.unmatchedCount > 0 && !bytes.Equal(m.name, name) {
+		m.ambiguous = true
 		return
 	}
 
-	a.name = name
-	a.unmatchedCount++
+	m.name = name
+	m.unmatchedCount++
 }
 
 // takeName returns the login name that the SASL daemon logged for the n failed logins in a Postfix line, or nil if the
 // name is ambiguous.
-func (a *saslNameMatcher) takeName(log uint32, now int64, n int) []byte {
-	a.expireOldNames(log, now)
-	if a.ambiguous || n > a.unmatchedCount {
-		a.ambiguous = true
+func (m *saslNameMatcher) takeName(logID uint32, now int64, n int) []byte {
+	m.expireOldNames(logID, now)
+	if m.ambiguous || n > m.unmatchedCount {
+		m.ambiguous = true
 		return nil
 	}
 
-	a.unmatchedCount -= n
-	return a.name
+	m.unmatchedCount -= n
+	return m.name
 }
 
 // saslNamesOfHost returns the matcher for the host that wrote the current line.
@@ -76,10 +76,10 @@ func (p *postfixParser) saslNamesOfHost() *saslNameMatcher {
 // parseSaslauthd extracts the login name from a failure logged by saslauthd or plesk_saslauthd.
 func (p *postfixParser) parseSaslauthd(h *header, now int64) {
 	// Older versions of plesk_saslauthd misspell "authentication".
-	b, isPlesk := cutAnyPrefix(h.msg,
+	text, isPlesk := cutAnyPrefix(h.msg,
 		"failed mail authentication attempt for user '", "failed mail authenticatication attempt for user '")
 	if isPlesk {
-		if user, _, ok := cutLast(b, "' (password len="); ok {
+		if user, _, ok := cutLast(text, "' (password len="); ok {
 			p.saslNamesOfHost().addName(h.logID, now, user, nil)
 		}
 		return
@@ -87,13 +87,13 @@ func (p *postfixParser) parseSaslauthd(h *header, now int64) {
 
 	// Cyrus saslauthd logs "do_auth : auth failure: [user=U] [service=smtp] [realm=R] [mech=M] [reason=..]".
 	// Some builds log only spaces in place of the function name.
-	b = trimPrefix(b, "do_auth")
-	b, ok := cutPrefix(bytes.TrimLeft(b, " "), ": auth failure: [user=")
+	text = trimPrefix(text, "do_auth")
+	text, ok := cutPrefix(bytes.TrimLeft(text, " "), ": auth failure: [user=")
 	if !ok {
 		return
 	}
-	user, b, _ := cut(b, "] [service=smtp] [realm=")
-	realm, _, ok := cutLast(b, "] [mech=")
+	user, text, _ := cut(text, "] [service=smtp] [realm=")
+	realm, _, ok := cutLast(text, "] [mech=")
 	if !ok {
 		return // the failure is for another service, such as IMAP
 	}

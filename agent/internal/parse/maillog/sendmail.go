@@ -10,7 +10,11 @@ import (
 
 // sendmailParser parses the log lines of Sendmail 8. They begin with a queue ID and identify the client as RELAY, which
 // is "[ident@]NAME [IP][ (may be forged)]" or "[IP]", with IPv6 as [IPv6:...]. Lines that print NAME and IP separately
-// have "[IP] [IP]" if there is no name.
+// have "[IP] [IP]" if there is no name. For example:
+//
+//	622A1abC012345: ruleset=check_rcpt, arg1=<x@example.com>, relay=[192.0.2.7], reject=550 5.7.1 ... Relaying denied
+//
+// The parse functions that return a bool fill an Event and report whether the line is one.
 //
 // The client controls the recipient, sender and user name, and the reply that repeats them. If such text appears on
 // both sides of RELAY, the markers around RELAY must occur only once. If RELAY is the final field, the last occurrence
@@ -25,74 +29,75 @@ type sendmailParser struct {
 	rejectedRecipients pendingTable // a rejectionCount for each queue ID
 	processLogins      pendingTable // maps a process to its authenticated user, if Options.Outgoing is set
 
-	lastPregreet repeatDetector
+	lastPregreet repeatDetector // see parsePregreet
 	// lastSenders holds the sender of each client's last message that had no accepted recipient. Sendmail logs a sender
 	// only after the rejections, so a RelayDenied event gets the sender of the client's previous attempt. The limit is
 	// maxSessions clients.
 	lastSenders recent.LRU[netip.Addr, uint32]
 }
 
+// parse selects the parser for a message by the text after its queue ID.
 func (p *sendmailParser) parse(h *header, e *Event) bool {
 	// The queue ID is absent in these lines if no message has begun.
-	id, b, hasID := cutQueueID(h.msg)
-	if rest, ok := cutPrefix(b, "AUTH=server, relay="); ok {
+	queueID, text, hasID := cutQueueID(h.msg)
+	if rest, ok := cutPrefix(text, "AUTH=server, relay="); ok {
 		return p.parseLogin(h, rest, e)
 	}
-	if rest, ok := cutPrefix(b, "ruleset="); ok {
+	if rest, ok := cutPrefix(text, "ruleset="); ok {
 		if !hasID {
 			return parseRuleset(rest, e)
 		}
-		return p.parseMessageRuleset(id, rest, e)
+		return p.parseMessageRuleset(queueID, rest, e)
 	}
-	if !hasID || len(b) < 8 || hasPrefix(b, "STARTTLS=") {
+	if !hasID || len(text) < 8 || hasPrefix(text, "STARTTLS=") {
 		return false
 	}
 
 	// These lines are about a message.
-	if rest, ok := cutPrefix(b, "to="); ok {
-		return p.transit.enabled && p.parseDelivery(id, rest, e)
+	if rest, ok := cutPrefix(text, "to="); ok {
+		return p.transit.enabled && p.parseDelivery(queueID, rest, e)
 	}
-	if rest, ok := cutPrefix(b, "from="); ok {
-		return p.parseFromLine(h, id, rest, e)
+	if rest, ok := cutPrefix(text, "from="); ok {
+		return p.parseFromLine(h, queueID, rest, e)
 	}
-	if rest, ok := cutPrefix(b, "<"); ok {
-		p.parseUnknownUser(h, id, rest, e)
+	if rest, ok := cutPrefix(text, "<"); ok {
+		p.parseUnknownUser(h, queueID, rest, e)
 		return false
 	}
-	if rest, ok := cutPrefix(b, "collect: "); ok {
-		return p.parseCollect(id, rest, e)
+	if rest, ok := cutPrefix(text, "collect: "); ok {
+		return p.parseCollect(queueID, rest, e)
 	}
-	if rest, ok := cutPrefix(b, "Milter: "); ok {
-		return p.parseMilter(h, id, rest, e)
+	if rest, ok := cutPrefix(text, "Milter: "); ok {
+		return p.parseMilter(h, queueID, rest, e)
 	}
-	return p.parseSessionLine(b, e)
+	return p.parseSessionLine(text, e)
 }
 
 // parseSessionLine parses the text after the queue ID in a line that is about a session rather than a message.
-func (p *sendmailParser) parseSessionLine(b []byte, e *Event) bool {
-	if rest, ok := cutPrefix(b, "rejecting "); ok {
+func (p *sendmailParser) parseSessionLine(text []byte, e *Event) bool {
+	if rest, ok := cutPrefix(text, "rejecting "); ok {
 		return p.parsePregreet(rest, e)
 	}
-	if rest, ok := cutPrefix(b, "AUTH failure ("); ok {
+	if rest, ok := cutPrefix(text, "AUTH failure ("); ok {
 		return p.parseAuthFailure(rest, e)
 	}
-	if hasPrefix(b, "AUTH decode64 error [") {
+	if hasPrefix(text, "AUTH decode64 error [") {
 		e.Kind = ProtocolError
-		_, ok := parseTrailingRelay(b, e)
+		_, ok := parseTrailingRelay(text, e)
 		return ok
 	}
-	if relay, ok := cutAnyPrefix(b, "lost input channel from ", "timeout waiting for input from "); ok {
+	if relay, ok := cutAnyPrefix(text, "lost input channel from ", "timeout waiting for input from "); ok {
 		e.Kind = LostConnection
 		_, ok = parseLeadingRelay(relay, e)
 		return ok
 	}
-	return parseRelayPrefixedLine(b, e)
+	return parseRelayPrefixedLine(text, e)
 }
 
 // parseRelayPrefixedLine parses the Sendmail messages that begin with the client's name and address, such as "NAME
 // [IP]: possible SMTP attack: ...".
-func parseRelayPrefixedLine(b []byte, e *Event) bool {
-	rest, ok := parseLeadingRelay(b, e)
+func parseRelayPrefixedLine(text []byte, e *Event) bool {
+	rest, ok := parseLeadingRelay(text, e)
 	if !ok {
 		return false
 	}
@@ -108,7 +113,7 @@ func parseRelayPrefixedLine(b []byte, e *Event) bool {
 	case hasColon && hasSuffix(rest, " [rejected]") && isAddressQueryCommand(command):
 		e.Kind = ProtocolError
 		if isTransactionCommand(command) {
-			e.Kind = Other
+			e.Kind = Other // ETRN
 		}
 	default:
 		return false
@@ -126,29 +131,30 @@ func isAddressQueryCommand(b []byte) bool {
 //
 // Several such lines for one client within a second count as one. This protects Thunderbird's account wizard, which
 // opens two connections at once and cannot be recognized, because Sendmail does not log what the client sent.
-func (p *sendmailParser) parsePregreet(b []byte, e *Event) bool {
-	if client, ok := cutPrefix(b, "commands from "); ok {
+func (p *sendmailParser) parsePregreet(text []byte, e *Event) bool {
+	if client, ok := cutPrefix(text, "commands from "); ok {
 		rest, ok := parseNameAndAddr(client, e)
 		if !ok || !hasPrefix(rest, " due to pre-greeting traffic") {
 			return false
 		}
 
 		e.Kind = Pregreet
-		if p.lastPregreet.isRepeat(e, 0) {
+		if p.lastPregreet.isRepeat(e, noSession) {
 			e.Kind = Other
 		}
 		return true
 	}
 
-	b, isServer := cutPrefix(b, "server ")
-	_, client, ok := cutCommandFrom(b)
+	text, isServer := cutPrefix(text, "server ")
+	_, client, ok := cutCommandFrom(text)
 	if !isServer || !ok {
 		return false
 	}
 	rest, ok := parseNameAndAddr(client, e)
 
+	// This error belongs to a pregreet in the same second, if there was one.
 	e.Kind = ProtocolError
-	if p.lastPregreet.matchesLatest(e, 0) {
+	if p.lastPregreet.matchesLatest(e, noSession) {
 		e.Kind = Other
 	}
 	return ok && hasPrefix(rest, " due to traffic before response")
@@ -156,21 +162,21 @@ func (p *sendmailParser) parsePregreet(b []byte, e *Event) bool {
 
 // ---- Client address
 
-// parseRelay parses Sendmail's description of a client, "[ident@]NAME [IP]", at the start of b, and stores the address
-// in e.Source. The host name and ident must contain no spaces or brackets.
-func parseRelay(b []byte, e *Event) (rest []byte, ok bool) {
+// parseRelay parses Sendmail's description of a client, "[ident@]NAME [IP]", at the start of text, and stores the
+// address in e.Source. The host name and ident must contain no spaces or brackets.
+func parseRelay(text []byte, e *Event) (rest []byte, ok bool) {
 	isRelayNameByte := func(c byte) bool { return c > ' ' && strings.IndexByte("[],()", c) < 0 }
-	name, b := cutLeading(b, isRelayNameByte, 400)
+	name, text := cutLeading(text, isRelayNameByte, 400)
 
 	opening := " ["
 	if len(name) == 0 || hasSuffix(name, "@") { // "ident@[IP]" has no space
 		opening = "["
 	}
-	if b, ok = cutPrefix(b, opening); !ok {
+	if text, ok = cutPrefix(text, opening); !ok {
 		return nil, false
 	}
 
-	if e.Source, rest, ok = parseAddrUntil(trimPrefix(b, "IPv6:"), "]"); !ok {
+	if e.Source, rest, ok = parseAddrUntil(trimPrefix(text, "IPv6:"), "]"); !ok {
 		return nil, false
 	}
 	return trimPrefix(rest, " (may be forged)"), true
@@ -181,12 +187,13 @@ func parseRelay(b []byte, e *Event) (rest []byte, ok bool) {
 //
 // A line that contains "... " is also ignored. Sendmail logs a rejected email address as "ADDRESS... TEXT", and an
 // address without angle brackets could imitate a client description.
-func parseLeadingRelay(b []byte, e *Event) (rest []byte, ok bool) {
-	rest, ok = parseRelay(b, e)
+func parseLeadingRelay(text []byte, e *Event) (rest []byte, ok bool) {
+	rest, ok = parseRelay(text, e)
 	if !ok || len(rest) > maxUntruncatedLen || contains(rest, "... ") {
 		return nil, false
 	}
 
+	// Look for an address in brackets anywhere after an @.
 	for tail := textAfter(rest, "@"); len(tail) > 0; {
 		tail = textAfter(tail, "[")
 		if _, _, isAddr := parseAddrUntil(trimPrefix(tail, "IPv6:"), "]"); isAddr {
@@ -210,13 +217,13 @@ func parseTrailingRelay(b []byte, e *Event) (head []byte, ok bool) {
 
 // parseNameAndAddr parses a Sendmail client, "NAME [IP]", and stores the address in e.Source. A client without a host
 // name appears as "[IP] [IP]".
-func parseNameAndAddr(b []byte, e *Event) (rest []byte, ok bool) {
-	if hasPrefix(b, " [") { // the host name is empty
-		b = b[1:]
+func parseNameAndAddr(text []byte, e *Event) (rest []byte, ok bool) {
+	if hasPrefix(text, " [") { // the host name is empty
+		text = text[1:]
 	}
 
-	rest, ok = parseLeadingRelay(b, e)
-	isRepeated := hasPrefix(b, "[") && hasPrefix(rest, " [")
+	rest, ok = parseLeadingRelay(text, e)
+	isRepeated := hasPrefix(text, "[") && hasPrefix(rest, " [")
 	if !ok || !isRepeated {
 		return rest, ok
 	}
@@ -229,21 +236,22 @@ func parseNameAndAddr(b []byte, e *Event) (rest []byte, ok bool) {
 // ---- Logins
 
 // parseLogin parses the rest of Sendmail's line for a successful login, "CLIENT, authid=USER, mech=MECHANISM, bits=N".
-func (p *sendmailParser) parseLogin(h *header, b []byte, e *Event) bool {
-	b, ok := parseLeadingRelay(b, e)
+func (p *sendmailParser) parseLogin(h *header, text []byte, e *Event) bool {
+	text, ok := parseLeadingRelay(text, e)
 	if !ok {
 		return false
 	}
-	if b, ok = cutPrefix(b, ", authid="); !ok {
+	if text, ok = cutPrefix(text, ", authid="); !ok {
 		return false
 	}
 
 	e.Kind = AuthSuccess
-	if login, mechanism, ok := cutLast(b, ", mech="); ok {
+	if login, mechanism, ok := cutLast(text, ", mech="); ok {
 		p.setLogin(login, e)
 		p.step.mechanism = textBefore(mechanism, ",")
 	}
 
+	// Remember the user for the from= line, which the same process will log without the name.
 	if p.outgoing.enabled && len(h.pid) > 0 {
 		process := p.processLogins.add(p.processKey(h), e.Source, e.Time.Unix())
 		p.recordLoginSender(process, e.Login, e.User)
@@ -253,8 +261,8 @@ func (p *sendmailParser) parseLogin(h *header, b []byte, e *Event) bool {
 
 // parseAuthFailure parses the text after "AUTH failure (" in a Sendmail line: "MECHANISM): REASON (-N) SASL(-N): ...[,
 // user=USER], relay=CLIENT".
-func (p *sendmailParser) parseAuthFailure(b []byte, e *Event) bool {
-	head, ok := parseTrailingRelay(b, e)
+func (p *sendmailParser) parseAuthFailure(text []byte, e *Event) bool {
+	head, ok := parseTrailingRelay(text, e)
 	if !ok {
 		return false
 	}
@@ -280,10 +288,10 @@ func (p *sendmailParser) parseAuthFailure(b []byte, e *Event) bool {
 
 // parseRuleset parses the text after "ruleset=" in a Sendmail rejection: "NAME, arg1=X[, arg2=Y], relay=CLIENT,
 // reject=NNN ...". The client controls X, and the SMTP reply repeats X.
-func parseRuleset(b []byte, e *Event) bool {
-	_, tail, hasRelay := cutUnique(b, ", relay=")
+func parseRuleset(input []byte, e *Event) bool {
+	_, tail, hasRelay := cutUnique(input, ", relay=")
 	relay, reply, hasReply := cut(tail, ", reject=")
-	isUnambiguous := len(b) <= maxUntruncatedLen && bytes.Count(b, []byte(", reject=")) == 1
+	isUnambiguous := len(input) <= maxUntruncatedLen && bytes.Count(input, []byte(", reject=")) == 1
 	if !hasRelay || !hasReply || !isUnambiguous {
 		return false
 	}
@@ -291,6 +299,7 @@ func parseRuleset(b []byte, e *Event) bool {
 		return false
 	}
 
+	// Classify the reply without the recipient that it repeats.
 	code, text := splitReply(reply)
 	if _, reason, ok := cut(text, ">... "); ok && hasPrefix(text, "<") { // the reply is "<R>... TEXT"
 		text = reason
@@ -301,7 +310,7 @@ func parseRuleset(b []byte, e *Event) bool {
 	if e.Kind == DNSBLReject {
 		e.DNSBLZone = sendmailDNSBLZone(text, e.Source)
 	}
-	if e.Kind == Other && code.permanent && hasPrefix(b, "check_mail, ") {
+	if e.Kind == Other && code.permanent && hasPrefix(input, "check_mail, ") {
 		e.Kind = SenderReject
 	}
 	e.setFault(reply)
@@ -310,25 +319,26 @@ func parseRuleset(b []byte, e *Event) bool {
 
 // parseMessageRuleset parses a Sendmail "ruleset=" rejection that has a queue ID. In addition to what parseRuleset
 // does, it extracts the recipient.
-func (p *sendmailParser) parseMessageRuleset(id, b []byte, e *Event) bool {
-	if !parseRuleset(b, e) {
+func (p *sendmailParser) parseMessageRuleset(queueID, text []byte, e *Event) bool {
+	if !parseRuleset(text, e) {
 		return false
 	}
 
-	to := untilClosingAngle(textAfter(b, "arg1=<"))
+	to := untilClosingAngle(textAfter(text, "arg1=<"))
 	p.setRejectedRecipient(to, e)
-	e.ForeignRecipient = e.ForeignRecipient && hasPrefix(b, "check_rcpt, ") // the argument of check_mail is the sender
+	// The argument of check_mail is the sender.
+	e.ForeignRecipient = e.ForeignRecipient && hasPrefix(text, "check_rcpt, ")
 	if len(to) > 0 && e.isRelayAttempt() {
-		e.SameMessage = p.lastRelayDenied.isRepeat(e, p.queueKey(id))
+		e.SameMessage = p.lastRelayDenied.isRepeat(e, p.queueKey(queueID))
 		if sender := p.lastSenders.Get(e.Source); sender != nil {
 			e.Sender = *sender
 		}
 	}
 
-	if hasPrefix(b, "check_rcpt, arg1=<") && p.traps.match(to) {
+	if hasPrefix(text, "check_rcpt, arg1=<") && p.traps.match(to) {
 		// Only note the spamtrap hit here, without an event. The message's later from= line shows whether the sender is
 		// exempt from spamtraps.
-		p.addRejections(id, rejectionCount{trap: true}, e)
+		p.addRejections(queueID, rejectionCount{trap: true}, e)
 	}
 	return true
 }
@@ -358,7 +368,7 @@ func classifySendmailReply(code replyCode, text []byte) Kind {
 		return SenderReject
 	case mentionsDNSBL(text), containsFold(text, "listed at", "refused by blackhole site", "see http"):
 		return classifyDNSBLReply(text)
-	case mentionsUnknownRecipient(text, true):
+	case mentionsUnknownRecipient(text, permanentReply):
 		return UnknownRecipient
 	case containsFold(text, "reverse dns"):
 		return NoRDNS
@@ -378,6 +388,7 @@ func (p *sendmailParser) parseUnknownUser(h *header, id, b []byte, e *Event) {
 	}
 }
 
+// countRejectedRecipient records a rejected recipient until the from= line of its message names the client.
 func (p *sendmailParser) countRejectedRecipient(h *header, id, to []byte, e *Event) {
 	rejected := rejectionCount{count: h.repeatCount, trap: p.traps.match(to)}
 	if !rejected.trap {
@@ -398,12 +409,12 @@ func (p *sendmailParser) addRejections(id []byte, added rejectionCount, e *Event
 	p.rejectedRecipients.putRejections(key, added, now)
 }
 
-// combineRecipients adds a recipient's hash to that of the earlier recipients of a message. The result is 0 if either
-// is unknown. The hash of several recipients does not depend on their order, and its low 32 bits are 0.
+// combineRecipients adds a recipient's hash to that of the earlier recipients of a message. The result is noName if
+// either is unknown. The hash of several recipients ignores their order, and its low 32 bits are 0.
 func combineRecipients(earlier, next uint64) uint64 {
 	switch {
-	case earlier == 0 || next == 0:
-		return 0
+	case earlier == noName || next == noName:
+		return noName
 	case earlier == next:
 		return next
 	}

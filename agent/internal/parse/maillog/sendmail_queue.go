@@ -5,7 +5,14 @@ import (
 	"slices"
 )
 
-// This file parses the lines of Sendmail that are about a message, from its MAIL command to its delivery.
+// This file parses the lines of Sendmail that are about a message, from its MAIL command to its delivery:
+//
+//	622A1abC012345: <x@example.org>... User unknown
+//	622A1abC012345: from=<a@example.net>, size=512, class=0, nrcpts=1, msgid=<1@example.net>, ..., relay=[192.0.2.7]
+//	622A1abC012345: to=<anna@example.org>, delay=00:00:01, mailer=local, dsn=2.0.0, stat=Sent
+//
+// Only the from= line names the client. Earlier rejections wait for it in p.rejectedRecipients, and later lines find
+// the client in p.transit. The parse methods that return a bool fill e and report whether the line is an event.
 
 // parseFromLine parses the text after "from=" in Sendmail's summary of a MAIL command: "<SENDER>, size=N, class=N,
 // nrcpts=N, [msgid=<ID>, ...]relay=CLIENT". The client controls SENDER and ID.
@@ -13,15 +20,16 @@ import (
 // A message was received if recipients were accepted and the line has a msgid. There is no msgid after RSET or QUIT
 // without DATA, and an aborted DATA is preceded by a "collect:" line. If more recipients were rejected than accepted,
 // the event is UnknownRecipient with the number of rejected ones.
-func (p *sendmailParser) parseFromLine(h *header, id, b []byte, e *Event) bool {
-	key := p.queueKey(id)
+func (p *sendmailParser) parseFromLine(h *header, queueID, text []byte, e *Event) bool {
+	key := p.queueKey(queueID)
 	rejected, _ := p.rejectedRecipients.getRejections(key, e.Time.Unix())
 	p.rejectedRecipients.remove(key)
 
-	head, ok := parseTrailingRelay(b, e)
+	// A line without an IP address may be about the message of a local program.
+	head, ok := parseTrailingRelay(text, e)
 	if !ok {
 		if p.outgoing.enabled {
-			p.parseLocalSubmission(key, b, e)
+			p.parseLocalSubmission(key, text, e)
 		}
 		return false
 	}
@@ -31,11 +39,13 @@ func (p *sendmailParser) parseFromLine(h *header, id, b []byte, e *Event) bool {
 
 	accepted, hasMessageID := parseRecipientCount(head)
 	hasMessage := accepted > 0 && hasMessageID && !rejected.aborted
-	sender := trimAngleBrackets(textBefore(b, ","))
+	sender := trimAngleBrackets(textBefore(text, ","))
+	// The recipients may have been denied relaying. Keep the sender for the client's next attempt; see lastSenders.
 	if accepted == 0 && rejected.count == 0 {
 		*p.lastSenders.Touch(e.Source, maxSessions) = p.envelopeSenderHash(sender)
 	}
 
+	// Bounces and the mail of local users never count as spamtrap hits.
 	isBounce := isAutomatedSender(sender)
 	hasLogin, isMSA := parseSubmissionInfo(head)
 	trapExempt := isBounce || hasLogin || isMSA
@@ -45,6 +55,7 @@ func (p *sendmailParser) parseFromLine(h *header, id, b []byte, e *Event) bool {
 		rejected.count = 0 // a mistake by an authenticated user is not an offence
 	}
 
+	// The line yields one event, for the most serious thing that it shows.
 	e.Count = 1
 	switch {
 	case rejected.trap && !trapExempt:
@@ -126,13 +137,14 @@ func parseSubmissionInfo(head []byte) (hasLogin, isMSA bool) {
 
 // parseCollect parses the two "collect:" lines that Sendmail logs if a client disconnects while sending a message:
 // "premature EOM: REASON", and then "relay=CLIENT, from=<SENDER>, info=REASON".
-func (p *sendmailParser) parseCollect(id, b []byte, e *Event) bool {
-	relay, hasRelay := cutPrefix(b, "relay=")
-	if !hasRelay && !hasPrefix(b, "premature EOM") {
+func (p *sendmailParser) parseCollect(queueID, text []byte, e *Event) bool {
+	relay, hasRelay := cutPrefix(text, "relay=")
+	if !hasRelay && !hasPrefix(text, "premature EOM") {
 		return false
 	}
 
-	key := p.queueKey(id)
+	// Mark the message as aborted, so that its from= line does not count as a delivery.
+	key := p.queueKey(queueID)
 	rejected, _ := p.rejectedRecipients.getRejections(key, e.Time.Unix())
 	rejected.aborted = true
 	rejected.recipients = 0
@@ -150,26 +162,27 @@ func (p *sendmailParser) parseCollect(id, b []byte, e *Event) bool {
 //
 //	to=<R>, reject=REPLY                   a recipient, counted as if Sendmail had rejected it
 //	data, reject=REPLY  or  data, discard  a message, after its from= line was logged
-func (p *sendmailParser) parseMilter(h *header, id, b []byte, e *Event) bool {
-	if to, ok := cutPrefix(b, "to=<"); ok {
+func (p *sendmailParser) parseMilter(h *header, queueID, input []byte, e *Event) bool {
+	if to, ok := cutPrefix(input, "to=<"); ok {
 		_, reply, _ := cutLast(to, ", reject=")
 		code, text := splitReply(reply)
-		if code.permanent && mentionsUnknownRecipient(text, true) {
-			p.countRejectedRecipient(h, id, untilClosingAngle(to), e)
+		if code.permanent && mentionsUnknownRecipient(text, permanentReply) {
+			p.countRejectedRecipient(h, queueID, untilClosingAngle(to), e)
 		}
 		return false
 	}
 
-	reply, rejected := cutPrefix(b, "data, reject=")
-	if !rejected && string(b) != "data, discard" {
+	// The remaining lines revoke the Delivered event of the from= line.
+	reply, rejected := cutPrefix(input, "data, reject=")
+	if !rejected && string(input) != "data, discard" {
 		return false
 	}
-	message, ok := p.transit.take(p.queueKey(id), e.Time.Unix())
+	message, ok := p.transit.take(p.queueKey(queueID), e.Time.Unix())
 	if !ok {
 		return false
 	}
 	if message.senderKind != ExternalSender {
-		p.recordOutgoing(&message, id, nil, Rejected, e.Time)
+		p.recordOutgoing(&message, queueID, nil, Rejected, e.Time)
 	}
 
 	message.copyClientTo(e)
@@ -178,7 +191,8 @@ func (p *sendmailParser) parseMilter(h *header, id, b []byte, e *Event) bool {
 	if rejected {
 		e.Temporary = hasPrefix(reply, "4")
 		// The whole message was rejected, so recipient-specific kinds do not apply.
-		if kind := classifyPostfixReply(reply, true); kind != UnknownRecipient && kind != RelayDenied {
+		kind := classifyPostfixReply(reply, aboutContent)
+		if kind != UnknownRecipient && kind != RelayDenied {
 			e.Kind = kind
 		}
 	}
@@ -187,9 +201,9 @@ func (p *sendmailParser) parseMilter(h *header, id, b []byte, e *Event) bool {
 
 // parseDelivery parses the text after "to=" in a Sendmail delivery line: "RECIPIENT[,RECIPIENT...], [ctladdr=..,
 // ]delay=.., ..., stat=STATUS". It yields one event per line, for the first spamtrap or else the first recipient.
-func (p *sendmailParser) parseDelivery(id, b []byte, e *Event) bool {
-	message := p.transit.getUnexpired(p.queueKey(id), e.Time.Unix())
-	list, fields, ok := cut(b, ", ")
+func (p *sendmailParser) parseDelivery(queueID, text []byte, e *Event) bool {
+	message := p.transit.getUnexpired(p.queueKey(queueID), e.Time.Unix())
+	list, fields, ok := cut(text, ", ")
 	if message == nil || !ok {
 		return false
 	}
@@ -200,7 +214,7 @@ func (p *sendmailParser) parseDelivery(id, b []byte, e *Event) bool {
 	}
 
 	if p.outgoing.enabled {
-		p.recordDeliveryResult(message, id, recipients, fields, e)
+		p.recordDeliveryResult(message, queueID, recipients, fields, e)
 		if message.senderKind == ByProgram {
 			return false // locally submitted mail has no client address
 		}
@@ -229,8 +243,9 @@ func (p *sendmailParser) recordDeliveryResult(
 	result := Bounced
 	switch {
 	case hasPrefix(status, "Sent"):
-		// The local submission program may have passed the message to the daemon.
-		if p.followReinjection(message, extractQueuedAsID(status), e.Time.Unix()) {
+		// The local submission program may have passed the message to the daemon, which logs the final result.
+		isReinjected := p.followReinjection(message, extractQueuedAsID(status), e.Time.Unix())
+		if isReinjected {
 			return
 		}
 		result = Sent

@@ -52,7 +52,7 @@ func ParseMTA(s string) (MTA, bool) {
 
 // mtaForTag returns the server that logs under a syslog tag, or Auto if the tag is unknown.
 func mtaForTag(tag []byte) MTA {
-	if index(tag, "/") > 0 {
+	if index(tag, "/") > 0 { // a tag such as postfix/smtpd, whose first part the administrator can change
 		if hasPrefix(tag, "cyrus/") {
 			return Courier
 		}
@@ -93,6 +93,8 @@ type tagRole struct {
 	submission bool
 }
 
+// roleForTag returns the role of a syslog tag. For example, "postfix/submission/smtpd" is the smtpd of a submission
+// service of Postfix.
 func roleForTag(tag []byte) tagRole {
 	if contains(tag, "[") {
 		return tagRole{} // a program name cannot contain a bracket
@@ -103,7 +105,7 @@ func roleForTag(tag []byte) tagRole {
 
 	service, daemon, ok := cutLast(tag, "/")
 	if !ok {
-		return tagRole{mta: Postfix, daemon: daemonSaslauthd}
+		return tagRole{mta: Postfix, daemon: daemonSaslauthd} // no other tag of Postfix lacks a slash
 	}
 	return tagRole{mta: Postfix, daemon: daemonForName(daemon), submission: isSubmissionService(service)}
 }

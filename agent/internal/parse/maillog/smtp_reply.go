@@ -1,11 +1,28 @@
 package maillog
 
+// This file determines from an SMTP reply why a server has rejected a client. A reply consists of a code, an enhanced
+// status code (RFC 3463) and a text, which often begins by repeating the client's input:
+//
+//	550 5.1.1 <x@example.org>: Recipient address rejected: User unknown in local recipient table
+//
+// The codes alone rarely show the reason, so the text is compared with known phrases. The repeated input is skipped
+// first, because a client can put any phrase there. The kind Other means that the rejection is not an offence.
+
+// maxReasonLen limits the text that is searched for phrases. A text may be long, but the reason comes first.
+const maxReasonLen = 512
+
+// These constants name boolean arguments.
+const (
+	aboutContent   = true // the content of a message was rejected, rather than its envelope
+	permanentReply = true // the reply has a 5xx code
+)
+
 // classifyPostfixReply returns the event kind for the SMTP reply in a Postfix rejection, "reject: CMD from CLIENT:
-// REPLY; from=<S> ...". The content argument is true if the message content rather than the envelope was rejected.
+// REPLY; from=<S> ...". isAboutContent is true if the message content rather than the envelope was rejected.
 //
 // The client's address has already been parsed, so crafted text can at worst hide one of the client's own offences.
 // That does not help a dictionary attack, which must use realistic recipient addresses.
-func classifyPostfixReply(reply []byte, content bool) Kind {
+func classifyPostfixReply(reply []byte, isAboutContent bool) Kind {
 	code, text := splitReply(reply)
 	text, ok := skipEchoedInput(text)
 	if !ok {
@@ -17,8 +34,7 @@ func classifyPostfixReply(reply []byte, content bool) Kind {
 		return UnknownRecipient
 	}
 
-	// A policy server's text may be long, but the reason comes first.
-	text = truncate(textBefore(text, postfixFromMarker), 512)
+	text = truncate(textBefore(text, postfixFromMarker), maxReasonLen)
 	if !code.permanent && containsFold(text, greylistPhrases...) {
 		return Greylisted
 	}
@@ -53,9 +69,9 @@ func classifyPostfixReply(reply []byte, content bool) Kind {
 		// Postfix's errors for per-client limits include "from CLIENT". Without that part, a "too many" error concerns
 		// the number of recipients in one message.
 		return RateLimit
-	case code.subject == '3': // a status of the mail system; see RFC 3463
+	case code.subject == subjectMailSystem:
 		return Other
-	case content && code.permanent && mentionsSpam(text):
+	case isAboutContent && code.permanent && mentionsSpam(text):
 		return SpamReject
 	}
 	return Other
@@ -76,7 +92,7 @@ func classifyAmbiguousReply(code replyCode, text []byte) Kind {
 	switch {
 	case code.permanent && code.isBadMailbox():
 		return UnknownRecipient
-	case code.permanent && code.subject == '7' && contains(text, ">: Relay access denied; from=<"):
+	case code.permanent && code.subject == subjectPolicy && contains(text, ">: Relay access denied; from=<"):
 		return RelayDenied
 	}
 	return Other
@@ -109,7 +125,7 @@ func classifyRecipientRejection(reason []byte, code replyCode) Kind {
 func verificationFoundNoMailbox(text []byte) bool {
 	_, remoteReply, ok := cut(text, " said: ")
 	if !ok {
-		return mentionsUnknownRecipient(text, true)
+		return mentionsUnknownRecipient(text, permanentReply)
 	}
 	return isUnknownRecipientReply(remoteReply)
 }
@@ -121,13 +137,14 @@ func isUnknownRecipientReply(remoteReply []byte) bool {
 		return false
 	}
 
-	code, text := splitReply(remoteReply[4:]) // skip "550 ", or "550-" in a multiline reply
-	if code.isBadMailbox() || hasPrefix(remoteReply[4:], "5.1.10 ") {
+	afterCode := remoteReply[len("550 "):] // or "550-" in a multiline reply
+	code, text := splitReply(afterCode)
+	if code.isBadMailbox() || hasPrefix(afterCode, "5.1.10 ") {
 		return true
 	}
 
 	text, _ = skipEchoedInput(text)
-	return mentionsUnknownRecipient(text, true)
+	return mentionsUnknownRecipient(text, permanentReply)
 }
 
 // mentionsUnknownRecipient reports whether a text from a policy server or administrator states that the recipient does
@@ -180,7 +197,7 @@ const mailcowSpamReply = "This message does not meet our delivery requirements"
 
 // mentionsSpam reports whether a filter's text refers to spam or malware. DNSBL names such as "spamhaus" do not count.
 func mentionsSpam(text []byte) bool {
-	text = truncate(text, 512)
+	text = truncate(text, maxReasonLen)
 	if containsFold(text, "virus", "malware", "phish", "spamassassin", "score=", "hits=") {
 		return true
 	}
@@ -208,24 +225,35 @@ type replyCode struct {
 	subject, detail byte // second and third part of the enhanced status code; 0 unless one digit
 }
 
+// These are values of replyCode.subject; see RFC 3463.
+const (
+	subjectAddress    = '1'
+	subjectMailbox    = '2'
+	subjectMailSystem = '3'
+	subjectPolicy     = '7'
+)
+
 // isBadMailbox reports whether the status is X.1.1, which is "bad destination mailbox address" in RFC 3463.
-func (c replyCode) isBadMailbox() bool { return c.subject == '1' && c.detail == '1' }
+func (c replyCode) isBadMailbox() bool { return c.subject == subjectAddress && c.detail == '1' }
+
+// isTemporaryOrEmpty reports whether a reply has a 4xx code, or is too short to have a code and a text.
+func isTemporaryOrEmpty(reply []byte) bool { return len(reply) < len("550 ") || reply[0] == '4' }
 
 // splitReply splits an SMTP reply, such as "550 5.1.1 text", into its codes and text. The three-digit code and the
 // enhanced status code are both optional.
-func splitReply(b []byte) (code replyCode, text []byte) {
-	hasCode := len(b) > len("550 ") && matchesLayout(b, "000 ")
+func splitReply(input []byte) (code replyCode, text []byte) {
+	hasCode := len(input) > len("550 ") && matchesLayout(input, "000 ")
 	if hasCode {
-		code.permanent = b[0] == '5'
-		b = b[len("550 "):]
+		code.permanent = input[0] == '5'
+		input = input[len("550 "):]
 	}
 
 	// The parts of an enhanced status code have up to three digits each.
-	status, rest := cutLeading(b, func(c byte) bool { return isDigit(c) || c == '.' }, 10)
+	status, rest := cutLeading(input, func(c byte) bool { return isDigit(c) || c == '.' }, 10)
 	class, status, _ := cut(status, ".")
 	subject, detail, ok := cut(status, ".")
 	if !ok || contains(detail, ".") || !hasPrefix(rest, " ") {
-		return code, b
+		return code, input
 	}
 
 	if !hasCode {
@@ -241,32 +269,32 @@ func splitReply(b []byte) (code replyCode, text []byte) {
 }
 
 // skipEchoedInput skips the client input that an SMTP reply quotes at its start, as in "<input>: ". The input may
-// contain angle brackets, and quoted strings with any byte. If it is unterminated, the result is b and false.
-func skipEchoedInput(b []byte) ([]byte, bool) {
-	if !hasPrefix(b, "<") {
+// contain angle brackets, and quoted strings with any byte. If it is unterminated, the result is input and false.
+func skipEchoedInput(input []byte) ([]byte, bool) {
+	if !hasPrefix(input, "<") {
 		// A log line copied from a web page may have lost "<input>", which looks like an HTML tag, leaving only the
 		// colon.
-		return trimPrefix(b, ": "), true
+		return trimPrefix(input, ": "), true
 	}
 
 	depth := 0
 	quoted := false
-	for i := 0; i < len(b); i++ {
-		c := b[i]
+	for i := 0; i < len(input); i++ {
+		c := input[i]
 		switch {
 		case c == '\\' && quoted:
 			i++
 		case c == '"':
 			quoted = !quoted
-		case quoted:
+		case quoted: // angle brackets have no meaning here
 		case c == '<':
 			depth++
 		case c == '>':
 			depth--
-			if text, ok := cutPrefix(b[i+1:], ": "); ok && depth <= 0 {
+			if text, ok := cutPrefix(input[i+1:], ": "); ok && depth <= 0 {
 				return text, true
 			}
 		}
 	}
-	return b, false
+	return input, false
 }

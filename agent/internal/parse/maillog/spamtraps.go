@@ -41,8 +41,8 @@ type Traps struct {
 var errInvalidTrap = errors.New("invalid spamtrap")
 
 // Add adds a spamtrap, given in the config syntax.
-func (t *Traps) Add(s string) error {
-	entry := strings.ToLower(s)
+func (t *Traps) Add(text string) error {
+	entry := strings.ToLower(text)
 	at := strings.LastIndexByte(entry, '@')
 	local := entry[:max(0, at)]
 	domain := strings.TrimSuffix(entry[at+1:], ".")
@@ -51,12 +51,12 @@ func (t *Traps) Add(s string) error {
 	switch {
 	case len(t.set) >= MaxTraps:
 		return fmt.Errorf("too many spamtraps (the limit is %d)", MaxTraps)
-	case len(s) > maxRecipientLen, strings.ContainsFunc(s, isForbiddenInTrap):
-		return fmt.Errorf("%.80q: %w", s, errInvalidTrap)
+	case len(text) > maxRecipientLen, strings.ContainsFunc(text, isForbiddenInTrap):
+		return fmt.Errorf("%.80q: %w", text, errInvalidTrap)
 	case !isTrapDomain(domain):
-		return fmt.Errorf("%.80q: %w: %.80q is not a valid domain", s, errInvalidTrap, domain)
+		return fmt.Errorf("%.80q: %w: %.80q is not a valid domain", text, errInvalidTrap, domain)
 	case strings.Contains(name, "*"), isWildcard && name == "":
-		return fmt.Errorf("%.80q: %w: * is allowed only as -* at the end of the local part", s, errInvalidTrap)
+		return fmt.Errorf("%.80q: %w: * is allowed only as -* at the end of the local part", text, errInvalidTrap)
 	}
 
 	if t.set == nil {
@@ -100,6 +100,7 @@ func (t *Traps) WithoutDomains(domains []string) (rest *Traps, found []string) {
 			continue
 		}
 
+		// Copy the set before the first change, because parsers may be using it.
 		if rest == t {
 			rest = new(*t)
 			rest.set = maps.Clone(t.set)
@@ -124,11 +125,12 @@ func (t *Traps) match(address []byte) bool {
 	if len(local) > 2 && hasPrefix(local, `"`) && hasSuffix(local, `"`) {
 		local = local[1 : len(local)-1] // quoting does not change a local part (RFC 5321, section 4.1.2)
 	}
-	if t.has(nil, "", domain) || t.has(local, "", domain) {
+	isWholeDomain := t.has(nil, "", domain)
+	if isWholeDomain || t.has(local, "", domain) {
 		return true
 	}
 
-	// Try the address without its subaddress tag, or with a wildcard in its place.
+	// Try the address without its subaddress tag, or with a wildcard in its place: a+b becomes a, and a-b becomes a-*.
 	tried := 0
 	for i := 1; i < len(local) && tried < maxSubaddressDelimiters; i++ {
 		wildcard := ""
@@ -210,6 +212,6 @@ const (
 // matchPostfixReply reports whether the end of a Postfix line, "REPLY; from=<SENDER>[,] to=<RECIPIENT>[,] proto=...",
 // names a spamtrap as the recipient. Bounces and verification callouts do not count.
 func (t *Traps) matchPostfixReply(b []byte) bool {
-	from, to, rest, ok := parseEnvelope(b)
-	return ok && !isAutomatedSender(from) && t.matchAnyRecipient(to, rest, recipientMarker)
+	envelope, ok := parseEnvelope(b)
+	return ok && !isAutomatedSender(envelope.from) && t.matchAnyRecipient(envelope.to, envelope.rest, recipientMarker)
 }

@@ -7,7 +7,8 @@ import (
 )
 
 // A pendingTable maps a key, such as a queue ID, to a client until a later line of the same message or session needs
-// it. Beyond maxEntries, each new entry evicts the oldest.
+// it. For example, Postfix logs "4F2A1B: client=mx.example.net[192.0.2.7]" once, and only the queue ID after that. Keys
+// are hashes, and times are those of the log lines. Beyond maxEntries, each new entry evicts the oldest.
 type pendingTable struct {
 	entries         recent.LRU[uint64, pendingEntry]
 	maxEntries      int
@@ -18,8 +19,8 @@ type pendingTable struct {
 // A pendingEntry describes an unfinished message or session.
 type pendingEntry struct {
 	key     uint64
-	addr    [16]byte
-	addedAt int64 // Unix time at which the entry was added
+	addr    [16]byte // the client's address; see source
+	addedAt int64    // Unix time at which the entry was added
 
 	// submission is set if the client used a submission service or authenticated. The table
 	// sendmailParser.rejectedRecipients reuses this field to mean that a recipient is a spamtrap.
@@ -35,7 +36,9 @@ type pendingEntry struct {
 }
 
 // init empties the table and sets its limits.
-func (t *pendingTable) init(n int, age int64) { *t = pendingTable{maxEntries: n, maxAge: max(1, age)} }
+func (t *pendingTable) init(maxEntries int, maxAge int64) {
+	*t = pendingTable{maxEntries: maxEntries, maxAge: max(1, maxAge)}
+}
 
 // add stores a client under key, in place of any earlier one.
 func (t *pendingTable) add(key uint64, client netip.Addr, at int64) *pendingEntry {
@@ -70,8 +73,12 @@ func (t *pendingTable) getUnexpired(key uint64, now int64) *pendingEntry {
 	return entry
 }
 
-// Two tables reuse the 16-byte address field of an entry to store numbers: Sendmail's table stores a rejectionCount
-// there, and Exim's table of duplicates a count and a log.
+// Two tables need numbers instead of a client. The format of the saved state has no field for them, so they reuse the
+// 16 bytes of the address:
+//
+//	table                  bytes 0-3              bytes 4-7      bytes 8-15
+//	Exim's duplicates      count                  ID of the log
+//	Sendmail's rejections  count and abortedFlag  1              hash of the recipients
 
 // maxStoredCount limits the number in the first four bytes of the address field.
 const maxStoredCount = 1_000_000
@@ -106,6 +113,7 @@ func (t *pendingTable) getRejections(key uint64, now int64) (r rejectionCount, o
 	}, true
 }
 
+// putRejections stores the rejected recipients of a message under key.
 func (t *pendingTable) putRejections(key uint64, r rejectionCount, at int64) {
 	if r.aborted {
 		r.count += abortedFlag
@@ -116,30 +124,31 @@ func (t *pendingTable) putRejections(key uint64, r rejectionCount, at int64) {
 	entry.submission = r.trap
 }
 
-func (t *pendingTable) addCountPair(key uint64, n int, m uint32, at int64) *pendingEntry {
+// addCountPair adds an entry whose address holds a count and a log ID.
+func (t *pendingTable) addCountPair(key uint64, count int, logID uint32, at int64) *pendingEntry {
 	entry := t.add(key, netip.Addr{}, at)
-	entry.setCountPair(n, m)
+	entry.setCountPair(count, logID)
 	return entry
 }
 
-func (p *pendingEntry) countPair() (int, uint32) {
-	return int(le.Uint32(p.addr[:])), le.Uint32(p.addr[4:])
+func (entry *pendingEntry) countPair() (count int, logID uint32) {
+	return int(le.Uint32(entry.addr[:])), le.Uint32(entry.addr[4:])
 }
 
-func (p *pendingEntry) setCountPair(n int, m uint32) {
-	le.PutUint32(p.addr[:], uint32(min(n, maxStoredCount)))
-	le.PutUint32(p.addr[4:], m)
+func (entry *pendingEntry) setCountPair(count int, logID uint32) {
+	le.PutUint32(entry.addr[:], uint32(min(count, maxStoredCount)))
+	le.PutUint32(entry.addr[4:], logID)
 }
 
 // loginHash returns the stored part of the hash of the sender's login name, in its position in Event.User.
-func (p *pendingEntry) loginHash() uint64 { return uint64(p.senderHash) << 32 }
+func (entry *pendingEntry) loginHash() uint64 { return uint64(entry.senderHash) << 32 }
 
-func (p *pendingEntry) source() netip.Addr { return netip.AddrFrom16(p.addr).Unmap() }
+func (entry *pendingEntry) source() netip.Addr { return netip.AddrFrom16(entry.addr).Unmap() }
 
 // copyClientTo copies the client's address, and whether the client used a submission service or authenticated, from the
 // entry to the event.
-func (p *pendingEntry) copyClientTo(e *Event) {
-	e.Source = p.source()
-	e.Submission = p.submission
-	e.loginOnMX = p.loginOnMX
+func (entry *pendingEntry) copyClientTo(e *Event) {
+	e.Source = entry.source()
+	e.Submission = entry.submission
+	e.loginOnMX = entry.loginOnMX
 }

@@ -9,11 +9,12 @@ import (
 // A sessionID identifies a session of a client.
 type sessionID struct {
 	client netip.Addr
-	key    uint64 // hash of a queue ID or port; 0 if the log has none
+	key    uint64 // hash of a queue ID or port; noSession if the log has none
 }
 
 // A repeatDetector remembers the latest event of one kind in each of up to maxSessions sessions, so that the next one
-// can be treated as a repeat rather than a new offence.
+// can be treated as a repeat rather than a new offence. For example, a message with five recipients yields five
+// rejections for relaying, but is only one attempt.
 type repeatDetector struct {
 	latest recent.LRU[sessionID, latestEvent]
 }
@@ -32,7 +33,7 @@ func (d *repeatDetector) isRepeat(e *Event, session uint64) bool {
 }
 
 // matchesLatest reports whether the latest event of the client's session had the same Sender as e. If the log
-// identifies no session, the caller passes 0, and the two events must have occurred in the same second.
+// identifies no session, the caller passes noSession, and the two events must have occurred in the same second.
 func (d *repeatDetector) matchesLatest(e *Event, session uint64) bool {
 	latest := d.latest.Get(sessionID{e.Source, session})
 	if latest == nil || latest.sender != e.Sender {
@@ -40,7 +41,7 @@ func (d *repeatDetector) matchesLatest(e *Event, session uint64) bool {
 	}
 
 	age := e.Time.Unix() - latest.at
-	if session == 0 {
+	if session == noSession {
 		return age == 0
 	}
 	return age <= maxSessionSeconds // a later session may use the same port

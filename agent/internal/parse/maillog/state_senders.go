@@ -12,7 +12,7 @@ const maxSenderNames = 1 << 16
 
 // put stores a copy of a name under its hash.
 func (t *senderNameTable) put(hash uint32, name []byte) {
-	if hash != 0 && len(name) <= maxLoginLen {
+	if hash != noName && len(name) <= maxLoginLen {
 		stored := t.byHash.Touch(hash, maxSenderNames)
 		*stored = append((*stored)[:0], name...) // in place, so that ForgetSenders can erase the only copy
 	}

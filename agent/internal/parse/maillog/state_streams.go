@@ -9,7 +9,8 @@ type logStreams struct {
 	byName        map[string]*logStream
 }
 
-// A logStream holds the state that the parser carries from one line of a log to the next.
+// A logStream holds the state that the parser carries from one line of a log to the next. The lines of several logs
+// arrive interleaved, and a line such as "last message repeated 3 times" refers to the previous line of its own log.
 type logStream struct {
 	id  uint32 // hash of the log's name
 	mta MTA    // server whose lines are parsed in this log
@@ -17,7 +18,7 @@ type logStream struct {
 	// lastEvent is the event that a "last message repeated" line refers to. Its Kind is None if there is no such event.
 	lastEvent  Event
 	lastReport loginReport // program that logged the last event, if that was a failed login
-	lastHost   uint64      // hash of the host that logged lastEvent; 0 if unknown
+	lastHost   uint64      // hash of the host that logged lastEvent; noHost if unknown
 	lastLogin  []byte      // copy of the login name of lastEvent
 
 	patterns       format.Patterns // user-defined patterns, if this is a program's own log file
@@ -25,8 +26,8 @@ type logStream struct {
 	untrustedBytes int             // bytes still to skip, because a local user may have forged them
 
 	// The remaining fields are used only for user-defined formats.
-	exclusive   bool // only the patterns apply; see restrictTo
-	lineCount   uint64
+	exclusive   bool   // only the patterns apply; see restrictTo
+	lineCount   uint64 // number of lines so far
 	split       splitGuard
 	unconfirmed unconfirmedEvent
 }
@@ -47,6 +48,7 @@ func (p *Parser) SwitchLog(name string, mta MTA) {
 	p.streams.current = stream
 }
 
+// add returns the new, empty state of a log.
 func (s *logStreams) add(name string, seed uint64) *logStream {
 	if len(s.byName) >= maxStreams { // evict an arbitrary log's state, which affects only that log's next line
 		for evicted := range s.byName {
