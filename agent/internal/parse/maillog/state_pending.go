@@ -37,7 +37,7 @@ type pendingEntry struct {
 
 // init empties the table and sets its limits.
 func (t *pendingTable) init(maxEntries int, maxAge int64) {
-	*t = pendingTable{maxEntries: maxEntries, maxAge: max(1, maxAge)}
+	*t = pendingTable{maxEntries: maxEntries, maxAge: maxAge}
 }
 
 // add stores a client under key, in place of any earlier one.
