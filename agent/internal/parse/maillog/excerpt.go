@@ -3,6 +3,7 @@ package maillog
 import (
 	"bytes"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -124,21 +125,21 @@ func quotedClientTextLen(before, rest []byte) int {
 }
 
 // copyPhrase appends the longest entry of publicPhrases that rest starts with to the excerpt, and returns its length.
-func (e *excerptBuilder) copyPhrase(rest []byte) int {
-	var best publicPhrase
+func (builder *excerptBuilder) copyPhrase(rest []byte) int {
+	longest := ""
 	for _, phrase := range publicPhrases {
-		if len(phrase.text) > len(best.text) && hasPrefix(rest, phrase.text) && endsWord(rest, len(phrase.text)) {
-			best = phrase
+		if len(phrase) > len(longest) && hasPrefix(rest, phrase) && endsWord(rest, len(phrase)) {
+			longest = phrase
 		}
 	}
-	if best.text == "" {
+	if longest == "" {
 		return 0
 	}
 
-	e.outputWords = append(e.outputWords, best.text)
-	e.sawOffence = e.sawOffence || best.kind != phraseServerAction
-	e.sawFailedLogin = e.sawFailedLogin || best.kind == phraseFailedLogin
-	return len(best.text)
+	builder.outputWords = append(builder.outputWords, longest)
+	builder.sawOffence = builder.sawOffence || !slices.Contains(serverActionPhrases, longest)
+	builder.sawFailedLogin = builder.sawFailedLogin || slices.Contains(failedLoginPhrases, longest)
+	return len(longest)
 }
 
 // copySourceAddr outputs the source address and its port if rest begins with them, and returns their length.
@@ -190,116 +191,129 @@ func endsWord(b []byte, n int) bool {
 	return !isWordByte(b[n-1]) || len(rest) == 0 || !isWordByte(rest[0])
 }
 
-type publicPhrase struct {
-	text string
-	kind phraseKind
-}
-
-type phraseKind uint8
-
-const (
-	phraseServerAction phraseKind = iota // the phrase describes the server's action
-	phraseOffence                        // the phrase describes an offence by the source
-	phraseFailedLogin                    // the phrase describes a failed login by the source
-)
-
 // publicPhrases are the log phrases that may be shown to third parties. None of them can be a mailbox, login or host
 // name.
-var publicPhrases = []publicPhrase{
-	// Phrases logged by Postfix.
-	{"NOQUEUE: reject: RCPT from", phraseServerAction},
-	{"reject: RCPT from", phraseServerAction},
-	{"reject: DATA from", phraseServerAction},
-	{"reject: VRFY from", phraseServerAction},
-	{"milter-reject: END-OF-MESSAGE from", phraseServerAction},
-	{"milter-reject: RCPT from", phraseServerAction},
-	{"Recipient address rejected:", phraseServerAction},
-	{"User unknown in local recipient table", phraseOffence},
-	{"User unknown in virtual mailbox table", phraseOffence},
-	{"User unknown in virtual alias table", phraseOffence},
-	{"User unknown in relay recipient table", phraseOffence},
-	{"User unknown", phraseOffence},
-	{"undeliverable address:", phraseOffence},
-	{"recipient address unknown", phraseOffence},
-	{"No such user here", phraseOffence},
-	{"Relay access denied", phraseOffence},
-	{"SASL LOGIN authentication failed", phraseFailedLogin},
-	{"SASL PLAIN authentication failed", phraseFailedLogin},
-	{"SASL CRAM-MD5 authentication failed", phraseFailedLogin},
-	{"SASL DIGEST-MD5 authentication failed", phraseFailedLogin},
-	{"SASL NTLM authentication failed", phraseFailedLogin},
-	{"SASL XOAUTH2 authentication failed", phraseFailedLogin},
-	{"too many errors after", phraseOffence},
-	{"Improper use of SMTP command pipelining", phraseOffence},
-	{"improper command pipelining after", phraseOffence},
-	{"non-SMTP command from", phraseOffence},
-	{"sent non-SMTP command:", phraseOffence},
-	{"Spam message rejected", phraseOffence},
-	{"COMMAND PIPELINING from", phraseOffence},
-	{"NON-SMTP COMMAND from", phraseOffence},
-	{"BARE NEWLINE from", phraseOffence},
-	{"COMMAND COUNT LIMIT from", phraseOffence},
-	{"COMMAND LENGTH LIMIT from", phraseOffence},
-	{"DATA without valid RCPT from", phraseOffence},
-	{"PREGREET", phraseOffence}, // allowed as a single word because it is not a plausible user name
-	{"Blocked by SpamAssassin", phraseOffence},
+var publicPhrases = slices.Concat(serverActionPhrases, failedLoginPhrases, otherOffencePhrases)
 
-	// Phrases logged by Exim.
-	{"rejected RCPT", phraseServerAction},
-	{"Unrouteable address", phraseOffence},
-	{"Unknown user", phraseOffence},
-	{"No such user", phraseOffence},
-	{"No Such User Here", phraseOffence},
-	{"Rejected relay attempt:", phraseOffence},
-	{"too many unrecognized commands", phraseOffence},
-	{"relay not permitted", phraseOffence},
-	{"Relay not permitted", phraseOffence},
-	{"authenticator failed for", phraseFailedLogin},
-	{"Incorrect authentication data", phraseFailedLogin},
-	{"SMTP protocol synchronization error", phraseOffence},
-	{"too many syntax or protocol errors", phraseOffence},
-	{"too many nonmail commands", phraseOffence},
-	{"unrecognized command", phraseOffence},
-	{"authentication mechanism not supported", phraseOffence},
-	{"AUTH command used when not advertised", phraseOffence},
+// serverActionPhrases describe what the server did. They alone do not show an offence.
+var serverActionPhrases = []string{
+	// Postfix
+	"NOQUEUE: reject: RCPT from",
+	"reject: RCPT from",
+	"reject: DATA from",
+	"reject: VRFY from",
+	"milter-reject: END-OF-MESSAGE from",
+	"milter-reject: RCPT from",
+	"Recipient address rejected:",
 
-	// Phrases logged by Sendmail.
-	{"ruleset=check_rcpt,", phraseServerAction},
-	{"ruleset=check_relay,", phraseServerAction},
-	{"Relaying denied", phraseOffence},
-	{"AUTH failure", phraseFailedLogin},
-	{"possible SMTP attack:", phraseOffence},
-	{"due to pre-greeting traffic", phraseOffence},
-	{"due to traffic before response", phraseOffence},
-	{"probable open proxy:", phraseOffence},
-	{"did not issue MAIL/EXPN/VRFY/ETRN during connection", phraseOffence},
+	// Exim
+	"rejected RCPT",
 
-	// Phrases logged by OpenSMTPD.
-	{"smtp failed-command", phraseServerAction},
-	{"smtp bad-input", phraseOffence},
-	{"Invalid recipient", phraseOffence},
-	{"user unknown", phraseOffence},
-	{"relay denied", phraseOffence},
-	{"result=permfail", phraseFailedLogin},
-	{"Authentication failed", phraseFailedLogin},
+	// Sendmail
+	"ruleset=check_rcpt,",
+	"ruleset=check_relay,",
 
-	// Phrases logged by Dovecot.
-	{"auth failed,", phraseFailedLogin},
-	{"Too many invalid commands", phraseOffence},
-	{"Too many bad commands", phraseOffence},
-	{"authentication failure", phraseFailedLogin},
-	{"Authentication failure", phraseFailedLogin},
-	{"Password mismatch", phraseFailedLogin},
-	{"password mismatch", phraseFailedLogin},
-	// "unknown user" is not classed as a failed login, because Postfix also logs it for recipients.
-	{"unknown user", phraseOffence},
-	{"invalid credentials", phraseFailedLogin},
+	// OpenSMTPD
+	"smtp failed-command",
+}
 
-	// Phrases logged by Courier and Cyrus.
-	{"LOGIN FAILED,", phraseFailedLogin},
-	{"authentication failed", phraseFailedLogin},
-	{"badlogin:", phraseFailedLogin},
-	{"badlogin from:", phraseFailedLogin},
-	{"event=login.bad", phraseFailedLogin},
-	{"535 Authentication failed", phraseFailedLogin},
+// failedLoginPhrases describe a failed login by the source.
+var failedLoginPhrases = []string{
+	// Postfix
+	"SASL LOGIN authentication failed",
+	"SASL PLAIN authentication failed",
+	"SASL CRAM-MD5 authentication failed",
+	"SASL DIGEST-MD5 authentication failed",
+	"SASL NTLM authentication failed",
+	"SASL XOAUTH2 authentication failed",
+
+	// Exim
+	"authenticator failed for",
+	"Incorrect authentication data",
+
+	// Sendmail
+	"AUTH failure",
+
+	// OpenSMTPD
+	"result=permfail",
+	"Authentication failed",
+
+	// Dovecot
+	"auth failed,",
+	"authentication failure",
+	"Authentication failure",
+	"Password mismatch",
+	"password mismatch",
+	"invalid credentials",
+
+	// Courier and Cyrus
+	"LOGIN FAILED,",
+	"authentication failed",
+	"badlogin:",
+	"badlogin from:",
+	"event=login.bad",
+	"535 Authentication failed",
+}
+
+// otherOffencePhrases describe any other offence by the source.
+var otherOffencePhrases = []string{
+	// Postfix
+	"User unknown in local recipient table",
+	"User unknown in virtual mailbox table",
+	"User unknown in virtual alias table",
+	"User unknown in relay recipient table",
+	"User unknown",
+	"undeliverable address:",
+	"recipient address unknown",
+	"No such user here",
+	"Relay access denied",
+	"too many errors after",
+	"Improper use of SMTP command pipelining",
+	"improper command pipelining after",
+	"non-SMTP command from",
+	"sent non-SMTP command:",
+	"Spam message rejected",
+	"COMMAND PIPELINING from",
+	"NON-SMTP COMMAND from",
+	"BARE NEWLINE from",
+	"COMMAND COUNT LIMIT from",
+	"COMMAND LENGTH LIMIT from",
+	"DATA without valid RCPT from",
+	"PREGREET", // allowed as a single word because it is not a plausible user name
+	"Blocked by SpamAssassin",
+
+	// Exim
+	"Unrouteable address",
+	"Unknown user",
+	"No such user",
+	"No Such User Here",
+	"Rejected relay attempt:",
+	"too many unrecognized commands",
+	"relay not permitted",
+	"Relay not permitted",
+	"SMTP protocol synchronization error",
+	"too many syntax or protocol errors",
+	"too many nonmail commands",
+	"unrecognized command",
+	"authentication mechanism not supported",
+	"AUTH command used when not advertised",
+
+	// Sendmail
+	"Relaying denied",
+	"possible SMTP attack:",
+	"due to pre-greeting traffic",
+	"due to traffic before response",
+	"probable open proxy:",
+	"did not issue MAIL/EXPN/VRFY/ETRN during connection",
+
+	// OpenSMTPD
+	"smtp bad-input",
+	"Invalid recipient",
+	"user unknown",
+	"relay denied",
+
+	// Dovecot
+	"Too many invalid commands",
+	"Too many bad commands",
+	"unknown user", // not a failed login, because Postfix also logs it for recipients
 }

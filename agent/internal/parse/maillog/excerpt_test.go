@@ -85,10 +85,7 @@ func FuzzForOutside(f *testing.F) {
 	}
 
 	// Longer phrases are removed first, because they may contain shorter ones.
-	words := []string{source.String(), omissionMarker}
-	for _, phrase := range publicPhrases {
-		words = append(words, phrase.text)
-	}
+	words := append([]string{source.String(), omissionMarker}, publicPhrases...)
 	slices.SortFunc(words, func(a, b string) int { return len(b) - len(a) })
 	rest := regexp.MustCompile(`^(postfix|exim|sendmail|opensmtpd|dovecot|courier):` + // the server
 		`|:\d{1,5}|[45]\d\d [45]\.\d\.\d{1,3}| `) // a port, reply codes or a space
