@@ -126,6 +126,13 @@ func TestLogStreamTableIsBounded(t *testing.T) {
 	}
 }
 
+// These are the sizes of the records in the lists of the saved state. That of a log excludes its name.
+const (
+	loginRecordSize     = 16 + 8 + 2*int(numReporters) + (int(numReporters)-1)*(8+8+4)
+	duplicateRecordSize = 16
+	streamRecordSize    = 3 + 4 + 8 + 16
+)
+
 // stateLists returns the lists that follow the table entries in the saved state of p.
 func stateLists(p *Parser) []byte {
 	state := p.MarshalState()
