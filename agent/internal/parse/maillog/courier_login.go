@@ -41,8 +41,7 @@ type courierDaemonLog struct {
 // connectionHash returns a hash of a daemon's syslog tag and a client's address and port. The port is given as logged,
 // and is empty if the log omits it.
 func (p *courierParser) connectionHash(tag []byte, a netip.Addr, port []byte) uint64 {
-	b := a.As16()
-	return hash(hash(hash(p.seed^p.hostHash, tag), b[:]), port)
+	return p.addrKey(a, hash(p.queueKey(tag), port))
 }
 
 // parseMailboxLine parses a line from Courier's imapd or pop3d, or from Cyrus. It fills e and reports whether the line

@@ -77,6 +77,7 @@ const (
 //
 // Rare header formats are handled in header_uncommon_formats.go.
 func (p *headerParser) parse(line []byte, h *header) bool {
+	h.repeatCount = 1
 	if len(line) > 0 && line[len(line)-1] <= ' ' {
 		line = h.trimLineEnd(line)
 	}
@@ -144,7 +145,6 @@ func (p *headerParser) parseHostAndTag(text []byte, h *header) bool {
 	case isDovecotFileLine(text):
 		h.ownLogOf = Dovecot
 		h.msg = text
-		h.repeatCount = 1
 		return true
 
 	case !h.hasPriority && isFacilityAndLevel(first):
@@ -163,7 +163,6 @@ func (p *headerParser) parseHostAndTag(text []byte, h *header) bool {
 		// metalog writes "[tag] message". A bracketed IP address is a host instead, and a tag follows it.
 		h.setTag(first[1:len(first)-1], nil)
 		h.msg = rest
-		h.repeatCount = 1
 		return true
 
 	case hasSuffix(first, ":") && !isAddress(first):
@@ -241,7 +240,7 @@ func (p *headerParser) hostHash(host []byte) uint64 {
 	if len(host) == 0 {
 		return noHost
 	}
-	return max(1, hashFold(^p.seed, host))
+	return hashFold(^p.seed, host)
 }
 
 // setMessage stores b, the nonempty text after the tag, as the message.
@@ -310,7 +309,6 @@ func (p *headerParser) parseNativeLogLine(line []byte, h *header) bool {
 
 	h.timestampKind = timestampISO
 	h.timestamp = line[:timestampLen]
-	h.repeatCount = 1
 
 	rest := line[timestampLen+1:]
 	eximMsg := h.cutEximPID(rest)
@@ -357,7 +355,6 @@ func parseLastRepeated(b []byte) (int, bool) {
 
 // expandRepeated extracts the count and the message from rsyslog's "message repeated N times: [ msg]".
 func (h *header) expandRepeated() {
-	h.repeatCount = 1
 	rest, ok := cutPrefix(h.msg, "message repeated ")
 	if !ok {
 		return

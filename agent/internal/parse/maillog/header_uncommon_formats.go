@@ -51,8 +51,6 @@ func (p *headerParser) parseRareHeader(line []byte, h *header) bool {
 		if timestamp, _, ok := cutWithin(line, "] mail() on [", 80); ok {
 			h.tag = []byte("php")
 			h.msg = line[len(timestamp)+len("] "):]
-			h.repeatCount = 1
-			h.role = tagRole{}
 			return true
 		}
 
@@ -204,7 +202,6 @@ func (h *header) parseDovecot1(text []byte) bool {
 
 	h.ownLogOf = Dovecot
 	h.msg = text
-	h.repeatCount = 1
 	return true
 }
 

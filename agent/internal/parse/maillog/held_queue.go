@@ -26,14 +26,11 @@ type heldEvent struct {
 	deadline     time.Time // by the timestamps of the log
 	readDeadline time.Time // by the reference times of the lines
 	confirmed    bool      // the event is due, and later lines no longer affect it
-	heldFacts
 
 	sequence  uint64 // order of arrival
 	heapIndex int
-}
 
-// heldFacts is what later lines are compared with.
-type heldFacts struct {
+	// Later lines are compared with the remaining fields.
 	reason    holdReason
 	session   uint64 // noSession if unknown
 	name      nameKey

@@ -196,7 +196,7 @@ func (p *Parser) parsePHPMail(h *header) {
 		if _, address, ok := cutLast(to, "<"); ok {
 			to = trimSuffix(address, ">")
 		}
-		key := max(1, p.recipientHash(bytes.TrimSpace(to)))
+		key := p.recipientHash(bytes.TrimSpace(to))
 		entry := p.outgoing.phpScripts.add(key, netip.Addr{}, h.readTime.Unix())
 		entry.senderHash = scriptHash
 	}
@@ -204,7 +204,7 @@ func (p *Parser) parsePHPMail(h *header) {
 
 // scriptForRecipient returns the script that sent a message to the recipient, according to PHP's mail log.
 func (o *outgoingTracker) scriptForRecipient(to uint64, now int64) []byte {
-	script := o.phpScripts.getUnexpired(max(1, to), now)
+	script := o.phpScripts.getUnexpired(to, now)
 	if script == nil {
 		return nil
 	}
