@@ -236,7 +236,7 @@ func (p *courierParser) parseDeliveryStart(text []byte, e *Event) bool {
 		return false
 	}
 
-	message := p.transit.getUnexpired(p.queueKey(id), e.Time.Unix())
+	message := p.transit.getUnexpired(p.queueKey(id), e.Time)
 	_, to, ok := cutLast(text, ",addr=<")
 	if message == nil || !ok {
 		return false

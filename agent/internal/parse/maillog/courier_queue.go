@@ -12,7 +12,7 @@ package maillog
 // ..." or ": local; USER".
 func (p *courierParser) recordSender(queueKey uint64, afterID []byte, e *Event) {
 	if user, ok := cutPrefix(afterID, ": local; "); ok {
-		p.trackProgramMessage(queueKey, firstWord(user), nil, e.Time.Unix())
+		p.trackProgramMessage(queueKey, firstWord(user), nil, e.Time)
 		return
 	}
 
@@ -43,7 +43,7 @@ func (p *courierParser) parseDeliveryResult(msg []byte, e *Event) {
 	}
 
 	to, rest, ok = cut(to, ">,")
-	message := p.transit.getUnexpired(p.queueKey(id), e.Time.Unix())
+	message := p.transit.getUnexpired(p.queueKey(id), e.Time)
 	if !ok || message == nil {
 		return
 	}

@@ -434,7 +434,7 @@ func isEximProbe(text []byte) bool {
 // parseRareMessage parses the messages whose prefix classifyEximStart does not recognize.
 func (p *eximParser) parseRareMessage(msg []byte, e *Event) bool {
 	if rest, ok := cutPrefix(msg, "cwd="); ok {
-		p.recordSendmailCall(rest, e.Time.Unix())
+		p.recordSendmailCall(rest, e.Time)
 		return false
 	}
 

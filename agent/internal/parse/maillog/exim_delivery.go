@@ -1,5 +1,7 @@
 package maillog
 
+import "time"
+
 // This file parses Exim's lines about an accepted message. They follow a message ID, and only the first names the
 // client, so the table p.transit keeps the client until the last:
 //
@@ -22,7 +24,7 @@ func (p *eximParser) parseArrival(id, line []byte, e *Event) bool {
 	line, ok := cutHostField(line[senderLen:])
 	if !ok { // local mail has U= and a bounce has R= instead of H=
 		if p.outgoing.enabled && len(sender) > 0 {
-			p.parseLocalArrival(p.queueKey(id), line, e.Time.Unix())
+			p.parseLocalArrival(p.queueKey(id), line, e.Time)
 		}
 		return false
 	}
@@ -43,7 +45,7 @@ func (p *eximParser) parseArrival(id, line []byte, e *Event) bool {
 }
 
 // parseLocalArrival parses the " U=USER P=local ..." of a message from a local program.
-func (p *eximParser) parseLocalArrival(key uint64, b []byte, now int64) {
+func (p *eximParser) parseLocalArrival(key uint64, b []byte, now time.Time) {
 	field, ok := cutPrefix(b, " U=")
 	if !ok || !hasPrefix(skipWord(field), " P=local") {
 		return
@@ -209,7 +211,7 @@ func (p *eximParser) parseDelivery(id, line []byte, e *Event) bool {
 	}
 	line = line[len("=> "):]
 
-	message := p.transit.getUnexpired(key, e.Time.Unix())
+	message := p.transit.getUnexpired(key, e.Time)
 	if message == nil {
 		return false
 	}

@@ -1,6 +1,10 @@
 package maillog
 
-import "github.com/mxshield/mxshield/agent/internal/lib/recent"
+import (
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/recent"
+)
 
 // Exim writes each rejection to both its main log and its reject log. With syslog, both lines go to the same log unless
 // syslog_duplication is off. This file detects the duplicates so that they are not counted. Two lines are duplicates if
@@ -20,7 +24,7 @@ func (p *eximParser) isDuplicate(h *header, msg []byte, e *Event) bool {
 	lineHash := max(1, hash(p.seed, truncate(msg, 512))^hash(^p.seed, h.pid)) // a saved key must not be 0
 	isOwnFile := h.ownLogOf == Exim
 	if isOwnFile {
-		return p.seenInOtherFile(lineHash, h.logID, e.Time.Unix())
+		return p.seenInOtherFile(lineHash, h.logID, e.Time)
 	}
 	return p.syslogDuplicates.isSecondCopy(lineHash, e.Time.Unix())
 }
@@ -49,10 +53,10 @@ const duplicateTTLSeconds = 60
 // seenInOtherFile reports whether another of Exim's log files had the same rejection within one second. Each duplicate
 // cancels one original, so a rejection that appears twice in each of two logs counts twice. If one file is read more
 // than Options.MaxPending rejections ahead of the other, the excess rejections are counted once per file.
-func (p *eximParser) seenInOtherFile(lineHash uint64, logID uint32, now int64) bool {
+func (p *eximParser) seenInOtherFile(lineHash uint64, logID uint32, now time.Time) bool {
 	table := &p.fileDuplicates
 	earlier := table.get(lineHash)
-	if earlier == nil || !isWithin(1, earlier.addedAt, now) {
+	if earlier == nil || !isWithin(1, earlier.addedAt, now.Unix()) {
 		table.addCountPair(lineHash, 1, logID, now)
 		return false
 	}

@@ -168,7 +168,7 @@ func (p *headerParser) scanBareTimestamp(text []byte, h *header) int {
 // parse matches a line against the user-defined patterns and fills e. It reports whether the line is an event.
 func (p *formatParser) parse(h *header, stream *logStream, e *Event) bool {
 	match := &p.match
-	now := e.Time.Unix()
+	now := e.Time
 
 	// Find the client. It stays invalid if the line does not match.
 	var source netip.Addr
@@ -216,12 +216,12 @@ func (p *formatParser) trackAuthentication(session []byte, e *Event) {
 	switch e.Kind {
 	case AuthSuccess:
 		key := p.addrKey(e.Source, p.queueKey(session))
-		entry := p.sessions.add(key, e.Source, e.Time.Unix())
+		entry := p.sessions.add(key, e.Source, e.Time)
 		entry.submission = true
 	case UnknownRecipient, RelayDenied, SenderReject, SpamReject, Trap:
 		for _, id := range [...][]byte{session, format.TrimTransaction(session)} {
 			key := p.addrKey(e.Source, p.queueKey(id))
-			if p.sessions.getUnexpired(key, e.Time.Unix()) != nil {
+			if p.sessions.getUnexpired(key, e.Time) != nil {
 				e.Kind = Other
 				e.User = noName
 				e.Sender = 0
@@ -232,7 +232,7 @@ func (p *formatParser) trackAuthentication(session []byte, e *Event) {
 
 // findSource returns the client of a matching line. It returns the zero Addr if the line's address is invalid, or if no
 // earlier line has linked its session ID to a client.
-func (p *formatParser) findSource(match *format.Match, now int64) netip.Addr {
+func (p *formatParser) findSource(match *format.Match, now time.Time) netip.Addr {
 	if match.IP != nil {
 		addr, ok := parseMaybeBracketedAddr(match.IP)
 		if !ok {

@@ -109,7 +109,7 @@ func (p *Parser) explainSample(f *format.Format, line []byte, isEvent bool) stri
 		return why + ", but its timestamp is invalid"
 	case match.IP != nil && !validAddr:
 		return fmt.Sprintf("%s, but %#q is not a valid client address", why, match.IP)
-	case match.IP == nil && !p.formats.findSource(&match, at.Unix()).IsValid():
+	case match.IP == nil && !p.formats.findSource(&match, at).IsValid():
 		return fmt.Sprintf("%s, but no earlier sample links the session %#q to an IP address", why, match.Session)
 	case match.NeedsSyslog() && len(h.pid) == 0:
 		return why + ", but `escapes none` requires a syslog header with a process ID"

@@ -8,7 +8,7 @@ package maillog
 // holdGreeting holds an early greeting, unless the QUIT of its session is already in the log.
 func (holder *eventHolder) holdGreeting(h *header, e *Event) {
 	session := holder.step.session
-	alreadyQuit := session != noSession && holder.quitSessions.getUnexpired(session, e.Time.Unix()) != nil
+	alreadyQuit := session != noSession && holder.quitSessions.getUnexpired(session, e.Time) != nil
 	if alreadyQuit {
 		return
 	}

@@ -98,7 +98,7 @@ func (p *opensmtpdParser) parseConnected(sessionKey uint64, text []byte, e *Even
 
 	address := firstWord(text)
 	if p.outgoing.enabled && string(address) == "local" {
-		p.trackProgramMessage(sessionKey, nil, nil, e.Time.Unix())
+		p.trackProgramMessage(sessionKey, nil, nil, e.Time)
 	}
 
 	client, ok := parseMaybeBracketedAddr(address)
@@ -114,7 +114,7 @@ func (p *opensmtpdParser) parseConnected(sessionKey uint64, text []byte, e *Even
 func (p *opensmtpdParser) beginSession(key uint64, client netip.Addr, e *Event) {
 	e.Kind = Connect
 	e.Source = client
-	p.sessions.add(key, client, e.Time.Unix())
+	p.sessions.add(key, client, e.Time)
 }
 
 // parseV6 parses "EVENT address=IP[ host=NAME] ...", the format of OpenSMTPD 6.0 to 6.3.
@@ -154,7 +154,7 @@ func cutClientFields(text []byte) (client netip.Addr, rest []byte) {
 
 // findSession returns an open session and sets e.Source to its client. It returns nil if the session is unknown.
 func (p *opensmtpdParser) findSession(key uint64, e *Event) *pendingEntry {
-	session := p.sessions.getUnexpired(key, e.Time.Unix())
+	session := p.sessions.getUnexpired(key, e.Time)
 	if session != nil {
 		e.Source = session.source()
 	}
@@ -174,7 +174,7 @@ func cutSessionID(b []byte) (id, rest []byte, ok bool) {
 // may yield a Recipient or a Trap event.
 func (p *opensmtpdParser) parseEnvelope(sessionKey uint64, text []byte, e *Event) bool {
 	if p.outgoing.enabled {
-		p.trackOutgoingEnvelope(sessionKey, text, e.Time.Unix())
+		p.trackOutgoingEnvelope(sessionKey, text, e.Time)
 	}
 
 	_, envelope, ok := cut(text, " from=<")

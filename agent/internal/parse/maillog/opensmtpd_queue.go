@@ -1,5 +1,7 @@
 package maillog
 
+import "time"
+
 // This file follows the mail of local users through the queue of OpenSMTPD 6.4 and later, for Options.Outgoing. It
 // links the line that accepts a recipient to the line of the delivery, which does not name the client. Both have an
 // envelope ID (evpid), whose first half is the ID of the message:
@@ -16,7 +18,7 @@ func cutEnvelopeID(b []byte) (id, rest []byte, ok bool) {
 }
 
 // trackOutgoingEnvelope records the sender of a message when its first recipient is logged.
-func (p *opensmtpdParser) trackOutgoingEnvelope(sessionKey uint64, fields []byte, now int64) {
+func (p *opensmtpdParser) trackOutgoingEnvelope(sessionKey uint64, fields []byte, now time.Time) {
 	id, _, ok := cutEnvelopeID(fields)
 	if !ok {
 		return
@@ -57,7 +59,7 @@ func (p *opensmtpdParser) parseDeliveryResult(fields []byte, e *Event) {
 		return
 	}
 
-	message := p.transit.getUnexpired(p.queueKey(id), e.Time.Unix())
+	message := p.transit.getUnexpired(p.queueKey(id), e.Time)
 	if message == nil {
 		return
 	}
@@ -70,7 +72,7 @@ func (p *opensmtpdParser) parseDeliveryResult(fields []byte, e *Event) {
 	case hasPrefix(status, "Ok"):
 		// If a signing or filtering proxy has passed the message back to this host, the result is not final.
 		nextID := extractQueuedAsID(status)
-		isReinjected := len(nextID) == len(id) && p.followReinjection(message, nextID, e.Time.Unix())
+		isReinjected := len(nextID) == len(id) && p.followReinjection(message, nextID, e.Time)
 		if isReinjected {
 			return
 		}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"time"
 )
 
 // This file determines the path of a local program that sends mail, such as a web form. The Unix user alone is not
@@ -39,7 +40,7 @@ const sendmailCallTTLSeconds = 60
 // recordSendmailCall records the working directory of a program that invoked Exim's sendmail command. The text
 // follows "cwd=", and is "DIR N args: ARG ARG" (log_arguments in exim.c). DIR may contain any byte, so the line is
 // ignored if " args: " occurs twice.
-func (p *eximParser) recordSendmailCall(text []byte, now int64) {
+func (p *eximParser) recordSendmailCall(text []byte, now time.Time) {
 	if !contains(text, " args: ") { // the directory name contains a newline
 		p.untrustedBytes = maxPathLen - len(text)
 		return
@@ -58,7 +59,7 @@ func (p *eximParser) recordSendmailCall(text []byte, now int64) {
 	if len(p.sendmailCalls) == maxSendmailCalls {
 		p.sendmailCalls = p.sendmailCalls[1:]
 	}
-	call := sendmailCall{calledAt: now, process: p.queueKey(p.pid), dir: bytes.Clone(dir)}
+	call := sendmailCall{calledAt: now.Unix(), process: p.queueKey(p.pid), dir: bytes.Clone(dir)}
 	p.sendmailCalls = append(p.sendmailCalls, call)
 }
 
@@ -75,8 +76,8 @@ func submitsMessage(args []byte) bool {
 
 // takeCallerDir returns the working directory of the program that submitted the message of the current line, and
 // forgets its sendmail call. If the log has no PIDs and the candidate calls have different directories, it returns nil.
-func (p *eximParser) takeCallerDir(user []byte, now int64) []byte {
-	isExpired := func(call sendmailCall) bool { return now-call.calledAt > sendmailCallTTLSeconds }
+func (p *eximParser) takeCallerDir(user []byte, now time.Time) []byte {
+	isExpired := func(call sendmailCall) bool { return now.Unix()-call.calledAt > sendmailCallTTLSeconds }
 	p.sendmailCalls = slices.DeleteFunc(p.sendmailCalls, isExpired)
 
 	// Choose the oldest call of this process, but prefer one whose directory is named after the user.
@@ -119,7 +120,7 @@ func hasPathElement(path, name []byte) bool {
 
 // trackProgramMessage records a message that a local program sent as user. path is the program's directory or script,
 // if it was logged. Such a message has no client address.
-func (s *commonState) trackProgramMessage(key uint64, user, path []byte, now int64) {
+func (s *commonState) trackProgramMessage(key uint64, user, path []byte, now time.Time) {
 	message := s.transit.add(key, netip.Addr{}, now)
 	message.trapExempt = true
 	message.senderKind = ByProgram
@@ -150,7 +151,7 @@ func (s *commonState) storeSenderName(name []byte) uint32 {
 
 // parseOriginatingScript parses "header X-PHP-Originating-Script: UID:FILE from local; ..." after "info: ". PHP adds
 // this header with mail.add_x_header, and Postfix logs it if header_checks has an INFO action for it.
-func (p *postfixParser) parseOriginatingScript(queueID, text []byte, now int64) {
+func (p *postfixParser) parseOriginatingScript(queueID, text []byte, now time.Time) {
 	text, ok := cutPrefix(text, "header X-PHP-Originating-Script: ")
 	if !ok || !p.outgoing.enabled {
 		return
@@ -197,13 +198,13 @@ func (p *Parser) parsePHPMail(h *header) {
 			to = trimSuffix(address, ">")
 		}
 		key := p.recipientHash(bytes.TrimSpace(to))
-		entry := p.outgoing.phpScripts.add(key, netip.Addr{}, h.readTime.Unix())
+		entry := p.outgoing.phpScripts.add(key, netip.Addr{}, h.readTime)
 		entry.senderHash = scriptHash
 	}
 }
 
 // scriptForRecipient returns the script that sent a message to the recipient, according to PHP's mail log.
-func (o *outgoingTracker) scriptForRecipient(to uint64, now int64) []byte {
+func (o *outgoingTracker) scriptForRecipient(to uint64, now time.Time) []byte {
 	script := o.phpScripts.getUnexpired(to, now)
 	if script == nil {
 		return nil

@@ -1,6 +1,9 @@
 package maillog
 
-import "bytes"
+import (
+	"bytes"
+	"time"
+)
 
 // This file parses the lines of Postfix's delivery agents, which give the result for one recipient:
 //
@@ -52,7 +55,7 @@ func (p *postfixParser) parseDelivery(msg []byte, e *Event) bool {
 		return false
 	}
 
-	message := p.transit.getUnexpired(p.queueKey(queueID), e.Time.Unix())
+	message := p.transit.getUnexpired(p.queueKey(queueID), e.Time)
 	if message == nil {
 		return false // the message was generated or forwarded locally
 	}
@@ -127,7 +130,7 @@ func (p *postfixParser) recordDeliveryResult(
 	case discarded || delivery.isDropped():
 		result = Rejected
 	case status == "sent":
-		isReinjected := p.followFilter(message, delivery, e.Time.Unix())
+		isReinjected := p.followFilter(message, delivery, e.Time)
 		if isReinjected {
 			return
 		}
@@ -144,7 +147,7 @@ func (p *postfixParser) recordDeliveryResult(
 
 // followFilter reports whether a message went to a local content filter, which has passed it back to Postfix under a
 // new queue ID. If so, it tracks the new ID, whose lines give the final result.
-func (p *postfixParser) followFilter(message *pendingEntry, delivery *postfixDelivery, now int64) bool {
+func (p *postfixParser) followFilter(message *pendingEntry, delivery *postfixDelivery, now time.Time) bool {
 	nextID := extractQueuedAsID(delivery.status)
 	if len(nextID) == 0 || !isInternalHost(delivery.route) {
 		return false

@@ -12,7 +12,7 @@ package maillog
 
 // parseProxyReject parses the filter's reply in a "proxy-reject" line.
 func (p *postfixParser) parseProxyReject(reply []byte, e *Event) bool {
-	message, ok := p.clientsByQueueID.take(p.process, e.Time.Unix())
+	message, ok := p.clientsByQueueID.take(p.process, e.Time)
 	if !ok || !hasAnyPrefix(reply, "4", "5") {
 		return false // the filter disconnected, which is a local error
 	}
@@ -40,7 +40,7 @@ func (p *postfixParser) parseProxyAccept(reply []byte, e *Event) bool {
 	// The filter has passed the message to another smtpd, which logs it under a new queue ID.
 	if id := extractQueuedAsID(reply); p.outgoing.enabled && len(id) > 0 {
 		p.identifySender(&message, message.loginHash(), nil)
-		p.trackReinjection(p.queueKey(id), &message, e.Time.Unix())
+		p.trackReinjection(p.queueKey(id), &message, e.Time)
 	}
 	if !message.trapExempt && p.traps.matchPostfixReply(reply) {
 		e.Kind = Trap
@@ -50,7 +50,7 @@ func (p *postfixParser) parseProxyAccept(reply []byte, e *Event) bool {
 
 // parseProxyDiscard fills e for a message that the filter has accepted and discarded.
 func (p *postfixParser) parseProxyDiscard(reply, reason []byte, e *Event) bool {
-	message, ok := p.clientsByQueueID.take(p.process, e.Time.Unix())
+	message, ok := p.clientsByQueueID.take(p.process, e.Time)
 	if !ok {
 		return false
 	}

@@ -1,5 +1,7 @@
 package maillog
 
+import "time"
+
 // This file parses the lines of the Postfix daemons that queue a message:
 //
 //	pickup: 4F2A1B: uid=33 from=<www-data>
@@ -21,7 +23,7 @@ func (p *postfixParser) parseCleanup(msg []byte, e *Event) bool {
 	case hasPrefix(text, "message-id="):
 		p.recordMUA(queueID, textAfter(text, "="))
 	case hasPrefix(text, "info: "):
-		p.parseOriginatingScript(queueID, textAfter(text, ": "), e.Time.Unix())
+		p.parseOriginatingScript(queueID, textAfter(text, ": "), e.Time)
 	case hasAnyPrefix(text, "milter-discard: ", "discard: "):
 		p.clientsByQueueID.remove(p.queueKey(queueID)) // the message will not be queued
 	case hasAnyPrefix(text, "milter-reject: ", "reject: "):
@@ -32,7 +34,7 @@ func (p *postfixParser) parseCleanup(msg []byte, e *Event) bool {
 
 // parseCleanupReject parses the rejection of a message by a milter, or by header or body checks.
 func (p *postfixParser) parseCleanupReject(queueID, text []byte, e *Event) bool {
-	message, known := p.clientsByQueueID.take(p.queueKey(queueID), e.Time.Unix()) // the message will not be queued
+	message, known := p.clientsByQueueID.take(p.queueKey(queueID), e.Time) // the message will not be queued
 
 	action, reply, _ := cut(text, ": ")
 	isMilter := string(action) == "milter-reject"
@@ -139,7 +141,7 @@ func (p *postfixParser) parseQmgr(msg []byte, e *Event) bool {
 
 // parsePickup parses "QUEUEID: uid=N from=<S>", which Postfix logs for locally submitted mail. It discards any state
 // for that queue ID, because Postfix may reuse the short ID of an abandoned SMTP session.
-func (p *postfixParser) parsePickup(msg []byte, now int64) {
+func (p *postfixParser) parsePickup(msg []byte, now time.Time) {
 	id, rest, hasID := cutQueueID(msg)
 	rest, hasUID := cutPrefix(rest, "uid=")
 	if !hasID || !hasUID {

@@ -253,7 +253,7 @@ func (p *sendmailParser) parseLogin(h *header, text []byte, e *Event) bool {
 
 	// Remember the user for the from= line, which the same process will log without the name.
 	if p.outgoing.enabled && len(h.pid) > 0 {
-		process := p.processLogins.add(p.processKey(h), e.Source, e.Time.Unix())
+		process := p.processLogins.add(p.processKey(h), e.Source, e.Time)
 		p.recordLoginSender(process, e.Login, e.User)
 	}
 	return true
@@ -400,13 +400,12 @@ func (p *sendmailParser) countRejectedRecipient(h *header, id, to []byte, e *Eve
 // addRejections adds to the rejected recipients of a message.
 func (p *sendmailParser) addRejections(id []byte, added rejectionCount, e *Event) {
 	key := p.queueKey(id)
-	now := e.Time.Unix()
-	if earlier, ok := p.rejectedRecipients.getRejections(key, now); ok {
+	if earlier, ok := p.rejectedRecipients.getRejections(key, e.Time); ok {
 		added.count = min(added.count+earlier.count, maxRejectionCount)
 		added.trap = added.trap || earlier.trap
 		added.recipients = combineRecipients(earlier.recipients, added.recipients)
 	}
-	p.rejectedRecipients.putRejections(key, added, now)
+	p.rejectedRecipients.putRejections(key, added, e.Time)
 }
 
 // combineRecipients adds a recipient's hash to that of the earlier recipients of a message. The result is noName if

@@ -22,7 +22,7 @@ import (
 // the event is UnknownRecipient with the number of rejected ones.
 func (p *sendmailParser) parseFromLine(h *header, queueID, text []byte, e *Event) bool {
 	key := p.queueKey(queueID)
-	rejected, _ := p.rejectedRecipients.getRejections(key, e.Time.Unix())
+	rejected, _ := p.rejectedRecipients.getRejections(key, e.Time)
 	p.rejectedRecipients.remove(key)
 
 	// A line without an IP address may be about the message of a local program.
@@ -123,7 +123,7 @@ func (p *sendmailParser) parseLocalSubmission(key uint64, b []byte, e *Event) {
 	_, relay, _ := cutLast(b, ", relay=")
 	user, rest := cutLeading(relay, isHostByte, 64)
 	if string(rest) == "@localhost" {
-		p.trackProgramMessage(key, user, nil, e.Time.Unix())
+		p.trackProgramMessage(key, user, nil, e.Time)
 	}
 }
 
@@ -145,10 +145,10 @@ func (p *sendmailParser) parseCollect(queueID, text []byte, e *Event) bool {
 
 	// Mark the message as aborted, so that its from= line does not count as a delivery.
 	key := p.queueKey(queueID)
-	rejected, _ := p.rejectedRecipients.getRejections(key, e.Time.Unix())
+	rejected, _ := p.rejectedRecipients.getRejections(key, e.Time)
 	rejected.aborted = true
 	rejected.recipients = 0
-	p.rejectedRecipients.putRejections(key, rejected, e.Time.Unix())
+	p.rejectedRecipients.putRejections(key, rejected, e.Time)
 	if !hasRelay {
 		return false
 	}
@@ -177,7 +177,7 @@ func (p *sendmailParser) parseMilter(h *header, queueID, input []byte, e *Event)
 	if !rejected && string(input) != "data, discard" {
 		return false
 	}
-	message, ok := p.transit.take(p.queueKey(queueID), e.Time.Unix())
+	message, ok := p.transit.take(p.queueKey(queueID), e.Time)
 	if !ok {
 		return false
 	}
@@ -202,7 +202,7 @@ func (p *sendmailParser) parseMilter(h *header, queueID, input []byte, e *Event)
 // parseDelivery parses the text after "to=" in a Sendmail delivery line: "RECIPIENT[,RECIPIENT...], [ctladdr=..,
 // ]delay=.., ..., stat=STATUS". It yields one event per line, for the first spamtrap or else the first recipient.
 func (p *sendmailParser) parseDelivery(queueID, text []byte, e *Event) bool {
-	message := p.transit.getUnexpired(p.queueKey(queueID), e.Time.Unix())
+	message := p.transit.getUnexpired(p.queueKey(queueID), e.Time)
 	list, fields, ok := cut(text, ", ")
 	if message == nil || !ok {
 		return false
@@ -244,7 +244,7 @@ func (p *sendmailParser) recordDeliveryResult(
 	switch {
 	case hasPrefix(status, "Sent"):
 		// The local submission program may have passed the message to the daemon, which logs the final result.
-		isReinjected := p.followReinjection(message, extractQueuedAsID(status), e.Time.Unix())
+		isReinjected := p.followReinjection(message, extractQueuedAsID(status), e.Time)
 		if isReinjected {
 			return
 		}

@@ -2,6 +2,7 @@ package maillog
 
 import (
 	"net/netip"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/recent"
 )
@@ -41,10 +42,10 @@ func (t *pendingTable) init(maxEntries int, maxAge int64) {
 }
 
 // add stores a client under key, in place of any earlier one.
-func (t *pendingTable) add(key uint64, client netip.Addr, at int64) *pendingEntry {
-	t.newestEntryTime = max(t.newestEntryTime, at)
+func (t *pendingTable) add(key uint64, client netip.Addr, at time.Time) *pendingEntry {
+	t.newestEntryTime = max(t.newestEntryTime, at.Unix())
 	entry := t.entries.Touch(key, t.maxEntries)
-	*entry = pendingEntry{key: key, addr: client.As16(), addedAt: at}
+	*entry = pendingEntry{key: key, addr: client.As16(), addedAt: at.Unix()}
 	return entry
 }
 
@@ -54,7 +55,7 @@ func (t *pendingTable) get(key uint64) *pendingEntry { return t.entries.Get(key)
 func (t *pendingTable) remove(key uint64) { t.entries.Delete(key) }
 
 // take removes the entry for key and returns it. It reports whether there was an unexpired one.
-func (t *pendingTable) take(key uint64, now int64) (pendingEntry, bool) {
+func (t *pendingTable) take(key uint64, now time.Time) (pendingEntry, bool) {
 	entry := t.getUnexpired(key, now)
 	if entry == nil {
 		return pendingEntry{}, false
@@ -64,9 +65,9 @@ func (t *pendingTable) take(key uint64, now int64) (pendingEntry, bool) {
 }
 
 // getUnexpired returns the entry for key, or nil if there is none. It deletes an expired entry and returns nil.
-func (t *pendingTable) getUnexpired(key uint64, now int64) *pendingEntry {
+func (t *pendingTable) getUnexpired(key uint64, now time.Time) *pendingEntry {
 	entry := t.get(key)
-	if entry != nil && now-entry.addedAt > t.maxAge {
+	if entry != nil && now.Unix()-entry.addedAt > t.maxAge {
 		t.remove(key)
 		return nil
 	}
@@ -98,7 +99,7 @@ const (
 )
 
 // getRejections returns the value that putRejections has stored under key, unless it has expired.
-func (t *pendingTable) getRejections(key uint64, now int64) (r rejectionCount, ok bool) {
+func (t *pendingTable) getRejections(key uint64, now time.Time) (r rejectionCount, ok bool) {
 	entry := t.getUnexpired(key, now)
 	if entry == nil {
 		return r, false
@@ -114,7 +115,7 @@ func (t *pendingTable) getRejections(key uint64, now int64) (r rejectionCount, o
 }
 
 // putRejections stores the rejected recipients of a message under key.
-func (t *pendingTable) putRejections(key uint64, r rejectionCount, at int64) {
+func (t *pendingTable) putRejections(key uint64, r rejectionCount, at time.Time) {
 	if r.aborted {
 		r.count += abortedFlag
 	}
@@ -125,7 +126,7 @@ func (t *pendingTable) putRejections(key uint64, r rejectionCount, at int64) {
 }
 
 // addCountPair adds an entry whose address holds a count and a log ID.
-func (t *pendingTable) addCountPair(key uint64, count int, logID uint32, at int64) *pendingEntry {
+func (t *pendingTable) addCountPair(key uint64, count int, logID uint32, at time.Time) *pendingEntry {
 	entry := t.add(key, netip.Addr{}, at)
 	entry.setCountPair(count, logID)
 	return entry

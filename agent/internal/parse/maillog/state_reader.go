@@ -41,6 +41,9 @@ func (r *stateReader) unixTime() int64 {
 // listLength returns the length that precedes a list, which must be at most limit.
 func (r *stateReader) listLength(limit uint32) uint32 {
 	length := r.uint32()
-	r.require(length <= limit)
-	return min(length, limit)
+	if length > limit {
+		r.failed = true
+		return 0
+	}
+	return length
 }
