@@ -72,6 +72,9 @@ const (
 	NeverHealthCheck                   // the health check of a proxy cannot cause the event
 )
 
+// scoringTraits are the traits of most kinds that can count against a client.
+const scoringTraits = InFormats | Weighted | Counted
+
 // Abuse is the type of offence as which an event appears in abuse reports.
 type Abuse uint8
 
@@ -98,14 +101,14 @@ var kinds [NumKinds]KindInfo = [...]KindInfo{
 	Disconnect: {Name: "disconnect", Traits: InFormats, Meaning: "The client disconnected."},
 	UnknownRecipient: {
 		Name: "unknown_recipient", Rule: "unknown-recipient", Weight: 10, Abuse: AbuseRecipient,
-		Traits:    InFormats | Weighted | Counted | NeverHealthCheck,
+		Traits:    scoringTraits | NeverHealthCheck,
 		Label:     Label{"unknown recipient", "unknown recipients"},
 		Rejection: "user unknown",
 		Meaning:   "The mail server rejected a recipient that does not exist.",
 	},
 	DNSBLReject: {
 		Name:      "dnsbl_reject",
-		Traits:    InFormats | Weighted | Counted,
+		Traits:    scoringTraits,
 		Label:     Label{"DNSBL rejection", "DNSBL rejections"},
 		Rejection: "the sending server is listed on a DNSBL",
 		Meaning: "The mail server rejected the client because of a DNSBL. " +
@@ -113,21 +116,21 @@ var kinds [NumKinds]KindInfo = [...]KindInfo{
 	},
 	RelayDenied: {
 		Name: "relay_denied", Rule: "relay", Weight: 25, Abuse: AbuseRelay,
-		Traits:    InFormats | Weighted | Counted | NeverHealthCheck,
+		Traits:    scoringTraits | NeverHealthCheck,
 		Label:     Label{"relay attempt", "relay attempts"},
 		Rejection: "relaying denied (this server does not accept mail for that recipient)",
 		Meaning:   "The mail server denied a relay attempt.",
 	},
 	AuthFailure: {
 		Name: "auth_failure", Rule: "wrong-login", Weight: 20, Abuse: AbuseLogin,
-		Traits:  InFormats | Weighted | Counted | RejectsCommand | NeverHealthCheck,
+		Traits:  scoringTraits | RejectsCommand | NeverHealthCheck,
 		Label:   Label{"failed login", "failed logins"},
 		Meaning: "A login failed.",
 	},
 	AuthSuccess: {Name: "auth_success", Traits: InFormats, Meaning: "A login succeeded."},
 	NoRDNS: {
 		Name: "no_rdns", Rule: "name-refused", Abuse: NotReported,
-		Traits:    InFormats | Weighted | Counted,
+		Traits:    scoringTraits,
 		Label:     Label{"connection without a PTR record", "connections without a PTR record"},
 		Rejection: "the sending server has no valid reverse DNS (PTR) record",
 		Meaning: "The mail server rejected the client because of its PTR record. " +
@@ -135,54 +138,54 @@ var kinds [NumKinds]KindInfo = [...]KindInfo{
 	},
 	HeloReject: {
 		Name: "helo_reject", Rule: "greeting-refused", Weight: 2, Abuse: NotReported,
-		Traits:    InFormats | Weighted | Counted,
+		Traits:    scoringTraits,
 		Label:     Label{"rejected HELO name", "rejected HELO names"},
 		Rejection: "the sending server's HELO name was not accepted",
 		Meaning:   "The mail server rejected the HELO name.",
 	},
 	SenderReject: {
 		Name: "sender_reject", Rule: "sender-refused", Weight: 2, Abuse: NotReported,
-		Traits:    InFormats | Weighted | Counted,
+		Traits:    scoringTraits,
 		Label:     Label{"rejected sender address", "rejected sender addresses"},
 		Rejection: "the sender's email address was not accepted",
 		Meaning:   "The mail server rejected the sender address.",
 	},
 	Pregreet: {
 		Name: "pregreet", Rule: "talks-first", Weight: 50, Abuse: AbuseProtocol,
-		Traits:  InFormats | Weighted | Counted,
+		Traits:  scoringTraits,
 		Label:   Label{"pregreet", "pregreets"},
 		Meaning: "The client sent data before the server's greeting.",
 	},
 	ProtocolError: {
 		Name: "protocol_error", Rule: "protocol-error", Weight: 10, Abuse: AbuseProtocol,
-		Traits:  InFormats | Weighted | Counted | RejectsCommand,
+		Traits:  scoringTraits | RejectsCommand,
 		Label:   Label{"protocol error", "protocol errors"},
 		Meaning: "The client violated the protocol.",
 	},
 	TooManyErrors: {
 		Name: "too_many_errors", Rule: "too-many-errors", Weight: 20, Abuse: AbuseProtocol,
-		Traits:    InFormats | Weighted | Counted,
+		Traits:    scoringTraits,
 		Label:     Label{"session with too many errors", "sessions with too many errors"},
 		Rejection: "too many errors in one session",
 		Meaning:   "The mail server disconnected the client after too many errors.",
 	},
 	RateLimit: {
 		Name: "rate_limit", Rule: "over-limit", Weight: 2, Abuse: NotReported,
-		Traits:    InFormats | Weighted | Counted,
+		Traits:    scoringTraits,
 		Label:     Label{"rate limit hit", "rate limit hits"},
 		Rejection: "too many connections or messages",
 		Meaning:   "The client exceeded a per-client limit of the mail server.",
 	},
 	Greylisted: {
 		Name:      "greylisted",
-		Traits:    InFormats | Weighted | Counted,
+		Traits:    scoringTraits,
 		Label:     Label{"greylisted attempt", "greylisted attempts"},
 		Rejection: "greylisting (new senders must retry after a few minutes)",
 		Meaning:   "The mail server deferred the client by greylisting.",
 	},
 	SpamReject: {
 		Name: "spam_reject", Rule: "spam", Weight: 10, Abuse: AbuseSpam,
-		Traits:    InFormats | Weighted | Counted | NeverHealthCheck,
+		Traits:    scoringTraits | NeverHealthCheck,
 		Label:     Label{"spam rejection", "spam rejections"},
 		Rejection: "the message was classified as spam",
 		Meaning:   "A content filter rejected or discarded a message.",
@@ -190,7 +193,7 @@ var kinds [NumKinds]KindInfo = [...]KindInfo{
 	Delivered: {Name: "delivered", Traits: InFormats, Meaning: "The mail server accepted a message."},
 	LostConnection: {
 		Name:    "lost_connection",
-		Traits:  InFormats | Weighted | Counted,
+		Traits:  scoringTraits,
 		Label:   Label{"lost connection", "lost connections"},
 		Meaning: "The connection was lost.",
 	},

@@ -56,9 +56,6 @@ func (s *logStreams) add(name string, seed uint64) *logStream {
 			break
 		}
 	}
-	if s.byName == nil {
-		s.byName = map[string]*logStream{}
-	}
 
 	added := &logStream{id: uint32(hash(seed, []byte(name)))}
 	s.byName[name] = added
