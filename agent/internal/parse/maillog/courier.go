@@ -7,9 +7,8 @@ import (
 )
 
 // courierParser parses Courier's log lines. It also parses Cyrus logins, because Cyrus uses the same syslog tags.
-// Courier logs a client as ip=[::ffff:192.0.2.1] (imapd, pop3d) or relay=::ffff:192.0.2.1 (courieresmtpd).
-// The client controls its HELO name, the sender, the recipients and its commands.
-// Logins are parsed in courier_login.go.
+// Courier logs a client as ip=[::ffff:192.0.2.1] (imapd, pop3d) or relay=::ffff:192.0.2.1 (courieresmtpd). The client
+// controls its HELO name, the sender, the recipients and its commands. Logins are parsed in courier_login.go.
 type courierParser struct {
 	*commonState
 	daemons recent.LRU[uint64, courierDaemonLog] // at most maxSessions

@@ -6,7 +6,7 @@ import (
 )
 
 // An Event is one action of one client, as recorded in a log line, such as a connection, a failed login or a rejected
-// recipient. The first five fields are always set. The others add details to certain kinds of events.
+// recipient. The first five fields apply to every event. The others add details to certain kinds of events.
 type Event struct {
 	Kind   Kind
 	Source netip.Addr // client address, unmapped and without a zone

@@ -12,7 +12,7 @@ import (
 //	H=(helo.example.net) [192.0.2.7] F=<a@example.net> rejected RCPT <x@example.org>: Unrouteable address
 //	1rgXyz-0001Ab-Cd <= a@example.net H=mx.example.net [192.0.2.7] P=esmtps S=1234
 //
-// The parse methods fill an Event and report whether the line is one. They are in these files:
+// The parse methods fill an Event and report whether the line is an event. They are in these files:
 //
 //	exim.go             line prefixes and the client
 //	exim_reject.go      rejected commands, recipients, messages and logins

@@ -34,7 +34,7 @@ type heldEvent struct {
 	reason    holdReason
 	session   uint64 // noSession if unknown
 	name      nameKey
-	mechanism uint64 // hash of the SASL mechanism; 0 if unknown
+	mechanism uint64 // hash of the SASL mechanism; noName if unknown
 	report    loginReport
 	// smtpdSession is the session in which smtpd has probably taken over a pregreeting client from postscreen.
 	smtpdSession uint64

@@ -41,7 +41,7 @@ func (p *postfixParser) parseWarning(h *header, text []byte, e *Event) bool {
 	if client, ok := cutLimitExceeded(text); ok {
 		ok = parseDelimitedClient(RateLimit, client, " ", e)
 		if ok && hasPrefix(text, "AUTH ") {
-			p.logins.recordReported(e) // the disconnect line will count this AUTH command as failed
+			p.logins.recordReported(e) // so that the disconnect line does not count this AUTH command
 		}
 		return ok
 	}

@@ -14,7 +14,7 @@ import (
 //
 //	622A1abC012345: ruleset=check_rcpt, arg1=<x@example.com>, relay=[192.0.2.7], reject=550 5.7.1 ... Relaying denied
 //
-// The parse functions that return a bool fill an Event and report whether the line is one.
+// The parse functions that return a bool fill an Event and report whether the line is an event.
 //
 // The client controls the recipient, sender and user name, and the reply that repeats them. If such text appears on
 // both sides of RELAY, the markers around RELAY must occur only once. If RELAY is the final field, the last occurrence

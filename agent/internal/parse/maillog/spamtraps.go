@@ -100,7 +100,7 @@ func (t *Traps) WithoutDomains(domains []string) (rest *Traps, found []string) {
 			continue
 		}
 
-		// Copy the set before the first change, because parsers may be using it.
+		// Copy the set before the first change, so that t stays as it is.
 		if rest == t {
 			rest = new(*t)
 			rest.set = maps.Clone(t.set)
