@@ -26,10 +26,11 @@ type logStream struct {
 	untrustedBytes int             // bytes still to skip, because a local user may have forged them
 
 	// The remaining fields are used only for user-defined formats.
-	exclusive   bool   // only the patterns apply; see restrictTo
-	lineCount   uint64 // number of lines so far
-	split       splitGuard
-	unconfirmed unconfirmedEvent
+	patternsSelected bool   // false until the first SwitchLog, also for a log from the saved state
+	exclusive        bool   // only the patterns apply; see restrictTo
+	lineCount        uint64 // number of lines so far
+	split            splitGuard
+	unconfirmed      unconfirmedEvent
 }
 
 // maxStreams is the maximum number of logs whose state is kept.
@@ -41,7 +42,10 @@ func (p *Parser) SwitchLog(name string, mta MTA) {
 	stream := p.streams.byName[name]
 	if stream == nil {
 		stream = p.streams.add(name, p.seed)
+	}
+	if !stream.patternsSelected {
 		p.formats.selectPatterns(stream, name, mta)
+		stream.patternsSelected = true
 	}
 
 	stream.mta = mta

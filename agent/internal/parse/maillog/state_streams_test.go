@@ -126,6 +126,20 @@ func TestLogStreamTableIsBounded(t *testing.T) {
 	}
 }
 
+// The saved state has the last event of a log, but not its patterns, which must be selected again.
+func TestFormatAppliesToRestoredLog(t *testing.T) {
+	const log = "file:/var/log/gateway.log"
+	const line = "2026-03-02 10:00:00 refused 192.0.2.1: no such user bob@example.org"
+	options := Options{Formats: allFormats(t)}
+	p := New(options)
+	p.SwitchLog(log, Auto)
+	wantEvent(t, p, line, UnknownRecipient)
+
+	restarted := restart(t, p, options)
+	restarted.SwitchLog(log, Auto)
+	wantEvent(t, restarted, line, UnknownRecipient)
+}
+
 // These are the sizes of the records in the lists of the saved state. That of a log excludes its name.
 const (
 	loginRecordSize     = 16 + 8 + 2*int(numReporters) + (int(numReporters)-1)*(8+8+4)
