@@ -2,6 +2,13 @@ package flood
 
 import "time"
 
+// This file decides from the accept queue whether the mail server has run out of processes. The accept queue holds the
+// connections that the kernel has established and that no server process has taken yet.
+//
+// A queue alone proves nothing. It also forms while the server starts new processes, and while it hangs on a milter or
+// on DNS. The server is overloaded only if it keeps replying to clients, the queue does not drain, and either nearly
+// all processes are busy or the queue has filled up in a burst.
+
 const (
 	// overloadDelay is how long the accept queue must fail to shrink before the mail server counts as overloaded.
 	overloadDelay = 2 * FloodInterval
@@ -41,7 +48,8 @@ type queueMonitor struct {
 	queuedSince time.Time // time since which connections have been queued
 	isBurst     bool      // whether the accept queue filled up suddenly, within burstWindow
 
-	periodStart         time.Time // time at which the accept queue formed, or last fell by a fifth from its peak
+	// An observation period starts when the queue forms, and again each time that it drains below queueDrainRatio.
+	periodStart         time.Time
 	maxLength           int       // longest queue since periodStart
 	lastLength          int       // queue length at the last sample
 	lastShrankAt        time.Time // time at which the queue last shrank or the burst began
@@ -52,10 +60,11 @@ type queueMonitor struct {
 	resumedAt time.Time // time at which the server resumed after a hang
 }
 
-// isOverloaded processes a sample and reports whether the server has run out of processes. limit is 0 if the process
-// limit is unknown.
+// isOverloaded records a sample and reports whether the server has run out of processes. limit is the server's process
+// limit, or 0 if that is unknown.
 func (q *queueMonitor) isOverloaded(now time.Time, sample Sample, limit int) bool {
-	if q.isHung(now, sample) || sample.Queued < minSignificantSessions || sample.Accepted < minSignificantSessions {
+	isHung := q.trackHang(now, sample)
+	if isHung || min(sample.Queued, sample.Accepted) < minSignificantSessions {
 		q.queuedSince = time.Time{}
 		return false
 	}
@@ -76,7 +85,7 @@ func (q *queueMonitor) isOverloaded(now time.Time, sample Sample, limit int) boo
 
 // record updates the history of the queue with a sample in which it is not empty.
 func (q *queueMonitor) record(now time.Time, sample Sample, limit int) {
-	if q.queuedSince.IsZero() {
+	if q.queuedSince.IsZero() { // the queue is new, so only the history of hangs is kept
 		*q = queueMonitor{queuedSince: now, hungSince: q.hungSince, resumedAt: q.resumedAt}
 	}
 	if q.periodStart.IsZero() || float64(sample.Queued) < queueDrainRatio*float64(q.maxLength) {
@@ -118,9 +127,11 @@ func (q *queueMonitor) hasPersisted(now time.Time) bool {
 	return duration >= overloadDelay
 }
 
-// isHung reports whether the mail server is replying to no client although most of them are waiting for a reply.
-func (q *queueMonitor) isHung(now time.Time, sample Sample) bool {
-	if sample.RecentlyReplied > 0 || 2*sample.AwaitingReply <= sample.Accepted {
+// trackHang records the start or end of a hang, and reports whether the server is hung: it replies to no client,
+// although most of them are waiting for a reply. It reports false once a hang has lasted for maxHangGrace.
+func (q *queueMonitor) trackHang(now time.Time, sample Sample) bool {
+	mostAwaitReply := 2*sample.AwaitingReply > sample.Accepted
+	if sample.RecentlyReplied > 0 || !mostAwaitReply {
 		if !q.hungSince.IsZero() && now.Sub(q.hungSince) >= minHangDuration {
 			q.resumedAt = now
 		}

@@ -9,11 +9,18 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file keeps the debts of clients and their networks. The time for which a session has kept the server waiting is
-// a debt, unless its client pays for it with an accepted message or a login. It does not matter who ended the session.
-// A debt first lowers the priority, and then counts as a stall, which adds points.
+// This file decides which sessions count against their client during a flood.
+//
+// The time for which a session has kept the server waiting is a debt of its client and of the client's network. The
+// client pays by having a message accepted or by logging in, which cancels its debt. It does not matter who ended the
+// session.
+//
+// A debt first lowers the client's priority for admission (see priorities.go). A session that completes
+// clientDebtLimit of new debt also counts as a stall, for which the scorer adds points. For example, a bot that sends
+// nothing for four seconds after the greeting has one stall. A mail server that is as slow but delivers has none.
 
 const (
+	// A client or a network with this much debt has the lowest priority.
 	clientDebtLimit  = 2 * time.Second
 	networkDebtLimit = 20 * time.Second
 
@@ -32,7 +39,7 @@ const (
 	// flood. One address can hold half of Postfix's processes, but cannot fill it.
 	limitedTime = 2 * time.Minute
 
-	accountTTL  = 10 * time.Minute
+	accountTTL  = 10 * time.Minute // time without changes after which an account is deleted
 	maxAccounts = 1 << 17
 )
 
@@ -42,30 +49,36 @@ type account struct {
 	updatedAt time.Time
 
 	// These fields are used only for a client.
-	paidAt, deferredAt, limitedAt, stalledAt time.Time
-	countedDebt                              time.Duration // debt at stalledAt
-	silentSessions                           int           // sessions in which it has sent nothing
-	mostSessions                             int           // the most sessions that it has held at a time
+	paidAt         time.Time     // last accepted message or login
+	deferredAt     time.Time     // last temporary rejection, such as greylisting
+	limitedAt      time.Time     // last time that it reached a per-client limit of the mail server
+	stalledAt      time.Time     // end of the last session that counted as a stall
+	countedDebt    time.Duration // debt at stalledAt
+	silentSessions int           // sessions in which it has sent nothing
+	mostSessions   int           // the most sessions that it has held at a time
 }
 
-// debts is safe for concurrent use. The zero value is ready to use.
+// debts holds the accounts of clients and networks. It is safe for concurrent use. The zero value is ready to use.
 type debts struct {
 	mu         sync.Mutex
 	accounts   map[netip.Prefix]account
-	limitedAt  time.Time // the latest of all clients
+	limitedAt  time.Time // the latest account.limitedAt of all clients
 	lastExpiry time.Time
 }
 
+// of returns the account of a client or a network, which is empty if there is none.
 func (d *debts) of(p netip.Prefix) account {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.accounts[p]
 }
 
+// update calls change with the account of a client or a network, and stores the result.
 func (d *debts) update(p netip.Prefix, now time.Time, change func(*account)) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
+	// If the table is full, keep only the clients that have just paid. If even those fill it, start again.
 	if len(d.accounts) >= maxAccounts {
 		maps.DeleteFunc(d.accounts, func(_ netip.Prefix, a account) bool { return now.Sub(a.paidAt) > time.Minute })
 	}
@@ -85,7 +98,7 @@ func (d *debts) update(p netip.Prefix, now time.Time, change func(*account)) {
 // observe records a payment, a deferral, or that a client has reached a limit of the mail server.
 func (d *debts) observe(e *maillog.Event, now time.Time) {
 	switch {
-	case !e.Source.IsValid():
+	case !e.Source.IsValid(): // the event names no client
 	case e.Kind == maillog.Delivered || e.Kind == maillog.AuthSuccess:
 		source := sourceOf(e.Source)
 		d.update(source, now, func(a *account) { *a = account{paidAt: now} })
@@ -97,13 +110,15 @@ func (d *debts) observe(e *maillog.Event, now time.Time) {
 	}
 }
 
-// isPaid reports whether a session's client has paid since about the start of the session.
+// isPaid reports whether a session's client has paid since the session was opened, or up to logDelay earlier.
 func (d *debts) isPaid(s *session) bool {
 	return d.of(s.source).paidAt.After(s.openedAt.Add(-logDelay))
 }
 
-// charge adds the debt of a session that has ended, and reports whether it counts as a stall.
+// charge adds the debt of a session that has ended, and reports whether it counts as a stall. onSubmission is set for
+// a session on a submission port.
 func (d *debts) charge(s *session, onSubmission bool, now time.Time) (isStall bool) {
+	// A client that was deferred or evicted had no chance to pay. That excuses it unless it had used up its allowance.
 	isDeferred := d.of(s.source).deferredAt.After(s.openedAt.Add(-logDelay))
 	couldNotPay := (isDeferred || s.isEvicted) && s.allowance >= 0
 	if d.isPaid(s) || couldNotPay || s.isTransferring() {
@@ -114,7 +129,7 @@ func (d *debts) charge(s *session, onSubmission bool, now time.Time) (isStall bo
 	d.update(s.source, now, func(a *account) {
 		a.debt += max(0, s.wasted()-s.dialogueTime())
 		a.mostSessions = max(a.mostSessions, s.mostSessions)
-		if !s.SentData && s.firstSeen.Equal(s.openedAt) {
+		if !s.SentData && s.firstSeen.Equal(s.openedAt) { // a connection that outlives its eviction counts once
 			a.silentSessions++
 		}
 

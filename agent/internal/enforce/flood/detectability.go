@@ -11,20 +11,20 @@ import (
 // UndetectableReason explains why a flood on these ports would not be detected and how to fix that. It returns "" if a
 // flood would be detected.
 func UndetectableReason(ports []uint16, limit mtaconf.ProcessLimit, set *sessions.Set) string {
-	// Treat forwarded connections as the sign of a mail server elsewhere. The absence of a listening socket is no such
-	// sign, because the MTA may just be stopped.
+	// If this host forwards connections to these ports and knows no container that serves them, the mail server is
+	// elsewhere. The absence of a listening socket is no such sign, because the mail server may just be stopped.
 	var forwarded []sessions.Client
 	if !set.HasServingContainer() {
 		forwarded, _ = sessions.ForwardedClients(ports)
 	}
 
-	setting, unlimited := limitSettings[limit.Server]
+	setting, canBeUnlimited := limitSettings[limit.Server]
 	switch {
 	case len(forwarded) > 0:
 		return fmt.Sprintf("floods on %s cannot be detected, because the connections are forwarded to another host "+
 			"or to a container that the agent cannot inspect; see `mxshieldctl manual containers`",
 			control.PortList(ports))
-	case unlimited && limit.Limit == 0:
+	case canBeUnlimited && limit.Limit == 0:
 		return fmt.Sprintf("floods on %s cannot be detected, because %s has no connection limit; "+
 			"set %s to the number of clients that this host can serve", control.PortList(ports), limit.Server, setting)
 	}

@@ -8,10 +8,17 @@ import (
 
 // This file detects that unknown clients are overloading the mail server, and that they have stopped.
 //
-// The mail server is full when all its processes are busy and its accept queue does not shrink. That is a flood if most
-// sessions belong to unknown clients and bring no mail. It need not be quite full if a sudden burst of them has
-// sessions for three quarters of the processes and does not shrink. The flood ends when, for 30 seconds, few sessions
-// have stalled, and unknown clients have brought mail or stayed within their quotas.
+// An unknown client is one that is neither a known sender nor exempt from blocks. The mail server is full when all its
+// processes are busy and its accept queue does not shrink. A flood starts in either of two cases, provided that most
+// sessions bring no mail:
+//
+//   - The server is full, and most sessions belong to unknown clients.
+//   - The server is congested: after a sudden burst, unknown clients have sessions for three quarters of the
+//     processes, and their number does not fall.
+//
+// During a flood, the BPF program admits only a share of the unknown clients (admission control; see shares.go). The
+// flood ends when, for 30 seconds, few sessions have stalled, and unknown clients have brought mail or stayed within
+// their quotas.
 //
 // A Detector takes no measurements and reads no clock. The caller passes in each sample and its time.
 
@@ -29,12 +36,14 @@ const (
 const RecentReplyWindow = 2 * FloodInterval
 
 const (
+	// floodEndDelay is the time without signs of a flood after which it ends.
 	floodEndDelay = 30 * time.Second
-	// confirmationTime is how long admission control lasts if the server is only busy from its start.
+	// A flood that has started because of Sample.MayBeFlood ends after confirmationTime, unless a sample has shown by
+	// then that most sessions bring no mail.
 	confirmationTime = 6 * time.Second
 
-	// A flood continues while one session per stallDivisor processes stalls in floodEndDelay. Left to the mail server's
-	// timeout of five minutes, that many would fill it again.
+	// A flood continues while one session per stallDivisor processes stalls in floodEndDelay. Without flood control,
+	// each would stay until the mail server's timeout of five minutes, and together they would fill it again.
 	stallDivisor = 10
 
 	// congestedFraction is the part of the process limit from which a burst of unknown clients counts as congestion.
@@ -95,7 +104,7 @@ type Detector struct {
 	lastUnknownClients int // sessions of unknown clients in the last sample
 
 	shares      [bpf.Priorities]shareController
-	isConfirmed bool      // the server has been more than busy during this flood
+	isConfirmed bool      // a sample of this flood has shown that most sessions bring no mail
 	quietSince  time.Time // time of the last sign that the flood continues
 	quietStalls int       // stalled sessions since quietSince
 }
@@ -128,7 +137,7 @@ func (d *Detector) Observe(now time.Time, sample Sample) State {
 
 // isFloodStart processes a sample that was taken outside a flood, and reports whether one has begun.
 func (d *Detector) isFloodStart(now time.Time, sample Sample) bool {
-	full := d.queue.isOverloaded(now, sample, d.ProcessLimit) || sample.Full
+	isFull := d.queue.isOverloaded(now, sample, d.ProcessLimit) || sample.Full
 	if d.isCongested(now, sample) {
 		d.congestedSamples++
 	} else {
@@ -137,20 +146,22 @@ func (d *Detector) isFloodStart(now time.Time, sample Sample) bool {
 	d.lastUnknownClients = sample.UnknownClientSessions
 
 	mostlyUnknown := 2*sample.UnknownClientSessions > sample.Accepted+sample.Queued
-	isFullOfUnknown := full && mostlyUnknown
+	isFullOfUnknown := isFull && mostlyUnknown
 	staysCongested := d.congestedSamples >= minCongestedSamples
 	mayBeAttack := !sample.OnlyBusy || sample.MayBeFlood
 	return mayBeAttack && (isFullOfUnknown || staysCongested)
 }
 
 // isCongested reports whether a sudden burst of unknown clients has sessions for most processes, and is not shrinking.
+// A burst during or just after a hang of the server does not count.
 func (d *Detector) isCongested(now time.Time, sample Sample) bool {
 	isLarge := d.ProcessLimit > 0 && sample.UnknownClientSessions >= int(congestedFraction*float64(d.ProcessLimit))
 	isShrinking := float64(sample.UnknownClientSessions) <= burstDrainRatio*float64(d.lastUnknownClients)
 	if !d.queue.isBurst || !isLarge || isShrinking {
 		return false
 	}
-	return !d.queue.isHung(now, sample) && now.Sub(d.queue.resumedAt) >= hangRecoveryTime
+	isHung := d.queue.trackHang(now, sample)
+	return !isHung && now.Sub(d.queue.resumedAt) >= hangRecoveryTime
 }
 
 // updateLimits adjusts admission control during a flood, and ends the flood once it has subsided.
@@ -159,6 +170,7 @@ func (d *Detector) updateLimits(now time.Time, sample Sample) {
 	d.lastSampleAt = now
 
 	capacity := d.ProcessLimit
+	// Without a known process limit, the capacity is the most sessions that the server has had in this flood.
 	if capacity == 0 {
 		capacity = max(d.state.Capacity, sample.Accepted, 1)
 	}
@@ -166,13 +178,15 @@ func (d *Detector) updateLimits(now time.Time, sample Sample) {
 
 	d.quietStalls += sample.Stalled
 	continues := d.quietStalls*stallDivisor >= capacity
+	// Move the share of each priority towards the value at which its clients just fill their quota.
 	admitsAll := true
 	total := unknownSessions(d.plan().target, capacity, sample)
 	for p, quota := range quotas(total, sample.Held) {
 		unused := quota - float64(sample.Held[p])
 		change := unused / float64(capacity)
-		if d.admissionLimit(bpf.Priority(p), 1, sample).Retries == 0 {
-			// The priority has no room. If its share rose now, the next gap would admit more clients than fit.
+		if d.admissionLimit(bpf.Priority(p), fullShare, sample).Retries == 0 {
+			// The server has no room for this priority. If its share rose now, too many clients would be admitted
+			// as soon as there is room.
 			change = min(change, 0)
 		}
 		share := d.shares[p].update(elapsed, change)
@@ -180,9 +194,10 @@ func (d *Detector) updateLimits(now time.Time, sample Sample) {
 
 		exceedsQuota := unused < 0 && !sample.OnlyBusy
 		continues = continues || exceedsQuota
-		admitsAll = admitsAll && share == 1
+		admitsAll = admitsAll && share == fullShare
 	}
 
+	// End the flood if it was never confirmed, or if there has been no sign of it for floodEndDelay.
 	d.isConfirmed = d.isConfirmed || !sample.OnlyBusy
 	hasSubsided := admitsAll || sample.OnlyBusy
 	switch {

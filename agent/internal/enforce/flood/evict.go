@@ -6,17 +6,23 @@ import (
 	"time"
 )
 
-// This file selects the sessions to close.
+// This file selects the sessions to close. There are three kinds:
+//
+//   - Stalled sessions of unknown clients, during a flood. A session has stalled when it has used up its allowance,
+//     the time for which it may keep the server waiting (see progress.go).
+//   - Excess sessions of unknown clients, during a flood in which known senders cannot get in.
+//   - Idle sessions of known senders and exempt clients, while the server is full.
 
 const (
 	// One stalled session per slowSessionDivisor processes may exceed its allowance by up to maxOverrun. A slow
 	// legitimate sender is therefore closed only if many sessions are slower or less likely to be legitimate.
 	slowSessionDivisor = 10
 	maxOverrun         = 30 * time.Second
-	// maxSilence ends the overrun of a client without a mail server's name. Any session counts as idle after it.
+	// After maxSilence without data, a session is idle. If its client has no mail server's name, it may no longer
+	// exceed its allowance either.
 	maxSilence = 9 * time.Second
 
-	// maxQueueTime is the time in the accept queue from which the mail server is not working through that queue.
+	// If a connection has waited in the accept queue for maxQueueTime, the queue counts as not moving.
 	maxQueueTime = 3 * time.Second
 )
 
@@ -39,29 +45,35 @@ func (l sessionLimits) selectEvictions(all []*session) (stalled, excess []*sessi
 	rest := without(all, stalled)
 
 	if l.rejectsExcess || l.isQueueStuck(rest) {
-		stages := map[bool][]*session{} // postscreen and smtpd have separate limits
+		// postscreen and the smtpd processes behind it have separate limits.
+		var inPostscreen, inSMTPD []*session
 		for _, s := range rest {
-			stages[s.screened] = append(stages[s.screened], s)
+			if s.screened {
+				inPostscreen = append(inPostscreen, s)
+			} else {
+				inSMTPD = append(inSMTPD, s)
+			}
 		}
-		excess = slices.Concat(l.selectOverTotal(stages[true]), l.selectOverTotal(stages[false]))
+		excess = slices.Concat(l.selectExcess(inPostscreen), l.selectExcess(inSMTPD))
 	}
 	return stalled, excess
 }
 
 // selectStalled returns the stalled sessions, except for the few that are most likely to be legitimate.
-func (l sessionLimits) selectStalled(all []*session) (list []*session) {
-	var slow []*session
+func (l sessionLimits) selectStalled(all []*session) (selected []*session) {
+	var slow []*session // stalled sessions that may be kept
 	for _, s := range all {
 		isSilent := s.silence() >= maxSilence
 		switch {
-		case s.class != unknownClient || !s.isStalled():
+		case s.class != unknownClient || !s.isStalled(): // not a candidate
 		case s.allowance < -maxOverrun, isSilent && s.name != serverName:
-			list = append(list, s)
+			selected = append(selected, s)
 		default:
 			slow = append(slow, s)
 		}
 	}
 
+	// Sort the most legitimate first: those that have sent data, have a high priority, and have exceeded the least.
 	slices.SortFunc(slow, func(a, b *session) int {
 		return cmp.Or(
 			trueFirst(a.SentData, b.SentData),
@@ -70,51 +82,53 @@ func (l sessionLimits) selectStalled(all []*session) (list []*session) {
 		)
 	})
 	kept := min(len(slow), l.capacity/slowSessionDivisor)
-	return append(list, slow[kept:]...)
+	return append(selected, slow[kept:]...)
 }
 
-// silence returns the time since either side last sent data.
-func (s *session) silence() time.Duration { return min(s.SinceLastReply, s.SinceReceived) }
-
-// selectIdle returns the sessions of known and exempt clients that give way to the given number of other clients. As
-// with unknown clients, a few idle ones may stay. An exempt client may be a proxy, whose slow sessions stay too.
-func selectIdle(all []*session, capacity, needed int) (list []*session) {
+// selectIdle returns up to needed idle or stalled sessions of known senders and exempt clients, to make room for
+// waiting clients. As with unknown clients, one per slowSessionDivisor processes may stay. An exempt client may be a
+// proxy, so its sessions are selected only if they are idle.
+func selectIdle(all []*session, capacity, needed int) (candidates []*session) {
 	for _, s := range all {
 		isIdle := s.turn == clientTurn && s.silence() >= maxSilence
 		isIdleAndKnown := isIdle && s.class != unknownClient
 		isStalledSender := s.class == knownSender && s.isStalled() && !s.isTransferring()
 		if isIdleAndKnown || isStalledSender {
-			list = append(list, s)
+			candidates = append(candidates, s)
 		}
 	}
 
-	held := countBySource(all)
-	slices.SortFunc(list, func(a, b *session) int {
-		return cmp.Or(cmp.Compare(held[b.source], held[a.source]), cmp.Compare(a.allowance, b.allowance))
+	// Begin with the clients that have the most sessions.
+	sessionCount := countBySource(all)
+	slices.SortFunc(candidates, func(a, b *session) int {
+		return cmp.Or(
+			cmp.Compare(sessionCount[b.source], sessionCount[a.source]),
+			cmp.Compare(a.allowance, b.allowance),
+		)
 	})
-	surplus := len(list) - capacity/slowSessionDivisor
-	return list[:max(0, min(needed, surplus))]
+	surplus := len(candidates) - capacity/slowSessionDivisor
+	return candidates[:max(0, min(needed, surplus))]
 }
 
 // isQueueStuck reports whether the accept queue holds up known senders. That is so if it hardly moves, and either has a
 // known sender in it or may have no room for one.
 func (l sessionLimits) isQueueStuck(all []*session) bool {
 	var longestWait time.Duration
-	length := 0
+	queued := 0
 	hasKnown := false
 	for _, s := range all {
 		if !s.Accepted {
-			length++
+			queued++
 			longestWait = max(longestWait, s.QueueTime)
 			hasKnown = hasKnown || s.class != unknownClient
 		}
 	}
 
-	mayBeFull := 4*length > 3*l.capacity
+	mayBeFull := 4*queued > 3*l.capacity // the queue can hold at least one connection per process
 	return longestWait >= maxQueueTime && (hasKnown || mayBeFull)
 }
 
-// selectOverTotal returns the sessions to close so that the server has room for known senders. It never selects a
+// selectExcess returns the sessions to close so that the server has room for known senders. It never selects a
 // session that awaits the reply to a command. It selects the other sessions of unknown clients in this order:
 //
 //  1. Stalled sessions.
@@ -122,7 +136,7 @@ func (l sessionLimits) isQueueStuck(all []*session) bool {
 //  3. Clients with the most sessions.
 //  4. Clients that have not been greeted yet, the newest first, so that the others can finish.
 //  5. The sessions with the smallest allowance.
-func (l sessionLimits) selectOverTotal(all []*session) []*session {
+func (l sessionLimits) selectExcess(all []*session) []*session {
 	var candidates []*session
 	unknown := 0
 	for _, s := range all {
@@ -135,12 +149,12 @@ func (l sessionLimits) selectOverTotal(all []*session) []*session {
 		}
 	}
 
-	held := countBySource(all)
+	sessionCount := countBySource(all)
 	slices.SortFunc(candidates, func(a, b *session) int {
 		return cmp.Or(
 			trueFirst(a.isStalled(), b.isStalled()),
 			cmp.Compare(b.currentPriority(), a.currentPriority()),
-			cmp.Compare(held[b.source], held[a.source]),
+			cmp.Compare(sessionCount[b.source], sessionCount[a.source]),
 			trueFirst(a.turn != clientTurn, b.turn != clientTurn),
 			cmp.Compare(a.allowance, b.allowance),
 			cmp.Compare(a.SinceReceived, b.SinceReceived), // the age of a connection without data from the client

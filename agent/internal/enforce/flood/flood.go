@@ -1,6 +1,16 @@
 // Package flood keeps the mail server available while unknown clients overload it, separately for the MX ports and the
 // submission ports. The BPF program drops some of the unknown clients' SYNs, and this package closes stalled sessions.
 //
+// These terms are used throughout:
+//
+//   - A known sender has a history of accepted mail or logins. An exempt client is never blocked automatically.
+//     Neither is ever delayed. Every other client is an unknown client.
+//   - A sample is one listing of the mail server's sessions. In a flood, several are taken each second.
+//   - A session has stalled if its client has kept the server waiting for too long. To evict a session is to close it.
+//   - The time for which a client has kept the server waiting is its debt. It pays with an accepted message or a login.
+//
+// The files are:
+//
 //	portgroups.go    runs the two port groups; sampling.go decides when their sessions are sampled
 //	sessions.go      takes a sample; processlimit.go reads the mail server's limits
 //	detector.go      decides when a flood starts and ends; acceptqueue.go watches the accept queue
@@ -71,15 +81,16 @@ func sourceOf(a netip.Addr) netip.Prefix { return block.SourceOf(a, block.Source
 // admits all clients again.
 const admissionLease = 3 * time.Second
 
-// controller delays unknown clients on either the MX ports or the submission ports while they overload the mail server.
-// It exists only if the limits.flood setting is enabled.
+// A controller protects one port group, which is either the MX ports or the submission ports. It samples their
+// sessions, passes the samples to a Detector, closes sessions, and tells the BPF program which clients to delay. It
+// exists only if the limits.flood setting is enabled.
 type controller struct {
 	opts        *Options
 	group       portGroup
 	priorities  *priorities                          // shared by all port groups
 	other       *controller                          // the other port group, or nil
-	closeErr    error                                // reason why the kernel cannot close connections
-	latestLimit atomic.Pointer[mtaconf.ProcessLimit] // nil until it has been read
+	closeErr    error                                // reason why the kernel cannot close connections, or nil
+	latestLimit atomic.Pointer[mtaconf.ProcessLimit] // set by loadProcessLimit; nil until then
 
 	linesSinceSample atomic.Int64 // log lines since the last sample
 	logIsBusy        wake.Signal  // notified when linesSinceSample reaches minActivityLines; shared by all port groups
@@ -88,9 +99,9 @@ type controller struct {
 	processLimit        mtaconf.ProcessLimit // copy of latestLimit
 	schedule            sampleSchedule
 	detector            Detector
-	lastSnapshot        sessionSnapshot
+	lastSnapshot        sessionSnapshot // see mayBeFull
 	progress            progressTracker
-	usage               usage
+	usage               usage                 // of the last sample
 	fullSince, lastFull time.Time             // first and last sample of the latest period in which the server was full
 	debtors             map[netip.Prefix]bool // the first few clients with a stall in this flood
 
@@ -107,7 +118,7 @@ type controller struct {
 
 // poll samples the sessions, applies the Detector's decision, and returns the delay until the next poll. idle reports
 // that there is no sign of a flood.
-func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQueues) (again time.Duration, idle bool) {
+func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQueues) (delay time.Duration, idle bool) {
 	if ctl.opts.IsOff() {
 		if ctl.detector.Active() {
 			ctl.detector.Reset()
@@ -117,10 +128,12 @@ func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQue
 		return IdleInterval, true
 	}
 
-	waiting, err := queues(ctl.group.ports)
+	// Listing the sessions takes milliseconds. It is needed only if the server may be short of processes, or if a
+	// client has reached a per-client limit.
+	queued, err := queues(ctl.group.ports)
 	var all []sessions.Session
-	isTight := waiting > 0 || ctl.mayBeFull() || ctl.detector.Active() || now.Sub(ctl.lastFull) < recentTime
-	needsSessions := err == nil && (isTight || ctl.priorities.debts.isAnyLimited(now))
+	mayBeShort := queued > 0 || ctl.mayBeFull() || ctl.detector.Active() || now.Sub(ctl.lastFull) < recentTime
+	needsSessions := err == nil && (mayBeShort || ctl.priorities.debts.isAnyLimited(now))
 	if needsSessions {
 		all, err = ctl.listSessions()
 	}
@@ -133,34 +146,38 @@ func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQue
 	if len(all) == 0 && !ctl.detector.Active() {
 		ctl.detector.Observe(now, Sample{})
 		ctl.resetSessionStats()
-		if !ctl.processLimit.RejectsExcess {
-			return IdleInterval, true
+		if ctl.processLimit.RejectsExcess {
+			return SuspectedFloodInterval, true
 		}
-		return SuspectedFloodInterval, true
+		return IdleInterval, true
 	}
 
 	sample, list := ctl.sampleSessions(all)
-	ctl.manageSessions(ctx, now, &sample, list)
+	ctl.manageSessions(ctx, now, &sample, list) // completes the sample for the Detector
 	ctl.reportHolders(now, sample, list)
 	wasActive := ctl.detector.Active()
 	state := ctl.detector.Observe(now, sample)
 	ctl.applyState(state)
 
-	if !isTight && !ctl.processLimit.RejectsExcess {
+	switch {
+	case ctl.processLimit.RejectsExcess:
+		// Sample often, because a known sender that the mail server rejects retries only minutes later.
+		return SuspectedFloodInterval, false
+	case !mayBeShort:
 		return IdleInterval, true
-	}
-	if wasActive && !ctl.processLimit.RejectsExcess {
+	case wasActive:
 		return FloodInterval, false
 	}
-	// Sample often, because a known sender that the MTA rejects retries only minutes later.
 	return SuspectedFloodInterval, false
 }
 
 // lookupAge is the age at which a session's client is looked up, so that the result is known if the session stalls.
 const lookupAge = time.Second
 
-// manageSessions follows the sessions, closes those that must not continue, and completes the sample.
+// manageSessions updates the progress of the sessions in list, closes those that must not continue, and charges the
+// debts of those that have ended. It sets the fields Held, OnlyBusy, MayBeFlood and Stalled of the sample.
 func (ctl *controller) manageSessions(ctx context.Context, now time.Time, sample *Sample, list []*session) {
+	// Find out how much of the server's time the clients waste.
 	debts := &ctl.priorities.debts
 	ctl.progress.update(list, sample, now, debts, func(source netip.Prefix) bpf.Priority {
 		return ctl.priorities.of(source, now).priority
@@ -176,7 +193,8 @@ func (ctl *controller) manageSessions(ctx context.Context, now time.Time, sample
 		return s.isEvicted || ctl.opts.Closer.IsClosing(s.ID)
 	})
 
-	// Idle sessions of known and exempt clients give way to clients that wait.
+	// If the server is full, idle sessions of known and exempt clients give way to clients that wait. On the
+	// submission ports, that takes a flood, or most of the processes that all ports share.
 	fillsSharedPool := ctl.processLimit.SharedByAllPorts && 2*len(list) > ctl.processLimit.Limit
 	mayEvictIdle := isMX || isFlooded || fillsSharedPool
 	if sample.Full && mayEvictIdle {
@@ -195,6 +213,7 @@ func (ctl *controller) manageSessions(ctx context.Context, now time.Time, sample
 		ended = slices.DeleteFunc(ended, isLeftAlone)
 	}
 
+	// Look up the clients' names, because a mail server's stalled session is closed later and gets fewer points.
 	for _, s := range open {
 		if isMX && s.class == unknownClient && now.Sub(s.firstSeen) >= lookupAge {
 			s.name = ctl.priorities.lookups.get(ctx, s.Peer.Addr(), ordinaryLookup, nil).name
@@ -204,6 +223,7 @@ func (ctl *controller) manageSessions(ctx context.Context, now time.Time, sample
 	if isFlooded {
 		stalled, excess := ctl.detector.sessionLimits().selectEvictions(open)
 		sample.Stalled = len(ctl.evict(stalled))
+		// Excess sessions are not charged, so they are evicted only if that frees their processes.
 		if ctl.closeErr == nil && !ctl.mayAllBeProxies(len(countBySource(list))) {
 			ctl.evict(excess)
 		}
@@ -216,7 +236,7 @@ func (ctl *controller) manageSessions(ctx context.Context, now time.Time, sample
 	ctl.charge(ended, now)
 }
 
-// charge adds the debts of sessions that have ended, and reports those that count as a stall.
+// charge adds the debts of sessions that have ended, and calls Options.OnStall for those that count as a stall.
 func (ctl *controller) charge(ended []*session, now time.Time) {
 	onSubmission := ctl.group.scope != bpf.ScopeMX
 	for _, s := range ended {
@@ -281,7 +301,7 @@ func (ctl *controller) setAdmission(state State) {
 	var until time.Time
 	if state.Active() {
 		until = time.Now().Add(admissionLease)
-		// The next call fails for the same reasons.
+		// The error is ignored, because AdmitByPriority below fails for the same reasons.
 		_ = ctl.opts.Shield.SetListenerNamespace(ctl.opts.Containers.ServerNetnsID())
 	}
 

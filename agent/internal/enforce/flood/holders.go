@@ -12,12 +12,16 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// This file reports the clients that fill the server if the agent cannot help, because they bring mail, are exempt, or
-// may be proxies.
+// This file names the clients that fill the mail server ("holders") in the status, for the cases in which the agent
+// cannot make room: they bring mail, are exempt, or may be proxies.
+//
+// If all mail arrives through a few proxies, their sessions stall like those of bots, but blocking them would stop all
+// mail. A few stalling addresses are therefore not blocked until the host has accepted mail from others.
 
 const (
+	// maxProxies is the largest number of addresses that may all be proxies.
 	maxProxies = 8
-	// The server counts as full after fullReportDelay, and until it has had room for as long.
+	// The status reports a full server once it has been full for fullReportDelay, and until it has had room as long.
 	fullReportDelay = 5 * time.Second
 )
 
@@ -27,19 +31,21 @@ func (ctl *controller) mayBeProxy(source netip.Prefix) bool {
 	if ctl.debtors == nil {
 		ctl.debtors = map[netip.Prefix]bool{}
 	}
-	if len(ctl.debtors) <= maxProxies {
+	if len(ctl.debtors) <= maxProxies { // one more than maxProxies shows that there are too many
 		ctl.debtors[source] = true
 	}
 	return ctl.mayAllBeProxies(len(ctl.debtors))
 }
 
-// mayAllBeProxies reports whether that many clients are only a few, and the host has had no mail from others.
+// mayAllBeProxies reports whether the given number of clients may all be proxies: there are at most maxProxies, and the
+// host has accepted no mail from other addresses.
 func (ctl *controller) mayAllBeProxies(clients int) bool {
 	return clients > 0 && clients <= maxProxies && !ctl.opts.History.Senders.HasAcceptedMail()
 }
 
 // reportHolders updates the part of the status that names the clients which fill the server.
 func (ctl *controller) reportHolders(now time.Time, sample Sample, list []*session) {
+	// Follow the period in which the server is full. A gap shorter than fullReportDelay does not end it.
 	wasFull := now.Sub(ctl.lastFull) < fullReportDelay
 	if sample.Full {
 		if !wasFull {
@@ -67,29 +73,30 @@ func (ctl *controller) reportHolders(now time.Time, sample Sample, list []*sessi
 	ctl.stats.Few = areFew
 }
 
-// topHolders describes the clients with the most sessions. It reports whether they hold most sessions, and more each
-// than a mail server opens at first.
+// topHolders describes the clients with the most sessions. areFew reports whether they hold most of all sessions,
+// counting only the clients that have more sessions than a mail server opens at first.
 func topHolders(list []*session) (text string, areFew bool) {
 	const initialConcurrency = 5 // Postfix's default
-	held := countBySource(list)
-	top := slices.SortedFunc(maps.Keys(held), func(a, b netip.Prefix) int {
-		return cmp.Or(held[b]-held[a], a.Compare(b))
+	sessionCount := countBySource(list)
+	top := slices.SortedFunc(maps.Keys(sessionCount), func(a, b netip.Prefix) int {
+		return cmp.Or(sessionCount[b]-sessionCount[a], a.Compare(b))
 	})
 	top = top[:min(len(top), maxProxies)]
 
-	sum := 0
+	heldByTop := 0
 	for _, source := range top {
-		if held[source] > initialConcurrency {
-			sum += held[source]
+		if sessionCount[source] > initialConcurrency {
+			heldByTop += sessionCount[source]
 		}
 	}
-	return describeHolders(top, held), 2*sum > len(list)
+	return describeHolders(top, sessionCount), 2*heldByTop > len(list)
 }
 
-func describeHolders(sources []netip.Prefix, held map[netip.Prefix]int) string {
+// describeHolders lists sources with their numbers of sessions, as in "192.0.2.1 (60), 192.0.2.2 (35)".
+func describeHolders(sources []netip.Prefix, sessionCount map[netip.Prefix]int) string {
 	var parts []string
 	for _, source := range slices.SortedFunc(slices.Values(sources), netip.Prefix.Compare) {
-		parts = append(parts, fmt.Sprintf("%s (%d)", control.ShortPrefix(source), held[source]))
+		parts = append(parts, fmt.Sprintf("%s (%d)", control.ShortPrefix(source), sessionCount[source]))
 	}
 	return strings.Join(parts, ", ")
 }

@@ -11,6 +11,10 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
+// This file keeps track of the clients that a flood never delays: known senders, which have a history of accepted mail
+// or logins, and clients that are exempt from automatic blocks. The BPF program has them in a map, so that it admits
+// their SYNs without asking the agent.
+
 // clientClass determines how a source is treated during a flood.
 type clientClass uint8
 
@@ -20,15 +24,18 @@ const (
 	exemptClient                     // a client that is never blocked automatically
 )
 
-// syncKnownSenders updates the BPF map of known senders with the changes from package known. Sources that are exempt
-// from automatic blocks count as known too. Allowlisted sources are in a separate BPF map.
+// syncKnownSenders updates the BPF map of known senders with the changes since the last call. The map also holds the
+// sources that are exempt from automatic blocks. Allowlisted sources are in a separate BPF map.
 func (ctl *controller) syncKnownSenders() {
+	const changesOnly, allSenders = false, true
+
 	now := ctl.opts.Table.TrustedNow(time.Now())
 	senders := ctl.opts.History.Senders
 	ctl.forgetRemoteSenders()
 
+	// A source that has lost its exemption is removed, unless it is a known sender too.
 	exempt := ctl.exemptSources(now)
-	known, removed := senders.Changes(now, false)
+	known, removed := senders.Changes(now, changesOnly)
 	for p := range ctl.exempt { // no lock needed: only syncKnownSenders changes the map
 		if !exempt[p] && !ctl.opts.History.Activity(p.Addr(), time.Now()).IsKnownSender() {
 			removed = append(removed, p.Addr())
@@ -36,8 +43,8 @@ func (ctl *controller) syncKnownSenders() {
 	}
 
 	err := ctl.opts.Shield.ChangeKnownSenders(removed, appendExempt(known, exempt))
-	if err != nil { // the BPF map is full or does not exist yet
-		known, _ = senders.Changes(now, true)
+	if err != nil { // the BPF map is full or does not exist yet, so write all of it
+		known, _ = senders.Changes(now, allSenders)
 		err = ctl.opts.Shield.SetKnownSenders(appendExempt(known, exempt))
 	}
 	ctl.opts.Warnings.Check("flood known",
@@ -65,15 +72,16 @@ func (ctl *controller) setExempt(exempt map[netip.Prefix]bool) {
 // exemptSources returns the sources that the scorer exempts from automatic blocks on the group's ports. These include
 // addresses from which many users log in. An address with fewer users is only a known sender.
 func (ctl *controller) exemptSources(now time.Time) map[netip.Prefix]bool {
-	all := map[netip.Prefix]bool{}
-	for _, s := range ctl.opts.History.Exemptions(now) {
-		if !s.SubmissionOnly || ctl.group.scope == bpf.ScopeSubmission {
-			all[sourceOf(s.Prefix.Addr())] = true
+	exempt := map[netip.Prefix]bool{}
+	for _, exemption := range ctl.opts.History.Exemptions(now) {
+		if !exemption.SubmissionOnly || ctl.group.scope == bpf.ScopeSubmission {
+			exempt[sourceOf(exemption.Prefix.Addr())] = true
 		}
 	}
-	return all
+	return exempt
 }
 
+// appendExempt appends the first address of each exempt source to list.
 func appendExempt(list []netip.Addr, exempt map[netip.Prefix]bool) []netip.Addr {
 	for p := range exempt {
 		list = append(list, p.Addr())
@@ -82,8 +90,10 @@ func appendExempt(list []netip.Addr, exempt map[netip.Prefix]bool) []netip.Addr 
 }
 
 // classify returns how an address is treated during a flood. It takes an address rather than a prefix, because an
-// allowlist entry may cover only part of an IPv6 /64. A sender that only other cluster nodes know has the sessions
-// of an unknown client, because those nodes may report false data.
+// allowlist entry may cover only part of an IPv6 /64.
+//
+// A sender that only other cluster nodes know is classed as an unknown client, because those nodes may report false
+// data. Its SYNs are not delayed, but its sessions are closed if they stall.
 func (ctl *controller) classify(addr netip.Addr) clientClass {
 	addr = addr.Unmap()
 	now := time.Now()

@@ -17,7 +17,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// This file finds out from DNS whether an unknown client looks like a mail server.
+// This file finds out from DNS whether an unknown client looks like a mail server. It looks up the client's PTR name,
+// confirms that the name resolves back to the client (FCrDNS), and queries the DNSBLs and DNSWLs.
 //
 // A spoofed SYN can start a lookup, so the queries are limited where they are sent. They have their own resolver
 // client, so that they cannot use up the query slots of the rest of the agent, or make it consider a server
@@ -53,7 +54,7 @@ type nameKind uint8
 const (
 	unknownName  nameKind = iota // the lookup has not succeeded
 	noServerName                 // the client has no name, an unconfirmed one, or a generic one
-	serverName
+	serverName                   // the client has a confirmed name such as mail.example.org
 )
 
 // An identity is what DNS says about a client.
@@ -80,13 +81,14 @@ type lookups struct {
 	cache   map[netip.Addr]cachedIdentity
 }
 
-// newLookups returns lookups that use a resolver with the given options. After an error, the result finds no names.
+// newLookups returns lookups that use a resolver with the given options. The result is usable even if there is an
+// error, but it then starts no lookups.
 func newLookups(o resolve.Options, lists *dnslist.Engine) (l *lookups, err error) {
 	l = &lookups{lists: lists, queries: rate.NewLimiter(queryRate, queryBurst)}
 
 	o.TotalTimeout = 2 * o.Timeout // leaves time for a second server
 	o.Concurrency = maxLookups
-	o.CacheBytes = 1 << 16 // the results are cached here
+	o.CacheBytes = 1 << 16 // small, because l.cache holds the results
 	o.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
 		if !l.queries.Allow() { // the resolver opens a socket for each query
 			return nil, errQueryLimit
@@ -115,31 +117,33 @@ func (l *lookups) cached(a netip.Addr) identity {
 
 // get returns what is known about a client. If that is outdated and the limits allow it, get also starts a lookup,
 // which passes its results to onResult unless that is nil. A part of the limits is reserved for urgent lookups.
-func (l *lookups) get(ctx context.Context, a netip.Addr, urgent bool, onResult func(identity)) identity {
+func (l *lookups) get(ctx context.Context, addr netip.Addr, urgent bool, onResult func(identity)) identity {
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	cached := l.cache[a]
+	cached := l.cache[addr]
 	if now.Before(cached.expiresAt) || !l.canStartLocked(urgent) {
 		return cached.identity
 	}
 
 	l.running++
-	l.storeLocked(a, cached.identity, now.Add(lookupRetryDelay)) // prevents a second lookup
-	l.wg.Go(func() { l.lookUp(ctx, a, onResult) })
+	l.storeLocked(addr, cached.identity, now.Add(lookupRetryDelay)) // prevents a second lookup
+	l.wg.Go(func() { l.lookUp(ctx, addr, onResult) })
 	return cached.identity
 }
 
+// canStartLocked reports whether the limits allow another lookup. An ordinary one leaves a quarter of the slots and
+// half of the query burst for urgent ones.
 func (l *lookups) canStartLocked(urgent bool) bool {
-	// Running lookups keep enough queries to finish.
+	// Even an urgent lookup leaves the two queries that each running one may need to finish.
 	slots := maxLookups
-	reserve := 2 * maxLookups
+	reservedQueries := 2 * maxLookups
 	if !urgent {
 		slots = maxLookups * 3 / 4
-		reserve = queryBurst / 2
+		reservedQueries = queryBurst / 2
 	}
-	return l.resolver != nil && l.running < slots && l.queries.Tokens() > float64(reserve)
+	return l.resolver != nil && l.running < slots && l.queries.Tokens() > float64(reservedQueries)
 }
 
 // lookUp looks up a client's name and then its listings. It reports each result at once, so that a slow list does not
@@ -160,6 +164,7 @@ func (l *lookups) lookUp(ctx context.Context, addr netip.Addr, onResult func(ide
 
 	id := l.lookUpName(ctx, addr)
 	report(id)
+
 	l.mu.Lock()
 	l.running-- // the lists have their own limits
 	l.mu.Unlock()
@@ -170,7 +175,8 @@ func (l *lookups) lookUp(ctx context.Context, addr netip.Addr, onResult func(ide
 	}
 }
 
-// lookUpName checks FCrDNS with at most two lookups: it confirms only the first name that looks like a mail server's.
+// lookUpName finds out whether addr has a confirmed mail server's name. To limit the queries to two, it confirms only
+// the first PTR name that looks like a mail server's.
 func (l *lookups) lookUpName(ctx context.Context, addr netip.Addr) identity {
 	names, _, _, err := l.resolver.LookupPTR(ctx, addr, maxPTRNames)
 	if err != nil {
@@ -181,6 +187,7 @@ func (l *lookups) lookUpName(ctx context.Context, addr netip.Addr) identity {
 		return identity{name: noServerName}
 	}
 
+	// The name is confirmed if it resolves back to the address.
 	qtype := dns.TypeA
 	if addr.Is6() {
 		qtype = dns.TypeAAAA

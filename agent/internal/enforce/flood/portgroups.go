@@ -15,8 +15,12 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// PortGroups holds one controller for the MX ports and one for the submission ports. Different server processes serve
-// them, so each group has its own limit, and a flood on one group does not delay clients on the other.
+// PortGroups is flood control for the whole mail server. It holds one controller for the MX ports, which is always the
+// first, and one for the submission ports if there are any. Different server processes serve them, so each group has
+// its own limit, and a flood on one group does not delay clients on the other.
+//
+// The controllers share their options and the clients' priorities, so the methods reach those through the first one.
+// A nil PortGroups does nothing.
 type PortGroups []*controller
 
 // A portGroup holds the settings that differ between the MX ports and the submission ports.
@@ -57,7 +61,8 @@ func New(o Options) (groups PortGroups) {
 	return groups
 }
 
-// ObserveEvent records the accepted mail and the logins with which clients pay for their sessions.
+// ObserveEvent records what a log event shows about a client's sessions. An accepted message or a login cancels the
+// debt that the client has for keeping the server waiting.
 func (groups PortGroups) ObserveEvent(e *maillog.Event, now time.Time) {
 	if len(groups) > 0 {
 		groups[0].priorities.debts.observe(e, now)
@@ -100,18 +105,20 @@ func (groups PortGroups) Run(ctx context.Context) {
 
 	priorities := groups[0].priorities
 	defer priorities.lookups.close()
-	var all sync.WaitGroup
-	defer all.Wait()
+	var workers sync.WaitGroup
+	defer workers.Wait()
 
+	// Read the limits and the known senders before the first sample.
 	for _, ctl := range groups {
 		ctl.loadProcessLimit(ctx)
 		ctl.refresh()
 	}
 
-	all.Go(func() { groups.runSampling(ctx) })
-	all.Go(func() { priorities.run(ctx, groups[0].capacity) })
-	all.Go(func() { groups.reloadProcessLimits(ctx) })
+	workers.Go(func() { groups.runSampling(ctx) })
+	workers.Go(func() { priorities.run(ctx, groups[0].capacity) })
+	workers.Go(func() { groups.reloadProcessLimits(ctx) })
 
+	// Meanwhile, remove expired data and keep the known senders up to date.
 	lastRefresh := time.Now()
 	task.Every(ctx, floodRefreshInterval, func(now time.Time) {
 		priorities.expire(now)

@@ -12,14 +12,20 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// This file gives unknown clients a priority, each time that the BPF program drops one of their SYNs:
+// This file gives unknown clients a priority during a flood. Each time that the BPF program drops a client's SYN, the
+// agent ranks the client, and the program applies that priority to the retransmission of the SYN:
 //
 //	highest  it has a mail server's name, a DNSWL lists it, or it has just had mail accepted
-//	high     the same, but its network has debts, or that or its domain has used up its places in the highest priority
+//	high     the same, but its network has debts, or its network or domain has no place left in the highest priority
 //	normal   nothing is known about it
-//	low      it has points for abuse or debts, a DNSBL lists it, or its network has debts
+//	low      it has points for abuse or debts, a DNSBL lists it, or it is otherwise normal and its network has debts
 //
-// A priority is not evidence. It is renewed with each SYN and expires soon after the last, so it follows an unblock.
+// A debt is time for which a client has kept the server waiting without sending mail (see debts.go). Each network and
+// each registered domain has only a few places in the highest priority, so that an attacker with one domain cannot
+// take all of it.
+//
+// A priority adds no points. It is renewed with each SYN and expires soon after the last, so it does not outlast an
+// unblock.
 
 const (
 	// priorityTTL exceeds the time between SYNs in the first half minute of a connection attempt.
@@ -35,12 +41,12 @@ const (
 	maxUrgentWait = 7 * time.Second
 )
 
-// A rank is the priority of a source.
+// A rank is the priority of a source, with the reason for it.
 type rank struct {
 	priority  bpf.Priority
 	reason    string    // a clause that explains the priority
 	owners    [2]string // for the highest priority, the network and the registered domain whose places it takes
-	forPoints bool      // the priority results from the score or from debts, not from DNS
+	isPenalty bool      // the priority results from the score or from debts, not from DNS
 	expiresAt time.Time
 }
 
@@ -94,23 +100,25 @@ func (ps *priorities) run(ctx context.Context, capacity func() int) {
 	}
 }
 
-// handle ranks a client whose SYN was dropped, and again when the results of its lookup arrive.
+// handle ranks a client whose SYN was dropped, and again when the results of its lookup arrive. places is the number of
+// clients that one network or domain may have in the highest priority.
 func (ps *priorities) handle(ctx context.Context, client bpf.WaitingClient, places int) {
 	source := sourceOf(client.Source)
 	if offence := ps.offenceOf(client.Source); offence != "" {
-		ps.set(source, rank{priority: bpf.PriorityLow, reason: offence, forPoints: true}, places, time.Now())
+		ps.set(source, rank{priority: bpf.PriorityLow, reason: offence, isPenalty: true}, places, time.Now())
 		return
 	}
 
-	apply := func(id identity) { ps.set(source, ps.rankOf(source, id), places, time.Now()) }
-	if client.Scope != bpf.ScopeMX { // users connect from the same access networks as bots
-		apply(identity{})
+	setRank := func(id identity) { ps.set(source, ps.rankOf(source, id), places, time.Now()) }
+	if client.Scope != bpf.ScopeMX { // DNS would not help, because users connect from the same networks as bots
+		setRank(identity{})
 		return
 	}
 
+	// Use what is already known for the next SYN. If that is outdated, get starts a lookup and calls setRank again.
 	urgent := client.Waited > 0 && client.Waited <= maxUrgentWait
-	apply(ps.lookups.cached(client.Source))
-	ps.lookups.get(ctx, client.Source, urgent, apply)
+	setRank(ps.lookups.cached(client.Source))
+	ps.lookups.get(ctx, client.Source, urgent, setRank)
 }
 
 // offenceOf describes the abuse for which a client has the lowest priority. It returns "" if there is none.
@@ -120,18 +128,20 @@ func (ps *priorities) offenceOf(a netip.Addr) string {
 	}
 
 	standing := ps.opts.History.Standing(a, time.Now())
-	// A client that has just received exactly that many points has lost a little to decay.
+	// Allow for one point of decay, so that a client that has just received exactly lowPriorityPoints counts.
 	if standing.Evidence.Score < lowPriorityPoints-1 {
 		return ""
 	}
 	return control.Offence(standing.Cause, standing.Evidence.Reason())
 }
 
-// rankOf returns the rank of a source without offences, regardless of free places.
+// rankOf returns the rank of a source without offences, given what DNS shows about it. It ignores the limit on places.
 func (ps *priorities) rankOf(source netip.Prefix, id identity) rank {
 	network := networkOf(source)
 	isNetworkInDebt := ps.debts.of(network).debt >= networkDebtLimit
 	r := rank{priority: bpf.PriorityHighest, owners: [2]string{network.String()}}
+
+	// A mail server's name, a DNSWL listing or a recent payment qualifies the source for the highest priority.
 	switch {
 	case id.listPoints > 0:
 		return rank{priority: bpf.PriorityLow, reason: "it is listed on a DNSBL"}
@@ -144,7 +154,7 @@ func (ps *priorities) rankOf(source netip.Prefix, id identity) rank {
 		r.reason = "it has just had mail accepted or logged in"
 	case isNetworkInDebt:
 		reason := "its network " + network.String() + " has kept the server waiting without sending mail"
-		return rank{priority: bpf.PriorityLow, reason: reason, forPoints: true}
+		return rank{priority: bpf.PriorityLow, reason: reason, isPenalty: true}
 	default:
 		return rank{priority: bpf.PriorityNormal}
 	}
@@ -166,20 +176,22 @@ func networkOf(source netip.Prefix) netip.Prefix {
 	return netip.PrefixFrom(source.Addr(), 48).Masked()
 }
 
-// set replaces the rank of a prefix. It lowers the highest priority if an owner has already used the given number of
-// places.
+// set replaces the rank of a source, here and in the BPF map. It lowers the highest priority to high if the source's
+// network or domain has already used the given number of places.
 func (ps *priorities) set(source netip.Prefix, r rank, places int, now time.Time) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 
 	if r.priority == bpf.PriorityNormal {
-		// A rank from DNS stays, because it may belong to another address in the same IPv6 /64.
-		if ps.ranks[source].forPoints {
+		// The normal priority is not stored. It ends a penalty, but a rank from DNS stays, because that may belong to
+		// another address in the same IPv6 /64.
+		if ps.ranks[source].isPenalty {
 			ps.removeLocked(source, now)
 		}
 		return
 	}
 
+	// Free the source's own places first, so that renewing a rank does not need a second one.
 	ps.countPlacesLocked(ps.ranks[source], -1)
 	usedPlaces := max(ps.usedPlaces[r.owners[0]], ps.usedPlaces[r.owners[1]])
 	if r.priority == bpf.PriorityHighest && usedPlaces >= places {
@@ -205,6 +217,7 @@ func (ps *priorities) removeLocked(p netip.Prefix, now time.Time) {
 	}
 }
 
+// countPlacesLocked adds change to the used places of the network and the domain of a rank.
 func (ps *priorities) countPlacesLocked(r rank, change int) {
 	for _, owner := range r.owners {
 		ps.usedPlaces[owner] += change
@@ -232,15 +245,6 @@ func (ps *priorities) expire(now time.Time) {
 			ps.removeLocked(p, now)
 		}
 	}
-}
-
-// currentPriority returns the priority of a session's client. Unlike the priority with which it was admitted, it
-// includes a mail server's name that was found later.
-func (s *session) currentPriority() bpf.Priority {
-	if s.name == serverName && s.priority == bpf.PriorityNormal {
-		return bpf.PriorityHigh
-	}
-	return s.priority
 }
 
 // of returns the rank that the BPF program applies to a source.

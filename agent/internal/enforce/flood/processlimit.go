@@ -9,14 +9,17 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// This file handles mail servers that accept every connection immediately and reject clients when they are full: Exim,
-// Sendmail and postscreen. With these servers, a known sender cannot wait in the accept queue for a free process. They
-// therefore count as full shortly before they reach their process limit.
+// This file reads the mail server's process limit, and decides whether the server has reached it.
+//
+// A full Postfix leaves new connections in its accept queue. Exim, Sendmail and postscreen instead accept every
+// connection immediately, and reject the excess (mtaconf.ProcessLimit.RejectsExcess). With them, a known sender cannot
+// wait for a free process, so they count as full shortly before they reach their limit.
 
 const nearlyFullFraction = 0.9 // fraction of the process limit at which the server counts as full
 
-// loadProcessLimit reads from the mail server's configuration how many clients it serves at once. If that fails, a
-// limit that was read earlier stays in use. It can take seconds, so the sampling loop only applies the result.
+// loadProcessLimit reads from the mail server's configuration how many clients it serves at once, and stores that in
+// latestLimit. If it fails, a limit that was read earlier stays in use. It can take seconds, so it does not run in the
+// sampling loop, which picks up the result with applyProcessLimit.
 func (ctl *controller) loadProcessLimit(ctx context.Context) {
 	limit, err := mtaconf.QueryProcessLimit(ctx, ctl.group.ports, ctl.opts.Containers.MTA())
 	if limit.Limit == 0 {
@@ -31,6 +34,7 @@ func (ctl *controller) loadProcessLimit(ctx context.Context) {
 	case err != nil:
 		ctl.opts.Log.Info("cannot get the mail server's process limit; estimating it from traffic", "error", err)
 	case previous != nil && *previous != limit:
+		// Log the change only when the new limit is stored.
 		defer ctl.opts.Log.Info("the limits of "+ctl.group.name+" have changed",
 			"process_limit", limit.Limit, "greet_wait", limit.GreetWait)
 	}
@@ -89,8 +93,9 @@ func (ctl *controller) mayBeFull() bool {
 	return upperBound >= nearlyFullFraction*float64(ctl.processLimit.Limit)
 }
 
-// listSessions returns the sessions on the controller's ports. If the mail server has one process limit for all ports,
-// it also lowers Detector.ProcessLimit by the number of sessions on the remaining ports.
+// listSessions returns the sessions on the controller's ports. For a server that rejects excess clients, it also
+// updates lastSnapshot. If that server has one process limit for all ports, it lowers Detector.ProcessLimit by the
+// number of sessions on the other ports.
 func (ctl *controller) listSessions() ([]sessions.Session, error) {
 	namespaces := ctl.opts.Containers.Sessions()
 	if !ctl.processLimit.RejectsExcess {
@@ -108,18 +113,18 @@ func (ctl *controller) listSessions() ([]sessions.Session, error) {
 	}
 
 	ctl.lastSnapshot = sessionSnapshot{sessions: len(all), passiveOpens: opened}
-	here := slices.DeleteFunc(slices.Clone(all), func(s sessions.Session) bool {
+	onOwnPorts := slices.DeleteFunc(slices.Clone(all), func(s sessions.Session) bool {
 		return !slices.Contains(ctl.group.ports, s.Port)
 	})
-	elsewhere := len(all) - len(here)
-	ctl.detector.ProcessLimit = max(1, ctl.processLimit.Limit-elsewhere)
-	return here, nil
+	onOtherPorts := len(all) - len(onOwnPorts)
+	ctl.detector.ProcessLimit = max(1, ctl.processLimit.Limit-onOtherPorts)
+	return onOwnPorts, nil
 }
 
 // isFull reports whether the mail server is rejecting or queueing clients for lack of capacity, or soon will.
 func (ctl *controller) isFull(sample Sample) bool {
 	limit := ctl.detector.ProcessLimit
-	if limit == 0 { // a server with room would have started a process by now
+	if limit == 0 { // the limit is unknown, but a server with room would not leave a client queued that long
 		return sample.Accepted >= minSignificantSessions && sample.LongestQueueTime >= sessionPlateauDuration
 	}
 

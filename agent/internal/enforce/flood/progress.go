@@ -13,17 +13,24 @@ import (
 //
 // A session has an allowance of time. The allowance shrinks while the server waits for the client, and grows with the
 // data that the client sends. Commands are short, so they add next to nothing, whereas a message adds more than its
-// transfer takes. An accepted message or a login renews it. A session whose allowance is used up has stalled.
+// transfer takes. A payment, which is an accepted message or a login, renews it. A session whose allowance is used up
+// has stalled. For example:
+//
+//	the server sends its greeting           3 s are left
+//	the client sends EHLO after a second    7 s are left, because its first data adds 5 s
+//	the client sends nothing more           the session stalls 7 s later
 
 const (
-	firstCommandAllowance = 3 * time.Second // a mail server replies to the greeting at once
+	firstCommandAllowance = 3 * time.Second // a sending server answers the greeting at once
 	// dialogueAllowance is added with the client's first data. It covers the round trips of a distant client, and a
 	// pause for a DNS lookup.
 	dialogueAllowance = 5 * time.Second
 	// minDataRate is the number of bytes that add a second, which is less than a telephone modem transfers.
 	minDataRate = 2000
-	// slowDataRate is the default of Postfix's smtpd_min_data_rate.
+	// slowDataRate is the rate in bytes per second of the slowest legitimate transfer. It is the default of Postfix's
+	// smtpd_min_data_rate.
 	slowDataRate = 500
+
 	maxAllowance = 30 * time.Second
 
 	// unclearSlowdown is how many times longer the allowance lasts while it is unclear whose turn it is.
@@ -34,19 +41,19 @@ const (
 	implicitTLSPort = 465 // the client sends first (RFC 8314)
 )
 
-// A turn tells which side of a session the other is waiting for.
+// A turn tells which side of a session must send next.
 type turn uint8
 
 const (
-	serverTurn turn = iota
-	clientTurn
+	serverTurn turn = iota // the client waits for the server
+	clientTurn             // the server waits for the client
 	unclearTurn
 )
 
-// interpret determines whose turn it is in a session, and whether postscreen is screening it. If the state of the
-// server's process is unknown, it relies on which side sent data last. greetWait is postscreen's greet wait, or 0.
+// interpret sets the fields process, screened and turn of a session. If the state of the server's process is unknown,
+// it relies on which side sent data last. greetWait is postscreen's greet wait, or 0.
 func (s *session) interpret(process bpf.ProcessState, greetWait time.Duration) {
-	// postscreen uses epoll, and sends the first line of the greeting before the wait.
+	// postscreen uses epoll, so its process state is unknown. It sends the first line of the greeting before the wait.
 	mayBeScreened := greetWait > 0 && s.Accepted && process == bpf.ProcessUnknown && s.SentSegments <= 1
 	s.screened = mayBeScreened && s.SinceLastReply <= greetWait+time.Second
 	s.process = process
@@ -54,13 +61,13 @@ func (s *session) interpret(process bpf.ProcessState, greetWait time.Duration) {
 	switch {
 	case !s.Accepted || s.screened || process == bpf.ProcessBusy:
 		s.turn = serverTurn
-	case !s.HasSentData && s.Port != implicitTLSPort:
+	case !s.HasSentData && s.Port != implicitTLSPort: // the server has not sent its greeting
 		s.turn = unclearTurn // the server may be testing for pregreet, as with Sendmail's greet_pause
 	case process == bpf.ProcessWaiting: // also with unread data, because urgent data does not wake the process
 		s.turn = clientTurn
 	case s.HasUnreadData:
 		s.turn = serverTurn
-	case mayBeScreened || s.IdleTime == 0:
+	case mayBeScreened || s.IdleTime == 0: // an IdleTime of 0 means that the client sent data last
 		s.turn = unclearTurn // the server may be slow, or may be waiting for the rest of a command
 	default:
 		s.turn = clientTurn
@@ -69,22 +76,25 @@ func (s *session) interpret(process bpf.ProcessState, greetWait time.Duration) {
 
 // progress holds what is remembered about a session from one sample to the next.
 type progress struct {
-	openedAt            time.Time // first sample of the connection; see evictionTime
+	// openedAt is the first sample of the connection. firstSeen is later if the connection has outlived an eviction;
+	// see evictionTime.
+	openedAt            time.Time
 	firstSeen, lastSeen time.Time
-	priority            bpf.Priority // priority of the client when the session was first seen
-	allowance           time.Duration
+	priority            bpf.Priority  // priority of the client when the session was first seen
+	allowance           time.Duration // negative once it is used up
 	waited              time.Duration // total time for which the server has waited for the client
 	received            uint64        // bytes that have been added to the allowance
 
 	renewedAt         time.Time // the payment that has last renewed the allowance
-	receivedAtRenewal uint64
-	mostSessions      int  // the most sessions that the client has held at a time
-	isEvicted         bool // flood control has closed the session, or charges it as if it had
+	receivedAtRenewal uint64    // value of received at that time
+	mostSessions      int       // the most sessions that the client has held at a time
+	isEvicted         bool      // flood control has closed the session, or charges it as if it had
 }
 
 // isStalled reports whether the session has used up its allowance, and is not waiting for the server.
 func (s *session) isStalled() bool { return s.allowance < 0 && s.turn != serverTurn }
 
+// transferTime returns how long a client may take to send the given number of bytes.
 func transferTime(bytes uint64) time.Duration {
 	return time.Duration(bytes) * (time.Second / minDataRate)
 }
@@ -96,13 +106,14 @@ func (s *session) wasted() time.Duration { return max(0, s.waited-transferTime(s
 // once it has got past EHLO, the two seconds for which Postfix caches a connection.
 func (s *session) dialogueTime() time.Duration {
 	const roundTrip = 500 * time.Millisecond
-	if s.SentSegments > 2 {
+	if s.SentSegments > 2 { // more than the greeting and the reply to EHLO
 		return 4*roundTrip + 2*time.Second
 	}
 	return time.Duration(s.SentSegments) * roundTrip
 }
 
-// isTransferring reports whether the client may be sending a large message on a slow line.
+// isTransferring reports whether the client may be sending a large message on a slow line. A client without a mail
+// server's name must send twice as fast.
 func (s *session) isTransferring() bool {
 	rate := float64(slowDataRate)
 	if s.name == noServerName {
@@ -121,7 +132,7 @@ func (s *session) isClientAtFault() bool {
 }
 
 const (
-	// An ended session is kept for recentTime, to predict how the open ones will end.
+	// An ended session is kept for recentTime, to predict whether the open ones will bring mail.
 	recentTime = 10 * time.Second
 	// A session that is still open evictionTime after its eviction counts as a new one, so that its client is blocked
 	// even if the kernel cannot close connections.
@@ -135,11 +146,12 @@ type progressTracker struct {
 	ended, settled []*session               // accepted sessions of unknown clients, before and after logDelay
 }
 
-// update sets the progress of the sessions in a sample, and counts them there. It calls priorityOf for new sessions.
+// update attaches its progress to each session of a new sample, and advances it. It counts the sessions of unknown
+// clients in sample.Held, and moves those that are gone to t.ended. It calls priorityOf for new sessions.
 func (t *progressTracker) update(
 	list []*session, sample *Sample, now time.Time, d *debts, priorityOf func(netip.Prefix) bpf.Priority,
 ) {
-	held := countBySource(list)
+	sessionCount := countBySource(list)
 	current := make(map[sessions.ID]*session, len(list))
 	for _, s := range list {
 		previous := t.open[s.ID]
@@ -148,6 +160,7 @@ func (t *progressTracker) update(
 
 		switch {
 		case previous == nil, previous.isEvicted && now.Sub(previous.lastSeen) >= evictionTime:
+			// The session is new, or counts as new. So far, only its current silence is known.
 			s.progress = &progress{
 				openedAt:  now,
 				firstSeen: now,
@@ -159,6 +172,7 @@ func (t *progressTracker) update(
 			}
 			s.advance(s.silence(), paidAt, now)
 		case previous.isEvicted:
+			// The session is being closed, so its state no longer changes.
 			s.progress = previous.progress
 			current[s.ID] = previous
 		default:
@@ -167,12 +181,13 @@ func (t *progressTracker) update(
 			s.advance(elapsed, paidAt, now)
 		}
 
-		s.mostSessions = max(s.mostSessions, held[s.source])
+		s.mostSessions = max(s.mostSessions, sessionCount[s.source])
 		if s.class == unknownClient {
 			sample.Held[s.priority]++
 		}
 	}
 
+	// A session has ended if it is gone, or if it has just been counted as a new one.
 	for id, s := range t.open {
 		hasEnded := current[id] == nil || current[id].progress != s.progress
 		if hasEnded && s.Accepted && s.class == unknownClient {
@@ -183,21 +198,22 @@ func (t *progressTracker) update(
 	t.open = current
 }
 
-// settle returns the ended sessions whose result the log has just had time to show.
-func (t *progressTracker) settle(now time.Time) (due []*session) {
+// settle returns the sessions that ended at least logDelay ago, so that the log has had time to show whether they
+// brought mail. It moves them from t.ended to t.settled, and so returns each session once.
+func (t *progressTracker) settle(now time.Time) (newlySettled []*session) {
 	var pending []*session
 	for _, s := range t.ended {
 		if now.Sub(s.lastSeen) < logDelay {
 			pending = append(pending, s)
 		} else {
-			due = append(due, s)
+			newlySettled = append(newlySettled, s)
 		}
 	}
 	t.ended = pending
 
-	t.settled = append(t.settled, due...)
+	t.settled = append(t.settled, newlySettled...)
 	t.settled = slices.DeleteFunc(t.settled, func(s *session) bool { return now.Sub(s.lastSeen) > recentTime })
-	return due
+	return newlySettled
 }
 
 // advance credits the client's data and payment since the last sample, and charges the elapsed time.
@@ -211,13 +227,15 @@ func (s *session) advance(elapsed time.Duration, paidAt, now time.Time) {
 		s.received = s.BytesReceived
 	}
 
-	// The log does not tell which session has paid, so it renews all that have sent something since the last time.
+	// The log does not show which session of a client has paid. A payment therefore renews each session that has sent
+	// data since its last renewal.
 	if paidAt.After(s.renewedAt) && s.received > s.receivedAtRenewal {
 		s.allowance = max(s.allowance, firstCommandAllowance+dialogueAllowance)
 		s.renewedAt = paidAt
 		s.receivedAtRenewal = s.received
 	}
 
+	// Charge only the time in which the server may have been waiting for the client.
 	switch s.turn {
 	case serverTurn:
 		return

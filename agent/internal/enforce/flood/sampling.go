@@ -9,7 +9,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
-// This file decides when the mail server's sessions are sampled.
+// This file decides when the mail server's sessions are sampled, that is, listed and checked for signs of a flood.
+// An idle server is sampled once a second. A busy log or a sign of a flood shortens that to 100 or 200 ms.
 
 // minActivityLines is the number of log lines since the last sample that brings the next one forward. The mail server
 // logs a line for each client, and an overload takes at least this many sessions.
@@ -26,13 +27,15 @@ func (groups PortGroups) ObserveLines(n int) {
 	}
 }
 
-// A sampleSchedule holds the time of a port group's next sample. Idle samples are taken on the ticks that the agent's
-// periodic work shares. The others are evenly spaced, because the Detector compares consecutive samples.
+// A sampleSchedule holds the time of a port group's next sample. While the server is idle, samples are taken on the
+// ticks that all periodic work of the agent shares, which saves wake-ups. Otherwise they are evenly spaced, because the
+// Detector compares consecutive samples.
 type sampleSchedule struct {
 	last, next time.Time
 	idle       bool // the last sample showed no sign of a flood
 }
 
+// recordSample schedules the sample that follows the one taken now.
 func (s *sampleSchedule) recordSample(now time.Time, interval time.Duration, idle bool) {
 	*s = sampleSchedule{last: now, next: now.Add(interval), idle: idle}
 	if idle {
@@ -40,7 +43,7 @@ func (s *sampleSchedule) recordSample(now time.Time, interval time.Duration, idl
 	}
 }
 
-// advance brings the next sample forward to at most SuspectedFloodInterval after the last one.
+// advance brings an idle schedule's next sample forward to at most SuspectedFloodInterval after the last one.
 func (s *sampleSchedule) advance() {
 	if s.idle {
 		s.next = task.TickAfter(s.last, SuspectedFloodInterval)
@@ -81,8 +84,8 @@ func (groups PortGroups) sampleDue(ctx context.Context, now time.Time, queues ac
 		if !now.Before(ctl.schedule.next) {
 			ctl.linesSinceSample.Store(0)
 			ctl.applyProcessLimit()
-			again, idle := ctl.poll(ctx, now, queues)
-			ctl.schedule.recordSample(now, again, idle)
+			delay, idle := ctl.poll(ctx, now, queues)
+			ctl.schedule.recordSample(now, delay, idle)
 		}
 		if ctl.schedule.next.Before(next) {
 			next = ctl.schedule.next

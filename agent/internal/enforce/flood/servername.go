@@ -11,10 +11,21 @@ import (
 	"golang.org/x/net/publicsuffix"
 )
 
+// This file tells the PTR name of a mail server from one that a provider has generated for a customer's address. For
+// 198.51.100.7:
+//
+//	mail.example.org                  a mail server, because it has a mail word
+//	dsl7.example.net                  generic, because it has a pool word
+//	host-198-51-100-7.example.net     generic, because it contains the address
+//	vm1234567.example.net             generic, because it begins with a serial number
+//	athena.example.org                a mail server, because an administrator has probably chosen the name
+
 var (
-	// mailWord anchors the short words, because they also occur inside unrelated ones such as "south".
+	// mailWord matches the words that mail servers have in their names. The short ones must stand alone, because they
+	// also occur inside unrelated words such as "south".
 	mailWord = regexp.MustCompile(`mail|smtp|relay|sender|sendgrid|mta(\b|\d)|\b(mx|out|mxout|outbound)(\b|\d)`)
-	// poolWord allows only digits next to the word, so that it does not match inside a random label.
+	// poolWord matches the words that providers use for their address pools. It allows only digits next to the word,
+	// so that it does not match inside a random label.
 	poolWord = regexp.MustCompile(`\b\d*(dyn|dynamic|static|dhcp|pool|ppp|pppoe|dial|dialup|[avx]?dsl|cable|catv|` +
 		`ftt[bhx]|broadband|cpe|nat|cgnat|access|res|cust|customers?|clients?|users?)\d*\b`)
 	// serialLabel matches a first label such as vm1234567 or vps-0a1b2c3d. Shared hosting servers, which do send
@@ -32,11 +43,12 @@ var (
 // worse error. The owner of the PTR record can choose a name that passes.
 func isMailServerName(name string, addr netip.Addr) bool {
 	domain := registeredDomain(name)
-	if name == domain {
+	if name == domain { // a bare domain such as example.org, or a single label such as localhost
 		return strings.Contains(name, ".")
 	}
 
-	// Large senders also put the address into their names, so a mail word overrides the other tests.
+	// Large senders also put the address into their names, so a mail word overrides the other tests. It may be anywhere
+	// but in the public suffix.
 	_, suffix, _ := strings.Cut(domain, ".")
 	if mailWord.MatchString(strings.TrimSuffix(name, suffix)) {
 		return true
@@ -66,7 +78,8 @@ func containsIPv4(name string, ip [4]byte) bool {
 		return true
 	}
 
-	// Enclosing each number in brackets makes the comparison ignore padding and match only whole numbers.
+	// Enclosing each number in brackets makes the comparison ignore padding and match only whole numbers. For example,
+	// "host-198-051-100-007.example.net" becomes "host<198><51><100><7>example.net".
 	bracketed := paddedNumber.ReplaceAllString(name, "<$1>")
 	return containsAny(bracketed, []string{
 		fmt.Sprintf("<%d><%d>", c, d),
@@ -97,19 +110,19 @@ func containsAny(s string, substrings []string) bool {
 	return slices.ContainsFunc(substrings, func(sub string) bool { return strings.Contains(s, sub) })
 }
 
-// registeredDomain returns the ICANN public suffix of name plus one label, or name itself if it has no such label. It
-// ignores private suffixes such as duckdns.org, so that free subdomains all count as one domain. A top-level domain
-// that is not in the list counts as a public suffix.
+// registeredDomain returns the ICANN public suffix of name plus one label, such as example.org for mail.example.org. It
+// returns name itself if that has no such label. It ignores private suffixes such as duckdns.org, so that free
+// subdomains all count as one domain. A top-level domain that is not in the list counts as a public suffix.
 func registeredDomain(name string) string {
-	suffix, icann := publicsuffix.PublicSuffix(name)
-	for !icann && strings.Contains(suffix, ".") {
+	suffix, isICANN := publicsuffix.PublicSuffix(name)
+	for !isICANN && strings.Contains(suffix, ".") {
 		_, parent, _ := strings.Cut(suffix, ".")
-		suffix, icann = publicsuffix.PublicSuffix(parent)
+		suffix, isICANN = publicsuffix.PublicSuffix(parent)
 	}
 
-	prefix, ok := strings.CutSuffix(name, "."+suffix)
+	beforeSuffix, ok := strings.CutSuffix(name, "."+suffix)
 	if !ok {
 		return name
 	}
-	return name[strings.LastIndexByte(prefix, '.')+1:]
+	return name[strings.LastIndexByte(beforeSuffix, '.')+1:]
 }

@@ -2,28 +2,43 @@ package flood
 
 import (
 	"net/netip"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// A session is a connection to the mail server in one sample.
+// A session is a connection to the mail server in one sample. It adds what flood control has found out to the kernel's
+// data. Only its progress is carried over to the next sample.
 type session struct {
 	sessions.Session
-	source   netip.Prefix
-	class    clientClass
-	process  bpf.ProcessState
-	turn     turn
-	screened bool // the client is in postscreen's greet wait
-	name     nameKind
-	*progress
+	source    netip.Prefix // the client's IPv4 address or IPv6 /64
+	class     clientClass
+	process   bpf.ProcessState // what the server's process is doing
+	turn      turn             // which side must send next
+	screened  bool             // the client is in postscreen's greet wait
+	name      nameKind         // whether the client has a mail server's name, if it has been looked up
+	*progress                  // set by progressTracker.update
 }
 
-// sampleSessions summarizes the sessions, and returns those that occupy the mail server.
+// silence returns the time since either side last sent data.
+func (s *session) silence() time.Duration { return min(s.SinceLastReply, s.SinceReceived) }
+
+// currentPriority returns the priority of a session's client. Unlike the priority with which it was admitted, it
+// includes a mail server's name that was found later.
+func (s *session) currentPriority() bpf.Priority {
+	if s.name == serverName && s.priority == bpf.PriorityNormal {
+		return bpf.PriorityHigh
+	}
+	return s.priority
+}
+
+// sampleSessions returns the sessions that occupy the mail server, and a Sample that counts them. It also copies the
+// counts to the status.
 func (ctl *controller) sampleSessions(all []sessions.Session) (sample Sample, list []*session) {
 	for i := range all {
 		s := &session{Session: all[i], source: sourceOf(all[i].Peer.Addr())}
-		if ctl.opts.Ports.IsExempt(s.Local) {
+		if ctl.opts.Ports.IsExempt(s.Local) { // the config excludes this address of the host from protection
 			continue
 		}
 		if ctl.opts.IsResponding(s.Peer.Addr()) {
@@ -84,7 +99,7 @@ func countBySource(list []*session) map[netip.Prefix]int {
 // evict starts to close the given sessions, except for exempt ones, and returns those that it closes.
 func (ctl *controller) evict(list []*session) (closed []*session) {
 	for _, s := range list {
-		// sampleSessions does not see the public address of a container.
+		// Check the exemption again, because sampleSessions does not see the public address of a container.
 		if len(ctl.opts.Ports.Exempt) > 0 && ctl.opts.Ports.IsExempt(s.PublicAddr()) {
 			continue
 		}

@@ -37,8 +37,8 @@ func (ctl *controller) addStatus(to *control.Status, warnings map[string]string)
 	}
 }
 
-// explainDelay describes how the flood affects an address, as a phrase such as "is delayed until ...". It returns ""
-// if the address is not affected.
+// explainDelay describes how the flood affects an address, or returns "" if it does not. The result follows the address
+// in a sentence, as in "may be delayed: the submission service has been flooded by unknown clients since 14:05".
 func (ctl *controller) explainDelay(addr netip.Addr) string {
 	now := time.Now()
 	state := ctl.currentState()
@@ -48,24 +48,24 @@ func (ctl *controller) explainDelay(addr netip.Addr) string {
 
 	since := control.FormatClock(state.FloodStart, now)
 	flooded := ctl.group.name + " has been flooded by unknown clients since " + since
-	r := ctl.priorities.explain(addr)
+	rank := ctl.priorities.explain(addr)
 	switch {
-	case state.Limits[r.priority].Share == 1 && state.Limits[bpf.PriorityNormal].Share == 1:
+	case state.Limits[rank.priority].Share == fullShare && state.Limits[bpf.PriorityNormal].Share == fullShare:
 		return ""
-	case r.priority == bpf.PriorityLow:
-		return fmt.Sprintf("is delayed and admitted last, because %s; %s", r.reason, flooded)
+	case rank.priority == bpf.PriorityLow:
+		return fmt.Sprintf("is delayed and admitted last, because %s; %s", rank.reason, flooded)
 	case ctl.group.scope == bpf.ScopeSubmission:
 		return "may be delayed: " + flooded
-	case r.priority < bpf.PriorityNormal:
-		return fmt.Sprintf("may be delayed: %s; it is admitted before most of them, because %s", flooded, r.reason)
+	case rank.priority < bpf.PriorityNormal: // higher priorities have smaller values
+		return fmt.Sprintf("may be delayed: %s; it is admitted before most of them, because %s", flooded, rank.reason)
 	}
 	return fmt.Sprintf("may be delayed: %s, and those with a mail server's name are admitted first", flooded)
 }
 
-// Describe explains the limits.flood setting for `mxshield-agent check`.
-func Describe(read func(string) ([]byte, error)) string {
+// Describe explains the limits.flood setting for `mxshield-agent check`. It reads files with readFile.
+func Describe(readFile func(string) ([]byte, error)) string {
 	text := "when unknown clients overload the mail server, some of them are delayed; known senders are not"
-	setting, err := read("/proc/sys/net/ipv4/tcp_syncookies")
+	setting, err := readFile("/proc/sys/net/ipv4/tcp_syncookies")
 	if err == nil && strings.TrimSpace(string(setting)) == "0" {
 		text += "; set net.ipv4.tcp_syncookies = 1, or spoofed SYNs can fill the mail server's queue"
 	}

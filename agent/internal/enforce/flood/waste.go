@@ -5,11 +5,13 @@ import (
 	"time"
 )
 
-// This file tells a flooded server from a busy one, by the share of its processes that bring no mail.
+// This file tells a flooded server from a busy one. A large mailing fills a server too, but its sessions bring mail.
+// The server is flooded only if most sessions are wasteful: they belong to unknown clients that do not pay for them,
+// that is, have no message accepted and do not log in.
 
 const (
-	// An open session is wasteful once it has kept the server waiting for wastefulWait without paying, or has taken
-	// more than maxDialogueReplies in longDialogue, as in a tarpit.
+	// An open session that is not paid for is wasteful once it has kept the server waiting for wastefulWait. So is one
+	// that has lasted for longDialogue with more than maxDialogueReplies, as when the server tarpits a bot.
 	wastefulWait       = 2 * time.Second
 	longDialogue       = 10 * time.Second
 	maxDialogueReplies = 12
@@ -23,8 +25,10 @@ type usage struct {
 
 func (u usage) isMostlyWasteful() bool { return 2*u.wasteful > float64(u.sessions) }
 
-// isWasteful reports whether an open session has shown that it brings no mail. postscreen's greet wait brings none, and
-// a client whose SYN is delayed does better than one that a full postscreen rejects.
+// isWasteful reports whether an open session has shown that it brings no mail. isPaid is the result of debts.isPaid.
+//
+// A session in postscreen's greet wait is always wasteful unless it is paid for. If such sessions fill postscreen, it
+// is better to delay the SYNs of further clients than to let postscreen reject them.
 func (s *session) isWasteful(isPaid bool) bool {
 	if isPaid {
 		return s.isStalled()
@@ -33,8 +37,8 @@ func (s *session) isWasteful(isPaid bool) bool {
 	return s.screened || s.wasted() >= wastefulWait || isEndless
 }
 
-// usage counts the accepted sessions of a sample. Those that have shown nothing yet are expected to end like the
-// recent ones.
+// usage counts the accepted sessions of a sample. A session that has neither paid nor shown that it is wasteful is
+// expected to end like the recent ones: if 80% of their time was unpaid, it counts as 0.8 wasteful sessions.
 func (t *progressTracker) usage(list []*session, d *debts) (u usage) {
 	unpaidShare := t.unpaidShare(d)
 	for _, s := range list {
@@ -55,10 +59,11 @@ func (t *progressTracker) usage(list []*session, d *debts) (u usage) {
 	return u
 }
 
-// unpaidShare returns the part of the process time of the recently ended sessions that was not paid for.
+// unpaidShare returns the part of the process time of the recently ended sessions that was not paid for. It returns 0
+// if too few of them were unpaid to draw a conclusion.
 func (t *progressTracker) unpaidShare(d *debts) float64 {
 	var total, unpaid time.Duration
-	count := 0
+	unpaidSessions := 0
 	for _, s := range t.open {
 		if s.Accepted && s.turn == serverTurn && s.SentData { // it may be in a slow filter, and pay later
 			total += s.silence()
@@ -66,22 +71,22 @@ func (t *progressTracker) unpaidShare(d *debts) float64 {
 	}
 
 	for _, s := range t.settled {
-		duration := s.lastSeen.Sub(s.firstSeen) + SuspectedFloodInterval
+		duration := s.lastSeen.Sub(s.firstSeen) + SuspectedFloodInterval // one sample covers an interval
 		total += duration
 		if !d.isPaid(s) {
 			unpaid += duration
-			count++
+			unpaidSessions++
 		}
 	}
 
-	if count < minSignificantSessions {
+	if unpaidSessions < minSignificantSessions {
 		return 0
 	}
 	return float64(unpaid) / float64(total)
 }
 
-// isWasted reports whether the clients of this port group waste the server's processes. If all ports share them, that
-// takes most processes of the whole server, and a third of those on this group's ports.
+// isWasted reports whether the clients of this port group waste most of the server's processes. If all ports share the
+// processes, most sessions of the whole server must be wasteful, and a third of those must be on this group's ports.
 func (ctl *controller) isWasted() bool {
 	all := ctl.usage
 	if ctl.processLimit.SharedByAllPorts && ctl.other != nil {
@@ -92,7 +97,8 @@ func (ctl *controller) isWasted() bool {
 }
 
 // isBurstOfNewClients reports whether many different unknown clients have just filled a server that rejects further
-// ones. Delaying those is better for them, so admission control does not wait for the sessions to show their worth.
+// ones. A delay is better for those than a rejection, so admission control starts before the sessions have shown
+// whether they bring mail.
 func (ctl *controller) isBurstOfNewClients(list []*session, now time.Time) bool {
 	sources := map[netip.Prefix]bool{}
 	for _, s := range list {
