@@ -33,6 +33,7 @@ func parseTCPInfo(b []byte) (info unix.TCPInfo) {
 // findAttribute returns the payload of the first netlink attribute of the given kind in b, or nil if there is none.
 func findAttribute(b []byte, kind uint16) []byte {
 	for len(b) >= unix.SizeofRtAttr {
+		// An attribute begins with its size and its kind, of two bytes each. The size includes that header.
 		size := int(binary.NativeEndian.Uint16(b))
 		if size < unix.SizeofRtAttr || size > len(b) {
 			return nil
@@ -40,7 +41,7 @@ func findAttribute(b []byte, kind uint16) []byte {
 		if binary.NativeEndian.Uint16(b[2:])&^unix.NLA_F_NESTED == kind {
 			return b[unix.SizeofRtAttr:size]
 		}
-		padded := (size + 3) &^ 3
+		padded := (size + 3) &^ 3 // the next attribute is aligned to four bytes
 		b = b[min(padded, len(b)):]
 	}
 	return nil

@@ -1,9 +1,12 @@
 // Package sessions lists the mail server's connections with sock_diag(7), and closes them without losing a reply.
 //
 // A Closer closes the sessions of blocked clients, for which the mail server would otherwise keep a process until it
-// times out, and those that flood control selects. It first has the filter drain a session: the client's data is
-// dropped, but its acknowledgements pass. When the server owes no more replies (closing.go), it resets the connection
-// with SOCK_DESTROY.
+// times out, and those that flood control selects. An immediate reset could lose the reply to a message, and the client
+// would then deliver that message again. A session is therefore closed in two steps:
+//
+//  1. The eBPF filter drains the session: it drops the client's data, but passes its acknowledgements, so that the
+//     server's replies still arrive.
+//  2. When the server owes no more replies (see closing.go), the Closer resets the connection with SOCK_DESTROY.
 //
 // Only connections to the protected local ports are closed, never the mail server's outgoing connections. A Set selects
 // the network namespaces that are searched: that of the calling thread, and those of containers.
@@ -29,7 +32,9 @@ import (
 
 // A Filter is the part of bpf.Shield that drains connections.
 type Filter interface {
+	// ActivateDraining switches draining on or off for all connections.
 	ActivateDraining(active bool) error
+	// Drain drops the data of one connection for the time d. A time of 0 ends that.
 	Drain(peer netip.AddrPort, port uint16, d time.Duration) error
 }
 
@@ -48,24 +53,25 @@ type Options struct {
 }
 
 const (
-	// A scan takes milliseconds, so changes cause at most one in each scanInterval. While sessions are being closed,
-	// the SMTP ports are scanned every closingInterval.
+	// A scan lists the sessions and advances those that are being closed. It takes milliseconds, so changes of the
+	// blocks cause at most one in each scanInterval. While sessions are being closed, the SMTP ports are scanned every
+	// closingInterval.
 	scanInterval    = time.Second
 	closingInterval = 100 * time.Millisecond
-	// scansPerChange allows for a handshake that a packet in flight has just completed, and for a scan of a busy socket
-	// table that misses a socket.
+	// Each change causes scansPerChange scans. The first may miss a handshake that a packet in flight is about to
+	// complete, or a socket in a busy socket table.
 	scansPerChange = 2
 )
 
 // A Closer closes sessions. It is safe for concurrent use.
 type Closer struct {
 	opts      Options
-	requested wake.Signal
+	requested wake.Signal // notified when Close has left a session for Run to finish
 
 	mu         sync.Mutex
-	closings   map[ID]*closing
-	maxWaiting int
-	isDraining bool // state of the filter
+	closings   map[ID]*closing // the sessions that are being closed
+	maxWaiting int             // limit on the sessions that wait for a reply other than that to a message
+	isDraining bool            // whether draining is active in the filter
 	status     Status
 }
 
@@ -99,7 +105,8 @@ func (cl *Closer) Status() Status {
 	return cl.status
 }
 
-// Close starts to close a session, whether or not its client is blocked.
+// Close starts to close a session, whether or not its client is blocked. If the session cannot be reset at once, Run
+// completes that.
 func (cl *Closer) Close(s *Session) {
 	c := &closing{Session: *s, isRequested: true}
 	cl.mu.Lock()
@@ -112,7 +119,7 @@ func (cl *Closer) Close(s *Session) {
 	if err := cl.advanceLocked([]Session{*s}, time.Now()); err != nil {
 		cl.recordErrorLocked(err)
 	}
-	if cl.closings[s.ID] != nil {
+	if cl.closings[s.ID] != nil { // it is waiting for a reply
 		cl.requested.Notify()
 	}
 }
@@ -124,36 +131,37 @@ func (cl *Closer) IsClosing(id ID) bool {
 	return cl.closings[id] != nil
 }
 
-// Run closes sessions until ctx is canceled. The filter then goes on draining those that are left.
+// Run closes sessions until ctx is canceled. After that, the filter goes on draining the sessions that are left.
 func (cl *Closer) Run(ctx context.Context) error {
 	cl.mu.Lock()
 	cl.recordErrorLocked(probeDestroy())
 	cl.mu.Unlock()
 
-	var lastFullScan time.Time
-	fullScans := 0
+	var lastFullScan time.Time // a full scan includes the mailbox ports
+	pendingFullScans := 0      // number of full scans that are still due
 	isClosing := false
 	for {
-		var due <-chan time.Time
+		// Wait until there is work. The channel stays nil if no scan is due.
+		var scanDue <-chan time.Time
 		if isClosing {
-			due = time.After(0)
-		} else if fullScans > 0 {
-			due = time.After(scanInterval - time.Since(lastFullScan))
+			scanDue = time.After(0)
+		} else if pendingFullScans > 0 {
+			scanDue = time.After(scanInterval - time.Since(lastFullScan))
 		}
 
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-cl.opts.Changed:
-			fullScans = scansPerChange
+			pendingFullScans = scansPerChange
 		case <-cl.requested:
 			isClosing = true
-		case <-due:
+		case <-scanDue:
 		}
 
-		if fullScans > 0 && time.Since(lastFullScan) >= scanInterval {
+		if pendingFullScans > 0 && time.Since(lastFullScan) >= scanInterval {
 			lastFullScan = time.Now()
-			fullScans--
+			pendingFullScans--
 			isClosing = cl.scan(slices.Concat(cl.opts.SMTPPorts, cl.opts.MailboxPorts))
 		} else if isClosing {
 			isClosing = cl.scan(cl.opts.SMTPPorts)
@@ -165,10 +173,11 @@ func (cl *Closer) Run(ctx context.Context) error {
 	}
 }
 
-// scan checks the sessions on the ports, and reports whether any are being closed.
+// scan starts to close the blocked sessions on the ports, and advances all that are being closed. It reports whether
+// any still are.
 func (cl *Closer) scan(ports []uint16) bool {
-	start := time.Now()
-	// After an error, the list is incomplete.
+	// List the sessions and check their blocks without the lock. After an error, the list is incomplete.
+	scanStart := time.Now()
 	all, err := cl.opts.Namespaces.list(allMembers, stateOpen|stateShutDown, ports)
 	isBlocked := make([]bool, len(all))
 	for i := range all {
@@ -178,6 +187,7 @@ func (cl *Closer) scan(ports []uint16) bool {
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
 
+	// Select the sessions that must still be closed. A dump may contain a socket twice.
 	var selected []Session
 	isSelected := map[ID]bool{}
 	for i, s := range all {
@@ -189,22 +199,24 @@ func (cl *Closer) scan(ports []uint16) bool {
 		if c == nil || isSelected[s.ID] {
 			continue
 		}
-		if isBlocked[i] || c.isStillRequested(&s, start) {
+		if isBlocked[i] || c.isStillRequested(&s, scanStart) {
 			isSelected[s.ID] = true
-			if c.start.Before(start) { // otherwise Close has seen a later state
+			if c.start.Before(scanStart) { // otherwise Close has added it during this scan, with newer data
 				selected = append(selected, s)
 			}
 		}
 	}
 
+	// Forget the others, because they or their blocks have ended. That is certain only if the list is complete.
 	for id, c := range cl.closings {
-		if err == nil && !isSelected[id] && c.start.Before(start) { // the session or its block has ended
+		if err == nil && !isSelected[id] && c.start.Before(scanStart) {
 			cl.forgetLocked(c)
 		}
 	}
 
 	err = errors.Join(err, cl.advanceLocked(selected, time.Now()))
 
+	// The filter needs to drain only while a session is waiting.
 	isClosing := false
 	for _, c := range cl.closings {
 		isClosing = isClosing || !c.isAbandoned
@@ -214,12 +226,13 @@ func (cl *Closer) scan(ports []uint16) bool {
 	return isClosing
 }
 
-// advanceLocked drains the sessions, and resets those that need not or may not wait.
+// advanceLocked takes the next step for sessions that are in cl.closings. It drains those that may be owed a reply, and
+// resets those that need not or may not wait for one. It sorts list.
 func (cl *Closer) advanceLocked(list []Session, now time.Time) (err error) {
-	// The more a client has sent, the more likely it has sent a message, so it is the first to get a place.
+	// Only cl.maxWaiting sessions may wait. Prefer the clients that have sent the most, which may have sent a message.
 	slices.SortStableFunc(list, func(a, b Session) int { return cmp.Compare(b.BytesReceived, a.BytesReceived) })
 
-	var due []*closing
+	var toReset []*closing
 	waiting := 0
 	for i := range list {
 		s := &list[i]
@@ -232,7 +245,7 @@ func (cl *Closer) advanceLocked(list []Session, now time.Time) (err error) {
 		mayOweReply := isServed && s.SentData && slices.Contains(cl.opts.SMTPPorts, s.Port)
 		if !mayOweReply {
 			c.Session = *s
-			due = append(due, c)
+			toReset = append(toReset, c)
 			continue
 		}
 
@@ -240,29 +253,30 @@ func (cl *Closer) advanceLocked(list []Session, now time.Time) (err error) {
 		activateErr := cl.setDrainingLocked(true)
 		err = cmp.Or(err, drainErr, activateErr)
 
-		process, _ := s.ProcessState()
+		process, _ := s.ProcessState() // after an error, the state is unknown
 		need := c.update(s, process, now)
 		switch {
 		case need == needsNothing:
-			due = append(due, c)
-		case s.socket.isShutDown(): // it occupies no process
+			toReset = append(toReset, c)
+		case s.socket.isShutDown(): // it occupies no process, so it waits without counting against the limit
 		case need == needsReply && waiting >= cl.maxWaiting:
-			due = append(due, c)
+			toReset = append(toReset, c)
 		default:
 			waiting++
 		}
 	}
 
-	return errors.Join(err, cl.resetLocked(due))
+	return errors.Join(err, cl.resetLocked(toReset))
 }
 
-// resetLocked resets the sessions. Their processes get an error and their clients a TCP reset.
-func (cl *Closer) resetLocked(list []*closing) (first error) {
+// resetLocked resets the sessions and forgets them. Their processes get an error and their clients a TCP reset. A
+// session that cannot be reset is marked as abandoned. resetLocked returns the first error.
+func (cl *Closer) resetLocked(list []*closing) (firstErr error) {
 	var d destroyer
 	defer d.close()
 
 	for _, c := range list {
-		if c.socket.isShutDown() {
+		if c.socket.isShutDown() { // it must not be destroyed; see stateShutDown
 			c.isAbandoned = true
 			continue
 		}
@@ -270,7 +284,7 @@ func (cl *Closer) resetLocked(list []*closing) (first error) {
 		err := d.destroy(&c.socket)
 		if err != nil && !errors.Is(err, unix.ENOENT) { // ENOENT means that the session has already ended
 			c.isAbandoned = true
-			first = cmp.Or(first, fmt.Errorf("cannot close a connection: %w", err))
+			firstErr = cmp.Or(firstErr, fmt.Errorf("cannot close a connection: %w", err))
 			continue
 		}
 
@@ -279,13 +293,14 @@ func (cl *Closer) resetLocked(list []*closing) (first error) {
 		}
 		cl.forgetLocked(c)
 	}
-	return first
+	return firstErr
 }
 
+// forgetLocked stops following a session, and ends its draining if that has begun.
 func (cl *Closer) forgetLocked(c *closing) {
 	delete(cl.closings, c.ID)
-	if !c.start.IsZero() {
-		_ = cl.opts.Filter.Drain(c.Peer, c.Port, 0) // after an error, the entry expires
+	if c.hasStarted() {
+		_ = cl.opts.Filter.Drain(c.Peer, c.Port, 0) // after an error, the filter's entry expires by itself
 	}
 }
 
@@ -300,7 +315,7 @@ func (cl *Closer) setDrainingLocked(active bool) error {
 	return nil
 }
 
-// recordErrorLocked sets the error of the status, unless that has a permanent one.
+// recordErrorLocked sets or clears the error of the status, unless that has a permanent one. It logs a new error.
 func (cl *Closer) recordErrorLocked(err error) {
 	old := cl.status.Err
 	if _, isPermanent := classifyError(old); isPermanent {

@@ -13,6 +13,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// This file finds the connections that this host forwards to a container with destination NAT. Their sockets are in
+// another network namespace, but the kernel's connection tracking table (conntrack) has both directions of each:
+//
+//	original (Forward)   198.51.100.7:40000 -> 192.0.2.25:25     as the client sees it
+//	reply (Reverse)      172.18.0.2:2525 -> 198.51.100.7:40000   as the container sees it
+
 // maxConntrackEntries is the largest conntrack table that is read, because each entry takes about 25 microseconds. On a
 // host with more connections, no forwarded connections are found.
 const maxConntrackEntries = 1 << 15
@@ -37,15 +43,16 @@ func RecentForwardedClients(ports []uint16) ([]Client, error) {
 	return forwardedClients(ports, tcpTimeWait)
 }
 
+// forwardedClients returns the clients of the forwarded connections in the states from tcpEstablished to lastState.
 func forwardedClients(ports []uint16, lastState uint8) (list []Client, err error) {
-	err = forEachForwardedFlow(ports, func(f *netlink.ConntrackFlow) {
-		tcp, isTCP := f.ProtoInfo.(*netlink.ProtoInfoTCP)
+	err = forEachForwardedFlow(ports, func(flow *netlink.ConntrackFlow) {
+		tcp, isTCP := flow.ProtoInfo.(*netlink.ProtoInfoTCP)
 		if !isTCP || tcp.State < tcpEstablished || tcp.State > lastState {
 			return
 		}
-		if addr, ok := netip.AddrFromSlice(f.Forward.SrcIP); ok {
-			peer := netip.AddrPortFrom(addr.Unmap(), f.Forward.SrcPort)
-			list = append(list, Client{Port: f.Forward.DstPort, Peer: peer, SentData: true})
+		if addr, ok := netip.AddrFromSlice(flow.Forward.SrcIP); ok {
+			peer := netip.AddrPortFrom(addr.Unmap(), flow.Forward.SrcPort)
+			list = append(list, Client{Port: flow.Forward.DstPort, Peer: peer, SentData: true})
 		}
 	})
 	return list, err
@@ -55,11 +62,11 @@ func forwardedClients(ports []uint16, lastState uint8) (list []Client, err error
 // to which the client connected. It ignores private clients, such as a pod that connects to a Kubernetes service.
 func ForwardingTargets(ports []uint16) (map[netip.AddrPort]uint16, error) {
 	targets := map[netip.AddrPort]uint16{}
-	err := forEachForwardedFlow(ports, func(f *netlink.ConntrackFlow) {
-		client, _ := netip.AddrFromSlice(f.Forward.SrcIP)
-		target, ok := netip.AddrFromSlice(f.Reverse.SrcIP)
+	err := forEachForwardedFlow(ports, func(flow *netlink.ConntrackFlow) {
+		client, _ := netip.AddrFromSlice(flow.Forward.SrcIP)
+		target, ok := netip.AddrFromSlice(flow.Reverse.SrcIP)
 		if ok && IsPublic(client) {
-			targets[netip.AddrPortFrom(target.Unmap(), f.Reverse.SrcPort)] = f.Forward.DstPort
+			targets[netip.AddrPortFrom(target.Unmap(), flow.Reverse.SrcPort)] = flow.Forward.DstPort
 		}
 	})
 	return targets, err
@@ -70,9 +77,9 @@ var sharedAddressSpace = netip.MustParsePrefix("100.64.0.0/10") // RFC 6598
 // IsPublic reports whether a is outside the private and shared ranges, which container networks use.
 func IsPublic(a netip.Addr) bool { return !a.IsPrivate() && !sharedAddressSpace.Contains(a.Unmap()) }
 
-// forEachForwardedFlow calls f for each TCP connection to one of the ports whose destination address this host
+// forEachForwardedFlow calls visit for each TCP connection to one of the ports whose destination address this host
 // translates (DNAT). Purely routed connections are not included.
-func forEachForwardedFlow(ports []uint16, f func(*netlink.ConntrackFlow)) error {
+func forEachForwardedFlow(ports []uint16, visit func(*netlink.ConntrackFlow)) error {
 	b, err := os.ReadFile("/proc/sys/net/netfilter/nf_conntrack_count")
 	if err != nil {
 		return nil // without conntrack there is no address translation
@@ -90,7 +97,7 @@ func forEachForwardedFlow(ports []uint16, f func(*netlink.ConntrackFlow)) error 
 		for _, flow := range flows {
 			isToPorts := flow.Forward.Protocol == unix.IPPROTO_TCP && slices.Contains(ports, flow.Forward.DstPort)
 			if isToPorts && !flow.Forward.DstIP.Equal(flow.Reverse.SrcIP) {
-				f(flow)
+				visit(flow)
 			}
 		}
 	}
@@ -104,6 +111,7 @@ func (s *socket) publicDestination() netip.AddrPort {
 		return s.local
 	}
 
+	// Ask for the entry whose reply direction leads from the socket to the client.
 	family := uint8(unix.AF_INET)
 	src := nl.CTA_IP_V4_SRC
 	dst := nl.CTA_IP_V4_DST
@@ -130,6 +138,7 @@ func (s *socket) publicDestination() netip.AddrPort {
 		return s.local // the connection is not tracked, so it is not translated either
 	}
 
+	// The destination of the entry's original direction is the public one.
 	original := findAttribute(replies[0][nl.SizeofNfgenmsg:], nl.CTA_TUPLE_ORIG)
 	originalAddrs := findAttribute(original, nl.CTA_TUPLE_IP)
 	originalPorts := findAttribute(original, nl.CTA_TUPLE_PROTO)

@@ -2,6 +2,7 @@ package sessions
 
 import (
 	"errors"
+	"math"
 	"net/netip"
 	"os"
 	"slices"
@@ -14,7 +15,8 @@ import (
 // last only for a millisecond. While any socket is subscribed, the kernel builds a message for every TCP socket that it
 // frees, so a subscription should exist only where it is needed.
 
-// destroyGroups holds SKNLGRP_INET_TCP_DESTROY and SKNLGRP_INET6_TCP_DESTROY from linux/sock_diag.h.
+// destroyGroups holds the netlink multicast groups in which the kernel announces the TCP sockets that it frees:
+// SKNLGRP_INET_TCP_DESTROY and SKNLGRP_INET6_TCP_DESTROY from linux/sock_diag.h.
 var destroyGroups = []int{1, 3}
 
 // An Ended describes a connection that has ended.
@@ -30,12 +32,12 @@ type Ended struct {
 
 // An EndWatcher reports the connections to some local ports that have ended. It is safe for concurrent use.
 type EndWatcher struct {
-	set    *Set
+	set    *Set // the network namespaces to watch
 	ports  []uint16
 	public bool // ports are those of this host, which may be forwarded to other ports in a container
 
 	mu            sync.Mutex
-	subscriptions map[*Namespace]*subscription
+	subscriptions map[*Namespace]*subscription // the nil key is the host's namespace
 }
 
 // A subscription receives the ended connections of one namespace.
@@ -58,34 +60,36 @@ func (set *Set) WatchPublicEnds(ports []uint16) *EndWatcher {
 }
 
 // Read returns the connections that have ended since the last call, without waiting. If they did not fit into the
-// socket's buffer, it returns the first ones.
+// socket's buffer, it returns the first ones. The first call only subscribes, as does the first after a container has
+// started.
 func (w *EndWatcher) Read() (list []Ended, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
 	// End the subscriptions of containers that have stopped or changed their ports.
 	members := w.set.members(servingMembers)
-	for ns, s := range w.subscriptions {
-		isCurrent := func(m Container) bool { return m.Namespace == ns && slices.Equal(s.ports, w.localPorts(&m)) }
+	for ns, sub := range w.subscriptions {
+		isCurrent := func(m Container) bool { return m.Namespace == ns && slices.Equal(sub.ports, w.localPorts(&m)) }
 		if !slices.ContainsFunc(members, isCurrent) {
 			w.cancelLocked(ns)
 		}
 	}
 
+	// Read the subscriptions of the others, and subscribe where there is none yet.
 	for _, m := range members {
-		s := w.subscriptions[m.Namespace]
-		if s == nil {
+		sub := w.subscriptions[m.Namespace]
+		if sub == nil {
 			if !m.isClosed() {
 				err = errors.Join(err, w.subscribeLocked(m.Namespace, w.localPorts(&m)))
 			}
 			continue
 		}
 
-		for _, c := range s.conn.readEnded() {
-			if port, ok := m.PublicPorts[c.Local.Port()]; ok && w.public {
-				c.Local = netip.AddrPortFrom(c.Local.Addr(), port)
+		for _, ended := range sub.conn.readEnded() {
+			if port, ok := m.PublicPorts[ended.Local.Port()]; ok && w.public {
+				ended.Local = netip.AddrPortFrom(ended.Local.Addr(), port)
 			}
-			list = append(list, c)
+			list = append(list, ended)
 		}
 	}
 	return list, err
@@ -109,6 +113,7 @@ func (w *EndWatcher) Close() {
 	}
 }
 
+// cancelLocked ends the subscription of a namespace, if it has one.
 func (w *EndWatcher) cancelLocked(ns *Namespace) {
 	if s := w.subscriptions[ns]; s != nil {
 		s.conn.unsubscribe()
@@ -128,6 +133,7 @@ func (w *EndWatcher) cancelOnClose(ns *Namespace, s *subscription) {
 	}
 }
 
+// subscribeLocked subscribes to the ends of the connections to the ports in a namespace.
 func (w *EndWatcher) subscribeLocked(ns *Namespace, ports []uint16) error {
 	c, err := ns.dial()
 	if err != nil {
@@ -159,7 +165,7 @@ func (w *EndWatcher) subscribeLocked(ns *Namespace, ports []uint16) error {
 	return nil
 }
 
-// unsubscribe closes c. It first restores the socket, because that of a container is used again.
+// unsubscribe closes c. It first undoes the subscription, because the socket of a container returns to a pool.
 func (c *diagConn) unsubscribe() {
 	for _, group := range destroyGroups {
 		_ = unix.SetsockoptInt(c.fd, unix.SOL_NETLINK, unix.NETLINK_DROP_MEMBERSHIP, group)
@@ -169,14 +175,15 @@ func (c *diagConn) unsubscribe() {
 	c.close()
 }
 
-// localPortFilter returns a socket filter that accepts a sock_diag message if its local port is one of ports.
+// localPortFilter returns a classic BPF socket filter that accepts a sock_diag message if its local port is one of
+// ports. The filter loads the port, returns the whole message if it equals one of ports, and otherwise returns nothing.
 func localPortFilter(ports []uint16) []unix.SockFilter {
-	const localPortOffset = unix.SizeofNlMsghdr + 4
+	const localPortOffset = unix.SizeofNlMsghdr + offsetSockID
 	filter := []unix.SockFilter{{Code: unix.BPF_LD | unix.BPF_H | unix.BPF_ABS, K: localPortOffset}}
 	for _, port := range ports {
 		filter = append(filter,
 			unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: uint32(port), Jf: 1},
-			unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: ^uint32(0)})
+			unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: math.MaxUint32})
 	}
 	return append(filter, unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K})
 }
@@ -190,10 +197,10 @@ func (c *diagConn) readEnded() (list []Ended) {
 	for range maxEndedPerRead {
 		n, _, err := unix.Recvfrom(c.fd, buf[:], unix.MSG_DONTWAIT)
 		if errors.Is(err, unix.ENOBUFS) || errors.Is(err, unix.EINTR) {
-			continue
+			continue // ENOBUFS means that messages were lost, but the queued ones can still be read
 		}
 		if err != nil {
-			break
+			break // the queue is empty
 		}
 
 		var s socket

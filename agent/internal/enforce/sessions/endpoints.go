@@ -42,12 +42,13 @@ func (list Endpoints) String() string {
 }
 
 // PublicListeners returns the addresses and ports of this host on which connections to the given listeners of the mail
-// server arrive. It is not known which address is forwarded to a container, so that is taken to be all of them.
+// server arrive. Without a container, those are the listeners themselves. If port 25 is forwarded to a container's
+// listener 172.18.0.2:2525, the result is port 25 on all addresses, because it is not known which one is forwarded.
 func (set *Set) PublicListeners(inner Endpoints) Endpoints {
 	public := slices.Clone(inner)
-	for _, m := range set.members(servingMembers)[1:] {
-		for i, l := range inner {
-			port := cmp.Or(m.PublicPorts[l.Port()], public[i].Port())
+	for _, container := range set.members(servingMembers)[1:] { // the first member is the host
+		for i, listener := range inner {
+			port := cmp.Or(container.PublicPorts[listener.Port()], public[i].Port())
 			public[i] = netip.AddrPortFrom(netip.Addr{}, port)
 		}
 	}

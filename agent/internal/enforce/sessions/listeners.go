@@ -55,6 +55,7 @@ type AcceptQueues struct {
 // Lens returns, for each of the ports, the number of connections that no mail server process has accepted yet. It is
 // cheap, because it dumps only the listening sockets.
 func (q *AcceptQueues) Lens(set *Set, ports []uint16) (map[uint16]int, error) {
+	// Keep one socket of the local namespace in a pool, as a container has several.
 	if q.local == nil {
 		c, err := dialDiag()
 		if err != nil {
@@ -62,15 +63,15 @@ func (q *AcceptQueues) Lens(set *Set, ports []uint16) (map[uint16]int, error) {
 		}
 		q.local = &Namespace{idle: make(chan *diagConn, 1)}
 		c.pool = q.local.idle
-		c.close()
+		c.close() // puts it into the pool
 	}
 
 	members := set.members(servingMembers)
-	members[0].Namespace = q.local
+	members[0].Namespace = q.local // the first member is the local namespace
 	lens := map[uint16]int{}
 	for _, m := range members {
 		err := m.dump(0, stateListen, ports, func(s *socket, _ []byte) {
-			lens[s.local.Port()] += int(s.receiveQueue)
+			lens[s.local.Port()] += int(s.receiveQueue) // for a listening socket, the length of its accept queue
 		})
 		if err != nil && !errors.Is(err, errNamespaceClosed) {
 			q.Close() // an unfinished dump would make the next one fail too

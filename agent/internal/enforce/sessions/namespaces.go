@@ -18,7 +18,8 @@ import (
 // diagSocketsPerNamespace is the number of requests that can run in a container at the same time.
 const diagSocketsPerNamespace = 4
 
-// NamespaceFiles is the number of files that OpenNamespaceFiles returns.
+// NamespaceFiles is the number of files that OpenNamespaceFiles returns: /proc/net/snmp, and then the sock_diag
+// sockets.
 const NamespaceFiles = 1 + diagSocketsPerNamespace
 
 // OpenNamespaceFiles opens the files for NewNamespace in the network namespace of the calling thread.
@@ -44,9 +45,9 @@ func OpenNamespaceFiles() (files []*os.File, err error) {
 
 // A Namespace is the network namespace of a container. The kernel keeps it, and its interfaces, until Close is called.
 type Namespace struct {
-	files  []*os.File
-	idle   chan *diagConn
-	closed chan struct{}
+	files  []*os.File     // from OpenNamespaceFiles
+	idle   chan *diagConn // pool of the sockets that are not in use
+	closed chan struct{}  // closed by Close
 }
 
 // NewNamespace takes ownership of the files from OpenNamespaceFiles.
@@ -69,7 +70,7 @@ func (n *Namespace) Close() {
 	}
 }
 
-// isClosed reports whether Close has been called.
+// isClosed reports whether Close has been called. The nil Namespace is never closed.
 func (n *Namespace) isClosed() bool {
 	if n == nil {
 		return false
@@ -105,7 +106,7 @@ func (n *Namespace) readSNMP() ([]byte, error) {
 	return io.ReadAll(io.NewSectionReader(n.files[0], 0, 1<<20))
 }
 
-// A Container is a member of a Set.
+// A Container is a member of a Set: a network namespace, and how the host's ports lead to it.
 type Container struct {
 	*Namespace
 	NetnsID int // ID of the namespace as seen from the host, or -1 for the host's own
@@ -116,15 +117,16 @@ type Container struct {
 	PublicPorts map[uint16]uint16
 }
 
-// dump is like diagConn.dumpWithExtensions, but takes and reports public ports.
+// dump is like diagConn.dumpWithExtensions, but takes and reports public ports. If port 25 of the host is forwarded to
+// port 2525 of the container, a dump of port 25 includes the sockets on 2525, and reports them with the local port 25.
 func (m *Container) dump(ext uint8, states uint32, ports []uint16, each func(*socket, []byte)) error {
-	c, err := m.dial()
+	conn, err := m.dial()
 	if err != nil {
 		return err
 	}
-	defer c.close()
+	defer conn.close()
 
-	return c.dumpWithExtensions(ext, states, m.innerPorts(ports), func(s *socket, attributes []byte) {
+	return conn.dumpWithExtensions(ext, states, m.innerPorts(ports), func(s *socket, attributes []byte) {
 		s.namespace = m.Namespace
 		s.netnsID = m.NetnsID
 		s.innerPort = s.local.Port()
@@ -135,7 +137,7 @@ func (m *Container) dump(ext uint8, states uint32, ports []uint16, each func(*so
 	})
 }
 
-// innerPorts returns ports and the container's ports to which they are forwarded.
+// innerPorts returns the given public ports, followed by the container's ports to which they are forwarded.
 func (m *Container) innerPorts(ports []uint16) []uint16 {
 	for inner, public := range m.PublicPorts {
 		if slices.Contains(ports, public) {
@@ -181,7 +183,7 @@ func (set *Set) members(which memberSelection) []Container {
 // HasServingContainer reports whether the protected ports are known to be forwarded to a container.
 func (set *Set) HasServingContainer() bool { return len(set.members(servingMembers)) > 1 }
 
-// dump calls Container.dump for each member.
+// dump calls Container.dump for each member. A container that has just stopped is not an error.
 func (set *Set) dump(
 	which memberSelection, ext uint8, states uint32, ports []uint16, each func(*socket, []byte),
 ) error {

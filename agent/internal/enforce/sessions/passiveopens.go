@@ -29,7 +29,10 @@ func (set *Set) PassiveOpens() (total uint64, err error) {
 var errNoPassiveOpens = errors.New("no TCP PassiveOpens counter in /proc/net/snmp")
 
 // parsePassiveOpens extracts the TCP counter PassiveOpens (RFC 4022) from /proc/net/snmp, where one line has the
-// counter names and the next their values.
+// counter names and the next their values:
+//
+//	Tcp: RtoAlgorithm RtoMin RtoMax MaxConn ActiveOpens PassiveOpens ...
+//	Tcp: 1 200 120000 -1 5210 88412 ...
 func parsePassiveOpens(text string) (uint64, error) {
 	var names []string
 	for line := range strings.Lines(text) {

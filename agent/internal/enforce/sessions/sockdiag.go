@@ -13,11 +13,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// This file is a small client of sock_diag(7), the netlink interface that ss(8) uses. It makes two requests: a dump,
+// for which the kernel sends one message for each matching TCP socket, and SOCK_DESTROY, which resets one connection.
+
 // These constants come from linux/sock_diag.h and linux/inet_diag.h. They are part of the kernel's stable ABI.
 const (
 	tcpDiagGetSock = 18 // TCPDIAG_GETSOCK, the only request type that covers both IPv4 and IPv6
-	sockDestroy    = 21
+	sockDestroy    = 21 // SOCK_DESTROY
 
+	offsetSockID   = 4  // offset of struct inet_diag_sockid in inet_diag_req and inet_diag_msg
 	sizeofSockID   = 48 // size of struct inet_diag_sockid
 	sizeofReq      = 60 // size of struct inet_diag_req
 	sizeofReqV2    = 56 // size of struct inet_diag_req_v2
@@ -29,7 +33,7 @@ const (
 	opSourceLE     = 3  // INET_DIAG_BC_S_LE
 )
 
-// These bit masks select TCP states.
+// These bit masks select TCP states. Bit n stands for state n in the kernel's include/net/tcp_states.h.
 const (
 	stateEstablished = 1 << 1
 	stateSynRecv     = 1<<3 | 1<<12 // the kernel reports TCP_SYN_RECV, but stores TCP_NEW_SYN_RECV
@@ -46,7 +50,7 @@ const (
 // socket describes one TCP socket in a sock_diag dump.
 type socket struct {
 	family        uint8
-	state         uint8
+	state         uint8          // TCP state
 	local, remote netip.AddrPort // IPv4-mapped addresses are converted to IPv4
 	id            ID
 	receiveQueue  uint32 // unread bytes or, for a listening socket, the length of the accept queue
@@ -58,18 +62,20 @@ type socket struct {
 	innerPort uint16     // local port in the container; local has the public port
 }
 
+// isShutDown reports whether the server has closed the connection; see stateShutDown.
 func (s *socket) isShutDown() bool { return stateShutDown&(1<<s.state) != 0 }
 
 // diagConn is a sock_diag netlink socket in the network namespace of the thread that opened it.
 type diagConn struct {
 	fd   int
-	seq  uint32
+	seq  uint32           // sequence number of the last request
 	pool chan<- *diagConn // if set, close returns the socket to this pool
 }
 
 // responseTimeout guards against a kernel that does not reply. Normally it replies immediately.
 const responseTimeout = 5 * time.Second
 
+// dialDiag opens a sock_diag socket in the network namespace of the calling thread.
 func dialDiag() (*diagConn, error) {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_SOCK_DIAG)
 	if err != nil {
@@ -165,8 +171,9 @@ func (c *diagConn) dumpWithExtensions(
 	// family field for this request type.
 	body := make([]byte, sizeofReq)
 	body[3] = ext
-	binary.NativeEndian.PutUint32(body[4+sizeofSockID:], states)
+	binary.NativeEndian.PutUint32(body[offsetSockID+sizeofSockID:], states)
 
+	// The port filter follows as a netlink attribute: size, kind, payload.
 	code := portFilter(ports)
 	body = binary.NativeEndian.AppendUint16(body, uint16(unix.SizeofRtAttr+len(code)))
 	body = binary.NativeEndian.AppendUint16(body, attrBytecode)
@@ -175,6 +182,7 @@ func (c *diagConn) dumpWithExtensions(
 		return err
 	}
 
+	// Read the whole response even after a malformed message, so that the socket can be used again.
 	var s socket
 	isMalformed := false
 	err := c.receive(func(b []byte) {
@@ -207,10 +215,12 @@ func portFilter(ports []uint16) []byte {
 	const perPort = 5 * sizeofBytecode // bytecode size per port: two comparisons with their operands, and one jump
 	total := len(ports)*perPort + sizeofBytecode
 
-	var b []byte
+	// An instruction is a struct inet_diag_bc_op. yes and no are the numbers of bytes to advance if its test succeeds
+	// and if it fails.
+	var program []byte
 	op := func(code byte, yes int, no uint16) {
-		b = append(b, code, byte(yes))
-		b = binary.NativeEndian.AppendUint16(b, no)
+		program = append(program, code, byte(yes))
+		program = binary.NativeEndian.AppendUint16(program, no)
 	}
 
 	for _, p := range ports {
@@ -224,14 +234,22 @@ func portFilter(ports []uint16) []byte {
 		op(0, 0, last)
 		// A jump instruction always takes the offset in inet_diag_bc_op.no. Jumping to the end of the program accepts
 		// the socket.
-		op(opJump, sizeofBytecode, uint16(total-len(b)))
+		op(opJump, sizeofBytecode, uint16(total-len(program)))
 	}
 	op(opJump, sizeofBytecode, 2*sizeofBytecode) // jumping 4 bytes past the end rejects the socket
-	return b
+	return program
 }
 
-// parse reads a struct inet_diag_msg: family, state, timer, retrans, id { sport, dport, src, dst, if, cookie },
-// expires, rqueue, wqueue, uid, inode.
+// parse fills s from a struct inet_diag_msg, and reports whether that is complete and describes an IP socket. Its
+// fields have these offsets:
+//
+//	 0  family, state, timer, retrans
+//	 4  id: local port (0), remote port (2), local address (4), remote address (20), interface, cookie
+//	52  expires
+//	56  rqueue
+//	60  wqueue
+//	64  uid
+//	68  inode
 func (s *socket) parse(b []byte) bool {
 	if len(b) < sizeofDiagMsg {
 		return false
@@ -239,7 +257,7 @@ func (s *socket) parse(b []byte) bool {
 
 	s.family = b[0]
 	s.state = b[1]
-	copy(s.id[:], b[4:])
+	copy(s.id[:], b[offsetSockID:])
 	s.receiveQueue = binary.NativeEndian.Uint32(b[56:])
 	s.sendQueue = binary.NativeEndian.Uint32(b[60:])
 	s.inode = binary.NativeEndian.Uint32(b[68:])
@@ -262,7 +280,7 @@ func (c *diagConn) destroy(s *socket) error {
 	body := make([]byte, 8, sizeofReqV2)
 	body[0] = s.family
 	body[1] = unix.IPPROTO_TCP
-	binary.NativeEndian.PutUint32(body[4:], ^uint32(0))
+	binary.NativeEndian.PutUint32(body[4:], math.MaxUint32) // all states
 	body = append(body, s.id[:]...)
 
 	if err := c.sendRequest(sockDestroy, unix.NLM_F_ACK, body); err != nil {
