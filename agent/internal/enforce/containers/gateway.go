@@ -10,9 +10,12 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// If docker-proxy or source NAT forwards a connection, the mail server logs the gateway of its network as the client.
-// The gateway is exempt, so attackers behind it are never blocked. Programs on the host have the same address in the
-// log, so a connection from it proves nothing. This file looks for what only attackers do: they try many names.
+// This file warns about attackers that are hidden behind the gateway of a container's network.
+//
+// If docker-proxy or source NAT forwards a connection, the mail server logs that gateway, such as 172.18.0.1, as the
+// client. The gateway is exempt, so attackers behind it are never blocked. Programs on the host have the same address
+// in the log, so a connection from it proves nothing. The warning therefore needs what only attackers do: they try many
+// recipients or login names.
 
 const (
 	// An attack is minAttackNames different recipients or login names that are rejected within attackWindow.
@@ -44,6 +47,7 @@ func isNameGuess(e *maillog.Event) bool {
 	}
 }
 
+// addGuess records a rejected name. With minAttackNames of them, it records an attack and starts to count again.
 func (m *gatewayMonitor) addGuess(e *maillog.Event) {
 	if e.Time.Before(m.since.Add(-time.Second)) { // many logs have only whole seconds
 		return

@@ -16,15 +16,19 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 )
 
+// This file has the steps of an inspection, which finds the containers that run a mail server. An inspection runs as
+// root, and its Report is passed to the unprivileged agent. It does not trust the containers, so each step is limited
+// in time and size.
+
 const (
-	// filesPerContainer counts a pidfd and the files for sessions.NewNamespace.
+	// filesPerContainer counts a pidfd, which shows when the container stops, and the files for sessions.NewNamespace.
 	filesPerContainer = 1 + sessions.NamespaceFiles
 	// maxContainers keeps the files within the 253 that one message can pass (SCM_MAX_FD in unix(7)).
 	maxContainers = 40
 
 	// inspectTimeout limits a whole inspection. The agent waits longer, 15 seconds, for the root helper.
 	inspectTimeout = 10 * time.Second
-	// searchTimeout is the part of it for finding containers. The rest is for their processes and files.
+	// searchTimeout is the part of inspectTimeout for finding containers. The rest is for their processes and files.
 	searchTimeout = 8 * time.Second
 )
 
@@ -82,34 +86,37 @@ func Inspect(ctx context.Context, protected config.Ports) (report Report, files 
 	searchCtx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
 
-	host, others, err := listProcesses()
+	host, otherNamespaces, err := listProcesses()
 	if err != nil {
 		return report, nil, err
 	}
-	all, err := sessions.Listeners()
+	hostListeners, err := sessions.Listeners()
 	if err != nil {
 		return report, nil, err
 	}
 
-	listeners := onPorts(all, protected.MX)
-	report.HostForwards = host.hasOwner(searchCtx, portForwarders, listeners)
-	report.PodmanForwards = report.HostForwards && host.hasOwner(searchCtx, podmanForwarders, listeners)
-	report.HostServes = len(listeners) > 0 && !report.HostForwards
+	// Find out what listens on the host's MX ports: a mail server, or a container runtime that forwards them.
+	mxListeners := onPorts(hostListeners, protected.MX)
+	report.HostForwards = host.hasOwner(searchCtx, portForwarders, mxListeners)
+	report.PodmanForwards = report.HostForwards && host.hasOwner(searchCtx, podmanForwarders, mxListeners)
+	report.HostServes = len(mxListeners) > 0 && !report.HostForwards
 	report.Confined = isConfined()
 
-	published := host.dockerPorts(searchCtx, all)
-	found, err := report.search(searchCtx, others, published, protected)
+	// Find the containers.
+	published := host.dockerPorts(searchCtx, hostListeners)
+	found, err := report.search(searchCtx, otherNamespaces, published, protected)
 	if err != nil {
 		return Report{}, nil, err
 	}
 	report.TimedOut = searchCtx.Err() != nil
 	report.limitContainers(found, protected)
 
-	// A container with hung storage or with countless processes must not use up the time of the others.
+	// Read the details of the host and of each container concurrently, so that one with hung storage or with countless
+	// processes does not use up the time of the others.
 	var workers sync.WaitGroup
 	workers.Go(func() {
-		report.HostPostfix, report.HostReadError = host.readPostfixConfig(ctx, listeners)
-		report.addUnprotected(netip.Addr{}, host.unprotectedSMTPPorts(ctx, all, protected))
+		report.HostPostfix, report.HostReadError = host.readPostfixConfig(ctx, mxListeners)
+		report.addUnprotected(netip.Addr{}, host.unprotectedSMTPPorts(ctx, hostListeners, protected))
 	})
 	for _, c := range found {
 		workers.Go(func() { c.inspectProcesses(ctx, protected) })
@@ -117,13 +124,14 @@ func Inspect(ctx context.Context, protected config.Ports) (report Report, files 
 	workers.Wait()
 	report.TimedOut = report.TimedOut || ctx.Err() != nil
 
+	// Open the files through which the agent reaches each reported container.
 	for _, c := range found {
 		report.addUnprotectedOf(c, protected)
 		if !c.isReported {
 			continue
 		}
 
-		more, err := c.openFiles()
+		containerFiles, err := c.openFiles()
 		if isGone(err) {
 			continue
 		}
@@ -132,7 +140,7 @@ func Inspect(ctx context.Context, protected config.Ports) (report Report, files 
 			return Report{}, nil, err
 		}
 		report.Containers = append(report.Containers, c.Container)
-		files = append(files, more...)
+		files = append(files, containerFiles...)
 	}
 	return report, files, nil
 }
@@ -143,15 +151,16 @@ type inspectedContainer struct {
 	group          *processGroup
 	addrs          []netip.Addr        // all global addresses
 	listeners      []sessions.Listener // on all ports
-	published      []publishedPort
-	isReported     bool     // whether it belongs in Report.Containers
-	otherSMTPPorts []uint16 // SMTP ports on which it listens and that the config does not list
+	published      []publishedPort     // ports of the host that Docker forwards to it
+	isReported     bool                // whether it belongs in Report.Containers
+	otherSMTPPorts []uint16            // SMTP ports on which it listens and that the config does not list
 }
 
-// limitContainers chooses the containers to report. If too many listen on a mail port, it prefers those that are most
-// likely to receive mail from other hosts.
+// limitContainers chooses the containers to report, by setting their isReported. If too many listen on a mail port, it
+// prefers those that are most likely to receive mail from other hosts, and adds the rest to r.Omitted.
 func (r *Report) limitContainers(found []*inspectedContainer, protected config.Ports) {
-	priority := func(c *inspectedContainer) int {
+	// Containers with a lower rank are preferred.
+	rank := func(c *inspectedContainer) int {
 		publishesMX := slices.ContainsFunc(c.published, func(p publishedPort) bool {
 			return slices.Contains(protected.MX, p.listener.Port)
 		})
@@ -167,7 +176,7 @@ func (r *Report) limitContainers(found []*inspectedContainer, protected config.P
 	}
 
 	servers := slices.DeleteFunc(slices.Clone(found), func(c *inspectedContainer) bool { return len(c.Ports) == 0 })
-	slices.SortStableFunc(servers, func(a, b *inspectedContainer) int { return priority(a) - priority(b) })
+	slices.SortStableFunc(servers, func(a, b *inspectedContainer) int { return rank(a) - rank(b) })
 	for i, c := range servers {
 		c.isReported = i < maxContainers
 		if !c.isReported {
@@ -182,7 +191,7 @@ func (c *inspectedContainer) inspectProcesses(ctx context.Context, protected con
 		listeners := onPorts(c.listeners, c.Ports)
 		c.Postfix, c.ReadError = c.group.readPostfixConfig(ctx, listeners)
 		c.IsProxy = c.group.hasOwner(ctx, []string{"nginx", "haproxy"}, listeners)
-		// The container may be a proxy, so the Tracker must keep the settings that it has.
+		// After a timeout, a missing Postfix or proxy proves nothing. The error makes the Tracker keep its settings.
 		if ctx.Err() != nil && c.Postfix == nil {
 			c.ReadError = errReadTimeout.Error()
 		}
@@ -192,7 +201,7 @@ func (c *inspectedContainer) inspectProcesses(ctx context.Context, protected con
 	}
 }
 
-// openFiles opens the container's filesPerContainer files.
+// openFiles opens the container's filesPerContainer files. The pidfd is the first.
 func (c *inspectedContainer) openFiles() (files []*os.File, err error) {
 	namespace, pidfd, err := c.group.openOldest()
 	if err != nil {

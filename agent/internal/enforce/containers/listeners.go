@@ -12,8 +12,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 )
 
-// This file recognizes SMTP listeners on ports that the config does not list. It does not connect to them, because that
-// would disturb unrelated services. It uses the port number, the process that holds the socket, and master.cf.
+// This file recognizes SMTP listeners on ports that the config does not list. Blocked clients can still reach those, so
+// the status names them. Connecting to a listener would disturb unrelated services, so the decision rests on the port
+// number, the process that holds the socket, and Postfix's master.cf.
 
 var (
 	// standardSMTPPorts are assigned to SMTP and submission (RFC 5321, 6409 and 8314).
@@ -60,21 +61,24 @@ func postfixPorts(ctx context.Context, listeners []sessions.Listener, snapshot *
 	return portsOf(onPorts(listeners, ports))
 }
 
-// unprotectedSMTPPorts returns the ports that are not protected although the group accepts SMTP on them. The argument
-// all holds the listeners of the group's namespace. The result may contain duplicates.
+// unprotectedSMTPPorts returns the ports that are not protected although the group's processes accept SMTP on them. The
+// argument all holds the listeners of the group's namespace. The result may contain duplicates.
 func (g *processGroup) unprotectedSMTPPorts(
 	ctx context.Context, all []sessions.Listener, protected config.Ports,
 ) []uint16 {
+	// A standard SMTP port always counts.
 	unprotected := unprotectedListeners(all, protected)
 	ports := portsOf(onPorts(unprotected, standardSMTPPorts))
 
+	// So does a port that master.cf assigns to SMTP.
 	if snapshot, _ := g.readPostfixConfig(ctx, unprotected); snapshot != nil {
 		ports = append(ports, postfixPorts(ctx, unprotected, snapshot)...)
 	}
 
+	// So does any port of a server that only accepts SMTP.
 	isSMTP := map[uint16]bool{} // a set, because each of many processes may hold the same sockets
-	for h := range g.holders(ctx, smtpOnlyServers, unprotected) {
-		for _, l := range h.listeners {
+	for holder := range g.holders(ctx, smtpOnlyServers, unprotected) {
+		for _, l := range holder.listeners {
 			isSMTP[l.Port] = true
 		}
 	}
@@ -84,9 +88,9 @@ func (g *processGroup) unprotectedSMTPPorts(
 	if len(alternatives) > 0 {
 		knownPorts := slices.Concat(protected.MX, protected.Submission, standardSMTPPorts)
 		candidates := slices.Concat(alternatives, onPorts(all, knownPorts))
-		for h := range g.holders(ctx, nil, candidates) {
-			if len(onPorts(h.listeners, knownPorts)) > 0 {
-				held := onPorts(unprotectedListeners(h.listeners, protected), alternativeSMTPPorts)
+		for holder := range g.holders(ctx, anyProcess, candidates) {
+			if len(onPorts(holder.listeners, knownPorts)) > 0 {
+				held := onPorts(unprotectedListeners(holder.listeners, protected), alternativeSMTPPorts)
 				ports = append(ports, portsOf(held)...)
 			}
 		}
@@ -101,18 +105,20 @@ type publishedPort struct {
 }
 
 // dockerPorts returns those of the listeners that Docker publishes, by the address of the container. Docker runs one
-// docker-proxy process for each published port and passes the destination as arguments.
+// docker-proxy process for each published port and passes the destination as arguments:
+//
+//	docker-proxy -proto tcp -host-ip 0.0.0.0 -host-port 25 -container-ip 172.18.0.2 -container-port 25
 func (g *processGroup) dockerPorts(ctx context.Context, listeners []sessions.Listener) map[netip.Addr][]publishedPort {
 	published := map[netip.Addr][]publishedPort{}
-	for h := range g.holders(ctx, []string{"docker-proxy"}, listeners) {
-		args := readProcList(h.procDir, "cmdline")
-		hostPort := net.JoinHostPort(optionValue(args, "-container-ip"), optionValue(args, "-container-port"))
-		target, err := netip.ParseAddrPort(hostPort)
+	for proxy := range g.holders(ctx, []string{"docker-proxy"}, listeners) {
+		args := readProcList(proxy.procDir, "cmdline")
+		destination := net.JoinHostPort(optionValue(args, "-container-ip"), optionValue(args, "-container-port"))
+		target, err := netip.ParseAddrPort(destination)
 		if err != nil {
 			continue
 		}
 
-		for _, l := range h.listeners {
+		for _, l := range proxy.listeners {
 			published[target.Addr()] = append(published[target.Addr()], publishedPort{l, target.Port()})
 		}
 	}
@@ -135,6 +141,7 @@ func (r *Report) addUnprotectedOf(c *inspectedContainer, protected config.Ports)
 		r.addUnprotected(c.Addr, c.otherSMTPPorts)
 	}
 
+	// A published port is reported as a port of the host, because that is what the config must list.
 	smtpPorts := slices.Concat(protected.MX, standardSMTPPorts, c.otherSMTPPorts)
 	var onHost []sessions.Listener
 	for _, p := range c.published {
@@ -145,7 +152,7 @@ func (r *Report) addUnprotectedOf(c *inspectedContainer, protected config.Ports)
 	r.addUnprotected(netip.Addr{}, portsOf(unprotectedListeners(onHost, protected)))
 }
 
-// addUnprotected adds ports to r.Unprotected.
+// addUnprotected adds the ports of a container to r.Unprotected. The zero address stands for the host.
 func (r *Report) addUnprotected(container netip.Addr, ports []uint16) {
 	if len(ports) == 0 {
 		return

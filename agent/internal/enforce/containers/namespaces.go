@@ -20,10 +20,16 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// This file examines network namespaces. It queries only the kernel, and touches no file system of a container.
+// This file searches the network namespaces for containers. It queries only the kernel, and touches no file system of a
+// container.
+//
+// A namespace is attached to the host if it is at the other end of one of the host's veth interfaces, or has a macvlan
+// or ipvlan interface whose parent belongs to the host. Only root can set that up. Any user can create other
+// namespaces, so those are ignored. The kernel refers to a namespace by a small ID that is valid only on this host.
 
 // search returns the attached network namespaces that listen on a mail port or that other hosts can reach. It sets
-// r.Attached and r.Visible. The argument published is the result of dockerPorts. If ctx is done, search stops early.
+// r.Attached and r.Visible. groups holds the processes of each namespace but the host's, and published is the result of
+// dockerPorts. If ctx is done, search stops early.
 func (r *Report) search(
 	ctx context.Context, groups []*processGroup, published map[netip.Addr][]publishedPort, protected config.Ports,
 ) (found []*inspectedContainer, err error) {
@@ -33,6 +39,7 @@ func (r *Report) search(
 	}
 	r.Attached = len(bridgesByID)
 
+	// Reading conntrack is slow, so it is done only if a container has a listener.
 	targets := sync.OnceValue(func() map[netip.AddrPort]uint16 {
 		// Without conntrack, selectServers draws conclusions from the listeners.
 		targets, _ := sessions.ForwardingTargets(protected.Candidates())
@@ -51,13 +58,14 @@ func (r *Report) search(
 		}
 
 		r.Visible++
-		if _, hasVeth := bridgesByID[c.NetnsID]; !hasVeth {
+		if _, hasVeth := bridgesByID[c.NetnsID]; !hasVeth { // only those with a veth are counted yet
 			r.Attached++
 		}
 		if len(c.listeners) == 0 {
 			continue
 		}
 
+		// Its mail ports are the protected ones, and those to which a protected port has been forwarded.
 		for target, public := range targets() {
 			if slices.Contains(c.addrs, target.Addr()) {
 				c.Forwarded[target.Port()] = public
@@ -76,7 +84,7 @@ func (r *Report) search(
 }
 
 // vethsFirst moves the groups whose namespace has a veth to the host before the others. Any user can create namespaces
-// of the other kind, and they must not use up the time for the search.
+// without one, and those must not use up the time for the search.
 func vethsFirst(ctx context.Context, groups []*processGroup, bridgesByID map[int][]int) []*processGroup {
 	hasVeth := func(g *processGroup) bool {
 		namespace, err := g.openNamespace()
@@ -111,9 +119,11 @@ func listVeths() ([]netlink.Link, error) {
 	return slices.DeleteFunc(links, isIrrelevant), nil
 }
 
-// attachedNamespaces returns the IDs of the network namespaces behind this host, each with the indexes of its bridges.
-// It omits those on the way to the Internet, and guests that are bridged to that network: they are hosts in their own
-// right.
+// attachedNamespaces returns the IDs of the network namespaces that have a veth to this host. For each of its veths, a
+// namespace has the index of the bridge to which that is connected, or noBridge.
+//
+// It omits a namespace through which this host reaches the Internet, and guests that are bridged to that uplink. They
+// are hosts in their own right, not containers behind this one.
 func attachedNamespaces() (map[int][]int, error) {
 	var uplinks []int
 	for _, anyPublicAddr := range []string{"1.0.0.0", "2400::"} {
@@ -127,7 +137,7 @@ func attachedNamespaces() (map[int][]int, error) {
 	bridgesByID := map[int][]int{}
 	for _, l := range veths {
 		attrs := l.Attrs()
-		isOnUplinkBridge := attrs.MasterIndex != 0 && slices.Contains(uplinks, attrs.MasterIndex)
+		isOnUplinkBridge := attrs.MasterIndex != noBridge && slices.Contains(uplinks, attrs.MasterIndex)
 		if !slices.Contains(uplinks, attrs.Index) && !isOnUplinkBridge {
 			bridgesByID[attrs.NetNsID] = append(bridgesByID[attrs.NetNsID], attrs.MasterIndex)
 		}
@@ -135,9 +145,13 @@ func attachedNamespaces() (map[int][]int, error) {
 	return bridgesByID, err
 }
 
+// noBridge is the MasterIndex of an interface that is not connected to a bridge.
+const noBridge = 0
+
 var errNotAttached = errors.New("the network namespace is not attached to this host")
 
-// inspectNamespace returns the interfaces, addresses and listeners of a group's network namespace.
+// inspectNamespace returns the interfaces, addresses and listeners of a group's network namespace. It returns
+// errNotAttached if that is not a container of this host.
 func inspectNamespace(group *processGroup, bridgesByID map[int][]int) (*inspectedContainer, error) {
 	namespace, err := group.openNamespace()
 	if err != nil {
@@ -163,7 +177,7 @@ func inspectNamespace(group *processGroup, bridgesByID map[int][]int) (*inspecte
 	if err != nil || !isAttached {
 		return nil, errNotAttached
 	}
-	c.Bridges = slices.DeleteFunc(bridges, func(index int) bool { return index == 0 })
+	c.Bridges = slices.DeleteFunc(bridges, func(index int) bool { return index == noBridge })
 
 	err = runInNamespace(namespace, func() (err error) {
 		c.addrs = globalAddrs()
@@ -189,7 +203,8 @@ func globalAddrs() (list []netip.Addr) {
 	return list
 }
 
-// runInNamespace calls f on a thread that has entered a network namespace.
+// runInNamespace calls f on a thread that has entered a network namespace, and returns its error. The thread is not the
+// caller's, so f must not start goroutines that depend on the namespace.
 func runInNamespace(namespace *os.File, f func() error) error {
 	done := make(chan error)
 	go func() {

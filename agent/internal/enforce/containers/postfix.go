@@ -19,6 +19,12 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 )
 
+// This file copies the configuration of a Postfix that may run in a container, as root and from outside. It finds the
+// master process by the listening socket that it holds, and reads the files through /proc/PID/root.
+//
+// The container is not trusted. Its files may be huge, may be devices or links that lead out of its root directory, and
+// may be on a file system that hangs.
+
 const (
 	maxFileSize = 1 << 20     // size limit of a file in a container, and of an encoded snapshot
 	readTimeout = time.Second // time limit for each file, because a container's file system can hang
@@ -35,10 +41,12 @@ var (
 var hungReads sync.Map
 
 // readPostfixConfig copies the configuration of the Postfix that holds one of the listening sockets. Both results are
-// empty if there is no such Postfix. A failure is not an error, because it must not affect other containers.
+// empty if there is no such Postfix. A failure is returned as text for the status, because it must not end the
+// inspection of other containers.
 func (g *processGroup) readPostfixConfig(
 	ctx context.Context, listeners []sessions.Listener,
 ) (snapshot *mtaconf.Snapshot, failure string) {
+	// Only the first master process is used.
 	for master := range g.holders(ctx, []string{"master"}, listeners) {
 		if !g.isPrivileged(master.procDir) {
 			return nil, "its Postfix does not run as root"
@@ -74,6 +82,7 @@ func copyWithTimeout(ctx context.Context, master holder) (*mtaconf.Snapshot, err
 		return nil, err
 	}
 
+	// The timer cancels ctx when a file takes too long. It is restarted before each file.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	timer := time.AfterFunc(readTimeout, cancel)
@@ -98,6 +107,7 @@ func copyWithTimeout(ctx context.Context, master holder) (*mtaconf.Snapshot, err
 		}
 		return snapshot, err
 	case <-ctx.Done():
+		// A blocked read cannot be interrupted, so remember the process until the read returns.
 		hungReads.Store(master.pid, nil)
 		go func() {
 			<-done
@@ -123,6 +133,7 @@ func copyPostfixConfig(procDir *os.File, beforeRead func() error) (*mtaconf.Snap
 		return readInRoot(root, path)
 	})
 
+	// The snapshot is passed to the agent as JSON, so its encoded size is limited too.
 	if encoded, _ := json.Marshal(snapshot); len(encoded) > maxFileSize {
 		return nil, fmt.Errorf("the configuration of its Postfix is %w", errTooLarge)
 	}
@@ -163,6 +174,7 @@ func readInRoot(root *os.File, path string) ([]byte, error) {
 		return fail(errNotRegular)
 	}
 
+	// Open the file for reading through the descriptor, so that it is the one that was checked.
 	f, err := os.Open(fmt.Sprintf("/proc/self/fd/%d", fd))
 	if err != nil {
 		return fail(err)

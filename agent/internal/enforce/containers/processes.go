@@ -19,13 +19,16 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 )
 
+// This file reads /proc to group the processes by network namespace, and to find the process that holds a listening
+// socket. A process may exit at any time and its PID may be reused, so files are opened first and checked afterwards.
+
 const ownNamespacePath = "/proc/thread-self/ns/net"
 
 // A processGroup holds the processes of one network namespace. It is not safe for concurrent use.
 type processGroup struct {
 	namespaceInode uint64
 	pids           []int
-	described      []process // result of the processes method
+	described      []process // cached result of the processes method
 }
 
 type process struct {
@@ -93,7 +96,8 @@ func (g *processGroup) processes() []process {
 	return g.described
 }
 
-// readStat sets the name and start time from fields 2 and 22 of /proc/PID/stat (see proc_pid_stat(5)).
+// readStat sets the name and start time from fields 2 and 22 of /proc/PID/stat (see proc_pid_stat(5)), which begins
+// like "812 (master) S 1 812 ...". It reports false if the process has exited.
 func (p *process) readStat() bool {
 	b, err := os.ReadFile(procPath(p.pid, "stat"))
 	if err != nil {
@@ -109,7 +113,7 @@ func (p *process) readStat() bool {
 
 	const startTimeField = 22 - 3 // field 3 is the first after the name
 	fields := strings.Fields(stat[end+1:])
-	p.startTime = math.MaxUint64
+	p.startTime = math.MaxUint64 // without a start time, it counts as the newest
 	if len(fields) > startTimeField {
 		p.startTime, _ = strconv.ParseUint(fields[startTimeField], 10, 64)
 	}
@@ -158,14 +162,18 @@ func (g *processGroup) openOldest() (namespace, pidfd *os.File, err error) {
 // maxSearchedFiles limits the open files of a process that are searched for listening sockets.
 const maxSearchedFiles = 4096
 
-// holders yields each process that has one of the names and holds some of the listening sockets. Without names, it
-// considers all processes. It stops when ctx is done.
+// anyProcess is the list of names with which holders considers all processes.
+var anyProcess []string
+
+// holders yields each process that has one of the names and holds some of the listening sockets, oldest first. It stops
+// when ctx is done.
 func (g *processGroup) holders(ctx context.Context, names []string, listeners []sessions.Listener) iter.Seq[holder] {
 	return func(yield func(holder) bool) {
 		if len(listeners) == 0 {
 			return
 		}
 
+		// In /proc/PID/fd, a socket is a link to a target such as "socket:[12345]".
 		byLink := make(map[string]sessions.Listener, len(listeners))
 		for _, l := range listeners {
 			byLink[fmt.Sprintf("socket:[%d]", l.Inode)] = l
@@ -184,7 +192,10 @@ func (g *processGroup) holders(ctx context.Context, names []string, listeners []
 				continue
 			}
 			held := listenersIn(dir, byLink)
-			more := len(held) == 0 || yield(holder{p.pid, dir, held})
+			more := true
+			if len(held) > 0 {
+				more = yield(holder{p.pid, dir, held})
+			}
 			dir.Close()
 			if !more {
 				return
@@ -212,17 +223,19 @@ func (g *processGroup) hasOwner(ctx context.Context, names []string, listeners [
 }
 
 // isPrivileged reports whether a process belongs to root, or to the user of the group's oldest process, which is root
-// in a container with a user namespace. Docker lets every user in a container listen on port 25.
+// in a container with a user namespace. Holding port 25 does not prove that, because Docker lets every user in a
+// container listen on it.
 func (g *processGroup) isPrivileged(procDir *os.File) bool {
+	// The real UID is the first number in a line such as "Uid:\t0\t0\t0\t0".
 	realUID := func(status string) string {
 		_, rest, _ := strings.Cut(status, "\nUid:\t")
 		uid, _, _ := strings.Cut(rest, "\t")
 		return uid
 	}
 
-	oldest, _ := os.ReadFile(procPath(g.processes()[0].pid, "status"))
+	oldestStatus, _ := os.ReadFile(procPath(g.processes()[0].pid, "status"))
 	uid := realUID(readProcFile(procDir, "status"))
-	sharesOldestUser := uid != "" && uid == realUID(string(oldest))
+	sharesOldestUser := uid != "" && uid == realUID(string(oldestStatus))
 	return uid == "0" || sharesOldestUser
 }
 
@@ -285,6 +298,7 @@ func listenersIn(procDir *os.File, byLink map[string]sessions.Listener) (held []
 	return held
 }
 
+// openAt opens a file in a directory for reading, with additional flags for openat(2).
 func openAt(dir *os.File, name string, flags int) (*os.File, error) {
 	fd, err := unix.Openat(int(dir.Fd()), name, flags|unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {

@@ -2,13 +2,15 @@ package containers
 
 import "time"
 
-// Each inspection starts a process, so the Tracker inspects only when something has changed, and then at growing
-// intervals, because a mail server starts some time after its container.
+// This file decides how often the Tracker inspects the host for containers. Each inspection starts a process, so it
+// inspects when something has changed. It then repeats that at growing intervals, because a mail server starts some
+// time after its container.
+
 const (
-	minInspectDelay  = 500 * time.Millisecond
-	calmInspectDelay = 30 * time.Second // first delay after a change that does not affect a known mail server
-	maxSearchDelay   = time.Minute      // longest delay while containers exist but no mail server is known
-	maxInspectDelay  = time.Hour        // settings are reread at least this often
+	minInspectDelay  = 500 * time.Millisecond // first delay after a change
+	calmInspectDelay = 30 * time.Second       // first delay after a change that does not affect a known mail server
+	maxSearchDelay   = time.Minute            // longest delay while containers exist but no mail server is known
+	maxInspectDelay  = time.Hour              // settings are reread at least this often
 )
 
 // On a host whose containers or listeners change all the time, a token bucket limits the rate of inspections.
@@ -39,22 +41,23 @@ func (l *rateLimiter) earliest(wanted time.Time) time.Time {
 	return wanted
 }
 
-// nextDelay returns the time until the next inspection if nothing changes.
+// nextDelay returns the time until the next inspection if nothing changes. last is the previous delay.
 func (t *Tracker) nextDelay(last time.Duration) time.Duration {
-	known := t.knowsServer()
+	knowsServer := t.knowsServer()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
 	hasContainers := t.lastErr != nil || t.lastReport.Attached > 0
 	delay := min(2*last, maxInspectDelay)
 	switch {
-	case known && !hasContainers:
+	case knowsServer && !hasContainers: // the mail server runs on the host, and there is nothing to wait for
 		delay = maxInspectDelay
-	case !known && hasContainers:
+	case !knowsServer && hasContainers: // one of them may be starting a mail server
 		delay = min(last*3/2, maxSearchDelay)
 	}
 
-	if t.timeouts > 0 { // the cause may be temporary
+	// The cause of a timeout may be temporary, so retry soon, and double the delay with each further one.
+	if t.timeouts > 0 {
 		delay = min(delay, calmInspectDelay<<min(t.timeouts-1, 10))
 	}
 	return delay

@@ -17,16 +17,17 @@ type selection struct {
 }
 
 // selectServers decides which containers serve the protected SMTP ports. A forwarded connection proves that a container
-// does. Until there is one, a container that listens on an MX port is assumed to, if mayAssume agrees.
-func selectServers(all []*Container, mayAssume func(*Container) bool, protected config.Ports) (s selection) {
+// does. Until there is one, a container that listens on an MX port is assumed to serve them, if mayAssume agrees.
+func selectServers(all []*Container, mayAssume func(*Container) bool, protected config.Ports) (selected selection) {
 	filter := func(list []*Container, keep func(*Container) bool) []*Container {
 		return slices.DeleteFunc(slices.Clone(list), func(c *Container) bool { return !keep(c) })
 	}
 	listensOnMX := func(c *Container) bool { return overlap(c.Ports, protected.MX) }
 
+	// Find the containers that receive the connections to the MX ports.
 	candidates := filter(all, func(c *Container) bool { return c.receivesAny(protected.MX) })
-	s.proven = len(candidates) > 0
-	if !s.proven {
+	selected.proven = len(candidates) > 0
+	if !selected.proven {
 		candidates = filter(all, func(c *Container) bool { return listensOnMX(c) && mayAssume(c) })
 		// Clients reach a container on a macvlan or ipvlan network directly, so no forwarded connection will ever prove
 		// that it serves. It takes precedence over containers that may not be reachable at all.
@@ -44,14 +45,15 @@ func selectServers(all []*Container, mayAssume func(*Container) bool, protected 
 		candidates = append(candidates, backends...)
 	}
 
+	// The settings are taken from the only candidate that is not a proxy.
 	servers := filter(candidates, func(c *Container) bool { return !c.IsProxy })
 	if len(servers) == 1 {
-		s.server = servers[0]
+		selected.server = servers[0]
 	}
-	s.serving = filter(all, func(c *Container) bool {
+	selected.serving = filter(all, func(c *Container) bool {
 		return slices.Contains(candidates, c) || c.receivesAny(protected.Submission)
 	})
-	return s
+	return selected
 }
 
 // overlap reports whether a and b have an element in common.

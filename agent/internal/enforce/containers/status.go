@@ -14,6 +14,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 )
 
+// This file describes the containers in the status. Most of it produces notes: sentences that tell the operator what
+// the agent cannot see or protect, and what to do about it.
+
 // Status adds the containers that serve the protected ports to the status, with notes about what is unknown.
 func (t *Tracker) Status(to *control.Status, warnings map[string]string) {
 	t.addGatewayWarning(warnings, time.Now())
@@ -39,6 +42,7 @@ func (t *Tracker) List() (list []control.Container) {
 	return list
 }
 
+// describe lists the containers that serve the protected SMTP ports, for the log.
 func (t *Tracker) describe() string {
 	var texts []string
 	for _, c := range t.List() {
@@ -74,10 +78,10 @@ func (t *Tracker) Unprotected() (notes []string) {
 
 	t.mu.Lock()
 	unprotected := t.lastReport.Unprotected
-	var direct []*Container
+	var withParent []*Container
 	for _, c := range t.tracked {
 		if c.hasParent() {
-			direct = append(direct, c.Container)
+			withParent = append(withParent, c.Container)
 		}
 	}
 	t.mu.Unlock()
@@ -91,7 +95,7 @@ func (t *Tracker) Unprotected() (notes []string) {
 			"extend `ports.mx` or `ports.submission` in the config", server, control.PortList(unprotected[addr])))
 	}
 
-	for _, c := range direct {
+	for _, c := range withParent {
 		for _, name := range unprotectedInterfaces(c.Parents, t.opts.Interfaces) {
 			notes = append(notes, fmt.Sprintf("container %s is on a macvlan or ipvlan network whose parent %s "+
 				"is not protected, so blocked clients can still reach it; "+
@@ -125,6 +129,7 @@ func (t *Tracker) limitNotes() (notes []string) {
 			"a mail server in a container may be missing or lack its settings; see `mxshieldctl manual containers`")
 	}
 
+	// Name the first few omitted containers, and count the others.
 	const maxNamed = 5
 	omitted := t.lastReport.Omitted
 	var names []string
@@ -153,7 +158,7 @@ const (
 		"set `allow`, `own_domains` and `dns.lists` in the config"
 )
 
-// settingsNotes explains why the mail server's settings are unknown.
+// settingsNotes explains why the mail server's settings, or some of its tables of domains, are unknown.
 func (t *Tracker) settingsNotes() []string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -173,6 +178,7 @@ func (t *Tracker) settingsNotes() []string {
 		return []string{fmt.Sprintf("container %s does not run Postfix, %s", server.Addr, unknownSettings)}
 	}
 
+	// The settings are known. Unless the config lists the domains, they come from tables that may be unreadable.
 	if t.mta.Container == nil || t.hasOwnDomains.Load() {
 		return nil
 	}
@@ -183,9 +189,9 @@ func (t *Tracker) settingsNotes() []string {
 // noServerNoteLocked returns the note, if any, for the case that no container is known to be the mail server.
 func (t *Tracker) noServerNoteLocked() string {
 	report := &t.lastReport
-	areHidden := report.Attached > 0 && report.Visible == 0
+	areHidden := report.Attached > 0 && report.Visible == 0 // no process of any container is visible
 	mayBeInContainer := report.Confined || !report.HostServes
-	needsHostPostfix := report.HostServes && !t.localPostfix
+	needsHostPostfix := report.HostServes && !t.localPostfix // the settings cannot be queried with postconf
 
 	switch {
 	case t.lastErr != nil && !t.localPostfix:

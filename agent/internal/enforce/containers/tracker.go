@@ -39,7 +39,11 @@ type Options struct {
 	DiscoversLogs bool // whether the agent finds the logs itself
 }
 
-// A Tracker follows the containers that run a mail server. A nil Tracker finds none. It is safe for concurrent use.
+// A Tracker follows the containers that run a mail server. It runs an inspection (see Inspect) when the host's
+// interfaces or listeners change, keeps the network namespace of each container open until that stops, and selects the
+// container whose settings are the mail server's. Other components get the result from Sessions and MTA.
+//
+// A nil Tracker finds no containers. A Tracker is safe for concurrent use.
 type Tracker struct {
 	opts          Options
 	sessions      sessions.Set
@@ -55,16 +59,17 @@ type Tracker struct {
 	lastReport    Report // without its containers
 	lastErr       error
 	timeouts      int                     // number of consecutive inspections in which a time limit was reached
-	mta           mtaconf.DiscoverOptions // kept while the mail server restarts or its configuration is unreadable
+	mta           mtaconf.DiscoverOptions // where the mail server's settings are; see updateMTALocked
 	provenAddr    netip.Addr              // address of the last container that was proven to be the mail server
 	hostHasServed bool                    // whether a mail server has listened on the host since the agent started
 	localPostfix  bool                    // whether the host has postconf
 	observed      hostState               // result of the last observeHost
 }
 
+// A trackedContainer is a running container, with the files that the inspection has opened for it.
 type trackedContainer struct {
 	*Container
-	pidfd     *os.File
+	pidfd     *os.File // refers to its oldest process
 	namespace *sessions.Namespace
 	monitor   gatewayMonitor
 }
@@ -100,6 +105,7 @@ func newTracker(o Options) *Tracker {
 	return t
 }
 
+// start runs the first inspection in the background, and waits for it for up to startTimeout.
 func (t *Tracker) start(ctx context.Context) {
 	ctx, t.cancelStart = context.WithCancel(ctx)
 	done := make(chan struct{})
@@ -134,7 +140,8 @@ func (t *Tracker) Close() {
 	if t.lateResult != nil {
 		<-t.lateResult
 	}
-	t.update(func(*trackedContainer) bool { return true }, nil)
+	all := func(*trackedContainer) bool { return true }
+	t.update(all, nil)
 }
 
 // Sessions returns the network namespaces of the host and the containers.
@@ -175,6 +182,7 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 	defer watcher.Wait()
 	watcher.Go(func() { bpf.Watch(ctx, log, linksChanged.Notify) })
 
+	// Wait for the inspection of Start if that is still running.
 	if t.lateResult != nil {
 		select {
 		case <-ctx.Done():
@@ -184,6 +192,7 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 		}
 	}
 
+	// Inspect at growing intervals. Between inspections, watch for the changes that need no privileges to see.
 	var limiter rateLimiter
 	delay := minInspectDelay
 	next := time.NewTimer(delay)
@@ -223,6 +232,7 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 			continue
 		}
 
+		// Start again with a short delay. A mail server that keeps running is unlikely to be affected by the change.
 		delay = minInspectDelay
 		if !stopped && t.isServerRunning(host) {
 			delay = calmInspectDelay
@@ -249,6 +259,7 @@ func (t *Tracker) isServerRunning(host hostState) bool {
 	return t.knowsServer() && (host.listensOnMX || t.ServerNetnsID() >= 0)
 }
 
+// knowsServer reports whether the mail server has been found, in a container or on the host.
 func (t *Tracker) knowsServer() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -269,7 +280,7 @@ type hostState struct {
 // passive FTP, change too often to cause an inspection.
 const firstEphemeralPort = 32768
 
-// observeHost returns the state of the host and its listeners.
+// observeHost returns the state of the host, and all its listeners.
 func (t *Tracker) observeHost() (hostState, []sessions.Listener) {
 	veths, _ := listVeths() // Inspect reports these errors
 	listeners, _ := sessions.Listeners()
@@ -301,17 +312,19 @@ func (t *Tracker) swapObserved(host hostState) (before hostState) {
 	return before
 }
 
+// hasLocalPostfix reports whether the agent can query Postfix's settings with postconf.
 func hasLocalPostfix() bool {
 	_, err := exec.LookPath("postconf")
 	return err == nil
 }
 
-// inspect searches for containers, and reports whether they or their settings have changed.
+// inspect runs an inspection and stores its result. It reports whether the containers or their settings have changed.
 func (t *Tracker) inspect(ctx context.Context) (changed bool) {
 	host, listeners := t.observeHost()
 	localPostfix := hasLocalPostfix()
 	t.swapObserved(host)
 
+	// Complete the report with what the agent has seen itself.
 	report, files, err := t.inspectAsRoot(ctx, t.opts.Ports)
 	timedOut := report.TimedOut || errors.Is(err, os.ErrDeadlineExceeded)
 	if !host.hasVeths { // no port can be forwarded to a container, so a listener is the mail server
@@ -323,17 +336,19 @@ func (t *Tracker) inspect(ctx context.Context) (changed bool) {
 		report.addUnprotected(netip.Addr{}, postfixPorts(ctx, unprotected, nil))
 	}
 
+	// Each container has filesPerContainer consecutive files.
 	var found []*trackedContainer
 	for i := range report.Containers {
-		own := files[i*filesPerContainer:][:filesPerContainer]
+		containerFiles := files[i*filesPerContainer:][:filesPerContainer]
 		found = append(found, &trackedContainer{
 			Container: &report.Containers[i],
-			pidfd:     own[0],
-			namespace: sessions.NewNamespace(own[1:]),
+			pidfd:     containerFiles[0],
+			namespace: sessions.NewNamespace(containerFiles[1:]),
 			monitor:   gatewayMonitor{since: time.Now()},
 		})
 	}
 
+	// After an error, most of the previous report stays in use.
 	t.mu.Lock()
 	t.localPostfix = localPostfix
 	t.lastErr = err
@@ -370,10 +385,11 @@ func inspectAsRoot(ctx context.Context, protected config.Ports) (r Report, files
 	return r, files, nil
 }
 
-// update removes some containers and adds those that were found. It keeps a container that was not found again, because
-// its mail server may be restarting. It reports whether the containers or their settings have changed.
+// update removes the tracked containers for which remove returns true, and adds or refreshes those in found. It keeps a
+// container that was not found again, because its mail server may be restarting. It reports whether the containers or
+// their settings have changed.
 func (t *Tracker) update(remove func(*trackedContainer) bool, found []*trackedContainer) (changed bool) {
-	var unused []*trackedContainer
+	var unused []*trackedContainer // their files are closed after the lock is released
 	t.mu.Lock()
 	t.tracked = slices.DeleteFunc(t.tracked, func(c *trackedContainer) bool {
 		if !remove(c) {
@@ -392,6 +408,7 @@ func (t *Tracker) update(remove func(*trackedContainer) bool, found []*trackedCo
 			continue
 		}
 
+		// The container is already tracked. It keeps its open files and gets the new details.
 		old := t.tracked[i]
 		for inner, public := range old.Forwarded { // conntrack forgets a connection after a few minutes
 			if _, ok := c.Forwarded[inner]; !ok {
@@ -403,14 +420,14 @@ func (t *Tracker) update(remove func(*trackedContainer) bool, found []*trackedCo
 		unused = append(unused, c)
 	}
 
-	changed = t.selectLocked() || changed
+	settingsChanged := t.selectLocked()
 	t.mu.Unlock()
 
 	for _, c := range unused {
 		c.namespace.Close()
 		c.pidfd.Close()
 	}
-	return changed
+	return changed || settingsChanged
 }
 
 // mayAssumeLocked reports whether a container may be taken for the mail server before a connection has proven it. The
@@ -421,15 +438,17 @@ func (t *Tracker) mayAssumeLocked(c *Container) bool {
 		return false
 	case c.hasParent() && !t.lastReport.HostForwards: // no forwarded connection can prove it later
 		return true
-	case t.provenAddr.IsValid():
+	case t.provenAddr.IsValid(): // the mail server's container has probably been recreated
 		return c.Addr == t.provenAddr
 	default:
+		// Unless a runtime forwards the port, a host that has or had its own mail server is only restarting that.
 		hostHasServer := t.hostHasServed || t.localPostfix
 		return t.lastReport.HostForwards || !hostHasServer
 	}
 }
 
-// selectLocked publishes the tracked containers, and reports whether the mail server's settings have changed.
+// selectLocked selects the mail server among the tracked containers, and passes them to t.sessions. It reports whether
+// the mail server's settings have changed.
 func (t *Tracker) selectLocked() (changed bool) {
 	all := make([]*Container, len(t.tracked))
 	for i, c := range t.tracked {
@@ -443,6 +462,7 @@ func (t *Tracker) selectLocked() (changed bool) {
 
 	members := make([]sessions.Container, len(all))
 	for i, c := range t.tracked {
+		// A port that is itself protected keeps its number, even if another one is forwarded to it.
 		translated := maps.Clone(c.Forwarded)
 		maps.DeleteFunc(translated, func(inner, _ uint16) bool {
 			return slices.Contains(t.opts.Ports.Candidates(), inner)
@@ -455,15 +475,20 @@ func (t *Tracker) selectLocked() (changed bool) {
 		}
 	}
 	t.sessions.Replace(members)
+	return t.updateMTALocked()
+}
 
+// updateMTALocked sets where the mail server's settings are, and reports whether that has changed. It keeps the
+// previous settings while the mail server restarts or its configuration is unreadable.
+func (t *Tracker) updateMTALocked() (changed bool) {
 	before := t.mta
 	server := t.selected.server
 	switch {
 	case server != nil && server.Postfix != nil:
 		t.mta = mtaconf.DiscoverOptions{Container: server.Postfix}
-	case server != nil && server.ReadError == "":
+	case server != nil && server.ReadError == "": // the container runs another mail server
 		t.mta = mtaconf.DiscoverOptions{Container: &mtaconf.Snapshot{}}
-	case server == nil && t.lastReport.HostServes && t.localPostfix:
+	case server == nil && t.lastReport.HostServes && t.localPostfix: // postconf has the settings
 		t.mta = mtaconf.DiscoverOptions{}
 	case server == nil && t.lastReport.HostServes && t.lastReport.HostReadError == "":
 		t.mta = mtaconf.DiscoverOptions{Container: t.lastReport.HostPostfix}
