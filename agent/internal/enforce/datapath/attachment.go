@@ -14,21 +14,24 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// Attachment attaches the BPF program to the network interfaces and keeps it attached, unless an operator has switched
-// the shield off.
+// Attachment attaches the BPF program (the shield) to the network interfaces and keeps it attached, unless an operator
+// has switched it off.
+//
+// `mxshieldctl off` must work even if the agent hangs, and must outlast a restart. It is therefore recorded in a marker
+// file in the state directory. The command normally calls SwitchOff through the control socket. If the agent does not
+// respond, the command writes the file itself, and Reconcile finds it later.
 type Attachment struct {
 	opts *Options
 
-	mu        sync.Mutex       // serializes attaching and detaching
-	nextScan  time.Time        // time of the next periodic interface scan; guarded by mu
-	attached  []bpf.Attachment // result of the last scan, or nil if that failed; guarded by mu
-	scannedAt time.Time        // time of the last scan; guarded by mu
+	offMarker    atomic.Pointer[control.Marker] // nil while the shield is on
+	activatedAt  atomic.Pointer[time.Time]      // when the shield was last switched on or reattached
+	markerWrites diskio.Queue                   // writes and removes the marker file
 
-	offMarker atomic.Pointer[control.Marker]
-	// markerUnsaved is set if the shield is off but the marker file could not be written. It is guarded by mu.
-	markerUnsaved bool
-	markerWrites  diskio.Queue
-	activatedAt   atomic.Pointer[time.Time]
+	mu            sync.Mutex       // serializes attaching and detaching, and guards the fields below
+	attached      []bpf.Attachment // result of the last scan of the interfaces, or nil if that failed
+	scannedAt     time.Time        // time of the last scan
+	nextScan      time.Time        // time of the next periodic scan
+	markerUnsaved bool             // the shield is off, but the marker file could not be written
 }
 
 // newAttachment returns an Attachment. It starts switched off if o.OffMarker is set, which means that the shield was
@@ -39,8 +42,8 @@ func newAttachment(o *Options) *Attachment {
 	return att
 }
 
-// setOffMarker records that the shield is switched off, or on if m is nil. While it is off, clients that watch the
-// block table are told that nothing is blocked.
+// setOffMarker records that the shield is switched off, or on if m is nil. While it is off, and in a dry run, the
+// control clients that watch the block table are told that nothing is blocked.
 func (att *Attachment) setOffMarker(m *control.Marker) {
 	att.offMarker.Store(m)
 	att.opts.Table.PauseWatch(m != nil || att.opts.Shield == nil)
@@ -65,8 +68,8 @@ func (att *Attachment) activeSince() time.Time {
 
 func (att *Attachment) markActive() { att.activatedAt.Store(new(time.Now())) }
 
-// markAttached records that the program drops packets again. Blocked sources may have opened sessions while it was
-// detached.
+// markAttached records that the program drops packets again. It also has the sessions closed that blocked sources may
+// have opened while the program was detached.
 func (att *Attachment) markAttached() {
 	att.markActive()
 	att.opts.BlocksChanged.Notify()
@@ -97,7 +100,10 @@ func (att *Attachment) Attach() error {
 
 // Rescan attaches the BPF program to new and renamed interfaces. It also applies a `mxshieldctl off` or `on` that
 // changed only the marker file, without contacting the agent.
-func (att *Attachment) Rescan() { att.Reconcile(true) }
+func (att *Attachment) Rescan() {
+	const linksChanged = true
+	att.Reconcile(linksChanged)
+}
 
 // idleFactor limits the cost of polling: if nothing changed, the next interface scan waits 200 times as long as the
 // last one took. With 500 interfaces, a scan takes half a second.
@@ -113,6 +119,7 @@ func (att *Attachment) Reconcile(linksChanged bool) {
 	att.mu.Lock()
 	defer att.mu.Unlock()
 
+	// Follow the marker file.
 	wasOff := att.OffMarker() != nil
 	marker := att.readOffMarkerLocked()
 	att.setOffMarker(marker)
@@ -127,6 +134,7 @@ func (att *Attachment) Reconcile(linksChanged bool) {
 		att.markActive()
 	}
 
+	// Scan the interfaces if something has changed. Otherwise check periodically that the program is still attached.
 	start := time.Now()
 	changed := linksChanged || wasOff
 	if !changed && start.Before(att.nextScan) {
@@ -186,16 +194,17 @@ func (att *Attachment) attachLocked() (int, error) {
 	}
 	att.opts.Warnings.Check("attach", "some interfaces are not protected by the eBPF filter", err)
 
-	var generic []string
+	// Generic XDP is the slowest attach mode, so warn if it is in use as a fallback.
+	var genericInterfaces []string
 	for _, a := range attached {
 		// If the config selects generic XDP, the status shows a note instead of a warning.
 		if a.Mode == bpf.Generic && att.opts.Attach != bpf.Generic {
-			generic = append(generic, a.Interface)
+			genericInterfaces = append(genericInterfaces, a.Interface)
 		}
 	}
-	if generic != nil {
+	if genericInterfaces != nil {
 		text := "using generic XDP because neither tcx nor clsact is available; this slows down all incoming traffic"
-		att.opts.Warnings.Warn("mode", strings.Join(generic, ", ")+": "+text, nil)
+		att.opts.Warnings.Warn("mode", strings.Join(genericInterfaces, ", ")+": "+text, nil)
 	} else {
 		att.opts.Warnings.Clear("mode")
 	}
@@ -233,6 +242,7 @@ func (att *Attachment) SwitchOff(user, reason string) (names []string, markerErr
 		marker.Interfaces = previous.Interfaces
 	}
 
+	// Record the interfaces that are about to be detached.
 	if att.opts.Shield != nil {
 		attached, err := att.opts.Shield.Attachments()
 		if err != nil {

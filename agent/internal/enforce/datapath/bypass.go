@@ -12,8 +12,10 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// This file detects when blocked sources reach the mail server although the shield is on. It compares the kernel
-// counters, the logs and the block table, and turns each inconsistency into one warning with a hint.
+// This file detects that blocked sources reach the mail server although the eBPF filter is on, and that a log yields no
+// events. For example, if 198.51.100.7 was blocked at 12:00 and the log shows a new connection from it at 12:05, its
+// packets bypass the filter, perhaps on an interface that is not protected. Each such inconsistency becomes one warning
+// with a hint.
 //
 // The agent passes in timestamped observations and gets warnings back. The detector cannot notice anything on a host
 // where the agent sees neither packets nor log lines.
@@ -32,26 +34,21 @@ const (
 	// maxUnparsedLines is the number of lines that a log may deliver without a single parsed event. After that, the log
 	// is assumed to belong to another program or to have an unknown format.
 	maxUnparsedLines = 300
-	// minStallPackets is the minimum number of packets per minute that an interface must receive without the BPF
-	// program seeing them before the interface counts as stalled.
-	minStallPackets = 100
-	// stallRepeatWindow is how long after the BPF program was reattached a new stall, in which the program sees no
-	// packets, counts as the same problem.
-	stallRepeatWindow = 10 * time.Minute
 )
 
 // BypassDetector detects traffic that bypasses the BPF program and logs that yield no events. It is not safe for
 // concurrent use. The zero value is ready to use.
 type BypassDetector struct {
-	bypasses []bypass
-	inputs   map[string]inputStats
-	stallDetector
+	bypasses      []bypass              // at most one for each source
+	inputs        map[string]inputStats // by the ID of the log input
+	stallDetector                       // detects interfaces whose packets the program does not see
 }
 
+// A bypass records that a blocked source has reached the mail server.
 type bypass struct {
 	source netip.Addr
-	at     time.Time
-	path   string
+	at     time.Time // of its latest session
+	path   string    // tells the operator how its packets appear to arrive
 }
 
 // inputStats describes a log input.
@@ -60,11 +57,13 @@ type inputStats struct {
 	hasEvents bool // its format is recognized
 }
 
-// ObserveSession records a session of a blocked source. at is the session's log timestamp, and since is the time at
-// which the kernel started to drop the source's packets. describePath explains how the packets appear to arrive.
+// ObserveSession records a session of a blocked source. at is the session's log timestamp, and blockedSince is the time
+// at which the kernel started to drop the source's packets. describePath explains how the packets appear to arrive.
 // ObserveSession reports whether the block should have prevented the session.
-func (d *BypassDetector) ObserveSession(source netip.Addr, at, since time.Time, describePath func() string) bool {
-	if at.Sub(since) < inFlightGrace {
+func (d *BypassDetector) ObserveSession(
+	source netip.Addr, at, blockedSince time.Time, describePath func() string,
+) bool {
+	if at.Sub(blockedSince) < inFlightGrace {
 		return false
 	}
 
@@ -118,15 +117,16 @@ func (d *BypassDetector) Warnings(now time.Time) map[string]string {
 	return all
 }
 
-// bypassWarning returns the warning about blocked sources that reached the mail server. It describes how most of them
-// got there.
+// bypassWarning returns the warning about blocked sources that reached the mail server. It ends with the path that most
+// of them took, as in "3 blocked clients reached the mail server in the last hour, most recently 198.51.100.7 at
+// 12:05:00: they arrive on eth1, which is not protected; ...".
 func (d *BypassDetector) bypassWarning() string {
-	paths := map[string]int{}
+	sourcesByPath := map[string]int{}
 	for _, b := range d.bypasses {
-		paths[b.path]++
+		sourcesByPath[b.path]++
 	}
-	byFrequency := slices.SortedFunc(maps.Keys(paths), func(a, b string) int {
-		return cmp.Or(paths[b]-paths[a], strings.Compare(a, b))
+	byFrequency := slices.SortedFunc(maps.Keys(sourcesByPath), func(a, b string) int {
+		return cmp.Or(sourcesByPath[b]-sourcesByPath[a], strings.Compare(a, b))
 	})
 
 	last := slices.MaxFunc(d.bypasses, func(a, b bypass) int { return a.at.Compare(b.at) })

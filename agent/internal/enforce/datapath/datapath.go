@@ -1,6 +1,11 @@
-// Package datapath manages the BPF program. It attaches and detaches the program (attachment.go), tracks the protected
-// ports and closes the sessions of blocked sources on them (ports.go, mailbox.go), and detects when packets bypass the
-// program or no log reports events (selfcheck.go, bypass.go, xdp_stall.go, log_monitor.go, log_inactivity.go).
+// Package datapath manages the BPF program that drops the packets of blocked sources. It has three components:
+//
+//   - Attachment attaches the program to the network interfaces, and switches it off and on (attachment.go).
+//   - Ports tracks the protected ports, and closes the sessions of blocked sources on them (ports.go, mailbox.go).
+//   - SelfCheck detects that packets bypass the program, or that the logs have stopped (selfcheck.go, bypass.go,
+//     xdp_stall.go, xdp_loss.go, log_monitor.go, log_inactivity.go).
+//
+// load.go loads the program, and resync.go connects its maps to the block table.
 package datapath
 
 import (
@@ -20,10 +25,10 @@ import (
 // Options holds the dependencies of the components that New creates.
 type Options struct {
 	Ports    config.Ports
-	Attach   bpf.Mode
-	NoLogs   bool   // whether the agent is configured to read no logs
-	StateDir string // directory of the state file
-	Socket   string // path of the control socket
+	Attach   bpf.Mode // attach mode that the config selects
+	NoLogs   bool     // whether the agent is configured to read no logs
+	StateDir string   // directory of the state file
+	Socket   string   // path of the control socket
 
 	Shield    *bpf.Shield     // nil in a dry run
 	OffMarker *control.Marker // record of a `mxshieldctl off` from before the agent started, or nil
@@ -35,7 +40,7 @@ type Options struct {
 	// IsResponding reports whether the agent itself is sending an SMTP rejection to a blocked source. Such a session is
 	// intended and does not mean that the source bypassed its block.
 	IsResponding func(netip.Addr) bool
-	// BlocksChanged is the signal of the table's Sink.
+	// BlocksChanged is notified when the sessions of blocked sources may have to be closed. See Sink.Changed.
 	BlocksChanged wake.Signal
 	// Unprotected describes the SMTP listeners that blocked clients can still reach, each with a remedy.
 	Unprotected func() []string

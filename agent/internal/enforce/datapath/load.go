@@ -18,7 +18,8 @@ func OpenShield(o bpf.Options, dryRun bool, warnings *health.Warnings) (*bpf.Shi
 	if err := bpf.InUse(o.Pins); err != nil {
 		return nil, err
 	}
-	detached, err := bpf.Off(o.Pins, false)
+	const purgePins = false
+	detached, err := bpf.Off(o.Pins, purgePins)
 	if len(detached) > 0 {
 		o.Log.Warn("dry run: detached the eBPF filter of a previous run", "interfaces", len(detached))
 	}

@@ -7,22 +7,27 @@ import (
 	"time"
 )
 
-// This file decides whether the logs have stopped: connections keep arriving, but no event reports them.
+// This file decides whether the logs have stopped: connections keep arriving, but no log event reports them. The agent
+// would then detect no attack, so it warns the operator.
 //
 // A working log does not show every connection. Exim, for example, logs nothing for a client that only sends EHLO and
 // QUIT, and an operator may filter out the lines about a load balancer. Such health checks are short and come from the
-// same few addresses, so a connection counts only if it is longer, comes from a new address, or is known to be logged.
+// same few addresses. The connections since the last log event are therefore sorted into three kinds:
+//
+//   - A missing connection is one that a working log must show, such as a session with several recipients.
+//   - A suspect connection is one that a working log usually shows, such as the first session of an address.
+//   - Any other connection may be a health check, and is ignored.
 
 const (
 	// minSilentPeriod is the minimum time between the first and the last unlogged connection. It is one minute, less
 	// an allowance for the jitter of the checks.
 	minSilentPeriod = time.Minute - 2*time.Second
 
-	// The logs have stopped if minMissing connections that they must show arrive within missingWindow,
+	// The logs have stopped if minMissing missing connections arrive within missingWindow.
 	minMissing    = 3
 	missingWindow = 15 * time.Minute
-	// or if connections that they usually show arrive from minSuspects addresses within suspectWindow. That is more
-	// than the scanners that reach a quiet host.
+	// They have also stopped if suspect connections arrive from minSuspects addresses within suspectWindow. That is
+	// more than the scanners that reach a quiet host.
 	minSuspects   = 5
 	suspectWindow = 2 * time.Minute
 
@@ -69,7 +74,8 @@ func (c *clientConn) replies() int {
 	return c.sentSegments
 }
 
-// A silenceDetector watches a group of ports. It is not safe for concurrent use. The zero value is ready to use.
+// A silenceDetector decides whether the logs of a group of ports have stopped. It is not safe for concurrent use. The
+// zero value is ready to use.
 type silenceDetector struct {
 	silence
 	events   uint64                   // number of log events at the last check
@@ -86,13 +92,15 @@ type silence struct {
 	confirmed bool      // the logs have stopped
 }
 
+// An arrival records that a connection from addr was seen in the scan at a certain time.
 type arrival struct {
 	addr netip.Addr
 	at   time.Time
 }
 
-// needsScan reports whether the caller must call observe. events is the number of log events so far. It should be
-// called every few seconds. A busy host logs events between any two calls, so it never has to watch its connections.
+// needsScan takes the number of log events so far, and reports whether the caller must scan the connections and call
+// observe. A new event shows that the logs work, so it resets the detector. needsScan should be called every few
+// seconds. A busy host logs events between any two calls, so it never has to watch its connections.
 func (d *silenceDetector) needsScan(events uint64) bool {
 	if events != d.events {
 		d.events = events
@@ -102,22 +110,25 @@ func (d *silenceDetector) needsScan(events uint64) bool {
 	return !d.confirmed
 }
 
-// observe records the connections that are open, and those that have ended since the last call. logged holds the
-// clients of the recent connect events. It is empty if the mail server does not log every connection.
-func (d *silenceDetector) observe(now time.Time, conns []clientConn, logged []netip.Addr) {
+// observe records a scan: the connections that are open, and those that have ended since the last call. It then updates
+// d.confirmed. loggedClients holds the clients of the recent connect events. It is empty if the mail server does not
+// log every connection.
+func (d *silenceDetector) observe(now time.Time, conns []clientConn, loggedClients []netip.Addr) {
+	// A connection that was already open at the first scan may have been logged before the silence began.
 	isFirstScan := d.openConns == nil
 	open := map[connID]bool{}
 	for _, c := range conns {
 		mayBeLogged := isFirstScan || d.openConns[c.connID] || len(open) >= maxTrackedConns
 		if !mayBeLogged {
-			d.classify(now, &c, logged)
+			d.classify(now, &c, loggedClients)
 		}
 		if !c.ended && len(open) < maxTrackedConns {
 			open[c.connID] = mayBeLogged
 		}
 	}
 
-	// The kernel reports the end of a connection a while after it has left the list of open ones.
+	// The kernel reports the end of a connection a while after it has left the list of open ones. Keep those that may
+	// have been logged, so that they are recognized then.
 	for id, mayBeLogged := range d.openConns {
 		if mayBeLogged && len(open) < maxTrackedConns {
 			open[id] = true
@@ -125,6 +136,7 @@ func (d *silenceDetector) observe(now time.Time, conns []clientConn, logged []ne
 	}
 	d.openConns = open
 
+	// Decide from the recent connections.
 	d.missing = slices.DeleteFunc(d.missing, func(a arrival) bool { return now.Sub(a.at) > missingWindow })
 	d.suspects = slices.DeleteFunc(d.suspects, func(a arrival) bool { return now.Sub(a.at) > suspectWindow })
 	manyMissing := len(d.missing) >= minMissing && period(d.missing) >= minSilentPeriod
@@ -132,8 +144,8 @@ func (d *silenceDetector) observe(now time.Time, conns []clientConn, logged []ne
 	d.confirmed = manyMissing || manySuspects
 }
 
-// classify records c as missing or suspect, unless it may be a health check.
-func (d *silenceDetector) classify(now time.Time, c *clientConn, logged []netip.Addr) {
+// classify records c as missing or suspect, unless it may be a health check. loggedClients is as for observe.
+func (d *silenceDetector) classify(now time.Time, c *clientConn, loggedClients []netip.Addr) {
 	if !c.sentData && c.sentSegments == 0 {
 		return // the server may not have accepted the connection
 	}
@@ -143,8 +155,10 @@ func (d *silenceDetector) classify(now time.Time, c *clientConn, logged []netip.
 	hasRecipient := c.replies() >= rcptReplies
 	transfersMuch := c.receivedBytes > maxHealthCheckBytes || c.sentBytes > maxHealthCheckReplyBytes
 	isLong := c.replies() > rcptReplies || transfersMuch
-	wasLogged := c.ended && slices.Contains(logged, addr)
-	needsConnectLine := len(logged) > 0 && (isNew || hasRecipient || wasLogged)
+	// A server that logs every connection must log this one, unless the operator filters out the lines about its
+	// client. That is unlikely for a new client, one that sends a recipient, or one that has been logged before.
+	wasLogged := c.ended && slices.Contains(loggedClients, addr)
+	needsConnectLine := len(loggedClients) > 0 && (isNew || hasRecipient || wasLogged)
 
 	isMissing := isLong || needsConnectLine
 	if isMissing {
@@ -164,6 +178,7 @@ func (d *silenceDetector) recordClient(addr netip.Addr, now time.Time) (isNew bo
 		d.lastSeen = map[netip.Addr]time.Time{}
 	}
 
+	// If the table is full, forget its older half.
 	if !known && len(d.lastSeen) >= maxTrackedClients {
 		times := slices.SortedFunc(maps.Values(d.lastSeen), time.Time.Compare)
 		median := times[len(times)/2]
@@ -173,7 +188,8 @@ func (d *silenceDetector) recordClient(addr netip.Addr, now time.Time) (isNew bo
 	return !known || now.Sub(last) > clientMemory
 }
 
-// appendArrival appends a to list, unless the current scan has already added it or enough others.
+// appendArrival appends a to list, unless the current scan has already added it or minSuspects others. The arrivals of
+// one scan all have the same time.
 func appendArrival(list []arrival, a arrival) []arrival {
 	n := len(list)
 	hasEnough := n >= minSuspects && list[n-minSuspects].at.Equal(a.at)
@@ -186,6 +202,7 @@ func appendArrival(list []arrival, a arrival) []arrival {
 // period returns the time between the first and the last arrival. list must not be empty.
 func period(list []arrival) time.Duration { return list[len(list)-1].at.Sub(list[0].at) }
 
+// countAddrs returns the number of different addresses.
 func countAddrs(list []arrival) int {
 	addrs := map[netip.Addr]bool{}
 	for _, a := range list {

@@ -10,7 +10,11 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file collects the input of the silenceDetectors: the events in the logs, and the connections to the mail server.
+// This file detects logs that have stopped or are missing. It compares the events in the logs with the connections that
+// the kernel shows: if clients keep connecting and no event appears, the agent is not reading the right log.
+//
+// The rule is in log_inactivity.go. This file collects its input for three groups of ports, each of which has its own
+// silenceDetector.
 
 const silentLogWarning = "clients are connecting to the mail server, but no log has shown them for a minute or more, " +
 	"so attackers are not detected; check that logging works and that the log's file system is not full, " +
@@ -27,12 +31,16 @@ const unseenLoginsWarning = "blocks close the IMAP/POP3 ports, but no log shows 
 type logMonitor struct {
 	opts  *Options
 	ports *Ports
-	// The MX ports have their own detector, so that Dovecot's log does not hide that the MTA's has stopped. On the
-	// other ports, any program may be the server.
+	// The MX ports have their own detector, which ignores Dovecot's events, so that those do not hide that the MTA's
+	// log has stopped. On the other ports, any program may be the server.
 	mx, other silenceDetector
-	mailbox   silenceDetector      // runs only until eventSummary.showsLogins is set
-	watcher   *sessions.EndWatcher // nil unless a detector needs it, because it slows the closing of every TCP socket
-	nextScan  time.Time
+	// The detector for the IMAP and POP3 ports runs only until a log has shown a login there.
+	mailbox silenceDetector
+
+	// watcher reports the connections that have ended. It is nil unless a detector needs it, because it slows the
+	// closing of every TCP socket.
+	watcher  *sessions.EndWatcher
+	nextScan time.Time
 
 	mu     sync.Mutex
 	events eventSummary // guarded by mu
@@ -40,13 +48,14 @@ type logMonitor struct {
 
 // eventSummary describes the events that have been read from the logs.
 type eventSummary struct {
-	total, dovecot uint64
-	showsMailboxes bool // a server of IMAP or POP3 has logged an event
-	showsLogins    bool // a log is read that shows the logins on the IMAP and POP3 ports
-	connects       uint64
+	total, dovecot uint64                       // numbers of all events, and of Dovecot's
+	showsMailboxes bool                         // a server of IMAP or POP3 has logged an event
+	showsLogins    bool                         // a log is read that shows the logins on the IMAP and POP3 ports
+	connects       uint64                       // number of the MTA's connect events
 	loggedClients  [maxLoggedClients]netip.Addr // ring buffer with the clients of the last connect events
 }
 
+// observeEvent adds an event from the log to the summary.
 func (m *logMonitor) observeEvent(e *maillog.Event) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -73,6 +82,10 @@ func (m *logMonitor) observeEvent(e *maillog.Event) {
 	}
 }
 
+// scanPauseFactor limits the cost on a host with thousands of connections: the pause after a scan is that many times as
+// long as the scan took.
+const scanPauseFactor = 20
+
 // check looks for unlogged connections. It reports whether the logs have stopped, and whether they lack the logins on
 // the protected IMAP and POP3 ports. It must be called every few seconds.
 func (m *logMonitor) check(now time.Time) (hasStopped, lacksLogins bool) {
@@ -84,6 +97,7 @@ func (m *logMonitor) check(now time.Time) (hasStopped, lacksLogins bool) {
 	events := m.events
 	m.mu.Unlock()
 
+	// A detector needs a scan of the connections only while its logs are silent.
 	scanMX := m.mx.needsScan(events.total - events.dovecot)
 	scanOther := m.other.needsScan(events.total)
 	mailboxPorts := m.ports.protectedMailboxPorts()
@@ -107,8 +121,7 @@ func (m *logMonitor) check(now time.Time) (hasStopped, lacksLogins bool) {
 			m.mailbox.observe(now, conns, nil)
 		}
 
-		// Wait 20 times as long as this scan took, which limits the cost on a host with thousands of connections.
-		m.nextScan = now.Add(20 * time.Since(start))
+		m.nextScan = now.Add(scanPauseFactor * time.Since(start))
 	}
 
 	hasStopped = m.mx.confirmed || m.other.confirmed
@@ -140,6 +153,7 @@ func (m *logMonitor) isHandledByAgent(a netip.Addr, now time.Time) bool {
 	return isBlocked || m.opts.IsResponding(a)
 }
 
+// listEnded returns the connections that have ended since the last call. It starts the watcher if necessary.
 func (m *logMonitor) listEnded() (list []clientConn) {
 	if m.watcher == nil {
 		m.watcher = m.opts.Sessions.WatchPublicEnds(m.opts.Ports.Candidates())
@@ -162,6 +176,7 @@ func (m *logMonitor) listEnded() (list []clientConn) {
 	return list
 }
 
+// listOpen returns the open connections.
 func (m *logMonitor) listOpen() (list []clientConn) {
 	ports := m.opts.Ports.Candidates()
 	open, err := m.opts.Sessions.List(ports)
@@ -173,6 +188,7 @@ func (m *logMonitor) listOpen() (list []clientConn) {
 		clients = append(clients, s.Client)
 	}
 
+	// The sockets of a container that the agent cannot inspect are invisible, but conntrack shows its connections.
 	if !m.opts.Sessions.HasServingContainer() {
 		forwarded, err := sessions.RecentForwardedClients(ports)
 		if err != nil { // some kernels do not support listing conntrack entries

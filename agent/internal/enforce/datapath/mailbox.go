@@ -9,8 +9,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 )
 
-// This file protects the IMAP and POP3 ports if the host serves them, so that a source blocked for brute force cannot
-// continue its attack there. If the config sets `ports:`, only the ports listed there are protected.
+// This file protects the IMAP and POP3 ports ("mailbox ports") if the host serves them, so that a source blocked for
+// brute force cannot continue its attack there. The agent detects these ports by their listening sockets, and keeps
+// protecting a port once it has found it. If the config sets `ports:`, only the ports listed there are protected.
 
 // mailboxKey is the state file key for the detected mailbox ports. They are persisted because the agent may start
 // before the IMAP/POP3 server at boot.
@@ -70,6 +71,7 @@ func (ps *Ports) DetectMailboxPorts() {
 		return // no warning here, because Ports.Status already reports sock_diag errors
 	}
 
+	// Add the ports that were found to the known ones, and stop if none is new.
 	previous := ps.detectedMailboxes()
 	ports := slices.Concat(previous.Ports, found)
 	slices.Sort(ports)
@@ -99,14 +101,14 @@ func (ps *Ports) DetectMailboxPorts() {
 }
 
 // protectMailboxPorts passes the IMAP/POP3 ports to the BPF program and reports whether that succeeded.
-func (ps *Ports) protectMailboxPorts(m mailboxState) bool {
-	ps.opts.Table.ShieldMailboxes(m.Since)
-	if err := ps.opts.Shield.SetMailboxPorts(m.Ports); err != nil {
+func (ps *Ports) protectMailboxPorts(state mailboxState) bool {
+	ps.opts.Table.ShieldMailboxes(state.Since)
+	if err := ps.opts.Shield.SetMailboxPorts(state.Ports); err != nil {
 		ps.opts.Warnings.Warn("mailboxes",
 			"cannot protect the IMAP/POP3 ports, so blocked clients can still connect to them", err)
 		return false
 	}
 	ps.opts.Warnings.Clear("mailboxes")
-	ps.mailboxes.Store(&m)
+	ps.mailboxes.Store(&state)
 	return true
 }

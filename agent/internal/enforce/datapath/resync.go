@@ -10,7 +10,8 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// Sink is the block.Sink of the agent. The block table can also read its rules.
+// Sink is the block.Sink of the agent: the block table writes its rules through it to the BPF maps. The table can also
+// read them back.
 type Sink struct {
 	*bpf.Shield
 	// Changed is notified of each change, so that the sessions of a blocked client are closed whatever has blocked it.
@@ -31,19 +32,20 @@ func (s Sink) SetMany(
 	s.Shield.SetMany(sizeHint, entries, failed)
 }
 
-// Remove implements block.Sink. The rule may be an exception to a block.
+// Remove implements block.Sink. It notifies Changed too, because removing an exception to a block extends that block.
 func (s Sink) Remove(p netip.Prefix) error {
 	defer s.Changed.Notify()
 	return s.Shield.Remove(p)
 }
 
-// DropsAround reports whether the longest entry that is wider than p and contains it is a block.
+// DropsAround reports whether the longest entry that is wider than p and contains it is a block. For 192.0.2.7/32, it
+// looks for 192.0.2.6/31, then for 192.0.2.4/30, and so on.
 func (s Sink) DropsAround(p netip.Prefix) bool {
 	for bits := p.Bits() - 1; bits >= 0; bits-- {
 		wider := netip.PrefixFrom(p.Addr(), bits).Masked()
 		rule, found, _ := s.Lookup(wider) // after an error, no exception can be written either
 		if found {
-			return rule.Scope != 0
+			return rule.Scope != 0 // an entry without a scope is an exception to a wider block
 		}
 	}
 	return false

@@ -16,14 +16,19 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// This file collects the input of the BypassDetector, which detects that the agent reads no events or that packets
-// bypass the BPF program.
+// This file lets the agent check that it really protects the mail server. It collects the input of three detectors, and
+// turns their results into warnings and repairs:
+//
+//   - The BypassDetector finds blocked clients in the log, interfaces whose packets the BPF program does not see, and
+//     logs without a recognized line.
+//   - The lossDetector finds network drivers that lose packets because of native XDP.
+//   - The logMonitor finds logs that have stopped.
 
 // SelfCheckInterval is how often the packet counters of the interfaces are compared with those of the BPF program. The
 // BypassDetector assumes one sample per minute.
 const SelfCheckInterval = time.Minute
 
-// SelfCheck feeds log statistics, sessions and packet counters to a BypassDetector and acts on its results.
+// SelfCheck feeds log statistics, sessions and packet counters to the detectors, and acts on their results.
 type SelfCheck struct {
 	opts       *Options
 	attachment *Attachment
@@ -46,9 +51,11 @@ func (s *SelfCheck) CountLines(input string, lines, events int) {
 	s.withLock(func() { s.detector.CountLines(input, lines, events) })
 }
 
-// ObserveSession records an event from the log. If it is a connect event and its source is blocked and not in
-// a trial, packets are bypassing the BPF program. That check is skipped if the config excludes some of this host's
-// addresses from protection, because the log does not show whether the client connected to one of them.
+// ObserveSession records an event from the log. A connect event from a blocked source means that packets bypass the BPF
+// program, unless the source is in a trial, which lets some of its connections pass.
+//
+// That check is skipped if the config excludes some of this host's addresses from protection, because the log does not
+// show whether the client connected to one of them.
 func (s *SelfCheck) ObserveSession(e *maillog.Event, inTrial bool, now time.Time) {
 	s.logs.observeEvent(e)
 	if inTrial || e.Kind != maillog.Connect || s.opts.Shield == nil {
@@ -59,6 +66,7 @@ func (s *SelfCheck) ObserveSession(e *maillog.Event, inTrial bool, now time.Time
 		return
 	}
 
+	// The source must be blocked on this port, and the kernel must have that block.
 	scope := block.ScopeMX
 	if e.Submission {
 		scope = block.ScopeSubmission
@@ -69,12 +77,13 @@ func (s *SelfCheck) ObserveSession(e *maillog.Event, inTrial bool, now time.Time
 		return
 	}
 
-	since := decision.By.Since
-	if activated := s.attachment.activeSince(); activated.After(since) {
-		since = activated
+	// The block has been in effect since it was made, or since the shield was last switched on.
+	blockedSince := decision.By.Since
+	if activated := s.attachment.activeSince(); activated.After(blockedSince) {
+		blockedSince = activated
 	}
 	s.withLock(func() {
-		s.detector.ObserveSession(e.Source, e.Time, since, func() string { return s.describePath(e.Source) })
+		s.detector.ObserveSession(e.Source, e.Time, blockedSince, func() string { return s.describePath(e.Source) })
 	})
 }
 
@@ -108,8 +117,8 @@ func (s *SelfCheck) describeRoute(a netip.Addr) string {
 }
 
 // CompareCounters compares the packet counters of the interfaces with those of the BPF program. If the program no
-// longer sees packets, it is reattached, if necessary in another attach mode. If a driver loses packets, native XDP is
-// left.
+// longer sees packets, it is reattached, if necessary in another attach mode. If a driver loses packets with native
+// XDP, the program is moved to another attach mode too.
 func (s *SelfCheck) CompareCounters() {
 	if s.opts.Shield == nil || s.attachment.OffMarker() != nil {
 		return
@@ -139,7 +148,8 @@ func (s *SelfCheck) CompareCounters() {
 	s.attachment.Reattach(interfaces)
 }
 
-// checkDriverDrops leaves native XDP on the interfaces whose driver keeps dropping packets that the filter did not.
+// checkDriverDrops stops using native XDP on the interfaces whose driver keeps dropping packets that the filter did
+// not.
 func (s *SelfCheck) checkDriverDrops() {
 	samples, err := s.readDropSamples()
 	if err != nil {
@@ -180,6 +190,35 @@ func (s *SelfCheck) readDropSamples() (map[string]dropSample, error) {
 	return samples, nil
 }
 
+// readCounters reads the packet counters of the BPF program and of the protected interfaces.
+func (s *SelfCheck) readCounters() (counts PacketCounts, err error) {
+	counters, err := s.opts.Shield.Counters()
+	if err != nil {
+		return counts, err
+	}
+	// A driver may put the headers where the program cannot read them. Such packets do not count as seen.
+	counts.Processed = counters.Packets() - counters[bpf.PassTruncated]
+
+	attachments, err := s.opts.Shield.Attachments()
+	if err != nil {
+		return counts, err
+	}
+	counts.Received = map[string]uint64{}
+	for _, a := range attachments {
+		dev, err := netlink.LinkByIndex(a.Index)
+		if err != nil {
+			return counts, err
+		}
+		if stats := dev.Attrs().Statistics; stats != nil {
+			counts.Received[a.Interface] = stats.RxPackets
+		}
+		if a.Mode == bpf.Native {
+			counts.NativeInterfaces = append(counts.NativeInterfaces, a.Interface)
+		}
+	}
+	return counts, nil
+}
+
 // UpdateWarnings publishes the current warnings in the status and the log. It must be called every few seconds, and not
 // concurrently with itself or Close.
 func (s *SelfCheck) UpdateWarnings(now time.Time) {
@@ -203,32 +242,3 @@ func (s *SelfCheck) UpdateWarnings(now time.Time) {
 
 // Close releases the sockets that UpdateWarnings has opened.
 func (s *SelfCheck) Close() { s.logs.close() }
-
-// readCounters reads the packet counters of the BPF program and of the protected interfaces.
-func (s *SelfCheck) readCounters() (counts PacketCounts, err error) {
-	counters, err := s.opts.Shield.Counters()
-	if err != nil {
-		return counts, err
-	}
-	// A driver may put the headers where the program cannot read them.
-	counts.Processed = counters.Packets() - counters[bpf.PassTruncated]
-
-	attachments, err := s.opts.Shield.Attachments()
-	if err != nil {
-		return counts, err
-	}
-	counts.Received = map[string]uint64{}
-	for _, a := range attachments {
-		dev, err := netlink.LinkByIndex(a.Index)
-		if err != nil {
-			return counts, err
-		}
-		if stats := dev.Attrs().Statistics; stats != nil {
-			counts.Received[a.Interface] = stats.RxPackets
-		}
-		if a.Mode == bpf.Native {
-			counts.NativeInterfaces = append(counts.NativeInterfaces, a.Interface)
-		}
-	}
-	return counts, nil
-}

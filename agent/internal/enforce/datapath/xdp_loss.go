@@ -9,6 +9,9 @@ import (
 
 // This file detects a driver that drops packets because of native XDP, on all ports. virtio_net does that with each
 // frame that is coalesced or lacks its checksum, and some hypervisors keep sending such frames.
+//
+// The driver's drop counter includes the packets that the eBPF filter has dropped. If it grows by 500 while the filter
+// has dropped 300, the driver has lost the other 200.
 
 // minLostPackets is the number of packets that a driver must lose between two samples for them to count.
 const minLostPackets = 10
@@ -35,22 +38,22 @@ func (s dropSample) hasLossSince(previous dropSample) bool {
 // A lossDetector finds the interfaces that have lost packets twice within stallRepeatWindow. The zero value is ready
 // to use.
 type lossDetector struct {
-	lastSamples map[string]dropSample
+	lastSamples map[string]dropSample // by interface name, as are the other maps
 	lastLoss    map[string]time.Time
-	lossy       map[string]bool
+	lossy       map[string]bool // interfaces that have lost packets twice
 }
 
 // observe compares the samples of all interfaces with native XDP with the previous ones. It returns the interfaces
-// that have become lossy. An interface stays so until it has had native XDP without loss for stallRepeatWindow.
-func (d *lossDetector) observe(now time.Time, samples map[string]dropSample) (found []string) {
+// that have just become lossy. An interface stays lossy until it has had native XDP without loss for stallRepeatWindow.
+func (d *lossDetector) observe(now time.Time, samples map[string]dropSample) (newlyLossy []string) {
 	if d.lossy == nil {
 		d.lastLoss = map[string]time.Time{}
 		d.lossy = map[string]bool{}
 	}
 
 	for name, sample := range samples {
-		hadLoss := now.Sub(d.lastLoss[name]) <= stallRepeatWindow
-		if !hadLoss {
+		hadRecentLoss := now.Sub(d.lastLoss[name]) <= stallRepeatWindow
+		if !hadRecentLoss {
 			delete(d.lossy, name)
 		}
 		if !sample.hasLossSince(d.lastSamples[name]) {
@@ -58,17 +61,18 @@ func (d *lossDetector) observe(now time.Time, samples map[string]dropSample) (fo
 		}
 
 		d.lastLoss[name] = now
-		if hadLoss && !d.lossy[name] {
+		if hadRecentLoss && !d.lossy[name] {
 			d.lossy[name] = true
-			found = append(found, name)
+			newlyLossy = append(newlyLossy, name)
 		}
 	}
 	d.lastSamples = samples
 
-	slices.Sort(found)
-	return found
+	slices.Sort(newlyLossy)
+	return newlyLossy
 }
 
+// warning returns the warning about the lossy interfaces, or "" if there are none.
 func (d *lossDetector) warning() string {
 	if len(d.lossy) == 0 {
 		return ""

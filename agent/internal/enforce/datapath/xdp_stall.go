@@ -8,6 +8,10 @@ import (
 
 // This file detects a stall: packets arrive on an interface, but the BPF program sees none of them. Some drivers lose a
 // native XDP program while the kernel still reports it as attached.
+//
+// Once a minute, the detector compares the packets that each interface has received with those that the program has
+// seen. At the first stall, it asks for the program to be attached again. If that does not help, or the stall soon
+// returns, it asks for another attach mode.
 
 // PacketCounts holds cumulative packet counters. Only their increase matters.
 type PacketCounts struct {
@@ -26,11 +30,17 @@ const (
 	SwitchAttachMode        // attach in another mode on the stalled interfaces
 )
 
-// stallRatio sets the threshold for reporting that the BPF program misses the packets of an interface: the interface
-// must receive this many times more packets than the program saw in total. The few packets that the program saw are
-// then assumed to come from other interfaces.
-const stallRatio = 10
+const (
+	// An interface has stalled if, in a minute, it receives minStallPackets packets plus stallRatio times as many as
+	// the program saw in total. The few packets that the program saw are then assumed to come from other interfaces.
+	minStallPackets = 100
+	stallRatio      = 10
 
+	// stallRepeatWindow is how long after a remedy a new stall counts as the same problem.
+	stallRepeatWindow = 10 * time.Minute
+)
+
+// A stallDetector detects stalls and chooses their remedies. The zero value is ready to use.
 type stallDetector struct {
 	lastCounts        PacketCounts
 	lastProcessed     uint64   // packets that the program saw in the last minute
@@ -49,19 +59,20 @@ func (d *stallDetector) ObserveCounters(now time.Time, counts PacketCounts) (Rem
 		previous = PacketCounts{} // the counters were reset
 	}
 	seen := counts.Processed - previous.Processed
-	recent := d.lastProcessed + seen // use two samples, because a NIC may update its counters a second late
+	recentlySeen := d.lastProcessed + seen // use two samples, because a NIC may update its counters a second late
 	d.lastCounts = counts
 	d.lastProcessed = seen
 
+	// Find the interfaces that have received far more packets than the program has seen.
 	d.stalledInterfaces = nil
 	for name, received := range counts.Received {
-		if recent > 0 && !slices.Contains(counts.NativeInterfaces, name) {
+		if recentlySeen > 0 && !slices.Contains(counts.NativeInterfaces, name) {
 			// Without native XDP, the counts cannot be compared: packets are coalesced before the program sees them,
 			// and another XDP program may be dropping a flood.
 			continue
 		}
 		before, known := previous.Received[name]
-		if known && received >= before+minStallPackets+stallRatio*recent {
+		if known && received >= before+minStallPackets+stallRatio*recentlySeen {
 			d.stalledInterfaces = append(d.stalledInterfaces, name)
 		}
 	}
@@ -71,10 +82,11 @@ func (d *stallDetector) ObserveCounters(now time.Time, counts PacketCounts) (Rem
 		return NoRemedy, nil
 	}
 
+	// Choose the next remedy.
 	isRepeat := now.Sub(d.lastRemedyAt) <= stallRepeatWindow
 	isNewProblem := !isRepeat && d.recovered
 	switch {
-	case isRepeat && d.lastRemedy == SwitchAttachMode && !d.recovered:
+	case isRepeat && d.lastRemedy == SwitchAttachMode && !d.recovered: // all remedies have just failed
 		return NoRemedy, d.stalledInterfaces
 	case d.lastRemedy == NoRemedy || isNewProblem:
 		d.lastRemedy = Reattach
@@ -87,6 +99,7 @@ func (d *stallDetector) ObserveCounters(now time.Time, counts PacketCounts) (Rem
 	return d.lastRemedy, d.stalledInterfaces
 }
 
+// stallWarning returns the warning about the stalled interfaces, or "" if there are none.
 func (d *stallDetector) stallWarning() string {
 	if d.stalledInterfaces == nil {
 		return ""
