@@ -210,6 +210,7 @@ func (s *Server) Run(ctx context.Context) error {
 		},
 	}
 
+	// Start the servers one by one. Each sends its result to failed when it stops.
 	failed := make(chan error, len(servers))
 	for _, srv := range servers {
 		started := make(chan struct{})
@@ -218,10 +219,11 @@ func (s *Server) Run(ctx context.Context) error {
 		select {
 		case <-started: // a server must have started before it can be shut down
 		case err := <-failed:
-			failed <- err
+			failed <- err // put it back for the select below
 		}
 	}
 
+	// Serve until ctx is canceled or a server fails.
 	var err error
 	select {
 	case <-ctx.Done():
@@ -239,7 +241,7 @@ func (s *Server) Run(ctx context.Context) error {
 	return nil
 }
 
-// ServeDNS responds to a query. The dns package has already checked that it contains exactly one question.
+// ServeDNS responds to a query.
 func (s *Server) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
 	s.queryCount.Add(1)
 	response := s.buildResponse(clientAddr(w.RemoteAddr()), query)
@@ -247,6 +249,7 @@ func (s *Server) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
 		s.refusedCount.Add(1)
 	}
 
+	// The largest response depends on the transport, and for UDP on what the client has announced with EDNS.
 	size := dns.MinMsgSize
 	if opt := query.IsEdns0(); opt != nil {
 		size = max(size, int(opt.UDPSize()))
@@ -287,7 +290,8 @@ func (s *Server) admitConn(c net.Conn) (door.Client, bool) {
 }
 
 // buildResponse returns the response to a query from the given client.
-func (s *Server) buildResponse(from netip.Addr, query *dns.Msg) *dns.Msg {
+func (s *Server) buildResponse(client netip.Addr, query *dns.Msg) *dns.Msg {
+	// Reject what is not an ordinary query with one question.
 	response := new(dns.Msg).SetReply(query)
 	if opt := query.IsEdns0(); opt != nil {
 		response.SetEdns0(udpSize, false)
@@ -305,19 +309,23 @@ func (s *Server) buildResponse(from netip.Addr, query *dns.Msg) *dns.Msg {
 		return response
 	}
 
+	// Answer only permitted clients, and only about names in the zones.
 	question := query.Question[0]
 	name := strings.ToLower(question.Name)
-	at := slices.IndexFunc(s.zones, func(z zone) bool { return name == z.name || strings.HasSuffix(name, "."+z.name) })
+	zoneIndex := slices.IndexFunc(s.zones, func(z zone) bool {
+		return name == z.name || strings.HasSuffix(name, "."+z.name)
+	})
 	isInternet := question.Qclass == dns.ClassINET || question.Qclass == dns.ClassANY
 	isTransfer := question.Qtype == dns.TypeAXFR || question.Qtype == dns.TypeIXFR
-	isSupported := at >= 0 && isInternet && !isTransfer
-	if !isSupported || !s.isAllowedClient(from) {
+	isSupported := zoneIndex >= 0 && isInternet && !isTransfer
+	if !isSupported || !s.isAllowedClient(client) {
 		response.Rcode = dns.RcodeRefused
 		return response
 	}
 
+	// Answer with the records of the requested type. A name that exists without them gets an empty answer.
 	response.Authoritative = true
-	z := &s.zones[at]
+	z := &s.zones[zoneIndex]
 	subdomain := strings.TrimSuffix(strings.TrimSuffix(name, z.name), ".")
 	records, exists := s.records(z, subdomain, question.Name)
 	for _, r := range records {
@@ -334,19 +342,19 @@ func (s *Server) buildResponse(from netip.Addr, query *dns.Msg) *dns.Msg {
 	return response
 }
 
-// records returns the records of a name and reports whether the name exists. subdomain is the part of the name before
-// the zone.
+// records returns all records of a name and reports whether the name exists. subdomain is the part of the name before
+// the zone, such as "7.2.0.192".
 func (s *Server) records(z *zone, subdomain, name string) (list []dns.RR, exists bool) {
 	header := func(t uint16) dns.RR_Header {
 		return dns.RR_Header{Name: name, Rrtype: t, Class: dns.ClassINET, Ttl: ttlSeconds}
 	}
 
 	switch subdomain {
-	case "":
+	case "": // the zone itself
 		soa := s.soa(z)
 		soa.Hdr.Name = name
 		return []dns.RR{soa, &dns.NS{Hdr: header(dns.TypeNS), Ns: z.nameserver()}}, true
-	case "ns":
+	case "ns": // the zone's name server, which is this server
 		a := s.opts.Listen.Addr()
 		switch {
 		case a.IsUnspecified():
@@ -357,13 +365,14 @@ func (s *Server) records(z *zone, subdomain, name string) (list []dns.RR, exists
 		return []dns.RR{&dns.AAAA{Hdr: header(dns.TypeAAAA), AAAA: a.AsSlice()}}, true
 	}
 
-	addr, partial := parseReversedAddr(subdomain)
+	// Any other name is a reversed address. If it is not listed, it exists only as the parent of longer names.
+	addr, isPartial := parseReversedAddr(subdomain)
 	if !addr.IsValid() {
-		return nil, partial
+		return nil, isPartial
 	}
-	code, text, ok := lookup(z, addr)
-	if !ok {
-		return nil, partial
+	code, text, isListed := lookup(z, addr)
+	if !isListed {
+		return nil, isPartial
 	}
 
 	s.listedCount.Add(1)
@@ -373,8 +382,8 @@ func (s *Server) records(z *zone, subdomain, name string) (list []dns.RR, exists
 	}, true
 }
 
-// lookup returns the return code and TXT record for an address in zone z. The IPv6 test entries are IPv4-mapped
-// addresses.
+// lookup returns the return code and TXT record for an address in zone z, and reports whether it is listed. It handles
+// the test entries of RFC 5782, whose IPv6 forms are IPv4-mapped addresses.
 func lookup(z *zone, a netip.Addr) (code netip.Addr, text string, ok bool) {
 	a = a.Unmap()
 	switch {
@@ -391,11 +400,13 @@ func lookup(z *zone, a netip.Addr) (code netip.Addr, text string, ok bool) {
 // knownSenderReturnCode is the DNSWL return code for known senders.
 var knownSenderReturnCode = netip.AddrFrom4([4]byte{127, 0, 0, 3})
 
+// lookupKnown is the lookupFunc of the DNSWL zone.
 func (s *Server) lookupKnown(a netip.Addr) (code netip.Addr, text string, ok bool) {
 	reason := s.opts.KnownReason(a)
 	return knownSenderReturnCode, fmt.Sprintf("%s known to %s: %s", a, s.opts.Node, reason), reason != ""
 }
 
+// lookupBlocked is the lookupFunc of the DNSBL zone.
 func (s *Server) lookupBlocked(a netip.Addr) (code netip.Addr, text string, ok bool) {
 	listing, ok := s.opts.Lookup(a)
 	if !ok {
@@ -426,11 +437,13 @@ func (s *Server) soa(z *zone) *dns.SOA {
 // nibbleLabels matches up to 32 labels of one hexadecimal digit each.
 var nibbleLabels = regexp.MustCompile(`^[0-9a-f](\.[0-9a-f]){0,31}$`)
 
-// parseReversedAddr parses the labels before the zone, which are four octets or 32 nibbles in reverse order. partial
-// reports whether the labels could be the end of a longer reversed address. The server must not answer such a name with
-// NXDOMAIN, because resolvers that use QNAME minimisation (RFC 9156) would conclude that the longer names do not exist
-// either (RFC 8020).
-func parseReversedAddr(subdomain string) (a netip.Addr, partial bool) {
+// parseReversedAddr parses the labels before the zone, which are four octets or 32 nibbles in reverse order. For
+// example, "7.2.0.192" is 192.0.2.7.
+//
+// isPartial reports whether the labels could be the end of a longer reversed address, as "2.0.192" is. The server must
+// not answer such a name with NXDOMAIN, because resolvers that use QNAME minimisation (RFC 9156) would conclude that
+// the longer names do not exist either (RFC 8020).
+func parseReversedAddr(subdomain string) (a netip.Addr, isPartial bool) {
 	labels := strings.Split(subdomain, ".")
 	slices.Reverse(labels)
 
@@ -440,6 +453,7 @@ func parseReversedAddr(subdomain string) (a netip.Addr, partial bool) {
 		return netip.AddrFrom16([16]byte(b)), false
 	}
 
+	// Pad fewer than four labels with zeros, to find out whether they are octets.
 	missingOctets := strings.Repeat(".0", max(0, 4-len(labels)))
 	a, _ = netip.ParseAddr(strings.Join(labels, ".") + missingOctets)
 	areOctets := a.Is4()
