@@ -1,14 +1,16 @@
-// Package preaccept implements dns.before_accept, a DNSBL check before a connection is accepted. The BPF program drops
-// ("holds") the first SYN of a source that it has not seen for a day and reports the source to this package. TCP
-// retransmits the SYN after one second. Within that second the DNSBLs are queried, and the source is blocked or
-// admitted.
+// Package preaccept implements dns.before_accept, a DNSBL check before a connection is accepted. It works as follows:
 //
-// The engine decides whether a listing causes a block, and of which prefix; see engine.ListedSYN.
-//
-// The number of SYNs held today is persisted, so that frequent restarts do not raise the daily limit.
+//  1. The BPF program drops ("holds") the first SYN of a source that it has not seen for a day, and reports the source
+//     to this package.
+//  2. The Checker queries the DNSBLs. If they list the source, the engine decides whether that causes a block, and of
+//     which prefix; see engine.ListedSYN.
+//  3. After one second, the client's TCP retransmits the SYN, which is now either blocked or admitted.
 //
 // The check fails open. The BPF program holds SYNs only while the agent keeps renewing a short lease, and the agent
 // stops renewing it while no DNS server responds.
+//
+// SYNs can be spoofed, so the number of held SYNs is limited per second and per day (see limiter.go). The daily count
+// is persisted, so that frequent restarts do not raise that limit.
 package preaccept
 
 import (
@@ -38,14 +40,16 @@ import (
 )
 
 const (
+	// The lease is the time for which the BPF program keeps holding SYNs after the agent last told it to.
+	holdLease          = 2 * time.Second
 	leaseRenewInterval = 500 * time.Millisecond
-	// holdLease is how long the BPF program keeps delaying the first SYNs of new sources after the agent last told it
-	// to.
-	holdLease               = 2 * time.Second
-	maxHoldRate             = 200 // maximum number of new sources per second whose first SYN is delayed
-	maxConcurrentLookups    = 256 // maximum number of sources that are looked up at the same time
-	lookupDeadlineMargin    = 20 * time.Millisecond
-	minBlockDuration        = 2 * time.Second  // a shorter block would expire before the SYN is retransmitted
+
+	maxHoldRate          = 200 // maximum number of new sources per second whose first SYN is held
+	maxConcurrentLookups = 256 // maximum number of sources that are looked up at the same time
+	// lookupDeadlineMargin is how long before the end of a hold its lookup must end, so that a block is still in time.
+	lookupDeadlineMargin = 20 * time.Millisecond
+	minBlockDuration     = 2 * time.Second // a shorter block would expire before the SYN is retransmitted
+
 	saveInterval            = 10 * time.Second // minimum time between two saves of the limiter's state
 	knownSenderSyncInterval = 6 * time.Hour
 	maxRetainedResults      = 8192 // maximum number of lookup results kept for `mxshieldctl why`
@@ -59,7 +63,7 @@ type Checker struct {
 	wake wake.Signal // wakes Run to tell the BPF program at once to stop delaying SYNs
 
 	mu               sync.Mutex // guards the fields below
-	threshold        float64
+	threshold        float64    // DNSBL points at which a source is blocked
 	limiter          holdLimiter
 	lastSaved        time.Time             // time at which the limiter's state was last saved
 	stopped          bool                  // whether Checker.Run has returned
@@ -74,7 +78,7 @@ type Checker struct {
 type lookupResult struct {
 	startedAt time.Time
 	duration  time.Duration
-	summary   string
+	summary   string // the outcome in words, for `mxshieldctl why`
 	finding   dnslist.Finding
 	block     block.Entry // the resulting block; zero if the source was not blocked
 }
@@ -143,7 +147,7 @@ func (c *Checker) save() ([]byte, bool) {
 
 	now := time.Now()
 	sinceSave := now.Sub(c.lastSaved)
-	isTooSoon := !c.stopped && sinceSave >= 0 && sinceSave < saveInterval
+	isTooSoon := !c.stopped && sinceSave >= 0 && sinceSave < saveInterval // the last save must not be skipped
 	if !c.limiter.dirty || isTooSoon {
 		return nil, false
 	}
@@ -188,6 +192,7 @@ func (c *Checker) Run(ctx context.Context) {
 		c.mu.Unlock()
 	}()
 
+	// Receive the reports of held SYNs.
 	c.syncKnownSenders(ctx)
 	wg.Go(func() {
 		err := c.opts.Shield.FirstSeen(ctx, func(syn bpf.HeldSYN) { c.handleFirstSYN(ctx, &wg, syn) })
@@ -200,6 +205,7 @@ func (c *Checker) Run(ctx context.Context) {
 		}
 	})
 
+	// Meanwhile, keep renewing the lease.
 	renewTicker := time.NewTicker(leaseRenewInterval)
 	defer renewTicker.Stop()
 	syncTicker := time.NewTicker(knownSenderSyncInterval)
@@ -220,14 +226,14 @@ func (c *Checker) Run(ctx context.Context) {
 	}
 }
 
-// renewLease extends the time for which the BPF program may delay the first SYNs of new sources. It also lifts the
-// blocks that were caused by a DNSBL that has since been suspended.
+// renewLease extends the time for which the BPF program may hold the first SYNs of new sources, or ends it if they
+// cannot be checked now. It also lifts the blocks that were caused by a DNSBL that has since been suspended.
 func (c *Checker) renewLease() {
 	now := time.Now()
 	v4, v6, reason := c.canHold(now)
 	until := func(canHold bool) time.Time {
 		if !canHold {
-			return time.Time{}
+			return time.Time{} // ends the lease
 		}
 		return now.Add(holdLease)
 	}
@@ -236,6 +242,7 @@ func (c *Checker) renewLease() {
 		reason = err.Error()
 	}
 
+	// Update the status, and find the blocks whose listing is no longer valid.
 	c.mu.Lock()
 	previous := c.stats
 	c.stats.IPv4, c.stats.IPv6 = v4, v6
@@ -255,16 +262,17 @@ func (c *Checker) renewLease() {
 		c.StopHolding(sourceOf(p.Addr()))
 	}
 
-	on := v4 || v6
-	wasOn := previous.IPv4 || previous.IPv6
-	isFirstPause := !on && previous.Why == ""
-	if on == wasOn && !isFirstPause {
+	// Log when the check starts or pauses, and also if it is paused from the start.
+	isActive := v4 || v6
+	wasActive := previous.IPv4 || previous.IPv6
+	isFirstPause := !isActive && previous.Why == ""
+	if isActive == wasActive && !isFirstPause {
 		return
 	}
 	switch {
-	case on && c.opts.Warnings.ShouldLog("hold on", time.Minute, now):
+	case isActive && c.opts.Warnings.ShouldLog("hold on", time.Minute, now):
 		c.opts.Log.Info("pre-accept DNSBL lookup active", "ipv4", v4, "ipv6", v6)
-	case !on && c.opts.Warnings.ShouldLog("hold off", time.Minute, now):
+	case !isActive && c.opts.Warnings.ShouldLog("hold off", time.Minute, now):
 		c.opts.Log.Info("pre-accept DNSBL lookup paused; new clients are accepted unchecked", "reason", reason)
 	}
 }
@@ -275,7 +283,7 @@ func (c *Checker) canHold(now time.Time) (v4, v6 bool, reason string) {
 	c.mu.Lock()
 	readFailed := c.synReportsFailed
 	reason = c.limiter.suspendReason(now)
-	points := c.threshold
+	threshold := c.threshold
 	lookups := len(c.inFlight)
 	c.mu.Unlock()
 
@@ -291,7 +299,7 @@ func (c *Checker) canHold(now time.Time) (v4, v6 bool, reason string) {
 	case c.allResolversDown():
 		return false, false, "no DNS resolver is responding"
 	}
-	return c.opts.Lists.CanCheckBeforeAccept(points)
+	return c.opts.Lists.CanCheckBeforeAccept(threshold)
 }
 
 // allResolversDown reports whether all DNS servers are currently marked as down.
@@ -326,8 +334,8 @@ func (c *Checker) syncKnownSenders(ctx context.Context) {
 	c.mu.Unlock()
 }
 
-// handleFirstSYN starts the DNSBL lookup for a source whose first SYN the BPF program has dropped. It does not wait for
-// the result.
+// handleFirstSYN starts the DNSBL lookup for a source whose first SYN the BPF program has dropped. The lookup runs in a
+// goroutine of wg.
 func (c *Checker) handleFirstSYN(ctx context.Context, wg *sync.WaitGroup, syn bpf.HeldSYN) {
 	now := time.Now()
 	key := sourceOf(syn.Source)
@@ -335,7 +343,8 @@ func (c *Checker) handleFirstSYN(ctx context.Context, wg *sync.WaitGroup, syn bp
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stats.Held++
-	if c.limiter.recordHeld(now) {
+	mustPause := c.limiter.recordHeld(now)
+	if mustPause {
 		c.wake.Notify()
 	}
 
@@ -365,25 +374,27 @@ func (c *Checker) checkSource(ctx context.Context, syn bpf.HeldSYN) {
 		return
 	}
 
-	until := syn.Until.Add(-lookupDeadlineMargin)
+	// A DNS-based allowlist entry may cover the source by its name, so look that up while the DNSBLs are queried.
+	deadline := syn.Until.Add(-lookupDeadlineMargin)
 	var names chan resolve.Names
-	if c.opts.DNSAllowlist.NeedsReverseDNS() { // a DNS-based allowlist entry may cover the source
+	if c.opts.DNSAllowlist.NeedsReverseDNS() {
 		names = make(chan resolve.Names, 1)
 		var wg sync.WaitGroup
 		defer wg.Wait()
 		wg.Go(func() {
-			ctx, cancel := context.WithDeadline(ctx, until)
+			ctx, cancel := context.WithDeadline(ctx, deadline)
 			defer cancel()
 			names <- c.opts.Resolver.FCrDNS(ctx, syn.Source)
 		})
 	}
 
 	c.mu.Lock()
-	points := c.threshold
+	threshold := c.threshold
 	c.mu.Unlock()
 
+	// The callback runs once, as soon as the result is certain or at the deadline.
 	nameUnresolved := false
-	c.opts.Lists.CheckBeforeAccept(ctx, syn.Source, until, points, func(found dnslist.Finding, listed bool) {
+	c.opts.Lists.CheckBeforeAccept(ctx, syn.Source, deadline, threshold, func(found dnslist.Finding, listed bool) {
 		if listed && names != nil {
 			ptr := <-names
 			c.opts.DNSAllowlist.ObservePTRNames(syn.Source, &ptr)
@@ -409,7 +420,8 @@ func (c *Checker) checkSource(ctx context.Context, syn bpf.HeldSYN) {
 
 const exemptSummary = "exempt from DNSBL blocks"
 
-// submitListing lets the engine decide on a listed source, and completes its check.
+// submitListing lets the engine decide on a listed source, and completes its check. nameUnresolved is set if the lookup
+// of the source's name has failed temporarily.
 func (c *Checker) submitListing(result *lookupResult, nameUnresolved bool) {
 	finding := &result.finding
 	decisions := c.opts.Decide(engine.ListedSYN{Client: finding.Source, TTL: max(finding.TTL, minBlockDuration)})
@@ -420,7 +432,7 @@ func (c *Checker) submitListing(result *lookupResult, nameUnresolved bool) {
 
 	decision := &decisions[0]
 	switch {
-	case decision.Gate != nil:
+	case decision.Gate != nil: // a rule of the engine prevents the block
 		c.finishLookup(result, &c.stats.Spared, "not blocked: "+decision.Reason)
 	case decision.Result.Unenforced != "":
 		summary := "cannot write the block to the eBPF filter: " + decision.Result.Unenforced
@@ -436,9 +448,9 @@ func (c *Checker) submitListing(result *lookupResult, nameUnresolved bool) {
 }
 
 // finishLookup completes the check of one source. It instructs the BPF program to admit the source or, if it was
-// blocked, to report it again after the block expires. It also increments the given status counter and retains the
-// result for `mxshieldctl why`.
-func (c *Checker) finishLookup(result *lookupResult, count *uint64, summary string) {
+// blocked, to report it again after the block expires. It also increments counter, which must be a field of c.stats,
+// and retains the result with its summary for `mxshieldctl why`.
+func (c *Checker) finishLookup(result *lookupResult, counter *uint64, summary string) {
 	updateFilter := c.opts.Shield.Release
 	if result.block.Prefix.IsValid() {
 		updateFilter = c.opts.Shield.Forget
@@ -450,7 +462,7 @@ func (c *Checker) finishLookup(result *lookupResult, count *uint64, summary stri
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	*count++
+	*counter++
 	if ms := float64(result.duration) / float64(time.Millisecond); ms > 0 {
 		average := cmp.Or(c.stats.Millis, ms)
 		c.stats.Millis = average + (ms-average)/averagedLookups
@@ -460,10 +472,12 @@ func (c *Checker) finishLookup(result *lookupResult, count *uint64, summary stri
 
 // retainLocked stores a result for Explain. If there are too many, it discards the oldest.
 func (c *Checker) retainLocked(result *lookupResult) {
+	// A result is stored under its source, which for IPv6 is a /64. The block of a single address is stored under that
+	// address, so that the next lookup in its /64 does not replace it.
 	key := sourceOf(result.finding.Source)
 	address := netip.PrefixFrom(result.finding.Source, result.finding.Source.BitLen())
 	if result.block.Prefix == address || c.results[address] != nil {
-		key = address // the next lookup in its /64 must not replace the result
+		key = address
 	}
 
 	if c.results[key] == nil {
@@ -482,7 +496,7 @@ func (c *Checker) StopHolding(p netip.Prefix) {
 		return
 	}
 	if !p.IsSingleIP() && p != sourceOf(p.Addr()) {
-		return
+		return // the BPF program tracks only single sources, not networks
 	}
 
 	err := c.opts.Shield.MarkSeen([]netip.Addr{p.Addr()})
@@ -492,7 +506,8 @@ func (c *Checker) StopHolding(p netip.Prefix) {
 	}
 }
 
-// Explain describes the result of the pre-accept check of a source. It returns "" if no result is retained.
+// Explain describes the result of the pre-accept check of a source, or returns "" if none is retained. The text is like
+// "DNSBLs queried at TIME, before its first connection was accepted (35 ms): not listed, or below the threshold".
 func (c *Checker) Explain(p netip.Prefix) string {
 	if c == nil {
 		return ""

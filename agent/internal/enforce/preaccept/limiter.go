@@ -9,10 +9,12 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// A holdLimiter limits how many SYNs of new sources are held (dropped until the DNSBLs have answered), because SYNs can
-// be spoofed. The BPF program holds at most holdsPerSecond SYNs per second. A rate that stays above half of that limit
-// counts as a flood, which at the full rate is detected after 30 seconds. Holding then pauses for a minute, and each
-// further pause is twice as long, up to an hour.
+// A holdLimiter limits how many SYNs of new sources are held, that is, dropped until the DNSBLs have answered. Each
+// held SYN causes DNS queries, and SYNs can be spoofed, so there are two limits.
+//
+// The BPF program holds at most holdsPerSecond SYNs per second. A rate that stays above half of that counts as a flood,
+// which at the full rate is detected after 30 seconds. Holding then pauses for a minute, and each further pause is
+// twice as long, up to an hour.
 //
 // A token bucket also limits the held SYNs to bpf.DailyHolds per day, with a burst of the same size. That is as many
 // sources as the BPF program can remember, so no source is held twice in a day.
@@ -46,6 +48,7 @@ func newHoldLimiter(budget int, now time.Time) holdLimiter {
 	return holdLimiter{holdsPerSecond: float64(budget), updatedAt: now, dailyTokens: bpf.DailyHolds}
 }
 
+// setBudget changes the number of SYNs that may be held per second.
 func (l *holdLimiter) setBudget(budget int, now time.Time) {
 	l.advance(now)
 	l.holdsPerSecond = float64(budget)
@@ -67,7 +70,7 @@ func (s *savedLimiter) isValid() bool {
 	return hasValidTokens && s.Pause >= 0 && s.Pause <= maxPause
 }
 
-// save returns the encoded state, or nil if it cannot be encoded.
+// save returns the encoded state and clears l.dirty. It returns nil if the state cannot be encoded.
 func (l *holdLimiter) save() []byte {
 	b, err := json.Marshal(savedLimiter{
 		UpdatedAt:   l.updatedAt.UTC().Round(0),
@@ -95,7 +98,9 @@ func (l *holdLimiter) load(saved []byte, now time.Time) {
 	l.pauseDuration = state.Pause
 	l.dailyLimitReached = l.dailyTokens < minTokensToResume
 
-	for range 24 { // each call of advance covers at most an hour, and the daily tokens refill within 24 hours
+	// Catch up with the time for which the agent was down. Each call of advance covers at most an hour, and the daily
+	// tokens refill within 24 hours.
+	for range 24 {
 		if !l.updatedAt.Add(time.Hour).Before(now) {
 			break
 		}
@@ -106,11 +111,13 @@ func (l *holdLimiter) load(saved []byte, now time.Time) {
 
 // advance drains the leaky bucket and refills the daily tokens for the time since the last call.
 func (l *holdLimiter) advance(now time.Time) {
+	const secondsPerHour, secondsPerDay = 3600, 86400
+
 	// Count at most an hour, in case the system clock has jumped.
-	seconds := min(max(0, now.Sub(l.updatedAt).Seconds()), 3600)
+	seconds := min(max(0, now.Sub(l.updatedAt).Seconds()), secondsPerHour)
 	l.updatedAt = now
 	l.floodLevel = max(0, l.floodLevel-seconds*l.holdsPerSecond/2)
-	l.dailyTokens = min(bpf.DailyHolds, l.dailyTokens+seconds*bpf.DailyHolds/86400)
+	l.dailyTokens = min(bpf.DailyHolds, l.dailyTokens+seconds*bpf.DailyHolds/secondsPerDay)
 
 	if l.dailyTokens >= minTokensToResume {
 		l.dailyLimitReached = false
@@ -146,7 +153,7 @@ func (l *holdLimiter) suspendReason(now time.Time) string {
 
 	left := l.pausedUntil.Sub(now)
 	switch {
-	case left > 0 && left <= maxPause:
+	case left > 0 && left <= maxPause: // a longer time means that the clock was set back
 		return fmt.Sprintf("too many new clients (%.0f or more per second); retrying at %s",
 			l.holdsPerSecond/2, control.LocalTime(l.pausedUntil))
 	case l.dailyLimitReached:
