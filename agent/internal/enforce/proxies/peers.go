@@ -11,6 +11,18 @@ import (
 )
 
 // This file decides which TCP peers of a PROXY listener are proxies. It has no clock and does no I/O.
+//
+// A PROXY listener is a port on which the mail server takes the client's address from a header of the PROXY protocol.
+// The log then names that client, and never the peer that has sent the header. The kernel does show the peer, so the
+// two are matched by time:
+//
+//   - A connection from 192.0.2.10 ends just when the log shows mail accepted from 198.51.100.7. Then 192.0.2.10 has
+//     relayed mail.
+//   - A connection from 192.0.2.10 ends just when the log shows 192.0.2.10 itself. Then it has run a health check.
+//
+// Either makes it a proxy, which is exempt from blocks. An attacker can do the same, so misuse ends the exemption.
+// Misuse is what no health check causes: an offence under the peer's own address, or a connection to an MX listener
+// that does not require the PROXY protocol.
 
 const (
 	// maxProxies limits the proxies that have relayed mail, and separately those that only run health checks. Any host
@@ -24,8 +36,6 @@ const (
 	// matchWindow is how far apart the end of a connection and its log lines may be.
 	matchWindow = 10 * time.Second
 	// misuseWindow is how long misuse keeps a peer from becoming a proxy, and the period in which maxMisuse applies.
-	// Misuse is what no health check causes: an offence under the peer's own address, or a connection to a direct MX
-	// listener.
 	misuseWindow = time.Hour
 	// maxMisuse is the count at which a proxy loses its exemption. It leaves room for the mail of the proxy's own host.
 	maxMisuse = 10
@@ -39,7 +49,7 @@ type standing struct {
 	HasLogins   bool `json:"has_logins,omitempty"`  // users log in from its own address
 
 	blockedManually   bool // an operator has blocked it, and not just its network
-	blockedForOffence bool
+	blockedForOffence bool // it has an automatic block for an attack
 }
 
 // A proxy is a TCP peer that is exempt from blocks, unless it is suspended.
@@ -57,20 +67,23 @@ type proxy struct {
 
 // A connection summarizes the recent connections of a peer to the PROXY listeners.
 type connection struct {
-	ended      time.Time
-	hadMessage bool // the server replied often enough to have accepted a message
+	ended      time.Time // end of the latest one
+	hadMessage bool      // the server replied often enough to have accepted a message
 	peer       standing
 }
 
 // An activity summarizes what has recently happened under one address.
-type activity struct{ lastLogged, lastMisuse time.Time }
+type activity struct {
+	lastLogged time.Time // last event in the log
+	lastMisuse time.Time
+}
 
 // peers holds the proxies and the observations from which they are learned.
 type peers struct {
 	proxies         map[netip.Addr]proxy
 	allowlistedSeen time.Time // like proxy.LastSeen, for all allowlisted peers
 
-	connections  map[netip.Addr]connection
+	connections  map[netip.Addr]connection // those that have ended within matchWindow, by peer
 	recent       map[netip.Addr]activity
 	lastAccepted time.Time  // when the log last showed an accepted message or a login
 	lastClient   netip.Addr // the client of that message or login
@@ -89,15 +102,18 @@ func newPeers() *peers {
 
 // observeEvent records an event from the log, and reports whether it ends the exemption of its source.
 func (ps *peers) observeEvent(e *maillog.Event, now time.Time) (endsExemption bool) {
-	a := ps.recent[e.Source]
-	a.lastLogged = now
-	ps.setActivity(e.Source, a)
+	activity := ps.recent[e.Source]
+	activity.lastLogged = now
+	ps.setActivity(e.Source, activity)
 
 	if e.Kind == maillog.Delivered || e.Kind == maillog.AuthSuccess {
 		ps.lastAccepted = now
 		ps.lastClient = e.Source
 	}
-	return e.Kind.Has(maillog.NeverHealthCheck) && ps.countMisuse(e.Source, e.Count, now)
+	if !e.Kind.Has(maillog.NeverHealthCheck) {
+		return false
+	}
+	return ps.countMisuse(e.Source, e.Count, now)
 }
 
 // observeDirectEnd records a connection to an MX listener that does not require the PROXY protocol.
@@ -118,19 +134,20 @@ func (ps *peers) observeEnd(c sessions.Ended, peer standing, now time.Time) {
 
 func (ps *peers) setActivity(addr netip.Addr, a activity) {
 	if len(ps.recent) >= maxRecent {
-		clear(ps.recent) // health checks and attacks repeat
+		clear(ps.recent) // little is lost, because health checks and attacks repeat
 	}
 	ps.recent[addr] = a
 }
 
 // countMisuse records n cases of misuse, and reports whether they end the exemption of addr.
 func (ps *peers) countMisuse(addr netip.Addr, n int, now time.Time) (endsExemption bool) {
-	a := ps.recent[addr]
-	a.lastMisuse = now
-	ps.setActivity(addr, a)
+	activity := ps.recent[addr]
+	activity.lastMisuse = now
+	ps.setActivity(addr, activity)
 
 	p, isProxy := ps.proxies[addr]
-	// The offences of such a proxy are those of other clients, and a block would lock out the users.
+	// A proxy that relays mail and has logins under its own address does not pass on every client's address. Its
+	// offences are those of other clients, and a block would lock out the users.
 	hidesUsers := p.Relayed && p.HasLogins
 	if !isProxy || p.Suspended || p.Allowlisted || hidesUsers {
 		return false
@@ -143,7 +160,7 @@ func (ps *peers) countMisuse(addr netip.Addr, n int, now time.Time) (endsExempti
 	p.misuse += n
 	p.Suspended = p.misuse >= maxMisuse
 	ps.proxies[addr] = p
-	if p.Suspended && !p.Relayed {
+	if p.Suspended && !p.Relayed { // it has only run health checks, so no mail depends on it
 		delete(ps.proxies, addr)
 	}
 	return p.Suspended
@@ -157,7 +174,8 @@ func (ps *peers) setStanding(addr netip.Addr, s standing) {
 	}
 }
 
-// update learns and forgets proxies. The observations are compared with now, and the stored times with trustedNow.
+// update forgets old proxies and connections, and learns from the recent connections. The observations are compared
+// with now. The times that are saved in the state file are compared with trustedNow, which ignores jumps of the clock.
 func (ps *peers) update(now, trustedNow time.Time) {
 	maps.DeleteFunc(ps.proxies, func(_ netip.Addr, p proxy) bool {
 		isConfirmedAttacker := p.Suspended && p.blockedManually
@@ -177,7 +195,8 @@ func (ps *peers) update(now, trustedNow time.Time) {
 	}
 }
 
-// learn decides from the recent connections of addr whether it is a proxy, and of which kind.
+// learn decides from the recent connections of addr whether it is a proxy, and of which kind. seen is the new value
+// of proxy.LastSeen.
 func (ps *peers) learn(addr netip.Addr, c connection, seen, now time.Time) {
 	p, isProxy := ps.proxies[addr]
 	p.LastSeen = seen
@@ -195,7 +214,7 @@ func (ps *peers) learn(addr netip.Addr, c connection, seen, now time.Time) {
 	ranHealthCheck := c.ended.Sub(recent.lastLogged).Abs() <= matchWindow
 
 	switch {
-	case p.Relayed, isClient:
+	case p.Relayed, isClient: // it is already known to relay mail, or behaves like an ordinary client or an attacker
 	case relayed:
 		p.Relayed = true
 		ps.add(addr, p, now)
@@ -204,7 +223,7 @@ func (ps *peers) learn(addr netip.Addr, c connection, seen, now time.Time) {
 	}
 }
 
-// add stores a proxy unless there are already maxProxies of its kind.
+// add stores a proxy unless there are already maxProxies of its kind. In that case it records the peer for a warning.
 func (ps *peers) add(addr netip.Addr, p proxy, now time.Time) {
 	sameKind := ps.list(func(other proxy) bool { return other.Relayed == p.Relayed })
 	switch {
@@ -216,13 +235,15 @@ func (ps *peers) add(addr netip.Addr, p proxy, now time.Time) {
 	}
 }
 
-// knowsProxies reports whether there is a known way for mail to arrive, and no host that may bring it can be blocked.
+// knowsProxies reports whether it is safe to filter the PROXY listeners: a peer has relayed mail or is allowlisted, and
+// no peer that has relayed mail can be blocked.
 func (ps *peers) knowsProxies() bool {
 	known := ps.list(func(p proxy) bool { return p.Relayed || p.Allowlisted })
 	hasProxy := len(known) > 0 || !ps.allowlistedSeen.IsZero()
 	return hasProxy && len(ps.list(proxy.needsOperator)) == 0
 }
 
+// needsOperator reports whether only the operator can tell if p is a proxy or an attacker.
 func (p proxy) needsOperator() bool { return p.Suspended && !p.Allowlisted }
 
 // list returns the proxies that match, in order.

@@ -1,15 +1,15 @@
-// Package proxies keeps the proxies in front of the mail server from being blocked. The log shows their mail under the
-// clients' addresses and their health checks under their own, so they earn points and no credit. Blocking one stops all
-// mail.
+// Package proxies keeps the proxies in front of the mail server from being blocked. The log shows a proxy's mail under
+// the clients' addresses, but its health checks under its own. The proxy therefore earns points and no credit for
+// accepted mail, and blocking it would stop all mail.
 //
 // Where the mail server has a list of trusted proxies, that list is exempt. Where a listener requires the PROXY
 // protocol and accepts it from any host (a "PROXY listener"), the proxies are learned from the connections to it; see
 // peers.go. Any host that reaches such a listener can act as a proxy, so a learned exemption ends if the host also acts
 // as an attacker.
 //
-// A blocked host cannot connect. The PROXY listeners, and no others, are therefore unfiltered until a proxy is known,
-// and while a host that has relayed mail is not exempt. Both states raise a warning, which the operator ends with
-// `allow`.
+// A proxy that is already blocked cannot connect, and so could never be learned. The PROXY listeners, and no others,
+// are therefore "unfiltered" until a proxy is known: no packet to them is dropped. They are also unfiltered while a
+// host that has relayed mail is not exempt. Both states raise a warning, which the operator ends with `allow`.
 package proxies
 
 import (
@@ -38,13 +38,19 @@ import (
 )
 
 const (
-	stateKey         = "proxies"
-	pollInterval     = 250 * time.Millisecond // well below the interval of health checks, which is 2 s in HAProxy
-	settingsInterval = 5 * time.Minute
+	stateKey = "proxies" // key of the savedState in the state file
+
+	// pollInterval is the time between two reads of the ended connections. It is well below the interval of health
+	// checks, which is 2 s in HAProxy. idleInterval applies while there is no PROXY listener.
+	pollInterval     = 250 * time.Millisecond
+	idleInterval     = 5 * time.Second
+	settingsInterval = 5 * time.Minute // between two queries of the mail server's settings
+
 	// minLearningTime is how long PROXY listeners stay unfiltered at least. It lets a standby proxy run a health check.
 	minLearningTime   = time.Minute
-	excessWarningTime = 24 * time.Hour
+	excessWarningTime = 24 * time.Hour // how long the warning about too many proxies stays
 
+	// These are the reasons in the never-block rules of learned proxies.
 	ruleRelayed      = "proxy that has relayed mail"
 	ruleHealthChecks = "its health checks as a proxy"
 )
@@ -69,11 +75,11 @@ type Options struct {
 type Tracker struct {
 	opts Options
 
-	mu            sync.Mutex // guards the fields below
-	settings      mtaconf.Proxies
-	peers         *peers
-	learningSince time.Time // zero unless the PROXY listeners are unfiltered
-	saved         string    // the last value that was passed to the state file
+	mu            sync.Mutex      // guards the fields below
+	settings      mtaconf.Proxies // the mail server's trusted proxies and PROXY listeners
+	peers         *peers          // the learned proxies
+	learningSince time.Time       // zero unless the PROXY listeners are unfiltered
+	saved         string          // the last value that was passed to the state file
 }
 
 // savedState is the value in the state file.
@@ -85,7 +91,7 @@ type savedState struct {
 
 // New returns a Tracker with the settings and proxies from the state file.
 func New(o Options) *Tracker {
-	t := &Tracker{opts: o, peers: newPeers(), saved: "{}"}
+	t := &Tracker{opts: o, peers: newPeers(), saved: "{}"} // an empty state need not be saved
 
 	var state savedState
 	encoded := o.State.TakePersistedValue(stateKey)
@@ -117,9 +123,9 @@ func (t *Tracker) ReadSettings(ctx context.Context) {
 
 	isEmpty := len(settings.Trusted)+len(settings.Listeners)+len(settings.Unresolved) == 0
 	isNotRunningYet := isEmpty && mta.NotFoundYet
-	keep := err != nil || isNotRunningYet
+	keepPrevious := err != nil || isNotRunningYet
 	t.update(time.Now(), func() {
-		if !keep {
+		if !keepPrevious {
 			t.settings = settings
 		}
 	})
@@ -135,7 +141,11 @@ func (t *Tracker) ObserveEvent(e *maillog.Event, now time.Time) (endsExemption b
 
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.settings.Listeners) == 0 || !t.peers.observeEvent(e, now) {
+	if len(t.settings.Listeners) == 0 {
+		return false
+	}
+	endsExemption = t.peers.observeEvent(e, now)
+	if !endsExemption {
 		return false
 	}
 
@@ -143,8 +153,6 @@ func (t *Tracker) ObserveEvent(e *maillog.Event, now time.Time) (endsExemption b
 	t.opts.Log.Info("proxy is no longer exempt from blocks", "address", e.Source)
 	return true
 }
-
-func isLearned(n *block.Never) bool { return n.Rule == ruleRelayed || n.Rule == ruleHealthChecks }
 
 // Run follows the mail server's settings and the connections to its PROXY listeners until ctx is done.
 func (t *Tracker) Run(ctx context.Context) {
@@ -165,7 +173,7 @@ func (t *Tracker) watch(ctx context.Context, d time.Duration) {
 	t.opts.Warnings.Clear("proxy connections")
 
 	for slices.Equal(ports, t.ports()) {
-		pause := 5 * time.Second
+		pause := idleInterval
 		if len(ports) > 0 {
 			pause = pollInterval
 			ended, err := watcher.Read()
@@ -188,6 +196,7 @@ func (t *Tracker) observeEnds(ended []sessions.Ended, now time.Time) {
 	addrs := slices.Collect(maps.Keys(t.peers.proxies))
 	t.mu.Unlock()
 
+	// Look up the standing of each proxy and each new peer once, without the lock.
 	for _, c := range ended {
 		if listeners.Contains(c.Local) {
 			addrs = append(addrs, c.Peer)
@@ -213,6 +222,7 @@ func (t *Tracker) observeEnds(ended []sessions.Ended, now time.Time) {
 	})
 }
 
+// standingOf returns what the block table and the history know about a peer.
 func (t *Tracker) standingOf(addr netip.Addr, now time.Time) (s standing) {
 	s.HasLogins = t.opts.History.Activity(addr, now).HadLoginBefore(now)
 
@@ -221,7 +231,7 @@ func (t *Tracker) standingOf(addr netip.Addr, now time.Time) (s standing) {
 	switch decision.Rule {
 	case block.RuleConfig, block.RuleManualAllow:
 		s.Allowlisted = true
-	case block.RuleNever:
+	case block.RuleNever: // the host's own addresses and the exemptions from this package do not count
 		isLocalTest := decision.Never.Own || addr.IsLoopback()
 		s.Allowlisted = !isLocalTest && !isLearned(decision.Never)
 	}
@@ -240,6 +250,9 @@ func (t *Tracker) standingOf(addr netip.Addr, now time.Time) (s standing) {
 	return s
 }
 
+// isLearned reports whether a never-block rule is that of a learned proxy.
+func isLearned(n *block.Never) bool { return n.Rule == ruleRelayed || n.Rule == ruleHealthChecks }
+
 // update calls change with the lock held. It then updates the proxies, and saves and announces any difference.
 func (t *Tracker) update(now time.Time, change func()) {
 	trustedNow := t.opts.TrustedNow(now)
@@ -249,6 +262,7 @@ func (t *Tracker) update(now time.Time, change func()) {
 	unfilteredBefore := t.unfilteredLocked()
 	change()
 
+	// Without a PROXY listener, nothing that was learned applies any longer.
 	if len(t.settings.Listeners)+len(t.settings.Unresolved) == 0 {
 		t.peers = newPeers()
 	}
@@ -286,6 +300,8 @@ func (t *Tracker) logChanges(before, after []block.Never) {
 	}
 }
 
+// updateLearningLocked makes the PROXY listeners unfiltered if their proxies are not known. It filters them again once
+// the proxies are known and minLearningTime has passed.
 func (t *Tracker) updateLearningLocked(now time.Time) {
 	needsProxy := len(t.settings.Listeners) > 0 && !t.peers.knowsProxies()
 	switch {
@@ -296,7 +312,8 @@ func (t *Tracker) updateLearningLocked(now time.Time) {
 	}
 }
 
-// ports returns the ports whose connections are followed, in order.
+// ports returns the ports whose connections are followed, in order. These are the ports of the PROXY listeners and, if
+// there are any, the MX ports, where a direct connection counts against a proxy.
 func (t *Tracker) ports() (ports []uint16) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -396,6 +413,7 @@ func (t *Tracker) statusAt(now time.Time, to *control.Status, warnings map[strin
 			suspended[0], Listeners(t.settings), allowLine(suspended[:1]))
 	}
 
+	// Unfiltered listeners are only a note at first. They become a warning if no proxy is found in minLearningTime.
 	unfiltered := t.unfilteredLocked()
 	if len(unfiltered) == 0 {
 		return
@@ -409,8 +427,8 @@ func (t *Tracker) statusAt(now time.Time, to *control.Status, warnings map[strin
 	case len(suspended) > 0:
 		warnings["proxy unknown"] = text // the other warning has the remedy
 	default:
-		checking := t.peers.list(func(p proxy) bool { return !p.Relayed })
-		remedy := "send a message through a proxy, or add your proxies to the config, as in " + allowLine(checking)
+		candidates := t.peers.list(func(p proxy) bool { return !p.Relayed })
+		remedy := "send a message through a proxy, or add your proxies to the config, as in " + allowLine(candidates)
 		warnings["proxy unknown"] = text + "; " + remedy
 	}
 }
