@@ -47,21 +47,10 @@ func (ctl *controller) checkDetectability() {
 	ctl.undetectableReason = reason
 }
 
+// recordProbeError saves a note for the status if the kernel cannot tell what the server's processes are doing.
 func (ctl *controller) recordProbeError(err error) {
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
 	ctl.probeNote = fmt.Sprintf("in a flood, clients that stall after sending data are not blocked: %v; "+
 		"see `mxshieldctl manual flood`", err)
-}
-
-// addDetectabilityNote adds the reasons why floods or stalled sessions would not be detected to the status. They are
-// notes and not warnings, because the host may never see a flood.
-func (ctl *controller) addDetectabilityNote(to *control.Status) {
-	ctl.mu.Lock()
-	defer ctl.mu.Unlock()
-	for _, note := range []string{ctl.undetectableReason, ctl.probeNote} {
-		if note != "" {
-			to.Notes = append(to.Notes, note)
-		}
-	}
 }

@@ -26,25 +26,13 @@ const (
 	maxQueueTime = 3 * time.Second
 )
 
-// sessionLimits holds the settings of a port group that determine which sessions are closed.
-type sessionLimits struct {
-	capacity      int
-	maxLoad       float64 // see capacityPlan.max
-	rejectsExcess bool
-}
-
-// sessionLimits returns the limits that apply during a flood.
-func (d *Detector) sessionLimits() sessionLimits {
-	return sessionLimits{capacity: d.state.Capacity, maxLoad: d.plan().max, rejectsExcess: d.RejectsExcess}
-}
-
 // selectEvictions returns the sessions to close in a flood: those that have stalled, and those that take the room of
 // known senders. Only the first kind is the client's fault.
-func (l sessionLimits) selectEvictions(all []*session) (stalled, excess []*session) {
-	stalled = l.selectStalled(all)
+func (d *Detector) selectEvictions(all []*session) (stalled, excess []*session) {
+	stalled = d.selectStalled(all)
 	rest := without(all, stalled)
 
-	if l.rejectsExcess || l.isQueueStuck(rest) {
+	if d.RejectsExcess || d.isQueueStuck(rest) {
 		// postscreen and the smtpd processes behind it have separate limits.
 		var inPostscreen, inSMTPD []*session
 		for _, s := range rest {
@@ -54,13 +42,13 @@ func (l sessionLimits) selectEvictions(all []*session) (stalled, excess []*sessi
 				inSMTPD = append(inSMTPD, s)
 			}
 		}
-		excess = slices.Concat(l.selectExcess(inPostscreen), l.selectExcess(inSMTPD))
+		excess = slices.Concat(d.selectExcess(inPostscreen), d.selectExcess(inSMTPD))
 	}
 	return stalled, excess
 }
 
 // selectStalled returns the stalled sessions, except for the few that are most likely to be legitimate.
-func (l sessionLimits) selectStalled(all []*session) (selected []*session) {
+func (d *Detector) selectStalled(all []*session) (selected []*session) {
 	var slow []*session // stalled sessions that may be kept
 	for _, s := range all {
 		isSilent := s.silence() >= maxSilence
@@ -81,7 +69,7 @@ func (l sessionLimits) selectStalled(all []*session) (selected []*session) {
 			cmp.Compare(b.allowance, a.allowance),
 		)
 	})
-	kept := min(len(slow), l.capacity/slowSessionDivisor)
+	kept := min(len(slow), d.state.Capacity/slowSessionDivisor)
 	return append(selected, slow[kept:]...)
 }
 
@@ -112,7 +100,7 @@ func selectIdle(all []*session, capacity, needed int) (candidates []*session) {
 
 // isQueueStuck reports whether the accept queue holds up known senders. That is so if it hardly moves, and either has a
 // known sender in it or may have no room for one.
-func (l sessionLimits) isQueueStuck(all []*session) bool {
+func (d *Detector) isQueueStuck(all []*session) bool {
 	var longestWait time.Duration
 	queued := 0
 	hasKnown := false
@@ -124,7 +112,7 @@ func (l sessionLimits) isQueueStuck(all []*session) bool {
 		}
 	}
 
-	mayBeFull := 4*queued > 3*l.capacity // the queue can hold at least one connection per process
+	mayBeFull := 4*queued > 3*d.state.Capacity // the queue can hold at least one connection per process
 	return longestWait >= maxQueueTime && (hasKnown || mayBeFull)
 }
 
@@ -136,7 +124,7 @@ func (l sessionLimits) isQueueStuck(all []*session) bool {
 //  3. Clients with the most sessions.
 //  4. Clients that have not been greeted yet, the newest first, so that the others can finish.
 //  5. The sessions with the smallest allowance.
-func (l sessionLimits) selectExcess(all []*session) []*session {
+func (d *Detector) selectExcess(all []*session) []*session {
 	var candidates []*session
 	unknown := 0
 	for _, s := range all {
@@ -161,7 +149,8 @@ func (l sessionLimits) selectExcess(all []*session) []*session {
 		)
 	})
 
-	limit := unknownSessions(l.maxLoad, l.capacity, Sample{Accepted: len(all), UnknownClientSessions: unknown})
+	sample := Sample{Accepted: len(all), UnknownClientSessions: unknown}
+	limit := unknownSessions(d.plan().max, d.state.Capacity, sample)
 	excess := max(0, unknown-int(limit))
 	return candidates[:min(len(candidates), excess)]
 }

@@ -192,10 +192,10 @@ func TestSelectEvictions(t *testing.T) {
 			}
 		}
 
-		limits := sessionLimits{capacity: 100, maxLoad: 0.92, rejectsExcess: tt.rejectsExcess}
+		detector := Detector{RejectsExcess: tt.rejectsExcess, state: State{Capacity: 100}}
 		closed := make([]int, len(tt.groups))
-		stalled, excess := limits.selectEvictions(all)
-		idle := selectIdle(all, limits.capacity, sample.Queued)
+		stalled, excess := detector.selectEvictions(all)
+		idle := selectIdle(all, detector.state.Capacity, sample.Queued)
 		for _, s := range slices.Concat(stalled, excess, idle) {
 			closed[groupOf[s]]++
 		}
@@ -241,8 +241,8 @@ func TestAllowlistedAddressIsNotEvictedAsUnknown(t *testing.T) {
 
 	sample, list := ctl.sampleSessions(all)
 	ctl.progress.update(list, &sample, time.Now(), new(debts), normalPriority)
-	limits := sessionLimits{capacity: 20, maxLoad: 0.92, rejectsExcess: true}
-	closed := slices.Concat(limits.selectEvictions(list))
+	detector := Detector{RejectsExcess: true, state: State{Capacity: 20}}
+	closed := slices.Concat(detector.selectEvictions(list))
 
 	if len(closed) != 60 {
 		t.Errorf("closed %d sessions, want the 60 of unknown clients", len(closed))

@@ -128,11 +128,13 @@ func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQue
 		return IdleInterval, true
 	}
 
+	queuedByPort, err := queues()
+	hasQueue := slices.ContainsFunc(ctl.group.ports, func(port uint16) bool { return queuedByPort[port] > 0 })
+
 	// Listing the sessions takes milliseconds. It is needed only if the server may be short of processes, or if a
 	// client has reached a per-client limit.
-	queued, err := queues(ctl.group.ports)
 	var all []sessions.Session
-	mayBeShort := queued > 0 || ctl.mayBeFull() || ctl.detector.Active() || now.Sub(ctl.lastFull) < recentTime
+	mayBeShort := hasQueue || ctl.mayBeFull() || ctl.detector.Active() || now.Sub(ctl.lastFull) < recentTime
 	needsSessions := err == nil && (mayBeShort || ctl.priorities.debts.isAnyLimited(now))
 	if needsSessions {
 		all, err = ctl.listSessions()
@@ -221,8 +223,8 @@ func (ctl *controller) manageSessions(ctx context.Context, now time.Time, sample
 	}
 
 	if isFlooded {
-		stalled, excess := ctl.detector.sessionLimits().selectEvictions(open)
-		sample.Stalled = len(ctl.evict(stalled))
+		stalled, excess := ctl.detector.selectEvictions(open)
+		sample.Stalled = ctl.evict(stalled)
 		// Excess sessions are not charged, so they are evicted only if that frees their processes.
 		if ctl.closeErr == nil && !ctl.mayAllBeProxies(len(countBySource(list))) {
 			ctl.evict(excess)

@@ -167,13 +167,14 @@ func (ps *priorities) rankOf(source netip.Prefix, id identity) rank {
 
 // networkOf returns the IPv4 /24 or IPv6 /48 of a source.
 func networkOf(source netip.Prefix) netip.Prefix {
-	if source.Addr().Is4() {
-		return netip.PrefixFrom(source.Addr(), 24).Masked()
+	addr := source.Addr()
+	bits := 48
+	if addr.Is4() {
+		bits = 24
+	} else if netkey.IsTranslated(addr) {
+		bits = netkey.TranslatedNetworkBits
 	}
-	if netkey.IsTranslated(source.Addr()) {
-		return netip.PrefixFrom(source.Addr(), netkey.TranslatedNetworkBits).Masked()
-	}
-	return netip.PrefixFrom(source.Addr(), 48).Masked()
+	return netip.PrefixFrom(addr, bits).Masked()
 }
 
 // set replaces the rank of a source, here and in the BPF map. It lowers the highest priority to high if the source's

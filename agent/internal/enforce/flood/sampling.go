@@ -53,6 +53,7 @@ func (s *sampleSchedule) advance() {
 // runSampling samples the mail server's sessions until ctx is canceled. All port groups share one timer, because waking
 // the goroutine costs more CPU time than taking a sample.
 func (groups PortGroups) runSampling(ctx context.Context) {
+	opts := groups[0].opts
 	var queues sessions.AcceptQueues
 	defer queues.Close()
 	timer := time.NewTimer(0)
@@ -72,10 +73,17 @@ func (groups PortGroups) runSampling(ctx context.Context) {
 		case <-timer.C:
 		}
 
-		next := groups.sampleDue(ctx, time.Now(), groups.readOnce(&queues))
+		// Query the kernel at most once for all port groups.
+		readQueues := sync.OnceValues(func() (map[uint16]int, error) {
+			return queues.Lens(opts.Containers.Sessions(), opts.Ports.Configured())
+		})
+		next := groups.sampleDue(ctx, time.Now(), readQueues)
 		timer.Reset(time.Until(next))
 	}
 }
+
+// An acceptQueues function returns, by port, the number of connections that the mail server has not accepted yet.
+type acceptQueues func() (map[uint16]int, error)
 
 // sampleDue samples the port groups that are due, and returns the time at which the next one is.
 func (groups PortGroups) sampleDue(ctx context.Context, now time.Time, queues acceptQueues) (next time.Time) {
@@ -92,23 +100,4 @@ func (groups PortGroups) sampleDue(ctx context.Context, now time.Time, queues ac
 		}
 	}
 	return next
-}
-
-// An acceptQueues function returns the number of connections to the ports that the mail server has not accepted yet.
-type acceptQueues func(ports []uint16) (int, error)
-
-// readOnce returns a function that queries the kernel at most once for all port groups.
-func (groups PortGroups) readOnce(queues *sessions.AcceptQueues) acceptQueues {
-	opts := groups[0].opts
-	read := sync.OnceValues(func() (map[uint16]int, error) {
-		return queues.Lens(opts.Containers.Sessions(), opts.Ports.Configured())
-	})
-
-	return func(ports []uint16) (n int, err error) {
-		lens, err := read()
-		for _, p := range ports {
-			n += lens[p]
-		}
-		return n, err
-	}
 }

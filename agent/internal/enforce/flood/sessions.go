@@ -96,8 +96,8 @@ func countBySource(list []*session) map[netip.Prefix]int {
 	return counts
 }
 
-// evict starts to close the given sessions, except for exempt ones, and returns those that it closes.
-func (ctl *controller) evict(list []*session) (closed []*session) {
+// evict starts to close the given sessions, except for exempt ones, and returns how many it has evicted.
+func (ctl *controller) evict(list []*session) (evicted int) {
 	for _, s := range list {
 		// Check the exemption again, because sampleSessions does not see the public address of a container.
 		if len(ctl.opts.Ports.Exempt) > 0 && ctl.opts.Ports.IsExempt(s.PublicAddr()) {
@@ -107,13 +107,13 @@ func (ctl *controller) evict(list []*session) (closed []*session) {
 			ctl.opts.Closer.Close(&s.Session)
 		}
 		s.isEvicted = true
-		closed = append(closed, s)
+		evicted++
 	}
 
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
 	if ctl.closeErr == nil {
-		ctl.stats.Ended += uint64(len(closed))
+		ctl.stats.Ended += uint64(evicted)
 	}
-	return closed
+	return evicted
 }

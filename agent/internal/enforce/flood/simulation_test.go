@@ -296,7 +296,7 @@ func (sim *simulation) evict(sample *Sample) {
 	priorityOf := func(source netip.Prefix) bpf.Priority { return priorities[source] }
 	sim.progress.update(list, sample, sim.time(), new(debts), priorityOf)
 
-	stalled, excess := sim.detector.sessionLimits().selectEvictions(list)
+	stalled, excess := sim.detector.selectEvictions(list)
 	sample.Stalled = len(stalled)
 	for i, s := range slices.Concat(stalled, excess) {
 		isClosed := func(conn *simConn) bool { return conn == conns[s] }

@@ -12,11 +12,15 @@ import (
 
 // addStatus adds the flood statistics and warnings of this port group to the status.
 func (ctl *controller) addStatus(to *control.Status, warnings map[string]string) {
-	ctl.addDetectabilityNote(to)
-
 	ctl.mu.Lock()
 	stats := ctl.stats
 	holders := ctl.holders
+	// What cannot be detected is a note and not a warning, because the host may never see a flood.
+	for _, note := range []string{ctl.undetectableReason, ctl.probeNote} {
+		if note != "" {
+			to.Notes = append(to.Notes, note)
+		}
+	}
 	ctl.mu.Unlock()
 
 	if !stats.Since.IsZero() {
