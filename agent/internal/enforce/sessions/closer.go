@@ -77,7 +77,6 @@ type Closer struct {
 
 // New returns a Closer. It does nothing until Run is called.
 func New(o Options) *Closer {
-	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	return &Closer{opts: o, requested: wake.New(), closings: map[ID]*closing{}, maxWaiting: maxWaiting}
 }
 
@@ -272,16 +271,13 @@ func (cl *Closer) advanceLocked(list []Session, now time.Time) (err error) {
 // resetLocked resets the sessions and forgets them. Their processes get an error and their clients a TCP reset. A
 // session that cannot be reset is marked as abandoned. resetLocked returns the first error.
 func (cl *Closer) resetLocked(list []*closing) (firstErr error) {
-	var d destroyer
-	defer d.close()
-
 	for _, c := range list {
 		if c.socket.isShutDown() { // it must not be destroyed; see stateShutDown
 			c.isAbandoned = true
 			continue
 		}
 
-		err := d.destroy(&c.socket)
+		err := c.socket.destroy()
 		if err != nil && !errors.Is(err, unix.ENOENT) { // ENOENT means that the session has already ended
 			c.isAbandoned = true
 			firstErr = cmp.Or(firstErr, fmt.Errorf("cannot close a connection: %w", err))
@@ -342,9 +338,8 @@ func CheckKernel() error {
 // probeDestroy tries to close a connection that cannot exist, because its ports are 0. The kernel checks for support
 // before it looks for the socket (inet_diag_cmd_exact in net/ipv4/inet_diag.c).
 func probeDestroy() error {
-	var d destroyer
-	defer d.close()
-	err := d.destroy(&socket{family: unix.AF_INET})
+	impossible := socket{family: unix.AF_INET}
+	err := impossible.destroy()
 	if errors.Is(err, unix.EOPNOTSUPP) {
 		return err
 	}

@@ -1,7 +1,6 @@
 package sessions
 
 import (
-	"encoding/binary"
 	"net/netip"
 	"os"
 	"slices"
@@ -104,18 +103,18 @@ func forEachForwardedFlow(ports []uint16, visit func(*netlink.ConntrackFlow)) er
 	return nil
 }
 
-// publicDestination returns the address and port to which the client connected. For a socket in a container, it looks
-// up the connection in this host's conntrack table by its reply direction.
-func (s *socket) publicDestination() netip.AddrPort {
-	if s.namespace == nil {
-		return s.local
+// PublicAddr returns the local address to which the client connected. For a session in a container, it differs from
+// Local, and is looked up in this host's conntrack table.
+func (s *Session) PublicAddr() netip.Addr {
+	if s.socket.namespace == nil {
+		return s.Local
 	}
 
 	// Ask for the entry whose reply direction leads from the socket to the client.
 	family := uint8(unix.AF_INET)
 	src := nl.CTA_IP_V4_SRC
 	dst := nl.CTA_IP_V4_DST
-	if s.local.Addr().Is6() {
+	if s.Local.Is6() {
 		family = unix.AF_INET6
 		src = nl.CTA_IP_V6_SRC
 		dst = nl.CTA_IP_V6_DST
@@ -123,29 +122,27 @@ func (s *socket) publicDestination() netip.AddrPort {
 
 	tuple := nl.NewRtAttr(unix.NLA_F_NESTED|nl.CTA_TUPLE_REPLY, nil)
 	addrs := tuple.AddRtAttr(unix.NLA_F_NESTED|nl.CTA_TUPLE_IP, nil)
-	addrs.AddRtAttr(src, s.local.Addr().AsSlice())
-	addrs.AddRtAttr(dst, s.remote.Addr().AsSlice())
+	addrs.AddRtAttr(src, s.Local.AsSlice())
+	addrs.AddRtAttr(dst, s.Peer.Addr().AsSlice())
 	ports := tuple.AddRtAttr(unix.NLA_F_NESTED|nl.CTA_TUPLE_PROTO, nil)
 	ports.AddRtAttr(nl.CTA_PROTO_NUM, []byte{unix.IPPROTO_TCP})
-	ports.AddRtAttr(nl.CTA_PROTO_SRC_PORT, nl.BEUint16Attr(s.innerPort))
-	ports.AddRtAttr(nl.CTA_PROTO_DST_PORT, nl.BEUint16Attr(s.remote.Port()))
+	ports.AddRtAttr(nl.CTA_PROTO_SRC_PORT, nl.BEUint16Attr(s.socket.innerPort))
+	ports.AddRtAttr(nl.CTA_PROTO_DST_PORT, nl.BEUint16Attr(s.Peer.Port()))
 
 	request := nl.NewNetlinkRequest(unix.NFNL_SUBSYS_CTNETLINK<<8|nl.IPCTNL_MSG_CT_GET, unix.NLM_F_ACK)
 	request.AddData(&nl.Nfgenmsg{NfgenFamily: family, Version: nl.NFNETLINK_V0})
 	request.AddData(tuple)
 	replies, err := request.Execute(unix.NETLINK_NETFILTER, 0)
 	if err != nil || len(replies) == 0 || len(replies[0]) < nl.SizeofNfgenmsg {
-		return s.local // the connection is not tracked, so it is not translated either
+		return s.Local // the connection is not tracked, so it is not translated either
 	}
 
 	// The destination of the entry's original direction is the public one.
 	original := findAttribute(replies[0][nl.SizeofNfgenmsg:], nl.CTA_TUPLE_ORIG)
 	originalAddrs := findAttribute(original, nl.CTA_TUPLE_IP)
-	originalPorts := findAttribute(original, nl.CTA_TUPLE_PROTO)
-	addr, ok := netip.AddrFromSlice(findAttribute(originalAddrs, uint16(dst)))
-	port := findAttribute(originalPorts, nl.CTA_PROTO_DST_PORT)
-	if !ok || len(port) != 2 {
-		return s.local
+	public, ok := netip.AddrFromSlice(findAttribute(originalAddrs, uint16(dst)))
+	if !ok {
+		return s.Local
 	}
-	return netip.AddrPortFrom(addr, binary.BigEndian.Uint16(port))
+	return public
 }

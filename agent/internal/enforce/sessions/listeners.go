@@ -18,7 +18,7 @@ type Listener struct {
 // Listeners returns the sockets that accept connections from other hosts, in the network namespace of the calling
 // thread.
 func Listeners() (list []Listener, err error) {
-	err = new(Container).dump(0, stateListen, []uint16{anyPort}, func(s *socket, _ []byte) {
+	err = new(Container).dump(stateListen, []uint16{anyPort}, func(s *socket, _ []byte) {
 		if !s.local.Addr().IsLoopback() {
 			list = append(list, Listener{Addr: s.local.Addr(), Port: s.local.Port(), Inode: s.inode})
 		}
@@ -29,7 +29,7 @@ func Listeners() (list []Listener, err error) {
 // HasListener reports whether a process accepts connections from other hosts on one of the ports, locally or in any
 // container.
 func (set *Set) HasListener(ports []uint16) (found bool, err error) {
-	err = set.dump(allMembers, 0, stateListen, ports, func(s *socket, _ []byte) {
+	err = set.dump(allMembers, stateListen, ports, func(s *socket, _ []byte) {
 		found = found || !s.local.Addr().IsLoopback()
 	})
 	return found, err
@@ -38,7 +38,7 @@ func (set *Set) HasListener(ports []uint16) (found bool, err error) {
 // ListeningPorts returns those of the ports on which a process listens, locally or in any container. It includes
 // listeners on a loopback address.
 func (set *Set) ListeningPorts(ports []uint16) (found []uint16, err error) {
-	err = set.dump(allMembers, 0, stateListen, ports, func(s *socket, _ []byte) {
+	err = set.dump(allMembers, stateListen, ports, func(s *socket, _ []byte) {
 		if p := s.local.Port(); !slices.Contains(found, p) {
 			found = append(found, p)
 		}
@@ -70,7 +70,7 @@ func (q *AcceptQueues) Lens(set *Set, ports []uint16) (map[uint16]int, error) {
 	members[0].Namespace = q.local // the first member is the local namespace
 	lens := map[uint16]int{}
 	for _, m := range members {
-		err := m.dump(0, stateListen, ports, func(s *socket, _ []byte) {
+		err := m.dump(stateListen, ports, func(s *socket, _ []byte) {
 			lens[s.local.Port()] += int(s.receiveQueue) // for a listening socket, the length of its accept queue
 		})
 		if err != nil && !errors.Is(err, errNamespaceClosed) {

@@ -117,16 +117,16 @@ type Container struct {
 	PublicPorts map[uint16]uint16
 }
 
-// dump is like diagConn.dumpWithExtensions, but takes and reports public ports. If port 25 of the host is forwarded to
+// dump is like diagConn.dump, but takes and reports public ports. If port 25 of the host is forwarded to
 // port 2525 of the container, a dump of port 25 includes the sockets on 2525, and reports them with the local port 25.
-func (m *Container) dump(ext uint8, states uint32, ports []uint16, each func(*socket, []byte)) error {
+func (m *Container) dump(states uint32, ports []uint16, each func(*socket, []byte)) error {
 	conn, err := m.dial()
 	if err != nil {
 		return err
 	}
 	defer conn.close()
 
-	return conn.dumpWithExtensions(ext, states, m.innerPorts(ports), func(s *socket, attributes []byte) {
+	return conn.dump(states, m.innerPorts(ports), func(s *socket, attributes []byte) {
 		s.namespace = m.Namespace
 		s.netnsID = m.NetnsID
 		s.innerPort = s.local.Port()
@@ -184,12 +184,10 @@ func (set *Set) members(which memberSelection) []Container {
 func (set *Set) HasServingContainer() bool { return len(set.members(servingMembers)) > 1 }
 
 // dump calls Container.dump for each member. A container that has just stopped is not an error.
-func (set *Set) dump(
-	which memberSelection, ext uint8, states uint32, ports []uint16, each func(*socket, []byte),
-) error {
+func (set *Set) dump(which memberSelection, states uint32, ports []uint16, each func(*socket, []byte)) error {
 	var errs []error
 	for _, m := range set.members(which) {
-		err := m.dump(ext, states, ports, each)
+		err := m.dump(states, ports, each)
 		if !errors.Is(err, errNamespaceClosed) {
 			errs = append(errs, err)
 		}
@@ -197,31 +195,15 @@ func (set *Set) dump(
 	return errors.Join(errs...)
 }
 
-// A destroyer closes connections in any namespace. It keeps one sock_diag socket at a time.
-type destroyer struct {
-	namespace *Namespace
-	conn      *diagConn
-}
-
-// destroy closes a connection. The error is ENOENT if it has already ended.
-func (d *destroyer) destroy(s *socket) (err error) {
-	if d.conn == nil || d.namespace != s.namespace {
-		d.close()
-		d.conn, err = s.namespace.dial()
-		if errors.Is(err, errNamespaceClosed) {
-			return unix.ENOENT
-		}
-		if err != nil {
-			return err
-		}
-		d.namespace = s.namespace
+// destroy resets the connection, in whichever namespace it is. The error is ENOENT if it has already ended.
+func (s *socket) destroy() error {
+	conn, err := s.namespace.dial()
+	if errors.Is(err, errNamespaceClosed) {
+		return unix.ENOENT
 	}
-	return d.conn.destroy(s)
-}
-
-func (d *destroyer) close() {
-	if d.conn != nil {
-		d.conn.close()
-		d.conn = nil
+	if err != nil {
+		return err
 	}
+	defer conn.close()
+	return conn.destroy(s)
 }

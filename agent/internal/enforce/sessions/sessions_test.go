@@ -248,6 +248,7 @@ func newCloser(isBlocked func(*Session) bool) *Closer {
 		Filter:       &fakeFilter{},
 		IsBlocked:    isBlocked,
 		Changed:      wake.New(),
+		Log:          slog.New(slog.DiscardHandler),
 	})
 	cl.opts.Changed.Notify()
 	return cl
@@ -404,7 +405,7 @@ func TestCloserClosesQueuedAndHalfClosedConnections(t *testing.T) {
 		must(t, err)
 		defer c.close()
 		const states = stateEstablished | stateSynRecv | stateCloseWait
-		must(t, c.dumpWithExtensions(0, states, ports, func(*socket, []byte) { n++ }))
+		must(t, c.dump(states, ports, func(*socket, []byte) { n++ }))
 		return n
 	}
 	eventually(t, "both connections exist", func() bool { return count() == 2 })
@@ -609,7 +610,7 @@ func TestPortFilterAcceptsExactlyGivenPorts(t *testing.T) {
 		// The running kernel must accept the filter too.
 		c, err := dialDiag()
 		must(t, err)
-		if err := c.dumpWithExtensions(0, stateListen, list, func(*socket, []byte) {}); err != nil {
+		if err := c.dump(stateListen, list, func(*socket, []byte) {}); err != nil {
 			t.Errorf("dump with a filter for %d ports: %v", n, err)
 		}
 		c.close()

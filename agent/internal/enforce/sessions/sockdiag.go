@@ -99,8 +99,9 @@ func (c *diagConn) close() {
 	}
 }
 
-// sendRequest sends one netlink request with the next sequence number.
-func (c *diagConn) sendRequest(typ, flags uint16, body []byte) error {
+// request sends one netlink request with the next sequence number, and passes each message of the response to the
+// callback.
+func (c *diagConn) request(typ, flags uint16, body []byte, each func([]byte)) error {
 	c.seq++
 	header := unix.NlMsghdr{
 		Len:   uint32(unix.SizeofNlMsghdr + len(body)),
@@ -109,7 +110,11 @@ func (c *diagConn) sendRequest(typ, flags uint16, body []byte) error {
 		Seq:   c.seq,
 	}
 	b, _ := binary.Append(nil, binary.NativeEndian, &header) // cannot fail for a struct of fixed size
-	return unix.Sendto(c.fd, append(b, body...), 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK})
+	err := unix.Sendto(c.fd, append(b, body...), 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK})
+	if err != nil {
+		return err
+	}
+	return c.receive(each)
 }
 
 var errMalformedResponse = errors.New("malformed sock_diag response")
@@ -161,16 +166,16 @@ func parseAck(b []byte) error {
 	return nil
 }
 
-// dumpWithExtensions passes every TCP socket that is in one of the states and has one of the local ports to the
-// callback, with the raw netlink attributes of the extensions in ext. The kernel filters by port and covers both IPv4
-// and IPv6 in one pass over its socket table.
-func (c *diagConn) dumpWithExtensions(
-	ext uint8, states uint32, ports []uint16, each func(s *socket, attributes []byte),
-) error {
+// dump passes every TCP socket that is in one of the states and has one of the local ports to the callback, with its
+// raw netlink attributes. Unless only listeners are dumped, those include the struct tcp_info. The kernel filters by
+// port and covers both IPv4 and IPv6 in one pass over its socket table.
+func (c *diagConn) dump(states uint32, ports []uint16, each func(s *socket, attributes []byte)) error {
 	// The request is a struct inet_diag_req: family, src_len, dst_len, ext, id, states, dbs. The kernel ignores the
 	// family field for this request type.
 	body := make([]byte, sizeofReq)
-	body[3] = ext
+	if states != stateListen {
+		body[3] = extInfo
+	}
 	binary.NativeEndian.PutUint32(body[offsetSockID+sizeofSockID:], states)
 
 	// The port filter follows as a netlink attribute: size, kind, payload.
@@ -178,14 +183,11 @@ func (c *diagConn) dumpWithExtensions(
 	body = binary.NativeEndian.AppendUint16(body, uint16(unix.SizeofRtAttr+len(code)))
 	body = binary.NativeEndian.AppendUint16(body, attrBytecode)
 	body = append(body, code...)
-	if err := c.sendRequest(tcpDiagGetSock, unix.NLM_F_DUMP, body); err != nil {
-		return err
-	}
 
 	// Read the whole response even after a malformed message, so that the socket can be used again.
 	var s socket
 	isMalformed := false
-	err := c.receive(func(b []byte) {
+	err := c.request(tcpDiagGetSock, unix.NLM_F_DUMP, body, func(b []byte) {
 		if !s.parse(b) {
 			isMalformed = true
 			return
@@ -283,8 +285,5 @@ func (c *diagConn) destroy(s *socket) error {
 	binary.NativeEndian.PutUint32(body[4:], math.MaxUint32) // all states
 	body = append(body, s.id[:]...)
 
-	if err := c.sendRequest(sockDestroy, unix.NLM_F_ACK, body); err != nil {
-		return err
-	}
-	return c.receive(func([]byte) {})
+	return c.request(sockDestroy, unix.NLM_F_ACK, body, func([]byte) {})
 }
