@@ -130,7 +130,11 @@ func copyPostfixConfig(procDir *os.File, beforeRead func() error) (*mtaconf.Snap
 		if err := beforeRead(); err != nil {
 			return nil, err
 		}
-		return readInRoot(root, path)
+		content, err := readInRoot(root, path)
+		if err != nil {
+			return nil, fmt.Errorf("cannot read %.100q: %w", path, err)
+		}
+		return content, nil
 	})
 
 	// The snapshot is passed to the agent as JSON, so its encoded size is limited too.
@@ -159,36 +163,31 @@ func configDirectory(procDir *os.File) string {
 // readInRoot reads a regular file as a process with the given root directory would. Neither ".." nor a symbolic link
 // can lead out of that directory.
 func readInRoot(root *os.File, path string) ([]byte, error) {
-	fail := func(err error) ([]byte, error) { return nil, fmt.Errorf("cannot read %.100q: %w", path, err) }
-
 	// O_PATH does not open the file itself, which for a device or FIFO could have side effects or block.
 	fd, err := unix.Openat2(int(root.Fd()), path, &unix.OpenHow{
 		Flags:   unix.O_PATH | unix.O_CLOEXEC,
 		Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS,
 	})
 	if err != nil {
-		return fail(err)
+		return nil, err
 	}
 	defer unix.Close(fd)
 	if !isRegularFile(fd) {
-		return fail(errNotRegular)
+		return nil, errNotRegular
 	}
 
 	// Open the file for reading through the descriptor, so that it is the one that was checked.
 	f, err := os.Open(fmt.Sprintf("/proc/self/fd/%d", fd))
 	if err != nil {
-		return fail(err)
+		return nil, err
 	}
 	defer f.Close()
 
 	b, err := io.ReadAll(io.LimitReader(f, maxFileSize+1))
 	if err == nil && len(b) > maxFileSize {
-		err = errTooLarge
+		return nil, errTooLarge
 	}
-	if err != nil {
-		return fail(err)
-	}
-	return b, nil
+	return b, err
 }
 
 // isRegularFile reports whether fd refers to a regular file that is not in one of the kernel's own file systems. Their

@@ -56,18 +56,12 @@ func (t *Tracker) Notes() []string {
 	if t == nil {
 		return nil
 	}
-	return slices.Concat(t.Unprotected(), t.secondServerNotes(), t.settingsNotes(), t.limitNotes(), t.podmanNotes())
-}
+	unprotected := t.Unprotected()
 
-// podmanNotes asks for a `logs` setting if the mail server runs in Podman, whose logs cannot be discovered.
-func (t *Tracker) podmanNotes() []string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !t.lastReport.PodmanForwards || !t.opts.DiscoversLogs {
-		return nil
-	}
-	return []string{"the mail server runs in Podman, whose containers' logs are not discovered; " +
-		"set `logs: [{docker: NAME}]` in the config; see `mxshieldctl manual containers`"}
+	return slices.Concat(unprotected, t.secondServerNotesLocked(), t.settingsNotesLocked(), t.limitNotesLocked(),
+		t.podmanNotesLocked())
 }
 
 // Unprotected describes the mail servers' listeners that blocked clients can still reach, each with a remedy.
@@ -105,11 +99,9 @@ func (t *Tracker) Unprotected() (notes []string) {
 	return notes
 }
 
-// secondServerNotes describes the containers that receive mail at their own address but are not taken for the host's
-// mail server.
-func (t *Tracker) secondServerNotes() (notes []string) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+// secondServerNotesLocked describes the containers that receive mail at their own address but are not taken for the
+// host's mail server.
+func (t *Tracker) secondServerNotesLocked() (notes []string) {
 	for _, c := range t.tracked {
 		if c.hasParent() && overlap(c.Ports, t.opts.Ports.MX) && !slices.Contains(t.selected.serving, c.Container) {
 			notes = append(notes, fmt.Sprintf("container %s is a second mail server, on a macvlan or ipvlan network; "+
@@ -120,10 +112,8 @@ func (t *Tracker) secondServerNotes() (notes []string) {
 	return notes
 }
 
-// limitNotes describes what the last inspection has left out because of its limits.
-func (t *Tracker) limitNotes() (notes []string) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+// limitNotesLocked describes what the last inspection has left out because of its limits.
+func (t *Tracker) limitNotesLocked() (notes []string) {
 	if t.lastReport.TimedOut {
 		notes = append(notes, "the inspection of containers timed out and will be repeated; "+
 			"a mail server in a container may be missing or lack its settings; see `mxshieldctl manual containers`")
@@ -150,7 +140,7 @@ func (t *Tracker) limitNotes() (notes []string) {
 	return notes
 }
 
-// The consequences with which the notes of settingsNotes end.
+// The consequences with which the notes of settingsNotesLocked end.
 const (
 	unknownContainers = "; if the mail server runs in one, the connections of blocked clients stay open, " +
 		"floods are not detected, and its settings are unknown; see `mxshieldctl manual containers`"
@@ -158,15 +148,12 @@ const (
 		"set `allow`, `own_domains` and `dns.lists` in the config"
 )
 
-// settingsNotes explains why the mail server's settings, or some of its tables of domains, are unknown.
-func (t *Tracker) settingsNotes() []string {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-
+// settingsNotesLocked explains why the mail server's settings, or some of its tables of domains, are unknown.
+func (t *Tracker) settingsNotesLocked() []string {
 	server := t.selected.server
 	switch {
 	case server == nil && t.lastReport.TimedOut:
-		return nil // see limitNotes
+		return nil // see limitNotesLocked
 	case server == nil:
 		if note := t.noServerNoteLocked(); note != "" {
 			return []string{note}
@@ -206,4 +193,13 @@ func (t *Tracker) noServerNoteLocked() string {
 		return "the agent runs in a container that cannot see the host's processes, " + unknownSettings
 	}
 	return ""
+}
+
+// podmanNotesLocked asks for a `logs` setting if the mail server runs in Podman, whose logs cannot be discovered.
+func (t *Tracker) podmanNotesLocked() []string {
+	if !t.lastReport.PodmanForwards || !t.opts.DiscoversLogs {
+		return nil
+	}
+	return []string{"the mail server runs in Podman, whose containers' logs are not discovered; " +
+		"set `logs: [{docker: NAME}]` in the config; see `mxshieldctl manual containers`"}
 }

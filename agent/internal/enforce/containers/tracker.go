@@ -53,6 +53,9 @@ type Tracker struct {
 	cancelStart   context.CancelFunc // cancels the inspection of Start; nil after Find
 	lateResult    chan struct{}      // closed when that inspection ends; nil unless Start returned before it
 
+	// observed is the result of the last observeHost. It needs no lock, because Run waits for the inspection of Start.
+	observed hostState
+
 	mu            sync.Mutex // guards the fields below
 	tracked       []*trackedContainer
 	selected      selection
@@ -63,7 +66,6 @@ type Tracker struct {
 	provenAddr    netip.Addr              // address of the last container that was proven to be the mail server
 	hostHasServed bool                    // whether a mail server has listened on the host since the agent started
 	localPostfix  bool                    // whether the host has postconf
-	observed      hostState               // result of the last observeHost
 }
 
 // A trackedContainer is a running container, with the files that the inspection has opened for it.
@@ -195,15 +197,12 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 	// Inspect at growing intervals. Between inspections, watch for the changes that need no privileges to see.
 	var limiter rateLimiter
 	delay := minInspectDelay
-	next := time.NewTimer(delay)
-	due := time.Now().Add(delay)
-	defer next.Stop()
-
+	nextInspection := time.Now().Add(delay)
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-next.C:
+		case <-time.After(time.Until(nextInspection)):
 			if t.inspect(ctx) {
 				if containers := t.describe(); containers != "" {
 					log.Info("mail server containers changed", "containers", containers)
@@ -213,8 +212,7 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 
 			limiter.take(time.Now())
 			delay = t.nextDelay(delay)
-			due = limiter.earliest(time.Now().Add(delay))
-			next.Reset(time.Until(due))
+			nextInspection = limiter.earliest(time.Now().Add(delay))
 			continue
 		case <-linksChanged:
 		case <-task.NextTick(pollInterval):
@@ -227,7 +225,8 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 		}
 
 		host, _ := t.observeHost()
-		before := t.swapObserved(host)
+		before := t.observed
+		t.observed = host
 		if host == before && !stopped {
 			continue
 		}
@@ -247,9 +246,8 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 			limiter = rateLimiter{}
 		}
 		soon := limiter.earliest(time.Now().Add(wait))
-		if soon.Before(due) {
-			due = soon
-			next.Reset(time.Until(due))
+		if soon.Before(nextInspection) {
+			nextInspection = soon
 		}
 	}
 }
@@ -303,15 +301,6 @@ func (t *Tracker) observeHost() (hostState, []sessions.Listener) {
 	return state, listeners
 }
 
-// swapObserved stores a result of observeHost and returns the previous one.
-func (t *Tracker) swapObserved(host hostState) (before hostState) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	before = t.observed
-	t.observed = host
-	return before
-}
-
 // hasLocalPostfix reports whether the agent can query Postfix's settings with postconf.
 func hasLocalPostfix() bool {
 	_, err := exec.LookPath("postconf")
@@ -322,7 +311,7 @@ func hasLocalPostfix() bool {
 func (t *Tracker) inspect(ctx context.Context) (changed bool) {
 	host, listeners := t.observeHost()
 	localPostfix := hasLocalPostfix()
-	t.swapObserved(host)
+	t.observed = host
 
 	// Complete the report with what the agent has seen itself.
 	report, files, err := t.inspectAsRoot(ctx, t.opts.Ports)
