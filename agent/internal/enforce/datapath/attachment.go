@@ -24,7 +24,7 @@ type Attachment struct {
 	opts *Options
 
 	offMarker    atomic.Pointer[control.Marker] // nil while the shield is on
-	activatedAt  atomic.Pointer[time.Time]      // when the shield was last switched on or reattached
+	activatedAt  atomic.Pointer[time.Time]      // when the shield was last switched on or reattached; never nil
 	markerWrites diskio.Queue                   // writes and removes the marker file
 
 	mu            sync.Mutex       // serializes attaching and detaching, and guards the fields below
@@ -38,6 +38,7 @@ type Attachment struct {
 // switched off before the agent started.
 func newAttachment(o *Options) *Attachment {
 	att := &Attachment{opts: o}
+	att.activatedAt.Store(new(time.Time))
 	att.setOffMarker(o.OffMarker)
 	return att
 }
@@ -58,14 +59,7 @@ func (att *Attachment) setOffMarker(m *control.Marker) {
 // called with any lock held.
 func (att *Attachment) OffMarker() *control.Marker { return att.offMarker.Load() }
 
-// activeSince returns the time at which the shield was last switched on or reattached.
-func (att *Attachment) activeSince() time.Time {
-	if t := att.activatedAt.Load(); t != nil {
-		return *t
-	}
-	return time.Time{}
-}
-
+// markActive records that the shield has just been switched on or reattached.
 func (att *Attachment) markActive() { att.activatedAt.Store(new(time.Now())) }
 
 // markAttached records that the program drops packets again. It also has the sessions closed that blocked sources may

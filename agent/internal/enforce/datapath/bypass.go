@@ -97,7 +97,7 @@ func (d *BypassDetector) CountLines(id string, lines, events int) {
 // only when there is something new to log.
 func (d *BypassDetector) Warnings(now time.Time) map[string]string {
 	all := map[string]string{}
-	if text := d.stallDetector.stallWarning(); text != "" {
+	if text := d.stallWarning(); text != "" {
 		all["still"] = text
 		d.bypasses = nil // the BPF program sees no packets, which already explains why blocked sources got through
 	}

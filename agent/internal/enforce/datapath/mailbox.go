@@ -24,20 +24,12 @@ type mailboxState struct {
 	Since time.Time `json:"since"`
 }
 
-// detectedMailboxes returns the IMAP/POP3 ports detected so far.
-func (ps *Ports) detectedMailboxes() mailboxState {
-	if m := ps.mailboxes.Load(); m != nil {
-		return *m
-	}
-	return mailboxState{}
-}
-
 // protectedMailboxPorts returns the IMAP/POP3 ports that blocks close, whether detected or listed in the config.
 func (ps *Ports) protectedMailboxPorts() []uint16 {
 	if ps.opts.Shield == nil {
 		return nil
 	}
-	return keepMailboxPorts(slices.Concat(ps.detectedMailboxes().Ports, ps.opts.Ports.Submission))
+	return keepMailboxPorts(slices.Concat(ps.mailboxes.Load().Ports, ps.opts.Ports.Submission))
 }
 
 // keepMailboxPorts removes all but the IMAP/POP3 ports from a list, in place.
@@ -72,7 +64,7 @@ func (ps *Ports) DetectMailboxPorts() {
 	}
 
 	// Add the ports that were found to the known ones, and stop if none is new.
-	previous := ps.detectedMailboxes()
+	previous := ps.mailboxes.Load()
 	ports := slices.Concat(previous.Ports, found)
 	slices.Sort(ports)
 	state := mailboxState{Ports: slices.Compact(ports), Since: previous.Since}
@@ -103,12 +95,12 @@ func (ps *Ports) DetectMailboxPorts() {
 // protectMailboxPorts passes the IMAP/POP3 ports to the BPF program and reports whether that succeeded.
 func (ps *Ports) protectMailboxPorts(state mailboxState) bool {
 	ps.opts.Table.ShieldMailboxes(state.Since)
-	if err := ps.opts.Shield.SetMailboxPorts(state.Ports); err != nil {
-		ps.opts.Warnings.Warn("mailboxes",
-			"cannot protect the IMAP/POP3 ports, so blocked clients can still connect to them", err)
+	err := ps.opts.Shield.SetMailboxPorts(state.Ports)
+	ps.opts.Warnings.Check("mailboxes",
+		"cannot protect the IMAP/POP3 ports, so blocked clients can still connect to them", err)
+	if err != nil {
 		return false
 	}
-	ps.opts.Warnings.Clear("mailboxes")
 	ps.mailboxes.Store(&state)
 	return true
 }

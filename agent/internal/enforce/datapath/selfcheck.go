@@ -79,7 +79,7 @@ func (s *SelfCheck) ObserveSession(e *maillog.Event, inTrial bool, now time.Time
 
 	// The block has been in effect since it was made, or since the shield was last switched on.
 	blockedSince := decision.By.Since
-	if activated := s.attachment.activeSince(); activated.After(blockedSince) {
+	if activated := *s.attachment.activatedAt.Load(); activated.After(blockedSince) {
 		blockedSince = activated
 	}
 	s.withLock(func() {
