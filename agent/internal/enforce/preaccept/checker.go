@@ -16,7 +16,6 @@ package preaccept
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net/netip"
@@ -33,6 +32,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/recent"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/agent/internal/store"
@@ -65,12 +65,11 @@ type Checker struct {
 	mu               sync.Mutex // guards the fields below
 	threshold        float64    // DNSBL points at which a source is blocked
 	limiter          holdLimiter
-	lastSaved        time.Time             // time at which the limiter's state was last saved
-	stopped          bool                  // whether Checker.Run has returned
-	synReportsFailed bool                  // whether reading the BPF program's reports of new sources has failed
-	inFlight         map[netip.Prefix]bool // sources that are being looked up
-	results          map[netip.Prefix]*lookupResult
-	resultKeys       []netip.Prefix // keys of results, oldest first
+	lastSaved        time.Time                              // time at which the limiter's state was last saved
+	stopped          bool                                   // whether Checker.Run has returned
+	synReportsFailed bool                                   // whether reading the reports of held SYNs has failed
+	inFlight         map[netip.Prefix]bool                  // sources that are being looked up
+	results          recent.LRU[netip.Prefix, lookupResult] // see retainLocked
 	stats            control.PreAcceptStatus
 }
 
@@ -119,7 +118,6 @@ func New(o Options) *Checker {
 		threshold: o.DNS.BeforeAcceptThreshold(o.BlockThreshold),
 		limiter:   newHoldLimiter(HoldBudget(o.DNS.Lists), time.Now()),
 		inFlight:  map[netip.Prefix]bool{},
-		results:   map[netip.Prefix]*lookupResult{},
 	}
 	c.limiter.load(saved, time.Now())
 	o.State.Register(limiterKey, c.save)
@@ -161,12 +159,12 @@ func (c *Checker) save() ([]byte, bool) {
 // because that is fixed when the BPF program is loaded.
 func (c *Checker) Reconfigure(dns *config.DNS) {
 	budget := HoldBudget(dns.Lists)
-	if err := c.opts.Shield.SetHoldBudget(budget); err != nil {
-		c.opts.Warnings.Warn("hold budget", "cannot update the pre-accept lookup rate in the eBPF filter, "+
-			"so the previous limit still applies", err)
+	err := c.opts.Shield.SetHoldBudget(budget)
+	c.opts.Warnings.Check("hold budget", "cannot update the pre-accept lookup rate in the eBPF filter, "+
+		"so the previous limit still applies", err)
+	if err != nil {
 		return
 	}
-	c.opts.Warnings.Clear("hold budget")
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -206,11 +204,8 @@ func (c *Checker) Run(ctx context.Context) {
 	})
 
 	// Meanwhile, keep renewing the lease.
-	renewTicker := time.NewTicker(leaseRenewInterval)
-	defer renewTicker.Stop()
-	syncTicker := time.NewTicker(knownSenderSyncInterval)
-	defer syncTicker.Stop()
-
+	renewTicks := time.Tick(leaseRenewInterval)
+	syncTicks := time.Tick(knownSenderSyncInterval)
 	for {
 		c.renewLease()
 		select {
@@ -218,9 +213,9 @@ func (c *Checker) Run(ctx context.Context) {
 			// Ignore the error: the BPF program stops delaying SYNs anyway when its lease expires.
 			_ = c.opts.Shield.HoldAlive(time.Time{}, time.Time{})
 			return
-		case <-renewTicker.C:
+		case <-renewTicks:
 		case <-c.wake:
-		case <-syncTicker.C:
+		case <-syncTicks:
 			c.syncKnownSenders(ctx)
 		}
 	}
@@ -248,7 +243,7 @@ func (c *Checker) renewLease() {
 	c.stats.IPv4, c.stats.IPv6 = v4, v6
 	c.stats.Why = reason
 	var invalid []netip.Prefix
-	for _, result := range c.results {
+	for _, result := range c.results.All() {
 		if now.Before(result.block.Until) && !c.opts.Lists.IsStillValid(&result.finding) {
 			invalid = append(invalid, result.block.Prefix)
 			result.block = block.Entry{}
@@ -322,12 +317,12 @@ func (c *Checker) syncKnownSenders(ctx context.Context) {
 		list = append(list, source.Addr())
 	}
 
-	if err := c.opts.Shield.MarkSeen(list); err != nil {
-		c.opts.Warnings.Warn("hold known", "cannot write the clients with mail credit to the eBPF filter, "+
-			"so the pre-accept DNSBL lookup may delay them by a second", err)
+	err := c.opts.Shield.MarkSeen(list)
+	c.opts.Warnings.Check("hold known", "cannot write the clients with mail credit to the eBPF filter, "+
+		"so the pre-accept DNSBL lookup may delay them by a second", err)
+	if err != nil {
 		return
 	}
-	c.opts.Warnings.Clear("hold known")
 
 	c.mu.Lock()
 	c.stats.Known = len(list)
@@ -376,15 +371,15 @@ func (c *Checker) checkSource(ctx context.Context, syn bpf.HeldSYN) {
 
 	// A DNS-based allowlist entry may cover the source by its name, so look that up while the DNSBLs are queried.
 	deadline := syn.Until.Add(-lookupDeadlineMargin)
-	var names chan resolve.Names
-	if c.opts.DNSAllowlist.NeedsReverseDNS() {
-		names = make(chan resolve.Names, 1)
-		var wg sync.WaitGroup
-		defer wg.Wait()
-		wg.Go(func() {
+	needsNames := c.opts.DNSAllowlist.NeedsReverseDNS()
+	var names resolve.Names
+	var nameLookup sync.WaitGroup
+	defer nameLookup.Wait()
+	if needsNames {
+		nameLookup.Go(func() {
 			ctx, cancel := context.WithDeadline(ctx, deadline)
 			defer cancel()
-			names <- c.opts.Resolver.FCrDNS(ctx, syn.Source)
+			names = c.opts.Resolver.FCrDNS(ctx, syn.Source)
 		})
 	}
 
@@ -395,10 +390,10 @@ func (c *Checker) checkSource(ctx context.Context, syn bpf.HeldSYN) {
 	// The callback runs once, as soon as the result is certain or at the deadline.
 	nameUnresolved := false
 	c.opts.Lists.CheckBeforeAccept(ctx, syn.Source, deadline, threshold, func(found dnslist.Finding, listed bool) {
-		if listed && names != nil {
-			ptr := <-names
-			c.opts.DNSAllowlist.ObservePTRNames(syn.Source, &ptr)
-			nameUnresolved = ptr.State == resolve.StateTemporary
+		if listed && needsNames {
+			nameLookup.Wait()
+			c.opts.DNSAllowlist.ObservePTRNames(syn.Source, &names)
+			nameUnresolved = names.State == resolve.StateTemporary
 		}
 
 		now := time.Now()
@@ -476,18 +471,15 @@ func (c *Checker) retainLocked(result *lookupResult) {
 	// address, so that the next lookup in its /64 does not replace it.
 	key := sourceOf(result.finding.Source)
 	address := netip.PrefixFrom(result.finding.Source, result.finding.Source.BitLen())
-	if result.block.Prefix == address || c.results[address] != nil {
+	if result.block.Prefix == address || c.results.Get(address) != nil {
 		key = address
 	}
 
-	if c.results[key] == nil {
-		c.resultKeys = append(c.resultKeys, key)
+	stored := c.results.Get(key) // a result that is replaced keeps its place in the order
+	if stored == nil {
+		stored = c.results.Touch(key, maxRetainedResults)
 	}
-	if len(c.resultKeys) > maxRetainedResults {
-		delete(c.results, c.resultKeys[0])
-		c.resultKeys = c.resultKeys[1:]
-	}
-	c.results[key] = result
+	*stored = *result
 }
 
 // StopHolding instructs the BPF program not to delay the SYNs of a source that an operator has unblocked.
@@ -500,7 +492,7 @@ func (c *Checker) StopHolding(p netip.Prefix) {
 	}
 
 	err := c.opts.Shield.MarkSeen([]netip.Addr{p.Addr()})
-	if err != nil && !errors.Is(err, context.Canceled) {
+	if err != nil {
 		c.opts.Log.Warn("cannot exempt an unblocked client from the pre-accept DNSBL lookup; "+
 			"it may be delayed by a second", "prefix", p, "error", err)
 	}
@@ -515,7 +507,7 @@ func (c *Checker) Explain(p netip.Prefix) string {
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	result := cmp.Or(c.results[p], c.results[sourceOf(p.Addr())])
+	result := cmp.Or(c.results.Get(p), c.results.Get(sourceOf(p.Addr())))
 	if result == nil {
 		return ""
 	}

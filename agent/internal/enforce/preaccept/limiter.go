@@ -21,16 +21,14 @@ import (
 //
 // A holdLimiter is not safe for concurrent use.
 type holdLimiter struct {
-	holdsPerSecond float64 // maximum number of SYNs of new sources to delay per second
-	updatedAt      time.Time
-	// floodLevel is a leaky bucket that detects SYN floods. Each delayed SYN adds 1, and it drains by half of
+	savedLimiter
+	dirty bool // whether a SYN was held since savedLimiter was last saved
+
+	holdsPerSecond float64 // maximum number of SYNs of new sources to hold per second
+	// floodLevel is a leaky bucket that detects SYN floods. Each held SYN adds 1, and it drains by half of
 	// holdsPerSecond every second.
 	floodLevel        float64
-	dailyTokens       float64 // number of SYNs that may still be delayed today
-	dailyLimitReached bool    // whether the daily allowance is used up and has not yet refilled to 1%
-	pausedUntil       time.Time
-	pauseDuration     time.Duration
-	dirty             bool // whether a SYN was delayed since the state was last saved
+	dailyLimitReached bool // whether the daily tokens are used up and have not yet refilled to minTokensToResume
 }
 
 const (
@@ -45,7 +43,10 @@ const (
 )
 
 func newHoldLimiter(budget int, now time.Time) holdLimiter {
-	return holdLimiter{holdsPerSecond: float64(budget), updatedAt: now, dailyTokens: bpf.DailyHolds}
+	return holdLimiter{
+		savedLimiter:   savedLimiter{UpdatedAt: now, DailyTokens: bpf.DailyHolds},
+		holdsPerSecond: float64(budget),
+	}
 }
 
 // setBudget changes the number of SYNs that may be held per second.
@@ -56,7 +57,7 @@ func (l *holdLimiter) setBudget(budget int, now time.Time) {
 	l.floodLevel = min(l.floodLevel, maxFloodLevel*l.holdsPerSecond)
 }
 
-// savedLimiter is the persisted form of a holdLimiter. It omits the floodLevel field.
+// savedLimiter is the part of a holdLimiter that is persisted. Pause is the length of the last pause.
 type savedLimiter struct {
 	UpdatedAt   time.Time     `json:"at"`
 	DailyTokens float64       `json:"day"` // number of SYNs that may still be delayed today
@@ -72,12 +73,10 @@ func (s *savedLimiter) isValid() bool {
 
 // save returns the encoded state and clears l.dirty. It returns nil if the state cannot be encoded.
 func (l *holdLimiter) save() []byte {
-	b, err := json.Marshal(savedLimiter{
-		UpdatedAt:   l.updatedAt.UTC().Round(0),
-		DailyTokens: l.dailyTokens,
-		PausedUntil: l.pausedUntil.UTC().Round(0),
-		Pause:       l.pauseDuration,
-	})
+	state := l.savedLimiter
+	state.UpdatedAt = state.UpdatedAt.UTC()
+	state.PausedUntil = state.PausedUntil.UTC()
+	b, err := json.Marshal(state)
 	if err != nil {
 		return nil
 	}
@@ -92,19 +91,16 @@ func (l *holdLimiter) load(saved []byte, now time.Time) {
 		return
 	}
 
-	l.updatedAt = state.UpdatedAt
-	l.dailyTokens = state.DailyTokens
-	l.pausedUntil = state.PausedUntil
-	l.pauseDuration = state.Pause
-	l.dailyLimitReached = l.dailyTokens < minTokensToResume
+	l.savedLimiter = state
+	l.dailyLimitReached = l.DailyTokens < minTokensToResume
 
 	// Catch up with the time for which the agent was down. Each call of advance covers at most an hour, and the daily
 	// tokens refill within 24 hours.
 	for range 24 {
-		if !l.updatedAt.Add(time.Hour).Before(now) {
+		if !l.UpdatedAt.Add(time.Hour).Before(now) {
 			break
 		}
-		l.advance(l.updatedAt.Add(time.Hour))
+		l.advance(l.UpdatedAt.Add(time.Hour))
 	}
 	l.advance(now)
 }
@@ -114,16 +110,16 @@ func (l *holdLimiter) advance(now time.Time) {
 	const secondsPerHour, secondsPerDay = 3600, 86400
 
 	// Count at most an hour, in case the system clock has jumped.
-	seconds := min(max(0, now.Sub(l.updatedAt).Seconds()), secondsPerHour)
-	l.updatedAt = now
+	seconds := min(max(0, now.Sub(l.UpdatedAt).Seconds()), secondsPerHour)
+	l.UpdatedAt = now
 	l.floodLevel = max(0, l.floodLevel-seconds*l.holdsPerSecond/2)
-	l.dailyTokens = min(bpf.DailyHolds, l.dailyTokens+seconds*bpf.DailyHolds/secondsPerDay)
+	l.DailyTokens = min(bpf.DailyHolds, l.DailyTokens+seconds*bpf.DailyHolds/secondsPerDay)
 
-	if l.dailyTokens >= minTokensToResume {
+	if l.DailyTokens >= minTokensToResume {
 		l.dailyLimitReached = false
 	}
-	if now.Sub(l.pausedUntil) > maxPause {
-		l.pauseDuration = 0 // reset the backoff, because the last flood was long ago
+	if now.Sub(l.PausedUntil) > maxPause {
+		l.Pause = 0 // reset the backoff, because the last flood was long ago
 	}
 }
 
@@ -131,16 +127,16 @@ func (l *holdLimiter) advance(now time.Time) {
 func (l *holdLimiter) recordHeld(now time.Time) (suspend bool) {
 	l.advance(now)
 	l.floodLevel++
-	l.dailyTokens--
+	l.DailyTokens--
 	l.dirty = true
 
-	if l.dailyTokens < 1 && !l.dailyLimitReached {
+	if l.DailyTokens < 1 && !l.dailyLimitReached {
 		l.dailyLimitReached = true
 		suspend = true
 	}
 	if l.floodLevel > maxFloodLevel*l.holdsPerSecond {
-		l.pauseDuration = min(maxPause, max(minPause, 2*l.pauseDuration))
-		l.pausedUntil = now.Add(l.pauseDuration)
+		l.Pause = min(maxPause, max(minPause, 2*l.Pause))
+		l.PausedUntil = now.Add(l.Pause)
 		l.floodLevel = 0
 		suspend = true
 	}
@@ -151,11 +147,11 @@ func (l *holdLimiter) recordHeld(now time.Time) (suspend bool) {
 func (l *holdLimiter) suspendReason(now time.Time) string {
 	l.advance(now)
 
-	left := l.pausedUntil.Sub(now)
+	left := l.PausedUntil.Sub(now)
 	switch {
 	case left > 0 && left <= maxPause: // a longer time means that the clock was set back
 		return fmt.Sprintf("too many new clients (%.0f or more per second); retrying at %s",
-			l.holdsPerSecond/2, control.LocalTime(l.pausedUntil))
+			l.holdsPerSecond/2, control.LocalTime(l.PausedUntil))
 	case l.dailyLimitReached:
 		return fmt.Sprintf("the daily limit of %d delayed clients has been reached", bpf.DailyHolds)
 	}

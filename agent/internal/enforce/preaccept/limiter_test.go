@@ -76,7 +76,7 @@ func TestFloodPausesSYNHoldingWithBackoff(t *testing.T) {
 	// A quiet period resets the backoff.
 	now = now.Add(time.Hour)
 	limiter.offer(&now, 40*time.Second, floodRate)
-	if left := limiter.pausedUntil.Sub(now); left <= 0 || left > time.Minute {
+	if left := limiter.PausedUntil.Sub(now); left <= 0 || left > time.Minute {
 		t.Errorf("the first flood after a quiet period pauses holding for %s, want up to a minute", left)
 	}
 
@@ -120,7 +120,7 @@ func TestHoldLimiterSurvivesRestart(t *testing.T) {
 
 	// Use up the daily limit.
 	limiter := newHoldLimiter(budget, now)
-	limiter.dailyTokens = 10
+	limiter.DailyTokens = 10
 	limiter.offer(&now, time.Minute, normalRate)
 
 	restored := newHoldLimiter(budget, now)
@@ -130,8 +130,8 @@ func TestHoldLimiterSurvivesRestart(t *testing.T) {
 	later := now.Add(100 * time.Hour)
 	restored.load(limiter.save(), later)
 	checkHolding(t, "days later", &restored, later)
-	if restored.dailyTokens != bpf.DailyHolds {
-		t.Errorf("days later, %g daily tokens are left, want %d", restored.dailyTokens, bpf.DailyHolds)
+	if restored.DailyTokens != bpf.DailyHolds {
+		t.Errorf("days later, %g daily tokens are left, want %d", restored.DailyTokens, bpf.DailyHolds)
 	}
 
 	earlier := now.Add(-100 * time.Hour)
