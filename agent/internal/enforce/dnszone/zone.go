@@ -337,7 +337,7 @@ func (s *Server) buildResponse(client netip.Addr, query *dns.Msg) *dns.Msg {
 		if !exists {
 			response.Rcode = dns.RcodeNameError
 		}
-		response.Ns = []dns.RR{s.soa(z)} // the SOA record enables negative caching (RFC 2308)
+		response.Ns = []dns.RR{z.soa(z.name)} // the SOA record enables negative caching (RFC 2308)
 	}
 	return response
 }
@@ -345,24 +345,18 @@ func (s *Server) buildResponse(client netip.Addr, query *dns.Msg) *dns.Msg {
 // records returns all records of a name and reports whether the name exists. subdomain is the part of the name before
 // the zone, such as "7.2.0.192".
 func (s *Server) records(z *zone, subdomain, name string) (list []dns.RR, exists bool) {
-	header := func(t uint16) dns.RR_Header {
-		return dns.RR_Header{Name: name, Rrtype: t, Class: dns.ClassINET, Ttl: ttlSeconds}
-	}
-
 	switch subdomain {
 	case "": // the zone itself
-		soa := s.soa(z)
-		soa.Hdr.Name = name
-		return []dns.RR{soa, &dns.NS{Hdr: header(dns.TypeNS), Ns: z.nameserver()}}, true
+		return []dns.RR{z.soa(name), &dns.NS{Hdr: header(name, dns.TypeNS), Ns: z.nameserver()}}, true
 	case "ns": // the zone's name server, which is this server
 		a := s.opts.Listen.Addr()
 		switch {
 		case a.IsUnspecified():
 			return nil, true
 		case a.Is4():
-			return []dns.RR{&dns.A{Hdr: header(dns.TypeA), A: a.AsSlice()}}, true
+			return []dns.RR{&dns.A{Hdr: header(name, dns.TypeA), A: a.AsSlice()}}, true
 		}
-		return []dns.RR{&dns.AAAA{Hdr: header(dns.TypeAAAA), AAAA: a.AsSlice()}}, true
+		return []dns.RR{&dns.AAAA{Hdr: header(name, dns.TypeAAAA), AAAA: a.AsSlice()}}, true
 	}
 
 	// Any other name is a reversed address. If it is not listed, it exists only as the parent of longer names.
@@ -377,8 +371,8 @@ func (s *Server) records(z *zone, subdomain, name string) (list []dns.RR, exists
 
 	s.listedCount.Add(1)
 	return []dns.RR{
-		&dns.A{Hdr: header(dns.TypeA), A: code.AsSlice()},
-		&dns.TXT{Hdr: header(dns.TypeTXT), Txt: []string{text}},
+		&dns.A{Hdr: header(name, dns.TypeA), A: code.AsSlice()},
+		&dns.TXT{Hdr: header(name, dns.TypeTXT), Txt: []string{text}},
 	}, true
 }
 
@@ -421,9 +415,15 @@ func (s *Server) lookupBlocked(a netip.Addr) (code netip.Addr, text string, ok b
 	return ReturnCode(listing.Cause), text, true
 }
 
-func (s *Server) soa(z *zone) *dns.SOA {
+// header returns the header of a record with the given name and type.
+func header(name string, rrtype uint16) dns.RR_Header {
+	return dns.RR_Header{Name: name, Rrtype: rrtype, Class: dns.ClassINET, Ttl: ttlSeconds}
+}
+
+// soa returns the SOA record of the zone. name is the zone's name, whose upper and lower case may follow the query.
+func (z *zone) soa(name string) *dns.SOA {
 	return &dns.SOA{
-		Hdr:     dns.RR_Header{Name: z.name, Rrtype: dns.TypeSOA, Class: dns.ClassINET, Ttl: ttlSeconds},
+		Hdr:     header(name, dns.TypeSOA),
 		Ns:      z.nameserver(),
 		Mbox:    "postmaster." + z.name,
 		Serial:  uint32(time.Now().Unix()), // arbitrary, because the zone is never transferred
