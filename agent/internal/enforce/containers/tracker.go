@@ -313,9 +313,10 @@ func (t *Tracker) inspect(ctx context.Context) (changed bool) {
 	localPostfix := hasLocalPostfix()
 	t.observed = host
 
-	// Complete the report with what the agent has seen itself.
 	report, files, err := t.inspectAsRoot(ctx, t.opts.Ports)
 	timedOut := report.TimedOut || errors.Is(err, os.ErrDeadlineExceeded)
+
+	// Complete the report with what the agent has seen itself.
 	if !host.hasVeths { // no port can be forwarded to a container, so a listener is the mail server
 		report.HostServes = host.listensOnMX
 		err = nil

@@ -178,6 +178,7 @@ func (d *Detector) updateLimits(now time.Time, sample Sample) {
 
 	d.quietStalls += sample.Stalled
 	continues := d.quietStalls*stallDivisor >= capacity
+
 	// Move the share of each priority towards the value at which its clients just fill their quota.
 	admitsAll := true
 	total := unknownSessions(d.plan().target, capacity, sample)
