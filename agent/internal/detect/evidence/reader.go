@@ -59,9 +59,12 @@ func Decode(record []byte) *control.Evidence {
 	}
 
 	for i, sum := range e.Sums {
-		b := score.Breakdown{Category: sum.Charge, Points: sum.Points, Initial: sum.Before, Decayed: sum.Faded}
-		for _, rule := range sum.Rules {
-			b.Rules = append(b.Rules, score.BreakdownItem(rule))
+		b := score.Breakdown{
+			Category: sum.Charge,
+			Points:   sum.Points,
+			Initial:  sum.Before,
+			Rules:    sum.Rules,
+			Decayed:  sum.Faded,
 		}
 		e.Sums[i].Words = b.Describe()
 	}

@@ -56,9 +56,12 @@ func blockList(number uint16, a netip.Addr, others []ListNamer) control.BlockLis
 
 // Breakdown converts a score breakdown to its API representation.
 func Breakdown(b *score.Breakdown) control.Sum {
-	sum := control.Sum{Charge: b.Category, Points: b.Points, Before: b.Initial, Faded: b.Decayed, Words: b.Describe()}
-	for _, r := range b.Rules {
-		sum.Rules = append(sum.Rules, control.Rule(r))
+	return control.Sum{
+		Charge: b.Category,
+		Points: b.Points,
+		Before: b.Initial,
+		Rules:  b.Rules,
+		Faded:  b.Decayed,
+		Words:  b.Describe(),
 	}
-	return sum
 }

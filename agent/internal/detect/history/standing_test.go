@@ -42,7 +42,8 @@ func (h *host) observe(e maillog.Event) float64 {
 		e.User = h.names * scatter
 	}
 	e.Time = h.now
-	return h.Observe(&e, h.now, h.now, new(score.Verdict)).Penalty
+	result, _ := h.Observe(&e, h.now, h.now, new(score.Verdict))
+	return result.Penalty
 }
 
 // A step is something that happens to the client.

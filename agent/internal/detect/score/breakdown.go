@@ -15,34 +15,25 @@ import (
 
 // This file itemizes scores by rule for display to operators.
 
-// Breakdowns holds one itemized score for each abuse category, highest score first.
-type Breakdowns []Breakdown
-
 // A Breakdown itemizes the score of one category. Points is the sum of Initial, the points of all Rules, and Decayed.
 type Breakdown struct {
-	Category string          `json:"charge"`
-	Points   float64         `json:"points"`
-	Initial  float64         `json:"before,omitempty"` // score before the first offence on record
-	Rules    []BreakdownItem `json:"rules,omitempty"`
-	Decayed  float64         `json:"faded,omitempty"` // change due to decay since the first offence
+	Category string         `json:"charge"`
+	Points   float64        `json:"points"`
+	Initial  float64        `json:"before,omitempty"` // score before the first offence on record
+	Rules    []control.Rule `json:"rules,omitempty"`
+	Decayed  float64        `json:"faded,omitempty"` // change due to decay since the first offence
 
 	isTruncated bool // Decayed includes the points of rules that are not listed
 }
 
-// A BreakdownItem holds the points that one rule added to a score.
-type BreakdownItem struct {
-	Rule   string  `json:"rule"`
-	Times  uint32  `json:"times"` // 0 if the points do not come from a number of events
-	Points float64 `json:"points"`
-}
-
-// describe returns the rule in words. If the config can set the rule's points, its name follows in brackets.
-func (i BreakdownItem) describe() string {
-	words := cmp.Or(control.DescribeRule(i.Rule, i.Times), "other rule")
-	if i.Rule == rules.RepeatedMistake.String() || i.Rule == rules.RecentRecipient.String() {
+// describeRule returns a rule in words, such as "2 pregreets [talks-first]". The name in brackets is left out if the
+// config cannot set the rule's points.
+func describeRule(item control.Rule) string {
+	words := cmp.Or(control.DescribeRule(item.Rule, item.Times), "other rule")
+	if item.Rule == rules.RepeatedMistake.String() || item.Rule == rules.RecentRecipient.String() {
 		return words
 	}
-	return words + " [" + i.Rule + "]"
+	return words + " [" + item.Rule + "]"
 }
 
 // Describe returns the breakdown in human-readable form, such as "protocol violations, 80 points: 2 pregreets
@@ -59,7 +50,7 @@ func (b Breakdown) Describe() string {
 	total := math.Round(b.Points)
 	decay := total - math.Round(b.Initial)
 	for _, rule := range b.Rules {
-		item := rule.describe()
+		item := describeRule(rule)
 		if points := math.Round(rule.Points); points != 0 {
 			item += fmt.Sprintf(" %+.0f", points)
 			decay -= points
@@ -150,9 +141,9 @@ func (s *scoreSnapshot) peerPointsFor(c rules.Category) float32 {
 	return 0
 }
 
-// Breakdowns itemizes the scores that led to a verdict. It returns nil for a pending verdict that was restored from the
-// state file.
-func (e *Evidence) Breakdowns() (all Breakdowns) {
+// Breakdowns itemizes the scores that led to a verdict, one for each category, highest score first. It returns nil for
+// a pending verdict that was restored from the state file.
+func (e *Evidence) Breakdowns() (all []Breakdown) {
 	if e.snapshot.rules == nil {
 		return nil
 	}
@@ -179,7 +170,7 @@ func (s *scoreSnapshot) breakdown(c rules.Category) Breakdown {
 		points, times := s.rulePoints(rule, c)
 		isListedAnyway := times > 0 && s.listsWithoutPoints(rule, c)
 		if points != 0 || isListedAnyway {
-			item := BreakdownItem{Rule: rule.String(), Times: uint32(times), Points: roundToTenths(float64(points))}
+			item := control.Rule{Rule: rule.String(), Times: uint32(times), Points: roundToTenths(float64(points))}
 			sum.Rules = append(sum.Rules, item)
 			left -= item.Points
 		}

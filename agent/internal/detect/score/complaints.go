@@ -41,40 +41,18 @@ const (
 	messagesPerComplaint = 300
 )
 
-// complaintTable holds the sources that users have complained about within the last day.
-type complaintTable struct {
-	rules    *ruleSet
-	bySource map[sourceKey]complaintRecord
-}
-
-// lookup returns the complaints about a source at the given time, and the points that they add.
-func (t *complaintTable) lookup(k sourceKey, at uint32) (c complaintRecord, points float64) {
-	c, ok := t.bySource[k]
+// complaintsAbout returns the complaints about a source at the given time, and the points that they add.
+func (s *Scorer) complaintsAbout(k sourceKey, at uint32) (c complaintRecord, points float64) {
+	c, ok := s.complaints[k]
 	if !ok || at > c.updatedAt+complaintTTL {
 		return complaintRecord{}, 0
 	}
 
-	points = float64(c.weight * t.rules.defs[rules.Complaint].Points[rules.CategorySpam])
+	points = float64(c.weight * s.rules.defs[rules.Complaint].Points[rules.CategorySpam])
 	if c.trusted {
-		points = min(points, maxTrustedComplaintPenalty*t.rules.cfg.Threshold)
+		points = min(points, maxTrustedComplaintPenalty*s.cfg.Threshold)
 	}
 	return c, points
-}
-
-// set replaces the complaints about a source.
-func (t *complaintTable) set(k sourceKey, c complaintRecord) {
-	if c.reporterCount == 0 {
-		delete(t.bySource, k)
-		return
-	}
-
-	if t.bySource == nil {
-		t.bySource = map[sourceKey]complaintRecord{}
-	}
-	if _, known := t.bySource[k]; !known && len(t.bySource) >= maxComplaintSources {
-		evictOldest(t.bySource, func(c complaintRecord) uint32 { return c.updatedAt })
-	}
-	t.bySource[k] = c
 }
 
 // SetComplaints sets the number of users who complained about a source within the last day, replacing the previous
@@ -91,6 +69,10 @@ func (s *Scorer) SetComplaints(
 	}
 	t := s.clock.timingAt(now)
 	k := s.keys.sourceKey(source)
+	if reporters <= 0 {
+		delete(s.complaints, k)
+		return v, false
+	}
 
 	messages := int(s.site.volume.shareOf(k, t.at).fromSource)
 	trusted := isKnownSender || messages > reporters*messagesPerComplaint
@@ -98,18 +80,16 @@ func (s *Scorer) SetComplaints(
 		weight = min(weight, float64(reporters))
 	}
 
-	s.complaints.set(k, complaintRecord{
-		reporterCount: uint32(min(max(reporters, 0), maxEventsPerLine)),
+	makeRoom(s.complaints, k, maxComplaintSources, func(c complaintRecord) uint32 { return c.updatedAt })
+	s.complaints[k] = complaintRecord{
+		reporterCount: uint32(min(reporters, maxEventsPerLine)),
 		weight:        float32(min(max(weight, 0), maxEventsPerLine)),
 		trusted:       trusted,
 		updatedAt:     t.at,
-	})
-	if reporters <= 0 {
-		return v, false
 	}
 
-	_, r, _ := s.sources.getOrCreate(k, s.keys.hash(k), t.at)
-	s.rules.decay(r, t.at, t.now)
+	_, r, _ := s.sources.getOrCreate(k, t.at)
+	s.rules.decay(r, t)
 	src := offenderState{sourceRecord: r, key: k, history: s.sources.history(r), addr: source}
 	ok = s.evaluate(src, rules.CategorySpam, t, &v)
 	return v, ok
@@ -119,8 +99,8 @@ func (s *Scorer) SetComplaints(
 func (s *Scorer) categoryPoints(k sourceKey, r *sourceRecord, c rules.Category) float64 {
 	points := r.categoryPoints(c)
 	if c == rules.CategorySpam {
-		_, more := s.complaints.lookup(k, r.updatedAt)
-		points += more
+		_, complaintPoints := s.complaintsAbout(k, r.updatedAt)
+		points += complaintPoints
 	}
 	return points
 }
@@ -128,7 +108,7 @@ func (s *Scorer) categoryPoints(k sourceKey, r *sourceRecord, c rules.Category) 
 // untrustedComplaintPoints returns the points from complaints about a source, or 0 if the source is trusted. Credit for
 // accepted mail does not offset these points.
 func (s *Scorer) untrustedComplaintPoints(k sourceKey, r *sourceRecord) float64 {
-	if c, points := s.complaints.lookup(k, r.updatedAt); !c.trusted {
+	if c, points := s.complaintsAbout(k, r.updatedAt); !c.trusted {
 		return points
 	}
 	return 0
@@ -136,7 +116,7 @@ func (s *Scorer) untrustedComplaintPoints(k sourceKey, r *sourceRecord) float64 
 
 // blockCause returns the cause to record for a block in category c.
 func (s *Scorer) blockCause(k sourceKey, r *sourceRecord, hist *offenceHistory, c rules.Category) block.Cause {
-	_, points := s.complaints.lookup(k, r.updatedAt)
+	_, points := s.complaintsAbout(k, r.updatedAt)
 	complaintsDominate := points > 0 && points >= r.categoryPoints(rules.CategorySpam)
 	if c == rules.CategorySpam && complaintsDominate {
 		return block.Complaint

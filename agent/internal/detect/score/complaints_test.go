@@ -170,7 +170,7 @@ func TestComplaintsExpireAndAreBounded(t *testing.T) {
 	for i := range 2 * maxComplaintSources {
 		s.SetComplaints(nthAddr(i), 1, 1, unknownSender, complaintTime)
 	}
-	if n := len(s.complaints.bySource); n > maxComplaintSources {
+	if n := len(s.complaints); n > maxComplaintSources {
 		t.Errorf("the table has complaints about %d sources, want at most %d", n, maxComplaintSources)
 	}
 }

@@ -86,9 +86,14 @@ func (c *correspondentTracker) contains(host uint64, at uint32) bool {
 	return true
 }
 
-// recordOutbound records a delivery to the remote host with hash h. It ignores messages that no local user sent.
-func (s *siteProfile) recordOutbound(h uint64, e *maillog.Event, at uint32) {
-	if s.isFromLocalUser(e, at) {
-		s.correspondents.recordOutbound(h, uint32(e.User>>32), uint32(e.OrigRecipient), at)
+// observeOutbound records a delivery to the remote host k, and reports whether the message is from a local user: one
+// who has authenticated, or who receives mail on this host. It ignores other messages.
+func (s *siteProfile) observeOutbound(k sourceKey, e *maillog.Event, at uint32) (isFromLocalUser bool) {
+	sender := nameKey(e.User)
+	isFromLocalUser = sender.hash != 0 && (e.Submission || s.recipients.has(sender, at))
+	if isFromLocalUser {
+		domain := domainKey(e.OrigRecipient)
+		s.correspondents.recordOutbound(s.keys.hash(k), sender.hash, domain.hash, at)
 	}
+	return isFromLocalUser
 }

@@ -9,94 +9,100 @@ import (
 
 // This file gives credit for accepted mail, delivered recipients and successful logins.
 
-// observeCredit records an event that lowers the score of its source. Mail submitted by authenticated users earns no
-// credit, and its recipients are not treated as local.
-func (s *Scorer) observeCredit(k sourceKey, h uint64, e *maillog.Event, at, now uint32) {
+// observeCredit records an event that lowers the score of its source. It returns the value for
+// Observation.IsFirstOfDay. Mail submitted by authenticated users earns no credit, and its recipients are not treated
+// as local.
+func (s *Scorer) observeCredit(k sourceKey, e *maillog.Event, t timing) (isFirstOfDay bool) {
 	if e.Submission && e.Kind != maillog.AuthSuccess {
 		s.CountMessage(e)
-		return
+		return false
 	}
 
-	s.site.sharedAddrs.observe(k, e, at, now)
+	s.site.sharedAddrs.observe(k, e, t.at, t.now)
 	if e.Kind == maillog.Recipient {
-		s.observeRecipient(k, h, e, at, now)
-		return
+		s.observeRecipient(k, e, t)
+		return false
 	}
 
-	_, r, _ := s.sources.getOrCreate(k, h, at)
+	// What is left is an accepted message or a successful login.
+	_, r, _ := s.sources.getOrCreate(k, t.at)
 	s.sources.setUse(r, useProtected)
-	late := s.rules.decay(r, at, now)
-	decayFactor := s.rules.creditDecay.factor(late)
+	secondsLate := s.rules.decay(r, t)
+	decayFactor := s.rules.creditDecay.factor(secondsLate)
 
-	hadLogin := r.flags&flagLoginToday != 0
-	s.lastEventWasFirstOfDay = r.markFirstOfDay(e, at)
-	s.site.recordLegitimate(k, e, at)
+	hadLoginToday := r.flags&flagLoginToday != 0
+	isFirstOfDay = r.markFirstOfDay(e, t.at)
+	s.site.recordLegitimate(k, e, t.at)
 
 	hist := s.sources.history(r)
 	n := eventCount(e)
 	if e.Kind == maillog.Delivered || e.WithMessage {
-		r.countUsage(uint32(n), 0)
+		addCapped(&r.messageCount, n)
 	}
 
 	if e.Kind == maillog.AuthSuccess {
-		r.countUsage(0, uint32(n))
+		addCapped(&r.loginCount, n)
 		dailyUsers := 0
-		if !hadLogin && r.flags&flagLoginToday != 0 {
-			dailyUsers = max(1, s.site.userCount(k, at))
+		isFirstLoginToday := !hadLoginToday && r.flags&flagLoginToday != 0 // markFirstOfDay has just set the flag
+		if isFirstLoginToday {
+			dailyUsers = max(1, s.site.userCount(k, t.at))
 		}
 		s.rules.creditLogin(r, hist, e, dailyUsers, decayFactor)
-		return
+		return isFirstOfDay
 	}
 
-	s.site.volume.add(k, uint32(n), at, now)
-	s.site.correspondents.recordInbound(uint32(e.User), at)
+	senderDomain := uint32(e.User)
+	s.site.volume.add(k, uint32(n), t.at, t.now)
+	s.site.correspondents.recordInbound(senderDomain, t.at)
 	s.rules.creditMail(r, hist, n, decayFactor)
+	return isFirstOfDay
 }
 
 // observeRecipient records the delivery of an accepted message to a local recipient.
-func (s *Scorer) observeRecipient(k sourceKey, h uint64, e *maillog.Event, at, now uint32) {
-	s.site.recordRecipient(e, at)
-	_, slot, found := s.sources.find(k, h)
-	if !found {
+func (s *Scorer) observeRecipient(k sourceKey, e *maillog.Event, t timing) {
+	s.site.recordRecipient(e, t.at)
+	slot, r, hist := s.sources.get(k)
+	if r == nil {
 		return
 	}
 
-	r := s.sources.recordAt(slot)
-	late := s.rules.decay(r, at, now)
-	s.rules.creditRecipient(r, s.sources.history(r), e, s.rules.creditDecay.factor(late))
+	secondsLate := s.rules.decay(r, t)
+	s.rules.creditRecipient(r, hist, e, s.rules.creditDecay.factor(secondsLate))
 	s.sources.dirty.add(slot)
 }
 
-// CountMessage updates the message count of a source for mail that earns no credit.
+// CountMessage updates the message count of a source for mail that earns no credit. An accepted message raises the
+// count, and one that is rejected or discarded afterwards lowers it again.
 func (s *Scorer) CountMessage(e *maillog.Event) {
 	if e.Kind != maillog.Delivered && !e.RevokesDelivery {
 		return
 	}
-	slot, found := s.sources.lookup(s.keys.sourceKey(e.Source))
-	if !found {
+	slot, r, _ := s.sources.get(s.keys.sourceKey(e.Source))
+	if r == nil {
 		return
 	}
 
-	r := s.sources.recordAt(slot)
 	if e.RevokesDelivery {
 		r.messageCount -= min(1, r.messageCount)
 	} else {
-		r.countUsage(uint32(eventCount(e)), 0)
+		addCapped(&r.messageCount, eventCount(e))
 	}
 	s.sources.dirty.add(slot)
 }
 
 // revokeCredit cancels the credit for a message that was rejected or discarded after it was accepted. See
 // maillog.Event.RevokesDelivery.
-func (s *Scorer) revokeCredit(k sourceKey, h uint64, at, now uint32) {
-	s.site.volume.removeMessage(k, at, now)
-	if _, slot, ok := s.sources.find(k, h); ok {
-		r := s.sources.recordAt(slot)
-		s.rules.revokeCredit(r, s.sources.history(r))
-		r.flags &^= flagMailToday
-		r.messageCount -= min(1, r.messageCount)
-		s.sources.dirty.add(slot)
+func (s *Scorer) revokeCredit(k sourceKey, t timing) {
+	s.site.volume.removeMessage(k, t.at, t.now)
+	slot, r, hist := s.sources.get(k)
+	if r == nil {
+		return
 	}
+
+	s.rules.revokeCredit(r, hist)
+	r.flags &^= flagMailToday
+	r.messageCount -= min(1, r.messageCount)
+	s.sources.dirty.add(slot)
 }
 
 // creditMail lowers a source's scores for count accepted messages. The credit depends on the recipients, which the MTA
@@ -110,7 +116,7 @@ func (rs *ruleSet) creditMail(r *sourceRecord, hist *offenceHistory, count int, 
 	full := min(n, max(0, maxAdvanceCredits-float64(r.mailAwaitingRecipient)))
 	rs.applyRule(r, hist, rules.MessageAccepted, full, decayFactor)
 	rs.applyRule(r, hist, rules.AcceptedAwaitingRecipient, n-full, decayFactor)
-	r.mailAwaitingRecipient = uint8(min(math.MaxUint8, float64(r.mailAwaitingRecipient)+n))
+	addCapped(&r.mailAwaitingRecipient, count)
 }
 
 // forgiveViolations removes a source's points for earlier protocol violations. It is called when the MTA accepts a

@@ -3,7 +3,6 @@ package score
 import (
 	"bytes"
 	"encoding/binary"
-	"fmt"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
@@ -101,7 +100,7 @@ func (s *Scorer) LoadDetails(key, val []byte) error {
 	r.hasStoredDetails = true
 	if !isValidDetails(val) {
 		table.dirty.add(slot)
-		return fmt.Errorf("%w: malformed details", errInvalidRecord)
+		return invalidRecordf("malformed details")
 	}
 
 	le := binary.LittleEndian

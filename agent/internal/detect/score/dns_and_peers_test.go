@@ -136,7 +136,7 @@ func TestPeerScoreTableIsBounded(t *testing.T) {
 	srv.offend(maillog.UnknownRecipient, src)
 	srv.receivePeerPoints(40)
 	wantEqual(t, "score with 40 points from peers", srv.status().Evidence.Score, 10+40)
-	if n := len(srv.peers.bySource); n > maxPeerScores {
+	if n := len(srv.peerScores); n > maxPeerScores {
 		t.Errorf("the table has scores for %d sources, want at most %d", n, maxPeerScores)
 	}
 

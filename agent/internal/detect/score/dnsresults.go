@@ -25,11 +25,10 @@ func (s *Scorer) ObserveListing(source netip.Addr, points float64, lists string,
 	src := s.startOffence(source, t)
 	src.history.addEvents(maillog.DNSListed, 1)
 
-	before := src.highestScore()
 	weight := s.rules.defs[rules.DNSBLListed].Points[rules.CategorySpam]
 	src.dnsblPoints = max(src.dnsblPoints, float32(min(points, maxScore))*weight)
 
-	ok = s.evaluateIncrease(src, before, rules.CategorySpam, t, &v)
+	v, ok = s.evaluateIncrease(src, rules.CategorySpam, t)
 	v.Evidence.Lists = lists
 	return v, ok
 }
@@ -46,14 +45,12 @@ func (s *Scorer) ObserveMissingPTR(source netip.Addr, points float64, now time.T
 	src := s.startOffence(source, t)
 	src.history.addEvents(maillog.NoRDNS, 1)
 
-	before := src.highestScore()
 	current := float64(src.scores[rules.CategoryProtocol])
 	if current >= 0 && current < points && !s.site.hasUsers(src.key, src.sourceRecord) {
 		s.rules.applyRule(src.sourceRecord, src.history, rules.MissingPTR, points-current, 1)
 	}
 
-	ok = s.evaluateIncrease(src, before, rules.CategoryProtocol, t, &v)
-	return v, ok
+	return s.evaluateIncrease(src, rules.CategoryProtocol, t)
 }
 
 // ObserveConfirmedRejects records n DNSBL rejections by the MTA that the agent's own query has confirmed. Each
@@ -68,10 +65,7 @@ func (s *Scorer) ObserveConfirmedRejects(source netip.Addr, n int, points float6
 	src := s.startOffence(source, t)
 	src.history.addEvents(maillog.DNSBLReject, count)
 
-	before := src.highestScore()
 	total := min(points, maxScore) * float64(count)
 	category := s.rules.applyRule(src.sourceRecord, src.history, rules.DNSBLListed, total, 1)
-
-	ok = s.evaluateIncrease(src, before, category, t, &v)
-	return v, ok
+	return s.evaluateIncrease(src, category, t)
 }

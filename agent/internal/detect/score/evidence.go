@@ -186,8 +186,7 @@ func (s *Scorer) decayedCopy(a netip.Addr, now time.Time) (k sourceKey, r source
 	}
 
 	r = *stored
-	at := s.clock.seconds(now)
-	s.rules.decay(&r, at, at)
+	s.rules.decay(&r, s.clock.timingAt(now))
 	return k, r, hist, true
 }
 
@@ -220,7 +219,7 @@ func (s *Scorer) fillEvidence(k sourceKey, r *sourceRecord, hist *offenceHistory
 		rules:       &s.rules.defs,
 		scores:      r.scores,
 		dnsblPoints: r.dnsblPoints,
-		peerPoints:  float32(s.peers.netPoints(k, r.updatedAt)),
+		peerPoints:  float32(s.peerPoints(k, r.updatedAt)),
 	}
 	if hist != nil {
 		e.addCounts(&hist.offenceCounts)
@@ -230,7 +229,7 @@ func (s *Scorer) fillEvidence(k sourceKey, r *sourceRecord, hist *offenceHistory
 		e.snapshot.history.initialScores = r.scores
 	}
 
-	if c, points := s.complaints.lookup(k, r.updatedAt); c.reporterCount > 0 {
+	if c, points := s.complaintsAbout(k, r.updatedAt); c.reporterCount > 0 {
 		complaintsOnly := points > 0 && !c.trusted && score == points
 		e.addComplaints(&c, points, complaintsOnly)
 	}

@@ -27,42 +27,48 @@ func (s *Scorer) CheckCollateral(p netip.Prefix, scope block.Scope, now time.Tim
 	return why
 }
 
-// exemptionReason returns why blocking a source would affect third parties, or "" if it would not. A source that was
-// blocked before is not exempted as a relay, because its many sender domains may be forged.
+// exemptionReason returns why blocking a source would affect third parties, or "" if it would not.
 func (s *Scorer) exemptionReason(k sourceKey, scope block.Scope, at uint32) string {
-	slot, known := s.sources.lookup(k)
-	wasBlocked := known && s.sources.recordAt(slot).priorBlocks > 0
-	return s.site.exemptionReason(k, scope, at, wasBlocked)
+	if a, ok := s.site.localMXHosts[k]; ok {
+		return mxHostReason(a)
+	}
+	if s.site.isMajorSender(k, at) {
+		return s.site.volume.shareOf(k, at).describe()
+	}
+
+	shared := s.site.sharedAddrs.get(k)
+	if shared == nil {
+		return ""
+	}
+	_, r, _ := s.sources.get(k)
+	wasBlocked := r != nil && r.priorBlocks > 0
+	return shared.exemptionReason(scope, at, wasBlocked)
 }
 
-func (s *siteProfile) exemptionReason(k sourceKey, scope block.Scope, at uint32, mayForge bool) string {
-	if a, ok := s.localMXHosts[k]; ok {
-		return "it is an MX host of a local domain (" + a.String() + ")"
-	}
-	if s.isMajorSender(k, at) {
-		return s.volume.shareOf(k, at).describe()
-	}
-	return s.sharedAddrs.exemptionReason(k, scope, at, mayForge)
+func mxHostReason(a netip.Addr) string {
+	return "it is an MX host of a local domain (" + a.String() + ")"
 }
 
-func (s *siteProfile) networkExemptionReason(p netip.Prefix, scope block.Scope, at uint32) string {
-	for k, a := range s.localMXHosts {
-		if p.Contains(a) {
-			return s.exemptionReason(k, scope, at, false)
+// networkExemptionReason is like Scorer.exemptionReason, for a network. One MX host or shared address in it is enough.
+func (s *siteProfile) networkExemptionReason(network netip.Prefix, scope block.Scope, at uint32) string {
+	for _, a := range s.localMXHosts {
+		if network.Contains(a) {
+			return mxHostReason(a)
 		}
 	}
 
+	const wasBlocked = false // a relay protects its network even if it was blocked itself
 	for shared := range s.sharedAddrs.all {
 		if !shared.hasManyUsers() && !shared.isRelay() {
 			continue
 		}
 
 		source := s.keys.prefix(shared.key)
-		if !p.Overlaps(source) {
+		if !network.Overlaps(source) {
 			continue
 		}
-		if why := s.sharedAddrs.exemptionReason(shared.key, scope, at, false); why != "" {
-			return "the network contains " + source.String() + ", which is exempt: " + why
+		if why := shared.exemptionReason(scope, at, wasBlocked); why != "" {
+			return fmt.Sprintf("the network contains %s, which is exempt: %s", source, why)
 		}
 	}
 	return ""

@@ -15,19 +15,21 @@ const offsetsPerRecipient = 2
 const greylistedSalt = 0x67726579
 
 // observeGreylisted counts a greylisted recipient if it is known to exist and is new for the source.
-func (s *Scorer) observeGreylisted(k sourceKey, h uint64, e *maillog.Event, at, now uint32) {
-	exists := e.OrigRecipient != 0 && s.site.recipients.has(nameKey(e.OrigRecipient), at)
+func (s *Scorer) observeGreylisted(k sourceKey, e *maillog.Event, t timing) {
+	exists := e.OrigRecipient != noName && s.site.recipients.has(nameKey(e.OrigRecipient), t.at)
 	if !exists || s.site.rejectedNames.isFull() {
 		return
 	}
-	isRetry := s.site.recordReject(e.OrigRecipient, uint32(h)^greylistedSalt, at)
+	isRetry := s.site.recordReject(e.OrigRecipient, uint32(s.keys.hash(k))^greylistedSalt, t.at)
 	if isRetry {
 		return
 	}
 
-	slot, r, _ := s.sources.getOrCreate(k, h, at)
-	s.rules.decay(r, at, now)
-	s.recordOffence(slot, at).addRule(rules.GreylistedRecipient, 1)
+	// The count is kept in the offence history. The rule has no points.
+	slot, r, _ := s.sources.getOrCreate(k, t.at)
+	s.rules.decay(r, t)
+	hist := s.recordOffence(slot, t.at)
+	hist.addRule(rules.GreylistedRecipient, 1)
 }
 
 // unusedOffsets returns the number of further unknown recipients that do not count.

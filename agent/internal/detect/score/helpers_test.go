@@ -52,6 +52,8 @@ type server struct {
 	blocks   []Verdict
 	exempted []Verdict // verdicts dropped because of collateral damage
 	nextName int       // counter for generating unused names
+
+	last Observation // result of the last call of observe
 }
 
 func newServer() *server {
@@ -98,7 +100,9 @@ func (srv *server) observe(e maillog.Event) {
 	e.Time = srv.now
 	e.Count = max(1, e.Count)
 
-	srv.enforceIf(srv.Observe(&e, srv.now))
+	var v Verdict
+	srv.last = srv.ObserveInto(&e, srv.now, &v)
+	srv.enforceIf(v, srv.last.HasVerdict)
 }
 
 // enforce turns a verdict into a block, unless its source is exempt.

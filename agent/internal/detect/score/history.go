@@ -42,13 +42,19 @@ const (
 // startOffence prepares the source of address a for an offence that is not a log event. The caller adds the points.
 func (s *Scorer) startOffence(a netip.Addr, t timing) offenderState {
 	k := s.keys.sourceKey(a)
-	h := s.keys.hash(k)
-	slot, r, _ := s.sources.getOrCreate(k, h, t.at)
-	s.rules.decay(r, t.at, t.now)
+	slot, r, _ := s.sources.getOrCreate(k, t.at)
+	s.rules.decay(r, t)
 
 	hist := s.recordOffence(slot, t.at)
 	hist.setOffender(a)
-	return offenderState{sourceRecord: r, key: k, hash: h, history: hist, addr: a}
+	return offenderState{
+		sourceRecord: r,
+		key:          k,
+		hash:         s.keys.hash(k),
+		history:      hist,
+		addr:         a,
+		scoreBefore:  r.highestScore(),
+	}
 }
 
 // recordOffence returns the history of the source in a slot, updated for an offence at the given time. Decay must have
@@ -68,7 +74,7 @@ func (s *Scorer) recordOffence(slot int, at uint32) *offenceHistory {
 
 	hist.firstOffence = min(hist.firstOffence, at)
 	hist.lastOffence = max(hist.lastOffence, at)
-	hist.decayFloor = max(r.decayFloorPercent[0], r.decayFloorPercent[1])
+	hist.decayFloor = r.highestFloor()
 	return hist
 }
 
@@ -112,8 +118,8 @@ func (h *offenceHistory) addRule(rule rules.Rule, times float64) {
 
 // addEvents records n events of kind k.
 func (h *offenceHistory) addEvents(k maillog.Kind, n int) {
-	if h != nil && k.Has(maillog.Counted) {
-		h.eventCounts[k] = uint16(min(math.MaxUint16, int(h.eventCounts[k])+n))
+	if k.Has(maillog.Counted) {
+		addCapped(&h.eventCounts[k], n)
 	}
 }
 

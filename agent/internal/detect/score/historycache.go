@@ -1,7 +1,5 @@
 package score
 
-import "math"
-
 // A historyCache holds the histories of the offenders in a sourceTable. It grows up to its capacity, and only then does
 // a new history replace another.
 type historyCache struct {
@@ -22,10 +20,6 @@ const (
 	// activeSeconds is how long after its last offence a history is preferred to those of slow attackers.
 	activeSeconds = secondsPerHour
 )
-
-func (c *historyCache) init(sources int) {
-	c.capacity = min(max(minHistories, sources/sourcesPerHistory), math.MaxUint16)
-}
 
 // get returns the history with the given ID, or nil for zero.
 func (c *historyCache) get(id historyID) *offenceHistory {

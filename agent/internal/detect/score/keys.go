@@ -2,7 +2,6 @@ package score
 
 import (
 	"encoding/binary"
-	"fmt"
 	"math"
 	"math/bits"
 	"net/netip"
@@ -95,23 +94,23 @@ func (c keyCodec) appendKey(b []byte, k sourceKey) []byte {
 // parseKey decodes a state file key that appendKey produced.
 func (c keyCodec) parseKey(b []byte) (sourceKey, error) {
 	if len(b) != ipv4KeySize && len(b) != ipv6KeySize {
-		return sourceKey{}, fmt.Errorf("%w: unexpected key length %d", errInvalidRecord, len(b))
+		return sourceKey{}, invalidRecordf("unexpected key length %d", len(b))
 	}
 	addr, _ := netip.AddrFromSlice(b[1:])
 	length := int(b[0])
 	p := netip.PrefixFrom(addr, length)
 
 	if addr.Is4() && length != addr.BitLen() {
-		return sourceKey{}, fmt.Errorf("%w: unexpected IPv4 prefix length /%d", errInvalidRecord, length)
+		return sourceKey{}, invalidRecordf("unexpected IPv4 prefix length /%d", length)
 	}
 	if length != c.sourceBits(p) {
-		return sourceKey{}, fmt.Errorf("%w: IPv6 prefix length is /%d, but /%d is configured",
-			errInvalidRecord, length, c.ipv6Bits)
+		return sourceKey{}, invalidRecordf("IPv6 prefix length is /%d, but /%d is configured",
+			length, c.ipv6Bits)
 	}
 
 	k := c.sourceKey(p.Addr())
 	if c.prefix(k) != p {
-		return sourceKey{}, fmt.Errorf("%w: %v is not a client prefix", errInvalidRecord, p)
+		return sourceKey{}, invalidRecordf("%v is not a client prefix", p)
 	}
 	return k, nil
 }

@@ -128,8 +128,8 @@ func TestThresholdsHoldOnLargeSite(t *testing.T) {
 	// Each mailbox is known as a local recipient.
 	for i := range mailboxes {
 		srv.tryRecipient(i + 1)
-		if srv.LastPenalty() != 0 {
-			t.Fatalf("the rejection of mailbox %d adds %v points, want none", i+1, srv.LastPenalty())
+		if srv.last.Penalty != 0 {
+			t.Fatalf("the rejection of mailbox %d adds %v points, want none", i+1, srv.last.Penalty)
 		}
 	}
 }

@@ -2,8 +2,8 @@ package score
 
 import (
 	"encoding/binary"
-	"fmt"
 	"math"
+	"slices"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
@@ -14,22 +14,33 @@ import (
 // This file reads score records in the format of release 0.1.0. Releases up to 0.3.0 wrote this format, but the current
 // one does not. A legacy record is deleted when its source is evicted or saved in the current format.
 //
-// A record is little endian and has the following fields, under their names in 0.1.0 (sizes in bytes):
-//
-//	version (1), at, until (4 each), points, offences, fails, accepted, logins (float32 each), names (8),
-//	acceptedNow, loginsNow (2 each), two shares of the points (2 each) and their causes (1 each),
-//	repeat, flags (1 each), number of counts (1)
-//
-// If there are counts or names, it continues with:
+// A legacyRecord is the fixed part of a stored source, in little endian. The fields have their names of release 0.1.0.
+// If the source has event counts or names, the record continues as follows (sizes in bytes):
 //
 //	first, last (4 each), for each count its kind (1) and number (2),
 //	if the source has delivered mail since: at (4), deliveries (float32), a bit for each recipient (16),
 //	a bit for each unknown recipient (8)
+type legacyRecord struct {
+	Version uint8
+	At      uint32 // time of the last update
+	Until   uint32 // end of the source's block, or 0
+
+	Points, Offences, Fails, Accepted, Logins float32
+
+	Names                  uint64
+	AcceptedNow, LoginsNow uint16 // in the current burst
+
+	Shares [2]uint16      // two parts of Points, as fractions of 65535
+	Causes [2]block.Cause // the cause of each part
+
+	Repeat    uint8 // number of earlier blocks
+	Flags     uint8
+	NumCounts uint8
+}
+
 const (
-	legacyVersion        = 4
-	legacyFixedSize      = 1 + 2*4 + 5*4 + 8 + 2*2 + 2*2 + 2 + 2 + 1
-	legacyDeliveriesSize = 4 + 4 + 16
-	legacyFlagHeld       = 1 << 6
+	legacyVersion  = 4
+	legacyFlagHeld = 1 << 6 // in legacyRecord.Flags: Until is not the end of a block
 
 	legacyNetworkKeyTag  = 'w' // byte that marks a network's record in the state file keys of release 0.1.0
 	minLegacyNetworkSize = 20
@@ -61,130 +72,126 @@ func (t *sourceTable) loadLegacy(key, val []byte) error {
 		return err
 	}
 
-	r, err := parseLegacyRecord(k, val)
+	var stored legacyRecord
+	size, err := binary.Decode(val, binary.LittleEndian, &stored)
+	if err != nil || stored.Version != legacyVersion {
+		return invalidRecordf("unsupported version")
+	}
+	r, err := stored.convert(k)
 	if err != nil {
 		return err
 	}
-	hist, err := r.parseLegacyHistory(val)
+	counts, err := r.parseLegacyHistory(val[size:], int(stored.NumCounts))
 	if err != nil {
 		return err
 	}
 
-	t.restore(k, r, hist)
+	t.restore(k, r, counts)
 	return nil
 }
 
-func parseLegacyRecord(k sourceKey, val []byte) (sourceRecord, error) {
-	if len(val) < legacyFixedSize || val[0] != legacyVersion {
-		return sourceRecord{}, fmt.Errorf("%w: unsupported version", errInvalidRecord)
+// convert returns the current form of the record. Release 0.1.0 had one score and separate counts of messages and
+// logins, from which convert estimates the score of each category.
+func (old *legacyRecord) convert(k sourceKey) (sourceRecord, error) {
+	for _, v := range [...]float32{old.Points, old.Fails, old.Accepted, old.Logins} {
+		if !(v >= 0 && v <= 1e9) { // also true for NaN
+			return sourceRecord{}, invalidRecordf("value %v is out of range", v)
+		}
+	}
+	if !isValidTime(old.At) {
+		return sourceRecord{}, invalidRecordf("invalid timestamp")
 	}
 
-	le := binary.LittleEndian
-	float := func(at int) float32 { return math.Float32frombits(le.Uint32(val[at:])) }
-	points := float(9)
-	failures := float(17)
-	messages := float(21)
-	logins := float(25)
-	for _, v := range [...]float32{points, failures, messages, logins} {
-		if !(v >= 0 && v <= 1e9) {
-			return sourceRecord{}, fmt.Errorf("%w: value %v is out of range", errInvalidRecord, v)
+	r := sourceRecord{
+		key:             k.hi,
+		updatedAt:       old.At,
+		namesClearedDay: uint8(old.At / secondsPerDay),
+		priorBlocks:     old.Repeat,
+		flags:           flagHasLegacyRecord,
+	}
+	wasBlocked := old.Until != 0 && old.Flags&legacyFlagHeld == 0
+	if wasBlocked {
+		addCapped(&r.priorBlocks, 1)
+	}
+
+	// The cause of each share of the points selects its category.
+	for i, share := range old.Shares {
+		points := old.Points * float32(share) / math.MaxUint16
+		switch old.Causes[i] {
+		case block.NoCause:
+		case block.Dictionary, block.Trap:
+			r.scores[rules.CategoryDictionary] += points
+		case block.DNSBL:
+			r.scores[rules.CategorySpam] += points
+		default:
+			r.scores[rules.CategoryProtocol] += points
 		}
 	}
 
-	r := sourceRecord{key: k.hi, updatedAt: le.Uint32(val[1:]), priorBlocks: val[47], flags: flagHasLegacyRecord}
-	if !isValidTime(r.updatedAt) {
-		return sourceRecord{}, fmt.Errorf("%w: invalid timestamp", errInvalidRecord)
-	}
-	until := le.Uint32(val[5:])
-	wasBlocked := until != 0 && val[48]&legacyFlagHeld == 0
-	if wasBlocked && r.priorBlocks < math.MaxUint8 {
-		r.priorBlocks++
-	}
+	const pointsPerLogin = 20
+	r.scores[rules.CategoryBruteForce] = pointsPerLogin * (old.Fails - old.Logins)
 
 	// Release 0.1.0 counted only a tenth of the messages in a burst until the burst ended, so add the other nine
 	// tenths.
 	const burstStart = 30
-	acceptedNow := int(le.Uint16(val[37:]))
-	messages += 0.9 * float32(max(0, acceptedNow-burstStart))
-
-	// The record has two shares of the points, each with a cause.
-	for i, at := range [...]int{41, 43} {
-		part := points * float32(le.Uint16(val[at:])) / math.MaxUint16
-		switch block.Cause(val[45+i]) {
-		case block.NoCause:
-		case block.Dictionary, block.Trap:
-			r.scores[rules.CategoryDictionary] += part
-		case block.DNSBL:
-			r.scores[rules.CategorySpam] += part
-		default:
-			r.scores[rules.CategoryProtocol] += part
-		}
-	}
-
-	r.scores[rules.CategoryBruteForce] = 20 * (failures - logins)
+	messages := old.Accepted + 0.9*float32(max(0, int(old.AcceptedNow)-burstStart))
 	for _, c := range [...]rules.Category{rules.CategoryDictionary, rules.CategorySpam} {
 		r.scores[c] += messages * rules.Defaults[rules.MessageAccepted].Points[c]
 	}
+
 	for c := range r.scores {
 		r.scores[c] = min(max(r.scores[c], minScore), maxScore)
 	}
-
-	r.namesClearedDay = uint8(r.updatedAt / secondsPerDay)
 	return r, nil
 }
 
-// parseLegacyHistory decodes the event counts of a 0.1.0 record into a history. It also loads the source's rejected
-// names and delivered recipients into r.
-func (r *sourceRecord) parseLegacyHistory(val []byte) (*offenceCounts, error) {
-	le := binary.LittleEndian
-	n := int(val[49])
-	rest := val[legacyFixedSize:]
-	if n == 0 && len(rest) == 0 {
+// parseLegacyHistory decodes the bytes that follow a legacyRecord, and returns their event counts, or nil if there are
+// none. It also loads the source's rejected names and delivered recipients into r.
+func (r *sourceRecord) parseLegacyHistory(b []byte, numCounts int) (*offenceCounts, error) {
+	if numCounts == 0 && len(b) == 0 {
 		return nil, nil
 	}
 
-	size := 8 + 3*n + 8
-	hasValidSize := len(rest) == size || len(rest) == size+legacyDeliveriesSize
-	if n == 0 || !hasValidSize {
-		return nil, fmt.Errorf("%w: wrong length", errInvalidRecord)
+	const timesSize, countSize, deliveriesSize, namesSize = 8, 3, 24, 8
+	countsEnd := timesSize + countSize*numCounts
+	hasDeliveries := len(b) == countsEnd+deliveriesSize+namesSize
+	hasValidSize := hasDeliveries || len(b) == countsEnd+namesSize
+	if numCounts == 0 || !hasValidSize {
+		return nil, invalidRecordf("wrong length")
 	}
 
-	hist := &offenceCounts{firstOffence: le.Uint32(rest), lastOffence: le.Uint32(rest[4:]), initialScores: r.scores}
-	if hist.firstOffence == 0 || hist.lastOffence < hist.firstOffence {
-		return nil, fmt.Errorf("%w: invalid timestamps", errInvalidRecord)
+	le := binary.LittleEndian
+	counts := &offenceCounts{firstOffence: le.Uint32(b), lastOffence: le.Uint32(b[4:]), initialScores: r.scores}
+	if counts.firstOffence == 0 || counts.lastOffence < counts.firstOffence {
+		return nil, invalidRecordf("invalid timestamps")
 	}
 
-	for i := range n {
-		entry := rest[8+3*i:]
+	for entry := range slices.Chunk(b[timesSize:countsEnd], countSize) {
 		kind := maillog.Kind(entry[0])
 		if !kind.Has(maillog.Counted) {
-			return nil, fmt.Errorf("%w: unknown event kind", errInvalidRecord)
+			return nil, invalidRecordf("unknown event kind")
 		}
-		hist.eventCounts[kind] = le.Uint16(entry[1:])
+		counts.eventCounts[kind] = le.Uint16(entry[1:])
 	}
 
-	r.triedNames = sketch.Hashes64(le.Uint64(rest[len(rest)-8:]))
-	if len(rest) > size {
-		seen := rest[8+3*n+8:]
-		r.recipients = sketch.Hashes128{le.Uint64(seen), le.Uint64(seen[8:])}
+	if hasDeliveries {
+		recipients := b[countsEnd+8:] // after the time and the number of the deliveries
+		r.recipients = sketch.Hashes128{le.Uint64(recipients), le.Uint64(recipients[8:])}
 	}
-	return hist, nil
+	r.triedNames = sketch.Hashes64(le.Uint64(b[len(b)-namesSize:]))
+	return counts, nil
 }
 
-// loadLegacy restores the block count of a network from a 0.1.0 record.
+// loadLegacy restores the block count of a network from a 0.1.0 record. It drops the network's points.
 func (t *networkTable) loadLegacy(key, val []byte) error {
 	priorBlocks := val[1]
-	if until := binary.LittleEndian.Uint32(val[11:]); until != 0 {
+	if blockedUntil := binary.LittleEndian.Uint32(val[11:]); blockedUntil != 0 {
 		priorBlocks++
 	}
 	if priorBlocks == 0 {
 		return nil
 	}
 
-	converted := make([]byte, storedNetworkSize)
-	converted[0] = networkVersion
-	converted[1] = priorBlocks
-	copy(converted[2:], val[15:19]) // updatedAt
-	return t.load(key, converted)
-
+	converted := networkScore{priorBlocks: priorBlocks, updatedAt: binary.LittleEndian.Uint32(val[15:])}
+	return t.load(key, converted.encode())
 }

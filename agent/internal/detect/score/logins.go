@@ -1,8 +1,6 @@
 package score
 
 import (
-	"math"
-
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -146,8 +144,8 @@ func (s *siteProfile) classifyNamedFailure(o *offence, src offenderState, e *mai
 func (h *offenceHistory) countLoginName(a attempt) {
 	hasLeftList := a.isRepeat && a.position < 0
 	isCounted := a.counted || hasLeftList && h.loginNames > 0
-	if !isCounted && h.loginNames < math.MaxUint16 {
-		h.loginNames++
+	if !isCounted {
+		addCapped(&h.loginNames, 1)
 	}
 	a.counted = true
 }

@@ -2,7 +2,6 @@ package score
 
 import (
 	"encoding/binary"
-	"fmt"
 	"slices"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
@@ -19,17 +18,6 @@ type mailVolume struct {
 	keys  keyCodec
 	hours [volumeHours]hourlyVolume // ring buffer indexed by hour
 	dirty [volumeHours]bool
-
-	revision uint64      // incremented on every change, which invalidates the cached result
-	cached   cachedShare // most recent result of shareOf
-}
-
-// A cachedShare is a result of shareOf, with the inputs that produced it.
-type cachedShare struct {
-	key      sourceKey
-	revision uint64
-	hour     uint32
-	share    mailShare
 }
 
 type hourlyVolume struct {
@@ -59,7 +47,6 @@ func (m *mailVolume) add(k sourceKey, n uint32, at, now uint32) {
 	}
 
 	m.dirty[hour%volumeHours] = true
-	m.revision++
 	h.total += n
 	h.bySource.Add(k, float64(n))
 }
@@ -77,7 +64,6 @@ func (m *mailVolume) removeMessage(k sourceKey, at, now uint32) {
 
 	h.total--
 	m.dirty[hour%volumeHours] = true
-	m.revision++
 }
 
 // A mailShare compares the messages accepted from one source in the last day with the total.
@@ -88,11 +74,6 @@ type mailShare struct {
 
 func (m *mailVolume) shareOf(k sourceKey, now uint32) mailShare {
 	hour := now / secondsPerHour
-	isCached := m.cached.revision == m.revision && m.cached.key == k && m.cached.hour == hour
-	if isCached && m.cached.share.total > 0 {
-		return m.cached.share
-	}
-
 	var share mailShare
 	for i := range m.hours {
 		h := &m.hours[i]
@@ -106,7 +87,6 @@ func (m *mailVolume) shareOf(k sourceKey, now uint32) mailShare {
 		}
 	}
 
-	m.cached = cachedShare{key: k, revision: m.revision, hour: hour, share: share}
 	return share
 }
 
@@ -122,7 +102,7 @@ const (
 	maxVolumeSize    = volumeHeaderSize + volumeEntrySize*maxSourcesPerHour
 )
 
-func (m *mailVolume) save(fn func(key, val []byte)) {
+func (m *mailVolume) save(fn saveFunc) {
 	for i := range m.dirty {
 		if m.dirty[i] {
 			m.dirty[i] = false
@@ -153,11 +133,11 @@ func (m *mailVolume) load(i byte, b []byte) error {
 	hasValidSize := len(b) >= volumeHeaderSize && len(b) <= maxVolumeSize &&
 		(len(b)-volumeHeaderSize)%volumeEntrySize == 0
 	if i >= volumeHours || !hasValidSize || b[0] != volumeVersion {
-		return fmt.Errorf("%w: malformed hourly mail volume", errInvalidRecord)
+		return invalidRecordf("malformed hourly mail volume")
 	}
 	if int(b[1]) != m.keys.ipv6Bits {
-		return fmt.Errorf("%w: hourly mail volume uses IPv6 prefix length /%d, but /%d is configured",
-			errInvalidRecord, b[1], m.keys.ipv6Bits)
+		return invalidRecordf("hourly mail volume uses IPv6 prefix length /%d, but /%d is configured",
+			b[1], m.keys.ipv6Bits)
 	}
 
 	le := binary.LittleEndian
@@ -169,18 +149,17 @@ func (m *mailVolume) load(i byte, b []byte) error {
 		k := sourceKey{le.Uint64(entry), le.Uint64(entry[8:])}
 		n := le.Uint32(entry[16:])
 		if n == 0 || !m.keys.isValid(k) || h.bySource.Get(k) != nil {
-			return fmt.Errorf("%w: invalid client in hourly mail volume", errInvalidRecord)
+			return invalidRecordf("invalid client in hourly mail volume")
 		}
 		h.bySource.Add(k, float64(n))
 		sum += uint64(n)
 	}
 
 	if h.hour%volumeHours != uint32(i) || sum != uint64(h.total) {
-		return fmt.Errorf("%w: inconsistent totals in hourly mail volume", errInvalidRecord)
+		return invalidRecordf("inconsistent totals in hourly mail volume")
 	}
 
 	m.hours[i] = h
 	m.dirty[i] = false
-	m.revision++
 	return nil
 }

@@ -26,29 +26,32 @@ const (
 	lostRecipientsNoticeTTL = secondsPerHour
 )
 
-// addReject records a rejected recipient and whether it recently received mail. It reports whether the operator should
-// now be warned about a misconfiguration.
-func (m *validRecipientMonitor) addReject(recipient uint64, gotMail bool, at uint32) (isNew bool) {
+// countRejectedRecipient records a rejected recipient and whether it recently received mail. It queues a notice when
+// the rejections start to look like a misconfiguration.
+func (t *noticeTracker) countRejectedRecipient(recipient uint64, gotMail bool, at uint32) {
+	m := &t.validRecipients
 	if period := at / rejectWindowSeconds; period != m.windowIndex {
 		*m = validRecipientMonitor{windowIndex: period, lastDetected: m.lastDetected}
 	}
 
 	m.rejectCount++
 	if !gotMail {
-		return false
+		return
 	}
 
 	m.validRejectCount++
 	m.recipients.Add(recipient)
 	isLargeShare := m.validRejectCount*maxRejectsPerValidRecipient >= m.rejectCount
 	if m.recipients.Len() < minRejectedValidRecipients || !isLargeShare {
-		return false
+		return
 	}
 
 	clockWasAhead := m.lastDetected > at+maxClockSkew
-	isNew = m.lastDetected+lostRecipientsNoticeTTL < at || clockWasAhead
+	isNewProblem := m.lastDetected+lostRecipientsNoticeTTL < at || clockWasAhead
 	m.lastDetected = at
-	return isNew
+	if isNewProblem {
+		t.enqueue(m.buildNotice())
+	}
 }
 
 func (m *validRecipientMonitor) buildNotice() Notice {
@@ -79,14 +82,15 @@ const (
 	strayNoticeTTL = secondsPerDay
 )
 
-// addReject records that a known sender was denied relaying to domain. It reports whether the operator should now be
-// warned about that domain.
-func (d *strayDomainMonitor) addReject(domain uint32, sender uint64, at uint32) (isNew bool) {
+// countStrayDomain records that a trusted sender was denied relaying to domain. It queues a notice when that makes
+// minStraySenders of them.
+func (t *noticeTracker) countStrayDomain(domain uint32, sender uint64, at uint32) {
+	d := &t.strayDomain
 	if d.domainHash != domain {
 		isRecent := isCurrent(d.lastReject, strayNoticeTTL, at)
 		mayCauseNotice := d.hasEnoughSenders() || d.lastReject+queueRetrySeconds > at
 		if isRecent && mayCauseNotice {
-			return false // only one domain is tracked at a time, and the current one is still active
+			return // only one domain is tracked at a time, and the current one is still active
 		}
 		*d = strayDomainMonitor{domainHash: domain, firstReject: at}
 	}
@@ -94,7 +98,9 @@ func (d *strayDomainMonitor) addReject(domain uint32, sender uint64, at uint32) 
 	hadEnough := d.hasEnoughSenders()
 	d.lastReject = at
 	d.senders.Add(sender)
-	return d.hasEnoughSenders() && !hadEnough
+	if d.hasEnoughSenders() && !hadEnough {
+		t.enqueue(d.buildNotice())
+	}
 }
 
 func (d *strayDomainMonitor) hasEnoughSenders() bool { return d.senders.Len() >= minStraySenders }

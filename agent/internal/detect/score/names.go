@@ -8,6 +8,9 @@ import (
 
 // This file stores what an offender has been rejected for. The rules that use it are in repeats.go.
 
+// noName is the hash of a name that the log line does not contain.
+const noName = 0
+
 // A nameKind tells what a triedName identifies. The values are stored in the state file.
 type nameKind uint8
 

@@ -121,13 +121,16 @@ func networkPoints(before, increase float32, newLoginName bool) float32 {
 	return points
 }
 
-// evaluateIncrease is like evaluate, but first passes the source's new points on to its networks. before is the
-// source's highest score without those points.
-func (s *Scorer) evaluateIncrease(
-	src offenderState, before float32, category rules.Category, t timing, v *Verdict,
-) bool {
-	points := networkPoints(before, src.highestScore()-before, false)
-	return s.evaluateNetworks(src, points, 0, t, v) || s.evaluate(src, category, t, v)
+// evaluateIncrease returns the verdict, if any, after an offence that is not a log event has raised a source's score
+// above src.scoreBefore. It first passes the new points on to the source's networks.
+func (s *Scorer) evaluateIncrease(src offenderState, category rules.Category, t timing) (v Verdict, ok bool) {
+	const isNewLoginName = false
+	points := networkPoints(src.scoreBefore, src.highestScore()-src.scoreBefore, isNewLoginName)
+	ok = s.evaluateNetworks(src, points, noName, t, &v)
+	if !ok {
+		ok = s.evaluate(src, category, t, &v)
+	}
+	return v, ok
 }
 
 // evaluateNetworks adds points to the networks that contain a source. If one of them must be blocked, it writes the

@@ -2,7 +2,6 @@ package score
 
 import (
 	"encoding/binary"
-	"fmt"
 	"math"
 	"net/netip"
 
@@ -114,7 +113,7 @@ func (n *networkScore) storeKey() []byte {
 	return binary.BigEndian.AppendUint64([]byte{auxKeyPrefix, networkKeyTag, n.prefixLen}, n.prefixKey)
 }
 
-func (t *networkTable) save(fn, legacy func(key, val []byte)) {
+func (t *networkTable) save(fn, legacy saveFunc) {
 	for _, k := range t.evictedKeys {
 		if n, _ := t.find(binary.BigEndian.Uint64(k[3:]), k[2], false); n == nil {
 			fn(k, nil)
@@ -145,7 +144,7 @@ func (n *networkScore) encode() []byte {
 
 func (t *networkTable) load(key, val []byte) error {
 	if len(key) != networkKeySize || len(val) != storedNetworkSize || val[0] != networkVersion {
-		return fmt.Errorf("%w: malformed network score", errInvalidRecord)
+		return invalidRecordf("malformed network score")
 	}
 
 	le := binary.LittleEndian
@@ -165,10 +164,10 @@ func (t *networkTable) load(key, val []byte) error {
 	}
 	hasValidPoints := n.points >= 0 && n.points <= maxScore // false for NaN
 	if n.prefixKey == 0 || !hasValidLen || !hasValidPoints {
-		return fmt.Errorf("%w: invalid network score", errInvalidRecord)
+		return invalidRecordf("invalid network score")
 	}
 	if p := n.prefix(); p != p.Masked() {
-		return fmt.Errorf("%w: invalid network prefix", errInvalidRecord)
+		return invalidRecordf("invalid network prefix")
 	}
 
 	for i := range n.offenders {

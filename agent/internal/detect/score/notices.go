@@ -35,20 +35,6 @@ func (t *noticeTracker) enqueue(n Notice) {
 	}
 }
 
-// countRejectedRecipient passes a rejection to the validRecipientMonitor, and queues its notice if one is due.
-func (t *noticeTracker) countRejectedRecipient(recipient uint64, gotMail bool, at uint32) {
-	if t.validRecipients.addReject(recipient, gotMail, at) {
-		t.enqueue(t.validRecipients.buildNotice())
-	}
-}
-
-// countStrayDomain passes a denied relay attempt to the strayDomainMonitor, and queues its notice if one is due.
-func (t *noticeTracker) countStrayDomain(domain uint32, sender uint64, at uint32) {
-	if t.strayDomain.addReject(domain, sender, at) {
-		t.enqueue(t.strayDomain.buildNotice())
-	}
-}
-
 // DrainNotices returns the notices raised since the last call, oldest first. Most calls return nil.
 func (s *Scorer) DrainNotices() []Notice {
 	n := s.site.notices.queued

@@ -37,8 +37,9 @@ type offenderState struct {
 	history *offenceHistory
 	addr    netip.Addr // address of the offender
 
-	isOverThreshold   bool  // the source has already reached the block threshold
-	secondsSinceEvent int64 // seconds since the source's last event
+	scoreBefore       float32 // highest score of the source, after decay
+	isOverThreshold   bool    // the source has already reached the block threshold
+	secondsSinceEvent int64   // seconds since the source's last event
 	// secondsSinceOffence is the time since the source's last offence or, if that is unknown, since its last event.
 	secondsSinceOffence int64
 }

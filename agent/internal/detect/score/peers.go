@@ -28,43 +28,21 @@ const (
 	pointsPerMessage = 24 // credit for one accepted message
 )
 
-// peerScoreTable holds the scores that peers report for sources that have offended on this node.
-type peerScoreTable struct {
-	rules    *ruleSet
-	bySource map[sourceKey]peerScore
-}
-
-// netPoints returns the penalty minus the credit that peers report for a source, at the given time.
-func (t *peerScoreTable) netPoints(k sourceKey, at uint32) float64 {
-	if len(t.bySource) == 0 {
+// peerPoints returns the penalty minus the credit that peers report for a source, at the given time.
+func (s *Scorer) peerPoints(k sourceKey, at uint32) float64 {
+	score, ok := s.peerScores[k]
+	if !ok {
 		return 0
 	}
 
-	score := t.bySource[k]
-	penalty := float64(score.penalty * t.rules.defs[rules.PeerScore].Points[rules.CategoryDictionary])
+	weight := s.rules.defs[rules.PeerScore].Points[rules.CategoryDictionary] // the same in each category that it has
+	penalty := float64(score.penalty * weight)
 	if at > score.updatedAt {
-		penalty *= t.rules.penaltyDecay.factor(at - score.updatedAt)
+		penalty *= s.rules.penaltyDecay.factor(at - score.updatedAt)
 	}
 
 	credit := pointsPerMessage * float64(score.acceptedMessages)
-	threshold := t.rules.cfg.Threshold
-	return min(penalty, maxPeerPenalty*threshold) - min(credit, maxPeerCredit*threshold)
-}
-
-// set stores the peers' penalty and credit for a source.
-func (t *peerScoreTable) set(k sourceKey, points, accepted float64, at uint32) {
-	if _, known := t.bySource[k]; !known && len(t.bySource) >= maxPeerScores {
-		evictOldest(t.bySource, peerScore.evictionTime)
-	}
-	if t.bySource == nil {
-		t.bySource = map[sourceKey]peerScore{}
-	}
-
-	t.bySource[k] = peerScore{
-		penalty:          float32(min(points, maxScore)),
-		acceptedMessages: float32(min(accepted, maxScore)),
-		updatedAt:        at,
-	}
+	return min(penalty, maxPeerPenalty*s.cfg.Threshold) - min(credit, maxPeerCredit*s.cfg.Threshold)
 }
 
 // evictionTime returns the time by which the score is ranked for eviction. A score with credit counts as newer, so that
@@ -76,17 +54,22 @@ func (s peerScore) evictionTime() uint32 {
 	return s.updatedAt
 }
 
-// evictOldest deletes the oldest of a few sampled entries. Searching the whole map on every call would stall the agent.
-func evictOldest[V any](entries map[sourceKey]V, at func(V) uint32) {
+// makeRoom deletes an entry if storing newKey would take the map beyond limit entries. It deletes the oldest of a few
+// sampled ones, because searching the whole map on every call would stall the agent.
+func makeRoom[V any](entries map[sourceKey]V, newKey sourceKey, limit int, timeOf func(V) uint32) {
+	if _, exists := entries[newKey]; exists || len(entries) < limit {
+		return
+	}
+
 	var oldest sourceKey
-	n := 0
+	sampled := 0
 	for k, v := range entries {
-		if n == 0 || at(v) < at(entries[oldest]) {
+		if sampled == 0 || timeOf(v) < timeOf(entries[oldest]) {
 			oldest = k
 		}
 
-		n++
-		if n == evictionSampleSize {
+		sampled++
+		if sampled == evictionSampleSize {
 			break
 		}
 	}
@@ -111,7 +94,7 @@ func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now t
 	}
 
 	t := s.clock.timingAt(now)
-	s.rules.decay(r, t.at, t.now)
+	s.rules.decay(r, t)
 
 	if !(points > 0) { // also true for NaN
 		points = 0
@@ -119,8 +102,13 @@ func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now t
 	if !(accepted > 0) {
 		accepted = 0
 	}
-	if _, known := s.peers.bySource[k]; known || points+accepted > 0 {
-		s.peers.set(k, points, accepted, t.at)
+	if _, hasScore := s.peerScores[k]; hasScore || points+accepted > 0 {
+		makeRoom(s.peerScores, k, maxPeerScores, peerScore.evictionTime)
+		s.peerScores[k] = peerScore{
+			penalty:          float32(min(points, maxScore)),
+			acceptedMessages: float32(min(accepted, maxScore)),
+			updatedAt:        t.at,
+		}
 	}
 	s.sources.dirty.add(slot)
 
@@ -157,29 +145,4 @@ func (s *Scorer) LocalScore(source netip.Addr, now time.Time) (points, accepted 
 	points = float64(max(0, slices.Max(r.scores[:rules.CategoryBruteForce])))
 	credit := max(0, -r.scores[rules.CategoryDictionary])
 	return points, float64(credit) / pointsPerMessage, true
-}
-
-// SenderCount returns the number of sources with credit for accepted mail. It scans all tracked sources.
-func (s *Scorer) SenderCount() (n int) {
-	for slot := range s.sources.usedSlots {
-		if s.sources.recordAt(slot).acceptedMessages() > 0 {
-			n++
-		}
-	}
-	return n
-}
-
-// ScanSenders scans n slots of the source table, starting at slot from, and calls visit for each source that has credit
-// for accepted mail. It returns the slot at which to continue, or 0 at the end of the table. Scanning in batches avoids
-// holding up other callers of the scorer. A source may be missed if the table changes between calls.
-func (s *Scorer) ScanSenders(from, n int, visit func(netip.Prefix)) (next int) {
-	for slot := from; slot < s.sources.usedSlots; slot++ {
-		if slot == from+n {
-			return slot
-		}
-		if s.sources.recordAt(slot).acceptedMessages() > 0 {
-			visit(s.keys.prefix(s.sources.keyAt(slot)))
-		}
-	}
-	return 0
 }

@@ -3,7 +3,6 @@ package score
 import (
 	"cmp"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -47,7 +46,13 @@ const (
 	maxRecordSize  = storedRecordSize + storedFloorsSize + maxHistorySize
 )
 
-var errInvalidRecord = errors.New("invalid score record")
+// A saveFunc writes one record to the state file, or deletes it if val is nil. It must not retain the slices.
+type saveFunc func(key, val []byte)
+
+// invalidRecordf returns the error for a record of the state file that cannot be loaded.
+func invalidRecordf(format string, args ...any) error {
+	return fmt.Errorf("invalid score record: "+format, args...)
+}
 
 // storedKinds lists the event kinds that a history counts. The state file identifies a kind by its index in this list.
 var storedKinds = func() (list []maillog.Kind) {
@@ -66,7 +71,7 @@ var storedKinds = func() (list []maillog.Kind) {
 // during the callback.
 //
 // SaveChanges stops after limit sources. The next call continues with the others.
-func (s *Scorer) SaveChanges(limit int, fn, legacy func(key, val []byte)) {
+func (s *Scorer) SaveChanges(limit int, fn, legacy saveFunc) {
 	s.site.save(limit, fn, legacy)
 	s.networks.save(fn, legacy)
 	s.sources.save(limit, fn, legacy)
@@ -93,7 +98,7 @@ func (s *Scorer) Load(key, val []byte) error {
 
 // save passes each changed or evicted source to the callbacks that write the state file: fn for the current format, and
 // legacy for the format of release 0.1.0. See Scorer.SaveChanges.
-func (t *sourceTable) save(limit int, fn, legacy func(key, val []byte)) {
+func (t *sourceTable) save(limit int, fn, legacy saveFunc) {
 	// Deletions come first, so that the state file never has more sources than the table.
 	deletions := t.saveDeletions(limit, fn, legacy)
 
@@ -122,7 +127,7 @@ func (t *sourceTable) save(limit int, fn, legacy func(key, val []byte)) {
 
 // saveDeletions deletes up to limit evicted sources from the state file, and returns their number. It also deletes the
 // unusable records that have expired.
-func (t *sourceTable) saveDeletions(limit int, fn, legacy func(key, val []byte)) int {
+func (t *sourceTable) saveDeletions(limit int, fn, legacy saveFunc) int {
 	deletions := min(len(t.evictedKeys), limit)
 	left := len(t.evictedKeys) - deletions
 	if left > 0 { // see drainDirty
@@ -209,7 +214,7 @@ func (t *sourceTable) load(key, val []byte) error {
 	}
 	hist, ok := parseHistory(rest)
 	if !ok {
-		return fmt.Errorf("%w: corrupt event history", errInvalidRecord)
+		return invalidRecordf("corrupt event history")
 	}
 
 	if slot, known := t.lookup(k); known && t.recordAt(slot).updatedAt > r.updatedAt {
@@ -301,7 +306,7 @@ func parseRecord(k sourceKey, val []byte) (r sourceRecord, rest []byte, err erro
 	isPlain := len(val) >= storedRecordSize && val[0] == storeVersion
 	hasFloors := len(val) >= storedRecordSize+storedFloorsSize && val[0] == storeVersionWithFloors
 	if !isPlain && !hasFloors {
-		return sourceRecord{}, nil, fmt.Errorf("%w: unsupported version", errInvalidRecord)
+		return sourceRecord{}, nil, invalidRecordf("unsupported version")
 	}
 
 	le := binary.LittleEndian
@@ -323,23 +328,23 @@ func parseRecord(k sourceKey, val []byte) (r sourceRecord, rest []byte, err erro
 		r.flags |= rest[2] & savedFlags
 		rest = rest[storedFloorsSize:]
 	}
-	if slices.Max(r.decayFloorPercent[:]) > maxDecayFloor { // an earlier release has blocked the source
+	if r.highestFloor() > maxDecayFloor { // an earlier release has blocked the source
 		r.lowerFloorsAfterBlock()
 	}
 
 	for c := range r.scores {
 		r.scores[c] = math.Float32frombits(le.Uint32(val[5+4*c:]))
 		if !isValidScore(r.scores[c]) {
-			return sourceRecord{}, nil, fmt.Errorf("%w: value %v is out of range", errInvalidRecord, r.scores[c])
+			return sourceRecord{}, nil, invalidRecordf("value %v is out of range", r.scores[c])
 		}
 	}
 	r.dnsblPoints = math.Float32frombits(le.Uint32(val[5+4*rules.NumCategories:]))
 	if !isValidScore(r.dnsblPoints) || r.dnsblPoints < 0 {
-		return sourceRecord{}, nil, fmt.Errorf("%w: value %v is out of range", errInvalidRecord, r.dnsblPoints)
+		return sourceRecord{}, nil, invalidRecordf("value %v is out of range", r.dnsblPoints)
 	}
 
 	if !isValidTime(r.updatedAt) {
-		return sourceRecord{}, nil, fmt.Errorf("%w: invalid timestamp", errInvalidRecord)
+		return sourceRecord{}, nil, invalidRecordf("invalid timestamp")
 	}
 	return r, rest, nil
 }
@@ -396,14 +401,15 @@ func (t *sourceTable) restore(k sourceKey, r sourceRecord, counts *offenceCounts
 	if r.hasCredit() {
 		t.setUse(&r, useProtected)
 	}
-	r.countUsage(r.acceptedMessages(), r.loginCredit())
+	addCapped(&r.messageCount, int(r.acceptedMessages()))
+	addCapped(&r.loginCount, int(r.loginCredit()))
 	*old = r
 
 	if counts != nil {
 		hist := t.addHistory(slot, r.updatedAt)
 		hist.offenceCounts = *counts
 		hist.loginNames = counts.ruleCounts[rules.FailedLogin]
-		hist.decayFloor = max(r.decayFloorPercent[0], r.decayFloorPercent[1])
+		hist.decayFloor = r.highestFloor()
 	}
 
 	t.dirty.remove(slot)

@@ -2,7 +2,6 @@ package score
 
 import (
 	"encoding/binary"
-	"fmt"
 	"slices"
 )
 
@@ -197,7 +196,7 @@ func (s *recentSet) recordKey(period uint16, number uint32) []byte {
 }
 
 // save calls fn with the state file key and value of each changed record. The value of an expired record is nil.
-func (s *recentSet) save(fn func(key, val []byte)) {
+func (s *recentSet) save(fn saveFunc) {
 	for _, key := range s.expiredRecords {
 		fn(key, nil)
 	}
@@ -230,7 +229,7 @@ func (s *recentSet) save(fn func(key, val []byte)) {
 func (s *recentSet) load(k, val []byte) error {
 	be := binary.BigEndian
 	if len(k) != 6 || be.Uint32(k[2:]) >= maxRecentRecords || len(val)%storedKeySize != 0 {
-		return fmt.Errorf("%w: malformed set of hashes", errInvalidRecord)
+		return invalidRecordf("malformed set of hashes")
 	}
 
 	p := s.keysOf(be.Uint16(k))

@@ -2,7 +2,6 @@ package score
 
 import (
 	"encoding/binary"
-	"fmt"
 	"slices"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
@@ -79,7 +78,7 @@ func (v bloomView) has(hash, at uint32) bool {
 // load restores one chunk.
 func (s *storedFilters) load(key, val []byte) error {
 	if len(key) != bloomKeySize || len(val) != 8*bloomChunkWords {
-		return fmt.Errorf("%w: malformed Bloom filter chunk", errInvalidRecord)
+		return invalidRecordf("malformed Bloom filter chunk")
 	}
 
 	tag := key[1]
@@ -87,7 +86,7 @@ func (s *storedFilters) load(key, val []byte) error {
 	layer := int(key[6])
 	chunk := int(binary.BigEndian.Uint16(key[7:]))
 	if layer >= maxBloomLayers || chunk >= 1<<layer {
-		return fmt.Errorf("%w: Bloom filter chunk is out of range", errInvalidRecord)
+		return invalidRecordf("Bloom filter chunk is out of range")
 	}
 
 	i := slices.IndexFunc(s.filters, func(f *bloomFilter) bool { return f.tag == tag && f.period == period })
@@ -123,7 +122,7 @@ func (s *storedFilters) expire(now uint32) {
 }
 
 // save calls fn with a nil value for each expired chunk.
-func (s *storedFilters) save(fn func(key, val []byte)) {
+func (s *storedFilters) save(fn saveFunc) {
 	for _, key := range s.expiredKeys {
 		fn(key, nil)
 	}

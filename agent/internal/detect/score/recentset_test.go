@@ -245,11 +245,11 @@ func TestDataOfRelease5KeepsItsEffectUntilItExpires(t *testing.T) {
 
 		srv := upgradeFromRelease5(t, recentAge)
 		srv.observe(event)
-		wantEqual(t, tt.name+": penalty with recent data", srv.LastPenalty(), float64(tt.wantRecent))
+		wantEqual(t, tt.name+": penalty with recent data", srv.last.Penalty, float64(tt.wantRecent))
 
 		srv = upgradeFromRelease5(t, expiredAge)
 		srv.observe(event)
-		wantEqual(t, tt.name+": penalty with expired data", srv.LastPenalty(), float64(tt.wantExpired))
+		wantEqual(t, tt.name+": penalty with expired data", srv.last.Penalty, float64(tt.wantExpired))
 	}
 }
 

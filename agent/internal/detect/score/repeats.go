@@ -1,8 +1,6 @@
 package score
 
 import (
-	"math"
-
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
 )
 
@@ -124,6 +122,6 @@ func (src offenderState) countRapidRetries(kind nameKind, n int, gap int64) int 
 
 	devices := min(max(src.history.names.count(kind, src.updatedAt), 1), maxDevicesPerSource)
 	free := max(0, maxRetriesPerName*devices-int(src.burstLen))
-	src.burstLen = uint8(min(math.MaxUint8, int(src.burstLen)+n))
+	addCapped(&src.burstLen, n)
 	return max(0, n-free)
 }

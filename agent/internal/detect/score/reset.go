@@ -57,17 +57,15 @@ func (s *Scorer) ResetMany(list []netip.Prefix) (n int) {
 func (s *Scorer) HalveScore(p netip.Prefix, now time.Time) {
 	s.networks.reset(p, nil)
 	k := s.keys.sourceKey(p.Addr())
-	slot, ok := s.sources.lookup(k)
-	if !ok {
+	slot, r, _ := s.sources.get(k)
+	if r == nil {
 		return
 	}
 
 	// Let the credit decay up to now, but not the penalties.
-	r := s.sources.recordAt(slot)
-	at := s.clock.seconds(now)
 	scores := r.scores
 	listed := r.dnsblPoints
-	s.rules.decay(r, at, at)
+	s.rules.decay(r, s.clock.timingAt(now))
 	for c, points := range scores {
 		if points > 0 {
 			r.scores[c] = points
@@ -78,10 +76,10 @@ func (s *Scorer) HalveScore(p netip.Prefix, now time.Time) {
 	r.decayFloorPercent = [2]uint8{}
 	s.rules.halveScores(r)
 
-	delete(s.peers.bySource, k)
-	if c, ok := s.complaints.bySource[k]; ok {
+	delete(s.peerScores, k)
+	if c, ok := s.complaints[k]; ok {
 		c.weight /= 2
-		s.complaints.bySource[k] = c
+		s.complaints[k] = c
 	}
 	s.sources.dirty.add(slot)
 }
@@ -102,8 +100,8 @@ func (rs *ruleSet) halveScores(r *sourceRecord) {
 func (s *Scorer) resetSlot(slot int) bool {
 	r := s.sources.recordAt(slot)
 	k := s.sources.keyAt(slot)
-	delete(s.peers.bySource, k)
-	delete(s.complaints.bySource, k)
+	delete(s.peerScores, k)
+	delete(s.complaints, k)
 	if r.highestScore() == 0 && r.priorBlocks == 0 {
 		return false
 	}

@@ -32,10 +32,10 @@ func (s *Scorer) Expire(now time.Time) {
 		set.expire(at)
 	}
 
-	maps.DeleteFunc(s.peers.bySource, func(_ sourceKey, v peerScore) bool {
+	maps.DeleteFunc(s.peerScores, func(_ sourceKey, v peerScore) bool {
 		return hasAge(v.updatedAt, scoreRetentionSeconds, at)
 	})
-	maps.DeleteFunc(s.complaints.bySource, func(_ sourceKey, c complaintRecord) bool {
+	maps.DeleteFunc(s.complaints, func(_ sourceKey, c complaintRecord) bool {
 		return hasAge(c.updatedAt, complaintTTL, at)
 	})
 }

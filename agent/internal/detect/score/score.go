@@ -10,7 +10,6 @@
 package score
 
 import (
-	"math"
 	"net/netip"
 	"time"
 
@@ -57,17 +56,14 @@ type Scorer struct {
 	keys  keyCodec
 	rules ruleSet
 
-	sources    sourceTable    // scores of individual sources
-	networks   networkTable   // scores of networks with offending sources
-	site       siteProfile    // local recipients, correspondents and shared addresses
-	peers      peerScoreTable // scores reported by peers
-	complaints complaintTable // complaints from local users
+	sources  sourceTable  // scores of individual sources
+	networks networkTable // scores of networks with offending sources
+	site     siteProfile  // local recipients, correspondents and shared addresses
 
-	lastEventWasFirstOfDay bool       // whether the last event was its source's first mail or login of the day
-	lastEventAt            uint32     // time of the last event
-	lastPenalty            float64    // penalty points of the last event
-	lastRule               rules.Rule // rule of the last event
+	peerScores map[sourceKey]peerScore       // what peers report about sources that this node tracks
+	complaints map[sourceKey]complaintRecord // complaints from local users within the last day
 
+	lastEventAt uint32 // time of the last log event
 	installedAt uint32 // install time in Unix seconds; if 0, the installation never counts as new
 }
 
@@ -75,103 +71,124 @@ type Scorer struct {
 func New(cfg Config) *Scorer {
 	cfg.setDefaults()
 	s := &Scorer{
-		cfg:   cfg,
-		clock: clock{trustedNow: cfg.TrustedNow},
-		keys:  keyCodec{seed: cfg.Seed, ipv6Bits: cfg.IPv6Prefix},
+		cfg:        cfg,
+		clock:      clock{trustedNow: cfg.TrustedNow},
+		keys:       keyCodec{seed: cfg.Seed, ipv6Bits: cfg.IPv6Prefix},
+		peerScores: map[sourceKey]peerScore{},
+		complaints: map[sourceKey]complaintRecord{},
 	}
 
 	s.rules.init(&s.cfg)
 	s.sources.init(s.keys, cfg.MaxSources)
 	s.networks.init(s.keys, &s.rules, cfg.MaxSources)
 	s.site.init(s.keys, cfg.IsKnown)
-	s.peers.rules = &s.rules
-	s.complaints.rules = &s.rules
 	return s
 }
 
 // Len returns the number of tracked sources.
 func (s *Scorer) Len() int { return s.sources.usedSlots }
 
+// An Observation is the result of scoring one log event.
+type Observation struct {
+	Penalty       float64 // points of the event, if it is an offence
+	HasVerdict    bool    // the source or its network has reached the block threshold
+	IsServerFault bool    // the server has rejected a recipient that has recently had mail
+
+	// IsFirstOfDay reports that the event is its source's first accepted message or first login of the day, or a login
+	// under a name that is new for the source. Callers that count a source's active days can skip the others.
+	IsFirstOfDay bool
+	// IsFromLocalUser reports that the event is the outbound delivery of a message from a local user.
+	IsFromLocalUser bool
+}
+
 // Observe scores one log event; now is the time at which it was read. It returns a verdict if the source or its network
 // has reached the block threshold.
 func (s *Scorer) Observe(e *maillog.Event, now time.Time) (v Verdict, ok bool) {
-	ok = s.ObserveInto(e, now, &v)
-	return v, ok
+	result := s.ObserveInto(e, now, &v)
+	return v, result.HasVerdict
 }
 
 // ObserveInto is like Observe, but writes the verdict to v, and only if there is one. This avoids copying a large
 // struct for every event.
-func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) bool {
-	s.lastPenalty = 0
-	s.lastRule = rules.None
+func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) (result Observation) {
 	if e.Kind == maillog.None || e.Kind >= maillog.NumKinds || !e.Source.IsValid() {
-		return false
+		return result
 	}
 
 	t := s.clock.timingOf(e, now)
 	s.lastEventAt = t.at
 	s.installedAt = min(s.installedAt, t.at)
 	k := s.keys.sourceKey(e.Source)
-	h := s.keys.hash(k)
 
 	switch e.Kind {
 	case maillog.Delivered, maillog.AuthSuccess, maillog.Recipient:
-		s.observeCredit(k, h, e, t.at, t.now)
-		return false
+		result.IsFirstOfDay = s.observeCredit(k, e, t)
+		return result
 	case maillog.OutboundDelivery:
-		s.site.recordOutbound(h, e, t.at)
-		return false
+		result.IsFromLocalUser = s.site.observeOutbound(k, e, t.at)
+		return result
 	case maillog.Greylisted:
-		s.observeGreylisted(k, h, e, t.at, t.now)
+		s.observeGreylisted(k, e, t) // it is also an offence if the config gives it a weight
 	}
 
 	if e.RevokesDelivery && e.Submission {
 		s.CountMessage(e)
 	} else if e.RevokesDelivery {
-		s.revokeCredit(k, h, t.at, t.now)
+		s.revokeCredit(k, t)
 	}
 
 	if !s.rules.affectsScore(e.Kind) {
-		s.sources.countUnscoredEvent(k, h, e)
-		return false
+		s.sources.countUnscoredEvent(k, e)
+		return result
 	}
 	if s.isTreatedIndividually(k, e, now) {
-		s.lastPenalty = s.rules.penalty(rules.ForKind[e.Kind], float64(eventCount(e)))
-		return false
+		// The points are not added to the score, but the caller may charge them to a trial.
+		result.Penalty = s.rules.penalty(rules.ForKind[e.Kind], float64(eventCount(e)))
+		return result
 	}
-	return s.observeOffence(k, h, e, t, v)
+	return s.observeOffence(k, e, t, v)
 }
 
-// observeOffence scores an offending log event. If that leads to a verdict, it writes it to v and returns true.
-func (s *Scorer) observeOffence(k sourceKey, h uint64, e *maillog.Event, t timing, v *Verdict) bool {
-	slot, r, isNew := s.sources.getOrCreate(k, h, t.at)
-	src := offenderState{sourceRecord: r, key: k, hash: h, history: s.sources.history(r), addr: e.Source}
-	src.measurePauses(t.at, isNew)
+// observeOffence scores an offending log event. If that leads to a verdict, it writes the verdict to v.
+func (s *Scorer) observeOffence(k sourceKey, e *maillog.Event, t timing, v *Verdict) Observation {
+	slot, r, isNew := s.sources.getOrCreate(k, t.at)
+	src := offenderState{sourceRecord: r, key: k, hash: s.keys.hash(k), history: s.sources.history(r), addr: e.Source}
 
-	// Network points are based on the source's score after full decay, ignoring the floors.
+	// These values depend on the time of the record's last update, which decay overwrites. Network points are based on
+	// the score that the source would have left without its decay floors.
+	src.measurePauses(t.at, isNew)
 	pause := uint32(max(0, src.secondsSinceEvent))
 	fullyDecayed := r.highestScore() * float32(s.rules.penaltyDecay.factor(pause))
 
-	// Bring the record up to the time of the event, and select the rule.
-	late := s.rules.decay(r, t.at, t.now)
+	// Bring the record up to the time of the event.
+	secondsLate := s.rules.decay(r, t)
 	src.history = s.recordOffence(slot, t.at)
-	before := r.highestScore()
-	src.isOverThreshold = s.rules.reachesThreshold(float64(before))
-	o := s.site.classify(src, e, s.cfg.Weights[e.Kind])
-	s.lastRule = o.rule
-	s.lastPenalty = s.rules.penalty(o.rule, o.multiplier) + s.rules.penalty(o.rapidRetryRule, float64(o.rapidRetries))
+	src.scoreBefore = r.highestScore()
+	src.isOverThreshold = s.rules.reachesThreshold(float64(src.scoreBefore))
 
+	// Select the rule, and add its points.
+	o := s.site.classify(src, e, s.cfg.Weights[e.Kind])
 	src.history.addEvents(e.Kind, o.eventCount)
-	category := s.addPenalty(src, &o, s.rules.penaltyDecay.factor(late), t.systemNow)
+	category := s.addPenalty(src, &o, s.rules.penaltyDecay.factor(secondsLate), t.systemNow)
 	if s.keys.isMultiAddress(k) {
 		src.history.setOffender(e.Source)
 	}
 
+	// Pass the points on to the source's networks. A verdict on a network takes the place of one on the source.
 	var forNetwork float32
 	if !o.loginRepeatedInNetwork {
-		forNetwork = networkPoints(fullyDecayed, r.highestScore()-before, o.loginNewToNetwork)
+		forNetwork = networkPoints(fullyDecayed, r.highestScore()-src.scoreBefore, o.loginNewToNetwork)
 	}
-	return s.evaluateNetworks(src, forNetwork, o.name, t, v) || s.evaluate(src, category, t, v)
+	hasVerdict := s.evaluateNetworks(src, forNetwork, o.name, t, v)
+	if !hasVerdict {
+		hasVerdict = s.evaluate(src, category, t, v)
+	}
+
+	return Observation{
+		Penalty:       s.rules.penalty(o.rule, o.multiplier) + s.rules.penalty(o.rapidRetryRule, float64(o.rapidRetries)),
+		HasVerdict:    hasVerdict,
+		IsServerFault: o.rule == rules.RecentRecipient,
+	}
 }
 
 // addPenalty adds the points of an offence to the scores of its source, and returns their category.
@@ -200,12 +217,6 @@ func (s *Scorer) isPrefixBlocked(p netip.Prefix, scope block.Scope, now time.Tim
 func (s *Scorer) isExempt(p netip.Prefix, now time.Time) bool {
 	return s.cfg.Exempt != nil && s.cfg.Exempt(p, now)
 }
-
-// LastPenalty returns the points of the last observed event, or 0 if it was no offence.
-func (s *Scorer) LastPenalty() float64 { return s.lastPenalty }
-
-// WasServerFault reports whether the last observed event rejected a recipient that has recently had mail.
-func (s *Scorer) WasServerFault() bool { return s.lastRule == rules.RecentRecipient }
 
 // evaluate checks whether a source has reached the block threshold. If so, it writes the verdict to v and returns true.
 // The category argument is the category of the source's latest offence.
@@ -268,7 +279,7 @@ func (s *Scorer) decidingScore(k sourceKey, r *sourceRecord, preferred rules.Cat
 	}
 
 	if best != rules.CategoryBruteForce && points > 0 {
-		points += s.peers.netPoints(k, r.updatedAt)
+		points += s.peerPoints(k, r.updatedAt)
 	}
 	if p := s.untrustedComplaintPoints(k, r); p > max(0, points) {
 		return rules.CategorySpam, p
@@ -288,15 +299,13 @@ func (s *Scorer) RecordBlock(v *Verdict) {
 		return
 	}
 
-	k := s.keys.sourceKey(v.Prefix.Addr())
-	slot, ok := s.sources.lookup(k)
-	if !ok {
+	slot, r, _ := s.sources.get(s.keys.sourceKey(v.Prefix.Addr()))
+	if r == nil {
 		return
 	}
 
-	r := s.sources.recordAt(slot)
-	if r.priorBlocks < math.MaxUint8 && !v.IsRelapse {
-		r.priorBlocks++
+	if !v.IsRelapse {
+		addCapped(&r.priorBlocks, 1)
 	}
 	r.lowerFloorsAfterBlock()
 	if v.Prefix.Bits() > s.keys.sourceBits(v.Prefix) {

@@ -15,6 +15,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/scripts/seeds"
@@ -263,7 +264,7 @@ func TestDescriptionsUseSingularForOne(t *testing.T) {
 		Category: rules.CategoryDictionary.String(),
 		Points:   1,
 		Initial:  1,
-		Rules:    []BreakdownItem{{"again", 1, 0}, {"known", 1, 0}},
+		Rules:    []control.Rule{{Rule: "again", Times: 1}, {Rule: "known", Times: 1}},
 	}
 	wantEqual(t, "breakdown", b.Describe(), "dictionary attack, 1 point: earlier offences (details not kept) +1, "+
 		"1 repeat not counted, 1 recently valid recipient not counted")

@@ -7,11 +7,6 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// WasFirstOfDay reports whether the last observed event was its source's first accepted message or first login of the
-// day. It also reports true for a login under a name that is new for the source. Callers that count a source's active
-// days can skip all other events.
-func (s *Scorer) WasFirstOfDay() bool { return s.lastEventWasFirstOfDay }
-
 // markFirstOfDay records an accepted message or a login, and reports whether it is the source's first of the day or
 // uses a new login name. The caller must already have applied decay up to the time of the event.
 func (r *sourceRecord) markFirstOfDay(e *maillog.Event, at uint32) bool {
@@ -31,15 +26,25 @@ func (r *sourceRecord) markFirstOfDay(e *maillog.Event, at uint32) bool {
 	return isFirst || isNewName
 }
 
-// IsFromLocalUser reports whether the message of an OutboundDelivery event was sent by a local user, meaning one who
-// authenticated or who receives mail on this host. The event must be the last one that was observed.
-func (s *Scorer) IsFromLocalUser(e *maillog.Event) bool {
-	return s.site.isFromLocalUser(e, s.lastEventAt)
+// SenderCount returns the number of sources with credit for accepted mail. It scans all tracked sources.
+func (s *Scorer) SenderCount() (n int) {
+	s.ScanSenders(0, s.Len(), func(netip.Prefix) { n++ })
+	return n
 }
 
-func (s *siteProfile) isFromLocalUser(e *maillog.Event, at uint32) bool {
-	sender := nameKey(e.User)
-	return sender.hash != 0 && (e.Submission || s.recipients.has(sender, at))
+// ScanSenders scans n slots of the source table, starting at slot from, and calls visit for each source that has credit
+// for accepted mail. It returns the slot at which to continue, or 0 at the end of the table. Scanning in batches avoids
+// holding up other callers of the scorer. A source may be missed if the table changes between calls.
+func (s *Scorer) ScanSenders(from, n int, visit func(netip.Prefix)) (next int) {
+	for slot := from; slot < s.sources.usedSlots; slot++ {
+		if slot == from+n {
+			return slot
+		}
+		if s.sources.recordAt(slot).acceptedMessages() > 0 {
+			visit(s.keys.prefix(s.sources.keyAt(slot)))
+		}
+	}
+	return 0
 }
 
 // EachSender calls visit for each source with credit for accepted mail, passing its message count and the time of its

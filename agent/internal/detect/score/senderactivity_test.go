@@ -50,10 +50,10 @@ func TestWasFirstOfDay(t *testing.T) {
 			now = today
 		}
 
-		s.Observe(&e, now)
+		result := s.ObserveInto(&e, now, new(Verdict))
 
-		if got := s.WasFirstOfDay(); got != step.want {
-			t.Errorf("%s: WasFirstOfDay() = %t, want %t", step.name, got, step.want)
+		if got := result.IsFirstOfDay; got != step.want {
+			t.Errorf("%s: IsFirstOfDay = %t, want %t", step.name, got, step.want)
 		}
 	}
 }
@@ -67,7 +67,7 @@ func TestMessageIsFirstOfDayThatBeganWithOffence(t *testing.T) {
 	srv.wait(time.Hour)
 	srv.observe(maillog.Event{Kind: maillog.Delivered})
 
-	wantEqual(t, "WasFirstOfDay()", srv.WasFirstOfDay(), true)
+	wantEqual(t, "IsFirstOfDay", srv.last.IsFirstOfDay, true)
 }
 
 func TestMessageAfterRevokedOneIsFirstOfDay(t *testing.T) {
@@ -78,5 +78,5 @@ func TestMessageAfterRevokedOneIsFirstOfDay(t *testing.T) {
 	srv.wait(time.Hour)
 	srv.observe(maillog.Event{Kind: maillog.Delivered})
 
-	wantEqual(t, "WasFirstOfDay()", srv.WasFirstOfDay(), true)
+	wantEqual(t, "IsFirstOfDay", srv.last.IsFirstOfDay, true)
 }

@@ -2,7 +2,6 @@ package score
 
 import (
 	"fmt"
-	"math"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
@@ -167,23 +166,21 @@ func (t *sharedAddrTable) addRejects(k sourceKey, n int, at uint32) {
 		if entry.lastDelivery == 0 { // no delivery has been seen since the agent started
 			entry.lastDelivery = at
 		}
-		entry.rejectCount = uint16(min(math.MaxUint16, int(entry.rejectCount)+n))
+		addCapped(&entry.rejectCount, n)
 	}
 }
 
-// exemptionReason returns why a source is exempt from a block as a shared address, or "" if it is not. A source with
-// many users is exempt only from blocks that include the submission ports. If mayForge is true, the source may have
-// forged its sender domains, so it does not qualify as a relay.
-func (t *sharedAddrTable) exemptionReason(k sourceKey, scope block.Scope, at uint32, mayForge bool) string {
-	entry := t.get(k)
+// exemptionReason returns why the source is exempt from a block as a shared address, or "" if it is not. A source with
+// many users is exempt only from blocks that include the submission ports. A source that was blocked before does not
+// qualify as a relay, because its many sender domains may be forged.
+func (a *sharedAddr) exemptionReason(scope block.Scope, at uint32, wasBlocked bool) string {
 	switch {
-	case entry == nil:
-	case entry.isRelay() && !mayForge && !entry.onlyTriesUnknownRecipients(at):
+	case a.isRelay() && !wasBlocked && !a.onlyTriesUnknownRecipients(at):
 		return fmt.Sprintf("it delivered mail from %d or more sender domains to %d or more recipients, "+
 			"in %d different hours of the last few days, "+
 			"and may be a load balancer, NAT gateway, forwarder or filtering service; %s",
-			minRelaySenders, minRelayRecipients, entry.countDistinct(distinctHours), hiddenClientsHint)
-	case scope == block.ScopeAll && entry.hasManyUsers():
+			minRelaySenders, minRelayRecipients, a.countDistinct(distinctHours), hiddenClientsHint)
+	case scope == block.ScopeAll && a.hasManyUsers():
 		return fmt.Sprintf("%d or more users logged in from it in the last few days, so it may be a NAT gateway, "+
 			"webmail server or load balancer; the submission ports stay open to it", minSharedUsers)
 	}

@@ -2,10 +2,7 @@ package score
 
 import (
 	"encoding/binary"
-	"fmt"
 	"slices"
-
-	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
 // This file stores the evidence for shared addresses. The rules that use it are in sharedaddr.go.
@@ -28,8 +25,6 @@ type sharedAddrTable struct {
 
 	uses uint32 // number of events so far
 }
-
-func (t *sharedAddrTable) init(k keyCodec) { *t = sharedAddrTable{keys: k, index: map[uint64]int{}} }
 
 // get returns the entry for a source, or nil if there is none. It is valid until an entry is added or removed.
 func (t *sharedAddrTable) get(k sourceKey) *sharedAddr {
@@ -139,6 +134,10 @@ func (t *sharedAddrTable) markChanged(entry *sharedAddr) {
 const (
 	sharedAddrKeyTag  = 'c'
 	sharedAddrVersion = 1
+
+	sharedAddrKeySize    = 1 + 16 // without 0xff and the tag
+	sharedAddrHeaderSize = 1 + 4  // version and period
+	storedSharedAddrSize = sharedAddrHeaderSize + numDistinctSets*2*8
 )
 
 func (t *sharedAddrTable) storeKey(k sourceKey) []byte {
@@ -148,7 +147,7 @@ func (t *sharedAddrTable) storeKey(k sourceKey) []byte {
 }
 
 // save calls fn for up to limit removed or changed entries. Deletions come first, because a source may have returned.
-func (t *sharedAddrTable) save(limit int, fn func(key, val []byte)) {
+func (t *sharedAddrTable) save(limit int, fn saveFunc) {
 	deletions := min(limit, len(t.removed))
 	for _, k := range t.removed[:deletions] {
 		fn(t.storeKey(k), nil)
@@ -169,36 +168,28 @@ func (t *sharedAddrTable) save(limit int, fn func(key, val []byte)) {
 		entry.isUnsaved = false
 
 		b := le.AppendUint32([]byte{sharedAddrVersion}, entry.period)
-		for _, sets := range entry.distinctValues {
-			b = le.AppendUint64(b, uint64(sets[0]))
-			b = le.AppendUint64(b, uint64(sets[1]))
-		}
+		b, _ = binary.Append(b, le, &entry.distinctValues) // it cannot fail
 		fn(t.storeKey(entry.key), b)
 	}
 }
 
 func (t *sharedAddrTable) load(key, val []byte) error {
-	if len(key) != 17 || len(val) != 5+16*numDistinctSets || val[0] != sharedAddrVersion {
-		return fmt.Errorf("%w: malformed shared IP address", errInvalidRecord)
+	if len(key) != sharedAddrKeySize || len(val) != storedSharedAddrSize || val[0] != sharedAddrVersion {
+		return invalidRecordf("malformed shared IP address")
 	}
 
 	if int(key[0]) != t.keys.ipv6Bits {
-		return fmt.Errorf("%w: shared IP address uses IPv6 prefix length /%d, but /%d is configured",
-			errInvalidRecord, key[0], t.keys.ipv6Bits)
+		return invalidRecordf("shared IP address uses IPv6 prefix length /%d, but /%d is configured",
+			key[0], t.keys.ipv6Bits)
 	}
 
 	k := sourceKey{binary.BigEndian.Uint64(key[1:]), binary.BigEndian.Uint64(key[9:])}
 	if k == (sourceKey{}) || !t.keys.isValid(k) {
-		return fmt.Errorf("%w: invalid shared IP address", errInvalidRecord)
+		return invalidRecordf("invalid shared IP address")
 	}
 
-	le := binary.LittleEndian
-	entry := sharedAddr{key: k, period: le.Uint32(val[1:]), isStored: true}
-	for i := range entry.distinctValues {
-		sets := val[5+16*i:]
-		entry.distinctValues[i][0] = sketch.Hashes64(le.Uint64(sets))
-		entry.distinctValues[i][1] = sketch.Hashes64(le.Uint64(sets[8:]))
-	}
+	entry := sharedAddr{key: k, period: binary.LittleEndian.Uint32(val[1:]), isStored: true}
+	_, _ = binary.Decode(val[sharedAddrHeaderSize:], binary.LittleEndian, &entry.distinctValues) // val has the size
 
 	entry.hasLogins = entry.countDistinct(distinctUsers) > 0
 	t.add(entry, entry.period*sharedPeriodSeconds)

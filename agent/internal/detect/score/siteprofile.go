@@ -1,7 +1,6 @@
 package score
 
 import (
-	"fmt"
 	"net/netip"
 
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
@@ -36,7 +35,7 @@ func (s *siteProfile) init(k keyCodec, isKnownClient func(netip.Addr) bool) {
 	s.keys = k
 	s.volume.keys = k
 	s.isKnownClient = isKnownClient
-	s.sharedAddrs.init(k)
+	s.sharedAddrs = sharedAddrTable{keys: k, index: map[uint64]int{}}
 
 	plain := func(tag byte) bloomView { return bloomView{stored: &s.storedFilters, tag: tag} }
 	confirmed := func(tag byte) bloomView { return bloomView{stored: &s.storedFilters, tag: tag, isConfirmed: true} }
@@ -59,7 +58,7 @@ func (s *siteProfile) recentSets() []*recentSet {
 }
 
 // save passes the changed records of the site profile to the callbacks. See Scorer.SaveChanges.
-func (s *siteProfile) save(limit int, fn, legacy func(key, val []byte)) {
+func (s *siteProfile) save(limit int, fn, legacy saveFunc) {
 	s.volume.save(legacy)
 	s.sharedAddrs.save(limit, legacy)
 	s.storedFilters.save(fn)
@@ -75,7 +74,7 @@ func (s *siteProfile) loadRecentKeys(k, val []byte) error {
 			return set.load(k[1:], val)
 		}
 	}
-	return fmt.Errorf("%w: unknown set of hashes %x", errInvalidRecord, k)
+	return invalidRecordf("unknown set of hashes %x", k)
 }
 
 // recordReject records that a login name or recipient was rejected for a client. The client argument is the hash of a

@@ -2,6 +2,7 @@ package score
 
 import (
 	"math"
+	"slices"
 
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
 )
@@ -51,6 +52,9 @@ func (r *sourceRecord) floor(c rules.Category) *uint8 {
 }
 
 func (r *sourceRecord) clearFloor(c rules.Category) { *r.floor(c) = 0 }
+
+// highestFloor returns the higher of the two floors, in percent of the block threshold.
+func (r *sourceRecord) highestFloor() uint8 { return slices.Max(r.decayFloorPercent[:]) }
 
 // decayFloors lowers the minimum levels to which the source's scores can decay, by floorDecayPerDay for each elapsed
 // day.

@@ -1,7 +1,6 @@
 package score
 
 import (
-	"math"
 	"slices"
 
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
@@ -49,10 +48,10 @@ func (r *sourceRecord) mayHaveTriedNames() bool {
 	return r.triedNames != 0 || r.scores[rules.CategoryBruteForce] > 0
 }
 
-// countUsage adds accepted messages and successful logins to the counts that the evidence shows.
-func (r *sourceRecord) countUsage(messages, logins uint32) {
-	r.messageCount = uint32(min(math.MaxUint32, uint64(r.messageCount)+uint64(messages)))
-	r.loginCount = uint16(min(math.MaxUint16, uint32(r.loginCount)+logins))
+// addCapped adds n, which must not be negative, to a counter that stops at the highest value of its type.
+func addCapped[N uint8 | uint16 | uint32](counter *N, n int) {
+	highest := ^N(0)
+	*counter = N(min(uint64(*counter)+uint64(n), uint64(highest)))
 }
 
 // isTrusted reports whether the source has enough credit that an unknown recipient in its mail is assumed to be a
@@ -73,7 +72,7 @@ func (r *sourceRecord) addBounces(n int, gap int64) bool {
 	if gap > 1 {
 		r.burstLen = 0
 	}
-	r.burstLen = uint8(min(math.MaxUint8, int(r.burstLen)+n))
+	addCapped(&r.burstLen, n)
 	return r.burstLen > maxBounceBurst
 }
 

@@ -1,6 +1,7 @@
 package score
 
 import (
+	"math"
 	"math/bits"
 
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
@@ -42,7 +43,7 @@ func (t *sourceTable) init(keys keyCodec, limit int) {
 	t.capacity = limit
 	t.slotBits = bits.Len(uint(t.capacity))
 	t.index = make([]uint32, min(t.maxIndexSize(), 1024))
-	t.histories.init(t.capacity)
+	t.histories.capacity = min(max(minHistories, limit/sourcesPerHistory), math.MaxUint16)
 	t.unusable = map[string]uint32{}
 }
 
@@ -63,7 +64,8 @@ func (t *sourceTable) keyAt(slot int) sourceKey {
 
 // find returns the index position and the slot of a key. If the key is missing, pos is the position at which to insert
 // it.
-func (t *sourceTable) find(k sourceKey, h uint64) (pos, slot int, ok bool) {
+func (t *sourceTable) find(k sourceKey) (pos, slot int, ok bool) {
+	h := t.keys.hash(k)
 	tag := uint32(h) << t.slotBits
 	mask := uint32(1)<<t.slotBits - 1
 
@@ -87,7 +89,7 @@ func (t *sourceTable) find(k sourceKey, h uint64) (pos, slot int, ok bool) {
 }
 
 func (t *sourceTable) lookup(k sourceKey) (slot int, ok bool) {
-	_, slot, ok = t.find(k, t.keys.hash(k))
+	_, slot, ok = t.find(k)
 	return slot, ok
 }
 
@@ -128,9 +130,8 @@ func (t *sourceTable) insert(k sourceKey, at uint32) int {
 // setIndex makes the index entry of a key refer to a slot. The entry holds the slot number plus one in the low bits,
 // and part of the key's hash in the high bits.
 func (t *sourceTable) setIndex(k sourceKey, slot int) {
-	h := t.keys.hash(k)
-	pos, _, _ := t.find(k, h)
-	t.index[pos] = uint32(h)<<t.slotBits | uint32(slot+1)
+	pos, _, _ := t.find(k)
+	t.index[pos] = uint32(t.keys.hash(k))<<t.slotBits | uint32(slot+1)
 }
 
 // growIndex doubles the size of the hash index. It rehashes all used slots except the last, so it must be called after
@@ -192,7 +193,7 @@ func (t *sourceTable) setRecord(slot int, k sourceKey, r sourceRecord) {
 
 // removeFromIndex deletes a key from the index, and shifts later entries of the probe sequence back to close the gap.
 func (t *sourceTable) removeFromIndex(k sourceKey) {
-	gap, _, ok := t.find(k, t.keys.hash(k))
+	gap, _, ok := t.find(k)
 	if !ok {
 		return
 	}
@@ -222,8 +223,8 @@ func (t *sourceTable) removeFromIndex(k sourceKey) {
 
 // getOrCreate returns the slot and record of a source, marks the source as recently used, and reports whether it is
 // new.
-func (t *sourceTable) getOrCreate(k sourceKey, h uint64, at uint32) (slot int, r *sourceRecord, isNew bool) {
-	_, slot, found := t.find(k, h)
+func (t *sourceTable) getOrCreate(k sourceKey, at uint32) (slot int, r *sourceRecord, isNew bool) {
+	slot, found := t.lookup(k)
 	if !found {
 		slot = t.insert(k, at)
 	}
@@ -236,14 +237,12 @@ func (t *sourceTable) getOrCreate(k sourceKey, h uint64, at uint32) (slot int, r
 
 // countUnscoredEvent counts an event that carries no points, such as a lost connection, in the offence history of its
 // source. It does nothing if the source has no history. The counts help operators understand a verdict.
-func (t *sourceTable) countUnscoredEvent(k sourceKey, h uint64, e *maillog.Event) {
+func (t *sourceTable) countUnscoredEvent(k sourceKey, e *maillog.Event) {
 	if !e.Kind.Has(maillog.Counted) {
 		return
 	}
-	if _, slot, ok := t.find(k, h); ok {
-		if hist := t.history(t.recordAt(slot)); hist != nil {
-			hist.addEvents(e.Kind, eventCount(e))
-			t.dirty.add(slot)
-		}
+	if slot, _, hist := t.get(k); hist != nil {
+		hist.addEvents(e.Kind, eventCount(e))
+		t.dirty.add(slot)
 	}
 }

@@ -33,16 +33,14 @@ func (s *Scorer) ObserveStall(stall Stall, now time.Time) (v Verdict, ok bool) {
 
 	t := s.clock.timingAt(now)
 	src := s.startOffence(stall.Source, t)
-	before := src.highestScore()
 	s.rules.applyRule(src.sourceRecord, src.history, rule, 1, 1)
 
 	// Only clients without a server name count against their network. The servers of one provider, or the users of
 	// one mobile network, may all be slow for the same reason.
 	if rule == rules.StalledNoName {
-		ok = s.evaluateIncrease(src, before, rules.CategoryProtocol, t, &v)
-	} else {
-		ok = s.evaluate(src, rules.CategoryProtocol, t, &v)
+		return s.evaluateIncrease(src, rules.CategoryProtocol, t)
 	}
+	ok = s.evaluate(src, rules.CategoryProtocol, t, &v)
 	return v, ok
 }
 

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
 )
 
@@ -138,7 +139,7 @@ func (sm *Summary) Breakdown() Breakdown {
 		isTruncated: sm.Truncated,
 	}
 	for _, r := range sm.Rules {
-		item := BreakdownItem{Rule: r.Rule.String(), Times: uint32(r.Times), Points: float64(r.Points)}
+		item := control.Rule{Rule: r.Rule.String(), Times: uint32(r.Times), Points: float64(r.Points)}
 		b.Rules = append(b.Rules, item)
 	}
 	return b
