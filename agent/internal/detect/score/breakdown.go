@@ -13,7 +13,11 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file itemizes scores by rule for display to operators.
+// This file itemizes scores by rule for display to operators. A source has one score for each category of abuse, to
+// which rules add points: positive ones for offences, and negative ones (credit) for accepted mail and logins.
+//
+// The scorer stores only the current scores and how often each rule has applied. The points of a rule are therefore
+// recomputed from its count, and whatever is missing from the current score is attributed to decay.
 
 // A Breakdown itemizes the score of one category. Points is the sum of Initial, the points of all Rules, and Decayed.
 type Breakdown struct {
@@ -135,7 +139,8 @@ func (s *scoreSnapshot) highestCategory(last rules.Category) (best rules.Categor
 // peerPointsFor returns the points that cluster peers add to category c. Peer points are added only to the source's
 // highest-scoring category, not counting brute force.
 func (s *scoreSnapshot) peerPointsFor(c rules.Category) float32 {
-	if c == s.highestCategory(rules.CategoryProtocol) && s.localPoints(c) > 0 {
+	const lastSharedCategory = rules.CategoryProtocol
+	if c == s.highestCategory(lastSharedCategory) && s.localPoints(c) > 0 {
 		return s.peerPoints
 	}
 	return 0
@@ -158,6 +163,7 @@ func (e *Evidence) Breakdowns() (all []Breakdown) {
 	return all
 }
 
+// breakdown itemizes the score of category c.
 func (s *scoreSnapshot) breakdown(c rules.Category) Breakdown {
 	sum := Breakdown{
 		Category: c.String(),
@@ -165,18 +171,18 @@ func (s *scoreSnapshot) breakdown(c rules.Category) Breakdown {
 		Initial:  math.Round(float64(s.initialPoints(c))),
 	}
 
-	left := sum.Points - sum.Initial
+	unexplained := sum.Points - sum.Initial
 	for rule := range rules.Count {
 		points, times := s.rulePoints(rule, c)
 		isListedAnyway := times > 0 && s.listsWithoutPoints(rule, c)
 		if points != 0 || isListedAnyway {
 			item := control.Rule{Rule: rule.String(), Times: uint32(times), Points: roundToTenths(float64(points))}
 			sum.Rules = append(sum.Rules, item)
-			left -= item.Points
+			unexplained -= item.Points
 		}
 	}
 
-	sum.Decayed = roundToTenths(left)
+	sum.Decayed = roundToTenths(unexplained)
 	return sum
 }
 
@@ -200,12 +206,17 @@ func (s *scoreSnapshot) categoryOfRepeats() rules.Category {
 	return highest
 }
 
-// roundToTenths never returns negative zero.
+// roundToTenths rounds to one decimal place. It goes through an integer, so that it never returns negative zero.
 func roundToTenths(points float64) float64 { return float64(int64(math.Round(10*points))) / 10 }
+
+// hasOnlyComplaints reports whether complaints alone determine the score of category c.
+func (s *scoreSnapshot) hasOnlyComplaints(c rules.Category) bool {
+	return c == rules.CategorySpam && s.ignoredCredit != 0
+}
 
 // initialPoints returns the score of a category before the first offence on record.
 func (s *scoreSnapshot) initialPoints(c rules.Category) float32 {
-	if c == rules.CategorySpam && s.ignoredCredit != 0 {
+	if s.hasOnlyComplaints(c) {
 		return 0
 	}
 	return s.history.initialScores[c]
@@ -220,11 +231,12 @@ func (s *scoreSnapshot) rulePoints(rule rules.Rule, c rules.Category) (points fl
 	switch {
 	case rule == rules.Complaint && c == rules.CategorySpam:
 		return s.complaintPoints, int(s.reporterCount)
-	case c == rules.CategorySpam && s.ignoredCredit != 0:
+	case s.hasOnlyComplaints(c):
 		return 0, 0
 	case rule == rules.PeerScore:
 		return s.peerPointsFor(c), 0
 	case rule == rules.DNSBLListed && c == rules.CategorySpam && times > 0:
+		// The rule covers both the MTA's confirmed rejections and the listings that the agent has found.
 		return points + s.dnsblPoints, int(s.history.eventCounts[maillog.DNSBLReject])
 	case rule == rules.DNSBLListed && c == rules.CategorySpam:
 		return s.dnsblPoints, 0

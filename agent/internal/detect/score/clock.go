@@ -14,7 +14,8 @@ const (
 )
 
 // A clock converts readings of the system clock to the trusted time, by which the scorer dates and ages its records.
-// Verdicts and their evidence use the system clock, because the block table does.
+// Normally, the two are the same. They differ after the system clock has jumped, so that a wrong date does not expire
+// all scores. Verdicts and their evidence use the system clock, because the block table does.
 type clock struct {
 	trustedNow func(now time.Time) time.Time // nil if the system clock is always trusted
 
@@ -37,8 +38,9 @@ func (c *clock) seconds(now time.Time) uint32 {
 
 // A timing holds when an event occurred and when it is scored.
 type timing struct {
-	at, now   uint32    // by the trusted time
-	systemNow time.Time // now, by the system clock
+	at        uint32    // when the event occurred, by the trusted time
+	now       uint32    // when it is scored, by the trusted time
+	systemNow time.Time // when it is scored, by the system clock
 }
 
 // timingAt returns the timing of an event that occurs and is scored when the system clock shows now.

@@ -8,7 +8,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
 )
 
-// This file scores spam complaints from local users about the mail of a source.
+// This file scores spam complaints from local users about the mail of a source (an IPv4 address or an IPv6 network).
+// By default, each complaint adds 5 points to the source's spam score, and a score of 100 leads to a block.
 //
 // Complaint points are stored separately from the category scores. Users read their mail hours after it arrives, so
 // complaints count for a full day.
@@ -22,8 +23,8 @@ import (
 type complaintRecord struct {
 	reporterCount uint32
 	weight        float32 // multiplier for the points of the complaint rule
-	trusted       bool
-	updatedAt     uint32 // time of the last complaint
+	trusted       bool    // complaints alone cannot block the source
+	updatedAt     uint32  // time of the last complaint
 }
 
 const (
@@ -114,7 +115,8 @@ func (s *Scorer) untrustedComplaintPoints(k sourceKey, r *sourceRecord) float64 
 	return 0
 }
 
-// blockCause returns the cause to record for a block in category c.
+// blockCause returns the cause to record for a block in category c. That is block.Complaint if complaints make up at
+// least half of a spam score, and otherwise the cause of the rule with the most points.
 func (s *Scorer) blockCause(k sourceKey, r *sourceRecord, hist *offenceHistory, c rules.Category) block.Cause {
 	_, points := s.complaintsAbout(k, r.updatedAt)
 	complaintsDominate := points > 0 && points >= r.categoryPoints(rules.CategorySpam)

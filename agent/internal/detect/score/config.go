@@ -60,10 +60,15 @@ func NewConfig(s config.Scoring, seed uint64) Config {
 	}
 }
 
+const (
+	minIPv6Prefix = 16
+	sourceLimit   = 1 << 24 // highest value of Config.MaxSources
+)
+
 // setDefaults replaces missing and invalid values with their defaults.
 func (cfg *Config) setDefaults() {
 	defaults := DefaultConfig()
-	if !(cfg.Threshold > 0) {
+	if !(cfg.Threshold > 0) { // also true for NaN
 		cfg.Threshold = defaults.Threshold
 	}
 	if cfg.HalfLife < time.Second {
@@ -80,12 +85,12 @@ func (cfg *Config) setDefaults() {
 	if cfg.IPv6Prefix == 0 {
 		cfg.IPv6Prefix = defaults.IPv6Prefix
 	}
-	cfg.IPv6Prefix = min(max(cfg.IPv6Prefix, 16), 128)
+	cfg.IPv6Prefix = min(max(cfg.IPv6Prefix, minIPv6Prefix), 128)
 
 	if cfg.MaxSources <= 0 {
 		cfg.MaxSources = defaults.MaxSources
 	}
-	cfg.MaxSources = min(cfg.MaxSources, 1<<24)
+	cfg.MaxSources = min(cfg.MaxSources, sourceLimit)
 
 	for kind, weight := range cfg.Weights {
 		if !(weight > 0) || weight > maxScore {
@@ -94,8 +99,8 @@ func (cfg *Config) setDefaults() {
 	}
 }
 
-// blockEnd returns the end of a block in whole seconds, given the duration d of the first block and the number of
-// earlier blocks.
+// blockEnd returns the end of a block in whole seconds. A first block lasts d, and each earlier block doubles that, up
+// to MaxBlockDuration.
 func (cfg *Config) blockEnd(start time.Time, d time.Duration, priorBlocks uint8) time.Time {
 	for ; priorBlocks > 0 && d < cfg.MaxBlockDuration; priorBlocks-- {
 		d *= 2

@@ -17,6 +17,10 @@ const (
 )
 
 // correspondentTracker tracks the remote hosts to which local users send mail.
+//
+// It keeps no record for a host, only facts in a set whose members expire after two to four weeks. Suppose that Alice
+// writes to a host on Monday. That adds the facts "Alice", "Monday" and "one user". If Bob writes on the same day, or
+// Alice on the next, nothing is added. If Bob writes on Tuesday, that adds "Bob", "Tuesday" and "two users".
 type correspondentTracker struct {
 	// progress records which users have sent mail to each remote host, and on which days. Its keys come from
 	// progressKey.
@@ -25,11 +29,11 @@ type correspondentTracker struct {
 	lastInbound recent.Map[uint32, uint32]
 }
 
-// progressKey returns the key that records one fact about outbound mail to a host. The value argument
-// identifies the fact: who sent mail (a user's hash), on which day (dayKeyOffset plus the day), or how many distinct
-// users have sent mail so far (countKeyOffset plus that number).
-func progressKey(host uint64, value uint64) recentKey {
-	h := (host ^ value*0x9e3779b97f4a7c15) * 0xd6e8feb86659fd93
+// progressKey returns the key that records one fact about outbound mail to a host. The fact is who sent mail (a user's
+// hash), on which day (dayKeyOffset plus the day), or how many distinct users have sent mail so far (countKeyOffset
+// plus that number).
+func progressKey(host, fact uint64) recentKey {
+	h := (host ^ fact*0x9e3779b97f4a7c15) * 0xd6e8feb86659fd93 // the odd factors only mix the bits
 	return recentKey{hash: uint32(h >> 32), extra: uint16(h >> 16)}
 }
 
@@ -42,7 +46,7 @@ const (
 
 // recordInbound records that mail was received from a domain.
 func (c *correspondentTracker) recordInbound(domain, at uint32) {
-	if domain != 0 {
+	if domain != noName {
 		c.lastInbound.Put(domain, at, maxInboundDomains)
 	}
 }
@@ -50,7 +54,7 @@ func (c *correspondentTracker) recordInbound(domain, at uint32) {
 // recordOutbound records that a local user sent mail to a domain through the given MX host.
 func (c *correspondentTracker) recordOutbound(host uint64, user, domain, at uint32) {
 	if last, ok := c.lastInbound.Get(domain); ok && at-last < replyWindowSeconds {
-		return
+		return // the message is a reply
 	}
 
 	if c.contains(host, at) {
@@ -60,6 +64,7 @@ func (c *correspondentTracker) recordOutbound(host uint64, user, domain, at uint
 		return
 	}
 
+	// The message counts only if both its user and its day are new for the host.
 	byUser := progressKey(host, uint64(user))
 	onDay := progressKey(host, dayKeyOffset+uint64(at/secondsPerDay))
 	if c.progress.has(byUser, at) || c.progress.has(onDay, at) {
@@ -68,6 +73,7 @@ func (c *correspondentTracker) recordOutbound(host uint64, user, domain, at uint
 	c.progress.add(byUser, at)
 	c.progress.add(onDay, at)
 
+	// Record the next higher number of users.
 	users := uint64(1)
 	for users < minCorrespondentUsers && c.progress.has(progressKey(host, countKeyOffset+users), at) {
 		users++
@@ -88,12 +94,12 @@ func (c *correspondentTracker) contains(host uint64, at uint32) bool {
 
 // observeOutbound records a delivery to the remote host k, and reports whether the message is from a local user: one
 // who has authenticated, or who receives mail on this host. It ignores other messages.
-func (s *siteProfile) observeOutbound(k sourceKey, e *maillog.Event, at uint32) (isFromLocalUser bool) {
+func (site *siteProfile) observeOutbound(k sourceKey, e *maillog.Event, at uint32) (isFromLocalUser bool) {
 	sender := nameKey(e.User)
-	isFromLocalUser = sender.hash != 0 && (e.Submission || s.recipients.has(sender, at))
+	isFromLocalUser = sender.hash != noName && (e.Submission || site.recipients.has(sender, at))
 	if isFromLocalUser {
 		domain := domainKey(e.OrigRecipient)
-		s.correspondents.recordOutbound(s.keys.hash(k), sender.hash, domain.hash, at)
+		site.correspondents.recordOutbound(site.keys.hash(k), sender.hash, domain.hash, at)
 	}
 	return isFromLocalUser
 }

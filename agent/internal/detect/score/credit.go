@@ -7,7 +7,18 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file gives credit for accepted mail, delivered recipients and successful logins.
+// This file gives credit for accepted mail, delivered recipients and successful logins. Credit is a negative score,
+// which the offences of a source (an IPv4 address or an IPv6 network) must use up before it can be blocked.
+//
+// Mail earns credit against dictionary attacks only for different recipients, or an attacker could earn it by writing
+// to its own mailbox. The MTA logs the recipient later than the message, so the credit is given in advance and then
+// corrected. With the default points, the dictionary score changes as follows:
+//
+//	message accepted                -24
+//	delivered to alice@example.org    0  (the credit was given in advance)
+//	delivered to bob@example.org    -24  (a further new recipient)
+//	message accepted                -24
+//	delivered to alice@example.org  +24  (a repeated recipient cancels the advance)
 
 // observeCredit records an event that lowers the score of its source. It returns the value for
 // Observation.IsFirstOfDay. Mail submitted by authenticated users earns no credit, and its recipients are not treated
@@ -113,9 +124,9 @@ func (rs *ruleSet) creditMail(r *sourceRecord, hist *offenceHistory, count int, 
 	r.clearFloor(rules.CategoryProtocol)
 
 	n := float64(count)
-	full := min(n, max(0, maxAdvanceCredits-float64(r.mailAwaitingRecipient)))
-	rs.applyRule(r, hist, rules.MessageAccepted, full, decayFactor)
-	rs.applyRule(r, hist, rules.AcceptedAwaitingRecipient, n-full, decayFactor)
+	withFullCredit := min(n, max(0, maxAdvanceCredits-float64(r.mailAwaitingRecipient)))
+	rs.applyRule(r, hist, rules.MessageAccepted, withFullCredit, decayFactor)
+	rs.applyRule(r, hist, rules.AcceptedAwaitingRecipient, n-withFullCredit, decayFactor)
 	addCapped(&r.mailAwaitingRecipient, count)
 }
 
@@ -126,6 +137,7 @@ func (rs *ruleSet) forgiveViolations(r *sourceRecord, hist *offenceHistory) {
 		return
 	}
 
+	// Sum up the forgivable points that earlier messages have not cancelled yet.
 	forgivable := -float32(hist.ruleCounts[rules.ViolationForgiven])
 	for rule, n := range hist.ruleCounts {
 		if rs.defs[rule].IsForgivable {
@@ -144,18 +156,19 @@ func (rs *ruleSet) forgiveViolations(r *sourceRecord, hist *offenceHistory) {
 // of the credit that was given for the message.
 func (rs *ruleSet) creditRecipient(r *sourceRecord, hist *offenceHistory, e *maillog.Event, decayFactor float64) {
 	isNew := r.addRecipient(e)
-	lackedAdvance := r.mailAwaitingRecipient > maxAdvanceCredits
+	isAwaited := r.mailAwaitingRecipient > 0 // otherwise, this is a further recipient of an earlier message
+	hadReducedAdvance := r.mailAwaitingRecipient > maxAdvanceCredits
 	repeatRule := rules.SameRecipient
 	if r.recipients.Len() >= minRegularRecipientBits {
 		repeatRule = rules.RegularRecipient
 	}
 
 	switch {
-	case isNew && (lackedAdvance || r.mailAwaitingRecipient == 0):
+	case isNew && (hadReducedAdvance || !isAwaited):
 		rs.applyRule(r, hist, rules.NewRecipient, 1, decayFactor)
-	case isNew || r.mailAwaitingRecipient == 0:
+	case isNew || !isAwaited:
 		// The credit was given in advance, or there is none to cancel.
-	case lackedAdvance:
+	case hadReducedAdvance:
 		rs.applyRule(r, hist, rules.RecipientLoggedLate, 1, decayFactor)
 	default:
 		rs.applyRule(r, hist, repeatRule, 1, decayFactor)
@@ -167,10 +180,10 @@ func (rs *ruleSet) creditRecipient(r *sourceRecord, hist *offenceHistory, e *mai
 // revokeCredit cancels the credit for one accepted message.
 func (rs *ruleSet) revokeCredit(r *sourceRecord, hist *offenceHistory) {
 	switch {
-	case r.mailAwaitingRecipient > maxAdvanceCredits:
+	case r.mailAwaitingRecipient > maxAdvanceCredits: // the message had reduced credit
 		rs.applyRule(r, hist, rules.RecipientLoggedLate, 1, 1)
 		fallthrough
-	case r.mailAwaitingRecipient == 0:
+	case r.mailAwaitingRecipient == 0: // only the spam credit is left to cancel
 		r.addPoints(rules.CategorySpam, -float64(rs.defs[rules.MessageAccepted].Points[rules.CategorySpam]))
 	default:
 		rs.applyRule(r, hist, rules.CreditRevoked, 1, 1)

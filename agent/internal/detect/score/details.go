@@ -7,10 +7,13 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
-// The details of a source are what release 0.4.0 does not store. That release rejects a source record with extra bytes
-// and any unknown key in the current format, but ignores unknown keys among the legacy records. The details are
-// therefore a legacy record. Its key is 0xff, 'd' and the key of the source. Its value is little endian (sizes in
-// bytes):
+// This file stores the details of a source: its numbers of messages and logins, and the names for which it was
+// rejected. They are not part of the source's main record (see persist.go), so that release 0.4.0 can still read the
+// state file after a downgrade. That release rejects a main record with extra bytes and any unknown key beside it, but
+// it ignores unknown keys among the legacy records, which is the part of the state file that release 0.1.0 used.
+//
+// The details are therefore a legacy record. Its key is 0xff, 'd' and the key of the source. Its value is little endian
+// (sizes in bytes):
 //
 //	version (1), updatedAt of the source (4), messageCount (4), loginCount (2)
 //
@@ -19,27 +22,32 @@ import (
 //	loginNames (2), flags (1), lastAddress (8), overflowedAt (4), replacedAt (4), earlierNames (8),
 //	and for each tried name: hash (4), triedAt (4), recipient (2), kind (1), runLen (1), flags (1)
 const (
-	detailsKeyTag            = 'd'
-	detailsVersion           = 1
-	storedCountsSize         = 11
-	storedHistoryDetailsSize = 27
-	storedNameSize           = 13
+	detailsKeyTag  = 'd'
+	detailsVersion = 1
+
+	storedCountsSize         = 1 + 4 + 4 + 2         // the part that every value has
+	storedHistoryDetailsSize = 2 + 1 + 8 + 4 + 4 + 8 // the part for an offenceHistory, without its names
+	storedNameSize           = 4 + 4 + 2 + 1 + 1 + 1
 	maxDetailsSize           = storedCountsSize + storedHistoryDetailsSize + maxTriedNames*storedNameSize
 )
 
 var detailsKeyPrefix = []byte{auxKeyPrefix, detailsKeyTag}
 
-func packFlags(first, second bool) (flags byte) {
-	if first {
-		flags |= 1
-	}
-	if second {
-		flags |= 2
-	}
-	return flags
-}
+// These are the stored flags of a history and of a tried name.
+const (
+	storedFlagHasAddress = 1 << 0
 
-func unpackFlags(flags byte) (first, second bool) { return flags&1 != 0, flags&2 != 0 }
+	storedFlagPenalized = 1 << 0
+	storedFlagCounted   = 1 << 1
+)
+
+// flagIf returns flag if isSet is true, and otherwise 0.
+func flagIf(isSet bool, flag byte) byte {
+	if isSet {
+		return flag
+	}
+	return 0
+}
 
 // appendDetailsKey appends the state file key of a source's details to b.
 func (c keyCodec) appendDetailsKey(b []byte, k sourceKey) []byte {
@@ -64,7 +72,7 @@ func appendDetails(b []byte, r *sourceRecord, hist *offenceHistory) []byte {
 	}
 
 	b = le.AppendUint16(b, hist.loginNames)
-	b = append(b, packFlags(hist.hasAddress, false))
+	b = append(b, flagIf(hist.hasAddress, storedFlagHasAddress))
 	b = le.AppendUint64(b, hist.lastAddress)
 	b = le.AppendUint32(b, hist.names.overflowedAt)
 	b = le.AppendUint32(b, hist.names.replacedAt)
@@ -74,7 +82,8 @@ func appendDetails(b []byte, r *sourceRecord, hist *offenceHistory) []byte {
 		b = le.AppendUint32(b, n.hash)
 		b = le.AppendUint32(b, n.triedAt)
 		b = le.AppendUint16(b, n.recipient)
-		b = append(b, byte(n.kind), n.runLen, packFlags(n.penalized, n.counted))
+		flags := flagIf(n.penalized, storedFlagPenalized) | flagIf(n.counted, storedFlagCounted)
+		b = append(b, byte(n.kind), n.runLen, flags)
 	}
 	return b
 }
@@ -99,18 +108,22 @@ func (s *Scorer) LoadDetails(key, val []byte) error {
 	r := table.recordAt(slot)
 	r.hasStoredDetails = true
 	if !isValidDetails(val) {
-		table.dirty.add(slot)
+		table.dirty.add(slot) // the next save replaces the details
 		return invalidRecordf("malformed details")
 	}
 
 	le := binary.LittleEndian
+	updatedAt := le.Uint32(val[1:])
 	messages := le.Uint32(val[5:])
 	logins := le.Uint16(val[9:])
 
 	hist := table.history(r)
 	historyDetails := val[storedCountsSize:]
-	isCurrent := le.Uint32(val[1:]) == r.updatedAt && (hist != nil) == (len(historyDetails) > 0)
-	if !isCurrent { // an earlier release has changed the source
+
+	// An earlier release updates the main record, but not the details. If the two no longer match, the stored names
+	// are outdated, and the stored counts are only lower bounds.
+	isCurrent := updatedAt == r.updatedAt && (hist != nil) == (len(historyDetails) > 0)
+	if !isCurrent {
 		r.messageCount = max(r.messageCount, messages)
 		r.loginCount = max(r.loginCount, logins)
 		table.dirty.add(slot)
@@ -125,6 +138,7 @@ func (s *Scorer) LoadDetails(key, val []byte) error {
 	return nil
 }
 
+// isValidDetails reports whether val has the version and one of the sizes that appendDetails writes.
 func isValidDetails(val []byte) bool {
 	if len(val) == 0 || len(val) > maxDetailsSize || val[0] != detailsVersion {
 		return false
@@ -135,10 +149,11 @@ func isValidDetails(val []byte) bool {
 	return len(val) == storedCountsSize || hasWholeNames
 }
 
+// parseDetails restores the part of the details that belongs to the history. isValidDetails must have checked them.
 func (h *offenceHistory) parseDetails(b []byte) {
 	le := binary.LittleEndian
 	h.loginNames = le.Uint16(b)
-	h.hasAddress, _ = unpackFlags(b[2])
+	h.hasAddress = b[2]&storedFlagHasAddress != 0
 	h.lastAddress = le.Uint64(b[3:])
 	h.names = nameList{
 		overflowedAt: le.Uint32(b[11:]),
@@ -147,15 +162,15 @@ func (h *offenceHistory) parseDetails(b []byte) {
 	}
 
 	for b = b[storedHistoryDetailsSize:]; len(b) > 0; b = b[storedNameSize:] {
-		name := triedName{
+		h.names.names[h.names.len] = triedName{
 			hash:      le.Uint32(b),
 			triedAt:   le.Uint32(b[4:]),
 			recipient: le.Uint16(b[8:]),
 			kind:      nameKind(b[10]),
 			runLen:    b[11],
+			penalized: b[12]&storedFlagPenalized != 0,
+			counted:   b[12]&storedFlagCounted != 0,
 		}
-		name.penalized, name.counted = unpackFlags(b[12])
-		h.names.names[h.names.len] = name
 		h.names.len++
 	}
 }

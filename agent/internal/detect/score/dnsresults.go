@@ -8,7 +8,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file scores the results of the agent's own DNS queries: DNSBL listings and PTR records.
+// This file scores the results of the agent's own DNS queries: DNSBL listings and PTR records. Each method changes the
+// score of a source (the IPv4 address or IPv6 network of the client), and returns a verdict and true if the source or
+// its network has then reached the block threshold. Points that are zero, negative or NaN change nothing.
 
 // ObserveListing records the DNSBL results for a source. The points argument is the sum over all DNSBLs that list the
 // source, and lists holds their names. ObserveListing returns a verdict if the source has reached the block threshold,

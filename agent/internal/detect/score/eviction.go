@@ -6,14 +6,16 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
-// This file selects the source that a full sourceTable evicts.
+// This file selects the source (an IPv4 address or an IPv6 network) that a full sourceTable evicts. It uses the clock
+// algorithm: a hand circles over the slots, and evicts the first source that was not used since the hand last passed.
 //
 // A source with accepted mail or a login is protected. Only unprotected sources are evicted, so offenders cannot
 // displace the history of a legitimate client, however many there are.
 //
 // An attacker can earn protection too, with one message from each of many addresses. Protected sources may therefore
 // take only three quarters of the table, and the rest stays available for offenders. Above that limit, some sources
-// lose their protection: first those in crowded networks, and among them those with the least credit.
+// lose their protection: first those in crowded networks, which have over a 64th of the protected sources, and among
+// them those with the least credit for mail and logins.
 
 // These constants are the values of the useMask bits in sourceRecord.flags.
 const (
@@ -24,6 +26,7 @@ const (
 
 func (r *sourceRecord) use() uint8 { return r.flags & useMask }
 
+// setUse changes the use of a record, and keeps t.protected up to date.
 func (t *sourceTable) setUse(r *sourceRecord, use uint8) {
 	if r.use() == useProtected {
 		t.protected--
@@ -45,7 +48,8 @@ func (t *sourceTable) touch(r *sourceRecord) {
 // slot.
 func (t *sourceTable) evict(now uint32) int {
 	if t.protected > t.capacity*3/4 {
-		t.unprotect(t.protected-t.capacity*5/8, now) // more than necessary, because it scans the whole table
+		// unprotect scans the whole table, so go well below the limit, to five eighths.
+		t.unprotect(t.protected-t.capacity*5/8, now)
 	}
 
 	for {
@@ -76,12 +80,14 @@ func (r *sourceRecord) creditRank(now uint32) int {
 		credit -= min(0, float64(points))
 	}
 
+	// The stored credit is that of the last update, and has halved this many times since.
 	halvings := float64(now-min(now, r.updatedAt)) / creditHalfLife.Seconds()
 	rank := 4 * (math.Log2(1+credit) - halvings)
 	return int(min(max(rank, 0), creditRanks-1))
 }
 
-// unprotect takes the protection from the n protected sources with the lowest rank.
+// unprotect takes the protection from the n protected sources with the lowest rank. There are few different ranks, so
+// it counts the sources of each instead of sorting them.
 func (t *sourceTable) unprotect(n int, now uint32) {
 	slots := make([]int32, 0, t.protected)
 	var networks sketch.NetworkCounter
@@ -104,7 +110,7 @@ func (t *sourceTable) unprotect(n int, now uint32) {
 		perRank[ranks[i]]++
 	}
 
-	// Reduce perRank to the numbers of sources that lose their protection.
+	// Turn perRank into the number of sources of each rank that lose their protection, starting at the lowest rank.
 	for rank, count := range perRank {
 		perRank[rank] = min(count, n)
 		n -= perRank[rank]

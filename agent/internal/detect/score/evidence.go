@@ -14,7 +14,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// Evidence holds the observations that explain a verdict.
+// Evidence holds the observations that explain a verdict, or the current score of a source. It is what an operator
+// sees in `mxshieldctl why`. Describe puts its counts into words, and Breakdowns itemizes the points.
 type Evidence struct {
 	Score     float64 `json:"score"` // points in the highest-scoring category
 	Threshold float64 `json:"threshold"`
@@ -41,7 +42,7 @@ type Evidence struct {
 	// is set if a failed login to that account was the only reason for the verdict.
 	BruteForceSources int `json:"guessed_from,omitempty"`
 
-	snapshot scoreSnapshot
+	snapshot scoreSnapshot // scores and rule counts, for Breakdowns and Summary
 }
 
 // Counts holds the number of events of each kind; 65535 means that many or more. It is encoded in JSON as an object
@@ -205,7 +206,7 @@ func (s *Scorer) Credit(a netip.Addr, now time.Time) Credit {
 	return Credit{Messages: r.acceptedMessages(), HasUsers: s.site.hasUsers(k, &r)}
 }
 
-// fillEvidence sets e to the evidence for the scores in r.
+// fillEvidence sets e to the evidence for the scores in r. hist is nil if the source has no offence history.
 func (s *Scorer) fillEvidence(k sourceKey, r *sourceRecord, hist *offenceHistory, e *Evidence) {
 	_, score := s.decidingScore(k, r, r.highestCategory())
 	*e = Evidence{
@@ -226,7 +227,7 @@ func (s *Scorer) fillEvidence(k sourceKey, r *sourceRecord, hist *offenceHistory
 		s.clock.toSystemTime(e)
 		e.snapshot.history = hist.offenceCounts
 	} else {
-		e.snapshot.history.initialScores = r.scores
+		e.snapshot.history.initialScores = r.scores // no rule is on record, so all points count as earlier ones
 	}
 
 	if c, points := s.complaintsAbout(k, r.updatedAt); c.reporterCount > 0 {
@@ -235,6 +236,7 @@ func (s *Scorer) fillEvidence(k sourceKey, r *sourceRecord, hist *offenceHistory
 	}
 }
 
+// addCounts adds the offences of one source to the evidence, and extends its period to cover them.
 func (e *Evidence) addCounts(counts *offenceCounts) {
 	if first := timeFromUnix(counts.firstOffence); e.First.IsZero() || first.Before(e.First) {
 		e.First = first
@@ -243,8 +245,8 @@ func (e *Evidence) addCounts(counts *offenceCounts) {
 		e.Last = last
 	}
 
-	for k, n := range counts.eventCounts {
-		e.Counts[k] += uint32(n)
+	for kind, n := range counts.eventCounts {
+		e.Counts[kind] += uint32(n)
 	}
 	e.LoginNames += int(counts.loginNames)
 	e.Stalls += counts.stallCount()

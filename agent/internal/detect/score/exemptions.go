@@ -8,20 +8,30 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// This file exempts the sources whose block would affect third parties: the MX hosts of the local domains, major
-// senders, and the shared addresses of sharedaddr.go.
+// This file exempts from blocks the sources (IPv4 addresses or IPv6 networks) whose block would affect third parties:
+//
+//   - The MX hosts of the local domains.
+//   - Major senders, which deliver a large share of all accepted mail. They may be load balancers or filtering
+//     services, which pass on the offences of their clients as well as their mail.
+//   - Shared addresses (see sharedaddr.go). These are relays, which deliver mail for many sender domains, and sources
+//     from which many users log in, such as NAT gateways.
 
 // CheckCollateral returns why blocking p would affect the mail or logins of third parties, or "" if it would not. A
 // source that is exempted for this reason appears in Notices for a day.
 func (s *Scorer) CheckCollateral(p netip.Prefix, scope block.Scope, now time.Time) string {
 	at := s.clock.seconds(now)
-	if p.Bits() < s.keys.sourceBits(p) {
+	if isNetwork := p.Bits() < s.keys.sourceBits(p); isNetwork {
 		return s.site.networkExemptionReason(p, scope, at)
 	}
 
 	k := s.keys.sourceKey(p.Addr())
 	why := s.exemptionReason(k, scope, at)
-	if why != "" && s.site.notices.exemptions.add(k, at) {
+	if why == "" {
+		return ""
+	}
+
+	isNew := s.site.notices.exemptions.add(k, at)
+	if isNew {
 		s.site.notices.enqueue(exemptionNotice(s.keys.prefix(k), at, why))
 	}
 	return why
@@ -50,20 +60,20 @@ func mxHostReason(a netip.Addr) string {
 }
 
 // networkExemptionReason is like Scorer.exemptionReason, for a network. One MX host or shared address in it is enough.
-func (s *siteProfile) networkExemptionReason(network netip.Prefix, scope block.Scope, at uint32) string {
-	for _, a := range s.localMXHosts {
+func (site *siteProfile) networkExemptionReason(network netip.Prefix, scope block.Scope, at uint32) string {
+	for _, a := range site.localMXHosts {
 		if network.Contains(a) {
 			return mxHostReason(a)
 		}
 	}
 
 	const wasBlocked = false // a relay protects its network even if it was blocked itself
-	for shared := range s.sharedAddrs.all {
+	for shared := range site.sharedAddrs.all {
 		if !shared.hasManyUsers() && !shared.isRelay() {
 			continue
 		}
 
-		source := s.keys.prefix(shared.key)
+		source := site.keys.prefix(shared.key)
 		if !network.Overlaps(source) {
 			continue
 		}
@@ -87,6 +97,7 @@ type Exemption struct {
 func (s *Scorer) Exemptions(now time.Time) (list []Exemption) {
 	at := s.clock.seconds(now)
 
+	// A source is listed once, so the exemptions that cover all ports come first.
 	seen := map[sourceKey]bool{}
 	for shared := range s.site.sharedAddrs.all {
 		if shared.isRelay() && !shared.onlyTriesUnknownRecipients(at) {
@@ -156,8 +167,8 @@ const (
 
 // isMajorSender reports whether a source delivers so much of the inbound mail that it must not be blocked. The source
 // must normally also reach several recipients, so that an attacker cannot qualify by sending to its own mailbox.
-func (s *siteProfile) isMajorSender(k sourceKey, at uint32) bool {
-	share := s.volume.shareOf(k, at)
+func (site *siteProfile) isMajorSender(k sourceKey, at uint32) bool {
+	share := site.volume.shareOf(k, at)
 	if !share.isMajorShare() {
 		return false
 	}
@@ -167,7 +178,8 @@ func (s *siteProfile) isMajorSender(k sourceKey, at uint32) bool {
 		return true
 	}
 
-	shared := s.sharedAddrs.get(k)
+	// Without an entry, the number of recipients is unknown, and the source gets the benefit of the doubt.
+	shared := site.sharedAddrs.get(k)
 	return shared == nil || shared.countDistinct(distinctRecipients) >= minMajorSenderRecipients
 }
 
@@ -185,8 +197,8 @@ func (s mailShare) describe() string {
 	if percent := uint64(s.fromSource) * 20 / uint64(s.total) * 5; percent < 100 {
 		share = fmt.Sprintf("%d%% or more", percent)
 	}
-	return "it sent " + share + " of the mail accepted in the last 24 hours " +
-		"and may be a load balancer, NAT gateway or filtering service; " + hiddenClientsHint
+	return fmt.Sprintf("it sent %s of the mail accepted in the last 24 hours "+
+		"and may be a load balancer, NAT gateway or filtering service; %s", share, hiddenClientsHint)
 }
 
 // hiddenClientsHint ends the explanation of an exempt source that may be a proxy.

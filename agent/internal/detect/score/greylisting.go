@@ -5,13 +5,15 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// A new sender earns no credit while its valid recipients are greylisted, but its unknown recipients are rejected at
-// once. A greylisted recipient that is known to exist therefore offsets about as many of them as its credit would. The
-// offset is no credit, so it does not make the sender known.
+// A sender earns credit for each valid recipient, which offsets the points for its unknown ones. Greylisting upsets
+// this: the valid recipients of a new sender are deferred and earn nothing yet, but its unknown ones are rejected at
+// once. A greylisted recipient that is known to exist therefore offsets about as many unknown ones as its credit would.
+// Unlike credit, the offset does not make the sender a known client.
 
+// offsetsPerRecipient is the number of unknown recipients that one greylisted recipient excuses.
 const offsetsPerRecipient = 2
 
-// greylistedSalt separates the greylisted recipients of a source from its rejected names.
+// greylistedSalt keeps the greylisted recipients of a source apart from its rejected names, which are in the same set.
 const greylistedSalt = 0x67726579
 
 // observeGreylisted counts a greylisted recipient if it is known to exist and is new for the source.

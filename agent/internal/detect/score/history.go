@@ -9,9 +9,12 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// An offenceHistory holds what only offenders need. It is the basis of the evidence, and it also affects decisions: it
-// determines which attempts are repeats, the cause and scope of a block, and the protocol violations that can be
-// forgiven. A source can lose its history to other offenders; see historyCache.
+// An offenceHistory records the offences of one source (an IPv4 address or an IPv6 network). The source's sourceRecord
+// has only its scores. The history adds how they came about: how often each rule applied, and which names were tried.
+//
+// It is the basis of the evidence that operators see, and it also affects decisions. It determines which attempts are
+// repeats, the cause and scope of a block, and the protocol violations that can be forgiven. Only offenders have a
+// history, and a source can lose it to other offenders; see historyCache.
 type offenceHistory struct {
 	offenceCounts
 	names nameList
@@ -19,7 +22,7 @@ type offenceHistory struct {
 	lastAddress uint64 // last 64 bits of the IPv6 address that offended last, if hasAddress is set
 	hasAddress  bool
 
-	decayFloor uint8  // the source's higher decay floor before its last offence
+	decayFloor uint8  // sourceRecord.highestFloor before the last offence; it ranks the history for eviction
 	slot       uint32 // position of the source in the sourceTable
 }
 
@@ -66,9 +69,9 @@ func (s *Scorer) recordOffence(slot int, at uint32) *offenceHistory {
 	case hist == nil:
 		hist = s.sources.addHistory(slot, at)
 	case hist.lastOffence+periodGapSeconds >= at: // the period continues
-	case r.highestScore() < minVisiblePoints:
+	case r.highestScore() < minVisiblePoints: // the earlier offences have decayed
 		hist.restart(r, at)
-	default:
+	default: // some points have outlasted the pause
 		hist.dropDecayedRules(r)
 	}
 
@@ -91,6 +94,7 @@ func (h *offenceHistory) restart(r *sourceRecord, at uint32) {
 func (h *offenceHistory) dropDecayedRules(r *sourceRecord) {
 	for rule := range rules.Count {
 		def := &rules.Defaults[rule]
+		// Only penalties have a cause. Forgiven violations are dropped with the penalties that they cancel.
 		if def.Cause == block.NoCause && rule != rules.ViolationForgiven {
 			continue
 		}
@@ -124,14 +128,15 @@ func (h *offenceHistory) addEvents(k maillog.Kind, n int) {
 }
 
 // dominantCause returns the block cause of the rule that contributed the most points to category c. The history does
-// not record DNSBL points, so the caller passes them as listed.
-func (h *offenceHistory) dominantCause(defs *[rules.Count]rules.Def, c rules.Category, listed float32) block.Cause {
-
+// not record DNSBL points, so the caller passes them. h may be nil.
+func (h *offenceHistory) dominantCause(
+	defs *[rules.Count]rules.Def, c rules.Category, dnsblPoints float32,
+) block.Cause {
 	cause := defaultCause[c]
 	maxPoints := float32(0)
-	if c == rules.CategorySpam && listed > 0 {
+	if c == rules.CategorySpam && dnsblPoints > 0 {
 		cause = defs[rules.DNSBLListed].Cause
-		maxPoints = listed
+		maxPoints = dnsblPoints
 	}
 
 	if h == nil {

@@ -1,17 +1,22 @@
 package score
 
-// A historyCache holds the histories of the offenders in a sourceTable. It grows up to its capacity, and only then does
-// a new history replace another.
+// A historyCache holds the offence histories of the sources in a sourceTable. A history is several times larger than a
+// source's record and only offenders need one, so the cache has room for a fraction of the sources.
+//
+// The cache grows up to its capacity. After that, a new history replaces the least needed of a few sampled ones. The
+// source that loses its history keeps its scores.
 type historyCache struct {
 	capacity  int
 	used      int // number of histories that were ever handed out
 	chunks    []*[historiesPerChunk]offenceHistory
-	free      []historyID
-	clockHand int // position at which the next search for a history to replace starts
+	free      []historyID // histories that were handed out and returned
+	clockHand int         // position at which the next search for a history to replace starts
 }
 
-// A historyID is the position of a history in the historyCache, plus one. Zero means none.
+// A historyID is the position of a history in the historyCache, plus one.
 type historyID uint16
+
+const noHistory historyID = 0
 
 const (
 	historiesPerChunk = 64
@@ -21,15 +26,15 @@ const (
 	activeSeconds = secondsPerHour
 )
 
-// get returns the history with the given ID, or nil for zero.
+// get returns the history with the given ID, or nil for noHistory.
 func (c *historyCache) get(id historyID) *offenceHistory {
-	if id == 0 {
+	if id == noHistory {
 		return nil
 	}
 	return &c.chunks[(id-1)/historiesPerChunk][(id-1)%historiesPerChunk]
 }
 
-// allocate returns an unused history, or zero if there is none.
+// allocate returns an unused history, or noHistory if the cache is full.
 func (c *historyCache) allocate() historyID {
 	if last := len(c.free) - 1; last >= 0 {
 		id := c.free[last]
@@ -38,7 +43,7 @@ func (c *historyCache) allocate() historyID {
 	}
 
 	if c.used == c.capacity {
-		return 0
+		return noHistory
 	}
 	if c.used%historiesPerChunk == 0 {
 		c.chunks = append(c.chunks, new([historiesPerChunk]offenceHistory))
@@ -60,7 +65,7 @@ func (c *historyCache) leastNeeded(now uint32) (victim *offenceHistory) {
 }
 
 // evictionPriority ranks a history; higher values are kept longer. Active offenders come first. The others are ranked
-// by the time at which their points will be gone.
+// by the time at which their points will be gone. That is days later if they have a decay floor; see slow_decay.go.
 func (h *offenceHistory) evictionPriority(now uint32) uint64 {
 	const activePriority = 1 << 33 // exceeds any time
 	if !hasAge(h.lastOffence, activeSeconds, now) {
@@ -75,11 +80,12 @@ func (t *sourceTable) history(r *sourceRecord) *offenceHistory { return t.histor
 // addHistory gives the source in a slot, which must have no history, one that starts at the given time.
 func (t *sourceTable) addHistory(slot int, at uint32) *offenceHistory {
 	id := t.histories.allocate()
-	if id == 0 {
-		victim := int(t.histories.leastNeeded(at).slot)
-		t.removeHistory(t.recordAt(victim))
-		if t.recordAt(victim).hasStoredDetails {
-			t.dirty.add(victim) // or the hashes of its names would never expire in the state file
+	if id == noHistory {
+		victimSlot := int(t.histories.leastNeeded(at).slot)
+		victim := t.recordAt(victimSlot)
+		t.removeHistory(victim)
+		if victim.hasStoredDetails {
+			t.dirty.add(victimSlot) // otherwise, the hashes of its names would never expire in the state file
 		}
 		id = t.histories.allocate()
 	}
@@ -95,8 +101,8 @@ func (t *sourceTable) addHistory(slot int, at uint32) *offenceHistory {
 }
 
 func (t *sourceTable) removeHistory(r *sourceRecord) {
-	if r.historyID != 0 {
+	if r.historyID != noHistory {
 		t.histories.free = append(t.histories.free, r.historyID)
-		r.historyID = 0
+		r.historyID = noHistory
 	}
 }

@@ -48,8 +48,9 @@ func (s *Scorer) isBlocked(k sourceKey, a netip.Addr, scope block.Scope, now tim
 	return s.isPrefixBlocked(p, scope, now)
 }
 
-// offenderIn returns the address that a verdict on source k is about: that of its latest offence, because its address a
-// may only have delivered mail. It returns false if neither is known, as when a stands for the prefix.
+// offenderIn returns the address that a verdict on source k is about. The caller has the address a, but that one may
+// only have delivered mail, so the address of the source's latest offence is preferred. If that is not on record, a is
+// returned. The result is then false if a is the first address of the prefix, which stands for the whole source.
 func (s *Scorer) offenderIn(k sourceKey, a netip.Addr, hist *offenceHistory) (netip.Addr, bool) {
 	if !s.keys.isMultiAddress(k) {
 		return a, true
@@ -58,6 +59,7 @@ func (s *Scorer) offenderIn(k sourceKey, a netip.Addr, hist *offenceHistory) (ne
 		return a, a != s.keys.prefix(k).Addr()
 	}
 
+	// Combine the network part of a with the host part of the offender.
 	address := a.As16()
 	binary.BigEndian.PutUint64(address[8:], hist.lastAddress)
 	return netip.AddrFrom16(address), true

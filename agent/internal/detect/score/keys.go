@@ -9,8 +9,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 )
 
-// A sourceKey identifies a source by its masked prefix. For IPv6, hi holds the first 64 bits of the address, and lo
-// holds the rest if Config.IPv6Prefix is longer than 64. For IPv4 and its NAT64 form, hi holds the result of netkey.Of.
+// A sourceKey identifies a source, which is the unit that is scored: an IPv4 address, or an IPv6 network of the length
+// Config.IPv6Prefix. For IPv6, hi holds the first 64 bits of the network, and lo holds the rest if the prefix is longer
+// than 64 bits. For IPv4 and its NAT64 form, hi holds the result of netkey.Of, which is the address with a tag.
 type sourceKey struct{ hi, lo uint64 }
 
 // A keyCodec converts addresses to keys and keys to prefixes.
@@ -25,6 +26,7 @@ func (c keyCodec) sourceKey(a netip.Addr) sourceKey {
 		return sourceKey{hi: netkey.Of(a)}
 	}
 
+	// Clear the bits after the prefix.
 	k := addressKey(a)
 	if c.ipv6Bits <= 64 {
 		return sourceKey{hi: k.hi &^ (math.MaxUint64 >> c.ipv6Bits)}
@@ -44,6 +46,7 @@ func (c keyCodec) isMultiAddress(k sourceKey) bool {
 	return !netkey.Is4(k.hi) && !netkey.IsTranslatedKey(k.hi) && c.ipv6Bits < 128
 }
 
+// prefix returns the addresses of the source with key k, such as 192.0.2.1/32 or 2001:db8::/64.
 func (c keyCodec) prefix(k sourceKey) netip.Prefix {
 	if netkey.Is4(k.hi) || netkey.IsTranslatedKey(k.hi) {
 		a := netkey.Addr(k.hi)
@@ -56,14 +59,14 @@ func (c keyCodec) prefix(k sourceKey) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom16(b), c.ipv6Bits)
 }
 
-// hash mixes a key with the secret seed, using two 128-bit multiplications.
+// hash mixes a key with the secret seed, using two 128-bit multiplications. The constants only spread the bits.
 func (c keyCodec) hash(k sourceKey) uint64 {
 	hi, lo := bits.Mul64(k.hi^c.seed^0x9e6c63d0676a9a99, k.lo^bits.RotateLeft64(c.seed, 29)^0xa0b428db3b1f5c2d)
 	hi, lo = bits.Mul64(hi^lo^c.seed, 0xd1342543de82ef95^k.hi)
 	return hi ^ lo
 }
 
-// bucketIndex maps a hash to an index in [0, n).
+// bucketIndex maps a hash to an index in [0, n). It computes h * n / 2^64, which is faster than h % n.
 func bucketIndex(h uint64, n int) int {
 	hi, _ := bits.Mul64(h, uint64(n))
 	return int(hi)
@@ -97,15 +100,15 @@ func (c keyCodec) parseKey(b []byte) (sourceKey, error) {
 		return sourceKey{}, invalidRecordf("unexpected key length %d", len(b))
 	}
 	addr, _ := netip.AddrFromSlice(b[1:])
-	length := int(b[0])
-	p := netip.PrefixFrom(addr, length)
+	prefixLen := int(b[0])
+	p := netip.PrefixFrom(addr, prefixLen)
 
-	if addr.Is4() && length != addr.BitLen() {
-		return sourceKey{}, invalidRecordf("unexpected IPv4 prefix length /%d", length)
+	if addr.Is4() && prefixLen != addr.BitLen() {
+		return sourceKey{}, invalidRecordf("unexpected IPv4 prefix length /%d", prefixLen)
 	}
-	if length != c.sourceBits(p) {
+	if prefixLen != c.sourceBits(p) {
 		return sourceKey{}, invalidRecordf("IPv6 prefix length is /%d, but /%d is configured",
-			length, c.ipv6Bits)
+			prefixLen, c.ipv6Bits)
 	}
 
 	k := c.sourceKey(p.Addr())

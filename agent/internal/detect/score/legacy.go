@@ -14,6 +14,9 @@ import (
 // This file reads score records in the format of release 0.1.0. Releases up to 0.3.0 wrote this format, but the current
 // one does not. A legacy record is deleted when its source is evicted or saved in the current format.
 //
+// The part of the state file that holds these records also has others that are still written: the mail volume, the
+// shared addresses and the recentSets. Their keys start with auxKeyPrefix and a tag.
+
 // A legacyRecord is the fixed part of a stored source, in little endian. The fields have their names of release 0.1.0.
 // If the source has event counts or names, the record continues as follows (sizes in bytes):
 //
@@ -46,7 +49,8 @@ const (
 	minLegacyNetworkSize = 20
 )
 
-// LoadLegacy restores a record in the format of 0.1.0, which holds a source's credit, offences and number of blocks.
+// LoadLegacy restores a record from the legacy part of the state file. A source's record there holds its credit, its
+// offences and its number of blocks.
 func (s *Scorer) LoadLegacy(key, val []byte) error {
 	if len(key) < 2 || key[0] != auxKeyPrefix {
 		return s.sources.loadLegacy(key, val)
@@ -66,6 +70,7 @@ func (s *Scorer) LoadLegacy(key, val []byte) error {
 	return nil // details are read by LoadDetails, and other record types, such as warnings, are no longer used
 }
 
+// loadLegacy restores one source from a record in the format of release 0.1.0.
 func (t *sourceTable) loadLegacy(key, val []byte) error {
 	k, err := t.parseStoredKey(key, val)
 	if err != nil {

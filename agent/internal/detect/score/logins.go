@@ -5,7 +5,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file scores failed and successful logins.
+// This file scores the failed and successful logins of a source, which is an IPv4 address or an IPv6 network. Failures
+// raise its brute-force score, and successes earn credit, which lowers it. A source is known if it has had accepted
+// mail or logins. Login names are hashes.
 //
 // A failure under a new login name is strong evidence of an attack, because a legitimate device always uses the same
 // name. If the name is repeated or is not logged, an attacker is indistinguishable from a device with an outdated
@@ -15,9 +17,9 @@ import (
 // the number of failed login names that it can offset is bounded, and proportional to the number of users.
 
 // userCount returns the number of distinct users who have logged in from a source in the last three to five days.
-func (s *siteProfile) userCount(k sourceKey, at uint32) int {
-	if c := s.sharedAddrs.get(k); c != nil && c.isCurrent(at) {
-		return c.countDistinct(distinctUsers)
+func (site *siteProfile) userCount(k sourceKey, at uint32) int {
+	if shared := site.sharedAddrs.get(k); shared != nil && shared.isCurrent(at) {
+		return shared.countDistinct(distinctUsers)
 	}
 	return 0
 }
@@ -25,19 +27,21 @@ func (s *siteProfile) userCount(k sourceKey, at uint32) int {
 // hasUsers reports whether a user has recently logged in from a source. It checks two places, because either can lose
 // the information: failed logins use up the login credit, and a source with few users can be evicted from a full table
 // of shared addresses.
-func (s *siteProfile) hasUsers(k sourceKey, r *sourceRecord) bool {
-	return r.loginCredit() > 0 || s.userCount(k, r.updatedAt) > 0
+func (site *siteProfile) hasUsers(k sourceKey, r *sourceRecord) bool {
+	return r.loginCredit() > 0 || site.userCount(k, r.updatedAt) > 0
 }
 
 // IsNewLoginName reports whether a failed login has a name that its source has not tried recently, and that has not
 // logged in from the source's network. It must be called before the event is observed.
 func (s *Scorer) IsNewLoginName(e *maillog.Event) bool {
-	if e.User == 0 || e.PasswordUnchecked {
+	if e.User == noName || e.PasswordUnchecked {
 		return false
 	}
 
 	k := s.keys.sourceKey(e.Source)
 	_, r, hist := s.sources.get(k)
+
+	// Determine the time at which Observe would score the event.
 	now := s.lastEventAt
 	if !e.Time.IsZero() {
 		now = unixSeconds(e.Time)
@@ -47,17 +51,18 @@ func (s *Scorer) IsNewLoginName(e *maillog.Event) bool {
 	}
 
 	if s.site.logins.has(s.site.loginKey(k, e.User), now) {
-		return false
+		return false // the name has logged in from the source's network
 	}
 	if r == nil {
 		return true
 	}
 
+	// The name is either in the source's list of tried names, or it may have been dropped from that list.
 	names := newNameList(r, now)
 	if hist != nil {
 		names = hist.names
 	}
-	if names.index(loginName, uint32(e.User>>32), now) >= 0 {
+	if names.index(loginName, shortHash(e.User), now) != notInList {
 		return false
 	}
 
@@ -66,15 +71,15 @@ func (s *Scorer) IsNewLoginName(e *maillog.Event) bool {
 }
 
 // classifyFailedLogin selects the scoring rule for a failed login, and stores it in o.
-func (s *siteProfile) classifyFailedLogin(o *offence, src offenderState, e *maillog.Event) {
+func (site *siteProfile) classifyFailedLogin(o *offence, src offenderState, e *maillog.Event) {
 	o.rapidRetryRule = rules.RapidLoginRetry
 	switch {
 	case e.PasswordUnchecked:
 		o.classifyAuthNotOffered(src, e)
-	case e.User == 0:
-		s.classifyNamelessFailure(o, src)
+	case e.User == noName:
+		site.classifyNamelessFailure(o, src)
 	default:
-		s.classifyNamedFailure(o, src, e)
+		site.classifyNamedFailure(o, src, e)
 	}
 }
 
@@ -96,36 +101,41 @@ func (o *offence) classifyAuthNotOffered(src offenderState, e *maillog.Event) {
 
 // classifyNamelessFailure selects the scoring rule for a failed login whose name is not logged. Such failures may all
 // be under different names, so a few accepted messages are not enough to treat them as one repeated mistake.
-func (s *siteProfile) classifyNamelessFailure(o *offence, src offenderState) {
+func (site *siteProfile) classifyNamelessFailure(o *offence, src offenderState) {
 	o.rule = rules.FailedLoginNoName
-	if !src.isActiveSender() && !s.hasUsers(src.key, src.sourceRecord) {
+	if !src.isActiveSender() && !site.hasUsers(src.key, src.sourceRecord) {
 		o.rapidRetries = src.countRapidRetries(loginName, o.eventCount, src.secondsSinceOffence)
 		return
 	}
 
-	a := s.recordAttempt(src, ruleName, uint64(rules.FailedLoginNoName)<<32)
+	// All these failures count as one mistake, whose repeats add points only if they are rapid.
+	a := site.recordAttempt(src, ruleName, asName(rules.FailedLoginNoName))
 	o.rapidRetries = a.countGuesses(a.repeats(o.eventCount))
 	o.countOnce(a)
 }
 
 // classifyNamedFailure selects the scoring rule for a failed login whose name is logged.
-func (s *siteProfile) classifyNamedFailure(o *offence, src offenderState, e *maillog.Event) {
-	a := s.recordAttempt(src, loginName, e.User)
+func (site *siteProfile) classifyNamedFailure(o *offence, src offenderState, e *maillog.Event) {
+	// Record the name for the source, and for its widest network.
+	a := site.recordAttempt(src, loginName, e.User)
 	src.history.countLoginName(a)
-	s.recordReject(e.User, uint32(src.hash), src.updatedAt)
+	site.recordReject(e.User, uint32(src.hash), src.updatedAt)
 
-	network := s.keys.parentNets(src.key)[0].hash()
-	o.loginRepeatedInNetwork = s.recordReject(e.User, network, src.updatedAt) || s.rejectedNames.isFull()
+	network := site.keys.parentNets(src.key)[0].hash()
+	hasFailedInNetwork := site.recordReject(e.User, network, src.updatedAt)
+	o.loginRepeatedInNetwork = hasFailedInNetwork || site.rejectedNames.isFull()
 	o.loginNewToNetwork = !o.loginRepeatedInNetwork
 
-	isUserOfNetwork := s.logins.has(s.loginKey(src.key, e.User), src.updatedAt)
-	isKnown := isUserOfNetwork || s.isKnown(src)
+	// A known source may repeat a name faster than an unknown one; see repeats.go.
+	isUserOfNetwork := site.logins.has(site.loginKey(src.key, e.User), src.updatedAt)
+	isKnown := isUserOfNetwork || site.isKnown(src)
 	if isKnown {
 		o.rapidRetries = a.countGuesses(a.repeats(o.eventCount))
 	} else {
 		o.rapidRetries = src.countRapidRetries(loginName, a.repeats(o.eventCount), src.secondsSinceOffence)
 	}
 
+	// A new name gets the full points, and they decay slowly.
 	if !a.isRepeat && !isUserOfNetwork {
 		o.multiplier = 1
 		o.raisesFloor = true
@@ -142,7 +152,7 @@ func (s *siteProfile) classifyNamedFailure(o *offence, src offenderState, e *mai
 
 // countLoginName counts the name of a failed login, unless it has already failed in the current period of offences.
 func (h *offenceHistory) countLoginName(a attempt) {
-	hasLeftList := a.isRepeat && a.position < 0
+	hasLeftList := a.isRepeat && !a.wasInList() // whether it was counted is then unknown
 	isCounted := a.counted || hasLeftList && h.loginNames > 0
 	if !isCounted {
 		addCapped(&h.loginNames, 1)
@@ -150,15 +160,15 @@ func (h *offenceHistory) countLoginName(a attempt) {
 	a.counted = true
 }
 
-// takePenalty reports whether a login name has added points that no successful login has cancelled yet. They then count
-// as cancelled.
+// takePenalty reports whether failures of a login name have added points that no successful login has cancelled yet. It
+// marks these points as cancelled, so it returns true only once. h may be nil.
 func (h *offenceHistory) takePenalty(name uint64, now uint32) bool {
 	if h == nil {
 		return false
 	}
 
-	i := h.names.index(loginName, uint32(name>>32), now)
-	if i < 0 { // the name may have failed before the list was created
+	i := h.names.index(loginName, shortHash(name), now)
+	if i == notInList { // the name may have failed before the list was created
 		wasTried := h.names.earlierNames.Has(name)
 		h.names.earlierNames.Remove(name)
 		return wasTried
@@ -175,16 +185,18 @@ func (h *offenceHistory) takePenalty(name uint64, now uint32) bool {
 func (rs *ruleSet) creditLogin(
 	r *sourceRecord, hist *offenceHistory, e *maillog.Event, dailyUsers int, decayFactor float64,
 ) {
+	// If the name has failed before, its user has only mistyped the password.
 	before := r.scores[rules.CategoryBruteForce]
-	if e.User != 0 && before > 0 && hist.takePenalty(e.User, r.updatedAt) {
+	if e.User != noName && before > 0 && hist.takePenalty(e.User, r.updatedAt) {
 		rs.applyRule(r, hist, rules.MistypedPassword, 1, decayFactor)
 	}
 
-	isNewName := r.addLoginName(e.User) && e.User != 0
-	if isNewName || dailyUsers > 0 {
+	isNewName := r.addLoginName(e.User)
+	if dailyUsers > 0 || (isNewName && e.User != noName) {
 		rs.applyRule(r, hist, rules.LoginSuccess, float64(max(1, dailyUsers)), decayFactor)
 	}
 
+	// The level below which the score does not decay falls with the score; see slow_decay.go.
 	rs.moveFloor(r, rules.CategoryBruteForce, r.scores[rules.CategoryBruteForce]-before)
 	r.clearFloor(rules.CategoryProtocol)
 }

@@ -13,11 +13,13 @@ const (
 	maxSourcesPerHour = 64 // limit on the sources whose messages are counted individually in each hour
 )
 
-// mailVolume counts the accepted messages of the last day by source and hour.
+// mailVolume counts the accepted messages of the last day by source (IPv4 address or IPv6 network) and hour. A source
+// with a large share of them is exempt from blocks; see isMajorSender. Only the large senders matter, so each hour has
+// counters for its top sources alone.
 type mailVolume struct {
 	keys  keyCodec
 	hours [volumeHours]hourlyVolume // ring buffer indexed by hour
-	dirty [volumeHours]bool
+	dirty [volumeHours]bool         // the hours with unsaved changes
 }
 
 type hourlyVolume struct {
@@ -38,31 +40,32 @@ func (m *mailVolume) add(k sourceKey, n uint32, at, now uint32) {
 		return
 	}
 
-	h := &m.hours[hour%volumeHours]
-	if h.hour != hour || h.bySource == nil {
-		if h.hour > hour && h.hour <= (now+maxClockSkew)/secondsPerHour {
+	// Start the hour if its position in the ring buffer is unused or outdated.
+	counts := &m.hours[hour%volumeHours]
+	if counts.hour != hour || counts.bySource == nil {
+		if counts.hour > hour && counts.hour <= (now+maxClockSkew)/secondsPerHour {
 			return // this ring buffer position already holds the counts of a later hour
 		}
-		*h = newHourlyVolume(hour)
+		*counts = newHourlyVolume(hour)
 	}
 
 	m.dirty[hour%volumeHours] = true
-	h.total += n
-	h.bySource.Add(k, float64(n))
+	counts.total += n
+	counts.bySource.Add(k, float64(n))
 }
 
 // removeMessage subtracts one message from the counts of source k for the hour that contains the given time.
 func (m *mailVolume) removeMessage(k sourceKey, at, now uint32) {
 	hour := at / secondsPerHour
-	h := &m.hours[hour%volumeHours]
-	if hour+volumeHours <= now/secondsPerHour || h.hour != hour {
+	counts := &m.hours[hour%volumeHours]
+	if hour+volumeHours <= now/secondsPerHour || counts.hour != hour {
 		return
 	}
-	if !h.bySource.Remove(k, 1) {
+	if !counts.bySource.Remove(k, 1) {
 		return // the message was counted in the previous hour, or its source was evicted
 	}
 
-	h.total--
+	counts.total--
 	m.dirty[hour%volumeHours] = true
 }
 
@@ -72,16 +75,19 @@ type mailShare struct {
 	activeHours       int // number of different hours in which the source delivered mail
 }
 
+// shareOf returns the share of source k in the mail of the last day.
 func (m *mailVolume) shareOf(k sourceKey, now uint32) mailShare {
 	hour := now / secondsPerHour
 	var share mailShare
 	for i := range m.hours {
-		h := &m.hours[i]
-		if h.hour+volumeHours <= hour || h.hour > (now+maxClockSkew)/secondsPerHour {
+		counts := &m.hours[i]
+		isOutdated := counts.hour+volumeHours <= hour
+		isInFuture := counts.hour > (now+maxClockSkew)/secondsPerHour
+		if isOutdated || isInFuture {
 			continue
 		}
-		share.total += h.total
-		if counter := h.bySource.Get(k); counter != nil {
+		share.total += counts.total
+		if counter := counts.bySource.Get(k); counter != nil {
 			share.fromSource += uint32(counter.Weight)
 			share.activeHours++
 		}
@@ -102,11 +108,11 @@ const (
 	maxVolumeSize    = volumeHeaderSize + volumeEntrySize*maxSourcesPerHour
 )
 
-func (m *mailVolume) save(fn saveFunc) {
+func (m *mailVolume) save(put saveFunc) {
 	for i := range m.dirty {
 		if m.dirty[i] {
 			m.dirty[i] = false
-			fn([]byte{auxKeyPrefix, volumeKeyTag, byte(i)}, m.encode(&m.hours[i]))
+			put([]byte{auxKeyPrefix, volumeKeyTag, byte(i)}, m.encode(&m.hours[i]))
 		}
 	}
 }
@@ -129,6 +135,7 @@ func (m *mailVolume) encode(h *hourlyVolume) []byte {
 	return b
 }
 
+// load restores the hour at index i of the ring buffer from the output of encode.
 func (m *mailVolume) load(i byte, b []byte) error {
 	hasValidSize := len(b) >= volumeHeaderSize && len(b) <= maxVolumeSize &&
 		(len(b)-volumeHeaderSize)%volumeEntrySize == 0

@@ -6,8 +6,11 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
-// validRecipientMonitor detects that the MTA is rejecting many recipients that recently received mail, which suggests a
-// local misconfiguration.
+// This file detects two mistakes of the local mail server that make legitimate senders look like offenders, and warns
+// the operator about them. Recipients, domains and senders are hashes, and times are Unix seconds.
+
+// validRecipientMonitor detects that the MTA is rejecting many recipients that recently received mail. That happens
+// when its user database is unavailable, for example.
 type validRecipientMonitor struct {
 	windowIndex      uint32          // number of the current ten-minute window, counted from the Unix epoch
 	recipients       sketch.Hashes64 // recipients rejected in this window although they recently received mail
@@ -30,8 +33,8 @@ const (
 // the rejections start to look like a misconfiguration.
 func (t *noticeTracker) countRejectedRecipient(recipient uint64, gotMail bool, at uint32) {
 	m := &t.validRecipients
-	if period := at / rejectWindowSeconds; period != m.windowIndex {
-		*m = validRecipientMonitor{windowIndex: period, lastDetected: m.lastDetected}
+	if window := at / rejectWindowSeconds; window != m.windowIndex {
+		*m = validRecipientMonitor{windowIndex: window, lastDetected: m.lastDetected}
 	}
 
 	m.rejectCount++
@@ -70,7 +73,7 @@ type strayDomainMonitor struct {
 	domainHash  uint32 // hash of the domain name
 	firstReject uint32
 	lastReject  uint32
-	senders     sketch.Hashes64
+	senders     sketch.Hashes64 // the senders that were denied
 }
 
 const (

@@ -6,10 +6,20 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
-// This file stores what an offender has been rejected for. The rules that use it are in repeats.go.
+// This file stores the names, such as recipients and login names, for which a source (an IPv4 address or an IPv6
+// network) has been rejected. A name adds points only the first time, so the scorer must recognize it when the source
+// tries it again. The rules for that are in repeats.go.
+//
+// The scorer never sees the text of a name. It gets a 64-bit hash from the log parser, and stores the upper half.
 
 // noName is the hash of a name that the log line does not contain.
 const noName = 0
+
+// shortHash returns the half of a name's hash that is stored.
+func shortHash(name uint64) uint32 { return uint32(name >> 32) }
+
+// asName returns a name whose shortHash is the given value.
+func asName[N ~uint8 | ~uint32](value N) uint64 { return uint64(value) << 32 }
 
 // A nameKind tells what a triedName identifies. The values are stored in the state file.
 type nameKind uint8
@@ -33,7 +43,7 @@ func (k nameKind) retention() uint32 {
 
 // A triedName is a name for which a source was rejected.
 type triedName struct {
-	hash      uint32
+	hash      uint32 // result of shortHash
 	triedAt   uint32 // time of the last attempt
 	recipient uint16 // for a domainName, part of the hash of the last recipient
 	kind      nameKind
@@ -59,7 +69,8 @@ type nameList struct {
 	earlierNames sketch.Hashes64
 }
 
-// newNameList returns an empty list for a source that has no history.
+// newNameList returns an empty list for a source that has no offenceHistory. If the source has lost one, the list
+// notes that it is incomplete.
 func newNameList(r *sourceRecord, now uint32) nameList {
 	if r.flags&flagHadHistory != 0 || r.mayHaveTriedNames() {
 		return nameList{replacedAt: now, earlierNames: r.triedNames}
@@ -69,7 +80,10 @@ func newNameList(r *sourceRecord, now uint32) nameList {
 
 func (l *nameList) all() []triedName { return l.names[:l.len] }
 
-// index returns the position of a name, which is the number of other names that were tried since, or -1.
+// notInList is the position of a name that a nameList does not have.
+const notInList = -1
+
+// index returns the position of a name, which is the number of other names that were tried since, or notInList.
 func (l *nameList) index(kind nameKind, hash, now uint32) int {
 	for i := range l.all() {
 		n := &l.names[i]
@@ -77,7 +91,7 @@ func (l *nameList) index(kind nameKind, hash, now uint32) int {
 			return i
 		}
 	}
-	return -1
+	return notInList
 }
 
 // count returns the number of names of one kind.

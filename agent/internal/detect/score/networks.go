@@ -10,10 +10,13 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
-// A networkScore holds the score of a /24, /56 or /48. An attacker may control a whole network, so each offending
-// source adds a few points to its network. A network is blocked only if its score is high and no accepted mail or login
-// has come from it for two weeks. Without the second condition, an attacker could get a hosting provider's other
-// customers blocked by renting just fourteen addresses.
+// A networkScore holds the score of a /24, /56 or /48. An attacker may control a whole network, and change its address
+// before any source (an IPv4 address or an IPv6 /64) reaches the block threshold. Each offending source therefore
+// passes its first 30 points on to its network, which is blocked at 400 points. For example, fourteen addresses of
+// 192.0.2.0/24 that try three unknown recipients each get the network blocked, although each has only 30 points.
+//
+// A network is not blocked if accepted mail or a login has come from it in the last two weeks. Otherwise, an attacker
+// could get a hosting provider's other customers blocked by renting just fourteen addresses.
 type networkScore struct {
 	prefixKey   uint64 // first 64 bits of the prefix, as in sourceKey.hi; 0 marks a free slot
 	updatedAt   uint32 // time at which decay was last applied to the points
@@ -21,7 +24,7 @@ type networkScore struct {
 	points      float32
 	prefixLen   uint8
 	priorBlocks uint8
-	flags       uint8
+	flags       uint8          // only flagInStateFile is used
 	offenders   sketch.ByteSet // bitmap of the offending hosts, /64s or /56s
 }
 
@@ -50,12 +53,13 @@ func (p parentNet) hash() uint32 {
 	return uint32(h >> 32)
 }
 
-// parentNets returns the networks that contain a source, the widest first.
+// parentNets returns the networks that contain a source, the widest first. An IPv4 source has one, so the second
+// element is then zero. An IPv6 source has those of its /48 and /56 that are sufficiently wider than itself.
 func (c keyCodec) parentNets(k sourceKey) (nets [2]parentNet) {
 	switch {
 	case netkey.Is4(k.hi):
 		nets[0] = parentNet{prefixKey: k.hi &^ 0xff, prefixLen: 24, memberIndex: uint8(k.hi)}
-	case netkey.IsTranslatedKey(k.hi): // has a history of logins, but no score
+	case netkey.IsTranslatedKey(k.hi): // a NAT64 network has a history of logins, but no score
 		nets[0] = parentNet{prefixKey: k.hi &^ 0xff, prefixLen: netkey.TranslatedNetworkBits, memberIndex: uint8(k.hi)}
 	case c.ipv6Bits >= 60:
 		nets[1] = parentNet{prefixKey: k.hi &^ 0xff, prefixLen: 56, memberIndex: uint8(k.hi)}
@@ -89,7 +93,7 @@ func (n *networkScore) decay(at, now uint32, decay *decayTable) {
 
 // add adds the points for an offence to a network.
 func (t *networkTable) add(parent parentNet, points float32, at, now uint32) *networkScore {
-	n, slot := t.find(parent.prefixKey, parent.prefixLen, true)
+	n, slot := t.find(parent.prefixKey, parent.prefixLen, createIfMissing)
 	n.decay(at, now, &t.rules.penaltyDecay)
 	n.points += points
 	n.offenders.Add(parent.memberIndex)
@@ -97,7 +101,8 @@ func (t *networkTable) add(parent parentNet, points float32, at, now uint32) *ne
 	return n
 }
 
-// threshold returns the score at which a network is blocked.
+// threshold returns the score at which a network is blocked. It scales with the threshold for a source, whose default
+// is 100.
 func (t *networkTable) threshold() float64 { return networkThreshold * t.rules.cfg.Threshold / 100 }
 
 // needsEvaluation reports whether a network has enough points and offenders for a block, and was not evaluated
@@ -134,7 +139,8 @@ func (s *Scorer) evaluateIncrease(src offenderState, category rules.Category, t 
 }
 
 // evaluateNetworks adds points to the networks that contain a source. If one of them must be blocked, it writes the
-// verdict to v and returns true. If name is not 0, a network that has already tried that name gets no points.
+// verdict to v and returns true. A network that has already tried the name of the offence, unless that is noName, gets
+// no points.
 func (s *Scorer) evaluateNetworks(src offenderState, points float32, name uint64, t timing, v *Verdict) bool {
 	if points <= 0 || s.isExempt(s.keys.prefix(src.key), t.systemNow) {
 		return false
@@ -142,7 +148,11 @@ func (s *Scorer) evaluateNetworks(src offenderState, points float32, name uint64
 
 	for _, parent := range s.keys.parentNets(src.key) {
 		hasScore := parent.prefixLen != 0 && parent.prefixLen != netkey.TranslatedNetworkBits
-		if !hasScore || s.isRepeatInNetwork(parent, name, t.at) {
+		if !hasScore {
+			continue
+		}
+		isRepeat := s.recordNameInNetwork(parent, name, t.at)
+		if isRepeat {
 			continue
 		}
 
@@ -152,8 +162,12 @@ func (s *Scorer) evaluateNetworks(src offenderState, points float32, name uint64
 		}
 		network.evaluatedAt = t.now
 
+		// A full set may lack a legitimate network, so no network is blocked then.
 		mayBeLegitimate := s.site.legitimateNetworks.has(parent.key(), t.at) || s.site.legitimateNetworks.isFull()
-		if !mayBeLegitimate && !s.cfg.isTooOld(t) && s.blockNetwork(network, src, t, v) {
+		if mayBeLegitimate || s.cfg.isTooOld(t) {
+			continue
+		}
+		if s.blockNetwork(network, src, t, v) {
 			return true
 		}
 	}
@@ -171,7 +185,8 @@ func (s *Scorer) blockNetwork(network *networkScore, src offenderState, t timing
 		return false
 	}
 
-	cause := src.history.dominantCause(&s.rules.defs, src.highestCategory(), 0)
+	const dnsblPoints = 0 // the source's DNSBL points are left out
+	cause := src.history.dominantCause(&s.rules.defs, src.highestCategory(), dnsblPoints)
 	if s.isPrefixBlocked(prefix, cause.Scope(), t.systemNow) {
 		return false
 	}
@@ -195,17 +210,18 @@ func (s *Scorer) blockNetwork(network *networkScore, src offenderState, t timing
 	return true
 }
 
-// isRepeatInNetwork records that a network has tried a name, and reports whether it has done so before. The servers of
-// a pool take turns to retry one message. Most networks have a single offender, so names are recorded only once a
-// network has as many points as one source can add.
-func (s *Scorer) isRepeatInNetwork(network parentNet, name uint64, at uint32) bool {
-	if name == 0 {
+// recordNameInNetwork records that a network has tried a name, and reports whether it has done so before. A name counts
+// once for a network, because the servers of a pool take turns to retry one message. Most networks have a single
+// offender, so names are recorded only once a network has as many points as one source can add.
+func (s *Scorer) recordNameInNetwork(network parentNet, name uint64, at uint32) (isRepeat bool) {
+	if name == noName {
 		return false
 	}
-	n, _ := s.networks.find(network.prefixKey, network.prefixLen, false)
+	n, _ := s.networks.find(network.prefixKey, network.prefixLen, onlyIfPresent)
 	if n == nil || n.points < maxPointsPerSource {
 		return false
 	}
+	// The inverted hash keeps these names apart from the network's failed login names, which are in the same set.
 	return s.site.recordReject(name, ^network.hash(), at)
 }
 
@@ -215,6 +231,7 @@ func (t *sourceTable) addNetworkEvidence(n *networkScore, e *Evidence) {
 		return
 	}
 
+	// A /24 or a /56 has 256 sources. A /48 has that many /56s, of which only those with offenders are searched.
 	subnets := []uint64{n.prefixKey}
 	if n.prefixLen == 48 {
 		subnets = nil
@@ -249,7 +266,7 @@ func (t *sourceTable) addNetworkEvidence(n *networkScore, e *Evidence) {
 
 // recordBlock increments the block count of a network.
 func (t *networkTable) recordBlock(p netip.Prefix) {
-	n, slot := t.find(t.keys.sourceKey(p.Addr()).hi, uint8(p.Bits()), false)
+	n, slot := t.find(t.keys.sourceKey(p.Addr()).hi, uint8(p.Bits()), onlyIfPresent)
 	if n != nil && n.priorBlocks < math.MaxUint8 {
 		n.priorBlocks++
 		t.dirty.add(slot)
@@ -257,7 +274,8 @@ func (t *networkTable) recordBlock(p netip.Prefix) {
 }
 
 // reset clears the scores of the networks inside p. A network that is wider than p loses only the most points that one
-// source can contribute. The caller passes the result of usedSlots as allSlots.
+// source can contribute. allSlots is the result of usedSlots, which a caller with many prefixes computes once. It is
+// needed only if p can contain several networks.
 func (t *networkTable) reset(p netip.Prefix, allSlots []int) {
 	slots, narrow := t.overlappingSlots(p)
 	if !narrow {

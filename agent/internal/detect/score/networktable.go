@@ -8,19 +8,22 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 )
 
-// This file stores the scores of networks. The rules that use them are in networks.go.
+// This file stores the scores of the networks (/24, /56 and /48) that contain offenders. The rules that use them are in
+// networks.go.
 
 const networkCacheWays = 4
 
-// networkTable is a four-way set-associative cache of network scores. It evicts the least offending networks first.
+// networkTable is a four-way set-associative cache of network scores: the hash of a network selects a set of four
+// slots, and a new network replaces the least offending one in its set. The memory use is therefore fixed.
 type networkTable struct {
 	keys        keyCodec
 	rules       *ruleSet
 	sets        [][networkCacheWays]networkScore
-	dirty       dirtySet
+	dirty       dirtySet // slots with unsaved changes
 	evictedKeys [][]byte // state file keys of evicted networks, to be deleted
 }
 
+// init sizes the table for a scorer that tracks the given number of sources.
 func (t *networkTable) init(k keyCodec, rules *ruleSet, sources int) {
 	t.keys = k
 	t.rules = rules
@@ -32,9 +35,15 @@ func (t *networkTable) scoreAt(slot int) *networkScore {
 	return &t.sets[slot/networkCacheWays][slot%networkCacheWays]
 }
 
-// find returns the score of a network and its position in the cache. If the network is missing and add is true, find
-// creates it, evicting the lowest-priority network in the same cache set.
-func (t *networkTable) find(prefixKey uint64, prefixLen uint8, add bool) (n *networkScore, slot int) {
+// These are the values of the last argument of find.
+const (
+	createIfMissing = true
+	onlyIfPresent   = false
+)
+
+// find returns the score of a network and its slot. If the network is missing, find either returns nil, or creates it
+// in place of the network with the lowest priority in the same set.
+func (t *networkTable) find(prefixKey uint64, prefixLen uint8, create bool) (n *networkScore, slot int) {
 	i := bucketIndex(t.keys.hash(sourceKey{prefixKey, uint64(prefixLen)}), len(t.sets))
 	set := &t.sets[i]
 
@@ -48,7 +57,7 @@ func (t *networkTable) find(prefixKey uint64, prefixLen uint8, add bool) (n *net
 			victim = j
 		}
 	}
-	if !add {
+	if !create {
 		return nil, 0
 	}
 
@@ -63,7 +72,7 @@ func (t *networkTable) find(prefixKey uint64, prefixLen uint8, add bool) (n *net
 // evictionPriority ranks a network for eviction; higher values are kept longer. It is the time of the last offence,
 // plus an hour for each point and a day for each earlier block.
 func (n *networkScore) evictionPriority() uint64 {
-	if n.prefixKey == 0 {
+	if n.prefixKey == 0 { // the slot is free
 		return 0
 	}
 	points := uint64(min(n.points, networkThreshold))
@@ -91,7 +100,7 @@ func (t *networkTable) overlappingSlots(p netip.Prefix) (slots []int, narrow boo
 	}
 
 	for _, parent := range t.keys.parentNets(t.keys.sourceKey(p.Addr())) {
-		n, slot := t.find(parent.prefixKey, parent.prefixLen, false)
+		n, slot := t.find(parent.prefixKey, parent.prefixLen, onlyIfPresent)
 		if parent.prefixLen > 0 && n != nil {
 			slots = append(slots, slot)
 		}
@@ -113,11 +122,12 @@ func (n *networkScore) storeKey() []byte {
 	return binary.BigEndian.AppendUint64([]byte{auxKeyPrefix, networkKeyTag, n.prefixLen}, n.prefixKey)
 }
 
-func (t *networkTable) save(fn, legacy saveFunc) {
-	for _, k := range t.evictedKeys {
-		if n, _ := t.find(binary.BigEndian.Uint64(k[3:]), k[2], false); n == nil {
-			fn(k, nil)
-			legacy(append([]byte{auxKeyPrefix, legacyNetworkKeyTag}, k[2:]...), nil)
+func (t *networkTable) save(put, putLegacy saveFunc) {
+	for _, key := range t.evictedKeys {
+		prefixLen, prefixKey := key[2], binary.BigEndian.Uint64(key[3:])
+		if n, _ := t.find(prefixKey, prefixLen, onlyIfPresent); n == nil { // otherwise, the network has returned
+			put(key, nil)
+			putLegacy(append([]byte{auxKeyPrefix, legacyNetworkKeyTag}, key[2:]...), nil)
 		}
 	}
 	t.evictedKeys = nil
@@ -125,8 +135,7 @@ func (t *networkTable) save(fn, legacy saveFunc) {
 	t.dirty.drain(func(slot int) {
 		n := t.scoreAt(slot)
 		n.flags |= flagInStateFile
-
-		fn(n.storeKey(), n.encode())
+		put(n.storeKey(), n.encode())
 	})
 }
 
@@ -142,6 +151,7 @@ func (n *networkScore) encode() []byte {
 	return b
 }
 
+// load restores a network. key is the part of its state file key that follows the tag.
 func (t *networkTable) load(key, val []byte) error {
 	if len(key) != networkKeySize || len(val) != storedNetworkSize || val[0] != networkVersion {
 		return invalidRecordf("malformed network score")
@@ -174,7 +184,7 @@ func (t *networkTable) load(key, val []byte) error {
 		n.offenders[i] = le.Uint64(val[14+8*i:])
 	}
 
-	stored, slot := t.find(n.prefixKey, n.prefixLen, true)
+	stored, slot := t.find(n.prefixKey, n.prefixLen, createIfMissing)
 	*stored = n
 	t.dirty.remove(slot)
 	return nil

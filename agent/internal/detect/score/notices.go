@@ -8,8 +8,11 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// A Notice is a warning for the operator about a likely misconfiguration, or about an offending source that is exempt
-// from blocks.
+// A Notice is a warning for the operator about a likely misconfiguration (see misconfig.go), or about an offending
+// source that is exempt from blocks (see exemptions.go).
+//
+// Each notice is available in two ways. DrainNotices returns it once, when the problem is detected, and Notices returns
+// it for as long as the problem lasts.
 type Notice struct {
 	Key   string    `json:"key"` // stable identifier of the problem that the notice describes
 	Text  string    `json:"text"`
@@ -82,23 +85,25 @@ type exemptSource struct {
 	since, last uint32 // times of the first and the last exemption
 }
 
-// add records that a source was exempted from a block, and reports whether this is its first exemption in 24 hours.
-func (s *recentExemptions) add(k sourceKey, now uint32) (isNew bool) {
+// add records that a source was exempted from a block, and reports whether this is its first exemption in 24 hours. A
+// new source replaces the one whose last exemption is the oldest.
+func (recent *recentExemptions) add(k sourceKey, now uint32) (isNew bool) {
 	oldest := 0
-	for i := range s {
-		if s[i].key == k && isCurrent(s[i].last, exemptionNoticeTTL, now) {
-			s[i].last = max(s[i].last, now)
+	for i := range recent {
+		if recent[i].key == k && isCurrent(recent[i].last, exemptionNoticeTTL, now) {
+			recent[i].last = max(recent[i].last, now)
 			return false
 		}
-		if s[i].last < s[oldest].last {
+		if recent[i].last < recent[oldest].last {
 			oldest = i
 		}
 	}
 
-	s[oldest] = exemptSource{key: k, since: now, last: now}
+	recent[oldest] = exemptSource{key: k, since: now, last: now}
 	return true
 }
 
+// exemptionNotice returns the notice that source p has been exempt since the given time, for the reason why.
 func exemptionNotice(p netip.Prefix, since uint32, why string) Notice {
 	source := p.String()
 	if p.IsSingleIP() {

@@ -9,6 +9,14 @@ import (
 )
 
 // This file selects the scoring rule that applies to an offending log event. Failed logins are handled in logins.go.
+//
+// Each kind of event has a main rule, and the context may select a milder one. For example, mail to an unknown
+// recipient adds 10 points by default. It adds 5 if the message also has a valid recipient, and none if the source has
+// tried that recipient before. The rule RepeatedMistake has no points, and serves for most events that do not count.
+//
+// The source of an event is its client's IPv4 address or IPv6 network. A source is known if it has had accepted mail
+// or logins, and trusted if it has recently delivered mail to several recipients. Names, such as recipients and
+// domains, are hashes. The classify methods write their result to the offence o, and record the names that were tried.
 
 // An offence describes how an offending log event is scored: which rule applies, and how many times.
 type offence struct {
@@ -22,18 +30,21 @@ type offence struct {
 
 	raisesFloor bool // the points also raise the level below which the score does not decay
 
-	// name is the recipient or relay domain of the offence, or 0. It adds points to a network only once.
-	name                   uint64
-	isRecipientList        bool // the name stands for eventCount different recipients, which are repeated only together
-	loginNewToNetwork      bool // the login name has not failed before anywhere in the source's network
-	loginRepeatedInNetwork bool // it has; both fields are false if the name is not logged
+	// name is the recipient or relay domain of the offence, or noName. It adds points to a network only once.
+	name            uint64
+	isRecipientList bool // the name stands for eventCount different recipients, which are repeated only together
+
+	// For a failed login whose name is logged, one of these is true. Otherwise, both are false.
+	loginNewToNetwork      bool // the name has not failed before anywhere in the source's network
+	loginRepeatedInNetwork bool // the name has failed there before
 }
 
-// An offenderState is the state of a source just before an offence is scored.
+// An offenderState is the state of a source just before an offence is scored. Once decay has been applied, its
+// updatedAt field serves as the current time.
 type offenderState struct {
 	*sourceRecord
 	key     sourceKey
-	hash    uint64
+	hash    uint64 // hash of key
 	history *offenceHistory
 	addr    netip.Addr // address of the offender
 
@@ -62,19 +73,19 @@ func (src *offenderState) measurePauses(at uint32, isNew bool) {
 
 // classify selects the scoring rule for an offending event. The weight argument is the configured weight of the event's
 // kind.
-func (s *siteProfile) classify(src offenderState, e *maillog.Event, weight float64) offence {
+func (site *siteProfile) classify(src offenderState, e *maillog.Event, weight float64) offence {
 	n := eventCount(e)
 	o := offence{rule: rules.ForKind[e.Kind], eventCount: n, multiplier: float64(n)}
 
 	switch e.Kind {
 	case maillog.UnknownRecipient:
-		s.classifyUnknownRecipient(&o, src, e)
+		site.classifyUnknownRecipient(&o, src, e)
 	case maillog.RelayDenied:
-		s.classifyRelayDenied(&o, src, e)
+		site.classifyRelayDenied(&o, src, e)
 	case maillog.AuthFailure:
-		s.classifyFailedLogin(&o, src, e)
+		site.classifyFailedLogin(&o, src, e)
 	case maillog.Trap:
-		s.classifyTrap(&o, src, e)
+		site.classifyTrap(&o, src, e)
 	case maillog.SpamReject:
 		// Spam from an authenticated user is attributed to the account, so the client's IP address gets no points.
 		if e.Submission {
@@ -96,98 +107,106 @@ func (s *siteProfile) classify(src offenderState, e *maillog.Event, weight float
 		}
 	}
 
+	// Many rejections of valid recipients suggest a misconfiguration, about which the operator is warned.
 	switch e.Kind {
 	case maillog.UnknownRecipient, maillog.RelayDenied, maillog.Trap:
-		s.notices.countRejectedRecipient(e.User, o.rule == rules.RecentRecipient, src.updatedAt)
+		gotMail := o.rule == rules.RecentRecipient
+		site.notices.countRejectedRecipient(e.User, gotMail, src.updatedAt)
 	}
 
-	if o.rule == rules.None {
+	if o.rule == rules.None { // the kind has no rule of its own, but the config gives it a weight
 		o.rule = rules.CustomWeight
 		o.multiplier = float64(n) * weight
 	}
 	if rules.Defaults[o.rule].Points[rules.CategoryProtocol] > 0 {
-		s.excuseViolation(&o, src)
+		site.excuseViolation(&o, src)
 	}
-	if o.rule == rules.RepeatedMistake {
+	if o.rule == rules.RepeatedMistake { // rapid retries are counted under their own rule
 		o.multiplier = float64(n - o.rapidRetries)
 	}
 	return o
 }
 
-// excuseViolation lowers the penalty for a protocol violation by a known source.
-func (s *siteProfile) excuseViolation(o *offence, src offenderState) {
-	if !s.isKnown(src) {
+// excuseViolation lowers the penalty for a protocol violation by a known source. The first violation of each kind
+// counts, and its repeats count only if they are rapid.
+func (site *siteProfile) excuseViolation(o *offence, src offenderState) {
+	if !site.isKnown(src) {
 		return
 	}
 
 	o.raisesFloor = false
 	switch {
-	case s.hasUsers(src.key, src.sourceRecord): // mail clients do not behave like MTAs
+	case site.hasUsers(src.key, src.sourceRecord): // mail clients do not behave like MTAs
 		o.rule = rules.RepeatedMistake
 	case o.rule == rules.RelayAttempt || o.rule == rules.CustomWeight || o.multiplier == 0:
 		// These count as they do for any source.
 	default:
-		a := s.recordAttempt(src, ruleName, uint64(o.rule)<<32)
+		a := site.recordAttempt(src, ruleName, asName(o.rule))
 		o.rapidRetryRule = o.rule
 		o.rapidRetries = a.countGuesses(a.repeats(o.eventCount))
 		o.countOnce(a)
 	}
 }
 
-func (s *siteProfile) classifyUnknownRecipient(o *offence, src offenderState, e *maillog.Event) {
+// classifyUnknownRecipient selects the scoring rule for mail to a recipient that does not exist.
+func (site *siteProfile) classifyUnknownRecipient(o *offence, src offenderState, e *maillog.Event) {
 	o.name = e.User
 	o.isRecipientList = e.SameMessage
 
 	recipient := nameKey(e.User)
 	switch {
-	case e.User != 0 && s.recipients.has(recipient, src.updatedAt):
-		o.rule = rules.RecentRecipient
+	case e.User != noName && site.recipients.has(recipient, src.updatedAt):
+		o.rule = rules.RecentRecipient // the recipient has had mail, so the server is probably at fault
 	// This is probably a local user's typo. Most Postfix versions do not log the login name with a rejection, so the
 	// user is recognized by earlier logins from the source.
-	case e.Submission && s.hasUsers(src.key, src.sourceRecord):
+	case e.Submission && site.hasUsers(src.key, src.sourceRecord):
 		o.rule = rules.RepeatedMistake
 	case e.AutomatedSender && !e.AfterAcceptedRecipient:
-		s.classifyBounce(o, src, e.User)
-	case s.correspondents.contains(src.hash, src.updatedAt):
+		site.classifyBounce(o, src, e.User)
+	case site.correspondents.contains(src.hash, src.updatedAt):
 		o.rule = rules.UnknownFromCorrespondent
-		s.countRecipientOnce(o, src, e.User)
-	case e.User != 0 && s.formerRecipients.has(recipient, src.updatedAt):
+		site.countRecipientOnce(o, src, e.User)
+	case e.User != noName && site.formerRecipients.has(recipient, src.updatedAt):
 		o.rule = rules.FormerRecipient
-		s.countRecipientOnce(o, src, e.User)
+		site.countRecipientOnce(o, src, e.User)
 	default:
 		if e.AfterAcceptedRecipient {
 			o.rule = rules.UnknownWithValidRecipient
 		}
-		s.countRecipientOnce(o, src, e.User)
+		site.countRecipientOnce(o, src, e.User)
 		isRepeat := o.rule == rules.RepeatedMistake
-		if !isRepeat && src.isTrusted() && e.User != 0 {
-			s.formerRecipients.add(recipient, src.updatedAt)
+
+		// If a trusted source uses the address, it is probably a deleted mailbox, which then costs others less too.
+		if !isRepeat && src.isTrusted() && e.User != noName {
+			site.formerRecipients.add(recipient, src.updatedAt)
 		}
+
+		// Each valid recipient that was greylisted excuses a few unknown ones; see greylisting.go.
 		if !isRepeat && src.history.unusedOffsets() >= int(o.multiplier) {
 			o.rule = rules.OffsetRecipient
 		}
 	}
 
-	s.sharedAddrs.addRejects(src.key, o.eventCount, src.updatedAt)
+	site.sharedAddrs.addRejects(src.key, o.eventCount, src.updatedAt)
 }
 
 // countRecipientOnce adjusts the offence so that a rejected recipient adds points only the first time. Rapid retries
 // add points only for an unknown source. A known one may be a monitor that alerts a deleted mailbox, or a mail client
 // with a message stuck in its outbox.
-func (s *siteProfile) countRecipientOnce(o *offence, src offenderState, recipient uint64) {
-	if recipient == 0 {
+func (site *siteProfile) countRecipientOnce(o *offence, src offenderState, recipient uint64) {
+	if recipient == noName {
 		return
 	}
 
 	isCorrespondent := o.rule == rules.UnknownFromCorrespondent
-	a := s.recordAttempt(src, recipientName, recipient)
+	a := site.recordAttempt(src, recipientName, recipient)
 	o.countOnce(a)
 	if o.isRecipientList && !a.isRepeat {
 		return
 	}
 
 	repeats := a.repeats(o.eventCount)
-	if repeats > 0 && !isCorrespondent && !s.isKnown(src) {
+	if repeats > 0 && !isCorrespondent && !site.isKnown(src) {
 		o.rapidRetryRule = rules.RapidRecipientRetry
 		o.rapidRetries = src.countRapidRetries(recipientName, repeats, src.secondsSinceEvent)
 	}
@@ -196,9 +215,9 @@ func (s *siteProfile) countRecipientOnce(o *offence, src offenderState, recipien
 // classifyBounce selects the scoring rule for a bounce or a sender verification callout to an unknown recipient. Each
 // recipient counts only once, because all bounces of a bulk mailing may go to one address. A burst of bounces gets a
 // higher penalty, unless the source's mail was recently accepted, which suggests backscatter from a legitimate server.
-func (s *siteProfile) classifyBounce(o *offence, src offenderState, recipient uint64) {
-	if recipient != 0 {
-		a := s.recordAttempt(src, bounceRecipientName, recipient)
+func (site *siteProfile) classifyBounce(o *offence, src offenderState, recipient uint64) {
+	if recipient != noName {
+		a := site.recordAttempt(src, bounceRecipientName, recipient)
 		o.countOnce(a)
 		if a.isRepeat {
 			return
@@ -214,16 +233,16 @@ func (s *siteProfile) classifyBounce(o *offence, src offenderState, recipient ui
 
 // A sender's accepted mail protects it from a few spamtraps, because address lists contain old addresses.
 const (
-	messagesPerTrap = 40
+	messagesPerTrap = 40 // accepted messages that excuse one spamtrap
 	maxExcusedTraps = 5
 )
 
-// classifyTrap selects the scoring rule for mail to a spamtrap.
-func (s *siteProfile) classifyTrap(o *offence, src offenderState, e *maillog.Event) {
+// classifyTrap selects the scoring rule for mail to a spamtrap. A spamtrap that is excused counts as an ordinary
+// unknown recipient.
+func (site *siteProfile) classifyTrap(o *offence, src offenderState, e *maillog.Event) {
 	o.name = e.User
-	if e.User != 0 && s.recipients.has(nameKey(e.User), src.updatedAt) {
+	if e.User != noName && site.recipients.has(nameKey(e.User), src.updatedAt) {
 		// An active mailbox or domain is listed as a spamtrap by mistake.
-
 		o.rule = rules.RecentRecipient
 		return
 	}
@@ -233,29 +252,34 @@ func (s *siteProfile) classifyTrap(o *offence, src offenderState, e *maillog.Eve
 	}
 
 	names := &src.history.names
-	wasExcused := names.index(trapName, uint32(e.User>>32), src.updatedAt) >= 0
+	wasExcused := names.index(trapName, shortHash(e.User), src.updatedAt) != notInList
 	excusable := int(min(src.messageCount/messagesPerTrap, maxExcusedTraps))
 	if wasExcused || names.count(trapName, src.updatedAt) < excusable {
 		o.rule = rules.UnknownRecipient
-		o.countOnce(s.recordAttempt(src, trapName, e.User))
+		o.countOnce(site.recordAttempt(src, trapName, e.User))
 	}
 }
 
 // classifyRelayDenied selects the scoring rule for a denied relay attempt. A domain counts once, because a user who
 // forgot to authenticate retries the same message.
-func (s *siteProfile) classifyRelayDenied(o *offence, src offenderState, e *maillog.Event) {
-	if e.User == 0 {
+func (site *siteProfile) classifyRelayDenied(o *offence, src offenderState, e *maillog.Event) {
+	if e.User == noName {
 		return
 	}
 
 	domain := domainKey(e.User)
-	o.name = e.User << 32
-	isLocal := s.domains.has(domain, src.updatedAt)
-	isFormer := s.formerDomains.has(domain, src.updatedAt)
+	o.name = asName(domain.hash)
+	isLocal := site.domains.has(domain, src.updatedAt)
+	isFormer := site.formerDomains.has(domain, src.updatedAt) // trusted senders still try to deliver it here
 
-	if e.ForeignRecipient { // the domain may be a local one that has had no mail yet, so retries add nothing
-		isExcused := isLocal || isFormer || e.SameMessage
-		if isExcused || s.recordAttempt(src, domainName, o.name).isRepeat {
+	// The MTA has rejected the recipient for another reason than relaying. The domain may be a local one that has had
+	// no mail yet, so retries add nothing.
+	if e.ForeignRecipient {
+		if isLocal || isFormer || e.SameMessage {
+			o.rule = rules.RepeatedMistake
+			return
+		}
+		if a := site.recordAttempt(src, domainName, o.name); a.isRepeat {
 			o.rule = rules.RepeatedMistake
 		}
 		return
@@ -266,8 +290,8 @@ func (s *siteProfile) classifyRelayDenied(o *offence, src offenderState, e *mail
 		return
 	}
 	if src.isTrusted() {
-		s.formerDomains.add(domain, src.updatedAt)
-		s.notices.countStrayDomain(domain.hash, src.hash, src.updatedAt)
+		site.formerDomains.add(domain, src.updatedAt)
+		site.notices.countStrayDomain(domain.hash, src.hash, src.updatedAt)
 	}
 
 	if e.SameMessage {
@@ -275,11 +299,11 @@ func (s *siteProfile) classifyRelayDenied(o *offence, src offenderState, e *mail
 		return
 	}
 
-	a := s.recordAttempt(src, domainName, o.name)
-	changesSender := s.changesSender(src, e, a)
+	a := site.recordAttempt(src, domainName, o.name)
+	changesSender := site.changesSender(src, e, a)
 	switch {
-	case changesSender && !isFormer && !s.isKnown(src):
-		o.multiplier = 1
+	case changesSender && !isFormer && !site.isKnown(src):
+		o.multiplier = 1 // a relay tester gets the full points again
 	case a.isRepeat:
 		o.rule = rules.RelaySameDomain
 	case isFormer:
@@ -293,15 +317,16 @@ const senderChangeSeconds = 120
 // changesSender records the sender and recipient of a relay attempt, and reports whether the source has just tried that
 // recipient and now uses a new sender. A mailing list also has a new sender address for each message, but it writes to
 // one recipient less often.
-func (s *siteProfile) changesSender(src offenderState, e *maillog.Event, a attempt) bool {
-	recipient := uint16(e.User >> 32)
-	isSameRecipient := a.position >= 0 && a.recipient == recipient
+func (site *siteProfile) changesSender(src offenderState, e *maillog.Event, a attempt) bool {
+	recipient := uint16(shortHash(e.User))
+	isSameRecipient := a.wasInList() && a.recipient == recipient
 	a.recipient = recipient
 
-	if e.Sender == 0 || src.isOverThreshold || s.rejectedNames.isFull() {
+	if e.Sender == 0 || src.isOverThreshold || site.rejectedNames.isFull() {
 		return false
 	}
 
-	isNewSender := !s.recordReject(uint64(e.Sender)<<32, ^uint32(src.hash), src.updatedAt)
-	return isNewSender && isSameRecipient && a.pause < senderChangeSeconds
+	// The inverted hash keeps the source's senders apart from its rejected names, which are in the same set.
+	wasUsedBefore := site.recordReject(asName(e.Sender), ^uint32(src.hash), src.updatedAt)
+	return !wasUsedBefore && isSameRecipient && a.pause < senderChangeSeconds
 }

@@ -8,7 +8,12 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
 )
 
-// This file merges the scores that peers in the cluster report for a source, and provides this node's scores to them.
+// This file merges the scores that peers in the cluster report for a source (an IPv4 address or an IPv6 network), and
+// provides this node's scores to them.
+//
+// The reports are kept apart from the local scores, and are added only when the scorer decides on a block. For example,
+// a source with 40 points here and 60 on two peers reaches the default threshold of 100. If the peers have also
+// accepted two of its messages, it has 48 points less.
 
 // A peerScore holds the penalty and the credit that peers report for a source.
 type peerScore struct {
@@ -112,7 +117,8 @@ func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now t
 	}
 	s.sources.dirty.add(slot)
 
-	// The peers' points count only in the source's highest category, and only if it has offended here.
+	// The peers' points count only in the source's highest category except brute force, and only if it has offended
+	// on this node.
 	category := rules.CategoryDictionary
 	for other := range rules.CategoryBruteForce {
 		if r.categoryPoints(other) > r.categoryPoints(category) {
@@ -120,17 +126,22 @@ func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now t
 		}
 	}
 
-	if r.categoryPoints(category) < 1 && s.untrustedComplaintPoints(k, r) == 0 {
+	hasOffendedHere := r.categoryPoints(category) >= 1 || s.untrustedComplaintPoints(k, r) != 0
+	if !hasOffendedHere {
 		return v, false
 	}
 
 	offender, ok := s.offenderIn(k, source, hist)
-	src := offenderState{sourceRecord: r, key: k, history: hist, addr: offender}
-	if !ok || !s.evaluate(src, category, t, &v) {
+	if !ok {
 		return v, false
 	}
-	v.Offender = offender
-	return v, true
+
+	src := offenderState{sourceRecord: r, key: k, history: hist, addr: offender}
+	ok = s.evaluate(src, category, t, &v)
+	if ok {
+		v.Offender = offender
+	}
+	return v, ok
 }
 
 // LocalScore returns this node's own view of a source, for replication to peers. The results are its highest score in

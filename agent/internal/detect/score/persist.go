@@ -12,14 +12,24 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// This file saves the scores of sources (IPv4 addresses and IPv6 networks) to the state file, and loads them again.
+// The state file is a key-value store with two parts for scores: one for the current format, and a legacy part that
+// release 0.1.0 used. The legacy part also has the records that older releases must be able to ignore after a
+// downgrade. Only the records that have changed are written.
+//
 // A stored source has the following key (sizes in bytes):
 //
 //	prefix length (1), address (4 or 16)
 //
 // Its value is little endian:
 //
-//	version (1), updatedAt (4), scores (float32 each), dnsblPoints (float32), triedNames (8), recipients (16),
-//	namesClearedDay (2), priorBlocks, burstLen, mailAwaitingRecipient, unused (1 each)
+//	offset  0  version (1)
+//	        1  updatedAt (4)
+//	        5  four scores and dnsblPoints (float32 each)
+//	       25  triedNames (8)
+//	       33  recipients (16)
+//	       49  namesClearedDay (2)
+//	       51  priorBlocks, burstLen, mailAwaitingRecipient, unused (1 each)
 //
 // Version 3 adds the two floors and savedFlags (1 each). If these are all zero, the record is written as version 2,
 // which older releases can read. The source's offenceHistory follows, if it has one:
@@ -64,17 +74,17 @@ var storedKinds = func() (list []maillog.Kind) {
 	return list
 }()
 
-// SaveChanges passes each record that has changed since the last call to one of two callbacks. Records in the current
-// format go to fn, and are restored by Load. Records in the format of release 0.1.0 go to legacy, and are restored by
-// LoadLegacy. Source and network records go to legacy only to be deleted. The details of sources go to legacy too, and
-// are restored by LoadDetails. A nil val means that the record must be deleted. The key and val slices are valid only
-// during the callback.
+// SaveChanges passes each record that has changed since the last call to one of two callbacks:
+//
+//   - put gets the records in the current format, which Load restores.
+//   - putLegacy gets those for the legacy part of the state file. LoadDetails restores the details of sources, and
+//     LoadLegacy the others. Source and network records go to putLegacy only to be deleted.
 //
 // SaveChanges stops after limit sources. The next call continues with the others.
-func (s *Scorer) SaveChanges(limit int, fn, legacy saveFunc) {
-	s.site.save(limit, fn, legacy)
-	s.networks.save(fn, legacy)
-	s.sources.save(limit, fn, legacy)
+func (s *Scorer) SaveChanges(limit int, put, putLegacy saveFunc) {
+	s.site.save(limit, put, putLegacy)
+	s.networks.save(put, putLegacy)
+	s.sources.save(limit, put, putLegacy)
 }
 
 // Unsaved returns the number of sources that have changes that are not saved yet.
@@ -96,11 +106,10 @@ func (s *Scorer) Load(key, val []byte) error {
 	return s.site.storedFilters.load(key, val)
 }
 
-// save passes each changed or evicted source to the callbacks that write the state file: fn for the current format, and
-// legacy for the format of release 0.1.0. See Scorer.SaveChanges.
-func (t *sourceTable) save(limit int, fn, legacy saveFunc) {
+// save passes up to limit changed or evicted sources to the callbacks of Scorer.SaveChanges.
+func (t *sourceTable) save(limit int, put, putLegacy saveFunc) {
 	// Deletions come first, so that the state file never has more sources than the table.
-	deletions := t.saveDeletions(limit, fn, legacy)
+	deletions := t.saveDeletions(limit, put, putLegacy)
 
 	var keyBuf [maxKeySize]byte
 	var detailsBuf [maxDetailsSize]byte
@@ -111,15 +120,15 @@ func (t *sourceTable) save(limit int, fn, legacy saveFunc) {
 		key := t.keys.appendKey(keyBuf[:0], k)
 
 		if r.flags&flagHasLegacyRecord != 0 {
-			legacy(key, nil)
+			putLegacy(key, nil)
 		}
 
 		r.flags = r.flags&^flagHasLegacyRecord | flagInStateFile
-		fn(key, appendRecord(recordBuf[:0], r, t.history(r)))
+		put(key, appendRecord(recordBuf[:0], r, t.history(r)))
 
 		val := appendDetails(detailsBuf[:0], r, t.history(r))
 		if val != nil || r.hasStoredDetails {
-			legacy(t.keys.appendDetailsKey(keyBuf[:0], k), val)
+			putLegacy(t.keys.appendDetailsKey(keyBuf[:0], k), val)
 		}
 		r.hasStoredDetails = val != nil
 	})
@@ -127,7 +136,7 @@ func (t *sourceTable) save(limit int, fn, legacy saveFunc) {
 
 // saveDeletions deletes up to limit evicted sources from the state file, and returns their number. It also deletes the
 // unusable records that have expired.
-func (t *sourceTable) saveDeletions(limit int, fn, legacy saveFunc) int {
+func (t *sourceTable) saveDeletions(limit int, put, putLegacy saveFunc) int {
 	deletions := min(len(t.evictedKeys), limit)
 	left := len(t.evictedKeys) - deletions
 	if left > 0 { // see drainDirty
@@ -140,24 +149,25 @@ func (t *sourceTable) saveDeletions(limit int, fn, legacy saveFunc) int {
 		if slot, hasReturned := t.lookup(k); hasReturned {
 			t.recordAt(slot).flags |= flagInStateFile // it may be evicted again before it is saved
 		} else {
-			fn(key, nil)
+			put(key, nil)
 		}
 
 		// Delete the source's record in the format of release 0.1.0, even if the source was added again after its
 		// eviction. The re-added source lacks flagHasLegacyRecord, so nothing else would delete that record.
-		legacy(key, nil)
-		legacy(t.keys.appendDetailsKey(keyBuf[:0], k), nil)
+		putLegacy(key, nil)
+		putLegacy(t.keys.appendDetailsKey(keyBuf[:0], k), nil)
 	}
 	t.evictedKeys = t.evictedKeys[:left]
 
 	for _, key := range t.expiredKeys {
-		fn([]byte(key), nil)
-		legacy([]byte(key), nil)
+		put([]byte(key), nil)
+		putLegacy([]byte(key), nil)
 	}
 	t.expiredKeys = nil
 	return deletions
 }
 
+// A keyedSlot is a slot of the sourceTable, with the key that its source had when saveOrder was built.
 type keyedSlot struct {
 	key  uint64
 	slot int
@@ -173,6 +183,7 @@ func (t *sourceTable) drainDirty(limit int, fn func(slot int)) {
 		return
 	}
 
+	// Sorting is costly, so one order serves the following calls too, until it is used up.
 	if len(t.saveOrder) == 0 {
 		t.saveOrder = make([]keyedSlot, 0, count)
 		slices.Clone(t.dirty).drain(func(slot int) {
@@ -181,8 +192,9 @@ func (t *sourceTable) drainDirty(limit int, fn func(slot int)) {
 		slices.SortFunc(t.saveOrder, func(a, b keyedSlot) int { return cmp.Compare(a.key, b.key) })
 	}
 
-	for ; limit > 0 && len(t.saveOrder) > 0; t.saveOrder = t.saveOrder[1:] {
+	for limit > 0 && len(t.saveOrder) > 0 {
 		next := t.saveOrder[0]
+		t.saveOrder = t.saveOrder[1:]
 		if t.dirty.has(next.slot) && t.recordAt(next.slot).key == next.key { // the source may have been evicted
 			t.dirty.remove(next.slot)
 			fn(next.slot)
@@ -224,6 +236,7 @@ func (t *sourceTable) load(key, val []byte) error {
 	return nil
 }
 
+// appendRecord appends the stored form of a source to b. hist may be nil.
 func appendRecord(b []byte, r *sourceRecord, hist *offenceHistory) []byte {
 	le := binary.LittleEndian
 	version := byte(storeVersion)
@@ -241,6 +254,7 @@ func appendRecord(b []byte, r *sourceRecord, hist *offenceHistory) []byte {
 		b = le.AppendUint64(b, v)
 	}
 
+	// The record has only the low byte of namesClearedDay, but the format has two bytes.
 	day := uint16(r.updatedAt / secondsPerDay)
 	daysSinceCleared := uint8(day) - r.namesClearedDay
 	b = le.AppendUint16(b, day-uint16(daysSinceCleared))
@@ -298,7 +312,6 @@ func parseCounters(b []byte, counters []uint16) ([]byte, bool) {
 		counters[index] = binary.LittleEndian.Uint16(entry[1:])
 	}
 	return b[end:], true
-
 }
 
 // parseRecord decodes a stored source record. rest holds the encoded offenceHistory, if there is one.
@@ -351,6 +364,7 @@ func parseRecord(k sourceKey, val []byte) (r sourceRecord, rest []byte, err erro
 
 func isValidScore(v float32) bool { return v >= minScore && v <= maxScore } // also rejects NaN
 
+// isValidTime reports whether a stored time is set, and leaves room to add a few days without an overflow.
 func isValidTime(at uint32) bool { return at != 0 && at <= math.MaxUint32-1<<19 }
 
 // parseHistory decodes the stored counts of an offenceHistory. It returns nil and true for empty input.
@@ -376,6 +390,7 @@ func parseHistory(b []byte) (hist *offenceCounts, ok bool) {
 		return nil, false
 	}
 
+	// The stored event counts are indexed by position in storedKinds.
 	var events [maillog.NumKinds]uint16
 	b, ok = parseCounters(b, events[:len(storedKinds)])
 	for i, kind := range storedKinds {
@@ -386,8 +401,9 @@ func parseHistory(b []byte) (hist *offenceCounts, ok bool) {
 	return hist, ok && len(b) == 0 && hasValidTimes
 }
 
-// restore adds a source that was decoded from the state file, and the counts of its offence history, to the source
-// table. It estimates what only LoadDetails can restore.
+// restore adds a source that was decoded from the state file to the table, in place of any record that it has there.
+// counts is nil if the source has no offence history. The numbers of messages, logins and login names are not in the
+// main record, so restore estimates them. LoadDetails corrects them if the state file has the details.
 func (t *sourceTable) restore(k sourceKey, r sourceRecord, counts *offenceCounts) {
 	slot, known := t.lookup(k)
 	if !known {

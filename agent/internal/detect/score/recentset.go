@@ -11,28 +11,36 @@ const (
 	recentShards        = 1024
 )
 
-// A recentSet holds the keys that were added in the current two-week period or in the previous one. A full set ignores
-// new keys but renews those that it has, so that a flood of new keys does not displace the regular ones.
+// A recentSet remembers for two to four weeks that something was seen, such as a recipient that received mail. It
+// stores no time for a key. Instead, time is divided into two-week periods, and the set holds the keys that were added
+// in the current period or in the previous one. Adding a key again renews it, by moving it to the current period.
+//
+// A full set ignores new keys but renews those that it has, so that a flood of new keys does not displace the regular
+// ones.
 type recentSet struct {
 	tag            byte          // identifies the set in the state file
 	periods        []*periodKeys // normally two
-	len            int
-	expiredRecords [][]byte  // state file keys to be deleted
-	earlier        bloomView // keys that releases up to 0.5.0 have stored
+	len            int           // number of keys in all periods
+	expiredRecords [][]byte      // state file keys to be deleted
+	earlier        bloomView     // keys that releases up to 0.5.0 have stored; see recentset_bloom.go
 }
 
 // periodKeys holds the keys of a recentSet that were last added in one period.
 type periodKeys struct {
-	period uint16
-	// The last 10 bits of a key's hash select its shard. A shard is a sorted slice, which takes a third of the memory
-	// of a map.
+	period uint16 // result of recentPeriod
+
+	// The last 10 bits of a key's hash select its shard. A shard is a sorted slice of the results of recentKey.entry,
+	// which takes a third of the memory of a map.
 	shards [recentShards][]uint32
 
 	// The state file lists the keys in the order of their addition, so that a commit rewrites only the last record.
 	lastRecord uint32 // number of that record
 	tail       []byte // encoded keys, from the start of that record
-	isStored   bool   // the state file has records; until then, which is for good in a replay, tail stays empty
-	isUnsaved  bool
+
+	// isStored reports that the state file has records of the period. Until then, tail stays empty, and the first save
+	// encodes all keys. A replay never saves, so it needs no memory for a tail.
+	isStored  bool
+	isUnsaved bool // keys were added since the last save
 }
 
 // A recentKey identifies a name, or a name together with a client.
@@ -45,17 +53,18 @@ type recentKey struct {
 }
 
 // nameKey returns the key of a recipient or login name.
-func nameKey(name uint64) recentKey { return recentKey{hash: uint32(name >> 32)} }
+func nameKey(name uint64) recentKey { return recentKey{hash: shortHash(name)} }
 
 // domainKey returns the key of an address's domain.
 func domainKey(address uint64) recentKey { return recentKey{hash: uint32(address)} }
 
 // pairKey returns the key of a name and the hash of a source or network.
 func pairKey(name uint64, client uint32) recentKey {
-	return recentKey{hash: uint32(name>>32) ^ client, extra: uint16(client)}
+	return recentKey{hash: shortHash(name) ^ client, extra: uint16(client)}
 }
 
-// entry returns the bits of the key that its shard does not imply.
+// entry returns the form in which a shard stores the key. The shard implies the last 10 bits of the hash, so the extra
+// bits take their place.
 func (k recentKey) entry() uint32 { return k.hash - k.hash%recentShards + uint32(k.extra%recentShards) }
 
 // all yields the keys of a period.
@@ -115,7 +124,8 @@ func (s *recentSet) has(k recentKey, at uint32) bool {
 // add inserts or renews a key that was seen at the given time.
 func (s *recentSet) add(k recentKey, at uint32) {
 	period := recentPeriod(at)
-	if !s.insert(k, period) {
+	hasChanged := s.insert(k, period)
+	if !hasChanged {
 		return
 	}
 
@@ -135,16 +145,16 @@ func (p *periodKeys) appendToTail(k recentKey) {
 func (s *recentSet) insert(k recentKey, period uint16) bool {
 	old := s.find(k, period)
 	switch {
-	case old != nil && old.period < period:
+	case old != nil && old.period < period: // take the key out of the previous period
 		shard, i, _ := old.search(k)
 		*shard = slices.Delete(*shard, i, i+1)
 		s.len--
-	case old != nil || s.isFull():
+	case old != nil || s.isFull(): // the key is up to date, or there is no room for it
 		return false
 	}
 
 	shard, i, _ := s.keysOf(period).search(k)
-	if n := len(*shard); n == cap(*shard) { // append would double the capacity
+	if n := len(*shard); n == cap(*shard) { // grow by an eighth, whereas append would double the capacity
 		*shard = append(make([]uint32, 0, n+n/8+2), *shard...)
 	}
 	*shard = slices.Insert(*shard, i, k.entry())
@@ -159,6 +169,8 @@ func (s *recentSet) isFull() bool { return s.len >= maxRecentKeys }
 func (s *recentSet) expire(now uint32) {
 	period := recentPeriod(now)
 	isOutdated := func(p *periodKeys) bool { return !p.isNear(period) }
+
+	// Remove the outdated periods first, so that add does not find their keys.
 	all := slices.Clone(s.periods)
 	s.periods = slices.DeleteFunc(s.periods, isOutdated)
 
@@ -195,10 +207,10 @@ func (s *recentSet) recordKey(period uint16, number uint32) []byte {
 	return binary.BigEndian.AppendUint32(key, number)
 }
 
-// save calls fn with the state file key and value of each changed record. The value of an expired record is nil.
-func (s *recentSet) save(fn saveFunc) {
+// save calls put with the state file key and value of each changed record. The value of an expired record is nil.
+func (s *recentSet) save(put saveFunc) {
 	for _, key := range s.expiredRecords {
-		fn(key, nil)
+		put(key, nil)
 	}
 	s.expiredRecords = nil
 
@@ -214,27 +226,28 @@ func (s *recentSet) save(fn saveFunc) {
 			p.isStored = true
 		}
 
+		// Write the full records, which never change again, and then the last one.
 		for len(p.tail) > recentRecordSize {
-			fn(s.recordKey(p.period, p.lastRecord), p.tail[:recentRecordSize])
+			put(s.recordKey(p.period, p.lastRecord), p.tail[:recentRecordSize])
 			p.tail = p.tail[recentRecordSize:]
 			p.lastRecord++
 		}
-		fn(s.recordKey(p.period, p.lastRecord), p.tail)
+		put(s.recordKey(p.period, p.lastRecord), p.tail)
 		p.tail = slices.Clone(p.tail) // releases the saved records
 		p.isUnsaved = false
 	}
 }
 
-// load restores a record. k is the part of its key that follows the tag.
-func (s *recentSet) load(k, val []byte) error {
+// load restores a record. key is the part of its key that follows the set's tag: the period and the record's number.
+func (s *recentSet) load(key, val []byte) error {
 	be := binary.BigEndian
-	if len(k) != 6 || be.Uint32(k[2:]) >= maxRecentRecords || len(val)%storedKeySize != 0 {
+	if len(key) != 2+4 || be.Uint32(key[2:]) >= maxRecentRecords || len(val)%storedKeySize != 0 {
 		return invalidRecordf("malformed set of hashes")
 	}
 
-	p := s.keysOf(be.Uint16(k))
+	p := s.keysOf(be.Uint16(key))
 	p.isStored = true
-	if number := be.Uint32(k[2:]); number >= p.lastRecord {
+	if number := be.Uint32(key[2:]); number >= p.lastRecord {
 		p.lastRecord = number
 		p.tail = slices.Clone(val)
 	}

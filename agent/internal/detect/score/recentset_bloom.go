@@ -7,17 +7,20 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
-// Releases up to 0.5.0 stored Bloom filters in place of recentSets, one for each set and period. Their keys cannot be
-// listed, so this file keeps the filters for lookups until they expire.
+// A recentSet remembers hashes, such as those of the recipients that received mail, for two periods of two weeks.
+// Releases up to 0.5.0 stored Bloom filters instead, one for each set and period. The keys of a filter cannot be listed
+// and converted, so after an upgrade this file keeps the filters for lookups until they expire. It never adds to them.
 //
-// A filter is stored in chunks. The key of a chunk is 0xff, the tag of the set, the period (4), the layer (1) and the
-// number of the chunk in the layer (2), in big endian. Its value is bloomChunkWords words in little endian.
+// A filter has layers, each twice as large as the one before, and is stored in chunks. The key of a chunk is 0xff, the
+// tag of the set, the period (4), the layer (1) and the number of the chunk in the layer (2), in big endian. Its value
+// is bloomChunkWords words in little endian.
 const (
 	bloomKeySize    = 9
 	bloomChunkWords = 512
 	maxBloomLayers  = 12
 )
 
+// bloomParams must remain those with which the filters were written.
 var bloomParams = sketch.BloomParams{
 	WordShift: 29,
 	WordMul:   0xbf58476d1ce4e5b9,
@@ -25,17 +28,19 @@ var bloomParams = sketch.BloomParams{
 	MaskMul:   0x94d049bb133111eb,
 }
 
-// Release 0.5.0 confirmed some keys by adding their XOR with each of confirmationSalts. It also added the confirmations
-// of confirmationMarker to each new filter. A filter without those is older, and has no confirmations.
+// To reduce false positives, release 0.5.0 added three confirmations with the keys of some sets: the XOR of the key
+// with each of confirmationSalts. It also added the confirmations of confirmationMarker to each new filter. A filter
+// without those comes from an older release, so none of its keys has confirmations.
 var confirmationSalts = [...]uint32{0x5bd1e995, 0xcc9e2d51, 0x85ebca6b}
 
 const confirmationMarker = 0x6d61726b
 
+// A bloomFilter holds the keys that were added to one set in one period.
 type bloomFilter struct {
 	sketch.Bloom
 	tag       byte
 	period    uint32
-	storeKeys [][]byte
+	storeKeys [][]byte // state file keys of its chunks
 }
 
 func (f *bloomFilter) hasConfirmations(hash uint32) bool {
@@ -68,7 +73,10 @@ func (v bloomView) has(hash, at uint32) bool {
 		if !isApplicable || !f.Has(&bloomParams, hash) {
 			continue
 		}
-		if !v.isConfirmed || f.hasConfirmations(hash) || !f.hasConfirmations(confirmationMarker) {
+		if !v.isConfirmed || f.hasConfirmations(hash) {
+			return true
+		}
+		if isFromOlderRelease := !f.hasConfirmations(confirmationMarker); isFromOlderRelease {
 			return true
 		}
 	}
@@ -105,7 +113,8 @@ func (s *storedFilters) load(key, val []byte) error {
 	return err
 }
 
-// expire is like recentSet.expire.
+// expire deletes the filters from before the previous period. A filter that is dated in the future, because the system
+// clock was wrong, is moved to the current period.
 func (s *storedFilters) expire(now uint32) {
 	period := now / recentPeriodSeconds
 	s.filters = slices.DeleteFunc(s.filters, func(f *bloomFilter) bool {
@@ -121,10 +130,10 @@ func (s *storedFilters) expire(now uint32) {
 	})
 }
 
-// save calls fn with a nil value for each expired chunk.
-func (s *storedFilters) save(fn saveFunc) {
+// save calls put with a nil value for each expired chunk.
+func (s *storedFilters) save(put saveFunc) {
 	for _, key := range s.expiredKeys {
-		fn(key, nil)
+		put(key, nil)
 	}
 	s.expiredKeys = nil
 }

@@ -4,8 +4,15 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
 )
 
-// This file tells a repeated mistake from a new offence. A name counts once, however often a source repeats it. The
-// repeats add points only if they are rapid, and what is rapid depends on whether the source is known.
+// This file tells a repeated mistake from a new offence. A phone with an outdated password fails under one login name
+// all day, whereas an attacker tries many names, or one name very fast.
+//
+// A name, such as a recipient or a login name, therefore counts once, however often a source (an IPv4 address or an
+// IPv6 network) repeats it. The repeats add points only if they are rapid. What is rapid depends on whether the source
+// is known, which means that it has had accepted mail or logins:
+//
+//   - An unknown source may retry each name six times in a burst, which a pause of 45 seconds ends.
+//   - A known source may repeat each mistake 40 times, and its pauses gradually restore that allowance.
 
 const (
 	// maxRetriesPerName is the number of retries of one name that an unknown source may make in one burst.
@@ -23,42 +30,47 @@ const (
 )
 
 // isKnown reports whether a source is a known client, as package history defines it.
-func (s *siteProfile) isKnown(src offenderState) bool {
-	if src.acceptedMessages() > 0 || s.hasUsers(src.key, src.sourceRecord) {
+func (site *siteProfile) isKnown(src offenderState) bool {
+	if src.acceptedMessages() > 0 || site.hasUsers(src.key, src.sourceRecord) {
 		return true
 	}
-	return s.isKnownClient != nil && s.isKnownClient(src.addr)
+	return site.isKnownClient != nil && site.isKnownClient(src.addr)
 }
 
 // An attempt is the result of recording that a source has tried a name.
 type attempt struct {
 	*triedName        // valid until the next name is recorded
 	isRepeat   bool   // the source has tried the name before
-	position   int    // number of other names that it has tried since, or -1 if the name was not in its list
+	position   int    // number of other names that it has tried since, or notInList
 	pause      uint32 // seconds since it last tried the name, if the name was in its list
 }
 
+func (a attempt) wasInList() bool { return a.position != notInList }
+
 // recordAttempt records that a source has tried a name, of which the upper 32 bits are used. If the source has lost its
 // nameList, a new recipient or domain may be mistaken for a repeat.
-func (s *siteProfile) recordAttempt(src offenderState, kind nameKind, name uint64) attempt {
+func (site *siteProfile) recordAttempt(src offenderState, kind nameKind, name uint64) attempt {
 	list := &src.history.names
-	hash := uint32(name >> 32)
+	hash := shortHash(name)
 	now := src.updatedAt
 
+	// Both branches leave the name at the front of the list.
 	a := attempt{triedName: &list.names[0], position: list.index(kind, hash, now)}
-	if a.position >= 0 {
+	if a.wasInList() {
 		list.moveToFront(a.position)
 		a.isRepeat = true
 		a.pause = now - min(now, a.triedAt)
 		a.triedAt = now
 	} else {
-		a.isRepeat = s.triedBeforeList(src, list, kind, name, now)
+		a.isRepeat = site.triedBeforeList(src, list, kind, name, now)
 		removed, wasFull := list.push(triedName{hash: hash, kind: kind, triedAt: now})
 		if wasFull {
 			list.overflowedAt = now
 		}
-		if wasFull && !src.isOverThreshold { // the names of a dictionary attack would only fill the set
-			s.recordReject(uint64(removed.hash)<<32, uint32(src.hash), now)
+		// The name that had to leave the list is remembered in a set that all sources share. The names of a source that
+		// is over the threshold are not, because a dictionary attack would only fill that set.
+		if wasFull && !src.isOverThreshold {
+			site.recordReject(asName(removed.hash), uint32(src.hash), now)
 		}
 	}
 
@@ -68,17 +80,21 @@ func (s *siteProfile) recordAttempt(src offenderState, kind nameKind, name uint6
 	return a
 }
 
-// triedBeforeList reports whether a source has probably tried a name that is missing from its nameList.
-func (s *siteProfile) triedBeforeList(src offenderState, list *nameList, kind nameKind, name uint64, now uint32) bool {
+// triedBeforeList reports whether a source has probably tried a name that is missing from its nameList. The name may
+// have overflowed into the shared set rejectedNames. If the source has lost an earlier list, only the bitmap
+// earlierNames is left of it, which is useless once too many of its bits are set.
+func (site *siteProfile) triedBeforeList(
+	src offenderState, list *nameList, kind nameKind, name uint64, now uint32,
+) bool {
 	hasOverflowed := isWithin(list.overflowedAt, kind.retention(), now)
 	wasReplaced := isWithin(list.replacedAt, kind.retention(), now)
 	key := pairKey(name, uint32(src.hash))
 
 	mayBeIncomplete := hasOverflowed || wasReplaced
-	if kind == loginName && mayBeIncomplete && !s.rejectedNames.isFull() {
-		return s.rejectedNames.has(key, now) // the set has every failed login name
+	if kind == loginName && mayBeIncomplete && !site.rejectedNames.isFull() {
+		return site.rejectedNames.has(key, now) // the set has every failed login name
 	}
-	if hasOverflowed && !src.isOverThreshold && s.rejectedNames.has(key, now) {
+	if hasOverflowed && !src.isOverThreshold && site.rejectedNames.has(key, now) {
 		return true
 	}
 	return wasReplaced && list.earlierNames.Has(name) && list.earlierNames.Len() <= maxTriedNameBits
@@ -102,6 +118,7 @@ func (o *offence) countOnce(a attempt) {
 }
 
 // countGuesses records n repeats by a known source, and returns how many of them were as fast as password guessing.
+// The name's runLen is the part of the allowance of maxRunLen repeats that is used up.
 func (a attempt) countGuesses(n int) int {
 	run := int(a.runLen)
 	if a.pause >= minPauseSeconds {
@@ -114,14 +131,14 @@ func (a attempt) countGuesses(n int) int {
 }
 
 // countRapidRetries records n repeats of a name by an unknown source, and returns how many of them exceed its allowance
-// for one burst. The gap argument is the number of seconds since the source's previous attempt.
-func (src offenderState) countRapidRetries(kind nameKind, n int, gap int64) int {
-	if gap >= burstGapSeconds {
+// for one burst. gapSeconds is the time since the source's previous attempt.
+func (src offenderState) countRapidRetries(kind nameKind, n int, gapSeconds int64) int {
+	if gapSeconds >= burstGapSeconds {
 		src.burstLen = 0
 	}
 
 	devices := min(max(src.history.names.count(kind, src.updatedAt), 1), maxDevicesPerSource)
-	free := max(0, maxRetriesPerName*devices-int(src.burstLen))
+	allowanceLeft := max(0, maxRetriesPerName*devices-int(src.burstLen))
 	addCapped(&src.burstLen, n)
-	return max(0, n-free)
+	return max(0, n-allowanceLeft)
 }

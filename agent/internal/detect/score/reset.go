@@ -7,31 +7,35 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 )
 
+// This file lowers the scores of a source (an IPv4 address or an IPv6 network) when its block ends early, so that its
+// old offences do not block it again at once. An unblock by an operator clears them. A lift, which the source earns
+// itself, for example with an accepted message, only halves them. Both keep its credit, which is a negative score.
+
 // ResetMany clears the offences and the block count of all sources that overlap the prefixes in list, and is called
 // after an unblock. It keeps their credit, and returns the number of sources that had anything to clear.
 //
 // If a prefix is only part of a source, such as one address in an IPv6 /64, the whole source is reset, because its next
 // offence would otherwise block it again. If any prefix is wider than a source, ResetMany scans the whole table once.
 func (s *Scorer) ResetMany(list []netip.Prefix) (n int) {
-	var wide netkey.PrefixSet
-	networks := s.networks.usedSlots()
+	var wide netkey.PrefixSet // prefixes that contain several sources
+	networkSlots := s.networks.usedSlots()
 	for _, p := range list {
 		if !p.IsValid() {
 			continue
 		}
-		if a := p.Addr(); a.Is4In6() && p.Bits() >= 96 {
+		if a := p.Addr(); a.Is4In6() && p.Bits() >= 96 { // ::ffff:192.0.2.0/120 is 192.0.2.0/24
 			p = netip.PrefixFrom(a.Unmap(), p.Bits()-96)
 		}
 		p = p.Masked()
 
 		if p.Bits() < s.keys.sourceBits(p) {
-			if wide.Add(p) {
-				s.networks.reset(p, networks)
+			if isNew := wide.Add(p); isNew {
+				s.networks.reset(p, networkSlots)
 			}
 			continue
 		}
 
-		s.networks.reset(p, networks)
+		s.networks.reset(p, networkSlots)
 		slot, found := s.sources.lookup(s.keys.sourceKey(p.Addr()))
 		if found && s.resetSlot(slot) {
 			n++
@@ -64,16 +68,16 @@ func (s *Scorer) HalveScore(p netip.Prefix, now time.Time) {
 
 	// Let the credit decay up to now, but not the penalties.
 	scores := r.scores
-	listed := r.dnsblPoints
+	dnsblPoints := r.dnsblPoints
 	s.rules.decay(r, s.clock.timingAt(now))
 	for c, points := range scores {
 		if points > 0 {
 			r.scores[c] = points
 		}
 	}
-	r.dnsblPoints = listed
+	r.dnsblPoints = dnsblPoints
 
-	r.decayFloorPercent = [2]uint8{}
+	r.decayFloorPercent = [2]uint8{} // the points that are left decay as usual
 	s.rules.halveScores(r)
 
 	delete(s.peerScores, k)

@@ -7,8 +7,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
-// This file deletes personal data that has reached its maximum age, or that an operator wants erased. The manual's page
-// on privacy states the limits.
+// This file deletes personal data that has reached its maximum age, or that an operator wants erased. That data is the
+// addresses of sources, and the hashes of recipients and login names. Each table of the scorer has an expire method
+// here, which also arranges for the deletion from the state file. The manual's page on privacy states the limits.
 
 const (
 	// scoreRetentionSeconds is how long the score of an inactive source or network is kept. By then, the highest credit
@@ -43,6 +44,7 @@ func (s *Scorer) Expire(now time.Time) {
 // hasAge reports whether the time at is at least the given number of seconds before now.
 func hasAge(at, seconds, now uint32) bool { return now > at && now-at >= seconds }
 
+// expire deletes the sources that have long been inactive, and the old hashes of names in the other sources.
 func (t *sourceTable) expire(now uint32) {
 	for slot := t.usedSlots - 1; slot >= 0; slot-- { // backward, because remove moves the last record
 		r := t.recordAt(slot)
@@ -64,6 +66,7 @@ func (t *sourceTable) expire(now uint32) {
 		}
 	}
 
+	// Expire the stored records that were not loaded, because they have another IPv6 prefix length.
 	maps.DeleteFunc(t.unusable, func(key string, updatedAt uint32) bool {
 		if !hasAge(updatedAt, nameRetentionDays*secondsPerDay, now) {
 			return false
@@ -87,7 +90,7 @@ func (l *nameList) expire(now uint32) bool {
 func (l *nameList) forget(hash uint64) bool {
 	wasEarlier := l.earlierNames.Has(hash)
 	l.earlierNames.Remove(hash)
-	wasListed := l.removeFunc(func(n triedName) bool { return n.hash == uint32(hash>>32) })
+	wasListed := l.removeFunc(func(n triedName) bool { return n.hash == shortHash(hash) })
 	return wasListed || wasEarlier
 }
 
@@ -140,9 +143,9 @@ func (s *Scorer) ForgetName(hash uint64) {
 func (t *sharedAddrTable) forgetName(hash uint64) {
 	for a := range t.all {
 		before := a.distinctValues
-		for _, part := range [...]int{distinctUsers, distinctRecipients} {
-			a.distinctValues[part][0].Remove(hash)
-			a.distinctValues[part][1].Remove(hash)
+		for _, set := range [...]int{distinctUsers, distinctRecipients} {
+			a.distinctValues[set][currentPeriod].Remove(hash)
+			a.distinctValues[set][previousPeriod].Remove(hash)
 		}
 		if a.distinctValues != before {
 			t.markChanged(a)

@@ -4,9 +4,15 @@
 //
 //	event -> rule (offence.go, repeats.go, credit.go) -> points (package rules) -> scores (ruleset.go) -> Verdict
 //
-// A source is an IPv4 address or, by default, an IPv6 /64. It has one score for each category. Offences raise a score,
-// accepted mail and logins lower it, and it decays exponentially. A verdict is returned when a score reaches the
-// threshold. The code in exemptions.go detects sources whose block would cause collateral damage.
+// A source is an IPv4 address or, by default, an IPv6 /64. It has one score for each category of abuse: dictionary
+// attacks, spam, protocol violations and brute force. Offences, such as mail to an unknown recipient, raise a score.
+// Accepted mail and logins lower it, and a score below zero is called credit. Scores decay exponentially towards zero.
+// A verdict is returned when a score reaches the threshold.
+//
+// For example, a source that delivers one message has a dictionary score of -24. If it then tries 13 unknown recipients
+// at 10 points each, the score passes the default threshold of 100, and the last event yields a verdict.
+//
+// The code in exemptions.go detects sources whose block would also affect third parties.
 package score
 
 import (
@@ -184,21 +190,20 @@ func (s *Scorer) observeOffence(k sourceKey, e *maillog.Event, t timing, v *Verd
 		hasVerdict = s.evaluate(src, category, t, v)
 	}
 
-	return Observation{
-		Penalty:       s.rules.penalty(o.rule, o.multiplier) + s.rules.penalty(o.rapidRetryRule, float64(o.rapidRetries)),
-		HasVerdict:    hasVerdict,
-		IsServerFault: o.rule == rules.RecentRecipient,
-	}
+	penalty := s.rules.penalty(o.rule, o.multiplier) + s.rules.penalty(o.rapidRetryRule, float64(o.rapidRetries))
+	return Observation{Penalty: penalty, HasVerdict: hasVerdict, IsServerFault: o.rule == rules.RecentRecipient}
 }
 
-// addPenalty adds the points of an offence to the scores of its source, and returns their category.
+// addPenalty adds the points of an offence to the scores of its source, and returns their category. The points are
+// multiplied by decayFactor, which is below 1 for an event that is older than the source's last one.
 func (s *Scorer) addPenalty(src offenderState, o *offence, decayFactor float64, now time.Time) rules.Category {
 	r := src.sourceRecord
 	oldScores := r.scores
 	category := s.rules.applyRule(r, src.history, o.rule, o.multiplier, decayFactor)
 
-	// A rule that is configured with zero points has no category. Offences during a block, as in its trials, do not
-	// undo lowerFloorsAfterBlock.
+	// Some offences also raise the decay floor, below which the score does not decay (see slow_decay.go). Only the
+	// protocol and the brute-force score have a floor. A rule that is configured with zero points yields neither of
+	// these categories. The offences of a blocked source, as in its trial connections, leave the floor as it is.
 	raisesFloor := o.raisesFloor && category >= rules.CategoryProtocol
 	if raisesFloor && !s.isBlocked(src.key, src.addr, defaultCause[category].Scope(), now) {
 		s.rules.moveFloor(r, category, r.scores[category]-oldScores[category])
@@ -265,13 +270,16 @@ func (s *Scorer) SetInstallTime(at time.Time) { s.installedAt = unixSeconds(at) 
 // InstallTime returns the time at which the scorer's history starts, or the zero time if SetInstallTime was not called.
 func (s *Scorer) InstallTime() time.Time { return timeFromUnix(s.installedAt) }
 
-// decidingScore returns the category that decides whether a source is blocked, and its points. It selects the category
-// in the preferred argument if that reaches the block threshold, then any other category that does, and otherwise the
-// category with the most points.
+// decidingScore returns the category that decides whether a source is blocked, and its points. That is the preferred
+// category if it reaches the block threshold, then any other category that does, and otherwise the category with the
+// most points. The points include those that peers report. Complaints decide instead if they alone count for more.
 func (s *Scorer) decidingScore(k sourceKey, r *sourceRecord, preferred rules.Category) (rules.Category, float64) {
 	best := preferred
 	points := s.categoryPoints(k, r, preferred)
-	for c := rules.Category(0); c < rules.NumCategories && !s.rules.reachesThreshold(points); c++ {
+	for c := range rules.NumCategories {
+		if s.rules.reachesThreshold(points) {
+			break
+		}
 		if p := s.categoryPoints(k, r, c); p > points {
 			best = c
 			points = p
@@ -287,14 +295,15 @@ func (s *Scorer) decidingScore(k sourceKey, r *sourceRecord, preferred rules.Cat
 	return best, points
 }
 
-// RecordBlock records that a verdict has led to a block, so that the source's next block lasts longer. It ignores a
-// block whose only reason is a failed login to an account under a distributed brute-force attack, because that login
-// may have come from the account's owner.
+// RecordBlock records that a verdict has led to a block, so that the source's next block lasts longer.
+//
+// It ignores a block for a DNSBL listing. It also ignores a block whose only reason is a failed login to an account
+// under a distributed brute-force attack, because that login may have come from the account's owner.
 func (s *Scorer) RecordBlock(v *Verdict) {
 	if v.Evidence.BruteForceSources > 0 || v.IsListing() {
 		return
 	}
-	if v.Prefix != v.Source {
+	if isNetwork := v.Prefix != v.Source; isNetwork {
 		s.networks.recordBlock(v.Prefix)
 		return
 	}

@@ -7,6 +7,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// This file provides what other packages need to know about the sources (IPv4 addresses or IPv6 networks) that deliver
+// mail: on which days they are active, and which of them have credit, the negative score that accepted mail earns.
+
 // markFirstOfDay records an accepted message or a login, and reports whether it is the source's first of the day or
 // uses a new login name. The caller must already have applied decay up to the time of the event.
 func (r *sourceRecord) markFirstOfDay(e *maillog.Event, at uint32) bool {

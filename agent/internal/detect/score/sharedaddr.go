@@ -8,8 +8,13 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// A source is a shared address if many users log in from it, or if it delivers mail from many sender domains to many
-// recipients over several hours.
+// This file detects shared addresses: sources (IPv4 addresses or IPv6 networks) that many parties use, so that a block
+// for the offences of one would affect the others. There are two kinds:
+//
+//   - Many users log in from the source, as from the NAT gateway of an office. Its submission ports are not blocked.
+//   - The source is a relay, such as a forwarder or a load balancer: it delivers mail from many sender domains to many
+//     recipients over several hours. It is not blocked at all.
+
 const (
 	minSharedUsers     = 5
 	minRelaySenders    = 12 // distinct sender domains that a source needs to count as a relay
@@ -40,8 +45,14 @@ type sharedAddr struct {
 	isStored  bool // the state file has the entry
 	isUnsaved bool // the entry has changed since it was saved
 
+	// distinctValues holds bitmaps of hashes, by one of the distinct* constants and by currentPeriod or previousPeriod.
 	distinctValues [numDistinctSets][2]sketch.Hashes64
 }
+
+const (
+	currentPeriod = iota
+	previousPeriod
+)
 
 // These constants index the sets of distinct values in sharedAddr.distinctValues.
 const (
@@ -57,8 +68,8 @@ const (
 //
 // Each value sets one of 64 bits, so values can collide. Five users count as five for about six of seven clients, and
 // the other clients need a further user to reach minSharedUsers.
-func (a *sharedAddr) countDistinct(part int) int {
-	return (a.distinctValues[part][0] | a.distinctValues[part][1]).Len()
+func (a *sharedAddr) countDistinct(set int) int {
+	return (a.distinctValues[set][currentPeriod] | a.distinctValues[set][previousPeriod]).Len()
 }
 
 // isCurrent reports whether the source has had an event in the period of the given time, or in the previous one.
@@ -80,26 +91,25 @@ func (a *sharedAddr) onlyTriesUnknownRecipients(at uint32) bool {
 	return a.rejectCount >= relayRejectLimit && at >= a.lastDelivery+relayIdleSeconds
 }
 
-// rotate starts a new counting period if the given period is later than the current one. It returns 0 if the given
-// period is now the current one, and 1 if it is the previous one. For any older period, ok is false.
+// rotate starts a new counting period if the given period is later than the current one. It returns whether the given
+// period is then the currentPeriod or the previousPeriod. For any older period, ok is false.
 func (a *sharedAddr) rotate(period uint32) (which int, ok bool) {
-	switch {
-	case period == a.period:
-	case period == a.period+1:
-		for i := range a.distinctValues {
-			a.distinctValues[i][1], a.distinctValues[i][0] = a.distinctValues[i][0], 0
-		}
-		a.period = period
-	case period > a.period:
-		a.distinctValues = [numDistinctSets][2]sketch.Hashes64{}
-		a.period = period
-	default:
-		return 1, period+1 == a.period
+	if period < a.period {
+		return previousPeriod, period+1 == a.period
 	}
-	return 0, true
+
+	if period == a.period+1 {
+		for i, bitmaps := range a.distinctValues {
+			a.distinctValues[i] = [2]sketch.Hashes64{previousPeriod: bitmaps[currentPeriod]}
+		}
+	} else if period > a.period {
+		a.distinctValues = [numDistinctSets][2]sketch.Hashes64{}
+	}
+	a.period = period
+	return currentPeriod, true
 }
 
-// observe records the user, sender domain or recipient of an event.
+// observe records the user, sender domain or recipient of a successful login, an accepted message or a delivery.
 func (t *sharedAddrTable) observe(k sourceKey, e *maillog.Event, at, now uint32) {
 	isLogin := e.Kind == maillog.AuthSuccess
 	entry := t.get(k)
@@ -133,9 +143,9 @@ func (a *sharedAddr) record(e *maillog.Event, at, now uint32) {
 		return
 	}
 
-	addValue := func(part int, value uint64) {
-		if value != 0 {
-			a.distinctValues[part][which].Add(value)
+	addValue := func(set int, value uint64) {
+		if value != noName {
+			a.distinctValues[set][which].Add(value)
 		}
 	}
 	switch e.Kind {

@@ -5,15 +5,18 @@ import (
 	"slices"
 )
 
-// This file stores the evidence for shared addresses. The rules that use it are in sharedaddr.go.
+// This file stores the evidence that a source (an IPv4 address or an IPv6 network) is a shared address: how many
+// different users log in from it, and from how many sender domains it delivers mail. The rules that use this evidence
+// are in sharedaddr.go.
 
 const (
 	maxSharedAddrs   = 1 << 17 // capacity of a sharedAddrTable
 	maxMailOnlyAddrs = 1 << 15 // part of that capacity that sources without logins may take
 )
 
-// A sharedAddrTable has an entry for each source with accepted mail or logins. At either limit, it removes the
-// eighth of them that are furthest from being shared addresses.
+// A sharedAddrTable has an entry for each source with accepted mail or logins. When it reaches either limit, it removes
+// the eighth of the entries that are furthest from being shared addresses. Sources without logins have the lower limit,
+// so that a flood of senders does not displace the offices from which users log in.
 type sharedAddrTable struct {
 	keys    keyCodec
 	entries []sharedAddr
@@ -23,7 +26,7 @@ type sharedAddrTable struct {
 	mailOnly int         // number of entries without hasLogins
 	removed  []sourceKey // entries that must still be deleted from the state file
 
-	uses uint32 // number of events so far
+	uses uint32 // number of events so far; it orders the entries by their last use
 }
 
 // get returns the entry for a source, or nil if there is none. It is valid until an entry is added or removed.
@@ -44,7 +47,7 @@ func (t *sharedAddrTable) all(yield func(*sharedAddr) bool) {
 	}
 }
 
-// add inserts the entry of a source that has none.
+// add inserts the entry of a source that has none, after making room if necessary, and returns the stored entry.
 func (t *sharedAddrTable) add(entry sharedAddr, now uint32) *sharedAddr {
 	switch {
 	case t.mailOnly == maxMailOnlyAddrs && !entry.hasLogins:
@@ -57,7 +60,7 @@ func (t *sharedAddrTable) add(entry sharedAddr, now uint32) *sharedAddr {
 	}
 
 	n := len(t.entries)
-	if n == cap(t.entries) { // append would exceed the limit
+	if n == cap(t.entries) { // grow by hand, because append could allocate more than maxSharedAddrs entries
 		t.entries = append(make([]sharedAddr, 0, min(2*n+16, maxSharedAddrs)), t.entries...)
 	}
 
@@ -78,12 +81,13 @@ func (t *sharedAddrTable) evict(now uint32, isCandidate func(*sharedAddr) bool) 
 	}
 	slices.Sort(ranks)
 
-	highest := ranks[len(ranks)/8-1]
-	t.removeFunc(func(entry *sharedAddr) bool { return isCandidate(entry) && entry.rank(now) <= highest })
+	cutoff := ranks[len(ranks)/8-1]
+	t.removeFunc(func(entry *sharedAddr) bool { return isCandidate(entry) && entry.rank(now) <= cutoff })
 }
 
-// rank returns a number that is higher for an entry that a full table keeps longer. It depends on how close the source
-// is to being a shared address, in percent, and then on its last event.
+// rank returns a number that is higher for an entry that a full table keeps longer. Its upper half tells how close the
+// source is to being a shared address, in percent, and is 0 if the evidence is outdated. Its lower half breaks ties in
+// favor of the source with the later event.
 func (a *sharedAddr) rank(now uint32) uint64 {
 	if !a.isCurrent(now) {
 		return uint64(a.lastUse)
@@ -100,11 +104,11 @@ func (a *sharedAddr) rank(now uint32) uint64 {
 // removeFunc removes the entries for which remove returns true.
 func (t *sharedAddrTable) removeFunc(remove func(*sharedAddr) bool) {
 	clear(t.index)
-	left := t.entries[:0]
+	kept := t.entries[:0]
 	for entry := range t.all {
 		if !remove(entry) {
-			t.index[t.keys.hash(entry.key)] = len(left)
-			left = append(left, *entry)
+			t.index[t.keys.hash(entry.key)] = len(kept)
+			kept = append(kept, *entry)
 			continue
 		}
 
@@ -118,9 +122,10 @@ func (t *sharedAddrTable) removeFunc(remove func(*sharedAddr) bool) {
 			t.mailOnly--
 		}
 	}
-	t.entries = left
+	t.entries = kept
 }
 
+// markChanged notes that an entry must be saved.
 func (t *sharedAddrTable) markChanged(entry *sharedAddr) {
 	if !entry.isUnsaved {
 		entry.isUnsaved = true
@@ -146,33 +151,34 @@ func (t *sharedAddrTable) storeKey(k sourceKey) []byte {
 	return binary.BigEndian.AppendUint64(b, k.lo)
 }
 
-// save calls fn for up to limit removed or changed entries. Deletions come first, because a source may have returned.
-func (t *sharedAddrTable) save(limit int, fn saveFunc) {
+// save calls put for up to limit removed or changed entries. Deletions come first, because a source may have returned.
+func (t *sharedAddrTable) save(limit int, put saveFunc) {
 	deletions := min(limit, len(t.removed))
 	for _, k := range t.removed[:deletions] {
-		fn(t.storeKey(k), nil)
+		put(t.storeKey(k), nil)
 	}
 	t.removed = t.removed[deletions:]
 
 	le := binary.LittleEndian
-	left := min(limit-deletions, t.unsaved)
-	t.unsaved -= left
-	for i := 0; left > 0; i++ {
+	remaining := min(limit-deletions, t.unsaved)
+	t.unsaved -= remaining
+	for i := 0; remaining > 0; i++ {
 		entry := &t.entries[i]
 		if !entry.isUnsaved {
 			continue
 		}
 
-		left--
+		remaining--
 		entry.isStored = true
 		entry.isUnsaved = false
 
 		b := le.AppendUint32([]byte{sharedAddrVersion}, entry.period)
 		b, _ = binary.Append(b, le, &entry.distinctValues) // it cannot fail
-		fn(t.storeKey(entry.key), b)
+		put(t.storeKey(entry.key), b)
 	}
 }
 
+// load restores an entry. key is the part of its state file key that follows the tag.
 func (t *sharedAddrTable) load(key, val []byte) error {
 	if len(key) != sharedAddrKeySize || len(val) != storedSharedAddrSize || val[0] != sharedAddrVersion {
 		return invalidRecordf("malformed shared IP address")

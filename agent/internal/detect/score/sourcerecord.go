@@ -8,8 +8,11 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// A sourceRecord holds the scoring state of one source. It occupies 72 bytes and contains no pointers. Times are in
-// Unix seconds.
+// A sourceRecord holds the scoring state of one source, which is an IPv4 address or an IPv6 network. Offences raise its
+// scores, and accepted mail and logins lower them. A negative score is called credit.
+//
+// There may be a million records, so each occupies only 72 bytes and contains no pointers. What only offenders need is
+// in a separate offenceHistory. Times are in Unix seconds.
 type sourceRecord struct {
 	key       uint64 // first 64 bits of the source's key
 	updatedAt uint32 // time at which decay was last applied to the scores
@@ -17,6 +20,7 @@ type sourceRecord struct {
 	scores      [rules.NumCategories]float32 // penalty minus credit, by category; decays towards 0
 	dnsblPoints float32                      // stored separately, so that a listing counts only once
 
+	// These are bitmaps in which each name sets one bit, so they may mistake a new name for one that they have.
 	triedNames sketch.Hashes64  // approximates offenceHistory.names, in case the history is lost
 	recipients sketch.Hashes128 // recipients of accepted mail, and names that logged in
 
@@ -26,14 +30,15 @@ type sourceRecord struct {
 	burstLen              uint8    // number of rejections in the source's current burst of attempts
 	mailAwaitingRecipient uint8    // accepted messages whose recipients are not yet logged
 
-	flags            uint8
-	hasStoredDetails bool // the state file has details for the source; see details.go
-	historyID        historyID
+	flags            uint8     // see the constants below
+	hasStoredDetails bool      // the state file has details for the source; see details.go
+	historyID        historyID // the source's offenceHistory, or noHistory
 
 	loginCount   uint16 // successful logins; the maximum means that many or more
 	messageCount uint32 // accepted messages, less those that were then rejected or discarded
 }
 
+// These are the bits of sourceRecord.flags.
 const (
 	useMask             = 3      // the two bits that decide on eviction; see useIdle
 	flagInStateFile     = 1 << 2 // the source is in the state file
@@ -66,10 +71,10 @@ func (r *sourceRecord) isActiveSender() bool {
 	return r.scores[rules.CategorySpam] < -minActiveSenderCredit
 }
 
-// addBounces records n rejected bounces or callouts, and reports whether they arrive faster than an MTA would send
-// them.
-func (r *sourceRecord) addBounces(n int, gap int64) bool {
-	if gap > 1 {
+// addBounces records n rejected bounces or callouts that came gapSeconds after the source's previous event. It reports
+// whether they arrive faster than an MTA would send them.
+func (r *sourceRecord) addBounces(n int, gapSeconds int64) (isBurst bool) {
+	if gapSeconds > 1 {
 		r.burstLen = 0
 	}
 	addCapped(&r.burstLen, n)
@@ -79,21 +84,23 @@ func (r *sourceRecord) addBounces(n int, gap int64) bool {
 // addLoginName records a login name that authenticated successfully, and reports whether it is new for the source. Once
 // the bitmap of names is too full to distinguish them, every name counts as new.
 func (r *sourceRecord) addLoginName(name uint64) (isNew bool) {
-	had := r.recipients.Has(name)
+	hadName := r.recipients.Has(name)
 	r.recipients.Add(name)
-	return !had || r.recipients.Len() >= saturatedRecipientBits
+	return !hadName || r.recipients.Len() >= saturatedRecipientBits
 }
 
-// addRecipient records the recipient of a message, and reports whether it is new. All members of a mailing list count
-// as one recipient, as do all aliases of a mailbox.
+// addRecipient records the recipient of a message, and reports whether it is new. The event has the mailbox (User) and
+// the address before alias expansion (OrigRecipient), and the recipient is new only if both are. All members of a
+// mailing list therefore count as one recipient, as do all aliases of a mailbox. Once the bitmap is too full to
+// distinguish recipients, every one counts as new.
 func (r *sourceRecord) addRecipient(e *maillog.Event) (isNew bool) {
-	hasOriginal := e.OrigRecipient != 0 && r.recipients.Has(e.OrigRecipient)
+	hasOriginal := e.OrigRecipient != noName && r.recipients.Has(e.OrigRecipient)
 	if r.recipients.Has(e.User) || hasOriginal {
 		return r.recipients.Len() >= saturatedRecipientBits
 	}
 
 	r.recipients.Add(e.User)
-	if e.OrigRecipient != 0 {
+	if e.OrigRecipient != noName {
 		r.recipients.Add(e.OrigRecipient)
 	}
 	return true

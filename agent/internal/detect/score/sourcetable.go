@@ -7,9 +7,15 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// A sourceTable maps keys to records. The records are allocated in chunks that never move. The index is an
-// open-addressing hash table. Each index entry holds a slot number and, in the remaining bits, part of the hash, so
-// that a lookup rarely reads the record of another source.
+// A sourceTable maps the key of each source (an IPv4 address or an IPv6 network) to its record. It is consulted for
+// most log lines and may hold a million sources, so it does without a Go map.
+//
+// The records are numbered by slots, from 0 to usedSlots-1, and are allocated in chunks that never move. The index
+// leads from a key to its slot. It is a hash table with linear probing, whose entries have two parts:
+//
+//	| tag: part of the key's hash | slot + 1, in the lowest slotBits bits |
+//
+// The tag lets a lookup pass the entries of other sources without reading their records.
 //
 // When the table is full, a new source replaces another; see eviction.go.
 type sourceTable struct {
@@ -22,8 +28,8 @@ type sourceTable struct {
 	chunks     []*[recordsPerChunk]sourceRecord
 	keyLowBits []*[recordsPerChunk]uint64 // last 64 bits of each slot's key; used only for IPv6 prefixes over /64
 
-	index    []uint32 // open-addressing hash table of slot numbers; 0 marks a free position
-	slotBits int
+	index    []uint32 // see above; freeEntry marks a free position
+	slotBits int      // bits of an index entry that hold the slot
 
 	dirty       dirtySet    // slots with unsaved changes
 	saveOrder   []keyedSlot // dirty slots that the next saves take first; see drainDirty
@@ -36,7 +42,10 @@ type sourceTable struct {
 	expiredKeys []string // keys of unusable records that must still be deleted from the state file
 }
 
-const recordsPerChunk = 4096
+const (
+	recordsPerChunk = 4096
+	freeEntry       = 0
+)
 
 func (t *sourceTable) init(keys keyCodec, limit int) {
 	t.keys = keys
@@ -62,30 +71,31 @@ func (t *sourceTable) keyAt(slot int) sourceKey {
 	return k
 }
 
+// slotOf returns the slot to which an index entry refers.
+func (t *sourceTable) slotOf(entry uint32) int { return int(entry&(1<<t.slotBits-1)) - 1 }
+
 // find returns the index position and the slot of a key. If the key is missing, pos is the position at which to insert
 // it.
 func (t *sourceTable) find(k sourceKey) (pos, slot int, ok bool) {
 	h := t.keys.hash(k)
 	tag := uint32(h) << t.slotBits
-	mask := uint32(1)<<t.slotBits - 1
 
-	for i := bucketIndex(h, len(t.index)); ; {
-		entry := t.index[i]
-		if entry == 0 {
-			return i, 0, false
-		}
-		if entry&^mask == tag {
-			slot = int(entry&mask) - 1
-			if t.keyAt(slot) == k {
-				return i, slot, true
-			}
-		}
-
-		i++
-		if i == len(t.index) {
-			i = 0
+	for pos = bucketIndex(h, len(t.index)); t.index[pos] != freeEntry; pos = t.nextPos(pos) {
+		entry := t.index[pos]
+		hasSameTag := (entry^tag)>>t.slotBits == 0
+		if hasSameTag && t.keyAt(t.slotOf(entry)) == k {
+			return pos, t.slotOf(entry), true
 		}
 	}
+	return pos, 0, false
+}
+
+// nextPos returns the index position that a search tries after pos.
+func (t *sourceTable) nextPos(pos int) int {
+	if pos+1 == len(t.index) {
+		return 0
+	}
+	return pos + 1
 }
 
 func (t *sourceTable) lookup(k sourceKey) (slot int, ok bool) {
@@ -93,7 +103,8 @@ func (t *sourceTable) lookup(k sourceKey) (slot int, ok bool) {
 	return slot, ok
 }
 
-// get returns the slot, record and history of a source. r is nil if the source is not in the table.
+// get returns the slot, record and history of a source. r is nil if the source is not in the table, and hist is nil if
+// it has no history.
 func (t *sourceTable) get(k sourceKey) (slot int, r *sourceRecord, hist *offenceHistory) {
 	slot, ok := t.lookup(k)
 	if !ok {
@@ -109,7 +120,7 @@ func (t *sourceTable) insert(k sourceKey, at uint32) int {
 		slot = t.evict(at)
 	} else {
 		t.usedSlots++
-		if t.usedSlots*4 > len(t.index)*3 {
+		if t.usedSlots*4 > len(t.index)*3 { // the index is over three quarters full
 			t.growIndex()
 		}
 
@@ -127,8 +138,7 @@ func (t *sourceTable) insert(k sourceKey, at uint32) int {
 	return slot
 }
 
-// setIndex makes the index entry of a key refer to a slot. The entry holds the slot number plus one in the low bits,
-// and part of the key's hash in the high bits.
+// setIndex makes the index entry of a key refer to a slot.
 func (t *sourceTable) setIndex(k sourceKey, slot int) {
 	pos, _, _ := t.find(k)
 	t.index[pos] = uint32(t.keys.hash(k))<<t.slotBits | uint32(slot+1)
@@ -162,7 +172,7 @@ func (t *sourceTable) vacate(slot int) {
 	t.dirty.remove(slot)
 }
 
-// remove deletes the source in a slot, and moves the source in the last used slot there.
+// remove deletes the source in a slot. To keep the used slots contiguous, it moves the last source there.
 func (t *sourceTable) remove(slot int) {
 	t.vacate(slot)
 	t.usedSlots--
@@ -199,30 +209,23 @@ func (t *sourceTable) removeFromIndex(k sourceKey) {
 	}
 
 	n := len(t.index)
-	mask := uint32(1)<<t.slotBits - 1
-	for j := gap; ; {
-		j++
-		if j == n {
-			j = 0
-		}
+	for pos := t.nextPos(gap); t.index[pos] != freeEntry; pos = t.nextPos(pos) {
+		entry := t.index[pos]
 
-		entry := t.index[j]
-		if entry == 0 {
-			break
-		}
-
-		// An entry moves into the gap unless that would put it before the position that its hash selects.
-		home := bucketIndex(t.keys.hash(t.keyAt(int(entry&mask)-1)), n)
-		if (j-home+n)%n >= (j-gap+n)%n {
+		// An entry moves into the gap unless that would put it before its home, the position that its hash selects.
+		home := bucketIndex(t.keys.hash(t.keyAt(t.slotOf(entry))), n)
+		distanceFromHome := (pos - home + n) % n
+		distanceFromGap := (pos - gap + n) % n
+		if distanceFromHome >= distanceFromGap {
 			t.index[gap] = entry
-			gap = j
+			gap = pos
 		}
 	}
-	t.index[gap] = 0
+	t.index[gap] = freeEntry
 }
 
-// getOrCreate returns the slot and record of a source, marks the source as recently used, and reports whether it is
-// new.
+// getOrCreate returns the slot and record of a source, and reports whether it is new. It marks the source as recently
+// used and as having unsaved changes.
 func (t *sourceTable) getOrCreate(k sourceKey, at uint32) (slot int, r *sourceRecord, isNew bool) {
 	slot, found := t.lookup(k)
 	if !found {

@@ -9,6 +9,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// This file scores two ways in which a source (an IPv4 address or an IPv6 network) can tie up the mail server: stalled
+// sessions, and storms, which are hundreds of fruitless sessions or rejections in a few minutes. Other packages detect
+// them. Both add to the score for protocol violations.
+
 // A Stall is a session that has kept a flooded server waiting without bringing mail.
 type Stall struct {
 	Source       netip.Addr
@@ -19,7 +23,7 @@ type Stall struct {
 // ObserveStall scores a stalled session, unless its source has accepted mail or logins. It returns a verdict if the
 // source or its network has reached the block threshold.
 func (s *Scorer) ObserveStall(stall Stall, now time.Time) (v Verdict, ok bool) {
-	if !stall.Source.IsValid() || s.Credit(stall.Source, now) != (Credit{}) {
+	if !stall.Source.IsValid() || s.Credit(stall.Source, now) != (Credit{}) { // the zero Credit means none
 		return v, false
 	}
 
@@ -51,7 +55,7 @@ func (s *Scorer) ObserveStorm(e *maillog.Event, now time.Time) (v Verdict, ok bo
 	if e.Service() == maillog.ServiceMX {
 		rule = rules.Storm
 	}
-	if s.rules.penalty(rule, 1) == 0 {
+	if s.rules.penalty(rule, 1) == 0 { // the config has turned the rule off
 		return v, false
 	}
 
@@ -73,7 +77,7 @@ func (h *offenceCounts) stallCount() (n uint32) {
 }
 
 // blockScope returns the ports that a block with the given cause closes. A block for a flood includes the submission
-// ports only if the source has flooded them.
+// ports only if the source has flooded them. h may be nil.
 func (h *offenceHistory) blockScope(cause block.Cause) block.Scope {
 	if h == nil || cause != block.Flood {
 		return cause.Scope()

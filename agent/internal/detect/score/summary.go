@@ -2,9 +2,9 @@ package score
 
 import (
 	"cmp"
+	"fmt"
 	"math"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -12,8 +12,12 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
 )
 
-// A Summary is the part of the Evidence for a block that is replicated to all nodes: the category and its points, the
-// contributing rules, and the numbers of the DNSBLs. It contains no text. See summary_encoding.go for its stored form.
+// A Summary explains a block in a few numbers, so that every node of a cluster can tell why the block was made. It is
+// the part of the Evidence that is replicated with the block: the category of abuse with the highest score, its points,
+// the rules that contributed to them, and the numbers of the DNSBLs.
+//
+// A Summary contains no text. Each node puts it into words itself, with Reason and Describe. See summary_encoding.go
+// for its stored form.
 type Summary struct {
 	Category  rules.Category
 	Points    int           // score of the category
@@ -43,7 +47,7 @@ func (e *Evidence) Summary() Summary {
 		return Summary{BruteForceSources: e.BruteForceSources}
 	case e.Offenders > 0:
 		return Summary{Offenders: e.Offenders}
-	case snapshot.rules == nil:
+	case snapshot.rules == nil: // the evidence has no scores
 		return Summary{}
 	}
 
@@ -79,7 +83,8 @@ func compareSummaryRules(a, b SummaryRule) int {
 	return 1
 }
 
-// isPenalty reports whether the rule penalized the source, as opposed to giving or cancelling credit.
+// isPenalty reports whether the rule penalized the source, as opposed to giving or cancelling credit. Only penalties
+// have a block cause. A rule that this release does not know is assumed to have one.
 func (r *SummaryRule) isPenalty() bool {
 	hasCause := r.Rule >= rules.Count || rules.Defaults[r.Rule].Cause != block.NoCause
 	return r.Points > 0 && hasCause
@@ -94,6 +99,7 @@ func (sm *Summary) pointsWithoutDecay() int {
 	return sum
 }
 
+// roundPoints rounds points to an integer in the range that the encoding allows.
 func roundPoints(points float32) int {
 	limited := min(max(points, -maxSummaryNumber), maxSummaryNumber)
 	return int(math.Round(float64(limited)))
@@ -117,12 +123,12 @@ func (sm *Summary) Reason() string {
 	var parts []string
 	for _, r := range sm.Rules[:min(maxReasonRules, len(sm.Rules))] {
 		if !r.isPenalty() {
-			break
+			break // the penalties are sorted first
 		}
 
 		part := r.Rule.String()
 		if r.Times > 0 {
-			part += " " + strconv.Itoa(r.Times) + "x"
+			part = fmt.Sprintf("%s %dx", r.Rule, r.Times)
 		}
 		parts = append(parts, part)
 	}
@@ -149,10 +155,10 @@ func (sm *Summary) Breakdown() Breakdown {
 func (sm *Summary) Describe() string {
 	switch {
 	case sm.BruteForceSources > 0:
-		return "failed login to an account under distributed brute force from about " +
-			strconv.Itoa(sm.BruteForceSources) + " IP addresses"
+		return fmt.Sprintf("failed login to an account under distributed brute force from about %d IP addresses",
+			sm.BruteForceSources)
 	case sm.Offenders > 0:
-		return strconv.Itoa(sm.Offenders) + " offending hosts or subnets in this network"
+		return fmt.Sprintf("%d offending hosts or subnets in this network", sm.Offenders)
 	case sm.Points == 0:
 		return ""
 	}

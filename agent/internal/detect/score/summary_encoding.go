@@ -10,16 +10,25 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
 )
 
-// The block table stores a Summary in the following encoding, using unsigned varints (encoding/binary), or signed ones
-// where marked zigzag:
+// A Summary explains why a block was made. It is stored and replicated with every block, so its encoding is compact: it
+// omits the numbers that the decoder can compute. Numbers are varints (encoding/binary), which are unsigned unless
+// noted.
 //
-//	form (3 bits), number of lists (2 bits), has initial (1 bit), has points (1 bit), truncated (1 bit), in one byte
-//	form 0 to 3   points | initial, zigzag | { list } | { rule (7 bits), has points (1 bit) | times | points, zigzag }
-//	form 4        approximate number of addresses in a brute-force attack on the same account
-//	form 5        number of offending hosts or subnets in a network
+// The first byte is the head. From the lowest bit, it holds the form (3 bits), the number of DNSBLs (2 bits) and the
+// three flags below. The form determines what follows:
 //
-// Forms 0 to 3 are the category. If the total points are omitted, they are the sum of the other values. If the points
-// of a rule are omitted, they follow from impliedPoints.
+//	form 0 to 3  a block for a score; the form is its category
+//	               total points, if flagHasPoints is set; otherwise they are the sum of the other points
+//	               initial score (signed), if flagHasInitialScore is set
+//	               the number of each DNSBL
+//	               for each rule, up to the end of the input:
+//	                 one byte with the rule's number, shifted left by one, and flagRuleHasPoints
+//	                 the number of times that the rule matched
+//	                 its points (signed), if flagRuleHasPoints is set; otherwise they follow from impliedPoints
+//	form 4       approximate number of addresses in a brute-force attack on the same account
+//	form 5       number of offending hosts or subnets in a network
+//
+// For example, a block for ten unknown recipients at their default points takes three bytes: 0x00 0x02 0x0a.
 const (
 	summaryFormMask       = 7
 	summaryFormBruteForce = 4
@@ -31,6 +40,8 @@ const (
 	flagHasInitialScore = 1 << 5
 	flagHasPoints       = 1 << 6
 	flagTruncated       = 1 << 7
+
+	flagRuleHasPoints = 1 << 0
 
 	maxSummaryNumber = 1e9
 )
@@ -103,34 +114,35 @@ func (sm *Summary) Encode() block.Grounds {
 	case sm.Offenders > 0:
 		return block.Grounds(binary.AppendUvarint([]byte{summaryFormNetwork}, uint64(sm.Offenders)))
 	case sm.Points == 0:
-		return ""
+		return "" // there is nothing to explain
 	}
 
 	lists := sm.Lists[:min(len(sm.Lists), maxSummaryLists)]
 	head := byte(sm.Category) | byte(len(lists))<<summaryListsShift
 	points := binary.AppendUvarint(nil, uint64(max(0, sm.Points)))
 
-	var rest []byte
+	var body []byte
 	if sm.Initial != 0 {
 		head |= flagHasInitialScore
-		rest = binary.AppendVarint(rest, int64(sm.Initial))
+		body = binary.AppendVarint(body, int64(sm.Initial))
 	}
 	for _, list := range lists {
-		rest = binary.AppendUvarint(rest, uint64(list))
+		body = binary.AppendUvarint(body, uint64(list))
 	}
 
+	// Append as many rules as fit beside the head and the total points.
 	isTruncated := sm.Truncated
 	for _, r := range sm.Rules {
-		ruleAt := len(rest)
-		rest = append(rest, byte(r.Rule)<<1)
-		rest = binary.AppendUvarint(rest, uint64(r.Times))
+		ruleStart := len(body)
+		body = append(body, byte(r.Rule)<<1)
+		body = binary.AppendUvarint(body, uint64(r.Times))
 		if r.Points != r.defaultPoints(sm.Category) {
-			rest[ruleAt] |= 1
-			rest = binary.AppendVarint(rest, int64(r.Points))
+			body[ruleStart] |= flagRuleHasPoints
+			body = binary.AppendVarint(body, int64(r.Points))
 		}
 
-		if 1+len(points)+len(rest) > block.MaxGrounds {
-			rest = rest[:ruleAt]
+		if 1+len(points)+len(body) > block.MaxGrounds {
+			body = body[:ruleStart]
 			isTruncated = true
 			break
 		}
@@ -144,7 +156,7 @@ func (sm *Summary) Encode() block.Grounds {
 	} else {
 		points = nil
 	}
-	return block.Grounds(slices.Concat([]byte{head}, points, rest))
+	return block.Grounds(slices.Concat([]byte{head}, points, body))
 }
 
 var errMalformedSummary = errors.New("malformed block evidence")
@@ -175,10 +187,11 @@ func DecodeSummary(encoded block.Grounds) (Summary, error) {
 	return sm, nil
 }
 
-// A summaryDecoder reads the values of an encoded Summary.
+// A summaryDecoder reads the values of an encoded Summary. After an error, its methods return zeros for invalid values,
+// so the caller checks failed once at the end.
 type summaryDecoder struct {
-	rest   []byte
-	failed bool // a value was invalid or missing
+	rest   []byte // input that has not been read yet
+	failed bool   // a value was invalid or missing
 }
 
 // categoryForm reads a summary that has one of the forms 0 to 3.
@@ -190,7 +203,8 @@ func (d *summaryDecoder) categoryForm(head byte) Summary {
 	if head&flagHasInitialScore != 0 {
 		sm.Initial = d.signed()
 	}
-	for range head >> summaryListsShift & maxSummaryLists {
+	numLists := head >> summaryListsShift & maxSummaryLists // the maximum is also the mask of the two bits
+	for range numLists {
 		sm.Lists = append(sm.Lists, uint16(min(d.unsigned(), math.MaxUint16)))
 	}
 
@@ -209,12 +223,13 @@ func (d *summaryDecoder) categoryForm(head byte) Summary {
 	return sm
 }
 
+// rule reads one rule of a summary in category c. The input must not be empty.
 func (d *summaryDecoder) rule(c rules.Category) SummaryRule {
 	first := d.rest[0]
 	d.rest = d.rest[1:]
 
 	r := SummaryRule{Rule: rules.Rule(first >> 1), Times: d.unsigned()}
-	if hasPoints := first&1 != 0; hasPoints {
+	if first&flagRuleHasPoints != 0 {
 		r.Points = d.signed()
 	} else {
 		r.Points = r.defaultPoints(c)
