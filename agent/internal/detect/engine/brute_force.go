@@ -8,32 +8,36 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// observeLogin records a successful or failed login, and blocks the clients that take part in a distributed brute-force
-// attack on its account. Each of them makes few attempts, so its own score stays low.
+// In a distributed brute-force attack, many clients guess the password of one account. Each makes few attempts, so its
+// own score stays low. Package accounts therefore counts the failed logins by account, and names the clients to block.
+// Such a block may be based on a single failed login, so it is short.
+
+// observeLogin records a successful or failed login, and blocks the clients that take part in an attack on its account.
 func (e *Engine) observeLogin(event *maillog.Event) {
 	result := e.opts.Logins.Observe(event, e.at.Trusted())
 	if e.at.IsStale(event.Time) {
-		return
+		return // the line is from before the agent's first start
 	}
 
 	e.out.Cases = result.Cases
 	for _, client := range result.SourcesToBlock {
 		source := e.sourceOf(client)
 		if source.Contains(event.Source) {
-			client = event.Source
+			client = event.Source // prefer the exact address within an IPv6 source
 		}
 
 		if e.opts.Table.Blocks(source, block.AuthBrute.Scope(), e.at.Now) {
 			continue
 		}
 		if _, isExempt := e.loginExemptions[source]; isExempt {
-			// The client stays exempt until the allowlist is refreshed, so it is blocked at its next failed login.
+			// The client was exempted from a peer's block, but it has now failed here too. The block table keeps the
+			// exemption until the allowlist is refreshed, so the client is blocked only at its next failed login.
 			delete(e.loginExemptions, source)
 			e.out.ExemptionsChanged = true
 			continue
 		}
 
-		standing := e.standing(client)
+		standing := e.standing(client) // its score and earlier blocks
 		v := e.newVerdict(source, block.AuthBrute, accounts.BlockDuration)
 		v.Until = v.Until.Truncate(time.Second)
 		v.PriorBlocks = standing.PriorBlocks
@@ -52,7 +56,7 @@ func (e *Engine) expireLogins() {
 	e.lastLoginsTick = now
 
 	for _, name := range e.opts.Table.Suspended() {
-		e.opts.Logins.MergeLoginFailures(name, nil, now)
+		e.opts.Logins.MergeLoginFailures(name, nil, now) // replaces the peer's counts with none
 	}
 	e.opts.Logins.Tick(now)
 }
@@ -63,10 +67,12 @@ const maxLoginExemptions = 10_000
 // local users log in from its network. They may share its NAT, so this node counts the client's failed logins itself.
 // It reports whether the client is exempt.
 func (e *Engine) exemptFromPeerBlock(entry *block.Entry) bool {
+	// An entry does not say why it was made, but only these blocks for brute force are so short.
 	isDistributed := entry.Cause == block.AuthBrute && entry.Until.Sub(entry.Since) <= accounts.BlockDuration
 	if !isDistributed || !e.opts.Logins.HasLoginsFrom(entry.Prefix.Addr()) {
 		return false
 	}
+
 	_, isExempt := e.loginExemptions[entry.Prefix]
 	if !isExempt && len(e.loginExemptions) >= maxLoginExemptions {
 		return false

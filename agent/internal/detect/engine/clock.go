@@ -21,7 +21,7 @@ func (c *Clock) Trusted() time.Time {
 	if c.Offset == 0 {
 		return c.Now
 	}
-	return c.Now.Round(0).Add(c.Offset)
+	return c.Now.Round(0).Add(c.Offset) // Round(0) removes the monotonic reading
 }
 
 // LineTime converts the timestamp of a log line to the trusted clock.
@@ -30,6 +30,9 @@ func (c *Clock) Trusted() time.Time {
 // to the earlier of the two clocks, unless it lies in that clock's future. A line that is attributed to the system
 // clock keeps its age, so that the backlog of a long downtime does not count as simultaneous. A line in the future of
 // both clocks counts as written now.
+//
+// For example, suppose that the system clock has jumped from 12:00 to 15:00. A line stamped 11:58 was written before
+// the jump and keeps its time. A line stamped 14:59 is in the future of the trusted clock, and becomes 11:59.
 func (c *Clock) LineTime(t time.Time) time.Time {
 	if t.IsZero() {
 		return t
@@ -38,9 +41,10 @@ func (c *Clock) LineTime(t time.Time) time.Time {
 	trusted := c.Trusted()
 	isAfter := func(clock time.Time) bool { return t.Unix()-clock.Unix() > int64(maxLineSkew/time.Second) }
 
+	// Convert the timestamp if it comes from the system clock, whether that is ahead or behind.
 	stampedAhead := c.Offset < 0 && isAfter(trusted)
 	stampedBehind := c.Offset > 0 && !isAfter(c.Now)
-	if stampedAhead || stampedBehind { // by the system clock
+	if stampedAhead || stampedBehind {
 		t = t.Add(c.Offset)
 	}
 

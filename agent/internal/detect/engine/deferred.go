@@ -9,8 +9,12 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 )
 
-// A deferredVerdict waits either for a PTR lookup, because its client may match a domain on the allowlist, or for the
-// scores of peers. The first kind is saved in the state file, because its log lines are not read again.
+// A deferredVerdict is a proposed block that waits for more facts about its client. There are two reasons to wait:
+//
+//   - The allowlist has domain names, so the client's PTR record is needed. The engine asks its driver with a PTRQuery,
+//     and continues at the PTRResult. The verdict is saved in the state file, because its log lines are not read again.
+//   - Peers may have accepted mail from the client, which would lower its score. The engine waits up to replyTimeout,
+//     and the driver then sends a PeerScore, for which the client is evaluated again.
 type deferredVerdict struct {
 	// Verdict is nil during the wait for peers, because their scores lead to a new verdict.
 	Verdict *score.Verdict `json:"verdict"`
@@ -21,7 +25,7 @@ type deferredVerdict struct {
 
 type deferredVerdicts struct {
 	byPrefix map[netip.Prefix]deferredVerdict
-	unsaved  bool
+	unsaved  bool // the verdicts that wait for a PTR lookup have changed since SaveDeferred
 }
 
 // deferForPeers reports whether a verdict must wait for the scores of peers, and if so records it. Peers share no
@@ -54,7 +58,7 @@ func (e *Engine) DueVerdicts(now time.Time) (clients []netip.Addr, next time.Dur
 		left := d.deadline.Sub(now)
 		switch {
 		case d.Verdict != nil: // it waits for a PTR lookup
-		case left <= 0 || left > replyTimeout:
+		case left <= 0 || left > replyTimeout: // the wait is over, or the clock was set back
 			delete(e.deferred.byPrefix, prefix)
 			clients = append(clients, d.Client)
 		case next == 0 || left < next:
@@ -70,9 +74,10 @@ type PTRQuery struct {
 	Client netip.Addr
 }
 
+// deferForPTR records that a verdict waits for the PTR lookup of its client, and asks the driver for that lookup.
 func (e *Engine) deferForPTR(v *score.Verdict, client netip.Addr) {
 	if e.deferred.byPrefix[v.Prefix].Verdict != nil {
-		return
+		return // the lookup is already running
 	}
 
 	e.deferred.byPrefix[v.Prefix] = deferredVerdict{Verdict: new(*v), Client: client}
@@ -126,6 +131,7 @@ func (in SavedVerdicts) apply(e *Engine) {
 	}
 }
 
+// isValid reports whether a verdict from the state file is complete, and could have come from the engine.
 func (d *deferredVerdict) isValid() bool {
 	v := d.Verdict
 	if v == nil || v.Cause == block.Manual {

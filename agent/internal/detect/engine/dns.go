@@ -13,6 +13,16 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// This file has the inputs that come from DNSBLs and PTR records. The engine makes no queries itself. It asks for them
+// in its Effects, and its driver returns the results. A listing can lead to a block in three ways:
+//
+//   - It adds points to the client's score (DNSResult and ConfirmedRejections). The agent queries the lists of the
+//     config key dns.lists for that.
+//   - The MTA keeps rejecting the client because of a DNSBL of its own (RejectedClient).
+//   - The client is found to be listed before its first connection is accepted (ListedSYN).
+//
+// A blocked client gets trials: from time to time, it may connect again, so that the block ends if it was delisted.
+
 // missingPTRPoints holds the penalties for a client without forward-confirmed reverse DNS. They are small, because some
 // legitimate hosts have none.
 var missingPTRPoints = map[resolve.State]float64{resolve.StateNone: 5, resolve.StateMismatch: 3}
@@ -76,7 +86,7 @@ type RejectedClient mtareject.Rejection
 
 func (in RejectedClient) apply(e *Engine) {
 	if e.activity(in.Source).IsKnown() {
-		return // only the MTA rejects it
+		return // the client has had accepted mail or logins, so it is left to the MTA to reject it
 	}
 
 	// The rejections in a trial renew a block only if it would end before the next trial.
@@ -92,12 +102,13 @@ func (in RejectedClient) apply(e *Engine) {
 	e.decide(&v, in.Source, mayWaitForPTR)
 }
 
-// limitWithoutTrials shortens a DNSBL block unless trials can free every sender that it covers. In an IPv6 network, the
-// listed hosts could end each trial before an unlisted one connects.
+// limitWithoutTrials shortens a DNSBL block to the interval between trials, unless trials can free every sender that it
+// covers. They cannot in an IPv6 network, whose listed hosts could end each trial before an unlisted one connects.
 func (e *Engine) limitWithoutTrials(v *score.Verdict) {
 	hasTrials := e.givesTrialsToAll() && v.Prefix.IsSingleIP()
 	limit := v.Since.Add(block.DNSBLTrialInterval)
-	if v.List != 0 && !hasTrials && v.Until.After(limit) {
+	isForList := v.List != 0
+	if isForList && !hasTrials && v.Until.After(limit) {
 		v.Until = limit
 	}
 }
@@ -131,6 +142,7 @@ func (e *Engine) CanBlockSYN(client netip.Addr, now time.Time) bool {
 type InvalidListing netip.Prefix
 
 func (in InvalidListing) apply(e *Engine) {
+	// Replace the block with one that ends now.
 	expired := block.Entry{
 		Prefix: netip.Prefix(in),
 		Kind:   block.Block,

@@ -10,6 +10,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// This file has the inputs that come from peers, the other nodes of the cluster: their scores for a client, and their
+// entries in the block table.
+
 // A node that sees an offence reports the client's score to its peers. A peer replies if it has accepted mail from the
 // client or has also seen offences, and its points are added to the score. A verdict waits briefly, and only once, for
 // these replies. Without them, a mailing list server would be blocked too early if it has outdated recipients on this
@@ -22,9 +25,9 @@ const (
 
 // peerQueries holds the clients about which the peers were asked.
 type peerQueries struct {
-	anyAlive  bool
-	askedAt   map[netip.Prefix]time.Time
-	lastSweep time.Time
+	anyAlive  bool                       // at least one peer can reply
+	askedAt   map[netip.Prefix]time.Time // by IPv4 address or IPv6 /64
+	lastSweep time.Time                  // when the expired entries of askedAt were last deleted
 }
 
 // record notes that the peers are asked about a client, unless they were within queryTTL. It returns the time by which
@@ -62,7 +65,7 @@ func (e *Engine) concernsPeers(event *maillog.Event) bool {
 	if !e.SharesScoreOf(event.Source) {
 		return false
 	}
-	if event.Kind == maillog.Delivered {
+	if event.Kind == maillog.Delivered { // accepted mail matters to the peers only after they were told of an offence
 		_, wasAsked := e.peers.askedAt[block.SourceOf(event.Source, block.SourceBits6)]
 		return wasAsked
 	}
@@ -87,7 +90,8 @@ func (in PeerScore) apply(e *Engine) {
 	}
 
 	v, ok := e.opts.History.SetPeerScore(in.Client, in.Points, in.Accepted, e.at.Now)
-	addsNothing := in.JustAsked && in.Points == 0 // to the decision on the event that led to the question
+	// If the peers have no points yet, a verdict would only repeat the one for the event that led to the question.
+	addsNothing := in.JustAsked && in.Points == 0
 	if ok && !addsNothing {
 		e.decideScored(&v, v.Offender)
 	}
@@ -101,24 +105,32 @@ func (in PeerEntries) apply(e *Engine) {
 		entry := &in[i]
 		switch {
 		case entry.Kind == block.Block:
-			isUnusedList := entry.List != 0 && !e.opts.Table.RejectsByList(entry.List)
-			if !isUnusedList && !e.exemptFromPeerBlock(entry) {
+			// A block for a DNSBL that the local MTA does not use is ignored on this node.
+			isUnusedList := isForListing(entry) && !e.opts.Table.RejectsByList(entry.List)
+			if isUnusedList {
+				continue
+			}
+			isExempt := e.exemptFromPeerBlock(entry)
+			if !isExempt {
 				e.out.PeerBlocks = append(e.out.PeerBlocks, entry)
 			}
 
 		case endsListing(entry):
 			e.opts.History.HalveScore(entry.Prefix, e.at.Now)
 
+			// A lift: the client has passed a trial on the peer, or has used the self-service page.
 		case entry.IsDelisting():
 			Delisted(entry.Prefix).apply(e)
 			if entry.SelfService() {
 				e.out.PeerDelistings = append(e.out.PeerDelistings, entry)
 			}
 
+			// An operator's unblock, unless this node ignores it.
 		case entry.Kind == block.Clear && e.opts.Table.ClearedAt(entry.Prefix) >= entry.Stamp:
 			e.liftForgivenBlocks(entry)
 			e.scheduleReset(entry.Prefix)
 
+			// An operator has withdrawn all blocks that this node has made.
 		case entry.Kind == block.OriginClear && entry.Target == e.opts.Node:
 			AllUnblocked().apply(e)
 		}
@@ -127,8 +139,8 @@ func (in PeerEntries) apply(e *Engine) {
 
 // endsListing reports whether an entry lifts a block because a DNSBL listing has ended.
 func endsListing(entry *block.Entry) bool {
-	isForListing := entry.Cause == block.DNSBL && entry.Scope == block.ScopeNone
-	return entry.IsDelisting() && isForListing && !entry.SelfService()
+	isForDNSBL := entry.Cause == block.DNSBL && entry.Scope == block.ScopeNone
+	return entry.IsDelisting() && isForDNSBL && !entry.SelfService()
 }
 
 // loginExemptionRule appears in JSON, so it must not change.

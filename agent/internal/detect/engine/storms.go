@@ -10,8 +10,13 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// Many events add no points, because legitimate clients cause them too. A storm is so many of them that the reason no
-// longer matters: stormLimit sessions, or as many rejections, on one service within stormMinutes.
+// Many events add no points to a client's score, because legitimate clients cause them too: a session that ends
+// without mail, for example, or a rejection for a missing PTR record. A storm is so many of them that the reason no
+// longer matters: stormLimit sessions, or as many rejections, on one service (the MX, submission or mailbox ports)
+// within stormMinutes.
+//
+// This file counts these events. A storm adds enough points for a block, unless the client is known, which means that
+// it has had accepted mail or logins.
 
 const (
 	// stormLimit lies between a health check every second, which makes 360 sessions, and the 1,500 of reported storms.
@@ -33,7 +38,7 @@ func (e *Engine) observeStorm(event *maillog.Event, isServerFault bool, now time
 
 	client := e.sourceOf(event.Source)
 	if !client.IsSingleIP() && e.opts.Table.CheckExemption(singleAddress(event.Source), now) != nil {
-		return // its events must not count against its neighbors
+		return // the events of an exempt address must not count against the rest of its IPv6 network
 	}
 
 	at := cmp.Or(event.Time, e.at.Trusted())
@@ -54,17 +59,18 @@ type stormCounter uint16
 const (
 	notCounted stormCounter = iota
 
-	// A session can yield both of the next two events, and a monitor checks each listener, so none of these are added
-	// up.
-	closedSessions // by maillog.Event.Listener
-	lostSessions   // likewise
+	// Sessions are counted for each listener (see maillog.Event.Listener), because a monitor checks each of them. One
+	// session can be logged as both closed and lost, so these two counts are never added up.
+	closedSessions
+	lostSessions
 
 	rejections
-	deferrals // and rejected bounces, by recipient
+	deferrals // temporary rejections and rejected bounces, counted for each recipient
 	excuses   // events for which the client is not at fault; each excuses one session
-	storms
+	storms    // storms that were reported
 )
 
+// stormCounterOf returns the counter for an event.
 func stormCounterOf(event *maillog.Event, isServerFault bool) stormCounter {
 	switch {
 	case event.Kind == maillog.Greylisted, event.Fault == maillog.ServerFault, isServerFault:
@@ -87,17 +93,24 @@ type stormCounts struct {
 	counts recent.LRU[uint64, minuteCounts]
 }
 
+// A stormKey identifies one count.
 type stormKey struct {
 	client  [16]byte
-	name    uint32 // hash of the listener or recipient, or 0
+	name    uint32 // hash of the listener or recipient, or unnamed
 	service uint16
 	counter stormCounter
 }
+
+// unnamed is the name of a counter that is not kept for each listener or recipient.
+const unnamed = 0
 
 // add counts an event, and reports whether that completes a storm. It reports at most one storm of a client and service
 // in stormMinutes.
 func (s *stormCounts) add(client netip.Prefix, counter stormCounter, event *maillog.Event, at time.Time) bool {
 	minute := uint32(at.Unix() / 60)
+
+	// count adds n events to one of the client's counters, and returns its total for the last stormMinutes. With an n
+	// of 0, it only reads the total.
 	count := func(counter stormCounter, name uint32, n int) int {
 		key := stormKey{client: client.Addr().As16(), name: name, service: uint16(event.Service()), counter: counter}
 		minutes := s.counts.Touch(maphash.Comparable(s.seed, key), maxStormCounters)
@@ -109,37 +122,40 @@ func (s *stormCounts) add(client netip.Prefix, counter stormCounter, event *mail
 	case closedSessions, lostSessions:
 		total = count(counter, event.Listener, event.Count)
 		if total >= stormLimit {
-			total -= count(excuses, 0, 0)
+			total -= count(excuses, unnamed, 0)
 		}
 	case deferrals:
+		// A deferred recipient counts as one rejection. Legitimate servers retry, so each retry excuses its session.
 		recipient := cmp.Or(event.User, event.OrigRecipient)
-		if count(deferrals, uint32(recipient>>32), 1) == 1 {
-			total = count(rejections, 0, 1)
+		attempts := count(deferrals, uint32(recipient>>32), 1)
+		if attempts == 1 {
+			total = count(rejections, unnamed, 1)
 		} else {
-			count(excuses, 0, event.Count) // a retry
+			count(excuses, unnamed, event.Count)
 		}
 	case rejections:
-		total = count(rejections, 0, event.Count)
+		total = count(rejections, unnamed, event.Count)
 	case excuses:
-		count(excuses, 0, event.Count)
+		count(excuses, unnamed, event.Count)
 	}
 
-	if total < stormLimit || count(storms, 0, 0) > 0 {
+	if total < stormLimit || count(storms, unnamed, 0) > 0 {
 		return false
 	}
 
-	count(storms, 0, 1)
+	count(storms, unnamed, 1)
 	return true
 }
 
 // minuteCounts holds the number of events in each of the last stormMinutes minutes.
 type minuteCounts struct {
-	newest uint32 // minutes since 1970
-	counts [stormMinutes]uint32
+	newest uint32               // latest minute with a count, in minutes since 1970
+	counts [stormMinutes]uint32 // ring buffer indexed by minute
 }
 
 // add counts n events in the given minute, and returns the total.
 func (m *minuteCounts) add(minute uint32, n int) (total int) {
+	// Clear the counts of the minutes that have left the window.
 	if max(minute, m.newest)-min(minute, m.newest) >= stormMinutes {
 		*m = minuteCounts{newest: minute}
 	}

@@ -9,11 +9,21 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// A blocked client gets a trial from time to time, in which it may connect again. A trial goes through these steps:
+//
+//  1. The client's SYN is dropped, and the driver sends an Attempt. If a trial is due, the schedule (package trials)
+//     makes an offer, which lets the client's next SYN through.
+//  2. The client connects, and the driver sends another Attempt, with IsOpen set. The trial begins.
+//  3. The client's log events go to observeInTrial. Its offences are charged to a budget of points, and the trial fails
+//     when that is used up. An accepted message or a login passes the trial, which lifts the block.
+//
+// probation.go determines which blocks get trials.
+
 // Attempt is the input for a connection attempt of a blocked client. Effects.Trials has the answer.
 type Attempt struct {
 	trials.Connection
 	IsOpen        bool // the connection has taken an offer; otherwise its SYN was dropped
-	HasServerName bool
+	HasServerName bool // DNS shows that the client has a mail server's name
 }
 
 func (in Attempt) apply(e *Engine) {
@@ -47,8 +57,8 @@ func (in ConnectionsEnded) apply(e *Engine) {
 	}
 }
 
-// findClient returns the client of an address for which matches is true. An IPv6 address may be blocked alone or with
-// its source.
+// findClient returns the prefix under which the schedule knows an address, as the function matches tells. An IPv6
+// address may be blocked alone or with its whole source, such as its /64, so both are tried.
 func (e *Engine) findClient(a netip.Addr, matches func(netip.Prefix) bool) (netip.Prefix, bool) {
 	if single := singleAddress(a); matches(single) {
 		return single, true
@@ -75,11 +85,14 @@ func (e *Engine) SaveTrials(put func(name string, value []byte)) {
 	e.opts.Trials.Save(put)
 }
 
+// expireTrials lets the schedule end the connections and offers whose time is up, and the trials of clients that are no
+// longer on probation, as after a manual block.
 func (e *Engine) expireTrials() {
-	e.opts.Trials.Expire(e.at.Now, e.at.Trusted(), func(c trials.Connection) bool {
+	isOnProbation := func(c trials.Connection) bool {
 		_, ok := e.probationOf(c.Peer.Addr(), scopeOf(c.Service), e.at.Now)
 		return ok
-	})
+	}
+	e.opts.Trials.Expire(e.at.Now, e.at.Trusted(), isOnProbation)
 }
 
 // trialOf returns the block of an event's client if the event may come from a trial, and otherwise nil.
@@ -105,31 +118,37 @@ func (e *Engine) isChargedRetry(event *maillog.Event) bool {
 	return ok
 }
 
-// observeInTrial scores an event of a client that b blocks, and applies it to the client's trial.
-func (e *Engine) observeInTrial(b *trials.Block, event *maillog.Event) {
+// observeInTrial scores an event of a blocked client, and applies it to the client's trial.
+func (e *Engine) observeInTrial(blocked *trials.Block, event *maillog.Event) {
 	e.out.InTrial = true
 	offence := trials.Offence{Event: event, IsNewLogin: e.opts.History.IsNewLoginName(event)}
 	if event.Kind == maillog.Delivered {
-		e.opts.History.CountMessage(event) // credit would exempt the client from feeds
+		e.opts.History.CountMessage(event) // without credit, which would exempt the client from feeds
 	} else {
 		offence.Points = e.observe(event)
 	}
 
-	// If postscreen logs only a rank, it may still pass the client, or drop it silently.
+	// The scorer gives no points for a DNSBL rejection until the listing is confirmed, but the trial cannot wait. A
+	// line in which postscreen logs only a DNSBL rank is no rejection: postscreen may still pass the client.
 	isRank := event.FromPostscreen && event.DNSBLZone == nil
 	weight := e.opts.Scoring.Weights[event.Kind]
 	if event.Kind == maillog.DNSBLReject && !isRank {
-		offence.Points = weight * float64(event.Count) // the scorer waits for a confirmation
+		offence.Points = weight * float64(event.Count)
 	}
 
 	isRejectedBounce := event.Kind == maillog.DNSBLReject && event.AutomatedSender
 	switch {
-	case isRank && !b.IsListing:
-	case isRejectedBounce && b.IsListing: // another list may apply to bounces
+	case isRank && !blocked.IsListing:
+	// A rank matters only if the client is blocked for a listing.
+	case isRejectedBounce && blocked.IsListing:
+	// The MTA may apply another DNSBL to bounces, so this does not show that the listing persists.
 	case weight > 0 || offence.Points > 0:
-		e.opts.Trials.Charge(b, offence, e.at.Now)
-	case e.opts.Trials.Pass(b, event, e.at.Now):
-		e.passTrial(b, event)
+		e.opts.Trials.Charge(blocked, offence, e.at.Now)
+	default:
+		hasPassed := e.opts.Trials.Pass(blocked, event, e.at.Now)
+		if hasPassed {
+			e.passTrial(blocked, event)
+		}
 	}
 }
 
@@ -143,16 +162,18 @@ func (e *Engine) chargeAfterLift(event *maillog.Event) {
 		return
 	}
 
-	var relapse *trials.Block
+	var relapse *trials.Block // the client's block, if it has been blocked again since the lift
 	if p, ok := e.probationOf(event.Source, block.ScopeSubmission, now); ok && p.Client == client {
 		relapse = &p.Block
 	}
 	e.opts.Trials.ChargeAfterLift(client, relapse, event.Count, now)
 }
 
-func (e *Engine) passTrial(b *trials.Block, event *maillog.Event) {
-	by := e.opts.Table.Decide(singleAddress(event.Source), e.at.Now).By
-	if by == nil || !getsTrials(by) {
+// passTrial lifts the blocks of a client whose event has passed its trial. The client may have a block from scoring,
+// one for a DNSBL listing, or both. A login does not lift the block for a listing.
+func (e *Engine) passTrial(blocked *trials.Block, event *maillog.Event) {
+	blocking := e.opts.Table.Decide(singleAddress(event.Source), e.at.Now).By
+	if blocking == nil || !getsTrials(blocking) {
 		return
 	}
 
@@ -160,14 +181,14 @@ func (e *Engine) passTrial(b *trials.Block, event *maillog.Event) {
 	if event.Kind == maillog.AuthSuccess {
 		reason = "client that logged in on probation"
 	}
-	cause := by.Cause
-	if b.NeedsLogin {
+	cause := blocking.Cause
+	if blocked.NeedsLogin {
 		cause = block.AuthBrute
 	}
 
-	liftedScored := isScored(by) && e.lift(b.Client, cause, reason)
-	liftedListing := !b.NeedsLogin && e.liftListing(b.Client, reason)
+	liftedScored := isScored(blocking) && e.lift(blocked.Client, cause, reason)
+	liftedListing := !blocked.NeedsLogin && e.liftListing(blocked.Client, reason)
 	if liftedScored || liftedListing {
-		Delisted(b.Client).apply(e)
+		Delisted(blocked.Client).apply(e)
 	}
 }

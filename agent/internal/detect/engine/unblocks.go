@@ -9,6 +9,15 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 )
 
+// A block can end early in two ways:
+//
+//   - An operator unblocks the client. That clears its offences, and starts a grace period without automatic blocks.
+//   - The block is lifted, for example because the client has delivered a message in a trial connection. The client
+//     keeps half of its score. If it reaches the threshold again, that is a relapse, and the lifted block resumes.
+//
+// Both are entries of the kind block.Clear in the block table, where they cancel older blocks. Entry.IsDelisting is
+// true for a lift. A block is from scoring if it is not from an operator, a feed or a DNSBL alone.
+
 // Unblocked is the input for prefixes that an operator has unblocked. Their old offences must not cause a new block.
 type Unblocked []netip.Prefix
 
@@ -21,6 +30,7 @@ func (in Unblocked) apply(e *Engine) {
 	e.opts.History.ResetMany(in)
 	e.opts.Trials.Forget(in, e.at.Now)
 
+	// An address cannot be reset apart from its source, such as its IPv6 /64.
 	for _, p := range in {
 		if source := e.sourceOf(p.Addr()); p.Bits() > source.Bits() {
 			p = source
@@ -63,9 +73,11 @@ func (in Delisted) apply(e *Engine) {
 func (e *Engine) liftedBlock(client netip.Prefix) (longest *block.Entry) {
 	entries := e.opts.Table.CoveringEntries(client)
 	for _, b := range entries {
-		isLifted := slices.ContainsFunc(entries, func(c block.Entry) bool { return c.IsDelisting() && c.Cancels(&b) })
-		isUnblocked := slices.ContainsFunc(entries, func(c block.Entry) bool {
-			return !c.IsDelisting() && c.Cancels(&b)
+		isLifted := slices.ContainsFunc(entries, func(other block.Entry) bool {
+			return other.IsDelisting() && other.Cancels(&b)
+		})
+		isUnblocked := slices.ContainsFunc(entries, func(other block.Entry) bool {
+			return !other.IsDelisting() && other.Cancels(&b)
 		})
 		if !isScored(&b) || !b.Until.After(e.at.Now) || !isLifted || isUnblocked {
 			continue
@@ -78,8 +90,9 @@ func (e *Engine) liftedBlock(client netip.Prefix) (longest *block.Entry) {
 	return longest
 }
 
-// resumeLiftedBlock makes a verdict end no later than the lifted block of its client, so that a pass does not leave
-// the client worse off. An offence on ports that this block had left open is no relapse.
+// resumeLiftedBlock marks a verdict as a relapse if its client has a lifted block, and makes it end no later than that
+// block. Passing a trial must not leave a client worse off. An offence on ports that the block had left open is no
+// relapse.
 func (e *Engine) resumeLiftedBlock(v *score.Verdict) {
 	lifted := e.liftedBlock(v.Prefix)
 	v.IsRelapse = lifted != nil && !v.IsListing() && v.Scope <= lifted.Scope
@@ -94,8 +107,8 @@ type Lift struct {
 	Err   error // the block table has rejected the entry
 }
 
-// lift ends the blocks from scoring of source that are of the same class as one with the given cause; see
-// block.Entry.IsDelisting. It reports whether it has ended any. Other blocks may still apply to source.
+// lift ends the blocks from scoring of source: those for brute force if that is the cause, and otherwise the others.
+// It reports whether it has ended any. Further blocks may still apply to source.
 func (e *Engine) lift(source netip.Prefix, cause block.Cause, reason string) bool {
 	return e.applyLift(block.Entry{Prefix: source, Cause: cause, Scope: cause.Scope(), Reason: reason})
 }
@@ -105,9 +118,11 @@ func (e *Engine) liftListing(source netip.Prefix, reason string) bool {
 	return e.applyLift(block.Entry{Prefix: source, Cause: block.DNSBL, Reason: reason})
 }
 
+// applyLift completes entry as a lift, and adds it to the block table if it cancels any block. It reports whether it
+// was added.
 func (e *Engine) applyLift(entry block.Entry) bool {
 	entry.Kind = block.Clear
-	entry.Hits = 1
+	entry.Hits = 1 // without hits, it would count as a lift from the self-service page
 
 	wouldEnd := func(b block.Entry) bool {
 		lift := entry

@@ -12,13 +12,18 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// A Reader retrieves the evidence that a running agent has.
+// A Reader retrieves the evidence that a running agent has against a client. There are three kinds:
+//
+//   - The full evidence for a block, with sample log lines. Only the node that made the block has it, in its state
+//     file.
+//   - A summary of that evidence, which is part of the block's entry, so that every node has it.
+//   - The client's current score, which it has whether or not it is blocked.
 type Reader struct {
-	Node     string
-	SourceOf func(netip.Addr) netip.Prefix
+	Node     string                        // name of this node
+	SourceOf func(netip.Addr) netip.Prefix // returns the prefix that is scored for an address, such as its IPv6 /64
 	State    *store.Writer
 	History  *history.History
-	Lists    []ListNamer
+	Lists    []ListNamer // names of the DNSBLs that are not built in
 }
 
 // FillReasons sets the Reason of each automatic block in rows to the rules that caused it.
@@ -39,7 +44,9 @@ func (r *Reader) FillReasons(rows []control.Listed) {
 
 // ForEntry returns the stored evidence for a score-based block made by this node, or nil for any other entry.
 func (r *Reader) ForEntry(e *block.Entry) *control.Evidence {
-	if !e.Automatic() || e.Origin != r.Node || e.Local || e.List != 0 {
+	isOwnAutomatic := e.Automatic() && e.Origin == r.Node
+	isForListing := e.List != 0 || e.Local // a local block comes from the pre-accept DNSBL lookup
+	if !isOwnAutomatic || isForListing {
 		return nil
 	}
 	return r.Stored(e.Prefix)

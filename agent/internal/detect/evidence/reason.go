@@ -22,7 +22,7 @@ type ListNamer interface {
 // Explain returns the reason for an automatic block, or nil if the entry does not record one. DNSBL lookup URLs in the
 // result refer to address a. The ListNamers in others supply the names of DNSBLs that are not built in.
 func Explain(e *block.Entry, a netip.Addr, others ...ListNamer) *control.Grounds {
-	if e.List != 0 {
+	if isForListing := e.List != 0; isForListing { // the block does not come from a score
 		list := blockList(e.List, a, others)
 		text := "listed on " + list.Words()
 		return &control.Grounds{Words: text, Reason: text, Lists: []control.BlockList{list}}
@@ -43,7 +43,8 @@ func Explain(e *block.Entry, a netip.Addr, others ...ListNamer) *control.Grounds
 	return grounds
 }
 
-// blockList returns the name of a DNSBL and its lookup page for address a.
+// blockList returns the name of a DNSBL and its lookup page for address a. A block identifies a DNSBL only by a number.
+// The name is empty if this node does not know that number. In the URL of a page, {} stands for the address.
 func blockList(number uint16, a netip.Addr, others []ListNamer) control.BlockList {
 	name, page, _ := dnsbl.ListByNumber(number)
 	for _, other := range others {

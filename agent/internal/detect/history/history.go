@@ -18,20 +18,25 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 )
 
+// A History combines two records of a node's clients, which are IPv4 addresses or IPv6 networks. The scorer has their
+// points for offences and their credit for accepted mail and logins. Senders has the days on which they exchanged mail
+// or logged in, which offences do not erase.
+//
 // A History is safe for concurrent use. Its methods take readings of the system clock.
 type History struct {
 	// Senders serves the components that handle all known senders at once. For a single client, use Activity.
 	Senders *known.Sources
 
-	trustedNow func(time.Time) time.Time
+	trustedNow func(time.Time) time.Time // corrects a reading of the system clock; see score.Config.TrustedNow
 
 	mu               sync.Mutex // guards the fields below
 	scorer           *score.Scorer
 	samples          logSamples
-	savedInstallTime time.Time
+	savedInstallTime time.Time // the install time that the state file has
 
-	// observedAt is the trusted time of the current call of Observe. The scorer's time is that of the log while old
-	// logs are read, and would set Senders back.
+	// observedAt is the trusted time of the current call of Observe, in which the scorer may ask whether a client is
+	// known. The scorer's own time cannot serve for that: while old logs are read, it is the time of the log, and a
+	// lookup with it would move the clock of Senders back.
 	observedAt time.Time
 }
 
@@ -64,7 +69,7 @@ func (h *History) WithAcceptedMail(yield func(netip.Prefix) bool) {
 				return
 			}
 		}
-		if from == 0 {
+		if from == 0 { // the scan has reached the end
 			return
 		}
 	}

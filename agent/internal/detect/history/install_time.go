@@ -9,6 +9,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
+// A new installation has not yet learned where its mail comes from and where its users log in. It is therefore more
+// careful in its first days; see score.NewInstallPeriod. This file keeps the time from which that period is measured.
+
 // NewInstallLimits describes the first days after installation. It returns nil if that period has ended, or if the
 // installation time is zero (unknown).
 func NewInstallLimits(s *control.Settings, installed, now time.Time) *control.NewInstallation {
@@ -32,6 +35,7 @@ func StoredInstallTime(path string) (time.Time, error) {
 	return parseInstallTime(b), err
 }
 
+// parseInstallTime decodes the value of installTimeKey. It returns the zero time if the value is missing or malformed.
 func parseInstallTime(b []byte) time.Time {
 	if len(b) != 8 {
 		return time.Time{}

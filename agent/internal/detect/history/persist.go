@@ -12,6 +12,7 @@ import (
 // Load restores the history from the state file and returns the number of score records. It passes each invalid record
 // to reject. It must be called before the History is shared.
 func (h *History) Load(state *store.Writer, reject func(error), now time.Time) (records int, err error) {
+	// reportErrors wraps load, so that it passes invalid records to reject, and counts the valid ones in loaded.
 	reportErrors := func(load func(key, val []byte) error, loaded *int) func(key, val []byte) {
 		return func(key, val []byte) {
 			if err := load(key, val); err != nil {
@@ -22,6 +23,7 @@ func (h *History) Load(state *store.Writer, reject func(error), now time.Time) (
 		}
 	}
 
+	// The scores are in two parts of the state file: the legacy part, and that for the current format.
 	err = state.LoadScores(reportErrors(h.scorer.LoadLegacy, &records), reportErrors(h.scorer.Load, &records))
 	if err != nil {
 		return 0, err
@@ -37,6 +39,8 @@ func (h *History) Load(state *store.Writer, reject func(error), now time.Time) (
 	if !h.savedInstallTime.IsZero() {
 		h.scorer.SetInstallTime(h.savedInstallTime)
 	}
+
+	// Clear the offences of the clients whose unblock the stored scores do not reflect yet.
 	h.scorer.ResetMany(state.PendingScoreResets())
 
 	trusted := h.trustedNow(now)
@@ -67,7 +71,7 @@ func (h *History) SaveChanges(b *store.Batch, now time.Time) {
 		return func(k, v []byte) { to[string(k)] = slices.Clone(v) }
 	}
 	h.scorer.SaveChanges(store.MaxTransactionRecords, put(b.ScoreRecords), put(b.LegacyScores))
-	b.OmitsScores = h.scorer.Unsaved() > 0
+	b.OmitsScores = h.scorer.Unsaved() > 0 // the rest follows in later transactions
 
 	if at := h.scorer.InstallTime(); !at.Equal(h.savedInstallTime) {
 		b.Put(installTimeKey, binary.LittleEndian.AppendUint64(nil, uint64(at.Unix())))

@@ -24,7 +24,12 @@ const (
 
 // logSamples keeps up to 5 log lines for each of the last 4096 offending prefixes, so that an operator can verify
 // a verdict. The lines are saved with the evidence of a block, and never leave the host except as sanitized by
-// [maillog.PublicExcerpt]. The zero value is ready to use. logSamples is not safe for concurrent use.
+// [maillog.PublicExcerpt].
+//
+// An attack may produce thousands of lines, so the samples are a selection: the first line, which shows how the
+// offences began, some later ones, the line that caused the verdict (a proposed block), and the latest line.
+//
+// The zero value is ready to use. logSamples is not safe for concurrent use.
 type logSamples struct {
 	byPrefix recent.LRU[netip.Prefix, prefixSamples]
 }
@@ -65,6 +70,7 @@ func (s *logSamples) Add(p netip.Prefix, line []byte) {
 	}
 }
 
+// keepLatest moves the latest line into lines, where the next line does not overwrite it.
 func (p *prefixSamples) keepLatest() {
 	p.lines = append(makeRoom(p.lines), newSampleLine(p.latest))
 	p.latest = p.latest[:0]
@@ -79,8 +85,8 @@ func makeRoom[Line any](lines []Line) []Line {
 	return slices.Delete(lines, 1, 2)
 }
 
-// KeepLatest keeps the latest line for prefix p, because it has caused a verdict. More lines may follow while the
-// verdict waits for a DNS lookup or for peers.
+// KeepLatest keeps the latest line for prefix p, because it has caused a verdict. Otherwise, the lines that follow
+// while the verdict waits for a DNS lookup or for peers would replace it. Repeats of the verdict keep no further lines.
 func (s *logSamples) KeepLatest(p netip.Prefix, now time.Time) {
 	samples := s.byPrefix.Get(p)
 	if samples == nil || now.Sub(samples.verdictAt).Abs() < verdictGap {

@@ -9,8 +9,15 @@ import (
 	"github.com/mxshield/mxshield/gossip/replica"
 )
 
-// This file defines the three kinds of known client: IsKnown, IsKnownSender and HasAcceptedMail. The last two imply the
-// first. No other package combines these facts, except that the scorer adds its own credit to Config.IsKnown.
+// Many components treat a client more leniently if it seems legitimate. This file defines the three kinds of such
+// client, so that they all use the same definitions:
+//
+//   - IsKnown: there is any sign that the client is legitimate, such as accepted mail or a login in the last 30 days.
+//   - IsKnownSender: there is a stronger sign, such as accepted mail on two different days.
+//   - HasAcceptedMail: the client has credit, the negative score that accepted mail earns and that offences use up.
+//
+// The last two imply the first. No other package combines these facts, except that the scorer adds its own credit to
+// score.Config.IsKnown.
 
 // Activity holds the signs that a client is legitimate, at one time. A client is an IPv4 address or an IPv6 network.
 type Activity struct {
@@ -31,7 +38,8 @@ func (h *History) Activity(a netip.Addr, now time.Time) Activity {
 	return activity
 }
 
-// activityWithoutCredit does not use the scorer, so the scorer may call it.
+// activityWithoutCredit returns the part of the activity that Senders has. It does not take h.mu, so the scorer may
+// call it.
 func (h *History) activityWithoutCredit(a netip.Addr, trustedNow time.Time) Activity {
 	reasons, mail, login := h.Senders.LookupActivity(a, trustedNow)
 	return Activity{Reasons: reasons, LastMail: mail, LastLogin: login, now: trustedNow}
