@@ -22,7 +22,6 @@ package gossip
 import (
 	"context"
 	"crypto/rand"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -181,12 +180,26 @@ func Open(o Options) (*Cluster, error) {
 	c.memberlist = list
 
 	conflicts := &conflictResolver{cluster: c}
+	conflictCheckInterval := min(c.tuning.probeInterval, c.tuning.rejoinInterval)
 	c.wg.Go(func() { c.inbox.run(c.runCallback) })
 	c.wg.Go(func() { c.rejoiner.run(ctx) })
-	c.wg.Go(func() { conflicts.run(ctx) })
+	c.wg.Go(func() { every(ctx, conflictCheckInterval, func(now time.Time) { conflicts.resolveDue(ctx, now) }) })
 	c.wg.Go(func() { c.publishMetaLoop(ctx) })
-	c.wg.Go(func() { c.udpMonitor.run(ctx) })
+	c.wg.Go(func() { every(ctx, c.tuning.probeInterval/4, c.udpMonitor.tick) })
 	return c, nil
+}
+
+// every calls f with the current time once per interval, until ctx is done.
+func every(ctx context.Context, interval time.Duration, f func(now time.Time)) {
+	ticks := time.Tick(interval)
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticks:
+			f(time.Now())
+		}
+	}
 }
 
 // Leave announces that this node is leaving, so that peers do not consider it failed. It waits until one peer has been
@@ -304,7 +317,7 @@ const maxBatchOverhead = maxEnvelope + 5
 func (c *Cluster) sendBatch(peer string, batch []byte) error {
 	node, ok := c.members.liveNode(peer)
 	if !ok {
-		return errors.New("peer is not connected")
+		return ErrNotAlive
 	}
 	return c.transport.sendReliable(addrOf(&node), batch)
 }
@@ -342,9 +355,6 @@ func (c *Cluster) ClockOffset() (ahead time.Duration, peers int) {
 
 // Counters returns the traffic and error counts since Open.
 func (c *Cluster) Counters() Counters { return c.counters.snapshot() }
-
-// receiveDatagram handles an application message that the transport received over UDP.
-func (c *Cluster) receiveDatagram(b []byte) { c.enqueueEnvelope(b, false) }
 
 // enqueueEnvelope parses data received from a member and queues the messages in it for the callbacks in Options. If the
 // inbox is full, it blocks when the wait parameter is true, and otherwise drops the messages. It does not retain b.

@@ -95,24 +95,13 @@ type conflictResolver struct {
 	firstReclaim time.Time
 }
 
-func (r *conflictResolver) run(ctx context.Context) {
-	c := r.cluster
-	tick := time.NewTicker(min(c.tuning.probeInterval, c.tuning.rejoinInterval))
-	defer tick.Stop()
-
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
-
-		var wg sync.WaitGroup
-		for _, check := range c.members.dueConflicts(time.Now()) {
-			wg.Go(func() { r.resolve(ctx, check) })
-		}
-		wg.Wait()
+// resolveDue checks the conflicts that are due, concurrently, and waits for the results. Call it periodically.
+func (r *conflictResolver) resolveDue(ctx context.Context, now time.Time) {
+	var wg sync.WaitGroup
+	for _, check := range r.cluster.members.dueConflicts(now) {
+		wg.Go(func() { r.resolve(ctx, check) })
 	}
+	wg.Wait()
 }
 
 func (r *conflictResolver) resolve(ctx context.Context, check conflictCheck) {

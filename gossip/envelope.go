@@ -3,6 +3,7 @@ package gossip
 import (
 	"encoding/binary"
 	"errors"
+	"strings"
 )
 
 // Application messages and digests are wrapped in an envelope inside memberlist's messages:
@@ -94,16 +95,9 @@ func splitBatch(b []byte) (list [][]byte, err error) {
 
 // validName reports whether a member may have this name. It must look like a host name of at most 64 bytes.
 func validName(s string) bool {
+	const allowed = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._"
 	if s == "" || len(s) > maxNameLen || s[0] == '-' || s[0] == '.' {
 		return false
 	}
-
-	for i := range len(s) {
-		switch c := s[i]; {
-		case c >= 'a' && c <= 'z', c >= 'A' && c <= 'Z', c >= '0' && c <= '9', c == '-', c == '.', c == '_':
-		default:
-			return false
-		}
-	}
-	return true
+	return strings.TrimLeft(s, allowed) == ""
 }

@@ -7,13 +7,10 @@ import (
 	"crypto/rand"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"hash/crc32"
 	"io"
 	"slices"
 	"sync/atomic"
-
-	"github.com/hashicorp/go-msgpack/v2/codec"
 )
 
 // These are memberlist's message types on the wire, as defined in its net.go.
@@ -110,19 +107,6 @@ func (c *frameCodec) decrypt(dst, b, additionalData []byte) ([]byte, error) {
 		}
 	}
 	return nil, errDecrypt
-}
-
-// encodeUserFrame returns the bytes that deliver one application message over TCP. The format is the same as that of
-// memberlist's SendReliable.
-func (c *frameCodec) encodeUserFrame(msg []byte) ([]byte, error) {
-	plain := bytes.NewBuffer(make([]byte, 0, len(msg)+32))
-	plain.WriteByte(typeUser)
-	encoder := codec.NewEncoder(plain, &codec.MsgpackHandle{})
-	if err := encoder.Encode(userHeader{len(msg)}); err != nil {
-		return nil, err
-	}
-	plain.Write(msg)
-	return c.encodeFrame(plain.Bytes()), nil
 }
 
 // encodeFrame returns the labelled and encrypted frame with which this node starts a stream.
@@ -361,7 +345,7 @@ func checkStream(b []byte, fromInitiator bool) error {
 	case fromInitiator && kind == typeUser:
 		var h userHeader
 		rest, ok := skipMap(body)
-		if !ok || decodeHeader(body, &h) != nil || h.UserMsgLen != len(rest) {
+		if !ok || !decodeMap(body, &h) || h.UserMsgLen != len(rest) {
 			return errMalformed
 		}
 		return nil
@@ -378,7 +362,7 @@ func checkStream(b []byte, fromInitiator bool) error {
 func checkPushPull(body []byte) error {
 	var h pushPullHeader
 	rest, ok := skipMap(body)
-	if !ok || decodeHeader(body, &h) != nil {
+	if !ok || !decodeMap(body, &h) {
 		return errMalformed
 	}
 	if h.Nodes < 0 || h.Nodes > maxPushPullNodes || h.UserStateLen > maxDigest+maxEnvelope {
@@ -392,20 +376,6 @@ func checkPushPull(body []byte) error {
 		}
 	}
 	if h.UserStateLen != len(rest) {
-		return errMalformed
-	}
-	return nil
-}
-
-func decodeHeader(b []byte, to any) (err error) {
-	defer func() { // go-msgpack converts most of its panics to errors, but not all
-		if r := recover(); r != nil {
-			err = fmt.Errorf("%w: %v", errMalformed, r)
-		}
-	}()
-
-	decoder := codec.NewDecoder(bytes.NewReader(b), &codec.MsgpackHandle{})
-	if err := decoder.Decode(to); err != nil {
 		return errMalformed
 	}
 	return nil

@@ -9,12 +9,11 @@ import (
 // callback does not delay memberlist's failure detection. The queue is bounded in bytes, but join and leave events are
 // always accepted.
 type inbox struct {
-	mu            sync.Mutex
-	changed       *sync.Cond
-	queue         []delivery
-	oldestArrival time.Time // arrival time of the oldest unhandled message, or zero
-	queuedBytes   int
-	closed        bool
+	mu          sync.Mutex
+	changed     *sync.Cond // signals a change of queue or closed
+	queue       []delivery // oldest first; a delivery stays here until its callback has returned
+	queuedBytes int
+	closed      bool
 }
 
 type delivery struct {
@@ -62,9 +61,6 @@ func (b *inbox) push(d delivery, wait bool) bool {
 	}
 
 	d.arrivedAt = time.Now()
-	if b.oldestArrival.IsZero() {
-		b.oldestArrival = d.arrivedAt
-	}
 	b.queue = append(b.queue, d)
 	b.queuedBytes += cost
 	b.changed.Broadcast()
@@ -73,51 +69,35 @@ func (b *inbox) push(d delivery, wait bool) bool {
 
 // run passes each queued message or membership event to the callback until the inbox is closed.
 func (b *inbox) run(call func(delivery)) {
-	for {
-		b.mu.Lock()
-		for len(b.queue) == 0 && !b.closed {
+	b.mu.Lock()
+	for !b.closed {
+		if len(b.queue) == 0 {
+			b.queue = nil // frees the array, which is large after a burst
 			b.changed.Wait()
+			continue
 		}
-		if b.closed {
-			b.mu.Unlock()
-			return
-		}
-		batch := b.queue
-		b.queue = nil
+
+		oldest := b.queue[0]
 		b.mu.Unlock()
+		call(oldest)
+		b.mu.Lock()
 
-		for i, d := range batch {
-			call(d)
-
-			b.mu.Lock()
-			b.queuedBytes -= len(d.msg) + deliveryOverhead
-			switch {
-			case i+1 < len(batch):
-				b.oldestArrival = batch[i+1].arrivedAt
-			case len(b.queue) > 0:
-				b.oldestArrival = b.queue[0].arrivedAt
-			default:
-				b.oldestArrival = time.Time{}
-			}
-			b.changed.Broadcast()
-			closed := b.closed
-			b.mu.Unlock()
-
-			if closed {
-				return
-			}
-		}
+		b.queue[0] = delivery{} // frees the message
+		b.queue = b.queue[1:]
+		b.queuedBytes -= len(oldest.msg) + deliveryOverhead
+		b.changed.Broadcast()
 	}
+	b.mu.Unlock()
 }
 
 // oldestAge returns the age of the oldest unhandled message.
 func (b *inbox) oldestAge(now time.Time) time.Duration {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.oldestArrival.IsZero() {
+	if len(b.queue) == 0 {
 		return 0
 	}
-	return max(0, now.Sub(b.oldestArrival))
+	return max(0, now.Sub(b.queue[0].arrivedAt))
 }
 
 func (b *inbox) close() {

@@ -3,7 +3,6 @@ package gossip
 import (
 	"bytes"
 	"context"
-	"log"
 	"log/slog"
 	"sync/atomic"
 	"time"
@@ -26,16 +25,6 @@ const (
 	logRefillInterval = 3 * time.Second
 	maxLogLineLen     = 300
 )
-
-func newMemberlistLogger(to *slog.Logger, counters *counters, panics *panicHandler) *log.Logger {
-	w := &memberlistLogWriter{
-		log:      to,
-		counters: counters,
-		panics:   panics,
-		limit:    newLogLimiter(logRefillInterval, logBurst),
-	}
-	return log.New(w, "", 0)
-}
 
 func (w *memberlistLogWriter) Write(line []byte) (int, error) {
 	defer w.panics.recoverPanic()

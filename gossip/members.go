@@ -150,9 +150,8 @@ type memberTable struct {
 	now          func() time.Time
 	trustedNow   func() time.Time
 
-	mu             sync.Mutex
-	members        map[string]*member
-	membersPerAddr map[netip.Addr]int // number of members per address
+	mu      sync.Mutex
+	members map[string]*member
 	// authenticatedAt holds the time at which each host last proved, by an encrypted TCP stream, that it has the
 	// cluster key.
 	authenticatedAt map[netip.Addr]time.Time
@@ -169,7 +168,6 @@ func newMemberTable(self string, wire Wire, now func() time.Time) *memberTable {
 		now:             now,
 		trustedNow:      now,
 		members:         map[string]*member{},
-		membersPerAddr:  map[netip.Addr]int{},
 		authenticatedAt: map[netip.Addr]time.Time{},
 		restored:        map[string]savedMember{},
 	}
@@ -237,8 +235,8 @@ func (t *memberTable) recordAuthenticated(a netip.Addr) {
 }
 
 func (t *memberTable) allowsOverflowLocked(host netip.Addr) bool {
-	at, ok := t.authenticatedAt[host]
-	if !ok || time.Since(at) > authenticatedHostTTL || len(t.members) >= 2*maxMembers {
+	authenticated := time.Since(t.authenticatedAt[host]) <= authenticatedHostTTL
+	if !authenticated || len(t.members) >= 2*maxMembers {
 		return false
 	}
 
@@ -266,7 +264,7 @@ func (t *memberTable) evictLocked() bool {
 	if victim == nil {
 		return false
 	}
-	t.removeLocked(victim)
+	delete(t.members, victim.node.Name)
 	return true
 }
 
@@ -278,18 +276,6 @@ func (m *member) evictedBefore(other *member) bool {
 	return m.stateSince.Before(other.stateSince)
 }
 
-func (t *memberTable) removeLocked(m *member) {
-	delete(t.members, m.node.Name)
-	t.adjustAddrCountLocked(m.addr().Addr(), -1)
-}
-
-func (t *memberTable) adjustAddrCountLocked(a netip.Addr, delta int) {
-	t.membersPerAddr[a] += delta
-	if t.membersPerAddr[a] <= 0 {
-		delete(t.membersPerAddr, a)
-	}
-}
-
 // update stores a node and its state as reported by memberlist. joined is true if the node has just become alive.
 func (t *memberTable) update(n *memberlist.Node, state State) (joined bool) {
 	t.mu.Lock()
@@ -299,16 +285,13 @@ func (t *memberTable) update(n *memberlist.Node, state State) (joined bool) {
 	trustedNow := t.trustedTime()
 	delete(t.restored, n.Name)
 
-	// Take the old record out of the address counts and the checksum. The new one is added at the end.
 	m := t.members[n.Name]
 	if m == nil {
 		m = &member{stateSince: now, addedWhenFull: len(t.members) >= maxMembers}
 		t.members[n.Name] = m
-	} else {
-		t.adjustAddrCountLocked(m.addr().Addr(), -1)
 	}
 
-	t.liveChecksum ^= m.checksum()
+	t.liveChecksum ^= m.checksum() // takes the old record out of the checksum
 
 	m.node = *n
 	m.node.Addr = slices.Clone(n.Addr)
@@ -341,9 +324,7 @@ func (t *memberTable) update(n *memberlist.Node, state State) (joined bool) {
 		}
 	}
 
-	t.adjustAddrCountLocked(m.addr().Addr(), 1)
-	t.liveChecksum ^= m.checksum()
-
+	t.liveChecksum ^= m.checksum() // puts the new record in
 	return joined
 }
 
@@ -421,7 +402,7 @@ func (t *memberTable) takeUnsyncedMembers(interval time.Duration) (list []member
 
 	for _, m := range t.members {
 		unsynced := m.hasRestarted() || m.hasNewSession || m.listDiffers
-		due := m.lastRejoin.IsZero() || time.Since(m.lastRejoin) >= interval
+		due := time.Since(m.lastRejoin) >= interval
 		if unsynced && due {
 			m.lastRejoin = time.Now()
 			m.hasNewSession = false
@@ -520,7 +501,12 @@ func (t *memberTable) peers() (list []string) {
 func (t *memberTable) hasAddr(a netip.Addr) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.membersPerAddr[a] > 0
+	for _, m := range t.members {
+		if m.addr().Addr() == a {
+			return true
+		}
+	}
+	return false
 }
 
 // collectAddrs adds the addresses and names of the members that have not left to the map.
@@ -567,8 +553,8 @@ func (t *memberTable) medianClockOffset() (time.Duration, int) {
 	defer t.mu.Unlock()
 
 	var offsets []time.Duration
-	for name, m := range t.members {
-		if sample, ok := m.bestClockSample(); ok && m.state == Alive && name != t.selfName {
+	for _, m := range t.members {
+		if sample, ok := m.bestClockSample(); ok && m.state == Alive {
 			offsets = append(offsets, sample.offset)
 		}
 	}

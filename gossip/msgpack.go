@@ -1,5 +1,11 @@
 package gossip
 
+import (
+	"bytes"
+
+	"github.com/hashicorp/go-msgpack/v2/codec"
+)
+
 // memberlist encodes structs as msgpack maps with at most 15 fields, whose values are numbers, strings and bytes. Its
 // decoder (go-msgpack v2, codec/decode.go and msgpack.go) accepts more than that, which an attacker with the key could
 // abuse:
@@ -79,6 +85,25 @@ func skipValue(b []byte) (rest []byte, ok bool) {
 		return nil, false
 	}
 	return b[size:], true
+}
+
+// decodeMap decodes the msgpack map at the start of b into the struct to which dst points, and reports whether it
+// succeeded. skipMap must have accepted b.
+func decodeMap(b []byte, dst any) (ok bool) {
+	defer func() { _ = recover() }() // go-msgpack converts most of its panics to errors, but not all
+
+	decoder := codec.NewDecoder(bytes.NewReader(b), &codec.MsgpackHandle{})
+	return decoder.Decode(dst) == nil
+}
+
+// encodeMessage returns a message of memberlist's protocol: the type, and then each struct as a msgpack map.
+func encodeMessage(msgType byte, structs ...any) []byte {
+	msg := bytes.NewBuffer([]byte{msgType})
+	encoder := codec.NewEncoder(msg, &codec.MsgpackHandle{})
+	for _, s := range structs {
+		_ = encoder.Encode(s) // cannot fail for this package's structs and this writer
+	}
+	return msg.Bytes()
 }
 
 // isSingleMap reports whether b consists of exactly one valid msgpack map.

@@ -55,9 +55,6 @@ type joinAttempt struct {
 	err         error
 }
 
-// responded reports whether the address responded to the last attempt without appearing in the member list.
-func (a *joinAttempt) responded() bool { return a.err == nil && !a.respondedAt.IsZero() }
-
 // run contacts missing peers immediately and then periodically, until ctx is done.
 func (r *rejoiner) run(ctx context.Context) {
 	wait := min(time.Second, r.interval)
@@ -184,7 +181,7 @@ func (r *rejoiner) joinMissingPeers(ctx context.Context, first bool) {
 			attempt = &joinAttempt{}
 			r.attempts[target.at] = attempt
 		}
-		respondedRecently := attempt.responded() && time.Since(attempt.respondedAt) < aliasRetryInterval
+		respondedRecently := time.Since(attempt.respondedAt) < aliasRetryInterval
 		if attempt.inProgress || respondedRecently {
 			continue
 		}
@@ -345,7 +342,7 @@ func (r *rejoiner) contactResultLocked(p *configuredPeer, members []Member) (rea
 		if attempt == nil {
 			continue
 		}
-		if attempt.responded() {
+		if !attempt.respondedAt.IsZero() {
 			return true, nil
 		}
 		problem = cmp.Or(attempt.err, problem)

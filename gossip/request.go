@@ -1,12 +1,10 @@
 package gossip
 
 import (
-	"bytes"
 	"io"
 	"net/netip"
 	"time"
 
-	"github.com/hashicorp/go-msgpack/v2/codec"
 	"github.com/hashicorp/memberlist"
 )
 
@@ -42,13 +40,7 @@ func (t *transport) request(to netip.AddrPort, msgType byte, parts ...any) (resp
 	err = errPanicked // returned if decoding the response panics
 	defer t.panics.recoverPanic()
 
-	plain := bytes.NewBuffer([]byte{msgType})
-	encoder := codec.NewEncoder(plain, &codec.MsgpackHandle{})
-	for _, part := range parts {
-		if err := encoder.Encode(part); err != nil {
-			return nil, err
-		}
-	}
+	frame := t.codec.encodeFrame(encodeMessage(msgType, parts...))
 
 	conn, err := t.DialTimeout(to.String(), requestTimeout)
 	if err != nil {
@@ -57,7 +49,6 @@ func (t *transport) request(to netip.AddrPort, msgType byte, parts ...any) (resp
 	defer conn.Close()
 
 	_ = conn.SetDeadline(time.Now().Add(requestTimeout))
-	frame := t.codec.encodeFrame(plain.Bytes())
 	if _, err := conn.Write(frame); err != nil {
 		return nil, err
 	}
@@ -88,7 +79,7 @@ func (t *transport) fetchRecord(at netip.AddrPort, name string) (nodeRecord, err
 	}
 
 	var header pushPullHeader
-	if response[0] != typePushPull || decodeHeader(response[1:], &header) != nil {
+	if response[0] != typePushPull || !decodeMap(response[1:], &header) {
 		return nodeRecord{}, errMalformed
 	}
 
@@ -96,7 +87,7 @@ func (t *transport) fetchRecord(at netip.AddrPort, name string) (nodeRecord, err
 	for range header.Nodes {
 		rest, _ = skipMap(rest) // checkPushPull has validated all maps
 		var record nodeRecord
-		if err := decodeHeader(rest, &record); err != nil {
+		if !decodeMap(rest, &record) {
 			return nodeRecord{}, errMalformed
 		}
 		if record.Name == name {

@@ -50,10 +50,6 @@ func configHash(name string, peers []*configuredPeer) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-func (m *member) saved() savedMember {
-	return savedMember{Name: m.node.Name, Addr: m.addr(), Left: m.state == Left, MissingSince: m.missingSince}
-}
-
 // State returns the names and addresses of the other members, for Options.State of the next Open. The result changes
 // only when the membership does. Call it before Leave: of two nodes that stop at the same time, at least one then saves
 // the other as alive.
@@ -103,7 +99,12 @@ func (t *memberTable) save() []savedMember {
 	list := slices.Collect(maps.Values(t.restored))
 	for name, m := range t.members {
 		if name != t.selfName {
-			list = append(list, m.saved())
+			list = append(list, savedMember{
+				Name:         name,
+				Addr:         m.addr(),
+				Left:         m.state == Left,
+				MissingSince: m.missingSince,
+			})
 		}
 	}
 
@@ -149,7 +150,7 @@ func (t *memberTable) expireMissing() {
 	maps.DeleteFunc(t.restored, func(_ string, m savedMember) bool { return m.MissingSince.Before(oldest) })
 	for name, m := range t.members {
 		if name != t.selfName && m.state != Alive && m.missingSince.Before(oldest) {
-			t.removeLocked(m)
+			delete(t.members, name)
 		}
 	}
 }

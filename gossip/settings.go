@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -212,7 +213,7 @@ func (c *Cluster) newRejoiner(peers []*configuredPeer, defaultPort uint16) *rejo
 }
 
 func (c *Cluster) newTransport(tcp *net.TCPListener, udp *net.UDPConn, advertise netip.AddrPort) *transport {
-	var source *net.TCPAddr
+	var source net.Addr
 	if !c.bindAddr.IsUnspecified() {
 		source = &net.TCPAddr{IP: c.bindAddr.AsSlice(), Zone: c.bindAddr.Zone()}
 	}
@@ -223,7 +224,7 @@ func (c *Cluster) newTransport(tcp *net.TCPListener, udp *net.UDPConn, advertise
 		panics:          c.panics,
 		isKnownAddr:     func(a netip.Addr) bool { return c.members.hasAddr(a) || c.rejoiner.hasAddr(a) },
 		onAuthenticated: c.members.recordAuthenticated,
-		onUserMessage:   c.receiveDatagram,
+		onUserMessage:   func(msg []byte) { c.enqueueEnvelope(msg, false) },
 		onProbeAck:      func(seq uint32) { c.udpMonitor.recordAck(seq, time.Now()) },
 		onPacket:        c.tuning.onPacket,
 		tcp:             tcp,
@@ -295,17 +296,20 @@ func (c *Cluster) joinPeer(name string, at netip.AddrPort) (err error) {
 
 func (c *Cluster) memberlistConfig() *memberlist.Config {
 	addr := c.Addr()
+	logWriter := &memberlistLogWriter{
+		log:      c.log,
+		counters: &c.counters,
+		panics:   c.panics,
+		limit:    newLogLimiter(logRefillInterval, logBurst),
+	}
 
 	config := memberlist.DefaultLANConfig()
 	config.Name = c.opts.Name
 	config.Label = c.opts.Label
-	config.Logger = newMemberlistLogger(c.log, &c.counters, c.panics)
+	config.Logger = log.New(logWriter, "", 0)
 
-	config.Transport = c.transport
-	config.BindAddr = addr.Addr().String()
+	config.Transport = c.transport // also determines the advertised address
 	config.BindPort = int(addr.Port())
-	config.AdvertiseAddr = config.BindAddr
-	config.AdvertisePort = config.BindPort
 	config.UDPBufferSize = maxPayload(addr.Addr())
 	config.DNSConfigPath = "/dev/null" // disables memberlist's DNS lookups; this package resolves host names itself
 

@@ -1,7 +1,6 @@
 package gossip
 
 import (
-	"context"
 	"maps"
 	"sync"
 	"time"
@@ -74,20 +73,6 @@ type pendingProbe struct {
 	peer     string
 	fullSize bool
 	sentAt   time.Time
-}
-
-func (u *udpMonitor) run(ctx context.Context) {
-	tick := time.NewTicker(u.baseInterval / 4)
-	defer tick.Stop()
-
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			u.tick(time.Now())
-		}
-	}
 }
 
 func (u *udpMonitor) pathLocked(peer string) *udpPath {

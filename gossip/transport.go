@@ -98,7 +98,7 @@ type transport struct {
 
 	tcp           *net.TCPListener
 	udp           *net.UDPConn
-	sourceAddr    *net.TCPAddr // source address of outgoing streams, or nil to let the kernel choose
+	sourceAddr    net.Addr // source address of outgoing streams, or nil to let the kernel choose
 	advertiseAddr netip.AddrPort
 
 	packets chan *memberlist.Packet
@@ -270,6 +270,11 @@ func (t *transport) acquireSlot(stream *streamConn) bool {
 		return false
 	}
 
+	return t.track(stream)
+}
+
+// track records an open stream, so that Shutdown closes it. It returns false if Shutdown has already been called.
+func (t *transport) track(stream *streamConn) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.ctx.Err() != nil {
@@ -300,7 +305,7 @@ func (t *transport) receive(stream *streamConn) {
 		stream.slot.MarkRequestReceived() // the peer is authenticated, so unknown hosts can no longer evict it
 	}
 	t.counters.streams.Add(1)
-	t.reportAuthenticated(stream)
+	t.onAuthenticated(door.Addr(stream.RemoteAddr()))
 
 	_ = stream.Conn.SetWriteDeadline(time.Now().Add(frameTimeout))
 	select {
@@ -330,14 +335,6 @@ func (t *transport) readRequest(stream *streamConn) error {
 	}
 	stream.reader = &frameReader{frame}
 	return nil
-}
-
-// reportAuthenticated reports the remote address of a stream as holding the cluster key. It is called after the stream
-// was successfully decrypted.
-func (t *transport) reportAuthenticated(stream *streamConn) {
-	if remote, err := netip.ParseAddrPort(stream.Conn.RemoteAddr().String()); err == nil {
-		t.onAuthenticated(remote.Addr())
-	}
 }
 
 // streamConn is a TCP stream from which memberlist reads one validated frame, followed by EOF.
@@ -386,7 +383,7 @@ func (s *streamConn) read(p []byte) (int, error) {
 			return 0, err
 		}
 
-		s.transport.reportAuthenticated(s)
+		s.transport.onAuthenticated(door.Addr(s.RemoteAddr()))
 		s.reader = &frameReader{frame}
 	}
 	return s.reader.Read(p)
@@ -416,15 +413,12 @@ func (t *transport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 }
 
 func (t *transport) WriteToAddress(b []byte, a memberlist.Address) (at time.Time, err error) {
-	err = errPanicked // returned if writeTo panics, since a member may have advertised a bad address
+	err = errPanicked // returned after a panic, since a member may have advertised a bad address
 	defer t.panics.recoverPanic()
-	return t.writeTo(b, a)
-}
 
-func (t *transport) writeTo(b []byte, a memberlist.Address) (time.Time, error) {
-	to, err := netip.ParseAddrPort(a.Addr) // host names are rejected so that this never blocks on DNS
-	if err != nil {
-		return time.Time{}, err
+	to, parseErr := netip.ParseAddrPort(a.Addr) // host names are rejected so that this never blocks on DNS
+	if parseErr != nil {
+		return time.Time{}, parseErr
 	}
 
 	isIPv6Socket := t.udp.LocalAddr().(*net.UDPAddr).IP.To4() == nil
@@ -447,10 +441,7 @@ func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 		return nil, fmt.Errorf("dial %s: %w", a.Addr, context.DeadlineExceeded)
 	}
 
-	dialer := net.Dialer{Timeout: timeout, KeepAlive: -1}
-	if t.sourceAddr != nil {
-		dialer.LocalAddr = t.sourceAddr
-	}
+	dialer := net.Dialer{Timeout: timeout, KeepAlive: -1, LocalAddr: t.sourceAddr}
 	conn, err := dialer.DialContext(t.ctx, "tcp", a.Addr)
 	if err != nil {
 		return nil, err
@@ -463,13 +454,10 @@ func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 		stream.reader = io.LimitReader(conn, maxFrame)
 	}
 
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.ctx.Err() != nil {
+	if tracked := t.track(stream); !tracked {
 		conn.Close()
 		return nil, net.ErrClosed
 	}
-	t.conns[stream] = struct{}{}
 	return stream, nil
 }
 
@@ -480,10 +468,8 @@ func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 // A peer that has read the whole message closes the stream normally; otherwise it resets the stream. Release 0.1.0
 // relies on the kernel for this, which resets a stream that is closed with unread data (RFC 1122, 4.2.2.13).
 func (t *transport) sendReliable(to netip.AddrPort, msg []byte) error {
-	frame, err := t.codec.encodeUserFrame(msg)
-	if err != nil {
-		return err
-	}
+	plain := append(encodeMessage(typeUser, userHeader{len(msg)}), msg...)
+	frame := t.codec.encodeFrame(plain)
 
 	conn, err := t.DialTimeout(to.String(), dialTimeout)
 	if err != nil {

@@ -1,10 +1,8 @@
 package gossip
 
 import (
-	"bytes"
 	"encoding/binary"
 
-	"github.com/hashicorp/go-msgpack/v2/codec"
 	"github.com/hashicorp/memberlist"
 )
 
@@ -51,14 +49,13 @@ func (c *Cluster) sendProbe(peer string, seq uint32, size int) {
 
 // encodePing returns the labelled and encrypted packet of a ping.
 func (c *frameCodec) encodePing(ping *paddedPing) []byte {
-	plain := bytes.NewBuffer([]byte{typePing})
-	_ = codec.NewEncoder(plain, &codec.MsgpackHandle{}).Encode(ping) // cannot fail for this type and writer
+	plain := encodeMessage(typePing, ping)
 
 	packet := c.labelHeader()
 	if c.unencrypted {
-		return append(packet, plain.Bytes()...)
+		return append(packet, plain...)
 	}
-	return c.appendEncrypted(packet, plain.Bytes(), []byte(c.label))
+	return c.appendEncrypted(packet, plain, []byte(c.label))
 }
 
 // parseAckSeq returns the sequence number if msg acknowledges a ping. msg must have passed checkPacket. When memberlist
@@ -71,7 +68,7 @@ func parseAckSeq(msg []byte) (seq uint32, ok bool) {
 	}
 
 	var ack struct{ SeqNo uint32 }
-	if msg[0] != typeAck || decodeHeader(msg[1:], &ack) != nil {
+	if msg[0] != typeAck || !decodeMap(msg[1:], &ack) {
 		return 0, false
 	}
 	return ack.SeqNo, true
