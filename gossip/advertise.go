@@ -9,7 +9,14 @@ import (
 	"slices"
 )
 
-// This file determines the address that a node advertises, and detects when that address is out of date.
+// This file determines the address that a node advertises, which is the address at which its peers contact it. The
+// first of these that exists is used:
+//
+//  1. the address in Options.Advertise
+//  2. the address in Options.Bind, unless it is a wildcard such as 0.0.0.0
+//  3. a detected address: the source address that the kernel would choose for a packet to a peer
+//
+// A host's address can change while the node runs, for example through DHCP. CheckAddr finds that out.
 
 // ErrAddrChanged matches the error from CheckAddr if this node must advertise another address.
 var ErrAddrChanged = errors.New("this node's IP address has changed")
@@ -34,10 +41,10 @@ func (c *Cluster) CheckAddr() error {
 		}
 	}
 
-	for _, a := range c.configuredAddrs {
-		found, err := isInterfaceAddr(a)
+	for _, addr := range c.configuredAddrs {
+		found, err := isInterfaceAddr(addr)
 		if err == nil && !found {
-			return withHint(fmt.Errorf("%s is no longer an address of this host", a),
+			return withHint(fmt.Errorf("%s is no longer an address of this host", addr),
 				"update cluster.bind and cluster.advertise, or remove them so that the address is detected, "+
 					"and restart the agent")
 		}
@@ -91,7 +98,8 @@ func (c *Cluster) sourceAddrs() []netip.Addr {
 	return c.sourceAddrsTo(members)
 }
 
-func (c *Cluster) sourceAddrsTo(targets []netip.AddrPort) (list []netip.Addr) {
+// sourceAddrsTo returns the source address for each target to which this host has a usable route.
+func (c *Cluster) sourceAddrsTo(targets []netip.AddrPort) (sources []netip.Addr) {
 	network := "udp4"
 	if c.bindAddr.Is6() {
 		network = "udp"
@@ -109,20 +117,21 @@ func (c *Cluster) sourceAddrsTo(targets []netip.AddrPort) (list []netip.Addr) {
 
 		// The kernel falls back to a link-local source while a new IPv6 address is tentative (RFC 4862, section 5.4).
 		wrongScope := from.IsLinkLocalUnicast() && !to.Addr().IsLinkLocalUnicast()
-		// If the peer is this host, the source address equals the peer's address, which is also correct.
 		if !from.IsUnspecified() && !from.IsLoopback() && !wrongScope {
-			list = append(list, from)
+			// If the target is this host itself, from equals the target's address, which is also correct.
+			sources = append(sources, from)
 		}
 	}
-	return list
+	return sources
 }
 
-// isOwnAddr reports whether this node listens at an address.
+// isOwnAddr reports whether this node listens at an address. All nodes may have the same list of peers, so one of the
+// configured peers is often this node itself.
 func (c *Cluster) isOwnAddr(at netip.AddrPort) bool {
 	switch {
 	case at == c.Addr():
 		return true
-	case at.Port() != c.rejoiner.defaultPort:
+	case at.Port() != c.rejoiner.defaultPort: // the port on which this node listens
 		return false
 	case !c.bindAddr.IsUnspecified():
 		return at.Addr() == c.bindAddr

@@ -2,15 +2,19 @@
 // between members. Package replica defines the content of the messages.
 //
 //	c, err := gossip.Open(gossip.Options{
-//		Name: "mx1", Bind: "0.0.0.0:7946", Peers: []string{"mx2.example.org"}, KeyFile: "/etc/mxshield/cluster.key",
+//		Name:    "mx1",
+//		Bind:    "0.0.0.0:7946",
+//		Peers:   []string{"mx2.example.org"},
+//		KeyFile: "/etc/mxshield/cluster.key",
 //		Handler: func(peer string, msg []byte) { ... },
 //	})
 //	c.Send("mx2", msg)      // UDP: fast but unreliable; falls back to TCP if UDP does not work
 //	c.Stream("mx2", msg)    // TCP: queued and retried
 //
-// Membership, failure detection and encryption are provided by github.com/hashicorp/memberlist. Application messages do
-// not use its broadcast queue. Its periodic state exchange between two members (push/pull) carries an application
-// digest of at most 8 KB.
+// Every node of the cluster is a member, and the other members are a node's peers. Membership, failure detection and
+// encryption are provided by github.com/hashicorp/memberlist. Application messages do not use its broadcast queue. Its
+// periodic state exchange between two members (push/pull) carries a digest, which is the application's summary of its
+// own state, of at most 8 KB.
 //
 // A custom transport (transport.go) decrypts and validates all input before memberlist sees it. A host without the
 // cluster key gets no response.
@@ -22,6 +26,7 @@ package gossip
 import (
 	"context"
 	"crypto/rand"
+	"encoding/binary"
 	"fmt"
 	"log/slog"
 	"net"
@@ -107,7 +112,7 @@ type tuning struct {
 type Cluster struct {
 	opts           Options
 	tuning         tuning
-	session        sessionID
+	session        sessionID // random ID of this run of the node
 	safePacketSize int
 	configHash     string // identifies Options.Name and Options.Peers in the result of State
 
@@ -115,27 +120,26 @@ type Cluster struct {
 	counters counters
 	panics   *panicHandler
 
-	codec      *frameCodec
+	codec      *frameCodec         // encrypts, decrypts and validates
 	keyring    *memberlist.Keyring // nil if traffic is not encrypted
-	transport  *transport
+	transport  *transport          // owns the sockets
 	memberlist *memberlist.Memberlist
 
 	members    *memberTable
-	inbox      *inbox
-	outbox     *outbox
-	queries    *queryTracker
-	rejoiner   *rejoiner
-	udpMonitor *udpMonitor
+	inbox      *inbox        // received messages and membership events that wait for the callbacks
+	outbox     *outbox       // messages that wait to be sent over TCP
+	queries    *queryTracker // calls of Query in progress, in both directions
+	rejoiner   *rejoiner     // contacts missing peers
+	udpMonitor *udpMonitor   // switches a peer to TCP if UDP does not reach it
 
 	bindAddr        netip.Addr
 	addrDetected    bool         // true if the advertised address was detected rather than configured
 	configuredAddrs []netip.Addr // addresses in Options.Bind and Options.Advertise that were on an interface at Open
 
-	keyMu sync.Mutex
-	// sentAlerts holds the IDs of the alerts that this node has sent to the operator. It is advertised to peers in the
-	// node metadata, together with the key IDs, and is therefore also guarded by keyMu.
-	sentAlerts []uint32
-	keys       [][]byte
+	// keyMu guards the parts of this node's metadata that change while it runs.
+	keyMu      sync.Mutex
+	keys       [][]byte // cluster keys, the active one first
+	sentAlerts []uint32 // see AdvertiseAlerts
 
 	metaChangeSignal chan struct{} // signals that this node's metadata changed
 	cancel           context.CancelFunc
@@ -161,8 +165,8 @@ func Open(o Options) (*Cluster, error) {
 	c.cancel = stop
 	c.inbox = newInbox()
 	c.outbox = &outbox{
-		send:        c.sendBatch,
-		isAlive:     func(p string) bool { return c.members.wireVersion(p) != 0 },
+		send:        c.sendEnvelope,
+		isAlive:     func(peer string) bool { return c.WireVersion(peer) != noWireVersion },
 		batchDelay:  c.udpMonitor.batchDelay,
 		batchHeader: appendEnvelope(nil, kindBatch, o.Name),
 		counters:    &c.counters,
@@ -187,19 +191,6 @@ func Open(o Options) (*Cluster, error) {
 	c.wg.Go(func() { c.publishMetaLoop(ctx) })
 	c.wg.Go(func() { every(ctx, c.tuning.probeInterval/4, c.udpMonitor.tick) })
 	return c, nil
-}
-
-// every calls f with the current time once per interval, until ctx is done.
-func every(ctx context.Context, interval time.Duration, f func(now time.Time)) {
-	ticks := time.Tick(interval)
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticks:
-			f(time.Now())
-		}
-	}
 }
 
 // Leave announces that this node is leaving, so that peers do not consider it failed. It waits until one peer has been
@@ -283,14 +274,16 @@ func (c *Cluster) Send(peer string, msg []byte) bool {
 	packet := make([]byte, 0, maxEnvelope+len(msg))
 	packet = appendEnvelope(packet, kindMessage, c.opts.Name)
 	packet = append(packet, msg...)
-	msg = packet[len(packet)-len(msg):] // a copy, which may be retained
+	msg = packet[len(packet)-len(msg):] // this copy may be retained, unlike the caller's slice
+
 	if c.udpMonitor.usesTCP(peer) {
 		return c.Stream(peer, msg)
 	}
 
 	// Record the datagram before sending it, so that it is resent over TCP if a local firewall rule makes the send
 	// fail.
-	c.udpMonitor.recordSent(peer, msg, packetOverhead+len(c.opts.Label)+len(packet))
+	wireSize := packetOverhead + len(c.opts.Label) + len(packet)
+	c.udpMonitor.recordSent(peer, msg, wireSize)
 	if err := c.memberlist.SendBestEffort(&node, packet); err != nil {
 		c.counters.sendErrors.Add(1)
 		return false
@@ -304,7 +297,7 @@ func (c *Cluster) Send(peer string, msg []byte) bool {
 // queued message is lost only if the peer leaves or accepts nothing for 30 seconds (see Counters.Unsent). It may be
 // delivered twice.
 func (c *Cluster) Stream(peer string, msg []byte) bool {
-	if len(msg) == 0 || len(msg) > MaxStream-maxBatchOverhead || c.members.wireVersion(peer) == 0 {
+	if len(msg) == 0 || len(msg) > MaxStream-maxBatchOverhead || c.members.wireVersion(peer) == noWireVersion {
 		return false
 	}
 	return c.outbox.push(peer, msg)
@@ -312,14 +305,15 @@ func (c *Cluster) Stream(peer string, msg []byte) bool {
 
 // maxBatchOverhead is the maximum number of bytes added to a single message when it is sent as a batch over TCP: the
 // envelope header and a length prefix.
-const maxBatchOverhead = maxEnvelope + 5
+const maxBatchOverhead = maxEnvelope + binary.MaxVarintLen32
 
-func (c *Cluster) sendBatch(peer string, batch []byte) error {
+// sendEnvelope sends an encoded envelope to a peer on a new TCP connection. It returns nil once the peer has read it.
+func (c *Cluster) sendEnvelope(peer string, envelope []byte) error {
 	node, ok := c.members.liveNode(peer)
 	if !ok {
 		return ErrNotAlive
 	}
-	return c.transport.sendReliable(addrOf(&node), batch)
+	return c.transport.sendReliable(addrOf(&node), envelope)
 }
 
 // Behind returns how far message handling lags: the age of the oldest received message that is still queued or being
@@ -340,10 +334,10 @@ func (c *Cluster) Members() []Member {
 
 // Addrs returns the known addresses of the other members and of the configured peers, with their names.
 func (c *Cluster) Addrs() map[netip.Addr]string {
-	list := map[netip.Addr]string{}
-	c.rejoiner.collectAddrs(list)
-	c.members.collectAddrs(list)
-	return list
+	names := map[netip.Addr]string{}
+	c.rejoiner.collectAddrs(names)
+	c.members.collectAddrs(names) // a member's own name replaces its entry in the config
+	return names
 }
 
 // ClockOffset returns how far this node's clock is ahead of the median of its peers' clocks, and the number of clocks
@@ -356,9 +350,9 @@ func (c *Cluster) ClockOffset() (ahead time.Duration, peers int) {
 // Counters returns the traffic and error counts since Open.
 func (c *Cluster) Counters() Counters { return c.counters.snapshot() }
 
-// enqueueEnvelope parses data received from a member and queues the messages in it for the callbacks in Options. If the
-// inbox is full, it blocks when the wait parameter is true, and otherwise drops the messages. It does not retain b.
-func (c *Cluster) enqueueEnvelope(b []byte, wait bool) {
+// receiveEnvelope handles an envelope from a peer. Messages and digests are queued for the callbacks in Options, and
+// the other kinds are handled at once. ifFull is waitIfFull or failIfFull; see inbox.push. b is not retained.
+func (c *Cluster) receiveEnvelope(b []byte, ifFull fullPolicy) {
 	env, err := parseEnvelope(b)
 	if err != nil {
 		c.counters.malformed.Add(1)
@@ -373,7 +367,7 @@ func (c *Cluster) enqueueEnvelope(b []byte, wait bool) {
 	}
 
 	payload := slices.Clone(env.payload)
-	messages := [][]byte{payload}
+	messages := [][]byte{payload} // only a batch has several
 	switch env.kind {
 	case kindBatch:
 		messages, err = splitBatch(payload)
@@ -401,7 +395,7 @@ func (c *Cluster) enqueueEnvelope(b []byte, wait bool) {
 	}
 
 	for _, msg := range messages {
-		queued := c.inbox.push(delivery{kind: env.kind, peer: env.from, msg: msg}, wait)
+		queued := c.inbox.push(delivery{kind: env.kind, peer: env.from, msg: msg}, ifFull)
 		if !queued {
 			c.counters.inboxFull.Add(1)
 		}
@@ -410,26 +404,26 @@ func (c *Cluster) enqueueEnvelope(b []byte, wait bool) {
 
 // runCallback passes a queued message or membership event to the matching callback in Options. If the callback panics,
 // it is not called again for that item.
-func (c *Cluster) runCallback(d delivery) {
+func (c *Cluster) runCallback(item delivery) {
 	defer c.panics.recoverPanic()
 
 	opts := &c.opts
-	switch d.kind {
+	switch item.kind {
 	case kindMessage:
 		if opts.Handler != nil {
-			opts.Handler(d.peer, d.msg)
+			opts.Handler(item.peer, item.msg)
 		}
 	case kindDigest:
 		if opts.Merge != nil {
-			opts.Merge(d.peer, d.msg)
+			opts.Merge(item.peer, item.msg)
 		}
 	case kindJoin:
 		if opts.Join != nil {
-			opts.Join(d.peer)
+			opts.Join(item.peer)
 		}
 	case kindLeave:
 		if opts.Leave != nil {
-			opts.Leave(d.peer, d.left)
+			opts.Leave(item.peer, item.left)
 		}
 	}
 }
@@ -458,6 +452,7 @@ func (c *Cluster) scheduleMetaUpdate() {
 	}
 }
 
+// publishMetaLoop sends this node's metadata to its peers after each change, until ctx is done.
 func (c *Cluster) publishMetaLoop(ctx context.Context) {
 	for {
 		select {
@@ -470,5 +465,26 @@ func (c *Cluster) publishMetaLoop(ctx context.Context) {
 		if err := c.memberlist.UpdateNode(2 * time.Second); err != nil {
 			c.log.Debug("cannot broadcast node metadata", "error", err)
 		}
+	}
+}
+
+// every calls f with the current time once per interval, until ctx is done.
+func every(ctx context.Context, interval time.Duration, f func(now time.Time)) {
+	ticks := time.Tick(interval)
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticks:
+			f(time.Now())
+		}
+	}
+}
+
+// sleep waits until d has passed or ctx is done.
+func sleep(ctx context.Context, d time.Duration) {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
 	}
 }

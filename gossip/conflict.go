@@ -9,13 +9,15 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// This file handles a name that is announced with two addresses. memberlist keeps the first address until that member
-// fails or leaves, and ignores the second. There are two causes, which differ in whether both addresses are in use:
+// This file handles a node name that is announced with two addresses, for example "mx2" at 192.0.2.2 and then at
+// 192.0.2.7. memberlist keeps the first address until that member fails or leaves, and ignores the second. There are
+// two causes, and the nodes tell them apart by contacting both addresses:
 //
-//   - Two nodes have the same name. This is reported to the operator, and the first node remains the member.
-//   - A node has returned on another address before its failure was detected. It reclaims its name: it tells each peer
-//     that the member at the old address has left, and joins again. Nodes up to release 0.4.0 do not do that, so their
-//     peers contact the new address as soon as the old one has failed.
+//   - Both are in use, so two nodes have the same name. This is reported to the operator, and the first node remains
+//     the member.
+//   - Only the second is in use, so the node has moved before its failure was detected. It then reclaims its name: it
+//     tells each peer that the member at the old address has left, and joins again. Nodes up to release 0.4.0 do not
+//     do that, so their peers contact the new address as soon as the old one has failed.
 
 const (
 	// Two nodes with the same name that cannot reach each other would keep reclaiming it. A node therefore reclaims its
@@ -28,62 +30,15 @@ const (
 type addrConflict struct {
 	addr      netip.AddrPort // the zero value if there is no conflict
 	duplicate bool           // true if two nodes were found to use the name
-	nextCheck time.Time
+	nextCheck time.Time      // zero means at the next opportunity
 }
 
 // conflictCheck is a conflict that is due to be checked.
 type conflictCheck struct {
-	name          string
-	alive         bool // true if the member is alive at the address listed
-	listed, other netip.AddrPort
-}
-
-// recordConflict records that a member's name was announced with another address. A confirmed duplicate is not
-// replaced.
-func (t *memberTable) recordConflict(name string, other netip.AddrPort) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-
-	m := t.members[name]
-	if m == nil || m.conflict.duplicate {
-		return
-	}
-	if m.addr() != other && validMemberAddr(other) {
-		m.conflict = addrConflict{addr: other}
-	}
-}
-
-func (t *memberTable) dueConflicts(now time.Time) (list []conflictCheck) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-
-	for name, m := range t.members {
-		if m.conflict.addr.IsValid() && !now.Before(m.conflict.nextCheck) {
-			list = append(list, conflictCheck{
-				name:   name,
-				alive:  m.state == Alive,
-				listed: m.addr(),
-				other:  m.conflict.addr,
-			})
-		}
-	}
-	return list
-}
-
-// updateConflict stores the result of a check, unless the conflict has changed in the meantime. It reports whether the
-// result is a newly found duplicate.
-func (t *memberTable) updateConflict(check conflictCheck, result addrConflict) (newDuplicate bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-
-	m := t.members[check.name]
-	if m == nil || m.conflict.addr != check.other {
-		return false
-	}
-
-	newDuplicate = result.duplicate && !m.conflict.duplicate
-	m.conflict = result
-	return newDuplicate
+	name   string
+	listed netip.AddrPort // the address that this node has for the member
+	alive  bool           // true if the member is alive at that address
+	other  netip.AddrPort // the second address
 }
 
 // conflictResolver checks the conflicts in the member table.
@@ -104,6 +59,7 @@ func (r *conflictResolver) resolveDue(ctx context.Context, now time.Time) {
 	wg.Wait()
 }
 
+// resolve checks one conflict and stores the result. It logs a duplicate name when it is first found.
 func (r *conflictResolver) resolve(ctx context.Context, check conflictCheck) {
 	c := r.cluster
 	var result addrConflict
@@ -122,21 +78,23 @@ func (r *conflictResolver) resolve(ctx context.Context, check conflictCheck) {
 	}
 }
 
-// checkPeerName returns the conflict that remains after the check, or the zero value.
+// checkPeerName checks a conflict about a peer's name. It returns the conflict that remains, or the zero value.
 func (r *conflictResolver) checkPeerName(ctx context.Context, check conflictCheck) addrConflict {
-	switch {
-	case !r.isInUse(check.name, check.other):
+	if !r.isInUse(check.name, check.other) {
 		return addrConflict{}
-	case check.alive:
-		return addrConflict{addr: check.other, duplicate: r.isInUse(check.name, check.listed)}
+	}
+	if check.alive {
+		bothInUse := r.isInUse(check.name, check.listed)
+		return addrConflict{addr: check.other, duplicate: bothInUse}
 	}
 
-	// If the member is accepted at the other address, memberTable.update removes the conflict.
+	// The member is gone from the listed address, so invite it from the other one. If that succeeds,
+	// memberTable.update removes the conflict.
 	_ = r.cluster.rejoiner.joinWithLimit(ctx, check.name, check.other)
 	return addrConflict{addr: check.other, nextCheck: time.Now().Add(r.cluster.tuning.rejoinInterval)}
 }
 
-// checkOwnName returns the conflict that remains after the check, or the zero value.
+// checkOwnName checks a conflict about this node's name. It returns the conflict that remains, or the zero value.
 func (r *conflictResolver) checkOwnName(ctx context.Context, check conflictCheck) addrConflict {
 	if time.Since(r.firstReclaim) > reclaimWindow {
 		r.reclaims = 0
@@ -146,7 +104,8 @@ func (r *conflictResolver) checkOwnName(ctx context.Context, check conflictCheck
 	if r.reclaims >= maxReclaims || r.isInUse(check.name, check.other) {
 		return addrConflict{addr: check.other, duplicate: true}
 	}
-	if !r.reclaimName(ctx, check.other) {
+	hadOldAddr := r.reclaimName(ctx, check.other)
+	if !hadOldAddr {
 		return addrConflict{}
 	}
 	r.reclaims++
@@ -176,8 +135,9 @@ func (r *conflictResolver) reclaimName(ctx context.Context, old netip.AddrPort) 
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	var outdated []memberlist.Node // peers that do not list this node at its current address
-	released := false
+	released := false              // true if any of them had the old address
 
+	// Ask each peer for its record of this node. Send a record with the old address back in the state "left".
 	for _, name := range c.Peers() {
 		peer, ok := c.members.liveNode(name)
 		if !ok {
@@ -216,4 +176,53 @@ func (r *conflictResolver) reclaimName(ctx context.Context, old netip.AddrPort) 
 		c.log.Info("announced this node's new address to the peers", "address", c.Addr(), "previous", old)
 	}
 	return released
+}
+
+// recordConflict records that a member's name was announced with another address. A confirmed duplicate is not
+// replaced.
+func (t *memberTable) recordConflict(name string, other netip.AddrPort) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	m := t.members[name]
+	if m == nil || m.conflict.duplicate {
+		return
+	}
+	if m.addr() != other && validMemberAddr(other) {
+		m.conflict = addrConflict{addr: other}
+	}
+}
+
+// dueConflicts returns the conflicts whose next check is due.
+func (t *memberTable) dueConflicts(now time.Time) (list []conflictCheck) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	for name, m := range t.members {
+		if m.conflict.addr.IsValid() && !now.Before(m.conflict.nextCheck) {
+			list = append(list, conflictCheck{
+				name:   name,
+				alive:  m.state == Alive,
+				listed: m.addr(),
+				other:  m.conflict.addr,
+			})
+		}
+	}
+	return list
+}
+
+// updateConflict stores the result of a check, unless the conflict has changed in the meantime. It reports whether the
+// result is a newly found duplicate.
+func (t *memberTable) updateConflict(check conflictCheck, result addrConflict) (newDuplicate bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	m := t.members[check.name]
+	if m == nil || m.conflict.addr != check.other {
+		return false
+	}
+
+	newDuplicate = result.duplicate && !m.conflict.duplicate
+	m.conflict = result
+	return newDuplicate
 }

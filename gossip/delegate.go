@@ -7,10 +7,23 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// delegate implements memberlist's callbacks. Most of them run with memberlist's lock held, so they must not call into
-// memberlist. Each one recovers from panics because memberlist's goroutines do not.
+// delegate implements the interfaces through which memberlist calls this package: Delegate, EventDelegate,
+// AliveDelegate, ConflictDelegate, MergeDelegate and PingDelegate. It copies membership changes to the member table,
+// and queues messages and events in the inbox.
+//
+// Most methods run with memberlist's lock held, so they must not call into memberlist. Each one recovers from panics
+// because memberlist's goroutines do not.
 type delegate struct{ cluster *Cluster }
 
+// NodeMeta returns the metadata that memberlist gossips with this node's name and address.
+func (d delegate) NodeMeta(int) []byte {
+	defer d.cluster.panics.recoverPanic()
+	d.cluster.keyMu.Lock()
+	defer d.cluster.keyMu.Unlock()
+	return d.cluster.encodeLocalMeta()
+}
+
+// encodeLocalMeta returns the metadata that this node advertises. The caller must hold keyMu.
 func (c *Cluster) encodeLocalMeta() []byte {
 	m := nodeMeta{
 		session:      c.session,
@@ -28,22 +41,17 @@ func (c *Cluster) encodeLocalMeta() []byte {
 	return m.appendTo(nil)
 }
 
-func (d delegate) NodeMeta(int) []byte {
-	defer d.cluster.panics.recoverPanic()
-	d.cluster.keyMu.Lock()
-	defer d.cluster.keyMu.Unlock()
-	return d.cluster.encodeLocalMeta()
-}
-
 // NotifyMsg receives the application messages that arrive over TCP. The transport handles those that arrive over UDP.
 // If the inbox is full, only the calling TCP stream blocks.
 func (d delegate) NotifyMsg(b []byte) {
 	defer d.cluster.panics.recoverPanic()
-	d.cluster.enqueueEnvelope(b, true)
+	d.cluster.receiveEnvelope(b, waitIfFull)
 }
 
+// GetBroadcasts returns nothing, because application messages are sent directly to each peer.
 func (d delegate) GetBroadcasts(int, int) [][]byte { return nil }
 
+// LocalState returns the application's digest, which memberlist adds to its exchange of member lists with a peer.
 func (d delegate) LocalState(bool) []byte {
 	defer d.cluster.panics.recoverPanic()
 
@@ -61,17 +69,20 @@ func (d delegate) LocalState(bool) []byte {
 	return append(appendEnvelope(nil, kindDigest, d.cluster.opts.Name), digest...)
 }
 
+// MergeRemoteState receives the result of a peer's LocalState.
 func (d delegate) MergeRemoteState(b []byte, _ bool) {
 	defer d.cluster.panics.recoverPanic()
-	d.cluster.enqueueEnvelope(b, true)
+	d.cluster.receiveEnvelope(b, waitIfFull)
 }
 
+// NotifyAlive decides whether a node that is announced as alive may be a member. An error makes memberlist ignore it.
 func (d delegate) NotifyAlive(n *memberlist.Node) (err error) {
 	err = errPanicked // returned if checkAdmission panics, so that the node is rejected
 	defer d.cluster.panics.recoverPanic()
 	return d.cluster.members.checkAdmission(n)
 }
 
+// NotifyJoin is called when a node becomes a member. That includes this node itself.
 func (d delegate) NotifyJoin(n *memberlist.Node) {
 	defer d.cluster.panics.recoverPanic()
 
@@ -81,18 +92,20 @@ func (d delegate) NotifyJoin(n *memberlist.Node) {
 	}
 
 	d.cluster.log.Info("peer joined", "peer", n.Name, "address", n.Address())
-	d.cluster.inbox.push(delivery{kind: kindJoin, peer: n.Name}, true)
+	d.cluster.inbox.push(delivery{kind: kindJoin, peer: n.Name}, waitIfFull)
 }
 
+// NotifyUpdate is called when a member's metadata changes.
 func (d delegate) NotifyUpdate(n *memberlist.Node) {
 	defer d.cluster.panics.recoverPanic()
 	d.cluster.members.update(n, Alive)
 }
 
+// NotifyLeave is called when a member leaves or fails.
 func (d delegate) NotifyLeave(n *memberlist.Node) {
 	defer d.cluster.panics.recoverPanic()
 
-	// memberlist does not report whether the member left or failed.
+	// memberlist does not report which of the two happened. A member that leaves sends a goodbye message first.
 	state := Failed
 	if d.cluster.members.hasSentGoodbye(n.Name) {
 		state = Left
@@ -103,12 +116,13 @@ func (d delegate) NotifyLeave(n *memberlist.Node) {
 		return
 	}
 	d.cluster.log.Info("peer disconnected", "peer", n.Name, "address", n.Address(), "state", state)
-	d.cluster.inbox.push(delivery{kind: kindLeave, peer: n.Name, left: state == Left}, true)
+	d.cluster.inbox.push(delivery{kind: kindLeave, peer: n.Name, left: state == Left}, waitIfFull)
 }
 
-func (d delegate) NotifyConflict(have, other *memberlist.Node) {
+// NotifyConflict is called when another address is announced for the name of a member.
+func (d delegate) NotifyConflict(existing, other *memberlist.Node) {
 	defer d.cluster.panics.recoverPanic()
-	d.cluster.members.recordConflict(have.Name, addrOf(other))
+	d.cluster.members.recordConflict(existing.Name, addrOf(other))
 }
 
 // NotifyMerge receives a peer's member list during a join. It detects that the peer lists this node at another address.
@@ -124,11 +138,24 @@ func (d delegate) NotifyMerge(list []*memberlist.Node) error {
 	return nil
 }
 
-// ackVersion is the format version of a ping acknowledgement's payload. The payload is the version (1 byte), the
-// sender's clock in Unix nanoseconds (int64), its session ID (8 bytes) and the checksum of its live members (uint64).
+// memberlist pings a member every second. The acknowledgement carries this payload:
+//
+//	bytes  field       purpose
+//	1      ackVersion
+//	8      clock       Unix nanoseconds; measures the offset between the two clocks
+//	8      session ID  reveals that the member has restarted
+//	8      checksum    of the live members; reveals that the member lists differ
+//
 // Receivers also accept a payload that ends after the clock or after the session ID.
-const ackVersion = 1
+const (
+	ackVersion = 1
 
+	ackSessionOffset  = 9
+	ackChecksumOffset = 17
+	ackSize           = 25
+)
+
+// AckPayload returns the payload of this node's acknowledgements.
 func (d delegate) AckPayload() []byte {
 	defer d.cluster.panics.recoverPanic()
 
@@ -138,28 +165,28 @@ func (d delegate) AckPayload() []byte {
 	return binary.BigEndian.AppendUint64(b, d.cluster.members.checksum())
 }
 
-func (d delegate) NotifyPingComplete(n *memberlist.Node, rtt time.Duration, b []byte) {
+// NotifyPingComplete receives the payload of a member's acknowledgement, and the round-trip time of the ping.
+func (d delegate) NotifyPingComplete(n *memberlist.Node, rtt time.Duration, payload []byte) {
 	defer d.cluster.panics.recoverPanic()
+	members := d.cluster.members
 
-	const clockEnd = 1 + 8 // the version and the clock
-	if len(b) < clockEnd || b[0] != ackVersion || rtt < 0 {
+	if len(payload) < ackSessionOffset || payload[0] != ackVersion || rtt < 0 {
 		return
 	}
 
 	// Assume that the peer read its clock halfway through the round trip.
-	peerTime := time.Unix(0, int64(binary.BigEndian.Uint64(b[1:clockEnd])))
+	peerTime := time.Unix(0, int64(binary.BigEndian.Uint64(payload[1:])))
 	localTime := d.cluster.opts.Now().Add(-rtt / 2)
-	d.cluster.members.addClockSample(n.Name, clockSample{peerTime.Sub(localTime), rtt})
+	members.addClockSample(n.Name, clockSample{offset: peerTime.Sub(localTime), rtt: rtt})
 
-	b = b[clockEnd:]
-	if len(b) < len(sessionID{}) {
-		return
+	var restarted, listDiffers bool
+	if len(payload) >= ackChecksumOffset {
+		restarted = members.recordAckSession(n.Name, sessionID(payload[ackSessionOffset:]))
 	}
-	restarted := d.cluster.members.recordAckSession(n.Name, sessionID(b))
-
-	b = b[len(sessionID{}):]
-	differs := len(b) >= 8 && d.cluster.members.recordAckChecksum(n.Name, binary.BigEndian.Uint64(b))
-	if restarted || differs {
+	if len(payload) >= ackSize {
+		listDiffers = members.recordAckChecksum(n.Name, binary.BigEndian.Uint64(payload[ackChecksumOffset:]))
+	}
+	if restarted || listDiffers {
 		d.cluster.rejoiner.scheduleResync()
 	}
 }

@@ -6,25 +6,27 @@ import (
 	"strings"
 )
 
-// Application messages and digests are wrapped in an envelope inside memberlist's messages:
+// An envelope wraps everything that this package sends inside memberlist's messages. It names the sender, which
+// memberlist does not report. This is the message "hi" from mx1:
 //
-//	version 1, kind, length of the sender's name, name, payload
-//
-// The envelope includes the name because memberlist does not report the sender of a message. The payload of a batch is
-// a sequence of messages, each prefixed with its length as a uvarint. All other kinds carry a single message.
+//	version  kind  length of the name  name   payload
+//	1        1     3                   "mx1"  "hi"
 const (
 	envelopeVersion = 1
 
-	kindMessage = 1
-	kindBatch   = 2
-	kindDigest  = 3
+	kindMessage = 1 // one application message
+	kindBatch   = 2 // several application messages, each preceded by its length as a uvarint
+	kindDigest  = 3 // the application's summary of its state (Options.Digest)
 	kindGoodbye = 4 // announces a graceful leave; the payload is the sender's session ID
 
 	// These message kinds carry the request and the response of Cluster.Query. They are sent only to members that
 	// advertise support for queries.
 	kindQuery    = 5
 	kindResponse = 6
+)
 
+// These are the size limits of an envelope and its payload.
+const (
 	maxNameLen         = 64
 	envelopeHeaderSize = 3 // the version, the kind and the length of the name
 	maxEnvelope        = envelopeHeaderSize + maxNameLen
@@ -46,10 +48,11 @@ var errBadEnvelope = errors.New("invalid or unsupported message envelope")
 
 type envelope struct {
 	kind    byte
-	from    string
+	from    string // name of the sender
 	payload []byte
 }
 
+// appendEnvelope appends an envelope without its payload, which the caller appends next.
 func appendEnvelope(b []byte, kind byte, from string) []byte {
 	b = append(b, envelopeVersion, kind, byte(len(from)))
 	return append(b, from...)
@@ -57,40 +60,42 @@ func appendEnvelope(b []byte, kind byte, from string) []byte {
 
 // parseEnvelope parses an envelope. The returned payload aliases b.
 func parseEnvelope(b []byte) (e envelope, err error) {
-	if len(b) < envelopeHeaderSize || b[0] != envelopeVersion {
+	if len(b) < envelopeHeaderSize {
 		return e, errBadEnvelope
 	}
-	nameEnd := envelopeHeaderSize + int(b[2])
-	if len(b) < nameEnd {
+	version, kind, nameLen := b[0], b[1], int(b[2])
+	body := b[envelopeHeaderSize:]
+	if version != envelopeVersion || len(body) < nameLen {
 		return e, errBadEnvelope
 	}
 
-	e = envelope{kind: b[1], from: string(b[envelopeHeaderSize:nameEnd]), payload: b[nameEnd:]}
+	e = envelope{kind: kind, from: string(body[:nameLen]), payload: body[nameLen:]}
 	if e.kind < kindMessage || e.kind > kindResponse || !validName(e.from) {
 		return e, errBadEnvelope
 	}
 	return e, nil
 }
 
+// appendToBatch appends a message to the payload of a batch.
 func appendToBatch(b, msg []byte) []byte {
 	b = binary.AppendUvarint(b, uint64(len(msg)))
 	return append(b, msg...)
 }
 
 // splitBatch splits a batch into its messages, which alias b. If any message is malformed, the whole batch is rejected.
-func splitBatch(b []byte) (list [][]byte, err error) {
+func splitBatch(b []byte) (messages [][]byte, err error) {
 	for len(b) > 0 {
 		size, start := binary.Uvarint(b)
 		validSize := start > 0 && size > 0 && size <= uint64(len(b)-start)
-		if !validSize || len(list) == maxBatchMessages {
+		if !validSize || len(messages) == maxBatchMessages {
 			return nil, errBadEnvelope
 		}
 
 		end := start + int(size)
-		list = append(list, b[start:end:end])
+		messages = append(messages, b[start:end:end])
 		b = b[end:]
 	}
-	return list, nil
+	return messages, nil
 }
 
 // validName reports whether a member may have this name. It must look like a host name of at most 64 bytes.

@@ -13,7 +13,11 @@ import (
 	"sync/atomic"
 )
 
-// These are memberlist's message types on the wire, as defined in its net.go.
+// This file checks everything that arrives from the network before memberlist sees it. memberlist panics on some
+// correctly encrypted messages, such as an empty stream. The panic occurs in one of its own goroutines and would crash
+// the agent. The code here therefore decrypts the input itself, and accepts only what real members send.
+
+// These are memberlist's message types, as defined in its net.go. The type is the first byte of a message.
 const (
 	typePing         = 0
 	typeIndirectPing = 1
@@ -22,8 +26,8 @@ const (
 	typeAlive        = 4
 	typeDead         = 5
 	typePushPull     = 6
-	typeCompound     = 7
-	typeUser         = 8
+	typeCompound     = 7 // several messages in one packet
+	typeUser         = 8 // an application message
 	typeEncrypt      = 10
 	typeNack         = 11
 	typeCRC          = 12
@@ -38,6 +42,7 @@ const (
 	nonceSize          = 12
 	tagSize            = 16
 	encryptionOverhead = 1 + nonceSize + tagSize
+	labelHeaderSize    = 2 // 1 byte for the message type and 1 for the length of the label
 	frameHeaderSize    = 5 // 1 byte for the message type and 4 for the frame length
 	crcHeaderSize      = 5 // 1 byte for the message type and 4 for the checksum
 
@@ -59,20 +64,22 @@ var (
 		"check that it has the same cluster key and label")
 )
 
-// frameCodec decrypts and validates network input. A frame consists of:
+// frameCodec encrypts, decrypts and validates frames. A frame is one UDP packet, or all that one side sends on a TCP
+// stream. The side that opens a stream is its initiator and sends the request; the other side may send a response.
 //
-//	label 244, length, label   (packets, and the initiator's side of a stream)
-//	type 10, uint32 length     (streams only)
-//	version 1, nonce 12, AES-GCM ciphertext, tag 16
+//	packet:    label, encrypted message
+//	request:   label, header, encrypted message
+//	response:         header, encrypted message
 //
-// The AES-GCM additional data is the label for packets, and the type, length and label for streams.
+//	label:              typeLabel, length (1 byte), the cluster label
+//	header:             typeEncrypt, length of the encrypted message (4 bytes)
+//	encrypted message:  encryptionVersion, nonce, AES-GCM ciphertext, tag
 //
-// memberlist panics on some correctly encrypted messages, such as an empty stream. The panic occurs in one of its own
-// goroutines and would crash the agent, so all input is validated here first.
+// The AES-GCM additional data is the cluster label, which on a stream is preceded by the header.
 type frameCodec struct {
-	label       string // cluster label, never empty
-	unencrypted bool   // true if there is no key and nothing is encrypted (loopback only)
-	aeads       atomic.Pointer[[]cipher.AEAD]
+	label       string                        // cluster label, never empty
+	unencrypted bool                          // true if there is no key and nothing is encrypted (loopback only)
+	aeads       atomic.Pointer[[]cipher.AEAD] // one cipher per key, the active key first
 }
 
 // setKeys replaces the keys. The first key is used for encryption.
@@ -94,6 +101,7 @@ func (c *frameCodec) setKeys(keys [][]byte) error {
 	return nil
 }
 
+// decrypt tries each key on an encrypted message. The result uses dst's buffer if that is large enough.
 func (c *frameCodec) decrypt(dst, b, additionalData []byte) ([]byte, error) {
 	if len(b) <= encryptionOverhead || b[0] != encryptionVersion {
 		return nil, errDecrypt // too short to hold any plaintext, or wrong encryption version
@@ -141,7 +149,7 @@ func (c *frameCodec) appendEncrypted(b, plain, additionalData []byte) []byte {
 // openResponse decrypts and validates a complete response frame, and returns the message in it.
 func (c *frameCodec) openResponse(frame []byte) ([]byte, error) {
 	if c.unencrypted {
-		return frame, checkStream(frame, false)
+		return frame, checkStream(frame, responseFrame)
 	}
 	if len(frame) < frameHeaderSize {
 		return nil, errHungUp
@@ -151,7 +159,7 @@ func (c *frameCodec) openResponse(frame []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return plain, checkStream(plain, false)
+	return plain, checkStream(plain, responseFrame)
 }
 
 // decryptFrame decrypts a stream frame that starts with its header, not with the label.
@@ -162,14 +170,14 @@ func (c *frameCodec) decryptFrame(frame []byte) ([]byte, error) {
 
 // cutLabel checks the cluster label at the start of a packet and returns the rest of the packet.
 func (c *frameCodec) cutLabel(b []byte) ([]byte, error) {
-	n := len(c.label)
-	if len(b) < 2+n || b[0] != typeLabel {
+	end := labelHeaderSize + len(c.label)
+	if len(b) < end || b[0] != typeLabel {
 		return nil, errWrongLabel
 	}
-	if int(b[1]) != n || string(b[2:2+n]) != c.label {
+	if int(b[1]) != len(c.label) || string(b[labelHeaderSize:end]) != c.label {
 		return nil, errWrongLabel
 	}
-	return b[2+n:], nil
+	return b[end:], nil
 }
 
 // openPacket decrypts a datagram into dst's buffer, validates it and returns the message, whose first byte is its type.
@@ -189,6 +197,7 @@ func (c *frameCodec) openPacket(dst, b []byte) ([]byte, error) {
 		}
 	}
 
+	// A checksum may precede the message.
 	if len(b) >= crcHeaderSize && b[0] == typeCRC {
 		checksum := binary.BigEndian.Uint32(b[1:crcHeaderSize])
 		b = b[crcHeaderSize:]
@@ -213,19 +222,19 @@ func checkPacket(b []byte) error {
 		return nil
 	}
 
-	// A compound message consists of a count, the lengths of its parts, and the parts. Members never nest or compress
-	// the parts.
+	// A compound message consists of its type, the number of parts (1 byte), the length of each part (2 bytes), and
+	// the parts. Members never nest or compress the parts.
 	if len(b) < 2 {
 		return errMalformed
 	}
-	count := int(b[1])
-	if len(b) < 2+2*count {
+	count, lengths := int(b[1]), b[2:]
+	if len(lengths) < 2*count {
 		return errMalformed
 	}
 
-	parts := b[2+2*count:]
+	parts := lengths[2*count:]
 	for i := range count {
-		size := int(binary.BigEndian.Uint16(b[2+2*i:]))
+		size := int(binary.BigEndian.Uint16(lengths[2*i:]))
 		if size == 0 || size > len(parts) || !isMembershipMessage(parts[:size]) {
 			return errMalformed
 		}
@@ -247,36 +256,40 @@ func isMembershipMessage(b []byte) bool {
 	return false
 }
 
+// These are the values of the parameter fromInitiator.
+const (
+	requestFrame  = true // the frame comes from the side that opened the stream, and starts with the label
+	responseFrame = false
+)
+
 // readFrame reads and validates one stream frame. It returns the frame still encrypted, because memberlist reads it
-// again. fromInitiator indicates that the frame comes from the side that opened the stream, and therefore starts with
-// the label. If headerRead is not nil, it is called after the header has been read.
+// again. If headerRead is not nil, it is called after the header has been read.
 func (c *frameCodec) readFrame(r io.Reader, fromInitiator bool, headerRead func()) ([]byte, error) {
 	// Check each part as soon as it has arrived, so that a foreign protocol is rejected early.
-	labelSize := 0
+	var label []byte
 	if fromInitiator {
-		labelSize = 2 + len(c.label)
-	}
-	head := make([]byte, labelSize+frameHeaderSize)
-	if fromInitiator {
-		if _, err := io.ReadFull(r, head[:labelSize]); err != nil {
+		label = make([]byte, labelHeaderSize+len(c.label))
+		if _, err := io.ReadFull(r, label); err != nil {
 			return nil, err
 		}
-		if _, err := c.cutLabel(head[:labelSize]); err != nil {
+		if _, err := c.cutLabel(label); err != nil {
 			return nil, err
 		}
 	}
 
-	if _, err := io.ReadFull(r, head[labelSize:labelSize+1]); err != nil {
+	header := make([]byte, frameHeaderSize)
+	msgType, length := header[:1], header[1:]
+	if _, err := io.ReadFull(r, msgType); err != nil {
 		return nil, err
 	}
-	if head[labelSize] != typeEncrypt {
+	if msgType[0] != typeEncrypt {
 		return nil, errDecrypt
 	}
 
-	if _, err := io.ReadFull(r, head[labelSize+1:]); err != nil {
+	if _, err := io.ReadFull(r, length); err != nil {
 		return nil, err
 	}
-	size := binary.BigEndian.Uint32(head[labelSize+1:])
+	size := binary.BigEndian.Uint32(length)
 	if size <= encryptionOverhead {
 		return nil, errMalformed
 	}
@@ -289,12 +302,12 @@ func (c *frameCodec) readFrame(r io.Reader, fromInitiator bool, headerRead func(
 	}
 
 	// The buffer grows as data arrives, so a forged length does not allocate memory.
-	buf := bytes.NewBuffer(head)
+	buf := bytes.NewBuffer(append(label, header...))
 	if _, err := io.CopyN(buf, r, int64(size)); err != nil {
 		return nil, err
 	}
 	frame := buf.Bytes()
-	plain, err := c.decryptFrame(frame[labelSize:])
+	plain, err := c.decryptFrame(frame[len(label):])
 	if err != nil {
 		return nil, err
 	}
@@ -303,7 +316,7 @@ func (c *frameCodec) readFrame(r io.Reader, fromInitiator bool, headerRead func(
 
 // readPlainHeader reads and validates the label and message type at the start of an unencrypted stream.
 func (c *frameCodec) readPlainHeader(r io.Reader) ([]byte, error) {
-	head := make([]byte, 2+len(c.label)+1)
+	head := make([]byte, labelHeaderSize+len(c.label)+1)
 	if _, err := io.ReadFull(r, head); err != nil {
 		return nil, err
 	}
@@ -318,19 +331,21 @@ func (c *frameCodec) readPlainHeader(r io.Reader) ([]byte, error) {
 	return head, nil
 }
 
+// pushPullHeader begins memberlist's state exchange. It is followed by Nodes member records, and then by UserStateLen
+// bytes of application data.
 type pushPullHeader struct {
 	Nodes        int
 	UserStateLen int
 	Join         bool
 }
 
+// userHeader precedes an application message on a stream.
 type userHeader struct {
 	UserMsgLen int
 }
 
-// checkStream returns an error unless b is a message that members send on a stream. fromInitiator indicates that the
-// sender opened the stream. memberlist allocates memory for the lengths declared in a message before it reads the data,
-// so they must match the actual sizes.
+// checkStream returns an error unless b is a message that members send on a stream. memberlist allocates memory for
+// the lengths declared in a message before it reads the data, so they must match the actual sizes.
 func checkStream(b []byte, fromInitiator bool) error {
 	if len(b) == 0 {
 		return errMalformed

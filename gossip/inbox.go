@@ -16,6 +16,7 @@ type inbox struct {
 	closed      bool
 }
 
+// delivery is one call of a callback: a message, a digest, or the event that a peer has joined or left.
 type delivery struct {
 	kind      byte // kindMessage, kindDigest, kindJoin or kindLeave
 	left      bool // for kindLeave, true if the member left gracefully
@@ -41,9 +42,16 @@ func newInbox() *inbox {
 	return b
 }
 
-// push queues a message or membership event. If the inbox is full, it blocks when the wait parameter is true, and
-// otherwise returns false.
-func (b *inbox) push(d delivery, wait bool) bool {
+// fullPolicy says what inbox.push does if the inbox is full.
+type fullPolicy bool
+
+const (
+	waitIfFull fullPolicy = true  // for a TCP stream, whose sender can wait
+	failIfFull fullPolicy = false // for a datagram, since waiting would also hold up memberlist's pings
+)
+
+// push queues a message or membership event, and reports whether it did. A closed inbox accepts nothing.
+func (b *inbox) push(d delivery, ifFull fullPolicy) bool {
 	cost := len(d.msg) + deliveryOverhead
 	isEvent := d.kind >= kindJoin
 
@@ -51,7 +59,7 @@ func (b *inbox) push(d delivery, wait bool) bool {
 	defer b.mu.Unlock()
 
 	for !b.closed && !isEvent && b.queuedBytes+cost > maxInboxBytes {
-		if !wait {
+		if ifFull == failIfFull {
 			return false
 		}
 		b.changed.Wait()
@@ -100,6 +108,7 @@ func (b *inbox) oldestAge(now time.Time) time.Duration {
 	return max(0, now.Sub(b.queue[0].arrivedAt))
 }
 
+// close makes run return after the current callback, and all waiting and later calls of push fail.
 func (b *inbox) close() {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -7,9 +7,6 @@ import (
 	"time"
 )
 
-// These are the values for the last argument of inbox.push, which says what happens if the inbox is full.
-const failIfFull, waitIfFull = false, true
-
 func messageFrom(peer string, payload []byte) delivery {
 	return delivery{kind: kindMessage, peer: peer, msg: payload}
 }

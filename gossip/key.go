@@ -18,6 +18,10 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
+// This file reads and writes the key file. All nodes of a cluster share a secret key, with which they encrypt their
+// traffic. The file holds it in base64 on one line. While the key is being replaced (key_rotation.go), there is a
+// second line: the node encrypts with the first key, which is the active one, and decrypts with both.
+
 const (
 	keySize        = 32 // size in bytes of a new key (AES-256)
 	maxKeyFileSize = 4096
@@ -35,6 +39,7 @@ func NewKey() string {
 
 func encodeKey(k []byte) string { return base64.StdEncoding.EncodeToString(k) }
 
+// keyID returns the ID by which members and the operator refer to a key.
 func keyID(key []byte) (id KeyID) {
 	h := sha256.Sum256(append([]byte("mxshield key id\x00"), key...))
 	return KeyID(h[:len(id)])
@@ -64,26 +69,27 @@ func CheckKeyFile(path string) error {
 // derive the same keys, and the derived keys do not reveal the cluster key.
 func DeriveKeys(path, purpose string) ([][]byte, error) {
 	keys, err := readKeys(path)
-	for i, k := range keys {
-		h := hmac.New(sha256.New, k)
-		h.Write([]byte("mxshield " + purpose))
-		keys[i] = h.Sum(nil)
+	for i, key := range keys {
+		mac := hmac.New(sha256.New, key)
+		mac.Write([]byte("mxshield " + purpose))
+		keys[i] = mac.Sum(nil)
 	}
 	return keys, err
 }
 
+// copyKeyHint is the beginning of a hint. It continues with a path and "` to create it".
 const copyKeyHint = "copy the key file from an existing node; on the first node only, run `mxshieldctl cluster key new "
 
 // readKeys reads a key file, which has one or two keys, one per line, with the active key first.
 func readKeys(path string) ([][]byte, error) {
 	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0) // O_NONBLOCK avoids blocking on a FIFO
 	if err != nil {
-		text := copyKeyHint + path + "` to create it"
+		hint := copyKeyHint + path + "` to create it"
 		if errors.Is(err, fs.ErrPermission) {
-			text = "make the agent's user the owner of the file, " +
+			hint = "make the agent's user the owner of the file, " +
 				"or grant CAP_DAC_READ_SEARCH as the packaged systemd unit does"
 		}
-		return nil, withHint(fmt.Errorf("cannot read the cluster key: %w", err), text)
+		return nil, withHint(fmt.Errorf("cannot read the cluster key: %w", err), hint)
 	}
 	defer f.Close()
 
@@ -95,29 +101,31 @@ func readKeys(path string) ([][]byte, error) {
 		return nil, withHint(fmt.Errorf("%s is not a regular file", path),
 			"set key_file to a file that contains the base64-encoded cluster key")
 	}
-	if mode := info.Mode().Perm(); mode&0o077 != 0 {
+	const groupAndOthers = 0o077
+	if mode := info.Mode().Perm(); mode&groupAndOthers != 0 {
 		return nil, withHint(fmt.Errorf("%s is accessible to other users (mode %04o)", path, mode),
 			"run `chmod 600 "+path+"`; if the key may have leaked, replace it on all nodes "+
 				"(see `mxshieldctl manual cluster`)")
 	}
 
-	b, err := io.ReadAll(io.LimitReader(f, maxKeyFileSize+1))
+	text, err := io.ReadAll(io.LimitReader(f, maxKeyFileSize+1))
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the cluster key: %w", err)
 	}
-	keys, err := parseKeys(b)
+	keys, err := parseKeys(text)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return keys, nil
 }
 
-func parseKeys(b []byte) (keys [][]byte, err error) {
-	if len(b) > maxKeyFileSize {
+// parseKeys parses the content of a key file. It ignores empty lines.
+func parseKeys(text []byte) (keys [][]byte, err error) {
+	if len(text) > maxKeyFileSize {
 		return nil, withHint(errors.New("key file is too large"), "put at most two keys in the file, one per line")
 	}
 
-	for line := range strings.Lines(string(b)) {
+	for line := range strings.Lines(string(text)) {
 		line = strings.TrimSpace(line)
 		if line == "" {
 			continue
@@ -125,6 +133,7 @@ func parseKeys(b []byte) (keys [][]byte, err error) {
 
 		key, err := ParseKey(line)
 		if err != nil {
+			// Drop ParseKey's hint. A new key would differ from that of the other nodes.
 			return nil, withHint(errors.New(err.Error()), copyKeyHint+"FILE` to create it")
 		}
 		if slices.ContainsFunc(keys, func(other []byte) bool { return keyID(other) == keyID(key) }) {
@@ -157,6 +166,7 @@ func ReplaceKeyFile(path string, text []byte) error {
 	return writeKeys(path, keys)
 }
 
+// formatKeys returns the content of a key file.
 func formatKeys(keys [][]byte) (text []byte) {
 	for _, k := range keys {
 		text = append(text, encodeKey(k)...)

@@ -12,8 +12,17 @@ import (
 	hints "github.com/mxshield/mxshield/agent/hint"
 )
 
-// This file replaces the key of a running cluster. The operator calls AddKey on every node, then UseKey, and finally
-// RemoveKey for the old key. Each step checks that all members have completed the previous one.
+// This file replaces the key of a running cluster without losing a message. The operator runs each step on every node
+// before starting the next:
+//
+//	step            encrypts with  decrypts with
+//	(before)        old            old
+//	AddKey(new)     old            old, new
+//	UseKey(new)     new            old, new
+//	RemoveKey(old)  new            new
+//
+// Members advertise the IDs of their keys, the active one first. UseKey and RemoveKey use them to check that all
+// members have completed the previous step.
 
 // Key describes a key that this node or another member holds. A node holds up to two keys. It decrypts with both and
 // encrypts with the active one.
@@ -36,31 +45,34 @@ func (c *Cluster) Keys() []Key {
 	c.keyMu.Unlock()
 	members := c.Members()
 
+	// Collect the keys that any member holds.
 	ids := slices.Clone(held)
 	for _, m := range members {
-		for _, k := range m.keys {
-			if !slices.Contains(ids, k) {
-				ids = append(ids, k)
+		for _, id := range m.keys {
+			if !slices.Contains(ids, id) {
+				ids = append(ids, id)
 			}
 		}
 	}
 
+	// Find out who holds and who uses each of them.
 	var list []Key
 	for _, id := range ids {
-		k := Key{ID: id, Name: id.String(), Held: slices.Contains(held, id), Used: len(held) > 0 && held[0] == id}
+		key := Key{ID: id, Name: id.String(), Held: slices.Contains(held, id), Used: len(held) > 0 && held[activeKey] == id}
 		for _, m := range members {
-			switch i := slices.Index(m.keys, id); {
-			case m.State == Left:
-			case i < 0:
-				k.Missing = append(k.Missing, m.Name)
-			default:
-				k.HeldBy = append(k.HeldBy, m.Name)
-				if i == 0 {
-					k.UsedBy = append(k.UsedBy, m.Name)
-				}
+			if m.State == Left {
+				continue
+			}
+			if !slices.Contains(m.keys, id) {
+				key.Missing = append(key.Missing, m.Name)
+				continue
+			}
+			key.HeldBy = append(key.HeldBy, m.Name)
+			if m.keys[activeKey] == id {
+				key.UsedBy = append(key.UsedBy, m.Name)
 			}
 		}
-		list = append(list, k)
+		list = append(list, key)
 	}
 	return list
 }
@@ -76,6 +88,12 @@ func (c *Cluster) keyIDs() (ids []KeyID) {
 var errNoKeys = withHint(errors.New("no cluster key is configured on this node"),
 	"set cluster.key_file in the config on every node, and restart the agents")
 
+// These are the indexes into the list of the one or two keys of a node.
+const (
+	activeKey = 0 // the key with which the node encrypts
+	otherKey  = 1
+)
+
 const (
 	maxNamesInError = 5
 	propagationHint = " (this can take a minute to propagate), " +
@@ -85,11 +103,11 @@ const (
 // AddKey adds a second cluster key. This node then accepts messages encrypted with that key, but does not encrypt with
 // it until UseKey is called.
 func (c *Cluster) AddKey(key string) (KeyID, error) {
-	k, err := ParseKey(key)
+	decoded, err := ParseKey(key)
 	if err != nil {
 		return KeyID{}, err
 	}
-	id := keyID(k)
+	id := keyID(decoded)
 
 	c.keyMu.Lock()
 	defer c.keyMu.Unlock()
@@ -102,7 +120,7 @@ func (c *Cluster) AddKey(key string) (KeyID, error) {
 		return id, withHint(errors.New("keyring already contains two keys"),
 			"finish the current key rotation first: use one key on all nodes, then remove the other")
 	}
-	return id, c.installKeysLocked(append(slices.Clone(c.keys), k))
+	return id, c.installKeysLocked(append(slices.Clone(c.keys), decoded))
 }
 
 // UseKey makes this node encrypt with the given key. Unless force is set, it fails if a member or configured peer is
@@ -125,10 +143,10 @@ func (c *Cluster) UseKey(id KeyID, force bool) error {
 		}
 	}
 
-	if i == 0 {
+	if i == activeKey {
 		return nil
 	}
-	return c.installKeysLocked([][]byte{c.keys[i], c.keys[1-i]})
+	return c.installKeysLocked([][]byte{c.keys[otherKey], c.keys[activeKey]})
 }
 
 // checkHeldByAll returns an error if a member or configured peer is not known to hold the key.
@@ -160,7 +178,7 @@ func (c *Cluster) RemoveKey(id KeyID, force bool) error {
 	case i < 0:
 		return withHint(fmt.Errorf("key %s is not in the keyring", id),
 			"run `mxshieldctl cluster key list` to list the keys")
-	case i == 0:
+	case i == activeKey:
 		return withHint(fmt.Errorf("key %s is the active key on this node", id),
 			"switch to the other key on every node first")
 	}
@@ -170,23 +188,25 @@ func (c *Cluster) RemoveKey(id KeyID, force bool) error {
 			return err
 		}
 	}
-	return c.installKeysLocked(c.keys[:1:1])
+	return c.installKeysLocked([][]byte{c.keys[activeKey]})
 }
 
 // checkUnusedLocked returns an error if messages encrypted with the key may still arrive.
 func (c *Cluster) checkUnusedLocked(id KeyID) error {
-	active := keyID(c.keys[0])
+	active := keyID(c.keys[activeKey])
 	now := time.Now()
 
 	var stillUsing []string
-	var wait time.Duration
+	var wait time.Duration // until the member that switched last has used the new key for keyRemovalDelay
 	for _, m := range c.Members() {
-		switch {
-		case m.State == Left:
-		case len(m.keys) == 0 || m.keys[0] == id || !slices.Contains(m.keys, active):
-			stillUsing = append(stillUsing, m.Name)
-		default:
+		if m.State == Left {
+			continue
+		}
+		hasSwitched := slices.Contains(m.keys, active) && m.keys[activeKey] != id
+		if hasSwitched {
 			wait = max(wait, c.tuning.keyRemovalDelay-now.Sub(m.activeKeySince))
+		} else {
+			stillUsing = append(stillUsing, m.Name)
 		}
 	}
 
@@ -230,7 +250,7 @@ func (c *Cluster) installKeysLocked(keys [][]byte) error {
 			return err
 		}
 	}
-	if err := c.keyring.UseKey(keys[0]); err != nil {
+	if err := c.keyring.UseKey(keys[activeKey]); err != nil {
 		return err
 	}
 

@@ -49,7 +49,8 @@ func (w *memberlistLogWriter) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// parseLogLine returns the text of one of memberlist's log lines, and the level at which to log it.
+// parseLogLine returns the text of one of memberlist's log lines, and the level at which to log it. The line
+// "[ERR] memberlist: Failed to send ping" yields slog.LevelWarn and "Failed to send ping".
 func parseLogLine(line []byte) (level slog.Level, text []byte) {
 	level = slog.LevelInfo
 	text = bytes.TrimSpace(line)

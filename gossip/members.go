@@ -11,8 +11,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
-
-	"github.com/mxshield/mxshield/agent/block"
 )
 
 // State is the state of a member.
@@ -61,58 +59,37 @@ type Member struct {
 	activeKeySince time.Time
 }
 
-// The number of members is limited, since an attacker with the cluster key can invent members. To keep invented names
-// from locking out real hosts, the limit of maxMembers may be exceeded, up to twice that number, by members on
-// authenticated hosts. A host is authenticated if it recently sent or answered a TCP stream encrypted with the cluster
-// key.
-const (
-	maxMembers = 256 // regular limit on members; the protocol is designed for up to 200
-	// maxOverflowPerHost is how many members one authenticated host may add after the regular limit, maxMembers, has
-	// been reached.
-	maxOverflowPerHost = 8
-	// authenticatedHostTTL is how long a host counts as authenticated after its last TCP stream encrypted with the
-	// cluster key.
-	authenticatedHostTTL  = time.Minute
-	maxAuthenticatedHosts = 256 // limit on the number of authenticated hosts that are remembered
-)
-
-// maxClockSamples is the number of clock measurements kept per peer. The one with the shortest round trip is used.
-const maxClockSamples = 4
-
+// member is what this node knows about one node of the cluster. Each run of that node, from its start to its stop, is
+// a session with a random ID.
 type member struct {
-	node           memberlist.Node // copy of memberlist's record
-	meta           nodeMeta
-	state          State // Alive, Failed or Left
-	stateSince     time.Time
+	node         memberlist.Node // copy of memberlist's record
+	meta         nodeMeta        // what the member advertises about itself
+	state        State           // Alive, Failed or Left
+	stateSince   time.Time
+	missingSince time.Time // time (Options.TrustedNow) at which the member failed or left; zero while it is alive
+
 	activeKeySince time.Time     // when this node learned which key the member now encrypts with
-	clockSamples   []clockSample // clock measurements, oldest first
+	clockSamples   []clockSample // oldest first
+	conflict       addrConflict  // a second address that was announced for the member's name
+	addedWhenFull  bool          // true if the member was admitted beyond the limit of maxMembers
 
-	conflict     addrConflict
-	missingSince time.Time // trusted time at which the member failed or left; zero while it is alive
 	sentGoodbye  bool      // true if the member announced that it is leaving
-	// endedSession identifies the member's most recent earlier run that ended with a graceful leave. It is used to
-	// ignore a replay of that run's goodbye message.
-	endedSession sessionID
+	endedSession sessionID // the last earlier session that ended with a goodbye; a replay of that goodbye is ignored
 
-	addedWhenFull bool // true if the member was admitted beyond the limit of maxMembers
-	// ackSession identifies the run of the member that sent the last ping acknowledgement, or is zero. A change reveals
-	// a restart.
-	ackSession sessionID
-	// lastRejoin is the time at which this node last contacted the member to exchange member lists.
-	lastRejoin time.Time
+	// The remaining fields detect that a live member and this node disagree about the cluster, so that they must
+	// exchange their member lists. See takeUnsyncedMembers.
 
-	// hasNewSession is set when gossip reports a new session ID for a member that was never considered failed, which
-	// means that it restarted unnoticed. It is cleared when this node contacts the member.
+	ackSession sessionID // the session that acknowledged the last ping, or zero
+	// hasNewSession is set when gossip reports a new session for a member that was never considered failed, which
+	// means that it restarted unnoticed. It is cleared by the exchange.
 	hasNewSession bool
-
 	// checksumDiff is the XOR of the member's checksum of live members and this node's, at the last ping.
 	checksumDiff uint64
-	// listDiffers is set when checksumDiff takes a new value other than zero. It is cleared when this node contacts the
-	// member, so a difference that an exchange of member lists cannot remove causes only one exchange.
+	// listDiffers is set when checksumDiff takes a new value other than zero. It is cleared by the exchange, so a
+	// difference that an exchange cannot remove causes only one.
 	listDiffers bool
+	lastRejoin  time.Time // time of the last exchange
 }
-
-type clockSample struct{ offset, rtt time.Duration }
 
 func (m *member) addr() netip.AddrPort { return addrOf(&m.node) }
 
@@ -135,15 +112,8 @@ func (m *member) checksum() uint64 {
 	return binary.BigEndian.Uint64(sum[:])
 }
 
-func (m *member) bestClockSample() (s clockSample, ok bool) {
-	if len(m.clockSamples) == 0 {
-		return s, false
-	}
-	return slices.MinFunc(m.clockSamples, func(a, b clockSample) int { return cmp.Compare(a.rtt, b.rtt) }), true
-}
-
-// memberTable holds this node's view of the members. It copies the data from memberlist, which keeps modifying its own
-// records after a callback returns.
+// memberTable holds this node's view of the members, including itself and those that have failed or left. It copies
+// the data from memberlist, which keeps modifying its own records after a callback returns.
 type memberTable struct {
 	selfName     string
 	wireVersions Wire
@@ -151,7 +121,7 @@ type memberTable struct {
 	trustedNow   func() time.Time
 
 	mu      sync.Mutex
-	members map[string]*member
+	members map[string]*member // by name
 	// authenticatedAt holds the time at which each host last proved, by an encrypted TCP stream, that it has the
 	// cluster key.
 	authenticatedAt map[netip.Addr]time.Time
@@ -171,109 +141,6 @@ func newMemberTable(self string, wire Wire, now func() time.Time) *memberTable {
 		authenticatedAt: map[netip.Addr]time.Time{},
 		restored:        map[string]savedMember{},
 	}
-}
-
-// checkAdmission returns an error if a node that memberlist reports as alive must not become a member.
-func (t *memberTable) checkAdmission(n *memberlist.Node) error {
-	a := addrOf(n).Addr()
-	switch {
-	case !validName(n.Name):
-		return fmt.Errorf("invalid node name %.80q", n.Name)
-	case !validMemberAddr(addrOf(n)):
-		return fmt.Errorf("invalid node address %s:%d", a, n.Port)
-	case len(n.Meta) > maxMetaSize:
-		return fmt.Errorf("node metadata is too large (%d bytes)", len(n.Meta))
-	case !hasExpectedVersions(n):
-		return fmt.Errorf("unsupported memberlist protocol version %d (range %d to %d)", n.PCur, n.PMin, n.PMax)
-	}
-
-	t.mu.Lock()
-	defer t.mu.Unlock()
-
-	isNew := t.members[n.Name] == nil
-	if !isNew || len(t.members) < maxMembers {
-		return nil
-	}
-	if evicted := t.evictLocked(); evicted {
-		return nil
-	}
-	if t.allowsOverflowLocked(hostOf(a)) {
-		return nil
-	}
-	return fmt.Errorf("cluster size limit of %d nodes reached", maxMembers)
-}
-
-// hasExpectedVersions reports whether a node uses protocol version 2 and delegate version 0 of memberlist, as all
-// mxshield nodes do. A single member with other versions would make memberlist reject every later state exchange.
-func hasExpectedVersions(n *memberlist.Node) bool {
-	const protocol = memberlist.ProtocolVersion2Compatible
-	protocolOK := n.PMin <= protocol && n.PMax >= protocol && n.PCur == protocol
-	delegateOK := n.DMin == 0 && n.DMax == 0 && n.DCur == 0
-	return protocolOK && delegateOK
-}
-
-// hostOf maps an address to the host that it belongs to: an IPv4 address or an IPv6 /64.
-func hostOf(a netip.Addr) netip.Addr { return block.SourceOf(a, block.SourceBits6).Addr() }
-
-// recordAuthenticated records that the host at address a holds the cluster key.
-func (t *memberTable) recordAuthenticated(a netip.Addr) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-
-	t.authenticatedAt[hostOf(a)] = time.Now()
-	if len(t.authenticatedAt) <= maxAuthenticatedHosts {
-		return
-	}
-
-	oldest := hostOf(a)
-	for host, at := range t.authenticatedAt {
-		if at.Before(t.authenticatedAt[oldest]) {
-			oldest = host
-		}
-	}
-	delete(t.authenticatedAt, oldest)
-}
-
-func (t *memberTable) allowsOverflowLocked(host netip.Addr) bool {
-	authenticated := time.Since(t.authenticatedAt[host]) <= authenticatedHostTTL
-	if !authenticated || len(t.members) >= 2*maxMembers {
-		return false
-	}
-
-	added := 0
-	for _, m := range t.members {
-		if m.addedWhenFull && hostOf(m.addr().Addr()) == host {
-			added++
-		}
-	}
-	return added < maxOverflowPerHost
-}
-
-// evictLocked removes one member to make room. It returns false if all members are alive.
-func (t *memberTable) evictLocked() bool {
-	var victim *member
-	for _, m := range t.members {
-		if m.state == Alive || m.node.Name == t.selfName {
-			continue
-		}
-		if victim == nil || m.evictedBefore(victim) {
-			victim = m
-		}
-	}
-
-	if victim == nil {
-		return false
-	}
-	delete(t.members, victim.node.Name)
-	return true
-}
-
-// evictedBefore orders the members that are not alive: those that left come first, and then the longest missing.
-func (m *member) evictedBefore(other *member) bool {
-	if m.state != other.state {
-		return m.state == Left
-	}
-	return m.stateSince.Before(other.stateSince)
 }
 
 // update stores a node and its state as reported by memberlist. joined is true if the node has just become alive.
@@ -300,11 +167,12 @@ func (t *memberTable) update(n *memberlist.Node, state State) (joined bool) {
 		m.conflict = addrConflict{}
 	}
 
-	previous := m.meta.session
+	// A new session ID means that the member has restarted.
+	previousSession := m.meta.session
 	m.setMeta(n.Meta)
-	sessionChanged := m.meta.session != previous
+	sessionChanged := m.meta.session != previousSession
 	if m.sentGoodbye && sessionChanged {
-		m.endedSession = previous
+		m.endedSession = previousSession
 	}
 	peerStaysAlive := m.state == Alive && state == Alive && n.Name != t.selfName
 	m.hasNewSession = peerStaysAlive && (m.hasNewSession || sessionChanged)
@@ -328,6 +196,28 @@ func (t *memberTable) update(n *memberlist.Node, state State) (joined bool) {
 	return joined
 }
 
+// setMeta stores the member's encoded metadata. If it is invalid, the member's protocol version stays zero, which marks
+// it as incompatible.
+func (m *member) setMeta(b []byte) {
+	oldKeys := m.meta.keys
+	m.meta, _ = parseMeta(b)
+	if len(m.meta.keys) == 0 {
+		return
+	}
+	if len(oldKeys) == 0 || oldKeys[activeKey] != m.meta.keys[activeKey] {
+		m.activeKeySince = time.Now()
+	}
+}
+
+// setSelfMeta updates this node's own metadata, without waiting for memberlist to report the change.
+func (t *memberTable) setSelfMeta(b []byte) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if m := t.members[t.selfName]; m != nil {
+		m.setMeta(b)
+	}
+}
+
 // recordGoodbye records that a member is leaving gracefully, even if memberlist has already declared it failed. It
 // ignores a goodbye message from an earlier run (session) of the member, because an attacker could replay that run's
 // alive message and then its goodbye.
@@ -349,9 +239,16 @@ func (t *memberTable) recordGoodbye(name string, session sessionID) {
 	}
 }
 
+func (t *memberTable) hasSentGoodbye(name string) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	m := t.members[name]
+	return m != nil && m.sentGoodbye
+}
+
 // recordAckSession stores the session ID from a member's ping acknowledgement. It reports whether the member has
 // restarted since this node received its metadata.
-func (t *memberTable) recordAckSession(name string, session sessionID) (changed bool) {
+func (t *memberTable) recordAckSession(name string, session sessionID) (restarted bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
@@ -363,6 +260,13 @@ func (t *memberTable) recordAckSession(name string, session sessionID) (changed 
 	return m.hasRestarted()
 }
 
+// hasRestarted reports whether a live member acknowledges pings with another session than the one in its metadata. It
+// has then restarted before its failure was detected, and may not know the rest of the cluster.
+func (m *member) hasRestarted() bool {
+	return m.state == Alive && m.ackSession != (sessionID{}) && m.ackSession != m.meta.session
+}
+
+// checksum returns the checksum of the live members, which this node sends in its ping acknowledgements.
 func (t *memberTable) checksum() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -387,15 +291,9 @@ func (t *memberTable) recordAckChecksum(name string, checksum uint64) bool {
 	return m.listDiffers
 }
 
-// hasRestarted reports whether the member restarted before its failure was detected. Such a member responds to pings
-// but may not know the rest of the cluster.
-func (m *member) hasRestarted() bool {
-	return m.state == Alive && m.ackSession != (sessionID{}) && m.ackSession != m.meta.session
-}
-
-// takeUnsyncedMembers returns the members that must be contacted because they have restarted or have another member
-// list. Each is returned at most once per interval, so that a member that appears to change constantly does not cause a
-// flood of join attempts.
+// takeUnsyncedMembers returns the members that have restarted or have another member list, and records that the caller
+// will now exchange member lists with them. Each is returned at most once per interval, so that a member that appears
+// to change constantly does not cause a flood of join attempts.
 func (t *memberTable) takeUnsyncedMembers(interval time.Duration) (list []memberlist.Node) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -413,35 +311,10 @@ func (t *memberTable) takeUnsyncedMembers(interval time.Duration) (list []member
 	return list
 }
 
-func (t *memberTable) hasSentGoodbye(name string) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	m := t.members[name]
-	return m != nil && m.sentGoodbye
-}
+// noWireVersion is the protocol version of a peer to which nothing can be sent.
+const noWireVersion = 0
 
-// setMeta stores the member's encoded metadata. If it is invalid, the member's protocol version stays zero, which marks
-// it as incompatible.
-func (m *member) setMeta(b []byte) {
-	oldKeys := m.meta.keys
-	m.meta, _ = parseMeta(b)
-	if len(m.meta.keys) == 0 {
-		return
-	}
-	if len(oldKeys) == 0 || oldKeys[0] != m.meta.keys[0] {
-		m.activeKeySince = time.Now()
-	}
-}
-
-func (t *memberTable) setSelfMeta(b []byte) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if m := t.members[t.selfName]; m != nil {
-		m.setMeta(b)
-	}
-}
-
-// wireVersion returns the protocol version to use with a peer, or 0 if the peer is not alive or is incompatible.
+// wireVersion returns the protocol version to use with a peer, or noWireVersion if it is not alive or is incompatible.
 func (t *memberTable) wireVersion(name string) uint32 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -451,7 +324,7 @@ func (t *memberTable) wireVersion(name string) uint32 {
 func (t *memberTable) wireVersionLocked(name string) uint32 {
 	m := t.members[name]
 	if m == nil || name == t.selfName || m.state != Alive {
-		return 0
+		return noWireVersion
 	}
 	return t.wireVersions.highestCommon(m.meta.wireVersions)
 }
@@ -460,7 +333,7 @@ func (t *memberTable) wireVersionLocked(name string) uint32 {
 func (t *memberTable) liveNode(name string) (n memberlist.Node, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.wireVersionLocked(name) == 0 {
+	if t.wireVersionLocked(name) == noWireVersion {
 		return n, false
 	}
 	return t.members[name].node, true
@@ -470,7 +343,7 @@ func (t *memberTable) liveNode(name string) (n memberlist.Node, ok bool) {
 func (t *memberTable) supportsQueries(name string) (alive, supported bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.wireVersionLocked(name) == 0 {
+	if t.wireVersionLocked(name) == noWireVersion {
 		return false, false
 	}
 	return true, t.members[name].meta.features&featureQuery != 0
@@ -482,15 +355,16 @@ func (t *memberTable) acceptsFrom(name string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.members[name]
-	return m != nil && name != t.selfName && t.wireVersions.highestCommon(m.meta.wireVersions) != 0
+	return m != nil && name != t.selfName && t.wireVersions.highestCommon(m.meta.wireVersions) != noWireVersion
 }
 
+// peers returns the sorted names of the other members that are alive and compatible.
 func (t *memberTable) peers() (list []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
 	for name := range t.members {
-		if t.wireVersionLocked(name) != 0 {
+		if t.wireVersionLocked(name) != noWireVersion {
 			list = append(list, name)
 		}
 	}
@@ -498,6 +372,7 @@ func (t *memberTable) peers() (list []string) {
 	return list
 }
 
+// hasAddr reports whether a member in any state has the address a.
 func (t *memberTable) hasAddr(a netip.Addr) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -520,8 +395,8 @@ func (t *memberTable) collectAddrs(to map[netip.Addr]string) {
 	}
 }
 
-// isAlive reports whether a live member has the address a.
-func (t *memberTable) isAlive(a netip.AddrPort) bool {
+// isAliveAt reports whether a live member has the address a.
+func (t *memberTable) isAliveAt(a netip.AddrPort) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, m := range t.members {
@@ -532,41 +407,7 @@ func (t *memberTable) isAlive(a netip.AddrPort) bool {
 	return false
 }
 
-func (t *memberTable) addClockSample(name string, s clockSample) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-
-	m := t.members[name]
-	if m == nil || name == t.selfName {
-		return
-	}
-	if len(m.clockSamples) >= maxClockSamples {
-		m.clockSamples = m.clockSamples[1:]
-	}
-	m.clockSamples = append(slices.Clip(m.clockSamples), s)
-}
-
-// medianClockOffset returns the median amount by which the clocks of live peers are ahead of the local clock, and the
-// number of those peers.
-func (t *memberTable) medianClockOffset() (time.Duration, int) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-
-	var offsets []time.Duration
-	for _, m := range t.members {
-		if sample, ok := m.bestClockSample(); ok && m.state == Alive {
-			offsets = append(offsets, sample.offset)
-		}
-	}
-	if len(offsets) == 0 {
-		return 0, 0
-	}
-
-	slices.Sort(offsets)
-	n := len(offsets)
-	return (offsets[(n-1)/2] + offsets[n/2]) / 2, n
-}
-
+// snapshot describes all members, sorted by name.
 func (t *memberTable) snapshot() (list []Member) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -592,7 +433,7 @@ func (t *memberTable) snapshot() (list []Member) {
 			entry.Keys = append(entry.Keys, k.String())
 		}
 		if len(entry.Keys) > 0 {
-			entry.Key = entry.Keys[0]
+			entry.Key = entry.Keys[activeKey]
 		}
 
 		if sample, ok := m.bestClockSample(); ok && m.state == Alive {
@@ -600,7 +441,7 @@ func (t *memberTable) snapshot() (list []Member) {
 			entry.RTT = new(sample.rtt.Seconds())
 		}
 
-		if entry.State == Alive && entry.Wire == 0 {
+		if entry.State == Alive && entry.Wire == noWireVersion {
 			entry.State = Incompatible
 			entry.Problem = "incompatible protocol version; upgrade the older node"
 		}

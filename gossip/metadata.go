@@ -7,12 +7,16 @@ import (
 	"slices"
 )
 
-// nodeMeta is the metadata that a member advertises about itself. memberlist carries it in at most 512 bytes:
+// nodeMeta is the metadata that a member advertises about itself. memberlist gossips it with the member's name and
+// address. Its encoding has at most 512 bytes:
 //
-//	version 1, session, uvarint wire min, uvarint wire max, number of keys, 4 bytes for each (active key first),
-//	length of the agent's version, the version,
-//	if the node sends notifications: 1, number of alert IDs, 4 bytes for each,
-//	if it has optional features: 2, one byte of flags
+//	metaVersion    1 byte
+//	session        8 bytes
+//	wireVersions   the lowest and the highest version, each as a uvarint
+//	keys           their number (1 byte), and 4 bytes for each
+//	version        its length (1 byte), and the text
+//	sentAlerts     optional: tagSentAlerts, their number (1 byte), and 4 bytes for each
+//	features       optional: tagFeatures, and 1 byte of flags
 //
 // Later releases may append fields, which the parser ignores.
 type nodeMeta struct {
@@ -20,7 +24,7 @@ type nodeMeta struct {
 	wireVersions Wire
 	keys         []KeyID  // keys that the member holds, active key first
 	version      string   // agent version
-	sentAlerts   []uint32 // IDs of the alerts that the member has sent to the operator
+	sentAlerts   []uint32 // IDs of the alerts that the member has sent to the operator; nil if it sends none
 	features     byte     // featureQuery and featureDryRun
 }
 
@@ -48,13 +52,13 @@ type sessionID [8]byte
 // Wire is a range of versions of the replication protocol.
 type Wire struct{ Min, Max uint32 }
 
-// highestCommon returns the highest version in both ranges, or 0 if they do not overlap.
-func (w Wire) highestCommon(o Wire) uint32 {
-	v := min(w.Max, o.Max)
-	if v < max(w.Min, o.Min) {
-		return 0
+// highestCommon returns the highest version in both ranges, or noWireVersion if they do not overlap.
+func (w Wire) highestCommon(other Wire) uint32 {
+	highest := min(w.Max, other.Max)
+	if highest < max(w.Min, other.Min) {
+		return noWireVersion
 	}
-	return v
+	return highest
 }
 
 // KeyID identifies a key without revealing it. It is the beginning of a hash of the key.
@@ -62,6 +66,7 @@ type KeyID [4]byte
 
 func (k KeyID) String() string { return hex.EncodeToString(k[:]) }
 
+// appendTo appends the encoded metadata to b.
 func (m nodeMeta) appendTo(b []byte) []byte {
 	b = append(b, metaVersion)
 	b = append(b, m.session[:]...)
@@ -89,6 +94,7 @@ func (m nodeMeta) appendTo(b []byte) []byte {
 	return b
 }
 
+// parseMeta decodes a member's metadata. After an error it returns the zero value.
 func parseMeta(b []byte) (m nodeMeta, err error) {
 	if len(b) < 1+len(m.session) || len(b) > maxMetaSize || b[0] != metaVersion {
 		return m, errBadMeta
@@ -96,18 +102,20 @@ func parseMeta(b []byte) (m nodeMeta, err error) {
 	m.session = sessionID(b[1:])
 	b = b[1+len(m.session):]
 
-	for _, to := range []*uint32{&m.wireVersions.Min, &m.wireVersions.Max} {
+	// The range of protocol versions.
+	for _, bound := range []*uint32{&m.wireVersions.Min, &m.wireVersions.Max} {
 		version, size := binary.Uvarint(b)
 		if size <= 0 || version > maxWireVersion {
 			return nodeMeta{}, errBadMeta
 		}
-		*to = uint32(version)
+		*bound = uint32(version)
 		b = b[size:]
 	}
 	if m.wireVersions.Min == 0 || m.wireVersions.Min > m.wireVersions.Max || len(b) == 0 {
 		return nodeMeta{}, errBadMeta
 	}
 
+	// The keys, and at least the length of the next field.
 	numKeys := int(b[0])
 	b = b[1:]
 	if numKeys > maxKeys || len(b) < numKeys*len(KeyID{})+1 {
@@ -122,6 +130,7 @@ func parseMeta(b []byte) (m nodeMeta, err error) {
 		b = b[len(id):]
 	}
 
+	// The agent's version, which is shown to the operator and must be printable.
 	versionLen := int(b[0])
 	b = b[1:]
 	if versionLen > maxVersionLen || len(b) < versionLen {

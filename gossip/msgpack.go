@@ -16,16 +16,24 @@ import (
 //
 // The functions in this file therefore validate each message first and accept only what members send.
 
+// The first byte of a msgpack value gives its type. For a small map or string, it also contains the size.
+const (
+	fixMap    = 0x80 // a map of 0 fields; 0x81 to 0x8f are maps of 1 to 15 fields
+	maxFixMap = 0x8f
+	fixStr    = 0xa0 // a string of 0 bytes; 0xa1 to 0xbf are strings of 1 to 31 bytes
+	maxFixStr = 0xbf
+)
+
 // skipMap validates the msgpack map at the start of b and returns the remaining bytes.
 func skipMap(b []byte) (rest []byte, ok bool) {
-	if len(b) == 0 || b[0]&0xf0 != 0x80 { // fixmap
+	if len(b) == 0 || b[0] < fixMap || b[0] > maxFixMap {
 		return nil, false
 	}
-	fields := b[0] & 0x0f
+	fields := b[0] - fixMap
 	b = b[1:]
 
 	for range fields {
-		if len(b) == 0 || b[0] <= 0xa0 || b[0] > 0xbf { // a field name is a string of 1 to 31 bytes
+		if len(b) == 0 || b[0] <= fixStr || b[0] > maxFixStr { // a field name is a short string, and not empty
 			return nil, false
 		}
 		for range 2 { // the name and the value
@@ -65,14 +73,15 @@ func skipValue(b []byte) (rest []byte, ok bool) {
 		lengthBytes = 4
 	default:
 		switch {
-		case kind < 0x80, kind >= 0xe0: // positive or negative fixint
-		case kind >= 0xa0 && kind <= 0xbf: // fixstr
-			size = int(kind & 0x1f)
+		case kind <= 0x7f, kind >= 0xe0: // a small positive or negative integer, which is contained in this byte
+		case kind >= fixStr && kind <= maxFixStr:
+			size = int(kind - fixStr)
 		default: // arrays, maps and extensions are rejected
 			return nil, false
 		}
 	}
 
+	// The length prefix, if there is one, is big-endian.
 	if len(b) < lengthBytes {
 		return nil, false
 	}

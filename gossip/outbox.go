@@ -18,11 +18,12 @@ const (
 )
 
 // outbox queues messages for delivery over TCP. Each peer with queued messages has its own goroutine, so that a slow
-// peer does not delay the others.
+// peer does not delay the others. The goroutine combines the oldest messages into a batch, sends the batch on one
+// connection, and repeats that until the queue is empty.
 type outbox struct {
-	send    func(peer string, batch []byte) error
+	send    func(peer string, batch []byte) error // returns nil once the peer has read the batch
 	isAlive func(peer string) bool
-	// batchDelay returns the pause before the next connection to a peer, after a small batch.
+	// batchDelay returns how long to pause after a small batch, so that more messages accumulate for the next.
 	batchDelay  func(peer string) time.Duration
 	batchHeader []byte // envelope header that starts every batch
 	counters    *counters
@@ -36,6 +37,7 @@ type outbox struct {
 	closed     bool
 }
 
+// sendQueue holds the messages for one peer, oldest first. It exists only while the peer's goroutine runs.
 type sendQueue struct {
 	messages [][]byte
 	bytes    int
@@ -45,6 +47,7 @@ func (q *sendQueue) hasRoom(msg []byte) bool {
 	return q.bytes+len(msg) <= maxQueueBytes && len(q.messages) < maxQueueMessages
 }
 
+// push queues a message. It returns false if the outbox is closed or a limit is reached.
 func (o *outbox) push(peer string, msg []byte) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -71,27 +74,33 @@ func (o *outbox) push(peer string, msg []byte) bool {
 	return true
 }
 
-// closeAndWait prevents new workers from starting and waits for the running ones. The outbox's context must already be
-// canceled.
-func (o *outbox) closeAndWait() {
-	o.mu.Lock()
-	o.closed = true
-	o.mu.Unlock()
-	o.wg.Wait()
-}
+// drainQueue sends a peer's messages until none is left. A batch that cannot be sent is dropped.
+func (o *outbox) drainQueue(peer string, q *sendQueue) {
+	for {
+		batch, count, size := o.nextBatch(peer, q)
+		if count == 0 {
+			return
+		}
 
-// queuedBytes returns the number of bytes queued for a peer.
-func (o *outbox) queuedBytes(peer string) int {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if q := o.queues[peer]; q != nil {
-		return q.bytes
+		sent := o.sendWithRetry(peer, batch)
+		if sent {
+			o.counters.sentMessages.Add(uint64(count))
+			o.counters.sentBatches.Add(1)
+		} else {
+			o.counters.unsent.Add(uint64(count))
+		}
+		o.dequeue(q, count, size)
+
+		isSmall := size < maxBatchBytes/2
+		if delay := o.batchDelay(peer); delay > 0 && isSmall {
+			sleep(o.ctx, delay)
+		}
 	}
-	return 0
 }
 
-// nextBatch encodes the oldest messages as a batch. They stay queued until dequeue is called.
-func (o *outbox) nextBatch(peer string, q *sendQueue) (batch []byte, n, size int) {
+// nextBatch encodes the oldest messages as a batch, and returns their number and total size. They stay queued until
+// dequeue is called. If there are none, nextBatch removes the queue, so that the next push starts a new goroutine.
+func (o *outbox) nextBatch(peer string, q *sendQueue) (batch []byte, count, size int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 
@@ -102,45 +111,14 @@ func (o *outbox) nextBatch(peer string, q *sendQueue) (batch []byte, n, size int
 
 	batch = slices.Clone(o.batchHeader)
 	for _, msg := range q.messages[:min(len(q.messages), maxBatchMessages)] {
-		if n > 0 && size+len(msg) > maxBatchBytes {
+		if count > 0 && size+len(msg) > maxBatchBytes {
 			break
 		}
 		batch = appendToBatch(batch, msg)
 		size += len(msg)
-		n++
+		count++
 	}
-	return batch, n, size
-}
-
-func (o *outbox) dequeue(q *sendQueue, n, size int) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	clear(q.messages[:n])
-	q.messages = q.messages[n:]
-	q.bytes -= size
-	o.totalBytes -= size
-}
-
-func (o *outbox) drainQueue(peer string, q *sendQueue) {
-	for {
-		batch, n, size := o.nextBatch(peer, q)
-		if n == 0 {
-			return
-		}
-
-		sent := o.sendWithRetry(peer, batch)
-		if sent {
-			o.counters.sentMessages.Add(uint64(n))
-			o.counters.sentBatches.Add(1)
-		} else {
-			o.counters.unsent.Add(uint64(n))
-		}
-		o.dequeue(q, n, size)
-
-		if delay := o.batchDelay(peer); delay > 0 && size < maxBatchBytes/2 {
-			sleep(o.ctx, delay)
-		}
-	}
+	return batch, count, size
 }
 
 // sendWithRetry sends a batch, and retries for up to sendTimeout as long as the peer is a member. The retries prevent
@@ -158,4 +136,33 @@ func (o *outbox) sendWithRetry(peer string, batch []byte) bool {
 		sleep(o.ctx, wait)
 	}
 	return false
+}
+
+// dequeue removes the messages that nextBatch has returned.
+func (o *outbox) dequeue(q *sendQueue, count, size int) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	clear(q.messages[:count])
+	q.messages = q.messages[count:]
+	q.bytes -= size
+	o.totalBytes -= size
+}
+
+// closeAndWait prevents new workers from starting and waits for the running ones. The outbox's context must already be
+// canceled.
+func (o *outbox) closeAndWait() {
+	o.mu.Lock()
+	o.closed = true
+	o.mu.Unlock()
+	o.wg.Wait()
+}
+
+// queuedBytes returns the number of bytes queued for a peer.
+func (o *outbox) queuedBytes(peer string) int {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if q := o.queues[peer]; q != nil {
+		return q.bytes
+	}
+	return 0
 }

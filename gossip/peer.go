@@ -15,42 +15,44 @@ const DefaultPort = 7946
 
 // configuredPeer is a peer listed in the config.
 type configuredPeer struct {
-	configText string
+	configText string // the entry as the operator wrote it
 	host       string
 	port       uint16
 	isIP       bool // true if configured as an IP address rather than a host name
 
-	addrs      []netip.AddrPort
-	resolvedAt time.Time
-	err        error
+	addrs      []netip.AddrPort // the configured address, or the result of the last successful lookup of host
+	resolvedAt time.Time        // time of the last lookup
+	resolveErr error            // error of the last lookup
 }
 
 // parsePeer parses a peer such as "192.0.2.7", "mx2.example.org", "mx2:7946" or "[2001:db8::7]:7946".
-func parsePeer(s string, port uint16) (*configuredPeer, error) {
+func parsePeer(text string, defaultPort uint16) (*configuredPeer, error) {
 	invalid := func(err error) error {
-		return withHint(fmt.Errorf("invalid peer %.100q: %w", s, err),
-			"use an IP address or host name, followed by :PORT if the port is not "+fmt.Sprint(port))
+		return withHint(fmt.Errorf("invalid peer %.100q: %w", text, err),
+			fmt.Sprintf("use an IP address or host name, followed by :PORT if the port is not %d", defaultPort))
 	}
-	p := &configuredPeer{configText: s, host: s, port: port}
+	p := &configuredPeer{configText: text, host: text, port: defaultPort}
 
-	if a, err := netip.ParseAddr(strings.Trim(s, "[]")); err == nil {
-		s = netip.AddrPortFrom(a, port).String()
+	// Add the port to a bare IP address, so that the colons of an IPv6 address are not mistaken for a separator.
+	if addr, err := netip.ParseAddr(strings.Trim(text, "[]")); err == nil {
+		text = netip.AddrPortFrom(addr, defaultPort).String()
 	}
-	host, portText, err := net.SplitHostPort(s)
+	host, portText, err := net.SplitHostPort(text)
 	if err == nil {
 		p.host = host
-	} else if strings.Contains(s, ":") {
+	} else if strings.Contains(text, ":") {
 		return nil, invalid(err)
 	}
 
 	if portText != "" {
-		n, err := strconv.ParseUint(portText, 10, 16)
-		if err != nil || n == 0 {
+		port, err := strconv.ParseUint(portText, 10, 16)
+		if err != nil || port == 0 {
 			return nil, invalid(fmt.Errorf("invalid port %.10q", portText))
 		}
-		p.port = uint16(n)
+		p.port = uint16(port)
 	}
 
+	// The host is either a name, which is looked up later, or an IP address.
 	addr, err := netip.ParseAddr(p.host)
 	if err != nil {
 		if !validHost(p.host) {
@@ -67,9 +69,9 @@ func parsePeer(s string, port uint16) (*configuredPeer, error) {
 }
 
 // parsePeers parses the configured peers and removes duplicates.
-func parsePeers(list []string, port uint16) (peers []*configuredPeer, err error) {
+func parsePeers(list []string, defaultPort uint16) (peers []*configuredPeer, err error) {
 	for _, text := range list {
-		p, err := parsePeer(text, port)
+		p, err := parsePeer(text, defaultPort)
 		if err != nil {
 			return nil, err
 		}
@@ -96,18 +98,21 @@ func PeerAddr(s string) (netip.Addr, bool) {
 	return p.addrs[0].Addr().WithZone(""), true
 }
 
+// validHost reports whether s is a host name within the limits of RFC 1035.
 func validHost(s string) bool {
+	const maxHostLen, maxDNSLabelLen = 253, 63
+
 	s = strings.TrimSuffix(s, ".")
-	if s == "" || len(s) > 253 {
+	if s == "" || len(s) > maxHostLen {
 		return false
 	}
 
-	last := ""
+	lastLabel := ""
 	for label := range strings.SplitSeq(s, ".") {
-		if len(label) > 63 || !validName(label) {
+		if len(label) > maxDNSLabelLen || !validName(label) {
 			return false
 		}
-		last = label
+		lastLabel = label
 	}
-	return strings.Trim(last, "0123456789") != "" // rejects incomplete IP addresses such as 192.0.2
+	return strings.Trim(lastLabel, "0123456789") != "" // rejects incomplete IP addresses such as 192.0.2
 }

@@ -8,6 +8,12 @@ import (
 	"time"
 )
 
+// This file lets a node send a request to one peer and wait for its response. Each of the two travels in an envelope
+// on a TCP connection of its own, and a random ID connects them:
+//
+//	kindQuery:     ID, request
+//	kindResponse:  ID, status code, response
+
 // These errors are returned by Cluster.Query.
 var (
 	ErrNotAlive    = errors.New("peer is not connected")
@@ -27,11 +33,10 @@ const (
 	queryRetryInterval = 200 * time.Millisecond
 )
 
-// These status codes show whether a query was handled or the peer was busy. A query consists of a random ID and the
-// request. The reply consists of the same ID, the status code and the response.
+// These are the status codes of a response.
 const (
 	responseOK   = 0
-	responseBusy = 1
+	responseBusy = 1 // all handlers are in use; the response is empty
 )
 
 type queryID [8]byte
@@ -43,7 +48,7 @@ type queryTracker struct {
 	handlerSlots, responderSlots chan struct{}
 
 	mu      sync.Mutex
-	pending map[pendingQuery]chan []byte
+	pending map[pendingQuery]chan []byte // for each waiting call of Query, the channel for its status code and response
 	closed  bool
 	active  sync.WaitGroup // counts running responder goroutines
 }
@@ -75,16 +80,16 @@ func (c *Cluster) Query(ctx context.Context, peer string, request []byte) ([]byt
 
 	key := pendingQuery{peer: peer}
 	_, _ = rand.Read(key.id[:]) // rand.Read never fails
-	response := make(chan []byte, 1)
+	reply := make(chan []byte, 1)
 
-	q := c.queries
-	q.mu.Lock()
-	q.pending[key] = response
-	q.mu.Unlock()
+	queries := c.queries
+	queries.mu.Lock()
+	queries.pending[key] = reply
+	queries.mu.Unlock()
 	defer func() {
-		q.mu.Lock()
-		defer q.mu.Unlock()
-		delete(q.pending, key)
+		queries.mu.Lock()
+		defer queries.mu.Unlock()
+		delete(queries.pending, key)
 	}()
 
 	ctx, cancel := context.WithCancel(ctx)
@@ -94,18 +99,19 @@ func (c *Cluster) Query(ctx context.Context, peer string, request []byte) ([]byt
 	select {
 	case <-ctx.Done():
 		return nil, ctx.Err()
-	case r := <-response:
-		if r[0] != responseOK {
+	case r := <-reply:
+		status, response := r[0], r[1:]
+		if status != responseOK {
 			return nil, ErrBusy
 		}
-		return r[1:], nil
+		return response, nil
 	}
 }
 
 // sendWithRetryUntilDone sends one message on a dedicated connection, and retries until it succeeds or ctx is done.
 func (c *Cluster) sendWithRetryUntilDone(ctx context.Context, peer string, kind byte, payload []byte) {
 	msg := append(appendEnvelope(nil, kind, c.opts.Name), payload...)
-	for c.sendBatch(peer, msg) != nil {
+	for c.sendEnvelope(peer, msg) != nil {
 		select {
 		case <-ctx.Done():
 			return
@@ -122,26 +128,27 @@ func (c *Cluster) onQuery(peer string, payload []byte) {
 		return
 	}
 
-	q := c.queries
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.closed {
+	queries := c.queries
+	queries.mu.Lock()
+	defer queries.mu.Unlock()
+	if queries.closed {
 		return
 	}
 
 	select {
-	case q.responderSlots <- struct{}{}:
+	case queries.responderSlots <- struct{}{}: // released by the goroutine below
 	default:
 		c.counters.overLimit.Add(1)
 		return
 	}
 
-	q.active.Go(func() {
-		defer func() { <-q.responderSlots }()
+	queries.active.Go(func() {
+		defer func() { <-queries.responderSlots }()
 		defer c.panics.recoverPanic()
 
 		ctx, cancel := context.WithTimeout(c.outbox.ctx, respondTimeout)
 		defer cancel()
+
 		id := queryID(payload)
 		response := c.handleQuery(ctx, peer, payload[len(id):])
 		c.sendWithRetryUntilDone(ctx, peer, kindResponse, append(id[:], response...))
@@ -166,11 +173,12 @@ func (c *Cluster) onResponse(peer string, payload []byte) {
 		return
 	}
 
-	q := c.queries
-	q.mu.Lock()
-	defer q.mu.Unlock()
+	queries := c.queries
+	queries.mu.Lock()
+	defer queries.mu.Unlock()
 
-	waiting := q.pending[pendingQuery{peer, queryID(payload)}] // nil, and so never ready, if the call has returned
+	// If the call has already returned, the channel is nil and therefore never ready.
+	waiting := queries.pending[pendingQuery{peer, queryID(payload)}]
 	select {
 	case waiting <- payload[len(queryID{}):]:
 	default:

@@ -16,31 +16,33 @@ const (
 	// resolveInterval is the time between DNS lookups of a peer's host name while all its addresses belong to live
 	// members.
 	resolveInterval = 5 * time.Minute
-	// aliasRetryInterval is the time between join attempts for a configured address that responds but is not in the
-	// member list. This happens if a member has a second address.
+	// aliasRetryInterval is the time between join attempts for an alias. That is a configured address that responds
+	// but is not in the member list, because the member there advertises another of its addresses.
 	aliasRetryInterval = time.Minute
 	maxAddrsPerName    = 64 // limit on the addresses used from one peer's host name
 	maxConcurrentJoins = 16 // limit on concurrent join attempts
 )
 
-// rejoiner keeps contacting missing members, and configured peers that are not members, until they respond. memberlist
-// forgets members that fail or leave, so the two halves of a cluster would otherwise never reconnect after a long
-// partition, and a restarted node would depend on its configured peers.
+// rejoiner holds the cluster together where memberlist does not. To join a node means to connect to it and exchange
+// member lists, after which each of the two knows all members of the other. The rejoiner joins:
 //
-// It also exchanges member lists with live members that have restarted before their failure was detected, or whose list
-// differs from this node's. memberlist gossips each change only a limited number of times, and a node that misses one
-// would not learn of it until the next push/pull, which takes up to three minutes in a cluster of 50 nodes.
+//   - Missing peers, until they respond. These are members that failed or left, and configured peers that are not
+//     members. memberlist forgets such nodes, so the two halves of a cluster would otherwise never reconnect after a
+//     long partition, and a restarted node would depend on its configured peers.
+//   - Unsynced members. These are alive, but have restarted before their failure was detected, or have another member
+//     list than this node. memberlist gossips each change only a limited number of times. A node that misses one would
+//     not learn of it until the next periodic exchange, which takes up to three minutes in a cluster of 50 nodes.
 type rejoiner struct {
-	interval    time.Duration
-	defaultPort uint16 // port for peers configured without one
+	interval    time.Duration // time between rounds of join attempts
+	defaultPort uint16        // port for peers configured without one
 	isSelf      func(netip.AddrPort) bool
 	lookupHost  func(ctx context.Context, host string) ([]netip.Addr, error)
 	join        func(peer string, at netip.AddrPort) error
-	ping        func(peer string, at netip.AddrPort) error
+	ping        func(peer string, at netip.AddrPort) error // returns nil if the node at the address has this name
 	members     *memberTable
 
 	wg           sync.WaitGroup
-	joinSlots    chan struct{}
+	joinSlots    chan struct{} // semaphore for maxConcurrentJoins
 	resyncSignal chan struct{} // signals that a live member must be contacted
 
 	mu              sync.Mutex
@@ -48,38 +50,81 @@ type rejoiner struct {
 	attempts        map[netip.AddrPort]*joinAttempt
 }
 
+// joinAttempt is the state of the last attempt to join an address.
 type joinAttempt struct {
-	inProgress bool
-	// respondedAt is when this address last responded to a join attempt without appearing in the member list, or zero.
-	respondedAt time.Time
+	inProgress  bool
+	aliasSeenAt time.Time // when the attempt found the address to be an alias, or zero
 	err         error
 }
 
 // run contacts missing peers immediately and then periodically, until ctx is done.
 func (r *rejoiner) run(ctx context.Context) {
 	wait := min(time.Second, r.interval)
-	for first := true; ; first = false {
-		r.joinMissingPeers(ctx, first)
+	for firstRound := true; ; firstRound = false {
+		r.joinMissingPeers(ctx, firstRound)
 
 		// The interval between join attempts starts short and doubles, since the other nodes may also be starting.
 		delay := wait*4/5 + rand.N(wait*2/5+1) // 80 to 120% of wait
 		wait = min(2*wait, r.interval)
 
-		for next := time.After(delay); next != nil; {
+		// Until the next round, contact only unsynced members.
+		nextRound := time.After(delay)
+		for waiting := true; waiting; {
 			select {
 			case <-ctx.Done():
 				r.wg.Wait()
 				return
 			case <-r.resyncSignal:
 				r.joinUnsyncedMembers(ctx)
-			case <-next:
-				next = nil
+			case <-nextRound:
+				waiting = false
 			}
 		}
 	}
 }
 
-// scheduleResync wakes the rejoiner so that it contacts the result of memberTable.takeUnsyncedMembers immediately.
+// joinMissingPeers runs one round: it updates the list of missing peers, and starts an attempt to join each of them.
+func (r *rejoiner) joinMissingPeers(ctx context.Context, firstRound bool) {
+	// All nodes learn through gossip at about the same time that a member has restarted. To spread out their join
+	// attempts, each node waits for this periodic call instead of contacting the member at once.
+	r.joinUnsyncedMembers(ctx)
+
+	r.resolveNames(ctx)
+	r.members.expireMissing()
+
+	// Once all configured peers are reached, the members that had left before this node started are not needed.
+	live := slices.DeleteFunc(r.members.snapshot(), func(m Member) bool { return m.State == Failed || m.State == Left })
+	if len(r.unreachedPeers(live)) == 0 {
+		r.members.forgetRestoredLeft()
+	}
+
+	targets := r.joinTargets(firstRound)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	// Forget the attempts that are of no more use. Those for configured peers are kept for unreachedPeers.
+	for at, attempt := range r.attempts {
+		if !attempt.inProgress && !hasTarget(targets, at) && !r.isConfiguredLocked(at) {
+			delete(r.attempts, at)
+		}
+	}
+
+	for _, target := range targets {
+		attempt := r.attempts[target.at]
+		if attempt == nil {
+			attempt = &joinAttempt{}
+			r.attempts[target.at] = attempt
+		}
+		isRecentAlias := time.Since(attempt.aliasSeenAt) < aliasRetryInterval
+		if attempt.inProgress || isRecentAlias {
+			continue
+		}
+		attempt.inProgress = true
+		r.wg.Go(func() { r.attemptJoin(ctx, target, attempt) })
+	}
+}
+
+// scheduleResync wakes the rejoiner so that it contacts the unsynced members immediately.
 func (r *rejoiner) scheduleResync() {
 	select {
 	case r.resyncSignal <- struct{}{}:
@@ -110,19 +155,23 @@ type joinTarget struct {
 	at   netip.AddrPort
 }
 
+func (t joinTarget) isConfigured() bool { return t.name == "" }
+
 func hasTarget(list []joinTarget, at netip.AddrPort) bool {
 	return slices.ContainsFunc(list, func(t joinTarget) bool { return t.at == at })
 }
 
 // isMissing reports whether an address belongs to neither this node nor a live member.
-func (r *rejoiner) isMissing(at netip.AddrPort) bool { return !r.isSelf(at) && !r.members.isAlive(at) }
+func (r *rejoiner) isMissing(at netip.AddrPort) bool {
+	return !r.isSelf(at) && !r.members.isAliveAt(at)
+}
 
 // joinTargets returns the addresses of the configured peers and missing members, except those of live members.
 //
-// A member that has left may have been stopped or removed from the cluster, and this node cannot tell which. It keeps
-// contacting that member until its own next start. After that start, it contacts the member only while a configured
-// peer is missing, and forgets it as soon as none is. The first round of attempts therefore omits such members.
-func (r *rejoiner) joinTargets(first bool) (list []joinTarget) {
+// The first round omits the members that had left before this node started. Such a member may have been stopped, or
+// removed from the cluster for good, and this node cannot tell which. It is only needed if the configured peers do not
+// respond. The first round tries those, and if all of them are reached, joinMissingPeers forgets the member.
+func (r *rejoiner) joinTargets(firstRound bool) (list []joinTarget) {
 	add := func(name string, at netip.AddrPort) {
 		if r.isMissing(at) && !hasTarget(list, at) {
 			list = append(list, joinTarget{name, at})
@@ -133,76 +182,37 @@ func (r *rejoiner) joinTargets(first bool) (list []joinTarget) {
 		add("", at)
 	}
 	for _, m := range r.members.missing() {
-		if !first || !m.Left {
+		if !firstRound || !m.Left {
 			add(m.Name, m.Addr)
 		}
 	}
 	return list
 }
 
-// contact joins the node at a target's address. The address of a missing member may have been assigned to a node of
-// another cluster, which may even have the same key, so the node there must first respond to the member's name.
-func (r *rejoiner) contact(ctx context.Context, t joinTarget) error {
-	if t.name == "" {
-		return r.joinWithLimit(ctx, "peer", t.at)
-	}
-	if err := r.ping(t.name, t.at); err != nil {
-		return err
-	}
-	return r.joinWithLimit(ctx, t.name, t.at)
-}
-
-func (r *rejoiner) joinMissingPeers(ctx context.Context, first bool) {
-	// All nodes learn through gossip at about the same time that a member has restarted. To spread out their join
-	// attempts, each node waits for this periodic call instead of contacting the member at once.
-	r.joinUnsyncedMembers(ctx)
-
-	r.resolveNames(ctx)
-	r.members.expireMissing()
-
-	live := slices.DeleteFunc(r.members.snapshot(), func(m Member) bool { return m.State == Failed || m.State == Left })
-	if len(r.unreachedPeers(live)) == 0 {
-		r.members.forgetRestoredLeft()
-	}
-
-	targets := r.joinTargets(first)
-	r.mu.Lock()
-	defer r.mu.Unlock()
-
-	for at, attempt := range r.attempts {
-		if !attempt.inProgress && !hasTarget(targets, at) && !r.isConfiguredLocked(at) {
-			delete(r.attempts, at)
-		}
-	}
-
-	for _, target := range targets {
-		attempt := r.attempts[target.at]
-		if attempt == nil {
-			attempt = &joinAttempt{}
-			r.attempts[target.at] = attempt
-		}
-		respondedRecently := time.Since(attempt.respondedAt) < aliasRetryInterval
-		if attempt.inProgress || respondedRecently {
-			continue
-		}
-		attempt.inProgress = true
-		r.wg.Go(func() { r.attemptJoin(ctx, target, attempt) })
-	}
-}
-
 // attemptJoin contacts a target and records the result in attempt.
 func (r *rejoiner) attemptJoin(ctx context.Context, target joinTarget, attempt *joinAttempt) {
 	err := r.contact(ctx, target)
-	// Record the response time only if a configured address is still not a member, because that time delays the next
-	// attempt by aliasRetryInterval. A member that fails again must be retried without this delay.
-	isAlias := err == nil && target.name == "" && !r.members.isAlive(target.at)
+	// Only an alias is retried less often. A member that has joined and fails again must be retried without delay.
+	isAlias := err == nil && target.isConfigured() && !r.members.isAliveAt(target.at)
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	*attempt = joinAttempt{err: err}
 	if isAlias {
-		attempt.respondedAt = time.Now()
+		attempt.aliasSeenAt = time.Now()
 	}
+}
+
+// contact joins the node at a target's address. The address of a missing member may have been assigned to a node of
+// another cluster, which may even have the same key, so the node there must first respond to the member's name.
+func (r *rejoiner) contact(ctx context.Context, target joinTarget) error {
+	if target.isConfigured() {
+		return r.joinWithLimit(ctx, "peer", target.at) // the name is unknown, and memberlist accepts any
+	}
+	if err := r.ping(target.name, target.at); err != nil {
+		return err
+	}
+	return r.joinWithLimit(ctx, target.name, target.at)
 }
 
 // configuredAddrs returns the known addresses of the configured peers, in the order of the config.
@@ -226,7 +236,7 @@ func (r *rejoiner) resolveNames(ctx context.Context) {
 	defer cancel()
 
 	var wg sync.WaitGroup
-	defer wg.Wait()
+	defer wg.Wait() // runs after the unlock below, since resolve needs the lock
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -249,7 +259,7 @@ func (r *rejoiner) resolve(ctx context.Context, p *configuredPeer) {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	p.err = err
+	p.resolveErr = err
 	p.resolvedAt = time.Now()
 	if err != nil || len(addrs) == 0 {
 		return // keep the old addresses, so that a DNS outage does not break the cluster
@@ -284,22 +294,9 @@ func (r *rejoiner) collectAddrs(to map[netip.Addr]string) {
 	}
 }
 
-// sanitizeForTerminal truncates an error message and replaces unprintable characters, since part of the message may
-// come from a remote host.
-func sanitizeForTerminal(text string) string {
-	const maxLen = 200
-	text = text[:min(len(text), maxLen)]
-	return strings.Map(func(r rune) rune {
-		if r < ' ' || r > '~' {
-			return '?'
-		}
-		return r
-	}, text)
-}
-
 // unreachedPeers lists the configured peers that are not among the members, with the last error. A peer that was a
 // member before this node started has its saved name and address. Any other peer is named by its config entry.
-func (r *rejoiner) unreachedPeers(members []Member) (list []Member) {
+func (r *rejoiner) unreachedPeers(members []Member) (unreached []Member) {
 	missing := r.members.missing()
 
 	r.mu.Lock()
@@ -311,22 +308,25 @@ func (r *rejoiner) unreachedPeers(members []Member) (list []Member) {
 			continue
 		}
 
-		m := Member{Name: p.configText, State: Unreached}
+		entry := Member{Name: p.configText, State: Unreached}
 		i := slices.IndexFunc(missing, func(s savedMember) bool { return slices.Contains(p.addrs, s.Addr) })
 		if i >= 0 {
-			m.Name = missing[i].Name
-			m.Addr = missing[i].Addr.String()
+			entry.Name = missing[i].Name
+			entry.Addr = missing[i].Addr.String()
 		}
 		if problem != nil {
-			m.Problem = sanitizeForTerminal(problem.Error())
+			entry.Problem = sanitizeForTerminal(problem.Error())
 		}
 
-		isListedAsDown := func(o Member) bool { return o.Name == m.Name && o.State != Alive && o.State != Incompatible }
-		if !slices.ContainsFunc(members, isListedAsDown) && !slices.ContainsFunc(list, isListedAsDown) {
-			list = append(list, m)
+		// Omit a peer that is already listed, as a member that is down or through another entry of the config.
+		isListedAsDown := func(m Member) bool {
+			return m.Name == entry.Name && m.State != Alive && m.State != Incompatible
+		}
+		if !slices.ContainsFunc(members, isListedAsDown) && !slices.ContainsFunc(unreached, isListedAsDown) {
+			unreached = append(unreached, entry)
 		}
 	}
-	return list
+	return unreached
 }
 
 // contactResultLocked reports whether any address of a configured peer has been reached. If not, it returns the last
@@ -342,10 +342,23 @@ func (r *rejoiner) contactResultLocked(p *configuredPeer, members []Member) (rea
 		if attempt == nil {
 			continue
 		}
-		if !attempt.respondedAt.IsZero() {
+		if !attempt.aliasSeenAt.IsZero() {
 			return true, nil
 		}
 		problem = cmp.Or(attempt.err, problem)
 	}
-	return false, cmp.Or(problem, p.err)
+	return false, cmp.Or(problem, p.resolveErr)
+}
+
+// sanitizeForTerminal truncates an error message and replaces unprintable characters, since part of the message may
+// come from a remote host.
+func sanitizeForTerminal(text string) string {
+	const maxLen = 200
+	text = text[:min(len(text), maxLen)]
+	return strings.Map(func(r rune) rune {
+		if r < ' ' || r > '~' {
+			return '?'
+		}
+		return r
+	}, text)
 }

@@ -8,21 +8,23 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// This file sends requests of memberlist's TCP protocol for which memberlist has no API. Nodes of every release respond
-// to them. The responses are not passed to memberlist, so they do not change this node's member list.
+// This file sends requests of memberlist's TCP protocol for which memberlist has no API. They let this node find out
+// which node runs at an address, and read or correct what a peer has recorded about a member. conflict.go and
+// rejoin.go need that. Nodes of every release respond. The responses are not passed to memberlist, so they do not
+// change this node's member list.
 
 // requestTimeout limits the time to connect, and then the time to get the response.
 const requestTimeout = 3 * time.Second
 
-// nodeRecord is one entry of memberlist's state exchange (pushNodeState in its net.go).
+// nodeRecord is what a node has recorded about one member (pushNodeState in memberlist's net.go).
 type nodeRecord struct {
 	Name        string
 	Addr        []byte
 	Port        uint16
 	Meta        []byte
-	Incarnation uint32
+	Incarnation uint32 // a record replaces one with a lower number
 	State       memberlist.NodeStateType
-	Vsn         []uint8
+	Vsn         []uint8 // the member's versions of memberlist's protocol
 }
 
 func (r *nodeRecord) addr() netip.AddrPort {
@@ -53,6 +55,7 @@ func (t *transport) request(to netip.AddrPort, msgType byte, parts ...any) (resp
 		return nil, err
 	}
 
+	// Read from the TCP connection itself, since a streamConn would return only one frame and not wait for the close.
 	raw := conn.(*streamConn).Conn
 	frame, err = io.ReadAll(io.LimitReader(raw, frameHeaderSize+maxFrame))
 	if err != nil {
@@ -73,6 +76,7 @@ func (t *transport) ping(name string, at netip.AddrPort) error {
 // fetchRecord returns what the node at an address has recorded about the named member. The result is the zero value if
 // that node does not know the member.
 func (t *transport) fetchRecord(at netip.AddrPort, name string) (nodeRecord, error) {
+	// In a state exchange (push/pull), the node responds with all its records. Sending none leaves its list unchanged.
 	response, err := t.request(at, typePushPull, pushPullHeader{})
 	if err != nil {
 		return nodeRecord{}, err

@@ -16,8 +16,9 @@ import (
 // This file keeps the addresses of members across restarts, so that a node finds the cluster while its configured
 // peers are down. A saved member is only an address to contact. It is not listed as a member until it responds.
 //
-// The config decides to which cluster a node belongs. Saved members are therefore valid only for the node name and the
-// peers with which they were learned. Otherwise a copy of a node with another config would join the original's cluster.
+// The config decides to which cluster a node belongs. Saved members are therefore valid only while the node's name and
+// configured peers stay the same. Otherwise, a host that was cloned from a node and given another config would join the
+// original's cluster.
 
 const (
 	// missingMemberTTL is how long a member that failed or left is contacted before it is forgotten. All automatic
@@ -38,17 +39,8 @@ type savedMember struct {
 	Config string `json:"config,omitempty"`
 }
 
-// configHash identifies a node name and a set of configured peers, regardless of their order.
-func configHash(name string, peers []*configuredPeer) string {
-	var list []string
-	for _, p := range peers {
-		list = append(list, fmt.Sprint(strings.ToLower(p.host), " ", p.port))
-	}
-	slices.Sort(list)
-
-	sum := sha256.Sum256(fmt.Append(nil, name, list))
-	return hex.EncodeToString(sum[:8])
-}
+// isAlive reports whether the member was alive when it was saved.
+func (m savedMember) isAlive() bool { return m.MissingSince.IsZero() }
 
 // State returns the names and addresses of the other members, for Options.State of the next Open. The result changes
 // only when the membership does. Call it before Leave: of two nodes that stop at the same time, at least one then saves
@@ -76,6 +68,7 @@ func (c *Cluster) restoreMembers(peers []*configuredPeer) {
 		return
 	}
 
+	// All members are saved with the same config, so one match is enough.
 	matchesConfig := func(m savedMember) bool {
 		if m.Config != "" {
 			return m.Config == c.configHash
@@ -89,6 +82,18 @@ func (c *Cluster) restoreMembers(peers []*configuredPeer) {
 		c.log.Info("the saved members do not match the node name and peers in the config; " +
 			"contacting only the configured peers")
 	}
+}
+
+// configHash identifies a node name and a set of configured peers, regardless of their order.
+func configHash(name string, peers []*configuredPeer) string {
+	var list []string
+	for _, p := range peers {
+		list = append(list, fmt.Sprint(strings.ToLower(p.host), " ", p.port))
+	}
+	slices.Sort(list)
+
+	sum := sha256.Sum256(fmt.Append(nil, name, list))
+	return hex.EncodeToString(sum[:8])
 }
 
 // save returns the members to store. The live ones come first, followed by those that were alive most recently.
@@ -109,7 +114,7 @@ func (t *memberTable) save() []savedMember {
 	}
 
 	slices.SortFunc(list, func(a, b savedMember) int {
-		aAlive, bAlive := a.MissingSince.IsZero(), b.MissingSince.IsZero()
+		aAlive, bAlive := a.isAlive(), b.isAlive()
 		switch {
 		case aAlive && !bAlive:
 			return -1
@@ -121,7 +126,7 @@ func (t *memberTable) save() []savedMember {
 	return list[:min(len(list), maxSavedMembers)]
 }
 
-// restore adds saved members to the table. It skips invalid ones.
+// restore adds the members that an earlier run has saved, as missing until they respond. It skips invalid ones.
 func (t *memberTable) restore(list []savedMember) {
 	now := t.trustedTime()
 
@@ -131,7 +136,7 @@ func (t *memberTable) restore(list []savedMember) {
 		if !validName(m.Name) || m.Name == t.selfName || !validMemberAddr(m.Addr) {
 			continue
 		}
-		if m.MissingSince.IsZero() || m.MissingSince.After(now) {
+		if m.isAlive() || m.MissingSince.After(now) {
 			m.MissingSince = now
 		}
 		t.restored[m.Name] = m
@@ -146,10 +151,10 @@ func (t *memberTable) expireMissing() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	oldest := t.trustedTime().Add(-missingMemberTTL)
-	maps.DeleteFunc(t.restored, func(_ string, m savedMember) bool { return m.MissingSince.Before(oldest) })
+	cutoff := t.trustedTime().Add(-missingMemberTTL)
+	maps.DeleteFunc(t.restored, func(_ string, m savedMember) bool { return m.MissingSince.Before(cutoff) })
 	for name, m := range t.members {
-		if name != t.selfName && m.state != Alive && m.missingSince.Before(oldest) {
+		if name != t.selfName && m.state != Alive && m.missingSince.Before(cutoff) {
 			delete(t.members, name)
 		}
 	}
@@ -164,5 +169,5 @@ func (t *memberTable) forgetRestoredLeft() {
 
 // missing returns the members that failed, left, or have not been seen since this node started.
 func (t *memberTable) missing() []savedMember {
-	return slices.DeleteFunc(t.save(), func(m savedMember) bool { return m.MissingSince.IsZero() })
+	return slices.DeleteFunc(t.save(), savedMember.isAlive)
 }

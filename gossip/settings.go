@@ -16,18 +16,22 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
+// This file turns Options into a node that is ready to start. Open calls applyOptions, then listen, and then passes
+// memberlistConfig to memberlist. The exported functions let the agent check its config without opening a cluster.
+
 const (
+	// These are the sizes in bytes of the largest UDP payloads that a node sends.
 	maxPayloadIPv4 = 1400
 	maxPayloadIPv6 = 1232 // every IPv6 path carries packets of 1280 bytes (RFC 8200, section 5), headers included
 
 	// packetOverhead is the fixed overhead of a UDP packet in bytes: memberlist's message type and checksum, the
 	// encryption overhead, and the header of the cluster label. It excludes the label's text and the message envelope.
-	packetOverhead = 1 + crcHeaderSize + encryptionOverhead + 2
+	packetOverhead = 1 + crcHeaderSize + encryptionOverhead + labelHeaderSize
 
 	defaultLabel = "mxshield"
 	maxLabelLen  = 32
 
-	handoffQueueDepth = 4096
+	handoffQueueDepth = 4096 // number of membership messages that may wait inside memberlist
 )
 
 // CheckName returns an error if s is not a valid node name.
@@ -77,11 +81,45 @@ func ParseAdvertise(s string) (netip.AddrPort, error) {
 	return netip.AddrPortFrom(a.Addr().Unmap(), a.Port()), nil
 }
 
+// applyOptions validates the options, sets the defaults and reads the keys. It creates the parts of the cluster that
+// need no socket.
+func (c *Cluster) applyOptions() error {
+	opts := &c.opts
+	opts.setDefaults()
+	if err := errors.Join(CheckName(opts.Name), CheckLabel(opts.Label)); err != nil {
+		return err
+	}
+	if opts.Wire.Min == 0 || opts.Wire.Min > opts.Wire.Max {
+		return fmt.Errorf("invalid protocol version range %d to %d", opts.Wire.Min, opts.Wire.Max)
+	}
+
+	c.tuning = opts.tuning
+	c.log = opts.Log
+	c.panics = &panicHandler{log: opts.Log, count: &c.counters.panics, limit: newLogLimiter(panicLogInterval, 1)}
+	c.codec = &frameCodec{label: opts.Label, unencrypted: opts.KeyFile == ""}
+	c.members = newMemberTable(opts.Name, opts.Wire, opts.Now)
+	c.members.trustedNow = opts.TrustedNow
+	if opts.KeyFile == "" {
+		return nil
+	}
+
+	keys, err := readKeys(opts.KeyFile)
+	if err != nil {
+		return err
+	}
+	c.keyring, err = memberlist.NewKeyring(keys, keys[activeKey])
+	if err != nil {
+		return fmt.Errorf("%s: %w", opts.KeyFile, err)
+	}
+	c.keys = keys
+	return c.codec.setKeys(keys)
+}
+
 // setDefaults fills in the unset options, except Bind.
 func (o *Options) setDefaults() {
 	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	o.Label = cmp.Or(o.Label, defaultLabel)
-	o.Wire = cmp.Or(o.Wire, Wire{1, 1})
+	o.Wire = cmp.Or(o.Wire, Wire{Min: 1, Max: 1})
 
 	if o.Now == nil {
 		o.Now = time.Now
@@ -109,39 +147,6 @@ func (o *Options) setDefaults() {
 	}
 }
 
-// applyOptions validates the options, sets the defaults and reads the keys.
-func (c *Cluster) applyOptions() error {
-	o := &c.opts
-	o.setDefaults()
-	if err := errors.Join(CheckName(o.Name), CheckLabel(o.Label)); err != nil {
-		return err
-	}
-	if o.Wire.Min == 0 || o.Wire.Min > o.Wire.Max {
-		return fmt.Errorf("invalid protocol version range %d to %d", o.Wire.Min, o.Wire.Max)
-	}
-
-	c.tuning = o.tuning
-	c.log = o.Log
-	c.panics = &panicHandler{log: o.Log, count: &c.counters.panics, limit: newLogLimiter(panicLogInterval, 1)}
-	c.codec = &frameCodec{label: o.Label, unencrypted: o.KeyFile == ""}
-	c.members = newMemberTable(o.Name, o.Wire, o.Now)
-	c.members.trustedNow = o.TrustedNow
-	if o.KeyFile == "" {
-		return nil
-	}
-
-	keys, err := readKeys(o.KeyFile)
-	if err != nil {
-		return err
-	}
-	c.keyring, err = memberlist.NewKeyring(keys, keys[0])
-	if err != nil {
-		return fmt.Errorf("%s: %w", o.KeyFile, err)
-	}
-	c.keys = keys
-	return c.codec.setKeys(keys)
-}
-
 // listen opens the sockets, determines the address to advertise, and creates the components that validate traffic
 // (transport), reconnect to peers (rejoiner) and test the UDP paths (udpMonitor).
 func (c *Cluster) listen() (err error) {
@@ -166,7 +171,7 @@ func (c *Cluster) listen() (err error) {
 			udp.Close()
 		}
 	}()
-	port := udp.LocalAddr().(*net.UDPAddr).AddrPort().Port()
+	port := udp.LocalAddr().(*net.UDPAddr).AddrPort().Port() // differs from bind's if that is 0
 
 	peers, err := parsePeers(c.opts.Peers, port)
 	if err != nil {
@@ -174,6 +179,7 @@ func (c *Cluster) listen() (err error) {
 	}
 	c.rejoiner = c.newRejoiner(peers, port)
 
+	// chooseAdvertiseAddr needs the rejoiner, because it looks at the routes to the configured peers.
 	ip, err := c.chooseAdvertiseAddr(advertise.Addr())
 	if err != nil {
 		return err
@@ -195,6 +201,39 @@ func (c *Cluster) listen() (err error) {
 	headers := packetOverhead + len(c.opts.Label) + envelopeHeaderSize + len(c.opts.Name)
 	c.safePacketSize = min(MaxPacket, maxPayload(ip)-headers)
 	return nil
+}
+
+// parseAddresses returns the listen address and the address to advertise. The latter is the zero value if it is not
+// configured.
+func (c *Cluster) parseAddresses() (bind, advertise netip.AddrPort, err error) {
+	opts := &c.opts
+	if opts.Bind == "" {
+		opts.Bind = fmt.Sprintf("0.0.0.0:%d", DefaultPort)
+		if c.codec.unencrypted {
+			opts.Bind = fmt.Sprintf("127.0.0.1:%d", DefaultPort)
+		}
+	}
+
+	bind, err = ParseBind(opts.Bind)
+	if err != nil {
+		return bind, advertise, err
+	}
+	if opts.Advertise != "" {
+		advertise, err = ParseAdvertise(opts.Advertise)
+		if err != nil {
+			return bind, advertise, err
+		}
+	}
+
+	advertisesRemote := advertise.IsValid() && !advertise.Addr().IsLoopback()
+	loopbackOnly := bind.Addr().IsLoopback() && !advertisesRemote
+	if c.codec.unencrypted && !loopbackOnly {
+		err := fmt.Errorf("a cluster key is required unless the cluster is limited to loopback (listen address %s)",
+			bind)
+		return bind, advertise, withHint(err, "run `mxshieldctl cluster key new /etc/mxshield/cluster.key`, "+
+			"copy the file to every node, and set cluster.key_file in the config")
+	}
+	return bind, advertise, nil
 }
 
 func (c *Cluster) newRejoiner(peers []*configuredPeer, defaultPort uint16) *rejoiner {
@@ -224,7 +263,7 @@ func (c *Cluster) newTransport(tcp *net.TCPListener, udp *net.UDPConn, advertise
 		panics:          c.panics,
 		isKnownAddr:     func(a netip.Addr) bool { return c.members.hasAddr(a) || c.rejoiner.hasAddr(a) },
 		onAuthenticated: c.members.recordAuthenticated,
-		onUserMessage:   func(msg []byte) { c.enqueueEnvelope(msg, false) },
+		onUserMessage:   func(msg []byte) { c.receiveEnvelope(msg, failIfFull) },
 		onProbeAck:      func(seq uint32) { c.udpMonitor.recordAck(seq, time.Now()) },
 		onPacket:        c.tuning.onPacket,
 		tcp:             tcp,
@@ -240,38 +279,6 @@ func maxPayload(a netip.Addr) int {
 		return maxPayloadIPv6
 	}
 	return maxPayloadIPv4
-}
-
-// parseAddresses returns the listen address and the address to advertise. The latter is the zero value if it is not
-// configured.
-func (c *Cluster) parseAddresses() (bind, advertise netip.AddrPort, err error) {
-	o := &c.opts
-	if o.Bind == "" {
-		o.Bind = fmt.Sprintf("0.0.0.0:%d", DefaultPort)
-		if c.codec.unencrypted {
-			o.Bind = fmt.Sprintf("127.0.0.1:%d", DefaultPort)
-		}
-	}
-
-	bind, err = ParseBind(o.Bind)
-	if err != nil {
-		return bind, advertise, err
-	}
-	if o.Advertise != "" {
-		advertise, err = ParseAdvertise(o.Advertise)
-		if err != nil {
-			return bind, advertise, err
-		}
-	}
-
-	advertisesRemote := advertise.IsValid() && !advertise.Addr().IsLoopback()
-	loopbackOnly := bind.Addr().IsLoopback() && !advertisesRemote
-	if c.codec.unencrypted && !loopbackOnly {
-		err := fmt.Errorf("a cluster key is required unless the cluster is limited to loopback (listen address %s)", bind)
-		return bind, advertise, withHint(err, "run `mxshieldctl cluster key new /etc/mxshield/cluster.key`, "+
-			"copy the file to every node, and set cluster.key_file in the config")
-	}
-	return bind, advertise, nil
 }
 
 // joinPeer makes memberlist exchange member lists with a node. On failure it returns the underlying cause reported by

@@ -9,7 +9,7 @@ import (
 // UDPFault describes why messages to a member are sent by TCP.
 type UDPFault string
 
-// These are the ways in which UDP to a peer can fail. They are detected with test pings (probes). A ping and its
+// These are the ways in which UDP to a peer can fail. They are detected with test pings, called probes. A probe and its
 // acknowledgement travel in opposite directions, so it is unknown which direction is broken.
 const (
 	UDPBlocked   UDPFault = "blocked"    // the peer acknowledges no UDP probes
@@ -17,27 +17,36 @@ const (
 )
 
 const (
-	// fullProbeSize is the UDP payload size in bytes of the pings that test whether large packets reach a peer. Every
-	// IPv6 path must carry this size.
+	// fullProbeSize is the UDP payload size in bytes of a full probe, which tests whether large packets reach a peer.
+	// Every IPv6 path must carry this size.
 	fullProbeSize = maxPayloadIPv6
+	unpaddedProbe = 0 // the size to ask for to get the smallest possible probe
+
 	// maxUnconfirmedBytes limits the size of the datagrams that are kept per peer for resending over TCP. If further
 	// datagrams are lost, the peer must request their content again.
 	maxUnconfirmedBytes = 64 << 10
-	// maxLostProbes is the number of consecutive unanswered UDP pings after which messages to a peer are sent over TCP.
+	// maxLostProbes is the number of consecutive lost probes after which messages to a peer are sent over TCP.
 	maxLostProbes = 3
-	// firstProbeSeq is the lowest sequence number of this package's UDP test pings. It keeps them apart from
-	// memberlist's own pings, which count up from 1.
+
+	// firstProbeSeq is the lowest sequence number of a probe. It keeps probes apart from memberlist's own pings, which
+	// count up from 1.
 	firstProbeSeq = 1 << 31
+	noProbe       = 0 // sequence number that stands for no probe
 )
 
-// udpMonitor detects peers that are unreachable over UDP by sending them test pings (probes). memberlist does not
-// detect this, because it considers a member alive as long as a TCP ping succeeds.
+// udpMonitor detects peers that UDP does not reach, for example because of a firewall or a tunnel with a small MTU.
+// memberlist does not detect this, because it considers a member alive as long as a TCP ping succeeds.
 //
-// Datagrams to a peer are retained until a later probe of at least their size is acknowledged. If the probe is lost,
-// they are resent over TCP. After maxLostProbes lost probes, all messages use TCP until a full-size probe is
-// acknowledged. Idle peers are probed at a low rate, so that a fault is detected before it affects traffic.
+// The monitor keeps each datagram that is sent to a peer, and follows it with a probe of at least the same size:
 //
-// All timings are multiples of baseInterval, which is memberlist's probe interval of one second.
+//   - If the probe is acknowledged, the datagram has presumably arrived too, and is forgotten.
+//   - If the probe is lost, the datagram is sent again over TCP.
+//   - After maxLostProbes lost probes, all messages use TCP until a full probe is acknowledged.
+//
+// Idle peers get a full probe now and then, so that a fault is detected before it affects traffic.
+//
+// All timings are multiples of baseInterval, which is memberlist's probe interval of one second. The owner must call
+// tick four times per baseInterval.
 type udpMonitor struct {
 	baseInterval time.Duration
 	peers        func() []string
@@ -45,29 +54,32 @@ type udpMonitor struct {
 	sendTCP      func(peer string, msg []byte) bool
 
 	mu     sync.Mutex
-	paths  map[string]*udpPath
-	probes map[uint32]pendingProbe // unacknowledged UDP test pings by sequence number
-	seq    uint32
+	paths  map[string]*udpPath     // by peer
+	probes map[uint32]pendingProbe // unacknowledged probes by sequence number
+	seq    uint32                  // number of probes sent
 
-	nextIdleProbe time.Time // earliest time for the next periodic maximum-size ping while no pings are being lost
+	nextIdleProbe time.Time // earliest time for the next periodic probe to any peer, while no probes are being lost
 }
 
+// udpPath is the state of UDP to one peer.
 type udpPath struct {
-	// awaitingAck holds the datagrams sent before the outstanding UDP test ping. They are resent over TCP if the ping
-	// is not acknowledged.
-	awaitingAck       [][]byte
-	sentSinceProbe    [][]byte // datagrams sent after the last UDP test ping
-	bytesSinceProbe   int      // total size of sentSinceProbe
-	maxSizeSinceProbe int      // size of the largest packet sent since the last UDP test ping
+	pendingSeq  uint32   // sequence number of the probe that awaits its acknowledgement, or noProbe
+	awaitingAck [][]byte // datagrams sent before that probe
 
-	pendingSeq    uint32 // sequence number of the unacknowledged UDP test ping, or 0
+	sentSinceProbe    [][]byte // datagrams sent after the last probe
+	bytesSinceProbe   int      // their total size
+	maxSizeSinceProbe int      // size of the largest of their packets
+
 	lastProbe     time.Time
-	nextFullProbe time.Time // when the next maximum-size UDP test ping is due
-	lostProbes    int       // UDP test pings lost since one of maximum size was acknowledged
+	nextFullProbe time.Time // when the next periodic probe is due; zero before the first
+	lostProbes    int       // probes lost since a full one was acknowledged
+	lastSmallAck  time.Time // when a probe below the full size was last acknowledged
 
 	tcpFallbackSince time.Time // start of the TCP fallback, or zero while UDP is in use
-	lastSmallAck     time.Time // when a UDP test ping below the maximum size was last acknowledged
 }
+
+// usesTCP reports whether the path has fallen back to TCP. p may be nil.
+func (p *udpPath) usesTCP() bool { return p != nil && !p.tcpFallbackSince.IsZero() }
 
 type pendingProbe struct {
 	peer     string
@@ -75,6 +87,44 @@ type pendingProbe struct {
 	sentAt   time.Time
 }
 
+// tick sends the probes that are due. If a probe to a peer has timed out, tick resends the recent datagrams for that
+// peer over TCP, because they may have been lost too.
+func (u *udpMonitor) tick(now time.Time) {
+	peers := u.peers()
+	u.mu.Lock()
+
+	// Forget the paths to former peers, and the probes that will no longer be acknowledged.
+	alive := make(map[string]*udpPath, len(peers))
+	for _, peer := range peers {
+		alive[peer] = u.pathLocked(peer)
+	}
+	u.paths = alive
+	maps.DeleteFunc(u.probes, func(_ uint32, p pendingProbe) bool { return now.Sub(p.sentAt) > 10*u.baseInterval })
+
+	// Collect what to send, and send it after unlocking.
+	var sends []func()
+	periodicDue := u.duePeriodicProbesLocked(now)
+	probeTimeout := u.baseInterval * 3 / 4
+	for peer, p := range alive {
+		for _, msg := range p.expireProbe(now, probeTimeout) {
+			sends = append(sends, func() { u.sendTCP(peer, msg) })
+		}
+		for _, size := range u.startProbesLocked(p, periodicDue[p], now) {
+			u.seq++
+			seq := u.seq | firstProbeSeq
+			u.probes[seq] = pendingProbe{peer: peer, fullSize: size >= fullProbeSize, sentAt: now}
+			p.pendingSeq = seq
+			sends = append(sends, func() { u.sendProbe(peer, seq, size) })
+		}
+	}
+	u.mu.Unlock()
+
+	for _, send := range sends {
+		send()
+	}
+}
+
+// pathLocked returns the path to a peer, and creates it if necessary.
 func (u *udpMonitor) pathLocked(peer string) *udpPath {
 	p := u.paths[peer]
 	if p == nil {
@@ -88,8 +138,7 @@ func (u *udpMonitor) pathLocked(peer string) *udpPath {
 func (u *udpMonitor) usesTCP(peer string) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	p := u.paths[peer]
-	return p != nil && !p.tcpFallbackSince.IsZero()
+	return u.paths[peer].usesTCP()
 }
 
 // recordSent records that msg was sent by UDP in a packet of size bytes. It retains msg, so that the message can be
@@ -107,23 +156,23 @@ func (u *udpMonitor) recordSent(peer string, msg []byte, size int) {
 	p.maxSizeSinceProbe = max(p.maxSizeSinceProbe, size)
 }
 
-// recordAck records a peer's response to a UDP test ping. A late response also counts, since it shows that UDP works.
+// recordAck records the acknowledgement of a probe. A late one also counts, since it shows that UDP works.
 func (u *udpMonitor) recordAck(seq uint32, now time.Time) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 
-	sent, ok := u.probes[seq]
-	p := u.paths[sent.peer]
+	probe, ok := u.probes[seq]
+	p := u.paths[probe.peer]
 	delete(u.probes, seq)
 	if !ok || p == nil {
 		return
 	}
 
 	if p.pendingSeq == seq {
-		p.pendingSeq = 0
+		p.pendingSeq = noProbe
 		p.awaitingAck = nil
 	}
-	if sent.fullSize {
+	if probe.fullSize {
 		p.lostProbes = 0
 		p.tcpFallbackSince = time.Time{}
 	} else {
@@ -131,15 +180,15 @@ func (u *udpMonitor) recordAck(seq uint32, now time.Time) {
 	}
 }
 
-// idleProbeInterval returns the minimum time between maximum-size UDP test pings to one peer. It grows with the cluster
-// size, so that a node sends at most seven such pings per second.
+// idleProbeInterval returns the minimum time between periodic probes to one peer. It is 10 seconds, or 150 ms per peer
+// in a large cluster, so that a node sends at most seven such probes per second.
 func (u *udpMonitor) idleProbeInterval() time.Duration {
 	return max(10*u.baseInterval, time.Duration(len(u.paths))*u.baseInterval*3/20)
 }
 
-// duePeriodicProbesLocked returns the paths that get their periodic maximum-size ping now. While no pings are being
-// lost, the paths take turns at one ping per 2.5 seconds, which limits idle traffic in a cluster of any size. After a
-// loss, every path is tested at idleProbeInterval, because the cause may affect other peers too.
+// duePeriodicProbesLocked returns the paths that get their periodic full probe now. While no probes are being lost, the
+// paths take turns at one probe per 2.5 seconds, which limits idle traffic in a cluster of any size. After a loss,
+// every path is tested at idleProbeInterval, because the cause may affect other peers too.
 func (u *udpMonitor) duePeriodicProbesLocked(now time.Time) map[*udpPath]bool {
 	anyLost := false
 	for _, p := range u.paths {
@@ -147,10 +196,12 @@ func (u *udpMonitor) duePeriodicProbesLocked(now time.Time) map[*udpPath]bool {
 	}
 
 	due := map[*udpPath]bool{}
-	var oldest *udpPath
+	var oldest *udpPath // of the paths that must take turns, the one that has waited longest
 	for _, p := range u.paths {
+		if now.Before(p.nextFullProbe) || p.pendingSeq != noProbe {
+			continue
+		}
 		switch {
-		case now.Before(p.nextFullProbe) || p.pendingSeq != 0:
 		case anyLost || p.nextFullProbe.IsZero():
 			due[p] = true
 		case oldest == nil || p.nextFullProbe.Before(oldest.nextFullProbe):
@@ -165,43 +216,7 @@ func (u *udpMonitor) duePeriodicProbesLocked(now time.Time) map[*udpPath]bool {
 	return due
 }
 
-// tick sends the UDP test pings that are due. If a ping to a peer has timed out, tick resends the recent datagrams for
-// that peer over TCP, because they may have been lost too.
-func (u *udpMonitor) tick(now time.Time) {
-	peers := u.peers()
-	u.mu.Lock()
-
-	// Forget the paths to former peers, and the pings that will no longer be acknowledged.
-	alive := make(map[string]*udpPath, len(peers))
-	for _, peer := range peers {
-		alive[peer] = u.pathLocked(peer)
-	}
-	u.paths = alive
-	maps.DeleteFunc(u.probes, func(_ uint32, p pendingProbe) bool { return now.Sub(p.sentAt) > 10*u.baseInterval })
-
-	// Collect what to send, and send it after unlocking.
-	var sends []func()
-	periodic := u.duePeriodicProbesLocked(now)
-	for peer, p := range alive {
-		for _, msg := range p.expireProbe(now, u.baseInterval*3/4) {
-			sends = append(sends, func() { u.sendTCP(peer, msg) })
-		}
-		for _, size := range u.dueProbeSizes(p, periodic[p], now) {
-			u.seq++
-			seq := u.seq | firstProbeSeq
-			u.probes[seq] = pendingProbe{peer: peer, fullSize: size >= fullProbeSize, sentAt: now}
-			p.pendingSeq = seq
-			sends = append(sends, func() { u.sendProbe(peer, seq, size) })
-		}
-	}
-	u.mu.Unlock()
-
-	for _, send := range sends {
-		send()
-	}
-}
-
-// takeSent returns the datagrams sent since the last UDP test ping, and forgets them.
+// takeSent returns the datagrams sent since the last probe, and forgets them.
 func (p *udpPath) takeSent() [][]byte {
 	sent := p.sentSinceProbe
 	p.sentSinceProbe = nil
@@ -210,38 +225,41 @@ func (p *udpPath) takeSent() [][]byte {
 	return sent
 }
 
-// expireProbe abandons the outstanding UDP test ping if it is older than timeout, and returns the recent datagrams,
-// which may have been lost too.
+// expireProbe counts the pending probe as lost if it is older than timeout. It then returns the recent datagrams, which
+// may have been lost too.
 func (p *udpPath) expireProbe(now time.Time, timeout time.Duration) (resend [][]byte) {
-	if p.pendingSeq == 0 || now.Sub(p.lastProbe) < timeout {
+	if p.pendingSeq == noProbe || now.Sub(p.lastProbe) < timeout {
 		return nil
 	}
 
 	resend = append(p.awaitingAck, p.takeSent()...)
-	p.pendingSeq = 0
+	p.pendingSeq = noProbe
 	p.awaitingAck = nil
 
 	p.lostProbes++
-	if p.lostProbes >= maxLostProbes && p.tcpFallbackSince.IsZero() {
+	if p.lostProbes >= maxLostProbes && !p.usesTCP() {
 		p.tcpFallbackSince = now
 	}
 	return resend
 }
 
-// dueProbeSizes returns the sizes of the UDP test pings to send to a peer now. The last ping is at least as large as
-// any datagram sent since the previous ping, so its acknowledgement shows that such datagrams get through.
-func (u *udpMonitor) dueProbeSizes(p *udpPath, periodicDue bool, now time.Time) (sizes []int) {
-	age := now.Sub(p.lastProbe)
+// startProbesLocked returns the sizes of the probes to send on a path now, and records them as sent. The last probe is
+// at least as large as any datagram since the previous one, so its acknowledgement shows that they get through.
+func (u *udpMonitor) startProbesLocked(p *udpPath, periodicDue bool, now time.Time) (sizes []int) {
+	sinceLastProbe := now.Sub(p.lastProbe)
 	switch {
-	case p.pendingSeq != 0:
-	case !p.tcpFallbackSince.IsZero():
-		if age >= u.idleProbeInterval()/4 {
-			sizes = []int{0, fullProbeSize}
+	case p.pendingSeq != noProbe:
+	// Wait for the acknowledgement or the timeout.
+	case p.usesTCP():
+		// The full probe detects a recovery. The small one tells UDPLargeLost from UDPBlocked.
+		if sinceLastProbe >= u.idleProbeInterval()/4 {
+			sizes = []int{unpaddedProbe, fullProbeSize}
 		}
 	case p.lostProbes > 0 || periodicDue:
 		sizes = []int{max(fullProbeSize, p.maxSizeSinceProbe)}
 		p.nextFullProbe = now.Add(u.idleProbeInterval())
-	case len(p.sentSinceProbe) > 0 && age >= u.baseInterval/2:
+	case len(p.sentSinceProbe) > 0 && sinceLastProbe >= u.baseInterval/2:
+		// Confirm the recent datagrams.
 		sizes = []int{p.maxSizeSinceProbe}
 	}
 
@@ -260,7 +278,7 @@ func (u *udpMonitor) pathFault(peer string, now time.Time) UDPFault {
 
 	p := u.paths[peer]
 	switch {
-	case p == nil || p.tcpFallbackSince.IsZero() || now.Sub(p.tcpFallbackSince) < 20*u.baseInterval:
+	case !p.usesTCP() || now.Sub(p.tcpFallbackSince) < 20*u.baseInterval:
 		return ""
 	case now.Sub(p.lastSmallAck) < u.idleProbeInterval():
 		return UDPLargeLost
@@ -275,15 +293,15 @@ func (u *udpMonitor) batchDelay(peer string) time.Duration {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 
-	if p := u.paths[peer]; p == nil || p.tcpFallbackSince.IsZero() {
+	if !u.paths[peer].usesTCP() {
 		return 0
 	}
 
-	down := 0
+	tcpPeers := 0
 	for _, p := range u.paths {
-		if !p.tcpFallbackSince.IsZero() {
-			down++
+		if p.usesTCP() {
+			tcpPeers++
 		}
 	}
-	return max(u.baseInterval/10, time.Duration(down)*u.baseInterval/200)
+	return max(u.baseInterval/10, time.Duration(tcpPeers)*u.baseInterval/200)
 }

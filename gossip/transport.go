@@ -11,8 +11,6 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
-	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -35,55 +33,12 @@ const (
 	socketBufferSize = 4 << 20
 )
 
-// Counters holds the totals of received, dropped and sent traffic.
-type Counters struct {
-	Packets      uint64 `json:"packets"`       // packets received, decrypted and validated
-	Streams      uint64 `json:"streams"`       // streams received, decrypted and validated
-	Refused      uint64 `json:"refused"`       // packets and streams that were truncated or had a wrong key or label
-	Malformed    uint64 `json:"malformed"`     // messages that were decrypted but failed validation
-	Busy         uint64 `json:"busy"`          // TCP streams closed because too many were open
-	Stranger     uint64 `json:"stranger"`      // messages from non-members or from incompatible nodes
-	InboxFull    uint64 `json:"inbox_full"`    // messages dropped because the handler could not keep up
-	SentPackets  uint64 `json:"sent_packets"`  // messages sent over UDP
-	SentMessages uint64 `json:"sent_messages"` // messages sent over TCP
-	SentBatches  uint64 `json:"sent_batches"`  // TCP connections used to send batches of messages
-	QueueFull    uint64 `json:"queue_full"`    // stream messages rejected because the peer's queue was full
-	Unsent       uint64 `json:"unsent"`        // stream messages dropped because the peer left or accepted nothing
-	SendErrors   uint64 `json:"send_errors"`   // packets that the kernel failed to send
-	LogDropped   uint64 `json:"log_dropped"`   // memberlist log lines suppressed by the rate limit
-	Crashed      uint64 `json:"crashed"`       // messages dropped because handling them caused a panic
-}
-
-type counters struct {
-	packets, streams                                         atomic.Uint64
-	rejected, malformed, overLimit, unknownSender, inboxFull atomic.Uint64
-	sentPackets, sentMessages, sentBatches                   atomic.Uint64
-	queueFull, unsent, sendErrors                            atomic.Uint64
-	logDropped, panics                                       atomic.Uint64
-}
-
-func (c *counters) snapshot() Counters {
-	return Counters{
-		Packets:      c.packets.Load(),
-		Streams:      c.streams.Load(),
-		Refused:      c.rejected.Load(),
-		Malformed:    c.malformed.Load(),
-		Busy:         c.overLimit.Load(),
-		Stranger:     c.unknownSender.Load(),
-		InboxFull:    c.inboxFull.Load(),
-		SentPackets:  c.sentPackets.Load(),
-		SentMessages: c.sentMessages.Load(),
-		SentBatches:  c.sentBatches.Load(),
-		QueueFull:    c.queueFull.Load(),
-		Unsent:       c.unsent.Load(),
-		SendErrors:   c.sendErrors.Load(),
-		LogDropped:   c.logDropped.Load(),
-		Crashed:      c.panics.Load(),
-	}
-}
-
-// transport implements memberlist's network transport and validates its input. It silently drops anything that is not
-// encrypted with a cluster key or that no member would send.
+// transport owns the cluster's sockets, and implements memberlist's Transport interface on them. It silently drops
+// anything that is not encrypted with a cluster key or that no member would send.
+//
+// memberlist uses UDP packets for pings and gossip, and TCP connections, called streams, for larger exchanges. A stream
+// carries one frame (an encrypted message) from the side that opened it, and at most one in response. The transport
+// reads and validates each packet or frame completely, and then hands memberlist the original bytes.
 type transport struct {
 	codec    *frameCodec
 	counters *counters
@@ -93,7 +48,7 @@ type transport struct {
 	onAuthenticated func(netip.Addr)      // called with each address that sent a stream encrypted with a cluster key
 	// onUserMessage is called with each application message received over UDP. msg is valid only during the call.
 	onUserMessage func(msg []byte)
-	onProbeAck    func(seq uint32)    // called with the sequence number of each acknowledged UDP test ping
+	onProbeAck    func(seq uint32)    // called with the sequence number of each acknowledged probe (see udpMonitor)
 	onPacket      func(packet []byte) // test hook that sees each incoming packet; nil in production
 
 	tcp           *net.TCPListener
@@ -101,14 +56,14 @@ type transport struct {
 	sourceAddr    net.Addr // source address of outgoing streams, or nil to let the kernel choose
 	advertiseAddr netip.AddrPort
 
-	packets chan *memberlist.Packet
+	packets chan *memberlist.Packet // validated input for memberlist
 	streams chan net.Conn
 
 	ctx    context.Context // canceled by Shutdown
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 
-	memberSlots, nonMemberSlots *door.Limiter
+	memberSlots, nonMemberSlots *door.Limiter // limit the accepted streams; see acquireSlot
 
 	mu    sync.Mutex
 	conns map[*streamConn]struct{} // open streams, dialed and accepted
@@ -161,6 +116,7 @@ func (t *transport) start() {
 	t.wg.Go(t.acceptLoop)
 }
 
+// readPackets handles the incoming UDP packets until Shutdown.
 func (t *transport) readPackets() {
 	buf := make([]byte, 64<<10)
 	scratch := make([]byte, 0, maxUDPPayload)
@@ -175,14 +131,15 @@ func (t *transport) readPackets() {
 	}
 }
 
-func (t *transport) handlePacket(b, scratch []byte, from netip.AddrPort) {
+// handlePacket validates a packet and passes it to the application or to memberlist. It decrypts into scratch.
+func (t *transport) handlePacket(packet, scratch []byte, from netip.AddrPort) {
 	defer t.panics.recoverPanic()
-	at := time.Now()
+	receivedAt := time.Now()
 	if t.onPacket != nil {
-		t.onPacket(b)
+		t.onPacket(packet)
 	}
 
-	msg, err := t.codec.openPacket(scratch, b)
+	msg, err := t.codec.openPacket(scratch, packet)
 	if err != nil {
 		t.countRejected(err)
 		return
@@ -194,22 +151,23 @@ func (t *transport) handlePacket(b, scratch []byte, from netip.AddrPort) {
 		return
 	}
 	if seq, ok := parseAckSeq(msg); ok && seq >= firstProbeSeq {
-		// This acknowledges one of this package's UDP test pings. The packet is still passed to memberlist, which
-		// ignores the acknowledgement but needs any broadcasts attached to it.
+		// This acknowledges one of udpMonitor's probes. The packet is still passed to memberlist, which ignores the
+		// acknowledgement but needs any broadcasts attached to it.
 		t.onProbeAck(seq)
 	}
 
-	p := &memberlist.Packet{Buf: bytes.Clone(b), From: net.UDPAddrFromAddrPort(from), Timestamp: at}
+	p := &memberlist.Packet{Buf: bytes.Clone(packet), From: net.UDPAddrFromAddrPort(from), Timestamp: receivedAt}
 	select {
 	case t.packets <- p:
 	case <-t.ctx.Done():
 	}
 }
 
+// countRejected counts a packet or stream that was dropped because of err.
 func (t *transport) countRejected(err error) {
 	switch {
-	// The connection was closed to make room for another one, which acquireSlot has already counted.
 	case errors.Is(err, net.ErrClosed):
+		// The connection was closed to make room for another one, which acquireSlot has already counted.
 	case errors.Is(err, errMalformed):
 		t.counters.malformed.Add(1)
 	default:
@@ -217,14 +175,7 @@ func (t *transport) countRejected(err error) {
 	}
 }
 
-// sleep waits until d has passed or ctx is done.
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
-}
-
+// acceptLoop starts a goroutine for each incoming TCP connection that gets a slot, until Shutdown.
 func (t *transport) acceptLoop() {
 	for t.ctx.Err() == nil {
 		conn, err := t.tcp.AcceptTCP()
@@ -244,9 +195,11 @@ func (t *transport) acceptLoop() {
 	}
 }
 
-// acquireSlot reserves a connection slot for an accepted TCP stream. There is one pool of slots for member addresses
-// and one for non-members. If the member pool is exhausted, for example by unknown hosts behind the same NAT, the
-// stream uses the non-member pool, where newer connections can evict it until its first frame has arrived.
+// acquireSlot reserves a connection slot for an accepted stream, and reports whether it got one.
+//
+// Members have a pool of slots of their own, so that a flood of connections from unknown hosts does not keep them out.
+// That pool can still be exhausted, for example by unknown hosts behind the same NAT as a member. The stream then uses
+// the pool for non-members, where newer connections can evict it until its first frame has arrived.
 func (t *transport) acquireSlot(stream *streamConn) bool {
 	defer t.panics.recoverPanic()
 
@@ -329,7 +282,7 @@ func (t *transport) readRequest(stream *streamConn) error {
 	}
 
 	extendDeadline := func() { _ = stream.Conn.SetReadDeadline(time.Now().Add(frameTimeout)) }
-	frame, err := t.codec.readFrame(stream.Conn, true, extendDeadline)
+	frame, err := t.codec.readFrame(stream.Conn, requestFrame, extendDeadline)
 	if err != nil {
 		return err
 	}
@@ -337,81 +290,12 @@ func (t *transport) readRequest(stream *streamConn) error {
 	return nil
 }
 
-// streamConn is a TCP stream from which memberlist reads one validated frame, followed by EOF.
-type streamConn struct {
-	net.Conn
-	transport        *transport
-	reader           io.Reader
-	slot             *door.Slot // connection limiter slot; nil for an outgoing stream
-	awaitingResponse bool       // true for an outgoing stream whose response has not been read yet
-}
-
-// frameReader is like bytes.Reader, but releases the frame once it has been read.
-type frameReader struct{ unread []byte }
-
-func (r *frameReader) Read(p []byte) (int, error) {
-	if len(r.unread) == 0 {
-		return 0, io.EOF
-	}
-
-	n := copy(p, r.unread)
-	r.unread = r.unread[n:]
-	if len(r.unread) == 0 {
-		r.unread = nil // free the memory: the stream may stay open
-	}
-	return n, nil
-}
-
-// Read returns the bytes of the validated frame. It needs no lock, because only the goroutine that dialed the stream or
-// received it from StreamCh calls it.
-func (s *streamConn) Read(p []byte) (n int, err error) {
-	err = errPanicked // returned if read panics
-	defer s.transport.panics.recoverPanic()
-	return s.read(p)
-}
-
-func (s *streamConn) read(p []byte) (int, error) {
-	if s.awaitingResponse {
-		s.awaitingResponse = false
-		frame, err := s.transport.codec.readFrame(s.Conn, false, nil)
-		if err != nil {
-			s.reader = &frameReader{}
-			if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {
-				return 0, errHungUp // the remote transport closes a stream that it cannot decrypt
-			}
-			s.transport.countRejected(err)
-			return 0, err
-		}
-
-		s.transport.onAuthenticated(door.Addr(s.RemoteAddr()))
-		s.reader = &frameReader{frame}
-	}
-	return s.reader.Read(p)
-}
-
-// reset aborts the connection, so that the sender notices that its message was not accepted. See
-// transport.sendReliable.
-func (s *streamConn) reset() {
-	if c, ok := s.Conn.(*net.TCPConn); ok {
-		_ = c.SetLinger(0) // the kernel sends RST instead of FIN
-	}
-	s.Conn.Close()
-}
-
-func (s *streamConn) Close() error {
-	if s.slot != nil {
-		s.slot.Release()
-	}
-	s.transport.mu.Lock()
-	delete(s.transport.conns, s)
-	s.transport.mu.Unlock()
-	return s.Conn.Close()
-}
-
+// FinalAdvertiseAddr tells memberlist at which address peers reach this node.
 func (t *transport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 	return t.advertiseAddr.Addr().AsSlice(), int(t.advertiseAddr.Port()), nil
 }
 
+// WriteToAddress sends a UDP packet, and returns the time at which it did.
 func (t *transport) WriteToAddress(b []byte, a memberlist.Address) (at time.Time, err error) {
 	err = errPanicked // returned after a panic, since a member may have advertised a bad address
 	defer t.panics.recoverPanic()
@@ -421,6 +305,7 @@ func (t *transport) WriteToAddress(b []byte, a memberlist.Address) (at time.Time
 		return time.Time{}, parseErr
 	}
 
+	// A socket that listens on [::] needs an IPv4 destination in the form ::ffff:192.0.2.7.
 	isIPv6Socket := t.udp.LocalAddr().(*net.UDPAddr).IP.To4() == nil
 	if isIPv6Socket && to.Addr().Is4() {
 		to = netip.AddrPortFrom(netip.AddrFrom16(to.Addr().As16()), to.Port())
@@ -433,6 +318,7 @@ func (t *transport) WriteTo(b []byte, addr string) (time.Time, error) {
 	return t.WriteToAddress(b, memberlist.Address{Addr: addr})
 }
 
+// DialAddressTimeout opens a stream to an IP address and port.
 func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	if _, err := netip.ParseAddrPort(a.Addr); err != nil {
 		return nil, err
@@ -461,6 +347,10 @@ func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 	return stream, nil
 }
 
+func (t *transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
+	return t.DialAddressTimeout(memberlist.Address{Addr: addr}, timeout)
+}
+
 // sendReliable sends an application message over TCP and returns nil once the peer has read it. In contrast,
 // memberlist's SendReliable returns as soon as the kernel has the data, although an overloaded peer may close the
 // stream unread.
@@ -481,6 +371,7 @@ func (t *transport) sendReliable(to netip.AddrPort, msg []byte) error {
 		return err
 	}
 
+	// Wait until the peer closes or resets the stream.
 	raw := conn.(*streamConn).Conn
 	_, err = raw.Read(make([]byte, 1))
 	switch {
@@ -490,10 +381,6 @@ func (t *transport) sendReliable(to netip.AddrPort, msg []byte) error {
 		return errMalformed // members never respond to a user message
 	}
 	return err
-}
-
-func (t *transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
-	return t.DialAddressTimeout(memberlist.Address{Addr: addr}, timeout)
 }
 
 func (t *transport) PacketCh() <-chan *memberlist.Packet { return t.packets }

@@ -6,8 +6,11 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// paddedPing is memberlist's ping message (net.go) with an additional Padding field, which is used to test large
-// packets. memberlist's decoder skips unknown fields, so nodes of every release respond to it.
+// This file sends udpMonitor's probes and recognizes their acknowledgements. A probe is a ping of memberlist's protocol
+// that is padded to a chosen size, in order to test whether UDP packets of that size reach a peer.
+
+// paddedPing is memberlist's ping message (net.go) with an additional Padding field. memberlist's decoder skips unknown
+// fields, so nodes of every release respond to it.
 type paddedPing struct {
 	SeqNo      uint32
 	Node       string
@@ -17,8 +20,7 @@ type paddedPing struct {
 	Padding    []byte
 }
 
-// sendProbe sends a UDP test ping, padded to size bytes unless it is already larger. A send error is treated like a
-// lost ping.
+// sendProbe sends a probe, padded to size bytes unless it is already larger. A send error is treated like a lost probe.
 func (c *Cluster) sendProbe(peer string, seq uint32, size int) {
 	node, ok := c.members.liveNode(peer)
 	if !ok {
@@ -58,13 +60,14 @@ func (c *frameCodec) encodePing(ping *paddedPing) []byte {
 	return c.appendEncrypted(packet, plain, []byte(c.label))
 }
 
-// parseAckSeq returns the sequence number if msg acknowledges a ping. msg must have passed checkPacket. When memberlist
-// piggybacks broadcasts on a message, that message is the first part of the compound (sendMsg in net.go).
+// parseAckSeq returns the sequence number if msg acknowledges a ping. msg must have passed checkPacket.
 func parseAckSeq(msg []byte) (seq uint32, ok bool) {
+	// If memberlist attaches broadcasts to an acknowledgement, it sends a compound message with the acknowledgement as
+	// its first part (sendMsg in net.go). The layout is: type, number of parts, 2 bytes of length for each, the parts.
 	if msg[0] == typeCompound && msg[1] > 0 {
-		first := 2 + 2*int(msg[1])
-		size := int(binary.BigEndian.Uint16(msg[2:]))
-		msg = msg[first : first+size]
+		count, lengths := int(msg[1]), msg[2:]
+		parts := lengths[2*count:]
+		msg = parts[:binary.BigEndian.Uint16(lengths)]
 	}
 
 	var ack struct{ SeqNo uint32 }
