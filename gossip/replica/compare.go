@@ -207,7 +207,7 @@ func (n *Node) fillChecksums(c *checksums, now time.Time) (count int) {
 func (n *Node) onChecksums(from string, r *reader, now time.Time) error {
 	theirs := r.readChecksums()
 	if r.failed {
-		return malformedError(kindChecksums)
+		return errMalformed
 	}
 
 	p := n.comparer.peers[from]
@@ -337,7 +337,7 @@ func (n *Node) onRepair(from string, r *reader, now time.Time) error {
 	epoch := r.readUint64()
 	records := r.readRecords(origin, epoch, nil)
 	if r.failed {
-		return malformedError(kindRepair)
+		return errMalformed
 	}
 
 	isExpiredLift := func(e block.Entry) bool { return e.IsDelisting() && now.Sub(e.Until) > block.MaxAutomatic }

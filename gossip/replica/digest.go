@@ -77,7 +77,7 @@ func (n *Node) onHello(from string, r *reader, now time.Time) error {
 	at := r.readTime()
 	hash := r.readUint64()
 	if r.failed {
-		return malformedError(kindHello)
+		return errMalformed
 	}
 
 	n.knownSenders.addRecipient(from, now)
@@ -93,7 +93,7 @@ func (n *Node) onDigest(from string, r *reader, now time.Time) error {
 	at := r.readTime()
 	list := r.readDigest()
 	if r.failed {
-		return malformedError(kindDigest)
+		return errMalformed
 	}
 
 	n.clock.recordPeerClock(from, at, now)

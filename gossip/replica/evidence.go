@@ -66,12 +66,6 @@ type EvidenceUpdate struct {
 	Asks bool
 }
 
-// sourceKey is an IPv4 address or an IPv6 /64.
-type sourceKey struct {
-	addr uint64
-	v6   bool
-}
-
 // evidenceRecord is what one node has reported about a source.
 type evidenceRecord struct {
 	timestamp     uint64 // Unix time in milliseconds
@@ -84,14 +78,14 @@ type evidenceStore struct {
 	mu   sync.Mutex
 	opts EvidenceOptions
 
-	records map[sourceKey][]evidenceRecord
-	total   int // number of records of all sources
+	records map[netip.Prefix][]evidenceRecord // by source
+	total   int                               // number of records of all sources
 
 	originIDs    map[string]uint16 // IDs of the peers, starting at 1
 	recordCounts map[uint16]int    // number of stored evidence records per reporting node
 
-	queue  []sourceKey
-	queued map[sourceKey]bool
+	queue  []netip.Prefix        // sources whose record of this node waits for the next Flush
+	queued map[netip.Prefix]bool // the same sources as a set
 
 	droppedCount uint64
 }
@@ -103,37 +97,22 @@ func (s *evidenceStore) init(o EvidenceOptions) {
 	o.Max = cmp.Or(o.Max, 200_000)
 	s.opts = o
 
-	s.records = map[sourceKey][]evidenceRecord{}
+	s.records = map[netip.Prefix][]evidenceRecord{}
 	s.originIDs = map[string]uint16{}
 	s.recordCounts = map[uint16]int{}
-	s.queued = map[sourceKey]bool{}
+	s.queued = map[netip.Prefix]bool{}
 }
 
-func toSourceKey(p netip.Prefix) (sourceKey, bool) {
-	a := p.Addr()
-	switch {
-	case a.Is4() && p.Bits() == 32:
-		b := a.As4()
-		return sourceKey{addr: uint64(binary.BigEndian.Uint32(b[:]))}, true
-	case a.Is6() && !a.Is4In6() && p.Bits() >= 64:
-		b := a.As16()
-		return sourceKey{addr: binary.BigEndian.Uint64(b[:8]), v6: true}, true
+// toSource returns the source that contains p, which is an IPv4 /32 or an IPv6 /64. ok is false if p is larger.
+func toSource(p netip.Prefix) (source netip.Prefix, ok bool) {
+	addr := p.Addr()
+	if addr.Is4() {
+		return p, p.IsSingleIP()
 	}
-	return sourceKey{}, false
+	return netip.PrefixFrom(addr, 64).Masked(), !addr.Is4In6() && p.Bits() >= 64
 }
 
-func (k sourceKey) prefix() netip.Prefix {
-	if !k.v6 {
-		var b [4]byte
-		binary.BigEndian.PutUint32(b[:], uint32(k.addr))
-		return netip.PrefixFrom(netip.AddrFrom4(b), 32)
-	}
-	var b [16]byte
-	binary.BigEndian.PutUint64(b[:], k.addr)
-	return netip.PrefixFrom(netip.AddrFrom16(b), 64)
-}
-
-func (s *evidenceStore) find(k sourceKey, origin uint16) *evidenceRecord {
+func (s *evidenceStore) find(k netip.Prefix, origin uint16) *evidenceRecord {
 	records := s.records[k]
 	for i := range records {
 		if records[i].origin == origin {
@@ -145,7 +124,7 @@ func (s *evidenceStore) find(k sourceKey, origin uint16) *evidenceRecord {
 
 // put stores an evidence record unless a newer one exists for the same source and node. Its results report whether the
 // record was stored and whether there was capacity for it.
-func (s *evidenceStore) put(k sourceKey, record evidenceRecord) (stored, hasCapacity bool) {
+func (s *evidenceStore) put(k netip.Prefix, record evidenceRecord) (stored, hasCapacity bool) {
 	if old := s.find(k, record.origin); old != nil {
 		if record.timestamp <= old.timestamp {
 			return false, true
@@ -251,7 +230,7 @@ func (n *Node) ReplyWithEvidence(source netip.Prefix, penalty, accepted uint32) 
 // enqueue queues a source's penalty points and accepted message count for the next Flush, unless similar values have
 // already been sent to the peers.
 func (s *evidenceStore) enqueue(now time.Time, source netip.Prefix, penalty, accepted uint32, isReply bool) bool {
-	k, ok := toSourceKey(source)
+	k, ok := toSource(source)
 	if !ok {
 		return false
 	}
@@ -289,7 +268,7 @@ func (s *evidenceStore) enqueue(now time.Time, source netip.Prefix, penalty, acc
 // time, and the sum of their accepted messages. A single peer adds at most half the threshold. Evidence from suspended
 // nodes, and evidence that predates an unblock of the source, is ignored.
 func (n *Node) RemoteEvidence(source netip.Prefix) (penalty float64, accepted uint64) {
-	k, ok := toSourceKey(source)
+	k, ok := toSource(source)
 	if !ok {
 		return 0, 0
 	}
@@ -362,12 +341,13 @@ func (n *Node) flushEvidence(now time.Time) {
 }
 
 // appendRecord encodes a record of this node, with its timestamp relative to base.
-func (s *evidenceStore) appendRecord(b []byte, source sourceKey, r *evidenceRecord, base uint64) []byte {
-	if source.v6 {
-		b = binary.BigEndian.AppendUint64(append(b, 6), source.addr)
+func (s *evidenceStore) appendRecord(b []byte, source netip.Prefix, r *evidenceRecord, base uint64) []byte {
+	if source.Addr().Is4() {
+		b = append(b, 4)
 	} else {
-		b = binary.BigEndian.AppendUint32(append(b, 4), uint32(source.addr))
+		b = append(b, 6)
 	}
+	b = append(b, sourceBytes(source.Addr())...)
 	b = binary.AppendVarint(b, int64(r.timestamp)-int64(base))
 
 	penalty, accepted := s.valuesToSend(r)
@@ -387,14 +367,12 @@ func (s *evidenceStore) valuesToSend(r *evidenceRecord) (penalty, accepted uint3
 }
 
 // readEvidenceRecord reads a record whose timestamp is relative to base.
-func (r *reader) readEvidenceRecord(base uint64) (source sourceKey, record evidenceRecord) {
+func (r *reader) readEvidenceRecord(base uint64) (source netip.Prefix, record evidenceRecord) {
 	switch r.readUint8() {
 	case 4:
-		if addr := r.readBytes(4); addr != nil {
-			source = sourceKey{addr: uint64(binary.BigEndian.Uint32(addr))}
-		}
+		r.readPrefix(&source, formIPv4Addr)
 	case 6:
-		source = sourceKey{addr: r.readUint64(), v6: true}
+		r.readPrefix(&source, formIPv6Net64)
 	default:
 		r.fail()
 	}
@@ -415,10 +393,10 @@ func (n *Node) onEvidence(from string, r *reader, now time.Time) error {
 	r.readTime() // the sender's clock is not used
 	base := r.readUint64()
 	if r.failed || base >= 1<<48 {
-		return malformedError(kindEvidence)
+		return errMalformed
 	}
 
-	var sources []sourceKey
+	var sources []netip.Prefix
 	var records []evidenceRecord
 	for !r.failed && len(r.buf) > 0 {
 		source, record := r.readEvidenceRecord(base)
@@ -426,7 +404,7 @@ func (n *Node) onEvidence(from string, r *reader, now time.Time) error {
 		records = append(records, record)
 	}
 	if r.failed {
-		return malformedError(kindEvidence)
+		return errMalformed
 	}
 	if origin != from {
 		return errForgedOrigin
@@ -458,7 +436,7 @@ func (n *Node) onEvidence(from string, r *reader, now time.Time) error {
 		if stored && n.opts.Heard != nil {
 			withheld := record.penalty == 0 && record.acceptedCount == 0
 			asks := record.penalty >= store.opts.Floor || withheld
-			n.pendingEvidence = append(n.pendingEvidence, EvidenceUpdate{Source: sources[i].prefix(), Asks: asks})
+			n.pendingEvidence = append(n.pendingEvidence, EvidenceUpdate{Source: sources[i], Asks: asks})
 		}
 	}
 	return nil

@@ -50,7 +50,7 @@ func (n *Node) requestSummaries(now time.Time) {
 	}
 
 	for _, l := range n.logs.sorted() {
-		paused := now.Before(l.nextSummaryRequest) && l.nextSummaryRequest.Sub(now) <= summaryRetryInterval
+		paused := !hasReached(l.nextSummaryRequest, summaryRetryInterval, now)
 		if len(l.missingSummaries) == 0 || paused {
 			continue
 		}
@@ -80,7 +80,7 @@ func (n *Node) onSummaryRequest(from string, r *reader, now time.Time) error {
 	epoch := r.readUint64()
 	requested := r.readRanges()
 	if r.failed {
-		return malformedError(kindSummaryRequest)
+		return errMalformed
 	}
 
 	l := n.logs[logKey{origin, epoch}]
@@ -120,7 +120,7 @@ func (n *Node) onSummaryReply(r *reader, now time.Time) error {
 	complete := r.readRanges()
 	records := r.readRecords(origin, epoch, nil)
 	if r.failed {
-		return malformedError(kindSummaryReply)
+		return errMalformed
 	}
 
 	l := n.logs[logKey{origin, epoch}]

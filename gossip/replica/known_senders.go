@@ -105,10 +105,7 @@ func (n *Node) nextKnownSenders(cursor *senderCursor) (list []netip.Addr) {
 	const maxHeaderSize = 8
 	size := maxHeaderSize
 	for i, a := range cursor.unsent {
-		size += a.BitLen() / 8
-		if a.Is6() {
-			size -= 8 // only the /64 prefix is sent
-		}
+		size += len(sourceBytes(a))
 		if size > n.opts.Datagram {
 			list = cursor.unsent[:i]
 			cursor.unsent = cursor.unsent[i:]
@@ -125,9 +122,9 @@ func encodeKnownSenders(list []netip.Addr) []byte {
 	var v4, v6 []byte
 	for _, a := range list {
 		if a.Is4() {
-			v4 = append(v4, a.AsSlice()...)
+			v4 = append(v4, sourceBytes(a)...)
 		} else {
-			v6 = append(v6, a.AsSlice()[:8]...)
+			v6 = append(v6, sourceBytes(a)...)
 		}
 	}
 
@@ -138,11 +135,11 @@ func encodeKnownSenders(list []netip.Addr) []byte {
 func (n *Node) onKnownSenders(from string, r *reader, now time.Time) error {
 	count := r.readUvarint()
 	if r.failed || count > MaxDatagram/4 {
-		return malformedError(kindKnownSenders)
+		return errMalformed
 	}
 	v4 := r.readBytes(4 * int(count))
 	if r.failed || len(r.buf)%8 != 0 || len(r.buf) > MaxDatagram {
-		return malformedError(kindKnownSenders)
+		return errMalformed
 	}
 
 	state := &n.knownSenders

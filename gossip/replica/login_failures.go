@@ -70,7 +70,7 @@ func encodeLoginFailures(list []LoginFailures) []byte {
 
 func (n *Node) onLoginFailures(from string, r *reader, now time.Time) error {
 	if len(r.buf) > MaxDatagram {
-		return malformedError(kindLoginFailures)
+		return errMalformed
 	}
 
 	var list []LoginFailures
@@ -79,7 +79,7 @@ func (n *Node) onLoginFailures(from string, r *reader, now time.Time) error {
 		hash := r.readBytes(len(account.Mark))
 		sources := r.readUvarint()
 		if r.failed {
-			return malformedError(kindLoginFailures)
+			return errMalformed
 		}
 		copy(account.Mark[:], hash)
 		account.Sources = int(min(sources, 1<<31))
@@ -94,9 +94,6 @@ func (n *Node) onLoginFailures(from string, r *reader, now time.Time) error {
 		return nil
 	}
 
-	if state.lastReceived == nil {
-		state.lastReceived = map[string]time.Time{}
-	}
 	state.lastReceived[from] = now
 	state.pending = append(state.pending, loginFailureReport{from, list})
 	return nil

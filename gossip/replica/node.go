@@ -210,15 +210,16 @@ func New(o Options) (*Node, error) {
 
 	alarms := alarmSet{}
 	n := &Node{
-		opts:         o,
-		table:        o.Table,
-		logs:         originLogMap{},
-		newestEpoch:  map[string]uint64{},
-		clock:        clockMonitor{selfName: o.Node, table: o.Table, alarms: alarms, peers: map[string]*peerClock{}},
-		rtts:         map[string]*rttEstimator{},
-		receipts:     map[string]receipt{},
-		knownSenders: knownSenderSync{cursors: map[string]*senderCursor{}, quotaUsedUntil: map[string]time.Time{}},
-		alarms:       alarms,
+		opts:          o,
+		table:         o.Table,
+		logs:          originLogMap{},
+		newestEpoch:   map[string]uint64{},
+		clock:         clockMonitor{selfName: o.Node, table: o.Table, alarms: alarms, peers: map[string]*peerClock{}},
+		rtts:          map[string]*rttEstimator{},
+		receipts:      map[string]receipt{},
+		knownSenders:  knownSenderSync{cursors: map[string]*senderCursor{}, quotaUsedUntil: map[string]time.Time{}},
+		loginFailures: loginFailureSync{lastReceived: map[string]time.Time{}},
+		alarms:        alarms,
 	}
 	n.breakers = originBreakers{
 		opts:          &n.opts,

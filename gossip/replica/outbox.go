@@ -25,19 +25,12 @@ func (n *Node) queueBundles(to string, packets [][]byte) (size int) {
 
 // bundlePackets combines packets into kindBundle messages of up to maxChunkSize bytes.
 func bundlePackets(packets [][]byte) (list [][]byte) {
-	var b []byte
-	for _, p := range packets {
-		if b == nil || len(b)+len(p)+4 > maxChunkSize {
-			if b != nil {
-				list = append(list, b)
-			}
-			b = appendHeader(make([]byte, 0, maxChunkSize), kindBundle)
+	for _, packet := range packets {
+		if len(list) == 0 || len(list[len(list)-1])+len(packet)+4 > maxChunkSize {
+			list = append(list, appendHeader(make([]byte, 0, maxChunkSize), kindBundle))
 		}
-		b = binary.AppendUvarint(b, uint64(len(p)))
-		b = append(b, p...)
-	}
-	if b != nil {
-		list = append(list, b)
+		bundle := binary.AppendUvarint(list[len(list)-1], uint64(len(packet)))
+		list[len(list)-1] = append(bundle, packet...)
 	}
 	return list
 }

@@ -48,7 +48,7 @@ func (n *Node) tryPull(l *originLog, now time.Time) {
 	if n.isOwnLog(l) || l.pull.id != 0 || n.activePulls >= maxConcurrentPulls {
 		return
 	}
-	if now.Before(l.nextPullAt) && l.nextPullAt.Sub(now) < time.Hour {
+	if !hasReached(l.nextPullAt, time.Hour, now) {
 		return
 	}
 
@@ -233,7 +233,7 @@ func (n *Node) onReply(from string, r *reader, now time.Time) error {
 	known := r.readKnownByEpoch()
 	complete := r.readRanges()
 	if r.failed {
-		return malformedError(kindReply)
+		return errMalformed
 	}
 
 	l := n.logs[logKey{origin, epoch}]
@@ -255,7 +255,7 @@ func (n *Node) onReply(from string, r *reader, now time.Time) error {
 	}
 	records := r.readRecords(origin, epoch, l.known)
 	if r.failed {
-		return malformedError(kindReply)
+		return errMalformed
 	}
 
 	n.clock.recordPeerClock(from, at, now)

@@ -21,7 +21,7 @@ func (s rangeSet) contains(n uint64) bool {
 		return false
 	}
 	i := sort.Search(len(s), func(i int) bool { return s[i].to >= n })
-	return i < len(s) && s[i].from <= n
+	return s[i].from <= n
 }
 
 func (s rangeSet) highest() uint64 {
@@ -95,9 +95,6 @@ func (s rangeSet) intersect(other rangeSet) (both rangeSet) {
 
 // upTo returns the sequence numbers in s that do not exceed n.
 func (s rangeSet) upTo(n uint64) rangeSet {
-	if n == 0 {
-		return nil
-	}
 	return s.intersect(rangeSet{{1, n}})
 }
 

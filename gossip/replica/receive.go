@@ -79,7 +79,7 @@ func (n *Node) dispatch(from string, kind byte, r *reader, now time.Time, outer 
 		return n.onRepair(from, r, now)
 	case kindBundle:
 		if !outer {
-			return malformedError(kind)
+			return errMalformed
 		}
 		return n.onBundle(from, r, now)
 	}
@@ -91,7 +91,7 @@ func (n *Node) onBundle(from string, r *reader, now time.Time) error {
 		size := min(r.readUvarint(), MaxMessage)
 		msg := r.readBytes(int(size))
 		if r.failed {
-			return malformedError(kindBundle)
+			return errMalformed
 		}
 		n.receive(from, msg, now, false)
 	}
@@ -110,7 +110,7 @@ func (n *Node) onRecords(from string, r *reader, now time.Time) error {
 	}
 	records := r.readRecords(origin, epoch, known)
 	if r.failed || top >= 1<<63 {
-		return malformedError(kindRecords)
+		return errMalformed
 	}
 
 	// A node pushes only its own entries. Entries of other nodes are relayed only in replies to pull requests.

@@ -30,7 +30,7 @@ func (n *Node) onPull(from string, r *reader, now time.Time) error {
 	limit := r.readUvarint()
 	requested := r.readRanges()
 	if r.failed {
-		return malformedError(kindPull)
+		return errMalformed
 	}
 	if !n.hasReplyBudget(now) { // over the reply rate limit; the peer will repeat its request
 		return nil

@@ -72,9 +72,7 @@ func (n *Node) restoreState(b []byte, now time.Time) error {
 	}
 	for _, entry := range list {
 		l := n.getOrCreateLog(entry.origin, entry.epoch)
-		for _, span := range entry.known {
-			l.known = l.known.add(span.from, span.to)
-		}
+		l.known = entry.known
 		l.highestSeq = l.known.highest()
 	}
 	return nil

@@ -3,7 +3,6 @@ package replica
 import (
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"math"
 	"net/netip"
 	"slices"
@@ -112,6 +111,12 @@ func appendString(b []byte, s string) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
+// sourceBytes returns the bytes that identify a source: the 4 of an IPv4 address, or the first 8 of an IPv6 address.
+func sourceBytes(addr netip.Addr) []byte {
+	b := addr.AsSlice()
+	return b[:min(len(b), 8)]
+}
+
 func appendRanges(b []byte, s rangeSet) []byte {
 	s = s.firstRanges(maxRanges)
 	b = binary.AppendUvarint(b, uint64(len(s)))
@@ -163,6 +168,9 @@ const (
 	formIPv4Prefix
 	formIPv6Prefix
 )
+
+// addrSizeOfForm holds the number of address bytes in each form.
+var addrSizeOfForm = [...]int{formIPv4Addr: 4, formIPv6Net64: 8, formIPv4Prefix: 4, formIPv6Prefix: 16}
 
 // add appends e, whose sequence number must exceed the previous one. It returns false if the message would exceed limit
 // bytes.
@@ -510,17 +518,11 @@ func timeFromDelta(base, delta int64) (time.Time, bool) {
 
 func (r *reader) readPrefix(p *netip.Prefix, form byte) bool {
 	var bytes [16]byte
-	var addr netip.Addr
-	switch form {
-	case formIPv4Addr, formIPv4Prefix:
-		copy(bytes[:], r.readBytes(4))
-		addr = netip.AddrFrom4([4]byte(bytes[:4]))
-	case formIPv6Net64:
-		copy(bytes[:], r.readBytes(8))
-		addr = netip.AddrFrom16(bytes)
-	case formIPv6Prefix:
-		copy(bytes[:], r.readBytes(16))
-		addr = netip.AddrFrom16(bytes)
+	size := addrSizeOfForm[form]
+	copy(bytes[:], r.readBytes(size))
+	addr := netip.AddrFrom16(bytes)
+	if size == 4 {
+		addr = netip.AddrFrom4([4]byte(bytes[:]))
 	}
 
 	switch form {
@@ -605,5 +607,3 @@ func (r *reader) readKnownByEpoch() map[uint64]rangeSet {
 	}
 	return m
 }
-
-func malformedError(kind byte) error { return fmt.Errorf("%w: type %d", errMalformed, kind) }

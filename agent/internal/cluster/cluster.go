@@ -52,7 +52,6 @@ type Cluster struct {
 	state    *store.Writer
 
 	auditLimit auditLimiter
-	sockets    *fdstore.Sockets
 
 	replica   *replica.Node
 	transport *Transport
@@ -130,7 +129,6 @@ type Options struct {
 func New(opts Options) (*Cluster, error) {
 	c := &Cluster{
 		opts:     opts,
-		sockets:  opts.Sockets,
 		cfg:      opts.Config,
 		log:      opts.Log,
 		warnings: opts.Warnings,
@@ -257,9 +255,12 @@ func (c *Cluster) PeerRules() (list []block.Never) {
 // knownSendersShard returns shard n of the addresses that this host knows as legitimate senders, and the number of the
 // next shard. The list is sent to peers one shard at a time.
 func (c *Cluster) knownSendersShard(n int) ([]netip.Addr, int) {
-	return c.opts.History.Senders.LocallyKnownInShard(n, c.opts.Table.TrustedNow(time.Now()))
+	return c.opts.History.Senders.LocallyKnownInShard(n, c.trustedNow())
 }
 
 func (c *Cluster) mergeKnownSenders(list []netip.Addr) {
-	c.opts.History.Senders.MergeFromPeer(list, c.opts.Table.TrustedNow(time.Now()))
+	c.opts.History.Senders.MergeFromPeer(list, c.trustedNow())
 }
+
+// trustedNow returns the current time, without following a system clock that is temporarily wrong.
+func (c *Cluster) trustedNow() time.Time { return c.opts.Table.TrustedNow(time.Now()) }

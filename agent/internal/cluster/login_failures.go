@@ -66,7 +66,7 @@ func (c *Cluster) loginFailures() (list []replica.LoginFailures) {
 	if !c.cfg.SharesBlocks() {
 		return nil
 	}
-	for _, failures := range c.opts.Logins.LoginFailures(c.opts.Table.TrustedNow(time.Now())) {
+	for _, failures := range c.opts.Logins.LoginFailures(c.trustedNow()) {
 		list = append(list, replica.LoginFailures{Mark: failures.Hash, Sources: failures.Sources})
 	}
 	return list
@@ -78,5 +78,5 @@ func (c *Cluster) mergeLoginFailures(peer string, list []replica.LoginFailures) 
 	for _, failures := range list {
 		tried = append(tried, accounts.LoginFailures{Hash: failures.Mark, Sources: failures.Sources})
 	}
-	c.opts.Logins.MergeLoginFailures(peer, tried, c.opts.Table.TrustedNow(time.Now()))
+	c.opts.Logins.MergeLoginFailures(peer, tried, c.trustedNow())
 }

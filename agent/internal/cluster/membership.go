@@ -69,7 +69,7 @@ func (c *Cluster) openGossip(ctx context.Context, respond QueryHandler) *gossip.
 		DryRun:     c.opts.DryRun,
 		Log:        c.log,
 		State:      *c.savedMembers.Load(),
-		TrustedNow: func() time.Time { return c.opts.Table.TrustedNow(time.Now()) },
+		TrustedNow: c.trustedNow,
 		Handler:    c.replica.Receive,
 		Digest:     c.replica.Digest,
 		Merge:      c.replica.Receive,
@@ -77,8 +77,8 @@ func (c *Cluster) openGossip(ctx context.Context, respond QueryHandler) *gossip.
 		Leave:      func(string, bool) { c.onMembersChanged() },
 		Query:      respond,
 		SaveKeys:   func(text []byte) error { return privsep.SaveClusterKeys(ctx, text) },
-		ListenTCP:  c.sockets.ListenTCP,
-		ListenUDP:  c.sockets.ListenUDP,
+		ListenTCP:  c.opts.Sockets.ListenTCP,
+		ListenUDP:  c.opts.Sockets.ListenUDP,
 	}
 
 	for {
