@@ -58,7 +58,12 @@ func (c *Cluster) Keys() []Key {
 	// Find out who holds and who uses each of them.
 	var list []Key
 	for _, id := range ids {
-		key := Key{ID: id, Name: id.String(), Held: slices.Contains(held, id), Used: len(held) > 0 && held[activeKey] == id}
+		key := Key{
+			ID:   id,
+			Name: id.String(),
+			Held: slices.Contains(held, id),
+			Used: len(held) > 0 && held[activeKey] == id,
+		}
 		for _, m := range members {
 			if m.State == Left {
 				continue

@@ -8,6 +8,13 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
+// This file protects a host from a peer that is misconfigured or compromised. The origin of an entry is the node that
+// created it. Each node watches the entries of every other origin, within a window of Options.BreakerTime:
+//
+//   - An origin that blocks too many legitimate senders trips its circuit breaker and is suspended: its entries are no
+//     longer enforced on this node. A legitimate sender is a source whose mail this host has recently accepted.
+//   - An origin that unblocks very many sources only raises an alarm.
+
 // MailVolume classifies how much mail this host has recently accepted from a source.
 type MailVolume uint8
 
@@ -18,16 +25,14 @@ const (
 	MuchMail                   // this host accepted more mail from the source than can be accidental
 )
 
-// originBreakers holds a circuit breaker for each node that creates entries. It monitors the node's blocks and
-// unblocks, and suspends a node that blocks legitimate senders, which means that its entries are no longer enforced
-// here.
+// originBreakers holds the counters of all origins. The node's lock guards it.
 type originBreakers struct {
 	opts          *Options
 	alarms        alarmSet
 	stats         *Stats
-	blockCounts   map[string]*blockCounter
-	unblockCounts map[string]*unblockCounter
-	inTable       []bool // scratch buffer reused by checkBlocks
+	blockCounts   map[string]*blockCounter   // by origin
+	unblockCounts map[string]*unblockCounter // by origin
+	inTable       []bool                     // scratch buffer reused by checkBlocks
 }
 
 // blockCounter counts the blocks that one node has created within a time window.
@@ -39,17 +44,18 @@ type blockCounter struct {
 	sendersCountedAt time.Time // when the senders that deliver to this host were last counted
 }
 
-// A large botnet includes some hosts whose mail was once accepted here, and a peer is right to block them. Blocks of
-// such low-volume senders therefore suspend the peer only if they make up at least 1/tripBlocksDivisor of its blocks,
-// or 1/tripSendersDivisor of all senders that deliver to this host.
+// An origin is suspended only after it has blocked Options.BreakerHosts legitimate senders, which is 10 by default.
+// That alone is enough if this host accepted much mail from them. But a large botnet includes some hosts that once
+// delivered a little mail here, and a peer is right to block them. Such senders therefore count only if they make up
+// at least 1/tripBlocksDivisor of the origin's blocks, or 1/tripSendersDivisor of all senders of this host.
 const (
 	tripBlocksDivisor  = 20
 	tripSendersDivisor = 10
 )
 
-// checkBlocks suspends the node that created the entries if that node blocks too many sources whose mail this host
-// accepted recently. It is called before the entries are merged, and ignores blocks that are already in the block
-// table.
+// checkBlocks counts the new automatic blocks among an origin's entries, and suspends the origin if too many of them
+// are for legitimate senders. It must be called before the entries are merged, because it ignores those that are
+// already in the block table.
 func (bs *originBreakers) checkBlocks(origin string, list []block.Entry, now time.Time) {
 	if bs.opts.Accepted == nil || origin == bs.opts.Node {
 		return
@@ -62,8 +68,8 @@ func (bs *originBreakers) checkBlocks(origin string, list []block.Entry, now tim
 		if !e.Automatic() || bs.inTable[i] {
 			continue
 		}
-		if e.List != 0 && !bs.opts.Table.RejectsByList(e.List) {
-			continue
+		if isDNSBLBlock(e) && !bs.opts.Table.RejectsByList(e.List) {
+			continue // this host does not use that DNSBL, and so does not enforce the block
 		}
 
 		if counter == nil {
@@ -83,7 +89,8 @@ func (bs *originBreakers) checkBlocks(origin string, list []block.Entry, now tim
 			counter.legitimateCount++
 		}
 	}
-	if counter == nil || counter.legitimateCount < bs.opts.BreakerHosts || !bs.shouldTrip(counter, now) {
+
+	if counter == nil || !bs.shouldTrip(counter, now) {
 		return
 	}
 
@@ -102,17 +109,23 @@ func (bs *originBreakers) windowEnded(start, now time.Time) bool {
 	return age < 0 || age > bs.opts.BreakerTime
 }
 
-func (bs *originBreakers) shouldTrip(b *blockCounter, now time.Time) bool {
-	if b.highVolumeCount >= bs.opts.BreakerHosts || b.legitimateCount*tripBlocksDivisor >= b.blockCount {
+// shouldTrip reports whether the counts of an origin justify its suspension. See tripBlocksDivisor for the rule.
+func (bs *originBreakers) shouldTrip(counter *blockCounter, now time.Time) bool {
+	if counter.legitimateCount < bs.opts.BreakerHosts {
+		return false
+	}
+
+	isLargeShareOfBlocks := counter.legitimateCount*tripBlocksDivisor >= counter.blockCount
+	if counter.highVolumeCount >= bs.opts.BreakerHosts || isLargeShareOfBlocks {
 		return true
 	}
 
 	// Options.Senders iterates over all senders, so it is called at most once per second.
-	if bs.opts.Senders == nil || now.Sub(b.sendersCountedAt).Abs() < time.Second {
+	if bs.opts.Senders == nil || now.Sub(counter.sendersCountedAt).Abs() < time.Second {
 		return false
 	}
-	b.sendersCountedAt = now
-	return b.legitimateCount*tripSendersDivisor >= bs.opts.Senders()
+	counter.sendersCountedAt = now
+	return counter.legitimateCount*tripSendersDivisor >= bs.opts.Senders()
 }
 
 // unblockCounter counts the blocked sources that one node has unblocked or allowlisted within a time window.

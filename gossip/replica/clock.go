@@ -22,19 +22,23 @@ const (
 	clockSampleTTL = 5 * time.Minute // how long a peer's clock sample stays valid
 )
 
-// clockMonitor compares the members' clocks with the local clock. If the local clock is wrong, the node is muted and
-// publishes no new entries, because peers would order them incorrectly.
+// clockMonitor decides whether the local clock is right, by comparing it with the times in the peers' messages.
+//
+// Entries take effect in the order of their timestamps. A node whose clock is ten minutes slow would create an unblock
+// that appears older than the block that it is meant to cancel. Such a node is therefore muted: it sends no new entries
+// to its peers until its clock is right.
 type clockMonitor struct {
-	selfName   string // the name of this node
-	table      *block.Table
-	alarms     alarmSet
-	peers      map[string]*peerClock
+	selfName string // the name of this node
+	table    *block.Table
+	alarms   alarmSet
+	peers    map[string]*peerClock
+
 	offset     time.Duration // median of the members' clocks minus the local clock
-	muteReason string        // why this node publishes no new entries, or empty if it does
-	// muted is true while this node withholds new entries because its clock is wrong. It can be read without the lock.
-	muted atomic.Bool
+	muteReason string        // why this node is muted, or empty if it is not
+	muted      atomic.Bool   // true if muteReason is set; can be read without the node's lock
 }
 
+// peerClock is the latest reading of a peer's clock.
 type peerClock struct {
 	offset     time.Duration // the peer's clock minus the local clock
 	receivedAt time.Time
@@ -48,7 +52,7 @@ func (p *peerClock) isRecent(now time.Time) bool {
 // recordPeerClock records a peer's clock reading. An on-path attacker can replay old packets, which must not make this
 // node distrust its own clock. A reading that is not later than the stored one is therefore ignored, unless the stored
 // one is older than clockSampleTTL. That exception lets a peer recover after its clock was set back.
-func (c *clockMonitor) recordPeerClock(name string, at, now time.Time) {
+func (c *clockMonitor) recordPeerClock(name string, peerTime, now time.Time) {
 	p := c.peers[name]
 	if p == nil {
 		if len(c.peers) >= maxOriginLogs || name == c.selfName {
@@ -56,11 +60,11 @@ func (c *clockMonitor) recordPeerClock(name string, at, now time.Time) {
 		}
 		p = &peerClock{}
 		c.peers[name] = p
-	} else if !at.After(p.peerTime) && p.isRecent(now) {
-		return
+	} else if !peerTime.After(p.peerTime) && p.isRecent(now) {
+		return // possibly a replay
 	}
 
-	*p = peerClock{offset: at.Sub(now), receivedAt: now, peerTime: at}
+	*p = peerClock{offset: peerTime.Sub(now), receivedAt: now, peerTime: peerTime}
 }
 
 // medianOffset returns the median of the members' clocks minus the local clock. For an even number of members it
@@ -84,19 +88,18 @@ func (c *clockMonitor) medianOffset(now time.Time) time.Duration {
 	return upper
 }
 
-// updateMuteState stops or resumes the publishing of this node's entries, depending on whether its clock is accurate
-// enough.
+// updateMuteState mutes or unmutes this node, and raises or clears the alarm for it.
 func (c *clockMonitor) updateMuteState(now time.Time) {
 	c.offset = c.medianOffset(now)
 	c.muteReason = ""
 	if c.offset.Abs() > maxClockSkew {
-		side := "ahead of"
+		direction := "ahead of"
 		if c.offset > 0 {
-			side = "behind"
+			direction = "behind"
 		}
 		c.muteReason = fmt.Sprintf("this node's clock is %s %s the median of its peers; "+
 			"changes made on this node are not replicated until the clock is corrected",
-			hint.Duration(c.offset.Abs().Round(time.Second)), side)
+			hint.Duration(c.offset.Abs().Round(time.Second)), direction)
 	} else if lead := c.table.ClockLead(now); lead > maxHLCLead {
 		c.muteReason = fmt.Sprintf("this node's clock was set back by %s; "+
 			"changes made on this node are not replicated until the clock catches up",
@@ -112,7 +115,8 @@ func (c *clockMonitor) updateMuteState(now time.Time) {
 }
 
 // isMuted reports whether this node must withhold new entries from its peers because its clock is wrong. The entries
-// are already in the local block table, and peers receive them later.
+// are already in the local block table, and peers receive them later. If the clock has just been set back, isMuted
+// mutes the node at once, without waiting for the next call of updateMuteState.
 func (c *clockMonitor) isMuted(now time.Time) bool {
 	if c.muteReason == "" && c.table.ClockLead(now) > maxHLCLead {
 		c.updateMuteState(now)
@@ -120,6 +124,7 @@ func (c *clockMonitor) isMuted(now time.Time) bool {
 	return c.muteReason != ""
 }
 
+// sweep forgets the readings that are too old.
 func (c *clockMonitor) sweep(now time.Time) {
 	maps.DeleteFunc(c.peers, func(_ string, p *peerClock) bool { return !p.isRecent(now) })
 }

@@ -14,9 +14,14 @@ import (
 // sequence numbers, so it cannot find an entry that a node has lost but counts as known, for example after damage to
 // its state file.
 //
-// A node sends a peer the checksum of its entries, and the peer replies with its own. If they differ, the next
-// comparison splits the entries into buckets by their hash, and each node sends its entries in the buckets that differ.
-// Both merge what they receive. No entry is removed, so an unblock keeps cancelling the blocks that it covers.
+// The checksum of a set of entries is the sum of their hashes. A comparison between nodes A and B works like this:
+//
+//  1. A sends the checksum of all its entries, and B replies with its own. Usually they match, and that is all.
+//  2. If they keep differing for repairDelay, A splits its entries into buckets by their hash. It sends one checksum
+//     per bucket, with the flag checksumsRepair, and B again replies with its own.
+//  3. Each node sends the other its entries in the buckets that differ, and merges what it receives.
+//
+// No entry is removed, so an unblock keeps cancelling the blocks that it covers.
 
 const (
 	compareVersion = 4 // first protocol version with comparisons
@@ -37,53 +42,35 @@ const (
 	// scanPausePerEntry limits the time spent on checksums: after a scan, the next one waits this long for each entry.
 	scanPausePerEntry = 300 * time.Nanosecond
 
-	entriesPerBucket = 32
-	maxBucketBits    = 12
+	entriesPerBucket = 32       // intended size of a bucket
+	maxBucketBits    = 12       // limits the buckets to 4096
 	maxRepairEntries = 50_000   // entries sent after one comparison
 	maxRepairPacket  = 32 << 10 // size limit of one repair message in bytes
 )
 
 // These are the flags of a checksums message.
 const (
-	checksumsReply   = 1 << 0
+	checksumsReply   = 1 << 0 // the message answers a request
 	checksumsRepair  = 1 << 1 // both nodes send their entries in the buckets that differ
-	checksumsPruning = 1 << 2 // see block.Comparison.Pruning
+	checksumsPruning = 1 << 2 // leave out the entries that a node may have removed; see block.Comparison.Pruning
 )
 
 // checksums is the content of a checksums message.
 type checksums struct {
 	flags byte
-	at    time.Time
-	sums  []uint64 // sum of the entries' hashes in each bucket; the length is a power of two
+	at    time.Time // both nodes select their entries as of this time; it also matches a reply to its request
+	sums  []uint64  // sum of the entries' hashes in each bucket; the length is a power of two
 }
 
+func (c *checksums) has(flag byte) bool { return c.flags&flag != 0 }
+
+// comparison tells the block table which entries to include.
 func (c *checksums) comparison() block.Comparison {
-	return block.Comparison{At: c.at, Pruning: c.flags&checksumsPruning != 0}
+	return block.Comparison{At: c.at, Pruning: c.has(checksumsPruning)}
 }
 
+// bucket returns the index in c.sums for the hash of an entry.
 func (c *checksums) bucket(hash uint64) int { return int(hash & uint64(len(c.sums)-1)) }
-
-func (c *checksums) encode() []byte {
-	b := append(appendHeader(nil, kindChecksums), c.flags)
-	b = binary.AppendUvarint(b, unixMillis(c.at))
-	b = append(b, byte(bits.TrailingZeros(uint(len(c.sums)))))
-	for _, sum := range c.sums {
-		b = binary.BigEndian.AppendUint64(b, sum)
-	}
-	return b
-}
-
-func (r *reader) readChecksums() checksums {
-	c := checksums{flags: r.readUint8(), at: r.readTime()}
-	bucketBits := r.readUint8()
-	if bucketBits > maxBucketBits {
-		r.fail()
-	}
-	for i := 0; i < 1<<bucketBits && !r.failed; i++ {
-		c.sums = append(c.sums, r.readUint64())
-	}
-	return c
-}
 
 // comparer holds the state of the comparisons.
 type comparer struct {
@@ -94,27 +81,21 @@ type comparer struct {
 
 // peerComparison is the state of the comparisons with one member.
 type peerComparison struct {
-	matched bool      // the last comparison found no difference
-	since   time.Time // when the member appeared or stopped matching
-	retryAt time.Time
-	pending time.Time // time in the request that awaits a reply
+	matched        bool      // the last comparison found no difference
+	unmatchedSince time.Time // when the member appeared or stopped matching
+	retryAt        time.Time
+	pendingAt      time.Time // checksums.at of the request that awaits a reply
 
-	// differsSince is when a bucket began to differ, or zero. Entries in flight make other buckets differ each time, so
-	// it restarts whenever the bucket that contains the hash witness matches.
+	// On a busy cluster most comparisons find some difference, because entries are in flight. Those are in other
+	// buckets each time, whereas a lost entry stays in the same one. So one differing bucket is watched, and
+	// differsSince is when it began to differ, or zero. If it matches again, the time restarts with another bucket.
 	differsSince time.Time
-	witness      uint64
+	witness      uint64 // a hash that falls into the watched bucket
 
-	// keepsLifts is set once the member has sent an expired lift in a repair. Release 0.5.0 keeps lifts forever, and
-	// leaves the expired ones out of a checksum only with checksumsPruning.
+	// keepsLifts is set once the member has sent an expired lift in a repair. A lift is an unblock that no operator
+	// made. Release 0.5.0 keeps lifts forever, and omits expired ones from a checksum only with checksumsPruning.
 	keepsLifts bool
 }
-
-// isDue reports whether now has reached t. That is also assumed if the clock has been set back.
-func isDue(t, now time.Time) bool { return hasReached(t, maxCompareRetry, now) }
-
-// canCompare reports whether this node takes part in comparisons. A muted node must not send its new entries, and a
-// node with a full table cannot store what it lacks.
-func (n *Node) canCompare(now time.Time) bool { return !n.clock.isMuted(now) && n.tableFullAt.IsZero() }
 
 // compareEntries starts a comparison with one of the members if one is due.
 func (n *Node) compareEntries(members memberList, now time.Time) {
@@ -122,15 +103,15 @@ func (n *Node) compareEntries(members memberList, now time.Time) {
 
 	// Keep the state of the current members only, and find those whose comparison is due.
 	peers := make(map[string]*peerComparison, len(members))
-	var due []string
+	var candidates []string
 	for _, name := range members {
 		p := c.peers[name]
 		if p == nil {
-			p = &peerComparison{since: now}
+			p = &peerComparison{unmatchedSince: now}
 		}
 		peers[name] = p
 		if !p.matched && isDue(p.retryAt, now) {
-			due = append(due, name)
+			candidates = append(candidates, name)
 		}
 	}
 	c.peers = peers
@@ -140,20 +121,29 @@ func (n *Node) compareEntries(members memberList, now time.Time) {
 	}
 	if isDue(c.nextRandom, now) {
 		c.nextRandom = now.Add(compareInterval)
-		due = members
+		candidates = members
 	}
-	if len(due) > 0 {
-		n.requestChecksums(due[n.opts.Rand.IntN(len(due))], now)
+	if len(candidates) > 0 {
+		peer := candidates[n.opts.Rand.IntN(len(candidates))]
+		n.requestChecksums(peer, now)
 	}
 }
 
+// canCompare reports whether this node takes part in comparisons. A muted node must not send its new entries, and a
+// node with a full table cannot store what it lacks.
+func (n *Node) canCompare(now time.Time) bool { return !n.clock.isMuted(now) && n.tableFullAt.IsZero() }
+
+// isDue reports whether now has reached t. That is also assumed if the clock has been set back.
+func isDue(t, now time.Time) bool { return hasReached(t, maxCompareRetry, now) }
+
+// requestChecksums starts a comparison with a peer, and schedules its repetition in case it does not match.
 func (n *Node) requestChecksums(peer string, now time.Time) {
 	p := n.comparer.peers[peer]
 	request := checksums{at: time.UnixMilli(now.UnixMilli()), sums: make([]uint64, 1)}
 	if n.needsPruning(p) {
 		request.flags |= checksumsPruning
 	}
-	hasLastingDifference := !p.differsSince.IsZero() && now.Sub(p.since).Abs() >= repairDelay
+	hasLastingDifference := !p.differsSince.IsZero() && now.Sub(p.unmatchedSince).Abs() >= repairDelay
 	if hasLastingDifference && !n.isCatchingUp(now) {
 		request.flags |= checksumsRepair
 		bucketBits := min(bits.Len(uint(n.entryCount()/entriesPerBucket)), maxBucketBits)
@@ -161,11 +151,11 @@ func (n *Node) requestChecksums(peer string, now time.Time) {
 	}
 
 	n.fillChecksums(&request, now)
-	p.pending = request.at
+	p.pendingAt = request.at
 
 	// Two nodes that always ask at the same moment would ignore each other because of nextScan.
 	jitter := time.Duration(n.opts.Rand.Int64N(int64(minCompareRetry)))
-	backoff := max(now.Sub(p.since)/4, minCompareRetry)
+	backoff := max(now.Sub(p.unmatchedSince)/4, minCompareRetry)
 	p.retryAt = now.Add(min(backoff+jitter, maxCompareRetry))
 	n.queueMessage(peer, request.encode())
 }
@@ -180,21 +170,22 @@ func (n *Node) entryCount() (count int) {
 	return count
 }
 
-// isCatchingUp reports whether this node has recently begun to fetch missing entries.
+// isCatchingUp reports whether this node is still pulling entries that it knows to be missing, so that a difference is
+// to be expected. It ignores a few entries that are in flight, and a lag that has lasted for maxCatchUpTime.
 func (n *Node) isCatchingUp(now time.Time) bool {
 	for _, l := range n.logs {
-		age := now.Sub(l.lag.since)
-		if age >= maxCatchUpTime {
+		lagAge := now.Sub(l.lag.since) // very large if nothing is missing
+		if lagAge >= maxCatchUpTime {
 			continue
 		}
-		if age > pullDelay || n.missingSeqs(l, now).count() > entriesPerBucket {
+		if lagAge > pullDelay || n.missingSeqs(l, now).count() > entriesPerBucket {
 			return true
 		}
 	}
 	return false
 }
 
-// fillChecksums adds this node's entries to c.sums, and returns their number.
+// fillChecksums adds this node's entries to c.sums, and returns their number. It also postpones the next scan.
 func (n *Node) fillChecksums(c *checksums, now time.Time) (count int) {
 	n.table.EachCompared(c.comparison(), func(hash uint64, _ func() block.Entry) {
 		c.sums[c.bucket(hash)] += hash
@@ -204,6 +195,8 @@ func (n *Node) fillChecksums(c *checksums, now time.Time) (count int) {
 	return count
 }
 
+// onChecksums handles a request or a reply. In both cases it computes this node's checksums, records the result and, if
+// the message asks for a repair, sends the entries that may differ.
 func (n *Node) onChecksums(from string, r *reader, now time.Time) error {
 	theirs := r.readChecksums()
 	if r.failed {
@@ -215,50 +208,50 @@ func (n *Node) onChecksums(from string, r *reader, now time.Time) error {
 		return nil
 	}
 
-	isReply := theirs.flags&checksumsReply != 0
+	isReply := theirs.has(checksumsReply)
 	switch {
-	case isReply && theirs.at.Equal(p.pending):
-		p.pending = time.Time{}
+	case isReply && theirs.at.Equal(p.pendingAt):
+		p.pendingAt = time.Time{}
 	case isReply:
 		return nil // the reply to an earlier request
 	case !isDue(n.comparer.nextScan, now), n.isCatchingUp(now), now.Sub(n.msgArrivedAt) > pullDelay:
-		return nil // this node is too busy; the peer repeats its request
-	case n.needsPruning(p) && theirs.flags&checksumsPruning == 0:
-		n.requestChecksums(from, now) // with the flag
+		return nil // this node has just scanned, is catching up or has a backlog; the peer repeats its request
+	case n.needsPruning(p) && !theirs.has(checksumsPruning):
+		n.requestChecksums(from, now) // instead of a reply, so that both nodes use the flag
 		return nil
 	}
 
-	mine := checksums{flags: theirs.flags | checksumsReply, at: theirs.at, sums: make([]uint64, len(theirs.sums))}
-	count := n.fillChecksums(&mine, now)
+	ours := checksums{flags: theirs.flags | checksumsReply, at: theirs.at, sums: make([]uint64, len(theirs.sums))}
+	count := n.fillChecksums(&ours, now)
 	if !isReply {
-		n.queueMessage(from, mine.encode())
+		n.queueMessage(from, ours.encode())
 	}
 
 	var differing []int
-	for i, sum := range mine.sums {
+	for i, sum := range ours.sums {
 		if sum != theirs.sums[i] {
 			differing = append(differing, i)
 		}
 	}
-	p.record(&mine, differing, now)
+	p.record(&ours, differing, now)
 
-	wantsRepair := mine.flags&checksumsRepair != 0 && len(differing) > 0
+	wantsRepair := ours.has(checksumsRepair) && len(differing) > 0
 	if !wantsRepair || !n.hasReplyBudget(now) {
 		return nil
 	}
 
 	// If not all buckets fit, a random choice keeps one that cannot be repaired from holding up the others.
 	n.opts.Rand.Shuffle(len(differing), func(i, j int) { differing[i], differing[j] = differing[j], differing[i] })
-	perBucket := 1 + count/len(mine.sums)
+	perBucket := 1 + count/len(ours.sums)
 	fitting := max(1, maxRepairEntries/perBucket)
-	n.sendRepair(from, &mine, differing[:min(len(differing), fitting)])
+	n.sendRepair(from, &ours, differing[:min(len(differing), fitting)])
 	return nil
 }
 
 // record stores the result of a comparison. differing lists the buckets that differ, in order.
 func (p *peerComparison) record(c *checksums, differing []int, now time.Time) {
 	if p.matched {
-		p.since = now
+		p.unmatchedSince = now
 	}
 	p.matched = len(differing) == 0
 
@@ -268,7 +261,7 @@ func (p *peerComparison) record(c *checksums, differing []int, now time.Time) {
 		p.retryAt = time.Time{}
 	case p.differsSince.IsZero() || !slices.Contains(differing, c.bucket(p.witness)):
 		p.differsSince = now
-		p.witness = uint64(differing[0])
+		p.witness = uint64(differing[0]) // the index of a bucket is also a hash in it
 	}
 }
 
@@ -279,30 +272,30 @@ func (n *Node) sendRepair(peer string, c *checksums, buckets []int) {
 		wanted[i] = true
 	}
 
-	var list []block.Entry
+	var entries []block.Entry
 	n.table.EachCompared(c.comparison(), func(hash uint64, entry func() block.Entry) {
-		if wanted[c.bucket(hash)] && len(list) < 2*maxRepairEntries {
-			list = append(list, entry())
+		if wanted[c.bucket(hash)] && len(entries) < 2*maxRepairEntries {
+			entries = append(entries, entry())
 		}
 	})
 
 	// Entries that can unblock come first, so that the peer does not enforce a cancelled block meanwhile.
-	order := func(e *block.Entry) int {
+	priority := func(e *block.Entry) int {
 		if e.CanUnblock() {
 			return 0
 		}
 		return 1
 	}
-	slices.SortFunc(list, func(a, b block.Entry) int {
+	slices.SortFunc(entries, func(a, b block.Entry) int {
 		return cmp.Or(
-			order(&a)-order(&b),
+			priority(&a)-priority(&b),
 			cmp.Compare(a.Origin, b.Origin),
 			cmp.Compare(a.Epoch, b.Epoch),
 			cmp.Compare(a.Seq, b.Seq),
 		)
 	})
 
-	n.replyBytes += n.queueBundles(peer, encodeRepair(list))
+	n.replyBytes += n.queueBundles(peer, encodeRepair(entries))
 }
 
 // encodeRepair returns a repair message for each run of entries with the same origin and epoch and rising numbers.
@@ -332,6 +325,7 @@ func encodeRepair(list []block.Entry) (packets [][]byte) {
 	return packets
 }
 
+// onRepair merges the entries that a peer has sent after a comparison.
 func (n *Node) onRepair(from string, r *reader, now time.Time) error {
 	origin := r.readName()
 	epoch := r.readUint64()
@@ -361,4 +355,26 @@ func (c *comparer) unmatchedPeers() (list []UnmatchedPeer) {
 		}
 	}
 	return list
+}
+
+func (c *checksums) encode() []byte {
+	b := append(appendHeader(nil, kindChecksums), c.flags)
+	b = binary.AppendUvarint(b, unixMillis(c.at))
+	b = append(b, byte(bits.TrailingZeros(uint(len(c.sums))))) // log2 of the number of buckets
+	for _, sum := range c.sums {
+		b = binary.BigEndian.AppendUint64(b, sum)
+	}
+	return b
+}
+
+func (r *reader) readChecksums() checksums {
+	c := checksums{flags: r.readUint8(), at: r.readTime()}
+	bucketBits := r.readUint8()
+	if bucketBits > maxBucketBits {
+		r.fail()
+	}
+	for i := 0; i < 1<<bucketBits && !r.failed; i++ {
+		c.sums = append(c.sums, r.readUint64())
+	}
+	return c
 }

@@ -8,16 +8,102 @@ import (
 	"time"
 )
 
-// This file finds out which entries a node lacks. A node sends a peer a hello with the hash of its digest, which lists
-// its known sequence numbers. If the peer's hash differs, the two nodes exchange their digests and pull what they lack.
+// This file finds out which entries a node lacks. Each run (epoch) of a node (the origin) numbers its entries from 1.
+// A node's digest lists the numbers that it knows, for example:
+//
+//	origin  epoch  known
+//	mx1     E1     1-200
+//	mx2     E2     1-17, 20-31
+//
+// Once a second, node A sends a random peer B a hello, which contains only the hash of A's digest. If B's hash differs,
+// B sends its digest, and A pulls what it lacks. If A knows numbers that B does not, it replies with its own digest.
 
-// digestEntries returns the sequence numbers that this node has, grouped by creating node and epoch, for advertising to
-// a member. It includes the epochs that still have entries, and the newest epoch of each node. DNSBL blocks are
-// included only if the member supports protocol version 3.
-func (n *Node) digestEntries(supportsV3 bool) []digestEntry {
+// Digest returns a message of at most 8 KB that lists which entries this node has, as ranges of sequence numbers. Every
+// protocol version can read it.
+func (n *Node) Digest() []byte {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	const includeDNSBL, noFlags = false, 0
+	return n.encodeDigest(n.digestEntries(includeDNSBL), noFlags, n.opts.Clock())
+}
+
+// sendHello starts an exchange of digests with a peer.
+func (n *Node) sendHello(to string, now time.Time) {
+	list := n.digestEntries(n.v3Members.contains(to))
+	b := binary.AppendUvarint(appendHeader(nil, kindHello), unixMillis(now))
+	b = binary.BigEndian.AppendUint64(b, hashDigest(list))
+	n.queueMessage(to, b)
+}
+
+// onHello replies with this node's digest, unless the peer's is the same.
+func (n *Node) onHello(from string, r *reader, now time.Time) error {
+	peerTime := r.readTime()
+	hash := r.readUint64()
+	if r.failed {
+		return errMalformed
+	}
+
+	n.knownSenders.addRecipient(from, now)
+	n.clock.recordPeerClock(from, peerTime, now)
+	if list := n.digestEntries(n.msgFromV3); hashDigest(list) != hash {
+		n.queueMessage(from, n.encodeDigest(list, digestWantsReply, now))
+	}
+	return nil
+}
+
+// onDigest pulls what only the peer has, and replies with this node's digest if the peer asks for it and needs it.
+func (n *Node) onDigest(from string, r *reader, now time.Time) error {
+	flags := r.readUint8()
+	peerTime := r.readTime()
+	list := r.readDigest()
+	if r.failed {
+		return errMalformed
+	}
+
+	n.clock.recordPeerClock(from, peerTime, now)
+
+	// Pull the entries that only the peer has.
+	theirs := make(map[logKey]rangeSet, len(list))
+	for _, entry := range list {
+		theirs[logKey{entry.origin, entry.epoch}] = entry.known
+		l := n.admitLog(entry.origin, entry.epoch, now)
+		if l == nil {
+			continue
+		}
+		n.observeSeq(l, entry.known.highest(), now)
+		if n.isOwnLog(l) { // this node has all entries that it creates
+			continue
+		}
+		if len(l.lacking(entry.known)) > 0 {
+			l.peerOffer = peerOffer{peer: from, available: entry.known, receivedAt: now}
+			n.tryPull(l, now)
+		}
+	}
+	if flags&digestWantsReply == 0 {
+		return nil
+	}
+
+	// Reply if this node has entries that the peer lacks.
+	ours := n.digestEntries(n.msgFromV3)
+	for _, entry := range ours {
+		theirKnown, ok := theirs[logKey{entry.origin, entry.epoch}]
+		if !ok && flags&digestPartial != 0 {
+			continue // the peer may have left this epoch out for lack of space
+		}
+		if len(entry.known.minus(theirKnown)) > 0 {
+			n.queueMessage(from, n.encodeDigest(ours, 0, now))
+			break
+		}
+	}
+	return nil
+}
+
+// digestEntries returns this node's digest. It includes the epochs that still have entries, and the newest epoch of
+// each origin. DNSBL blocks have epochs of their own, which only peers with protocol version 3 understand.
+func (n *Node) digestEntries(includeDNSBL bool) []digestEntry {
 	var list []digestEntry
 	for _, l := range n.logs.sorted() {
-		if l.isDNSBL() && !supportsV3 {
+		if l.isDNSBL() && !includeDNSBL {
 			continue
 		}
 		if len(l.known) == 0 {
@@ -31,21 +117,7 @@ func (n *Node) digestEntries(supportsV3 bool) []digestEntry {
 	return list
 }
 
-func hashDigest(list []digestEntry) uint64 {
-	h := fnv.New64a()
-	b, _ := appendDigest(nil, list, math.MaxInt)
-	_, _ = h.Write(b)
-	return h.Sum64()
-}
-
-// Digest returns a message of at most 8 KB that lists which entries this node has, as ranges of sequence numbers. Every
-// protocol version can read it.
-func (n *Node) Digest() []byte {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.encodeDigest(n.digestEntries(false), 0, n.opts.Clock())
-}
-
+// encodeDigest returns a digest message of at most maxDigest bytes.
 func (n *Node) encodeDigest(list []digestEntry, flags byte, now time.Time) []byte {
 	head := func(flags byte) []byte {
 		b := append(appendHeader(nil, kindDigest), flags)
@@ -56,80 +128,19 @@ func (n *Node) encodeDigest(list []digestEntry, flags byte, now time.Time) []byt
 		return b
 	}
 
-	// The full list of known sequence numbers does not fit into one message, so send a part that starts at a random
-	// position. Move that position back to a node's first epoch, so that the node's epochs are not split.
-	at := n.opts.Rand.IntN(len(list))
-	for at > 0 && list[at].origin == list[at-1].origin {
-		at--
+	// The digest does not fit into one message, so send a part that starts at a random position. Move that position
+	// back to an origin's first epoch, so that its epochs are not split.
+	start := n.opts.Rand.IntN(len(list))
+	for start > 0 && list[start].origin == list[start-1].origin {
+		start--
 	}
-	b, _ = appendDigest(head(flags|digestPartial), slices.Concat(list[at:], list[:at]), maxDigest)
+	b, _ = appendDigest(head(flags|digestPartial), slices.Concat(list[start:], list[:start]), maxDigest)
 	return b
 }
 
-func (n *Node) sendHello(to string, now time.Time) {
-	list := n.digestEntries(n.v3Members.contains(to))
-	b := binary.AppendUvarint(appendHeader(nil, kindHello), unixMillis(now))
-	b = binary.BigEndian.AppendUint64(b, hashDigest(list))
-	n.queueMessage(to, b)
-}
-
-func (n *Node) onHello(from string, r *reader, now time.Time) error {
-	at := r.readTime()
-	hash := r.readUint64()
-	if r.failed {
-		return errMalformed
-	}
-
-	n.knownSenders.addRecipient(from, now)
-	n.clock.recordPeerClock(from, at, now)
-	if list := n.digestEntries(n.msgFromV3); hashDigest(list) != hash {
-		n.queueMessage(from, n.encodeDigest(list, digestWantsReply, now))
-	}
-	return nil
-}
-
-func (n *Node) onDigest(from string, r *reader, now time.Time) error {
-	flags := r.readUint8()
-	at := r.readTime()
-	list := r.readDigest()
-	if r.failed {
-		return errMalformed
-	}
-
-	n.clock.recordPeerClock(from, at, now)
-
-	// Pull the entries that only the peer has.
-	theirs := make(map[logKey]rangeSet, len(list))
-	for _, entry := range list {
-		theirs[logKey{entry.origin, entry.epoch}] = entry.known
-		l := n.admitLog(entry.origin, entry.epoch, now)
-		if l == nil {
-			continue
-		}
-		n.observeSeq(l, entry.known.highest(), now)
-		if n.isOwnLog(l) {
-			continue
-		}
-		if len(l.lacking(entry.known)) > 0 {
-			l.peerOffer = peerOffer{peer: from, available: entry.known, receivedAt: now}
-			n.tryPull(l, now)
-		}
-	}
-	if flags&digestWantsReply == 0 {
-		return nil
-	}
-
-	// Reply if this node has entries that the peer lacks.
-	mine := n.digestEntries(n.msgFromV3)
-	for _, entry := range mine {
-		theirKnown, ok := theirs[logKey{entry.origin, entry.epoch}]
-		if !ok && flags&digestPartial != 0 {
-			continue
-		}
-		if len(entry.known.minus(theirKnown)) > 0 {
-			n.queueMessage(from, n.encodeDigest(mine, 0, now))
-			break
-		}
-	}
-	return nil
+func hashDigest(list []digestEntry) uint64 {
+	h := fnv.New64a()
+	b, _ := appendDigest(nil, list, math.MaxInt)
+	_, _ = h.Write(b)
+	return h.Sum64()
 }

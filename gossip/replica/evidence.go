@@ -2,22 +2,24 @@ package replica
 
 import (
 	"cmp"
-	"encoding/binary"
 	"maps"
 	"math"
 	"net/netip"
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/mxshield/mxshield/agent/block"
 )
 
-// Nodes share evidence about sources because an attacker may make only a few attempts at each node. For each source, a
-// node publishes two values: the penalty points of its score and the number of messages accepted from it. A node stores
-// one record per reporting node and source, and the newest timestamp wins. If a message is lost, the values are sent
-// again once they have grown. When one node reports penalty points for a source, its peers reply with their evidence in
-// the source's favor (ReplyWithEvidence).
+// This file lets the nodes add up their observations of a source, which is an IPv4 address or an IPv6 /64. An attacker
+// may make only a few attempts at each node, too few for a block on any one of them.
+//
+// A node's evidence for a source consists of two values: the penalty points of its score, and the number of messages
+// accepted from it. If mx1 reports 40 points for 192.0.2.7 and mx2 reports 30, then RemoteEvidence on mx3 returns 70,
+// which halves with every half-life. A node that has accepted mail from the source replies to such a report with that
+// evidence in the source's favor (ReplyWithEvidence).
+//
+// A node stores one record per reporting node and source, and the newest timestamp wins. If a message is lost, the
+// values are sent again once they have changed.
 //
 // The records have their own lock, which is acquired after the node's lock and before the block table's. ShareEvidence,
 // ReplyWithEvidence and RemoteEvidence may therefore be called while holding locks that Options.Accepted acquires.
@@ -40,23 +42,18 @@ type EvidenceOptions struct {
 	WithholdPoints bool
 }
 
-// maxAcceptedMessages caps the number of emails that one peer can claim to have accepted from a source. The scorer
-// applies the same cap to mail accepted locally. The cap limits how much a malicious node can improve an attacker's
-// score.
-const maxAcceptedMessages = 5000
+const (
+	// maxAcceptedMessages caps the number of emails that one peer can claim to have accepted from a source. The scorer
+	// applies the same cap to mail accepted locally. It limits how far a malicious node can favor an attacker.
+	maxAcceptedMessages = 5000
 
-// maxEvidencePackets limits the packets with source scores that one call of Node.Flush sends to each peer.
-const maxEvidencePackets = 4
+	maxEvidencePackets    = 4      // limit on the packets that one call of Node.Flush sends to each peer
+	maxEvidenceRecordSize = 40     // bytes that must be free in a packet before a record is added to it
+	maxEvidenceQueue      = 20_000 // limit on the sources that wait to be sent
 
-// maxEvidenceRecordSize is the number of bytes that must be free in a packet before a record is added to it.
-const maxEvidenceRecordSize = 40
-
-// maxEvidenceQueue is the maximum number of sources whose scores are waiting to be sent to the peers.
-const maxEvidenceQueue = 20_000
-
-// evidenceRepeatInterval is the minimum time before ReplyWithEvidence sends a source's unchanged score to the peers
-// again.
-const evidenceRepeatInterval = 5 * time.Second
+	// evidenceRepeatInterval is the minimum time before ReplyWithEvidence sends unchanged values again.
+	evidenceRepeatInterval = 5 * time.Second
+)
 
 // EvidenceUpdate identifies a source for which a peer has reported new penalty points or accepted mail.
 type EvidenceUpdate struct {
@@ -66,14 +63,70 @@ type EvidenceUpdate struct {
 	Asks bool
 }
 
+// ShareEvidence publishes this node's evidence for a source, which is an IPv4 /32 or an IPv6 /64. penalty is the
+// source's current penalty points, and accepted is the number of messages accepted from it. Nothing is sent if the
+// points are below EvidenceOptions.Floor, or if the values have changed by less than 10% since they were last sent.
+// ShareEvidence reports whether the evidence was queued for sending.
+func (n *Node) ShareEvidence(source netip.Prefix, penalty, accepted uint32) bool {
+	const isReply = false
+	return !n.clock.muted.Load() && n.evidence.enqueue(n.opts.Clock(), source, penalty, accepted, isReply)
+}
+
+// ReplyWithEvidence is like ShareEvidence, but for a source that a peer has penalized (see EvidenceUpdate.Asks). It
+// also sends points below EvidenceOptions.Floor, and it resends unchanged values after a few seconds.
+func (n *Node) ReplyWithEvidence(source netip.Prefix, penalty, accepted uint32) bool {
+	const isReply = true
+	return !n.clock.muted.Load() && n.evidence.enqueue(n.opts.Clock(), source, penalty, accepted, isReply)
+}
+
+// RemoteEvidence returns the peers' evidence for a source: the sum of their penalty points, decayed to the current
+// time, and the sum of their accepted messages. A single peer adds at most half the threshold. Evidence from suspended
+// nodes, and evidence that predates an unblock of the source, is ignored.
+func (n *Node) RemoteEvidence(source netip.Prefix) (penalty float64, accepted uint64) {
+	key, ok := toSource(source)
+	if !ok {
+		return 0, 0
+	}
+
+	now := n.opts.Clock()
+	store := &n.evidence
+	store.mu.Lock()
+	defer store.mu.Unlock()
+	records := store.records[key]
+	if len(records) == 0 {
+		return 0, 0
+	}
+
+	nowMillis := unixMillis(now)
+	unblockedAt := uint64(stampMillis(n.table.ClearedAt(source)))
+	suspended := map[uint16]bool{}
+	for _, name := range n.table.Suspended() {
+		suspended[store.originIDs[name]] = true
+	}
+
+	for _, r := range records {
+		outdated := r.timestamp <= unblockedAt || store.isExpired(r, nowMillis)
+		if r.origin == selfID || outdated || suspended[r.origin] {
+			continue
+		}
+		penalty += min(store.decayedPenalty(r, nowMillis), store.opts.Threshold/2)
+		accepted += uint64(min(r.acceptedCount, maxAcceptedMessages))
+	}
+	return penalty, accepted
+}
+
 // evidenceRecord is what one node has reported about a source.
 type evidenceRecord struct {
 	timestamp     uint64 // Unix time in milliseconds
 	penalty       uint32
 	acceptedCount uint32
-	origin        uint16 // ID of the reporting node; 0 for this node
+	origin        uint16 // ID of the reporting node: selfID, or a value of evidenceStore.originIDs
 }
 
+// selfID is the origin of this node's own records.
+const selfID = 0
+
+// evidenceStore holds the records of all nodes, including what this node has last reported.
 type evidenceStore struct {
 	mu   sync.Mutex
 	opts EvidenceOptions
@@ -103,6 +156,44 @@ func (s *evidenceStore) init(o EvidenceOptions) {
 	s.queued = map[netip.Prefix]bool{}
 }
 
+// enqueue stores this node's evidence for a source and queues it for the next Flush, unless similar values have already
+// been sent to the peers. It reports whether it did.
+func (s *evidenceStore) enqueue(now time.Time, prefix netip.Prefix, penalty, accepted uint32, isReply bool) bool {
+	source, ok := toSource(prefix)
+	if !ok {
+		return false
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	timestamp := unixMillis(now)
+	if sent := s.find(source, selfID); sent != nil {
+		previous := s.decayedPenalty(*sent, timestamp)
+		samePenalty := math.Abs(float64(penalty)-previous) < max(1, previous/10)
+		sameAccepted := accepted <= sent.acceptedCount+sent.acceptedCount/10
+		repeatDue := isReply && timestamp >= sent.timestamp+uint64(evidenceRepeatInterval/time.Millisecond)
+		if samePenalty && sameAccepted && !repeatDue {
+			return false
+		}
+		timestamp = max(timestamp, sent.timestamp+1) // only a later record replaces the one that was sent
+	} else if penalty < s.opts.Floor && !isReply {
+		return false
+	}
+
+	_, hasCapacity := s.put(source, evidenceRecord{timestamp: timestamp, penalty: penalty, acceptedCount: accepted})
+	if !hasCapacity || len(s.queue) >= maxEvidenceQueue {
+		s.droppedCount++
+		return false
+	}
+
+	if !s.queued[source] {
+		s.queued[source] = true
+		s.queue = append(s.queue, source)
+	}
+	return true
+}
+
 // toSource returns the source that contains p, which is an IPv4 /32 or an IPv6 /64. ok is false if p is larger.
 func toSource(p netip.Prefix) (source netip.Prefix, ok bool) {
 	addr := p.Addr()
@@ -112,8 +203,9 @@ func toSource(p netip.Prefix) (source netip.Prefix, ok bool) {
 	return netip.PrefixFrom(addr, 64).Masked(), !addr.Is4In6() && p.Bits() >= 64
 }
 
-func (s *evidenceStore) find(k netip.Prefix, origin uint16) *evidenceRecord {
-	records := s.records[k]
+// find returns a node's record for a source, or nil.
+func (s *evidenceStore) find(source netip.Prefix, origin uint16) *evidenceRecord {
+	records := s.records[source]
 	for i := range records {
 		if records[i].origin == origin {
 			return &records[i]
@@ -124,8 +216,8 @@ func (s *evidenceStore) find(k netip.Prefix, origin uint16) *evidenceRecord {
 
 // put stores an evidence record unless a newer one exists for the same source and node. Its results report whether the
 // record was stored and whether there was capacity for it.
-func (s *evidenceStore) put(k netip.Prefix, record evidenceRecord) (stored, hasCapacity bool) {
-	if old := s.find(k, record.origin); old != nil {
+func (s *evidenceStore) put(source netip.Prefix, record evidenceRecord) (stored, hasCapacity bool) {
+	if old := s.find(source, record.origin); old != nil {
 		if record.timestamp <= old.timestamp {
 			return false, true
 		}
@@ -136,7 +228,7 @@ func (s *evidenceStore) put(k netip.Prefix, record evidenceRecord) (stored, hasC
 		return false, false
 	}
 
-	s.records[k] = append(s.records[k], record)
+	s.records[source] = append(s.records[source], record)
 	s.recordCounts[record.origin]++
 	s.total++
 	return true, true
@@ -147,63 +239,64 @@ func (s *evidenceStore) hasRoom(origin uint16) bool {
 	if s.total >= s.opts.Max {
 		return false
 	}
-	if origin == 0 {
+	if origin == selfID {
 		return true
 	}
 
 	quarter := s.opts.Max / 4
-	ofAllPeers := s.total - s.recordCounts[0]
+	ofAllPeers := s.total - s.recordCounts[selfID]
 	return s.recordCounts[origin] < quarter && ofAllPeers < 3*quarter
 }
 
-// originID returns the ID of a peer, assigning one if necessary. It returns 0 if there are too many peers.
-func (s *evidenceStore) originID(origin string) uint16 {
-	if id := s.originIDs[origin]; id != 0 {
-		return id
+// originID returns the ID of a peer, and assigns the lowest free one if it has none. ok is false if there are too many
+// peers.
+func (s *evidenceStore) originID(origin string) (id uint16, ok bool) {
+	if id, ok := s.originIDs[origin]; ok {
+		return id, true
 	}
 	if len(s.originIDs) >= maxOriginLogs {
-		return 0
+		return 0, false
 	}
 
 	used := make(map[uint16]bool, len(s.originIDs))
 	for _, id := range s.originIDs {
 		used[id] = true
 	}
-	id := uint16(1)
+	id = selfID + 1
 	for used[id] {
 		id++
 	}
 	s.originIDs[origin] = id
-	return id
+	return id, true
 }
 
 // isExpired reports whether a record is two half-lives old at a Unix time in milliseconds.
-func (s *evidenceStore) isExpired(r evidenceRecord, at uint64) bool {
-	return r.timestamp+uint64(2*s.opts.HalfLife/time.Millisecond) <= at
+func (s *evidenceStore) isExpired(r evidenceRecord, nowMillis uint64) bool {
+	return r.timestamp+uint64(2*s.opts.HalfLife/time.Millisecond) <= nowMillis
 }
 
 // decayedPenalty returns the penalty points of a record at a Unix time in milliseconds.
-func (s *evidenceStore) decayedPenalty(r evidenceRecord, at uint64) float64 {
-	age := float64(at - min(at, r.timestamp))
+func (s *evidenceStore) decayedPenalty(r evidenceRecord, nowMillis uint64) float64 {
+	age := float64(nowMillis - min(nowMillis, r.timestamp))
 	return float64(r.penalty) * math.Exp2(-age/float64(s.opts.HalfLife.Milliseconds()))
 }
 
-// sweep removes expired records.
+// sweep removes the expired records, and counts the others again. It frees the IDs of peers without records.
 func (s *evidenceStore) sweep(now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	at := unixMillis(now)
+	nowMillis := unixMillis(now)
 	s.total = 0
 	clear(s.recordCounts)
-	for k, records := range s.records {
-		records = slices.DeleteFunc(records, func(r evidenceRecord) bool { return s.isExpired(r, at) })
+	for source, records := range s.records {
+		records = slices.DeleteFunc(records, func(r evidenceRecord) bool { return s.isExpired(r, nowMillis) })
 		if len(records) == 0 {
-			delete(s.records, k)
+			delete(s.records, source)
 			continue
 		}
 
-		s.records[k] = records
+		s.records[source] = records
 		s.total += len(records)
 		for _, r := range records {
 			s.recordCounts[r.origin]++
@@ -211,233 +304,4 @@ func (s *evidenceStore) sweep(now time.Time) {
 	}
 
 	maps.DeleteFunc(s.originIDs, func(_ string, id uint16) bool { return s.recordCounts[id] == 0 })
-}
-
-// ShareEvidence publishes this node's evidence for a source, which is an IPv4 /32 or an IPv6 /64. penalty is the
-// source's current penalty points, and accepted is the number of messages accepted from it. Nothing is sent if the
-// points are below EvidenceOptions.Floor, or if the values have changed by less than 10% since they were last sent.
-// ShareEvidence reports whether the evidence was queued for sending.
-func (n *Node) ShareEvidence(source netip.Prefix, penalty, accepted uint32) bool {
-	return !n.clock.muted.Load() && n.evidence.enqueue(n.opts.Clock(), source, penalty, accepted, false)
-}
-
-// ReplyWithEvidence is like ShareEvidence, but for a source that a peer has penalized (see EvidenceUpdate.Asks). It
-// also sends points below EvidenceOptions.Floor, and it resends unchanged values after a few seconds.
-func (n *Node) ReplyWithEvidence(source netip.Prefix, penalty, accepted uint32) bool {
-	return !n.clock.muted.Load() && n.evidence.enqueue(n.opts.Clock(), source, penalty, accepted, true)
-}
-
-// enqueue queues a source's penalty points and accepted message count for the next Flush, unless similar values have
-// already been sent to the peers.
-func (s *evidenceStore) enqueue(now time.Time, source netip.Prefix, penalty, accepted uint32, isReply bool) bool {
-	k, ok := toSource(source)
-	if !ok {
-		return false
-	}
-
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	timestamp := unixMillis(now)
-	if r := s.find(k, 0); r != nil {
-		previous := s.decayedPenalty(*r, timestamp)
-		samePenalty := math.Abs(float64(penalty)-previous) < max(1, previous/10)
-		sameAccepted := accepted <= r.acceptedCount+r.acceptedCount/10
-		repeatDue := isReply && timestamp >= r.timestamp+uint64(evidenceRepeatInterval/time.Millisecond)
-		if samePenalty && sameAccepted && !repeatDue {
-			return false
-		}
-		timestamp = max(timestamp, r.timestamp+1)
-	} else if penalty < s.opts.Floor && !isReply {
-		return false
-	}
-
-	_, hasCapacity := s.put(k, evidenceRecord{timestamp: timestamp, penalty: penalty, acceptedCount: accepted})
-	if !hasCapacity || len(s.queue) >= maxEvidenceQueue {
-		s.droppedCount++
-		return false
-	}
-
-	if !s.queued[k] {
-		s.queued[k] = true
-		s.queue = append(s.queue, k)
-	}
-	return true
-}
-
-// RemoteEvidence returns the peers' evidence for a source: the sum of their penalty points, decayed to the current
-// time, and the sum of their accepted messages. A single peer adds at most half the threshold. Evidence from suspended
-// nodes, and evidence that predates an unblock of the source, is ignored.
-func (n *Node) RemoteEvidence(source netip.Prefix) (penalty float64, accepted uint64) {
-	k, ok := toSource(source)
-	if !ok {
-		return 0, 0
-	}
-
-	now := n.opts.Clock()
-	store := &n.evidence
-	store.mu.Lock()
-	defer store.mu.Unlock()
-	records := store.records[k]
-	if len(records) == 0 {
-		return 0, 0
-	}
-
-	at := unixMillis(now)
-	cleared := uint64(n.table.ClearedAt(source)) >> 16 // the Unix milliseconds of the stamp
-	suspended := map[uint16]bool{}
-	for _, name := range n.table.Suspended() {
-		suspended[store.originIDs[name]] = true
-	}
-
-	for _, r := range records {
-		outdated := r.timestamp <= cleared || store.isExpired(r, at)
-		if r.origin == 0 || outdated || suspended[r.origin] {
-			continue
-		}
-		penalty += min(store.decayedPenalty(r, at), store.opts.Threshold/2)
-		accepted += uint64(min(r.acceptedCount, maxAcceptedMessages))
-	}
-	return penalty, accepted
-}
-
-// flushEvidence sends the evidence queued by ShareEvidence and ReplyWithEvidence to all members.
-func (n *Node) flushEvidence(now time.Time) {
-	store := &n.evidence
-	store.mu.Lock()
-	defer store.mu.Unlock()
-
-	if len(store.queue) == 0 {
-		return
-	}
-	if len(n.members) == 0 || n.clock.muteReason != "" {
-		clear(store.queued)
-		store.queue = nil
-		return
-	}
-
-	base := unixMillis(now)
-	head := appendString(appendHeader(nil, kindEvidence), n.opts.Node)
-	head = binary.AppendUvarint(head, base)
-	head = binary.BigEndian.AppendUint64(head, base)
-
-	for i := 0; i < maxEvidencePackets && len(store.queue) > 0; i++ {
-		packet := append(make([]byte, 0, MaxDatagram), head...)
-		for len(store.queue) > 0 && len(packet) < n.opts.Datagram-maxEvidenceRecordSize {
-			k := store.queue[0]
-			store.queue = store.queue[1:]
-			delete(store.queued, k)
-			if r := store.find(k, 0); r != nil {
-				packet = store.appendRecord(packet, k, r, base)
-			}
-		}
-		for _, to := range n.members {
-			n.queueMessage(to, packet)
-		}
-	}
-
-	if len(store.queue) == 0 {
-		store.queue = nil
-	}
-}
-
-// appendRecord encodes a record of this node, with its timestamp relative to base.
-func (s *evidenceStore) appendRecord(b []byte, source netip.Prefix, r *evidenceRecord, base uint64) []byte {
-	if source.Addr().Is4() {
-		b = append(b, 4)
-	} else {
-		b = append(b, 6)
-	}
-	b = append(b, sourceBytes(source.Addr())...)
-	b = binary.AppendVarint(b, int64(r.timestamp)-int64(base))
-
-	penalty, accepted := s.valuesToSend(r)
-	b = binary.AppendUvarint(b, uint64(penalty))
-	return binary.AppendUvarint(b, uint64(accepted))
-}
-
-// valuesToSend applies EvidenceOptions.WithholdPoints to a record of this node.
-func (s *evidenceStore) valuesToSend(r *evidenceRecord) (penalty, accepted uint32) {
-	switch {
-	case !s.opts.WithholdPoints:
-		return r.penalty, r.acceptedCount
-	case r.penalty >= s.opts.Floor:
-		return 0, 0
-	}
-	return 0, r.acceptedCount
-}
-
-// readEvidenceRecord reads a record whose timestamp is relative to base.
-func (r *reader) readEvidenceRecord(base uint64) (source netip.Prefix, record evidenceRecord) {
-	switch r.readUint8() {
-	case 4:
-		r.readPrefix(&source, formIPv4Addr)
-	case 6:
-		r.readPrefix(&source, formIPv6Net64)
-	default:
-		r.fail()
-	}
-
-	timestamp := int64(base) + r.readVarint()
-	if timestamp < 0 || timestamp >= 1<<48 {
-		r.fail()
-	}
-	record.timestamp = uint64(timestamp)
-
-	record.penalty = uint32(min(r.readUvarint(), math.MaxUint32))
-	record.acceptedCount = uint32(min(r.readUvarint(), math.MaxUint32))
-	return source, record
-}
-
-func (n *Node) onEvidence(from string, r *reader, now time.Time) error {
-	origin := r.readName()
-	r.readTime() // the sender's clock is not used
-	base := r.readUint64()
-	if r.failed || base >= 1<<48 {
-		return errMalformed
-	}
-
-	var sources []netip.Prefix
-	var records []evidenceRecord
-	for !r.failed && len(r.buf) > 0 {
-		source, record := r.readEvidenceRecord(base)
-		sources = append(sources, source)
-		records = append(records, record)
-	}
-	if r.failed {
-		return errMalformed
-	}
-	if origin != from {
-		return errForgedOrigin
-	}
-
-	store := &n.evidence
-	store.mu.Lock()
-	defer store.mu.Unlock()
-
-	id := store.originID(origin)
-	if id == 0 {
-		store.droppedCount += uint64(len(records))
-		return nil
-	}
-
-	at := unixMillis(now)
-	for i, record := range records {
-		inFuture := record.timestamp > at+uint64(block.MaxAhead/time.Millisecond)
-		if inFuture || store.isExpired(record, at) {
-			store.droppedCount++
-			continue
-		}
-
-		record.origin = id
-		stored, hasCapacity := store.put(sources[i], record)
-		if !hasCapacity {
-			store.droppedCount++
-		}
-		if stored && n.opts.Heard != nil {
-			withheld := record.penalty == 0 && record.acceptedCount == 0
-			asks := record.penalty >= store.opts.Floor || withheld
-			n.pendingEvidence = append(n.pendingEvidence, EvidenceUpdate{Source: sources[i], Asks: asks})
-		}
-	}
-	return nil
 }

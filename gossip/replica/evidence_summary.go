@@ -6,11 +6,14 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// A block normally carries an evidence summary (block.Grounds), which records why the source was blocked. Nodes older
-// than protocol version 3 relay blocks without it. A node remembers which blocks arrived without a summary and requests
-// the summaries from version 3 members, one member at a time. A member responds for the blocks that it created or
-// received with full information. If the member itself created a block without a summary, none exists, and the request
-// is not repeated.
+// This file fetches missing evidence summaries. A block normally carries such a summary (block.Grounds), which records
+// why the source was blocked. Nodes before protocol version 3 drop it, so a block that is pulled from one of them
+// arrives without.
+//
+// For each log, which is the numbered entries of one run of one node, a node remembers the numbers of such blocks. It
+// asks its version 3 peers for them, one after the other. A peer replies for the numbers that it has with full
+// information, and those are then no longer missing. That includes a block that never had a summary.
+
 const (
 	summaryRequestInterval = time.Second // time between requests for missing evidence summaries
 	summaryRetryInterval   = time.Minute // pause after no member could supply the missing summaries
@@ -25,7 +28,7 @@ const (
 func (l *originLog) recordMissingSummaries(list []block.Entry) {
 	for i := range list {
 		e := &list[i]
-		if !e.Automatic() || e.Grounds != "" || e.List != 0 {
+		if !e.Automatic() || e.Grounds != "" || isDNSBLBlock(e) {
 			continue
 		}
 		l.missingSummaries = l.missingSummaries.add(e.Seq, e.Seq).coalesce()
@@ -34,16 +37,7 @@ func (l *originLog) recordMissingSummaries(list []block.Entry) {
 	}
 }
 
-// coalesce reduces s to at most maxRanges ranges by merging the lowest ones. The numbers in the gaps between the merged
-// ranges are added to the set.
-func (s rangeSet) coalesce() rangeSet {
-	if n := len(s) - maxRanges; n > 0 {
-		return s.add(s[0].from, s[n].to)
-	}
-	return s
-}
-
-// requestSummaries requests missing evidence summaries from one member.
+// requestSummaries sends at most one request: for the first log with missing summaries, to the next member in turn.
 func (n *Node) requestSummaries(now time.Time) {
 	if len(n.v3Members) == 0 || isWithin(n.lastSummaryRequest, summaryRequestInterval, now) {
 		return
@@ -54,11 +48,11 @@ func (n *Node) requestSummaries(now time.Time) {
 		if len(l.missingSummaries) == 0 || paused {
 			continue
 		}
-		if n.table.LogLen(l.origin, l.epoch) == 0 {
+		if n.table.LogLen(l.origin, l.epoch) == 0 { // the blocks themselves are gone
 			l.missingSummaries = nil
 			continue
 		}
-		if l.summaryAttempts >= len(n.v3Members) {
+		if l.summaryAttempts >= len(n.v3Members) { // all members have been asked
 			l.summaryAttempts = 0
 			l.nextSummaryRequest = now.Add(summaryRetryInterval)
 			continue
@@ -91,7 +85,7 @@ func (n *Node) onSummaryRequest(from string, r *reader, now time.Time) error {
 	var w recordWriter
 	scanned := 0
 	available := requested.intersect(l.known).minus(l.missingSummaries)
-	complete := n.writeRanges(&w, logKey{origin, epoch}, available, func(e *block.Entry) bool {
+	writeIfSummarized := func(e *block.Entry) (proceed bool) {
 		scanned++
 		if scanned > maxSummaryScan {
 			return false
@@ -100,7 +94,8 @@ func (n *Node) onSummaryRequest(from string, r *reader, now time.Time) error {
 			return true
 		}
 		return w.add(e, maxSummaryReplyBytes)
-	})
+	}
+	complete := n.writeRanges(&w, logKey{origin, epoch}, available, writeIfSummarized)
 	if len(complete) == 0 {
 		return nil
 	}

@@ -7,15 +7,18 @@ import (
 	"time"
 )
 
-// Members share their lists of known legitimate senders, so that a sender that has always delivered to one host is not
-// delayed by another host during a flood. Every second, a node sends the next part of its list to one member in a
-// single datagram. Each member receives the list again an hour after the previous pass began. This repairs any loss, so
-// there are no acknowledgements or retransmission requests.
+// This file shares the known senders of a host, which are the addresses that it has learned to be legitimate. A sender
+// that has always delivered to one host is then not delayed by another host during a flood.
+//
+// Every second, a node sends the next datagram of its list to one member. A cursor per member records how far that has
+// got. Each member receives the list again an hour after the previous pass began. This repairs any loss, so there are
+// no acknowledgements or retransmission requests.
 //
 // A node sends only its own known senders and never relays those of other nodes. Suspending a node therefore undoes any
 // false claims that it made.
 //
 // These messages are not sent to nodes of protocol version 1.
+
 const (
 	knownSendersInterval       = time.Second
 	knownSendersResendInterval = time.Hour
@@ -29,8 +32,8 @@ const (
 
 // knownSenderSync is a node's state for the exchange of known senders.
 type knownSenderSync struct {
-	lastSent time.Time // when known senders were last sent to any member
-	cursors  map[string]*senderCursor
+	lastSent time.Time                // when known senders were last sent to any member
+	cursors  map[string]*senderCursor // by member
 	// quotaUsedUntil rate-limits each member's messages. Every accepted message advances the member's time by
 	// minKnownSendersInterval, and messages are ignored while that time is too far in the future.
 	quotaUsedUntil map[string]time.Time
@@ -39,7 +42,7 @@ type knownSenderSync struct {
 
 // senderCursor tracks how much of the list of known senders has been sent to one member.
 type senderCursor struct {
-	startedAt  time.Time
+	startedAt  time.Time    // start of the current pass through the list
 	lastSent   time.Time    // time at which this member was last sent known senders
 	nextPart   int          // index of the next part of the sender list; see Options.Known
 	fetchedAll bool         // true if Options.Known has returned the whole sender list
@@ -64,6 +67,7 @@ func (n *Node) sendKnownSenders(recipients memberList, now time.Time) {
 	}
 	state.lastSent = now
 
+	// Of the members whose pass is not complete, choose the one that was served longest ago.
 	var to string
 	var oldest *senderCursor
 	for _, member := range recipients {
@@ -72,7 +76,7 @@ func (n *Node) sendKnownSenders(recipients memberList, now time.Time) {
 			continue
 		}
 		if cursor.isDone() && now.Sub(cursor.startedAt).Abs() >= knownSendersResendInterval {
-			*cursor = senderCursor{startedAt: now, lastSent: cursor.lastSent}
+			*cursor = senderCursor{startedAt: now, lastSent: cursor.lastSent} // starts the next pass
 		}
 		if cursor.isDone() {
 			continue
@@ -92,9 +96,10 @@ func (n *Node) sendKnownSenders(recipients memberList, now time.Time) {
 	}
 }
 
-// nextKnownSenders returns as many of the remaining known senders as fit into a datagram.
+// nextKnownSenders returns as many of the remaining known senders as fit into a datagram, and advances the cursor.
 func (n *Node) nextKnownSenders(cursor *senderCursor) (list []netip.Addr) {
-	maxAddrs := n.opts.Datagram / 4
+	// Fetch enough to fill a datagram even with the shortest addresses.
+	maxAddrs := n.opts.Datagram / ipv4SourceSize
 	for len(cursor.unsent) < maxAddrs && !cursor.fetchedAll {
 		var more []netip.Addr
 		more, cursor.nextPart = n.opts.Known(cursor.nextPart)
@@ -118,6 +123,7 @@ func (n *Node) nextKnownSenders(cursor *senderCursor) (list []netip.Addr) {
 	return list
 }
 
+// encodeKnownSenders returns a message with the number of IPv4 addresses, these addresses, and then the IPv6 networks.
 func encodeKnownSenders(list []netip.Addr) []byte {
 	var v4, v6 []byte
 	for _, a := range list {
@@ -128,17 +134,19 @@ func encodeKnownSenders(list []netip.Addr) []byte {
 		}
 	}
 
-	b := binary.AppendUvarint(appendHeader(nil, kindKnownSenders), uint64(len(v4)/4))
+	b := binary.AppendUvarint(appendHeader(nil, kindKnownSenders), uint64(len(v4)/ipv4SourceSize))
 	return slices.Concat(b, v4, v6)
 }
 
+// onKnownSenders queues a peer's known senders for Options.HeardKnown.
 func (n *Node) onKnownSenders(from string, r *reader, now time.Time) error {
-	count := r.readUvarint()
-	if r.failed || count > MaxDatagram/4 {
+	v4Count := r.readUvarint()
+	if r.failed || v4Count > MaxDatagram/ipv4SourceSize {
 		return errMalformed
 	}
-	v4 := r.readBytes(4 * int(count))
-	if r.failed || len(r.buf)%8 != 0 || len(r.buf) > MaxDatagram {
+	v4 := r.readBytes(int(v4Count) * ipv4SourceSize)
+	v6 := r.buf
+	if r.failed || len(v6)%ipv6SourceSize != 0 || len(v6) > MaxDatagram {
 		return errMalformed
 	}
 
@@ -150,10 +158,10 @@ func (n *Node) onKnownSenders(from string, r *reader, now time.Time) error {
 		return nil
 	}
 
-	for addr := range slices.Chunk(v4, 4) {
+	for addr := range slices.Chunk(v4, ipv4SourceSize) {
 		state.pending = append(state.pending, netip.AddrFrom4([4]byte(addr)))
 	}
-	for prefix := range slices.Chunk(r.buf, 8) {
+	for prefix := range slices.Chunk(v6, ipv6SourceSize) {
 		var addr [16]byte
 		copy(addr[:], prefix)
 		state.pending = append(state.pending, netip.AddrFrom16(addr))
@@ -161,16 +169,17 @@ func (n *Node) onKnownSenders(from string, r *reader, now time.Time) error {
 	return nil
 }
 
-// allowMessage reports whether a member is within its rate limit for known-sender messages. Without the limit, one
-// member could fill the known-sender tables of its peers.
+// allowMessage counts a message against a member's rate limit, and reports whether it is within it. Without the limit,
+// one member could fill the known-sender tables of its peers.
 func (s *knownSenderSync) allowMessage(from string, now time.Time) bool {
-	at := s.quotaUsedUntil[from]
-	if at.Before(now) || at.Sub(now) > 2*knownSendersBurstWindow { // the quota is unused, or the clock was set back
-		at = now
+	usedUntil := s.quotaUsedUntil[from]
+	clockSetBack := usedUntil.Sub(now) > 2*knownSendersBurstWindow
+	if usedUntil.Before(now) || clockSetBack {
+		usedUntil = now
 	}
-	if at.Sub(now) > knownSendersBurstWindow {
+	if usedUntil.Sub(now) > knownSendersBurstWindow {
 		return false
 	}
-	s.quotaUsedUntil[from] = at.Add(minKnownSendersInterval)
+	s.quotaUsedUntil[from] = usedUntil.Add(minKnownSendersInterval)
 	return true
 }

@@ -6,15 +6,17 @@ import (
 	"time"
 )
 
-// Members share which accounts are under distributed brute force, because each may see only some of the attacking
-// addresses. A message contains a node's complete list and replaces the previous one. It identifies each login by a
-// keyed hash that only members can compute.
+// This file shares which accounts are under distributed brute force, because each member may see only some of the
+// attacking addresses. A message contains a node's complete list and replaces the previous one. It identifies each
+// login by a keyed hash that only members can compute.
 //
 // These messages are not sent to nodes of protocol version 1.
+
 const (
-	loginFailureInterval    = 5 * time.Second
-	minLoginFailureInterval = time.Second // minimum time between two accepted reports from one member
-	maxLoginFailureSize     = 16 + 5
+	loginFailureInterval    = 5 * time.Second            // time between two reports of this node
+	minLoginFailureInterval = time.Second                // minimum time between two accepted reports from one member
+	maxLoginFailureSize     = 16 + binary.MaxVarintLen32 // bytes for one account: the hash and the number of sources
+	maxLoginSources         = 1 << 31
 )
 
 // LoginFailures holds the number of IP addresses that failed to log in to one account in the last hour.
@@ -46,10 +48,11 @@ func (n *Node) sendLoginFailures(recipients memberList, now time.Time) {
 
 	list := n.opts.Guessed()
 	if len(list) == 0 && state.sentEmpty {
-		return
+		return // one empty report is enough to clear the previous list
 	}
 	state.sentEmpty = len(list) == 0
 
+	// The most attacked accounts come first. Send as many as fit into one datagram.
 	const maxHeaderSize = 8
 	fitting := (n.opts.Datagram - maxHeaderSize) / maxLoginFailureSize
 	msg := encodeLoginFailures(list[:min(len(list), fitting)])
@@ -61,13 +64,14 @@ func (n *Node) sendLoginFailures(recipients memberList, now time.Time) {
 func encodeLoginFailures(list []LoginFailures) []byte {
 	b := appendHeader(nil, kindLoginFailures)
 	for _, account := range list {
-		sources := min(max(account.Sources, 0), 1<<31)
+		sources := min(max(account.Sources, 0), maxLoginSources)
 		b = append(b, account.Mark[:]...)
 		b = binary.AppendUvarint(b, uint64(sources))
 	}
 	return b
 }
 
+// onLoginFailures queues a peer's report for Options.HeardGuessed, unless the peer is suspended or reports too often.
 func (n *Node) onLoginFailures(from string, r *reader, now time.Time) error {
 	if len(r.buf) > MaxDatagram {
 		return errMalformed
@@ -82,7 +86,7 @@ func (n *Node) onLoginFailures(from string, r *reader, now time.Time) error {
 			return errMalformed
 		}
 		copy(account.Mark[:], hash)
-		account.Sources = int(min(sources, 1<<31))
+		account.Sources = int(min(sources, maxLoginSources))
 		list = append(list, account)
 	}
 

@@ -8,6 +8,7 @@ import (
 // memberList holds the sorted names of the live peers.
 type memberList []string
 
+// newMemberList returns a sorted copy of list, without duplicates, invalid names and this node's own name.
 func newMemberList(list []string, own string) memberList {
 	list = slices.DeleteFunc(slices.Clone(list), func(m string) bool {
 		return m == own || m == "" || len(m) > maxNameLen
@@ -36,7 +37,7 @@ func (n *Node) filterByVersion(list memberList, version uint32) memberList {
 	return slices.DeleteFunc(slices.Clone(list), func(m string) bool { return n.versionWith(m) < version })
 }
 
-// recipients returns the members to which entries of l may be sent.
+// recipients returns the members to which entries of l may be sent. DNSBL blocks need protocol version 3.
 func (n *Node) recipients(l *originLog) memberList {
 	if l.isDNSBL() {
 		return n.v3Members

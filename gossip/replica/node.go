@@ -1,24 +1,25 @@
 // Package replica replicates the block tables of a cluster. The caller supplies the network, the clock and the member
-// list, so that tests can simulate an unreliable network.
+// list, so that tests can simulate an unreliable network. Messages may be lost, delayed, duplicated or reordered.
 //
-// An entry is identified by its origin (the node that created it), an epoch (one run of that node) and a sequence
-// number. The entries of one origin and epoch form an origin log. A node pushes new entries to every member (Flush).
-// Messages may be lost, delayed, duplicated or reordered.
+// A block table consists of entries: blocks, unblocks and allowlist entries. An entry is identified by its origin (the
+// node that created it), an epoch (one run of that node) and a sequence number. The entries of one origin and epoch
+// form an origin log. They reach the other nodes in three ways:
 //
-// To detect lost entries, a node tracks the set of known sequence numbers for each origin log. Once a second it
-// compares these sets with those of a random member and pulls what is missing, oldest first. This is Scuttlebutt
-// reconciliation (van Renesse et al. 2008).
+//  1. The origin pushes each new entry to every member (push.go).
+//  2. A node tracks which sequence numbers of each log it knows. Once a second it compares them with those of a random
+//     member (digest.go) and pulls what is missing, oldest first (pull.go). This is Scuttlebutt reconciliation (van
+//     Renesse et al. 2008).
+//  3. Sequence numbers do not show that a node has lost an entry that it once had. Nodes therefore also compare
+//     checksums of their entries (compare.go).
 //
-// A known sequence number may no longer have an entry, because the entry expired or was superseded. If a reply has no
-// entry for such a number, the receiver marks the number as known only after it has everything else that the sender
-// knew of that origin. Otherwise it could miss the superseding entry and never request it. If a node dies before any
-// peer has received an entry, the entry's number remains a harmless gap in all sets.
-//
-// Sequence numbers do not show that a node has lost an entry that it once had. Nodes therefore also compare checksums
-// of their entries; see compare.go.
+// A known sequence number may no longer have an entry, because the entry expired or was superseded. If a node dies
+// before any peer has received an entry, the entry's number remains a harmless gap on all nodes.
 //
 // Blocks based on a single DNSBL have separate epochs (block.ListEpoch), which are never sent to nodes older than
 // protocol version 3.
+//
+// Nodes also exchange information that is not replicated reliably: the scores of sources (evidence.go), known senders
+// and login failures.
 //
 // Package block decides which entries take effect.
 package replica
@@ -107,7 +108,7 @@ type Options struct {
 	Evidence EvidenceOptions
 }
 
-// These are the timings and limits of the protocol.
+// These are the timings and limits of the protocol. A pull is a request for missing entries.
 const (
 	syncInterval       = time.Second            // time between checks with a random peer for missing entries
 	tickInterval       = 250 * time.Millisecond // time between calls of Tick
@@ -117,17 +118,13 @@ const (
 	// announcements is how often the last sequence number is announced after a push, once per tick.
 	announcements = 2
 
-	// initialPullTimeout is the timeout of the first request for missing entries. It doubles after each timeout, up to
-	// maxPullBackoff.
+	// The timeout of a pull starts at initialPullTimeout, and doubles after each timeout up to maxPullBackoff.
 	initialPullTimeout = 500 * time.Millisecond
 	maxPullBackoff     = 8 * time.Second
-	// maxRTT is the longest time to wait for a reply from a peer that is consistently slow.
-	maxRTT = 15 * time.Second
+	maxRTT             = 15 * time.Second // longest time to wait for a reply from a peer that is consistently slow
 
-	// maxConcurrentPulls limits the requests for missing entries that are in progress at the same time. Each originLog
-	// has at most one.
-	maxConcurrentPulls     = 8
-	maxRangesPerPull       = 32       // limit on the sequence number ranges in one pull request
+	maxConcurrentPulls     = 8        // limit on the pulls in progress, of which each originLog has at most one
+	maxRangesPerPull       = 32       // limit on the sequence number ranges in one pull
 	maxReplyBytesPerSecond = 16 << 20 // limit on the reply bytes sent per second
 	// maxFlushBytes limits the bytes of new entries that one call of Node.Flush sends to each member. Members request
 	// the remaining entries later.
@@ -144,14 +141,13 @@ const (
 
 // Node replicates the local block table to and from the peers. It is safe for concurrent use.
 type Node struct {
-	mu          sync.Mutex
-	opts        Options
-	table       *block.Table
-	logs        originLogMap
-	newestEpoch map[string]uint64 // ID of each node's most recent run, by node name
+	mu    sync.Mutex // guards the fields below; release it with unlockAndDispatch if anything may have been queued
+	opts  Options
+	table *block.Table
 
-	// ownLogs tracks the entries that this node creates: regular entries at index 0, and DNSBL blocks at index 1.
-	ownLogs [2]*originLog
+	logs        originLogMap      // what this node has of each origin and epoch
+	ownLogs     [2]*originLog     // the logs to which this node adds its entries, at regularLog and dnsblLog
+	newestEpoch map[string]uint64 // by origin
 
 	members   memberList
 	v3Members memberList // members that support protocol version 3
@@ -159,11 +155,12 @@ type Node struct {
 	rtts      map[string]*rttEstimator // round-trip time estimates by peer
 	receipts  map[string]receipt       // the entries of this node that each peer has confirmed
 
-	msgArrivedAt time.Time // arrival time of the message being handled
-	msgFromV3    bool      // true if the message being handled is from a version 3 peer
+	// Receive sets these two fields for the handlers of the message.
+	msgArrivedAt time.Time // when the message arrived, which is before it waited in the inbox
+	msgFromV3    bool      // true if its sender supports protocol version 3
 
-	lastTick, nextSync, nextSweep time.Time
-	epochStartedAt                time.Time
+	lastTick, nextSync, nextSweep time.Time // schedule of Tick
+	epochStartedAt                time.Time // when ownLogs began
 	lastSummaryRequest            time.Time // time of the last request for evidence summaries
 	tableFullAt                   time.Time // when the block table had no room for an entry; zero after a sweep
 
@@ -181,23 +178,10 @@ type Node struct {
 	alarms alarmSet
 	stats  Stats
 
+	// unlockAndDispatch sends these messages and passes these updates to the callbacks.
 	outbox          []outgoingMessage
 	pendingChanges  []*recordRun
 	pendingEvidence []EvidenceUpdate
-}
-
-// setDefaults fills in the unset options, and keeps Datagram within its limits.
-func (o *Options) setDefaults() {
-	const minDatagram = 512 // leaves room for at least the message header
-	o.Datagram = cmp.Or(o.Datagram, MaxDatagram)
-	o.Datagram = min(max(o.Datagram, minDatagram), MaxDatagram)
-
-	o.Wire = cmp.Or(o.Wire, WireVersion)
-	o.BreakerHosts = cmp.Or(o.BreakerHosts, 10)
-	o.BreakerTime = cmp.Or(o.BreakerTime, 10*time.Minute)
-	if learned := o.Learned; o.News == nil && learned != nil {
-		o.News = func(list []block.Entry) { learned(slices.Clone(list)) }
-	}
 }
 
 // New returns a Node that replicates o.Table, and starts a new numbering (epoch) for local entries. The table must
@@ -230,6 +214,7 @@ func New(o Options) (*Node, error) {
 	}
 	n.evidence.init(o.Evidence)
 
+	// Restore the state of the earlier runs, and then start this run's epoch.
 	now := o.Clock()
 	keep := n.epochsToKeep()
 	if err := n.restoreState(o.State, now); err != nil {
@@ -240,17 +225,31 @@ func New(o Options) (*Node, error) {
 		l.missingSummaries = l.missingSummaries.add(from, to)
 	})
 
-	n.startEpoch(now, func(l block.LogInfo) uint64 {
-		// The saved state says which numbers are complete. The table cannot, because a small write may have succeeded
-		// after a larger one failed. Entries above the first gap are renumbered, and the gap is fetched from the peers.
+	n.startEpoch(now, func(l block.LogInfo) (keepUpTo uint64) {
+		// A log stays as it is up to its first gap. The saved state says where that is. The table cannot, because a
+		// small write may have succeeded after a larger one failed. The gap is later fetched from the peers.
 		saved := n.logs[logKey{l.Origin, l.Epoch}]
 		hasFirstEntry := saved != nil && len(saved.known) > 0 && saved.known[0].from == 1
 		if keep[l.Epoch] && hasFirstEntry {
 			return saved.known[0].to
 		}
-		return 0
+		return keepNoEntries
 	})
 	return n, nil
+}
+
+// setDefaults fills in the unset options, and keeps Datagram within its limits.
+func (o *Options) setDefaults() {
+	const minDatagram = 512 // leaves room for at least the message header
+	o.Datagram = cmp.Or(o.Datagram, MaxDatagram)
+	o.Datagram = min(max(o.Datagram, minDatagram), MaxDatagram)
+
+	o.Wire = cmp.Or(o.Wire, WireVersion)
+	o.BreakerHosts = cmp.Or(o.BreakerHosts, 10)
+	o.BreakerTime = cmp.Or(o.BreakerTime, 10*time.Minute)
+	if learned := o.Learned; o.News == nil && learned != nil {
+		o.News = func(list []block.Entry) { learned(slices.Clone(list)) }
+	}
 }
 
 // Tick runs the periodic work that is due: it checks with a peer which entries either side lacks, requests missing
@@ -267,6 +266,7 @@ func (n *Node) Tick(now time.Time) {
 	n.members = members
 	n.v3Members = v3Members
 
+	// highestSeqHistory measures time in ticks, so ignore a call that comes too early.
 	if !isWithin(n.lastTick, tickInterval-tickInterval/10, now) {
 		n.lastTick = now
 		for _, l := range n.logs {
@@ -276,28 +276,33 @@ func (n *Node) Tick(now time.Time) {
 		}
 	}
 
+	// Push this node's new entries.
 	n.clock.updateMuteState(now)
 	n.flushOwnLogs(now)
 	for _, l := range n.ownLogs {
 		n.announceLastSeq(l, now)
 	}
 
+	// Each of these has its own schedule.
 	n.sendKnownSenders(v2Members, now)
 	n.sendLoginFailures(v2Members, now)
 	n.requestSummaries(now)
 	n.compareEntries(v4Members, now)
 
+	// Compare the known sequence numbers with a random member.
 	if len(n.members) > 0 && hasReached(n.nextSync, 2*syncInterval, now) {
 		jitter := time.Duration(n.opts.Rand.Int64N(int64(tickInterval))) - tickInterval/2
 		n.nextSync = now.Add(syncInterval + jitter)
 		peer := n.members[n.opts.Rand.IntN(len(n.members))]
 		n.sendHello(peer, now)
 	}
+
 	if hasReached(n.nextSweep, time.Hour, now) {
 		n.nextSweep = now.Add(time.Minute)
 		n.sweep(now)
 	}
 
+	// Pull what is missing.
 	for _, l := range n.logs.sorted() {
 		n.expirePull(l, inboxDelay, now)
 		n.tryPull(l, now)
@@ -306,31 +311,30 @@ func (n *Node) Tick(now time.Time) {
 
 // sweep removes the state that is no longer needed.
 func (n *Node) sweep(now time.Time) {
-	for k, l := range n.logs {
-		old := l.baseEpoch() != n.newestEpoch[k.origin] && now.Sub(block.EpochTime(k.epoch)) > emptyLogTTL
+	for key, l := range n.logs {
+		old := l.baseEpoch() != n.newestEpoch[l.origin] && now.Sub(block.EpochTime(l.epoch)) > emptyLogTTL
 		// A log is empty if its epoch was announced but no entries were received.
-		empty := len(l.known) == 0 && len(l.skipped) == 0 && l.pull.id == 0
+		empty := len(l.known) == 0 && len(l.skipped) == 0 && !l.pull.isActive()
 		obsolete := !n.isOwnLog(l) && (old || empty)
-		if obsolete && n.table.LogLen(k.origin, k.epoch) == 0 {
-			if l.pull.id != 0 {
+		if obsolete && n.table.LogLen(l.origin, l.epoch) == 0 {
+			if l.pull.isActive() {
 				n.endPull(l)
 			}
-			delete(n.logs, k)
+			delete(n.logs, key)
 		} else if !n.tableFullAt.IsZero() {
 			l.skipped = nil // retry the skipped entries: the block table may have free space again
 		}
 	}
-
 	n.tableFullAt = time.Time{}
 
 	clear(n.newestEpoch)
-	for k, l := range n.logs {
-		n.newestEpoch[k.origin] = max(n.newestEpoch[k.origin], l.baseEpoch())
+	for _, l := range n.logs {
+		n.newestEpoch[l.origin] = max(n.newestEpoch[l.origin], l.baseEpoch())
 	}
 
 	n.clock.sweep(now)
 	n.evidence.sweep(now)
-	maps.DeleteFunc(n.alarms, func(_ string, a Alarm) bool { return now.Sub(a.Last).Abs() > 10*time.Minute })
+	maps.DeleteFunc(n.alarms, func(_ string, a Alarm) bool { return now.Sub(a.Last).Abs() > alarmTTL })
 
 	deleteNonMembers(n.rtts, n.members)
 	deleteNonMembers(n.receipts, n.members)

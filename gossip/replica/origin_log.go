@@ -13,6 +13,8 @@ import (
 )
 
 // originLog tracks the replication of the entries that one node (the origin) created during one of its runs (an epoch).
+// The origin numbers these entries 1, 2, 3 and so on. The entries themselves are in the block table. The log records
+// only which numbers this node has, and the state of its requests (pulls) for the others.
 type originLog struct {
 	origin string
 	epoch  uint64
@@ -20,24 +22,25 @@ type originLog struct {
 	known rangeSet // sequence numbers received, even if their entries have expired or been replaced
 	// skipped holds the sequence numbers of entries that this node cannot use. They are neither requested again nor
 	// advertised.
-	skipped           rangeSet
-	highestSeq        uint64                           // highest sequence number that any node has announced
-	highestSeqHistory [pullDelay / tickInterval]uint64 // values of highestSeq at the last few ticks, newest first
+	skipped    rangeSet
+	highestSeq uint64 // highest sequence number that any node has announced
+	// highestSeqHistory holds highestSeq at the last few ticks, newest first. A number is pulled only once it has
+	// reached the end, because until then its entry may still be in flight.
+	highestSeqHistory [pullDelay / tickInterval]uint64
 
-	peerOffer peerOffer
-	lag       struct { // age of the oldest missing entry; see trackLag
+	lag struct { // age of the oldest missing entry; see trackLag
 		since          time.Time
 		highestMissing uint64
 	}
 
-	pull         pullRequest // the request for missing entries that is in progress
-	timedOutPull pullRequest // an earlier request that timed out, whose reply may still arrive
-	// minPullTimeout is the minimum timeout of the next request for missing entries. It is raised after each timeout.
-	minPullTimeout time.Duration
-
-	replySeries replySeries
-	nextPullAt  time.Time // earliest time of the next request for missing entries
-	backoff     time.Duration
+	// The following fields are used to pull missing entries; see pull.go.
+	peerOffer      peerOffer
+	pull           pullRequest   // the pull in progress
+	timedOutPull   pullRequest   // an earlier pull that timed out, whose reply may still arrive
+	minPullTimeout time.Duration // lower limit for the timeout of the next pull; raised after each timeout
+	replySeries    replySeries
+	backoff        time.Duration // pause after a reply without entries; doubles each time
+	nextPullAt     time.Time     // end of that pause
 
 	// missingSummaries holds the sequence numbers of blocks that arrived without an evidence summary. It may include
 	// extra numbers, because ranges are merged to limit its size.
@@ -50,6 +53,12 @@ type originLog struct {
 	flushedAt         time.Time // time of the last push
 	announcementsLeft int       // remaining announcements of the last sent sequence number to the peers
 }
+
+// These are the indexes of Node.ownLogs.
+const (
+	regularLog = 0
+	dnsblLog   = 1 // blocks that are based on a single DNSBL
+)
 
 type logKey struct {
 	origin string
@@ -98,7 +107,9 @@ func (n *Node) isOriginRunning(l *originLog) bool {
 }
 
 // isOwnLog reports whether l tracks the entries that this node is creating in its current run.
-func (n *Node) isOwnLog(l *originLog) bool { return l == n.ownLogs[0] || l == n.ownLogs[1] }
+func (n *Node) isOwnLog(l *originLog) bool {
+	return l == n.ownLogs[regularLog] || l == n.ownLogs[dnsblLog]
+}
 
 // lastAssignedSeq returns the last sequence number that this node assigned in l, which must be one of its own logs.
 func (n *Node) lastAssignedSeq(l *originLog) (seq uint64) {
@@ -121,8 +132,8 @@ func (n *Node) getOrCreateLog(origin string, epoch uint64) *originLog {
 	return l
 }
 
-// admitLog returns the replication state for the node and epoch named in a message, creating it if necessary. It
-// returns nil if the epoch's start time is in the future or maxOriginLogs has been reached.
+// admitLog returns the log for the origin and epoch named in a peer's message, creating it if necessary. It raises an
+// alarm and returns nil if the epoch's start time is in the future or maxOriginLogs has been reached.
 func (n *Node) admitLog(origin string, epoch uint64, now time.Time) *originLog {
 	if l := n.logs[logKey{origin, epoch}]; l != nil {
 		return l
@@ -146,14 +157,15 @@ func (n *Node) admitLog(origin string, epoch uint64, now time.Time) *originLog {
 	return n.getOrCreateLog(origin, epoch)
 }
 
-// observeSeq records the highest sequence number that a peer has announced for the entries tracked by l.
-func (n *Node) observeSeq(l *originLog, top uint64, now time.Time) {
-	if top <= l.highestSeq {
+// observeSeq records the highest sequence number of l that a peer has announced. If that is a number of this node's
+// own log which it never assigned, observeSeq starts a new epoch.
+func (n *Node) observeSeq(l *originLog, announced uint64, now time.Time) {
+	if announced <= l.highestSeq {
 		return
 	}
 	if n.isOwnLog(l) {
-		if top > n.lastAssignedSeq(l) {
-			n.resolveSeqConflict(top, now)
+		if announced > n.lastAssignedSeq(l) {
+			n.resolveSeqConflict(announced, now)
 		}
 		return
 	}
@@ -161,18 +173,19 @@ func (n *Node) observeSeq(l *originLog, top uint64, now time.Time) {
 	// Limit how far one message can raise the highest sequence number. If the announced number is genuine, later
 	// messages reach it in several steps.
 	base := l.top()
-	if limit := base + maxSeqJump; top > limit {
+	if limit := base + maxSeqJump; announced > limit {
 		n.stats.Refused++
 		text := fmt.Sprintf("sequence numbers of node %.64q jumped from %d to %d; "+
-			"the node may be faulty or compromised", l.origin, base, top)
+			"the node may be faulty or compromised", l.origin, base, announced)
 		n.alarms.raise("jump "+l.origin, text, now)
-		top = limit
+		announced = limit
 	}
-	l.highestSeq = top
+	l.highestSeq = announced
 }
 
-// epochsToKeep returns the largest of this node's earlier epochs. The entries of the rest are renumbered into the new
-// epoch. Otherwise each restart would add an epoch to track.
+// epochsToKeep returns the largest of this node's earlier epochs. The entries of the others are renumbered into the new
+// epoch, because otherwise each restart would add a log that all nodes must track. Renumbered entries are sent to all
+// peers again, so a large epoch is better kept.
 func (n *Node) epochsToKeep() map[uint64]bool {
 	const (
 		maxKept       = 8
@@ -182,7 +195,7 @@ func (n *Node) epochsToKeep() map[uint64]bool {
 	own := slices.DeleteFunc(n.table.Logs(), func(l block.LogInfo) bool {
 		return l.Origin != n.opts.Node || l.Top == 0
 	})
-	slices.SortFunc(own, func(a, b block.LogInfo) int { return b.Live - a.Live })
+	slices.SortFunc(own, func(a, b block.LogInfo) int { return b.Live - a.Live }) // most entries first
 
 	keep := map[uint64]bool{}
 	for i, l := range own {
@@ -191,24 +204,31 @@ func (n *Node) epochsToKeep() map[uint64]bool {
 	return keep
 }
 
-// startEpoch starts a new numbering (epoch) for this node's entries. For each earlier epoch, the callback returns a
-// sequence number. Entries above that number are renumbered into the new epoch.
-func (n *Node) startEpoch(now time.Time, move func(block.LogInfo) uint64) {
-	last, _ := n.table.LastSeq()
+// These are special results of startEpoch's callback.
+const (
+	keepNoEntries  = 0
+	keepAllEntries = math.MaxUint64
+)
+
+// startEpoch starts a new numbering (epoch) for this node's entries. For each earlier epoch, keepUpTo returns the last
+// sequence number to keep. Entries above that number are renumbered into the new epoch.
+func (n *Node) startEpoch(now time.Time, keepUpTo func(block.LogInfo) uint64) {
+	lastEpoch, _ := n.table.LastSeq()
 	epoch := block.NewEpoch(now, n.opts.Rand.Uint64())
-	if previous := max(last, n.newestEpoch[n.opts.Node]); epoch <= previous {
+	if previous := max(lastEpoch, n.newestEpoch[n.opts.Node]); epoch <= previous {
 		// An earlier epoch was created while the clock was ahead. Keep the epochs increasing.
 		epoch = previous + 1
 	}
 
-	n.table.Renumber(epoch, move)
-	n.ownLogs[0] = n.getOrCreateLog(n.opts.Node, epoch)
-	n.ownLogs[1] = n.getOrCreateLog(n.opts.Node, block.ListEpoch(epoch))
+	n.table.Renumber(epoch, keepUpTo)
+	n.ownLogs[regularLog] = n.getOrCreateLog(n.opts.Node, epoch)
+	n.ownLogs[dnsblLog] = n.getOrCreateLog(n.opts.Node, block.ListEpoch(epoch))
 	n.epochStartedAt = now
 }
 
-// resolveSeqConflict restarts the numbering of this node's entries in a new epoch. It is called when peers report
-// sequence numbers that this node never assigned.
+// resolveSeqConflict moves this node's current entries to a new epoch. It is called when peers report sequence numbers
+// that this node never assigned. They would take its next entries for ones that they already have. After the first
+// conflict, a new epoch is started at most once a minute.
 func (n *Node) resolveSeqConflict(top uint64, now time.Time) {
 	if now.Sub(n.epochStartedAt) < time.Minute && n.stats.Conflicts > 0 {
 		return
@@ -219,11 +239,11 @@ func (n *Node) resolveSeqConflict(top uint64, now time.Time) {
 		"check whether another node has the same cluster.name", top)
 	n.alarms.raise("own numbers", text, now)
 
-	epochs := [2]uint64{n.ownLogs[0].epoch, n.ownLogs[1].epoch}
+	regular, dnsbl := n.ownLogs[regularLog], n.ownLogs[dnsblLog]
 	n.startEpoch(now, func(l block.LogInfo) uint64 {
-		if l.Epoch == epochs[0] || l.Epoch == epochs[1] {
-			return 0
+		if l.Epoch == regular.epoch || l.Epoch == dnsbl.epoch {
+			return keepNoEntries
 		}
-		return math.MaxUint64
+		return keepAllEntries
 	})
 }

@@ -2,14 +2,16 @@ package replica
 
 import "encoding/binary"
 
-// Messages and callbacks are queued while the node's lock is held, and dispatched after it has been released.
+// Code that holds the node's lock neither sends messages nor calls the callbacks that deliver a peer's data. It queues
+// them in the Node, and unlockAndDispatch handles them after it has released the lock.
 
 type outgoingMessage struct {
 	to     string
 	msg    []byte
-	stream bool
+	stream bool // true for Net.Stream, false for Net.Send
 }
 
+// queueMessage queues a message. It is sent as a datagram if it fits into one.
 func (n *Node) queueMessage(to string, msg []byte) {
 	n.outbox = append(n.outbox, outgoingMessage{to: to, msg: msg, stream: len(msg) > n.opts.Datagram})
 }
@@ -24,20 +26,21 @@ func (n *Node) queueBundles(to string, packets [][]byte) (size int) {
 }
 
 // bundlePackets combines packets into kindBundle messages of up to maxChunkSize bytes.
-func bundlePackets(packets [][]byte) (list [][]byte) {
+func bundlePackets(packets [][]byte) (bundles [][]byte) {
 	for _, packet := range packets {
-		if len(list) == 0 || len(list[len(list)-1])+len(packet)+4 > maxChunkSize {
-			list = append(list, appendHeader(make([]byte, 0, maxChunkSize), kindBundle))
+		if len(bundles) == 0 || len(bundles[len(bundles)-1])+len(packet)+4 > maxChunkSize {
+			bundles = append(bundles, appendHeader(make([]byte, 0, maxChunkSize), kindBundle))
 		}
-		bundle := binary.AppendUvarint(list[len(list)-1], uint64(len(packet)))
-		list[len(list)-1] = append(bundle, packet...)
+		bundle := binary.AppendUvarint(bundles[len(bundles)-1], uint64(len(packet)))
+		bundles[len(bundles)-1] = append(bundle, packet...)
 	}
-	return list
+	return bundles
 }
 
 // unlockAndDispatch releases the lock, and then runs the pending callbacks and sends the queued messages.
 func (n *Node) unlockAndDispatch() {
-	out := n.outbox
+	// Take everything that is queued.
+	messages := n.outbox
 	changes := n.pendingChanges
 	evidenceUpdates := n.pendingEvidence
 	known := n.knownSenders.pending
@@ -63,8 +66,8 @@ func (n *Node) unlockAndDispatch() {
 		n.opts.HeardGuessed(report.from, report.list)
 	}
 
-	if len(out) > 0 {
-		n.send(out)
+	if len(messages) > 0 {
+		n.send(messages)
 	}
 }
 

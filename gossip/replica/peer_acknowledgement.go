@@ -1,5 +1,8 @@
 package replica
 
+// This file lets a caller wait until the peers have received a change, such as an operator's unblock. The caller takes
+// the Position before and after the change, and then calls Confirmed until it lists all peers.
+
 // A Position is a point in the sequence of entries that this node creates. Blocks based on a single DNSBL are numbered
 // separately and are not covered.
 type Position struct{ epoch, seq uint64 }
@@ -34,7 +37,7 @@ func (n *Node) Confirmed(from, to Position) (confirmed []string) {
 	n.mu.Lock()
 	defer n.unlockAndDispatch()
 
-	request := encodePull(0, n.opts.Node, to.epoch, nil)
+	request := encodePull(confirmationID, n.opts.Node, to.epoch, nil)
 	for _, member := range members {
 		receipt := n.receipts[member]
 		hasAll := receipt.epoch == to.epoch && len(want.minus(receipt.known)) == 0

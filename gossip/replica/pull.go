@@ -6,31 +6,47 @@ import (
 	"time"
 )
 
-// This file requests missing entries from peers, and handles their replies.
+// This file requests missing entries from peers, and handles their replies. Such a request is a pull. It names a log,
+// which is the numbered entries of one run (epoch) of one node (the origin), and ranges of sequence numbers in it. Each
+// log has at most one pull in progress.
+//
+// A reply contains entries, the ranges that it covers completely, and all numbers that the peer knows of that origin.
+// A covered number may have no entry. Suppose that block 5 was replaced by block 9, and this node pulls 1-6. The reply
+// covers 1-6, but has no entry 5. If this node marked 5 as known at once and the peer then failed, it would have
+// neither block, and might never request 9. It therefore keeps pulling from the same peer, in a replySeries, and marks
+// 5 as known only when it has everything that the peer knew.
+
+const (
+	noPeer = "" // in place of a peer's name
+
+	// confirmationID is the request ID with which Node.Confirmed asks what a peer knows. The IDs of pulls start at 1.
+	confirmationID = 0
+)
 
 // pullRequest is a request for missing entries.
 type pullRequest struct {
-	id        uint64 // request ID, or 0 if there is no request
+	id        uint64 // 0 if there is no request
 	peer      string
 	requested rangeSet
 	sentAt    time.Time
 	deadline  time.Time
 }
 
+func (p *pullRequest) isActive() bool { return p.id != 0 }
+
 // peerOffer describes the last peer that advertised entries which this node lacks.
 type peerOffer struct {
-	peer       string
+	peer       string // or noPeer
 	available  rangeSet
 	receivedAt time.Time
 }
 
-// replySeries tracks one peer's consecutive replies to requests for missing entries. The sequence numbers that they
-// cover are marked as known only after this node has all entries that the peer has from the same creating node.
+// replySeries tracks one peer's consecutive replies to the pulls for a log.
 type replySeries struct {
-	peer     string
-	received rangeSet
-	// required holds, by epoch, the sequence numbers that the peer knows and that this node must receive to complete
-	// the series. All epochs matter, because an entry may replace one from another epoch.
+	peer    string   // or noPeer if there is no series
+	covered rangeSet // sequence numbers that the replies cover; they become known when the series is complete
+	// required holds, by epoch, the sequence numbers that the peer knows. The series is complete when each of them is
+	// known or covered here. All epochs of the origin matter, because an entry may replace one from another epoch.
 	required    map[uint64]rangeSet
 	lastReplyAt time.Time // arrival time of the peer's last reply
 }
@@ -38,36 +54,35 @@ type replySeries struct {
 // restart discards the progress and begins a series with another peer, or with none.
 func (s *replySeries) restart(peer string) {
 	s.peer = peer
-	s.received = nil
+	s.covered = nil
 	s.required = nil
 }
 
-// tryPull requests the entries that are missing from l. It prefers the peer that sent the previous replies, then a peer
-// that advertised the entries, and finally the node that created them.
+// tryPull requests the entries that are missing from l, unless there are none or a limit or a pause prevents it.
 func (n *Node) tryPull(l *originLog, now time.Time) {
-	if n.isOwnLog(l) || l.pull.id != 0 || n.activePulls >= maxConcurrentPulls {
+	if n.isOwnLog(l) || l.pull.isActive() || n.activePulls >= maxConcurrentPulls {
 		return
 	}
 	if !hasReached(l.nextPullAt, time.Hour, now) {
 		return
 	}
 
-	to, missing := n.choosePullSource(l, now)
+	peer, missing := n.choosePullSource(l, now)
 	if len(missing) == 0 {
 		return
 	}
-	if to != l.replySeries.peer {
-		l.replySeries.restart(to)
+	if peer != l.replySeries.peer {
+		l.replySeries.restart(peer)
 	}
 
 	timeout := max(l.minPullTimeout, initialPullTimeout)
-	if rtt := n.rtts[to]; rtt != nil {
+	if rtt := n.rtts[peer]; rtt != nil {
 		timeout = max(timeout, rtt.timeout())
 	}
 	n.lastPullID++
 	l.pull = pullRequest{
 		id:        n.lastPullID,
-		peer:      to,
+		peer:      peer,
 		requested: slices.Clone(missing.firstRanges(maxRangesPerPull)),
 		sentAt:    now,
 		deadline:  now.Add(timeout),
@@ -75,30 +90,34 @@ func (n *Node) tryPull(l *originLog, now time.Time) {
 
 	n.activePulls++
 	n.stats.Pulls++
-	n.queueMessage(to, encodePull(l.pull.id, l.origin, l.epoch, l.pull.requested))
+	n.queueMessage(peer, encodePull(l.pull.id, l.origin, l.epoch, l.pull.requested))
 }
 
-// choosePullSource returns a peer and the entries of l to request from it, if there are any. It forgets the peers that
-// have nothing more to offer.
+// choosePullSource returns a peer and the entries of l to request from it, if there are any. On the way it finishes or
+// abandons the reply series, and forgets an offer that has nothing left.
 func (n *Node) choosePullSource(l *originLog, now time.Time) (peer string, missing rangeSet) {
 	// Entries that were announced within the last pullDelay are probably in flight.
 	settledSeq := l.highestSeqHistory[len(l.highestSeqHistory)-1]
-	series, offer := &l.replySeries, &l.peerOffer
+	series := &l.replySeries
+	offer := &l.peerOffer
 
-	hasReplied := series.peer != "" && len(series.received) > 0
+	// The first choice is the peer of an unfinished series.
+	hasReplied := series.peer != noPeer && len(series.covered) > 0
 	if hasReplied && now.Sub(series.lastReplyAt).Abs() > replySeriesTimeout {
 		// The peer no longer has the entries, so try other peers.
-		series.restart("")
-		offer.peer = ""
+		series.restart(noPeer)
+		offer.peer = noPeer
 	}
 	if finished := n.tryFinishReplySeries(l); !finished {
-		return series.peer, l.lacking(series.required[l.epoch]).minus(series.received).upTo(settledSeq)
+		outstanding := l.lacking(series.required[l.epoch]).minus(series.covered)
+		return series.peer, outstanding.upTo(settledSeq)
 	}
 
-	if offer.peer != "" {
+	// The second choice is a peer that has advertised the entries.
+	if offer.peer != noPeer {
 		offered := l.lacking(offer.available)
 		if len(offered) == 0 {
-			offer.peer = ""
+			offer.peer = noPeer
 			offer.available = nil
 		}
 		if settled := offered.upTo(settledSeq); len(settled) > 0 {
@@ -106,98 +125,99 @@ func (n *Node) choosePullSource(l *originLog, now time.Time) (peer string, missi
 		}
 	}
 
+	// The last choice is the origin itself.
 	if settledSeq > 0 && l.origin != n.opts.Node && n.isOriginRunning(l) {
 		return l.origin, l.lacking(rangeSet{{1, settledSeq}})
 	}
-	return "", nil
+	return noPeer, nil
 }
 
 func encodePull(id uint64, origin string, epoch uint64, requested rangeSet) []byte {
 	b := binary.AppendUvarint(appendHeader(nil, kindPull), id)
 	b = appendString(b, origin)
 	b = binary.BigEndian.AppendUint64(b, epoch)
-	b = binary.AppendUvarint(b, maxChunkSize)
+	b = binary.AppendUvarint(b, maxChunkSize) // size limit of the reply
 	return appendRanges(b, requested)
 }
 
-// tryFinishReplySeries checks whether this node has caught up with the peer from which it is pulling, for all entries
-// of the node that l tracks. If so, it marks the sequence numbers that the peer's replies covered as known. It returns
-// false while the catch-up is incomplete.
-func (n *Node) tryFinishReplySeries(l *originLog) bool {
-	series := &l.replySeries
-	if series.peer == "" {
-		return true
-	}
-	if l.pull.id != 0 || len(series.received) == 0 {
-		return false
-	}
-
-	for epoch, required := range series.required {
-		other := n.logs[logKey{l.origin, epoch}]
-		if other == nil {
-			return false
-		}
-		missing := other.lacking(required)
-		if other.replySeries.peer == series.peer {
-			missing = missing.minus(other.replySeries.received)
-		}
-		if len(missing) > 0 {
-			return false
-		}
+// onReply merges the entries in the reply to a pull, advances the reply series and sends the next pull.
+func (n *Node) onReply(from string, r *reader, now time.Time) error {
+	id := r.readUvarint()
+	origin := r.readName()
+	epoch := r.readUint64()
+	peerTime := r.readTime()
+	peerKnown := r.readKnownByEpoch()
+	complete := r.readRanges()
+	if r.failed {
+		return errMalformed
 	}
 
-	for _, span := range series.received {
-		l.markKnown(span.from, span.to)
+	l := n.logs[logKey{origin, epoch}]
+	if l == nil {
+		return nil
 	}
-	series.restart("")
-	return true
+
+	// This is the reply to a request from Node.Confirmed. It lists which of this node's entries the peer has.
+	if id == confirmationID && n.isOwnLog(l) {
+		n.receipts[from] = receipt{epoch, peerKnown[epoch]}
+		return nil
+	}
+
+	// Do not decode a duplicate or late reply that has nothing new.
+	awaited := id == l.pull.id || id == l.timedOutPull.id
+	if !awaited && len(l.lacking(complete).minus(l.replySeries.covered)) == 0 {
+		n.stats.Late++
+		return nil
+	}
+	records := r.readRecords(origin, epoch, l.known)
+	if r.failed {
+		return errMalformed
+	}
+
+	// Merge the entries, even if the reply matches no request.
+	n.clock.recordPeerClock(from, peerTime, now)
+	isEmpty := len(records.entries) == 0 && records.knownCount == 0
+	l.recordMissingSummaries(records.entries)
+	requested, matched := n.matchReply(l, id, from)
+	n.applyRecords(l, records, now)
+	if !matched {
+		n.stats.Late++
+		return nil
+	}
+
+	// Advance the series. Entries that the block table rejected do not count as covered.
+	complete = complete.intersect(requested).minus(l.skipped)
+	for _, span := range complete {
+		l.replySeries.covered = l.replySeries.covered.add(span.from, span.to)
+	}
+	n.observeKnownByEpoch(l, from, peerKnown, requested.highest(), now)
+	l.replySeries.required = peerKnown
+	l.replySeries.lastReplyAt = now
+	n.tryFinishReplySeries(l)
+
+	// Back off if the peer had nothing to send, and otherwise continue at once.
+	if len(complete) == 0 && isEmpty {
+		l.peerOffer.peer = noPeer
+		l.replySeries.peer = noPeer
+		l.backoff = min(max(2*l.backoff, time.Second), time.Minute)
+		l.nextPullAt = now.Add(l.backoff)
+		return nil
+	}
+	l.backoff = 0
+	n.tryPull(l, now)
+	return nil
 }
 
-// expirePull abandons the request for missing entries of l if its reply is overdue.
-func (n *Node) expirePull(l *originLog, inboxDelay time.Duration, now time.Time) {
-	p := &l.pull
-	if p.id == 0 || !p.isOverdue(now, now.Add(-inboxDelay), n.members.contains(p.peer)) {
-		return
-	}
-
-	n.stats.Timeouts++
-	if l.timedOutPull.peer != p.peer || now.Sub(l.timedOutPull.sentAt).Abs() > maxRTT {
-		l.timedOutPull = *p
-	}
-	n.endPull(l)
-
-	l.minPullTimeout = min(max(2*l.minPullTimeout, 2*initialPullTimeout), maxPullBackoff)
-	l.peerOffer.peer = ""
-	l.replySeries.peer = ""
-}
-
-// isOverdue reports whether the pull request has timed out. The deadline is compared with handledUntil, the arrival
-// time up to which messages have been processed, because the reply may still be in the inbox. A shorter timeout applies
-// if the peer is no longer a member.
-func (p *pullRequest) isOverdue(now, handledUntil time.Time, live bool) bool {
-	deadline := p.deadline
-	if !live {
-		deadline = p.sentAt.Add(initialPullTimeout)
-	}
-	// A deadline more than a minute ahead means that the clock was set back.
-	return handledUntil.After(deadline) || p.deadline.Sub(now) > time.Minute
-}
-
-func (n *Node) endPull(l *originLog) {
-	l.pull = pullRequest{}
-	n.activePulls--
-}
-
-// matchReply finds and completes the pull request that a reply belongs to. A reply to a request that has timed out is
-// accepted too, unless another peer has been queried since. Progress is tracked for one peer at a time, so replies from
-// two peers must not be mixed.
+// matchReply ends the pull that a reply belongs to, measures its round-trip time, and returns what it requested. ok is
+// false if there is no such pull. A reply to a pull that has timed out is accepted too, unless another peer has been
+// asked since, because a series must not mix the replies of two peers.
 func (n *Node) matchReply(l *originLog, id uint64, from string) (requested rangeSet, ok bool) {
 	current, late := l.pull, l.timedOutPull
-	askedAnotherPeer := current.id != 0 && current.peer != from
+	askedAnotherPeer := current.isActive() && current.peer != from
 
 	var request pullRequest
 	switch {
-	case id == 0:
+	case id == confirmationID:
 		return nil, false
 	case current.id == id && current.peer == from:
 		request = current
@@ -217,78 +237,12 @@ func (n *Node) matchReply(l *originLog, id uint64, from string) (requested range
 	}
 	rtt.addSample(n.msgArrivedAt.Sub(request.sentAt))
 
-	if l.pull.id != 0 {
+	if l.pull.isActive() {
 		n.endPull(l)
 	}
 	l.timedOutPull = pullRequest{}
 	l.minPullTimeout = 0
 	return request.requested, true
-}
-
-func (n *Node) onReply(from string, r *reader, now time.Time) error {
-	id := r.readUvarint()
-	origin := r.readName()
-	epoch := r.readUint64()
-	at := r.readTime()
-	known := r.readKnownByEpoch()
-	complete := r.readRanges()
-	if r.failed {
-		return errMalformed
-	}
-
-	l := n.logs[logKey{origin, epoch}]
-	if l == nil {
-		return nil
-	}
-
-	// A request ID of 0 marks the reply to a request from Node.Confirmed. The reply lists which of this node's entries
-	// the peer has.
-	if id == 0 && n.isOwnLog(l) {
-		n.receipts[from] = receipt{epoch, known[epoch]}
-		return nil
-	}
-
-	awaited := id == l.pull.id || id == l.timedOutPull.id
-	if !awaited && len(l.lacking(complete).minus(l.replySeries.received)) == 0 {
-		n.stats.Late++ // all entries in the reply are already known
-		return nil
-	}
-	records := r.readRecords(origin, epoch, l.known)
-	if r.failed {
-		return errMalformed
-	}
-
-	n.clock.recordPeerClock(from, at, now)
-	isEmpty := len(records.entries) == 0 && records.knownCount == 0
-	l.recordMissingSummaries(records.entries)
-	requested, matched := n.matchReply(l, id, from)
-	n.applyRecords(l, records, now) // even if the reply matches no request
-	if !matched {
-		n.stats.Late++
-		return nil
-	}
-
-	// Entries that the block table rejected must not be marked as received.
-	complete = complete.intersect(requested).minus(l.skipped)
-	for _, span := range complete {
-		l.replySeries.received = l.replySeries.received.add(span.from, span.to)
-	}
-	n.observeKnownByEpoch(l, from, known, requested.highest(), now)
-	l.replySeries.required = known
-	l.replySeries.lastReplyAt = now
-	n.tryFinishReplySeries(l)
-
-	// Back off if the peer had nothing to send, and otherwise continue at once.
-	if len(complete) == 0 && isEmpty {
-		l.peerOffer.peer = ""
-		l.replySeries.peer = ""
-		l.backoff = min(max(2*l.backoff, time.Second), time.Minute)
-		l.nextPullAt = now.Add(l.backoff)
-		return nil
-	}
-	l.backoff = 0
-	n.tryPull(l, now)
-	return nil
 }
 
 // observeKnownByEpoch records what a peer has of each epoch of l's origin. It removes from known what this node will
@@ -311,8 +265,82 @@ func (n *Node) observeKnownByEpoch(
 		known[epoch] = seqs
 		n.observeSeq(other, seqs.highest(), now)
 
-		if other != l && other.peerOffer.peer == "" && len(other.lacking(seqs)) > 0 {
+		if other != l && other.peerOffer.peer == noPeer && len(other.lacking(seqs)) > 0 {
 			other.peerOffer = peerOffer{peer: peer, available: seqs, receivedAt: now}
 		}
 	}
+}
+
+// tryFinishReplySeries ends the reply series of l if it is complete, and then marks the covered sequence numbers as
+// known. It reports whether l is now without a series.
+func (n *Node) tryFinishReplySeries(l *originLog) bool {
+	series := &l.replySeries
+	if series.peer == noPeer {
+		return true
+	}
+	if l.pull.isActive() || len(series.covered) == 0 {
+		return false
+	}
+
+	for epoch, required := range series.required {
+		other := n.logs[logKey{l.origin, epoch}]
+		if other == nil {
+			return false
+		}
+		missing := other.lacking(required)
+		if other.replySeries.peer == series.peer {
+			missing = missing.minus(other.replySeries.covered)
+		}
+		if len(missing) > 0 {
+			return false
+		}
+	}
+
+	for _, span := range series.covered {
+		l.markKnown(span.from, span.to)
+	}
+	series.restart(noPeer)
+	return true
+}
+
+// expirePull abandons the pull for l if its reply is overdue. inboxDelay is how long received messages currently wait
+// before they are handled.
+func (n *Node) expirePull(l *originLog, inboxDelay time.Duration, now time.Time) {
+	p := &l.pull
+	if !p.isActive() {
+		return
+	}
+	handledUntil := now.Add(-inboxDelay)
+	if !p.isOverdue(now, handledUntil, n.members.contains(p.peer)) {
+		return
+	}
+
+	// Remember the request, in case the peer is only slow. Of several to the same peer, keep the earliest.
+	n.stats.Timeouts++
+	if l.timedOutPull.peer != p.peer || now.Sub(l.timedOutPull.sentAt).Abs() > maxRTT {
+		l.timedOutPull = *p
+	}
+	n.endPull(l)
+
+	// Wait longer next time, and let choosePullSource find another peer.
+	l.minPullTimeout = min(max(2*l.minPullTimeout, 2*initialPullTimeout), maxPullBackoff)
+	l.peerOffer.peer = noPeer
+	l.replySeries.peer = noPeer
+}
+
+// isOverdue reports whether the pull request has timed out. The deadline is compared with handledUntil, the arrival
+// time up to which messages have been processed, because the reply may still be in the inbox. A shorter timeout applies
+// if the peer is no longer a member.
+func (p *pullRequest) isOverdue(now, handledUntil time.Time, peerIsMember bool) bool {
+	deadline := p.deadline
+	if !peerIsMember {
+		deadline = p.sentAt.Add(initialPullTimeout)
+	}
+	// A deadline more than a minute ahead means that the clock was set back.
+	return handledUntil.After(deadline) || p.deadline.Sub(now) > time.Minute
+}
+
+func (n *Node) endPull(l *originLog) {
+	l.pull = pullRequest{}
+	n.activePulls--
 }

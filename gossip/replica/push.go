@@ -7,7 +7,9 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// This file sends this node's new entries to all members.
+// This file sends (pushes) this node's new entries to all members. The block table gives each entry that this node
+// creates the next sequence number of one of the node's own logs. Flush sends the numbers that have been added since
+// its last call, without waiting for an acknowledgement. A member that misses one notices the gap, and requests it.
 
 // Flush sends this node's new entries and evidence to every member. Call it every 25 to 50 ms.
 func (n *Node) Flush(now time.Time) {
@@ -22,6 +24,7 @@ func (n *Node) Flush(now time.Time) {
 	n.flushEvidence(now)
 }
 
+// flushOwnLogs pushes the new entries, unless this node withholds them because its clock is wrong.
 func (n *Node) flushOwnLogs(now time.Time) {
 	if n.clock.isMuted(now) {
 		return
@@ -31,16 +34,17 @@ func (n *Node) flushOwnLogs(now time.Time) {
 	}
 }
 
+// flushLog pushes the new entries of one of this node's logs.
 func (n *Node) flushLog(l *originLog, now time.Time) {
-	from := l.sentSeq
-	seq := n.lastAssignedSeq(l)
-	if seq <= from {
+	firstSeq := l.sentSeq + 1
+	lastSeq := n.lastAssignedSeq(l)
+	if lastSeq < firstSeq {
 		return
 	}
 
-	l.known = l.known.add(from+1, seq)
-	l.highestSeq = seq
-	l.sentSeq = seq
+	l.known = l.known.add(firstSeq, lastSeq)
+	l.highestSeq = lastSeq
+	l.sentSeq = lastSeq
 
 	recipients := n.recipients(l)
 	if len(recipients) == 0 {
@@ -49,9 +53,11 @@ func (n *Node) flushLog(l *originLog, now time.Time) {
 
 	l.flushedAt = now
 	l.announcementsLeft = announcements
-	packets, total := n.encodePackets(l, from+1, seq, now)
+
+	// A large burst goes over TCP, and anything else as datagrams.
+	packets, totalSize := n.encodePackets(l, firstSeq, lastSeq, now)
 	for _, to := range recipients {
-		if total > maxChunkSize {
+		if totalSize > maxChunkSize {
 			n.queueBundles(to, packets)
 			continue
 		}
@@ -61,14 +67,8 @@ func (n *Node) flushLog(l *originLog, now time.Time) {
 	}
 }
 
-// recordsHeader encodes the start of a kindRecords message for one of this node's logs, whose last entry is top.
-func (n *Node) recordsHeader(l *originLog, top uint64, now time.Time) []byte {
-	b := logHeader(kindRecords, n.opts.Node, l.epoch)
-	b = binary.AppendUvarint(b, unixMillis(now))
-	return binary.AppendUvarint(b, top)
-}
-
 // encodePackets encodes an inclusive range of this node's own entries as datagrams, and also returns their total size.
+// It stops after maxFlushBytes.
 func (n *Node) encodePackets(l *originLog, from, to uint64, now time.Time) (packets [][]byte, total int) {
 	head := n.recordsHeader(l, to, now)
 	w := recordWriter{omitSummaries: len(n.v3Members) == 0}
@@ -84,10 +84,11 @@ func (n *Node) encodePackets(l *originLog, from, to uint64, now time.Time) (pack
 			return true
 		}
 
+		// The packet is full, or this is the first entry. Start a new packet.
 		finishPacket()
 		if total > maxFlushBytes {
 			n.stats.Dropped++
-			w.count = 0
+			w.count = 0 // keeps the final finishPacket from adding the packet again
 			return false
 		}
 
@@ -100,10 +101,17 @@ func (n *Node) encodePackets(l *originLog, from, to uint64, now time.Time) (pack
 	return packets, total
 }
 
-// announceLastSeq sends the last sequence number to all members shortly after a burst of new entries, so that they can
-// detect the loss of the burst's final packet.
+// recordsHeader encodes the start of a kindRecords message for one of this node's logs, whose last entry is top.
+func (n *Node) recordsHeader(l *originLog, top uint64, now time.Time) []byte {
+	b := logHeader(kindRecords, n.opts.Node, l.epoch)
+	b = binary.AppendUvarint(b, unixMillis(now))
+	return binary.AppendUvarint(b, top)
+}
+
+// announceLastSeq repeats the last sequence number in the ticks after a push, in a message without entries. Otherwise
+// the loss of the final packet would leave no gap for the members to notice.
 func (n *Node) announceLastSeq(l *originLog, now time.Time) {
-	if l.announcementsLeft == 0 || n.clock.muteReason != "" {
+	if l.announcementsLeft == 0 || n.clock.muted.Load() {
 		return
 	}
 	announced := announcements - l.announcementsLeft

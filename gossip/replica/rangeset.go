@@ -9,7 +9,8 @@ import (
 // seqRange is an inclusive range of sequence numbers.
 type seqRange struct{ from, to uint64 }
 
-// rangeSet is a set of sequence numbers, stored as sorted ranges that neither overlap nor touch.
+// rangeSet is a set of sequence numbers, stored as sorted ranges that neither overlap nor touch. The set of 1, 2, 3 and
+// 7 is {{1, 3}, {7, 7}}. Sequence numbers start at 1.
 type rangeSet []seqRange
 
 // maxRanges is the maximum number of ranges in a set of sequence numbers, which bounds its memory use. Further ranges
@@ -24,6 +25,7 @@ func (s rangeSet) contains(n uint64) bool {
 	return s[i].from <= n
 }
 
+// highest returns the highest number in s, or 0 if s is empty.
 func (s rangeSet) highest() uint64 {
 	if len(s) == 0 {
 		return 0
@@ -31,50 +33,58 @@ func (s rangeSet) highest() uint64 {
 	return s[len(s)-1].to
 }
 
-// add returns s with the inclusive range from..to added. 0 is not a valid sequence number and is omitted.
+// add returns s with the inclusive range from..to added, except for 0. Like append, it may modify s.
 func (s rangeSet) add(from, to uint64) rangeSet {
 	from = max(from, 1)
 	if to < from {
 		return s
 	}
 
-	if n := len(s); n > 0 && s[n-1].from <= from && from-1 <= s[n-1].to { // fast path that extends the last range
-		s[n-1].to = max(s[n-1].to, to)
-		return s
+	// Most additions extend the last range.
+	if len(s) > 0 {
+		last := &s[len(s)-1]
+		if last.from <= from && from-1 <= last.to {
+			last.to = max(last.to, to)
+			return s
+		}
 	}
 
-	// Replace the ranges that overlap or touch the new one by their union.
-	i := sort.Search(len(s), func(i int) bool { return s[i].to >= from-1 })
-	j := i
-	for ; j < len(s) && (s[j].from <= to || s[j].from == to+1); j++ {
-		from = min(from, s[j].from)
-		to = max(to, s[j].to)
+	// Replace s[start:end], the ranges that overlap or touch the new one, by their union.
+	start := sort.Search(len(s), func(i int) bool { return s[i].to >= from-1 })
+	end := start
+	for ; end < len(s) && s[end].from-1 <= to; end++ {
+		from = min(from, s[end].from)
+		to = max(to, s[end].to)
 	}
-	return slices.Replace(s, i, j, seqRange{from, to})
+	return slices.Replace(s, start, end, seqRange{from, to})
 }
 
 // minus returns the sequence numbers that are in s but not in other.
-func (s rangeSet) minus(other rangeSet) (left rangeSet) {
-	j := 0
+func (s rangeSet) minus(other rangeSet) (result rangeSet) {
 	for _, rest := range s {
-		for j < len(other) && other[j].to < rest.from {
-			j++
+		// Skip the ranges that end before this one. They cannot overlap a later one either.
+		for len(other) > 0 && other[0].to < rest.from {
+			other = other[1:]
 		}
 
-		for k := j; k < len(other) && other[k].from <= rest.to && rest.from <= rest.to; k++ {
-			if other[k].from > rest.from {
-				left = append(left, seqRange{rest.from, other[k].from - 1})
+		// Cut each overlapping range out of rest, and keep the part before it.
+		for _, cut := range other {
+			if cut.from > rest.to || rest.from > rest.to {
+				break
 			}
-			if other[k].to == math.MaxUint64 { // nothing can remain, and the next line would overflow
-				return left
+			if cut.from > rest.from {
+				result = append(result, seqRange{rest.from, cut.from - 1})
 			}
-			rest.from = other[k].to + 1
+			if cut.to == math.MaxUint64 { // nothing can remain, and the next line would overflow
+				return result
+			}
+			rest.from = cut.to + 1
 		}
 		if rest.from <= rest.to {
-			left = append(left, rest)
+			result = append(result, rest)
 		}
 	}
-	return left
+	return result
 }
 
 // intersect returns the sequence numbers that are in both s and other.
@@ -84,6 +94,7 @@ func (s rangeSet) intersect(other rangeSet) (both rangeSet) {
 		if from <= to {
 			both = append(both, seqRange{from, to})
 		}
+		// Advance past the range that ends first.
 		if s[i].to < other[j].to {
 			i++
 		} else {
@@ -108,3 +119,12 @@ func (s rangeSet) count() (n uint64) {
 
 // firstRanges returns the first n ranges of s.
 func (s rangeSet) firstRanges(n int) rangeSet { return s[:min(n, len(s))] }
+
+// coalesce reduces s to at most maxRanges ranges by merging the lowest ones. The numbers in the gaps between the merged
+// ranges are added to the set.
+func (s rangeSet) coalesce() rangeSet {
+	if n := len(s) - maxRanges; n > 0 {
+		return s.add(s[0].from, s[n].to)
+	}
+	return s
+}

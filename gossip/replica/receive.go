@@ -9,6 +9,10 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
+// This file passes each message from a peer to the handler for its kind, and merges the entries in it into the block
+// table. A record is the encoded form of an entry. The entries of one message belong to one log: they were created by
+// the same node (the origin) in the same run (epoch), and have rising sequence numbers.
+
 var errFeedEntry = errors.New("feed entries are not replicated")
 
 // Receive handles a message from a peer. A malformed message is counted and otherwise ignored.
@@ -27,14 +31,15 @@ func (n *Node) Receive(from string, msg []byte) {
 	if from == n.opts.Node {
 		return
 	}
-	n.receive(from, msg, now, true)
+	const inBundle = false
+	n.receive(from, msg, now, inBundle)
 }
 
-// receive handles one message. outer is false for a message that is part of a bundle.
-func (n *Node) receive(from string, msg []byte, now time.Time, outer bool) {
+// receive handles one message, and counts it if it fails. inBundle is true if it came inside a kindBundle message.
+func (n *Node) receive(from string, msg []byte, now time.Time, inBundle bool) {
 	kind, r, err := parseHeader(msg, n.opts.Wire)
 	if err == nil {
-		err = n.dispatch(from, kind, r, now, outer)
+		err = n.dispatch(from, kind, r, now, inBundle)
 	}
 
 	switch {
@@ -51,7 +56,8 @@ func (n *Node) receive(from string, msg []byte, now time.Time, outer bool) {
 	}
 }
 
-func (n *Node) dispatch(from string, kind byte, r *reader, now time.Time, outer bool) error {
+// dispatch calls the handler for a kind of message. r is positioned at the body.
+func (n *Node) dispatch(from string, kind byte, r *reader, now time.Time, inBundle bool) error {
 	switch kind {
 	case kindRecords:
 		return n.onRecords(from, r, now)
@@ -78,7 +84,7 @@ func (n *Node) dispatch(from string, kind byte, r *reader, now time.Time, outer 
 	case kindRepair:
 		return n.onRepair(from, r, now)
 	case kindBundle:
-		if !outer {
+		if inBundle { // bundles are never nested
 			return errMalformed
 		}
 		return n.onBundle(from, r, now)
@@ -86,30 +92,33 @@ func (n *Node) dispatch(from string, kind byte, r *reader, now time.Time, outer 
 	return errUnknownKind
 }
 
+// onBundle handles a sequence of messages, each preceded by its length.
 func (n *Node) onBundle(from string, r *reader, now time.Time) error {
+	const inBundle = true
 	for len(r.buf) > 0 {
 		size := min(r.readUvarint(), MaxMessage)
 		msg := r.readBytes(int(size))
 		if r.failed {
 			return errMalformed
 		}
-		n.receive(from, msg, now, false)
+		n.receive(from, msg, now, inBundle)
 	}
 	return nil
 }
 
+// onRecords merges the new entries that their origin has pushed.
 func (n *Node) onRecords(from string, r *reader, now time.Time) error {
 	origin := r.readName()
 	epoch := r.readUint64()
-	at := r.readTime()
-	top := r.readUvarint()
+	peerTime := r.readTime()
+	highestSeq := r.readUvarint() // the origin's highest sequence number
 
 	var known rangeSet
 	if l := n.logs[logKey{origin, epoch}]; l != nil {
 		known = l.known
 	}
 	records := r.readRecords(origin, epoch, known)
-	if r.failed || top >= 1<<63 {
+	if r.failed || highestSeq >= seqLimit {
 		return errMalformed
 	}
 
@@ -118,14 +127,16 @@ func (n *Node) onRecords(from string, r *reader, now time.Time) error {
 		return errForgedOrigin
 	}
 
-	n.clock.recordPeerClock(from, at, now)
+	n.clock.recordPeerClock(from, peerTime, now)
 	l := n.admitLog(origin, epoch, now)
 	if l == nil {
 		return nil
 	}
 	n.applyRecords(l, records, now)
-	if n.isOwnLog(l) || top <= l.top()+maxSeqJump {
-		n.observeSeq(l, top, now)
+
+	// Learn of the entries that did not arrive, unless the number is implausibly high.
+	if n.isOwnLog(l) || highestSeq <= l.top()+maxSeqJump {
+		n.observeSeq(l, highestSeq, now)
 	}
 	return nil
 }
@@ -144,49 +155,54 @@ func (n *Node) applyRecords(l *originLog, run *recordRun, now time.Time) (change
 }
 
 // filterAndMerge drops the invalid or unusable records of a message, merges the rest into the block table, and returns
-// the entries that changed the table.
+// the entries that changed the table. The result reuses the storage of run.
 func (n *Node) filterAndMerge(l *originLog, run *recordRun, now time.Time) (changed []block.Entry) {
+	// Drop the entries that this node cannot use.
 	n.stats.UnknownRecords += uint64(len(run.unsupportedSeqs))
 	for _, seq := range run.unsupportedSeqs {
 		l.markSkipped(seq)
 	}
 
-	list := run.entries
+	entries := run.entries
 	if len(l.skipped) > 0 {
-		list = slices.DeleteFunc(list, func(e block.Entry) bool { return l.skipped.contains(e.Seq) })
+		entries = slices.DeleteFunc(entries, func(e block.Entry) bool { return l.skipped.contains(e.Seq) })
 	}
-	if len(list) == 0 {
-		return list
+	if len(entries) == 0 {
+		return entries
 	}
 
+	// Drop the entries with impossible sequence numbers. observeSeq raises the alarm for them.
 	limit := l.top() + maxSeqJump
-	if top := list[len(list)-1].Seq; n.isOwnLog(l) || top > limit {
-		n.observeSeq(l, top, now)
+	if lastSeq := entries[len(entries)-1].Seq; n.isOwnLog(l) || lastSeq > limit {
+		n.observeSeq(l, lastSeq, now)
 		if n.isOwnLog(l) { // these entries come from another node with the same name as this one
-			return list[:0]
+			return entries[:0]
 		}
-		list = slices.DeleteFunc(list, func(e block.Entry) bool { return e.Seq > limit })
+		entries = slices.DeleteFunc(entries, func(e block.Entry) bool { return e.Seq > limit })
 	}
-	n.breakers.checkBlocks(l.origin, list, now)
 
-	list = slices.DeleteFunc(list, func(e block.Entry) bool {
+	// Suspend an origin that blocks legitimate senders, before its blocks take effect.
+	n.breakers.checkBlocks(l.origin, entries, now)
+
+	// Each node loads the feeds itself.
+	entries = slices.DeleteFunc(entries, func(e block.Entry) bool {
 		isFeed := e.Cause == block.Feed
 		if isFeed {
 			n.rejectEntry(l, e.Seq, errFeedEntry, now)
 		}
 		return isFeed
 	})
-	return n.mergeEntries(l, list, now)
+	return n.mergeEntries(l, entries, now)
 }
 
 // mergeEntries merges received entries into the block table and marks them as known in l. It returns the entries that
-// changed the table, reusing the storage of list.
-func (n *Node) mergeEntries(l *originLog, list []block.Entry, now time.Time) (changed []block.Entry) {
-	unblocks := false
-	latest := block.StampAt(now.Add(block.MaxAhead)) | 0xffff
-	changed = list[:0] // filtering in place is safe: only already merged entries are overwritten
-	n.table.MergeAll(list, now, func(i int, isNew bool, err error) {
-		e := &list[i]
+// changed the table, reusing the storage of entries.
+func (n *Node) mergeEntries(l *originLog, entries []block.Entry, now time.Time) (changed []block.Entry) {
+	hasUnblocks := false
+	latestExpected := block.StampAt(now.Add(block.MaxAhead)) | maxStampCounter
+	changed = entries[:0] // filtering in place is safe: only already merged entries are overwritten
+	n.table.MergeAll(entries, now, func(i int, isNew bool, err error) {
+		e := &entries[i]
 		if err != nil {
 			n.rejectEntry(l, e.Seq, err, now)
 			return
@@ -194,24 +210,25 @@ func (n *Node) mergeEntries(l *originLog, list []block.Entry, now time.Time) (ch
 
 		n.stats.Merged++
 		l.markKnown(e.Seq, e.Seq)
-		if e.Stamp > latest {
+		if e.Stamp > latestExpected {
 			n.stats.Early++
-			text := fmt.Sprintf("entries from node %.64q have a timestamp in the future (%s) and take effect only then; "+
-				"check the clocks of both nodes", l.origin, e.Stamp.Time().Format(time.RFC3339))
+			text := fmt.Sprintf("entries from node %.64q have a timestamp in the future (%s) "+
+				"and take effect only then; check the clocks of both nodes",
+				l.origin, e.Stamp.Time().Format(time.RFC3339))
 			n.alarms.raise("early "+l.origin, text, now)
 		}
 
 		if !isNew {
 			return
 		}
-		unblocks = unblocks || e.CanUnblock()
+		hasUnblocks = hasUnblocks || e.CanUnblock()
 		changed = changed[:len(changed)+1]
 		if len(changed) <= i { // otherwise e is already in its place
 			changed[len(changed)-1] = *e
 		}
 	})
 
-	if unblocks {
+	if hasUnblocks {
 		n.breakers.checkUnblocks(l.origin, now)
 	}
 	return changed

@@ -8,9 +8,16 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// This file replies to the requests of peers for missing entries.
+// This file replies to pulls. A pull is a peer's request for entries that it lacks. It names a log, which is the
+// numbered entries of one run (epoch) of one node (the origin), and ranges of sequence numbers. The reply contains:
+//
+//   - the requested entries that this node has, as many as fit
+//   - the complete ranges, for which no entry was left out; a number in them without an entry has expired or was
+//     replaced
+//   - all sequence numbers that this node knows of that origin, so that the peer can also request the replacements
 
-// hasReplyBudget reports whether fewer than maxReplyBytesPerSecond bytes of replies have been sent in this second.
+// hasReplyBudget reports whether fewer than maxReplyBytesPerSecond bytes of replies have been sent in this second. If
+// not, it counts a dropped request. The caller must add the size of its reply to n.replyBytes.
 func (n *Node) hasReplyBudget(now time.Time) bool {
 	if second := now.Unix(); second != n.replyWindowUnix {
 		n.replyWindowUnix = second
@@ -23,11 +30,12 @@ func (n *Node) hasReplyBudget(now time.Time) bool {
 	return true
 }
 
+// onPull replies to a pull. If this node does not know the log, the reply is empty.
 func (n *Node) onPull(from string, r *reader, now time.Time) error {
 	id := r.readUvarint()
 	origin := r.readName()
 	epoch := r.readUint64()
-	limit := r.readUvarint()
+	sizeLimit := r.readUvarint()
 	requested := r.readRanges()
 	if r.failed {
 		return errMalformed
@@ -42,18 +50,20 @@ func (n *Node) onPull(from string, r *reader, now time.Time) error {
 	if origin == n.opts.Node && n.clock.isMuted(now) {
 		l = nil
 	}
+
 	var available rangeSet
 	if l != nil {
 		if n.isOwnLog(l) {
-			n.flushOwnLogs(now)
+			n.flushOwnLogs(now) // brings l.known up to date
 		}
 		available = requested.intersect(l.known)
 	}
 
 	const headerSpace = 1024
-	size := int(min(limit, maxChunkSize)) - headerSpace
+	maxSize := int(min(sizeLimit, maxChunkSize)) - headerSpace
 	w := recordWriter{omitSummaries: !n.msgFromV3}
-	complete := n.writeRanges(&w, logKey{origin, epoch}, available, func(e *block.Entry) bool { return w.add(e, size) })
+	writeIfFits := func(e *block.Entry) bool { return w.add(e, maxSize) }
+	complete := n.writeRanges(&w, logKey{origin, epoch}, available, writeIfFits)
 
 	// List the known numbers after reading the entries, so that they include any entry that replaced one meanwhile.
 	var related []*originLog
@@ -61,45 +71,45 @@ func (n *Node) onPull(from string, r *reader, now time.Time) error {
 		related = n.relatedLogs(l)
 	}
 
-	b := appendHeader(make([]byte, 0, len(w.buf)+headerSpace), kindReply)
-	b = binary.AppendUvarint(b, id)
-	b = appendString(b, origin)
-	b = binary.BigEndian.AppendUint64(b, epoch)
-	b = binary.AppendUvarint(b, unixMillis(now))
-	b = n.appendKnownByEpoch(b, related)
-	b = appendRanges(b, complete)
-	b = append(b, w.buf...)
+	reply := appendHeader(make([]byte, 0, len(w.buf)+headerSpace), kindReply)
+	reply = binary.AppendUvarint(reply, id)
+	reply = appendString(reply, origin)
+	reply = binary.BigEndian.AppendUint64(reply, epoch)
+	reply = binary.AppendUvarint(reply, unixMillis(now))
+	reply = n.appendKnownByEpoch(reply, related)
+	reply = appendRanges(reply, complete)
+	reply = append(reply, w.buf...)
 
-	n.replyBytes += len(b)
-	n.queueMessage(from, b)
+	n.replyBytes += len(reply)
+	n.queueMessage(from, reply)
 	return nil
 }
 
-// writeRanges starts a run in w, and calls write for the entries of a log with the wanted sequence numbers until it
-// returns false. It returns the ranges that were covered completely.
+// writeRanges calls write for the entries of a log with the wanted sequence numbers, until it returns false. Before
+// the first call, it starts a run of records in w, to which write adds. It returns the complete ranges.
 func (n *Node) writeRanges(w *recordWriter, key logKey, wanted rangeSet, write func(*block.Entry) bool) rangeSet {
 	var complete rangeSet
 	for _, span := range wanted.firstRanges(maxRanges) {
-		last := span.to
+		lastComplete := span.to
 		n.table.Log(key.origin, key.epoch, span.from, span.to, func(e *block.Entry) bool {
-			if w.buf == nil {
+			if w.buf == nil { // the first entry
 				w.start(e.Seq-1, e.Stamp)
 			}
 			written := write(e)
 			if !written {
-				last = e.Seq - 1
+				lastComplete = e.Seq - 1
 			}
 			return written
 		})
 
-		complete = complete.add(span.from, last)
-		if last < span.to {
+		complete = complete.add(span.from, lastComplete)
+		if lastComplete < span.to {
 			break
 		}
 	}
 
 	if w.buf == nil {
-		w.start(0, 0)
+		w.start(0, 0) // a reply without entries still has an empty run
 	}
 	return complete
 }

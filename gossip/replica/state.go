@@ -7,9 +7,15 @@ import (
 	"time"
 )
 
-// These are the format versions of the saved replication state. Version 2 differs only in that it includes the separate
-// epochs of DNSBL blocks. The new version number makes release 0.2.0 reject such a state, instead of misreading those
-// epochs as times in the future.
+// The replication state is what a node must remember across a restart besides the entries themselves:
+//
+//	format version (1 byte)
+//	the node's current epoch, which identifies its run (8 bytes)
+//	the number of suspended nodes, and their names
+//	the sequence numbers that the node has received, by origin and epoch (see appendDigest)
+//
+// Version 2 differs only in that it includes the separate epochs of DNSBL blocks. The new version number makes release
+// 0.2.0 reject such a state, instead of misreading those epochs as times in the future.
 const (
 	stateVersion      = 1
 	stateVersionDNSBL = 2
@@ -24,25 +30,25 @@ func (n *Node) State() []byte {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	b := binary.BigEndian.AppendUint64([]byte{stateVersion}, n.ownLogs[0].epoch)
+	version := byte(stateVersion)
+	digest := make([]digestEntry, 0, len(n.logs))
+	for _, l := range n.logs.sorted() {
+		if l.isDNSBL() {
+			if len(l.known) == 0 {
+				continue // so that a node without DNSBL blocks still writes version 1
+			}
+			version = stateVersionDNSBL
+		}
+		digest = append(digest, digestEntry{l.origin, l.epoch, l.known})
+	}
+
+	b := binary.BigEndian.AppendUint64([]byte{version}, n.ownLogs[regularLog].epoch)
 	suspended := n.table.Suspended()
 	b = binary.AppendUvarint(b, uint64(len(suspended)))
 	for _, name := range suspended {
 		b = appendString(b, name)
 	}
-
-	list := make([]digestEntry, 0, len(n.logs))
-	for _, l := range n.logs.sorted() {
-		if l.isDNSBL() {
-			if len(l.known) == 0 {
-				continue
-			}
-			b[0] = stateVersionDNSBL
-		}
-		list = append(list, digestEntry{l.origin, l.epoch, l.known})
-	}
-
-	b, _ = appendDigest(b, list, math.MaxInt)
+	b, _ = appendDigest(b, digest, math.MaxInt)
 	return b
 }
 
@@ -62,15 +68,15 @@ func (n *Node) restoreState(b []byte, now time.Time) error {
 	for count := r.readUvarint(); count > 0 && !r.failed; count-- {
 		suspended = append(suspended, r.readName())
 	}
-	list := r.readDigest()
-	if r.failed || len(list) > maxOriginLogs {
+	digest := r.readDigest()
+	if r.failed || len(digest) > maxOriginLogs {
 		return errBadState
 	}
 
 	for _, name := range suspended {
 		n.table.Suspend(name, true, now)
 	}
-	for _, entry := range list {
+	for _, entry := range digest {
 		l := n.getOrCreateLog(entry.origin, entry.epoch)
 		l.known = entry.known
 		l.highestSeq = l.known.highest()

@@ -22,7 +22,7 @@ type Stats struct {
 	Refused        uint64
 	UnknownVersion uint64 // messages with an unsupported protocol version
 	UnknownKind    uint64 // messages of an unknown kind
-	UnknownRecords uint64
+	UnknownRecords uint64 // entries that need a later protocol version
 	Malformed      uint64 // messages that could not be parsed
 
 	// Pulls counts the requests sent for missing entries, Timeouts those that timed out, and Late the late or duplicate
@@ -70,12 +70,16 @@ type Alarm struct {
 	Count       uint64
 }
 
-// maxAlarms bounds the number of alarms, since alarms are keyed by node name and a malicious node can invent names.
-const maxAlarms = 256
+const (
+	alarmTTL = 10 * time.Minute // how long an alarm lasts after its last occurrence
+	// maxAlarms bounds the number of alarms, since alarms are keyed by node name and a malicious node can invent names.
+	maxAlarms = 256
+)
 
 // alarmSet holds the active alarms by key.
 type alarmSet map[string]Alarm
 
+// raise records an occurrence of an alarm. A new alarm is dropped if the set is full.
 func (s alarmSet) raise(key, text string, now time.Time) {
 	a, ok := s[key]
 	if !ok && len(s) >= maxAlarms {
@@ -96,17 +100,18 @@ func (n *Node) Stats() Stats {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	s := n.stats
+	stats := n.stats
 	now := n.opts.Clock()
-	s.Offset = n.clock.offset
-	s.Muted = n.clock.muteReason
-	s.Unmatched = n.comparer.unmatchedPeers()
+	stats.Offset = n.clock.offset
+	stats.Muted = n.clock.muteReason
+	stats.Unmatched = n.comparer.unmatchedPeers()
 
 	n.evidence.mu.Lock()
-	s.Evidence = n.evidence.total
-	s.EvidenceDropped = n.evidence.droppedCount
+	stats.Evidence = n.evidence.total
+	stats.EvidenceDropped = n.evidence.droppedCount
 	n.evidence.mu.Unlock()
 
+	// List each node's current run, and the other logs only while they have or lack entries.
 	suspended := n.table.Suspended()
 	for _, l := range n.logs.sorted() {
 		origin := OriginStats{
@@ -123,12 +128,12 @@ func (n *Node) Stats() Stats {
 
 		isCurrent := !l.isDNSBL() && l.epoch == n.newestEpoch[l.origin]
 		if origin.Live > 0 || origin.Lag > 0 || isCurrent {
-			s.Origins = append(s.Origins, origin)
+			stats.Origins = append(stats.Origins, origin)
 		}
 	}
 
 	for _, key := range sortedKeys(n.alarms) {
-		s.Alarms = append(s.Alarms, n.alarms[key])
+		stats.Alarms = append(stats.Alarms, n.alarms[key])
 	}
-	return s
+	return stats
 }

@@ -1,0 +1,345 @@
+package replica
+
+import (
+	"encoding/binary"
+	"math"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// This file encodes and decodes records. A record is one entry of the block table, such as a block of 192.0.2.7, in a
+// message. The records of a message form a run: they have the same origin (the node that created them) and epoch (one
+// start of that node), which the message states once. Each record consists of:
+//
+//	length           1 byte
+//	sequence number  as the difference from the previous record
+//	timestamp        milliseconds as the difference from the previous record, and then the counter
+//	head             1 byte: the kind of entry, the form of the address, and flags
+//	cause and scope  1 byte
+//	address          or, for an origin clear, the name of a node
+//	until            optional; in seconds after the timestamp
+//	since            in seconds before the timestamp
+//	hits
+//	DNSBL ID         optional
+//	summary          optional; the evidence for which the source was blocked
+//
+// A reader skips a record that it does not understand, since it may come from a later version. See WireVersion for the
+// exact encoding.
+
+// These are the parts of the head byte of a record.
+const (
+	kindMask      = 0b111
+	formShift     = 3
+	formMask      = 0b11
+	flagHasExpiry = 1 << 5
+	flagHasDNSBL  = 1 << 6
+	flagReserved  = 1 << 7
+)
+
+// These are the parts of the byte that follows the head.
+const (
+	causeMask         = 0b1111
+	scopeShift        = 4
+	scopeMask         = 0b11
+	reservedScopeBits = 0b11 << 6
+)
+
+// These are the forms of the address in a record.
+const (
+	formIPv4Addr   = iota // 192.0.2.7/32
+	formIPv6Net64         // 2001:db8::/64
+	formIPv4Prefix        // any other IPv4 prefix; its length follows the address
+	formIPv6Prefix        // any other IPv6 prefix; its length follows the address
+)
+
+// addrSizeOfForm holds the number of address bytes in each form.
+var addrSizeOfForm = [...]int{formIPv4Addr: 4, formIPv6Net64: 8, formIPv4Prefix: 4, formIPv6Prefix: 16}
+
+// recordWriter appends a run of records to a message.
+type recordWriter struct {
+	buf   []byte // the message
+	count int    // number of records in the run
+	// omitSummaries leaves out the evidence summary of each block, which nodes before protocol version 3 discard.
+	omitSummaries bool
+
+	prevSeq       uint64
+	prevTimestamp block.Stamp
+	scratch       []byte // reused for each record
+}
+
+// start begins a run of records. Their sequence numbers and timestamps are delta-encoded, starting from seq and stamp.
+func (w *recordWriter) start(seq uint64, stamp block.Stamp) {
+	w.prevSeq = seq
+	w.prevTimestamp = stamp
+	w.count = 0
+	w.buf = binary.AppendUvarint(w.buf, seq)
+	w.buf = binary.BigEndian.AppendUint64(w.buf, uint64(stamp))
+}
+
+// add appends e, whose sequence number must exceed the previous one. It returns false if the message would exceed limit
+// bytes, or the record its 255 bytes.
+func (w *recordWriter) add(e *block.Entry, limit int) bool {
+	record := binary.AppendUvarint(w.scratch[:0], e.Seq-w.prevSeq)
+	record = binary.AppendVarint(record, stampMillis(e.Stamp)-stampMillis(w.prevTimestamp))
+	record = binary.AppendUvarint(record, uint64(e.Stamp&maxStampCounter))
+
+	head := byte(e.Kind)
+	if !e.Until.IsZero() {
+		head |= flagHasExpiry
+	}
+	if isDNSBLBlock(e) {
+		head |= flagHasDNSBL
+	}
+	causeAndScope := byte(e.Cause) | byte(e.Scope)<<scopeShift
+
+	if e.Kind == block.OriginClear { // applies to the entries of a node instead of a prefix
+		record = append(record, head, causeAndScope)
+		record = appendString(record, e.Target)
+	} else {
+		form := formOf(e.Prefix)
+		record = append(record, head|form<<formShift, causeAndScope)
+		record = appendPrefix(record, e.Prefix, form)
+	}
+
+	stampUnix := e.Stamp.Time().Unix()
+	if !e.Until.IsZero() {
+		record = binary.AppendVarint(record, e.Until.Unix()-stampUnix)
+	}
+	sinceUnix := int64(0) // stands for the zero time
+	if !e.Since.IsZero() {
+		sinceUnix = e.Since.Unix()
+	}
+	record = binary.AppendVarint(record, stampUnix-sinceUnix)
+
+	record = binary.AppendUvarint(record, uint64(e.Hits))
+	if isDNSBLBlock(e) {
+		record = binary.AppendUvarint(record, uint64(e.List))
+	}
+	if e.Grounds != "" && !w.omitSummaries {
+		record = append(record, byte(len(e.Grounds)))
+		record = append(record, e.Grounds...)
+	}
+	w.scratch = record
+
+	if len(record) > math.MaxUint8 || len(w.buf)+1+len(record) > limit {
+		return false
+	}
+
+	w.buf = append(w.buf, byte(len(record)))
+	w.buf = append(w.buf, record...)
+	w.prevSeq = e.Seq
+	w.prevTimestamp = e.Stamp
+	w.count++
+	return true
+}
+
+// formOf returns the shortest form in which a prefix can be encoded.
+func formOf(p netip.Prefix) byte {
+	switch isIPv4 := p.Addr().Is4(); {
+	case isIPv4 && p.Bits() == 32:
+		return formIPv4Addr
+	case isIPv4:
+		return formIPv4Prefix
+	case p.Bits() == 64:
+		return formIPv6Net64
+	}
+	return formIPv6Prefix
+}
+
+// appendPrefix encodes a prefix in the given form.
+func appendPrefix(b []byte, p netip.Prefix, form byte) []byte {
+	addr := p.Addr().As16() // an IPv4 address is in the last four bytes
+	switch form {
+	case formIPv4Addr:
+		return append(b, addr[12:]...)
+	case formIPv6Net64:
+		return append(b, addr[:8]...)
+	case formIPv4Prefix:
+		b = append(b, addr[12:]...)
+	default:
+		b = append(b, addr[:]...)
+	}
+	return append(b, byte(p.Bits()))
+}
+
+// recordRun holds the decoded records of one message. They were all created by the same node in the same epoch.
+type recordRun struct {
+	entries         []block.Entry
+	unsupportedSeqs []uint64 // sequence numbers of records that need a later protocol version
+	knownCount      int      // number of records skipped because they are already known
+}
+
+// recordRunPool recycles recordRun buffers. Allocating one per message would take as long as merging the message.
+var recordRunPool = sync.Pool{New: func() any { return new(recordRun) }}
+
+// release returns r to the pool. The caller must not use r or its entries afterwards.
+func (r *recordRun) release() {
+	*r = recordRun{entries: r.entries[:0]}
+	recordRunPool.Put(r)
+}
+
+// typicalRecordSize is the approximate size in bytes of a record that blocks an IPv4 address. Most records are at least
+// this long.
+const typicalRecordSize = 16
+
+// readRecords decodes records up to the end of the message. It skips those whose sequence numbers are in known.
+func (r *reader) readRecords(origin string, epoch uint64, known rangeSet) *recordRun {
+	run := recordRunPool.Get().(*recordRun)
+	seq := r.readUvarint()
+	stamp := block.Stamp(r.readUint64())
+
+	var lastSummary block.Grounds
+	for !r.failed && len(r.buf) > 0 {
+		size := int(r.readUint8())
+		record := reader{buf: r.readBytes(size)}
+		nextSeq := seq + record.readUvarint()
+		millis := stampMillis(stamp) + record.readVarint()
+		counter := record.readUvarint()
+
+		validSeq := nextSeq >= seq && nextSeq > 0 && nextSeq < seqLimit
+		validStamp := millis >= 0 && millis < millisLimit && counter <= maxStampCounter
+		if record.failed || !validSeq || !validStamp {
+			r.fail()
+			break
+		}
+		seq = nextSeq
+		stamp = block.Stamp(millis)<<stampCounterBits | block.Stamp(counter)
+
+		if known.contains(seq) {
+			run.knownCount++
+			continue
+		}
+
+		// Decode directly into the slice, and take the entry out again if it is not supported.
+		if run.entries == nil {
+			run.entries = make([]block.Entry, 0, len(r.buf)/typicalRecordSize+1)
+		}
+		n := len(run.entries)
+		run.entries = append(run.entries, block.Entry{Origin: origin, Epoch: epoch, Seq: seq, Stamp: stamp})
+		if supported := record.readRecord(&run.entries[n], &lastSummary); !supported {
+			run.entries = run.entries[:n]
+			run.unsupportedSeqs = append(run.unsupportedSeqs, seq)
+		}
+	}
+
+	if r.failed {
+		return new(recordRun)
+	}
+	return run
+}
+
+// readRecord decodes the fields of a record that follow its sequence number and timestamp into e. It returns false if
+// the record may need a later protocol version. lastSummary is the evidence summary of the previous record. Most
+// records in a message have the same summary, so reusing it avoids allocations.
+func (r *reader) readRecord(e *block.Entry, lastSummary *block.Grounds) bool {
+	head := r.readUint8()
+	causeAndScope := r.readUint8()
+	e.Kind = block.Kind(head & kindMask)
+	e.Cause = block.Cause(causeAndScope & causeMask)
+	e.Scope = block.Scope(causeAndScope >> scopeShift & scopeMask)
+
+	hasReservedBits := head&flagReserved != 0 || causeAndScope&reservedScopeBits != 0
+	knownKind := e.Kind >= block.Block && e.Kind <= block.OriginClear
+	if r.failed || hasReservedBits || !knownKind || e.Cause > block.Manual {
+		return false
+	}
+
+	if e.Kind == block.OriginClear {
+		e.Target = r.readName()
+	} else if ok := r.readPrefix(&e.Prefix, head>>formShift&formMask); !ok {
+		return false
+	}
+
+	stampUnix := stampMillis(e.Stamp) / 1000
+	var ok bool
+	if head&flagHasExpiry != 0 {
+		e.Until, ok = timeFromDelta(stampUnix, r.readVarint())
+		if !ok || e.Until.IsZero() {
+			return false
+		}
+	}
+	e.Since, ok = timeFromDelta(stampUnix, -r.readVarint())
+	if !ok {
+		return false
+	}
+
+	e.Hits = uint32(min(r.readUvarint(), math.MaxUint32))
+
+	if head&flagHasDNSBL != 0 {
+		dnsblID := r.readUvarint()
+		if dnsblID == 0 || dnsblID > math.MaxUint16 {
+			return false
+		}
+		e.List = uint16(dnsblID)
+	}
+
+	if len(r.buf) > 0 && e.Automatic() && !isDNSBLBlock(e) {
+		// Data longer than block.MaxGrounds is not an evidence summary but a field of a later version.
+		size := int(r.readUint8())
+		if size <= min(len(r.buf), block.MaxGrounds) {
+			summary := r.readBytes(size)
+			if string(summary) != string(*lastSummary) {
+				*lastSummary = block.Grounds(summary)
+			}
+			e.Grounds = *lastSummary
+		}
+	}
+	return !r.failed
+}
+
+// readPrefix decodes a prefix of the given form into p, and reports whether it is valid.
+func (r *reader) readPrefix(p *netip.Prefix, form byte) bool {
+	var bytes [16]byte
+	size := addrSizeOfForm[form]
+	copy(bytes[:], r.readBytes(size))
+	addr := netip.AddrFrom16(bytes)
+	if size == 4 {
+		addr = netip.AddrFrom4([4]byte(bytes[:]))
+	}
+
+	switch form {
+	case formIPv4Addr:
+		*p = netip.PrefixFrom(addr, 32)
+	case formIPv6Net64:
+		*p = netip.PrefixFrom(addr, 64)
+	default:
+		prefix, err := addr.Prefix(int(r.readUint8()))
+		if err != nil || prefix.Addr() != addr || addr.Is4In6() {
+			return false
+		}
+		*p = prefix
+	}
+
+	return !r.failed
+}
+
+// timeFromDelta returns the time at a distance in seconds from a Unix time, and whether it is in the valid range. The
+// Unix time 0 stands for the zero time.
+func timeFromDelta(base, delta int64) (time.Time, bool) {
+	if delta < -1<<40 || delta > 1<<40 { // keeps the sum from overflowing
+		return time.Time{}, false
+	}
+
+	switch unix := base + delta; {
+	case unix < 0 || unix > math.MaxUint32:
+		return time.Time{}, false
+	case unix == 0:
+		return time.Time{}, true
+	default:
+		return time.Unix(unix, 0).UTC(), true
+	}
+}
+
+// A block.Stamp consists of a Unix time in milliseconds, and a counter in the low bits.
+const (
+	stampCounterBits = 16
+	maxStampCounter  = 1<<stampCounterBits - 1
+)
+
+func stampMillis(s block.Stamp) int64 { return int64(s >> stampCounterBits) }
+
+// isDNSBLBlock reports whether e is a block that is based on a single DNSBL.
+func isDNSBLBlock(e *block.Entry) bool { return e.List != 0 }
