@@ -1,6 +1,10 @@
 // Package cluster replicates the block table between nodes. Local entries are sent to the peers, and their entries are
 // merged into the table and from there into the BPF maps. Package gossip provides membership and transport. Package
-// replica decides which entries are sent to which peer.
+// replica decides which entries are sent to which peer. This package connects the two to the rest of the agent: the
+// state file, the scoring engine, the commands of mxshieldctl and the warnings in the status.
+//
+// An entry is a block, an unblock or an allowlist entry. New creates a Cluster, and the caller then runs RunMembership,
+// RunReplication and RunDeferredVerdicts, each in a goroutine.
 //
 // Blocking does not depend on the cluster. The agent works from its own state file before the cluster port is open, and
 // also if the port cannot be opened.
@@ -26,7 +30,6 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/fdstore"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/agent/internal/store"
-	"github.com/mxshield/mxshield/gossip"
 	"github.com/mxshield/mxshield/gossip/replica"
 )
 
@@ -43,7 +46,7 @@ const (
 	maxDatagramSize = 1080
 )
 
-// Cluster connects this node to its peers. The replica and transport fields are nil if no cluster is configured.
+// Cluster connects this node to its peers. A standalone node has a Cluster too, in which replica and transport are nil.
 type Cluster struct {
 	opts     Options
 	cfg      *config.Cluster
@@ -63,63 +66,26 @@ type Cluster struct {
 	savedMembers  atomic.Pointer[[]byte] // result of gossip.Cluster.State that was last loaded or saved
 }
 
-// Transport implements replica.Net on top of the gossip layer. It has no peers until the cluster port is open.
-type Transport struct {
-	Gossip atomic.Pointer[gossip.Cluster]
-}
-
-// Peers and the following methods are those of replica.Net.
-func (t *Transport) Peers() []string {
-	if c := t.Gossip.Load(); c != nil {
-		return c.Peers()
-	}
-	return nil
-}
-
-func (t *Transport) Send(peer string, msg []byte) bool {
-	c := t.Gossip.Load()
-	return c != nil && c.Send(peer, msg)
-}
-
-func (t *Transport) Stream(peer string, msg []byte) bool {
-	c := t.Gossip.Load()
-	return c != nil && c.Stream(peer, msg)
-}
-
-func (t *Transport) Behind() time.Duration {
-	if c := t.Gossip.Load(); c != nil {
-		return c.Behind()
-	}
-	return 0
-}
-
-func (t *Transport) WireVersion(peer string) uint32 {
-	if c := t.Gossip.Load(); c != nil {
-		return c.WireVersion(peer)
-	}
-	return 0
-}
-
 // Options holds the dependencies and callbacks of a Cluster.
 type Options struct {
 	Config *config.Cluster // nil for a standalone node
 	Block  config.Block
 	DryRun bool
 
-	Node      string
+	Node      string // name of this node
 	Sockets   *fdstore.Sockets
 	Table     *block.Table
-	State     *store.Writer
-	History   *history.History
+	State     *store.Writer    // writes the state file
+	History   *history.History // scores of clients, and known senders
 	Logins    *accounts.Tracker
 	Engine    *engine.Engine
 	Transport *Transport
 	Warnings  *health.Warnings
 	Log       *slog.Logger
 
-	Submit      func(engine.Input)
-	NewEntries  wake.Signal // signals that this node has new entries or scores to send
-	AwaitsPeers wake.Signal // signals that a verdict waits for the scores of peers
+	Submit      func(engine.Input) // passes input to the engine
+	NewEntries  wake.Signal        // signals that this node has new entries or scores to send
+	AwaitsPeers wake.Signal        // signals that a verdict waits for the scores of peers
 	// OnPeersChanged is called when the addresses of the peers have changed.
 	OnPeersChanged func()
 }
@@ -146,27 +112,7 @@ func New(opts Options) (*Cluster, error) {
 	c.loadMembers()
 
 	saved := c.state.TakePersistedValue(ReplicaKey)
-	replicaOpts := replica.Options{
-		Node:     opts.Node,
-		Clock:    time.Now,
-		Net:      c.transport,
-		Table:    opts.Table,
-		State:    saved,
-		Datagram: maxDatagramSize,
-		Rand:     rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64())),
-		Accepted: func(p netip.Prefix) replica.MailVolume {
-			return opts.History.Standing(p.Addr(), time.Now()).MailVolume()
-		},
-		Senders:      opts.History.SenderCount,
-		News:         c.handleEntries,
-		Heard:        c.handleScores,
-		Evidence:     evidenceOptions(opts.Block, opts.Config.SharesBlocks()),
-		Known:        c.knownSendersShard,
-		HeardKnown:   c.mergeKnownSenders,
-		Guessed:      c.loginFailures,
-		HeardGuessed: c.mergeLoginFailures,
-	}
-
+	replicaOpts := c.replicaOptions(saved)
 	var err error
 	c.replica, err = replica.New(replicaOpts)
 	if err != nil && saved != nil {
@@ -181,6 +127,34 @@ func New(opts Options) (*Cluster, error) {
 
 	c.state.Register(ReplicaKey, c.changedState)
 	return c, nil
+}
+
+// replicaOptions connects the replica to the agent. savedState is the replication state of the previous run, or nil.
+func (c *Cluster) replicaOptions(savedState []byte) replica.Options {
+	return replica.Options{
+		Node:     c.opts.Node,
+		Clock:    time.Now,
+		Net:      c.transport,
+		Table:    c.opts.Table,
+		State:    savedState,
+		Datagram: maxDatagramSize,
+		Rand:     rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64())),
+		News:     c.handleEntries,
+
+		// With these, the replica suspends a peer that blocks senders whose mail this host accepts.
+		Accepted: func(p netip.Prefix) replica.MailVolume {
+			return c.opts.History.Standing(p.Addr(), time.Now()).MailVolume()
+		},
+		Senders: c.opts.History.SenderCount,
+
+		// These exchange scores, known senders and login failures with the peers.
+		Evidence:     evidenceOptions(c.opts.Block, c.cfg.SharesBlocks()),
+		Heard:        c.handleScores,
+		Known:        c.knownSendersShard,
+		HeardKnown:   c.mergeKnownSenders,
+		Guessed:      c.loginFailures,
+		HeardGuessed: c.mergeLoginFailures,
+	}
 }
 
 // changedState returns the replication state to write to the state file, and reports whether it has changed. The state
@@ -202,7 +176,7 @@ func (c *Cluster) RunReplication(ctx context.Context) {
 
 	ticker := time.NewTicker(tickInterval)
 	defer ticker.Stop()
-	var publish <-chan time.Time
+	var publish <-chan time.Time // nil while no new entries are waiting
 	var lastFlush time.Time
 
 	for {
@@ -210,7 +184,8 @@ func (c *Cluster) RunReplication(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
-			c.opts.Submit(engine.PeersAlive(len(c.transport.Peers()) > 0))
+			hasPeers := len(c.transport.Peers()) > 0
+			c.opts.Submit(engine.PeersAlive(hasPeers))
 			c.replica.Tick(time.Now())
 		case <-c.opts.NewEntries:
 			// The first block of an attack is sent immediately. Later blocks are sent in batches.
@@ -225,17 +200,17 @@ func (c *Cluster) RunReplication(ctx context.Context) {
 	}
 }
 
-// Query sends a request to a peer and waits for the response until ctx is canceled.
-func (c *Cluster) Query(ctx context.Context, peer string, request []byte) ([]byte, error) {
-	g := c.transport.Gossip.Load()
-	if g == nil {
-		return nil, errors.New("this node is not connected to the cluster")
-	}
-	return g.Query(ctx, peer, request)
-}
-
 // A QueryHandler handles a request that a peer sent with Query and returns the response.
 type QueryHandler = func(ctx context.Context, peer string, request []byte) []byte
+
+// Query sends a request to a peer and waits for the response until ctx is canceled.
+func (c *Cluster) Query(ctx context.Context, peer string, request []byte) ([]byte, error) {
+	conn := c.transport.Gossip.Load()
+	if conn == nil {
+		return nil, errors.New("this node is not connected to the cluster")
+	}
+	return conn.Query(ctx, peer, request)
+}
 
 // PeerRules returns allowlist rules that prevent the addresses of the peers from being blocked.
 func (c *Cluster) PeerRules() (list []block.Never) {
@@ -243,13 +218,14 @@ func (c *Cluster) PeerRules() (list []block.Never) {
 		return nil
 	}
 
-	if g := c.transport.Gossip.Load(); g != nil {
-		for a, name := range g.Addrs() {
-			list = append(list, allowlist.PeerRule(a, name))
-		}
-		return list
+	conn := c.transport.Gossip.Load()
+	if conn == nil {
+		return allowlist.PeerRules(c.cfg) // only the configured peers are known
 	}
-	return allowlist.PeerRules(c.cfg)
+	for addr, name := range conn.Addrs() {
+		list = append(list, allowlist.PeerRule(addr, name))
+	}
+	return list
 }
 
 // knownSendersShard returns shard n of the addresses that this host knows as legitimate senders, and the number of the
@@ -258,6 +234,7 @@ func (c *Cluster) knownSendersShard(n int) ([]netip.Addr, int) {
 	return c.opts.History.Senders.LocallyKnownInShard(n, c.trustedNow())
 }
 
+// mergeKnownSenders stores the addresses that a peer knows as legitimate senders.
 func (c *Cluster) mergeKnownSenders(list []netip.Addr) {
 	c.opts.History.Senders.MergeFromPeer(list, c.trustedNow())
 }

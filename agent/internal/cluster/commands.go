@@ -15,7 +15,11 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
-// This file implements control.ClusterAgent, which serves the cluster commands of mxshieldctl.
+// This file implements control.ClusterAgent, which serves two groups of commands of mxshieldctl:
+//
+//   - `cluster key` replaces the key that encrypts the traffic between the nodes. The operator adds the new key on
+//     every node, then uses it on every node, and finally removes the old one.
+//   - `origin` acts on all entries that one node, their origin, has created.
 
 // errNoCluster is returned for requests that require a cluster if none is configured.
 var errNoCluster = &control.Error{
@@ -24,14 +28,8 @@ var errNoCluster = &control.Error{
 	Hint:   "see `mxshieldctl manual cluster` to set up a cluster",
 }
 
-// toConflictError converts a gossip error that has a hint to an API error with status 409. It returns other errors
-// unchanged.
-func toConflictError(err error) error {
-	if h, ok := errors.AsType[*gossip.HintError](err); ok {
-		return &control.Error{Status: http.StatusConflict, Text: err.Error(), Hint: h.Hint}
-	}
-	return err
-}
+// noPrefix is the prefix in the audit record of a command that concerns no address.
+var noPrefix netip.Prefix
 
 // Gossip returns the open gossip connection, or an error that explains why there is none.
 func (c *Cluster) Gossip() (*gossip.Cluster, error) {
@@ -84,8 +82,9 @@ func (c *Cluster) ChangeKey(user string, req control.KeyRequest) (msg string, er
 		return "", toConflictError(err)
 	}
 
-	c.state.RecordManual(user, "key "+req.Do, netip.Prefix{}, id.String())
-	return describeKeyChange(conn, req.Do, id), c.state.Sync()
+	c.state.RecordManual(user, "key "+req.Do, noPrefix, id.String())
+	msg = describeKeyChange(conn, req.Do, id)
+	return msg, c.state.Sync()
 }
 
 // applyKeyRequest adds, uses or removes a key, and returns its ID.
@@ -114,9 +113,18 @@ func applyKeyRequest(conn *gossip.Cluster, req control.KeyRequest) (id gossip.Ke
 	return id, err
 }
 
+// toConflictError converts a gossip error that has a hint to an API error with status 409. It returns other errors
+// unchanged.
+func toConflictError(err error) error {
+	if h, ok := errors.AsType[*gossip.HintError](err); ok {
+		return &control.Error{Status: http.StatusConflict, Text: err.Error(), Hint: h.Hint}
+	}
+	return err
+}
+
 // describeKeyChange tells the operator what an action has done, and what the next step of the rotation is.
 func describeKeyChange(conn *gossip.Cluster, action string, id gossip.KeyID) string {
-	var lacking, notUsing []string
+	var lacking, notUsing []string // the nodes that are not known to hold the key, and to encrypt with it
 	for _, key := range conn.Keys() {
 		if key.ID != id {
 			continue
@@ -156,7 +164,7 @@ func (c *Cluster) ChangeOrigin(user string, req control.OriginRequest) (string, 
 
 	members := c.Peers().Members
 	i := slices.IndexFunc(members, func(m control.Peer) bool {
-		// The name of an unreached peer may be only an entry of cluster.peers.
+		// An unreached peer may be listed under its entry in cluster.peers, which need not be its node name.
 		hasReplicated := m.Entries > 0 || m.Lag > 0 || m.Suspended
 		isNodeName := m.State != string(gossip.Unreached) || m.Addr != "" || hasReplicated
 		return m.Name == req.Node && isNodeName
@@ -178,6 +186,7 @@ func (c *Cluster) ChangeOrigin(user string, req control.OriginRequest) (string, 
 	return c.clearOrigin(user, &members[i])
 }
 
+// suspendOrigin stops enforcing a peer's entries on this node.
 func (c *Cluster) suspendOrigin(user string, node *control.Peer) (string, error) {
 	if node.Name == c.opts.Node {
 		return "", &control.Error{
@@ -186,26 +195,30 @@ func (c *Cluster) suspendOrigin(user string, node *control.Peer) (string, error)
 			Hint:   "suspend this node on its peers, or run `mxshieldctl off` to stop filtering here",
 		}
 	}
-	if !c.replica.Suspend(node.Name) {
+	changed := c.replica.Suspend(node.Name)
+	if !changed {
 		return fmt.Sprintf("peer %s is already suspended on this node", node.Name), nil
 	}
 
-	c.state.RecordManual(user, "origin suspend", netip.Prefix{}, node.Name)
+	c.state.RecordManual(user, "origin suspend", noPrefix, node.Name)
 	msg := fmt.Sprintf("peer %s suspended: this node stops enforcing its %s "+
 		"until you run `mxshieldctl origin resume %[1]s`", node.Name, countEntries(node))
 	return msg, c.state.SyncAll()
 }
 
+// resumeOrigin undoes a suspension, whether it was made by an operator or automatically.
 func (c *Cluster) resumeOrigin(user string, node *control.Peer) (string, error) {
-	if !c.replica.Resume(node.Name) {
+	changed := c.replica.Resume(node.Name)
+	if !changed {
 		return fmt.Sprintf("peer %s is not suspended on this node", node.Name), nil
 	}
 
-	c.state.RecordManual(user, "origin resume", netip.Prefix{}, node.Name)
+	c.state.RecordManual(user, "origin resume", noPrefix, node.Name)
 	msg := fmt.Sprintf("peer %s resumed: this node enforces its %s again", node.Name, countEntries(node))
 	return msg, c.state.SyncAll()
 }
 
+// clearOrigin cancels the existing entries of a node. It does so with a new entry, which is replicated to all nodes.
 func (c *Cluster) clearOrigin(user string, node *control.Peer) (string, error) {
 	entry, err := c.opts.Table.ClearOrigin(node.Name, time.Now())
 	if err != nil {
@@ -214,7 +227,7 @@ func (c *Cluster) clearOrigin(user string, node *control.Peer) (string, error) {
 	if node.Name == c.opts.Node {
 		c.opts.Submit(engine.AllUnblocked())
 	}
-	c.state.RecordManual(user, "origin clear", netip.Prefix{}, node.Name)
+	c.state.RecordManual(user, "origin clear", noPrefix, node.Name)
 
 	outlook := "its new entries will be enforced"
 	if node.Suspended {

@@ -10,11 +10,71 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
+// This file handles the entries (blocks, unblocks and allowlist entries) that arrive from peers. Those that are not
+// automatic blocks go into the audit trail and the log, so that the operator can see on any node what was changed on
+// another.
+
 // These constants limit the audit records and log lines per second that describe manual changes on other nodes.
 const (
 	MaxRemoteAudits   = 200
 	maxRemoteLogLines = 20
 )
+
+// SelfServiceReason is the audit trail text for a block that was ended by self-service delisting.
+const SelfServiceReason = "unblocked through the self-service page"
+
+// handleEntries receives the entries from peers that have just changed the block table. It passes them to the engine
+// and records the manual ones. It ignores the entries of suspended nodes, which are not enforced.
+func (c *Cluster) handleEntries(entries []block.Entry) {
+	if suspended := c.opts.Table.Suspended(); len(suspended) > 0 {
+		entries = slices.DeleteFunc(slices.Clone(entries), func(e block.Entry) bool {
+			return slices.Contains(suspended, e.Origin)
+		})
+	}
+	c.opts.Submit(engine.PeerEntries(entries))
+
+	now := time.Now()
+	for i := range entries {
+		e := &entries[i]
+		if e.Automatic() {
+			continue
+		}
+
+		count := c.auditLimit.add(now)
+		if count <= MaxRemoteAudits {
+			c.state.Audit(remoteAuditRecord(e, now))
+		}
+		if count <= maxRemoteLogLines {
+			c.log.Info("manual change replicated from peer",
+				"node", e.Origin, "action", auditAction(e), "prefix", e.Prefix, "target", e.Target)
+		}
+	}
+}
+
+// remoteAuditRecord describes a peer's entry for the audit trail.
+func remoteAuditRecord(e *block.Entry, now time.Time) store.Audit {
+	record := store.Audit{Time: now.UTC(), Who: "node " + e.Origin, Action: auditAction(e), Prefix: e.Prefix}
+	switch {
+	case e.Target != "": // the entry is an origin clear
+		record.Detail = "all entries of node " + e.Target
+	case e.SelfService(): // releases up to 0.3.0 do not distinguish probation from self-service
+		record.Detail = SelfServiceReason + ", or after its mail was accepted on probation"
+	case e.IsDelisting(): // an unblock that no operator made
+		record.Detail = "its mail or login was accepted on probation, or a DNSBL no longer lists it"
+	}
+	return record
+}
+
+// auditAction returns the name of the command that creates an entry like e.
+func auditAction(e *block.Entry) string {
+	switch e.Kind {
+	case block.Clear:
+		return "unblock"
+	case block.OriginClear:
+		return "origin clear"
+	}
+	return e.Kind.String()
+}
 
 // An auditLimiter counts the manual changes from peers in the current second.
 type auditLimiter struct {
@@ -34,57 +94,4 @@ func (l *auditLimiter) add(now time.Time) int {
 	}
 	l.count++
 	return l.count
-}
-
-// handleEntries submits the entries from peers that have just changed the block table, and records the manual ones.
-func (c *Cluster) handleEntries(list []block.Entry) {
-	if suspended := c.opts.Table.Suspended(); len(suspended) > 0 {
-		list = slices.DeleteFunc(slices.Clone(list), func(e block.Entry) bool {
-			return slices.Contains(suspended, e.Origin)
-		})
-	}
-	c.opts.Submit(engine.PeerEntries(list))
-
-	now := time.Now()
-	for i := range list {
-		e := &list[i]
-		if e.Automatic() {
-			continue
-		}
-
-		count := c.auditLimit.add(now)
-		if count <= MaxRemoteAudits {
-			c.state.Audit(remoteAuditRecord(e, now))
-		}
-		if count <= maxRemoteLogLines {
-			c.log.Info("manual change replicated from peer",
-				"node", e.Origin, "action", auditAction(e), "prefix", e.Prefix, "target", e.Target)
-		}
-	}
-}
-
-func auditAction(e *block.Entry) string {
-	switch e.Kind {
-	case block.Clear:
-		return "unblock"
-	case block.OriginClear:
-		return "origin clear"
-	}
-	return e.Kind.String()
-}
-
-// SelfServiceReason is the audit trail text for a block that was ended by self-service delisting.
-const SelfServiceReason = "unblocked through the self-service page"
-
-func remoteAuditRecord(e *block.Entry, now time.Time) store.Audit {
-	record := store.Audit{Time: now.UTC(), Who: "node " + e.Origin, Action: auditAction(e), Prefix: e.Prefix}
-	switch {
-	case e.Target != "":
-		record.Detail = "all entries of node " + e.Target
-	case e.SelfService(): // releases up to 0.3.0 do not distinguish probation from self-service
-		record.Detail = SelfServiceReason + ", or after its mail was accepted on probation"
-	case e.IsDelisting():
-		record.Detail = "its mail or login was accepted on probation, or a DNSBL no longer lists it"
-	}
-	return record
 }

@@ -12,63 +12,39 @@ import (
 	"github.com/mxshield/mxshield/gossip/replica"
 )
 
-// This file exchanges the scores of clients with the peers. Package engine decides when and why.
+// This file exchanges the scores of clients with the peers. Package engine decides when and why. The usual sequence is:
+//
+//  1. A client gains penalty points on this node, and ShareScore reports them.
+//  2. On each peer, handleScores replies if that peer has accepted mail from the client.
+//  3. The verdict on the client waits briefly for these replies. RunDeferredVerdicts then gives the engine their sum.
+//
+// A score has two values: the penalty points, and the number of accepted messages, which counts in the client's favor.
 
-// Verdicts whose waits for the peers end within verdictBatchWindow of each other are decided together.
-const verdictBatchWindow = 25 * time.Millisecond
+const (
+	// Verdicts whose waits for the peers end within verdictBatchWindow of each other are decided together.
+	verdictBatchWindow = 25 * time.Millisecond
 
-// evidenceOptions returns the parameters that determine how much the scores reported by peers count on this node.
-func evidenceOptions(b config.Block, sharesBlocks bool) replica.EvidenceOptions {
-	return replica.EvidenceOptions{
-		Threshold:      b.Threshold,
-		HalfLife:       b.HalfLife,
-		Floor:          uint32(max(1, b.Threshold/10)),
-		WithholdPoints: !sharesBlocks,
-	}
-}
+	maxSharedValue     = 1e6 // limit on each value of a score that is sent
+	minAcceptedToReply = 0.5 // the smallest count of messages that does not round to zero
+)
 
-func sharedPrefix(client netip.Addr) netip.Prefix { return block.SourceOf(client, block.SourceBits6) }
-
-func roundPoints(points float64) uint32 { return uint32(math.Round(min(max(points, 0), 1e6))) }
+// These are the values of engine.PeerScore.JustAsked.
+const (
+	justAsked    = true // this node has just reported the client, so replies may follow
+	notJustAsked = false
+)
 
 // ShareScore sends the score of a client to the peers if it has changed enough.
 func (c *Cluster) ShareScore(client netip.Addr, now time.Time) {
 	points, accepted, ok := c.opts.History.LocalScore(client, now)
-	if ok && c.replica.ShareEvidence(sharedPrefix(client), roundPoints(points), roundPoints(accepted)) {
-		c.opts.NewEntries.Notify()
-		c.submitPeerScore(client, true) // peers may have reported the client before this node saw it
+	if !ok {
+		return
 	}
-}
 
-func (c *Cluster) submitPeerScore(client netip.Addr, justAsked bool) {
-	points, accepted := c.replica.RemoteEvidence(sharedPrefix(client))
-	c.opts.Submit(engine.PeerScore{Client: client, Points: points, Accepted: float64(accepted), JustAsked: justAsked})
-}
-
-// RunDeferredVerdicts submits the peers' scores for each verdict whose wait has ended, until ctx is canceled.
-func (c *Cluster) RunDeferredVerdicts(ctx context.Context) {
-	awaitsPeers := c.opts.AwaitsPeers
-	var due <-chan time.Time
-
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-awaitsPeers:
-		case <-due:
-		}
-
-		clients, next := c.opts.Engine.DueVerdicts(time.Now())
-		for _, client := range clients {
-			c.submitPeerScore(client, false)
-		}
-
-		// While verdicts are pending, a new one cannot be due before them, so the timer is enough.
-		awaitsPeers = c.opts.AwaitsPeers
-		if next > 0 {
-			awaitsPeers = nil
-			due = time.After(max(next, verdictBatchWindow))
-		}
+	queued := c.replica.ShareEvidence(sharedPrefix(client), roundPoints(points), roundPoints(accepted))
+	if queued {
+		c.opts.NewEntries.Notify()
+		c.submitPeerScore(client, justAsked) // peers may have reported the client before this node saw it
 	}
 }
 
@@ -85,10 +61,62 @@ func (c *Cluster) handleScores(list []replica.EvidenceUpdate) {
 			continue
 		}
 
-		shouldReply := update.Asks && accepted >= 0.5
-		if shouldReply && c.replica.ReplyWithEvidence(update.Source, roundPoints(points), roundPoints(accepted)) {
-			c.opts.NewEntries.Notify()
+		if update.Asks && accepted >= minAcceptedToReply {
+			queued := c.replica.ReplyWithEvidence(update.Source, roundPoints(points), roundPoints(accepted))
+			if queued {
+				c.opts.NewEntries.Notify()
+			}
 		}
-		c.submitPeerScore(client, false)
+		c.submitPeerScore(client, notJustAsked)
 	}
+}
+
+// RunDeferredVerdicts submits the peers' scores for each verdict whose wait has ended, until ctx is canceled.
+func (c *Cluster) RunDeferredVerdicts(ctx context.Context) {
+	newVerdict := c.opts.AwaitsPeers
+	var nextDue <-chan time.Time
+
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-newVerdict:
+		case <-nextDue:
+		}
+
+		clients, untilNext := c.opts.Engine.DueVerdicts(time.Now())
+		for _, client := range clients {
+			c.submitPeerScore(client, notJustAsked)
+		}
+
+		// While verdicts are pending, a new one cannot be due before them. Ignore the signal then, and use the timer.
+		newVerdict = c.opts.AwaitsPeers
+		if untilNext > 0 {
+			newVerdict = nil
+			nextDue = time.After(max(untilNext, verdictBatchWindow))
+		}
+	}
+}
+
+// submitPeerScore gives the engine the sum of what the peers have reported about a client.
+func (c *Cluster) submitPeerScore(client netip.Addr, asked bool) {
+	points, accepted := c.replica.RemoteEvidence(sharedPrefix(client))
+	c.opts.Submit(engine.PeerScore{Client: client, Points: points, Accepted: float64(accepted), JustAsked: asked})
+}
+
+// evidenceOptions returns the parameters that determine how much the scores reported by peers count on this node.
+func evidenceOptions(cfg config.Block, sharesBlocks bool) replica.EvidenceOptions {
+	return replica.EvidenceOptions{
+		Threshold:      cfg.Threshold,
+		HalfLife:       cfg.HalfLife,
+		Floor:          uint32(max(1, cfg.Threshold/10)),
+		WithholdPoints: !sharesBlocks,
+	}
+}
+
+// sharedPrefix returns the prefix under which the nodes share a client's score: its IPv4 address or its IPv6 /64.
+func sharedPrefix(client netip.Addr) netip.Prefix { return block.SourceOf(client, block.SourceBits6) }
+
+func roundPoints(points float64) uint32 {
+	return uint32(math.Round(min(max(points, 0), maxSharedValue)))
 }

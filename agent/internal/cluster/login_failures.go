@@ -13,10 +13,15 @@ import (
 	"github.com/mxshield/mxshield/gossip/replica"
 )
 
-// A LoginHasher computes the keyed hashes by which the nodes of a cluster refer to a login name.
+// This file tells the peers which accounts are under attack. An attacker may guess the password of one account from
+// many addresses, of which each node sees only a few. The nodes therefore exchange, for each such login name, the
+// number of addresses that failed. The name itself is never sent.
+
+// A LoginHasher computes the keyed hashes by which the nodes of a cluster refer to a login name. The key is derived
+// from the cluster key, so all nodes compute the same hash.
 type LoginHasher struct {
 	keyFile string
-	key     atomic.Pointer[[]byte]
+	key     atomic.Pointer[[]byte] // nil until the key file has been read
 }
 
 // NewLoginHasher returns a LoginHasher for the cluster key in keyFile, which may be empty.
@@ -26,7 +31,7 @@ func NewLoginHasher(keyFile string) *LoginHasher {
 	return hasher
 }
 
-// refresh rereads the cluster key, which may have changed.
+// refresh rereads the cluster key, which may have changed. h is nil on a standalone node.
 func (h *LoginHasher) refresh() {
 	if h == nil {
 		return
@@ -38,12 +43,12 @@ func (h *LoginHasher) refresh() {
 		if err != nil {
 			return // keep using the previous key
 		}
-		key = keys[0]
+		key = keys[0] // derived from the active cluster key
 	}
 	h.key.Store(&key)
 }
 
-// Hash returns the hash of a login name.
+// Hash returns the hash of a login name, or the zero value if the key file could never be read.
 func (h *LoginHasher) Hash(login string) (hash accounts.LoginHash) {
 	key := h.key.Load()
 	if key == nil {
@@ -61,7 +66,8 @@ func (h *LoginHasher) Run(ctx context.Context) {
 	task.Every(ctx, time.Minute, func(time.Time) { h.refresh() })
 }
 
-// loginFailures returns the logins that fail from many addresses, for replication to the peers.
+// loginFailures returns the logins that fail from many addresses, for replication to the peers. A node that does not
+// share its blocks reports none, because the counts could cause a block on a peer.
 func (c *Cluster) loginFailures() (list []replica.LoginFailures) {
 	if !c.cfg.SharesBlocks() {
 		return nil
@@ -74,9 +80,9 @@ func (c *Cluster) loginFailures() (list []replica.LoginFailures) {
 
 // mergeLoginFailures stores a peer's counts of the addresses that fail to log in under each name.
 func (c *Cluster) mergeLoginFailures(peer string, list []replica.LoginFailures) {
-	tried := make([]accounts.LoginFailures, 0, len(list))
+	converted := make([]accounts.LoginFailures, 0, len(list))
 	for _, failures := range list {
-		tried = append(tried, accounts.LoginFailures{Hash: failures.Mark, Sources: failures.Sources})
+		converted = append(converted, accounts.LoginFailures{Hash: failures.Mark, Sources: failures.Sources})
 	}
-	c.opts.Logins.MergeLoginFailures(peer, tried, c.trustedNow())
+	c.opts.Logins.MergeLoginFailures(peer, converted, c.trustedNow())
 }

@@ -13,7 +13,9 @@ import (
 	"github.com/mxshield/mxshield/gossip/replica"
 )
 
-// This file opens and closes the gossip connection, and saves the addresses of the members.
+// This file opens and closes the gossip connection, over which this node talks to its peers. It also saves the
+// addresses of the members in the state file, so that after a restart the node finds the cluster even if its
+// configured peers are down.
 
 const (
 	// membersKey is the state file key under which the addresses of the members are stored.
@@ -40,8 +42,9 @@ func (c *Cluster) RunMembership(ctx context.Context, respond QueryHandler) error
 		c.transport.Gossip.Store(conn)
 		c.log.Info("cluster listener started", "node", c.cfg.Name, "address", conn.Addr(), "peers", len(c.cfg.Peers))
 		c.opts.OnPeersChanged()
-		c.watchMembership(ctx, conn)
+		c.watchMembership(ctx, conn) // blocks until the agent stops or the address changes
 
+		// Save the members while they are still listed, and send the last entries before leaving.
 		c.saveMembers(conn)
 		c.replica.Flush(time.Now())
 		if err := conn.Leave(leaveTimeout); err != nil {
@@ -88,12 +91,14 @@ func (c *Cluster) openGossip(ctx context.Context, respond QueryHandler) *gossip.
 			return conn
 		}
 		c.warnings.Warn("cluster", "this node cannot join the cluster; it runs standalone and keeps retrying", err)
-		if !task.Sleep(ctx, joinRetryInterval) {
+		stillRunning := task.Sleep(ctx, joinRetryInterval)
+		if !stillRunning {
 			return nil
 		}
 	}
 }
 
+// onMembersChanged is called when a member has joined, left or failed.
 func (c *Cluster) onMembersChanged() {
 	c.membersSignal.Notify()
 	c.opts.OnPeersChanged()

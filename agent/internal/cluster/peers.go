@@ -10,7 +10,9 @@ import (
 	"github.com/mxshield/mxshield/gossip/replica"
 )
 
-// This file reports the members of the cluster and the state of replication.
+// This file reports the members of the cluster and the state of replication, for `mxshieldctl peers` and `status`. A
+// row of the report joins what three components know about a node: gossip its state and address, the replica how many
+// of its entries are here or still missing (the lag), and the block table whether they are enforced.
 
 // stateGone is the state of a node that has entries in the block table, but is no longer a member.
 const stateGone = "gone"
@@ -18,15 +20,15 @@ const stateGone = "gone"
 // Peers returns the membership and replication state for `mxshieldctl peers`.
 func (c *Cluster) Peers() control.Peers {
 	warnings := map[string]string{}
-	report := c.peers(warnings)
+	report := c.peerReport(warnings)
 	for _, key := range slices.Sorted(maps.Keys(warnings)) {
 		report.Warnings = append(report.Warnings, warnings[key])
 	}
 	return report
 }
 
-// peers is like Peers, but adds the warnings to a map.
-func (c *Cluster) peers(warnings map[string]string) control.Peers {
+// peerReport is like Peers, but adds the warnings to a map, by key.
+func (c *Cluster) peerReport(warnings map[string]string) control.Peers {
 	report := control.Peers{
 		Node:      c.opts.Node,
 		Clustered: c.replica != nil,
@@ -52,21 +54,21 @@ func (c *Cluster) peers(warnings map[string]string) control.Peers {
 
 	// Add what replication and the block table know about each node.
 	addReplicaCounters(report.Counters, &stats)
-	for _, origin := range stats.Origins {
-		m := findOrAddPeer(&report, origin.Origin)
-		m.Entries += origin.Live
-		m.Lag += origin.Lag
-		m.Suspended = origin.Suspended
+	for _, origin := range stats.Origins { // a node has one for each of its runs
+		peer := findOrAddPeer(&report, origin.Origin)
+		peer.Entries += origin.Live
+		peer.Lag += origin.Lag
+		peer.Suspended = origin.Suspended
 		if !origin.LagSince.IsZero() {
-			m.LagSeconds = max(m.LagSeconds, time.Since(origin.LagSince).Seconds())
+			peer.LagSeconds = max(peer.LagSeconds, time.Since(origin.LagSince).Seconds())
 		}
 	}
 	for _, name := range c.opts.Table.Suspended() {
 		findOrAddPeer(&report, name).Suspended = true
 	}
 	for i := range report.Members {
-		if m := &report.Members[i]; !m.Self {
-			m.OverBudget = c.opts.Table.OverBudget(m.Name)
+		if peer := &report.Members[i]; !peer.Self {
+			peer.OverBudget = c.opts.Table.OverBudget(peer.Name)
 		}
 	}
 
@@ -74,6 +76,7 @@ func (c *Cluster) peers(warnings map[string]string) control.Peers {
 	return report
 }
 
+// describeMember converts a member to the form in which the control socket reports it.
 func describeMember(m gossip.Member) control.Peer {
 	return control.Peer{
 		Name:        m.Name,
@@ -96,18 +99,18 @@ func describeMember(m gossip.Member) control.Peer {
 	}
 }
 
-// findOrAddPeer returns the member of p with the given name. If there is none, because that node has left the cluster,
-// it appends a placeholder.
-func findOrAddPeer(p *control.Peers, name string) *control.Peer {
-	i := slices.IndexFunc(p.Members, func(m control.Peer) bool { return m.Name == name })
+// findOrAddPeer returns the row of a node in the report, and adds one if gossip does not list that node. That is the
+// case for a node that is gone, and for this node while the cluster port is not open.
+func findOrAddPeer(report *control.Peers, name string) *control.Peer {
+	i := slices.IndexFunc(report.Members, func(m control.Peer) bool { return m.Name == name })
 	if i < 0 {
-		i = len(p.Members)
-		p.Members = append(p.Members, control.Peer{Name: name, Self: name == p.Node, State: stateGone})
-		if name == p.Node {
-			p.Members[i].State = string(gossip.Alive)
+		i = len(report.Members)
+		report.Members = append(report.Members, control.Peer{Name: name, Self: name == report.Node, State: stateGone})
+		if name == report.Node {
+			report.Members[i].State = string(gossip.Alive)
 		}
 	}
-	return &p.Members[i]
+	return &report.Members[i]
 }
 
 func addGossipCounters(to map[string]uint64, c gossip.Counters) {
@@ -172,13 +175,14 @@ func (c *Cluster) Status(s *control.Status, warnings map[string]string) {
 		return
 	}
 
-	report := c.peers(warnings)
+	report := c.peerReport(warnings)
 	status := &control.ClusterStatus{
 		Addr:        report.Addr,
 		ClockOffset: report.ClockOffset,
 		Counters:    report.Counters,
 		States:      map[string]int{},
 	}
+	// Report every state, even if no peer is in it.
 	for _, state := range []gossip.State{
 		gossip.Alive, gossip.Failed, gossip.Left, gossip.Incompatible, gossip.Unreached,
 	} {
@@ -203,6 +207,7 @@ func (c *Cluster) Status(s *control.Status, warnings map[string]string) {
 		status.Lag += m.Lag
 	}
 
+	// Name the peers whose entries are not known to equal this node's.
 	for _, peer := range c.replica.Stats().Unmatched {
 		status.Unmatched = append(status.Unmatched, peer.Name)
 	}

@@ -9,6 +9,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
+// This file lets a command such as `mxshieldctl unblock` tell the operator whether the change has reached all nodes.
+
 // Confirm waits at most confirmTimeout for the peers to acknowledge a change. The interval at which it polls them
 // doubles from minConfirmInterval to maxConfirmInterval.
 const (
@@ -17,34 +19,37 @@ const (
 	maxConfirmInterval = 400 * time.Millisecond
 )
 
-// Confirm calls its function argument, which modifies the block table, and waits up to confirmTimeout until all live
-// peers have acknowledged the new entries. The result is nil if the function fails or creates no entry, or if there is
-// no cluster. Confirm implements control.ConfirmAgent.
+// Confirm calls change, which modifies the block table, and waits up to confirmTimeout until all live peers have
+// acknowledged the new entries. The result is nil if change fails or creates no entry, or if there is no cluster.
+// Confirm implements control.ConfirmAgent.
 func (c *Cluster) Confirm(ctx context.Context, change func() error) (*control.Confirmation, error) {
 	if c.replica == nil {
 		return nil, change()
 	}
 
-	from := c.replica.Position()
+	// The entries of the change are those that this node creates between the two positions.
+	before := c.replica.Position()
 	if err := change(); err != nil {
 		return nil, err
 	}
-	to := c.replica.Position()
-	if to == from {
+	after := c.replica.Position()
+	if after == before {
 		return nil, nil
 	}
 
+	// Send them at once. Each call of Confirmed asks the remaining peers again.
 	c.replica.Flush(time.Now())
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
-	confirmed := c.replica.Confirmed(from, to)
+	confirmed := c.replica.Confirmed(before, after)
 	pause := minConfirmInterval
 	for len(confirmed) < len(c.transport.Peers()) && ctx.Err() == nil {
 		task.Sleep(ctx, pause)
 		pause = min(2*pause, maxConfirmInterval)
-		confirmed = c.replica.Confirmed(from, to)
+		confirmed = c.replica.Confirmed(before, after)
 	}
 
+	// A peer that is down counts as unconfirmed too.
 	result := &control.Confirmation{Confirmed: len(confirmed)}
 	for _, name := range c.PeerNames() {
 		if !slices.Contains(confirmed, name) {

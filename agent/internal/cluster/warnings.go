@@ -13,16 +13,17 @@ import (
 	"github.com/mxshield/mxshield/gossip/replica"
 )
 
-// This file turns the state of the peers into warnings for the status.
+// This file turns the state of the peers into warnings for the status. Most problems get one warning that names all
+// affected peers. If the clocks of mx2 and mx3 are off, the warning with the key "cluster clocks" begins:
+//
+//	the clocks of these peers differ from this node's clock: mx2 (+42s), mx3 (-15s); ...
 
-// lagWarnThreshold is how long replication from a peer may lag before a warning is raised.
-const lagWarnThreshold = time.Minute
-
-// differenceWarnThreshold is how long the entries of a peer may differ before a warning is raised.
-const differenceWarnThreshold = 5 * time.Minute
-
-// skewWarnThreshold is the clock difference between two nodes above which a warning is raised.
-const skewWarnThreshold = 10 * time.Second
+// These are the thresholds for a warning about a peer.
+const (
+	lagWarnThreshold        = time.Minute      // how long entries of the peer have been missing here
+	differenceWarnThreshold = 5 * time.Minute  // how long its entries have differed from this node's
+	skewWarnThreshold       = 10 * time.Second // how far its clock is from this node's
+)
 
 // addWarnings adds warnings about cluster problems, such as unreachable peers or replication lag, to the given map.
 func (c *Cluster) addWarnings(report *control.Peers, stats *replica.Stats, warnings map[string]string) {
@@ -30,15 +31,15 @@ func (c *Cluster) addWarnings(report *control.Peers, stats *replica.Stats, warni
 		warnings["cluster "+alarm.Key] = alarm.Text
 	}
 
-	// Most problems get one warning that names all affected peers.
+	// Collect the descriptions of the affected peers, by the keys of problemFormats.
 	affected := map[string][]string{}
 	for i := range report.Members {
-		m := &report.Members[i]
-		if !m.Self {
-			addPeerProblems(affected, m)
-			addSuspensionWarning(warnings, m)
-		} else if m.Problem != "" {
-			warnings["cluster name"] = "another node uses the same name as this node: " + m.Problem
+		member := &report.Members[i]
+		if !member.Self {
+			addPeerProblems(affected, member)
+			addSuspensionWarning(warnings, member)
+		} else if member.Problem != "" {
+			warnings["cluster name"] = "another node uses the same name as this node: " + member.Problem
 		}
 	}
 	for _, peer := range stats.Unmatched {
@@ -46,11 +47,12 @@ func (c *Cluster) addWarnings(report *control.Peers, stats *replica.Stats, warni
 			affected["differs"] = append(affected["differs"], peer.Name)
 		}
 	}
-	if c.opts.DryRun && c.cfg.ShareBlocks == nil {
+	if c.opts.DryRun && c.cfg.ShareBlocks == nil { // the operator has not decided whether to share the blocks
 		affected["dry run"] = c.EnforcingPeers()
 	}
 
-	for problem, format := range problemFormats(describePorts(report.Members)) {
+	ports := describePorts(report.Members)
+	for problem, format := range problemFormats(ports) {
 		if peers := affected[problem]; len(peers) > 0 {
 			warnings["cluster "+problem] = fmt.Sprintf(format, control.SummarizeNames(peers))
 		}
@@ -64,50 +66,51 @@ func (c *Cluster) addWarnings(report *control.Peers, stats *replica.Stats, warni
 }
 
 // addPeerProblems adds a description of the peer to affected, under each problem that it has.
-func addPeerProblems(affected map[string][]string, m *control.Peer) {
-	switch state := gossip.State(m.State); {
+func addPeerProblems(affected map[string][]string, peer *control.Peer) {
+	switch state := gossip.State(peer.State); {
 	case state == gossip.Unreached:
-		peer := fmt.Sprintf("%.100s", m.Name)
-		if m.Problem != "" {
-			peer += fmt.Sprintf(" (%.200s)", m.Problem)
+		description := fmt.Sprintf("%.100s", peer.Name)
+		if peer.Problem != "" {
+			description += fmt.Sprintf(" (%.200s)", peer.Problem)
 		}
-		affected["unreached"] = append(affected["unreached"], peer)
+		affected["unreached"] = append(affected["unreached"], description)
 	case state == gossip.Incompatible:
-		peer := fmt.Sprintf("%s (version %.64s, protocol %d to %d)", m.Name, m.Version, m.WireMin, m.WireMax)
-		affected["incompatible"] = append(affected["incompatible"], peer)
+		description := fmt.Sprintf("%s (version %.64s, protocol %d to %d)",
+			peer.Name, peer.Version, peer.WireMin, peer.WireMax)
+		affected["incompatible"] = append(affected["incompatible"], description)
 	case state == gossip.Failed:
-		affected["failed"] = append(affected["failed"], m.Name+" since "+control.LocalTime(m.Since))
-	case m.Problem != "":
-		affected["problem"] = append(affected["problem"], fmt.Sprintf("%s: %.200s", m.Name, m.Problem))
+		affected["failed"] = append(affected["failed"], peer.Name+" since "+control.LocalTime(peer.Since))
+	case peer.Problem != "":
+		affected["problem"] = append(affected["problem"], fmt.Sprintf("%s: %.200s", peer.Name, peer.Problem))
 	}
 
-	withDetail := func(detail string) string { return m.Name + " (" + detail + ")" }
-	if m.UDP != "" {
-		affected["udp "+m.UDP] = append(affected["udp "+m.UDP], withDetail(m.Addr))
+	withDetail := func(detail string) string { return peer.Name + " (" + detail + ")" }
+	if peer.UDP != "" {
+		affected["udp "+peer.UDP] = append(affected["udp "+peer.UDP], withDetail(peer.Addr))
 	}
-	if m.LagSeconds >= lagWarnThreshold.Seconds() {
-		affected["lag"] = append(affected["lag"], withDetail(hint.Count(m.Lag, "entry", "entries")))
+	if peer.LagSeconds >= lagWarnThreshold.Seconds() {
+		affected["lag"] = append(affected["lag"], withDetail(hint.Count(peer.Lag, "entry", "entries")))
 	}
-	if m.ClockOffset != nil && math.Abs(*m.ClockOffset) > skewWarnThreshold.Seconds() {
-		affected["clocks"] = append(affected["clocks"], fmt.Sprintf("%s (%+.0fs)", m.Name, *m.ClockOffset))
+	if peer.ClockOffset != nil && math.Abs(*peer.ClockOffset) > skewWarnThreshold.Seconds() {
+		affected["clocks"] = append(affected["clocks"], fmt.Sprintf("%s (%+.0fs)", peer.Name, *peer.ClockOffset))
 	}
-	if m.OverBudget > 0 {
-		affected["budget"] = append(affected["budget"], withDetail(hint.Count(m.OverBudget, "block", "blocks")))
+	if peer.OverBudget > 0 {
+		affected["budget"] = append(affected["budget"], withDetail(hint.Count(peer.OverBudget, "block", "blocks")))
 	}
 }
 
 // addSuspensionWarning warns about a suspended peer. An alarm of the replica may already have given the reason.
-func addSuspensionWarning(warnings map[string]string, m *control.Peer) {
-	if !m.Suspended {
+func addSuspensionWarning(warnings map[string]string, peer *control.Peer) {
+	if !peer.Suspended {
 		return
 	}
 
-	key := "cluster breaker " + m.Name
+	key := "cluster breaker " + peer.Name
 	if warnings[key] == "" {
-		warnings[key] = fmt.Sprintf("peer %.64q is suspended, so its entries are not enforced on this node", m.Name)
+		warnings[key] = fmt.Sprintf("peer %.64q is suspended, so its entries are not enforced on this node", peer.Name)
 	}
 	warnings[key] += fmt.Sprintf("; run `mxshieldctl origin clear %s` to undo its entries on all nodes, "+
-		"or `mxshieldctl origin resume %[1]s` to enforce them again", m.Name)
+		"or `mxshieldctl origin resume %[1]s` to enforce them again", peer.Name)
 }
 
 // problemFormats returns the warning for each problem of peers. Its %s stands for the affected peers.
@@ -138,7 +141,8 @@ func problemFormats(ports string) map[string]string {
 	}
 }
 
-// describePorts formats the ports on which the members listen, for example "port 7946".
+// describePorts formats the ports that the operator should check, for example "port 7946". These are the ports of this
+// node and of the peers with a UDP fault or missing entries.
 func describePorts(members []control.Peer) string {
 	var ports []string
 	for _, m := range members {
