@@ -47,7 +47,7 @@ type rejoiner struct {
 
 	mu              sync.Mutex
 	configuredPeers []*configuredPeer
-	attempts        map[netip.AddrPort]*joinAttempt
+	attempts        map[netip.AddrPort]joinAttempt
 }
 
 // joinAttempt is the state of the last attempt to join an address.
@@ -99,28 +99,26 @@ func (r *rejoiner) joinMissingPeers(ctx context.Context, firstRound bool) {
 	}
 
 	targets := r.joinTargets(firstRound)
+	configured := r.configuredAddrs()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
 	// Forget the attempts that are of no more use. Those for configured peers are kept for unreachedPeers.
 	for at, attempt := range r.attempts {
-		if !attempt.inProgress && !hasTarget(targets, at) && !r.isConfiguredLocked(at) {
+		if !attempt.inProgress && !hasTarget(targets, at) && !slices.Contains(configured, at) {
 			delete(r.attempts, at)
 		}
 	}
 
 	for _, target := range targets {
 		attempt := r.attempts[target.at]
-		if attempt == nil {
-			attempt = &joinAttempt{}
-			r.attempts[target.at] = attempt
-		}
 		isRecentAlias := time.Since(attempt.aliasSeenAt) < aliasRetryInterval
 		if attempt.inProgress || isRecentAlias {
 			continue
 		}
 		attempt.inProgress = true
-		r.wg.Go(func() { r.attemptJoin(ctx, target, attempt) })
+		r.attempts[target.at] = attempt
+		r.wg.Go(func() { r.attemptJoin(ctx, target) })
 	}
 }
 
@@ -189,18 +187,19 @@ func (r *rejoiner) joinTargets(firstRound bool) (list []joinTarget) {
 	return list
 }
 
-// attemptJoin contacts a target and records the result in attempt.
-func (r *rejoiner) attemptJoin(ctx context.Context, target joinTarget, attempt *joinAttempt) {
+// attemptJoin contacts a target and records the result.
+func (r *rejoiner) attemptJoin(ctx context.Context, target joinTarget) {
 	err := r.contact(ctx, target)
 	// Only an alias is retried less often. A member that has joined and fails again must be retried without delay.
 	isAlias := err == nil && target.isConfigured() && !r.members.isAliveAt(target.at)
+	result := joinAttempt{err: err}
+	if isAlias {
+		result.aliasSeenAt = time.Now()
+	}
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	*attempt = joinAttempt{err: err}
-	if isAlias {
-		attempt.aliasSeenAt = time.Now()
-	}
+	r.attempts[target.at] = result
 }
 
 // contact joins the node at a target's address. The address of a missing member may have been assigned to a node of
@@ -223,10 +222,6 @@ func (r *rejoiner) configuredAddrs() (list []netip.AddrPort) {
 		list = append(list, p.addrs...)
 	}
 	return list
-}
-
-func (r *rejoiner) isConfiguredLocked(at netip.AddrPort) bool {
-	return slices.ContainsFunc(r.configuredPeers, func(p *configuredPeer) bool { return slices.Contains(p.addrs, at) })
 }
 
 // resolveNames looks up the configured host names concurrently. A name is looked up on every call while one of its
@@ -339,9 +334,6 @@ func (r *rejoiner) contactResultLocked(p *configuredPeer, members []Member) (rea
 		}
 
 		attempt := r.attempts[at]
-		if attempt == nil {
-			continue
-		}
 		if !attempt.aliasSeenAt.IsZero() {
 			return true, nil
 		}

@@ -247,7 +247,7 @@ func (c *Cluster) newRejoiner(peers []*configuredPeer, defaultPort uint16) *rejo
 		join:            c.joinPeer,
 		joinSlots:       make(chan struct{}, maxConcurrentJoins),
 		resyncSignal:    make(chan struct{}, 1),
-		attempts:        map[netip.AddrPort]*joinAttempt{},
+		attempts:        map[netip.AddrPort]joinAttempt{},
 	}
 }
 

@@ -1,10 +1,6 @@
 package gossip
 
-import (
-	"encoding/binary"
-
-	"github.com/hashicorp/memberlist"
-)
+import "encoding/binary"
 
 // This file sends udpMonitor's probes and recognizes their acknowledgements. A probe is a ping of memberlist's protocol
 // that is padded to a chosen size, in order to test whether UDP packets of that size reach a peer.
@@ -46,7 +42,7 @@ func (c *Cluster) sendProbe(peer string, seq uint32, size int) {
 		packet = c.codec.encodePing(&ping)
 	}
 
-	_, _ = c.transport.WriteToAddress(packet, memberlist.Address{Addr: addrOf(&node).String()})
+	_, _ = c.transport.WriteTo(packet, addrOf(&node).String())
 }
 
 // encodePing returns the labelled and encrypted packet of a ping.

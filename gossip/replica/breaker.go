@@ -30,9 +30,9 @@ type originBreakers struct {
 	opts          *Options
 	alarms        alarmSet
 	stats         *Stats
-	blockCounts   map[string]*blockCounter   // by origin
-	unblockCounts map[string]*unblockCounter // by origin
-	inTable       []bool                     // scratch buffer reused by checkBlocks
+	blockCounts   map[string]*blockCounter  // by origin
+	unblockCounts map[string]unblockCounter // by origin
+	inTable       []bool                    // scratch buffer reused by checkBlocks
 }
 
 // blockCounter counts the blocks that one node has created within a time window.
@@ -149,15 +149,12 @@ func (bs *originBreakers) checkUnblocks(origin string, now time.Time) {
 	total, stillBlocked := bs.opts.Table.UnblockedBy(origin)
 
 	counter := bs.unblockCounts[origin]
-	if counter == nil {
-		counter = &unblockCounter{windowStart: now}
-		bs.unblockCounts[origin] = counter
-	}
 	if bs.windowEnded(counter.windowStart, now) {
 		counter.windowStart = now
 		counter.startTotal = counter.lastTotal
 	}
 	counter.lastTotal = total
+	bs.unblockCounts[origin] = counter
 
 	unblocked := total - counter.startTotal
 	blocked := unblocked + stillBlocked

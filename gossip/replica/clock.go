@@ -31,7 +31,7 @@ type clockMonitor struct {
 	selfName string // the name of this node
 	table    *block.Table
 	alarms   alarmSet
-	peers    map[string]*peerClock
+	peers    map[string]peerClock
 
 	offset     time.Duration // median of the members' clocks minus the local clock
 	muteReason string        // why this node is muted, or empty if it is not
@@ -45,7 +45,7 @@ type peerClock struct {
 	peerTime   time.Time // the timestamp in the peer's last accepted message
 }
 
-func (p *peerClock) isRecent(now time.Time) bool {
+func (p peerClock) isRecent(now time.Time) bool {
 	return now.Sub(p.receivedAt).Abs() <= clockSampleTTL
 }
 
@@ -53,18 +53,16 @@ func (p *peerClock) isRecent(now time.Time) bool {
 // node distrust its own clock. A reading that is not later than the stored one is therefore ignored, unless the stored
 // one is older than clockSampleTTL. That exception lets a peer recover after its clock was set back.
 func (c *clockMonitor) recordPeerClock(name string, peerTime, now time.Time) {
-	p := c.peers[name]
-	if p == nil {
-		if len(c.peers) >= maxOriginLogs || name == c.selfName {
-			return
-		}
-		p = &peerClock{}
-		c.peers[name] = p
-	} else if !peerTime.After(p.peerTime) && p.isRecent(now) {
+	previous, isKnown := c.peers[name]
+	isFull := !isKnown && len(c.peers) >= maxOriginLogs
+	if isFull || name == c.selfName {
+		return
+	}
+	if previous.isRecent(now) && !peerTime.After(previous.peerTime) {
 		return // possibly a replay
 	}
 
-	*p = peerClock{offset: peerTime.Sub(now), receivedAt: now, peerTime: peerTime}
+	c.peers[name] = peerClock{offset: peerTime.Sub(now), receivedAt: now, peerTime: peerTime}
 }
 
 // medianOffset returns the median of the members' clocks minus the local clock. For an even number of members it
@@ -126,7 +124,7 @@ func (c *clockMonitor) isMuted(now time.Time) bool {
 
 // sweep forgets the readings that are too old.
 func (c *clockMonitor) sweep(now time.Time) {
-	maps.DeleteFunc(c.peers, func(_ string, p *peerClock) bool { return !p.isRecent(now) })
+	maps.DeleteFunc(c.peers, func(_ string, p peerClock) bool { return !p.isRecent(now) })
 }
 
 // isWithin reports whether less than d has passed since start. It returns false if the clock has been set back to

@@ -117,6 +117,7 @@ func (n *Node) onEvidence(from string, r *reader, now time.Time) error {
 	}
 
 	nowMillis := unixMillis(now)
+	var updates []EvidenceUpdate
 	for i, record := range records {
 		inFuture := record.timestamp > nowMillis+uint64(block.MaxAhead/time.Millisecond)
 		if inFuture || store.isExpired(record, nowMillis) {
@@ -132,8 +133,12 @@ func (n *Node) onEvidence(from string, r *reader, now time.Time) error {
 		if stored && n.opts.Heard != nil {
 			withheld := record.penalty == 0 && record.acceptedCount == 0
 			asks := record.penalty >= store.opts.Floor || withheld
-			n.pendingEvidence = append(n.pendingEvidence, EvidenceUpdate{Source: sources[i], Asks: asks})
+			updates = append(updates, EvidenceUpdate{Source: sources[i], Asks: asks})
 		}
+	}
+
+	if len(updates) > 0 {
+		n.queueCallback(func() { n.opts.Heard(updates) })
 	}
 	return nil
 }

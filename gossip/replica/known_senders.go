@@ -37,7 +37,6 @@ type knownSenderSync struct {
 	// quotaUsedUntil rate-limits each member's messages. Every accepted message advances the member's time by
 	// minKnownSendersInterval, and messages are ignored while that time is too far in the future.
 	quotaUsedUntil map[string]time.Time
-	pending        []netip.Addr // senders received from peers, not yet passed to Options.HeardKnown
 }
 
 // senderCursor tracks how much of the list of known senders has been sent to one member.
@@ -150,21 +149,24 @@ func (n *Node) onKnownSenders(from string, r *reader, now time.Time) error {
 		return errMalformed
 	}
 
-	state := &n.knownSenders
 	if n.opts.HeardKnown == nil || slices.Contains(n.table.Suspended(), from) {
 		return nil
 	}
-	if allowed := state.allowMessage(from, now); !allowed {
+	if allowed := n.knownSenders.allowMessage(from, now); !allowed {
 		return nil
 	}
 
+	var senders []netip.Addr
 	for addr := range slices.Chunk(v4, ipv4SourceSize) {
-		state.pending = append(state.pending, netip.AddrFrom4([4]byte(addr)))
+		senders = append(senders, netip.AddrFrom4([4]byte(addr)))
 	}
 	for prefix := range slices.Chunk(v6, ipv6SourceSize) {
 		var addr [16]byte
 		copy(addr[:], prefix)
-		state.pending = append(state.pending, netip.AddrFrom16(addr))
+		senders = append(senders, netip.AddrFrom16(addr))
+	}
+	if len(senders) > 0 {
+		n.queueCallback(func() { n.opts.HeardKnown(senders) })
 	}
 	return nil
 }

@@ -30,12 +30,6 @@ type loginFailureSync struct {
 	lastSent     time.Time            // time of the last report to the peers
 	sentEmpty    bool                 // true if the last report sent listed no accounts under attack
 	lastReceived map[string]time.Time // time of the last accepted report per member
-	pending      []loginFailureReport // reports received from peers, not yet passed to Options.HeardGuessed
-}
-
-type loginFailureReport struct {
-	from string
-	list []LoginFailures
 }
 
 // sendLoginFailures sends the list of accounts under attack on this host to the recipients.
@@ -99,6 +93,6 @@ func (n *Node) onLoginFailures(from string, r *reader, now time.Time) error {
 	}
 
 	state.lastReceived[from] = now
-	state.pending = append(state.pending, loginFailureReport{from, list})
+	n.queueCallback(func() { n.opts.HeardGuessed(from, list) })
 	return nil
 }

@@ -152,8 +152,8 @@ type Node struct {
 	members   memberList
 	v3Members memberList // members that support protocol version 3
 	clock     clockMonitor
-	rtts      map[string]*rttEstimator // round-trip time estimates by peer
-	receipts  map[string]receipt       // the entries of this node that each peer has confirmed
+	rtts      map[string]rttEstimator // round-trip time estimates by peer
+	receipts  map[string]receipt      // the entries of this node that each peer has confirmed
 
 	// Receive sets these two fields for the handlers of the message.
 	msgArrivedAt time.Time // when the message arrived, which is before it waited in the inbox
@@ -178,10 +178,9 @@ type Node struct {
 	alarms alarmSet
 	stats  Stats
 
-	// unlockAndDispatch sends these messages and passes these updates to the callbacks.
-	outbox          []outgoingMessage
-	pendingChanges  []*recordRun
-	pendingEvidence []EvidenceUpdate
+	// These are queued for unlockAndDispatch.
+	outbox    []outgoingMessage
+	callbacks []func()
 }
 
 // New returns a Node that replicates o.Table, and starts a new numbering (epoch) for local entries. The table must
@@ -198,8 +197,8 @@ func New(o Options) (*Node, error) {
 		table:         o.Table,
 		logs:          originLogMap{},
 		newestEpoch:   map[string]uint64{},
-		clock:         clockMonitor{selfName: o.Node, table: o.Table, alarms: alarms, peers: map[string]*peerClock{}},
-		rtts:          map[string]*rttEstimator{},
+		clock:         clockMonitor{selfName: o.Node, table: o.Table, alarms: alarms, peers: map[string]peerClock{}},
+		rtts:          map[string]rttEstimator{},
 		receipts:      map[string]receipt{},
 		knownSenders:  knownSenderSync{cursors: map[string]*senderCursor{}, quotaUsedUntil: map[string]time.Time{}},
 		loginFailures: loginFailureSync{lastReceived: map[string]time.Time{}},
@@ -210,7 +209,7 @@ func New(o Options) (*Node, error) {
 		alarms:        alarms,
 		stats:         &n.stats,
 		blockCounts:   map[string]*blockCounter{},
-		unblockCounts: map[string]*unblockCounter{},
+		unblockCounts: map[string]unblockCounter{},
 	}
 	n.evidence.init(o.Evidence)
 

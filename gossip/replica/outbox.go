@@ -16,6 +16,9 @@ func (n *Node) queueMessage(to string, msg []byte) {
 	n.outbox = append(n.outbox, outgoingMessage{to: to, msg: msg, stream: len(msg) > n.opts.Datagram})
 }
 
+// queueCallback queues a call that passes a peer's data to one of the callbacks in Options.
+func (n *Node) queueCallback(call func()) { n.callbacks = append(n.callbacks, call) }
+
 // queueBundles queues packets for TCP, in as few messages as possible, and returns their total size.
 func (n *Node) queueBundles(to string, packets [][]byte) (size int) {
 	for _, bundle := range bundlePackets(packets) {
@@ -37,35 +40,17 @@ func bundlePackets(packets [][]byte) (bundles [][]byte) {
 	return bundles
 }
 
-// unlockAndDispatch releases the lock, and then runs the pending callbacks and sends the queued messages.
+// unlockAndDispatch releases the lock, and then runs the queued callbacks and sends the queued messages.
 func (n *Node) unlockAndDispatch() {
-	// Take everything that is queued.
 	messages := n.outbox
-	changes := n.pendingChanges
-	evidenceUpdates := n.pendingEvidence
-	known := n.knownSenders.pending
-	loginReports := n.loginFailures.pending
+	callbacks := n.callbacks
 	n.outbox = nil
-	n.pendingChanges = nil
-	n.pendingEvidence = nil
-	n.knownSenders.pending = nil
-	n.loginFailures.pending = nil
+	n.callbacks = nil
 	n.mu.Unlock()
 
-	for _, run := range changes {
-		n.opts.News(run.entries)
-		run.release()
+	for _, call := range callbacks {
+		call()
 	}
-	if len(evidenceUpdates) > 0 {
-		n.opts.Heard(evidenceUpdates)
-	}
-	if len(known) > 0 {
-		n.opts.HeardKnown(known)
-	}
-	for _, report := range loginReports {
-		n.opts.HeardGuessed(report.from, report.list)
-	}
-
 	if len(messages) > 0 {
 		n.send(messages)
 	}
@@ -76,14 +61,13 @@ func (n *Node) send(messages []outgoingMessage) {
 	var sent, bytes, failed uint64
 	for _, m := range messages {
 		msg := withVersion(m.msg, n.versionWith(m.to))
-		var ok bool
+		send := n.opts.Net.Send
 		if m.stream {
-			ok = n.opts.Net.Stream(m.to, msg)
-		} else {
-			ok = n.opts.Net.Send(m.to, msg)
+			send = n.opts.Net.Stream
 		}
 
-		if ok {
+		accepted := send(m.to, msg)
+		if accepted {
 			sent++
 			bytes += uint64(len(msg))
 		} else {

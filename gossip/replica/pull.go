@@ -75,10 +75,7 @@ func (n *Node) tryPull(l *originLog, now time.Time) {
 		l.replySeries.restart(peer)
 	}
 
-	timeout := max(l.minPullTimeout, initialPullTimeout)
-	if rtt := n.rtts[peer]; rtt != nil {
-		timeout = max(timeout, rtt.timeout())
-	}
+	timeout := max(l.minPullTimeout, n.rtts[peer].timeout())
 	n.lastPullID++
 	l.pull = pullRequest{
 		id:        n.lastPullID,
@@ -230,12 +227,7 @@ func (n *Node) matchReply(l *originLog, id uint64, from string) (requested range
 		return nil, false
 	}
 
-	rtt := n.rtts[from]
-	if rtt == nil {
-		rtt = &rttEstimator{}
-		n.rtts[from] = rtt
-	}
-	rtt.addSample(n.msgArrivedAt.Sub(request.sentAt))
+	n.rtts[from] = n.rtts[from].withSample(n.msgArrivedAt.Sub(request.sentAt))
 
 	if l.pull.isActive() {
 		n.endPull(l)

@@ -147,7 +147,10 @@ func (n *Node) applyRecords(l *originLog, run *recordRun, now time.Time) (change
 	run.entries = n.filterAndMerge(l, run, now)
 	changes = len(run.entries)
 	if changes > 0 && n.opts.News != nil {
-		n.pendingChanges = append(n.pendingChanges, run)
+		n.queueCallback(func() {
+			n.opts.News(run.entries)
+			run.release()
+		})
 	} else {
 		run.release()
 	}

@@ -13,20 +13,19 @@ type rttEstimator struct {
 	hasSample           bool
 }
 
-func (e *rttEstimator) addSample(d time.Duration) {
-	d = min(max(d, 0), maxRTT) // the clock may have been adjusted
+// withSample returns the estimate after a further measurement.
+func (e rttEstimator) withSample(rtt time.Duration) rttEstimator {
+	rtt = min(max(rtt, 0), maxRTT) // the clock may have been adjusted
 	if !e.hasSample {
-		e.smoothed = d
-		e.variation = d / 2
-		e.hasSample = true
-		return
+		return rttEstimator{smoothed: rtt, variation: rtt / 2, hasSample: true}
 	}
 
-	e.variation += ((e.smoothed - d).Abs() - e.variation) / 4
-	e.smoothed += (d - e.smoothed) / 8
+	e.variation += ((e.smoothed - rtt).Abs() - e.variation) / 4
+	e.smoothed += (rtt - e.smoothed) / 8
+	return e
 }
 
-// timeout returns how long to wait for a reply.
-func (e *rttEstimator) timeout() time.Duration {
+// timeout returns how long to wait for a reply. Without a sample, that is initialPullTimeout.
+func (e rttEstimator) timeout() time.Duration {
 	return min(max(e.smoothed+4*e.variation, initialPullTimeout), maxRTT)
 }

@@ -197,15 +197,13 @@ func (c *Cluster) Status(s *control.Status, warnings map[string]string) {
 			status.Peers++
 			status.States[m.State]++
 		}
-		if m.State == string(gossip.Alive) {
-			status.Alive++
-		}
 		if m.Suspended {
 			status.Suspended = append(status.Suspended, m.Name)
 		}
 		status.Learned += m.Entries
 		status.Lag += m.Lag
 	}
+	status.Alive = status.States[string(gossip.Alive)]
 
 	// Name the peers whose entries are not known to equal this node's.
 	for _, peer := range c.replica.Stats().Unmatched {
