@@ -18,8 +18,8 @@ import (
 )
 
 // initialCapacity is the number of addresses that the IPv4 and the IPv6 hash table can each hold before they first
-// grow. The two tables and their Bloom filters take 2.7 MB.
-const initialCapacity = 1 << 16
+// grow. It is small so that the Bloom filter of a short blocklist fits into the CPU's first-level cache.
+const initialCapacity = 1 << 12
 
 // generationBuilder creates generations, which are sets of BPF maps together with the programs that use them. It
 // applies the options to the ELF object, creates or opens the maps, and loads the programs.

@@ -131,7 +131,7 @@ func TestMostlyEmptyTableShrinks(t *testing.T) {
 	s := openTestShield(t, opts)
 	blockAttacker(t, s)
 	must(t, s.Attach())
-	const wave, left = 300_000, 20_000 // IPv4 blocks at the peak, and after most are removed
+	const wave, left = 300_000, 2000 // IPv4 blocks at the peak, and after most are removed
 	const ipv6Blocks = 1000
 	const others = ipv6Blocks + 1 // with the attacker
 	blockSources(t, s, wave, generatedPrefix)

@@ -579,7 +579,7 @@ func TestPreAcceptCheckSurvivesMapResize(t *testing.T) {
 	r.serveDNSBLs(dnsbl.code)
 
 	// Fill the map almost to its capacity.
-	const full = 1 << 16 // initial capacity of the BPF map
+	const full = 1 << 16 // about the capacity of the BPF map after it has grown twice
 	if testenv.Long.IsMet() {
 		r.start()
 		r.logSpamtrapHits(0, full-2000)
