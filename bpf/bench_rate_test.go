@@ -1,6 +1,7 @@
 package bpf
 
 import (
+	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
@@ -129,8 +130,11 @@ type rateMeasurement struct {
 func measurePacketRates(b *testing.B, traffic benchTraffic, blocked []netip.Prefix) map[string]map[string][]float64 {
 	all := prepareMeasurements(b, traffic, blocked)
 
+	// The speed of a virtual CPU changes within seconds, so the measurements that are compared follow one another.
+	slices.SortStableFunc(all, func(a, b rateMeasurement) int { return cmp.Compare(a.metric, b.metric) })
+
 	samples := map[string]map[string][]float64{}
-	const rounds = 11
+	const rounds = 21
 	for range rounds {
 		for _, m := range all {
 			if samples[m.filter] == nil {

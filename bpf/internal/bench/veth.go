@@ -75,7 +75,7 @@ func (v *Veth) Prepare(b *testing.B) error {
 
 // Rate sends packets and returns how many the receiver handles per microsecond of its CPU time.
 func (v *Veth) Rate(b *testing.B) float64 {
-	const batches, batchSize = 250, 200 // the ring of a veth holds 256 packets
+	const batches, batchSize = 100, 200 // the ring of a veth holds 256 packets
 	nettest.Must(b, netns.Set(v.Host))
 	received := func() uint64 { return nettest.Link(b, v.Dev).Attrs().Statistics.RxPackets }
 	header := v.Packet[14:34]
