@@ -46,7 +46,7 @@ func (t *Table) ApplyLocal(e Entry, now time.Time) (Result, error) {
 func (t *Table) apply(e Entry, now time.Time) (Result, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.trust.initOnce(now)
+	t.initTrustLocked(now)
 
 	if e.Kind == OriginClear {
 		return Result{}, fmt.Errorf("%w: an origin_clear entry must be created with ClearOrigin", errMalformedEntry)

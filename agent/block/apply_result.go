@@ -126,7 +126,7 @@ func (r *Result) classifyBlock(d *decider, added *record, b overlappingBlock, at
 		switch {
 		case *total > maxResultEntries:
 		case b.feed != nil:
-			*list = append(*list, b.feed.entry(r.Entry.Origin, b.feedPrefix))
+			*list = append(*list, b.feed.entry(b.feedPrefix))
 		default:
 			*list = append(*list, d.records.entry(b.recordID))
 		}

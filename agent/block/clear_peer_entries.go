@@ -12,7 +12,7 @@ import (
 func (t *Table) ClearOrigin(target string, now time.Time) (Entry, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.trust.initOnce(now)
+	t.initTrustLocked(now)
 
 	e := Entry{
 		Origin: t.origins.self().name,
@@ -38,12 +38,13 @@ func (t *Table) ClearOrigin(target string, now time.Time) (Entry, error) {
 	}
 	e.Until = originClearExpiry(&e)
 
-	id, err := t.store.originClears.merge(&e, 0, 0)
+	const isFutureDated = false // this node's own entries apply at once
+	id, err := t.store.originClears.merge(&e, 0, isFutureDated)
 	if err != nil {
 		return Entry{}, err
 	}
 	t.store.queueForPersist(id)
-	t.trust.applyOriginClears(now)
+	t.applyOriginClearsLocked(now)
 	return e, nil
 }
 
@@ -90,9 +91,9 @@ const maxOriginClears = 4096
 // into originClearSet.list. Otherwise they are a record ID.
 const originClearBit = 1 << 31
 
-// merge adds the OriginClear entry e, which the node with the ID author created. Of flags, only flagFutureDated is
-// used. It returns the ID under which e appears in its replication log, or 0 if e is not newer than the stored entry.
-func (c *originClearSet) merge(e *Entry, author uint16, flags recordFlags) (uint32, error) {
+// merge adds the OriginClear entry e, which the node with the ID author created. It returns the ID under which e
+// appears in its replication log, or 0 if e is not newer than the stored entry.
+func (c *originClearSet) merge(e *Entry, author uint16, isFutureDated bool) (uint32, error) {
 	target, err := c.origins.add(e.Target)
 	if err != nil {
 		return 0, err
@@ -110,7 +111,7 @@ func (c *originClearSet) merge(e *Entry, author uint16, flags recordFlags) (uint
 		until:       ceilUnix32(originClearExpiry(e)),
 		log:         log,
 		target:      target,
-		futureDated: flags&flagFutureDated != 0,
+		futureDated: isFutureDated,
 	}
 
 	i := slices.IndexFunc(c.list, func(o originClear) bool { return o.target == target && c.authorOf(&o) == author })

@@ -82,7 +82,7 @@ func (t *Table) CoveringEntries(p netip.Prefix) []Entry {
 
 	for _, f := range t.decider.feeds {
 		if i := f.List.coveringIndex(k); i >= 0 {
-			list = append(list, f.entry(t.origins.self().name, f.List.at(i)))
+			list = append(list, f.entry(f.List.at(i)))
 		}
 	}
 	return list
@@ -135,7 +135,7 @@ func (d *decider) toDecision(o outcome) Decision {
 	if o.recordID != 0 {
 		decision.By = new(d.records.entry(o.recordID))
 	} else if o.feed != nil {
-		decision.By = new(o.feed.entry(d.records.origins.self().name, o.feedPrefix))
+		decision.By = new(o.feed.entry(o.feedPrefix))
 	}
 	if o.unblockID != 0 {
 		decision.Clear = new(d.records.entry(o.unblockID))
@@ -144,5 +144,4 @@ func (d *decider) toDecision(o outcome) Decision {
 		decision.Never = new(*o.neverBlockRule)
 	}
 	return decision
-
 }

@@ -1,7 +1,7 @@
 package block
 
 import (
-	"maps"
+	"slices"
 	"time"
 )
 
@@ -41,11 +41,8 @@ func (t *Table) SetRejectingLists(lists []uint16, now time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	rejecting := make(map[uint16]bool, len(lists))
-	for _, list := range lists {
-		rejecting[list] = true
-	}
-	if maps.Equal(rejecting, t.store.rejectingDNSBLs) {
+	rejecting := slices.Compact(slices.Sorted(slices.Values(lists)))
+	if slices.Equal(rejecting, t.store.rejectingDNSBLs) {
 		return false
 	}
 	t.store.rejectingDNSBLs = rejecting
@@ -58,7 +55,7 @@ func (t *Table) SetRejectingLists(lists []uint16, now time.Time) bool {
 		}
 	}
 
-	if !t.trust.initialized { // still loading; ResyncEach updates the kernel later
+	if !t.trustInitialized { // still loading; ResyncEach updates the kernel later
 		t.counter.stale = true
 		return true
 	}
@@ -77,7 +74,7 @@ func (t *Table) RejectsByList(list uint16) bool {
 // unusedDNSBLFlag returns flagUnusedDNSBL if the local MTA does not reject clients on the given DNSBL, and 0 otherwise.
 // Blocks with that flag are ignored on this node.
 func (s *entryStore) unusedDNSBLFlag(list uint16) recordFlags {
-	if list == 0 || s.rejectingDNSBLs[list] {
+	if list == 0 || slices.Contains(s.rejectingDNSBLs, list) {
 		return 0
 	}
 	return flagUnusedDNSBL

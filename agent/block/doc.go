@@ -21,7 +21,6 @@
 // The package does no I/O. An entry passes through these components in order:
 //
 //	entryStore   stores entries, indexed by prefix (recordSet) and by originating node (originRegistry)
-//	originTrust  decides which entries from peers are ignored on this node
 //	decider      decides which entries are in effect
 //	entryCounts  counts the entries in effect
 //	enforcer     keeps the Sink up to date

@@ -34,15 +34,20 @@ func newAllowlistSync(d *decider, sink Sink) allowlistSync {
 	return allowlistSync{decider: d, sink: to, recordIDs: map[uint32]struct{}{}, stale: true}
 }
 
-// trackRecord updates the set of allow records. It must be called for every record that is added or removed.
-func (a *allowlistSync) trackRecord(id uint32, kind Kind, added bool) {
-	if kind != Allow && kind != Disallow {
-		return
+// trackAdded must be called for every record that is stored.
+func (a *allowlistSync) trackAdded(id uint32, rec *record) {
+	if rec.isAllowOrDisallow() {
+		a.stale = true
 	}
-	a.stale = true
-	if kind == Allow && added {
+	if rec.kind == Allow {
 		a.recordIDs[id] = struct{}{}
-	} else {
+	}
+}
+
+// trackRemoved must be called for every record that is removed.
+func (a *allowlistSync) trackRemoved(id uint32, rec *record) {
+	if rec.isAllowOrDisallow() {
+		a.stale = true
 		delete(a.recordIDs, id)
 	}
 }

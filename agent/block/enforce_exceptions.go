@@ -21,63 +21,63 @@ type inspectableSink interface {
 var errWithheld = errors.New("the block contains an exempt address whose exception could not be written")
 
 // needsException reports whether u is the removal of an exempt prefix that the kernel would then drop.
-func (w *sinkWriter) needsException(u sinkUpdate) bool {
-	sink, ok := w.sink.(inspectableSink)
+func (enf *enforcer) needsException(u sinkUpdate) bool {
+	sink, ok := enf.sink.(inspectableSink)
 	return ok && u.remove && u.exempt && sink.DropsAround(u.key.prefix())
 }
 
 // writeException writes the exception k, or else withholds the blocks around it. It returns an error only if the kernel
 // may still drop k.
-func (w *sinkWriter) writeException(k prefixKey, at uint32) error {
-	err := w.sink.Set(k.prefix(), uint8(ScopeNone), time.Time{})
+func (enf *enforcer) writeException(k prefixKey, at uint32) error {
+	err := enf.sink.Set(k.prefix(), uint8(ScopeNone), time.Time{})
 	if err == nil {
-		return w.recordResult(k, nil)
+		return enf.recordResult(k, nil)
 	}
 
-	w.failed[k] = err
-	if w.withheldFor[k] {
+	enf.failed[k] = err
+	if enf.withheldFor[k] {
 		return nil
 	}
 
-	if err := w.removeBlocksAround(k, at); err != nil {
+	if err := enf.removeBlocksAround(k, at); err != nil {
 		return err
 	}
-	w.withheldFor[k] = true
+	enf.withheldFor[k] = true
 	for outer := range k.enclosing {
-		w.withheld[outer]++
+		enf.withheld[outer]++
 	}
 	return nil
 }
 
 // removeBlocksAround removes the rule for k, and every wider rule that is not an exception. It marks the blocks as
 // failed, so that they are retried.
-func (w *sinkWriter) removeBlocksAround(k prefixKey, at uint32) (first error) {
+func (enf *enforcer) removeBlocksAround(k prefixKey, at uint32) (first error) {
 	for outer := range k.enclosing {
-		want := w.desired(outer, at)
+		want := enf.desiredState(outer, at)
 		if outer != k && want.isException() {
 			continue
 		}
 
-		err := w.sink.Remove(outer.prefix())
+		err := enf.sink.Remove(outer.prefix())
 		first = cmp.Or(first, err)
 		if outer != k && !want.remove && err == nil {
-			w.failed[outer] = errWithheld
+			enf.failed[outer] = errWithheld
 		}
 	}
 	return first
 }
 
 // releaseBlocksAround ends the effect of writeException's failure, because k has been written or needs no exception.
-func (w *sinkWriter) releaseBlocksAround(k prefixKey) {
-	if !w.withheldFor[k] {
+func (enf *enforcer) releaseBlocksAround(k prefixKey) {
+	if !enf.withheldFor[k] {
 		return
 	}
 
-	delete(w.withheldFor, k)
+	delete(enf.withheldFor, k)
 	for outer := range k.enclosing {
-		w.withheld[outer]--
-		if w.withheld[outer] == 0 {
-			delete(w.withheld, outer)
+		enf.withheld[outer]--
+		if enf.withheld[outer] == 0 {
+			delete(enf.withheld, outer)
 		}
 	}
 }

@@ -54,28 +54,6 @@ func (u *sinkUpdate) writeOrder() int {
 	}
 }
 
-// sinkWriter writes rule updates to the kernel (the Sink) and remembers which ones failed.
-type sinkWriter struct {
-	sink    Sink                                    // nil if nothing is enforced
-	desired func(k prefixKey, at uint32) sinkUpdate // enforcer.desiredState
-	failed  map[prefixKey]error
-
-	// withheldFor holds the exceptions that could not be written, and whose enclosing blocks were therefore removed.
-	// withheld counts them for each prefix that contains one. See enforce_exceptions.go.
-	withheldFor map[prefixKey]bool
-	withheld    map[prefixKey]int
-}
-
-func newSinkWriter(sink Sink, desired func(k prefixKey, at uint32) sinkUpdate) sinkWriter {
-	return sinkWriter{
-		sink:        sink,
-		desired:     desired,
-		failed:      map[prefixKey]error{},
-		withheldFor: map[prefixKey]bool{},
-		withheld:    map[prefixKey]int{},
-	}
-}
-
 // sortUpdates puts updates into a safe order: first exceptions, then drop rules, then removals. Within each group,
 // wider prefixes come first, so that an exception is removed only after the block that encloses it.
 func sortUpdates(updates []sinkUpdate) {
@@ -84,16 +62,14 @@ func sortUpdates(updates []sinkUpdate) {
 	})
 }
 
-// write sends all updates to the kernel in a safe order. It returns the number of updates and the first error.
-func (w *sinkWriter) write(updates []sinkUpdate, at uint32) (n int, first error) {
-	return w.writeAhead(updates, 0, at)
-}
-
-// writeAhead is like write for the first part of about total new rules. The kernel can then grow its maps once, while
-// they are still small, instead of copying them repeatedly with the table locked.
-func (w *sinkWriter) writeAhead(updates []sinkUpdate, total int, at uint32) (n int, first error) {
-	if w.sink == nil || len(updates) == 0 {
-		return 0, nil
+// write sends all updates to the kernel in a safe order, and returns the first error.
+//
+// If the updates are the first part of many new rules, total is the approximate number of those; otherwise it is 0. The
+// kernel can then grow its maps once, while they are still small, instead of copying them repeatedly with the table
+// locked.
+func (enf *enforcer) write(updates []sinkUpdate, total int, at uint32) (first error) {
+	if len(updates) == 0 {
+		return nil
 	}
 
 	sortUpdates(updates)
@@ -101,80 +77,80 @@ func (w *sinkWriter) writeAhead(updates []sinkUpdate, total int, at uint32) (n i
 	firstRemoval := sort.Search(len(updates), func(i int) bool { return updates[i].remove })
 
 	for _, u := range updates[:firstBlock] {
-		err := w.writeException(u.key, at)
+		err := enf.writeException(u.key, at)
 		first = cmp.Or(first, err)
 	}
 
 	sizeHint := max(firstRemoval, total+total/8) // with room for the next blocks
-	err := w.setBlocks(updates[firstBlock:firstRemoval], sizeHint)
+	err := enf.setBlocks(updates[firstBlock:firstRemoval], sizeHint)
 	first = cmp.Or(first, err)
 
 	for _, u := range updates[firstRemoval:] {
-		err := w.remove(u, at)
+		err := enf.remove(u, at)
 		first = cmp.Or(first, err)
 	}
-	return len(updates), first
+	return first
 }
 
 // remove deletes a rule from the kernel, or replaces it with an exception if a wider rule would drop an exempt prefix.
-func (w *sinkWriter) remove(u sinkUpdate, at uint32) error {
-	if w.needsException(u) {
-		return w.writeException(u.key, at)
+func (enf *enforcer) remove(u sinkUpdate, at uint32) error {
+	if enf.needsException(u) {
+		return enf.writeException(u.key, at)
 	}
-	err := w.sink.Remove(u.key.prefix())
-	return w.recordResult(u.key, err)
+	err := enf.sink.Remove(u.key.prefix())
+	return enf.recordResult(u.key, err)
 }
 
 // minSizeForBatch is the smallest number of new rules for which SetMany is used.
 const minSizeForBatch = 16
 
 // setBlocks sends drop rules to the kernel, except for those that are withheld. It returns the first error.
-func (w *sinkWriter) setBlocks(updates []sinkUpdate, sizeHint int) (first error) {
-	if len(w.withheld) > 0 {
+func (enf *enforcer) setBlocks(updates []sinkUpdate, sizeHint int) (first error) {
+	if len(enf.withheld) > 0 {
 		for _, u := range updates {
-			w.releaseBlocksAround(u.key) // the prefix may have been exempt
+			enf.releaseBlocksAround(u.key) // the prefix may have been exempt
 		}
 		updates = slices.DeleteFunc(slices.Clone(updates), func(u sinkUpdate) bool {
-			if w.withheld[u.key] == 0 {
+			if enf.withheld[u.key] == 0 {
 				return false
 			}
-			w.failed[u.key] = errWithheld
+			enf.failed[u.key] = errWithheld
 			first = errWithheld
 			return true
 		})
 	}
 
-	batcher, ok := w.sink.(batchSink)
+	batcher, ok := enf.sink.(batchSink)
 	if !ok || sizeHint < minSizeForBatch {
 		for _, u := range updates {
-			err := w.sink.Set(u.key.prefix(), uint8(u.scope), fromUnix32(u.until))
-			first = cmp.Or(first, w.recordResult(u.key, err))
+			err := enf.sink.Set(u.key.prefix(), uint8(u.scope), fromUnix32(u.until))
+			first = cmp.Or(first, enf.recordResult(u.key, err))
 		}
 		return first
 	}
 
 	entries := func(yield func(netip.Prefix, uint8, time.Time) bool) {
 		for _, u := range updates {
-			delete(w.failed, u.key)
+			delete(enf.failed, u.key)
 			if !yield(u.key.prefix(), uint8(u.scope), fromUnix32(u.until)) {
 				return
 			}
 		}
 	}
 	batcher.SetMany(sizeHint, entries, func(p netip.Prefix, err error) {
-		first = cmp.Or(first, w.recordResult(newPrefixKey(p), err))
+		first = cmp.Or(first, enf.recordResult(newPrefixKey(p), err))
 	})
 	return first
 }
 
 // recordResult marks the kernel update for k as failed if err is not nil, and clears the mark otherwise. It returns
 // err.
-func (w *sinkWriter) recordResult(k prefixKey, err error) error {
+func (enf *enforcer) recordResult(k prefixKey, err error) error {
 	if err != nil {
-		w.failed[k] = err
+		enf.failed[k] = err
 	} else {
-		delete(w.failed, k)
-		w.releaseBlocksAround(k)
+		delete(enf.failed, k)
+		enf.releaseBlocksAround(k)
 	}
 	return err
 }

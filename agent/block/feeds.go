@@ -58,7 +58,7 @@ func (t *Table) SetFeed(list FeedList, now time.Time) (FeedInfo, error) {
 
 	f := newFeed(list)
 	t.mu.Lock()
-	old, err := t.decider.replaceFeed(f, list.Name, now)
+	old, err := t.decider.putFeed(f, now)
 	if err == nil {
 		t.changes.recordFeedChange(f.Info(), ceilUnix32(now))
 	}
@@ -78,8 +78,8 @@ func (t *Table) LoadFeed(list FeedList) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	_, _ = t.decider.replaceFeed(nil, list.Name, list.Since) // so that the start time of an adopted feed is not kept
-	_, err := t.decider.replaceFeed(f, list.Name, list.Since)
+	t.decider.removeFeed(list.Name) // so that the start time of an adopted feed is not kept
+	_, err := t.decider.putFeed(f, list.Since)
 	if err == nil {
 		t.changes.recordFeedChange(f.Info(), t.enforcer.lastExpireTime)
 	}
@@ -89,14 +89,14 @@ func (t *Table) LoadFeed(list FeedList) error {
 // RemoveFeed removes the named feed and reports whether it existed.
 func (t *Table) RemoveFeed(name string, now time.Time) (bool, error) {
 	t.mu.Lock()
-	old, err := t.decider.replaceFeed(nil, name, now)
+	old := t.decider.removeFeed(name)
 	if old != nil {
 		t.changes.recordFeedChange(FeedInfo{Name: name}, ceilUnix32(now))
 	}
 	t.mu.Unlock()
 
-	if old == nil || err != nil {
-		return false, err
+	if old == nil {
+		return false, nil
 	}
 	return true, t.applyFeedDiff(old, nil, now)
 }

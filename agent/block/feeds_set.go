@@ -10,21 +10,22 @@ import (
 // activeFeed is a feed that is loaded in the table.
 type activeFeed struct {
 	FeedList
-	since, until uint32
-	stamp        Stamp
+	origin string // name of this node
+	until  uint32
+	stamp  Stamp
 }
 
 func (f *activeFeed) isExpired(at uint32) bool { return f.until != 0 && f.until <= at }
 
-// entry returns a block entry that represents the feed's listing of k. origin is the node name to put in the entry.
-func (f *activeFeed) entry(origin string, k prefixKey) Entry {
+// entry returns a block entry that represents the feed's listing of k.
+func (f *activeFeed) entry(k prefixKey) Entry {
 	return Entry{
-		Origin: origin,
+		Origin: f.origin,
 		Prefix: k.prefix(),
 		Kind:   Block,
 		Cause:  Feed,
 		Scope:  Feed.Scope(),
-		Since:  fromUnix32(f.since),
+		Since:  fromUnix32(floorUnix32(f.Since)),
 		Until:  fromUnix32(f.until),
 		Stamp:  f.stamp,
 		Reason: f.Name,
@@ -65,54 +66,36 @@ func newFeed(list FeedList) *activeFeed {
 	return &activeFeed{FeedList: list, until: ceilUnix32(list.Until)}
 }
 
-// replaceFeed replaces the named feed with f, or removes it if f is nil. It returns the previous feed.
-func (d *decider) replaceFeed(f *activeFeed, name string, now time.Time) (old *activeFeed, err error) {
-	list := slices.Clone(d.feeds)
-	i, found := slices.BinarySearchFunc(list, name, func(f *activeFeed, name string) int {
-		return cmp.Compare(f.Name, name)
-	})
-	if found {
-		old = list[i]
-	}
-
-	switch {
-	case f == nil && !found:
-		return nil, nil
-	case f == nil:
-		list = slices.Delete(list, i, i+1)
-	case found:
-		f.Since = old.Since
-		list[i] = f
-	case len(list) >= MaxFeeds:
+// putFeed adds f. If that replaces a feed with the same name, f takes over its start time, and putFeed returns it.
+func (d *decider) putFeed(f *activeFeed, now time.Time) (old *activeFeed, err error) {
+	old = d.removeFeed(f.Name)
+	if len(d.feeds) >= MaxFeeds {
 		return nil, fmt.Errorf("too many feeds (the limit is %d)", MaxFeeds)
-	default:
-		list = slices.Insert(list, i, f)
 	}
 
-	if f != nil {
-		if f.Since.IsZero() {
-			f.Since = now
-		}
-		f.since = floorUnix32(f.Since)
-		f.stamp = StampAt(f.Since)
+	if old != nil {
+		f.Since = old.Since
 	}
-	d.feeds = list
+	if f.Since.IsZero() {
+		f.Since = now
+	}
+	f.stamp = StampAt(f.Since)
+	f.origin = d.records.origins.self().name
+
+	d.feeds = append(slices.Clone(d.feeds), f)
+	slices.SortFunc(d.feeds, func(a, b *activeFeed) int { return cmp.Compare(a.Name, b.Name) })
 	return old, nil
 }
 
-// removeExpiredFeeds removes and returns the feeds that have expired.
-func (d *decider) removeExpiredFeeds(at uint32) (ended []*activeFeed) {
-	var rest feedSet
-	for _, f := range d.feeds {
-		if f.isExpired(at) {
-			ended = append(ended, f)
-		} else {
-			rest = append(rest, f)
+// removeFeed removes and returns the named feed. It returns nil if there is none.
+func (d *decider) removeFeed(name string) *activeFeed {
+	for i, f := range d.feeds {
+		if f.Name == name {
+			d.feeds = slices.Concat(d.feeds[:i], d.feeds[i+1:])
+			return f
 		}
 	}
-
-	d.feeds = rest
-	return ended
+	return nil
 }
 
 // count returns the number of prefixes that the feeds list, by address family.
@@ -126,17 +109,8 @@ func (fs feedSet) count() (n Families) {
 
 // overlaps reports whether a feed blocks k, or has a prefix that is equal to k or inside it.
 func (fs feedSet) overlaps(k prefixKey, at uint32) bool {
-	if f, _ := fs.findBlocking(k, at); f != nil || fs.hasExactPrefix(k) {
-		return true
-	}
-
-	for _, f := range fs {
-		for range f.List.inside(k) {
-			return true
-		}
-		for range f.Known.inside(k) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(fs, func(f *activeFeed) bool {
+		blocks := !f.isExpired(at) && f.List.coveringIndex(k) >= 0
+		return blocks || f.List.hasWithin(k) || f.Known.hasWithin(k)
+	})
 }

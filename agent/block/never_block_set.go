@@ -53,16 +53,11 @@ func (s *neverBlockRules) exactRule(k prefixKey) *Never {
 	return rule
 }
 
-// diff returns the prefixes whose rule was added, changed or removed since old.
+// diff returns the prefixes whose rule was added, changed or removed since old. A prefix may occur twice.
 func (s *neverBlockRules) diff(old *neverBlockRules) (changed []prefixKey) {
-	for _, k := range old.keys {
-		if rule := s.exactRule(k); rule == nil || *rule != *old.exactRule(k) {
-			changed = append(changed, k)
-		}
-	}
-
-	for _, k := range s.keys {
-		if old.exactRule(k) == nil {
+	for _, k := range slices.Concat(old.keys, s.keys) {
+		before, after := old.exactRule(k), s.exactRule(k)
+		if before == nil || after == nil || *before != *after {
 			changed = append(changed, k)
 		}
 	}

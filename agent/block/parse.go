@@ -54,16 +54,18 @@ func checkWidth(p netip.Prefix, automatic bool) error {
 		return fmt.Errorf("%w: %v is not in canonical form", ErrPrefix, p)
 	}
 
-	minBits := MinBits6
-	switch v4 := p.Addr().Is4(); {
-	case v4 && automatic:
-		minBits = MinAutoBits4
-	case v4:
-		minBits = MinBits4
-	case automatic:
-		minBits = MinAutoBits6
+	if automatic {
+		return checkMinBits(p, MinAutoBits4, MinAutoBits6)
 	}
+	return checkMinBits(p, MinBits4, MinBits6)
+}
 
+// checkMinBits returns an error if p is shorter than the minimum length for its address family.
+func checkMinBits(p netip.Prefix, minBits4, minBits6 int) error {
+	minBits := minBits6
+	if p.Addr().Is4() {
+		minBits = minBits4
+	}
 	if p.Bits() < minBits {
 		return fmt.Errorf("%w: %s is wider than /%d", ErrPrefix, p, minBits)
 	}

@@ -83,7 +83,7 @@ func (o *originRegistry) budgetFor(rec *record) *budgetState {
 
 // add counts the block rec against its peer's limit, and sets flagOverBudget if rec may have to be deferred. The
 // parameter at is the current time in Unix seconds. It is 0 while the state file is loading, in which case
-// originTrust.initOnce applies the limit later.
+// Table.initTrustLocked applies the limit later.
 func (b *budgetState) add(rec *record, at uint32) {
 	b.blockCount++
 	overRate := false

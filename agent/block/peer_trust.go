@@ -7,7 +7,7 @@ import "time"
 func (t *Table) Suspend(name string, on bool, now time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.trust.initOnce(now)
+	t.initTrustLocked(now)
 
 	id, err := t.origins.add(name)
 	if err != nil || t.origins.origins[id].suspended == on {
@@ -15,8 +15,8 @@ func (t *Table) Suspend(name string, on bool, now time.Time) bool {
 	}
 
 	t.origins.origins[id].suspended = on
-	t.trust.refreshOrigin(id, now)
-	t.trust.applyOriginClears(now) // a suspended node cannot void other nodes' entries either
+	t.refreshOriginLocked(id, now)
+	t.applyOriginClearsLocked(now) // a suspended node cannot void other nodes' entries either
 	return true
 }
 
@@ -46,78 +46,68 @@ func (t *Table) UnblockedBy(name string) (lifted, active int) {
 	return lifted, t.counter.counts.Blocks
 }
 
-// originTrust decides which entries from peers are ignored on this node. An ignored entry is flagged, not removed, so
-// all nodes store the same entries even if their clocks, per-peer limits and suspended peers differ.
-type originTrust struct {
-	store       *entryStore
-	enforcer    *enforcer
-	initialized bool
-}
-
-// initOnce checks the timestamps of loaded entries against the clock and applies the per-peer limits on automatic
-// blocks. Calls after the first do nothing.
-func (t *originTrust) initOnce(now time.Time) {
-	if t.initialized {
+// initTrustLocked checks the timestamps of loaded entries against the clock and applies the per-peer limits on
+// automatic blocks. Calls after the first do nothing.
+func (t *Table) initTrustLocked(now time.Time) {
+	if t.trustInitialized {
 		return
 	}
-	t.initialized = true
+	t.trustInitialized = true
 
-	store := t.store
 	limit := maxValidStamp(now)
-	if store.maxLoadedStamp <= limit {
-		store.clock.observe(store.maxLoadedStamp)
+	if t.store.maxLoadedStamp <= limit {
+		t.store.clock.observe(t.store.maxLoadedStamp)
 	} else {
-		t.flagFutureEntries(limit)
+		t.store.flagFutureEntries(limit)
 	}
 
-	t.applyOriginClears(now)
-	t.applyBudgets(ceilUnix32(now))
+	t.applyOriginClearsLocked(now)
+	t.applyBudgetsLocked(ceilUnix32(now))
 }
 
 // flagFutureEntries flags peer entries with a timestamp above limit. They are ignored until that time.
-func (t *originTrust) flagFutureEntries(limit Stamp) {
-	store := t.store
-	for i := range store.originClears.list {
-		c := &store.originClears.list[i]
-		c.futureDated = c.stamp > limit && store.originClears.authorOf(c) != 0
+func (s *entryStore) flagFutureEntries(limit Stamp) {
+	for i := range s.originClears.list {
+		c := &s.originClears.list[i]
+		c.futureDated = c.stamp > limit && s.originClears.authorOf(c) != 0
 	}
 
-	for _, rec := range store.records.all() {
+	for _, rec := range s.records.all() {
 		switch {
-		case store.origins.originID(rec) == 0:
-			// This node's own entries always apply.
+		case s.origins.originID(rec) == 0:
+		// This node's own entries always apply.
 		case rec.stamp <= limit:
-			store.clock.observe(rec.stamp)
+			s.clock.observe(rec.stamp)
 		default:
-			store.counter.setCounted(rec, false)
+			s.counter.setCounted(rec, false)
 			rec.flags |= flagFutureDated
-			store.nextSweep.schedule(activationTime(rec.stamp))
+			s.nextSweep.schedule(activationTime(rec.stamp))
 		}
 	}
 
-	store.counter.stale = true
+	s.counter.stale = true
 }
 
-// refreshOrigin recomputes the blocking decision for every prefix that has an entry from the given node.
-func (t *originTrust) refreshOrigin(origin uint16, now time.Time) {
-	t.enforcer.allowSync.stale = true
+// refreshOriginLocked recomputes the blocking decision for every prefix that has an entry from the given node.
+func (t *Table) refreshOriginLocked(origin uint16, now time.Time) {
+	t.allowSync.stale = true
 
 	var keys []prefixKey
-	for _, rec := range t.store.records.fromOrigin(origin) {
+	for _, rec := range t.records.fromOrigin(origin) {
 		keys = append(keys, rec.key())
 	}
 	_ = t.enforcer.refresh(ceilUnix32(now), keys...) // failed kernel updates are retried later
 }
 
-// applyOriginClears recomputes the cutoff timestamp of each node and updates the kernel. A node's entries up to its
+// applyOriginClearsLocked recomputes the cutoff timestamp of each node and updates the kernel. A node's entries up to its
 // cutoff are void.
-func (t *originTrust) applyOriginClears(now time.Time) {
+func (t *Table) applyOriginClearsLocked(now time.Time) {
 	if len(t.store.originClears.list) == 0 {
 		return
 	}
 
 	void := t.store.originClears.voidStamps(now, &t.store.nextSweep)
-	for i, origin := range t.store.origins.origins {
+	for i, origin := range t.origins.origins {
 		id := uint16(i)
 		if void[id] == origin.voidUpTo {
 			continue
@@ -128,23 +118,23 @@ func (t *originTrust) applyOriginClears(now time.Time) {
 		origin.voidUpTo = void[id]
 		origin.budget.stale = id != 0
 		origin.budget.nextRecompute = 0
-		t.applyBudgets(ceilUnix32(now))
+		t.applyBudgetsLocked(ceilUnix32(now))
 
-		t.refreshOrigin(id, now)
+		t.refreshOriginLocked(id, now)
 	}
 }
 
-// applyBudgets recomputes which automatic blocks are enforced for each peer that is close to or over the per-peer
+// applyBudgetsLocked recomputes which automatic blocks are enforced for each peer that is close to or over the per-peer
 // limit.
-func (t *originTrust) applyBudgets(at uint32) {
-	t.store.origins.lastBudgetCheck = at
-	for id, origin := range t.store.origins.origins {
+func (t *Table) applyBudgetsLocked(at uint32) {
+	t.origins.lastBudgetCheck = at
+	for id, origin := range t.origins.origins {
 		if !origin.budget.needsRecompute(at) {
 			continue
 		}
 
-		blocks := t.store.records.budgetedBlocks(uint16(id))
-		changed := origin.budget.recompute(t.store.records, blocks, at)
+		blocks := t.records.budgetedBlocks(uint16(id))
+		changed := origin.budget.recompute(&t.records, blocks, at)
 		_ = t.enforcer.refresh(at, changed...) // failed kernel updates are retried later
 	}
 }

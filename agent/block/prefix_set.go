@@ -1,7 +1,6 @@
 package block
 
 import (
-	"fmt"
 	"iter"
 	"net/netip"
 	"slices"
@@ -24,12 +23,8 @@ type Prefixes struct {
 
 // Add adds a prefix. It returns an error if the prefix is too wide for a feed.
 func (s *Prefixes) Add(p netip.Prefix) error {
-	minBits := MinFeedBits6
-	if p.Addr().Is4() {
-		minBits = MinFeedBits4
-	}
-	if p.Bits() < minBits {
-		return fmt.Errorf("%w: %s is wider than /%d", ErrPrefix, p, minBits)
+	if err := checkMinBits(p, MinFeedBits4, MinFeedBits6); err != nil {
+		return err
 	}
 
 	s.add(newPrefixKey(p))
@@ -120,6 +115,12 @@ func (s *Prefixes) coveringIndex(k prefixKey) int {
 func (s *Prefixes) has(k prefixKey) bool {
 	_, found := s.search(k)
 	return found
+}
+
+// hasWithin reports whether the set has k or a prefix inside it.
+func (s *Prefixes) hasWithin(k prefixKey) bool {
+	i, _ := s.search(k)
+	return i < s.Len() && k.covers(s.at(i))
 }
 
 // search returns the index of the first prefix that does not sort before k, and whether that prefix equals k.

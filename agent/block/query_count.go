@@ -30,16 +30,25 @@ func (t *Table) Count(now time.Time) Counts {
 	t.counter.recountIfStale(ceilUnix32(now))
 	counts := t.counter.counts
 	counts.Entries = t.records.usedCount
-	counts.Causes = t.counter.byCause()
+	counts.Manual = t.counter.causes[Manual].Sum()
 	counts.Origins = t.origins.countByOrigin()
 
-	if listed := t.decider.feeds.count(); listed.Sum() > 0 {
-		counts.Blocks += listed.Sum()
-		counts.Causes[Feed] = Families{counts.Causes[Feed].IPv4 + listed.IPv4, counts.Causes[Feed].IPv6 + listed.IPv6}
+	// Each prefix of a feed counts as a block.
+	listed := t.decider.feeds.count()
+	counts.Blocks += listed.Sum()
+	causes := t.counter.causes
+	causes[Feed].IPv4 += listed.IPv4
+	causes[Feed].IPv6 += listed.IPv6
+
+	counts.Causes = map[Cause]Families{}
+	for cause, n := range causes {
+		if n.Sum() > 0 {
+			counts.Causes[Cause(cause)] = n
+		}
 	}
 
-	counts.Unenforced = len(t.enforcer.writer.failed)
-	for _, err := range t.enforcer.writer.failed {
+	counts.Unenforced = len(t.enforcer.failed)
+	for _, err := range t.enforcer.failed {
 		counts.WhyUnenforced = err.Error()
 		break
 	}
@@ -117,25 +126,11 @@ func (c *entryCounts) setCounted(rec *record, inEffect bool) {
 	case Block:
 		c.counts.Blocks += delta
 		c.causes[rec.cause].add(rec.key(), delta)
-		if rec.cause == Manual {
-			c.counts.Manual += delta
-		}
 	case Allow:
 		c.counts.Allows += delta
 	case Clear:
 		c.counts.Clears += delta
 	}
-}
-
-// byCause returns the number of active blocks for each cause.
-func (c *entryCounts) byCause() map[Cause]Families {
-	m := map[Cause]Families{}
-	for cause, n := range c.causes {
-		if n != (Families{}) {
-			m[Cause(cause)] = n
-		}
-	}
-	return m
 }
 
 // Families holds one count for IPv4 and one for IPv6.

@@ -33,9 +33,8 @@ func (t *Table) Latest(limit int, now time.Time) []Listed {
 		if len(list) == limit {
 			break
 		}
-		o := t.decider.decide(t.records.at(recent.id).key(), at)
-		if t.decider.inEffect(recent.id, &o, at) { // skip blocks that have expired since the last Expire call
-			list = append(list, Listed{t.records.entry(recent.id), true, o.rule})
+		if row := t.listedRecord(recent.id, at); row.Effective { // skip blocks that expired since the last Expire call
+			list = append(list, row)
 		}
 	}
 	return list

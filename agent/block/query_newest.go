@@ -56,21 +56,11 @@ func (c *newestRecordCollector) compare(a, b timedRecord) int {
 	return compareCursors(c.records.cursor(a.id), c.records.cursor(b.id))
 }
 
-// sortAndTruncate sorts the collected records, newest first, and drops those beyond the limit.
-func (c *newestRecordCollector) sortAndTruncate() {
+// sortAndTruncate sorts the collected records, newest first, drops those beyond the limit, and returns the rest.
+func (c *newestRecordCollector) sortAndTruncate() []timedRecord {
 	slices.SortFunc(c.list, c.compare)
 	if c.limit > 0 && len(c.list) > c.limit {
 		c.list = c.list[:c.limit]
 	}
-}
-
-// sortedIDs returns the IDs of the collected records, newest first, up to the limit.
-func (c *newestRecordCollector) sortedIDs() []uint32 {
-	c.sortAndTruncate()
-
-	ids := make([]uint32, len(c.list))
-	for i, rec := range c.list {
-		ids[i] = rec.id
-	}
-	return ids
+	return c.list
 }

@@ -36,7 +36,7 @@ func (t *Table) mergeBatch(list []Entry, now time.Time, done func(isNew bool, er
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	t.trust.initOnce(now)
+	t.initTrustLocked(now)
 	latest := maxValidStamp(now)
 
 	// Blocks reach the kernel together, but before any later entry that can lift them.
@@ -85,7 +85,7 @@ func (t *Table) mergeUnblockingEntry(e *Entry, now time.Time) (isStored bool, er
 	t.store.queueForPersist(id)
 
 	if e.Kind == OriginClear {
-		t.trust.applyOriginClears(now)
+		t.applyOriginClearsLocked(now)
 	} else {
 		_ = t.enforcer.refresh(ceilUnix32(now), t.records.at(id).key())
 	}

@@ -26,7 +26,7 @@ type entryStore struct {
 
 	nextSweep       wakeTime          // when the next entry becomes active or expires
 	retainUntil     map[uint32]uint32 // by record ID, when to recheck an expired unblock record
-	rejectingDNSBLs map[uint16]bool   // DNSBLs whose listed clients the local MTA rejects
+	rejectingDNSBLs []uint16          // DNSBLs whose listed clients the local MTA rejects
 }
 
 // MaxManual is the maximum number of manual blocks and allows in a cluster. Further ones are rejected.
@@ -34,7 +34,7 @@ const MaxManual = 100_000
 
 // merge adds an entry created by this node or a peer. It returns the ID under which the entry appears in its
 // replication log, or 0 if it is not newer than the stored entry. The parameter latest is the highest timestamp that
-// takes effect at once; an entry with a higher one is deferred. If it is 0, originTrust.initOnce checks the timestamp
+// takes effect at once; an entry with a higher one is deferred. If it is 0, Table.initTrustLocked checks the timestamp
 // later.
 func (s *entryStore) merge(e *Entry, latest Stamp) (uint32, error) {
 	if e.Local {
@@ -48,9 +48,9 @@ func (s *entryStore) merge(e *Entry, latest Stamp) (uint32, error) {
 	if err != nil {
 		return 0, err
 	}
-	flags := s.observeStamp(e.Stamp, origin, latest)
+	isFutureDated := s.observeStamp(e.Stamp, origin, latest)
 	if e.Kind == OriginClear {
-		return s.originClears.merge(e, origin, flags)
+		return s.originClears.merge(e, origin, isFutureDated)
 	}
 
 	// Drop an entry that is older than the stored one. A future-dated entry is stored beside the current record, and
@@ -60,7 +60,7 @@ func (s *entryStore) merge(e *Entry, latest Stamp) (uint32, error) {
 	if found && !s.supersedes(&rec, e, current) {
 		return 0, nil
 	}
-	if flags&flagFutureDated != 0 {
+	if isFutureDated {
 		rec.flags |= flagFutureDated
 		waiting, isWaiting := s.records.find(rec.key(), rec.role(origin))
 		if isWaiting && !s.supersedes(&rec, e, waiting) {
@@ -158,18 +158,18 @@ func (s *entryStore) supersedes(rec *record, e *Entry, storedID uint32) bool {
 // of up to MaxAhead.
 func maxValidStamp(now time.Time) Stamp { return StampAt(now.Add(MaxAhead)) | 0xffff }
 
-// observeStamp advances the hybrid clock to stamp. If that is too far in the future, it returns flagFutureDated
-// instead, and the entry must be deferred.
-func (s *entryStore) observeStamp(stamp Stamp, origin uint16, latest Stamp) recordFlags {
+// observeStamp advances the hybrid clock to stamp. If that is too far in the future, it returns true instead, and the
+// entry must be deferred.
+func (s *entryStore) observeStamp(stamp Stamp, origin uint16, latest Stamp) (isFutureDated bool) {
 	switch {
 	case latest == 0 && origin != 0:
 		s.maxLoadedStamp = max(s.maxLoadedStamp, stamp)
 	case latest != 0 && stamp > latest:
-		return flagFutureDated
+		return true
 	default:
 		s.clock.observe(stamp)
 	}
-	return 0
+	return false
 }
 
 // activationTime returns when a future-dated entry with timestamp s takes effect, in Unix seconds, rounded up.
@@ -183,11 +183,11 @@ func (s *entryStore) put(rec *record, e *Entry) uint32 {
 		old := s.records.at(id)
 		s.counter.setCounted(old, false)
 		s.removeFromLog(id, old)
-		s.records.releaseEvidence(old)
+		s.records.detach(old)
 		delete(s.records.reasons, id)
 		delete(s.retainUntil, id)
 	} else {
-		id = s.records.add(rec.key(), rec.kind)
+		id = s.records.add(rec.key())
 	}
 
 	stored := s.records.at(id)
@@ -198,7 +198,7 @@ func (s *entryStore) put(rec *record, e *Entry) uint32 {
 		s.records.reasons[id] = e.Reason
 	}
 
-	s.allowSync.trackRecord(id, stored.kind, true)
+	s.allowSync.trackAdded(id, stored)
 	s.addToLog(id, stored)
 	s.nextSweep.schedule(stored.until)
 	if stored.flags&flagFutureDated != 0 {
@@ -210,7 +210,7 @@ func (s *entryStore) put(rec *record, e *Entry) uint32 {
 // removeRecord removes a record from the store, its log and the counts.
 func (s *entryStore) removeRecord(id uint32) {
 	rec := s.records.at(id)
-	s.allowSync.trackRecord(id, rec.kind, false)
+	s.allowSync.trackRemoved(id, rec)
 	s.counter.setCounted(rec, false)
 	s.removeFromLog(id, rec)
 	s.records.remove(id)
@@ -219,14 +219,10 @@ func (s *entryStore) removeRecord(id uint32) {
 
 // addToLog adds a record to its replication log and to the counters of the node that created it.
 func (s *entryStore) addToLog(id uint32, rec *record) {
-	log := s.origins.logs[rec.log]
-	log.entryCount++
 	if rec.seq != 0 {
-		log.seqs.put(rec.seq, id)
+		s.origins.logs[rec.log].seqs.put(rec.seq, id)
 	}
-
-	s.countManual(rec, 1)
-	s.origins.originOf(rec).entryCounts.add(rec.key(), 1)
+	s.countRecord(rec, 1)
 	if budget := s.origins.budgetFor(rec); budget != nil {
 		budget.add(rec, s.origins.lastBudgetCheck)
 	}
@@ -234,20 +230,20 @@ func (s *entryStore) addToLog(id uint32, rec *record) {
 
 // removeFromLog removes a record from its replication log and from the counters of the node that created it.
 func (s *entryStore) removeFromLog(id uint32, rec *record) {
-	log := s.origins.logs[rec.log]
-	log.entryCount--
 	if rec.seq != 0 {
-		log.seqs.remove(rec.seq, id)
+		s.origins.logs[rec.log].seqs.remove(rec.seq, id)
 	}
-
-	s.countManual(rec, -1)
-	s.origins.originOf(rec).entryCounts.add(rec.key(), -1)
+	s.countRecord(rec, -1)
 	if budget := s.origins.budgetFor(rec); budget != nil {
 		budget.remove()
 	}
 }
 
-func (s *entryStore) countManual(rec *record, delta int) {
+// countRecord adds delta to each counter of stored entries that includes rec.
+func (s *entryStore) countRecord(rec *record, delta int) {
+	s.origins.logs[rec.log].entryCount += delta
+	s.origins.originOf(rec).entryCounts.add(rec.key(), delta)
+
 	if rec.isAutomatic() || rec.isLift() {
 		return
 	}

@@ -100,8 +100,14 @@ func (pool *evidencePool) attach(rec *record, summary Grounds) {
 	}
 }
 
-// release decrements the reference count of an evidence ID, and frees the ID when the count reaches zero.
-func (pool *evidencePool) release(id uint32) {
+// detach undoes attach, and frees the evidence ID if no other record uses it. It must be called before rec is replaced
+// or removed.
+func (pool *evidencePool) detach(rec *record) {
+	if rec.flags&flagHasEvidence == 0 {
+		return
+	}
+
+	id := rec.hits
 	ref := &pool.list[id]
 	ref.refCount--
 	if ref.refCount == 0 {

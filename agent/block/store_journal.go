@@ -36,11 +36,9 @@ func (j *journal) add(rec *record, log logKey, ev evidence) {
 
 	buffered := *rec
 	buffered.next = uint32(len(j.logs) - 1)
-	if ev.summary != "" {
-		buffered.hits = ev.hits
-		buffered.flags &^= flagHasEvidence
-		j.attach(&buffered, ev.summary)
-	}
+	buffered.hits = ev.hits
+	buffered.flags &^= flagHasEvidence
+	j.attach(&buffered, ev.summary)
 
 	last := len(j.chunks) - 1
 	if last < 0 || len(j.chunks[last]) == cap(j.chunks[last]) {

@@ -49,15 +49,15 @@ type Table struct {
 	origins   originRegistry
 	records   recordSet
 	store     entryStore
-	trust     originTrust
 	decider   decider
 	counter   entryCounts
 	allowSync allowlistSync
 	enforcer  enforcer
 	changes   changeLog
 
-	watchPaused chan struct{} // non-nil while Watch is paused; closed on resume
-	wallClock   wallClock
+	watchPaused      chan struct{} // non-nil while Watch is paused; closed on resume
+	wallClock        wallClock
+	trustInitialized bool // whether initTrustLocked has run
 
 	unshared          bool   // see Options.Unshared
 	maxRetainedManual int    // manual entry count above which expired ones are removed
@@ -78,8 +78,16 @@ func New(opts Options) *Table {
 	t.changes = changeLog{decider: &t.decider}
 	t.counter = entryCounts{decider: &t.decider, nextSweep: &t.store.nextSweep, changes: &t.changes}
 	t.allowSync = newAllowlistSync(&t.decider, opts.Sink)
-	t.enforcer = enforcer{decider: &t.decider, counter: &t.counter, allowSync: &t.allowSync, changes: &t.changes}
-	t.enforcer.writer = newSinkWriter(opts.Sink, t.enforcer.desiredState)
+	t.enforcer = enforcer{
+		decider:     &t.decider,
+		counter:     &t.counter,
+		allowSync:   &t.allowSync,
+		changes:     &t.changes,
+		sink:        opts.Sink,
+		failed:      map[prefixKey]error{},
+		withheldFor: map[prefixKey]bool{},
+		withheld:    map[prefixKey]int{},
+	}
 	t.store = entryStore{
 		records:      &t.records,
 		origins:      &t.origins,
@@ -89,7 +97,6 @@ func New(opts Options) *Table {
 		maxEntries:   opts.MaxEntries,
 		retainUntil:  map[uint32]uint32{},
 	}
-	t.trust = originTrust{store: &t.store, enforcer: &t.enforcer}
 	return t
 }
 

@@ -32,10 +32,9 @@ type wallClock struct {
 	hasBaseline      bool
 	trustedStartTime time.Time // wall time at agent start, derived from the last trusted clock reading
 
-	untrusted          bool
 	untrustedStartTime time.Time     // wall time at agent start, derived from the untrusted clock reading
 	untrustedSince     time.Duration // uptime at which the clock became untrusted
-	problem            string        // description of why the clock is untrusted
+	problem            string        // why the clock is untrusted; empty while it is trusted
 }
 
 const (
@@ -48,7 +47,7 @@ const (
 func (w *wallClock) isTrusted(now time.Time) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.isTrustedAt(now.Round(0), w.elapsed(now))
+	return w.isTrustedAt(now, w.elapsed(now))
 }
 
 // trustedNow returns its argument if the wall clock is trusted. Otherwise it extrapolates the time from the last
@@ -62,7 +61,7 @@ func (w *wallClock) trustedNow(now time.Time) time.Time {
 	}
 
 	up := w.elapsed(now)
-	isTrusted := w.isTrustedAt(now.Round(0), up)
+	isTrusted := w.isTrustedAt(now, up)
 	switch {
 	case isTrusted:
 		return now
@@ -92,11 +91,11 @@ func (w *wallClock) elapsed(now time.Time) time.Duration {
 
 // isTrustedAt evaluates one reading of the wall clock, taken when the agent had been running for up.
 func (w *wallClock) isTrustedAt(now time.Time, up time.Duration) bool {
+	now = now.Round(0) // compare wall times, not monotonic readings
 	start := now.Add(-up)
 	if !w.isPlausible(now, up) {
 		// The waiting time starts again with each further step.
-		if !w.untrusted || !withinClockStep(start, w.untrustedStartTime) {
-			w.untrusted = true
+		if w.problem == "" || !withinClockStep(start, w.untrustedStartTime) {
 			w.untrustedStartTime = start
 			w.untrustedSince = up
 			w.problem = w.describeProblem(now, up) +
@@ -109,7 +108,6 @@ func (w *wallClock) isTrustedAt(now time.Time, up time.Duration) bool {
 
 	w.hasBaseline = true
 	w.trustedStartTime = start
-	w.untrusted = false
 	w.problem = ""
 	return true
 }
@@ -147,11 +145,12 @@ func (w *wallClock) describeProblem(now time.Time, up time.Duration) string {
 	}
 }
 
-// currentProblem returns the reason why the clock is untrusted, or "" if it is trusted.
-func (w *wallClock) currentProblem() string {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.problem
+// ClockProblem returns the reason why the wall clock appears to be wrong, or "" if it does not. While there is a
+// problem, expired entries are not removed.
+func (t *Table) ClockProblem() string {
+	t.wallClock.mu.Lock()
+	defer t.wallClock.mu.Unlock()
+	return t.wallClock.problem
 }
 
 // observePersisted records the timestamp of an entry loaded from the state file.

@@ -57,7 +57,7 @@ func (t *Table) Watch(after string, limit int, now time.Time) (list []Change, cu
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	t.trust.initOnce(now)
+	t.initTrustLocked(now)
 	at := ceilUnix32(now)
 	t.counter.recountIfStale(at)
 
