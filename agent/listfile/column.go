@@ -36,10 +36,10 @@ type sample struct {
 	text string
 }
 
-// setOnce sets the sample unless it is already set.
-func (s *sample) setOnce(line int, text string) {
+// setOnce sets s to other, unless s is already set.
+func (s *sample) setOnce(other sample) {
 	if s.line == 0 {
-		*s = sample{line, text}
+		*s = other
 	}
 }
 
@@ -53,8 +53,8 @@ type undecidedLabel struct {
 
 // applyToRow gives an action to the entries of the current row.
 func (r *textReader) applyToRow(a action) {
-	r.apply(r.lastStart, r.len(), a)
-	for i := r.lastStart; i < r.len(); i++ {
+	r.apply(r.lastStart, r.count, a)
+	for i := r.lastStart; i < r.count; i++ {
 		r.at(i).ordered = true
 	}
 }
@@ -69,11 +69,12 @@ func (r *textReader) addLabel(index int, text string, l label) {
 		r.columns = append(r.columns, column{})
 	}
 	col := &r.columns[index]
-	col.addLength(r.at(r.lastStart).prefix(), r.line, text)
+	here := sample{r.line, text}
+	col.addLength(r.at(r.lastStart).prefix(), here)
 
 	switch l.certainty {
 	case remark:
-		col.remark.setOnce(r.line, text)
+		col.remark.setOnce(here)
 		count, rest := cutWord(text)
 		if isNumber(count) && rest != "" {
 			col.hasCounts = true
@@ -82,38 +83,38 @@ func (r *textReader) addLabel(index int, text string, l label) {
 		if !r.includes(l.action) {
 			r.applyToRow(noAction)
 			r.undecided = append(r.undecided, undecidedLabel{
-				sample: sample{r.line, text},
+				sample: here,
 				label:  l,
 				column: index,
 				start:  r.lastStart,
-				end:    r.len(),
+				end:    r.count,
 			})
 		}
 	case replyCode:
-		col.code.setOnce(r.line, text)
+		col.code.setOnce(here)
 		r.applyToRow(l.action)
 	case certain:
-		col.action.setOnce(r.line, text)
+		col.action.setOnce(here)
 		isAccessMap := l.mta && index == 0
 		if isAccessMap || !r.includes(l.action) {
-			col.conflict.setOnce(r.line, text)
+			col.conflict.setOnce(here)
 		}
 		r.applyToRow(l.action)
 	}
 }
 
-// addLength records whether text could be the prefix length of the address p, as in "198.51.100.0,24".
-func (c *column) addLength(p netip.Prefix, line int, text string) {
+// addLength records whether a label could be the prefix length of the address p, as in "198.51.100.0,24".
+func (c *column) addLength(p netip.Prefix, candidate sample) {
 	if c.hasNonLength {
 		return
 	}
 
-	bits, err := strconv.Atoi(strings.TrimSpace(text))
+	bits, err := strconv.Atoi(strings.TrimSpace(candidate.text))
 	network := netip.PrefixFrom(p.Addr(), bits)
 	mayBeLength := err == nil && p.IsSingleIP() && network.IsValid() && network == network.Masked()
 	c.hasNonLength = !mayBeLength
 	if mayBeLength && bits <= p.Bits()-8 {
-		c.network.setOnce(line, text)
+		c.network.setOnce(candidate)
 	}
 }
 
@@ -125,8 +126,8 @@ func (r *textReader) resolveColumns() error {
 	for i := range r.columns {
 		col := &r.columns[i]
 		if i == 0 && !col.hasCounts {
-			col.action.setOnce(col.code.line, col.code.text)
-			col.conflict.setOnce(col.code.line, col.code.text)
+			col.action.setOnce(col.code)
+			col.conflict.setOnce(col.code)
 		}
 
 		switch {

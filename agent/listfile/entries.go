@@ -109,8 +109,6 @@ func (e *entries) addPrefix(p netip.Prefix, details entry) error {
 	return nil
 }
 
-func (e *entries) len() int { return e.count }
-
 func (e *entries) at(i int) *entry { return &e.chunks[i/chunkSize][i%chunkSize] }
 
 // includes reports whether entries with the action a belong to the result.

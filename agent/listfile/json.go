@@ -96,7 +96,7 @@ func (r *jsonReader) readValue(t json.Token) (unread sample, err error) {
 func (r *jsonReader) noteAddress(first *sample, t json.Token) {
 	if text, ok := t.(string); ok {
 		if word, _ := cutWord(text); looksLikeAddress(word) {
-			first.setOnce(r.line, text)
+			first.setOnce(sample{r.line, text})
 		}
 	}
 }
@@ -112,7 +112,7 @@ func (r *jsonReader) readArray() (unread sample, err error) {
 		}
 		if token == json.Delim(']') {
 			if hasAddress {
-				unread.setOnce(other.line, other.text)
+				unread.setOnce(other)
 			}
 			return unread, nil
 		}
@@ -125,14 +125,14 @@ func (r *jsonReader) readArray() (unread sample, err error) {
 				hasAddress = true
 				continue
 			}
-			other.setOnce(r.line, text)
+			other.setOnce(sample{r.line, text})
 		}
 
 		inner, err := r.readValue(token)
 		if err != nil {
 			return unread, err
 		}
-		unread.setOnce(inner.line, inner.text)
+		unread.setOnce(inner)
 	}
 }
 
@@ -156,7 +156,7 @@ type jsonObject struct {
 // readObject reads an object, which is either an entry or a container of entries.
 func (r *jsonReader) readObject() (unread sample, err error) {
 	var object jsonObject
-	start := r.len()
+	start := r.count
 	for {
 		token, err := r.token()
 		if err != nil {
@@ -181,7 +181,7 @@ func (r *jsonReader) readObject() (unread sample, err error) {
 	switch {
 	case len(object.addresses) == 0:
 		// The object is a container.
-	case r.len() == start:
+	case r.count == start:
 		if err := r.addObject(&object); err != nil {
 			return unread, err
 		}
@@ -191,18 +191,18 @@ func (r *jsonReader) readObject() (unread sample, err error) {
 		return unread, fmt.Errorf("ambiguous entry: it has both %.50q and a list of addresses", address.text)
 	}
 
-	if object.unknownAction.line > 0 && r.len() > start {
+	if object.unknownAction.line > 0 && r.count > start {
 		r.line = object.unknownAction.line
 		return unread, fmt.Errorf("unknown action %.40q", object.unknownAction.text)
 	}
-	r.apply(start, r.len(), object.action)
+	r.apply(start, r.count, object.action)
 
 	// Other addresses in an entry are its attributes. In a container, they may be entries that were missed.
 	if len(object.addresses) > 0 || object.hasDecisions {
 		return unread, nil
 	}
 	if !object.hasPermBans {
-		object.unread.setOnce(object.blacklist.line, object.blacklist.text)
+		object.unread.setOnce(object.blacklist)
 	}
 	return object.unread, nil
 }
@@ -226,7 +226,7 @@ func (r *jsonReader) readField(object *jsonObject, key string) error {
 	case json.Number:
 		object.ownAction = r.combine(object.ownAction, actionOfFlag(key, token.String()))
 		if isExtentName(key) {
-			object.extent.setOnce(r.line, token.String())
+			object.extent.setOnce(sample{r.line, token.String()})
 		}
 	case json.Delim:
 		return r.readNested(object, key, token)
@@ -242,11 +242,11 @@ func (r *jsonReader) readNested(object *jsonObject, key string, open json.Delim)
 	}
 	if open == '{' {
 		unread, err := r.skipValue()
-		object.unread.setOnce(unread.line, unread.text)
+		object.unread.setOnce(unread)
 		return err
 	}
 
-	start := r.len()
+	start := r.count
 	unread, err := r.readValue(open)
 	if err != nil {
 		return err
@@ -255,10 +255,10 @@ func (r *jsonReader) readNested(object *jsonObject, key string, open json.Delim)
 		return fmt.Errorf("cannot tell whether %.60q is an entry", unread.text)
 	}
 
-	if r.len() > start {
-		r.apply(start, r.len(), actionOfName(key))
+	if r.count > start {
+		r.apply(start, r.count, actionOfName(key))
 	}
-	object.unread.setOnce(unread.line, unread.text)
+	object.unread.setOnce(unread)
 	return nil
 }
 
@@ -267,7 +267,7 @@ func (r *jsonReader) readString(object *jsonObject, key, text string) error {
 	switch {
 	case text == "", isRemarkName(key):
 	case isExtentName(key) && !isAddressName(key), isExtentName(key) && isNumber(text):
-		object.extent.setOnce(r.line, text)
+		object.extent.setOnce(sample{r.line, text})
 	case key == "network" && !looksLikeAddress(text), key == "address" && !looksLikeAddress(text):
 		// This is the name of a network, or a postal address.
 	case isAddressName(key):
@@ -289,7 +289,7 @@ func (r *jsonReader) readString(object *jsonObject, key, text string) error {
 		l := parseLabel(text)
 		object.action = r.combine(object.action, l.action)
 		if l.certainty == remark {
-			object.unknownAction.setOnce(r.line, text)
+			object.unknownAction.setOnce(sample{r.line, text})
 		}
 	case key == "type":
 		object.decisionType = text
@@ -323,7 +323,7 @@ func (r *jsonReader) addObject(object *jsonObject) error {
 		}
 	}
 
-	start := r.len()
+	start := r.count
 	if err := r.add(longest.text, object.ownAction); err != nil {
 		return err
 	}

@@ -31,7 +31,7 @@ import (
 	"fmt"
 	"io"
 	"net/netip"
-	"slices"
+	"regexp"
 	"strings"
 
 	"github.com/gaissmai/bart"
@@ -88,7 +88,7 @@ func read(r io.Reader, wanted action) (List, error) {
 	}
 
 	var err error
-	if looksLikeJSON(string(head)) {
+	if jsonStartPattern.Match(head) {
 		err = readJSON(list, in)
 	} else {
 		err = readText(list, in, indent)
@@ -131,8 +131,8 @@ type progressReader struct {
 }
 
 func (r *progressReader) Read(p []byte) (int, error) {
-	if r.list.len() > r.entryCount {
-		r.entryCount = r.list.len()
+	if r.list.count > r.entryCount {
+		r.entryCount = r.list.count
 		r.byteCount = 0
 	}
 	if r.byteCount > maxBytesPerEntry {
@@ -154,12 +154,6 @@ func nextLine(in *bufio.Reader) (string, error) {
 	return strings.TrimSuffix(line, "\n"), err
 }
 
-// looksLikeJSON reports whether head is the start of JSON. The output of fail2ban is similar but uses single quotes.
-func looksLikeJSON(head string) bool {
-	for _, space := range []string{" ", "\t", "\r", "\n"} {
-		head = strings.ReplaceAll(head, space, "")
-	}
-
-	starts := []string{`{"`, `[{"`, `["`, `[]`}
-	return slices.ContainsFunc(starts, func(start string) bool { return strings.HasPrefix(head, start) })
-}
+// jsonStartPattern matches {", [{", [" and [], with any whitespace between the characters. The output of fail2ban is
+// similar to JSON, but uses single quotes.
+var jsonStartPattern = regexp.MustCompile(`^(\[[ \t\r\n]*)?\{[ \t\r\n]*"|^\[[ \t\r\n]*["\]]`)

@@ -41,10 +41,8 @@ func (r *textReader) readHeader(line string) bool {
 
 // readRow reads a line that consists of the address first and the text rest.
 func (r *textReader) readRow(line, first, rest string) error {
-	if r.header != nil {
-		if ok, err := r.readNamedFields(line); ok {
-			return err
-		}
+	if handled, err := r.readNamedFields(line); handled {
+		return err
 	}
 
 	more, rest := cutAddresses(rest)
@@ -99,10 +97,8 @@ func (r *textReader) readLabels(text string) error {
 
 // readPipeSeparated reads a line such as "tcp|in|d=25|s=192.0.2.7", which has one address in any of its fields.
 func (r *textReader) readPipeSeparated(line string) error {
-	if r.header != nil {
-		if ok, err := r.readNamedFields(strings.Trim(line, "|")); ok {
-			return err
-		}
+	if handled, err := r.readNamedFields(strings.Trim(line, "|")); handled {
+		return err
 	}
 
 	fields, err := splitFields(cutComment(line), '|')
@@ -169,6 +165,10 @@ func continuesAddress(field string) bool {
 // readNamedFields reads a row of a table that has a header. It returns false for a row that does not use the header's
 // delimiter, unless the table has an action column.
 func (r *textReader) readNamedFields(line string) (bool, error) {
+	if r.header == nil {
+		return false, nil
+	}
+
 	fields, err := splitFields(cutComment(line), r.delimiter)
 	if err != nil {
 		return true, err

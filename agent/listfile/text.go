@@ -63,7 +63,7 @@ func readText(list *entries, in *bufio.Reader, indent int) error {
 func (r *textReader) startLine(kind lineKind, indent int) {
 	r.last = kind
 	r.lastIndent = indent
-	r.lastStart = r.len()
+	r.lastStart = r.count
 }
 
 // readLine determines the format of a trimmed line, and reads it.
