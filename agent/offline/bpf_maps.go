@@ -40,8 +40,8 @@ func (k *kernelSink) Set(p netip.Prefix, scope uint8, until time.Time) error {
 		return k.maps.Pass(p, until)
 	}
 
-	rule, found := k.lookup(p)
-	if !found || rule.Scope == 0 || isExpired(rule.Until, time.Now()) {
+	rule, found := k.lookupUnexpired(p, time.Now())
+	if !found || rule.Scope == 0 {
 		return errNotEnforced
 	}
 	return nil
@@ -65,6 +65,12 @@ func (k *kernelSink) lookup(p netip.Prefix) (bpf.Rule, bool) {
 	}
 	r, found, err := k.maps.Lookup(p)
 	return r, found && err == nil
+}
+
+// lookupUnexpired is like lookup, but reports false if the rule has expired. It returns the rule in either case.
+func (k *kernelSink) lookupUnexpired(p netip.Prefix, now time.Time) (bpf.Rule, bool) {
+	rule, found := k.lookup(p)
+	return rule, found && !isExpired(rule.Until, now)
 }
 
 // forEachDropRule calls f for each unexpired rule in the BPF maps that drops packets.

@@ -38,10 +38,7 @@ func (a *Agent) Ask(ctx context.Context, text string) (control.Answer, error) {
 func (a *Agent) Decide(p netip.Prefix) block.Decision {
 	d := a.table.Decide(p, a.now())
 	if d.Drop && d.By != nil {
-		rule, found := a.kernel.lookup(d.By.Prefix)
-		if !found || isExpired(rule.Until, a.now()) {
-			d.Drop = false
-		}
+		_, d.Drop = a.kernel.lookupUnexpired(d.By.Prefix, a.now())
 	}
 	return d
 }

@@ -1,6 +1,7 @@
 package offline
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"time"
@@ -33,12 +34,9 @@ func (a *Agent) List(q block.Query) control.List {
 	return control.List{Entries: entries, Total: total}
 }
 
+// decodeEvidence returns empty evidence if b is corrupt, so that the block is still shown.
 func decodeEvidence(b []byte) *control.Evidence {
-	e := evidence.Decode(b)
-	if e == nil {
-		return new(control.Evidence) // The evidence is corrupt; show the block without it.
-	}
-	return e
+	return cmp.Or(evidence.Decode(b), new(control.Evidence))
 }
 
 // Why explains whether p is blocked, with the evidence and audit history from the state file.
@@ -52,9 +50,9 @@ func (a *Agent) Why(p netip.Prefix) (control.Why, error) {
 	// A saved block counts only if the kernel enforces it.
 	d := &w.Decision
 	if d.Drop && d.By != nil {
-		rule, found := a.kernel.lookup(d.By.Prefix)
+		rule, isEnforced := a.kernel.lookupUnexpired(d.By.Prefix, now)
 		w.Drops = rule.Drops
-		if !found || isExpired(rule.Until, now) {
+		if !isEnforced {
 			d.Drop = false
 			d.Unenforced = errNotEnforced.Error()
 		}

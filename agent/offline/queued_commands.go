@@ -102,16 +102,8 @@ func writeDurably(dir, name string, data []byte) error {
 		return err
 	}
 	path := filepath.Join(dir, name)
-	file, err := renameio.NewPendingFile(path, renameio.WithTempDir(dir), renameio.WithStaticPermissions(0o640))
+	err := renameio.WriteFile(path, data, 0o640, renameio.WithTempDir(dir), renameio.IgnoreUmask())
 	if err != nil {
-		return err
-	}
-	defer file.Cleanup()
-
-	if _, err := file.Write(data); err != nil {
-		return err
-	}
-	if err := file.CloseAtomicallyReplace(); err != nil {
 		return err
 	}
 
