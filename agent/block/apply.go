@@ -9,6 +9,14 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
+// This file adds the entries that this node creates, either for an operator's command or because a client has attacked.
+// Table.apply completes and checks the entry, stores it, updates the kernel, and reports the effect on existing blocks.
+// Entries from peers take another path; see replication_merge.go.
+//
+// An automatic block is one that no operator requested. A lift is an unblock that the blocked client has earned, for
+// example by delivering legitimate mail. An operator's unblock has a grace period, during which the prefix cannot be
+// blocked automatically.
+
 // A HeldError is returned for an automatic block of a prefix that was recently unblocked and is still in the grace
 // period that follows an unblock.
 type HeldError struct {
@@ -43,6 +51,20 @@ func (t *Table) ApplyLocal(e Entry, now time.Time) (Result, error) {
 	return t.apply(e, now)
 }
 
+// CheckExemption returns a *NeverError or a *HeldError if all of p is exempt from automatic blocks, and otherwise nil.
+// Unlike Apply, it also reports an Allow entry. Apply stores a block that such an entry overrides.
+func (t *Table) CheckExemption(p netip.Prefix, now time.Time) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	if decision := t.decider.decide(newPrefixKey(p), ceilUnix32(now)); decision.rule == RuleManualAllow {
+		allowed := t.records.at(decision.recordID).key().prefix()
+		return &NeverError{p, Never{Prefix: allowed, Rule: "allowlist entry"}}
+	}
+	const isAutomatic = true
+	return t.decider.checkNeverBlocked(p, isAutomatic, now)
+}
+
 func (t *Table) apply(e Entry, now time.Time) (Result, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -61,70 +83,36 @@ func (t *Table) apply(e Entry, now time.Time) (Result, error) {
 
 	// Look at the existing blocks before the new entry changes their effect.
 	k := newPrefixKey(e.Prefix)
-	at := ceilUnix32(now)
+	nowUnix := ceilUnix32(now)
 	var result Result
 	var overlapping []overlappingBlock
 	switch e.Kind {
 	case Block:
-		manual, hasManual := t.decider.findActiveBlock(k, recordRole{kind: Block}, at)
+		manualRole := recordRole{origin: selfID, kind: Block}
+		manualID, hasManual := t.decider.findActiveBlock(k, manualRole, nowUnix)
 		if hasManual && e.Automatic() { // an existing manual block makes the automatic one unnecessary
-			return Result{Entry: t.records.entry(manual), Already: true}, nil
+			return Result{Entry: t.records.entry(manualID), Already: true}, nil
 		}
 
-		auto, hasAutomatic := t.decider.findActiveBlock(k, t.automaticRole(&e), at)
+		automaticID, hasAutomatic := t.decider.findActiveBlock(k, t.automaticRole(&e), nowUnix)
 		if hasAutomatic && e.Automatic() {
-			old := t.records.at(auto)
+			old := t.records.at(automaticID)
 			e.extendFrom(old, t.records.evidenceOf(old), now)
 		}
 		result.Already = hasManual || hasAutomatic
 		result.Open = t.decider.neverBlock.rulesInside(k, e.Cause == Manual)
 	case Clear, Allow:
-		overlapping = t.decider.overlappingBlocks(k, at)
+		overlapping = t.decider.overlappingBlocks(k, nowUnix)
 	}
 
 	id := t.storeOwnLocked(&e, now)
-	if err := t.enforcer.refresh(at, k); err != nil {
+	if err := t.enforcer.refresh(nowUnix, k); err != nil {
 		result.Unenforced = err.Error()
 	}
 
 	result.Entry = t.records.entry(id)
-	result.describeEffects(&t.decider, overlapping, at)
+	result.describeEffects(&t.decider, overlapping, nowUnix)
 	return result, nil
-}
-
-// isShared reports whether the new entry e is replicated to peers.
-func (t *Table) isShared(e *Entry) bool {
-	if e.Cause == Feed || e.Local {
-		return false
-	}
-	return !t.unshared || !e.Automatic()
-}
-
-// automaticRole returns the role of the automatic block that the new block e would continue.
-func (t *Table) automaticRole(e *Entry) recordRole {
-	role := entryRole(e, 0)
-	role.automatic = true
-	role.unshared = role.unshared && !t.isShared(e) // e has no sequence number yet
-	return role
-}
-
-// storeOwnLocked assigns a timestamp and a sequence number to a new entry of this node, stores it, and returns its ID.
-func (t *Table) storeOwnLocked(e *Entry, now time.Time) uint32 {
-	log := t.origins.logFor(e.List)
-	e.Stamp = t.store.clock.next(now)
-	if t.isShared(e) {
-		e.Seq = t.origins.nextSeq(log)
-	}
-
-	rec := newRecord(e)
-	rec.log = log
-	rec.flags |= t.store.unusedDNSBLFlag(e.List)
-
-	id := t.store.put(&rec, e)
-	if !e.Local {
-		t.store.queueForPersist(id)
-	}
-	return id
 }
 
 // fillDefaults sets the fields that the caller of Apply omits, and caps the expiry. The timestamp and sequence number
@@ -132,14 +120,15 @@ func (t *Table) storeOwnLocked(e *Entry, now time.Time) uint32 {
 func (s *entryStore) fillDefaults(e *Entry, now time.Time) {
 	e.Origin = s.origins.self().name
 	e.Epoch = s.origins.logs[s.origins.logFor(e.List)].epoch
-	e.Seq = 0
-	e.Stamp = 1
+	e.Seq = noSeq
+	e.Stamp = 1 // a placeholder
 	if e.Since.IsZero() {
 		e.Since = now
 	}
 
 	if e.IsDelisting() {
-		e.Until = now.Truncate(time.Second) // rounding up would be a grace period on peers up to release 0.5.0
+		// A lift has no grace period. If its end were rounded up, peers up to release 0.5.0 would give it one.
+		e.Until = now.Truncate(time.Second)
 	}
 	switch {
 	case e.Kind == Clear && e.Until.IsZero():
@@ -147,8 +136,8 @@ func (s *entryStore) fillDefaults(e *Entry, now time.Time) {
 	case e.Kind == Clear:
 		e.Until = earlierTime(e.Until, now.Add(MaxHold))
 
-		// A repeated unblock never shortens the grace period. A lift carries its end too, because peers up to release
-		// 0.5.0 replace the operator's record with the lift.
+		// A repeated unblock never shortens the grace period of an earlier one. A lift keeps that grace period too,
+		// because peers up to release 0.5.0 replace the operator's record with the lift.
 		if old, ok := s.records.find(newPrefixKey(e.Prefix), recordRole{kind: Clear}); ok {
 			e.Until = laterTime(e.Until, fromUnix32(s.records.at(old).until))
 		}
@@ -164,7 +153,7 @@ func (t *Table) checkAllowedLocked(e *Entry, now time.Time) error {
 	isManualBlock := e.Kind == Block && e.Cause == Manual
 	isManualRule := isManualBlock || e.Kind == Allow
 	if isManualRule && t.store.manualRuleCount >= MaxManual {
-		if _, replaces := t.records.find(k, entryRole(e, 0)); !replaces {
+		if _, replaces := t.records.find(k, entryRole(e, selfID)); !replaces {
 			return hint.New("remove old entries, or load large lists of IP addresses as a feed on each node",
 				"too many manual blocks and allowlist entries (%d, the limit is %d)",
 				t.store.manualRuleCount, MaxManual)
@@ -205,29 +194,27 @@ func (d *decider) checkNeverBlocked(p netip.Prefix, isAutomatic bool, now time.T
 	return nil
 }
 
-// CheckExemption returns a *NeverError or a *HeldError if all of p is exempt from automatic blocks, and otherwise nil.
-// Unlike Apply, it also reports an Allow entry. Apply stores a block that such an entry overrides.
-func (t *Table) CheckExemption(p netip.Prefix, now time.Time) error {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-
-	if o := t.decider.decide(newPrefixKey(p), ceilUnix32(now)); o.rule == RuleManualAllow {
-		allowed := t.records.at(o.recordID).key().prefix()
-		return &NeverError{p, Never{Prefix: allowed, Rule: "allowlist entry"}}
-	}
-	return t.decider.checkNeverBlocked(p, true, now)
+// automaticRole returns the role under which to look for an earlier automatic block that the new block e continues. A
+// role is what distinguishes the records of one prefix from each other.
+func (t *Table) automaticRole(e *Entry) recordRole {
+	role := entryRole(e, selfID)
+	role.automatic = true
+	// entryRole takes a block without a sequence number for unshared, but e has not been given its number yet.
+	role.unshared = role.unshared && !t.isShared(e)
+	return role
 }
 
 // extendFrom makes the automatic block e continue old, an earlier block of the same prefix, by taking over its start
 // time, scope and expiry. oldEvidence is the evidence that led to old.
 func (e *Entry) extendFrom(old *record, oldEvidence evidence, now time.Time) {
 	e.Since = fromUnix32(old.since)
-	if e.Local || e.List != 0 { // a block based on a DNSBL response keeps its own expiry
+	if e.Local || e.isDNSBLOnly() { // a block based on a DNSBL response keeps its own expiry
 		return
 	}
 
 	e.Scope |= old.scope
-	if old.cause == AuthBrute && e.Cause != AuthBrute { // the block must still need a login to be lifted
+	// Only a successful login lifts a block for brute force. A later offence of another kind must not change that.
+	if old.cause == AuthBrute && e.Cause != AuthBrute {
 		e.Cause = AuthBrute
 		e.Grounds = oldEvidence.summary
 		e.Reason = ""
@@ -237,4 +224,31 @@ func (e *Entry) extendFrom(old *record, oldEvidence evidence, now time.Time) {
 	oldUntil := min(old.until, ceilUnix32(now.Add(MaxAutomatic)))
 	e.Until = laterTime(e.Until, fromUnix32(oldUntil))
 	e.Hits = max(e.Hits, oldEvidence.hits) // the new count already includes the old events, so do not add
+}
+
+// storeOwnLocked assigns a timestamp and a sequence number to a new entry of this node, stores it, and returns its ID.
+func (t *Table) storeOwnLocked(e *Entry, now time.Time) uint32 {
+	log := t.origins.logFor(e.List)
+	e.Stamp = t.store.clock.next(now)
+	if t.isShared(e) {
+		e.Seq = t.origins.nextSeq(log)
+	}
+
+	rec := newRecord(e)
+	rec.log = log
+	rec.flags |= t.store.unusedDNSBLFlag(e.List)
+
+	id := t.store.put(&rec, e)
+	if !e.Local {
+		t.store.queueForPersist(id)
+	}
+	return id
+}
+
+// isShared reports whether the new entry e is replicated to peers.
+func (t *Table) isShared(e *Entry) bool {
+	if e.Cause == Feed || e.Local {
+		return false
+	}
+	return !t.unshared || !e.Automatic()
 }

@@ -51,31 +51,37 @@ type Result struct {
 const maxResultEntries = 100
 
 // overlappingBlock is a block that was active when an overlapping unblock or allow was added.
+//
+// Apply collects these blocks before it stores the new entry. Afterwards, describeEffects decides on each of them again
+// and sorts it into a list of the Result. For example, with a block of 192.0.2.7, an unblock of 192.0.2.0/24 reports
+// that block as cancelled. An allow of 192.0.2.0/24 reports it as overridden if it is automatic, and as remaining if it
+// is manual.
 type overlappingBlock struct {
-	recordID    uint32 // ID of the block's record; 0 if the block is from a feed
-	feed        *activeFeed
-	feedPrefix  prefixKey
+	recordID   uint32      // ID of the block's record; noRecord if the block is from a feed
+	feed       *activeFeed // the external blocklist that the block is from, or nil
+	feedPrefix prefixKey   // the prefix that the feed lists
+
 	overlap     prefixKey // the narrower of the block's prefix and the new entry's prefix
-	wasDropping bool
+	wasDropping bool      // whether packets from overlap were dropped before the new entry
 }
 
 // overlappingBlocks returns the active blocks that cover k or lie inside it.
-func (d *decider) overlappingBlocks(k prefixKey, at uint32) (list []overlappingBlock) {
+func (d *decider) overlappingBlocks(k prefixKey, nowUnix uint32) (list []overlappingBlock) {
 	add := func(b overlappingBlock) {
-		b.wasDropping = d.decide(b.overlap, at).drop
+		b.wasDropping = d.decide(b.overlap, nowUnix).drop
 		list = append(list, b)
 	}
 	addRecord := func(id uint32, overlap prefixKey) {
-		if d.records.at(id).kind == Block && d.isActiveBlock(id, at) {
+		if d.records.at(id).kind == Block && d.isActiveBlock(id, nowUnix) {
 			add(overlappingBlock{recordID: id, overlap: overlap})
 		}
 	}
 
-	if feed, listed := d.feeds.findBlocking(k, at); feed != nil {
+	if feed, listed := d.feeds.findBlocking(k, nowUnix); feed != nil {
 		add(overlappingBlock{feed: feed, feedPrefix: listed, overlap: k})
 	}
 	for _, feed := range d.feeds {
-		if feed.isExpired(at) {
+		if feed.isExpired(nowUnix) {
 			continue
 		}
 		for inner := range feed.List.inside(k) {
@@ -98,10 +104,10 @@ func (d *decider) overlappingBlocks(k prefixKey, at uint32) (list []overlappingB
 // describeEffects records in r which of the overlapping blocks the new entry cancelled, overrode or left in force. It
 // also records the end of the grace period after an unblock, and the block that takes over when a temporary manual
 // block expires.
-func (r *Result) describeEffects(d *decider, overlapping []overlappingBlock, at uint32) {
+func (r *Result) describeEffects(d *decider, overlapping []overlappingBlock, nowUnix uint32) {
 	added := newRecord(&r.Entry)
 	for _, b := range overlapping {
-		r.classifyBlock(d, &added, b, at)
+		r.classifyBlock(d, &added, b, nowUnix)
 	}
 
 	switch {
@@ -111,7 +117,7 @@ func (r *Result) describeEffects(d *decider, overlapping []overlappingBlock, at 
 				r.Held = laterTime(r.Held, fromUnix32(rec.until))
 			}
 		}
-	case added.kind == Block && added.cause == Manual && added.until != 0:
+	case added.kind == Block && added.cause == Manual && added.until != noExpiry:
 		afterwards := d.decide(added.key(), added.until)
 		if afterwards.drop {
 			r.Then = d.toDecision(afterwards).By
@@ -120,11 +126,12 @@ func (r *Result) describeEffects(d *decider, overlapping []overlappingBlock, at 
 }
 
 // classifyBlock adds b to the list of r that describes what the added record did to it, if there is one.
-func (r *Result) classifyBlock(d *decider, added *record, b overlappingBlock, at uint32) {
+func (r *Result) classifyBlock(d *decider, added *record, b overlappingBlock, nowUnix uint32) {
 	addTo := func(list *[]Entry, total *int) {
 		*total++
 		switch {
 		case *total > maxResultEntries:
+			// The block is only counted.
 		case b.feed != nil:
 			*list = append(*list, b.feed.entry(b.feedPrefix))
 		default:
@@ -132,16 +139,18 @@ func (r *Result) classifyBlock(d *decider, added *record, b overlappingBlock, at
 		}
 	}
 
-	o := d.decide(b.overlap, at)
-	stillDecides := o.recordID == b.recordID && o.feed == b.feed
+	after := d.decide(b.overlap, nowUnix)
+	stillDecides := after.recordID == b.recordID && after.feed == b.feed
+
+	// A lift, which is an unblock that the client has earned, cancels only some blocks and never a feed's.
 	outlastsLift := added.isLift() && (b.feed != nil || !added.cancels(d.records.at(b.recordID)))
 
 	switch {
-	case o.drop && (stillDecides || outlastsLift):
+	case after.drop && (stillDecides || outlastsLift):
 		addTo(&r.Remaining, &r.RemainingTotal)
 	case added.kind == Clear && !outlastsLift:
 		addTo(&r.Cancelled, &r.CancelledTotal)
-	case b.wasDropping && !o.drop:
+	case b.wasDropping && !after.drop:
 		addTo(&r.Overridden, &r.OverriddenTotal)
 	}
 }

@@ -7,6 +7,13 @@ import (
 	"time"
 )
 
+// This file implements OriginClear entries, which void everything that one node (an origin) has created up to a cutoff
+// time. They undo the work of a peer that was compromised or misconfigured. For example, if mx1 creates such an entry
+// for the target mx2 at 12:00, all nodes ignore the entries that mx2 created until 12:00, and obey its later ones.
+//
+// An OriginClear entry is replicated like any other, with a sequence number in its author's replication log. It has no
+// prefix, so it is stored in a list of its own instead of with the other records.
+
 // ClearOrigin voids, throughout the cluster, every block, unblock and allow that the node named target has created so
 // far. Entries that the node creates later are not affected.
 func (t *Table) ClearOrigin(target string, now time.Time) (Entry, error) {
@@ -39,7 +46,7 @@ func (t *Table) ClearOrigin(target string, now time.Time) (Entry, error) {
 	e.Until = originClearExpiry(&e)
 
 	const isFutureDated = false // this node's own entries apply at once
-	id, err := t.store.originClears.merge(&e, 0, isFutureDated)
+	id, err := t.store.originClears.merge(&e, selfID, isFutureDated)
 	if err != nil {
 		return Entry{}, err
 	}
@@ -72,10 +79,11 @@ type originClear struct {
 	since       uint32
 	until       uint32
 	log         uint16 // ID of the log that contains this entry
-	target      uint16
-	futureDated bool // whether the timestamp is ahead of the local clock
+	target      uint16 // ID of the node whose entries are void
+	futureDated bool   // whether the timestamp is ahead of the local clock
 }
 
+// voidUpTo returns the cutoff: the timestamp of the newest entry of the target that c voids.
 func (c *originClear) voidUpTo() Stamp { return max(c.stamp, stampAtUnix32(c.until)) }
 
 // originClearSet stores the entries that void another node's earlier entries. It keeps at most one for each pair of
@@ -91,20 +99,22 @@ const maxOriginClears = 4096
 // into originClearSet.list. Otherwise they are a record ID.
 const originClearBit = 1 << 31
 
-// merge adds the OriginClear entry e, which the node with the ID author created. It returns the ID under which e
-// appears in its replication log, or 0 if e is not newer than the stored entry.
-func (c *originClearSet) merge(e *Entry, author uint16, isFutureDated bool) (uint32, error) {
-	target, err := c.origins.add(e.Target)
-	if err != nil {
-		return 0, err
-	}
-	log, err := c.origins.addLog(author, e.Epoch)
-	if err != nil {
-		return 0, err
-	}
-	c.origins.observeSeq(log, e.Seq)
+func isOriginClearID(id uint32) bool { return id >= originClearBit }
 
-	next := originClear{
+// merge adds the OriginClear entry e, which the node with the ID author created. It returns the ID under which e
+// appears in its replication log, or noRecord if e is not newer than the stored entry.
+func (set *originClearSet) merge(e *Entry, author uint16, isFutureDated bool) (uint32, error) {
+	target, err := set.origins.add(e.Target)
+	if err != nil {
+		return 0, err
+	}
+	log, err := set.origins.addLog(author, e.Epoch)
+	if err != nil {
+		return 0, err
+	}
+	set.origins.observeSeq(log, e.Seq)
+
+	incoming := originClear{
 		stamp:       e.Stamp,
 		seq:         e.Seq,
 		since:       floorUnix32(e.Since),
@@ -114,63 +124,66 @@ func (c *originClearSet) merge(e *Entry, author uint16, isFutureDated bool) (uin
 		futureDated: isFutureDated,
 	}
 
-	i := slices.IndexFunc(c.list, func(o originClear) bool { return o.target == target && c.authorOf(&o) == author })
+	// Append the entry, or replace an older one with the same author and target.
+	i := slices.IndexFunc(set.list, func(stored originClear) bool {
+		return stored.target == target && set.authorOf(&stored) == author
+	})
 	if i < 0 {
-		if len(c.list) >= maxOriginClears {
-			return 0, fmt.Errorf("%w: %d origin_clear entries", ErrFull, len(c.list))
+		if len(set.list) >= maxOriginClears {
+			return 0, fmt.Errorf("%w: %d origin_clear entries", ErrFull, len(set.list))
 		}
-		i = len(c.list)
-		c.list = append(c.list, next)
+		i = len(set.list)
+		set.list = append(set.list, incoming)
 	} else {
-		old := c.list[i]
+		old := set.list[i]
 		order := cmp.Or(
-			cmp.Compare(next.stamp, old.stamp),
-			cmp.Compare(e.Epoch, c.origins.logs[old.log].epoch),
-			cmp.Compare(next.seq, old.seq),
-			cmp.Compare(next.until, old.until),
+			cmp.Compare(incoming.stamp, old.stamp),
+			cmp.Compare(e.Epoch, set.origins.logs[old.log].epoch),
+			cmp.Compare(incoming.seq, old.seq),
+			cmp.Compare(incoming.until, old.until),
 		)
 		if order <= 0 {
-			return 0, nil
+			return noRecord, nil
 		}
-		c.removeFromLog(i)
-		c.list[i] = next
+		set.removeFromLog(i)
+		set.list[i] = incoming
 	}
 
-	c.addToLog(i)
+	set.addToLog(i)
 	return originClearBit | uint32(i), nil
 }
 
 // authorOf returns the ID of the node that created o.
-func (c *originClearSet) authorOf(o *originClear) uint16 { return c.origins.logs[o.log].origin }
+func (set *originClearSet) authorOf(o *originClear) uint16 { return set.origins.logs[o.log].origin }
 
 // addToLog adds the entry at index i to its replication log.
-func (c *originClearSet) addToLog(i int) {
-	log := c.origins.logs[c.list[i].log]
+func (set *originClearSet) addToLog(i int) {
+	log := set.origins.logs[set.list[i].log]
 	log.entryCount++
-	log.seqs.put(c.list[i].seq, originClearBit|uint32(i))
+	log.seqs.put(set.list[i].seq, originClearBit|uint32(i))
 }
 
 // removeFromLog removes the entry at index i from its replication log.
-func (c *originClearSet) removeFromLog(i int) {
-	log := c.origins.logs[c.list[i].log]
+func (set *originClearSet) removeFromLog(i int) {
+	log := set.origins.logs[set.list[i].log]
 	log.entryCount--
-	log.seqs.remove(c.list[i].seq, originClearBit|uint32(i))
+	log.seqs.remove(set.list[i].seq, originClearBit|uint32(i))
 }
 
 // renumber moves the entry at index i to another log and sequence number.
-func (c *originClearSet) renumber(i int, log uint16, seq uint64) {
-	c.removeFromLog(i)
-	c.list[i].log, c.list[i].seq = log, seq
-	c.addToLog(i)
+func (set *originClearSet) renumber(i int, log uint16, seq uint64) {
+	set.removeFromLog(i)
+	set.list[i].log, set.list[i].seq = log, seq
+	set.addToLog(i)
 }
 
-func (c *originClearSet) entry(i int) Entry {
-	stored := &c.list[i]
-	log := c.origins.logs[stored.log]
+func (set *originClearSet) entry(i int) Entry {
+	stored := &set.list[i]
+	log := set.origins.logs[stored.log]
 	return Entry{
-		Origin: c.origins.origins[log.origin].name,
+		Origin: set.origins.origins[log.origin].name,
 		Kind:   OriginClear,
-		Target: c.origins.origins[stored.target].name,
+		Target: set.origins.origins[stored.target].name,
 		Since:  fromUnix32(stored.since),
 		Until:  fromUnix32(stored.until),
 		Stamp:  stored.stamp,
@@ -179,9 +192,9 @@ func (c *originClearSet) entry(i int) Entry {
 	}
 }
 
-func (c *originClearSet) entries() (list []Entry) {
-	for i := range c.list {
-		list = append(list, c.entry(i))
+func (set *originClearSet) entries() (list []Entry) {
+	for i := range set.list {
+		list = append(list, set.entry(i))
 	}
 	return list
 }
@@ -189,31 +202,32 @@ func (c *originClearSet) entries() (list []Entry) {
 // voidStamps returns, for each node ID, the timestamp up to which that node's entries are void. It sets wake to the
 // time at which the next future-dated OriginClear entry takes effect. A later OriginClear entry may void an earlier
 // one, so they are evaluated newest first.
-func (c *originClearSet) voidStamps(now time.Time, wake *wakeTime) map[uint16]Stamp {
-	order := make([]*originClear, len(c.list))
-	for i := range c.list {
-		order[i] = &c.list[i]
+func (set *originClearSet) voidStamps(now time.Time, wake *wakeTime) map[uint16]Stamp {
+	newestFirst := make([]*originClear, len(set.list))
+	for i := range set.list {
+		newestFirst[i] = &set.list[i]
 	}
-	name := func(id uint16) string { return c.origins.origins[id].name }
-	slices.SortFunc(order, func(a, b *originClear) int {
+	name := func(id uint16) string { return set.origins.origins[id].name }
+	slices.SortFunc(newestFirst, func(a, b *originClear) int {
 		return cmp.Or(
 			cmp.Compare(b.stamp, a.stamp),
-			cmp.Compare(name(c.authorOf(b)), name(c.authorOf(a))),
+			cmp.Compare(name(set.authorOf(b)), name(set.authorOf(a))),
 			cmp.Compare(name(b.target), name(a.target)),
 		)
 	})
 
-	void := make(map[uint16]Stamp, len(order))
-	for _, entry := range order {
-		author := c.authorOf(entry)
+	cutoffs := make(map[uint16]Stamp, len(newestFirst))
+	for _, entry := range newestFirst {
+		author := set.authorOf(entry)
 		switch {
-		case c.origins.origins[author].suspended || entry.stamp <= void[author]:
+		case set.origins.origins[author].suspended || entry.stamp <= cutoffs[author]:
+			// This node ignores the author, or a newer entry has voided this one.
 		case entry.futureDated && activationTime(entry.stamp) > ceilUnix32(now):
 			wake.schedule(activationTime(entry.stamp))
 		default:
 			entry.futureDated = false
-			void[entry.target] = max(void[entry.target], entry.voidUpTo())
+			cutoffs[entry.target] = max(cutoffs[entry.target], entry.voidUpTo())
 		}
 	}
-	return void
+	return cutoffs
 }

@@ -32,6 +32,7 @@ func (e *Entry) Cursor() Cursor {
 	return c
 }
 
+// cursor is like Entry.Cursor for the record with the given ID.
 func (r *recordSet) cursor(id uint32) Cursor {
 	rec := r.at(id)
 	return Cursor{Stamp: rec.stamp, Prefix: rec.key().prefix(), Kind: rec.kind, Origin: r.origins.originOf(rec).name}
@@ -48,7 +49,8 @@ func compareCursors(a, b Cursor) int {
 	)
 }
 
-// MarshalText encodes the cursor as a string without spaces. The zero Cursor encodes as the empty string.
+// MarshalText encodes the cursor as a string without spaces: the timestamp in hexadecimal, the prefix, the kind, the
+// feed and the origin, as in "1a2b3c4d5e60000,192.0.2.7/32,block,,mx1". The zero Cursor encodes as the empty string.
 func (c Cursor) MarshalText() ([]byte, error) {
 	if c == (Cursor{}) {
 		return nil, nil

@@ -4,6 +4,18 @@ import "slices"
 
 // decider computes whether an address is blocked, by applying the precedence rules to the stored entries, feeds and
 // never-block rules. It modifies none of them.
+//
+// A record is the stored form of an entry, and a feed is an external blocklist. The first of these that covers the
+// address decides:
+//
+//  1. a never-block rule, such as for the host's own address or an allowlist entry in the config
+//  2. an operator's block or allow: the most specific one, and then the latest
+//  3. a DNS-based allowlist entry (spf:, domain:)
+//  4. an automatic block
+//  5. a feed
+//
+// A block does not count if it has expired or an unblock record cancels it. For example, with an automatic block of
+// 192.0.2.0/24 and a later unblock of 192.0.2.7, that address passes and the rest of the network stays blocked.
 type decider struct {
 	records    *recordSet
 	neverBlock *neverBlockRules
@@ -14,20 +26,20 @@ type decider struct {
 // copying them, because a million decisions may be computed in a row.
 type outcome struct {
 	drop  bool
-	scope Scope
-	until uint32
+	scope Scope  // ports that are closed
+	until uint32 // expiry in Unix seconds, or noExpiry
 	rule  Rule
 
-	recordID       uint32 // ID of the deciding record
-	unblockID      uint32 // ID of the unblock record that cancels the block
-	neverBlockRule *Never
-	feed           *activeFeed // the feed that determined the outcome, if recordID is 0
+	recordID       uint32      // ID of the deciding record
+	unblockID      uint32      // ID of the unblock record that cancels the block
+	neverBlockRule *Never      // the exemption that applies, if any
+	feed           *activeFeed // the feed that determined the outcome, if there is no record
 	feedPrefix     prefixKey   // the matching prefix in the deciding feed
 }
 
 // decide computes whether the prefix k is blocked. The result applies to those addresses in k that have no more
-// specific entry. The rules are checked in order of precedence (see the package comment), and the first match decides.
-func (d *decider) decide(k prefixKey, at uint32) outcome {
+// specific entry. The rules are checked in order of precedence (see decider), and the first match decides.
+func (d *decider) decide(k prefixKey, nowUnix uint32) outcome {
 	if rule := d.neverBlock.absoluteRule(k); rule != nil {
 		if rule.Config {
 			return outcome{rule: RuleConfig, neverBlockRule: rule}
@@ -36,8 +48,8 @@ func (d *decider) decide(k prefixKey, at uint32) outcome {
 	}
 
 	covering := d.records.applicableRecords(k)
-	best := d.findCandidates(covering, at)
-	if best.manual != 0 {
+	best := d.findCandidates(covering, nowUnix)
+	if best.manual != noRecord {
 		rec := d.records.at(best.manual)
 		if rec.kind == Allow {
 			return outcome{rule: RuleManualAllow, recordID: best.manual}
@@ -45,9 +57,9 @@ func (d *decider) decide(k prefixKey, at uint32) outcome {
 		return outcome{drop: true, scope: rec.scope, until: rec.until, rule: RuleManualBlock, recordID: best.manual}
 	}
 
-	feed, listed := d.feeds.findBlocking(k, at)
+	feed, listed := d.feeds.findBlocking(k, nowUnix)
 	if _, translated := k.untranslate(); translated && listed != k {
-		feed = nil // behind NAT64, only a listing of exactly the address applies
+		feed = nil // k is an IPv4 client behind NAT64, to which only a listing of exactly its address applies
 	}
 
 	if rule := d.neverBlock.dnsAllowRule(k); rule != nil {
@@ -56,15 +68,15 @@ func (d *decider) decide(k prefixKey, at uint32) outcome {
 	}
 
 	switch {
-	case best.automatic != 0:
+	case best.automatic != noRecord:
 		rec := d.records.at(best.automatic)
 		o := outcome{drop: true, scope: rec.scope, until: rec.until, rule: RuleBlock, recordID: best.automatic}
 		return d.applyPortExemptions(k, o)
 	case feed != nil:
 		return d.decideFeed(k, feed, listed, covering)
-	case best.cancelled != 0:
+	case best.cancelled != noRecord:
 		return outcome{rule: RuleCleared, recordID: best.cancelled, unblockID: best.unblock}
-	case best.localNetwork != 0:
+	case best.localNetwork != noRecord:
 		network := d.records.at(best.localNetwork).key().prefix()
 		rule := &Never{Prefix: network, Rule: ruleLocalNetwork, Sender: true}
 		return outcome{rule: RuleSender, neverBlockRule: rule, recordID: best.localNetwork}
@@ -72,7 +84,7 @@ func (d *decider) decide(k prefixKey, at uint32) outcome {
 	return outcome{rule: RuleNone}
 }
 
-// candidates holds the ID of the strongest record in each class that can decide on a prefix, or 0 if there is none.
+// candidates holds the ID of the strongest record in each class that can decide on a prefix, or noRecord.
 type candidates struct {
 	manual       uint32 // a manual block or allow
 	automatic    uint32 // an automatic block
@@ -82,30 +94,30 @@ type candidates struct {
 }
 
 // findCandidates classifies the unexpired blocks and allows in covering, which must be sorted widest first.
-func (d *decider) findCandidates(covering []uint32, at uint32) (best candidates) {
+func (d *decider) findCandidates(covering []uint32, nowUnix uint32) (best candidates) {
 	for _, id := range covering {
 		rec := d.records.at(id)
 		canDecide := rec.kind == Block || rec.kind == Allow
-		if !canDecide || rec.isExpired(at) {
+		if !canDecide || rec.isExpired(nowUnix) {
 			continue
 		}
 
 		cancelledBy := d.cancelledBy(rec, covering)
 		switch {
-		case cancelledBy != 0 && rec.kind == Allow:
+		case cancelledBy != noRecord && rec.kind == Allow:
 		// A revoked allow has no effect on the decision.
-		case cancelledBy != 0:
-			if best.cancelled == 0 || rec.stamp >= d.records.at(best.cancelled).stamp {
+		case cancelledBy != noRecord:
+			if best.cancelled == noRecord || rec.stamp >= d.records.at(best.cancelled).stamp {
 				best.cancelled = id
 				best.unblock = cancelledBy
 			}
 		case !rec.isAutomatic():
-			if best.manual == 0 || rec.overrides(d.records.at(best.manual)) {
+			if best.manual == noRecord || rec.overrides(d.records.at(best.manual)) {
 				best.manual = id
 			}
-		case d.records.origins.originID(rec) != 0 && d.neverBlock.containsOwnAddr(rec.key()):
+		case !d.records.origins.isOwn(rec) && d.neverBlock.containsOwnAddr(rec.key()):
 			best.localNetwork = id
-		case best.automatic == 0 || rec.outranks(d.records.at(best.automatic)):
+		case best.automatic == noRecord || rec.outranks(d.records.at(best.automatic)):
 			best.automatic = id
 		}
 	}
@@ -124,7 +136,7 @@ func (d *decider) applyPortExemptions(k prefixKey, o outcome) outcome {
 	o.scope &^= rule.Ports
 	if o.scope == ScopeNone {
 		o.drop = false
-		o.until = 0
+		o.until = noExpiry
 		o.rule = RuleSender
 	}
 	return o
@@ -132,11 +144,11 @@ func (d *decider) applyPortExemptions(k prefixKey, o outcome) outcome {
 
 // decideFeed returns the decision for k, which is inside the prefix that the feed has listed.
 func (d *decider) decideFeed(k prefixKey, feed *activeFeed, listed prefixKey, covering []uint32) outcome {
-	if feed.Known.coveringIndex(k) >= 0 {
+	if feed.Known.coveringIndex(k) >= 0 { // a known sender, whose mail this host has accepted before
 		rule := &Never{Prefix: k.prefix(), Rule: "its history of accepted mail", Sender: true}
 		return outcome{rule: RuleSender, neverBlockRule: rule, feed: feed, feedPrefix: listed}
 	}
-	if unblock := d.feedCancelledBy(feed.stamp, covering); unblock != 0 {
+	if unblock := d.feedCancelledBy(feed.stamp, covering); unblock != noRecord {
 		return outcome{rule: RuleCleared, unblockID: unblock, feed: feed, feedPrefix: listed}
 	}
 
@@ -145,25 +157,25 @@ func (d *decider) decideFeed(k prefixKey, feed *activeFeed, listed prefixKey, co
 }
 
 // feedCancelledBy returns the ID of a record in covering that cancels the entries of a feed with the given timestamp,
-// or 0.
+// or noRecord.
 func (d *decider) feedCancelledBy(stamp Stamp, covering []uint32) uint32 {
 	for _, id := range covering {
 		if rec := d.records.at(id); rec.isManualUnblock() && rec.stamp >= stamp {
 			return id
 		}
 	}
-	return 0
+	return noRecord
 }
 
-// cancelledBy returns the ID of the newest record in covering that cancels rec, or 0. A Clear entry cancels a block,
-// and a Disallow entry cancels an allow.
+// cancelledBy returns the ID of the newest record in covering that cancels rec, or noRecord. An unblock (kind Clear)
+// cancels a block, and a Disallow entry cancels an allow.
 func (d *decider) cancelledBy(rec *record, covering []uint32) (newest uint32) {
 	for _, id := range covering {
 		other := d.records.at(id)
 		if !other.cancels(rec) {
 			continue
 		}
-		if newest == 0 || other.stamp > d.records.at(newest).stamp {
+		if newest == noRecord || other.stamp > d.records.at(newest).stamp {
 			newest = id
 		}
 	}
@@ -172,7 +184,7 @@ func (d *decider) cancelledBy(rec *record, covering []uint32) (newest uint32) {
 
 // hasExactPrefix reports whether an entry, a never-block rule or a feed has exactly the prefix k.
 func (d *decider) hasExactPrefix(k prefixKey) bool {
-	return d.records.firstRecord(k) != 0 || d.neverBlock.exactRule(k) != nil || d.feeds.hasExactPrefix(k)
+	return d.records.firstRecord(k) != noRecord || d.neverBlock.exactRule(k) != nil || d.feeds.hasExactPrefix(k)
 }
 
 // hasCoveringPrefix reports whether an entry, a never-block rule or a feed covers k. Entries that are ignored on this
@@ -199,8 +211,8 @@ func (d *decider) appendInside(list []prefixKey, k prefixKey) []prefixKey {
 }
 
 // isInsideBlock reports whether an entry or a feed has a prefix that is wider than k, covers it, and is blocked.
-func (d *decider) isInsideBlock(k prefixKey, at uint32) bool {
-	isWiderBlock := func(outer prefixKey) bool { return outer != k && d.decide(outer, at).drop }
+func (d *decider) isInsideBlock(k prefixKey, nowUnix uint32) bool {
+	isWiderBlock := func(outer prefixKey) bool { return outer != k && d.decide(outer, nowUnix).drop }
 
 	for outer := range d.records.prefixesCovering(k) {
 		if isWiderBlock(outer) {
@@ -221,23 +233,23 @@ func (d *decider) findGracePeriod(k prefixKey, stamp Stamp) (uint32, bool) {
 			return id, true
 		}
 	}
-	return 0, false
+	return noRecord, false
 }
 
 // isActiveBlock reports whether a block has not expired, is not ignored on this node, and is not cancelled by an
 // unblock record that covers its prefix.
-func (d *decider) isActiveBlock(id, at uint32) bool {
+func (d *decider) isActiveBlock(id, nowUnix uint32) bool {
 	rec := d.records.at(id)
-	if rec.isExpired(at) || d.records.origins.isIgnored(rec) {
+	if rec.isExpired(nowUnix) || d.records.origins.isIgnored(rec) {
 		return false
 	}
-	return d.cancelledBy(rec, d.records.coveringRecords(rec.key())) == 0
+	return d.cancelledBy(rec, d.records.coveringRecords(rec.key())) == noRecord
 }
 
 // isActiveAllow reports whether rec is an allow that has not expired, is not ignored on this node, and is not cancelled
 // by a Disallow entry.
-func (d *decider) isActiveAllow(rec *record, at uint32) bool {
-	if rec.kind != Allow || rec.isExpired(at) || d.records.origins.isIgnored(rec) {
+func (d *decider) isActiveAllow(rec *record, nowUnix uint32) bool {
+	if rec.kind != Allow || rec.isExpired(nowUnix) || d.records.origins.isIgnored(rec) {
 		return false
 	}
 
@@ -251,13 +263,13 @@ func (d *decider) isActiveAllow(rec *record, at uint32) bool {
 
 // overlapsManual reports whether unblocking k would cancel a manual block that is not already cancelled for those
 // addresses.
-func (d *decider) overlapsManual(k prefixKey, at uint32) bool {
-	for _, b := range d.overlappingBlocks(k, at) {
+func (d *decider) overlapsManual(k prefixKey, nowUnix uint32) bool {
+	for _, b := range d.overlappingBlocks(k, nowUnix) {
 		if b.feed != nil {
 			continue
 		}
 		rec := d.records.at(b.recordID)
-		if !rec.isAutomatic() && d.cancelledBy(rec, d.records.coveringRecords(b.overlap)) == 0 {
+		if !rec.isAutomatic() && d.cancelledBy(rec, d.records.coveringRecords(b.overlap)) == noRecord {
 			return true
 		}
 	}
@@ -266,33 +278,33 @@ func (d *decider) overlapsManual(k prefixKey, at uint32) bool {
 
 // findActiveBlock returns the ID of the block that has exactly the prefix k and the given role. It also reports whether
 // that block is active.
-func (d *decider) findActiveBlock(k prefixKey, role recordRole, at uint32) (uint32, bool) {
+func (d *decider) findActiveBlock(k prefixKey, role recordRole, nowUnix uint32) (uint32, bool) {
 	id, ok := d.records.find(k, role)
-	return id, ok && d.isActiveBlock(id, at)
+	return id, ok && d.isActiveBlock(id, nowUnix)
 }
 
 // inEffect reports whether a record currently applies to its prefix, meaning that it is not expired, ignored, cancelled
-// or overridden. o must be the decision for that prefix.
-func (d *decider) inEffect(id uint32, o *outcome, at uint32) bool {
+// or overridden. decision must be the outcome for that prefix.
+func (d *decider) inEffect(id uint32, decision *outcome, nowUnix uint32) bool {
 	rec := d.records.at(id)
-	if rec.isExpired(at) || d.records.origins.isIgnored(rec) {
+	if rec.isExpired(nowUnix) || d.records.origins.isIgnored(rec) {
 		return false
 	}
 
 	switch rec.kind {
 	case Block:
-		if !o.drop {
+		if !decision.drop {
 			return false
 		}
-		return o.recordID == id || d.isActiveBlock(id, at)
+		return decision.recordID == id || d.isActiveBlock(id, nowUnix)
 	case Allow:
-		return o.rule == RuleManualAllow && o.recordID == id
+		return decision.rule == RuleManualAllow && decision.recordID == id
 	}
 	return true
 }
 
 // isEffective is like inEffect, but computes the decision itself.
-func (d *decider) isEffective(id, at uint32) bool {
-	o := d.decide(d.records.at(id).key(), at)
-	return d.inEffect(id, &o, at)
+func (d *decider) isEffective(id, nowUnix uint32) bool {
+	o := d.decide(d.records.at(id).key(), nowUnix)
+	return d.inEffect(id, &o, nowUnix)
 }

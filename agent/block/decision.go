@@ -6,6 +6,8 @@ import (
 	"time"
 )
 
+// This file has the methods that tell callers whether an address is blocked and why. The rules are in decide.go.
+
 // Rule identifies the rule that produced a Decision.
 type Rule string
 
@@ -45,11 +47,11 @@ func (t *Table) Decide(p netip.Prefix, now time.Time) Decision {
 	defer t.mu.Unlock()
 
 	k := newPrefixKey(p)
-	at := ceilUnix32(now)
-	o := t.decider.decide(k, at)
+	nowUnix := ceilUnix32(now)
+	o := t.decider.decide(k, nowUnix)
 
 	d := t.decider.toDecision(o)
-	d.Unenforced = t.enforcer.enforcementError(k, at)
+	d.Unenforced = t.enforcer.enforcementError(k, nowUnix)
 	return d
 }
 
@@ -97,25 +99,27 @@ func (t *Table) CoveringBlocks(p netip.Prefix, now time.Time) []Entry {
 	defer t.mu.Unlock()
 
 	covering := t.records.coveringRecords(newPrefixKey(p))
-	return slices.DeleteFunc(entries, func(e Entry) bool {
+	isNotBlocking := func(e Entry) bool {
 		isExpired := !e.Until.IsZero() && !e.Until.After(now)
 		if e.Kind != Block || isExpired {
 			return true
 		}
 
-		if e.Cause == Feed {
+		if e.Cause == Feed { // the entry's Reason is the name of the feed
 			exempts := func(f *activeFeed) bool { return f.Name == e.Reason && f.Known.Covers(p) }
-			return slices.ContainsFunc(t.decider.feeds, exempts) || t.decider.feedCancelledBy(e.Stamp, covering) != 0
+			isKnownSender := slices.ContainsFunc(t.decider.feeds, exempts)
+			return isKnownSender || t.decider.feedCancelledBy(e.Stamp, covering) != noRecord
 		}
 
 		rec := newRecord(&e)
-		return t.decider.cancelledBy(&rec, covering) != 0
-	})
+		return t.decider.cancelledBy(&rec, covering) != noRecord
+	}
+	return slices.DeleteFunc(entries, isNotBlocking)
 }
 
 // ClearedAt returns the timestamp of the newest unblock record that covers p and is not ignored on this node, or 0 if
-// there is none. Offences from before that timestamp no longer count towards a block. The record may be a lift, so
-// older blocks may still apply; see CoveringBlocks.
+// there is none. Offences from before that timestamp no longer count towards a block. The record may be a lift, which
+// cancels only some kinds of blocks, so older blocks may still apply; see CoveringBlocks.
 func (t *Table) ClearedAt(p netip.Prefix) (newest Stamp) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -132,12 +136,12 @@ func (t *Table) ClearedAt(p netip.Prefix) (newest Stamp) {
 func (d *decider) toDecision(o outcome) Decision {
 	decision := Decision{Drop: o.drop, Scope: o.scope, Until: fromUnix32(o.until), Rule: o.rule}
 
-	if o.recordID != 0 {
+	if o.recordID != noRecord {
 		decision.By = new(d.records.entry(o.recordID))
 	} else if o.feed != nil {
 		decision.By = new(o.feed.entry(o.feedPrefix))
 	}
-	if o.unblockID != 0 {
+	if o.unblockID != noRecord {
 		decision.Clear = new(d.records.entry(o.unblockID))
 	}
 	if o.neverBlockRule != nil {

@@ -5,6 +5,13 @@ import (
 	"time"
 )
 
+// A DNSBL-only block is an automatic block whose only reason is that a DNSBL lists the client. Two special rules keep
+// it from dropping mail that the MTA would have accepted:
+//
+//   - It is enforced only on hosts whose MTA rejects the clients on that DNSBL.
+//   - The client may be delisted at any time. A host therefore either gives it trials, in which its connections pass
+//     despite the block, or ends the block after DNSBLTrialInterval.
+
 // DNSBLTrialInterval is how long a DNSBL-only block may apply without a trial, in which a delisted sender can deliver.
 const DNSBLTrialInterval = 3 * time.Hour
 
@@ -13,23 +20,24 @@ const DNSBLTrialInterval = 3 * time.Hour
 //
 // Peers and watchers receive this expiry, because the table cannot know whether they give trials.
 func (e *Entry) UntilWithoutTrials() time.Time {
-	if e.List == 0 {
+	if !e.isDNSBLOnly() {
 		return e.Until
 	}
 	rec := newRecord(e)
 	return fromUnix32(rec.untilWithoutTrials())
 }
 
+// untilWithoutTrials is like Entry.UntilWithoutTrials, in Unix seconds.
 func (rec *record) untilWithoutTrials() uint32 {
-	if rec.dnsblID() == 0 {
+	if rec.dnsblID() == noDNSBL {
 		return rec.until
 	}
 	return min(rec.until, rec.stamp.addUnix32(DNSBLTrialInterval))
 }
 
 // isExpiredWithoutTrials is like isExpired, for a peer or a watcher.
-func (rec *record) isExpiredWithoutTrials(at uint32) bool {
-	return rec.until != 0 && rec.untilWithoutTrials() <= at
+func (rec *record) isExpiredWithoutTrials(nowUnix uint32) bool {
+	return rec.until != noExpiry && rec.untilWithoutTrials() <= nowUnix
 }
 
 // SetRejectingLists sets the DNSBLs for which this host's MTA rejects every listed client, and reports whether the set
@@ -47,9 +55,10 @@ func (t *Table) SetRejectingLists(lists []uint16, now time.Time) bool {
 	}
 	t.store.rejectingDNSBLs = rejecting
 
+	// Correct the flag of each block whose DNSBL has entered or left the set.
 	var changed []prefixKey
 	for _, rec := range t.records.all() {
-		if list := rec.dnsblID(); list != 0 && rec.flags&flagUnusedDNSBL != t.store.unusedDNSBLFlag(list) {
+		if rec.flags&flagUnusedDNSBL != t.store.unusedDNSBLFlag(rec.dnsblID()) {
 			rec.flags ^= flagUnusedDNSBL
 			changed = append(changed, rec.key())
 		}
@@ -74,7 +83,7 @@ func (t *Table) RejectsByList(list uint16) bool {
 // unusedDNSBLFlag returns flagUnusedDNSBL if the local MTA does not reject clients on the given DNSBL, and 0 otherwise.
 // Blocks with that flag are ignored on this node.
 func (s *entryStore) unusedDNSBLFlag(list uint16) recordFlags {
-	if list == 0 || slices.Contains(s.rejectingDNSBLs, list) {
+	if list == noDNSBL || slices.Contains(s.rejectingDNSBLs, list) {
 		return 0
 	}
 	return flagUnusedDNSBL

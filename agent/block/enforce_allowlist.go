@@ -15,6 +15,9 @@ type Allower interface {
 
 // allowlistSync keeps the kernel's list of prefixes that are exempt from rate limits up to date. It tracks the IDs of
 // allow records, so that it does not have to search for them among a million blocks.
+//
+// The list has the prefixes of all never-block rules and of the allows that are in effect. It is always sent as a
+// whole.
 type allowlistSync struct {
 	decider   *decider
 	sink      Allower // nil if the packet filter takes no allowlist
@@ -30,8 +33,8 @@ type allowlistSync struct {
 const allowlistThrottleSize = 1000
 
 func newAllowlistSync(d *decider, sink Sink) allowlistSync {
-	to, _ := sink.(Allower)
-	return allowlistSync{decider: d, sink: to, recordIDs: map[uint32]struct{}{}, stale: true}
+	allower, _ := sink.(Allower)
+	return allowlistSync{decider: d, sink: allower, recordIDs: map[uint32]struct{}{}, stale: true}
 }
 
 // trackAdded must be called for every record that is stored.
@@ -54,30 +57,31 @@ func (a *allowlistSync) trackRemoved(id uint32, rec *record) {
 
 // pushIfChanged sends the allowlist to the kernel if it has changed. If that fails or is throttled, Table.Expire tries
 // again.
-func (a *allowlistSync) pushIfChanged(at uint32) error {
-	changed := a.stale || a.nextExpiry.isDue(at) // check the time, since expired allows may stay in the table
-	throttled := len(a.recordIDs) > allowlistThrottleSize && a.lastPushed == at
+func (a *allowlistSync) pushIfChanged(nowUnix uint32) error {
+	// An expired allow may stay in the table, so its expiry does not set a.stale.
+	changed := a.stale || a.nextExpiry.isDue(nowUnix)
+	throttled := len(a.recordIDs) > allowlistThrottleSize && a.lastPushed == nowUnix
 	if a.sink == nil || !changed || throttled {
 		return nil
 	}
 
-	a.lastPushed = at
-	err := a.sink.SetAllowed(a.allowedPrefixes(at))
+	a.lastPushed = nowUnix
+	err := a.sink.SetAllowed(a.allowedPrefixes(nowUnix))
 	a.stale = err != nil
 	return err
 }
 
 // allowedPrefixes returns the allowlisted prefixes in sorted order, and updates a.nextExpiry.
-func (a *allowlistSync) allowedPrefixes(at uint32) []netip.Prefix {
+func (a *allowlistSync) allowedPrefixes(nowUnix uint32) []netip.Prefix {
 	ruleKeys := a.decider.neverBlock.keys
 	list := make([]netip.Prefix, 0, len(ruleKeys)+len(a.recordIDs))
 	for _, k := range ruleKeys {
 		list = append(list, k.prefix())
 	}
 
-	a.nextExpiry = 0
+	a.nextExpiry = notScheduled
 	for id := range a.recordIDs {
-		if rec := a.decider.records.at(id); a.decider.isActiveAllow(rec, at) {
+		if rec := a.decider.records.at(id); a.decider.isActiveAllow(rec, nowUnix) {
 			list = append(list, rec.key().prefix())
 			a.nextExpiry.schedule(rec.until)
 		}

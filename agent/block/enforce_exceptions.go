@@ -7,10 +7,15 @@ import (
 	"time"
 )
 
-// This file makes sure that the kernel never drops an exempt prefix, even if it cannot hold all of the table's rules:
+// The kernel applies the rule with the longest matching prefix. An exempt address inside a blocked network therefore
+// needs a rule of its own, called an exception, which lets its packets pass. This file makes sure that such an address
+// is never dropped, even if the kernel's rules cannot be made to match the table:
 //
 //   - If an exception cannot be written, the blocks around it are withheld from the kernel until it can.
 //   - If the kernel holds a wider block that the table lacks or could not remove, the exempt prefix gets an exception.
+//
+// For example, 192.0.2.0/24 is blocked, an operator allows 192.0.2.7, and the BPF map is full. The rule for the network
+// is then removed and marked as failed. Once a retry has written the exception, the block can be written again.
 
 // An inspectableSink is a packet filter whose rules can be read.
 type inspectableSink interface {
@@ -28,18 +33,19 @@ func (enf *enforcer) needsException(u sinkUpdate) bool {
 
 // writeException writes the exception k, or else withholds the blocks around it. It returns an error only if the kernel
 // may still drop k.
-func (enf *enforcer) writeException(k prefixKey, at uint32) error {
+func (enf *enforcer) writeException(k prefixKey, nowUnix uint32) error {
 	err := enf.sink.Set(k.prefix(), uint8(ScopeNone), time.Time{})
 	if err == nil {
-		return enf.recordResult(k, nil)
+		enf.recordResult(k, nil)
+		return nil
 	}
 
 	enf.failed[k] = err
 	if enf.withheldFor[k] {
-		return nil
+		return nil // an earlier attempt has removed the blocks
 	}
 
-	if err := enf.removeBlocksAround(k, at); err != nil {
+	if err := enf.removeBlocksAround(k, nowUnix); err != nil {
 		return err
 	}
 	enf.withheldFor[k] = true
@@ -51,9 +57,9 @@ func (enf *enforcer) writeException(k prefixKey, at uint32) error {
 
 // removeBlocksAround removes the rule for k, and every wider rule that is not an exception. It marks the blocks as
 // failed, so that they are retried.
-func (enf *enforcer) removeBlocksAround(k prefixKey, at uint32) (first error) {
+func (enf *enforcer) removeBlocksAround(k prefixKey, nowUnix uint32) (first error) {
 	for outer := range k.enclosing {
-		want := enf.desiredState(outer, at)
+		want := enf.desiredState(outer, nowUnix)
 		if outer != k && want.isException() {
 			continue
 		}
@@ -67,7 +73,8 @@ func (enf *enforcer) removeBlocksAround(k prefixKey, at uint32) (first error) {
 	return first
 }
 
-// releaseBlocksAround ends the effect of writeException's failure, because k has been written or needs no exception.
+// releaseBlocksAround stops withholding blocks for the sake of k, because its exception has been written or is no
+// longer needed. It does not write the blocks; retryFailed does that later.
 func (enf *enforcer) releaseBlocksAround(k prefixKey) {
 	if !enf.withheldFor[k] {
 		return

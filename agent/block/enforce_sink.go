@@ -8,6 +8,13 @@ import (
 	"time"
 )
 
+// This file writes rule updates to the kernel. The kernel filters packets between any two writes, so their order
+// matters. If 192.0.2.0/24 is blocked while 192.0.2.7 is allowed, the rule that lets 192.0.2.7 pass (an exception) must
+// be written before the rule that drops the network.
+//
+// A failed update is recorded in enforcer.failed and retried later. While an exception is missing, the blocks around it
+// are withheld from the kernel; see enforce_exceptions.go.
+
 // A Sink enforces the table's decisions by dropping packets. It is the kernel, or a fake in tests. The longest prefix
 // that contains an address applies until that prefix expires. The table is locked while it calls the Sink, because the
 // order of calls matters, so a Sink must not call back into the table.
@@ -33,10 +40,10 @@ type batchSink interface {
 // sinkUpdate is one change to the kernel's rules: it sets or removes the rule for a prefix.
 type sinkUpdate struct {
 	key    prefixKey
-	remove bool  // whether to remove the prefix's rule from the kernel
-	exempt bool  // for a removal, whether the table lets the prefix pass instead of having no decision on it
-	scope  Scope // ScopeNone creates an exception inside a wider block
-	until  uint32
+	remove bool   // whether to remove the prefix's rule from the kernel
+	exempt bool   // for a removal, whether the table lets the prefix pass instead of having no decision on it
+	scope  Scope  // ScopeNone creates an exception inside a wider block
+	until  uint32 // expiry in Unix seconds, or noExpiry
 }
 
 func (u *sinkUpdate) isException() bool { return !u.remove && u.scope == ScopeNone }
@@ -62,12 +69,14 @@ func sortUpdates(updates []sinkUpdate) {
 	})
 }
 
+// noSizeHint is the total to pass to write if no further rules are known to follow.
+const noSizeHint = 0
+
 // write sends all updates to the kernel in a safe order, and returns the first error.
 //
-// If the updates are the first part of many new rules, total is the approximate number of those; otherwise it is 0. The
-// kernel can then grow its maps once, while they are still small, instead of copying them repeatedly with the table
-// locked.
-func (enf *enforcer) write(updates []sinkUpdate, total int, at uint32) (first error) {
+// If the updates are the first part of many new rules, total is the approximate number of those. The kernel can then
+// grow its maps once, while they are still small, instead of copying them repeatedly with the table locked.
+func (enf *enforcer) write(updates []sinkUpdate, total int, nowUnix uint32) (first error) {
 	if len(updates) == 0 {
 		return nil
 	}
@@ -77,28 +86,29 @@ func (enf *enforcer) write(updates []sinkUpdate, total int, at uint32) (first er
 	firstRemoval := sort.Search(len(updates), func(i int) bool { return updates[i].remove })
 
 	for _, u := range updates[:firstBlock] {
-		err := enf.writeException(u.key, at)
+		err := enf.writeException(u.key, nowUnix)
 		first = cmp.Or(first, err)
 	}
 
-	sizeHint := max(firstRemoval, total+total/8) // with room for the next blocks
+	sizeHint := max(firstRemoval, total+total/8) // an eighth more leaves room for later blocks
 	err := enf.setBlocks(updates[firstBlock:firstRemoval], sizeHint)
 	first = cmp.Or(first, err)
 
 	for _, u := range updates[firstRemoval:] {
-		err := enf.remove(u, at)
+		err := enf.remove(u, nowUnix)
 		first = cmp.Or(first, err)
 	}
 	return first
 }
 
 // remove deletes a rule from the kernel, or replaces it with an exception if a wider rule would drop an exempt prefix.
-func (enf *enforcer) remove(u sinkUpdate, at uint32) error {
+func (enf *enforcer) remove(u sinkUpdate, nowUnix uint32) error {
 	if enf.needsException(u) {
-		return enf.writeException(u.key, at)
+		return enf.writeException(u.key, nowUnix)
 	}
 	err := enf.sink.Remove(u.key.prefix())
-	return enf.recordResult(u.key, err)
+	enf.recordResult(u.key, err)
+	return err
 }
 
 // minSizeForBatch is the smallest number of new rules for which SetMany is used.
@@ -107,28 +117,20 @@ const minSizeForBatch = 16
 // setBlocks sends drop rules to the kernel, except for those that are withheld. It returns the first error.
 func (enf *enforcer) setBlocks(updates []sinkUpdate, sizeHint int) (first error) {
 	if len(enf.withheld) > 0 {
-		for _, u := range updates {
-			enf.releaseBlocksAround(u.key) // the prefix may have been exempt
-		}
-		updates = slices.DeleteFunc(slices.Clone(updates), func(u sinkUpdate) bool {
-			if enf.withheld[u.key] == 0 {
-				return false
-			}
-			enf.failed[u.key] = errWithheld
-			first = errWithheld
-			return true
-		})
+		updates, first = enf.skipWithheld(updates)
 	}
 
 	batcher, ok := enf.sink.(batchSink)
 	if !ok || sizeHint < minSizeForBatch {
 		for _, u := range updates {
 			err := enf.sink.Set(u.key.prefix(), uint8(u.scope), fromUnix32(u.until))
-			first = cmp.Or(first, enf.recordResult(u.key, err))
+			enf.recordResult(u.key, err)
+			first = cmp.Or(first, err)
 		}
 		return first
 	}
 
+	// SetMany reports only failures, so each update counts as written until it does.
 	entries := func(yield func(netip.Prefix, uint8, time.Time) bool) {
 		for _, u := range updates {
 			delete(enf.failed, u.key)
@@ -138,19 +140,37 @@ func (enf *enforcer) setBlocks(updates []sinkUpdate, sizeHint int) (first error)
 		}
 	}
 	batcher.SetMany(sizeHint, entries, func(p netip.Prefix, err error) {
-		first = cmp.Or(first, enf.recordResult(newPrefixKey(p), err))
+		enf.recordResult(newPrefixKey(p), err)
+		first = cmp.Or(first, err)
 	})
 	return first
 }
 
-// recordResult marks the kernel update for k as failed if err is not nil, and clears the mark otherwise. It returns
-// err.
-func (enf *enforcer) recordResult(k prefixKey, err error) error {
+// skipWithheld returns the drop rules that may be written now. It marks the others as failed, and returns errWithheld
+// if there are any.
+func (enf *enforcer) skipWithheld(updates []sinkUpdate) (writable []sinkUpdate, err error) {
+	// A prefix that is blocked now no longer waits for an exception.
+	for _, u := range updates {
+		enf.releaseBlocksAround(u.key)
+	}
+
+	for _, u := range updates {
+		if enf.withheld[u.key] == 0 {
+			writable = append(writable, u)
+		} else {
+			enf.failed[u.key] = errWithheld
+			err = errWithheld
+		}
+	}
+	return writable, err
+}
+
+// recordResult marks the kernel update for k as failed if err is not nil, and clears the mark otherwise.
+func (enf *enforcer) recordResult(k prefixKey, err error) {
 	if err != nil {
 		enf.failed[k] = err
 	} else {
 		delete(enf.failed, k)
 		enf.releaseBlocksAround(k)
 	}
-	return err
 }

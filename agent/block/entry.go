@@ -7,7 +7,9 @@ import (
 	"time"
 )
 
-// An Entry is one record in the table: a block, allow or unblock of one prefix, created by one node.
+// An Entry is one record in the table: a block, allow or unblock of one prefix, created by one node. Entries are not
+// edited. To extend a block, a node creates a newer entry with the same key. To end a block early, it creates an
+// unblock record (kind Clear), which also prevents automatic blocks of the prefix during a grace period.
 //
 // Its key is (Origin, Prefix, Kind), or (Origin, Target, Kind) for an OriginClear entry. Of two entries with the same
 // key, the one with the higher (Stamp, Epoch, Seq) wins. Manual and automatic blocks count as different kinds, so that
@@ -55,8 +57,17 @@ type Entry struct {
 	Local bool `json:"local,omitempty"`
 }
 
+// These values of Entry.List and Entry.Seq mean that the entry has no such number.
+const (
+	noDNSBL = 0
+	noSeq   = 0
+)
+
 // Automatic reports whether e is a block that was created from evidence rather than by an operator.
 func (e *Entry) Automatic() bool { return e.Kind == Block && e.Cause != Manual }
+
+// isDNSBLOnly reports whether e is a block whose only reason is a DNSBL listing.
+func (e *Entry) isDNSBLOnly() bool { return e.List != noDNSBL }
 
 // CanUnblock reports whether e is of a kind that can cancel or override blocks.
 func (e *Entry) CanUnblock() bool { return e.Kind == Clear || e.Kind == Allow || e.Kind == OriginClear }
@@ -69,8 +80,9 @@ func (e *Entry) IsDelisting() bool { return isLift(e.Kind, e.Cause) }
 
 // Cancels reports whether e cancels the other entry for the addresses that both cover.
 func (e *Entry) Cancels(other *Entry) bool {
-	a, b := newRecord(e), newRecord(other)
-	return a.cancels(&b)
+	rec := newRecord(e)
+	otherRec := newRecord(other)
+	return rec.cancels(&otherRec)
 }
 
 // SelfService reports whether e is an unblock that the blocked sender requested without any supporting evidence. If an
@@ -112,11 +124,12 @@ func (e *Entry) cappedExpiry() uint32 {
 // validate returns an error if e is an entry that no node is permitted to create.
 func (e *Entry) validate() error {
 	isOriginClear := e.Kind == OriginClear
-	hasValidTarget := isOriginClear == (e.Target != "") && len(e.Target) <= maxNodeNameLen
+	hasTarget := e.Target != ""
+	hasValidTarget := hasTarget == isOriginClear && len(e.Target) <= maxNodeNameLen
 	isCompleteBlock := e.Cause != NoCause && (e.Scope == ScopeMX || e.Scope == ScopeAll)
-	mayBeLocal := e.Automatic() && e.Seq == 0
+	mayBeLocal := e.Automatic() && e.Seq == noSeq
 	mayHaveList := e.Automatic() && !e.Local
-	mayHaveGrounds := e.Automatic() && e.List == 0 && e.Reason == ""
+	mayHaveGrounds := e.Automatic() && !e.isDNSBLOnly() && e.Reason == ""
 
 	switch {
 	case e.Kind < Block || e.Kind > OriginClear:
@@ -134,9 +147,9 @@ func (e *Entry) validate() error {
 		return malformedf("an unblock must have a grace period")
 	case e.Local && !mayBeLocal:
 		return malformedf("only an automatic block without a sequence number can be local")
-	case e.List != 0 && !mayHaveList:
+	case e.isDNSBLOnly() && !mayHaveList:
 		return malformedf("only a replicated automatic block can be based on a DNSBL alone")
-	case (e.List != 0) != isListEpoch(e.Epoch):
+	case e.isDNSBLOnly() != isListEpoch(e.Epoch):
 		return malformedf("DNSBL-only blocks, and no other entries, must use a DNSBL epoch")
 	case e.Grounds != "" && !mayHaveGrounds, len(e.Grounds) > MaxGrounds:
 		return malformedf("evidence is limited to %d bytes, "+

@@ -25,6 +25,8 @@ const (
 	listFieldLen   = 2
 
 	evidencePrefix = "\x01"
+
+	noFamily, familyIPv4, familyIPv6 = 0, 4, 6
 )
 
 // headerLens maps each format version to the size of its header.
@@ -36,7 +38,8 @@ var headerLens = map[byte]int{
 
 // MarshalBinary encodes the entry for the state file.
 func (e *Entry) MarshalBinary() ([]byte, error) {
-	return e.AppendBinary(make([]byte, 0, entryHeaderLen+24))
+	const typicalExtraLen = 24 // room for the fields after the header
+	return e.AppendBinary(make([]byte, 0, entryHeaderLen+typicalExtraLen))
 }
 
 // AppendBinary appends the encoding of MarshalBinary to b.
@@ -50,7 +53,7 @@ func (e *Entry) AppendBinary(b []byte) ([]byte, error) {
 	}
 
 	version := byte(version1)
-	if e.List != 0 {
+	if e.isDNSBLOnly() {
 		version = version3
 	} else if e.Epoch != 0 || e.Target != "" {
 		version = version2
@@ -86,49 +89,59 @@ func (e *Entry) AppendBinary(b []byte) ([]byte, error) {
 // UnmarshalBinary decodes the output of MarshalBinary. It rejects any other input, because the file may have been
 // edited.
 func (e *Entry) UnmarshalBinary(b []byte) error {
-	if len(b) == 0 || headerLens[b[0]] == 0 || len(b) < headerLens[b[0]] {
+	var version byte
+	if len(b) > 0 {
+		version = b[0]
+	}
+	if headerLen, isKnown := headerLens[version]; !isKnown || len(b) < headerLen {
 		return malformedf("too short (%d bytes)", len(b))
 	}
 
-	version := b[0]
-	decoded := Entry{
-		Kind:  Kind(b[1]),
-		Cause: Cause(b[2]),
-		Scope: Scope(b[3]),
-		Stamp: Stamp(binary.BigEndian.Uint64(b[25:])),
-		Seq:   binary.BigEndian.Uint64(b[33:]),
-		Since: fromUnix32(binary.BigEndian.Uint32(b[41:])),
-		Until: fromUnix32(binary.BigEndian.Uint32(b[45:])),
-		Hits:  binary.BigEndian.Uint32(b[49:]),
+	// next consumes the following n bytes. The fields are read in the order in which AppendBinary writes them.
+	unread := b[1:]
+	next := func(n int) []byte {
+		field := unread[:n]
+		unread = unread[n:]
+		return field
 	}
-	bits, family := b[4], b[5]
-	originLen := int(b[6])
-	reasonLen := int(binary.BigEndian.Uint16(b[7:]))
-	addr := [16]byte(b[9:25])
+
+	var decoded Entry
+	decoded.Kind = Kind(next(1)[0])
+	decoded.Cause = Cause(next(1)[0])
+	decoded.Scope = Scope(next(1)[0])
+	bits := next(1)[0]
+	family := next(1)[0]
+	originLen := int(next(1)[0])
+	reasonLen := int(binary.BigEndian.Uint16(next(2)))
+	addr := [16]byte(next(16))
+	decoded.Stamp = Stamp(binary.BigEndian.Uint64(next(8)))
+	decoded.Seq = binary.BigEndian.Uint64(next(8))
+	decoded.Since = fromUnix32(binary.BigEndian.Uint32(next(4)))
+	decoded.Until = fromUnix32(binary.BigEndian.Uint32(next(4)))
+	decoded.Hits = binary.BigEndian.Uint32(next(4))
 
 	// The encoder uses the lowest version that can hold the entry, so the additional fields must be in use.
 	targetLen := 0
 	if version >= version2 {
-		decoded.Epoch = binary.BigEndian.Uint64(b[entryHeaderLen:])
-		targetLen = int(b[entryHeaderLen+8])
+		decoded.Epoch = binary.BigEndian.Uint64(next(8))
+		targetLen = int(next(1)[0])
 		if decoded.Epoch == 0 && targetLen == 0 {
 			return malformedf("fields do not match the version")
 		}
 	}
 	if version == version3 {
-		decoded.List = binary.BigEndian.Uint16(b[entryHeaderLen+epochFieldsLen:])
-		if decoded.List == 0 {
+		decoded.List = binary.BigEndian.Uint16(next(2))
+		if !decoded.isDNSBLOnly() {
 			return malformedf("fields do not match the version")
 		}
 	}
 
-	text := b[headerLens[version]:]
-	if len(text) != originLen+reasonLen+targetLen || reasonLen > maxReasonLen {
+	if len(unread) != originLen+reasonLen+targetLen || reasonLen > maxReasonLen {
 		return malformedf("inconsistent field lengths")
 	}
-	decoded.Origin = string(text[:originLen])
-	decoded.setStoredReason(string(text[originLen:][:reasonLen]))
-	decoded.Target = string(text[originLen+reasonLen:])
+	decoded.Origin = string(next(originLen))
+	decoded.setStoredReason(string(next(reasonLen)))
+	decoded.Target = string(next(targetLen))
 
 	var err error
 	decoded.Prefix, err = decodePrefix(family, bits, addr)
@@ -158,11 +171,11 @@ func (e *Entry) setStoredReason(reason string) {
 func encodePrefix(p netip.Prefix) (family, bits byte, addr [16]byte) {
 	switch {
 	case !p.IsValid():
-		return 0, 0, addr
+		return noFamily, 0, addr
 	case p.Addr().Is4():
-		return 4, byte(p.Bits()), p.Addr().As16()
+		return familyIPv4, byte(p.Bits()), p.Addr().As16()
 	default:
-		return 6, byte(p.Bits()), p.Addr().As16()
+		return familyIPv6, byte(p.Bits()), p.Addr().As16()
 	}
 }
 
@@ -170,14 +183,14 @@ func encodePrefix(p netip.Prefix) (family, bits byte, addr [16]byte) {
 func decodePrefix(family, bits byte, stored [16]byte) (netip.Prefix, error) {
 	addr := netip.AddrFrom16(stored)
 	switch {
-	case family == 0:
+	case family == noFamily:
 		if bits != 0 || addr != netip.IPv6Unspecified() {
 			return netip.Prefix{}, malformedf("invalid prefix")
 		}
 		return netip.Prefix{}, nil
-	case family == 4 && addr.Is4In6():
+	case family == familyIPv4 && addr.Is4In6():
 		addr = addr.Unmap()
-	case family != 6:
+	case family != familyIPv6:
 		return netip.Prefix{}, malformedf("invalid address family")
 	}
 

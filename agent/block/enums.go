@@ -132,6 +132,7 @@ func (s *Scope) UnmarshalText(b []byte) error {
 	return parseEnumName((*uint8)(s), scopeNames[:], "scope", b)
 }
 
+// enumName returns the name of the value i, or a text such as "unknown(12)".
 func enumName(names []string, i uint8) string {
 	if int(i) < len(names) && names[i] != "" {
 		return names[i]
@@ -139,13 +140,13 @@ func enumName(names []string, i uint8) string {
 	return fmt.Sprintf("unknown(%d)", i)
 }
 
-// parseEnumName stores in *to the index of the name b. The parameter what names the type in the error message.
-func parseEnumName(to *uint8, names []string, what string, b []byte) error {
-	if i := slices.Index(names, string(b)); i >= 0 && len(b) > 0 {
-		*to = uint8(i)
+// parseEnumName stores in *value the index of text in names. typeName appears in the error message.
+func parseEnumName(value *uint8, names []string, typeName string, text []byte) error {
+	if i := slices.Index(names, string(text)); i >= 0 && len(text) > 0 {
+		*value = uint8(i)
 		return nil
 	}
 
-	known := slices.DeleteFunc(slices.Clone(names), func(n string) bool { return n == "" })
-	return fmt.Errorf("unknown %s %q (valid values: %s)", what, b, strings.Join(known, ", "))
+	valid := slices.DeleteFunc(slices.Clone(names), func(n string) bool { return n == "" })
+	return fmt.Errorf("unknown %s %q (valid values: %s)", typeName, text, strings.Join(valid, ", "))
 }

@@ -10,6 +10,8 @@ import (
 // MaxFeeds is the maximum number of feeds on a host.
 const MaxFeeds = 64
 
+const maxFeedNameLen = 64
+
 // feedNamePattern matches valid feed names, which are also safe to use as file names.
 var feedNamePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9._-]{0,63}$`)
 
@@ -21,7 +23,7 @@ func IsFeedName(name string) bool { return feedNamePattern.MatchString(name) }
 
 // A FeedList is a feed: a large external blocklist, such as Spamhaus DROP. It is replaced as a whole and is not
 // replicated. Like an automatic block it closes the MX ports, but it
-//   - does not block the senders in Known, unless they attack;
+//   - does not block the senders in Known, whose mail this host has accepted before, unless they attack;
 //   - never blocks a prefix that was unblocked after the feed was first loaded, however often the feed is replaced.
 type FeedList struct {
 	Name   string
@@ -52,7 +54,7 @@ type FeedInfo struct {
 // the kernel; the block table remains usable in the meantime. The caller must not modify the prefix sets in list
 // afterwards.
 func (t *Table) SetFeed(list FeedList, now time.Time) (FeedInfo, error) {
-	if list.Name == "" || len(list.Name) > 64 {
+	if list.Name == "" || len(list.Name) > maxFeedNameLen {
 		return FeedInfo{}, errors.New("a feed name must be 1 to 64 bytes long")
 	}
 
@@ -134,8 +136,8 @@ func (f *FeedList) Info() FeedInfo {
 	}
 }
 
-// applyFeedDiff writes the differences between two versions of a feed to the kernel. It locks the table for one batch
-// of prefixes at a time.
+// applyFeedDiff writes the differences between two versions of a feed to the kernel, and returns the first error. old
+// is nil for a new feed, and next is nil for a removed one. It locks the table for one batch of prefixes at a time.
 func (t *Table) applyFeedDiff(old, next *activeFeed, now time.Time) (first error) {
 	old = cmp.Or(old, &activeFeed{})
 	next = cmp.Or(next, &activeFeed{})
@@ -143,9 +145,7 @@ func (t *Table) applyFeedDiff(old, next *activeFeed, now time.Time) (first error
 	growth := next.List.Len() - old.List.Len()
 
 	eachChanged := func(yield func(prefixKey) bool) error {
-		// The known senders come first, because they are exceptions to the feed's blocks.
-		for _, versions := range [][2]*Prefixes{{&old.Known, &next.Known}, {&old.List, &next.List}} {
-			before, after := versions[0], versions[1]
+		yieldDifferences := func(before, after *Prefixes) {
 			for k := range after.all {
 				if expiryChanged || !before.has(k) {
 					yield(k)
@@ -157,12 +157,16 @@ func (t *Table) applyFeedDiff(old, next *activeFeed, now time.Time) (first error
 				}
 			}
 		}
+
+		// The known senders come first, because they are exceptions to the feed's blocks.
+		yieldDifferences(&old.Known, &next.Known)
+		yieldDifferences(&old.List, &next.List)
 		return nil
 	}
 
 	_ = eachBatch(eachChanged, func(keys []prefixKey) {
 		t.withLock(func() {
-			err := t.enforcer.refreshAhead(ceilUnix32(now), keys, growth)
+			err := t.enforcer.refreshPart(ceilUnix32(now), keys, growth)
 			first = cmp.Or(first, err)
 		})
 		growth -= len(keys)

@@ -7,6 +7,10 @@ import (
 	"time"
 )
 
+// A feed is an external blocklist, which the agent saves in a file of its own. If the agent starts without that file,
+// the kernel may still hold the feed's rules from the previous run. This file rebuilds the feed from those rules, so
+// that its clients stay blocked until the feed has been downloaded again.
+
 // AdoptFeeds restores feeds whose prefixes are unavailable from the rules that an earlier process left in the kernel.
 // The table then explains, unblocks and expires those rules like any feed, instead of removing them as orphans. A later
 // LoadFeed or SetFeed with the same name replaces the adopted feed. The callback each is the same as for ResyncEach.
@@ -19,14 +23,14 @@ func (t *Table) AdoptFeeds(feeds []FeedList, each func(yield func(Enforced) bool
 		return nil
 	}
 
-	groups, exceptions, err := t.findUnexplainedRules(feeds, each, now)
+	blocksByExpiry, exceptions, err := t.findUnexplainedRules(feeds, each, now)
 	if err != nil {
 		return err
 	}
 
 	// Order the groups by size, and set aside those that a feed with a known expiry claims.
-	expiries := slices.SortedFunc(maps.Keys(groups), func(a, b time.Time) int {
-		return cmp.Or(cmp.Compare(groups[b].Len(), groups[a].Len()), a.Compare(b))
+	expiries := slices.SortedFunc(maps.Keys(blocksByExpiry), func(a, b time.Time) int {
+		return cmp.Or(cmp.Compare(blocksByExpiry[b].Len(), blocksByExpiry[a].Len()), a.Compare(b))
 	})
 	unclaimed := slices.DeleteFunc(slices.Clone(expiries), func(until time.Time) bool {
 		return slices.ContainsFunc(feeds, func(f FeedList) bool { return f.isKnownToExpireAt(until) })
@@ -36,9 +40,9 @@ func (t *Table) AdoptFeeds(feeds []FeedList, each func(yield func(Enforced) bool
 		i := slices.IndexFunc(expiries, f.isKnownToExpireAt)
 		switch {
 		case i >= 0:
-			f.List = *groups[expiries[i]]
+			f.List = *blocksByExpiry[expiries[i]]
 		case len(unclaimed) > 0 && f.Since.IsZero():
-			f.List = *groups[unclaimed[0]]
+			f.List = *blocksByExpiry[unclaimed[0]]
 			f.Until = unclaimed[0].Truncate(time.Second)
 			f.Since = t.oldestUnblockTime(now)
 			unclaimed = unclaimed[1:]
@@ -49,6 +53,7 @@ func (t *Table) AdoptFeeds(feeds []FeedList, each func(yield func(Enforced) bool
 		f.Source = "" // the list must be downloaded again, even if its source has not changed
 		f.Known = Prefixes{}
 
+		// A rule that lets an address inside the feed pass was written for a known sender, which the feed exempts.
 		for _, k := range exceptions {
 			if f.List.Covers(k.prefix()) {
 				f.Known.add(k)
@@ -62,6 +67,7 @@ func (t *Table) AdoptFeeds(feeds []FeedList, each func(yield func(Enforced) bool
 	return nil
 }
 
+// isKnownToExpireAt reports whether the expiry of f is known, which Since indicates, and equals until.
 func (f *FeedList) isKnownToExpireAt(until time.Time) bool {
 	return !f.Since.IsZero() && sameExpiry(f.Until, until)
 }
@@ -70,17 +76,19 @@ func (f *FeedList) isKnownToExpireAt(until time.Time) bool {
 // grouped by expiry, and the exceptions.
 func (t *Table) findUnexplainedRules(
 	feeds []FeedList, each func(yield func(Enforced) bool) error, now time.Time,
-) (groups map[time.Time]*Prefixes, exceptions []prefixKey, err error) {
+) (blocksByExpiry map[time.Time]*Prefixes, exceptions []prefixKey, err error) {
+	// These functions report whether the table, without the given feeds, accounts for a rule.
 	explainsBlock := func(k prefixKey) bool {
 		o := t.decider.decide(k, ceilUnix32(now))
-		adopted := o.feed != nil && slices.ContainsFunc(feeds, func(f FeedList) bool { return f.Name == o.feed.Name })
-		return o.drop && !adopted && t.decider.hasExactPrefix(k)
+		isDecidingFeed := func(f FeedList) bool { return f.Name == o.feed.Name }
+		isFromAdoptedFeed := o.feed != nil && slices.ContainsFunc(feeds, isDecidingFeed)
+		return o.drop && !isFromAdoptedFeed && t.decider.hasExactPrefix(k)
 	}
 	explainsException := func(k prefixKey) bool {
-		return t.records.firstRecord(k) != 0 || t.decider.neverBlock.exactRule(k) != nil
+		return t.records.firstRecord(k) != noRecord || t.decider.neverBlock.exactRule(k) != nil
 	}
 
-	groups = map[time.Time]*Prefixes{}
+	blocksByExpiry = map[time.Time]*Prefixes{}
 	classify := func(rule Enforced) {
 		k := newPrefixKey(rule.Prefix)
 		until := rule.Until.UTC()
@@ -91,10 +99,10 @@ func (t *Table) findUnexplainedRules(
 		case rule.Scope == uint8(ScopeNone) && !explainsException(k):
 			exceptions = append(exceptions, k)
 		case rule.Scope == uint8(Feed.Scope()) && !explainsBlock(k):
-			if groups[until] == nil {
-				groups[until] = new(Prefixes)
+			if blocksByExpiry[until] == nil {
+				blocksByExpiry[until] = new(Prefixes)
 			}
-			groups[until].add(k)
+			blocksByExpiry[until].add(k)
 		}
 	}
 
@@ -106,10 +114,10 @@ func (t *Table) findUnexplainedRules(
 		})
 	})
 
-	for _, group := range groups {
+	for _, group := range blocksByExpiry {
 		group.sort()
 	}
-	return groups, exceptions, err
+	return blocksByExpiry, exceptions, err
 }
 
 // oldestUnblockTime returns the time of the oldest manual unblock, or now if that is earlier. If a feed starts at that

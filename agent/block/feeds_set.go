@@ -7,15 +7,24 @@ import (
 	"time"
 )
 
-// activeFeed is a feed that is loaded in the table.
+// activeFeed is a feed that is loaded in the table. A feed is an external blocklist, such as Spamhaus DROP. Its
+// prefixes are not stored as entries, because there may be a million of them; the method entry makes one when it is
+// needed.
 type activeFeed struct {
 	FeedList
 	origin string // name of this node
-	until  uint32
-	stamp  Stamp
+	until  uint32 // Until in Unix seconds, or noExpiry
+	stamp  Stamp  // Since as a timestamp; an unblock at or after that time cancels the feed's listing
 }
 
-func (f *activeFeed) isExpired(at uint32) bool { return f.until != 0 && f.until <= at }
+// newFeed prepares list for lookups. The feed is complete once putFeed has added it.
+func newFeed(list FeedList) *activeFeed {
+	list.List.sort()
+	list.Known.sort()
+	return &activeFeed{FeedList: list, until: ceilUnix32(list.Until)}
+}
+
+func (f *activeFeed) isExpired(nowUnix uint32) bool { return f.until != noExpiry && f.until <= nowUnix }
 
 // entry returns a block entry that represents the feed's listing of k.
 func (f *activeFeed) entry(k prefixKey) Entry {
@@ -37,10 +46,10 @@ type feedSet []*activeFeed
 
 // findBlocking returns the feed that blocks k, and the listed prefix that covers k. If several feeds match, it returns
 // the one that expires last.
-func (fs feedSet) findBlocking(k prefixKey, at uint32) (best *activeFeed, listed prefixKey) {
+func (fs feedSet) findBlocking(k prefixKey, nowUnix uint32) (best *activeFeed, listed prefixKey) {
 	for _, f := range fs {
 		i := f.List.coveringIndex(k)
-		if i < 0 || f.isExpired(at) {
+		if i < 0 || f.isExpired(nowUnix) {
 			continue
 		}
 		if best == nil || expiresLater(f.until, best.until) {
@@ -58,12 +67,6 @@ func (fs feedSet) covers(k prefixKey) bool {
 // hasExactPrefix reports whether any feed has exactly k in its list or among its known senders.
 func (fs feedSet) hasExactPrefix(k prefixKey) bool {
 	return slices.ContainsFunc(fs, func(f *activeFeed) bool { return f.List.has(k) || f.Known.has(k) })
-}
-
-func newFeed(list FeedList) *activeFeed {
-	list.List.sort()
-	list.Known.sort()
-	return &activeFeed{FeedList: list, until: ceilUnix32(list.Until)}
 }
 
 // putFeed adds f. If that replaces a feed with the same name, f takes over its start time, and putFeed returns it.
@@ -108,9 +111,9 @@ func (fs feedSet) count() (n Families) {
 }
 
 // overlaps reports whether a feed blocks k, or has a prefix that is equal to k or inside it.
-func (fs feedSet) overlaps(k prefixKey, at uint32) bool {
+func (fs feedSet) overlaps(k prefixKey, nowUnix uint32) bool {
 	return slices.ContainsFunc(fs, func(f *activeFeed) bool {
-		blocks := !f.isExpired(at) && f.List.coveringIndex(k) >= 0
+		blocks := !f.isExpired(nowUnix) && f.List.coveringIndex(k) >= 0
 		return blocks || f.List.hasWithin(k) || f.Known.hasWithin(k)
 	})
 }

@@ -1,8 +1,11 @@
 package block
 
-// A lift is an unblock record that a client has earned; see Entry.IsDelisting. It stands for one kind of proof, and
-// cancels only the older blocks that need this proof. That depends on the two entries alone, so all nodes reach the
-// same result in any order of arrival.
+// A lift is an unblock record that a client has earned, as opposed to one that an operator made; see Entry.IsDelisting.
+// It stands for one kind of proof, and cancels only the older blocks that need this proof. For example, a client is
+// blocked both for guessing passwords and for a DNSBL listing. When it is delisted, the lift cancels the second block.
+// The first one stays until the client has logged in.
+//
+// The result depends on the two entries alone, so all nodes reach the same result in any order of arrival.
 
 // A proof is what ends a block without an operator.
 type proof uint8
@@ -19,7 +22,7 @@ func (rec *record) neededProof() proof {
 	switch {
 	case rec.cause == Manual || rec.cause == Feed:
 		return noProof
-	case rec.flags&(flagDNSBLOnly|flagLocal) != 0:
+	case rec.has(flagDNSBLOnly | flagLocal):
 		return proofNotListed
 	case rec.scope == ScopeAll && rec.cause != Flood:
 		// Releases up to 0.5.0 change the cause of a brute-force block when they extend it, but keep its scope.
@@ -28,7 +31,8 @@ func (rec *record) neededProof() proof {
 	return proofMail
 }
 
-// givenProof returns the proof that the lift rec stands for.
+// givenProof returns the proof that the lift rec stands for. A lift carries the cause of the block that it was earned
+// for. It also carries a scope, unless that block was based on a DNSBL listing alone.
 func (rec *record) givenProof() proof {
 	switch {
 	case rec.cause == Feed:
@@ -41,18 +45,20 @@ func (rec *record) givenProof() proof {
 	return proofMail
 }
 
-// lifts reports whether the lift rec gives the proof that the block b needs.
-func (rec *record) lifts(b *record) bool {
+// lifts reports whether the lift rec gives the proof that the block needs.
+func (rec *record) lifts(block *record) bool {
 	given := rec.givenProof()
-	needed := b.neededProof()
+	needed := block.neededProof()
 
 	if given == proofNotListed && needed == proofMail {
-		// Releases up to 0.5.0 set no scope, so they write the same lift for a block from scoring with this cause.
-		return b.cause == DNSBL
+		// Releases up to 0.5.0 set no scope in any lift. Their lift for a scored block with the cause DNSBL therefore
+		// looks like one for a delisting, and must still cancel that block.
+		return block.cause == DNSBL
 	}
 	return given != noProof && given == needed
 }
 
+// isLift reports whether an entry with this kind and cause is a lift. An operator's unblock names no automatic cause.
 func isLift(kind Kind, cause Cause) bool { return kind == Clear && cause != NoCause && cause != Manual }
 
 func (rec *record) isLift() bool { return isLift(rec.kind, rec.cause) }
@@ -61,8 +67,8 @@ func (rec *record) isLift() bool { return isLift(rec.kind, rec.cause) }
 func (rec *record) isManualUnblock() bool { return rec.kind == Clear && !rec.isLift() }
 
 // isObsoleteLift reports whether rec is a lift so old that every block that it can cancel has expired.
-func (rec *record) isObsoleteLift(at uint32) bool {
-	return rec.isLift() && rec.until+unblockRetention <= at
+func (rec *record) isObsoleteLift(nowUnix uint32) bool {
+	return rec.isLift() && rec.until+unblockRetention <= nowUnix
 }
 
 // A liftRole keeps a lift from replacing an unblock record that cancels other blocks. It is zero for other entries.

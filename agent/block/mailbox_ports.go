@@ -16,13 +16,13 @@ func (t *Table) ShieldMailboxes(since time.Time) {
 // cumulative: ScopeMX closes the MX ports, ScopeSubmission also the submission ports, and ScopeAll also the mailbox
 // ports.
 func (enf *enforcer) sinkScope(o *outcome) Scope {
-	if o.recordID == 0 || o.scope != ScopeAll {
+	if o.recordID == noRecord || o.scope != ScopeAll {
 		return o.scope
 	}
 
 	rec := enf.decider.records.at(o.recordID)
 	if !rec.isAutomatic() && rec.since < enf.mailboxProtectionStart {
-		return ScopeSubmission
+		return ScopeSubmission // the operator made this block when it did not close the mailbox ports
 	}
 	return ScopeAll
 }

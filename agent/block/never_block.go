@@ -7,6 +7,13 @@ import (
 	"time"
 )
 
+// Never-block rules protect the addresses that must stay reachable whatever the logs or the peers say, such as this
+// host's own addresses, its gateways and the allowlist in the config. They are not entries and are not replicated. Each
+// node computes its own rules and passes them to SetNever.
+//
+// A rule may lie inside a blocked network. If 192.0.2.1 is the gateway, Apply rejects a block of that address, but
+// accepts one of 192.0.2.0/24 and leaves the gateway open.
+
 // Never is a never-block rule: a prefix that is exempt from blocking, and the reason for the exemption.
 type Never struct {
 	Prefix netip.Prefix `json:"prefix"` // IP address or network that is exempt
@@ -86,6 +93,7 @@ func (t *Table) SetNever(list []Never, now time.Time) error {
 		}
 	}
 
+	// A rule for an IPv4 prefix also applies to the same clients behind NAT64.
 	changed = t.records.appendTranslated(changed, changed)
 	return t.enforcer.refresh(ceilUnix32(now), changed...)
 }
@@ -102,6 +110,7 @@ func (t *Table) Never() []Never {
 	return list
 }
 
+// neverRules returns the current rules. They are immutable, so the caller needs no lock.
 func (t *Table) neverRules() *neverBlockRules {
 	t.mu.Lock()
 	defer t.mu.Unlock()

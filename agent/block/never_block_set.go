@@ -9,6 +9,12 @@ import (
 
 // neverBlockRules is an immutable index of the never-block rules, for finding the rule that covers a prefix. A change
 // replaces the whole index.
+//
+// The rules differ in what they forbid:
+//
+//   - An absolute rule, such as for the host's own address, forbids all blocks.
+//   - A DNS-based allowlist entry (Never.Sender) forbids only automatic blocks, and may be limited to some ports.
+//   - The rule for a NAT64 range forbids blocks of networks, but not of the single IPv4 clients in it.
 type neverBlockRules struct {
 	index    bart.Table[*Never]
 	keys     []prefixKey // prefixes of all rules, sorted by address
@@ -25,8 +31,10 @@ func newNeverBlockRules(list []Never) *neverBlockRules {
 		}
 
 		rule.Prefix = rule.Prefix.Masked()
-		k := newPrefixKey(rule.Prefix) // the index would take an IPv4-mapped prefix for IPv6
-		if earlier := s.exactRule(k); earlier == nil || (!earlier.isAbsolute() && !rule.Sender) {
+		k := newPrefixKey(rule.Prefix) // k.prefix() turns an IPv4-mapped prefix into IPv4, which the index does not
+		earlier := s.exactRule(k)
+		forbidsMore := earlier != nil && !earlier.isAbsolute() && !rule.Sender
+		if earlier == nil || forbidsMore {
 			s.index.Insert(k.prefix(), &rule)
 		}
 	}
@@ -40,6 +48,9 @@ func newNeverBlockRules(list []Never) *neverBlockRules {
 	}
 	return s
 }
+
+// allPorts is the value of Never.Ports for a rule that is not limited to some ports.
+const allPorts = 0
 
 // isNAT64 reports whether n is the built-in rule for a NAT64 range, which does not apply to single addresses.
 func (n *Never) isNAT64() bool { return n.Rule == ruleNAT64 }
@@ -74,7 +85,7 @@ func (s *neverBlockRules) containsOwnAddr(k prefixKey) bool {
 func (s *neverBlockRules) rulesInside(k prefixKey, manual bool) (list []Never) {
 	for _, rule := range s.index.Subnets(k.prefix()) {
 		isOverridden := manual && rule.Sender
-		if rule.Ports == 0 && !isOverridden {
+		if rule.Ports == allPorts && !isOverridden {
 			list = append(list, *rule)
 		}
 	}
@@ -86,6 +97,7 @@ func (s *neverBlockRules) absoluteRule(k prefixKey) *Never {
 	if rule := s.findInEitherForm(k, (*Never).isAbsolute); rule != nil || k.is4() {
 		return rule
 	}
+	// The rule for a NAT64 range applies to any IPv6 prefix in it other than one translated address.
 	if _, translated := k.untranslate(); translated {
 		return nil
 	}
@@ -94,12 +106,12 @@ func (s *neverBlockRules) absoluteRule(k prefixKey) *Never {
 
 // dnsAllowRule returns the widest DNS-based allowlist entry that covers k on all ports, or nil.
 func (s *neverBlockRules) dnsAllowRule(k prefixKey) *Never {
-	return s.findInEitherForm(k, func(rule *Never) bool { return rule.Sender && rule.Ports == 0 })
+	return s.findInEitherForm(k, func(rule *Never) bool { return rule.Sender && rule.Ports == allPorts })
 }
 
 // portLimitedRule returns the widest DNS-based allowlist entry that keeps only some ports open for k, or nil.
 func (s *neverBlockRules) portLimitedRule(k prefixKey) *Never {
-	return s.findInEitherForm(k, func(rule *Never) bool { return rule.Sender && rule.Ports != 0 })
+	return s.findInEitherForm(k, func(rule *Never) bool { return rule.Sender && rule.Ports != allPorts })
 }
 
 // exemptingRule returns the rule that prevents an automatic block of k, or nil.

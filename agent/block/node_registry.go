@@ -7,11 +7,18 @@ import (
 
 // originRegistry tracks the origins, which are the nodes that created the stored entries, and their replication logs.
 // This node is one of them.
+//
+// A node numbers its entries consecutively, so that its peers can request those that they have missed. One run of such
+// numbers is called an epoch, and its entries form a replication log. A node starts a new epoch when it may have lost
+// entries, as at a restart. It keeps a second log for blocks that are based only on a DNSBL, which old releases do not
+// receive.
+//
+// Records refer to their log by a 16-bit ID, and logs refer to their node in the same way.
 type originRegistry struct {
-	origins []*originState // state of each node, indexed by ID; ID 0 is this node
-	ids     map[string]uint16
+	origins []*originState    // state of each node, indexed by ID
+	ids     map[string]uint16 // by node name
 
-	logs        []*originLog
+	logs        []*originLog // indexed by ID
 	logIDs      map[logKey]uint16
 	ownLog      uint16 // ID of the log that this node currently writes to
 	ownDNSBLLog uint16 // ID of the log for this node's DNSBL-only blocks
@@ -20,10 +27,13 @@ type originRegistry struct {
 	lastBudgetCheck uint32 // when the per-peer limits were last applied (Unix seconds); 0 while loading
 }
 
+// selfID is the ID of this node.
+const selfID = 0
+
 // originState holds what the table knows about one origin, which is a node that has created entries.
 type originState struct {
 	name           string
-	suspended      bool
+	suspended      bool     // whether this host ignores the node's entries; see Table.Suspend
 	voidUpTo       Stamp    // the node's entries up to this timestamp have been voided
 	unblockedCount int      // number of active blocks that the node has lifted since startup
 	entryCounts    Families // number of stored entries that the node created
@@ -48,133 +58,143 @@ type logKey struct {
 const maxEpochs = 256
 
 func newOriginRegistry(self string, epoch uint64, budget Budget) originRegistry {
+	const mainLog, dnsblLog = 0, 1
 	return originRegistry{
 		budget:      budget,
 		origins:     []*originState{{name: self}},
-		ids:         map[string]uint16{self: 0},
+		ids:         map[string]uint16{self: selfID},
 		logs:        []*originLog{{epoch: epoch}, {epoch: ListEpoch(epoch)}},
-		logIDs:      map[logKey]uint16{{0, epoch}: 0, {0, ListEpoch(epoch)}: 1},
-		ownDNSBLLog: 1,
+		logIDs:      map[logKey]uint16{{selfID, epoch}: mainLog, {selfID, ListEpoch(epoch)}: dnsblLog},
+		ownLog:      mainLog,
+		ownDNSBLLog: dnsblLog,
 	}
 }
 
 // self returns the state of the local node.
-func (o *originRegistry) self() *originState { return o.origins[0] }
+func (reg *originRegistry) self() *originState { return reg.origins[selfID] }
 
 // currentLog returns the log that this node currently writes to.
-func (o *originRegistry) currentLog() *originLog { return o.logs[o.ownLog] }
+func (reg *originRegistry) currentLog() *originLog { return reg.logs[reg.ownLog] }
 
 // isWritableLog reports whether this node currently writes to the given log.
-func (o *originRegistry) isWritableLog(log uint16) bool {
-	return log == o.ownLog || log == o.ownDNSBLLog
+func (reg *originRegistry) isWritableLog(log uint16) bool {
+	return log == reg.ownLog || log == reg.ownDNSBLLog
 }
 
-// logFor returns the ID of the replication log for a new entry of this node. list is the entry's DNSBL ID, or 0 if it
-// has none.
-func (o *originRegistry) logFor(list uint16) uint16 {
-	if list != 0 {
-		return o.ownDNSBLLog
+// logFor returns the ID of the replication log for a new entry of this node. list is the entry's DNSBL ID, or noDNSBL.
+func (reg *originRegistry) logFor(list uint16) uint16 {
+	if list != noDNSBL {
+		return reg.ownDNSBLLog
 	}
-	return o.ownLog
+	return reg.ownLog
 }
 
 // nextSeq assigns and returns the next sequence number in one of this node's logs.
-func (o *originRegistry) nextSeq(log uint16) uint64 {
-	o.logs[log].lastSeq++
-	return o.logs[log].lastSeq
+func (reg *originRegistry) nextSeq(log uint16) uint64 {
+	reg.logs[log].lastSeq++
+	return reg.logs[log].lastSeq
 }
 
 // observeSeq records that the sequence number seq is in use in a replication log. This node's own entries can come back
 // from the state file and from peers, and their numbers must not be reused.
-func (o *originRegistry) observeSeq(log uint16, seq uint64) {
-	if o.isWritableLog(log) {
-		o.logs[log].lastSeq = max(o.logs[log].lastSeq, seq)
+func (reg *originRegistry) observeSeq(log uint16, seq uint64) {
+	if reg.isWritableLog(log) {
+		reg.logs[log].lastSeq = max(reg.logs[log].lastSeq, seq)
 	}
 }
 
-// originID returns the ID of the node that created rec. ID 0 is this node.
-func (o *originRegistry) originID(rec *record) uint16 { return o.logs[rec.log].origin }
+// originID returns the ID of the node that created rec.
+func (reg *originRegistry) originID(rec *record) uint16 { return reg.logs[rec.log].origin }
 
-func (o *originRegistry) originOf(rec *record) *originState { return o.origins[o.originID(rec)] }
+func (reg *originRegistry) originOf(rec *record) *originState { return reg.origins[reg.originID(rec)] }
+
+// isOwn reports whether this node created rec.
+func (reg *originRegistry) isOwn(rec *record) bool { return reg.originID(rec) == selfID }
 
 // isIgnored reports whether rec is stored but has no effect on this node.
-func (o *originRegistry) isIgnored(rec *record) bool {
-	if rec.flags&flagsIgnored != 0 {
+func (reg *originRegistry) isIgnored(rec *record) bool {
+	if rec.has(flagsIgnored) {
 		return true
 	}
-	by := o.originOf(rec)
-	return by.suspended || rec.stamp <= by.voidUpTo
+	origin := reg.originOf(rec)
+	return origin.suspended || rec.stamp <= origin.voidUpTo
 }
 
 // add returns the ID of the node with the given name, registering the node if necessary.
-func (o *originRegistry) add(name string) (uint16, error) {
-	if id, ok := o.ids[name]; ok {
+func (reg *originRegistry) add(name string) (uint16, error) {
+	if id, ok := reg.ids[name]; ok {
 		return id, nil
 	}
-	if len(o.origins) >= math.MaxUint16 {
+	if len(reg.origins) >= math.MaxUint16 {
 		return 0, fmt.Errorf("%w: too many nodes", errMalformedEntry)
 	}
 
-	id := uint16(len(o.origins))
-	o.origins = append(o.origins, &originState{name: name, budget: budgetState{limit: o.budget}})
-	o.ids[name] = id
+	id := uint16(len(reg.origins))
+	reg.origins = append(reg.origins, &originState{name: name, budget: budgetState{limit: reg.budget}})
+	reg.ids[name] = id
 	return id, nil
 }
 
 // addLog returns the ID of the replication log of a node and epoch, creating the log if necessary.
-func (o *originRegistry) addLog(origin uint16, epoch uint64) (uint16, error) {
+func (reg *originRegistry) addLog(origin uint16, epoch uint64) (uint16, error) {
 	key := logKey{origin, epoch}
-	if id, ok := o.logIDs[key]; ok {
+	if id, ok := reg.logIDs[key]; ok {
 		return id, nil
 	}
 
 	// Count the node's logs, and look for an empty one to reuse.
-	epochs, empty := 0, -1
-	for id, log := range o.logs {
+	logCount, emptyID := 0, -1
+	for id, log := range reg.logs {
 		if log.origin != origin {
 			continue
 		}
-		epochs++
-		if log.entryCount == 0 && !o.isWritableLog(uint16(id)) {
-			empty = id
+		logCount++
+		if log.entryCount == 0 && !reg.isWritableLog(uint16(id)) {
+			emptyID = id
 		}
 	}
 
-	if empty >= 0 {
-		log := o.logs[empty]
-		delete(o.logIDs, logKey{origin, log.epoch})
+	if emptyID >= 0 {
+		log := reg.logs[emptyID]
+		delete(reg.logIDs, logKey{origin, log.epoch})
 		log.epoch = epoch
 		log.lastSeq = 0
-		o.logIDs[key] = uint16(empty)
-		return uint16(empty), nil
+		reg.logIDs[key] = uint16(emptyID)
+		return uint16(emptyID), nil
 	}
 
-	if epochs >= maxEpochs || len(o.logs) >= math.MaxUint16 {
-		return 0, fmt.Errorf("%w: node %.40q has too many epochs", errMalformedEntry, o.origins[origin].name)
+	if logCount >= maxEpochs || len(reg.logs) >= math.MaxUint16 {
+		return 0, fmt.Errorf("%w: node %.40q has too many epochs", errMalformedEntry, reg.origins[origin].name)
 	}
-	id := uint16(len(o.logs))
-	o.logs = append(o.logs, &originLog{origin: origin, epoch: epoch})
-	o.logIDs[key] = id
+	id := uint16(len(reg.logs))
+	reg.logs = append(reg.logs, &originLog{origin: origin, epoch: epoch})
+	reg.logIDs[key] = id
 	return id, nil
 }
 
 // findLog returns the replication log of the named node and epoch, or nil.
-func (o *originRegistry) findLog(name string, epoch uint64) *originLog {
-	origin, ok := o.ids[name]
+func (reg *originRegistry) findLog(name string, epoch uint64) *originLog {
+	origin, ok := reg.ids[name]
 	if !ok {
 		return nil
 	}
-	id, ok := o.logIDs[logKey{origin, epoch}]
+	id, ok := reg.logIDs[logKey{origin, epoch}]
 	if !ok {
 		return nil
 	}
-	return o.logs[id]
+	return reg.logs[id]
 }
 
-func (o *originRegistry) logInfo(id int) LogInfo {
-	log := o.logs[id]
-	info := LogInfo{Origin: o.origins[log.origin].name, Epoch: log.epoch, Live: log.seqs.count, Top: log.seqs.maxSeq()}
-	if o.isWritableLog(uint16(id)) {
+// logInfo describes the log with the given ID.
+func (reg *originRegistry) logInfo(id int) LogInfo {
+	log := reg.logs[id]
+	info := LogInfo{
+		Origin: reg.origins[log.origin].name,
+		Epoch:  log.epoch,
+		Live:   log.seqs.count,
+		Top:    log.seqs.maxSeq(),
+	}
+	if reg.isWritableLog(uint16(id)) {
 		info.Top = log.lastSeq
 	}
 	return info

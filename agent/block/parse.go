@@ -20,8 +20,9 @@ var ErrPrefix = errors.New("invalid IP address or network")
 // ParsePrefix parses an address or CIDR entered by a user. An IPv4 address becomes a /32, and an IPv6 address a /128.
 // IPv4-mapped IPv6 is converted to IPv4. Host bits and zones are rejected, because their meaning is ambiguous.
 func ParsePrefix(s string) (netip.Prefix, error) {
-	if len(s) > 64 {
-		return netip.Prefix{}, fmt.Errorf("%w: %q... is too long", ErrPrefix, s[:64])
+	const maxLen = 64
+	if len(s) > maxLen {
+		return netip.Prefix{}, fmt.Errorf("%w: %q... is too long", ErrPrefix, s[:maxLen])
 	}
 
 	if addr, err := netip.ParseAddr(s); err == nil {
@@ -77,11 +78,14 @@ var longUnits = map[byte]time.Duration{'d': 24 * time.Hour, 'w': 7 * 24 * time.H
 
 // ParseDuration accepts the syntax of time.ParseDuration (90s, 15m, 72h), and also days and weeks (3d, 1w).
 func ParseDuration(s string) (time.Duration, error) {
-	if last := len(s) - 1; last > 0 && last < 9 && longUnits[s[last]] != 0 {
+	const maxDigits, maxCount = 8, 99_999
+
+	if digits := len(s) - 1; digits > 0 && digits <= maxDigits {
+		unit, isLongUnit := longUnits[s[digits]]
 		var count int
-		_, err := fmt.Sscanf(s[:last]+"\n", "%d\n", &count)
-		if err == nil && count >= 0 && count < 100_000 {
-			return time.Duration(count) * longUnits[s[last]], nil
+		_, err := fmt.Sscanf(s[:digits]+"\n", "%d\n", &count) // the line feed rejects text after the number
+		if isLongUnit && err == nil && count >= 0 && count <= maxCount {
+			return time.Duration(count) * unit, nil
 		}
 	}
 

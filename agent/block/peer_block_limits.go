@@ -5,6 +5,12 @@ import (
 	"slices"
 )
 
+// This file limits the damage that one faulty or compromised peer can do with automatic blocks. All of its blocks are
+// stored, but only some are enforced. The others are deferred, which flagOverBudget marks.
+//
+// For example, with a limit of 60 per minute, a peer creates 100 blocks in the same instant. The first 60 are enforced
+// at once, and the others follow at one per second.
+
 // Budget limits how many of a peer's automatic blocks are enforced. The oldest blocks have priority, and the rest are
 // deferred.
 type Budget struct {
@@ -31,7 +37,7 @@ func (t *Table) OverBudget(name string) (n int) {
 	}
 
 	for _, rec := range t.records.fromOrigin(id) {
-		if rec.flags&flagOverBudget != 0 {
+		if rec.has(flagOverBudget) {
 			n++
 		}
 	}
@@ -56,42 +62,45 @@ type budgetState struct {
 	nextRecompute uint32 // earliest time to call recompute, which is costly because it sorts all blocks
 }
 
-const stampsPerMinute = Stamp(60_000 << 16)
+const stampsPerMinute = Stamp(60_000 << stampCounterBits)
 
-// reserve charges a block with timestamp s to the peer's rate limit and returns the time from which it may be enforced.
-func (b *budgetState) reserve(s Stamp) (admission Stamp) {
+// reserve charges a block to the peer's rate limit, and returns the time from which it may be enforced.
+//
+// This is a token bucket in the form of the generic cell rate algorithm: each block moves rateUsedUntil forward by its
+// share of a minute, and has to wait if that time is already about a minute ahead of it.
+func (b *budgetState) reserve(stamp Stamp) (admission Stamp) {
 	cost := stampsPerMinute / Stamp(max(1, b.limit.Minute))
 	burst := stampsPerMinute - cost
 
-	admission = s
-	if b.rateUsedUntil > s+burst {
+	admission = stamp
+	if b.rateUsedUntil > stamp+burst {
 		admission = b.rateUsedUntil - burst
 	}
-	b.rateUsedUntil = max(b.rateUsedUntil, s) + cost
+	b.rateUsedUntil = max(b.rateUsedUntil, stamp) + cost
 	return admission
 }
 
 // budgetFor returns the state of the per-peer block limit that rec counts against. It returns nil for this node's
 // entries, for voided entries, and for anything but automatic blocks.
-func (o *originRegistry) budgetFor(rec *record) *budgetState {
-	origin := o.originOf(rec)
-	if rec.isAutomatic() && rec.stamp > origin.voidUpTo && origin != o.self() {
+func (reg *originRegistry) budgetFor(rec *record) *budgetState {
+	origin := reg.originOf(rec)
+	if rec.isAutomatic() && rec.stamp > origin.voidUpTo && origin != reg.self() {
 		return &origin.budget
 	}
 	return nil
 }
 
-// add counts the block rec against its peer's limit, and sets flagOverBudget if rec may have to be deferred. The
-// parameter at is the current time in Unix seconds. It is 0 while the state file is loading, in which case
-// Table.initTrustLocked applies the limit later.
-func (b *budgetState) add(rec *record, at uint32) {
+// add counts the block rec against its peer's limit, and sets flagOverBudget if rec may have to be deferred. While the
+// state file is loading, nowUnix is 0 and no flag is set; Table.initTrustLocked applies the limit later.
+func (b *budgetState) add(rec *record, nowUnix uint32) {
 	b.blockCount++
 	overRate := false
-	if rec.flags&flagFutureDated == 0 {
+	if !rec.has(flagFutureDated) {
 		admission := b.reserve(rec.stamp)
-		overRate = admission > max(rec.stamp, stampAtUnix32(at))
+		overRate = admission > max(rec.stamp, stampAtUnix32(nowUnix))
 	}
 
+	// A peer whose blocks all fit into the initial burst is within its limit, in whatever order they have arrived.
 	mayExceed := b.blockCount > min(b.limit.Minute, b.limit.Live)
 	isDeferred := overRate || b.blockCount > b.limit.Live
 	if !mayExceed || !isDeferred {
@@ -99,12 +108,13 @@ func (b *budgetState) add(rec *record, at uint32) {
 	}
 
 	b.stale = true
-	if at != 0 {
+	if nowUnix != 0 {
 		rec.flags |= flagOverBudget
 		b.hasDeferred = true
 	}
 }
 
+// remove stops counting a block. If the peer was at its limit, a deferred block may take the free place.
 func (b *budgetState) remove() {
 	b.blockCount--
 	b.stale = b.stale || b.blockCount >= b.limit.Live
@@ -112,21 +122,21 @@ func (b *budgetState) remove() {
 
 // recompute determines which of a peer's blocks exceed its limit, and updates their flagOverBudget. The slice blocks
 // must hold all blocks that count against the limit, oldest first. It returns the prefixes whose flag changed.
-func (b *budgetState) recompute(records *recordSet, blocks []uint32, at uint32) (changed []prefixKey) {
+func (b *budgetState) recompute(records *recordSet, blocks []uint32, nowUnix uint32) (changed []prefixKey) {
 	*b = budgetState{limit: b.limit, blockCount: len(blocks)}
 
 	for position, id := range blocks {
 		rec := records.at(id)
 		isDeferred := position >= b.limit.Live
-		if !isDeferred && rec.flags&flagFutureDated == 0 {
+		if !isDeferred && !rec.has(flagFutureDated) {
 			admission := b.reserve(rec.stamp)
-			isDeferred = admission > max(rec.stamp, stampAtUnix32(at))
-			if isDeferred && b.nextAdmission == 0 {
+			isDeferred = admission > max(rec.stamp, stampAtUnix32(nowUnix))
+			if isDeferred && b.nextAdmission == notScheduled {
 				b.nextAdmission = wakeTime(ceilUnix32(admission.Time()))
 			}
 		}
 
-		if isDeferred != (rec.flags&flagOverBudget != 0) {
+		if isDeferred != rec.has(flagOverBudget) {
 			rec.flags ^= flagOverBudget
 			changed = append(changed, rec.key())
 		}
@@ -134,17 +144,18 @@ func (b *budgetState) recompute(records *recordSet, blocks []uint32, at uint32) 
 	}
 
 	// Sorting takes longer with more blocks, so it is done less often.
-	b.nextRecompute = at + 1 + uint32(len(blocks)/50_000)
+	const blocksPerSecondOfDelay = 50_000
+	b.nextRecompute = nowUnix + 1 + uint32(len(blocks)/blocksPerSecondOfDelay)
 	return changed
 }
 
 // needsRecompute reports whether it is time to determine again which of the peer's blocks are deferred.
-func (b *budgetState) needsRecompute(at uint32) bool {
+func (b *budgetState) needsRecompute(nowUnix uint32) bool {
 	const maxDelay = 60 // seconds; a longer one means that the clock was set back
-	if at < b.nextRecompute && b.nextRecompute-at < maxDelay {
+	if nowUnix < b.nextRecompute && b.nextRecompute-nowUnix < maxDelay {
 		return false
 	}
-	return b.stale || b.nextAdmission.isDue(at)
+	return b.stale || b.nextAdmission.isDue(nowUnix)
 }
 
 // budgetedBlocks returns the IDs of a peer's blocks that count against the per-peer limit, oldest first.
@@ -155,13 +166,13 @@ func (r *recordSet) budgetedBlocks(origin uint16) (list []uint32) {
 		}
 	}
 
-	slices.SortFunc(list, func(a, b uint32) int {
-		x, y := r.at(a), r.at(b)
+	slices.SortFunc(list, func(idA, idB uint32) int {
+		a, b := r.at(idA), r.at(idB)
 		return cmp.Or(
-			cmp.Compare(x.stamp, y.stamp),
-			cmp.Compare(r.origins.logs[x.log].epoch, r.origins.logs[y.log].epoch),
-			cmp.Compare(x.seq, y.seq),
-			comparePrefixKeys(x.key(), y.key()),
+			cmp.Compare(a.stamp, b.stamp),
+			cmp.Compare(r.origins.logs[a.log].epoch, r.origins.logs[b.log].epoch),
+			cmp.Compare(a.seq, b.seq),
+			comparePrefixKeys(a.key(), b.key()),
 		)
 	})
 	return list

@@ -2,6 +2,17 @@ package block
 
 import "time"
 
+// This file decides which entries from peers are ignored on this node. The node that created an entry is called its
+// origin. An entry is ignored if
+//
+//   - its origin is suspended;
+//   - an OriginClear entry has voided its origin's entries up to a cutoff time;
+//   - its timestamp is still ahead of the local clock; or
+//   - it is an automatic block beyond the per-peer limit, called the budget.
+//
+// An ignored entry is not removed, so all nodes store the same entries even if their clocks, limits and suspended peers
+// differ.
+
 // Suspend stops enforcing all entries created by the named node, including its unblocks and allows. Nothing is deleted,
 // so passing false as the second argument enforces them again. It reports whether the state changed.
 func (t *Table) Suspend(name string, on bool, now time.Time) bool {
@@ -46,8 +57,8 @@ func (t *Table) UnblockedBy(name string) (lifted, active int) {
 	return lifted, t.counter.counts.Blocks
 }
 
-// initTrustLocked checks the timestamps of loaded entries against the clock and applies the per-peer limits on
-// automatic blocks. Calls after the first do nothing.
+// initTrustLocked does the checks that Load postpones because it does not know the time: it compares the timestamps of
+// the loaded entries with the clock, and applies OriginClear entries and budgets. Calls after the first do nothing.
 func (t *Table) initTrustLocked(now time.Time) {
 	if t.trustInitialized {
 		return
@@ -69,17 +80,17 @@ func (t *Table) initTrustLocked(now time.Time) {
 func (s *entryStore) flagFutureEntries(limit Stamp) {
 	for i := range s.originClears.list {
 		c := &s.originClears.list[i]
-		c.futureDated = c.stamp > limit && s.originClears.authorOf(c) != 0
+		c.futureDated = c.stamp > limit && s.originClears.authorOf(c) != selfID
 	}
 
 	for _, rec := range s.records.all() {
 		switch {
-		case s.origins.originID(rec) == 0:
+		case s.origins.isOwn(rec):
 		// This node's own entries always apply.
 		case rec.stamp <= limit:
 			s.clock.observe(rec.stamp)
 		default:
-			s.counter.setCounted(rec, false)
+			s.counter.uncount(rec)
 			rec.flags |= flagFutureDated
 			s.nextSweep.schedule(activationTime(rec.stamp))
 		}
@@ -99,24 +110,24 @@ func (t *Table) refreshOriginLocked(origin uint16, now time.Time) {
 	_ = t.enforcer.refresh(ceilUnix32(now), keys...) // failed kernel updates are retried later
 }
 
-// applyOriginClearsLocked recomputes the cutoff timestamp of each node and updates the kernel. A node's entries up to its
-// cutoff are void.
+// applyOriginClearsLocked recomputes the cutoff timestamp of each node and updates the kernel. A node's entries up to
+// its cutoff are void.
 func (t *Table) applyOriginClearsLocked(now time.Time) {
 	if len(t.store.originClears.list) == 0 {
 		return
 	}
 
-	void := t.store.originClears.voidStamps(now, &t.store.nextSweep)
+	cutoffs := t.store.originClears.voidStamps(now, &t.store.nextSweep)
 	for i, origin := range t.origins.origins {
 		id := uint16(i)
-		if void[id] == origin.voidUpTo {
+		if cutoffs[id] == origin.voidUpTo {
 			continue
 		}
 
 		// Voided blocks do not count against the per-peer limit, so the set of deferred blocks may change. Recompute it
 		// before any of the peer's blocks is enforced.
-		origin.voidUpTo = void[id]
-		origin.budget.stale = id != 0
+		origin.voidUpTo = cutoffs[id]
+		origin.budget.stale = id != selfID
 		origin.budget.nextRecompute = 0
 		t.applyBudgetsLocked(ceilUnix32(now))
 
@@ -126,15 +137,15 @@ func (t *Table) applyOriginClearsLocked(now time.Time) {
 
 // applyBudgetsLocked recomputes which automatic blocks are enforced for each peer that is close to or over the per-peer
 // limit.
-func (t *Table) applyBudgetsLocked(at uint32) {
-	t.origins.lastBudgetCheck = at
+func (t *Table) applyBudgetsLocked(nowUnix uint32) {
+	t.origins.lastBudgetCheck = nowUnix
 	for id, origin := range t.origins.origins {
-		if !origin.budget.needsRecompute(at) {
+		if !origin.budget.needsRecompute(nowUnix) {
 			continue
 		}
 
 		blocks := t.records.budgetedBlocks(uint16(id))
-		changed := origin.budget.recompute(&t.records, blocks, at)
-		_ = t.enforcer.refresh(at, changed...) // failed kernel updates are retried later
+		changed := origin.budget.recompute(&t.records, blocks, nowUnix)
+		_ = t.enforcer.refresh(nowUnix, changed...) // failed kernel updates are retried later
 	}
 }

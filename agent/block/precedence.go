@@ -1,5 +1,10 @@
 package block
 
+// This file compares two records, the stored form of entries, that cover the same address. An unblock (kind Clear)
+// cancels older blocks, and also automatic blocks that were created during its grace period. For example, an unblock at
+// 12:00 with a grace period of one hour cancels a block from 11:00 and an automatic one from 12:30, but not an
+// operator's block from 12:30. A lift is an unblock that the client has earned; see lift.go.
+
 // cancels reports whether rec cancels other for the addresses that both cover. An unblock can cancel a block, and a
 // Disallow record can cancel an allow.
 func (rec *record) cancels(other *record) bool {
@@ -23,7 +28,7 @@ func (rec *record) cancels(other *record) bool {
 func (rec *record) overrides(other *record) bool {
 	switch {
 	case rec.bits != other.bits:
-		return true
+		return true // rec is more specific
 	case rec.stamp != other.stamp:
 		return rec.stamp > other.stamp
 	case rec.kind != other.kind:
@@ -41,10 +46,10 @@ func (rec *record) outranks(other *record) bool {
 	return expiresLater(rec.until, other.until)
 }
 
-// expiresLater reports whether expiry a is after expiry b. An expiry of 0 means never.
+// expiresLater reports whether expiry a is after expiry b. It returns true if neither ever expires.
 func expiresLater(a, b uint32) bool {
-	if a == 0 || b == 0 {
-		return a == 0
+	if a == noExpiry || b == noExpiry {
+		return a == noExpiry
 	}
 	return a > b
 }

@@ -15,6 +15,9 @@ const (
 
 // Prefixes is a compact set of prefixes; a million IPv4 prefixes take 8 MB, a fraction of what a trie would need.
 // Prefixes that lie inside another member are dropped when the set is first read.
+//
+// The set is a sorted list of prefixes that do not overlap, so a lookup is a binary search. An index counts the IPv4
+// prefixes first, and then the IPv6 prefixes.
 type Prefixes struct {
 	v4     []uint64 // address and length in one word, sorted in comparePrefixKeys order
 	v6     []prefixKey
@@ -43,7 +46,7 @@ func (s *Prefixes) add(k prefixKey) {
 // encodeKey4 packs an IPv4 prefix into one word: the address, followed by one byte for the length.
 func encodeKey4(k prefixKey) uint64 { return uint64(uint32(k.lo))<<8 | uint64(k.bits) }
 
-func decodeKey4(v uint64) prefixKey { return prefixKey{0, 0xffff<<32 | v>>8, uint8(v)} }
+func decodeKey4(v uint64) prefixKey { return prefixKey{lo: v4MappedTag | v>>8, bits: uint8(v)} }
 
 // Len returns the number of prefixes.
 func (s *Prefixes) Len() int {
@@ -83,13 +86,13 @@ func (s *Prefixes) sort() {
 	slices.Sort(s.v4)
 	slices.SortFunc(s.v6, comparePrefixKeys)
 
-	// A network sorts directly before the prefixes inside it.
-	var last prefixKey
+	// A network sorts directly before the prefixes inside it, so each prefix is compared with the last one kept.
+	var lastKept prefixKey
 	isCovered := func(k prefixKey) bool {
-		if last.bits > 0 && last.covers(k) {
+		if lastKept.bits > 0 && lastKept.covers(k) {
 			return true
 		}
-		last = k
+		lastKept = k
 		return false
 	}
 	s.v4 = slices.Clip(slices.DeleteFunc(s.v4, func(v uint64) bool { return isCovered(decodeKey4(v)) }))
@@ -102,7 +105,7 @@ func (s *Prefixes) Covers(p netip.Prefix) bool {
 	return s.coveringIndex(newPrefixKey(p)) >= 0
 }
 
-// coveringIndex returns the index of the prefix that covers k, or -1.
+// coveringIndex returns the index of the prefix that covers k, or -1. The set must be sorted.
 func (s *Prefixes) coveringIndex(k prefixKey) int {
 	i := s.indexAfter(k) - 1 // members do not overlap, so no earlier one can cover k
 	if i < 0 || !s.at(i).covers(k) {

@@ -56,13 +56,17 @@ func (t *Table) Count(now time.Time) Counts {
 }
 
 // entryCounts counts the entries that are in effect. Every component that changes a prefix updates it.
+//
+// An entry is in effect if it has not expired and is not ignored, cancelled or overridden. Each record has a flag,
+// countedInEffect, that tells whether the counts include it. After a change, updatePrefix compares that flag with the
+// new decision and adjusts the counts, so that Count does not have to scan the table.
 type entryCounts struct {
 	decider   *decider
-	nextSweep *wakeTime
-	changes   *changeLog
+	nextSweep *wakeTime  // when Table.Expire next has entries to remove
+	changes   *changeLog // is told about each record that gains or loses its effect
 
-	counts Counts
-	causes [len(causeNames)]Families
+	counts Counts                    // only Blocks, Allows and Clears are maintained
+	causes [len(causeNames)]Families // blocks in effect, by cause
 
 	stale        bool                   // whether a recount is needed, as after loading the state file
 	lastRecount  uint32                 // time of the last full recount, in Unix seconds
@@ -71,44 +75,48 @@ type entryCounts struct {
 
 // isStale reports whether the counts may be wrong. That is the case after loading the state file, and if an entry
 // expired a few seconds ago but has not been removed, because Table.Expire has not run or distrusts the clock.
-func (c *entryCounts) isStale(at uint32) bool {
+func (c *entryCounts) isStale(nowUnix uint32) bool {
 	const (
 		maxSweepDelay      = 2  // seconds
 		minRecountInterval = 10 // seconds
 	)
 
-	sweepIsLate := *c.nextSweep != 0 && at >= uint32(*c.nextSweep)+maxSweepDelay
-	justRecounted := at >= c.lastRecount && at < c.lastRecount+minRecountInterval
+	sweepIsLate := *c.nextSweep != notScheduled && nowUnix >= uint32(*c.nextSweep)+maxSweepDelay
+	justRecounted := nowUnix >= c.lastRecount && nowUnix < c.lastRecount+minRecountInterval
 	return c.stale || (sweepIsLate && !justRecounted)
 }
 
 // recountIfStale recomputes the counts by scanning the whole table, if they may be wrong.
-func (c *entryCounts) recountIfStale(at uint32) {
-	if !c.isStale(at) {
+func (c *entryCounts) recountIfStale(nowUnix uint32) {
+	if !c.isStale(nowUnix) {
 		return
 	}
 
 	for p := range c.decider.records.index.All() {
-		c.recountPrefix(newPrefixKey(p), at)
+		c.recountPrefix(newPrefixKey(p), nowUnix)
 	}
 	c.stale = false
-	c.lastRecount = at
+	c.lastRecount = nowUnix
 }
 
-func (c *entryCounts) recountPrefix(k prefixKey, at uint32) {
-	o := c.decider.decide(k, at)
-	c.updatePrefix(k, &o, at)
+// recountPrefix decides on k again, and updates the counts for its entries.
+func (c *entryCounts) recountPrefix(k prefixKey, nowUnix uint32) {
+	o := c.decider.decide(k, nowUnix)
+	c.updatePrefix(k, &o, nowUnix)
 }
 
 // updatePrefix updates the counts for the entries with exactly the prefix k. o must be the decision for k.
-func (c *entryCounts) updatePrefix(k prefixKey, o *outcome, at uint32) {
+func (c *entryCounts) updatePrefix(k prefixKey, o *outcome, nowUnix uint32) {
 	for id, rec := range c.decider.records.withPrefix(k) {
-		if inEffect := c.decider.inEffect(id, o, at); inEffect != rec.countedInEffect {
+		if inEffect := c.decider.inEffect(id, o, nowUnix); inEffect != rec.countedInEffect {
 			c.setCounted(rec, inEffect)
 			c.trackRecentBlock(id, rec)
 		}
 	}
 }
+
+// uncount removes rec from the counts, if they include it.
+func (c *entryCounts) uncount(rec *record) { c.setCounted(rec, false) }
 
 // setCounted adds rec to the counts if inEffect is true, and removes it otherwise.
 func (c *entryCounts) setCounted(rec *record, inEffect bool) {
@@ -162,9 +170,9 @@ const maxOriginCounts = 64
 
 // countByOrigin returns the number of entries that each node created: this node first, then its peers by descending
 // count.
-func (o *originRegistry) countByOrigin() []OriginCount {
-	list := []OriginCount{{o.self().name, o.self().entryCounts}}
-	for _, other := range o.origins[1:] {
+func (reg *originRegistry) countByOrigin() []OriginCount {
+	list := []OriginCount{{reg.self().name, reg.self().entryCounts}}
+	for _, other := range reg.origins[1:] {
 		if other.entryCounts != (Families{}) {
 			list = append(list, OriginCount{other.name, other.entryCounts})
 		}

@@ -4,19 +4,19 @@ package block
 type queryFilter struct {
 	Query
 	origins *originRegistry
-	at      uint32 // time of the query
+	nowUnix uint32 // time of the query in Unix seconds
 
-	kinds  [Disallow + 1]bool
-	within *prefixKey // nil matches all prefixes
-	since  uint32
+	kinds  [Disallow + 1]bool // whether the query selects each Kind
+	within *prefixKey         // nil matches all prefixes
+	since  uint32             // Query.Since in Unix seconds
 }
 
-func (t *Table) newFilter(q Query, at uint32) *queryFilter {
-	f := &queryFilter{Query: q, origins: &t.origins, at: at, since: floorUnix32(q.Since)}
+func (t *Table) newFilter(q Query, nowUnix uint32) *queryFilter {
+	f := &queryFilter{Query: q, origins: &t.origins, nowUnix: nowUnix, since: floorUnix32(q.Since)}
 
-	f.kinds[Block] = len(q.Kinds) == 0
+	f.kinds[Block] = len(q.Kinds) == 0 // the default
 	for _, kind := range q.Kinds {
-		if kind != 0 && kind <= Disallow { // kind 0 marks an unused record
+		if kind != kindUnused && kind <= Disallow {
 			f.kinds[kind] = true
 		}
 	}
@@ -42,7 +42,8 @@ func (f *queryFilter) matches(rec *record) bool {
 	case f.All:
 		return true
 	}
-	return !rec.isExpired(f.at) && (rec.countedInEffect || rec.kind == Disallow)
+	// A Disallow record revokes an allow, and is listed whether or not it is counted.
+	return !rec.isExpired(f.nowUnix) && (rec.countedInEffect || rec.kind == Disallow)
 }
 
 // includesFeeds reports whether the query selects the prefixes of feeds, which count as blocks of this node.

@@ -14,13 +14,15 @@ func (t *Table) Latest(limit int, now time.Time) []Listed {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	at := ceilUnix32(now)
-	t.counter.recountIfStale(at)
+	nowUnix := ceilUnix32(now)
+	t.counter.recountIfStale(nowUnix)
 	limit = min(limit, MaxLatest)
 
-	if t.pruneRecentBlocks() < min(limit, t.counter.counts.Blocks) {
+	// Refill the cache if too few of its blocks are left. Between calls, trackRecentBlock adds the new blocks.
+	cached := t.pruneRecentBlocks()
+	if cached < min(limit, t.counter.counts.Blocks) {
 		t.counter.recentBlocks = &newestRecordCollector{records: &t.records, limit: 2 * MaxLatest}
-		t.eachMatch(t.newFilter(Query{All: true}, at), t.counter.trackRecentBlock)
+		t.eachMatch(t.newFilter(Query{All: true}, nowUnix), t.counter.trackRecentBlock)
 		t.pruneRecentBlocks()
 	}
 
@@ -33,7 +35,8 @@ func (t *Table) Latest(limit int, now time.Time) []Listed {
 		if len(list) == limit {
 			break
 		}
-		if row := t.listedRecord(recent.id, at); row.Effective { // skip blocks that expired since the last Expire call
+		row := t.listedRecord(recent.id, nowUnix)
+		if row.Effective { // the block may have expired since the last Expire call
 			list = append(list, row)
 		}
 	}
@@ -49,17 +52,18 @@ func (c *entryCounts) trackRecentBlock(id uint32, rec *record) {
 
 // pruneRecentBlocks removes inactive blocks from the cache of newest blocks, sorts the cache and returns its length.
 func (t *Table) pruneRecentBlocks() int {
-	c := t.counter.recentBlocks
-	if c == nil {
+	cache := t.counter.recentBlocks
+	if cache == nil {
 		return 0
 	}
 
-	c.list = slices.DeleteFunc(c.list, func(cached timedRecord) bool {
+	cache.list = slices.DeleteFunc(cache.list, func(cached timedRecord) bool {
+		// The timestamp differs if the record has been replaced, or its ID reused.
 		rec := t.records.at(cached.id)
 		return rec.kind != Block || !rec.countedInEffect || rec.stamp != cached.stamp
 	})
 
-	slices.SortFunc(c.list, c.compare)
-	c.list = slices.Compact(c.list)
-	return len(c.list)
+	slices.SortFunc(cache.list, cache.compare)
+	cache.list = slices.Compact(cache.list)
+	return len(cache.list)
 }

@@ -5,8 +5,9 @@ import (
 	"slices"
 )
 
-// newestRecordCollector collects the records with the latest timestamps. It holds little more than twice its limit at
-// any time.
+// newestRecordCollector finds the newest records among many, such as the first 100 of a million, without sorting all of
+// them. It appends records until it has about twice its limit, then sorts them and keeps the newer half. From then on,
+// it skips any record that is older than all that it kept.
 type newestRecordCollector struct {
 	records *recordSet
 	limit   int    // maximum number of results; 0 means no limit
@@ -23,6 +24,7 @@ type timedRecord struct {
 	id    uint32
 }
 
+// add offers the record with the given ID to the collector.
 func (c *newestRecordCollector) add(id uint32) {
 	rec := timedRecord{c.records.at(id).stamp, id}
 	if !c.isAfterCursor(rec) {
@@ -42,7 +44,8 @@ func (c *newestRecordCollector) add(id uint32) {
 }
 
 func (c *newestRecordCollector) isAfterCursor(rec timedRecord) bool {
-	if c.after.Stamp == 0 || rec.stamp < c.after.Stamp {
+	hasNoCursor := c.after.Stamp == 0
+	if hasNoCursor || rec.stamp < c.after.Stamp {
 		return true
 	}
 	return rec.stamp == c.after.Stamp && compareCursors(c.records.cursor(rec.id), c.after) > 0

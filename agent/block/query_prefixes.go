@@ -11,12 +11,12 @@ func (t *Table) Prefixes(q Query, now time.Time) []netip.Prefix {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	at := ceilUnix32(now)
-	t.counter.recountIfStale(at)
+	nowUnix := ceilUnix32(now)
+	t.counter.recountIfStale(nowUnix)
 
 	var found []prefixKey
-	t.eachMatch(t.newFilter(q, at), func(id uint32, rec *record) {
-		if q.All || t.decider.isEffective(id, at) {
+	t.eachMatch(t.newFilter(q, nowUnix), func(id uint32, rec *record) {
+		if q.All || t.decider.isEffective(id, nowUnix) {
 			found = append(found, rec.key())
 		}
 	})

@@ -19,11 +19,12 @@ const walkBatchSize = 1 << 13
 // blocked by several entries with the same cause is reported once. The table remains usable during the walk, and
 // entries added or removed meanwhile may be missed. The slice passed to visit is valid only during the call.
 func (t *Table) Walk(q Query, now time.Time, visit func([]Blocked)) {
-	q.Kinds = nil
+	q.Kinds = nil // blocks only
 	filter := t.newFilter(q, ceilUnix32(now))
 
+	// Walk the stored entries, and then the feeds (external blocklists).
 	batch := make([]Blocked, 0, walkBatchSize)
-	for from := uint32(1); from != 0; {
+	for from := uint32(firstRecordID); from != noRecord; {
 		batch, from = t.walkEntries(filter, from, batch[:0])
 		visit(batch)
 	}
@@ -45,12 +46,12 @@ func (t *Table) Walk(q Query, now time.Time, visit func([]Blocked)) {
 }
 
 // walkEntries examines one batch of records and appends the matching blocks to batch. It also returns the record ID at
-// which to continue, or 0 at the end.
+// which to continue, or noRecord at the end.
 func (t *Table) walkEntries(filter *queryFilter, from uint32, batch []Blocked) ([]Blocked, uint32) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	t.counter.recountIfStale(filter.at)
+	t.counter.recountIfStale(filter.nowUnix)
 	for id := from; id <= t.records.maxID; id++ {
 		if id == from+walkBatchSize {
 			return batch, id
@@ -59,21 +60,21 @@ func (t *Table) walkEntries(filter *queryFilter, from uint32, batch []Blocked) (
 			batch = append(batch, Blocked{rec.key().prefix(), rec.cause})
 		}
 	}
-	return batch, 0
+	return batch, noRecord
 }
 
 // firstMatchLike returns the ID of the first record that List would return and that has the same prefix and cause as
-// rec, or 0.
+// rec, or noRecord. Walk reports only that record, which removes duplicates.
 func (t *Table) firstMatchLike(rec *record, filter *queryFilter) uint32 {
 	for id, other := range t.records.withPrefix(rec.key()) {
 		if other.cause != rec.cause || !filter.matches(other) {
 			continue
 		}
-		if filter.All || t.decider.isEffective(id, filter.at) {
+		if filter.All || t.decider.isEffective(id, filter.nowUnix) {
 			return id
 		}
 	}
-	return 0
+	return noRecord
 }
 
 // walkFeed examines one batch of a feed's prefixes, starting at the given index, and appends the matching ones to
@@ -89,7 +90,7 @@ func (t *Table) walkFeed(filter *queryFilter, feed *activeFeed, from int, batch 
 		}
 		examined++
 
-		o := t.decider.decide(k, filter.at)
+		o := t.decider.decide(k, filter.nowUnix)
 		if effective := o.drop && o.feed == feed; effective || filter.All {
 			batch = append(batch, Blocked{k.prefix(), Feed})
 		}

@@ -5,6 +5,12 @@ import (
 	"time"
 )
 
+// Nodes check that replication works by comparing hashes of their entries. This file selects the entries to compare and
+// computes their hashes.
+//
+// A correct node may remove an expired entry a little earlier or later than its peers. An entry is therefore compared
+// only if every node must keep it until the horizon, a time shortly after that of the comparison.
+
 // A Comparison selects the entries that every node must have at a point in time. It leaves out those in which two nodes
 // may differ although both work correctly: entries that may be in flight, and entries that a node may have removed.
 type Comparison struct {
@@ -40,9 +46,9 @@ func (t *Table) EachCompared(c Comparison, visit func(hash uint64, entry func() 
 	var id uint32
 	entry := func() Entry { return t.store.entryForPeers(id) }
 
-	for from, done := uint32(1), false; !done; from += compareBatchSize {
+	for from, done := uint32(firstRecordID), false; !done; from += compareBatchSize {
 		t.mu.Lock()
-		names := t.origins.nameHashes()
+		nameHashes := t.origins.nameHashes()
 
 		for id = from; id < from+compareBatchSize && id <= t.records.maxID; id++ {
 			rec := t.records.at(id)
@@ -50,7 +56,7 @@ func (t *Table) EachCompared(c Comparison, visit func(hash uint64, entry func() 
 				continue
 			}
 			if rec.isCompared(horizon, c.Pruning) && !t.records.hasNewerUnblock(rec, horizon) {
-				visit(t.origins.hashRecord(rec, names), entry)
+				visit(t.origins.hashRecord(rec, nameHashes), entry)
 			}
 		}
 
@@ -60,7 +66,7 @@ func (t *Table) EachCompared(c Comparison, visit func(hash uint64, entry func() 
 			for i, stored := range t.store.originClears.list {
 				id = originClearBit | uint32(i)
 				if stored.stamp <= newest {
-					visit(t.origins.hashOriginClear(&stored, names), entry)
+					visit(t.origins.hashOriginClear(&stored, nameHashes), entry)
 				}
 			}
 		}
@@ -69,20 +75,20 @@ func (t *Table) EachCompared(c Comparison, visit func(hash uint64, entry func() 
 }
 
 // isReplicated reports whether rec is in use and belongs to a replication log that peers receive.
-func (o *originRegistry) isReplicated(rec *record) bool {
-	return rec.kind != 0 && rec.seq != 0 && !isStandaloneEpoch(o.logs[rec.log].epoch)
+func (reg *originRegistry) isReplicated(rec *record) bool {
+	return rec.inUse() && rec.seq != noSeq && !isStandaloneEpoch(reg.logs[rec.log].epoch)
 }
 
 // hashRecord returns the hash that EachCompared reports for rec. names is the result of nameHashes.
-func (o *originRegistry) hashRecord(rec *record, names []uint64) uint64 {
-	log := o.logs[rec.log]
-	role := uint64(rec.bits)<<32 | uint64(rec.kind)<<24 | uint64(rec.cause)<<16 | uint64(rec.dnsblID())
-	return hashWords(names[log.origin], rec.hi, rec.lo, role, uint64(rec.stamp), log.epoch, rec.seq)
+func (reg *originRegistry) hashRecord(rec *record, names []uint64) uint64 {
+	log := reg.logs[rec.log]
+	packed := uint64(rec.bits)<<32 | uint64(rec.kind)<<24 | uint64(rec.cause)<<16 | uint64(rec.dnsblID())
+	return hashWords(names[log.origin], rec.hi, rec.lo, packed, uint64(rec.stamp), log.epoch, rec.seq)
 }
 
 // hashOriginClear is like hashRecord for an OriginClear entry.
-func (o *originRegistry) hashOriginClear(c *originClear, names []uint64) uint64 {
-	log := o.logs[c.log]
+func (reg *originRegistry) hashOriginClear(c *originClear, names []uint64) uint64 {
+	log := reg.logs[c.log]
 	return hashWords(names[log.origin], names[c.target], uint64(c.stamp), log.epoch, c.seq)
 }
 
@@ -94,17 +100,20 @@ func (rec *record) isCompared(horizon uint32, pruning bool) bool {
 	case rec.isLift():
 		return !rec.isObsoleteLift(horizon)
 	case !pruning:
-		return true
+		return true // an operator's entries are normally kept forever
 	case rec.kind == Clear:
 		return rec.until+unblockRetention > horizon
 	case rec.kind == Block && ceilUnix32(rec.stamp.Time())+unblockRetention <= horizon:
-		return false
+		return false // an unblock that cancelled this block may have been removed already
 	}
 	return !rec.isExpired(horizon)
 }
 
 // hasNewerUnblock reports whether rec is an unblock record, and its node has made a newer one for the same prefix that
-// is kept until the time horizon. Release 0.5.0 keeps only the newest, even if it is a lift, so only that is compared.
+// is kept until the time horizon.
+//
+// This release stores an operator's unblock beside the lifts, which are unblocks that the client has earned. Release
+// 0.5.0 keeps only the newest of them, so the older ones must not be compared.
 func (r *recordSet) hasNewerUnblock(rec *record, horizon uint32) bool {
 	if rec.kind != Clear {
 		return false
@@ -113,7 +122,7 @@ func (r *recordSet) hasNewerUnblock(rec *record, horizon uint32) bool {
 	for _, other := range r.withPrefix(rec.key()) {
 		isNewer := other.kind == Clear && other.stamp > rec.stamp
 		sameOrigin := r.origins.originID(other) == r.origins.originID(rec)
-		sameTiming := other.flags&flagFutureDated == rec.flags&flagFutureDated
+		sameTiming := other.has(flagFutureDated) == rec.has(flagFutureDated)
 		if isNewer && sameOrigin && sameTiming && !other.isObsoleteLift(horizon) {
 			return true
 		}
@@ -122,9 +131,9 @@ func (r *recordSet) hasNewerUnblock(rec *record, horizon uint32) bool {
 }
 
 // nameHashes returns a hash of each node's name, by ID.
-func (o *originRegistry) nameHashes() []uint64 {
-	hashes := make([]uint64, len(o.origins))
-	for id, origin := range o.origins {
+func (reg *originRegistry) nameHashes() []uint64 {
+	hashes := make([]uint64, len(reg.origins))
+	for id, origin := range reg.origins {
 		h := fnv.New64a()
 		_, _ = h.Write([]byte(origin.name))
 		hashes[id] = h.Sum64()

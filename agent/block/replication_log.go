@@ -6,6 +6,12 @@ import (
 	"slices"
 )
 
+// Each node numbers the entries that it creates 1, 2, 3 and so on. One such run of numbers is an epoch, and its entries
+// form a replication log. Peers compare their logs and request the numbers that they lack: a node that has entries 1 to
+// 40 of mx1 and learns that the log ends at 42 asks for 41 and 42.
+//
+// A log is an index of the stored entries, not a history. An entry that has been replaced or removed leaves a gap.
+
 // LogInfo describes a replication log, which holds the entries that one node created in one epoch (run of sequence
 // numbers).
 type LogInfo struct {
@@ -107,12 +113,12 @@ func (t *Table) Renumber(epoch uint64, move func(LogInfo) uint64) []Entry {
 	ids := t.selectForRenumbering(move)
 
 	// Set ownLog first. Otherwise the second addLog call could reuse the new log, because it is still empty.
-	log, err := t.origins.addLog(0, epoch)
+	log, err := t.origins.addLog(selfID, epoch)
 	if err != nil {
 		return nil
 	}
 	t.origins.ownLog = log
-	dnsblLog, err := t.origins.addLog(0, ListEpoch(epoch))
+	dnsblLog, err := t.origins.addLog(selfID, ListEpoch(epoch))
 	if err != nil {
 		return nil
 	}
@@ -120,7 +126,7 @@ func (t *Table) Renumber(epoch uint64, move func(LogInfo) uint64) []Entry {
 
 	moved := make([]Entry, 0, len(ids))
 	for _, id := range ids {
-		if id >= originClearBit {
+		if isOriginClearID(id) {
 			t.store.originClears.renumber(int(id-originClearBit), log, t.origins.nextSeq(log))
 		} else {
 			rec := t.records.at(id)
@@ -138,17 +144,18 @@ func (t *Table) Renumber(epoch uint64, move func(LogInfo) uint64) []Entry {
 // selectForRenumbering returns the IDs of the entries that Renumber moves.
 func (t *Table) selectForRenumbering(move func(LogInfo) uint64) (ids []uint32) {
 	for logID, log := range t.origins.logs {
-		if log.origin != 0 {
+		if log.origin != selfID {
 			continue
 		}
 		lastKept := move(t.origins.logInfo(logID))
-		if lastKept == math.MaxUint64 {
+		if lastKept == math.MaxUint64 { // no number is higher, and lastKept+1 would overflow
 			continue
 		}
 
+		// Moving an entry that was made outside a cluster would share it with the peers.
 		keepsAutomatic := t.unshared && isStandaloneEpoch(log.epoch)
 		for _, id := range log.seqs.between(lastKept+1, math.MaxUint64) {
-			staysUnshared := keepsAutomatic && id < originClearBit && t.records.at(id).isAutomatic()
+			staysUnshared := keepsAutomatic && !isOriginClearID(id) && t.records.at(id).isAutomatic()
 			if !staysUnshared {
 				ids = append(ids, id)
 			}

@@ -5,6 +5,9 @@ import (
 	"time"
 )
 
+// This file adds the entries that arrive from peers. Of two entries with the same key, the newer one is kept, so all
+// nodes end up with the same entries in any order of arrival.
+
 // Merge adds an entry created by a peer and reports whether it was new. An entry older than the stored one changes
 // nothing. An operator's entry or a lift is not new either if its node has only renumbered it, as after a restart.
 // Merge returns an error for an invalid entry.
@@ -39,7 +42,8 @@ func (t *Table) mergeBatch(list []Entry, now time.Time, done func(isNew bool, er
 	t.initTrustLocked(now)
 	latest := maxValidStamp(now)
 
-	// Blocks reach the kernel together, but before any later entry that can lift them.
+	// New blocks are collected and written to the kernel together. They are flushed before an entry that can end
+	// blocks, so that mergeUnblockingEntry counts them.
 	var changed []prefixKey
 	flush := func() {
 		if len(changed) > 0 {
@@ -50,6 +54,7 @@ func (t *Table) mergeBatch(list []Entry, now time.Time, done func(isNew bool, er
 
 	for i := range list {
 		e := &list[i]
+		// After a restart, a node sends some of its entries again under the sequence numbers of its new epoch.
 		isRenumbered := !e.Automatic() && t.store.hasInOtherEpoch(e)
 		if e.CanUnblock() {
 			flush()
@@ -59,27 +64,30 @@ func (t *Table) mergeBatch(list []Entry, now time.Time, done func(isNew bool, er
 		}
 
 		id, err := t.store.merge(e, latest)
-		if id != 0 {
+		isStored := id != noRecord
+		if isStored {
 			t.store.queueForPersist(id)
 			changed = append(changed, t.records.at(id).key())
 		}
-		done(id != 0 && !isRenumbered, err)
+		done(isStored && !isRenumbered, err)
 	}
 	flush()
 }
 
-// mergeUnblockingEntry merges an entry that can lift blocks, and adds the number of lifted blocks to the counter of the
-// node that created it.
+// mergeUnblockingEntry merges an unblock, an allow or an OriginClear entry, and updates the kernel. It adds the number
+// of blocks that have ended to the counter of the node that created the entry; see UnblockedBy.
 func (t *Table) mergeUnblockingEntry(e *Entry, now time.Time) (isStored bool, err error) {
-	if lift := newRecord(e); lift.isObsoleteLift(ceilUnix32(now)) {
-		return false, nil // peers up to release 0.5.0 keep lifts forever
+	// A lift, which is an unblock that a client has earned, is removed after a week. Peers up to release 0.5.0 keep it
+	// forever, and would otherwise bring it back.
+	if rec := newRecord(e); rec.isObsoleteLift(ceilUnix32(now)) {
+		return false, nil
 	}
 
 	t.counter.recountIfStale(ceilUnix32(now))
-	before := t.counter.counts.Blocks
+	blocksBefore := t.counter.counts.Blocks
 
 	id, err := t.store.merge(e, maxValidStamp(now))
-	if id == 0 {
+	if id == noRecord {
 		return false, err
 	}
 	t.store.queueForPersist(id)
@@ -91,7 +99,7 @@ func (t *Table) mergeUnblockingEntry(e *Entry, now time.Time) (isStored bool, er
 	}
 
 	author := t.origins.origins[t.origins.ids[e.Origin]]
-	author.unblockedCount += max(0, before-t.counter.counts.Blocks)
+	author.unblockedCount += max(0, blocksBefore-t.counter.counts.Blocks)
 	return true, nil
 }
 

@@ -9,13 +9,21 @@ import (
 
 // entryStore holds the entries of the block table and merges new ones into them. Nodes that have received the same
 // entries store the same state, except for blocks that are not replicated.
+//
+// An entry is stored as a record. The records of one prefix differ in their role, which is mainly the node that created
+// them (the origin) and their kind. A new entry replaces the record with the same prefix and role if it is newer, and
+// is dropped otherwise. Each record also belongs to a replication log, from which peers fetch it by its sequence
+// number.
+//
+// A peer's entry is future-dated if its timestamp is too far ahead of the local clock. It waits beside the current
+// record, without effect, until the clock has caught up.
 type entryStore struct {
 	records      *recordSet
 	origins      *originRegistry
 	counter      *entryCounts
 	allowSync    *allowlistSync
 	originClears originClearSet
-	unsaved      journal
+	unsaved      journal // entries that are not in the state file yet
 
 	clock          hybridClock
 	maxLoadedStamp Stamp // latest timestamp among the peer entries in the state file
@@ -32,10 +40,13 @@ type entryStore struct {
 // MaxManual is the maximum number of manual blocks and allows in a cluster. Further ones are rejected.
 const MaxManual = 100_000
 
+// checkStampLater is passed to merge while the state file is loading and the current time is unknown.
+// Table.initTrustLocked then looks for future-dated entries.
+const checkStampLater Stamp = 0
+
 // merge adds an entry created by this node or a peer. It returns the ID under which the entry appears in its
-// replication log, or 0 if it is not newer than the stored entry. The parameter latest is the highest timestamp that
-// takes effect at once; an entry with a higher one is deferred. If it is 0, Table.initTrustLocked checks the timestamp
-// later.
+// replication log, or noRecord if it is not newer than the stored entry. An entry with a timestamp above latest is
+// future-dated.
 func (s *entryStore) merge(e *Entry, latest Stamp) (uint32, error) {
 	if e.Local {
 		return 0, fmt.Errorf("%w: a local entry cannot be replicated", errMalformedEntry)
@@ -56,24 +67,24 @@ func (s *entryStore) merge(e *Entry, latest Stamp) (uint32, error) {
 	// Drop an entry that is older than the stored one. A future-dated entry is stored beside the current record, and
 	// must also be newer than any other that waits there.
 	rec := newRecord(e)
-	current, found := s.records.find(rec.key(), rec.role(origin))
-	if found && !s.supersedes(&rec, e, current) {
-		return 0, nil
+	currentID, replaces := s.records.find(rec.key(), rec.role(origin))
+	if replaces && !s.supersedes(&rec, e, currentID) {
+		return noRecord, nil
 	}
 	if isFutureDated {
 		rec.flags |= flagFutureDated
-		waiting, isWaiting := s.records.find(rec.key(), rec.role(origin))
-		if isWaiting && !s.supersedes(&rec, e, waiting) {
-			return 0, nil
+		waitingID, isWaiting := s.records.find(rec.key(), rec.role(origin))
+		if isWaiting && !s.supersedes(&rec, e, waitingID) {
+			return noRecord, nil
 		}
-		found = found || isWaiting
+		replaces = replaces || isWaiting
 	}
 
 	capacity := s.maxEntries
 	if !e.Automatic() {
 		capacity += 2 * MaxManual // an attack that fills the table must not lock out operators
 	}
-	if !found && s.records.usedCount >= capacity {
+	if !replaces && s.records.usedCount >= capacity {
 		return 0, fmt.Errorf("%w: %d entries", ErrFull, s.records.usedCount)
 	}
 
@@ -83,7 +94,7 @@ func (s *entryStore) merge(e *Entry, latest Stamp) (uint32, error) {
 	}
 	s.origins.observeSeq(rec.log, e.Seq)
 
-	if origin != 0 && rec.isTooWide() {
+	if origin != selfID && rec.isTooWide() {
 		rec.flags |= flagTooWide
 	}
 	rec.flags |= s.unusedDNSBLFlag(e.List)
@@ -93,8 +104,11 @@ func (s *entryStore) merge(e *Entry, latest Stamp) (uint32, error) {
 // contains reports whether the store has an entry with the same key as e.
 func (s *entryStore) contains(e *Entry) bool {
 	origin, ok := s.origins.ids[e.Origin]
-	if !ok || e.Kind == OriginClear {
-		return ok
+	if !ok {
+		return false
+	}
+	if e.Kind == OriginClear {
+		return true // these entries are never removed
 	}
 
 	k := newPrefixKey(e.Prefix)
@@ -156,15 +170,15 @@ func (s *entryStore) supersedes(rec *record, e *Entry, storedID uint32) bool {
 
 // maxValidStamp returns the highest timestamp that a peer's entry may have to take effect now, allowing for clock skew
 // of up to MaxAhead.
-func maxValidStamp(now time.Time) Stamp { return StampAt(now.Add(MaxAhead)) | 0xffff }
+func maxValidStamp(now time.Time) Stamp { return StampAt(now.Add(MaxAhead)) | stampCounterMask }
 
 // observeStamp advances the hybrid clock to stamp. If that is too far in the future, it returns true instead, and the
 // entry must be deferred.
 func (s *entryStore) observeStamp(stamp Stamp, origin uint16, latest Stamp) (isFutureDated bool) {
 	switch {
-	case latest == 0 && origin != 0:
+	case latest == checkStampLater && origin != selfID:
 		s.maxLoadedStamp = max(s.maxLoadedStamp, stamp)
-	case latest != 0 && stamp > latest:
+	case latest != checkStampLater && stamp > latest:
 		return true
 	default:
 		s.clock.observe(stamp)
@@ -176,12 +190,12 @@ func (s *entryStore) observeStamp(stamp Stamp, origin uint16, latest Stamp) (isF
 func activationTime(s Stamp) uint32 { return ceilUnix32(s.Time().Add(-MaxAhead)) }
 
 // put stores a copy of rec and adds it to its replication log. It replaces any record with the same prefix and role.
-// The entry e, from which rec was made, supplies the reason and the evidence summary.
+// The entry e, from which rec was made, supplies the reason and the evidence summary. put returns the record's ID.
 func (s *entryStore) put(rec *record, e *Entry) uint32 {
 	id, replaces := s.records.find(rec.key(), rec.role(s.origins.originID(rec)))
 	if replaces {
 		old := s.records.at(id)
-		s.counter.setCounted(old, false)
+		s.counter.uncount(old)
 		s.removeFromLog(id, old)
 		s.records.detach(old)
 		delete(s.records.reasons, id)
@@ -190,6 +204,7 @@ func (s *entryStore) put(rec *record, e *Entry) uint32 {
 		id = s.records.add(rec.key())
 	}
 
+	// Overwrite the record, but keep its link to the next record of the prefix.
 	stored := s.records.at(id)
 	rec.next = stored.next
 	s.records.attach(rec, e.Grounds)
@@ -201,7 +216,7 @@ func (s *entryStore) put(rec *record, e *Entry) uint32 {
 	s.allowSync.trackAdded(id, stored)
 	s.addToLog(id, stored)
 	s.nextSweep.schedule(stored.until)
-	if stored.flags&flagFutureDated != 0 {
+	if stored.has(flagFutureDated) {
 		s.nextSweep.schedule(activationTime(stored.stamp))
 	}
 	return id
@@ -211,7 +226,7 @@ func (s *entryStore) put(rec *record, e *Entry) uint32 {
 func (s *entryStore) removeRecord(id uint32) {
 	rec := s.records.at(id)
 	s.allowSync.trackRemoved(id, rec)
-	s.counter.setCounted(rec, false)
+	s.counter.uncount(rec)
 	s.removeFromLog(id, rec)
 	s.records.remove(id)
 	delete(s.retainUntil, id)
@@ -219,7 +234,7 @@ func (s *entryStore) removeRecord(id uint32) {
 
 // addToLog adds a record to its replication log and to the counters of the node that created it.
 func (s *entryStore) addToLog(id uint32, rec *record) {
-	if rec.seq != 0 {
+	if rec.seq != noSeq {
 		s.origins.logs[rec.log].seqs.put(rec.seq, id)
 	}
 	s.countRecord(rec, 1)
@@ -230,7 +245,7 @@ func (s *entryStore) addToLog(id uint32, rec *record) {
 
 // removeFromLog removes a record from its replication log and from the counters of the node that created it.
 func (s *entryStore) removeFromLog(id uint32, rec *record) {
-	if rec.seq != 0 {
+	if rec.seq != noSeq {
 		s.origins.logs[rec.log].seqs.remove(rec.seq, id)
 	}
 	s.countRecord(rec, -1)
@@ -259,7 +274,7 @@ func (s *entryStore) countRecord(rec *record, delta int) {
 // logEntry returns the entry for an ID from a replication log. The ID refers to either a record or an OriginClear
 // entry.
 func (s *entryStore) logEntry(id uint32) Entry {
-	if id >= originClearBit {
+	if isOriginClearID(id) {
 		return s.originClears.entry(int(id - originClearBit))
 	}
 	return s.records.entry(id)
@@ -268,12 +283,14 @@ func (s *entryStore) logEntry(id uint32) Entry {
 // queueForPersist queues an entry to be returned by the next Drain call and written to the state file. id is the ID
 // under which the entry appears in its replication log.
 func (s *entryStore) queueForPersist(id uint32) {
+	// If the disk hangs, the queue grows without end. Discard it; Drain then returns the whole table.
 	if s.unsaved.overflowed || s.unsaved.len >= 2*s.records.usedCount+maxJournalExcess {
 		s.unsaved = journal{overflowed: true}
 		return
 	}
 
-	if id >= originClearBit || s.records.reasons[id] != "" {
+	// The queue holds copies of records, unless the entry has more fields than a record.
+	if isOriginClearID(id) || s.records.reasons[id] != "" {
 		e := s.logEntry(id)
 		s.unsaved.addFullEntry(&e)
 		return

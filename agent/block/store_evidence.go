@@ -11,6 +11,8 @@ const MaxGrounds = 32
 
 // EachMissingEvidence calls visit for each peer's replication log that has automatic blocks without an evidence
 // summary. It passes the lowest and highest sequence numbers of those blocks. visit must not use the block table.
+//
+// Release 0.2.0 relays blocks without their summary. The caller can request these ranges again from a newer peer.
 func (t *Table) EachMissingEvidence(visit func(origin string, epoch, from, to uint64)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -19,19 +21,19 @@ func (t *Table) EachMissingEvidence(visit func(origin string, epoch, from, to ui
 	type seqRange struct{ from, to uint64 }
 	missing := make([]seqRange, len(t.origins.logs))
 	for _, rec := range t.records.all() {
-		lacksEvidence := rec.isAutomatic() && rec.flags&(flagHasEvidence|flagDNSBLOnly) == 0
-		if !lacksEvidence || rec.seq == 0 || t.origins.originID(rec) == 0 {
+		lacksEvidence := rec.isAutomatic() && !rec.has(flagHasEvidence) && !rec.has(flagDNSBLOnly)
+		if !lacksEvidence || rec.seq == noSeq || t.origins.isOwn(rec) {
 			continue
 		}
 
-		r := &missing[rec.log]
-		r.from = min(cmp.Or(r.from, rec.seq), rec.seq)
-		r.to = max(r.to, rec.seq)
+		span := &missing[rec.log]
+		span.from = min(cmp.Or(span.from, rec.seq), rec.seq)
+		span.to = max(span.to, rec.seq)
 	}
 
-	for id, r := range missing {
-		if log := t.origins.logs[id]; r.from != 0 {
-			visit(t.origins.origins[log.origin].name, log.epoch, r.from, r.to)
+	for id, span := range missing {
+		if log := t.origins.logs[id]; span.from != noSeq {
+			visit(t.origins.origins[log.origin].name, log.epoch, span.from, span.to)
 		}
 	}
 }
@@ -48,7 +50,7 @@ type evidence struct {
 type evidencePool struct {
 	list []evidenceRef // indexed by evidence ID
 	ids  map[evidence]uint32
-	free []uint32
+	free []uint32 // IDs that can be reused
 }
 
 type evidenceRef struct {
@@ -83,7 +85,7 @@ func (pool *evidencePool) acquire(value evidence) (uint32, bool) {
 	if pool.ids == nil {
 		pool.ids = map[evidence]uint32{}
 	}
-	pool.list[id] = evidenceRef{value, 1}
+	pool.list[id] = evidenceRef{evidence: value, refCount: 1}
 	pool.ids[value] = id
 	return id, true
 }
@@ -103,7 +105,7 @@ func (pool *evidencePool) attach(rec *record, summary Grounds) {
 // detach undoes attach, and frees the evidence ID if no other record uses it. It must be called before rec is replaced
 // or removed.
 func (pool *evidencePool) detach(rec *record) {
-	if rec.flags&flagHasEvidence == 0 {
+	if !rec.has(flagHasEvidence) {
 		return
 	}
 
@@ -119,7 +121,7 @@ func (pool *evidencePool) detach(rec *record) {
 
 // evidenceOf returns the hit count and evidence summary of rec.
 func (pool *evidencePool) evidenceOf(rec *record) evidence {
-	if rec.flags&flagHasEvidence != 0 {
+	if rec.has(flagHasEvidence) {
 		return pool.list[rec.hits].evidence
 	}
 	return evidence{hits: rec.hits}

@@ -3,17 +3,20 @@ package block
 // journal buffers the entries that have not yet been written to the state file. An attack can produce a hundred
 // thousand of them in a second, so it stores copies of records, which are a third of the size of entries, in chunks
 // that are never reallocated.
+//
+// The table appends to the journal. To save the entries, Table.DrainInParts replaces it with an empty one and then
+// calls take until nothing is left. A record refers to its replication log and its evidence by IDs, which the table may
+// reuse before then, so the journal keeps its own copies of both.
 type journal struct {
 	chunks [][]record
-	len    int
+	len    int // number of entries added
 	taken  int // number of entries that take has removed from chunks
 
-	// logs identifies the replication logs of the buffered records. Each buffered record stores an index into this
-	// slice in record.next. The block table's own log IDs are unsuitable, because they can be reused.
+	// logs identifies the replication logs of the buffered records. A buffered record is in no linked list, so its
+	// field next holds the index into this slice.
 	logs []logKey
 
-	// evidencePool holds the evidence of the buffered records. It is separate from the table's pool, whose IDs can be
-	// reused.
+	// evidencePool holds the evidence of the buffered records.
 	evidencePool
 	fullEntries map[int]Entry // entries that do not fit into a record, by position in the journal
 
@@ -25,8 +28,11 @@ type journal struct {
 // maxJournalExcess is the number of entries by which the journal may exceed twice the size of the table.
 const maxJournalExcess = 1 << 16
 
-// maxJournalChunkLen is the maximum number of records in a journal chunk.
-const maxJournalChunkLen = 1 << 12
+// These are the limits of the number of records in a chunk. Between them, each new chunk doubles the capacity.
+const (
+	minJournalChunkLen = 16
+	maxJournalChunkLen = 1 << 12
+)
 
 // add appends a copy of rec, which belongs to the given log and has the evidence ev.
 func (j *journal) add(rec *record, log logKey, ev evidence) {
@@ -42,7 +48,7 @@ func (j *journal) add(rec *record, log logKey, ev evidence) {
 
 	last := len(j.chunks) - 1
 	if last < 0 || len(j.chunks[last]) == cap(j.chunks[last]) {
-		size := min(max(j.len, 16), maxJournalChunkLen)
+		size := min(max(j.len, minJournalChunkLen), maxJournalChunkLen)
 		j.chunks = append(j.chunks, make([]record, 0, size))
 		last++
 	}
@@ -69,7 +75,7 @@ func (j *journal) take(limit int, origins []*originState) []Entry {
 	list := make([]Entry, min(limit, j.len-j.taken))
 	for i := range list {
 		if len(j.chunks[0]) == 0 {
-			j.chunks[0] = nil
+			j.chunks[0] = nil // let the garbage collector free the chunk
 			j.chunks = j.chunks[1:]
 		}
 		rec := &j.chunks[0][0]

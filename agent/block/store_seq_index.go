@@ -9,9 +9,12 @@ import (
 // seqIndex maps the sequence numbers of a replication log to record IDs, so that peers can fetch the entries they are
 // missing. Numbers of expired or replaced entries are removed, because no peer needs them. The index uses 8 bytes per
 // number where numbers are dense, and about 60 bytes where they are sparse.
+//
+// To save memory, each number is split. Its high bits are stored once for a whole chunk, and an item holds only the low
+// bits. For example, 2050 is the item with low = 2 in the chunk with high = 2, because 2050 = 2*1024 + 2.
 type seqIndex struct {
-	chunks []seqChunk // non-empty chunks, sorted by key
-	count  int
+	chunks []seqChunk // non-empty chunks, sorted by their high bits
+	count  int        // number of sequence numbers
 }
 
 // seqChunk holds the sequence numbers that share the same high bits.

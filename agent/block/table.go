@@ -41,19 +41,25 @@ const defaultMaxEntries = 2 << 20
 // ErrFull is returned for an automatic block if the table already has MaxEntries entries.
 var ErrFull = errors.New("the blocklist is full")
 
-// Table is the block table. It is safe for concurrent use; mu guards all of its components.
+// Table is the block table: the blocks, unblocks and allows of all nodes in the cluster. It decides which addresses are
+// blocked, and keeps the kernel's packet filter (the Sink) up to date.
+//
+// Its methods are spread over the files of this package. This file has those that connect it to the state file: Load
+// restores entries at startup, and Drain returns the entries that must be saved.
+//
+// A Table is safe for concurrent use; mu guards all of its components.
 type Table struct {
 	resyncMu sync.Mutex // serializes ResyncEach; taken before mu
 
 	mu        sync.Mutex
-	origins   originRegistry
-	records   recordSet
-	store     entryStore
-	decider   decider
-	counter   entryCounts
-	allowSync allowlistSync
-	enforcer  enforcer
-	changes   changeLog
+	origins   originRegistry // the nodes that created entries, and their replication logs
+	records   recordSet      // the entries in compact form, indexed by prefix
+	store     entryStore     // adds, replaces and removes records
+	decider   decider        // computes whether a prefix is blocked
+	counter   entryCounts    // counts the entries that are in effect
+	allowSync allowlistSync  // writes the exemptions from rate limits to the kernel
+	enforcer  enforcer       // writes blocks to the kernel
+	changes   changeLog      // records changes for Watch
 
 	watchPaused      chan struct{} // non-nil while Watch is paused; closed on resume
 	wallClock        wallClock
@@ -61,7 +67,7 @@ type Table struct {
 
 	unshared          bool   // see Options.Unshared
 	maxRetainedManual int    // manual entry count above which expired ones are removed
-	lastExpireTime    uint32 // when expired entries were last removed from the kernel
+	lastSweepTime     uint32 // when expired entries were last removed from the kernel
 }
 
 // New returns an empty table.
@@ -72,6 +78,8 @@ func New(opts Options) *Table {
 	}
 
 	t := &Table{unshared: opts.Unshared, maxRetainedManual: MaxManual / 2, wallClock: wallClock{uptime: opts.Uptime}}
+
+	// The components point to each other, so they are initialized in place.
 	t.origins = newOriginRegistry(opts.Origin, opts.Epoch, opts.Budget)
 	t.records = recordSet{origins: &t.origins, reasons: map[uint32]string{}}
 	t.decider = decider{records: &t.records, neverBlock: newNeverBlockRules(nil)}
@@ -100,17 +108,18 @@ func New(opts Options) *Table {
 	return t
 }
 
-// Load restores an entry from the state file. The next ResyncEach call writes it to the kernel.
+// Load restores an entry from the state file, and reports whether it is newer than any stored entry with the same key.
+// The next ResyncEach call writes it to the kernel.
 func (t *Table) Load(e Entry) (bool, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	id, err := t.store.merge(&e, 0)
+	id, err := t.store.merge(&e, checkStampLater)
 	if err == nil {
 		t.wallClock.observePersisted(e.Stamp.Time())
 	}
 	t.counter.stale = true
-	return id != 0, err
+	return id != noRecord, err
 }
 
 // Drain returns the entries created or merged since the last call, so that the caller can persist them. If they far
@@ -131,7 +140,7 @@ func (t *Table) DrainInParts() (next func(limit int) []Entry) {
 		return func(limit int) []Entry { return unsaved.take(limit, origins) }
 	}
 
-	// The journal was discarded, so return the whole table.
+	// Too many entries were waiting and the journal was discarded, so return the whole table.
 	from := uint32(0)
 	done := false
 	return func(limit int) (list []Entry) {
@@ -161,9 +170,11 @@ func (t *Table) Entries(from uint32, limit int) (list []Entry, next uint32) {
 	if from == 0 {
 		list = t.store.originClears.entries()
 	}
-	for next = from; next < t.records.maxID && len(list) < limit; {
+	// The position is the ID of the last record that was examined.
+	next = from
+	for next < t.records.maxID && len(list) < limit {
 		next++
-		if rec := t.records.at(next); rec.kind != 0 && rec.flags&flagLocal == 0 {
+		if rec := t.records.at(next); rec.inUse() && !rec.has(flagLocal) {
 			list = append(list, t.records.entry(next))
 		}
 	}
@@ -200,20 +211,21 @@ func (t *Table) withLock(f func()) {
 	f()
 }
 
-// eachBatch passes the values that each yields to f, up to lockBatchSize at a time. f must not retain the slice.
-func eachBatch[T any](each func(yield func(T) bool) error, f func([]T)) error {
+// eachBatch passes the values that each yields to process, up to lockBatchSize at a time. process must not retain the
+// slice.
+func eachBatch[T any](each func(yield func(T) bool) error, process func([]T)) error {
 	var batch []T
 	err := each(func(v T) bool {
 		batch = append(batch, v)
 		if len(batch) == lockBatchSize {
-			f(batch)
+			process(batch)
 			batch = batch[:0]
 		}
 		return true
 	})
 
 	if err == nil && len(batch) > 0 {
-		f(batch)
+		process(batch)
 	}
 	return err
 }

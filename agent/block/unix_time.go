@@ -5,8 +5,11 @@ import (
 	"time"
 )
 
-// The table stores times as 32-bit Unix seconds, in which 0 stands for the zero time. A parameter named at is the
+// The table stores times as 32-bit Unix seconds, in which 0 stands for the zero time. A parameter named nowUnix is the
 // current time in this form.
+
+// noExpiry is the expiry of an entry that lasts forever.
+const noExpiry = 0
 
 // ceilUnix32 returns t in Unix seconds, rounded up. It returns 0 for the zero time, which means no expiry.
 func ceilUnix32(t time.Time) uint32 {
@@ -47,18 +50,20 @@ func laterTime(a, b time.Time) time.Time {
 	return a
 }
 
-// wakeTime is the next time at which some work is due, in Unix seconds. 0 means never.
+// wakeTime is the next time at which some work is due, in Unix seconds.
 type wakeTime uint32
 
-// schedule sets the wake time to at, unless at is 0 or an earlier time is already set.
-func (w *wakeTime) schedule(at uint32) {
-	if at == 0 {
+const notScheduled wakeTime = 0
+
+// schedule sets the wake time to due, unless due is noExpiry or an earlier time is already set.
+func (w *wakeTime) schedule(due uint32) {
+	if due == noExpiry {
 		return
 	}
-	if *w == 0 || at < uint32(*w) {
-		*w = wakeTime(at)
+	if *w == notScheduled || due < uint32(*w) {
+		*w = wakeTime(due)
 	}
 }
 
 // isDue reports whether the wake time has been reached.
-func (w wakeTime) isDue(at uint32) bool { return w != 0 && at >= uint32(w) }
+func (w wakeTime) isDue(nowUnix uint32) bool { return w != notScheduled && nowUnix >= uint32(w) }

@@ -21,15 +21,18 @@ import (
 //
 // Only the removal of entries is postponed. Blocks that have expired by the untrusted clock stop dropping packets, and
 // resume if the clock is set back.
+//
+// To detect a step, each reading is converted to the wall time at which the agent started: the reading minus the
+// uptime. That value is constant while the clock runs normally, and moves by the size of any step.
 type wallClock struct {
-	uptime func() time.Duration
+	uptime func() time.Duration // see Options.Uptime
 
 	mu                  sync.Mutex // guards the fields below, so that trustedNow does not need the table lock
 	startTime           time.Time  // reference point for the elapsed time if uptime is nil
 	newestPersistedTime time.Time  // the newest time in the state file
 	hasSavedTime        bool       // whether Table.RestoreClock has supplied a saved time
 
-	hasBaseline      bool
+	hasBaseline      bool      // whether any reading has been trusted yet
 	trustedStartTime time.Time // wall time at agent start, derived from the last trusted clock reading
 
 	untrustedStartTime time.Time     // wall time at agent start, derived from the untrusted clock reading
@@ -57,18 +60,18 @@ func (w *wallClock) trustedNow(now time.Time) time.Time {
 	defer w.mu.Unlock()
 
 	if w.uptime == nil && hasMonotonic(w.startTime) && !hasMonotonic(now) {
-		return now // not a reading of the clock, so it says nothing about steps
+		return now // the caller computed this time instead of reading the clock, so it cannot reveal a step
 	}
 
-	up := w.elapsed(now)
-	isTrusted := w.isTrustedAt(now, up)
+	uptime := w.elapsed(now)
+	isTrusted := w.isTrustedAt(now, uptime)
 	switch {
 	case isTrusted:
 		return now
 	case w.hasBaseline:
-		return w.trustedStartTime.Add(up)
+		return w.trustedStartTime.Add(uptime)
 	case w.hasSavedTime:
-		return w.newestPersistedTime.Add(up)
+		return w.newestPersistedTime.Add(uptime)
 	}
 	return now
 }
@@ -89,53 +92,55 @@ func (w *wallClock) elapsed(now time.Time) time.Duration {
 	return now.Sub(w.startTime)
 }
 
-// isTrustedAt evaluates one reading of the wall clock, taken when the agent had been running for up.
-func (w *wallClock) isTrustedAt(now time.Time, up time.Duration) bool {
+// isTrustedAt reports whether one reading of the wall clock, taken at the given uptime, is trusted. A trusted reading
+// becomes the baseline for the next one. An untrusted reading sets w.problem.
+func (w *wallClock) isTrustedAt(now time.Time, uptime time.Duration) bool {
 	now = now.Round(0) // compare wall times, not monotonic readings
-	start := now.Add(-up)
-	if !w.isPlausible(now, up) {
+	impliedStart := now.Add(-uptime)
+	if !w.isPlausible(now, uptime) {
 		// The waiting time starts again with each further step.
-		if w.problem == "" || !withinClockStep(start, w.untrustedStartTime) {
-			w.untrustedStartTime = start
-			w.untrustedSince = up
-			w.problem = w.describeProblem(now, up) +
+		if w.problem == "" || !withinClockStep(impliedStart, w.untrustedStartTime) {
+			w.untrustedStartTime = impliedStart
+			w.untrustedSince = uptime
+			w.problem = w.describeProblem(now, uptime) +
 				"; expired entries are not deleted until the clock has been stable for an hour"
 		}
-		if up-w.untrustedSince < clockSettleTime {
+		if uptime-w.untrustedSince < clockSettleTime {
 			return false
 		}
 	}
 
 	w.hasBaseline = true
-	w.trustedStartTime = start
+	w.trustedStartTime = impliedStart
 	w.problem = ""
 	return true
 }
 
 // isPlausible reports whether a reading agrees with the last trusted one or, at startup, with the state file.
-func (w *wallClock) isPlausible(now time.Time, up time.Duration) bool {
+func (w *wallClock) isPlausible(now time.Time, uptime time.Duration) bool {
 	if w.hasBaseline {
-		return withinClockStep(now.Add(-up), w.trustedStartTime)
+		return withinClockStep(now.Add(-uptime), w.trustedStartTime)
 	}
 	if w.newestPersistedTime.IsZero() {
 		return true
 	}
 
-	isAhead := now.After(w.newestPersistedTime.Add(maxClockStep + up))
+	isAhead := now.After(w.newestPersistedTime.Add(maxClockStep + uptime))
 	return !isAhead && !w.isBehindStateFile(now)
 }
 
 func withinClockStep(a, b time.Time) bool { return a.Sub(b).Abs() <= maxClockStep }
 
+// isBehindStateFile reports whether the state file was written later than now, which a correct clock rules out.
 func (w *wallClock) isBehindStateFile(now time.Time) bool {
 	return now.Add(maxClockLag).Before(w.newestPersistedTime)
 }
 
 // describeProblem explains why a reading is not plausible.
-func (w *wallClock) describeProblem(now time.Time, up time.Duration) string {
+func (w *wallClock) describeProblem(now time.Time, uptime time.Duration) string {
 	switch {
 	case w.hasBaseline:
-		return describeClockStep(now.Add(-up).Sub(w.trustedStartTime))
+		return describeClockStep(now.Add(-uptime).Sub(w.trustedStartTime))
 	case w.isBehindStateFile(now):
 		newest := w.newestPersistedTime.Format(time.RFC3339)
 		return fmt.Sprintf("the system clock is behind the newest blocklist entry (%s)", newest)
@@ -143,6 +148,13 @@ func (w *wallClock) describeProblem(now time.Time, up time.Duration) string {
 		lead := hint.Duration(now.Sub(w.newestPersistedTime))
 		return fmt.Sprintf("the system clock is %s ahead of the newest blocklist entry", lead)
 	}
+}
+
+func describeClockStep(step time.Duration) string {
+	if step < 0 {
+		return "the system clock jumped back by " + hint.Duration(-step)
+	}
+	return "the system clock jumped forward by " + hint.Duration(step)
 }
 
 // ClockProblem returns the reason why the wall clock appears to be wrong, or "" if it does not. While there is a
@@ -154,10 +166,10 @@ func (t *Table) ClockProblem() string {
 }
 
 // observePersisted records the timestamp of an entry loaded from the state file.
-func (w *wallClock) observePersisted(at time.Time) {
+func (w *wallClock) observePersisted(stamped time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.newestPersistedTime = laterTime(w.newestPersistedTime, at)
+	w.newestPersistedTime = laterTime(w.newestPersistedTime, stamped)
 }
 
 // RestoreClock supplies the wall time at which the state file was last written, so that a wrong clock can be detected.
@@ -180,10 +192,3 @@ func (t *Table) RestoreClock(last, now time.Time) {
 // hour, so that a temporarily wrong clock deletes nothing. now should come from time.Now, because clock steps are
 // detected through its monotonic reading. A time without one, such as an extrapolated result, is returned unchanged.
 func (t *Table) TrustedNow(now time.Time) time.Time { return t.wallClock.trustedNow(now) }
-
-func describeClockStep(step time.Duration) string {
-	if step < 0 {
-		return "the system clock jumped back by " + hint.Duration(-step)
-	}
-	return "the system clock jumped forward by " + hint.Duration(step)
-}

@@ -8,6 +8,17 @@ import (
 	"time"
 )
 
+// Watch lets another program, such as a firewall, keep a copy of the blocklist. The watcher polls with the cursor that
+// it received last. A typical sequence of changes is:
+//
+//	all                    forget everything
+//	block 192.0.2.7/32     the snapshot of all blocks in effect
+//	now                    the watcher is up to date
+//	clear 192.0.2.7/32     a later change
+//	now
+//
+// An exception is a prefix that passes although a wider block covers it.
+
 // A Change reports the new state of one prefix. A client that keeps the last Change for each prefix, and discards its
 // state whenever it receives a WatchAll change, knows all active blocks and all exceptions inside them. An allow
 // overrides the blocks that enclose it.
@@ -58,9 +69,10 @@ func (t *Table) Watch(after string, limit int, now time.Time) (list []Change, cu
 	defer t.mu.Unlock()
 
 	t.initTrustLocked(now)
-	at := ceilUnix32(now)
-	t.counter.recountIfStale(at)
+	nowUnix := ceilUnix32(now)
+	t.counter.recountIfStale(nowUnix)
 
+	// While paused, tell each watcher once that nothing is blocked.
 	if t.watchPaused != nil {
 		if after != pausedCursor {
 			list = []Change{
@@ -73,24 +85,25 @@ func (t *Table) Watch(after string, limit int, now time.Time) (list []Change, cu
 
 	log := &t.changes
 	log.startRecording(now)
-	log.flushPending(nil, at)
+	log.flushPending(nil, nowUnix)
 
 	// A watcher that cannot resume starts over with a snapshot.
 	pos, ok := parseWatchCursor(after)
 	if !ok || !log.canResumeAt(pos) {
-		pos = watchCursor{sessionID: log.sessionID, seq: log.lastSeq, nextRecord: 1}
+		pos = watchCursor{sessionID: log.sessionID, seq: log.lastSeq, nextRecord: firstRecordID}
 		list = append(list, Change{What: WatchAll, At: now, Place: pos.String()})
 		for _, f := range t.decider.feeds {
 			list = append(list, Change{What: WatchFeed, Feed: new(f.Info()), At: now, Place: pos.String()})
 		}
 	}
-	if pos.nextRecord != 0 {
+	if pos.nextRecord != noRecord {
 		list, pos = log.appendSnapshot(list, pos, limit, now)
 		return list, pos.String(), nil
 	}
 
-	unread := log.recent[len(log.recent)-int(log.lastSeq-pos.seq):]
-	list = slices.Clone(unread[:min(len(unread), limit)])
+	unreadCount := int(log.lastSeq - pos.seq)
+	unread := log.recent[len(log.recent)-unreadCount:]
+	list = slices.Clone(unread[:min(unreadCount, limit)])
 	pos.seq += uint64(len(list))
 	if len(list) > 0 && pos.seq == log.lastSeq {
 		list = append(list, Change{What: WatchNow, At: now, Place: pos.String()})
@@ -112,7 +125,7 @@ func (t *Table) PauseWatch(pause bool) {
 		// The state is unchanged.
 	case pause:
 		t.watchPaused = make(chan struct{})
-		if t.changes.lastPolled != 0 {
+		if t.changes.isRecording() {
 			t.changes.stopRecording()
 		}
 	default:
@@ -123,15 +136,15 @@ func (t *Table) PauseWatch(pause bool) {
 
 // watchCursor is a position in the change log, directly after one change.
 type watchCursor struct {
-	sessionID  uint64
+	sessionID  uint64 // the period of recording that the cursor belongs to
 	seq        uint64 // sequence number of the last change delivered
-	nextRecord uint32 // if nonzero, the record ID at which an unfinished snapshot continues
+	nextRecord uint32 // the record ID at which an unfinished snapshot continues, or noRecord
 }
 
-// String returns the fields in base 36, separated by dots. It omits nextRecord if that is 0.
+// String returns the fields in base 36, separated by dots. It omits nextRecord outside a snapshot.
 func (c watchCursor) String() string {
 	s := strconv.FormatUint(c.sessionID, 36) + "." + strconv.FormatUint(c.seq, 36)
-	if c.nextRecord != 0 {
+	if c.nextRecord != noRecord {
 		s += "." + strconv.FormatUint(uint64(c.nextRecord), 36)
 	}
 	return s
@@ -152,5 +165,6 @@ func parseWatchCursor(s string) (_ watchCursor, ok bool) {
 		}
 		numbers[i] = n
 	}
-	return watchCursor{numbers[0], numbers[1], uint32(numbers[2])}, numbers[2] <= math.MaxUint32
+	cursor := watchCursor{sessionID: numbers[0], seq: numbers[1], nextRecord: uint32(numbers[2])}
+	return cursor, numbers[2] <= math.MaxUint32
 }

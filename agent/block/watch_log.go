@@ -5,17 +5,24 @@ import (
 	"time"
 )
 
-// changeLog records changes to the entries in effect, but only while there are watchers.
+// changeLog records changes to the entries in effect for Table.Watch, but only while there are watchers.
+//
+// One operation on the table can touch several records of a prefix, as when a block replaces an older one. Changes are
+// therefore recorded in two steps. trackRecord only marks the prefix. When the operation is complete, flushPending
+// records one Change with the state that the prefix has then.
+//
+// An exception is a prefix that passes although a wider block covers it. It may have no entry of its own, as with a
+// never-block rule, so exceptions are tracked separately.
 type changeLog struct {
 	decider    *decider
 	lastPolled uint32 // time of the last Watch call; 0 if there are no watchers
 	sessionID  uint64 // changes whenever recording restarts, which invalidates old cursors
 	lastSeq    uint64 // sequence number of the newest change
 
-	recent       []Change
-	pending      []pendingChange
+	recent       []Change           // the latest changes, ending with number lastSeq
+	pending      []pendingChange    // prefixes that are marked for the next flushPending call
 	exceptions   map[prefixKey]bool // prefixes that pass although a wider block covers them
-	changeSignal chan struct{}
+	changeSignal chan struct{}      // closed and replaced when a change is recorded
 }
 
 // pendingChange marks a prefix whose state may have changed.
@@ -25,9 +32,11 @@ type pendingChange struct {
 	unblocked   bool // whether an operator unblocked the prefix
 }
 
+func (cl *changeLog) isRecording() bool { return cl.lastPolled != 0 }
+
 // startRecording starts recording changes if necessary, and resets the idle timeout. Watch calls it on every poll.
 func (cl *changeLog) startRecording(now time.Time) {
-	if cl.lastPolled == 0 {
+	if !cl.isRecording() {
 		*cl = changeLog{
 			decider:      cl.decider,
 			sessionID:    uint64(now.UnixNano()),
@@ -53,7 +62,7 @@ func (cl *changeLog) canResumeAt(pos watchCursor) bool {
 // rec stops being in effect.
 func (cl *changeLog) trackRecord(rec *record, inEffect bool) {
 	gracePeriodEnded := rec.kind == Clear && !inEffect
-	if cl.lastPolled == 0 || gracePeriodEnded || rec.kind == Disallow {
+	if !cl.isRecording() || gracePeriodEnded || rec.kind == Disallow {
 		return
 	}
 	cl.pending = append(cl.pending, pendingChange{key: rec.key(), wasInEffect: !inEffect, unblocked: rec.kind == Clear})
@@ -61,18 +70,18 @@ func (cl *changeLog) trackRecord(rec *record, inEffect bool) {
 
 // flushPending records a Change for each prefix that is marked as possibly changed. It also checks whether the prefixes
 // in keys have become, or ceased to be, exceptions inside a wider block.
-func (cl *changeLog) flushPending(keys []prefixKey, at uint32) {
-	if cl.lastPolled == 0 {
+func (cl *changeLog) flushPending(keys []prefixKey, nowUnix uint32) {
+	if !cl.isRecording() {
 		return
 	}
-	if at > cl.lastPolled+watchIdleTimeout {
+	if nowUnix > cl.lastPolled+watchIdleTimeout {
 		cl.stopRecording()
 		return
 	}
 
 	for _, k := range keys {
 		wasException := cl.exceptions[k]
-		if cl.isException(k, at) == wasException {
+		if cl.isException(k, nowUnix) == wasException {
 			continue
 		}
 
@@ -86,7 +95,7 @@ func (cl *changeLog) flushPending(keys []prefixKey, at uint32) {
 
 	// Combine the marks of each prefix into its last one, and record one change for it.
 	slices.SortStableFunc(cl.pending, func(a, b pendingChange) int { return comparePrefixKeys(a.key, b.key) })
-	before := cl.lastSeq
+	seqBefore := cl.lastSeq
 	for i, mark := range cl.pending {
 		if i+1 < len(cl.pending) && cl.pending[i+1].key == mark.key {
 			next := &cl.pending[i+1]
@@ -95,14 +104,15 @@ func (cl *changeLog) flushPending(keys []prefixKey, at uint32) {
 			continue
 		}
 
-		change := cl.currentState(mark.key, at)
+		// A prefix that passes is reported only if it had an effect before, or if it was just unblocked.
+		change := cl.currentState(mark.key, nowUnix)
 		if change.What != WatchClear || mark.wasInEffect || mark.unblocked {
-			cl.add(change, at)
+			cl.add(change, nowUnix)
 		}
 	}
 
 	cl.pending = cl.pending[:0]
-	if cl.lastSeq != before {
+	if cl.lastSeq != seqBefore {
 		cl.wakeWatchers()
 	}
 }
@@ -113,32 +123,33 @@ func (cl *changeLog) wakeWatchers() {
 	cl.changeSignal = make(chan struct{})
 }
 
-// add assigns the next sequence number to c and appends it to the log.
-func (cl *changeLog) add(c Change, at uint32) {
+// add assigns the next sequence number to c and appends it to the log. If the log is full, it drops the older half.
+func (cl *changeLog) add(c Change, nowUnix uint32) {
 	cl.lastSeq++
 	if len(cl.recent) == 2*minRetainedChanges {
 		cl.recent = append(cl.recent[:0], cl.recent[minRetainedChanges:]...)
 	}
 
-	c.At = fromUnix32(at)
+	c.At = fromUnix32(nowUnix)
 	c.Place = watchCursor{sessionID: cl.sessionID, seq: cl.lastSeq}.String()
 	cl.recent = append(cl.recent, c)
 }
 
 // recordFeedChange appends a WatchFeed change and wakes the watchers.
-func (cl *changeLog) recordFeedChange(info FeedInfo, at uint32) {
-	if cl.lastPolled != 0 {
-		cl.add(Change{What: WatchFeed, Feed: &info}, at)
+func (cl *changeLog) recordFeedChange(info FeedInfo, nowUnix uint32) {
+	if cl.isRecording() {
+		cl.add(Change{What: WatchFeed, Feed: &info}, nowUnix)
 		cl.wakeWatchers()
 	}
 }
 
 // currentState returns a Change that describes the current state of k.
-func (cl *changeLog) currentState(k prefixKey, at uint32) Change {
+func (cl *changeLog) currentState(k prefixKey, nowUnix uint32) Change {
 	records := cl.decider.records
-	o := cl.decider.decide(k, at)
+	decision := cl.decider.decide(k, nowUnix)
 
-	var block, allow, unblock uint32
+	// Find the record of each kind that represents the prefix.
+	var blockID, allowID, unblockID uint32
 	for id, rec := range records.withPrefix(k) {
 		if !rec.countedInEffect {
 			continue
@@ -146,48 +157,48 @@ func (cl *changeLog) currentState(k prefixKey, at uint32) Change {
 
 		switch {
 		case rec.kind == Allow:
-			allow = id
+			allowID = id
 		case rec.kind == Clear:
-			if unblock == 0 || rec.stamp > records.at(unblock).stamp {
-				unblock = id
+			if unblockID == noRecord || rec.stamp > records.at(unblockID).stamp {
+				unblockID = id
 			}
-		case rec.kind == Block && !rec.isExpiredWithoutTrials(at):
+		case rec.kind == Block && !rec.isExpiredWithoutTrials(nowUnix):
 			// Prefer the block that decides, and otherwise the strongest.
-			isStronger := block == 0 || rec.outranks(records.at(block))
-			foundDeciding := block != 0 && block == o.recordID
-			if id == o.recordID || (isStronger && !foundDeciding) {
-				block = id
+			isStronger := blockID == noRecord || rec.outranks(records.at(blockID))
+			foundDeciding := blockID != noRecord && blockID == decision.recordID
+			if id == decision.recordID || (isStronger && !foundDeciding) {
+				blockID = id
 			}
 		}
 	}
 
 	// A state that no entry of this prefix represents is reported with an entry made up for it.
 	implied := func(kind Kind) Entry {
-		return Entry{Origin: records.origins.self().name, Prefix: k.prefix(), Kind: kind, Since: fromUnix32(at)}
+		return Entry{Origin: records.origins.self().name, Prefix: k.prefix(), Kind: kind, Since: fromUnix32(nowUnix)}
 	}
 
 	switch {
-	case block != 0:
-		e := records.entry(block)
+	case blockID != noRecord:
+		e := records.entry(blockID)
 		e.Until = e.UntilWithoutTrials()
-		if o.recordID == block {
-			e.Scope = o.scope // a DNS-based allowlist entry may keep some ports open
+		if decision.recordID == blockID {
+			e.Scope = decision.scope // a DNS-based allowlist entry may keep some ports open
 		}
-		return Change{What: WatchBlock, Entry: e, Rule: o.rule}
-	case allow != 0:
-		return Change{What: WatchAllow, Entry: records.entry(allow), Rule: o.rule}
-	case cl.isException(k, at):
-		return Change{What: WatchAllow, Entry: implied(Allow), Rule: o.rule}
-	case unblock != 0:
-		return Change{What: WatchClear, Entry: records.entry(unblock), Rule: o.rule}
+		return Change{What: WatchBlock, Entry: e, Rule: decision.rule}
+	case allowID != noRecord:
+		return Change{What: WatchAllow, Entry: records.entry(allowID), Rule: decision.rule}
+	case cl.isException(k, nowUnix):
+		return Change{What: WatchAllow, Entry: implied(Allow), Rule: decision.rule}
+	case unblockID != noRecord:
+		return Change{What: WatchClear, Entry: records.entry(unblockID), Rule: decision.rule}
 	default:
-		return Change{What: WatchClear, Entry: implied(Clear), Rule: o.rule}
+		return Change{What: WatchClear, Entry: implied(Clear), Rule: decision.rule}
 	}
 }
 
 // isException reports whether k is an exception inside a wider block, so that its packets pass on at least some of the
 // blocked ports.
-func (cl *changeLog) isException(k prefixKey, at uint32) bool {
+func (cl *changeLog) isException(k prefixKey, nowUnix uint32) bool {
 	d := cl.decider
 	if !d.hasExactPrefix(k) {
 		return false
@@ -204,26 +215,32 @@ func (cl *changeLog) isException(k prefixKey, at uint32) bool {
 
 		switch {
 		case rec.key() == k:
-			return false
+			return false // the watcher is told about this entry instead
 		case rec.kind == Allow:
 			closed = ScopeNone
 		default:
 			closed |= rec.scope
 		}
 	}
-	return closed != ScopeNone && closed&^d.decide(k, at).scope != 0
+	if closed == ScopeNone {
+		return false
+	}
+
+	keptOpen := closed &^ d.decide(k, nowUnix).scope
+	return keptOpen != ScopeNone
 }
 
-// appendSnapshot appends the next batch of the snapshot of all entries in effect, starting at pos.
+// appendSnapshot appends the next batch of the snapshot of all entries in effect, starting at pos, and returns the
+// position after it. The last batch ends with a WatchNow change.
 func (cl *changeLog) appendSnapshot(list []Change, pos watchCursor, limit int, now time.Time) ([]Change, watchCursor) {
 	records := cl.decider.records
-	at := ceilUnix32(now)
+	nowUnix := ceilUnix32(now)
 	add := func(k prefixKey) {
-		change := cl.currentState(k, at)
+		change := cl.currentState(k, nowUnix)
 		if change.What == WatchClear {
 			return
 		}
-		if change.What == WatchAllow && cl.isException(k, at) {
+		if change.What == WatchAllow && cl.isException(k, nowUnix) {
 			cl.exceptions[k] = true
 		}
 
@@ -240,18 +257,19 @@ func (cl *changeLog) appendSnapshot(list []Change, pos watchCursor, limit int, n
 
 		id := pos.nextRecord
 		pos.nextRecord++
-		if rec := records.at(id); rec.kind != 0 && records.firstRecord(rec.key()) == id {
+		// A prefix may have several records. Report it only for the first one.
+		if rec := records.at(id); rec.inUse() && records.firstRecord(rec.key()) == id {
 			add(rec.key())
 		}
 	}
 
 	// The never-block rules follow the last batch, because they may be exceptions.
 	for _, k := range cl.decider.neverBlock.keys {
-		if records.firstRecord(k) == 0 {
+		if records.firstRecord(k) == noRecord {
 			add(k)
 		}
 	}
 
-	pos.nextRecord = 0
+	pos.nextRecord = noRecord
 	return append(list, Change{What: WatchNow, At: now, Place: pos.String()}), pos
 }
