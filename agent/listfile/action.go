@@ -6,6 +6,17 @@ import (
 	"strings"
 )
 
+// This file interprets the text that accompanies an address in a list, which is called a label. A label is either an
+// action or a remark:
+//
+//	192.0.2.7  REJECT spam   an action: the address is blocked
+//	192.0.2.8  OK            an action: the address is an exception, and must not be blocked
+//	192.0.2.9  spam run      a remark: the address is blocked, because it is listed
+//	192.0.2.10 relay         Sendmail's action RELAY, or a remark about relay probes
+//
+// Taking an action for a remark would block a host that the list exempts. parseLabel therefore also says how certain
+// its interpretation is, and column.go settles the doubtful labels by looking at the other lines.
+
 // An action is what a list says to do with an entry.
 type action uint8
 
@@ -19,13 +30,13 @@ const (
 
 // An actionWord describes a word that names an action.
 type actionWord struct {
-	action action
-	mta    bool   // the word is an action in access maps
-	common bool   // the word is also a likely remark, so it is an action only among other actions
-	arg    string // if not empty, text after the word is an argument only if it contains this string
+	action       action
+	inAccessMaps bool   // the word is an action in an MTA's access maps
+	mayBeRemark  bool   // the word is also a likely remark, so it is an action only among other actions
+	argMarker    string // text after the word is an argument only if it contains this string
 }
 
-// noArgument is the arg of actions that take no text. No line contains it.
+// noArgument is the argMarker of actions that take no text. No line contains it.
 const noArgument = "\n"
 
 // actionWords holds the actions of Postfix's access(5) and postscreen_access_list, those of Sendmail's access_db, and
@@ -39,28 +50,28 @@ var actionWords = func() map[string]actionWord {
 	}
 
 	// Access maps.
-	add(actionWord{action: reject, mta: true}, "reject defer")
-	add(actionWord{action: permit, mta: true}, "ok permit")
-	add(actionWord{action: permit, mta: true, common: true, arg: noArgument}, "relay")
-	add(actionWord{action: neutral, mta: true}, "dunno discard warn")
-	add(actionWord{action: neutral, mta: true, arg: noArgument}, "skip")
-	add(actionWord{action: neutral, mta: true, common: true}, "hold info sleep")
-	add(actionWord{action: neutral, mta: true, common: true, arg: ":"}, "filter prepend")
-	add(actionWord{action: neutral, mta: true, common: true, arg: "@"}, "bcc redirect")
+	add(actionWord{action: reject, inAccessMaps: true}, "reject defer")
+	add(actionWord{action: permit, inAccessMaps: true}, "ok permit")
+	add(actionWord{action: permit, inAccessMaps: true, mayBeRemark: true, argMarker: noArgument}, "relay")
+	add(actionWord{action: neutral, inAccessMaps: true}, "dunno discard warn")
+	add(actionWord{action: neutral, inAccessMaps: true, argMarker: noArgument}, "skip")
+	add(actionWord{action: neutral, inAccessMaps: true, mayBeRemark: true}, "hold info sleep")
+	add(actionWord{action: neutral, inAccessMaps: true, mayBeRemark: true, argMarker: ":"}, "filter prepend")
+	add(actionWord{action: neutral, inAccessMaps: true, mayBeRemark: true, argMarker: "@"}, "bcc redirect")
 
 	// Other tables.
 	add(actionWord{action: reject},
 		"block blocked ban banned deny denied drop rejected blacklist blacklisted blocklist denylist")
 	add(actionWord{action: permit},
 		"allow allowed permitted whitelist whitelisted allowlist allowlisted trusted exempt")
-	add(actionWord{action: permit, arg: noArgument}, "accept accepted pass trust white")
-	add(actionWord{action: neutral, arg: noArgument},
+	add(actionWord{action: permit, argMarker: noArgument}, "accept accepted pass trust white")
+	add(actionWord{action: neutral, argMarker: noArgument},
 		"ignore ignored bypass except exception exclude excluded greylist quarantine")
 	add(actionWord{action: inactive}, "deleted removed delisted unban unbanned unblock unblocked")
-	add(actionWord{action: inactive, arg: noArgument},
+	add(actionWord{action: inactive, argMarker: noArgument},
 		"captcha challenge throttle simulated expired inactive disabled clear")
-	add(actionWord{action: inactive, common: true, arg: noArgument}, "log monitor watch alert")
-	add(actionWord{action: noAction, arg: noArgument}, "active enabled listed")
+	add(actionWord{action: inactive, mayBeRemark: true, argMarker: noArgument}, "log monitor watch alert")
+	add(actionWord{action: noAction, argMarker: noArgument}, "active enabled listed")
 	return words
 }()
 
@@ -80,9 +91,9 @@ const (
 
 // A label is the interpretation of a text that accompanies an address.
 type label struct {
-	action    action
-	certainty certainty
-	mta       bool // the text is in the syntax of an access map
+	action      action
+	certainty   certainty
+	isAccessMap bool // the text is in the syntax of an access map
 }
 
 // parseLabel interprets a text that accompanies an address.
@@ -96,11 +107,11 @@ func parseLabel(text string) label {
 	isRestriction := slices.ContainsFunc(restrictionPrefixes, func(p string) bool { return strings.HasPrefix(name, p) })
 	switch {
 	case tagged && tag == "ERROR": // Sendmail
-		return label{action: reject, certainty: certain, mta: true}
+		return label{action: reject, certainty: certain, isAccessMap: true}
 	case tagged && tag == "QUARANTINE", tagged && tag == "DISCARD", isRestriction:
-		return label{action: neutral, certainty: certain, mta: true}
+		return label{action: neutral, certainty: certain, isAccessMap: true}
 	case isErrorCode(word) && arg != "":
-		return label{action: reject, certainty: replyCode, mta: true}
+		return label{action: reject, certainty: replyCode, isAccessMap: true}
 	}
 
 	meaning, known := actionWords[name]
@@ -108,22 +119,28 @@ func parseLabel(text string) label {
 		return label{}
 	}
 
-	isUpperCaseAction := meaning.mta && word == strings.ToUpper(word)
-	argFits := arg == "" || strings.Contains(arg, meaning.arg)
-	expectsArg := meaning.arg != "" || (meaning.mta && meaning.action == reject)
+	isUpperCaseAction := meaning.inAccessMaps && word == strings.ToUpper(word)
+	argFits := arg == "" || strings.Contains(arg, meaning.argMarker)
+	expectsArg := meaning.argMarker != "" || (meaning.inAccessMaps && meaning.action == reject)
 
-	l := label{action: meaning.action, certainty: possible, mta: meaning.mta}
+	result := label{action: meaning.action, certainty: possible, isAccessMap: meaning.inAccessMaps}
 	switch {
-	case !argFits && !isUpperCaseAction:
+	case !argFits && !isUpperCaseAction: // "relay probes"
 		return label{}
-	case !argFits:
+	case !argFits: // "RELAY probes"
 	// The word is written like an action, but the text after it is not its argument.
-	case isUpperCaseAction, arg == "" && !meaning.common, arg != "" && expectsArg:
-		l.certainty = certain
-	case arg != "" && meaning.action == permit, arg != "" && name == "dunno":
-		l.certainty = probable
+	case isUpperCaseAction: // "HOLD"
+		result.certainty = certain
+	case arg == "":
+		if !meaning.mayBeRemark { // "allow", but not "hold"
+			result.certainty = certain
+		}
+	case expectsArg: // "reject spam", "redirect abuse@example.org"
+		result.certainty = certain
+	case meaning.action == permit || name == "dunno": // "ok since May"
+		result.certainty = probable
 	}
-	return l
+	return result
 }
 
 // isErrorCode reports whether word is an SMTP reply code from 400 to 599.
@@ -133,7 +150,7 @@ func isErrorCode(word string) bool {
 
 // actionOfWord returns the action that word names, or noAction if it may be a remark.
 func actionOfWord(word string) action {
-	if meaning := actionWords[strings.ToLower(word)]; !meaning.common {
+	if meaning := actionWords[strings.ToLower(word)]; !meaning.mayBeRemark {
 		return meaning.action
 	}
 	return noAction
@@ -157,7 +174,7 @@ func actionOfName(name string) action {
 	switch {
 	case inactiveName.MatchString(name):
 		return inactive
-	case negatedName.MatchString(name):
+	case negatedName.MatchString(name): // "not_allowed", "untrusted"
 		return reject
 	case permitName.MatchString(name):
 		return permit
@@ -175,22 +192,24 @@ func actionOfFlag(name, value string) action {
 	case "true", "yes", "y", "1":
 		isTrue = true
 	case "false", "no", "n", "0":
+		isTrue = false
 	default:
 		return noAction
 	}
 
 	name = strings.ToLower(name)
-	meaning, known := actionWords[strings.TrimLeft(strings.TrimPrefix(name, "is"), "_")]
+	word := strings.TrimLeft(strings.TrimPrefix(name, "is"), "_") // "is_blocked" means "blocked"
+	meaning, known := actionWords[word]
 	switch {
 	case name == "queued_for_unban" && isTrue: // mailcow
 		return inactive
-	case !known || meaning.common:
+	case !known || meaning.mayBeRemark:
 		return noAction
 	case isTrue:
 		return meaning.action
-	case meaning.action == reject || meaning.action == noAction:
+	case meaning.action == reject || meaning.action == noAction: // "blocked: no", "enabled: no"
 		return inactive
-	case meaning.action == permit:
+	case meaning.action == permit: // "allowed: no"
 		return reject
 	}
 	return noAction

@@ -13,6 +13,9 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
+// This file finds addresses in a line of text. It distinguishes words that are valid addresses from words that only
+// look like one, such as 192.0.2.300. A mistyped address must cause an error, instead of being skipped as a remark.
+
 // parseAddress parses an IP address, a CIDR or a range such as 192.0.2.1-192.0.2.9.
 func parseAddress(text string) (netipx.IPRange, error) {
 	if first, last, ok := strings.Cut(text, "-"); ok {
@@ -20,7 +23,8 @@ func parseAddress(text string) (netipx.IPRange, error) {
 		to, toErr := netip.ParseAddr(last)
 		if fromErr == nil && toErr == nil {
 			r := netipx.IPRangeFrom(from.Unmap(), to.Unmap())
-			if !r.IsValid() || from.Zone()+to.Zone() != "" {
+			hasZone := from.Zone() != "" || to.Zone() != ""
+			if !r.IsValid() || hasZone {
 				return r, fmt.Errorf("invalid IP address range %.100q", text)
 			}
 			return r, nil
@@ -49,7 +53,8 @@ var addressPattern = regexp.MustCompile(`(?i)^[!\[]?` +
 
 // looksLikeAddress reports whether word was meant to be an IP address, a network or a range. It may be invalid.
 func looksLikeAddress(word string) bool {
-	if len(word) > 100 {
+	const maxLen = 100
+	if len(word) > maxLen {
 		return false
 	}
 
@@ -80,26 +85,27 @@ func cutWord(text string) (word, rest string) {
 	return word, rest
 }
 
-// cutAddress is like cutWord, but it joins a range that has spaces around its hyphen.
+// cutAddress is like cutWord, but it joins a range that has spaces around its hyphen. For "192.0.2.1 - 192.0.2.9 spam",
+// it returns "192.0.2.1-192.0.2.9" and " spam".
 func cutAddress(text string) (word, rest string) {
 	word, rest = cutWord(text)
 
 	// The hyphen and the last address make up at most two more words.
 	joined := word
-	after := rest
+	afterJoined := rest
 	for range 2 {
 		var next string
-		next, after = cutWord(after)
+		next, afterJoined = cutWord(afterJoined)
 		if !strings.HasSuffix(joined, "-") && !strings.HasPrefix(next, "-") {
 			break
 		}
 
 		joined += next
 		if strings.HasSuffix(joined, "-") {
-			continue
+			continue // the last address is still missing
 		}
 		if _, last, _ := strings.Cut(joined, "-"); looksLikeAddress(last) {
-			return joined, strings.TrimPrefix(after, `"`)
+			return joined, strings.TrimPrefix(afterJoined, `"`)
 		}
 		break
 	}
@@ -108,7 +114,9 @@ func cutAddress(text string) (word, rest string) {
 
 // cutAddresses splits text after the addresses at its start. They may be separated by whitespace, commas, semicolons
 // or, as in Exim's host lists, colons.
-func cutAddresses(text string) (words []string, rest string) {
+//
+// For "192.0.2.7, 192.0.2.8 spam", it returns the two addresses and " spam".
+func cutAddresses(text string) (addresses []string, rest string) {
 	for {
 		next := strings.TrimLeftFunc(text, func(r rune) bool { return isSeparator(r) && r != '|' && r != '#' })
 		word, after := cutAddress(next)
@@ -119,16 +127,17 @@ func cutAddresses(text string) (words []string, rest string) {
 		// The list ends with the line, which may have a continuation mark or a comment.
 		if word == "" || word == `\` {
 			after = strings.TrimSpace(after)
-			isComment := strings.HasPrefix(after, "#") && !strings.HasPrefix(text, ",#")
+			startsColumn := strings.HasPrefix(text, ",#") // as in "192.0.2.7,#12,allow"
+			isComment := strings.HasPrefix(after, "#") && !startsColumn
 			if after == "" || isComment {
-				return words, ""
+				return addresses, ""
 			}
 		}
 
 		if !looksLikeAddress(word) {
-			return words, text
+			return addresses, text
 		}
-		words = append(words, word)
+		addresses = append(addresses, word)
 		text = after
 	}
 }
@@ -142,12 +151,14 @@ func mayBeRange(first, second string) bool {
 		return false
 	}
 
-	mayStartNetwork := from.As16()[15]%4 == 0
+	lastByte := from.As16()[15]
+	mayStartNetwork := lastByte%4 == 0 // a network of four or more addresses starts at a multiple of four
 	mayBeNetmask := strings.HasPrefix(second, "255.")
 	return mayStartNetwork || mayBeNetmask || from.BitLen() != to.BitLen()
 }
 
-// These are the names of table columns and JSON fields that hold an address, and of those that change its extent.
+// These are the names of table columns and JSON fields that hold an address, and of those that change its extent,
+// which is the number of addresses that it stands for.
 var (
 	addressNames = []string{"value", "cidr", "ipaddress", "prefix", "ip", "address", "ip_address", "network"}
 	extentNames  = []string{

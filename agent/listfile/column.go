@@ -7,8 +7,14 @@ import (
 	"strings"
 )
 
-// This file decides whether the labels in a column are actions or remarks. A line alone often does not tell:
-// "192.0.2.7 partners" is a remark in a plain list, but a restriction class in an access map.
+// This file decides whether the labels in a column are actions or remarks. A label is a text that follows the address
+// in a row. One line alone often does not tell what it means, so the decision is made at the end of the file:
+//
+//	192.0.2.7 REJECT       192.0.2.7 spam run       192.0.2.7 REJECT
+//	192.0.2.8 relay        192.0.2.8 relay          192.0.2.8 partners
+//
+// In the first list, "relay" is an action like the one above it. In the second, it is a remark. The third list is an
+// error, because "partners" is probably a Postfix restriction class, whose effect is unknown.
 
 // table holds what is known about the columns of a text file.
 type table struct {
@@ -23,11 +29,11 @@ type column struct {
 	remark    sample
 	action    sample // a certain action
 	conflict  sample // an action that cannot share a column with remarks
-	code      sample // an SMTP reply code with text
-	hasCounts bool   // other numbers have text too, so code is only a count
+	code      sample // a number with text that may be an SMTP reply, such as "550 go away"
+	hasCounts bool   // the column also has labels such as "12 attempts", so code is only a count
 
 	network      sample // a number that makes its address a network, if read as a prefix length
-	hasNonLength bool   // some label cannot be a prefix length
+	hasNonLength bool   // some label cannot be a prefix length, so the column holds none
 }
 
 // A sample is a text and its line, kept for an error message.
@@ -36,9 +42,11 @@ type sample struct {
 	text string
 }
 
+func (s sample) isSet() bool { return s.line > 0 }
+
 // setOnce sets s to other, unless s is already set.
 func (s *sample) setOnce(other sample) {
-	if s.line == 0 {
+	if !s.isSet() {
 		*s = other
 	}
 }
@@ -51,7 +59,8 @@ type undecidedLabel struct {
 	start, end int // indexes of its entries
 }
 
-// applyToRow gives an action to the entries of the current row.
+// applyToRow gives an action to the entries of the current row. It also marks them as rows of a table in which the
+// first match wins.
 func (r *textReader) applyToRow(a action) {
 	r.apply(r.lastStart, r.count, a)
 	for i := r.lastStart; i < r.count; i++ {
@@ -59,7 +68,8 @@ func (r *textReader) applyToRow(a action) {
 	}
 }
 
-// addLabel records a label of the current row. Column 0 is the text that follows the address after whitespace.
+// addLabel records the text of one column of the current row, and its interpretation l. A certain action is applied at
+// once. Column 0 is the text that follows the address after whitespace.
 func (r *textReader) addLabel(index int, text string, l label) {
 	if text == "" {
 		return
@@ -80,6 +90,7 @@ func (r *textReader) addLabel(index int, text string, l label) {
 			col.hasCounts = true
 		}
 	case possible, probable:
+		// The doubt matters only if the action would leave the entry out of the result.
 		if !r.includes(l.action) {
 			r.applyToRow(noAction)
 			r.undecided = append(r.undecided, undecidedLabel{
@@ -95,7 +106,7 @@ func (r *textReader) addLabel(index int, text string, l label) {
 		r.applyToRow(l.action)
 	case certain:
 		col.action.setOnce(here)
-		isAccessMap := l.mta && index == 0
+		isAccessMap := l.isAccessMap && index == 0
 		if isAccessMap || !r.includes(l.action) {
 			col.conflict.setOnce(here)
 		}
@@ -113,7 +124,8 @@ func (c *column) addLength(p netip.Prefix, candidate sample) {
 	network := netip.PrefixFrom(p.Addr(), bits)
 	mayBeLength := err == nil && p.IsSingleIP() && network.IsValid() && network == network.Masked()
 	c.hasNonLength = !mayBeLength
-	if mayBeLength && bits <= p.Bits()-8 {
+	const minHostBits = 8 // report only a number that would turn the address into 256 or more
+	if mayBeLength && bits <= p.Bits()-minHostBits {
 		c.network.setOnce(candidate)
 	}
 }
@@ -123,29 +135,31 @@ func (c *column) addLength(p netip.Prefix, candidate sample) {
 func (r *textReader) resolveColumns() error {
 	const advice = `start remarks with #, or add a header that names the column "action" or "comment"`
 
+	// Reject the columns that contradict themselves, or that may hold prefix lengths.
 	for i := range r.columns {
 		col := &r.columns[i]
-		if i == 0 && !col.hasCounts {
+		if i == 0 && !col.hasCounts { // a reply code directly after the address is an action of an access map
 			col.action.setOnce(col.code)
 			col.conflict.setOnce(col.code)
 		}
 
 		switch {
-		case col.conflict.line > 0 && col.remark.line > 0:
+		case col.conflict.isSet() && col.remark.isSet():
 			r.line = col.remark.line
 			return fmt.Errorf("%.40q is not a known action, but line %d has the action %.40q in the same column; %s",
 				col.remark.text, col.conflict.line, col.conflict.text, advice)
-		case col.network.line > 0 && !col.hasNonLength:
+		case col.network.isSet() && !col.hasNonLength:
 			r.line = col.network.line
 			return fmt.Errorf("%.40q may be a prefix length or a remark; "+
 				"write networks in CIDR notation, and start remarks with #", col.network.text)
 		}
 	}
 
+	// A doubtful label is an action among actions, and a remark among remarks.
 	for _, undecided := range r.undecided {
 		col := &r.columns[undecided.column]
-		hasActions := col.action.line > 0
-		hasRemarks := col.remark.line > 0
+		hasActions := col.action.isSet()
+		hasRemarks := col.remark.isSet()
 
 		switch {
 		case hasActions && !hasRemarks:

@@ -14,6 +14,15 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
+// This file collects the entries of a list, and computes the result from them. An entry is an address or network with
+// an optional action. The caller wants one action: reject for a blocklist, or permit for an allowlist. An entry with
+// another action is an exception, which is cut out of the networks that contain it. For example, the blocklist
+//
+//	192.0.2.0/26   OK
+//	192.0.2.0/24   REJECT
+//
+// yields 192.0.2.64/26 and 192.0.2.128/25.
+
 // maxPrefixes limits the size of a list. A range on a single line can expand to two hundred prefixes, so a short file
 // could otherwise exhaust memory.
 const maxPrefixes = 4 << 20
@@ -42,7 +51,7 @@ type entry struct {
 	continued bool // the prefix belongs to the same range as the previous one
 }
 
-// noPrefix marks a skipped entry that is not an address.
+// noPrefix marks a skipped entry that is not an address, such as a CrowdSec decision for a country.
 const noPrefix = 0xff
 
 func (e *entry) prefix() netip.Prefix {
@@ -58,13 +67,13 @@ func (e *entry) prefix() netip.Prefix {
 }
 
 // add adds an IP address, a CIDR or a range.
-func (e *entries) add(text string, a action) error {
-	if !strings.Contains(text, "-") {
+func (list *entries) add(text string, a action) error {
+	if !strings.Contains(text, "-") { // not a range, so there is no need to split it into prefixes
 		p, err := block.ParsePrefix(text)
 		if err != nil {
 			return err
 		}
-		return e.addPrefix(p, entry{action: a})
+		return list.addPrefix(p, entry{action: a})
 	}
 
 	addresses, err := parseAddress(text)
@@ -72,16 +81,17 @@ func (e *entries) add(text string, a action) error {
 		return err
 	}
 	for i, p := range addresses.Prefixes() {
-		if err := e.addPrefix(p, entry{action: a, continued: i > 0}); err != nil {
+		if err := list.addPrefix(p, entry{action: a, continued: i > 0}); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (e *entries) addAll(words iter.Seq[string], a action) error {
+// addAll calls add for each word.
+func (list *entries) addAll(words iter.Seq[string], a action) error {
 	for w := range words {
-		if err := e.add(w, a); err != nil {
+		if err := list.add(w, a); err != nil {
 			return err
 		}
 	}
@@ -89,59 +99,60 @@ func (e *entries) addAll(words iter.Seq[string], a action) error {
 }
 
 // addPrefix adds an entry with the prefix p and the other fields of details. The prefix may be invalid.
-func (e *entries) addPrefix(p netip.Prefix, details entry) error {
-	if e.count == maxPrefixes {
+func (list *entries) addPrefix(p netip.Prefix, details entry) error {
+	if list.count == maxPrefixes {
 		return errTooManyEntries
 	}
 
 	details.addr = p.Addr().As16()
-	details.line = int32(e.line)
+	details.line = int32(list.line)
 	details.bits = noPrefix
 	if p.IsValid() {
 		details.bits = uint8(p.Bits())
 	}
 
-	if e.count%chunkSize == 0 {
-		e.chunks = append(e.chunks, new([chunkSize]entry))
+	if list.count%chunkSize == 0 {
+		list.chunks = append(list.chunks, new([chunkSize]entry))
 	}
-	*e.at(e.count) = details
-	e.count++
+	*list.at(list.count) = details
+	list.count++
 	return nil
 }
 
-func (e *entries) at(i int) *entry { return &e.chunks[i/chunkSize][i%chunkSize] }
+func (list *entries) at(i int) *entry { return &list.chunks[i/chunkSize][i%chunkSize] }
 
 // includes reports whether entries with the action a belong to the result.
-func (e *entries) includes(a action) bool { return a == noAction || a == e.wanted }
+func (list *entries) includes(a action) bool { return a == noAction || a == list.wanted }
 
-// combine returns the action of an entry that has two. An action that excludes the entry takes precedence.
-func (e *entries) combine(a, b action) action {
+// combine returns the action of an entry that has the action earlier and is also given the action later. An action that
+// excludes the entry from the result takes precedence, and inactive overrides all others.
+func (list *entries) combine(earlier, later action) action {
 	switch {
-	case b == inactive:
-		return b
-	case b == noAction, !e.includes(a):
-		return a
+	case later == inactive:
+		return later
+	case later == noAction, !list.includes(earlier):
+		return earlier
 	}
-	return b
+	return later
 }
 
 // apply gives an action to the entries with indexes from start up to end.
-func (e *entries) apply(start, end int, a action) {
+func (list *entries) apply(start, end int, a action) {
 	for i := start; i < end; i++ {
-		e.at(i).action = e.combine(e.at(i).action, a)
+		list.at(i).action = list.combine(list.at(i).action, a)
 	}
 }
 
 // result returns the wanted entries without the exceptions.
-func (e *entries) result() (List, error) {
-	exceptions := e.exceptions()
-	list := List{Prefixes: slices.Grow([]netip.Prefix(nil), e.count-exceptions.count)}
+func (list *entries) result() (List, error) {
+	exceptions := list.exceptions()
+	result := List{Prefixes: slices.Grow([]netip.Prefix(nil), list.count-exceptions.count)}
 
-	for i := range e.count {
-		item := e.at(i)
+	for i := range list.count {
+		item := list.at(i)
 		p := item.prefix()
-		if !e.includes(item.action) || exceptions.precedes(p, i) {
-			list.countSkipped(item)
+		if !list.includes(item.action) || exceptions.precedes(p, i) {
+			result.countSkipped(item)
 			continue
 		}
 
@@ -151,17 +162,17 @@ func (e *entries) result() (List, error) {
 		}
 		for _, part := range parts {
 			if IsUnroutable(part) {
-				list.LeftOut++
+				result.LeftOut++
 			} else {
-				list.Prefixes = append(list.Prefixes, part)
+				result.Prefixes = append(result.Prefixes, part)
 			}
 		}
 
-		if len(list.Prefixes) > maxPrefixes {
+		if len(result.Prefixes) > maxPrefixes {
 			return List{}, fmt.Errorf("line %d: %w", item.line, errTooManyEntries)
 		}
 	}
-	return list, nil
+	return result, nil
 }
 
 // countSkipped records an entry that is left out because of its action. A range counts once.
@@ -183,21 +194,25 @@ func (l *List) countSkipped(item *entry) {
 // a cidr table, but the author's intent is clear. An exception applies to a narrower entry only if it precedes that
 // entry in a table in which the first match wins.
 type exceptionSet struct {
-	// positions holds the index of each exception's first entry in an ordered table, or math.MaxInt if it has none.
+	// positions holds the index of each exception's first entry in an ordered table, or unordered if it has none.
 	positions bart.Table[int]
 	count     int                   // number of entries that are exceptions, including repetitions
 	split     map[netip.Prefix]bool // prefixes that subtractFrom has split
 }
 
-func (e *entries) exceptions() *exceptionSet {
+// unordered is the position of an exception that precedes no entry.
+const unordered = math.MaxInt
+
+// exceptions indexes the entries that are exceptions. Inactive entries are left out, because they affect no others.
+func (list *entries) exceptions() *exceptionSet {
 	s := &exceptionSet{split: map[netip.Prefix]bool{}}
-	for i := range e.count {
-		item := e.at(i)
-		if e.includes(item.action) || item.action == inactive {
+	for i := range list.count {
+		item := list.at(i)
+		if list.includes(item.action) || item.action == inactive {
 			continue
 		}
 
-		position := math.MaxInt
+		position := unordered
 		if item.ordered {
 			position = i
 		}
@@ -245,6 +260,6 @@ func (s *exceptionSet) subtractFrom(p netip.Prefix) (parts []netip.Prefix) {
 	if !s.split[p] {
 		return []netip.Prefix{p}
 	}
-	rest := netipx.IPRangeFrom(next, netipx.PrefixLastIP(p))
-	return append(parts, rest.Prefixes()...)
+	tail := netipx.IPRangeFrom(next, netipx.PrefixLastIP(p))
+	return append(parts, tail.Prefixes()...)
 }

@@ -17,13 +17,26 @@ import (
 
 // A jsonReader reads the JSON of cscli, Spamhaus, AbuseIPDB, mailcow and mxshield, and JSON of a similar form. It
 // streams tokens, because decoding a file of small objects at once would use fifty times the file's size in memory.
+//
+// It knows no schemas, only the usual names of fields. An object with an address field is an entry, and any other
+// object is a container, whose arrays are searched for entries:
+//
+//	["192.0.2.7", "192.0.2.8"]                       two entries
+//	{"ip": "192.0.2.7", "action": "allow"}           an entry with an action
+//	{"data": [{"ipAddress": "192.0.2.7"}]}           a container with one entry
+//	{"ip": "192.0.2.7", "reporter": "198.51.100.1"}  one entry; the second address is only an attribute
+//	{"host": "192.0.2.7"}                            an error
+//
+// An address in a place with an unknown meaning is called a stray. The functions that read a value return its first
+// stray. An entry discards it as an attribute. If a stray reaches the top level, it may be an entry that was missed,
+// and so the list is rejected.
 type jsonReader struct {
 	*entries
 	decoder *json.Decoder
 
 	pending bytes.Buffer // input that the decoder has read, from offset on; used to count lines
 	offset  int64
-	depth   int
+	depth   int // nesting of the value being read
 }
 
 // maxJSONDepth limits the nesting of JSON values, because the functions that read them are recursive.
@@ -41,9 +54,9 @@ func readJSON(list *entries, in io.Reader) error {
 			return nil
 		}
 
-		var unread sample
+		var stray sample
 		if err == nil {
-			unread, err = r.readValue(token)
+			stray, err = r.readValue(token)
 		}
 		if errors.Is(err, io.EOF) {
 			err = io.ErrUnexpectedEOF
@@ -55,10 +68,10 @@ func readJSON(list *entries, in io.Reader) error {
 			return fmt.Errorf("invalid JSON after byte %d: %w", r.offset, err)
 		case err != nil:
 			return err
-		case unread.line > 0:
-			r.line = unread.line
+		case stray.isSet():
+			r.line = stray.line
 			return fmt.Errorf("cannot tell whether %.60q is an entry; "+
-				`use an array of addresses, or of objects with an "ip" field`, unread.text)
+				`use an array of addresses, or of objects with an "ip" field`, stray.text)
 		}
 	}
 }
@@ -73,12 +86,11 @@ func (r *jsonReader) token() (json.Token, error) {
 	return t, err
 }
 
-// readValue adds the entries in the value that starts with token t. It returns the first address that it found in a
-// place with an unknown meaning. That is an error unless the value turns out to be an attribute of an entry.
-func (r *jsonReader) readValue(t json.Token) (unread sample, err error) {
+// readValue adds the entries in the value that starts with token t, and returns its first stray.
+func (r *jsonReader) readValue(t json.Token) (stray sample, err error) {
 	r.depth++
 	if r.depth > maxJSONDepth {
-		return unread, fmt.Errorf("invalid JSON after byte %d: nested more than %d levels deep", r.offset, maxJSONDepth)
+		return stray, fmt.Errorf("invalid JSON after byte %d: nested more than %d levels deep", r.offset, maxJSONDepth)
 	}
 	defer func() { r.depth-- }()
 
@@ -88,8 +100,8 @@ func (r *jsonReader) readValue(t json.Token) (unread sample, err error) {
 	case json.Delim('{'):
 		return r.readObject()
 	}
-	r.noteAddress(&unread, t)
-	return unread, nil
+	r.noteAddress(&stray, t)
+	return stray, nil
 }
 
 // noteAddress records t in first if it is a string that starts with an address.
@@ -102,77 +114,82 @@ func (r *jsonReader) noteAddress(first *sample, t json.Token) {
 }
 
 // readArray reads an array of addresses or of other values. Addresses must not be mixed with other strings.
-func (r *jsonReader) readArray() (unread sample, err error) {
-	var other sample // the first string that is not an address
+func (r *jsonReader) readArray() (stray sample, err error) {
+	var nonAddress sample // the first string that is not an address
 	hasAddress := false
 	for {
 		token, err := r.token()
 		if err != nil {
-			return unread, err
+			return stray, err
 		}
 		if token == json.Delim(']') {
 			if hasAddress {
-				unread.setOnce(other)
+				stray.setOnce(nonAddress)
 			}
-			return unread, nil
+			return stray, nil
 		}
 
 		if text, _ := token.(string); text != "" {
 			if _, err := parseAddress(text); err == nil {
 				if err := r.add(text, noAction); err != nil {
-					return unread, err
+					return stray, err
 				}
 				hasAddress = true
 				continue
 			}
-			other.setOnce(sample{r.line, text})
+			nonAddress.setOnce(sample{r.line, text})
 		}
 
-		inner, err := r.readValue(token)
+		nestedStray, err := r.readValue(token)
 		if err != nil {
-			return unread, err
+			return stray, err
 		}
-		unread.setOnce(inner)
+		stray.setOnce(nestedStray)
 	}
 }
 
 // jsonObject holds the fields of an object that determine its entries.
 type jsonObject struct {
-	addresses []sample
-	extent    sample // a prefix length or netmask in a field of its own
+	addresses []sample // values of fields such as "ip" and "cidr"
+	extent    sample   // a prefix length or netmask in a field of its own
 
-	action        action
-	ownAction     action // from fields that mean something else in a container, such as "status": "ok" or "expired": 1
-	unknownAction sample
+	action        action // applies to the object's own entry and to all entries nested in it
+	unknownAction sample // a field such as "action" whose value is not an action
 
-	unread    sample // see readValue
+	// ownAction applies only if the object is an entry. It comes from fields that mean something else in a container,
+	// such as "status": "ok" or "expired": 1.
+	ownAction action
+
+	stray     sample // the first address in a field with an unknown meaning
 	blacklist sample // an address in mailcow's "blacklist", which its "perm_bans" repeats
 
 	scope, decisionType string // fields of a CrowdSec decision
 
+	// These fields tell which keys the object has.
 	hasValue, hasDuration, hasDecisions, hasPermBans bool
 }
 
 // readObject reads an object, which is either an entry or a container of entries.
-func (r *jsonReader) readObject() (unread sample, err error) {
+func (r *jsonReader) readObject() (stray sample, err error) {
 	var object jsonObject
 	start := r.count
 	for {
 		token, err := r.token()
 		if err != nil {
-			return unread, err
+			return stray, err
 		}
 		if token == json.Delim('}') {
 			break
 		}
 
-		r.noteAddress(&object.unread, token)
+		r.noteAddress(&object.stray, token)
 		key, _ := token.(string)
 		if err := r.readField(&object, strings.ToLower(key)); err != nil {
-			return unread, err
+			return stray, err
 		}
 	}
 
+	// CrowdSec calls its entries decisions.
 	isDecision := object.hasDuration && object.decisionType != ""
 	if isDecision && !strings.EqualFold(object.decisionType, "ban") { // captchas and custom decisions
 		object.action = inactive
@@ -181,30 +198,30 @@ func (r *jsonReader) readObject() (unread sample, err error) {
 	switch {
 	case len(object.addresses) == 0:
 		// The object is a container.
-	case r.count == start:
+	case r.count == start: // no entries are nested in the object, so it is one itself
 		if err := r.addObject(&object); err != nil {
-			return unread, err
+			return stray, err
 		}
-	case !object.hasDecisions:
+	case !object.hasDecisions: // only a CrowdSec alert may have both an address and nested entries
 		address := object.addresses[0]
 		r.line = address.line
-		return unread, fmt.Errorf("ambiguous entry: it has both %.50q and a list of addresses", address.text)
+		return stray, fmt.Errorf("ambiguous entry: it has both %.50q and a list of addresses", address.text)
 	}
 
-	if object.unknownAction.line > 0 && r.count > start {
+	if object.unknownAction.isSet() && r.count > start {
 		r.line = object.unknownAction.line
-		return unread, fmt.Errorf("unknown action %.40q", object.unknownAction.text)
+		return stray, fmt.Errorf("unknown action %.40q", object.unknownAction.text)
 	}
 	r.apply(start, r.count, object.action)
 
 	// Other addresses in an entry are its attributes. In a container, they may be entries that were missed.
 	if len(object.addresses) > 0 || object.hasDecisions {
-		return unread, nil
+		return stray, nil
 	}
 	if !object.hasPermBans {
-		object.unread.setOnce(object.blacklist)
+		object.stray.setOnce(object.blacklist)
 	}
-	return object.unread, nil
+	return object.stray, nil
 }
 
 // readField reads the value of the field with the given lower-case key.
@@ -234,31 +251,32 @@ func (r *jsonReader) readField(object *jsonObject, key string) error {
 	return nil
 }
 
-// readNested handles a field whose value is an array or an object, after its opening delimiter.
+// readNested handles a field whose value is an array or an object, after its opening delimiter. Only an array can hold
+// entries. Its key may give them an action, as "whitelist" does.
 func (r *jsonReader) readNested(object *jsonObject, key string, open json.Delim) error {
 	if key == "meta" { // CrowdSec's "meta" has pairs of "key" and "value" that describe the attack
 		_, err := r.skipValue()
 		return err
 	}
 	if open == '{' {
-		unread, err := r.skipValue()
-		object.unread.setOnce(unread)
+		stray, err := r.skipValue()
+		object.stray.setOnce(stray)
 		return err
 	}
 
 	start := r.count
-	unread, err := r.readValue(open)
+	stray, err := r.readValue(open)
 	if err != nil {
 		return err
 	}
-	if key == "decisions" && unread.line > 0 {
-		return fmt.Errorf("cannot tell whether %.60q is an entry", unread.text)
+	if key == "decisions" && stray.isSet() {
+		return fmt.Errorf("cannot tell whether %.60q is an entry", stray.text)
 	}
 
 	if r.count > start {
 		r.apply(start, r.count, actionOfName(key))
 	}
-	object.unread.setOnce(unread)
+	object.stray.setOnce(stray)
 	return nil
 }
 
@@ -266,7 +284,9 @@ func (r *jsonReader) readNested(object *jsonObject, key string, open json.Delim)
 func (r *jsonReader) readString(object *jsonObject, key, text string) error {
 	switch {
 	case text == "", isRemarkName(key):
+		// The field says nothing about the entry.
 	case isExtentName(key) && !isAddressName(key), isExtentName(key) && isNumber(text):
+		// Keys such as "cidr" and "prefix" hold either a whole network or only its length.
 		object.extent.setOnce(sample{r.line, text})
 	case key == "network" && !looksLikeAddress(text), key == "address" && !looksLikeAddress(text):
 		// This is the name of a network, or a postal address.
@@ -300,7 +320,7 @@ func (r *jsonReader) readString(object *jsonObject, key, text string) error {
 		object.ownAction = r.combine(object.ownAction, actionOfWord(text))
 	default:
 		object.ownAction = r.combine(object.ownAction, actionOfFlag(key, text))
-		r.noteAddress(&object.unread, text)
+		r.noteAddress(&object.stray, text)
 	}
 	return nil
 }
@@ -312,13 +332,14 @@ func (r *jsonReader) addObject(object *jsonObject) error {
 		return r.addPrefix(netip.Prefix{}, entry{action: inactive})
 	}
 
-	// mailcow repeats the first address of "network" in "ip".
+	// An object may have several address fields, but they must agree. For example, mailcow has both
+	// "network": "192.0.2.0/24" and "ip": "192.0.2.0". The longest text is then the entry.
 	longest := slices.MaxFunc(object.addresses, func(a, b sample) int { return cmp.Compare(len(a.text), len(b.text)) })
 	endLine := r.line
-	r.line = longest.line
-	first, _, _ := strings.Cut(longest.text, "/")
+	r.line = longest.line // the entry and any error refer to the line of the address
+	baseAddress, _, _ := strings.Cut(longest.text, "/")
 	for _, address := range object.addresses {
-		if address.text != longest.text && address.text != first {
+		if address.text != longest.text && address.text != baseAddress {
 			return fmt.Errorf("ambiguous entry: it has both %.50q and %.50q", address.text, longest.text)
 		}
 	}
@@ -327,7 +348,7 @@ func (r *jsonReader) addObject(object *jsonObject) error {
 	if err := r.add(longest.text, object.ownAction); err != nil {
 		return err
 	}
-	if object.extent.line > 0 && !repeatsExtent(r.at(start).prefix(), object.extent.text) {
+	if object.extent.isSet() && !repeatsExtent(r.at(start).prefix(), object.extent.text) {
 		return fmt.Errorf("ambiguous entry: %.40q may be the extent of %.50q; write networks in CIDR notation",
 			object.extent.text, longest.text)
 	}
@@ -337,11 +358,11 @@ func (r *jsonReader) addObject(object *jsonObject) error {
 }
 
 // skipValue discards tokens up to the end of the current object or array. It returns the first address among them.
-func (r *jsonReader) skipValue() (unread sample, err error) {
+func (r *jsonReader) skipValue() (stray sample, err error) {
 	for depth := 1; depth > 0; {
 		t, err := r.token()
 		if err != nil {
-			return unread, err
+			return stray, err
 		}
 
 		switch t {
@@ -350,7 +371,7 @@ func (r *jsonReader) skipValue() (unread sample, err error) {
 		case json.Delim('}'), json.Delim(']'):
 			depth--
 		}
-		r.noteAddress(&unread, t)
+		r.noteAddress(&stray, t)
 	}
-	return unread, nil
+	return stray, nil
 }

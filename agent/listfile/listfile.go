@@ -74,16 +74,19 @@ func Read(r io.Reader) (l List, err error) { return read(r, reject) }
 // ReadAllowlist is like [Read], but returns the entries that permit or have no action.
 func ReadAllowlist(r io.Reader) (List, error) { return read(r, permit) }
 
+// read parses a list, and returns the entries that have the wanted action or none.
 func read(r io.Reader, wanted action) (List, error) {
 	list := &entries{wanted: wanted, line: 1}
-	text := transform.NewReader(bounded.NewReader(r, bounded.MaxInput), bom.BOMOverride(transform.Nop))
+	limited := bounded.NewReader(r, bounded.MaxInput)
+	text := transform.NewReader(limited, bom.BOMOverride(transform.Nop)) // a byte order mark selects the encoding
 	in := bufio.NewReaderSize(&progressReader{in: text, list: list}, 64<<10)
 
 	// The first bytes after any whitespace determine the format.
 	blankLines, indent := skipWhitespace(in)
 	list.line += blankLines
-	head, _ := in.Peek(64)
-	if bytes.ContainsFunc(head, func(r rune) bool { return r < ' ' && !strings.ContainsRune("\t\r\n\f", r) }) {
+	head, _ := in.Peek(64) // the file may be shorter
+	isBinary := func(r rune) bool { return r < ' ' && !strings.ContainsRune("\t\r\n\f", r) }
+	if bytes.ContainsFunc(head, isBinary) {
 		return List{}, errors.New("not a text file; if it is compressed, decompress it first")
 	}
 
@@ -142,16 +145,6 @@ func (r *progressReader) Read(p []byte) (int, error) {
 	n, err := r.in.Read(p)
 	r.byteCount += n
 	return n, err
-}
-
-// nextLine returns the next line without its line feed. Unlike bufio.Reader.ReadLine, it does not return the part of a
-// line that precedes an error.
-func nextLine(in *bufio.Reader) (string, error) {
-	line, err := in.ReadString('\n')
-	if errors.Is(err, io.EOF) && line != "" {
-		err = nil
-	}
-	return strings.TrimSuffix(line, "\n"), err
 }
 
 // jsonStartPattern matches {", [{", [" and [], with any whitespace between the characters. The output of fail2ban is

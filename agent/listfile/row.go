@@ -9,10 +9,22 @@ import (
 	"unicode"
 )
 
-// This file splits the rows of plain lists, access maps and tables into addresses and labels.
+// This file splits the rows of plain lists, access maps and tables into addresses and labels. A label is a text that
+// accompanies an address, and is either an action, such as "REJECT", or a remark. These are the forms of a row:
+//
+//	192.0.2.7 192.0.2.8            only addresses (readRow)
+//	192.0.2.7  REJECT spam         an address and labels (readLabels)
+//	tcp|in|d=25|s=192.0.2.7        one address among other fields (readPipeSeparated)
+//	192.0.2.7,allow,partner        a row below a header such as "ip,action,comment" (readNamedFields)
+//
+// A row is rejected if the text after its address might change which addresses are meant, as in "192.0.2.0
+// 255.255.255.0" or "192.0.2.1 to 192.0.2.9".
 
 // delimiters are the characters that separate columns. A row uses only the first one that occurs in it.
 const delimiters = ",;|\t"
+
+// whitespace is the delimiter of a row that has no other. It stands for any run of spaces and tabs.
+const whitespace = ' '
 
 // readHeader reports whether line is the header of a table whose first column holds addresses, and records it if so.
 func (r *textReader) readHeader(line string) bool {
@@ -39,41 +51,44 @@ func (r *textReader) readHeader(line string) bool {
 	return true
 }
 
-// readRow reads a line that consists of the address first and the text rest.
-func (r *textReader) readRow(line, first, rest string) error {
+// readRow reads a line that starts with an address. first is that address, and afterFirst is the text after it.
+func (r *textReader) readRow(line, first, afterFirst string) error {
 	if handled, err := r.readNamedFields(line); handled {
 		return err
 	}
 
-	more, rest := cutAddresses(rest)
-	mayBeOneRange := len(more) == 1 && mayBeRange(first, more[0])
-	mayBeRemark := len(more) > 0 && rest != ""
+	// Further addresses are entries too, unless they may be the end of a range or part of a remark.
+	others, labels := cutAddresses(afterFirst)
+	mayBeOneRange := len(others) == 1 && mayBeRange(first, others[0])
+	mayBeRemark := len(others) > 0 && labels != ""
 	if mayBeOneRange || mayBeRemark {
-		return fmt.Errorf("%.40q is followed by %.40q; put one IP address, CIDR or range on each line", first, more[0])
+		return fmt.Errorf("%.40q is followed by %.40q; put one IP address, CIDR or range on each line",
+			first, others[0])
 	}
 
 	if err := r.add(first, noAction); err != nil {
 		return err
 	}
-	if len(more) > 0 {
-		return r.addAll(slices.Values(more), noAction)
+	if len(others) > 0 {
+		return r.addAll(slices.Values(others), noAction)
 	}
 
-	if rest == "" {
+	if labels == "" {
 		r.last = bareLine
 		return nil
 	}
-	return r.readLabels(rest)
+	return r.readLabels(labels)
 }
 
 // readLabels reads the text after the address in a row without a header.
 func (r *textReader) readLabels(text string) error {
 	text = strings.TrimLeftFunc(cutComment(text), unicode.IsSpace)
+	// In an access map, the text of an action may contain delimiters, as in "REJECT spam, see our policy".
 	head := text
 	if i := strings.IndexAny(text, delimiters); i >= 0 {
 		head = text[:i]
 	}
-	if l := parseLabel(head); l.mta {
+	if l := parseLabel(head); l.isAccessMap {
 		r.last = accessLine
 		if l.certainty >= replyCode { // the rest of the line is the text of the action
 			r.addLabel(0, head, l)
@@ -83,7 +98,7 @@ func (r *textReader) readLabels(text string) error {
 
 	delimiter := firstDelimiter(text)
 	fields := []string{text}
-	if delimiter != ' ' {
+	if delimiter != whitespace {
 		var err error
 		if fields, err = splitFields(text, delimiter); err != nil {
 			return err
@@ -107,7 +122,7 @@ func (r *textReader) readPipeSeparated(line string) error {
 	}
 
 	for i, field := range fields {
-		address := strings.TrimPrefix(field, "s=")
+		address := strings.TrimPrefix(field, "s=") // csf's notation for the source
 		if !looksLikeAddress(address) {
 			continue
 		}
@@ -115,7 +130,7 @@ func (r *textReader) readPipeSeparated(line string) error {
 		if err := r.add(address, noAction); err != nil {
 			return err
 		}
-		fields[i] = ""
+		fields[i] = "" // the other fields are labels
 		return r.readUnnamedFields(fields)
 	}
 	return fmt.Errorf("no IP address found in %.80q", line)
@@ -130,8 +145,9 @@ func (r *textReader) readUnnamedFields(fields []string) error {
 		}
 
 		l := parseLabel(field)
-		if i > 0 && l.certainty < replyCode && strings.ContainsFunc(field, unicode.IsSpace) {
-			l = label{} // only access maps have text after an action
+		isDoubtful := l.certainty < replyCode
+		if i > 0 && isDoubtful && strings.ContainsFunc(field, unicode.IsSpace) {
+			l = label{} // a remark, because only the first column of an access map has text after an action
 		}
 		r.addLabel(i, field, l)
 	}
@@ -150,11 +166,11 @@ func continuesAddress(field string) bool {
 	next, _ := cutWord(rest)
 
 	switch {
-	case looksLikeAddress(strings.TrimLeft(strings.TrimPrefix(word, "s="), ":-–—")):
+	case looksLikeAddress(strings.TrimLeft(strings.TrimPrefix(word, "s="), ":-–—")): // "192.0.2.1 -192.0.2.9"
 		return true
-	case word == "/":
+	case word == "/": // "192.0.2.0 / 24"
 		return isNumber(next) || looksLikeAddress(next)
-	case strings.HasPrefix(word, "/"):
+	case strings.HasPrefix(word, "/"): // "192.0.2.0 /24"
 		return isNumber(word[1:]) || looksLikeAddress(word[1:])
 	case word == ":" && strings.ContainsAny(next, ".*+!@^/") && strings.ContainsFunc(next, unicode.IsLetter):
 		return true // a host name or list in Exim
@@ -162,9 +178,10 @@ func continuesAddress(field string) bool {
 	return looksLikeAddress(next) && slices.Contains(connectors, strings.ToLower(word))
 }
 
-// readNamedFields reads a row of a table that has a header. It returns false for a row that does not use the header's
-// delimiter, unless the table has an action column.
-func (r *textReader) readNamedFields(line string) (bool, error) {
+// readNamedFields reads a row of a table that has a header, and reports whether it has handled the line. If not, the
+// caller reads the line as if there were no header. That is the case if there is none, and if the first field is not an
+// address, as when the row uses another delimiter. In a table with an action column, such a row is an error.
+func (r *textReader) readNamedFields(line string) (handled bool, err error) {
 	if r.header == nil {
 		return false, nil
 	}
@@ -204,14 +221,15 @@ func (r *textReader) readNamedFields(line string) (bool, error) {
 	return true, nil
 }
 
-// readNamedField reads a field other than the first in a table that has a header.
+// readNamedField reads a field other than the first in a table that has a header. The name of its column tells whether
+// it is a remark, an action, a flag such as "whitelisted", or a prefix length.
 func (r *textReader) readNamedField(column int, text string) error {
 	name := r.header[column]
 	if text == "" || isRemarkName(name) {
 		return nil
 	}
 
-	act := actionOfFlag(name, text)
+	rowAction := actionOfFlag(name, text)
 	l := parseLabel(text)
 	changesExtent := isExtentName(name) && !repeatsExtent(r.at(r.lastStart).prefix(), text)
 
@@ -219,11 +237,11 @@ func (r *textReader) readNamedField(column int, text string) error {
 	case isActionName(name) && l.certainty == remark:
 		return fmt.Errorf("unknown action %.40q in column %.40q", text, name)
 	case isActionName(name):
-		act = l.action
+		rowAction = l.action
 	case changesExtent, column == 1 && continuesAddress(text):
 		return fmt.Errorf("ambiguous line: %.40q in column %.40q may be part of the entry; "+
 			"put the IP address, CIDR or range in the first column only", text, name)
-	case act == noAction:
+	case rowAction == noAction:
 		// In a column whose name says nothing, only a single word can be an action.
 		mayBeAction := l.certainty == certain || l.certainty == possible
 		if !mayBeAction || strings.ContainsFunc(text, unicode.IsSpace) {
@@ -232,7 +250,7 @@ func (r *textReader) readNamedField(column int, text string) error {
 		r.addLabel(column, text, l)
 	}
 
-	r.applyToRow(act)
+	r.applyToRow(rowAction)
 	return nil
 }
 
@@ -241,22 +259,21 @@ func repeatsExtent(p netip.Prefix, text string) bool {
 	return text == p.String() || strings.TrimPrefix(text, "/") == fmt.Sprint(p.Bits())
 }
 
-// firstDelimiter returns the first delimiter in text, or a space if there is none.
+// firstDelimiter returns the first delimiter in text, or whitespace if there is none.
 func firstDelimiter(text string) byte {
 	if i := strings.IndexAny(text, delimiters); i >= 0 {
 		return text[i]
 	}
-	return ' '
+	return whitespace
 }
 
 // maxFields limits the number of fields in a row.
 const maxFields = 1000
 
-// splitFields splits text into trimmed fields, which may be quoted as in RFC 4180. A space as the delimiter stands for
-// any amount of whitespace.
+// splitFields splits text into trimmed fields, which may be quoted as in RFC 4180.
 func splitFields(text string, delimiter byte) (fields []string, err error) {
 	isDelimiter := func(r rune) bool { return r == rune(delimiter) }
-	if delimiter == ' ' {
+	if delimiter == whitespace {
 		isDelimiter = func(r rune) bool { return r == ' ' || r == '\t' }
 	}
 	isPadding := func(r rune) bool {
@@ -266,26 +283,26 @@ func splitFields(text string, delimiter byte) (fields []string, err error) {
 		return unicode.IsSpace(r)
 	}
 
-	for more := true; more; {
+	for hasNext := true; hasNext; {
 		if len(fields) == maxFields {
 			return nil, fmt.Errorf("the line has more than %d columns", maxFields)
 		}
 
 		text = strings.TrimLeftFunc(text, isPadding)
-		if delimiter == ' ' && text == "" {
+		if delimiter == whitespace && text == "" {
 			break
 		}
 
 		// A delimiter in quotes belongs to the field. A table with spaces is not CSV, so its quotes need not be closed.
 		quotedLen, isClosed := measureQuoted(text)
-		if !isClosed && delimiter != ' ' {
+		if !isClosed && delimiter != whitespace {
 			return nil, errors.New("a quote is not closed; a field cannot span lines")
 		}
 
 		field := text
 		end := strings.IndexFunc(text[quotedLen:], isDelimiter)
-		more = end >= 0
-		if more {
+		hasNext = end >= 0
+		if hasNext {
 			field, text = text[:quotedLen+end], text[quotedLen+end+1:]
 		}
 		fields = append(fields, strings.TrimFunc(field, func(r rune) bool { return unicode.IsSpace(r) || r == '"' }))
@@ -295,6 +312,8 @@ func splitFields(text string, delimiter byte) (fields []string, err error) {
 
 // measureQuoted returns the length of the quoted strings at the start of text. isClosed is false if they are followed
 // by a quote that is not closed.
+//
+// There may be several, because CSV writes a quote inside a field as two quotes: "a ""b""" reads as three strings.
 func measureQuoted(text string) (length int, isClosed bool) {
 	for strings.HasPrefix(text[length:], `"`) {
 		n := strings.IndexByte(text[length+1:], '"')

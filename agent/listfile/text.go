@@ -13,11 +13,12 @@ import (
 	"unicode"
 )
 
-// A textReader reads the line-based formats.
+// A textReader reads the line-based formats. It recognizes each line by itself, in readLine. Only a table's header, the
+// properties of ipsets and Postfix's continuation lines carry over to later lines.
 type textReader struct {
-	*entries
-	table
-	ipsets map[string]*ipset
+	*entries                   // the entries read so far
+	table                      // the header, and what the columns have contained; see column.go
+	ipsets   map[string]*ipset // by name
 
 	// These fields describe the last line that was neither a comment nor a continuation.
 	last       lineKind
@@ -29,9 +30,9 @@ type textReader struct {
 type lineKind uint8
 
 const (
-	noLine     lineKind = iota
-	bareLine            // one address and nothing else
-	accessLine          // an address and an action of an access map
+	noLine     lineKind = iota // the start of the file
+	bareLine                   // one address and nothing else
+	accessLine                 // an address and an action of an access map
 	otherLine
 )
 
@@ -59,6 +60,16 @@ func readText(list *entries, in *bufio.Reader, indent int) error {
 	}
 }
 
+// nextLine returns the next line without its line feed. Unlike bufio.Reader.ReadLine, it does not return the part of a
+// line that precedes an error.
+func nextLine(in *bufio.Reader) (string, error) {
+	line, err := in.ReadString('\n')
+	if errors.Is(err, io.EOF) && line != "" {
+		err = nil
+	}
+	return strings.TrimSuffix(line, "\n"), err
+}
+
 // startLine records the start of a line that is neither a comment nor a continuation.
 func (r *textReader) startLine(kind lineKind, indent int) {
 	r.last = kind
@@ -78,27 +89,27 @@ func (r *textReader) readLine(line string, indent int) error {
 		return r.add(line, noAction)
 	}
 
-	first, rest := cutAddress(line)
+	firstWord, rest := cutAddress(line)
 	if indent > r.lastIndent {
-		if ok, err := r.readContinuation(line, first); ok {
+		if handled, err := r.readContinuation(line, firstWord); handled {
 			return err
 		}
 	}
 
-	isFirst := r.last == noLine
+	isFirstLine := r.last == noLine
 	r.startLine(otherLine, indent)
 
-	_, err := parseAddress(first)
+	_, addressErr := parseAddress(firstWord)
 	switch {
-	case err == nil:
-		return r.readRow(line, first, rest)
-	case isFirst && r.readHeader(line):
-		return nil
-	case first == "create", first == "add":
+	case addressErr == nil:
+		return r.readRow(line, firstWord, rest)
+	case isFirstLine && r.readHeader(line):
+		return nil // readHeader has recorded the columns
+	case firstWord == "create", firstWord == "add":
 		return r.readIPSetCommand(line)
 	case strings.HasPrefix(line, "[{'"):
 		return r.readFail2banJails(line)
-	case strings.Contains(line, "IP list:"):
+	case strings.Contains(line, "IP list:"): // fail2ban-client status JAIL
 		_, banned, _ := strings.Cut(cutComment(line), "IP list:")
 		return r.addAll(strings.FieldsSeq(banned), noAction)
 	case fail2banStatusPattern.MatchString(line):
@@ -106,28 +117,28 @@ func (r *textReader) readLine(line string, indent int) error {
 	case line[0] == '!':
 		return errors.New(`negation with "!" is not supported, because Postfix and Exim interpret it differently; ` +
 			`write an exception as "ADDRESS OK"`)
-	case strings.EqualFold(first, "if"), strings.EqualFold(first, "endif"):
+	case strings.EqualFold(firstWord, "if"), strings.EqualFold(firstWord, "endif"):
 		return errors.New(`"if" and "endif" are not supported`)
 	case strings.Contains(cutComment(line), "|"):
 		return r.readPipeSeparated(line)
 	case line[0] == ',' && r.header == nil: // a list of addresses with leading commas
 		return r.readLine(strings.TrimLeft(line, ", \t"), indent)
-	case looksLikeAddress(first):
-		return err
+	case looksLikeAddress(firstWord):
+		return addressErr
 	}
-	return fmt.Errorf("%w; a line must start with an IP address, CIDR or range", err)
+	return fmt.Errorf("%w; a line must start with an IP address, CIDR or range", addressErr)
 }
 
 // readContinuation handles a line that is indented more than the previous one. In a Postfix table, such a line
 // continues the previous one; elsewhere indentation has no meaning. It reports whether it has handled the line.
-func (r *textReader) readContinuation(line, firstWord string) (bool, error) {
+func (r *textReader) readContinuation(line, firstWord string) (handled bool, err error) {
 	switch {
 	case r.last == accessLine && looksLikeAddress(firstWord):
 		return true, errors.New("ambiguous line: in an access map, an indented line continues the previous one; " +
 			"remove the indentation or join the lines")
 	case r.last == accessLine:
-		return true, nil
-	case r.last == bareLine && parseLabel(cutComment(line)).mta:
+		return true, nil // more text of the action, such as a long rejection message
+	case r.last == bareLine && parseLabel(cutComment(line)).isAccessMap: // the action for the address above
 		return true, r.readLabels(line)
 	}
 	return false, nil
@@ -143,13 +154,13 @@ func (r *textReader) readFail2banJails(line string) error {
 	}
 
 	for {
-		_, line, _ = strings.Cut(line, "'")
-		quoted, rest, ok := strings.Cut(line, "'")
+		_, afterOpeningQuote, _ := strings.Cut(line, "'")
+		quoted, rest, ok := strings.Cut(afterOpeningQuote, "'")
 		if !ok {
 			return nil
 		}
 
-		if !strings.HasPrefix(rest, ":") {
+		if isJailName := strings.HasPrefix(rest, ":"); !isJailName {
 			if err := r.add(quoted, noAction); err != nil {
 				return err
 			}
@@ -164,7 +175,10 @@ type ipset struct {
 	netmask int    // prefix length that each address stands for, or 0
 }
 
-// readIPSetCommand reads a "create" or "add" line of "ipset save". See ipset(8).
+// readIPSetCommand reads a "create" or "add" line of "ipset save", such as these (see ipset(8)):
+//
+//	create blocked hash:ip netmask 24
+//	add blocked 192.0.2.0 timeout 3000 comment "spam run"
 func (r *textReader) readIPSetCommand(line string) error {
 	// Remove the comment option, which may contain any words.
 	start, end := strings.IndexByte(line, '"'), strings.LastIndexByte(line, '"')
@@ -176,7 +190,7 @@ func (r *textReader) readIPSetCommand(line string) error {
 	if len(words) < 3 {
 		return fmt.Errorf("incomplete ipset command %.80q", line)
 	}
-	name := words[1]
+	command, name, argument := words[0], words[1], words[2]
 	options := words[3:]
 
 	set := r.ipsets[name]
@@ -185,10 +199,10 @@ func (r *textReader) readIPSetCommand(line string) error {
 		r.ipsets[name] = set
 	}
 
-	if words[0] == "create" {
+	if command == "create" {
 		return set.configure(options)
 	}
-	return r.addIPSetElement(set, words[2], options)
+	return r.addIPSetElement(set, argument, options)
 }
 
 // configure applies the options of a "create" command.
@@ -209,7 +223,8 @@ func (s *ipset) configure(options []string) error {
 	return nil
 }
 
-// addIPSetElement adds the entry of an "add" command.
+// addIPSetElement adds the entry of an "add" command. An element may have a second part, as in "192.0.2.7,tcp:25", but
+// only the SMTP port is accepted there.
 func (r *textReader) addIPSetElement(set *ipset, element string, options []string) error {
 	address, condition, _ := strings.Cut(strings.Trim(element, `"`), ",")
 	if condition != "" && condition != "tcp:25" && condition != "25" {
