@@ -21,7 +21,7 @@ var (
 	ErrNotRegular = errors.New("not a regular file")
 )
 
-// tooLarge returns an error that wraps ErrTooLarge and names the limit.
+// tooLarge returns an error that wraps ErrTooLarge and names the limit, such as "larger than the limit of 256 MB".
 func tooLarge(limit int64) error {
 	size := fmt.Sprintf("%d bytes", limit)
 	switch {
@@ -37,8 +37,9 @@ func tooLarge(limit int64) error {
 func NewReader(r io.Reader, limit int64) io.Reader { return &reader{in: r, limit: limit} }
 
 type reader struct {
-	in           io.Reader
-	limit, count int64
+	in    io.Reader
+	limit int64
+	count int64 // bytes read from in, which is at most limit+1
 }
 
 func (r *reader) Read(p []byte) (n int, err error) {
@@ -49,6 +50,7 @@ func (r *reader) Read(p []byte) (n int, err error) {
 	}
 
 	if r.count > r.limit {
+		// Do not pass the extra byte on to the caller.
 		return max(n-1, 0), fmt.Errorf("the input is %w", tooLarge(r.limit))
 	}
 	return n, err
@@ -74,11 +76,12 @@ func ReadFile(path string, limit int64) ([]byte, error) {
 		return fail(ErrNotRegular)
 	}
 
+	// The size is checked both before and after reading, because the file may be growing.
 	var text bytes.Buffer
 	size := info.Size()
 	if size <= limit {
 		text.Grow(int(size) + bytes.MinRead)
-		size, err = text.ReadFrom(io.LimitReader(f, limit+1)) // the file may be growing
+		size, err = text.ReadFrom(io.LimitReader(f, limit+1))
 	}
 	if size > limit {
 		return fail(fmt.Errorf("the file is %w", tooLarge(limit)))

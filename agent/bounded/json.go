@@ -19,20 +19,23 @@ func newJSONDecoder(r io.Reader, limit int64) *json.Decoder {
 	return source.decoder
 }
 
-// A jsonSource is the input of a decoder. It limits how far the decoder reads beyond what it has consumed.
+// A jsonSource is the input of a decoder. A json.Decoder buffers a whole value before it decodes it, so one huge string
+// would exhaust memory. The source therefore limits how far the decoder reads beyond what it has consumed. The stream
+// as a whole may have any length.
 type jsonSource struct {
 	in      io.Reader
 	decoder *json.Decoder
 	limit   int64
 
 	count int64 // bytes passed to the decoder
-	err   error // from in
+	err   error // first error from in; returned once the bytes before it have been passed on
 }
 
 // Read fills p if it can. Decoder.Token scans whitespace from its start after each read, so short reads would take
 // quadratic time.
 func (s *jsonSource) Read(p []byte) (n int, err error) {
-	remaining := s.limit - (s.count - s.decoder.InputOffset())
+	buffered := s.count - s.decoder.InputOffset()
+	remaining := s.limit - buffered
 	if remaining <= 0 {
 		return 0, fmt.Errorf("a JSON value is %w", tooLarge(s.limit))
 	}

@@ -7,7 +7,7 @@ import (
 
 // Adapt returns text with advice that works where the program runs. Messages are written for the systemd service. In
 // the container image, Adapt replaces their commands and settings with those of the container runtime. Elsewhere it
-// returns text unchanged.
+// returns text unchanged. For example, "systemctl restart mxshield-agent" becomes "docker restart mxshield".
 //
 // The image sets MXSHIELD_CONTAINER to the name of the container. [Of], the agent's log and its status warnings are
 // already adapted, so only advice that is printed directly needs a call.
@@ -31,8 +31,10 @@ func Adapt(text string) string {
 	return text
 }
 
-// containerAdvice lists the replacements of Adapt in the order in which they are applied. No replacement may contain a
-// text to be replaced, because a hint is adapted by both the agent and mxshieldctl.
+// containerAdvice lists the replacements of Adapt in the order in which they are applied. RUNTIME stands for docker or
+// podman, and NAME for the name of the container.
+//
+// No replacement may contain a text to be replaced, because a hint is adapted by both the agent and mxshieldctl.
 var containerAdvice = []struct{ onHost, inImage string }{
 	{
 		"systemctl stop mxshield-agent; mxshieldctl off --purge",

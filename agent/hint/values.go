@@ -22,6 +22,7 @@ func Duration(d time.Duration) string {
 		return fmt.Sprintf("%dd", d/day)
 	}
 
+	// Remove the zero units: "1h0m0s" becomes "1h0m", and then "1h".
 	s := d.String()
 	if strings.HasSuffix(s, "m0s") {
 		s = strings.TrimSuffix(s, "0s")

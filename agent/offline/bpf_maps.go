@@ -9,13 +9,20 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// kernelSink applies a block table's decisions to the pinned BPF maps, as a block.Sink. It is nil if no maps are
-// pinned, in which case nothing is dropped.
+// passScope is the scope of a rule that closes no ports. Such a rule is an exception inside a wider block.
+const passScope = 0
+
+// kernelSink applies a block table's decisions to the pinned BPF maps, as a block.Sink. The maps hold the rules of the
+// packet filter, and stay in the kernel when the agent stops.
+//
+// Without an agent, the sink can only make packets pass: it removes rules and adds exceptions, but adds no blocks. A
+// *kernelSink is nil if no maps are pinned, in which case nothing is dropped.
 type kernelSink struct {
 	maps      *bpf.Pinned
 	replaying bool // suppresses writes while already applied changes are replayed
 }
 
+// openKernelSink opens the maps in the directory pins. It returns nil and no error if there are none.
 func openKernelSink(pins string) (*kernelSink, error) {
 	pinned, err := bpf.OpenPinned(pins)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -30,18 +37,18 @@ func openKernelSink(pins string) (*kernelSink, error) {
 // errNotEnforced explains why a block is missing from the kernel. Only the agent adds blocks to the BPF maps.
 var errNotEnforced = errors.New("the agent will add it at its next start")
 
-// Set lets packets from p pass in the kernel if scope is 0. For any other scope it changes nothing, because only a
-// running agent adds blocks, and returns errNotEnforced unless the kernel already drops p.
+// Set lets packets from p pass in the kernel if scope is passScope. For any other scope it changes nothing, because
+// only a running agent adds blocks, and returns errNotEnforced unless the kernel already drops p.
 func (k *kernelSink) Set(p netip.Prefix, scope uint8, until time.Time) error {
 	if k.replaying {
 		return nil
 	}
-	if scope == 0 {
+	if scope == passScope {
 		return k.maps.Pass(p, until)
 	}
 
 	rule, found := k.lookupUnexpired(p, time.Now())
-	if !found || rule.Scope == 0 {
+	if !found || rule.Scope == passScope {
 		return errNotEnforced
 	}
 	return nil
@@ -76,7 +83,7 @@ func (k *kernelSink) lookupUnexpired(p netip.Prefix, now time.Time) (bpf.Rule, b
 // forEachDropRule calls f for each unexpired rule in the BPF maps that drops packets.
 func (k *kernelSink) forEachDropRule(now time.Time, f func(bpf.Rule)) {
 	_ = k.maps.Each(func(r bpf.Rule) bool { // On error, the rules read so far are still useful.
-		if r.Scope != 0 && !isExpired(r.Until, now) {
+		if r.Scope != passScope && !isExpired(r.Until, now) {
 			f(r)
 		}
 		return true

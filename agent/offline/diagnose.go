@@ -54,8 +54,8 @@ func (a *Agent) localIdentity() (identity diagnose.Site) {
 	host, _ := os.Hostname()
 	identity.Hosts = []string{strings.ToLower(host), strings.ToLower(a.node)}
 
-	own, _ := bpf.Addresses()
-	for _, addr := range own {
+	interfaceAddrs, _ := bpf.Addresses()
+	for _, addr := range interfaceAddrs {
 		if addr.IsGlobalUnicast() {
 			identity.Addrs = append(identity.Addrs, addr)
 		}
@@ -64,12 +64,12 @@ func (a *Agent) localIdentity() (identity diagnose.Site) {
 	if a.state == nil {
 		return identity
 	}
-	var mxs map[string][]netip.Addr // MX addresses of the local domains, as saved by the agent
+	var mxAddrs map[string][]netip.Addr // MX addresses of the local domains, as saved by the agent
 	saved, err := a.state.ComponentState("own_mx")
-	if err != nil || json.Unmarshal(saved, &mxs) != nil {
+	if err != nil || json.Unmarshal(saved, &mxAddrs) != nil {
 		return identity
 	}
-	for domain, addrs := range mxs {
+	for domain, addrs := range mxAddrs {
 		identity.Domains = append(identity.Domains, domain)
 		identity.Addrs = append(identity.Addrs, addrs...)
 	}

@@ -15,8 +15,12 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// This file implements blocks, unblocks and allows while no agent is running. Each change is queued in a file, which
-// the agent applies at its next start.
+// This file implements blocks, unblocks and allows while no agent is running. Each change is applied to the in-memory
+// block table, which checks it and lets unblocked or allowed clients pass in the kernel. It is then queued in a file as
+// an Order, which the agent applies at its next start.
+//
+// The methods implement control.Agent. They ignore their first parameter, the name of the caller, and record the user
+// that was passed to Open instead.
 
 // Block queues a manual block of p, which takes effect when the agent next starts.
 func (a *Agent) Block(_ string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error) {
@@ -73,24 +77,24 @@ func (a *Agent) newOrder(do Action, reason string, list ...netip.Prefix) *Order 
 	return &Order{Time: a.now().UTC(), Who: a.user, Do: do, Prefixes: list, Reason: reason}
 }
 
-// applyAndSave applies the manual change o to the in-memory block table and, where possible, to the kernel. It then
-// queues the change for the agent's next start.
-func (a *Agent) applyAndSave(o *Order) (results []block.Result, err error) {
+// applyAndSave applies a manual change to the in-memory block table and, where possible, to the kernel. It then queues
+// the change for the agent's next start, without the prefixes that the table has rejected.
+func (a *Agent) applyAndSave(order *Order) (results []block.Result, err error) {
 	var errs []error
-	var done []netip.Prefix
-	for _, p := range o.Prefixes {
-		result, err := a.table.Apply(o.Entry(p), o.Time)
+	var accepted []netip.Prefix
+	for _, p := range order.Prefixes {
+		result, err := a.table.Apply(order.Entry(p), order.Time)
 		if err != nil {
 			errs = append(errs, err)
 			continue
 		}
 		results = append(results, result)
-		done = append(done, p)
+		accepted = append(accepted, p)
 	}
 
-	o.Prefixes = done
-	if len(done) > 0 {
-		errs = append(errs, a.queue([]Order{*o}))
+	order.Prefixes = accepted
+	if len(accepted) > 0 {
+		errs = append(errs, a.queue([]Order{*order}))
 	}
 	return results, errors.Join(errs...)
 }
@@ -98,8 +102,10 @@ func (a *Agent) applyAndSave(o *Order) (results []block.Result, err error) {
 // handoverTimeout is how long a change waits for an agent that is running but may be hung.
 const handoverTimeout = 3 * time.Second
 
-// queue saves changes for the agent. An agent that starts later applies them before it writes to the BPF maps. One that
-// has started meanwhile may have replaced or rewritten the maps, so queue waits until it has applied the changes too.
+// queue saves changes for the agent. An agent that starts later applies them before it writes to the BPF maps.
+//
+// An agent may also have started while this command was running. It may then have rewritten the maps without these
+// changes. So if an agent holds the maps, queue waits until it has applied the changes, or until handoverTimeout.
 func (a *Agent) queue(orders []Order) error {
 	if err := saveOrders(a.stateDir, orders); err != nil {
 		return err
@@ -122,31 +128,32 @@ func (a *Agent) Orders(_ string, list []control.Order) (summary control.OrderSum
 		return summary, hint.New("start the agent first: `systemctl start mxshield-agent`",
 			"nothing was blocked: skipping clients with mail credit requires a running agent")
 	}
+	// Without an agent, blocks cannot be checked for clients with mail credit, which accepted mail earns.
 	summary.Unchecked = slices.ContainsFunc(list, func(order control.Order) bool { return order.Kind == block.Block })
 
 	now := a.now().UTC()
 	var orders []Order
 	for i := range list {
-		from := &list[i]
+		requested := &list[i]
 		order := Order{
 			Time:     now,
 			Who:      a.user,
-			Do:       actionForKind(from.Kind),
-			Prefixes: []netip.Prefix{from.Prefix.Masked()},
-			Until:    from.End(now, defaultBlockDuration).UTC(),
-			Reason:   from.Reason,
-			Scope:    from.Scope,
+			Do:       actionForKind(requested.Kind),
+			Prefixes: []netip.Prefix{requested.Prefix.Masked()},
+			Until:    requested.End(now, defaultBlockDuration).UTC(),
+			Reason:   requested.Reason,
+			Scope:    requested.Scope,
 		}
-		if order.Do != Unblock && isExpired(order.Until, now) {
+		if order.Do != Unblock && isExpired(order.Until, now) { // for an unblock, Until only ends the grace period
 			summary.Ended++
 			continue
 		}
 
-		result, err := a.table.Apply(order.Entry(from.Prefix), now)
+		result, err := a.table.Apply(order.Entry(requested.Prefix), now)
 		if err != nil {
 			summary.Refused++
 			if len(summary.Why) < maxRejectionDetails {
-				refusal := control.Refusal{Prefix: from.Prefix, Error: err.Error(), Hint: hint.Of(err)}
+				refusal := control.Refusal{Prefix: requested.Prefix, Error: err.Error(), Hint: hint.Of(err)}
 				summary.Why = append(summary.Why, refusal)
 			}
 			continue
@@ -154,6 +161,7 @@ func (a *Agent) Orders(_ string, list []control.Order) (summary control.OrderSum
 		summary.Done++
 		summary.Cancelled += result.CancelledTotal
 
+		// Consecutive prefixes that get the same change share one order, which keeps the file small.
 		if last := len(orders) - 1; last >= 0 && orders[last].isSameChange(&order) {
 			orders[last].Prefixes = append(orders[last].Prefixes, order.Prefixes...)
 		} else {
@@ -173,6 +181,7 @@ func (o *Order) isSameChange(other *Order) bool {
 	return isSameEntry && o.Reason == other.Reason
 }
 
+// actionForKind is the inverse of kindByAction. It returns "" for a kind that cannot be queued.
 func actionForKind(k block.Kind) Action {
 	for do, kind := range kindByAction {
 		if kind == k {
@@ -182,6 +191,7 @@ func actionForKind(k block.Kind) Action {
 	return ""
 }
 
+// firstResult converts the results of applyAndSave for a change of one prefix.
 func firstResult(list []block.Result, err error) (block.Result, error) {
 	if len(list) == 0 {
 		return block.Result{}, err

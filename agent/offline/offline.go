@@ -45,7 +45,7 @@ type Agent struct {
 
 	stateDir, pins string
 	user           string // author of the changes, for the audit trail
-	node           string
+	node           string // name of this host in the cluster
 	now            func() time.Time
 
 	state   *store.Reader // nil if there is no state file
@@ -76,6 +76,7 @@ func Open(stateDir, pins, user string) (*Agent, error) {
 			"no agent state found: neither %s nor %s exists", statePath, pins)
 	}
 
+	// Rebuild the block table from the state file, the feeds, the kernel's rules and the queued changes.
 	if a.state != nil {
 		a.loadState()
 	} else {
@@ -122,10 +123,13 @@ func (a *Agent) loadState() {
 func (a *Agent) loadEntries() error {
 	a.resetTable()
 
-	var rejectingLists []uint16 // DNSBLs whose blocks the kernel currently enforces
+	// A block that is based only on a DNSBL applies only if the local MTA rejects clients on that list. Which lists
+	// those are is inferred from the kernel: if it has a rule for such a block, the block's list is one of them.
+	var rejectingLists []uint16
 	err := a.state.Entries(func(e block.Entry) {
 		_, _ = a.table.Load(e) // Skip invalid entries, as the agent would.
-		if e.List == 0 || slices.Contains(rejectingLists, e.List) {
+		isDNSBLOnly := e.List != 0
+		if !isDNSBLOnly || slices.Contains(rejectingLists, e.List) {
 			return
 		}
 		if _, found := a.kernel.lookup(e.Prefix); found {
@@ -135,6 +139,30 @@ func (a *Agent) loadEntries() error {
 
 	a.table.SetRejectingLists(rejectingLists, a.now())
 	return err
+}
+
+// resetTable replaces the block table with an empty one.
+func (a *Agent) resetTable() {
+	opts := block.Options{Origin: a.node}
+	if a.kernel != nil { // a nil pointer would make a Sink that is not nil
+		opts.Sink = a.kernel
+	}
+	a.table = block.New(opts)
+}
+
+// loadFeeds adds the saved feeds (external blocklists) that have not expired. It records an error in a.Trouble, unless
+// that holds one already.
+func (a *Agent) loadFeeds() {
+	files, _ := filepath.Glob(filepath.Join(a.stateDir, store.FeedDir, "*"+store.FeedSuffix))
+	for _, path := range files {
+		list, err := store.ReadFeed(path)
+		if err == nil && !isExpired(list.Until, a.now()) {
+			err = a.table.LoadFeed(list)
+		}
+		if err != nil && a.Trouble == nil {
+			a.Trouble = err
+		}
+	}
 }
 
 // loadKernelOnlyBlocks adds the blocks that are in the BPF maps but not in the state file.
@@ -147,16 +175,20 @@ func (a *Agent) loadKernelOnlyBlocks() {
 	})
 }
 
-func (a *Agent) loadFeeds() {
-	files, _ := filepath.Glob(filepath.Join(a.stateDir, store.FeedDir, "*"+store.FeedSuffix))
-	for _, path := range files {
-		list, err := store.ReadFeed(path)
-		if err == nil && !isExpired(list.Until, a.now()) {
-			err = a.table.LoadFeed(list)
-		}
-		if err != nil && a.Trouble == nil {
-			a.Trouble = err
-		}
+// kernelOnlyEntry returns an entry for a block that is in the BPF maps but not in the state file. Its cause is unknown,
+// so it is presented as a manual block.
+func (a *Agent) kernelOnlyEntry(r bpf.Rule) block.Entry {
+	since := a.now()
+	return block.Entry{
+		Origin: kernelOrigin,
+		Prefix: r.Prefix,
+		Kind:   block.Block,
+		Cause:  block.Manual,
+		Scope:  max(block.ScopeMX, block.Scope(r.Scope)&block.ScopeAll),
+		Since:  since,
+		Until:  r.Until,
+		Stamp:  block.StampAt(since),
+		Reason: "the eBPF filter drops its packets, but the state file has no record of the reason",
 	}
 }
 
@@ -178,30 +210,6 @@ func (a *Agent) replayPendingOrders() {
 				_, _ = a.table.Apply(order.Entry(p), order.Time)
 			}
 		}
-	}
-}
-
-func (a *Agent) resetTable() {
-	o := block.Options{Origin: a.node}
-	if a.kernel != nil {
-		o.Sink = a.kernel
-	}
-	a.table = block.New(o)
-}
-
-// kernelOnlyEntry returns an entry for a block that is in the BPF maps but not in the state file.
-func (a *Agent) kernelOnlyEntry(r bpf.Rule) block.Entry {
-	since := a.now()
-	return block.Entry{
-		Origin: kernelOrigin,
-		Prefix: r.Prefix,
-		Kind:   block.Block,
-		Cause:  block.Manual,
-		Scope:  max(block.ScopeMX, block.Scope(r.Scope)&block.ScopeAll),
-		Since:  since,
-		Until:  r.Until,
-		Stamp:  block.StampAt(since),
-		Reason: "the eBPF filter drops its packets, but the state file has no record of the reason",
 	}
 }
 

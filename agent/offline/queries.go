@@ -11,6 +11,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/evidence"
 )
 
+// This file answers `mxshieldctl list` and `mxshieldctl why` while no agent is running. The state file says which
+// blocks should apply and why. The BPF maps say which of them the kernel enforces, and how many packets each has
+// dropped.
+
 // List returns the block table entries that match q, with their reasons and drop counts.
 func (a *Agent) List(q block.Query) control.List {
 	rows, total := a.table.List(q, a.now())
@@ -23,6 +27,7 @@ func (a *Agent) List(q block.Query) control.List {
 
 	entries := make([]control.Listed, len(rows))
 	for i, row := range rows {
+		// Prefer the evidence summary in the entry. For this node's own blocks, fall back on the saved evidence.
 		if grounds := evidence.Explain(&row.Entry, row.Prefix.Addr()); grounds != nil {
 			row.Reason = grounds.Reason
 		} else if row.Reason == "" && row.Automatic() && row.Origin == a.node {
@@ -42,76 +47,83 @@ func decodeEvidence(b []byte) *control.Evidence {
 // Why explains whether p is blocked, with the evidence and audit history from the state file.
 func (a *Agent) Why(p netip.Prefix) (control.Why, error) {
 	now := a.now()
-	w := control.Why{Prefix: p, Now: now.UTC(), Decision: a.table.Decide(p, now), Entries: a.table.CoveringEntries(p)}
+	why := control.Why{
+		Prefix:   p,
+		Now:      now.UTC(),
+		Decision: a.table.Decide(p, now),
+		Entries:  a.table.CoveringEntries(p),
+	}
 	if a.state != nil {
-		a.addEvidenceAndHistory(&w)
+		a.addEvidenceAndHistory(&why)
 	}
 
 	// A saved block counts only if the kernel enforces it.
-	d := &w.Decision
-	if d.Drop && d.By != nil {
-		rule, isEnforced := a.kernel.lookupUnexpired(d.By.Prefix, now)
-		w.Drops = rule.Drops
+	decision := &why.Decision
+	if decision.Drop && decision.By != nil {
+		rule, isEnforced := a.kernel.lookupUnexpired(decision.By.Prefix, now)
+		why.Drops = rule.Drops
 		if !isEnforced {
-			d.Drop = false
-			d.Unenforced = errNotEnforced.Error()
+			decision.Drop = false
+			decision.Unenforced = errNotEnforced.Error()
 		}
 	}
-	if d.Drop {
-		w.PassReason = a.passReason()
-		w.Unblock = "run `mxshieldctl unblock " + control.ShortPrefix(p) + "` to end the block immediately; " +
+	if decision.Drop {
+		why.PassReason = a.passReason()
+		why.Unblock = "run `mxshieldctl unblock " + control.ShortPrefix(p) + "` to end the block immediately; " +
 			"the agent records the change at its next start"
 	}
 
-	w.Words = describeDecision(&w, now)
-	if w.PassReason != "" {
-		w.Words += "; " + w.PassReason
-		w.Warnings = append(w.Warnings, w.PassReason)
+	why.Words = describeDecision(&why, now)
+	if why.PassReason != "" {
+		why.Words += "; " + why.PassReason
+		why.Warnings = append(why.Warnings, why.PassReason)
 	}
-	return w, nil
+	return why, nil
 }
 
 // passReason explains why the packets of blocked clients pass. It returns "" unless filtering is switched off.
 func (a *Agent) passReason() string {
-	marker, _ := control.ReadMarker(a.stateDir) // nil on error
-	return control.PassReason(marker != nil, false)
+	marker, _ := control.ReadMarker(a.stateDir) // the file that `mxshieldctl off` leaves; nil on error
+	const isDryRun = false                      // unknown without the config
+	return control.PassReason(marker != nil, isDryRun)
 }
 
-// addEvidenceAndHistory adds the evidence and the audit history from the state file to w.
-func (a *Agent) addEvidenceAndHistory(w *control.Why) {
-	if by := w.Decision.By; by != nil {
-		w.Grounds = evidence.Explain(by, w.Prefix.Addr())
+// addEvidenceAndHistory adds the evidence and the audit history from the state file to why.
+func (a *Agent) addEvidenceAndHistory(why *control.Why) {
+	if deciding := why.Decision.By; deciding != nil {
+		why.Grounds = evidence.Explain(deciding, why.Prefix.Addr())
 
 		// The state file has evidence only for the blocks that this node made because of a score.
-		if by.Automatic() && by.Origin == a.node && by.List == 0 {
+		isDNSBLOnly := deciding.List != 0
+		if deciding.Automatic() && deciding.Origin == a.node && !isDNSBLOnly {
 			_ = a.state.Evidence(func(p netip.Prefix, data []byte) {
-				if p == by.Prefix {
-					w.Evidence = decodeEvidence(data)
+				if p == deciding.Prefix {
+					why.Evidence = decodeEvidence(data)
 				}
 			})
 		}
 	}
 
 	const maxRecords = 20
-	history, err := a.state.History(w.Prefix, maxRecords)
+	history, err := a.state.History(why.Prefix, maxRecords)
 	if err != nil {
-		w.Warnings = append(w.Warnings, "the block history may be incomplete: "+err.Error())
+		why.Warnings = append(why.Warnings, "the block history may be incomplete: "+err.Error())
 	}
-	w.History = history
+	why.History = history
 }
 
-// describeDecision returns the decision in w as a sentence.
-func describeDecision(w *control.Why, now time.Time) string {
-	d := &w.Decision
-	subject := control.ShortPrefix(w.Prefix)
+// describeDecision returns the decision in why as a sentence, such as "192.0.2.7 is not blocked".
+func describeDecision(why *control.Why, now time.Time) string {
+	d := &why.Decision
+	subject := control.ShortPrefix(why.Prefix)
 
 	switch {
-	case d.Drop && d.By.Origin == kernelOrigin && w.PassReason != "":
+	case d.Drop && d.By.Origin == kernelOrigin && why.PassReason != "":
 		return subject + " would be BLOCKED: " + d.By.Reason
 	case d.Drop && d.By.Origin == kernelOrigin:
 		return subject + " is BLOCKED: " + d.By.Reason
 	case d.Drop:
-		return w.DescribeBlock(now)
+		return why.DescribeBlock(now)
 	case d.Unenforced != "":
 		return fmt.Sprintf("%s is not blocked at the moment: the state file has a block of %s from %s, "+
 			"but the eBPF filter does not. The agent will enforce it at its next start, "+

@@ -22,9 +22,15 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
+// While the agent is unreachable, mxshieldctl queues its changes in the state directory. Each command writes one file,
+// named order-TIME-PID.json, with one JSON object on each line:
+//
+//	{"time":"2026-11-22T12:00:00Z","who":"alice","do":"allow","prefixes":["192.0.2.7/32"]}
+//
+// The agent reads the files with Orders, applies them oldest first, and removes them.
+
 // An Order is a block, unblock, allow or disallow that was requested while the agent was unreachable, and is queued for
-// its next start. Each mxshieldctl command writes one JSON file to the state directory, with one Order for each group
-// of prefixes that get the same change.
+// its next start. A command writes one Order for each group of prefixes that get the same change.
 type Order struct {
 	Time     time.Time      `json:"time"` // when the command was run
 	Who      string         `json:"who"`  // user who ran the command
@@ -147,6 +153,7 @@ func Orders(dir string) ([]OrderFile, error) {
 	return files, nil
 }
 
+// read fills f.Orders from the file. A file without any order is corrupt.
 func (f *OrderFile) read() error {
 	info, err := os.Lstat(f.Path)
 	if err != nil {
@@ -178,6 +185,7 @@ func (f *OrderFile) read() error {
 	}
 }
 
+// isValid reports whether o is complete and has an action that this release knows.
 func (o *Order) isValid() bool {
 	isMalformed := func(p netip.Prefix) bool { return !p.IsValid() || p != p.Masked() }
 	hasValidPrefixes := len(o.Prefixes) > 0 && !slices.ContainsFunc(o.Prefixes, isMalformed)

@@ -29,7 +29,8 @@ func Context() context.Context {
 		cancel()
 		time.Sleep(gracePeriod)
 
-		// Wait for callers of DelayExit, and give the program the same time again. The lock is never released.
+		// If callers of DelayExit are still at work, wait for them, and then give the program time to exit again. The
+		// lock is never released, so no further work can delay the exit.
 		if !delays.TryLock() {
 			delays.Lock()
 			time.Sleep(gracePeriod)
@@ -50,7 +51,7 @@ func DelayExit() (release func()) {
 func terminate(sig syscall.Signal) {
 	signal.Reset(sig)
 	_ = syscall.Kill(os.Getpid(), sig)
-	// The signal has no effect if it was ignored when the program started.
+	// The process is still running only if the signal was ignored when the program started.
 	time.Sleep(gracePeriod / 10)
-	os.Exit(128 + int(sig))
+	os.Exit(128 + int(sig)) // the status that a shell reports for this signal
 }
