@@ -71,20 +71,17 @@ func (t *Table) OriginClears() []Entry {
 	return t.store.originClears.entries()
 }
 
-// originClear is the stored form of an OriginClear entry, which voids the earlier entries of one node. The target field
-// identifies that node, and the later of the stamp and until fields is the cutoff time.
+// originClear is a stored OriginClear entry, together with the IDs of the nodes and the log that it refers to.
 type originClear struct {
-	stamp       Stamp
-	seq         uint64
-	since       uint32
-	until       uint32
-	log         uint16 // ID of the log that contains this entry
-	target      uint16 // ID of the node whose entries are void
+	Entry
+	authorID    uint16 // the node that created the entry
+	targetID    uint16 // the node whose entries are void
+	log         uint16 // the replication log that contains the entry
 	futureDated bool   // whether the timestamp is ahead of the local clock
 }
 
 // voidUpTo returns the cutoff: the timestamp of the newest entry of the target that c voids.
-func (c *originClear) voidUpTo() Stamp { return max(c.stamp, stampAtUnix32(c.until)) }
+func (c *originClear) voidUpTo() Stamp { return max(c.Stamp, StampAt(c.Until)) }
 
 // originClearSet stores the entries that void another node's earlier entries. It keeps at most one for each pair of
 // creating node and target node.
@@ -115,18 +112,25 @@ func (set *originClearSet) merge(e *Entry, author uint16, isFutureDated bool) (u
 	set.origins.observeSeq(log, e.Seq)
 
 	incoming := originClear{
-		stamp:       e.Stamp,
-		seq:         e.Seq,
-		since:       floorUnix32(e.Since),
-		until:       ceilUnix32(originClearExpiry(e)),
+		Entry: Entry{ // only the fields that this kind uses, in whole seconds like those of other entries
+			Origin: e.Origin,
+			Kind:   OriginClear,
+			Target: e.Target,
+			Since:  fromUnix32(floorUnix32(e.Since)),
+			Until:  fromUnix32(ceilUnix32(originClearExpiry(e))),
+			Stamp:  e.Stamp,
+			Epoch:  e.Epoch,
+			Seq:    e.Seq,
+		},
+		authorID:    author,
+		targetID:    target,
 		log:         log,
-		target:      target,
 		futureDated: isFutureDated,
 	}
 
 	// Append the entry, or replace an older one with the same author and target.
 	i := slices.IndexFunc(set.list, func(stored originClear) bool {
-		return stored.target == target && set.authorOf(&stored) == author
+		return stored.targetID == target && stored.authorID == author
 	})
 	if i < 0 {
 		if len(set.list) >= maxOriginClears {
@@ -137,10 +141,10 @@ func (set *originClearSet) merge(e *Entry, author uint16, isFutureDated bool) (u
 	} else {
 		old := set.list[i]
 		order := cmp.Or(
-			cmp.Compare(incoming.stamp, old.stamp),
-			cmp.Compare(e.Epoch, set.origins.logs[old.log].epoch),
-			cmp.Compare(incoming.seq, old.seq),
-			cmp.Compare(incoming.until, old.until),
+			cmp.Compare(incoming.Stamp, old.Stamp),
+			cmp.Compare(incoming.Epoch, old.Epoch),
+			cmp.Compare(incoming.Seq, old.Seq),
+			incoming.Until.Compare(old.Until),
 		)
 		if order <= 0 {
 			return noRecord, nil
@@ -153,48 +157,33 @@ func (set *originClearSet) merge(e *Entry, author uint16, isFutureDated bool) (u
 	return originClearBit | uint32(i), nil
 }
 
-// authorOf returns the ID of the node that created o.
-func (set *originClearSet) authorOf(o *originClear) uint16 { return set.origins.logs[o.log].origin }
-
 // addToLog adds the entry at index i to its replication log.
 func (set *originClearSet) addToLog(i int) {
 	log := set.origins.logs[set.list[i].log]
 	log.entryCount++
-	log.seqs.put(set.list[i].seq, originClearBit|uint32(i))
+	log.seqs.put(set.list[i].Seq, originClearBit|uint32(i))
 }
 
 // removeFromLog removes the entry at index i from its replication log.
 func (set *originClearSet) removeFromLog(i int) {
 	log := set.origins.logs[set.list[i].log]
 	log.entryCount--
-	log.seqs.remove(set.list[i].seq, originClearBit|uint32(i))
+	log.seqs.remove(set.list[i].Seq, originClearBit|uint32(i))
 }
 
 // renumber moves the entry at index i to another log and sequence number.
 func (set *originClearSet) renumber(i int, log uint16, seq uint64) {
 	set.removeFromLog(i)
-	set.list[i].log, set.list[i].seq = log, seq
+	stored := &set.list[i]
+	stored.log = log
+	stored.Epoch = set.origins.logs[log].epoch
+	stored.Seq = seq
 	set.addToLog(i)
 }
 
-func (set *originClearSet) entry(i int) Entry {
-	stored := &set.list[i]
-	log := set.origins.logs[stored.log]
-	return Entry{
-		Origin: set.origins.origins[log.origin].name,
-		Kind:   OriginClear,
-		Target: set.origins.origins[stored.target].name,
-		Since:  fromUnix32(stored.since),
-		Until:  fromUnix32(stored.until),
-		Stamp:  stored.stamp,
-		Epoch:  log.epoch,
-		Seq:    stored.seq,
-	}
-}
-
 func (set *originClearSet) entries() (list []Entry) {
-	for i := range set.list {
-		list = append(list, set.entry(i))
+	for _, stored := range set.list {
+		list = append(list, stored.Entry)
 	}
 	return list
 }
@@ -207,26 +196,20 @@ func (set *originClearSet) voidStamps(now time.Time, wake *wakeTime) map[uint16]
 	for i := range set.list {
 		newestFirst[i] = &set.list[i]
 	}
-	name := func(id uint16) string { return set.origins.origins[id].name }
 	slices.SortFunc(newestFirst, func(a, b *originClear) int {
-		return cmp.Or(
-			cmp.Compare(b.stamp, a.stamp),
-			cmp.Compare(name(set.authorOf(b)), name(set.authorOf(a))),
-			cmp.Compare(name(b.target), name(a.target)),
-		)
+		return cmp.Or(cmp.Compare(b.Stamp, a.Stamp), cmp.Compare(b.Origin, a.Origin), cmp.Compare(b.Target, a.Target))
 	})
 
 	cutoffs := make(map[uint16]Stamp, len(newestFirst))
 	for _, entry := range newestFirst {
-		author := set.authorOf(entry)
 		switch {
-		case set.origins.origins[author].suspended || entry.stamp <= cutoffs[author]:
+		case set.origins.origins[entry.authorID].suspended || entry.Stamp <= cutoffs[entry.authorID]:
 			// This node ignores the author, or a newer entry has voided this one.
-		case entry.futureDated && activationTime(entry.stamp) > ceilUnix32(now):
-			wake.schedule(activationTime(entry.stamp))
+		case entry.futureDated && activationTime(entry.Stamp) > ceilUnix32(now):
+			wake.schedule(activationTime(entry.Stamp))
 		default:
 			entry.futureDated = false
-			cutoffs[entry.target] = max(cutoffs[entry.target], entry.voidUpTo())
+			cutoffs[entry.targetID] = max(cutoffs[entry.targetID], entry.voidUpTo())
 		}
 	}
 	return cutoffs

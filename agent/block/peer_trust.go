@@ -80,7 +80,7 @@ func (t *Table) initTrustLocked(now time.Time) {
 func (s *entryStore) flagFutureEntries(limit Stamp) {
 	for i := range s.originClears.list {
 		c := &s.originClears.list[i]
-		c.futureDated = c.stamp > limit && s.originClears.authorOf(c) != selfID
+		c.futureDated = c.Stamp > limit && c.authorID != selfID
 	}
 
 	for _, rec := range s.records.all() {

@@ -65,8 +65,8 @@ func (t *Table) EachCompared(c Comparison, visit func(hash uint64, entry func() 
 		if done {
 			for i, stored := range t.store.originClears.list {
 				id = originClearBit | uint32(i)
-				if stored.stamp <= newest {
-					visit(t.origins.hashOriginClear(&stored, nameHashes), entry)
+				if stored.Stamp <= newest {
+					visit(stored.hash(nameHashes), entry)
 				}
 			}
 		}
@@ -86,10 +86,9 @@ func (reg *originRegistry) hashRecord(rec *record, names []uint64) uint64 {
 	return hashWords(names[log.origin], rec.hi, rec.lo, packed, uint64(rec.stamp), log.epoch, rec.seq)
 }
 
-// hashOriginClear is like hashRecord for an OriginClear entry.
-func (reg *originRegistry) hashOriginClear(c *originClear, names []uint64) uint64 {
-	log := reg.logs[c.log]
-	return hashWords(names[log.origin], names[c.target], uint64(c.stamp), log.epoch, c.seq)
+// hash is like hashRecord for an OriginClear entry.
+func (c *originClear) hash(names []uint64) uint64 {
+	return hashWords(names[c.authorID], names[c.targetID], uint64(c.Stamp), c.Epoch, c.Seq)
 }
 
 // isCompared reports whether every node keeps rec until the time horizon.

@@ -125,16 +125,19 @@ func (s *entryStore) hasInOtherEpoch(e *Entry) bool {
 	if !ok {
 		return false
 	}
-	isSame := func(stamp Stamp, log uint16) bool { return stamp == e.Stamp && s.origins.logs[log].epoch != e.Epoch }
 
 	if e.Kind == OriginClear {
-		return slices.ContainsFunc(s.originClears.list, func(c originClear) bool {
-			return s.originClears.authorOf(&c) == origin && isSame(c.stamp, c.log)
+		return slices.ContainsFunc(s.originClears.list, func(stored originClear) bool {
+			return stored.authorID == origin && stored.Stamp == e.Stamp && stored.Epoch != e.Epoch
 		})
 	}
 
 	id, ok := s.records.find(newPrefixKey(e.Prefix), entryRole(e, origin))
-	return ok && isSame(s.records.at(id).stamp, s.records.at(id).log)
+	if !ok {
+		return false
+	}
+	stored := s.records.at(id)
+	return stored.stamp == e.Stamp && s.origins.logs[stored.log].epoch != e.Epoch
 }
 
 // isTooWide reports whether rec is an automatic block that covers more than one host. Such blocks from peers are not
@@ -275,7 +278,7 @@ func (s *entryStore) countRecord(rec *record, delta int) {
 // entry.
 func (s *entryStore) logEntry(id uint32) Entry {
 	if isOriginClearID(id) {
-		return s.originClears.entry(int(id - originClearBit))
+		return s.originClears.list[id-originClearBit].Entry
 	}
 	return s.records.entry(id)
 }
