@@ -110,26 +110,26 @@ func (a *account) recordFailures(s source, n int, at uint32, known bool) {
 // whether it made room. Failures from a network with successful logins indicate an outdated saved password, so they are
 // evicted only if forKnown is true, meaning that the new record is also for such a network.
 func (a *account) evictFailingNetwork(forKnown bool) bool {
-	oldest := -1
+	victim := 0
 	for i, f := range a.FailingNetworks {
-		if !f.HasLogins && (oldest < 0 || f.LastFailure < a.FailingNetworks[oldest].LastFailure) {
-			oldest = i
+		if f.evictsBefore(a.FailingNetworks[victim]) {
+			victim = i
 		}
 	}
-
-	if oldest < 0 && forKnown {
-		for i, f := range a.FailingNetworks {
-			if oldest < 0 || f.LastFailure < a.FailingNetworks[oldest].LastFailure {
-				oldest = i
-			}
-		}
-	}
-	if oldest < 0 {
+	if a.FailingNetworks[victim].HasLogins && !forKnown {
 		return false
 	}
 
-	a.FailingNetworks = slices.Delete(a.FailingNetworks, oldest, oldest+1)
+	a.FailingNetworks = slices.Delete(a.FailingNetworks, victim, victim+1)
 	return true
+}
+
+// evictsBefore reports whether f is evicted before other: networks without logins go first, and then the oldest.
+func (f failingNetwork) evictsBefore(other failingNetwork) bool {
+	if f.HasLogins != other.HasLogins {
+		return other.HasLogins
+	}
+	return f.LastFailure < other.LastFailure
 }
 
 // normalizeLogin returns the canonical form of a login name, or "" if the name is invalid.

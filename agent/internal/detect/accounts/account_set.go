@@ -78,7 +78,7 @@ func (set *accountSet) add(a *account) {
 		set.aliases[alias] = a.Name
 	}
 	for i := range a.Networks {
-		set.setIndexed(&a.Networks[i], true)
+		set.index(&a.Networks[i])
 	}
 }
 
@@ -92,42 +92,49 @@ func (set *accountSet) remove(a *account) {
 		delete(set.aliases, alias)
 	}
 	for i := range a.Networks {
-		set.setIndexed(&a.Networks[i], false)
+		set.unindex(&a.Networks[i])
 	}
 }
 
-// setIndexed adds n to the per-source and per-network counts, or removes it from them.
-func (set *accountSet) setIndexed(n *loginNetwork, indexed bool) {
-	if n.isIndexed == indexed {
-		return
-	}
-	n.isIndexed = indexed
-
-	delta := 1
-	if !indexed {
-		delta = -1
-	}
-	set.accountsPerSource[n.Source] += delta
-	if set.accountsPerSource[n.Source] <= 0 {
-		delete(set.accountsPerSource, n.Source)
-	}
-
+// index adds n, which must not be indexed yet, to accountsPerSource and usersPerNetwork.
+func (set *accountSet) index(n *loginNetwork) {
+	n.isIndexed = true
+	set.accountsPerSource[n.Source]++
 	if n.Untrusted {
 		return
 	}
 
 	network := n.Source.network()
 	users := set.usersPerNetwork[network]
-	users.accountCount += delta
-	if users.accountCount <= 0 {
-		delete(set.usersPerNetwork, network)
-		return
-	}
-
+	users.accountCount++
 	if users.firstLogin == 0 || n.FirstLogin < users.firstLogin {
 		users.firstLogin = n.FirstLogin
 	}
 	set.usersPerNetwork[network] = users
+}
+
+// unindex undoes index. It does nothing if n is not indexed.
+func (set *accountSet) unindex(n *loginNetwork) {
+	if !n.isIndexed {
+		return
+	}
+
+	n.isIndexed = false
+	set.accountsPerSource[n.Source]--
+	if set.accountsPerSource[n.Source] <= 0 {
+		delete(set.accountsPerSource, n.Source)
+	}
+	if n.Untrusted {
+		return
+	}
+
+	network := n.Source.network()
+	users := set.usersPerNetwork[network]
+	users.accountCount--
+	set.usersPerNetwork[network] = users
+	if users.accountCount <= 0 {
+		delete(set.usersPerNetwork, network)
+	}
 }
 
 // evictNetwork moves the account's least recently used network into its approximate set of evicted networks. Some
@@ -148,7 +155,7 @@ func (set *accountSet) evictNetwork(a *account, at uint32) {
 		a.EvictedNetworks.add(network.Source.networkHash(), at)
 	}
 
-	set.setIndexed(network, false)
+	set.unindex(network)
 	a.Networks = slices.Delete(a.Networks, oldest, oldest+1)
 }
 
@@ -176,14 +183,14 @@ func (set *accountSet) recordLogin(a *account, from netip.Addr, at uint32) (isNe
 	}
 
 	// The counts depend on the fields that change here.
-	set.setIndexed(network, false)
+	set.unindex(network)
 	if at/day > network.LastLogin/day {
 		network.ActiveDays++
 		network.Untrusted = network.Untrusted && network.ActiveDays < 2
 	}
 	network.setSource(from)
 	network.LastLogin = max(network.LastLogin, at)
-	set.setIndexed(network, true)
+	set.index(network)
 
 	a.LastLogin = max(a.LastLogin, at)
 	if a.FirstLogin == 0 || at < a.FirstLogin {
@@ -201,7 +208,7 @@ func (set *accountSet) sweep(sh *shard, now, retention uint32) {
 	for _, a := range sh.accounts {
 		for i := range a.Networks {
 			if !isRecent(a.Networks[i].LastLogin, now, min(retention, knownNetworkTTL)) {
-				set.setIndexed(&a.Networks[i], false)
+				set.unindex(&a.Networks[i])
 			}
 		}
 

@@ -114,15 +114,13 @@ func (tr *Tracker) sweepCases(now uint32) {
 		}
 	}
 
-	before := len(tr.cases)
-	tr.cases = slices.DeleteFunc(tr.cases, func(c control.AccountCase) bool {
-		return !isRecent(unixSeconds(c.Since), now, tr.retention)
-	})
-	tr.metadataDirty = tr.metadataDirty || len(tr.cases) != before
+	tr.deleteCases(func(c control.AccountCase) bool { return !isRecent(unixSeconds(c.Since), now, tr.retention) })
 }
 
-func (tr *Tracker) forgetCases(name string) {
+func (tr *Tracker) deleteCases(matches func(control.AccountCase) bool) {
 	before := len(tr.cases)
-	tr.cases = slices.DeleteFunc(tr.cases, func(c control.AccountCase) bool { return c.Login == name })
-	tr.metadataDirty = tr.metadataDirty || len(tr.cases) != before
+	tr.cases = slices.DeleteFunc(tr.cases, matches)
+	if len(tr.cases) != before {
+		tr.metadataDirty = true
+	}
 }

@@ -16,14 +16,6 @@ type attack struct {
 	SavedSourceCount uint32 `json:"sources,omitempty"`
 }
 
-// startTimeIfActive returns the start time of the attack, or 0 if it is not active.
-func (a *attack) startTimeIfActive(now uint32) uint32 {
-	if a.isActive(now) {
-		return a.StartedAt
-	}
-	return 0
-}
-
 func (a *attack) isActive(now uint32) bool {
 	return a.StartedAt != 0 && now < a.ExpiresAt && a.StartedAt <= now+hour
 }
@@ -53,9 +45,14 @@ func newFailureCount() *failureCount {
 // A failureTable tracks the login names with the most failed logins. Names that have never logged in successfully are
 // stored separately, so that nonexistent names cannot evict real accounts.
 type failureTable struct {
-	accounts, otherNames *sketch.TopK[string, *failureCount]
+	accounts, otherNames *topNames // nil until the first failure
 	lastDecayHour        uint32
 }
+
+// topNames holds a fixed number of login names. A new name replaces the one with the fewest failures.
+type topNames = sketch.TopK[string, *failureCount]
+
+func (t *failureTable) both() []*topNames { return []*topNames{t.accounts, t.otherNames} }
 
 // add counts n more failures for name and returns its failureCount.
 func (t *failureTable) add(name string, isAccount bool, n int) *failureCount {
@@ -69,7 +66,7 @@ func (t *failureTable) add(name string, isAccount bool, n int) *failureCount {
 	}
 
 	c, fresh := top.Add(name, float64(n))
-	if fresh || c.Value == nil {
+	if fresh {
 		c.Value = newFailureCount()
 	}
 	return c.Value
@@ -77,7 +74,7 @@ func (t *failureTable) add(name string, isAccount bool, n int) *failureCount {
 
 // find returns the failureCount of name, or nil if there is none.
 func (t *failureTable) find(name string) *failureCount {
-	for _, top := range []*sketch.TopK[string, *failureCount]{t.accounts, t.otherNames} {
+	for _, top := range t.both() {
 		if c := top.Get(name); c != nil {
 			return c.Value
 		}
@@ -86,7 +83,7 @@ func (t *failureTable) find(name string) *failureCount {
 }
 
 func (t *failureTable) forget(name string) {
-	for _, top := range []*sketch.TopK[string, *failureCount]{t.accounts, t.otherNames} {
+	for _, top := range t.both() {
 		if c := top.Get(name); c != nil {
 			c.Value = nil
 			top.Remove(name, c.Weight)
@@ -102,7 +99,7 @@ func (t *failureTable) decay(now uint32) {
 	}
 
 	t.lastDecayHour = now / hour
-	for _, top := range []*sketch.TopK[string, *failureCount]{t.accounts, t.otherNames} {
+	for _, top := range t.both() {
 		for _, c := range top.Counters() {
 			c.Weight /= 2
 			c.Error /= 2
@@ -159,7 +156,7 @@ func (c *failureCount) addEarlyFailure(e earlyFailure) {
 // all iterates over the names with failed logins, accounts first.
 func (t *failureTable) all() iter.Seq2[string, *failureCount] {
 	return func(yield func(string, *failureCount) bool) {
-		for _, top := range []*sketch.TopK[string, *failureCount]{t.accounts, t.otherNames} {
+		for _, top := range t.both() {
 			for _, c := range top.Counters() {
 				if !yield(c.Key, c.Value) {
 					return

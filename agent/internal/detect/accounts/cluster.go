@@ -80,20 +80,13 @@ func (tr *Tracker) LoginFailures(now time.Time) (list []LoginFailures) {
 		return nil
 	}
 
-	type failingLogin struct {
-		name    string
-		sources int
-	}
-	var all []failingLogin
 	for name, count := range tr.failures.all() {
-		if n := count.sources.len(unixSeconds(now)); n >= minLocalFailingSources {
-			all = append(all, failingLogin{name, n})
+		sources := count.sources.len(unixSeconds(now))
+		if sources >= minLocalFailingSources {
+			list = append(list, LoginFailures{tr.hashLogin(name), sources})
 		}
 	}
 
-	slices.SortFunc(all, func(a, b failingLogin) int { return b.sources - a.sources })
-	for _, login := range all[:min(len(all), maxLoginsPerPeerMessage)] {
-		list = append(list, LoginFailures{tr.hashLogin(login.name), login.sources})
-	}
-	return list
+	slices.SortFunc(list, func(a, b LoginFailures) int { return b.Sources - a.Sources })
+	return list[:min(len(list), maxLoginsPerPeerMessage)]
 }

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"unicode"
+
+	"github.com/mxshield/mxshield/agent/control"
 )
 
 // Forget deletes all records of a login. It returns the login name and its aliases, even if there were no records.
@@ -21,7 +23,7 @@ func (tr *Tracker) Forget(login string) (names []string) {
 
 	for _, name := range names {
 		tr.failures.forget(name)
-		tr.forgetCases(name)
+		tr.deleteCases(func(c control.AccountCase) bool { return c.Login == name })
 	}
 	tr.attempts = attemptLimiter{}
 	tr.aliases = aliasDetector{}

@@ -91,10 +91,7 @@ func (tr *Tracker) encodeShard(sh *shard) []byte {
 		list = append(list, a)
 	}
 
-	record, err := json.Marshal(list)
-	if err != nil {
-		return nil
-	}
+	record, _ := json.Marshal(list) // encoding an account cannot fail
 	return record
 }
 

@@ -163,7 +163,12 @@ func (tr *Tracker) recordFailures(name string, s source, n int, at uint32, resul
 
 	count := tr.failures.add(name, a != nil, n)
 	wasActive := count.attack.isActive(at)
-	trust := tr.trustLevel(a, s, count.attack.startTimeIfActive(at), at)
+	var attackStart uint32
+	if wasActive {
+		attackStart = count.attack.StartedAt
+	}
+
+	trust := tr.trustLevel(a, s, attackStart, at)
 	if a != nil {
 		a.recordFailures(s, n, at, trust != trustNone)
 		tr.accounts.shardFor(name).dirty = true

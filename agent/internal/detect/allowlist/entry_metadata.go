@@ -24,9 +24,9 @@ type Registry struct {
 	state    *store.Writer
 	warnings *health.Warnings
 
-	mu        sync.Mutex // guards the fields below
-	metadata  map[string]*Metadata
-	dirty     map[string]struct{} // keys of entries with unsaved changes
+	mu        sync.Mutex          // guards the fields below
+	metadata  map[string]Metadata // by prefix or rule
+	dirty     map[string]bool     // keys of entries with unsaved changes
 	lastSaved time.Time           // when Save last wrote to the state file
 }
 
@@ -70,8 +70,8 @@ func NewRegistry(node string, table *block.Table, state *store.Writer, warnings 
 		table:    table,
 		state:    state,
 		warnings: warnings,
-		metadata: map[string]*Metadata{},
-		dirty:    map[string]struct{}{},
+		metadata: map[string]Metadata{},
+		dirty:    map[string]bool{},
 	}
 	state.OnRecreate(r.markAllDirty)
 	return r
@@ -80,8 +80,8 @@ func NewRegistry(node string, table *block.Table, state *store.Writer, warnings 
 // Load restores the metadata from the state file.
 func (r *Registry) Load() {
 	for name, record := range r.state.TakePersistedValues(metadataKeyPrefix) {
-		m := new(Metadata)
-		if json.Unmarshal(record, m) == nil {
+		var m Metadata
+		if json.Unmarshal(record, &m) == nil {
 			r.metadata[name] = m
 		}
 	}
@@ -91,10 +91,7 @@ func (r *Registry) Load() {
 func (r *Registry) Get(name string) Metadata {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if m := r.metadata[name]; m != nil {
-		return *m
-	}
-	return Metadata{}
+	return r.metadata[name]
 }
 
 // Edit calls change on the metadata of an allowlist entry, creating the metadata if necessary.
@@ -103,12 +100,9 @@ func (r *Registry) Edit(name string, change func(*Metadata)) {
 	defer r.mu.Unlock()
 
 	m := r.metadata[name]
-	if m == nil {
-		m = new(Metadata)
-		r.metadata[name] = m
-	}
-	change(m)
-	r.dirty[name] = struct{}{}
+	change(&m)
+	r.metadata[name] = m
+	r.dirty[name] = true
 }
 
 // Delete removes the metadata of an allowlist entry. It reports whether the entry was a manual DNS-based one.
@@ -116,13 +110,13 @@ func (r *Registry) Delete(name string) (wasManualName bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	m := r.metadata[name]
-	if m == nil {
+	m, ok := r.metadata[name]
+	if !ok {
 		return false
 	}
 
 	delete(r.metadata, name)
-	r.dirty[name] = struct{}{}
+	r.dirty[name] = true
 	return m.Manual != nil
 }
 
@@ -139,7 +133,7 @@ func (r *Registry) Save(now time.Time, force bool) {
 	records := map[string][]byte{}
 	for name := range r.dirty {
 		records[name] = nil
-		if m := r.metadata[name]; m != nil {
+		if m, ok := r.metadata[name]; ok {
 			records[name], _ = json.Marshal(m) // encoding a Metadata cannot fail
 		}
 	}
@@ -156,7 +150,7 @@ func (r *Registry) markAllDirty() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for name := range r.metadata {
-		r.dirty[name] = struct{}{}
+		r.dirty[name] = true
 	}
 	return nil
 }
@@ -232,7 +226,7 @@ func (r *Registry) Prune(names *DNSEntries, now time.Time) {
 		isRetained := m.Manual != nil && now.Sub(m.Manual.Until) <= expiredEntryRetention
 		if !exists[name] && !isRetained {
 			delete(r.metadata, name)
-			r.dirty[name] = struct{}{}
+			r.dirty[name] = true
 		}
 	}
 }
@@ -244,7 +238,7 @@ func (r *Registry) Annotate(rows []control.Listed) {
 
 	for i := range rows {
 		row := &rows[i]
-		if m := r.metadata[row.Prefix.String()]; m != nil && row.Kind == block.Allow {
+		if m, ok := r.metadata[row.Prefix.String()]; ok && row.Kind == block.Allow {
 			row.Used = m.Used
 			row.LastUsed = m.LastUsed
 			if row.Origin == r.node {
@@ -260,10 +254,10 @@ func (r *Registry) UsageCounts(rules []block.Never) map[string]uint64 {
 	defer r.mu.Unlock()
 
 	uses := map[string]uint64{}
-	for i := range rules {
-		p := rules[i].Prefix.String()
-		if m := r.metadata[p]; m != nil && m.Used > 0 && rules[i].Config {
-			uses[p] = m.Used
+	for _, rule := range rules {
+		name := rule.Prefix.String()
+		if used := r.metadata[name].Used; used > 0 && rule.Config {
+			uses[name] = used
 		}
 	}
 	return uses

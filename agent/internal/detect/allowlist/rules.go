@@ -32,12 +32,11 @@ import (
 type Rules struct {
 	opts Options
 
-	mu               sync.Mutex // guards the fields below; held during a refresh
-	configuredAllows []config.Allow
-	mynetworks       []netip.Prefix // networks in Postfix's mynetworks setting
-	queriedPostfix   bool           // whether mynetworks came from Postfix rather than the state file
-	baseRules        []block.Never  // rules that BaseRules returned at the last refresh
-	nextRefresh      time.Time      // when to refresh even if no change was detected
+	mu             sync.Mutex     // guards the fields below; held during a refresh
+	mynetworks     []netip.Prefix // networks in Postfix's mynetworks setting
+	queriedPostfix bool           // whether mynetworks came from Postfix rather than the state file
+	baseRules      []block.Never  // rules that BaseRules returned at the last refresh
+	nextRefresh    time.Time      // when to refresh even if no change was detected
 }
 
 const (
@@ -49,7 +48,7 @@ const (
 
 // Options holds the dependencies of Rules.
 type Options struct {
-	Allow          []config.Allow // allowlist entries until Configure replaces them
+	Allow          []config.Allow // allowlist entries of the config; Configure replaces them under the lock
 	Resolvers      []netip.AddrPort
 	IncludePrivate bool // whether private address ranges may be blocked
 
@@ -69,9 +68,8 @@ type Options struct {
 // New returns a Rules that starts with the Postfix mynetworks saved in the state file.
 func New(o Options) *Rules {
 	return &Rules{
-		opts:             o,
-		configuredAllows: o.Allow,
-		mynetworks:       store.ParsePrefixes(o.State.TakePersistedValue(mynetworksKey)),
+		opts:       o,
+		mynetworks: store.ParsePrefixes(o.State.TakePersistedValue(mynetworksKey)),
 	}
 }
 
@@ -87,7 +85,7 @@ func (r *Rules) Refresh(ctx context.Context, queryPostfix bool) {
 	start := time.Now()
 	defer func() { r.nextRefresh = time.Now().Add(idleFactor * time.Since(start)) }()
 
-	list, notes := BaseRules(r.configuredAllows, r.mynetworks, r.opts.Resolvers, r.opts.IncludePrivate)
+	list, notes := r.baseRulesLocked()
 	r.baseRules = slices.Clone(list)
 	for _, more := range r.opts.ExtraRules {
 		list = append(list, more()...)
@@ -109,7 +107,7 @@ func (r *Rules) Refresh(ctx context.Context, queryPostfix bool) {
 // refreshing more often, because that is expensive: a DNS-based entry may resolve to 100,000 networks.
 func (r *Rules) RefreshIfStale(ctx context.Context) {
 	r.mu.Lock()
-	list, _ := BaseRules(r.configuredAllows, r.mynetworks, r.opts.Resolvers, r.opts.IncludePrivate)
+	list, _ := r.baseRulesLocked()
 	isCurrent := r.queriedPostfix && slices.Equal(list, r.baseRules) && time.Now().Before(r.nextRefresh)
 	r.mu.Unlock()
 
@@ -118,11 +116,15 @@ func (r *Rules) RefreshIfStale(ctx context.Context) {
 	}
 }
 
+func (r *Rules) baseRulesLocked() (list []block.Never, notes []string) {
+	return BaseRules(r.opts.Allow, r.mynetworks, r.opts.Resolvers, r.opts.IncludePrivate)
+}
+
 // Configure applies the allowlist entries of a reloaded config.
 func (r *Rules) Configure(list []config.Allow) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.configuredAllows = list
+	r.opts.Allow = list
 }
 
 func (r *Rules) setMynetworks(nets []netip.Prefix) {

@@ -11,10 +11,12 @@ import (
 
 const maxAddresses = 16 // maximum number of addresses per host, for each of IPv4 and IPv6
 
+var addressQueryTypes = []uint16{dns.TypeA, dns.TypeAAAA}
+
 // LookupAddresses returns at most 16 IPv4 and 16 IPv6 addresses of a host. It passes the error of each failed lookup to
 // the failed callback.
 func LookupAddresses(ctx context.Context, r Resolver, name string, failed func(error)) (list []netip.Addr) {
-	for _, qtype := range []uint16{dns.TypeA, dns.TypeAAAA} {
+	for _, qtype := range addressQueryTypes {
 		ans, err := r.Lookup(ctx, dns.Fqdn(name), qtype)
 		if err != nil {
 			failed(err)
@@ -28,4 +30,12 @@ func LookupAddresses(ctx context.Context, r Resolver, name string, failed func(e
 		}
 	}
 	return list
+}
+
+// queryTypeOf returns the type of the DNS records that hold addresses of the family of a.
+func queryTypeOf(a netip.Addr) uint16 {
+	if a.Is4() {
+		return dns.TypeA
+	}
+	return dns.TypeAAAA
 }

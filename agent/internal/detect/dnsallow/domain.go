@@ -8,22 +8,24 @@ import (
 	"strings"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
 // This file matches the forward-confirmed reverse DNS names of clients against the domain: rules.
 
+// A domainMatch records that the verified name of an address matched a domain: rule. It is stored as JSON.
 type domainMatch struct {
-	rule      string
-	expiresAt time.Time
+	Rule      string    `json:"rule"`
+	ExpiresAt time.Time `json:"until"`
 }
 
 // NeedsReverseDNS reports whether there are domain: rules, which need reverse DNS lookups.
 func (s *Set) NeedsReverseDNS() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.domains) > 0
+	return len(s.domainRules) > 0
 }
 
 // ObserveNames matches the reverse DNS names of a source against the domain: rules. It returns the matching rule and
@@ -45,12 +47,7 @@ func (s *Set) recordDomainMatch(a netip.Addr, names []string) (rule string, isNe
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	for _, domain := range s.domains {
-		if slices.ContainsFunc(names, func(name string) bool { return inDomain(name, domain) }) {
-			rule = "domain:" + domain
-			break
-		}
-	}
+	rule = s.matchingRuleLocked(names)
 	if rule == "" {
 		return "", false
 	}
@@ -63,22 +60,37 @@ func (s *Set) recordDomainMatch(a netip.Addr, names []string) (rule string, isNe
 
 	s.verifiedAddrs[a] = domainMatch{rule, now.Add(verifiedTTL)}
 	s.verifiedDirty = true
-	return rule, !known || previous.rule != rule || !now.Before(previous.expiresAt)
+	isRenewal := known && previous.Rule == rule && now.Before(previous.ExpiresAt)
+	return rule, !isRenewal
+}
+
+// matchingRuleLocked returns the first domain: rule that matches one of the names, or "" if there is none.
+func (s *Set) matchingRuleLocked(names []string) string {
+	for _, rule := range s.domainRules {
+		domain, _ := rule.DomainName()
+		if slices.ContainsFunc(names, func(name string) bool { return inDomain(name, domain) }) {
+			return rule.Rule
+		}
+	}
+	return ""
+}
+
+func (s *Set) hasDomainRuleLocked(rule string) bool {
+	return slices.ContainsFunc(s.domainRules, func(r config.DNSAllow) bool { return r.Rule == rule })
 }
 
 // evictVerifiedLocked removes all expired FCrDNS matches, and at least the 1% of entries that expire first.
 func (s *Set) evictVerifiedLocked(now time.Time) {
 	addrs := slices.SortedFunc(maps.Keys(s.verifiedAddrs), func(a, b netip.Addr) int {
-		return cmp.Or(s.verifiedAddrs[a].expiresAt.Compare(s.verifiedAddrs[b].expiresAt), a.Compare(b))
+		return cmp.Or(s.verifiedAddrs[a].ExpiresAt.Compare(s.verifiedAddrs[b].ExpiresAt), a.Compare(b))
 	})
 
 	for i, a := range addrs {
-		if i >= maxVerifiedAddrs/100 && s.verifiedAddrs[a].expiresAt.After(now) {
+		if i >= maxVerifiedAddrs/100 && s.verifiedAddrs[a].ExpiresAt.After(now) {
 			break
 		}
 		delete(s.verifiedAddrs, a)
 	}
-
 }
 
 // inDomain reports whether name is domain or one of its subdomains.

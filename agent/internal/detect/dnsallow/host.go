@@ -41,12 +41,11 @@ func expandHost(ctx context.Context, r Resolver, name string) (got Expansion, er
 	var failed error
 	got.ttl = maxHostLookupInterval
 
-	for i, qtype := range []uint16{dns.TypeA, dns.TypeAAAA} {
+	for _, qtype := range addressQueryTypes {
 		ans, err := r.Lookup(ctx, dns.Fqdn(name), qtype)
-		got.Lookups++
 		if err != nil {
 			failed = err
-			got.lookupFailed[i] = true
+			got.failedQueryType = qtype
 			continue
 		}
 		got.ttl = min(got.ttl, ans.TTL)
@@ -54,7 +53,7 @@ func expandHost(ctx context.Context, r Resolver, name string) (got Expansion, er
 		count := 0
 		for _, rr := range ans.Records {
 			a, ok := resolve.RecordAddr(rr)
-			if !ok || a.Is4() != (qtype == dns.TypeA) || !a.IsGlobalUnicast() {
+			if !ok || queryTypeOf(a) != qtype || !a.IsGlobalUnicast() {
 				continue
 			}
 
@@ -66,10 +65,7 @@ func expandHost(ctx context.Context, r Resolver, name string) (got Expansion, er
 		}
 	}
 
-	set, err := addrs.IPSet()
-	if err != nil {
-		return got, err
-	}
+	set, _ := addrs.IPSet() // fails only for an invalid prefix
 	got.ttl = max(got.ttl, minHostLookupInterval)
 	got.Ranges = set.Prefixes()
 
@@ -102,7 +98,7 @@ func (s *Set) applyHostLocked(rule *rangeRule, got Expansion, err error) (change
 
 	// An address family whose lookup failed keeps its previous addresses.
 	for _, p := range rule.ranges {
-		if got.lookupFailed[familyIndex(p)] {
+		if queryTypeOf(p.Addr()) == got.failedQueryType {
 			got.Ranges = append(got.Ranges, p)
 		}
 	}
@@ -116,12 +112,4 @@ func (s *Set) applyHostLocked(rule *rangeRule, got Expansion, err error) (change
 	s.dirty = true
 
 	return rule.setRanges(got.Ranges)
-}
-
-// familyIndex returns the index of p's address family in Expansion.lookupFailed.
-func familyIndex(p netip.Prefix) int {
-	if p.Addr().Is4() {
-		return 0
-	}
-	return 1
 }

@@ -4,8 +4,6 @@ import (
 	"encoding/json"
 	"log/slog"
 	"net/netip"
-	"slices"
-	"strings"
 	"time"
 
 	"go4.org/netipx"
@@ -15,14 +13,9 @@ const stateFormatVersion = 1
 
 // savedState is the format of a Set in the state file.
 type savedState struct {
-	Version  int                       `json:"version"`
-	Senders  map[string]savedRule      `json:"senders"`
-	Verified map[netip.Addr]savedMatch `json:"proved,omitempty"`
-}
-
-type savedMatch struct {
-	Rule      string    `json:"rule"`
-	ExpiresAt time.Time `json:"until"`
+	Version  int                        `json:"version"`
+	Senders  map[string]savedRule       `json:"senders"`
+	Verified map[netip.Addr]domainMatch `json:"proved,omitempty"`
 }
 
 type savedRule struct {
@@ -55,7 +48,7 @@ func (s *Set) Save() ([]byte, bool) {
 	state := savedState{
 		Version:  stateFormatVersion,
 		Senders:  map[string]savedRule{},
-		Verified: map[netip.Addr]savedMatch{},
+		Verified: map[netip.Addr]domainMatch{},
 	}
 	for _, rule := range s.rangeRules {
 		if !rule.refreshedAt.IsZero() {
@@ -63,8 +56,8 @@ func (s *Set) Save() ([]byte, bool) {
 		}
 	}
 	for a, match := range s.verifiedAddrs {
-		if now.Before(match.expiresAt) {
-			state.Verified[a] = savedMatch{match.rule, match.expiresAt}
+		if now.Before(match.ExpiresAt) {
+			state.Verified[a] = match
 		}
 	}
 
@@ -95,16 +88,15 @@ func load(data []byte, log *slog.Logger) (state savedState) {
 }
 
 // restoreMatch restores a saved FCrDNS match, if a configured rule could have produced it and it has not expired.
-func (s *Set) restoreMatch(a netip.Addr, saved savedMatch) {
-	domain, isDomainRule := strings.CutPrefix(saved.Rule, "domain:")
-	isConfigured := isDomainRule && slices.Contains(s.domains, domain)
+func (s *Set) restoreMatch(a netip.Addr, saved domainMatch) {
+	isConfigured := s.hasDomainRuleLocked(saved.Rule)
 	isSource := a == sourcePrefix(a).Addr() && !a.Is4In6()
 
 	left := saved.ExpiresAt.Sub(s.opts.Now()) // slightly more than verifiedTTL if the clock was set back a little
 	isCurrent := left > 0 && left <= verifiedTTL+time.Hour
 
 	if isConfigured && isSource && isCurrent && len(s.verifiedAddrs) < maxVerifiedAddrs {
-		s.verifiedAddrs[a] = domainMatch{saved.Rule, saved.ExpiresAt}
+		s.verifiedAddrs[a] = saved
 	}
 }
 
@@ -120,11 +112,7 @@ func sanitizeRanges(list []netip.Prefix) []netip.Prefix {
 		}
 	}
 
-	set, err := b.IPSet()
-	if err != nil {
-		return nil
-	}
-
+	set, _ := b.IPSet() // fails only for an invalid prefix
 	list = set.Prefixes()
 	if hasTooManyAddresses(list...) || len(list) > maxRanges {
 		return nil

@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
-	"slices"
-	"strings"
 
 	"github.com/mxshield/mxshield/agent/internal/config"
 )
@@ -19,7 +17,7 @@ func (s *Set) SetRules(list []config.DNSAllow) {
 	s.mu.Lock()
 	s.setRulesLocked(list, nil)
 	maps.DeleteFunc(s.verifiedAddrs, func(_ netip.Addr, m domainMatch) bool {
-		return !slices.Contains(s.domains, strings.TrimPrefix(m.rule, "domain:"))
+		return !s.hasDomainRuleLocked(m.Rule)
 	})
 	s.dirty = true
 	s.mu.Unlock()
@@ -32,28 +30,36 @@ func (s *Set) SetRules(list []config.DNSAllow) {
 // with its built-in ranges.
 func (s *Set) setRulesLocked(list []config.DNSAllow, saved map[string]savedRule) {
 	previous := s.rangeRules
-	s.senders = nil
-	s.domains = nil
+	s.domainRules = nil
 	s.rangeRules = nil
 
 	for _, sender := range list {
-		if slices.ContainsFunc(s.senders, func(o config.DNSAllow) bool { return o.Rule == sender.Rule }) {
+		isDuplicate := s.hasDomainRuleLocked(sender.Rule) || findRule(s.rangeRules, sender.Rule) != nil
+		if isDuplicate {
 			continue
 		}
-		s.senders = append(s.senders, sender)
+		if _, ok := sender.DomainName(); ok {
+			s.domainRules = append(s.domainRules, sender)
+			continue
+		}
 
-		if domain, ok := sender.DomainName(); ok {
-			s.domains = append(s.domains, domain)
-			continue
+		rule := findRule(previous, sender.Rule)
+		if rule == nil {
+			rule = s.newRangeRule(sender, saved)
 		}
-
-		if i := slices.IndexFunc(previous, func(r *rangeRule) bool { return r.Rule == sender.Rule }); i >= 0 {
-			previous[i].Preset = sender.Preset
-			s.rangeRules = append(s.rangeRules, previous[i])
-			continue
-		}
-		s.rangeRules = append(s.rangeRules, s.newRangeRule(sender, saved))
+		rule.Preset = sender.Preset
+		s.rangeRules = append(s.rangeRules, rule)
 	}
+}
+
+// findRule returns the rule with the given text, such as "spf:example.org", or nil.
+func findRule(rules []*rangeRule, text string) *rangeRule {
+	for _, rule := range rules {
+		if rule.Rule == text {
+			return rule
+		}
+	}
+	return nil
 }
 
 // newRangeRule returns the state of a rule before its first DNS lookup.
@@ -103,11 +109,7 @@ var errEmptyRecord = errors.New("the SPF record contains no IP address")
 // Refresh resolves one rule now. It does nothing for a domain: rule or an unknown rule.
 func (s *Set) Refresh(ctx context.Context, rule string) {
 	s.mu.Lock()
-	i := slices.IndexFunc(s.rangeRules, func(found *rangeRule) bool { return found.Rule == rule })
-	var found *rangeRule
-	if i >= 0 {
-		found = s.rangeRules[i]
-	}
+	found := findRule(s.rangeRules, rule)
 	s.mu.Unlock()
 
 	if found != nil {

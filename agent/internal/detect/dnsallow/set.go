@@ -60,10 +60,9 @@ type Set struct {
 	opts Options
 	wake wake.Signal // wakes Run when the rules change
 
-	mu            sync.Mutex // guards the fields below
-	senders       []config.DNSAllow
-	domains       []string // domain names of the domain: rules
-	rangeRules    []*rangeRule
+	mu            sync.Mutex        // guards the fields below
+	domainRules   []config.DNSAllow // the domain: rules
+	rangeRules    []*rangeRule      // the spf: and host: rules
 	verifiedAddrs map[netip.Addr]domainMatch
 	dirty         bool
 	verifiedDirty bool             // whether an address was verified since the last Save
@@ -133,8 +132,8 @@ func (s *Set) Ranges() []Range {
 	firstVerified := len(list)
 	now := s.opts.Now()
 	for a, match := range s.verifiedAddrs {
-		if now.Before(match.expiresAt) {
-			list = append(list, Range{sourcePrefix(a), match.rule})
+		if now.Before(match.ExpiresAt) {
+			list = append(list, Range{sourcePrefix(a), match.Rule})
 		}
 	}
 	slices.SortFunc(list[firstVerified:], func(a, b Range) int { return a.Prefix.Compare(b.Prefix) })
@@ -150,8 +149,8 @@ func (s *Set) Covers(a netip.Addr) (rule string, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if match, ok := s.verifiedAddrs[sourcePrefix(a).Addr()]; ok && s.opts.Now().Before(match.expiresAt) {
-		return match.rule, true
+	if match, ok := s.verifiedAddrs[sourcePrefix(a).Addr()]; ok && s.opts.Now().Before(match.ExpiresAt) {
+		return match.Rule, true
 	}
 
 	for _, r := range s.rangeRules {
@@ -201,14 +200,12 @@ func (s *Set) Status() []Status {
 	matchCounts := map[string]int{}
 	now := s.opts.Now()
 	for _, match := range s.verifiedAddrs {
-		if now.Before(match.expiresAt) {
-			matchCounts[match.rule]++
+		if now.Before(match.ExpiresAt) {
+			matchCounts[match.Rule]++
 		}
 	}
-	for _, sender := range s.senders {
-		if _, ok := sender.DomainName(); ok {
-			list = append(list, Status{Rule: sender.Rule, Preset: sender.Preset, Ranges: matchCounts[sender.Rule]})
-		}
+	for _, rule := range s.domainRules {
+		list = append(list, Status{Rule: rule.Rule, Preset: rule.Preset, Ranges: matchCounts[rule.Rule]})
 	}
 	return list
 }

@@ -49,8 +49,8 @@ type Expansion struct {
 	Missing    []string       // terms that ExpandPartial could not resolve, with the reasons
 	Incomplete bool           // the record may authorize addresses outside Ranges, for example through macros
 
-	ttl          time.Duration // for a host: rule, the time until the next lookup
-	lookupFailed [2]bool       // for a host: rule, whether the IPv4 and the IPv6 lookup failed
+	ttl             time.Duration // for a host: rule, the time until the next lookup
+	failedQueryType uint16        // for a host: rule, dns.TypeA or dns.TypeAAAA if that lookup failed
 }
 
 // ErrNoSPF indicates that a domain has no SPF record, or more than one.
@@ -63,18 +63,30 @@ var ErrNoSPF = errors.New("no SPF record")
 // Expand fails if the domain has no record or if any lookup fails temporarily. An invalid term is ignored with a
 // warning.
 func Expand(ctx context.Context, r Resolver, domain string) (Expansion, error) {
-	return expand(&expander{ctx: ctx, resolver: r, cache: map[string]*netipx.IPSet{}}, domain)
+	return (&expander{ctx: ctx, resolver: r}).expand(domain)
 }
 
 // ExpandPartial is like Expand, but for interactive use. Terms that cannot be resolved before ctx is done are omitted
 // and listed in Missing.
 func ExpandPartial(ctx context.Context, r Resolver, domain string) (Expansion, error) {
-	return expand(&expander{ctx: ctx, resolver: r, cache: map[string]*netipx.IPSet{}, allowPartial: true}, domain)
+	return (&expander{ctx: ctx, resolver: r, allowPartial: true}).expand(domain)
 }
 
-func expand(e *expander, domain string) (Expansion, error) {
+// An expander holds the state of one expansion. Its methods return a nil set and no error for a term that they ignore,
+// and an error if the whole expansion must fail.
+type expander struct {
+	ctx          context.Context
+	resolver     Resolver
+	allowPartial bool // skip terms that cannot be resolved
+
+	cache  map[string]*netipx.IPSet // results by domain, so that a record included twice is read once
+	result Expansion                // collects everything but the ranges
+}
+
+func (e *expander) expand(domain string) (Expansion, error) {
+	e.cache = map[string]*netipx.IPSet{}
 	set, err := e.expandDomain(strings.ToLower(strings.TrimSuffix(domain, ".")), nil)
-	out := Expansion{Warnings: e.warnings, Lookups: e.lookups, Missing: e.unresolvedTerms, Incomplete: e.incomplete}
+	out := e.result
 	if err != nil {
 		return out, err
 	}
@@ -91,37 +103,24 @@ func expand(e *expander, domain string) (Expansion, error) {
 	return out, nil
 }
 
-type expander struct {
-	ctx          context.Context
-	resolver     Resolver
-	allowPartial bool // skip terms that cannot be resolved
-
-	lookups int
-	cache   map[string]*netipx.IPSet // results by domain, so that a record included twice is read once
-
-	warnings        []string
-	incomplete      bool // whether an ignored SPF term may authorize addresses that are missing from the result
-	unresolvedTerms []string
-}
-
 // skipUnresolved records that a term could not be resolved and reports whether the expansion continues without it.
 func (e *expander) skipUnresolved(part string, err error) bool {
-	if e.allowPartial && len(e.unresolvedTerms) < maxWarnings {
-		e.unresolvedTerms = append(e.unresolvedTerms, fmt.Sprintf("%.120s: %v", part, err))
+	if e.allowPartial && len(e.result.Missing) < maxWarnings {
+		e.result.Missing = append(e.result.Missing, fmt.Sprintf("%.120s: %v", part, err))
 	}
 	return e.allowPartial
 }
 
 // ignoreTerm marks the expansion as incomplete and adds a warning with the reason.
 func (e *expander) ignoreTerm(format string, args ...any) {
-	e.incomplete = true
+	e.result.Incomplete = true
 	e.warnf(format, args...)
 }
 
 func (e *expander) warnf(format string, args ...any) {
 	warning := fmt.Sprintf(format, args...)
-	if len(e.warnings) < maxWarnings && !slices.Contains(e.warnings, warning) {
-		e.warnings = append(e.warnings, warning)
+	if len(e.result.Warnings) < maxWarnings && !slices.Contains(e.result.Warnings, warning) {
+		e.result.Warnings = append(e.result.Warnings, warning)
 	}
 }
 
@@ -129,8 +128,8 @@ func (e *expander) warnf(format string, args ...any) {
 var errLimitExceeded = errors.New("limit exceeded")
 
 func (e *expander) lookup(name string, qtype uint16) (resolve.Answer, error) {
-	e.lookups++
-	if e.lookups > maxLookups {
+	e.result.Lookups++
+	if e.result.Lookups > maxLookups {
 		return resolve.Answer{}, fmt.Errorf("%w: more than %d DNS queries", errLimitExceeded, maxLookups)
 	}
 	return e.resolver.Lookup(e.ctx, dns.Fqdn(name), qtype)
@@ -166,7 +165,7 @@ func (e *expander) expandDomain(name string, path []string) (*netipx.IPSet, erro
 
 // expandTerms returns the addresses that pass the terms of the SPF record of name.
 func (e *expander) expandTerms(name string, terms, path []string) (*netipx.IPSet, error) {
-	var pass, matched netipx.IPSetBuilder
+	var matches []termMatch
 	redirect := ""
 	for _, term := range terms {
 		if to, ok := cutPrefixFold(term, "redirect="); ok {
@@ -182,19 +181,15 @@ func (e *expander) expandTerms(name string, terms, path []string) (*netipx.IPSet
 			if isPass {
 				e.ignoreTerm("%q: ignoring +all, which authorizes every IP address", name)
 			}
-			return pass.IPSet() // later terms and the redirect are never evaluated
+			redirect = ""
+			break // later terms and the redirect are never evaluated
 		}
 
 		set, err := e.expandTerm(name, mechanism, isPass, path)
 		if err != nil {
 			return nil, err
 		}
-		if isPass {
-			if err := addUnmatched(&pass, set, &matched); err != nil {
-				return nil, err
-			}
-		}
-		matched.AddSet(set)
+		matches = append(matches, termMatch{set, isPass})
 	}
 
 	if redirect != "" {
@@ -202,30 +197,29 @@ func (e *expander) expandTerms(name string, terms, path []string) (*netipx.IPSet
 		if err != nil {
 			return nil, err
 		}
-		if err := addUnmatched(&pass, set, &matched); err != nil {
-			return nil, err
+		matches = append(matches, termMatch{addrs: set, isPass: true})
+	}
+	return passingAddrs(matches)
+}
+
+// A termMatch holds the addresses that one term matches, and whether they pass.
+type termMatch struct {
+	addrs  *netipx.IPSet // nil if the term was ignored
+	isPass bool
+}
+
+// passingAddrs returns the addresses whose first match is a pass. It applies the terms from last to first, so that an
+// earlier term overrides a later one.
+func passingAddrs(matches []termMatch) (*netipx.IPSet, error) {
+	var pass netipx.IPSetBuilder
+	for _, match := range slices.Backward(matches) {
+		if match.isPass {
+			pass.AddSet(match.addrs)
+		} else {
+			pass.RemoveSet(match.addrs)
 		}
 	}
 	return pass.IPSet()
-}
-
-// addUnmatched adds the addresses in set to the authorized addresses, except for those that an earlier SPF term has
-// already matched. A nil set is empty.
-func addUnmatched(pass *netipx.IPSetBuilder, set *netipx.IPSet, matched *netipx.IPSetBuilder) error {
-	done, err := matched.IPSet()
-	if err != nil {
-		return err
-	}
-
-	var rest netipx.IPSetBuilder
-	rest.AddSet(set)
-	rest.RemoveSet(done)
-	add, err := rest.IPSet()
-	if err != nil {
-		return err
-	}
-	pass.AddSet(add)
-	return nil
 }
 
 // lookupRecord returns the single SPF record of name.
@@ -309,7 +303,9 @@ func (e *expander) expandTerm(name, term string, isPass bool, path []string) (*n
 			e.ignoreTerm("%s: ignoring %s, which is wider than /%d", name, term, minPrefixLen(p))
 			return nil, nil
 		}
-		return prefixSet(p)
+		var b netipx.IPSetBuilder
+		b.AddPrefix(p)
+		return b.IPSet()
 
 	case "a", "mx":
 		spec, bits4, bits6, err := parseDualCIDR(arg)
@@ -365,7 +361,7 @@ func (e *expander) expandHosts(name, term, host string, mx bool, bits4, bits6 in
 
 	var b netipx.IPSetBuilder
 	for _, host := range hosts {
-		for _, qtype := range []uint16{dns.TypeA, dns.TypeAAAA} {
+		for _, qtype := range addressQueryTypes {
 			ans, err := e.lookup(host, qtype)
 			if err != nil {
 				if err := e.handleLookupError(err, name, term); err != nil {
@@ -394,7 +390,7 @@ func recordPrefixes(records []dns.RR, qtype uint16, bits4, bits6 int) (list []ne
 	}
 
 	for _, rr := range records {
-		if a, ok := resolve.RecordAddr(rr); ok && a.Is4() == (qtype == dns.TypeA) {
+		if a, ok := resolve.RecordAddr(rr); ok && queryTypeOf(a) == qtype {
 			list = append(list, netip.PrefixFrom(a, bits).Masked())
 		}
 	}
@@ -417,12 +413,6 @@ func (e *expander) handleLookupError(err error, name, term string) error {
 		return nil
 	}
 	return err
-}
-
-func prefixSet(p netip.Prefix) (*netipx.IPSet, error) {
-	var b netipx.IPSetBuilder
-	b.AddPrefix(p)
-	return b.IPSet()
 }
 
 func minPrefixLen(p netip.Prefix) int {
