@@ -8,7 +8,13 @@ import (
 	"unicode"
 )
 
-// An account is a login name with at least one successful login. It is stored as JSON. Times are Unix times in seconds.
+// An account is a login name with at least one successful login, and the networks from which it is used. A network is a
+// /24 or a /48; the client in it, an IPv4 address or an IPv6 /64, is called the source.
+//
+// Successful logins show where the user is, so that the user is not blocked during a brute-force attack. Failed logins
+// show the operator which device still has an old password.
+//
+// An account is stored as JSON. Times are Unix times in seconds.
 type account struct {
 	Name            string           `json:"name"`
 	Aliases         []string         `json:"also,omitempty"` // other login names; see aliasDetector
@@ -37,7 +43,7 @@ type loginNetwork struct {
 	// InterfaceID is the lower half of the IPv6 address of the last login. It is 0 for IPv4, and if it is unknown.
 	InterfaceID uint64 `json:"interface_id,omitempty"`
 
-	isIndexed bool
+	isIndexed bool // whether the accountSet includes this record in its counts per source and network
 }
 
 // setSource records the address of the last login.
@@ -84,25 +90,29 @@ func (a *account) hasEvictedNetwork(s source, at uint32) bool {
 	return a.EvictedNetworks != nil && a.EvictedNetworks.has(s.networkHash(), at)
 }
 
-// recordFailures records n failed logins from s.
-func (a *account) recordFailures(s source, n int, at uint32, known bool) {
+// recordFailures records n failed logins from s. hasLogins is true if the network of s also has successful logins. If
+// the list is full of more important records, the failures are not recorded.
+func (a *account) recordFailures(s source, n int, at uint32, hasLogins bool) {
 	i := slices.IndexFunc(a.FailingNetworks, func(f failingNetwork) bool { return f.Source.network() == s.network() })
 	if i < 0 {
-		if len(a.FailingNetworks) >= maxFailingNetworks && !a.evictFailingNetwork(known) {
-			return
+		if len(a.FailingNetworks) >= maxFailingNetworks {
+			madeRoom := a.evictFailingNetwork(hasLogins)
+			if !madeRoom {
+				return
+			}
 		}
 		i = len(a.FailingNetworks)
 		a.FailingNetworks = append(a.FailingNetworks, failingNetwork{FirstFailure: at})
 	}
 
 	f := &a.FailingNetworks[i]
-	if at > f.LastFailure+failureStreakGap {
+	if at > f.LastFailure+failureStreakGap { // a new streak of failures begins
 		f.FirstFailure = at
 		f.Count = 0
 	}
 	f.Source = s
 	f.LastFailure = max(f.LastFailure, at)
-	f.HasLogins = known
+	f.HasLogins = hasLogins
 	f.Count += uint32(n)
 }
 

@@ -6,10 +6,14 @@ import (
 	"slices"
 )
 
-// An accountSet holds all accounts, indexed by name, source and network.
+// An accountSet holds all accounts by name. It also counts how many accounts log in from each source (an IPv4 address
+// or an IPv6 /64) and from each network (a /24 or a /48). These counts identify offices, webmail servers and mobile
+// networks, whose failed logins are probably not an attack.
+//
+// Times are Unix times in seconds. The Tracker's lock guards the set.
 type accountSet struct {
 	shards               [numShards]shard
-	count                int
+	count                int                     // number of accounts in all shards
 	evictedWindowSeconds uint32                  // period length of each account's EvictedNetworks set, in seconds
 	aliases              map[string]string       // maps an alias to the account's name
 	accountsPerSource    map[source]int          // number of accounts that log in from each source
@@ -27,7 +31,7 @@ const numShards = 256
 // A shard is a group of accounts that is saved as one record.
 type shard struct {
 	accounts     map[string]*account
-	dirty        bool
+	dirty        bool   // changed since the last save
 	mustSaveNow  bool   // the next Save must include the shard
 	lastSaved    uint32 // Unix time of the last save
 	saveInterval uint32 // minimum number of seconds between saves
@@ -159,7 +163,8 @@ func (set *accountSet) evictNetwork(a *account, at uint32) {
 	a.Networks = slices.Delete(a.Networks, oldest, oldest+1)
 }
 
-// recordLogin records a successful login and reports whether its network is new for the account.
+// recordLogin records a successful login and reports whether its network is new for the account. If an account uses
+// too many new networks in one day, the further ones are marked as untrusted until they are used on a second day.
 func (set *accountSet) recordLogin(a *account, from netip.Addr, at uint32) (isNew bool) {
 	s := sourceOf(from)
 	network := a.findNetwork(s)
@@ -182,7 +187,7 @@ func (set *accountSet) recordLogin(a *account, from netip.Addr, at uint32) (isNe
 		network = &a.Networks[len(a.Networks)-1]
 	}
 
-	// The counts depend on the fields that change here.
+	// The counts depend on the fields that change here, so the record is taken out of them and then put back.
 	set.unindex(network)
 	if at/day > network.LastLogin/day {
 		network.ActiveDays++
@@ -200,8 +205,8 @@ func (set *accountSet) recordLogin(a *account, from netip.Addr, at uint32) (isNe
 	return isNew
 }
 
-// sweep deletes a shard's records that are older than retention. Networks without a login for knownNetworkTTL are
-// removed from the per-source and per-network account counts.
+// sweep deletes a shard's records that are older than retention, and the accounts that have no network left. A network
+// without a login for knownNetworkTTL keeps its record, but is no longer counted in the indexes.
 func (set *accountSet) sweep(sh *shard, now, retention uint32) {
 	isExpired := func(at uint32) bool { return !isRecent(at, now, retention) }
 
@@ -218,12 +223,15 @@ func (set *accountSet) sweep(sh *shard, now, retention uint32) {
 			return isExpired(f.LastFailure)
 		})
 
-		if a.EvictedNetworks != nil {
-			periodBefore := a.EvictedNetworks.Period
-			if a.EvictedNetworks.len(now) == 0 {
+		if evicted := a.EvictedNetworks; evicted != nil {
+			periodBefore := evicted.Period
+			isEmpty := evicted.len(now) == 0 // len also moves the window forward
+			if isEmpty {
 				a.EvictedNetworks = nil
 			}
-			sh.dirty = sh.dirty || a.EvictedNetworks == nil || a.EvictedNetworks.Period != periodBefore
+			if isEmpty || evicted.Period != periodBefore {
+				sh.dirty = true
+			}
 		}
 
 		if len(a.Networks) == 0 {

@@ -26,16 +26,18 @@ const maxAliasCandidates = 4096
 
 // observeLogin records a successful login and merges two accounts once they prove to be aliases.
 func (d *aliasDetector) observeLogin(accounts *accountSet, a *account, s source, at uint32) {
-	last := &d.lastLogins[(s^s>>16)%source(len(d.lastLogins))]
+	last := &d.lastLogins[(s^s>>16)%source(len(d.lastLogins))] // a collision only loses one observation
 	previous := *last
 	*last = lastLogin{s, at, a.Name}
 
 	gap := max(at, previous.unixTime) - min(at, previous.unixTime)
 	isSameClient := previous.source == s && gap <= maxAliasLoginGap
-	if !isSameClient || previous.name == a.Name || accounts.accountsPerSource[s] > 2 {
+	hasOtherAccounts := accounts.accountsPerSource[s] > 2 // more than the two names that are compared
+	if !isSameClient || previous.name == a.Name || hasOtherAccounts {
 		return
 	}
 
+	// The longer name must be the shorter one with a domain.
 	pair := namePair{a.Name, previous.name}
 	if len(pair.shortName) > len(pair.longName) {
 		pair.shortName, pair.longName = pair.longName, pair.shortName
@@ -44,6 +46,7 @@ func (d *aliasDetector) observeLogin(accounts *accountSet, a *account, s source,
 		return
 	}
 
+	// On the first day, the pair only becomes a candidate.
 	if firstDay, seen := d.candidates[pair]; !seen || firstDay == at/day {
 		if d.candidates == nil || len(d.candidates) >= maxAliasCandidates {
 			d.candidates = map[namePair]uint32{}
@@ -83,6 +86,7 @@ func (set *accountSet) mergeAccounts(short, long string) {
 	}
 	to.EvictedNetworks = cmp.Or(to.EvictedNetworks, from.EvictedNetworks)
 
+	// Keep the most recent records that fit.
 	slices.SortFunc(to.Networks, func(a, b loginNetwork) int { return cmp.Compare(b.LastLogin, a.LastLogin) })
 	to.Networks = to.Networks[:min(len(to.Networks), maxLoginNetworks)]
 

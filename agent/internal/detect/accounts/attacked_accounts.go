@@ -7,6 +7,11 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
+// This file maintains the incidents about accounts that an operator must review, which the API calls cases. Examples
+// are a brute-force attack (control.CaseGuessed) and a login from a new network during such an attack
+// (control.CaseNewNetwork). A login has at most one open case of each kind. A closed case has Done set, and stays in
+// the list until the retention period ends.
+
 const (
 	maxQueueIDs       = 2000    // maximum number of MTA queue IDs stored with an incident; the newest are retained
 	newNetworkCaseTTL = 7 * day // how long an incident about a login from a new network stays open
@@ -29,7 +34,7 @@ func (tr *Tracker) CloseCase(login, kind string) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 
-	// The incident has its own name if that became an alias later.
+	// If the login became an alias after the case was opened, the case is still filed under the login itself.
 	c := cmp.Or(tr.findOpenCase(login, kind), tr.findOpenCase(tr.canonicalName(login), kind))
 	if c != nil {
 		c.Done = true
@@ -56,6 +61,7 @@ func (tr *Tracker) findOpenCase(name, kind string) *control.AccountCase {
 	return nil
 }
 
+// openCase is OpenCase for callers that hold the lock. It appends c to result.Cases if the case is new.
 func (tr *Tracker) openCase(c control.AccountCase, result *Result) {
 	c.Login = tr.canonicalName(c.Login)
 	if c.Login == "" {
@@ -93,7 +99,7 @@ func (tr *Tracker) caseToEvict() int {
 	if i < 0 {
 		i = slices.IndexFunc(tr.cases, func(c control.AccountCase) bool { return c.Kind == control.CaseGuessed })
 	}
-	return max(i, 0)
+	return max(i, 0) // the oldest incident, if neither search found one
 }
 
 // sweepCases closes the incidents that have ended and deletes those older than the retention period.

@@ -6,6 +6,11 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
+// In a distributed brute-force attack, a botnet guesses the password of one account, and each address tries too rarely
+// to be blocked on its own. This file therefore counts by login name: how many distinct sources (IPv4 addresses or IPv6
+// /64s) have failed within an hour, and how many distinct networks (/24s or /48s) within a day. An attack begins when
+// either count reaches its threshold in limits.go.
+
 // An attack is a distributed brute-force attack on one account. Times are Unix times in seconds.
 type attack struct {
 	StartedAt   uint32 `json:"since"`
@@ -16,8 +21,13 @@ type attack struct {
 	SavedSourceCount uint32 `json:"sources,omitempty"`
 }
 
+// noAttack is the start time of an attack that does not exist.
+const noAttack = 0
+
+// isActive reports whether the attack has begun and has not expired. A start more than an hour in the future comes from
+// a wrong clock and is ignored.
 func (a *attack) isActive(now uint32) bool {
-	return a.StartedAt != 0 && now < a.ExpiresAt && a.StartedAt <= now+hour
+	return a.StartedAt != noAttack && now < a.ExpiresAt && a.StartedAt <= now+hour
 }
 
 // A failureCount counts the sources and networks that fail to log in under one name. Sources and networks that also
@@ -30,6 +40,7 @@ type failureCount struct {
 	attack           attack
 }
 
+// An earlyFailure is remembered so that its source can still be blocked when the attack is detected.
 type earlyFailure struct {
 	source   source
 	unixTime uint32
@@ -40,6 +51,53 @@ func newFailureCount() *failureCount {
 		sources:  distinctWindow{periodSeconds: hour / 2},
 		networks: distinctWindow{periodSeconds: day / 2},
 	}
+}
+
+// countUntrustedFailure counts a failed login from a source that is not trusted for the account. If enough distinct
+// sources or networks have failed, it marks the account as under attack or extends the attack's expiry.
+func (tr *Tracker) countUntrustedFailure(count *failureCount, name string, s source, at uint32) {
+	count.sources.add(tr.seededHash(uint64(s)), at)
+	count.networks.add(tr.seededHash(uint64(s.network())), at)
+
+	// A botnet may spread its attempts over the nodes of a cluster, so add what the peers have counted.
+	localSources := count.sources.len(at)
+	allSources := localSources
+	if localSources >= minLocalFailingSources && localSources < attackSourceThreshold {
+		peerSources, _ := tr.peerFailures.countFailingSources(tr.hashLogin, name, at)
+		allSources += peerSources
+	}
+
+	current := &count.attack
+	wasActive := current.isActive(at)
+	reachesThreshold := allSources >= attackSourceThreshold || count.networks.len(at) >= attackNetworkThreshold
+	continues := wasActive && localSources >= ongoingAttackThreshold
+	switch {
+	case reachesThreshold || continues:
+		if !wasActive {
+			*current = attack{StartedAt: at}
+		}
+		current.ExpiresAt = max(current.ExpiresAt, at+uint32(BlockDuration.Seconds()))
+	case !wasActive:
+		count.addEarlyFailure(earlyFailure{s, at})
+	}
+
+	if current.isActive(at) {
+		current.LastFailure = max(current.LastFailure, at)
+	}
+}
+
+// sourceCount returns the estimated number of addresses that take part in the attack.
+func (c *failureCount) sourceCount(now uint32) int {
+	return max(c.sources.len(now), int(c.attack.SavedSourceCount))
+}
+
+func (c *failureCount) addEarlyFailure(e earlyFailure) {
+	if len(c.earlyFailures) < maxEarlyFailures {
+		c.earlyFailures = append(c.earlyFailures, e)
+		return
+	}
+	c.earlyFailures[c.oldestEarlyIndex] = e
+	c.oldestEarlyIndex = (c.oldestEarlyIndex + 1) % maxEarlyFailures
 }
 
 // A failureTable tracks the login names with the most failed logins. Names that have never logged in successfully are
@@ -105,52 +163,6 @@ func (t *failureTable) decay(now uint32) {
 			c.Error /= 2
 		}
 	}
-}
-
-// countUntrustedFailure counts a failed login from a source that is not trusted for the account. If enough distinct
-// sources or networks have failed, it marks the account as under attack or extends the attack's expiry.
-func (tr *Tracker) countUntrustedFailure(count *failureCount, name string, s source, at uint32) {
-	count.sources.add(tr.seededHash(uint64(s)), at)
-	count.networks.add(tr.seededHash(uint64(s.network())), at)
-
-	localSources := count.sources.len(at)
-	allSources := localSources
-	if localSources >= minLocalFailingSources && localSources < attackSourceThreshold {
-		peerSources, _ := tr.peerFailures.countFailingSources(tr.hashLogin, name, at)
-		allSources += peerSources
-	}
-
-	current := &count.attack
-	wasActive := current.isActive(at)
-	reachesThreshold := allSources >= attackSourceThreshold || count.networks.len(at) >= attackNetworkThreshold
-	continues := wasActive && localSources >= ongoingAttackThreshold
-	switch {
-	case reachesThreshold || continues:
-		if !wasActive {
-			*current = attack{StartedAt: at}
-		}
-		current.ExpiresAt = max(current.ExpiresAt, at+uint32(BlockDuration.Seconds()))
-	case !wasActive:
-		count.addEarlyFailure(earlyFailure{s, at})
-	}
-
-	if current.isActive(at) {
-		current.LastFailure = max(current.LastFailure, at)
-	}
-}
-
-// sourceCount returns the estimated number of addresses that take part in the attack.
-func (c *failureCount) sourceCount(now uint32) int {
-	return max(c.sources.len(now), int(c.attack.SavedSourceCount))
-}
-
-func (c *failureCount) addEarlyFailure(e earlyFailure) {
-	if len(c.earlyFailures) < maxEarlyFailures {
-		c.earlyFailures = append(c.earlyFailures, e)
-		return
-	}
-	c.earlyFailures[c.oldestEarlyIndex] = e
-	c.oldestEarlyIndex = (c.oldestEarlyIndex + 1) % maxEarlyFailures
 }
 
 // all iterates over the names with failed logins, accounts first.

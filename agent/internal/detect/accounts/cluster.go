@@ -6,6 +6,10 @@ import (
 	"time"
 )
 
+// A botnet can stay below the attack threshold on each node by spreading its guesses over a cluster. The nodes
+// therefore tell each other how many addresses fail under which login, and each adds the counts of its peers to its
+// own.
+
 // A LoginHash is the HMAC of a login name. The nodes of a cluster exchange it instead of the name.
 type LoginHash [16]byte
 
@@ -33,7 +37,7 @@ type peerReport struct {
 // that reported such failures.
 func (m peerReports) countFailingSources(
 	hashLogin func(string) LoginHash, name string, now uint32,
-) (sources, members int) {
+) (sources, peers int) {
 	if hashLogin == nil || len(m) == 0 {
 		return 0, 0
 	}
@@ -46,12 +50,12 @@ func (m peerReports) countFailingSources(
 		for _, failures := range report.failures {
 			if failures.Hash == hash {
 				sources += min(failures.Sources, maxSourcesPerPeer)
-				members++
+				peers++
 				break
 			}
 		}
 	}
-	return sources, members
+	return sources, peers
 }
 
 func (m peerReports) sweep(now uint32) {

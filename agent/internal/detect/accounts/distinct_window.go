@@ -6,6 +6,9 @@ import (
 
 // A distinctWindow estimates the number of distinct values in a sliding time window, which consists of the current and
 // the previous fixed-length period. Its exported fields can be stored as JSON.
+//
+// With a period of 30 minutes, for example, the window at 10:40 covers the time since 10:00. At 11:00 the values from
+// before 10:30 are dropped.
 type distinctWindow struct {
 	Period   uint32                 `json:"number"` // number of the current period since the Unix epoch
 	Current  sketch.DistinctCounter `json:"now"`
@@ -16,6 +19,8 @@ type distinctWindow struct {
 	countValid    bool
 }
 
+// rotate moves the window to the period that contains the Unix time at. A time up to two periods in the past is taken
+// for a late log line and leaves the window where it is.
 func (w *distinctWindow) rotate(at uint32) {
 	period := at / w.periodSeconds
 	if period == w.Period {
@@ -35,6 +40,7 @@ func (w *distinctWindow) rotate(at uint32) {
 	}
 }
 
+// add counts a value, given by its hash. A late value goes into the previous period.
 func (w *distinctWindow) add(hash uint64, at uint32) {
 	w.rotate(at)
 
@@ -48,11 +54,13 @@ func (w *distinctWindow) add(hash uint64, at uint32) {
 	}
 }
 
+// has reports whether the window probably contains the value.
 func (w *distinctWindow) has(hash uint64, at uint32) bool {
 	w.rotate(at)
 	return w.Current.Has(hash) || w.Previous.Has(hash)
 }
 
+// len returns the estimated number of distinct values in the window.
 func (w *distinctWindow) len(at uint32) int {
 	w.rotate(at)
 	if !w.countValid {

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 	"unicode"
+	"unicode/utf8"
 
 	"github.com/mxshield/mxshield/agent/control"
 )
@@ -25,6 +26,8 @@ func (tr *Tracker) Forget(login string) (names []string) {
 		tr.failures.forget(name)
 		tr.deleteCases(func(c control.AccountCase) bool { return c.Login == name })
 	}
+
+	// These two cannot be searched by name, and are rebuilt from later logins.
 	tr.attempts = attemptLimiter{}
 	tr.aliases = aliasDetector{}
 	return names
@@ -35,16 +38,17 @@ func (tr *Tracker) Forget(login string) (names []string) {
 const redactedLogin = "(forgotten)"
 
 // RedactLogins replaces the given logins in text with a placeholder. It leaves a login that is part of a longer name
-// unchanged.
+// unchanged. For the login "anna", the text "Anna and joanna" becomes "(forgotten) and joanna".
 func RedactLogins(text string, logins []string) string {
 	logins = slices.Clone(logins)
-	slices.SortFunc(logins, func(a, b string) int { return len(b) - len(a) })
+	slices.SortFunc(logins, func(a, b string) int { return len(b) - len(a) }) // longest first
 	for _, login := range logins {
 		text = redactLogin(text, login)
 	}
 	return text
 }
 
+// redactLogin replaces one login, which must be in lower case.
 func redactLogin(text, login string) string {
 	lower := strings.ToLower(text)
 	if login == "" || len(lower) != len(text) { // lowercasing changed the length, so offsets would not match
@@ -81,7 +85,7 @@ func continuesName(text string) bool {
 }
 
 func isNameChar(c byte) bool {
-	return isAlphanumeric(rune(c)) || c >= 0x80 || strings.IndexByte("@._+-", c) >= 0
+	return isAlphanumeric(rune(c)) || c >= utf8.RuneSelf || strings.IndexByte("@._+-", c) >= 0
 }
 
 // isAlphanumeric reports whether r is an ASCII letter or digit.

@@ -9,8 +9,18 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file records in an incident whether its account is locked. Copies of an incident share its Locks, so that slice
-// is replaced and never modified.
+// When an account is found to be compromised, the operator's account_hook may lock it, and unlock_hook unlocks it after
+// the incident is closed. This file records the outcome in the incident, so that the operator can see whether the
+// account is really locked. A successful login can contradict the record:
+//
+//	recorded state     after a later login
+//	LockConfirmed      LockUsed: the lock has no effect, or was removed by other means
+//	LockUnlockFailed   no record: the account evidently works again
+//
+// Copies of an incident share its Locks, so that slice is replaced and never modified.
+
+// noLock is the state that makes setLock remove the record of a lock.
+const noLock = ""
 
 // A login shortly after a lock is no evidence against the lock. An MTA logs the login name with every message, also in
 // a session that began earlier, so its lines get more time than Dovecot's.
@@ -23,7 +33,8 @@ const (
 func (tr *Tracker) RecordLock(login, state string, now time.Time) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
-	if c := tr.discardLocks(login); c != nil && !c.Done {
+	c := tr.discardLocks(login)
+	if c != nil && !c.Done {
 		tr.setLock(c, login, state, now)
 	}
 }
@@ -32,7 +43,8 @@ func (tr *Tracker) RecordLock(login, state string, now time.Time) {
 func (tr *Tracker) RecordUnlock(login string, succeeded bool, now time.Time) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
-	if c := tr.discardLocks(login); c != nil && c.Done && !succeeded {
+	c := tr.discardLocks(login)
+	if c != nil && c.Done && !succeeded {
 		tr.setLock(c, login, control.LockUnlockFailed, now)
 	}
 }
@@ -44,19 +56,19 @@ func (tr *Tracker) discardLocks(login string) (latest *control.AccountCase) {
 	for i := range tr.cases {
 		c := &tr.cases[i]
 		if c.Kind == control.CaseHacked && c.Of == "" && tr.canonicalName(c.Login) == name {
-			tr.setLock(c, login, "", time.Time{})
+			tr.setLock(c, login, noLock, time.Time{})
 			latest = c
 		}
 	}
 	return latest
 }
 
-// setLock replaces the lock of a login. An empty state removes it.
+// setLock replaces the record of the lock of a login.
 func (tr *Tracker) setLock(c *control.AccountCase, login, state string, now time.Time) {
 	c.Locks = slices.DeleteFunc(slices.Clone(c.Locks), func(l control.AccountLock) bool {
 		return strings.EqualFold(l.Login, login)
 	})
-	if state != "" {
+	if state != noLock {
 		lock := control.AccountLock{Login: login, State: state, Time: now.UTC().Truncate(time.Second)}
 		c.Locks = append(c.Locks, lock)
 	}
@@ -65,16 +77,17 @@ func (tr *Tracker) setLock(c *control.AccountCase, login, state string, now time
 
 // checkLocks updates the locks of a login that has succeeded at the given time. The account was then unlocked by other
 // means, or its lock is not effective.
-func (tr *Tracker) checkLocks(login string, by maillog.MTA, at uint32) {
+func (tr *Tracker) checkLocks(login string, loggedBy maillog.MTA, at uint32) {
 	grace := uint32(sessionGraceSeconds)
-	if by == maillog.Dovecot {
+	if loggedBy == maillog.Dovecot {
 		grace = loginGraceSeconds
 	}
 
 	for i := range tr.cases {
 		c := &tr.cases[i]
 		for _, lock := range c.Locks {
-			if at <= unixSeconds(lock.Time)+grace || tr.canonicalName(lock.Login) != tr.canonicalName(login) {
+			isAfterLock := at > unixSeconds(lock.Time)+grace
+			if !isAfterLock || tr.canonicalName(lock.Login) != tr.canonicalName(login) {
 				continue
 			}
 
@@ -82,7 +95,7 @@ func (tr *Tracker) checkLocks(login string, by maillog.MTA, at uint32) {
 			case lock.State == control.LockConfirmed:
 				tr.setLock(c, lock.Login, control.LockUsed, lock.Time)
 			case lock.State == control.LockUnlockFailed && strings.EqualFold(lock.Login, login):
-				tr.setLock(c, lock.Login, "", lock.Time)
+				tr.setLock(c, lock.Login, noLock, lock.Time)
 			}
 		}
 	}

@@ -10,7 +10,12 @@ import (
 
 // LoginKeys returns the keys under which LoginSources finds the accounts that an operator means by login. A name
 // without a domain means that name in every domain. If isLocal is true, login is an email address in a local domain,
-// and its local part may be the login name.
+// and its local part may be the login name:
+//
+//	login              isLocal  keys
+//	anna                        anna, anna@
+//	anna@example.org   true     anna@example.org, anna
+//	anna@example.org   false    anna@example.org
 func LoginKeys(login string, isLocal bool) []string {
 	name := normalizeLogin([]byte(login))
 	local, _, hasDomain := strings.Cut(name, "@")
@@ -61,6 +66,7 @@ func (tr *Tracker) namesInShard(i int) (names []string) {
 	return names
 }
 
+// sourcesOf returns the last source in each network of an account, without those that may belong to an attacker.
 func (tr *Tracker) sourcesOf(name string) (list []LoginSource) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()

@@ -10,6 +10,9 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
+// This file answers the API's queries about accounts. Two kinds of names appear in the answers: accounts, which have
+// had a successful login, and names that have only failed. Times of type uint32 are Unix times in seconds.
+
 const (
 	maxResponseAccounts = 200 // maximum number of accounts in one API response
 
@@ -72,7 +75,7 @@ func (tr *Tracker) matchingNames(login string) (names []string) {
 	}
 
 	// A login without a domain matches that name in every domain.
-	first := len(names)
+	firstInDomain := len(names)
 	for i := range tr.accounts.shards {
 		for name := range tr.accounts.shards[i].accounts {
 			if local, _, ok := strings.Cut(name, "@"); ok && local == login {
@@ -80,7 +83,7 @@ func (tr *Tracker) matchingNames(login string) (names []string) {
 			}
 		}
 	}
-	slices.Sort(names[first:])
+	slices.Sort(names[firstInDomain:])
 	return names
 }
 
@@ -171,7 +174,9 @@ func (tr *Tracker) describeAccount(name string, now uint32) control.Account {
 // account a.
 func (tr *Tracker) countOtherAccounts(a *account, s source) int {
 	count := tr.accounts.usersPerNetwork[s.network()].accountCount
-	if own := a.findNetwork(s); own != nil && own.isIndexed && !own.Untrusted {
+	own := a.findNetwork(s)
+	countIncludesOwn := own != nil && own.isIndexed && !own.Untrusted
+	if countIncludesOwn {
 		count--
 	}
 	return count
@@ -184,13 +189,13 @@ func (tr *Tracker) describeAttack(name string, now uint32) *control.AccountGuess
 		return nil
 	}
 
-	_, members := tr.peerFailures.countFailingSources(tr.hashLogin, name, now)
+	_, peers := tr.peerFailures.countFailingSources(tr.hashLogin, name, now)
 	return &control.AccountGuess{
 		Since:    timeFromUnix(count.attack.StartedAt),
 		Last:     timeFromUnix(count.attack.LastFailure),
 		Sources:  count.sourceCount(now),
 		Failures: int(count.attack.Failures),
-		Members:  members,
+		Members:  peers,
 	}
 }
 

@@ -18,9 +18,9 @@ func (s source) is4() bool { return netkey.Is4(uint64(s)) || netkey.IsTranslated
 // network returns s with the bits below its /24 or /48 cleared.
 func (s source) network() source {
 	if s.is4() {
-		return s &^ 0xff
+		return s &^ 0xff // the last 8 of 32 bits
 	}
-	return s &^ 0xffff
+	return s &^ 0xffff // the last 16 of 64 bits
 }
 
 // networkHash returns a hash of the network of s that is stable across restarts. It applies Knuth's multiplicative
@@ -33,6 +33,7 @@ func (s source) networkHash() uint64 {
 
 func (s source) addr() netip.Addr { return netkey.Addr(uint64(s)) }
 
+// prefix returns s as a single address or a /64.
 func (s source) prefix() netip.Prefix {
 	if s.is4() {
 		return netip.PrefixFrom(s.addr(), s.addr().BitLen())
@@ -40,6 +41,7 @@ func (s source) prefix() netip.Prefix {
 	return netip.PrefixFrom(s.addr(), 64)
 }
 
+// networkPrefix returns the /24 or /48 of s. For a client behind NAT64, the /24 is a /120.
 func (s source) networkPrefix() netip.Prefix {
 	if s.is4() {
 		return netip.PrefixFrom(s.network().addr(), s.addr().BitLen()-8)
@@ -47,8 +49,11 @@ func (s source) networkPrefix() netip.Prefix {
 	return netip.PrefixFrom(s.network().addr(), 48)
 }
 
-// unixSeconds returns t as a Unix time in seconds, clamped to a positive uint32.
-func unixSeconds(t time.Time) uint32 { return uint32(min(max(t.Unix(), 1), 1<<32-1<<24)) }
+// maxUnixSeconds is half a year below the largest uint32, so that adding a timeout does not overflow.
+const maxUnixSeconds = 1<<32 - 1<<24
+
+// unixSeconds returns t as a Unix time in seconds. It never returns 0, which stands for "never".
+func unixSeconds(t time.Time) uint32 { return uint32(min(max(t.Unix(), 1), maxUnixSeconds)) }
 
 func timeFromUnix(sec uint32) time.Time {
 	if sec == 0 {

@@ -36,27 +36,29 @@ func (tr *Tracker) Save(put func(name string, val []byte), now time.Time) {
 	defer tr.mu.Unlock()
 
 	at := unixSeconds(now)
-	saved := 0
+
+	// Continue after the shard that was saved last, so that every shard gets its turn.
+	savedShards := 0
 	first := tr.nextShardToSave
 	for i := range numShards {
-		n := (first + i) % numShards
-		sh := &tr.accounts.shards[n]
+		index := (first + i) % numShards
+		sh := &tr.accounts.shards[index]
 		isUrgent := sh.mustSaveNow || tr.forceSave
-		isDue := saved < maxShardsPerSave && !isRecent(sh.lastSaved, at, sh.saveInterval)
+		isDue := savedShards < maxShardsPerSave && !isRecent(sh.lastSaved, at, sh.saveInterval)
 		mustSave := isUrgent || isDue
 		if !sh.dirty || !mustSave {
 			continue
 		}
 
 		record := tr.encodeShard(sh)
-		put(shardKey(n), record)
-		saved++
+		put(shardKey(index), record)
+		savedShards++
 
 		sh.dirty = false
 		sh.mustSaveNow = false
 		sh.lastSaved = at
 		sh.saveInterval = min(max(minSaveInterval, uint32(len(record)/saveBytesPerSecond)), maxSaveInterval)
-		tr.nextShardToSave = n + 1
+		tr.nextShardToSave = index + 1
 	}
 
 	if tr.metadataDirty {
@@ -75,6 +77,7 @@ func (tr *Tracker) ForceSave() {
 	tr.forceSave = true
 }
 
+// encodeShard returns the record of a shard, or nil if it is empty. Each account includes the attack on it, if any.
 func (tr *Tracker) encodeShard(sh *shard) []byte {
 	if len(sh.accounts) == 0 {
 		return nil
@@ -83,7 +86,7 @@ func (tr *Tracker) encodeShard(sh *shard) []byte {
 	list := make([]*account, 0, len(sh.accounts))
 	for name, a := range sh.accounts {
 		a.Attack = nil
-		if c := tr.failures.accounts.Get(name); c != nil && c.Value.attack.StartedAt != 0 {
+		if c := tr.failures.accounts.Get(name); c != nil && c.Value.attack.StartedAt != noAttack {
 			ongoing := c.Value.attack
 			ongoing.SavedSourceCount = max(ongoing.SavedSourceCount, uint32(c.Value.sources.count))
 			a.Attack = &ongoing
@@ -101,7 +104,8 @@ func (tr *Tracker) Restore(saved func(name string) []byte, now time.Time) (err e
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 
-	// The next Save replaces a damaged record, so it is reported only once.
+	// read decodes one record. If it is damaged, read sets err. The caller then marks the record as dirty, so that the
+	// next Save replaces it and the damage is reported only once.
 	read := func(name string, to any) (damaged bool) {
 		record := saved(name)
 		if record == nil {
@@ -140,6 +144,7 @@ func (tr *Tracker) Restore(saved func(name string) []byte, now time.Time) (err e
 		tr.accounts.shards[n].dirty = damaged
 	}
 
+	// Delete what has expired while the agent was not running.
 	for i := range tr.accounts.shards {
 		tr.accounts.sweep(&tr.accounts.shards[i], unixSeconds(now), tr.retention)
 	}

@@ -12,6 +12,12 @@ import (
 )
 
 // A Tracker records the successful and failed logins of all accounts. It is safe for concurrent use.
+//
+// When many addresses fail to log in to one account, the Tracker declares an attack on it. Until the attack ends, a
+// source that is unrelated to any successful login is blocked at its first failure, while the networks from which the
+// user logs in get more attempts. The Tracker also opens a case, an incident for an operator to review.
+//
+// Times of type uint32 are Unix times in seconds.
 type Tracker struct {
 	hashLogin func(login string) LoginHash // hashes login names for peers; nil without a cluster
 	seed      maphash.Seed
@@ -20,11 +26,11 @@ type Tracker struct {
 	mu           sync.Mutex
 	firstLogin   uint32 // time of the first login ever recorded
 	accounts     accountSet
-	failures     failureTable
-	attempts     attemptLimiter
+	failures     failureTable   // failing sources and ongoing attacks, by login name
+	attempts     attemptLimiter // login attempts that sources have left during an attack
 	aliases      aliasDetector
 	peerFailures peerReports
-	cases        []control.AccountCase
+	cases        []control.AccountCase // oldest first
 
 	nextShardToSweep int  // index of the next shard to sweep
 	nextShardToSave  int  // index of the next shard to save
@@ -79,6 +85,7 @@ func (tr *Tracker) Observe(e *maillog.Event, now time.Time) (result Result) {
 		return result
 	}
 
+	// The event counts at the time in its log line, unless that is in the future.
 	readAt := unixSeconds(now)
 	at := readAt
 	if !e.Time.IsZero() {
@@ -119,17 +126,17 @@ func (tr *Tracker) recordLogin(name string, from netip.Addr, at uint32, result *
 		tr.failures.promoteToAccount(name)
 	}
 
-	count := tr.failures.find(a.Name)
+	failures := tr.failures.find(a.Name)
 	isNew := tr.accounts.recordLogin(a, from, at)
 	s := sourceOf(from)
 	delete(tr.attempts, tr.attemptKeyFor(a.Name, s))
 
 	// An attacker who has found the password logs in from a new network. During the learning period, every account's
 	// first network is new.
-	isUnderAttack := count != nil && count.attack.isActive(at)
+	isUnderAttack := failures != nil && failures.attack.isActive(at)
 	isLearning := isFirst && at <= tr.firstLogin+learningPeriod
 	isSuspicious := isNew && isUnderAttack && !isLearning
-	if isSuspicious && !tr.isSharedNetwork(a, s, count.attack.StartedAt, at) {
+	if isSuspicious && !tr.isSharedNetwork(a, s, failures.attack.StartedAt, at) {
 		tr.openCase(control.AccountCase{
 			Login: a.Name,
 			Kind:  control.CaseNewNetwork,
@@ -161,11 +168,11 @@ func (tr *Tracker) recordFailures(name string, s source, n int, at uint32, resul
 		name = a.Name
 	}
 
-	count := tr.failures.add(name, a != nil, n)
-	wasActive := count.attack.isActive(at)
-	var attackStart uint32
+	failures := tr.failures.add(name, a != nil, n)
+	wasActive := failures.attack.isActive(at)
+	attackStart := uint32(noAttack)
 	if wasActive {
-		attackStart = count.attack.StartedAt
+		attackStart = failures.attack.StartedAt
 	}
 
 	trust := tr.trustLevel(a, s, attackStart, at)
@@ -175,15 +182,16 @@ func (tr *Tracker) recordFailures(name string, s source, n int, at uint32, resul
 	}
 
 	if trust != trustOwnNetwork {
-		tr.countUntrustedFailure(count, name, s, at)
+		tr.countUntrustedFailure(failures, name, s, at)
 	}
-	if !count.attack.isActive(at) {
+	if !failures.attack.isActive(at) {
 		return
 	}
 
-	count.attack.Failures += uint32(n)
-	result.AttackSources = count.sourceCount(at)
-	if tr.attempts.consumeAttempts(tr.attemptKeyFor(name, s), trust, n, at) {
+	failures.attack.Failures += uint32(n)
+	result.AttackSources = failures.sourceCount(at)
+	isExhausted := tr.attempts.consumeAttempts(tr.attemptKeyFor(name, s), trust, n, at)
+	if isExhausted {
 		tr.addSourceToBlock(s, result)
 	}
 
@@ -192,13 +200,13 @@ func (tr *Tracker) recordFailures(name string, s source, n int, at uint32, resul
 	}
 
 	// The attack has just been detected. Also block the sources that failed before that.
-	for _, e := range count.earlyFailures {
-		if isRecent(e.unixTime, at, hour) && e.source != s && tr.trustLevel(a, e.source, 0, at) == trustNone {
+	for _, e := range failures.earlyFailures {
+		if isRecent(e.unixTime, at, hour) && e.source != s && tr.trustLevel(a, e.source, noAttack, at) == trustNone {
 			tr.addSourceToBlock(e.source, result)
 		}
 	}
-	count.earlyFailures = nil
-	count.oldestEarlyIndex = 0
+	failures.earlyFailures = nil
+	failures.oldestEarlyIndex = 0
 
 	if a != nil {
 		tr.accounts.shardFor(name).mustSaveNow = true
@@ -235,6 +243,7 @@ func (tr *Tracker) Tick(now time.Time) {
 	tr.peerFailures.sweep(at)
 	tr.sweepCases(at)
 
+	// Each call sweeps a part of the accounts, so that the lock is not held for long.
 	for range numShards / 16 {
 		tr.accounts.sweep(&tr.accounts.shards[tr.nextShardToSweep], at, tr.retention)
 		tr.nextShardToSweep = (tr.nextShardToSweep + 1) % numShards

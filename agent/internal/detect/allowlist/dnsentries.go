@@ -17,8 +17,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// This file manages DNS-based allowlist entries (spf:, domain: and host:). Package dnsallow resolves them to addresses,
-// which become never-block rules in the block table.
+// A DNS-based allowlist entry names a sender instead of an address, as in spf:example.org, domain:example.org or
+// host:home.example.net. Entries come from the config, or are manual: added with `allow add` and kept in the Registry.
+// This file passes both kinds to package dnsallow, which resolves them to addresses. Those become never-block rules in
+// the block table.
 
 // resolvedAddrsStateKey is the state file key of the resolved addresses.
 const resolvedAddrsStateKey = "senders"
@@ -33,10 +35,11 @@ type DNSEntries struct {
 	activeEntries     []config.DNSAllow // entries currently being resolved: the configured ones plus the manual ones
 }
 
-// NewDNSEntries returns a DNSEntries that starts with the addresses saved in the state file. It calls changed whenever
+// NewDNSEntries returns a DNSEntries that starts with the addresses saved in the state file. It calls onChange whenever
 // the resolved addresses change.
 func NewDNSEntries(
-	configured []config.DNSAllow, registry *Registry, r Resolver, state *store.Writer, changed func(), log *slog.Logger,
+	configured []config.DNSAllow, registry *Registry, r Resolver, state *store.Writer,
+	onChange func(), log *slog.Logger,
 ) *DNSEntries {
 	d := &DNSEntries{
 		registry:          registry,
@@ -49,7 +52,7 @@ func NewDNSEntries(
 		Resolver: r,
 		Saved:    state.TakePersistedValue(resolvedAddrsStateKey),
 		Log:      log,
-		OnChange: changed,
+		OnChange: onChange,
 		Now:      func() time.Time { return registry.table.TrustedNow(time.Now()) },
 	})
 	state.Register(resolvedAddrsStateKey, d.set.Save)
@@ -96,7 +99,6 @@ func (d *DNSEntries) unresolvedWarning() string {
 	}
 	return fmt.Sprintf("%d DNS-based allowlist entries have not been resolved and have no effect yet, for example %s",
 		len(failures), failures[0])
-
 }
 
 // Covers returns the DNS-based entry that exempts a from automatic blocks, and reports whether there is one.

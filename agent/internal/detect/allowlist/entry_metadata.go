@@ -106,7 +106,7 @@ func (r *Registry) Edit(name string, change func(*Metadata)) {
 }
 
 // Delete removes the metadata of an allowlist entry. It reports whether the entry was a manual DNS-based one.
-func (r *Registry) Delete(name string) (wasManualName bool) {
+func (r *Registry) Delete(name string) (wasManual bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
@@ -131,6 +131,7 @@ func (r *Registry) Save(now time.Time, force bool) {
 
 	r.lastSaved = now
 	records := map[string][]byte{}
+	// A nil record deletes the metadata from the state file.
 	for name := range r.dirty {
 		records[name] = nil
 		if m, ok := r.metadata[name]; ok {
@@ -155,8 +156,9 @@ func (r *Registry) markAllDirty() error {
 	return nil
 }
 
-// expiryTime returns the time with which the expiry of entries is compared: the earlier of the system clock now and the
-// trusted time. Entries expire by the system clock, but must not lose their data while it is ahead.
+// expiryTime returns the time with which the expiry of entries is compared: the earlier of now, which is from the
+// system clock, and the block table's trusted time, which does not follow a sudden jump of that clock. A clock that is
+// wrongly set ahead therefore does not make entries expire.
 func (r *Registry) expiryTime(now time.Time) time.Time {
 	if trusted := r.table.TrustedNow(now); trusted.Before(now) {
 		return trusted
@@ -181,7 +183,8 @@ func (r *Registry) ManualDNSEntries(now time.Time) (list []config.DNSAllow) {
 // CountUse increments the usage count of the allowlist entry that covers p, after the entry has prevented or overridden
 // a block. Each source counts at most once an hour.
 func (r *Registry) CountUse(p netip.Prefix, now time.Time) {
-	switch d := r.table.Decide(p, now); {
+	d := r.table.Decide(p, now)
+	switch {
 	case d.Rule == block.RuleManualAllow:
 		r.CountUseOfEntry(d.By.Prefix.String(), p, now)
 	case d.Rule == block.RuleConfig:
@@ -201,9 +204,9 @@ func (r *Registry) CountUseOfEntry(name string, p netip.Prefix, now time.Time) {
 	}
 }
 
-// Prune removes the metadata of allowlist entries that no longer exist. The names argument supplies the current
-// DNS-based entries.
-func (r *Registry) Prune(names *DNSEntries, now time.Time) {
+// Prune removes the metadata of allowlist entries that no longer exist. An entry exists if it is a manual entry in the
+// block table, a prefix in the config, or one of dnsEntries.
+func (r *Registry) Prune(dnsEntries *DNSEntries, now time.Time) {
 	now = r.expiryTime(now)
 	allows, _ := r.table.List(block.Query{Kinds: []block.Kind{block.Allow}}, now)
 
@@ -216,7 +219,7 @@ func (r *Registry) Prune(names *DNSEntries, now time.Time) {
 			exists[rule.Prefix.String()] = true
 		}
 	}
-	for _, s := range names.set.Status() {
+	for _, s := range dnsEntries.set.Status() {
 		exists[s.Rule] = true
 	}
 

@@ -36,7 +36,7 @@ const (
 	maxOwnMXAddrs          = 1000            // maximum number of MX addresses across all domains
 	MaxMXHosts             = 10              // maximum number of MX hosts per domain
 	maxAddrsPerDomain      = 16              // maximum number of MX addresses per domain
-	ownMXKey               = "own_mx"
+	ownMXKey               = "own_mx"        // key of addrsByDomain in the state file
 )
 
 // OwnMXs tracks the addresses of the MX hosts of the local domains.
@@ -58,14 +58,14 @@ type OwnMXs struct {
 
 // NewOwnMXs returns an OwnMXs that starts with the addresses saved in the state file.
 func NewOwnMXs(
-	configured []string, mta mtaconf.Locator, r Resolver, state *store.Writer, changed func(), log *slog.Logger,
+	configured []string, mta mtaconf.Locator, r Resolver, state *store.Writer, onChange func(), log *slog.Logger,
 ) *OwnMXs {
 	o := &OwnMXs{
 		mta:               mta,
 		configuredDomains: configured,
 		resolver:          r,
 		state:             state,
-		onChange:          changed,
+		onChange:          onChange,
 		log:               log,
 		refreshSignal:     wake.New(),
 		addrsByDomain:     map[string][]netip.Addr{},
@@ -99,7 +99,8 @@ func globalUnicastAddrs(list []netip.Addr) (out []netip.Addr) {
 func (o *OwnMXs) Run(ctx context.Context) {
 	for {
 		wait := ownMXRefreshInterval
-		if !o.Refresh(ctx) {
+		complete := o.Refresh(ctx)
+		if !complete {
 			wait = ownMXRetryInterval
 		}
 
@@ -142,7 +143,8 @@ func (o *OwnMXs) Domains() []string {
 	return o.domains
 }
 
-// LocalDomains returns the domains for which Postfix accepts mail, plus the configured ones.
+// LocalDomains returns the domains for which Postfix accepts mail, plus the configured ones. It is not an error if
+// Postfix is not installed.
 func LocalDomains(ctx context.Context, mta mtaconf.Locator, configured []string) (domains, notes []string, err error) {
 	domains, notes, err = mtaconf.MailDomains(ctx, mta.Options())
 	if errors.Is(err, exec.ErrNotFound) {
@@ -157,16 +159,17 @@ func LocalDomains(ctx context.Context, mta mtaconf.Locator, configured []string)
 	return domains, notes, err
 }
 
-// Refresh looks up the MXs of all domains. It reports whether all lookups succeeded.
+// Refresh looks up the MXs of all domains. If their addresses have changed, it saves them and calls onChange. It
+// reports whether all lookups succeeded.
 func (o *OwnMXs) Refresh(ctx context.Context) (complete bool) {
 	o.mu.Lock()
 	configured := o.configuredDomains
 	previous := o.addrsByDomain
 	o.mu.Unlock()
 
-	domains, notes, err := LocalDomains(ctx, o.mta, configured)
-	if err != nil {
-		o.log.Info("cannot get the local domains from Postfix; keeping the previous MX hosts", "error", err)
+	domains, notes, postfixErr := LocalDomains(ctx, o.mta, configured)
+	if postfixErr != nil {
+		o.log.Info("cannot get the local domains from Postfix; keeping the previous MX hosts", "error", postfixErr)
 	}
 	for _, note := range notes {
 		o.log.Debug("local domain discovery", "note", note)
@@ -183,7 +186,7 @@ func (o *OwnMXs) Refresh(ctx context.Context) (complete bool) {
 	}
 
 	// Without Postfix's answer the list of domains is incomplete, so the missing ones keep their addresses.
-	if err != nil {
+	if postfixErr != nil {
 		complete = false
 		for name, list := range previous {
 			if _, queried := current[name]; !queried {
@@ -221,22 +224,22 @@ func LookUpMXs(
 	var lookups task.Group
 	slots := make(chan struct{}, maxConcurrentMXLookups)
 
-	for _, name := range domains {
+	for _, domain := range domains {
 		slots <- struct{}{}
 		lookups.Go(func() {
 			defer func() { <-slots }()
-			list, names, err := lookUpMX(ctx, r, name)
+			addrs, domainHosts, err := lookUpMX(ctx, r, domain)
 
 			mu.Lock()
 			defer mu.Unlock()
-			hosts = append(hosts, names...)
+			hosts = append(hosts, domainHosts...)
 			if err != nil {
 				complete = false
-				list = append(list, previous[name]...)
+				addrs = append(addrs, previous[domain]...)
 			}
-			list = globalUnicastAddrs(list)
-			if len(list) > 0 {
-				current[name] = list
+			addrs = globalUnicastAddrs(addrs)
+			if len(addrs) > 0 {
+				current[domain] = addrs
 			}
 		})
 	}
@@ -295,21 +298,22 @@ func ownMXAddrs(list []block.Never) (addrs []netip.Addr) {
 	return addrs
 }
 
-// MXRules returns the never-block rules for the MX addresses of the given domains, and those addresses, sorted.
+// MXRules returns the never-block rules for the MX addresses of the given domains, and those addresses, sorted. A rule
+// is named after the domains that its address serves, as in "MX of example.org and 2 more".
 func MXRules(addrsByDomain map[string][]netip.Addr) (rules []block.Never, addrs []netip.Addr) {
-	domains := map[netip.Addr][]string{}
-	for _, name := range slices.Sorted(maps.Keys(addrsByDomain)) {
-		for _, a := range addrsByDomain[name] {
-			if len(domains) < maxOwnMXAddrs || domains[a] != nil {
-				domains[a] = append(domains[a], name)
+	domainsByAddr := map[netip.Addr][]string{}
+	for _, domain := range slices.Sorted(maps.Keys(addrsByDomain)) {
+		for _, a := range addrsByDomain[domain] {
+			if len(domainsByAddr) < maxOwnMXAddrs || domainsByAddr[a] != nil {
+				domainsByAddr[a] = append(domainsByAddr[a], domain)
 			}
 		}
 	}
 
-	addrs = slices.SortedFunc(maps.Keys(domains), netip.Addr.Compare)
+	addrs = slices.SortedFunc(maps.Keys(domainsByAddr), netip.Addr.Compare)
 	for _, a := range addrs {
-		rule := "MX of " + domains[a][0]
-		if n := len(domains[a]) - 1; n > 0 {
+		rule := "MX of " + domainsByAddr[a][0]
+		if n := len(domainsByAddr[a]) - 1; n > 0 {
 			rule += fmt.Sprintf(" and %d more", n)
 		}
 		rules = append(rules, block.Never{Prefix: netip.PrefixFrom(a, a.BitLen()), Rule: rule, Sender: true, MX: true})

@@ -27,8 +27,11 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// Rules collects the never-block rules and installs them in the block table. It queries Postfix only when it is called
-// from the agent's maintenance loop.
+// Rules collects the never-block rules and installs them in the block table. A never-block rule is a prefix with a
+// description of why it is exempt, such as 192.0.2.1/32, "gateway". The rules come from BaseRules and from
+// Options.ExtraRules.
+//
+// Rules starts no goroutine. It queries Postfix only when it is called from the agent's maintenance loop.
 type Rules struct {
 	opts Options
 
@@ -40,7 +43,7 @@ type Rules struct {
 }
 
 const (
-	mynetworksKey = "mynetworks"
+	mynetworksKey = "mynetworks" // key in the state file
 	// idleFactor limits the cost of polling: if nothing changes, the delay until the next refresh is idleFactor times
 	// the duration of the last refresh.
 	idleFactor = 200
@@ -87,8 +90,8 @@ func (r *Rules) Refresh(ctx context.Context, queryPostfix bool) {
 
 	list, notes := r.baseRulesLocked()
 	r.baseRules = slices.Clone(list)
-	for _, more := range r.opts.ExtraRules {
-		list = append(list, more()...)
+	for _, extraRules := range r.opts.ExtraRules {
+		list = append(list, extraRules()...)
 	}
 
 	r.opts.Warnings.Set("senders", r.opts.DNSEntries.unresolvedWarning(), nil)
@@ -134,6 +137,8 @@ func (r *Rules) setMynetworks(nets []netip.Prefix) {
 	r.queriedPostfix = true
 }
 
+// queryPostfix updates r.mynetworks from Postfix and the warnings about Postfix's config. If the query fails,
+// r.queriedPostfix is left as it is, so that RefreshIfStale retries a first query.
 func (r *Rules) queryPostfix(ctx context.Context) {
 	warnings := r.opts.Warnings
 	mta := r.opts.MTA.Options()
@@ -199,7 +204,7 @@ func normalizeRules(list []block.Never) []block.Never {
 // BaseRules returns the never-block rules for the configured allowlist, this host's addresses, gateways and resolvers,
 // the built-in ranges and mynetworks. It also returns a warning for anything that it had to omit.
 func BaseRules(
-	allow []config.Allow, nets []netip.Prefix, resolvers []netip.AddrPort, includePrivate bool,
+	allow []config.Allow, mynetworks []netip.Prefix, resolvers []netip.AddrPort, includePrivate bool,
 ) (list []block.Never, notes []string) {
 	// Add the allowlist entries from the config first. The first rule for a prefix wins, and these rules are the most
 	// helpful to the operator, because they name their line in the config.
@@ -235,7 +240,7 @@ func BaseRules(
 	}
 
 	list = append(list, block.BuiltinNever(includePrivate)...)
-	for _, p := range nets {
+	for _, p := range mynetworks {
 		if mtaconf.IsOverbroadNetwork(p) { // a misconfigured mynetworks must not disable blocking
 			notes = append(notes, p.String()+" in Postfix's mynetworks is too wide and is not exempt from blocks")
 			continue
@@ -245,7 +250,7 @@ func BaseRules(
 	return list, notes
 }
 
-// addHostRule appends a rule for the address a, unless list already has one.
+// addHostRule appends a rule for the address a. If list already has one, it only updates that rule's Own flag.
 func addHostRule(list []block.Never, a netip.Addr, rule string) []block.Never {
 	a = a.WithZone("").Unmap()
 	if !a.IsValid() || a.IsUnspecified() {

@@ -1,13 +1,8 @@
 package dnsallow
 
 import (
-	"context"
 	"net/netip"
-	"slices"
 	"strings"
-	"sync"
-
-	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
 // builtinRanges is a snapshot of the networks that the largest providers publish. It applies until the first successful
@@ -29,26 +24,4 @@ func builtinRangesFor(rule string) []netip.Prefix {
 		list = append(list, netip.MustParsePrefix(s)) // cannot panic: a test parses all of builtinRanges
 	}
 	return sanitizeRanges(list)
-}
-
-// RefreshAll resolves all spf: and host: rules once. It reports whether all lookups finished without a temporary error.
-func (s *Set) RefreshAll(ctx context.Context) (complete bool) {
-	s.mu.Lock()
-	rules := s.rangeRules
-	s.mu.Unlock()
-
-	answered := make([]bool, len(rules))
-	var lookups sync.WaitGroup
-	for i, rule := range rules {
-		lookups.Go(func() {
-			found, err := ExpandRule(ctx, s.opts.Resolver, rule.DNSAllow)
-			answered[i] = !resolve.Temporary(err)
-			if answered[i] {
-				s.applyExpansion(rule, found, err)
-			}
-		})
-	}
-	lookups.Wait()
-
-	return !slices.Contains(answered, false)
 }

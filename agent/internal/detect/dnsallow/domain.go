@@ -13,7 +13,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// This file matches the forward-confirmed reverse DNS names of clients against the domain: rules.
+// This file matches the forward-confirmed reverse DNS (FCrDNS) names of clients against the domain: rules. Such a rule
+// cannot be resolved in advance. Instead, the agent looks up the names of clients and passes them to ObserveNames. If
+// 192.0.2.7 has the verified name mx3.example.org, the rule domain:example.org then allows 192.0.2.7 for verifiedTTL.
 
 // A domainMatch records that the verified name of an address matched a domain: rule. It is stored as JSON.
 type domainMatch struct {
@@ -43,6 +45,8 @@ func (s *Set) ObserveNames(a netip.Addr, names *resolve.Names) (rule string, isN
 	return rule, isNew
 }
 
+// recordDomainMatch remembers a for verifiedTTL if one of its names matches a rule, and returns that rule. isNew is
+// false if this only extends an unexpired match.
 func (s *Set) recordDomainMatch(a netip.Addr, names []string) (rule string, isNew bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

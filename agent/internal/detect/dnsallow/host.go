@@ -36,19 +36,19 @@ var errNoAddress = errors.New("the host has no IP address")
 
 // expandHost resolves the addresses of a host. If the lookup for one address family fails, it returns the addresses of
 // the other.
-func expandHost(ctx context.Context, r Resolver, name string) (got Expansion, err error) {
+func expandHost(ctx context.Context, r Resolver, name string) (result Expansion, err error) {
 	var addrs netipx.IPSetBuilder
-	var failed error
-	got.ttl = maxHostLookupInterval
+	var lookupErr error
+	result.ttl = maxHostLookupInterval
 
 	for _, qtype := range addressQueryTypes {
 		ans, err := r.Lookup(ctx, dns.Fqdn(name), qtype)
 		if err != nil {
-			failed = err
-			got.failedQueryType = qtype
+			lookupErr = err
+			result.failedQueryType = qtype
 			continue
 		}
-		got.ttl = min(got.ttl, ans.TTL)
+		result.ttl = min(result.ttl, ans.TTL)
 
 		count := 0
 		for _, rr := range ans.Records {
@@ -59,27 +59,28 @@ func expandHost(ctx context.Context, r Resolver, name string) (got Expansion, er
 
 			count++
 			if count > maxHostAddrs {
-				return got, fmt.Errorf("the host has more than %d IP addresses", maxHostAddrs)
+				return result, fmt.Errorf("the host has more than %d IP addresses", maxHostAddrs)
 			}
 			addrs.AddPrefix(sourcePrefix(a))
 		}
 	}
 
 	set, _ := addrs.IPSet() // fails only for an invalid prefix
-	got.ttl = max(got.ttl, minHostLookupInterval)
-	got.Ranges = set.Prefixes()
+	result.ttl = max(result.ttl, minHostLookupInterval)
+	result.Ranges = set.Prefixes()
 
-	if len(got.Ranges) > 0 {
-		return got, nil
+	if len(result.Ranges) > 0 {
+		return result, nil
 	}
-	if failed != nil {
-		return got, failed
+	if lookupErr != nil {
+		return result, lookupErr
 	}
-	return got, errNoAddress
+	return result, errNoAddress
 }
 
-// applyHostLocked applies the lookup result of a host: rule and reports whether its ranges changed.
-func (s *Set) applyHostLocked(rule *rangeRule, got Expansion, err error) (changed bool) {
+// applyHostLocked applies the lookup result of a host: rule and reports whether its ranges changed. For such a rule,
+// shrinkCount is the number of lookups that found no address since the last successful one.
+func (s *Set) applyHostLocked(rule *rangeRule, result Expansion, err error) (changed bool) {
 	now := s.opts.Now()
 	if errors.Is(err, errNoAddress) {
 		rule.shrinkCount++
@@ -98,18 +99,18 @@ func (s *Set) applyHostLocked(rule *rangeRule, got Expansion, err error) (change
 
 	// An address family whose lookup failed keeps its previous addresses.
 	for _, p := range rule.ranges {
-		if queryTypeOf(p.Addr()) == got.failedQueryType {
-			got.Ranges = append(got.Ranges, p)
+		if queryTypeOf(p.Addr()) == result.failedQueryType {
+			result.Ranges = append(result.Ranges, p)
 		}
 	}
-	slices.SortFunc(got.Ranges, netip.Prefix.Compare)
+	slices.SortFunc(result.Ranges, netip.Prefix.Compare)
 
 	rule.lastError = ""
 	rule.shrinkCount = 0
 	rule.retryDelay = 0
 	rule.refreshedAt = now
-	rule.nextRefresh = now.Add(got.ttl)
+	rule.nextRefresh = now.Add(result.ttl)
 	s.dirty = true
 
-	return rule.setRanges(got.Ranges)
+	return rule.setRanges(result.Ranges)
 }

@@ -9,6 +9,11 @@ import (
 	"go4.org/netipx"
 )
 
+// A Set is saved so that its senders are protected immediately after a restart, even if DNS is down. The saved state
+// holds the ranges of each spf: and host: rule, and the addresses whose verified reverse DNS name (FCrDNS) matched a
+// domain: rule. Changed ranges are saved at once. New matches are frequent, so they are saved at most every
+// saveInterval.
+
 const stateFormatVersion = 1
 
 // savedState is the format of a Set in the state file.
@@ -92,8 +97,8 @@ func (s *Set) restoreMatch(a netip.Addr, saved domainMatch) {
 	isConfigured := s.hasDomainRuleLocked(saved.Rule)
 	isSource := a == sourcePrefix(a).Addr() && !a.Is4In6()
 
-	left := saved.ExpiresAt.Sub(s.opts.Now()) // slightly more than verifiedTTL if the clock was set back a little
-	isCurrent := left > 0 && left <= verifiedTTL+time.Hour
+	remaining := saved.ExpiresAt.Sub(s.opts.Now()) // slightly more than verifiedTTL if the clock was set back a little
+	isCurrent := remaining > 0 && remaining <= verifiedTTL+time.Hour
 
 	if isConfigured && isSource && isCurrent && len(s.verifiedAddrs) < maxVerifiedAddrs {
 		s.verifiedAddrs[a] = saved

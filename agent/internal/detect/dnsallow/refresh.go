@@ -8,33 +8,42 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"slices"
+	"sync"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// This file refreshes the spf: and host: rules on schedule.
+// This file refreshes the spf: and host: rules on schedule. A wrong DNS answer must not remove the protection of a
+// large sender, so the result for an spf: rule is applied with care:
+//
+//	the lookup fails                       keep the ranges, and retry after a growing delay
+//	over half of the addresses are gone    keep the ranges until shrinkConfirmations refreshes in a row agree
+//	anything else                          replace the ranges
+//
+// host.go has the corresponding logic for host: rules.
 
 // Run refreshes each rule when it is due, until ctx is done.
 func (s *Set) Run(ctx context.Context) {
 	for ctx.Err() == nil {
-		var due <-chan time.Time // nil while there is no rule to refresh
-		if rule, at := s.nextDueRule(); rule != nil {
-			wait := at.Sub(s.opts.Now())
+		var timer <-chan time.Time // nil while there is no rule to refresh
+		if rule, dueAt := s.nextDueRule(); rule != nil {
+			wait := dueAt.Sub(s.opts.Now())
 			if wait <= 0 {
 				s.refresh(ctx, rule)
 				continue
 			}
 
 			s.logFailures()
-			due = time.After(min(wait, time.Hour)) // wake hourly in case the system clock is changed
+			timer = time.After(min(wait, time.Hour)) // wake hourly in case the system clock is changed
 		}
 
 		select {
 		case <-ctx.Done():
 		case <-s.wake:
-		case <-due:
+		case <-timer:
 		}
 	}
-
 }
 
 // nextDueRule returns the rule to refresh next and the time at which it is due.
@@ -49,34 +58,70 @@ func (s *Set) nextDueRule() (*rangeRule, time.Time) {
 	return next, next.nextRefresh
 }
 
+// Refresh resolves one rule now. It does nothing for a domain: rule or an unknown rule.
+func (s *Set) Refresh(ctx context.Context, rule string) {
+	s.mu.Lock()
+	found := findRule(s.rangeRules, rule)
+	s.mu.Unlock()
+
+	if found != nil {
+		s.refresh(ctx, found)
+	}
+}
+
+// RefreshAll resolves all spf: and host: rules once. It reports whether all lookups finished without a temporary error.
+func (s *Set) RefreshAll(ctx context.Context) (complete bool) {
+	s.mu.Lock()
+	rules := s.rangeRules
+	s.mu.Unlock()
+
+	answered := make([]bool, len(rules))
+	var lookups sync.WaitGroup
+	for i, rule := range rules {
+		lookups.Go(func() {
+			found, err := ExpandRule(ctx, s.opts.Resolver, rule.DNSAllow)
+			answered[i] = !resolve.Temporary(err)
+			if answered[i] {
+				s.applyExpansion(rule, found, err)
+			}
+		})
+	}
+	lookups.Wait()
+
+	return !slices.Contains(answered, false)
+}
+
+// refresh resolves one rule, applies the result and calls OnChange if the ranges changed.
 func (s *Set) refresh(ctx context.Context, rule *rangeRule) {
 	lookupCtx, cancel := context.WithTimeout(ctx, expandTimeout)
-	got, err := ExpandRule(lookupCtx, s.opts.Resolver, rule.DNSAllow)
+	result, err := ExpandRule(lookupCtx, s.opts.Resolver, rule.DNSAllow)
 	cancel()
 
 	if ctx.Err() != nil {
 		return
 	}
 
-	if s.applyExpansion(rule, got, err) {
+	changed := s.applyExpansion(rule, result, err)
+	if changed {
 		s.opts.OnChange()
 	}
 }
 
 // applyExpansion stores the result of a refresh if it is plausible, and reports whether the ranges changed.
-func (s *Set) applyExpansion(rule *rangeRule, got Expansion, err error) (changed bool) {
+func (s *Set) applyExpansion(rule *rangeRule, result Expansion, err error) (changed bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	now := s.opts.Now()
-	rule.warnings = got.Warnings
+	rule.warnings = result.Warnings
 	if _, isHost := rule.HostName(); isHost {
-		return s.applyHostLocked(rule, got, err)
+		return s.applyHostLocked(rule, result, err)
 	}
 
 	// If a rule was resolved before, accept that its SPF record no longer authorizes any address. If the rule has only
 	// its built-in ranges so far, treat an empty record as a failure, because the resolver may be faulty.
-	isEmptied := errors.Is(err, errEmptyRecord) && !rule.refreshedAt.IsZero() && len(rule.ranges) > 0
+	wasResolved := !rule.refreshedAt.IsZero()
+	isEmptied := errors.Is(err, errEmptyRecord) && wasResolved && len(rule.ranges) > 0
 	if err != nil && !isEmptied {
 		rule.retryDelay = min(max(2*rule.retryDelay, minRetryDelay), maxRetryDelay)
 		rule.nextRefresh = now.Add(jitter(rule.retryDelay))
@@ -88,12 +133,12 @@ func (s *Set) applyExpansion(rule *rangeRule, got Expansion, err error) (changed
 	rule.nextRefresh = now.Add(jitter(refreshInterval))
 
 	// Built-in ranges may be outdated, so they are not compared.
-	if !rule.refreshedAt.IsZero() && shrankByOverHalf(rule.ranges, got.Ranges) {
+	if wasResolved && shrankByOverHalf(rule.ranges, result.Ranges) {
 		rule.shrinkCount++
 		if rule.shrinkCount < shrinkConfirmations {
 			rule.lastError = fmt.Sprintf("the last lookup returned less than half of the previous IP addresses "+
 				"(ranges: %d before, %d now); the change is applied if it persists for %d days",
-				len(rule.ranges), len(got.Ranges), shrinkConfirmations)
+				len(rule.ranges), len(result.Ranges), shrinkConfirmations)
 			s.opts.Log.Warn(rule.lastError, "rule", rule.Rule)
 			s.dirty = true
 			return false
@@ -108,9 +153,10 @@ func (s *Set) applyExpansion(rule *rangeRule, got Expansion, err error) (changed
 		rule.lastError = err.Error()
 	}
 
-	return rule.setRanges(got.Ranges)
+	return rule.setRanges(result.Ranges)
 }
 
+// recordFailureLocked sets the rule's error and queues it for logFailures, unless the rule failed the same way before.
 func (s *Set) recordFailureLocked(rule *rangeRule, err error) {
 	if text := err.Error(); rule.lastError != text {
 		rule.lastError = text

@@ -10,7 +10,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 )
 
-// This file replaces and refreshes the rules while the agent runs.
+// This file replaces the rules while the agent runs, and resolves a single rule. A range rule (spf: or host:) is
+// resolved in advance to address ranges. A domain: rule has no ranges; it collects the addresses whose reverse DNS name
+// has matched it.
 
 // SetRules replaces the rules. Rules that remain keep their resolved ranges.
 func (s *Set) SetRules(list []config.DNSAllow) {
@@ -76,7 +78,8 @@ func (s *Set) newRangeRule(sender config.DNSAllow, saved map[string]savedRule) *
 	rule.shrinkCount = state.ShrinkCount
 	rule.setRanges(sanitizeRanges(state.Ranges))
 
-	// A rule is resolved at once if it is dated in the future, or if it names a host, whose address may have changed.
+	// The zero nextRefresh makes a rule due at once. It stays for a rule that is dated in the future, and for a host,
+	// whose address may have changed.
 	if _, isHost := sender.HostName(); !isHost && !state.RefreshedAt.After(s.opts.Now()) {
 		rule.nextRefresh = state.RefreshedAt.Add(refreshInterval)
 	}
@@ -94,25 +97,14 @@ func ExpandRule(ctx context.Context, r Resolver, sender config.DNSAllow) (Expans
 	}
 
 	name, _ := sender.SPFName()
-	got, err := Expand(ctx, r, name)
-	if err == nil && len(got.Ranges) == 0 {
+	result, err := Expand(ctx, r, name)
+	if err == nil && len(result.Ranges) == 0 {
 		err = errEmptyRecord
-		if len(got.Warnings) > 0 {
-			err = fmt.Errorf("%w that can be allowlisted: %s", errEmptyRecord, got.Warnings[0])
+		if len(result.Warnings) > 0 {
+			err = fmt.Errorf("%w that can be allowlisted: %s", errEmptyRecord, result.Warnings[0])
 		}
 	}
-	return got, err
+	return result, err
 }
 
 var errEmptyRecord = errors.New("the SPF record contains no IP address")
-
-// Refresh resolves one rule now. It does nothing for a domain: rule or an unknown rule.
-func (s *Set) Refresh(ctx context.Context, rule string) {
-	s.mu.Lock()
-	found := findRule(s.rangeRules, rule)
-	s.mu.Unlock()
-
-	if found != nil {
-		s.refresh(ctx, found)
-	}
-}

@@ -60,13 +60,13 @@ type Set struct {
 	opts Options
 	wake wake.Signal // wakes Run when the rules change
 
-	mu            sync.Mutex        // guards the fields below
-	domainRules   []config.DNSAllow // the domain: rules
-	rangeRules    []*rangeRule      // the spf: and host: rules
-	verifiedAddrs map[netip.Addr]domainMatch
-	dirty         bool
-	verifiedDirty bool             // whether an address was verified since the last Save
-	failures      []refreshFailure // refresh failures since the last call of logFailures
+	mu            sync.Mutex                 // guards the fields below
+	domainRules   []config.DNSAllow          // the domain: rules
+	rangeRules    []*rangeRule               // the spf: and host: rules
+	verifiedAddrs map[netip.Addr]domainMatch // addresses that have matched a domain: rule
+	dirty         bool                       // whether the rules or their ranges changed since the last Save
+	verifiedDirty bool                       // whether an address was verified since the last Save
+	failures      []refreshFailure           // refresh failures since the last call of logFailures
 	savedAt       time.Time
 }
 

@@ -15,6 +15,14 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
+// An SPF record is meant to be evaluated for one address. This file does the reverse, and lists all addresses that
+// would pass. The first term that matches an address decides, so
+//
+//	v=spf1 -ip4:192.0.2.0/25 ip4:192.0.2.0/24 include:spf.example.net -all
+//
+// expands to 192.0.2.128/25, and to the ranges of spf.example.net that are outside 192.0.2.0/25. The owner of the
+// domain controls the record, so both the work and the result are limited.
+
 // Resolver performs DNS lookups. *resolve.Resolver implements it.
 type Resolver interface {
 	Lookup(ctx context.Context, name string, qtype uint16) (resolve.Answer, error)
@@ -137,8 +145,8 @@ func (e *expander) lookup(name string, qtype uint16) (resolve.Answer, error) {
 
 // expandDomain returns the addresses that pass the SPF record of a domain. The path argument is the chain of domains
 // whose includes and redirects led to this one.
-func (e *expander) expandDomain(name string, path []string) (*netipx.IPSet, error) {
-	if set, ok := e.cache[name]; ok {
+func (e *expander) expandDomain(domain string, path []string) (*netipx.IPSet, error) {
+	if set, ok := e.cache[domain]; ok {
 		return set, nil
 	}
 	if len(path) > maxIncludeDepth {
@@ -146,30 +154,30 @@ func (e *expander) expandDomain(name string, path []string) (*netipx.IPSet, erro
 			errLimitExceeded, path[0], maxIncludeDepth)
 	}
 
-	record, err := e.lookupRecord(name)
+	record, err := e.lookupRecord(domain)
 	if err != nil {
 		return nil, err
 	}
 	terms := strings.Fields(record)[1:]
 	if len(terms) > maxTerms {
-		return nil, fmt.Errorf("%w: the SPF record of %q has %d terms", errLimitExceeded, name, len(terms))
+		return nil, fmt.Errorf("%w: the SPF record of %q has %d terms", errLimitExceeded, domain, len(terms))
 	}
 
-	set, err := e.expandTerms(name, terms, append(slices.Clone(path), name))
+	set, err := e.expandTerms(domain, terms, append(slices.Clone(path), domain))
 	if err != nil {
 		return nil, err
 	}
-	e.cache[name] = set
+	e.cache[domain] = set
 	return set, nil
 }
 
-// expandTerms returns the addresses that pass the terms of the SPF record of name.
-func (e *expander) expandTerms(name string, terms, path []string) (*netipx.IPSet, error) {
+// expandTerms returns the addresses that pass the terms of the SPF record of domain.
+func (e *expander) expandTerms(domain string, terms, path []string) (*netipx.IPSet, error) {
 	var matches []termMatch
 	redirect := ""
 	for _, term := range terms {
-		if to, ok := cutPrefixFold(term, "redirect="); ok {
-			redirect = to
+		if target, ok := cutPrefixFold(term, "redirect="); ok {
+			redirect = target
 			continue
 		}
 		if i := strings.IndexAny(term, ":/="); i > 0 && term[i] == '=' {
@@ -179,13 +187,13 @@ func (e *expander) expandTerms(name string, terms, path []string) (*netipx.IPSet
 		mechanism, isPass := cutQualifier(term)
 		if strings.EqualFold(mechanism, "all") {
 			if isPass {
-				e.ignoreTerm("%q: ignoring +all, which authorizes every IP address", name)
+				e.ignoreTerm("%q: ignoring +all, which authorizes every IP address", domain)
 			}
 			redirect = ""
 			break // later terms and the redirect are never evaluated
 		}
 
-		set, err := e.expandTerm(name, mechanism, isPass, path)
+		set, err := e.expandTerm(domain, mechanism, isPass, path)
 		if err != nil {
 			return nil, err
 		}
@@ -193,7 +201,7 @@ func (e *expander) expandTerms(name string, terms, path []string) (*netipx.IPSet
 	}
 
 	if redirect != "" {
-		set, err := e.expandNested(name, redirect, "redirect", path)
+		set, err := e.expandNested(domain, redirect, "redirect", path)
 		if err != nil {
 			return nil, err
 		}
@@ -256,26 +264,26 @@ func (e *expander) lookupRecord(name string) (string, error) {
 		ErrNoSPF, name, len(found))
 }
 
-// expandNested expands an include or redirect. If the target has no record, only this term is ignored.
-func (e *expander) expandNested(name, spec, what string, path []string) (*netipx.IPSet, error) {
-	to, ok := expandDomainSpec(spec, name)
+// expandNested expands an include or redirect, as given by keyword. If the target has no record, the term is ignored.
+func (e *expander) expandNested(domain, spec, keyword string, path []string) (*netipx.IPSet, error) {
+	target, ok := expandDomainSpec(spec, domain)
 	if !ok {
-		e.ignoreTerm("%s: ignoring %s:%.80q, which contains a macro", name, what, spec)
+		e.ignoreTerm("%s: ignoring %s:%.80q, which contains a macro", domain, keyword, spec)
 		return nil, nil
 	}
-	if slices.Contains(path, to) {
-		e.warnf("%s: ignoring %s:%s, which forms a loop", name, what, to)
+	if slices.Contains(path, target) {
+		e.warnf("%s: ignoring %s:%s, which forms a loop", domain, keyword, target)
 		return nil, nil
 	}
 
-	set, err := e.expandDomain(to, path)
+	set, err := e.expandDomain(target, path)
 	switch {
 	case err == nil:
 		return set, nil
 	case errors.Is(err, ErrNoSPF) || !e.mustAbort(err):
-		e.ignoreTerm("%s: %s:%.80s: %v", name, what, to, err)
+		e.ignoreTerm("%s: %s:%.80s: %v", domain, keyword, target, err)
 		return nil, nil
-	case e.skipUnresolved(what+":"+to, err):
+	case e.skipUnresolved(keyword+":"+target, err):
 		return nil, nil
 	}
 	return nil, err
@@ -283,24 +291,25 @@ func (e *expander) expandNested(name, spec, what string, path []string) (*netipx
 
 // expandTerm returns the addresses that a mechanism matches, or nil if they cannot be determined. isPass is true if the
 // mechanism's qualifier is "+".
-func (e *expander) expandTerm(name, term string, isPass bool, path []string) (*netipx.IPSet, error) {
-	word := term
+func (e *expander) expandTerm(domain, term string, isPass bool, path []string) (*netipx.IPSet, error) {
+	// Split "mx:example.org/24" into "mx" and ":example.org/24".
+	mechanism := term
 	arg := ""
 	if i := strings.IndexAny(term, ":/"); i >= 0 {
-		word = term[:i]
+		mechanism = term[:i]
 		arg = term[i:]
 	}
 
-	spec, isSpec := strings.CutPrefix(arg, ":")
-	switch strings.ToLower(word) {
+	spec, hasSpec := strings.CutPrefix(arg, ":")
+	switch strings.ToLower(mechanism) {
 	case "ip4", "ip6":
-		p, err := parseIPTerm(spec, strings.EqualFold(word, "ip4"))
+		p, err := parseIPTerm(spec, strings.EqualFold(mechanism, "ip4"))
 		if err != nil {
-			e.ignoreTerm("%s: %.80q: %v", name, term, err)
+			e.ignoreTerm("%s: %.80q: %v", domain, term, err)
 			return nil, nil
 		}
 		if isPass && tooWide(p) {
-			e.ignoreTerm("%s: ignoring %s, which is wider than /%d", name, term, minPrefixLen(p))
+			e.ignoreTerm("%s: ignoring %s, which is wider than /%d", domain, term, minPrefixLen(p))
 			return nil, nil
 		}
 		var b netipx.IPSetBuilder
@@ -310,42 +319,45 @@ func (e *expander) expandTerm(name, term string, isPass bool, path []string) (*n
 	case "a", "mx":
 		spec, bits4, bits6, err := parseDualCIDR(arg)
 		if err != nil {
-			e.ignoreTerm("%s: %.80q: %v", name, term, err)
+			e.ignoreTerm("%s: %.80q: %v", domain, term, err)
 			return nil, nil
 		}
-		host := name
+		host := domain
 		if spec != "" {
 			var ok bool
-			if host, ok = expandDomainSpec(spec, name); !ok {
-				e.ignoreTerm("%s: ignoring %.80q, which contains a macro", name, term)
+			host, ok = expandDomainSpec(spec, domain)
+			if !ok {
+				e.ignoreTerm("%s: ignoring %.80q, which contains a macro", domain, term)
 				return nil, nil
 			}
 		}
-		return e.expandHosts(name, term, host, strings.EqualFold(word, "mx"), bits4, bits6, isPass)
+		return e.expandHosts(domain, term, host, strings.EqualFold(mechanism, "mx"), bits4, bits6, isPass)
 
 	case "include":
-		if !isSpec || spec == "" {
-			e.ignoreTerm("%s: ignoring %.80q, which has no domain", name, term)
+		if !hasSpec || spec == "" {
+			e.ignoreTerm("%s: ignoring %.80q, which has no domain", domain, term)
 			return nil, nil
 		}
-		return e.expandNested(name, spec, "include", path)
+		return e.expandNested(domain, spec, "include", path)
 
 	case "exists", "ptr":
-		e.ignoreTerm("%s: ignoring %.80q, which cannot be expanded to IP addresses", name, term)
+		e.ignoreTerm("%s: ignoring %.80q, which cannot be expanded to IP addresses", domain, term)
 		return nil, nil
 	}
-	e.ignoreTerm("%s: ignoring unknown SPF term %.80q", name, term)
+	e.ignoreTerm("%s: ignoring unknown SPF term %.80q", domain, term)
 	return nil, nil
 }
 
-// expandHosts expands an a or mx mechanism to the networks that contain the addresses of the host or of the domain's
-// mail exchangers.
-func (e *expander) expandHosts(name, term, host string, mx bool, bits4, bits6 int, isPass bool) (*netipx.IPSet, error) {
+// expandHosts expands an a or mx mechanism. It returns the networks of bits4 or bits6 bits around the addresses of host
+// or, if isMX is true, of its mail exchangers. The domain and the term are used in warnings.
+func (e *expander) expandHosts(
+	domain, term, host string, isMX bool, bits4, bits6 int, isPass bool,
+) (*netipx.IPSet, error) {
 	hosts := []string{host}
-	if mx {
+	if isMX {
 		ans, err := e.lookup(host, dns.TypeMX)
 		if err != nil {
-			return nil, e.handleLookupError(err, name, term)
+			return nil, e.handleLookupError(err, domain, term)
 		}
 		hosts = nil
 		for _, rr := range ans.Records {
@@ -354,17 +366,17 @@ func (e *expander) expandHosts(name, term, host string, mx bool, bits4, bits6 in
 			}
 		}
 		if len(hosts) > maxMX {
-			e.ignoreTerm("%s: ignoring %.80q, which has %d MX hosts (the limit is %d)", name, term, len(hosts), maxMX)
+			e.ignoreTerm("%s: ignoring %.80q, which has %d MX hosts (the limit is %d)", domain, term, len(hosts), maxMX)
 			return nil, nil
 		}
 	}
 
-	var b netipx.IPSetBuilder
+	var addrs netipx.IPSetBuilder
 	for _, host := range hosts {
 		for _, qtype := range addressQueryTypes {
 			ans, err := e.lookup(host, qtype)
 			if err != nil {
-				if err := e.handleLookupError(err, name, term); err != nil {
+				if err := e.handleLookupError(err, domain, term); err != nil {
 					return nil, err
 				}
 				continue
@@ -372,14 +384,14 @@ func (e *expander) expandHosts(name, term, host string, mx bool, bits4, bits6 in
 
 			for _, p := range recordPrefixes(ans.Records, qtype, bits4, bits6) {
 				if isPass && tooWide(p) {
-					e.ignoreTerm("%s: ignoring %.80q, which is wider than /%d", name, term, minPrefixLen(p))
+					e.ignoreTerm("%s: ignoring %.80q, which is wider than /%d", domain, term, minPrefixLen(p))
 					continue
 				}
-				b.AddPrefix(p)
+				addrs.AddPrefix(p)
 			}
 		}
 	}
-	return b.IPSet()
+	return addrs.IPSet()
 }
 
 // recordPrefixes returns the networks of the given lengths around the addresses in an answer of type A or AAAA.
@@ -404,12 +416,12 @@ func (e *expander) mustAbort(err error) bool {
 
 // handleLookupError returns err if it must abort the expansion. Any other error becomes a warning, and only its term is
 // ignored.
-func (e *expander) handleLookupError(err error, name, term string) error {
+func (e *expander) handleLookupError(err error, domain, term string) error {
 	if !e.mustAbort(err) {
-		e.ignoreTerm("%s: %.80q: %v", name, term, err)
+		e.ignoreTerm("%s: %.80q: %v", domain, term, err)
 		return nil
 	}
-	if e.skipUnresolved(term+" of "+name, err) {
+	if e.skipUnresolved(term+" of "+domain, err) {
 		return nil
 	}
 	return err

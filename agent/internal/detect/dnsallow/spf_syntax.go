@@ -11,6 +11,8 @@ import (
 
 // This file parses the parts of an SPF term (RFC 7208 section 12).
 
+const maxDomainLen = 253
+
 // cutQualifier returns the mechanism of a term, and reports whether its qualifier is "+", which is the default.
 func cutQualifier(term string) (mechanism string, isPass bool) {
 	if strings.ContainsAny(term[:1], "-~?") {
@@ -21,7 +23,7 @@ func cutQualifier(term string) (mechanism string, isPass bool) {
 
 // parseIPTerm parses the argument of ip4: or ip6:. It masks host bits, because large senders publish prefixes that have
 // them set.
-func parseIPTerm(s string, v4 bool) (netip.Prefix, error) {
+func parseIPTerm(s string, wantIPv4 bool) (netip.Prefix, error) {
 	var p netip.Prefix
 	if strings.Contains(s, "/") {
 		var err error
@@ -36,7 +38,7 @@ func parseIPTerm(s string, v4 bool) (netip.Prefix, error) {
 		p = netip.PrefixFrom(a, a.BitLen())
 	}
 
-	if p.Addr().Is4() != v4 || p.Addr().Is4In6() {
+	if p.Addr().Is4() != wantIPv4 || p.Addr().Is4In6() {
 		return p, errors.New("wrong address family")
 	}
 	return p.Masked(), nil
@@ -71,7 +73,6 @@ func cutPrefixLen(s, sep string, maxBits int) (before string, bits int, err erro
 		return "", 0, errors.New("invalid prefix length")
 	}
 	return before, bits, nil
-
 }
 
 // expandDomainSpec expands the macros in an SPF domain-spec. It supports only %{d}, the domain of the record, because
@@ -79,7 +80,7 @@ func cutPrefixLen(s, sep string, maxBits int) (before string, bits int, err erro
 func expandDomainSpec(spec, domain string) (string, bool) {
 	spec = strings.NewReplacer("%{d}", domain, "%{D}", domain).Replace(spec)
 	spec = strings.ToLower(strings.TrimSuffix(spec, "."))
-	if strings.Contains(spec, "%") || spec == "" || len(spec) > 253 {
+	if strings.Contains(spec, "%") || spec == "" || len(spec) > maxDomainLen {
 		return "", false
 	}
 
@@ -87,6 +88,7 @@ func expandDomainSpec(spec, domain string) (string, bool) {
 	return spec, ok
 }
 
+// cutPrefixFold is like strings.CutPrefix, but ignores case and returns "" if s lacks the prefix.
 func cutPrefixFold(s, prefix string) (string, bool) {
 	if len(s) < len(prefix) || !strings.EqualFold(s[:len(prefix)], prefix) {
 		return "", false
