@@ -2,6 +2,7 @@ package pipeline
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"log/slog"
 	"time"
@@ -49,9 +50,7 @@ func Load(o LoadOptions) (*LoadedState, error) {
 	var firstBad error
 	reject := func(err error) {
 		bad++
-		if firstBad == nil {
-			firstBad = err
-		}
+		firstBad = cmp.Or(firstBad, err)
 	}
 
 	checkpoints, err := o.State.Load(store.LoadFuncs{

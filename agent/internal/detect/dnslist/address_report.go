@@ -60,12 +60,9 @@ func (z *zone) report(ctx context.Context, a netip.Addr) Answer {
 	result := z.lookupSource(ctx, a)
 	answer := Answer{Zone: z.Name, Codes: result.codes}
 	switch {
-	case result.err != nil:
+	case result.failure() != "":
 		answer.Result = Unknown
-		answer.Reason = result.err.Redacted()
-	case result.reason != "":
-		answer.Result = Unknown
-		answer.Reason = result.reason
+		answer.Reason = result.failure()
 	case result.unsupported:
 		answer.Result = NoIPv6
 	case len(result.codes) == 0:

@@ -107,7 +107,7 @@ func (c *Collector) Flush() {
 		}
 	default:
 		c.engine.batchedCount.Add(-n)
-		c.engine.batchDropCount.Add(uint64(n))
+		c.engine.droppedCount.Add(uint64(n))
 	}
 	c.batch = c.batch[:0]
 }

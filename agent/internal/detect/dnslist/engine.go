@@ -67,10 +67,13 @@ type Engine struct {
 	zones     atomic.Pointer[[]*zone]
 	rdnsSlots chan struct{} // semaphore for reverse DNS lookups
 
-	batches        chan []compactAddr // batches sent by a Collector
-	freeBatches    chan []compactAddr // empty batches that a Collector can reuse
-	batchedCount   atomic.Int64       // number of sources in unprocessed batches
-	batchDropCount atomic.Uint64      // number of sources dropped because too many batches were waiting
+	batches      chan []compactAddr // batches sent by a Collector
+	freeBatches  chan []compactAddr // empty batches that a Collector can reuse
+	batchedCount atomic.Int64       // number of sources in unprocessed batches
+
+	droppedCount atomic.Uint64 // number of sources dropped because the queue was full or too many batches were waiting
+	doneCount    atomic.Uint64
+	stopped      atomic.Bool // whether Run has returned
 
 	setListsMu   sync.Mutex  // serializes SetLists
 	listsChanged wake.Signal // signals Run that the lists have changed
@@ -81,12 +84,9 @@ type Engine struct {
 	// findingEpoch is incremented when a list is suspended or removed, which invalidates all cached results.
 	findingEpoch uint32
 	queuedCount  uint64
-	droppedCount uint64
-	doneCount    uint64
 
 	savedAt        time.Time
 	lastSavedState []byte // query counts as last returned by Save
-	stopped        bool   // whether Engine.Run has returned
 }
 
 // A cachedSource is the cache entry of one source. An IPv6 /64 has one entry, because DNSBLs do not list longer
@@ -101,10 +101,10 @@ type cachedSource struct {
 
 // NewEngine returns an Engine, with defaults for unset options. It starts no goroutine.
 func NewEngine(o Options) *Engine {
-	o.QueueSize = cmp.Or(max(o.QueueSize, 0), 10_000)
-	o.Workers = cmp.Or(max(o.Workers, 0), 32)
-	o.MaxSources = cmp.Or(max(o.MaxSources, 0), 32_768)
-	o.Timeout = cmp.Or(max(o.Timeout, 0), 5*time.Second)
+	o.QueueSize = cmp.Or(o.QueueSize, 10_000)
+	o.Workers = cmp.Or(o.Workers, 32)
+	o.MaxSources = cmp.Or(o.MaxSources, 32_768)
+	o.Timeout = cmp.Or(o.Timeout, 5*time.Second)
 	if o.Now == nil {
 		o.Now = time.Now
 	}
@@ -146,7 +146,8 @@ func (e *Engine) SetLists(lists []dnsbl.List) {
 		list.DailyBudget = cmp.Or(max(list.DailyBudget, 0), dnsbl.DefaultDailyBudget)
 		z := &zone{List: list, engine: e}
 		for i := range z.families {
-			z.families[i] = familyState{state: Untested, firstCheckDone: make(chan struct{})}
+			z.families[i].State = Untested
+			z.families[i].firstCheckDone = make(chan struct{})
 		}
 
 		if i := slices.IndexFunc(previous, func(o *zone) bool { return o.Zone == list.Zone }); i >= 0 {
@@ -178,9 +179,7 @@ func (e *Engine) Run(ctx context.Context, onFinding func(Finding)) error {
 	all.Go(func() { e.runHealthChecks(ctx) })
 	all.Wait()
 
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.stopped = true
+	e.stopped.Store(true)
 	return nil
 }
 
@@ -216,7 +215,7 @@ func (e *Engine) runHealthChecks(ctx context.Context) {
 	for {
 		for _, z := range *e.zones.Load() {
 			for fam := range z.families {
-				if z.isHealthCheckDue(fam, e.opts.Now()) {
+				if z.claimHealthCheck(fam, e.opts.Now()) {
 					checks.Go(func() { z.runHealthCheck(ctx, fam) })
 				}
 			}
@@ -275,13 +274,15 @@ func (s *cachedSource) isFresh(now time.Time) bool {
 
 // pushLocked queues a source. If the queue is full, the oldest source is evicted and may be queued again later.
 func (e *Engine) pushLocked(a netip.Addr) {
-	e.queuedCount++
-	if evicted := e.queue.push(a); evicted.IsValid() {
-		e.queuedCount--
-		e.droppedCount++
-		if s := e.sources.Get(netkey.Of(evicted)); s != nil {
-			s.pending = false
-		}
+	evicted := e.queue.push(a)
+	if !evicted.IsValid() {
+		e.queuedCount++
+		return
+	}
+
+	e.droppedCount.Add(1)
+	if s := e.sources.Get(netkey.Of(evicted)); s != nil {
+		s.pending = false
 	}
 }
 
@@ -358,7 +359,7 @@ func (e *Engine) processSource(ctx context.Context, a netip.Addr, onFinding func
 		return
 	}
 
-	defer e.countDone() // runs after onFinding, so that a source counts as done only once its finding was handled
+	defer e.doneCount.Add(1) // runs after onFinding, so that a source counts as done only once its finding was handled
 
 	stale := e.storeFinding(a, &f, epoch, skip)
 	if skip {
@@ -395,12 +396,6 @@ func (e *Engine) storeFinding(a netip.Addr, f *Finding, epoch uint32, skipped bo
 	f.PendingRejects = int(s.pendingRejects)
 	s.pendingRejects = 0
 	return e.findingEpoch != epoch
-}
-
-func (e *Engine) countDone() {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.doneCount++
 }
 
 // ListNumbers returns the numbers of the lists that penalize the source.

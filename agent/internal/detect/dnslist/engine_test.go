@@ -814,9 +814,7 @@ func TestBudgetSurvivesRestart(t *testing.T) {
 			t.Error("the state was saved before the save interval elapsed")
 		}
 
-		e.mu.Lock()
-		e.stopped = true // simulate that Run has returned
-		e.mu.Unlock()
+		e.stopped.Store(true) // simulate that Run has returned
 		saved, ok = e.Save()
 		if !ok {
 			t.Error("the last queries were not saved at shutdown")
@@ -1024,7 +1022,7 @@ func FuzzSpent(f *testing.F) {
 		})
 		z := (*e.zones.Load())[0]
 		for i := range z.families {
-			z.families[i].state = OK
+			z.families[i].State = OK
 		}
 
 		// useBudget asks for more queries of both kinds than the budget has, and returns how many were granted.

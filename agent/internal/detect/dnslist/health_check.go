@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"net/netip"
 	"time"
@@ -27,15 +26,20 @@ var (
 	unlistedTestAddr = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 )
 
-// isHealthCheckDue reports whether the list should be tested for an address family.
-func (z *zone) isHealthCheckDue(fam int, now time.Time) bool {
+// claimHealthCheck reports whether the list is due for a test of an address family. If it is, the test counts as
+// running, and the caller must call runHealthCheck.
+func (z *zone) claimHealthCheck(fam int, now time.Time) bool {
 	z.mu.Lock()
 	defer z.mu.Unlock()
 
 	f := &z.families[fam]
-	clockWasSetBack := f.nextCheckAt.Sub(now) > maxBackoff
-	isDue := f.state == Untested || !now.Before(f.nextCheckAt) || clockWasSetBack
-	return isDue && !f.checkRunning
+	clockWasSetBack := f.NextHealthCheck.Sub(now) > maxBackoff
+	isDue := f.State == Untested || !now.Before(f.NextHealthCheck) || clockWasSetBack
+	if !isDue || f.checkRunning {
+		return false
+	}
+	f.checkRunning = true
+	return true
 }
 
 // runHealthCheck tests the list for an address family and updates its state.
@@ -43,15 +47,8 @@ func (z *zone) runHealthCheck(ctx context.Context, fam int) {
 	ctx, cancel := context.WithTimeout(ctx, healthCheckTimeout)
 	defer cancel()
 
-	z.mu.Lock()
 	f := &z.families[fam]
-	if f.checkRunning {
-		z.mu.Unlock()
-		return
-	}
-	f.checkRunning = true
-	previous := f.state
-	z.mu.Unlock()
+	previous := z.state(fam)
 	defer func() {
 		z.mu.Lock()
 		f.checkRunning = false
@@ -74,14 +71,11 @@ func (z *zone) runHealthCheck(ctx context.Context, fam int) {
 	if unsupported {
 		next = Unsupported
 	}
-	if f.state != next {
-		f.stateSince = now
+	if f.State != next {
+		f.Since = now
 	}
-	f.state = next
-	f.reason = ""
-	f.hint = ""
+	f.FamilyStatus = FamilyStatus{State: next, Since: f.Since, NextHealthCheck: now.Add(healthCheckInterval)}
 	f.backoff = 0
-	f.nextCheckAt = now.Add(healthCheckInterval)
 	f.lastCanaryAt = now
 	z.mu.Unlock()
 
@@ -110,47 +104,39 @@ func (z *zone) checkTestEntries(ctx context.Context, fam int) (reason, hint stri
 		}
 	}
 
+	if z.LacksUnlistedTestEntry {
+		return "", "", false
+	}
+
 	reason, hint = z.checkCanary(ctx, fam)
-	if reason != "" || z.LacksUnlistedTestEntry {
-		return reason, hint, false
+	if reason == "" {
+		reason, hint = z.checkMTAList(ctx)
 	}
-
-	reason, hint = z.checkMTAList(ctx)
-	if reason != "" {
-		return reason, hint, false
+	if reason == "" {
+		reason, hint = z.checkUnlisted(ctx, testAddr(unlistedTestAddr, fam), "the query for the list's test entry",
+			"the list includes 127.0.0.1, which must never be listed (RFC 5782)")
 	}
-
-	result := z.testQuery(ctx, testAddr(unlistedTestAddr, fam), "the query for the list's test entry")
-	switch {
-	case result.reason != "":
-		return result.reason, result.hint, false
-	case !result.unlisted:
-		reason = fmt.Sprintf("the list includes %s, which must never be listed (RFC 5782)", unlistedTestAddr)
-		return reason, z.wildcardHint(), false
-	}
-	return "", "", false
+	return reason, hint, false
 }
 
 // checkCanary queries a random address in 127/8. It returns a reason if the query fails or the address is listed.
 func (z *zone) checkCanary(ctx context.Context, fam int) (reason, hint string) {
-	if z.LacksUnlistedTestEntry {
-		return "", ""
-	}
-
 	var b [4]byte
 	binary.BigEndian.PutUint32(b[:], rand.Uint32())
 	b[0] = 127
 	b[1] = 1 + b[1]%254 // avoid the test entries in 127.0/16 and the error codes in 127.255/16
 	a := testAddr(netip.AddrFrom4(b), fam)
 
-	result := z.testQuery(ctx, a, "the list's health check")
-	switch {
-	case result.reason != "":
-		return result.reason, result.hint
-	case !result.unlisted:
-		return fmt.Sprintf("the list includes the loopback address %s", a), z.wildcardHint()
+	return z.checkUnlisted(ctx, a, "the list's health check", "the list includes the loopback address "+a.String())
+}
+
+// checkUnlisted queries an address that must not be listed. It returns a reason if the query fails or a is listed.
+func (z *zone) checkUnlisted(ctx context.Context, a netip.Addr, purpose, reasonIfListed string) (reason, hint string) {
+	result := z.testQuery(ctx, a, purpose)
+	if result.reason == "" && !result.unlisted {
+		return reasonIfListed, z.wildcardHint()
 	}
-	return "", ""
+	return result.reason, result.hint
 }
 
 // wildcardHint returns advice for the operator about a list that lists every address.
@@ -176,7 +162,7 @@ func (z *zone) isTrustworthy(ctx context.Context, fam int) bool {
 	z.mu.Lock()
 	f := &z.families[fam]
 	since := z.engine.opts.Now().Sub(f.lastCanaryAt)
-	state := f.state
+	state := f.State
 	z.mu.Unlock()
 
 	if state != OK {
@@ -190,10 +176,10 @@ func (z *zone) isTrustworthy(ctx context.Context, fam int) bool {
 	if reason == "" {
 		z.mu.Lock()
 		defer z.mu.Unlock()
-		if f.state == OK {
+		if f.State == OK {
 			f.lastCanaryAt = z.engine.opts.Now()
 		}
-		return f.state == OK
+		return f.State == OK
 	}
 
 	if ctx.Err() == nil {

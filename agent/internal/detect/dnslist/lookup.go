@@ -146,11 +146,11 @@ func (z *zone) skip(fam int) queryResult {
 	defer z.mu.Unlock()
 	z.skippedCount++
 
-	switch f := &z.families[fam]; f.state {
+	switch f := &z.families[fam]; f.State {
 	case Unsupported:
 		return queryResult{unlisted: true, ttl: maxTTL, unsupported: true}
 	case Suspended:
-		return queryResult{reason: "suspended: " + f.reason, suspended: true}
+		return queryResult{reason: "suspended: " + f.Reason, suspended: true}
 	}
 	return queryResult{reason: "not tested yet"}
 }

@@ -16,12 +16,6 @@ import (
 // budget.
 const preAcceptBudgetDivisor = 2
 
-// preAcceptUsage counts the queries that CheckBeforeAccept sent to one list on one day. It is guarded by zone.mu.
-type preAcceptUsage struct {
-	day  int64  // UTC day of the counts, in days since 1970
-	used [2]int // number of queries about IPv4 and about IPv6 addresses
-}
-
 // CheckBeforeAccept queries the DNSBLs and DNSWLs for a source whose connection has not been accepted yet. It calls the
 // decided callback exactly once: as soon as it is certain whether the total points reach threshold, or at the deadline.
 // The callback's listed argument is true only if no outstanding answer could bring the total below threshold. Lists
@@ -113,13 +107,12 @@ func (e *Engine) PointsBeforeAccept(ctx context.Context, a netip.Addr) float64 {
 	}
 	lookups.Wait()
 
-	var f Finding
-	for i, r := range results {
-		if r.failure() == "" {
-			f.addListing(zones[i], r)
-		}
+	var total float64
+	for i, result := range results {
+		points, _ := zones[i].Points(result.codes) // a failed query has no codes
+		total += points
 	}
-	return f.TotalPoints
+	return total
 }
 
 // reservePreAccept reserves one DNSBL query for CheckBeforeAccept and reports whether one was available. It leaves half
@@ -137,12 +130,10 @@ func (z *zone) reservePreAccept(fam int) bool {
 
 func (z *zone) hasPreAcceptBudgetLocked(fam int) bool {
 	now := z.engine.opts.Now()
-	if day := unixDay(now); day != z.preAcceptUsage.day {
-		z.preAcceptUsage = preAcceptUsage{day: day}
-	}
+	z.preAcceptUsage.advanceDay(now)
 
-	exhausted := isExhausted(z.preAcceptUsage.used, fam, z.DailyBudget/preAcceptBudgetDivisor)
-	if z.families[fam].state != OK || exhausted || z.budgetLeftLocked(now) == 0 {
+	exhausted := z.preAcceptUsage.isExhausted(fam, z.DailyBudget/preAcceptBudgetDivisor)
+	if z.families[fam].State != OK || exhausted || z.budgetLeftLocked(now) == 0 {
 		return false
 	}
 	return z.tokensLocked(now)-1 >= z.burst()/2
@@ -160,11 +151,11 @@ func (e *Engine) CanCheckBeforeAccept(threshold float64) (v4, v6 bool, why strin
 			if z.hasPreAcceptBudgetLocked(fam) {
 				highest[fam] += best
 			} else if f := &z.families[fam]; fam == ipv4 && best > 0 && why == "" {
-				switch f.state {
+				switch f.State {
 				case Untested:
 					why = z.Name + " has not been tested yet"
 				case Suspended:
-					why = z.Name + " is suspended: " + f.reason
+					why = z.Name + " is suspended: " + f.Reason
 				default:
 					why = z.Name + " has used up its query budget for pre-accept lookups"
 				}

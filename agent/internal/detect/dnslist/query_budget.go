@@ -25,17 +25,16 @@ func (z *zone) budgetUsage() savedBudget {
 	z.mu.Lock()
 	defer z.mu.Unlock()
 
-	s := savedBudget{Day: z.budgetDay, Used: z.budgetUsed}
-	if z.preAcceptUsage.day == z.budgetDay {
+	s := savedBudget{Day: z.usage.day, Used: z.usage.used}
+	if z.preAcceptUsage.day == z.usage.day {
 		s.PreAccept = z.preAcceptUsage.used
 	}
 	return s
 }
 
 func (z *zone) restoreBudget(s savedBudget) {
-	z.budgetDay = s.Day
-	z.budgetUsed = s.Used
-	z.preAcceptUsage = preAcceptUsage{s.Day, s.PreAccept}
+	z.usage = dailyUsage{s.Day, s.Used}
+	z.preAcceptUsage = dailyUsage{s.Day, s.PreAccept}
 }
 
 // restoreBudgets restores today's query counts from the state file. It ignores data that is invalid or from another
@@ -65,10 +64,11 @@ func (e *Engine) restoreBudgets(saved []byte) {
 func (e *Engine) Save() ([]byte, bool) {
 	now := e.opts.Now()
 	e.mu.Lock()
-	since := now.Sub(e.savedAt)
-	stopped := e.stopped
-	e.mu.Unlock()
-	if !stopped && since >= 0 && since < saveInterval {
+	defer e.mu.Unlock()
+
+	sinceSave := now.Sub(e.savedAt)
+	savedRecently := sinceSave >= 0 && sinceSave < saveInterval
+	if savedRecently && !e.stopped.Load() {
 		return nil, false
 	}
 
@@ -79,10 +79,8 @@ func (e *Engine) Save() ([]byte, bool) {
 		budgets[z.Zone] = budget
 		allZero = allZero && budget.Used == [2]int{}
 	}
-	state, err := json.Marshal(budgets)
 
-	e.mu.Lock()
-	defer e.mu.Unlock()
+	state, err := json.Marshal(budgets)
 	neverUsed := allZero && e.lastSavedState == nil
 	if err != nil || neverUsed || bytes.Equal(state, e.lastSavedState) {
 		return nil, false

@@ -64,11 +64,8 @@ func (f *Finding) Describe() string {
 	return strings.Join(parts, ", ")
 }
 
-// listing returns the meaning of the list's return codes. It is the zero Listing if there are none.
+// listing returns the meaning of the list's return codes.
 func (z *zone) listing(codes []netip.Addr) Listing {
-	if len(codes) == 0 {
-		return Listing{}
-	}
 	points, description := z.Points(codes)
 	return Listing{Zone: z.Name, Codes: codes, Points: points, Description: description}
 }

@@ -42,9 +42,9 @@ func (e *Engine) Status() Status {
 	e.mu.Lock()
 	s := Status{
 		Queued:  e.queuedCount,
-		Done:    e.doneCount,
+		Done:    e.doneCount.Load(),
 		Waiting: e.queue.length + int(e.batchedCount.Load()),
-		Dropped: e.droppedCount + e.batchDropCount.Load(),
+		Dropped: e.droppedCount.Load(),
 		Cached:  e.sources.Len(),
 		Zones:   []ZoneStatus{},
 	}
@@ -61,8 +61,8 @@ func (z *zone) status() ZoneStatus {
 	defer z.mu.Unlock()
 	return ZoneStatus{
 		Zone:          z.Name,
-		IPv4:          z.families[ipv4].status(),
-		IPv6:          z.families[ipv6].status(),
+		IPv4:          z.families[ipv4].FamilyStatus,
+		IPv6:          z.families[ipv6].FamilyStatus,
 		Queried:       z.queriedCount,
 		Listed:        z.listedCount,
 		Allowlisted:   z.allowlistedCount,
@@ -72,16 +72,6 @@ func (z *zone) status() ZoneStatus {
 		DailyBudget:   z.DailyBudget,
 		LatencyMillis: z.latencyMillis,
 		Unresponsive:  z.lastQueryFailed[ipv4],
-	}
-}
-
-func (f *familyState) status() FamilyStatus {
-	return FamilyStatus{
-		State:           f.state,
-		Reason:          f.reason,
-		Hint:            f.hint,
-		Since:           f.stateSince,
-		NextHealthCheck: f.nextCheckAt,
 	}
 }
 

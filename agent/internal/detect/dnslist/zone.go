@@ -40,11 +40,8 @@ const (
 
 // familyState is the state of a list for IPv4 or IPv6.
 type familyState struct {
-	state        State
-	reason, hint string
-	stateSince   time.Time
+	FamilyStatus
 
-	nextCheckAt    time.Time // time of the list's next health check
 	backoff        time.Duration
 	lastCanaryAt   time.Time // time of the last correct answer to a canary query
 	checkRunning   bool
@@ -61,12 +58,11 @@ type zone struct {
 	mu       sync.Mutex
 	families [2]familyState // state for IPv4 and for IPv6
 
-	tokens     float64
-	refilledAt time.Time
-	budgetDay  int64
-	budgetUsed [2]int // number of today's queries about IPv4 and about IPv6 addresses
+	tokens         float64
+	refilledAt     time.Time
+	usage          dailyUsage // all queries
+	preAcceptUsage dailyUsage // the queries made before a connection is accepted
 
-	preAcceptUsage   preAcceptUsage
 	queriedCount     uint64
 	listedCount      uint64
 	allowlistedCount uint64
@@ -106,7 +102,7 @@ const (
 // signalChecked wakes the queries that wait for the list's first health check, if that check has finished. The caller
 // must hold the zone's lock.
 func (f *familyState) signalChecked() {
-	if f.state == Untested {
+	if f.State == Untested {
 		return
 	}
 	select {
@@ -184,18 +180,18 @@ func parseAnswer(list *dnsbl.List, ans resolve.Answer) queryResult {
 	return result
 }
 
-var errOverBudget = errors.New("query rate limit or daily query budget exceeded")
+var errOverBudget = &resolve.Error{Kind: resolve.Stopped, Err: errors.New("query rate limit or daily query budget exceeded")}
 
 // query queries the list for an address. It waits for the rate limiter until ctx is done.
 func (z *zone) query(ctx context.Context, a netip.Addr, kind queryKind) queryResult {
 	fam := familyIndex(a)
 	wait, ok := z.reserveQuery(fam, kind)
 	if !ok {
-		return queryResult{err: &resolve.Error{Kind: resolve.Stopped, Err: errOverBudget}}
+		return queryResult{err: errOverBudget}
 	}
 	if wait > 0 && !task.Sleep(ctx, wait) {
 		z.releaseQuery(fam)
-		return queryResult{err: &resolve.Error{Kind: resolve.Stopped, Err: errOverBudget}}
+		return queryResult{err: errOverBudget}
 	}
 
 	lookup := z.engine.opts.Resolver.Lookup
@@ -234,24 +230,36 @@ func (z *zone) recordLatency(d time.Duration) {
 	z.latencyMillis += (millis - z.latencyMillis) / 16
 }
 
+// A dailyUsage counts the queries that were sent to one list on one day. It is guarded by zone.mu.
+type dailyUsage struct {
+	day  int64  // UTC day of the counts, in days since 1970
+	used [2]int // number of queries about IPv4 and about IPv6 addresses
+}
+
+// advanceDay resets the counts if now is on another day.
+func (u *dailyUsage) advanceDay(now time.Time) {
+	if day := unixDay(now); day != u.day {
+		*u = dailyUsage{day: day}
+	}
+}
+
 // unixDay returns the UTC day of t, in days since 1970.
 func unixDay(t time.Time) int64 { return t.Unix() / (24 * 60 * 60) }
 
-// isExhausted reports whether a daily budget allows no more queries about an address family, given the number of
-// queries about each family so far.
-func isExhausted(used [2]int, fam, budget int) bool {
-	if fam == ipv6 && used[ipv6] >= budget/ipv6BudgetDivisor {
+// isExhausted reports whether a daily budget allows no more queries about an address family.
+func (u *dailyUsage) isExhausted(fam, budget int) bool {
+	if fam == ipv6 && u.used[ipv6] >= budget/ipv6BudgetDivisor {
 		return true
 	}
-	return used[ipv4]+used[ipv6] >= budget
+	return u.used[ipv4]+u.used[ipv6] >= budget
 }
 
 // budgetLeftLocked returns the number of queries that remain of today's budget.
 func (z *zone) budgetLeftLocked(now time.Time) int {
-	if z.budgetDay != unixDay(now) {
+	if z.usage.day != unixDay(now) {
 		return z.DailyBudget
 	}
-	return max(0, z.DailyBudget-z.budgetUsed[ipv4]-z.budgetUsed[ipv6])
+	return max(0, z.DailyBudget-z.usage.used[ipv4]-z.usage.used[ipv6])
 }
 
 // burst returns the size of the rate limiter's token bucket: two seconds' worth of queries.
@@ -273,16 +281,13 @@ func (z *zone) reserveQuery(fam int, kind queryKind) (wait time.Duration, ok boo
 	defer z.mu.Unlock()
 
 	now := z.engine.opts.Now()
-	if day := unixDay(now); day != z.budgetDay {
-		z.budgetDay = day
-		z.budgetUsed = [2]int{}
-	}
+	z.usage.advanceDay(now)
 
 	if kind == healthCheckQuery {
-		z.budgetUsed[fam]++
+		z.usage.used[fam]++
 		return 0, true
 	}
-	if isExhausted(z.budgetUsed, fam, z.DailyBudget) {
+	if z.usage.isExhausted(fam, z.DailyBudget) {
 		z.skippedCount++
 		return 0, false
 	}
@@ -298,7 +303,7 @@ func (z *zone) reserveQuery(fam int, kind queryKind) (wait time.Duration, ok boo
 		}
 	}
 
-	z.budgetUsed[fam]++
+	z.usage.used[fam]++
 	return wait, true
 }
 
@@ -307,9 +312,7 @@ func (z *zone) releaseQuery(fam int) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
 	z.tokens++
-	if z.budgetUsed[fam] > 0 {
-		z.budgetUsed[fam]--
-	}
+	z.usage.used[fam] = max(0, z.usage.used[fam]-1)
 }
 
 // suspend stops using the list for the given duration or, if duration is 0, for a time that doubles with each
@@ -322,22 +325,22 @@ func (z *zone) suspend(fam int, reason, hint string, duration time.Duration) {
 	for i := range z.families {
 		f := &z.families[i]
 		isAffected := fam == bothFamilies || fam == i
-		if !isAffected || f.state == Unsupported {
+		if !isAffected || f.State == Unsupported {
 			continue
 		}
-		if f.state == Suspended && now.Before(f.nextCheckAt) {
+		if f.State == Suspended && now.Before(f.NextHealthCheck) {
 			continue // a concurrent query already suspended the list
 		}
 
-		if f.state != Suspended {
+		if f.State != Suspended {
 			newlySuspended = true
-			f.stateSince = now
+			f.Since = now
 		}
 		f.backoff = min(maxBackoff, max(minBackoff, 2*f.backoff))
-		f.nextCheckAt = now.Add(cmp.Or(duration, f.backoff))
-		f.state = Suspended
-		f.reason = reason
-		f.hint = hint
+		f.NextHealthCheck = now.Add(cmp.Or(duration, f.backoff))
+		f.State = Suspended
+		f.Reason = reason
+		f.Hint = hint
 		f.lastCanaryAt = time.Time{}
 		f.signalChecked()
 	}
@@ -366,5 +369,5 @@ func (z *zone) waitUntilUsable(ctx context.Context, fam int) bool {
 func (z *zone) state(fam int) State {
 	z.mu.Lock()
 	defer z.mu.Unlock()
-	return z.families[fam].state
+	return z.families[fam].State
 }

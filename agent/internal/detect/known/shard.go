@@ -36,12 +36,12 @@ func (s *Sources) hash(k uint64) uint64 {
 	return hi ^ lo
 }
 
-// shardFor returns the shard that holds the source with hash h.
-func (s *Sources) shardFor(h uint64) *shard { return &s.shards[h>>(64-shardBits)] }
+// shardFor returns the shard that holds the source with key k.
+func (s *Sources) shardFor(k uint64) *shard { return &s.shards[s.hash(k)>>(64-shardBits)] }
 
 // find returns the record of the source with key k.
 func (s *Sources) find(k uint64) (record, bool) {
-	r, ok := s.shardFor(s.hash(k)).records[k]
+	r, ok := s.shardFor(k).records[k]
 	return r, ok
 }
 
@@ -55,8 +55,9 @@ func (s *Sources) markAllDirty() {
 	}
 }
 
-// put stores a record in a shard, evicting other records if the shard is full.
-func (s *Sources) put(sh *shard, k uint64, r record) {
+// put stores the record of the source with key k, evicting other records if its shard is full.
+func (s *Sources) put(k uint64, r record) {
+	sh := s.shardFor(k)
 	if sh.records == nil {
 		sh.records = map[uint64]record{}
 	}

@@ -51,8 +51,8 @@ type Sources struct {
 	hostRecord record // days on which this host accepted any mail
 	shards     [numShards]shard
 
-	// loginSources holds the sources from which each account logged in, for today and for yesterday.
-	loginSources [2]map[uint32]sketch.Hashes64
+	// These maps hold the sources from which each account logged in, by loginKey.
+	loginsToday, loginsYesterday map[uint32]sketch.Hashes64
 
 	nextShardToSave int  // shard at which the next Save starts
 	saveAll         bool // Save ignores maxShardsPerSave and writes all unsaved shards
@@ -255,16 +255,14 @@ func (s *Sources) Observe(e *maillog.Event, now time.Time) {
 
 // recordEvent updates the record of a source for accepted mail, a login, or mail sent to the source.
 func (s *Sources) recordEvent(k uint64, e *maillog.Event, day uint16) {
-	h := s.hash(k)
-	sh := s.shardFor(h)
-	r := sh.records[k]
+	r, _ := s.find(k)
 	before := r
 	r.clearDaysAfter(s.today + 1)
 
 	switch e.Kind {
 	case maillog.AuthSuccess:
 		account := loginKey(e.User, day)
-		hasFewSources := s.addLoginSource(account, h)
+		hasFewSources := s.addLoginSource(account, s.hash(k))
 		replacesStolen := day == r.lastLoginDay && s.hasTooManySources(r.account)
 		if hasFewSources && (day > r.lastLoginDay || replacesStolen) {
 			r.lastLoginDay = day
@@ -278,7 +276,7 @@ func (s *Sources) recordEvent(k uint64, e *maillog.Event, day uint16) {
 	}
 
 	if r != before {
-		s.put(sh, k, r)
+		s.put(k, r)
 	}
 }
 
@@ -295,10 +293,10 @@ func (s *Sources) recordHostMailDay(day uint16) {
 // revokeMailDay stops counting a day as one with accepted mail from the source, because a message from that day was
 // later rejected. The next accepted message on the same day makes the day count again.
 func (s *Sources) revokeMailDay(k uint64, day uint16) {
-	sh := s.shardFor(s.hash(k))
-	r := sh.records[k]
-	if r.removeMailDay(day) {
-		s.put(sh, k, r)
+	r, _ := s.find(k)
+	wasOnRecord := r.removeMailDay(day)
+	if wasOnRecord {
+		s.put(k, r)
 	}
 }
 
@@ -310,14 +308,14 @@ func loginKey(user uint64, day uint16) uint32 {
 // addLoginSource records that an account logged in from the source with the given hash. It reports whether the account
 // has been used from at most maxLoginSources sources, so that the login makes the source a known sender.
 func (s *Sources) addLoginSource(account uint32, source uint64) bool {
-	before := s.loginSources[0][account]
+	before := s.loginsToday[account]
 	sources := before
 	sources.Add(source)
 	if sources != before {
-		if s.loginSources[0] == nil || len(s.loginSources[0]) >= maxTrackedAccounts {
-			s.loginSources[0] = map[uint32]sketch.Hashes64{}
+		if s.loginsToday == nil || len(s.loginsToday) >= maxTrackedAccounts {
+			s.loginsToday = map[uint32]sketch.Hashes64{}
 		}
-		s.loginSources[0][account] = sources
+		s.loginsToday[account] = sources
 		if sources.Len() == maxLoginSources+1 {
 			s.markAllDirty() // the account's earlier sources are no longer known, unless other users log in there
 		}
@@ -328,7 +326,7 @@ func (s *Sources) addLoginSource(account uint32, source uint64) bool {
 
 // hasTooManySources reports whether an account was used from more than maxLoginSources sources today or yesterday.
 func (s *Sources) hasTooManySources(account uint32) bool {
-	return s.loginSources[0][account].Len() > maxLoginSources || s.loginSources[1][account].Len() > maxLoginSources
+	return s.loginsToday[account].Len() > maxLoginSources || s.loginsYesterday[account].Len() > maxLoginSources
 }
 
 // MergeFromPeer records the sources that a peer reports as known. They use only spare capacity and never evict other
@@ -340,12 +338,12 @@ func (s *Sources) MergeFromPeer(list []netip.Addr, now time.Time) {
 
 	for _, a := range list {
 		k := netkey.Of(a)
-		sh := s.shardFor(s.hash(k))
+		sh := s.shardFor(k)
 		r, ok := sh.records[k]
 		hasRoom := ok || len(sh.records) < s.shardCapacity/8*7
 		if k != hostKey && r.lastPeerReportDay != s.today && hasRoom {
 			r.lastPeerReportDay = s.today
-			s.put(sh, k, r)
+			s.put(k, r)
 		}
 	}
 }
@@ -359,7 +357,7 @@ func (s *Sources) ClearPeerReports() {
 		for k, r := range s.shards[i].records {
 			if r.lastPeerReportDay != 0 {
 				r.lastPeerReportDay = 0
-				s.put(&s.shards[i], k, r)
+				s.put(k, r)
 			}
 		}
 	}
@@ -397,7 +395,8 @@ func (s *Sources) advanceDay(now time.Time) {
 	if today > s.today || today+1 < s.today {
 		s.today = today
 		s.evictedToday = 0
-		s.loginSources[0], s.loginSources[1] = nil, s.loginSources[0]
+		s.loginsYesterday = s.loginsToday
+		s.loginsToday = nil
 		s.markAllDirty()
 	}
 }

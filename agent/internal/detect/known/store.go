@@ -135,7 +135,7 @@ func (s *Sources) Restore(saved func(name string) []byte, now time.Time) (found 
 			if k == hostKey {
 				s.hostRecord = r
 			} else {
-				s.put(s.shardFor(s.hash(k)), k, r)
+				s.put(k, r)
 			}
 		}
 	}

@@ -175,10 +175,3 @@ func (t *Tracker) attributeLocked(r loggedRejection) dnsblCheck {
 	}
 	return check
 }
-
-func listsOf(c dnsblCheck) (lists []*trackedList) {
-	for _, s := range c.sites {
-		lists = append(lists, s.list)
-	}
-	return lists
-}

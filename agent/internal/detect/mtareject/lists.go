@@ -3,7 +3,6 @@ package mtareject
 import (
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
@@ -58,9 +57,8 @@ func (l *trackedList) hasExceptions() bool {
 
 // listsInUseLocked returns the lists that are configured or recently caused a rejection, sorted by name.
 func (t *Tracker) listsInUseLocked() (all []*trackedList) {
-	now := t.opts.Now().Unix()
 	for _, zone := range slices.Sorted(maps.Keys(t.lists)) {
-		if l := t.lists[zone]; l.configured || now-l.lastRejected < int64(listInUseTTL/time.Second) {
+		if l := t.lists[zone]; l.configured || t.isRecent(l.lastRejected, listInUseTTL) {
 			all = append(all, l)
 		}
 	}
@@ -131,12 +129,11 @@ func (t *Tracker) updateBlockingZonesLocked() (zones []string) {
 
 // decayCountersLocked halves the counters of all lists once a week.
 func (t *Tracker) decayCountersLocked() {
-	now := t.opts.Now().Unix()
-	if now-t.countersHalvedAt < int64(7*24*time.Hour/time.Second) {
+	if t.isRecent(t.countersHalvedAt, 7*day) {
 		return
 	}
 
-	t.countersHalvedAt = now
+	t.countersHalvedAt = t.opts.Now().Unix()
 	t.unattributed.sources /= 2
 	for _, l := range t.lists {
 		l.rejectedCount /= 2

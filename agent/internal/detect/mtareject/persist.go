@@ -2,7 +2,7 @@ package mtareject
 
 import (
 	"encoding/json"
-	"strings"
+	"slices"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
@@ -38,11 +38,11 @@ func (t *Tracker) Save() ([]byte, bool) {
 
 	// If the set of lists that may cause blocks has changed, save it at once. Otherwise, a crash could lift their
 	// blocks.
-	blocking := strings.Join(t.enforcedZones, " ")
 	now := t.opts.Now()
 	sinceSave := now.Sub(t.savedAt)
 	savedRecently := sinceSave >= 0 && sinceSave < saveInterval
-	canWait := savedRecently && !t.stopped && blocking == t.savedEnforcedZones
+	isUrgent := t.stopped.Load() || !slices.Equal(t.enforcedZones, t.savedEnforcedZones)
+	canWait := savedRecently && !isUrgent
 	isEmpty := len(t.lists) == 0 && t.lastPort25Login == 0
 	if canWait || isEmpty {
 		return nil, false
@@ -70,15 +70,15 @@ func (t *Tracker) Save() ([]byte, bool) {
 
 	t.lastSavedState = string(data)
 	t.savedAt = now
-	t.savedEnforcedZones = blocking
+	t.savedEnforcedZones = t.enforcedZones
 	return data, true
 }
 
-// restore loads the valid parts of a state that Save returned, and returns the saved query budgets.
-func (t *Tracker) restore(from []byte) []byte {
+// restore loads the valid parts of a state that Save returned.
+func (t *Tracker) restore(from []byte) {
 	var state savedState
 	if json.Unmarshal(from, &state) != nil {
-		return nil
+		return
 	}
 
 	t.lastPort25Login = state.LastLogin
@@ -99,5 +99,4 @@ func (t *Tracker) restore(from []byte) []byte {
 			healthy:       saved.OK,
 		}
 	}
-	return state.Budgets
 }

@@ -92,9 +92,9 @@ func (t *Tracker) recordRejection(a netip.Addr, rejection loggedRejection, logsS
 	if rejection.kind == byPostscreen && rejection.name == "" && t.settings.postscreenLogsOnly {
 		rejection.kind = postscreenIgnored
 	}
-	var lists []*trackedList
+	var sites []weightedSite // the lists that can have caused the rejection
 	if !t.opts.RecordOnly {
-		lists = listsOf(t.attributeLocked(rejection))
+		sites = t.attributeLocked(rejection).sites
 	}
 
 	rejection.name = dnsbl.ZoneWithoutKey(rejection.name)
@@ -105,9 +105,9 @@ func (t *Tracker) recordRejection(a netip.Addr, rejection loggedRejection, logsS
 		t.lastDeferral = max(t.lastDeferral, sec)
 		return
 	case listError:
-		for _, list := range lists {
-			list.lastRejected = max(list.lastRejected, sec)
-			list.stats.lastErrorAt = max(list.stats.lastErrorAt, sec)
+		for _, site := range sites {
+			site.list.lastRejected = max(site.list.lastRejected, sec)
+			site.list.stats.lastErrorAt = max(site.list.stats.lastErrorAt, sec)
 		}
 		return
 	case noEvidence, postscreenIgnored:
@@ -119,12 +119,12 @@ func (t *Tracker) recordRejection(a netip.Addr, rejection loggedRejection, logsS
 		source.acceptanceUncounted = true
 	}
 	source.accepted = false
-	t.countRejectionLocked(source, lists, rejection.name, sec)
+	t.countRejectionLocked(source, sites, rejection.name, sec)
 	source.recordSession(a, sec, logsSessionEnd)
 
 	// Until the MTA's settings have been read, any rejection may turn out to be by one of its lists.
 	awaitsSettings := t.settings.zones == nil && !t.opts.RecordOnly
-	isAttributable := len(lists) > 0 || awaitsSettings
+	isAttributable := len(sites) > 0 || awaitsSettings
 	if !isAttributable || !source.needsQuery(sec) || now.Unix()-sec > maxEventAgeSeconds {
 		return
 	}
@@ -164,8 +164,8 @@ func (s *rejectedSource) needsQuery(at int64) bool {
 
 // countRejectionLocked updates the statistics of all lists that can have caused a rejection. If there is none, a later
 // line may still name one, as postscreen does after its "DNSBL rank" line.
-func (t *Tracker) countRejectionLocked(s *rejectedSource, lists []*trackedList, name string, at int64) {
-	if len(lists) == 0 {
+func (t *Tracker) countRejectionLocked(s *rejectedSource, sites []weightedSite, name string, at int64) {
+	if len(sites) == 0 {
 		if !strings.Contains(name, ".") && !s.countedForLists {
 			t.unattributed.last = max(t.unattributed.last, at)
 			if !s.countedAsUnattributed {
@@ -179,16 +179,16 @@ func (t *Tracker) countRejectionLocked(s *rejectedSource, lists []*trackedList, 
 	if s.countedAsUnattributed {
 		t.unattributed.sources = max(0, t.unattributed.sources-1)
 	}
-	if len(lists) == 1 {
-		lists[0].lastRejected = max(lists[0].lastRejected, at)
+	if len(sites) == 1 {
+		sites[0].list.lastRejected = max(sites[0].list.lastRejected, at)
 	}
 
-	for _, l := range lists {
+	for _, site := range sites {
 		if !s.countedForLists {
-			l.rejectedCount++
+			site.list.rejectedCount++
 		}
 		if s.acceptanceUncounted {
-			l.acceptedCount++
+			site.list.acceptedCount++
 		}
 	}
 
@@ -223,8 +223,6 @@ func (t *Tracker) RecordAccepted(a netip.Addr, login bool, at time.Time) {
 }
 
 // port25LoginTTL is how long the tracker assumes, after a login on port 25, that users submit mail on that port.
-const port25LoginTTL = 30 * 24 * time.Hour
+const port25LoginTTL = 30 * day
 
-func (t *Tracker) hasPort25UsersLocked() bool {
-	return t.opts.Now().Unix()-t.lastPort25Login < int64(port25LoginTTL/time.Second)
-}
+func (t *Tracker) hasPort25UsersLocked() bool { return t.isRecent(t.lastPort25Login, port25LoginTTL) }

@@ -79,7 +79,7 @@ func (t *Tracker) lastRejection(a netip.Addr) (source rejectedSource, name strin
 	defer t.mu.Unlock()
 
 	record := t.sources.get(a.Unmap())
-	if record == nil || !t.withinDay(record.lastLogged) {
+	if record == nil || !t.isRecent(record.lastLogged, day) {
 		return rejectedSource{}, "", nil
 	}
 
@@ -106,14 +106,15 @@ const minUnattributedSources = 10
 func (t *Tracker) RejectsByUnknownLists() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	unattributed := t.unattributed
-	return t.withinDay(unattributed.last) && !slices.ContainsFunc(t.listsInUseLocked(), func(l *trackedList) bool {
-		return unattributed.sources < minUnattributedSources || unattributed.sources <= l.rejectedCount
-	})
-}
+	if !t.isRecent(t.unattributed.last, day) {
+		return false
+	}
 
-func (t *Tracker) withinDay(unix int64) bool {
-	return t.opts.Now().Sub(time.Unix(unix, 0)) < 24*time.Hour
+	// If a list is known, the unattributed rejections matter only if they are many, and more than those of any list.
+	sources := t.unattributed.sources
+	return !slices.ContainsFunc(t.listsInUseLocked(), func(l *trackedList) bool {
+		return sources < minUnattributedSources || sources <= l.rejectedCount
+	})
 }
 
 // Status returns the status of the lists in use.
@@ -123,7 +124,6 @@ func (t *Tracker) Status() (all []Status) {
 		zones[z.Zone] = z
 	}
 
-	now := t.opts.Now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, list := range t.listsInUseLocked() {
@@ -133,7 +133,7 @@ func (t *Tracker) Status() (all []Status) {
 		stats := &list.stats
 		v4 := status.IPv4
 		switch {
-		case now.Unix()-stats.lastErrorAt < int64(listErrorTTL/time.Second):
+		case t.isRecent(stats.lastErrorAt, listErrorTTL):
 			status.Problem = "the list returns an error code to the mail server, which then rejects every client"
 			status.Hint = "give the mail server its own resolver, and reject only on valid return codes; " +
 				"in Postfix, use reject_rbl_client " + list.Name + "=127.0.0.[2..11]"
@@ -149,7 +149,7 @@ func (t *Tracker) Status() (all []Status) {
 		case list.hasExceptions():
 			status.NoBlockReason = "the mail server also accepts mail from clients on this list, " +
 				"possibly for other recipients"
-		case list.rejectedCount == 0 && t.withinDay(t.lastDeferral):
+		case list.rejectedCount == 0 && t.isRecent(t.lastDeferral, day):
 			status.NoBlockReason = "the mail server defers listed clients (4xx) instead of rejecting them"
 		default:
 			status.CanBlock = list.healthy

@@ -23,6 +23,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
@@ -67,6 +68,7 @@ type Tracker struct {
 	confirmRequests chan confirmRequest
 	listsChanged    wake.Signal // signals Run that the lists have changed
 	settingsChanged wake.Signal // signals Run to reread the MTA's configuration
+	stopped         atomic.Bool // whether Run has returned
 
 	engineListsMu sync.Mutex // serializes updateEngineLists
 	enforceMu     sync.Mutex // serializes OnEnforcedChange, so that its last call reports the current lists
@@ -82,10 +84,9 @@ type Tracker struct {
 	droppedRequests  uint64
 	enforcedZones    []string
 
-	stopped            bool // whether Tracker.Run has returned
 	lastSavedState     string
 	savedAt            time.Time
-	savedEnforcedZones string
+	savedEnforcedZones []string
 	budgets            []byte // daily query counts, as last returned by dnslist.Engine.Save
 }
 
@@ -94,6 +95,8 @@ type unattributedRejections struct {
 	sources float32 // halved weekly
 	last    int64   // Unix time
 }
+
+const day = 24 * time.Hour
 
 // Limits and intervals of a Tracker.
 const (
@@ -104,9 +107,9 @@ const (
 	// because the MTA has made the same query.
 	queryRate              = 500
 	enforceInterval        = 5 * time.Second
-	settingsReloadInterval = time.Hour          // how often the MTA's settings are read
-	settingsRetryInterval  = time.Minute        // delay after they could not be read
-	listInUseTTL           = 7 * 24 * time.Hour // how long a list counts as in use after its last rejection
+	settingsReloadInterval = time.Hour   // how often the MTA's settings are read
+	settingsRetryInterval  = time.Minute // delay after they could not be read
+	listInUseTTL           = 7 * day     // how long a list counts as in use after its last rejection
 )
 
 // New returns a Tracker. It calls Options.OnEnforcedChange with the lists that may cause blocks according to the saved
@@ -123,7 +126,7 @@ func New(o Options) *Tracker {
 		lists:           map[string]*trackedList{},
 	}
 
-	budgets := t.restore(o.Saved)
+	t.restore(o.Saved)
 	if t.countersHalvedAt == 0 {
 		t.countersHalvedAt = o.Now().Unix() // the first weekly halving of the counters is a week from now
 	}
@@ -135,7 +138,7 @@ func New(o Options) *Tracker {
 		Resolver:     o.Resolver,
 		QueryPrivate: o.QueryPrivate,
 		PublishedTXT: o.PublishedTXT,
-		Saved:        budgets,
+		Saved:        t.budgets,
 		Log:          o.Log,
 		Now:          o.Now,
 		Workers:      1,
@@ -147,18 +150,13 @@ func New(o Options) *Tracker {
 
 // Run confirms rejections and monitors the lists until ctx is done. It passes each confirmed rejection to onConfirmed.
 func (t *Tracker) Run(ctx context.Context, onConfirmed func(Rejection)) {
+	defer t.stopped.Store(true)
 	var all sync.WaitGroup
-	defer func() {
-		all.Wait()
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		t.stopped = true
-	}()
+	defer all.Wait()
 	all.Go(func() { _ = t.engine.Run(ctx, nil) })
 
 	// Read the settings before any query, because a name in the log may stand for another list.
-	settingsTimer := time.NewTimer(t.readSettings(ctx))
-	defer settingsTimer.Stop()
+	reloadSettings := time.After(t.readSettings(ctx))
 	for range numWorkers {
 		all.Go(func() { t.runWorker(ctx, onConfirmed) })
 	}
@@ -172,9 +170,9 @@ func (t *Tracker) Run(ctx context.Context, onConfirmed func(Rejection)) {
 		case <-t.listsChanged:
 			t.updateEngineLists()
 		case <-t.settingsChanged:
-			settingsTimer.Reset(t.readSettings(ctx))
-		case <-settingsTimer.C:
-			settingsTimer.Reset(t.readSettings(ctx))
+			reloadSettings = time.After(t.readSettings(ctx))
+		case <-reloadSettings:
+			reloadSettings = time.After(t.readSettings(ctx))
 		}
 	}
 }
@@ -224,4 +222,9 @@ func (t *Tracker) ScheduleSettingsReload() {
 	if t != nil {
 		t.settingsChanged.Notify()
 	}
+}
+
+// isRecent reports whether the Unix time unix is less than maxAge ago.
+func (t *Tracker) isRecent(unix int64, maxAge time.Duration) bool {
+	return t.opts.Now().Sub(time.Unix(unix, 0)) < maxAge
 }

@@ -38,14 +38,14 @@ func (t *Tracker) NextAssumedRejection() (r Rejection, ok bool) {
 		defer t.mu.Unlock()
 
 		source := t.sources.get(request.addr)
-		lists := listsOf(t.attributeLocked(request.rejection))
-		if source == nil || len(lists) == 0 || lists[0].hasExceptions() {
+		sites := t.attributeLocked(request.rejection).sites
+		if source == nil || len(sites) == 0 || sites[0].list.hasExceptions() {
 			return r, false
 		}
 
 		source.nextQueryAt = source.lastRejected + int64(block.DNSBLTrialInterval/time.Second)
 		source.blockedAddr = request.addr
-		return newRejection(request.addr, source, listing{list: lists[0]}), true
+		return newRejection(request.addr, source, listing{list: sites[0].list}), true
 	default:
 		return r, false
 	}
@@ -81,14 +81,13 @@ func (t *Tracker) confirmRejection(ctx context.Context, request *confirmRequest,
 
 	t.mu.Lock()
 	check := t.attributeLocked(request.rejection)
-	lists := listsOf(check)
 	t.mu.Unlock()
 
 	found, conclusive := t.queryLists(ctx, check, request.addr, known)
 	if !conclusive {
 		return
 	}
-	rejection, ok := t.recordAnswer(request.addr, lists, found)
+	rejection, ok := t.recordAnswer(request.addr, check.sites, found)
 	if !ok {
 		return
 	}
@@ -105,7 +104,7 @@ func (t *Tracker) confirmRejection(ctx context.Context, request *confirmRequest,
 
 // recordAnswer records what the lists answered about a source. It returns the Rejection if one of them confirmed it,
 // and the source may still be blocked.
-func (t *Tracker) recordAnswer(a netip.Addr, lists []*trackedList, found listing) (r Rejection, ok bool) {
+func (t *Tracker) recordAnswer(a netip.Addr, sites []weightedSite, found listing) (r Rejection, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
@@ -116,14 +115,14 @@ func (t *Tracker) recordAnswer(a netip.Addr, lists []*trackedList, found listing
 
 	source.confirmedBy = found.list
 	if found.list == nil {
-		for _, list := range lists {
-			list.stats.unconfirmed++
+		for _, site := range sites {
+			site.list.stats.unconfirmed++
 		}
 		return Rejection{}, false
 	}
 
-	for _, list := range lists {
-		list.stats.confirmed++
+	for _, site := range sites {
+		site.list.stats.confirmed++
 	}
 	found.list.lastRejected = max(found.list.lastRejected, source.lastRejected)
 
